@@ -22,14 +22,13 @@ import (
 
 	"github.com/isthmus-dns/isthmus/gossip/trust"
 	"github.com/isthmus-dns/isthmus/gossip/tunnel"
+	"github.com/isthmus-dns/isthmus/test/freeport"
 )
 
 // nothing is a gate with a server that does not run.
 func nothing(t testing.TB) func(string, tunnel.Target) (netip.AddrPort, error) {
-	l, err := net.Listen("tcp", "127.0.0.1:0")
-	require.NoError(t, err)
-	require.NoError(t, l.Close())
-	return func(string, tunnel.Target) (netip.AddrPort, error) { return l.Addr().(*net.TCPAddr).AddrPort(), nil }
+	closed := netip.MustParseAddrPort(freeport.Addr(t))
+	return func(string, tunnel.Target) (netip.AddrPort, error) { return closed, nil }
 }
 
 // TestOrder: a call goes to the first cluster that takes it, with all that the client has

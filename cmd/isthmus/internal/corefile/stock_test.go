@@ -133,7 +133,7 @@ func placer(t *testing.T, dir, upstream, api string) func(string) string {
 
 // nameServer answers every question for an address with the same one.
 func nameServer(t *testing.T, answer string) (address string) {
-	packets, err := net.ListenPacket("udp", "127.0.0.1:0")
+	packets, err := net.ListenPacket("udp", freeport.Addr(t))
 	require.NoError(t, err)
 	streams, err := net.Listen("tcp", packets.LocalAddr().String())
 	require.NoError(t, err)
