@@ -146,7 +146,8 @@ AXE := $(BUILD)/axe.min.js
 
 $(AXE):
 	@mkdir -p $(BUILD)
-	curl -sSf https://registry.npmjs.org/axe-core/-/axe-core-4.10.3.tgz | tar -xzO package/axe.min.js >$@.new && mv $@.new $@
+	cd $(BUILD) && tar -xzOf "$$(npm pack --silent axe-core@4.10.3)" package/axe.min.js >$(@F).new
+	@mv $@.new $@
 
 page: $(DEMO) $(AXE) ## look at the watcher's page in a real browser
 	cd test/ui && ISTHMUS_BIN=$(CURDIR)/$(DEMO) ISTHMUS_AXE=$(CURDIR)/$(AXE) $(GO) test -count=1 -v .
@@ -247,6 +248,7 @@ tools: ## install what tests and benchmarks use from Debian's packages if it is 
 	command -v kdig >/dev/null || missing="$$missing knot-dnsutils"; \
 	command -v musl-gcc >/dev/null || missing="$$missing musl-tools"; \
 	command -v node >/dev/null || missing="$$missing nodejs"; \
+	command -v npm >/dev/null || missing="$$missing npm"; \
 	command -v ip >/dev/null || missing="$$missing iproute2"; \
 	command -v curl >/dev/null || missing="$$missing curl ca-certificates"; \
 	command -v promtool >/dev/null || missing="$$missing prometheus"; \
