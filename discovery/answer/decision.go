@@ -13,6 +13,7 @@
 package answer
 
 import (
+	"cmp"
 	"log/slog"
 	"net/netip"
 	"slices"
@@ -58,6 +59,8 @@ type Decision struct {
 	// All decides over everything that clients can reach, V4 and V6 over what has an
 	// address of that family. They are the same plan if families make no difference.
 	All, V4, V6 *locality.Plan
+
+	avoid4, avoid6 *locality.Plan // V4 and V6 without clusters that have a dead port; nil if none is left out
 
 	virtual    Route  // to the virtual IP, with the families in which clients get it
 	direct     int    // the cluster that clients reach without it, -1 for none
@@ -129,6 +132,10 @@ func (s *state) decide(viewer *discovery.Viewer, e *discovery.Entry, routes []Ro
 	d.V4 = d.family(false, virtual, viewer, policy, candidates)
 	d.V6 = d.family(true, virtual, viewer, policy, candidates)
 	d.setVirtual(s, viewer)
+	if !d.HasVirtualIP() {
+		d.avoid4 = d.avoidDeadPorts(d.V4, viewer, policy, candidates)
+		d.avoid6 = d.avoidDeadPorts(d.V6, viewer, policy, candidates)
+	}
 	return d
 }
 
@@ -172,12 +179,12 @@ func (d *Decision) family(v6 bool, virtual []netip.Addr, viewer *discovery.Viewe
 	return locality.Decide(*viewer, policy, some)
 }
 
-// Plan returns the plan for one family of addresses.
+// Plan returns the plan for clients that look up an address of one family.
 func (d *Decision) Plan(v6 bool) *locality.Plan {
 	if v6 {
-		return d.V6
+		return cmp.Or(d.avoid6, d.V6)
 	}
-	return d.V4
+	return cmp.Or(d.avoid4, d.V4)
 }
 
 // Index returns a cluster's place among the candidates, -1 if it does not have the service.

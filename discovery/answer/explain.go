@@ -159,7 +159,7 @@ func (c *Client) keep(d *Decision) {
 		}
 		return d.Entry.Candidates[i].Cluster
 	}
-	c.Cluster, c.ClusterIPv6 = name(d.V4), name(d.V6)
+	c.Cluster, c.ClusterIPv6 = name(d.Plan(false)), name(d.Plan(true))
 	if c.Cluster == "" || c.Cluster == c.ClusterIPv6 {
 		c.Cluster, c.ClusterIPv6 = c.ClusterIPv6, ""
 	}

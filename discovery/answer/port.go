@@ -11,8 +11,12 @@ import (
 
 // A gateway may answer at some ports of a service only: others are behind a firewall, or what
 // serves them is dead. A client that looks up an address doesn't say which port it wants. So an
-// address is as good as the port that most clients use. SRV records and virtual IPs leave out the
-// single ports that don't answer.
+// address is as good as the port that most clients use, and of clusters that share clients, those
+// with all ports come first. SRV records and virtual IPs leave out the single ports that don't answer.
+
+// enoughShare is the share that clusters with all ports need to take the clients of the others. It is a
+// half, less rounding: a port behind a firewall must not more than double the load anywhere.
+const enoughShare = 0.499
 
 // closed returns the gateways' ports that answer at none of a cluster's addresses.
 func (s *state) closed(cluster string, service *discovery.Service, ips []gatewayIP) (ports []uint16) {
@@ -78,6 +82,37 @@ func (d *Decision) missed(one int) (port *discovery.Port, at string) {
 		}
 	}
 	return nil, ""
+}
+
+// avoidDeadPorts decides a plan anew for clients that get the addresses of gateways: without the clusters
+// where a port does not answer. Nobody is sent further away for that. It returns nil if the plan stays.
+func (d *Decision) avoidDeadPorts(plan *locality.Plan, viewer *discovery.Viewer, policy locality.Policy, candidates []locality.Candidate) *locality.Plan {
+	if !slices.ContainsFunc(d.Routes, func(r Route) bool { return r.closed != nil }) {
+		return nil
+	}
+	left, dead, share := slices.Clone(candidates), false, 0.0
+	for i, v := range plan.Verdicts {
+		switch {
+		case !v.In:
+			left[i].Drained = true
+		case d.hasDeadPort(i):
+			left[i].Drained, dead = true, true
+		default:
+			share += v.Share
+		}
+	}
+	if !dead || share < enoughShare {
+		return nil
+	}
+	return locality.Decide(*viewer, policy, left)
+}
+
+// hasDeadPort reports whether a port for clients does not answer in a cluster, and does in another one.
+func (d *Decision) hasDeadPort(cluster int) bool {
+	r := &d.Routes[cluster]
+	return slices.ContainsFunc(d.Entry.Candidates[cluster].Service.Ports, func(p discovery.Port) bool {
+		return !p.Metrics() && r.Port(&p) != r.lookUp(&p)
+	})
 }
 
 // gap says which port clients don't find at a cluster that they are sent to, "" if there is none or if

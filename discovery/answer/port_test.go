@@ -3,6 +3,7 @@ package answer_test
 import (
 	"fmt"
 	"net/netip"
+	"slices"
 	"strings"
 	"testing"
 
@@ -37,8 +38,8 @@ func manyPorts(t *testing.T, ports, down string) *world {
 	return w
 }
 
-// TestDeadPorts: clients who look up an address go where the port that most of them use answers,
-// and those who look up a port go where that one does.
+// TestDeadPorts: clients who look up an address go where all ports answer, or else the one that most of
+// them use. Those who look up a port go where that one does.
 func TestDeadPorts(t *testing.T) {
 	for _, tc := range []struct {
 		name, ports, down string
@@ -49,8 +50,9 @@ func TestDeadPorts(t *testing.T) {
 		{"each has another one", "admin:9000 http:80", "east:9000 central:80", "east", "admin: central; http: east"},
 		{"metrics behind a firewall", "metrics:9090 http:80", "east:9090", "central east", "metrics: central east; http: central east"},
 		{"metrics of a service without a web port", "metrics:9090 grpc:9000", "east:9090 central:9000", "east", "metrics: east; grpc: east"},
-		{"a dead second port", "http:80 admin:9000", "east:9000", "central east", "http: central east; admin: central"},
-		{"a dead port of a queue", "amqp:5672 management:15672", "east:15672", "central east", "amqp: central east; management: central"},
+		{"a dead second port", "http:80 admin:9000", "east:9000", "central", "http: central east; admin: central"},
+		{"a dead port of a queue", "amqp:5672 management:15672", "east:15672", "central", "amqp: central east; management: central"},
+		{"a dead port in each", "http:80 admin:9000 grpc:9001", "east:9000 central:9001", "central east", "http: central east; admin: central; grpc: east"},
 		{"dead everywhere", "http:80 admin:9000", "east:9000 central:9000", "central east", "http: central east; admin: central east"},
 		{"a dead gateway", "http:80 admin:9000", "east:80 east:9000", "central", "http: central; admin: central"},
 		{"nothing works", "http:80 admin:9000", "east:80 east:9000 central:80 central:9000", "central east", "http: central east; admin: central east"},
@@ -61,7 +63,7 @@ func TestDeadPorts(t *testing.T) {
 			a := d.Decide(w.table.Lookup("web.shop"))
 			var in, places []string
 			for i, c := range a.Entry.Candidates {
-				if a.All.Verdicts[i].In {
+				if a.Plan(false).Verdicts[i].In {
 					in = append(in, c.Cluster)
 				}
 				only, one := d.Only(a, i)
@@ -80,6 +82,41 @@ func TestDeadPorts(t *testing.T) {
 			}
 			require.Equal(t, tc.addresses, strings.Join(in, " "))
 			require.Equal(t, tc.places, strings.Join(places, "; "))
+		})
+	}
+}
+
+// TestDeadSecondPort: east's clients go to central, unless that would overrun it, or a virtual IP knows each port.
+func TestDeadSecondPort(t *testing.T) {
+	for _, tc := range []struct {
+		name          string
+		east, central uint32 // ready Pods
+		virtual       bool
+		want          float64 // east's share
+	}{
+		{"as large", 3, 3, false, 0},
+		{"central is larger", 1, 9, false, 0},
+		{"central is too small", 9, 1, false, 0.9},
+		{"a virtual IP", 3, 3, true, 0.5},
+	} {
+		t.Run(tc.name, func(t *testing.T) {
+			w := manyPorts(t, "http:80 admin:9000", "east:9000")
+			for cluster, ready := range map[string]uint32{"east": tc.east, "central": tc.central} {
+				s := *w.table.Lookup("web.shop").Candidate(cluster)
+				s.Counts = []discovery.ZoneCount{{Ready: ready, Total: ready}}
+				w.publish(cluster, "", "", &s)
+			}
+			if tc.virtual {
+				w.gateways.Virtual = map[discovery.Key][]netip.Addr{"web.shop": {netip.MustParseAddr("10.96.0.7")}}
+			}
+			d := w.decider()
+			a := d.Decide(w.table.Lookup("web.shop"))
+			require.InDelta(t, tc.want, a.Plan(false).Verdicts[a.Index("east")].Share, 0.001)
+			require.True(t, a.NeedsVirtualIP())
+			explained := explain(t, d, answer.Question{Name: "web.shop"}).Candidates
+			east := explained[slices.IndexFunc(explained, func(c answer.Explained) bool { return c.Cluster == "east" })]
+			require.InDelta(t, tc.want, east.Share, 0.001)
+			require.Equal(t, tc.want == 0, strings.Contains(east.Rule, "in SRV records only"), east.Rule)
 		})
 	}
 }

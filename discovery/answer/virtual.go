@@ -1,6 +1,7 @@
 package answer
 
 import (
+	"cmp"
 	"net"
 	"net/netip"
 	"slices"
@@ -100,6 +101,9 @@ func (d *Decision) virtualIP(cluster int) net.IP {
 // share returns which part of the clients a cluster really gets. Connections to a virtual IP are
 // divided by the number of addresses that clusters have there, except by a tunnel.
 func (d *Decision) share(cluster int, candidates []locality.Candidate) float64 {
+	if plan := cmp.Or(d.avoid4, d.avoid6); plan != nil {
+		return plan.Verdicts[cluster].Share
+	}
 	if d.virtualIP(cluster) == nil || !d.All.Verdicts[cluster].In || d.Tunnelled() {
 		return d.All.Verdicts[cluster].Share
 	}

@@ -90,6 +90,9 @@ func (d *Decider) explain(s *state, viewer *discovery.Viewer, decision *Decision
 		} else if v.In && r.Reach == locality.ByGateway && access.Note != "" {
 			out[i].Problem = access.Note + ": " + findByName
 		}
+		if v.In && v.Share == 0 && decision.hasDeadPort(i) {
+			out[i].Rule += "; a port is dead, so in SRV records only"
+		}
 		if c.Reach == locality.NoTunnel && out[i].Problem == "" {
 			out[i].Problem = s.noTunnel(viewer, decision.Entry.Key)
 		}

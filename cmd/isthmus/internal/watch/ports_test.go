@@ -49,6 +49,8 @@ func TestClientsGoWhereTheirPortAnswers(t *testing.T) {
 	export(east, "app", "127.7.1.1")
 	export(central, "app", "127.7.1.2")
 	export(east, "new", "127.7.1.3")
+	export(east, "second", "127.7.1.1") // only http answers
+	export(central, "second", "127.7.1.3")
 	dns := resolve(t, west)
 	until := func(name, want string, meanwhile ...func()) {
 		t.Helper()
@@ -78,13 +80,21 @@ func TestClientsGoWhereTheirPortAnswers(t *testing.T) {
 				}
 			}
 		}
-		return known == 6
+		return known == 8
 	})
-	until("app", "127.7.1.1")
-	stays("app", "127.7.1.1")
+	for name, want := range map[string]string{"app": "127.7.1.1", "second": "127.7.1.3"} {
+		inRow := 0 // the agent gets the results a moment later
+		for begin := time.Now(); inRow < 100; inRow++ {
+			require.Less(t, time.Since(begin), patience, "%s stays at %s", name, want)
+			if dns.address(name+".shop.global.") != want {
+				inRow = 0
+			}
+		}
+	}
 	export(central, "new", "127.7.1.4")
 	until("central.new", "127.7.1.4", func() { stays("new", "127.7.1.3") })
 	stays("new", "127.7.1.3")
 	boot(t, net.JoinHostPort("127.7.1.4", http))
+	boot(t, net.JoinHostPort("127.7.1.4", admin))
 	until("new", "127.7.1.4")
 }
