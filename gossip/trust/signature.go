@@ -8,11 +8,13 @@ import (
 	"crypto/rsa"
 	"crypto/sha256"
 	"crypto/x509"
+	"encoding/binary"
 	"errors"
 	"fmt"
 	"maps"
 	"slices"
 	"sync"
+	"sync/atomic"
 
 	"github.com/spiffe/go-spiffe/v2/bundle/x509bundle"
 	"github.com/spiffe/go-spiffe/v2/svid/x509svid"
@@ -72,7 +74,7 @@ func (i *Identity) Verify(message []byte, s Signature) (*Signer, error) {
 	if err != nil {
 		return nil, err
 	}
-	if !signer.verify(message, s.Sig) {
+	if !signer.verifyOnce(message, s.Sig) {
 		return nil, fmt.Errorf("%s: %w", signer.ID, ErrBadSignature)
 	}
 	return signer, nil
@@ -190,6 +192,25 @@ func verifyUndated(certs []*x509.Certificate, bundle *x509bundle.Bundle) error {
 		}
 	}
 	return err
+}
+
+// verified are hashes of the last good signatures, with their keys and messages. A watcher, an agent and a
+// tunnel in one process all check the same ones, which takes 0.1 ms each time.
+var verified [1 << 12]atomic.Pointer[[sha256.Size]byte]
+
+// verifyOnce is verify, unless this process has just done the same.
+func (s *Signer) verifyOnce(message, sig []byte) bool {
+	leaf, signed := sha256.Sum256(s.Chain[0]), sha256.Sum256(message)
+	sum := sha256.Sum256(slices.Concat(leaf[:], signed[:], sig))
+	place := &verified[int(binary.BigEndian.Uint16(sum[:]))%len(verified)]
+	if last := place.Load(); last != nil && *last == sum {
+		return true
+	}
+	good := s.verify(message, sig)
+	if good {
+		place.Store(&sum)
+	}
+	return good
 }
 
 func (s *Signer) verify(message, sig []byte) bool {

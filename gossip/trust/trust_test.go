@@ -232,6 +232,13 @@ func TestSignatures(t *testing.T) {
 	require.Equal(t, s.Chain, by.Chain)
 	_, err = west.Verify([]byte("test message v1\nhallo"), s)
 	require.ErrorIs(t, err, trust.ErrBadSignature)
+	copied, err := load(t, a, "south", trust.Watcher).Sign(message)
+	require.NoError(t, err)
+	copied.Sig = s.Sig
+	for range 2 {
+		_, err = west.Verify(message, copied)
+		require.ErrorIs(t, err, trust.ErrBadSignature, "a signature that was good for another key")
+	}
 
 	foreign, err := load(t, authority(t), "east", trust.Watcher).Sign(message)
 	require.NoError(t, err)
