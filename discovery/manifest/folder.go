@@ -31,6 +31,8 @@ const (
 	// lookEvery is how often the folder is read without an event. Network file systems send none, nor does a link that leads
 	// to another folder now. A new folder is complete if nobody has changed it for as long.
 	lookEvery = time.Second
+	// restPerFile lets a large folder be read less often while nothing says that it has changed. A file takes 10 µs.
+	restPerFile = 2 * time.Millisecond
 )
 
 // folder is what the manifests of a folder say.
@@ -42,6 +44,7 @@ type folder struct {
 	report  func(problems []string)
 	stores  map[string]kube.Store // by kind
 	was     fs.FileInfo           // the folder that was read last; another one may have its path now
+	rests   time.Time             // until when its files are not looked at without a reason
 	settled bool                  // it is complete: files that are missing were deleted
 	files   map[string]*file
 	others  []string          // files and folders that are not read; folders end with a slash
@@ -111,6 +114,7 @@ func (f *folder) follow(ctx context.Context, stores map[string]kube.Store, ready
 					quiet, due = false, time.After(settle)
 				}
 			case err := <-lost:
+				f.rests = time.Time{}
 				f.log.Warn("file events were lost, manifests are read again within a second", "error", err)
 			case <-due:
 				due = nil
@@ -143,6 +147,10 @@ func (f *folder) read(quiet bool) (changed bool, err error) {
 	if err != nil {
 		return false, err
 	}
+	same := os.SameFile(f.was, now)
+	if quiet && f.settled && same && f.was.ModTime().Equal(now.ModTime()) && time.Now().Before(f.rests) {
+		return false, nil
+	}
 	entries, err := fs.ReadDir(root.FS(), ".")
 	if err != nil {
 		return false, err
@@ -161,7 +169,7 @@ func (f *folder) read(quiet bool) (changed bool, err error) {
 			changed = f.load(root, name) || changed
 		}
 	}
-	same := os.SameFile(f.was, now)
+	f.rests = time.Now().Add(restPerFile * time.Duration(len(there)))
 	copies, _ := os.ReadDir(f.keep)
 	if !same && len(there) == 0 && len(f.files)+len(copies) > 0 { // it is not mounted or checked out yet
 		return changed, errors.New("the folder is empty, and was not: waiting for a manifest")

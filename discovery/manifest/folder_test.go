@@ -45,6 +45,24 @@ func TestConfigMapSwap(t *testing.T) {
 	require.Len(t, r.last().Services, 1, "the unchanged file says nothing")
 }
 
+// TestLargeFolder: it is read less often, but no change is missed, with an event or without.
+func TestLargeFolder(t *testing.T) {
+	t.Parallel()
+	dir, elsewhere := t.TempDir(), t.TempDir()
+	for i := range 1200 {
+		write(t, dir, fmt.Sprint("other-", i, ".yaml"), "# nothing\n")
+	}
+	user := func(ready int) []byte { return []byte(docs(serviceYAML("user"), sliceYAML("user", ready))) }
+	write(t, dir, "user.yaml", string(user(1)))
+	require.NoError(t, os.Link(filepath.Join(dir, "user.yaml"), filepath.Join(elsewhere, "user.yaml")))
+	r := start(t, dir)
+	r.until("user.production=1")
+	for i, through := range []string{dir, elsewhere} { // the folder gets no event about another name of the file
+		require.NoError(t, os.WriteFile(filepath.Join(through, "user.yaml"), user(i+2), 0o600))
+		r.until(fmt.Sprint("user.production=", i+2))
+	}
+}
+
 func TestLostDirectoryKeepsTheLastState(t *testing.T) {
 	t.Parallel()
 	write2 := func(t *testing.T, dir string, ready int) {
