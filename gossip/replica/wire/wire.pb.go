@@ -1219,6 +1219,7 @@ type Message struct {
 	//	*Message_Announcement
 	//	*Message_Digests
 	//	*Message_Recent
+	//	*Message_Passed
 	Body isMessage_Body `protobuf_oneof:"body"`
 	// Where an announcement goes from here. Absent, or not understood: to the other watchers of the
 	// receiver's cluster, and to a random member.
@@ -1291,6 +1292,15 @@ func (x *Message) GetRecent() *Recent {
 	return nil
 }
 
+func (x *Message) GetPassed() *Passed {
+	if x != nil {
+		if x, ok := x.Body.(*Message_Passed); ok {
+			return x.Passed
+		}
+	}
+	return nil
+}
+
 func (x *Message) GetRoute() *Route {
 	if x != nil {
 		return x.Route
@@ -1314,11 +1324,62 @@ type Message_Recent struct {
 	Recent *Recent `protobuf:"bytes,4,opt,name=recent,proto3,oneof"`
 }
 
+type Message_Passed struct {
+	Passed *Passed `protobuf:"bytes,5,opt,name=passed,proto3,oneof"`
+}
+
 func (*Message_Announcement) isMessage_Body() {}
 
 func (*Message_Digests) isMessage_Body() {}
 
 func (*Message_Recent) isMessage_Body() {}
+
+func (*Message_Passed) isMessage_Body() {}
+
+// Passed tells the other watchers of the sender's cluster which gateways it has just found up.
+type Passed struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Targets       []uint64               `protobuf:"fixed64,1,rep,packed,name=targets,proto3" json:"targets,omitempty"` // see package probe
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Passed) Reset() {
+	*x = Passed{}
+	mi := &file_wire_proto_msgTypes[15]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Passed) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Passed) ProtoMessage() {}
+
+func (x *Passed) ProtoReflect() protoreflect.Message {
+	mi := &file_wire_proto_msgTypes[15]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Passed.ProtoReflect.Descriptor instead.
+func (*Passed) Descriptor() ([]byte, []int) {
+	return file_wire_proto_rawDescGZIP(), []int{15}
+}
+
+func (x *Passed) GetTargets() []uint64 {
+	if x != nil {
+		return x.Targets
+	}
+	return nil
+}
 
 // Route is the publisher's plan for one message: each watcher gets it once.
 type Route struct {
@@ -1331,7 +1392,7 @@ type Route struct {
 
 func (x *Route) Reset() {
 	*x = Route{}
-	mi := &file_wire_proto_msgTypes[15]
+	mi := &file_wire_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1343,7 +1404,7 @@ func (x *Route) String() string {
 func (*Route) ProtoMessage() {}
 
 func (x *Route) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[15]
+	mi := &file_wire_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1356,7 +1417,7 @@ func (x *Route) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Route.ProtoReflect.Descriptor instead.
 func (*Route) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{15}
+	return file_wire_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *Route) GetClusters() []string {
@@ -1386,7 +1447,7 @@ type Recent struct {
 
 func (x *Recent) Reset() {
 	*x = Recent{}
-	mi := &file_wire_proto_msgTypes[16]
+	mi := &file_wire_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1398,7 +1459,7 @@ func (x *Recent) String() string {
 func (*Recent) ProtoMessage() {}
 
 func (x *Recent) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[16]
+	mi := &file_wire_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1411,7 +1472,7 @@ func (x *Recent) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Recent.ProtoReflect.Descriptor instead.
 func (*Recent) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{16}
+	return file_wire_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *Recent) GetVersions() []uint32 {
@@ -1445,7 +1506,7 @@ type Digests struct {
 
 func (x *Digests) Reset() {
 	*x = Digests{}
-	mi := &file_wire_proto_msgTypes[17]
+	mi := &file_wire_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1457,7 +1518,7 @@ func (x *Digests) String() string {
 func (*Digests) ProtoMessage() {}
 
 func (x *Digests) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[17]
+	mi := &file_wire_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1470,7 +1531,7 @@ func (x *Digests) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Digests.ProtoReflect.Descriptor instead.
 func (*Digests) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{17}
+	return file_wire_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *Digests) GetDigests() []*Digest {
@@ -1492,7 +1553,7 @@ type Digest struct {
 
 func (x *Digest) Reset() {
 	*x = Digest{}
-	mi := &file_wire_proto_msgTypes[18]
+	mi := &file_wire_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1504,7 +1565,7 @@ func (x *Digest) String() string {
 func (*Digest) ProtoMessage() {}
 
 func (x *Digest) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[18]
+	mi := &file_wire_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1517,7 +1578,7 @@ func (x *Digest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Digest.ProtoReflect.Descriptor instead.
 func (*Digest) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{18}
+	return file_wire_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *Digest) GetCluster() string {
@@ -1557,7 +1618,7 @@ type AnnounceRequest struct {
 
 func (x *AnnounceRequest) Reset() {
 	*x = AnnounceRequest{}
-	mi := &file_wire_proto_msgTypes[19]
+	mi := &file_wire_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1569,7 +1630,7 @@ func (x *AnnounceRequest) String() string {
 func (*AnnounceRequest) ProtoMessage() {}
 
 func (x *AnnounceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[19]
+	mi := &file_wire_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1582,7 +1643,7 @@ func (x *AnnounceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AnnounceRequest.ProtoReflect.Descriptor instead.
 func (*AnnounceRequest) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{19}
+	return file_wire_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *AnnounceRequest) GetAnnouncement() *Announcement {
@@ -1600,7 +1661,7 @@ type AnnounceResponse struct {
 
 func (x *AnnounceResponse) Reset() {
 	*x = AnnounceResponse{}
-	mi := &file_wire_proto_msgTypes[20]
+	mi := &file_wire_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1612,7 +1673,7 @@ func (x *AnnounceResponse) String() string {
 func (*AnnounceResponse) ProtoMessage() {}
 
 func (x *AnnounceResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[20]
+	mi := &file_wire_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1625,7 +1686,7 @@ func (x *AnnounceResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AnnounceResponse.ProtoReflect.Descriptor instead.
 func (*AnnounceResponse) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{20}
+	return file_wire_proto_rawDescGZIP(), []int{21}
 }
 
 type PullRequest struct {
@@ -1640,7 +1701,7 @@ type PullRequest struct {
 
 func (x *PullRequest) Reset() {
 	*x = PullRequest{}
-	mi := &file_wire_proto_msgTypes[21]
+	mi := &file_wire_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1652,7 +1713,7 @@ func (x *PullRequest) String() string {
 func (*PullRequest) ProtoMessage() {}
 
 func (x *PullRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[21]
+	mi := &file_wire_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1665,7 +1726,7 @@ func (x *PullRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PullRequest.ProtoReflect.Descriptor instead.
 func (*PullRequest) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{21}
+	return file_wire_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *PullRequest) GetCluster() string {
@@ -1698,7 +1759,7 @@ type PullResponse struct {
 
 func (x *PullResponse) Reset() {
 	*x = PullResponse{}
-	mi := &file_wire_proto_msgTypes[22]
+	mi := &file_wire_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1710,7 +1771,7 @@ func (x *PullResponse) String() string {
 func (*PullResponse) ProtoMessage() {}
 
 func (x *PullResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[22]
+	mi := &file_wire_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1723,7 +1784,7 @@ func (x *PullResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PullResponse.ProtoReflect.Descriptor instead.
 func (*PullResponse) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{22}
+	return file_wire_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *PullResponse) GetHead() *SignedHead {
@@ -1763,7 +1824,7 @@ type HeadsRequest struct {
 
 func (x *HeadsRequest) Reset() {
 	*x = HeadsRequest{}
-	mi := &file_wire_proto_msgTypes[23]
+	mi := &file_wire_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1775,7 +1836,7 @@ func (x *HeadsRequest) String() string {
 func (*HeadsRequest) ProtoMessage() {}
 
 func (x *HeadsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[23]
+	mi := &file_wire_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1788,7 +1849,7 @@ func (x *HeadsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HeadsRequest.ProtoReflect.Descriptor instead.
 func (*HeadsRequest) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{23}
+	return file_wire_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *HeadsRequest) GetCluster() string {
@@ -1802,13 +1863,14 @@ type SubscribeRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Node          string                 `protobuf:"bytes,1,opt,name=node,proto3" json:"node,omitempty"`         // the agent's node name, for the watcher's log
 	Features      []string               `protobuf:"bytes,2,rep,name=features,proto3" json:"features,omitempty"` // what the agent understands beyond the first release
+	Batches       bool                   `protobuf:"varint,3,opt,name=batches,proto3" json:"batches,omitempty"`  // it reads a Batch
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *SubscribeRequest) Reset() {
 	*x = SubscribeRequest{}
-	mi := &file_wire_proto_msgTypes[24]
+	mi := &file_wire_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1820,7 +1882,7 @@ func (x *SubscribeRequest) String() string {
 func (*SubscribeRequest) ProtoMessage() {}
 
 func (x *SubscribeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[24]
+	mi := &file_wire_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1833,7 +1895,7 @@ func (x *SubscribeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SubscribeRequest.ProtoReflect.Descriptor instead.
 func (*SubscribeRequest) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{24}
+	return file_wire_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *SubscribeRequest) GetNode() string {
@@ -1850,6 +1912,13 @@ func (x *SubscribeRequest) GetFeatures() []string {
 	return nil
 }
 
+func (x *SubscribeRequest) GetBatches() bool {
+	if x != nil {
+		return x.Batches
+	}
+	return false
+}
+
 type StreamMessage struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Types that are valid to be assigned to Body:
@@ -1862,6 +1931,7 @@ type StreamMessage struct {
 	//	*StreamMessage_Heard
 	//	*StreamMessage_VirtualIps
 	//	*StreamMessage_Members
+	//	*StreamMessage_Batch
 	Body          isStreamMessage_Body `protobuf_oneof:"body"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1869,7 +1939,7 @@ type StreamMessage struct {
 
 func (x *StreamMessage) Reset() {
 	*x = StreamMessage{}
-	mi := &file_wire_proto_msgTypes[25]
+	mi := &file_wire_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1881,7 +1951,7 @@ func (x *StreamMessage) String() string {
 func (*StreamMessage) ProtoMessage() {}
 
 func (x *StreamMessage) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[25]
+	mi := &file_wire_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1894,7 +1964,7 @@ func (x *StreamMessage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StreamMessage.ProtoReflect.Descriptor instead.
 func (*StreamMessage) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{25}
+	return file_wire_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *StreamMessage) GetBody() isStreamMessage_Body {
@@ -1976,6 +2046,15 @@ func (x *StreamMessage) GetMembers() *Members {
 	return nil
 }
 
+func (x *StreamMessage) GetBatch() *Batch {
+	if x != nil {
+		if x, ok := x.Body.(*StreamMessage_Batch); ok {
+			return x.Batch
+		}
+	}
+	return nil
+}
+
 type isStreamMessage_Body interface {
 	isStreamMessage_Body()
 }
@@ -2015,6 +2094,10 @@ type StreamMessage_Members struct {
 	Members *Members `protobuf:"bytes,8,opt,name=members,proto3,oneof"`
 }
 
+type StreamMessage_Batch struct {
+	Batch *Batch `protobuf:"bytes,9,opt,name=batch,proto3,oneof"`
+}
+
 func (*StreamMessage_Viewer) isStreamMessage_Body() {}
 
 func (*StreamMessage_Announcement) isStreamMessage_Body() {}
@@ -2030,6 +2113,53 @@ func (*StreamMessage_Heard) isStreamMessage_Body() {}
 func (*StreamMessage_VirtualIps) isStreamMessage_Body() {}
 
 func (*StreamMessage_Members) isStreamMessage_Body() {}
+
+func (*StreamMessage_Batch) isStreamMessage_Body() {}
+
+// Batch is several announcements, in their order. Each is encoded once for all agents.
+type Batch struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Announcements [][]byte               `protobuf:"bytes,1,rep,name=announcements,proto3" json:"announcements,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Batch) Reset() {
+	*x = Batch{}
+	mi := &file_wire_proto_msgTypes[27]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Batch) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Batch) ProtoMessage() {}
+
+func (x *Batch) ProtoReflect() protoreflect.Message {
+	mi := &file_wire_proto_msgTypes[27]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Batch.ProtoReflect.Descriptor instead.
+func (*Batch) Descriptor() ([]byte, []int) {
+	return file_wire_proto_rawDescGZIP(), []int{27}
+}
+
+func (x *Batch) GetAnnouncements() [][]byte {
+	if x != nil {
+		return x.Announcements
+	}
+	return nil
+}
 
 // GatewayStates is what a watcher found out about the gateways of other clusters.
 // A cluster replaces what earlier messages said about it.
@@ -2047,7 +2177,7 @@ type GatewayStates struct {
 
 func (x *GatewayStates) Reset() {
 	*x = GatewayStates{}
-	mi := &file_wire_proto_msgTypes[26]
+	mi := &file_wire_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2059,7 +2189,7 @@ func (x *GatewayStates) String() string {
 func (*GatewayStates) ProtoMessage() {}
 
 func (x *GatewayStates) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[26]
+	mi := &file_wire_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2072,7 +2202,7 @@ func (x *GatewayStates) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GatewayStates.ProtoReflect.Descriptor instead.
 func (*GatewayStates) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{26}
+	return file_wire_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *GatewayStates) GetWhole() bool {
@@ -2108,7 +2238,7 @@ type VirtualIPs struct {
 
 func (x *VirtualIPs) Reset() {
 	*x = VirtualIPs{}
-	mi := &file_wire_proto_msgTypes[27]
+	mi := &file_wire_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2120,7 +2250,7 @@ func (x *VirtualIPs) String() string {
 func (*VirtualIPs) ProtoMessage() {}
 
 func (x *VirtualIPs) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[27]
+	mi := &file_wire_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2133,7 +2263,7 @@ func (x *VirtualIPs) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VirtualIPs.ProtoReflect.Descriptor instead.
 func (*VirtualIPs) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{27}
+	return file_wire_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *VirtualIPs) GetWhole() bool {
@@ -2162,7 +2292,7 @@ type VirtualIP struct {
 
 func (x *VirtualIP) Reset() {
 	*x = VirtualIP{}
-	mi := &file_wire_proto_msgTypes[28]
+	mi := &file_wire_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2174,7 +2304,7 @@ func (x *VirtualIP) String() string {
 func (*VirtualIP) ProtoMessage() {}
 
 func (x *VirtualIP) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[28]
+	mi := &file_wire_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2187,7 +2317,7 @@ func (x *VirtualIP) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VirtualIP.ProtoReflect.Descriptor instead.
 func (*VirtualIP) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{28}
+	return file_wire_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *VirtualIP) GetService() string {
@@ -2222,7 +2352,7 @@ type VirtualPort struct {
 
 func (x *VirtualPort) Reset() {
 	*x = VirtualPort{}
-	mi := &file_wire_proto_msgTypes[29]
+	mi := &file_wire_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2234,7 +2364,7 @@ func (x *VirtualPort) String() string {
 func (*VirtualPort) ProtoMessage() {}
 
 func (x *VirtualPort) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[29]
+	mi := &file_wire_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2247,7 +2377,7 @@ func (x *VirtualPort) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VirtualPort.ProtoReflect.Descriptor instead.
 func (*VirtualPort) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{29}
+	return file_wire_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *VirtualPort) GetProtocol() uint32 {
@@ -2285,7 +2415,7 @@ type Members struct {
 
 func (x *Members) Reset() {
 	*x = Members{}
-	mi := &file_wire_proto_msgTypes[30]
+	mi := &file_wire_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2297,7 +2427,7 @@ func (x *Members) String() string {
 func (*Members) ProtoMessage() {}
 
 func (x *Members) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[30]
+	mi := &file_wire_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2310,7 +2440,7 @@ func (x *Members) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Members.ProtoReflect.Descriptor instead.
 func (*Members) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{30}
+	return file_wire_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *Members) GetWhole() bool {
@@ -2345,7 +2475,7 @@ type ServiceMembers struct {
 
 func (x *ServiceMembers) Reset() {
 	*x = ServiceMembers{}
-	mi := &file_wire_proto_msgTypes[31]
+	mi := &file_wire_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2357,7 +2487,7 @@ func (x *ServiceMembers) String() string {
 func (*ServiceMembers) ProtoMessage() {}
 
 func (x *ServiceMembers) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[31]
+	mi := &file_wire_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2370,7 +2500,7 @@ func (x *ServiceMembers) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ServiceMembers.ProtoReflect.Descriptor instead.
 func (*ServiceMembers) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{31}
+	return file_wire_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *ServiceMembers) GetService() string {
@@ -2405,7 +2535,7 @@ type ClusterGateways struct {
 
 func (x *ClusterGateways) Reset() {
 	*x = ClusterGateways{}
-	mi := &file_wire_proto_msgTypes[32]
+	mi := &file_wire_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2417,7 +2547,7 @@ func (x *ClusterGateways) String() string {
 func (*ClusterGateways) ProtoMessage() {}
 
 func (x *ClusterGateways) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[32]
+	mi := &file_wire_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2430,7 +2560,7 @@ func (x *ClusterGateways) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ClusterGateways.ProtoReflect.Descriptor instead.
 func (*ClusterGateways) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{32}
+	return file_wire_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *ClusterGateways) GetCluster() string {
@@ -2466,7 +2596,7 @@ type GatewayHost struct {
 
 func (x *GatewayHost) Reset() {
 	*x = GatewayHost{}
-	mi := &file_wire_proto_msgTypes[33]
+	mi := &file_wire_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2478,7 +2608,7 @@ func (x *GatewayHost) String() string {
 func (*GatewayHost) ProtoMessage() {}
 
 func (x *GatewayHost) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[33]
+	mi := &file_wire_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2491,7 +2621,7 @@ func (x *GatewayHost) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GatewayHost.ProtoReflect.Descriptor instead.
 func (*GatewayHost) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{33}
+	return file_wire_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *GatewayHost) GetName() string {
@@ -2523,7 +2653,7 @@ type GatewayState struct {
 
 func (x *GatewayState) Reset() {
 	*x = GatewayState{}
-	mi := &file_wire_proto_msgTypes[34]
+	mi := &file_wire_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2535,7 +2665,7 @@ func (x *GatewayState) String() string {
 func (*GatewayState) ProtoMessage() {}
 
 func (x *GatewayState) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[34]
+	mi := &file_wire_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2548,7 +2678,7 @@ func (x *GatewayState) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GatewayState.ProtoReflect.Descriptor instead.
 func (*GatewayState) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{34}
+	return file_wire_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *GatewayState) GetAddr() []byte {
@@ -2605,7 +2735,7 @@ type Viewer struct {
 
 func (x *Viewer) Reset() {
 	*x = Viewer{}
-	mi := &file_wire_proto_msgTypes[35]
+	mi := &file_wire_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2617,7 +2747,7 @@ func (x *Viewer) String() string {
 func (*Viewer) ProtoMessage() {}
 
 func (x *Viewer) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[35]
+	mi := &file_wire_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2630,7 +2760,7 @@ func (x *Viewer) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Viewer.ProtoReflect.Descriptor instead.
 func (*Viewer) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{35}
+	return file_wire_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *Viewer) GetCluster() string {
@@ -2707,7 +2837,7 @@ type Import struct {
 
 func (x *Import) Reset() {
 	*x = Import{}
-	mi := &file_wire_proto_msgTypes[36]
+	mi := &file_wire_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2719,7 +2849,7 @@ func (x *Import) String() string {
 func (*Import) ProtoMessage() {}
 
 func (x *Import) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[36]
+	mi := &file_wire_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2732,7 +2862,7 @@ func (x *Import) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Import.ProtoReflect.Descriptor instead.
 func (*Import) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{36}
+	return file_wire_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *Import) GetAllow() []string {
@@ -2786,7 +2916,7 @@ type Clusters struct {
 
 func (x *Clusters) Reset() {
 	*x = Clusters{}
-	mi := &file_wire_proto_msgTypes[37]
+	mi := &file_wire_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2798,7 +2928,7 @@ func (x *Clusters) String() string {
 func (*Clusters) ProtoMessage() {}
 
 func (x *Clusters) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[37]
+	mi := &file_wire_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2811,7 +2941,7 @@ func (x *Clusters) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Clusters.ProtoReflect.Descriptor instead.
 func (*Clusters) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{37}
+	return file_wire_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *Clusters) GetPatterns() []string {
@@ -2834,7 +2964,7 @@ type ImportRule struct {
 
 func (x *ImportRule) Reset() {
 	*x = ImportRule{}
-	mi := &file_wire_proto_msgTypes[38]
+	mi := &file_wire_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2846,7 +2976,7 @@ func (x *ImportRule) String() string {
 func (*ImportRule) ProtoMessage() {}
 
 func (x *ImportRule) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[38]
+	mi := &file_wire_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2859,7 +2989,7 @@ func (x *ImportRule) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ImportRule.ProtoReflect.Descriptor instead.
 func (*ImportRule) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{38}
+	return file_wire_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *ImportRule) GetClusters() []string {
@@ -2908,7 +3038,7 @@ type Synced struct {
 
 func (x *Synced) Reset() {
 	*x = Synced{}
-	mi := &file_wire_proto_msgTypes[39]
+	mi := &file_wire_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2920,7 +3050,7 @@ func (x *Synced) String() string {
 func (*Synced) ProtoMessage() {}
 
 func (x *Synced) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[39]
+	mi := &file_wire_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2933,7 +3063,7 @@ func (x *Synced) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Synced.ProtoReflect.Descriptor instead.
 func (*Synced) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{39}
+	return file_wire_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *Synced) GetPartial() bool {
@@ -2953,7 +3083,7 @@ type Forget struct {
 
 func (x *Forget) Reset() {
 	*x = Forget{}
-	mi := &file_wire_proto_msgTypes[40]
+	mi := &file_wire_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2965,7 +3095,7 @@ func (x *Forget) String() string {
 func (*Forget) ProtoMessage() {}
 
 func (x *Forget) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[40]
+	mi := &file_wire_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2978,7 +3108,7 @@ func (x *Forget) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Forget.ProtoReflect.Descriptor instead.
 func (*Forget) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{40}
+	return file_wire_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *Forget) GetCluster() string {
@@ -3004,7 +3134,7 @@ type SnapshotHeader struct {
 
 func (x *SnapshotHeader) Reset() {
 	*x = SnapshotHeader{}
-	mi := &file_wire_proto_msgTypes[41]
+	mi := &file_wire_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3016,7 +3146,7 @@ func (x *SnapshotHeader) String() string {
 func (*SnapshotHeader) ProtoMessage() {}
 
 func (x *SnapshotHeader) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[41]
+	mi := &file_wire_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3029,7 +3159,7 @@ func (x *SnapshotHeader) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SnapshotHeader.ProtoReflect.Descriptor instead.
 func (*SnapshotHeader) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{41}
+	return file_wire_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *SnapshotHeader) GetClusterset() string {
@@ -3185,13 +3315,16 @@ const file_wire_proto_rawDesc = "" +
 	"\x05delta\x18\x02 \x01(\v2\x16.isthmus.wire.v1.DeltaR\x05delta\"R\n" +
 	"\x05Delta\x12/\n" +
 	"\achanged\x18\x01 \x03(\v2\x15.isthmus.wire.v1.ItemR\achanged\x12\x18\n" +
-	"\aremoved\x18\x02 \x03(\tR\aremoved\"\xed\x01\n" +
+	"\aremoved\x18\x02 \x03(\tR\aremoved\"\xa0\x02\n" +
 	"\aMessage\x12C\n" +
 	"\fannouncement\x18\x01 \x01(\v2\x1d.isthmus.wire.v1.AnnouncementH\x00R\fannouncement\x124\n" +
 	"\adigests\x18\x02 \x01(\v2\x18.isthmus.wire.v1.DigestsH\x00R\adigests\x121\n" +
-	"\x06recent\x18\x04 \x01(\v2\x17.isthmus.wire.v1.RecentH\x00R\x06recent\x12,\n" +
+	"\x06recent\x18\x04 \x01(\v2\x17.isthmus.wire.v1.RecentH\x00R\x06recent\x121\n" +
+	"\x06passed\x18\x05 \x01(\v2\x17.isthmus.wire.v1.PassedH\x00R\x06passed\x12,\n" +
 	"\x05route\x18\x03 \x01(\v2\x16.isthmus.wire.v1.RouteR\x05routeB\x06\n" +
-	"\x04body\"?\n" +
+	"\x04body\"\"\n" +
+	"\x06Passed\x12\x18\n" +
+	"\atargets\x18\x01 \x03(\x06R\atargets\"?\n" +
 	"\x05Route\x12\x1a\n" +
 	"\bclusters\x18\x01 \x03(\tR\bclusters\x12\x1a\n" +
 	"\bsiblings\x18\x02 \x01(\bR\bsiblings\"V\n" +
@@ -3218,10 +3351,11 @@ const file_wire_proto_rawDesc = "" +
 	"\x05items\x18\x03 \x03(\v2\x15.isthmus.wire.v1.ItemR\x05items\x12\x18\n" +
 	"\adigests\x18\x04 \x01(\fR\adigests\"(\n" +
 	"\fHeadsRequest\x12\x18\n" +
-	"\acluster\x18\x01 \x01(\tR\acluster\"B\n" +
+	"\acluster\x18\x01 \x01(\tR\acluster\"\\\n" +
 	"\x10SubscribeRequest\x12\x12\n" +
 	"\x04node\x18\x01 \x01(\tR\x04node\x12\x1a\n" +
-	"\bfeatures\x18\x02 \x03(\tR\bfeatures\"\xe6\x03\n" +
+	"\bfeatures\x18\x02 \x03(\tR\bfeatures\x12\x18\n" +
+	"\abatches\x18\x03 \x01(\bR\abatches\"\x96\x04\n" +
 	"\rStreamMessage\x121\n" +
 	"\x06viewer\x18\x01 \x01(\v2\x17.isthmus.wire.v1.ViewerH\x00R\x06viewer\x12C\n" +
 	"\fannouncement\x18\x02 \x01(\v2\x1d.isthmus.wire.v1.AnnouncementH\x00R\fannouncement\x121\n" +
@@ -3231,8 +3365,11 @@ const file_wire_proto_rawDesc = "" +
 	"\x05heard\x18\x06 \x01(\v2\x18.isthmus.wire.v1.DigestsH\x00R\x05heard\x12>\n" +
 	"\vvirtual_ips\x18\a \x01(\v2\x1b.isthmus.wire.v1.VirtualIPsH\x00R\n" +
 	"virtualIps\x124\n" +
-	"\amembers\x18\b \x01(\v2\x18.isthmus.wire.v1.MembersH\x00R\amembersB\x06\n" +
-	"\x04body\"\x85\x01\n" +
+	"\amembers\x18\b \x01(\v2\x18.isthmus.wire.v1.MembersH\x00R\amembers\x12.\n" +
+	"\x05batch\x18\t \x01(\v2\x16.isthmus.wire.v1.BatchH\x00R\x05batchB\x06\n" +
+	"\x04body\"-\n" +
+	"\x05Batch\x12$\n" +
+	"\rannouncements\x18\x01 \x03(\fR\rannouncements\"\x85\x01\n" +
 	"\rGatewayStates\x12\x14\n" +
 	"\x05whole\x18\x01 \x01(\bR\x05whole\x12<\n" +
 	"\bclusters\x18\x02 \x03(\v2 .isthmus.wire.v1.ClusterGatewaysR\bclusters\x12 \n" +
@@ -3337,7 +3474,7 @@ func file_wire_proto_rawDescGZIP() []byte {
 	return file_wire_proto_rawDescData
 }
 
-var file_wire_proto_msgTypes = make([]protoimpl.MessageInfo, 46)
+var file_wire_proto_msgTypes = make([]protoimpl.MessageInfo, 48)
 var file_wire_proto_goTypes = []any{
 	(*Item)(nil),             // 0: isthmus.wire.v1.Item
 	(*Cluster)(nil),          // 1: isthmus.wire.v1.Cluster
@@ -3354,37 +3491,39 @@ var file_wire_proto_goTypes = []any{
 	(*Announcement)(nil),     // 12: isthmus.wire.v1.Announcement
 	(*Delta)(nil),            // 13: isthmus.wire.v1.Delta
 	(*Message)(nil),          // 14: isthmus.wire.v1.Message
-	(*Route)(nil),            // 15: isthmus.wire.v1.Route
-	(*Recent)(nil),           // 16: isthmus.wire.v1.Recent
-	(*Digests)(nil),          // 17: isthmus.wire.v1.Digests
-	(*Digest)(nil),           // 18: isthmus.wire.v1.Digest
-	(*AnnounceRequest)(nil),  // 19: isthmus.wire.v1.AnnounceRequest
-	(*AnnounceResponse)(nil), // 20: isthmus.wire.v1.AnnounceResponse
-	(*PullRequest)(nil),      // 21: isthmus.wire.v1.PullRequest
-	(*PullResponse)(nil),     // 22: isthmus.wire.v1.PullResponse
-	(*HeadsRequest)(nil),     // 23: isthmus.wire.v1.HeadsRequest
-	(*SubscribeRequest)(nil), // 24: isthmus.wire.v1.SubscribeRequest
-	(*StreamMessage)(nil),    // 25: isthmus.wire.v1.StreamMessage
-	(*GatewayStates)(nil),    // 26: isthmus.wire.v1.GatewayStates
-	(*VirtualIPs)(nil),       // 27: isthmus.wire.v1.VirtualIPs
-	(*VirtualIP)(nil),        // 28: isthmus.wire.v1.VirtualIP
-	(*VirtualPort)(nil),      // 29: isthmus.wire.v1.VirtualPort
-	(*Members)(nil),          // 30: isthmus.wire.v1.Members
-	(*ServiceMembers)(nil),   // 31: isthmus.wire.v1.ServiceMembers
-	(*ClusterGateways)(nil),  // 32: isthmus.wire.v1.ClusterGateways
-	(*GatewayHost)(nil),      // 33: isthmus.wire.v1.GatewayHost
-	(*GatewayState)(nil),     // 34: isthmus.wire.v1.GatewayState
-	(*Viewer)(nil),           // 35: isthmus.wire.v1.Viewer
-	(*Import)(nil),           // 36: isthmus.wire.v1.Import
-	(*Clusters)(nil),         // 37: isthmus.wire.v1.Clusters
-	(*ImportRule)(nil),       // 38: isthmus.wire.v1.ImportRule
-	(*Synced)(nil),           // 39: isthmus.wire.v1.Synced
-	(*Forget)(nil),           // 40: isthmus.wire.v1.Forget
-	(*SnapshotHeader)(nil),   // 41: isthmus.wire.v1.SnapshotHeader
-	nil,                      // 42: isthmus.wire.v1.Imported.LabelsEntry
-	nil,                      // 43: isthmus.wire.v1.Imported.AnnotationsEntry
-	nil,                      // 44: isthmus.wire.v1.Import.OwnersEntry
-	nil,                      // 45: isthmus.wire.v1.Import.NetworksEntry
+	(*Passed)(nil),           // 15: isthmus.wire.v1.Passed
+	(*Route)(nil),            // 16: isthmus.wire.v1.Route
+	(*Recent)(nil),           // 17: isthmus.wire.v1.Recent
+	(*Digests)(nil),          // 18: isthmus.wire.v1.Digests
+	(*Digest)(nil),           // 19: isthmus.wire.v1.Digest
+	(*AnnounceRequest)(nil),  // 20: isthmus.wire.v1.AnnounceRequest
+	(*AnnounceResponse)(nil), // 21: isthmus.wire.v1.AnnounceResponse
+	(*PullRequest)(nil),      // 22: isthmus.wire.v1.PullRequest
+	(*PullResponse)(nil),     // 23: isthmus.wire.v1.PullResponse
+	(*HeadsRequest)(nil),     // 24: isthmus.wire.v1.HeadsRequest
+	(*SubscribeRequest)(nil), // 25: isthmus.wire.v1.SubscribeRequest
+	(*StreamMessage)(nil),    // 26: isthmus.wire.v1.StreamMessage
+	(*Batch)(nil),            // 27: isthmus.wire.v1.Batch
+	(*GatewayStates)(nil),    // 28: isthmus.wire.v1.GatewayStates
+	(*VirtualIPs)(nil),       // 29: isthmus.wire.v1.VirtualIPs
+	(*VirtualIP)(nil),        // 30: isthmus.wire.v1.VirtualIP
+	(*VirtualPort)(nil),      // 31: isthmus.wire.v1.VirtualPort
+	(*Members)(nil),          // 32: isthmus.wire.v1.Members
+	(*ServiceMembers)(nil),   // 33: isthmus.wire.v1.ServiceMembers
+	(*ClusterGateways)(nil),  // 34: isthmus.wire.v1.ClusterGateways
+	(*GatewayHost)(nil),      // 35: isthmus.wire.v1.GatewayHost
+	(*GatewayState)(nil),     // 36: isthmus.wire.v1.GatewayState
+	(*Viewer)(nil),           // 37: isthmus.wire.v1.Viewer
+	(*Import)(nil),           // 38: isthmus.wire.v1.Import
+	(*Clusters)(nil),         // 39: isthmus.wire.v1.Clusters
+	(*ImportRule)(nil),       // 40: isthmus.wire.v1.ImportRule
+	(*Synced)(nil),           // 41: isthmus.wire.v1.Synced
+	(*Forget)(nil),           // 42: isthmus.wire.v1.Forget
+	(*SnapshotHeader)(nil),   // 43: isthmus.wire.v1.SnapshotHeader
+	nil,                      // 44: isthmus.wire.v1.Imported.LabelsEntry
+	nil,                      // 45: isthmus.wire.v1.Imported.AnnotationsEntry
+	nil,                      // 46: isthmus.wire.v1.Import.OwnersEntry
+	nil,                      // 47: isthmus.wire.v1.Import.NetworksEntry
 }
 var file_wire_proto_depIdxs = []int32{
 	2,  // 0: isthmus.wire.v1.Cluster.locality:type_name -> isthmus.wire.v1.Locality
@@ -3397,58 +3536,60 @@ var file_wire_proto_depIdxs = []int32{
 	9,  // 7: isthmus.wire.v1.Service.endpoints:type_name -> isthmus.wire.v1.Endpoint
 	6,  // 8: isthmus.wire.v1.Service.imported:type_name -> isthmus.wire.v1.Imported
 	8,  // 9: isthmus.wire.v1.Service.drained_counts:type_name -> isthmus.wire.v1.ZoneCount
-	42, // 10: isthmus.wire.v1.Imported.labels:type_name -> isthmus.wire.v1.Imported.LabelsEntry
-	43, // 11: isthmus.wire.v1.Imported.annotations:type_name -> isthmus.wire.v1.Imported.AnnotationsEntry
+	44, // 10: isthmus.wire.v1.Imported.labels:type_name -> isthmus.wire.v1.Imported.LabelsEntry
+	45, // 11: isthmus.wire.v1.Imported.annotations:type_name -> isthmus.wire.v1.Imported.AnnotationsEntry
 	11, // 12: isthmus.wire.v1.Announcement.head:type_name -> isthmus.wire.v1.SignedHead
 	13, // 13: isthmus.wire.v1.Announcement.delta:type_name -> isthmus.wire.v1.Delta
 	0,  // 14: isthmus.wire.v1.Delta.changed:type_name -> isthmus.wire.v1.Item
 	12, // 15: isthmus.wire.v1.Message.announcement:type_name -> isthmus.wire.v1.Announcement
-	17, // 16: isthmus.wire.v1.Message.digests:type_name -> isthmus.wire.v1.Digests
-	16, // 17: isthmus.wire.v1.Message.recent:type_name -> isthmus.wire.v1.Recent
-	15, // 18: isthmus.wire.v1.Message.route:type_name -> isthmus.wire.v1.Route
-	18, // 19: isthmus.wire.v1.Digests.digests:type_name -> isthmus.wire.v1.Digest
-	12, // 20: isthmus.wire.v1.AnnounceRequest.announcement:type_name -> isthmus.wire.v1.Announcement
-	11, // 21: isthmus.wire.v1.PullResponse.head:type_name -> isthmus.wire.v1.SignedHead
-	0,  // 22: isthmus.wire.v1.PullResponse.items:type_name -> isthmus.wire.v1.Item
-	35, // 23: isthmus.wire.v1.StreamMessage.viewer:type_name -> isthmus.wire.v1.Viewer
-	12, // 24: isthmus.wire.v1.StreamMessage.announcement:type_name -> isthmus.wire.v1.Announcement
-	39, // 25: isthmus.wire.v1.StreamMessage.synced:type_name -> isthmus.wire.v1.Synced
-	40, // 26: isthmus.wire.v1.StreamMessage.forget:type_name -> isthmus.wire.v1.Forget
-	26, // 27: isthmus.wire.v1.StreamMessage.gateway_states:type_name -> isthmus.wire.v1.GatewayStates
-	17, // 28: isthmus.wire.v1.StreamMessage.heard:type_name -> isthmus.wire.v1.Digests
-	27, // 29: isthmus.wire.v1.StreamMessage.virtual_ips:type_name -> isthmus.wire.v1.VirtualIPs
-	30, // 30: isthmus.wire.v1.StreamMessage.members:type_name -> isthmus.wire.v1.Members
-	32, // 31: isthmus.wire.v1.GatewayStates.clusters:type_name -> isthmus.wire.v1.ClusterGateways
-	28, // 32: isthmus.wire.v1.VirtualIPs.services:type_name -> isthmus.wire.v1.VirtualIP
-	29, // 33: isthmus.wire.v1.VirtualIP.ports:type_name -> isthmus.wire.v1.VirtualPort
-	31, // 34: isthmus.wire.v1.Members.services:type_name -> isthmus.wire.v1.ServiceMembers
-	9,  // 35: isthmus.wire.v1.ServiceMembers.changed:type_name -> isthmus.wire.v1.Endpoint
-	34, // 36: isthmus.wire.v1.ClusterGateways.states:type_name -> isthmus.wire.v1.GatewayState
-	33, // 37: isthmus.wire.v1.ClusterGateways.hosts:type_name -> isthmus.wire.v1.GatewayHost
-	2,  // 38: isthmus.wire.v1.Viewer.locality:type_name -> isthmus.wire.v1.Locality
-	36, // 39: isthmus.wire.v1.Viewer.import:type_name -> isthmus.wire.v1.Import
-	38, // 40: isthmus.wire.v1.Import.rules:type_name -> isthmus.wire.v1.ImportRule
-	44, // 41: isthmus.wire.v1.Import.owners:type_name -> isthmus.wire.v1.Import.OwnersEntry
-	45, // 42: isthmus.wire.v1.Import.networks:type_name -> isthmus.wire.v1.Import.NetworksEntry
-	35, // 43: isthmus.wire.v1.SnapshotHeader.viewer:type_name -> isthmus.wire.v1.Viewer
-	26, // 44: isthmus.wire.v1.SnapshotHeader.gateways:type_name -> isthmus.wire.v1.GatewayStates
-	27, // 45: isthmus.wire.v1.SnapshotHeader.virtual_ips:type_name -> isthmus.wire.v1.VirtualIPs
-	30, // 46: isthmus.wire.v1.SnapshotHeader.members:type_name -> isthmus.wire.v1.Members
-	37, // 47: isthmus.wire.v1.Import.OwnersEntry.value:type_name -> isthmus.wire.v1.Clusters
-	37, // 48: isthmus.wire.v1.Import.NetworksEntry.value:type_name -> isthmus.wire.v1.Clusters
-	21, // 49: isthmus.wire.v1.Replica.Pull:input_type -> isthmus.wire.v1.PullRequest
-	23, // 50: isthmus.wire.v1.Replica.Heads:input_type -> isthmus.wire.v1.HeadsRequest
-	24, // 51: isthmus.wire.v1.Replica.Subscribe:input_type -> isthmus.wire.v1.SubscribeRequest
-	19, // 52: isthmus.wire.v1.Replica.Announce:input_type -> isthmus.wire.v1.AnnounceRequest
-	22, // 53: isthmus.wire.v1.Replica.Pull:output_type -> isthmus.wire.v1.PullResponse
-	11, // 54: isthmus.wire.v1.Replica.Heads:output_type -> isthmus.wire.v1.SignedHead
-	25, // 55: isthmus.wire.v1.Replica.Subscribe:output_type -> isthmus.wire.v1.StreamMessage
-	20, // 56: isthmus.wire.v1.Replica.Announce:output_type -> isthmus.wire.v1.AnnounceResponse
-	53, // [53:57] is the sub-list for method output_type
-	49, // [49:53] is the sub-list for method input_type
-	49, // [49:49] is the sub-list for extension type_name
-	49, // [49:49] is the sub-list for extension extendee
-	0,  // [0:49] is the sub-list for field type_name
+	18, // 16: isthmus.wire.v1.Message.digests:type_name -> isthmus.wire.v1.Digests
+	17, // 17: isthmus.wire.v1.Message.recent:type_name -> isthmus.wire.v1.Recent
+	15, // 18: isthmus.wire.v1.Message.passed:type_name -> isthmus.wire.v1.Passed
+	16, // 19: isthmus.wire.v1.Message.route:type_name -> isthmus.wire.v1.Route
+	19, // 20: isthmus.wire.v1.Digests.digests:type_name -> isthmus.wire.v1.Digest
+	12, // 21: isthmus.wire.v1.AnnounceRequest.announcement:type_name -> isthmus.wire.v1.Announcement
+	11, // 22: isthmus.wire.v1.PullResponse.head:type_name -> isthmus.wire.v1.SignedHead
+	0,  // 23: isthmus.wire.v1.PullResponse.items:type_name -> isthmus.wire.v1.Item
+	37, // 24: isthmus.wire.v1.StreamMessage.viewer:type_name -> isthmus.wire.v1.Viewer
+	12, // 25: isthmus.wire.v1.StreamMessage.announcement:type_name -> isthmus.wire.v1.Announcement
+	41, // 26: isthmus.wire.v1.StreamMessage.synced:type_name -> isthmus.wire.v1.Synced
+	42, // 27: isthmus.wire.v1.StreamMessage.forget:type_name -> isthmus.wire.v1.Forget
+	28, // 28: isthmus.wire.v1.StreamMessage.gateway_states:type_name -> isthmus.wire.v1.GatewayStates
+	18, // 29: isthmus.wire.v1.StreamMessage.heard:type_name -> isthmus.wire.v1.Digests
+	29, // 30: isthmus.wire.v1.StreamMessage.virtual_ips:type_name -> isthmus.wire.v1.VirtualIPs
+	32, // 31: isthmus.wire.v1.StreamMessage.members:type_name -> isthmus.wire.v1.Members
+	27, // 32: isthmus.wire.v1.StreamMessage.batch:type_name -> isthmus.wire.v1.Batch
+	34, // 33: isthmus.wire.v1.GatewayStates.clusters:type_name -> isthmus.wire.v1.ClusterGateways
+	30, // 34: isthmus.wire.v1.VirtualIPs.services:type_name -> isthmus.wire.v1.VirtualIP
+	31, // 35: isthmus.wire.v1.VirtualIP.ports:type_name -> isthmus.wire.v1.VirtualPort
+	33, // 36: isthmus.wire.v1.Members.services:type_name -> isthmus.wire.v1.ServiceMembers
+	9,  // 37: isthmus.wire.v1.ServiceMembers.changed:type_name -> isthmus.wire.v1.Endpoint
+	36, // 38: isthmus.wire.v1.ClusterGateways.states:type_name -> isthmus.wire.v1.GatewayState
+	35, // 39: isthmus.wire.v1.ClusterGateways.hosts:type_name -> isthmus.wire.v1.GatewayHost
+	2,  // 40: isthmus.wire.v1.Viewer.locality:type_name -> isthmus.wire.v1.Locality
+	38, // 41: isthmus.wire.v1.Viewer.import:type_name -> isthmus.wire.v1.Import
+	40, // 42: isthmus.wire.v1.Import.rules:type_name -> isthmus.wire.v1.ImportRule
+	46, // 43: isthmus.wire.v1.Import.owners:type_name -> isthmus.wire.v1.Import.OwnersEntry
+	47, // 44: isthmus.wire.v1.Import.networks:type_name -> isthmus.wire.v1.Import.NetworksEntry
+	37, // 45: isthmus.wire.v1.SnapshotHeader.viewer:type_name -> isthmus.wire.v1.Viewer
+	28, // 46: isthmus.wire.v1.SnapshotHeader.gateways:type_name -> isthmus.wire.v1.GatewayStates
+	29, // 47: isthmus.wire.v1.SnapshotHeader.virtual_ips:type_name -> isthmus.wire.v1.VirtualIPs
+	32, // 48: isthmus.wire.v1.SnapshotHeader.members:type_name -> isthmus.wire.v1.Members
+	39, // 49: isthmus.wire.v1.Import.OwnersEntry.value:type_name -> isthmus.wire.v1.Clusters
+	39, // 50: isthmus.wire.v1.Import.NetworksEntry.value:type_name -> isthmus.wire.v1.Clusters
+	22, // 51: isthmus.wire.v1.Replica.Pull:input_type -> isthmus.wire.v1.PullRequest
+	24, // 52: isthmus.wire.v1.Replica.Heads:input_type -> isthmus.wire.v1.HeadsRequest
+	25, // 53: isthmus.wire.v1.Replica.Subscribe:input_type -> isthmus.wire.v1.SubscribeRequest
+	20, // 54: isthmus.wire.v1.Replica.Announce:input_type -> isthmus.wire.v1.AnnounceRequest
+	23, // 55: isthmus.wire.v1.Replica.Pull:output_type -> isthmus.wire.v1.PullResponse
+	11, // 56: isthmus.wire.v1.Replica.Heads:output_type -> isthmus.wire.v1.SignedHead
+	26, // 57: isthmus.wire.v1.Replica.Subscribe:output_type -> isthmus.wire.v1.StreamMessage
+	21, // 58: isthmus.wire.v1.Replica.Announce:output_type -> isthmus.wire.v1.AnnounceResponse
+	55, // [55:59] is the sub-list for method output_type
+	51, // [51:55] is the sub-list for method input_type
+	51, // [51:51] is the sub-list for extension type_name
+	51, // [51:51] is the sub-list for extension extendee
+	0,  // [0:51] is the sub-list for field type_name
 }
 
 func init() { file_wire_proto_init() }
@@ -3460,8 +3601,9 @@ func file_wire_proto_init() {
 		(*Message_Announcement)(nil),
 		(*Message_Digests)(nil),
 		(*Message_Recent)(nil),
+		(*Message_Passed)(nil),
 	}
-	file_wire_proto_msgTypes[25].OneofWrappers = []any{
+	file_wire_proto_msgTypes[26].OneofWrappers = []any{
 		(*StreamMessage_Viewer)(nil),
 		(*StreamMessage_Announcement)(nil),
 		(*StreamMessage_Synced)(nil),
@@ -3470,6 +3612,7 @@ func file_wire_proto_init() {
 		(*StreamMessage_Heard)(nil),
 		(*StreamMessage_VirtualIps)(nil),
 		(*StreamMessage_Members)(nil),
+		(*StreamMessage_Batch)(nil),
 	}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
@@ -3477,7 +3620,7 @@ func file_wire_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_wire_proto_rawDesc), len(file_wire_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   46,
+			NumMessages:   48,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

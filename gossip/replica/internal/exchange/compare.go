@@ -46,7 +46,7 @@ func (x *Exchange) compareVersions(ctx context.Context) {
 			return
 		case <-time.After(compareEvery/2 + rand.N(compareEvery)):
 		}
-		if peers := x.shuffled(x.peers()); len(peers) > 0 {
+		if peers := x.anyPeer(); len(peers) > 0 {
 			x.sendDigests(peers[0].Name, x.digests())
 		}
 	}
@@ -107,16 +107,25 @@ func (x *Exchange) compare(sender string, theirs []*wire.Digest) {
 		// A heartbeat comes to clusters that its publisher can't reach only in this way.
 		case !forgotten && answers < maxAnswers && (version.Less(have.Version()) || have.Heartbeat > d.Heartbeat):
 			answers++
-			head := have.Bare()
-			if d.Epoch == 0 {
-				head = have.Signed
-			}
-			x.send([]rpc.Peer{{Name: sender}}, encode(&wire.Announcement{Head: head}, nil))
+			x.send([]rpc.Peer{{Name: sender}}, x.update(have, version))
 		}
 	}
 	if len(behind) > 0 {
 		x.sendDigests(sender, behind)
 	}
+}
+
+// update returns the message for a peer with an earlier version or heartbeat. A change that has just come is sent with
+// its records: it is probably under way to the peer, and a head alone would cause a pull.
+func (x *Exchange) update(have *part.Head, theirs discovery.Version) []byte {
+	if theirs.Epoch == 0 {
+		return encode(&wire.Announcement{Head: have.Signed}, nil)
+	}
+	id := versionID(have.Head)
+	if msgs := x.recent.messages(func(a *arrival) bool { return a.id == id }); len(msgs) > 0 && theirs != have.Version() {
+		return msgs[0]
+	}
+	return encode(&wire.Announcement{Head: have.Bare()}, nil)
 }
 
 // CopyAllHeads asks peers for all heads until one answers. It returns false if ctx ends first. What is ahead of us is

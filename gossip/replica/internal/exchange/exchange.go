@@ -34,6 +34,8 @@ type Config struct {
 	Registerer prometheus.Registerer
 	// Refused is told what was not taken of a cluster. The sender is "" for a pull.
 	Refused func(sender, cluster string, err error)
+	// Passed is told what a sibling has given to TellPassed. Nil: nobody is told.
+	Passed func(targets []uint64)
 }
 
 // Exchange is safe for concurrent use.
@@ -98,15 +100,32 @@ func (x *Exchange) HandleMessage(sender string, msg []byte) {
 	switch body := w.Body.(type) {
 	case *wire.Message_Announcement:
 		h, news, _ := x.accept(pull.Hint{Member: sender}, body.Announcement) // it has reported what it refused
-		if news {
-			x.relay(h, sender, w, msg)
+		if !news {
+			return
 		}
+		// What goes no further comes from a sibling, unless it was lost and is sent again.
+		if _, from, _ := strings.Cut(sender, "."); w.Route != nil && !w.Route.Siblings && from != x.cluster && from != h.Cluster {
+			x.recent.cameLate(h.Head)
+		}
+		x.relay(h, sender, w, msg)
 	case *wire.Message_Digests:
 		x.compare(sender, body.Digests.GetDigests())
 	case *wire.Message_Recent:
 		x.compareRecent(sender, body.Recent)
+	case *wire.Message_Passed:
+		if x.Passed != nil && strings.HasSuffix(sender, "."+x.cluster) {
+			x.Passed(body.Passed.GetTargets())
+		}
 	default: // of a later version
 		x.announcements.WithLabelValues("unknown").Inc()
+	}
+}
+
+// TellPassed tells our siblings which checks of gateways have passed.
+func (x *Exchange) TellPassed(targets []uint64) {
+	if len(targets) > 0 {
+		siblings, _ := x.follow(x.cluster, &wire.Route{Siblings: true})
+		x.send(siblings, marshal(&wire.Message{Body: &wire.Message_Passed{Passed: &wire.Passed{Targets: targets}}}))
 	}
 }
 

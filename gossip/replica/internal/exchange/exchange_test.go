@@ -228,3 +228,19 @@ func beats(t testing.TB, cluster string, n int) [][]byte {
 	}
 	return out
 }
+
+// TestPassedChecksStayInTheCluster: only siblings are told, and only they are believed.
+func TestPassedChecksStayInTheCluster(t *testing.T) {
+	x, n := alone(t, "c001"), parttest.Watchers[rpc.Peer](3, 1)
+	x.Attach(n)
+	var got []uint64
+	x.Passed = func(targets []uint64) { got = targets }
+	x.TellPassed([]uint64{7, 8})
+	told := n.Take()
+	require.Len(t, told, 1)
+	require.Equal(t, "w0.c001", told[0].To)
+	x.HandleMessage("w0.c002", told[0].Message)
+	require.Empty(t, got)
+	x.HandleMessage("w0.c001", told[0].Message)
+	require.Equal(t, []uint64{7, 8}, got)
+}

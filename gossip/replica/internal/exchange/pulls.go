@@ -165,7 +165,14 @@ func (x *Exchange) retain(peers []rpc.Peer) {
 func (x *Exchange) Close() { x.retain(nil) }
 
 // PeersChanged is called by the gossip layer when members come or go.
-func (x *Exchange) PeersChanged() { x.retain(x.peers()) }
+func (x *Exchange) PeersChanged() {
+	x.mu.Lock()
+	connected := len(x.conns) > 0
+	x.mu.Unlock()
+	if connected { // a watcher that starts hears of a thousand members, one by one
+		x.retain(x.peers())
+	}
+}
 
 const (
 	// servedPulls bounds the pulls that are answered at once.

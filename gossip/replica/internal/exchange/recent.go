@@ -26,7 +26,11 @@ const (
 	// underWay is how long after us others may still get a message by itself: three steps of 150 ms each.
 	underWay = 500 * time.Millisecond
 	// recentFor is how long a version is sent to peers that lack it. Comparisons (compare.go) find what is missing then.
-	recentFor = 3 * time.Second
+	recentFor = 2500 * time.Millisecond
+	// listedFor is how long we say that we have it. Peers that got it later must not send it to us again.
+	listedFor = recentFor + 2*underWay
+	// offerAfter is when a version is offered, too. Before, many watchers lack it, and would get it twice.
+	offerAfter = underWay + 2*tellEvery
 	// maxRecent bounds the memory that versions take, and the message that names them: 4 KB.
 	maxRecent = 1000
 	// listsPerSecond and listsAtOnce bound the lists of one cluster that are answered. Three watchers that know nobody
@@ -82,12 +86,23 @@ func (r *recent) note(a arrival) {
 	r.arrivals = append(r.arrivals, a)
 }
 
-// list returns what has come for as long as peers may lack it, and forgets the rest. It offers what should be everywhere.
-func (r *recent) list() *wire.Recent {
-	offered := r.lost(nil)
+// cameLate dates a version back to about when most watchers got it. Otherwise we would send it to those that have
+// forgotten it already.
+func (r *recent) cameLate(w *wire.Head) {
+	id := versionID(w)
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	r.arrivals = slices.DeleteFunc(r.arrivals, func(a arrival) bool { return time.Since(a.at) > recentFor+underWay })
+	if i := slices.IndexFunc(r.arrivals, func(a arrival) bool { return a.id == id }); i >= 0 {
+		r.arrivals[i].at = time.Now().Add(-underWay - tellEvery)
+	}
+}
+
+// list returns what has come for as long as peers may lack it, and forgets the rest. It offers what should be everywhere.
+func (r *recent) list() *wire.Recent {
+	offered := r.lost(nil, offerAfter)
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.arrivals = slices.DeleteFunc(r.arrivals, func(a arrival) bool { return time.Since(a.at) > listedFor })
 	out := &wire.Recent{}
 	for _, a := range r.arrivals {
 		if offered[a.id] {
@@ -100,18 +115,18 @@ func (r *recent) list() *wire.Recent {
 }
 
 // lost returns what a peer with these versions, in order, should get from us. Of each cluster that is the latest version
-// that is no longer under way, unless the peer has a later one. So a cluster that changes all the time is sent again, too.
-func (r *recent) lost(has []uint32) map[uint32]bool {
+// that we have had for some time, unless the peer has a later one. So a cluster that changes all the time is sent again, too.
+func (r *recent) lost(has []uint32, after time.Duration) map[uint32]bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	lost, settled := map[uint32]bool{}, map[string]bool{}
+	lost, settled := map[uint32]bool{}, make(map[string]bool, len(r.arrivals))
 	for _, a := range slices.Backward(r.arrivals) {
 		if settled[a.cluster] {
 			continue
 		}
 		age := time.Since(a.at)
 		_, there := slices.BinarySearch(has, a.id)
-		if !there && a.msg != nil && age >= underWay && age <= recentFor {
+		if !there && a.msg != nil && age >= after && age <= recentFor {
 			lost[a.id] = true
 		}
 		settled[a.cluster] = there || lost[a.id]
@@ -150,9 +165,7 @@ func (x *Exchange) tellRecent(ctx context.Context) {
 			return
 		case <-time.After(tellEvery/2 + rand.N(tellEvery)):
 		}
-		if peers := x.shuffled(x.peers()); len(peers) > 0 {
-			x.send(peers[:1], recentMessage(x.recent.list()))
-		}
+		x.send(x.anyPeer(), recentMessage(x.recent.list()))
 	}
 }
 
@@ -174,7 +187,7 @@ func (x *Exchange) compareRecent(sender string, theirs *wire.Recent) {
 	}
 	has := slices.Concat(theirs.Versions, theirs.Offered)
 	slices.Sort(has)
-	lost := x.recent.lost(has)
+	lost := x.recent.lost(has, underWay)
 	for _, msg := range x.recent.messages(func(a *arrival) bool { return lost[a.id] }) {
 		x.send(to, msg)
 	}

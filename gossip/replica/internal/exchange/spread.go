@@ -165,6 +165,18 @@ func (x *Exchange) listeners(peers []rpc.Peer, origin, sender string) (out []rpc
 	return out
 }
 
+// anyPeer returns the first of shuffled, mostly without shuffling. It returns none if we are alone.
+func (x *Exchange) anyPeer() []rpc.Peer {
+	peers := x.peers()
+	if len(peers) == 0 {
+		return nil
+	}
+	if i := rand.IntN(len(peers)); len(peers) <= pushAll || x.Store.Head(peers[i].Cluster) != nil {
+		return peers[i : i+1]
+	}
+	return x.shuffled(peers)[:1]
+}
+
 // shuffled returns peers in random order. Among many, those whose cluster publishes come first: a hostile cluster can
 // make memberlist believe in thousands that don't exist.
 func (x *Exchange) shuffled(peers []rpc.Peer) []rpc.Peer {

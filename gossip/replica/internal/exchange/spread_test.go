@@ -221,9 +221,33 @@ func TestLostMessagesComeAgain(t *testing.T) {
 		require.Equal(t, listsAtOnce, answers, "of one cluster")
 		time.Sleep(recentFor)
 		require.Empty(t, lacks("w0.c002", nothing), "comparisons find it")
-		time.Sleep(underWay)
+		time.Sleep(listedFor - recentFor)
 		require.Empty(t, x.recent.list().Versions)
 	})
+}
+
+// TestLateMessages: what was sent again is old for all others. So it is passed on at once, and not for as long.
+func TestLateMessages(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		x, n := alone(t, "west"), parttest.Watchers[rpc.Peer](3, 1)
+		x.Attach(n)
+		x.HandleMessage("w0.c001", encode(parttest.Owns(t, "east", &wire.Head{Epoch: 1, Seq: 1}).Announcement(), &wire.Route{}))
+		x.HandleMessage("w0.c000", recentMessage(&wire.Recent{}))
+		require.Len(t, sent(t, n), 1)
+		time.Sleep(recentFor - underWay)
+		x.HandleMessage("w0.c000", recentMessage(&wire.Recent{}))
+		require.Empty(t, sent(t, n))
+	})
+}
+
+// TestComparisonBringsNewRecords: a peer that is a moment behind needs no pull.
+func TestComparisonBringsNewRecords(t *testing.T) {
+	x, n := alone(t, "west"), parttest.Watchers[rpc.Peer](3, 1)
+	x.Attach(n)
+	o := parttest.Owns(t, "east", &wire.Head{Epoch: 1, Seq: 2}, parttest.Service("user", 1))
+	x.HandleMessage("w0.east", encode(&wire.Announcement{Head: o.Head.Signed, Delta: store.NewDelta(part.Diff(part.Empty, o.Content))}, &wire.Route{}))
+	x.compare("w0.c000", []*wire.Digest{{Cluster: "east", Epoch: 1, Seq: 1}})
+	require.NotEmpty(t, sent(t, n)["w0.c000"].GetAnnouncement().GetDelta().GetChanged())
 }
 
 // TestBusyClusterIsSentAgain: a cluster that never stops changing still gets to those that its publisher can't reach.
