@@ -14,12 +14,12 @@ import (
 // nothing refers to any more. Table.Alias relies on this order.
 type change struct {
 	*Table
-	cluster string
-	grown   int          // how many more services the cluster has than before
-	gone    map[Key]bool // names that no cluster has any more
-	// claimants are the entries whose claims to a host may have changed, by host. Of
+	packer *packer      // the cluster's
+	relaid bool         // see Table.Layout
+	gone   map[Key]bool // names that no cluster has any more
+	// claimants are the rows whose claims to a host may have changed, by host. Of
 	// several with one key the last counts.
-	claimants map[string][]*Entry
+	claimants map[string][]*row
 	// How many more names there are than before: in each namespace, and as aliases
 	// below each domain.
 	inNamespace, below map[string]int
@@ -33,7 +33,10 @@ type change struct {
 const AliasParents = 5
 
 func (t *Table) begin(cluster string) *change {
-	return &change{Table: t, cluster: cluster, gone: map[Key]bool{}, inNamespace: map[string]int{}, below: map[string]int{}}
+	if t.packers[cluster] == nil {
+		t.packers[cluster] = &packer{cluster: cluster, shapes: pool[Service]{}, counts: pool[[]ZoneCount]{}}
+	}
+	return &change{Table: t, packer: t.packers[cluster], gone: map[Key]bool{}, inNamespace: map[string]int{}, below: map[string]int{}}
 }
 
 // commit updates aliases and numbers after put and remove, and then deletes entries
@@ -43,7 +46,11 @@ func (c *change) commit() {
 	count(c.parents, c.below)
 	count(c.namespaces, c.inNamespace)
 	for key := range c.gone {
-		c.services.Delete(key)
+		last, _ := c.services.LoadAndDelete(key)
+		c.cache.drop(last)
+	}
+	if c.relaid {
+		c.layout.Add(1)
 	}
 }
 
@@ -58,58 +65,56 @@ func count(of *xsync.MapOf[string, int], changes map[string]int) {
 	}
 }
 
-// put sets the cluster's candidate.
+// put sets the cluster's record.
 func (c *change) put(s *Service) {
 	key := s.Key()
-	entry, known := c.services.Load(key)
+	before, known := c.services.Load(key)
 	if !known {
 		c.inNamespace[s.Namespace]++
-		entry = &Entry{Key: key}
+		before = &row{key: key}
 	}
-	key = entry.Key // one string for all clusters
-	i, found := slices.BinarySearchFunc(entry.Candidates, c.cluster, byCluster)
-	var old *Service
-	var candidates []Candidate
-	if found {
-		old = entry.Candidates[i].Service
-		candidates = slices.Clone(entry.Candidates)
-		candidates[i].Service = s
+	next, record := &row{key: before.key, records: before.records}, c.packer.pack(s)
+	if i := before.index(c.packer); i >= 0 {
+		old := before.records[i]
+		next.records = slices.Clone(next.records)
+		next.records[i] = record
+		c.relaid = c.relaid || !record.sameLayout(old)
+		c.packer.release(old)
+		c.noteClaims(next, old.aliases())
 	} else {
-		candidates = slices.Concat(entry.Candidates[:i], []Candidate{{Cluster: c.cluster, Service: s}}, entry.Candidates[i:])
-		c.grown++
+		next.records, c.relaid = append(next.records, record), true // readers of the row before don't look so far
 		if known && c.Complete() {
 			c.joined = append(c.joined, string(key))
 		}
 	}
-	next := &Entry{Key: key, Candidates: candidates}
-	c.services.Store(key, next)
-	if old != nil {
-		c.noteClaims(next, old.Aliases)
-	}
+	c.services.Store(next.key, next)
+	c.cache.drop(before)
 	c.noteClaims(next, s.Aliases)
 }
 
-// remove takes the cluster's candidate away, if there is one, and the entry
+// remove takes the cluster's record away, if there is one, and the row
 // with its last one.
 func (c *change) remove(key Key) {
-	entry, known := c.services.Load(key)
-	if !known {
+	before, known := c.services.Load(key)
+	if !known || c.gone[key] {
 		return
 	}
-	old := entry.Candidate(c.cluster)
-	if old == nil || c.gone[key] {
+	i := before.index(c.packer)
+	if i < 0 {
 		return
 	}
-	c.grown--
-	candidates := slices.DeleteFunc(slices.Clone(entry.Candidates), func(o Candidate) bool { return o.Cluster == c.cluster })
-	next := &Entry{Key: entry.Key, Candidates: candidates}
-	if len(candidates) == 0 {
+	c.relaid = true
+	c.packer.release(before.records[i])
+	next := &row{key: before.key, records: slices.Concat(before.records[:i], before.records[i+1:])}
+	if len(next.records) == 0 {
+		namespace, _ := key.Split()
 		c.gone[key] = true
-		c.inNamespace[old.Namespace]--
+		c.inNamespace[namespace]--
 	} else {
-		c.services.Store(key, next)
+		c.services.Store(next.key, next)
+		c.cache.drop(before)
 	}
-	c.noteClaims(next, old.Aliases)
+	c.noteClaims(next, before.records[i].aliases())
 }
 
 // countParents notes that an alias came or went in the domains above it.
@@ -123,8 +128,6 @@ func (c *change) countParents(host string, by int) {
 		host = parent
 	}
 }
-
-func byCluster(c Candidate, name string) int { return strings.Compare(c.Cluster, name) }
 
 // claim is a service name's claim to an alias host: one for all clusters that
 // export the service with it.
@@ -151,27 +154,27 @@ func (a claim) compare(b claim, holder Key) int {
 	return cmp.Or(cmp.Compare(rank(a), rank(b)), cmp.Compare(a.since, b.since), cmp.Compare(a.key, b.key))
 }
 
-// claimOf is an entry's claim to a host; ok is false if no candidate names it.
-func claimOf(e *Entry, host, owner string) (c claim, ok bool) {
-	c = claim{key: e.Key, since: math.MaxInt64}
-	for _, o := range e.Candidates {
-		if !slices.Contains(o.Service.Aliases, host) {
+// claimOf is a row's claim to a host; ok is false if no candidate names it.
+func claimOf(e *row, host, owner string) (c claim, ok bool) {
+	c = claim{key: e.key, since: math.MaxInt64}
+	for _, o := range e.records {
+		if !slices.Contains(o.aliases(), host) {
 			continue
 		}
 		ok = true
-		c.own = c.own || o.Cluster == owner
-		if o.Service.ExportedAt > 0 { // exports without a date come last
-			c.since = min(c.since, o.Service.ExportedAt)
+		c.own = c.own || o.shape.of.cluster == owner
+		if o.rare.exportedAt > 0 { // exports without a date come last
+			c.since = min(c.since, o.rare.exportedAt)
 		}
 	}
 	return c, ok
 }
 
-// noteClaims remembers hosts to which an entry may have gained or lost a claim, for
+// noteClaims remembers hosts to which a row may have gained or lost a claim, for
 // setClaims.
-func (c *change) noteClaims(e *Entry, hosts []string) {
+func (c *change) noteClaims(e *row, hosts []string) {
 	if c.claimants == nil && len(hosts) > 0 { // most services have none
-		c.claimants = map[string][]*Entry{}
+		c.claimants = map[string][]*row{}
 	}
 	for _, host := range hosts {
 		c.claimants[host] = append(c.claimants[host], e)
@@ -182,9 +185,9 @@ func (c *change) noteClaims(e *Entry, hosts []string) {
 // them once for each host, because all services of a cluster may claim the same one.
 func (c *change) setClaims() {
 	for host, entries := range c.claimants {
-		latest := make(map[Key]*Entry, len(entries))
+		latest := make(map[Key]*row, len(entries))
 		for _, e := range entries {
-			latest[e.Key] = e
+			latest[e.key] = e
 		}
 		before, known := c.aliases.Load(host)
 		holder := Key("")
@@ -225,7 +228,7 @@ func (t *Table) Prefer(cluster string) {
 	c := t.begin(cluster)
 	t.aliases.Range(func(host string, claims []claim) bool {
 		for _, o := range claims {
-			if e := t.Lookup(o.key); e != nil {
+			if e, ok := t.services.Load(o.key); ok {
 				c.noteClaims(e, []string{host})
 			}
 		}

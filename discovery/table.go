@@ -9,6 +9,7 @@
 package discovery
 
 import (
+	"math"
 	"slices"
 	"strings"
 	"sync"
@@ -18,24 +19,26 @@ import (
 )
 
 // Table is the endpoint table of a clusterset: one part per cluster, looked up
-// by service name. Readers never wait; writers wait for each other. A change
+// by service name. Readers never wait for a change; writers wait for each other. A change
 // costs in proportion to what changed. All methods are safe for concurrent
 // use, and everything returned is immutable.
 type Table struct {
-	services   *xsync.MapOf[Key, *Entry]
+	services   *xsync.MapOf[Key, *row]
 	aliases    *xsync.MapOf[string, []claim] // in order; the first has it
 	namespaces *xsync.MapOf[string, int]     // number of entries in it
 	parents    *xsync.MapOf[string, int]     // number of aliases below a domain
 	clusters   atomic.Pointer[[]ClusterState]
 	records    atomic.Pointer[[]*Cluster]
 	generation atomic.Uint64
+	layout     atomic.Uint64
+	cache      cache
 	changed    Signal
 	loaded     atomic.Bool
 	complete   atomic.Bool
 
-	mu    sync.Mutex
-	sizes map[string]int // services of each cluster; guarded by mu
-	owner string         // our own cluster, "" for none; guarded by mu
+	mu      sync.Mutex
+	packers map[string]*packer // by cluster; guarded by mu
+	owner   string             // our own cluster, "" for none; guarded by mu
 }
 
 // ClusterState is a cluster's record and the version of its part.
@@ -49,11 +52,12 @@ type ClusterState struct {
 // NewTable makes an empty table that is not loaded yet.
 func NewTable() *Table {
 	t := &Table{
-		services:   xsync.NewMapOf[Key, *Entry](),
+		services:   xsync.NewMapOf[Key, *row](),
 		aliases:    xsync.NewMapOf[string, []claim](),
 		namespaces: xsync.NewMapOf[string, int](),
 		parents:    xsync.NewMapOf[string, int](),
-		sizes:      map[string]int{},
+		packers:    map[string]*packer{},
+		cache:      cache{rows: map[*row]struct{}{}, limit: math.MaxInt},
 	}
 	t.clusters.Store(&[]ClusterState{})
 	t.records.Store(&[]*Cluster{})
@@ -61,10 +65,33 @@ func NewTable() *Table {
 }
 
 // Lookup returns the entry of a name, nil if no cluster has it. It neither
-// waits nor allocates.
+// waits nor allocates if the name was looked up since its last change.
 func (t *Table) Lookup(key Key) *Entry {
-	e, _ := t.services.Load(key)
-	return e
+	r, ok := t.services.Load(key)
+	if !ok {
+		return nil
+	}
+	if e := r.entry.Load(); e != nil {
+		return e
+	}
+	return t.cache.entry(r)
+}
+
+// LimitEntries sets how many candidates all entries may have that are kept for the next Lookup. Others are made again.
+func (t *Table) LimitEntries(candidates int) {
+	t.cache.mu.Lock()
+	defer t.cache.mu.Unlock()
+	t.cache.limit = candidates
+}
+
+// Saved returns how many bytes a cluster's services don't take because they are like each other.
+func (t *Table) Saved(cluster string) int {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if p := t.packers[cluster]; p != nil {
+		return p.saved
+	}
+	return 0
 }
 
 // Alias returns the entry that an alias host (lower case, no trailing dot)
@@ -110,13 +137,23 @@ func (t *Table) Records() *[]*Cluster { return t.records.Load() }
 // Generation returns a number that grows with every change of the table.
 func (t *Table) Generation() uint64 { return t.generation.Load() }
 
+// Layout is like Generation, but stays if a service only has more or fewer endpoints, as in most changes. It grows
+// when a service gets its first ready endpoint or loses its last one.
+func (t *Table) Layout() uint64 { return t.layout.Load() }
+
 // Changed returns a channel that is closed at the next change of the table.
 func (t *Table) Changed() <-chan struct{} { return t.changed.Changed() }
 
 // Walk calls f for each entry, in no order, until f returns false. Entries
 // that change meanwhile may be seen in either state.
 func (t *Table) Walk(f func(*Entry) bool) {
-	t.services.Range(func(_ Key, e *Entry) bool { return f(e) })
+	t.services.Range(func(_ Key, r *row) bool { return f(new(unpacked).of(r)) })
+}
+
+// Scan is Walk without allocations. An entry and its services are valid only until f returns.
+func (t *Table) Scan(f func(*Entry) bool) {
+	var u unpacked
+	t.services.Range(func(_ Key, r *row) bool { return f(u.of(r)) })
 }
 
 // Loaded reports whether the table ever held a state to answer from.
@@ -157,8 +194,7 @@ func (t *Table) Apply(cluster string, u Update, v Version) (joined []string) {
 		c.remove(key)
 	}
 	c.commit()
-	t.sizes[cluster] += c.grown
-	t.setClusterLocked(cluster, u.Cluster, v, t.sizes[cluster])
+	t.setClusterLocked(cluster, u.Cluster, v, c.packer.services)
 	return c.joined
 }
 
@@ -171,7 +207,7 @@ func (t *Table) Drop(cluster string) {
 		c.remove(key)
 	}
 	c.commit()
-	delete(t.sizes, cluster)
+	delete(t.packers, cluster)
 	states := slices.Clone(t.Clusters())
 	states = slices.DeleteFunc(states, func(s ClusterState) bool { return s.Cluster.Name == cluster })
 	t.storeClustersLocked(states, true)
@@ -211,13 +247,15 @@ func (t *Table) storeClustersLocked(states []ClusterState, recordsChanged bool) 
 		records[i] = s.Cluster
 	}
 	t.records.Store(&records)
+	t.layout.Add(1)
 }
 
 // missingLocked lists the keys of a cluster's part that a complete set lacks.
 // It walks the whole table, for the rare case of a cluster that goes or is
 // written anew: an index of each part would take 5 MiB for 100,000 services.
 func (t *Table) missingLocked(cluster string, whole []*Service) []Key {
-	if t.sizes[cluster] == 0 {
+	p := t.packers[cluster]
+	if p == nil || p.services == 0 {
 		return nil
 	}
 	keep := make(map[Key]struct{}, len(whole))
@@ -225,8 +263,8 @@ func (t *Table) missingLocked(cluster string, whole []*Service) []Key {
 		keep[s.Key()] = struct{}{}
 	}
 	var gone []Key
-	t.services.Range(func(key Key, e *Entry) bool {
-		if _, kept := keep[key]; !kept && e.Candidate(cluster) != nil {
+	t.services.Range(func(key Key, r *row) bool {
+		if _, kept := keep[key]; !kept && r.index(p) >= 0 {
 			gone = append(gone, key)
 		}
 		return true

@@ -100,7 +100,7 @@ func Conflicts(t *Table, cluster string, holders map[netip.Addr]string, hosts *G
 	}
 	held := own.held(t, holders)
 	found := map[Conflict]Key{} // without the service, which is the value
-	t.Walk(func(e *Entry) bool {
+	t.Scan(func(e *Entry) bool {
 		for _, other := range e.Candidates {
 			c := FindCluster(records, other.Cluster)
 			if c == nil || c == own || c.SharesNetwork(own.Network) {
@@ -180,7 +180,7 @@ func (c *Cluster) held(t *Table, holders map[netip.Addr]string) *holdings {
 			}
 		}
 	}
-	t.Walk(func(e *Entry) bool {
+	t.Scan(func(e *Entry) bool {
 		s := e.Candidate(c.Name)
 		if s == nil {
 			return true

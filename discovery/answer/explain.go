@@ -202,7 +202,7 @@ const (
 // namespace, or with the same name in another one. It is empty if there is none.
 func (d *Decider) like(namespace, service string) discovery.Key {
 	var names, elsewhere []string
-	d.source.Table.Walk(func(e *discovery.Entry) bool {
+	d.source.Table.Scan(func(e *discovery.Entry) bool {
 		switch ns, name := e.Key.Split(); {
 		case ns == namespace:
 			names = append(names, name)

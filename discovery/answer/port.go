@@ -149,7 +149,7 @@ func (d *Decider) Gaps() (all []Gap) {
 		return nil
 	}
 	closed := s.gateways.ClosedPorts()
-	d.source.Table.Walk(func(e *discovery.Entry) bool {
+	d.source.Table.Scan(func(e *discovery.Entry) bool {
 		first := e.Candidates[0].Service.Ports
 		if len(e.Candidates) == 1 || !slices.ContainsFunc(e.Candidates, func(c discovery.Candidate) bool {
 			return closed[c.Cluster] != "" && len(first) > 1 || !slices.EqualFunc(c.Service.Ports, first, func(x, y discovery.Port) bool { return x.Port == y.Port })

@@ -34,7 +34,7 @@ func Of(table *discovery.Table, own string) []Target {
 		}
 	}
 	var checks []discovery.PortCheck
-	table.Walk(func(e *discovery.Entry) bool {
+	table.Scan(func(e *discovery.Entry) bool {
 		for _, c := range e.Candidates {
 			f := finders[c.Cluster]
 			if f == nil || c.Service.Ready() == 0 { // nobody is sent there, and many gateways close a port without endpoints

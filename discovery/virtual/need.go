@@ -10,7 +10,8 @@ import (
 
 // walk is what the choice of services depends on. To choose, one has to walk over the whole table.
 type walk struct {
-	generation uint64 // the table's
+	layout     uint64 // the table's
+	generation uint64 // the table's, if ports are closed: then it counts which clusters get clients
 	viewer     *discovery.Viewer
 	limit      int
 	closed     string
@@ -43,7 +44,10 @@ func (p *IPs) choose(w *World) {
 			keep(service)
 		}
 	}
-	now := walk{w.Table.Generation(), w.Viewer, w.Limit, fmt.Sprint(w.closed), w.hasTunnel()}
+	now := walk{w.Table.Layout(), 0, w.Viewer, w.Limit, fmt.Sprint(w.closed), w.hasTunnel()}
+	if len(w.closed) > 0 {
+		now.generation = w.Table.Generation()
+	}
 	if now == p.walked {
 		return
 	}
@@ -59,7 +63,7 @@ func (p *IPs) choose(w *World) {
 		}
 	}
 	var members []discovery.Key // after all services
-	w.Table.Walk(func(e *discovery.Entry) bool {
+	w.Table.Scan(func(e *discovery.Entry) bool {
 		members = append(members, w.members(e)...)
 		if w.wants(e, false) {
 			add(e.Key)

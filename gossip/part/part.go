@@ -16,11 +16,8 @@ import (
 	"bytes"
 	"cmp"
 	"crypto/sha256"
-	"encoding/binary"
 	"iter"
 	"slices"
-	"sort"
-	"strings"
 )
 
 // bucketCount is fixed by the wire format. With 100,000 items a bucket has 390. So
@@ -48,104 +45,32 @@ func byKey(a, b Item) int { return cmp.Compare(a.Key, b.Key) }
 type Part struct {
 	Items  int // number of items
 	Bytes  int // length of all keys and values
-	Memory int // estimate of what all of it takes, also decoded in the table
+	Memory int // estimate of what all of it takes, also decoded in the table, if no record is like another
+	Saved  int // bytes of that which it does not take because it is compressed
 
 	buckets [bucketCount]*bucket // never nil
 	root    digest
 }
 
-// bucket is the items whose keys have the same first byte of their hash, by key. They lie
-// one after another: as a slice of Item they would take a quarter more memory.
-type bucket struct {
-	keys   string
-	values []byte
-	ends   []end
-	digest digest // zero if there are no items
-	memory int
-}
-
-// end is where an item's key and value end.
-type end struct{ key, value uint32 }
-
 // Empty is the part without items.
 var Empty = func() *Part {
-	p, none := &Part{}, &bucket{}
+	p, none := &Part{}, newBucket(nil)
 	for n := range p.buckets {
 		p.buckets[n] = none
 	}
 	return p.sealed()
 }()
 
-func bucketOf(key string) int {
-	sum := sha256.Sum256([]byte(key))
-	return int(sum[0])
-}
-
-// newBucket returns a bucket with a copy of items that are sorted by key.
-func newBucket(items []Item) *bucket {
-	b := &bucket{ends: make([]end, len(items))}
-	if len(items) == 0 {
-		return b
-	}
-	h := sha256.New()
-	h.Write([]byte(bucketDomain))
-	var record []byte
-	last := end{}
-	for i, it := range items {
-		record = binary.AppendUvarint(record[:0], uint64(len(it.Key)))
-		record = append(record, it.Key...)
-		record = binary.AppendUvarint(record, uint64(len(it.Value)))
-		record = append(record, it.Value...)
-		h.Write(record)
-		last = end{last.key + uint32(len(it.Key)), last.value + uint32(len(it.Value))}
-		b.ends[i] = last
-		b.memory += footprint(it)
-	}
-	h.Sum(b.digest[:0])
-	var keys strings.Builder
-	keys.Grow(int(last.key))
-	b.values = make([]byte, 0, last.value)
-	for _, it := range items {
-		keys.WriteString(it.Key)
-		b.values = append(b.values, it.Value...)
-	}
-	b.keys = keys.String()
-	return b
-}
-
-func (b *bucket) item(i int) Item {
-	begin, end := end{}, b.ends[i]
-	if i > 0 {
-		begin = b.ends[i-1]
-	}
-	return Item{b.keys[begin.key:end.key], b.values[begin.value:end.value:end.value]}
-}
-
-func (b *bucket) all() iter.Seq[Item] {
-	return func(yield func(Item) bool) {
-		for i := range b.ends {
-			if !yield(b.item(i)) {
-				return
-			}
-		}
-	}
-}
-
-func (b *bucket) get(key string) (value []byte, ok bool) {
-	i, ok := sort.Find(len(b.ends), func(i int) int { return cmp.Compare(key, b.item(i).Key) })
-	if !ok {
-		return nil, false
-	}
-	return b.item(i).Value, true
-}
-
 // sealed computes what follows from the buckets.
 func (p *Part) sealed() *Part {
-	p.Items, p.Bytes, p.Memory = 0, 0, 0
+	p.Items, p.Bytes, p.Memory, p.Saved = 0, 0, 0, 0
 	for _, b := range p.buckets {
-		p.Items += len(b.ends)
-		p.Bytes += len(b.keys) + len(b.values)
+		p.Items += int(b.items)
+		p.Bytes += int(b.bytes)
 		p.Memory += b.memory
+		if b.packed != nil {
+			p.Saved += int(b.bytes) - cap(b.packed)
+		}
 	}
 	p.root = p.rootWith(nil, nil)
 	return p
@@ -181,7 +106,7 @@ func (p *Part) With(changed []Item, removed []string) *Part {
 	for key, it := range changes {
 		n := bucketOf(key)
 		if _, begun := fresh[n]; !begun {
-			fresh[n] = slices.DeleteFunc(slices.Collect(p.buckets[n].all()), func(old Item) bool {
+			fresh[n] = slices.DeleteFunc(slices.Collect(p.buckets[n].open().all()), func(old Item) bool {
 				_, changes := changes[old.Key]
 				return changes
 			})
@@ -199,13 +124,15 @@ func (p *Part) With(changed []Item, removed []string) *Part {
 }
 
 // Get returns an item's value.
-func (p *Part) Get(key string) (value []byte, ok bool) { return p.buckets[bucketOf(key)].get(key) }
+func (p *Part) Get(key string) (value []byte, ok bool) {
+	return p.buckets[bucketOf(key)].open().get(key)
+}
 
 // All yields all items.
 func (p *Part) All() iter.Seq[Item] {
 	return func(yield func(Item) bool) {
 		for _, b := range p.buckets {
-			for it := range b.all() {
+			for it := range b.open().all() {
 				if !yield(it) {
 					return
 				}
@@ -224,11 +151,11 @@ func (p *Part) Services() int {
 
 // Diff returns what leads from one part to another.
 func Diff(from, to *Part) (changed []Item, removed []string) {
-	for n, is := range to.buckets {
-		was := from.buckets[n]
-		if was.digest == is.digest {
+	for n, b := range to.buckets {
+		if from.buckets[n].digest == b.digest {
 			continue
 		}
+		was, is := from.buckets[n].open(), b.open()
 		for it := range is.all() {
 			if before, known := was.get(it.Key); !known || !bytes.Equal(before, it.Value) {
 				changed = append(changed, it)

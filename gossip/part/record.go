@@ -153,10 +153,6 @@ func encodePrefixes(prefixes []netip.Prefix) [][]byte {
 // DecodeService decodes and checks a service's record. The record must be about the
 // service that its key names.
 func DecodeService(key discovery.Key, value []byte) (*discovery.Service, error) {
-	return (*lists)(nil).decodeService(key, value)
-}
-
-func (l *lists) decodeService(key discovery.Key, value []byte) (*discovery.Service, error) {
 	w := &wire.Service{}
 	if err := proto.Unmarshal(value, w); err != nil {
 		return nil, fmt.Errorf("service record: %w", err)
@@ -191,40 +187,7 @@ func (l *lists) decodeService(key discovery.Key, value []byte) (*discovery.Servi
 	if s.Validate() != nil {
 		s.Trim()
 	}
-	if l != nil {
-		s.Ports, s.Counts = share(l.ports, s.Ports), share(l.counts, s.Counts)
-	}
 	return s, s.Validate()
-}
-
-// lists gives equal short lists one place in memory. Most of a cluster's services have
-// one of a few lists of ports, and endpoints in the same zones. nil shares nothing.
-type lists struct {
-	ports  map[[sharedLen]discovery.Port][]discovery.Port
-	counts map[[sharedLen]discovery.ZoneCount][]discovery.ZoneCount
-}
-
-const (
-	sharedLen = 3    // of the longest list that is shared
-	maxShared = 1000 // different lists. With more, sharing saves little
-)
-
-func newLists() *lists {
-	return &lists{map[[sharedLen]discovery.Port][]discovery.Port{}, map[[sharedLen]discovery.ZoneCount][]discovery.ZoneCount{}}
-}
-
-func share[T comparable](known map[[sharedLen]T][]T, list []T) []T {
-	var key [sharedLen]T
-	if len(list) == 0 || copy(key[:], list) < len(list) {
-		return list
-	}
-	if old := known[key]; len(old) == len(list) {
-		return old
-	}
-	if len(known) < maxShared {
-		known[key] = list
-	}
-	return list
 }
 
 // DecodeCluster decodes and checks a cluster's own record.

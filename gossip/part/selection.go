@@ -117,15 +117,11 @@ func (s *Selection) refusal(key string) error {
 // one. leftOut is called for each new or changed record that is left out, or that
 // loses its network or aliases. A broken record harms only its own service.
 func (s *Selection) Since(old *Selection, leftOut func(key string, why error)) (u discovery.Update) {
-	var shared *lists
-	if s.part.Items > 2*old.part.Items { // many services are new
-		shared = newLists()
-	}
-	for n, is := range s.part.buckets {
-		was := old.part.buckets[n]
-		if was.digest == is.digest && s.rules == old.rules && s.only == nil && old.only == nil {
+	for n, b := range s.part.buckets {
+		if old.part.buckets[n].digest == b.digest && s.rules == old.rules && s.only == nil && old.only == nil {
 			continue
 		}
+		was, is := old.part.buckets[n].open(), b.open()
 		for it := range is.all() {
 			before, known := was.get(it.Key)
 			changed := !known || s.rules != old.rules || !bytes.Equal(before, it.Value)
@@ -134,7 +130,7 @@ func (s *Selection) Since(old *Selection, leftOut func(key string, why error)) (
 				leftOut(it.Key, why)
 			}
 			if why == nil && (changed || !had) {
-				why = s.decode(it, &u, shared, leftOut)
+				why = s.decode(it, &u, leftOut)
 			}
 			if why != nil && had {
 				u.Removed = appendKey(u.Removed, it.Key)
@@ -157,7 +153,7 @@ func appendKey(keys []discovery.Key, key string) []discovery.Key {
 }
 
 // decode adds an accepted record to an update.
-func (s *Selection) decode(it Item, u *discovery.Update, shared *lists, leftOut func(key string, why error)) (err error) {
+func (s *Selection) decode(it Item, u *discovery.Update, leftOut func(key string, why error)) (err error) {
 	key, isService := ParseServiceKey(it.Key)
 	switch {
 	case len(it.Value) > MaxRecord && (isService || it.Key == ClusterKey):
@@ -171,7 +167,7 @@ func (s *Selection) decode(it Item, u *discovery.Update, shared *lists, leftOut 
 		}
 	case isService:
 		var service *discovery.Service
-		if service, err = shared.decodeService(key, it.Value); err != nil {
+		if service, err = DecodeService(key, it.Value); err != nil {
 			break
 		}
 		if !s.mayUse(service.Clients) {
@@ -241,7 +237,7 @@ const (
 // ten times its length there, and an alias thirty times. So the length of a part does
 // not tell whether there is room for it.
 //
-// A usual service takes 900 bytes: 220 for its key and record, 500 for the structs and
+// A usual service that is like no other takes 950 bytes: 220 for its key and record, 550 for the structs and
 // index nodes that every service has, and the rest for its lists.
 func footprint(it Item) int {
 	size := len(it.Key) + len(it.Value)
@@ -251,7 +247,7 @@ func footprint(it Item) int {
 	if _, _, ok := splitServiceKey(it.Key); !ok {
 		return size // of a later version's kind, and not decoded
 	}
-	size += 500
+	size += 550
 	named := 0
 	for number, value := range fields(it.Value) {
 		switch number {
@@ -260,7 +256,7 @@ func footprint(it Item) int {
 		case fieldPorts, fieldCounts:
 			size += 32
 			if named++; named > 6 { // usual services have fewer, with names that others have, too
-				size += 5 * len(value)
+				size += 4 * len(value)
 			}
 		case fieldGateways: // 24 for each address, which has at least 6 in the record
 			size += 80 + 4*len(value)

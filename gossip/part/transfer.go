@@ -48,7 +48,7 @@ func (p *Part) Send(h *Head, prefixes []byte, send func(*wire.PullResponse) erro
 	}
 	size := 0
 	for _, n := range m.Buckets {
-		for it := range p.buckets[n].all() {
+		for it := range p.buckets[n].open().all() {
 			w := &wire.Item{Key: it.Key, Value: it.Value}
 			if size += proto.Size(w); size > chunk {
 				if err := send(m); err != nil {

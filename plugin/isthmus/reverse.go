@@ -42,11 +42,11 @@ type reverseNames struct {
 	gateways map[string]answer.Route // by cluster
 	foreign  int                     // named endpoints of other clusters
 
-	generation uint64 // of the table
-	viewer     *discovery.Viewer
-	states     *discovery.GatewayStates // host names of gateways
-	made       time.Time
-	took       time.Duration // to make it
+	layout uint64 // of the table
+	viewer *discovery.Viewer
+	states *discovery.GatewayStates // host names of gateways
+	made   time.Time
+	took   time.Duration // to make it
 }
 
 // addrName is an address with one of its names, without the zone.
@@ -79,7 +79,7 @@ func (l *sharedLink) reverseNames() *reverseNames {
 	switch {
 	case x == nil:
 		r.mu.Lock()
-	case x.generation == l.Table().Generation() && x.viewer == l.View() && x.states.SameAddresses(l.Gateways()),
+	case x.layout == l.Table().Layout() && x.viewer == l.View() && x.states.SameAddresses(l.Gateways()),
 		time.Since(x.made) < 20*x.took, !r.mu.TryLock():
 		return x
 	}
@@ -88,7 +88,7 @@ func (l *sharedLink) reverseNames() *reverseNames {
 		return latest // another query has collected them
 	}
 	begin := time.Now()
-	x = &reverseNames{generation: l.Table().Generation(), viewer: l.View(), states: l.Gateways(), gateways: map[string]answer.Route{}}
+	x = &reverseNames{layout: l.Table().Layout(), viewer: l.View(), states: l.Gateways(), gateways: map[string]answer.Route{}}
 	x.collect(l.Table(), l.decider.Fit)
 	x.made = time.Now()
 	x.took = x.made.Sub(begin)
@@ -105,7 +105,7 @@ func (x *reverseNames) collect(table *discovery.Table, fit func(netip.Addr) bool
 			x.addGateways(gateways[c.Name], c.Name, set.Gateways)
 		}
 	}
-	table.Walk(func(e *discovery.Entry) bool {
+	table.Scan(func(e *discovery.Entry) bool {
 		for _, addr := range x.states.VirtualIPs(e.Key) {
 			x.names = append(x.names, addrName{addr.Unmap(), rankOwn, string(e.Key)})
 		}

@@ -121,7 +121,7 @@ func (f *findings) drained() {
 	}
 	records := *f.state.Table.Records()
 	var alone []string
-	f.state.Table.Walk(func(e *discovery.Entry) bool {
+	f.state.Table.Scan(func(e *discovery.Entry) bool {
 		drained, other := false, false
 		for _, c := range e.Candidates {
 			if c.Service.Ready() > 0 {

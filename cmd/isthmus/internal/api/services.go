@@ -127,7 +127,7 @@ func (f *findings) blocked() {
 		return
 	}
 	remedies := map[string]string{}
-	f.state.Table.Walk(func(e *discovery.Entry) bool {
+	f.state.Table.Scan(func(e *discovery.Entry) bool {
 		if s := e.Candidate(f.Cluster); s != nil {
 			access, name := record.AccessTo(s), s.Namespace+"/"+s.Name
 			if access.Problem != "" && !s.Tunnel && !waiting[s.Key()] && endpointless(f.state.Troubles[name]) == "" { // else tunnels or troubled name it

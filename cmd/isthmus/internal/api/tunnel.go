@@ -23,17 +23,17 @@ func (f *findings) tunnels() {
 	var ours, theirs []string                                // services that can't be reached
 	behind := false                                          // whether our tunnel leads to any
 	strangers := map[string]string{}                         // clients that are not there, each with a service
-	f.state.Table.Walk(func(e *discovery.Entry) bool {
+	f.state.Table.Scan(func(e *discovery.Entry) bool {
 		for _, c := range e.Candidates {
 			s, cluster := c.Service, discovery.FindCluster(records, c.Cluster)
-			name := s.Namespace + "/" + s.Name
 			if c.Cluster != f.Cluster {
 				direct := cluster != nil && cluster.SharesNetwork(own.Network) && len(s.Endpoints) > 0
 				if s.Tunnel && !direct && s.Ready() > 0 && (never || len(own.Tunnel) == 0) {
-					theirs = append(theirs, name+" in "+c.Cluster)
+					theirs = append(theirs, s.Namespace+"/"+s.Name+" in "+c.Cluster)
 				}
 				continue
 			}
+			name := s.Namespace + "/" + s.Name
 			if s.Tunnel && own.AccessTo(s).Problem != "" {
 				ours = append(ours, name)
 			}

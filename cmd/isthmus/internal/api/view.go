@@ -133,8 +133,8 @@ type view struct {
 func (s *State) page(own string, v view) Services {
 	table := s.Table
 	// The table has no order and may have 100,000 services. Only the first limit + 1 are kept, by sorting now and then.
-	var found []*discovery.Entry
-	var last *discovery.Entry // what comes after it is not on the page
+	var found []discovery.Key
+	var last discovery.Key // what comes after it is not on the page
 	keep := func() {
 		slices.SortFunc(found, order)
 		if len(found) > v.limit {
@@ -142,11 +142,11 @@ func (s *State) page(own string, v view) Services {
 			last = found[v.limit]
 		}
 	}
-	table.Walk(func(e *discovery.Entry) bool {
+	table.Scan(func(e *discovery.Entry) bool {
 		in, _ := e.Key.Split()
-		if (v.namespace == "" || in == v.namespace) && (last == nil || order(e, last) < 0) &&
-			strings.Contains(string(e.Key), v.search) && (v.after == "" || place(e) > v.after) {
-			if found = append(found, e); len(found) > 2*(v.limit+1) {
+		if (v.namespace == "" || in == v.namespace) && (last == "" || order(e.Key, last) < 0) &&
+			strings.Contains(string(e.Key), v.search) && (v.after == "" || place(e.Key) > v.after) {
+			if found = append(found, e.Key); len(found) > 2*(v.limit+1) {
 				keep()
 			}
 		}
@@ -155,8 +155,10 @@ func (s *State) page(own string, v view) Services {
 	keep()
 	records := *table.Records()
 	out := Services{Services: []Service{}}
-	for _, e := range found[:min(len(found), v.limit)] {
-		out.Services = append(out.Services, s.service(own, e, records, v.clusters))
+	for _, key := range found[:min(len(found), v.limit)] {
+		if e := table.Lookup(key); e != nil {
+			out.Services = append(out.Services, s.service(own, e, records, v.clusters))
+		}
 	}
 	if len(found) > v.limit {
 		out.Next = place(found[v.limit-1])
@@ -165,9 +167,9 @@ func (s *State) page(own string, v view) Services {
 }
 
 // order compares services by namespace and name.
-func order(a, b *discovery.Entry) int {
-	namespace, name := a.Key.Split()
-	otherNamespace, other := b.Key.Split()
+func order(a, b discovery.Key) int {
+	namespace, name := a.Split()
+	otherNamespace, other := b.Split()
 	return cmp.Or(strings.Compare(namespace, otherNamespace), strings.Compare(name, other))
 }
 
@@ -212,7 +214,7 @@ var kinds = map[discovery.Kind]string{
 
 // place returns a text by which services are in the order of namespace and name. A space
 // comes before all characters of names.
-func place(e *discovery.Entry) string {
-	namespace, name := e.Key.Split()
+func place(service discovery.Key) string {
+	namespace, name := service.Split()
 	return namespace + " " + name
 }

@@ -29,14 +29,14 @@ func (w *Watcher) findConflicts(ctx context.Context) error {
 		Help: "Addresses of other clusters' gateways that belong to something else in this cluster. They are not answered here.",
 	}, func() float64 { return float64(len(takenBy(*w.conflicts.Load()))) }))
 	var (
-		generation uint64                   // of the table that was looked at
-		gateways   *discovery.GatewayStates // which had the addresses of host names
-		holders    map[netip.Addr]string
+		layout   uint64                   // of the table that was looked at
+		gateways *discovery.GatewayStates // which had the addresses of host names
+		holders  map[netip.Addr]string
 	)
 	return afterChanges(ctx, conflictsSoon, holdersEvery, func() {
-		now, states, has := w.table.Generation(), w.replica.Gateways(), w.source.Holders()
-		if has != nil && w.replica.Ready() && (now != generation || !states.SameAddresses(gateways) || !maps.Equal(has, holders)) {
-			generation, gateways, holders = now, states, has
+		now, states, has := w.table.Layout(), w.replica.Gateways(), w.source.Holders()
+		if has != nil && w.replica.Ready() && (now != layout || !states.SameAddresses(gateways) || !maps.Equal(has, holders)) {
+			layout, gateways, holders = now, states, has
 			w.noteConflicts(discovery.Conflicts(w.table, w.config.Cluster, holders, gateways))
 		}
 	}, w.table.Changed, w.replica.Changed)

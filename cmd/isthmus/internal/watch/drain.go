@@ -71,7 +71,7 @@ func (w *Watcher) followDrain(ctx context.Context) error {
 	ticker := time.NewTicker(drainEvery)
 	defer ticker.Stop()
 	read := false
-	for generation := uint64(0); ; {
+	for layout := uint64(0); ; {
 		drained, err := w.source.Drained(ctx)
 		switch own := discovery.FindCluster(*w.table.Records(), w.config.Cluster); {
 		case ctx.Err() != nil:
@@ -91,8 +91,8 @@ func (w *Watcher) followDrain(ctx context.Context) error {
 			w.set()
 		}
 		known()
-		if now := w.table.Generation(); now != generation {
-			generation = now
+		if now := w.table.Layout(); now != layout {
+			layout = now
 			w.publisher.HideEndpoints(w.hidden())
 		}
 		select {
@@ -119,7 +119,7 @@ func (w *Watcher) hidden() (services []discovery.Key) {
 		record := discovery.FindCluster(records, c.Cluster)
 		return record != nil && !record.Drained && !c.Service.Drained && c.Service.Ready() > 0
 	}
-	w.table.Walk(func(e *discovery.Entry) bool {
+	w.table.Scan(func(e *discovery.Entry) bool {
 		// The own cluster serves none of these, because it is drained.
 		if s := e.Candidate(own.Name); s != nil && (own.Drained || s.Drained) && slices.ContainsFunc(e.Candidates, serves) {
 			services = append(services, e.Key)

@@ -17,6 +17,9 @@ const (
 	largestShare = 4
 	// smallestShare is the part that each cluster may take, also if the others leave nothing.
 	smallestShare = 128
+	// memoryPerEntry is for how many bytes of the table's memory one record stays ready for answers. Records that are
+	// ready take about half of that again, with the decisions about them.
+	memoryPerEntry = 1536
 	// excessPause is how often changes are taken of a cluster that is beyond its quotas. Each of them has all of its
 	// services compared.
 	excessPause = 5 * time.Second
@@ -61,12 +64,8 @@ func (s *Store) Select(cluster string, p *part.Part) (chosen *part.Selection, ta
 	if s.own(cluster) {
 		return part.Everything(cluster, p), p.Memory
 	}
-	room := s.Limits.Memory
-	for name, c := range s.clusters.Range {
-		if name != cluster {
-			room -= c.state.Load().takes
-		}
-	}
+	// The cluster is expected to save as much as before. Otherwise others could take what it needs for its next change.
+	room := s.Limits.Memory - int(s.taken.Load()) + s.look(cluster).takes
 	room = max(min(room, s.Limits.Memory/largestShare), s.Limits.Memory/smallestShare)
 	return s.Import().Select(cluster, p, room), max(min(p.Memory, room), p.Bytes)
 }

@@ -51,7 +51,8 @@ type Store struct {
 	uid      atomic.Pointer[string]         // our own cluster's; nil until claimed
 	members  atomic.Pointer[members]        // nil: not known
 	rules    atomic.Pointer[part.Import]
-	sharing  sync.Mutex // held while a cluster gets its share of the memory
+	sharing  sync.Mutex   // held while a cluster gets its share of the memory
+	taken    atomic.Int64 // the sum of these shares less what is saved, in bytes
 }
 
 // cluster is one cluster's part. Whoever changes it holds the lock, for long if the part is large. Readers take the
@@ -70,7 +71,8 @@ type state struct {
 	forgotten *part.Head
 	part      *part.Part      // all that the cluster publishes
 	shown     *part.Selection // what the table has of it
-	takes     int             // bytes of memory that this needs
+	takes     int             // bytes of memory that this needs at most
+	saved     int             // bytes of them that it leaves to others, because its records are alike
 	came      time.Time       // when the head came, also by a pull
 	unvouched time.Time       // when the root behind the head's signature was found removed; zero if it is there
 	rests     time.Time       // until when no change is taken, see excessPause
@@ -90,6 +92,7 @@ func New(c Config) *Store {
 	if c.Limits == (part.Limits{}) {
 		c.Limits = DefaultLimits()
 	}
+	c.Table.LimitEntries(c.Limits.Memory / memoryPerEntry)
 	if c.Joined == nil {
 		c.Joined = func(string, []string) {}
 	}

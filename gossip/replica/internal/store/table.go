@@ -65,6 +65,7 @@ func (s *Store) show(c *cluster, h *part.Head, to *part.Part) {
 	s.sharing.Lock()
 	now, takes := s.Select(h.Cluster, to)
 	c.change(func(next *state) { next.takes = takes }) // before the table has it, because others may come at the same time
+	s.taken.Add(int64(takes - was.takes))
 	s.sharing.Unlock()
 	u := now.Since(was.shown, func(key string, why error) { s.leaveOut(h.Cluster, key, why) })
 	s.complete(h.Cluster, u.Services)
@@ -82,8 +83,10 @@ func (s *Store) show(c *cluster, h *part.Head, to *part.Part) {
 		u.Cluster, u.Services = nil, u.Services[atOnce:]
 	}
 	joined = append(joined, s.Table.Apply(h.Cluster, u, h.Version())...)
+	saved := min(s.Table.Saved(h.Cluster)+to.Saved, takes-(to.Bytes-to.Saved))
+	s.taken.Add(int64(was.saved - saved))
 	c.change(func(next *state) {
-		next.shown = now
+		next.shown, next.saved = now, saved
 		if next.rests = (time.Time{}); now.LeftOut > 0 {
 			next.rests = time.Now().Add(excessPause)
 		}
@@ -101,7 +104,8 @@ func (s *Store) hide(c *cluster, name string) {
 	// Without the keys, Drop would walk the table.
 	s.Table.Apply(name, empty.Since(was.shown, func(string, error) {}), was.head.Version())
 	s.Table.Drop(name)
-	c.change(func(now *state) { now.shown, now.takes = empty, 0 })
+	c.change(func(now *state) { now.shown, now.takes, now.saved = empty, 0, 0 })
+	s.taken.Add(int64(was.saved - was.takes))
 }
 
 // leaveOut reports an item that is not in the table. It names the item only if the owner can do something about it: a

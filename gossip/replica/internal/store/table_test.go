@@ -260,13 +260,43 @@ func many(n int) (list []*discovery.Service) {
 	return list
 }
 
-// TestPartsThatComeTogether: they share the memory as those that come one by one do.
+// unlike gives each service a weight and a number of endpoints of its own, so that they share no memory.
+func unlike(services []*discovery.Service) []*discovery.Service {
+	for i, s := range services {
+		if s.Weight = uint32(i + 1); len(s.Counts) > 0 {
+			s.Counts[0].Total += uint32(i)
+		}
+	}
+	return services
+}
+
+// TestServicesThatAreAlike: they leave memory to other clusters, and get it back for their next change.
+func TestServicesThatAreAlike(t *testing.T) {
+	r := withMemory(t, 4*parttest.Owns(t, "c00", &wire.Head{Epoch: 1, Seq: 1}, many(300)...).Content.Memory)
+	for i := range 6 {
+		o := parttest.Owns(t, fmt.Sprint("c", i), &wire.Head{Epoch: 1, Seq: 1}, many(300)...)
+		bring(t, r, o.Head, o.Content)
+	}
+	require.Equal(t, 300, sizes(r)["c5"], "four would fit if they were unlike")
+	for i := 6; i == 6 || sizes(r)[fmt.Sprint("c", i-1)] > 250; i++ {
+		require.Less(t, i, 20, "the memory has an end")
+		o := parttest.Owns(t, fmt.Sprint("c", i), &wire.Head{Epoch: 1, Seq: 1}, unlike(many(300))...)
+		bring(t, r, o.Head, o.Content)
+	}
+	o := parttest.Owns(t, "c0", &wire.Head{Epoch: 1, Seq: 2}, many(299)...)
+	bring(t, r, o.Head, o.Content)
+	require.Equal(t, 299, sizes(r)["c0"])
+}
+
+// TestPartsThatComeTogether: they take no more memory than those that come one by one. What a part saves is known only
+// when the table has it, so they may take a little less.
 func TestPartsThatComeTogether(t *testing.T) {
 	const clusters = 16
 	var services []*discovery.Service
 	for i := range 2 * atOnce {
 		services = append(services, parttest.Service(fmt.Sprint("service-", i), 1))
 	}
+	services = unlike(services)
 	var owners []*parttest.Owner
 	for i := range clusters {
 		owners = append(owners, parttest.Owns(t, fmt.Sprint("c", i), &wire.Head{Epoch: 1, Seq: 1}, services...))
@@ -287,7 +317,9 @@ func TestPartsThatComeTogether(t *testing.T) {
 	want := shown(func(do func()) { one.Lock(); defer one.Unlock(); do() })
 	require.Less(t, want, clusters*len(services)/2)
 	for range 3 {
-		require.Equal(t, want, shown(func(do func()) { do() }))
+		got := shown(func(do func()) { do() })
+		require.LessOrEqual(t, got, want+clusters*len(services)/32, "each has its smallest share")
+		require.Greater(t, got, want*2/3)
 	}
 }
 
@@ -314,7 +346,7 @@ func sizes(r *store.Store) map[string]int {
 // have all they have, and large ones their oldest services, until there is room again.
 func TestFullTable(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		large := many(300)
+		large := unlike(many(300))
 		memory := 4 * parttest.Owns(t, "large", &wire.Head{Epoch: 1, Seq: 1}, large...).Content.Memory
 		r := withMemory(t, memory)
 		for i := range 5 {
@@ -328,7 +360,7 @@ func TestFullTable(t *testing.T) {
 		require.Less(t, sizes(r)["large-4"], 20)
 		require.NotNil(t, r.Table.Lookup("s0.a").Candidate("large-4"), "the oldest stay")
 
-		greedy := parttest.Owns(t, "large-0", &wire.Head{Epoch: 1, Seq: 2}, many(600)...)
+		greedy := parttest.Owns(t, "large-0", &wire.Head{Epoch: 1, Seq: 2}, unlike(many(600))...)
 		bring(t, r, greedy.Head, greedy.Content)
 		require.Less(t, sizes(r)["large-0"], 310, "a quarter")
 		r.Drop("large-1")
@@ -339,7 +371,7 @@ func TestFullTable(t *testing.T) {
 }
 
 // TestFootprint: the estimate is above what a table really takes, and not far
-// above it for usual services.
+// above it. Services that are alike take much less, and are counted so.
 func TestFootprint(t *testing.T) {
 	const services = 1000
 	addr := netip.MustParseAddr("192.0.2.1")
@@ -349,6 +381,7 @@ func TestFootprint(t *testing.T) {
 		make func(i int, s *discovery.Service)
 	}{
 		{"usual", 1.5, func(int, *discovery.Service) {}},
+		{"alike", 1.5, nil},
 		{"empty", 1.5, func(_ int, s *discovery.Service) { s.Ports, s.ClusterIPs, s.Counts = nil, nil, nil }},
 		{"gateways with addresses", 2, func(_ int, s *discovery.Service) {
 			s.Gateways = slices.Repeat([]discovery.Gateway{{Addresses: []netip.Addr{addr}, Kind: 1}}, discovery.MaxGateways)
@@ -395,16 +428,20 @@ func TestFootprint(t *testing.T) {
 			var list []*discovery.Service
 			for i := range services {
 				s := parttest.Service(fmt.Sprint("service-", i), 1)
-				tt.make(i, s)
 				list = append(list, s)
 			}
+			if tt.make != nil {
+				for i, s := range unlike(list) {
+					tt.make(i, s)
+				}
+			}
 			o := parttest.Owns(t, "east", &wire.Head{Epoch: 1, Seq: 1}, list...)
-			estimate := float64(o.Content.Memory)
 			r := withMemory(t, math.MaxInt)
 			r.SetImport(&part.Import{Rules: []part.ImportRule{{Clusters: []string{"*"}, Bytes: math.MaxInt}}})
 			before := heap()
 			bring(t, r, o.Head, part.Empty.With(part.Diff(part.Empty, o.Content))) // a copy
 			got := float64(heap() - before)
+			estimate := float64(o.Content.Memory - o.Content.Saved - r.Table.Saved("east"))
 			require.Equal(t, services, r.Table.Clusters()[0].Services)
 			t.Logf("estimate %.0f, really %.0f: %.2f times", estimate/services, got/services, estimate/got)
 			require.Greater(t, estimate, 0.9*got)

@@ -1,0 +1,224 @@
+package discovery
+
+import (
+	"hash/maphash"
+	"net/netip"
+	"reflect"
+	"slices"
+	"strings"
+	"sync"
+	"sync/atomic"
+)
+
+// A table may have a million services, of which clients ask for a few. Most services of a cluster differ only in
+// name, address, age and numbers of endpoints. So the table keeps them packed, with one copy of what they have in
+// common, and makes an Entry when a name is looked up.
+
+// row is one name in the table. A change makes a new row.
+type row struct {
+	key     Key
+	records []packed              // one for each cluster, in no order: the next row may append to them
+	entry   atomic.Pointer[Entry] // nil unless the table's cache has the row
+}
+
+// packed is one cluster's service in 32 bytes.
+type packed struct {
+	shape    *common[Service] // without the name and what follows here
+	counts   *common[[]ZoneCount]
+	rare     *rare   // nil if the service has none of it
+	ip       [4]byte // the only cluster IP, unless rare is there
+	exported uint32  // ExportedAt, unless rare is there
+}
+
+// rare is what most services need no room for.
+type rare struct {
+	clusterIPs []netip.Addr
+	aliases    []string
+	exportedAt int64
+}
+
+// common is a value that services of one cluster share.
+type common[T any] struct {
+	value T
+	of    *packer
+	hash  uint32
+	users int32 // guarded by the table's lock
+}
+
+// packer packs the services of one cluster. The table's lock guards all but the name.
+type packer struct {
+	cluster  string
+	services int
+	saved    int // bytes that they don't take because they share values
+	shapes   pool[Service]
+	counts   pool[[]ZoneCount]
+}
+
+// pool finds common values by their hash. Of several with one hash, only the first is shared.
+type pool[T any] map[uint32]*common[T]
+
+// take returns the common copy of a value that takes so many bytes.
+func (p pool[T]) take(of *packer, value T, hash uint32, size int) *common[T] {
+	c := p[hash]
+	if c != nil && reflect.DeepEqual(&c.value, &value) {
+		c.users++
+		of.saved += size
+		return c
+	}
+	fresh := &common[T]{value, of, hash, 1}
+	if c == nil {
+		p[hash] = fresh
+	}
+	return fresh
+}
+
+// release undoes take.
+func (p pool[T]) release(c *common[T], size int) {
+	if c.users--; c.users > 0 {
+		c.of.saved -= size
+	} else if p[c.hash] == c {
+		delete(p, c.hash)
+	}
+}
+
+// shapeSize and countsSize return how many bytes a common value takes at least.
+func shapeSize(s *Service) int          { return 350 + 32*len(s.Ports) }
+func countsSize(counts []ZoneCount) int { return 32 * len(counts) }
+
+var seed = maphash.MakeSeed()
+
+// hashOf returns a hash of a list and of an earlier hash.
+func hashOf[T comparable](before uint32, list ...T) uint32 {
+	for _, v := range list {
+		before = 31*before + uint32(maphash.Comparable(seed, v))
+	}
+	return before
+}
+
+// shapeHash returns a hash of the fields in which shapes usually differ.
+func shapeHash(s *Service) uint32 {
+	h := hashOf(hashOf(hashOf(s.Weight, s.Ports...), s.Endpoints...), s.Clients...)
+	for i := range s.Gateways {
+		h = hashOf(hashOf(h, s.Gateways[i].Hostname), s.Gateways[i].Addresses...)
+	}
+	return hashOf(hashOf(hashOf(h, s.Kind), s.GatewaySet), s.Tunnel, s.ClientAffinity, s.Drained, s.ProxyProtocol, s.Imported == nil)
+}
+
+// pack packs a service. Release it when the table no longer has it.
+func (p *packer) pack(s *Service) packed {
+	shape := *s
+	shape.Namespace, shape.Name, shape.ClusterIPs, shape.Counts, shape.Aliases, shape.ExportedAt = "", "", nil, nil, nil, 0
+	p.services++
+	out := packed{
+		shape:    p.shapes.take(p, shape, shapeHash(s), shapeSize(s)),
+		counts:   p.counts.take(p, s.Counts, hashOf(0, s.Counts...), countsSize(s.Counts)),
+		exported: uint32(s.ExportedAt),
+	}
+	if len(s.ClusterIPs) == 1 && s.ClusterIPs[0].Is4() && s.Aliases == nil && int64(out.exported) == s.ExportedAt {
+		out.ip = s.ClusterIPs[0].As4()
+	} else {
+		out.rare = &rare{s.ClusterIPs, s.Aliases, s.ExportedAt}
+	}
+	return out
+}
+
+func (p *packer) release(r packed) {
+	p.services--
+	p.shapes.release(r.shape, shapeSize(&r.shape.value))
+	p.counts.release(r.counts, countsSize(r.counts.value))
+}
+
+func (r packed) aliases() []string {
+	if r.rare == nil {
+		return nil
+	}
+	return r.rare.aliases
+}
+
+// sameLayout reports whether two records differ only in their numbers of endpoints, and both or none has a ready one.
+func (r packed) sameLayout(o packed) bool {
+	ready := func(c ZoneCount) bool { return c.Ready > 0 }
+	return r.shape == o.shape && r.ip == o.ip && r.exported == o.exported && reflect.DeepEqual(r.rare, o.rare) &&
+		slices.ContainsFunc(r.counts.value, ready) == slices.ContainsFunc(o.counts.value, ready)
+}
+
+// index returns the place of a cluster's record, -1 if there is none.
+func (r *row) index(of *packer) int {
+	return slices.IndexFunc(r.records, func(p packed) bool { return p.shape.of == of })
+}
+
+// unpacked is an entry with the memory of its services.
+type unpacked struct {
+	Entry
+	services []Service
+	ips      []netip.Addr
+}
+
+// of returns a row's entry: the one in the cache, or else one that is valid until the next call.
+func (u *unpacked) of(r *row) *Entry {
+	if e := r.entry.Load(); e != nil {
+		return e
+	}
+	if n := len(r.records); n > len(u.services) {
+		u.Candidates, u.services, u.ips = make([]Candidate, n), make([]Service, n), make([]netip.Addr, n)
+	}
+	u.Key, u.Candidates = r.key, u.Candidates[:len(r.records)]
+	u.memos.Store(nil)
+	namespace, name := r.key.Split()
+	for i, p := range r.records {
+		s := &u.services[i]
+		*s = p.shape.value
+		s.Namespace, s.Name, s.Counts = namespace, name, p.counts.value
+		if p.rare != nil {
+			s.ClusterIPs, s.Aliases, s.ExportedAt = p.rare.clusterIPs, p.rare.aliases, p.rare.exportedAt
+		} else {
+			u.ips[i] = netip.AddrFrom4(p.ip)
+			s.ClusterIPs, s.ExportedAt = u.ips[i:i+1:i+1], int64(p.exported)
+		}
+		u.Candidates[i] = Candidate{p.shape.of.cluster, s}
+	}
+	slices.SortFunc(u.Candidates, func(a, b Candidate) int { return strings.Compare(a.Cluster, b.Cluster) })
+	return &u.Entry
+}
+
+// cache has the rows that keep their entry, and with it what readers have made of it.
+type cache struct {
+	mu    sync.Mutex
+	rows  map[*row]struct{}
+	size  int // records of these rows
+	limit int
+}
+
+// entry gives a row its entry. Beyond the limit, random others lose theirs.
+func (c *cache) entry(r *row) *Entry {
+	e := new(unpacked).of(r)
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if first := r.entry.Load(); first != nil {
+		return first
+	}
+	c.size += len(r.records)
+	for other := range c.rows {
+		if c.size <= c.limit {
+			break
+		}
+		c.dropLocked(other)
+	}
+	c.rows[r] = struct{}{}
+	r.entry.Store(e)
+	return e
+}
+
+// drop forgets a row that has left the table.
+func (c *cache) drop(r *row) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.dropLocked(r)
+}
+
+func (c *cache) dropLocked(r *row) {
+	if r.entry.Swap(nil) != nil {
+		c.size -= len(r.records)
+		delete(c.rows, r)
+	}
+}
