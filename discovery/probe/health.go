@@ -92,11 +92,14 @@ func (h Health) FirstVerdict() time.Duration {
 func (h Health) doubt() time.Duration { return h.Interval / 2 }
 
 // period is the time between the starts of checks otherwise: the interval, or
-// less where only that keeps the promise. The worst case is a target that dies
+// less where only that keeps the promise.
+func (h Health) period() time.Duration { return min(h.Interval, h.longestPeriod()) }
+
+// longestPeriod is the longest one that keeps the promise. The worst case is a target that dies
 // right after a good check and swallows packets from then on: a period passes,
 // then each check takes its whole timeout.
-func (h Health) period() time.Duration {
+func (h Health) longestPeriod() time.Duration {
 	promise := h.Interval*time.Duration(h.Unhealthy) + grace - reserve
 	between := max(h.doubt(), h.Timeout)
-	return min(h.Interval, promise-h.Timeout-between*time.Duration(h.Unhealthy-1))
+	return promise - h.Timeout - between*time.Duration(h.Unhealthy-1)
 }

@@ -14,12 +14,18 @@ type probed struct {
 	good   bool               // the last result
 	run    int                // how many in a row were like it
 	rtt    time.Duration      // smoothed; State has it when it has moved
+	id     uint64
+	putOff time.Time // until when, because of another watcher's check
 }
 
 // follow checks a target until ctx ends, the first time after a pause.
 func (p *Prober) follow(ctx context.Context, t Target, probe *probed, h Health, wait time.Duration) {
+	var start time.Time // of the last check
 	for pause(ctx, wait) {
-		start := time.Now()
+		if wait = p.putOffFor(probe, start); wait > 0 {
+			continue
+		}
+		start = time.Now()
 		r := check(ctx, p.cfg.Dial, t, h.Timeout)
 		if ctx.Err() != nil {
 			return
@@ -28,6 +34,9 @@ func (p *Prober) follow(ctx context.Context, t Target, probe *probed, h Health, 
 		before := probe.State
 		next := start.Add(probe.observe(r, h))
 		after := probe.State
+		if r.problem == "" && p.sharesLocked() && len(p.passed) < maxPassed {
+			p.passed = append(p.passed, probe.id)
+		}
 		p.mu.Unlock()
 		if after != before {
 			p.poke()

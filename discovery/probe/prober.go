@@ -89,6 +89,8 @@ type Prober struct {
 	changed bool                // targets, addresses of names or health have since reconcile
 	decided bool                // see Decided
 	probes  map[Target]*probed  // that are checked
+	byID    map[uint64]*probed  // the same
+	passed  []uint64            // see Passed
 	names   map[string]names    // by cluster
 }
 
@@ -113,7 +115,7 @@ func New(cfg Config) (*Prober, error) {
 	cfg.Purpose = cmp.Or(cfg.Purpose, purposeGateway)
 	p := &Prober{
 		cfg: cfg, failures: lognews.Logger(cfg.Logger), wake: make(chan struct{}, 1), health: cfg.Health,
-		targets: map[string][]Target{}, decided: true, probes: map[Target]*probed{}, names: map[string]names{},
+		targets: map[string][]Target{}, decided: true, probes: map[Target]*probed{}, byID: map[uint64]*probed{}, names: map[string]names{},
 	}
 	p.current.Store(&Snapshot{outdated: make(chan struct{})})
 	if cfg.Registerer != nil {
@@ -219,13 +221,14 @@ func (p *Prober) reconcile(ctx context.Context, running *sync.WaitGroup) {
 		if !chosen[t] {
 			probe.stop()
 			delete(p.probes, t)
+			delete(p.byID, probe.id)
 		}
 	}
 	for t := range chosen {
 		probe := p.probes[t]
 		if probe == nil {
-			probe = &probed{stop: func() {}}
-			p.probes[t] = probe
+			probe = &probed{stop: func() {}, id: t.id()}
+			p.probes[t], p.byID[probe.id] = probe, probe
 		}
 		if probe.health == p.health {
 			continue

@@ -47,6 +47,8 @@ type Config struct {
 	UIDLost string
 	// File is the watcher's configuration, for errors that say how to retire a cluster.
 	File string
+	// Passed gets what the other watchers of our cluster give to TellPassed. It must not wait, and may be nil.
+	Passed func(targets []uint64)
 	// Dial connects to a peer and does the TLS handshake. Nil: TCP, and the identity's TLS.
 	Dial       Dialer
 	Logger     *slog.Logger
@@ -88,7 +90,7 @@ func New(c Config) (*Replica, error) {
 	})
 	r.store.SetImport(&c.Import)
 	r.name = &publisher.Name{Store: r.store, File: c.File, UIDLost: c.UIDLost}
-	r.exchange = exchange.New(exchange.Config{Store: r.store, Dial: c.Dial, Registerer: c.Registerer, Refused: r.refusedFrom})
+	r.exchange = exchange.New(exchange.Config{Store: r.store, Dial: c.Dial, Registerer: c.Registerer, Refused: r.refusedFrom, Passed: c.Passed})
 	r.stream = stream.New(stream.Config{
 		Store: r.store, Viewer: c.Viewer, Forget: c.Forget, Registerer: c.Registerer,
 		WaitReady: func(ctx context.Context) bool { return r.wait(ctx, r.Ready) }, Complete: func() bool { return r.start.is(complete) },
@@ -180,6 +182,9 @@ func (r *Replica) HandleMessage(sender string, msg []byte) { r.exchange.HandleMe
 
 // PeersChanged is called by the gossip layer when members come or go.
 func (r *Replica) PeersChanged() { r.exchange.PeersChanged() }
+
+// TellPassed tells the other watchers of our cluster which checks of gateways have just passed, best effort.
+func (r *Replica) TellPassed(targets []uint64) { r.exchange.TellPassed(targets) }
 
 // Behind returns the clusters that are heard from and whose parts can't be pulled, each with the reason. Their services
 // are missing in the table or out of date.

@@ -52,12 +52,12 @@ func (g *gateways) run(ctx context.Context) error {
 		}
 	})
 	var (
-		began      = time.Now()
-		generation uint64    // of the table that the targets are made from
-		walked     time.Time // when they were made; zero before
-		complete   time.Time // when the checks of a complete table began; zero before
-		sent       *probe.Snapshot
-		final      bool // whether sent was not preliminary
+		began    = time.Now()
+		layout   uint64    // of the table that the targets are made from
+		walked   time.Time // when they were made; zero before
+		complete time.Time // when the checks of a complete table began; zero before
+		sent     *probe.Snapshot
+		final    bool // whether sent was not preliminary
 	)
 	return afterChanges(ctx, 0, lookEvery, func() {
 		now, ready := time.Now(), g.agents.Ready()
@@ -65,8 +65,8 @@ func (g *gateways) run(ctx context.Context) error {
 		if complete.IsZero() && ready && (g.table.Complete() || now.Sub(began) >= replica.GatewaysStay) {
 			complete = now
 		}
-		if ready && (walked.IsZero() || g.table.Generation() != generation && now.Sub(walked) >= lookEvery) {
-			generation, walked = g.table.Generation(), now
+		if ready && (walked.IsZero() || g.table.Layout() != layout && now.Sub(walked) >= lookEvery) {
+			layout, walked = g.table.Layout(), now
 			g.prober.SetTargets(probe.Of(g.table, g.own))
 		}
 		// Until there is a verdict on every gateway, or could be, the results are preliminary:
@@ -78,4 +78,16 @@ func (g *gateways) run(ctx context.Context) error {
 			g.agents.SetGateways(snapshot.States(), !decided)
 		}
 	}, func() <-chan struct{} { return g.prober.Snapshot().Outdated() })
+}
+
+// shareChecks tells the cluster's other watchers which checks they can put off, until ctx ends.
+func (w *Watcher) shareChecks(ctx context.Context) error {
+	for {
+		select {
+		case <-ctx.Done():
+			return nil
+		case <-time.After(probe.ShareEvery):
+			w.replica.TellPassed(w.gateways.prober.Passed())
+		}
+	}
 }

@@ -153,6 +153,7 @@ func (w *Watcher) join() error {
 	w.replica, err = replica.New(replica.Config{
 		Member: w.member, Identity: w.identity, Table: w.table, Logger: w.log, Registerer: w.metrics, Viewer: w.view.now,
 		ExpectPeers: len(seeds)+memory.Len() > 0, Import: c.Import.Accepted(), Forget: c.Forget, UIDLost: uidLost(c), File: c.File(),
+		Passed: func(targets []uint64) { w.gateways.prober.Trust(targets) },
 	})
 	if err != nil {
 		return err
@@ -252,6 +253,7 @@ func (w *Watcher) Run(ctx context.Context) error {
 		lifecycle.Part{Name: "explain", Run: w.explainer.Run},
 		lifecycle.Part{Name: "gossip", Run: w.pool.Run},
 		lifecycle.Part{Name: "gateways", Run: w.gateways.run},
+		lifecycle.Part{Name: "shared checks", Run: w.shareChecks},
 		lifecycle.Part{Name: "virtual IPs", Run: w.virtual.run},
 		lifecycle.Part{Name: "tunnel", Run: w.tunnel.Run, Ending: tunnelGrace},
 		lifecycle.Part{Name: "overlaps", Run: w.overlaps},
