@@ -67,6 +67,7 @@ spec:
             httpGet:
               path: /health
               port: health
+            initialDelaySeconds: 120 # it reads its copy of the table first: half a minute for a million services
             timeoutSeconds: 10 # a busy node is no reason to start again
             failureThreshold: 5
           readinessProbe:

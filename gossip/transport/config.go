@@ -101,7 +101,7 @@ type Limits struct {
 // DefaultLimits suit a clusterset of 1,000 clusters with three watchers each.
 func DefaultLimits() Limits {
 	return Limits{
-		Conns:            8192, // three watchers of 1,000 clusters, and a share of 5,000 nodes' agents
+		Conns:            9216, // three watchers of 1,000 clusters, and OwnGRPC
 		Handshakes:       2048, // when a watcher restarts, as many agents come at once; 20 MiB
 		HandshakeTimeout: 5 * time.Second,
 
@@ -118,7 +118,7 @@ func DefaultLimits() Limits {
 		StreamRate: 4, StreamBurst: 64,
 
 		GRPC:    64,   // watchers of other clusters pull, a few at once
-		OwnGRPC: 5000, // a share of 5,000 nodes' agents; the rest of Conns is for other clusters
+		OwnGRPC: 6000, // the agents of 5,000 nodes and the tunnels, while the other watcher is away
 		// An agent has one, and two while it is replaced: a /24 of nothing but agents
 		// has no more. They take some 50 MiB.
 		OwnGRPCPerNode: 512,

@@ -187,7 +187,7 @@ func (s *Subscriber) session(ctx context.Context, addr string) error {
 		s.conn.Store(nil)
 		_ = conn.Close()
 	}()
-	stream, err := wire.NewReplicaClient(conn).Subscribe(ctx, &wire.SubscribeRequest{Node: s.config.Node, Features: discovery.Features()})
+	stream, err := wire.NewReplicaClient(conn).Subscribe(ctx, &wire.SubscribeRequest{Node: s.config.Node, Features: discovery.Features(), Batches: true})
 	if err != nil {
 		return err
 	}

@@ -27,6 +27,14 @@ func (s *Subscriber) handle(m *wire.StreamMessage) {
 		s.setView(body.Viewer)
 	case *wire.StreamMessage_Announcement:
 		s.accept(body.Announcement)
+	case *wire.StreamMessage_Batch:
+		for _, encoded := range body.Batch.GetAnnouncements() {
+			if a := (&wire.Announcement{}); proto.Unmarshal(encoded, a) == nil {
+				s.accept(a)
+			} else {
+				s.refuse("", part.ErrMalformed)
+			}
+		}
 	case *wire.StreamMessage_Heard:
 		s.setHeard(body.Heard)
 	case *wire.StreamMessage_Forget:

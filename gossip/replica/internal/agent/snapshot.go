@@ -33,6 +33,8 @@ const (
 	// snapshotEvery bounds the writing when the table changes all the time. What an agent restarts with is then at most
 	// so much behind, and marked stale.
 	snapshotEvery = 10 * time.Second
+	// snapshotRate, in bytes a second, makes that longer for a large table: two minutes for a million services.
+	snapshotRate = 2 << 20
 	// snapshotPoll is how soon after a quiet time a change is written.
 	snapshotPoll = time.Second
 	maxFrame     = 2 << 20
@@ -165,7 +167,7 @@ var frame = protodelim.UnmarshalOptions{MaxSize: maxFrame}
 
 // keepSnapshot writes the table when it has changed, not too often, and once more at the end.
 func (s *Subscriber) keepSnapshot(ctx context.Context) error {
-	var last time.Time
+	var next time.Time
 	tick := time.NewTicker(snapshotPoll)
 	defer tick.Stop()
 	for {
@@ -174,12 +176,21 @@ func (s *Subscriber) keepSnapshot(ctx context.Context) error {
 			s.saveIfDirty()
 			return nil
 		case <-tick.C:
-			if time.Since(last) >= snapshotEvery && s.dirty.Load() {
+			if !time.Now().Before(next) && s.dirty.Load() {
 				s.saveIfDirty()
-				last = time.Now()
+				next = time.Now().Add(s.snapshotPause())
 			}
 		}
 	}
+}
+
+// snapshotPause returns the least time between two copies.
+func (s *Subscriber) snapshotPause() time.Duration {
+	var size uint64
+	for _, h := range s.store.Heads() {
+		size += h.Bytes
+	}
+	return max(snapshotEvery, time.Duration(size/snapshotRate)*time.Second)
 }
 
 // saving lets one snapshot of a process be written at a time: two subscribers may have one folder while a Corefile is

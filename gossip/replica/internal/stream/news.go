@@ -19,15 +19,24 @@ import (
 // change that it is about. So a stream that reads the state after it has opened the list misses nothing.
 type news struct {
 	mu      sync.Mutex
-	readers int                   // guarded by mu
-	last    uint64                // how many messages there were; guarded by mu
-	recent  []*wire.StreamMessage // the last of them; guarded by mu
-	size    int                   // their bytes; guarded by mu
-	more    discovery.Signal      // there is another one
+	readers int              // guarded by mu
+	last    uint64           // how many messages there were; guarded by mu
+	recent  []message        // the last of them; guarded by mu
+	size    int              // their bytes; guarded by mu
+	more    discovery.Signal // there is another one
+}
+
+// message is one entry of the list.
+type message struct {
+	*wire.StreamMessage
+	announcement []byte // encoded, if it is one
+	size         int    // in memory
 }
 
 const (
-	// maxNewsBytes bounds the list. It has some minutes of news. A stream that is further behind gets the state of
+	// maxBatch bounds a batch. For more than 32 KiB, gRPC takes a buffer of 1 MiB.
+	maxBatch = 30 << 10
+	// maxNewsBytes bounds the list. It has minutes of news, and 45 s of 500 busy clusters. A stream that is further behind gets the state of
 	// everything again, which says the same with less.
 	maxNewsBytes = 4 << 20
 	// newsOverhead is what a message takes in memory beside its content, in bytes.
@@ -52,11 +61,11 @@ func (n *news) close() {
 	}
 }
 
-// unread reports whether there is no reader.
-func (n *news) unread() bool {
+// audience returns how many readers there are.
+func (n *news) audience() int {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	return n.readers == 0
+	return n.readers
 }
 
 func (n *news) add(m *wire.StreamMessage) {
@@ -66,11 +75,13 @@ func (n *news) add(m *wire.StreamMessage) {
 		return
 	}
 	n.last++
-	n.recent = append(n.recent, m)
-	n.size += proto.Size(m) + newsOverhead
+	encoded, _ := proto.Marshal(m.GetAnnouncement()) // without it, the message is sent by itself
+	added := message{m, encoded, proto.Size(m) + len(encoded) + newsOverhead}
+	n.recent = append(n.recent, added)
+	n.size += added.size
 	for n.size > maxNewsBytes {
-		n.size -= proto.Size(n.recent[0]) + newsOverhead
-		n.recent[0] = nil // or it would stay in memory until the list grows
+		n.size -= n.recent[0].size
+		n.recent[0] = message{} // or it would stay in memory until the list grows
 		n.recent = n.recent[1:]
 	}
 	n.more.Notify()
@@ -90,13 +101,28 @@ func (n *news) next(read uint64) (m *wire.StreamMessage, more <-chan struct{}, e
 	case missing > len(n.recent):
 		return nil, nil, errBehind
 	}
-	return n.recent[len(n.recent)-missing], nil, nil
+	return n.recent[len(n.recent)-missing].StreamMessage, nil, nil
+}
+
+// batch returns the announcements that follow the messages that were read, up to the next other message.
+func (n *news) batch(read uint64) (announcements [][]byte) {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	room := maxBatch
+	for i := len(n.recent) - int(n.last-read); i >= 0 && i < len(n.recent); i++ {
+		a := n.recent[i].announcement
+		if room -= len(a); len(a) == 0 || room < 0 {
+			break
+		}
+		announcements = append(announcements, a)
+	}
+	return announcements
 }
 
 // Committed tells agents of a cluster's new head and how its part has changed. The head brings its certificates if it
 // is signed with another key than the one before.
 func (s *Service) Committed(c store.Commit) {
-	if s.news.unread() {
+	if s.news.audience() == 0 {
 		return
 	}
 	a := &wire.Announcement{Head: c.Head.Signed, Delta: deltaForAgents(c.From, c.To)}

@@ -37,6 +37,9 @@ const (
 	maxStreams = 6000
 	// streamsPerNode is for a /24 of nothing but agents, each of which has two while it is replaced.
 	streamsPerNode = 512
+	// restPerAgent makes streams collect news if there are many: a system call for each change and agent would take
+	// several processors. 5,000 agents get theirs twice a second.
+	restPerAgent = 100 * time.Microsecond
 	// tellHeardEvery is how often agents are told which clusters are alive. A cluster is silent after 30 s.
 	tellHeardEvery = 5 * time.Second
 )
@@ -85,7 +88,7 @@ func (s *Service) Changed() <-chan struct{} { return s.changed.Changed() }
 func maySubscribe(own, id trust.ID) bool { return id.Cluster == own.Cluster }
 
 // Subscribe answers the RPC.
-func (s *Service) Subscribe(_ *wire.SubscribeRequest, stream grpc.ServerStreamingServer[wire.StreamMessage]) error {
+func (s *Service) Subscribe(req *wire.SubscribeRequest, stream grpc.ServerStreamingServer[wire.StreamMessage]) error {
 	ctx := stream.Context()
 	if _, err := rpc.Caller(ctx, s.Store.Identity, maySubscribe); err != nil {
 		return err
@@ -110,7 +113,7 @@ func (s *Service) Subscribe(_ *wire.SubscribeRequest, stream grpc.ServerStreamin
 		return context.Cause(ctx)
 	}
 	for {
-		if err := s.follow(stream); !errors.Is(err, errBehind) {
+		if err := s.follow(stream, req.GetBatches()); !errors.Is(err, errBehind) {
 			return err
 		}
 	}
@@ -140,7 +143,7 @@ func (s withoutLoopback) Send(m *wire.StreamMessage) error {
 }
 
 // follow sends what holds, and then what changes until either side ends.
-func (s *Service) follow(stream grpc.ServerStreamingServer[wire.StreamMessage]) error {
+func (s *Service) follow(stream grpc.ServerStreamingServer[wire.StreamMessage], batches bool) error {
 	read := s.news.open()
 	defer s.news.close()
 	for m := range s.state() {
@@ -154,11 +157,18 @@ func (s *Service) follow(stream grpc.ServerStreamingServer[wire.StreamMessage]) 
 			return err
 		}
 		if m != nil {
+			n := 1
+			if all := s.news.batch(read); batches && len(all) > 1 {
+				m, n = &wire.StreamMessage{Body: &wire.StreamMessage_Batch{Batch: &wire.Batch{Announcements: all}}}, len(all)
+			}
 			if err := stream.Send(m); err != nil {
 				return err
 			}
-			read++
+			read += uint64(n)
 			continue
+		}
+		if rest := restPerAgent * time.Duration(s.news.audience()); rest > time.Millisecond {
+			time.Sleep(rest)
 		}
 		select {
 		case <-more:

@@ -20,11 +20,15 @@ type agent struct {
 	grpc.ServerStream
 	ctx context.Context
 	has *discovery.GatewayStates
+	got chan *wire.StreamMessage // gets all messages, if it is there
 }
 
 func (a *agent) Context() context.Context { return a.ctx }
 
 func (a *agent) Send(m *wire.StreamMessage) (err error) {
+	if a.got != nil {
+		a.got <- m
+	}
 	if m.GetVirtualIps() != nil {
 		a.has, err = ApplyVirtualIPs(a.has, m.GetVirtualIps())
 	}
@@ -62,6 +66,28 @@ func TestLoopbackStaysHere(t *testing.T) {
 					require.Equal(t, want, a.has.Virtual)
 				}
 			})
+		})
+	}
+}
+
+// TestBatches: announcements that wait go in one message if the agent reads that, and overtake no other.
+func TestBatches(t *testing.T) {
+	for batches, want := range map[bool][]int{true: {3, 0, 2}, false: {0, 0, 0, 0, 0, 0}} {
+		synctest.Test(t, func(t *testing.T) {
+			s := west(t)
+			s.WaitReady, s.Complete = func(context.Context) bool { return true }, func() bool { return true }
+			a := &agent{ctx: t.Context(), got: make(chan *wire.StreamMessage)}
+			go func() { _ = s.Subscribe(&wire.SubscribeRequest{Batches: batches}, a) }()
+			<-a.got
+			<-a.got
+			change := Announcing(&wire.Announcement{Head: &wire.SignedHead{Head: []byte("head")}})
+			for _, m := range []*wire.StreamMessage{change, change, change, forgetting("east"), change, change} {
+				s.news.add(m)
+			}
+			require.NotNil(t, (<-a.got).GetSynced())
+			for _, n := range want {
+				require.Len(t, (<-a.got).GetBatch().GetAnnouncements(), n)
+			}
 		})
 	}
 }

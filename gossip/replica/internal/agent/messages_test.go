@@ -1,0 +1,28 @@
+package agent
+
+import (
+	"testing"
+
+	"github.com/stretchr/testify/require"
+	"google.golang.org/protobuf/proto"
+
+	"github.com/isthmus-dns/isthmus/gossip/part"
+	"github.com/isthmus-dns/isthmus/gossip/replica/internal/store"
+	"github.com/isthmus-dns/isthmus/gossip/replica/wire"
+	"github.com/isthmus-dns/isthmus/gossip/trust"
+	"github.com/isthmus-dns/isthmus/test/parttest"
+)
+
+// TestBatch: all of its announcements count, and a broken one costs only itself.
+func TestBatch(t *testing.T) {
+	s, batch := unconnected(t, parttest.Identity(t, "west", trust.Agent), ""), &wire.Batch{}
+	for _, cluster := range []string{"east", "south"} {
+		o := parttest.Owns(t, cluster, &wire.Head{Epoch: 1, Seq: 1}, parttest.Service("user", 2))
+		encoded, err := proto.Marshal(&wire.Announcement{Head: o.Head.Signed, Delta: store.NewDelta(part.Diff(part.Empty, o.Content))})
+		require.NoError(t, err)
+		batch.Announcements = append(batch.Announcements, encoded[:len(encoded)/2], encoded)
+	}
+	s.handle(&wire.StreamMessage{Body: &wire.StreamMessage_Batch{Batch: batch}})
+	require.EqualValues(t, 2, parttest.Ready(s.Table(), "user", "east"))
+	require.EqualValues(t, 2, parttest.Ready(s.Table(), "user", "south"))
+}
