@@ -23,6 +23,7 @@ function useAnswer(path, query, every) {
     if (!query) return set({});
     let timer, stopped = false;
     const ask = async () => {
+      const began = performance.now();
       if (!document.hidden) {
         try {
           const value = await get(path, query);
@@ -31,7 +32,8 @@ function useAnswer(path, query, every) {
           if (!stopped) set((old) => ({ value: old.value, error: error.message }));
         }
       }
-      if (!stopped) timer = setTimeout(ask, every);
+      // A watcher with a million services works a second for an answer: it gets time for other things.
+      if (!stopped) timer = setTimeout(ask, Math.max(every, Math.min(10 * (performance.now() - began), 15000)));
     };
     ask();
     return () => { stopped = true; clearTimeout(timer); };
