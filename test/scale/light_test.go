@@ -3,12 +3,12 @@ package scale
 import (
 	"context"
 	"fmt"
-	"math/rand/v2"
 	"os"
 	"path/filepath"
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -17,6 +17,7 @@ import (
 
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/gossip"
+	"github.com/isthmus-dns/isthmus/gossip/part"
 	"github.com/isthmus-dns/isthmus/gossip/replica"
 	"github.com/isthmus-dns/isthmus/gossip/replica/wire"
 	"github.com/isthmus-dns/isthmus/gossip/transport"
@@ -30,66 +31,20 @@ import (
 //
 //   - its replica holds its own cluster's part alone. Real watchers are served from
 //     one replica with all parts, which the light ones share;
-//   - it sends news on as a replica does, but believes signatures;
+//   - it sends its cluster's news to the real watchers only, and sends nothing on;
 //   - it speaks to other light watchers in memory, see hub;
 //   - the second watcher of a cluster shares the first one's replica.
 type light struct {
-	name    string
-	pool    *gossip.Pool
-	port    *port
-	replica *replica.Replica
-	shared  *replica.Replica
-
-	mu   sync.Mutex
-	seen map[string]*wire.Head // newest, by cluster
+	name   string
+	pool   *gossip.Pool
+	port   *port
+	shared *replica.Replica
 }
 
 var _ gossip.Handler = (*light)(nil)
 
-// HandleMessage sends news on, to whom a replica would: the siblings, unless
-// one of them has sent it, and some other member.
-func (l *light) HandleMessage(sender string, msg []byte) {
-	m, h := &wire.Message{}, &wire.Head{}
-	_, from, _ := strings.Cut(sender, ".")
-	if proto.Unmarshal(msg, m) == nil && m.GetDigests() != nil {
-		if strings.HasPrefix(from, lightPrefix) {
-			l.replica.HandleMessage(sender, msg)
-		} else {
-			l.shared.HandleMessage(sender, msg)
-		}
-		return
-	}
-	if proto.Unmarshal(m.GetAnnouncement().GetHead().GetHead(), h) != nil {
-		return
-	}
-	if !strings.HasPrefix(h.Cluster, lightPrefix) {
-		l.shared.HandleMessage(sender, msg)
-	}
-	if h.Cluster == "" || !l.isNews(h) {
-		return
-	}
-	_, own, _ := strings.Cut(l.name, ".")
-	members := l.pool.Members()
-	if from != own && h.Cluster != own {
-		for _, m := range members {
-			if m.Cluster == own && !m.Self {
-				_ = l.pool.Send(m.Name, msg) // best effort
-			}
-		}
-	}
-	_ = l.pool.Send(members[rand.IntN(len(members))].Name, msg) // best effort
-}
-
-func (l *light) isNews(h *wire.Head) bool {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	if old := l.seen[h.Cluster]; old != nil && (old.Epoch > h.Epoch ||
-		old.Epoch == h.Epoch && (old.Seq > h.Seq || old.Seq == h.Seq && old.Heartbeat >= h.Heartbeat)) {
-		return false
-	}
-	l.seen[h.Cluster] = h
-	return true
-}
+// HandleMessage takes what real watchers send.
+func (l *light) HandleMessage(sender string, msg []byte) { l.shared.HandleMessage(sender, msg) }
 
 func (l *light) PeersChanged() {}
 
@@ -104,10 +59,13 @@ type network struct {
 }
 
 func (n network) Peers() []replica.Peer {
-	return append(peers(n.Pool, func(string) bool { return true }), sharedPeer)
+	return append(realPeers(n.Pool), sharedPeer)
 }
 
 func (n network) Send(member string, msg []byte) error {
+	if m := (&wire.Message{}); proto.Unmarshal(msg, m) == nil && m.GetAnnouncement() == nil {
+		return nil // it is meant for one of all watchers, and that would rarely be a real one
+	}
 	if member == sharedPeer.Name {
 		n.shared.HandleMessage(n.name, msg)
 		return nil
@@ -123,13 +81,13 @@ type sharedNetwork struct {
 }
 
 func (n sharedNetwork) Peers() []replica.Peer {
-	return append(peers(n.Pool, func(cluster string) bool { return !strings.HasPrefix(cluster, lightPrefix) }), n.origins...)
+	return append(realPeers(n.Pool), n.origins...)
 }
 
-// peers returns the other members of some clusters.
-func peers(p *gossip.Pool, of func(cluster string) bool) (out []replica.Peer) {
+// realPeers returns the real watchers among the members.
+func realPeers(p *gossip.Pool) (out []replica.Peer) {
 	for _, m := range p.Members() {
-		if !m.Self && of(m.Cluster) {
+		if !strings.HasPrefix(m.Cluster, lightPrefix) {
 			out = append(out, replica.Peer{Name: m.Name, Cluster: m.Cluster, Addr: m.Addr})
 		}
 	}
@@ -147,41 +105,39 @@ type lightCluster struct {
 
 // crowd is all light clusters.
 type crowd struct {
-	t        testing.TB
-	dir      string
-	trust    *trust.Authority
-	hub      hub
-	shared   *replica.Replica
-	origins  []replica.Peer // where the shared replica finds the parts
-	clusters []*lightCluster
-	services int // of each cluster
-	alive    sync.WaitGroup
-	ctx      context.Context
+	t                  testing.TB
+	dir                string
+	trust              *trust.Authority
+	hub                hub
+	shared             *replica.Replica
+	origins            []replica.Peer // where the shared replica finds the parts
+	clusters           []*lightCluster
+	services, watchers int // of each cluster
+	alive              sync.WaitGroup
+	ctx                context.Context
+	resting            atomic.Bool // nothing changes
 }
 
-const (
-	// watchersPerCluster is what deploy/ starts.
-	watchersPerCluster = 2
-	// lightPrefix begins the names of light clusters.
-	lightPrefix = "light-"
-)
+// lightPrefix begins the names of light clusters.
+const lightPrefix = "light-"
 
 // newCrowd starts light clusters that publish so many services each. They end
 // with the test.
-func newCrowd(t testing.TB, a *trust.Authority, clusters, services int) *crowd {
+func newCrowd(t testing.TB, a *trust.Authority, clusters, services, watchers int) *crowd {
 	ctx, cancel := context.WithCancel(context.Background())
-	c := &crowd{t: t, dir: t.TempDir(), trust: a, services: services, ctx: ctx}
+	c := &crowd{t: t, dir: t.TempDir(), trust: a, services: services, watchers: watchers, ctx: ctx}
 	t.Cleanup(func() { cancel(); c.alive.Wait() })
 	require.NoError(t, os.WriteFile(filepath.Join(c.dir, "ca.crt"), a.CertPEM(), 0o600))
 	table := discovery.NewTable()
 	var err error
-	c.shared, err = replica.New(replica.Config{Member: sharedPeer.Name, Identity: c.identity(sharedPeer.Cluster), Table: table})
+	c.shared, err = replica.New(replica.Config{Member: sharedPeer.Name, Identity: c.identity(sharedPeer.Cluster), Table: table, Limits: part.LimitsFor(16 << 30)})
 	require.NoError(t, err)
 	c.alive.Go(func() { _ = c.shared.Run(c.ctx) })
 	for i := range clusters {
 		c.add(i)
+		// One after the other, or the processor is so busy that members take each other for dead.
+		require.Eventually(t, func() bool { return len(table.Clusters()) > i }, patience, 5*time.Millisecond, "light clusters are not in step")
 	}
-	require.Eventually(t, func() bool { return len(table.Clusters()) == clusters }, patience, 20*time.Millisecond, "light clusters are not in step")
 	return c
 }
 
@@ -211,7 +167,7 @@ func (c *crowd) add(index int) {
 	require.NoError(c.t, err)
 	lc.publisher = lc.replica.NewPublisher()
 	lc.publisher.Update(discovery.Update{Whole: true, Cluster: record(lc.name, index), Services: services(index, c.services)})
-	for i := range watchersPerCluster {
+	for i := range c.watchers {
 		c.watch(lc, fmt.Sprintf("w%d.%s", i, lc.name), identity)
 	}
 	origin, err := transport.Listen(transport.Config{Listen: freeport.Addr(c.t), Name: "w0." + lc.name, Identity: identity})
@@ -230,7 +186,7 @@ func (c *crowd) add(index int) {
 func (c *crowd) watch(lc *lightCluster, name string, identity *trust.Identity) {
 	t, err := transport.Listen(transport.Config{Listen: freeport.Addr(c.t), Name: name, Identity: identity})
 	require.NoError(c.t, err)
-	l := &light{name: name, port: c.hub.join(t, name), replica: lc.replica, shared: c.shared, seen: map[string]*wire.Head{}}
+	l := &light{name: name, port: c.hub.join(t, name), shared: c.shared}
 	var join []string
 	if len(c.clusters) > 0 {
 		join = c.seeds()
@@ -263,6 +219,9 @@ func (c *crowd) change(perMinute int) {
 			case <-c.ctx.Done():
 				return
 			case <-tick.C:
+			}
+			if c.resting.Load() {
+				continue
 			}
 			lc := c.clusters[n%len(c.clusters)]
 			s := makeService(lc.index, n/len(c.clusters)%c.services)

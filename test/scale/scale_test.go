@@ -5,6 +5,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -14,36 +15,44 @@ import (
 	"github.com/isthmus-dns/isthmus/test/cluster"
 )
 
-// What a watcher and an agent may take at most.
-const (
-	watcherMemory = 200 << 20
-	agentMemory   = 150 << 20
-	agentSync     = 5 * time.Second
-	watcherSync   = 10 * time.Second
-)
+// size is a clusterset, and what a watcher and an agent may take in it at most.
+type size struct {
+	clusters, services, agents int
+	watchers                   int // of a light cluster. Two processors can't carry a thousand members in real time
+	watcherMemory, agentMemory int64
+	watcherSync, agentSync     time.Duration
+	env                        []string // beside that of deploy/
+}
 
 // patience bounds waits; nothing waits for it to pass.
 const patience = 2 * time.Minute
 
-// BenchmarkScale measures 100 clusters with 1,000 services each, of which 1 %
-// change a minute, and fails when a bar is missed.
+// BenchmarkScale measures a usual and a large clusterset, and fails when a bar is missed. Each cluster has ten changes
+// a minute.
 func BenchmarkScale(b *testing.B) {
-	for b.Loop() {
-		w := newWorld(b, 100, 1000, 1000)
-		w.measure(time.Minute)
-		w.report.print()
-		w.report.judge(b)
+	for _, s := range []size{
+		{100, 1000, 5000, 2, 200 << 20, 150 << 20, 10 * time.Second, 5 * time.Second, nil},
+		{500, 2000, 5000, 1, 512 << 20, 384 << 20, 100 * time.Second, 50 * time.Second, []string{"GOGC=25", "GOMEMLIMIT=900MiB"}},
+	} {
+		b.Run(fmt.Sprint(s.clusters), func(b *testing.B) {
+			for b.Loop() {
+				w := newWorld(b, s, 10*s.clusters)
+				b.Cleanup(w.report.print)
+				w.measure(time.Minute)
+				w.report.judge(b)
+			}
+			b.ReportMetric(0, "ns/op")
+		})
 	}
-	b.ReportMetric(0, "ns/op")
 }
 
 // TestSmall takes the benchmark's way with a few clusters, so that it can't
 // rot: everything gets everywhere, at whatever cost.
 func TestSmall(t *testing.T) {
 	cluster.Long(t)
-	w := newWorld(t, 6, 20, 600)
+	w := newWorld(t, size{clusters: 6, services: 20, agents: 30, watchers: 2}, 600)
 	w.measure(0)
-	require.Len(t, w.report.rows, 8)
+	require.Len(t, w.report.rows, 10)
 	for _, r := range w.report.rows {
 		require.Positive(t, r.value, r.what)
 	}
@@ -51,26 +60,26 @@ func TestSmall(t *testing.T) {
 
 // world is the light clusters and the real ones among them.
 type world struct {
+	size
 	t          testing.TB
 	set        *cluster.Set
 	west, late *cluster.Cluster
 	crowd      *crowd
-	clusters   int
-	services   int // of each cluster
 	report     *report
 }
 
 // newWorld starts so many light clusters less two, and writes what the two real
 // ones need.
-func newWorld(t testing.TB, clusters, services, changesPerMinute int) *world {
-	w := &world{t: t, clusters: clusters, services: services, report: &report{}}
+func newWorld(t testing.TB, s size, changesPerMinute int) *world {
+	w := &world{t: t, size: s, report: &report{}}
 	w.set = cluster.New(t)
-	w.crowd = newCrowd(t, w.set.Authority, clusters-2, services)
+	w.crowd = newCrowd(t, w.set.Authority, s.clusters-2, s.services, s.watchers)
 	w.west = w.set.Add(cluster.Spec{
 		Name: "west", Seeds: w.crowd.seeds(),
-		WatcherEnv: cluster.DeployedWatcher(t).Env, AgentEnv: cluster.DeployedAgent(t).Env,
+		WatcherEnv: append(cluster.DeployedWatcher(t).Env, s.env...), AgentEnv: append(cluster.DeployedAgent(t).Env, s.env...),
 	})
-	w.late = w.set.Add(cluster.Spec{Name: "late", Seeds: w.crowd.seeds(), WatcherEnv: cluster.DeployedWatcher(t).Env})
+	// This one will have thousands of agents.
+	w.late = w.set.Add(cluster.Spec{Name: "late", Seeds: w.crowd.seeds(), WatcherEnv: slices.Concat(cluster.DeployedWatcher(t).Env, s.env, []string{"GOMEMLIMIT=1800MiB"})})
 	w.export(w.west)
 	w.export(w.late)
 	w.crowd.change(changesPerMinute)
@@ -98,14 +107,14 @@ func (w *world) export(c *cluster.Cluster) {
 // measure starts the real processes one after the other; steady is how long
 // they are watched when all is in step.
 func (w *world) measure(steady time.Duration) {
-	w.t.Logf("%d light clusters with %d watchers each run", len(w.crowd.clusters), watchersPerCluster)
+	w.t.Logf("%d light clusters with %d watchers each run", len(w.crowd.clusters), w.watchers)
 	w.west.Watcher.Start()
 	w.wait("first watcher has all", func() bool { return w.whole(w.west, w.clusters-1) })
 
 	begun := time.Now()
 	w.west.Agent.Start()
 	w.wait("new agent is ready", w.west.AgentReady)
-	w.report.took("new agent in sync, from exec", time.Since(begun), agentSync)
+	w.report.took("new agent in sync, from exec", time.Since(begun), w.agentSync)
 	w.answers("after the first sync")
 
 	begun = time.Now()
@@ -113,12 +122,13 @@ func (w *world) measure(steady time.Duration) {
 	w.wait("new watcher is ready", func() bool { return w.late.WatcherReady() })
 	ready := time.Since(begun)
 	w.wait("new watcher has all", func() bool { return w.whole(w.late, w.clusters) })
-	w.report.took("new watcher has everything, from exec", time.Since(begun), watcherSync)
+	w.report.took("new watcher has everything, from exec", time.Since(begun), w.watcherSync)
 	w.report.note("its /readyz after %.2f s", ready.Seconds())
 	w.wait("agent has the new cluster", func() bool { return w.says("shared-service-0000.team-00.global.", "late") })
 
 	w.steady(steady)
 	if steady > 0 {
+		w.rest(steady / 3)
 		w.page()
 	}
 
@@ -126,10 +136,29 @@ func (w *world) measure(steady time.Duration) {
 	begun = time.Now()
 	w.west.Agent.Start()
 	w.wait("agent answers from disk", func() bool { return w.says("shared-service-0000.team-00.global.", "light-000") })
-	w.report.took("agent restarted with its copy: first right answer", time.Since(begun), agentSync)
+	w.report.took("agent restarted with its copy: first right answer", time.Since(begun), w.agentSync)
 	if info, err := os.Stat(filepath.Join(w.west.Snapshot(), "table.isthmus")); err == nil {
 		w.report.note("its copy on disk: %.1f MiB", float64(info.Size())/(1<<20))
 	}
+	w.west.Agent.Stop()
+	w.manyAgents(steady / 3)
+}
+
+// rest watches the processes while nothing changes.
+func (w *world) rest(d time.Duration) {
+	w.crowd.resting.Store(true)
+	defer w.crowd.resting.Store(false)
+	const rounds = 5 // in one of them, the agent may write its copy
+	var watcher, agent []float64
+	for range rounds {
+		x, y := w.usage(w.west.Watcher), w.usage(w.west.Agent)
+		time.Sleep(d / rounds)
+		watcher = append(watcher, percent(w.usage(w.west.Watcher).processor-x.processor, d/rounds))
+		agent = append(agent, percent(w.usage(w.west.Agent).processor-y.processor, d/rounds))
+	}
+	slices.Sort(watcher)
+	slices.Sort(agent)
+	w.report.note("at rest, medians: watcher %.1f %% of a processor, agent %.1f %%", watcher[rounds/2], agent[rounds/2])
 }
 
 // whole tells whether a watcher's table has all clusters and services.
@@ -160,12 +189,12 @@ func (w *world) steady(d time.Duration) {
 	time.Sleep(d) // the load, not a wait: memory grows with time
 	took := time.Since(begun)
 	watcher2, agent2, late := w.usage(w.west.Watcher), w.usage(w.west.Agent), w.usage(w.late.Watcher)
-	w.report.takes("watcher, resident", watcher2.resident, watcherMemory)
-	w.report.takes("watcher that came late, resident", late.resident, watcherMemory)
-	w.report.takes("agent, resident", agent2.resident, agentMemory)
+	w.report.takes("watcher, resident", watcher2.resident, w.watcherMemory)
+	w.report.takes("watcher that came late, resident", late.resident, w.watcherMemory)
+	w.report.takes("agent, resident", agent2.resident, w.agentMemory)
 	w.report.takes("watcher, peak", watcher2.peak, 0)
 	w.report.takes("agent, peak", agent2.peak, 0)
-	w.report.note("environment as in deploy: watcher %v, agent %v", w.west.WatcherEnv, w.west.AgentEnv)
+	w.report.note("environment, of which the last value counts: watcher %v, agent %v", w.west.WatcherEnv, w.west.AgentEnv)
 	w.report.note("of the resident memory the program's own file: watcher %d MiB, agent %d MiB", watcher2.file>>20, agent2.file>>20)
 	w.report.note("watcher: %.1f %% of a processor over %.0f s, %.0f goroutines, %d threads, %.0f connections",
 		percent(watcher2.processor-watcher.processor, took), took.Seconds(), w.west.Metric("go_goroutines"),

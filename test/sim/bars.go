@@ -4,11 +4,12 @@ import "time"
 
 // The bars. They hold for up to barClusters clusters.
 const (
-	barClusters = 100
-	barBytes    = 30_000 // sent a second by a watcher on average, headers included
+	barClusters   = 500
+	barBytes      = 50_000 // sent a second by a watcher on average, headers included
+	barBytesSmall = 30_000 // the same with up to 100 clusters
 
-	barWithoutLoss = 1500 * time.Millisecond
-	barWithLoss    = 15 * time.Second
+	barWithoutLoss = 500 * time.Millisecond
+	barWithLoss    = 3 * time.Second
 	barLoss        = 0.1 // up to this loss
 )
 
@@ -27,7 +28,7 @@ func (r *Result) Missed() []string {
 	if r.Link.Loss == 0 && last > barWithoutLoss || r.Link.Loss <= barLoss && last > barWithLoss {
 		out = append(out, "convergence")
 	}
-	if r.Link.Loss <= barLoss && r.perWatcher(r.Sent.Sum.Estimate()) > barBytes {
+	if sent := r.perWatcher(r.Sent.Sum.Estimate()); r.Link.Loss <= barLoss && (sent > barBytes || r.Clusters <= 100 && sent > barBytesSmall) {
 		out = append(out, "bytes")
 	}
 	return out

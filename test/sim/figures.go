@@ -48,9 +48,9 @@ func plotConvergence(path string, results []*Result) error {
 
 // plotBytes draws what a watcher sends, by the number of clusters.
 func plotBytes(path string, results []*Result) error {
-	p := newPlot("sent by a watcher, headers included, 1 % of services changing a minute")
-	x := axis{min: 2, max: 500, from: left, to: plotWidth - right}
-	y := axis{min: 100, max: 1e6, from: plotHeight - bottom, to: top}
+	p := newPlot("sent by a watcher, headers included, 10 changes a minute in each cluster")
+	x := axis{min: 10, max: 500, from: left, to: plotWidth - right}
+	y := axis{min: 1000, max: 1e5, from: plotHeight - bottom, to: top}
 	byLoss := map[float64][][2]float64{}
 	clusters := map[int]bool{}
 	for _, r := range results {
@@ -61,10 +61,10 @@ func plotBytes(path string, results []*Result) error {
 	for n := range clusters {
 		p.vertical(x.at(float64(n)), fmt.Sprint(n))
 	}
-	for v := y.min; v <= y.max; v *= 10 {
+	for _, v := range y.ticks() {
 		p.horizontal(y.at(v), fmt.Sprintf("%g kB/s", v/1000))
 	}
-	p.bar(y.at(barBytes), "30 kB/s, the bar at 100 clusters")
+	p.bar(y.at(barBytes), "50 kB/s")
 	for _, loss := range slices.Sorted(maps.Keys(byLoss)) {
 		p.line(fmt.Sprintf("%g %% loss", 100*loss), byLoss[loss])
 	}

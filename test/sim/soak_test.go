@@ -19,7 +19,7 @@ import (
 
 var (
 	seed     = flag.Uint64("sim.seed", 1, "seed of the network's and the load's random choices")
-	clusters = flag.String("sim.clusters", "3,10,100,300", "numbers of clusters in the soak")
+	clusters = flag.String("sim.clusters", "10,30,100,300,500", "numbers of clusters in the soak")
 	losses   = flag.String("sim.loss", "0,1,10,30", "losses in the soak, in percent")
 	services = flag.Int("sim.services", 0, "services of a cluster in the soak; 0: 1,000, or fewer where the tables would not fit into memory")
 	during   = flag.Duration("sim.during", time.Minute, "how long the soak measures each scenario")
@@ -51,7 +51,7 @@ func numbers(t *testing.T, list string) []float64 {
 func soak(clusters, percent float64, during time.Duration) sim.Scenario {
 	n := int(clusters)
 	return sim.Scenario{
-		Clusters: n, Services: cmp.Or(*services, min(1000, 20_000/n)), Load: 10 * n,
+		Clusters: n, Services: cmp.Or(*services, max(1, min(1000, 500_000/(n*n)))), Load: 10 * n,
 		Link: link(percent), Seed: *seed, During: during,
 	}
 }
