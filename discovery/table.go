@@ -9,6 +9,7 @@
 package discovery
 
 import (
+	"cmp"
 	"math"
 	"slices"
 	"strings"
@@ -24,10 +25,10 @@ import (
 // use, and everything returned is immutable.
 type Table struct {
 	services   *xsync.MapOf[Key, *row]
-	aliases    *xsync.MapOf[string, []claim] // in order; the first has it
-	namespaces *xsync.MapOf[string, int]     // number of entries in it
-	parents    *xsync.MapOf[string, int]     // number of aliases below a domain
-	clusters   atomic.Pointer[[]ClusterState]
+	aliases    *xsync.MapOf[string, []claim]  // in order; the first has it
+	namespaces *xsync.MapOf[string, int]      // number of entries in it
+	parents    *xsync.MapOf[string, int]      // number of aliases below a domain
+	clusters   atomic.Pointer[[]ClusterState] // a copy of states; nil after a change, until it is asked for
 	records    atomic.Pointer[[]*Cluster]
 	generation atomic.Uint64
 	layout     atomic.Uint64
@@ -39,6 +40,9 @@ type Table struct {
 	mu      sync.Mutex
 	packers map[string]*packer // by cluster; guarded by mu
 	owner   string             // our own cluster, "" for none; guarded by mu
+
+	listing sync.Mutex     // held for a moment only
+	states  []ClusterState // by name; written while mu and listing are held
 }
 
 // ClusterState is a cluster's record and the version of its part.
@@ -127,7 +131,16 @@ func (t *Table) AliasBelow(domain string) bool {
 }
 
 // Clusters returns all clusters by name.
-func (t *Table) Clusters() []ClusterState { return *t.clusters.Load() }
+func (t *Table) Clusters() []ClusterState {
+	if states := t.clusters.Load(); states != nil {
+		return *states
+	}
+	t.listing.Lock()
+	defer t.listing.Unlock()
+	states := slices.Clone(t.states)
+	t.clusters.Store(&states)
+	return states
+}
 
 // Records returns all clusters' own records by name. The pointer is the same
 // until a cluster comes, goes or changes its record, so that a reader can tell
@@ -208,46 +221,39 @@ func (t *Table) Drop(cluster string) {
 	}
 	c.commit()
 	delete(t.packers, cluster)
-	states := slices.Clone(t.Clusters())
-	states = slices.DeleteFunc(states, func(s ClusterState) bool { return s.Cluster.Name == cluster })
-	t.storeClustersLocked(states, true)
+	t.editClustersLocked(true, func() {
+		t.states = slices.DeleteFunc(t.states, func(s ClusterState) bool { return s.Cluster.Name == cluster })
+	})
 }
 
 func (t *Table) setClusterLocked(name string, record *Cluster, v Version, services int) {
-	states := slices.Clone(t.Clusters())
-	i, found := slices.BinarySearchFunc(states, name, func(s ClusterState, n string) int {
+	i, found := slices.BinarySearchFunc(t.states, name, func(s ClusterState, n string) int {
 		return strings.Compare(s.Cluster.Name, n)
 	})
-	state := ClusterState{Cluster: record, Version: v, Services: services}
-	switch {
-	case found && record == nil:
-		state.Cluster = states[i].Cluster
-	case record == nil:
-		state.Cluster = &Cluster{Name: name}
-	}
-	if found {
-		states[i] = state
-	} else {
-		states = slices.Insert(states, i, state)
-	}
-	t.storeClustersLocked(states, record != nil || !found)
+	t.editClustersLocked(record != nil || !found, func() {
+		if !found {
+			t.states = slices.Insert(t.states, i, ClusterState{Cluster: &Cluster{Name: name}})
+		}
+		t.states[i] = ClusterState{Cluster: cmp.Or(record, t.states[i].Cluster), Version: v, Services: services}
+	})
 }
 
-func (t *Table) storeClustersLocked(states []ClusterState, recordsChanged bool) {
-	defer func() {
-		t.generation.Add(1)
-		t.changed.Notify()
-	}()
-	t.clusters.Store(&states)
-	if !recordsChanged {
-		return
+// editClustersLocked changes the states of clusters, and tells readers that the table has changed.
+func (t *Table) editClustersLocked(recordsChange bool, edit func()) {
+	t.listing.Lock()
+	edit()
+	t.clusters.Store(nil)
+	t.listing.Unlock()
+	if recordsChange {
+		records := make([]*Cluster, len(t.states))
+		for i, s := range t.states {
+			records[i] = s.Cluster
+		}
+		t.records.Store(&records)
+		t.layout.Add(1)
 	}
-	records := make([]*Cluster, len(states))
-	for i, s := range states {
-		records[i] = s.Cluster
-	}
-	t.records.Store(&records)
-	t.layout.Add(1)
+	t.generation.Add(1)
+	t.changed.Notify()
 }
 
 // missingLocked lists the keys of a cluster's part that a complete set lacks.

@@ -208,7 +208,7 @@ func (s *Store) check(have, h *part.Head) error {
 	// It is no contradiction that the cluster which had our name before us is retired.
 	case own && uid != "" && h.Uid != uid && !h.Retired:
 		return fmt.Errorf("%w: %s has uid %q, ours is %q", ErrCloned, h.Cluster, Clip(h.Uid), uid)
-	case !h.Retired && (have == nil || have.Retired) && s.living() >= s.Limits.Clusters:
+	case !h.Retired && (have == nil || have.Retired) && s.clusters.Size() >= s.Limits.Clusters && s.living() >= s.Limits.Clusters:
 		return fmt.Errorf("cluster %s: %w", h.Cluster, ErrTooMany)
 	case have == nil:
 		return nil
