@@ -106,8 +106,10 @@ func (x *Exchange) compare(sender string, theirs []*wire.Digest) {
 			behind = append(behind, ours)
 		// A heartbeat comes to clusters that its publisher can't reach only in this way.
 		case !forgotten && answers < maxAnswers && (version.Less(have.Version()) || have.Heartbeat > d.Heartbeat):
-			answers++
-			x.send([]rpc.Peer{{Name: sender}}, x.update(have, version))
+			if msg := x.update(have, version); msg != nil {
+				answers++
+				x.send([]rpc.Peer{{Name: sender}}, msg)
+			}
 		}
 	}
 	if len(behind) > 0 {
@@ -115,17 +117,20 @@ func (x *Exchange) compare(sender string, theirs []*wire.Digest) {
 	}
 }
 
-// update returns the message for a peer with an earlier version or heartbeat. A change that has just come is sent with
-// its records: it is probably under way to the peer, and a head alone would cause a pull.
+// update returns the message for a peer with an earlier version or heartbeat. A recent change is sent with its records,
+// because a head alone would cause a pull. It returns nil if the change is under way along its publisher's route: a peer
+// that got it from us first would not send it on.
 func (x *Exchange) update(have *part.Head, theirs discovery.Version) []byte {
-	if theirs.Epoch == 0 {
+	switch a := x.recent.find(have.Head); {
+	case theirs.Epoch == 0:
 		return encode(&wire.Announcement{Head: have.Signed}, nil)
+	case a.msg == nil || theirs == have.Version():
+		return encode(&wire.Announcement{Head: have.Bare()}, nil)
+	case time.Since(a.at) < underWay && theirs.Epoch == have.Epoch && theirs.Seq+1 == have.Seq && len(x.peers()) > pushAll:
+		return nil
+	default:
+		return a.msg
 	}
-	id := versionID(have.Head)
-	if msgs := x.recent.messages(func(a *arrival) bool { return a.id == id }); len(msgs) > 0 && theirs != have.Version() {
-		return msgs[0]
-	}
-	return encode(&wire.Announcement{Head: have.Bare()}, nil)
 }
 
 // CopyAllHeads asks peers for all heads until one answers. It returns false if ctx ends first. What is ahead of us is

@@ -86,6 +86,17 @@ func (r *recent) note(a arrival) {
 	r.arrivals = append(r.arrivals, a)
 }
 
+// find returns the arrival of a version, or an empty one.
+func (r *recent) find(w *wire.Head) arrival {
+	id := versionID(w)
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if i := slices.IndexFunc(r.arrivals, func(a arrival) bool { return a.id == id }); i >= 0 {
+		return r.arrivals[i]
+	}
+	return arrival{}
+}
+
 // cameLate dates a version back to about when most watchers got it. Otherwise we would send it to those that have
 // forgotten it already.
 func (r *recent) cameLate(w *wire.Head) {

@@ -240,14 +240,20 @@ func TestLateMessages(t *testing.T) {
 	})
 }
 
-// TestComparisonBringsNewRecords: a peer that is a moment behind needs no pull.
+// TestComparisonBringsNewRecords: a peer that is a moment behind needs no pull. But the publisher's own message comes first.
 func TestComparisonBringsNewRecords(t *testing.T) {
-	x, n := alone(t, "west"), parttest.Watchers[rpc.Peer](3, 1)
-	x.Attach(n)
-	o := parttest.Owns(t, "east", &wire.Head{Epoch: 1, Seq: 2}, parttest.Service("user", 1))
-	x.HandleMessage("w0.east", encode(&wire.Announcement{Head: o.Head.Signed, Delta: store.NewDelta(part.Diff(part.Empty, o.Content))}, &wire.Route{}))
-	x.compare("w0.c000", []*wire.Digest{{Cluster: "east", Epoch: 1, Seq: 1}})
-	require.NotEmpty(t, sent(t, n)["w0.c000"].GetAnnouncement().GetDelta().GetChanged())
+	synctest.Test(t, func(t *testing.T) {
+		x, n := alone(t, "west"), parttest.Watchers[rpc.Peer](100, 1)
+		x.Attach(n)
+		o := parttest.Owns(t, "east", &wire.Head{Epoch: 1, Seq: 2}, parttest.Service("user", 1))
+		x.HandleMessage("w0.east", encode(&wire.Announcement{Head: o.Head.Signed, Delta: store.NewDelta(part.Diff(part.Empty, o.Content))}, &wire.Route{}))
+		behind := []*wire.Digest{{Cluster: "east", Epoch: 1, Seq: 1}}
+		x.compare("w0.c000", behind)
+		require.Empty(t, sent(t, n))
+		time.Sleep(underWay)
+		x.compare("w0.c000", behind)
+		require.NotEmpty(t, sent(t, n)["w0.c000"].GetAnnouncement().GetDelta().GetChanged())
+	})
 }
 
 // TestBusyClusterIsSentAgain: a cluster that never stops changing still gets to those that its publisher can't reach.
