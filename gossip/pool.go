@@ -213,6 +213,8 @@ func (p *Pool) memberlistConfig(a *adapter) *memberlist.Config {
 	c.Logger = slog.NewLogLogger(p.cfg.Logger.Handler(), slog.LevelDebug) // any peer can cause lines
 	c.GossipInterval = 200 * time.Millisecond                             // it is idle if nothing is queued
 	c.GossipNodes = 3
+	// All members hear of each suspicion. With 10 % loss and three helpers, 1,000 members raise four wrong ones a second.
+	c.IndirectChecks = 6
 	c.ProbeInterval = 2 * time.Second
 	c.ProbeTimeout = time.Second          // three round trips of 300 ms: a probe may have to open a TLS connection
 	c.PushPullInterval = 30 * time.Second // memberlist stretches it beyond 32 members
