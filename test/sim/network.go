@@ -36,6 +36,12 @@ func NewNetwork(link Link, seed uint64) *Network {
 	}
 }
 
+func (n *Network) setLoss(loss float64) {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	n.link.Loss = loss
+}
+
 // Partition cuts the pairs of ports that cut names, and mends all others; nil
 // mends all. Packets across a cut vanish, streams hang and then break.
 func (n *Network) Partition(cut func(a, b *Port) bool) {

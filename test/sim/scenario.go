@@ -50,27 +50,40 @@ func (s *Spread) add(o Bytes) {
 }
 
 // Run plays the scenario. It is to be called in a bubble.
-func (c Scenario) Run() (*Result, error) {
+func (c Scenario) Run() (r *Result, err error) {
+	err = c.RunLosses([]float64{c.Link.Loss}, func(got *Result) { r = got })
+	return r, err
+}
+
+// RunLosses starts the scenario's clusterset once, which takes long if it is large, and measures it with one loss
+// after the other.
+func (c Scenario) RunLosses(losses []float64, measured func(*Result)) error {
 	s, err := newClusterset(c)
 	if err != nil {
-		return nil, err
+		return err
 	}
 	s.Start()
 	defer s.Stop()
-	r := &Result{Scenario: c}
+	started := Result{Scenario: c}
 	var equal bool
-	if r.Start, equal = s.AwaitEqual(startPatience); !equal {
-		return nil, fmt.Errorf("tables differ %s after the start", r.Start)
+	if started.Start, equal = s.AwaitEqual(startPatience); !equal {
+		return fmt.Errorf("tables differ %s after the start", started.Start)
 	}
 	for _, w := range s.Watchers {
-		r.StartCost.add(w.Port.meters.sent.read())
+		started.StartCost.add(w.Port.meters.sent.read())
 	}
-	s.Churn(runIn)
-	r.measure(s)
-	if took, equal := s.AwaitEqual(changePatience); !equal {
-		return nil, fmt.Errorf("tables differ %s after the last change", took)
+	for _, loss := range losses {
+		r := started
+		r.Link.Loss = loss
+		s.Net.setLoss(loss)
+		s.Churn(runIn)
+		r.measure(s)
+		measured(&r)
+		if took, equal := s.AwaitEqual(changePatience); !equal {
+			return fmt.Errorf("tables differ %s after the last change", took)
+		}
 	}
-	return r, s.Correct()
+	return s.Correct()
 }
 
 // measure runs the load and counts what it costs.

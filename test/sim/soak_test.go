@@ -10,6 +10,7 @@ import (
 	"strconv"
 	"strings"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
@@ -29,8 +30,8 @@ var (
 // out is where the soak leaves its table and plots.
 const out = "../../build/sim"
 
-// soaking tells whether the whole table is wanted: an hour of two processors
-// and 8 GiB.
+// soaking tells whether the whole table is wanted: hours of two processors
+// and 16 GiB.
 func soaking(t *testing.T) {
 	if os.Getenv("ISTHMUS_SOAK") == "" {
 		t.Skip("ISTHMUS_SOAK is not set")
@@ -72,20 +73,20 @@ func report(t *testing.T, name string, write func(w io.Writer)) {
 func TestSoak(t *testing.T) {
 	soaking(t)
 	var results []*sim.Result
+	var shares []float64
+	for _, percent := range numbers(t, *losses) {
+		shares = append(shares, percent/100)
+	}
 	for _, n := range numbers(t, *clusters) {
-		for _, percent := range numbers(t, *losses) {
-			name := fmt.Sprintf("%g clusters %g %% loss", n, percent)
-			t.Run(name, func(t *testing.T) {
-				begun := time.Now()
-				r := run(t, soak(n, percent, *during))
+		synctest.Test(t, func(t *testing.T) {
+			require.NoError(t, soak(n, 0, *during).RunLosses(shares, func(r *sim.Result) {
 				results = append(results, r)
-				fmt.Printf("seed %d, %s, real time %s\n", *seed, name, time.Since(begun).Round(time.Second))
 				sim.WriteTable(os.Stdout, []*sim.Result{r})
-			})
-		}
+				require.NoError(t, sim.WritePlots(out, results))
+			}))
+		})
 	}
 	report(t, "table.md", func(w io.Writer) { sim.WriteTable(w, results) })
-	require.NoError(t, sim.WritePlots(out, results))
 	for _, r := range results {
 		require.Empty(t, r.Missed(), "%d clusters, loss %g", r.Clusters, r.Link.Loss)
 	}
