@@ -33,7 +33,7 @@ function useAnswer(path, query, every) {
         }
       }
       // A watcher with a million services works a second for an answer: it gets time for other things.
-      if (!stopped) timer = setTimeout(ask, Math.max(every, Math.min(10 * (performance.now() - began), 15000)));
+      if (!stopped) timer = setTimeout(ask, Math.max(every, Math.min(10 * (performance.now() - began - 400), 15000)));
     };
     ask();
     return () => { stopped = true; clearTimeout(timer); };
