@@ -229,6 +229,7 @@ const (
 	fieldEndpoints  = 11
 	fieldExportedAt = 13
 	fieldImported   = 14
+	fieldDrained    = 16 // drained_counts
 	fieldClients    = 18
 )
 
@@ -253,7 +254,7 @@ func footprint(it Item) int {
 		switch number {
 		case fieldClusterIPs:
 			size += 32
-		case fieldPorts, fieldCounts:
+		case fieldPorts, fieldCounts, fieldDrained:
 			size += 32
 			if named++; named > 6 { // usual services have fewer, with names that others have, too
 				size += 4 * len(value)
