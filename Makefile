@@ -203,11 +203,11 @@ clusters-2:
 e2e-faults: copy $(if $(KUBECONFIGS),,rig coredns mongodb $(RELEASED)/bin/isthmus) ## everything that may happen to three clusters, at full length: an hour, 5 GiB
 	ISTHMUS_FAULTS=full ISTHMUS_CLUSTERS=3 $(CLUSTERS) $(GO) test -count=1 -v -timeout 2h ./test/clusters/
 
-# Some hours, and 16 GiB for 300 clusters. Seeds and figures go to standard output, the simulator's
+# Some hours, and 16 GiB for 500 clusters. Seeds and figures go to standard output, the simulator's
 # tables and plots to build/sim.
 soak: build kube tools ## laws, simulation, crashes, reloads and the comparison with Knot at full length
 	ISTHMUS_SCHEDULES=10000 $(GO) test -count=1 -run Laws -v -timeout 2h ./gossip/replica/
-	ISTHMUS_SOAK=1 $(GO) test -count=1 -run Soak -v -timeout 6h ./test/sim/
+	GOMEMLIMIT=16GiB ISTHMUS_SOAK=1 $(GO) test -count=1 -run Soak -v -timeout 6h ./test/sim/
 	ISTHMUS_SOAK=1 ISTHMUS_KUBE=$(CURDIR)/$(BUILD)/kube ISTHMUS_BIN=$(CURDIR)/$(BIN) $(GO) test -count=1 -v -timeout 2h ./test/crash/
 	ISTHMUS_SOAK=1 ISTHMUS_BIN=$(CURDIR)/$(BIN) $(GO) test -count=1 -v -timeout 1h ./test/reload/
 	ISTHMUS_SOAK=1 ISTHMUS_BIN=$(CURDIR)/$(BIN) $(GO) test -count=1 -run Differential -v -timeout 1h ./test/conform/
