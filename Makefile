@@ -189,10 +189,11 @@ e2e-packages: build kube coredns certmanager deploy-tools page $(RELEASED)/bin/i
 	$(PROGRAMS) ISTHMUS_BIN=$(CURDIR)/$(BIN) $(GO) test -count=1 -timeout 40m $(E2E)
 	$(PROGRAMS) $(GO) test -count=1 -run ClusterDNS ./cmd/isthmus/internal/watch/
 
-# Clusters mostly wait, so two sets of them run at once. They can't reach each other.
+# Two sets of clusters, which can't reach each other. They run at once if each has two processors:
+# on fewer, calls are lost whenever many Pods start.
 clusters: copy $(if $(KUBECONFIGS),,rig coredns traefik $(RELEASED)/bin/isthmus) ## the part of e2e on whole clusters
 	@mkdir -p $(RIG)-2 && ln -sfn $(RIG)/build $(RIG)-2/build
-	+$(MAKE) -j2 --output-sync=target clusters-1 clusters-2
+	+$(MAKE) -j$$(( $$(getconf _NPROCESSORS_ONLN) < 4 ? 1 : 2 )) --output-sync=target clusters-1 clusters-2
 
 clusters-1:
 	$(CLUSTERS) $(GO) test -count=1 -v -timeout 35m -skip 'TestConnect|TestFirstDay' ./test/clusters/
