@@ -66,6 +66,23 @@ func TestEntriesAreLimited(t *testing.T) {
 	require.Equal(t, 10, kept)
 }
 
+// TestReadsThatKeepNothing: a watcher looks at each name of its own cluster now and then.
+func TestReadsThatKeepNothing(t *testing.T) {
+	table := discovery.NewTable()
+	east, west := service("shop", "web", 1), service("shop", "web", 2, "www.example.com")
+	put(table, "east", east)
+	put(table, "west", west)
+
+	require.Equal(t, west, table.Service("west", "web.shop"))
+	require.Nil(t, table.Service("north", "web.shop"))
+	require.Nil(t, table.Service("west", "db.shop"))
+	require.Nil(t, table.Peek("db.shop"))
+	entry := table.Peek("web.shop")
+	require.Equal(t, []discovery.Candidate{{Cluster: "east", Service: east}, {Cluster: "west", Service: west}}, entry.Candidates)
+	require.NotSame(t, entry, table.Peek("web.shop"))
+	require.Same(t, table.Lookup("web.shop"), table.Peek("web.shop"))
+}
+
 func TestLayout(t *testing.T) {
 	changed := func(change func(*discovery.Service)) discovery.Update {
 		s := service("shop", "web", 2)

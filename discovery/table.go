@@ -81,6 +81,28 @@ func (t *Table) Lookup(key Key) *Entry {
 	return t.cache.entry(r)
 }
 
+// Peek is Lookup for a name that is not asked for again soon. The table does not keep the entry, which takes 120 KB if
+// 500 clusters have the name.
+func (t *Table) Peek(key Key) *Entry {
+	if r, ok := t.services.Load(key); ok {
+		return new(unpacked).of(r)
+	}
+	return nil
+}
+
+// Service returns one cluster's record of a name, nil if it has none.
+func (t *Table) Service(cluster string, key Key) *Service {
+	r, ok := t.services.Load(key)
+	if !ok {
+		return nil
+	}
+	i := slices.IndexFunc(r.records, func(p packed) bool { return p.shape.of.cluster == cluster })
+	if i < 0 {
+		return nil
+	}
+	return new(unpacked).of(&row{key: r.key, records: r.records[i : i+1]}).Candidates[0].Service
+}
+
 // LimitEntries sets how many candidates all entries may have that are kept for the next Lookup. Others are made again.
 func (t *Table) LimitEntries(candidates int) {
 	t.cache.mu.Lock()

@@ -79,10 +79,7 @@ func (s *state) withoutTaken(viewer *discovery.Viewer, c *discovery.Cluster, ser
 	if len(s.taken) == 0 || viewer.Cluster != s.viewer.Cluster || c.Name == viewer.Cluster {
 		return ips, reach
 	}
-	var own *discovery.Service
-	if e := s.table.Lookup(service.Key()); e != nil {
-		own = e.Candidate(viewer.Cluster)
-	}
+	own := s.table.Service(viewer.Cluster, service.Key())
 	left := slices.DeleteFunc(ips, func(ip gatewayIP) bool {
 		return s.taken.Has(ip.addr, ip.gateway, service) && !s.record(viewer.Cluster).Names(own, ip.addr)
 	})

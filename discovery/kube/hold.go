@@ -56,11 +56,7 @@ func (w *watch) holdService(key cache.ObjectName, s *discovery.Service) {
 	if w.source.cfg.Table == nil || w.own == nil {
 		return
 	}
-	entry := w.source.cfg.Table.Lookup(s.Key())
-	if entry == nil {
-		return
-	}
-	published := entry.Candidate(w.own.Name)
+	published := w.source.cfg.Table.Service(w.own.Name, s.Key())
 	if published == nil || !w.hold(key, key, published.Gateways, s.Gateways) {
 		return
 	}

@@ -122,7 +122,7 @@ func (r *reporter) report(ctx context.Context, key cache.ObjectName) bool {
 	var reason, message, joined string
 	if name := discovery.MakeKey(key.Namespace, key.Name); v.exported {
 		if table := r.source.cfg.Table; table != nil && own != nil {
-			if entry := table.Lookup(name); entry != nil {
+			if entry := table.Peek(name); entry != nil {
 				reason, message = export.Conflict(own.Name, entry.Candidates)
 			}
 		}

@@ -104,6 +104,5 @@ func (r *Replica) JoinedBy(key discovery.Key) string {
 }
 
 func (r *Replica) exports(cluster string, key discovery.Key) bool {
-	entry := r.config.Table.Lookup(key)
-	return entry != nil && entry.Candidate(cluster) != nil
+	return r.config.Table.Service(cluster, key) != nil
 }

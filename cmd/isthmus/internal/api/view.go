@@ -156,7 +156,7 @@ func (s *State) page(own string, v view) Services {
 	records := *table.Records()
 	out := Services{Services: []Service{}}
 	for _, key := range found[:min(len(found), v.limit)] {
-		if e := table.Lookup(key); e != nil {
+		if e := table.Peek(key); e != nil {
 			out.Services = append(out.Services, s.service(own, e, records, v.clusters))
 		}
 	}

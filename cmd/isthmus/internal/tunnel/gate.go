@@ -26,11 +26,7 @@ func (g gate) Accept(cluster string, to tunnel.Target) (server tunnel.Server, er
 	if viewer == nil {
 		return server, errors.New("this tunnel has just started and does not know its cluster yet")
 	}
-	var s *discovery.Service
-	if e := g.Table.Lookup(discovery.Key(to.Service)); e != nil {
-		s = e.Candidate(viewer.Cluster)
-	}
-	own := cluster == viewer.Cluster
+	s, own := g.Table.Service(viewer.Cluster, discovery.Key(to.Service)), cluster == viewer.Cluster
 	switch {
 	case g.retired(cluster):
 		return server, fmt.Errorf("cluster %s was retired: `isthmus retire %s --undo` lets it come back", cluster, cluster)
