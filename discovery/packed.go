@@ -2,6 +2,8 @@ package discovery
 
 import (
 	"hash/maphash"
+	"maps"
+	"math/rand/v2"
 	"net/netip"
 	"reflect"
 	"slices"
@@ -42,7 +44,8 @@ type common[T any] struct {
 	value T
 	of    *packer
 	hash  uint32
-	users int32 // guarded by the table's lock
+	// users is how many services have it, and ready how many of those have a ready endpoint. The table's lock guards both.
+	users, ready int32
 }
 
 // packer packs the services of one cluster. The table's lock guards all but the name.
@@ -54,7 +57,7 @@ type packer struct {
 	counts   pool[[]ZoneCount]
 }
 
-// pool finds common values by their hash. Of several with one hash, only the first is shared.
+// pool has common values by their hash. Of several with one hash, only the first is shared. The others get a random one.
 type pool[T any] map[uint32]*common[T]
 
 // take returns the common copy of a value that takes so many bytes.
@@ -65,18 +68,18 @@ func (p pool[T]) take(of *packer, value T, hash uint32, size int) *common[T] {
 		of.saved += size
 		return c
 	}
-	fresh := &common[T]{value, of, hash, 1}
-	if c == nil {
-		p[hash] = fresh
+	for p[hash] != nil {
+		hash = rand.Uint32()
 	}
-	return fresh
+	p[hash] = &common[T]{value: value, of: of, hash: hash, users: 1}
+	return p[hash]
 }
 
 // release undoes take.
 func (p pool[T]) release(c *common[T], size int) {
 	if c.users--; c.users > 0 {
 		c.of.saved -= size
-	} else if p[c.hash] == c {
+	} else {
 		delete(p, c.hash)
 	}
 }
@@ -114,6 +117,9 @@ func (p *packer) pack(s *Service) packed {
 		counts:   p.counts.take(p, s.Counts, hashOf(0, s.Counts...), countsSize(s.Counts)),
 		exported: uint32(s.ExportedAt),
 	}
+	if out.ready() {
+		out.shape.ready++
+	}
 	if len(s.ClusterIPs) == 1 && s.ClusterIPs[0].Is4() && s.Aliases == nil && int64(out.exported) == s.ExportedAt {
 		out.ip = s.ClusterIPs[0].As4()
 	} else {
@@ -124,6 +130,9 @@ func (p *packer) pack(s *Service) packed {
 
 func (p *packer) release(r packed) {
 	p.services--
+	if r.ready() {
+		r.shape.ready--
+	}
 	p.shapes.release(r.shape, shapeSize(&r.shape.value))
 	p.counts.release(r.counts, countsSize(r.counts.value))
 }
@@ -137,9 +146,34 @@ func (r packed) aliases() []string {
 
 // sameLayout reports whether two records differ only in their numbers of endpoints, and both or none has a ready one.
 func (r packed) sameLayout(o packed) bool {
-	ready := func(c ZoneCount) bool { return c.Ready > 0 }
-	return r.shape == o.shape && r.ip == o.ip && r.exported == o.exported && reflect.DeepEqual(r.rare, o.rare) &&
-		slices.ContainsFunc(r.counts.value, ready) == slices.ContainsFunc(o.counts.value, ready)
+	return r.shape == o.shape && r.ip == o.ip && r.exported == o.exported && reflect.DeepEqual(r.rare, o.rare) && r.ready() == o.ready()
+}
+
+func (r packed) ready() bool {
+	return slices.ContainsFunc(r.counts.value, func(c ZoneCount) bool { return c.Ready > 0 })
+}
+
+// Shape is what some services of one cluster have in common: their ports, gateways and settings.
+type Shape struct {
+	Service *Service // without name, cluster IPs, aliases, age and numbers of endpoints
+	Ready   bool     // one of these services has a ready endpoint
+}
+
+// Shapes returns the shapes of all services of a cluster, always in the same order. Some may be equal. There are usually
+// far fewer shapes than services.
+func (t *Table) Shapes(cluster string) []Shape {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	p := t.packers[cluster]
+	if p == nil {
+		return nil
+	}
+	all := make([]Shape, 0, len(p.shapes))
+	for _, hash := range slices.Sorted(maps.Keys(p.shapes)) {
+		c := p.shapes[hash]
+		all = append(all, Shape{&c.value, c.ready > 0})
+	}
+	return all
 }
 
 // index returns the place of a cluster's record, -1 if there is none.

@@ -3,6 +3,7 @@ package discovery_test
 import (
 	"fmt"
 	"net/netip"
+	"strings"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -41,6 +42,18 @@ func TestServicesComeOutAsTheyWentIn(t *testing.T) {
 				return true
 			})
 			require.Len(t, want, found)
+
+			wantShapes, shapes := map[string]bool{}, map[string]bool{} // by gateways: whether a service is ready
+			for place, s := range want {
+				if key := fmt.Sprint(s.Gateways); strings.HasPrefix(place, cluster) {
+					wantShapes[key] = wantShapes[key] || s.Ready() > 0
+				}
+			}
+			for _, s := range table.Shapes(cluster) {
+				key := fmt.Sprint(s.Service.Gateways)
+				shapes[key] = shapes[key] || s.Ready
+			}
+			require.Equal(t, wantShapes, shapes)
 		}
 		table.Apply("west", discovery.Update{Whole: true}, discovery.Version{})
 		require.Zero(t, table.Saved("west"))

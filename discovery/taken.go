@@ -99,29 +99,27 @@ func Conflicts(t *Table, cluster string, holders map[netip.Addr]string, hosts *G
 		return nil
 	}
 	held := own.held(t, holders)
+	suspects := map[string]*Cluster{} // mostly none, and then the services need not be looked at
+	for _, c := range records {
+		conflicts := func(s Shape) bool { return len(held.conflicts(c, s.Service, hosts)) > 0 }
+		if c != own && !c.SharesNetwork(own.Network) && slices.ContainsFunc(t.Shapes(c.Name), conflicts) {
+			suspects[c.Name] = c
+		}
+	}
+	if len(suspects) == 0 {
+		return nil
+	}
 	found := map[Conflict]Key{} // without the service, which is the value
 	t.Scan(func(e *Entry) bool {
 		for _, other := range e.Candidates {
-			c := FindCluster(records, other.Cluster)
-			if c == nil || c == own || c.SharesNetwork(own.Network) {
+			c := suspects[other.Cluster]
+			if c == nil {
 				continue
 			}
-			gateways := c.GatewaysFor(other.Service)
-			for i := range gateways {
-				g := &gateways[i]
-				addrs := g.Addresses
-				if g.Hostname != "" {
-					addrs, _ = hosts.Host(c.Name, g.Hostname)
-				}
-				for _, a := range addrs {
-					at, holder := held.at(a, g, other.Service)
-					if holder == "" {
-						continue
-					}
-					id := Conflict{At: at, Holder: holder, Cluster: c.Name, Common: own.Names(e.Candidate(cluster), a)}
-					if first, known := found[id]; !known || e.Key < first {
-						found[id] = e.Key
-					}
+			for _, id := range held.conflicts(c, other.Service, hosts) {
+				id.Common = own.Names(e.Candidate(cluster), id.At.Addr())
+				if first, known := found[id]; !known || e.Key < first {
+					found[id] = e.Key
 				}
 			}
 		}
@@ -142,6 +140,24 @@ func Conflicts(t *Table, cluster string, holders map[netip.Addr]string, hosts *G
 type holdings struct {
 	all   map[netip.AddrPort]string
 	addrs map[netip.Addr]bool // for a quick look: most addresses of others are not here
+}
+
+// conflicts returns the addresses of another cluster's service that are held here. Service and Common are not set.
+func (h *holdings) conflicts(c *Cluster, s *Service, hosts *GatewayStates) (found []Conflict) {
+	gateways := c.GatewaysFor(s)
+	for i := range gateways {
+		g := &gateways[i]
+		addrs := g.Addresses
+		if g.Hostname != "" {
+			addrs, _ = hosts.Host(c.Name, g.Hostname)
+		}
+		for _, a := range addrs {
+			if at, holder := h.at(a, g, s); holder != "" {
+				found = append(found, Conflict{At: at, Holder: holder, Cluster: c.Name})
+			}
+		}
+	}
+	return found
 }
 
 func (h *holdings) at(a netip.Addr, g *Gateway, s *Service) (at netip.AddrPort, holder string) {
@@ -180,24 +196,29 @@ func (c *Cluster) held(t *Table, holders map[netip.Addr]string) *holdings {
 			}
 		}
 	}
+	if !slices.ContainsFunc(t.Shapes(c.Name), func(s Shape) bool { return len(h.beside(s.Service)) > 0 }) {
+		return h
+	}
 	t.Scan(func(e *Entry) bool {
-		s := e.Candidate(c.Name)
-		if s == nil {
-			return true
-		}
-		for i := range s.Gateways {
-			g := &s.Gateways[i]
-			for _, a := range g.Addresses {
-				a = destination(a)
-				if h.all[netip.AddrPortFrom(a, 0)] != "" || !private(a) { // most are those of nodes and load balancers
-					continue
-				}
-				for _, at := range portsAt(a, g, s)[1:] {
-					h.add(at, "service "+s.Namespace+"/"+s.Name)
-				}
+		if s := e.Candidate(c.Name); s != nil {
+			for _, at := range h.beside(s) {
+				h.add(at, "service "+s.Namespace+"/"+s.Name)
 			}
 		}
 		return true
 	})
 	return h
+}
+
+// beside returns the ports of a service's own gateways at private addresses that are not held whole. Most are, by nodes and
+// load balancers.
+func (h *holdings) beside(s *Service) (ports []netip.AddrPort) {
+	for i := range s.Gateways {
+		for _, a := range s.Gateways[i].Addresses {
+			if a = destination(a); private(a) && h.all[netip.AddrPortFrom(a, 0)] == "" {
+				ports = append(ports, portsAt(a, &s.Gateways[i], s)[1:]...)
+			}
+		}
+	}
+	return ports
 }

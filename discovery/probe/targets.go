@@ -22,48 +22,19 @@ const (
 // Of lists the gateways of all clusters in a table except our own: those of their sets, their tunnels if services with ready
 // endpoints are behind them, and those that such services have for themselves. Host names of gateways that are not to be
 // checked, and our own, have CheckNone. The order decides what is left out at a limit: a cluster's sets come before gateways of
-// single services, and one port of every address before a second port of any. It costs a walk over all services, some 50 ms for
-// 100,000 of them.
-func Of(table *discovery.Table, own string) []Target {
-	finders := map[string]*finder{}
+// single services, and one port of every address before a second port of any.
+func Of(table *discovery.Table, own string) (all []Target) {
 	for _, c := range *table.Records() {
 		f := &finder{cluster: c, ours: c.Name == own, sets: map[Target]int{}, others: map[Target]int{}}
-		finders[c.Name] = f
 		for _, set := range c.GatewaySets {
 			f.addSet(set.Gateways)
 		}
-	}
-	var checks []discovery.PortCheck
-	table.Scan(func(e *discovery.Entry) bool {
-		for _, c := range e.Candidates {
-			f := finders[c.Cluster]
-			if f == nil || c.Service.Ready() == 0 { // nobody is sent there, and many gateways close a port without endpoints
-				continue
-			}
-			gateways := f.cluster.GatewaysFor(c.Service)
-			if c.Service.Tunnel {
-				if !f.tunnel {
-					f.addSet(gateways)
-				}
-				f.tunnel = true
-				continue
-			}
-			for i := range gateways {
-				checks = gateways[i].PortChecks(checks, c.Service)
-				for n, at := range checks {
-					if len(c.Service.Gateways) > 0 || at.Port != gateways[i].Port { // else sets has it, as for nearly all services
-						f.add(f.others, &gateways[i], at, min(n, 1))
-					}
-				}
+		for _, shape := range table.Shapes(c.Name) {
+			if shape.Ready { // else nobody is sent there, and many gateways close a port without endpoints
+				f.addService(shape.Service)
 			}
 		}
-		return true
-	})
-	var all []Target
-	for _, c := range *table.Records() {
-		if f := finders[c.Name]; f != nil {
-			all = slices.Concat(all, spread(f.sets), spread(f.others))
-		}
+		all = append(append(all, spread(f.sets)...), spread(f.others)...)
 	}
 	return all
 }
@@ -72,8 +43,24 @@ func Of(table *discovery.Table, own string) []Target {
 type finder struct {
 	cluster      *discovery.Cluster
 	ours         bool           // others check our own gateways; we only look up their host names
-	tunnel       bool           // sets has its tunnel
 	sets, others map[Target]int // others has gateways of services, and other ports of the sets'
+}
+
+func (f *finder) addService(s *discovery.Service) {
+	gateways := f.cluster.GatewaysFor(s)
+	if s.Tunnel {
+		f.addSet(gateways)
+		return
+	}
+	var checks []discovery.PortCheck
+	for i := range gateways {
+		checks = gateways[i].PortChecks(checks, s)
+		for n, at := range checks {
+			if len(s.Gateways) > 0 || at.Port != gateways[i].Port { // else sets has it, as for nearly all services
+				f.add(f.others, &gateways[i], at, min(n, 1))
+			}
+		}
+	}
 }
 
 func (f *finder) addSet(gateways []discovery.Gateway) {

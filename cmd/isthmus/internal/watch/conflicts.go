@@ -14,7 +14,7 @@ import (
 )
 
 const (
-	// conflictsSoon is how long changes are collected. 100,000 services take 0.1 s.
+	// conflictsSoon is how long changes are collected. If there is a conflict, 100,000 services take 0.1 s.
 	conflictsSoon = 100 * time.Millisecond
 	// holdersEvery is how often the addresses of nodes and load balancers are read if nothing else changes. 5,000 nodes
 	// take a millisecond.

@@ -12,7 +12,7 @@ import (
 	"github.com/isthmus-dns/isthmus/gossip/replica"
 )
 
-// lookEvery is how often run looks at the table for gateways that came or went. 100,000 services take some 20 ms.
+// lookEvery is how often run looks at the table for gateways that came or went.
 const lookEvery = time.Second
 
 // agents sends the results to this watcher's agents. The replica does.
