@@ -223,7 +223,7 @@ release: ## make archives, image, chart, SBOM, notes and checksums of the tagged
 	$(GO) run ./deploy/release -image $(IMAGE)
 
 bench: ## benchmarks of the table, the replica and the answer path
-	$(GO) test -run '^$$' -bench . -benchmem ./discovery/ ./gossip/replica/... ./plugin/...
+	$(GO) test -run '^$$' -bench . -benchmem ./discovery/ ./discovery/virtual/ ./gossip/replica/... ./plugin/...
 
 bench-propagation: build ## change in one cluster to answer in another, 200 changes
 	ISTHMUS_BIN=$(CURDIR)/$(BIN) $(GO) test -count=1 -run '^$$' -bench Propagation -benchtime 1x ./test/propagation/

@@ -5,6 +5,7 @@ import (
 	"math"
 	"slices"
 	"strings"
+	"sync"
 
 	"github.com/puzpuzpuz/xsync/v3"
 )
@@ -16,6 +17,7 @@ type change struct {
 	*Table
 	packer *packer      // the cluster's
 	relaid bool         // see Table.Layout
+	names  []Key        // that have changed
 	gone   map[Key]bool // names that no cluster has any more
 	// claimants are the rows whose claims to a host may have changed, by host. Of
 	// several with one key the last counts.
@@ -52,6 +54,7 @@ func (c *change) commit() {
 	if c.relaid {
 		c.layout.Add(1)
 	}
+	c.journal.add(c.names...)
 }
 
 // count adds changes to numbers, and deletes numbers that become 0.
@@ -89,6 +92,7 @@ func (c *change) put(s *Service) {
 	}
 	c.services.Store(next.key, next)
 	c.cache.drop(before)
+	c.names = append(c.names, next.key)
 	c.noteClaims(next, s.Aliases)
 }
 
@@ -103,7 +107,7 @@ func (c *change) remove(key Key) {
 	if i < 0 {
 		return
 	}
-	c.relaid = true
+	c.relaid, c.names = true, append(c.names, key)
 	c.packer.release(before.records[i])
 	next := &row{key: before.key, records: slices.Concat(before.records[:i], before.records[i+1:])}
 	if len(next.records) == 0 {
@@ -235,4 +239,43 @@ func (t *Table) Prefer(cluster string) {
 		return true
 	})
 	c.commit()
+}
+
+// journal has the names that changed last.
+type journal struct {
+	mu     sync.Mutex
+	length uint64    // of all that it ever had
+	last   [1024]Key // a ring; 500 clusters fill it in ten seconds
+}
+
+// everything stands in the journal where a cluster's own record has changed.
+const everything Key = ""
+
+func (j *journal) add(names ...Key) {
+	j.mu.Lock()
+	defer j.mu.Unlock()
+	for _, name := range names {
+		j.last[j.length%uint64(len(j.last))] = name
+		j.length++
+	}
+}
+
+// ChangedSince returns the names that have come, changed or gone since a mark, and the mark for the next call. The first
+// mark is 0. If there are too many names, or a cluster's own record has changed, ok is false: look at all names then.
+func (t *Table) ChangedSince(mark uint64) (names []Key, next uint64, ok bool) {
+	j := &t.journal
+	j.mu.Lock()
+	defer j.mu.Unlock()
+	size := uint64(len(j.last))
+	if j.length-mark > size {
+		return nil, j.length, false
+	}
+	for ; mark < j.length; mark++ {
+		names = append(names, j.last[mark%size])
+	}
+	if slices.Contains(names, everything) {
+		return nil, j.length, false
+	}
+	slices.Sort(names)
+	return slices.Compact(names), j.length, true
 }

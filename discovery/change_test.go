@@ -172,3 +172,27 @@ func TestAliasIsThereWhileItMoves(t *testing.T) {
 	moving.Wait()
 	require.Zero(t, lost)
 }
+
+func TestChangedSince(t *testing.T) {
+	table, mark := discovery.NewTable(), uint64(0)
+	changed := func() string {
+		names, next, ok := table.ChangedSince(mark)
+		mark = next
+		return fmt.Sprint(names, ok)
+	}
+	put(table, "east", service("shop", "web", 1))
+	require.Equal(t, "[] false", changed(), "a new cluster")
+	require.Equal(t, "[] true", changed())
+
+	for range 500 { // several times around the ring
+		table.Apply("east", discovery.Update{Services: []*discovery.Service{service("shop", "web", 2), service("shop", "db", 1)}}, discovery.Version{})
+		table.Apply("east", discovery.Update{Removed: []discovery.Key{"db.shop", "unknown.shop"}}, discovery.Version{})
+		require.Equal(t, "[db.shop web.shop] true", changed())
+	}
+	for range 2000 {
+		table.Apply("east", discovery.Update{Services: []*discovery.Service{service("shop", "web", 3)}}, discovery.Version{})
+	}
+	require.Equal(t, "[] false", changed(), "too many")
+	table.Drop("east")
+	require.Equal(t, "[] false", changed(), "a cluster has gone")
+}

@@ -33,6 +33,7 @@ type Table struct {
 	generation atomic.Uint64
 	layout     atomic.Uint64
 	cache      cache
+	journal    journal
 	changed    Signal
 	loaded     atomic.Bool
 	complete   atomic.Bool
@@ -273,6 +274,7 @@ func (t *Table) editClustersLocked(recordsChange bool, edit func()) {
 		}
 		t.records.Store(&records)
 		t.layout.Add(1)
+		t.journal.add(everything)
 	}
 	t.generation.Add(1)
 	t.changed.Notify()

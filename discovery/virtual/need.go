@@ -2,20 +2,31 @@ package virtual
 
 import (
 	"fmt"
+	"iter"
 	"slices"
+	"time"
 
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/discovery/answer"
 )
 
-// walk is what the choice of services depends on. To choose, one has to walk over the whole table.
+// walkEvery is how often the whole table is looked at while services lack a virtual IP, or ports are closed. The number of
+// those services may be so old. A million services take a second.
+const walkEvery = 30 * time.Second
+
+// terms are what the choice of all services depends on. While they stay, only services that change are looked at.
+type terms struct {
+	viewer *discovery.Viewer
+	limit  int
+	closed string
+	tunnel bool
+}
+
+// walk is the last look at the whole table. The zero value asks for another one.
 type walk struct {
-	layout     uint64 // the table's
-	generation uint64 // the table's, if ports are closed: then it counts which clusters get clients
-	viewer     *discovery.Viewer
-	limit      int
-	closed     string
-	tunnel     bool
+	terms
+	at   time.Time
+	mark uint64 // the table's
 }
 
 // choose finds the services that should have a virtual IP. The limit takes none away that exists.
@@ -42,16 +53,10 @@ func (p *IPs) choose(w *World) {
 	for service := range before { // some are being created
 		if len(p.chosen) < w.Limit {
 			keep(service)
+		} else if _, kept := p.chosen[service]; !kept {
+			p.walked = walk{} // it is missing now
 		}
 	}
-	now := walk{w.Table.Layout(), 0, w.Viewer, w.Limit, fmt.Sprint(w.closed), w.hasTunnel()}
-	if len(w.closed) > 0 {
-		now.generation = w.Table.Generation()
-	}
-	if now == p.walked {
-		return
-	}
-	p.walked, p.Missing = now, 0
 	add := func(service discovery.Key) {
 		if _, has := p.chosen[service]; has {
 			return
@@ -63,16 +68,38 @@ func (p *IPs) choose(w *World) {
 		}
 	}
 	var members []discovery.Key // after all services
-	w.Table.Scan(func(e *discovery.Entry) bool {
+	for e := range p.news(w) {
 		members = append(members, w.members(e)...)
 		if w.wants(e, false) {
 			add(e.Key)
 		}
-		return true
-	})
+	}
 	slices.Sort(members)
 	for _, member := range members {
 		add(member)
+	}
+}
+
+// news returns the services that may have come to need a virtual IP since the last call. If those are all, it sets Missing to 0.
+func (p *IPs) news(w *World) iter.Seq[*discovery.Entry] {
+	changed, mark, known := w.Table.ChangedSince(p.mark)
+	p.mark = mark
+	now := terms{w.Viewer, w.Limit, fmt.Sprint(w.closed), w.hasTunnel()}
+	// Where ports are closed, it counts which clusters get clients. That also depends on their gateways.
+	outdated := (p.Missing > 0 || len(w.closed) > 0) && mark != p.walked.mark && w.Now.Sub(p.walked.at) >= walkEvery
+	if !known || now != p.walked.terms || outdated || p.Missing > 0 && len(p.chosen) < w.Limit {
+		p.walked, p.Missing = walk{now, w.Now, mark}, 0
+		return w.Table.Scan
+	}
+	if p.Missing > 0 { // there is no room, and they may be counted already
+		changed = nil
+	}
+	return func(yield func(*discovery.Entry) bool) {
+		for _, service := range changed {
+			if e := w.Table.Peek(service); e != nil && !yield(e) {
+				return
+			}
+		}
 	}
 }
 

@@ -66,7 +66,8 @@ type IPs struct {
 	Refused bool
 
 	chosen map[discovery.Key]choice    // nil until the World is complete
-	walked walk                        // when other services were chosen last
+	walked walk                        // over all services
+	mark   uint64                      // up to which the table's changes were looked at
 	since  map[discovery.Key]time.Time // when those that exist came; zero: before this watcher
 	// addresses are those that services have or had. One that comes back gets its address again, because
 	// clients may hold it.

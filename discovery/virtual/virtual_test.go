@@ -23,15 +23,15 @@ import (
 
 // west is a cluster that imports services. It creates the objects of its virtual IPs at once.
 type west struct {
-	*testing.T
+	testing.TB
 	virtual.World
 	ips    virtual.IPs
 	leads  map[discovery.Key]string // where the ports of virtual IPs lead
 	writes int
 }
 
-func newWest(t *testing.T) *west {
-	w := &west{T: t, leads: map[discovery.Key]string{}, World: virtual.World{
+func newWest(t testing.TB) *west {
+	w := &west{TB: t, leads: map[discovery.Key]string{}, World: virtual.World{
 		Now: time.Now(), Table: discovery.NewTable(), Viewer: &discovery.Viewer{Cluster: "west"}, Limit: 1000, Existing: map[discovery.Key]virtual.Existing{},
 	}}
 	w.Decider = answer.New(answer.Source{
@@ -218,6 +218,65 @@ func TestLimit(t *testing.T) {
 		require.Equal(t, step.missing, w.ips.Missing)
 		require.Contains(t, w.Existing, discovery.Key("a.shop"))
 		require.Contains(t, w.Existing, discovery.Key("b.shop"))
+	}
+}
+
+// TestServicesOneByOne: services come and go while their cluster's record stays, so that the table is not walked.
+func TestServicesOneByOne(t *testing.T) {
+	w := newWest(t)
+	w.Limit = 2
+	w.publish("east", 1, "plain 80")
+	w.Table.SetLoaded()
+	w.check()
+	require.Empty(t, w.next())
+	comes := func(name string) {
+		s := exported(1, "192.0.2.1", discovery.Port{Name: "http", Protocol: discovery.TCP, Port: 80, Gateway: 30080})
+		s.Name = name
+		w.Table.Apply("east", discovery.Update{Services: []*discovery.Service{s}}, discovery.Version{Epoch: 1})
+	}
+	goes := func(service discovery.Key) {
+		w.Table.Apply("east", discovery.Update{Removed: []discovery.Key{service}}, discovery.Version{Epoch: 1})
+	}
+	const a, b, c = "a 192.0.2.1:30080", "b 192.0.2.1:30080", "c 192.0.2.1:30080"
+	for _, step := range []struct {
+		name    string
+		do      func()
+		want    string
+		missing int
+	}{
+		{"one comes", func() { comes("a") }, a, 0},
+		{"beyond the limit", func() { comes("b"); comes("c"); comes("c") }, a + ", " + b, 1},
+		{"a missing one changes", func() { comes("c") }, a + ", " + b, 1},
+		{"it gets a place that is free", func() { goes("a.shop") }, b + ", " + c, 0},
+		{"two are missing", func() { comes("d"); comes("e") }, b + ", " + c, 2},
+		{"one of them goes", func() { goes("e.shop"); w.Now = w.Now.Add(time.Minute) }, b + ", " + c, 1},
+	} {
+		step.do()
+		require.Equal(t, step.want, w.next(), step.name)
+		require.Equal(t, step.missing, w.ips.Missing, step.name)
+	}
+}
+
+// BenchmarkNewService takes as long in a table of any size.
+func BenchmarkNewService(b *testing.B) {
+	for _, services := range []int{1000, 100_000} {
+		b.Run(fmt.Sprint(services), func(b *testing.B) {
+			w := newWest(b)
+			all := make([]string, services)
+			for i := range all {
+				all[i] = fmt.Sprintf("s%d 80", i)
+			}
+			w.publish("east", 1, all...)
+			w.Table.SetLoaded()
+			w.check()
+			w.next()
+			s := w.Table.Service("east", "s0.shop")
+			for b.Loop() {
+				w.Table.Apply("east", discovery.Update{Removed: []discovery.Key{s.Key()}}, discovery.Version{})
+				w.Table.Apply("east", discovery.Update{Services: []*discovery.Service{s}}, discovery.Version{})
+				w.ips = w.ips.Next(w.World)
+			}
+		})
 	}
 }
 
