@@ -18,8 +18,13 @@ import (
 	"github.com/isthmus-dns/isthmus/discovery/locality"
 )
 
-// maxPorts is how many ports an EndpointSlice may have.
-const maxPorts = 100
+const (
+	// maxPorts is how many ports an EndpointSlice may have.
+	maxPorts = 100
+	// maxWays is to how many clusters a port leads in one family of addresses. Each takes an EndpointSlice, and 1,000 services
+	// in 500 clusters that are equally far would fill an API server.
+	maxWays = 32
+)
 
 // Plan says where a virtual IP leads. It is immutable.
 type Plan struct {
@@ -137,6 +142,7 @@ func newPlan(d *answer.Decision, own string) *Plan {
 
 // lead adds the clusters that are in, with some of their ports.
 func (p *Plan) lead(d *answer.Decision, only []port) {
+	defer p.limit(d.Entry, len(p.ways))
 	for i, c := range d.Entry.Candidates {
 		ports, names := map[port]uint16{}, map[port]string{}
 		for _, o := range c.Service.Ports {
@@ -160,6 +166,25 @@ func (p *Plan) lead(d *answer.Decision, only []port) {
 		p.add(way{c.Cluster, false, addresses(d.Routes[i].V4), ports}, d.V4, i)
 		p.add(way{c.Cluster, true, addresses(d.Routes[i].V6), ports}, d.V6, i)
 	}
+}
+
+// limit keeps maxWays of the ways that follow the first ones. Each cluster of clients keeps others, so all get their share. A way
+// stays when others come or go (rendezvous hashing). Slices of a headless service also name its members, so they all stay.
+func (p *Plan) limit(e *discovery.Entry, first int) {
+	ways := p.ways[first:]
+	if len(ways) <= maxWays || slices.MinFunc(e.Candidates, discovery.ByAge).Service.Kind == discovery.KindHeadless {
+		return
+	}
+	rank, kept := map[string]string{}, map[bool]int{}
+	for _, w := range ways {
+		rank[w.cluster] = short(p.own + " " + string(p.service) + " " + w.cluster)
+	}
+	slices.SortStableFunc(ways, func(x, y way) int { return cmp.Compare(rank[x.cluster], rank[y.cluster]) })
+	ways = slices.DeleteFunc(ways, func(w way) bool {
+		kept[w.v6]++
+		return kept[w.v6] > maxWays
+	})
+	p.ways = slices.Concat(p.ways[:first], ways)
 }
 
 // add adds a way if its cluster is in.

@@ -184,6 +184,44 @@ east-ipv4 80-tcp:TCP/30080 192.0.2.1`},
 }
 
 // TestEqual: a plan differs if and only if its objects do.
+// TestManyClusters: a hundred clusters are equally far.
+func TestManyClusters(t *testing.T) {
+	all := clusters{}
+	for i := range 100 {
+		all[fmt.Sprint("c", i)] = exported(1, fmt.Sprintf("192.0.2.%d", i+1), http)
+	}
+	leads := func() (to []string) {
+		_, made := plan(t, all, locality.Rules{}, nil).Objects("isthmus", nil)
+		for _, slice := range made {
+			to = append(to, strings.Split(slice.Name, "-")[4])
+		}
+		return to
+	}
+	first := leads()
+	require.Len(t, first, 32)
+
+	gone := first[0]
+	all[gone] = exported(0, "192.0.2.200", http)
+	require.Equal(t, first[1:], leads()[:31], "the others stay")
+	require.Len(t, leads(), 32)
+
+	all[gone] = exported(1, "2001:db8::1", http)
+	require.Len(t, leads(), 33, "the only cluster with IPv6")
+
+	for name, s := range all {
+		if !slices.Contains(first, name) {
+			s.Ports = []discovery.Port{http, dns}
+			require.Contains(t, leads(), name, "the only cluster with a port")
+			break
+		}
+	}
+
+	for _, s := range all {
+		s.Kind, s.ClusterIPs = discovery.KindHeadless, nil
+	}
+	require.Len(t, leads(), 100)
+}
+
 func TestEqual(t *testing.T) {
 	measured := func(up bool, rtt time.Duration) *discovery.GatewayStates {
 		at := discovery.GatewayAddress{AddrPort: netip.MustParseAddrPort("192.0.2.1:30080"), Check: discovery.CheckTCP}
