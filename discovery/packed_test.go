@@ -89,11 +89,16 @@ func TestReadsThatKeepNothing(t *testing.T) {
 	require.Equal(t, west, table.Service("west", "web.shop"))
 	require.Nil(t, table.Service("north", "web.shop"))
 	require.Nil(t, table.Service("west", "db.shop"))
-	require.Nil(t, table.Peek("db.shop"))
-	entry := table.Peek("web.shop")
-	require.Equal(t, []discovery.Candidate{{Cluster: "east", Service: east}, {Cluster: "west", Service: west}}, entry.Candidates)
-	require.NotSame(t, entry, table.Peek("web.shop"))
-	require.Same(t, table.Lookup("web.shop"), table.Peek("web.shop"))
+	visited := 0
+	table.Visit([]discovery.Key{"db.shop", "web.shop", "web.shop"}, func(e *discovery.Entry) bool {
+		visited++
+		require.Equal(t, []discovery.Candidate{{Cluster: "east", Service: east}, {Cluster: "west", Service: west}}, e.Candidates)
+		require.Nil(t, e.Memo(t))
+		e.SetMemo(t, true)
+		return true
+	})
+	require.Equal(t, 2, visited)
+	require.Nil(t, table.Lookup("web.shop").Memo(t))
 }
 
 func TestLayout(t *testing.T) {

@@ -82,15 +82,6 @@ func (t *Table) Lookup(key Key) *Entry {
 	return t.cache.entry(r)
 }
 
-// Peek is Lookup for a name that is not asked for again soon. The table does not keep the entry, which takes 120 KB if
-// 500 clusters have the name.
-func (t *Table) Peek(key Key) *Entry {
-	if r, ok := t.services.Load(key); ok {
-		return new(unpacked).of(r)
-	}
-	return nil
-}
-
 // Service returns one cluster's record of a name, nil if it has none.
 func (t *Table) Service(cluster string, key Key) *Service {
 	r, ok := t.services.Load(key)
@@ -191,6 +182,20 @@ func (t *Table) Scan(f func(*Entry) bool) {
 	var u unpacked
 	t.services.Range(func(_ Key, r *row) bool { return f(u.of(r)) })
 }
+
+// Visit is Scan for some names, in their order. Unlike Lookup, it does not make the table keep their entries: one takes
+// 120 KB if 500 clusters have the name.
+func (t *Table) Visit(keys []Key, f func(*Entry) bool) {
+	u := visitors.Get().(*unpacked)
+	defer visitors.Put(u)
+	for _, key := range keys {
+		if r, ok := t.services.Load(key); ok && !f(u.of(r)) {
+			return
+		}
+	}
+}
+
+var visitors = sync.Pool{New: func() any { return new(unpacked) }}
 
 // Loaded reports whether the table ever held a state to answer from.
 func (t *Table) Loaded() bool { return t.loaded.Load() }

@@ -122,9 +122,10 @@ func (r *reporter) report(ctx context.Context, key cache.ObjectName) bool {
 	var reason, message, joined string
 	if name := discovery.MakeKey(key.Namespace, key.Name); v.exported {
 		if table := r.source.cfg.Table; table != nil && own != nil {
-			if entry := table.Peek(name); entry != nil {
-				reason, message = export.Conflict(own.Name, entry.Candidates)
-			}
+			table.Visit([]discovery.Key{name}, func(e *discovery.Entry) bool {
+				reason, message = export.Conflict(own.Name, e.Candidates)
+				return true
+			})
 		}
 		if r.source.cfg.JoinedBy != nil {
 			joined = r.source.cfg.JoinedBy(name)

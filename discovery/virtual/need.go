@@ -94,13 +94,7 @@ func (p *IPs) news(w *World) iter.Seq[*discovery.Entry] {
 	if p.Missing > 0 { // there is no room, and they may be counted already
 		changed = nil
 	}
-	return func(yield func(*discovery.Entry) bool) {
-		for _, service := range changed {
-			if e := w.Table.Peek(service); e != nil && !yield(e) {
-				return
-			}
-		}
-	}
+	return func(yield func(*discovery.Entry) bool) { w.Table.Visit(changed, yield) }
 }
 
 // wants reports whether a service should have a virtual IP. It keeps one that it has until no other

@@ -155,11 +155,10 @@ func (s *State) page(own string, v view) Services {
 	keep()
 	records := *table.Records()
 	out := Services{Services: []Service{}}
-	for _, key := range found[:min(len(found), v.limit)] {
-		if e := table.Peek(key); e != nil {
-			out.Services = append(out.Services, s.service(own, e, records, v.clusters))
-		}
-	}
+	table.Visit(found[:min(len(found), v.limit)], func(e *discovery.Entry) bool {
+		out.Services = append(out.Services, s.service(own, e, records, v.clusters))
+		return true
+	})
 	if len(found) > v.limit {
 		out.Next = place(found[v.limit-1])
 	}
@@ -195,7 +194,7 @@ func exported(c discovery.Candidate, cluster *discovery.Cluster) Exported {
 	s := c.Service
 	out := Exported{
 		Cluster: c.Cluster, Kind: kinds[s.Kind], Ready: s.Ready(), Total: s.Total(),
-		Weight: max(s.Weight, 1), ClusterIPs: s.ClusterIPs, Aliases: s.Aliases, Clients: s.Clients, Drained: s.Drained || cluster != nil && cluster.Drained,
+		Weight: max(s.Weight, 1), ClusterIPs: slices.Clone(s.ClusterIPs), Aliases: s.Aliases, Clients: s.Clients, Drained: s.Drained || cluster != nil && cluster.Drained,
 	}
 	for _, p := range s.Ports {
 		out.Ports = append(out.Ports, Port{Name: p.Name, Protocol: p.Protocol.String(), Port: p.Port, Gateway: p.Gateway, NoGateway: p.NoGateway})

@@ -112,7 +112,8 @@ func (w *Watcher) hidden() (services []discovery.Key) {
 	for _, c := range records {
 		old = old || c != own && !c.Knows(discovery.Drainable)
 	}
-	if own == nil || !old {
+	drained := func(s discovery.Shape) bool { return own.Drained || s.Service.Drained }
+	if own == nil || !old || !slices.ContainsFunc(w.table.Shapes(own.Name), drained) {
 		return nil
 	}
 	serves := func(c discovery.Candidate) bool {
