@@ -65,7 +65,7 @@ func TestNothingIsLeftBehind(t *testing.T) {
 // longer than it takes the kubelet to see that it is not ready, and some seconds
 // more for kube-proxy, which leaves UDP flows with a Pod until then.
 func TestLameDuckOutlivesReadiness(t *testing.T) {
-	const hearsay = 4 * time.Second
+	const hearsay = 15 * time.Second // by way of kubelet, API server and controller manager, all of them busy
 	lameduck := regexp.MustCompile(`(?m)^\s+lameduck (\S+)$`)
 	for name, objects := range forms(t) {
 		t.Run(name, func(t *testing.T) {

@@ -24,6 +24,7 @@ spec:
       # A node without its agent has no names of other clusters: evict nearly
       # everything else before it.
       priorityClassName: system-node-critical
+      terminationGracePeriodSeconds: 35 # the Corefile's lame duck, and then the table is saved
       nodeSelector:
         kubernetes.io/os: linux
       tolerations: # Pods of every node ask their own node's agent
@@ -78,6 +79,7 @@ spec:
             # and answers on for as long as its lame duck lasts. Before that
             # ends, three probes must have failed and kube-proxy have heard of
             # it: it leaves UDP flows with a Pod that terminates until then.
+            # On a busy cluster that takes more than ten seconds.
             periodSeconds: 1
             failureThreshold: 3
           resources:

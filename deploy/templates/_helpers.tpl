@@ -70,7 +70,7 @@ without this one's.
     }
     ready :8181
     health :8080 {
-        lameduck 8s
+        lameduck 20s
     }
     prometheus :9153
     isthmus {{ join " " .Values.agent.zones }} {

@@ -11,8 +11,8 @@ import (
 )
 
 // stopTimeout is how long the end of the process waits for the links: the
-// snapshot is written then. Kubernetes gives a Pod 30 s, CoreDNS's lameduck
-// takes 8 of them in deploy/.
+// snapshot is written then. A Pod of deploy/ has 35 s, and CoreDNS's lameduck
+// takes 20 of them.
 const stopTimeout = 10 * time.Second
 
 // reloadWait is how long a reload waits for a new table. The largest takes 3 s, and a watcher that doesn't answer 5 s more.

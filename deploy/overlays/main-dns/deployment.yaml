@@ -26,6 +26,7 @@ spec:
       dnsPolicy: Default # what it forwards goes to the node's name servers, not to itself
       enableServiceLinks: false # hundreds of variables in a large namespace, and none is read
       priorityClassName: system-cluster-critical
+      terminationGracePeriodSeconds: 35 # as the agent's
       nodeSelector:
         kubernetes.io/os: linux
       tolerations:
