@@ -234,8 +234,8 @@ bench-dns: build tools ## dnsperf against this server and CoreDNS hosts, CPU per
 bench-tunnel: tools ## calls between clusters through the tunnel, beside HAProxy
 	$(GO) test -count=1 -run '^$$' -bench Tunnel -benchtime 1x -timeout 20m ./test/tunnel/
 
-bench-scale: build ## 100 clusters of 1,000 services, and 500 of 2,000: memory, and how soon who is in sync
-	ISTHMUS_BIN=$(CURDIR)/$(BIN) $(GO) test -count=1 -run '^$$' -bench Scale -benchtime 1x -timeout 40m ./test/scale/
+bench-scale: build kube tools ## 100 clusters of 1,000 services, and 500 of 2,000: memory, and how soon who is in sync
+	ISTHMUS_KUBE=$(CURDIR)/$(BUILD)/kube ISTHMUS_BIN=$(CURDIR)/$(BIN) $(GO) test -count=1 -run '^$$' -bench Scale -benchtime 1x -timeout 40m ./test/scale/
 
 # dig to try things by hand, dnsperf for bench-dns, a C compiler for the race
 # detector; a name server and a proxy to compare with, and resolvers to be asked by;

@@ -31,7 +31,7 @@ import (
 //
 //   - its replica holds its own cluster's part alone. Real watchers are served from
 //     one replica with all parts, which the light ones share;
-//   - it sends its cluster's news to the real watchers only, and sends nothing on;
+//   - its cluster's news go to the real watchers only, and it sends nothing on;
 //   - it speaks to other light watchers in memory, see hub;
 //   - the second watcher of a cluster shares the first one's replica.
 type light struct {
@@ -51,26 +51,39 @@ func (l *light) PeersChanged() {}
 // sharedPeer is the shared replica to light clusters. It is no member of the pool.
 var sharedPeer = replica.Peer{Name: "w0.shared", Cluster: "shared"}
 
-// network is what a light cluster's replica speaks through.
+// network is what a light cluster's replica speaks through. It plans routes through all watchers. Real ones get their part of
+// them, and so send on as much as they would among real ones.
 type network struct {
-	*gossip.Pool
-	name   string
-	shared *replica.Replica
+	*light
+	crowd *crowd
 }
 
-func (n network) Peers() []replica.Peer {
-	return append(realPeers(n.Pool), sharedPeer)
-}
+func (n network) Peers() []replica.Peer { return *n.crowd.everybody.Load() }
 
 func (n network) Send(member string, msg []byte) error {
-	if m := (&wire.Message{}); proto.Unmarshal(msg, m) == nil && m.GetAnnouncement() == nil {
+	m := &wire.Message{}
+	if proto.Unmarshal(msg, m) != nil || m.GetAnnouncement() == nil {
 		return nil // it is meant for one of all watchers, and that would rarely be a real one
 	}
-	if member == sharedPeer.Name {
+	switch {
+	case member == n.name: // as a sibling
 		n.shared.HandleMessage(n.name, msg)
-		return nil
+	case !strings.HasPrefix(gossip.ClusterOf(member), lightPrefix):
+		return n.pool.Send(member, msg)
 	}
-	return n.Pool.Send(member, msg)
+	for _, cluster := range m.GetRoute().GetClusters() {
+		if !strings.HasPrefix(cluster, lightPrefix) {
+			m.Route = &wire.Route{Siblings: true}
+			on, _ := proto.Marshal(m)
+			_ = n.pool.Send(realPeer(cluster).Name, on) // it may not run yet
+		}
+	}
+	return nil
+}
+
+// realPeer returns the watcher of a real cluster.
+func realPeer(cluster string) replica.Peer {
+	return replica.Peer{Name: cluster + "-0." + cluster, Cluster: cluster}
 }
 
 // sharedNetwork is what the shared replica speaks through. It pulls the light clusters'
@@ -111,6 +124,7 @@ type crowd struct {
 	hub                hub
 	shared             *replica.Replica
 	origins            []replica.Peer // where the shared replica finds the parts
+	everybody          atomic.Pointer[[]replica.Peer]
 	clusters           []*lightCluster
 	services, watchers int // of each cluster
 	alive              sync.WaitGroup
@@ -127,6 +141,7 @@ func newCrowd(t testing.TB, a *trust.Authority, clusters, services, watchers int
 	ctx, cancel := context.WithCancel(context.Background())
 	c := &crowd{t: t, dir: t.TempDir(), trust: a, services: services, watchers: watchers, ctx: ctx}
 	t.Cleanup(func() { cancel(); c.alive.Wait() })
+	c.everybody.Store(&[]replica.Peer{realPeer("west"), realPeer("late")})
 	require.NoError(t, os.WriteFile(filepath.Join(c.dir, "ca.crt"), a.CertPEM(), 0o600))
 	table := discovery.NewTable()
 	var err error
@@ -134,9 +149,11 @@ func newCrowd(t testing.TB, a *trust.Authority, clusters, services, watchers int
 	require.NoError(t, err)
 	c.alive.Go(func() { _ = c.shared.Run(c.ctx) })
 	for i := range clusters {
-		c.add(i)
+		starting, started := context.WithCancel(ctx)
+		c.add(starting, i)
 		// One after the other, or the processor is so busy that members take each other for dead.
 		require.Eventually(t, func() bool { return len(table.Clusters()) > i }, patience, 5*time.Millisecond, "light clusters are not in step")
+		started()
 	}
 	return c
 }
@@ -158,8 +175,9 @@ func (c *crowd) identity(name string) *trust.Identity {
 	return id
 }
 
-// add starts one more cluster: its part first, then its watchers.
-func (c *crowd) add(index int) {
+// add starts one more cluster: its part first, then its watchers. Its publisher waits for the replica to run. After that,
+// the replica would only compare what it has with others.
+func (c *crowd) add(starting context.Context, index int) {
 	lc := &lightCluster{name: fmt.Sprintf("%s%03d", lightPrefix, index), index: index}
 	identity := c.identity(lc.name)
 	var err error
@@ -177,8 +195,8 @@ func (c *crowd) add(index int) {
 	c.alive.Go(func() { _ = lc.replica.Serve(c.ctx, origin.GRPC()) })
 	c.clusters = append(c.clusters, lc)
 	c.shared.Attach(sharedNetwork{c.clusters[0].watchers[0].pool, slices.Clone(c.origins)})
-	lc.replica.Attach(network{lc.watchers[0].pool, lc.watchers[0].name, c.shared})
-	c.alive.Go(func() { _ = lc.replica.Run(c.ctx) })
+	lc.replica.Attach(network{lc.watchers[0], c})
+	c.alive.Go(func() { _ = lc.replica.Run(starting) })
 	c.alive.Go(func() { _ = lc.publisher.Run(c.ctx) })
 	c.alive.Go(func() { _ = lc.publisher.Lead(c.ctx, fresh{}) })
 }
@@ -196,6 +214,7 @@ func (c *crowd) watch(lc *lightCluster, name string, identity *trust.Identity) {
 	})
 	require.NoError(c.t, err)
 	lc.watchers = append(lc.watchers, l)
+	c.everybody.Store(new(append(*c.everybody.Load(), replica.Peer{Name: name, Cluster: lc.name})))
 	c.alive.Go(func() { _ = t.Run(c.ctx) })
 	c.alive.Go(func() { l.port.run(c.ctx) })
 	c.alive.Go(func() { _ = c.shared.Serve(c.ctx, t.GRPC()) })
@@ -208,7 +227,7 @@ type fresh struct{}
 func (fresh) NextEpoch(_ context.Context, atLeast uint64) (uint64, error) { return atLeast + 1, nil }
 
 // change changes so many services of all clusters a minute, evenly, until the
-// test ends: replicas come and go.
+// test ends. Mostly replicas come and go. Each tenth change is a new service.
 func (c *crowd) change(perMinute int) {
 	pause := time.Minute / time.Duration(perMinute)
 	c.alive.Go(func() {
@@ -225,6 +244,9 @@ func (c *crowd) change(perMinute int) {
 			}
 			lc := c.clusters[n%len(c.clusters)]
 			s := makeService(lc.index, n/len(c.clusters)%c.services)
+			if n%10 == 0 {
+				s = makeService(lc.index, c.services+n/len(c.clusters))
+			}
 			s.Counts[0].Ready = 1 + uint32(n/len(c.clusters)/c.services+n)%4
 			lc.publisher.Update(discovery.Update{Services: []*discovery.Service{s}})
 		}

@@ -29,6 +29,10 @@ func (r *report) takes(what string, bytes, bar int64) {
 	r.rows = append(r.rows, row{what, float64(bytes) / (1 << 20), float64(bar) / (1 << 20), "MiB"})
 }
 
+func (r *report) sends(what string, perSecond, bar float64) {
+	r.rows = append(r.rows, row{what, perSecond / 1e3, bar / 1e3, "kB/s"})
+}
+
 func (r *report) note(format string, args ...any) {
 	r.notes = append(r.notes, fmt.Sprintf(format, args...))
 }

@@ -13,6 +13,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/isthmus-dns/isthmus/test/cluster"
+	"github.com/isthmus-dns/isthmus/test/kubetest"
 )
 
 // size is a clusterset, and what a watcher and an agent may take in it at most.
@@ -72,18 +73,36 @@ type world struct {
 // ones need.
 func newWorld(t testing.TB, s size, changesPerMinute int) *world {
 	w := &world{t: t, size: s, report: &report{}}
+	kube, base := kubetest.Start(t), filepath.Join("..", "..", "deploy", "base")
+	kube.Apply(filepath.Join(base, "namespace.yaml"), filepath.Join(base, "rbac.yaml"))
+	access := filepath.Join(t.TempDir(), "kubeconfig")
+	kube.WriteKubeconfig(access, kube.Token("isthmus", "isthmus-watcher"))
 	w.set = cluster.New(t)
 	w.crowd = newCrowd(t, w.set.Authority, s.clusters-2, s.services, s.watchers)
 	w.west = w.set.Add(cluster.Spec{
-		Name: "west", Seeds: w.crowd.seeds(),
+		Name: "west", Seeds: w.crowd.seeds(), Source: "kubernetes: {kubeconfig: " + access + ", namespace: isthmus}",
 		WatcherEnv: append(cluster.DeployedWatcher(t).Env, s.env...), AgentEnv: append(cluster.DeployedAgent(t).Env, s.env...),
 	})
 	// This one will have thousands of agents.
 	w.late = w.set.Add(cluster.Spec{Name: "late", Seeds: w.crowd.seeds(), WatcherEnv: slices.Concat(cluster.DeployedWatcher(t).Env, s.env, []string{"GOMEMLIMIT=1800MiB"})})
-	w.export(w.west)
+	w.apply(kube, w.west)
 	w.export(w.late)
 	w.crowd.change(changesPerMinute)
 	return w
+}
+
+// apply creates a real cluster's services in its API server.
+func (w *world) apply(kube *kubetest.Cluster, c *cluster.Cluster) {
+	var namespaces, services strings.Builder
+	for i := range w.services {
+		namespace, name := serviceName(w.clusters, i)
+		if i < teams {
+			fmt.Fprintf(&namespaces, "---\n{apiVersion: v1, kind: Namespace, metadata: {name: %s}}\n", namespace)
+		}
+		text := cluster.Service{Namespace: namespace, Name: name, Ready: 3}.YAML(c)
+		services.WriteString("---\n" + strings.Replace(text, c.ClusterIP(name), `""`, 1)) // the API server chooses one
+	}
+	kube.ApplyYAML(namespaces.String() + services.String())
 }
 
 // export writes a real cluster's services, beside the one that it has from its
@@ -184,7 +203,7 @@ func (w *world) answers(when string) {
 // steady watches the processes for a while.
 func (w *world) steady(d time.Duration) {
 	watcher, agent := w.usage(w.west.Watcher), w.usage(w.west.Agent)
-	in, out := w.bytes("in"), w.bytes("out")
+	in, out, lateBefore := w.bytes("in"), w.bytes("out"), w.usage(w.late.Watcher)
 	begun := time.Now()
 	time.Sleep(d) // the load, not a wait: memory grows with time
 	took := time.Since(begun)
@@ -199,8 +218,12 @@ func (w *world) steady(d time.Duration) {
 	w.report.note("watcher: %.1f %% of a processor over %.0f s, %.0f goroutines, %d threads, %.0f connections",
 		percent(watcher2.processor-watcher.processor, took), took.Seconds(), w.west.Metric("go_goroutines"),
 		watcher2.threads, w.west.Metric("isthmus_transport_connections"))
-	w.report.note("watcher: heap %.1f MiB in use, gossip and pulls %.1f KB/s in, %.1f KB/s out",
-		w.west.Metric("go_memstats_heap_inuse_bytes")/(1<<20), (w.bytes("in")-in)/1e3/took.Seconds(), (w.bytes("out")-out)/1e3/took.Seconds())
+	w.report.note("watcher: heap %.1f MiB in use", w.west.Metric("go_memstats_heap_inuse_bytes")/(1<<20))
+	w.report.note("watcher that came late, without Kubernetes and agents: %.1f %% of a processor, receives %.1f kB/s",
+		percent(late.processor-lateBefore.processor, took), (w.bytes("in")-in)/1e3/took.Seconds())
+	if d > 0 {
+		w.report.sends("watcher that came late sends, with TLS", (w.bytes("out")-out)/took.Seconds(), 50_000)
+	}
 	w.report.note("agent: %.1f %% of a processor, %d threads", percent(agent2.processor-agent.processor, took), agent2.threads)
 }
 
@@ -224,8 +247,9 @@ func (w *world) usage(p *cluster.Process) usage {
 	return u
 }
 
+// bytes returns what a watcher has exchanged with other watchers.
 func (w *world) bytes(way string) float64 {
-	return w.west.Metric("isthmus_transport_bytes_total", "direction", way)
+	return w.late.Metric("isthmus_transport_bytes_total", "direction", way)
 }
 
 func percent(d, of time.Duration) float64 { return 100 * d.Seconds() / of.Seconds() }

@@ -34,9 +34,12 @@ func services(index, n int) []*discovery.Service {
 	return out
 }
 
+// teams is how many namespaces a cluster has.
+const teams = 40
+
 // serviceName: every second service is in all clusters, the others in one.
 func serviceName(index, i int) (namespace, name string) {
-	namespace = fmt.Sprintf("team-%02d", i%40)
+	namespace = fmt.Sprintf("team-%02d", i%teams)
 	if i%2 == 0 {
 		return namespace, fmt.Sprintf("shared-service-%04d", i)
 	}
