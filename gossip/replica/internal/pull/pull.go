@@ -63,6 +63,7 @@ type Puller struct {
 type want struct {
 	version discovery.Version // at least this new
 	hint    Hint
+	asked   bool // an attempt has begun
 	attempt int
 	have    discovery.Version // what the last pull that worked has left us with
 	ctx     context.Context   // ends when the part is no longer wanted; nil: nobody pulls yet
@@ -93,14 +94,19 @@ func (p *Puller) Want(cluster string, v discovery.Version, from Hint) bool {
 	defer p.mu.Unlock()
 	w := p.wants[cluster]
 	// For an agent, another version may be another cluster's under the same name.
-	if w != nil && !w.version.Less(v) && !(p.store.Follows && w.version != v) {
-		return false
-	}
+	news := w == nil || w.version.Less(v) || p.store.Follows && w.version != v
 	if w == nil {
 		w = &want{}
 		p.wants[cluster] = w
 	}
-	w.version, w.hint = v, from
+	// A member that has the part is asked first. So a watcher that starts needs no connection to each cluster.
+	if w.asked && news || !w.asked && !w.hint.Has {
+		w.hint = from
+	}
+	if !news {
+		return false
+	}
+	w.version = v
 	select {
 	case p.wake <- struct{}{}:
 	default:
@@ -188,6 +194,7 @@ func (p *Puller) pursue(cluster string, w *want) {
 		case p.slots <- struct{}{}:
 		}
 		p.mu.Lock()
+		w.asked = true
 		tried := *w
 		p.mu.Unlock()
 		a := Attempt{cluster, tried.hint, tried.attempt}

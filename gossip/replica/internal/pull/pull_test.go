@@ -17,11 +17,11 @@ import (
 )
 
 // source answers pulls with a function, and never gives up.
-type source func() *parttest.Owner
+type source func(Attempt) *parttest.Owner
 
 // Fetch implements Source.
-func (f source) Fetch(context.Context, Attempt, *part.Part) (*part.Head, *part.Part, error) {
-	o := f()
+func (f source) Fetch(_ context.Context, a Attempt, _ *part.Part) (*part.Head, *part.Part, error) {
+	o := f(a)
 	return o.Head, o.Content, nil
 }
 
@@ -49,7 +49,7 @@ var first = discovery.Version{Epoch: 1, Seq: 1}
 func TestANewSessionForgetsWhatTheLastOneTold(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		east := parttest.Owns(t, "east", &wire.Head{Epoch: 1, Seq: 1}, parttest.Service("user", 3))
-		p, _ := pulling(t, func() *parttest.Owner { time.Sleep(time.Second); return east })
+		p, _ := pulling(t, func(Attempt) *parttest.Owner { time.Sleep(time.Second); return east })
 		for _, at := range []time.Duration{time.Second / 2, 3 * time.Second / 2} { // in a pull, and between two
 			p.Want("east", discovery.Version{Epoch: 1, Seq: 9}, Hint{})
 			parttest.Pass(at)
@@ -68,7 +68,7 @@ func TestWaitingEndsWhileNewsGoOn(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		seq := uint64(1)
 		var p *Puller
-		p, _ = pulling(t, func() *parttest.Owner {
+		p, _ = pulling(t, func(Attempt) *parttest.Owner {
 			o := parttest.Owns(t, "east", &wire.Head{Epoch: 1, Seq: seq}, parttest.Service("user", uint32(seq%3)))
 			seq++
 			p.Want("east", discovery.Version{Epoch: 1, Seq: seq}, Hint{})
@@ -87,7 +87,7 @@ func TestDeniedPartIsNotPulledAgain(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		o, pulls := parttest.Owns(t, "east", &wire.Head{Epoch: 1, Seq: 1}, parttest.Service("user", 1)), 0
 		var s *store.Store
-		p, s := pulling(t, func() *parttest.Owner {
+		p, s := pulling(t, func(Attempt) *parttest.Owner {
 			pulls++
 			s.SetImport(&part.Import{Deny: []string{"east"}})
 			return o
@@ -96,5 +96,26 @@ func TestDeniedPartIsNotPulledAgain(t *testing.T) {
 		require.True(t, caughtUp(t, p))
 		require.Equal(t, 1, pulls)
 		require.Zero(t, p.Wanted())
+	})
+}
+
+// TestWhoIsAskedFirst: a watcher that starts hears news from everywhere while its pulls wait for their turn. The member that has
+// named all parts is asked once, and can't keep the watcher from others.
+func TestWhoIsAskedFirst(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		east := parttest.Owns(t, "east", &wire.Head{Epoch: 1, Seq: 1}, parttest.Service("user", 1))
+		asked := make(chan string)
+		p := New(storetest.New(t, "west", nil), source(func(a Attempt) *parttest.Owner {
+			asked <- a.Hint.Member
+			return east
+		}))
+		p.Want("east", first, Hint{Member: "w0.north"})
+		p.Want("east", first, Hint{Member: "w1.west", Has: true})
+		p.Want("east", discovery.Version{Epoch: 1, Seq: 2}, Hint{Member: "w0.south"})
+		go func() { _ = p.Run(t.Context()) }()
+		synctest.Wait()
+		p.Want("east", discovery.Version{Epoch: 1, Seq: 3}, Hint{Member: "w0.east"})
+		require.Equal(t, "w1.west", <-asked)
+		require.Equal(t, "w0.east", <-asked)
 	})
 }
