@@ -211,7 +211,7 @@ func (s *tally) takeCalls(a asker, runs []heard.Run, end, vanished time.Time) (r
 		to.lost += run.Count
 		if after := run.To.Sub(vanished); run.From.After(vanished.Add(-excuse)) && after < excuse {
 			to.excused += run.Count
-		} else if len(s.examples) < 20 {
+		} else if len(s.examples) < 10 { // the others are for answers
 			s.examples = append(s.examples, fmt.Sprintf("%s %s: %d calls of %s", run.From.Format("15:04:05.000"), a.node, run.Count, run.Name))
 		}
 	}
