@@ -183,6 +183,7 @@ spec:
           securityContext: {allowPrivilegeEscalation: false, capabilities: {drop: [ALL]}}
           args: [echo]
           env: [{name: CLUSTER, value: CLUSTER_NAME}]
+          resources: {requests: {cpu: 20m}} # or it is not ready while other Pods start
           readinessProbe: {httpGet: {port: 8080}, periodSeconds: 1, timeoutSeconds: 10}
 ---
 apiVersion: v1
@@ -278,6 +279,7 @@ spec:
           image: POD_IMAGE
           securityContext: {allowPrivilegeEscalation: false, capabilities: {drop: [ALL]}}
           args: [gateway, svc.cluster.local]
+          resources: {requests: {cpu: 20m}}
           env: [{name: CLUSTER, value: CLUSTER_NAME}]
 ---
 apiVersion: v1

@@ -35,6 +35,7 @@ spec:
           args: [echo]
           env: [{name: CLUSTER, value: CLUSTER_NAME}]
           ports: [{name: main, containerPort: 8080}]
+          resources: {requests: {cpu: 20m}}
           readinessProbe: {httpGet: {port: 8080}, periodSeconds: 1, timeoutSeconds: 10}
           lifecycle: {preStop: {sleep: {seconds: 5}}}
 ---
