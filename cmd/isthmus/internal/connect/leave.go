@@ -67,9 +67,10 @@ func (f *fleet) uninstall(ctx context.Context, c *cluster) error {
 			return err
 		}
 	}
-	// Open calls would keep the tunnel for minutes. No new Pod takes its place in a namespace that ends.
-	tunnels := metav1.ListOptions{LabelSelector: "app.kubernetes.io/name=isthmus-tunnel"}
-	if err := c.client.CoreV1().Pods(namespace).DeleteCollection(ctx, metav1.DeleteOptions{GracePeriodSeconds: new(int64(10))}, tunnels); err != nil {
+	// Open calls would keep the tunnel for minutes, and agents would wait for queries that no longer come. No new Pod takes their
+	// place in a namespace that ends.
+	slow := metav1.ListOptions{LabelSelector: "app.kubernetes.io/name in (isthmus-tunnel, isthmus-agent)"}
+	if err := c.client.CoreV1().Pods(namespace).DeleteCollection(ctx, metav1.DeleteOptions{GracePeriodSeconds: new(int64(10))}, slow); err != nil {
 		return err
 	}
 	err := f.await(ctx, c, rolloutWait, c.ending(namespace))
