@@ -9,6 +9,7 @@ import (
 	"k8s.io/apimachinery/pkg/api/meta"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/apis/meta/v1/unstructured"
+	"k8s.io/apimachinery/pkg/types"
 	"k8s.io/client-go/dynamic"
 	"k8s.io/client-go/kubernetes"
 	"k8s.io/client-go/rest"
@@ -138,6 +139,10 @@ func (c *cluster) ending(name string) func(context.Context) (string, error) {
 		if err != nil || there.DeletionTimestamp == nil {
 			return "", notFound(err)
 		}
+		// Kubernetes looks again after half of the longest grace period that it has seen, 163 s for the tunnel, or when the
+		// namespace changes.
+		again := fmt.Appendf(nil, `{"metadata": {"annotations": {"awaited-at": "%d"}}}`, time.Now().Truncate(5*time.Second).Unix())
+		_, _ = c.client.CoreV1().Namespaces().Patch(ctx, name, types.MergePatchType, again, metav1.PatchOptions{}) // else it only takes longer
 		return "waits until the namespace " + name + " is gone", nil
 	}
 }
