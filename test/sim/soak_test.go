@@ -101,9 +101,6 @@ func TestSoakEvents(t *testing.T) {
 			for _, e := range []sim.Event{sim.Split(10 * time.Minute), sim.FailOver(), sim.Crash()} {
 				t.Run(fmt.Sprintf("%s, %g clusters %g %% loss", e.Name, n, percent), func(t *testing.T) {
 					r := play(t, soak(n, percent, time.Minute), e)
-					if percent > 0 && e.Name == sim.Crash().Name { // most pulls then wait for a lost segment, which takes a second round trip
-						r.Bar *= 2
-					}
 					rows = append(rows, r)
 					sim.WriteRecoveries(os.Stdout, []*sim.Recovery{r})
 				})
