@@ -32,6 +32,8 @@ type clusterset struct {
 	wrap  func(net.Conn) net.Conn // what is dialed
 	// cut reports whether two watchers can't reach each other.
 	cut func(a, b string) bool
+	// unknown reports whether a watcher is not among the peers of the others yet.
+	unknown func(name string) bool
 
 	mu       sync.Mutex
 	watchers map[string]*watcher
@@ -63,7 +65,7 @@ func newClusterset(t *testing.T) *clusterset {
 	return &clusterset{
 		t: t, identities: map[string]*trust.Identity{}, watchers: map[string]*watcher{},
 		carry: func([]byte) []time.Duration { return []time.Duration{linkDelay} }, wrap: func(conn net.Conn) net.Conn { return conn },
-		cut: func(_, _ string) bool { return false },
+		cut: func(_, _ string) bool { return false }, unknown: func(string) bool { return false },
 	}
 }
 
@@ -133,7 +135,7 @@ func (w *watcher) Peers() (peers []replica.Peer) {
 	w.set.mu.Lock()
 	defer w.set.mu.Unlock()
 	for _, other := range w.set.watchers {
-		if other != w {
+		if other != w && !w.set.unknown(other.peer.Name) {
 			peers = append(peers, other.peer)
 		}
 	}

@@ -157,3 +157,21 @@ func TestSiblingHasAll(t *testing.T) {
 		require.GreaterOrEqual(t, len(begins.table.Clusters()), others-1)
 	})
 }
+
+// TestMoreThanTheFirstPeerIsAsked: a watcher that starts may know one member before it knows all.
+func TestMoreThanTheFirstPeerIsAsked(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := newClusterset(t)
+		var dialed atomic.Int32
+		s.wrap = func(conn net.Conn) net.Conn { dialed.Add(1); return conn }
+		s.unknown = func(name string) bool { return name != "w0.c0" && dialed.Load() == 0 }
+		for i := range 6 {
+			s.start(fmt.Sprintf("w0.c%d", i))
+			later(time.Second)
+		}
+		dialed.Store(0)
+		s.start("w0.west")
+		later(time.Second)
+		require.GreaterOrEqual(t, dialed.Load(), int32(3))
+	})
+}

@@ -97,7 +97,7 @@ func TestSlowPullersGoInTheEnd(t *testing.T) {
 	}
 	conn := connected(t, r.config.Identity, Peer{Addr: l.Addr().String()})
 	eventually(t, "a pull", func() bool {
-		_, got, err := pull.From(t.Context(), conn, r.store, "east", part.Empty)
+		_, got, err := pull.From(t.Context(), conn, r.store, pull.Attempt{Cluster: "east"}, part.Empty)
 		return err == nil && got.Items == o.Content.Items
 	})
 }

@@ -120,7 +120,7 @@ func TestAgentOfAnotherClusterIsRefused(t *testing.T) {
 	conn, err := rpc.Dial(p.Identity("east", trust.Agent), Peer{Addr: west.peer.Addr, Cluster: "west"}, nil)
 	require.NoError(t, err)
 	defer conn.Close()
-	_, _, err = pull.From(t.Context(), conn, west.store, "west", part.Empty)
+	_, _, err = pull.From(t.Context(), conn, west.store, pull.Attempt{Cluster: "west"}, part.Empty)
 	require.ErrorContains(t, err, "spiffe://test/cluster/east/agent may not read")
 }
 

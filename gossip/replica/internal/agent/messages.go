@@ -105,7 +105,7 @@ func (w watcher) Fetch(ctx context.Context, a pull.Attempt, base *part.Part) (*p
 	if conn == nil {
 		return nil, nil, errors.New("no watcher to pull from")
 	}
-	return pull.From(ctx, conn, w.store, a.Cluster, base)
+	return pull.From(ctx, conn, w.store, a, base)
 }
 
 // Ended implements pull.Source. It gives up after errors that would only repeat if we asked our watcher again. Until

@@ -136,10 +136,11 @@ func (x *Exchange) update(have *part.Head, theirs discovery.Version) []byte {
 // CopyAllHeads asks peers for all heads until one answers. It returns false if ctx ends first. What is ahead of us is
 // pulled.
 func (x *Exchange) CopyAllHeads(ctx context.Context) bool {
+	var answered atomic.Bool
 	for {
-		var answered atomic.Bool
 		var asked sync.WaitGroup
-		for i, peer := range x.shuffled(x.peers()) {
+		peers := x.peers()
+		for i, peer := range x.shuffled(peers) {
 			if i >= askedAtOnce && peer.Cluster != x.cluster {
 				continue
 			}
@@ -152,12 +153,14 @@ func (x *Exchange) CopyAllHeads(ctx context.Context) bool {
 			})
 		}
 		asked.Wait()
-		if answered.Load() {
+		// One member may be heard of before the pool has joined. It would have to send all parts alone.
+		early := len(peers) < askedAtOnce && len(x.peers()) > askedAtOnce
+		if answered.Load() && !early {
 			return true
 		}
 		select {
 		case <-ctx.Done():
-			return false
+			return answered.Load()
 		case <-time.After(askPause):
 		}
 	}
@@ -175,17 +178,22 @@ func (x *Exchange) CopyHeads(ctx context.Context, peer rpc.Peer) error {
 	if err != nil {
 		return err
 	}
+	var ahead []*part.Head
 	for n := 0; ; n++ {
 		signed, err := stream.Recv()
 		switch {
 		case errors.Is(err, io.EOF) && n == 0 && peer.Cluster == x.cluster:
 			return errNoHeads
 		case errors.Is(err, io.EOF):
+			x.Puller.Copy(peer.Name, ahead)
 			return nil
 		case err != nil:
 			return err
 		}
-		_, _, _ = x.accept(pull.Hint{Member: peer.Name, Has: true}, &wire.Announcement{Head: signed}) // it has reported what it refused
+		h, _, _ := x.accept(pull.Hint{Member: peer.Name, Has: true}, &wire.Announcement{Head: signed}) // it has reported what it refused
+		if h != nil && len(ahead) < x.Store.Limits.Clusters {
+			ahead = append(ahead, h)
+		}
 	}
 }
 

@@ -39,12 +39,14 @@ func (x *Exchange) Fetch(ctx context.Context, a pull.Attempt, base *part.Part) (
 	if !ok {
 		return nil, nil, errors.New("no peer to pull from")
 	}
-	defer x.asked.Leave(peer.Name)
+	if !a.Copy {
+		defer x.asked.Leave(peer.Name)
+	}
 	conn, err := x.connection(peer)
 	if err != nil {
 		return nil, nil, err
 	}
-	h, p, err := pull.From(ctx, conn, x.Store, a.Cluster, base)
+	h, p, err := pull.From(ctx, conn, x.Store, a, base)
 	if err != nil {
 		err = fmt.Errorf("%s at %s: %w", peer.Name, peer.Addr, rpc.PlainError(err))
 	}
@@ -109,10 +111,18 @@ func (x *Exchange) Behind() map[string]string {
 	return out
 }
 
-// choose returns the peer to ask, and counts it in x.asked. The signature makes all peers equal, but some surely have
-// the part: the member that told us, and the cluster's own watchers. Clusters that can't reach each other get theirs
-// from anybody.
+// choose returns the peer to ask, and counts it in x.asked unless it is for a copy. The signature makes all peers
+// equal, but some surely have the part: the member that told us, and the cluster's own watchers. Clusters that can't
+// reach each other get theirs from anybody.
 func (x *Exchange) choose(a pull.Attempt) (rpc.Peer, bool) {
+	if a.Copy {
+		for _, p := range x.peers() {
+			if p.Name == a.Hint.Member {
+				return p, true
+			}
+		}
+		return rpc.Peer{}, false
+	}
 	order := []func(rpc.Peer) bool{
 		func(p rpc.Peer) bool { return p.Name == a.Hint.Member && (a.Hint.Has || p.Cluster == a.Cluster) },
 		func(p rpc.Peer) bool { return p.Cluster == a.Cluster },
@@ -177,8 +187,8 @@ func (x *Exchange) PeersChanged() {
 const (
 	// servedPulls bounds the pulls that are answered at once.
 	servedPulls = 32
-	// clusterPulls of them may be another cluster's: twice what one watcher asks for at once, for its two or three
-	// watchers. Thousands of our own agents have only us.
+	// clusterPulls of them may be another cluster's: a watcher asks for three at once, or five when it starts, and a
+	// cluster has two or three. Thousands of our own agents have only us.
 	clusterPulls = 8
 	// placeTime is the least time for which another cluster's pull keeps its place. So a cluster gets at most 800
 	// answers a second, however small they are.

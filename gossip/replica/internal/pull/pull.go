@@ -34,7 +34,8 @@ type Source interface {
 type Attempt struct {
 	Cluster string
 	Hint    Hint
-	Number  int // from 0
+	Number  int  // from 0
+	Copy    bool // it is none of the Parallel pulls, and is for the hint's member alone
 }
 
 // Hint is the member that told us of a version.
@@ -47,12 +48,13 @@ type Hint struct {
 type Puller struct {
 	Source Source
 	store  *store.Store
-	wake   chan struct{}    // capacity 1: some want is new
+	wake   chan struct{}    // capacity 1: some want or offer is new
 	slots  chan struct{}    // capacity Parallel
 	ended  discovery.Signal // an attempt has
 
-	mu    sync.Mutex
-	wants map[string]*want // guarded by mu
+	mu     sync.Mutex
+	wants  map[string]*want // guarded by mu
+	offers []offer          // that Run has not begun to copy from; guarded by mu
 	// partial are parts that broke off, for the next attempt. What is in them was verified, so they take no more memory
 	// than the parts will. They outlive a want that is given up: a large part may need many announcements to come over
 	// a slow link.
@@ -64,6 +66,7 @@ type want struct {
 	version discovery.Version // at least this new
 	hint    Hint
 	asked   bool // an attempt has begun
+	copied  bool // a copy has
 	attempt int
 	have    discovery.Version // what the last pull that worked has left us with
 	ctx     context.Context   // ends when the part is no longer wanted; nil: nobody pulls yet
@@ -107,11 +110,15 @@ func (p *Puller) Want(cluster string, v discovery.Version, from Hint) bool {
 		return false
 	}
 	w.version = v
+	p.wakeUp()
+	return true
+}
+
+func (p *Puller) wakeUp() {
 	select {
 	case p.wake <- struct{}{}:
 	default:
 	}
-	return true
 }
 
 // Wanted returns how many clusters are wanted.
@@ -175,6 +182,10 @@ func (p *Puller) Run(ctx context.Context) error {
 				pulls.Go(func() { p.pursue(cluster, w) })
 			}
 		}
+		for _, o := range p.offers {
+			pulls.Go(func() { p.copyFrom(o) })
+		}
+		p.offers = nil
 		p.mu.Unlock()
 		select {
 		case <-ctx.Done():
@@ -197,7 +208,7 @@ func (p *Puller) pursue(cluster string, w *want) {
 		w.asked = true
 		tried := *w
 		p.mu.Unlock()
-		a := Attempt{cluster, tried.hint, tried.attempt}
+		a := Attempt{Cluster: cluster, Hint: tried.hint, Number: tried.attempt}
 		applied, err := p.pull(w.ctx, a)
 		<-p.slots
 		if w.ctx.Err() != nil {
@@ -257,7 +268,8 @@ func (p *Puller) pull(ctx context.Context, a Attempt) (applied bool, err error) 
 	}
 	h, got, err := p.Source.Fetch(ctx, a, base)
 	if err != nil {
-		if got != nil {
+		// Of a pull and a copy of one part, the slower one breaks off.
+		if have := p.store.Head(a.Cluster); got != nil && (have == nil || have.Version() != h.Version()) {
 			p.mu.Lock()
 			p.partial[a.Cluster] = got
 			p.mu.Unlock()
@@ -269,15 +281,21 @@ func (p *Puller) pull(ctx context.Context, a Attempt) (applied bool, err error) 
 }
 
 // From asks a peer for what differs from base.
-func From(ctx context.Context, conn grpc.ClientConnInterface, s *store.Store, cluster string, base *part.Part) (*part.Head, *part.Part, error) {
+func From(ctx context.Context, conn grpc.ClientConnInterface, s *store.Store, a Attempt, base *part.Part) (*part.Head, *part.Part, error) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel() // which ends a stream that is not read to its end
-	stream, err := wire.NewReplicaClient(conn).Pull(ctx, &wire.PullRequest{Cluster: cluster, BucketPrefixes: base.Prefixes()})
+	stream, err := wire.NewReplicaClient(conn).Pull(ctx, &wire.PullRequest{Cluster: a.Cluster, BucketPrefixes: base.Prefixes()})
 	if err != nil {
 		return nil, nil, err
 	}
-	h, p, err := s.Receive(base, stream.Recv)
-	if h != nil && h.Cluster != cluster {
+	h, p, err := s.Receive(base, func() (*wire.PullResponse, error) {
+		m, err := stream.Recv()
+		if claim, _ := part.ReadHead(m.GetHead()); a.Copy && claim.GetBytes() > smallPart {
+			return nil, errGrown
+		}
+		return m, err
+	})
+	if h != nil && h.Cluster != a.Cluster {
 		return nil, nil, fmt.Errorf("answer is about %s: %w", h.Cluster, part.ErrMalformed)
 	}
 	return h, p, err
