@@ -8,6 +8,7 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
 	authv1 "k8s.io/api/authorization/v1"
@@ -126,7 +127,12 @@ func TestRightsAreDocumented(t *testing.T) {
 			more := func(account string) []string {
 				return slices.DeleteFunc(rights(t, c, "isthmus", account), func(line string) bool { return slices.Contains(everyone, line) })
 			}
-			require.Equal(t, tt.want, more("isthmus-watcher"), "docs/security.md should have:\n%s", strings.Join(more("isthmus-watcher"), "\n"))
+			// The API server authorizes from a cache, which has new roles a moment later.
+			has := more("isthmus-watcher")
+			for until := time.Now().Add(30 * time.Second); !slices.Equal(tt.want, has) && time.Now().Before(until); has = more("isthmus-watcher") {
+				time.Sleep(50 * time.Millisecond)
+			}
+			require.Equal(t, tt.want, has, "docs/security.md should have:\n%s", strings.Join(has, "\n"))
 			require.Empty(t, more("isthmus-agent"))
 		})
 	}
