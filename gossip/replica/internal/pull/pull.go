@@ -66,7 +66,7 @@ type want struct {
 	version discovery.Version // at least this new
 	hint    Hint
 	asked   bool // an attempt has begun
-	copied  bool // a copy has
+	copied  bool // a copy has begun
 	attempt int
 	have    discovery.Version // what the last pull that worked has left us with
 	ctx     context.Context   // ends when the part is no longer wanted; nil: nobody pulls yet
