@@ -251,7 +251,7 @@ var (
 // openStream sends a request and the client's first bytes, and waits for the response.
 func (o *opening) openStream(ctx context.Context, s *session, r request) (streamSide, response, error) {
 	opening, cancel := context.WithTimeout(ctx, failoverTimeout)
-	stream, err := s.mux.OpenStream(opening)
+	stream, err := s.open(opening)
 	cancel()
 	if err != nil {
 		return streamSide{}, response{}, errNotSent

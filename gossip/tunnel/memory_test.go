@@ -30,7 +30,8 @@ type host struct {
 	conns  chan net.Conn
 	closed chan struct{}
 	close  func()
-	gone   atomic.Bool // nothing reaches it any more, and nobody is told
+	gone   atomic.Bool                   // nothing reaches it any more, and nobody is told
+	paused atomic.Pointer[chan struct{}] // its replies wait until this is closed, and dials hang
 	dialed atomic.Int32
 	open   atomic.Int32 // connections that their dialer has not closed
 }
@@ -54,6 +55,10 @@ func (h *host) Close() error   { h.close(); return nil }
 func (h *host) Addr() net.Addr { return &net.TCPAddr{} }
 
 func (h *host) dial(ctx context.Context) (net.Conn, error) {
+	if h.paused.Load() != nil {
+		<-ctx.Done()
+		return nil, ctx.Err()
+	}
 	for h.gone.Load() {
 		select {
 		case <-time.After(time.Second): // the system tries again
@@ -112,6 +117,9 @@ func (w *wire) Write(b []byte) (int, error) {
 
 func (w *wire) Read(b []byte) (int, error) {
 	n, err := w.Conn.Read(b)
+	if resume := w.host.paused.Load(); resume != nil {
+		<-*resume
+	}
 	for err == nil && w.host.gone.Load() {
 		n, err = w.Conn.Read(b) // until the deadline
 	}

@@ -440,3 +440,53 @@ func TestFileLimitRefusesWithItsOwnReason(t *testing.T) {
 		require.True(t, ok)
 	})
 }
+
+// TestOverdueReplyStopsNewStreams: requests on a link that has died are lost, so few must get there.
+func TestOverdueReplyStopsNewStreams(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		w := newWorld(t, "west", "east", "north")
+		connect := w.clients("west", "east", "north")
+		require.Equal(t, "east ", hear(t, connect()))
+		time.Sleep(time.Minute)
+
+		w.hosts["east"].gone.Store(true)
+		var lost atomic.Int32
+		var clients sync.WaitGroup
+		for range 200 { // 40 a second
+			c := connect()
+			clients.Go(func() {
+				go func() { _, _ = c.Write([]byte("POST /orders")) }()
+				if _, err := c.Read(make([]byte, 100)); err != nil {
+					lost.Add(1)
+				}
+			})
+			time.Sleep(25 * time.Millisecond)
+		}
+		clients.Wait()
+		require.InDelta(t, 10, lost.Load(), 5, "those of the first 200 to 300 ms")
+	})
+}
+
+// TestShortPauseDoesNotFailOver: a cluster that answers late keeps its connections, even if it accepts no new link.
+func TestShortPauseDoesNotFailOver(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		w := newWorld(t, "west", "east", "north")
+		connect := w.clients("west", "east", "north")
+		require.Equal(t, "east ", hear(t, connect()))
+		time.Sleep(time.Minute)
+
+		resume := make(chan struct{})
+		w.hosts["east"].paused.Store(&resume)
+		var waiting []net.Conn
+		for range 20 {
+			waiting = append(waiting, connect())
+			time.Sleep(50 * time.Millisecond)
+		}
+		close(resume)
+		began := time.Now()
+		for _, c := range waiting {
+			require.Equal(t, "east ", hear(t, c))
+		}
+		require.Less(t, time.Since(began), 100*time.Millisecond)
+	})
+}

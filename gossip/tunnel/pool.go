@@ -94,7 +94,7 @@ func (p *pool) acquire(ctx context.Context, arrived time.Time) (*pooled, error) 
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.lastUsed = time.Now()
-	for waited := false; ; waited = true {
+	for waited := false; ; {
 		l := p.best()
 		switch {
 		case l != nil && (l.rate < bulkRate || waited || p.usable() >= maxLinks || p.failure != nil):
@@ -110,17 +110,33 @@ func (p *pool) acquire(ctx context.Context, arrived time.Time) (*pooled, error) 
 			}
 			return nil, p.failure
 		}
-		dialing := p.dial()
-		p.mu.Unlock()
-		select {
-		case <-dialing:
-		case <-ctx.Done():
-		}
-		p.mu.Lock()
+		waited = p.await(ctx, l == nil && p.usable() > 0) || waited
 		if ctx.Err() != nil {
 			return nil, ctx.Err()
 		}
 	}
+}
+
+// await releases the lock until a dial has ended, which it reports. If links are only late with a reply, it returns early to let
+// the caller look at them again. Meanwhile no byte of the client has left, so the connection can still go to another cluster.
+func (p *pool) await(ctx context.Context, linksAreLate bool) (dialed bool) {
+	var dialing <-chan struct{}
+	var recheck <-chan time.Time
+	if p.usable() < maxLinks {
+		dialing = p.dial()
+	}
+	if linksAreLate || dialing == nil {
+		recheck = time.After(replyMargin / 4)
+	}
+	p.mu.Unlock()
+	defer p.mu.Lock()
+	select {
+	case <-dialing:
+		return true
+	case <-recheck:
+	case <-ctx.Done():
+	}
+	return false
 }
 
 func (p *pool) release(l *pooled) {
@@ -160,6 +176,7 @@ func (p *pool) usable() (n int) {
 }
 
 // best returns the usable link with the fewest streams among those without a bulk transfer, or else the slowest.
+// It skips links whose reply is overdue.
 func (p *pool) best() (best *pooled) {
 	load := func(l *pooled) int64 {
 		if l.rate >= bulkRate {
@@ -168,7 +185,7 @@ func (p *pool) best() (best *pooled) {
 		return int64(l.streams)
 	}
 	for _, l := range p.links {
-		if l.isUsable() && (best == nil || load(l) < load(best)) {
+		if l.isUsable() && !l.isReplyOverdue() && (best == nil || load(l) < load(best)) {
 			best = l
 		}
 	}
@@ -180,7 +197,7 @@ func (p *pool) grow() {
 	if p.dialing != nil || p.closed || p.t.leaving.Err() != nil || time.Now().Before(p.nextDial) || time.Since(p.lastUsed) > warmTime {
 		return
 	}
-	if n := p.usable(); n < minLinks || n < maxLinks && p.best().rate >= bulkRate {
+	if n, l := p.usable(), p.best(); n < minLinks || n < maxLinks && l != nil && l.rate >= bulkRate {
 		p.dial()
 	}
 }

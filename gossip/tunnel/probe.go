@@ -36,7 +36,7 @@ func (t *Tunnel) probe(ctx context.Context, addrs []Peer, r request) response {
 		return response{}
 	}
 	defer p.release(l)
-	stream, err := l.mux.OpenStream(ctx)
+	stream, err := l.open(ctx)
 	if err != nil {
 		return response{}
 	}
