@@ -8,10 +8,13 @@ BIN      := bin/isthmus
 BUILD    := build
 DEMO     := $(BUILD)/demo
 # Tool versions are pinned here, outside go.mod.
-LINT     := github.com/golangci/golangci-lint/v2/cmd/golangci-lint@v2.15.0
+LINT     := $(BUILD)/tools/lint-2.12.2/bin/golangci-lint
+BUF      := $(BUILD)/tools/buf-1.66.0/bin/buf
+HELM     := $(BUILD)/tools/helm-3.19.0/bin/helm
+# The version that is built into kubectl 1.36.
+KUSTOMIZE := $(BUILD)/tools/kustomize-5.8.1/bin/kustomize
 GOFUMPT  := mvdan.cc/gofumpt@v0.12.0
 VULN     := golang.org/x/vuln/cmd/govulncheck@v1.9.0
-BUF      := github.com/bufbuild/buf/cmd/buf@v1.57.2
 # The baselines of the compatibility checks. Their sources and binaries are kept in build/release.
 OLDEST   := $(BUILD)/release/$(shell sed -n '1s/commit //p' test/release/oldest.txt)
 PREVIOUS := $(BUILD)/release/$(shell sed -n '1s/commit //p' test/release/previous.txt)
@@ -79,20 +82,29 @@ fuzz-server: ## fuzz a whole DNS server with raw packets for SERVER_FUZZTIME (5m
 vet: ## type-check all code, tests included
 	$(GO) vet ./...
 
-lint: | $(OLDEST) $(PREVIOUS) ## run linters; check formatting, the wire schema and the Go API
-	$(GO) run $(LINT) run ./...
+$(BUILD)/tools/lint-%/bin/golangci-lint:
+	GO=$(GO) test/tool $(@D)/.. golangci-lint github.com/golangci/golangci-lint/v2/cmd/golangci-lint@v$*
+$(BUILD)/tools/buf-%/bin/buf:
+	GO=$(GO) test/tool $(@D)/.. buf github.com/bufbuild/buf/cmd/buf@v$*
+$(BUILD)/tools/helm-%/bin/helm:
+	GO=$(GO) test/tool $(@D)/.. kubernetes-helm helm.sh/helm/v3/cmd/helm@v$*
+$(BUILD)/tools/kustomize-%/bin/kustomize:
+	GO=$(GO) test/tool $(@D)/.. kustomize sigs.k8s.io/kustomize/kustomize/v5@v$*
+
+lint: | $(LINT) $(BUF) $(OLDEST) $(PREVIOUS) ## run linters; check formatting, the wire schema and the Go API
+	$(LINT) run ./...
 	@out=$$($(GO) run $(GOFUMPT) -l $$(git ls-files '*.go') | grep -v '\.pb\.go$$' || true); \
 	  if [ -n "$$out" ]; then echo "gofumpt: run make fmt for:" $$out >&2; exit 1; fi
-	$(GO) run $(BUF) lint
-	$(GO) run $(BUF) breaking gossip/replica/wire --against $(OLDEST)/gossip/replica/wire
-	$(GO) run $(BUF) breaking gossip/replica/wire --against $(PREVIOUS)/gossip/replica/wire
+	$(BUF) lint
+	$(BUF) breaking gossip/replica/wire --against $(OLDEST)/gossip/replica/wire
+	$(BUF) breaking gossip/replica/wire --against $(PREVIOUS)/gossip/replica/wire
 	test/release/apidiff $(PREVIOUS)
 
 fmt: ## format the sources
 	$(GO) run $(GOFUMPT) -w $$(git ls-files '*.go' | grep -v '\.pb\.go$$')
 
-generate: ## generate the wire code, the chart's schema, and the references of the CLI and the metrics
-	$(GO) run $(BUF) generate
+generate: | $(BUF) ## generate the wire code, the chart's schema, and the references of the CLI and the metrics
+	$(BUF) generate
 	$(GO) test -count=1 -run TestSchema ./cmd/isthmus/internal/config -write
 	$(GO) test -count=1 -run TestCLIReference ./cmd/isthmus -write
 	$(GO) test -count=1 ./test/reference -write
@@ -134,19 +146,15 @@ coredns: ## build the CoreDNS of several versions of Kubernetes
 certmanager: ## build cert-manager's controller
 	cd test/certmanager && $(GO) build -ldflags '-s -w' -o ../../$(BUILD)/certmanager .
 
-# The tests of deploy/ render the manifests with these tools and validate them against these
-# CRDs. kustomize is the version that is built into kubectl 1.36.
-HELM         := helm.sh/helm/v3/cmd/helm@v3.22.2
-KUSTOMIZE    := sigs.k8s.io/kustomize/kustomize/v5@v5.8.1
+# The tests of deploy/ validate the manifests against these CRDs.
 CERT_MANAGER := github.com/cert-manager/cert-manager@v1.21.2
 ISTIO        := istio.io/api@v1.31.1
 PROMETHEUS   := github.com/prometheus-operator/prometheus-operator@v0.85.0
 TOOLS        := $(BUILD)/deploy
 
-deploy-tools: ## build helm and kustomize, fetch CRDs, for the tests of deploy/
+deploy-tools: | $(HELM) $(KUSTOMIZE) ## install helm and kustomize, fetch CRDs, for the tests of deploy/
 	@mkdir -p $(TOOLS)/crds
-	GOBIN=$(CURDIR)/$(TOOLS) $(GO) install -ldflags '-s -w' $(HELM)
-	GOBIN=$(CURDIR)/$(TOOLS) $(GO) install -ldflags '-s -w' $(KUSTOMIZE)
+	ln -sf $(abspath $(HELM) $(KUSTOMIZE)) $(TOOLS)/
 	@dir() { $(GO) mod download -json $$1 | sed -n 's/.*"Dir": "\(.*\)".*/\1/p'; }; set -e; \
 	for kind in issuers clusterissuers certificates certificaterequests; do install -m 644 "$$(dir $(CERT_MANAGER))/deploy/crds/cert-manager.io_$$kind.yaml" $(TOOLS)/crds/; done; \
 	for kind in servicemonitors prometheusrules; do install -m 644 "$$(dir $(PROMETHEUS))/example/prometheus-operator-crd/monitoring.coreos.com_$$kind.yaml" $(TOOLS)/crds/; done; \
