@@ -1,7 +1,8 @@
-// Command certmanager is cert-manager's controller with a CA issuer, for tests that want the Secrets that users get.
+// Command certmanager is cert-manager's controller with the CA and Vault issuers, for tests that want the Secrets that users get.
 // The project publishes its own command only as an image.
 //
-// It is a module of its own, so that cert-manager stays out of the product's go.mod.
+// It is a module of its own, so that cert-manager stays out of the product's go.mod. Keep its
+// dependencies at the product's versions: compiling a second client-go takes minutes.
 package main
 
 import (
@@ -16,6 +17,7 @@ import (
 	"github.com/cert-manager/cert-manager/pkg/controller"
 	_ "github.com/cert-manager/cert-manager/pkg/controller/certificaterequests/approver"
 	_ "github.com/cert-manager/cert-manager/pkg/controller/certificaterequests/ca"
+	_ "github.com/cert-manager/cert-manager/pkg/controller/certificaterequests/vault"
 	_ "github.com/cert-manager/cert-manager/pkg/controller/certificates/issuing"
 	_ "github.com/cert-manager/cert-manager/pkg/controller/certificates/keymanager"
 	_ "github.com/cert-manager/cert-manager/pkg/controller/certificates/readiness"
@@ -24,6 +26,7 @@ import (
 	_ "github.com/cert-manager/cert-manager/pkg/controller/certificates/trigger"
 	_ "github.com/cert-manager/cert-manager/pkg/controller/issuers"
 	_ "github.com/cert-manager/cert-manager/pkg/issuer/ca"
+	_ "github.com/cert-manager/cert-manager/pkg/issuer/vault"
 )
 
 func main() {
