@@ -35,6 +35,9 @@ type inbound struct {
 	forwardErr error // why it could not be forwarded to its sibling
 }
 
+// errHealthCheck is a connection that ends before its first byte, as the TCP health checks of load balancers do.
+var errHealthCheck = errors.New("connection closed without data")
+
 // serve handles an accepted connection. leave releases its half-open slot.
 func (t *Transport) serve(ctx context.Context, c *conn, leave func() (evicted bool)) {
 	a, err := t.serverHandshake(ctx, c)
@@ -48,7 +51,7 @@ func (t *Transport) serve(ctx context.Context, c *conn, leave func() (evicted bo
 	}
 	evicted := leave()
 	switch {
-	case ctx.Err() != nil, errors.Is(err, gossip.ErrSelf):
+	case ctx.Err() != nil, errors.Is(err, gossip.ErrSelf), errors.Is(err, errHealthCheck) && !evicted:
 		_ = c.Close()
 		return
 	case evicted:

@@ -7,6 +7,7 @@ import (
 	"errors"
 	"io"
 	"net"
+	"os"
 	"strings"
 	"sync"
 	"time"
@@ -63,7 +64,10 @@ type preamble struct {
 // leaves parse errors to the code that reads the replayed bytes.
 func (t *Transport) readPreamble(c net.Conn) (o preamble, err error) {
 	head := make([]byte, len(magic))
-	_, err = io.ReadFull(c, head)
+	n, err := io.ReadFull(c, head)
+	if n == 0 && !errors.Is(err, os.ErrDeadlineExceeded) {
+		return o, errHealthCheck
+	}
 	if o.forwarded = string(head) == forwardedPrefix; o.forwarded {
 		_, err = io.ReadFull(c, head)
 	}

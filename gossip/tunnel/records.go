@@ -22,6 +22,7 @@ type records struct {
 	held []byte // records that wait to be sent; nil: they leave at once
 
 	// Of the reading side:
+	used   bool // a byte has arrived
 	eager  bool // more is under way than one Read takes
 	buffer *[largeSize]byte
 	ahead  []byte // what is left in it
@@ -55,7 +56,9 @@ func (r *records) release() error {
 func (r *records) Read(b []byte) (int, error) {
 	if len(r.ahead) == 0 {
 		if !r.eager {
-			return r.Conn.Read(b)
+			n, err := r.Conn.Read(b)
+			r.used = r.used || n > 0
+			return n, err
 		}
 		r.buffer = large.Get().(*[largeSize]byte)
 		n, err := r.Conn.Read(r.buffer[:])

@@ -42,7 +42,8 @@ func (t *Tunnel) authenticate(raw net.Conn, leave func() (evicted bool)) *link {
 	changed := t.cfg.Identity.Changed()
 	cfg := t.cfg.Identity.Server(t.checkClient, t.cfg.Protocols...)
 	cfg.DynamicRecordSizingDisabled = true // writeRecords chooses the size
-	conn := tls.Server(&records{Conn: raw}, cfg)
+	below := &records{Conn: raw}
+	conn := tls.Server(below, cfg)
 	ctx, cancel := context.WithTimeout(t.ended, t.cfg.Limits.HandshakeTimeout)
 	err := conn.HandshakeContext(ctx)
 	cancel()
@@ -54,7 +55,8 @@ func (t *Tunnel) authenticate(raw net.Conn, leave func() (evicted bool)) *link {
 	switch protocol := conn.ConnectionState().NegotiatedProtocol; {
 	case leave():
 		t.refuseLink(raw, refusedLimit, errors.New("too many connections that have not authenticated"))
-	case errors.As(err, &untrusted) && untrusted.Reason == trust.ReasonNoCertificate && protocol == "":
+	case !below.used && !errors.Is(err, context.DeadlineExceeded),
+		errors.As(err, &untrusted) && untrusted.Reason == trust.ReasonNoCertificate && protocol == "":
 		_ = raw.Close() // a health check of a remote cluster or a load balancer
 	case untrusted != nil:
 		t.refuseLink(raw, string(untrusted.Reason), err)

@@ -559,3 +559,19 @@ func TestStalled(t *testing.T) {
 	east.stop()
 	require.Less(t, time.Since(began), 15*time.Second, "5 s for each")
 }
+
+// TestTCPHealthCheck: load balancers close or reset a connection without sending anything.
+func TestTCPHealthCheck(t *testing.T) {
+	a := authority(t)
+	east, west := start(t, a, "east", server(t, says("east"))), start(t, a, "west", nil)
+	for _, linger := range []int{-1, 0} {
+		c, err := dial(t, east.peer.Addr)
+		require.NoError(t, err)
+		require.NoError(t, c.SetLinger(linger))
+		require.NoError(t, c.Close())
+	}
+	west.route(east)
+	_, err := ask(t, west.forward(t, orders), "accepted after them")
+	require.NoError(t, err)
+	require.NotContains(t, east.logs.String(), "refused")
+}
