@@ -25,6 +25,8 @@ const (
 	leaseDuration = 6 * time.Second // whole seconds: that is what a Lease holds
 	renewDeadline = 4 * time.Second
 	retryPeriod   = 750 * time.Millisecond
+	// requestTimeout leaves time for a second renewal after a request that hangs.
+	requestTimeout = renewDeadline / 2
 )
 
 // Elect runs leader election for the cluster's publisher until ctx ends. lead runs while this replica holds the Lease; its ctx ends when
@@ -46,6 +48,7 @@ func (s *Source) Elect(ctx context.Context, lead func(ctx context.Context)) erro
 		}
 		if held {
 			s.metrics.leader.Set(1)
+			s.isFirstTerm.Store(l.created)
 			l.lead(ctx, lead)
 			s.metrics.leader.Set(0)
 		}
@@ -69,6 +72,7 @@ type lease struct {
 	until    *atomic.Pointer[time.Time] // how long this replica holds it; nil if it does not
 
 	observed   *coordinationv1.Lease // as it was read or written last
+	created    bool                  // the last attempt to acquire it found none
 	observedAt time.Time             // when it was first seen with this content
 }
 
@@ -81,9 +85,11 @@ type leases interface {
 
 // tryAcquire acquires the Lease if it is free, expired or already this replica's, and reports whether this replica holds it.
 func (l *lease) tryAcquire(ctx context.Context) (bool, error) {
-	now, err := l.api.Get(ctx, LeaseName, metav1.GetOptions{})
-	switch {
-	case apierrors.IsNotFound(err):
+	reading, cancel := context.WithTimeout(ctx, requestTimeout)
+	now, err := l.api.Get(reading, LeaseName, metav1.GetOptions{})
+	cancel()
+	switch l.created = apierrors.IsNotFound(err); {
+	case l.created:
 		now = &coordinationv1.Lease{ObjectMeta: metav1.ObjectMeta{Name: LeaseName}}
 	case err != nil:
 		return false, err
@@ -102,6 +108,8 @@ func (l *lease) tryAcquire(ctx context.Context) (bool, error) {
 
 // write updates the last observed Lease with a holder, and reports whether that succeeded. It does nothing if another writer came first.
 func (l *lease) write(ctx context.Context, holder string) (bool, error) {
+	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
+	defer cancel()
 	began, next := time.Now(), l.observed.DeepCopy()
 	if holder != "" && ptr.Deref(next.Spec.HolderIdentity, "") != holder {
 		next.Spec.AcquireTime = &metav1.MicroTime{Time: began}

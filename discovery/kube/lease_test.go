@@ -4,7 +4,9 @@ import (
 	"context"
 	"errors"
 	"net"
+	"net/http"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -111,6 +113,20 @@ func TestElection(t *testing.T) {
 		require.True(t, ended.Before(began), "two led at once for %v", ended.Sub(began))
 	})
 
+	t.Run("a leader survives a request that hangs", func(t *testing.T) {
+		var hang atomic.Bool
+		access := watcher(c)
+		access.Wrap(func(next http.RoundTripper) http.RoundTripper { return hangingOnce{next, &hang} })
+		a := runForElection(t, "patient", access)
+		a.letGo()
+		await(t, a.leads, "leader")
+		hang.Store(true)
+		eventually(t, func() bool { return !hang.Load() }, "a renewal hangs")
+		renewed := renewTime(t, c)
+		eventually(t, func() bool { return renewTime(t, c).After(renewed) }, "the Lease is renewed")
+		require.Empty(t, a.ended)
+	})
+
 	t.Run("a lead that returns stands again", func(t *testing.T) {
 		source := newSource(t, watcher(c))
 		ctx, stop := context.WithCancel(t.Context())
@@ -189,4 +205,18 @@ func severable(access *rest.Config) (config *rest.Config, cut func()) {
 			conn.Close()
 		}
 	}
+}
+
+// hangingOnce does not answer the next request after hang is set.
+type hangingOnce struct {
+	http.RoundTripper
+	hang *atomic.Bool
+}
+
+func (h hangingOnce) RoundTrip(r *http.Request) (*http.Response, error) {
+	if h.hang.Swap(false) {
+		<-r.Context().Done()
+		return nil, r.Context().Err()
+	}
+	return h.RoundTripper.RoundTrip(r)
 }

@@ -89,7 +89,9 @@ func (s *Source) Report(ctx context.Context) {
 	w.mu.Lock()
 	w.reports, w.events = queue, r.events
 	for key, v := range w.statuses {
-		r.reported[key] = reported{events: []serviceEvent{v.exportedEvent(), v.noteEvent()}} // only warnings are repeated in a new term
+		if !s.isFirstTerm.Load() { // later terms repeat only warnings
+			r.reported[key] = reported{events: []serviceEvent{v.exportedEvent(), v.noteEvent()}}
+		}
 		queue.Add(key)
 	}
 	w.mu.Unlock()
@@ -141,8 +143,9 @@ func (r *reporter) report(ctx context.Context, key cache.ObjectName) bool {
 		return false
 	}
 	ref, newEvents := w.objectRef(key), []serviceEvent(nil)
-	for _, n := range now.events {
-		if ref != nil && !slices.Contains(before.events, n) {
+	noteCleared := v.notes == "" && slices.ContainsFunc(before.events, func(n serviceEvent) bool { return n.reason == v.noteEvent().reason && n.message != "" })
+	for i, n := range now.events {
+		if ref != nil && (!slices.Contains(before.events, n) || i == 0 && noteCleared) { // an outdated note must not be the last Event
 			newEvents = append(newEvents, n)
 		}
 	}

@@ -272,5 +272,9 @@ func TestNoEndpoint(t *testing.T) {
 		pass(time.Minute)
 		require.Equal(t, 1, server.tried("ExportNote web."))
 		require.Equal(t, 1, server.tried("NoEndpoint"))
+		before := server.tried("Exported web.") + server.tried("again web.")
+		f.put(pods("node-1"))
+		pass(time.Minute)
+		require.Equal(t, before+1, server.tried("Exported web.")+server.tried("again web."), "the note is no longer the last Event")
 	})
 }

@@ -36,13 +36,14 @@ const (
 // Source is one watcher's view of its cluster. Run, Elect and NextEpoch are independent: a standby replica also runs its source, so that it
 // can publish as soon as it is elected.
 type Source struct {
-	cfg        Config
-	current    atomic.Pointer[Settings]
-	log        *slog.Logger
-	metrics    *metrics
-	controller *controller
-	reconciler *reconciler
-	leadsUntil atomic.Pointer[time.Time] // until when this replica holds the Lease
+	cfg         Config
+	current     atomic.Pointer[Settings]
+	log         *slog.Logger
+	metrics     *metrics
+	controller  *controller
+	reconciler  *reconciler
+	leadsUntil  atomic.Pointer[time.Time] // until when this replica holds the Lease
+	isFirstTerm atomic.Bool               // no watcher has led before the current term
 }
 
 // New returns a Source. It starts nothing and sends no request.
