@@ -57,7 +57,13 @@ func (p *Plan) render(namespace string, pods []*discoveryv1.EndpointSlice, tunne
 		svc.Spec.SessionAffinity, svc.Spec.SessionAffinityConfig = p.imported.Spec.SessionAffinity, p.imported.Spec.SessionAffinityConfig
 	}
 	for _, at := range p.ports {
-		svc.Spec.Ports = append(svc.Spec.Ports, corev1.ServicePort{Name: p.name(at), Protocol: at.kubernetes(), Port: int32(at.number), TargetPort: intstr.FromInt32(int32(tunnel.numbers[at]))})
+		o := corev1.ServicePort{Name: p.name(at), Protocol: at.kubernetes(), Port: int32(at.number), TargetPort: intstr.FromInt32(int32(tunnel.numbers[at]))}
+		// Istio would wait for the client's first bytes to detect the protocol, also if the server speaks first. Standard Services
+		// have the exported port names, and may be backends of HTTPRoutes.
+		if at.protocol == discovery.TCP && p.imported == nil {
+			o.AppProtocol = new("tcp")
+		}
+		svc.Spec.Ports = append(svc.Spec.Ports, o)
 	}
 	var out []*discoveryv1.EndpointSlice
 	for _, r := range p.routes {
