@@ -168,7 +168,8 @@ func drain(ctx context.Context, out io.Writer, client *api.Client, cluster strin
 	}
 	text := "%s receives traffic again\n"
 	if to.Drained {
-		text = "%[1]s is drained: its traffic is routed to other clusters. To undo this, run `isthmus undrain %[1]s`\n"
+		text = "%[1]s is drained: its traffic is routed to other clusters. To undo this, run `isthmus undrain %[1]s`\n" +
+			"Clients in %[1]s that resolve a name only once, such as nginx, move only with import.virtualIPs: always\n"
 	}
 	_, err = fmt.Fprintf(out, text, cluster)
 	if !to.CloseAt.IsZero() {
