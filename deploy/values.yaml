@@ -6,6 +6,9 @@
 clusterset: ""
 # The local cluster's name: a DNS label that is unique in the clusterset.
 cluster: ""
+# Identifies the cluster, so that one that is rebuilt under its name replaces its predecessor; empty: the UID of
+# its kube-system namespace.
+uid: ""
 # Clusters in the same network reach each other's Pods directly; empty: none.
 network: ""
 # region[/zone[/subzone]]; empty: from the nodes' topology labels.
@@ -52,6 +55,10 @@ tunnel:
   affinity: {}
   podLabels: {}
   podAnnotations: {}
+  annotations: {} # of the workload
+  extraEnv: []
+  extraVolumes: []
+  extraVolumeMounts: []
 
 # Creates ServiceImports (Multi-Cluster Services API) in all namespaces, grants the permissions for that, and
 # serves NAME.NAMESPACE.svc.clusterset.local. Requires the CRD crds/serviceimport.yaml.
@@ -108,6 +115,10 @@ watcher:
   affinity: {}
   podLabels: {}
   podAnnotations: {}
+  annotations: {} # of the workload
+  extraEnv: []
+  extraVolumes: []
+  extraVolumeMounts: []
 
 agent:
   # The zones that agents serve. The cluster DNS must forward each of them, and also clusterset.local if mcs
@@ -123,12 +134,22 @@ agent:
   priorityClassName: system-node-critical
   nodeSelector: {kubernetes.io/os: linux}
   tolerations: [{operator: Exists}] # run on every node, so that queries stay on the node
-  affinity: {}
+  affinity: # these nodes run no DaemonSets
+    nodeAffinity:
+      requiredDuringSchedulingIgnoredDuringExecution:
+        nodeSelectorTerms:
+          - matchExpressions:
+              - {key: eks.amazonaws.com/compute-type, operator: NotIn, values: [fargate]}
+              - {key: type, operator: NotIn, values: [virtual-kubelet]}
   # How agents resolve the watchers' Service and forwarded queries; empty: ClusterFirst.
   dnsPolicy: ""
   dnsConfig: {}
   podLabels: {}
   podAnnotations: {}
+  annotations: {} # of the workload
+  extraEnv: []
+  extraVolumes: []
+  extraVolumeMounts: []
 
 # The Service through which remote clusters reach the watchers and the tunnel.
 gossipService:
@@ -145,6 +166,12 @@ gossipService:
 dnsService:
   clusterIP: "" # empty: any
   annotations: {}
+
+# A controller that adds the zones to the cluster DNS, and restores them after a platform upgrade. It can create Pods
+# in kube-system, and runs with the watcher's nodeSelector and tolerations.
+dnsForwarding:
+  enabled: false
+  remove: false # removes the zones instead: set it before you uninstall
 
 tls:
   # Secrets with tls.crt, tls.key and ca.crt, as printed by `isthmus pki secrets`.
@@ -181,6 +208,9 @@ serviceMonitor:
 prometheusRule:
   enabled: false
   labels: {}
+
+# More objects in the release's namespace, such as an Issuer. They are templates.
+extraObjects: []
 
 # Also creates the namespace, with the restricted Pod Security Standard, for `helm template | kubectl apply`.
 # With `helm install`, the namespace must already exist.

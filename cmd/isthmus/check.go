@@ -8,37 +8,56 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/isthmus-dns/isthmus/cmd/isthmus/internal/clusters"
 	"github.com/isthmus-dns/isthmus/cmd/isthmus/internal/config"
 	"github.com/isthmus-dns/isthmus/cmd/isthmus/internal/dns"
 	"github.com/isthmus-dns/isthmus/cmd/isthmus/internal/watch"
 )
 
 func newCheck() *cobra.Command {
-	var file, corefile, manifests string
+	var file, corefile, manifests, values string
+	o := clusters.Options{Version: moduleVersion(), Downgrade: true}
 	cmd := &cobra.Command{
 		Use:   "check",
-		Short: "Validate watcher.yaml, a Corefile or manifests",
+		Short: "Validate watcher.yaml, a Corefile, manifests or a cluster",
 		Long: `Validate a watcher's configuration and the files that it refers to, a Corefile, or a
 directory of manifests, without starting anything or opening a port. Each error is one
 line, and the exit code is 1 if there is any.
 
 For manifests, it reports what a watcher would log, which files it read or skipped, and
-which exports are encrypted. With -c it also reports services that have no gateway.`,
+which exports are encrypted. With -c it also reports services that have no gateway.
+
+With --context, it runs the preflight checks of "isthmus connect" without changing the
+cluster: its platform, DNS, admission rules, CRDs and node architectures.`,
 		Example: `  isthmus check -c watcher.yaml --conf Corefile
-  isthmus check --manifests ./manifests`,
+  isthmus check --manifests ./manifests
+  isthmus check --context west --values values.yaml`,
 	}
 	flags := newCoreDNSFlags(cmd)
 	flags.stringVar(&file, "config", "c", "", "watcher configuration to validate")
 	flags.stringVar(&corefile, "conf", "", "", "Corefile to validate")
 	flags.stringVar(&manifests, "manifests", "", "", "directory of Kubernetes manifests to validate")
+	flags.stringArrayVar(&o.Contexts, "context", "kubeconfig context of a cluster to check; repeat for each cluster")
+	flags.stringVar(&o.Kubeconfig, "kubeconfig", "", "", "kubeconfig file; default: $KUBECONFIG, or ~/.kube/config")
+	flags.stringVar(&values, "values", "f", "", "file with Helm chart values, for --context")
+	flags.stringVar(&o.Image, "image", "", "", "Isthmus image, for --context")
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		if done, err := flags.parse(args); done {
 			return err
 		}
-		if file == "" && corefile == "" && manifests == "" {
-			return usage(errors.New("check: nothing to check: give -c, --conf or --manifests"))
+		if file == "" && corefile == "" && manifests == "" && len(o.Contexts) == 0 {
+			return usage(errors.New("check: nothing to check: give -c, --conf, --manifests or --context"))
 		}
-		return check(cmd.OutOrStdout(), file, corefile, manifests)
+		o.Out = cmd.OutOrStdout()
+		problems := check(o.Out, file, corefile, manifests)
+		if len(o.Contexts) == 0 {
+			return problems
+		}
+		var err error
+		if o.Values, err = readValues(values, ""); err != nil {
+			return err
+		}
+		return errors.Join(problems, clusters.Check(cmd.Context(), o))
 	}
 	return cmd
 }

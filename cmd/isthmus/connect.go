@@ -65,15 +65,12 @@ permissions. Run it again to upgrade, to repair, to add clusters or to renew cer
 		},
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			o.PKI = pki.Dir(pkiDir)
-			var text []byte
 			var err error
-			if values != "" {
-				if text, err = os.ReadFile(values); err != nil {
-					return usage(fmt.Errorf("--values %s: %w", values, err))
-				}
+			if o.Values, err = readValues(values, expose); err != nil {
+				return err
 			}
-			if o.Values, err = clusters.ParseValues(values, text, expose); err != nil {
-				return usage(err)
+			if o.DNS != "" && o.DNS != "forward" && o.DNS != "pods" {
+				return usage(fmt.Errorf("--dns: unknown value %.80q: use forward or pods", o.DNS))
 			}
 			if invitation != "" {
 				if o.Invitation, err = clusters.ReadInvitation(invitation); err != nil {
@@ -101,9 +98,24 @@ permissions. Run it again to upgrade, to repair, to add clusters or to renew cer
 	cmd.Flags().StringVar(&expose, "expose", "", "how to expose exported Services without a gateway: tunnel, none, nodePort or loadBalancer; default: tunnel for new clusters, unchanged for others")
 	cmd.Flags().StringVarP(&values, "values", "f", "", "file with Helm chart values (see deploy/values.yaml)")
 	cmd.Flags().StringVar(&invitation, "invitation", "", "file from \"isthmus invite\", to join a clusterset that another team administers")
+	cmd.Flags().BoolVar(&o.Internal, "internal", false, "give new load balancers a private address, for clusters in joined networks")
+	cmd.Flags().StringVar(&o.DNS, "dns", "", "how Pods resolve the zone: forward (through the cluster DNS) or pods (by their dnsConfig); default: as before, or detected")
 	cmd.Flags().BoolVar(&o.Downgrade, "downgrade", false, "allow installing an older version than a cluster runs")
 	cmd.Flags().StringVar(&dryRun, "dry-run", "", "write the manifests to this directory instead of applying them, for kubectl apply -k or Argo CD")
 	return cmd
+}
+
+// readValues reads the file of --values, which may be "".
+func readValues(file, expose string) (map[string]any, error) {
+	var text []byte
+	if file != "" {
+		var err error
+		if text, err = os.ReadFile(file); err != nil {
+			return nil, usage(fmt.Errorf("--values %s: %w", file, err))
+		}
+	}
+	values, err := clusters.ParseValues(file, text, expose)
+	return values, usage(err)
 }
 
 func newTest() *cobra.Command {

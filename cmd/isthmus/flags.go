@@ -31,6 +31,11 @@ func (f coreDNSFlags) stringVar(to *string, name, shorthand, value, description 
 	}
 }
 
+func (f coreDNSFlags) stringArrayVar(to *[]string, name, description string) {
+	f.cmd.Flags().StringArrayVar(to, name, nil, description)
+	f.set.Var(f.cmd.Flags().Lookup(name).Value, name, description)
+}
+
 func (f coreDNSFlags) boolVar(to *bool, name, description string) {
 	f.cmd.Flags().BoolVar(to, name, false, description)
 	f.set.BoolVar(to, name, false, description)

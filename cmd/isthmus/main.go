@@ -114,7 +114,7 @@ it on this machine without Kubernetes.`,
 	root.SetFlagErrorFunc(func(_ *cobra.Command, err error) error { return usage(err) })
 	root.AddCommand(
 		newConnect(), newTest(), newDisconnect(), newInvite(), newHello(),
-		newWatch(), newDNS(), newTunnel(), newRun(), newDemo(),
+		newWatch(), newDNS(), newTunnel(), newForwardDNS(), newRun(), newDemo(),
 		newCheck(), newStatus(), newList(), newGateways(), newCalls(), newExplain(), newUI(), newDrain(), newUndrain(), newRetire(), newRevoke(), newPKI(), newVersion(),
 	)
 	return root

@@ -28,6 +28,13 @@ spec:
         kubernetes.io/os: linux
       tolerations: # run on every node, so that queries stay on the node
         - operator: Exists
+      affinity: # these nodes run no DaemonSets
+        nodeAffinity:
+          requiredDuringSchedulingIgnoredDuringExecution:
+            nodeSelectorTerms:
+              - matchExpressions:
+                  - {key: eks.amazonaws.com/compute-type, operator: NotIn, values: [fargate]}
+                  - {key: type, operator: NotIn, values: [virtual-kubelet]}
       securityContext:
         runAsNonRoot: true
         runAsUser: 65532

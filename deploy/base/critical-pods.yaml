@@ -7,8 +7,7 @@ metadata:
   labels:
     app.kubernetes.io/part-of: isthmus
 spec:
-  hard:
-    pods: 1G # no limit: as many as there are nodes
+  # No limits: with any, the API server would reject Pods until the quota has a status.
   scopeSelector:
     matchExpressions:
       - scopeName: PriorityClass

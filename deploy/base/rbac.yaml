@@ -106,6 +106,9 @@ rules:
   - apiGroups: [discovery.k8s.io]
     resources: [endpointslices]
     verbs: [create, patch, delete]
+  - apiGroups: [discovery.k8s.io] # OpenShift requires it for addresses of Pods and Services
+    resources: [endpointslices/restricted]
+    verbs: [create]
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: RoleBinding

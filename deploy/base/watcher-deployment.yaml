@@ -21,6 +21,8 @@ spec:
   template:
     metadata:
       labels: *labels
+      annotations: # otherwise cluster-autoscaler never removes the node
+        cluster-autoscaler.kubernetes.io/safe-to-evict-local-volumes: state
     spec:
       serviceAccountName: isthmus-watcher
       enableServiceLinks: false

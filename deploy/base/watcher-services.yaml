@@ -31,8 +31,9 @@ metadata:
 spec:
   clusterIP: None
   publishNotReadyAddresses: true
-  selector:
+  selector: # some admission policies reject two Services with the same one
     app.kubernetes.io/name: isthmus-watcher
+    app.kubernetes.io/part-of: isthmus
   ports:
     - name: gossip
       port: 7946

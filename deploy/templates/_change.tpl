@@ -4,18 +4,18 @@
 {{- $namespace := $root.Release.Namespace }}
 {{- $id := printf "%s %s" $o.kind $m.name }}
 {{- $_ := set $m "labels" (merge $m.labels (dict "app.kubernetes.io/managed-by" $root.Release.Service "helm.sh/chart" (printf "%s-%s" $root.Chart.Name $root.Chart.Version))) }}
-{{- if $m.namespace }}{{ $_ := set $m "namespace" $namespace }}{{ end }}
+{{- if and $m.namespace (ne $m.namespace "kube-system") }}{{ $_ := set $m "namespace" $namespace }}{{ end }}
 {{- range $o.subjects }}{{ $_ := set . "namespace" $namespace }}{{ end }}
 {{- if eq $o.kind "Namespace" }}
   {{- $_ := set $m "name" $namespace }}
 {{- else if eq $id "Deployment isthmus-watcher" }}
   {{- $_ := set $o.spec "replicas" $v.watcher.replicas }}
-  {{- include "isthmus.changePod" (dict "template" $o.spec.template "root" $root "values" $v.watcher "secret" $v.tls.watcherSecret "part" "watcher") }}
+  {{- include "isthmus.changePod" (dict "workload" $o "root" $root "values" $v.watcher "secret" $v.tls.watcherSecret "part" "watcher") }}
 {{- else if eq $id "DaemonSet isthmus-agent" }}
-  {{- include "isthmus.changePod" (dict "template" $o.spec.template "root" $root "values" $v.agent "secret" $v.tls.agentSecret "part" "agent") }}
+  {{- include "isthmus.changePod" (dict "workload" $o "root" $root "values" $v.agent "secret" $v.tls.agentSecret "part" "agent") }}
 {{- else if eq $id "Deployment isthmus-tunnel" }}
   {{- $_ := set $o.spec "replicas" $v.tunnel.replicas }}
-  {{- include "isthmus.changePod" (dict "template" $o.spec.template "root" $root "values" $v.tunnel "secret" $v.tls.tunnelSecret) }}
+  {{- include "isthmus.changePod" (dict "workload" $o "root" $root "values" $v.tunnel "secret" $v.tls.tunnelSecret) }}
   {{- $c := first $o.spec.template.spec.containers }}
   {{- $_ := set $c "args" (toJson $c.args | replace ".isthmus.svc:" (printf ".%s.svc:" $namespace) | fromJsonArray) }}
   {{- if not (kindIs "invalid" $v.tunnel.graceSeconds) }}
@@ -23,6 +23,12 @@
     {{- $_ := set $o.spec.template.spec "terminationGracePeriodSeconds" (add (int $v.tunnel.graceSeconds) 25) }}{{- /* the handover, and a margin */}}
   {{- end }}
   {{- range $name, $limit := $v.tunnel.limits }}{{ $_ := set $c "args" (append $c.args (printf "--max-%s=%d" (kebabcase $name) (int $limit))) }}{{ end }}
+{{- else if eq $id "Deployment isthmus-dns-forwarder" }}
+  {{- $c := first $o.spec.template.spec.containers }}
+  {{- include "isthmus.changePod" (dict "workload" $o "root" $root "values" (set (pick $v.watcher "nodeSelector" "tolerations") "resources" $c.resources)) }}
+  {{- $zones := $v.agent.zones }}{{ if and $v.mcs (not $v.agent.corefile) }}{{ $zones = append $zones "clusterset.local" }}{{ end }}
+  {{- $_ := set $c "args" (list "forward-dns" "--http=:8080" (print "--namespace=" $namespace) (print "--zone=" (join "," $zones))) }}
+  {{- if $v.dnsForwarding.remove }}{{ $_ := set $c "args" (append $c.args "--remove") }}{{ end }}
 {{- else if eq $id "Service isthmus-gossip" }}
   {{- with $v.gossipService.annotations }}{{ $_ := set $m "annotations" . }}{{ end }}
   {{- $names := list "type" "externalTrafficPolicy" }}
@@ -60,9 +66,10 @@
 
 {{- /* A Pod changes when its configuration does, by that ConfigMap's name, and not with the chart's version. */ -}}
 {{- define "isthmus.changePod" -}}
-{{- $m := .template.metadata }}{{ $spec := .template.spec }}{{ $v := .root.Values }}{{ $values := .values }}
-{{- $_ := set $m "labels" (merge $m.labels $values.podLabels) }}
-{{- with $values.podAnnotations }}{{ $_ := set $m "annotations" . }}{{ end }}
+{{- $m := .workload.spec.template.metadata }}{{ $spec := .workload.spec.template.spec }}{{ $v := .root.Values }}{{ $values := .values }}
+{{- $_ := set $m "labels" (merge $m.labels ($values.podLabels | default dict)) }}
+{{- with $values.podAnnotations }}{{ $_ := set $m "annotations" (merge (deepCopy .) ($m.annotations | default dict)) }}{{ end }}
+{{- with $values.annotations }}{{ $_ := set $.workload.metadata "annotations" . }}{{ end }}
 {{- range $name := list "priorityClassName" "nodeSelector" "affinity" "tolerations" "dnsPolicy" "dnsConfig" }}
   {{- $_ := unset $spec $name }}{{ with get $values $name }}{{ $_ := set $spec $name . }}{{ end }}
 {{- end }}
@@ -80,6 +87,9 @@
   {{- with .secret }}{{ $_ := set . "secretName" $.secret }}{{ end }}
   {{- with .configMap }}{{ $_ := set . "name" (include "isthmus.configName" $) }}{{ end }}
 {{- end }}
+{{- with $values.extraEnv }}{{ $_ := set $c "env" (concat $c.env .) }}{{ end }}
+{{- with $values.extraVolumeMounts }}{{ $_ := set $c "volumeMounts" (concat $c.volumeMounts .) }}{{ end }}
+{{- with $values.extraVolumes }}{{ $_ := set $spec "volumes" (concat $spec.volumes .) }}{{ end }}
 {{- end }}
 
 {{- /* OpenShift assigns user IDs and rejects others, and its DNS listens on 5353. The same as components/openshift. */ -}}

@@ -60,7 +60,7 @@ present configuration has. requireTunnel would override any other `expose`, so i
 {{- define "isthmus.watcherConfig" -}}
 {{- $v := .Values -}}
 {{- $c := dict "clusterset" $v.clusterset "cluster" $v.cluster "state" "/var/lib/isthmus" "http" "0.0.0.0:8080" -}}
-{{- range $name := list "network" "locality" "gateways" "revoked" "import" "mcs" "forget" "routing" "health" -}}
+{{- range $name := list "uid" "network" "locality" "gateways" "revoked" "import" "mcs" "forget" "routing" "health" -}}
 {{- with get $v $name }}{{ $_ := set $c $name . }}{{ end -}}
 {{- end -}}
 {{- with include "isthmus.security" . | fromYaml }}{{ $_ := set $c "security" . }}{{ end -}}

@@ -11,6 +11,10 @@ change in them.
 {{- if and (include "isthmus.tunnel" $) $v.networkPolicy.enabled }}{{ $files = append $files "../components/tunnel/network-policy" }}{{ end -}}
 {{- if not (has (include "isthmus.expose" $) (list "none" "tunnel")) }}{{ $files = append $files "../components/expose/rbac" }}{{ end -}}
 {{- if $v.mcs }}{{ $files = append $files "../components/mcs/rbac" }}{{ end -}}
+{{- if ($v.dnsForwarding | default dict).enabled }}
+  {{- $files = concat $files (list "../components/dns-forwarder/rbac" "../components/dns-forwarder/forwarder") }}
+  {{- if $v.networkPolicy.enabled }}{{ $files = append $files "../components/dns-forwarder/network-policy" }}{{ end }}
+{{- end -}}
 {{- if $v.tls.certManager.enabled }}{{ $files = append $files "../overlays/cert-manager/certificates" }}{{ end -}}
 {{- if $v.serviceMonitor.enabled }}{{ $files = append $files "../overlays/monitoring/servicemonitors" }}{{ end -}}
 {{- if $v.prometheusRule.enabled }}{{ $files = append $files "../overlays/monitoring/rules" }}{{ $files = append $files "../overlays/monitoring/dashboard" }}{{ end -}}
@@ -23,4 +27,10 @@ change in them.
 {{ toYaml $object }}
 {{- end }}
 {{- end }}
+{{- end }}
+{{- range $v.extraObjects }}
+{{- $object := tpl (toYaml .) $ | fromYaml }}
+{{- $_ := merge $object.metadata (dict "namespace" $.Release.Namespace "labels" (include "isthmus.labels" (dict "root" $) | fromYaml)) }}
+---
+{{ toYaml $object }}
 {{- end }}

@@ -32,6 +32,7 @@ type Cluster struct {
 	t      testing.TB
 	binary string
 	dir    string
+	flags  []string
 	ca     *authority
 	port   string // of the API server, the same after StopAPI and StartAPI
 	etcd   string // client URL
@@ -50,8 +51,19 @@ func Start(t testing.TB) *Cluster {
 	return StartAll(t, 1)[0]
 }
 
+// StartWith is Start with more flags for the API server.
+func StartWith(t testing.TB, flags ...string) *Cluster {
+	t.Helper()
+	return startAll(t, 1, flags)[0]
+}
+
 // StartAll starts n clusters side by side.
 func StartAll(t testing.TB, n int) []*Cluster {
+	t.Helper()
+	return startAll(t, n, nil)
+}
+
+func startAll(t testing.TB, n int, flags []string) []*Cluster {
 	t.Helper()
 	binary := os.Getenv(Env)
 	if binary == "" {
@@ -60,7 +72,7 @@ func StartAll(t testing.TB, n int) []*Cluster {
 	clusters := make([]*Cluster, n)
 	errs := make(chan error, n)
 	for i := range clusters {
-		c := &Cluster{t: t, binary: binary, dir: t.TempDir()}
+		c := &Cluster{t: t, binary: binary, dir: t.TempDir(), flags: flags}
 		clusters[i] = c
 		go func() { errs <- c.start() }()
 	}
@@ -151,18 +163,20 @@ func (c *Cluster) startEtcd() error {
 
 func (c *Cluster) startAPI() error {
 	var err error
-	c.api, err = start(c.binary, c.path("kube-apiserver.log"), "kube-apiserver",
-		"--etcd-servers="+c.etcd,
-		"--bind-address=127.0.0.1", "--advertise-address=127.0.0.1", "--secure-port="+c.port,
+	c.api, err = start(c.binary, c.path("kube-apiserver.log"), append([]string{
+		"kube-apiserver",
+		"--etcd-servers=" + c.etcd,
+		"--bind-address=127.0.0.1", "--advertise-address=127.0.0.1", "--secure-port=" + c.port,
 		"--endpoint-reconciler-type=none", // the kubernetes Service refuses loopback endpoints
 		"--authorization-mode=RBAC",
-		"--client-ca-file="+c.path("ca.crt"),
-		"--tls-cert-file="+c.path("apiserver.crt"), "--tls-private-key-file="+c.path("apiserver.key"),
+		"--client-ca-file=" + c.path("ca.crt"),
+		"--tls-cert-file=" + c.path("apiserver.crt"), "--tls-private-key-file=" + c.path("apiserver.key"),
 		"--service-account-issuer=https://kubernetes.default.svc.cluster.local",
-		"--service-account-key-file="+c.path("tokens.key"),
-		"--service-account-signing-key-file="+c.path("tokens.key"),
+		"--service-account-key-file=" + c.path("tokens.key"),
+		"--service-account-signing-key-file=" + c.path("tokens.key"),
 		"--service-cluster-ip-range=10.96.0.0/16",
-		"--allow-privileged")
+		"--allow-privileged",
+	}, c.flags...)...)
 	if err != nil {
 		return err
 	}

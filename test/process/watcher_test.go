@@ -165,3 +165,22 @@ func TestStateLost(t *testing.T) {
 	loop.Goes(2 * len(questions))
 	t.Logf("%d answers, none lost, none wrong", loop.Stop())
 }
+
+// TestRebuiltWithDeclaredUID: a rebuilt cluster replaces its predecessor without a command.
+func TestRebuiltWithDeclaredUID(t *testing.T) {
+	t.Parallel()
+	s := cluster.New(t, "west", "east")
+	west, east := s.Clusters[0], s.Clusters[1]
+	east.Rewrite("cluster: east", "uid: from-git\ncluster: east")
+	old := cluster.Service{Namespace: "shop", Name: "old", Ready: 1}
+	east.Export(old)
+	s.Start()
+	west.Answers("old.shop.global.", "A", east.Gateway)
+
+	east.Watcher.Kill()
+	require.NoError(t, os.RemoveAll(east.State()))
+	east.Unexport(old)
+	east.Export(cluster.Service{Namespace: "shop", Name: "rebuilt", Ready: 1})
+	east.Watcher.Start()
+	west.Answers("rebuilt.shop.global.", "A", east.Gateway)
+}

@@ -15,6 +15,9 @@ rules:
   - apiGroups: [discovery.k8s.io]
     resources: [endpointslices]
     verbs: [create, patch, delete]
+  - apiGroups: [discovery.k8s.io] # OpenShift requires it for addresses of Pods and Services
+    resources: [endpointslices/restricted]
+    verbs: [create]
   - apiGroups: [gateway.networking.k8s.io]
     resources: [httproutes, grpcroutes]
     verbs: [create, patch, delete]

@@ -25,6 +25,9 @@ rules:
   - apiGroups: [discovery.k8s.io]
     resources: [endpointslices]
     verbs: [create, patch, delete]
+  - apiGroups: [discovery.k8s.io] # OpenShift requires it for addresses of Pods and Services
+    resources: [endpointslices/restricted]
+    verbs: [create]
   - apiGroups: [rbac.authorization.k8s.io]
     resources: [clusterroles]
     resourceNames: [isthmus-mcs]

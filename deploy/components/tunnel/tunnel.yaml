@@ -29,6 +29,8 @@ spec:
   template:
     metadata:
       labels: *labels
+      annotations: # otherwise cluster-autoscaler never removes the node
+        cluster-autoscaler.kubernetes.io/safe-to-evict-local-volumes: snapshot
     spec:
       serviceAccountName: isthmus-tunnel
       automountServiceAccountToken: false

@@ -6,6 +6,7 @@ import (
 	"context"
 	"errors"
 	"io"
+	"log/slog"
 	"time"
 
 	"github.com/isthmus-dns/isthmus/cmd/isthmus/internal/pki"
@@ -18,16 +19,29 @@ var ErrContext = errors.New("no access to Kubernetes in the demo binary: run `ma
 
 // Options are those of connect.
 type Options struct {
-	Kubeconfig, Clusterset, Zone, Image, Released, Version string
+	Kubeconfig, Clusterset, Zone, Image, Released, Version, DNS string
 
 	Contexts   []string
 	PKI        pki.Dir
 	Values     map[string]any
 	Invitation any
 	Downgrade  bool
+	Internal   bool
 	Out        io.Writer
 }
 
+// ForwarderOptions are those of forward-dns.
+type ForwarderOptions struct {
+	Kubeconfig, Namespace, HTTP string
+
+	Zones  []string
+	Remove bool
+	Logger *slog.Logger
+}
+
+func ForwardDNS(context.Context, ForwarderOptions) error { return ErrContext }
+
+func Check(context.Context, Options) error          { return ErrContext }
 func Connect(context.Context, Options) error        { return ErrContext }
 func DryRun(context.Context, Options, string) error { return ErrContext }
 func Test(context.Context, Options) error           { return ErrContext }

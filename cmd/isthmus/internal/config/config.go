@@ -28,6 +28,8 @@ const DefaultGossipPort = 7946
 type Config struct {
 	Clusterset string `yaml:"clusterset"` // a DNS name; the trust domain of all certificates
 	Cluster    string `yaml:"cluster"`    // a DNS label
+	// UID identifies the cluster instead of its kube-system namespace or state directory, so that it survives a rebuild.
+	UID string `yaml:"uid"`
 	// Network is shared with the clusters whose Pods this cluster can reach;
 	// empty if there are none.
 	Network string `yaml:"network"`
@@ -102,6 +104,9 @@ func (d *decoder) validate(c *Config) {
 	}
 	d.checkString("clusterset", c.Clusterset, validClusterset)
 	d.checkString("cluster", c.Cluster, discovery.ValidLabel)
+	if c.UID != "" {
+		d.checkString("uid", c.UID, discovery.ValidLabelValue)
+	}
 	if c.Network != "" {
 		d.checkString("network", c.Network, discovery.ValidLabelValue)
 	}

@@ -28,7 +28,7 @@ func TestSchema(t *testing.T) {
 	root := document.Content[0]
 	properties := root.Content[1+slices.IndexFunc(root.Content, func(n *yaml.Node) bool { return n.Value == "properties" })]
 	_, fields := fieldsOf(reflect.ValueOf(&Config{}).Elem())
-	for _, name := range []string{"network", "locality", "gateways", "revoked", "security", "import", "mcs", "forget", "routing", "health"} {
+	for _, name := range []string{"uid", "network", "locality", "gateways", "revoked", "security", "import", "mcs", "forget", "routing", "health"} {
 		at := slices.IndexFunc(properties.Content, func(n *yaml.Node) bool { return n.Value == name })
 		require.NoError(t, properties.Content[at+1].Encode(schemaOf(fields[name], name)))
 	}

@@ -3,6 +3,7 @@ package connect
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"net"
 	"slices"
@@ -25,6 +26,8 @@ const (
 	expectedBalancerTimeout = 3 * time.Minute
 	// balancerTimeout is far more than the few minutes that clouds need.
 	balancerTimeout = 15 * time.Minute
+	// balancerFailures take a cloud controller 75 s, because its backoff doubles from 5 s.
+	balancerFailures = 5
 )
 
 // The types of the Service isthmus-gossip.
@@ -42,11 +45,7 @@ func (f *fleet) findAddress(ctx context.Context, c *cluster) error {
 	}
 	given := c.serviceType() != ""
 	if !given {
-		kind := loadBalancer
-		if was, _, _ := unstructured.NestedString(c.previous.chosen, "gossipService", "type"); was == nodePort && !expected {
-			kind = nodePort
-		}
-		c.choose(kind, "gossipService", "type")
+		c.choose(c.firstServiceType(expected), "gossipService", "type")
 	}
 	if err := c.applyChart(ctx, "Namespace", "Service"); err != nil {
 		return err
@@ -70,9 +69,20 @@ func (f *fleet) findAddress(ctx context.Context, c *cluster) error {
 		if c.address, err = c.watcherAddress(ctx); err != nil {
 			return err
 		}
+		if strings.HasPrefix(c.address, "localhost:") { // Docker Desktop
+			return errors.New("the load balancer's address is localhost, which remote clusters can't reach: set gossip.advertise and tunnel.advertise to this machine's address in --values")
+		}
 	}
 	f.report(c, "gossip address is %s", c.address)
-	return nil
+	return c.recordWarmUp(ctx)
+}
+
+// firstServiceType returns the type of isthmus-gossip that is tried first.
+func (c *cluster) firstServiceType(expectsBalancer bool) string {
+	if was, _, _ := unstructured.NestedString(c.previous.chosen, "gossipService", "type"); was == nodePort && !expectsBalancer {
+		return cmp.Or(c.serviceType(), nodePort)
+	}
+	return cmp.Or(c.serviceType(), loadBalancer)
 }
 
 // awaitBalancer waits for the watchers' load balancer. If none appears and the user did not request one, it falls back to a node port.
@@ -87,7 +97,7 @@ func (f *fleet) awaitBalancer(ctx context.Context, c *cluster, given, expected b
 		if found = err == nil; found {
 			return "", nil
 		}
-		activity, err := c.balancerActivity(ctx)
+		activity, err := c.balancerActivity(ctx, began)
 		if err == nil && activity == "" && !given && time.Since(began) > activityTimeout {
 			return "", nil
 		}
@@ -109,8 +119,9 @@ func (c *cluster) serviceType() string {
 	return kind
 }
 
-// balancerActivity describes what a controller last did for the load balancer of isthmus-gossip, "" if nothing.
-func (c *cluster) balancerActivity(ctx context.Context) (string, error) {
+// balancerActivity describes what a controller last did for the load balancer of isthmus-gossip, "" if nothing. A warning that
+// keeps repeating is an error, unless it precedes since: the Service may have been corrected.
+func (c *cluster) balancerActivity(ctx context.Context, since time.Time) (string, error) {
 	service, err := c.client.CoreV1().Services(namespace).Get(ctx, "isthmus-gossip", metav1.GetOptions{})
 	if err != nil {
 		return "", err
@@ -126,6 +137,9 @@ func (c *cluster) balancerActivity(ctx context.Context) (string, error) {
 	})
 	if len(relevant) > 0 {
 		last := slices.MaxFunc(relevant, func(a, b corev1.Event) int { return a.LastTimestamp.Compare(b.LastTimestamp.Time) })
+		if last.Type == corev1.EventTypeWarning && last.Count >= balancerFailures && last.LastTimestamp.After(since) {
+			return "", permanentError{fmt.Errorf("the load balancer has failed %d times: %s: fix that, usually with gossipService.annotations in --values", last.Count, last.Message)}
+		}
 		return cmp.Or(last.Message, last.Reason), nil
 	}
 	if len(service.Finalizers) > 0 {

@@ -72,7 +72,7 @@ func fakeCluster(t *testing.T, name string, objects ...runtime.Object) (c *clust
 		return true, &corev1.NodeList{Items: []corev1.Node{*node.(*corev1.Node)}}, nil
 	})
 	types = &[]string{}
-	c = &cluster{name: name, context: name, version: "v1.37.0", client: client, dynamic: applier{t: t, client: client, types: types}, mapper: anyKind{}, stored: newStored()}
+	c = &cluster{name: name, context: name, namespace: namespace, version: "v1.37.0", client: client, dynamic: applier{t: t, client: client, types: types}, mapper: anyKind{}, stored: newStored()}
 	c.values["image"] = imageValues("example.com/isthmus:v1")
 	return c, types
 }

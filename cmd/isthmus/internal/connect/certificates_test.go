@@ -23,7 +23,8 @@ func TestExpiredCertificates(t *testing.T) {
 		c.installed, c.expired = true, certExpired(certificate)
 		f := &fleet{Options: Options{Out: io.Discard, PKI: pki.Dir(filepath.Join(t.TempDir(), "pki"))}, clusters: []*cluster{c}}
 		require.NoError(t, f.prepare(true))
-		require.Equal(t, want, f.peersLimit())
+		got, _ := f.peersLimit()
+		require.Equal(t, want, got)
 	}
 	require.Greater(t, secretTimeout, 2*time.Minute, "a kubelet's round and its cache")
 }

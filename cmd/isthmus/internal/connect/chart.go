@@ -143,6 +143,11 @@ func (c *cluster) prune(ctx context.Context, objects []*unstructured.Unstructure
 	if err != nil {
 		return err
 	}
+	if !c.hasForwarder() { // the only object in another namespace
+		if err := c.client.RbacV1().RoleBindings(metav1.NamespaceSystem).Delete(ctx, forwarderName, metav1.DeleteOptions{}); ignoreNotFound(err) != nil {
+			return err
+		}
+	}
 	for _, kind := range chartKinds {
 		example := &unstructured.Unstructured{}
 		example.SetGroupVersionKind(kind)

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"time"
 
+	corev1 "k8s.io/api/core/v1"
 	apierrors "k8s.io/apimachinery/pkg/api/errors"
 	"k8s.io/apimachinery/pkg/api/meta"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
@@ -17,27 +18,31 @@ import (
 
 // cluster is a Kubernetes cluster selected with --context: its clients, its observed state and its desired state.
 type cluster struct {
-	context string // in the kubeconfig
-	name    string // in the clusterset
-	config  *rest.Config
-	client  kubernetes.Interface
-	dynamic dynamic.Interface
-	mapper  meta.ResettableRESTMapper
+	context   string // in the kubeconfig
+	name      string // in the clusterset
+	namespace string // of Isthmus. It differs from the constant only for the forwarder, which Helm installs
+	config    *rest.Config
+	client    kubernetes.Interface
+	dynamic   dynamic.Interface
+	mapper    meta.ResettableRESTMapper
 
 	// Observed state:
 	uid           string // of the namespace kube-system; identifies the cluster
 	version       string
-	apis          []string // GROUP/VERSION
-	installed     bool     // by connect, possibly incompletely
-	caPEM         []byte   // the root CAs that its watchers trust
-	expired       bool     // its certificates have expired
-	hasTunnelCert bool     // its tunnel has a certificate
-	seesPeers     bool     // its watchers receive heartbeats from a remote cluster
-	previous      stored   // written by the previous run
+	apis          []string      // GROUP/VERSION
+	nodes         []corev1.Node // when the command began
+	warmsUpUntil  time.Time     // while its new load balancer may not forward yet
+	installed     bool          // by connect, possibly incompletely
+	caPEM         []byte        // the root CAs that its watchers trust
+	expired       bool          // its certificates have expired
+	hasTunnelCert bool          // its tunnel has a certificate
+	seesPeers     bool          // its watchers receive heartbeats from a remote cluster
+	previous      stored        // written by the previous run
 
 	// Desired state:
 	stored
 	sourceCIDRs []string // the CIDRs from which its Pods connect to remote clusters
+	podDNS      bool     // its DNS can't forward the zone
 	secrets     []byte   // new certificates, as YAML
 }
 
@@ -89,6 +94,11 @@ func (f *fleet) inspect(ctx context.Context, c *cluster) error {
 		return err
 	}
 	c.apis = metav1.ExtractGroupVersions(groups)
+	nodes, err := c.client.CoreV1().Nodes().List(ctx, metav1.ListOptions{})
+	if err != nil {
+		return err
+	}
+	c.nodes = nodes.Items
 	system, err := c.client.CoreV1().Namespaces().Get(ctx, metav1.NamespaceSystem, metav1.GetOptions{})
 	if err != nil {
 		return err

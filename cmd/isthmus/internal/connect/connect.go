@@ -11,6 +11,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"log/slog"
 	"os"
 	"path/filepath"
 	"slices"
@@ -37,6 +38,8 @@ type Options struct {
 	Invitation *Invitation    // instead of PKI
 	Version    string         // of this binary
 	Downgrade  bool           // allow an older version than the installed one
+	Internal   bool           // new load balancers get no public address
+	DNS        string         // DNSForward or DNSPods; "": as before, or detected
 	Out        io.Writer
 }
 
@@ -45,7 +48,9 @@ type fleet struct {
 	Options
 	clusters []*cluster
 	start    time.Time
-	mu       sync.Mutex // for Out
+	readOnly bool
+	log      *slog.Logger // replaces Out in a Pod
+	mu       sync.Mutex   // for Out
 }
 
 // Connect installs or upgrades Isthmus in all clusters and tests connectivity between them.
@@ -58,6 +63,7 @@ func Connect(ctx context.Context, o Options) error {
 		return err
 	}
 	for _, step := range []func(context.Context) error{
+		f.preflight,
 		f.inParallel(f.refreshPeers),
 		f.inParallel(f.claimName), // before the cluster stores a name that is taken
 		f.inParallel(f.findAddress),
@@ -65,10 +71,11 @@ func Connect(ctx context.Context, o Options) error {
 		f.updateOthers,             // before steps that may need manual work: clusters.yaml must list these clusters
 		f.inTurn(f.exposeServices), // it depends on the values of all clusters
 		f.inParallel(f.install),
-		f.inParallel(f.configureDNS),
+		f.inParallel(f.setUpDNS),
 		f.inParallel(f.awaitPeers),
 		f.testConnectivity(firstTestTimeout),
 		f.inParallel(f.reportClosing),
+		f.inParallel(f.describePodDNS),
 	} {
 		if err := step(ctx); err != nil {
 			return err
@@ -122,6 +129,9 @@ func DryRun(ctx context.Context, o Options, dir string) error {
 		return err
 	}
 	for _, c := range f.clusters {
+		if err := f.adaptBalancer(ctx, c); err != nil {
+			return &clusterError{c, addRemedy(err)}
+		}
 		if c.address == "" { // the output of an earlier dry run may have been applied
 			c.address, _ = kube.GossipAddress(ctx, c.client, namespace, "")
 		}
@@ -198,6 +208,9 @@ func Test(ctx context.Context, o Options) error {
 		if !c.installed {
 			return fmt.Errorf("%s: Isthmus is not installed, or was not installed by `isthmus connect`", c.name)
 		}
+	}
+	if err := f.inParallel(f.chooseDNS)(ctx); err != nil {
+		return err
 	}
 	if err := f.inParallel(f.awaitPeers)(ctx); err != nil {
 		return err

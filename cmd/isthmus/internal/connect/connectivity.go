@@ -57,6 +57,7 @@ spec:
           image: IMAGE
           args: [hello, --name, CLUSTER]
           readinessProbe: {httpGet: {path: /, port: 8080}, periodSeconds: 1}
+          livenessProbe: {httpGet: {path: /, port: 8080}, timeoutSeconds: 10}
           resources: {requests: {cpu: 10m, memory: 16Mi}}
           securityContext: {allowPrivilegeEscalation: false, readOnlyRootFilesystem: true, capabilities: {drop: [ALL]}}
 `
@@ -64,8 +65,9 @@ spec:
 // awaitPeers waits until the cluster has heartbeats from all others in the fleet. A single cluster waits for any known peer, such as
 // one that invited it.
 func (f *fleet) awaitPeers(ctx context.Context, c *cluster) error {
-	limit := f.peersLimit()
-	return f.await(ctx, c, limit, func(ctx context.Context) (string, error) {
+	limit, reason := f.peersLimit()
+	hint := ""
+	err := f.await(ctx, c, limit, func(ctx context.Context) (string, error) {
 		s, err := c.status(ctx)
 		if err != nil {
 			return "", err
@@ -78,7 +80,7 @@ func (f *fleet) awaitPeers(ctx context.Context, c *cluster) error {
 		var missing []string
 		for _, other := range f.clusters {
 			if !reachable[other.name] {
-				missing = append(missing, other.name)
+				missing, hint = append(missing, other.name), other.addressHint()
 			}
 		}
 		if known := c.peerNames(); alone && len(f.clusters) == 1 && len(known) > 0 {
@@ -88,22 +90,30 @@ func (f *fleet) awaitPeers(ctx context.Context, c *cluster) error {
 			return "", nil
 		}
 		text := "waiting for a heartbeat from " + strings.Join(missing, ", ")
-		if limit == secretTimeout {
-			return text + ": new certificates reach Pods within two minutes", nil
-		}
+		text += reason
 		for _, p := range s.Problems {
 			return text + ": " + p.Text + ": " + p.Remedy, nil
 		}
 		return text, nil
 	})
+	if err != nil {
+		return fmt.Errorf("%w%s", err, hint)
+	}
+	return nil
 }
 
-// peersLimit returns how long awaitPeers waits. It is longer if expired certificates were just renewed.
-func (f *fleet) peersLimit() time.Duration {
-	if slices.ContainsFunc(f.clusters, func(c *cluster) bool { return c.expired && len(c.secrets) > 0 }) {
-		return secretTimeout
+// peersLimit returns how long awaitPeers waits, and why if that is longer than usual.
+func (f *fleet) peersLimit() (limit time.Duration, reason string) {
+	limit = peersTimeout
+	for _, c := range f.clusters {
+		if c.expired && len(c.secrets) > 0 && secretTimeout > limit {
+			limit, reason = secretTimeout, " (new certificates reach Pods within two minutes)"
+		}
+		if left := time.Until(c.warmsUpUntil).Round(time.Minute); left > limit {
+			limit, reason = left, " (a new load balancer can take 10 minutes to forward connections)"
+		}
 	}
-	return peersTimeout
+	return limit, reason
 }
 
 // testConnectivity returns a step in which a Pod in each cluster sends a request to a service in each other cluster.
@@ -175,7 +185,15 @@ func (f *fleet) startTestServer(ctx context.Context, c *cluster) error {
 
 // testServerObjects returns the test server's objects, with copies of the image pull Secrets.
 func (c *cluster) testServerObjects(ctx context.Context, image string) ([]*unstructured.Unstructured, error) {
-	objects, err := decodeObjects([]byte(strings.NewReplacer("IMAGE", image, "CLUSTER", c.name).Replace(testManifests)))
+	manifests := strings.NewReplacer("IMAGE", image, "CLUSTER", c.name).Replace(testManifests)
+	if c.needsDNSConfig() {
+		fields, err := c.podDNSFields(ctx, testNamespace)
+		if err != nil {
+			return nil, err
+		}
+		manifests += "      " + strings.ReplaceAll(fields, "\n", "\n      ")
+	}
+	objects, err := decodeObjects([]byte(manifests))
 	if err != nil {
 		return nil, err
 	}
@@ -213,7 +231,7 @@ func (c *cluster) probeCluster(ctx context.Context, to *cluster) (string, error)
 	case r.Server == to.name:
 		return "", nil
 	case len(r.Addresses) == 0 && r.Agents == "":
-		return fmt.Sprintf("DNS: %s does not resolve (%s), although the agents resolve it: the cluster DNS does not forward the zone %s to them yet (deploy/README.md, \"Configure DNS forwarding\")", name, r.Problem, c.zone()), nil
+		return fmt.Sprintf("DNS: %s does not resolve (%s), although the agents resolve it: the cluster DNS does not forward the zone %s to them yet (deploy/README.md, \"Configure DNS forwarding\"). If it can't, as with Cloud DNS for GKE, connect with --dns pods", name, r.Problem, c.zone()), nil
 	case len(r.Addresses) == 0:
 		return fmt.Sprintf("DNS: %s does not resolve (%s): %s has no gateway for it yet: run `isthmus status` there", name, r.Agents, to.name), nil
 	case r.Server == "":

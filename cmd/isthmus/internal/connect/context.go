@@ -51,24 +51,32 @@ func newCluster(file *clientcmdapi.Config, text string) (*cluster, error) {
 	if err := discovery.ValidLabel(c.name); err != nil {
 		return nil, fmt.Errorf("cluster name %q %w: choose another with --context NAME=%s", c.name, err, c.context)
 	}
-	var err error
-	c.config, err = clientcmd.NewDefaultClientConfig(*file, &clientcmd.ConfigOverrides{CurrentContext: c.context}).ClientConfig()
+	config, err := clientcmd.NewDefaultClientConfig(*file, &clientcmd.ConfigOverrides{CurrentContext: c.context}).ClientConfig()
+	if err == nil {
+		err = c.connect(config)
+	}
 	if err != nil {
 		return nil, fmt.Errorf("context %s: %w", c.context, err)
 	}
+	c.stored = newStored()
+	return c, nil
+}
+
+// connect creates the cluster's clients.
+func (c *cluster) connect(config *rest.Config) (err error) {
+	c.config, c.namespace = config, namespace
 	c.config.QPS, c.config.Burst = 50, 100
 	c.config.WarningHandler = rest.NoWarnings{} // warnings would interleave with the progress lines
 	limited := rest.CopyConfig(c.config)
 	limited.Timeout = requestTimeout
 	if c.client, err = kubernetes.NewForConfig(limited); err != nil {
-		return nil, fmt.Errorf("context %s: %w", c.context, err)
+		return err
 	}
 	if c.dynamic, err = dynamic.NewForConfig(limited); err != nil {
-		return nil, fmt.Errorf("context %s: %w", c.context, err)
+		return err
 	}
-	c.stored = newStored()
 	c.mapper = restmapper.NewDeferredDiscoveryRESTMapper(cached.NewMemCacheClient(c.client.Discovery()))
-	return c, nil
+	return nil
 }
 
 // notLabel matches characters that a cluster name can't contain.

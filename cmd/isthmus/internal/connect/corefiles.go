@@ -30,6 +30,9 @@ func (s *dnsServer) String() string { return s.kind + " " + s.name }
 
 // dnsServers returns the DNS servers that the cluster's Pods query.
 func (c *cluster) dnsServers(ctx context.Context) (all []*dnsServer, err error) {
+	if p := c.platform(); p == gke || p == gkeAutopilot { // GKE generates their Corefiles from the ConfigMap kube-dns
+		return nil, nil
+	}
 	add := func(kind, name string, selector *metav1.LabelSelector, template corev1.PodTemplateSpec) {
 		s := &dnsServer{kind: kind, name: name, selector: metav1.FormatLabelSelector(selector), template: template}
 		for i := range template.Spec.Containers {

@@ -42,6 +42,12 @@ func Disconnect(ctx context.Context, o Options) error {
 }
 
 func (f *fleet) uninstall(ctx context.Context, c *cluster) error {
+	// Without its permissions, the forwarder can't restore the block.
+	rbac := c.client.RbacV1()
+	if err := cmp.Or(ignoreNotFound(rbac.RoleBindings(metav1.NamespaceSystem).Delete(ctx, forwarderName, metav1.DeleteOptions{})),
+		ignoreNotFound(rbac.ClusterRoleBindings().Delete(ctx, forwarderName, metav1.DeleteOptions{}))); err != nil {
+		return err
+	}
 	if err := f.stopForwarding(ctx, c); err != nil {
 		return err
 	}
@@ -162,7 +168,7 @@ func (f *fleet) claimName(ctx context.Context, c *cluster) error {
 		switch {
 		case i < 0:
 			return f.retire(ctx, c, other, true)
-		case s.Clusters[i].UID == c.uid:
+		case s.Clusters[i].UID == c.uid, s.Clusters[i].UID == c.values["uid"]:
 			return nil
 		case s.Silent(&s.Clusters[i]) < locality.SilentAfter: // also if this watcher has just started
 			return fmt.Errorf("another running cluster is named %s: rename this one with --context NAME=%s, or run `isthmus disconnect` on the other", c.name, c.context)

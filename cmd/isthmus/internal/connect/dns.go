@@ -22,6 +22,17 @@ import (
 	"github.com/isthmus-dns/isthmus/discovery/kube"
 )
 
+// setUpDNS is configureDNS, unless the cluster's DNS is left alone or the forwarder maintains it.
+func (f *fleet) setUpDNS(ctx context.Context, c *cluster) error {
+	if c.podDNS || c.hasForwarder() {
+		return nil
+	}
+	if p := c.platform(); p == eks || p == rke2 || p == talos {
+		f.report(c, "%s may reset the Corefile in an upgrade: to restore the block automatically, set dnsForwarding: {enabled: true} in --values", p)
+	}
+	return f.configureDNS(ctx, c)
+}
+
 // configureDNS makes the cluster DNS forward the zones to the agents. It then records that for the watchers, so that they report
 // missing forwarding as a fault even if another tool reverts the Corefile before their first check.
 func (f *fleet) configureDNS(ctx context.Context, c *cluster) error {
@@ -30,12 +41,12 @@ func (f *fleet) configureDNS(ctx context.Context, c *cluster) error {
 		return err
 	}
 	patch := fmt.Appendf(nil, `{"data":{%q:%q}}`, clusterdns.Forwarded, strings.Join(zones, " "))
-	_, err := c.client.CoreV1().ConfigMaps(namespace).Patch(ctx, kube.EpochName, types.MergePatchType, patch, metav1.PatchOptions{FieldManager: fieldManager})
+	_, err := c.client.CoreV1().ConfigMaps(c.namespace).Patch(ctx, kube.EpochName, types.MergePatchType, patch, metav1.PatchOptions{FieldManager: fieldManager})
 	return ignoreNotFound(err)
 }
 
 func (f *fleet) forwardZones(ctx context.Context, c *cluster, zones []string) error {
-	service, err := c.client.CoreV1().Services(namespace).Get(ctx, "isthmus-dns", metav1.GetOptions{})
+	service, err := c.client.CoreV1().Services(c.namespace).Get(ctx, "isthmus-dns", metav1.GetOptions{})
 	if err != nil {
 		return err
 	}
@@ -135,7 +146,7 @@ func stubBlock(zones []string, address string) (string, error) {
 // stopForwarding removes our server block from the cluster DNS. That needs no trial Pod: the server has run without the block before.
 func (f *fleet) stopForwarding(ctx context.Context, c *cluster) error {
 	zones, address := forwardedZones(c.values), ""
-	service, err := c.client.CoreV1().Services(namespace).Get(ctx, "isthmus-dns", metav1.GetOptions{})
+	service, err := c.client.CoreV1().Services(c.namespace).Get(ctx, "isthmus-dns", metav1.GetOptions{})
 	if ignoreNotFound(err) != nil {
 		return err
 	}

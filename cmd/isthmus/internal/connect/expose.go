@@ -201,7 +201,7 @@ func (c *cluster) describeExpose() string {
 
 // hasInternalAnnotation reports whether the annotations request an internal load balancer in any known cloud.
 func hasInternalAnnotation(annotations map[string]any) bool {
-	for _, cloud := range internalAnnotations {
+	for _, cloud := range slices.AppendSeq(slices.Collect(maps.Values(internalAnnotations)), maps.Values(internalOnRequest)) {
 		for name, value := range cloud {
 			if annotations[name] == value {
 				return true
@@ -218,7 +218,7 @@ func (c *cluster) gatewayRemedy(other *cluster) string {
 	ranges, _, _ := unstructured.NestedStringSlice(balancer, "sourceRanges")
 	switch {
 	case c.values["expose"] == tunnel:
-		return fmt.Sprintf("it routes through the tunnels of both clusters. Open the port tunnel of the Service isthmus-gossip in %s for %s", c.name, other.name)
+		return fmt.Sprintf("it routes through the tunnels of both clusters. Open the port tunnel of the Service isthmus-gossip in %s for %s%s", c.name, other.name, c.addressHint())
 	case hasInternalAnnotation(annotations):
 		return fmt.Sprintf("it is an internal load balancer. Connect the private networks of %s and %s, or use public load balancers: --expose loadBalancer, or expose with sourceRanges in --values", c.name, other.name)
 	case len(ranges) > 0:

@@ -85,11 +85,19 @@ func (c *cluster) rolledOut(ctx context.Context) (string, error) {
 	if err != nil {
 		return "", err
 	}
-	notReady := slices.DeleteFunc(nodes.Items, nodeReady) // large clusters often have such a node: don't wait for its agent
+	// Large clusters often have a node that is not ready: don't wait for its agent.
+	notReady := slices.DeleteFunc(nodes.Items, func(n corev1.Node) bool { return nodeReady(n) || isServerless(n) })
 	for _, d := range deployments.Items {
 		s := d.Status
 		if s.ObservedGeneration < d.Generation || s.UpdatedReplicas < *d.Spec.Replicas || s.AvailableReplicas < s.UpdatedReplicas || s.Replicas > s.UpdatedReplicas {
-			return fmt.Sprintf("waiting for %ss: %d of %d are ready", strings.TrimPrefix(d.Name, "isthmus-"), min(s.UpdatedReplicas, s.AvailableReplicas), *d.Spec.Replicas), nil
+			text := fmt.Sprintf("waiting for %ss: %d of %d are ready", strings.TrimPrefix(d.Name, "isthmus-"), min(s.UpdatedReplicas, s.AvailableReplicas), *d.Spec.Replicas)
+			switch {
+			case d.Name == forwarderName:
+				text += fmt.Sprintf(", see `kubectl -n %s logs deploy/%s`", namespace, d.Name)
+			case min(s.UpdatedReplicas, s.AvailableReplicas) >= *d.Spec.Replicas:
+				text = fmt.Sprintf("waiting for the old %ss to be replaced", strings.TrimPrefix(d.Name, "isthmus-"))
+			}
+			return text, nil
 		}
 	}
 	a := agents.Status
@@ -120,7 +128,13 @@ func (c *cluster) podStartError(ctx context.Context, namespace, image string) er
 			switch reason := s.State.Waiting.Reason; reason {
 			case "ErrImagePull", "ImagePullBackOff", "ErrImageNeverPull", "InvalidImageName":
 				return fmt.Errorf("the image %s can't be pulled (%s): push it, or set another with --image", s.Image, cmp.Or(s.State.Waiting.Message, reason))
-			case "CrashLoopBackOff":
+			case "CrashLoopBackOff", "RunContainerError":
+				if c.hasWrongArchitecture(ctx, &pod, s) {
+					return permanentError{fmt.Errorf("the image %s is for another architecture than the node %s: build it with `%s`", image, pod.Spec.NodeName, buildCommand)}
+				}
+				if reason != "CrashLoopBackOff" {
+					continue
+				}
 				return fmt.Errorf("%s is in CrashLoopBackOff: see `kubectl --context %s -n %s logs %s --previous`", pod.Name, c.context, namespace, pod.Name)
 			}
 		}
@@ -130,9 +144,29 @@ func (c *cluster) podStartError(ctx context.Context, namespace, image string) er
 		return err
 	}
 	for _, e := range events.Items {
-		if time.Since(e.LastTimestamp.Time) < 2*errorTolerance {
+		if time.Since(e.LastTimestamp.Time) < 2*errorTolerance && c.lacksPods(ctx, e.InvolvedObject) {
 			return fmt.Errorf("the cluster rejects Pods of %s: %s: allow them in the namespace %s", e.InvolvedObject.Name, e.Message, namespace)
 		}
 	}
 	return nil
+}
+
+// hasWrongArchitecture reports whether the kernel could not execute a container's binary.
+func (c *cluster) hasWrongArchitecture(ctx context.Context, pod *corev1.Pod, s corev1.ContainerStatus) bool {
+	options := &corev1.PodLogOptions{Container: s.Name, LimitBytes: new(int64(1024))}
+	log, _ := c.client.CoreV1().Pods(pod.Namespace).GetLogs(pod.Name, options).DoRaw(ctx) // without it, the general advice applies
+	return strings.Contains(s.State.Waiting.Message+string(log), "exec format error")
+}
+
+// lacksPods reports whether a workload has still not created all its Pods. A new quota rejects some for a moment.
+func (c *cluster) lacksPods(ctx context.Context, owner corev1.ObjectReference) bool {
+	switch apps := c.client.AppsV1(); owner.Kind {
+	case "ReplicaSet":
+		r, err := apps.ReplicaSets(owner.Namespace).Get(ctx, owner.Name, metav1.GetOptions{})
+		return err == nil && r.Status.Replicas < *r.Spec.Replicas
+	case "DaemonSet":
+		d, err := apps.DaemonSets(owner.Namespace).Get(ctx, owner.Name, metav1.GetOptions{})
+		return err == nil && d.Status.UpdatedNumberScheduled < d.Status.DesiredNumberScheduled
+	}
+	return false
 }

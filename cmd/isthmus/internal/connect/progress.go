@@ -14,6 +14,10 @@ import (
 
 // report prints a progress line about a cluster.
 func (f *fleet) report(c *cluster, format string, args ...any) {
+	if f.log != nil {
+		f.log.Info("progress", "step", fmt.Sprintf(format, args...))
+		return
+	}
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	fmt.Fprintf(f.Out, "%4.0fs  %s: %s\n", time.Since(f.start).Seconds(), c.name, fmt.Sprintf(format, args...))
@@ -79,7 +83,7 @@ func (f *fleet) await(ctx context.Context, c *cluster, limit time.Duration, cond
 			return nil
 		case err == nil:
 			lastSuccess = time.Now()
-		case ctx.Err() != nil, time.Since(lastSuccess) > errorTolerance, time.Since(began) > limit:
+		case ctx.Err() != nil, errors.As(err, new(permanentError)), time.Since(lastSuccess) > errorTolerance, time.Since(began) > limit:
 			return err
 		default:
 			text = err.Error()
@@ -104,6 +108,9 @@ func (f *fleet) await(ctx context.Context, c *cluster, limit time.Duration, cond
 	}
 }
 
+// permanentError ends a wait at once.
+type permanentError struct{ error }
+
 var errInterrupted = errors.New("interrupted: run the same command again to resume")
 
 // addRemedy appends a remedy to common API server errors.
@@ -112,6 +119,8 @@ func addRemedy(err error) error {
 	switch {
 	case errors.Is(err, context.Canceled):
 		return errInterrupted
+	case isAdmissionRefusal(err):
+		return fmt.Errorf("%w: exempt the namespaces %s and %s from that rule", err, namespace, testNamespace)
 	case apierrors.IsForbidden(err):
 		return fmt.Errorf("%w: use an account with cluster-admin permissions", err)
 	case apierrors.IsUnauthorized(err):

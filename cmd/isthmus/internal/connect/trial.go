@@ -44,12 +44,17 @@ func (f *fleet) changeCorefile(ctx context.Context, c *cluster, s *dnsServer, t 
 		}
 		return fmt.Errorf("%s does not start with the new block: %w. Nothing was changed", s, err)
 	}
+	if t.own && isAdmissionRefusal(err) { // AKS Automatic allows no Pod in kube-system, and documents this file for such blocks
+		f.report(c, "no trial Pod is allowed: writing %s untested", t)
+		return c.saveDNSFile(ctx, t, next)
+	}
 	if err != nil {
 		return fmt.Errorf("%w: %w", errTrialFailed, err)
 	}
 	if err := c.saveDNSFile(ctx, t, next); err != nil {
 		return err
 	}
+	f.report(c, "wrote %s", t)
 	if err := c.reloadDNS(ctx, s); err != nil || sum == "" {
 		return err
 	}
@@ -228,7 +233,7 @@ func (c *cluster) reloadDNS(ctx context.Context, s *dnsServer) error {
 		} else if podReady(pod) {
 			_, err = pods.Patch(ctx, pod.Name, types.MergePatchType, patch, metav1.PatchOptions{FieldManager: fieldManager})
 		}
-		if ignoreNotFound(err) != nil {
+		if ignoreNotFound(err) != nil && !isAdmissionRefusal(err) {
 			return err
 		}
 	}

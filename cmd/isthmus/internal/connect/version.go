@@ -100,7 +100,7 @@ func (f *fleet) chooseImage(c *cluster) error {
 				return nil
 			}
 		}
-		return errors.New("--image is missing: build an image with `docker build -t REGISTRY/isthmus:TAG .`, push it, and pass it with --image")
+		return errors.New("--image is missing: in a clone of Isthmus, run `" + buildCommand + "`, and pass that name with --image")
 	}
 	return nil
 }

@@ -67,7 +67,7 @@ func (w *Watcher) newSource() (source, error) {
 func (w *Watcher) settings() kube.Settings {
 	c, drain := w.live.Load(), w.drain.state()
 	s := kube.Settings{Gateways: c.Entries(), MCS: c.MCS, Cluster: &discovery.Cluster{
-		Name: c.Cluster, UID: w.uid, Network: c.Network, Locality: c.Locality,
+		Name: c.Cluster, UID: cmp.Or(w.config.UID, w.uid), Network: c.Network, Locality: c.Locality,
 		Tunnel: c.Tunnel.Gateways(), Version: w.options.Version, Features: discovery.Features(), Drained: drain.Drained,
 	}}
 	if !drain.CloseAt.IsZero() {

@@ -1,0 +1,26 @@
+# Installs Isthmus in each cluster that Argo CD knows with the label isthmus=true, under its name there.
+apiVersion: argoproj.io/v1alpha1
+kind: ApplicationSet
+metadata: {name: isthmus, namespace: argocd}
+spec:
+  goTemplate: true
+  goTemplateOptions: [missingkey=error]
+  generators:
+    - clusters:
+        selector: {matchLabels: {isthmus: "true"}}
+  template:
+    metadata: {name: "isthmus-{{ .nameNormalized }}"}
+    spec:
+      project: default
+      destination: {server: "{{ .server }}", namespace: isthmus}
+      sources:
+        - repoURL: https://github.com/isthmus-dns/isthmus
+          targetRevision: v0.1.0
+          path: deploy
+          helm:
+            releaseName: isthmus
+            valueFiles: [$fleet/isthmus/values.yaml]
+            parameters: [{name: cluster, value: "{{ .nameNormalized }}", forceString: true}]
+        - {repoURL: "https://git.example.net/platform/fleet", targetRevision: main, ref: fleet}
+      syncPolicy:
+        automated: {prune: true, selfHeal: true}

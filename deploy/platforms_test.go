@@ -1,0 +1,108 @@
+package deploy_test
+
+import (
+	"os"
+	"path/filepath"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+	corev1 "k8s.io/api/core/v1"
+	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+	"k8s.io/apimachinery/pkg/apis/meta/v1/unstructured"
+	"k8s.io/apimachinery/pkg/util/intstr"
+
+	"github.com/isthmus-dns/isthmus/test/kubetest"
+)
+
+// limitedPriorityClasses is how GKE confines the system priority classes.
+const limitedPriorityClasses = `
+apiVersion: apiserver.config.k8s.io/v1
+kind: AdmissionConfiguration
+plugins:
+  - name: ResourceQuota
+    configuration:
+      apiVersion: apiserver.config.k8s.io/v1
+      kind: ResourceQuotaConfiguration
+      limitedResources:
+        - resource: pods
+          matchScopes: [{scopeName: PriorityClass, operator: In, values: [system-node-critical, system-cluster-critical]}]
+`
+
+// TestCriticalPodsQuota: the quota admits Pods at once. No controller runs here to give it a status.
+func TestCriticalPodsQuota(t *testing.T) {
+	t.Parallel()
+	objects := rendered(t)
+	file := filepath.Join(t.TempDir(), "admission.yaml")
+	require.NoError(t, os.WriteFile(file, []byte(limitedPriorityClasses), 0o600))
+	c := kubetest.StartWith(t, "--admission-control-config-file="+file)
+	c.Apply("base/namespace.yaml", "base/rbac.yaml")
+	create := func() error {
+		agent := pod(t, &unstructured.Unstructured{Object: byName(t, objects)["DaemonSet isthmus-agent"]})
+		_, err := c.Client().CoreV1().Pods("isthmus").Create(t.Context(), agent, metav1.CreateOptions{})
+		return err
+	}
+	require.ErrorContains(t, create(), "insufficient quota to match these scopes")
+	c.Apply("base/critical-pods.yaml")
+	require.Eventually(t, func() bool { return create() == nil }, served, tick)
+}
+
+// TestFleetValues: with the shared values, `helm template` renders what `helm install` installs.
+func TestFleetValues(t *testing.T) {
+	t.Parallel()
+	s := newServer(t)
+	version, err := s.Client().Discovery().ServerVersion()
+	require.NoError(t, err)
+	helm := func(args ...string) string {
+		out, err := run(tool(t, "helm"), append(args, "--namespace", "isthmus", "--kubeconfig", adminKubeconfig(t, s.Cluster))...)
+		require.NoError(t, err, out)
+		return out
+	}
+	values := []string{"isthmus", chart, "-f", "examples/fleet/values.yaml", "--set", "cluster=west"}
+	templated := decode(t, helm(append([]string{"template", "--kube-version", version.GitVersion}, values...)...))
+	helm(append([]string{"install", "--take-ownership"}, values...)...)
+	require.ElementsMatch(t, templated, decode(t, helm("get", "manifest", "isthmus")))
+}
+
+func TestServicesHaveUniqueSelectors(t *testing.T) {
+	seen := map[string]string{}
+	for _, object := range rendered(t, "tunnel.enabled=true") {
+		if object.GetKind() == "Service" {
+			selector := string(mustYAML(t, object.Object["spec"].(map[string]any)["selector"]))
+			require.Empty(t, seen[selector], object.GetName())
+			seen[selector] = object.GetName()
+		}
+	}
+}
+
+func TestExtraPodSettings(t *testing.T) {
+	for part, name := range map[string]string{"watcher": "Deployment isthmus-watcher", "tunnel": "Deployment isthmus-tunnel", "agent": "DaemonSet isthmus-agent"} {
+		values := []string{"tunnel.enabled=true"}
+		for _, value := range []string{
+			"extraEnv[0].name=A", "extraEnv[0].value=b", "extraVolumes[0].name=ca", "extraVolumes[0].secret.secretName=mine",
+			"extraVolumeMounts[0].name=ca", "extraVolumeMounts[0].mountPath=/ca", "annotations.team=dns", "podAnnotations.scrape=no",
+		} {
+			values = append(values, part+"."+value)
+		}
+		workload := &unstructured.Unstructured{Object: byName(t, rendered(t, values...))[name]}
+		p := pod(t, workload)
+		require.Equal(t, "dns", workload.GetAnnotations()["team"])
+		require.Equal(t, "no", p.Annotations["scrape"])
+		require.Contains(t, p.Spec.Containers[0].Env, corev1.EnvVar{Name: "A", Value: "b"})
+		require.Contains(t, p.Spec.Containers[0].VolumeMounts, corev1.VolumeMount{Name: "ca", MountPath: "/ca"})
+		require.Equal(t, "mine", p.Spec.Volumes[len(p.Spec.Volumes)-1].Secret.SecretName)
+		for _, volume := range p.Spec.Volumes { // cluster-autoscaler ignores DaemonSets
+			if volume.EmptyDir != nil && part != "agent" {
+				require.Equal(t, volume.Name, p.Annotations["cluster-autoscaler.kubernetes.io/safe-to-evict-local-volumes"])
+			}
+		}
+	}
+}
+
+// TestEgressExample evaluates the policy after address translation, as most network plugins do.
+func TestEgressExample(t *testing.T) {
+	text, err := os.ReadFile("examples/egress.yaml")
+	require.NoError(t, err)
+	all := policiesOf(t, decode(t, string(text)))
+	require.True(t, all.allow(shop, tunnel, "Egress", "TCP", intstr.FromInt32(41234)))
+	require.False(t, all.allow(shop, outside, "Egress", "TCP", intstr.FromInt32(443)))
+}
