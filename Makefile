@@ -32,7 +32,7 @@ export GOFLAGS := $(shell $(GO) env GOFLAGS 2>/dev/null) -trimpath
 GOTEST := GOGC=400 $(GO) test -exec 'env -u GOGC' -vet=off
 
 .DEFAULT_GOAL := build
-.PHONY: build copy demo test race fuzz fuzz-server vet lint fmt generate baseline releases released e2e e2e-packages smoke clusters clusters-1 clusters-2 e2e-faults page rig coredns certmanager traefik mongodb postgresql bench bench-propagation bench-dns bench-tunnel bench-scale soak nightly release kube vuln clean help tools deploy-tools
+.PHONY: build copy demo test race fuzz fuzz-server vet lint fmt generate baseline releases released e2e e2e-packages smoke clusters clusters-1 clusters-2 e2e-faults page rig coredns certmanager traefik mongodb postgresql recipes platforms bench bench-propagation bench-dns bench-tunnel bench-scale soak nightly release kube vuln clean help tools deploy-tools
 
 build: $(BIN) ## build bin/isthmus
 
@@ -211,12 +211,26 @@ postgresql: ## install PostgreSQL for test/clusters, if micromamba is installed
 	  echo "make: no PostgreSQL without micromamba (https://mamba.readthedocs.io); its test is skipped" >&2; exit 0; fi; \
 	test -x $(POSTGRESQL)/bin/postgres || { set -x; micromamba create -y -q -p $(POSTGRESQL) -c conda-forge postgresql=18; }
 
+# The servers of docs/recipes.md, and Vault for docs/gitops.md.
+RECIPES := $(CURDIR)/$(BUILD)/recipes
+
+recipes: ## install MySQL, Redis and Vault for test/clusters, if micromamba is installed
+	@if ! command -v micromamba >/dev/null; then \
+	  echo "make: no MySQL, Redis and Vault without micromamba (https://mamba.readthedocs.io); their tests are skipped" >&2; exit 0; fi; \
+	test -x $(RECIPES)/bin/vault || { set -x; micromamba create -y -q -p $(RECIPES) -c conda-forge mysql-server=9.6 mysql-client=9.6 redis-server=8.8 vault=1.21; }
+
 # KUBECONFIGS=a:b tests existing clusters, and needs IMAGES. See test/clusters/README.md.
 CLUSTERS := ISTHMUS_BIN=$(CURDIR)/$(BUILD)/isthmus ISTHMUS_RIG=$(RIG) ISTHMUS_COREDNS=$(CURDIR)/$(BUILD)/coredns ISTHMUS_TRAEFIK=$(TRAEFIK)/bin/traefik \
-  ISTHMUS_MONGODB=$(MONGODB) ISTHMUS_POSTGRESQL=$(POSTGRESQL) $(RELEASES) \
+  ISTHMUS_MONGODB=$(MONGODB) ISTHMUS_POSTGRESQL=$(POSTGRESQL) ISTHMUS_RECIPES=$(RECIPES) $(RELEASES) \
+  ISTHMUS_CERT_MANAGER=$(CURDIR)/$(BUILD)/certmanager ISTHMUS_DEPLOY_TOOLS=$(CURDIR)/$(TOOLS) \
   ISTHMUS_KUBECONFIGS=$(KUBECONFIGS) ISTHMUS_IMAGES="$(IMAGES)"
 
-e2e: $(if $(KUBECONFIGS),,e2e-packages) clusters ## run e2e-packages and clusters
+e2e: $(if $(KUBECONFIGS),,e2e-packages platforms) clusters ## run e2e-packages, platforms and clusters
+
+# Each has its own module, because they need different versions of client-go.
+platforms: copy kube ## test against the code of AWS's controllers, and the schemas of Argo CD and Flux
+	cd test/platforms && $(PROGRAMS) ISTHMUS_BIN=$(CURDIR)/$(BUILD)/isthmus $(GOTEST) -count=1 .
+	cd test/platforms/ekspolicy && $(GOTEST) -count=1 .
 
 e2e-packages: build kube coredns certmanager deploy-tools page releases ## test with real API servers, mixed versions, manifests, reloads and resolvers
 	$(PROGRAMS) ISTHMUS_BIN=$(CURDIR)/$(BIN) $(GOTEST) -count=1 -p 3 -timeout 40m $(E2E)
@@ -227,17 +241,17 @@ smoke: copy rig coredns ## smoke test on two clusters: connect, export, one requ
 
 # Two isolated sets of clusters. They run in parallel if each gets two CPUs: with fewer,
 # connections are lost whenever many Pods start.
-clusters: copy $(if $(KUBECONFIGS),,rig coredns traefik postgresql releases) ## run all tests on full Kubernetes clusters
+clusters: copy $(if $(KUBECONFIGS),,rig coredns traefik postgresql recipes certmanager deploy-tools releases) ## run all tests on full Kubernetes clusters
 	@mkdir -p $(RIG)-2 && ln -sfn $(RIG)/build $(RIG)-2/build
 	+$(MAKE) -j$$(( $$(getconf _NPROCESSORS_ONLN) < 4 ? 1 : 2 )) --output-sync=target clusters-1 clusters-2
 
 clusters-1:
-	$(CLUSTERS) $(GO) test -count=1 -v -timeout 35m -skip 'TestConnect|TestFirstDay|TestQuickStart|TestSecurity|TestTutorial' ./test/clusters/
+	$(CLUSTERS) $(GO) test -count=1 -v -timeout 50m -skip 'TestConnect|TestFirstDay|TestQuickStart|TestSecurity|TestTutorial|TestManagedPlatforms' ./test/clusters/
 
 clusters-2:
-	$(CLUSTERS) ISTHMUS_RIG=$(RIG)-2 $(GO) test -count=1 -v -timeout 35m -run 'TestConnect|TestFirstDay|TestQuickStart|TestSecurity|TestTutorial' ./test/clusters/
+	$(CLUSTERS) ISTHMUS_RIG=$(RIG)-2 $(GO) test -count=1 -v -timeout 50m -run 'TestConnect|TestFirstDay|TestQuickStart|TestSecurity|TestTutorial|TestManagedPlatforms' ./test/clusters/
 
-e2e-faults: copy $(if $(KUBECONFIGS),,rig coredns mongodb postgresql releases) ## inject all faults into three clusters, at full length: 90 minutes, 5 GiB
+e2e-faults: copy $(if $(KUBECONFIGS),,rig coredns traefik mongodb postgresql recipes certmanager deploy-tools releases) ## inject all faults into three clusters, at full length: 90 minutes, 5 GiB
 	ISTHMUS_FAULTS=full ISTHMUS_CLUSTERS=3 $(CLUSTERS) $(GO) test -count=1 -v -timeout 2h ./test/clusters/
 
 # Some hours, and 16 GiB for 500 clusters. Seeds and figures go to standard output, the simulator's

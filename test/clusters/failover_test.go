@@ -82,18 +82,9 @@ func testPostgreSQL(t *testing.T, o *operator) {
 		}
 		return strings.TrimSpace(out)
 	}
-	awaitOutput := func(want string, get func() string) {
-		t.Helper()
-		await(t, waitTimeout, func() error {
-			if got := get(); !strings.Contains(got, want) {
-				return fmt.Errorf("want %q, got %s", want, got)
-			}
-			return nil
-		})
-	}
 	awaitServer := func(hosts, want string) {
 		t.Helper()
-		awaitOutput("<"+want+">", func() string { return "<" + query(hosts) + ">" })
+		awaitOutput(t, "<"+want+">", func() (string, error) { return "<" + query(hosts) + ">", nil })
 	}
 	const both = "pg-0.east.pg.db.global,pg-0.west.pg.db.global"
 	// Once Isthmus knows of a failure, no attempt may fail: they reach both tunnel Pods.

@@ -1,0 +1,111 @@
+package clusters
+
+import (
+	"fmt"
+	"net/http"
+	"net/http/httptest"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	testcluster "github.com/isthmus-dns/isthmus/test/cluster"
+	"github.com/isthmus-dns/isthmus/test/freeport"
+)
+
+// recipesEnv names the directory in which `make recipes` installs its servers.
+const recipesEnv = "ISTHMUS_RECIPES"
+
+// TestFleetFromGit follows docs/gitops.md: a third cluster joins two others by `helm template | kubectl apply` alone.
+func TestFleetFromGit(t *testing.T) {
+	if _, err := os.Stat(os.Getenv(recipesEnv)); err != nil || os.Getenv(kubeconfigsEnv) != "" {
+		t.Skip("it needs the rig, and the Vault that `make recipes` installs")
+	}
+	t.Setenv(clustersEnv, "3")
+	t.Setenv(keepEnv, "")
+	f := start(t, "1.12.1")
+	t.Cleanup(func() {
+		if t.Failed() {
+			f.logDiagnostics(t)
+		}
+	})
+	o := newOperator(t, f)
+	west, east, central := f.clusters[0], f.clusters[1], f.clusters[2]
+	for _, c := range f.clusters {
+		c.apply(t, f.renderManifest(c, client))
+	}
+	east.apply(t, f.renderManifest(east, web))
+	east.kubectl(t, "-n demo annotate service web isthmus.dev/export=true")
+	o.run(t, "connect --context west --context east --image "+f.images.product)
+	generations := func() string {
+		const list = "-n isthmus get deployments,daemonsets -o jsonpath={..metadata.generation}"
+		return west.kubectl(t, list) + east.kubectl(t, list)
+	}
+	before := generations()
+
+	vault := startVault(t, central, filepath.Join(o.root, "isthmus"))
+	central.startCertManager(t)
+	text, err := os.ReadFile(filepath.Join(deployDir, "examples/fleet/values.yaml"))
+	require.NoError(t, err)
+	values := filepath.Join(t.TempDir(), "values.yaml")
+	require.NoError(t, os.WriteFile(values, []byte(replace(t, string(text), "https://vault.example.net:8200", vault,
+		"west.example.net", west.awaitBalancerAddress(t, "isthmus", "isthmus-gossip"), "east.example.net", east.awaitBalancerAddress(t, "isthmus", "isthmus-gossip"),
+		"registry.example.com", "rig.local", "v0.1.0", `"1"`)), 0o600))
+	deploy := func(flags string) {
+		_, err := central.shell("", fmt.Sprintf("%s/helm template isthmus %s -n isthmus -f %s --set cluster=central --kube-version 1.34 %s | kubectl apply -f -",
+			os.Getenv("ISTHMUS_DEPLOY_TOOLS"), deployDir, values, flags), "")
+		require.NoError(t, err)
+	}
+	corefile := central.corefile(t)
+	deploy("")
+	central.awaitCurl(t, "http://web.demo.global", "Name: east")
+	require.Equal(t, before, generations(), "the others have not changed")
+	f.logDuration(t, "joined from Git")
+
+	central.apply(t, `
+apiVersion: cert-manager.io/v1
+kind: Certificate
+metadata: {name: forged, namespace: isthmus}
+spec: {secretName: forged, commonName: central watcher, issuerRef: {name: isthmus}, uris: ["spiffe://prod/cluster/west/watcher"], privateKey: {algorithm: ECDSA}}`)
+	awaitOutput(t, "URI Subject Alternative Names were provided via CSR which are not valid for this role", func() (string, error) {
+		return central.shell("", "kubectl -n isthmus get certificaterequests -o yaml", "")
+	})
+
+	central.awaitRollout(t, "isthmus", "deployment/isthmus-dns-forwarder")
+	central.setCorefile(t, corefile)
+	central.kubectl(t, "-n kube-system delete pods -l k8s-app=kube-dns --now")
+	awaitOutput(t, "global:53", func() (string, error) { return central.corefile(t), nil })
+	central.awaitCurl(t, "http://web.demo.global", "Name: east")
+	f.logDuration(t, "names are back after a reset of the Corefile")
+
+	deploy("--set dnsForwarding.remove=true")
+	central.awaitRollout(t, "isthmus", "deployment/isthmus-dns-forwarder")
+	require.Equal(t, corefile, central.corefile(t))
+}
+
+// startVault configures a Vault for one cluster with vault.sh, and returns its address.
+func startVault(t *testing.T, c *cluster, pki string) string {
+	bin, address := filepath.Join(os.Getenv(recipesEnv), "bin"), freeport.Addr(t)
+	testcluster.Program(t, t.TempDir(), "vault", filepath.Join(bin, "vault"), "server", "-dev", "-dev-no-store-token", "-dev-root-token-id=root", "-dev-listen-address="+address).Start()
+	keys := c.kubectl(t, "get --raw /openid/v1/jwks")
+	issuer := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { _, _ = w.Write([]byte(keys)) }))
+	t.Cleanup(issuer.Close)
+	run := func(line string) (string, error) {
+		return c.shell(filepath.Join(deployDir, "examples/fleet"), fmt.Sprintf("export PATH=%s:$PATH VAULT_ADDR=http://%s VAULT_TOKEN=root; %s", bin, address, line), "")
+	}
+	awaitOutput(t, "secret/", func() (string, error) { return run("vault secrets list") })
+	_, err := run("./vault.sh init " + pki + " && ./vault.sh cluster prod " + c.name + " jwks_url=" + issuer.URL)
+	require.NoError(t, err)
+	return "http://" + address
+}
+
+// startCertManager runs cert-manager's controller beside the cluster.
+func (c *cluster) startCertManager(t *testing.T) {
+	crds, err := filepath.Glob(filepath.Join(os.Getenv("ISTHMUS_DEPLOY_TOOLS"), "crds", "cert-manager.io_*"))
+	require.NoError(t, err)
+	c.kubectl(t, "apply --server-side -f "+strings.Join(crds, ","))
+	c.kubectl(t, "wait --for=condition=Established crd --all")
+	testcluster.Program(t, t.TempDir(), "cert-manager", os.Getenv("ISTHMUS_CERT_MANAGER"), "-kubeconfig", c.kubeconfig).Start()
+}
