@@ -25,7 +25,7 @@ func TestDrain(t *testing.T) {
 		require.Zero(t, code, stderr)
 		require.Equal(t, "warning: no other cluster can serve these services. They keep their traffic, and fail if you stop west:\n  b/a\n"+
 			"west is drained: its traffic is routed to other clusters. To undo this, run `isthmus undrain west`\n"+
-		"Clients in west that resolve a name only once, such as nginx, move only with import.virtualIPs: always\n", stdout)
+			"Clients in west that resolve a name only once, such as nginx, move only with import.virtualIPs: always\n", stdout)
 	}
 	code, stdout, _ := run(t, s.dir, "status", "--addr", url)
 	require.Zero(t, code, "it is no problem")

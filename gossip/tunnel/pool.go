@@ -10,6 +10,8 @@ import (
 	"time"
 
 	"github.com/libp2p/go-yamux/v5"
+
+	"github.com/isthmus-dns/isthmus/internal/race"
 )
 
 const (
@@ -297,7 +299,7 @@ func (p *pool) maintain() bool {
 func (t *Tunnel) dialSession(addrs []Peer) (*session, error) {
 	ctx, cancel := context.WithTimeout(t.ended, failoverTimeout)
 	defer cancel()
-	l, err := race(ctx, len(addrs), dialStagger, func(ctx context.Context, i int) (*link, error) {
+	l, err := race.First(ctx, len(addrs), dialStagger, func(ctx context.Context, i int) (*link, error) {
 		l, err := t.dialAccepted(ctx, addrs[i])
 		if err != nil && !errors.Is(ctx.Err(), context.Canceled) {
 			t.logUnreachable(addrs[i], err)

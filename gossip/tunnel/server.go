@@ -8,6 +8,8 @@ import (
 	"time"
 
 	"github.com/pires/go-proxyproto"
+
+	"github.com/isthmus-dns/isthmus/internal/race"
 )
 
 const (
@@ -95,7 +97,7 @@ func (t *Tunnel) raceServers(ctx context.Context, n int, r request, address func
 	}
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
-	s, err := race(ctx, n, serverStagger, func(ctx context.Context, i int) (s *server, err error) {
+	s, err := race.First(ctx, n, serverStagger, func(ctx context.Context, i int) (s *server, err error) {
 		s = &server{}
 		s.Conn, err = t.cfg.Dial(ctx, network, address(i, s))
 		return s, err

@@ -38,12 +38,6 @@ type Config struct {
 	Committed func(Commit)
 }
 
-// Commit is how one cluster's part has changed.
-type Commit struct {
-	Head, Was *part.Head // Was is nil if there was none
-	From, To  *part.Part
-}
-
 // Store is safe for concurrent use.
 type Store struct {
 	Config

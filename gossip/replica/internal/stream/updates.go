@@ -1,15 +1,12 @@
 package stream
 
 import (
-	"bytes"
 	"errors"
-	"strings"
 	"sync"
 
 	"google.golang.org/protobuf/proto"
 
 	"github.com/isthmus-dns/isthmus/discovery"
-	"github.com/isthmus-dns/isthmus/gossip/part"
 	"github.com/isthmus-dns/isthmus/gossip/replica/internal/store"
 	"github.com/isthmus-dns/isthmus/gossip/replica/wire"
 )
@@ -119,32 +116,11 @@ func (n *updateLog) batch(read uint64) (announcements [][]byte) {
 	return announcements
 }
 
-// Committed sends a cluster's new head and delta to agents. It includes the certificate chain if the signing key has
-// changed.
+// Committed sends a cluster's new head and delta to agents.
 func (s *Service) Committed(c store.Commit) {
-	if s.updates.readerCount() == 0 {
-		return
+	if s.updates.readerCount() > 0 {
+		s.updates.add(AnnouncementMessage(c.Announcement(maxChange)))
 	}
-	a := &wire.Announcement{Head: c.Head.Signed, Delta: deltaForAgents(c.From, c.To)}
-	if c.Was != nil && bytes.Equal(c.Was.Signed.KeyId, c.Head.Signed.KeyId) {
-		a.Head = c.Head.Bare()
-	}
-	s.updates.add(AnnouncementMessage(a))
-}
-
-// deltaForAgents returns how a part has changed, or nil if that is too much for a message.
-func deltaForAgents(from, to *part.Part) *wire.Delta {
-	if to.Bytes-from.Bytes > maxChange {
-		return nil
-	}
-	d := store.NewDelta(part.Diff(from, to))
-	if proto.Size(d) > maxChange {
-		return nil
-	}
-	for _, it := range d.Changed { // a reference would keep all items beside it in memory
-		it.Key, it.Value = strings.Clone(it.Key), bytes.Clone(it.Value)
-	}
-	return d
 }
 
 // AnnouncementMessage returns a message about a version of a cluster.

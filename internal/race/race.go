@@ -1,0 +1,48 @@
+// Package race tries several ways to connect at once, as Happy Eyeballs does (RFC 8305).
+package race
+
+import (
+	"context"
+	"io"
+	"time"
+)
+
+// First starts n attempts, each after a delay or as soon as another has failed, and returns the first that succeeds.
+func First[C io.Closer](ctx context.Context, n int, stagger time.Duration, attempt func(ctx context.Context, i int) (C, error)) (winner C, err error) {
+	if n == 1 {
+		return attempt(ctx, 0)
+	}
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	type outcome struct {
+		conn C
+		err  error
+	}
+	outcomes, decided := make(chan outcome), make(chan struct{})
+	defer close(decided)
+	for started, failed := 0, 0; failed < n; {
+		var next <-chan time.Time
+		if started < n {
+			go func(i int) {
+				conn, err := attempt(ctx, i)
+				select {
+				case outcomes <- outcome{conn, err}:
+				case <-decided:
+					if err == nil {
+						_ = conn.Close()
+					}
+				}
+			}(started)
+			started, next = started+1, time.After(stagger)
+		}
+		select {
+		case o := <-outcomes:
+			if o.err == nil {
+				return o.conn, nil
+			}
+			failed, err = failed+1, o.err
+		case <-next:
+		}
+	}
+	return winner, err
+}
