@@ -32,7 +32,9 @@ func TestManagedPlatforms(t *testing.T) {
 
 	listen := time.AfterFunc(4*time.Minute, func() { _ = o.rig.run("heal") })
 	defer listen.Stop()
-	out := o.run(t, "connect --context west --context east --image "+o.images.product)
+	values := filepath.Join(o.dir, "values.yaml")
+	require.NoError(t, os.WriteFile(values, []byte("import: {virtualIPs: always}\n"), 0o600))
+	out := o.run(t, "connect --context west --context east --values "+values+" --image "+o.images.product)
 	t.Log(out)
 	require.Contains(t, out, "a new load balancer can take 10 minutes")
 	require.Equal(t, "2", west.kubectl(t, "-n isthmus get daemonset isthmus-agent -o jsonpath={.status.desiredNumberScheduled}"))
@@ -80,7 +82,7 @@ metadata: {name: restricted-endpoints}
 spec: {policyName: restricted-endpoints, validationActions: [Deny]}
 `
 
-// testRestrictedEndpoints makes the watcher write a slice with Pod addresses, which it does once the service also runs locally.
+// testRestrictedEndpoints makes the watcher write a slice with Pod addresses, which it does for a virtual IP once the service also runs locally.
 func testRestrictedEndpoints(t *testing.T, o *operator) {
 	west := o.clusters[0]
 	west.awaitCurl(t, "http://web.demo.global", "Name: east")
