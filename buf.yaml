@@ -2,13 +2,15 @@ version: v2
 modules:
   - path: gossip/replica/wire
   - path: gossip/tunnel/internal/wire
+  - path: internal/relay/wire
 lint:
   use: [STANDARD]
   except:
     # One file that stands beside its Go package, not under isthmus/wire/v1.
     - PACKAGE_DIRECTORY_MATCH
-    # StreamMessage and PullResponse are named for what they carry.
+    # StreamMessage, SessionMessage and PullResponse are named for what they carry.
     - RPC_REQUEST_RESPONSE_UNIQUE
+    - RPC_REQUEST_STANDARD_NAME
     - RPC_RESPONSE_STANDARD_NAME
     - SERVICE_SUFFIX
 breaking:

@@ -63,7 +63,11 @@ func FitFrom(own *Cluster) func(netip.Addr) bool {
 
 func (c *Cluster) onLoopback() bool {
 	at := func(g Gateway) bool { return slices.ContainsFunc(g.Addresses, netip.Addr.IsLoopback) }
-	return slices.ContainsFunc(c.Tunnel, at) ||
+	relayAt := func(r Relay) bool {
+		addr, _ := netip.ParseAddrPort(r.Address) // a host name gives the zero value
+		return addr.Addr().IsLoopback()
+	}
+	return slices.ContainsFunc(c.Tunnel, at) || slices.ContainsFunc(c.Via, relayAt) ||
 		slices.ContainsFunc(c.GatewaySets, func(s GatewaySet) bool { return slices.ContainsFunc(s.Gateways, at) })
 }
 

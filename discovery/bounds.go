@@ -145,6 +145,9 @@ func (c *Cluster) Validate() error {
 			return err
 		}
 	}
+	if err := validRelays(c.Via); err != nil {
+		return err
+	}
 	return validGateways(c.Tunnel)
 }
 
@@ -278,6 +281,7 @@ func (c *Cluster) Trim() {
 		c.GatewaySets[i].Gateways = trimGateways(c.GatewaySets[i].Gateways)
 	}
 	c.Tunnel = trimGateways(c.Tunnel)
+	c.Via = keepValid(c.Via, MaxRelays, Relay.validate)
 	c.GatewaySets = keepValid(c.GatewaySets, MaxGateways, GatewaySet.validate)
 }
 

@@ -22,6 +22,10 @@ type Cluster struct {
 	Drained      bool      // gets no traffic while another cluster is available
 	// CloseAt is when tunnels close their older connections to a drained cluster, if another one can serve them. Unix seconds; 0: never.
 	CloseAt int64
+	// Via are the relays of a private cluster, which accepts no connections. Its Tunnel is [RelayGateways].
+	Via []Relay
+	// Relay reports that the cluster relays for private ones.
+	Relay bool
 }
 
 // Tolerant is the feature of clusters that leave out what they can't read of a record or part. Others
@@ -38,8 +42,11 @@ const Revocable = "revoke"
 // Closable is the feature of versions whose tunnels honour CloseAt.
 const Closable = "close"
 
+// Relayed is the feature of versions that reach private clusters.
+const Relayed = "relay"
+
 // Features returns what this version understands.
-func Features() []string { return []string{Tolerant, Drainable, Revocable, Closable} }
+func Features() []string { return []string{Tolerant, Drainable, Revocable, Closable, Relayed} }
 
 // Knows reports whether the cluster's watchers support a feature. Check it before using a new feature with that
 // cluster. Its agents may be older during a rollout; they report their own features to their watcher.

@@ -219,6 +219,9 @@ func (d *delegate) check(n *memberlist.Node) error {
 	if _, _, err := SplitName(n.Name); err != nil {
 		return err
 	}
+	if d.cfg.LocalOnly && ClusterOf(n.Name) != ClusterOf(d.cfg.Name) {
+		return errors.New("member of a remote cluster")
+	}
 	if len(n.Meta) > maxMeta {
 		return fmt.Errorf("metadata of %d bytes, at most %d are allowed", len(n.Meta), maxMeta)
 	}

@@ -52,11 +52,13 @@ type Config struct {
 	// FindAddress returns the host:port if Advertise is empty. It is called as often, too.
 	FindAddress func(context.Context) (string, error)
 	Join        []string // seeds as host:port, resolved for each attempt; see SetSeeds
-	Transport   Transport
-	Handler     Handler
-	Memory      *Memory  // members that an earlier process knew; nil: none
-	Resolver    Resolver // nil: net.DefaultResolver
-	Logger      *slog.Logger
+	// LocalOnly refuses the members of other clusters. The watchers of a private cluster gossip only among themselves.
+	LocalOnly bool
+	Transport Transport
+	Handler   Handler
+	Memory    *Memory  // members that an earlier process knew; nil: none
+	Resolver  Resolver // nil: net.DefaultResolver
+	Logger    *slog.Logger
 	// Registerer registers the isthmus_gossip_* metrics. It may be nil.
 	Registerer prometheus.Registerer
 }

@@ -25,7 +25,11 @@ type gatewayIP struct {
 // serviceGatewayIPs lists the addresses of a service's gateways. If there is none, reach says why.
 func (s *state) serviceGatewayIPs(viewer *discovery.Viewer, c *discovery.Cluster, service *discovery.Service) (ips []gatewayIP, reach locality.Reach) {
 	reach = locality.NoGateway
-	gateways := c.GatewaysFor(service)
+	gateways, relayed := c.GatewaysFor(service), false
+	if service.Tunnel {
+		from := s.record(viewer.Cluster)
+		gateways, relayed = from.TunnelOf(c), from.Private() || c.Private()
+	}
 	var checks [discovery.MaxPortChecks]discovery.PortCheck
 	for i := range gateways {
 		found, why := s.gatewayIPs(viewer, c, &gateways[i], gateways[i].PortChecks(checks[:0], service))
@@ -38,7 +42,8 @@ func (s *state) serviceGatewayIPs(viewer *discovery.Viewer, c *discovery.Cluster
 		}
 	}
 	unchecked := func(ip gatewayIP) bool { return ip.status == locality.GatewayUnchecked }
-	if slices.ContainsFunc(ips, unchecked) && (c.Name == s.viewer.Cluster || !s.gateways.ChecksAll(c.Name)) { // local gateways are checked only by remote clusters
+	// Local gateways are checked only by remote clusters, and paths through relays perhaps only while they are used.
+	if slices.ContainsFunc(ips, unchecked) && (c.Name == s.viewer.Cluster || !s.gateways.ChecksAll(c.Name) || relayed) {
 		for i := range ips {
 			if unchecked(ips[i]) {
 				ips[i].status = locality.GatewayUnknown

@@ -1,7 +1,10 @@
 package answer
 
 import (
+	"bytes"
 	"fmt"
+	"net"
+	"net/netip"
 	"slices"
 	"strings"
 
@@ -192,4 +195,15 @@ func (s *state) noTunnelProblem(viewer *discovery.Viewer, key discovery.Key) str
 		return needs + fmt.Sprintf("and a virtual IP needs a shorter name: HOST.CLUSTER.NAME.NAMESPACE may have %d characters", MaxMemberKey)
 	}
 	return needs + "and it has no virtual IP in " + viewer.Cluster + " yet: if this persists, raise import.maxVirtualIPs in watcher.yaml"
+}
+
+// relaysUp returns the relays of a route through the tunnel, in order of preference.
+func (s *state) relaysUp(viewer *discovery.Viewer, cluster string, r *Route) (relays []string) {
+	for _, ip := range slices.SortedFunc(slices.Values(r.tunnel), func(a, b net.IP) int { return bytes.Compare(a, b) }) {
+		addr, _ := netip.AddrFromSlice(ip)
+		if relay := s.record(viewer.Cluster).RelayAt(s.record(cluster), addr); relay != "" {
+			relays = append(relays, relay)
+		}
+	}
+	return relays
 }

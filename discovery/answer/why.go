@@ -59,6 +59,8 @@ type Explained struct {
 	// Problem says why clients cannot reach the service or one of its ports, with the remedy. It is absent if they
 	// can.
 	Problem string `json:"problem,omitempty"`
+	// Via are the relays through which connections go, if either cluster is private.
+	Via []string `json:"via,omitempty"`
 }
 
 // Why explains a service's clusters with the latest round-trip times, the selected ones first. It returns nil until
@@ -115,6 +117,9 @@ func (d *Decider) explain(s *state, viewer *discovery.Viewer, decision *Decision
 		if text := decision.describeGap(i); text != "" && out[i].Problem == "" {
 			out[i].Problem = text + ": " + remedyUseSRV
 		}
+		if c.Reach == locality.ByTunnel {
+			out[i].Via = s.relaysUp(viewer, c.Cluster, r)
+		}
 		out[i].Why = formatLine(c, v, r, &out[i])
 		if of := decision.Entry.Candidates[i]; len(of.Service.Clients) > 0 {
 			only := "for clients in " + strings.Join(of.Service.Clients, ", ") + " only"
@@ -165,15 +170,18 @@ func formatLine(c locality.Candidate, v locality.Verdict, r *Route, x *Explained
 	}
 	start := fmt.Sprintf("%s: %s ready=%d/%d %s=", c.Cluster, v.Standing(), c.Ready, c.Total, via)
 	end := fmt.Sprintf(" up=%s rtt=%s age=%s rule=%q", x.Gateway, locality.RoundTrip(c.RTT), x.Age, x.Rule)
-	all := slices.Concat(r.V4, r.V6, r.tunnel)
+	var all []string
+	for _, ip := range slices.Concat(r.V4, r.V6, r.tunnel) {
+		all = append(all, ip.String())
+	}
+	if x.Via != nil {
+		start, all = start+"via:", x.Via
+	}
 	if len(all) == 0 {
 		return start + "-" + end
 	}
 	for n := min(len(all), shownAddresses); ; n-- {
-		var parts []string
-		for _, ip := range all[:n] {
-			parts = append(parts, ip.String())
-		}
+		parts := slices.Clone(all[:n])
 		if n < len(all) {
 			parts = append(parts, "+"+strconv.Itoa(len(all)-n))
 		}

@@ -52,6 +52,26 @@ func dialTCP(ctx context.Context, addr netip.AddrPort) (net.Conn, error) {
 	return nil, err
 }
 
+// ErrDirect says that no relay is on the path to a target.
+var ErrDirect = errors.New("not relayed")
+
+// checkAnyPath checks a target through its relay, or else directly.
+func (p *Prober) checkAnyPath(ctx context.Context, t Target, timeout time.Duration) result {
+	if !t.Tunnel || p.cfg.Relayed == nil {
+		return check(ctx, p.cfg.Dial, t, timeout)
+	}
+	relayed, cancel := context.WithTimeout(ctx, timeout)
+	defer cancel()
+	switch rtt, err := p.cfg.Relayed(relayed, t); {
+	case errors.Is(err, ErrDirect):
+		return check(ctx, p.cfg.Dial, t, timeout)
+	case err != nil:
+		return result{problem: err.Error(), silent: true}
+	default:
+		return result{rtt: rtt}
+	}
+}
+
 // check tests a target that has an address, on a connection of its own. It returns within timeout.
 func check(ctx context.Context, dial DialFunc, t Target, timeout time.Duration) result {
 	start := time.Now()

@@ -73,9 +73,11 @@ type Config struct {
 	// discovery.Fit.
 	Fit func() func(netip.Addr) bool
 	// Purpose is a label of the metrics; "" is "gateway".
-	Purpose    string
-	Resolve    ResolveFunc // nil uses the system resolver
-	Dial       DialFunc    // nil opens TCP connections
+	Purpose string
+	Resolve ResolveFunc // nil uses the system resolver
+	Dial    DialFunc    // nil opens TCP connections
+	// Relayed checks a tunnel that is reached through a relay. It returns ErrDirect for other targets, and may be nil.
+	Relayed    func(ctx context.Context, t Target) (rtt time.Duration, err error)
 	Logger     *slog.Logger
 	Registerer prometheus.Registerer
 }

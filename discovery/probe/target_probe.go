@@ -26,7 +26,7 @@ func (p *Prober) runChecks(ctx context.Context, t Target, probe *targetProbe, h 
 			continue
 		}
 		start = time.Now()
-		r := check(ctx, p.cfg.Dial, t, h.Timeout)
+		r := p.checkAnyPath(ctx, t, h.Timeout)
 		if ctx.Err() != nil {
 			return
 		}

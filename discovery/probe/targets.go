@@ -24,8 +24,10 @@ const (
 // CheckNone. The order decides what a limit drops: sets come before per-service gateways, and one port of every
 // address before a second port of any.
 func Of(table *discovery.Table, localCluster string) (all []Target) {
-	for _, c := range *table.Records() {
-		f := &targetCollector{cluster: c, local: c.Name == localCluster, sets: map[Target]int{}, others: map[Target]int{}}
+	records := *table.Records()
+	local := discovery.FindCluster(records, localCluster)
+	for _, c := range records {
+		f := &targetCollector{cluster: c, tunnel: local.TunnelOf(c), local: c.Name == localCluster, sets: map[Target]int{}, others: map[Target]int{}}
 		for _, set := range c.GatewaySets {
 			f.addSet(set.Gateways)
 		}
@@ -42,16 +44,17 @@ func Of(table *discovery.Table, localCluster string) (all []Target) {
 // targetCollector collects the targets of one cluster, each with its rank: the first port of any service is checked before the others.
 type targetCollector struct {
 	cluster      *discovery.Cluster
-	local        bool           // local gateways are only resolved; remote clusters check them
-	sets, others map[Target]int // others has gateways of services, and other ports of the sets'
+	tunnel       []discovery.Gateway // as the local cluster reaches it
+	local        bool                // local gateways are only resolved; remote clusters check them
+	sets, others map[Target]int      // others has gateways of services, and other ports of the sets'
 }
 
 func (f *targetCollector) addService(s *discovery.Service) {
-	gateways := f.cluster.GatewaysFor(s)
 	if s.Tunnel {
-		f.addSet(gateways)
+		f.addSet(f.tunnel)
 		return
 	}
+	gateways := f.cluster.GatewaysFor(s)
 	var checks []discovery.PortCheck
 	for i := range gateways {
 		checks = gateways[i].PortChecks(checks, s)
@@ -75,7 +78,8 @@ func (f *targetCollector) add(to map[Target]int, g *discovery.Gateway, at discov
 	if g.Hostname != "" {
 		addrs = []netip.Addr{{}} // it is looked up
 	}
-	if f.local || at.Port == 0 || g.Check == discovery.CheckNone {
+	// A private cluster checks whether its relays reach it.
+	if f.local && (!t.Tunnel || !f.cluster.Private()) || at.Port == 0 || g.Check == discovery.CheckNone {
 		t.Port, t.Check = 0, discovery.CheckNone
 	}
 	for _, t.Addr = range addrs {

@@ -96,7 +96,13 @@ func EncodeCluster(c *discovery.Cluster) ([]byte, error) {
 	w := &wire.Cluster{
 		Name: c.Name, Uid: c.UID, Network: c.Network, Locality: EncodeLocality(c.Locality),
 		PodCidrs: encodePrefixes(c.PodCIDRs), ServiceCidrs: encodePrefixes(c.ServiceCIDRs),
-		Version: c.Version, Features: c.Features, Drained: c.Drained, CloseAt: c.CloseAt, Tunnel: encodeGateways(c.Tunnel),
+		Version: c.Version, Features: c.Features, Drained: c.Drained, CloseAt: c.CloseAt, Relay: c.Relay,
+	}
+	for _, r := range c.Via {
+		w.Via = append(w.Via, &wire.Relay{Cluster: r.Cluster, Address: r.Address})
+	}
+	if !c.Private() {
+		w.Tunnel = encodeGateways(c.Tunnel)
 	}
 	for _, g := range c.GatewaySets {
 		w.GatewaySets = append(w.GatewaySets, &wire.GatewaySet{Name: g.Name, Gateways: encodeGateways(g.Gateways)})
@@ -202,7 +208,10 @@ func DecodeCluster(name string, value []byte) (*discovery.Cluster, error) {
 		Name: w.Name, UID: w.Uid, Network: w.Network, Locality: DecodeLocality(w.Locality),
 		PodCIDRs: decodeList(d, w.PodCidrs, (*decoder).prefix), ServiceCIDRs: decodeList(d, w.ServiceCidrs, (*decoder).prefix),
 		GatewaySets: decodeList(d, w.GatewaySets, (*decoder).gatewaySet), Version: w.Version, Features: w.Features, Drained: w.Drained,
-		CloseAt: w.CloseAt, Tunnel: decodeList(d, w.Tunnel, (*decoder).gateway),
+		CloseAt: w.CloseAt, Tunnel: decodeList(d, w.Tunnel, (*decoder).gateway), Relay: w.Relay,
+		Via: decodeList(d, w.Via, func(_ *decoder, r *wire.Relay) discovery.Relay {
+			return discovery.Relay{Cluster: r.GetCluster(), Address: r.GetAddress()}
+		}),
 	}
 	for i := range c.Tunnel { // whatever the record says
 		c.Tunnel[i].Kind, c.Tunnel[i].Check = discovery.GatewayTunnel, discovery.CheckTLS
@@ -215,6 +224,9 @@ func DecodeCluster(name string, value []byte) (*discovery.Cluster, error) {
 	}
 	if c.Validate() != nil {
 		c.Trim()
+	}
+	if c.Private() {
+		c.Tunnel = discovery.RelayGateways(len(c.Via))
 	}
 	return c, c.Validate()
 }

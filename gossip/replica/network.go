@@ -3,6 +3,7 @@ package replica
 import (
 	"context"
 	"net"
+	"time"
 	"unsafe"
 
 	"github.com/isthmus-dns/isthmus/gossip/replica/internal/rpc"
@@ -27,7 +28,7 @@ type Network interface {
 }
 
 // Attach sets the network. Without one, the replica has no peers.
-func (r *Replica) Attach(n Network) { r.exchange.Attach(exchangeNetwork{n}) }
+func (r *Replica) Attach(n Network) { r.exchange.SetNetwork(exchangeNetwork{n}) }
 
 // exchangeNetwork adapts a Network to package exchange.
 type exchangeNetwork struct{ Network }
@@ -49,3 +50,41 @@ func (d Dialer) forRPC() rpc.Dialer {
 	}
 	return func(ctx context.Context, to rpc.Peer) (net.Conn, error) { return d(ctx, Peer(to)) }
 }
+
+// Sessions returns the watchers of relays that this one is attached to or, at a relay, those of private clusters that are attached
+// to it. They have no address.
+func (r *Replica) Sessions() (peers []Peer) {
+	for _, p := range r.exchange.SessionPeers() {
+		peers = append(peers, Peer{Name: p.Name, Cluster: p.Cluster})
+	}
+	return peers
+}
+
+// Failure is a problem with connections between the local cluster and a remote one.
+type Failure struct {
+	Cluster, Text string
+	Since         time.Time
+}
+
+// RelayFailures returns the relays with which this watcher has no session, in the order of Config.Via.
+func (r *Replica) RelayFailures() (failures []Failure) {
+	all := r.exchange.RelayErrors()
+	for _, relay := range r.config.Via {
+		if e, ok := all[relay]; ok {
+			failures = append(failures, Failure{Cluster: relay, Text: e.Text, Since: e.Since})
+		}
+	}
+	return failures
+}
+
+// Unreachable returns nil unless the last remote watchers that were asked could not connect to the local cluster.
+func (r *Replica) Unreachable() *Failure {
+	u := r.exchange.Unreachable()
+	if u == nil {
+		return nil
+	}
+	return &Failure{Cluster: u.By, Text: u.Problem, Since: u.Since}
+}
+
+// Reached reports whether the last remote watcher that was asked could connect to the local cluster.
+func (r *Replica) Reached() bool { return r.exchange.Reached() }

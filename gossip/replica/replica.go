@@ -31,6 +31,9 @@ import (
 // ErrRetired is wrapped by the error that Run returns when the local cluster was retired.
 var ErrRetired = store.ErrRetired
 
+// retirementLinger keeps the sessions open until they have sent the local cluster's retirement. Nothing else reaches their peers.
+const retirementLinger = 2 * time.Second
+
 // Config configures a Replica. Identity, Table and Member are required.
 type Config struct {
 	Member   string           // our member name, "<watcher>.<cluster>"
@@ -53,9 +56,17 @@ type Config struct {
 	// Passed gets what the other watchers of the local cluster give to TellPassed. It must not wait, and may be nil.
 	Passed func(targets []uint64)
 	// Dial connects to a peer and does the TLS handshake. Nil: TCP, and the identity's TLS.
-	Dial       Dialer
-	Logger     *slog.Logger
-	Registerer prometheus.Registerer
+	Dial Dialer
+	// Relay lets the watchers of private clusters attach to this one.
+	Relay bool
+	// Via are the relays of a private cluster, whose Network has only the local watchers. DialRelay connects to any watcher of
+	// a relay and does the TLS handshake.
+	Via       []string
+	DialRelay func(ctx context.Context, cluster string) (net.Conn, error)
+	// TunnelProblem returns why a remote cluster's tunnel fails all its health checks, or "". Setting it enables Unreachable.
+	TunnelProblem func(cluster string) string
+	Logger        *slog.Logger
+	Registerer    prometheus.Registerer
 }
 
 // Replica keeps a watcher's copy of the table equal to all others, and serves it to peers and agents.
@@ -83,6 +94,9 @@ func New(c Config) (*Replica, error) {
 	if err := c.Import.Validate(); err != nil {
 		return nil, fmt.Errorf("replica: import: %w", err)
 	}
+	if len(c.Via) > 0 && (c.Relay || c.DialRelay == nil) {
+		return nil, errors.New("replica: a private cluster needs DialRelay, and cannot be a relay")
+	}
 	c.Forget = cmp.Or(c.Forget, DefaultForget)
 	c.Logger = cmp.Or(c.Logger, slog.New(slog.DiscardHandler))
 	r := &Replica{
@@ -95,7 +109,10 @@ func New(c Config) (*Replica, error) {
 	})
 	r.store.SetImport(&c.Import)
 	r.name = &publisher.Name{Store: r.store, File: c.File, UIDLost: c.UIDLost}
-	r.exchange = exchange.New(exchange.Config{Store: r.store, Dial: c.Dial.forRPC(), Registerer: c.Registerer, Refused: r.recordPeerRefusal, Passed: c.Passed})
+	r.exchange = exchange.New(exchange.Config{
+		Store: r.store, Dial: c.Dial.forRPC(), Registerer: c.Registerer, Refused: r.recordPeerRefusal, Passed: c.Passed,
+		Member: c.Member, Relay: c.Relay, Via: c.Via, DialRelay: c.DialRelay, TunnelProblem: c.TunnelProblem,
+	})
 	r.stream = stream.New(stream.Config{
 		Store: r.store, Viewer: c.Viewer, Forget: c.Forget, Registerer: c.Registerer,
 		WaitReady: func(ctx context.Context) bool { return r.waitUntil(ctx, r.Ready) }, Complete: func() bool { return r.startup.hasReached(phaseComplete) },
@@ -121,6 +138,9 @@ func (r *Replica) Run(ctx context.Context) error {
 			retired = r.name.Retired()
 			return retired != nil && r.startup.hasReached(phasePublishing)
 		})
+		if retired != nil && (r.config.Relay || len(r.config.Via) > 0) {
+			time.Sleep(retirementLinger)
+		}
 		return retired
 	})
 	return g.Wait()
@@ -135,6 +155,7 @@ func (r *Replica) Serve(ctx context.Context, l net.Listener) error {
 // onCommit is called for each new version of a cluster.
 func (r *Replica) onCommit(c store.Commit) {
 	r.stream.Committed(c)
+	r.exchange.Committed(c)
 	if c.Head.Cluster == r.cluster {
 		r.name.Committed(c.Head)
 	}
@@ -239,4 +260,5 @@ type rpcServer struct {
 // unimplemented embeds the default methods one level deeper, so that the real ones take precedence.
 type unimplemented struct {
 	wire.UnimplementedReplicaServer
+	wire.UnimplementedSessionsServer
 }

@@ -39,8 +39,10 @@ func (e *epochs) NextEpoch(_ context.Context, atLeast uint64) (uint64, error) {
 	return e.n, nil
 }
 
+func clusterName(i int) string { return fmt.Sprintf("c%03d", i) }
+
 func newCluster(i, services int, rng *rand.Rand) (*Cluster, error) {
-	name := fmt.Sprintf("c%03d", i)
+	name := clusterName(i)
 	identity, err := trust.Insecure(trust.ID{Clusterset: "sim", Cluster: name, Role: trust.Watcher})
 	if err != nil {
 		return nil, err

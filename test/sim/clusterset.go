@@ -1,6 +1,7 @@
 package sim
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"math/rand/v2"
@@ -35,6 +36,7 @@ type Clusterset struct {
 	rng     *rand.Rand // the load's
 	changes float64    // a minute
 	join    []string
+	relays  []string // the names of the first clusters, if the others are private
 	ctx     context.Context
 	cancel  context.CancelFunc
 	wg      sync.WaitGroup
@@ -47,7 +49,10 @@ func newClusterset(sc Scenario) (*Clusterset, error) {
 		s.changes = float64(sc.Clusters*sc.Services) / 100
 	}
 	s.ctx, s.cancel = context.WithCancel(context.Background())
-	for i := range min(seeds, sc.Clusters) {
+	for i := range sc.Relays {
+		s.relays = append(s.relays, clusterName(i))
+	}
+	for i := range min(seeds, cmp.Or(sc.Relays, sc.Clusters)) {
 		s.join = append(s.join, address(i, 0))
 	}
 	for i := range sc.Clusters {
@@ -67,6 +72,8 @@ func newClusterset(sc Scenario) (*Clusterset, error) {
 	}
 	return s, nil
 }
+
+func (s *Clusterset) isPrivate(c *Cluster) bool { return len(s.relays) > 0 && c.index >= len(s.relays) }
 
 func address(cluster, watcher int) string {
 	return fmt.Sprintf("10.%d.%d.%d:7946", cluster>>8, cluster&255, watcher+1)
@@ -140,9 +147,15 @@ func sameVersions(a, b []discovery.ClusterState) bool {
 	})
 }
 
-// Together reports whether every watcher sees all others as members.
+// Together reports whether every watcher sees all others in its pool, and is attached to its relays.
 func (s *Clusterset) Together() bool {
-	return !slices.ContainsFunc(s.Watchers, func(w *Watcher) bool { return len(w.pool.Members()) != len(s.Watchers) })
+	return !slices.ContainsFunc(s.Watchers, func(w *Watcher) bool {
+		clusters := cmp.Or(len(s.relays), len(s.Clusters))
+		if s.isPrivate(w.cluster) {
+			clusters = 1
+		}
+		return len(w.pool.Members()) != clusters*watchersPerCluster || len(w.replica.RelayFailures()) > 0
+	})
 }
 
 // AwaitEqual waits until Equal is true and returns how long that took. It returns false on timeout.

@@ -167,3 +167,15 @@ func (l *listener) Close() error {
 
 // Addr implements net.Listener.
 func (l *listener) Addr() net.Addr { return l.addr }
+
+// openConns counts a port's connections.
+func (n *Network) openConns(p *Port) (count int) {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	for c := range n.conns {
+		if c.a == p || c.b == p {
+			count++
+		}
+	}
+	return count
+}

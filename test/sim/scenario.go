@@ -8,6 +8,7 @@ import (
 // Scenario is one row of the table.
 type Scenario struct {
 	Clusters int
+	Relays   int // if not 0, all clusters but so many are private, and use all of these
 	Services int // of each cluster
 	Load     int // changes a minute; 0: 1 % of all services
 	Link     Link
@@ -31,7 +32,10 @@ type Result struct {
 	StartCost Spread        // bytes each watcher sent until then
 	Convergence
 	Sent, Received Spread // while the load ran
-	Overrun        int64  // packets that found a full buffer
+	// RelaySent and RelayConns are the bytes that all watchers of the first relay sent meanwhile, and their open connections.
+	RelaySent  Bytes
+	RelayConns int
+	Overrun    int64 // packets that found a full buffer
 }
 
 // Spread holds the sum and the maximum of the watchers' counters.
@@ -100,6 +104,10 @@ func (r *Result) measure(s *Clusterset) {
 			r.Sent.add(w.Port.meters.sent.read().Sub(before[i].sent))
 			r.Received.add(w.Port.meters.received.read().Sub(before[i].received))
 			r.Overrun += w.Port.meters.overrun.Load()
+			if r.Relays > 0 && w.cluster.index == 0 {
+				r.RelaySent = r.RelaySent.Add(w.Port.meters.sent.read().Sub(before[i].sent))
+				r.RelayConns += s.Net.openConns(w.Port)
+			}
 		}
 	})
 	r.Convergence = *s.Load(r.During, changePatience)

@@ -3,6 +3,9 @@ package sim
 import (
 	"context"
 	"fmt"
+	"math/rand/v2"
+	"net"
+	"slices"
 	"sync"
 	"sync/atomic"
 
@@ -30,18 +33,26 @@ type Watcher struct {
 func (s *Clusterset) newWatcher(c *Cluster, k int) (*Watcher, error) {
 	name, addr := fmt.Sprintf("w%d.%s", k, c.Name), address(c.index, k)
 	w := &Watcher{Name: name, Table: discovery.NewTable(), Port: s.Net.Listen(name, addr), cluster: c, kill: func() {}}
+	join, via := s.join, []string(nil)
+	if s.isPrivate(c) {
+		join, via = []string{address(c.index, 0), address(c.index, 1)}, s.relays
+	}
 	var err error
 	w.replica, err = replica.New(replica.Config{
 		Member: name, Identity: c.identity, Table: w.Table, ExpectPeers: true,
 		Viewer: discovery.Viewer{Cluster: c.Name, Locality: c.record.Locality},
 		Dial:   w.Port.DialPull,
+		Relay:  c.index < len(s.relays), Via: via,
+		DialRelay: func(ctx context.Context, cluster string) (net.Conn, error) { // as a load balancer does
+			return w.Port.DialPull(ctx, replica.Peer{Addr: address(slices.Index(s.relays, cluster), rand.IntN(watchersPerCluster))})
+		},
 	})
 	if err != nil {
 		return nil, err
 	}
 	w.publisher = w.replica.NewPublisher()
 	w.pool, err = gossip.New(gossip.Config{
-		Name: name, Advertise: addr, Join: s.join, Transport: w.Port, Handler: w.replica,
+		Name: name, Advertise: addr, Join: join, LocalOnly: via != nil, Transport: w.Port, Handler: w.replica,
 	})
 	if err != nil {
 		return nil, err

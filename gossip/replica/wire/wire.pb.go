@@ -102,7 +102,10 @@ type Cluster struct {
 	Drained bool       `protobuf:"varint,10,opt,name=drained,proto3" json:"drained,omitempty"`
 	Tunnel  []*Gateway `protobuf:"bytes,11,rep,name=tunnel,proto3" json:"tunnel,omitempty"` // where other clusters' tunnels reach this one's
 	// With drained: at this time, tunnels close the older connections to this cluster that can move. Unix seconds; 0: never.
-	CloseAt       int64 `protobuf:"varint,12,opt,name=close_at,json=closeAt,proto3" json:"close_at,omitempty"`
+	CloseAt int64 `protobuf:"varint,12,opt,name=close_at,json=closeAt,proto3" json:"close_at,omitempty"`
+	// The cluster is private: it accepts no connections, and is reached through these relays. It has no tunnel addresses.
+	Via           []*Relay `protobuf:"bytes,13,rep,name=via,proto3" json:"via,omitempty"`
+	Relay         bool     `protobuf:"varint,14,opt,name=relay,proto3" json:"relay,omitempty"` // it relays for private clusters
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -221,6 +224,72 @@ func (x *Cluster) GetCloseAt() int64 {
 	return 0
 }
 
+func (x *Cluster) GetVia() []*Relay {
+	if x != nil {
+		return x.Via
+	}
+	return nil
+}
+
+func (x *Cluster) GetRelay() bool {
+	if x != nil {
+		return x.Relay
+	}
+	return false
+}
+
+type Relay struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Cluster       string                 `protobuf:"bytes,1,opt,name=cluster,proto3" json:"cluster,omitempty"`
+	Address       string                 `protobuf:"bytes,2,opt,name=address,proto3" json:"address,omitempty"` // host:port at which the private cluster reaches the relay's tunnel; empty: as the relay publishes it
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Relay) Reset() {
+	*x = Relay{}
+	mi := &file_wire_proto_msgTypes[2]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Relay) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Relay) ProtoMessage() {}
+
+func (x *Relay) ProtoReflect() protoreflect.Message {
+	mi := &file_wire_proto_msgTypes[2]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Relay.ProtoReflect.Descriptor instead.
+func (*Relay) Descriptor() ([]byte, []int) {
+	return file_wire_proto_rawDescGZIP(), []int{2}
+}
+
+func (x *Relay) GetCluster() string {
+	if x != nil {
+		return x.Cluster
+	}
+	return ""
+}
+
+func (x *Relay) GetAddress() string {
+	if x != nil {
+		return x.Address
+	}
+	return ""
+}
+
 type Locality struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Region        string                 `protobuf:"bytes,1,opt,name=region,proto3" json:"region,omitempty"`
@@ -232,7 +301,7 @@ type Locality struct {
 
 func (x *Locality) Reset() {
 	*x = Locality{}
-	mi := &file_wire_proto_msgTypes[2]
+	mi := &file_wire_proto_msgTypes[3]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -244,7 +313,7 @@ func (x *Locality) String() string {
 func (*Locality) ProtoMessage() {}
 
 func (x *Locality) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[2]
+	mi := &file_wire_proto_msgTypes[3]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -257,7 +326,7 @@ func (x *Locality) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Locality.ProtoReflect.Descriptor instead.
 func (*Locality) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{2}
+	return file_wire_proto_rawDescGZIP(), []int{3}
 }
 
 func (x *Locality) GetRegion() string {
@@ -291,7 +360,7 @@ type GatewaySet struct {
 
 func (x *GatewaySet) Reset() {
 	*x = GatewaySet{}
-	mi := &file_wire_proto_msgTypes[3]
+	mi := &file_wire_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -303,7 +372,7 @@ func (x *GatewaySet) String() string {
 func (*GatewaySet) ProtoMessage() {}
 
 func (x *GatewaySet) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[3]
+	mi := &file_wire_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -316,7 +385,7 @@ func (x *GatewaySet) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GatewaySet.ProtoReflect.Descriptor instead.
 func (*GatewaySet) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{3}
+	return file_wire_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *GatewaySet) GetName() string {
@@ -348,7 +417,7 @@ type Gateway struct {
 
 func (x *Gateway) Reset() {
 	*x = Gateway{}
-	mi := &file_wire_proto_msgTypes[4]
+	mi := &file_wire_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -360,7 +429,7 @@ func (x *Gateway) String() string {
 func (*Gateway) ProtoMessage() {}
 
 func (x *Gateway) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[4]
+	mi := &file_wire_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -373,7 +442,7 @@ func (x *Gateway) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Gateway.ProtoReflect.Descriptor instead.
 func (*Gateway) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{4}
+	return file_wire_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *Gateway) GetAddresses() [][]byte {
@@ -457,7 +526,7 @@ type Service struct {
 
 func (x *Service) Reset() {
 	*x = Service{}
-	mi := &file_wire_proto_msgTypes[5]
+	mi := &file_wire_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -469,7 +538,7 @@ func (x *Service) String() string {
 func (*Service) ProtoMessage() {}
 
 func (x *Service) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[5]
+	mi := &file_wire_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -482,7 +551,7 @@ func (x *Service) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Service.ProtoReflect.Descriptor instead.
 func (*Service) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{5}
+	return file_wire_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *Service) GetNamespace() string {
@@ -639,7 +708,7 @@ type Imported struct {
 
 func (x *Imported) Reset() {
 	*x = Imported{}
-	mi := &file_wire_proto_msgTypes[6]
+	mi := &file_wire_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -651,7 +720,7 @@ func (x *Imported) String() string {
 func (*Imported) ProtoMessage() {}
 
 func (x *Imported) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[6]
+	mi := &file_wire_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -664,7 +733,7 @@ func (x *Imported) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Imported.ProtoReflect.Descriptor instead.
 func (*Imported) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{6}
+	return file_wire_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *Imported) GetAffinitySeconds() uint32 {
@@ -716,7 +785,7 @@ type Port struct {
 
 func (x *Port) Reset() {
 	*x = Port{}
-	mi := &file_wire_proto_msgTypes[7]
+	mi := &file_wire_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -728,7 +797,7 @@ func (x *Port) String() string {
 func (*Port) ProtoMessage() {}
 
 func (x *Port) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[7]
+	mi := &file_wire_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -741,7 +810,7 @@ func (x *Port) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Port.ProtoReflect.Descriptor instead.
 func (*Port) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{7}
+	return file_wire_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *Port) GetName() string {
@@ -798,7 +867,7 @@ type ZoneCount struct {
 
 func (x *ZoneCount) Reset() {
 	*x = ZoneCount{}
-	mi := &file_wire_proto_msgTypes[8]
+	mi := &file_wire_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -810,7 +879,7 @@ func (x *ZoneCount) String() string {
 func (*ZoneCount) ProtoMessage() {}
 
 func (x *ZoneCount) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[8]
+	mi := &file_wire_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -823,7 +892,7 @@ func (x *ZoneCount) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ZoneCount.ProtoReflect.Descriptor instead.
 func (*ZoneCount) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{8}
+	return file_wire_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *ZoneCount) GetZone() string {
@@ -868,7 +937,7 @@ type Endpoint struct {
 
 func (x *Endpoint) Reset() {
 	*x = Endpoint{}
-	mi := &file_wire_proto_msgTypes[9]
+	mi := &file_wire_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -880,7 +949,7 @@ func (x *Endpoint) String() string {
 func (*Endpoint) ProtoMessage() {}
 
 func (x *Endpoint) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[9]
+	mi := &file_wire_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -893,7 +962,7 @@ func (x *Endpoint) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Endpoint.ProtoReflect.Descriptor instead.
 func (*Endpoint) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{9}
+	return file_wire_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *Endpoint) GetAddr() []byte {
@@ -958,7 +1027,7 @@ type Head struct {
 
 func (x *Head) Reset() {
 	*x = Head{}
-	mi := &file_wire_proto_msgTypes[10]
+	mi := &file_wire_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -970,7 +1039,7 @@ func (x *Head) String() string {
 func (*Head) ProtoMessage() {}
 
 func (x *Head) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[10]
+	mi := &file_wire_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -983,7 +1052,7 @@ func (x *Head) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Head.ProtoReflect.Descriptor instead.
 func (*Head) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{10}
+	return file_wire_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *Head) GetClusterset() string {
@@ -1082,7 +1151,7 @@ type SignedHead struct {
 
 func (x *SignedHead) Reset() {
 	*x = SignedHead{}
-	mi := &file_wire_proto_msgTypes[11]
+	mi := &file_wire_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1094,7 +1163,7 @@ func (x *SignedHead) String() string {
 func (*SignedHead) ProtoMessage() {}
 
 func (x *SignedHead) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[11]
+	mi := &file_wire_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1107,7 +1176,7 @@ func (x *SignedHead) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SignedHead.ProtoReflect.Descriptor instead.
 func (*SignedHead) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{11}
+	return file_wire_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *SignedHead) GetHead() []byte {
@@ -1150,7 +1219,7 @@ type Announcement struct {
 
 func (x *Announcement) Reset() {
 	*x = Announcement{}
-	mi := &file_wire_proto_msgTypes[12]
+	mi := &file_wire_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1162,7 +1231,7 @@ func (x *Announcement) String() string {
 func (*Announcement) ProtoMessage() {}
 
 func (x *Announcement) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[12]
+	mi := &file_wire_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1175,7 +1244,7 @@ func (x *Announcement) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Announcement.ProtoReflect.Descriptor instead.
 func (*Announcement) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{12}
+	return file_wire_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *Announcement) GetHead() *SignedHead {
@@ -1204,7 +1273,7 @@ type Delta struct {
 
 func (x *Delta) Reset() {
 	*x = Delta{}
-	mi := &file_wire_proto_msgTypes[13]
+	mi := &file_wire_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1216,7 +1285,7 @@ func (x *Delta) String() string {
 func (*Delta) ProtoMessage() {}
 
 func (x *Delta) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[13]
+	mi := &file_wire_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1229,7 +1298,7 @@ func (x *Delta) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Delta.ProtoReflect.Descriptor instead.
 func (*Delta) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{13}
+	return file_wire_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *Delta) GetChanged() []*Item {
@@ -1256,6 +1325,7 @@ type Message struct {
 	//	*Message_Recent
 	//	*Message_Passed
 	//	*Message_Records
+	//	*Message_Reach
 	Body isMessage_Body `protobuf_oneof:"body"`
 	// Where an announcement goes from here. Absent, or not understood: to the other watchers of the
 	// receiver's cluster, and to a random member.
@@ -1266,7 +1336,7 @@ type Message struct {
 
 func (x *Message) Reset() {
 	*x = Message{}
-	mi := &file_wire_proto_msgTypes[14]
+	mi := &file_wire_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1278,7 +1348,7 @@ func (x *Message) String() string {
 func (*Message) ProtoMessage() {}
 
 func (x *Message) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[14]
+	mi := &file_wire_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1291,7 +1361,7 @@ func (x *Message) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Message.ProtoReflect.Descriptor instead.
 func (*Message) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{14}
+	return file_wire_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *Message) GetBody() isMessage_Body {
@@ -1346,6 +1416,15 @@ func (x *Message) GetRecords() *Records {
 	return nil
 }
 
+func (x *Message) GetReach() *Reach {
+	if x != nil {
+		if x, ok := x.Body.(*Message_Reach); ok {
+			return x.Reach
+		}
+	}
+	return nil
+}
+
 func (x *Message) GetRoute() *Route {
 	if x != nil {
 		return x.Route
@@ -1377,6 +1456,10 @@ type Message_Records struct {
 	Records *Records `protobuf:"bytes,6,opt,name=records,proto3,oneof"`
 }
 
+type Message_Reach struct {
+	Reach *Reach `protobuf:"bytes,7,opt,name=reach,proto3,oneof"`
+}
+
 func (*Message_Announcement) isMessage_Body() {}
 
 func (*Message_Digests) isMessage_Body() {}
@@ -1386,6 +1469,61 @@ func (*Message_Recent) isMessage_Body() {}
 func (*Message_Passed) isMessage_Body() {}
 
 func (*Message_Records) isMessage_Body() {}
+
+func (*Message_Reach) isMessage_Body() {}
+
+// Reach asks a member to connect to the sender's advertised address, or is the reply.
+type Reach struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Reply         bool                   `protobuf:"varint,1,opt,name=reply,proto3" json:"reply,omitempty"`
+	Problem       string                 `protobuf:"bytes,2,opt,name=problem,proto3" json:"problem,omitempty"` // empty: it has connected
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Reach) Reset() {
+	*x = Reach{}
+	mi := &file_wire_proto_msgTypes[16]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Reach) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Reach) ProtoMessage() {}
+
+func (x *Reach) ProtoReflect() protoreflect.Message {
+	mi := &file_wire_proto_msgTypes[16]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Reach.ProtoReflect.Descriptor instead.
+func (*Reach) Descriptor() ([]byte, []int) {
+	return file_wire_proto_rawDescGZIP(), []int{16}
+}
+
+func (x *Reach) GetReply() bool {
+	if x != nil {
+		return x.Reply
+	}
+	return false
+}
+
+func (x *Reach) GetProblem() string {
+	if x != nil {
+		return x.Problem
+	}
+	return ""
+}
 
 // Records are revocations and used invitations, each signed by a CA: see package ledger.
 type Records struct {
@@ -1397,7 +1535,7 @@ type Records struct {
 
 func (x *Records) Reset() {
 	*x = Records{}
-	mi := &file_wire_proto_msgTypes[15]
+	mi := &file_wire_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1409,7 +1547,7 @@ func (x *Records) String() string {
 func (*Records) ProtoMessage() {}
 
 func (x *Records) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[15]
+	mi := &file_wire_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1422,7 +1560,7 @@ func (x *Records) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Records.ProtoReflect.Descriptor instead.
 func (*Records) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{15}
+	return file_wire_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *Records) GetRecords() []string {
@@ -1442,7 +1580,7 @@ type Passed struct {
 
 func (x *Passed) Reset() {
 	*x = Passed{}
-	mi := &file_wire_proto_msgTypes[16]
+	mi := &file_wire_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1454,7 +1592,7 @@ func (x *Passed) String() string {
 func (*Passed) ProtoMessage() {}
 
 func (x *Passed) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[16]
+	mi := &file_wire_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1467,7 +1605,7 @@ func (x *Passed) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Passed.ProtoReflect.Descriptor instead.
 func (*Passed) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{16}
+	return file_wire_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *Passed) GetTargets() []uint64 {
@@ -1488,7 +1626,7 @@ type Route struct {
 
 func (x *Route) Reset() {
 	*x = Route{}
-	mi := &file_wire_proto_msgTypes[17]
+	mi := &file_wire_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1500,7 +1638,7 @@ func (x *Route) String() string {
 func (*Route) ProtoMessage() {}
 
 func (x *Route) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[17]
+	mi := &file_wire_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1513,7 +1651,7 @@ func (x *Route) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Route.ProtoReflect.Descriptor instead.
 func (*Route) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{17}
+	return file_wire_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *Route) GetClusters() []string {
@@ -1543,7 +1681,7 @@ type Recent struct {
 
 func (x *Recent) Reset() {
 	*x = Recent{}
-	mi := &file_wire_proto_msgTypes[18]
+	mi := &file_wire_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1555,7 +1693,7 @@ func (x *Recent) String() string {
 func (*Recent) ProtoMessage() {}
 
 func (x *Recent) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[18]
+	mi := &file_wire_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1568,7 +1706,7 @@ func (x *Recent) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Recent.ProtoReflect.Descriptor instead.
 func (*Recent) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{18}
+	return file_wire_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *Recent) GetVersions() []uint32 {
@@ -1604,7 +1742,7 @@ type Digests struct {
 
 func (x *Digests) Reset() {
 	*x = Digests{}
-	mi := &file_wire_proto_msgTypes[19]
+	mi := &file_wire_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1616,7 +1754,7 @@ func (x *Digests) String() string {
 func (*Digests) ProtoMessage() {}
 
 func (x *Digests) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[19]
+	mi := &file_wire_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1629,7 +1767,7 @@ func (x *Digests) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Digests.ProtoReflect.Descriptor instead.
 func (*Digests) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{19}
+	return file_wire_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *Digests) GetDigests() []*Digest {
@@ -1658,7 +1796,7 @@ type Digest struct {
 
 func (x *Digest) Reset() {
 	*x = Digest{}
-	mi := &file_wire_proto_msgTypes[20]
+	mi := &file_wire_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1670,7 +1808,7 @@ func (x *Digest) String() string {
 func (*Digest) ProtoMessage() {}
 
 func (x *Digest) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[20]
+	mi := &file_wire_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1683,7 +1821,7 @@ func (x *Digest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Digest.ProtoReflect.Descriptor instead.
 func (*Digest) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{20}
+	return file_wire_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *Digest) GetCluster() string {
@@ -1714,6 +1852,214 @@ func (x *Digest) GetHeartbeat() uint64 {
 	return 0
 }
 
+type SessionMessage struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Types that are valid to be assigned to Body:
+	//
+	//	*SessionMessage_Member
+	//	*SessionMessage_Message
+	//	*SessionMessage_Liveness
+	//	*SessionMessage_Pull
+	//	*SessionMessage_Piece
+	//	*SessionMessage_PullEnd
+	Body          isSessionMessage_Body `protobuf_oneof:"body"`
+	PullId        uint64                `protobuf:"varint,7,opt,name=pull_id,json=pullId,proto3" json:"pull_id,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *SessionMessage) Reset() {
+	*x = SessionMessage{}
+	mi := &file_wire_proto_msgTypes[23]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *SessionMessage) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*SessionMessage) ProtoMessage() {}
+
+func (x *SessionMessage) ProtoReflect() protoreflect.Message {
+	mi := &file_wire_proto_msgTypes[23]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use SessionMessage.ProtoReflect.Descriptor instead.
+func (*SessionMessage) Descriptor() ([]byte, []int) {
+	return file_wire_proto_rawDescGZIP(), []int{23}
+}
+
+func (x *SessionMessage) GetBody() isSessionMessage_Body {
+	if x != nil {
+		return x.Body
+	}
+	return nil
+}
+
+func (x *SessionMessage) GetMember() string {
+	if x != nil {
+		if x, ok := x.Body.(*SessionMessage_Member); ok {
+			return x.Member
+		}
+	}
+	return ""
+}
+
+func (x *SessionMessage) GetMessage() []byte {
+	if x != nil {
+		if x, ok := x.Body.(*SessionMessage_Message); ok {
+			return x.Message
+		}
+	}
+	return nil
+}
+
+func (x *SessionMessage) GetLiveness() *Liveness {
+	if x != nil {
+		if x, ok := x.Body.(*SessionMessage_Liveness); ok {
+			return x.Liveness
+		}
+	}
+	return nil
+}
+
+func (x *SessionMessage) GetPull() *PullRequest {
+	if x != nil {
+		if x, ok := x.Body.(*SessionMessage_Pull); ok {
+			return x.Pull
+		}
+	}
+	return nil
+}
+
+func (x *SessionMessage) GetPiece() *PullResponse {
+	if x != nil {
+		if x, ok := x.Body.(*SessionMessage_Piece); ok {
+			return x.Piece
+		}
+	}
+	return nil
+}
+
+func (x *SessionMessage) GetPullEnd() string {
+	if x != nil {
+		if x, ok := x.Body.(*SessionMessage_PullEnd); ok {
+			return x.PullEnd
+		}
+	}
+	return ""
+}
+
+func (x *SessionMessage) GetPullId() uint64 {
+	if x != nil {
+		return x.PullId
+	}
+	return 0
+}
+
+type isSessionMessage_Body interface {
+	isSessionMessage_Body()
+}
+
+type SessionMessage_Member struct {
+	Member string `protobuf:"bytes,1,opt,name=member,proto3,oneof"`
+}
+
+type SessionMessage_Message struct {
+	Message []byte `protobuf:"bytes,2,opt,name=message,proto3,oneof"` // a Message, as in the pool
+}
+
+type SessionMessage_Liveness struct {
+	Liveness *Liveness `protobuf:"bytes,3,opt,name=liveness,proto3,oneof"` // from the relay, every 5 s
+}
+
+type SessionMessage_Pull struct {
+	// The relay cannot dial the private cluster, so it pulls within the session.
+	Pull *PullRequest `protobuf:"bytes,4,opt,name=pull,proto3,oneof"`
+}
+
+type SessionMessage_Piece struct {
+	Piece *PullResponse `protobuf:"bytes,5,opt,name=piece,proto3,oneof"`
+}
+
+type SessionMessage_PullEnd struct {
+	PullEnd string `protobuf:"bytes,6,opt,name=pull_end,json=pullEnd,proto3,oneof"` // why the pull has failed; empty: it is complete
+}
+
+func (*SessionMessage_Member) isSessionMessage_Body() {}
+
+func (*SessionMessage_Message) isSessionMessage_Body() {}
+
+func (*SessionMessage_Liveness) isSessionMessage_Body() {}
+
+func (*SessionMessage_Pull) isSessionMessage_Body() {}
+
+func (*SessionMessage_Piece) isSessionMessage_Body() {}
+
+func (*SessionMessage_PullEnd) isSessionMessage_Body() {}
+
+// Liveness is how the set of clusters whose heartbeats reach the relay has changed. The heartbeats are not passed on.
+type Liveness struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Alive         []string               `protobuf:"bytes,1,rep,name=alive,proto3" json:"alive,omitempty"`
+	Silent        []string               `protobuf:"bytes,2,rep,name=silent,proto3" json:"silent,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Liveness) Reset() {
+	*x = Liveness{}
+	mi := &file_wire_proto_msgTypes[24]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Liveness) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Liveness) ProtoMessage() {}
+
+func (x *Liveness) ProtoReflect() protoreflect.Message {
+	mi := &file_wire_proto_msgTypes[24]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Liveness.ProtoReflect.Descriptor instead.
+func (*Liveness) Descriptor() ([]byte, []int) {
+	return file_wire_proto_rawDescGZIP(), []int{24}
+}
+
+func (x *Liveness) GetAlive() []string {
+	if x != nil {
+		return x.Alive
+	}
+	return nil
+}
+
+func (x *Liveness) GetSilent() []string {
+	if x != nil {
+		return x.Silent
+	}
+	return nil
+}
+
 type AnnounceRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Announcement  *Announcement          `protobuf:"bytes,1,opt,name=announcement,proto3" json:"announcement,omitempty"`
@@ -1724,7 +2070,7 @@ type AnnounceRequest struct {
 
 func (x *AnnounceRequest) Reset() {
 	*x = AnnounceRequest{}
-	mi := &file_wire_proto_msgTypes[21]
+	mi := &file_wire_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1736,7 +2082,7 @@ func (x *AnnounceRequest) String() string {
 func (*AnnounceRequest) ProtoMessage() {}
 
 func (x *AnnounceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[21]
+	mi := &file_wire_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1749,7 +2095,7 @@ func (x *AnnounceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AnnounceRequest.ProtoReflect.Descriptor instead.
 func (*AnnounceRequest) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{21}
+	return file_wire_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *AnnounceRequest) GetAnnouncement() *Announcement {
@@ -1774,7 +2120,7 @@ type AnnounceResponse struct {
 
 func (x *AnnounceResponse) Reset() {
 	*x = AnnounceResponse{}
-	mi := &file_wire_proto_msgTypes[22]
+	mi := &file_wire_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1786,7 +2132,7 @@ func (x *AnnounceResponse) String() string {
 func (*AnnounceResponse) ProtoMessage() {}
 
 func (x *AnnounceResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[22]
+	mi := &file_wire_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1799,7 +2145,7 @@ func (x *AnnounceResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AnnounceResponse.ProtoReflect.Descriptor instead.
 func (*AnnounceResponse) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{22}
+	return file_wire_proto_rawDescGZIP(), []int{26}
 }
 
 type PullRequest struct {
@@ -1814,7 +2160,7 @@ type PullRequest struct {
 
 func (x *PullRequest) Reset() {
 	*x = PullRequest{}
-	mi := &file_wire_proto_msgTypes[23]
+	mi := &file_wire_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1826,7 +2172,7 @@ func (x *PullRequest) String() string {
 func (*PullRequest) ProtoMessage() {}
 
 func (x *PullRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[23]
+	mi := &file_wire_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1839,7 +2185,7 @@ func (x *PullRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PullRequest.ProtoReflect.Descriptor instead.
 func (*PullRequest) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{23}
+	return file_wire_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *PullRequest) GetCluster() string {
@@ -1872,7 +2218,7 @@ type PullResponse struct {
 
 func (x *PullResponse) Reset() {
 	*x = PullResponse{}
-	mi := &file_wire_proto_msgTypes[24]
+	mi := &file_wire_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1884,7 +2230,7 @@ func (x *PullResponse) String() string {
 func (*PullResponse) ProtoMessage() {}
 
 func (x *PullResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[24]
+	mi := &file_wire_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1897,7 +2243,7 @@ func (x *PullResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PullResponse.ProtoReflect.Descriptor instead.
 func (*PullResponse) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{24}
+	return file_wire_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *PullResponse) GetHead() *SignedHead {
@@ -1937,7 +2283,7 @@ type HeadsRequest struct {
 
 func (x *HeadsRequest) Reset() {
 	*x = HeadsRequest{}
-	mi := &file_wire_proto_msgTypes[25]
+	mi := &file_wire_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1949,7 +2295,7 @@ func (x *HeadsRequest) String() string {
 func (*HeadsRequest) ProtoMessage() {}
 
 func (x *HeadsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[25]
+	mi := &file_wire_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1962,7 +2308,7 @@ func (x *HeadsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HeadsRequest.ProtoReflect.Descriptor instead.
 func (*HeadsRequest) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{25}
+	return file_wire_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *HeadsRequest) GetCluster() string {
@@ -1983,7 +2329,7 @@ type SubscribeRequest struct {
 
 func (x *SubscribeRequest) Reset() {
 	*x = SubscribeRequest{}
-	mi := &file_wire_proto_msgTypes[26]
+	mi := &file_wire_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1995,7 +2341,7 @@ func (x *SubscribeRequest) String() string {
 func (*SubscribeRequest) ProtoMessage() {}
 
 func (x *SubscribeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[26]
+	mi := &file_wire_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2008,7 +2354,7 @@ func (x *SubscribeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SubscribeRequest.ProtoReflect.Descriptor instead.
 func (*SubscribeRequest) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{26}
+	return file_wire_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *SubscribeRequest) GetNode() string {
@@ -2052,7 +2398,7 @@ type StreamMessage struct {
 
 func (x *StreamMessage) Reset() {
 	*x = StreamMessage{}
-	mi := &file_wire_proto_msgTypes[27]
+	mi := &file_wire_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2064,7 +2410,7 @@ func (x *StreamMessage) String() string {
 func (*StreamMessage) ProtoMessage() {}
 
 func (x *StreamMessage) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[27]
+	mi := &file_wire_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2077,7 +2423,7 @@ func (x *StreamMessage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StreamMessage.ProtoReflect.Descriptor instead.
 func (*StreamMessage) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{27}
+	return file_wire_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *StreamMessage) GetBody() isStreamMessage_Body {
@@ -2239,7 +2585,7 @@ type Batch struct {
 
 func (x *Batch) Reset() {
 	*x = Batch{}
-	mi := &file_wire_proto_msgTypes[28]
+	mi := &file_wire_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2251,7 +2597,7 @@ func (x *Batch) String() string {
 func (*Batch) ProtoMessage() {}
 
 func (x *Batch) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[28]
+	mi := &file_wire_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2264,7 +2610,7 @@ func (x *Batch) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Batch.ProtoReflect.Descriptor instead.
 func (*Batch) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{28}
+	return file_wire_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *Batch) GetAnnouncements() [][]byte {
@@ -2290,7 +2636,7 @@ type GatewayStates struct {
 
 func (x *GatewayStates) Reset() {
 	*x = GatewayStates{}
-	mi := &file_wire_proto_msgTypes[29]
+	mi := &file_wire_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2302,7 +2648,7 @@ func (x *GatewayStates) String() string {
 func (*GatewayStates) ProtoMessage() {}
 
 func (x *GatewayStates) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[29]
+	mi := &file_wire_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2315,7 +2661,7 @@ func (x *GatewayStates) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GatewayStates.ProtoReflect.Descriptor instead.
 func (*GatewayStates) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{29}
+	return file_wire_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *GatewayStates) GetWhole() bool {
@@ -2351,7 +2697,7 @@ type VirtualIPs struct {
 
 func (x *VirtualIPs) Reset() {
 	*x = VirtualIPs{}
-	mi := &file_wire_proto_msgTypes[30]
+	mi := &file_wire_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2363,7 +2709,7 @@ func (x *VirtualIPs) String() string {
 func (*VirtualIPs) ProtoMessage() {}
 
 func (x *VirtualIPs) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[30]
+	mi := &file_wire_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2376,7 +2722,7 @@ func (x *VirtualIPs) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VirtualIPs.ProtoReflect.Descriptor instead.
 func (*VirtualIPs) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{30}
+	return file_wire_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *VirtualIPs) GetWhole() bool {
@@ -2405,7 +2751,7 @@ type VirtualIP struct {
 
 func (x *VirtualIP) Reset() {
 	*x = VirtualIP{}
-	mi := &file_wire_proto_msgTypes[31]
+	mi := &file_wire_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2417,7 +2763,7 @@ func (x *VirtualIP) String() string {
 func (*VirtualIP) ProtoMessage() {}
 
 func (x *VirtualIP) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[31]
+	mi := &file_wire_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2430,7 +2776,7 @@ func (x *VirtualIP) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VirtualIP.ProtoReflect.Descriptor instead.
 func (*VirtualIP) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{31}
+	return file_wire_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *VirtualIP) GetService() string {
@@ -2465,7 +2811,7 @@ type VirtualPort struct {
 
 func (x *VirtualPort) Reset() {
 	*x = VirtualPort{}
-	mi := &file_wire_proto_msgTypes[32]
+	mi := &file_wire_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2477,7 +2823,7 @@ func (x *VirtualPort) String() string {
 func (*VirtualPort) ProtoMessage() {}
 
 func (x *VirtualPort) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[32]
+	mi := &file_wire_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2490,7 +2836,7 @@ func (x *VirtualPort) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VirtualPort.ProtoReflect.Descriptor instead.
 func (*VirtualPort) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{32}
+	return file_wire_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *VirtualPort) GetProtocol() uint32 {
@@ -2528,7 +2874,7 @@ type Members struct {
 
 func (x *Members) Reset() {
 	*x = Members{}
-	mi := &file_wire_proto_msgTypes[33]
+	mi := &file_wire_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2540,7 +2886,7 @@ func (x *Members) String() string {
 func (*Members) ProtoMessage() {}
 
 func (x *Members) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[33]
+	mi := &file_wire_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2553,7 +2899,7 @@ func (x *Members) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Members.ProtoReflect.Descriptor instead.
 func (*Members) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{33}
+	return file_wire_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *Members) GetWhole() bool {
@@ -2588,7 +2934,7 @@ type ServiceMembers struct {
 
 func (x *ServiceMembers) Reset() {
 	*x = ServiceMembers{}
-	mi := &file_wire_proto_msgTypes[34]
+	mi := &file_wire_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2600,7 +2946,7 @@ func (x *ServiceMembers) String() string {
 func (*ServiceMembers) ProtoMessage() {}
 
 func (x *ServiceMembers) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[34]
+	mi := &file_wire_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2613,7 +2959,7 @@ func (x *ServiceMembers) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ServiceMembers.ProtoReflect.Descriptor instead.
 func (*ServiceMembers) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{34}
+	return file_wire_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *ServiceMembers) GetService() string {
@@ -2648,7 +2994,7 @@ type ClusterGateways struct {
 
 func (x *ClusterGateways) Reset() {
 	*x = ClusterGateways{}
-	mi := &file_wire_proto_msgTypes[35]
+	mi := &file_wire_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2660,7 +3006,7 @@ func (x *ClusterGateways) String() string {
 func (*ClusterGateways) ProtoMessage() {}
 
 func (x *ClusterGateways) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[35]
+	mi := &file_wire_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2673,7 +3019,7 @@ func (x *ClusterGateways) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ClusterGateways.ProtoReflect.Descriptor instead.
 func (*ClusterGateways) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{35}
+	return file_wire_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *ClusterGateways) GetCluster() string {
@@ -2709,7 +3055,7 @@ type GatewayHost struct {
 
 func (x *GatewayHost) Reset() {
 	*x = GatewayHost{}
-	mi := &file_wire_proto_msgTypes[36]
+	mi := &file_wire_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2721,7 +3067,7 @@ func (x *GatewayHost) String() string {
 func (*GatewayHost) ProtoMessage() {}
 
 func (x *GatewayHost) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[36]
+	mi := &file_wire_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2734,7 +3080,7 @@ func (x *GatewayHost) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GatewayHost.ProtoReflect.Descriptor instead.
 func (*GatewayHost) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{36}
+	return file_wire_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *GatewayHost) GetName() string {
@@ -2766,7 +3112,7 @@ type GatewayState struct {
 
 func (x *GatewayState) Reset() {
 	*x = GatewayState{}
-	mi := &file_wire_proto_msgTypes[37]
+	mi := &file_wire_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2778,7 +3124,7 @@ func (x *GatewayState) String() string {
 func (*GatewayState) ProtoMessage() {}
 
 func (x *GatewayState) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[37]
+	mi := &file_wire_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2791,7 +3137,7 @@ func (x *GatewayState) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GatewayState.ProtoReflect.Descriptor instead.
 func (*GatewayState) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{37}
+	return file_wire_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *GatewayState) GetAddr() []byte {
@@ -2850,7 +3196,7 @@ type Viewer struct {
 
 func (x *Viewer) Reset() {
 	*x = Viewer{}
-	mi := &file_wire_proto_msgTypes[38]
+	mi := &file_wire_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2862,7 +3208,7 @@ func (x *Viewer) String() string {
 func (*Viewer) ProtoMessage() {}
 
 func (x *Viewer) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[38]
+	mi := &file_wire_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2875,7 +3221,7 @@ func (x *Viewer) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Viewer.ProtoReflect.Descriptor instead.
 func (*Viewer) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{38}
+	return file_wire_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *Viewer) GetCluster() string {
@@ -2961,7 +3307,7 @@ type Access struct {
 
 func (x *Access) Reset() {
 	*x = Access{}
-	mi := &file_wire_proto_msgTypes[39]
+	mi := &file_wire_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2973,7 +3319,7 @@ func (x *Access) String() string {
 func (*Access) ProtoMessage() {}
 
 func (x *Access) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[39]
+	mi := &file_wire_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2986,7 +3332,7 @@ func (x *Access) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Access.ProtoReflect.Descriptor instead.
 func (*Access) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{39}
+	return file_wire_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *Access) GetRecords() []string {
@@ -3028,7 +3374,7 @@ type Import struct {
 
 func (x *Import) Reset() {
 	*x = Import{}
-	mi := &file_wire_proto_msgTypes[40]
+	mi := &file_wire_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3040,7 +3386,7 @@ func (x *Import) String() string {
 func (*Import) ProtoMessage() {}
 
 func (x *Import) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[40]
+	mi := &file_wire_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3053,7 +3399,7 @@ func (x *Import) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Import.ProtoReflect.Descriptor instead.
 func (*Import) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{40}
+	return file_wire_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *Import) GetAllow() []string {
@@ -3107,7 +3453,7 @@ type Clusters struct {
 
 func (x *Clusters) Reset() {
 	*x = Clusters{}
-	mi := &file_wire_proto_msgTypes[41]
+	mi := &file_wire_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3119,7 +3465,7 @@ func (x *Clusters) String() string {
 func (*Clusters) ProtoMessage() {}
 
 func (x *Clusters) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[41]
+	mi := &file_wire_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3132,7 +3478,7 @@ func (x *Clusters) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Clusters.ProtoReflect.Descriptor instead.
 func (*Clusters) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{41}
+	return file_wire_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *Clusters) GetPatterns() []string {
@@ -3155,7 +3501,7 @@ type ImportRule struct {
 
 func (x *ImportRule) Reset() {
 	*x = ImportRule{}
-	mi := &file_wire_proto_msgTypes[42]
+	mi := &file_wire_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3167,7 +3513,7 @@ func (x *ImportRule) String() string {
 func (*ImportRule) ProtoMessage() {}
 
 func (x *ImportRule) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[42]
+	mi := &file_wire_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3180,7 +3526,7 @@ func (x *ImportRule) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ImportRule.ProtoReflect.Descriptor instead.
 func (*ImportRule) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{42}
+	return file_wire_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *ImportRule) GetClusters() []string {
@@ -3229,7 +3575,7 @@ type Synced struct {
 
 func (x *Synced) Reset() {
 	*x = Synced{}
-	mi := &file_wire_proto_msgTypes[43]
+	mi := &file_wire_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3241,7 +3587,7 @@ func (x *Synced) String() string {
 func (*Synced) ProtoMessage() {}
 
 func (x *Synced) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[43]
+	mi := &file_wire_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3254,7 +3600,7 @@ func (x *Synced) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Synced.ProtoReflect.Descriptor instead.
 func (*Synced) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{43}
+	return file_wire_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *Synced) GetPartial() bool {
@@ -3274,7 +3620,7 @@ type Forget struct {
 
 func (x *Forget) Reset() {
 	*x = Forget{}
-	mi := &file_wire_proto_msgTypes[44]
+	mi := &file_wire_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3286,7 +3632,7 @@ func (x *Forget) String() string {
 func (*Forget) ProtoMessage() {}
 
 func (x *Forget) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[44]
+	mi := &file_wire_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3299,7 +3645,7 @@ func (x *Forget) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Forget.ProtoReflect.Descriptor instead.
 func (*Forget) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{44}
+	return file_wire_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *Forget) GetCluster() string {
@@ -3325,7 +3671,7 @@ type SnapshotHeader struct {
 
 func (x *SnapshotHeader) Reset() {
 	*x = SnapshotHeader{}
-	mi := &file_wire_proto_msgTypes[45]
+	mi := &file_wire_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3337,7 +3683,7 @@ func (x *SnapshotHeader) String() string {
 func (*SnapshotHeader) ProtoMessage() {}
 
 func (x *SnapshotHeader) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[45]
+	mi := &file_wire_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3350,7 +3696,7 @@ func (x *SnapshotHeader) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SnapshotHeader.ProtoReflect.Descriptor instead.
 func (*SnapshotHeader) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{45}
+	return file_wire_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *SnapshotHeader) GetClusterset() string {
@@ -3396,7 +3742,7 @@ const file_wire_proto_rawDesc = "" +
 	"wire.proto\x12\x0fisthmus.wire.v1\".\n" +
 	"\x04Item\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\fR\x05value\"\x9f\x03\n" +
+	"\x05value\x18\x02 \x01(\fR\x05value\"\xdf\x03\n" +
 	"\aCluster\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x10\n" +
 	"\x03uid\x18\x02 \x01(\tR\x03uid\x12\x18\n" +
@@ -3410,7 +3756,12 @@ const file_wire_proto_rawDesc = "" +
 	"\adrained\x18\n" +
 	" \x01(\bR\adrained\x120\n" +
 	"\x06tunnel\x18\v \x03(\v2\x18.isthmus.wire.v1.GatewayR\x06tunnel\x12\x19\n" +
-	"\bclose_at\x18\f \x01(\x03R\acloseAt\"P\n" +
+	"\bclose_at\x18\f \x01(\x03R\acloseAt\x12(\n" +
+	"\x03via\x18\r \x03(\v2\x16.isthmus.wire.v1.RelayR\x03via\x12\x14\n" +
+	"\x05relay\x18\x0e \x01(\bR\x05relay\";\n" +
+	"\x05Relay\x12\x18\n" +
+	"\acluster\x18\x01 \x01(\tR\acluster\x12\x18\n" +
+	"\aaddress\x18\x02 \x01(\tR\aaddress\"P\n" +
 	"\bLocality\x12\x16\n" +
 	"\x06region\x18\x01 \x01(\tR\x06region\x12\x12\n" +
 	"\x04zone\x18\x02 \x01(\tR\x04zone\x12\x18\n" +
@@ -3512,15 +3863,19 @@ const file_wire_proto_rawDesc = "" +
 	"\x05delta\x18\x02 \x01(\v2\x16.isthmus.wire.v1.DeltaR\x05delta\"R\n" +
 	"\x05Delta\x12/\n" +
 	"\achanged\x18\x01 \x03(\v2\x15.isthmus.wire.v1.ItemR\achanged\x12\x18\n" +
-	"\aremoved\x18\x02 \x03(\tR\aremoved\"\xd6\x02\n" +
+	"\aremoved\x18\x02 \x03(\tR\aremoved\"\x86\x03\n" +
 	"\aMessage\x12C\n" +
 	"\fannouncement\x18\x01 \x01(\v2\x1d.isthmus.wire.v1.AnnouncementH\x00R\fannouncement\x124\n" +
 	"\adigests\x18\x02 \x01(\v2\x18.isthmus.wire.v1.DigestsH\x00R\adigests\x121\n" +
 	"\x06recent\x18\x04 \x01(\v2\x17.isthmus.wire.v1.RecentH\x00R\x06recent\x121\n" +
 	"\x06passed\x18\x05 \x01(\v2\x17.isthmus.wire.v1.PassedH\x00R\x06passed\x124\n" +
-	"\arecords\x18\x06 \x01(\v2\x18.isthmus.wire.v1.RecordsH\x00R\arecords\x12,\n" +
+	"\arecords\x18\x06 \x01(\v2\x18.isthmus.wire.v1.RecordsH\x00R\arecords\x12.\n" +
+	"\x05reach\x18\a \x01(\v2\x16.isthmus.wire.v1.ReachH\x00R\x05reach\x12,\n" +
 	"\x05route\x18\x03 \x01(\v2\x16.isthmus.wire.v1.RouteR\x05routeB\x06\n" +
-	"\x04body\"#\n" +
+	"\x04body\"7\n" +
+	"\x05Reach\x12\x14\n" +
+	"\x05reply\x18\x01 \x01(\bR\x05reply\x12\x18\n" +
+	"\aproblem\x18\x02 \x01(\tR\aproblem\"#\n" +
 	"\aRecords\x12\x18\n" +
 	"\arecords\x18\x01 \x03(\tR\arecords\"\"\n" +
 	"\x06Passed\x12\x18\n" +
@@ -3541,7 +3896,19 @@ const file_wire_proto_rawDesc = "" +
 	"\acluster\x18\x01 \x01(\tR\acluster\x12\x14\n" +
 	"\x05epoch\x18\x02 \x01(\x04R\x05epoch\x12\x10\n" +
 	"\x03seq\x18\x03 \x01(\x04R\x03seq\x12\x1c\n" +
-	"\theartbeat\x18\x04 \x01(\x04R\theartbeat\"n\n" +
+	"\theartbeat\x18\x04 \x01(\x04R\theartbeat\"\xa8\x02\n" +
+	"\x0eSessionMessage\x12\x18\n" +
+	"\x06member\x18\x01 \x01(\tH\x00R\x06member\x12\x1a\n" +
+	"\amessage\x18\x02 \x01(\fH\x00R\amessage\x127\n" +
+	"\bliveness\x18\x03 \x01(\v2\x19.isthmus.wire.v1.LivenessH\x00R\bliveness\x122\n" +
+	"\x04pull\x18\x04 \x01(\v2\x1c.isthmus.wire.v1.PullRequestH\x00R\x04pull\x125\n" +
+	"\x05piece\x18\x05 \x01(\v2\x1d.isthmus.wire.v1.PullResponseH\x00R\x05piece\x12\x1b\n" +
+	"\bpull_end\x18\x06 \x01(\tH\x00R\apullEnd\x12\x17\n" +
+	"\apull_id\x18\a \x01(\x04R\x06pullIdB\x06\n" +
+	"\x04body\"8\n" +
+	"\bLiveness\x12\x14\n" +
+	"\x05alive\x18\x01 \x03(\tR\x05alive\x12\x16\n" +
+	"\x06silent\x18\x02 \x03(\tR\x06silent\"n\n" +
 	"\x0fAnnounceRequest\x12A\n" +
 	"\fannouncement\x18\x01 \x01(\v2\x1d.isthmus.wire.v1.AnnouncementR\fannouncement\x12\x18\n" +
 	"\arecords\x18\x02 \x03(\tR\arecords\"\x12\n" +
@@ -3671,7 +4038,9 @@ const file_wire_proto_rawDesc = "" +
 	"\x04Pull\x12\x1c.isthmus.wire.v1.PullRequest\x1a\x1d.isthmus.wire.v1.PullResponse0\x01\x12E\n" +
 	"\x05Heads\x12\x1d.isthmus.wire.v1.HeadsRequest\x1a\x1b.isthmus.wire.v1.SignedHead0\x01\x12P\n" +
 	"\tSubscribe\x12!.isthmus.wire.v1.SubscribeRequest\x1a\x1e.isthmus.wire.v1.StreamMessage0\x01\x12O\n" +
-	"\bAnnounce\x12 .isthmus.wire.v1.AnnounceRequest\x1a!.isthmus.wire.v1.AnnounceResponseB4Z2github.com/isthmus-dns/isthmus/gossip/replica/wireb\x06proto3"
+	"\bAnnounce\x12 .isthmus.wire.v1.AnnounceRequest\x1a!.isthmus.wire.v1.AnnounceResponse2Z\n" +
+	"\bSessions\x12N\n" +
+	"\x06Attach\x12\x1f.isthmus.wire.v1.SessionMessage\x1a\x1f.isthmus.wire.v1.SessionMessage(\x010\x01B4Z2github.com/isthmus-dns/isthmus/gossip/replica/wireb\x06proto3"
 
 var (
 	file_wire_proto_rawDescOnce sync.Once
@@ -3685,126 +4054,137 @@ func file_wire_proto_rawDescGZIP() []byte {
 	return file_wire_proto_rawDescData
 }
 
-var file_wire_proto_msgTypes = make([]protoimpl.MessageInfo, 50)
+var file_wire_proto_msgTypes = make([]protoimpl.MessageInfo, 54)
 var file_wire_proto_goTypes = []any{
 	(*Item)(nil),             // 0: isthmus.wire.v1.Item
 	(*Cluster)(nil),          // 1: isthmus.wire.v1.Cluster
-	(*Locality)(nil),         // 2: isthmus.wire.v1.Locality
-	(*GatewaySet)(nil),       // 3: isthmus.wire.v1.GatewaySet
-	(*Gateway)(nil),          // 4: isthmus.wire.v1.Gateway
-	(*Service)(nil),          // 5: isthmus.wire.v1.Service
-	(*Imported)(nil),         // 6: isthmus.wire.v1.Imported
-	(*Port)(nil),             // 7: isthmus.wire.v1.Port
-	(*ZoneCount)(nil),        // 8: isthmus.wire.v1.ZoneCount
-	(*Endpoint)(nil),         // 9: isthmus.wire.v1.Endpoint
-	(*Head)(nil),             // 10: isthmus.wire.v1.Head
-	(*SignedHead)(nil),       // 11: isthmus.wire.v1.SignedHead
-	(*Announcement)(nil),     // 12: isthmus.wire.v1.Announcement
-	(*Delta)(nil),            // 13: isthmus.wire.v1.Delta
-	(*Message)(nil),          // 14: isthmus.wire.v1.Message
-	(*Records)(nil),          // 15: isthmus.wire.v1.Records
-	(*Passed)(nil),           // 16: isthmus.wire.v1.Passed
-	(*Route)(nil),            // 17: isthmus.wire.v1.Route
-	(*Recent)(nil),           // 18: isthmus.wire.v1.Recent
-	(*Digests)(nil),          // 19: isthmus.wire.v1.Digests
-	(*Digest)(nil),           // 20: isthmus.wire.v1.Digest
-	(*AnnounceRequest)(nil),  // 21: isthmus.wire.v1.AnnounceRequest
-	(*AnnounceResponse)(nil), // 22: isthmus.wire.v1.AnnounceResponse
-	(*PullRequest)(nil),      // 23: isthmus.wire.v1.PullRequest
-	(*PullResponse)(nil),     // 24: isthmus.wire.v1.PullResponse
-	(*HeadsRequest)(nil),     // 25: isthmus.wire.v1.HeadsRequest
-	(*SubscribeRequest)(nil), // 26: isthmus.wire.v1.SubscribeRequest
-	(*StreamMessage)(nil),    // 27: isthmus.wire.v1.StreamMessage
-	(*Batch)(nil),            // 28: isthmus.wire.v1.Batch
-	(*GatewayStates)(nil),    // 29: isthmus.wire.v1.GatewayStates
-	(*VirtualIPs)(nil),       // 30: isthmus.wire.v1.VirtualIPs
-	(*VirtualIP)(nil),        // 31: isthmus.wire.v1.VirtualIP
-	(*VirtualPort)(nil),      // 32: isthmus.wire.v1.VirtualPort
-	(*Members)(nil),          // 33: isthmus.wire.v1.Members
-	(*ServiceMembers)(nil),   // 34: isthmus.wire.v1.ServiceMembers
-	(*ClusterGateways)(nil),  // 35: isthmus.wire.v1.ClusterGateways
-	(*GatewayHost)(nil),      // 36: isthmus.wire.v1.GatewayHost
-	(*GatewayState)(nil),     // 37: isthmus.wire.v1.GatewayState
-	(*Viewer)(nil),           // 38: isthmus.wire.v1.Viewer
-	(*Access)(nil),           // 39: isthmus.wire.v1.Access
-	(*Import)(nil),           // 40: isthmus.wire.v1.Import
-	(*Clusters)(nil),         // 41: isthmus.wire.v1.Clusters
-	(*ImportRule)(nil),       // 42: isthmus.wire.v1.ImportRule
-	(*Synced)(nil),           // 43: isthmus.wire.v1.Synced
-	(*Forget)(nil),           // 44: isthmus.wire.v1.Forget
-	(*SnapshotHeader)(nil),   // 45: isthmus.wire.v1.SnapshotHeader
-	nil,                      // 46: isthmus.wire.v1.Imported.LabelsEntry
-	nil,                      // 47: isthmus.wire.v1.Imported.AnnotationsEntry
-	nil,                      // 48: isthmus.wire.v1.Import.OwnersEntry
-	nil,                      // 49: isthmus.wire.v1.Import.NetworksEntry
+	(*Relay)(nil),            // 2: isthmus.wire.v1.Relay
+	(*Locality)(nil),         // 3: isthmus.wire.v1.Locality
+	(*GatewaySet)(nil),       // 4: isthmus.wire.v1.GatewaySet
+	(*Gateway)(nil),          // 5: isthmus.wire.v1.Gateway
+	(*Service)(nil),          // 6: isthmus.wire.v1.Service
+	(*Imported)(nil),         // 7: isthmus.wire.v1.Imported
+	(*Port)(nil),             // 8: isthmus.wire.v1.Port
+	(*ZoneCount)(nil),        // 9: isthmus.wire.v1.ZoneCount
+	(*Endpoint)(nil),         // 10: isthmus.wire.v1.Endpoint
+	(*Head)(nil),             // 11: isthmus.wire.v1.Head
+	(*SignedHead)(nil),       // 12: isthmus.wire.v1.SignedHead
+	(*Announcement)(nil),     // 13: isthmus.wire.v1.Announcement
+	(*Delta)(nil),            // 14: isthmus.wire.v1.Delta
+	(*Message)(nil),          // 15: isthmus.wire.v1.Message
+	(*Reach)(nil),            // 16: isthmus.wire.v1.Reach
+	(*Records)(nil),          // 17: isthmus.wire.v1.Records
+	(*Passed)(nil),           // 18: isthmus.wire.v1.Passed
+	(*Route)(nil),            // 19: isthmus.wire.v1.Route
+	(*Recent)(nil),           // 20: isthmus.wire.v1.Recent
+	(*Digests)(nil),          // 21: isthmus.wire.v1.Digests
+	(*Digest)(nil),           // 22: isthmus.wire.v1.Digest
+	(*SessionMessage)(nil),   // 23: isthmus.wire.v1.SessionMessage
+	(*Liveness)(nil),         // 24: isthmus.wire.v1.Liveness
+	(*AnnounceRequest)(nil),  // 25: isthmus.wire.v1.AnnounceRequest
+	(*AnnounceResponse)(nil), // 26: isthmus.wire.v1.AnnounceResponse
+	(*PullRequest)(nil),      // 27: isthmus.wire.v1.PullRequest
+	(*PullResponse)(nil),     // 28: isthmus.wire.v1.PullResponse
+	(*HeadsRequest)(nil),     // 29: isthmus.wire.v1.HeadsRequest
+	(*SubscribeRequest)(nil), // 30: isthmus.wire.v1.SubscribeRequest
+	(*StreamMessage)(nil),    // 31: isthmus.wire.v1.StreamMessage
+	(*Batch)(nil),            // 32: isthmus.wire.v1.Batch
+	(*GatewayStates)(nil),    // 33: isthmus.wire.v1.GatewayStates
+	(*VirtualIPs)(nil),       // 34: isthmus.wire.v1.VirtualIPs
+	(*VirtualIP)(nil),        // 35: isthmus.wire.v1.VirtualIP
+	(*VirtualPort)(nil),      // 36: isthmus.wire.v1.VirtualPort
+	(*Members)(nil),          // 37: isthmus.wire.v1.Members
+	(*ServiceMembers)(nil),   // 38: isthmus.wire.v1.ServiceMembers
+	(*ClusterGateways)(nil),  // 39: isthmus.wire.v1.ClusterGateways
+	(*GatewayHost)(nil),      // 40: isthmus.wire.v1.GatewayHost
+	(*GatewayState)(nil),     // 41: isthmus.wire.v1.GatewayState
+	(*Viewer)(nil),           // 42: isthmus.wire.v1.Viewer
+	(*Access)(nil),           // 43: isthmus.wire.v1.Access
+	(*Import)(nil),           // 44: isthmus.wire.v1.Import
+	(*Clusters)(nil),         // 45: isthmus.wire.v1.Clusters
+	(*ImportRule)(nil),       // 46: isthmus.wire.v1.ImportRule
+	(*Synced)(nil),           // 47: isthmus.wire.v1.Synced
+	(*Forget)(nil),           // 48: isthmus.wire.v1.Forget
+	(*SnapshotHeader)(nil),   // 49: isthmus.wire.v1.SnapshotHeader
+	nil,                      // 50: isthmus.wire.v1.Imported.LabelsEntry
+	nil,                      // 51: isthmus.wire.v1.Imported.AnnotationsEntry
+	nil,                      // 52: isthmus.wire.v1.Import.OwnersEntry
+	nil,                      // 53: isthmus.wire.v1.Import.NetworksEntry
 }
 var file_wire_proto_depIdxs = []int32{
-	2,  // 0: isthmus.wire.v1.Cluster.locality:type_name -> isthmus.wire.v1.Locality
-	3,  // 1: isthmus.wire.v1.Cluster.gateway_sets:type_name -> isthmus.wire.v1.GatewaySet
-	4,  // 2: isthmus.wire.v1.Cluster.tunnel:type_name -> isthmus.wire.v1.Gateway
-	4,  // 3: isthmus.wire.v1.GatewaySet.gateways:type_name -> isthmus.wire.v1.Gateway
-	7,  // 4: isthmus.wire.v1.Service.ports:type_name -> isthmus.wire.v1.Port
-	8,  // 5: isthmus.wire.v1.Service.counts:type_name -> isthmus.wire.v1.ZoneCount
-	4,  // 6: isthmus.wire.v1.Service.gateways:type_name -> isthmus.wire.v1.Gateway
-	9,  // 7: isthmus.wire.v1.Service.endpoints:type_name -> isthmus.wire.v1.Endpoint
-	6,  // 8: isthmus.wire.v1.Service.imported:type_name -> isthmus.wire.v1.Imported
-	8,  // 9: isthmus.wire.v1.Service.drained_counts:type_name -> isthmus.wire.v1.ZoneCount
-	46, // 10: isthmus.wire.v1.Imported.labels:type_name -> isthmus.wire.v1.Imported.LabelsEntry
-	47, // 11: isthmus.wire.v1.Imported.annotations:type_name -> isthmus.wire.v1.Imported.AnnotationsEntry
-	11, // 12: isthmus.wire.v1.Announcement.head:type_name -> isthmus.wire.v1.SignedHead
-	13, // 13: isthmus.wire.v1.Announcement.delta:type_name -> isthmus.wire.v1.Delta
-	0,  // 14: isthmus.wire.v1.Delta.changed:type_name -> isthmus.wire.v1.Item
-	12, // 15: isthmus.wire.v1.Message.announcement:type_name -> isthmus.wire.v1.Announcement
-	19, // 16: isthmus.wire.v1.Message.digests:type_name -> isthmus.wire.v1.Digests
-	18, // 17: isthmus.wire.v1.Message.recent:type_name -> isthmus.wire.v1.Recent
-	16, // 18: isthmus.wire.v1.Message.passed:type_name -> isthmus.wire.v1.Passed
-	15, // 19: isthmus.wire.v1.Message.records:type_name -> isthmus.wire.v1.Records
-	17, // 20: isthmus.wire.v1.Message.route:type_name -> isthmus.wire.v1.Route
-	20, // 21: isthmus.wire.v1.Digests.digests:type_name -> isthmus.wire.v1.Digest
-	12, // 22: isthmus.wire.v1.AnnounceRequest.announcement:type_name -> isthmus.wire.v1.Announcement
-	11, // 23: isthmus.wire.v1.PullResponse.head:type_name -> isthmus.wire.v1.SignedHead
-	0,  // 24: isthmus.wire.v1.PullResponse.items:type_name -> isthmus.wire.v1.Item
-	38, // 25: isthmus.wire.v1.StreamMessage.viewer:type_name -> isthmus.wire.v1.Viewer
-	12, // 26: isthmus.wire.v1.StreamMessage.announcement:type_name -> isthmus.wire.v1.Announcement
-	43, // 27: isthmus.wire.v1.StreamMessage.synced:type_name -> isthmus.wire.v1.Synced
-	44, // 28: isthmus.wire.v1.StreamMessage.forget:type_name -> isthmus.wire.v1.Forget
-	29, // 29: isthmus.wire.v1.StreamMessage.gateway_states:type_name -> isthmus.wire.v1.GatewayStates
-	19, // 30: isthmus.wire.v1.StreamMessage.heard:type_name -> isthmus.wire.v1.Digests
-	30, // 31: isthmus.wire.v1.StreamMessage.virtual_ips:type_name -> isthmus.wire.v1.VirtualIPs
-	33, // 32: isthmus.wire.v1.StreamMessage.members:type_name -> isthmus.wire.v1.Members
-	28, // 33: isthmus.wire.v1.StreamMessage.batch:type_name -> isthmus.wire.v1.Batch
-	35, // 34: isthmus.wire.v1.GatewayStates.clusters:type_name -> isthmus.wire.v1.ClusterGateways
-	31, // 35: isthmus.wire.v1.VirtualIPs.services:type_name -> isthmus.wire.v1.VirtualIP
-	32, // 36: isthmus.wire.v1.VirtualIP.ports:type_name -> isthmus.wire.v1.VirtualPort
-	34, // 37: isthmus.wire.v1.Members.services:type_name -> isthmus.wire.v1.ServiceMembers
-	9,  // 38: isthmus.wire.v1.ServiceMembers.changed:type_name -> isthmus.wire.v1.Endpoint
-	37, // 39: isthmus.wire.v1.ClusterGateways.states:type_name -> isthmus.wire.v1.GatewayState
-	36, // 40: isthmus.wire.v1.ClusterGateways.hosts:type_name -> isthmus.wire.v1.GatewayHost
-	2,  // 41: isthmus.wire.v1.Viewer.locality:type_name -> isthmus.wire.v1.Locality
-	40, // 42: isthmus.wire.v1.Viewer.import:type_name -> isthmus.wire.v1.Import
-	39, // 43: isthmus.wire.v1.Viewer.access:type_name -> isthmus.wire.v1.Access
-	42, // 44: isthmus.wire.v1.Import.rules:type_name -> isthmus.wire.v1.ImportRule
-	48, // 45: isthmus.wire.v1.Import.owners:type_name -> isthmus.wire.v1.Import.OwnersEntry
-	49, // 46: isthmus.wire.v1.Import.networks:type_name -> isthmus.wire.v1.Import.NetworksEntry
-	38, // 47: isthmus.wire.v1.SnapshotHeader.viewer:type_name -> isthmus.wire.v1.Viewer
-	29, // 48: isthmus.wire.v1.SnapshotHeader.gateways:type_name -> isthmus.wire.v1.GatewayStates
-	30, // 49: isthmus.wire.v1.SnapshotHeader.virtual_ips:type_name -> isthmus.wire.v1.VirtualIPs
-	33, // 50: isthmus.wire.v1.SnapshotHeader.members:type_name -> isthmus.wire.v1.Members
-	41, // 51: isthmus.wire.v1.Import.OwnersEntry.value:type_name -> isthmus.wire.v1.Clusters
-	41, // 52: isthmus.wire.v1.Import.NetworksEntry.value:type_name -> isthmus.wire.v1.Clusters
-	23, // 53: isthmus.wire.v1.Replica.Pull:input_type -> isthmus.wire.v1.PullRequest
-	25, // 54: isthmus.wire.v1.Replica.Heads:input_type -> isthmus.wire.v1.HeadsRequest
-	26, // 55: isthmus.wire.v1.Replica.Subscribe:input_type -> isthmus.wire.v1.SubscribeRequest
-	21, // 56: isthmus.wire.v1.Replica.Announce:input_type -> isthmus.wire.v1.AnnounceRequest
-	24, // 57: isthmus.wire.v1.Replica.Pull:output_type -> isthmus.wire.v1.PullResponse
-	11, // 58: isthmus.wire.v1.Replica.Heads:output_type -> isthmus.wire.v1.SignedHead
-	27, // 59: isthmus.wire.v1.Replica.Subscribe:output_type -> isthmus.wire.v1.StreamMessage
-	22, // 60: isthmus.wire.v1.Replica.Announce:output_type -> isthmus.wire.v1.AnnounceResponse
-	57, // [57:61] is the sub-list for method output_type
-	53, // [53:57] is the sub-list for method input_type
-	53, // [53:53] is the sub-list for extension type_name
-	53, // [53:53] is the sub-list for extension extendee
-	0,  // [0:53] is the sub-list for field type_name
+	3,  // 0: isthmus.wire.v1.Cluster.locality:type_name -> isthmus.wire.v1.Locality
+	4,  // 1: isthmus.wire.v1.Cluster.gateway_sets:type_name -> isthmus.wire.v1.GatewaySet
+	5,  // 2: isthmus.wire.v1.Cluster.tunnel:type_name -> isthmus.wire.v1.Gateway
+	2,  // 3: isthmus.wire.v1.Cluster.via:type_name -> isthmus.wire.v1.Relay
+	5,  // 4: isthmus.wire.v1.GatewaySet.gateways:type_name -> isthmus.wire.v1.Gateway
+	8,  // 5: isthmus.wire.v1.Service.ports:type_name -> isthmus.wire.v1.Port
+	9,  // 6: isthmus.wire.v1.Service.counts:type_name -> isthmus.wire.v1.ZoneCount
+	5,  // 7: isthmus.wire.v1.Service.gateways:type_name -> isthmus.wire.v1.Gateway
+	10, // 8: isthmus.wire.v1.Service.endpoints:type_name -> isthmus.wire.v1.Endpoint
+	7,  // 9: isthmus.wire.v1.Service.imported:type_name -> isthmus.wire.v1.Imported
+	9,  // 10: isthmus.wire.v1.Service.drained_counts:type_name -> isthmus.wire.v1.ZoneCount
+	50, // 11: isthmus.wire.v1.Imported.labels:type_name -> isthmus.wire.v1.Imported.LabelsEntry
+	51, // 12: isthmus.wire.v1.Imported.annotations:type_name -> isthmus.wire.v1.Imported.AnnotationsEntry
+	12, // 13: isthmus.wire.v1.Announcement.head:type_name -> isthmus.wire.v1.SignedHead
+	14, // 14: isthmus.wire.v1.Announcement.delta:type_name -> isthmus.wire.v1.Delta
+	0,  // 15: isthmus.wire.v1.Delta.changed:type_name -> isthmus.wire.v1.Item
+	13, // 16: isthmus.wire.v1.Message.announcement:type_name -> isthmus.wire.v1.Announcement
+	21, // 17: isthmus.wire.v1.Message.digests:type_name -> isthmus.wire.v1.Digests
+	20, // 18: isthmus.wire.v1.Message.recent:type_name -> isthmus.wire.v1.Recent
+	18, // 19: isthmus.wire.v1.Message.passed:type_name -> isthmus.wire.v1.Passed
+	17, // 20: isthmus.wire.v1.Message.records:type_name -> isthmus.wire.v1.Records
+	16, // 21: isthmus.wire.v1.Message.reach:type_name -> isthmus.wire.v1.Reach
+	19, // 22: isthmus.wire.v1.Message.route:type_name -> isthmus.wire.v1.Route
+	22, // 23: isthmus.wire.v1.Digests.digests:type_name -> isthmus.wire.v1.Digest
+	24, // 24: isthmus.wire.v1.SessionMessage.liveness:type_name -> isthmus.wire.v1.Liveness
+	27, // 25: isthmus.wire.v1.SessionMessage.pull:type_name -> isthmus.wire.v1.PullRequest
+	28, // 26: isthmus.wire.v1.SessionMessage.piece:type_name -> isthmus.wire.v1.PullResponse
+	13, // 27: isthmus.wire.v1.AnnounceRequest.announcement:type_name -> isthmus.wire.v1.Announcement
+	12, // 28: isthmus.wire.v1.PullResponse.head:type_name -> isthmus.wire.v1.SignedHead
+	0,  // 29: isthmus.wire.v1.PullResponse.items:type_name -> isthmus.wire.v1.Item
+	42, // 30: isthmus.wire.v1.StreamMessage.viewer:type_name -> isthmus.wire.v1.Viewer
+	13, // 31: isthmus.wire.v1.StreamMessage.announcement:type_name -> isthmus.wire.v1.Announcement
+	47, // 32: isthmus.wire.v1.StreamMessage.synced:type_name -> isthmus.wire.v1.Synced
+	48, // 33: isthmus.wire.v1.StreamMessage.forget:type_name -> isthmus.wire.v1.Forget
+	33, // 34: isthmus.wire.v1.StreamMessage.gateway_states:type_name -> isthmus.wire.v1.GatewayStates
+	21, // 35: isthmus.wire.v1.StreamMessage.heard:type_name -> isthmus.wire.v1.Digests
+	34, // 36: isthmus.wire.v1.StreamMessage.virtual_ips:type_name -> isthmus.wire.v1.VirtualIPs
+	37, // 37: isthmus.wire.v1.StreamMessage.members:type_name -> isthmus.wire.v1.Members
+	32, // 38: isthmus.wire.v1.StreamMessage.batch:type_name -> isthmus.wire.v1.Batch
+	39, // 39: isthmus.wire.v1.GatewayStates.clusters:type_name -> isthmus.wire.v1.ClusterGateways
+	35, // 40: isthmus.wire.v1.VirtualIPs.services:type_name -> isthmus.wire.v1.VirtualIP
+	36, // 41: isthmus.wire.v1.VirtualIP.ports:type_name -> isthmus.wire.v1.VirtualPort
+	38, // 42: isthmus.wire.v1.Members.services:type_name -> isthmus.wire.v1.ServiceMembers
+	10, // 43: isthmus.wire.v1.ServiceMembers.changed:type_name -> isthmus.wire.v1.Endpoint
+	41, // 44: isthmus.wire.v1.ClusterGateways.states:type_name -> isthmus.wire.v1.GatewayState
+	40, // 45: isthmus.wire.v1.ClusterGateways.hosts:type_name -> isthmus.wire.v1.GatewayHost
+	3,  // 46: isthmus.wire.v1.Viewer.locality:type_name -> isthmus.wire.v1.Locality
+	44, // 47: isthmus.wire.v1.Viewer.import:type_name -> isthmus.wire.v1.Import
+	43, // 48: isthmus.wire.v1.Viewer.access:type_name -> isthmus.wire.v1.Access
+	46, // 49: isthmus.wire.v1.Import.rules:type_name -> isthmus.wire.v1.ImportRule
+	52, // 50: isthmus.wire.v1.Import.owners:type_name -> isthmus.wire.v1.Import.OwnersEntry
+	53, // 51: isthmus.wire.v1.Import.networks:type_name -> isthmus.wire.v1.Import.NetworksEntry
+	42, // 52: isthmus.wire.v1.SnapshotHeader.viewer:type_name -> isthmus.wire.v1.Viewer
+	33, // 53: isthmus.wire.v1.SnapshotHeader.gateways:type_name -> isthmus.wire.v1.GatewayStates
+	34, // 54: isthmus.wire.v1.SnapshotHeader.virtual_ips:type_name -> isthmus.wire.v1.VirtualIPs
+	37, // 55: isthmus.wire.v1.SnapshotHeader.members:type_name -> isthmus.wire.v1.Members
+	45, // 56: isthmus.wire.v1.Import.OwnersEntry.value:type_name -> isthmus.wire.v1.Clusters
+	45, // 57: isthmus.wire.v1.Import.NetworksEntry.value:type_name -> isthmus.wire.v1.Clusters
+	27, // 58: isthmus.wire.v1.Replica.Pull:input_type -> isthmus.wire.v1.PullRequest
+	29, // 59: isthmus.wire.v1.Replica.Heads:input_type -> isthmus.wire.v1.HeadsRequest
+	30, // 60: isthmus.wire.v1.Replica.Subscribe:input_type -> isthmus.wire.v1.SubscribeRequest
+	25, // 61: isthmus.wire.v1.Replica.Announce:input_type -> isthmus.wire.v1.AnnounceRequest
+	23, // 62: isthmus.wire.v1.Sessions.Attach:input_type -> isthmus.wire.v1.SessionMessage
+	28, // 63: isthmus.wire.v1.Replica.Pull:output_type -> isthmus.wire.v1.PullResponse
+	12, // 64: isthmus.wire.v1.Replica.Heads:output_type -> isthmus.wire.v1.SignedHead
+	31, // 65: isthmus.wire.v1.Replica.Subscribe:output_type -> isthmus.wire.v1.StreamMessage
+	26, // 66: isthmus.wire.v1.Replica.Announce:output_type -> isthmus.wire.v1.AnnounceResponse
+	23, // 67: isthmus.wire.v1.Sessions.Attach:output_type -> isthmus.wire.v1.SessionMessage
+	63, // [63:68] is the sub-list for method output_type
+	58, // [58:63] is the sub-list for method input_type
+	58, // [58:58] is the sub-list for extension type_name
+	58, // [58:58] is the sub-list for extension extendee
+	0,  // [0:58] is the sub-list for field type_name
 }
 
 func init() { file_wire_proto_init() }
@@ -3812,15 +4192,24 @@ func file_wire_proto_init() {
 	if File_wire_proto != nil {
 		return
 	}
-	file_wire_proto_msgTypes[14].OneofWrappers = []any{
+	file_wire_proto_msgTypes[15].OneofWrappers = []any{
 		(*Message_Announcement)(nil),
 		(*Message_Digests)(nil),
 		(*Message_Recent)(nil),
 		(*Message_Passed)(nil),
 		(*Message_Records)(nil),
+		(*Message_Reach)(nil),
 	}
-	file_wire_proto_msgTypes[19].OneofWrappers = []any{}
-	file_wire_proto_msgTypes[27].OneofWrappers = []any{
+	file_wire_proto_msgTypes[21].OneofWrappers = []any{}
+	file_wire_proto_msgTypes[23].OneofWrappers = []any{
+		(*SessionMessage_Member)(nil),
+		(*SessionMessage_Message)(nil),
+		(*SessionMessage_Liveness)(nil),
+		(*SessionMessage_Pull)(nil),
+		(*SessionMessage_Piece)(nil),
+		(*SessionMessage_PullEnd)(nil),
+	}
+	file_wire_proto_msgTypes[31].OneofWrappers = []any{
 		(*StreamMessage_Viewer)(nil),
 		(*StreamMessage_Announcement)(nil),
 		(*StreamMessage_Synced)(nil),
@@ -3837,9 +4226,9 @@ func file_wire_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_wire_proto_rawDesc), len(file_wire_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   50,
+			NumMessages:   54,
 			NumExtensions: 0,
-			NumServices:   1,
+			NumServices:   2,
 		},
 		GoTypes:           file_wire_proto_goTypes,
 		DependencyIndexes: file_wire_proto_depIdxs,

@@ -46,19 +46,19 @@ func (x *Exchange) compareVersions(ctx context.Context) {
 		case <-time.After(compareInterval/2 + rand.N(compareInterval)):
 		}
 		if peers := x.randomPeer(); len(peers) > 0 {
-			x.sendDigests(peers[0].Name, x.digests(), new(x.Store.Identity.Ledger().Hash()))
+			x.sendDigests(peers[0].Name, x.digests(maxCompared), new(x.Store.Identity.Ledger().Hash()))
 		}
 	}
 }
 
-// digests returns our versions of all clusters, or of some if one message can't cover them.
-func (x *Exchange) digests() (out []*wire.Digest) {
+// digests returns our versions of all clusters, or of some if there are more than limit.
+func (x *Exchange) digests(limit int) (out []*wire.Digest) {
 	all := x.Store.Heads()
 	begin := 0
-	if len(all) > maxCompared {
+	if len(all) > limit {
 		begin = rand.IntN(len(all))
 	}
-	for i := range min(len(all), maxCompared) {
+	for i := range min(len(all), limit) {
 		out = append(out, store.DigestOf(all[(begin+i)%len(all)]))
 	}
 	return out
@@ -139,7 +139,7 @@ func (x *Exchange) CopyAllHeads(ctx context.Context) bool {
 	var answered atomic.Bool
 	for {
 		var requests sync.WaitGroup
-		peers := x.peers()
+		peers := x.peersAndRelays()
 		for i, peer := range x.shuffled(peers) {
 			if i >= headsFanout && peer.Cluster != x.cluster {
 				continue
@@ -155,7 +155,7 @@ func (x *Exchange) CopyAllHeads(ctx context.Context) bool {
 		}
 		requests.Wait()
 		// If only the first member was known, it would have to send all parts alone.
-		early := len(peers) < headsFanout && len(x.peers()) > headsFanout
+		early := len(peers) < headsFanout && len(x.peersAndRelays()) > headsFanout
 		if answered.Load() && !early {
 			return true
 		}

@@ -1,13 +1,16 @@
 // Package exchange replicates the parts of all clusters between watchers.
 //
 // Updates are pushed and relayed (push.go). Random peers resend lost ones (recent.go). Version comparison finds the
-// remaining gaps (compare.go), which are pulled (pulls.go). The store decides what is accepted. The package knows
-// neither agents nor the publisher.
+// remaining gaps (compare.go), which are pulled (pulls.go). Private clusters are not in the pool: their
+// watchers (private.go) keep a session (session.go) with each relay (relay.go). The store decides what is accepted. The
+// package knows neither agents nor the publisher.
 package exchange
 
 import (
 	"context"
 	"errors"
+	"net"
+	"slices"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -36,6 +39,14 @@ type Config struct {
 	Refused func(sender, cluster string, err error)
 	// Passed receives what a sibling passed to TellPassed. It may be nil.
 	Passed func(targets []uint64)
+
+	Member string   // our name
+	Relay  bool     // accept sessions of private clusters
+	Via    []string // the relays of a private cluster
+	// DialRelay connects to any watcher of a relay, and does the TLS handshake. Via requires it.
+	DialRelay func(ctx context.Context, cluster string) (net.Conn, error)
+	// TunnelProblem returns why a cluster's tunnel fails all health checks, or "". With it, Run also finds out whether others reach us.
+	TunnelProblem func(cluster string) string
 }
 
 // Exchange is safe for concurrent use.
@@ -52,6 +63,11 @@ type Exchange struct {
 	recordLimiter *limit.Rate[string] // records verified or sent, by cluster
 
 	branchLimiter *limit.Rate[branch] // messages relayed on a publisher's route
+
+	sessions sessions
+	relaying relayState
+	private  privateState
+	reach    reachState
 
 	outboundPulls limit.Count[string] // by member
 	inboundPulls  limit.Count[string] // by cluster
@@ -78,6 +94,9 @@ func New(c Config) *Exchange {
 		}, []string{"result"}),
 	}
 	x.Puller = pull.New(c.Store, x)
+	x.relaying.init(f)
+	x.private.init(f, c.Via)
+	x.reach.limiter = limit.NewRate[string](reachPerSecond, reachBurst)
 	return x
 }
 
@@ -87,6 +106,15 @@ func (x *Exchange) Run(ctx context.Context) error {
 	g.Go(func() error { return x.Puller.Run(ctx) })
 	g.Go(func() error { x.compareVersions(ctx); return nil })
 	g.Go(func() error { x.gossipRecent(ctx); return nil })
+	if x.Relay {
+		g.Go(func() error { x.sendLiveness(ctx); return nil })
+	}
+	for _, relay := range x.Via {
+		g.Go(func() error { x.keepAttached(ctx, relay); return nil })
+	}
+	if x.TunnelProblem != nil && len(x.Via) == 0 {
+		g.Go(func() error { x.checkReach(ctx); return nil })
+	}
 	return g.Wait()
 }
 
@@ -106,6 +134,10 @@ func (x *Exchange) HandleMessage(sender string, msg []byte) {
 		if !isNew {
 			return
 		}
+		if x.isPrivatePeer(sender) {
+			x.spread(h, body.Announcement)
+			return
+		}
 		// A message with an empty route comes from a sibling, unless it is a resend.
 		if from := clusterOf(sender); w.Route != nil && !w.Route.Siblings && from != x.cluster && from != h.Cluster {
 			x.recent.backdate(h.Head)
@@ -122,6 +154,8 @@ func (x *Exchange) HandleMessage(sender string, msg []byte) {
 		if x.Passed != nil && strings.HasSuffix(sender, "."+x.cluster) {
 			x.Passed(body.Passed.GetTargets())
 		}
+	case *wire.Message_Reach:
+		x.handleReach(sender, body.Reach)
 	default: // of a later version
 		x.announcements.WithLabelValues("unknown").Inc()
 	}
@@ -188,8 +222,8 @@ type Network interface {
 	Peers() []rpc.Peer
 }
 
-// Attach sets the network. Without one, this watcher is alone.
-func (x *Exchange) Attach(n Network) { x.network.Store(&n) }
+// SetNetwork sets the network. Without one, this watcher is alone.
+func (x *Exchange) SetNetwork(n Network) { x.network.Store(&n) }
 
 func (x *Exchange) peers() []rpc.Peer {
 	n := x.network.Load()
@@ -199,12 +233,20 @@ func (x *Exchange) peers() []rpc.Peer {
 	return (*n).Peers()
 }
 
-// PeerClusters returns the cluster of each peer, with repetitions.
+// peersAndRelays returns the peers that can be dialled.
+func (x *Exchange) peersAndRelays() []rpc.Peer {
+	if len(x.Via) == 0 {
+		return x.peers()
+	}
+	return slices.Concat(x.peers(), x.sessions.peers())
+}
+
+// PeerClusters returns the clusters that are connected, directly or to a relay of ours, with repetitions.
 func (x *Exchange) PeerClusters() (clusters []string) {
-	for _, peer := range x.peers() {
+	for _, peer := range slices.Concat(x.peers(), x.sessions.peers()) {
 		clusters = append(clusters, peer.Cluster)
 	}
-	return clusters
+	return append(clusters, x.private.aliveClusters()...)
 }
 
 func clusterOf(member string) string {
@@ -215,11 +257,12 @@ func clusterOf(member string) string {
 // send sends a message to some peers.
 func (x *Exchange) send(to []rpc.Peer, msg []byte) {
 	n := x.network.Load()
-	if n == nil {
-		return
-	}
 	for _, peer := range to {
-		if err := (*n).Send(peer.Name, msg); err != nil {
+		if s := x.sessions.get(peer.Name); s != nil {
+			s.send(sessionMessage(msg))
+		} else if n == nil {
+			continue
+		} else if err := (*n).Send(peer.Name, msg); err != nil {
 			x.Store.Log.Debug("message not sent", "peer", peer.Name, "error", err)
 		}
 	}

@@ -42,7 +42,7 @@ func TestFakeClusters(t *testing.T) {
 		cluster := fmt.Sprintf("cluster-%03d", i)
 		n.Members = append(n.Members, rpc.Peer{Name: "w0." + cluster, Cluster: cluster})
 	}
-	r.Attach(n)
+	r.SetNetwork(n)
 	r.Push(&wire.Announcement{})
 	reached := 0
 	for _, s := range n.Take() {
@@ -70,8 +70,8 @@ func TestUnknownMessage(t *testing.T) {
 // lack. A peer that knows nothing of a cluster also needs its certificates.
 func TestComparison(t *testing.T) {
 	r, n := withManyClusters(t, 300), parttest.Watchers[rpc.Peer](2, 1)
-	r.Attach(n)
-	mine := r.digests()
+	r.SetNetwork(n)
+	mine := r.digests(maxCompared)
 	require.Len(t, mine, maxCompared)
 	compare := func(theirs ...*wire.Digest) (heads []*wire.SignedHead, asked []*wire.Digest) {
 		r.HandleMessage("w0.c001", marshal(&wire.Message{Body: &wire.Message_Digests{Digests: &wire.Digests{Digests: theirs}}}))
@@ -118,7 +118,7 @@ func TestComparison(t *testing.T) {
 // TestRelayReducesLargeMessageToHead: a direct message may be larger than a gossip packet. Its head is still relayed.
 func TestRelayReducesLargeMessageToHead(t *testing.T) {
 	r, n := newOffline(t, "west"), parttest.Watchers[rpc.Peer](1, 1)
-	r.Attach(n)
+	r.SetNetwork(n)
 	var services []*discovery.Service
 	for i := range 200 {
 		services = append(services, parttest.Service(fmt.Sprint("service-", i), 1))
@@ -143,7 +143,7 @@ func TestRelayReducesLargeMessageToHead(t *testing.T) {
 // TestComparisonsFitPackets: 200 clusters with the longest names are compared in several messages.
 func TestComparisonsFitPackets(t *testing.T) {
 	r, n := newOffline(t, "west"), parttest.Watchers[rpc.Peer](1, 1)
-	r.Attach(n)
+	r.SetNetwork(n)
 	all := map[string]bool{}
 	var digests []*wire.Digest
 	for i := range maxCompared {
@@ -167,7 +167,7 @@ func TestComparisonsFitPackets(t *testing.T) {
 // answered as far as it can be read.
 func TestComparisonsOfLaterVersions(t *testing.T) {
 	r, n := newOffline(t, "west"), parttest.Watchers[rpc.Peer](1, 1)
-	r.Attach(n)
+	r.SetNetwork(n)
 	digests := []*wire.Digest{{Cluster: "a.later.form", Epoch: 1, Seq: 1}, {Cluster: "east", Epoch: 1, Seq: 1}}
 	for i := range maxCompared {
 		digests = append(digests, &wire.Digest{Cluster: "c" + strconv.Itoa(i)})
@@ -231,7 +231,7 @@ func beats(t testing.TB, cluster string, n int) [][]byte {
 // TestPassedChecksStayInTheCluster: only siblings are told, and only they are believed.
 func TestPassedChecksStayInTheCluster(t *testing.T) {
 	x, n := newOffline(t, "c001"), parttest.Watchers[rpc.Peer](3, 1)
-	x.Attach(n)
+	x.SetNetwork(n)
 	var got []uint64
 	x.Passed = func(targets []uint64) { got = targets }
 	x.TellPassed([]uint64{7, 8})

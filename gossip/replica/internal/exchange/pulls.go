@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"time"
 
 	"google.golang.org/grpc"
@@ -42,6 +43,9 @@ func (x *Exchange) Fetch(ctx context.Context, a pull.Attempt, base *part.Part) (
 	if !a.Copy {
 		defer x.outboundPulls.Leave(peer.Name)
 	}
+	if s := x.sessions.get(peer.Name); s != nil && x.Relay {
+		return s.fetch(ctx, x.Store, a.Cluster, base)
+	}
 	conn, err := x.connection(peer)
 	if err != nil {
 		return nil, nil, err
@@ -69,6 +73,9 @@ func (x *Exchange) Ended(a pull.Attempt, applied bool, err error) (last bool) {
 		x.pulls.WithLabelValues("applied").Inc()
 		if h := x.Store.Head(a.Cluster); h != nil {
 			x.recent.add(h.Head, &wire.Announcement{Head: h.Bare()})
+			if x.isPrivatePeer(a.Hint.Member) {
+				x.Push(&wire.Announcement{Head: h.Signed})
+			}
 		}
 		x.mu.Lock()
 		defer x.mu.Unlock()
@@ -116,7 +123,7 @@ func (x *Exchange) Behind() map[string]string {
 // are signed.
 func (x *Exchange) choosePeer(a pull.Attempt) (rpc.Peer, bool) {
 	if a.Copy {
-		for _, p := range x.peers() {
+		for _, p := range x.peersAndRelays() {
 			if p.Name == a.Hint.Member {
 				return p, true
 			}
@@ -129,7 +136,12 @@ func (x *Exchange) choosePeer(a pull.Attempt) (rpc.Peer, bool) {
 		func(p rpc.Peer) bool { return p.Name == a.Hint.Member },
 		func(rpc.Peer) bool { return true },
 	}
-	peers := x.shuffled(x.peers())
+	peers := x.peersAndRelays()
+	if x.Relay { // other private clusters have their parts from us
+		unrelated := func(p rpc.Peer) bool { return p.Name != a.Hint.Member && p.Cluster != a.Cluster }
+		peers = append(slices.DeleteFunc(x.sessions.peers(), unrelated), peers...)
+	}
+	peers = x.shuffled(peers)
 	for i := range order {
 		eligible := order[(a.Number+i)%len(order)]
 		for _, p := range peers {
@@ -143,6 +155,12 @@ func (x *Exchange) choosePeer(a pull.Attempt) (rpc.Peer, bool) {
 
 // connection returns the connection to a peer. It connects when it is used, and closes its socket when it is idle.
 func (x *Exchange) connection(to rpc.Peer) (*grpc.ClientConn, error) {
+	if slices.Contains(x.Via, to.Cluster) {
+		if s := x.sessions.get(to.Name); s != nil {
+			return s.conn, nil
+		}
+		return nil, errSessionEnded
+	}
 	x.mu.Lock()
 	defer x.mu.Unlock()
 	if conn := x.conns[to]; conn != nil {
@@ -276,7 +294,7 @@ func (x *Exchange) Announce(ctx context.Context, req *wire.AnnounceRequest) (*wi
 		if err != nil {
 			return nil, status.Error(codes.FailedPrecondition, "revocation refused: "+err.Error())
 		}
-		x.sendRecords(x.peers(), added)
+		x.sendRecords(slices.Concat(x.peers(), x.sessions.peers()), added)
 		return &wire.AnnounceResponse{}, nil
 	}
 	a := req.GetAnnouncement()

@@ -63,6 +63,9 @@ func (x *Exchange) Push(a *wire.Announcement) {
 		}
 		x.recent.add(w, a)
 	}
+	if len(x.Via) > 0 {
+		x.send(x.sessions.peers(), encode(a, &wire.Route{}))
+	}
 	peers := x.peers()
 	if len(peers) <= maxDirectPeers {
 		x.send(peers, encode(a, nil))

@@ -39,7 +39,7 @@ func TestPushReachesEachClusterOnce(t *testing.T) {
 	for _, clusters := range []int{1, 2, 21, 22, 100, 129, 500, 1000} {
 		n := parttest.Watchers[rpc.Peer](clusters, each)
 		n.Members = n.Members[1:] // without ourselves
-		x.Attach(n)
+		x.SetNetwork(n)
 		x.Push(&wire.Announcement{Head: &wire.SignedHead{}})
 		reached := map[string]int{}
 		out := sent(t, n)
@@ -67,7 +67,7 @@ func TestPushReachesEachClusterOnce(t *testing.T) {
 // TestRelayFollowsRoute: to our siblings, and to one watcher of each cluster that is named, which tells its own.
 func TestRelayFollowsRoute(t *testing.T) {
 	x, n := newOffline(t, "c000"), parttest.Watchers[rpc.Peer](100, 2)
-	x.Attach(n)
+	x.SetNetwork(n)
 	o := parttest.Owns(t, "c001", &wire.Head{Epoch: 1, Seq: 1})
 	x.HandleMessage("w0.c001", encode(o.Announcement(), &wire.Route{Clusters: []string{"c007", "c008", "gone"}, Siblings: true}))
 	var told []string
@@ -84,7 +84,7 @@ func TestRelayFollowsRoute(t *testing.T) {
 // TestRouteOfAHostilePublisher: it cannot make a watcher relay its message to all peers.
 func TestRouteOfAHostilePublisher(t *testing.T) {
 	x, n := newOffline(t, "west"), parttest.Watchers[rpc.Peer](500, 2)
-	x.Attach(n)
+	x.SetNetwork(n)
 	route := &wire.Route{Siblings: true}
 	for _, peer := range n.Members {
 		route.Clusters = append(route.Clusters, peer.Cluster)
@@ -99,7 +99,7 @@ func TestRouteOfAHostilePublisher(t *testing.T) {
 func TestHostilePublisherCannotFlood(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		x, n := newOffline(t, "west"), parttest.Watchers[rpc.Peer](20, 1)
-		x.Attach(n)
+		x.SetNetwork(n)
 		beat := uint64(0)
 		flood := func(cluster, victim string) (reached int) {
 			for range 20 {
@@ -120,7 +120,7 @@ func TestHostilePublisherCannotFlood(t *testing.T) {
 // TestLargeChangeIsEncodedOnce: and not for each of the clusters that it goes to.
 func TestLargeChangeIsEncodedOnce(t *testing.T) {
 	x, n := newOffline(t, "west"), parttest.Watchers[rpc.Peer](100, 1)
-	x.Attach(n)
+	x.SetNetwork(n)
 	o := parttest.Owns(t, "west", &wire.Head{Epoch: 1, Seq: 1})
 	a := &wire.Announcement{Head: o.Head.Signed, Delta: store.NewDelta(part.Diff(part.Empty, large(t, 10_000)))}
 	var before, after runtime.MemStats
@@ -149,7 +149,7 @@ func TestRelayWithoutRoute(t *testing.T) {
 		o := parttest.Owns(t, "c001", &wire.Head{Epoch: 1, Seq: 1})
 		_, err := x.Store.Adopt(o.Head, o.Content)
 		require.NoError(t, err)
-		x.Attach(n)
+		x.SetNetwork(n)
 		return x
 	}
 	n := parttest.Watchers[rpc.Peer](100, 2)
@@ -179,7 +179,7 @@ func TestRelayWithoutRoute(t *testing.T) {
 func TestLostMessagesAreResent(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		x, n := newOffline(t, "west"), parttest.Watchers[rpc.Peer](3, 2)
-		x.Attach(n)
+		x.SetNetwork(n)
 		bring := func(cluster string, seq uint64, services uint32) {
 			o := parttest.Owns(t, cluster, &wire.Head{Epoch: 1, Seq: seq}, parttest.Service("user", services))
 			a := &wire.Announcement{Head: o.Head.Signed, Delta: store.NewDelta(part.Diff(part.Empty, o.Content))}
@@ -191,7 +191,7 @@ func TestLostMessagesAreResent(t *testing.T) {
 			for _, s := range n.Take() {
 				require.Equal(t, sender, s.To)
 				peer := newOffline(t, "north")
-				peer.Attach(n)
+				peer.SetNetwork(n)
 				peer.HandleMessage("w0.west", s.Message)
 				require.Empty(t, n.Take(), "it goes no further")
 				for _, h := range peer.Store.Heads() {
@@ -230,7 +230,7 @@ func TestLostMessagesAreResent(t *testing.T) {
 func TestLateMessages(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		x, n := newOffline(t, "west"), parttest.Watchers[rpc.Peer](3, 1)
-		x.Attach(n)
+		x.SetNetwork(n)
 		x.HandleMessage("w0.c001", encode(parttest.Owns(t, "east", &wire.Head{Epoch: 1, Seq: 1}).Announcement(), &wire.Route{}))
 		x.HandleMessage("w0.c000", recentMessage(&wire.Recent{}))
 		require.Len(t, sent(t, n), 1)
@@ -244,7 +244,7 @@ func TestLateMessages(t *testing.T) {
 func TestComparisonBringsNewRecords(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		x, n := newOffline(t, "west"), parttest.Watchers[rpc.Peer](100, 1)
-		x.Attach(n)
+		x.SetNetwork(n)
 		o := parttest.Owns(t, "east", &wire.Head{Epoch: 1, Seq: 2}, parttest.Service("user", 1))
 		x.HandleMessage("w0.east", encode(&wire.Announcement{Head: o.Head.Signed, Delta: store.NewDelta(part.Diff(part.Empty, o.Content))}, &wire.Route{}))
 		behind := []*wire.Digest{{Cluster: "east", Epoch: 1, Seq: 1}}
@@ -260,7 +260,7 @@ func TestComparisonBringsNewRecords(t *testing.T) {
 func TestBusyClusterIsSentAgain(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		x, n := newOffline(t, "west"), parttest.Watchers[rpc.Peer](3, 1)
-		x.Attach(n)
+		x.SetNetwork(n)
 		for seq := uint64(1); seq <= 20; seq++ {
 			o := parttest.Owns(t, "east", &wire.Head{Epoch: 1, Seq: seq})
 			x.HandleMessage("w0.east", encode(o.Announcement(), &wire.Route{}))

@@ -1,6 +1,8 @@
 package exchange
 
 import (
+	"slices"
+
 	"github.com/isthmus-dns/isthmus/gossip/replica/internal/rpc"
 	"github.com/isthmus-dns/isthmus/gossip/replica/wire"
 )
@@ -24,7 +26,7 @@ func (x *Exchange) mergeRecords(sender string, records []string) {
 	}
 	if len(added) > 0 {
 		siblings, others := x.onePeerPerCluster(x.peers())
-		x.sendRecords(append(siblings, others[:min(len(others), recordFanout)]...), added)
+		x.sendRecords(slices.Concat(siblings, others[:min(len(others), recordFanout)], x.sessions.peers()), added)
 	}
 }
 
@@ -56,5 +58,15 @@ func (x *Exchange) sendRecords(to []rpc.Peer, records []string) {
 	}
 }
 
-// Disconnect closes the connections on which we pull. The next pull verifies its peer again.
-func (x *Exchange) Disconnect() { x.closeConnsExcept(nil) }
+// Disconnect closes the connections on which we pull, and the sessions with relays that are no longer trusted. The next pull
+// verifies its peer again.
+func (x *Exchange) Disconnect() {
+	x.closeConnsExcept(nil)
+	x.sessions.each(func(s *session) {
+		if s.tls != nil {
+			if err := x.Store.Identity.Trusts(*s.tls); err != nil {
+				s.end(err)
+			}
+		}
+	})
+}

@@ -128,7 +128,7 @@ const (
 )
 
 // Serve answers calls on connections of a listener, whose TLS handshakes are done, until ctx ends. It closes the
-// listener. Calls other than Subscribe may take so long.
+// listener. Calls other than Subscribe and Attach may take so long.
 func Serve(ctx context.Context, l net.Listener, identity *trust.Identity, calls wire.ReplicaServer, timeout time.Duration) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
@@ -147,6 +147,9 @@ func Serve(ctx context.Context, l net.Listener, identity *trust.Identity, calls 
 	}
 	g := grpc.NewServer(options...)
 	wire.RegisterReplicaServer(g, calls)
+	if sessions, ok := calls.(wire.SessionsServer); ok {
+		wire.RegisterSessionsServer(g, sessions)
+	}
 	stopped := make(chan struct{})
 	go func() {
 		defer close(stopped)
@@ -168,7 +171,7 @@ func Serve(ctx context.Context, l net.Listener, identity *trust.Identity, calls 
 // handle can interrupt a blocked Send.
 func bound(timeout time.Duration) tap.ServerInHandle {
 	return func(ctx context.Context, info *tap.Info) (context.Context, error) {
-		if info.FullMethodName == wire.Replica_Subscribe_FullMethodName {
+		if info.FullMethodName == wire.Replica_Subscribe_FullMethodName || info.FullMethodName == wire.Sessions_Attach_FullMethodName {
 			return ctx, nil
 		}
 		bounded, cancel := context.WithTimeout(ctx, timeout)

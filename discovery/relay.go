@@ -1,0 +1,125 @@
+package discovery
+
+import (
+	"errors"
+	"fmt"
+	"net"
+	"net/netip"
+	"slices"
+	"strconv"
+	"strings"
+)
+
+// MaxRelays bounds the relays of a private cluster.
+const MaxRelays = 4
+
+// Relay is a cluster through which a private cluster connects, and is reached.
+type Relay struct {
+	Cluster string
+	// Address is the host:port at which the private cluster reaches the relay's tunnel; "": the addresses that the relay publishes.
+	Address string
+}
+
+// ParseRelay reads CLUSTER or CLUSTER=HOST:PORT.
+func ParseRelay(text string) (Relay, error) {
+	cluster, address, hasAddress := strings.Cut(text, "=")
+	r := Relay{Cluster: cluster, Address: address}
+	if hasAddress && address == "" {
+		return r, errRelayAddress
+	}
+	return r, r.validate()
+}
+
+var errRelayAddress = errors.New("want CLUSTER or CLUSTER=HOST:PORT, such as hub=hub.example.net:443")
+
+func (r Relay) validate() error {
+	if err := ValidLabel(r.Cluster); err != nil {
+		return fmt.Errorf("%w: the cluster name %w", errRelayAddress, err)
+	}
+	if r.Address == "" {
+		return nil
+	}
+	host, digits, err := net.SplitHostPort(r.Address)
+	port, portErr := strconv.ParseUint(digits, 10, 16)
+	if addr, notIP := netip.ParseAddr(host); err != nil || portErr != nil || port == 0 || addr.Zone() != "" || notIP != nil && ValidHostname(host) != nil {
+		return errRelayAddress
+	}
+	return nil
+}
+
+func validRelays(via []Relay) error {
+	if len(via) > MaxRelays {
+		return fmt.Errorf("%d relays, at most %d are allowed", len(via), MaxRelays)
+	}
+	for _, r := range via {
+		if err := r.validate(); err != nil {
+			return fmt.Errorf("relay %.80q: %w", r.Cluster, err)
+		}
+	}
+	return nil
+}
+
+// Private reports whether the cluster is reached only through relays. It is false for nil.
+func (c *Cluster) Private() bool { return c != nil && len(c.Via) > 0 }
+
+// Relays returns the names of the cluster's relays.
+func (c *Cluster) Relays() (names []string) {
+	if c.Private() {
+		for _, r := range c.Via {
+			names = append(names, r.Cluster)
+		}
+	}
+	return names
+}
+
+// RelaysTo returns the clusters to which this one connects to reach a target's tunnel, in order of preference; none if neither is
+// private. One of them may be this cluster, or the target. Two private clusters use the relays that they share, or else the target's.
+func (c *Cluster) RelaysTo(target *Cluster) []string {
+	own, theirs := c.Relays(), target.Relays()
+	if c != nil {
+		if i := slices.Index(theirs, c.Name); i >= 0 {
+			return append([]string{c.Name}, slices.Delete(theirs, i, i+1)...)
+		}
+	}
+	switch {
+	case slices.Contains(own, target.Name):
+		return []string{target.Name}
+	case len(theirs) == 0:
+		return own
+	}
+	if shared := slices.DeleteFunc(own, func(r string) bool { return !slices.Contains(theirs, r) }); len(shared) > 0 {
+		return shared
+	}
+	return theirs
+}
+
+// TunnelOf returns a target's tunnel as this cluster reaches it. Through relays, that is one placeholder for each of RelaysTo,
+// so that each path has its own health and latency.
+func (c *Cluster) TunnelOf(target *Cluster) []Gateway {
+	relays := c.RelaysTo(target)
+	if len(relays) == 0 || len(target.Tunnel) == 0 {
+		return target.Tunnel
+	}
+	return RelayGateways(len(relays))
+}
+
+// RelayAt returns the relay for which an address of TunnelOf stands, or "".
+func (c *Cluster) RelayAt(target *Cluster, addr netip.Addr) string {
+	for i, relay := range c.RelaysTo(target) {
+		if addr == relayAddr(i) {
+			return relay
+		}
+	}
+	return ""
+}
+
+// RelayGateways returns the placeholders for n relays. Their addresses are in the discard prefix 100::/64 (RFC 6666), and are never
+// published, served or dialled.
+func RelayGateways(n int) (gateways []Gateway) {
+	for i := range n {
+		gateways = append(gateways, Gateway{Addresses: []netip.Addr{relayAddr(i)}, Port: 1, Kind: GatewayTunnel, Check: CheckTLS, Weight: 1})
+	}
+	return gateways
+}
+
+func relayAddr(i int) netip.Addr { return netip.AddrFrom16([16]byte{0: 1, 15: byte(i + 1)}) }
