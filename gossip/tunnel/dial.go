@@ -66,13 +66,3 @@ func isOutOfFiles(err error) bool {
 func reuseAddress(_, _ string, c syscall.RawConn) error {
 	return c.Control(func(fd uintptr) { _ = syscall.SetsockoptInt(int(fd), syscall.SOL_SOCKET, syscall.SO_REUSEADDR, 1) })
 }
-
-// linkSegment keeps the packets of a link within 1,400 bytes, in both directions. VPNs and overlays between clusters often
-// drop larger ones without an ICMP message.
-const linkSegment = 1340
-
-func clampSegments(_, _ string, c syscall.RawConn) error {
-	return c.Control(func(fd uintptr) {
-		_ = syscall.SetsockoptInt(int(fd), syscall.IPPROTO_TCP, syscall.TCP_MAXSEG, linkSegment)
-	})
-}

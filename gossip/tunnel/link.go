@@ -71,7 +71,7 @@ func (l *link) protocol() string { return l.ConnectionState().NegotiatedProtocol
 // dialLink connects to a remote tunnel, and offers it some protocols.
 func (t *Tunnel) dialLink(ctx context.Context, peer Peer, protocols ...string) (*link, error) {
 	changed := t.cfg.Identity.Changed()
-	raw, err := t.dialRemote(ctx, "tcp", peer.Addr)
+	raw, err := t.dialPeer(ctx, peer)
 	if err != nil {
 		return nil, err
 	}
@@ -91,6 +91,13 @@ func (t *Tunnel) dialLink(ctx context.Context, peer Peer, protocols ...string) (
 		return nil, err
 	}
 	return t.track(conn, directionOut, peer, changed), nil
+}
+
+func (t *Tunnel) dialPeer(ctx context.Context, peer Peer) (net.Conn, error) {
+	if peer.Via != "" && t.cfg.Relays != nil {
+		return t.cfg.Relays.Dial(ctx, peer)
+	}
+	return t.dialRemote(ctx, "tcp", peer.Addr)
 }
 
 // checkRole refuses agents: root on any node has their certificate.

@@ -11,7 +11,7 @@ import (
 
 	"github.com/libp2p/go-yamux/v5"
 
-	"github.com/isthmus-dns/isthmus/internal/race"
+	"github.com/isthmus-dns/isthmus/internal/dial"
 )
 
 const (
@@ -23,6 +23,8 @@ const (
 	bulkRate = 64 << 10
 	// linkAge is when a link is replaced, so that new tunnel Pods get load. Up to half of it is added at random.
 	linkAge = 10 * time.Minute
+	// relayedLinkAge replaces it through a relay, whose Pods cannot ask for a drain. They end after five minutes.
+	relayedLinkAge = 2 * time.Minute
 	// maxDraining stops that replacement while long connections hold so many old links: a NAT may have only 64 ports.
 	maxDraining = 8
 	// warmTime is how long links are kept after the last connection to their cluster.
@@ -233,7 +235,11 @@ func (p *pool) add(s *session, err error, began time.Time) {
 	case err != nil:
 		p.nextDial = time.Now().Add(redialAfter)
 	default:
-		l := &pooled{session: s, retire: time.Now().Add(linkAge + rand.N(linkAge/2))}
+		age := linkAge
+		if s.peer.Via != "" {
+			age = relayedLinkAge
+		}
+		l := &pooled{session: s, retire: time.Now().Add(age + rand.N(age/2))}
 		p.links = append(p.links, l)
 		if !p.t.spawn(func() { p.run(l) }) {
 			_ = l.Close()
@@ -299,7 +305,7 @@ func (p *pool) maintain() bool {
 func (t *Tunnel) dialSession(addrs []Peer) (*session, error) {
 	ctx, cancel := context.WithTimeout(t.ended, failoverTimeout)
 	defer cancel()
-	l, err := race.First(ctx, len(addrs), dialStagger, func(ctx context.Context, i int) (*link, error) {
+	l, err := dial.Race(ctx, len(addrs), dialStagger, func(ctx context.Context, i int) (*link, error) {
 		l, err := t.dialAccepted(ctx, addrs[i])
 		if err != nil && !errors.Is(ctx.Err(), context.Canceled) {
 			t.logUnreachable(addrs[i], err)

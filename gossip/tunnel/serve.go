@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"net"
+	"slices"
 	"sync"
 	"time"
 
@@ -37,11 +38,19 @@ func (t *Tunnel) admit(raw net.Conn) (serve func()) {
 	}
 }
 
-// authenticate does the TLS handshake. It returns nil if it has refused the connection.
+// ServeLink takes over a connection from a remote tunnel that has arrived through a relay instead of the port.
+func (t *Tunnel) ServeLink(raw net.Conn) {
+	if serve := t.admit(raw); serve != nil && !t.goCounted(serve) {
+		_ = raw.Close()
+	}
+}
+
+// authenticate does the TLS handshake. It returns nil if it has refused the connection, or if that was one for Config.Relays and has ended.
 func (t *Tunnel) authenticate(raw net.Conn, leave func() (evicted bool)) *link {
 	changed := t.cfg.Identity.Changed()
 	cfg := t.cfg.Identity.Server(t.checkClient, t.cfg.Protocols...)
 	cfg.DynamicRecordSizingDisabled = true // writeRecords chooses the size
+	cfg.GetConfigForClient = t.relayConfig
 	below := &records{Conn: raw}
 	conn := tls.Server(below, cfg)
 	ctx, cancel := context.WithTimeout(t.ended, t.cfg.Limits.HandshakeTimeout)
@@ -64,10 +73,20 @@ func (t *Tunnel) authenticate(raw net.Conn, leave func() (evicted bool)) *link {
 		t.refuseLink(raw, refusedTLS, err)
 	case protocol == "":
 		t.refuseLink(raw, refusedProtocol, fmt.Errorf("connection without one of the ALPN protocols %v", t.cfg.Protocols))
+	case t.cfg.Relays != nil && protocol == t.cfg.Relays.Protocol():
+		t.cfg.Relays.Serve(t.ended, conn, raw)
 	default:
 		return t.track(conn, directionIn, Peer{Cluster: id.Cluster}, changed)
 	}
 	return nil
+}
+
+// relayConfig returns the TLS configuration for a client of Config.Relays, and nil for others.
+func (t *Tunnel) relayConfig(hello *tls.ClientHelloInfo) (cfg *tls.Config, _ error) {
+	if r := t.cfg.Relays; r != nil && slices.Contains(hello.SupportedProtos, r.Protocol()) {
+		cfg = t.cfg.Identity.Server(checkRole, r.Protocol())
+	}
+	return cfg, nil
 }
 
 // checkClient also refuses the local cluster's name: its clients are exempt from restrictions, and never arrive by TLS.

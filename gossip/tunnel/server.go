@@ -9,7 +9,7 @@ import (
 
 	"github.com/pires/go-proxyproto"
 
-	"github.com/isthmus-dns/isthmus/internal/race"
+	"github.com/isthmus-dns/isthmus/internal/dial"
 )
 
 const (
@@ -97,7 +97,7 @@ func (t *Tunnel) raceServers(ctx context.Context, n int, r request, address func
 	}
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
-	s, err := race.First(ctx, n, serverStagger, func(ctx context.Context, i int) (s *server, err error) {
+	s, err := dial.Race(ctx, n, serverStagger, func(ctx context.Context, i int) (s *server, err error) {
 		s = &server{}
 		s.Conn, err = t.cfg.Dial(ctx, network, address(i, s))
 		return s, err

@@ -2,6 +2,7 @@ package tunnel
 
 import (
 	"context"
+	"crypto/tls"
 	"errors"
 	"fmt"
 	"log/slog"
@@ -18,6 +19,7 @@ import (
 	"github.com/isthmus-dns/isthmus/discovery/lognews"
 	"github.com/isthmus-dns/isthmus/gossip/limit"
 	"github.com/isthmus-dns/isthmus/gossip/trust"
+	"github.com/isthmus-dns/isthmus/internal/dial"
 )
 
 // The ALPN protocols of links. A process offers all that it speaks.
@@ -33,6 +35,19 @@ type Peer struct {
 	// Plain says that the cluster has no tunnel for this service. The address is that of the service's gateway, and gets the
 	// client's bytes unencrypted.
 	Plain bool
+	// Via is the relay that has the address. Config.Relays connects through it.
+	Via string
+}
+
+// Relays connects links through other clusters, and relays for them.
+type Relays interface {
+	// Dial returns a connection to the tunnel of a peer that has a Via.
+	Dial(ctx context.Context, to Peer) (net.Conn, error)
+	// Protocol is the ALPN protocol of the connections to Config.Port that Serve gets.
+	Protocol() string
+	// Serve takes over an authenticated connection, which may be the local cluster's, and the TCP connection below it. It
+	// closes that before it returns, at the latest when ctx ends.
+	Serve(ctx context.Context, secured *tls.Conn, raw net.Conn)
 }
 
 // Router decides where connections go. It must not wait.
@@ -74,7 +89,8 @@ type Config struct {
 	// Dial connects to remote clusters and to local servers; nil: the system's network.
 	Dial func(ctx context.Context, network, address string) (net.Conn, error)
 	// Port accepts links from remote clusters; nil: none.
-	Port net.Listener
+	Port   net.Listener
+	Relays Relays // nil: none
 	// ServersDown is called when the servers of all clusters have refused a TCP connection, if the port has replied before or is
 	// ejected. It may be nil, and must not wait. See AreServersDown.
 	ServersDown func(Target)
@@ -135,7 +151,7 @@ func New(cfg Config) (*Tunnel, error) {
 	cfg.Limits = cfg.Limits.withDefaults()
 	dialRemote := cfg.Dial
 	if cfg.Dial == nil {
-		cfg.Dial, dialRemote = newDialer().dial, (&net.Dialer{Control: clampSegments}).DialContext
+		cfg.Dial, dialRemote = newDialer().dial, dial.Link
 	}
 	if cfg.Protocols == nil {
 		cfg.Protocols = []string{ProtoShared, Proto}

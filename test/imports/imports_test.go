@@ -87,7 +87,7 @@ func TestImportDirections(t *testing.T) {
 		"gossip":               {"discovery", "gossip/limit", "discovery/atomicfile", "discovery/lognews"},
 		"gossip/trust":         {"discovery/lognews"},
 		"gossip/transport":     {"gossip", "gossip/trust", "gossip/limit", "discovery/lognews"},
-		"gossip/tunnel":        {"gossip/trust", "gossip/limit", "gossip/tunnel", "discovery/lognews", "internal/race"},
+		"gossip/tunnel":        {"gossip/trust", "gossip/limit", "gossip/tunnel", "discovery/lognews", "internal/dial"},
 		"gossip/part":          {"discovery", "gossip/trust", "gossip/replica/wire"},
 		"gossip/replica":       {"discovery", "gossip/part", "gossip/trust", "gossip/replica", "gossip/limit", "discovery/atomicfile", "discovery/lognews"},
 		"gossip/replica/wire":  {},
@@ -106,7 +106,10 @@ func TestImportDirections(t *testing.T) {
 		"gossip/tunnel/internal/wire": {},
 
 		"internal/ledger": {"discovery"},
-		"internal/race":   {},
+		"internal/dial":   {},
+		"internal/relay":  {"discovery", "gossip/trust", "gossip/limit", "internal/dial", "internal/relay"},
+
+		"internal/relay/wire": {},
 
 		"plugin/pkg/batch": {},
 		"plugin/isthmus":   {"discovery", "gossip/replica", "gossip/trust", "plugin/isthmus"},

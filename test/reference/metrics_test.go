@@ -47,6 +47,7 @@ var (
 		"plugin/isthmus":           "Agent",
 		"cmd/isthmus/internal/dns": "Agent",
 		"gossip/tunnel":            "Tunnel",
+		"internal/relay":           "Tunnel",
 		"gossip/trust":             "Watcher and tunnel",
 	}
 )

@@ -5,6 +5,7 @@ package tunnel
 import (
 	"flag"
 	"fmt"
+	"io"
 	"math"
 	"net"
 	"net/netip"
@@ -112,6 +113,9 @@ func BenchmarkTunnel(b *testing.B) {
 		small := func(r row) bool { return r.tunnel <= 16 }
 		measure(1, func(w way) []float64 { return memory(b, w) },
 			figure{"memory of an idle connection, clients' end", "%.1f KiB", "16 KiB", small}, figure{"and servers' end", "%.1f KiB", "16 KiB", small})
+		if isWanted("the tunnel without and with a relay") {
+			compareRelayed(b, table, ways[1], startRelayed(b, server, 7350))
+		}
 		// The rest needs new processes: memory that they have freed would hide what is measured, and links must cross the NAT.
 		none := func(r row) bool { return r.tunnel == 0 }
 		if isWanted("1,000 stalled readers") {
@@ -156,7 +160,7 @@ func startWays(tb testing.TB, server, udp netip.AddrPort, base int) []way {
 	return ways
 }
 
-func (f figure) print(table *tabwriter.Writer, samples [][]float64) {
+func (f figure) print(table io.Writer, samples [][]float64) {
 	fmt.Fprint(table, f.name, "\t")
 	var v [4]float64
 	for i := range v {
@@ -175,6 +179,9 @@ func (f figure) print(table *tabwriter.Writer, samples [][]float64) {
 }
 
 func median(v []float64) float64 {
+	if len(v) == 0 {
+		return math.NaN()
+	}
 	v = slices.Sorted(slices.Values(v))
 	return v[len(v)/2]
 }

@@ -23,6 +23,7 @@ import (
 
 	"github.com/isthmus-dns/isthmus/gossip/trust"
 	"github.com/isthmus-dns/isthmus/gossip/tunnel"
+	"github.com/isthmus-dns/isthmus/internal/relay"
 )
 
 // roleVariable tells this program to be a tunnel.
@@ -38,6 +39,8 @@ type role struct {
 	UDP     string         // for clients that send datagrams, "" for none
 	Echo    netip.AddrPort // answers them
 	Profile string         // file for a CPU profile, "" for none
+
+	Via *relay.Hop // where it attaches
 
 	Protocols       []string
 	Handover, Grace time.Duration
@@ -70,7 +73,9 @@ func run(text string) error {
 	if err != nil {
 		return err
 	}
-	t, err := tunnel.New(tunnel.Config{Identity: id, Router: &r, Gate: &r, Port: port, Protocols: r.Protocols, Handover: r.Handover, Grace: r.Grace, Logger: slog.New(slog.NewTextHandler(os.Stderr, nil))})
+	log := slog.New(slog.NewTextHandler(os.Stderr, nil))
+	relays := newRelays(id, log)
+	t, err := tunnel.New(tunnel.Config{Identity: id, Router: &r, Gate: &r, Port: port, Relays: relays, Protocols: r.Protocols, Handover: r.Handover, Grace: r.Grace, Logger: log})
 	if err != nil {
 		return err
 	}
@@ -97,6 +102,12 @@ func run(text string) error {
 	}
 	ctx, stop := signal.NotifyContext(context.Background(), syscall.SIGTERM)
 	defer stop()
+	if r.Via != nil {
+		go (&relay.Private{
+			Client: relays.client, Accept: t.ServeLink, Logger: log,
+			Relays: func() []string { return []string{r.Via.Relay} }, Hops: func(string) []relay.Hop { return []relay.Hop{*r.Via} },
+		}).Run(ctx)
+	}
 	return t.Run(ctx)
 }
 

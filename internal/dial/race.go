@@ -1,5 +1,5 @@
-// Package race tries several ways to connect at once, as Happy Eyeballs does (RFC 8305).
-package race
+// Package dial opens the TCP connections between clusters.
+package dial
 
 import (
 	"context"
@@ -7,8 +7,8 @@ import (
 	"time"
 )
 
-// First starts n attempts, each after a delay or as soon as another has failed, and returns the first that succeeds.
-func First[C io.Closer](ctx context.Context, n int, stagger time.Duration, attempt func(ctx context.Context, i int) (C, error)) (winner C, err error) {
+// Race starts n attempts, each after a delay or as soon as another has failed, and returns the first that succeeds.
+func Race[C io.Closer](ctx context.Context, n int, stagger time.Duration, attempt func(ctx context.Context, i int) (C, error)) (winner C, err error) {
 	if n == 1 {
 		return attempt(ctx, 0)
 	}

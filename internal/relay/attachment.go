@@ -1,0 +1,187 @@
+package relay
+
+import (
+	"context"
+	"crypto/rand"
+	"errors"
+	"fmt"
+	mathrand "math/rand/v2"
+	"net"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/isthmus-dns/isthmus/internal/relay/wire"
+)
+
+var errUnknown = errors.New("no replica knows it")
+
+// attachment is the connection on which a private cluster's tunnel waits for dial-back requests.
+type attachment struct {
+	*caller
+	began    time.Time
+	tokens   chan []byte  // of dial-backs
+	lastPong atomic.Int64 // since began
+	rtt      atomic.Int64
+}
+
+// dialBack waits for a private cluster's answer.
+type dialBack struct {
+	cluster  string
+	answered chan net.Conn
+	gone     <-chan struct{} // the caller has given up
+}
+
+func (s *Server) serveAttachment(c *caller, r *wire.Request) error {
+	switch addrs, err := s.Directory.Locate(c.cluster, c.cluster); {
+	case err != nil:
+		return err
+	case len(addrs) > 0 || c.forwarded:
+		return fmt.Errorf("%s is not a private cluster", c.cluster)
+	case s.leaving.Err() != nil:
+		return errLeaving
+	}
+	a := &attachment{caller: c, began: time.Now(), tokens: make(chan []byte)}
+	if !s.add(a) {
+		return limitError{fmt.Errorf("too many tunnels of one cluster: at most %d", s.Limits.Attachments)}
+	}
+	defer s.remove(a)
+	s.accept(c, r, 0)
+	ctx, cancel := context.WithCancel(s.leaving)
+	defer cancel()
+	go func() {
+		defer cancel()
+		a.readPongs()
+	}()
+	a.writeSignals(ctx)
+	return nil
+}
+
+func (s *Server) add(a *attachment) bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if len(s.attachments[a.cluster]) >= s.Limits.Attachments {
+		return false
+	}
+	s.attachments[a.cluster] = append(s.attachments[a.cluster], a)
+	s.metrics.attachments.WithLabelValues(a.cluster).Inc()
+	return true
+}
+
+func (s *Server) remove(a *attachment) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.metrics.attachments.WithLabelValues(a.cluster).Dec()
+	s.attachments[a.cluster] = slices.DeleteFunc(s.attachments[a.cluster], func(other *attachment) bool { return other == a })
+	if len(s.attachments[a.cluster]) == 0 {
+		delete(s.attachments, a.cluster)
+	}
+}
+
+// attached returns a cluster's attachments that answer pings, in random order.
+func (s *Server) attached(cluster string) []*attachment {
+	s.mu.Lock()
+	all := slices.Clone(s.attachments[cluster])
+	s.mu.Unlock()
+	mathrand.Shuffle(len(all), func(i, j int) { all[i], all[j] = all[j], all[i] })
+	return slices.DeleteFunc(all, func(a *attachment) bool { return time.Since(a.began)-time.Duration(a.lastPong.Load()) > staleAfter })
+}
+
+func (a *attachment) writeSignals(ctx context.Context) {
+	tick := time.NewTicker(pingInterval)
+	defer tick.Stop()
+	for signal := (&wire.Signal{}); ; {
+		signal.Ping = int64(time.Since(a.began))
+		_ = a.SetWriteDeadline(time.Now().Add(staleAfter))
+		if writeMessage(a.secured, signal) != nil {
+			return
+		}
+		select {
+		case <-ctx.Done():
+			return
+		case <-tick.C:
+			signal.DialBack = nil
+		case signal.DialBack = <-a.tokens:
+		}
+	}
+}
+
+func (a *attachment) readPongs() {
+	for pongs := time.Duration(0); pongs <= time.Since(a.began)/pingInterval+1; pongs++ { // more than pings would be a flood
+		signal := &wire.Signal{}
+		_ = a.SetReadDeadline(time.Now().Add(detachAfter))
+		if readMessage(a.secured, signal) != nil {
+			return
+		}
+		now := time.Since(a.began)
+		a.lastPong.Store(int64(now))
+		a.rtt.Store(int64(min(max(now-time.Duration(signal.GetPing()), 0), detachAfter)))
+	}
+}
+
+// requestDialBack asks an attached tunnel for a new connection, and waits for it.
+func (s *Server) requestDialBack(ctx context.Context, a *attachment, cluster string) (net.Conn, error) {
+	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
+	defer cancel()
+	token, waiting := rand.Text(), &dialBack{cluster: cluster, answered: make(chan net.Conn), gone: ctx.Done()}
+	s.mu.Lock()
+	s.dialBacks[token] = waiting
+	s.mu.Unlock()
+	defer s.takeDialBack(token, cluster)
+	for tokens := a.tokens; ; tokens = nil {
+		select {
+		case tokens <- []byte(token):
+		case conn := <-waiting.answered:
+			return conn, nil
+		case <-ctx.Done():
+			return nil, ctx.Err()
+		}
+	}
+}
+
+// takeDialBack removes and returns the dial-back that a cluster may answer with a token, or nil.
+func (s *Server) takeDialBack(token, cluster string) *dialBack {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	waiting := s.dialBacks[token]
+	if waiting == nil || waiting.cluster != cluster {
+		return nil
+	}
+	delete(s.dialBacks, token)
+	return waiting
+}
+
+// serveAnswer gives a connection to the request that waits for it, here or at a sibling, and returns when it is closed.
+func (s *Server) serveAnswer(ctx context.Context, c *caller, r *wire.Request) error {
+	waiting := s.takeDialBack(string(r.GetAnswer()), c.cluster)
+	if waiting == nil {
+		sibling, err := s.askSiblings(ctx, c, &wire.Request{Operation: r.GetOperation()})
+		if err != nil {
+			return unreachableError{errors.New("no request waits for this answer")}
+		}
+		s.accept(c, r, 0)
+		copyBoth(c.Conn, sibling.Conn, func(int) {})
+		return nil
+	}
+	s.accept(c, r, 0)
+	lent := &lentConn{Conn: c.Conn, closed: make(chan struct{})}
+	select {
+	case waiting.answered <- lent:
+		<-lent.closed
+	case <-waiting.gone:
+	}
+	return nil
+}
+
+// lentConn tells its owner when it is closed.
+type lentConn struct {
+	net.Conn
+	once   sync.Once
+	closed chan struct{}
+}
+
+func (c *lentConn) Close() error {
+	c.once.Do(func() { close(c.closed) })
+	return c.Conn.Close()
+}

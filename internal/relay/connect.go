@@ -1,0 +1,172 @@
+package relay
+
+import (
+	"context"
+	"crypto/tls"
+	"fmt"
+	"net"
+	"time"
+
+	"github.com/isthmus-dns/isthmus/discovery"
+	"github.com/isthmus-dns/isthmus/internal/dial"
+	"github.com/isthmus-dns/isthmus/internal/relay/wire"
+)
+
+const (
+	// dialBackStagger is when another attachment is tried beside one that has not answered. An answer takes three round trips.
+	dialBackStagger = time.Second
+	// dialStagger is the same for addresses of clusters and siblings.
+	dialStagger = 250 * time.Millisecond
+)
+
+// unreachableError says that the request was allowed, and its target does not answer.
+type unreachableError struct{ error }
+
+// Connect returns a connection from the local cluster to the tunnel of a private cluster that is attached to it.
+func (s *Server) Connect(ctx context.Context, target string) (net.Conn, error) {
+	return s.connectPrivate(ctx, &caller{cluster: s.cluster}, target)
+}
+
+func (s *Server) serveConnect(ctx context.Context, c *caller, r *wire.Request) error {
+	target := r.GetConnect()
+	addrs, err := s.locate(c, target)
+	if err != nil {
+		return err
+	}
+	between := pair{c.cluster, target}
+	if !s.pairs.Enter(between, s.Limits.PerPair, s.Limits.Connections) {
+		return limitError{fmt.Errorf("too many connections from %s to %s: at most %d", c.cluster, target, s.Limits.PerPair)}
+	}
+	defer s.pairs.Leave(between)
+	var conn net.Conn
+	if len(addrs) == 0 {
+		conn, err = s.connectPrivate(ctx, c, target)
+	} else {
+		conn, err = s.connectPublic(ctx, target, addrs)
+	}
+	if err != nil {
+		return err
+	}
+	s.accept(c, r, 0)
+	s.splice(c, conn)
+	return nil
+}
+
+// locate is that of the Directory, within the rate limit.
+func (s *Server) locate(c *caller, target string) ([]string, error) {
+	if err := discovery.ValidLabel(target); err != nil {
+		return nil, fmt.Errorf("the cluster name %w", err)
+	}
+	addrs, err := s.Directory.Locate(c.cluster, target)
+	if err == nil && !s.pairRate.Allow(pair{c.cluster, target}) {
+		err = limitError{fmt.Errorf("requests from %s for %s come too fast: at most %d a second", c.cluster, target, s.Limits.PairRate)}
+	}
+	return addrs, err
+}
+
+// connectPrivate tries the target's tunnels that are attached here, and then asks the siblings.
+func (s *Server) connectPrivate(ctx context.Context, c *caller, target string) (net.Conn, error) {
+	attached := s.attached(target)
+	conn, err := dial.Race(ctx, len(attached)+1, dialBackStagger, func(ctx context.Context, i int) (net.Conn, error) {
+		if i < len(attached) {
+			return s.requestDialBack(ctx, attached[i], target)
+		}
+		sibling, err := s.askSiblings(ctx, c, &wire.Request{Operation: &wire.Request_Connect{Connect: target}})
+		if err != nil {
+			return nil, err
+		}
+		return sibling.Conn, nil
+	})
+	if err != nil {
+		return nil, notAttached(target)
+	}
+	return conn, nil
+}
+
+func notAttached(cluster string) error {
+	return unreachableError{fmt.Errorf("the tunnel of %s is not attached, or does not answer", cluster)}
+}
+
+// askSiblings passes a request on to the other replicas, and returns the first that accepts it.
+func (s *Server) askSiblings(ctx context.Context, c *caller, r *wire.Request) (*accepted, error) {
+	var siblings []string
+	if !c.forwarded {
+		siblings = s.Siblings(ctx)
+	}
+	if len(siblings) == 0 {
+		return nil, errUnknown
+	}
+	r.Caller = c.cluster
+	return dial.Race(ctx, len(siblings), dialStagger, func(ctx context.Context, i int) (*accepted, error) {
+		return s.client.request(ctx, Hop{Relay: s.cluster, Addr: siblings[i]}, r)
+	})
+}
+
+// connectPublic dials a cluster for a private one. The target chooses its addresses and the caller the bytes, so together they
+// could reach anything in the relay's network. That is why an address must first prove to be the target's tunnel.
+func (s *Server) connectPublic(ctx context.Context, target string, addrs []string) (net.Conn, error) {
+	verified, err := s.verify(ctx, target, addrs)
+	if err != nil {
+		return nil, err
+	}
+	conn, err := Direct(ctx, verified.RemoteAddr().String())
+	if err != nil {
+		return nil, notReached(target)
+	}
+	return conn, nil
+}
+
+// verify returns a closed connection on which the target's tunnel has authenticated. We show no certificate, as in a health check.
+func (s *Server) verify(ctx context.Context, target string, addrs []string) (*accepted, error) {
+	conn, err := dial.Race(ctx, len(addrs), dialStagger, func(ctx context.Context, i int) (*accepted, error) {
+		began := time.Now()
+		raw, err := Direct(ctx, addrs[i])
+		if err != nil {
+			return nil, err
+		}
+		cfg, roundTrip := s.Identity.Client(tunnelOf(target), ""), time.Since(began)
+		cfg.GetClientCertificate = func(*tls.CertificateRequestInfo) (*tls.Certificate, error) { return &tls.Certificate{}, nil }
+		if _, err := Secure(ctx, raw, addrs[i], cfg); err != nil {
+			return nil, err
+		}
+		return &accepted{Conn: raw, roundTrip: roundTrip}, nil
+	})
+	if err != nil {
+		s.Logger.Warn("cluster not reached for a private cluster", "cluster", target, "error", err)
+		return nil, notReached(target)
+	}
+	_ = conn.Close()
+	return conn, nil
+}
+
+// notReached omits the cause, which could reveal what is at an address.
+func notReached(cluster string) error {
+	return unreachableError{fmt.Errorf("the tunnel of %s does not answer", cluster)}
+}
+
+// check returns the round-trip time from here to a cluster. It costs a private cluster nothing.
+func (s *Server) check(ctx context.Context, c *caller, target string) (time.Duration, error) {
+	if target == s.cluster {
+		return 0, nil
+	}
+	addrs, err := s.locate(c, target)
+	if err != nil {
+		return 0, err
+	}
+	if len(addrs) > 0 {
+		conn, err := s.verify(ctx, target, addrs)
+		if err != nil {
+			return 0, err
+		}
+		return conn.roundTrip, nil
+	}
+	if attached := s.attached(target); len(attached) > 0 {
+		return time.Duration(attached[0].rtt.Load()), nil
+	}
+	sibling, err := s.askSiblings(ctx, c, &wire.Request{Operation: &wire.Request_Check{Check: target}})
+	if err != nil {
+		return 0, notAttached(target)
+	}
+	_ = sibling.Close()
+	return sibling.beyond, nil
+}

@@ -1,0 +1,148 @@
+package relay
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"math/rand/v2"
+	"net"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/prometheus/client_golang/prometheus"
+	"github.com/prometheus/client_golang/prometheus/promauto"
+
+	"github.com/isthmus-dns/isthmus/internal/relay/wire"
+)
+
+const (
+	// firstRetry is doubled with each attempt to attach that fails, up to lastRetry.
+	firstRetry, lastRetry = 100 * time.Millisecond, 2 * time.Second
+	// maxAnswers bounds the dial-backs for one relay that are under way.
+	maxAnswers = 256
+	// answerAttempts allows for a replica of the relay that does not know the waiting one yet.
+	answerAttempts = 3
+)
+
+// Private keeps a private cluster's tunnel attached to its relays.
+type Private struct {
+	Client *Client
+	// Relays returns the current relays, and Hops the addresses of one.
+	Relays func() []string
+	Hops   func(relay string) []Hop
+	// Accept takes over a connection from a remote tunnel, which has not authenticated yet.
+	Accept     func(net.Conn)
+	Logger     *slog.Logger
+	Registerer prometheus.Registerer
+
+	attached *prometheus.GaugeVec
+}
+
+// Run returns when ctx ends. Connections that were passed to Accept stay open.
+func (p *Private) Run(ctx context.Context) {
+	p.attached = promauto.With(p.Registerer).NewGaugeVec(prometheus.GaugeOpts{
+		Name: "isthmus_relay_attached", Help: "1 if this tunnel of a private cluster is attached to the relay, so that others reach it there, else 0.",
+	}, []string{"relay"})
+	var all sync.WaitGroup
+	defer all.Wait()
+	running := map[string]context.CancelFunc{}
+	for ctx.Err() == nil {
+		relays := p.Relays()
+		for relay, stop := range running {
+			if !slices.Contains(relays, relay) {
+				stop()
+				delete(running, relay)
+			}
+		}
+		for _, relay := range relays {
+			if running[relay] == nil {
+				attaching, stop := context.WithCancel(ctx)
+				running[relay] = stop
+				all.Go(func() { p.keepAttached(attaching, relay) })
+			}
+		}
+		sleep(ctx, time.Second)
+	}
+}
+
+func sleep(ctx context.Context, d time.Duration) {
+	select {
+	case <-ctx.Done():
+	case <-time.After(d):
+	}
+}
+
+func (p *Private) keepAttached(ctx context.Context, relay string) {
+	defer p.attached.DeleteLabelValues(relay)
+	for attempt, wait := 0, firstRetry; ctx.Err() == nil; attempt, wait = attempt+1, min(2*wait, lastRetry) {
+		p.attached.WithLabelValues(relay).Set(0)
+		began, err := time.Now(), errors.New("its tunnel has no known address")
+		if hops := p.Hops(relay); len(hops) > 0 {
+			err = p.attach(ctx, hops[attempt%len(hops)])
+		}
+		if ctx.Err() == nil {
+			p.Logger.Warn("not attached to relay", "relay", relay, "error", err)
+		}
+		if time.Since(began) > detachAfter {
+			wait = firstRetry
+		}
+		sleep(ctx, wait/2+rand.N(wait))
+	}
+}
+
+// attach dials back for a relay until the connection breaks or ctx ends.
+func (p *Private) attach(ctx context.Context, via Hop) error {
+	opening, cancel := context.WithTimeout(ctx, requestTimeout)
+	conn, err := p.Client.request(opening, via, &wire.Request{Operation: &wire.Request_Attach{Attach: true}})
+	cancel()
+	if err != nil {
+		return err
+	}
+	defer conn.Close()
+	defer context.AfterFunc(ctx, func() { _ = conn.Close() })()
+	p.attached.WithLabelValues(via.Relay).Set(1)
+	p.Logger.Info("attached to relay", "relay", via.Relay, "address", via.Addr)
+	answering := make(chan struct{}, maxAnswers)
+	for trusted := p.Client.Identity.Changed(); ; {
+		signal := &wire.Signal{}
+		_ = conn.SetDeadline(time.Now().Add(detachAfter))
+		err := readMessage(conn.secured, signal)
+		if err == nil && signal.GetDialBack() == nil {
+			err = writeMessage(conn.secured, signal)
+		}
+		select {
+		case <-trusted:
+			trusted = p.Client.Identity.Changed()
+			err = errors.Join(err, p.Client.Identity.Trusts(conn.secured.ConnectionState()))
+		default:
+		}
+		if err != nil {
+			return fmt.Errorf("connection lost: %w", withoutAddresses(err))
+		}
+		if signal.GetDialBack() != nil && len(answering) < maxAnswers {
+			answering <- struct{}{}
+			go func() {
+				defer func() { <-answering }()
+				p.answer(ctx, via, signal.GetDialBack())
+			}()
+		}
+	}
+}
+
+func (p *Private) answer(ctx context.Context, via Hop, token []byte) {
+	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
+	defer cancel()
+	for range answerAttempts {
+		conn, err := p.Client.stream(ctx, via, &wire.Request{Operation: &wire.Request_Answer{Answer: token}})
+		if err == nil {
+			p.Accept(conn)
+			return
+		}
+		if !errors.As(err, new(refusal)) {
+			p.Logger.Warn("dial-back to relay failed", "relay", via.Relay, "error", err)
+			return
+		}
+	}
+}
