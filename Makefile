@@ -1,5 +1,5 @@
 # make            builds bin/isthmus
-# make demo       runs three clusters on loopback
+# make demo       runs four clusters on loopback
 # make test       runs the short tests
 # make help       lists all targets
 
@@ -46,7 +46,7 @@ $(BIN) $(DEMO):
 # half of the first build.
 $(DEMO): TAGS := -tags demo
 
-demo: $(DEMO) ## run three clusters on loopback; stop with Ctrl-C
+demo: $(DEMO) ## run four clusters on loopback; stop with Ctrl-C
 	$(DEMO) demo --dir $(DEMO_DIR)
 
 # The copy keeps its modification time if the binary is unchanged, so that cached test results
@@ -162,7 +162,7 @@ deploy-tools: | $(HELM) $(KUSTOMIZE) ## install helm and kustomize, fetch CRDs, 
 	install -m 644 "$$(dir $(ISTIO))/kubernetes/customresourcedefinitions.gen.yaml" $(TOOLS)/crds/istio.yaml
 
 # Tests that make test skips because they are slow or need other binaries.
-E2E := ./cmd/isthmus/internal/connect/ ./cmd/isthmus/internal/corefile/ ./discovery/kube/ ./gossip/tunnel/ ./deploy/... ./test/conform/ ./test/crash/ ./test/distance/ ./test/e2e/ ./test/kubetest/ ./test/memory/ ./test/release/ ./test/reload/ ./test/resolvers/ ./test/rollout/ ./test/scale/ ./test/sim/ ./test/stock/ ./test/tunnel/
+E2E := ./cmd/isthmus/internal/connect/ ./cmd/isthmus/internal/corefile/ ./discovery/kube/ ./gossip/tunnel/ ./deploy/... ./test/conform/ ./test/crash/ ./test/distance/ ./test/e2e/ ./test/kubetest/ ./test/memory/ ./test/private/ ./test/release/ ./test/reload/ ./test/resolvers/ ./test/rollout/ ./test/scale/ ./test/sim/ ./test/stock/ ./test/tunnel/
 
 PROGRAMS := ISTHMUS_KUBE=$(CURDIR)/$(BUILD)/kube ISTHMUS_COREDNS=$(CURDIR)/$(BUILD)/coredns \
   ISTHMUS_CERT_MANAGER=$(CURDIR)/$(BUILD)/certmanager ISTHMUS_DEPLOY_TOOLS=$(CURDIR)/$(TOOLS) $(RELEASES)

@@ -14,7 +14,7 @@ func newDemo() *cobra.Command {
 	o := demo.Options{Version: moduleVersion()}
 	cmd := &cobra.Command{
 		Use:   "demo",
-		Short: "Run three simulated clusters on loopback, without Kubernetes",
+		Short: "Run four simulated clusters on loopback, without Kubernetes",
 		Example: `  isthmus demo
   isthmus demo --shift 10   # a second demo on other ports`,
 		Args: noArgs,

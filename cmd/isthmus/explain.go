@@ -101,8 +101,12 @@ func explanationTable(w io.Writer, e *answer.Explanation) {
 			share = strconv.FormatFloat(c.Share*100, 'g', 3, 64) + "%"
 		}
 		rtt := locality.RoundTrip(time.Duration(c.RTTSeconds * float64(time.Second)))
+		way := c.Way
+		if len(c.Via) > 0 {
+			way += " " + formatPath(c.Cluster, c.Via...)
+		}
 		printRow(w, c.Cluster, c.State, share, tier, strconv.FormatUint(c.Weight, 10),
-			fmt.Sprintf("%d/%d", c.Ready, c.Total), c.Way, c.Gateway, rtt, c.Heard, c.Age, c.Rule)
+			fmt.Sprintf("%d/%d", c.Ready, c.Total), way, c.Gateway, rtt, c.Heard, c.Age, c.Rule)
 	}
 	explainEncryption(w, e.Candidates)
 	explainProblems(w, e.Candidates)

@@ -2,6 +2,8 @@ package main
 
 import (
 	"io"
+	"slices"
+	"strings"
 	"time"
 
 	"github.com/spf13/cobra"
@@ -40,6 +42,18 @@ func gatewayTable(w io.Writer, checks []api.Check) {
 			since = time.Since(*c.Since).Truncate(time.Second).String()
 		}
 		rtt := locality.RoundTrip(time.Duration(c.RTTSeconds * float64(time.Second)))
-		printRow(w, c.Cluster, c.Address.String(), c.Host, c.Check, c.Status, since, rtt, c.Error)
+		address := c.Address.String()
+		if c.Via != "" {
+			address = formatPath(c.Cluster, c.Via)
+		}
+		printRow(w, c.Cluster, address, c.Host, c.Check, c.Status, since, rtt, c.Error)
 	}
+}
+
+// formatPath describes how a cluster is reached through relays. A private cluster connects to its own relays directly.
+func formatPath(cluster string, relays ...string) string {
+	if slices.Equal(relays, []string{cluster}) {
+		return "direct"
+	}
+	return "via " + strings.Join(relays, ",")
 }

@@ -121,6 +121,10 @@ func statusTable(w io.Writer, s api.Status) {
 	if versions {
 		head = append(head, "VERSION")
 	}
+	relayed := slices.ContainsFunc(s.Clusters, func(c api.Cluster) bool { return len(c.Via) > 0 })
+	if relayed {
+		head = append(head, "PATH")
+	}
 	printRow(w, head...)
 	watchers := map[string]int{}
 	for _, m := range s.Members {
@@ -137,6 +141,9 @@ func statusTable(w io.Writer, s api.Status) {
 		}
 		if versions {
 			cells = append(cells, versionOf(c))
+		}
+		if relayed {
+			cells = append(cells, pathOf(c))
 		}
 		printRow(w, cells...)
 		delete(watchers, c.Name)
@@ -184,8 +191,22 @@ func gatewaysUp(c api.Cluster) string {
 
 // formatRTT formats the round-trip time to a cluster's nearest gateway.
 func formatRTT(c api.Cluster) string {
-	if c.Checked == nil {
+	switch {
+	case c.Path != nil:
+		return locality.RoundTrip(time.Duration(c.Path.RTTSeconds * float64(time.Second)))
+	case c.Checked == nil:
 		return ""
 	}
 	return locality.RoundTrip(time.Duration(c.Checked.RTTSeconds * float64(time.Second)))
+}
+
+// pathOf describes the path in use, or else the relays of a private cluster.
+func pathOf(c api.Cluster) string {
+	switch {
+	case c.Path != nil:
+		return formatPath(c.Name, c.Path.Relay)
+	case len(c.Via) > 0:
+		return formatPath(c.Name, c.Via...)
+	}
+	return ""
 }

@@ -5,11 +5,13 @@ import (
 	"log/slog"
 	"net"
 	"os"
+	"strings"
 	"time"
 
 	"github.com/spf13/cobra"
 
 	"github.com/isthmus-dns/isthmus/cmd/isthmus/internal/tunnel"
+	"github.com/isthmus-dns/isthmus/gossip"
 	"github.com/isthmus-dns/isthmus/gossip/trust"
 )
 
@@ -47,9 +49,21 @@ chart install. Without Kubernetes, set tunnel.listen in watcher.yaml to run it i
 				}
 			}
 			for _, w := range o.Watchers {
-				if _, _, err := net.SplitHostPort(w); err != nil {
+				host, _, err := net.SplitHostPort(w)
+				if err != nil {
 					return usage(fmt.Errorf("%s: --watcher %q: want HOST:PORT, such as isthmus-watcher.isthmus.svc:7946", cmd.CommandPath(), w))
 				}
+				if namespace, ok := strings.CutPrefix(host, "isthmus-watcher."); ok && o.Siblings == nil {
+					o.Siblings = []string{"isthmus-tunnel." + namespace + ":7947"}
+				}
+			}
+			for _, sibling := range o.Siblings {
+				if _, _, err := gossip.SplitHostPort(sibling); err != nil {
+					return usage(fmt.Errorf("%s: --siblings %q: %w", cmd.CommandPath(), sibling, err))
+				}
+			}
+			if err := o.Proxy.Validate(); err != nil {
+				return usage(fmt.Errorf("%s: --proxy: %w", cmd.CommandPath(), err))
 			}
 			o.Files = trust.Files{Cert: files[0], Key: files[1], CA: files[2]}
 			o.Node, _ = os.Hostname()
@@ -62,6 +76,9 @@ chart install. Without Kubernetes, set tunnel.listen in watcher.yaml to run it i
 		},
 	}
 	cmd.Flags().StringSliceVar(&o.Watchers, "watcher", nil, "host:port of this cluster's watchers (required)")
+	cmd.Flags().StringSliceVar(&o.Siblings, "siblings", nil, "host:port of all replicas of a relay's tunnel; default: the Service isthmus-tunnel beside --watcher")
+	cmd.Flags().StringVar(&o.Proxy.URL, "proxy", "", "HTTP proxy through which a private cluster reaches its relays; default: $HTTPS_PROXY")
+	cmd.Flags().StringVar(&o.Proxy.PasswordFile, "proxy-password-file", "", "file with the password of the proxy URL's user")
 	cmd.Flags().StringSliceVar(&files, "tls", nil, "certificate, private key and CA bundle files, comma-separated (required)")
 	cmd.Flags().StringVar(&o.Listen, "listen", ":7947", "listen address for remote clusters")
 	cmd.Flags().StringVar(&o.HTTP, "http", "127.0.0.1:8080", "listen address for metrics and probes")

@@ -190,7 +190,7 @@ func testWatcher(t *testing.T, dir string) {
 	watcher := fmt.Sprintf("127.0.0.1:%d", 8081+shift)
 	began := time.Now()
 	do(b, chromedp.Navigate("http://"+watcher))
-	b.reads("3 clusters, all reachable")
+	b.reads("4 clusters, all reachable")
 	t.Logf("first view after %v", time.Since(began))
 	b.find("switch", "central")
 	b.find("heading", "Services")

@@ -5,7 +5,6 @@ import (
 	"net/http"
 	"net/url"
 	"strconv"
-	"sync"
 
 	"github.com/isthmus-dns/isthmus/cmd/isthmus/internal/tunnel"
 )
@@ -23,21 +22,8 @@ func (h *handler) calls(w http.ResponseWriter, r *http.Request) {
 	if !parseCount(w, r.URL.Query(), "limit", &limit) {
 		return
 	}
-	all, unasked := tunnel.TrafficOf(h.metrics, h.about.Cluster), map[string]string{} // the tunnel may be in this process
-	var wg sync.WaitGroup
-	var mu sync.Mutex
-	for _, at := range h.state().Tunnels {
-		wg.Go(func() {
-			more, err := tunnel.AskTraffic(r.Context(), at)
-			mu.Lock()
-			defer mu.Unlock()
-			if all = append(all, more...); err != nil {
-				unasked[at.String()] = err.Error()
-			}
-		})
-	}
-	wg.Wait()
-	out := Calls{Calls: tunnel.Sum(all), Unasked: unasked}
+	var out Calls
+	out.Calls, out.Unasked = tunnel.ClusterTraffic(r.Context(), h.metrics, h.about.Cluster, h.state().Tunnels)
 	out.More = max(len(out.Calls)-limit, 0)
 	out.Calls = append([]tunnel.Traffic{}, out.Calls[:len(out.Calls)-out.More]...)
 	writeJSON(w, out)

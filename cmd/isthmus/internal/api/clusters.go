@@ -3,6 +3,7 @@ package api
 import (
 	"maps"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/isthmus-dns/isthmus/discovery"
@@ -31,6 +32,8 @@ func (f *findings) checkHeartbeats() {
 			}
 		case slices.ContainsFunc(f.Members, func(m Member) bool { return m.Cluster == c.Name }):
 			remedy = "its watchers are connected but publish nothing: run `isthmus status` in that cluster"
+		case len(c.Via) > 0:
+			remedy = "run `isthmus status` there: it must reach " + strings.Join(c.Via, " or ") + ". To remove it permanently, run `isthmus retire " + c.Name + " --context CONTEXT`"
 		}
 		add := f.add
 		if c.Drained { // probably stopped for maintenance

@@ -65,7 +65,7 @@ func tunnelRemedy(failures []Reason, sendsHeartbeats bool) string {
 func (f *findings) unhealthyAddresses(cluster string, checks []probe.Result) (tunnel, others string, tunnelErrors []Reason) {
 	record, dead, all := discovery.FindCluster(*f.state.Table.Records(), cluster), map[bool][]string{}, map[bool]int{}
 	for _, r := range checks {
-		if r.Target.Second { // reported by checkPorts
+		if r.Target.Second || f.state.relayOf(f.Cluster, r.Target) != "" { // reported by checkPorts and checkRelayedPaths
 			continue
 		}
 		isTunnel := record != nil && slices.ContainsFunc(record.Tunnel, func(g discovery.Gateway) bool {

@@ -142,7 +142,7 @@ func (h *handler) status(w http.ResponseWriter, _ *http.Request) {
 
 func (h *handler) gateways(w http.ResponseWriter, _ *http.Request) {
 	state := h.state()
-	all := listChecks(state.Checks)
+	all := state.listChecks(h.about.Cluster)
 	for i := range all.Gateways {
 		c := &all.Gateways[i]
 		c.Error = cmp.Or(state.describeConflict(c.Cluster, c.Address), c.Error)

@@ -9,6 +9,7 @@ import (
 	"github.com/isthmus-dns/isthmus/discovery/answer"
 	"github.com/isthmus-dns/isthmus/discovery/kube"
 	"github.com/isthmus-dns/isthmus/discovery/probe"
+	"github.com/isthmus-dns/isthmus/gossip/replica"
 )
 
 // State is what a watcher knows at one moment.
@@ -28,6 +29,12 @@ type State struct {
 	Tunnels []netip.AddrPort
 	// TakenPorts are the services without a virtual IP, because another process of this machine listens on that port.
 	TakenPorts map[discovery.Key]uint16
+	// Via are the relays of the local cluster, and RelayFailures those with which this watcher has no session.
+	Via           []string
+	RelayFailures []replica.Failure
+	// Reached reports that remote clusters can connect to the local one, and Unreachable is set if they cannot.
+	Reached     bool
+	Unreachable *replica.Failure
 	// Unreached are the unreachable seeds in gossip.join.
 	Unreached map[string]Reason
 	// Behind are clusters that send heartbeats but whose services cannot be fetched.
@@ -99,7 +106,7 @@ type About struct {
 type Member struct {
 	Name    string `json:"name"` // "<watcher>.<cluster>"
 	Cluster string `json:"cluster"`
-	Address string `json:"address"` // host:port
+	Address string `json:"address"` // host:port; empty between a private cluster and its relay
 	Self    bool   `json:"self,omitempty"`
 }
 
@@ -120,6 +127,8 @@ type Status struct {
 	Certificate *Certificate `json:"certificate,omitempty"`
 	// Revoked lists the revocations: "CLUSTER issuedBefore=TIME" or "CLUSTER serial=HEX".
 	Revoked []string `json:"revoked,omitempty"`
+	// Reachable reports whether remote clusters can connect to this one; absent while that is not known, and in a private cluster.
+	Reachable *bool `json:"reachable,omitempty"`
 	// Problems are sorted by severity; empty if the clusterset is healthy.
 	Problems []Problem `json:"problems"`
 	// Notes are informational and need no action now.
@@ -174,6 +183,11 @@ type Cluster struct {
 	Version string `json:"version,omitempty"`
 	// Features are what the cluster understands beyond the first release.
 	Features []string `json:"features,omitempty"`
+	// Via are the relays of a private cluster, and Relay reports that it is one.
+	Via   []string `json:"via,omitempty"`
+	Relay bool     `json:"relay,omitempty"`
+	// Path is the relay through which the local tunnel reaches it now, with the round-trip time of both legs.
+	Path *Path `json:"path,omitempty"`
 	// Drained reports that its traffic is routed to other clusters where possible.
 	Drained bool `json:"drained,omitempty"`
 	// CloseAt is when the connections that were open before are closed, if it is drained with --close-after.
@@ -189,6 +203,12 @@ type Cluster struct {
 	Gateways     int     `json:"gateways"` // in all its sets
 	// Checked has the health of these gateways. It is absent for the local cluster and for one without gateways.
 	Checked *Checked `json:"checked,omitempty"`
+}
+
+// Path is a working path through a relay.
+type Path struct {
+	Relay      string  `json:"relay"`
+	RTTSeconds float64 `json:"rttSeconds,omitempty"`
 }
 
 // Checked counts the gateways of a cluster's sets.
@@ -210,9 +230,10 @@ type Checks struct {
 type Check struct {
 	Cluster string         `json:"cluster"`
 	Host    string         `json:"host,omitempty"` // the name that resolved to the address
-	Address netip.AddrPort `json:"address"`
-	Check   string         `json:"check"`  // tcp, tls or http
-	Status  string         `json:"status"` // up, down or unknown
+	Address netip.AddrPort `json:"address"`        // empty with Via
+	Via     string         `json:"via,omitempty"`  // the relay, which may be the cluster itself
+	Check   string         `json:"check"`          // tcp, tls or http
+	Status  string         `json:"status"`         // up, down or unknown
 	// Since is when this watcher learned the status; absent while unknown.
 	Since      *time.Time `json:"since,omitempty"`
 	RTTSeconds float64    `json:"rttSeconds,omitempty"`
@@ -248,6 +269,7 @@ type Exported struct {
 	ClusterIPs []netip.Addr `json:"clusterIPs,omitempty"`
 	Ports      []Port       `json:"ports,omitempty"`
 	Gateways   []Gateway    `json:"gateways,omitempty"`
+	Via        []string     `json:"via,omitempty"` // the relays of a private cluster, whose tunnel has no address
 	Aliases    []string     `json:"aliases,omitempty"`
 	Clients    []string     `json:"clients,omitempty"` // the clusters that may use it; absent: all
 	// Encrypted reports whether Isthmus encrypts the path between clusters; absent if there is no path.

@@ -19,6 +19,9 @@ func buildStatus(about About, state State) Status {
 		About: about, Leading: state.Leading, Ready: state.Ready, Waiting: state.Waiting, Config: state.Config,
 		Members: state.Members, Clusters: []Cluster{}, Certificate: state.Certificate,
 	}
+	if state.Reached || state.Unreachable != nil {
+		s.Reachable = &state.Reached
+	}
 	if state.Problem != nil {
 		s.Problem = state.Problem.Error()
 	}
@@ -32,6 +35,7 @@ func buildStatus(about About, state State) Status {
 			Version: c.Cluster.Version, Features: c.Cluster.Features, Drained: c.Cluster.Drained, CloseAt: closeTime(c.Cluster),
 			Epoch: c.Version.Epoch, Seq: c.Version.Seq, AgeSeconds: ageSeconds(state, c.Cluster.Name), DelaySeconds: state.Delays[c.Cluster.Name].Seconds(),
 			Services: c.Services, Gateways: countGateways(c.Cluster), Checked: checked,
+			Via: c.Cluster.Relays(), Relay: c.Cluster.Relay, Path: state.pathTo(about.Cluster, c.Cluster.Name),
 		})
 	}
 	if s.Members == nil {
@@ -101,14 +105,17 @@ func gatewayState(checks *probe.Snapshot, cluster string, g *discovery.Gateway) 
 }
 
 // listChecks lists all addresses that are checked.
-func listChecks(snapshot *probe.Snapshot) Checks {
-	clusters := maps.Collect(snapshot.All())
+func (s *State) listChecks(local string) Checks {
+	clusters := maps.Collect(s.Checks.All())
 	out := Checks{Gateways: []Check{}}
 	for _, cluster := range slices.Sorted(maps.Keys(clusters)) {
 		for _, r := range clusters[cluster] {
 			c := Check{
 				Cluster: cluster, Host: r.Target.Host, Address: netip.AddrPortFrom(r.Target.Addr, r.Target.Port),
 				Check: r.Target.Check.String(), Status: r.Status.String(), RTTSeconds: r.RTT.Seconds(), Error: r.Error,
+			}
+			if c.Via = s.relayOf(local, r.Target); c.Via != "" {
+				c.Address = netip.AddrPort{}
 			}
 			if r.Status != probe.Unknown {
 				since := r.Since.UTC()
@@ -209,6 +216,10 @@ func describeExport(c discovery.Candidate, cluster *discovery.Cluster) Exported 
 	}
 	if cluster != nil {
 		for _, g := range cluster.GatewaysFor(s) {
+			if s.Tunnel && cluster.Private() {
+				out.Gateways, out.Via = []Gateway{{Kind: g.Kind.String()}}, cluster.Relays()
+				break
+			}
 			out.Gateways = append(out.Gateways, Gateway{Addresses: g.Addresses, Hostname: g.Hostname, Port: g.Port, Kind: g.Kind.String()})
 		}
 	}

@@ -18,6 +18,7 @@ import (
 	"github.com/isthmus-dns/isthmus/discovery/locality"
 	"github.com/isthmus-dns/isthmus/discovery/probe"
 	"github.com/isthmus-dns/isthmus/gossip/replica"
+	"github.com/isthmus-dns/isthmus/internal/relay"
 )
 
 // DefaultGossipPort is memberlist's own default. On hosts, MetalLB or Docker Swarm may have it already.
@@ -41,6 +42,9 @@ type Config struct {
 	Expose   Expose             `yaml:"expose"`
 	Gossip   Gossip             `yaml:"gossip"`
 	Tunnel   Tunnel             `yaml:"tunnel"`
+	Via      []string           `yaml:"via"`   // the relays of a private cluster: CLUSTER or CLUSTER=HOST:PORT
+	Relay    bool               `yaml:"relay"` // private clusters may connect through this one
+	Proxy    relay.Proxy        `yaml:"proxy"` // through which a private cluster reaches its relays
 	TLS      TLS                `yaml:"tls"`
 	Insecure bool               `yaml:"insecure"` // plaintext instead of TLS
 	Revoked  []Revoked          `yaml:"revoked"`
@@ -118,6 +122,7 @@ func (d *decoder) validate(c *Config) {
 	d.checkLength("gateways", len(c.Gateways), discovery.MaxGateways)
 	d.validateExpose(c)
 	d.validateGossip(&c.Gossip)
+	d.validateRelays(c)
 	d.validateTunnel(c)
 	d.validateTLS(c)
 	d.validateRevoked(c)

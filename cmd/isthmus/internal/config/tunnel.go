@@ -48,12 +48,13 @@ func (t *Tunnel) Gateways() []discovery.Gateway {
 
 func (d *decoder) validateTunnel(c *Config) {
 	t, given, standalone := &c.Tunnel, d.isSet("tunnel"), d.noAPIServer(c)
+	relayed := c.Relay || len(c.Via) > 0 // either implies a tunnel
 	switch {
 	case c.Insecure && given:
 		d.invalid("tunnel", "needs certificates: give tls instead of insecure")
 	case c.Insecure && c.Expose.Type == ExposeTunnel:
 		d.invalid("expose", "tunnel needs certificates: give tls instead of insecure")
-	case !given && standalone && c.Expose.Type == ExposeTunnel:
+	case !given && standalone && c.Expose.Type == ExposeTunnel && !relayed:
 		d.invalid("expose", "tunnel is not enabled: add tunnel: {}")
 	case !standalone && d.isSet("tunnel.listen"):
 		d.invalid("tunnel.listen", "is for clusters without Kubernetes: remove it, because the Pods of isthmus-tunnel listen")
@@ -65,7 +66,7 @@ func (d *decoder) validateTunnel(c *Config) {
 	d.checkRange("tunnel.limits.udpFlows", t.Limits.UDPFlows, maxTunnelLimit)
 	d.checkHostPort("tunnel.listen", &t.Listen, DefaultTunnelPort, true)
 	d.checkHostPort("tunnel.advertise", &t.Advertise, DefaultTunnelPort, false)
-	if !given || !standalone {
+	if !given && !relayed || !standalone {
 		return
 	}
 	t.Listen = cmp.Or(t.Listen, net.JoinHostPort("0.0.0.0", strconv.Itoa(DefaultTunnelPort)))
@@ -73,7 +74,7 @@ func (d *decoder) validateTunnel(c *Config) {
 	if host == "" || isWildcard(host) {
 		host, _, _ = net.SplitHostPort(c.Gossip.Advertise)
 	}
-	if t.Advertise == "" && host != "" {
+	if t.Advertise == "" && host != "" && len(c.Via) == 0 {
 		t.Advertise = net.JoinHostPort(host, port)
 	}
 }

@@ -12,15 +12,17 @@ import (
 	"golang.org/x/sync/errgroup"
 )
 
-// cluster is one of the three clusters. Its addresses are on loopback. Linux has all addresses of
+// cluster is one of the clusters. Its addresses are on loopback. Linux has all addresses of
 // 127.0.0.0/8 without any configuration.
 type cluster struct {
 	name     string
-	dns      int // port of its agent
-	gossip   int // port of its watcher
-	tunnel   int // port of its tunnel
-	http     int // port of its watcher's page, metrics and API
-	net      int // its addresses are 127.<net>.x.y
+	dns      int  // port of its agent
+	gossip   int  // port of its watcher
+	tunnel   int  // port of its tunnel
+	http     int  // port of its watcher's page, metrics and API
+	net      int  // its addresses are 127.<net>.x.y
+	private  bool // it accepts no connections
+	relay    bool
 	switches switches
 }
 
@@ -30,9 +32,11 @@ const maxShift = 250
 // newClusters returns the clusters of a demo. shift is added to all ports, and to the second part of all
 // addresses, so that several demos can run.
 func newClusters(shift int) (all []*cluster) {
-	for i, name := range []string{"west", "central", "east"} {
+	for i, name := range []string{"west", "central", "east", "edge"} {
 		all = append(all, &cluster{name: name, dns: 1053 + i + shift, gossip: 7946 + i + shift, tunnel: 7646 + i + shift, http: 8081 + i + shift, net: 1 + i + shift})
 	}
+	all[0].relay, all[2].relay = true, true
+	all[3].private, all[3].http = true, storyPort+1+shift
 	return all
 }
 
@@ -60,8 +64,8 @@ func (c *cluster) addresses() []string {
 
 // manifest puts the cluster's addresses into a manifest. The embedded ones are for a demo without shift.
 func (c *cluster) manifest(text string) string {
-	for i := range 3 {
-		if c.name == newClusters(0)[i].name {
+	for i, unshifted := range newClusters(0) {
+		if c.name == unshifted.name {
 			return strings.ReplaceAll(text, fmt.Sprintf("127.%d.", i+1), fmt.Sprintf("127.%d.", c.net))
 		}
 	}

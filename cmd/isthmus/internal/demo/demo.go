@@ -42,11 +42,11 @@ func Run(ctx context.Context, o Options) error {
 	if o.Shift < 0 || o.Shift > maxShift {
 		return fmt.Errorf("--shift %d: want a number from 0 to %d", o.Shift, maxShift)
 	}
-	clusters := newClusters(o.Shift)
 	dir, err := filepath.Abs(o.Dir)
 	if err != nil {
 		return err
 	}
+	clusters := present(dir, newClusters(o.Shift))
 	if err := prepare(dir, clusters); err != nil {
 		return err
 	}
@@ -58,7 +58,7 @@ func Run(ctx context.Context, o Options) error {
 		return err
 	}
 	defer logs.Close()
-	fmt.Fprintf(o.Out, "Starting three clusters in %s (log: %s) …\n", o.Dir, filepath.Join(o.Dir, logFile))
+	fmt.Fprintf(o.Out, "Starting %d clusters in %s (log: %s) …\n", len(clusters), o.Dir, filepath.Join(o.Dir, logFile))
 	parts, err := assemble(o, clusters, logs)
 	if err != nil {
 		return err
@@ -174,7 +174,12 @@ func guide(ctx context.Context, o Options, clusters []*cluster) error {
 	} else {
 		names = append(names, "ledger.production.global.")
 	}
+	private := ""
 	for _, c := range clusters {
+		if c.private {
+			private = fmt.Sprintf(privateText, clusters[1].dns, c.dns)
+			waitForDNS(waiting, clusters[1], []string{"sensors.production.global."})
+		}
 		if !waitForDNS(waiting, c, names) {
 			break
 		}
@@ -187,7 +192,7 @@ func guide(ctx context.Context, o Options, clusters []*cluster) error {
 	}
 	west := clusters[0]
 	fmt.Fprintf(o.Out, guideText, time.Since(started).Seconds(), o.Dir, os.Args[0], west.page(), storyPort+o.Shift,
-		west.dns, west.dns+1, west.dns+2, west.http)
+		west.dns, west.dns+1, west.dns+2, west.http, private)
 	<-ctx.Done()
 	return nil
 }
@@ -233,9 +238,13 @@ Connect to the resolved address (each server responds with its cluster's name):
   curl http://$(dig @127.0.0.1 -p %[6]d +short payment-service.production.global):8080
 The same through one encrypted port of each cluster, for clients in west only:
   curl http://$(dig @127.0.0.1 -p %[6]d +short ledger.production.global):8080
-Change something: set "ready: false" in %[2]s/east/payment-service.yaml, save, and query again.
+%[10]sChange something: set "ready: false" in %[2]s/east/payment-service.yaml, save, and query again.
 What a watcher knows:
   %[3]s status --addr 127.0.0.1:%[9]d
 
 Ctrl-C stops everything.
+`
+
+const privateText = `A fourth cluster, edge (DNS port %[2]d), accepts no connections. central reaches it through the relay west, or east:
+  curl http://$(dig @127.0.0.1 -p %[1]d +short sensors.production.global):8080
 `

@@ -7,10 +7,12 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"time"
 
 	"github.com/isthmus-dns/isthmus/cmd/isthmus/internal/pki"
+	"github.com/isthmus-dns/isthmus/gossip/trust"
 )
 
 //go:embed manifests
@@ -44,33 +46,54 @@ func prepare(dir string, clusters []*cluster) error {
 	return writeOnce(corefilePath(dir), corefile.String())
 }
 
+// present returns the clusters that a directory has, or all for a new one. Older releases had no private cluster.
+func present(dir string, all []*cluster) []*cluster {
+	if _, err := os.Stat(filepath.Join(dir, "pki")); err != nil {
+		return all
+	}
+	return slices.DeleteFunc(all, func(c *cluster) bool {
+		_, err := os.Stat(pki.Dir(filepath.Join(dir, "pki")).Cert(c.name, trust.Watcher))
+		return c.private && err != nil
+	})
+}
+
 func configFile(dir string, c *cluster) string { return filepath.Join(dir, c.name+"-watcher.yaml") }
 
 func corefilePath(dir string) string { return filepath.Join(dir, "Corefile") }
 
 // watcherYAML returns a cluster's configuration.
 func watcherYAML(c *cluster, clusters []*cluster) string {
-	var join []string
+	var join, via []string
 	for _, other := range clusters {
-		if other.name != c.name {
+		if other.name != c.name && !other.private {
 			join = append(join, fmt.Sprintf("127.0.0.1:%d", other.gossip))
 		}
+		if other.relay {
+			via = append(via, fmt.Sprintf("%s=127.0.0.1:%d", other.name, other.tunnel))
+		}
+	}
+	network := fmt.Sprintf(`gateways:
+  - name: default
+    addresses: [%[1]s]
+    port: 8080
+gossip: {listen: 127.0.0.1:%[2]d, advertise: 127.0.0.1:%[2]d, join: [%[3]s]}`, c.gateway(), c.gossip, strings.Join(join, ", "))
+	switch {
+	case c.private:
+		network = fmt.Sprintf("via: [%s]\nexpose: tunnel\ngossip: {listen: 127.0.0.1:%d}", strings.Join(via, ", "), c.gossip)
+	case c.relay:
+		network += "\nrelay: true"
 	}
 	return fmt.Sprintf(`clusterset: %[1]s
 cluster: %[2]s
 source:
   manifests: {dir: %[2]s}
-gateways:
-  - name: default
-    addresses: [%[3]s]
-    port: 8080
-gossip: {listen: 127.0.0.1:%[4]d, advertise: 127.0.0.1:%[4]d, join: [%[5]s]}
-tunnel: {listen: 127.0.0.1:%[7]d}
+%[3]s
+tunnel: {listen: 127.0.0.1:%[4]d}
 tls: {cert: pki/%[2]s-watcher.crt, key: pki/%[2]s-watcher.key, ca: pki/ca.crt}
 state: state/%[2]s
 health: {interval: 1s, timeout: 500ms}
-http: 127.0.0.1:%[6]d
-`, clusterset, c.name, c.gateway(), c.gossip, strings.Join(join, ", "), c.http, c.tunnel)
+http: 127.0.0.1:%[5]d
+`, clusterset, c.name, network, c.tunnel, c.http)
 }
 
 // corefileBlock is one cluster's agent. Names of files are relative to the

@@ -109,9 +109,10 @@ func TestEveryAnswerHasAServer(t *testing.T) {
 		"ledger.production":           {"central", "east"},
 		"apollo-configservice.apollo": {"east"},
 		"orders.production":           {"west"},
+		"sensors.production":          {"edge"},
 	}, services)
 	require.Equal(t, map[string]string{
-		"west": "us-west1/us-west1-a", "central": "us-central1/us-central1-a", "east": "us-east1/us-east1-b",
+		"west": "us-west1/us-west1-a", "central": "us-central1/us-central1-a", "east": "us-east1/us-east1-b", "edge": "factory/hall-1",
 	}, localities)
 }
 
@@ -131,7 +132,10 @@ func TestAddressesAreEachClustersOwn(t *testing.T) {
 func TestDirectoryWithoutTunnel(t *testing.T) {
 	const shift = 200
 	t.Chdir(t.TempDir())
-	shifted := newClusters(shift)
+	shifted := newClusters(shift)[:3]
+	for _, c := range shifted {
+		c.relay = false
+	}
 	require.NoError(t, prepare("old", shifted))
 	for _, c := range shifted {
 		text, err := os.ReadFile(configFile("old", c))

@@ -36,11 +36,10 @@ func (g gate) Servers(cluster string, to tunnel.Target) (all []tunnel.Server, _ 
 		return nil, errors.New("this tunnel has just started and does not know its cluster yet")
 	}
 	s, local := g.Table.Service(viewer.Cluster, discovery.Key(to.Service)), cluster == viewer.Cluster
+	if err := checkMember(g.members, cluster); err != nil && (!local || g.members.Retired(cluster)) {
+		return nil, err
+	}
 	switch {
-	case g.members.Retired(cluster):
-		return nil, fmt.Errorf("cluster %s was retired: run `isthmus retire %s --undo` to let it rejoin", cluster, cluster)
-	case !local && !g.members.IsMember(cluster):
-		return nil, fmt.Errorf("cluster %s has not joined the clusterset here: check with `isthmus status` that its watchers reach ours", cluster)
 	case s == nil:
 		return nil, errors.New("it is not exported here: annotate the Service with isthmus.dev/export=true")
 	case !local && !s.AcceptsTunnel():
@@ -63,6 +62,16 @@ func (g gate) Servers(cluster string, to tunnel.Target) (all []tunnel.Server, _ 
 		return nil, errors.New("its export was just removed, or its address belongs to this machine or a metadata service")
 	}
 	return all, nil
+}
+
+func checkMember(members Members, cluster string) error {
+	switch {
+	case members.Retired(cluster):
+		return fmt.Errorf("cluster %s was retired: run `isthmus retire %s --undo` to let it rejoin", cluster, cluster)
+	case !members.IsMember(cluster):
+		return fmt.Errorf("cluster %s has not joined the clusterset here: check with `isthmus status` that its watchers reach ours", cluster)
+	}
+	return nil
 }
 
 // clusterIPTries is how often a ClusterIP is tried at most. kube-proxy picks an endpoint for each attempt.

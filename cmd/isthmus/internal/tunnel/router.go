@@ -13,6 +13,7 @@ import (
 	"github.com/isthmus-dns/isthmus/discovery/answer"
 	"github.com/isthmus-dns/isthmus/discovery/locality"
 	"github.com/isthmus-dns/isthmus/gossip/tunnel"
+	"github.com/isthmus-dns/isthmus/internal/relay"
 )
 
 // maxClusters limits the clusters that one connection tries, and maxAddresses the addresses of each.
@@ -176,7 +177,7 @@ func (r router) candidatePeers(d *answer.Decision, i int, to tunnel.Target) (pee
 			}
 		}
 	}
-	return samplePeers(peers)
+	return sample(peers)
 }
 
 // tunnelPeers returns addresses of a cluster's tunnel. Those that are down are used if there is no other.
@@ -184,6 +185,10 @@ func (r router) tunnelPeers(cluster string) []tunnel.Peer {
 	record := discovery.FindCluster(*r.Table.Records(), cluster)
 	if record == nil {
 		return nil
+	}
+	paths := Paths{r.Table, r.Viewer().Cluster}
+	if relays := discovery.FindCluster(*r.Table.Records(), paths.Cluster).RelaysTo(record); len(relays) > 0 {
+		return r.relayedPeers(paths, cluster, relays)
 	}
 	var up, down []tunnel.Peer
 	for _, g := range record.Tunnel {
@@ -206,11 +211,32 @@ func (r router) tunnelPeers(cluster string) []tunnel.Peer {
 	if len(up) == 0 {
 		up = down
 	}
-	return samplePeers(up)
+	return sample(up)
 }
 
-// samplePeers returns up to maxAddresses peers in random order.
-func samplePeers(peers []tunnel.Peer) []tunnel.Peer {
-	rand.Shuffle(len(peers), func(i, j int) { peers[i], peers[j] = peers[j], peers[i] })
-	return peers[:min(len(peers), maxAddresses)]
+// relayedPeers returns the paths to a cluster through relays: one address of each, and then a second one. Relays that fail their
+// health checks come last.
+func (r router) relayedPeers(paths Paths, cluster string, relays []string) []tunnel.Peer {
+	var rounds [4][]tunnel.Peer
+	for i, g := range discovery.RelayGateways(len(relays)) {
+		first := 0
+		at := discovery.GatewayAddress{AddrPort: netip.AddrPortFrom(g.Addresses[0], g.Port), Check: g.Check}
+		if s := r.Gateways().State(cluster, at); s.Known && !s.Up {
+			first = 2
+		}
+		hops := []relay.Hop{{Relay: paths.Cluster}}
+		if relays[i] != paths.Cluster {
+			hops = paths.Hops(relays[i])
+		}
+		for n, hop := range hops[:min(len(hops), 2)] {
+			rounds[first+n] = append(rounds[first+n], tunnel.Peer{Cluster: cluster, Via: hop.Relay, Addr: hop.Addr})
+		}
+	}
+	return slices.Concat(rounds[:]...)
+}
+
+// sample returns up to maxAddresses of the addresses, in random order.
+func sample[T any](addrs []T) []T {
+	rand.Shuffle(len(addrs), func(i, j int) { addrs[i], addrs[j] = addrs[j], addrs[i] })
+	return addrs[:min(len(addrs), maxAddresses)]
 }

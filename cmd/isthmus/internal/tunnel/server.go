@@ -22,6 +22,7 @@ import (
 	"github.com/isthmus-dns/isthmus/gossip/limit"
 	"github.com/isthmus-dns/isthmus/gossip/replica"
 	"github.com/isthmus-dns/isthmus/gossip/trust"
+	"github.com/isthmus-dns/isthmus/internal/relay"
 )
 
 // handover exceeds the time until clients are routed to another Pod. The leading watcher does that, and is replaced within 10 s if it
@@ -30,7 +31,9 @@ const handover = 15 * time.Second
 
 // Options are those of the command line.
 type Options struct {
-	Watchers []string    // host:port
+	Watchers []string // host:port
+	Siblings []string // host:port of all replicas
+	Proxy    relay.Proxy
 	Files    trust.Files // of the role tunnel
 	Listen   string      // for other clusters
 	HTTP     string      // for the kubelet and Prometheus
@@ -85,7 +88,7 @@ func Open(o Options) (*Server, error) {
 	s.metrics.MustRegister(collectors.NewGoCollector(), collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}))
 	s.metrics.MustRegister(s.identity.Gauges()...)
 	s.process, err = New(Config{
-		Identity: s.identity, Source: source, Decider: s.decider, Members: s.subscriber, Port: port,
+		Identity: s.identity, Source: source, Decider: s.decider, Members: s.subscriber, Port: port, Watchers: o.Watchers, Siblings: o.Siblings, Proxy: o.Proxy,
 		Handover: handover, Grace: o.Grace, Limits: o.Limits, Logger: o.Logger, Registerer: s.metrics,
 	})
 	return s, err

@@ -9,6 +9,7 @@ import (
 	"net/http"
 	"net/netip"
 	"slices"
+	"sync"
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
@@ -181,4 +182,23 @@ func AskTraffic(ctx context.Context, at netip.AddrPort) (all []Traffic, err erro
 		return nil, fmt.Errorf("status %s", response.Status)
 	}
 	return all, json.NewDecoder(io.LimitReader(response.Body, maxTrafficBytes)).Decode(&all)
+}
+
+// ClusterTraffic sums the traffic in this process's metrics and of the tunnel's Pods. unasked has the errors of those that did not respond.
+func ClusterTraffic(ctx context.Context, metrics prometheus.Gatherer, cluster string, pods []netip.AddrPort) (sum []Traffic, unasked map[string]string) {
+	all, unasked := TrafficOf(metrics, cluster), map[string]string{}
+	var wg sync.WaitGroup
+	var mu sync.Mutex
+	for _, at := range pods {
+		wg.Go(func() {
+			more, err := AskTraffic(ctx, at)
+			mu.Lock()
+			defer mu.Unlock()
+			if all = append(all, more...); err != nil {
+				unasked[at.String()] = err.Error()
+			}
+		})
+	}
+	wg.Wait()
+	return Sum(all), unasked
 }

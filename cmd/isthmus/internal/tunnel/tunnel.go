@@ -24,6 +24,7 @@ import (
 	"github.com/isthmus-dns/isthmus/discovery/lognews"
 	"github.com/isthmus-dns/isthmus/gossip/trust"
 	"github.com/isthmus-dns/isthmus/gossip/tunnel"
+	"github.com/isthmus-dns/isthmus/internal/relay"
 )
 
 // Config is what a cluster's end of the tunnel needs.
@@ -36,8 +37,11 @@ type Config struct {
 	Handover, Grace time.Duration
 	Limits          Limits
 	Members         Members
-	Logger          *slog.Logger
-	Registerer      prometheus.Registerer
+	// Watchers and Siblings are host:port of the local watchers and of the tunnel's replicas, which a relay connects to.
+	Watchers, Siblings []string
+	Proxy              relay.Proxy // of a private cluster
+	Logger             *slog.Logger
+	Registerer         prometheus.Registerer
 }
 
 // Limits are those that users can set, for each direction. Zero takes the default.
@@ -67,21 +71,32 @@ type Process struct {
 	config    Config
 	tunnel    *tunnel.Tunnel
 	listeners *listeners
+	relay     *relay.Server
+	private   *relay.Private
 }
 
 // New makes a Process. It listens for clients when it runs.
 func New(c Config) (*Process, error) {
 	r := router{c.Source, c.Decider}
 	l := &listeners{router: r, log: lognews.Logger(c.Logger), all: map[binding]*listener{}, suspects: map[tunnel.Target]suspicion{}}
+	paths := Paths{c.Source.Table, c.Identity.ID().Cluster}
+	client := &relay.Client{Identity: c.Identity, Dial: paths.dialer(c.Proxy)}
+	server := relay.NewServer(relay.Config{
+		Identity: c.Identity, Directory: directory{paths, c.Members}, Watcher: dialWatchers(c.Watchers), Limits: relay.DefaultLimits(),
+		Siblings: (&siblings{names: c.Siblings, port: c.Port.Addr()}).get, Logger: l.log, Registerer: c.Registerer,
+	})
 	t, err := tunnel.New(tunnel.Config{
 		Identity: c.Identity, Router: r, Gate: gate{c.Source, c.Members}, Limits: c.Limits.expand(), ServersDown: l.suspect,
-		Port: c.Port, Handover: c.Handover, Grace: c.Grace, Logger: c.Logger, Registerer: c.Registerer,
+		Port: c.Port, Relays: relays{server, paths, client}, Handover: c.Handover, Grace: c.Grace, Logger: c.Logger, Registerer: c.Registerer,
 	})
 	if err != nil {
 		return nil, err
 	}
 	l.tunnel = t
-	return &Process{config: c, tunnel: t, listeners: l}, nil
+	return &Process{config: c, tunnel: t, listeners: l, relay: server, private: &relay.Private{
+		Client: client, Relays: func() []string { return paths.Record(paths.Cluster).Relays() }, Hops: paths.Hops, Accept: t.ServeLink,
+		Logger: l.log, Registerer: c.Registerer,
+	}}, nil
 }
 
 // Listen opens the listeners of virtual IPs on this machine, before DNS answers with them. It returns those that must not be
@@ -106,9 +121,18 @@ func (p *Process) Run(ctx context.Context) error {
 	}
 	g, ctx := errgroup.WithContext(ctx)
 	g.Go(func() error { return p.listeners.run(ctx) })
+	// Revocations also apply during the grace period.
+	forwarding, ended := context.WithCancel(context.WithoutCancel(ctx))
 	g.Go(func() error {
+		defer ended()
 		p.awaitLocalCluster(ctx)
 		return p.tunnel.Run(ctx)
+	})
+	g.Go(func() error { p.relay.Run(forwarding); return nil })
+	g.Go(func() error {
+		p.private.Run(ctx)
+		p.relay.Leave()
+		return nil
 	})
 	g.Go(func() error { p.disconnect(ctx); return nil })
 	return g.Wait()

@@ -16,6 +16,7 @@ import (
 	"github.com/isthmus-dns/isthmus/discovery/kube"
 	"github.com/isthmus-dns/isthmus/discovery/locality"
 	"github.com/isthmus-dns/isthmus/discovery/probe"
+	"github.com/isthmus-dns/isthmus/gossip"
 )
 
 // state returns what the watcher's HTTP server shows.
@@ -28,7 +29,8 @@ func (w *Watcher) state() api.State {
 		Checks: w.gateways.prober.Snapshot(), Unreached: api.ClassifyAll(w.pool.Unreached(), api.ClassifySeedError), Behind: api.ClassifyAll(w.replica.Behind(), api.ClassifySyncError),
 		Outdated: w.outdated(), Troubles: problems, Notes: notes, Conflicts: *w.conflicts.Load(), RoutedBy: w.view.ruleSource, Gaps: w.explainer.Gaps, NoVirtualIP: w.virtual.last().Missing, NoImports: w.virtual.last().Refused, VirtualIPs: c.Import.VirtualIPs, Exposes: c.Expose.Type != config.ExposeNone, MayExpose: w.client != nil,
 		DNS: w.dns.Faults(), SeedOf: w.pool.LostAt, Refused: api.ClassifyAll(w.transport.Refused(), api.ClassifyRefusal), Tunnels: w.virtual.tunnels(),
-		TakenPorts:    w.virtual.takenPorts(),
+		TakenPorts: w.virtual.takenPorts(),
+		Via:        w.config.Record().Relays(), RelayFailures: w.replica.RelayFailures(), Reached: w.replica.Reached(), Unreachable: w.replica.Unreachable(),
 		RequireTunnel: w.config.Security.RequireTunnel, NetworkListed: c.Import.Accepted().Networks[c.Network] != nil,
 		Config: api.Config{
 			Loaded: last.at, Errors: last.errors, Restart: last.fields, Routing: w.view.brief(), Health: briefHealth(c.Health),
@@ -41,7 +43,12 @@ func (w *Watcher) state() api.State {
 	}
 	accepted := c.Import.Accepted()
 	var absent []string
-	for _, m := range w.pool.Members() {
+	members := slices.Clone(w.pool.Members())
+	for _, p := range w.replica.Sessions() {
+		members = append(members, gossip.Member{Name: p.Name, Cluster: p.Cluster})
+	}
+	slices.SortFunc(members, func(a, b gossip.Member) int { return strings.Compare(a.Name, b.Name) })
+	for _, m := range members {
 		if m.Cluster != c.Cluster && accepted.Accepts(m.Cluster) && discovery.FindCluster(*w.table.Records(), m.Cluster) == nil {
 			absent = append(absent, m.Cluster)
 		}

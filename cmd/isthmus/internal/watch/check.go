@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"io"
 	"maps"
+	"os"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -32,12 +33,17 @@ func Check(c *config.Config, out io.Writer) error {
 		problems = append(problems, c.Problem("tls.cert", "%s expired on %s; renew it with `isthmus pki issue`",
 			c.TLS.Cert, id.NotAfter().Format(time.DateOnly)))
 	}
+	if file := c.Proxy.PasswordFile; file != "" {
+		if _, err := os.ReadFile(file); err != nil {
+			problems = append(problems, c.Problem("proxy.passwordFile", "%v; write the proxy's password to it", err))
+		}
+	}
 	if m := c.Source.Manifests; m != nil {
 		found, err := checkManifestDir(out, m.Dir, kube.Config{
 			Options: exportOptions(c, true),
 			Settings: kube.Settings{
 				Gateways: c.Entries(), Expose: new(c.Expose.Wanted()),
-				Cluster: &discovery.Cluster{Name: c.Cluster, Network: c.Network, Tunnel: c.Tunnel.Gateways()},
+				Cluster: c.Record(),
 			},
 		})
 		if err != nil {
@@ -146,7 +152,7 @@ func listEncryption(out io.Writer, dir string, c kube.Config) error {
 
 // validateAdvertise returns an error if remote clusters have no address for this one. They may join it even if it has no seeds.
 func validateAdvertise(c *config.Config) error {
-	if c.Gossip.Advertise == "" && c.Source.Kubernetes == nil {
+	if c.Gossip.Advertise == "" && c.Source.Kubernetes == nil && len(c.Via) == 0 {
 		return c.Problem("gossip.advertise", "is missing: add advertise: HOST:PORT, the address at which remote clusters reach this one")
 	}
 	return nil
@@ -170,10 +176,9 @@ func loadIdentity(c *config.Config) (*trust.Identity, error) {
 
 // validateRecordSize returns an error if other clusters would refuse this cluster's record.
 func validateRecordSize(c *config.Config) error {
-	err := part.Publishable(&discovery.Cluster{
-		Name: c.Cluster, Network: c.Network, Locality: c.Locality, GatewaySets: c.GatewaySets(), Tunnel: c.Tunnel.Gateways(),
-	})
-	if err != nil {
+	record := c.Record()
+	record.GatewaySets = c.GatewaySets()
+	if err := part.Publishable(record); err != nil {
 		return c.Problem("gateways", "%v: name fewer gateways or addresses", err)
 	}
 	return nil

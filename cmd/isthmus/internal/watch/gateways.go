@@ -7,6 +7,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/isthmus-dns/isthmus/cmd/isthmus/internal/tunnel"
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/discovery/probe"
 	"github.com/isthmus-dns/isthmus/gossip/replica"
@@ -28,6 +29,7 @@ type gateways struct {
 	agents agents
 	prober *probe.Prober
 	log    *slog.Logger
+	usage  usage
 }
 
 func newGateways(own string, table *discovery.Table, agents agents, c probe.Config) (*gateways, error) {
@@ -36,7 +38,7 @@ func newGateways(own string, table *discovery.Table, agents agents, c probe.Conf
 	if err != nil {
 		return nil, err
 	}
-	return &gateways{own: own, table: table, agents: agents, prober: prober, log: c.Logger}, nil
+	return &gateways{own: own, table: table, agents: agents, prober: prober, log: c.Logger, usage: usage{paths: tunnel.Paths{Table: table, Cluster: own}}}, nil
 }
 
 // run checks the gateways of the table until ctx ends.
@@ -64,9 +66,9 @@ func (g *gateways) run(ctx context.Context) error {
 		if complete.IsZero() && ready && (g.table.Complete() || now.Sub(began) >= replica.GatewaysStay) {
 			complete = now
 		}
-		if ready && (walked.IsZero() || g.table.Layout() != layout && now.Sub(walked) >= gatewayScanInterval) {
+		if ready && (walked.IsZero() || g.usage.isDue() || g.table.Layout() != layout && now.Sub(walked) >= gatewayScanInterval) {
 			layout, walked = g.table.Layout(), now
-			g.prober.SetTargets(probe.Of(g.table, g.own))
+			g.prober.SetTargets(g.usage.filter(ctx, probe.Of(g.table, g.own)))
 		}
 		// Until there is a verdict on every gateway, or could be, the results are preliminary:
 		// agents may know more from another watcher, or from before a restart.

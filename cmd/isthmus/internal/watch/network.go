@@ -104,8 +104,11 @@ func (w *Watcher) findAddress(ctx context.Context) (string, error) {
 }
 
 // seeds returns the addresses to join. Siblings are among them: watchers that share one
-// public address can't find each other there.
+// public address can't find each other there. A private cluster's watchers join only each other.
 func seeds(c *config.Config) []string {
+	if len(c.Via) > 0 {
+		return c.Gossip.Siblings
+	}
 	seeds := slices.Concat(c.Gossip.Join, c.Gossip.Siblings)
 	slices.Sort(seeds)
 	return slices.Compact(seeds)

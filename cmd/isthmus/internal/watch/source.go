@@ -66,10 +66,9 @@ func (w *Watcher) newSource() (source, error) {
 // settings returns the source's current settings.
 func (w *Watcher) settings() kube.Settings {
 	c, drain := w.live.Load(), w.drain.state()
-	s := kube.Settings{Gateways: c.Entries(), MCS: c.MCS, Cluster: &discovery.Cluster{
-		Name: c.Cluster, UID: cmp.Or(w.config.UID, w.uid), Network: c.Network, Locality: c.Locality,
-		Tunnel: c.Tunnel.Gateways(), Version: w.options.Version, Features: discovery.Features(), Drained: drain.Drained,
-	}}
+	s := kube.Settings{Gateways: c.Entries(), MCS: c.MCS, Cluster: c.Record()}
+	s.Cluster.UID, s.Cluster.Drained = cmp.Or(w.config.UID, w.uid), drain.Drained
+	s.Cluster.Version, s.Cluster.Features = w.options.Version, discovery.Features()
 	if !drain.CloseAt.IsZero() {
 		s.Cluster.CloseAt = drain.CloseAt.Unix()
 	}

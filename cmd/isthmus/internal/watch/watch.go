@@ -151,11 +151,15 @@ func (w *Watcher) initGossip() error {
 		RequireTunnel: c.Security.RequireTunnel,
 	}
 	w.findings = findings{view: &w.view, problems: map[string][]api.Reason{}, notes: map[string][]api.Reason{}}
-	memory, seeds := gossip.OpenMemory(c.State, w.log), seeds(c)
+	memory, seeds, findAddress := gossip.OpenMemory(c.State, w.log), seeds(c), w.findAddress
+	if w.isPrivate() {
+		memory, findAddress = &gossip.Memory{}, w.localAddress
+	}
 	w.replica, err = replica.New(replica.Config{
 		Member: w.member, Identity: w.identity, Table: w.table, Logger: w.log, Registerer: w.metrics, Viewer: w.view.now,
-		ExpectPeers: len(seeds)+memory.Len() > 0, Import: c.Import.Accepted(), Forget: c.Forget, UIDLost: uidLost(c), File: c.File(),
+		ExpectPeers: len(seeds)+memory.Len()+len(c.Via) > 0, Import: c.Import.Accepted(), Forget: c.Forget, UIDLost: uidLost(c), File: c.File(),
 		Passed: func(targets []uint64) { w.gateways.prober.Trust(targets) },
+		Relay:  c.Relay, Via: c.Record().Relays(), DialRelay: w.dialRelay, TunnelProblem: w.tunnelProblem,
 	})
 	if err != nil {
 		return err
@@ -164,7 +168,7 @@ func (w *Watcher) initGossip() error {
 	w.publisher = w.replica.NewPublisher()
 	w.metrics.MustRegister(leadingGauge(w.publisher))
 	w.pool, err = gossip.New(gossip.Config{
-		Name: w.member, Advertise: c.Gossip.Advertise, FindAddress: w.findAddress, Join: seeds,
+		Name: w.member, Advertise: c.Gossip.Advertise, FindAddress: findAddress, Join: seeds, LocalOnly: w.isPrivate(),
 		Transport: w.transport, Handler: w.replica, Memory: memory, Logger: w.log, Registerer: w.metrics,
 	})
 	if err != nil {
@@ -177,9 +181,13 @@ func (w *Watcher) initGossip() error {
 // initRouting creates the routing components: the health checks of gateways and endpoints, and the decisions for `explain` and for
 // virtual IPs.
 func (w *Watcher) initRouting() (err error) {
-	checks := probe.Config{Health: w.config.Health, Logger: w.log, Registerer: w.metrics}
+	checks := probe.Config{Health: w.config.Health, Relayed: w.checkRelayed, Logger: w.log, Registerer: w.metrics}
 	if w.gateways, err = newGateways(w.config.Cluster, w.table, w.replica, checks); err != nil {
 		return err
+	}
+	w.gateways.usage.traffic = func(ctx context.Context) []tunnel.Traffic {
+		all, _ := tunnel.ClusterTraffic(ctx, w.metrics, w.config.Cluster, w.virtual.tunnels()) // a Pod that does not respond carries none
+		return all
 	}
 	if w.endpoints, err = probe.NewEndpoints(checks, w.options.AllowLoopback); err != nil {
 		return err
@@ -208,6 +216,7 @@ func (w *Watcher) initTunnel() error {
 	}
 	w.tunnel, err = tunnel.New(tunnel.Config{
 		Identity: w.identity, Source: w.answerSource(), Decider: w.explainer, Members: w.replica, Port: port, Grace: tunnelGrace,
+		Watchers: []string{dialable(w.transport.Addr().String())}, Proxy: w.config.Proxy,
 		Limits: tunnel.Limits(w.config.Tunnel.Limits), Logger: w.log, Registerer: w.metrics,
 	})
 	w.virtual.tunnel = w.tunnel

@@ -1,0 +1,100 @@
+package api
+
+import (
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/isthmus-dns/isthmus/discovery"
+	"github.com/isthmus-dns/isthmus/discovery/probe"
+)
+
+// relayGracePeriod is how long a relay may take to restart a watcher while another relay works.
+const relayGracePeriod = 30 * time.Second
+
+// relayOf returns the relay through which a target is checked, or "".
+func (s *State) relayOf(local string, t probe.Target) string {
+	records := *s.Table.Records()
+	target := discovery.FindCluster(records, t.Cluster)
+	if !t.Tunnel || target == nil {
+		return ""
+	}
+	return discovery.FindCluster(records, local).RelayAt(target, t.Addr)
+}
+
+// pathTo returns the preferred path to a remote cluster among those through relays that are up, or nil.
+func (s *State) pathTo(local, cluster string) *Path {
+	for _, r := range s.Checks.Cluster(cluster) { // sorted by address, which is the order of preference
+		if relay := s.relayOf(local, r.Target); relay != "" && r.Status == probe.Up && cluster != local {
+			return &Path{Relay: relay, RTTSeconds: r.RTT.Seconds()}
+		}
+	}
+	return nil
+}
+
+// checkRelaySessions reports the relays that a private cluster's watcher is not attached to.
+func (f *findings) checkRelaySessions() {
+	for _, failure := range f.state.RelayFailures {
+		add, effect := f.add, "The other relays carry its traffic"
+		if len(f.state.RelayFailures) == len(f.state.Via) {
+			effect = "Until then, no change arrives here or leaves"
+		} else if time.Since(failure.Since) < relayGracePeriod {
+			add = f.note
+		}
+		add(f.Cluster, "allow outbound TCP to the relay's address, and check `via` and `proxy`. "+effect,
+			"relay %s is unreachable: %s", failure.Cluster, failure.Text)
+	}
+}
+
+// checkReachable reports that the local cluster accepts no connections, although it is not configured as private.
+func (f *findings) checkReachable() {
+	if u := f.state.Unreachable; u != nil && f.state.NoAddress == nil {
+		f.add(f.Cluster, "open that port to remote clusters. If this cluster cannot accept connections, run `isthmus connect --private "+f.Cluster+
+			"` with a cluster that can, or set `via`: see docs/private-clusters.md",
+			"remote clusters can't connect to %s, so its exports are unreachable: %s reports that %s", f.Cluster, u.Cluster, u.Text)
+	}
+}
+
+// checkRelayedPaths reports the paths through relays that fail their health checks.
+func (f *findings) checkRelayedPaths() {
+	for _, c := range f.Clusters {
+		var failures []string
+		working := false
+		for _, r := range f.state.Checks.Cluster(c.Name) {
+			switch relay := f.state.relayOf(f.Cluster, r.Target); {
+			case relay == "":
+			case r.Status == probe.Down:
+				failures = append(failures, "via "+relay+" ("+r.Error+")")
+			default:
+				working = true
+			}
+		}
+		add, effect := f.add, "Traffic fails over to other clusters where possible"
+		if working {
+			effect = "Another relay carries the traffic"
+		}
+		if working || c.Drained {
+			add = f.note
+		}
+		if len(failures) > 0 {
+			add(c.Name, "check the logs of the tunnel Pods there and at the relay. "+effect, "the tunnel of %s is unreachable %s", c.Name, strings.Join(failures, ", "))
+		}
+	}
+}
+
+// checkRelayVersions reports the clusters that cannot reach private ones.
+func (f *findings) checkRelayVersions() {
+	var private, old []string
+	for _, c := range f.Clusters {
+		if len(c.Via) > 0 {
+			private = append(private, c.Name)
+		}
+		if !slices.Contains(c.Features, discovery.Relayed) {
+			old = append(old, c.Name)
+		}
+	}
+	if len(private) > 0 && len(old) > 0 {
+		f.note(f.Cluster, "upgrade them. They keep working with all other clusters",
+			"clusters need an upgrade to reach the private clusters (%s): %s", joinFirst(private), joinFirst(old))
+	}
+}

@@ -1,0 +1,108 @@
+package tunnel
+
+import (
+	"context"
+	"errors"
+	"net"
+	"net/netip"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/isthmus-dns/isthmus/gossip"
+	"github.com/isthmus-dns/isthmus/gossip/tunnel"
+	"github.com/isthmus-dns/isthmus/internal/dial"
+	"github.com/isthmus-dns/isthmus/internal/relay"
+)
+
+// relays implements tunnel.Relays. The local cluster's record says whether it is a relay, private or neither, so that can change
+// without a restart of the tunnel.
+type relays struct {
+	*relay.Server
+	paths  Paths
+	client *relay.Client
+}
+
+func (relays) Protocol() string { return relay.Protocol }
+
+func (r relays) Dial(ctx context.Context, to tunnel.Peer) (net.Conn, error) {
+	switch to.Via {
+	case r.paths.Cluster:
+		return r.Connect(ctx, to.Cluster)
+	case to.Cluster:
+		return r.client.Dial(ctx, to.Addr)
+	}
+	return r.client.Connect(ctx, relay.Hop{Relay: to.Via, Addr: to.Addr}, to.Cluster)
+}
+
+// dialer returns how relays are dialled. Only private clusters use a proxy: others may have HTTPS_PROXY for their API server.
+func (p Paths) dialer(proxy relay.Proxy) func(context.Context, string) (net.Conn, error) {
+	return func(ctx context.Context, address string) (net.Conn, error) {
+		if p.Record(p.Cluster).Private() {
+			return proxy.Dial(ctx, address)
+		}
+		return relay.Direct(ctx, address)
+	}
+}
+
+// dialWatchers connects to the first local watcher that accepts.
+func dialWatchers(addrs []string) func(context.Context) (net.Conn, error) {
+	return func(ctx context.Context) (net.Conn, error) {
+		if len(addrs) == 0 {
+			return nil, errors.New("no address")
+		}
+		return dial.Race(ctx, len(addrs), time.Second, func(ctx context.Context, i int) (net.Conn, error) {
+			return new(net.Dialer).DialContext(ctx, "tcp", addrs[i])
+		})
+	}
+}
+
+// siblingsTTL is how long a lookup of the siblings is used.
+const siblingsTTL = time.Second
+
+// siblings resolves the addresses of the tunnel's other replicas. It keeps the last ones while DNS fails.
+type siblings struct {
+	names []string // host:port
+	port  net.Addr // ours
+
+	mu       sync.Mutex
+	addrs    []string
+	resolved time.Time
+}
+
+func (s *siblings) get(ctx context.Context) []string {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if time.Since(s.resolved) < siblingsTTL {
+		return s.addrs
+	}
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), siblingsTTL)
+	defer cancel()
+	var found []netip.AddrPort
+	var failed error
+	for _, name := range s.names {
+		addrs, err := gossip.Resolve(ctx, net.DefaultResolver, name)
+		// A Pod with two address families is one sibling.
+		found = append(found, slices.DeleteFunc(slices.Clone(addrs), func(a netip.AddrPort) bool { return a.Addr().Is4() != addrs[0].Addr().Is4() })...)
+		failed = errors.Join(failed, err)
+	}
+	if s.resolved = time.Now(); failed == nil || len(found) > 0 {
+		s.addrs = nil
+		for _, at := range slices.DeleteFunc(found, s.isSelf) {
+			s.addrs = append(s.addrs, at.String())
+		}
+	}
+	return s.addrs
+}
+
+func (s *siblings) isSelf(at netip.AddrPort) bool {
+	port, ok := s.port.(*net.TCPAddr)
+	if !ok || port.Port != int(at.Port()) {
+		return false
+	}
+	own, _ := net.InterfaceAddrs() // without them, we only ask ourselves in vain
+	return slices.ContainsFunc(own, func(a net.Addr) bool {
+		n, ok := a.(*net.IPNet)
+		return ok && n.IP.Equal(at.Addr().AsSlice()) && (port.IP.IsUnspecified() || port.IP.Equal(n.IP))
+	})
+}
