@@ -63,6 +63,7 @@ func (c *cluster) mergeValues(given map[string]any, redetect bool) error {
 			unstructured.RemoveNestedField(c.values, path...)
 		}
 	}
+	seeds, _, _ := unstructured.NestedStringSlice(given, "gossip", "join") // of clusters that connect did not install
 	c.releaseSecurity(given)
 	if _, found := given["expose"]; found { // its forms exclude one another
 		delete(c.values, "expose")
@@ -82,9 +83,13 @@ func (c *cluster) mergeValues(given map[string]any, redetect bool) error {
 	if advertise, _, _ := unstructured.NestedString(c.values, "gossip", "advertise"); advertise != "" {
 		c.address = advertise
 	}
-	seeds, _, _ := unstructured.NestedStringSlice(given, "gossip", "join") // of clusters that connect did not install
 	for _, seed := range seeds {
 		c.peers[seed] = member{Address: seed}
+	}
+	for name, peer := range c.peers { // a cluster's address must go when the cluster does
+		if name != peer.Address {
+			delete(c.peers, peer.Address)
+		}
 	}
 	return nil
 }
