@@ -43,7 +43,9 @@ var alerting = map[string][2]string{
 		`isthmus_tunnel_calls_total{direction="out",service="web.shop",result="unreachable",pod="a"} 0+5x40`,
 		"{severity: warning, direction: out, service: web.shop, result: unreachable, pod: a}",
 	},
-	"IsthmusAgentStale": {`coredns_isthmus_stale{pod="a"} 1x40`, "{severity: warning, pod: a}"},
+	"IsthmusRelayUnreachable": {`isthmus_relay_attached{relay="hub",pod="a"} 0x40`, "{severity: warning, relay: hub, pod: a}"},
+	"IsthmusRelayAtLimit":     {`isthmus_relay_requests_total{request="connect",result="limit"} 0+5x40`, "{severity: warning, request: connect, result: limit}"},
+	"IsthmusAgentStale":       {`coredns_isthmus_stale{pod="a"} 1x40`, "{severity: warning, pod: a}"},
 }
 
 // TestAlertsFire checks with promtool that each alert fires after 20 minutes of its fault, and none on a healthy

@@ -129,7 +129,7 @@ func TestStatusMessagesAreDocumented(t *testing.T) {
 
 // TestMetricsExist checks that the metrics and reason labels in the rules and documentation exist in the code.
 func TestMetricsExist(t *testing.T) {
-	code := goSources(t, "cmd", "discovery", "gossip", "plugin")
+	code := goSources(t, "cmd", "discovery", "gossip", "internal", "plugin")
 	var files []string
 	for _, pattern := range []string{"*.md", filepath.Join(docs, "*.md"), filepath.Join("overlays", "monitoring", "*.yaml")} {
 		found, err := filepath.Glob(pattern)

@@ -60,6 +60,16 @@ tunnel:
   extraVolumes: []
   extraVolumeMounts: []
 
+# Makes this a private cluster, which needs only outbound connections (docs/private-clusters.md): its relays, as in
+# [hub=hub.example.net:443]. It implies the tunnel, and gossipService.type ClusterIP.
+via: []
+# Lets private clusters connect through this one. It implies the tunnel.
+relay: false
+# The HTTP proxy through which a private cluster reaches its relays; empty: HTTPS_PROXY in the extraEnv of watcher and tunnel.
+proxy:
+  url: "" # such as http://USER@proxy.example.net:3128
+  passwordSecret: "" # a Secret with the key password
+
 # Creates ServiceImports (Multi-Cluster Services API) in all namespaces, grants the permissions for that, and
 # serves NAME.NAMESPACE.svc.clusterset.local. Requires the CRD crds/serviceimport.yaml.
 mcs: false
@@ -156,6 +166,7 @@ gossipService:
   type: LoadBalancer # or NodePort; ClusterIP if something else routes to it
   nodePort: null # of 30000-32767; null: any
   tunnelNodePort: null # the same for the tunnel
+  relayPort: null # a further port for the tunnel, such as 443 for private clusters behind a proxy
   loadBalancerIP: ""
   loadBalancerClass: ""
   loadBalancerSourceRanges: []

@@ -100,6 +100,9 @@ permissions. Run it again to upgrade, to repair, to add clusters or to renew cer
 	cmd.Flags().StringVar(&invitation, "invitation", "", "file from \"isthmus invite\", to join a clusterset that another team administers")
 	cmd.Flags().BoolVar(&o.Internal, "internal", false, "give new load balancers a private address, for clusters in joined networks")
 	cmd.Flags().StringVar(&o.DNS, "dns", "", "how Pods resolve the zone: forward (through the cluster DNS) or pods (by their dnsConfig); default: as before, or detected")
+	cmd.Flags().StringSliceVar(&o.Private, "private", nil, "clusters that accept no connections, and are reached through relays; default: detected for new clusters")
+	cmd.Flags().StringSliceVar(&o.Relays, "relay", nil, "clusters that relay for private ones, on port 443; default: the existing relays, or the first two that accept connections")
+	cmd.Flags().StringArrayVar(&o.Proxies, "proxy", nil, "CLUSTER=URL of the HTTP proxy that a private cluster must use; a password in the URL is stored in a Secret")
 	cmd.Flags().BoolVar(&o.Downgrade, "downgrade", false, "allow installing an older version than a cluster runs")
 	cmd.Flags().StringVar(&dryRun, "dry-run", "", "write the manifests to this directory instead of applying them, for kubectl apply -k or Argo CD")
 	return cmd
@@ -153,6 +156,7 @@ func newInvite() *cobra.Command {
 	var pkiDir string
 	var valid time.Duration
 	var namespaces []string
+	var private bool
 	o := clusters.Options{Version: moduleVersion()}
 	cmd := &cobra.Command{
 		Use:   "invite CLUSTER",
@@ -179,7 +183,7 @@ updated, the invitation is still printed and the exit code is 1.`,
 				}
 			}
 			o.PKI, o.Out = pki.Dir(pkiDir), cmd.ErrOrStderr()
-			text, err := clusters.Invite(pki.Dir(pkiDir), args[0], valid)
+			text, err := clusters.Invite(pki.Dir(pkiDir), args[0], valid, private)
 			if err != nil {
 				return usage(err)
 			}
@@ -190,6 +194,7 @@ updated, the invitation is still printed and the exit code is 1.`,
 	}
 	pkiFlag(cmd, &pkiDir)
 	cmd.Flags().DurationVar(&valid, "valid", 24*time.Hour, "how long the invitation can be used")
+	cmd.Flags().BoolVar(&private, "private", false, "that cluster accepts no connections, and uses your relays; default: detected when it connects")
 	cmd.Flags().StringSliceVar(&namespaces, "namespaces", nil, "the only namespaces in which that cluster may export; '*' lifts an earlier restriction")
 	cmd.Flags().StringVar(&o.Kubeconfig, "kubeconfig", "", "kubeconfig file, for --namespaces; default: $KUBECONFIG, or ~/.kube/config")
 	return cmd

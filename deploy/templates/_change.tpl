@@ -11,6 +11,7 @@
 {{- else if eq $id "Deployment isthmus-watcher" }}
   {{- $_ := set $o.spec "replicas" $v.watcher.replicas }}
   {{- include "isthmus.changePod" (dict "workload" $o "root" $root "values" $v.watcher "secret" $v.tls.watcherSecret "part" "watcher") }}
+  {{- include "isthmus.mountProxyPassword" (dict "workload" $o "proxy" $v.proxy) }}
 {{- else if eq $id "DaemonSet isthmus-agent" }}
   {{- include "isthmus.changePod" (dict "workload" $o "root" $root "values" $v.agent "secret" $v.tls.agentSecret "part" "agent") }}
 {{- else if eq $id "Deployment isthmus-tunnel" }}
@@ -22,6 +23,9 @@
     {{- $_ := set $c "args" (append $c.args (printf "--grace=%ds" (int $v.tunnel.graceSeconds))) }}
     {{- $_ := set $o.spec.template.spec "terminationGracePeriodSeconds" (add (int $v.tunnel.graceSeconds) 25) }}{{- /* the handover, and a margin */}}
   {{- end }}
+  {{- include "isthmus.mountProxyPassword" (dict "workload" $o "proxy" $v.proxy) }}
+  {{- with ($v.proxy | default dict).url }}{{ $_ := set $c "args" (append $c.args (print "--proxy=" .)) }}{{ end }}
+  {{- if ($v.proxy | default dict).passwordSecret }}{{ $_ := set $c "args" (append $c.args "--proxy-password-file=/etc/isthmus-proxy/password") }}{{ end }}
   {{- range $name, $limit := $v.tunnel.limits }}{{ $_ := set $c "args" (append $c.args (printf "--max-%s=%d" (kebabcase $name) (int $limit))) }}{{ end }}
 {{- else if eq $id "Deployment isthmus-dns-forwarder" }}
   {{- $c := first $o.spec.template.spec.containers }}
@@ -29,6 +33,8 @@
   {{- $zones := $v.agent.zones }}{{ if and $v.mcs (not $v.agent.corefile) }}{{ $zones = append $zones "clusterset.local" }}{{ end }}
   {{- $_ := set $c "args" (list "forward-dns" "--http=:8080" (print "--namespace=" $namespace) (print "--zone=" (join "," $zones))) }}
   {{- if $v.dnsForwarding.remove }}{{ $_ := set $c "args" (append $c.args "--remove") }}{{ end }}
+{{- else if and (eq $id "Service isthmus-gossip") $v.via }}
+  {{- $_ := set $o.spec "type" "ClusterIP" }}
 {{- else if eq $id "Service isthmus-gossip" }}
   {{- with $v.gossipService.annotations }}{{ $_ := set $m "annotations" . }}{{ end }}
   {{- $names := list "type" "externalTrafficPolicy" }}
@@ -42,6 +48,7 @@
     {{- $port := dict "name" "tunnel" "port" 7947 "targetPort" "tunnel" }}
     {{- with $v.gossipService.tunnelNodePort }}{{ $_ := set $port "nodePort" . }}{{ end }}
     {{- $_ := set $o.spec "ports" (append $o.spec.ports $port) }}
+    {{- with $v.gossipService.relayPort }}{{ $_ := set $o.spec "ports" (append $o.spec.ports (dict "name" "relay" "port" . "targetPort" "tunnel")) }}{{ end }}
     {{- $_ := set $o.spec "selector" (dict "app.kubernetes.io/part-of" "isthmus") }}
   {{- end }}
 {{- else if eq $id "Service isthmus-dns" }}
@@ -90,6 +97,14 @@
 {{- with $values.extraEnv }}{{ $_ := set $c "env" (concat $c.env .) }}{{ end }}
 {{- with $values.extraVolumeMounts }}{{ $_ := set $c "volumeMounts" (concat $c.volumeMounts .) }}{{ end }}
 {{- with $values.extraVolumes }}{{ $_ := set $spec "volumes" (concat $spec.volumes .) }}{{ end }}
+{{- end }}
+
+{{- define "isthmus.mountProxyPassword" -}}
+{{- $spec := .workload.spec.template.spec }}{{ $c := first $spec.containers }}
+{{- with (.proxy | default dict).passwordSecret }}
+  {{- $_ := set $spec "volumes" (append $spec.volumes (dict "name" "proxy" "secret" (dict "secretName" . "defaultMode" 288))) }}
+  {{- $_ := set $c "volumeMounts" (append $c.volumeMounts (dict "name" "proxy" "mountPath" "/etc/isthmus-proxy" "readOnly" true)) }}
+{{- end }}
 {{- end }}
 
 {{- /* OpenShift assigns user IDs and rejects others, and its DNS listens on 5353. The same as components/openshift. */ -}}

@@ -19,7 +19,10 @@ without this one's.
 {{- $tunnel := .Values.tunnel | default dict -}}
 {{- $service := .Values.gossipService -}}
 {{- $leads := and (ne $service.externalTrafficPolicy "Local") (or (ne $service.type "ClusterIP") $tunnel.advertise) -}}
-{{- if kindIs "bool" $tunnel.enabled -}}
+{{- if or .Values.via .Values.relay -}}
+  {{- if eq (toString $tunnel.enabled) "false" }}{{ fail "via and relay need the tunnel: remove tunnel.enabled" }}{{ end -}}
+  true
+{{- else if kindIs "bool" $tunnel.enabled -}}
   {{- if $tunnel.enabled }}true{{ end -}}
 {{- else if or (eq (toString .Values.expose) "tunnel") (has "isthmus-tunnel" $there) -}}
   true
@@ -60,9 +63,11 @@ present configuration has. requireTunnel would override any other `expose`, so i
 {{- define "isthmus.watcherConfig" -}}
 {{- $v := .Values -}}
 {{- $c := dict "clusterset" $v.clusterset "cluster" $v.cluster "state" "/var/lib/isthmus" "http" "0.0.0.0:8080" -}}
-{{- range $name := list "uid" "network" "locality" "gateways" "revoked" "import" "mcs" "forget" "routing" "health" -}}
+{{- range $name := list "uid" "network" "locality" "gateways" "via" "relay" "revoked" "import" "mcs" "forget" "routing" "health" -}}
 {{- with get $v $name }}{{ $_ := set $c $name . }}{{ end -}}
 {{- end -}}
+{{- with ($v.proxy | default dict).url }}{{ $_ := set $c "proxy" (dict "url" .) }}{{ end -}}
+{{- if ($v.proxy | default dict).passwordSecret }}{{ $_ := set $c "proxy" (merge (dict "passwordFile" "/etc/isthmus-proxy/password") ($c.proxy | default dict)) }}{{ end -}}
 {{- with include "isthmus.security" . | fromYaml }}{{ $_ := set $c "security" . }}{{ end -}}
 {{- $expose := include "isthmus.expose" . -}}
 {{- if ne $expose "none" }}{{ $_ := set $c "expose" ($v.expose | default $expose) }}{{ end -}}

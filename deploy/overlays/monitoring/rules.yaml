@@ -158,6 +158,19 @@ spec:
           annotations:
             summary: Tunnel connections to {{ $labels.service }} are failing ({{ $labels.result }})
             runbook: "Find the reason in `kubectl -n isthmus logs -l app.kubernetes.io/name=isthmus-tunnel --tail=-1 --prefix`, and look it up in docs/troubleshooting.md"
+        - alert: IsthmusRelayUnreachable
+          expr: isthmus_replica_relay_attached == 0 or isthmus_relay_attached == 0
+          for: 5m
+          labels: {severity: warning}
+          annotations:
+            summary: "{{ $labels.pod }} of this private cluster is not attached to the relay {{ $labels.relay }}"
+            runbook: "`kubectl -n isthmus exec deploy/isthmus-watcher -- /isthmus status` and the Pod's log give the reason, such as a proxy that refuses. Without another relay, this cluster is cut off"
+        - alert: IsthmusRelayAtLimit
+          expr: increase(isthmus_relay_requests_total{result="limit"}[10m]) > 0
+          labels: {severity: warning}
+          annotations:
+            summary: This relay refuses connections because of a limit
+            runbook: "`kubectl -n isthmus logs -l app.kubernetes.io/name=isthmus-tunnel --tail=-1 --prefix` names the cluster and the limit. Limits are per Pod: add tunnel replicas, or revoke a cluster that misbehaves"
         - alert: IsthmusAgentStale
           expr: coredns_isthmus_stale > 0
           for: 5m

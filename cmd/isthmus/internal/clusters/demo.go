@@ -21,7 +21,8 @@ var ErrContext = errors.New("no access to Kubernetes in the demo binary: run `ma
 type Options struct {
 	Kubeconfig, Clusterset, Zone, Image, Released, Version, DNS string
 
-	Contexts   []string
+	Contexts, Private, Relays, Proxies []string
+
 	PKI        pki.Dir
 	Values     map[string]any
 	Invitation any
@@ -51,7 +52,7 @@ func Serve(context.Context, string) error           { return ErrContext }
 func Call(context.Context, string) error            { return ErrContext }
 func ContextOf(string, string) (string, error)      { return "", ErrContext }
 
-func Invite(pki.Dir, string, time.Duration) ([]byte, error) { return nil, ErrContext }
+func Invite(pki.Dir, string, time.Duration, bool) ([]byte, error) { return nil, ErrContext }
 
 func ParseValues(string, []byte, string) (map[string]any, error) { return nil, ErrContext }
 

@@ -39,6 +39,9 @@ const (
 // findAddress applies the objects that depend on no remote cluster, and finds the watchers' address. Unless the user has set its type,
 // the Service isthmus-gossip is a LoadBalancer where the cluster provides one, and a NodePort elsewhere.
 func (f *fleet) findAddress(ctx context.Context, c *cluster) error {
+	if c.private {
+		return c.applyFirst(ctx, "Namespace")
+	}
 	expected, err := c.expectsBalancer(ctx)
 	if err != nil {
 		return err
@@ -47,17 +50,7 @@ func (f *fleet) findAddress(ctx context.Context, c *cluster) error {
 	if !given {
 		c.choose(c.firstServiceType(expected), "gossipService", "type")
 	}
-	if err := c.applyChart(ctx, "Namespace", "Service"); err != nil {
-		return err
-	}
-	if err := c.saveState(ctx); err != nil { // so that an interrupted run can resume
-		return err
-	}
-	secrets, err := decodeObjects(c.secrets)
-	if err != nil {
-		return err
-	}
-	if err := c.apply(ctx, secrets...); err != nil {
+	if err := c.applyFirst(ctx, "Namespace", "Service"); err != nil {
 		return err
 	}
 	if c.serviceType() == loadBalancer {
@@ -75,6 +68,21 @@ func (f *fleet) findAddress(ctx context.Context, c *cluster) error {
 	}
 	f.report(c, "gossip address is %s", c.address)
 	return c.recordWarmUp(ctx)
+}
+
+// applyFirst applies some kinds of the chart's objects, the state and the Secrets.
+func (c *cluster) applyFirst(ctx context.Context, kinds ...string) error {
+	if err := c.applyChart(ctx, kinds...); err != nil {
+		return err
+	}
+	if err := c.saveState(ctx); err != nil { // so that an interrupted run can resume
+		return err
+	}
+	secrets, err := decodeObjects(c.secrets)
+	if err != nil {
+		return err
+	}
+	return c.apply(ctx, secrets...)
 }
 
 // firstServiceType returns the type of isthmus-gossip that is tried first.

@@ -8,6 +8,7 @@ import (
 	"slices"
 	"strings"
 
+	corev1 "k8s.io/api/core/v1"
 	apierrors "k8s.io/apimachinery/pkg/api/errors"
 	"k8s.io/apimachinery/pkg/api/meta"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
@@ -135,6 +136,9 @@ func (c *cluster) objectsToAdmit(ctx context.Context) ([]*unstructured.Unstructu
 	}
 	planned := c.clone()
 	planned.set(c.firstServiceType(expected), "gossipService", "type")
+	if c.private {
+		planned.set(string(corev1.ServiceTypeClusterIP), "gossipService", "type")
+	}
 	objects, err := planned.render()
 	if err != nil {
 		return nil, err

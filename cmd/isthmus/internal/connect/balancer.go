@@ -41,6 +41,9 @@ const balancerWarmUp = 10 * time.Minute
 // adaptBalancer annotates a new Service isthmus-gossip for its cloud. An existing load balancer stays as it is, because another scheme
 // would replace it and its address.
 func (f *fleet) adaptBalancer(ctx context.Context, c *cluster) error {
+	if c.private {
+		return nil
+	}
 	if kind := c.serviceType(); kind != "" && kind != loadBalancer {
 		return nil
 	}

@@ -37,13 +37,18 @@ type cluster struct {
 	expired       bool          // its certificates have expired
 	hasTunnelCert bool          // its tunnel has a certificate
 	seesPeers     bool          // its watchers receive heartbeats from a remote cluster
+	unreachable   bool          // remote clusters have failed to connect to it
 	previous      stored        // written by the previous run
 
 	// Desired state:
 	stored
-	sourceCIDRs []string // the CIDRs from which its Pods connect to remote clusters
-	podDNS      bool     // its DNS can't forward the zone
-	secrets     []byte   // new certificates, as YAML
+	sourceCIDRs []string       // the CIDRs from which its Pods connect to remote clusters
+	podDNS      bool           // its DNS can't forward the zone
+	secrets     []byte         // new certificates and the proxy's password, as YAML
+	private     bool           // it is reached through relays, which `via` may not name yet
+	proxy       map[string]any // from --proxy; it becomes a value together with `via`
+	appointed   bool           // this command has chosen it as a relay
+	relayEntry  string         // how private clusters name it in `via`, if it is a relay
 }
 
 // fieldManager owns what connect writes.

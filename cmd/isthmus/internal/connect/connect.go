@@ -40,6 +40,9 @@ type Options struct {
 	Downgrade  bool           // allow an older version than the installed one
 	Internal   bool           // new load balancers get no public address
 	DNS        string         // DNSForward or DNSPods; "": as before, or detected
+	Private    []string       // clusters that accept no connections
+	Relays     []string       // clusters that relay for them; none: connect chooses
+	Proxies    []string       // CLUSTER=URL
 	Out        io.Writer
 }
 
@@ -67,11 +70,13 @@ func Connect(ctx context.Context, o Options) error {
 		f.inParallel(f.refreshPeers),
 		f.inParallel(f.claimName), // before the cluster stores a name that is taken
 		f.inParallel(f.findAddress),
+		f.assignRelays,
 		f.exchangeAddresses,
 		f.updateOthers,             // before steps that may need manual work: clusters.yaml must list these clusters
 		f.inTurn(f.exposeServices), // it depends on the values of all clusters
 		f.inParallel(f.install),
 		f.inParallel(f.setUpDNS),
+		f.detectPrivate,
 		f.inParallel(f.awaitPeers),
 		f.testConnectivity(firstTestTimeout),
 		f.inParallel(f.reportClosing),
@@ -108,6 +113,9 @@ func (f *fleet) prepare(redetect bool) error {
 	if err := f.issueCertificates(); err != nil {
 		return err
 	}
+	if err := f.choosePrivate(); err != nil {
+		return err
+	}
 	for _, c := range f.clusters {
 		if err := c.chooseTunnel(); err != nil {
 			return err
@@ -132,12 +140,18 @@ func DryRun(ctx context.Context, o Options, dir string) error {
 		if err := f.adaptBalancer(ctx, c); err != nil {
 			return &clusterError{c, addRemedy(err)}
 		}
+		if c.private {
+			continue
+		}
 		if c.address == "" { // the output of an earlier dry run may have been applied
 			c.address, _ = kube.GossipAddress(ctx, c.client, namespace, "")
 		}
 		if c.address == "" {
 			fmt.Fprintf(o.Out, "%s has no address yet: run this command again when its Service isthmus-gossip has one, so that the other clusters can join it\n", c.name)
 		}
+	}
+	if err := f.assignRelays(ctx); err != nil {
+		return err
 	}
 	if err := f.exchangeAddresses(ctx); err != nil {
 		return err

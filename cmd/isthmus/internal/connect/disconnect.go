@@ -105,8 +105,9 @@ func (f *fleet) retireFromOthers(ctx context.Context, c *cluster) error {
 	}
 	command := append(slices.Clone(retireCommand), c.name)
 	for _, m := range s.Members {
-		if !leaves(m.Cluster) && !slices.Contains(command, m.Address) { // watchers may share one
-			command = append(command, "--watcher", m.Address)
+		// Between a private cluster and its relay there is no address, and the local watcher passes it on.
+		if address := cmp.Or(m.Address, "127.0.0.1:7946"); !leaves(m.Cluster) && !slices.Contains(command, address) { // watchers may share one
+			command = append(command, "--watcher", address)
 		}
 	}
 	_, err = c.exec(ctx, namespace, "app.kubernetes.io/name=isthmus-watcher", command...)

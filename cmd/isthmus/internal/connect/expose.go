@@ -123,11 +123,15 @@ const tunnel = "tunnel"
 // chooseTunnel enables the tunnel, which Pods also need to reach tunnelled services in remote clusters. It needs a certificate, which
 // invitations of earlier releases lack.
 func (c *cluster) chooseTunnel() error {
-	if _, given, _ := unstructured.NestedBool(c.values, "tunnel", "enabled"); given {
+	relayed := c.private || c.values["relay"] == true
+	if enabled, given, _ := unstructured.NestedBool(c.values, "tunnel", "enabled"); given {
+		if relayed && !enabled {
+			return &clusterError{c, errors.New("private clusters and relays need the tunnel: set tunnel: {enabled: true} in --values")}
+		}
 		return nil
 	}
 	certified := c.hasTunnelCert || bytes.Contains(c.secrets, []byte("name: isthmus-tunnel-tls"))
-	wanted := c.values["expose"] == tunnel || c.values["expose"] == nil && c.previous.values["expose"] == tunnel
+	wanted := relayed || c.values["expose"] == tunnel || c.values["expose"] == nil && c.previous.values["expose"] == tunnel
 	if wanted && !certified {
 		return &clusterError{c, errors.New("the tunnel needs a certificate: request a new invitation, or set --pki to the root CA's directory")}
 	}
@@ -150,6 +154,9 @@ func (c *cluster) hasTunnel() bool {
 // prefersTunnel reports whether a cluster's exported Services default to the tunnel. A cluster that has used gateways keeps them. One
 // that has used the tunnel keeps it even if a cluster without a tunnel joins, so that its Services are not exposed.
 func (f *fleet) prefersTunnel(c *cluster) bool {
+	if c.private {
+		return true
+	}
 	switch c.previous.values["expose"] {
 	case tunnel:
 		return c.hasTunnel()
@@ -217,8 +224,11 @@ func (c *cluster) gatewayRemedy(other *cluster) string {
 	annotations, _, _ := unstructured.NestedMap(balancer, "annotations")
 	ranges, _, _ := unstructured.NestedStringSlice(balancer, "sourceRanges")
 	switch {
+	case c.values["expose"] == tunnel && len(c.via())+len(other.via()) > 0:
+		return fmt.Sprintf("it routes through a relay. Run `isthmus status` in %s and %s", other.name, c.name)
 	case c.values["expose"] == tunnel:
-		return fmt.Sprintf("it routes through the tunnels of both clusters. Open the port tunnel of the Service isthmus-gossip in %s for %s%s", c.name, other.name, c.addressHint())
+		return fmt.Sprintf("it routes through the tunnels of both clusters. Open the port tunnel of the Service isthmus-gossip in %[1]s for %[2]s, or use --private %[1]s%[3]s",
+			c.name, other.name, c.addressHint())
 	case hasInternalAnnotation(annotations):
 		return fmt.Sprintf("it is an internal load balancer. Connect the private networks of %s and %s, or use public load balancers: --expose loadBalancer, or expose with sourceRanges in --values", c.name, other.name)
 	case len(ranges) > 0:

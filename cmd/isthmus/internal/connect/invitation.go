@@ -33,10 +33,13 @@ type Invitation struct {
 	// Zone is omitted if it is global, because release 335541a rejects unknown fields. Its key sorts before "secrets": truncation
 	// after the certificates would go undetected.
 	Zone string `json:"domain,omitempty"`
+	// Relays are entries of `via`, which the cluster uses if it is Private or turns out to be.
+	Relays  []string `json:"relays,omitempty"`
+	Private bool     `json:"private,omitempty"`
 }
 
 // Invite creates an invitation for a cluster.
-func Invite(pkiDir pki.Dir, cluster string, valid time.Duration) ([]byte, error) {
+func Invite(pkiDir pki.Dir, cluster string, valid time.Duration, private bool) ([]byte, error) {
 	all, err := readMembers(pkiDir)
 	if err != nil {
 		return nil, err
@@ -48,11 +51,21 @@ func Invite(pkiDir pki.Dir, cluster string, valid time.Duration) ([]byte, error)
 		return nil, fmt.Errorf("%s is already connected: choose a name other than %s", cluster, strings.Join(slices.Sorted(maps.Keys(all)), ", "))
 	}
 	peers, zone := map[string]string{}, ""
-	for name, m := range all {
-		peers[name] = m.Address
+	var relays []string
+	for _, name := range slices.Sorted(maps.Keys(all)) {
+		m := all[name]
+		if !m.Private {
+			peers[name] = m.Address
+		}
+		if m.Relay != "" {
+			relays = append(relays, m.Relay)
+		}
 		if m.Zone != publicZone {
 			zone = cmp.Or(m.Zone, zone)
 		}
+	}
+	if private && len(relays) == 0 {
+		return nil, errors.New("--private needs a relay: first run `isthmus connect --context CONTEXT --relay CONTEXT` for a cluster that accepts connections")
 	}
 	expires := time.Now().Add(valid).UTC().Truncate(time.Second)
 	if _, err := pkiDir.Invite(cluster, pki.DefaultDays*24*time.Hour, expires); err != nil {
@@ -67,7 +80,7 @@ func Invite(pkiDir pki.Dir, cluster string, valid time.Duration) ([]byte, error)
 		return nil, err
 	}
 	return yaml.Marshal(Invitation{
-		Clusterset: clusterset, Cluster: cluster, Expires: expires, Peers: peers, Secrets: string(secrets), Zone: zone,
+		Clusterset: clusterset, Cluster: cluster, Expires: expires, Peers: peers, Secrets: string(secrets), Zone: zone, Relays: relays, Private: private,
 	})
 }
 

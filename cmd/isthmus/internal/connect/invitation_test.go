@@ -19,7 +19,7 @@ func TestInvitation(t *testing.T) {
 	require.NoError(t, updateMembers(pkiDir, func(noted map[string]member) {
 		noted["west"] = member{Address: "192.0.2.1:7946", Context: "west", Zone: "corp.example"}
 	}))
-	text, err := Invite(pkiDir, "partner", time.Hour)
+	text, err := Invite(pkiDir, "partner", time.Hour, false)
 	require.NoError(t, err)
 	file := filepath.Join(t.TempDir(), "partner.yaml")
 	read := func(text string) (*Invitation, error) {

@@ -28,6 +28,8 @@ type member struct {
 	Context string   `json:"context"`
 	Zone    string   `json:"zone,omitempty"`
 	Callers []string `json:"callers,omitempty"` // the CIDRs from which its Pods connect to remote clusters
+	Private bool     `json:"private,omitempty"` // it has no address
+	Relay   string   `json:"relay,omitempty"`   // how private clusters name it in `via`, if it is a relay
 }
 
 // readMembers reads clustersFile. A missing file is an empty one.
@@ -111,6 +113,9 @@ func (f *fleet) removeMembers(ctx context.Context, left []string) error {
 	err := f.changeOthers(ctx, left, func(c *cluster) {
 		maps.DeleteFunc(c.peers, gone)
 		c.setSeeds()
+		if c.dropRelays(left) {
+			fmt.Fprintf(f.Out, "%s has lost its last relay: run `isthmus connect --context %s --context CONTEXT --relay CONTEXT`\n", c.name, c.context)
+		}
 	}, func(name, context string, err error) {
 		fmt.Fprintf(f.Out, "%s still tries to join %s: %v. If it still exists, run `isthmus connect --context %s` later\n", name, strings.Join(left, ", "), err, context)
 	})

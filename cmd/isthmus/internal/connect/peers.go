@@ -46,7 +46,7 @@ func (c *cluster) learnPeers(s *api.Status) {
 		if _, err := netip.ParseAddrPort(peer.Address); err != nil {
 			continue // the name of a load balancer
 		}
-		known := slices.DeleteFunc(slices.Clone(s.Members), func(m api.Member) bool { return m.Cluster != name })
+		known := slices.DeleteFunc(slices.Clone(s.Members), func(m api.Member) bool { return m.Cluster != name || m.Address == "" })
 		if len(known) > 0 && !slices.ContainsFunc(known, func(m api.Member) bool { return m.Address == peer.Address }) {
 			peer.Address = known[0].Address
 			c.peers[name] = peer
@@ -83,7 +83,7 @@ func (f *fleet) members() map[string]member {
 		}
 	}
 	for _, c := range f.clusters {
-		all[c.name] = member{Address: c.address, Context: c.context, Callers: c.sourceCIDRs, Zone: c.zone()}
+		all[c.name] = member{Address: c.address, Context: c.context, Callers: c.sourceCIDRs, Zone: c.zone(), Private: c.private, Relay: c.relayEntry}
 	}
 	return all
 }
@@ -97,6 +97,9 @@ func (c *cluster) addPeers(all map[string]member) {
 		peer := c.peers[name]
 		if len(m.Callers) > 0 {
 			peer.Callers = m.Callers
+		}
+		if m.Private {
+			peer.Address = ""
 		}
 		c.peers[name] = member{Address: cmp.Or(m.Address, peer.Address), Callers: peer.Callers}
 	}

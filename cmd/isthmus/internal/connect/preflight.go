@@ -30,6 +30,7 @@ func Check(ctx context.Context, o Options) error {
 		return err
 	}
 	for _, c := range f.clusters {
+		c.private = len(c.via()) > 0
 		c.hasTunnelCert = true // connect would issue it
 		if err := errors.Join(c.chooseTunnel(), f.chooseSecurity(c)); err != nil {
 			return err
