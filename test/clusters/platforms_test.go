@@ -149,7 +149,8 @@ func testPodDNS(t *testing.T, o *operator) {
 	out := o.run(t, "connect --context west --context east --dns pods")
 	require.Equal(t, original, west.corefile(t))
 
-	_, fields, found := strings.Cut(out[strings.Index(out, "west: to resolve"):], "\n\n")
+	_, advice, _ := strings.Cut(out, "west: to resolve")
+	_, fields, found := strings.Cut(advice, "\n\n")
 	require.True(t, found, out)
 	fields, _, _ = strings.Cut(fields, "\n\n")
 	fields = strings.NewReplacer("NAMESPACE", "demo", "    ", "  ").Replace(fields)

@@ -6,6 +6,7 @@ import (
 	"net"
 	"sync"
 	"sync/atomic"
+	"syscall"
 	"time"
 
 	"github.com/stretchr/testify/require"
@@ -21,11 +22,11 @@ import (
 // manyAgents connects the agents of a large cluster to one watcher, and watches it for a while. They have connections
 // of their own, but no tables: they pull nothing, and only look for one service in their streams.
 func (w *world) manyAgents(d time.Duration) {
-	const awaited = "awaited-by-all"
-	var have atomic.Int64
+	awaited := []string{"awaited-1", "awaited-2", "awaited-3", "awaited-at-rest"}
+	have := make([]atomic.Int64, len(awaited))
 	var agents sync.WaitGroup
 	defer agents.Wait()
-	ctx, cancel := context.WithTimeout(w.t.Context(), 3*waitTimeout)
+	ctx, cancel := context.WithTimeout(w.t.Context(), 5*waitTimeout)
 	defer cancel()
 	secured := grpc.WithTransportCredentials(credentials.NewTLS(w.late.IdentityOf(trust.Agent).Client(nil, w.late.Name, "h2")))
 	w.crowd.resting.Store(true)
@@ -42,10 +43,10 @@ func (w *world) manyAgents(d time.Duration) {
 			require.NoError(w.t, err)
 		}
 		agents.Go(func() {
-			found := sync.OnceFunc(func() { have.Add(1) })
-			for m := (&emptypb.Empty{}); stream.RecvMsg(m) == nil; {
-				if bytes.Contains(m.ProtoReflect().GetUnknown(), []byte(awaited)) {
-					found()
+			for m, next := (&emptypb.Empty{}), 0; stream.RecvMsg(m) == nil; {
+				if next < len(awaited) && bytes.Contains(m.ProtoReflect().GetUnknown(), []byte(awaited[next])) {
+					have[next].Add(1)
+					next++
 				}
 			}
 		})
@@ -56,8 +57,29 @@ func (w *world) manyAgents(d time.Duration) {
 	after := w.usage(w.late.Watcher)
 	w.report.note("watcher with %d agents: %.0f %% of a processor", w.agents, percent(after.processor-before.processor, time.Since(begun)))
 	w.report.takes("watcher with many agents, resident", after.resident, 0)
-	begun = time.Now()
-	w.late.Export(cluster.Service{Namespace: "shop", Name: awaited, Ready: 1})
+	for i, name := range awaited {
+		w.crowd.resting.Store(i == len(awaited)-1)
+		took := w.propagate(name, &have[i])
+		if i == 0 {
+			w.report.took("a new service at the last of them", took, 0)
+		}
+	}
+}
+
+// propagate exports a service, and returns when all agents have it. Its note tells a stall from a lack of processors.
+func (w *world) propagate(service string, have *atomic.Int64) time.Duration {
+	self := func() time.Duration {
+		var u syscall.Rusage
+		require.NoError(w.t, syscall.Getrusage(syscall.RUSAGE_SELF, &u))
+		return time.Duration(u.Utime.Nano() + u.Stime.Nano())
+	}
+	watcher, benchmark, begun := w.usage(w.late.Watcher).processor, self(), time.Now()
+	w.late.Export(cluster.Service{Namespace: "shop", Name: service, Ready: 1})
+	w.wait("an agent has the new service", func() bool { return have.Load() > 0 })
+	first := time.Since(begun)
 	w.wait("all agents have the new service", func() bool { return have.Load() == int64(w.agents) })
-	w.report.took("a new service at the last of them", time.Since(begun), 0)
+	last := time.Since(begun)
+	w.report.note("%s: first agent after %.1f s, last after %.1f s; meanwhile watcher %.0f %% of a processor, this benchmark %.0f %%", service,
+		first.Seconds(), last.Seconds(), percent(w.usage(w.late.Watcher).processor-watcher, last), percent(self()-benchmark, last))
+	return last
 }
