@@ -296,7 +296,7 @@ func (o *opening) carry(remote side, cluster string, isServerCurrent func() bool
 	t, to, hasSent := o.t, o.to, o.early.bytes > 0
 	o.early.frames = nil
 	var judged atomic.Bool
-	r := &relay{local: o.local, remote: remote, to: to, cluster: cluster, onReply: func() {
+	r := &bridge{local: o.local, remote: remote, to: to, cluster: cluster, onReply: func() {
 		judged.Store(true)
 		t.outliers.record(to, cluster, replied)
 	}}

@@ -76,7 +76,7 @@ func FuzzFrames(f *testing.F) {
 	f.Add([]byte("\x00\x05hi"))
 	f.Fuzz(func(t *testing.T, b []byte) {
 		local := &memory{}
-		c := &v1Relay{
+		c := &v1Bridge{
 			link: &memory{in: bytes.NewReader(b)}, local: local, buffers: &v1Buffers{},
 			received: prometheus.NewCounter(prometheus.CounterOpts{Name: "received"}),
 		}

@@ -176,7 +176,7 @@ func (t *Tunnel) serveStream(ctx context.Context, s *session, remote streamSide)
 	if server == nil {
 		return
 	}
-	r := &relay{local: newSocketSide(server.Conn, to.UDP, t.metrics.dropper(to.Service, dropSend)), remote: remote, to: to, cluster: cluster}
+	r := &bridge{local: newSocketSide(server.Conn, to.UDP, t.metrics.dropper(to.Service, dropSend)), remote: remote, to: to, cluster: cluster}
 	if to.UDP {
 		r.isCurrent = server.isCurrent
 	}
@@ -203,7 +203,7 @@ func (t *Tunnel) answerStream(ctx context.Context, s *session, remote streamSide
 	default:
 		server, err := t.dialServer(ctx, s.peer.Cluster, r)
 		if err == nil {
-			_, _ = remote.stream.Write(response{status: accepted}.frame()) // the relay meets the same error
+			_, _ = remote.stream.Write(response{status: accepted}.frame()) // the bridge meets the same error
 			return r.Target, server
 		}
 		respond(remote, t.refuseRequest(directionIn, s.peer.Cluster, r.Target, err))

@@ -118,8 +118,8 @@ type Tunnel struct {
 	v1       *v1Pool
 	outliers outliers
 
-	connections relaySet
-	flows       map[string]*relaySet // by direction
+	connections bridgeSet
+	flows       map[string]*bridgeSet // by direction
 	windows     windowBudget
 
 	tcpSlots, udpSlots            map[string]*slots   // by direction
@@ -168,7 +168,7 @@ func New(cfg Config) (*Tunnel, error) {
 	t := &Tunnel{
 		cfg: cfg, id: cfg.Identity.ID(), log: lognews.Logger(cfg.Logger), metrics: m, dialRemote: dialRemote,
 		pools:    xsync.NewMapOf[string, *pool](),
-		flows:    map[string]*relaySet{directionOut: {}, directionIn: {}},
+		flows:    map[string]*bridgeSet{directionOut: {}, directionIn: {}},
 		windows:  windowBudget{limit: int64(l.WindowBytes)},
 		tcpSlots: map[string]*slots{directionOut: {limit: l.Calls, perService: l.CallsPerService}, directionIn: {limit: l.Links, perService: l.ServedPerService}},
 		udpSlots: map[string]*slots{directionOut: {limit: flows, perService: flows}, directionIn: {limit: flows, perService: flows}},

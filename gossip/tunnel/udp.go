@@ -86,7 +86,7 @@ func (s *socket) close() {
 	}
 }
 
-// flow is the datagrams of one client port. It is a side of a relay, and an endpoint whose Read and Write take one datagram each.
+// flow is the datagrams of one client port. It is a side of a bridge, and an endpoint whose Read and Write take one datagram each.
 type flow struct {
 	socket    *socket
 	client    *net.UDPAddr

@@ -42,7 +42,7 @@ func (o *opening) tryV1Link(peer Peer) (_ attempt, again bool) {
 		return attempt{result: resultOK, carry: func(done func()) {
 			defer done()
 			t.outliers.record(o.to, peer.Cluster, acceptedV1)
-			if t.relayV1(l, o.conn, o.to, directionOut) {
+			if t.bridgeV1(l, o.conn, o.to, directionOut) {
 				t.v1.put(l)
 			}
 		}}, false
@@ -123,12 +123,12 @@ func (t *Tunnel) serveV1Request(l *v1Link, r request) bool {
 		reset(s.Conn)
 		return false
 	}
-	return t.relayV1(l, s.Conn, r.Target, directionIn)
+	return t.bridgeV1(l, s.Conn, r.Target, directionIn)
 }
 
-// relayV1 carries a connection to its end. It reports whether the link can take another one.
-func (t *Tunnel) relayV1(l *v1Link, local endpoint, to Target, direction string) bool {
-	c := &v1Relay{link: l, local: local, udp: to.UDP, idle: t.cfg.Limits.Idle, buffers: &t.v1.buffers}
+// bridgeV1 carries a connection to its end. It reports whether the link can take another one.
+func (t *Tunnel) bridgeV1(l *v1Link, local endpoint, to Target, direction string) bool {
+	c := &v1Bridge{link: l, local: local, udp: to.UDP, idle: t.cfg.Limits.Idle, buffers: &t.v1.buffers}
 	c.sent, c.received = t.metrics.bytesOf(direction, to.Service, l.peer.Cluster)
 	if to.UDP {
 		c.idle, c.buffers = min(t.cfg.Limits.IdleUDP, v1IdleUDP), &t.v1.datagrams

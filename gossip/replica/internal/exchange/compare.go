@@ -119,7 +119,7 @@ func (x *Exchange) compare(sender string, theirs []*wire.Digest) {
 
 // catchUpMessage returns the message for a peer with an earlier version or heartbeat. A recent change includes its
 // records, to avoid a pull. It returns nil while the change is in flight on its publisher's route: a peer that got it
-// from us first would not relay it.
+// from us first would not forward it.
 func (x *Exchange) catchUpMessage(have *part.Head, theirs discovery.Version) []byte {
 	switch a := x.recent.find(have.Head); {
 	case theirs.Epoch == 0:

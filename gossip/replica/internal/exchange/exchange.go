@@ -1,6 +1,6 @@
 // Package exchange replicates the parts of all clusters between watchers.
 //
-// Updates are pushed and relayed (push.go). Random peers resend lost ones (recent.go). Version comparison finds the
+// Updates are pushed and forwarded (push.go). Random peers resend lost ones (recent.go). Version comparison finds the
 // remaining gaps (compare.go), which are pulled (pulls.go). Private clusters are not in the pool: their
 // watchers (private.go) keep a session (session.go) with each relay (relay.go). The store decides what is accepted. The
 // package knows neither agents nor the publisher.
@@ -62,7 +62,7 @@ type Exchange struct {
 
 	recordLimiter *limit.Rate[string] // records verified or sent, by cluster
 
-	branchLimiter *limit.Rate[branch] // messages relayed on a publisher's route
+	branchLimiter *limit.Rate[branch] // messages forwarded on a publisher's route
 
 	sessions sessions
 	relaying relayState
@@ -142,7 +142,7 @@ func (x *Exchange) HandleMessage(sender string, msg []byte) {
 		if from := clusterOf(sender); w.Route != nil && !w.Route.Siblings && from != x.cluster && from != h.Cluster {
 			x.recent.backdate(h.Head)
 		}
-		x.relay(h, sender, w, msg)
+		x.forward(h, sender, w, msg)
 	case *wire.Message_Digests:
 		x.compare(sender, body.Digests.GetDigests())
 		x.compareRecords(sender, body.Digests.Records)
@@ -169,7 +169,7 @@ func (x *Exchange) TellPassed(targets []uint64) {
 	}
 }
 
-// accept passes an announcement to the store, and schedules a pull if there is a gap. It reports whether to relay it.
+// accept passes an announcement to the store, and schedules a pull if there is a gap. It reports whether to forward it.
 func (x *Exchange) accept(from pull.Hint, a *wire.Announcement) (h *part.Head, isNew bool, err error) {
 	h, result, err := x.Store.Accept(a)
 	if err != nil {

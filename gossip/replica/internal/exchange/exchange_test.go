@@ -115,7 +115,7 @@ func TestComparison(t *testing.T) {
 	require.Len(t, heads, 1, "it may hear from nobody else that the cluster lives")
 }
 
-// TestRelayReducesLargeMessageToHead: a direct message may be larger than a gossip packet. Its head is still relayed.
+// TestRelayReducesLargeMessageToHead: a direct message may be larger than a gossip packet. Its head is still forwarded.
 func TestRelayReducesLargeMessageToHead(t *testing.T) {
 	r, n := newOffline(t, "west"), parttest.Watchers[rpc.Peer](1, 1)
 	r.SetNetwork(n)

@@ -13,7 +13,7 @@ import (
 )
 
 // In a small clusterset, a publisher sends each update to all watchers. In a larger one, it sends it to one watcher in
-// each of pushClusters clusters, with a list of further clusters to relay it to. The first watcher of a cluster relays
+// each of pushClusters clusters, with a list of further clusters to forward it to. The first watcher of a cluster forwards
 // it to its siblings. So each watcher receives a message once, within three hops, and its traffic grows with the number
 // of changes instead of the number of clusters.
 //
@@ -28,8 +28,8 @@ const (
 	// maxBranch is how many clusters a watcher sends another cluster's message on to. That is enough for 1,000 clusters,
 	// and a hostile publisher can't make others send more.
 	maxBranch = 8
-	// branchesPerSecond and branchBurst limit what a watcher relays to one cluster for one publisher. A well-behaved
-	// publisher picks another relay each time. If a hostile one uses a thousand relays, the queue of 2,048 messages
+	// branchesPerSecond and branchBurst limit what a watcher forwards to one cluster for one publisher. A well-behaved
+	// publisher picks another watcher each time. If a hostile one uses a thousand of them, the queue of 2,048 messages
 	// still does not overflow. Resends and comparisons deliver what is dropped.
 	branchesPerSecond, branchBurst = 1, 2
 	// maxMessage bounds an announcement that is sent as one packet. That is a change of some twenty services. Larger
@@ -37,7 +37,7 @@ const (
 	maxMessage = 7 << 10
 )
 
-// branch is a publisher and a cluster to which its messages are relayed.
+// branch is a publisher and a cluster to which its messages are forwarded.
 type branch struct{ publisher, cluster string }
 
 // encode returns an announcement as a message. A delta that is too large for a packet is left out, for pulls to bring.
@@ -97,9 +97,9 @@ func (x *Exchange) onePeerPerCluster(peers []rpc.Peer) (siblings, others []rpc.P
 	return siblings, others
 }
 
-// relay forwards a new message, including fields unknown to this version. If it is too large for a packet, only the
+// forward passes on a new message, including fields unknown to this version. If it is too large for a packet, only the
 // head is sent.
-func (x *Exchange) relay(h *part.Head, sender string, w *wire.Message, msg []byte) {
+func (x *Exchange) forward(h *part.Head, sender string, w *wire.Message, msg []byte) {
 	large := len(msg) > maxMessage
 	if large {
 		w = &wire.Message{Body: &wire.Message_Announcement{Announcement: &wire.Announcement{Head: h.Bare()}}, Route: w.Route}
@@ -109,7 +109,7 @@ func (x *Exchange) relay(h *part.Head, sender string, w *wire.Message, msg []byt
 		if large {
 			msg = marshal(w)
 		}
-		x.send(x.relayTargets(x.peers(), h.Cluster, sender), msg)
+		x.send(x.forwardTargets(x.peers(), h.Cluster, sender), msg)
 		return
 	}
 	siblings, others := x.routeTargets(h.Cluster, route)
@@ -147,10 +147,10 @@ func (x *Exchange) routeTargets(publisher string, route *wire.Route) (siblings, 
 	})
 }
 
-// relayTargets returns the peers for a message without a route: our siblings, unless one of them sent it, and a random
+// forwardTargets returns the peers for a message without a route: our siblings, unless one of them sent it, and a random
 // member. This compensates for lost packets, and reaches clusters that the publisher cannot.
-func (x *Exchange) relayTargets(peers []rpc.Peer, origin, sender string) (out []rpc.Peer) {
-	// A sibling that published or relayed it has sent it to all siblings.
+func (x *Exchange) forwardTargets(peers []rpc.Peer, origin, sender string) (out []rpc.Peer) {
+	// A sibling that published or forwarded it has sent it to all siblings.
 	toSiblings := origin != x.cluster && !strings.HasSuffix(sender, "."+x.cluster)
 	picked := false
 	for _, peer := range x.shuffled(peers) {

@@ -94,7 +94,7 @@ func TestRouteOfAHostilePublisher(t *testing.T) {
 	require.LessOrEqual(t, len(sent(t, n)), maxBranch)
 }
 
-// TestHostilePublisherCannotFlood: it sends all watchers routes to the same clusters. Each watcher relays only some of
+// TestHostilePublisherCannotFlood: it sends all watchers routes to the same clusters. Each watcher forwards only some of
 // its messages.
 func TestHostilePublisherCannotFlood(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
@@ -226,7 +226,7 @@ func TestLostMessagesAreResent(t *testing.T) {
 	})
 }
 
-// TestLateMessages: what was sent again is old for all others. So it is relayed at once, and not for as long.
+// TestLateMessages: what was sent again is old for all others. So it is forwarded at once, and not for as long.
 func TestLateMessages(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		x, n := newOffline(t, "west"), parttest.Watchers[rpc.Peer](3, 1)

@@ -59,7 +59,7 @@ func versionID(w *wire.Head) uint32 {
 
 // add notes a version that we have, with the announcement that brings it to others.
 func (r *recent) add(w *wire.Head, a *wire.Announcement) {
-	msg := encode(a, &wire.Route{}) // not to be relayed: each peer reports its own gaps
+	msg := encode(a, &wire.Route{}) // not to be forwarded: each peer reports its own gaps
 	r.insert(arrival{id: versionID(w), cluster: w.Cluster, at: time.Now(), msg: msg})
 }
 

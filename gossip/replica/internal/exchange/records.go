@@ -7,7 +7,7 @@ import (
 	"github.com/isthmus-dns/isthmus/gossip/replica/wire"
 )
 
-// The watcher that gets a revocation from `isthmus revoke` sends it to all its peers. Each watcher relays what is new
+// The watcher that gets a revocation from `isthmus revoke` sends it to all its peers. Each watcher forwards what is new
 // to it, for those that the first one cannot reach. What is still missing shows when two watchers compare their versions.
 
 const (
@@ -18,7 +18,7 @@ const (
 	recordsPerSecond, recordBurst = 100, 4000
 )
 
-// mergeRecords merges a peer's records, and relays the new ones.
+// mergeRecords merges a peer's records, and forwards the new ones.
 func (x *Exchange) mergeRecords(sender string, records []string) {
 	added, err := x.Store.Identity.Ledger().Add(x.limitRecords(sender, records)...)
 	if err != nil { // normal while clusters trust different CAs

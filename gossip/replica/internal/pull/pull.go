@@ -41,7 +41,7 @@ type Attempt struct {
 // Hint is the member that announced a version.
 type Hint struct {
 	Member string
-	Has    bool // it has the part. Otherwise it may have relayed the head alone
+	Has    bool // it has the part. Otherwise it may have forwarded the head alone
 }
 
 // Puller is safe for concurrent use.

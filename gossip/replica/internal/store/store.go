@@ -1,7 +1,7 @@
 // Package store holds the parts of all clusters, and keeps the table in sync with what the import rules accept.
 //
 // Versions come from announcements, pulls, snapshots or the local publisher. The store verifies them and keeps whole
-// parts, so that they can be relayed. It knows neither peers nor agents, and reports changes through callbacks.
+// parts, so that they can be forwarded. It knows neither peers nor agents, and reports changes through callbacks.
 package store
 
 import (

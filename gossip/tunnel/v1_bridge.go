@@ -29,15 +29,15 @@ const (
 	v1BulkFrames = 64
 )
 
-// v1Conn is what a v1Relay needs of its link.
+// v1Conn is what a v1Bridge needs of its link.
 type v1Conn interface {
 	endpoint
 	readRecords(b []byte) (int, error)
 	writeRecords(b []byte, size int, buffer []byte) error
 }
 
-// v1Relay joins an endpoint with a link of protocol 1. Each direction of the link ends with frameEnd or frameReset.
-type v1Relay struct {
+// v1Bridge joins an endpoint with a link of protocol 1. Each direction of the link ends with frameEnd or frameReset.
+type v1Bridge struct {
 	link  v1Conn
 	local endpoint
 	udp   bool
@@ -55,7 +55,7 @@ type v1Relay struct {
 
 // run carries bytes both ways until both directions have ended, and closes the endpoint.
 // An error means that the link has failed and is closed.
-func (c *v1Relay) run() error {
+func (c *v1Bridge) run() error {
 	fail := func(err error) error {
 		if err != nil { // wakes the other direction
 			_ = c.link.Close()
@@ -76,7 +76,7 @@ func (c *v1Relay) run() error {
 }
 
 // sendAll carries bytes from the endpoint to the link.
-func (c *v1Relay) sendAll() error {
+func (c *v1Bridge) sendAll() error {
 	waiting := 0
 	if c.udp {
 		waiting = maxPayload
@@ -132,7 +132,7 @@ func (c *v1Relay) sendAll() error {
 }
 
 // finish ends the link's direction that sendAll has.
-func (c *v1Relay) finish(broken bool) error {
+func (c *v1Bridge) finish(broken bool) error {
 	c.sentEnd.Store(true)
 	frame := endFrame
 	if broken || c.broken.Load() {
@@ -144,7 +144,7 @@ func (c *v1Relay) finish(broken bool) error {
 }
 
 // receiveAll carries bytes from the link to the endpoint.
-func (c *v1Relay) receiveAll() error {
+func (c *v1Bridge) receiveAll() error {
 	for {
 		if err := c.link.SetReadDeadline(time.Now().Add(3 * v1Tick)); err != nil {
 			return err
@@ -179,7 +179,7 @@ func (c *v1Relay) receiveAll() error {
 // deliver carries the payload of one frame. Bytes of a stream leave as they arrive, a
 // datagram in one piece. If the endpoint was reset, sendAll still reads what it had said
 // before, and tells the other side.
-func (c *v1Relay) deliver(size int) error {
+func (c *v1Bridge) deliver(size int) error {
 	b := c.buffers.get(size)
 	defer func() { c.buffers.put(b) }()
 	if c.udp {
@@ -217,7 +217,7 @@ func (c *v1Relay) deliver(size int) error {
 
 // write sends a frame. Go keeps room for two of the largest TLS records that it has read while a link is open, so only
 // a connection that sends without a pause gets the largest ones.
-func (c *v1Relay) write(frame []byte) error {
+func (c *v1Bridge) write(frame []byte) error {
 	if len(frame) <= recordSize {
 		_, err := c.link.Write(frame)
 		return err

@@ -19,13 +19,13 @@ const (
 	evictShare = 16
 )
 
-// relaySet has the open relays of one kind.
-type relaySet struct {
+// bridgeSet has the open bridges of one kind.
+type bridgeSet struct {
 	mu     sync.Mutex
-	relays map[*relay]struct{}
+	bridges map[*bridge]struct{}
 }
 
-// watch is what a set knows of a relay.
+// watch is what a set knows of a bridge.
 type watch struct {
 	owner                      client
 	seen                       int64 // chunks at the last look
@@ -38,8 +38,8 @@ type client struct {
 	cluster string
 }
 
-// carry starts a relay and counts it. It calls done when the relay has ended.
-func (t *Tunnel) carry(r *relay, direction string, owner client, done func(clean bool)) {
+// carry starts a bridge and counts it. It calls done when the bridge has ended.
+func (t *Tunnel) carry(r *bridge, direction string, owner client, done func(clean bool)) {
 	r.done, r.closeDone = context.WithCancel(context.Background())
 	r.sent, r.received = t.metrics.bytesOf(direction, r.to.Service, r.cluster)
 	now := time.Now()
@@ -49,7 +49,7 @@ func (t *Tunnel) carry(r *relay, direction string, owner client, done func(clean
 		set = t.flows[direction]
 	}
 	if set.add(r) > t.cfg.Limits.Flows && r.to.UDP {
-		for _, victim := range set.evict(max(t.cfg.Limits.Flows/evictShare, 1), func(other *relay) bool { return other != r }) {
+		for _, victim := range set.evict(max(t.cfg.Limits.Flows/evictShare, 1), func(other *bridge) bool { return other != r }) {
 			t.metrics.evicted.WithLabelValues("flows").Inc()
 			victim.expire()
 		}
@@ -65,28 +65,28 @@ func (t *Tunnel) carry(r *relay, direction string, owner client, done func(clean
 	})
 }
 
-func (s *relaySet) add(r *relay) (count int) {
+func (s *bridgeSet) add(r *bridge) (count int) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.relays == nil {
-		s.relays = map[*relay]struct{}{}
+	if s.bridges == nil {
+		s.bridges = map[*bridge]struct{}{}
 	}
-	s.relays[r] = struct{}{}
-	return len(s.relays)
+	s.bridges[r] = struct{}{}
+	return len(s.bridges)
 }
 
-func (s *relaySet) remove(r *relay) {
+func (s *bridgeSet) remove(r *bridge) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	delete(s.relays, r)
+	delete(s.bridges, r)
 }
 
 // evict removes up to n of the candidates and returns them: the least recently used ones of the client that has the most.
-func (s *relaySet) evict(n int, candidate func(*relay) bool) (victims []*relay) {
+func (s *bridgeSet) evict(n int, candidate func(*bridge) bool) (victims []*bridge) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	byClient := map[client][]*relay{}
-	for r := range s.relays {
+	byClient := map[client][]*bridge{}
+	for r := range s.bridges {
 		if candidate(r) {
 			byClient[r.owner] = append(byClient[r.owner], r)
 			if all := byClient[r.owner]; len(all) > len(victims) {
@@ -94,23 +94,23 @@ func (s *relaySet) evict(n int, candidate func(*relay) bool) (victims []*relay) 
 			}
 		}
 	}
-	slices.SortFunc(victims, func(a, b *relay) int {
+	slices.SortFunc(victims, func(a, b *bridge) int {
 		return cmp.Or(a.lastActive.Compare(b.lastActive), cmp.Compare(a.chunks.Load(), b.chunks.Load()))
 	})
 	victims = victims[:min(len(victims), n)]
 	for _, r := range victims {
-		delete(s.relays, r)
+		delete(s.bridges, r)
 	}
 	return victims
 }
 
-// inspect notes which relays were active. It returns those that have been idle for too long, the flows whose destination is
+// inspect notes which bridges were active. It returns those that have been idle for too long, the flows whose destination is
 // due for a check, and how many are stalled.
-func (s *relaySet) inspect(limit time.Duration) (idle, due []*relay, stalled int) {
+func (s *bridgeSet) inspect(limit time.Duration) (idle, due []*bridge, stalled int) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	now := time.Now()
-	for r := range s.relays {
+	for r := range s.bridges {
 		switch chunks := r.chunks.Load(); {
 		case chunks != r.seen:
 			r.seen, r.lastActive = chunks, now
@@ -119,7 +119,7 @@ func (s *relaySet) inspect(limit time.Duration) (idle, due []*relay, stalled int
 			}
 		case now.Sub(r.lastActive) >= limit, r.to.UDP && r.lastActive.Sub(r.began) <= exchangeTime && now.Sub(r.lastActive) >= exchangeIdle:
 			idle = append(idle, r)
-			delete(s.relays, r)
+			delete(s.bridges, r)
 		case r.isStalled():
 			stalled++
 		}
@@ -128,7 +128,7 @@ func (s *relaySet) inspect(limit time.Duration) (idle, due []*relay, stalled int
 }
 
 // isStalled reports whether a receiver has not taken a chunk since the last inspection.
-func (r *relay) isStalled() bool { return r.sending.Load() > 0 && r.chunks.Load() == r.seen }
+func (r *bridge) isStalled() bool { return r.sending.Load() > 0 && r.chunks.Load() == r.seen }
 
 // Connection describes an open connection or flow of a local client.
 type Connection struct {
@@ -139,9 +139,9 @@ type Connection struct {
 
 // ResetWhere resets the connections and flows of local clients that match, and returns their number. Those of protocol 1 stay.
 func (t *Tunnel) ResetWhere(match func(Connection) bool) (n int) {
-	for _, set := range []*relaySet{&t.connections, t.flows[directionOut]} {
+	for _, set := range []*bridgeSet{&t.connections, t.flows[directionOut]} {
 		set.mu.Lock()
-		all := slices.Collect(maps.Keys(set.relays))
+		all := slices.Collect(maps.Keys(set.bridges))
 		set.mu.Unlock()
 		for _, r := range all {
 			if r.owner.cluster == "" && match(Connection{r.to, r.cluster, r.began}) {
@@ -172,7 +172,7 @@ func (t *Tunnel) maintain() {
 		t.maintainConnections()
 		for _, set := range t.flows {
 			idle, due, _ := set.inspect(t.cfg.Limits.IdleUDP)
-			for _, r := range append(idle, slices.DeleteFunc(due, func(r *relay) bool { return r.isCurrent() })...) {
+			for _, r := range append(idle, slices.DeleteFunc(due, func(r *bridge) bool { return r.isCurrent() })...) {
 				t.spawn(r.expire) // a link that hangs may delay it
 			}
 		}
@@ -182,7 +182,7 @@ func (t *Tunnel) maintain() {
 func (t *Tunnel) maintainConnections() {
 	victims, _, stalled := t.connections.inspect(t.cfg.Limits.Idle)
 	for excess := stalled - t.cfg.Limits.Stalled; excess > 0; {
-		evicted := t.connections.evict(excess, (*relay).isStalled)
+		evicted := t.connections.evict(excess, (*bridge).isStalled)
 		if len(evicted) == 0 {
 			break
 		}

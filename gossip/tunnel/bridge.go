@@ -12,7 +12,7 @@ import (
 // flushTime is how long one side may take to accept the last bytes of the other side after that one was reset.
 const flushTime = 5 * time.Second
 
-// side is one end of a relay: a socket, a flow or a stream. One goroutine reads it, and another one writes.
+// side is one end of a bridge: a socket, a flow or a stream. One goroutine reads it, and another one writes.
 type side interface {
 	// receive waits for a piece of the byte stream, or a datagram. It holds no buffer while it waits. io.EOF is a regular end.
 	// A TCP socket returns at most limit bytes.
@@ -31,8 +31,8 @@ type side interface {
 	abort()
 }
 
-// relay joins a client or server of this cluster with a stream, or with another socket.
-type relay struct {
+// bridge joins a client or server of this cluster with a stream, or with another socket.
+type bridge struct {
 	local, remote  side
 	to             Target
 	cluster        string // at the remote side
@@ -49,12 +49,12 @@ type relay struct {
 	sending     atomic.Int32 // goroutines that wait in send
 	expired     atomic.Bool
 
-	watch // guarded by the lock of its relaySet
+	watch // guarded by the lock of its bridgeSet
 }
 
 // start carries each direction in a new goroutine: the caller's stack has grown by dialling, and an idle connection would keep it.
 // When both have ended and the sides are closed, it calls done, and reports whether that was without a reset.
-func (r *relay) start(spawn func(func()) bool, done func(clean bool)) {
+func (r *bridge) start(spawn func(func()) bool, done func(clean bool)) {
 	var failed, otherDone atomic.Bool
 	ended := func(err error) {
 		if err != nil {
@@ -81,7 +81,7 @@ func (r *relay) start(spawn func(func()) bool, done func(clean bool)) {
 }
 
 // pump carries one direction.
-func (r *relay) pump(dst, src side, bytes prometheus.Counter, first func()) error {
+func (r *bridge) pump(dst, src side, bytes prometheus.Counter, first func()) error {
 	for {
 		c, err := src.receive(maxSegment)
 		if err != nil {
@@ -110,14 +110,14 @@ func (r *relay) pump(dst, src side, bytes prometheus.Counter, first func()) erro
 }
 
 // failSend ends a direction whose receiver was reset. The other direction still delivers what that side had sent before.
-func (r *relay) failSend(src side, err error) error {
+func (r *bridge) failSend(src side, err error) error {
 	src.limitSend(time.Now().Add(flushTime))
 	r.closeDone()
 	return err
 }
 
 // finish passes on how a direction has ended.
-func (r *relay) finish(dst, src side, err error) error {
+func (r *bridge) finish(dst, src side, err error) error {
 	if err != io.EOF { //nolint:errorlint // errors that wrap it are about the link
 		r.closeDone()
 		dst.sendReset()
@@ -141,14 +141,14 @@ func (r *relay) finish(dst, src side, err error) error {
 }
 
 // abort resets both sides at once.
-func (r *relay) abort() {
+func (r *bridge) abort() {
 	r.closeDone()
 	r.local.abort()
 	r.remote.abort()
 }
 
 // expire ends a flow. That is no failure.
-func (r *relay) expire() {
+func (r *bridge) expire() {
 	r.expired.Store(true)
 	r.abort()
 }
