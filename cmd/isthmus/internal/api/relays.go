@@ -49,7 +49,11 @@ func (f *findings) checkRelaySessions() {
 // checkReachable reports that the local cluster accepts no connections, although it is not configured as private.
 func (f *findings) checkReachable() {
 	if u := f.state.Unreachable; u != nil && f.state.NoAddress == nil {
-		f.add(f.Cluster, "open that port to remote clusters. If this cluster cannot accept connections, run `isthmus connect --private "+f.Cluster+
+		add := f.note // a cluster that only imports works well enough
+		if slices.ContainsFunc(f.Clusters, func(c Cluster) bool { return c.Name == f.Cluster && c.Services > 0 }) {
+			add = f.add
+		}
+		add(f.Cluster, "open that port to remote clusters. If this cluster cannot accept connections, run `isthmus connect --private "+f.Cluster+
 			"` with a cluster that can, or set `via`: see docs/private-clusters.md",
 			"remote clusters can't connect to %s, so its exports are unreachable: %s reports that %s", f.Cluster, u.Cluster, u.Text)
 	}

@@ -11,6 +11,9 @@ import (
 	"github.com/isthmus-dns/isthmus/discovery"
 )
 
+// staleVerdict is how long after a rollout a watcher may still report what others found before it.
+const staleVerdict = 15 * time.Second
+
 // detectPrivate makes new clusters private if the others cannot connect to them, and installs again. An installed cluster keeps
 // its load balancer, whose address could not be restored after a passing outage.
 func (f *fleet) detectPrivate(ctx context.Context) error {
@@ -28,6 +31,10 @@ func (f *fleet) detectPrivate(ctx context.Context) error {
 			f.report(c, "remote clusters can't connect to %s. To skip this detection, use --private %s", c.address, c.name)
 			c.private, found = true, true
 			f.dismissRelay(c)
+			if _, chosen, _ := unstructured.NestedString(c.chosen, "gossipService", "type"); chosen {
+				unstructured.RemoveNestedField(c.chosen, "gossipService", "type")
+				unstructured.RemoveNestedField(c.values, "gossipService", "type")
+			}
 		}
 	}
 	if !found {
@@ -73,7 +80,7 @@ func (f *fleet) awaitReachable(ctx context.Context, c *cluster) error {
 		// Only the load balancers of clouds are slow to start.
 		warming := cloudAnnotations(c.nodes) != nil && time.Now().Before(c.warmsUpUntil)
 		c.unreachable = s.Reachable != nil && !*s.Reachable
-		if s.Reachable != nil && (*s.Reachable || !warming) || older || time.Since(began) > limit {
+		if s.Reachable != nil && (*s.Reachable || !warming && time.Since(began) > staleVerdict) || older || time.Since(began) > limit {
 			return "", nil
 		}
 		return "waiting for a remote cluster to connect" + reason, nil

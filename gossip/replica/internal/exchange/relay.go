@@ -73,7 +73,7 @@ func (x *Exchange) Attach(stream grpc.BidiStreamingServer[wire.SessionMessage, w
 		cluster != caller.Cluster && !x.Store.Identity.Plaintext():
 		return status.Errorf(codes.PermissionDenied, "member %.130q is not a remote watcher with that certificate", first.GetMember())
 	case !x.Store.Accepts(cluster):
-		return status.Errorf(codes.PermissionDenied, "%s relays only for clusters that it imports: add %s to import.rules there", x.cluster, cluster)
+		return status.Errorf(codes.PermissionDenied, "%s relays only for clusters that it imports: allow %s in import.clusters there", x.cluster, cluster)
 	case !x.relaying.count.Enter(cluster, sessionsPerCluster, maxSessions):
 		return status.Errorf(codes.ResourceExhausted, "too many private watchers: at most %d, and %d of one cluster", maxSessions, sessionsPerCluster)
 	}
