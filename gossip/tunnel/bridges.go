@@ -21,7 +21,7 @@ const (
 
 // bridgeSet has the open bridges of one kind.
 type bridgeSet struct {
-	mu     sync.Mutex
+	mu      sync.Mutex
 	bridges map[*bridge]struct{}
 }
 

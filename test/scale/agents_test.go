@@ -22,7 +22,7 @@ import (
 // manyAgents connects the agents of a large cluster to one watcher, and watches it for a while. They have connections
 // of their own, but no tables: they pull nothing, and only look for one service in their streams.
 func (w *world) manyAgents(d time.Duration) {
-	awaited := []string{"awaited-1", "awaited-2", "awaited-3", "awaited-at-rest"}
+	awaited := []string{"awaited-1", "awaited-2", "awaited-3", "awaited-4"}
 	have := make([]atomic.Int64, len(awaited))
 	var agents sync.WaitGroup
 	defer agents.Wait()
@@ -58,7 +58,6 @@ func (w *world) manyAgents(d time.Duration) {
 	w.report.note("watcher with %d agents: %.0f %% of a processor", w.agents, percent(after.processor-before.processor, time.Since(begun)))
 	w.report.takes("watcher with many agents, resident", after.resident, 0)
 	for i, name := range awaited {
-		w.crowd.resting.Store(i == len(awaited)-1)
 		took := w.propagate(name, &have[i])
 		if i == 0 {
 			w.report.took("a new service at the last of them", took, 0)

@@ -32,7 +32,7 @@ import (
 //   - its replica holds only the local cluster's part. Real watchers are served from
 //     one replica with all parts, which the light ones share;
 //   - its cluster's updates go to the real watchers only, and it forwards nothing;
-//   - it speaks to other light watchers in memory, see hub;
+//   - it speaks to other light watchers in memory, see hub, and spreads no suspicions;
 //   - the second watcher of a cluster shares the first one's replica.
 type light struct {
 	name   string

@@ -1,7 +1,9 @@
 package scale
 
 import (
+	"bytes"
 	"context"
+	"encoding/binary"
 	"errors"
 	"net"
 	"sync"
@@ -66,6 +68,9 @@ func (p *port) run(ctx context.Context) {
 }
 
 func (p *port) WritePacket(b []byte, to gossip.Peer) (time.Time, error) {
+	if b = withoutRumours(b, to.Name); b == nil {
+		return time.Now(), nil
+	}
 	other := p.hub.find(to.Addr)
 	if other == nil {
 		return p.Transport.WritePacket(b, to)
@@ -77,6 +82,37 @@ func (p *port) WritePacket(b []byte, to gossip.Peer) (time.Time, error) {
 	default:
 		return now, errBusy
 	}
+}
+
+// withoutRumours removes memberlist's messages that a third member is suspect or dead, and returns nil if nothing is left. Light
+// watchers share two cores, so they all miss their probes together, and refuting that would keep the cores busy permanently.
+func withoutRumours(packet []byte, receiver string) []byte {
+	const typeSuspect, typeDead, typeCompound, typeCRC = 3, 5, 7, 12
+	isRumour := func(msg []byte) bool {
+		return (msg[0] == typeSuspect || msg[0] == typeDead) && !bytes.Contains(msg, []byte(receiver))
+	}
+	if packet[0] == typeCRC {
+		packet = packet[5:]
+	}
+	if packet[0] != typeCompound {
+		if isRumour(packet) {
+			return nil
+		}
+		return packet
+	}
+	header, body, rest := []byte{typeCompound, 0}, []byte(nil), packet[2+2*int(packet[1]):]
+	for i := range int(packet[1]) {
+		length := packet[2+2*i:][:2]
+		msg := rest[:binary.BigEndian.Uint16(length)]
+		if rest = rest[len(msg):]; !isRumour(msg) {
+			header, body = append(header, length...), append(body, msg...)
+			header[1]++
+		}
+	}
+	if body == nil {
+		return nil
+	}
+	return append(header, body...)
 }
 
 func (p *port) Dial(ctx context.Context, to gossip.Peer) (net.Conn, error) {
