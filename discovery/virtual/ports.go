@@ -42,16 +42,6 @@ type owner struct {
 	port    port
 }
 
-// twin returns the same port in the other protocol. The two may share a number: Cilium before 1.17 keeps one backend port for both.
-func (o owner) twin() owner {
-	if o.port.protocol == discovery.TCP {
-		o.port.protocol = discovery.UDP
-	} else {
-		o.port.protocol = discovery.TCP
-	}
-	return o
-}
-
 // lease keeps a number from other owners.
 type lease struct {
 	owner
@@ -63,7 +53,7 @@ type leases map[uint16]lease
 
 func (all leases) available(o owner, n uint16) bool {
 	l, leased := all[n]
-	return !leased || l.owner == o || l.owner == o.twin()
+	return !leased || l.owner == o
 }
 
 // Reservation returns the object that records a service's port numbers in the watcher's namespace, nil if it needs none.
@@ -141,13 +131,11 @@ func (found *inventory) claims() claims {
 	}
 	for service, x := range found.services {
 		for at, n := range x.targetPorts() {
-			o := owner{service, at}
-			if !x.Standard {
-				c.trusted[o] = n
-				continue
-			}
-			if c.untrusted[o] = n; c.untrusted[o.twin()] != n {
+			if x.Standard {
+				c.untrusted[owner{service, at}] = n
 				c.claimants[n]++
+			} else {
+				c.trusted[owner{service, at}] = n
 			}
 		}
 	}
@@ -176,14 +164,10 @@ func (a portAssignment) allocate(vips map[discovery.Key]vip) (map[discovery.Key]
 		}
 	}
 	previous, leased := a.renewLeases()
-	assigned := map[owner]uint16{}
 	if a.loopback { // each service has an address of its own
-		return a.assign(owners, leased, assigned, func(o owner) uint16 { return previous[o] }, func(o owner) uint16 { return o.port.number })
+		return a.assign(owners, leased, func(o owner) uint16 { return previous[o] }, func(o owner) uint16 { return o.port.number })
 	}
-	return a.assign(owners, leased, assigned, append(a.claims.sources(previous, leased), func(o owner) uint16 {
-		if n := assigned[o.twin()]; n != 0 {
-			return n
-		}
+	return a.assign(owners, leased, append(a.claims.sources(previous, leased), func(o owner) uint16 {
 		if len(leased) >= allNumbers-1 {
 			return 0 // until some have rested
 		}
@@ -197,7 +181,7 @@ func (a portAssignment) adopt() (map[discovery.Key][]discovery.VirtualPort, leas
 	owners := slices.AppendSeq(slices.Collect(maps.Keys(a.claims.trusted)), maps.Keys(a.claims.untrusted))
 	slices.SortFunc(owners, func(x, y owner) int { return cmp.Or(cmp.Compare(x.service, y.service), comparePorts(x.port, y.port)) })
 	previous, leased := a.renewLeases()
-	return a.assign(slices.Compact(owners), leased, map[owner]uint16{}, a.claims.sources(previous, leased)...)
+	return a.assign(slices.Compact(owners), leased, a.claims.sources(previous, leased)...)
 }
 
 // renewLeases returns the previous numbers, and a copy of the leases in which those in use are extended.
@@ -236,10 +220,10 @@ func (c claims) sources(previous map[owner]uint16, leased leases) []numberSource
 	}
 }
 
-// assign uses each source for all owners before the next one, and adds the results to numbers and leased. So neither a tenant's object nor
+// assign uses each source for all owners before the next one, and adds the numbers to leased. So neither a tenant's object nor
 // a new port takes a number, or a slot among the MaxVirtualPorts, from a port that has one.
-func (a portAssignment) assign(owners []owner, leased leases, numbers map[owner]uint16, sources ...numberSource) (map[discovery.Key][]discovery.VirtualPort, leases) {
-	taken := map[uint16]bool{}
+func (a portAssignment) assign(owners []owner, leased leases, sources ...numberSource) (map[discovery.Key][]discovery.VirtualPort, leases) {
+	numbers, taken := map[owner]uint16{}, map[uint16]bool{}
 	for _, source := range sources {
 		for _, o := range owners {
 			if numbers[o] != 0 || len(numbers) == discovery.MaxVirtualPorts {
@@ -249,7 +233,7 @@ func (a portAssignment) assign(owners []owner, leased leases, numbers map[owner]
 			case n == 0:
 			case a.loopback:
 				numbers[o] = n
-			case !taken[n] || numbers[o.twin()] == n:
+			case !taken[n]:
 				numbers[o], taken[n], leased[n] = n, true, lease{o, a.now.Add(restFor)}
 			}
 		}

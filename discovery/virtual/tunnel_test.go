@@ -323,23 +323,3 @@ func TestMoveToTunnel(t *testing.T) {
 	w.Now = w.Now.Add(2 * time.Second)
 	require.Equal(t, fmt.Sprint("web 10.244.0.9:", number), w.next())
 }
-
-// TestBothProtocolsShareANumber: Cilium before 1.17 keeps one backend port for each port number of a Service.
-func TestBothProtocolsShareANumber(t *testing.T) {
-	w := newWest(t)
-	w.Table.SetLoaded()
-	w.check()
-	w.Tunnel = pods("10.244.0.9")
-	udp, tcp := discovery.Port{Name: "udp", Protocol: discovery.UDP, Port: 53}, discovery.Port{Name: "tcp", Protocol: discovery.TCP, Port: 53}
-	w.behind("east", exported(1, "", udp))
-	w.next()
-	number := w.at("web.shop")
-	want := []discovery.VirtualPort{{Protocol: discovery.TCP, Port: 53, At: number}, {Protocol: discovery.UDP, Port: 53, At: number}}
-
-	w.behind("east", exported(1, "", udp, tcp))
-	w.next()
-	require.Equal(t, want, w.ips.Ports["web.shop"])
-	w.ips = virtual.IPs{}
-	w.next()
-	require.Equal(t, want, w.ips.Ports["web.shop"], "a new watcher reads both")
-}
