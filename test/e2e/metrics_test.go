@@ -37,6 +37,9 @@ func testMetrics(t *testing.T, cs *clusterset) {
 			if strings.HasPrefix(name, "isthmus_tunnel_") {
 				continue // no cluster here has a tunnel; package tunnel tests them
 			}
+			if strings.Contains(name, "_relay_") {
+				continue // no cluster here is private; test/private checks them
+			}
 			assert.True(t, strings.Contains(all, "\n"+name+" ") || strings.Contains(all, "\n"+name+"{"), "%s: no process has the metric %s", file, name)
 		}
 	}

@@ -51,6 +51,9 @@ func TestAllDirections(t *testing.T) {
 		s.prints("^4 clusters, all reachable", "status")
 	}
 
+	shop.hasMetrics(`isthmus_relay_attached{relay="hub"} 1`, `isthmus_replica_relay_attached{relay="hub"} 1`)
+	hub.hasMetrics(`isthmus_relay_requests_total{request="connect",result="ok"}`)
+
 	hub.Kill()
 	shop.prints("relay hub is unreachable: proxy "+proxy.Addr+" cannot reach "+hub.ip, "status")
 	hub.Start()

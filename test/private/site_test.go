@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"io"
 	"net"
+	"net/http"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -226,4 +227,15 @@ func (cs *clusterset) writeCAKey(dir string) {
 	key, err := cs.ca.KeyPEM()
 	require.NoError(cs.t, err)
 	require.NoError(cs.t, os.WriteFile(filepath.Join(dir, "ca.key"), key, 0o600))
+}
+
+func (s *site) hasMetrics(want ...string) {
+	response, err := http.Get("http://" + s.ip + ":8080/metrics")
+	require.NoError(s.t, err)
+	defer response.Body.Close()
+	text, err := io.ReadAll(response.Body)
+	require.NoError(s.t, err)
+	for _, line := range want {
+		require.Contains(s.t, string(text), line)
+	}
 }
