@@ -27,7 +27,7 @@ func TestAllDirections(t *testing.T) {
 	cloud.start(binary, cloud.gossip(hub), "HTTPS_PROXY=http://shop:secret@"+proxy.Addr)
 	large := ""
 	for i := range 300 { // too much for a message, so the relay must pull
-		large += fmt.Sprintf("  - {name: filler-%d.bulk, port: 9000, addresses: [%s]}\n", i, edge.ip)
+		large += fmt.Sprintf("  - {name: filler-%d.bulk, port: 9000, addresses: [%s], clients: [edge]}\n", i, edge.ip)
 	}
 	edge.start(binary, large+"  - {name: secret.demo, port: 9000, addresses: ["+edge.ip+"], clients: [shop]}\n"+edge.gossip(hub)+"via: [hub]\n")
 	shop.start(binary, shop.gossip()+"via: ["+hub.relayEntry()+"]\nproxy: {url: 'http://shop@"+proxy.Addr+"', passwordFile: password}\n")
