@@ -102,8 +102,8 @@ func explanationTable(w io.Writer, e *answer.Explanation) {
 		}
 		rtt := locality.RoundTrip(time.Duration(c.RTTSeconds * float64(time.Second)))
 		way := c.Way
-		if len(c.Via) > 0 {
-			way += " " + formatPath(c.Cluster, c.Via...)
+		if c.Via != "" {
+			way += " " + formatPath(c.Cluster, strings.Split(c.Via, ",")...)
 		}
 		printRow(w, c.Cluster, c.State, share, tier, strconv.FormatUint(c.Weight, 10),
 			fmt.Sprintf("%d/%d", c.Ready, c.Total), way, c.Gateway, rtt, c.Heard, c.Age, c.Rule)

@@ -59,8 +59,8 @@ type Explained struct {
 	// Problem says why clients cannot reach the service or one of its ports, with the remedy. It is absent if they
 	// can.
 	Problem string `json:"problem,omitempty"`
-	// Via are the relays through which connections go, if either cluster is private.
-	Via []string `json:"via,omitempty"`
+	// Via lists the relays that carry the connections, separated by commas, if either cluster is private.
+	Via string `json:"via,omitempty"`
 }
 
 // Why explains a service's clusters with the latest round-trip times, the selected ones first. It returns nil until
@@ -118,7 +118,7 @@ func (d *Decider) explain(s *state, viewer *discovery.Viewer, decision *Decision
 			out[i].Problem = text + ": " + remedyUseSRV
 		}
 		if c.Reach == locality.ByTunnel {
-			out[i].Via = s.relaysUp(viewer, c.Cluster, r)
+			out[i].Via = strings.Join(s.relaysUp(viewer, c.Cluster, r), ",")
 		}
 		out[i].Why = formatLine(c, v, r, &out[i])
 		if of := decision.Entry.Candidates[i]; len(of.Service.Clients) > 0 {
@@ -174,8 +174,8 @@ func formatLine(c locality.Candidate, v locality.Verdict, r *Route, x *Explained
 	for _, ip := range slices.Concat(r.V4, r.V6, r.tunnel) {
 		all = append(all, ip.String())
 	}
-	if x.Via != nil {
-		start, all = start+"via:", x.Via
+	if x.Via != "" {
+		start, all = start+"via:", strings.Split(x.Via, ",")
 	}
 	if len(all) == 0 {
 		return start + "-" + end
