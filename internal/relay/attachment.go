@@ -182,6 +182,6 @@ type lentConn struct {
 }
 
 func (c *lentConn) Close() error {
-	c.once.Do(func() { close(c.closed) })
+	defer c.once.Do(func() { close(c.closed) }) // afterwards, or the owner may close it first
 	return c.Conn.Close()
 }
