@@ -30,7 +30,7 @@ type host struct {
 	conns  chan net.Conn
 	closed chan struct{}
 	close  func()
-	gone   atomic.Bool                   // nothing reaches it any more, and nobody is told
+	gone   atomic.Bool                   // drops all traffic silently
 	paused atomic.Pointer[chan struct{}] // its replies wait until this is closed, and dials hang
 	dialed atomic.Int32
 	open   atomic.Int32 // connections that their dialer has not closed

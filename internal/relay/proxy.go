@@ -37,7 +37,7 @@ type Proxy struct {
 func ParseProxyURL(text string) (*url.URL, error) {
 	u, err := url.Parse(text)
 	if err != nil || u.Scheme != "http" && u.Scheme != "https" || u.Hostname() == "" || strings.Trim(u.Path, "/") != "" || u.RawQuery != "" {
-		return nil, errors.New("want an HTTP proxy, such as http://proxy.example.net:3128 or http://USER@proxy.example.net:3128")
+		return nil, errors.New("want an HTTP proxy, such as http://HOST:PORT or http://USER@HOST:PORT")
 	}
 	return u, nil
 }
@@ -138,7 +138,7 @@ func (p Proxy) connect(conn net.Conn, user *url.Userinfo, address string) error 
 	return fmt.Errorf("cannot reach %s (%d)", address, response.StatusCode)
 }
 
-// Direct connects to host:port without a proxy. Remote clusters choose host names, so one must not lead to this machine or to a
+// Direct connects to host:port without a proxy. Remote clusters choose host names, so one must not point to this machine or to a
 // metadata service. Callers check addresses.
 func Direct(ctx context.Context, address string) (net.Conn, error) {
 	_, notIP := netip.ParseAddrPort(address)

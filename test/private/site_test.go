@@ -195,7 +195,7 @@ func (s *site) call(network, service string) (string, error) {
 
 const patience = 40 * time.Second
 
-// reaches waits until a service is answered by a site.
+// reaches waits until a service resolves to a site.
 func (s *site) reaches(network, service string, to *site) {
 	s.t.Helper()
 	require.EventuallyWithT(s.t, func(c *assert.CollectT) {

@@ -51,7 +51,7 @@ func TestAssignRelays(t *testing.T) {
 	}{
 		"the first two":     {Options{Private: edge}, nil, []string{"a=a.example:7947", "b=b.example:7947"}},
 		"as named":          {Options{Private: edge, Relays: []string{"c", "a"}}, nil, []string{"c=c.example:443", "a=a.example:443"}},
-		"a proxy":           {Options{Proxies: []string{"edge=http://proxy.example:3128"}}, nil, []string{"a=a.example:443", "b=b.example:443"}},
+		"a proxy":           {Options{Proxies: []string{"edge=http://squid.example:3128"}}, nil, []string{"a=a.example:443", "b=b.example:443"}},
 		"an existing relay": {Options{Private: edge}, func(f *fleet) { f.clusters[2].set(true, "relay") }, []string{"c=c.example:7947"}},
 		"node ports":        {Options{Private: edge, Relays: []string{"a"}}, func(f *fleet) { f.clusters[0].set(nodePort, "gossipService", "type") }, []string{"a"}},
 		"a new address": {Options{}, func(f *fleet) {
