@@ -265,6 +265,10 @@ func TestTenThousandHalfOpen(t *testing.T) {
 	before := heap()
 	most := before
 	var held []net.Conn
+	hangUp := func(c net.Conn) {
+		_, _ = c.Write([]byte{22}) // closing without a byte is a health check, which is not counted
+		_ = c.Close()
+	}
 	for i := 0; i < all; i += batch {
 		for j := range batch {
 			conn, err := hostile{from: fmt.Sprintf("127.0.1.%d", 1+(i+j)%sources)}.tcp(east.Addr())
@@ -281,12 +285,12 @@ func TestTenThousandHalfOpen(t *testing.T) {
 		}
 		most = max(most, heap())
 		for len(held) > open {
-			_ = held[0].Close()
+			hangUp(held[0])
 			held = held[1:]
 		}
 	}
 	for _, c := range held {
-		_ = c.Close()
+		hangUp(c)
 	}
 	require.Eventually(t, func() bool {
 		sum := 0.0
