@@ -343,7 +343,7 @@ func TestCreateAndCopies(t *testing.T) {
 	source := newSource(t, watcher(c), func(cfg *kube.Config) { cfg.Makers = map[string]kube.Maker{"test": wish.maker} })
 	source.LookAt("web.shop")
 	exposing(t, source)
-	eventually(t, func() bool { return source.CreatedServices("test")["web.shop"] != nil }, "created")
+	eventually(t, func() bool { return source.CreatedServices("test")["web.shop"] != nil && len(source.Outdated()) == 0 }, "created")
 
 	created, err := client.CoreV1().Services(namespace).Get(t.Context(), "web-shop", metav1.GetOptions{})
 	require.NoError(t, err)
