@@ -6,6 +6,8 @@ import (
 	"net/netip"
 	"slices"
 	"strings"
+
+	"github.com/isthmus-dns/isthmus/internal/access"
 )
 
 // Bounds on one record. They are generous for Kubernetes (whose own limits
@@ -26,7 +28,7 @@ const (
 	MaxGateways = 64
 	// MaxAliases limits the alias hosts of one service.
 	MaxAliases = 32
-	// MaxClients limits the clusters that a service names as its clients.
+	// MaxClients limits the rules for the clients of a service.
 	MaxClients = 100
 	// MaxCIDRs limits each list of a cluster's networks.
 	MaxCIDRs = 64
@@ -93,8 +95,8 @@ func (s *Service) Validate() error {
 		}
 	}
 	for _, c := range s.Clients {
-		if err := ValidLabel(c); err != nil {
-			return fmt.Errorf("client cluster %.80q %w", c, err)
+		if err := validClientRule(c); err != nil {
+			return fmt.Errorf("client %.80q %w", c, err)
 		}
 	}
 	for _, e := range s.Endpoints {
@@ -245,6 +247,13 @@ func validOptional(s string, valid func(string) error, what string) error {
 	return nil
 }
 
+func validClientRule(rule string) error {
+	if rule == access.NoClients {
+		return nil
+	}
+	return access.ValidRule(rule)
+}
+
 // Trim adapts a record from a newer version, which may have unknown values and longer lists. It drops those instead of
 // losing the whole record. Validate still rejects what Trim cannot repair. The caller must own the slices.
 func (s *Service) Trim() {
@@ -261,7 +270,7 @@ func (s *Service) Trim() {
 	s.Counts = truncate(s.Counts, MaxZones)
 	s.Aliases = keepValid(s.Aliases, MaxAliases, ValidHostname)
 	s.Gateways = trimGateways(s.Gateways)
-	if some := keepValid(s.Clients, MaxClients, ValidLabel); len(some) > 0 { // an empty list would allow all clusters
+	if some := keepValid(s.Clients, MaxClients, validClientRule); len(some) > 0 { // an empty list would allow all clusters
 		s.Clients = some
 	}
 	if s.Imported.Validate() != nil {

@@ -45,8 +45,13 @@ const Closable = "close"
 // Relayed is the feature of versions that reach private clusters.
 const Relayed = "relay"
 
+// Identifying is the feature of versions that know rules for namespaces and service accounts.
+const Identifying = "identity"
+
 // Features returns what this version understands.
-func Features() []string { return []string{Tolerant, Drainable, Revocable, Closable, Relayed} }
+func Features() []string {
+	return []string{Tolerant, Drainable, Revocable, Closable, Relayed, Identifying}
+}
 
 // Knows reports whether the cluster's watchers support a feature. Check it before using a new feature with that
 // cluster. Its agents may be older during a rollout; they report their own features to their watcher.
@@ -100,6 +105,9 @@ type Viewer struct {
 	Taken string
 	// RequireTunnel keeps clients from plaintext gateways of a name that any cluster exports through its tunnel.
 	RequireTunnel bool
+	// CloseDenied and AccessLog are the settings of the cluster's tunnels with those names.
+	CloseDenied bool
+	AccessLog   string
 }
 
 // VirtualIPs selects which clients get a service's virtual IP: a local Service that forwards to remote gateways.

@@ -5,6 +5,8 @@ import (
 	"fmt"
 	"net/netip"
 	"slices"
+
+	"github.com/isthmus-dns/isthmus/internal/access"
 )
 
 // Kind is what sort of Service a record describes.
@@ -95,7 +97,7 @@ type Service struct {
 	Gateways        []Gateway   // the service's own gateways; they win over GatewaySet
 	Aliases         []string    // full host names without the trailing dot
 	Endpoints       []Endpoint
-	Clients         []string  // the clusters that may use it; none: all
+	Clients         []string  // who may use it, each as CLUSTER[/NAMESPACE[/SERVICEACCOUNT]]; none: all
 	Imported        *Imported // nil if there is nothing of it
 	ExportedAt      int64     // Unix seconds; the oldest export wins conflicts (KEP-1645)
 	Weight          uint32    // relative to other clusters, per ready endpoint; 0 means 1
@@ -105,6 +107,13 @@ type Service struct {
 	Tunnel          bool      // other clusters reach it through the cluster's tunnel, and in no other way
 	ProxyProtocol   bool      // the tunnel tells its server the client's address by the PROXY protocol, version 2
 	Switching       bool      // it is moving between a gateway and the tunnel, and both work
+	CheckLocal      bool      // Clients also applies to the local clients that come through the tunnel
+	Audit           bool      // clients that Clients does not match are logged, but not refused
+}
+
+// Policy returns who may connect to this export of the given cluster.
+func (s *Service) Policy(cluster string) access.Policy {
+	return access.Policy{Cluster: cluster, Rules: s.Clients, CheckLocal: s.CheckLocal, Audit: s.Audit}
 }
 
 // Key is the service's key.

@@ -163,7 +163,7 @@ func (s *state) buildRoute(viewer *discovery.Viewer, key discovery.Key, export d
 // excludesViewer reports whether isthmus.dev/clients excludes the viewer's cluster. That cluster's agents never
 // receive the service, so this matters only for Question.From.
 func excludesViewer(c discovery.Candidate, viewer *discovery.Viewer) bool {
-	return len(c.Service.Clients) > 0 && c.Cluster != viewer.Cluster && !slices.Contains(c.Service.Clients, viewer.Cluster)
+	return !c.Service.Policy(c.Cluster).IsVisibleTo(viewer.Cluster)
 }
 
 // countServing counts only serving endpoints as ready, if any reachable cluster has one. Otherwise all published ones count: the

@@ -121,7 +121,7 @@ func (d *Decider) explain(s *state, viewer *discovery.Viewer, decision *Decision
 			out[i].Via = strings.Join(s.relaysUp(viewer, c.Cluster, r), ",")
 		}
 		out[i].Why = formatLine(c, v, r, &out[i])
-		if of := decision.Entry.Candidates[i]; len(of.Service.Clients) > 0 {
+		if of := decision.Entry.Candidates[i]; len(of.Service.Clients) > 0 && !of.Service.Audit {
 			only := "for clients in " + strings.Join(of.Service.Clients, ", ") + " only"
 			if !excludesViewer(of, viewer) {
 				only = out[i].Rule + "; " + only

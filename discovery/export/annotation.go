@@ -17,7 +17,8 @@ const (
 	// AnnotationGateway: "tunnel", "ingress", "loadBalancer", "nodePort", "set:NAME", or addresses and host names,
 	// each optionally with a port: "192.0.2.1:443, [2001:db8::1]:443".
 	AnnotationGateway = "isthmus.dev/gateway"
-	// AnnotationClients: the clusters that may use the Service, comma separated. Without it, all may.
+	// AnnotationClients: who may use the Service, as CLUSTER[/NAMESPACE[/SERVICEACCOUNT]], comma separated. Without it,
+	// Options.DefaultClients decides.
 	AnnotationClients = "isthmus.dev/clients"
 	// AnnotationProxyProtocol: "v2" makes the tunnel send the client's address to the server in a PROXY protocol v2 header.
 	AnnotationProxyProtocol = "isthmus.dev/proxy-protocol"
@@ -76,23 +77,6 @@ func readWeight(text string, out *discovery.Service, r *report) {
 func readProxyProtocol(text string, out *discovery.Service, r *report) {
 	if out.ProxyProtocol = strings.TrimSpace(text) == "v2"; !out.ProxyProtocol {
 		r.problem("annotation %s: %.80q is not v2", AnnotationProxyProtocol, text)
-	}
-}
-
-// readClients parses the cluster names, sorted and deduplicated. An invalid name never widens access.
-func readClients(text string, out *discovery.Service, r *report) {
-	out.Clients = nil
-	for _, name := range splitList(text) {
-		if err := discovery.ValidLabel(name); err != nil {
-			r.problem("annotation %s: cluster %.80q %v", AnnotationClients, name, err)
-			continue
-		}
-		out.Clients = append(out.Clients, name)
-	}
-	slices.Sort(out.Clients)
-	if out.Clients = slices.Compact(out.Clients); len(out.Clients) > discovery.MaxClients {
-		r.problem("annotation %s: only the first %d of %d clusters are allowed", AnnotationClients, discovery.MaxClients, len(out.Clients))
-		out.Clients = slices.Clip(out.Clients[:discovery.MaxClients])
 	}
 }
 

@@ -80,18 +80,6 @@ func (in *serviceState) notExportedReason(r *report) string {
 	return ""
 }
 
-// allowsNoClients reports whether a client restriction is intended but names no cluster, also if the annotation is misspelt or a label.
-// Remote clusters would treat a record without clients as unrestricted.
-func (in *serviceState) allowsNoClients(r *report) bool {
-	text, set := in.Service.Annotations[AnnotationClients]
-	if !set {
-		return in.misplaced[AnnotationClients]
-	}
-	var parsed discovery.Service
-	readClients(text, &parsed, r)
-	return len(parsed.Clients) == 0
-}
-
 // isKubernetes reports whether svc is the API server's Service. It is different in each cluster, so it is only exported explicitly.
 func isKubernetes(svc *corev1.Service) bool {
 	return svc.Namespace == corev1.NamespaceDefault && svc.Name == "kubernetes"

@@ -49,6 +49,12 @@ type Options struct {
 	// IsolateNamespaces confines each namespace but TrustedNamespaces to its own names and Pods.
 	IsolateNamespaces bool
 	TrustedNamespaces []string
+	// DefaultClients is who may use a Service without AnnotationClients: ClientsAll or "", ClientsNamespace or ClientsNone.
+	DefaultClients string
+	// AuditClients is whose rules are only logged: ClientsNone or "", ClientsDefault or ClientsAll.
+	AuditClients string
+	// CheckLocalClients also applies lists of clusters to the local clients that come through the tunnel.
+	CheckLocalClients bool
 	// Protected describes an address that no endpoint may have, such as "a Pod of the tunnel", and returns "" for others. If it is nil, the
 	// cluster's addresses are unknown: none is protected, and no note says what IsolateNamespaces would refuse.
 	Protected func(netip.Addr) string
@@ -175,9 +181,8 @@ func build(in *serviceState, r *report) Result {
 	if found.refused != "" {
 		return Result{Reason: found.refused, Problems: r.problems}
 	}
-	if len(out.Clients) > 0 && !out.Tunnel && found.hasPath() {
-		r.note("annotation %s: unlisted clusters can't resolve the name, but any client that reaches a gateway of the Service can connect: set %s: %s to refuse them",
-			AnnotationClients, AnnotationGateway, gatewayTunnel)
+	if found.hasPath() {
+		warnUnenforced(out, r)
 	}
 	unserved := in.diagnoseNoEndpoints(out, r)
 	awaits := found.pending || found.missing
@@ -225,6 +230,7 @@ func (in *serviceState) readService(r *report) *discovery.Service {
 			a.read(text, out, r)
 		}
 	}
+	in.applyClientSettings(out, r)
 	out.Aliases = in.allowedAliases(out.Aliases, r)
 	out.Imported = in.importedFields(r)
 	in.hosts = in.hostNames(out.Aliases)

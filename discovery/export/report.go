@@ -119,6 +119,9 @@ func Callers(s *discovery.Service) string {
 	if len(s.Clients) > 0 {
 		out = append(out, "from "+strings.Join(s.Clients, ", ")+" only")
 	}
+	if s.Audit {
+		out = append(out, "(audit mode: not enforced)")
+	}
 	return strings.Join(out, " ")
 }
 

@@ -55,7 +55,10 @@ func endpointBytes(endpoints ...discovery.Endpoint) (n int) {
 }
 
 func serviceBytes(s *discovery.Service) int {
-	n := 27 + stringBytes(s.Namespace, s.Name, s.GatewaySet) + stringBytes(s.Aliases...) + stringBytes(s.Clients...) + addressBytes(s.ClusterIPs)
+	n := 27 + stringBytes(s.Namespace, s.Name, s.GatewaySet) + stringBytes(s.Aliases...) + addressBytes(s.ClusterIPs)
+	if len(s.Clients) > 0 {
+		n += 27 + 2*stringBytes(s.Clients...) // in two lists, with their flags
+	}
 	for i := range s.Ports {
 		n += 14 + stringBytes(s.Ports[i].Name, s.Ports[i].AppProtocol)
 	}

@@ -97,7 +97,7 @@ func TestClients(t *testing.T) {
 		{strings.Join(many, ","), many[:100], "", 1},
 		{"", nil, export.ReasonNoClients, 0},
 		{" , ", nil, export.ReasonNoClients, 0},
-		{"*", nil, export.ReasonNoClients, 1},
+		{"w*", nil, export.ReasonNoClients, 1},
 	} {
 		got := export.Build(export.Input{Service: service(annotate(export.AnnotationClients, test.text, export.AnnotationGateway, "tunnel"))})
 		require.Equal(t, test.reason, got.Reason)

@@ -6,8 +6,11 @@ import (
 
 	"github.com/stretchr/testify/require"
 	"google.golang.org/protobuf/encoding/protowire"
+	"google.golang.org/protobuf/proto"
 
 	"github.com/isthmus-dns/isthmus/discovery"
+	"github.com/isthmus-dns/isthmus/gossip/replica/wire"
+	"github.com/isthmus-dns/isthmus/internal/access"
 )
 
 // partOf returns a part with these services.
@@ -113,4 +116,40 @@ func TestReadersWithoutTunnels(t *testing.T) {
 	require.Contains(t, c.AccessTo(s).Problem, "it has no gateway")
 	require.Len(t, c.GatewaySets, 1)
 	require.Equal(t, uint32(1), s.Ready())
+}
+
+// TestClientRulesForOlderReleases: they read only the list of clusters, and take an empty one for all.
+func TestClientRulesForOlderReleases(t *testing.T) {
+	for _, test := range []struct {
+		rules []string
+		audit bool
+		want  []string
+	}{
+		{rules: []string{"central", "west"}, want: []string{"central", "west"}},
+		{rules: []string{"central", "west/shop"}, want: []string{"central"}},
+		{rules: []string{"*/shop", "west/shop/api"}, want: []string{"isthmus-no-cluster"}},
+		{rules: []string{access.NoClients}, want: []string{"isthmus-no-cluster"}},
+		{rules: []string{"central"}, audit: true},
+	} {
+		s := &discovery.Service{Namespace: "shop", Name: "db", Kind: discovery.KindHeadless, Clients: test.rules, Audit: test.audit, CheckLocal: true}
+		record, err := EncodeService(s)
+		require.NoError(t, err)
+		var w wire.Service
+		require.NoError(t, proto.Unmarshal(record, &w))
+		require.Equal(t, test.want, w.Clients)
+		got, err := DecodeService(s.Key(), record)
+		require.NoError(t, err)
+		require.Equal(t, s.Policy("east"), got.Policy("east"))
+	}
+}
+
+// TestNarrowRulesAreVisible: a cluster gets a service if any of its clients may be admitted.
+func TestNarrowRulesAreVisible(t *testing.T) {
+	audited := forClients("audited", access.NoClients)
+	audited.Audit = true
+	east := partOf(t, forClients("shop", "west/shop"), forClients("billing", "*/billing"), forClients("closed", access.NoClients), audited)
+	for cluster, want := range map[string]int{"west": 3, "south": 2, "east": 4} {
+		u := (&Import{Cluster: cluster}).Select("east", east, 1<<20).Since(Everything("east", Empty), func(string, error) {})
+		require.Len(t, u.Services, want, cluster)
+	}
 }

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"math"
 	"net/netip"
+	"slices"
 	"strings"
 	"unique"
 
@@ -13,6 +14,7 @@ import (
 
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/gossip/replica/wire"
+	"github.com/isthmus-dns/isthmus/internal/access"
 )
 
 // ClusterKey is the key of the cluster record in its part.
@@ -49,6 +51,23 @@ var deterministic = proto.MarshalOptions{Deterministic: true}
 // know of tunnels find no gateway; without a name, they would send clients to the default set.
 const tunnelSet = "isthmus-tunnel"
 
+// noCluster stands in the list of clients that older releases read if it would be empty, which means all clusters.
+const noCluster = "isthmus-no-cluster"
+
+// encodeClients returns the clusters that older releases may admit, and all rules unless they are the same.
+func encodeClients(s *discovery.Service) (clusters, rules []string) {
+	clusters = slices.DeleteFunc(slices.Clone(s.Clients), func(rule string) bool { return !access.IsWholeCluster(rule) })
+	switch {
+	case s.Audit:
+		return nil, s.Clients
+	case len(clusters) == len(s.Clients):
+		return clusters, nil
+	case len(clusters) == 0:
+		return []string{noCluster}, s.Clients
+	}
+	return clusters, s.Clients
+}
+
 // EncodeService returns a service's record.
 func EncodeService(s *discovery.Service) ([]byte, error) {
 	w := &wire.Service{
@@ -56,8 +75,9 @@ func EncodeService(s *discovery.Service) ([]byte, error) {
 		ClusterIps: encodeAddrs(s.ClusterIPs), GatewaySet: s.GatewaySet,
 		Gateways: encodeGateways(s.Gateways), Weight: s.Weight, Aliases: s.Aliases,
 		ClientAffinity: s.ClientAffinity, ExportedAt: s.ExportedAt, Drained: s.Drained,
-		Tunnel: s.Tunnel, Clients: s.Clients, ProxyProtocol: s.ProxyProtocol, Switching: s.Switching,
+		Tunnel: s.Tunnel, ProxyProtocol: s.ProxyProtocol, Switching: s.Switching, CheckLocal: s.CheckLocal, Audit: s.Audit,
 	}
+	w.Clients, w.ClientRules = encodeClients(s)
 	if s.Tunnel {
 		w.GatewaySet = tunnelSet
 	}
@@ -163,6 +183,9 @@ func DecodeService(key discovery.Key, value []byte) (*discovery.Service, error) 
 	if err := proto.Unmarshal(value, w); err != nil {
 		return nil, fmt.Errorf("service record: %w", err)
 	}
+	if len(w.ClientRules) > 0 {
+		w.Clients = w.ClientRules
+	}
 	d := &decoder{}
 	s := &discovery.Service{
 		Namespace: intern(w.Namespace), Name: w.Name, Kind: discovery.Kind(clampEnum(w.Kind)),
@@ -171,7 +194,7 @@ func DecodeService(key discovery.Key, value []byte) (*discovery.Service, error) 
 		GatewaySet: intern(w.GatewaySet), Gateways: decodeList(d, w.Gateways, (*decoder).gateway),
 		Weight: w.Weight, Aliases: w.Aliases, ClientAffinity: w.ClientAffinity, ExportedAt: w.ExportedAt, Drained: w.Drained,
 		Tunnel: w.Tunnel, Clients: decodeList(d, w.Clients, func(_ *decoder, c string) string { return intern(c) }),
-		ProxyProtocol: w.ProxyProtocol, Switching: w.Switching,
+		ProxyProtocol: w.ProxyProtocol, Switching: w.Switching, CheckLocal: w.CheckLocal, Audit: w.Audit,
 	}
 	if s.Tunnel {
 		s.GatewaySet, s.Gateways = "", nil

@@ -11,6 +11,7 @@ import (
 	"google.golang.org/protobuf/encoding/protowire"
 
 	"github.com/isthmus-dns/isthmus/discovery"
+	"github.com/isthmus-dns/isthmus/internal/access"
 )
 
 // What is accepted of a cluster if no rule says otherwise.
@@ -169,7 +170,7 @@ func (s *Selection) decode(it Item, u *discovery.Update, leftOut func(key string
 		if service, err = DecodeService(key, it.Value); err != nil {
 			break
 		}
-		if !s.mayUse(service.Clients) {
+		if !s.mayUse(service.Policy(s.cluster)) {
 			return errClients
 		}
 		all := len(service.Aliases)
@@ -187,21 +188,24 @@ func (s *Selection) decode(it Item, u *discovery.Update, leftOut func(key string
 	return err
 }
 
-// mayUse reports whether the local cluster may use a service with the given client list. An empty list allows all
-// clusters, and the exporting cluster is always allowed.
-func (s *Selection) mayUse(clients []string) bool {
-	return s.rules == nil || len(clients) == 0 || s.cluster == s.rules.Cluster || slices.Contains(clients, s.rules.Cluster)
+// mayUse reports whether clients in the local cluster may use a service.
+func (s *Selection) mayUse(p access.Policy) bool {
+	p.Cluster = s.cluster
+	return s.rules == nil || p.IsVisibleTo(s.rules.Cluster)
 }
 
 // clientsOf returns the clients of a service without decoding the rest of its record.
-func clientsOf(record []byte) (clients []string) {
+func clientsOf(record []byte) (p access.Policy) {
 	for number, value := range fields(record) {
-		if number == fieldClients {
-			name, _ := protowire.ConsumeString(value)
-			clients = append(clients, name)
+		switch number {
+		case fieldClients, fieldClientRules:
+			rule, _ := protowire.ConsumeString(value)
+			p.Rules = append(p.Rules, rule)
+		case fieldAudit:
+			p.Audit = true
 		}
 	}
-	return clients
+	return p
 }
 
 // exportedAt returns when a service was exported without decoding the rest of its
@@ -220,16 +224,18 @@ func exportedAt(record []byte) int64 {
 
 // Field numbers of a Service in wire.proto.
 const (
-	fieldPorts      = 4
-	fieldClusterIPs = 5
-	fieldCounts     = 6
-	fieldGateways   = 8
-	fieldAliases    = 10
-	fieldEndpoints  = 11
-	fieldExportedAt = 13
-	fieldImported   = 14
-	fieldDrained    = 16 // drained_counts
-	fieldClients    = 18
+	fieldPorts       = 4
+	fieldClusterIPs  = 5
+	fieldCounts      = 6
+	fieldGateways    = 8
+	fieldAliases     = 10
+	fieldEndpoints   = 11
+	fieldExportedAt  = 13
+	fieldImported    = 14
+	fieldDrained     = 16 // drained_counts
+	fieldClients     = 18
+	fieldClientRules = 21
+	fieldAudit       = 23
 )
 
 // footprint estimates an item's memory use, encoded and in the table, without decoding it. The encoded length is no
@@ -260,6 +266,8 @@ func footprint(it Item) int {
 			size += 80 + 4*len(value)
 		case fieldClients: // others have the same names
 			size += 16
+		case fieldClientRules:
+			size += 32 + len(value)
 		case fieldEndpoints:
 			size += 64 + len(value)
 		case fieldAliases: // the host and the domains above it are index nodes

@@ -87,7 +87,7 @@ func TestImportDirections(t *testing.T) {
 		"gossip":               {"discovery", "gossip/limit", "discovery/atomicfile", "discovery/lognews"},
 		"gossip/trust":         {"discovery/lognews"},
 		"gossip/transport":     {"gossip", "gossip/trust", "gossip/limit", "discovery/lognews"},
-		"gossip/tunnel":        {"gossip/trust", "gossip/limit", "gossip/tunnel", "discovery/lognews", "internal/dial"},
+		"gossip/tunnel":        {"gossip/trust", "gossip/limit", "gossip/tunnel", "discovery/lognews", "internal/dial", "internal/accesslog"},
 		"gossip/part":          {"discovery", "gossip/trust", "gossip/replica/wire"},
 		"gossip/replica":       {"discovery", "gossip/part", "gossip/trust", "gossip/replica", "gossip/limit", "discovery/atomicfile", "discovery/lognews"},
 		"gossip/replica/wire":  {},
@@ -105,9 +105,12 @@ func TestImportDirections(t *testing.T) {
 
 		"gossip/tunnel/internal/wire": {},
 
-		"internal/ledger": {"discovery"},
-		"internal/dial":   {},
-		"internal/relay":  {"discovery", "gossip/trust", "gossip/limit", "internal/dial", "internal/relay"},
+		"internal/access":    {},
+		"internal/accesslog": {},
+		"internal/pods":      {"internal/access"},
+		"internal/ledger":    {"discovery"},
+		"internal/dial":      {},
+		"internal/relay":     {"discovery", "gossip/trust", "gossip/limit", "internal/dial", "internal/relay"},
 
 		"internal/relay/wire": {},
 
@@ -123,7 +126,8 @@ func TestImportDirections(t *testing.T) {
 			if !isOurs {
 				continue
 			}
-			ok := ours == "internal/ledger" && strings.HasPrefix(name, "gossip/")
+			ok := ours == "internal/access" || ours == "internal/ledger" && strings.HasPrefix(name, "gossip/") ||
+				ours == "internal/pods" && (name == "discovery/kube" || strings.HasPrefix(name, "gossip/replica"))
 			for _, prefix := range may {
 				// A tree's name allows the packages below it, but gossip means
 				// only itself: memberlist must not come in through a sibling.
@@ -207,7 +211,7 @@ func TestNotLinked(t *testing.T) {
 func TestModelIsPlain(t *testing.T) {
 	for _, dep := range packages(t)["discovery"].Deps {
 		first, _, _ := strings.Cut(dep, "/")
-		plain := !strings.Contains(first, ".") || strings.HasPrefix(dep, "vendor/") || strings.HasPrefix(dep, "github.com/puzpuzpuz/xsync/")
+		plain := !strings.Contains(first, ".") || dep == module+"/internal/access" || strings.HasPrefix(dep, "vendor/") || strings.HasPrefix(dep, "github.com/puzpuzpuz/xsync/")
 		require.True(t, plain, "discovery depends on %s", dep)
 	}
 }

@@ -515,11 +515,16 @@ type Service struct {
 	// clients there. It reads none in counts.
 	DrainedCounts []*ZoneCount `protobuf:"bytes,16,rep,name=drained_counts,json=drainedCounts,proto3" json:"drained_counts,omitempty"`
 	// Other clusters reach it through the cluster's tunnel, and in no other way. So it has no gateways.
-	Tunnel        bool     `protobuf:"varint,17,opt,name=tunnel,proto3" json:"tunnel,omitempty"`
-	Clients       []string `protobuf:"bytes,18,rep,name=clients,proto3" json:"clients,omitempty"`                                   // the clusters that may use it; none: all
+	Tunnel bool `protobuf:"varint,17,opt,name=tunnel,proto3" json:"tunnel,omitempty"`
+	// The clusters whose clients may all use it; none: all. With client_rules, only older releases read it.
+	Clients       []string `protobuf:"bytes,18,rep,name=clients,proto3" json:"clients,omitempty"`
 	ProxyProtocol bool     `protobuf:"varint,19,opt,name=proxy_protocol,json=proxyProtocol,proto3" json:"proxy_protocol,omitempty"` // its server gets the client's address by the PROXY protocol, version 2
 	// It is moving between a gateway and the tunnel, and both work. Importers keep its virtual IP at their tunnel.
-	Switching     bool `protobuf:"varint,20,opt,name=switching,proto3" json:"switching,omitempty"`
+	Switching bool `protobuf:"varint,20,opt,name=switching,proto3" json:"switching,omitempty"`
+	// All rules, CLUSTER[/NAMESPACE[/SERVICEACCOUNT]], if clients cannot express them.
+	ClientRules   []string `protobuf:"bytes,21,rep,name=client_rules,json=clientRules,proto3" json:"client_rules,omitempty"`
+	CheckLocal    bool     `protobuf:"varint,22,opt,name=check_local,json=checkLocal,proto3" json:"check_local,omitempty"` // the rules also apply to local clients that come through the tunnel
+	Audit         bool     `protobuf:"varint,23,opt,name=audit,proto3" json:"audit,omitempty"`                             // clients that match no rule are not refused
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -690,6 +695,27 @@ func (x *Service) GetProxyProtocol() bool {
 func (x *Service) GetSwitching() bool {
 	if x != nil {
 		return x.Switching
+	}
+	return false
+}
+
+func (x *Service) GetClientRules() []string {
+	if x != nil {
+		return x.ClientRules
+	}
+	return nil
+}
+
+func (x *Service) GetCheckLocal() bool {
+	if x != nil {
+		return x.CheckLocal
+	}
+	return false
+}
+
+func (x *Service) GetAudit() bool {
+	if x != nil {
+		return x.Audit
 	}
 	return false
 }
@@ -1852,6 +1878,211 @@ func (x *Digest) GetHeartbeat() uint64 {
 	return 0
 }
 
+type WatchPodsRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *WatchPodsRequest) Reset() {
+	*x = WatchPodsRequest{}
+	mi := &file_wire_proto_msgTypes[23]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *WatchPodsRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*WatchPodsRequest) ProtoMessage() {}
+
+func (x *WatchPodsRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_wire_proto_msgTypes[23]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use WatchPodsRequest.ProtoReflect.Descriptor instead.
+func (*WatchPodsRequest) Descriptor() ([]byte, []int) {
+	return file_wire_proto_rawDescGZIP(), []int{23}
+}
+
+type PodUpdate struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Pods          []*Pod                 `protobuf:"bytes,1,rep,name=pods,proto3" json:"pods,omitempty"`
+	Partial       bool                   `protobuf:"varint,2,opt,name=partial,proto3" json:"partial,omitempty"`                            // more of the initial list follows
+	AgeMillis     *uint64                `protobuf:"varint,3,opt,name=age_millis,json=ageMillis,proto3,oneof" json:"age_millis,omitempty"` // since the watcher last knew its list to be current; absent: never
+	Disabled      bool                   `protobuf:"varint,4,opt,name=disabled,proto3" json:"disabled,omitempty"`                          // the watcher may not list Pods
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *PodUpdate) Reset() {
+	*x = PodUpdate{}
+	mi := &file_wire_proto_msgTypes[24]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *PodUpdate) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*PodUpdate) ProtoMessage() {}
+
+func (x *PodUpdate) ProtoReflect() protoreflect.Message {
+	mi := &file_wire_proto_msgTypes[24]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use PodUpdate.ProtoReflect.Descriptor instead.
+func (*PodUpdate) Descriptor() ([]byte, []int) {
+	return file_wire_proto_rawDescGZIP(), []int{24}
+}
+
+func (x *PodUpdate) GetPods() []*Pod {
+	if x != nil {
+		return x.Pods
+	}
+	return nil
+}
+
+func (x *PodUpdate) GetPartial() bool {
+	if x != nil {
+		return x.Partial
+	}
+	return false
+}
+
+func (x *PodUpdate) GetAgeMillis() uint64 {
+	if x != nil && x.AgeMillis != nil {
+		return *x.AgeMillis
+	}
+	return 0
+}
+
+func (x *PodUpdate) GetDisabled() bool {
+	if x != nil {
+		return x.Disabled
+	}
+	return false
+}
+
+// Pod is a pods.Pod.
+type Pod struct {
+	state          protoimpl.MessageState `protogen:"open.v1"`
+	Namespace      string                 `protobuf:"bytes,1,opt,name=namespace,proto3" json:"namespace,omitempty"`
+	Name           string                 `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
+	Gone           bool                   `protobuf:"varint,3,opt,name=gone,proto3" json:"gone,omitempty"`
+	ServiceAccount string                 `protobuf:"bytes,4,opt,name=service_account,json=serviceAccount,proto3" json:"service_account,omitempty"`
+	Node           string                 `protobuf:"bytes,5,opt,name=node,proto3" json:"node,omitempty"`
+	Addrs          [][]byte               `protobuf:"bytes,6,rep,name=addrs,proto3" json:"addrs,omitempty"`
+	HostNetwork    bool                   `protobuf:"varint,7,opt,name=host_network,json=hostNetwork,proto3" json:"host_network,omitempty"`
+	MayEnd         bool                   `protobuf:"varint,8,opt,name=may_end,json=mayEnd,proto3" json:"may_end,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
+}
+
+func (x *Pod) Reset() {
+	*x = Pod{}
+	mi := &file_wire_proto_msgTypes[25]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Pod) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Pod) ProtoMessage() {}
+
+func (x *Pod) ProtoReflect() protoreflect.Message {
+	mi := &file_wire_proto_msgTypes[25]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Pod.ProtoReflect.Descriptor instead.
+func (*Pod) Descriptor() ([]byte, []int) {
+	return file_wire_proto_rawDescGZIP(), []int{25}
+}
+
+func (x *Pod) GetNamespace() string {
+	if x != nil {
+		return x.Namespace
+	}
+	return ""
+}
+
+func (x *Pod) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *Pod) GetGone() bool {
+	if x != nil {
+		return x.Gone
+	}
+	return false
+}
+
+func (x *Pod) GetServiceAccount() string {
+	if x != nil {
+		return x.ServiceAccount
+	}
+	return ""
+}
+
+func (x *Pod) GetNode() string {
+	if x != nil {
+		return x.Node
+	}
+	return ""
+}
+
+func (x *Pod) GetAddrs() [][]byte {
+	if x != nil {
+		return x.Addrs
+	}
+	return nil
+}
+
+func (x *Pod) GetHostNetwork() bool {
+	if x != nil {
+		return x.HostNetwork
+	}
+	return false
+}
+
+func (x *Pod) GetMayEnd() bool {
+	if x != nil {
+		return x.MayEnd
+	}
+	return false
+}
+
 type SessionMessage struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Types that are valid to be assigned to Body:
@@ -1870,7 +2101,7 @@ type SessionMessage struct {
 
 func (x *SessionMessage) Reset() {
 	*x = SessionMessage{}
-	mi := &file_wire_proto_msgTypes[23]
+	mi := &file_wire_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1882,7 +2113,7 @@ func (x *SessionMessage) String() string {
 func (*SessionMessage) ProtoMessage() {}
 
 func (x *SessionMessage) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[23]
+	mi := &file_wire_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1895,7 +2126,7 @@ func (x *SessionMessage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SessionMessage.ProtoReflect.Descriptor instead.
 func (*SessionMessage) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{23}
+	return file_wire_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *SessionMessage) GetBody() isSessionMessage_Body {
@@ -2018,7 +2249,7 @@ type Liveness struct {
 
 func (x *Liveness) Reset() {
 	*x = Liveness{}
-	mi := &file_wire_proto_msgTypes[24]
+	mi := &file_wire_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2030,7 +2261,7 @@ func (x *Liveness) String() string {
 func (*Liveness) ProtoMessage() {}
 
 func (x *Liveness) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[24]
+	mi := &file_wire_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2043,7 +2274,7 @@ func (x *Liveness) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Liveness.ProtoReflect.Descriptor instead.
 func (*Liveness) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{24}
+	return file_wire_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *Liveness) GetAlive() []string {
@@ -2070,7 +2301,7 @@ type AnnounceRequest struct {
 
 func (x *AnnounceRequest) Reset() {
 	*x = AnnounceRequest{}
-	mi := &file_wire_proto_msgTypes[25]
+	mi := &file_wire_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2082,7 +2313,7 @@ func (x *AnnounceRequest) String() string {
 func (*AnnounceRequest) ProtoMessage() {}
 
 func (x *AnnounceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[25]
+	mi := &file_wire_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2095,7 +2326,7 @@ func (x *AnnounceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AnnounceRequest.ProtoReflect.Descriptor instead.
 func (*AnnounceRequest) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{25}
+	return file_wire_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *AnnounceRequest) GetAnnouncement() *Announcement {
@@ -2120,7 +2351,7 @@ type AnnounceResponse struct {
 
 func (x *AnnounceResponse) Reset() {
 	*x = AnnounceResponse{}
-	mi := &file_wire_proto_msgTypes[26]
+	mi := &file_wire_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2132,7 +2363,7 @@ func (x *AnnounceResponse) String() string {
 func (*AnnounceResponse) ProtoMessage() {}
 
 func (x *AnnounceResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[26]
+	mi := &file_wire_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2145,7 +2376,7 @@ func (x *AnnounceResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AnnounceResponse.ProtoReflect.Descriptor instead.
 func (*AnnounceResponse) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{26}
+	return file_wire_proto_rawDescGZIP(), []int{29}
 }
 
 type PullRequest struct {
@@ -2160,7 +2391,7 @@ type PullRequest struct {
 
 func (x *PullRequest) Reset() {
 	*x = PullRequest{}
-	mi := &file_wire_proto_msgTypes[27]
+	mi := &file_wire_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2172,7 +2403,7 @@ func (x *PullRequest) String() string {
 func (*PullRequest) ProtoMessage() {}
 
 func (x *PullRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[27]
+	mi := &file_wire_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2185,7 +2416,7 @@ func (x *PullRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PullRequest.ProtoReflect.Descriptor instead.
 func (*PullRequest) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{27}
+	return file_wire_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *PullRequest) GetCluster() string {
@@ -2218,7 +2449,7 @@ type PullResponse struct {
 
 func (x *PullResponse) Reset() {
 	*x = PullResponse{}
-	mi := &file_wire_proto_msgTypes[28]
+	mi := &file_wire_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2230,7 +2461,7 @@ func (x *PullResponse) String() string {
 func (*PullResponse) ProtoMessage() {}
 
 func (x *PullResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[28]
+	mi := &file_wire_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2243,7 +2474,7 @@ func (x *PullResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PullResponse.ProtoReflect.Descriptor instead.
 func (*PullResponse) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{28}
+	return file_wire_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *PullResponse) GetHead() *SignedHead {
@@ -2283,7 +2514,7 @@ type HeadsRequest struct {
 
 func (x *HeadsRequest) Reset() {
 	*x = HeadsRequest{}
-	mi := &file_wire_proto_msgTypes[29]
+	mi := &file_wire_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2295,7 +2526,7 @@ func (x *HeadsRequest) String() string {
 func (*HeadsRequest) ProtoMessage() {}
 
 func (x *HeadsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[29]
+	mi := &file_wire_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2308,7 +2539,7 @@ func (x *HeadsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HeadsRequest.ProtoReflect.Descriptor instead.
 func (*HeadsRequest) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{29}
+	return file_wire_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *HeadsRequest) GetCluster() string {
@@ -2329,7 +2560,7 @@ type SubscribeRequest struct {
 
 func (x *SubscribeRequest) Reset() {
 	*x = SubscribeRequest{}
-	mi := &file_wire_proto_msgTypes[30]
+	mi := &file_wire_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2341,7 +2572,7 @@ func (x *SubscribeRequest) String() string {
 func (*SubscribeRequest) ProtoMessage() {}
 
 func (x *SubscribeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[30]
+	mi := &file_wire_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2354,7 +2585,7 @@ func (x *SubscribeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SubscribeRequest.ProtoReflect.Descriptor instead.
 func (*SubscribeRequest) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{30}
+	return file_wire_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *SubscribeRequest) GetNode() string {
@@ -2398,7 +2629,7 @@ type StreamMessage struct {
 
 func (x *StreamMessage) Reset() {
 	*x = StreamMessage{}
-	mi := &file_wire_proto_msgTypes[31]
+	mi := &file_wire_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2410,7 +2641,7 @@ func (x *StreamMessage) String() string {
 func (*StreamMessage) ProtoMessage() {}
 
 func (x *StreamMessage) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[31]
+	mi := &file_wire_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2423,7 +2654,7 @@ func (x *StreamMessage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StreamMessage.ProtoReflect.Descriptor instead.
 func (*StreamMessage) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{31}
+	return file_wire_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *StreamMessage) GetBody() isStreamMessage_Body {
@@ -2585,7 +2816,7 @@ type Batch struct {
 
 func (x *Batch) Reset() {
 	*x = Batch{}
-	mi := &file_wire_proto_msgTypes[32]
+	mi := &file_wire_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2597,7 +2828,7 @@ func (x *Batch) String() string {
 func (*Batch) ProtoMessage() {}
 
 func (x *Batch) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[32]
+	mi := &file_wire_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2610,7 +2841,7 @@ func (x *Batch) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Batch.ProtoReflect.Descriptor instead.
 func (*Batch) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{32}
+	return file_wire_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *Batch) GetAnnouncements() [][]byte {
@@ -2636,7 +2867,7 @@ type GatewayStates struct {
 
 func (x *GatewayStates) Reset() {
 	*x = GatewayStates{}
-	mi := &file_wire_proto_msgTypes[33]
+	mi := &file_wire_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2648,7 +2879,7 @@ func (x *GatewayStates) String() string {
 func (*GatewayStates) ProtoMessage() {}
 
 func (x *GatewayStates) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[33]
+	mi := &file_wire_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2661,7 +2892,7 @@ func (x *GatewayStates) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GatewayStates.ProtoReflect.Descriptor instead.
 func (*GatewayStates) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{33}
+	return file_wire_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *GatewayStates) GetWhole() bool {
@@ -2697,7 +2928,7 @@ type VirtualIPs struct {
 
 func (x *VirtualIPs) Reset() {
 	*x = VirtualIPs{}
-	mi := &file_wire_proto_msgTypes[34]
+	mi := &file_wire_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2709,7 +2940,7 @@ func (x *VirtualIPs) String() string {
 func (*VirtualIPs) ProtoMessage() {}
 
 func (x *VirtualIPs) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[34]
+	mi := &file_wire_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2722,7 +2953,7 @@ func (x *VirtualIPs) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VirtualIPs.ProtoReflect.Descriptor instead.
 func (*VirtualIPs) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{34}
+	return file_wire_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *VirtualIPs) GetWhole() bool {
@@ -2751,7 +2982,7 @@ type VirtualIP struct {
 
 func (x *VirtualIP) Reset() {
 	*x = VirtualIP{}
-	mi := &file_wire_proto_msgTypes[35]
+	mi := &file_wire_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2763,7 +2994,7 @@ func (x *VirtualIP) String() string {
 func (*VirtualIP) ProtoMessage() {}
 
 func (x *VirtualIP) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[35]
+	mi := &file_wire_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2776,7 +3007,7 @@ func (x *VirtualIP) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VirtualIP.ProtoReflect.Descriptor instead.
 func (*VirtualIP) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{35}
+	return file_wire_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *VirtualIP) GetService() string {
@@ -2811,7 +3042,7 @@ type VirtualPort struct {
 
 func (x *VirtualPort) Reset() {
 	*x = VirtualPort{}
-	mi := &file_wire_proto_msgTypes[36]
+	mi := &file_wire_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2823,7 +3054,7 @@ func (x *VirtualPort) String() string {
 func (*VirtualPort) ProtoMessage() {}
 
 func (x *VirtualPort) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[36]
+	mi := &file_wire_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2836,7 +3067,7 @@ func (x *VirtualPort) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VirtualPort.ProtoReflect.Descriptor instead.
 func (*VirtualPort) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{36}
+	return file_wire_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *VirtualPort) GetProtocol() uint32 {
@@ -2874,7 +3105,7 @@ type Members struct {
 
 func (x *Members) Reset() {
 	*x = Members{}
-	mi := &file_wire_proto_msgTypes[37]
+	mi := &file_wire_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2886,7 +3117,7 @@ func (x *Members) String() string {
 func (*Members) ProtoMessage() {}
 
 func (x *Members) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[37]
+	mi := &file_wire_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2899,7 +3130,7 @@ func (x *Members) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Members.ProtoReflect.Descriptor instead.
 func (*Members) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{37}
+	return file_wire_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *Members) GetWhole() bool {
@@ -2934,7 +3165,7 @@ type ServiceMembers struct {
 
 func (x *ServiceMembers) Reset() {
 	*x = ServiceMembers{}
-	mi := &file_wire_proto_msgTypes[38]
+	mi := &file_wire_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2946,7 +3177,7 @@ func (x *ServiceMembers) String() string {
 func (*ServiceMembers) ProtoMessage() {}
 
 func (x *ServiceMembers) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[38]
+	mi := &file_wire_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2959,7 +3190,7 @@ func (x *ServiceMembers) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ServiceMembers.ProtoReflect.Descriptor instead.
 func (*ServiceMembers) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{38}
+	return file_wire_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *ServiceMembers) GetService() string {
@@ -2994,7 +3225,7 @@ type ClusterGateways struct {
 
 func (x *ClusterGateways) Reset() {
 	*x = ClusterGateways{}
-	mi := &file_wire_proto_msgTypes[39]
+	mi := &file_wire_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3006,7 +3237,7 @@ func (x *ClusterGateways) String() string {
 func (*ClusterGateways) ProtoMessage() {}
 
 func (x *ClusterGateways) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[39]
+	mi := &file_wire_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3019,7 +3250,7 @@ func (x *ClusterGateways) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ClusterGateways.ProtoReflect.Descriptor instead.
 func (*ClusterGateways) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{39}
+	return file_wire_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *ClusterGateways) GetCluster() string {
@@ -3055,7 +3286,7 @@ type GatewayHost struct {
 
 func (x *GatewayHost) Reset() {
 	*x = GatewayHost{}
-	mi := &file_wire_proto_msgTypes[40]
+	mi := &file_wire_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3067,7 +3298,7 @@ func (x *GatewayHost) String() string {
 func (*GatewayHost) ProtoMessage() {}
 
 func (x *GatewayHost) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[40]
+	mi := &file_wire_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3080,7 +3311,7 @@ func (x *GatewayHost) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GatewayHost.ProtoReflect.Descriptor instead.
 func (*GatewayHost) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{40}
+	return file_wire_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *GatewayHost) GetName() string {
@@ -3112,7 +3343,7 @@ type GatewayState struct {
 
 func (x *GatewayState) Reset() {
 	*x = GatewayState{}
-	mi := &file_wire_proto_msgTypes[41]
+	mi := &file_wire_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3124,7 +3355,7 @@ func (x *GatewayState) String() string {
 func (*GatewayState) ProtoMessage() {}
 
 func (x *GatewayState) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[41]
+	mi := &file_wire_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3137,7 +3368,7 @@ func (x *GatewayState) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GatewayState.ProtoReflect.Descriptor instead.
 func (*GatewayState) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{41}
+	return file_wire_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *GatewayState) GetAddr() []byte {
@@ -3190,13 +3421,15 @@ type Viewer struct {
 	Taken         string  `protobuf:"bytes,8,opt,name=taken,proto3" json:"taken,omitempty"`
 	RequireTunnel bool    `protobuf:"varint,9,opt,name=require_tunnel,json=requireTunnel,proto3" json:"require_tunnel,omitempty"` // security.requireTunnel
 	Access        *Access `protobuf:"bytes,10,opt,name=access,proto3" json:"access,omitempty"`                                    // absent: the watcher is older, and the agent keeps what it has
+	CloseDenied   bool    `protobuf:"varint,11,opt,name=close_denied,json=closeDenied,proto3" json:"close_denied,omitempty"`      // security.closeDenied
+	AccessLog     string  `protobuf:"bytes,12,opt,name=access_log,json=accessLog,proto3" json:"access_log,omitempty"`             // security.accessLog
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Viewer) Reset() {
 	*x = Viewer{}
-	mi := &file_wire_proto_msgTypes[42]
+	mi := &file_wire_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3208,7 +3441,7 @@ func (x *Viewer) String() string {
 func (*Viewer) ProtoMessage() {}
 
 func (x *Viewer) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[42]
+	mi := &file_wire_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3221,7 +3454,7 @@ func (x *Viewer) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Viewer.ProtoReflect.Descriptor instead.
 func (*Viewer) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{42}
+	return file_wire_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *Viewer) GetCluster() string {
@@ -3294,6 +3527,20 @@ func (x *Viewer) GetAccess() *Access {
 	return nil
 }
 
+func (x *Viewer) GetCloseDenied() bool {
+	if x != nil {
+		return x.CloseDenied
+	}
+	return false
+}
+
+func (x *Viewer) GetAccessLog() string {
+	if x != nil {
+		return x.AccessLog
+	}
+	return ""
+}
+
 // Access is what decides which certificates and clusters are accepted.
 type Access struct {
 	state   protoimpl.MessageState `protogen:"open.v1"`
@@ -3307,7 +3554,7 @@ type Access struct {
 
 func (x *Access) Reset() {
 	*x = Access{}
-	mi := &file_wire_proto_msgTypes[43]
+	mi := &file_wire_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3319,7 +3566,7 @@ func (x *Access) String() string {
 func (*Access) ProtoMessage() {}
 
 func (x *Access) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[43]
+	mi := &file_wire_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3332,7 +3579,7 @@ func (x *Access) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Access.ProtoReflect.Descriptor instead.
 func (*Access) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{43}
+	return file_wire_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *Access) GetRecords() []string {
@@ -3374,7 +3621,7 @@ type Import struct {
 
 func (x *Import) Reset() {
 	*x = Import{}
-	mi := &file_wire_proto_msgTypes[44]
+	mi := &file_wire_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3386,7 +3633,7 @@ func (x *Import) String() string {
 func (*Import) ProtoMessage() {}
 
 func (x *Import) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[44]
+	mi := &file_wire_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3399,7 +3646,7 @@ func (x *Import) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Import.ProtoReflect.Descriptor instead.
 func (*Import) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{44}
+	return file_wire_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *Import) GetAllow() []string {
@@ -3453,7 +3700,7 @@ type Clusters struct {
 
 func (x *Clusters) Reset() {
 	*x = Clusters{}
-	mi := &file_wire_proto_msgTypes[45]
+	mi := &file_wire_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3465,7 +3712,7 @@ func (x *Clusters) String() string {
 func (*Clusters) ProtoMessage() {}
 
 func (x *Clusters) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[45]
+	mi := &file_wire_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3478,7 +3725,7 @@ func (x *Clusters) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Clusters.ProtoReflect.Descriptor instead.
 func (*Clusters) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{45}
+	return file_wire_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *Clusters) GetPatterns() []string {
@@ -3501,7 +3748,7 @@ type ImportRule struct {
 
 func (x *ImportRule) Reset() {
 	*x = ImportRule{}
-	mi := &file_wire_proto_msgTypes[46]
+	mi := &file_wire_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3513,7 +3760,7 @@ func (x *ImportRule) String() string {
 func (*ImportRule) ProtoMessage() {}
 
 func (x *ImportRule) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[46]
+	mi := &file_wire_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3526,7 +3773,7 @@ func (x *ImportRule) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ImportRule.ProtoReflect.Descriptor instead.
 func (*ImportRule) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{46}
+	return file_wire_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *ImportRule) GetClusters() []string {
@@ -3575,7 +3822,7 @@ type Synced struct {
 
 func (x *Synced) Reset() {
 	*x = Synced{}
-	mi := &file_wire_proto_msgTypes[47]
+	mi := &file_wire_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3587,7 +3834,7 @@ func (x *Synced) String() string {
 func (*Synced) ProtoMessage() {}
 
 func (x *Synced) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[47]
+	mi := &file_wire_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3600,7 +3847,7 @@ func (x *Synced) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Synced.ProtoReflect.Descriptor instead.
 func (*Synced) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{47}
+	return file_wire_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *Synced) GetPartial() bool {
@@ -3620,7 +3867,7 @@ type Forget struct {
 
 func (x *Forget) Reset() {
 	*x = Forget{}
-	mi := &file_wire_proto_msgTypes[48]
+	mi := &file_wire_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3632,7 +3879,7 @@ func (x *Forget) String() string {
 func (*Forget) ProtoMessage() {}
 
 func (x *Forget) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[48]
+	mi := &file_wire_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3645,7 +3892,7 @@ func (x *Forget) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Forget.ProtoReflect.Descriptor instead.
 func (*Forget) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{48}
+	return file_wire_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *Forget) GetCluster() string {
@@ -3671,7 +3918,7 @@ type SnapshotHeader struct {
 
 func (x *SnapshotHeader) Reset() {
 	*x = SnapshotHeader{}
-	mi := &file_wire_proto_msgTypes[49]
+	mi := &file_wire_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3683,7 +3930,7 @@ func (x *SnapshotHeader) String() string {
 func (*SnapshotHeader) ProtoMessage() {}
 
 func (x *SnapshotHeader) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[49]
+	mi := &file_wire_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3696,7 +3943,7 @@ func (x *SnapshotHeader) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SnapshotHeader.ProtoReflect.Descriptor instead.
 func (*SnapshotHeader) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{49}
+	return file_wire_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *SnapshotHeader) GetClusterset() string {
@@ -3777,7 +4024,7 @@ const file_wire_proto_rawDesc = "" +
 	"\x04kind\x18\x04 \x01(\rR\x04kind\x12\x12\n" +
 	"\x04zone\x18\x05 \x01(\tR\x04zone\x12\x16\n" +
 	"\x06weight\x18\x06 \x01(\rR\x06weight\x12\x14\n" +
-	"\x05check\x18\a \x01(\rR\x05check\"\xe8\x05\n" +
+	"\x05check\x18\a \x01(\rR\x05check\"\xc2\x06\n" +
 	"\aService\x12\x1c\n" +
 	"\tnamespace\x18\x01 \x01(\tR\tnamespace\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x12\n" +
@@ -3802,7 +4049,11 @@ const file_wire_proto_rawDesc = "" +
 	"\x06tunnel\x18\x11 \x01(\bR\x06tunnel\x12\x18\n" +
 	"\aclients\x18\x12 \x03(\tR\aclients\x12%\n" +
 	"\x0eproxy_protocol\x18\x13 \x01(\bR\rproxyProtocol\x12\x1c\n" +
-	"\tswitching\x18\x14 \x01(\bR\tswitching\"\x95\x03\n" +
+	"\tswitching\x18\x14 \x01(\bR\tswitching\x12!\n" +
+	"\fclient_rules\x18\x15 \x03(\tR\vclientRules\x12\x1f\n" +
+	"\vcheck_local\x18\x16 \x01(\bR\n" +
+	"checkLocal\x12\x14\n" +
+	"\x05audit\x18\x17 \x01(\bR\x05audit\"\x95\x03\n" +
 	"\bImported\x12)\n" +
 	"\x10affinity_seconds\x18\x01 \x01(\rR\x0faffinitySeconds\x12#\n" +
 	"\rlocal_traffic\x18\x02 \x01(\bR\flocalTraffic\x121\n" +
@@ -3896,7 +4147,24 @@ const file_wire_proto_rawDesc = "" +
 	"\acluster\x18\x01 \x01(\tR\acluster\x12\x14\n" +
 	"\x05epoch\x18\x02 \x01(\x04R\x05epoch\x12\x10\n" +
 	"\x03seq\x18\x03 \x01(\x04R\x03seq\x12\x1c\n" +
-	"\theartbeat\x18\x04 \x01(\x04R\theartbeat\"\xa8\x02\n" +
+	"\theartbeat\x18\x04 \x01(\x04R\theartbeat\"\x12\n" +
+	"\x10WatchPodsRequest\"\x9e\x01\n" +
+	"\tPodUpdate\x12(\n" +
+	"\x04pods\x18\x01 \x03(\v2\x14.isthmus.wire.v1.PodR\x04pods\x12\x18\n" +
+	"\apartial\x18\x02 \x01(\bR\apartial\x12\"\n" +
+	"\n" +
+	"age_millis\x18\x03 \x01(\x04H\x00R\tageMillis\x88\x01\x01\x12\x1a\n" +
+	"\bdisabled\x18\x04 \x01(\bR\bdisabledB\r\n" +
+	"\v_age_millis\"\xda\x01\n" +
+	"\x03Pod\x12\x1c\n" +
+	"\tnamespace\x18\x01 \x01(\tR\tnamespace\x12\x12\n" +
+	"\x04name\x18\x02 \x01(\tR\x04name\x12\x12\n" +
+	"\x04gone\x18\x03 \x01(\bR\x04gone\x12'\n" +
+	"\x0fservice_account\x18\x04 \x01(\tR\x0eserviceAccount\x12\x12\n" +
+	"\x04node\x18\x05 \x01(\tR\x04node\x12\x14\n" +
+	"\x05addrs\x18\x06 \x03(\fR\x05addrs\x12!\n" +
+	"\fhost_network\x18\a \x01(\bR\vhostNetwork\x12\x17\n" +
+	"\amay_end\x18\b \x01(\bR\x06mayEnd\"\xa8\x02\n" +
 	"\x0eSessionMessage\x12\x18\n" +
 	"\x06member\x18\x01 \x01(\tH\x00R\x06member\x12\x1a\n" +
 	"\amessage\x18\x02 \x01(\fH\x00R\amessage\x127\n" +
@@ -3978,7 +4246,7 @@ const file_wire_proto_rawDesc = "" +
 	"\x05check\x18\x03 \x01(\rR\x05check\x12\x0e\n" +
 	"\x02up\x18\x04 \x01(\bR\x02up\x12\x1d\n" +
 	"\n" +
-	"rtt_micros\x18\x05 \x01(\rR\trttMicros\"\xf4\x02\n" +
+	"rtt_micros\x18\x05 \x01(\rR\trttMicros\"\xb6\x03\n" +
 	"\x06Viewer\x12\x18\n" +
 	"\acluster\x18\x01 \x01(\tR\acluster\x12\x18\n" +
 	"\anetwork\x18\x02 \x01(\tR\anetwork\x125\n" +
@@ -3991,7 +4259,10 @@ const file_wire_proto_rawDesc = "" +
 	"\x05taken\x18\b \x01(\tR\x05taken\x12%\n" +
 	"\x0erequire_tunnel\x18\t \x01(\bR\rrequireTunnel\x12/\n" +
 	"\x06access\x18\n" +
-	" \x01(\v2\x17.isthmus.wire.v1.AccessR\x06access\"V\n" +
+	" \x01(\v2\x17.isthmus.wire.v1.AccessR\x06access\x12!\n" +
+	"\fclose_denied\x18\v \x01(\bR\vcloseDenied\x12\x1d\n" +
+	"\n" +
+	"access_log\x18\f \x01(\tR\taccessLog\"V\n" +
 	"\x06Access\x12\x18\n" +
 	"\arecords\x18\x01 \x03(\tR\arecords\x12\x18\n" +
 	"\arevoked\x18\x02 \x03(\tR\arevoked\x12\x18\n" +
@@ -4040,7 +4311,9 @@ const file_wire_proto_rawDesc = "" +
 	"\tSubscribe\x12!.isthmus.wire.v1.SubscribeRequest\x1a\x1e.isthmus.wire.v1.StreamMessage0\x01\x12O\n" +
 	"\bAnnounce\x12 .isthmus.wire.v1.AnnounceRequest\x1a!.isthmus.wire.v1.AnnounceResponse2Z\n" +
 	"\bSessions\x12N\n" +
-	"\x06Attach\x12\x1f.isthmus.wire.v1.SessionMessage\x1a\x1f.isthmus.wire.v1.SessionMessage(\x010\x01B4Z2github.com/isthmus-dns/isthmus/gossip/replica/wireb\x06proto3"
+	"\x06Attach\x12\x1f.isthmus.wire.v1.SessionMessage\x1a\x1f.isthmus.wire.v1.SessionMessage(\x010\x012P\n" +
+	"\x04Pods\x12H\n" +
+	"\x05Watch\x12!.isthmus.wire.v1.WatchPodsRequest\x1a\x1a.isthmus.wire.v1.PodUpdate0\x01B4Z2github.com/isthmus-dns/isthmus/gossip/replica/wireb\x06proto3"
 
 var (
 	file_wire_proto_rawDescOnce sync.Once
@@ -4054,7 +4327,7 @@ func file_wire_proto_rawDescGZIP() []byte {
 	return file_wire_proto_rawDescData
 }
 
-var file_wire_proto_msgTypes = make([]protoimpl.MessageInfo, 54)
+var file_wire_proto_msgTypes = make([]protoimpl.MessageInfo, 57)
 var file_wire_proto_goTypes = []any{
 	(*Item)(nil),             // 0: isthmus.wire.v1.Item
 	(*Cluster)(nil),          // 1: isthmus.wire.v1.Cluster
@@ -4079,37 +4352,40 @@ var file_wire_proto_goTypes = []any{
 	(*Recent)(nil),           // 20: isthmus.wire.v1.Recent
 	(*Digests)(nil),          // 21: isthmus.wire.v1.Digests
 	(*Digest)(nil),           // 22: isthmus.wire.v1.Digest
-	(*SessionMessage)(nil),   // 23: isthmus.wire.v1.SessionMessage
-	(*Liveness)(nil),         // 24: isthmus.wire.v1.Liveness
-	(*AnnounceRequest)(nil),  // 25: isthmus.wire.v1.AnnounceRequest
-	(*AnnounceResponse)(nil), // 26: isthmus.wire.v1.AnnounceResponse
-	(*PullRequest)(nil),      // 27: isthmus.wire.v1.PullRequest
-	(*PullResponse)(nil),     // 28: isthmus.wire.v1.PullResponse
-	(*HeadsRequest)(nil),     // 29: isthmus.wire.v1.HeadsRequest
-	(*SubscribeRequest)(nil), // 30: isthmus.wire.v1.SubscribeRequest
-	(*StreamMessage)(nil),    // 31: isthmus.wire.v1.StreamMessage
-	(*Batch)(nil),            // 32: isthmus.wire.v1.Batch
-	(*GatewayStates)(nil),    // 33: isthmus.wire.v1.GatewayStates
-	(*VirtualIPs)(nil),       // 34: isthmus.wire.v1.VirtualIPs
-	(*VirtualIP)(nil),        // 35: isthmus.wire.v1.VirtualIP
-	(*VirtualPort)(nil),      // 36: isthmus.wire.v1.VirtualPort
-	(*Members)(nil),          // 37: isthmus.wire.v1.Members
-	(*ServiceMembers)(nil),   // 38: isthmus.wire.v1.ServiceMembers
-	(*ClusterGateways)(nil),  // 39: isthmus.wire.v1.ClusterGateways
-	(*GatewayHost)(nil),      // 40: isthmus.wire.v1.GatewayHost
-	(*GatewayState)(nil),     // 41: isthmus.wire.v1.GatewayState
-	(*Viewer)(nil),           // 42: isthmus.wire.v1.Viewer
-	(*Access)(nil),           // 43: isthmus.wire.v1.Access
-	(*Import)(nil),           // 44: isthmus.wire.v1.Import
-	(*Clusters)(nil),         // 45: isthmus.wire.v1.Clusters
-	(*ImportRule)(nil),       // 46: isthmus.wire.v1.ImportRule
-	(*Synced)(nil),           // 47: isthmus.wire.v1.Synced
-	(*Forget)(nil),           // 48: isthmus.wire.v1.Forget
-	(*SnapshotHeader)(nil),   // 49: isthmus.wire.v1.SnapshotHeader
-	nil,                      // 50: isthmus.wire.v1.Imported.LabelsEntry
-	nil,                      // 51: isthmus.wire.v1.Imported.AnnotationsEntry
-	nil,                      // 52: isthmus.wire.v1.Import.OwnersEntry
-	nil,                      // 53: isthmus.wire.v1.Import.NetworksEntry
+	(*WatchPodsRequest)(nil), // 23: isthmus.wire.v1.WatchPodsRequest
+	(*PodUpdate)(nil),        // 24: isthmus.wire.v1.PodUpdate
+	(*Pod)(nil),              // 25: isthmus.wire.v1.Pod
+	(*SessionMessage)(nil),   // 26: isthmus.wire.v1.SessionMessage
+	(*Liveness)(nil),         // 27: isthmus.wire.v1.Liveness
+	(*AnnounceRequest)(nil),  // 28: isthmus.wire.v1.AnnounceRequest
+	(*AnnounceResponse)(nil), // 29: isthmus.wire.v1.AnnounceResponse
+	(*PullRequest)(nil),      // 30: isthmus.wire.v1.PullRequest
+	(*PullResponse)(nil),     // 31: isthmus.wire.v1.PullResponse
+	(*HeadsRequest)(nil),     // 32: isthmus.wire.v1.HeadsRequest
+	(*SubscribeRequest)(nil), // 33: isthmus.wire.v1.SubscribeRequest
+	(*StreamMessage)(nil),    // 34: isthmus.wire.v1.StreamMessage
+	(*Batch)(nil),            // 35: isthmus.wire.v1.Batch
+	(*GatewayStates)(nil),    // 36: isthmus.wire.v1.GatewayStates
+	(*VirtualIPs)(nil),       // 37: isthmus.wire.v1.VirtualIPs
+	(*VirtualIP)(nil),        // 38: isthmus.wire.v1.VirtualIP
+	(*VirtualPort)(nil),      // 39: isthmus.wire.v1.VirtualPort
+	(*Members)(nil),          // 40: isthmus.wire.v1.Members
+	(*ServiceMembers)(nil),   // 41: isthmus.wire.v1.ServiceMembers
+	(*ClusterGateways)(nil),  // 42: isthmus.wire.v1.ClusterGateways
+	(*GatewayHost)(nil),      // 43: isthmus.wire.v1.GatewayHost
+	(*GatewayState)(nil),     // 44: isthmus.wire.v1.GatewayState
+	(*Viewer)(nil),           // 45: isthmus.wire.v1.Viewer
+	(*Access)(nil),           // 46: isthmus.wire.v1.Access
+	(*Import)(nil),           // 47: isthmus.wire.v1.Import
+	(*Clusters)(nil),         // 48: isthmus.wire.v1.Clusters
+	(*ImportRule)(nil),       // 49: isthmus.wire.v1.ImportRule
+	(*Synced)(nil),           // 50: isthmus.wire.v1.Synced
+	(*Forget)(nil),           // 51: isthmus.wire.v1.Forget
+	(*SnapshotHeader)(nil),   // 52: isthmus.wire.v1.SnapshotHeader
+	nil,                      // 53: isthmus.wire.v1.Imported.LabelsEntry
+	nil,                      // 54: isthmus.wire.v1.Imported.AnnotationsEntry
+	nil,                      // 55: isthmus.wire.v1.Import.OwnersEntry
+	nil,                      // 56: isthmus.wire.v1.Import.NetworksEntry
 }
 var file_wire_proto_depIdxs = []int32{
 	3,  // 0: isthmus.wire.v1.Cluster.locality:type_name -> isthmus.wire.v1.Locality
@@ -4123,8 +4399,8 @@ var file_wire_proto_depIdxs = []int32{
 	10, // 8: isthmus.wire.v1.Service.endpoints:type_name -> isthmus.wire.v1.Endpoint
 	7,  // 9: isthmus.wire.v1.Service.imported:type_name -> isthmus.wire.v1.Imported
 	9,  // 10: isthmus.wire.v1.Service.drained_counts:type_name -> isthmus.wire.v1.ZoneCount
-	50, // 11: isthmus.wire.v1.Imported.labels:type_name -> isthmus.wire.v1.Imported.LabelsEntry
-	51, // 12: isthmus.wire.v1.Imported.annotations:type_name -> isthmus.wire.v1.Imported.AnnotationsEntry
+	53, // 11: isthmus.wire.v1.Imported.labels:type_name -> isthmus.wire.v1.Imported.LabelsEntry
+	54, // 12: isthmus.wire.v1.Imported.annotations:type_name -> isthmus.wire.v1.Imported.AnnotationsEntry
 	12, // 13: isthmus.wire.v1.Announcement.head:type_name -> isthmus.wire.v1.SignedHead
 	14, // 14: isthmus.wire.v1.Announcement.delta:type_name -> isthmus.wire.v1.Delta
 	0,  // 15: isthmus.wire.v1.Delta.changed:type_name -> isthmus.wire.v1.Item
@@ -4136,55 +4412,58 @@ var file_wire_proto_depIdxs = []int32{
 	16, // 21: isthmus.wire.v1.Message.reach:type_name -> isthmus.wire.v1.Reach
 	19, // 22: isthmus.wire.v1.Message.route:type_name -> isthmus.wire.v1.Route
 	22, // 23: isthmus.wire.v1.Digests.digests:type_name -> isthmus.wire.v1.Digest
-	24, // 24: isthmus.wire.v1.SessionMessage.liveness:type_name -> isthmus.wire.v1.Liveness
-	27, // 25: isthmus.wire.v1.SessionMessage.pull:type_name -> isthmus.wire.v1.PullRequest
-	28, // 26: isthmus.wire.v1.SessionMessage.piece:type_name -> isthmus.wire.v1.PullResponse
-	13, // 27: isthmus.wire.v1.AnnounceRequest.announcement:type_name -> isthmus.wire.v1.Announcement
-	12, // 28: isthmus.wire.v1.PullResponse.head:type_name -> isthmus.wire.v1.SignedHead
-	0,  // 29: isthmus.wire.v1.PullResponse.items:type_name -> isthmus.wire.v1.Item
-	42, // 30: isthmus.wire.v1.StreamMessage.viewer:type_name -> isthmus.wire.v1.Viewer
-	13, // 31: isthmus.wire.v1.StreamMessage.announcement:type_name -> isthmus.wire.v1.Announcement
-	47, // 32: isthmus.wire.v1.StreamMessage.synced:type_name -> isthmus.wire.v1.Synced
-	48, // 33: isthmus.wire.v1.StreamMessage.forget:type_name -> isthmus.wire.v1.Forget
-	33, // 34: isthmus.wire.v1.StreamMessage.gateway_states:type_name -> isthmus.wire.v1.GatewayStates
-	21, // 35: isthmus.wire.v1.StreamMessage.heard:type_name -> isthmus.wire.v1.Digests
-	34, // 36: isthmus.wire.v1.StreamMessage.virtual_ips:type_name -> isthmus.wire.v1.VirtualIPs
-	37, // 37: isthmus.wire.v1.StreamMessage.members:type_name -> isthmus.wire.v1.Members
-	32, // 38: isthmus.wire.v1.StreamMessage.batch:type_name -> isthmus.wire.v1.Batch
-	39, // 39: isthmus.wire.v1.GatewayStates.clusters:type_name -> isthmus.wire.v1.ClusterGateways
-	35, // 40: isthmus.wire.v1.VirtualIPs.services:type_name -> isthmus.wire.v1.VirtualIP
-	36, // 41: isthmus.wire.v1.VirtualIP.ports:type_name -> isthmus.wire.v1.VirtualPort
-	38, // 42: isthmus.wire.v1.Members.services:type_name -> isthmus.wire.v1.ServiceMembers
-	10, // 43: isthmus.wire.v1.ServiceMembers.changed:type_name -> isthmus.wire.v1.Endpoint
-	41, // 44: isthmus.wire.v1.ClusterGateways.states:type_name -> isthmus.wire.v1.GatewayState
-	40, // 45: isthmus.wire.v1.ClusterGateways.hosts:type_name -> isthmus.wire.v1.GatewayHost
-	3,  // 46: isthmus.wire.v1.Viewer.locality:type_name -> isthmus.wire.v1.Locality
-	44, // 47: isthmus.wire.v1.Viewer.import:type_name -> isthmus.wire.v1.Import
-	43, // 48: isthmus.wire.v1.Viewer.access:type_name -> isthmus.wire.v1.Access
-	46, // 49: isthmus.wire.v1.Import.rules:type_name -> isthmus.wire.v1.ImportRule
-	52, // 50: isthmus.wire.v1.Import.owners:type_name -> isthmus.wire.v1.Import.OwnersEntry
-	53, // 51: isthmus.wire.v1.Import.networks:type_name -> isthmus.wire.v1.Import.NetworksEntry
-	42, // 52: isthmus.wire.v1.SnapshotHeader.viewer:type_name -> isthmus.wire.v1.Viewer
-	33, // 53: isthmus.wire.v1.SnapshotHeader.gateways:type_name -> isthmus.wire.v1.GatewayStates
-	34, // 54: isthmus.wire.v1.SnapshotHeader.virtual_ips:type_name -> isthmus.wire.v1.VirtualIPs
-	37, // 55: isthmus.wire.v1.SnapshotHeader.members:type_name -> isthmus.wire.v1.Members
-	45, // 56: isthmus.wire.v1.Import.OwnersEntry.value:type_name -> isthmus.wire.v1.Clusters
-	45, // 57: isthmus.wire.v1.Import.NetworksEntry.value:type_name -> isthmus.wire.v1.Clusters
-	27, // 58: isthmus.wire.v1.Replica.Pull:input_type -> isthmus.wire.v1.PullRequest
-	29, // 59: isthmus.wire.v1.Replica.Heads:input_type -> isthmus.wire.v1.HeadsRequest
-	30, // 60: isthmus.wire.v1.Replica.Subscribe:input_type -> isthmus.wire.v1.SubscribeRequest
-	25, // 61: isthmus.wire.v1.Replica.Announce:input_type -> isthmus.wire.v1.AnnounceRequest
-	23, // 62: isthmus.wire.v1.Sessions.Attach:input_type -> isthmus.wire.v1.SessionMessage
-	28, // 63: isthmus.wire.v1.Replica.Pull:output_type -> isthmus.wire.v1.PullResponse
-	12, // 64: isthmus.wire.v1.Replica.Heads:output_type -> isthmus.wire.v1.SignedHead
-	31, // 65: isthmus.wire.v1.Replica.Subscribe:output_type -> isthmus.wire.v1.StreamMessage
-	26, // 66: isthmus.wire.v1.Replica.Announce:output_type -> isthmus.wire.v1.AnnounceResponse
-	23, // 67: isthmus.wire.v1.Sessions.Attach:output_type -> isthmus.wire.v1.SessionMessage
-	63, // [63:68] is the sub-list for method output_type
-	58, // [58:63] is the sub-list for method input_type
-	58, // [58:58] is the sub-list for extension type_name
-	58, // [58:58] is the sub-list for extension extendee
-	0,  // [0:58] is the sub-list for field type_name
+	25, // 24: isthmus.wire.v1.PodUpdate.pods:type_name -> isthmus.wire.v1.Pod
+	27, // 25: isthmus.wire.v1.SessionMessage.liveness:type_name -> isthmus.wire.v1.Liveness
+	30, // 26: isthmus.wire.v1.SessionMessage.pull:type_name -> isthmus.wire.v1.PullRequest
+	31, // 27: isthmus.wire.v1.SessionMessage.piece:type_name -> isthmus.wire.v1.PullResponse
+	13, // 28: isthmus.wire.v1.AnnounceRequest.announcement:type_name -> isthmus.wire.v1.Announcement
+	12, // 29: isthmus.wire.v1.PullResponse.head:type_name -> isthmus.wire.v1.SignedHead
+	0,  // 30: isthmus.wire.v1.PullResponse.items:type_name -> isthmus.wire.v1.Item
+	45, // 31: isthmus.wire.v1.StreamMessage.viewer:type_name -> isthmus.wire.v1.Viewer
+	13, // 32: isthmus.wire.v1.StreamMessage.announcement:type_name -> isthmus.wire.v1.Announcement
+	50, // 33: isthmus.wire.v1.StreamMessage.synced:type_name -> isthmus.wire.v1.Synced
+	51, // 34: isthmus.wire.v1.StreamMessage.forget:type_name -> isthmus.wire.v1.Forget
+	36, // 35: isthmus.wire.v1.StreamMessage.gateway_states:type_name -> isthmus.wire.v1.GatewayStates
+	21, // 36: isthmus.wire.v1.StreamMessage.heard:type_name -> isthmus.wire.v1.Digests
+	37, // 37: isthmus.wire.v1.StreamMessage.virtual_ips:type_name -> isthmus.wire.v1.VirtualIPs
+	40, // 38: isthmus.wire.v1.StreamMessage.members:type_name -> isthmus.wire.v1.Members
+	35, // 39: isthmus.wire.v1.StreamMessage.batch:type_name -> isthmus.wire.v1.Batch
+	42, // 40: isthmus.wire.v1.GatewayStates.clusters:type_name -> isthmus.wire.v1.ClusterGateways
+	38, // 41: isthmus.wire.v1.VirtualIPs.services:type_name -> isthmus.wire.v1.VirtualIP
+	39, // 42: isthmus.wire.v1.VirtualIP.ports:type_name -> isthmus.wire.v1.VirtualPort
+	41, // 43: isthmus.wire.v1.Members.services:type_name -> isthmus.wire.v1.ServiceMembers
+	10, // 44: isthmus.wire.v1.ServiceMembers.changed:type_name -> isthmus.wire.v1.Endpoint
+	44, // 45: isthmus.wire.v1.ClusterGateways.states:type_name -> isthmus.wire.v1.GatewayState
+	43, // 46: isthmus.wire.v1.ClusterGateways.hosts:type_name -> isthmus.wire.v1.GatewayHost
+	3,  // 47: isthmus.wire.v1.Viewer.locality:type_name -> isthmus.wire.v1.Locality
+	47, // 48: isthmus.wire.v1.Viewer.import:type_name -> isthmus.wire.v1.Import
+	46, // 49: isthmus.wire.v1.Viewer.access:type_name -> isthmus.wire.v1.Access
+	49, // 50: isthmus.wire.v1.Import.rules:type_name -> isthmus.wire.v1.ImportRule
+	55, // 51: isthmus.wire.v1.Import.owners:type_name -> isthmus.wire.v1.Import.OwnersEntry
+	56, // 52: isthmus.wire.v1.Import.networks:type_name -> isthmus.wire.v1.Import.NetworksEntry
+	45, // 53: isthmus.wire.v1.SnapshotHeader.viewer:type_name -> isthmus.wire.v1.Viewer
+	36, // 54: isthmus.wire.v1.SnapshotHeader.gateways:type_name -> isthmus.wire.v1.GatewayStates
+	37, // 55: isthmus.wire.v1.SnapshotHeader.virtual_ips:type_name -> isthmus.wire.v1.VirtualIPs
+	40, // 56: isthmus.wire.v1.SnapshotHeader.members:type_name -> isthmus.wire.v1.Members
+	48, // 57: isthmus.wire.v1.Import.OwnersEntry.value:type_name -> isthmus.wire.v1.Clusters
+	48, // 58: isthmus.wire.v1.Import.NetworksEntry.value:type_name -> isthmus.wire.v1.Clusters
+	30, // 59: isthmus.wire.v1.Replica.Pull:input_type -> isthmus.wire.v1.PullRequest
+	32, // 60: isthmus.wire.v1.Replica.Heads:input_type -> isthmus.wire.v1.HeadsRequest
+	33, // 61: isthmus.wire.v1.Replica.Subscribe:input_type -> isthmus.wire.v1.SubscribeRequest
+	28, // 62: isthmus.wire.v1.Replica.Announce:input_type -> isthmus.wire.v1.AnnounceRequest
+	26, // 63: isthmus.wire.v1.Sessions.Attach:input_type -> isthmus.wire.v1.SessionMessage
+	23, // 64: isthmus.wire.v1.Pods.Watch:input_type -> isthmus.wire.v1.WatchPodsRequest
+	31, // 65: isthmus.wire.v1.Replica.Pull:output_type -> isthmus.wire.v1.PullResponse
+	12, // 66: isthmus.wire.v1.Replica.Heads:output_type -> isthmus.wire.v1.SignedHead
+	34, // 67: isthmus.wire.v1.Replica.Subscribe:output_type -> isthmus.wire.v1.StreamMessage
+	29, // 68: isthmus.wire.v1.Replica.Announce:output_type -> isthmus.wire.v1.AnnounceResponse
+	26, // 69: isthmus.wire.v1.Sessions.Attach:output_type -> isthmus.wire.v1.SessionMessage
+	24, // 70: isthmus.wire.v1.Pods.Watch:output_type -> isthmus.wire.v1.PodUpdate
+	65, // [65:71] is the sub-list for method output_type
+	59, // [59:65] is the sub-list for method input_type
+	59, // [59:59] is the sub-list for extension type_name
+	59, // [59:59] is the sub-list for extension extendee
+	0,  // [0:59] is the sub-list for field type_name
 }
 
 func init() { file_wire_proto_init() }
@@ -4201,7 +4480,8 @@ func file_wire_proto_init() {
 		(*Message_Reach)(nil),
 	}
 	file_wire_proto_msgTypes[21].OneofWrappers = []any{}
-	file_wire_proto_msgTypes[23].OneofWrappers = []any{
+	file_wire_proto_msgTypes[24].OneofWrappers = []any{}
+	file_wire_proto_msgTypes[26].OneofWrappers = []any{
 		(*SessionMessage_Member)(nil),
 		(*SessionMessage_Message)(nil),
 		(*SessionMessage_Liveness)(nil),
@@ -4209,7 +4489,7 @@ func file_wire_proto_init() {
 		(*SessionMessage_Piece)(nil),
 		(*SessionMessage_PullEnd)(nil),
 	}
-	file_wire_proto_msgTypes[31].OneofWrappers = []any{
+	file_wire_proto_msgTypes[34].OneofWrappers = []any{
 		(*StreamMessage_Viewer)(nil),
 		(*StreamMessage_Announcement)(nil),
 		(*StreamMessage_Synced)(nil),
@@ -4226,9 +4506,9 @@ func file_wire_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_wire_proto_rawDesc), len(file_wire_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   54,
+			NumMessages:   57,
 			NumExtensions: 0,
-			NumServices:   2,
+			NumServices:   3,
 		},
 		GoTypes:           file_wire_proto_goTypes,
 		DependencyIndexes: file_wire_proto_depIdxs,

@@ -376,3 +376,114 @@ var Sessions_ServiceDesc = grpc.ServiceDesc{
 	},
 	Metadata: "wire.proto",
 }
+
+const (
+	Pods_Watch_FullMethodName = "/isthmus.wire.v1.Pods/Watch"
+)
+
+// PodsClient is the client API for Pods service.
+//
+// For semantics around ctx use and closing/ending streaming RPCs, please refer to https://pkg.go.dev/google.golang.org/grpc/?tab=doc#ClientConn.NewStream.
+//
+// Pods is served by watchers to the tunnels of their own cluster.
+type PodsClient interface {
+	// Watch returns all Pods, and then their changes. A message comes at least every second.
+	Watch(ctx context.Context, in *WatchPodsRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[PodUpdate], error)
+}
+
+type podsClient struct {
+	cc grpc.ClientConnInterface
+}
+
+func NewPodsClient(cc grpc.ClientConnInterface) PodsClient {
+	return &podsClient{cc}
+}
+
+func (c *podsClient) Watch(ctx context.Context, in *WatchPodsRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[PodUpdate], error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	stream, err := c.cc.NewStream(ctx, &Pods_ServiceDesc.Streams[0], Pods_Watch_FullMethodName, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	x := &grpc.GenericClientStream[WatchPodsRequest, PodUpdate]{ClientStream: stream}
+	if err := x.ClientStream.SendMsg(in); err != nil {
+		return nil, err
+	}
+	if err := x.ClientStream.CloseSend(); err != nil {
+		return nil, err
+	}
+	return x, nil
+}
+
+// This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
+type Pods_WatchClient = grpc.ServerStreamingClient[PodUpdate]
+
+// PodsServer is the server API for Pods service.
+// All implementations must embed UnimplementedPodsServer
+// for forward compatibility.
+//
+// Pods is served by watchers to the tunnels of their own cluster.
+type PodsServer interface {
+	// Watch returns all Pods, and then their changes. A message comes at least every second.
+	Watch(*WatchPodsRequest, grpc.ServerStreamingServer[PodUpdate]) error
+	mustEmbedUnimplementedPodsServer()
+}
+
+// UnimplementedPodsServer must be embedded to have
+// forward compatible implementations.
+//
+// NOTE: this should be embedded by value instead of pointer to avoid a nil
+// pointer dereference when methods are called.
+type UnimplementedPodsServer struct{}
+
+func (UnimplementedPodsServer) Watch(*WatchPodsRequest, grpc.ServerStreamingServer[PodUpdate]) error {
+	return status.Error(codes.Unimplemented, "method Watch not implemented")
+}
+func (UnimplementedPodsServer) mustEmbedUnimplementedPodsServer() {}
+func (UnimplementedPodsServer) testEmbeddedByValue()              {}
+
+// UnsafePodsServer may be embedded to opt out of forward compatibility for this service.
+// Use of this interface is not recommended, as added methods to PodsServer will
+// result in compilation errors.
+type UnsafePodsServer interface {
+	mustEmbedUnimplementedPodsServer()
+}
+
+func RegisterPodsServer(s grpc.ServiceRegistrar, srv PodsServer) {
+	// If the following call panics, it indicates UnimplementedPodsServer was
+	// embedded by pointer and is nil.  This will cause panics if an
+	// unimplemented method is ever invoked, so we test this at initialization
+	// time to prevent it from happening at runtime later due to I/O.
+	if t, ok := srv.(interface{ testEmbeddedByValue() }); ok {
+		t.testEmbeddedByValue()
+	}
+	s.RegisterService(&Pods_ServiceDesc, srv)
+}
+
+func _Pods_Watch_Handler(srv interface{}, stream grpc.ServerStream) error {
+	m := new(WatchPodsRequest)
+	if err := stream.RecvMsg(m); err != nil {
+		return err
+	}
+	return srv.(PodsServer).Watch(m, &grpc.GenericServerStream[WatchPodsRequest, PodUpdate]{ServerStream: stream})
+}
+
+// This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
+type Pods_WatchServer = grpc.ServerStreamingServer[PodUpdate]
+
+// Pods_ServiceDesc is the grpc.ServiceDesc for Pods service.
+// It's only intended for direct use with grpc.RegisterService,
+// and not to be introspected or modified (even as a copy)
+var Pods_ServiceDesc = grpc.ServiceDesc{
+	ServiceName: "isthmus.wire.v1.Pods",
+	HandlerType: (*PodsServer)(nil),
+	Methods:     []grpc.MethodDesc{},
+	Streams: []grpc.StreamDesc{
+		{
+			StreamName:    "Watch",
+			Handler:       _Pods_Watch_Handler,
+			ServerStreams: true,
+		},
+	},
+	Metadata: "wire.proto",
+}

@@ -4,10 +4,12 @@ import (
 	"fmt"
 
 	"github.com/isthmus-dns/isthmus/discovery"
+	"github.com/isthmus-dns/isthmus/discovery/export"
+	"github.com/isthmus-dns/isthmus/internal/accesslog"
 )
 
-// Security has the strict settings that new installations get. They are off by default, because each can change the routes
-// or names of an existing installation.
+// Security has the access settings. New installations get the strict ones, which are off by default because each can change the
+// routes, names or clients of an existing installation.
 type Security struct {
 	// RequireTunnel exports through the tunnel unless a Service names another gateway, and keeps clients of a tunnelled name
 	// from plaintext gateways.
@@ -16,6 +18,14 @@ type Security struct {
 	IsolateNamespaces bool `yaml:"isolateNamespaces"`
 	// TrustedNamespaces are exempt from IsolateNamespaces.
 	TrustedNamespaces []string `yaml:"trustedNamespaces"`
+	// DefaultClients, AuditClients and CheckLocalClients are as in export.Options.
+	DefaultClients    string `yaml:"defaultClients"`
+	AuditClients      string `yaml:"auditClients"`
+	CheckLocalClients bool   `yaml:"checkLocalClients"`
+	// CloseDenied closes the open connections that changed rules or a withdrawn export no longer allow.
+	CloseDenied bool `yaml:"closeDenied"`
+	// AccessLog is which connections the tunnel logs.
+	AccessLog string `yaml:"accessLog"`
 }
 
 const maxTrustedNamespaces = 1000
@@ -28,4 +38,7 @@ func (d *decoder) validateSecurity(c *Config) {
 		d.checkString(fmt.Sprintf("security.trustedNamespaces[%d]", i), name, discovery.ValidLabel)
 	}
 	d.checkLength("security.trustedNamespaces", len(c.Security.TrustedNamespaces), maxTrustedNamespaces)
+	d.checkEnum("security.defaultClients", c.Security.DefaultClients, export.ClientsAll, export.ClientsNamespace, export.ClientsNone)
+	d.checkEnum("security.auditClients", c.Security.AuditClients, export.ClientsNone, export.ClientsDefault, export.ClientsAll)
+	d.checkEnum("security.accessLog", c.Security.AccessLog, accesslog.All, accesslog.Refused, accesslog.None)
 }

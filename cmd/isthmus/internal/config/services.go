@@ -12,6 +12,7 @@ import (
 
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/discovery/export"
+	"github.com/isthmus-dns/isthmus/internal/access"
 )
 
 // Source is where this cluster's services come from: one of Kubernetes and
@@ -89,7 +90,7 @@ type Service struct {
 	Ports     []ServicePort `yaml:"ports"`
 	Addresses []netip.Addr  `yaml:"addresses"`
 	Check     string        `yaml:"check"`   // as in export.AnnotationCheck; empty: none
-	Clients   []string      `yaml:"clients"` // the clusters that may use it; empty: all
+	Clients   []string      `yaml:"clients"` // as in export.AnnotationClients
 }
 
 // ServicePort is one of several ports.
@@ -156,8 +157,8 @@ func (d *decoder) validateServices(c *Config) {
 		if d.isSet(path+".clients") && len(s.Clients) == 0 {
 			d.invalid(path+".clients", "is empty: give clusters, or remove the field to let all use it")
 		}
-		for n, cluster := range s.Clients {
-			d.checkString(fmt.Sprintf("%s.clients[%d]", path, n), cluster, discovery.ValidLabel)
+		for n, rule := range s.Clients {
+			d.checkString(fmt.Sprintf("%s.clients[%d]", path, n), rule, access.ValidRule)
 		}
 		if !d.broken[path] && len(d.problems) == found {
 			d.checkExport(path, s)

@@ -51,5 +51,5 @@ func TestServiceClients(t *testing.T) {
 	_, err = parse("[]")
 	require.EqualError(t, err, "watcher.yaml:4: services[0].clients: is empty: give clusters, or remove the field to let all use it")
 	_, err = parse("[East]")
-	require.EqualError(t, err, `watcher.yaml:4: services[0].clients[0]: "East": is not a lower-case DNS label (a-z, 0-9 and inner '-')`)
+	require.EqualError(t, err, `watcher.yaml:4: services[0].clients[0]: "East": has a cluster that is not a lower-case DNS label (a-z, 0-9 and inner '-')`)
 }

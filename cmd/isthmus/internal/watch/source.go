@@ -101,6 +101,9 @@ func exportOptions(c *config.Config, allowLoopback bool) export.Options {
 		RequireTunnel:     c.Security.RequireTunnel,
 		IsolateNamespaces: c.Security.IsolateNamespaces,
 		TrustedNamespaces: c.Security.TrustedNamespaces,
+		DefaultClients:    c.Security.DefaultClients,
+		AuditClients:      c.Security.AuditClients,
+		CheckLocalClients: c.Security.CheckLocalClients,
 	}
 	if k := c.Source.Kubernetes; k != nil {
 		options.Zones = k.Zones

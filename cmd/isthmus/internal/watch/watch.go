@@ -148,7 +148,7 @@ func (w *Watcher) initGossip() error {
 	}
 	w.view.configured, w.view.now = c.Routing, discovery.Viewer{
 		Cluster: c.Cluster, Network: c.Network, Locality: c.Locality, Routing: routing, VirtualIPs: c.Import.VirtualIPs, Taken: discovery.TakenUnknown,
-		RequireTunnel: c.Security.RequireTunnel,
+		RequireTunnel: c.Security.RequireTunnel, CloseDenied: c.Security.CloseDenied, AccessLog: c.Security.AccessLog,
 	}
 	w.findings = findings{view: &w.view, problems: map[string][]api.Reason{}, notes: map[string][]api.Reason{}}
 	memory, seeds, findAddress := gossip.OpenMemory(c.State, w.log), seeds(c), w.findAddress

@@ -24,7 +24,7 @@ func heldRecord(published, wanted []byte) []byte {
 	}
 	held := proto.CloneOf(was)
 	if wanted != nil {
-		held.Clients = want.Clients
+		held.Clients, held.ClientRules, held.CheckLocal, held.Audit = want.Clients, want.ClientRules, want.CheckLocal, want.Audit
 	}
 	removed := func(p *wire.Port) bool {
 		return !slices.ContainsFunc(want.Ports, func(o *wire.Port) bool { return o.Port == p.Port && o.Protocol == p.Protocol })

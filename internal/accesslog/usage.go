@@ -1,0 +1,127 @@
+package accesslog
+
+import (
+	"cmp"
+	"maps"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/prometheus/client_golang/prometheus"
+	"github.com/prometheus/client_golang/prometheus/promauto"
+
+	"github.com/isthmus-dns/isthmus/internal/access"
+)
+
+// MaxUsageRows bounds the rows of one process: about 1 MiB as JSON.
+const MaxUsageRows = 2000
+
+// UsageKey is a client of a service with one verdict.
+type UsageKey struct {
+	Direction      string `json:"direction"`
+	Service        string `json:"service"` // "" if it is not exported here, because a remote cluster can invent names
+	Cluster        string `json:"cluster"` // of the client
+	Namespace      string `json:"namespace,omitempty"`
+	ServiceAccount string `json:"serviceAccount,omitempty"`
+	Unidentified   string `json:"unidentified,omitempty"`
+	Verdict        string `json:"verdict"`
+}
+
+// Client returns the client, without a Pod.
+func (k UsageKey) Client() access.Client {
+	return access.Client{Cluster: k.Cluster, Namespace: k.Namespace, ServiceAccount: k.ServiceAccount, Unidentified: k.Unidentified}
+}
+
+// UsageRow counts the connections of a UsageKey.
+type UsageRow struct {
+	UsageKey
+	Reason      string    `json:"reason"` // of the last connection
+	Connections uint64    `json:"connections"`
+	LastSeen    time.Time `json:"lastSeen"`
+}
+
+// Usage counts verdicts by client. It is safe for concurrent use.
+type Usage struct {
+	verdicts *prometheus.CounterVec
+
+	mu   sync.Mutex
+	rows map[UsageKey]UsageRow
+}
+
+// NewUsage returns an empty Usage.
+func NewUsage(r prometheus.Registerer) *Usage {
+	return &Usage{rows: map[UsageKey]UsageRow{}, verdicts: promauto.With(r).NewCounterVec(prometheus.CounterOpts{
+		Name: "isthmus_tunnel_access_total",
+		Help: "Access decisions, by the client's cluster. The direction is out or in; the verdict is allowed, audited, denied or closed.",
+	}, []string{"direction", "service", "cluster", "verdict"})}
+}
+
+// Add counts a verdict. The key's service and cluster become metric labels, so they must come from a bounded set.
+func (u *Usage) Add(key UsageKey, reason string) {
+	u.verdicts.WithLabelValues(key.Direction, key.Service, key.Cluster, key.Verdict).Inc()
+	u.mu.Lock()
+	defer u.mu.Unlock()
+	u.rows[key] = UsageRow{UsageKey: key, Reason: reason, Connections: u.rows[key].Connections + 1, LastSeen: time.Now()}
+	if len(u.rows) > MaxUsageRows {
+		u.evict()
+	}
+}
+
+// evict drops the oldest tenth of the rows of the cluster that has the most, so that one cluster cannot hide the clients of others.
+func (u *Usage) evict() {
+	var largest []UsageRow
+	byCluster := map[string][]UsageRow{}
+	for _, row := range u.rows {
+		if byCluster[row.Cluster] = append(byCluster[row.Cluster], row); len(byCluster[row.Cluster]) > len(largest) {
+			largest = byCluster[row.Cluster]
+		}
+	}
+	slices.SortFunc(largest, func(a, b UsageRow) int { return a.LastSeen.Compare(b.LastSeen) })
+	for _, row := range largest[:len(largest)/10+1] {
+		delete(u.rows, row.UsageKey)
+	}
+}
+
+// Rows returns all rows, in no order.
+func (u *Usage) Rows() []UsageRow {
+	u.mu.Lock()
+	defer u.mu.Unlock()
+	return slices.Collect(maps.Values(u.rows))
+}
+
+// MergeUsage sums the rows of several processes, and sorts them by service and client.
+func MergeUsage(all []UsageRow) []UsageRow {
+	merged := map[UsageKey]UsageRow{}
+	for _, row := range all {
+		sum := merged[row.UsageKey]
+		if row.Connections += sum.Connections; sum.LastSeen.After(row.LastSeen) {
+			row.LastSeen, row.Reason = sum.LastSeen, sum.Reason
+		}
+		merged[row.UsageKey] = row
+	}
+	return slices.SortedFunc(maps.Values(merged), func(a, b UsageRow) int {
+		return cmp.Or(strings.Compare(a.Service, b.Service), strings.Compare(a.Direction, b.Direction), strings.Compare(a.Cluster, b.Cluster),
+			strings.Compare(a.Namespace, b.Namespace), strings.Compare(a.ServiceAccount, b.ServiceAccount),
+			strings.Compare(a.Unidentified, b.Unidentified), strings.Compare(a.Verdict, b.Verdict))
+	})
+}
+
+// Suggest returns, for each local service, the narrowest rules that allow the clients that were admitted. A cluster gets a rule for all
+// its clients only if none of them was identified: a new Pod is often seen before its identity.
+func Suggest(rows []UsageRow) map[string][]string {
+	rules := map[string][]string{}
+	for _, row := range rows {
+		if row.Direction == In && (access.Verdict{Outcome: row.Verdict}).Admits() && row.Service != "" {
+			rules[row.Service] = append(rules[row.Service], row.Client().String())
+		}
+	}
+	for service, all := range rules {
+		slices.Sort(all)
+		all = slices.Compact(all)
+		rules[service] = slices.DeleteFunc(slices.Clone(all), func(rule string) bool {
+			return access.IsWholeCluster(rule) && slices.ContainsFunc(all, func(other string) bool { return strings.HasPrefix(other, rule+"/") })
+		})
+	}
+	return rules
+}
