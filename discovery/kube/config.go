@@ -14,6 +14,7 @@ import (
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/discovery/export"
 	"github.com/isthmus-dns/isthmus/discovery/kube/kubernetes"
+	"github.com/isthmus-dns/isthmus/internal/pods"
 )
 
 // defaultDiscoverEvery is how long a newly installed CRD may go unnoticed. Discovery costs the API server a few small reads.
@@ -44,6 +45,9 @@ type Config struct {
 	// Table has what this cluster and others publish. It may be nil: then gateways that have lost their address are
 	// not held, and conflicts with remote clusters are not known.
 	Table *discovery.Table
+
+	// Pods is filled with the cluster's Pods, if they may be listed. It may be nil.
+	Pods *pods.Index
 
 	// JoinedBy returns a remote cluster that has begun to export a local service since the watcher started, or "". It may be nil.
 	JoinedBy func(discovery.Key) string

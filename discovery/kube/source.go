@@ -126,11 +126,22 @@ func (w *controller) startAndSync(ctx context.Context, wg *sync.WaitGroup) bool 
 		for _, m := range w.kinds.all {
 			wg.Go(func() { m.run(ctx) })
 		}
+		if w.source.cfg.Pods != nil {
+			wg.Go(func() { w.source.followPods(ctx) })
+		}
 		return w.waitForSync(ctx)
 	}
 	stores, fed := map[string]Store{}, make(chan struct{})
 	for _, m := range w.kinds.all {
 		stores[m.name] = m
+	}
+	if index := w.source.cfg.Pods; index != nil {
+		stores["Pod"] = fedPods{stores["Pod"], index}
+		wg.Go(func() {
+			if waitFor(ctx, fed) {
+				w.source.confirmFedPods(ctx)
+			}
+		})
 	}
 	wg.Go(func() { feed(ctx, stores, sync.OnceFunc(func() { close(fed) })) })
 	return waitFor(ctx, fed)
@@ -213,7 +224,7 @@ var errStillPresent = errors.New("still present in the source")
 func (s *Source) Confirm(ctx context.Context, gone, emptied []discovery.Key) error {
 	cfg := s.cfg
 	cfg.Settings = Settings{Cluster: &discovery.Cluster{}}
-	cfg.Logger, cfg.Registerer, cfg.Checks, cfg.Listener, cfg.Table, cfg.Makers = nil, nil, nil, nil, nil, nil
+	cfg.Logger, cfg.Registerer, cfg.Checks, cfg.Listener, cfg.Table, cfg.Makers, cfg.Pods = nil, nil, nil, nil, nil, nil, nil
 	cfg.Cluster, cfg.Gateways, cfg.Expose, cfg.MCS, cfg.Problems = nil, nil, nil, nil, nil
 	second, err := New(cfg)
 	if err != nil {

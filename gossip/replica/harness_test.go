@@ -25,11 +25,13 @@ import (
 	"github.com/isthmus-dns/isthmus/gossip/replica/internal/store"
 	"github.com/isthmus-dns/isthmus/gossip/replica/wire"
 	"github.com/isthmus-dns/isthmus/gossip/trust"
+	"github.com/isthmus-dns/isthmus/internal/pods"
 	"github.com/isthmus-dns/isthmus/test/parttest"
 )
 
 // network is a gossip layer in memory: a send is a call in a goroutine.
 type network struct {
+	pods  *pods.Index // of each watcher
 	mu    sync.Mutex
 	nodes map[string]*node
 	cut   map[string]bool // members whose messages are lost
@@ -89,7 +91,7 @@ func (n *network) startExpecting(t testing.TB, p *pki, member, cluster string) *
 func (n *network) launch(t testing.TB, p *pki, member, cluster string, expect bool) *node {
 	identity := p.Identity(cluster, trust.Watcher)
 	r, err := New(Config{
-		Member: member, Identity: identity, Table: discovery.NewTable(), ExpectPeers: expect,
+		Member: member, Identity: identity, Table: discovery.NewTable(), ExpectPeers: expect, Pods: n.pods,
 		Viewer: discovery.Viewer{Cluster: cluster, Locality: discovery.Locality{Region: "r-" + cluster}},
 		Logger: slog.New(slog.NewTextHandler(testWriter{t}, nil)), Registerer: prometheus.NewRegistry(),
 	})

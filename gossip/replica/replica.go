@@ -20,12 +20,14 @@ import (
 	"github.com/isthmus-dns/isthmus/discovery/lognews"
 	"github.com/isthmus-dns/isthmus/gossip/part"
 	"github.com/isthmus-dns/isthmus/gossip/replica/internal/exchange"
+	"github.com/isthmus-dns/isthmus/gossip/replica/internal/podstream"
 	"github.com/isthmus-dns/isthmus/gossip/replica/internal/publisher"
 	"github.com/isthmus-dns/isthmus/gossip/replica/internal/rpc"
 	"github.com/isthmus-dns/isthmus/gossip/replica/internal/store"
 	"github.com/isthmus-dns/isthmus/gossip/replica/internal/stream"
 	"github.com/isthmus-dns/isthmus/gossip/replica/wire"
 	"github.com/isthmus-dns/isthmus/gossip/trust"
+	"github.com/isthmus-dns/isthmus/internal/pods"
 )
 
 // ErrRetired is wrapped by the error that Run returns when the local cluster was retired.
@@ -65,8 +67,10 @@ type Config struct {
 	DialRelay func(ctx context.Context, cluster string) (net.Conn, error)
 	// TunnelProblem returns why a remote cluster's tunnel fails all its health checks, or "". Setting it enables Unreachable.
 	TunnelProblem func(cluster string) string
-	Logger        *slog.Logger
-	Registerer    prometheus.Registerer
+	// Pods are streamed to the local cluster's tunnels. Nil: clients are not identified.
+	Pods       *pods.Index
+	Logger     *slog.Logger
+	Registerer prometheus.Registerer
 }
 
 // Replica keeps a watcher's copy of the table equal to all others, and serves it to peers and agents.
@@ -149,7 +153,8 @@ func (r *Replica) Run(ctx context.Context) error {
 // Serve serves peers and agents until ctx ends, and then closes l. Connections from l must have completed their TLS
 // handshake.
 func (r *Replica) Serve(ctx context.Context, l net.Listener) error {
-	return rpc.Serve(ctx, l, r.config.Identity, rpcServer{Exchange: r.exchange, Service: r.stream}, rpc.PullTimeout)
+	calls := rpcServer{Exchange: r.exchange, Service: r.stream, Server: &podstream.Server{Identity: r.config.Identity, Index: r.config.Pods}}
+	return rpc.Serve(ctx, l, r.config.Identity, calls, rpc.PullTimeout)
 }
 
 // onCommit is called for each new version of a cluster.
@@ -250,11 +255,12 @@ func (r *Replica) Gateways() *discovery.GatewayStates { return r.stream.Gateways
 // Changed returns a channel that is closed when View or Gateways has changed.
 func (r *Replica) Changed() <-chan struct{} { return r.stream.Changed() }
 
-// rpcServer combines the RPCs of the exchange and the stream.
+// rpcServer combines the RPCs of the exchange and the streams.
 type rpcServer struct {
 	unimplemented
 	*exchange.Exchange
 	*stream.Service
+	*podstream.Server
 }
 
 // unimplemented embeds the default methods one level deeper, so that the real ones take precedence.

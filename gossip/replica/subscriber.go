@@ -8,6 +8,7 @@ import (
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/gossip/replica/internal/agent"
 	"github.com/isthmus-dns/isthmus/gossip/trust"
+	"github.com/isthmus-dns/isthmus/internal/pods"
 )
 
 // GatewaysStay is how long an agent without a watcher uses the last known gateway states.
@@ -22,6 +23,7 @@ type SubscriberConfig struct {
 	Node        string           // the node's name, for the watcher's log
 	Limits      Limits           // zero: DefaultLimits
 	Dial        Dialer           // gets a Peer without a name; nil: TCP, and the identity's TLS
+	Pods        *pods.Index      // gets the local cluster's Pods, which needs a tunnel's identity; nil: none
 	Logger      *slog.Logger
 }
 
@@ -32,7 +34,7 @@ type Subscriber struct{ agent *agent.Subscriber }
 func NewSubscriber(c SubscriberConfig) (*Subscriber, error) {
 	a, err := agent.New(agent.Config{
 		Watchers: c.Watchers, Identity: c.Identity, Table: c.Table, SnapshotDir: c.SnapshotDir, Node: c.Node,
-		Limits: c.Limits, Dial: c.Dial.forRPC(), Logger: c.Logger,
+		Limits: c.Limits, Dial: c.Dial.forRPC(), Pods: c.Pods, Logger: c.Logger,
 	})
 	if err != nil {
 		return nil, err

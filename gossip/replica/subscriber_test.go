@@ -275,8 +275,8 @@ func TestEpochThatOnlyAgentsRemember(t *testing.T) {
 
 type lists = map[discovery.Key][]discovery.Endpoint
 
-// pods are endpoints with long names, ordered by address.
-func pods(n int) (all []discovery.Endpoint) {
+// podEndpoints are endpoints with long names, ordered by address.
+func podEndpoints(n int) (all []discovery.Endpoint) {
 	for i := range n {
 		addr := netip.AddrFrom4([4]byte{10, 7, byte(i / 250), byte(i%250 + 1)})
 		all = append(all, discovery.Endpoint{Addr: addr, Hostname: fmt.Sprint("production-cassandra-datacenter1-europe-rack-a-sts-", i), Zone: "europe-west4-a", Ready: true})
@@ -301,7 +301,7 @@ func statefulSet(all []discovery.Endpoint) discovery.Update {
 // what the record has.
 func TestMembersReachAgents(t *testing.T) {
 	p, n, epochs := newPKI(t), &network{}, &counter{}
-	all := pods(3000)
+	all := podEndpoints(3000)
 	start := func(name string) *node {
 		west := n.start(t, p, name, "west")
 		west.publisher.Update(whole("west"))

@@ -97,7 +97,8 @@ func TestImportDirections(t *testing.T) {
 		"gossip/replica/internal/pull":      {"discovery", "gossip/part", "gossip/replica/internal/store", "gossip/replica/internal/rpc", "gossip/replica/wire"},
 		"gossip/replica/internal/exchange":  {"discovery", "gossip/part", "gossip/trust", "gossip/limit", "gossip/replica/internal/pull", "gossip/replica/internal/store", "gossip/replica/internal/rpc", "gossip/replica/wire"},
 		"gossip/replica/internal/stream":    {"discovery", "gossip/part", "gossip/trust", "gossip/limit", "gossip/replica/internal/store", "gossip/replica/internal/rpc", "gossip/replica/wire"},
-		"gossip/replica/internal/agent":     {"discovery", "gossip/part", "gossip/trust", "gossip/replica/internal/stream", "gossip/replica/internal/pull", "gossip/replica/internal/store", "gossip/replica/internal/rpc", "gossip/replica/wire"},
+		"gossip/replica/internal/podstream": {"gossip/trust", "gossip/replica/internal/rpc", "gossip/replica/wire"},
+		"gossip/replica/internal/agent":     {"discovery", "gossip/replica/internal/podstream", "gossip/part", "gossip/trust", "gossip/replica/internal/stream", "gossip/replica/internal/pull", "gossip/replica/internal/store", "gossip/replica/internal/rpc", "gossip/replica/wire"},
 		"gossip/replica/internal/publisher": {"discovery", "gossip/part", "gossip/trust", "gossip/replica/internal/store", "gossip/replica/wire"},
 		"gossip/replica/internal/storetest": {"discovery", "gossip/trust", "gossip/replica/internal/store", "test/parttest"},
 

@@ -1915,11 +1915,11 @@ func (*WatchPodsRequest) Descriptor() ([]byte, []int) {
 }
 
 type PodUpdate struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Pods          []*Pod                 `protobuf:"bytes,1,rep,name=pods,proto3" json:"pods,omitempty"`
-	Partial       bool                   `protobuf:"varint,2,opt,name=partial,proto3" json:"partial,omitempty"`                            // more of the initial list follows
-	AgeMillis     *uint64                `protobuf:"varint,3,opt,name=age_millis,json=ageMillis,proto3,oneof" json:"age_millis,omitempty"` // since the watcher last knew its list to be current; absent: never
-	Disabled      bool                   `protobuf:"varint,4,opt,name=disabled,proto3" json:"disabled,omitempty"`                          // the watcher may not list Pods
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Pods  []*Pod                 `protobuf:"bytes,1,rep,name=pods,proto3" json:"pods,omitempty"`
+	// Since the watcher last knew its list to be current. Absent if it never did, or more Pods follow.
+	AgeMillis     *uint64 `protobuf:"varint,2,opt,name=age_millis,json=ageMillis,proto3,oneof" json:"age_millis,omitempty"`
+	Disabled      bool    `protobuf:"varint,3,opt,name=disabled,proto3" json:"disabled,omitempty"` // the watcher may not list Pods
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1959,13 +1959,6 @@ func (x *PodUpdate) GetPods() []*Pod {
 		return x.Pods
 	}
 	return nil
-}
-
-func (x *PodUpdate) GetPartial() bool {
-	if x != nil {
-		return x.Partial
-	}
-	return false
 }
 
 func (x *PodUpdate) GetAgeMillis() uint64 {
@@ -4148,13 +4141,12 @@ const file_wire_proto_rawDesc = "" +
 	"\x05epoch\x18\x02 \x01(\x04R\x05epoch\x12\x10\n" +
 	"\x03seq\x18\x03 \x01(\x04R\x03seq\x12\x1c\n" +
 	"\theartbeat\x18\x04 \x01(\x04R\theartbeat\"\x12\n" +
-	"\x10WatchPodsRequest\"\x9e\x01\n" +
+	"\x10WatchPodsRequest\"\x84\x01\n" +
 	"\tPodUpdate\x12(\n" +
-	"\x04pods\x18\x01 \x03(\v2\x14.isthmus.wire.v1.PodR\x04pods\x12\x18\n" +
-	"\apartial\x18\x02 \x01(\bR\apartial\x12\"\n" +
+	"\x04pods\x18\x01 \x03(\v2\x14.isthmus.wire.v1.PodR\x04pods\x12\"\n" +
 	"\n" +
-	"age_millis\x18\x03 \x01(\x04H\x00R\tageMillis\x88\x01\x01\x12\x1a\n" +
-	"\bdisabled\x18\x04 \x01(\bR\bdisabledB\r\n" +
+	"age_millis\x18\x02 \x01(\x04H\x00R\tageMillis\x88\x01\x01\x12\x1a\n" +
+	"\bdisabled\x18\x03 \x01(\bR\bdisabledB\r\n" +
 	"\v_age_millis\"\xda\x01\n" +
 	"\x03Pod\x12\x1c\n" +
 	"\tnamespace\x18\x01 \x01(\tR\tnamespace\x12\x12\n" +

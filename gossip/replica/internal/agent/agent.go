@@ -20,12 +20,14 @@ import (
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/discovery/lognews"
 	"github.com/isthmus-dns/isthmus/gossip/part"
+	"github.com/isthmus-dns/isthmus/gossip/replica/internal/podstream"
 	"github.com/isthmus-dns/isthmus/gossip/replica/internal/pull"
 	"github.com/isthmus-dns/isthmus/gossip/replica/internal/rpc"
 	"github.com/isthmus-dns/isthmus/gossip/replica/internal/store"
 	"github.com/isthmus-dns/isthmus/gossip/replica/internal/stream"
 	"github.com/isthmus-dns/isthmus/gossip/replica/wire"
 	"github.com/isthmus-dns/isthmus/gossip/trust"
+	"github.com/isthmus-dns/isthmus/internal/pods"
 )
 
 // Limits bound what one cluster may make others hold.
@@ -41,6 +43,7 @@ type Config struct {
 	Limits      Limits // zero: those of this process's memory
 	// Dial connects to a watcher. The peer has no name. Nil: TCP, and the identity's TLS.
 	Dial   rpc.Dialer
+	Pods   *pods.Index // gets the local cluster's Pods; nil: they are not requested
 	Logger *slog.Logger
 }
 
@@ -210,6 +213,11 @@ func (s *Subscriber) runSession(ctx context.Context, addr string) error {
 	var waiting sync.WaitGroup
 	defer waiting.Wait()
 	defer cancel()
+	if s.config.Pods != nil {
+		waiting.Go(func() {
+			podstream.Follow(ctx, conn, s.config.Pods, func(err error) { s.dedupLog.Warn("stream of Pods ended", "watcher", addr, "error", err) })
+		})
+	}
 	for whole := false; ; {
 		m, err := stream.Recv()
 		if err != nil {

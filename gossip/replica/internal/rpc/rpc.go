@@ -128,7 +128,7 @@ const (
 )
 
 // Serve answers calls on connections of a listener, whose TLS handshakes are done, until ctx ends. It closes the
-// listener. Calls other than Subscribe and Attach may take so long.
+// listener. Calls other than Subscribe, Attach and Watch may take so long.
 func Serve(ctx context.Context, l net.Listener, identity *trust.Identity, calls wire.ReplicaServer, timeout time.Duration) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
@@ -149,6 +149,9 @@ func Serve(ctx context.Context, l net.Listener, identity *trust.Identity, calls 
 	wire.RegisterReplicaServer(g, calls)
 	if sessions, ok := calls.(wire.SessionsServer); ok {
 		wire.RegisterSessionsServer(g, sessions)
+	}
+	if pods, ok := calls.(wire.PodsServer); ok {
+		wire.RegisterPodsServer(g, pods)
 	}
 	stopped := make(chan struct{})
 	go func() {
@@ -171,7 +174,8 @@ func Serve(ctx context.Context, l net.Listener, identity *trust.Identity, calls 
 // handle can interrupt a blocked Send.
 func bound(timeout time.Duration) tap.ServerInHandle {
 	return func(ctx context.Context, info *tap.Info) (context.Context, error) {
-		if info.FullMethodName == wire.Replica_Subscribe_FullMethodName || info.FullMethodName == wire.Sessions_Attach_FullMethodName {
+		switch info.FullMethodName {
+		case wire.Replica_Subscribe_FullMethodName, wire.Sessions_Attach_FullMethodName, wire.Pods_Watch_FullMethodName:
 			return ctx, nil
 		}
 		bounded, cancel := context.WithTimeout(ctx, timeout)

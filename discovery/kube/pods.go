@@ -1,0 +1,195 @@
+package kube
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"log/slog"
+	"net/netip"
+	"slices"
+	"time"
+
+	corev1 "k8s.io/api/core/v1"
+	apierrors "k8s.io/apimachinery/pkg/api/errors"
+	"k8s.io/apimachinery/pkg/api/meta"
+	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+	"k8s.io/apimachinery/pkg/fields"
+	apiwatch "k8s.io/apimachinery/pkg/watch"
+	"k8s.io/client-go/tools/cache"
+
+	"github.com/isthmus-dns/isthmus/internal/pods"
+)
+
+// Pods are not mirrored by a Reflector. It holds a whole list in memory before it trims it, and does not say whether its watch is
+// open, on which the trust in an address depends.
+
+const (
+	// podPage is client-go's page size: some 10 MiB of Pods at once.
+	podPage = 500
+	// confirmInterval is well below pods.FreshFor.
+	confirmInterval = time.Second
+	// podListTimeout bounds one page. podWatchTimeout is how long a watch may hang unnoticed behind a proxy that answers pings.
+	podListTimeout, podWatchTimeout = time.Minute, time.Minute
+)
+
+var livePods = fields.ParseSelectorOrDie("spec.nodeName!=,status.phase!=Succeeded,status.phase!=Failed")
+
+// podChange returns what the index knows about a Pod.
+func podChange(pod *corev1.Pod) pods.Change {
+	p := pods.Pod{
+		Key: pods.Key{Namespace: pod.Namespace, Name: pod.Name}, Node: pod.Spec.NodeName, HostNetwork: pod.Spec.HostNetwork,
+		ServiceAccount: cmp.Or(pod.Spec.ServiceAccountName, pod.Spec.DeprecatedServiceAccount, "default"),
+		MayEnd:         pod.DeletionTimestamp != nil || cmp.Or(pod.Spec.RestartPolicy, corev1.RestartPolicyAlways) != corev1.RestartPolicyAlways,
+	}
+	if hasFinished(pod) {
+		return pods.Change{Key: p.Key}
+	}
+	for _, ip := range slices.Concat([]corev1.PodIP{{IP: pod.Status.PodIP}}, pod.Status.PodIPs) {
+		if a, err := netip.ParseAddr(ip.IP); err == nil && !slices.Contains(p.Addrs, a.Unmap()) {
+			p.Addrs = append(p.Addrs, a.Unmap())
+		}
+	}
+	interned := p.Intern()
+	return pods.Change{Key: interned.Key, Pod: interned}
+}
+
+// hasFinished reports whether a Pod has no process left. The kubelet reports the containers' end before it releases the address, and
+// the phase only afterwards.
+func hasFinished(pod *corev1.Pod) bool {
+	s := &pod.Status
+	mayRun := func(c corev1.ContainerStatus) bool { return c.State.Terminated == nil }
+	return s.Phase == corev1.PodSucceeded || s.Phase == corev1.PodFailed ||
+		pod.Spec.RestartPolicy == corev1.RestartPolicyNever && len(s.ContainerStatuses) > 0 &&
+			!slices.ContainsFunc(s.ContainerStatuses, mayRun) && !slices.ContainsFunc(s.InitContainerStatuses, mayRun)
+}
+
+// followPods keeps Config.Pods equal to the API server's Pods until ctx ends.
+func (s *Source) followPods(ctx context.Context) {
+	lw := cache.NewListWatchFromClient(s.cfg.Client.CoreV1().RESTClient(), "pods", metav1.NamespaceAll, livePods)
+	for refusals, backoff := 0, requestBackoff; ; {
+		version, err := s.listPods(ctx, lw)
+		if err == nil {
+			refusals, backoff = 0, requestBackoff
+		}
+		for err == nil && ctx.Err() == nil {
+			version, err = s.watchPods(ctx, lw, version)
+		}
+		pause := backoff.Step()
+		switch {
+		case ctx.Err() != nil:
+			return
+		case apierrors.IsForbidden(err):
+			// An API server that starts forbids everything for a moment, so a known list is left to expire.
+			if time.Since(s.cfg.Pods.State().Confirmed) > pods.KeepFor {
+				s.cfg.Pods.SetState(pods.State{Disabled: true})
+				s.cfg.Pods.Replace(nil)
+			}
+			if refusals++; refusals == 2 {
+				s.log.Info("listing Pods is forbidden, so local clients match only rules for the whole cluster: " +
+					"run `isthmus connect`, set the chart value podIdentity, or apply deploy/components/pod-identity")
+			}
+			pause = min(time.Second<<min(refusals-1, 10), s.cfg.DiscoverEvery)
+		default:
+			s.log.Debug("Pods not watched, retrying", slog.Any("error", err))
+		}
+		if !sleep(ctx, pause) {
+			return
+		}
+	}
+}
+
+// listPods replaces the index, and returns the resource version of the list.
+func (s *Source) listPods(ctx context.Context, lw *cache.ListWatch) (version string, _ error) {
+	all, seconds := map[pods.Key]*pods.Pod{}, int64(podListTimeout/time.Second)
+	for o := (metav1.ListOptions{Limit: podPage, TimeoutSeconds: &seconds}); ; {
+		obj, err := lw.ListWithContext(ctx, o)
+		page, ok := obj.(*corev1.PodList)
+		if err != nil || !ok {
+			return "", cmp.Or(err, errNoPods)
+		}
+		for i := range page.Items {
+			if c := podChange(&page.Items[i]); c.Pod != nil {
+				all[c.Key] = c.Pod
+			}
+		}
+		if o.Continue = page.Continue; o.Continue == "" {
+			s.cfg.Pods.Replace(all)
+			return page.ResourceVersion, nil
+		}
+	}
+}
+
+var errNoPods = errors.New("the response has no Pods")
+
+// watchPods applies the events of one watch, and confirms the index while that is open. It returns the version to continue from.
+func (s *Source) watchPods(ctx context.Context, lw *cache.ListWatch, version string) (string, error) {
+	ctx, cancel := context.WithTimeout(ctx, podWatchTimeout+pods.FreshFor)
+	defer cancel()
+	ctx = withFailureHook(ctx, cancel) // client-go would retry, but after an outage only a new list is reliable: see errRelist
+	began, seconds := time.Now(), int64(podWatchTimeout/time.Second)
+	w, err := lw.WatchWithContext(ctx, metav1.ListOptions{ResourceVersion: version, AllowWatchBookmarks: true, TimeoutSeconds: &seconds})
+	if err != nil {
+		return "", err
+	}
+	defer w.Stop()
+	// The first confirmation leaves the watch time to deliver what it has missed.
+	confirm := time.NewTimer(confirmInterval / 10)
+	defer confirm.Stop()
+	for {
+		select {
+		case <-confirm.C:
+			s.cfg.Pods.SetState(pods.State{Confirmed: time.Now()})
+			confirm.Reset(confirmInterval)
+		case event, open := <-w.ResultChan():
+			pod, ok := event.Object.(*corev1.Pod)
+			switch {
+			case !open && time.Since(began) < confirmInterval:
+				return "", errors.New("the watch has ended at once")
+			case !open:
+				return version, ctx.Err()
+			case !ok:
+				return "", apierrors.FromObject(event.Object)
+			case event.Type == apiwatch.Deleted:
+				s.cfg.Pods.Apply(pods.Change{Key: pods.Key{Namespace: pod.Namespace, Name: pod.Name}})
+			case event.Type != apiwatch.Bookmark:
+				s.cfg.Pods.Apply(podChange(pod))
+			}
+			version = pod.ResourceVersion
+		}
+	}
+}
+
+// fedPods passes the Pods of a Feed to the index too.
+type fedPods struct {
+	Store
+	index *pods.Index
+}
+
+// Update implements Store.
+func (f fedPods) Update(obj any) error {
+	if pod, ok := obj.(*corev1.Pod); ok {
+		f.index.Apply(podChange(pod))
+	}
+	return f.Store.Update(obj)
+}
+
+// Delete implements Store.
+func (f fedPods) Delete(obj any) error {
+	if m, err := meta.Accessor(obj); err == nil {
+		f.index.Apply(pods.Change{Key: pods.Key{Namespace: m.GetNamespace(), Name: m.GetName()}})
+	}
+	return f.Store.Delete(obj)
+}
+
+// confirmFedPods marks the Pods of a Feed as current until ctx ends. A Feed without Pods identifies no client, so none waits for that.
+func (s *Source) confirmFedPods(ctx context.Context) {
+	for {
+		state := pods.State{Confirmed: time.Now()}
+		if len(s.controller.kinds.pods.ListKeys()) == 0 {
+			state = pods.State{Disabled: true}
+		}
+		if s.cfg.Pods.SetState(state); !sleep(ctx, confirmInterval) {
+			return
+		}
+	}
+}

@@ -1,0 +1,152 @@
+package kube_test
+
+import (
+	"cmp"
+	"context"
+	"encoding/json"
+	"fmt"
+	"log/slog"
+	"net/http"
+	"net/http/httptest"
+	"net/netip"
+	"runtime"
+	"strconv"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+	corev1 "k8s.io/api/core/v1"
+	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+	"k8s.io/client-go/rest"
+
+	"github.com/isthmus-dns/isthmus/discovery"
+	"github.com/isthmus-dns/isthmus/discovery/kube"
+	podindex "github.com/isthmus-dns/isthmus/internal/pods"
+)
+
+const podReader = `{apiVersion: v1, kind: ServiceAccount, metadata: {namespace: default, name: api}}
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: ClusterRole
+metadata: {name: pods}
+rules: [{apiGroups: [""], resources: [pods], verbs: [list, watch]}]
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: ClusterRoleBinding
+metadata: {name: pods}
+roleRef: {apiGroup: rbac.authorization.k8s.io, kind: ClusterRole, name: pods}
+subjects: [{kind: ServiceAccount, namespace: isthmus, name: isthmus-watcher}]
+`
+
+func TestPodIdentities(t *testing.T) {
+	t.Parallel()
+	c := startCluster(t)
+	index := podindex.NewIndex()
+	follow(t, newSource(t, watcher(c), func(cfg *kube.Config) { cfg.Pods = index }))
+	is := func(addr, want string) {
+		t.Helper()
+		eventually(t, func() bool {
+			got := index.Identify(t.Context(), podindex.Query{Addr: netip.MustParseAddr(addr)})
+			return cmp.Or(got.Unidentified, got.Namespace+"/"+got.ServiceAccount+"/"+got.Pod) == want
+		}, addr+" is "+want)
+	}
+	api := c.Client().CoreV1().Pods("default")
+	setStatus := func(name string, status corev1.PodStatus) {
+		t.Helper()
+		pod, err := api.Get(t.Context(), name, metav1.GetOptions{})
+		require.NoError(t, err)
+		status.QOSClass = pod.Status.QOSClass // it is immutable
+		pod.Status = status
+		_, err = api.UpdateStatus(t.Context(), pod, metav1.UpdateOptions{})
+		require.NoError(t, err)
+	}
+	run := func(name string, hostNetwork bool, addrs ...string) {
+		t.Helper()
+		_, err := api.Create(t.Context(), &corev1.Pod{ObjectMeta: metav1.ObjectMeta{Name: name}, Spec: corev1.PodSpec{
+			NodeName: "n1", ServiceAccountName: "api", HostNetwork: hostNetwork, RestartPolicy: corev1.RestartPolicyNever, Containers: []corev1.Container{{Name: "app", Image: "app"}},
+		}}, metav1.CreateOptions{})
+		require.NoError(t, err)
+		status := corev1.PodStatus{Phase: corev1.PodRunning, PodIP: addrs[0]}
+		for _, a := range addrs {
+			status.PodIPs = append(status.PodIPs, corev1.PodIP{IP: a})
+		}
+		setStatus(name, status)
+	}
+
+	is("10.244.0.1", "disabled")
+	c.ApplyYAML(podReader)
+	run("first", false, "10.244.0.1", "fd00::1")
+	run("proxy", true, "192.0.2.1")
+	is("10.244.0.1", "default/api/first")
+	is("fd00::1", "default/api/first")
+	is("192.0.2.1", "node")
+
+	run("second", false, "10.244.0.1")
+	is("10.244.0.1", "ambiguous")
+	setStatus("first", corev1.PodStatus{Phase: corev1.PodSucceeded, PodIP: "10.244.0.1"})
+	is("10.244.0.1", "default/api/second")
+	is("fd00::1", "unknown")
+
+	c.StopAPI()
+	is("10.244.0.1", "stale")
+	c.StartAPI()
+	is("10.244.0.1", "default/api/second")
+	setStatus("second", corev1.PodStatus{Phase: corev1.PodRunning, PodIP: "10.244.0.1", ContainerStatuses: []corev1.ContainerStatus{
+		{Name: "app", State: corev1.ContainerState{Terminated: &corev1.ContainerStateTerminated{}}},
+	}})
+	is("10.244.0.1", "unknown")
+}
+
+// BenchmarkPodMemory reports the heap that 100,000 Pods take in a watcher, beside the same Pods untrimmed. A stand-in serves the list,
+// because an API server takes a quarter of an hour to create them.
+func BenchmarkPodMemory(b *testing.B) {
+	const count, pageSize = 100_000, 500
+	page := func(first int) *corev1.PodList {
+		list := &corev1.PodList{TypeMeta: metav1.TypeMeta{Kind: "PodList", APIVersion: "v1"}}
+		for i := first; i < first+pageSize; i++ {
+			list.Items = append(list.Items, corev1.Pod{
+				ObjectMeta: metav1.ObjectMeta{Namespace: fmt.Sprint("team-", i%500), Name: fmt.Sprintf("payment-service-7d9f8b6c5d-%06d", i), Labels: map[string]string{"app": "payment"}},
+				Spec:       corev1.PodSpec{NodeName: fmt.Sprintf("node-%d.eu-west-1.compute.internal", i%2000), ServiceAccountName: fmt.Sprint("app-", i%5000), Containers: []corev1.Container{{Name: "app"}}},
+				Status:     corev1.PodStatus{PodIPs: []corev1.PodIP{{IP: fmt.Sprintf("10.%d.%d.%d", i>>16, i>>8&255, i&255)}, {IP: fmt.Sprintf("fd00::%x:%x", i>>16, i&0xffff)}}},
+			})
+		}
+		if first+pageSize < count {
+			list.Continue = strconv.Itoa(first + pageSize)
+		}
+		return list
+	}
+	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		w.Header().Set("Content-Type", "application/json")
+		if first, _ := strconv.Atoi(r.FormValue("continue")); r.URL.Path == "/api/v1/pods" && r.FormValue("watch") == "" {
+			_ = json.NewEncoder(w).Encode(page(first))
+			return
+		}
+		w.(http.Flusher).Flush()
+		<-r.Context().Done()
+	}))
+	defer server.Close()
+	heap := func() float64 {
+		var m runtime.MemStats
+		runtime.GC()
+		runtime.ReadMemStats(&m)
+		return float64(m.HeapInuse) / (1 << 20)
+	}
+	for b.Loop() {
+		index, before := podindex.NewIndex(), heap()
+		source := newSource(b, &rest.Config{Host: server.URL}, func(cfg *kube.Config) { cfg.Pods, cfg.Logger = index, slog.New(slog.DiscardHandler) })
+		ctx, cancel := context.WithCancel(b.Context())
+		go func() { _ = source.Run(ctx, func(discovery.Update) {}) }()
+		require.Eventually(b, func() bool { return !index.State().Confirmed.IsZero() }, 5*time.Minute, 100*time.Millisecond)
+		trimmed := heap()
+		var whole []*corev1.PodList
+		for first := 0; first < count; first += pageSize {
+			whole = append(whole, page(first))
+		}
+		b.ReportMetric(trimmed-before, "MiB")
+		b.ReportMetric(heap()-trimmed, "MiB-untrimmed")
+		runtime.KeepAlive(whole)
+		all, _, _ := index.Follow()
+		require.Len(b, all, count)
+		cancel()
+	}
+}

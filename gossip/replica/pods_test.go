@@ -1,0 +1,78 @@
+package replica
+
+import (
+	"fmt"
+	"net/netip"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+
+	"github.com/isthmus-dns/isthmus/discovery"
+	"github.com/isthmus-dns/isthmus/gossip/replica/wire"
+	"github.com/isthmus-dns/isthmus/gossip/trust"
+	"github.com/isthmus-dns/isthmus/internal/pods"
+)
+
+func TestOnlyLocalTunnelsGetPods(t *testing.T) {
+	p := newPKI(t)
+	west := (&network{pods: pods.NewIndex()}).start(t, p, "w0.west", "west")
+	for who, want := range map[*trust.Identity]codes.Code{
+		p.Identity("west", trust.Tunnel):  codes.OK,
+		p.Identity("west", trust.Agent):   codes.PermissionDenied,
+		p.Identity("east", trust.Tunnel):  codes.PermissionDenied,
+		p.Identity("east", trust.Watcher): codes.PermissionDenied,
+	} {
+		stream, err := wire.NewPodsClient(connected(t, who, Peer{Addr: west.peer.Addr, Cluster: "west"})).Watch(t.Context(), &wire.WatchPodsRequest{})
+		require.NoError(t, err)
+		_, err = stream.Recv()
+		require.Equal(t, want, status.Code(err), who.ID())
+	}
+}
+
+func TestTunnelFollowsPods(t *testing.T) {
+	pod := func(i int) pods.Change {
+		key := pods.Key{Namespace: "shop", Name: fmt.Sprint("api-", i)}
+		return pods.Change{Key: key, Pod: &pods.Pod{
+			Key: key, ServiceAccount: "api", Node: "n1", Addrs: []netip.Addr{netip.AddrFrom4([4]byte{10, 0, byte(i >> 8), byte(i)})}, MayEnd: i%2 == 0, HostNetwork: i%3 == 0,
+		}}
+	}
+	contents := func(x *pods.Index) map[pods.Key]pods.Pod {
+		all, _, stop := x.Follow()
+		defer stop()
+		byKey := map[pods.Key]pods.Pod{}
+		for _, p := range all {
+			byKey[p.Key] = *p
+		}
+		return byKey
+	}
+	p, source, copied := newPKI(t), pods.NewIndex(), pods.NewIndex()
+	for i := range 2500 {
+		source.Apply(pod(i))
+	}
+	source.SetState(pods.State{Confirmed: time.Now().Add(-time.Minute)})
+	west := (&network{pods: source}).start(t, p, "w0.west", "west")
+	west.publisher.Update(whole("west"))
+	west.lead(t, &counter{})
+	s, err := NewSubscriber(SubscriberConfig{Watchers: []string{west.peer.Addr}, Identity: p.Identity("west", trust.Tunnel), Table: discovery.NewTable(), Pods: copied})
+	require.NoError(t, err)
+	follow(t, s)
+	eventually(t, "the list", func() bool { return !copied.State().Confirmed.IsZero() })
+	require.Equal(t, contents(source), contents(copied))
+	require.GreaterOrEqual(t, time.Since(copied.State().Confirmed), 59*time.Second, "a heartbeat does not make an old list current")
+
+	burst := []pods.Change{{Key: pod(7).Key}}
+	for i := range 10_000 { // more than a stream's queue holds
+		burst = append(burst, pod(2500+i))
+	}
+	source.Apply(burst...)
+	eventually(t, "the changes", func() bool { return len(contents(copied)) == 12_499 })
+	require.Equal(t, contents(source), contents(copied))
+
+	west.stop()
+	eventually(t, "the watcher is gone", s.Stale)
+	require.Equal(t, "api-1", copied.Identify(t.Context(), pods.Query{Addr: pod(1).Pod.Addrs[0]}).Pod)
+	require.Equal(t, "stale", copied.Identify(t.Context(), pods.Query{Addr: pod(2).Pod.Addrs[0]}).Unidentified)
+}
