@@ -6,13 +6,17 @@ import (
 	"maps"
 	"slices"
 	"strconv"
+	"strings"
 	"time"
 
 	"github.com/spf13/cobra"
 
 	"github.com/isthmus-dns/isthmus/cmd/isthmus/internal/api"
 	"github.com/isthmus-dns/isthmus/cmd/isthmus/internal/tunnel"
+	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/discovery/locality"
+	"github.com/isthmus-dns/isthmus/internal/access"
+	"github.com/isthmus-dns/isthmus/internal/accesslog"
 )
 
 func newCalls() *cobra.Command {
@@ -25,7 +29,11 @@ service, client cluster and serving cluster. These are connections, not HTTP or 
 requests. FAILED counts those that reached no backend: run "isthmus explain SERVICE"
 for the reason. Rows without a service were refused by this cluster; see the tunnel's log.
 RESET counts connections that were aborted later, EJECTIONS how often a failing cluster
-was moved to the end of the order, and DROPPED lost UDP datagrams.`,
+was moved to the end of the order, and DROPPED lost UDP datagrams.
+
+A second table shows the clients by namespace and service account, with their verdicts:
+"in" for local services, and "out" for local clients. Below it is the annotation that would
+allow exactly the clients that each local service has admitted.`,
 		Example: `  isthmus calls --context west`,
 		Args:    noArgs,
 	}
@@ -37,7 +45,10 @@ was moved to the end of the order, and DROPPED lost UDP datagrams.`,
 			if err != nil {
 				return err
 			}
-			return printResult(cmd.OutOrStdout(), format, calls, func(out io.Writer) { connectionTable(out, calls) })
+			return printResult(cmd.OutOrStdout(), format, calls, func(out io.Writer) {
+				connectionTable(out, calls)
+				clientTable(out, calls)
+			})
 		})
 	}
 	return cmd
@@ -78,5 +89,39 @@ func connectionTable(w io.Writer, calls api.Calls) {
 	}
 	for _, pod := range slices.Sorted(maps.Keys(calls.Unasked)) {
 		_, _ = fmt.Fprintf(w, "connections of %s are missing, it is unreachable: %s\n", pod, calls.Unasked[pod])
+	}
+}
+
+// clientTable prints the verdicts by client, and the annotations that fit them.
+func clientTable(w io.Writer, calls api.Calls) {
+	if len(calls.Clients) == 0 {
+		return
+	}
+	_, _ = fmt.Fprintln(w)
+	printRow(w, "SERVICE", "DIRECTION", "CLUSTER", "NAMESPACE", "SERVICE ACCOUNT", "VERDICT", "CONNECTIONS", "LAST SEEN", "REASON")
+	unidentified := map[string]uint64{} // admitted connections that the suggestion would not allow, by service
+	for _, c := range calls.Clients {
+		namespace := c.Namespace
+		if namespace == "" {
+			namespace = "(" + c.Unidentified + ")"
+			if c.Direction == accesslog.In && (access.Verdict{Outcome: c.Verdict}).Admits() && !slices.Contains(calls.Suggested[c.Service], c.Cluster) {
+				unidentified[c.Service] += c.Connections
+			}
+		}
+		printRow(w, c.Service, c.Direction, c.Cluster, namespace, c.ServiceAccount, c.Verdict, strconv.FormatUint(c.Connections, 10),
+			max(time.Since(c.LastSeen), 0).Round(time.Second).String(), c.Reason)
+	}
+	if calls.MoreClients > 0 {
+		_, _ = fmt.Fprintf(w, "and %d more\n", calls.MoreClients)
+	}
+	if len(calls.Suggested) > 0 {
+		_, _ = fmt.Fprintln(w, "\nTo allow only the clients that were admitted so far:")
+	}
+	for _, service := range slices.Sorted(maps.Keys(calls.Suggested)) {
+		namespace, name := discovery.Key(service).Split()
+		_, _ = fmt.Fprintf(w, "  kubectl -n %s annotate --overwrite service %s isthmus.dev/clients=%s\n", namespace, name, strings.Join(calls.Suggested[service], ","))
+		if n := unidentified[service]; n > 0 {
+			_, _ = fmt.Fprintf(w, "    # not covered: %d connections without an identity. New Pods will wait for theirs; host-network Pods will be refused\n", n)
+		}
 	}
 }

@@ -19,6 +19,7 @@ import (
 	"github.com/isthmus-dns/isthmus/cmd/isthmus/internal/watch"
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/discovery/kube"
+	"github.com/isthmus-dns/isthmus/internal/access"
 )
 
 // drainTimeout is how long a watcher may take to publish the change. It normally needs less than a second.
@@ -209,7 +210,7 @@ func failoverWarnings(services []api.Service, cluster string) string {
 		i := slices.IndexFunc(s.Clusters, func(e api.Exported) bool { return e.Cluster == cluster && e.Ready > 0 })
 		switch line := "  " + s.Namespace + "/" + s.Name + "\n"; {
 		case i < 0 || slices.ContainsFunc(s.Clusters, isFallback):
-		case len(s.Clusters[i].Clients) > 0 && !slices.Contains(s.Clusters[i].Clients, cluster):
+		case !access.Policy{Rules: s.Clusters[i].Clients, Audit: s.Clusters[i].Audit}.IsVisibleTo(cluster):
 			restricted += line
 		default:
 			alone += line

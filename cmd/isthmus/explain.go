@@ -13,6 +13,7 @@ import (
 	"github.com/isthmus-dns/isthmus/cmd/isthmus/internal/api"
 	"github.com/isthmus-dns/isthmus/discovery/answer"
 	"github.com/isthmus-dns/isthmus/discovery/locality"
+	"github.com/isthmus-dns/isthmus/internal/access"
 )
 
 func newExplain() *cobra.Command {
@@ -26,9 +27,13 @@ or excludes each cluster. NAME is SERVICE.NAMESPACE, with or without the zone, o
 DNS name of the service.
 
 --without simulates a drained cluster, and --from a client in another location. Round-trip
-times are measured from the watcher's cluster, so they are not shown for other locations.`,
+times are measured from the watcher's cluster, so they are not shown for other locations.
+
+--as says whether a client is allowed, and by which rule. A cluster does not see the exports
+that exclude all of its clients, so run it in the exporting cluster.`,
 		Example: `  isthmus explain user-service.production
   isthmus explain user-service.production.global --without east
+  isthmus explain ledger.production --as west/shop/api
   isthmus explain mongo-0.east.mongo.production.global
   isthmus explain user-service.production --from us-east1/us-east1-b -o json`,
 		Args: func(cmd *cobra.Command, args []string) error { return usage(cobra.ExactArgs(1)(cmd, args)) },
@@ -60,6 +65,7 @@ times are measured from the watcher's cluster, so they are not shown for other l
 	outputFlag(cmd, &format)
 	cmd.Flags().StringVar(&q.From, "from", "", "location of the client: a cluster, or REGION[/ZONE[/SUBZONE]]; default: the watcher's cluster")
 	cmd.Flags().StringVar(&client, "client", "", "IP address of the client, for routing with affinity: client")
+	cmd.Flags().StringVar(&q.As, "as", "", "check the access of this client: CLUSTER[/NAMESPACE[/SERVICEACCOUNT]]")
 	cmd.Flags().StringArrayVar(&q.Without, "without", nil, "simulate that this cluster is drained; may be repeated")
 	for _, flag := range []string{"from", "without"} {
 		_ = cmd.RegisterFlagCompletionFunc(flag, w.complete(clusterNames)) // fails for unknown flags only
@@ -110,6 +116,20 @@ func explanationTable(w io.Writer, e *answer.Explanation) {
 	}
 	explainEncryption(w, e.Candidates)
 	explainProblems(w, e.Candidates)
+	explainAccess(w, e.Access)
+}
+
+// explainAccess prints the verdict of each cluster for the client of --as.
+func explainAccess(w io.Writer, all []answer.Access) {
+	if len(all) > 0 {
+		_, _ = fmt.Fprintln(w)
+	}
+	for _, a := range all {
+		_, _ = fmt.Fprintf(w, "%s is %s in %s: %s\n", a.Client, a.Verdict, a.Cluster, a.Reason)
+		if a.Unenforced && a.Verdict != access.Allowed {
+			_, _ = fmt.Fprintf(w, "  not enforced: %s exports it without the tunnel\n", a.Cluster)
+		}
+	}
 }
 
 // explainEncryption says which paths to remote clusters are encrypted. It uses the path, which older watchers report too.

@@ -74,6 +74,9 @@ func serviceTable(w io.Writer, clusters []api.Cluster, services []api.Service) {
 			name := fmt.Sprintf("%s/%s in %s", s.Namespace, s.Name, e.Cluster)
 			if len(e.Clients) > 0 {
 				clients := strings.Join(e.Clients, ", ")
+				if e.Audit {
+					clients += " (audit mode)"
+				}
 				limited[clients] = append(limited[clients], name)
 			}
 			if e.Encrypted != nil && *e.Encrypted {

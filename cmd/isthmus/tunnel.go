@@ -27,7 +27,7 @@ func newTunnel() *cobra.Command {
 		Short: "Run the tunnel that carries connections between clusters",
 		Long: `Run the tunnel. It forwards connections from local clients to remote Services, and from
 remote clients to local Services, over mTLS on one port. On SIGTERM, open connections get
-the --grace period to finish.
+the --grace period to finish. The access log goes to standard output.
 
 On Kubernetes it runs in the isthmus-tunnel Pods, which "isthmus connect" and the Helm
 chart install. Without Kubernetes, set tunnel.listen in watcher.yaml to run it inside
@@ -67,7 +67,7 @@ chart install. Without Kubernetes, set tunnel.listen in watcher.yaml to run it i
 			}
 			o.Files = trust.Files{Cert: files[0], Key: files[1], CA: files[2]}
 			o.Node, _ = os.Hostname()
-			o.Logger = newLogger(slog.Level(level))
+			o.Logger, o.AccessLog = newLogger(slog.Level(level)), os.Stdout
 			s, err := tunnel.Open(o)
 			if err != nil {
 				return usage(err)

@@ -48,7 +48,7 @@ func newWatcher(file string, level slog.Level) (*watch.Watcher, error) {
 	if err != nil {
 		return nil, usage(err)
 	}
-	w, err := watch.New(c, watch.Options{Logger: newLogger(level), Version: moduleVersion(), Reload: notifySIGHUP()})
+	w, err := watch.New(c, watch.Options{Logger: newLogger(level), AccessLog: os.Stdout, Version: moduleVersion(), Reload: notifySIGHUP()})
 	return w, usage(err)
 }
 

@@ -24,6 +24,8 @@ type Question struct {
 	Client netip.Addr
 	// Without lists clusters to treat as drained.
 	Without []string
+	// As is a client whose access is wanted: CLUSTER[/NAMESPACE[/SERVICEACCOUNT]].
+	As string
 }
 
 // Explanation is the answer to a Question.
@@ -41,6 +43,8 @@ type Explanation struct {
 	Client *Client `json:"client,omitempty"`
 	// Candidates are all clusters that export the service, the selected ones first.
 	Candidates []Explained `json:"candidates"`
+	// Access is the result for Question.As, if that was set.
+	Access []Access `json:"access,omitempty"`
 	// Problems prevent the clients' queries from reaching the agents. Only a watcher sets them.
 	Problems []string `json:"problems,omitempty"`
 }
@@ -140,6 +144,11 @@ func (d *Decider) Explain(q Question) (*Explanation, error) {
 	out.Candidates = d.explain(s, &viewer, decision, candidates)
 	if unreachable != "" {
 		out.Candidates[0].Problem = unreachable
+	}
+	if q.As != "" {
+		if out.Access, err = explainAccess(e, q.As, *s.records); err != nil {
+			return nil, err
+		}
 	}
 	return out, nil
 }

@@ -41,7 +41,7 @@ type client struct {
 // carry starts a bridge and counts it. It calls done when the bridge has ended.
 func (t *Tunnel) carry(r *bridge, direction string, owner client, done func(clean bool)) {
 	r.done, r.closeDone = context.WithCancel(context.Background())
-	r.sent, r.received = t.metrics.bytesOf(direction, r.to.Service, r.cluster)
+	r.sent, r.received = t.countersOf(direction, r.to, r.cluster)
 	now := time.Now()
 	r.watch = watch{owner: owner, began: now, lastActive: now, checked: now}
 	set := &t.connections
@@ -79,6 +79,12 @@ func (s *bridgeSet) remove(r *bridge) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	delete(s.bridges, r)
+}
+
+func (s *bridgeSet) list() []*bridge {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return slices.Collect(maps.Keys(s.bridges))
 }
 
 // evict removes up to n of the candidates and returns them: the least recently used ones of the client that has the most.
@@ -140,10 +146,7 @@ type Connection struct {
 // ResetWhere resets the connections and flows of local clients that match, and returns their number. Those of protocol 1 stay.
 func (t *Tunnel) ResetWhere(match func(Connection) bool) (n int) {
 	for _, set := range []*bridgeSet{&t.connections, t.flows[directionOut]} {
-		set.mu.Lock()
-		all := slices.Collect(maps.Keys(set.bridges))
-		set.mu.Unlock()
-		for _, r := range all {
+		for _, r := range set.list() {
 			if r.owner.cluster == "" && match(Connection{r.to, r.cluster, r.began}) {
 				t.spawn(r.abort) // a link that hangs may delay it
 				n++
@@ -169,6 +172,7 @@ func (t *Tunnel) maintain() {
 			}
 		}
 		t.outliers.forget()
+		t.enforceAccess()
 		t.maintainConnections()
 		for _, set := range t.flows {
 			idle, due, _ := set.inspect(t.cfg.Limits.IdleUDP)

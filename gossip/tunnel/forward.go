@@ -11,6 +11,8 @@ import (
 	"time"
 
 	"github.com/libp2p/go-yamux/v5"
+
+	"github.com/isthmus-dns/isthmus/internal/access"
 )
 
 const (
@@ -59,22 +61,49 @@ type attempt struct {
 	carry  func(done func())
 	// serversDown says, with resultRefused, that the servers themselves refused in each cluster that was tried.
 	serversDown bool
+	// cluster is the one that has accepted or refused, and answer its response.
+	cluster string
+	answer  response
+}
+
+// verdict returns what the client's end records about the last attempt.
+func (a attempt) verdict() access.Verdict {
+	switch {
+	case a.result == resultOK && a.answer.denied:
+		return access.Verdict{Outcome: access.Audited, Reason: "no rule matches, but the server's cluster is in audit mode"}
+	case a.result == resultOK:
+		return access.Verdict{Outcome: access.Allowed, Reason: "accepted"}
+	case a.answer.denied:
+		return access.Verdict{Outcome: access.Denied, Reason: a.answer.reason}
+	}
+	return access.Verdict{Outcome: access.Failed, Reason: cmp.Or(a.answer.reason, a.result)}
 }
 
 // forward finds a cluster for a client's connection or flow, and carries it.
 func (t *Tunnel) forward(conn endpoint, local side, to Target, from netip.AddrPort) {
 	to.Client = from
+	rec := &record{direction: directionOut, began: time.Now()}
 	release, err := t.acquire(directionOut, to, client{addr: from.Addr()})
 	if err != nil {
 		t.countLimit(err)
 		t.log.Warn("client refused: too many connections", "service", to.Service, "error", err)
 		t.metrics.calls.WithLabelValues(directionOut, to.Service, "", resultLimit).Inc()
 		local.abort()
+		to.trace = t.identify(expired, conn, to)
+		rec.to, rec.verdict = to, access.Verdict{Outcome: access.Failed, Reason: err.Error()}
+		t.recordEnd(rec)
 		return
 	}
+	to.trace = t.identify(t.ended, conn, to)
 	a := (&opening{t: t, conn: conn, local: local, to: to, began: time.Now()}).connect()
+	rec.to, rec.serverCluster, rec.verdict = to, a.cluster, a.verdict()
+	t.recordDecision(rec)
+	done := func() {
+		t.recordEnd(rec)
+		release()
+	}
 	if a.result != resultOK {
-		defer release()
+		defer done()
 		t.metrics.calls.WithLabelValues(directionOut, to.Service, "", a.result).Inc()
 		if a.serversDown && !to.UDP && t.cfg.ServersDown != nil && t.outliers.isOutage(to) {
 			t.cfg.ServersDown(portOf(to))
@@ -82,7 +111,7 @@ func (t *Tunnel) forward(conn endpoint, local side, to Target, from netip.AddrPo
 		local.abort()
 		return
 	}
-	a.carry(release)
+	a.carry(done)
 }
 
 // connect tries the clusters again and again while none can be reached, as a client's kernel repeats its SYN.
@@ -135,9 +164,9 @@ func (t *Tunnel) isDirect(p Peer) bool { return p.Plain || p.Cluster == t.id.Clu
 func (o *opening) tryAll(ctx context.Context, clusters [][]Peer) attempt {
 	if len(clusters) == 0 {
 		o.t.log.Warn("client refused: no cluster can serve it, and `isthmus explain` says why", "service", o.to.Service, "port", o.to.Port)
-		return attempt{result: resultRefused}
+		return attempt{result: resultRefused, answer: response{reason: "no cluster can serve it"}}
 	}
-	result, serversDown := resultUnreachable, true
+	last, serversDown := attempt{result: resultUnreachable}, true
 	for i, addrs := range clusters {
 		cluster, r := addrs[0].Cluster, request{Target: o.to, lastResort: i == len(clusters)-1}
 		o.t.outliers.attempt(o.to, cluster)
@@ -150,7 +179,7 @@ func (o *opening) tryAll(ctx context.Context, clusters [][]Peer) attempt {
 		case a.result == resultOK:
 			o.t.outliers.record(o.to, cluster, connected)
 			o.t.metrics.connect.WithLabelValues(o.to.Service, cluster).Observe(time.Since(o.began).Seconds())
-			sent, _ := o.t.metrics.bytesOf(directionOut, o.to.Service, cluster)
+			sent, _ := o.t.countersOf(directionOut, o.to, cluster)
 			sent.Add(float64(o.early.bytes))
 			return a
 		case o.early.clientGone:
@@ -158,13 +187,16 @@ func (o *opening) tryAll(ctx context.Context, clusters [][]Peer) attempt {
 		case a.result == resultLost:
 			o.t.log.Warn("connection lost: its cluster vanished, and may have delivered the request", "cluster", cluster, "service", o.to.Service)
 			return a
+		case a.answer.denied: // a forbidden client must not get a cluster ejected for the others
+			last = a
 		case a.result == resultRefused:
 			o.t.outliers.record(o.to, cluster, connectFailed)
-			result = a.result
+			last = a
 		}
 		serversDown = serversDown && a.serversDown
 	}
-	return attempt{result: result, serversDown: serversDown}
+	last.serversDown = serversDown
+	return last
 }
 
 // tryDirect connects to a server of the local cluster, or to a plaintext gateway.
@@ -187,7 +219,7 @@ func (o *opening) tryDirect(ctx context.Context, addrs []Peer, r request) attemp
 		s.release()
 		return attempt{result: resultLost}
 	}
-	return attempt{result: resultOK, carry: func(done func()) {
+	return attempt{result: resultOK, cluster: cluster, answer: s.response(), carry: func(done func()) {
 		ended := o.t.metrics.begin(direction, o.to.Service, cluster)
 		o.carry(remote, cluster, s.isCurrent, func(clean bool) {
 			ended(clean)
@@ -199,7 +231,7 @@ func (o *opening) tryDirect(ctx context.Context, addrs []Peer, r request) attemp
 
 func (o *opening) refusedBy(cluster string, r response) attempt {
 	o.t.log.Warn("connection refused by cluster", "cluster", cluster, "service", o.to.Service, "port", o.to.Port, "reason", r.reason)
-	return attempt{result: resultRefused, serversDown: r.serverDown}
+	return attempt{result: resultRefused, serversDown: r.serverDown, cluster: cluster, answer: r}
 }
 
 // tryTunnel opens a stream to a cluster, on another link if the first one drains or breaks before the client's bytes have left.
@@ -220,7 +252,7 @@ func (o *opening) tryTunnel(ctx context.Context, addrs []Peer, r request) attemp
 		}
 		remote, answer, err := o.openStream(ctx, l.session, r)
 		if err == nil && answer.status == accepted {
-			return attempt{result: resultOK, carry: func(done func()) {
+			return attempt{result: resultOK, cluster: l.peer.Cluster, answer: answer, carry: func(done func()) {
 				o.carry(remote, l.peer.Cluster, nil, func(bool) {
 					p.release(l)
 					done()

@@ -11,6 +11,8 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/stretchr/testify/require"
 	"google.golang.org/protobuf/encoding/protowire"
+
+	"github.com/isthmus-dns/isthmus/internal/access"
 )
 
 func encode(to Target) []byte { return request{Target: to}.frame()[headerSize:] }
@@ -38,12 +40,14 @@ func TestParseRequest(t *testing.T) {
 	} {
 		got, err := parseRequest(tc.bytes)
 		require.Equal(t, tc.want == Target{}, err != nil, tc.name)
+		got.trace = nil
 		require.Equal(t, tc.want, got.Target, tc.name)
 	}
 }
 
 func FuzzRequest(f *testing.F) {
 	f.Add(encode(Target{Service: "mongo.db", Member: "mongo-0", Port: 27017, UDP: true, Client: netip.MustParseAddrPort("10.1.2.3:4")}))
+	f.Add(encode(Target{Service: "a.b", Port: 80, trace: &trace{id: 7, client: access.Client{Namespace: "shop", ServiceAccount: "api", Pod: "api-0"}}}))
 	f.Fuzz(func(t *testing.T, b []byte) {
 		got, err := parseRequest(b)
 		if err != nil {

@@ -1,17 +1,20 @@
 package tunnel
 
 import (
+	"cmp"
 	"encoding/binary"
 	"errors"
 	"fmt"
 	"io"
 	"math"
+	"math/rand/v2"
 	"net/netip"
 	"strconv"
 
 	"google.golang.org/protobuf/proto"
 
 	"github.com/isthmus-dns/isthmus/gossip/tunnel/internal/wire"
+	"github.com/isthmus-dns/isthmus/internal/access"
 )
 
 // Target is what a connection is for: a port of a service, or of one of its members.
@@ -22,6 +25,8 @@ type Target struct {
 	Port    uint16
 	UDP     bool
 	Client  netip.AddrPort // as its cluster saw it; zero if unknown
+
+	trace *trace // nil until there is a connection
 }
 
 func (t Target) String() string {
@@ -73,6 +78,7 @@ type response struct {
 	status     status
 	reason     string
 	serverDown bool
+	denied     bool
 }
 
 type status uint32
@@ -88,11 +94,15 @@ func (r request) frame() []byte {
 	if r.Client.IsValid() {
 		w.Client = r.Client.String()
 	}
+	if r.trace != nil {
+		c := r.trace.client
+		w.Id, w.Namespace, w.ServiceAccount, w.Pod, w.Unidentified = r.trace.id, c.Namespace, c.ServiceAccount, c.Pod, c.Unidentified
+	}
 	return frameOf(w)
 }
 
 func (r response) frame() []byte {
-	return frameOf(&wire.Response{Result: uint32(r.status), Reason: []byte(r.reason[:min(len(r.reason), maxMessage/2)]), ServerDown: r.serverDown})
+	return frameOf(&wire.Response{Result: uint32(r.status), Reason: []byte(r.reason[:min(len(r.reason), maxMessage/2)]), ServerDown: r.serverDown, Denied: r.denied})
 }
 
 func frameOf(m proto.Message) []byte {
@@ -114,6 +124,8 @@ func parseRequest(b []byte) (request, error) {
 	}
 	r := request{Target: Target{Service: w.Service, Member: w.Member, Port: uint16(w.Port), UDP: w.Udp}, lastResort: w.LastResort, probe: w.Probe}
 	r.Client, _ = netip.ParseAddrPort(w.Client) // none, or a form of a later version
+	c := access.Client{Namespace: w.Namespace, ServiceAccount: w.ServiceAccount, Pod: w.Pod, Unidentified: w.Unidentified}
+	r.trace = &trace{id: cmp.Or(w.Id, rand.Uint64()), client: c.Sanitized()}
 	return r, nil
 }
 
@@ -122,7 +134,7 @@ func parseResponse(b []byte) (response, error) {
 	if err := proto.Unmarshal(b, &w); err != nil {
 		return response{}, fmt.Errorf("%w: %w", errMessage, err)
 	}
-	return response{status(w.Result), string(w.Reason), w.ServerDown}, nil
+	return response{status(w.Result), string(w.Reason), w.ServerDown, w.Denied}, nil
 }
 
 // readLength reads the header of a frame.

@@ -6,6 +6,8 @@ import (
 	"slices"
 	"syscall"
 	"time"
+
+	"github.com/isthmus-dns/isthmus/internal/access"
 )
 
 // AreServersDown reports whether the servers of a TCP target refuse connections in all its clusters. It stops at the first server
@@ -14,6 +16,7 @@ func (t *Tunnel) AreServersDown(ctx context.Context, to Target) bool {
 	ctx, cancel := context.WithTimeout(ctx, failoverTimeout)
 	defer cancel()
 	defer context.AfterFunc(t.ended, cancel)()
+	to.trace = &trace{client: access.Client{Cluster: t.id.Cluster}}
 	clusters := t.route(to)
 	return len(clusters) > 0 && !slices.ContainsFunc(clusters, func(addrs []Peer) bool {
 		return !t.probe(ctx, addrs, request{Target: to, probe: true}).serverDown

@@ -203,7 +203,7 @@ func (t *Tunnel) answerStream(ctx context.Context, s *session, remote streamSide
 	default:
 		server, err := t.dialServer(ctx, s.peer.Cluster, r)
 		if err == nil {
-			_, _ = remote.stream.Write(response{status: accepted}.frame()) // the bridge meets the same error
+			_, _ = remote.stream.Write(server.response().frame()) // the bridge meets the same error
 			return r.Target, server
 		}
 		respond(remote, t.refuseRequest(directionIn, s.peer.Cluster, r.Target, err))

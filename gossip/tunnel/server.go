@@ -3,12 +3,14 @@ package tunnel
 import (
 	"context"
 	"errors"
+	"fmt"
 	"net"
 	"slices"
 	"time"
 
 	"github.com/pires/go-proxyproto"
 
+	"github.com/isthmus-dns/isthmus/internal/access"
 	"github.com/isthmus-dns/isthmus/internal/dial"
 )
 
@@ -26,8 +28,13 @@ const (
 type server struct {
 	net.Conn
 	release   func()      // its slot
-	isCurrent func() bool // reports whether the Gate still names it; nil for a gateway
+	isCurrent func() bool // reports whether a flow may still go there; nil for TCP and for a gateway
+	audited   bool        // only audit mode has admitted its client
+	record                // empty for a gateway and a probe. The lock of Tunnel.served guards its verdict
 }
+
+// response is what the client's cluster is told.
+func (s *server) response() response { return response{status: accepted, denied: s.audited} }
 
 // dialError is an error about reaching a server, as opposed to a refusal by the Gate.
 type dialError struct{ error }
@@ -43,8 +50,41 @@ func (t *Tunnel) servers(cluster string, to Target) ([]Server, error) {
 	return []Server{s}, err
 }
 
-// dialServer connects a cluster's request to a local server, if the Gate allows it.
+// dialServer connects a cluster's request to a local server, if its client may use it.
 func (t *Tunnel) dialServer(ctx context.Context, cluster string, r request) (*server, error) {
+	if r.trace.client.Cluster == "" { // a remote client's cluster is the one that its link has authenticated
+		r.trace.client.Cluster = cluster
+	}
+	var s *server
+	verdict, err := t.authorize(r)
+	rec := record{direction: directionIn, serverCluster: t.id.Cluster, to: r.Target, began: time.Now(), verdict: verdict}
+	if err == nil {
+		s, err = t.connectServer(ctx, cluster, r)
+	}
+	if r.probe {
+		return s, err
+	}
+	t.recordDecision(&rec)
+	if err != nil {
+		if verdict.Admits() {
+			rec.verdict = access.Verdict{Outcome: access.Failed, Reason: err.Error()}
+		}
+		t.recordEnd(&rec)
+		return nil, err
+	}
+	s.record, s.audited = rec, verdict.Outcome == access.Audited
+	t.served.add(s)
+	releaseSlot := s.release
+	s.release = func() {
+		t.served.remove(s)
+		t.recordEnd(&s.record)
+		releaseSlot()
+	}
+	return s, nil
+}
+
+// connectServer connects to one of the servers that the Gate names.
+func (t *Tunnel) connectServer(ctx context.Context, cluster string, r request) (*server, error) {
 	all, err := t.servers(cluster, r.Target)
 	if err != nil {
 		return nil, err
@@ -54,9 +94,12 @@ func (t *Tunnel) dialServer(ctx context.Context, cluster string, r request) (*se
 		return nil, err
 	}
 	s, err := t.raceServers(ctx, min(len(all), maxServers), r, func(i int, s *server) string {
-		s.isCurrent = func() bool {
-			now, err := t.servers(cluster, r.Target)
-			return err == nil && slices.Contains(now, all[i])
+		if r.UDP {
+			s.isCurrent = func() bool {
+				_, denied := t.authorize(r)
+				now, err := t.servers(cluster, r.Target)
+				return denied == nil && err == nil && slices.Contains(now, all[i])
+			}
 		}
 		return all[i].Addr.String()
 	})
@@ -67,13 +110,37 @@ func (t *Tunnel) dialServer(ctx context.Context, cluster string, r request) (*se
 	s.release = release
 	prepare(s.Conn)
 	if all[0].WantsClient && !r.UDP {
-		if _, err := proxyproto.HeaderProxyFromAddrs(2, net.TCPAddrFromAddrPort(r.Client), s.RemoteAddr()).WriteTo(s); err != nil {
+		if err := writeProxyHeader(s, r.Target); err != nil {
 			reset(s.Conn)
 			release()
 			return nil, dialError{err}
 		}
 	}
 	return s, nil
+}
+
+// The TLVs for the client's identity, in the PROXY protocol's range for applications. Clouds use 0xE0, 0xEA and 0xEE.
+const (
+	tlvCluster proxyproto.PP2Type = 0xE1 + iota
+	tlvNamespace
+	tlvServiceAccount
+	tlvPod
+)
+
+// writeProxyHeader sends a server the address and the identity of its client.
+func writeProxyHeader(server net.Conn, to Target) error {
+	header, c := proxyproto.HeaderProxyFromAddrs(2, net.TCPAddrFromAddrPort(to.Client), server.RemoteAddr()), to.trace.client
+	err := header.SetTLVs(slices.DeleteFunc([]proxyproto.TLV{
+		{Type: proxyproto.PP2_TYPE_UNIQUE_ID, Value: fmt.Appendf(nil, "%016x", to.trace.id)},
+		{Type: tlvCluster, Value: []byte(c.Cluster)},
+		{Type: tlvNamespace, Value: []byte(c.Namespace)},
+		{Type: tlvServiceAccount, Value: []byte(c.ServiceAccount)},
+		{Type: tlvPod, Value: []byte(c.Pod)},
+	}, func(tlv proxyproto.TLV) bool { return len(tlv.Value) == 0 }))
+	if err == nil {
+		_, err = header.WriteTo(server)
+	}
+	return err
 }
 
 // dialGateway connects to a plaintext gateway of a remote cluster.
@@ -124,7 +191,7 @@ func (t *Tunnel) refuseRequest(direction, cluster string, to Target, err error) 
 	}
 	t.metrics.calls.WithLabelValues(direction, "", cluster, result).Inc() // the name may be invented, so it is no label
 	t.log.Warn("connection refused", "cluster", cluster, "target", to.String(), "error", withoutPorts(err))
-	return response{refused, reason, isServerDown(err)}
+	return response{refused, reason, isServerDown(err), errors.As(err, new(deniedError))}
 }
 
 // countLimit counts an error if it is about a limit.

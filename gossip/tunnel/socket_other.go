@@ -8,3 +8,6 @@ import "net"
 func aborted(endpoint) bool { return false }
 
 func limitUnsent(c *net.TCPConn, bytes int) { _ = c.SetWriteBuffer(bytes) }
+
+// answersKeepalive cannot ask the kernel on this system, so it fails closed.
+func answersKeepalive(endpoint) bool { return false }

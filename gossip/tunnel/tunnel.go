@@ -77,7 +77,7 @@ type FailoverGate interface {
 // Server is where a connection ends.
 type Server struct {
 	Addr netip.AddrPort
-	// WantsClient says that a TCP server gets the client's address first, in version 2 of the PROXY protocol.
+	// WantsClient says that a TCP server gets the client's address and identity first, in version 2 of the PROXY protocol.
 	WantsClient bool
 }
 
@@ -86,6 +86,10 @@ type Config struct {
 	Identity *trust.Identity
 	Router   Router
 	Gate     Gate
+	// Identifier, Authorizer and Recorder may be nil. Then a client is only its cluster, the Gate alone decides, and nothing is recorded.
+	Identifier Identifier
+	Authorizer Authorizer
+	Recorder   Recorder
 	// Dial connects to remote clusters and to local servers; nil: the system's network.
 	Dial func(ctx context.Context, network, address string) (net.Conn, error)
 	// Port accepts links from remote clusters; nil: none.
@@ -118,6 +122,7 @@ type Tunnel struct {
 	v1       *v1Pool
 	outliers outliers
 
+	served      serverSet
 	connections bridgeSet
 	flows       map[string]*bridgeSet // by direction
 	windows     windowBudget

@@ -11,7 +11,7 @@ import (
 
 // tryV1 tries the addresses of a cluster in turn.
 func (o *opening) tryV1(addrs []Peer) attempt {
-	result := resultUnreachable
+	last := attempt{result: resultUnreachable}
 	for _, peer := range o.t.v1.inOrder(addrs) {
 		for again := true; again; {
 			var a attempt
@@ -20,11 +20,11 @@ func (o *opening) tryV1(addrs []Peer) attempt {
 			case a.result == resultOK, a.result == resultLost, o.early.clientGone:
 				return a
 			case a.result == resultRefused:
-				result = a.result
+				last = a
 			}
 		}
 	}
-	return attempt{result: result}
+	return last
 }
 
 // tryV1Link tries one link. again means that another link to the same address may work.
@@ -39,7 +39,7 @@ func (o *opening) tryV1Link(peer Peer) (_ attempt, again bool) {
 	switch {
 	case r.err == nil && r.status == accepted:
 		o.early.frames = nil
-		return attempt{result: resultOK, carry: func(done func()) {
+		return attempt{result: resultOK, cluster: peer.Cluster, answer: r.response, carry: func(done func()) {
 			defer done()
 			t.outliers.record(o.to, peer.Cluster, acceptedV1)
 			if t.bridgeV1(l, o.conn, o.to, directionOut) {
@@ -119,7 +119,7 @@ func (t *Tunnel) serveV1Request(l *v1Link, r request) bool {
 		return l.send(t.refuseRequest(directionIn, l.peer.Cluster, r.Target, err).frame()) == nil && l.discard() == nil
 	}
 	defer s.release()
-	if l.send(response{status: accepted}.frame()) != nil {
+	if l.send(s.response().frame()) != nil {
 		reset(s.Conn)
 		return false
 	}
@@ -129,7 +129,7 @@ func (t *Tunnel) serveV1Request(l *v1Link, r request) bool {
 // bridgeV1 carries a connection to its end. It reports whether the link can take another one.
 func (t *Tunnel) bridgeV1(l *v1Link, local endpoint, to Target, direction string) bool {
 	c := &v1Bridge{link: l, local: local, udp: to.UDP, idle: t.cfg.Limits.Idle, buffers: &t.v1.buffers}
-	c.sent, c.received = t.metrics.bytesOf(direction, to.Service, l.peer.Cluster)
+	c.sent, c.received = t.countersOf(direction, to, l.peer.Cluster)
 	if to.UDP {
 		c.idle, c.buffers = min(t.cfg.Limits.IdleUDP, v1IdleUDP), &t.v1.datagrams
 	}

@@ -20,7 +20,7 @@ const MaxUsageRows = 2000
 // UsageKey is a client of a service with one verdict.
 type UsageKey struct {
 	Direction      string `json:"direction"`
-	Service        string `json:"service"` // "" if it is not exported here, because a remote cluster can invent names
+	Service        string `json:"service"`
 	Cluster        string `json:"cluster"` // of the client
 	Namespace      string `json:"namespace,omitempty"`
 	ServiceAccount string `json:"serviceAccount,omitempty"`
@@ -112,7 +112,7 @@ func MergeUsage(all []UsageRow) []UsageRow {
 func Suggest(rows []UsageRow) map[string][]string {
 	rules := map[string][]string{}
 	for _, row := range rows {
-		if row.Direction == In && (access.Verdict{Outcome: row.Verdict}).Admits() && row.Service != "" {
+		if row.Direction == In && (access.Verdict{Outcome: row.Verdict}).Admits() {
 			rules[row.Service] = append(rules[row.Service], row.Client().String())
 		}
 	}

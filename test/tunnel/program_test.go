@@ -42,6 +42,9 @@ type role struct {
 
 	Via *relay.Hop // where it attaches
 
+	Pods int // how many it knows, the first of which is the client; 0: clients are not identified
+	Log  bool
+
 	Protocols       []string
 	Handover, Grace time.Duration
 }
@@ -75,7 +78,11 @@ func run(text string) error {
 	}
 	log := slog.New(slog.NewTextHandler(os.Stderr, nil))
 	relays := newRelays(id, log)
-	t, err := tunnel.New(tunnel.Config{Identity: id, Router: &r, Gate: &r, Port: port, Relays: relays, Protocols: r.Protocols, Handover: r.Handover, Grace: r.Grace, Logger: log})
+	config := tunnel.Config{Identity: id, Router: &r, Gate: &r, Port: port, Relays: relays, Protocols: r.Protocols, Handover: r.Handover, Grace: r.Grace, Logger: log}
+	if err := r.addIdentity(&config); err != nil {
+		return err
+	}
+	t, err := tunnel.New(config)
 	if err != nil {
 		return err
 	}
@@ -168,6 +175,9 @@ func tunnels(tb testing.TB, a *trust.Authority, dir string, server, echo netip.A
 	east := role{Port: at(here, 2), Forward: at(here, 9), Server: server, Echo: echo, Protocols: only}
 	near := role{Port: at(here, 3), Forward: at(here, 1), UDP: at(here, 1), Peers: []tunnel.Peer{{Cluster: to, Addr: east.Port}}, Protocols: only}
 	distant := role{Port: at(here, 4), Forward: at(here, 5), UDP: at(here, 5), Peers: []tunnel.Peer{{Cluster: to, Addr: at(there, 2)}}, Protocols: only}
+	for _, r := range []*role{&east, &near, &distant} {
+		r.Pods, r.Log = 1, true
+	}
 	launch(tb, a, dir, "distant"+suffix, distant)
 	return way{name, near.Forward, distant.Forward, near.UDP, distant.UDP, 1, []process{launch(tb, a, dir, "west"+suffix, near), launch(tb, a, dir, to, east)}}
 }

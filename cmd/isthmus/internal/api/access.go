@@ -3,8 +3,10 @@ package api
 import (
 	"maps"
 	"slices"
+	"time"
 
 	"github.com/isthmus-dns/isthmus/discovery"
+	"github.com/isthmus-dns/isthmus/internal/pods"
 )
 
 // checkRevocations reports this watcher's revoked certificate, and clusters that cannot enforce revocations.
@@ -38,5 +40,51 @@ func (f *findings) checkIsolation() {
 	if len(names) > 0 {
 		f.note(f.Cluster, "their Events have the details. List the namespaces that may do this in security.trustedNamespaces, then set security.isolateNamespaces: true",
 			"exports with names or endpoints outside their namespace: %s", joinFirst(names))
+	}
+}
+
+// checkClientRules reports rules for namespaces that no Pod can match, and rules that are not enforced.
+func (f *findings) checkClientRules() {
+	var needed, audited []string // services that need the identity of local clients; local ones in audit mode
+	old := map[string]bool{}     // clusters that local rules name, and that cannot identify Pods
+	records := *f.state.Table.Records()
+	f.state.Table.Scan(func(e *discovery.Entry) bool {
+		for _, c := range e.Candidates {
+			if len(c.Service.Clients) == 0 {
+				continue
+			}
+			name, p := c.Service.Namespace+"/"+c.Service.Name, c.Service.Policy(c.Cluster)
+			switch {
+			case c.Cluster != f.Cluster && !p.Audit && p.NeedsIdentity(f.Cluster):
+				needed = append(needed, name)
+			case c.Cluster == f.Cluster && p.Audit:
+				audited = append(audited, name)
+			case c.Cluster == f.Cluster:
+				for _, remote := range records {
+					if !remote.Knows(discovery.Identifying) && p.NeedsIdentity(remote.Name) {
+						old[remote.Name] = true
+					}
+				}
+			}
+		}
+		return true
+	})
+	slices.Sort(needed)
+	slices.Sort(audited)
+	needed = slices.Compact(needed)
+	switch confirmed := f.state.Pods.Confirmed; {
+	case len(needed) == 0:
+	case f.state.Pods.Disabled:
+		f.add(f.Cluster, "let the watchers list Pods: run `isthmus connect`, or set the chart value podIdentity. Without Kubernetes, add Pod manifests, or allow the whole cluster",
+			"%s does not identify its Pods, so none of them can use %s", f.Cluster, joinFirst(needed))
+	case !confirmed.IsZero() && time.Since(confirmed) > pods.KeepFor/10:
+		f.add(f.Cluster, "check the API server", "the list of Pods is %s old. New Pods cannot use %s, and after %s none can",
+			time.Since(confirmed).Round(time.Second), joinFirst(needed), pods.KeepFor)
+	}
+	if names := slices.Sorted(maps.Keys(old)); len(names) > 0 {
+		f.note(names[0], "upgrade them", "too old to identify Pods, so rules for namespaces allow none of their clients: %s", joinFirst(names))
+	}
+	if len(audited) > 0 {
+		f.note(f.Cluster, "see who would be refused with `isthmus calls`, then remove security.auditClients", "audit mode, client rules are not enforced: %s", joinFirst(audited))
 	}
 }

@@ -81,12 +81,18 @@ func (c *Client) Explain(ctx context.Context, q answer.Question) (*answer.Explan
 	if q.From != "" {
 		query.Set("from", q.From)
 	}
+	if q.As != "" {
+		query.Set("as", q.As)
+	}
 	if q.Client.IsValid() {
 		query.Set("client", q.Client.String())
 	}
 	e := &answer.Explanation{}
 	if err := c.get(ctx, "/api/v1/explain", query, e); err != nil {
 		return nil, err
+	}
+	if q.As != "" && len(e.Access) == 0 {
+		return nil, errors.New("this watcher is too old for --as: upgrade it")
 	}
 	return e, nil
 }

@@ -134,7 +134,7 @@ func (f *findings) checkDrained() {
 		}
 		// Exports whose isthmus.dev/clients excludes the local cluster are not in its table, and may serve these clients.
 		local := e.Candidate(f.Cluster)
-		mayBeHidden := local != nil && len(local.Clients) > 0 && !slices.Contains(local.Clients, f.Cluster)
+		mayBeHidden := local != nil && !local.Policy("").IsVisibleTo(f.Cluster)
 		if drained && !other && !mayBeHidden {
 			namespace, name := e.Key.Split()
 			alone = append(alone, namespace+"/"+name)

@@ -40,6 +40,7 @@ var statusChecks = []func(*findings){
 	(*findings).checkTunnels,
 	(*findings).checkPlaintext,
 	(*findings).checkIsolation,
+	(*findings).checkClientRules,
 	(*findings).checkEndpoints,
 	(*findings).checkExports,
 	(*findings).checkCertificateRenewal,

@@ -185,10 +185,10 @@ func parseCount(w http.ResponseWriter, query url.Values, name string, to *int) b
 	return true
 }
 
-// explanation serves /api/v1/explain. Parameters: name, from, client and without (repeatable).
+// explanation serves /api/v1/explain. Parameters: name, from, client, as and without (repeatable).
 func (h *handler) explanation(w http.ResponseWriter, r *http.Request) {
 	query := r.URL.Query()
-	question := answer.Question{Name: query.Get("name"), From: query.Get("from"), Without: query["without"]}
+	question := answer.Question{Name: query.Get("name"), From: query.Get("from"), Without: query["without"], As: query.Get("as")}
 	if s := query.Get("client"); s != "" {
 		var err error
 		if question.Client, err = netip.ParseAddr(s); err != nil {

@@ -6,6 +6,7 @@ import (
 	"slices"
 
 	"github.com/isthmus-dns/isthmus/discovery"
+	"github.com/isthmus-dns/isthmus/internal/access"
 )
 
 // checkTunnels reports tunnel-only services that are unreachable because a cluster lacks a tunnel or virtual IPs.
@@ -42,8 +43,8 @@ func (f *findings) checkTunnels() {
 				ours = append(ours, name)
 			}
 			usesTunnel = usesTunnel || s.Tunnel
-			for _, client := range s.Clients {
-				if discovery.FindCluster(records, client) == nil {
+			for _, rule := range s.Clients {
+				if client := access.ClusterOf(rule); client != "" && discovery.FindCluster(records, client) == nil {
 					unknownClients[client] = min(cmp.Or(unknownClients[client], name), name)
 				}
 			}

@@ -10,6 +10,8 @@ import (
 	"github.com/isthmus-dns/isthmus/discovery/kube"
 	"github.com/isthmus-dns/isthmus/discovery/probe"
 	"github.com/isthmus-dns/isthmus/gossip/replica"
+	"github.com/isthmus-dns/isthmus/internal/accesslog"
+	"github.com/isthmus-dns/isthmus/internal/pods"
 )
 
 // State is what a watcher knows at one moment.
@@ -27,6 +29,10 @@ type State struct {
 	Checks *probe.Snapshot
 	// Tunnels are the metrics addresses of the ready tunnel Pods. Nil without Kubernetes.
 	Tunnels []netip.AddrPort
+	// Clients returns the access decisions of a tunnel in the watcher's process. It may be nil.
+	Clients func() []accesslog.UsageRow
+	// Pods says whether local clients can be identified.
+	Pods pods.State
 	// TakenPorts are the services without a virtual IP, because another process of this machine listens on that port.
 	TakenPorts map[discovery.Key]uint16
 	// Via are the relays of the local cluster, and RelayFailures those with which this watcher has no session.
@@ -271,7 +277,8 @@ type Exported struct {
 	Gateways   []Gateway    `json:"gateways,omitempty"`
 	Via        []string     `json:"via,omitempty"` // the relays of a private cluster, whose tunnel has no address
 	Aliases    []string     `json:"aliases,omitempty"`
-	Clients    []string     `json:"clients,omitempty"` // the clusters that may use it; absent: all
+	Clients    []string     `json:"clients,omitempty"` // the rules for who may use it; absent: all
+	Audit      bool         `json:"audit,omitempty"`   // the rules are not enforced
 	// Encrypted reports whether Isthmus encrypts the path between clusters; absent if there is no path.
 	Encrypted *bool `json:"encrypted,omitempty"`
 	// Problem is why remote clients cannot reach the service, with the remedy; absent if they can.

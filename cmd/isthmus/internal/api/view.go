@@ -209,7 +209,7 @@ func describeExport(c discovery.Candidate, cluster *discovery.Cluster) Exported 
 	s := c.Service
 	out := Exported{
 		Cluster: c.Cluster, Kind: kinds[s.Kind], Ready: s.Serving(), Total: s.Total(),
-		Weight: max(s.Weight, 1), ClusterIPs: slices.Clone(s.ClusterIPs), Aliases: s.Aliases, Clients: s.Clients, Drained: s.Drained || cluster != nil && cluster.Drained,
+		Weight: max(s.Weight, 1), ClusterIPs: slices.Clone(s.ClusterIPs), Aliases: s.Aliases, Clients: s.Clients, Audit: s.Audit, Drained: s.Drained || cluster != nil && cluster.Drained,
 	}
 	for _, p := range s.Ports {
 		out.Ports = append(out.Ports, Port{Name: p.Name, Protocol: p.Protocol.String(), Port: p.Port, Gateway: p.Gateway, NoGateway: p.NoGateway})

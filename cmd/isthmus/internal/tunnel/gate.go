@@ -6,11 +6,11 @@ import (
 	"math/rand/v2"
 	"net/netip"
 	"slices"
-	"strings"
 
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/discovery/answer"
 	"github.com/isthmus-dns/isthmus/gossip/tunnel"
+	"github.com/isthmus-dns/isthmus/internal/access"
 )
 
 // gate authorizes incoming connections by the local cluster's records, which remote clusters also have. Its errors appear in the
@@ -29,8 +29,8 @@ func (g gate) Accept(cluster string, to tunnel.Target) (tunnel.Server, error) {
 	return all[0], nil
 }
 
-// Servers implements tunnel.FailoverGate. Local clients may connect to every local export.
-func (g gate) Servers(cluster string, to tunnel.Target) (all []tunnel.Server, _ error) {
+// export returns the local export that a member cluster asks for.
+func (g gate) export(cluster string, to tunnel.Target) (*discovery.Service, error) {
 	viewer := g.Viewer()
 	if viewer == nil {
 		return nil, errors.New("this tunnel has just started and does not know its cluster yet")
@@ -44,9 +44,49 @@ func (g gate) Servers(cluster string, to tunnel.Target) (all []tunnel.Server, _ 
 		return nil, errors.New("it is not exported here: annotate the Service with isthmus.dev/export=true")
 	case !local && !s.AcceptsTunnel():
 		return nil, errors.New("it is not behind the tunnel: set isthmus.dev/gateway=tunnel on the Service, or `expose: tunnel` in watcher.yaml")
-	case !local && len(s.Clients) > 0 && !slices.Contains(s.Clients, cluster):
-		return nil, fmt.Errorf("it is restricted to the clusters %s: see isthmus.dev/clients on the Service", strings.Join(s.Clients, ", "))
-	case !slices.ContainsFunc(s.Ports, func(p discovery.Port) bool { return p.Port == to.Port && p.Protocol == protocol(to) }):
+	}
+	return s, nil
+}
+
+// Authorize implements tunnel.Authorizer.
+func (g gate) Authorize(c access.Client, to tunnel.Target, probe bool) access.Verdict {
+	s, err := g.export(c.Cluster, to)
+	if err != nil {
+		return access.Verdict{Outcome: access.Failed, Reason: err.Error()}
+	}
+	p := s.Policy(g.Viewer().Cluster)
+	if probe && p.IsVisibleTo(c.Cluster) {
+		return access.Verdict{Outcome: access.Allowed}
+	}
+	return p.Decide(c)
+}
+
+// Revoked implements tunnel.Authorizer. A connection stays if its Service moves to another gateway, or its cluster is unreachable.
+func (g gate) Revoked(c access.Client, to tunnel.Target) string {
+	viewer := g.Viewer()
+	if viewer == nil || !viewer.CloseDenied || discovery.FindCluster(*g.Table.Records(), viewer.Cluster) == nil {
+		return ""
+	}
+	s := g.Table.Service(viewer.Cluster, discovery.Key(to.Service))
+	if s == nil || len(s.ClusterIPs) > 0 && !isConnectable(s.ClusterIPs[0]) {
+		return "the export was withdrawn"
+	}
+	if v := s.Policy(viewer.Cluster).Decide(c); !v.Admits() {
+		return v.Reason
+	}
+	return ""
+}
+
+// isConnectable is false for the address that the publisher gives to a withdrawn export while it withholds its removal.
+func isConnectable(a netip.Addr) bool { return discovery.Fit(a) || a.IsLoopback() }
+
+// Servers implements tunnel.FailoverGate, for a client that Authorize has admitted.
+func (g gate) Servers(cluster string, to tunnel.Target) (all []tunnel.Server, _ error) {
+	s, err := g.export(cluster, to)
+	if err != nil {
+		return nil, err
+	}
+	if findPort(s, to) == nil {
 		return nil, fmt.Errorf("it has no %s port %d", protocol(to), to.Port)
 	}
 	addrs, err := serverAddrs(s, to.Member)
@@ -54,7 +94,7 @@ func (g gate) Servers(cluster string, to tunnel.Target) (all []tunnel.Server, _ 
 		return nil, err
 	}
 	for _, a := range addrs {
-		if discovery.Fit(a) || a.IsLoopback() { // the publisher gives another address to an export that it withholds
+		if isConnectable(a) {
 			all = append(all, tunnel.Server{Addr: netip.AddrPortFrom(a, to.Port), WantsClient: s.ProxyProtocol})
 		}
 	}

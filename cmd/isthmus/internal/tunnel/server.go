@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
 	"log/slog"
 	"net"
 	"net/http"
@@ -22,6 +23,7 @@ import (
 	"github.com/isthmus-dns/isthmus/gossip/limit"
 	"github.com/isthmus-dns/isthmus/gossip/replica"
 	"github.com/isthmus-dns/isthmus/gossip/trust"
+	"github.com/isthmus-dns/isthmus/internal/pods"
 	"github.com/isthmus-dns/isthmus/internal/relay"
 )
 
@@ -31,17 +33,18 @@ const handover = 15 * time.Second
 
 // Options are those of the command line.
 type Options struct {
-	Watchers []string // host:port
-	Siblings []string // host:port of all replicas
-	Proxy    relay.Proxy
-	Files    trust.Files // of the role tunnel
-	Listen   string      // for other clusters
-	HTTP     string      // for the kubelet and Prometheus
-	Snapshot string      // directory of the table's snapshot, "" for none
-	Node     string      // our name in the watcher's log
-	Grace    time.Duration
-	Limits   Limits
-	Logger   *slog.Logger
+	Watchers  []string // host:port
+	Siblings  []string // host:port of all replicas
+	Proxy     relay.Proxy
+	Files     trust.Files // of the role tunnel
+	Listen    string      // for other clusters
+	HTTP      string      // for the kubelet and Prometheus
+	Snapshot  string      // directory of the table's snapshot, "" for none
+	Node      string      // our name in the watcher's log
+	Grace     time.Duration
+	Limits    Limits
+	AccessLog io.Writer // nil: none
+	Logger    *slog.Logger
 }
 
 // Server is a standalone tunnel process, as in Kubernetes. It subscribes to a local watcher.
@@ -66,8 +69,9 @@ func Open(o Options) (*Server, error) {
 	if role := s.identity.ID().Role; role != trust.Tunnel && role != trust.Watcher {
 		return nil, fmt.Errorf("%s has the role %s, which remote clusters reject: issue a tunnel certificate with isthmus pki issue", o.Files.Cert, role)
 	}
+	localPods := pods.NewIndex()
 	s.subscriber, err = replica.NewSubscriber(replica.SubscriberConfig{
-		Watchers: o.Watchers, Identity: s.identity, Table: discovery.NewTable(), SnapshotDir: o.Snapshot, Node: o.Node, Logger: o.Logger,
+		Watchers: o.Watchers, Identity: s.identity, Table: discovery.NewTable(), SnapshotDir: o.Snapshot, Node: o.Node, Pods: localPods, Logger: o.Logger,
 	})
 	if err != nil {
 		return nil, err
@@ -85,11 +89,11 @@ func Open(o Options) (*Server, error) {
 		_ = port.Close()
 		return nil, fmt.Errorf("--http: %w; stop the process that uses the port, or choose another", err)
 	}
-	s.metrics.MustRegister(collectors.NewGoCollector(), collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}))
+	s.metrics.MustRegister(collectors.NewGoCollector(), collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}), localPods)
 	s.metrics.MustRegister(s.identity.Gauges()...)
 	s.process, err = New(Config{
 		Identity: s.identity, Source: source, Decider: s.decider, Members: s.subscriber, Port: port, Watchers: o.Watchers, Siblings: o.Siblings, Proxy: o.Proxy,
-		Handover: handover, Grace: o.Grace, Limits: o.Limits, Logger: o.Logger, Registerer: s.metrics,
+		Handover: handover, Grace: o.Grace, Limits: o.Limits, Pods: localPods, AccessLog: o.AccessLog, Logger: o.Logger, Registerer: s.metrics,
 	})
 	return s, err
 }
@@ -120,6 +124,7 @@ func (s *Server) serveHTTP(ctx context.Context) error {
 	mux := http.NewServeMux()
 	mux.Handle("GET /metrics", promhttp.HandlerFor(s.metrics, promhttp.HandlerOpts{MaxRequestsInFlight: 4}))
 	mux.HandleFunc("GET /calls", s.serveTraffic) // for watchers
+	mux.HandleFunc("GET /clients", s.serveClients)
 	mux.HandleFunc("GET /healthz", func(w http.ResponseWriter, _ *http.Request) { _, _ = fmt.Fprintln(w, "ok") })
 	mux.HandleFunc("GET /readyz", func(w http.ResponseWriter, _ *http.Request) {
 		if err := s.process.Ready(); err != nil {

@@ -13,6 +13,8 @@ import (
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
+
+	"github.com/isthmus-dns/isthmus/internal/accesslog"
 )
 
 // Traffic counts the connections from one cluster's clients to a service in another, since the tunnel processes started.
@@ -40,7 +42,7 @@ const (
 	// maxTrafficRows limits a process's report to the rows with the most connections: about 700 KB.
 	maxTrafficRows = 5000
 	// maxTrafficBytes and trafficTimeout limit the response of another process.
-	maxTrafficBytes = 2 << 20
+	maxTrafficBytes = 4 << 20
 	trafficTimeout  = 2 * time.Second
 )
 
@@ -166,10 +168,14 @@ var trafficClient = &http.Client{
 }
 
 // AskTraffic fetches the traffic of a local tunnel process.
-func AskTraffic(ctx context.Context, at netip.AddrPort) (all []Traffic, err error) {
+func AskTraffic(ctx context.Context, at netip.AddrPort) ([]Traffic, error) {
+	return fetchRows[Traffic](ctx, at, "/calls")
+}
+
+func fetchRows[Row any](ctx context.Context, at netip.AddrPort, path string) (all []Row, err error) {
 	ctx, cancel := context.WithTimeout(ctx, trafficTimeout)
 	defer cancel()
-	request, err := http.NewRequestWithContext(ctx, http.MethodGet, "http://"+at.String()+"/calls", nil)
+	request, err := http.NewRequestWithContext(ctx, http.MethodGet, "http://"+at.String()+path, nil)
 	if err != nil {
 		return nil, err
 	}
@@ -181,17 +187,18 @@ func AskTraffic(ctx context.Context, at netip.AddrPort) (all []Traffic, err erro
 	if response.StatusCode != http.StatusOK {
 		return nil, fmt.Errorf("status %s", response.Status)
 	}
-	return all, json.NewDecoder(io.LimitReader(response.Body, maxTrafficBytes)).Decode(&all)
+	err = json.NewDecoder(io.LimitReader(response.Body, maxTrafficBytes)).Decode(&all)
+	return all, err
 }
 
-// ClusterTraffic sums the traffic in this process's metrics and of the tunnel's Pods. unasked has the errors of those that did not respond.
-func ClusterTraffic(ctx context.Context, metrics prometheus.Gatherer, cluster string, pods []netip.AddrPort) (sum []Traffic, unasked map[string]string) {
-	all, unasked := TrafficOf(metrics, cluster), map[string]string{}
+// gatherRows fetches the rows of all Pods at once. unasked has the errors of those that did not respond.
+func gatherRows[Row any](ctx context.Context, pods []netip.AddrPort, path string) (all []Row, unasked map[string]string) {
+	unasked = map[string]string{}
 	var wg sync.WaitGroup
 	var mu sync.Mutex
 	for _, at := range pods {
 		wg.Go(func() {
-			more, err := AskTraffic(ctx, at)
+			more, err := fetchRows[Row](ctx, at, path)
 			mu.Lock()
 			defer mu.Unlock()
 			if all = append(all, more...); err != nil {
@@ -200,5 +207,22 @@ func ClusterTraffic(ctx context.Context, metrics prometheus.Gatherer, cluster st
 		})
 	}
 	wg.Wait()
-	return Sum(all), unasked
+	return all, unasked
+}
+
+// ClusterTraffic sums the traffic in this process's metrics and of the tunnel's Pods. unasked has the errors of those that did not respond.
+func ClusterTraffic(ctx context.Context, metrics prometheus.Gatherer, cluster string, pods []netip.AddrPort) (sum []Traffic, unasked map[string]string) {
+	all, unasked := gatherRows[Traffic](ctx, pods, "/calls")
+	return Sum(append(all, TrafficOf(metrics, cluster)...)), unasked
+}
+
+func (s *Server) serveClients(w http.ResponseWriter, _ *http.Request) {
+	w.Header().Set("Content-Type", "application/json")
+	_ = json.NewEncoder(w).Encode(s.process.Clients()) // fails only when the client has gone
+}
+
+// ClusterClients sums the verdicts of this process and of the tunnel's Pods. Those of older releases have none.
+func ClusterClients(ctx context.Context, own []accesslog.UsageRow, pods []netip.AddrPort) []accesslog.UsageRow {
+	all, _ := gatherRows[accesslog.UsageRow](ctx, pods, "/clients")
+	return accesslog.MergeUsage(append(all, own...))
 }

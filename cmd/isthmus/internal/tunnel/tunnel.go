@@ -2,7 +2,7 @@
 //
 // Its inputs are the table and the virtual IPs, as a watcher streams them to agents. It listens for local clients on each port of each
 // virtual IP, and package answer picks a cluster for each connection, as it does for DNS. Remote clusters connect to local Services on
-// port 7947, and are authorized by the local cluster's records.
+// port 7947, and are authorized by the local cluster's records. Local clients are identified by the watcher's list of Pods.
 //
 // The package moves no bytes, which gossip/tunnel does, and creates no objects in Kubernetes.
 package tunnel
@@ -11,6 +11,7 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"io"
 	"log/slog"
 	"net"
 	"net/netip"
@@ -24,6 +25,8 @@ import (
 	"github.com/isthmus-dns/isthmus/discovery/lognews"
 	"github.com/isthmus-dns/isthmus/gossip/trust"
 	"github.com/isthmus-dns/isthmus/gossip/tunnel"
+	"github.com/isthmus-dns/isthmus/internal/accesslog"
+	"github.com/isthmus-dns/isthmus/internal/pods"
 	"github.com/isthmus-dns/isthmus/internal/relay"
 )
 
@@ -40,6 +43,8 @@ type Config struct {
 	// Watchers and Siblings are host:port of the local watchers and of the tunnel's replicas, which a relay connects to.
 	Watchers, Siblings []string
 	Proxy              relay.Proxy // of a private cluster
+	Pods               *pods.Index // of the local cluster
+	AccessLog          io.Writer   // nil: none
 	Logger             *slog.Logger
 	Registerer         prometheus.Registerer
 }
@@ -73,6 +78,7 @@ type Process struct {
 	listeners *listeners
 	relay     *relay.Server
 	private   *relay.Private
+	recorder  recorder
 }
 
 // New makes a Process. It listens for clients when it runs.
@@ -85,15 +91,18 @@ func New(c Config) (*Process, error) {
 		Identity: c.Identity, Directory: directory{paths, c.Members}, Watcher: dialWatchers(c.Watchers), Limits: relay.DefaultLimits(),
 		Siblings: (&siblings{names: c.Siblings, port: c.Port.Addr()}).get, Logger: l.log, Registerer: c.Registerer,
 	})
+	g := gate{c.Source, c.Members}
+	rec := recorder{c.Source, accesslog.New(cmp.Or(c.AccessLog, io.Discard), c.Registerer), accesslog.NewUsage(c.Registerer)}
 	t, err := tunnel.New(tunnel.Config{
-		Identity: c.Identity, Router: r, Gate: gate{c.Source, c.Members}, Limits: c.Limits.expand(), ServersDown: l.suspect,
+		Identifier: identifier{c.Source, cmp.Or(c.Pods, pods.NewIndex())}, Authorizer: g, Recorder: rec,
+		Identity: c.Identity, Router: r, Gate: g, Limits: c.Limits.expand(), ServersDown: l.suspect,
 		Port: c.Port, Relays: relays{server, paths, client}, Handover: c.Handover, Grace: c.Grace, Logger: c.Logger, Registerer: c.Registerer,
 	})
 	if err != nil {
 		return nil, err
 	}
 	l.tunnel = t
-	return &Process{config: c, tunnel: t, listeners: l, relay: server, private: &relay.Private{
+	return &Process{config: c, tunnel: t, listeners: l, recorder: rec, relay: server, private: &relay.Private{
 		Client: client, Relays: func() []string { return paths.Record(paths.Cluster).Relays() }, Hops: paths.Hops, Accept: t.ServeLink,
 		Logger: l.log, Registerer: c.Registerer,
 	}}, nil
@@ -103,6 +112,14 @@ func New(c Config) (*Process, error) {
 // published, each with a port that belongs to another process.
 func (p *Process) Listen(addrs map[discovery.Key][]netip.Addr, ports map[discovery.Key][]discovery.VirtualPort) (taken map[discovery.Key]uint16) {
 	return p.listeners.plan(&discovery.GatewayStates{Virtual: addrs, Ports: ports})
+}
+
+// Clients returns the verdicts since the start, by client. A nil Process has none.
+func (p *Process) Clients() []accesslog.UsageRow {
+	if p == nil {
+		return nil
+	}
+	return p.recorder.usage.Rows()
 }
 
 // Close closes the port of a Process that never ran.
@@ -129,6 +146,7 @@ func (p *Process) Run(ctx context.Context) error {
 		return p.tunnel.Run(ctx)
 	})
 	g.Go(func() error { p.relay.Run(forwarding); return nil })
+	g.Go(func() error { p.recorder.log.Run(forwarding); return nil })
 	g.Go(func() error {
 		p.private.Run(ctx)
 		p.relay.Leave()

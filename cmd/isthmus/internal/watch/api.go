@@ -29,8 +29,8 @@ func (w *Watcher) state() api.State {
 		Checks: w.gateways.prober.Snapshot(), Unreached: api.ClassifyAll(w.pool.Unreached(), api.ClassifySeedError), Behind: api.ClassifyAll(w.replica.Behind(), api.ClassifySyncError),
 		Outdated: w.outdated(), Troubles: problems, Notes: notes, Conflicts: *w.conflicts.Load(), RoutedBy: w.view.ruleSource, Gaps: w.explainer.Gaps, NoVirtualIP: w.virtual.last().Missing, NoImports: w.virtual.last().Refused, VirtualIPs: c.Import.VirtualIPs, Exposes: c.Expose.Type != config.ExposeNone, MayExpose: w.client != nil,
 		DNS: w.dns.Faults(), SeedOf: w.pool.LostAt, Refused: api.ClassifyAll(w.transport.Refused(), api.ClassifyRefusal), Tunnels: w.virtual.tunnels(),
-		TakenPorts: w.virtual.takenPorts(),
-		Via:        w.config.Record().Relays(), RelayFailures: w.replica.RelayFailures(), Reached: w.replica.Reached(), Unreachable: w.replica.Unreachable(),
+		TakenPorts: w.virtual.takenPorts(), Clients: w.tunnel.Clients, Pods: w.pods.State(),
+		Via: w.config.Record().Relays(), RelayFailures: w.replica.RelayFailures(), Reached: w.replica.Reached(), Unreachable: w.replica.Unreachable(),
 		RequireTunnel: w.config.Security.RequireTunnel, NetworkListed: c.Import.Accepted().Networks[c.Network] != nil,
 		Config: api.Config{
 			Loaded: last.at, Errors: last.errors, Restart: last.fields, Routing: w.view.brief(), Health: briefHealth(c.Health),

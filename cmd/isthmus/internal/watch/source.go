@@ -55,7 +55,7 @@ type reader interface {
 func (w *Watcher) newSource() (source, error) {
 	c := kube.Config{
 		Settings: w.settings(), Options: exportOptions(w.config, w.options.AllowLoopback), Listener: &w.findings, Checks: w.endpoints, Table: w.table,
-		Logger: w.log, Registerer: w.metrics,
+		Pods: w.pods, Logger: w.log, Registerer: w.metrics,
 	}
 	if w.config.Source.Kubernetes != nil {
 		return w.newKubernetes(c)

@@ -8,6 +8,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
 	"log/slog"
 	"net"
 	"os"
@@ -32,12 +33,15 @@ import (
 	"github.com/isthmus-dns/isthmus/gossip/replica"
 	"github.com/isthmus-dns/isthmus/gossip/transport"
 	"github.com/isthmus-dns/isthmus/gossip/trust"
+	"github.com/isthmus-dns/isthmus/internal/pods"
 )
 
 // Options are the settings that are not in watcher.yaml.
 type Options struct {
 	Logger  *slog.Logger
 	Version string
+	// AccessLog gets the access log of a tunnel in this process. It may be nil.
+	AccessLog io.Writer
 	// Watcher is this watcher's own label in its member name; empty takes
 	// $POD_NAME or the host's name.
 	Watcher string
@@ -62,6 +66,7 @@ type Watcher struct {
 	view      view
 	log       *slog.Logger
 	table     *discovery.Table
+	pods      *pods.Index
 	metrics   *prometheus.Registry
 	identity  *trust.Identity
 	transport *transport.Transport
@@ -90,8 +95,8 @@ type Watcher struct {
 
 // New reads all files and binds all ports of a watcher, so that errors show before anything runs. Close it if it is not run.
 func New(c *config.Config, o Options) (*Watcher, error) {
-	w := &Watcher{options: o, config: c, log: o.Logger.With("self", c.Cluster), table: discovery.NewTable(), metrics: prometheus.NewRegistry()}
-	w.metrics.MustRegister(collectors.NewGoCollector(), collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}))
+	w := &Watcher{options: o, config: c, log: o.Logger.With("self", c.Cluster), table: discovery.NewTable(), pods: pods.NewIndex(), metrics: prometheus.NewRegistry()}
+	w.metrics.MustRegister(collectors.NewGoCollector(), collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}), w.pods)
 	w.live.Store(c)
 	w.drain.known = make(chan struct{})
 	w.conflicts.Store(&[]discovery.Conflict{})
@@ -159,7 +164,7 @@ func (w *Watcher) initGossip() error {
 		Member: w.member, Identity: w.identity, Table: w.table, Logger: w.log, Registerer: w.metrics, Viewer: w.view.now,
 		ExpectPeers: len(seeds)+memory.Len()+len(c.Via) > 0, Import: c.Import.Accepted(), Forget: c.Forget, UIDLost: uidLost(c), File: c.File(),
 		Passed: func(targets []uint64) { w.gateways.prober.Trust(targets) },
-		Relay:  c.Relay, Via: c.Record().Relays(), DialRelay: w.dialRelay, TunnelProblem: w.tunnelProblem,
+		Relay:  c.Relay, Via: c.Record().Relays(), DialRelay: w.dialRelay, TunnelProblem: w.tunnelProblem, Pods: w.pods,
 	})
 	if err != nil {
 		return err
@@ -216,7 +221,7 @@ func (w *Watcher) initTunnel() error {
 	}
 	w.tunnel, err = tunnel.New(tunnel.Config{
 		Identity: w.identity, Source: w.answerSource(), Decider: w.explainer, Members: w.replica, Port: port, Grace: tunnelGrace,
-		Watchers: []string{dialable(w.transport.Addr().String())}, Proxy: w.config.Proxy,
+		Watchers: []string{dialable(w.transport.Addr().String())}, Proxy: w.config.Proxy, Pods: w.pods, AccessLog: w.options.AccessLog,
 		Limits: tunnel.Limits(w.config.Tunnel.Limits), Logger: w.log, Registerer: w.metrics,
 	})
 	w.virtual.tunnel = w.tunnel

@@ -38,9 +38,15 @@ type Request struct {
 	// this link. From the dialing end: all streams have ended, so close it.
 	Drain bool `protobuf:"varint,7,opt,name=drain,proto3" json:"drain,omitempty"`
 	// Protocol 2: only find out whether a server accepts the connection. The stream ends with the Response.
-	Probe         bool `protobuf:"varint,8,opt,name=probe,proto3" json:"probe,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Probe bool   `protobuf:"varint,8,opt,name=probe,proto3" json:"probe,omitempty"`
+	Id    uint64 `protobuf:"fixed64,9,opt,name=id,proto3" json:"id,omitempty"` // for the access logs of both ends
+	// The client, for which its cluster vouches. Without all three, only rules for whole clusters match.
+	Namespace      string `protobuf:"bytes,10,opt,name=namespace,proto3" json:"namespace,omitempty"`
+	ServiceAccount string `protobuf:"bytes,11,opt,name=service_account,json=serviceAccount,proto3" json:"service_account,omitempty"`
+	Pod            string `protobuf:"bytes,12,opt,name=pod,proto3" json:"pod,omitempty"`
+	Unidentified   string `protobuf:"bytes,13,opt,name=unidentified,proto3" json:"unidentified,omitempty"` // why they are absent: see access.Client
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 func (x *Request) Reset() {
@@ -129,12 +135,48 @@ func (x *Request) GetProbe() bool {
 	return false
 }
 
+func (x *Request) GetId() uint64 {
+	if x != nil {
+		return x.Id
+	}
+	return 0
+}
+
+func (x *Request) GetNamespace() string {
+	if x != nil {
+		return x.Namespace
+	}
+	return ""
+}
+
+func (x *Request) GetServiceAccount() string {
+	if x != nil {
+		return x.ServiceAccount
+	}
+	return ""
+}
+
+func (x *Request) GetPod() string {
+	if x != nil {
+		return x.Pod
+	}
+	return ""
+}
+
+func (x *Request) GetUnidentified() string {
+	if x != nil {
+		return x.Unidentified
+	}
+	return ""
+}
+
 // Response answers a Request. In protocol 2, one also accepts or refuses the link.
 type Response struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Result        uint32                 `protobuf:"varint,1,opt,name=result,proto3" json:"result,omitempty"`                           // 1: accepted; 2: refused; 3: use another link. Nothing was delivered unless it is 1
 	Reason        []byte                 `protobuf:"bytes,2,opt,name=reason,proto3" json:"reason,omitempty"`                            // for the log
 	ServerDown    bool                   `protobuf:"varint,3,opt,name=server_down,json=serverDown,proto3" json:"server_down,omitempty"` // protocol 2, with 2: the servers themselves refused, not a rule or a limit
+	Denied        bool                   `protobuf:"varint,4,opt,name=denied,proto3" json:"denied,omitempty"`                           // no rule allows this client, which says nothing about the servers. With 1: it is admitted by audit mode
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -190,11 +232,18 @@ func (x *Response) GetServerDown() bool {
 	return false
 }
 
+func (x *Response) GetDenied() bool {
+	if x != nil {
+		return x.Denied
+	}
+	return false
+}
+
 var File_tunnel_proto protoreflect.FileDescriptor
 
 const file_tunnel_proto_rawDesc = "" +
 	"\n" +
-	"\ftunnel.proto\x12\x11isthmus.tunnel.v1\"\xc6\x01\n" +
+	"\ftunnel.proto\x12\x11isthmus.tunnel.v1\"\xd3\x02\n" +
 	"\aRequest\x12\x18\n" +
 	"\aservice\x18\x01 \x01(\tR\aservice\x12\x16\n" +
 	"\x06member\x18\x02 \x01(\tR\x06member\x12\x12\n" +
@@ -204,12 +253,19 @@ const file_tunnel_proto_rawDesc = "" +
 	"\vlast_resort\x18\x06 \x01(\bR\n" +
 	"lastResort\x12\x14\n" +
 	"\x05drain\x18\a \x01(\bR\x05drain\x12\x14\n" +
-	"\x05probe\x18\b \x01(\bR\x05probe\"[\n" +
+	"\x05probe\x18\b \x01(\bR\x05probe\x12\x0e\n" +
+	"\x02id\x18\t \x01(\x06R\x02id\x12\x1c\n" +
+	"\tnamespace\x18\n" +
+	" \x01(\tR\tnamespace\x12'\n" +
+	"\x0fservice_account\x18\v \x01(\tR\x0eserviceAccount\x12\x10\n" +
+	"\x03pod\x18\f \x01(\tR\x03pod\x12\"\n" +
+	"\funidentified\x18\r \x01(\tR\funidentified\"s\n" +
 	"\bResponse\x12\x16\n" +
 	"\x06result\x18\x01 \x01(\rR\x06result\x12\x16\n" +
 	"\x06reason\x18\x02 \x01(\fR\x06reason\x12\x1f\n" +
 	"\vserver_down\x18\x03 \x01(\bR\n" +
-	"serverDownB<Z:github.com/isthmus-dns/isthmus/gossip/tunnel/internal/wireb\x06proto3"
+	"serverDown\x12\x16\n" +
+	"\x06denied\x18\x04 \x01(\bR\x06deniedB<Z:github.com/isthmus-dns/isthmus/gossip/tunnel/internal/wireb\x06proto3"
 
 var (
 	file_tunnel_proto_rawDescOnce sync.Once

@@ -1,0 +1,112 @@
+package pods_test
+
+import (
+	"cmp"
+	"fmt"
+	"net/netip"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/isthmus-dns/isthmus/internal/pods"
+)
+
+var addr = netip.MustParseAddr("10.244.0.7")
+
+// pod returns a Pod on node-1 whose service account has its name.
+func pod(name string, change ...func(*pods.Pod)) pods.Change {
+	p := &pods.Pod{Key: pods.Key{Namespace: "shop", Name: name}, ServiceAccount: name, Node: "node-1", Addrs: []netip.Addr{addr}}
+	for _, f := range change {
+		f(p)
+	}
+	return pods.Change{Key: p.Key, Pod: p}
+}
+
+func gone(name string) pods.Change { return pods.Change{Key: pod(name).Key} }
+func job(p *pods.Pod)              { p.MayEnd = true }
+func starting(p *pods.Pod)         { p.Addrs = nil }
+
+func TestIdentify(t *testing.T) {
+	type changes = []pods.Change
+	alive, dead := func() bool { return true }, func() bool { return false }
+	for _, test := range []struct {
+		name          string
+		before, later changes       // later: 2 s after the connection
+		outage        time.Duration // for how long the list has not been confirmed
+		isAlive       func() bool
+		want          string // the service account, or why there is none
+		took          time.Duration
+	}{
+		{name: "running Pod", before: changes{pod("api"), pod("web", starting)}, isAlive: dead, want: "api"},
+		{name: "second address of a dual-stack Pod", before: changes{pod("api", func(p *pods.Pod) { p.Addrs = []netip.Addr{netip.MustParseAddr("fd00::7"), addr} })}, want: "api"},
+		{name: "new Pod", before: changes{pod("api", starting)}, later: changes{pod("api")}, isAlive: alive, want: "api", took: 2 * time.Second},
+		{name: "new Pod, UDP", before: changes{pod("api", starting)}, later: changes{pod("api")}, want: "api", took: 2 * time.Second},
+		{name: "no Pod", want: "unknown", took: 10 * time.Second},
+		{name: "finished Pod", before: changes{pod("api"), gone("api")}, want: "unknown", took: 10 * time.Second},
+		{name: "host network", before: changes{pod("proxy", func(p *pods.Pod) { p.HostNetwork = true })}, want: "node"},
+		{name: "two running Pods", before: changes{pod("api"), pod("web")}, want: "ambiguous", took: 10 * time.Second},
+		{name: "Job on a quiet node", before: changes{pod("api", job), pod("web", starting, func(p *pods.Pod) { p.Node = "node-2" })}, want: "api"},
+		{name: "Job beside one of its kind", before: changes{pod("api", job), pod("api-2", starting, func(p *pods.Pod) { p.ServiceAccount = "api" })}, want: "api"},
+		{name: "Job beside a Pod that never starts", before: changes{pod("api", job), pod("web", starting)}, want: "api", took: 5 * time.Second},
+		{
+			name: "successor connects before the Job's end is known", before: changes{pod("api", job), pod("web", starting)},
+			later: changes{gone("api"), pod("web")}, isAlive: alive, want: "web", took: 2 * time.Second,
+		},
+		{
+			name: "Job connects and exits", before: changes{pod("web", job), pod("api", starting)},
+			later: changes{gone("web"), pod("api")}, isAlive: dead, want: "ambiguous", took: 2 * time.Second,
+		},
+		{
+			name: "Job sends a datagram and exits", before: changes{pod("web", job), pod("api", starting)},
+			later: changes{gone("web"), pod("api")}, want: "ambiguous", took: 2 * time.Second,
+		},
+		{name: "short outage", before: changes{pod("api")}, outage: 4 * time.Minute, want: "api"},
+		{name: "short outage, Job", before: changes{pod("api", job)}, outage: time.Minute, want: "stale", took: 10 * time.Second},
+		{name: "long outage", before: changes{pod("api")}, outage: 6 * time.Minute, want: "stale"},
+	} {
+		t.Run(test.name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				x, began := pods.NewIndex(), time.Now()
+				x.Apply(test.before...)
+				x.SetState(pods.State{Confirmed: began.Add(-test.outage)})
+				defer time.AfterFunc(2*time.Second, func() { x.Apply(test.later...) }).Stop()
+				for s := time.Second; test.outage == 0 && s <= 10*time.Second; s += time.Second {
+					defer time.AfterFunc(s, func() { x.SetState(pods.State{Confirmed: time.Now()}) }).Stop()
+				}
+				got := x.Identify(t.Context(), pods.Query{Addr: addr, Wait: 10 * time.Second, IsAlive: test.isAlive})
+				require.Equal(t, test.want, cmp.Or(got.ServiceAccount, got.Unidentified))
+				require.InDelta(t, test.took, time.Since(began), float64(50*time.Millisecond))
+			})
+		})
+	}
+}
+
+func TestDoubtWithoutWaiting(t *testing.T) {
+	x := pods.NewIndex()
+	x.SetState(pods.State{Confirmed: time.Now()})
+	x.Apply(pod("api", job))
+	api := x.Identify(t.Context(), pods.Query{Addr: addr})
+	require.True(t, x.Owns(api, addr))
+	x.Apply(pod("web", starting))
+	require.Equal(t, "ambiguous", x.Identify(t.Context(), pods.Query{Addr: addr}).Unidentified)
+	x.Replace(map[pods.Key]*pods.Pod{pod("web").Key: pod("web").Pod})
+	require.False(t, x.Owns(api, addr))
+	x.SetState(pods.State{Disabled: true})
+	require.Equal(t, "disabled", x.Identify(t.Context(), pods.Query{Addr: addr, Wait: time.Hour}).Unidentified)
+}
+
+func TestSlowFollowerIsDropped(t *testing.T) {
+	x := pods.NewIndex()
+	_, changes, stop := x.Follow()
+	defer stop()
+	for i := range 5000 {
+		x.Apply(pod(fmt.Sprint("p", i), starting))
+	}
+	n := 0
+	for range changes {
+		n++
+	}
+	require.Equal(t, 4096, n, "it gets no change after a gap")
+}
