@@ -43,6 +43,9 @@ func newClusters(shift int) (all []*cluster) {
 // gateway returns the address by which other clusters reach it.
 func (c *cluster) gateway() string { return fmt.Sprintf("127.%d.0.10", c.net) }
 
+// refusedPod returns the address of the Pod in pods.yaml that may not use the ledger.
+func (c *cluster) refusedPod() string { return fmt.Sprintf("127.%d.2.61", c.net) }
+
 // page returns the address of the watcher's page.
 func (c *cluster) page() string { return fmt.Sprintf("http://127.0.0.1:%d/ui/", c.http) }
 

@@ -25,6 +25,8 @@ type Options struct {
 	Out     io.Writer // for people; the log is in a file
 	Version string
 	Shift   int // is added to all ports, see newClusters
+
+	accessLog io.Writer
 }
 
 // storyPort is where the demo's own page is.
@@ -32,6 +34,9 @@ const storyPort = 8084
 
 // logFile has the log of all watchers and DNS servers.
 const logFile = "isthmus.log"
+
+// accessLogFile has the access log of all tunnels.
+const accessLogFile = "access.log"
 
 // ErrRunning is wrapped by errors after the start.
 var ErrRunning = errors.New("demo")
@@ -58,6 +63,12 @@ func Run(ctx context.Context, o Options) error {
 		return err
 	}
 	defer logs.Close()
+	accessLog, err := os.Create(accessLogFile)
+	if err != nil {
+		return err
+	}
+	defer accessLog.Close()
+	o.accessLog = accessLog
 	fmt.Fprintf(o.Out, "Starting %d clusters in %s (log: %s) …\n", len(clusters), o.Dir, filepath.Join(o.Dir, logFile))
 	parts, err := assemble(o, clusters, logs)
 	if err != nil {
@@ -156,7 +167,7 @@ func newWatcher(c *cluster, o Options, log *slog.Logger) (*watch.Watcher, error)
 	if err != nil {
 		return nil, err
 	}
-	return watch.New(conf, watch.Options{Logger: log, Watcher: "demo", AllowLoopback: true, Version: o.Version})
+	return watch.New(conf, watch.Options{Logger: log, AccessLog: o.accessLog, Watcher: "demo", AllowLoopback: true, Version: o.Version})
 }
 
 // readyTimeout is how long the guide waits: a demo is ready within a second or two.
@@ -190,9 +201,12 @@ func guide(ctx context.Context, o Options, clusters []*cluster) error {
 	case waiting.Err() != nil:
 		fmt.Fprintf(o.Out, "Not all of the demo's services resolve. Check your changes and the log, or remove %s to start over.\n", o.Dir)
 	}
-	west := clusters[0]
+	west, refused := clusters[0], ""
+	if _, err := os.Stat(filepath.Join(west.name, "pods.yaml")); err == nil {
+		refused = fmt.Sprintf(refusedText, west.refusedPod(), west.dns, filepath.Join(o.Dir, accessLogFile))
+	}
 	fmt.Fprintf(o.Out, guideText, time.Since(started).Seconds(), o.Dir, os.Args[0], west.page(), storyPort+o.Shift,
-		west.dns, west.dns+1, west.dns+2, west.http, private)
+		west.dns, west.dns+1, west.dns+2, west.http, refused+private)
 	<-ctx.Done()
 	return nil
 }
@@ -236,13 +250,17 @@ Why this answer:
   dig @127.0.0.1 -p %[6]d +short _why.payment-service.production.global TXT
 Connect to the resolved address (each server responds with its cluster's name):
   curl http://$(dig @127.0.0.1 -p %[6]d +short payment-service.production.global):8080
-The same through one encrypted port of each cluster, for clients in west only:
+The same through one encrypted port of each cluster, for one service account in west:
   curl http://$(dig @127.0.0.1 -p %[6]d +short ledger.production.global):8080
 %[10]sChange something: set "ready: false" in %[2]s/east/payment-service.yaml, save, and query again.
 What a watcher knows:
   %[3]s status --addr 127.0.0.1:%[9]d
 
 Ctrl-C stops everything.
+`
+
+const refusedText = `Your terminal is that account. A Pod of another namespace is refused, and both ends log it in %[3]s:
+  curl --interface %[1]s http://$(dig @127.0.0.1 -p %[2]d +short ledger.production.global):8080
 `
 
 const privateText = `A fourth cluster, edge (DNS port %[2]d), accepts no connections. central reaches it through the relay west, or east:

@@ -1,4 +1,4 @@
-# Other clusters reach it through the tunnel, and only west may.
+# Remote clusters reach it through the tunnel. Only the service account shop/api in west is allowed.
 apiVersion: v1
 kind: Service
 metadata:
@@ -7,7 +7,7 @@ metadata:
   annotations:
     isthmus.dev/export: "true"
     isthmus.dev/gateway: tunnel
-    isthmus.dev/clients: west
+    isthmus.dev/clients: west/shop/api
 spec:
   clusterIP: 127.3.1.4
   ports:
