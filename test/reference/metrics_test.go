@@ -48,6 +48,8 @@ var (
 		"cmd/isthmus/internal/dns": "Agent",
 		"gossip/tunnel":            "Tunnel",
 		"internal/relay":           "Tunnel",
+		"internal/accesslog":       "Tunnel",
+		"internal/pods":            "Watcher and tunnel",
 		"gossip/trust":             "Watcher and tunnel",
 	}
 )
