@@ -102,7 +102,8 @@ func TestChartMatchesKustomize(t *testing.T) {
 		{"monitoring", "overlays/monitoring", []string{"serviceMonitor.enabled=true", "prometheusRule.enabled=true"}, nil},
 		{"expose", "components/expose", []string{"expose=nodePort"}, nil},
 		{"mcs", "components/mcs", []string{"mcs=true"}, nil},
-		{"tunnel", "overlays/cluster", []string{"tunnel.enabled=true", "image.repository=registry.example.com/isthmus", "image.tag=v0.1.0"}, nil},
+		{"pod-identity", "components/pod-identity", []string{"podIdentity=true"}, nil},
+		{"tunnel", "overlays/cluster", []string{"tunnel.enabled=true", "podIdentity=true", "image.repository=registry.example.com/isthmus", "image.tag=v0.1.0"}, nil},
 		{"minimal", "overlays/minimal", []string{
 			"watcher.replicas=1", "gossipService.type=NodePort", "gossipService.nodePort=30946",
 			"gossip.join={198.51.100.11:30946}",
@@ -209,6 +210,8 @@ func TestValuesSchemaRejectsTypos(t *testing.T) {
 		{"routing.failover[0].too={a}", "'too' not allowed"},
 		{"health.intervall=5s", "'intervall' not allowed"},
 		{"import.clusters.denied={a}", "'denied' not allowed"},
+		{"podIdentity=yes", "/podIdentity"},
+		{"security.defaultClients=namespaces", "/security/defaultClients"},
 		{"source.export=some", "/source/export"},
 		{"image.tags=v1", "'tags' not allowed"},
 		{"image.digest=sha256:12", "/image/digest"},

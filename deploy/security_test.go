@@ -4,6 +4,7 @@ import (
 	"testing"
 
 	"github.com/stretchr/testify/require"
+	apierrors "k8s.io/apimachinery/pkg/api/errors"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"sigs.k8s.io/yaml"
 
@@ -14,7 +15,7 @@ import (
 func TestHelmSecurity(t *testing.T) {
 	c := kubetest.Start(t)
 	access := adminKubeconfig(t, c)
-	security := func(verb string, args ...string) map[string]bool {
+	security := func(verb string, args ...string) map[string]any {
 		t.Helper()
 		args = append([]string{verb, "isthmus", chart, "--set", "clusterset=prod,cluster=west", "--namespace", "isthmus", "--kubeconfig", access}, args...)
 		out, err := run(tool(t, "helm"), args...)
@@ -23,15 +24,48 @@ func TestHelmSecurity(t *testing.T) {
 		require.NoError(t, err)
 		read, err := c.Client().CoreV1().ConfigMaps("isthmus").Get(t.Context(), watchers.Spec.Template.Spec.Volumes[0].ConfigMap.Name, metav1.GetOptions{})
 		require.NoError(t, err)
-		var config struct{ Security map[string]bool }
+		var config struct{ Security map[string]any }
 		require.NoError(t, yaml.Unmarshal([]byte(read.Data["watcher.yaml"]), &config))
 		return config.Security
 	}
-	strict, isolated := map[string]bool{"requireTunnel": true, "isolateNamespaces": true}, map[string]bool{"isolateNamespaces": true}
+	strict := map[string]any{"requireTunnel": true, "isolateNamespaces": true, "checkLocalClients": true, "closeDenied": true}
+	isolated := map[string]any{"isolateNamespaces": true, "checkLocalClients": true, "closeDenied": true}
 	require.Equal(t, strict, security("install", "--create-namespace"))
 	require.Equal(t, strict, security("upgrade"))
 	require.Equal(t, strict, security("upgrade", "--reuse-values"))
 	require.Equal(t, isolated, security("upgrade", "--set", "expose=nodePort"))
 	require.Equal(t, isolated, security("upgrade"), "an upgrade changes no route")
-	require.Equal(t, map[string]bool{"requireTunnel": true}, security("upgrade", "--set", "security.requireTunnel=true,security.isolateNamespaces=false"))
+	tunnelOnly := map[string]any{"requireTunnel": true}
+	require.Equal(t, tunnelOnly, security("upgrade", "--set", "security.requireTunnel=true,security.isolateNamespaces=false,security.checkLocalClients=false,security.closeDenied=false"))
+	require.Equal(t, tunnelOnly, security("upgrade", "--reset-values"), "one strict setting does not bring the others")
+	require.Equal(t, map[string]any{"requireTunnel": true, "defaultClients": "none", "auditClients": "default", "accessLog": "refused"},
+		security("upgrade", "--set", "security.defaultClients=none,security.auditClients=default,security.accessLog=refused"))
+}
+
+// grantsPods reports whether the binding exists that lets watchers read Pods.
+func grantsPods(t *testing.T, c *kubetest.Cluster) bool {
+	t.Helper()
+	_, err := c.Client().RbacV1().ClusterRoleBindings().Get(t.Context(), "isthmus-pod-identity", metav1.GetOptions{})
+	require.True(t, err == nil || apierrors.IsNotFound(err), "%v", err)
+	return err == nil
+}
+
+// TestHelmPodIdentity checks that a new installation may read Pods, and that upgrades keep the state until the value changes it.
+func TestHelmPodIdentity(t *testing.T) {
+	t.Parallel()
+	c := kubetest.Start(t)
+	access := adminKubeconfig(t, c)
+	granted := func(verb string, args ...string) bool {
+		t.Helper()
+		args = append([]string{verb, "isthmus", chart, "--set", "clusterset=prod,cluster=west", "--namespace", "isthmus", "--kubeconfig", access}, args...)
+		out, err := run(tool(t, "helm"), args...)
+		require.NoError(t, err, out)
+		return grantsPods(t, c)
+	}
+	require.True(t, granted("install", "--create-namespace"))
+	require.True(t, granted("upgrade"))
+	require.False(t, granted("upgrade", "--set", "podIdentity=false"))
+	require.False(t, granted("upgrade"))
+	c.Apply("components/pod-identity/rbac.yaml")
+	require.True(t, granted("upgrade"), "a role that was applied manually does not stop an upgrade")
 }

@@ -254,6 +254,7 @@ func testHelmKeepsOldConfigurations(t *testing.T, r testcluster.Release) {
 		require.Contains(t, reads(watchers.Spec.Template).Data["watcher.yaml"], "latency")
 		require.Equal(t, r.HasTunnel(), strings.Contains(reads(watchers.Spec.Template).Data["watcher.yaml"], "tunnel"), "an upgrade neither adds nor removes the tunnel")
 		require.NotContains(t, reads(watchers.Spec.Template).Data["watcher.yaml"], "security", "an upgrade keeps routes and names")
+		require.False(t, grantsPods(t, c), "an upgrade adds no access to Pods")
 		require.Contains(t, reads(agents.Spec.Template).Data["Corefile"], "example.com")
 		require.Equal(t, watcherYAML.Data, reads(set.Spec.Template).Data)
 		old, err := configs.Get(t.Context(), corefile.Name, metav1.GetOptions{})
@@ -266,7 +267,11 @@ func testHelmKeepsOldConfigurations(t *testing.T, r testcluster.Release) {
 	_, err = configs.Get(t.Context(), watcherYAML.Name, metav1.GetOptions{})
 	require.True(t, apierrors.IsNotFound(err), "no revision reads it any more")
 
+	helm("upgrade", "isthmus", chart, "--reuse-values", "--set", "podIdentity=true")
+	require.True(t, grantsPods(t, c))
+
 	helm("rollback", "isthmus", "1")
+	require.False(t, grantsPods(t, c))
 	watchers, _ = running()
 	require.Equal(t, watcherYAML.Data, reads(watchers.Spec.Template).Data)
 }

@@ -74,6 +74,11 @@ proxy:
 # serves NAME.NAMESPACE.svc.clusterset.local. Requires the CRD crds/serviceimport.yaml.
 mcs: false
 
+# Lets the watcher list and watch Pods in all namespaces, so that the tunnel knows the namespace and service account
+# of each local client. Without it, these clients match only whole-cluster entries of isthmus.dev/clients. Empty:
+# enabled in new installations. An upgrade keeps the current state, and `helm template` omits it.
+podIdentity: null
+
 gossip:
   # host:port for remote clusters; empty: the address of the Service isthmus-gossip, once it has one.
   advertise: ""
@@ -85,7 +90,15 @@ gossip:
 #   requireTunnel: true      # all exports use the tunnel unless isthmus.dev/gateway says
 #                            # otherwise. Not turned on with another `expose`
 #   isolateNamespaces: true  # a namespace exports only its own names and Pods
+#   checkLocalClients: true  # a list of clusters in isthmus.dev/clients also applies to local
+#                            # clients that come through the tunnel
+#   closeDenied: true        # changed rules and withdrawn exports close open connections
+# Other settings, with their defaults:
 #   trustedNamespaces: []    # exempt from isolateNamespaces
+#   defaultClients: all      # the clients of an export without isthmus.dev/clients: all,
+#                            # namespace (the same one, in any cluster) or none
+#   auditClients: none       # log instead of refusing: none, default (only for defaultClients) or all
+#   accessLog: all           # the connections that the tunnel logs to stdout: all, refused or none
 security: {}
 # Certificates that are refused, for users of cert-manager or Vault:
 # [{cluster: east, issuedBefore: "2026-01-31T12:00:00Z"}, {cluster: west, serial: "1f3a"}].
@@ -113,6 +126,8 @@ watcher:
   # The leader publishes, and all replicas serve agents. A PodDisruptionBudget limits evictions to one at a
   # time.
   replicas: 2
+  # podIdentity takes up to 1 MiB per 1,000 Pods. Above 10,000 Pods, add that to the request. The limit allows for
+  # 100,000: above that, raise it and goMemLimit too.
   resources:
     requests: {cpu: 50m, memory: 64Mi}
     limits: {memory: 512Mi} # no CPU limit: throttling would delay updates

@@ -31,6 +31,21 @@ without this one's.
 {{- end -}}
 {{- end }}
 
+{{- /*
+"true" if the watcher may read Pods. By default, a new installation may, and an upgrade keeps the current state. A
+role that was applied by other means is not the release's: Helm would refuse to take it over.
+*/ -}}
+{{- define "isthmus.podIdentity" -}}
+{{- $role := lookup "rbac.authorization.k8s.io/v1" "ClusterRole" "" "isthmus-pod-identity" -}}
+{{- if kindIs "bool" .Values.podIdentity -}}
+  {{- if .Values.podIdentity }}true{{ end -}}
+{{- else if lookup "apps/v1" "Deployment" .Release.Namespace "isthmus-watcher" -}}
+  {{- if eq (dig "metadata" "annotations" "meta.helm.sh/release-name" "" $role) .Release.Name }}true{{ end -}}
+{{- else if lookup "v1" "Namespace" "" "kube-system" -}}
+  true
+{{- end -}}
+{{- end }}
+
 {{- /* The path to exported Services without a gateway: "none", "tunnel", or something that the watcher creates. */ -}}
 {{- define "isthmus.expose" -}}
 {{- if .Values.expose }}{{ toString .Values.expose }}{{ else }}{{ ternary "tunnel" "none" (eq (include "isthmus.tunnel" .) "true") }}{{ end -}}
@@ -49,9 +64,9 @@ present configuration has. requireTunnel would override any other `expose`, so i
     {{- with ($text | fromYaml).security }}{{ $security = . }}{{ end -}}
   {{- end }}{{ end -}}
 {{- else if lookup "v1" "Namespace" "" "kube-system" -}}
-  {{- $security = dict "requireTunnel" true "isolateNamespaces" true -}}
+  {{- $security = dict "requireTunnel" true "isolateNamespaces" true "checkLocalClients" true "closeDenied" true -}}
 {{- end -}}
-{{- $security = pick $security "requireTunnel" "isolateNamespaces" -}}
+{{- $security = pick $security "requireTunnel" "isolateNamespaces" "checkLocalClients" "closeDenied" -}}
 {{- if not (and (include "isthmus.tunnel" .) (eq (include "isthmus.expose" .) "tunnel")) }}{{ $_ := unset $security "requireTunnel" }}{{ end -}}
 {{- range $name, $value := .Values.security | default dict -}}
   {{- if $value }}{{ $_ := set $security $name $value }}{{ else }}{{ $_ := unset $security $name }}{{ end -}}

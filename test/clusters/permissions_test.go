@@ -30,16 +30,17 @@ func (c *cluster) canI(t testing.TB, account string) (all []permission) {
 	return all
 }
 
-// permissions parses the manual's RBAC table, which has fixed-width columns.
+// permissions parses the manual's RBAC tables for the base and for Pod identity, which have fixed-width columns.
 func (m manual) permissions(t testing.TB) (all []permission) {
 	t.Helper()
 	const names, verbs = len("RESOURCES                                        "), len("RESOURCES                                        RESOURCE NAMES       ")
 	_, list, found := strings.Cut(string(m), "# RBAC permissions\n")
 	require.True(t, found)
-	_, list, _ = strings.Cut(list, "```\nRESOURCES")
-	list, _, _ = strings.Cut(list, "```")
-	for _, line := range strings.Split(strings.TrimSpace(list), "\n")[1:] {
-		all = append(all, permission{strings.TrimSpace(line[:names]), strings.TrimSpace(line[names:verbs]), line[verbs:]})
+	for _, table := range strings.Split(list, "```\nRESOURCES")[1:3] {
+		table, _, _ = strings.Cut(table, "```")
+		for _, line := range strings.Split(strings.TrimSpace(table), "\n")[1:] {
+			all = append(all, permission{strings.TrimSpace(line[:names]), strings.TrimSpace(line[names:verbs]), line[verbs:]})
+		}
 	}
 	return all
 }

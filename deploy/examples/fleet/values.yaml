@@ -9,7 +9,8 @@ image: {repository: registry.example.com/isthmus, tag: v0.1.0}
 
 # `helm install` turns these on in a new installation. Argo CD and `helm template` need them here.
 tunnel: {enabled: true}
-security: {requireTunnel: true, isolateNamespaces: true}
+podIdentity: true
+security: {requireTunnel: true, isolateNamespaces: true, checkLocalClients: true, closeDenied: true}
 namespace: {create: true}
 
 dnsForwarding: {enabled: true}

@@ -3,7 +3,9 @@
 apiVersion: kustomize.config.k8s.io/v1beta1
 kind: Kustomization
 resources: [../../base]
-components: [../../components/tunnel] # goes with expose: tunnel in watcher.yaml
+components:
+  - ../../components/tunnel # goes with expose: tunnel in watcher.yaml
+  - ../../components/pod-identity # identifies clients by namespace and service account
 configMapGenerator:
   - name: isthmus-watcher-config
     namespace: isthmus

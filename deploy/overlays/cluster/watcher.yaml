@@ -7,6 +7,8 @@ expose: tunnel                         # remote clusters reach exported Services
 security:
   requireTunnel: true                  # also Services with a load balancer or node port; goes with expose: tunnel
   isolateNamespaces: true              # a namespace exports only its own names and Pods
+  checkLocalClients: true              # isthmus.dev/clients always applies to local clients of the tunnel too
+  closeDenied: true                    # changed rules and withdrawn exports close open connections
 gossip:
   siblings: [isthmus-peers.isthmus.svc:7946]
   join: ["PEER:7946"]                  # a watcher of any remote cluster; preferably of two

@@ -123,6 +123,7 @@ func (f *fleet) prepare(redetect bool) error {
 		if err := f.chooseSecurity(c); err != nil {
 			return &clusterError{c, err}
 		}
+		f.choosePodIdentity(c)
 	}
 	return f.inheritPartners()
 }

@@ -8,6 +8,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+	"k8s.io/apimachinery/pkg/apis/meta/v1/unstructured"
 
 	"github.com/isthmus-dns/isthmus/cmd/isthmus/internal/config"
 	"github.com/isthmus-dns/isthmus/cmd/isthmus/internal/pki"
@@ -18,14 +19,14 @@ import (
 // TestPartnerRules: a cluster that is connected after the invitation restricts the partner, and the user's own rules stay.
 func TestPartnerRules(t *testing.T) {
 	pkiDir := pki.Dir(t.TempDir())
-	data, _ := reconnect(t, pkiDir, nil, "")
+	data, _ := reconnect(t, io.Discard, pkiDir, nil, "")
 	restrict := func(namespaces ...string) {
 		require.NoError(t, Restrict(t.Context(), Options{PKI: pkiDir, Out: io.Discard}, "partner", namespaces))
 	}
 	rules := func(values string) []part.ImportRule {
-		var c *config.Config
-		data, c = reconnect(t, pkiDir, data, values)
-		return c.Import.Accepted().Rules
+		var objects []*unstructured.Unstructured
+		data, objects = reconnect(t, io.Discard, pkiDir, data, values)
+		return watcherConfigOf(t, objects).Import.Accepted().Rules
 	}
 	partner := func(services int, namespaces ...string) part.ImportRule {
 		return part.ImportRule{Clusters: []string{"partner"}, Namespaces: namespaces, Services: services, NoAliases: true}

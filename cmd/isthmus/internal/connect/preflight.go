@@ -35,6 +35,7 @@ func Check(ctx context.Context, o Options) error {
 		if err := errors.Join(c.chooseTunnel(), f.chooseSecurity(c)); err != nil {
 			return err
 		}
+		f.choosePodIdentity(c)
 	}
 	if err := f.preflight(ctx); err != nil {
 		return err

@@ -13,6 +13,8 @@ const (
 	security          = "security"
 	requireTunnel     = "requireTunnel"
 	isolateNamespaces = "isolateNamespaces"
+	checkLocalClients = "checkLocalClients"
+	closeDenied       = "closeDenied"
 )
 
 // securitySection returns the `security` mapping of the values or choices, nil if there is none.
@@ -24,7 +26,7 @@ func securitySection(values map[string]any) map[string]any {
 // chooseSecurity gives a new cluster the strict settings that the user has not given. It precedes the first write, after which
 // an interrupted run finds the cluster installed.
 func (f *fleet) chooseSecurity(c *cluster) error {
-	for _, name := range []string{requireTunnel, isolateNamespaces} {
+	for _, name := range []string{requireTunnel, isolateNamespaces, checkLocalClients, closeDenied} {
 		if before, chosen := securitySection(c.chosen)[name]; chosen {
 			c.set(before, security, name) // `security: null` removes only the user's own
 		} else if !c.installed && securitySection(c.values)[name] == nil {
@@ -85,5 +87,20 @@ func (s *stored) restoreSecurity() {
 	s.releaseSecurity(s.values)
 	for name, value := range securitySection(s.chosen) {
 		_ = unstructured.SetNestedField(s.values, value, security, name) // if security is no mapping, the chart's schema says so
+	}
+}
+
+// podIdentity is the chart value that lets watchers read Pods.
+const podIdentity = "podIdentity"
+
+// choosePodIdentity enables podIdentity unless the user has disabled it. Unlike the strict settings, it refuses no client, so existing
+// clusters get it too.
+func (f *fleet) choosePodIdentity(c *cluster) {
+	if c.values[podIdentity] != nil {
+		return
+	}
+	c.set(true, podIdentity)
+	if c.previous.values[podIdentity] != true {
+		f.report(c, "watchers get permission to list and watch Pods, to identify clients. To withhold it, set podIdentity: false in --values")
 	}
 }

@@ -54,6 +54,10 @@ func (s *stored) read(data map[string]string) error {
 	if chosen, found := s.chosen["tunnel"]; found && s.values["tunnel"] == nil { // see configMap
 		s.values["tunnel"] = runtime.DeepCopyJSONValue(chosen)
 	}
+	if enabled, found := s.chosen[podIdentity]; found && s.values[podIdentity] == nil {
+		s.values[podIdentity] = enabled
+	}
+	delete(s.chosen, podIdentity)
 	s.restoreSecurity()
 	s.stripPartners()
 	return errors.Join(problems...)
@@ -75,7 +79,8 @@ func legacyChoices(values map[string]any) map[string]any {
 }
 
 // configMap returns the ConfigMap. A tunnel and security settings that only connect has chosen are in chosen.yaml alone: earlier
-// releases read values.yaml, and commit 335541a refuses values that it does not know.
+// releases read values.yaml, and commit 335541a refuses values that it does not know. So is podIdentity, even if the user has set it:
+// aef98fb5 drops such values, and the next upgrade would grant a permission that the user has withheld.
 func (s *stored) configMap() (*unstructured.Unstructured, error) {
 	addresses, callers := map[string]string{}, map[string][]string{}
 	for name, peer := range s.peers {
@@ -91,8 +96,13 @@ func (s *stored) configMap() (*unstructured.Unstructured, error) {
 	if chosen, found := s.chosen["tunnel"]; found && reflect.DeepEqual(chosen, values["tunnel"]) {
 		delete(values, "tunnel")
 	}
+	choices := maps.Clone(s.chosen)
+	if enabled := values[podIdentity]; enabled != nil {
+		choices[podIdentity] = enabled
+	}
+	delete(values, podIdentity)
 	data := map[string]any{"address": s.address, "version": s.cliVersion}
-	for name, part := range map[string]any{"values.yaml": values, "chosen.yaml": s.chosen, "peers.yaml": addresses, "callers.yaml": callers} {
+	for name, part := range map[string]any{"values.yaml": values, "chosen.yaml": choices, "peers.yaml": addresses, "callers.yaml": callers} {
 		text, err := yaml.Marshal(part)
 		if err != nil {
 			return nil, err

@@ -5,9 +5,11 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"slices"
 	"testing"
 
 	"github.com/stretchr/testify/require"
+	"k8s.io/apimachinery/pkg/apis/meta/v1/unstructured"
 
 	"github.com/isthmus-dns/isthmus/cmd/isthmus/internal/pki"
 	testcluster "github.com/isthmus-dns/isthmus/test/cluster"
@@ -103,7 +105,7 @@ func testRollback(t *testing.T, r testcluster.Release) {
 		return string(out), err
 	}
 	west.set("nodePort", "expose") // as in clusters that had gateways before
-	require.Equal(t, map[string]any{requireTunnel: true, isolateNamespaces: true}, west.values[security])
+	require.Equal(t, map[string]any{requireTunnel: true, isolateNamespaces: true, checkLocalClients: true, closeDenied: true}, west.values[security])
 	west.chosen[partnersKey] = map[string]any{"partner": []any{"shop"}}
 	require.NoError(t, west.saveState(t.Context()))
 	out, err := back()
@@ -113,6 +115,15 @@ func testRollback(t *testing.T, r testcluster.Release) {
 	old := watcherConfig(t, text)
 	require.Zero(t, old.Security, "old watchers refuse the field")
 	require.Equal(t, []string{"shop"}, old.Import.Rules[0].Namespaces, "the partner stays restricted")
+	require.NotContains(t, string(text), "isthmus-pod-identity")
+
+	west.set(false, podIdentity)
+	require.NoError(t, west.saveState(t.Context()))
+	out, err = back()
+	require.NoError(t, err, out)
+	if r.HasTunnel() { // the oldest release has no chosen.yaml
+		require.Equal(t, false, storedIn(t, filepath.Join(dir, "west", "west", "isthmus.yaml")).values[podIdentity], "the next upgrade must not grant it")
+	}
 
 	west.releaseSecurity(west.values) // as in clusters that have opted in
 	require.NoError(t, west.saveState(t.Context()))
@@ -136,4 +147,19 @@ func testRollback(t *testing.T, r testcluster.Release) {
 	require.Contains(t, out, "/expose")
 	out, err = back("--expose", "nodePort")
 	require.NoError(t, err, out)
+}
+
+// storedIn returns the state among the manifests of a dry run.
+func storedIn(t *testing.T, file string) (s stored) {
+	t.Helper()
+	text, err := os.ReadFile(file)
+	require.NoError(t, err)
+	objects, err := decodeObjects(text)
+	require.NoError(t, err)
+	i := slices.IndexFunc(objects, func(o *unstructured.Unstructured) bool { return o.GetName() == stateConfigMap })
+	require.NotEqual(t, -1, i)
+	data, _, err := unstructured.NestedStringMap(objects[i].Object, "data")
+	require.NoError(t, err)
+	require.NoError(t, s.read(data))
+	return s
 }
