@@ -9,6 +9,8 @@ import (
 	"net/http"
 	"strings"
 	"time"
+
+	"github.com/pires/go-proxyproto"
 )
 
 // These commands run in Pods, as does `hello --name CLUSTER` in connectivity.go. The binary there may be older or newer than this one,
@@ -23,18 +25,40 @@ var (
 type Reply struct {
 	Addresses []string `json:"addresses"`
 	Agents    string   `json:"agents"`  // the error of a direct query to the agents, if one was made
-	Server    string   `json:"server"`  // the name of the cluster that answered
+	Server    string   `json:"server"`  // the response: the name of the cluster, or the client's address
 	Problem   string   `json:"problem"` // the error of the step that failed
 }
 
-// Serve answers each request with the cluster's name until ctx ends.
+// Serve answers each request with the cluster's name until ctx ends. After a PROXY protocol header, it answers with the client's
+// address instead.
 func Serve(ctx context.Context, name string) error {
+	listener, err := new(net.ListenConfig).Listen(ctx, "tcp", ":8080")
+	if err != nil {
+		return err
+	}
+	return serve(ctx, listener, name)
+}
+
+func serve(ctx context.Context, listener net.Listener, name string) error {
+	type connKey struct{}
 	s := &http.Server{
-		Addr: ":8080", ReadHeaderTimeout: 5 * time.Second, IdleTimeout: 30 * time.Second, MaxHeaderBytes: 16 << 10,
-		Handler: http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { fmt.Fprintln(w, name) }),
+		ReadHeaderTimeout: 5 * time.Second, IdleTimeout: 30 * time.Second, MaxHeaderBytes: 16 << 10,
+		ConnContext: func(ctx context.Context, conn net.Conn) context.Context {
+			return context.WithValue(ctx, connKey{}, conn)
+		},
+		Handler: http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+			text := name
+			if header := r.Context().Value(connKey{}).(*proxyproto.Conn).ProxyHeader(); header != nil {
+				if client, _, ok := header.IPs(); ok {
+					text = client.String()
+				}
+			}
+			fmt.Fprintln(w, text)
+		}),
 	}
 	defer context.AfterFunc(ctx, func() { _ = s.Close() })()
-	if err := s.ListenAndServe(); !errors.Is(err, http.ErrServerClosed) {
+	optional := func(proxyproto.ConnPolicyOptions) (proxyproto.Policy, error) { return proxyproto.USE, nil }
+	if err := s.Serve(&proxyproto.Listener{Listener: listener, ConnPolicy: optional}); !errors.Is(err, http.ErrServerClosed) {
 		return err
 	}
 	return nil

@@ -13,6 +13,7 @@ import (
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/apis/meta/v1/unstructured"
 
+	"github.com/isthmus-dns/isthmus/discovery/export"
 	"github.com/isthmus-dns/isthmus/discovery/locality"
 )
 
@@ -28,6 +29,9 @@ const (
 
 // testNamespace holds the connectivity test's objects, and is deleted afterwards.
 const testNamespace = "isthmus-test"
+
+// testPodLabel selects the test Pod, which is both server and client.
+const testPodLabel = "app=hello"
 
 // testManifests are a server that responds with its cluster's name, and its exported Service.
 const testManifests = `
@@ -123,7 +127,12 @@ func (f *fleet) testConnectivity(limit time.Duration) func(context.Context) erro
 		if err := f.inParallel(f.startTestServer)(ctx); err != nil {
 			return err
 		}
-		return f.inParallel(func(ctx context.Context, from *cluster) error { return f.probeOthers(ctx, from, limit) })(ctx)
+		return f.inParallel(func(ctx context.Context, from *cluster) error {
+			if err := f.probeOthers(ctx, from, limit); err != nil {
+				return err
+			}
+			return f.reportMasquerading(ctx, from, from.requestFromTestPod)
+		})(ctx)
 	}
 }
 
@@ -153,8 +162,10 @@ func (f *fleet) probeOthers(ctx context.Context, from *cluster, limit time.Durat
 	return nil
 }
 
-func (c *cluster) helloName() string {
-	return "hello-" + c.name + "." + testNamespace + "." + c.zone()
+func (c *cluster) helloName() string { return c.testHost("hello-" + c.name) }
+
+func (c *cluster) testHost(service string) string {
+	return service + "." + testNamespace + "." + c.zone()
 }
 
 // startTestServer deploys the test server and waits until it is available.
@@ -164,7 +175,7 @@ func (f *fleet) startTestServer(ctx context.Context, c *cluster) error {
 		return err
 	}
 	image := watchers.Spec.Template.Spec.Containers[0].Image
-	objects, err := c.testServerObjects(ctx, image)
+	objects, err := c.testServerObjects(ctx, image, f.names())
 	if err != nil {
 		return err
 	}
@@ -183,8 +194,8 @@ func (f *fleet) startTestServer(ctx context.Context, c *cluster) error {
 	})
 }
 
-// testServerObjects returns the test server's objects, with copies of the image pull Secrets.
-func (c *cluster) testServerObjects(ctx context.Context, image string) ([]*unstructured.Unstructured, error) {
+// testServerObjects returns the test server's objects, with copies of the image pull Secrets. clients are the clusters under test.
+func (c *cluster) testServerObjects(ctx context.Context, image string, clients []string) ([]*unstructured.Unstructured, error) {
 	manifests := strings.NewReplacer("IMAGE", image, "CLUSTER", c.name).Replace(testManifests)
 	if c.needsDNSConfig() {
 		fields, err := c.podDNSFields(ctx, testNamespace)
@@ -197,6 +208,7 @@ func (c *cluster) testServerObjects(ctx context.Context, image string) ([]*unstr
 	if err != nil {
 		return nil, err
 	}
+	objects = slices.Replace(objects, 1, 2, c.testServices(objects[1], clients)...)
 	pulls, found, err := unstructured.NestedSlice(c.values, "imagePullSecrets")
 	if !found || err != nil {
 		return objects, err
@@ -218,14 +230,40 @@ func (c *cluster) testServerObjects(ctx context.Context, image string) ([]*unstr
 	return objects, unstructured.SetNestedSlice(objects[len(objects)-1].Object, pulls, "spec", "template", "spec", "imagePullSecrets")
 }
 
+// testServices adapts the test Service to the cluster, and adds the one that reportMasquerading needs.
+func (c *cluster) testServices(hello *unstructured.Unstructured, clients []string) []*unstructured.Unstructured {
+	annotations := hello.GetAnnotations()
+	if allowed := securitySection(c.values)["defaultClients"]; allowed == "namespace" || allowed == "none" {
+		// Whole clusters by name: every release with a tunnel reads that form, and it matches unidentified Pods.
+		annotations[export.AnnotationClients] = strings.Join(clients, ",")
+		hello.SetAnnotations(annotations)
+	}
+	if c.addressService() == "" {
+		return []*unstructured.Unstructured{hello}
+	}
+	address := hello.DeepCopy()
+	address.SetName(c.addressService())
+	annotations[export.AnnotationProxyProtocol] = "v2"
+	address.SetAnnotations(annotations)
+	return []*unstructured.Unstructured{address, hello}
+}
+
+// requestFromTestPod makes the test Pod send an HTTP request to a host.
+func (c *cluster) requestFromTestPod(ctx context.Context, host string) (r Reply, err error) {
+	out, err := c.exec(ctx, testNamespace, testPodLabel, append(slices.Clone(helloCommand), host)...)
+	if json.Unmarshal(out, &r) != nil {
+		return r, fmt.Errorf("the test Pod does not respond: %w", err)
+	}
+	return r, nil
+}
+
 // probeCluster sends one request from the test Pod to a remote cluster. It returns the failing step and its likely cause, "" on
 // success.
 func (c *cluster) probeCluster(ctx context.Context, to *cluster) (string, error) {
 	name := to.helloName()
-	out, err := c.exec(ctx, testNamespace, "app=hello", append(slices.Clone(helloCommand), name)...)
-	var r Reply
-	if json.Unmarshal(out, &r) != nil {
-		return "", fmt.Errorf("the test Pod does not respond: %w", err)
+	r, err := c.requestFromTestPod(ctx, name)
+	if err != nil {
+		return "", err
 	}
 	switch {
 	case r.Server == to.name:

@@ -148,7 +148,7 @@ func (p *platformTest) testDNS(t *testing.T) {
 	requireMode(Options{}, "-gke.1", true, true, "Cloud DNS", plain)
 	requireMode(Options{DNS: DNSForward}, "-gke.1", false, false, "GKE", plain)
 	_, c := requireMode(Options{DNS: DNSPods}, "", true, true, "--dns pods", plain)
-	objects, err := c.testServerObjects(t.Context(), "image")
+	objects, err := c.testServerObjects(t.Context(), "image", nil)
 	require.NoError(t, err)
 	policy, _, _ := unstructured.NestedString(objects[len(objects)-1].Object, "spec", "template", "spec", "dnsPolicy")
 	require.Equal(t, "None", policy)
