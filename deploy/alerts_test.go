@@ -43,6 +43,8 @@ var alerting = map[string][2]string{
 		`isthmus_tunnel_calls_total{direction="out",service="web.shop",result="unreachable",pod="a"} 0+5x40`,
 		"{severity: warning, direction: out, service: web.shop, result: unreachable, pod: a}",
 	},
+	"IsthmusAccessLogDropped": {`isthmus_tunnel_access_log_dropped_total{pod="a"} 0+5x40`, "{severity: warning, pod: a}"},
+	"IsthmusPodListStale":     {`isthmus_pods_age_seconds{pod="a"} 0+60x40`, "{severity: warning, pod: a}"},
 	"IsthmusRelayUnreachable": {`isthmus_relay_attached{relay="hub",pod="a"} 0x40`, "{severity: warning, relay: hub, pod: a}"},
 	"IsthmusRelayAtLimit":     {`isthmus_relay_requests_total{request="connect",result="limit"} 0+5x40`, "{severity: warning, request: connect, result: limit}"},
 	"IsthmusAgentStale":       {`coredns_isthmus_stale{pod="a"} 1x40`, "{severity: warning, pod: a}"},

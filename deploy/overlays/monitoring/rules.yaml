@@ -158,6 +158,19 @@ spec:
           annotations:
             summary: Tunnel connections to {{ $labels.service }} are failing ({{ $labels.result }})
             runbook: "Find the reason in `kubectl -n isthmus logs -l app.kubernetes.io/name=isthmus-tunnel --tail=-1 --prefix`, and look it up in docs/troubleshooting.md"
+        - alert: IsthmusAccessLogDropped
+          expr: increase(isthmus_tunnel_access_log_dropped_total[10m]) > 0
+          labels: {severity: warning}
+          annotations:
+            summary: The access log of {{ $labels.pod }} is missing connections
+            runbook: "The container runtime reads the log more slowly than the tunnel writes it. Traffic is not affected. Find the node with `kubectl -n isthmus get pod {{ $labels.pod }} -o wide` and check its disk. Add tunnel replicas, or set `security.accessLog: refused` in watcher.yaml"
+        - alert: IsthmusPodListStale
+          expr: isthmus_pods_age_seconds > 60
+          for: 1m
+          labels: {severity: warning}
+          annotations:
+            summary: "{{ $labels.pod }} has an outdated list of Pods"
+            runbook: "After 5 minutes, it identifies no client, and local Pods match only whole-cluster entries of isthmus.dev/clients. Check `kubectl -n isthmus logs {{ $labels.pod }}`. A watcher needs the API server and permission to list and watch Pods. A tunnel needs a watcher with a current list"
         - alert: IsthmusRelayUnreachable
           expr: isthmus_replica_relay_attached == 0 or isthmus_relay_attached == 0
           for: 5m
