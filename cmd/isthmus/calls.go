@@ -33,7 +33,7 @@ was moved to the end of the order, and DROPPED lost UDP datagrams.
 
 A second table shows the clients by namespace and service account, with their verdicts:
 "in" for local services, and "out" for local clients. Below it is the annotation that would
-allow exactly the clients that each local service has admitted.`,
+allow the identified clients that each local service has admitted.`,
 		Example: `  isthmus calls --context west`,
 		Args:    noArgs,
 	}
@@ -115,13 +115,13 @@ func clientTable(w io.Writer, calls api.Calls) {
 		_, _ = fmt.Fprintf(w, "and %d more\n", calls.MoreClients)
 	}
 	if len(calls.Suggested) > 0 {
-		_, _ = fmt.Fprintln(w, "\nTo allow only the clients that were admitted so far:")
+		_, _ = fmt.Fprintln(w, "\nTo allow only the clients that were identified and admitted so far:")
 	}
 	for _, service := range slices.Sorted(maps.Keys(calls.Suggested)) {
 		namespace, name := discovery.Key(service).Split()
 		_, _ = fmt.Fprintf(w, "  kubectl -n %s annotate --overwrite service %s isthmus.dev/clients=%s\n", namespace, name, strings.Join(calls.Suggested[service], ","))
 		if n := unidentified[service]; n > 0 {
-			_, _ = fmt.Fprintf(w, "    # not covered: %d connections without an identity. New Pods will wait for theirs; host-network Pods will be refused\n", n)
+			_, _ = fmt.Fprintf(w, "    # %d connections had no identity, and their clients may be refused: try it with security.auditClients first\n", n)
 		}
 	}
 }

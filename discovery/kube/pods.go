@@ -7,6 +7,7 @@ import (
 	"log/slog"
 	"net/netip"
 	"slices"
+	"sync"
 	"time"
 
 	corev1 "k8s.io/api/core/v1"
@@ -132,29 +133,36 @@ func (s *Source) watchPods(ctx context.Context, lw *cache.ListWatch, version str
 		return "", err
 	}
 	defer w.Stop()
-	// The first confirmation leaves the watch time to deliver what it has missed.
-	confirm := time.NewTimer(confirmInterval / 10)
-	defer confirm.Stop()
-	for {
-		select {
-		case <-confirm.C:
-			s.cfg.Pods.SetState(pods.State{Confirmed: time.Now()})
-			confirm.Reset(confirmInterval)
-		case event, open := <-w.ResultChan():
-			pod, ok := event.Object.(*corev1.Pod)
-			switch {
-			case !open && time.Since(began) < confirmInterval:
-				return "", errors.New("the watch has ended at once")
-			case !open:
-				return version, ctx.Err()
-			case !ok:
-				return "", apierrors.FromObject(event.Object)
-			case event.Type == apiwatch.Deleted:
-				s.cfg.Pods.Apply(pods.Change{Key: pods.Key{Namespace: pod.Namespace, Name: pod.Name}})
-			case event.Type != apiwatch.Bookmark:
-				s.cfg.Pods.Apply(podChange(pod))
-			}
-			version = pod.ResourceVersion
+	var confirming sync.WaitGroup
+	defer confirming.Wait()
+	defer cancel()
+	confirming.Go(func() { s.confirmPods(ctx) })
+	for event := range w.ResultChan() {
+		pod, ok := event.Object.(*corev1.Pod)
+		switch {
+		case !ok:
+			return "", apierrors.FromObject(event.Object)
+		case event.Type == apiwatch.Deleted:
+			s.cfg.Pods.Apply(pods.Change{Key: pods.Key{Namespace: pod.Namespace, Name: pod.Name}})
+		case event.Type != apiwatch.Bookmark:
+			s.cfg.Pods.Apply(podChange(pod))
+		}
+		version = pod.ResourceVersion
+	}
+	if time.Since(began) < confirmInterval {
+		return "", errors.New("the watch has ended at once")
+	}
+	return version, ctx.Err()
+}
+
+// confirmPods marks the Pods as current whenever the API server responds, until ctx ends. A watch stays open for 45 s after its
+// packets have begun to vanish, but these requests share its HTTP/2 connection.
+func (s *Source) confirmPods(ctx context.Context) {
+	// The first pause lets the watch deliver what it has missed.
+	for pause := confirmInterval / 10; sleep(ctx, pause); pause = confirmInterval {
+		asked := time.Now()
+		if err := s.cfg.Client.CoreV1().RESTClient().Get().AbsPath("/version").Do(ctx).Error(); !isUnreachable(err) {
+			s.cfg.Pods.SetState(pods.State{Confirmed: asked})
 		}
 	}
 }

@@ -11,6 +11,7 @@ import (
 	"net/netip"
 	"runtime"
 	"strconv"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -97,6 +98,27 @@ func TestPodIdentities(t *testing.T) {
 	is("10.244.0.1", "unknown")
 }
 
+// TestPodsOfHangingAPIServer: an open watch alone does not make the list current.
+func TestPodsOfHangingAPIServer(t *testing.T) {
+	t.Parallel()
+	var hangs atomic.Bool
+	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		w.Header().Set("Content-Type", "application/json")
+		if r.FormValue("watch") == "" && !hangs.Load() && (r.URL.Path == "/version" || r.URL.Path == "/api/v1/pods") {
+			fmt.Fprint(w, `{"kind": "PodList", "apiVersion": "v1"}`)
+			return
+		}
+		w.(http.Flusher).Flush()
+		<-r.Context().Done()
+	}))
+	t.Cleanup(server.Close)
+	index := podindex.NewIndex()
+	follow(t, newSource(t, &rest.Config{Host: server.URL}, func(cfg *kube.Config) { cfg.Pods = index }))
+	eventually(t, func() bool { return !index.State().Confirmed.IsZero() }, "listed")
+	hangs.Store(true)
+	eventually(t, func() bool { return time.Since(index.State().Confirmed) > 2*time.Second }, "no longer confirmed")
+}
+
 // BenchmarkPodMemory reports the heap that 100,000 Pods take in a watcher, beside the same Pods untrimmed. A stand-in serves the list,
 // because an API server takes a quarter of an hour to create them.
 func BenchmarkPodMemory(b *testing.B) {
@@ -121,8 +143,10 @@ func BenchmarkPodMemory(b *testing.B) {
 			_ = json.NewEncoder(w).Encode(page(first))
 			return
 		}
-		w.(http.Flusher).Flush()
-		<-r.Context().Done()
+		if r.URL.Path != "/version" {
+			w.(http.Flusher).Flush()
+			<-r.Context().Done()
+		}
 	}))
 	defer server.Close()
 	heap := func() float64 {

@@ -68,6 +68,7 @@ func TestTunnelFollowsPods(t *testing.T) {
 		burst = append(burst, pod(2500+i))
 	}
 	source.Apply(burst...)
+	source.SetState(pods.State{Confirmed: time.Now().Add(-30 * time.Second)})
 	eventually(t, "the changes", func() bool { return len(contents(copied)) == 12_499 })
 	require.Equal(t, contents(source), contents(copied))
 
@@ -75,4 +76,16 @@ func TestTunnelFollowsPods(t *testing.T) {
 	eventually(t, "the watcher is gone", s.Stale)
 	require.Equal(t, "api-1", copied.Identify(t.Context(), pods.Query{Addr: pod(1).Pod.Addrs[0]}).Pod)
 	require.Equal(t, "stale", copied.Identify(t.Context(), pods.Query{Addr: pod(2).Pod.Addrs[0]}).Unidentified)
+}
+
+func TestTunnelLeavesWatcherWithoutPods(t *testing.T) {
+	p, current, copied := newPKI(t), pods.NewIndex(), pods.NewIndex()
+	current.SetState(pods.State{Confirmed: time.Now()})
+	older, newer := (&network{}).start(t, p, "w0.west", "west"), (&network{pods: current}).start(t, p, "w1.west", "west")
+	s, err := NewSubscriber(SubscriberConfig{
+		Watchers: []string{older.peer.Addr, newer.peer.Addr}, Identity: p.Identity("west", trust.Tunnel), Table: discovery.NewTable(), Pods: copied,
+	})
+	require.NoError(t, err)
+	follow(t, s)
+	eventually(t, "the second watcher's list", func() bool { return !copied.State().Confirmed.IsZero() })
 }

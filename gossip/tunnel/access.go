@@ -180,12 +180,22 @@ func (s *serverSet) list() []*server {
 	return slices.Collect(maps.Keys(s.all))
 }
 
+// revoked returns why an open connection must be closed, or "". A flow has no connection to preserve, so it follows the rules in any case.
+func (t *Tunnel) revoked(to Target) string {
+	if to.UDP {
+		if v := t.cfg.Authorizer.Authorize(to.trace.client, to, false); !v.Admits() {
+			return v.Reason
+		}
+	}
+	return t.cfg.Authorizer.Revoked(to.trace.client, to)
+}
+
 // enforceAccess closes the connections that are revoked, and the flows whose client has lost its address. A new Pod with that
 // address and port would continue such a flow.
 func (t *Tunnel) enforceAccess() {
 	if t.cfg.Authorizer != nil {
 		for _, s := range t.served.list() {
-			if reason := t.cfg.Authorizer.Revoked(s.to.trace.client, s.to); reason != "" {
+			if reason := t.revoked(s.to); reason != "" {
 				if r := t.served.revoke(s, reason); r != nil {
 					t.recordDecision(r)
 					reset(s.Conn) // its bridge resets the client

@@ -96,9 +96,8 @@ func (t *Tunnel) connectServer(ctx context.Context, cluster string, r request) (
 	s, err := t.raceServers(ctx, min(len(all), maxServers), r, func(i int, s *server) string {
 		if r.UDP {
 			s.isCurrent = func() bool {
-				_, denied := t.authorize(r)
 				now, err := t.servers(cluster, r.Target)
-				return denied == nil && err == nil && slices.Contains(now, all[i])
+				return err == nil && slices.Contains(now, all[i])
 			}
 		}
 		return all[i].Addr.String()
@@ -189,9 +188,13 @@ func (t *Tunnel) refuseRequest(direction, cluster string, to Target, err error) 
 	case errors.As(err, new(dialError)):
 		result, reason = resultUnreachable, "its server does not answer" // local addresses are not the client's business
 	}
-	t.metrics.calls.WithLabelValues(direction, "", cluster, result).Inc() // the name may be invented, so it is no label
+	service, denied := "", errors.As(err, new(deniedError)) // the name may be invented, unless the service has rules
+	if denied {
+		service = to.Service
+	}
+	t.metrics.calls.WithLabelValues(direction, service, cluster, result).Inc()
 	t.log.Warn("connection refused", "cluster", cluster, "target", to.String(), "error", withoutPorts(err))
-	return response{refused, reason, isServerDown(err), errors.As(err, new(deniedError))}
+	return response{refused, reason, isServerDown(err), denied}
 }
 
 // countLimit counts an error if it is about a limit.

@@ -35,7 +35,7 @@ func tcpInfo(c *net.TCPConn) (info *unix.TCPInfo, closed bool) {
 	return info, closed
 }
 
-// answersKeepalive reports whether the peer acknowledges a TCP keepalive. Another host that has got its address answers with a reset.
+// answersKeepalive reports whether the peer sends data, or acknowledges a TCP keepalive. Another host that has got its address answers with a reset.
 func answersKeepalive(c endpoint) bool {
 	tcp, ok := c.(*net.TCPConn)
 	if !ok {
@@ -53,7 +53,7 @@ func answersKeepalive(c endpoint) bool {
 		if info == nil || info.State == tcpClose {
 			return false
 		}
-		if time.Duration(info.Last_ack_recv)*time.Millisecond+clockTick < elapsed {
+		if time.Duration(min(info.Last_ack_recv, info.Last_data_recv))*time.Millisecond+clockTick < elapsed {
 			return true
 		}
 	}

@@ -17,6 +17,8 @@ const (
 	// statusLag is how long a kubelet may take to report that a Pod has ended. A Pod that is still listed that long after a
 	// connection arrived has opened it.
 	statusLag = 5 * time.Second
+	// vanishedFor is how long a Pod that has vanished without an address still counts as starting.
+	vanishedFor = 2 * statusLag
 	// FreshFor is how long after its confirmation the list counts as current.
 	FreshFor = 5 * time.Second
 	// KeepFor is how long an outdated list still identifies the Pods that are not expected to end.
@@ -36,19 +38,21 @@ type Query struct {
 // Identify returns the client of a connection that has just arrived, without its cluster.
 func (x *Index) Identify(ctx context.Context, q Query) access.Client {
 	arrived := time.Now()
-	first := x.lookup(q.Addr, arrived)
-	r := first
+	first := x.lookup(q.Addr, arrived, false)
+	r, shared := first, false
 	for !r.final && time.Since(arrived) < q.Wait {
 		select {
 		case <-ctx.Done():
 			return access.Client{Unidentified: r.doubt}
 		case <-time.After(pollInterval):
 		}
-		r = x.lookup(q.Addr, arrived)
+		shared = shared || r.owners > 1
+		r = x.lookup(q.Addr, arrived, shared)
 	}
 	if r.doubt == "" && (first.pod == nil || first.pod.Key != r.pod.Key) {
-		// A Pod could send a request and exit, so that its successor's identity is used for it.
-		if q.IsAlive != nil && !q.IsAlive() || q.IsAlive == nil && first.owners > 0 {
+		// A Pod could send a request and exit, so that its successor's identity is used for it. A datagram is only safe if no
+		// other Pod can have sent it.
+		if q.IsAlive != nil && !q.IsAlive() || q.IsAlive == nil && (first.owners > 0 || r.contested) {
 			r.doubt = access.Ambiguous
 		}
 	}
@@ -59,19 +63,21 @@ func (x *Index) Identify(ctx context.Context, q Query) access.Client {
 }
 
 type lookupResult struct {
-	owners int    // Pods that have the address
-	pod    *Pod   // the only one
-	doubt  string // why pod is not known to be the client
-	final  bool   // waiting will not help
+	owners    int    // Pods that have the address
+	pod       *Pod   // the only one
+	contested bool   // another Pod may have had the address, or may have it now
+	doubt     string // why pod is not known to be the client
+	final     bool   // waiting will not help
 }
 
-func (x *Index) lookup(addr netip.Addr, arrived time.Time) lookupResult {
+// lookup looks once. shared says that the address has had two owners since the connection arrived.
+func (x *Index) lookup(addr netip.Addr, arrived time.Time, shared bool) lookupResult {
 	x.mu.RLock()
 	defer x.mu.RUnlock()
 	owners, age := x.byAddr[addr], time.Since(x.confirmed)
 	r := lookupResult{owners: len(owners)}
 	if len(owners) == 1 {
-		r.pod = owners[0]
+		r.pod, r.contested = owners[0], shared || x.mayHaveSuccessor(owners[0])
 	}
 	switch {
 	case x.disabled:
@@ -84,7 +90,7 @@ func (x *Index) lookup(addr netip.Addr, arrived time.Time) lookupResult {
 		r.doubt = access.Stale
 	case len(owners) == 0:
 		r.doubt = access.Unknown
-	case len(owners) > 1, r.pod.MayEnd && x.mayHaveSuccessor(r.pod) && x.confirmed.Sub(arrived) < statusLag:
+	case len(owners) > 1, r.pod.MayEnd && r.contested && x.confirmed.Sub(arrived) < statusLag:
 		r.doubt = access.Ambiguous
 	default:
 		r.final = true

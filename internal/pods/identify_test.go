@@ -62,6 +62,12 @@ func TestIdentify(t *testing.T) {
 			name: "Job sends a datagram and exits", before: changes{pod("web", job), pod("api", starting)},
 			later: changes{gone("web"), pod("api")}, want: "ambiguous", took: 2 * time.Second,
 		},
+		{
+			name: "Job sends a datagram and exits before it is listed", before: changes{pod("web", starting), pod("api", starting)},
+			later: changes{gone("web"), pod("api")}, want: "ambiguous", took: 2 * time.Second,
+		},
+		{name: "successor is deleted by force", before: changes{pod("api", job), pod("web", starting)}, later: changes{gone("web")}, want: "api", took: 5 * time.Second},
+		{name: "listed successor is deleted", before: changes{pod("api", job), pod("web")}, later: changes{gone("web")}, isAlive: alive, want: "api", took: 5 * time.Second},
 		{name: "short outage", before: changes{pod("api")}, outage: 4 * time.Minute, want: "api"},
 		{name: "short outage, Job", before: changes{pod("api", job)}, outage: time.Minute, want: "stale", took: 10 * time.Second},
 		{name: "long outage", before: changes{pod("api")}, outage: 6 * time.Minute, want: "stale"},
@@ -95,6 +101,18 @@ func TestDoubtWithoutWaiting(t *testing.T) {
 	require.False(t, x.Owns(api, addr))
 	x.SetState(pods.State{Disabled: true})
 	require.Equal(t, "disabled", x.Identify(t.Context(), pods.Query{Addr: addr, Wait: time.Hour}).Unidentified)
+}
+
+func TestVanishedPodIsForgotten(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		x := pods.NewIndex()
+		x.Apply(pod("api", job), pod("web", starting), gone("web"))
+		for _, want := range []string{"", "api"} {
+			time.Sleep(6 * time.Second)
+			x.SetState(pods.State{Confirmed: time.Now()})
+			require.Equal(t, want, x.Identify(t.Context(), pods.Query{Addr: addr}).ServiceAccount)
+		}
+	})
 }
 
 func TestSlowFollowerIsDropped(t *testing.T) {

@@ -55,9 +55,16 @@ type Index struct {
 	pods      map[Key]*Pod
 	byAddr    map[netip.Addr][]*Pod
 	starting  map[string][]*Pod // by node: those that will get an address
+	vanished  []vanishedPod     // still among those, oldest first
 	confirmed time.Time         // when the Pods were last known to be current; zero: never
 	disabled  bool
 	followers map[chan Change]struct{}
+}
+
+// vanishedPod was deleted or has finished before its address was listed. It may have used one, and a deleted one may still run.
+type vanishedPod struct {
+	*Pod
+	at time.Time
 }
 
 // NewIndex returns an Index that waits for its first list.
@@ -96,7 +103,11 @@ func (x *Index) apply(c Change) {
 	}
 	if before != nil {
 		delete(x.pods, c.Key)
-		removeFrom(x.starting, before.Node, before)
+		if c.Pod == nil && len(before.Addrs) == 0 {
+			x.vanished = append(x.vanished, vanishedPod{before, time.Now()})
+		} else {
+			removeFrom(x.starting, before.Node, before)
+		}
 		for _, a := range before.Addrs {
 			removeFrom(x.byAddr, a, before)
 		}
@@ -139,6 +150,9 @@ func (x *Index) SetState(s State) {
 	x.mu.Lock()
 	defer x.mu.Unlock()
 	x.confirmed, x.disabled = s.Confirmed, s.Disabled
+	for ; len(x.vanished) > 0 && time.Since(x.vanished[0].at) > vanishedFor; x.vanished = x.vanished[1:] {
+		removeFrom(x.starting, x.vanished[0].Node, x.vanished[0].Pod)
+	}
 }
 
 // State returns the state.

@@ -42,7 +42,7 @@ func TestAllDirections(t *testing.T) {
 
 	require.Equal(t, "edge", cloud.bypassDNS(hub, "edge", "edge.demo"))
 	require.Empty(t, cloud.bypassDNS(hub, "edge", "secret.demo"), "edge sees the caller's certificate, whatever the relay has admitted")
-	edge.Logged("connection refused", `"cluster":"cloud"`, "restricted to the clusters shop")
+	edge.Logged("connection refused", `"cluster":"cloud"`, "no rule matches cloud")
 
 	cloud.prints(`(?m)^edge .*\ds .* via hub$`, "status")
 	shop.prints(`(?m)^cloud +via hub .* up .*\ds`, "gateways")

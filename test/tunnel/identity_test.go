@@ -168,6 +168,14 @@ func TestConnectionOfPreviousPod(t *testing.T) {
 	require.True(t, isAlive(), "a client may close its sending side")
 	command(t, "ip link del pod")
 
+	go func(chatty net.Conn) {
+		for _, err := chatty.Write([]byte("x")); err == nil; _, err = chatty.Write([]byte("x")) {
+			time.Sleep(100 * time.Millisecond)
+		}
+	}(startPod(true))
+	require.True(t, isAlive(), "no keepalive is sent while data arrives")
+	command(t, "ip link del pod")
+
 	startPod(true)
 	command(t, "ip link del pod")
 	startPod(false)

@@ -268,8 +268,10 @@ func TestChangedRulesCloseConnections(t *testing.T) {
 			require.True(t, echoes(stays, err))
 			removed, err := p.dial("tcp", webPod, db)
 			require.True(t, echoes(removed, err))
+			require.True(t, echoes(p.dial("udp", webPod, db)))
 
 			p.annotate("isthmus.dev/clients: west/shop/api")
+			require.Equal(t, "closed", p.logged("east", webPod, "udp").Verdict)
 			if !closes {
 				require.Eventually(t, func() bool { return !echoes(p.dial("tcp", webPod, db)) }, time.Minute, 50*time.Millisecond)
 				require.Never(t, func() bool { return !echoes(removed, nil) }, 2500*time.Millisecond, 500*time.Millisecond)

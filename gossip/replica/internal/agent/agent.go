@@ -126,10 +126,23 @@ func (s *Subscriber) Run(ctx context.Context) error {
 	g.Go(func() error { return s.puller.Run(ctx) })
 	g.Go(func() error { return s.runSessions(ctx) })
 	g.Go(func() error { s.runSweeper(ctx); return nil })
+	if s.config.Pods != nil {
+		g.Go(func() error { s.followPods(ctx); return nil })
+	}
 	if s.config.SnapshotDir != "" {
 		g.Go(func() error { return s.runSnapshotWriter(ctx) })
 	}
 	return g.Wait()
+}
+
+// followPods streams the Pods from one watcher after another until ctx ends.
+func (s *Subscriber) followPods(ctx context.Context) {
+	next := 0
+	podstream.Follow(ctx, func() (*grpc.ClientConn, error) {
+		addr := s.config.Watchers[next%len(s.config.Watchers)]
+		next++
+		return rpc.Dial(s.config.Identity, rpc.Peer{Addr: addr, Cluster: s.config.Identity.ID().Cluster}, s.config.Dial)
+	}, s.config.Pods, func(err error) { s.dedupLog.Warn("stream of Pods ended", "error", err) })
 }
 
 // GatewaysStay is how long an agent without a watcher uses the last gateway states. It is long because omitting a
@@ -213,11 +226,6 @@ func (s *Subscriber) runSession(ctx context.Context, addr string) error {
 	var waiting sync.WaitGroup
 	defer waiting.Wait()
 	defer cancel()
-	if s.config.Pods != nil {
-		waiting.Go(func() {
-			podstream.Follow(ctx, conn, s.config.Pods, func(err error) { s.dedupLog.Warn("stream of Pods ended", "watcher", addr, "error", err) })
-		})
-	}
 	for whole := false; ; {
 		m, err := stream.Recv()
 		if err != nil {

@@ -5,6 +5,7 @@ package podstream
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"net/netip"
 	"slices"
@@ -28,6 +29,8 @@ const (
 	maxStreams = 64
 	// heartbeatInterval is well below pods.FreshFor.
 	heartbeatInterval = time.Second
+	// switchAfter is how long a tunnel stays with a watcher that has no current list. Each switch transfers all Pods.
+	switchAfter = 15 * time.Second
 	// maxPods bounds a tunnel's copy. Kubernetes supports 150,000.
 	maxPods = 1_000_000
 )
@@ -100,18 +103,24 @@ func (s *Server) sendChanges(stream grpc.ServerStreamingServer[wire.PodUpdate], 
 	}
 }
 
-// Follow keeps an Index equal to a watcher's until ctx ends. It calls failed whenever the stream breaks.
-func Follow(ctx context.Context, conn grpc.ClientConnInterface, x *pods.Index, failed func(error)) {
-	for {
-		err := receive(ctx, conn, x)
-		switch {
-		case ctx.Err() != nil:
-			return
-		case status.Code(err) == codes.Unimplemented: // also an older watcher
-			x.SetState(pods.State{Disabled: true})
-			return
+// errNoList ends a stream whose watcher has had no current list for switchAfter.
+var errNoList = errors.New("the watcher has no current list of Pods")
+
+// Follow keeps an Index equal to a watcher's until ctx ends. dial connects to any of the watchers, and failed gets the errors. It
+// has a connection of its own, because a watcher that has lost its API server still serves the table.
+func Follow(ctx context.Context, dial func() (*grpc.ClientConn, error), x *pods.Index, failed func(error)) {
+	for ctx.Err() == nil {
+		conn, err := dial()
+		if err == nil {
+			err = receive(ctx, conn, x)
+			_ = conn.Close()
 		}
-		failed(rpc.PlainError(err))
+		switch {
+		case status.Code(err) == codes.Unimplemented: // also an older watcher
+			disableIfExpired(x)
+		case ctx.Err() == nil && !errors.Is(err, errNoList):
+			failed(rpc.PlainError(err))
+		}
 		select {
 		case <-ctx.Done():
 		case <-time.After(heartbeatInterval):
@@ -119,7 +128,14 @@ func Follow(ctx context.Context, conn grpc.ClientConnInterface, x *pods.Index, f
 	}
 }
 
-// receive applies one stream. The Index keeps its Pods until the watcher has a list that is known to be current.
+// disableIfExpired notes that a watcher does not identify Pods. Another one's list stays in use until it expires.
+func disableIfExpired(x *pods.Index) {
+	if time.Since(x.State().Confirmed) > pods.KeepFor {
+		x.SetState(pods.State{Disabled: true})
+	}
+}
+
+// receive applies one stream. The Index keeps its Pods until the watcher has a newer list.
 func receive(ctx context.Context, conn grpc.ClientConnInterface, x *pods.Index) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
@@ -127,7 +143,8 @@ func receive(ctx context.Context, conn grpc.ClientConnInterface, x *pods.Index) 
 	if err != nil {
 		return err
 	}
-	for initial := map[pods.Key]*pods.Pod{}; len(initial) <= maxPods; {
+	initial := map[pods.Key]*pods.Pod{} // nil once it is in the Index
+	for began := time.Now(); min(time.Since(began), time.Since(x.State().Confirmed)) < switchAfter; {
 		u, err := stream.Recv()
 		if err != nil {
 			return err
@@ -138,22 +155,22 @@ func receive(ctx context.Context, conn grpc.ClientConnInterface, x *pods.Index) 
 		}
 		if initial == nil {
 			x.Apply(changes...)
-		} else {
-			collect(initial, changes)
+		} else if collect(initial, changes); len(initial) > maxPods {
+			return fmt.Errorf("more than %d Pods", maxPods)
 		}
+		confirmed := time.Now().Add(-time.Duration(min(u.GetAgeMillis(), 1<<40)) * time.Millisecond)
 		switch {
 		case u.Disabled:
-			x.SetState(pods.State{Disabled: true})
-		case u.AgeMillis != nil:
+			disableIfExpired(x)
+		case u.AgeMillis != nil && confirmed.After(x.State().Confirmed):
 			if initial != nil {
 				x.Replace(initial)
 				initial = nil
 			}
-			age := time.Duration(min(u.GetAgeMillis(), 1<<40)) * time.Millisecond
-			x.SetState(pods.State{Confirmed: time.Now().Add(-age)})
+			x.SetState(pods.State{Confirmed: confirmed})
 		}
 	}
-	return fmt.Errorf("more than %d Pods", maxPods)
+	return errNoList
 }
 
 func collect(all map[pods.Key]*pods.Pod, changes []pods.Change) {
