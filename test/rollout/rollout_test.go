@@ -50,6 +50,9 @@ func TestUpgradeAndRollback(t *testing.T) {
 		{"upgrade", east, west, current, []trust.Role{trust.Tunnel, trust.Agent, trust.Watcher}},
 		{"rollback", west, east, released, []trust.Role{trust.Watcher, trust.Tunnel, trust.Agent}},
 	} {
+		if step.name == "rollback" {
+			checkNarrowRules(t, west, east, released, current)
+		}
 		for _, role := range step.order {
 			// Both directions learn a new service while the role has both versions.
 			name := fmt.Sprintf("new-%d", step.site.services)

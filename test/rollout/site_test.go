@@ -51,7 +51,7 @@ func ip(t *testing.T, format string, args ...any) {
 // install writes the cluster's files and objects, and creates its Pods' networks.
 func (s *site) install(ca *trust.Authority, peer *site) {
 	t := s.t
-	s.kube.Apply("../../deploy/base/namespace.yaml", "../../deploy/base/rbac.yaml")
+	s.kube.Apply("../../deploy/base/namespace.yaml", "../../deploy/base/rbac.yaml", "../../deploy/components/pod-identity/rbac.yaml")
 	s.kube.WriteKubeconfig(filepath.Join(s.dir, "kubeconfig"), s.kube.Token("isthmus", "isthmus-watcher"))
 	s.write("ca.crt", string(ca.CertPEM()))
 	for _, role := range trust.Roles() {
