@@ -8,6 +8,7 @@
 //	/api/v1/explain    the routing decision for a service
 //	/api/v1/gateways   the health of remote clusters' gateways
 //	/api/v1/calls      connections through the tunnel
+//	/api/v1/topology   clusters and current traffic, for the map
 //	/ui/               the web UI
 //
 // The API is read-only and unauthenticated, so a watcher listens on loopback by default.

@@ -18,6 +18,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/prometheus/client_golang/prometheus/promhttp"
 
+	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/discovery/answer"
 	"github.com/isthmus-dns/isthmus/gossip/limit"
 )
@@ -38,13 +39,15 @@ const (
 
 // Server serves a watcher's HTTP API.
 type Server struct {
-	http *http.Server
-	log  *slog.Logger
+	http    *http.Server
+	log     *slog.Logger
+	handler *handler
 }
 
 // New returns a server for a watcher's state and metrics. state and explain are called concurrently, once per request.
 func New(about About, state func() State, explain Explain, metrics prometheus.Gatherer, log *slog.Logger) *Server {
-	h := &handler{about, state, explain, metrics}
+	h := &handler{about: about, state: state, explain: explain, metrics: metrics}
+	h.sampler.latest.Store(&reading{})
 	mux := http.NewServeMux()
 	mux.Handle("GET /metrics", promhttp.HandlerFor(metrics, promhttp.HandlerOpts{
 		MaxRequestsInFlight: 4, Timeout: 10 * time.Second, // Prometheus's default scrape timeout
@@ -58,10 +61,11 @@ func New(about About, state func() State, explain Explain, metrics prometheus.Ga
 	routes.HandleFunc("GET /api/v1/explain", h.explanation)
 	routes.HandleFunc("GET /api/v1/gateways", h.gateways)
 	routes.HandleFunc("GET /api/v1/calls", h.calls)
-	routes.Handle("GET /ui/", uiHandler())
+	routes.HandleFunc("GET /api/v1/topology", h.topology)
+	routes.Handle("GET /ui/", http.StripPrefix("/ui/", UI()))
 	routes.Handle("GET /{$}", http.RedirectHandler("/ui/", http.StatusFound))
-	mux.Handle("/", restrictHosts(about.Names, routes))
-	return &Server{log: log, http: &http.Server{
+	mux.Handle("/", RestrictHosts(about.Names, reportTiming(routes)))
+	return &Server{log: log, handler: h, http: &http.Server{
 		Handler: limitConcurrency(mux),
 		// Requests have no body and short headers; a response of maxLimit services takes seconds on a slow link.
 		ReadHeaderTimeout: 5 * time.Second,
@@ -111,11 +115,28 @@ func limitConcurrency(next http.Handler) http.Handler {
 	})
 }
 
+// reportTiming adds the header Server-Timing, by which the web UI limits what its polling costs.
+func reportTiming(next http.Handler) http.Handler {
+	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) { next.ServeHTTP(timedWriter{w, time.Now()}, r) })
+}
+
+type timedWriter struct {
+	http.ResponseWriter
+	began time.Time
+}
+
+// Write sets the header, which has an effect only before the first write.
+func (w timedWriter) Write(b []byte) (int, error) {
+	w.Header().Set("Server-Timing", fmt.Sprintf("total;dur=%.1f", time.Since(w.began).Seconds()*1000))
+	return w.ResponseWriter.Write(b)
+}
+
 type handler struct {
 	about   About
 	state   func() State
 	explain Explain
 	metrics prometheus.Gatherer
+	sampler sampler
 }
 
 // ready serves the readiness probe. A watcher that cannot publish, or waits for remote clusters, says so but is
@@ -152,18 +173,19 @@ func (h *handler) gateways(w http.ResponseWriter, _ *http.Request) {
 
 func (h *handler) services(w http.ResponseWriter, r *http.Request) {
 	query := r.URL.Query()
-	v := serviceQuery{namespace: query.Get("namespace"), search: query.Get("search"), after: query.Get("after"), limit: defaultLimit}
+	v := serviceQuery{name: discovery.Key(query.Get("name")), namespace: query.Get("namespace"), search: query.Get("search"), after: query.Get("after"), limit: defaultLimit}
 	for name, to := range map[string]*int{"limit": &v.limit, "clusters": &v.clusters} {
 		if !parseCount(w, query, name, to) {
 			return
 		}
 	}
 	state := h.state()
-	// The web UI polls twice a second, and usually nothing has changed.
+	// The web UI polls, and usually nothing has changed.
 	tag := fmt.Sprintf(`"%d.%d.%d.%t"`, h.about.Started.UnixNano(), state.Table.Generation(), len(state.Outdated), state.Exposes)
 	w.Header().Set("ETag", tag)
 	w.Header().Set("Cache-Control", "no-cache")
 	if r.Header.Get("If-None-Match") == tag {
+		w.Header().Set("Server-Timing", "total;dur=0") // replaces the cached one
 		w.WriteHeader(http.StatusNotModified)
 		return
 	}

@@ -29,7 +29,7 @@ type State struct {
 	Checks *probe.Snapshot
 	// Tunnels are the metrics addresses of the ready tunnel Pods. Nil without Kubernetes.
 	Tunnels []netip.AddrPort
-	// Clients returns the access decisions of a tunnel in the watcher's process. It may be nil.
+	// Clients returns the access decisions of a tunnel in the watcher's process. It is nil without one.
 	Clients func() []accesslog.UsageRow
 	// Pods says whether local clients can be identified.
 	Pods pods.State
@@ -104,6 +104,8 @@ type About struct {
 	Cluster    string    `json:"cluster"`
 	Watcher    string    `json:"watcher"` // its member name
 	Started    time.Time `json:"started"`
+	// Zone is the first DNS zone that the watcher knows of.
+	Zone string `json:"-"`
 	// Names are the watcher's host names.
 	Names []string `json:"-"`
 }

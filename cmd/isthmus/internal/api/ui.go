@@ -18,13 +18,13 @@ var ui embed.FS
 // contentSecurityPolicy lets the web UI load only its own files, and forbids framing it.
 const contentSecurityPolicy = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; base-uri 'none'; form-action 'none'; frame-ancestors 'none'"
 
-// uiHandler serves the web UI at /ui/.
-func uiHandler() http.Handler {
+// UI serves the files of the web UI. The page expects the API at ../api.
+func UI() http.Handler {
 	files, err := fs.Sub(ui, "ui")
 	if err != nil {
 		panic(err) // the directory is embedded
 	}
-	server := http.StripPrefix("/ui/", http.FileServerFS(files))
+	server := http.FileServerFS(files)
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		w.Header().Set("Content-Security-Policy", contentSecurityPolicy)
 		w.Header().Set("Referrer-Policy", "no-referrer")
@@ -34,9 +34,9 @@ func uiHandler() http.Handler {
 	})
 }
 
-// restrictHosts rejects requests whose Host is not the watcher's. This prevents DNS rebinding, by which a web site could read
+// RestrictHosts rejects requests whose Host is not the watcher's. This prevents DNS rebinding, by which a web site could read
 // the API through a visitor's browser.
-func restrictHosts(own []string, next http.Handler) http.Handler {
+func RestrictHosts(own []string, next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		host, _, err := net.SplitHostPort(r.Host)
 		if err != nil {

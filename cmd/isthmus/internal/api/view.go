@@ -129,11 +129,12 @@ func (s *State) listChecks(local string) Checks {
 
 // serviceQuery selects a page of services.
 type serviceQuery struct {
-	namespace string // "" for all
-	search    string // substring of NAME.NAMESPACE
-	after     string // pagination cursor
-	limit     int    // services per page
-	clusters  int    // clusters per service; 0 for all
+	name      discovery.Key // one service, "" for all
+	namespace string        // "" for all
+	search    string        // substring of NAME.NAMESPACE
+	after     string        // pagination cursor
+	limit     int           // services per page
+	clusters  int           // clusters per service; 0 for all
 }
 
 // listServices lists services in the order of namespace and name.
@@ -149,7 +150,11 @@ func (s *State) listServices(local string, v serviceQuery) Services {
 			last = found[v.limit]
 		}
 	}
-	table.Scan(func(e *discovery.Entry) bool {
+	scan := table.Scan
+	if v.name != "" {
+		scan = func(f func(*discovery.Entry) bool) { table.Visit([]discovery.Key{v.name}, f) }
+	}
+	scan(func(e *discovery.Entry) bool {
 		in, _ := e.Key.Split()
 		if (v.namespace == "" || in == v.namespace) && (last == "" || compareKeys(e.Key, last) < 0) &&
 			strings.Contains(string(e.Key), v.search) && (v.after == "" || pageCursor(e.Key) > v.after) {

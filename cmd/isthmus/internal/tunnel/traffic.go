@@ -6,6 +6,7 @@ import (
 	"encoding/json"
 	"fmt"
 	"io"
+	"maps"
 	"net/http"
 	"net/netip"
 	"slices"
@@ -14,6 +15,7 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 
+	"github.com/isthmus-dns/isthmus/internal/access"
 	"github.com/isthmus-dns/isthmus/internal/accesslog"
 )
 
@@ -28,6 +30,10 @@ type Traffic struct {
 	Bytes   uint64 `json:"bytes"`             // in both directions
 	Resets  uint64 `json:"resets,omitempty"`  // reached a server, and then ended with a reset
 	Dropped uint64 `json:"dropped,omitempty"` // datagrams, counted for the service in the cluster that dropped them
+	// Denied counts the connections that a client rule has refused. They are also among Failed.
+	Denied uint64 `json:"denied,omitempty"`
+	// Plaintext says that some connections went to a gateway of To, unencrypted.
+	Plaintext bool `json:"plaintext,omitempty"`
 	// Ejections counts how often To was ejected for a port of the service. Ejected says that it is now.
 	Ejections uint64 `json:"ejections,omitempty"`
 	Ejected   bool   `json:"ejected,omitempty"`
@@ -39,8 +45,8 @@ type Traffic struct {
 }
 
 const (
-	// maxTrafficRows limits a process's report to the rows with the most connections: about 700 KB.
-	maxTrafficRows = 5000
+	// MaxTrafficRows limits a process's report to the rows with the most connections: about 700 KB.
+	MaxTrafficRows = 5000
 	// maxTrafficBytes and trafficTimeout limit the response of another process.
 	maxTrafficBytes = 4 << 20
 	trafficTimeout  = 2 * time.Second
@@ -60,10 +66,20 @@ func TrafficOf(metrics prometheus.Gatherer, cluster string) []Traffic {
 			switch direction := label["direction"]; {
 			case direction == "in" && label["cluster"] != cluster:
 				t.From, t.To = t.To, t.From
-			case direction == "in", direction == "plain": // also counted as "out"
+			case direction == "plain":
+				all = append(all, Traffic{Service: t.Service, From: t.From, To: t.To, Plaintext: true})
+				continue
+			case direction == "in": // also counted as "out", as plaintext connections are
 				continue
 			}
 			switch family.GetName() {
+			case "isthmus_tunnel_access_total":
+				if t.Denied = n; label["verdict"] != access.Denied {
+					continue
+				}
+				if label["direction"] == accesslog.Out { // the label is the client's cluster
+					t.To = ""
+				}
 			case "isthmus_tunnel_calls":
 				t.Open, t.Calls = n, n
 			case "isthmus_tunnel_calls_total":
@@ -136,6 +152,8 @@ func (t *Traffic) Add(more Traffic) {
 	t.Bytes += more.Bytes
 	t.Resets += more.Resets
 	t.Dropped += more.Dropped
+	t.Denied += more.Denied
+	t.Plaintext = t.Plaintext || more.Plaintext
 	t.Ejections += more.Ejections
 	t.Ejected = t.Ejected || more.Ejected
 	t.Closing += more.Closing
@@ -158,7 +176,7 @@ func (s *Server) serveTraffic(w http.ResponseWriter, _ *http.Request) {
 		}
 	}
 	w.Header().Set("Content-Type", "application/json")
-	_ = json.NewEncoder(w).Encode(all[:min(len(all), maxTrafficRows)]) // fails only when the client has gone
+	_ = json.NewEncoder(w).Encode(all[:min(len(all), MaxTrafficRows)]) // fails only when the client has gone
 }
 
 // trafficClient connects to local Pods, so it uses no proxy.
@@ -192,8 +210,8 @@ func fetchRows[Row any](ctx context.Context, at netip.AddrPort, path string) (al
 }
 
 // gatherRows fetches the rows of all Pods at once. unasked has the errors of those that did not respond.
-func gatherRows[Row any](ctx context.Context, pods []netip.AddrPort, path string) (all []Row, unasked map[string]string) {
-	unasked = map[string]string{}
+func gatherRows[Row any](ctx context.Context, pods []netip.AddrPort, path string) (byPod map[string][]Row, unasked map[string]string) {
+	byPod, unasked = map[string][]Row{}, map[string]string{}
 	var wg sync.WaitGroup
 	var mu sync.Mutex
 	for _, at := range pods {
@@ -201,19 +219,26 @@ func gatherRows[Row any](ctx context.Context, pods []netip.AddrPort, path string
 			more, err := fetchRows[Row](ctx, at, path)
 			mu.Lock()
 			defer mu.Unlock()
-			if all = append(all, more...); err != nil {
+			if err != nil {
 				unasked[at.String()] = err.Error()
+			} else {
+				byPod[at.String()] = more
 			}
 		})
 	}
 	wg.Wait()
-	return all, unasked
+	return byPod, unasked
+}
+
+// TrafficByPod returns the traffic of each tunnel Pod, and the errors of those that did not respond.
+func TrafficByPod(ctx context.Context, pods []netip.AddrPort) (byPod map[string][]Traffic, unasked map[string]string) {
+	return gatherRows[Traffic](ctx, pods, "/calls")
 }
 
 // ClusterTraffic sums the traffic in this process's metrics and of the tunnel's Pods. unasked has the errors of those that did not respond.
 func ClusterTraffic(ctx context.Context, metrics prometheus.Gatherer, cluster string, pods []netip.AddrPort) (sum []Traffic, unasked map[string]string) {
-	all, unasked := gatherRows[Traffic](ctx, pods, "/calls")
-	return Sum(append(all, TrafficOf(metrics, cluster)...)), unasked
+	byPod, unasked := TrafficByPod(ctx, pods)
+	return Sum(slices.Concat(slices.AppendSeq([][]Traffic{TrafficOf(metrics, cluster)}, maps.Values(byPod))...)), unasked
 }
 
 func (s *Server) serveClients(w http.ResponseWriter, _ *http.Request) {
@@ -223,6 +248,6 @@ func (s *Server) serveClients(w http.ResponseWriter, _ *http.Request) {
 
 // ClusterClients sums the verdicts of this process and of the tunnel's Pods. Those of older releases have none.
 func ClusterClients(ctx context.Context, own []accesslog.UsageRow, pods []netip.AddrPort) []accesslog.UsageRow {
-	all, _ := gatherRows[accesslog.UsageRow](ctx, pods, "/clients")
-	return accesslog.MergeUsage(append(all, own...))
+	byPod, _ := gatherRows[accesslog.UsageRow](ctx, pods, "/clients")
+	return accesslog.MergeUsage(slices.Concat(slices.AppendSeq([][]accesslog.UsageRow{own}, maps.Values(byPod))...))
 }

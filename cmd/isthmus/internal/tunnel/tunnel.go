@@ -114,11 +114,8 @@ func (p *Process) Listen(addrs map[discovery.Key][]netip.Addr, ports map[discove
 	return p.listeners.plan(&discovery.GatewayStates{Virtual: addrs, Ports: ports})
 }
 
-// Clients returns the verdicts since the start, by client. A nil Process has none.
+// Clients returns the verdicts since the start, by client.
 func (p *Process) Clients() []accesslog.UsageRow {
-	if p == nil {
-		return nil
-	}
 	return p.recorder.usage.Rows()
 }
 

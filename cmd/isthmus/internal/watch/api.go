@@ -13,6 +13,7 @@ import (
 	"github.com/isthmus-dns/isthmus/cmd/isthmus/internal/api"
 	"github.com/isthmus-dns/isthmus/cmd/isthmus/internal/config"
 	"github.com/isthmus-dns/isthmus/discovery"
+	"github.com/isthmus-dns/isthmus/discovery/export"
 	"github.com/isthmus-dns/isthmus/discovery/kube"
 	"github.com/isthmus-dns/isthmus/discovery/locality"
 	"github.com/isthmus-dns/isthmus/discovery/probe"
@@ -29,12 +30,15 @@ func (w *Watcher) state() api.State {
 		Checks: w.gateways.prober.Snapshot(), Unreached: api.ClassifyAll(w.pool.Unreached(), api.ClassifySeedError), Behind: api.ClassifyAll(w.replica.Behind(), api.ClassifySyncError),
 		Outdated: w.outdated(), Troubles: problems, Notes: notes, Conflicts: *w.conflicts.Load(), RoutedBy: w.view.ruleSource, Gaps: w.explainer.Gaps, NoVirtualIP: w.virtual.last().Missing, NoImports: w.virtual.last().Refused, VirtualIPs: c.Import.VirtualIPs, Exposes: c.Expose.Type != config.ExposeNone, MayExpose: w.client != nil,
 		DNS: w.dns.Faults(), SeedOf: w.pool.LostAt, Refused: api.ClassifyAll(w.transport.Refused(), api.ClassifyRefusal), Tunnels: w.virtual.tunnels(),
-		TakenPorts: w.virtual.takenPorts(), Clients: w.tunnel.Clients, Pods: w.pods.State(),
+		TakenPorts: w.virtual.takenPorts(), Pods: w.pods.State(),
 		Via: w.config.Record().Relays(), RelayFailures: w.replica.RelayFailures(), Reached: w.replica.Reached(), Unreachable: w.replica.Unreachable(),
 		RequireTunnel: w.config.Security.RequireTunnel, NetworkListed: c.Import.Accepted().Networks[c.Network] != nil,
 		Config: api.Config{
 			Loaded: last.at, Errors: last.errors, Restart: last.fields, Routing: w.view.brief(), Health: briefHealth(c.Health),
 		},
+	}
+	if w.tunnel != nil {
+		s.Clients = w.tunnel.Clients
 	}
 	// Siblings are seeds, too, and come and go.
 	maps.DeleteFunc(s.Unreached, func(seed string, _ api.Reason) bool { return !slices.Contains(c.Gossip.Join, seed) })
@@ -110,7 +114,10 @@ func (w *Watcher) newAPI() *api.Server {
 	}
 	about := api.About{
 		Version: w.options.Version, Clusterset: w.config.Clusterset, Cluster: w.config.Cluster,
-		Watcher: w.member, Started: time.Now().UTC(), Names: names,
+		Watcher: w.member, Started: time.Now().UTC(), Names: names, Zone: export.DefaultZone,
+	}
+	if k := w.config.Source.Kubernetes; k != nil && len(k.Zones) > 0 {
+		about.Zone = k.Zones[0]
 	}
 	return api.New(about, w.state, w.explainer.Explain, w.metrics, w.log)
 }

@@ -264,6 +264,7 @@ func (w *Watcher) Run(ctx context.Context) error {
 	err := lifecycle.Run(
 		ctx,
 		lifecycle.Part{Name: "http", Run: func(ctx context.Context) error { return w.api.Serve(ctx, w.http) }},
+		lifecycle.Part{Name: "rates", Run: w.api.RunSampler},
 		lifecycle.Part{Name: "certificates", Run: func(ctx context.Context) error { return w.identity.Run(ctx, w.log) }},
 		lifecycle.Part{Name: "transport", Run: w.transport.Run},
 		lifecycle.Part{Name: "grpc", Run: func(ctx context.Context) error { return w.replica.Serve(ctx, w.transport.GRPC()) }},
