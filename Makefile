@@ -32,7 +32,7 @@ export GOFLAGS := $(shell $(GO) env GOFLAGS 2>/dev/null) -trimpath
 GOTEST := GOGC=400 $(GO) test -exec 'env -u GOGC' -vet=off
 
 .DEFAULT_GOAL := build
-.PHONY: build copy demo test race fuzz fuzz-server vet lint fmt generate baseline releases released e2e e2e-packages smoke clusters clusters-1 clusters-2 e2e-faults page rig coredns certmanager traefik mongodb postgresql recipes platforms bench bench-propagation bench-dns bench-tunnel bench-scale soak nightly release kube vuln clean help tools deploy-tools
+.PHONY: build copy demo test race fuzz fuzz-server vet lint fmt generate baseline releases released e2e e2e-packages smoke clusters clusters-1 clusters-2 e2e-faults page screenshot rig coredns certmanager traefik mongodb postgresql recipes platforms bench bench-propagation bench-dns bench-tunnel bench-scale soak nightly release kube vuln clean help tools deploy-tools
 
 build: $(BIN) ## build bin/isthmus
 
@@ -175,7 +175,10 @@ $(AXE):
 	cd $(BUILD) && tar -xzOf "$$(npm pack --silent axe-core@4.10.3)" package/axe.min.js >$(@F).new
 	@mv $@.new $@
 
-page: $(DEMO) $(AXE) ## test the status page in a real browser
+screenshot: $(DEMO) ## update the picture of the web UI in the README
+	cd test/ui && ISTHMUS_BIN=$(CURDIR)/$(DEMO) ISTHMUS_PICTURE=$(CURDIR)/docs/map.png $(GO) test -count=1 -run Screenshot .
+
+page: $(DEMO) $(AXE) ## test the web UI in a real browser; ISTHMUS_SCREENSHOTS=DIR keeps pictures
 	cd test/ui && ISTHMUS_BIN=$(CURDIR)/$(DEMO) ISTHMUS_AXE=$(CURDIR)/$(AXE) $(GO) test -count=1 -v .
 
 # Whole clusters on one machine. Without micromamba, this compiles Kubernetes for 18 minutes

@@ -14,9 +14,9 @@ func newUI() *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "ui",
 		Short: "Open a watcher's web UI in the browser",
-		Long: `Open a watcher's read-only web UI in the browser. It shows clusters, services, routing
-decisions and tunnel connections, and can simulate the loss of a cluster. With --context,
-the port is forwarded until Ctrl-C.`,
+		Long: `Open a watcher's read-only web UI in the browser. It shows a live map of the clusters with
+the tunnel's traffic, each service's routing and clients, and what would happen if a cluster
+failed. With --context, the port is forwarded until Ctrl-C.`,
 		Example: `  isthmus ui --context west`,
 		Args:    noArgs,
 	}

@@ -28,12 +28,14 @@ func TestLargeClusterset(t *testing.T) {
 	do(b, chromedp.Navigate("about:blank")) // starts the browser
 	began := time.Now()
 	do(b, chromedp.Navigate(watcher+"/ui/"))
-	b.find("button", "service")
+	b.find("link", "service")
 	t.Logf("page: first view after %.2f s", time.Since(began).Seconds())
-	b.click("button", "shared-service")
-	b.find("heading", "Who serves shared-service")
-	t.Logf("page: costs the watcher %.1f %% of a processor, without it %.1f %%", cost(t, watcher, long), closed)
+	overview := cost(t, watcher, long)
+	b.click("link", "shared-service")
+	b.find("heading", "shared-service")
+	t.Logf("page: the watcher takes %.1f %% of a core without it, %.1f %% with the overview, %.1f %% with a service of all clusters", closed, overview, cost(t, watcher, long))
 	t.Logf("page: the tab takes %d MB", tab(t)/1e6)
+	b.inspect("large")
 }
 
 // cost returns how much of a processor a watcher takes, in percent.

@@ -36,7 +36,7 @@ func newClusters(shift int) (all []*cluster) {
 		all = append(all, &cluster{name: name, dns: 1053 + i + shift, gossip: 7946 + i + shift, tunnel: 7646 + i + shift, http: 8081 + i + shift, net: 1 + i + shift})
 	}
 	all[0].relay, all[2].relay = true, true
-	all[3].private, all[3].http = true, storyPort+1+shift
+	all[3].private, all[3].http = true, pagePort+1+shift
 	return all
 }
 
@@ -45,9 +45,6 @@ func (c *cluster) gateway() string { return fmt.Sprintf("127.%d.0.10", c.net) }
 
 // refusedPod returns the address of the Pod in pods.yaml that may not use the ledger.
 func (c *cluster) refusedPod() string { return fmt.Sprintf("127.%d.2.61", c.net) }
-
-// page returns the address of the watcher's page.
-func (c *cluster) page() string { return fmt.Sprintf("http://127.0.0.1:%d/ui/", c.http) }
 
 // addresses returns the addresses of its HTTP servers: the gateway, and the Services and Pods of
 // the manifests. 30880 is apollo's NodePort.

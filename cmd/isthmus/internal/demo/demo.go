@@ -29,8 +29,8 @@ type Options struct {
 	accessLog io.Writer
 }
 
-// storyPort is where the demo's own page is.
-const storyPort = 8084
+// pagePort is where the demo's own page is.
+const pagePort = 8084
 
 // logFile has the log of all watchers and DNS servers.
 const logFile = "isthmus.log"
@@ -86,14 +86,15 @@ func assemble(o Options, clusters []*cluster, logs io.Writer) ([]lifecycle.Part,
 	if err != nil {
 		return nil, err
 	}
-	demoPage := &story{clusters: clusters}
-	if demoPage.listener, err = net.Listen("tcp", fmt.Sprintf("127.0.0.1:%d", storyPort+o.Shift)); err != nil {
+	demoPage := &page{clusters: clusters}
+	if demoPage.listener, err = net.Listen("tcp", fmt.Sprintf("127.0.0.1:%d", pagePort+o.Shift)); err != nil {
 		closeBackends(servers)
 		return nil, fmt.Errorf("demo page: %w; choose other ports with --shift", err)
 	}
 	parts := []lifecycle.Part{
 		{Name: "demo servers", Run: func(ctx context.Context) error { return runBackends(ctx, servers) }},
 		{Name: "demo page", Run: demoPage.run},
+		{Name: "demo clients", Run: func(ctx context.Context) error { return runClients(ctx, clusters, demoPage.isOpen) }},
 	}
 	var watchers []*watch.Watcher
 	log := slog.New(slog.NewJSONHandler(logs, nil))
@@ -205,7 +206,7 @@ func guide(ctx context.Context, o Options, clusters []*cluster) error {
 	if _, err := os.Stat(filepath.Join(west.name, "pods.yaml")); err == nil {
 		refused = fmt.Sprintf(refusedText, west.refusedPod(), west.dns, filepath.Join(o.Dir, accessLogFile))
 	}
-	fmt.Fprintf(o.Out, guideText, time.Since(started).Seconds(), o.Dir, os.Args[0], west.page(), storyPort+o.Shift,
+	fmt.Fprintf(o.Out, guideText, time.Since(started).Seconds(), o.Dir, os.Args[0], pagePort+o.Shift,
 		west.dns, west.dns+1, west.dns+2, west.http, refused+private)
 	<-ctx.Done()
 	return nil
@@ -235,26 +236,25 @@ func waitForDNS(ctx context.Context, c *cluster, names []string) bool {
 	}
 }
 
-const guideText = `Ready after %.1[1]f s. Clusters west, central and east answer DNS on ports %[6]d, %[7]d and %[8]d.
+const guideText = `Ready after %.1[1]f s. Clusters west, central and east answer DNS on ports %[5]d, %[6]d and %[7]d.
 
 In the browser:
-  http://127.0.0.1:%[5]d  who serves a client in west; switch gateways and clusters off
-  %[4]s  what the watcher of west knows, and why an answer is what it is
+  http://127.0.0.1:%[4]d  the live map; switch clusters and gateways off
 
 In west, a service that runs in west, in the other two, and in east only:
-  dig @127.0.0.1 -p %[6]d +noall +answer user-service.production.global
-  dig @127.0.0.1 -p %[6]d +noall +answer payment-service.production.global
-  dig @127.0.0.1 -p %[6]d +noall +answer apollo-configservice.apollo.global
-  dig @127.0.0.1 -p %[6]d +noall +answer _http._tcp.apollo-configservice.apollo.global SRV
+  dig @127.0.0.1 -p %[5]d +noall +answer user-service.production.global
+  dig @127.0.0.1 -p %[5]d +noall +answer payment-service.production.global
+  dig @127.0.0.1 -p %[5]d +noall +answer apollo-configservice.apollo.global
+  dig @127.0.0.1 -p %[5]d +noall +answer _http._tcp.apollo-configservice.apollo.global SRV
 Why this answer:
-  dig @127.0.0.1 -p %[6]d +short _why.payment-service.production.global TXT
+  dig @127.0.0.1 -p %[5]d +short _why.payment-service.production.global TXT
 Connect to the resolved address (each server responds with its cluster's name):
-  curl http://$(dig @127.0.0.1 -p %[6]d +short payment-service.production.global):8080
+  curl http://$(dig @127.0.0.1 -p %[5]d +short payment-service.production.global):8080
 The same through one encrypted port of each cluster, for one service account in west:
-  curl http://$(dig @127.0.0.1 -p %[6]d +short ledger.production.global):8080
-%[10]sChange something: set "ready: false" in %[2]s/east/payment-service.yaml, save, and query again.
+  curl http://$(dig @127.0.0.1 -p %[5]d +short ledger.production.global):8080
+%[9]sChange something: set "ready: false" in %[2]s/east/payment-service.yaml, save, and query again.
 What a watcher knows:
-  %[3]s status --addr 127.0.0.1:%[9]d
+  %[3]s status --addr 127.0.0.1:%[8]d
 
 Ctrl-C stops everything.
 `

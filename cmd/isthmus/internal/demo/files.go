@@ -91,7 +91,7 @@ source:
 tunnel: {listen: 127.0.0.1:%[4]d}
 tls: {cert: pki/%[2]s-watcher.crt, key: pki/%[2]s-watcher.key, ca: pki/ca.crt}
 state: state/%[2]s
-health: {interval: 1s, timeout: 500ms}
+health: {interval: 500ms, timeout: 500ms, unhealthy: 2}
 http: 127.0.0.1:%[5]d
 `, clusterset, c.name, network, c.tunnel, c.http)
 }

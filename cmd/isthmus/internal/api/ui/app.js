@@ -1,193 +1,135 @@
-// The watcher's web UI. It polls /api/v1 while the page is visible.
+// The watcher's web UI: the frame, and the views of the clusterset, a cluster and a service.
 import { html, render, useEffect, useState } from "./vendor/htm-preact-3.1.1.js";
+import { linkTo, useAPI, useView } from "./data.js";
+import { States, TopologyMap } from "./map.js";
+import { assignColours, Badge, Chart, count, Dot, Icon, Message, milliseconds, number, throughput } from "./parts.js";
+import { Clients, Connect, routesOf, ServiceList, Shares } from "./service.js";
 
-const rows = 50; // services in the list; a search finds the others
-const chips = 6; // clusters named for each service
-
-// get queries the API. It returns the same object if the response has not changed.
-const answers = new Map();
-async function get(path, query) {
-  const url = `../api/v1/${path}?${new URLSearchParams(query)}`;
-  const response = await fetch(url); // the browser sends the ETag
-  const text = await response.text();
-  if (!response.ok) throw new Error(text.trim() || response.statusText);
-  if (answers.get(path)?.text !== text) answers.set(path, { text, value: JSON.parse(text) });
-  return answers.get(path).value;
-}
-
-// useAnswer polls, and keeps the last response while the watcher is unreachable.
-function useAnswer(path, query, every) {
-  const [state, set] = useState({});
-  const key = query && String(new URLSearchParams(query));
-  useEffect(() => {
-    if (!query) return set({});
-    let timer, stopped = false;
-    const ask = async () => {
-      const began = performance.now();
-      if (!document.hidden) {
-        try {
-          const value = await get(path, query);
-          if (!stopped) set((old) => (old.value === value && !old.error ? old : { value }));
-        } catch (error) {
-          if (!stopped) set((old) => ({ value: old.value, error: error.message }));
-        }
-      }
-      // With a million services a response takes a second, so back off.
-      if (!stopped) timer = setTimeout(ask, Math.max(every, Math.min(10 * (performance.now() - began - 400), 15000)));
-    };
-    ask();
-    return () => { stopped = true; clearTimeout(timer); };
-  }, [path, key]);
-  return state;
-}
-
-// Cluster colours. Red and green are reserved for health.
-const colours = ["#2563eb", "#d97706", "#0d9488", "#9333ea", "#0891b2", "#be185d", "#a16207", "#64748b"];
-const colour = (clusters, name) => colours[clusters.findIndex((c) => c.name === name) % colours.length];
-const count = (n, what) => `${n.toLocaleString("en")} ${what}${n === 1 ? "" : "s"}`;
-const milliseconds = (seconds) => `${Number((seconds * 1000).toPrecision(2))} ms`;
+const smallClusterset = 30; // up to here, polling is cheap, and the status is fetched whenever the map changes
+const maxProblems = 20;
 
 function App() {
-  const status = useAnswer("status", {}, 2000);
-  const [gone, setGone] = useState([]);
-  const [name, setName] = useState(decodeURIComponent(location.hash.slice(1)));
-  useEffect(() => { history.replaceState(null, "", name ? `#${encodeURIComponent(name)}` : " "); }, [name]);
-  if (!status.value) return html`<main><p role="status">${status.error ?? "Loading …"}</p></main>`;
-  const s = status.value;
-  const toggle = (cluster) => setGone(gone.includes(cluster) ? gone.filter((c) => c !== cluster) : [...gone, cluster]);
+  const [view, change] = useView();
+  const topology = useAPI("topology", { service: view.service ?? "", cluster: view.cluster ?? "" }, 500, { rest: 50 });
+  const t = topology.value;
+  const trigger = t?.clusters.length <= smallClusterset ? t.clusters.map((c) => [c.state, c.drained]).join() : undefined;
+  const status = useAPI("status", t ? {} : null, 3000, { trigger }).value;
+  const Panel = usePanel(topology.demo?.panel);
+  assignColours(t?.clusters.map((c) => c.name) ?? []);
+  useEffect(() => { document.title = [view.service ?? view.cluster, t?.cluster, "Isthmus"].filter(Boolean).join(" · "); });
   return html`
     <header>
-      <h1>Isthmus <small>${s.clusterset}, seen from ${s.cluster}</small></h1>
-      <${Verdict} status=${s} error=${status.error} />
+      <a class="brand" href="#"><img src="icon.svg" alt="" />Isthmus</a>
+      ${t && html`<span class="place">${t.clusterset}, seen from <b><${Dot} name=${t.cluster} />${t.cluster}</b></span>`}
+      <${Verdict} status=${status} error=${topology.error} />
+      <button class="theme" aria-label="Switch between light and dark" onClick=${switchTheme}><${Icon} name="theme" /></button>
     </header>
-    <main>
-      <${Clusters} status=${s} gone=${gone} toggle=${toggle} />
-      <${Services} clusters=${s.clusters} name=${name} choose=${setName} />
-      <${Answer} status=${s} name=${name} gone=${gone} />
-      <${Calls} clusters=${s.clusters} choose=${setName} />
-    </main>`;
+    <div class="layout">
+      <aside aria-label="Controls">
+        ${Panel && html`<${Panel} />`}
+        ${t && html`<${ServiceList} clusters=${t.clusters} view=${view} change=${change} />`}
+      </aside>
+      <main class=${topology.error ? "outdated" : ""}>
+        ${t?.clusters.some((c) => c.name === t.cluster) ? html`<${View} topology=${t} resolver=${topology.demo?.resolver} trigger=${trigger} view=${view} change=${change} />`
+          : html`<h1>${t ? "The watcher has not read its cluster yet" : topology.error ? "No data" : "Loading …"}</h1>`}
+      </main>
+    </div>`;
 }
 
-const list = (kind, all) => all?.length > 0 && html`<ul class=${kind}>
-  ${all.map((p) => html`<li key=${p.text}><strong>${p.text}</strong><br />${p.remedy}</li>`)}
-</ul>`;
+// usePanel loads the module that the demo adds.
+function usePanel(path) {
+  const [Panel, set] = useState();
+  useEffect(() => { if (path) import(path).then((module) => set(() => module.default({ html, useEffect, useState, Dot }))); }, [path]);
+  return Panel;
+}
+
+const root = document.documentElement;
+root.dataset.theme = localStorage.theme ?? "";
+
+function switchTheme() {
+  const dark = root.dataset.theme ? root.dataset.theme === "dark" : matchMedia("(prefers-color-scheme: dark)").matches;
+  localStorage.theme = root.dataset.theme = dark ? "light" : "dark";
+}
 
 function Verdict({ status, error }) {
-  if (error) return html`<p role="status" class="verdict bad">The watcher is unreachable: ${error}</p>`;
-  return html`
-    <p role="status" class="verdict ${status.problems.length ? "bad" : "good"}">${status.summary}</p>
-    ${list("problems", status.problems)}
-    ${list("notes", status.notes)}`;
+  if (error) return html`<p class="verdict" role="status"><${Badge} tone="bad">The watcher is unreachable: ${error}<//></p>`;
+  if (!status) return html`<p class="verdict" role="status"></p>`;
+  const findings = [...status.problems, ...(status.notes ?? [])];
+  const badge = html`<${Badge} tone=${status.problems.length ? "bad" : "good"}>
+    ${status.problems.length ? count(status.problems.length, "problem") : status.summary}${status.notes ? `, ${count(status.notes.length, "note")}` : ""}<//>`;
+  if (findings.length === 0) return html`<p class="verdict" role="status">${badge}</p>`;
+  return html`<details class="verdict">
+    <summary><span role="status">${badge}</span> <span class="first">${status.problems[0]?.text.split(": ")[0] ?? "Details"}</span></summary>
+    <ul>${findings.slice(0, maxProblems).map((p) => html`<li><b><${Message} text=${p.text} /></b><br /><${Message} text=${p.remedy} /></li>`)}
+      ${findings.length > maxProblems && html`<li><code>isthmus status</code> lists ${findings.length - maxProblems} more.</li>`}</ul>
+  </details>`;
 }
 
-// condition summarises a cluster's health.
-function condition(c, own) {
-  if (c.drained) return ["", c.name === own ? "this cluster, drained" : "drained"];
-  if (c.name === own) return ["good", "this cluster"];
-  if (c.ageSeconds === undefined || c.ageSeconds >= 30) return ["bad", c.ageSeconds === undefined ? "not seen yet" : `unreachable for ${c.ageSeconds} s`];
-  const { up = 0, down = 0, rttSeconds } = c.checked ?? {};
-  if (down > 0) return ["bad", `${down} of ${c.gateways} gateways down`];
-  const delay = c.delaySeconds ? `, updates in ${milliseconds(c.delaySeconds)}` : "";
-  return ["good", (up && rttSeconds ? `${milliseconds(rttSeconds)} away` : "reachable") + delay];
+function View({ topology: t, resolver, trigger, view, change }) {
+  const question = view.service ? [["name", view.service], ["from", view.from ?? ""], ...view.without.map((c) => ["without", c])] : null;
+  const explained = useAPI("explain", question, 500, { trigger });
+  const explanation = !explained.error && explained.value?.service === view.service ? explained.value : undefined;
+  const routes = explanation ? routesOf(explanation, explanation.without ?? []) : [];
+  // The map's edges start here, so it cannot show the routes of clients elsewhere.
+  const byCluster = new Map(routes.map((r) => [r.cluster, explanation.viewer.elsewhere ? { way: "none", rule: "exports it" } : r]));
+  const clusters = t.clusters.map((c) => ({ ...c, route: byCluster.get(c.name), simulated: Boolean(view.service) && view.without.includes(c.name) }));
+  const selected = clusters.find((c) => c.name === view.cluster);
+  return html`
+    <div class="head">
+      <h1 tabindex="-1">${view.service ? `${view.service}.${t.zone}` : view.cluster ? html`<${Dot} name=${view.cluster} />${view.cluster}` : "Overview"}</h1>
+      ${(view.service || view.cluster) && html`<a href=${linkTo({ q: view.q })}>Back to the overview</a>`}
+    </div>
+    ${Object.entries(t.unasked ?? {}).map(([pod, why]) => html`<p role="alert" class="error">The traffic of the tunnel Pod ${pod} is missing: ${why}</p>`)}
+    <${Totals} topology=${t} />
+    ${view.cluster && html`<${ClusterFacts} cluster=${selected} />`}
+    <${TopologyMap} key=${view.service ?? ""} clusters=${clusters} local=${clusters.find((c) => c.name === t.cluster)} view=${view} />
+    <div class="columns">
+      ${view.service ? html`
+        <${Shares} routes=${routes} error=${explained.error} problems=${explanation?.problems ?? []} clusters=${clusters} local=${t.cluster} view=${view} change=${change} />
+        <${Connect} name=${view.service} zone=${t.zone} resolver=${resolver} />` : html`<${Busiest} services=${t.busiest} />`}
+      <${Clients} rows=${t.clients} view=${view} />
+    </div>`;
 }
 
-function Clusters({ status, gone, toggle }) {
-  const regions = Map.groupBy(status.clusters, (c) => (c.locality ?? "").split("/")[0]);
-  const versions = new Set(status.clusters.map((c) => c.version)).size > 1;
-  return html`
-    <section aria-labelledby="clusters">
-      <h2 id="clusters">Clusters</h2>
-      <p>Switch a cluster off to simulate its failure in the routing below. This changes nothing in the cluster.</p>
-      <div class="map">${[...regions].sort().map(([region, clusters]) => html`
-        <div key=${region} role="group" aria-label=${region || "no region"}>
-          <h3>${region || "no region"}</h3>
-          ${clusters.map((c) => {
-            const [state, text] = condition(c, status.cluster);
-            const off = gone.includes(c.name);
-            return html`<label key=${c.name} class="cluster ${state} ${off ? "off" : ""}" style="--colour:${colour(status.clusters, c.name)}">
-              <input type="checkbox" role="switch" checked=${!off} onChange=${() => toggle(c.name)} />
-              <b>${c.name}</b> <span class="state">${text}</span> <span>${count(c.services, "service")}</span>
-              ${versions && html`<span>${c.version ? `version ${c.version}` : "older version"}</span>`}
-            </label>`;
-          })}
-        </div>`)}
-      </div>
-    </section>`;
+function Totals({ topology: t }) {
+  const perSecond = (n) => `${number(n)}/s`, seconds = Math.max(t.history.length - 1, 12) * t.stepSeconds;
+  const tile = (name, title, format, extra) => {
+    const values = t.history.map((r) => r[name]), peak = `peak ${format(Math.max(...values, 0))} in ${Math.round(seconds / 60)} min`;
+    return html`<div class="card tile ${name}">
+      <span class="muted">${title}</span>
+      <span><b>${format(t.total[name])}</b> <span class="muted">${extra}</span></span>
+      <${Chart} values=${values} label="${title}: ${peak}" />
+      <small class="muted" aria-hidden="true">${peak}</small>
+    </div>`;
+  };
+  return html`<section class="tiles" aria-label="Traffic through the tunnel">
+    ${tile("connections", "Tunnel connections", perSecond, `${number(t.open)} open`)}${tile("bytes", "Throughput", throughput)}
+    ${tile("errors", "Errors", perSecond)}${tile("denied", "Denied", perSecond)}
+  </section>`;
 }
 
-function Services({ clusters, name, choose }) {
-  const [search, setSearch] = useState("");
-  const { value, error } = useAnswer("services", { limit: rows, clusters: chips, search }, 500);
-  return html`
-    <section aria-labelledby="services">
-      <h2 id="services">Services</h2>
-      <label>Find <input type="search" value=${search} onInput=${(e) => setSearch(e.target.value.trim())} placeholder="name or namespace" /></label>
-      ${error && html`<p role="alert">${error}</p>`}
-      <table>
-        <thead><tr><th scope="col">Service</th><th scope="col">Ready by cluster</th></tr></thead>
-        <tbody>${value?.services.map((s) => {
-          const id = `${s.name}.${s.namespace}`;
-          return html`<tr key=${id}>
-            <th scope="row"><button aria-pressed=${id === name} onClick=${() => choose(id)}>${s.name}<small>.${s.namespace}</small></button></th>
-            <td>${s.clusters.map((c) => html`<span key=${c.cluster} class="chip ${c.ready ? "" : "none"}" title=${c.problem ?? ""} style="--colour:${colour(clusters, c.cluster)}">
-                ${c.cluster} ${c.ready}/${c.total}${c.drained ? " drained" : ""}${c.encrypted === false ? " (not encrypted)" : ""}${c.problem ? " (unreachable from remote clusters)" : ""}</span> `)}
-              ${s.more > 0 && `and ${s.more} more`}</td>
-          </tr>`;
-        })}</tbody>
-      </table>
-      ${value?.services.length === 0 && html`<p>${search ? "No matching service." : "No cluster exports a service yet."}</p>`}
-      ${value?.next && html`<p>These are the first ${rows}. Search for others.</p>`}
-    </section>`;
+function ClusterFacts({ cluster: c }) {
+  if (!c) return html`<p role="alert" class="error">There is no such cluster.</p>`;
+  const facts = {
+    State: html`<${States} cluster=${c} /> ${c.reason ?? (c.state === "local" ? "this cluster" : "reachable")}`,
+    Locality: c.locality, Exports: count(c.services, "service"), "Round trip": c.rttSeconds && milliseconds(c.rttSeconds),
+    Relay: c.via, "Ejected for": c.ejected?.join(", "), Version: c.version,
+  };
+  return html`<section class="card" aria-label="Details"><dl>
+    ${Object.entries(facts).map(([name, value]) => value && html`<dt>${name}</dt><dd>${value}</dd>`)}
+  </dl></section>`;
 }
 
-function Answer({ status, name, gone }) {
-  const [from, setFrom] = useState("");
-  const regions = [...new Set(status.clusters.map((c) => (c.locality ?? "").split("/")[0]).filter(Boolean))].sort();
-  const query = name && [["name", name], ["from", from], ...gone.map((c) => ["without", c])];
-  const { value, error } = useAnswer("explain", query, 500);
-  return html`
-    <section aria-labelledby="answer" class="answer">
-      <h2 id="answer">${name ? `Who serves ${name}?` : "Who serves a client?"}</h2>
-      <label>Clients in <input list="places" value=${from} onChange=${(e) => setFrom(e.target.value.trim())} placeholder=${status.cluster} /></label>
-      <datalist id="places">${[...status.clusters.map((c) => c.name), ...regions].map((place) => html`<option value=${place} />`)}</datalist>
-      <small> a cluster, or a region with or without a zone, such as eu-west1/eu-west1-b</small>
-      ${!name && html`<p>Choose a service.</p>`}
-      ${error && html`<p role="alert">${error}</p>`}
-      ${!error && value?.problems?.map((problem) => html`<p key=${problem} role="alert">${problem}</p>`)}
-      ${value && !error && html`<ul class="shares">${value.candidates.map((c) => html`
-        <li key=${c.cluster} style="--colour:${colour(status.clusters, c.cluster)};--share:${c.state === "in" ? c.share : 0}">
-          <b>${c.state === "in" ? `${Math.round(c.share * 100)} %` : "none"} to ${c.cluster}</b>
-          <span class="bar" aria-hidden="true"></span>
-          <span>${c.rule[0].toUpperCase()}${c.rule.slice(1)}. ${c.ready} of ${c.total} ready${c.rttSeconds ? `, ${milliseconds(c.rttSeconds)} away` : ""}${c.problem ? `. ${c.problem}` : ""}</span>
-        </li>`)}</ul>`}
-    </section>`;
-}
-
-const bytes = new Intl.NumberFormat("en", { notation: "compact", style: "unit", unit: "byte", unitDisplay: "narrow" });
-
-// Calls shows the connections through the tunnel, if there are any.
-function Calls({ clusters, choose }) {
-  const { value } = useAnswer("calls", { limit: rows }, 2000);
-  const unasked = Object.entries(value?.unasked ?? {});
-  if (!value?.calls.length && !unasked.length) return null;
-  const chip = (name) => html`<span class="chip ${name ? "" : "none"}" style="--colour:${colour(clusters, name)}">${name || "none"}</span>`;
-  return html`
-    <section aria-labelledby="calls" class="calls">
-      <h2 id="calls">Tunnel connections</h2>
-      <p>Encrypted connections through this cluster's tunnel since it started.</p>
-      ${unasked.map(([pod, why]) => html`<p key=${pod} role="alert">The connections of ${pod} are missing: ${why}</p>`)}
-      <div class="scroll" role="group" aria-labelledby="calls" tabindex="0"><table>
-        <thead><tr>${["Service", "Clients in", "Served by", "Open", "Connections", "Failed", "Data", "Connect time"].map((head) => html`<th scope="col">${head}</th>`)}</tr></thead>
-        <tbody>${value.calls.map((c) => html`<tr key=${[c.service, c.from, c.to]}>
-          <th scope="row">${c.service ? html`<button onClick=${() => choose(c.service)}>${c.service}</button>` : "refused here"}</th>
-          <td>${chip(c.from)}</td><td>${chip(c.to)}</td>
-          <td>${c.open.toLocaleString("en")}</td><td>${c.calls.toLocaleString("en")}</td>
-          <td class=${c.failed ? "bad" : ""}><span class="state">${c.failed.toLocaleString("en")}</span></td>
-          <td>${bytes.format(c.bytes)}</td><td>${c.connectSeconds ? milliseconds(c.connectSeconds) : ""}</td>
-        </tr>`)}</tbody>
-      </table></div>
-      ${value.more > 0 && html`<p>These have the most connections. <code>isthmus calls</code> shows ${value.more.toLocaleString("en")} more.</p>`}
-    </section>`;
+function Busiest({ services = [] }) {
+  return html`<section class="card" aria-labelledby="busiest">
+    <h2 id="busiest">Busiest services</h2>
+    ${services.length === 0 && html`<p class="muted">No traffic in the tunnel now.</p>`}
+    <ul class="busiest">${services.toSorted((a, b) => a.service.localeCompare(b.service)).map((s) => html`<li key=${s.service}>
+      <a href=${linkTo({ service: s.service })}>${s.service}</a>
+      <${Chart} values=${s.history} label="Connections to ${s.service}" />
+      <span class="reason">${number(s.connections)} conn/s · ${throughput(s.bytes)}${s.errors > 0 && html` · <b class="error">${number(s.errors)} err/s</b>`}</span>
+    </li>`)}</ul>
+  </section>`;
 }
 
 render(html`<${App} />`, document.body);

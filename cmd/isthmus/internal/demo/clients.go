@@ -1,0 +1,71 @@
+package demo
+
+import (
+	"context"
+	"fmt"
+	"io"
+	"math/rand/v2"
+	"net"
+	"sync"
+	"time"
+
+	mdns "github.com/miekg/dns"
+)
+
+// client is a Pod that keeps connecting to a service.
+type client struct {
+	cluster *cluster
+	address string // its own; "" for 127.0.0.1
+	service string
+	pause   time.Duration // on average
+}
+
+// runClients makes traffic for the map while wanted is true, until ctx ends.
+func runClients(ctx context.Context, clusters []*cluster, wanted func() bool) error {
+	west, central := clusters[0], clusters[1]
+	var wg sync.WaitGroup
+	for _, c := range []client{
+		{west, "", "ledger", 80 * time.Millisecond},
+		{west, west.refusedPod(), "ledger", 1500 * time.Millisecond},
+		{west, "", "sensors", 300 * time.Millisecond},
+		{central, "", "sensors", 200 * time.Millisecond},
+	} {
+		wg.Go(func() {
+			for waitUntil(ctx, wanted); ctx.Err() == nil; waitUntil(ctx, wanted) {
+				if !c.cluster.switches.all.Load() {
+					c.request(ctx)
+				}
+				select {
+				case <-ctx.Done():
+				case <-time.After(rand.N(2 * c.pause)):
+				}
+			}
+		})
+	}
+	wg.Wait()
+	return nil
+}
+
+// request resolves the service and sends one request. The tunnel counts its failures.
+func (c client) request(ctx context.Context) {
+	ctx, cancel := context.WithTimeout(ctx, time.Second)
+	defer cancel()
+	q := new(mdns.Msg).SetQuestion(c.service+".production.global.", mdns.TypeA)
+	r, _, err := new(mdns.Client).ExchangeContext(ctx, q, fmt.Sprintf("127.0.0.1:%d", c.cluster.dns))
+	if err != nil || len(r.Answer) == 0 {
+		return
+	}
+	a, ok := r.Answer[0].(*mdns.A)
+	if !ok {
+		return
+	}
+	d := net.Dialer{LocalAddr: &net.TCPAddr{IP: net.ParseIP(c.address)}}
+	conn, err := d.DialContext(ctx, "tcp", a.A.String()+":8080")
+	if err != nil {
+		return
+	}
+	defer conn.Close()
+	defer context.AfterFunc(ctx, func() { conn.Close() })()
+	fmt.Fprint(conn, "GET / HTTP/1.0\r\n\r\n")
+	_, _ = io.Copy(io.Discard, conn)
+}

@@ -1,0 +1,20 @@
+// The demo's switches. The web UI loads this module and passes in its own helpers.
+export default ({ html, useEffect, useState, Dot }) => function Panel() {
+  const [clusters, set] = useState([]);
+  const load = (query, options) => fetch(`/switch?${new URLSearchParams(query)}`, options).then((r) => r.json()).then(set, () => {});
+  useEffect(() => { load({}); }, []);
+  const toggle = (c, what) => html`<input type="checkbox" role="switch" aria-label="${what} ${c.name}" checked=${c[what]}
+    onChange=${(e) => load({ cluster: c.name, what, on: e.target.checked }, { method: "POST" })} />`;
+  return html`
+    <section class="card demo" aria-labelledby="demo">
+      <h2 id="demo">Demo: switch something off</h2>
+      <table>
+        <thead><tr><th scope="col">Look from</th><th scope="col">Cluster</th><th scope="col">Gateway</th></tr></thead>
+        <tbody>${clusters.map((c) => html`<tr key=${c.name}>
+          <th scope="row"><a href="/${c.name}/ui/${location.hash}" aria-current=${location.pathname.startsWith(`/${c.name}/`) ? "page" : null}><${Dot} name=${c.name} />${c.name}</a></th>
+          <td>${toggle(c, "cluster")}</td>
+          <td>${"gateway" in c ? toggle(c, "gateway") : html`<span class="muted">none</span>`}</td>
+        </tr>`)}</tbody>
+      </table>
+    </section>`;
+};
