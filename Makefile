@@ -249,10 +249,10 @@ clusters: copy $(if $(KUBECONFIGS),,rig coredns traefik postgresql recipes certm
 	+$(MAKE) -j$$(( $$(getconf _NPROCESSORS_ONLN) < 4 ? 1 : 2 )) --output-sync=target clusters-1 clusters-2
 
 clusters-1:
-	$(CLUSTERS) $(GO) test -count=1 -v -timeout 50m -skip 'TestConnect|TestFirstDay|TestQuickStart|TestSecurity|TestTutorial|TestManagedPlatforms' ./test/clusters/
+	$(CLUSTERS) $(GO) test -count=1 -v -timeout 50m -skip 'TestConnect|TestFirstDay|TestQuickStart|TestSecurity|TestClientIdentity|TestTutorial|TestManagedPlatforms' ./test/clusters/
 
 clusters-2:
-	$(CLUSTERS) ISTHMUS_RIG=$(RIG)-2 $(GO) test -count=1 -v -timeout 50m -run 'TestConnect|TestFirstDay|TestQuickStart|TestSecurity|TestTutorial|TestManagedPlatforms' ./test/clusters/
+	$(CLUSTERS) ISTHMUS_RIG=$(RIG)-2 $(GO) test -count=1 -v -timeout 50m -run 'TestConnect|TestFirstDay|TestQuickStart|TestSecurity|TestClientIdentity|TestTutorial|TestManagedPlatforms' ./test/clusters/
 
 e2e-faults: copy $(if $(KUBECONFIGS),,rig coredns traefik mongodb postgresql recipes certmanager deploy-tools releases) ## inject all faults into three clusters, at full length: 90 minutes, 5 GiB
 	ISTHMUS_FAULTS=full ISTHMUS_CLUSTERS=3 $(CLUSTERS) $(GO) test -count=1 -v -timeout 2h ./test/clusters/
