@@ -167,7 +167,7 @@ E2E := ./cmd/isthmus/internal/connect/ ./cmd/isthmus/internal/corefile/ ./discov
 PROGRAMS := ISTHMUS_KUBE=$(CURDIR)/$(BUILD)/kube ISTHMUS_COREDNS=$(CURDIR)/$(BUILD)/coredns \
   ISTHMUS_CERT_MANAGER=$(CURDIR)/$(BUILD)/certmanager ISTHMUS_DEPLOY_TOOLS=$(CURDIR)/$(TOOLS) $(RELEASES)
 
-# Axe checks the accessibility of the status page.
+# Axe checks the accessibility of the web UI.
 AXE := $(BUILD)/axe.min.js
 
 $(AXE):
@@ -295,7 +295,7 @@ bench-scale: build kube tools ## measure memory and sync time with 100 clusters 
 
 # dig for manual queries, dnsperf for bench-dns, a C compiler for the race detector, a name
 # server and a proxy for comparison, stub resolvers, promtool for the alerts, and a browser for
-# the status page. Installing them must not start any service.
+# the web UI. Installing them must not start any service.
 tools: ## install the Debian packages that tests and benchmarks need
 	@missing=; command -v dig >/dev/null || missing="$$missing bind9-dnsutils"; \
 	command -v dnsperf >/dev/null || missing="$$missing dnsperf"; \

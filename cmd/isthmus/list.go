@@ -21,7 +21,7 @@ func newList() *cobra.Command {
 that the cluster does not export the service, and "drained" that its traffic is routed to
 other clusters. "*" marks an export that is unreachable or has no endpoints. The lines
 below the table explain these, and show which exports are encrypted or restricted to
-certain clusters.`,
+certain clients.`,
 		Example: `  isthmus list --context west
   isthmus list --context west -n production -o json`,
 		Args: noArgs,

@@ -29,7 +29,7 @@ type Options struct {
 	accessLog io.Writer
 }
 
-// pagePort is where the demo's own page is.
+// pagePort serves the web UI with the demo's switches.
 const pagePort = 8084
 
 // logFile has the log of all watchers and DNS servers.
