@@ -80,8 +80,16 @@ func (s *Server) sendChanges(stream grpc.ServerStreamingServer[wire.PodUpdate], 
 	defer tick.Stop()
 	for u := (&wire.PodUpdate{}); ; {
 		state := s.Index.State() // first, because it vouches only for the changes that are queued by then
-		for len(changes) > 0 && len(u.Pods) < maxBatch {
-			u.Pods = append(u.Pods, encode(<-changes))
+		for complete := false; !complete && len(u.Pods) < maxBatch; {
+			select {
+			case c, ok := <-changes:
+				if !ok {
+					return errOverflow
+				}
+				u.Pods = append(u.Pods, encode(c))
+			default:
+				complete = true
+			}
 		}
 		if u.Disabled = state.Disabled; !state.Confirmed.IsZero() && len(u.Pods) < maxBatch {
 			u.AgeMillis = new(uint64(time.Since(state.Confirmed).Milliseconds()))
@@ -96,12 +104,14 @@ func (s *Server) sendChanges(stream grpc.ServerStreamingServer[wire.PodUpdate], 
 		case <-tick.C:
 		case c, ok := <-changes:
 			if !ok {
-				return status.Error(codes.Aborted, "too many changes of Pods at once: watch again")
+				return errOverflow
 			}
 			u.Pods = append(u.Pods, encode(c))
 		}
 	}
 }
+
+var errOverflow = status.Error(codes.Aborted, "too many changes of Pods at once: watch again")
 
 // errNoList ends a stream whose watcher has had no current list for switchAfter.
 var errNoList = errors.New("the watcher has no current list of Pods")
