@@ -208,6 +208,7 @@ func (d *decoder) validateEndpoints(path string, addresses []netip.Addr) {
 // checkExport reports the problems that discovery/export finds in an otherwise valid service.
 func (d *decoder) checkExport(path string, s *Service) {
 	service, slice := s.Objects()
+	delete(service.Annotations, export.AnnotationClients) // they are valid, and whether they can be enforced depends on the gateway
 	result := export.Build(export.Input{Service: service, Slices: []*discoveryv1.EndpointSlice{slice}})
 	for _, problem := range result.Problems {
 		if text, ok := strings.CutPrefix(problem, "annotation "+export.AnnotationCheck+": "); ok {

@@ -48,6 +48,8 @@ func TestServiceClients(t *testing.T) {
 	require.NoError(t, err)
 	service, _ := c.Services[0].Objects()
 	require.Equal(t, []string{"central", "east"}, export.Build(export.Input{Service: service}).Service.Clients)
+	_, err = parse(`[east/shop, "*/billing/api"]`)
+	require.NoError(t, err)
 	_, err = parse("[]")
 	require.EqualError(t, err, "watcher.yaml:4: services[0].clients: is empty: give clusters, or remove the field to let all use it")
 	_, err = parse("[East]")
