@@ -5,6 +5,7 @@ import (
 	"os"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
 )
@@ -35,7 +36,7 @@ func testExposedAtGateway(t *testing.T, f *fleet) {
 	}
 	require.Contains(t, there.kubectl(t, "-n demo get httproutes"), "exposed-isthmus")
 	f.configure(t, there, "")
-	await(t, waitTimeout, func() error {
+	await(t, 2*time.Minute+waitTimeout, func() error { // a gateway outlives its use, for clients that ignore the TTL
 		if out := there.kubectl(t, "-n demo get httproutes"); strings.Contains(out, "exposed-isthmus") {
 			return errors.New("the route is still there")
 		}

@@ -104,9 +104,9 @@ func (f *fleet) copyDeployDir(t testing.TB) {
 	name, tag, found := strings.Cut(f.images.product, ":")
 	require.True(t, found, "an image needs a tag: %s", f.images.product)
 	f.edit(t, "overlays/cluster/kustomization.yaml", "registry.example.com/isthmus", name, "newTag: v0.1.0", fmt.Sprintf("newTag: %q", tag))
-	// These clusters test every kind of gateway and of expose, which requireTunnel overrides, and an alias outside the namespace demo.
+	// These clusters test every kind of gateway and of expose, which requireTunnel overrides, and aliases outside their namespaces.
 	// Clusters that connect installs keep the strict settings.
-	f.edit(t, "overlays/cluster/watcher.yaml", "requireTunnel: true", "requireTunnel: false", "isolateNamespaces: true", "trustedNamespaces: [demo]\n  isolateNamespaces: true")
+	f.edit(t, "overlays/cluster/watcher.yaml", "requireTunnel: true", "requireTunnel: false", "isolateNamespaces: true", "trustedNamespaces: [demo, traefik]\n  isolateNamespaces: true")
 	f.edit(t, "examples/echo.yaml", "traefik/whoami:v1.11.0", f.images.pod)
 }
 

@@ -47,7 +47,7 @@ func testOnlyWest(t *testing.T, o *operator) {
 		{"plain text from a Pod", append(append(pod, curl...), "http://"+address), "curl: "},
 		{"TLS from a Pod", append(append(pod, curl...), "https://"+address), "curl: "},
 		{"TLS from a node", append(append(node, curl...), "https://"+address), "curl: "},
-		{"certificate of central", call(central.writeCertificate(t, "isthmus-tunnel-tls")), "it is restricted to the clusters west"},
+		{"certificate of central", call(central.writeCertificate(t, "isthmus-tunnel-tls")), "no rule matches central"},
 		{"certificate of west's agents", call(west.writeCertificate(t, "isthmus-agent-tls")), "refuses our certificate"},
 		{"certificate of another CA", call(west.writeForeignCertificate(t, stranger)), "refuses our certificate"},
 		{"certificate of west", call(west.writeCertificate(t, "isthmus-tunnel-tls")), "Name: east"},
