@@ -24,7 +24,7 @@ const (
 var demoHost, watcherHost = fmt.Sprintf("127.0.0.1:%d", 8084+shift), fmt.Sprintf("127.0.0.1:%d", 8081+shift)
 
 // startDemo runs the demo and returns its directory.
-func startDemo(t *testing.T) string {
+func startDemo(t *testing.T, shift int) string {
 	t.Helper()
 	if os.Getenv("ISTHMUS_BIN") == "" {
 		t.Skip("ISTHMUS_BIN names no isthmus binary: `make page` builds it and sets the variable")
@@ -40,6 +40,7 @@ func startDemo(t *testing.T) string {
 		_ = cmd.Wait()
 	})
 	for lines := bufio.NewScanner(out); lines.Scan(); {
+		require.NotContains(t, lines.Text(), "Not all")
 		if strings.HasPrefix(lines.Text(), "Ready") {
 			go func() {
 				for lines.Scan() {
@@ -53,7 +54,7 @@ func startDemo(t *testing.T) string {
 }
 
 func TestPage(t *testing.T) {
-	dir := startDemo(t)
+	dir := startDemo(t, shift)
 	t.Run("Demo", testDemo)
 	t.Run("Watcher", func(t *testing.T) { testWatcher(t, dir) })
 	t.Run("Sizes", testSizes)
@@ -89,6 +90,9 @@ func testDemo(t *testing.T) {
 	require.Regexp(t, `^(east|central)\n$`, string(out))
 	b.reads("Allowed\nwest/shop/api")
 	b.inspect("demo-service")
+	for path, want := range map[string]string{"/call?name=sensors": "edge", "/encrypted": `"central":`, "/ui": watcherHost} {
+		require.Contains(t, do(b, chromedp.Evaluate[string](fmt.Sprintf("fetch(%q).then((r) => r.text())", path), chromedp.EvalAwaitPromise)), want)
+	}
 
 	b.click("switch", "cluster east")
 	took := b.row("east", "unreachable")
@@ -176,10 +180,10 @@ func TestScreenshot(t *testing.T) {
 	if file == "" {
 		t.Skip("ISTHMUS_PICTURE names no file: make screenshot")
 	}
-	startDemo(t)
+	startDemo(t, 0) // the picture shows the ports
 	b := openBrowser(t)
 	b.appear(appearance{1366, 830, "light"})
-	do(b, chromedp.Navigate("http://"+demoHost+"/west/ui/#service=ledger.production"))
+	do(b, chromedp.Navigate("http://127.0.0.1:8084/west/ui/#service=ledger.production"))
 	time.Sleep(65 * time.Second) // fills the charts
 	b.reads("west/ads/tracker\ndenied")
 	require.NoError(t, os.WriteFile(file, do(b, chromedp.FullScreenshot(100)), 0o644))

@@ -1,6 +1,7 @@
 package demo
 
 import (
+	"strings"
 	"context"
 	"fmt"
 	"io"
@@ -46,26 +47,28 @@ func runClients(ctx context.Context, clusters []*cluster, wanted func() bool) er
 	return nil
 }
 
-// request resolves the service and sends one request. The tunnel counts its failures.
-func (c client) request(ctx context.Context) {
+// request resolves the service and sends one request. It returns the cluster that has responded, or "".
+func (c client) request(ctx context.Context) string {
 	ctx, cancel := context.WithTimeout(ctx, time.Second)
 	defer cancel()
 	q := new(mdns.Msg).SetQuestion(c.service+".production.global.", mdns.TypeA)
 	r, _, err := new(mdns.Client).ExchangeContext(ctx, q, fmt.Sprintf("127.0.0.1:%d", c.cluster.dns))
 	if err != nil || len(r.Answer) == 0 {
-		return
+		return ""
 	}
 	a, ok := r.Answer[0].(*mdns.A)
 	if !ok {
-		return
+		return ""
 	}
 	d := net.Dialer{LocalAddr: &net.TCPAddr{IP: net.ParseIP(c.address)}}
 	conn, err := d.DialContext(ctx, "tcp", a.A.String()+":8080")
 	if err != nil {
-		return
+		return ""
 	}
 	defer conn.Close()
 	defer context.AfterFunc(ctx, func() { conn.Close() })()
 	fmt.Fprint(conn, "GET / HTTP/1.0\r\n\r\n")
-	_, _ = io.Copy(io.Discard, conn)
+	response, _ := io.ReadAll(io.LimitReader(conn, 1<<10))
+	_, body, _ := strings.Cut(string(response), "\r\n\r\n")
+	return strings.TrimSpace(body)
 }

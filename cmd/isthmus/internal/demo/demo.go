@@ -191,8 +191,7 @@ func guide(ctx context.Context, o Options, clusters []*cluster) error {
 		if c.private {
 			private = fmt.Sprintf(privateText, clusters[1].dns, c.dns)
 			waitForDNS(waiting, clusters[1], []string{"sensors.production.global."})
-		}
-		if !waitForDNS(waiting, c, names) {
+		} else if !waitForDNS(waiting, c, names) { // the private cluster may not use the ledger
 			break
 		}
 	}

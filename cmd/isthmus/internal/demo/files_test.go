@@ -144,14 +144,27 @@ func TestDirectoryWithoutTunnel(t *testing.T) {
 		require.NoError(t, os.WriteFile(configFile("old", c), text, 0o600))
 		require.NoError(t, os.RemoveAll(filepath.Join("old", c.name, "ledger.yaml")))
 	}
+	out := runUntilReady(t, "old", shift)
+	require.Contains(t, out, "old was created by a release without the tunnel")
+	require.NotContains(t, out, "Not all of the demo's services resolve")
+}
+
+func TestNewDemoIsComplete(t *testing.T) {
+	t.Chdir(t.TempDir())
+	out := runUntilReady(t, "new", 210)
+	require.NotContains(t, out, "Not all of the demo's services resolve")
+	require.Contains(t, out, "curl --interface 127.211.2.61 ")
+}
+
+// runUntilReady runs a demo, and returns what it has printed.
+func runUntilReady(t *testing.T, dir string, shift int) string {
 	ctx, cancel := context.WithCancel(t.Context())
 	defer cancel()
 	var out logbuffer.Buffer
 	ended := make(chan error, 1)
-	go func() { ended <- Run(ctx, Options{Dir: "old", Out: &out, Shift: shift}) }()
+	go func() { ended <- Run(ctx, Options{Dir: dir, Out: &out, Shift: shift}) }()
 	require.Eventually(t, func() bool { return strings.Contains(out.String(), "Ready after") }, time.Minute, 10*time.Millisecond)
 	cancel()
 	require.NoError(t, <-ended)
-	require.Contains(t, out.String(), "old was created by a release without the tunnel")
-	require.NotContains(t, out.String(), "Not all of the demo's services resolve")
+	return out.String()
 }

@@ -1,6 +1,7 @@
 package demo
 
 import (
+	"cmp"
 	"context"
 	_ "embed" // the panel
 	"encoding/json"
@@ -61,6 +62,7 @@ func (p *page) run(ctx context.Context) error {
 	})
 	mux.HandleFunc("GET /switch", p.listSwitches)
 	mux.HandleFunc("POST /switch", p.setSwitch)
+	p.addReleasedRoutes(mux)
 	server := &http.Server{
 		Handler:           api.RestrictHosts(nil, http.NewCrossOriginProtection().Handler(mux)),
 		ReadHeaderTimeout: 5 * time.Second, IdleTimeout: 30 * time.Second, MaxHeaderBytes: 16 << 10,
@@ -98,15 +100,36 @@ func (p *page) listSwitches(w http.ResponseWriter, _ *http.Request) {
 }
 
 func (p *page) setSwitch(w http.ResponseWriter, r *http.Request) {
-	i := slices.IndexFunc(p.clusters, func(c *cluster) bool { return c.name == r.FormValue("cluster") })
-	if i < 0 {
-		http.Error(w, "cluster: want the name of one of the demo's clusters", http.StatusBadRequest)
-		return
-	}
-	part := &p.clusters[i].switches.gateway
+	part := &p.requestedCluster(r).switches.gateway
 	if r.FormValue("what") == "cluster" {
-		part = &p.clusters[i].switches.all
+		part = &p.requestedCluster(r).switches.all
 	}
 	part.Store(r.FormValue("on") == "false")
 	p.listSwitches(w, r)
+}
+
+// requestedCluster returns the cluster that a request names. It is west if the request names none.
+func (p *page) requestedCluster(r *http.Request) *cluster {
+	return p.clusters[max(slices.IndexFunc(p.clusters, func(c *cluster) bool { return c.name == r.FormValue("cluster") }), 0)]
+}
+
+// addReleasedRoutes adds the routes that the page does not use, but scripts for earlier releases may.
+func (p *page) addReleasedRoutes(mux *http.ServeMux) {
+	mux.HandleFunc("GET /ui", func(w http.ResponseWriter, r *http.Request) {
+		fmt.Fprintf(w, "http://127.0.0.1:%d/ui/", p.requestedCluster(r).http)
+	})
+	mux.HandleFunc("GET /call", func(w http.ResponseWriter, r *http.Request) {
+		fmt.Fprint(w, cmp.Or(client{cluster: p.requestedCluster(r), service: r.FormValue("name")}.request(r.Context()), "failed"))
+	})
+	mux.HandleFunc("GET /encrypted", func(w http.ResponseWriter, r *http.Request) {
+		from, served := p.requestedCluster(r), map[string]uint64{}
+		watcher, _ := api.NewClient(fmt.Sprintf("127.0.0.1:%d", from.http)) // the address is valid
+		all, _ := watcher.Calls(r.Context())                                // there are none while the cluster is off
+		for _, c := range all.Calls {
+			if c.From == from.name {
+				served[c.To] += c.Calls - c.Failed
+			}
+		}
+		_ = json.NewEncoder(w).Encode(served)
+	})
 }

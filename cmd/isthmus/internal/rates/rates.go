@@ -12,8 +12,10 @@ import (
 )
 
 const (
-	// Step and Steps are the resolution and the length of a series: five minutes.
-	Step, Steps = 5 * time.Second, 60
+	// Step is the resolution of a series.
+	Step = 5 * time.Second
+	// Steps is the length of a series: five minutes.
+	Steps = 60
 	// maxRows bounds a sample to its busiest rows. The others are summed without their service. With a sample each second, a
 	// History then takes about 30 MiB at most.
 	maxRows = 500
