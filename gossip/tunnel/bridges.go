@@ -54,11 +54,9 @@ func (t *Tunnel) carry(r *bridge, direction string, owner client, done func(clea
 			victim.expire()
 		}
 	}
-	stop := context.AfterFunc(t.ended, r.abort)
 	ended := t.metrics.begin(direction, r.to.Service, r.cluster)
 	r.start(t.goCounted, func(clean bool) {
 		clean = clean || r.to.UDP // the peer ends a flow by a reset
-		stop()
 		set.remove(r)
 		ended(clean)
 		done(clean)
@@ -177,9 +175,16 @@ func (t *Tunnel) maintain() {
 		for _, set := range t.flows {
 			idle, due, _ := set.inspect(t.cfg.Limits.IdleUDP)
 			for _, r := range append(idle, slices.DeleteFunc(due, func(r *bridge) bool { return r.isCurrent() })...) {
-				t.spawn(r.expire) // a link that hangs may delay it
+				t.spawnOrRun(r.expire)
 			}
 		}
+	}
+}
+
+// spawnOrRun ends a bridge that has left its set. A link that hangs may delay that, unless the tunnel has stopped.
+func (t *Tunnel) spawnOrRun(end func()) {
+	if !t.spawn(end) {
+		end()
 	}
 }
 
@@ -195,6 +200,6 @@ func (t *Tunnel) maintainConnections() {
 		victims, excess = append(victims, evicted...), excess-len(evicted)
 	}
 	for _, r := range victims {
-		t.spawn(r.abort)
+		t.spawnOrRun(r.abort)
 	}
 }

@@ -325,17 +325,19 @@ func (s *session) awaitResponse(ctx context.Context, remote streamSide, lastReso
 
 // carry starts an accepted connection, and tells the outlier detection how it went.
 func (o *opening) carry(remote side, cluster string, isServerCurrent func() bool, done func(clean bool)) {
-	t, to, hasSent := o.t, o.to, o.early.bytes > 0
+	t, hasSent := o.t, o.early.bytes > 0
 	o.early.frames = nil
 	var judged atomic.Bool
-	r := &bridge{local: o.local, remote: remote, to: to, cluster: cluster, onReply: func() {
+	r := &bridge{local: o.local, remote: remote, to: o.to, cluster: cluster}
+	to := &r.to // each closure would keep a copy for as long as the connection is open
+	r.onReply = func() {
 		judged.Store(true)
-		t.outliers.record(to, cluster, replied)
-	}}
+		t.outliers.record(*to, r.cluster, replied)
+	}
 	// A client that neither sends nor waits has only checked the port. A datagram needs no reply.
 	judge := func() {
 		if (r.remoteFirst.Load() || !to.UDP && (hasSent || r.chunks.Load() > 0)) && !judged.Swap(true) {
-			t.outliers.record(to, cluster, unanswered)
+			t.outliers.record(*to, r.cluster, unanswered)
 		}
 	}
 	r.onLocalEnd = func() {
@@ -345,7 +347,7 @@ func (o *opening) carry(remote side, cluster string, isServerCurrent func() bool
 	}
 	if to.UDP {
 		r.isCurrent = func() bool {
-			routed := slices.ContainsFunc(t.cfg.Router.Route(to, to.Client.Addr()), func(p Peer) bool { return p.Cluster == cluster })
+			routed := slices.ContainsFunc(t.cfg.Router.Route(*to, to.Client.Addr()), func(p Peer) bool { return p.Cluster == cluster })
 			return routed && (isServerCurrent == nil || isServerCurrent())
 		}
 	}

@@ -138,12 +138,18 @@ type slotKey struct {
 	client  client
 }
 
+// slotKeys returns the counters of a connection: all, the service's, and if there is a client, its own and its own for the service.
+func slotKeys(service string, c client) []slotKey {
+	keys := []slotKey{{}, {service: service}, {client: c}, {service, c}}
+	if c == (client{}) {
+		return keys[:2]
+	}
+	return keys
+}
+
 // acquire takes a slot, or returns a *limitError.
 func (s *slots) acquire(service string, c client) (release func(), err error) {
-	keys := []slotKey{{}, {service: service}}
-	if c != (client{}) {
-		keys = append(keys, slotKey{client: c}, slotKey{service, c})
-	}
+	keys := slotKeys(service, c)
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	free, freeInService := s.limit-s.count[keys[0]], s.perService-s.count[keys[1]]
@@ -159,7 +165,7 @@ func (s *slots) acquire(service string, c client) (release func(), err error) {
 	return func() {
 		s.mu.Lock()
 		defer s.mu.Unlock()
-		s.add(keys, -1)
+		s.add(slotKeys(service, c), -1) // smaller than keeping them
 	}, nil
 }
 

@@ -274,6 +274,11 @@ func (t *Tunnel) stop() {
 	for _, l := range t.openLinks() {
 		_ = l.Close()
 	}
+	for _, set := range []*bridgeSet{&t.connections, t.flows[directionOut], t.flows[directionIn]} {
+		for _, r := range set.list() { // later ones fail to start
+			r.abort()
+		}
+	}
 }
 
 // accept serves each connection that admit lets in, until the process has to end or the listener is closed.

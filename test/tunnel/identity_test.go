@@ -55,7 +55,8 @@ func (i identifying) Identify(ctx context.Context, to tunnel.Target, isAlive fun
 	return i.Index.Identify(ctx, pods.Query{Addr: to.Client.Addr(), IsAlive: isAlive})
 }
 
-var benchPolicy = access.Policy{Rules: []string{"*/shop/api"}}
+// benchPolicy also admits the measurements that connect from other addresses.
+var benchPolicy = access.Policy{Rules: []string{"*/shop/api", access.AnyCluster}}
 
 func (identifying) Authorize(c access.Client, _ tunnel.Target, _ bool) access.Verdict {
 	return benchPolicy.Decide(c)
@@ -73,6 +74,8 @@ func BenchmarkIdentity(b *testing.B) {
 		b.Skip(outsideReason)
 	}
 	command(b, "ip addr add "+here+"/32 dev lo")
+	// The search for a port among sockets in TIME_WAIT would double the baseline.
+	require.NoError(b, os.WriteFile("/proc/sys/net/ipv4/tcp_max_tw_buckets", []byte("0"), 0o600))
 	server, dir := serve(b, listen(b, here+":0")), b.TempDir()
 	ca, err := trust.NewAuthority("bench")
 	require.NoError(b, err)
