@@ -169,7 +169,7 @@ func (o *opening) tryAll(ctx context.Context, clusters [][]Peer) attempt {
 	last, serversDown := attempt{result: resultUnreachable}, true
 	for i, addrs := range clusters {
 		cluster, r := addrs[0].Cluster, request{Target: o.to, lastResort: i == len(clusters)-1}
-		o.t.outliers.attempt(o.to, cluster)
+		undoAttempt := o.t.outliers.attempt(o.to, cluster)
 		try := o.tryTunnel
 		if o.t.isDirect(addrs[0]) {
 			try = o.tryDirect
@@ -187,7 +187,8 @@ func (o *opening) tryAll(ctx context.Context, clusters [][]Peer) attempt {
 		case a.result == resultLost:
 			o.t.log.Warn("connection lost: its cluster vanished, and may have delivered the request", "cluster", cluster, "service", o.to.Service)
 			return a
-		case a.answer.denied: // a forbidden client must not get a cluster ejected for the others
+		case a.answer.denied: // a forbidden client must not get a cluster ejected for the others, or keep it so
+			undoAttempt()
 			last = a
 		case a.result == resultRefused:
 			o.t.outliers.record(o.to, cluster, connectFailed)

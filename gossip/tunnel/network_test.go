@@ -16,6 +16,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/isthmus-dns/isthmus/gossip/tunnel"
+	"github.com/isthmus-dns/isthmus/internal/access"
 )
 
 // These tests are about behaving as a direct connection would.
@@ -488,5 +489,35 @@ func TestShortPauseDoesNotFailOver(t *testing.T) {
 			require.Equal(t, "east ", hear(t, c))
 		}
 		require.Less(t, time.Since(began), 100*time.Millisecond)
+	})
+}
+
+// denying is an Authorizer that denies every client while it is set.
+type denying struct{ atomic.Bool }
+
+func (d *denying) Authorize(access.Client, tunnel.Target, bool) access.Verdict {
+	if d.Load() {
+		return access.Verdict{Outcome: access.Denied}
+	}
+	return access.Verdict{Outcome: access.Allowed}
+}
+
+func (*denying) Revoked(access.Client, tunnel.Target) string { return "" }
+
+func TestDeniedClientDoesNotProlongEjection(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		w, deny := newWorld(t, "west", "north"), &denying{}
+		w.start("east", func(c *tunnel.Config) { c.Authorizer = deny })
+		connect := w.clients("west", "east", "north")
+		w.hosts["east servers"].gone.Store(true)
+		for range 5 {
+			require.Equal(t, "north ", hear(t, connect()))
+		}
+		w.hosts["east servers"].gone.Store(false)
+		time.Sleep(11 * time.Second) // the ejection is over
+		deny.Store(true)
+		require.Equal(t, "north ", hear(t, connect()))
+		deny.Store(false)
+		require.Equal(t, "east ", hear(t, connect()))
 	})
 }

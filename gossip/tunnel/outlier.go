@@ -81,15 +81,23 @@ func (o *outliers) isOutage(to Target) bool {
 }
 
 // attempt notes that a connection tries a cluster. If its ejection is over, this is the probe, and the others stay away.
-func (o *outliers) attempt(to Target, cluster string) {
+// undo makes the next connection the probe, because this one says nothing about the servers.
+func (o *outliers) attempt(to Target, cluster string) (undo func()) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	if h := o.ports[portOf(to)]; h != nil {
 		if c := h.clusters[cluster]; c != nil && c.ejection > 0 && !time.Now().Before(c.until) {
+			ejection := c.ejection
 			c.ejection = max(c.ejection, min(2*c.ejection, maxEjection))
 			c.until = time.Now().Add(c.ejection)
+			return func() {
+				o.mu.Lock()
+				defer o.mu.Unlock()
+				c.ejection, c.until = ejection, time.Now()
+			}
 		}
 	}
+	return func() {}
 }
 
 func (o *outliers) record(to Target, cluster string, what outcome) {
