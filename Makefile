@@ -265,6 +265,7 @@ soak: build kube tools ## run the property, simulation, crash, reload and Knot t
 	ISTHMUS_SOAK=1 ISTHMUS_KUBE=$(CURDIR)/$(BUILD)/kube ISTHMUS_BIN=$(CURDIR)/$(BIN) $(GO) test -count=1 -v -timeout 2h ./test/crash/
 	ISTHMUS_SOAK=1 ISTHMUS_BIN=$(CURDIR)/$(BIN) $(GO) test -count=1 -v -timeout 1h ./test/reload/
 	ISTHMUS_SOAK=1 ISTHMUS_BIN=$(CURDIR)/$(BIN) $(GO) test -count=1 -v -run RelayFails ./test/private/
+	ISTHMUS_SOAK=1 $(MAKE) page
 	ISTHMUS_SOAK=1 ISTHMUS_BIN=$(CURDIR)/$(BIN) $(GO) test -count=1 -run Differential -v -timeout 1h ./test/conform/
 	ISTHMUS_SOAK=1 ISTHMUS_KUBE=$(CURDIR)/$(BUILD)/kube ISTHMUS_BIN=$(CURDIR)/$(BIN) $(GO) test -count=1 -run ManyVirtualIPs -v ./test/e2e/
 
