@@ -1,12 +1,12 @@
 package demo
 
 import (
-	"strings"
 	"context"
 	"fmt"
 	"io"
 	"math/rand/v2"
 	"net"
+	"strings"
 	"sync"
 	"time"
 
