@@ -8,6 +8,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/prometheus/client_golang/prometheus"
 	"github.com/stretchr/testify/require"
 
 	"github.com/isthmus-dns/isthmus/internal/pods"
@@ -127,4 +128,24 @@ func TestSlowFollowerIsDropped(t *testing.T) {
 		n++
 	}
 	require.Equal(t, 4096, n, "it gets no change after a gap")
+}
+
+func TestMetrics(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		x, registry := pods.NewIndex(), prometheus.NewRegistry()
+		registry.MustRegister(x)
+		gather := func() map[string]float64 {
+			families, err := registry.Gather()
+			require.NoError(t, err)
+			values := map[string]float64{}
+			for _, f := range families {
+				values[f.GetName()] = f.Metric[0].GetGauge().GetValue()
+			}
+			return values
+		}
+		require.Empty(t, gather(), "a cluster that does not identify Pods raises no alert")
+		x.Apply(pod("api"))
+		x.SetState(pods.State{Confirmed: time.Now().Add(-time.Minute)})
+		require.Equal(t, map[string]float64{"isthmus_pods": 1, "isthmus_pods_age_seconds": 60}, gather())
+	})
 }

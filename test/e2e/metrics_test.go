@@ -37,6 +37,9 @@ func testMetrics(t *testing.T, cs *clusterset) {
 			if strings.HasPrefix(name, "isthmus_tunnel_") {
 				continue // no cluster here has a tunnel; package tunnel tests them
 			}
+			if name == "isthmus_pods_age_seconds" {
+				continue // no watcher here may list Pods; package pods tests it
+			}
 			if strings.Contains(name, "_relay_") {
 				continue // no cluster here is private; test/private checks them
 			}

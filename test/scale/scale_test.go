@@ -47,6 +47,18 @@ func BenchmarkScale(b *testing.B) {
 	}
 }
 
+// BenchmarkScalePage measures what an open web UI costs a watcher with 500 clusters and 100,000 services.
+func BenchmarkScalePage(b *testing.B) {
+	for b.Loop() {
+		w := newWorld(b, size{clusters: 500, services: 200, watchers: 1}, 5000)
+		b.Cleanup(w.report.print)
+		w.west.Watcher.Start()
+		w.wait("watcher has all", func() bool { return w.hasFullTable(w.west, w.clusters-1) })
+		w.page()
+	}
+	b.ReportMetric(0, "ns/op")
+}
+
 // TestSmallClusterset runs the benchmark with a few clusters to keep it working. It checks convergence, but not cost.
 func TestSmallClusterset(t *testing.T) {
 	cluster.Long(t)

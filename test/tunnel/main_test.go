@@ -5,12 +5,16 @@ package tunnel
 import (
 	"fmt"
 	"os"
+	"runtime"
 	"testing"
 
 	"github.com/isthmus-dns/isthmus/test/namespace"
 )
 
 var outsideReason string
+
+// The main thread keeps the tests' network namespace, which `ip … netns PID` refers to. Otherwise a goroutine could unshare it.
+func init() { runtime.LockOSThread() }
 
 func TestMain(m *testing.M) {
 	if text := os.Getenv(roleVariable); text != "" {

@@ -23,19 +23,27 @@ func TestLargeClusterset(t *testing.T) {
 		t.Skip("ISTHMUS_PAGE names no watcher: make bench-scale")
 	}
 	const long = 20 * time.Second
-	closed := cost(t, watcher, long)
 	b := openBrowser(t)
 	do(b, chromedp.Navigate("about:blank")) // starts the browser
 	began := time.Now()
 	do(b, chromedp.Navigate(watcher+"/ui/"))
 	b.find("link", "service")
 	t.Logf("page: first view after %.2f s", time.Since(began).Seconds())
-	overview := cost(t, watcher, long)
+	// The watcher's other work varies by more than the page costs, so its own account of the requests is shown too.
+	measure := func(view string) {
+		do(b, chromedp.Evaluate[any]("performance.clearResourceTimings()"))
+		all := cost(t, watcher, long)
+		spent := do(b, chromedp.Evaluate[float64](`performance.getEntriesByType("resource").reduce((sum, e) => sum + (e.serverTiming[0]?.duration ?? 0), 0)`))
+		t.Logf("page: with %s, the watcher takes %.1f %% of a core, and spends %.1f %% of the time in requests", view, all, spent/10/long.Seconds())
+	}
+	measure("the overview")
 	b.click("link", "shared-service")
 	b.find("heading", "shared-service")
-	t.Logf("page: the watcher takes %.1f %% of a core without it, %.1f %% with the overview, %.1f %% with a service of all clusters", closed, overview, cost(t, watcher, long))
+	measure("a service of all clusters")
 	t.Logf("page: the tab takes %d MB", tab(t)/1e6)
 	b.inspect("large")
+	do(b, chromedp.Navigate("about:blank"))
+	t.Logf("page: without it, the watcher takes %.1f %% of a core", cost(t, watcher, long))
 }
 
 // cost returns how much of a processor a watcher takes, in percent.
