@@ -29,6 +29,10 @@ func TestLargeClusterset(t *testing.T) {
 	do(b, chromedp.Navigate(watcher+"/ui/"))
 	b.find("link", "service")
 	t.Logf("page: first view after %.2f s", time.Since(began).Seconds())
+	require.Eventually(t, func() bool {
+		return do(b, chromedp.Evaluate[bool](`document.querySelector(".verdict").innerText != ""`))
+	}, waitTimeout, 100*time.Millisecond)
+	t.Logf("page: the status after %.2f s; it is fetched every one or two minutes", time.Since(began).Seconds())
 	// The watcher's other work varies by more than the page costs, so its own account of the requests is shown too.
 	measure := func(view string) {
 		do(b, chromedp.Evaluate[any]("performance.clearResourceTimings()"))

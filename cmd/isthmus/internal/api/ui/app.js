@@ -13,7 +13,7 @@ function App() {
   const topology = useAPI("topology", { service: view.service ?? "", cluster: view.cluster ?? "" }, 500, { rest: 50 });
   const t = topology.value;
   const trigger = t?.clusters.length <= smallClusterset ? t.clusters.map((c) => [c.state, c.drained]).join() : undefined;
-  const status = useAPI("status", t ? {} : null, 3000, { trigger }).value;
+  const status = useAPI("status", t ? {} : null, trigger ? 3000 : 60_000, { trigger }).value;
   const Panel = usePanel(topology.demo?.panel);
   assignColours(t?.clusters.map((c) => c.name) ?? []);
   useEffect(() => { document.title = [view.service ?? view.cluster, t?.cluster, "Isthmus"].filter(Boolean).join(" · "); });
@@ -59,7 +59,7 @@ function Verdict({ status, error }) {
     ${status.problems.length ? count(status.problems.length, "problem") : status.summary}${status.notes ? `, ${count(status.notes.length, "note")}` : ""}<//>`;
   if (findings.length === 0) return html`<p class="verdict" role="status">${badge}</p>`;
   return html`<details class="verdict">
-    <summary><span role="status">${badge}</span> <span class="first">${status.problems[0]?.text.split(": ")[0] ?? "Details"}</span></summary>
+    <summary><span role="status">${badge}</span> <span class="first"><${Message} text=${status.problems[0]?.text.split(": ")[0] ?? "Details"} /></span></summary>
     <ul>${findings.slice(0, maxProblems).map((p) => html`<li><b><${Message} text=${p.text} /></b><br /><${Message} text=${p.remedy} /></li>`)}
       ${findings.length > maxProblems && html`<li><code>isthmus status</code> lists ${findings.length - maxProblems} more.</li>`}</ul>
   </details>`;

@@ -92,7 +92,7 @@ export function Shares({ routes, error, problems, clusters, local, view, change 
         checked=${view.without.includes(r.cluster)} onChange=${() => toggle(r.cluster)} /></label>
       <span class="bar"></span>
       <span class="reason">${sentence(r.rule)}. ${r.ready} of ${r.total} ready${r.rttSeconds ? `, ${milliseconds(r.rttSeconds)} away` : ""}.
-        ${r.problem && html` <span class="error"><${Message} text=${r.problem} /></span>`}</span>
+        ${r.problem && html`<br /><span class="error"><${Message} text=${r.problem} /></span>`}</span>
     </li>`)}</ul>
     <${More} left=${rows.length - shown} what="cluster" onClick=${() => show(shown + sharesPage)} />
   </section>`;
