@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
+	"golang.org/x/sys/unix"
 
 	"github.com/isthmus-dns/isthmus/gossip/trust"
 	"github.com/isthmus-dns/isthmus/gossip/tunnel"
@@ -64,6 +65,8 @@ func TestHangingProcess(t *testing.T) {
 	}
 	require.Eventually(t, served("east"), time.Minute, 10*time.Millisecond)
 	require.NoError(t, syscall.Kill(east.pid, syscall.SIGSTOP))
+	// Until its last thread has stopped, it may still accept the next connection.
+	require.NoError(t, unix.Waitid(unix.P_PID, east.pid, &unix.Siginfo{}, unix.WSTOPPED|unix.WNOWAIT, nil))
 	began := time.Now()
 	require.True(t, served("north")(), "it waits for east, and then asks north")
 	t.Log("the first call took", time.Since(began))
