@@ -56,7 +56,7 @@ func TestClientIdentity(t *testing.T) {
 	t.Run("Masquerading", func(t *testing.T) { testMasquerading(t, o) })
 }
 
-// tunnelListener returns the address at which a tunnel Pod accepts local clients of web.demo. In the Service's own cluster, the
+// tunnelListener returns the address at which a tunnel Pod accepts local clients of web.demo. In the exporting cluster, the
 // virtual IP bypasses the tunnel, but any Pod can connect to this address.
 func (c *cluster) tunnelListener(t *testing.T) (address string) {
 	t.Helper()

@@ -385,7 +385,7 @@ const (
 //
 // For semantics around ctx use and closing/ending streaming RPCs, please refer to https://pkg.go.dev/google.golang.org/grpc/?tab=doc#ClientConn.NewStream.
 //
-// Pods is served by watchers to the tunnels of their own cluster.
+// Pods is served by watchers to the local tunnels.
 type PodsClient interface {
 	// Watch returns all Pods, and then their changes. A message comes at least every second.
 	Watch(ctx context.Context, in *WatchPodsRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[PodUpdate], error)
@@ -422,7 +422,7 @@ type Pods_WatchClient = grpc.ServerStreamingClient[PodUpdate]
 // All implementations must embed UnimplementedPodsServer
 // for forward compatibility.
 //
-// Pods is served by watchers to the tunnels of their own cluster.
+// Pods is served by watchers to the local tunnels.
 type PodsServer interface {
 	// Watch returns all Pods, and then their changes. A message comes at least every second.
 	Watch(*WatchPodsRequest, grpc.ServerStreamingServer[PodUpdate]) error

@@ -1,4 +1,4 @@
-// The map. A watcher sees only its own cluster's tunnel, so every edge starts at the local cluster. Each node has a row of its
+// The map. A watcher sees only the local cluster's tunnel, so every edge starts there. Each node has a row of its
 // own, with its edge's label beside it: the browser lays them out, and the edges are drawn where they end up.
 import { html, useEffect, useLayoutEffect, useRef, useState } from "./vendor/htm-preact-3.1.1.js";
 import { linkTo } from "./data.js";
