@@ -126,7 +126,7 @@ func (a *Authority) issue(id ID, lifetime time.Duration, units ...string) (certP
 	}
 	now := time.Now()
 	template := &x509.Certificate{
-		Subject:               pkix.Name{CommonName: id.Cluster + " " + string(id.Role), OrganizationalUnit: units}, // package ledger reads both
+		Subject:               pkix.Name{CommonName: id.Cluster + " " + string(id.Role), OrganizationalUnit: append(units, ledger.BackdatedUnit)}, // package ledger reads both
 		NotBefore:             now.Add(-backdate),
 		NotAfter:              now.Add(lifetime),
 		KeyUsage:              x509.KeyUsageDigitalSignature,

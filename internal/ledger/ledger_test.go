@@ -2,6 +2,7 @@ package ledger_test
 
 import (
 	"crypto/x509"
+	"crypto/x509/pkix"
 	"encoding/pem"
 	"strings"
 	"testing"
@@ -99,6 +100,41 @@ func TestRevocationCoversEarlierCertificates(t *testing.T) {
 		require.Equal(t, []string{second}, l.Records())
 		require.Equal(t, l.Hash(), other.Hash())
 	})
+}
+
+// TestIssuedBeforeByIssuer revokes what was issued before now. Only certificates that isthmus pki has backdated get the benefit of that.
+func TestIssuedBeforeByIssuer(t *testing.T) {
+	const day = 24 * time.Hour
+	c, now := newCA(t), time.Now().Truncate(time.Second)
+	vault := &x509.Certificate{Subject: pkix.Name{CommonName: "Vault"}}
+	for name, tt := range map[string]struct {
+		issuer        *x509.Certificate
+		age, validity time.Duration // from notBefore
+		want          bool
+	}{
+		"cert-manager with our CA":                {c.root(), 59 * time.Minute, 30 * day, true},
+		"cert-manager, a second ago, for an hour": {c.root(), time.Second, time.Hour, true},
+		"cert-manager, afterwards":                {c.root(), 0, 30 * day, false},
+		"Vault, with our lifetime":                {vault, time.Minute, year + time.Hour, true},
+		"earlier release, before":                 {c.root(), time.Hour + time.Second, year + time.Hour, true},
+		"earlier release, afterwards":             {c.root(), time.Hour, year + time.Hour, false},
+	} {
+		t.Run(name, func(t *testing.T) {
+			leaf := &x509.Certificate{
+				Subject: pkix.Name{CommonName: "partner tunnel"}, Issuer: tt.issuer.Subject, RawIssuer: tt.issuer.RawSubject,
+				NotBefore: now.Add(-tt.age), NotAfter: now.Add(tt.validity - tt.age),
+			}
+			r, configured, signed := ledger.Revocation{Cluster: "partner", IssuedBefore: now}, trusting(c), trusting(c)
+			configured.Configure([]ledger.Revocation{r})
+			require.Equal(t, tt.want, revoked(configured, "partner", leaf), "in watcher.yaml")
+			_, err := signed.Add(c.revoke(r))
+			require.NoError(t, err)
+			require.Equal(t, tt.want && tt.issuer != vault, revoked(signed, "partner", leaf), "signed by the CA")
+		})
+	}
+	l := trusting(c)
+	l.Configure([]ledger.Revocation{{Cluster: "partner", IssuedBefore: now}})
+	require.False(t, revoked(l, "partner", c.parse(c.Issue(id("partner"), time.Minute))), "this release marks any lifetime")
 }
 
 func TestRevocationBySerial(t *testing.T) {

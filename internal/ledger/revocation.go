@@ -10,6 +10,7 @@ import (
 	"errors"
 	"fmt"
 	"math/big"
+	"slices"
 	"strings"
 	"time"
 
@@ -67,12 +68,24 @@ func ParseSerial(text string) (string, error) {
 // Backdate is how much earlier than its issue a certificate of `isthmus pki` becomes valid, for machines whose clock is behind.
 const Backdate = time.Hour
 
-// issuedAt returns when a certificate was issued. Those of `isthmus pki` are known by their common name, "CLUSTER ROLE".
+// BackdatedUnit is the organizational unit with which a CA says that it has applied Backdate.
+const BackdatedUnit = "backdated 1h"
+
+// issuedAt returns when a certificate was issued. In doubt that is its notBefore, which revokes more.
 func issuedAt(cluster string, leaf *x509.Certificate) time.Time {
-	if strings.HasPrefix(leaf.Subject.CommonName, cluster+" ") {
+	if slices.Contains(leaf.Subject.OrganizationalUnit, BackdatedUnit) || isUnmarkedBackdated(cluster, leaf) {
 		return leaf.NotBefore.Add(Backdate)
 	}
 	return leaf.NotBefore
+}
+
+// isUnmarkedBackdated recognizes the certificates of releases without BackdatedUnit, so that a cluster that they have readmitted
+// stays valid. cert-manager may use the same CA and name, but only these last whole days plus Backdate.
+func isUnmarkedBackdated(cluster string, leaf *x509.Certificate) bool {
+	const day = 24 * time.Hour
+	lifetime := leaf.NotAfter.Sub(leaf.NotBefore) - Backdate
+	return lifetime > 0 && lifetime%day == 0 &&
+		slices.Equal(leaf.Issuer.Organization, []string{"Isthmus"}) && strings.HasPrefix(leaf.Subject.CommonName, cluster+" ")
 }
 
 // covers reports whether the revocation names a certificate of its cluster.
