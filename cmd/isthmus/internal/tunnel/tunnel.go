@@ -135,7 +135,7 @@ func (p *Process) Run(ctx context.Context) error {
 	}
 	g, ctx := errgroup.WithContext(ctx)
 	g.Go(func() error { return p.listeners.run(ctx) })
-	// Revocations also apply during the grace period.
+	// Revocations, retirements and drains also apply during the grace period.
 	forwarding, ended := context.WithCancel(context.WithoutCancel(ctx))
 	g.Go(func() error {
 		defer ended()
@@ -149,7 +149,7 @@ func (p *Process) Run(ctx context.Context) error {
 		p.relay.Leave()
 		return nil
 	})
-	g.Go(func() error { p.disconnect(ctx); return nil })
+	g.Go(func() error { p.disconnect(forwarding); return nil })
 	return g.Wait()
 }
 

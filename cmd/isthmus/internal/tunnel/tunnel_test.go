@@ -43,6 +43,8 @@ type cluster struct {
 	silence atomic.Int64 // since the last heartbeat of any cluster
 	checks  map[string]map[discovery.GatewayAddress]discovery.GatewayState
 	alone   atomic.Bool // it has heard that all others are retired
+	grace   time.Duration
+	stop    func() // as SIGTERM does
 }
 
 func (c *cluster) IsMember(name string) bool { return !c.Retired(name) }
@@ -125,10 +127,11 @@ func (c *cluster) start(t *testing.T, a *trust.Authority, table *discovery.Table
 	log := slog.New(slog.NewTextHandler(io.MultiWriter(t.Output(), &c.log), nil))
 	p, err := tunnel.New(tunnel.Config{
 		Identity: identity, Source: source, Decider: answer.New(source, log), Port: c.port, Logger: log, Registerer: c.counts,
-		Members: c,
+		Members: c, Grace: c.grace,
 	})
 	require.NoError(t, err)
 	ctx, cancel := context.WithCancel(context.Background())
+	c.stop = cancel
 	ended := make(chan error, 1)
 	go func() { ended <- p.Run(ctx) }()
 	t.Cleanup(func() {
@@ -225,9 +228,15 @@ func TestCalls(t *testing.T) {
 
 // TestRetiredClusterIsDisconnected: a cluster that is retired may not connect to others any more, and its open connections end.
 func TestRetiredClusterIsDisconnected(t *testing.T) {
+	t.Run("running", func(t *testing.T) { testRetiredCluster(t, false) })
+	t.Run("terminating", func(t *testing.T) { testRetiredCluster(t, true) })
+}
+
+func testRetiredCluster(t *testing.T, terminating bool) {
 	a, err := trust.NewAuthority("test")
 	require.NoError(t, err)
 	west, east := newCluster(t, "west"), newCluster(t, "east")
+	east.grace = 20 * time.Second
 	table, ports := discovery.NewTable(), map[discovery.Key][]discovery.VirtualPort{}
 	orders := east.virtualIP(t, ports, "orders.shop")
 	for _, c := range []*cluster{west, east} {
@@ -249,11 +258,20 @@ func TestRetiredClusterIsDisconnected(t *testing.T) {
 		return len(served) == 1 && served[0].Open == 1
 	}, 10*time.Second, time.Millisecond)
 
+	if terminating {
+		east.stop()
+		require.Eventually(t, func() bool {
+			c, err := net.Dial("tcp", east.port.Addr().String())
+			return err != nil || c.Close() != nil
+		}, 10*time.Second, time.Millisecond, "the port closes")
+	}
 	east.alone.Store(true)
 	require.NoError(t, open.SetReadDeadline(time.Now().Add(10*time.Second)))
 	_, err = open.Read(make([]byte, 1))
 	require.ErrorIs(t, err, syscall.ECONNRESET)
-	require.Empty(t, dialAndRead(t, orders))
+	if !terminating {
+		require.Empty(t, dialAndRead(t, orders))
+	}
 }
 
 // watched is a listener that signals when it is ready to take its first connection.
