@@ -208,6 +208,24 @@ func TestInvitationExpiresUnlessUsed(t *testing.T) {
 	})
 }
 
+// TestRevokedInvitationCannotBeRevived checks the remedy for a known gap: the record of a use has no time, so a member can add it late.
+func TestRevokedInvitationCannotBeRevived(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := newCA(t)
+		hub, hostile, unused := trusting(c), trusting(c), c.invite("vendor", time.Hour)
+		time.Sleep(3 * time.Hour)
+		_, err := hub.Add(c.revoke(ledger.Revocation{Cluster: "vendor", IssuedBefore: time.Now()}))
+		require.NoError(t, err)
+
+		hostile.Excuse([]string{"vendor"})
+		require.NoError(t, hostile.UseInvitation("vendor", unused))
+		_, err = hub.Add(hostile.Records()...)
+		require.NoError(t, err)
+		require.True(t, revoked(hub, "vendor", unused))
+		require.False(t, revoked(hub, "vendor", c.invite("vendor", time.Hour)), "a new invitation works")
+	})
+}
+
 func TestParseSerial(t *testing.T) {
 	for _, text := range []string{"0A1B", "0a:1b", "0a-1b", "serial=0A1B", "0xa1b", " 0A 1B\n"} {
 		got, err := ledger.ParseSerial(text)
