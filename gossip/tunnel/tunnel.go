@@ -46,7 +46,7 @@ type Relays interface {
 	// Protocol is the ALPN protocol of the connections to Config.Port that Serve gets.
 	Protocol() string
 	// Serve takes over an authenticated connection, which may be the local cluster's, and the TCP connection below it. It
-	// closes that before it returns, at the latest when ctx ends.
+	// closes that or passes it to ServeLink before it returns, at the latest when ctx ends.
 	Serve(ctx context.Context, secured *tls.Conn, raw net.Conn)
 }
 

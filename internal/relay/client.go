@@ -54,6 +54,9 @@ type accepted struct {
 	beyond    time.Duration // from the relay to the cluster that was checked
 }
 
+// errNoProtocol says that the other end does not offer Protocol.
+var errNoProtocol = errors.New("cannot relay")
+
 // refusal is a relay's negative response.
 type refusal struct{ relay, reason string }
 
@@ -75,7 +78,7 @@ func (c *Client) request(ctx context.Context, via Hop, r *wire.Request) (*accept
 	conn, records := &accepted{Conn: raw}, &recordReader{Conn: raw}
 	if conn.secured, err = Secure(ctx, records, via.Addr, c.tlsConfig(via)); err != nil {
 		if strings.Contains(err.Error(), "no application protocol") { // crypto/tls does not export its alerts
-			err = fmt.Errorf("%s cannot relay at %s: use its tunnel's port, and upgrade it if it is older", via.Relay, via.Addr)
+			err = fmt.Errorf("%s %w at %s: use its tunnel's port, and upgrade it if it is older", via.Relay, errNoProtocol, via.Addr)
 		}
 		return nil, err
 	}

@@ -3,6 +3,7 @@ package relay
 import (
 	"context"
 	"crypto/tls"
+	"errors"
 	"fmt"
 	"net"
 	"time"
@@ -103,44 +104,53 @@ func (s *Server) askSiblings(ctx context.Context, c *caller, r *wire.Request) (*
 }
 
 // connectPublic dials a cluster for a private one. The target chooses its addresses and the caller the bytes, so together they
-// could reach anything in the relay's network. That is why an address must first prove to be the target's tunnel.
+// could reach anything in the relay's network. That is why the connection must first prove to end at the target's tunnel.
 func (s *Server) connectPublic(ctx context.Context, target string, addrs []string) (net.Conn, error) {
-	verified, err := s.verify(ctx, target, addrs)
+	client := Client{Identity: s.Identity, Dial: s.Dial}
+	conn, err := dial.Race(ctx, len(addrs), dialStagger, func(ctx context.Context, i int) (net.Conn, error) {
+		conn, err := client.stream(ctx, Hop{Relay: target, Addr: addrs[i]}, &wire.Request{Operation: &wire.Request_Link{Link: true}})
+		if errors.As(err, new(refusal)) || errors.Is(err, errNoProtocol) {
+			return s.connectOlder(ctx, target, addrs[i])
+		}
+		return conn, err
+	})
+	if err != nil {
+		return nil, s.notReached(target, err)
+	}
+	return conn, nil
+}
+
+// connectOlder connects to a tunnel that predates the request "link", and cannot continue on a verified connection. It verifies
+// one, and opens another to the same IP address and port. Any target can claim to be that old, so only Config.Dial protects
+// against an address that has several servers behind it.
+func (s *Server) connectOlder(ctx context.Context, target, address string) (net.Conn, error) {
+	verified, err := s.verify(ctx, target, address)
 	if err != nil {
 		return nil, err
 	}
-	conn, err := Direct(ctx, verified.RemoteAddr().String())
-	if err != nil {
-		return nil, notReached(target)
-	}
-	return conn, nil
+	s.Logger.Warn("relayed connections to this cluster are verified by address only: upgrade it", "cluster", target)
+	return s.Dial(ctx, verified.RemoteAddr().String())
 }
 
 // verify returns a closed connection on which the target's tunnel has authenticated. We show no certificate, as in a health check.
-func (s *Server) verify(ctx context.Context, target string, addrs []string) (*accepted, error) {
-	conn, err := dial.Race(ctx, len(addrs), dialStagger, func(ctx context.Context, i int) (*accepted, error) {
-		began := time.Now()
-		raw, err := Direct(ctx, addrs[i])
-		if err != nil {
-			return nil, err
-		}
-		cfg, roundTrip := s.Identity.Client(tunnelOf(target), ""), time.Since(began)
-		cfg.GetClientCertificate = func(*tls.CertificateRequestInfo) (*tls.Certificate, error) { return &tls.Certificate{}, nil }
-		if _, err := Secure(ctx, raw, addrs[i], cfg); err != nil {
-			return nil, err
-		}
-		return &accepted{Conn: raw, roundTrip: roundTrip}, nil
-	})
+func (s *Server) verify(ctx context.Context, target, address string) (*accepted, error) {
+	began := time.Now()
+	raw, err := s.Dial(ctx, address)
 	if err != nil {
-		s.Logger.Warn("cluster not reached for a private cluster", "cluster", target, "error", err)
-		return nil, notReached(target)
+		return nil, err
 	}
-	_ = conn.Close()
-	return conn, nil
+	defer raw.Close()
+	cfg, roundTrip := s.Identity.Client(tunnelOf(target), ""), time.Since(began)
+	cfg.GetClientCertificate = func(*tls.CertificateRequestInfo) (*tls.Certificate, error) { return &tls.Certificate{}, nil }
+	if _, err := Secure(ctx, raw, address, cfg); err != nil {
+		return nil, err
+	}
+	return &accepted{Conn: raw, roundTrip: roundTrip}, nil
 }
 
-// notReached omits the cause, which could reveal what is at an address.
-func notReached(cluster string) error {
+// notReached logs the cause, and returns an error without it: it could reveal what is at an address.
+func (s *Server) notReached(cluster string, cause error) error {
+	s.Logger.Warn("cluster not reached for a private cluster", "cluster", cluster, "error", cause)
 	return unreachableError{fmt.Errorf("the tunnel of %s does not answer", cluster)}
 }
 
@@ -154,9 +164,11 @@ func (s *Server) check(ctx context.Context, c *caller, target string) (time.Dura
 		return 0, err
 	}
 	if len(addrs) > 0 {
-		conn, err := s.verify(ctx, target, addrs)
+		conn, err := dial.Race(ctx, len(addrs), dialStagger, func(ctx context.Context, i int) (*accepted, error) {
+			return s.verify(ctx, target, addrs[i])
+		})
 		if err != nil {
-			return 0, err
+			return 0, s.notReached(target, err)
 		}
 		return conn.roundTrip, nil
 	}

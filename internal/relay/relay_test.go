@@ -46,7 +46,7 @@ func newFixture(t *testing.T, replicas int, limits Limits) *fixture {
 	}
 	for i, l := range listeners {
 		id := f.identity("hub")
-		s := NewServer(Config{Identity: id, Directory: f, Limits: limits, Logger: discard, Siblings: func(context.Context) (addrs []string) {
+		s := NewServer(Config{Identity: id, Directory: f, Limits: limits, Logger: discard, Dial: Direct, Siblings: func(context.Context) (addrs []string) {
 			for j, hop := range f.replicas {
 				if j != i {
 					addrs = append(addrs, hop.Addr)
@@ -246,11 +246,78 @@ func TestLimits(t *testing.T) {
 	}
 }
 
-// startTunnel accepts TLS as a cluster's tunnel, and returns its address.
+// startTunnel accepts links as a cluster's tunnel, and echoes their bytes. It returns its address.
 func (f *fixture) startTunnel(cluster string) string {
-	l, cfg := listen(f.t), f.identity(cluster).Server(nil)
-	go serveEach(l, func(raw net.Conn) { _, _ = io.Copy(io.Discard, tls.Server(raw, cfg)) })
+	l := listen(f.t)
+	go serveEach(l, f.serveTunnel(cluster))
 	return l.Addr().String()
+}
+
+func (f *fixture) serveTunnel(cluster string) func(net.Conn) {
+	id := f.identity(cluster)
+	s := NewServer(Config{Identity: id, Limits: DefaultLimits(), Accept: echo})
+	return func(raw net.Conn) {
+		if secured := tls.Server(raw, id.Server(nil, Protocol)); secured.Handshake() == nil {
+			s.Serve(f.t.Context(), secured, raw)
+		}
+	}
+}
+
+func echo(conn net.Conn) { _, _ = io.Copy(conn, conn) }
+
+// inTurn listens like a load balancer that has another server for each connection. The last one gets all further ones.
+func inTurn(t *testing.T, servers ...func(net.Conn)) string {
+	l, n := listen(t), atomic.Int32{}
+	go serveEach(l, func(conn net.Conn) { servers[min(int(n.Add(1)), len(servers))-1](conn) })
+	return l.Addr().String()
+}
+
+// TestVerifiedConnectionIsUsed publishes an address at which the target answers only some connections. A private server has the others.
+func TestVerifiedConnectionIsUsed(t *testing.T) {
+	f := newFixture(t, 1, DefaultLimits())
+	private := func(conn net.Conn) { _, _ = io.WriteString(conn, "for hub only") }
+	liarTLS := f.identity("liar").Server(nil)
+	onlyHandshake := func(conn net.Conn) { _ = tls.Server(conn, liarTLS).Handshake() }
+	connect := func(servers ...func(net.Conn)) (net.Conn, error) {
+		f.public.Store("liar", inTurn(t, servers...))
+		return f.client("edge").Connect(t.Context(), f.replicas[0], "liar")
+	}
+
+	conn, err := connect(f.serveTunnel("liar"), private)
+	require.NoError(t, err)
+	defer conn.Close()
+	requireEcho(t, conn)
+
+	_, err = connect(onlyHandshake, private)
+	require.EqualError(t, err, "hub: the tunnel of liar does not answer")
+	_, err = connect(private, f.serveTunnel("liar"))
+	require.EqualError(t, err, "hub: the tunnel of liar does not answer")
+}
+
+// TestOlderTunnels are still reached, if the address passes the verification.
+func TestOlderTunnels(t *testing.T) {
+	f := newFixture(t, 1, DefaultLimits())
+	id := f.identity("old")
+	for name, serve := range map[string]func(net.Conn){
+		"without relays": func(conn net.Conn) { _ = tls.Server(conn, id.Server(nil, "isthmus-tunnel/1")).Handshake() },
+		"without link": func(conn net.Conn) {
+			if secured := tls.Server(conn, id.Server(nil, Protocol)); readMessage(secured, &wire.Request{}) == nil {
+				_ = writeMessage(secured, &wire.Response{Refusal: "old is not a relay"})
+			}
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			f.public.Store("old", inTurn(t, serve, serve, echo))
+			conn, err := f.client("edge").Connect(t.Context(), f.replicas[0], "old")
+			require.NoError(t, err)
+			defer conn.Close()
+			requireEcho(t, conn)
+
+			f.public.Store("old", inTurn(t, serve, echo))
+			_, err = f.client("edge").Connect(t.Context(), f.replicas[0], "old")
+			require.Error(t, err)
+		})
+	}
 }
 
 func TestOnlyTunnelsAreDialled(t *testing.T) {

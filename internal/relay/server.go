@@ -53,7 +53,11 @@ type Config struct {
 	// Siblings returns the addresses of the other replicas of the local tunnel.
 	Siblings func(context.Context) []string
 	// Watcher connects to a local watcher.
-	Watcher    func(context.Context) (net.Conn, error)
+	Watcher func(context.Context) (net.Conn, error)
+	// Dial connects to an address that a remote cluster has published, and must refuse those of the local cluster.
+	Dial func(ctx context.Context, address string) (net.Conn, error)
+	// Accept takes over a link that a remote relay brings. Every tunnel does that, also in a cluster that is no relay.
+	Accept     func(net.Conn)
 	Limits     Limits
 	Logger     *slog.Logger // should drop repetitions
 	Registerer prometheus.Registerer
@@ -142,18 +146,25 @@ func (s *Server) authorize(c *caller) error {
 	return s.Directory.Admit(c.cluster)
 }
 
-// Serve handles a connection that has completed mutual TLS with Protocol, until it ends or ctx does. It closes the connection.
+// Serve handles a connection that has completed mutual TLS with Protocol, until it ends or ctx does. It closes the connection, or
+// passes it to Config.Accept.
 func (s *Server) Serve(ctx context.Context, secured *tls.Conn, raw net.Conn) {
-	defer raw.Close()
 	defer context.AfterFunc(ctx, func() { _ = raw.Close() })()
 	c, r := &caller{Conn: raw, secured: secured, state: secured.ConnectionState()}, &wire.Request{}
 	id, err := trust.PeerID(c.state)
 	_ = raw.SetDeadline(time.Now().Add(requestTimeout))
 	if err != nil || readMessage(secured, r) != nil {
 		s.metrics.requests.WithLabelValues("unknown", resultRefused).Inc()
+		_ = raw.Close()
 		return
 	}
 	_ = raw.SetDeadline(time.Time{})
+	if r.GetLink() { // it grants no more than the port does: the link authenticates itself
+		respond(c, &wire.Response{})
+		s.Accept(raw)
+		return
+	}
+	defer raw.Close()
 	c.cluster, c.joining = id.Cluster, r.GetWatcher() && id.Role == trust.Watcher
 	if id.Cluster == s.cluster && discovery.ValidLabel(r.GetCaller()) == nil {
 		c.cluster, c.forwarded = r.GetCaller(), true

@@ -33,6 +33,7 @@ type Request struct {
 	//	*Request_Check
 	//	*Request_Answer
 	//	*Request_Watcher
+	//	*Request_Link
 	Operation isRequest_Operation `protobuf_oneof:"operation"`
 	// The cluster for which a replica of the relay asks another one. Such a request is not passed on again.
 	Caller        string `protobuf:"bytes,6,opt,name=caller,proto3" json:"caller,omitempty"`
@@ -122,6 +123,15 @@ func (x *Request) GetWatcher() bool {
 	return false
 }
 
+func (x *Request) GetLink() bool {
+	if x != nil {
+		if x, ok := x.Operation.(*Request_Link); ok {
+			return x.Link
+		}
+	}
+	return false
+}
+
 func (x *Request) GetCaller() string {
 	if x != nil {
 		return x.Caller
@@ -153,6 +163,10 @@ type Request_Watcher struct {
 	Watcher bool `protobuf:"varint,5,opt,name=watcher,proto3,oneof"` // connect to a watcher of the relay
 }
 
+type Request_Link struct {
+	Link bool `protobuf:"varint,7,opt,name=link,proto3,oneof"` // from a relay to any tunnel: a link of another cluster follows on this connection
+}
+
 func (*Request_Attach) isRequest_Operation() {}
 
 func (*Request_Connect) isRequest_Operation() {}
@@ -162,6 +176,8 @@ func (*Request_Check) isRequest_Operation() {}
 func (*Request_Answer) isRequest_Operation() {}
 
 func (*Request_Watcher) isRequest_Operation() {}
+
+func (*Request_Link) isRequest_Operation() {}
 
 type Response struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -272,13 +288,14 @@ var File_relay_proto protoreflect.FileDescriptor
 
 const file_relay_proto_rawDesc = "" +
 	"\n" +
-	"\vrelay.proto\x12\x10isthmus.relay.v1\"\xb2\x01\n" +
+	"\vrelay.proto\x12\x10isthmus.relay.v1\"\xc8\x01\n" +
 	"\aRequest\x12\x18\n" +
 	"\x06attach\x18\x01 \x01(\bH\x00R\x06attach\x12\x1a\n" +
 	"\aconnect\x18\x02 \x01(\tH\x00R\aconnect\x12\x16\n" +
 	"\x05check\x18\x03 \x01(\tH\x00R\x05check\x12\x18\n" +
 	"\x06answer\x18\x04 \x01(\fH\x00R\x06answer\x12\x1a\n" +
-	"\awatcher\x18\x05 \x01(\bH\x00R\awatcher\x12\x16\n" +
+	"\awatcher\x18\x05 \x01(\bH\x00R\awatcher\x12\x14\n" +
+	"\x04link\x18\a \x01(\bH\x00R\x04link\x12\x16\n" +
 	"\x06caller\x18\x06 \x01(\tR\x06callerB\v\n" +
 	"\toperation\"C\n" +
 	"\bResponse\x12\x18\n" +
@@ -326,6 +343,7 @@ func file_relay_proto_init() {
 		(*Request_Check)(nil),
 		(*Request_Answer)(nil),
 		(*Request_Watcher)(nil),
+		(*Request_Link)(nil),
 	}
 	type x struct{}
 	out := protoimpl.TypeBuilder{

@@ -88,7 +88,7 @@ func New(c Config) (*Process, error) {
 	paths := Paths{c.Source.Table, c.Identity.ID().Cluster}
 	client := &relay.Client{Identity: c.Identity, Dial: paths.dialer(c.Proxy)}
 	server := relay.NewServer(relay.Config{
-		Identity: c.Identity, Directory: directory{paths, c.Members}, Watcher: dialWatchers(c.Watchers), Limits: relay.DefaultLimits(),
+		Identity: c.Identity, Directory: directory{paths, c.Members}, Watcher: dialWatchers(c.Watchers), Limits: relay.DefaultLimits(), Dial: relay.Direct,
 		Siblings: (&siblings{names: c.Siblings, port: c.Port.Addr()}).get, Logger: l.log, Registerer: c.Registerer,
 	})
 	g := gate{c.Source, c.Members}
@@ -101,7 +101,7 @@ func New(c Config) (*Process, error) {
 	if err != nil {
 		return nil, err
 	}
-	l.tunnel = t
+	l.tunnel, server.Accept = t, t.ServeLink
 	return &Process{config: c, tunnel: t, listeners: l, recorder: rec, relay: server, private: &relay.Private{
 		Client: client, Relays: func() []string { return paths.Record(paths.Cluster).Relays() }, Hops: paths.Hops, Accept: t.ServeLink,
 		Logger: l.log, Registerer: c.Registerer,
