@@ -23,8 +23,8 @@ var ipv4Embeddings = []netip.Prefix{
 	netip.MustParsePrefix("::ffff:0:0:0/96"), // SIIT's IPv4-translated (RFC 2765)
 }
 
-// destination returns the IPv4 address embedded in an IPv6 address, or else the address itself.
-func destination(a netip.Addr) netip.Addr {
+// Destination returns the IPv4 address embedded in an IPv6 address, or else the address itself.
+func Destination(a netip.Addr) netip.Addr {
 	a = a.Unmap()
 	if a.Is4() || a.IsLoopback() || !slices.ContainsFunc(ipv4Embeddings, func(p netip.Prefix) bool { return p.Contains(a) }) {
 		return a
@@ -37,7 +37,7 @@ func destination(a netip.Addr) netip.Addr {
 // the client's own host. With those, a hostile cluster or the owner of a gateway's host name could direct requests to
 // loopback or to the cloud's metadata service.
 func Fit(a netip.Addr) bool {
-	a = destination(a)
+	a = Destination(a)
 	return !a.IsLoopback() && !a.IsLinkLocalUnicast() && !a.IsUnspecified() && !a.IsMulticast() && !slices.Contains(metadataAddrs, a)
 }
 
@@ -52,7 +52,7 @@ func FitFrom(own *Cluster) func(netip.Addr) bool {
 	}
 	loopback := own.onLoopback()
 	return func(a netip.Addr) bool {
-		at := destination(a)
+		at := Destination(a)
 		inside := func(p netip.Prefix) bool { return p.Contains(at) }
 		if slices.ContainsFunc(own.PodCIDRs, inside) || slices.ContainsFunc(own.ServiceCIDRs, inside) {
 			return false

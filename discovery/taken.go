@@ -43,7 +43,7 @@ func (t Taken) Has(a netip.Addr, g *Gateway, s *Service) bool {
 
 // portsAt returns where a gateway serves a service at an address. The first one is the whole address, with port 0.
 func portsAt(a netip.Addr, g *Gateway, s *Service) []netip.AddrPort {
-	a = destination(a)
+	a = Destination(a)
 	all := []netip.AddrPort{netip.AddrPortFrom(a, 0)}
 	for i := range s.Ports {
 		if !s.Ports[i].NoGateway {
@@ -56,7 +56,7 @@ func portsAt(a netip.Addr, g *Gateway, s *Service) []netip.AddrPort {
 // Names reports whether a service of the cluster has a gateway with an address. s may be nil.
 func (c *Cluster) Names(s *Service, a netip.Addr) bool {
 	return s != nil && slices.ContainsFunc(c.GatewaysFor(s), func(g Gateway) bool {
-		return slices.ContainsFunc(g.Addresses, func(b netip.Addr) bool { return destination(a) == destination(b) })
+		return slices.ContainsFunc(g.Addresses, func(b netip.Addr) bool { return Destination(a) == Destination(b) })
 	})
 }
 
@@ -166,7 +166,7 @@ func (h *localAddrs) conflicts(c *Cluster, s *Service, hosts *GatewayStates) (fo
 }
 
 func (h *localAddrs) findHolder(a netip.Addr, g *Gateway, s *Service) (at netip.AddrPort, holder string) {
-	if !h.addrs[destination(a)] {
+	if !h.addrs[Destination(a)] {
 		return at, ""
 	}
 	for _, at := range portsAt(a, g, s) {
@@ -192,12 +192,12 @@ func isPrivate(a netip.Addr) bool { return a.IsPrivate() || carrierGrade.Contain
 func (c *Cluster) collectLocalAddrs(t *Table, holders map[netip.Addr]string, trusted func(namespace string) bool) *localAddrs {
 	h := &localAddrs{map[netip.AddrPort]string{}, map[netip.Addr]bool{}}
 	for a, holder := range holders {
-		h.add(netip.AddrPortFrom(destination(a), 0), holder)
+		h.add(netip.AddrPortFrom(Destination(a), 0), holder)
 	}
 	for _, set := range c.GatewaySets {
 		for _, g := range set.Gateways {
 			for _, a := range g.Addresses {
-				h.add(netip.AddrPortFrom(destination(a), g.Port), fmt.Sprintf("gateway set %q", set.Name))
+				h.add(netip.AddrPortFrom(Destination(a), g.Port), fmt.Sprintf("gateway set %q", set.Name))
 			}
 		}
 	}
@@ -220,7 +220,7 @@ func (c *Cluster) collectLocalAddrs(t *Table, holders map[netip.Addr]string, tru
 func (h *localAddrs) unheldPorts(s *Service) (ports []netip.AddrPort) {
 	for i := range s.Gateways {
 		for _, a := range s.Gateways[i].Addresses {
-			if a = destination(a); isPrivate(a) && h.all[netip.AddrPortFrom(a, 0)] == "" {
+			if a = Destination(a); isPrivate(a) && h.all[netip.AddrPortFrom(a, 0)] == "" {
 				ports = append(ports, portsAt(a, &s.Gateways[i], s)[1:]...)
 			}
 		}

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"maps"
 	"math/rand/v2"
+	"net"
 	"net/netip"
 	"slices"
 	"sync"
@@ -33,6 +34,38 @@ type Authorizer interface {
 	Authorize(c access.Client, to Target, probe bool) access.Verdict
 	// Revoked returns why an open connection must be closed, or "".
 	Revoked(c access.Client, to Target) string
+}
+
+// Guard keeps connections from looping back into the local cluster. It must not wait.
+type Guard interface {
+	// CheckAddress returns why an address must not be dialled: a remote tunnel's or gateway's, or else a local server's.
+	CheckAddress(a netip.Addr, remote bool) error
+	// CheckClient returns why the connections from a local address are refused.
+	CheckClient(netip.Addr) error
+}
+
+// dialChecked is every dial of the tunnel, apart from those of Config.Relays. With a Guard, the address must not be a host name.
+func (t *Tunnel) dialChecked(ctx context.Context, dial dialFunc, network, address string, remote bool) (net.Conn, error) {
+	if t.cfg.Guard != nil {
+		at, err := netip.ParseAddrPort(address)
+		if err == nil {
+			err = t.cfg.Guard.CheckAddress(at.Addr(), remote)
+		}
+		if err != nil {
+			return nil, err
+		}
+	}
+	return dial(ctx, network, address)
+}
+
+// admitClient takes a slot for a local client's connection.
+func (t *Tunnel) admitClient(to Target) (release func(), _ error) {
+	if t.cfg.Guard != nil {
+		if err := t.cfg.Guard.CheckClient(to.Client.Addr()); err != nil {
+			return nil, err
+		}
+	}
+	return t.acquire(directionOut, to, client{addr: to.Client.Addr()})
 }
 
 // Recorder is told about each connection at both its ends. It must not wait.

@@ -83,11 +83,14 @@ func (a attempt) verdict() access.Verdict {
 func (t *Tunnel) forward(conn endpoint, local side, to Target, from netip.AddrPort) {
 	to.Client = from
 	rec := &record{direction: directionOut, began: time.Now()}
-	release, err := t.acquire(directionOut, to, client{addr: from.Addr()})
+	release, err := t.admitClient(to)
 	if err != nil {
-		t.countLimit(err)
-		t.log.Warn("client refused: too many connections", "service", to.Service, "error", err)
-		t.metrics.calls.WithLabelValues(directionOut, to.Service, "", resultLimit).Inc()
+		result, message := resultRefused, "client refused"
+		if t.countLimit(err) {
+			result, message = resultLimit, "client refused: too many connections"
+		}
+		t.log.Warn(message, "service", to.Service, "error", err)
+		t.metrics.calls.WithLabelValues(directionOut, to.Service, "", result).Inc()
 		local.abort()
 		to.trace = t.identify(expired, conn, to)
 		rec.to, rec.verdict = to, access.Verdict{Outcome: access.Failed, Reason: err.Error()}

@@ -97,7 +97,7 @@ func (t *Tunnel) dialPeer(ctx context.Context, peer Peer) (net.Conn, error) {
 	if peer.Via != "" && t.cfg.Relays != nil {
 		return t.cfg.Relays.Dial(ctx, peer)
 	}
-	return t.dialRemote(ctx, "tcp", peer.Addr)
+	return t.dialChecked(ctx, t.dialRemote, "tcp", peer.Addr, true)
 }
 
 // checkRole refuses agents: root on any node has their certificate.

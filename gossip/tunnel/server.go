@@ -93,7 +93,7 @@ func (t *Tunnel) connectServer(ctx context.Context, cluster string, r request) (
 	if err != nil {
 		return nil, err
 	}
-	s, err := t.raceServers(ctx, min(len(all), maxServers), r, func(i int, s *server) string {
+	s, err := t.raceServers(ctx, min(len(all), maxServers), r, false, func(i int, s *server) string {
 		if r.UDP {
 			s.isCurrent = func() bool {
 				now, err := t.servers(cluster, r.Target)
@@ -144,7 +144,7 @@ func writeProxyHeader(server net.Conn, to Target) error {
 
 // dialGateway connects to a plaintext gateway of a remote cluster.
 func (t *Tunnel) dialGateway(ctx context.Context, addrs []Peer, r request) (*server, error) {
-	s, err := t.raceServers(ctx, len(addrs), r, func(i int, _ *server) string { return addrs[i].Addr })
+	s, err := t.raceServers(ctx, len(addrs), r, true, func(i int, _ *server) string { return addrs[i].Addr })
 	if err == nil {
 		s.release = func() {}
 		linger(s.Conn, 0)
@@ -153,7 +153,7 @@ func (t *Tunnel) dialGateway(ctx context.Context, addrs []Peer, r request) (*ser
 }
 
 // raceServers tries n addresses. address returns each, and may fill in the server.
-func (t *Tunnel) raceServers(ctx context.Context, n int, r request, address func(int, *server) string) (*server, error) {
+func (t *Tunnel) raceServers(ctx context.Context, n int, r request, remote bool, address func(int, *server) string) (*server, error) {
 	timeout, network := serverTimeout, "tcp"
 	if r.lastResort {
 		timeout = connectTimeout
@@ -165,7 +165,7 @@ func (t *Tunnel) raceServers(ctx context.Context, n int, r request, address func
 	defer cancel()
 	s, err := dial.Race(ctx, n, serverStagger, func(ctx context.Context, i int) (s *server, err error) {
 		s = &server{}
-		s.Conn, err = t.cfg.Dial(ctx, network, address(i, s))
+		s.Conn, err = t.dialChecked(ctx, t.cfg.Dial, network, address(i, s), remote)
 		return s, err
 	})
 	switch {

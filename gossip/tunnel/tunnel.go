@@ -90,6 +90,7 @@ type Config struct {
 	Identifier Identifier
 	Authorizer Authorizer
 	Recorder   Recorder
+	Guard      Guard // nil: all addresses and clients are accepted
 	// Dial connects to remote clusters and to local servers; nil: the system's network.
 	Dial func(ctx context.Context, network, address string) (net.Conn, error)
 	// Port accepts links from remote clusters; nil: none.
@@ -116,7 +117,7 @@ type Tunnel struct {
 	log     *slog.Logger // lognews.Logger
 	metrics *metrics
 
-	dialRemote func(ctx context.Context, network, address string) (net.Conn, error)
+	dialRemote dialFunc
 
 	pools    *xsync.MapOf[string, *pool] // by cluster
 	v1       *v1Pool
@@ -142,6 +143,8 @@ type Tunnel struct {
 	wg    sync.WaitGroup
 	links map[*link]struct{}
 }
+
+type dialFunc = func(ctx context.Context, network, address string) (net.Conn, error)
 
 var errLeaving = errors.New("this process ends, or has a new certificate")
 

@@ -1,8 +1,12 @@
 package dial
 
 import (
+	"cmp"
 	"context"
+	"errors"
+	"fmt"
 	"net"
+	"net/netip"
 	"syscall"
 )
 
@@ -13,6 +17,23 @@ const linkSegment = 1340
 // Link connects to a remote cluster.
 func Link(ctx context.Context, network, address string) (net.Conn, error) {
 	return (&net.Dialer{Control: ClampSegments}).DialContext(ctx, network, address)
+}
+
+// Checked is Link for TCP. It skips the addresses that check refuses, after name resolution. Its errors omit the local port, so that a
+// repetition has the same text.
+func Checked(ctx context.Context, address string, check func(netip.Addr) error) (net.Conn, error) {
+	d := net.Dialer{Control: func(network, resolved string, c syscall.RawConn) error {
+		at, err := netip.ParseAddrPort(resolved)
+		if err == nil {
+			err = check(at.Addr())
+		}
+		return cmp.Or(err, ClampSegments(network, resolved, c))
+	}}
+	conn, err := d.DialContext(ctx, "tcp", address)
+	if op := (*net.OpError)(nil); errors.As(err, &op) {
+		return nil, fmt.Errorf("%s: %w", address, op.Err)
+	}
+	return conn, err
 }
 
 // ClampSegments is the net.Dialer.Control of Link.

@@ -109,3 +109,18 @@ func (x *Index) Owns(c access.Client, addr netip.Addr) bool {
 	owners := x.byAddr[addr]
 	return len(owners) == 1 && owners[0].Key == Key{c.Namespace, c.Pod} && time.Since(x.confirmed) <= KeepFor
 }
+
+// Has reports whether a Pod has an address. Those on the host network have their node's.
+func (x *Index) Has(addr netip.Addr) bool {
+	x.mu.RLock()
+	defer x.mu.RUnlock()
+	return len(x.byAddr[addr]) > 0
+}
+
+// SameAccount reports whether two addresses each belong to one Pod, and these have the same service account.
+func (x *Index) SameAccount(a, b netip.Addr) bool {
+	x.mu.RLock()
+	defer x.mu.RUnlock()
+	p, q := x.byAddr[a], x.byAddr[b]
+	return len(p) == 1 && len(q) == 1 && p[0].Namespace == q[0].Namespace && p[0].ServiceAccount == q[0].ServiceAccount
+}

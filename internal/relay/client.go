@@ -142,3 +142,9 @@ func Secure(ctx context.Context, raw net.Conn, address string, cfg *tls.Config) 
 	}
 	return nil, fmt.Errorf("%s: TLS: %w", address, withoutAddresses(err))
 }
+
+// Applies reports whether connections to an address must go through Dial.
+func (p Proxy) Applies(address string) bool {
+	u, err := p.urlFor(address)
+	return u != nil || err != nil
+}

@@ -35,16 +35,6 @@ func (r relays) Dial(ctx context.Context, to tunnel.Peer) (net.Conn, error) {
 	return r.client.Connect(ctx, relay.Hop{Relay: to.Via, Addr: to.Addr}, to.Cluster)
 }
 
-// dialer returns how relays are dialled. Only private clusters use a proxy: others may have HTTPS_PROXY for their API server.
-func (p Paths) dialer(proxy relay.Proxy) func(context.Context, string) (net.Conn, error) {
-	return func(ctx context.Context, address string) (net.Conn, error) {
-		if p.Record(p.Cluster).Private() {
-			return proxy.Dial(ctx, address)
-		}
-		return relay.Direct(ctx, address)
-	}
-}
-
 // dialWatchers connects to the first local watcher that accepts.
 func dialWatchers(addrs []string) func(context.Context) (net.Conn, error) {
 	return func(ctx context.Context) (net.Conn, error) {

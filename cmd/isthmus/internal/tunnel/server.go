@@ -8,6 +8,7 @@ import (
 	"log/slog"
 	"net"
 	"net/http"
+	"net/netip"
 	"os"
 	"runtime/debug"
 	"sync/atomic"
@@ -93,9 +94,23 @@ func Open(o Options) (*Server, error) {
 	s.metrics.MustRegister(s.identity.Gauges()...)
 	s.process, err = New(Config{
 		Identity: s.identity, Source: source, Decider: s.decider, Members: s.subscriber, Port: port, Watchers: o.Watchers, Siblings: o.Siblings, Proxy: o.Proxy,
-		Handover: handover, Grace: o.Grace, Limits: o.Limits, Pods: localPods, AccessLog: o.AccessLog, Logger: o.Logger, Registerer: s.metrics,
+		Handover: handover, Grace: o.Grace, Limits: o.Limits, Pods: localPods, PodAddrs: podAddrs(), AccessLog: o.AccessLog, Logger: o.Logger, Registerer: s.metrics,
 	})
 	return s, err
+}
+
+// podAddrs returns the addresses of the Pod that the process runs in. Outside Kubernetes, clients share the tunnel's machine.
+func podAddrs() (all []netip.Addr) {
+	if os.Getenv("KUBERNETES_SERVICE_HOST") == "" {
+		return nil
+	}
+	addrs, _ := net.InterfaceAddrs() // without them, the guard still refuses to dial the tunnel
+	for _, a := range addrs {
+		if p, err := netip.ParsePrefix(a.String()); err == nil && p.Addr().IsGlobalUnicast() {
+			all = append(all, p.Addr())
+		}
+	}
+	return all
 }
 
 // Run serves until ctx ends and open connections have closed.

@@ -42,9 +42,10 @@ type Config struct {
 	Members         Members
 	// Watchers and Siblings are host:port of the local watchers and of the tunnel's replicas, which a relay connects to.
 	Watchers, Siblings []string
-	Proxy              relay.Proxy // of a private cluster
-	Pods               *pods.Index // of the local cluster
-	AccessLog          io.Writer   // nil: none
+	Proxy              relay.Proxy  // of a private cluster
+	Pods               *pods.Index  // of the local cluster
+	PodAddrs           []netip.Addr // of the Pod that the process runs in, if any
+	AccessLog          io.Writer    // nil: none
 	Logger             *slog.Logger
 	Registerer         prometheus.Registerer
 }
@@ -86,15 +87,17 @@ func New(c Config) (*Process, error) {
 	r := router{c.Source, c.Decider}
 	l := &listeners{router: r, log: lognews.Logger(c.Logger), all: map[binding]*listener{}, suspects: map[tunnel.Target]suspicion{}}
 	paths := Paths{c.Source.Table, c.Identity.ID().Cluster}
-	client := &relay.Client{Identity: c.Identity, Dial: paths.dialer(c.Proxy)}
+	localPods := cmp.Or(c.Pods, pods.NewIndex())
+	guard := guard{paths, c.Source.Gateways, localPods, c.PodAddrs}
+	client := &relay.Client{Identity: c.Identity, Dial: guard.relayDialer(c.Proxy)}
 	server := relay.NewServer(relay.Config{
-		Identity: c.Identity, Directory: directory{paths, c.Members}, Watcher: dialWatchers(c.Watchers), Limits: relay.DefaultLimits(), Dial: relay.Direct,
+		Identity: c.Identity, Directory: directory{paths, c.Members}, Watcher: dialWatchers(c.Watchers), Limits: relay.DefaultLimits(), Dial: guard.dialPublished,
 		Siblings: (&siblings{names: c.Siblings, port: c.Port.Addr()}).get, Logger: l.log, Registerer: c.Registerer,
 	})
 	g := gate{c.Source, c.Members}
 	rec := recorder{c.Source, accesslog.New(cmp.Or(c.AccessLog, io.Discard), c.Registerer), accesslog.NewUsage(c.Registerer)}
 	t, err := tunnel.New(tunnel.Config{
-		Identifier: identifier{c.Source, cmp.Or(c.Pods, pods.NewIndex())}, Authorizer: g, Recorder: rec,
+		Identifier: identifier{c.Source, localPods}, Authorizer: g, Recorder: rec, Guard: guard,
 		Identity: c.Identity, Router: r, Gate: g, Limits: c.Limits.expand(), ServersDown: l.suspect,
 		Port: c.Port, Relays: relays{server, paths, client}, Handover: c.Handover, Grace: c.Grace, Logger: c.Logger, Registerer: c.Registerer,
 	})

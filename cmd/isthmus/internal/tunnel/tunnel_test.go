@@ -9,6 +9,7 @@ import (
 	"net/netip"
 	"os"
 	"path/filepath"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"syscall"
@@ -23,6 +24,7 @@ import (
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/discovery/answer"
 	"github.com/isthmus-dns/isthmus/gossip/trust"
+	"github.com/isthmus-dns/isthmus/internal/pods"
 	"github.com/isthmus-dns/isthmus/test/logbuffer"
 )
 
@@ -33,18 +35,20 @@ var (
 
 // cluster is a cluster with one server, which says the cluster's name.
 type cluster struct {
-	name    string
-	port    net.Listener // its tunnel's
-	server  uint16       // the service's port
-	record  *discovery.Cluster
-	routing string // encoded
-	counts  *prometheus.Registry
-	log     logbuffer.Buffer
-	silence atomic.Int64 // since the last heartbeat of any cluster
-	checks  map[string]map[discovery.GatewayAddress]discovery.GatewayState
-	alone   atomic.Bool // it has heard that all others are retired
-	grace   time.Duration
-	stop    func() // as SIGTERM does
+	name     string
+	port     net.Listener // its tunnel's
+	server   uint16       // the service's port
+	record   *discovery.Cluster
+	routing  string // encoded
+	counts   *prometheus.Registry
+	log      logbuffer.Buffer
+	silence  atomic.Int64 // since the last heartbeat of any cluster
+	checks   map[string]map[discovery.GatewayAddress]discovery.GatewayState
+	alone    atomic.Bool // it has heard that all others are retired
+	grace    time.Duration
+	pods     *pods.Index
+	podAddrs []netip.Addr
+	stop     func() // as SIGTERM does
 }
 
 func (c *cluster) IsMember(name string) bool { return !c.Retired(name) }
@@ -127,7 +131,7 @@ func (c *cluster) start(t *testing.T, a *trust.Authority, table *discovery.Table
 	log := slog.New(slog.NewTextHandler(io.MultiWriter(t.Output(), &c.log), nil))
 	p, err := tunnel.New(tunnel.Config{
 		Identity: identity, Source: source, Decider: answer.New(source, log), Port: c.port, Logger: log, Registerer: c.counts,
-		Members: c, Grace: c.grace,
+		Members: c, Grace: c.grace, Pods: c.pods, PodAddrs: c.podAddrs,
 	})
 	require.NoError(t, err)
 	ctx, cancel := context.WithCancel(context.Background())
@@ -145,7 +149,12 @@ func (c *cluster) start(t *testing.T, a *trust.Authority, table *discovery.Table
 // dialAndRead returns what a client gets, "" if its connection is reset.
 func dialAndRead(t *testing.T, address string) string {
 	t.Helper()
-	conn, err := net.Dial("tcp", address)
+	return dialAndReadFrom(t, nil, address)
+}
+
+func dialAndReadFrom(t *testing.T, from net.Addr, address string) string {
+	t.Helper()
+	conn, err := (&net.Dialer{LocalAddr: from}).Dial("tcp", address)
 	if errors.Is(err, syscall.ECONNRESET) {
 		return ""
 	}
@@ -327,4 +336,55 @@ func TestClaimedAddresses(t *testing.T) {
 	east.start(t, a, table, nil)
 	west.start(t, a, table, ports)
 	require.Equal(t, "hello east", dialAndRead(t, orders))
+}
+
+// TestOwnPodsAreRefused connects from the tunnel's own Pod, from another replica, and from an application.
+func TestOwnPodsAreRefused(t *testing.T) {
+	a, err := trust.NewAuthority("test")
+	require.NoError(t, err)
+	west, east := newCluster(t, "west"), newCluster(t, "east")
+	table, ports := discovery.NewTable(), map[discovery.Key][]discovery.VirtualPort{}
+	orders := east.virtualIP(t, ports, "orders.shop")
+	table.Apply("west", discovery.Update{Whole: true, Cluster: west.record}, discovery.Version{Epoch: 1})
+	table.Apply("east", discovery.Update{Whole: true, Cluster: east.record, Services: []*discovery.Service{east.service("orders")}}, discovery.Version{Epoch: 1})
+	table.SetLoaded()
+	west.pods, west.podAddrs = pods.NewIndex(), []netip.Addr{netip.MustParseAddr("127.0.9.1")}
+	for addr, namespace := range map[string]string{"127.0.9.1": "isthmus", "127.0.9.2": "isthmus", "127.0.9.3": "shop"} {
+		key := pods.Key{Namespace: namespace, Name: addr}
+		west.pods.Apply(pods.Change{Key: key, Pod: &pods.Pod{Key: key, ServiceAccount: "isthmus-tunnel", Addrs: []netip.Addr{netip.MustParseAddr(addr)}}})
+	}
+	east.start(t, a, table, nil)
+	west.start(t, a, table, ports)
+	for from, want := range map[string]string{"127.0.9.1": "", "127.0.9.2": "", "127.0.9.3": "hello east"} {
+		require.Equal(t, want, dialAndReadFrom(t, &net.TCPAddr{IP: net.ParseIP(from)}, orders), from)
+	}
+	require.Contains(t, west.log.String(), "the client is a Pod of the tunnel")
+}
+
+// TestPublishedVirtualIPIsNotDialled: a remote cluster publishes the local virtual IP of a restricted service as a gateway and as its tunnel.
+func TestPublishedVirtualIPIsNotDialled(t *testing.T) {
+	a, err := trust.NewAuthority("test")
+	require.NoError(t, err)
+	west, east, liar := newCluster(t, "west"), newCluster(t, "east"), newCluster(t, "liar")
+	table, ports := discovery.NewTable(), map[discovery.Key][]discovery.VirtualPort{}
+	orders := netip.MustParseAddrPort(east.virtualIP(t, ports, "orders.shop"))
+	baits := []string{liar.virtualIP(t, ports, "plain.shop"), liar.virtualIP(t, ports, "tunnelled.shop")}
+	liar.record.Tunnel = []discovery.Gateway{{Addresses: []netip.Addr{orders.Addr()}, Port: orders.Port(), Kind: discovery.GatewayStatic}}
+	plain := liar.service("plain")
+	plain.Tunnel, plain.Gateways = false, liar.record.Tunnel
+	table.Apply("west", discovery.Update{Whole: true, Cluster: west.record}, discovery.Version{Epoch: 1})
+	table.Apply("east", discovery.Update{Whole: true, Cluster: east.record, Services: []*discovery.Service{east.service("orders")}}, discovery.Version{Epoch: 1})
+	table.Apply("liar", discovery.Update{Whole: true, Cluster: liar.record, Services: []*discovery.Service{plain, liar.service("tunnelled")}}, discovery.Version{Epoch: 1})
+	table.SetLoaded()
+	east.start(t, a, table, nil)
+	west.start(t, a, table, ports)
+	for i, bait := range baits {
+		conn, err := net.Dial("tcp", bait)
+		if !errors.Is(err, syscall.ECONNRESET) {
+			require.NoError(t, err)
+			defer conn.Close()
+		}
+		require.Eventually(t, func() bool { return strings.Count(west.log.String(), "is a local virtual IP") > i }, 10*time.Second, time.Millisecond)
+	}
+	require.Empty(t, tunnel.TrafficOf(east.counts, "east"))
 }
