@@ -169,6 +169,12 @@ func (r router) candidatePeers(d *answer.Decision, i int, to tunnel.Target) (pee
 		return []tunnel.Peer{{Cluster: c.Cluster}}
 	case c.Service.Tunnel, c.Service.Switching && to.Cluster != "": // a gateway cannot select a member
 		return r.tunnelPeers(c.Cluster)
+	case r.Viewer().RequireTunnel && d.Routes[i].Reach == locality.ByGateway && slices.ContainsFunc(c.Service.Gateways, isTenantChosen):
+		// The service has just left the tunnel. Connecting to its gateway from here would bypass the client's egress policy.
+		if c.Service.Switching {
+			return r.tunnelPeers(c.Cluster)
+		}
+		return nil
 	}
 	if at := d.Routes[i].Port(findPort(c.Service, to)); at != 0 {
 		for _, v6 := range []bool{false, true} {
@@ -178,6 +184,11 @@ func (r router) candidatePeers(d *answer.Decision, i int, to tunnel.Target) (pee
 		}
 	}
 	return sample(peers)
+}
+
+// isTenantChosen reports whether the owner of a Service may have chosen any address for its gateway.
+func isTenantChosen(g discovery.Gateway) bool {
+	return g.Kind != discovery.GatewayLoadBalancer && g.Kind != discovery.GatewayNodePort
 }
 
 // tunnelPeers returns addresses of a cluster's tunnel. Those that are down are used if there is no other.

@@ -41,3 +41,42 @@ func TestRouterRequireTunnel(t *testing.T) {
 	require.Equal(t, []tunnel.Peer{east}, route(true, 80))
 	require.Empty(t, route(true, 81))
 }
+
+// TestRouterAvoidsTenantsGateway: a Service leaves the tunnel for a gateway, while west's listener for it is still open.
+func TestRouterAvoidsTenantsGateway(t *testing.T) {
+	addrs := []netip.Addr{netip.MustParseAddr("192.0.2.2")}
+	viaTunnel, plain := []tunnel.Peer{{Cluster: "east", Addr: "198.51.100.1:7947"}}, []tunnel.Peer{{Cluster: "east", Addr: "192.0.2.2:10250", Plain: true}}
+	for name, tt := range map[string]struct {
+		gateway   discovery.Gateway
+		switching bool
+		want      []tunnel.Peer
+	}{
+		"address":                  {discovery.Gateway{Kind: discovery.GatewayStatic, Addresses: addrs}, false, nil},
+		"host name":                {discovery.Gateway{Kind: discovery.GatewayStatic, Hostname: "node.example.net"}, false, nil},
+		"address of a Gateway":     {discovery.Gateway{Kind: discovery.GatewayAPI, Addresses: addrs}, false, nil},
+		"address during the move":  {discovery.Gateway{Kind: discovery.GatewayStatic, Addresses: addrs}, true, viaTunnel},
+		"platform's load balancer": {discovery.Gateway{Kind: discovery.GatewayLoadBalancer, Addresses: addrs}, false, plain},
+	} {
+		t.Run(name, func(t *testing.T) {
+			table := discovery.NewTable()
+			table.Apply("east", discovery.Update{
+				Whole: true, Cluster: &discovery.Cluster{Name: "east", Tunnel: []discovery.Gateway{{Addresses: []netip.Addr{netip.MustParseAddr("198.51.100.1")}, Port: 7947}}},
+				Services: []*discovery.Service{{
+					Namespace: "tenant", Name: "web", Kind: discovery.KindClusterIP, Counts: []discovery.ZoneCount{{Ready: 1, Total: 1}},
+					Ports: []discovery.Port{{Protocol: discovery.TCP, Port: 10250}}, Gateways: []discovery.Gateway{tt.gateway}, Switching: tt.switching,
+				}},
+			}, discovery.Version{Epoch: 1})
+			states := discovery.NewGatewayStates(nil, map[string]discovery.GatewayHosts{"east": {"node.example.net": addrs}})
+			route := func(requireTunnel bool) []tunnel.Peer {
+				viewer := &discovery.Viewer{Cluster: "west", RequireTunnel: requireTunnel}
+				source := answer.Source{
+					Table: table, Viewer: func() *discovery.Viewer { return viewer }, Gateways: func() *discovery.GatewayStates { return states },
+					Heard: func(string) (time.Time, bool) { return time.Now(), true },
+				}
+				return router{source, answer.New(source, slog.New(slog.DiscardHandler))}.Route(tunnel.Target{Service: "web.tenant", Port: 10250}, netip.Addr{})
+			}
+			require.Equal(t, tt.want, route(true))
+			require.Equal(t, plain, route(false))
+		})
+	}
+}
