@@ -99,14 +99,14 @@ func TestCARotationCommands(t *testing.T) {
 	require.True(t, found)
 	part, _, found = strings.Cut(part, "\n## ")
 	require.True(t, found)
-	lines := regexp.MustCompile(`(?m)^ {7}(.*)$`).FindAllStringSubmatch(part, -1)
-	require.Len(t, lines, 3)
+	lines := regexp.MustCompile(`(?m)^ {4,7}(\S.*)$`).FindAllStringSubmatch(part, -1)
+	require.Len(t, lines, 4)
 	dir := t.TempDir()
 	do := func(script string) string {
 		t.Helper()
-		cmd := exec.Command("sh", "-ec", script)
+		cmd := exec.Command("sh", "-ec", lines[0][1]+"\n"+script)
 		cmd.Dir = dir
-		cmd.Env = append(os.Environ(), "PATH="+filepath.Dir(binary)+string(os.PathListSeparator)+os.Getenv("PATH"))
+		cmd.Env = append(os.Environ(), "HOME="+dir, "PATH="+filepath.Dir(binary)+string(os.PathListSeparator)+os.Getenv("PATH"))
 		out, err := cmd.Output()
 		require.NoError(t, err, script)
 		return string(out)
@@ -138,11 +138,11 @@ func TestCARotationCommands(t *testing.T) {
 			require.NoError(t, err, name)
 		}
 	}
-	do("isthmus pki init --dir pki --clusterset prod; isthmus pki issue --dir pki --cluster west; isthmus pki issue --dir pki --cluster east")
-	first := secrets("pki", "west")
+	do("isthmus pki init --dir $PKI --clusterset prod; isthmus pki issue --dir $PKI --cluster west; isthmus pki issue --dir $PKI --cluster east")
+	first := secrets("$PKI", "west")
 	before := first
-	for i, subdir := range []string{"pki", "new", "new"} {
-		do(lines[i][1])
+	for i, subdir := range []string{"$PKI", "$NEW", "$PKI"} {
+		do(lines[i+1][1])
 		after := secrets(subdir, "east")
 		trusts(before, after)
 		trusts(after, before)

@@ -14,9 +14,10 @@ func newPKI() *cobra.Command {
 		Use:   "pki",
 		Short: "Create a root CA and certificates for a clusterset",
 		Long: `Create a root CA and certificates for a clusterset, if you use neither SPIRE nor
-cert-manager. The CA's key can impersonate any cluster: keep it out of the clusters.`,
-		Example: `  isthmus pki init --clusterset prod
-  isthmus pki issue --cluster west`,
+cert-manager. The CA's key can impersonate any cluster: keep it out of the clusters,
+and set --dir to a directory outside any repository, Helm chart or Docker build context.`,
+		Example: `  isthmus pki init --dir ~/.config/isthmus --clusterset prod
+  isthmus pki issue --dir ~/.config/isthmus --cluster west`,
 		Args: noArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error { return cmd.Help() },
 	}
@@ -30,7 +31,7 @@ func newPKIInit() *cobra.Command {
 	cmd := &cobra.Command{
 		Use:     "init",
 		Short:   "Create the root CA: ca.crt and ca.key",
-		Example: `  isthmus pki init --clusterset prod`,
+		Example: `  isthmus pki init --dir ~/.config/isthmus --clusterset prod`,
 		Args:    noArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			f := pki.Dir(dir)
@@ -55,7 +56,7 @@ func newPKIIssue() *cobra.Command {
 		Short: "Issue or renew a cluster's certificates",
 		Long: `Issue or renew a cluster's certificates: CLUSTER-watcher, CLUSTER-agent and CLUSTER-tunnel,
 each as .crt and .key.`,
-		Example: `  isthmus pki issue --cluster west --days 90`,
+		Example: `  isthmus pki issue --dir ~/.config/isthmus --cluster west --days 90`,
 		Args:    noArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			// RFC 5280 dates end in 9999; more than a century is a typo.
@@ -80,7 +81,7 @@ func newPKISecrets() *cobra.Command {
 	cmd := &cobra.Command{
 		Use:     "secrets",
 		Short:   "Print a cluster's certificates as Kubernetes Secrets",
-		Example: `  isthmus pki secrets --cluster west | kubectl --context west apply -f -`,
+		Example: `  isthmus pki secrets --dir ~/.config/isthmus --cluster west | kubectl --context west apply -f -`,
 		Args:    noArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			text, err := pki.Dir(dir).Secrets(cluster, namespace)

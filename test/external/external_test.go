@@ -62,7 +62,7 @@ scp() {
 func shell(t *testing.T, dir, script string) {
 	t.Helper()
 	cmd := exec.Command("sh", "-ec", script)
-	cmd.Dir = dir
+	cmd.Dir, cmd.Env = dir, append(os.Environ(), "HOME="+dir)
 	out, err := cmd.CombinedOutput()
 	require.NoError(t, err, "%s\n%s", script, out)
 }
@@ -105,7 +105,7 @@ func TestDocumentedCommands(t *testing.T) {
 
 	commands := strings.Join(regexp.MustCompile(`(?m)^    ((?:bin/isthmus|ssh|scp) .*)$`).FindAllString(page, -1), "\n")
 	shell(t, dir, copying+commands)
-	shell(t, dir, copying+strings.NewReplacer("192.0.2.10", "198.51.100.10", "pki/west-", "pki/east-", "bin/isthmus pki", ": ").Replace(commands))
+	shell(t, dir, copying+strings.NewReplacer("192.0.2.10", "198.51.100.10", "/west-", "/east-", "bin/isthmus pki", ": ").Replace(commands))
 	files := regexp.MustCompile("(?s)(?:```yaml|~~~ corefile)\n(.*?)(?:```|~~~)").FindAllStringSubmatch(page, -1)
 	require.Len(t, files, 5)
 	watchers := map[string]string{"west": files[0][1] + "health: {interval: 500ms, timeout: 500ms}\n", "east": files[1][1]}

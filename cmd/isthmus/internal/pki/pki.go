@@ -138,7 +138,7 @@ func (f Dir) loadCA() (*trust.Authority, error) {
 
 func addMissingCAHint(err error) error {
 	if errors.Is(err, fs.ErrNotExist) {
-		return fmt.Errorf("%w: set --dir to the root CA's directory (~/.config/isthmus after `isthmus connect`); only for a new clusterset, create a CA with isthmus pki init", err)
+		return fmt.Errorf("%w: set --dir to the root CA's directory (~/.config/isthmus after `isthmus connect`); only for a new clusterset, create a CA with isthmus pki init --dir ~/.config/isthmus", err)
 	}
 	return err
 }
