@@ -11,6 +11,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+	"k8s.io/apimachinery/pkg/apis/meta/v1/unstructured"
 	"k8s.io/apimachinery/pkg/runtime/schema"
 	"k8s.io/client-go/discovery"
 	"k8s.io/client-go/dynamic"
@@ -20,7 +21,16 @@ import (
 )
 
 // labelledObjects returns all objects of any kind that have the Isthmus label.
-func labelledObjects(t *testing.T, c *kubetest.Cluster) []string {
+func labelledObjects(t *testing.T, c *kubetest.Cluster) (all []string) {
+	t.Helper()
+	for _, object := range listObjects(t, c, metav1.ListOptions{LabelSelector: "app.kubernetes.io/part-of=isthmus"}) {
+		all = append(all, object.GetKind()+" "+object.GetNamespace()+"/"+object.GetName())
+	}
+	return all
+}
+
+// listObjects lists the objects of all kinds.
+func listObjects(t *testing.T, c *kubetest.Cluster, options metav1.ListOptions) (all []unstructured.Unstructured) {
 	t.Helper()
 	client, err := dynamic.NewForConfig(c.Admin())
 	require.NoError(t, err)
@@ -28,7 +38,6 @@ func labelledObjects(t *testing.T, c *kubetest.Cluster) []string {
 	require.NoError(t, err)
 	lists, err := known.ServerPreferredResources()
 	require.NoError(t, err)
-	var all []string
 	for _, list := range lists {
 		version, err := schema.ParseGroupVersion(list.GroupVersion)
 		require.NoError(t, err)
@@ -36,12 +45,9 @@ func labelledObjects(t *testing.T, c *kubetest.Cluster) []string {
 			if !slices.Contains(resource.Verbs, "list") {
 				continue
 			}
-			objects, err := client.Resource(version.WithResource(resource.Name)).List(t.Context(),
-				metav1.ListOptions{LabelSelector: "app.kubernetes.io/part-of=isthmus"})
+			objects, err := client.Resource(version.WithResource(resource.Name)).List(t.Context(), options)
 			require.NoError(t, err, resource.Name)
-			for _, object := range objects.Items {
-				all = append(all, object.GetKind()+" "+object.GetNamespace()+"/"+object.GetName())
-			}
+			all = append(all, objects.Items...)
 		}
 	}
 	return all
