@@ -27,9 +27,12 @@ func (f Dir) Secrets(cluster, namespace string) ([]byte, error) {
 	if err != nil {
 		return nil, addMissingCAHint(err)
 	}
+	if err := checkKeyCount(f.CA(), ca, 0); err != nil {
+		return nil, err
+	}
 	var out bytes.Buffer
 	for _, role := range trust.Roles() {
-		cert, err := f.readIssued(f.Cert(cluster, role), cluster)
+		cert, err := f.readIssued(f.Cert(cluster, role), cluster, 0)
 		if role == trust.Tunnel && errors.Is(err, fs.ErrNotExist) { // issued before there was a tunnel
 			fmt.Fprintf(&out, "# No Secret isthmus-tunnel-tls: %v\n", err)
 			continue
@@ -37,7 +40,7 @@ func (f Dir) Secrets(cluster, namespace string) ([]byte, error) {
 		if err != nil {
 			return nil, err
 		}
-		key, err := f.readIssued(f.Key(cluster, role), cluster)
+		key, err := f.readIssued(f.Key(cluster, role), cluster, 1)
 		if err != nil {
 			return nil, err
 		}
@@ -56,10 +59,21 @@ func (f Dir) Secrets(cluster, namespace string) ([]byte, error) {
 	return out.Bytes(), nil
 }
 
-func (f Dir) readIssued(file, cluster string) ([]byte, error) {
+func (f Dir) readIssued(file, cluster string, keys int) ([]byte, error) {
 	text, err := os.ReadFile(file)
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil, fmt.Errorf("%w: create it with isthmus pki issue --dir %s --cluster %s", err, f, cluster)
 	}
-	return text, err
+	if err != nil {
+		return nil, err
+	}
+	return text, checkKeyCount(file, text, keys)
+}
+
+// checkKeyCount refuses a file with more private keys than expected. Files are copied whole, and a bundle may include the CA's key.
+func checkKeyCount(file string, text []byte, keys int) error {
+	if bytes.Count(text, []byte("PRIVATE KEY-----")) > 2*keys { // BEGIN and END
+		return fmt.Errorf("%s contains a private key that does not belong there, and would be copied to the cluster: remove it from the file", file)
+	}
+	return nil
 }
