@@ -66,8 +66,9 @@ via: []
 # Lets private clusters connect through this one. It implies the tunnel.
 relay: false
 # The HTTP proxy through which a private cluster reaches its relays; empty: HTTPS_PROXY in the extraEnv of watcher and tunnel.
+# If that variable has a password, set it with valueFrom.secretKeyRef.
 proxy:
-  url: "" # such as http://USER@proxy.example.net:3128
+  url: "" # such as http://USER@proxy.example.net:3128; a password is refused
   passwordSecret: "" # a Secret with the key password
 
 # Creates ServiceImports (Multi-Cluster Services API) in all namespaces, grants the permissions for that, and
