@@ -36,8 +36,11 @@ type Proxy struct {
 // ParseProxyURL reads http://[USER[:PASSWORD]@]HOST[:PORT], or the same with https. Its errors never repeat the text.
 func ParseProxyURL(text string) (*url.URL, error) {
 	u, err := url.Parse(text)
-	if err != nil || u.Scheme != "http" && u.Scheme != "https" || u.Hostname() == "" || strings.Trim(u.Path, "/") != "" || u.RawQuery != "" {
-		return nil, errors.New("want an HTTP proxy, such as http://HOST:PORT or http://USER@HOST:PORT")
+	// An unencoded /, ? or # ends the authority early, so that the start of a password would pass for the host or port.
+	// A user name has no colon (RFC 7617 section 2): what follows an encoded one is a password.
+	if err != nil || u.Scheme != "http" && u.Scheme != "https" || u.Hostname() == "" ||
+		strings.Trim(u.Path, "/")+u.RawQuery+u.Fragment != "" || strings.Contains(u.User.Username(), ":") {
+		return nil, errors.New(`want an HTTP proxy, such as http://HOST:PORT or http://USER@HOST:PORT; percent-encode special characters before the @, such as \ (%5C), # (%23), / (%2F) and % (%25)`)
 	}
 	return u, nil
 }
