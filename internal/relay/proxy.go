@@ -68,14 +68,34 @@ func (p Proxy) urlFor(address string) (*url.URL, error) {
 	if p.URL != "" {
 		return ParseProxyURL(p.URL)
 	}
-	u, err := httpproxy.FromEnvironment().ProxyFunc()(&url.URL{Scheme: "https", Host: address})
-	if u != nil && err == nil {
-		u, err = ParseProxyURL(u.String())
+	// httpproxy ignores a URL that it cannot parse, so it gets a placeholder and only evaluates NO_PROXY.
+	env := httpproxy.FromEnvironment()
+	text := env.HTTPSProxy
+	env.HTTPSProxy = "proxy.invalid"
+	if u, err := env.ProxyFunc()(&url.URL{Scheme: "https", Host: address}); u == nil || text == "" {
+		return nil, err
 	}
+	if !strings.Contains(text, "://") {
+		text = "http://" + text
+	}
+	u, err := ParseProxyURL(text)
 	if err != nil {
 		return nil, fmt.Errorf("HTTPS_PROXY: %w", err)
 	}
 	return u, nil
+}
+
+// addUnusedProxyHint extends the error of a direct connection if the environment has a proxy, but not in HTTPS_PROXY.
+func addUnusedProxyHint(err error) error {
+	if err == nil || httpproxy.FromEnvironment().HTTPSProxy != "" {
+		return err
+	}
+	for _, name := range []string{"HTTP_PROXY", "http_proxy", "ALL_PROXY", "all_proxy"} {
+		if os.Getenv(name) != "" {
+			return fmt.Errorf("%w; %s is not used: set HTTPS_PROXY to connect through a proxy", err, name)
+		}
+	}
+	return err
 }
 
 // Dial connects to host:port, through the proxy if there is one for it.
@@ -85,7 +105,8 @@ func (p Proxy) Dial(ctx context.Context, address string) (net.Conn, error) {
 		return nil, err
 	}
 	if u == nil {
-		return Direct(ctx, address)
+		conn, err := Direct(ctx, address)
+		return conn, addUnusedProxyHint(err)
 	}
 	at := net.JoinHostPort(u.Hostname(), cmp.Or(u.Port(), map[string]string{"http": "80", "https": "443"}[u.Scheme]))
 	conn, err := dial.Link(ctx, "tcp", at)

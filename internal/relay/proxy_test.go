@@ -30,3 +30,36 @@ func TestProxyRefusesMalformedPassword(t *testing.T) {
 	password, _ := u.User.Password()
 	require.Equal(t, "1234#hunter", password)
 }
+
+func TestMalformedProxyVariable(t *testing.T) {
+	t.Setenv("NO_PROXY", ".internal")
+	for _, url := range append(malformedProxies, "u:1234%hunter@127.0.0.1", "http://u:1234 hunter@127.0.0.1") {
+		t.Run(url, func(t *testing.T) {
+			t.Setenv("HTTPS_PROXY", url)
+			_, err := Proxy{}.urlFor("hub.example.net:443")
+			require.ErrorContains(t, err, "HTTPS_PROXY: ")
+			require.NotRegexp(t, "1234|hunter", err.Error())
+
+			u, err := Proxy{}.urlFor("hub.internal:443")
+			require.NoError(t, err, "NO_PROXY exempts it")
+			require.Nil(t, u)
+		})
+	}
+}
+
+func TestUnusedProxyVariableIsNamed(t *testing.T) {
+	closed := listen(t)
+	require.NoError(t, closed.Close())
+	unused := []string{"HTTP_PROXY", "http_proxy", "ALL_PROXY", "all_proxy"}
+	for _, name := range append(unused, "HTTPS_PROXY", "https_proxy") {
+		t.Setenv(name, "")
+	}
+	for _, name := range unused {
+		t.Run(name, func(t *testing.T) {
+			t.Setenv(name, "http://u:hunter@127.0.0.1:3128")
+			_, err := Proxy{}.Dial(t.Context(), closed.Addr().String())
+			require.ErrorContains(t, err, name+" is not used: set HTTPS_PROXY")
+			require.NotContains(t, err.Error(), "hunter")
+		})
+	}
+}
