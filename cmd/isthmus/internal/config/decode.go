@@ -49,6 +49,22 @@ type decoder struct {
 	problems Problems
 	lines    map[string]int  // of each field in the file, by its path, as in gateways[0].port
 	broken   map[string]bool // fields that have an error or contain one
+	secret   map[string]bool // fields whose value may be a password or a key
+}
+
+var (
+	// pemText matches a PEM block, also in base64 as in a Secret.
+	pemText = regexp.MustCompile(`-----BEGIN|LS0tLS1CRUdJTi`)
+	// userinfo matches the password in a URL.
+	userinfo = regexp.MustCompile(`:.*@`)
+)
+
+// explain formats a field's problem. Problems reach logs and `isthmus status`, so it omits one that would quote a secret.
+func (d *decoder) explain(path, format string, args ...any) string {
+	if d.secret[path] && len(args) > 0 {
+		return "is invalid, and not shown because it may contain a password or a key: remove that"
+	}
+	return fmt.Sprintf(format, args...)
 }
 
 func (d *decoder) addProblem(line int, text string) {
@@ -59,7 +75,7 @@ func (d *decoder) addProblem(line int, text string) {
 
 // malformed reports a field of the wrong type or syntax.
 func (d *decoder) malformed(n *yaml.Node, path, format string, args ...any) {
-	text := fmt.Sprintf(format, args...)
+	text := d.explain(path, format, args...)
 	if path != "" {
 		text = path + ": " + text
 	}
@@ -73,7 +89,13 @@ func (d *decoder) malformed(n *yaml.Node, path, format string, args ...any) {
 // value is an empty one: "kubernetes:" is the same as "kubernetes: {}".
 func (d *decoder) decode(n *yaml.Node, v reflect.Value, path string) {
 	names, fields := fieldsOf(v)
+	// The errors of proxy.url never quote it.
+	d.secret[path] = path != "proxy.url" && (pemText.MatchString(n.Value) || userinfo.MatchString(n.Value))
 	switch {
+	case path == "" && n.Kind == yaml.ScalarNode: // perhaps a key or password file
+		d.malformed(n, path, "want fields, got text: give the watcher's own file")
+	case path == "proxy" && n.Kind == yaml.ScalarNode && !isNull(n):
+		d.malformed(n, path, `want fields: write proxy: {url: "http://USER@HOST:PORT", passwordFile: FILE}`)
 	case n.Kind == yaml.AliasNode:
 		d.malformed(n, path, "alias *%.80s is not supported: write the value out", n.Value)
 	case v.Type() == reflect.TypeFor[Expose]() && n.Kind == yaml.ScalarNode:
@@ -85,6 +107,10 @@ func (d *decoder) decode(n *yaml.Node, v reflect.Value, path string) {
 		applyRenames(n, path)
 		d.forEachField(n, path, func(key, value *yaml.Node) {
 			field, known := fields[key.Value]
+			if !known && path == "proxy" { // in {url: …}, what follows a comma in a password becomes a field name
+				d.malformed(key, path, "unknown field: want url or passwordFile, and quote the URL")
+				return
+			}
 			if !known {
 				d.malformed(key, path, "unknown field %.80q: %s", key.Value, suggest.Instead(key.Value, names))
 				return
@@ -177,6 +203,8 @@ func (d *decoder) forEachField(n *yaml.Node, path string, each func(key, value *
 		switch key := n.Content[i]; {
 		case key.Kind != yaml.ScalarNode:
 			d.malformed(key, path, "want a field name, got %s", describeNode(key))
+		case seen[key.Value] != 0 && path == "proxy":
+			d.malformed(key, path, "a field is already given in line %d: keep one", seen[key.Value])
 		case seen[key.Value] != 0:
 			d.malformed(key, path, "field %.80q is already given in line %d: keep one", key.Value, seen[key.Value])
 		default:

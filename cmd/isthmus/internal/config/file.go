@@ -52,7 +52,7 @@ func Parse(file string, text []byte) (*Config, error) {
 		err.File = file
 		return nil, Problems{*err}
 	}
-	d := &decoder{file: file, lines: map[string]int{}, broken: map[string]bool{}}
+	d := &decoder{file: file, lines: map[string]int{}, broken: map[string]bool{}, secret: map[string]bool{}}
 	c := defaults()
 	c.file, c.lines = file, d.lines
 	d.decode(root, reflect.ValueOf(c).Elem(), "")
@@ -119,6 +119,9 @@ func parseYAMLError(err error) *Problem {
 	line, _ := strconv.Atoi(m[1])
 	if line == 0 || parserError.MatchString(m[2]) {
 		line++
+	}
+	if strings.HasPrefix(m[2], "unknown anchor") { // its name may be a password
+		m[2] = "unknown anchor: quote values that start with *"
 	}
 	return &Problem{Line: line, Text: "not YAML: " + m[2]}
 }

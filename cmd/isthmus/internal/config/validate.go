@@ -21,7 +21,7 @@ func (d *decoder) isSet(path string) bool { return d.lines[path] != 0 }
 func (d *decoder) invalid(path, format string, args ...any) {
 	at := nearestPath(d.lines, path)
 	if !d.broken[at] {
-		d.addProblem(d.lines[at], path+": "+fmt.Sprintf(format, args...))
+		d.addProblem(d.lines[at], path+": "+d.explain(path, format, args...))
 		d.broken[path] = true
 	}
 }
@@ -56,6 +56,8 @@ func (d *decoder) checkEnum(path, value string, known ...string) {
 func (d *decoder) resolvePath(path string, name *string) {
 	switch {
 	case !d.isSet(path):
+	case pemText.MatchString(*name): // the error of opening it would quote it
+		d.invalid(path, "want a file name, got a file's contents: move them to a file")
 	case *name == "" || strings.ContainsRune(*name, 0):
 		d.invalid(path, "%.80q is not a file name", *name)
 	case !filepath.IsAbs(*name):
