@@ -71,6 +71,9 @@ func usage(err error) error {
 
 // noArgs refuses arguments with a usage error. Where there are subcommands, it suggests one.
 func noArgs(cmd *cobra.Command, args []string) error {
+	if len(args) > 0 && strings.Contains(args[0], "@") { // cobra would repeat it
+		return usage(fmt.Errorf("%s: unexpected argument, not shown because it may contain a password: check for spaces in a flag's value", cmd.CommandPath()))
+	}
 	err := cobra.NoArgs(cmd, args)
 	if err != nil && cmd.HasSubCommands() {
 		var names []string
