@@ -55,7 +55,7 @@ func newConnect() *cobra.Command {
 		Long: `Install Isthmus in clusters and verify that they reach each other. It needs cluster-admin
 permissions. Run it again to upgrade, to repair, to add clusters or to renew certificates.`,
 		Example: `  isthmus connect --context west --context east --image registry.example.com/isthmus:v0.1.0
-  isthmus connect --context west --context east --dry-run ./manifests`,
+  isthmus connect --context west --context east --dry-run ~/manifests`,
 		Args: func(cmd *cobra.Command, args []string) error {
 			// In kubectl and Helm --dry-run takes no argument, so here it often swallows the next flag.
 			if strings.HasPrefix(dryRun, "-") || dryRun == "" && cmd.Flags().Changed("dry-run") {
@@ -168,8 +168,8 @@ With --namespaces, your clusters import that cluster's services only from these
 namespaces, and none of its aliases. This adds an import rule to each cluster that
 connect has recorded in --pki, and to those that you connect later. If one can't be
 updated, the invitation is still printed and the exit code is 1.`,
-		Example: `  isthmus invite partner --namespaces shop,billing >partner.yaml
-  isthmus connect --context partner --invitation partner.yaml   # run by the partner`,
+		Example: `  isthmus invite partner --namespaces shop,billing >~/partner.yaml
+  isthmus connect --context partner --invitation ~/partner.yaml   # run by the partner`,
 		Args: func(_ *cobra.Command, args []string) error {
 			if len(args) != 1 {
 				return usage(errors.New("invite: want the name of one cluster"))
