@@ -16,9 +16,12 @@ KUSTOMIZE := $(BUILD)/tools/kustomize-5.8.1/bin/kustomize
 GOFUMPT  := mvdan.cc/gofumpt@v0.12.0
 VULN     := golang.org/x/vuln/cmd/govulncheck@v1.9.0
 # The baselines of the compatibility checks. Their sources and binaries are kept in build/release.
-OLDEST   := $(BUILD)/release/$(shell sed -n '1s/commit //p' test/release/oldest.txt)
-PREVIOUS := $(BUILD)/release/$(shell sed -n '1s/commit //p' test/release/previous.txt)
-RELEASES := ISTHMUS_RELEASES=$(CURDIR)/$(OLDEST):$(CURDIR)/$(PREVIOUS)
+baseline-dir = $(BUILD)/release/$(shell sed -n '1s/commit //p' test/release/$1.txt)
+OLDEST    := $(call baseline-dir,oldest)
+PROTOCOL1 := $(call baseline-dir,protocol1)
+PREVIOUS  := $(call baseline-dir,previous)
+BASELINES := $(OLDEST) $(PROTOCOL1) $(PREVIOUS)
+RELEASES  := ISTHMUS_RELEASES=$(CURDIR)/$(OLDEST):$(CURDIR)/$(PROTOCOL1):$(CURDIR)/$(PREVIOUS)
 FUZZTIME ?= 30s
 SERVER_FUZZTIME ?= 5m
 DEMO_DIR ?= isthmus-demo
@@ -91,14 +94,14 @@ $(BUILD)/tools/helm-%/bin/helm:
 $(BUILD)/tools/kustomize-%/bin/kustomize:
 	GO=$(GO) test/tool $(@D)/.. kustomize sigs.k8s.io/kustomize/kustomize/v5@v$*
 
-lint: | $(LINT) $(BUF) $(OLDEST) $(PREVIOUS) ## run linters; check formatting, the wire schema and the Go API
+lint: | $(LINT) $(BUF) $(BASELINES) ## run linters; check formatting, the wire schema and the Go API
 	$(LINT) run ./...
 	@out=$$($(GO) run $(GOFUMPT) -l $$(git ls-files '*.go') | grep -v '\.pb\.go$$' || true); \
 	  if [ -n "$$out" ]; then echo "gofumpt: run make fmt for:" $$out >&2; exit 1; fi
 	$(BUF) lint
-	$(BUF) breaking gossip/replica/wire --against $(OLDEST)/gossip/replica/wire
-	$(BUF) breaking gossip/replica/wire --against $(PREVIOUS)/gossip/replica/wire
-	test/release/apidiff $(PREVIOUS)
+	@set -ex; for release in $(BASELINES); do for schema in gossip/replica/wire gossip/tunnel/internal/wire internal/relay/wire; do \
+	  test ! -d $$release/$$schema || $(BUF) breaking $$schema --against $$release/$$schema; done; done
+	test/release/apidiff $(PROTOCOL1) $(PREVIOUS)
 
 fmt: ## format the sources
 	$(GO) run $(GOFUMPT) -w $$(git ls-files '*.go' | grep -v '\.pb\.go$$')
@@ -109,7 +112,7 @@ generate: | $(BUF) ## generate the wire code, the chart's schema, and the refere
 	$(GO) test -count=1 -run TestCLIReference ./cmd/isthmus -write
 	$(GO) test -count=1 ./test/reference -write
 
-$(OLDEST) $(PREVIOUS):
+$(BASELINES):
 	@git cat-file -e '$(@F)^{commit}' 2>/dev/null || git fetch -q --depth 1 origin $(@F) || { \
 	  echo "make: the baseline, commit $(@F), is not in this clone: run git fetch --unshallow" >&2; exit 2; }
 	@rm -rf $@.new && mkdir -p $@.new && git archive $(@F) | tar -x -C $@.new && mv $@.new $@
@@ -117,11 +120,11 @@ $(OLDEST) $(PREVIOUS):
 $(BUILD)/release/%/bin/isthmus: | $(BUILD)/release/%
 	cd $| && $(GO) build -buildvcs=false -ldflags '-s -w' -o bin/isthmus ./cmd/isthmus
 
-releases: $(OLDEST)/bin/isthmus $(PREVIOUS)/bin/isthmus
+releases: $(BASELINES:%=%/bin/isthmus)
 
 COMMIT ?= HEAD
 
-baseline: ## move the second baseline of the compatibility checks to COMMIT (HEAD)
+baseline: ## move the newest baseline of the compatibility checks to COMMIT (HEAD)
 	@commit=$$(git rev-parse --verify -q '$(COMMIT)^{commit}') || { echo "make: COMMIT=$(COMMIT) is not a commit of this clone" >&2; exit 2; }; \
 	  sed -i "1s/.*/commit $$commit/" test/release/previous.txt
 	+$(MAKE) released

@@ -253,8 +253,8 @@ func testHelmKeepsOldConfigurations(t *testing.T, r testcluster.Release) {
 		watchers, agents = running()
 		require.Contains(t, reads(watchers.Spec.Template).Data["watcher.yaml"], "latency")
 		require.Equal(t, r.HasTunnel(), strings.Contains(reads(watchers.Spec.Template).Data["watcher.yaml"], "tunnel"), "an upgrade neither adds nor removes the tunnel")
-		require.NotContains(t, reads(watchers.Spec.Template).Data["watcher.yaml"], "security", "an upgrade keeps routes and names")
-		require.False(t, grantsPods(t, c), "an upgrade adds no access to Pods")
+		require.Equal(t, r.IsStrict(), strings.Contains(reads(watchers.Spec.Template).Data["watcher.yaml"], "security"), "an upgrade keeps routes and names")
+		require.Equal(t, r.IsStrict(), grantsPods(t, c), "an upgrade neither adds nor removes access to Pods")
 		require.Contains(t, reads(agents.Spec.Template).Data["Corefile"], "example.com")
 		require.Equal(t, watcherYAML.Data, reads(set.Spec.Template).Data)
 		old, err := configs.Get(t.Context(), corefile.Name, metav1.GetOptions{})
@@ -271,7 +271,7 @@ func testHelmKeepsOldConfigurations(t *testing.T, r testcluster.Release) {
 	require.True(t, grantsPods(t, c))
 
 	helm("rollback", "isthmus", "1")
-	require.False(t, grantsPods(t, c))
+	require.Equal(t, r.IsStrict(), grantsPods(t, c))
 	watchers, _ = running()
 	require.Equal(t, watcherYAML.Data, reads(watchers.Spec.Template).Data)
 }

@@ -141,7 +141,7 @@ func TestConnect(t *testing.T) {
 	invitation := filepath.Join(f.dir, "partner.yaml")
 	require.NoError(t, os.WriteFile(invitation, []byte(o.run(t, "invite partner")), 0o600))
 	partner := *o
-	oldest, _ := testcluster.Releases(t)
+	oldest := testcluster.Baseline(t, testcluster.Oldest)
 	partner.root, partner.program = t.TempDir(), oldest.Binary()
 	released := o.load(t, "rig.local/isthmus:released", partner.program)
 	east.kubectl(t, "-n demo annotate service one-east isthmus.dev/gateway=loadBalancer") // new clusters prefer the tunnel to it

@@ -15,7 +15,7 @@ import (
 // installOldestRelease applies the oldest release's own manifests over the installation in all clusters.
 func installOldestRelease(t *testing.T, f *fleet) {
 	t.Helper()
-	oldest, _ := testcluster.Releases(t)
+	oldest := testcluster.Baseline(t, testcluster.Oldest)
 	dir := filepath.Join(f.dir, "earlier")
 	require.NoError(t, os.RemoveAll(dir))
 	require.NoError(t, os.CopyFS(filepath.Join(dir, "deploy"), os.DirFS(filepath.Join(oldest.Source, "deploy"))))

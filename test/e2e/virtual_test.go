@@ -103,11 +103,12 @@ func testVirtualIPs(t *testing.T, cs *clusterset) {
 
 // TestVirtualIPsOfTheLastRelease: virtual IPs work from and to clusters that run a baseline.
 func TestVirtualIPsOfTheLastRelease(t *testing.T) {
-	oldest, previous := cluster.Releases(t)
+	oldest, protocol1, previous := cluster.Baseline(t, cluster.Oldest), cluster.Baseline(t, cluster.Protocol1), cluster.Baseline(t, cluster.Previous)
 	for name, binaries := range map[string]map[string]string{
-		"oldest imports":   {"west": oldest.Binary()},
-		"previous imports": {"west": previous.Binary()},
-		"both export":      {"central": oldest.Binary(), "east": previous.Binary()},
+		"oldest imports":    {"west": oldest.Binary()},
+		"protocol1 imports": {"west": protocol1.Binary(), "east": previous.Binary()},
+		"previous imports":  {"west": previous.Binary()},
+		"both export":       {"central": oldest.Binary(), "east": protocol1.Binary()},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()

@@ -152,14 +152,14 @@ func TestStatusNamesTheCause(t *testing.T) {
 	hidden.prints("remote clusters can't connect to hidden, so its exports are unreachable: hub reports that no watcher answers at "+hidden.ip+":7000", "status")
 }
 
-// TestPreviousRelease keeps working beside private clusters, and is named as the one to upgrade.
-func TestPreviousRelease(t *testing.T) {
+// TestReleaseWithoutRelays keeps working beside private clusters, and is named as the one to upgrade.
+func TestReleaseWithoutRelays(t *testing.T) {
 	cs, binary := newClusterset(t), cluster.Binary(t)
-	_, previous := cluster.Releases(t)
+	released := cluster.Baseline(t, cluster.Protocol1).Binary()
 	hub, edge, old, lost := cs.add("hub"), cs.add("edge"), cs.add("old"), cs.add("lost")
 	hub.start(binary, hub.gossip()+"relay: true\n")
 	edge.start(binary, edge.gossip()+"via: ["+hub.relayEntry()+"]\n")
-	old.start(previous.Binary(), old.gossip(hub))
+	old.start(released, old.gossip(hub))
 	lost.start(binary, lost.gossip()+"via: ["+old.relayEntry()+"]\n")
 	allReach(hub, old)
 	edge.reaches("tcp", "old", old)
@@ -169,4 +169,21 @@ func TestPreviousRelease(t *testing.T) {
 	_, err := old.resolve("edge")
 	require.ErrorContains(t, err, "NOERROR with 0 records")
 	lost.prints("old cannot relay at .*upgrade it", "status")
+}
+
+// TestPreviousRelease runs the previous release as the relay, as the private cluster, and as a cluster that they reach.
+func TestPreviousRelease(t *testing.T) {
+	released := cluster.Baseline(t, cluster.Previous).Binary()
+	for _, old := range []string{"hub", "edge", "cloud"} {
+		t.Run(old, func(t *testing.T) {
+			cs := newClusterset(t)
+			hub, edge, cloud := cs.add("hub"), cs.add("edge"), cs.add("cloud")
+			binaries := map[string]string{"hub": cluster.Binary(t), "edge": cluster.Binary(t), "cloud": cluster.Binary(t)}
+			binaries[old] = released
+			hub.start(binaries["hub"], hub.gossip()+"relay: true\n")
+			edge.start(binaries["edge"], edge.gossip()+"via: ["+hub.relayEntry()+"]\n")
+			cloud.start(binaries["cloud"], cloud.gossip(hub))
+			allReach(hub, edge, cloud)
+		})
+	}
 }

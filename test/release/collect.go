@@ -1,8 +1,8 @@
-// Package release checks compatibility with two baselines: the oldest release, and a recent one.
-// What their users have written or stored keeps working, and their binaries work with this one.
+// Package release checks compatibility with three baselines: the oldest release, the one that speaks only protocol 1 of the
+// tunnel, and a recent one. What their users have written or stored keeps working, and their binaries work with this one.
 //
-// oldest.txt and previous.txt name each baseline's commit and list its public names. [Collect]
-// makes such a list from a source tree and its binary. `make baseline` moves the second baseline.
+// oldest.txt, protocol1.txt and previous.txt name each baseline's commit and list its public names. [Collect]
+// makes such a list from a source tree and its binary. `make baseline` moves the last baseline.
 package release
 
 import (
@@ -10,15 +10,12 @@ import (
 	"errors"
 	"fmt"
 	"go/ast"
-	"go/importer"
 	"go/parser"
 	"go/token"
 	"go/types"
-	"io"
 	"io/fs"
 	"os"
 	"os/exec"
-	"path"
 	"path/filepath"
 	"reflect"
 	"regexp"
@@ -93,30 +90,11 @@ func (l list) commands(program, command string) error {
 
 // types reads the compiled packages: exported Go names, and the structs behind YAML and JSON.
 func (l list) types(tree string) error {
-	command := exec.Command("go", "list", "-export", "-f", "{{.ImportPath}} {{.Export}}", "./cmd/...", "./deploy", "./discovery/...", "./gossip/...", "./plugin/...")
-	command.Dir, command.Stderr = tree, os.Stderr
-	out, err := command.Output()
+	packages, err := loadPackages(tree, "./cmd/...", "./deploy", "./discovery/...", "./gossip/...", "./plugin/...")
 	if err != nil {
-		return fmt.Errorf("go list: %w", err)
+		return err
 	}
-	files := map[string]string{}
-	for line := range strings.Lines(string(out)) {
-		name, file, _ := strings.Cut(strings.TrimSpace(line), " ")
-		files[name] = file
-	}
-	load := importer.ForCompiler(token.NewFileSet(), "gc", func(name string) (io.ReadCloser, error) { return os.Open(files[name]) })
-	for name := range files {
-		short := strings.TrimPrefix(name, module)
-		// buf checks the generated code by its source.
-		if strings.HasPrefix(short, "cmd/") || strings.HasSuffix(short, "/wire") || strings.Contains("/"+short, "/internal/") {
-			continue
-		}
-		p, err := load.Import(name)
-		if err != nil {
-			return err
-		}
-		l.exported(short, p.Scope())
-	}
+	l.goAPI(packages)
 	for _, root := range []struct{ kind, tag, in, name string }{
 		{"watcher.yaml", "yaml", "cmd/isthmus/internal/config", "Config"},
 		{"/api/v1/status", "json", "cmd/isthmus/internal/api", "Status"},
@@ -124,70 +102,14 @@ func (l list) types(tree string) error {
 		{"/api/v1/gateways", "json", "cmd/isthmus/internal/api", "Checks"},
 		{"/api/v1/explain", "json", "discovery/answer", "Explanation"},
 		{"/api/v1/calls", "json", "cmd/isthmus/internal/api", "Calls"},
+		{"/api/v1/topology", "json", "cmd/isthmus/internal/api", "Topology"},
 		{"invitation", "json", "cmd/isthmus/internal/connect", "Invitation"},
 	} {
-		p, err := load.Import(module + root.in)
-		if err != nil {
-			return err
-		}
-		if object := p.Scope().Lookup(root.name); object != nil { // the oldest release lacks some
+		if object := packages[root.in].Scope().Lookup(root.name); object != nil { // older releases lack some
 			l.fields(root.kind, root.tag, "", object.Type())
 		}
 	}
 	return nil
-}
-
-func (l list) exported(in string, scope *types.Scope) {
-	for _, name := range scope.Names() {
-		object := scope.Lookup(name)
-		if !object.Exported() {
-			continue
-		}
-		l.add("go", in+"."+name+signature(object))
-		if _, ok := object.(*types.TypeName); !ok {
-			continue
-		}
-		for _, t := range []types.Type{object.Type(), types.NewPointer(object.Type())} {
-			for selection := range types.NewMethodSet(t).Methods() {
-				if m := selection.Obj(); m.Exported() && m.Pkg() != nil && strings.HasPrefix(m.Pkg().Path(), module) {
-					l.add("go", in+"."+name+"."+m.Name()+signature(m))
-				}
-			}
-		}
-		if s, ok := object.Type().Underlying().(*types.Struct); ok {
-			for field := range s.Fields() {
-				if field.Exported() {
-					l.add("go", in+"."+name+"."+field.Name(), types.TypeString(field.Type(), packageName))
-				}
-			}
-		}
-	}
-}
-
-// packageName returns the package that users import. An internal package's types are exported by the one above it.
-func packageName(p *types.Package) string {
-	above, _, internal := strings.Cut(p.Path(), "/internal/")
-	if !internal {
-		return p.Name()
-	}
-	return path.Base(above)
-}
-
-// signature returns the types of a function's parameters and results without their names, which callers don't use.
-func signature(object types.Object) string {
-	s, ok := object.Type().(*types.Signature)
-	if _, function := object.(*types.Func); !ok || !function {
-		return ""
-	}
-	unnamed := func(t *types.Tuple) *types.Tuple {
-		var out []*types.Var
-		for v := range t.Variables() {
-			out = append(out, types.NewParam(0, nil, "", v.Type()))
-		}
-		return types.NewTuple(out...)
-	}
-	s = types.NewSignatureType(nil, nil, nil, unnamed(s.Params()), unnamed(s.Results()), s.Variadic())
-	return strings.TrimPrefix(types.TypeString(s, packageName), "func")
 }
 
 // fields adds the tagged fields of a struct and those below them, as in import.rules[].bytes.
@@ -217,7 +139,7 @@ func (l list) fields(kind, tag, path string, t types.Type) {
 // literals are texts in the source that users or clusters keep.
 var literals = map[string]*regexp.Regexp{
 	"annotation":  regexp.MustCompile(`^isthmus\.dev/[a-z-]+$|"isthmus\.dev/[a-z-]+"`), // not in messages, which may name one that is gone
-	"http":        regexp.MustCompile(`^GET /.*`),
+	"http":        regexp.MustCompile(`^GET /\S*$`),
 	"environment": regexp.MustCompile(`\bISTHMUS_[A-Z_]+`),
 	"stored":      regexp.MustCompile(`\bisthmus-[a-z-]*[a-z]\b|^[a-z]+\.yaml$`),
 }

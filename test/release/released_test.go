@@ -17,7 +17,7 @@ var write = flag.Bool("write", false, "rewrite the baselines' lists from their s
 
 func TestMain(m *testing.M) { cluster.Main(m) }
 
-// baseline is the content of oldest.txt or previous.txt.
+// baseline is the content of a baseline's list, such as previous.txt.
 type baseline struct {
 	commit  string            // the first line, which the Makefile reads
 	names   []string          // the other lines, without reasons
@@ -37,7 +37,7 @@ func readBaseline(t *testing.T, file string) baseline {
 	return b
 }
 
-// TestReleasedNames checks that every name of both baselines still exists.
+// TestReleasedNames checks that every name of each baseline still exists.
 func TestReleasedNames(t *testing.T) {
 	t.Parallel()
 	binary := cluster.Binary(t)
@@ -47,14 +47,15 @@ func TestReleasedNames(t *testing.T) {
 	for _, name := range names {
 		current[name] = true
 	}
-	for _, file := range []string{"oldest.txt", "previous.txt"} {
+	for _, release := range cluster.Baselines {
+		file := release + ".txt"
 		b := readBaseline(t, file)
 		require.NotEmpty(t, b.names, "%s is empty: run make baseline", file)
 		for _, name := range b.names {
 			if command, ok := strings.CutPrefix(name, "command isthmus "); current[name] || b.reasons[name] != "" || ok && accepts(binary, command) {
 				continue
 			}
-			t.Errorf("%q was released and is gone: keep it as an alias, or append two spaces, # and the reason to its line in test/release/%s", name, file)
+			t.Errorf("%q was released, and is gone or has changed: keep it as an alias, or append two spaces, # and the reason to its line in test/release/%s", name, file)
 		}
 	}
 }

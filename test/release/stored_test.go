@@ -15,7 +15,12 @@ import (
 // TestStoredByConnect checks that each version opens the CA directory and the invitations that the other one has written.
 func TestStoredByConnect(t *testing.T) {
 	t.Parallel()
-	oldest, previous := cluster.Releases(t)
+	type pair struct{ writer, reader string }
+	current, pairs := cluster.Binary(t), map[string]pair{}
+	for _, name := range cluster.Baselines {
+		released := cluster.Baseline(t, name).Binary()
+		pairs["from "+name], pairs["to "+name] = pair{released, current}, pair{current, released}
+	}
 	server := kubetest.Start(t)
 	server.ApplyYAML(`{apiVersion: v1, kind: ServiceAccount, metadata: {name: admin}}
 ---
@@ -25,13 +30,7 @@ metadata: {name: admin}
 roleRef: {apiGroup: rbac.authorization.k8s.io, kind: ClusterRole, name: cluster-admin}
 subjects: [{kind: ServiceAccount, name: admin, namespace: default}]`)
 	kubeconfig := server.WriteKubeconfig(filepath.Join(t.TempDir(), "kubeconfig"), server.Token("default", "admin"))
-	current := cluster.Binary(t)
-	for name, tt := range map[string]struct{ writer, reader string }{
-		"from oldest":   {oldest.Binary(), current},
-		"from previous": {previous.Binary(), current},
-		"to oldest":     {current, oldest.Binary()},
-		"to previous":   {current, previous.Binary()},
-	} {
+	for name, tt := range pairs {
 		t.Run(name, func(t *testing.T) {
 			dir := t.TempDir()
 			run := func(binary string, args ...string) []byte {

@@ -17,7 +17,7 @@ import (
 // only. They get that of the default gateway set for other services, as before.
 func TestTunnel(t *testing.T) {
 	t.Parallel()
-	oldest, _ := cluster.Releases(t)
+	oldest := cluster.Baseline(t, cluster.Oldest)
 	s := cluster.New(t, "west", "east", "south")
 	west, east, south := s.Clusters[0], s.Clusters[1], s.Clusters[2]
 	const exported = `isthmus.dev/export: "true"`
@@ -44,10 +44,10 @@ func TestTunnel(t *testing.T) {
 // TestRevocationAmongBaselines: status names the clusters that cannot enforce a revocation, and revoke says why one does not take it.
 func TestRevocationAmongBaselines(t *testing.T) {
 	t.Parallel()
-	oldest, previous := cluster.Releases(t)
-	s := cluster.New(t, "west", "east", "south")
-	west, east := s.Clusters[0], s.Clusters[1]
-	for i, binary := range []string{today, previous.Binary(), oldest.Binary()} {
+	oldest, protocol1, previous := cluster.Baseline(t, cluster.Oldest), cluster.Baseline(t, cluster.Protocol1), cluster.Baseline(t, cluster.Previous)
+	s := cluster.New(t, "west", "east", "south", "north")
+	west, east, north := s.Clusters[0], s.Clusters[1], s.Clusters[3]
+	for i, binary := range []string{today, protocol1.Binary(), oldest.Binary(), previous.Binary()} {
 		c := s.Clusters[i]
 		cluster.Program(t, c.Dir, c.Name+"-watcher", binary, "watch", "-c", c.ConfigFile()).Start()
 	}
@@ -60,6 +60,7 @@ func TestRevocationAmongBaselines(t *testing.T) {
 		return cluster.Run(t, time.Minute, "revoke", "partner", "--pki", west.Dir, "--watcher", at.Gossip)
 	}
 	require.Contains(t, revoke(east).Stderr, "its version does not know revocations")
+	require.Zero(t, revoke(north).Code)
 	require.Zero(t, revoke(west).Code)
 	require.Contains(t, cluster.Run(t, time.Minute, "status", "--addr", west.HTTP).Stdout, "revoked certificates still work there: east, south")
 }

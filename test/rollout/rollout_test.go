@@ -34,8 +34,13 @@ func TestUpgradeAndRollback(t *testing.T) {
 	if noNamespace != "" {
 		t.Skip(noNamespace)
 	}
-	_, previous := cluster.Releases(t)
-	released, current := previous.Binary(), cluster.Binary(t)
+	for _, name := range []string{cluster.Protocol1, cluster.Previous} {
+		t.Run(name, func(t *testing.T) { testUpgradeAndRollback(t, cluster.Baseline(t, name).Binary()) })
+	}
+}
+
+func testUpgradeAndRollback(t *testing.T, released string) {
+	current := cluster.Binary(t)
 	west, east := start(t, released)
 	west.reaches(east, "at the start")
 	east.reaches(west, "at the start")
@@ -76,6 +81,7 @@ func start(t *testing.T, binary string) (west, east *site) {
 	require.NoError(t, syscall.Mount("tmpfs", "/run/netns", "tmpfs", 0, "")) // the Pods' namespaces end with the test's
 	require.NoError(t, os.WriteFile("/proc/sys/net/ipv4/ip_forward", []byte("1"), 0o600))
 	ip(t, "addr add 10.0.0.1 dev lo")
+	t.Cleanup(func() { ip(t, "addr flush dev lo scope global") })
 	ca, err := trust.NewAuthority(cluster.Name)
 	require.NoError(t, err)
 	var sites []*site

@@ -66,6 +66,7 @@ func (s *site) install(ca *trust.Authority, peer *site) {
 		ip(t, "addr add %s dev lo", agent)
 		ip(t, "netns add %s", pod)
 		ip(t, "link add %s up type veth peer name eth0 netns %s", pod, pod)
+		t.Cleanup(func() { ip(t, "link delete %s", pod) })
 		ip(t, "route add %s dev %s src 10.0.0.1", podIP, pod)
 		ip(t, "-n %s addr add %s dev eth0", pod, podIP)
 		ip(t, "-n %s link set eth0 up", pod)
