@@ -115,6 +115,8 @@ func (f *fleet) removeMembers(ctx context.Context, left []string) error {
 		c.setSeeds()
 		if c.dropRelays(left) {
 			fmt.Fprintf(f.Out, "%s has lost its last relay: run `isthmus connect --context %s --context CONTEXT --relay CONTEXT`\n", c.name, c.context)
+		} else if !slices.Equal(c.via(), c.previous.via()) {
+			fmt.Fprintf(f.Out, "%s now connects only to %s\n", c.name, c.describePath())
 		}
 	}, func(name, context string, err error) {
 		fmt.Fprintf(f.Out, "%s still tries to join %s: %v. If it still exists, run `isthmus connect --context %s` later\n", name, strings.Join(left, ", "), err, context)
@@ -164,7 +166,7 @@ func (f *fleet) changeInstalled(ctx context.Context, c *cluster, change func(*cl
 		return err
 	}
 	change(c)
-	if reflect.DeepEqual(c.peers, c.previous.peers) {
+	if reflect.DeepEqual(c.peers, c.previous.peers) && slices.Equal(c.via(), c.previous.via()) {
 		return nil
 	}
 	if err := c.updateSourceRanges(ctx); err != nil {

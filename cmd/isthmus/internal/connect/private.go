@@ -24,14 +24,21 @@ import (
 const (
 	// defaultRelays is how many relays a private cluster gets, so that either may fail.
 	defaultRelays = 2
+	// tunnelPort is where every relay's load balancer listens.
+	tunnelPort = "7947"
 	// proxyPort is the only port that most proxies allow.
 	proxyPort   = 443
 	proxySecret = "isthmus-proxy"
 )
 
-func (c *cluster) via() []string {
-	via, _, _ := unstructured.NestedStringSlice(c.values, "via") // the chart's schema refuses others
+func (s *stored) via() []string {
+	via, _, _ := unstructured.NestedStringSlice(s.values, "via") // the chart's schema refuses others
 	return via
+}
+
+func (s *stored) proxyURL() string {
+	address, _, _ := unstructured.NestedString(s.values, "proxy", "url")
+	return address
 }
 
 // relayName returns the cluster in an entry of `via`.
@@ -142,9 +149,9 @@ func (f *fleet) knownRelays() (map[string]string, error) {
 	return relays, err
 }
 
-// assignRelays gives each private cluster its relays, and updates the addresses of those that it has. It makes clusters relays
+// assignRelays gives each private cluster its relays, and replaces addresses that they no longer serve. It makes clusters relays
 // only if there is none.
-func (f *fleet) assignRelays(context.Context) error {
+func (f *fleet) assignRelays(ctx context.Context) error {
 	relays, err := f.knownRelays()
 	if err != nil {
 		return err
@@ -164,10 +171,11 @@ func (f *fleet) assignRelays(context.Context) error {
 	}
 	for _, c := range f.clusters {
 		if c.private {
-			if err := f.setVia(c, relays); err != nil {
-				return &clusterError{c, err}
+			if err := f.setVia(ctx, c, relays); err != nil {
+				return &clusterError{c, addRemedy(err)}
 			}
 		}
+		f.reportPathChange(c)
 	}
 	return nil
 }
@@ -176,7 +184,7 @@ func (f *fleet) assignRelays(context.Context) error {
 func (f *fleet) relayEntry(c *cluster) string {
 	if advertise, _, _ := unstructured.NestedString(c.values, "tunnel", "advertise"); advertise != "" {
 		if _, _, err := net.SplitHostPort(advertise); err != nil {
-			advertise = net.JoinHostPort(advertise, "7947")
+			advertise = net.JoinHostPort(advertise, tunnelPort)
 		}
 		return c.name + "=" + advertise
 	}
@@ -192,59 +200,123 @@ func (f *fleet) relayEntry(c *cluster) string {
 		c.set(port, "gossipService", "relayPort")
 	}
 	if !given {
-		port = 7947
+		return c.name + "=" + net.JoinHostPort(host, tunnelPort)
 	}
 	return c.name + "=" + net.JoinHostPort(host, strconv.Itoa(int(port)))
 }
 
-// setVia sets a private cluster's relays: those of --relay, or those that it has, or else the first ones.
-func (f *fleet) setVia(c *cluster, relays map[string]string) error {
-	via := c.via()
-	if _, given := f.Values["via"]; !given || len(via) == 0 {
-		for i, entry := range via {
-			if chosen, _, _ := unstructured.NestedStringSlice(c.chosen, "via"); slices.Contains(chosen, entry) && relays[relayName(entry)] != "" {
-				via[i] = relays[relayName(entry)]
-			}
-		}
-		if len(via) == 0 || len(f.Relays) > 0 {
-			via = f.newVia(relays)
-			if len(via) == 0 {
-				return errNoRelay
-			}
-			c.chosen["via"] = []any{}
-		}
-		c.set(toAny(via), "via")
-		if c.chosen["via"] != nil {
-			c.chosen["via"] = toAny(via)
-		}
-	}
-	through := ""
+// setVia sets a private cluster's relays: those of --relay, or those that it has, or else the first ones. Its firewall may allow
+// nothing but the existing entries, so each stays if the user has set it or the relay still serves it.
+func (f *fleet) setVia(ctx context.Context, c *cluster, relays map[string]string) error {
 	if c.proxy != nil {
 		c.set(c.proxy, "proxy")
 	}
-	if address, _, _ := unstructured.NestedString(c.values, "proxy", "url"); address != "" {
-		through = ", through the proxy " + address
+	if _, given := f.Values["via"]; given && len(c.via()) > 0 {
+		delete(c.chosen, "via")
+	} else if err := f.chooseVia(ctx, c, relays); err != nil {
+		return err
 	}
 	c.address, c.warmsUpUntil = "", time.Time{}
-	f.report(c, "private cluster: it needs only outbound TCP to %s%s", strings.Join(via, " and "), through)
+	f.report(c, "private cluster: it needs only outbound TCP to %s", c.describePath())
 	return nil
 }
 
-func (f *fleet) newVia(relays map[string]string) (via []string) {
-	names, limit := slices.Sorted(maps.Keys(relays)), defaultRelays
-	if len(f.Relays) > 0 {
-		names, limit = nil, discovery.MaxRelays
-		for _, name := range f.Relays {
-			c, _ := f.named("--relay", name) // choosePrivate has checked it
+func (f *fleet) chooseVia(ctx context.Context, c *cluster, relays map[string]string) error {
+	existing := c.via()
+	wasChosen, _, _ := unstructured.NestedStringSlice(c.chosen, "via")
+	firstProxy := c.proxy != nil && c.previous.proxyURL() == "" // the path is new anyway, and proxies want port 443
+	var via, chosen []string
+	for _, name := range f.relayNames(existing, relays) {
+		entry := relays[name]
+		if i := slices.IndexFunc(existing, func(e string) bool { return relayName(e) == name }); i >= 0 {
+			if !slices.Contains(wasChosen, existing[i]) {
+				via = append(via, existing[i])
+				continue
+			}
+			served, err := f.isServed(ctx, c, existing[i], entry)
+			if err != nil {
+				return err
+			}
+			if entry == "" || served && !firstProxy {
+				entry = existing[i]
+			}
+		}
+		via, chosen = append(via, entry), append(chosen, entry)
+	}
+	if len(via) == 0 {
+		return errNoRelay
+	}
+	c.set(toAny(via), "via")
+	if delete(c.chosen, "via"); len(chosen) > 0 {
+		c.chosen["via"] = toAny(chosen)
+	}
+	return nil
+}
+
+// relayNames returns the relays of a private cluster whose `via` has the existing entries.
+func (f *fleet) relayNames(existing []string, relays map[string]string) (names []string) {
+	for _, flag := range f.Relays {
+		c, _ := f.named("--relay", flag) // choosePrivate has checked it
+		if len(names) < discovery.MaxRelays && !slices.Contains(names, c.name) {
 			names = append(names, c.name)
 		}
 	}
-	for _, name := range names {
-		if len(via) < limit && !slices.Contains(via, relays[name]) {
-			via = append(via, relays[name])
-		}
+	if len(names) > 0 {
+		return names
 	}
-	return via
+	for _, entry := range existing {
+		names = append(names, relayName(entry))
+	}
+	if len(names) > 0 {
+		return names
+	}
+	return slices.Sorted(maps.Keys(relays))[:min(len(relays), defaultRelays)]
+}
+
+// isServed reports whether a relay, which new clusters reach at current, still serves an entry of a private cluster's `via`.
+func (f *fleet) isServed(ctx context.Context, private *cluster, entry, current string) (bool, error) {
+	name, address, hasAddress := strings.Cut(entry, "=")
+	if !hasAddress { // the watchers find the address. A dry run writes such an entry while the relay has none
+		return private.seesPeers, nil
+	}
+	host, port, _ := net.SplitHostPort(address)
+	i := slices.IndexFunc(f.clusters, func(c *cluster) bool { return c.name == name })
+	if i < 0 { // a load balancer keeps the tunnel's port when it gets another
+		return entry == current || port == tunnelPort && strings.HasPrefix(current, name+"="+net.JoinHostPort(host, "")), nil
+	}
+	relay := f.clusters[i]
+	second, _, _ := unstructured.NestedNumberAsFloat64(relay.values, "gossipService", "relayPort")
+	if entry == current || relay.serviceType() == nodePort || port != tunnelPort && port != strconv.Itoa(int(second)) {
+		return entry == current, nil
+	}
+	if strings.HasPrefix(relay.address, net.JoinHostPort(host, "")) {
+		return true, nil
+	}
+	service, err := relay.client.CoreV1().Services(namespace).Get(ctx, "isthmus-gossip", metav1.GetOptions{})
+	if err != nil {
+		return false, ignoreNotFound(err)
+	}
+	return slices.ContainsFunc(service.Status.LoadBalancer.Ingress, func(in corev1.LoadBalancerIngress) bool { return in.IP == host || in.Hostname == host }), nil
+}
+
+// describePath says where a private cluster connects to.
+func (s *stored) describePath() string {
+	path := strings.Join(s.via(), " and ")
+	if s.proxyURL() != "" {
+		path += ", through the proxy " + s.proxyURL()
+	}
+	return path
+}
+
+// reportPathChange announces that a private cluster gets other relays, addresses or another proxy, which its firewall must allow.
+func (f *fleet) reportPathChange(c *cluster) {
+	switch was := c.previous.describePath(); {
+	case len(c.previous.via()) == 0, was == c.describePath():
+	case c.private:
+		f.report(c, "Warning: its path changes from %s to %s. Allow that in its firewall", was, c.describePath())
+	default:
+		f.report(c, "Warning: it no longer connects to %s, and must accept connections", was)
+	}
 }
 
 func toAny(texts []string) []any {
