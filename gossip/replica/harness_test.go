@@ -31,10 +31,11 @@ import (
 
 // network is a gossip layer in memory: a send is a call in a goroutine.
 type network struct {
-	pods  *pods.Index // of each watcher
-	mu    sync.Mutex
-	nodes map[string]*node
-	cut   map[string]bool // members whose messages are lost
+	pods      *pods.Index   // of each watcher
+	configure func(*Config) // may be nil
+	mu        sync.Mutex
+	nodes     map[string]*node
+	cut       map[string]bool // members whose messages are lost
 }
 
 // node is one watcher.
@@ -90,11 +91,15 @@ func (n *network) startExpecting(t testing.TB, p *pki, member, cluster string) *
 
 func (n *network) launch(t testing.TB, p *pki, member, cluster string, expect bool) *node {
 	identity := p.Identity(cluster, trust.Watcher)
-	r, err := New(Config{
+	config := Config{
 		Member: member, Identity: identity, Table: discovery.NewTable(), ExpectPeers: expect, Pods: n.pods,
 		Viewer: discovery.Viewer{Cluster: cluster, Locality: discovery.Locality{Region: "r-" + cluster}},
 		Logger: slog.New(slog.NewTextHandler(testWriter{t}, nil)), Registerer: prometheus.NewRegistry(),
-	})
+	}
+	if n.configure != nil {
+		n.configure(&config)
+	}
+	r, err := New(config)
 	require.NoError(t, err)
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	require.NoError(t, err)

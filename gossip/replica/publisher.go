@@ -15,7 +15,7 @@ type Publisher struct{ publisher *publisher.Publisher }
 func (r *Replica) NewPublisher() *Publisher {
 	return &Publisher{publisher.New(publisher.Config{
 		Store: r.store, Name: r.name, Published: r.metrics.published, Held: r.metrics.held,
-		Announce: r.exchange.Push, Members: r.stream.SetMembers, WaitCopied: r.waitCopied,
+		Announce: r.exchange.Push, Members: r.stream.SetMembers, WaitCopied: r.WaitToPublish,
 	})}
 }
 

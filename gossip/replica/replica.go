@@ -115,7 +115,7 @@ func New(c Config) (*Replica, error) {
 	r.name = &publisher.Name{Store: r.store, File: c.File, UIDLost: c.UIDLost}
 	r.exchange = exchange.New(exchange.Config{
 		Store: r.store, Dial: c.Dial.forRPC(), Registerer: c.Registerer, Refused: r.recordPeerRefusal, Passed: c.Passed,
-		Member: c.Member, Relay: c.Relay, Via: c.Via, DialRelay: c.DialRelay, TunnelProblem: c.TunnelProblem,
+		Member: c.Member, Relay: c.Relay, Via: c.Via, DialRelay: c.DialRelay, TunnelProblem: c.TunnelProblem, Ready: r.Ready,
 	})
 	r.stream = stream.New(stream.Config{
 		Store: r.store, Viewer: c.Viewer, Forget: c.Forget, Registerer: c.Registerer,

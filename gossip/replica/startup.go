@@ -53,6 +53,7 @@ type startupState struct {
 	phase          atomic.Int32
 	missing        atomic.Pointer[[]string]  // known clusters that are not in the table; nil: none
 	firstReachedAt atomic.Pointer[time.Time] // nil until a known cluster is reached
+	heldBy         atomic.Pointer[string]    // see HeldBy
 }
 
 func (s *startupState) hasReached(p phase) bool { return phase(s.phase.Load()) >= p }
@@ -77,14 +78,19 @@ func (r *Replica) waitUntil(ctx context.Context, until func() bool) bool {
 	}
 }
 
-// waitCopied waits until the publisher may begin, or ctx ends.
-func (r *Replica) waitCopied(ctx context.Context) {
+// WaitToPublish waits until the publisher may begin, or ctx ends. In a private cluster that can take indefinitely (see HeldBy), so call
+// it before an election.
+func (r *Replica) WaitToPublish(ctx context.Context) {
 	r.waitUntil(ctx, func() bool { return r.startup.hasReached(phasePublishing) })
 }
 
 // runStartup goes through all phases, and then keeps the memory equal to the table until ctx ends.
 func (r *Replica) runStartup(ctx context.Context) {
 	answered := r.copyTable(ctx)
+	r.waitForRelays(ctx)
+	if ctx.Err() != nil {
+		return
+	}
 	r.enterPhase(phasePublishing)
 	if answered {
 		parts, cancel := context.WithTimeout(ctx, initialPullTimeout)
@@ -112,6 +118,33 @@ func (r *Replica) copyTable(ctx context.Context) bool {
 	return false
 }
 
+// waitForRelays keeps a private cluster's watcher from serving while a sibling has a better path, or until ctx ends. That stops a
+// rollout with a wrong relay address or proxy. Without such a sibling it returns at once, because agents need a watcher.
+func (r *Replica) waitForRelays(ctx context.Context) {
+	defer r.startup.heldBy.Store(nil)
+	for !r.startup.hasReached(phaseServing) {
+		sibling := r.exchange.BetterSibling()
+		if sibling == "" {
+			return
+		}
+		r.startup.heldBy.Store(&sibling)
+		select {
+		case <-ctx.Done():
+			return
+		case <-time.After(pollInterval):
+		}
+	}
+}
+
+// HeldBy returns the sibling because of which this watcher does not become ready, or "". That sibling reaches a relay that this one
+// does not, or is too old to say.
+func (r *Replica) HeldBy() string {
+	if sibling := r.startup.heldBy.Load(); sibling != nil {
+		return *sibling
+	}
+	return ""
+}
+
 // waitForCompleteTable waits until the table is complete or ctx ends. If that takes long, agents get what there is.
 func (r *Replica) waitForCompleteTable(ctx context.Context) {
 	r.metrics.incomplete.Set(1)
@@ -120,6 +153,7 @@ func (r *Replica) waitForCompleteTable(ctx context.Context) {
 	defer tick.Stop()
 	for !r.isComplete(ctx) {
 		if !r.startup.hasReached(phaseServing) && time.Since(began) >= firstClusterTimeout {
+			r.waitForRelays(ctx) // siblings may have joined late
 			r.enterPhase(phaseServing)
 			r.log.Warn("no known cluster is reachable, unknown names get SERVFAIL until one is", "clusters", r.Waiting())
 		}
@@ -129,6 +163,7 @@ func (r *Replica) waitForCompleteTable(ctx context.Context) {
 		case <-tick.C:
 		}
 	}
+	r.waitForRelays(ctx)
 	late := r.startup.hasReached(phaseServing)
 	r.metrics.incomplete.Set(0)
 	r.startup.missing.Store(nil)

@@ -147,7 +147,11 @@ func (h *handler) ready(w http.ResponseWriter, _ *http.Request) {
 		_, _ = fmt.Fprintln(w, "ok")
 	} else {
 		w.WriteHeader(http.StatusServiceUnavailable)
-		_, _ = fmt.Fprintln(w, "the services of cluster "+h.about.Cluster+" are not synced yet")
+		reason := "the services of cluster " + h.about.Cluster + " are not synced yet"
+		if s.HeldBy != "" {
+			reason = "a relay is unreachable, so this watcher does not replace " + s.HeldBy + ": see `isthmus status`"
+		}
+		_, _ = fmt.Fprintln(w, reason)
 	}
 	if s.Problem != nil {
 		_, _ = fmt.Fprintln(w, "nothing is published:", s.Problem)

@@ -20,6 +20,8 @@ type State struct {
 	Members []Member
 	Leading bool // it publishes its cluster's part
 	Ready   bool // the table can be served to agents
+	// HeldBy is the sibling that keeps serving because this watcher cannot reach a relay; "" otherwise.
+	HeldBy string
 	// Problem is why this watcher was elected and does not publish; nil otherwise.
 	Problem error
 	// Waiting are remote clusters that were known before the table was lost, and have not been seen since.
@@ -123,6 +125,8 @@ type Status struct {
 	About
 	Leading bool `json:"leading"`
 	Ready   bool `json:"ready"`
+	// HeldBy is the sibling that keeps serving because this watcher cannot reach a relay.
+	HeldBy string `json:"heldBy,omitempty"`
 	// Problem is why the watcher does not publish although it should.
 	Problem string `json:"problem,omitempty"`
 	// Waiting are clusters that were known before the table was lost and have not been seen since. Unknown names get

@@ -16,7 +16,7 @@ import (
 // buildStatus builds the response of /api/v1/status.
 func buildStatus(about About, state State) Status {
 	s := Status{
-		About: about, Leading: state.Leading, Ready: state.Ready, Waiting: state.Waiting, Config: state.Config,
+		About: about, Leading: state.Leading, Ready: state.Ready, HeldBy: state.HeldBy, Waiting: state.Waiting, Config: state.Config,
 		Members: state.Members, Clusters: []Cluster{}, Certificate: state.Certificate,
 	}
 	if state.Reached || state.Unreachable != nil {

@@ -26,7 +26,7 @@ func (w *Watcher) state() api.State {
 	problems, notes := w.findings.current()
 	s := api.State{
 		Table: w.table, Leading: w.publisher.Publishes(), Problem: w.publisher.Problem(),
-		Ready: w.replica.Ready(), Waiting: w.replica.Waiting(), Heard: w.replica.Heard, Silent: w.explainer.Silent, Delays: w.replica.Delays(),
+		Ready: w.replica.Ready(), HeldBy: w.replica.HeldBy(), Waiting: w.replica.Waiting(), Heard: w.replica.Heard, Silent: w.explainer.Silent, Delays: w.replica.Delays(),
 		Checks: w.gateways.prober.Snapshot(), Unreached: api.ClassifyAll(w.pool.Unreached(), api.ClassifySeedError), Behind: api.ClassifyAll(w.replica.Behind(), api.ClassifySyncError),
 		Outdated: w.outdated(), Troubles: problems, Notes: notes, Conflicts: *w.conflicts.Load(), RoutedBy: w.view.ruleSource, Gaps: w.explainer.Gaps, NoVirtualIP: w.virtual.last().Missing, NoImports: w.virtual.last().Refused, VirtualIPs: c.Import.VirtualIPs, Exposes: c.Expose.Type != config.ExposeNone, MayExpose: w.client != nil,
 		DNS: w.dns.Faults(), SeedOf: w.pool.LostAt, Refused: api.ClassifyAll(w.transport.Refused(), api.ClassifyRefusal), Tunnels: w.virtual.tunnels(),

@@ -299,6 +299,9 @@ func (w *Watcher) Run(ctx context.Context) error {
 
 // lead publishes whenever this watcher is the elected one.
 func (w *Watcher) lead(ctx context.Context) error {
+	if w.isPrivate() { // a leader publishes its `via`, which the tunnels then use
+		w.replica.WaitToPublish(ctx)
+	}
 	return w.source.Elect(ctx, func(ctx context.Context) {
 		var reporting sync.WaitGroup
 		defer reporting.Wait()

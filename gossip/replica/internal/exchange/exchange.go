@@ -47,6 +47,8 @@ type Config struct {
 	DialRelay func(ctx context.Context, cluster string) (net.Conn, error)
 	// TunnelProblem returns why a cluster's tunnel fails all health checks, or "". With it, Run also finds out whether others reach us.
 	TunnelProblem func(cluster string) string
+	// Ready reports whether this watcher serves its agents. Nil: never.
+	Ready func() bool
 }
 
 // Exchange is safe for concurrent use.
@@ -68,6 +70,7 @@ type Exchange struct {
 	relaying relayState
 	private  privateState
 	reach    reachState
+	siblings siblingRelays
 
 	outboundPulls limit.Count[string] // by member
 	inboundPulls  limit.Count[string] // by cluster
@@ -156,6 +159,8 @@ func (x *Exchange) HandleMessage(sender string, msg []byte) {
 		}
 	case *wire.Message_Reach:
 		x.handleReach(sender, body.Reach)
+	case *wire.Message_RelayCheck:
+		x.handleRelayCheck(sender, body.RelayCheck)
 	default: // of a later version
 		x.announcements.WithLabelValues("unknown").Inc()
 	}

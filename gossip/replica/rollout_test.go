@@ -1,0 +1,131 @@
+package replica
+
+import (
+	"context"
+	"crypto/tls"
+	"errors"
+	"net"
+	"slices"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/isthmus-dns/isthmus/gossip/trust"
+)
+
+// rollout has the relays hub and hub2, and the watchers of the private cluster edge, which form a pool of their own.
+type rollout struct {
+	t          *testing.T
+	pki        *pki
+	pool, edge *network
+	epochs     counter
+}
+
+func newRollout(t *testing.T) *rollout {
+	t.Parallel()
+	r := &rollout{t: t, pki: newPKI(t), pool: &network{configure: func(c *Config) { c.Relay = true }}, edge: &network{}}
+	for _, relay := range []string{"hub", "hub2"} {
+		r.pool.start(t, r.pki, "w0."+relay, relay)
+	}
+	return r
+}
+
+// start runs a watcher of edge whose firewall allows some relays.
+func (r *rollout) start(name string, via []string, allows func(relay string) bool) *node {
+	r.edge.configure = func(c *Config) {
+		c.Via, c.DialRelay = via, func(ctx context.Context, relay string) (net.Conn, error) {
+			if !allows(relay) {
+				return nil, errors.New("blocked")
+			}
+			anyone := func(trust.ID) error { return nil }
+			return (&tls.Dialer{Config: c.Identity.Client(anyone, "", ALPN)}).DialContext(ctx, "tcp", r.pool.nodes["w0."+relay].peer.Addr)
+		}
+	}
+	return r.edge.startExpecting(r.t, r.pki, name+".edge", "edge")
+}
+
+// lead makes a watcher publish, and waits until it is ready.
+func (r *rollout) lead(n *node) {
+	n.publisher.Update(whole("edge"))
+	n.lead(r.t, &r.epochs)
+	require.Eventually(r.t, n.Ready, 30*time.Second, 10*time.Millisecond)
+}
+
+func (r *rollout) requireHeld(n *node) {
+	eventually(r.t, "it is held", func() bool { return n.HeldBy() == "old.edge" })
+	ctx, cancel := context.WithTimeout(r.t.Context(), 3*pollInterval)
+	defer cancel()
+	n.WaitToPublish(ctx)
+	require.Error(r.t, ctx.Err(), "it must not stand for election")
+	require.False(r.t, n.Ready())
+}
+
+func only(relays ...string) func(string) bool {
+	return func(relay string) bool { return slices.Contains(relays, relay) }
+}
+
+func TestRolloutOfPrivateCluster(t *testing.T) {
+	hub, hub2, both := []string{"hub"}, []string{"hub2"}, []string{"hub", "hub2"}
+	for name, tt := range map[string]struct {
+		oldVia, oldReaches, newVia, newReaches []string
+		held                                   bool
+	}{
+		"the same path":                 {hub, hub, hub, hub, false},
+		"a blocked address":             {hub, hub, hub, nil, true},
+		"one of two is blocked":         {both, both, both, hub, true},
+		"replaced by a blocked relay":   {hub, hub, hub2, hub, true},
+		"replaced by a reachable relay": {hub, hub, hub2, hub2, false},
+		"a blocked relay is added":      {hub, hub, both, hub, false},
+		"the relay is down for all":     {hub, nil, hub, nil, false},
+		"one of two is down for all":    {both, hub, both, hub, false},
+	} {
+		t.Run(name, func(t *testing.T) {
+			r := newRollout(t)
+			old := r.start("old", tt.oldVia, only(tt.oldReaches...))
+			r.lead(old)
+			eventually(t, "it is attached", func() bool { return len(old.RelayFailures()) == len(tt.oldVia)-len(tt.oldReaches) })
+			next := r.start("new", tt.newVia, only(tt.newReaches...))
+			if tt.held {
+				r.requireHeld(next)
+				r.edge.mu.Lock()
+				delete(r.edge.nodes, "old.edge")
+				r.edge.mu.Unlock()
+			}
+			eventually(t, "it is ready", next.Ready)
+		})
+	}
+}
+
+// TestAllWatchersStartWithoutRelay: neither waits for the other, although each reaches a relay that the other does not.
+func TestAllWatchersStartWithoutRelay(t *testing.T) {
+	r, via := newRollout(t), []string{"hub", "hub2"}
+	all := []*node{r.start("a", via, only("hub")), r.start("b", via, only("hub2")), r.start("c", via, only())}
+	r.lead(all[2])
+	for _, n := range all {
+		eventually(t, "it is ready", n.Ready)
+	}
+}
+
+// TestRolloutFromEarlierRelease: a sibling that does not reply stays until the new watcher has reached a relay.
+func TestRolloutFromEarlierRelease(t *testing.T) {
+	r, via := newRollout(t), []string{"hub"}
+	r.lead(r.start("old", via, only("hub")))
+	r.edge.mu.Lock()
+	r.edge.cut["old.edge"] = true // its RPCs still work
+	r.edge.mu.Unlock()
+	var open atomic.Bool
+	next := r.start("new", via, func(string) bool { return open.Load() })
+	r.requireHeld(next)
+	open.Store(true)
+	require.Eventually(t, next.Ready, 30*time.Second, 10*time.Millisecond)
+}
+
+// TestClusterBecomesPrivate: the old watcher reaches the relay as a member of the pool.
+func TestClusterBecomesPrivate(t *testing.T) {
+	r := newRollout(t)
+	r.edge.start(t, r.pki, "w1.hub", "hub")
+	r.lead(r.edge.start(t, r.pki, "old.edge", "edge"))
+	r.requireHeld(r.start("new", []string{"hub"}, only()))
+}
