@@ -75,8 +75,10 @@ func (c *cluster) applyFirst(ctx context.Context, kinds ...string) error {
 	if err := c.applyChart(ctx, kinds...); err != nil {
 		return err
 	}
-	if err := c.saveState(ctx); err != nil { // so that an interrupted run can resume
-		return err
+	if !c.hasPathToKeep() { // otherwise not before the path is verified
+		if err := c.saveState(ctx); err != nil { // so that an interrupted run can resume
+			return err
+		}
 	}
 	secrets, err := decodeObjects(c.secrets)
 	if err != nil {

@@ -74,7 +74,7 @@ func Connect(ctx context.Context, o Options) error {
 		f.exchangeAddresses,
 		f.updateOthers,             // before steps that may need manual work: clusters.yaml must list these clusters
 		f.inTurn(f.exposeServices), // it depends on the values of all clusters
-		f.inParallel(f.install),
+		f.installAll,
 		f.inParallel(f.setUpDNS),
 		f.detectPrivate,
 		f.inParallel(f.awaitPeers),

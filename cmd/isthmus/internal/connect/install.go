@@ -21,11 +21,16 @@ const retiredGatewayTimeout = 150 * time.Second
 
 // install applies the chart, waits for the rollout, and prunes obsolete objects.
 func (f *fleet) install(ctx context.Context, c *cluster) error {
-	if err := c.saveState(ctx); err != nil {
-		return err
-	}
 	objects, err := c.render()
 	if err != nil {
+		return err
+	}
+	if c.hasPathToKeep() {
+		if err := f.verifyPath(ctx, c, objects); err != nil {
+			return err
+		}
+	}
+	if err := c.saveState(ctx); err != nil {
 		return err
 	}
 	if err := c.apply(ctx, objects...); err != nil {

@@ -55,9 +55,17 @@ func podReady(pod corev1.Pod) bool {
 }
 
 // status returns the status of one of the cluster's watchers.
-func (c *cluster) status(ctx context.Context) (s api.Status, err error) {
+func (c *cluster) status(ctx context.Context) (api.Status, error) {
+	pod, err := c.pickPod(ctx, namespace, watcherLabel)
+	if err != nil {
+		return api.Status{}, fmt.Errorf("its watcher does not respond: %w", err)
+	}
+	return c.podStatus(ctx, pod)
+}
+
+func (c *cluster) podStatus(ctx context.Context, pod string) (s api.Status, err error) {
 	// The command exits with 1 if it finds problems, but its output is still valid.
-	out, err := c.exec(ctx, namespace, "app.kubernetes.io/name=isthmus-watcher", statusCommand...)
+	out, err := c.execIn(ctx, namespace, pod, statusCommand...)
 	if json.Unmarshal(out, &s) != nil {
 		return s, fmt.Errorf("its watcher does not respond: %w", err)
 	}
@@ -70,6 +78,10 @@ func (c *cluster) exec(ctx context.Context, namespace, labels string, command ..
 	if err != nil {
 		return nil, err
 	}
+	return c.execIn(ctx, namespace, pod, command...)
+}
+
+func (c *cluster) execIn(ctx context.Context, namespace, pod string, command ...string) ([]byte, error) {
 	request := c.client.CoreV1().RESTClient().Post().Namespace(namespace).Resource("pods").Name(pod).SubResource("exec").
 		VersionedParams(&corev1.PodExecOptions{Command: command, Stdout: true, Stderr: true}, scheme.ParameterCodec)
 	socket, err := remotecommand.NewWebSocketExecutor(c.config, "GET", request.URL().String())

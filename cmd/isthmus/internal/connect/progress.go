@@ -111,6 +111,8 @@ func (f *fleet) await(ctx context.Context, c *cluster, limit time.Duration, cond
 // permanentError ends a wait at once.
 type permanentError struct{ error }
 
+func (e permanentError) Unwrap() error { return e.error }
+
 var errInterrupted = errors.New("interrupted: run the same command again to resume")
 
 // addRemedy appends a remedy to common API server errors.

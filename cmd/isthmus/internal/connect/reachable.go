@@ -40,7 +40,7 @@ func (f *fleet) detectPrivate(ctx context.Context) error {
 	if !found {
 		return err
 	}
-	for _, step := range []func(context.Context) error{f.assignRelays, f.exchangeAddresses, f.updateOthers, f.inParallel(f.install)} {
+	for _, step := range []func(context.Context) error{f.assignRelays, f.exchangeAddresses, f.updateOthers, f.installAll} {
 		if err := step(ctx); err != nil {
 			return err
 		}
