@@ -38,6 +38,7 @@ type cluster struct {
 	hasTunnelCert bool          // its tunnel has a certificate
 	seesPeers     bool          // its watchers receive heartbeats from a remote cluster
 	unreachable   bool          // remote clusters have failed to connect to it
+	proxyPassword string        // that its Pods use
 	previous      stored        // written by the previous run
 
 	// Desired state:
@@ -141,6 +142,13 @@ func (f *fleet) inspect(ctx context.Context, c *cluster) error {
 	}
 	if ignoreNotFound(err) != nil {
 		return err
+	}
+	if name := c.passwordSecret(); name != "" {
+		if secret, err = c.client.CoreV1().Secrets(namespace).Get(ctx, name, metav1.GetOptions{}); err == nil {
+			c.proxyPassword = string(secret.Data["password"])
+		} else if ignoreNotFound(err) != nil {
+			return err
+		}
 	}
 	_, err = c.client.CoreV1().Secrets(namespace).Get(ctx, "isthmus-tunnel-tls", metav1.GetOptions{})
 	c.hasTunnelCert = err == nil

@@ -41,6 +41,11 @@ func (s *stored) proxyURL() string {
 	return address
 }
 
+func (s *stored) passwordSecret() string {
+	name, _, _ := unstructured.NestedString(s.values, "proxy", "passwordSecret")
+	return name
+}
+
 // relayName returns the cluster in an entry of `via`.
 func relayName(entry string) string {
 	name, _, _ := strings.Cut(entry, "=")
@@ -115,20 +120,31 @@ func (f *fleet) useProxy(text string) error {
 	}
 	c.private, c.proxy = true, map[string]any{}
 	if password, has := u.User.Password(); has {
-		u.User, c.proxy["passwordSecret"] = url.User(u.User.Username()), proxySecret
+		name := c.proxySecretFor(password)
+		u.User, c.proxy["passwordSecret"] = url.User(u.User.Username()), name
 		secret, err := yaml.Marshal(corev1.Secret{
 			TypeMeta:   metav1.TypeMeta{APIVersion: "v1", Kind: "Secret"},
-			ObjectMeta: metav1.ObjectMeta{Name: proxySecret, Namespace: namespace}, Data: map[string][]byte{"password": []byte(password)},
+			ObjectMeta: metav1.ObjectMeta{Name: name, Namespace: namespace}, Data: map[string][]byte{"password": []byte(password)},
 		})
 		if err != nil {
 			return err
 		}
 		c.secrets = slices.Concat(c.secrets, []byte("\n---\n"), secret)
-	} else if had, _, _ := unstructured.NestedString(c.values, "proxy", "passwordSecret"); had != "" && u.User != nil {
+	} else if had := c.passwordSecret(); had != "" && u.User != nil {
 		c.proxy["passwordSecret"] = had
 	}
 	c.proxy["url"] = u.String()
 	return nil
+}
+
+// proxySecretFor returns the Secret for a password. A new one must not overwrite the one that running Pods read, so two names alternate.
+func (c *cluster) proxySecretFor(password string) string {
+	const second = proxySecret + "-2"
+	inUse, same := c.previous.passwordSecret(), password == c.proxyPassword
+	if inUse == proxySecret && !same || inUse == second && same {
+		return second
+	}
+	return proxySecret
 }
 
 // knownRelays returns the `via` entries of the relays that an invitation or clusters.yaml lists, by name.

@@ -194,6 +194,26 @@ func TestProxyPasswordGoesToSecret(t *testing.T) {
 	require.NotContains(t, string(text), "LoadBalancer")
 }
 
+// TestNewProxyPassword: the running Pods keep theirs until a new watcher has verified it.
+func TestNewProxyPassword(t *testing.T) {
+	last, inUse := newStored(), ""
+	for _, step := range []struct{ password, want string }{
+		{"one", "isthmus-proxy"}, {"one", "isthmus-proxy"}, {"two", "isthmus-proxy-2"}, {"two", "isthmus-proxy-2"}, {"one", "isthmus-proxy"},
+	} {
+		f, err := planRelays(t, Options{Proxies: []string{"edge=http://me:" + step.password + "@proxy.example:3128"}}, func(f *fleet) {
+			startFrom(t, f.clusters[3], last)
+			f.clusters[3].proxyPassword = inUse
+		})
+		require.NoError(t, err)
+		edge := f.clusters[3]
+		secrets, err := decodeObjects(edge.secrets)
+		require.NoError(t, err)
+		require.Equal(t, step.want, secrets[0].GetName())
+		require.Equal(t, step.want, edge.passwordSecret())
+		last, inUse = edge.stored, step.password
+	}
+}
+
 func TestPrivateInvitation(t *testing.T) {
 	pkiDir := pki.Dir(filepath.Join(t.TempDir(), "pki"))
 	require.NoError(t, pkiDir.Init("prod", false))
