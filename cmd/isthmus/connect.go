@@ -149,6 +149,7 @@ func newDisconnect() *cobra.Command {
 	}
 	clusterFlags(cmd, &o)
 	pkiFlag(cmd, &pkiDir)
+	cmd.Flags().BoolVar(&o.DryRun, "dry-run", false, "only print which private clusters would lose their last relay")
 	return cmd
 }
 

@@ -63,6 +63,9 @@ func TestPrivatePath(t *testing.T) {
 		o.run(t, "connect --context east"+values("watcher: {podAnnotations: {restarted: once}}"))
 		require.NotEqual(t, before, state())
 	})
+	t.Run("LastRelay", func(t *testing.T) { // as for a partner, which clusters.yaml does not list
+		require.Contains(t, o.run(t, "disconnect --context west --dry-run --pki "+t.TempDir()), "Warning: east will be cut off")
+	})
 }
 
 // keepRequesting sends requests from the cluster's client until the result is called, and then requires that none has failed.

@@ -28,6 +28,7 @@ type Options struct {
 	Invitation any
 	Downgrade  bool
 	Internal   bool
+	DryRun     bool
 	Out        io.Writer
 }
 

@@ -43,6 +43,7 @@ type Options struct {
 	Private    []string       // clusters that accept no connections
 	Relays     []string       // clusters that relay for them; none: connect chooses
 	Proxies    []string       // CLUSTER=URL
+	DryRun     bool           // Disconnect only prints its warnings
 	Out        io.Writer
 }
 

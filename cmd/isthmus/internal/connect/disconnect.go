@@ -8,6 +8,7 @@ import (
 	"maps"
 	"os"
 	"slices"
+	"strings"
 	"time"
 
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
@@ -19,13 +20,11 @@ import (
 	"github.com/isthmus-dns/isthmus/gossip/trust"
 )
 
-// Disconnect uninstalls Isthmus from the clusters, and removes their services from the remaining ones.
+// Disconnect uninstalls Isthmus from the clusters, and removes their services from the remaining ones. It first warns of
+// private clusters that lose their last relay.
 func Disconnect(ctx context.Context, o Options) error {
 	f, err := openFleet(ctx, o)
 	if err != nil {
-		return err
-	}
-	if err := f.inParallel(f.uninstall)(ctx); err != nil {
 		return err
 	}
 	all, err := readMembers(f.PKI)
@@ -38,7 +37,67 @@ func Disconnect(ctx context.Context, o Options) error {
 			left = append(left, c.name)
 		}
 	}
+	warned := f.warnOfLastRelays(f.privateClusters(ctx, all), left)
+	if o.DryRun {
+		_, err := fmt.Fprintf(f.Out, "Dry run: Isthmus would be uninstalled from %s.\n", strings.Join(f.names(), ", "))
+		return err
+	}
+	if warned {
+		fmt.Fprintf(f.Out, "Continuing in %s: press Ctrl-C to cancel.\n", lastRelayPause)
+		select {
+		case <-ctx.Done():
+			return errors.New("interrupted: nothing was changed")
+		case <-time.After(lastRelayPause):
+		}
+	}
+	if err := f.inParallel(f.uninstall)(ctx); err != nil {
+		return err
+	}
 	return f.removeMembers(ctx, left)
+}
+
+// lastRelayPause is the time to read the warning. A prompt would break scripts.
+const lastRelayPause = 10 * time.Second
+
+// privateClusters returns the relays of each private cluster. The watchers also know those of partners, and a cluster's stored values
+// stand in if no watcher responds.
+func (f *fleet) privateClusters(ctx context.Context, all map[string]member) map[string][]string {
+	relays := map[string][]string{}
+	for _, c := range f.clusters {
+		if c.values["relay"] != true {
+			continue
+		}
+		s, _ := c.status(ctx) // a broken cluster must be removable
+		for _, known := range s.Clusters {
+			relays[known.Name] = known.Via
+		}
+	}
+	for name, m := range all {
+		if !m.Private || relays[name] != nil || slices.Contains(f.names(), name) {
+			continue
+		}
+		o := f.Options
+		o.Contexts = []string{m.Context}
+		if other, err := openFleet(ctx, o); err == nil { // removeMembers reports the error
+			for _, entry := range other.clusters[0].via() {
+				relays[name] = append(relays[name], relayName(entry))
+			}
+		}
+	}
+	return relays
+}
+
+// warnOfLastRelays names the private clusters that stay while all their relays leave, and reports whether there is any.
+func (f *fleet) warnOfLastRelays(relays map[string][]string, left []string) (warned bool) {
+	stays := func(name string) bool { return !slices.Contains(left, name) }
+	for _, name := range slices.Sorted(maps.Keys(relays)) {
+		if via := relays[name]; stays(name) && len(via) > 0 && !slices.ContainsFunc(via, stays) {
+			fmt.Fprintf(f.Out, "Warning: %[1]s will be cut off, because it has no relay besides %[2]s. "+
+				"Give it another first: isthmus connect --context %[1]s --context RELAY --relay RELAY\n", name, strings.Join(via, " and "))
+			warned = true
+		}
+	}
+	return warned
 }
 
 func (f *fleet) uninstall(ctx context.Context, c *cluster) error {
