@@ -86,13 +86,16 @@ func Invite(pkiDir pki.Dir, cluster string, valid time.Duration, private bool) (
 
 // ReadInvitation reads an invitation from a file. It ignores fields of later releases.
 func ReadInvitation(file string) (*Invitation, error) {
+	if strings.Contains(file, "tls.key") && strings.Contains(file, "secrets:") { // the error would repeat it
+		return nil, errors.New("--invitation: want the name of a file, got its content")
+	}
 	text, err := os.ReadFile(file)
 	if err != nil {
 		return nil, err
 	}
 	i := &Invitation{}
-	if err := yaml.Unmarshal(text, i); err != nil {
-		return nil, fmt.Errorf("%s is not an invitation, or is truncated: %w", file, err)
+	if yaml.Unmarshal(text, i) != nil { // parsers quote their input, which has private keys
+		return nil, fmt.Errorf("%s is not an invitation, or is truncated: copy the complete output of `isthmus invite`", file)
 	}
 	if err := i.validate(); err != nil {
 		return nil, fmt.Errorf("%s: %w: copy the complete output of `isthmus invite`", file, err)
@@ -116,7 +119,7 @@ func (i *Invitation) validate() error {
 	}
 	secrets, err := decodeObjects([]byte(i.Secrets))
 	if err != nil {
-		return fmt.Errorf("the invitation's certificates are truncated: %w", err)
+		return errors.New("the invitation's certificates are truncated") // err may quote a Secret
 	}
 	for _, role := range trust.Roles() {
 		id := trust.ID{Clusterset: i.Clusterset, Cluster: i.Cluster, Role: role}

@@ -45,7 +45,10 @@ func TestInvitation(t *testing.T) {
 		_, err := read(whole[:end])
 		require.Error(t, err, "after %d of %d bytes", end, len(whole))
 		require.NotContains(t, err.Error(), "expired on")
+		require.NotRegexp(t, `[A-Za-z0-9+]{40}`, strings.ReplaceAll(err.Error(), file, ""), "a part of a Secret")
 	}
+	_, err = ReadInvitation(whole)
+	require.EqualError(t, err, "--invitation: want the name of a file, got its content")
 	_, err = read(whole[:len(whole)-1])
 	require.Error(t, err)
 	_, certificates, _ := strings.Cut(whole, "secrets:")

@@ -56,7 +56,7 @@ func relayName(entry string) string {
 func (f *fleet) named(flag, name string) (*cluster, error) {
 	i := slices.IndexFunc(f.clusters, func(c *cluster) bool { return c.name == name || c.context == name })
 	if i < 0 {
-		return nil, fmt.Errorf("%s: %.80q is not among the clusters of this command, %s: add it with --context", flag, name, strings.Join(f.names(), ", "))
+		return nil, fmt.Errorf("%s: %s is not among the clusters of this command, %s: add it with --context", flag, quote(name), strings.Join(f.names(), ", "))
 	}
 	return f.clusters[i], nil
 }
@@ -107,7 +107,8 @@ func (f *fleet) mayHaveRelay() bool {
 // useProxy applies one --proxy. A password in the URL goes to a Secret.
 func (f *fleet) useProxy(text string) error {
 	name, address, found := strings.Cut(text, "=")
-	if !found || strings.Contains(name, "://") {
+	isCluster := func(c *cluster) bool { return c.name == name || c.context == name }
+	if !found || strings.Contains(name, ":") && !slices.ContainsFunc(f.clusters, isCluster) { // the = may be in a password
 		return errors.New("--proxy: want CLUSTER=URL, such as edge=http://USER:PASSWORD@proxy.example.net:3128")
 	}
 	c, err := f.named("--proxy", name)

@@ -177,6 +177,34 @@ func TestPrivateFlagErrors(t *testing.T) {
 	}
 }
 
+func TestFlagErrorsHidePasswords(t *testing.T) {
+	for _, o := range []Options{
+		{Proxies: []string{"me:hunter2=@proxy.example"}},
+		{Proxies: []string{"edge=http://me:hunter2#a@proxy.example"}},
+		{Proxies: []string{"edge=http://me:hunter2%zz@proxy.example"}},
+		{Proxies: []string{"edge=http://me:hunter2/a@proxy.example"}},
+		{Private: []string{"edge=http://me:hunter2@proxy.example"}},
+	} {
+		_, err := planRelays(t, o, nil)
+		require.Error(t, err)
+		require.NotContains(t, err.Error(), "hunter2")
+	}
+}
+
+func TestProxyPasswordInEnvironment(t *testing.T) {
+	for value, want := range map[string]bool{
+		"http://me:hunter2@proxy.example": true, "me:/hunter2#@proxy.example": true, "http://me@proxy.example:3128": false, "http://proxy.example:3128": false,
+	} {
+		var out strings.Builder
+		c, _ := fakeCluster(t, "edge")
+		values := map[string]any{"watcher": map[string]any{"extraEnv": []any{map[string]any{"name": "https_proxy", "value": value}}}}
+		f := &fleet{Options: Options{Values: values, Out: &out}, clusters: []*cluster{c}}
+		require.NoError(t, f.chooseValues(true))
+		require.Equal(t, want, strings.Contains(out.String(), "use valueFrom.secretKeyRef"), value)
+		require.NotContains(t, out.String(), "hunter2")
+	}
+}
+
 func TestProxyPasswordGoesToSecret(t *testing.T) {
 	f, err := planRelays(t, Options{Proxies: []string{"edge=http://me:p%40ss@proxy.example:3128"}}, nil)
 	require.NoError(t, err)

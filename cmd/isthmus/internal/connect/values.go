@@ -35,6 +35,7 @@ func (f *fleet) chooseValues(redetect bool) error {
 			return &clusterError{c, err}
 		}
 		c.cliVersion = f.Version
+		f.warnOfProxyPassword(c)
 	}
 	if err := f.chooseZones(); err != nil {
 		return err
@@ -93,6 +94,22 @@ func (c *cluster) mergeValues(given map[string]any, redetect bool) error {
 	}
 	return nil
 }
+
+// warnOfProxyPassword reports a password in a variable such as HTTPS_PROXY. Installations depend on that, so it can't be refused.
+func (f *fleet) warnOfProxyPassword(c *cluster) {
+	for _, part := range []string{"watcher", "tunnel", "agent"} {
+		variables, _, _ := unstructured.NestedSlice(c.values, part, "extraEnv")
+		for _, v := range variables {
+			v, _ := v.(map[string]any)
+			name, _ := v["name"].(string)
+			if value, _ := v["value"].(string); strings.HasSuffix(strings.ToUpper(name), "_PROXY") && urlPassword.MatchString(value) {
+				f.report(c, "Warning: %s.extraEnv puts the password of %s into a ConfigMap and the Pods' spec: use valueFrom.secretKeyRef, or --proxy", part, name)
+			}
+		}
+	}
+}
+
+var urlPassword = regexp.MustCompile(`^(\w+://)?[^:/]*:([^/]|/[^/]).*@`)
 
 // chooseZones gives new clusters the zones of the installed ones. A name must resolve in all clusters alike.
 func (f *fleet) chooseZones() error {

@@ -33,7 +33,11 @@ func ParseValues(file string, text []byte, expose string) (map[string]any, error
 	if decoded == nil {
 		values = map[string]any{}
 	} else if !isMap {
-		return nil, config.Problems{{File: file, Text: "want fields, got " + describeValue(decoded)}}
+		got := describeValue(decoded)
+		if _, isText := decoded.(string); isText {
+			got = "text" // it may be a key or a password file
+		}
+		return nil, config.Problems{{File: file, Text: "want fields, got " + got}}
 	}
 	if expose != "" {
 		known := []string{config.ExposeNone, config.ExposeTunnel, config.ExposeNodePort, config.ExposeLoadBalancer}
@@ -85,7 +89,7 @@ func withoutNulls(values map[string]any) map[string]any {
 	for name, value := range values {
 		if fields, isMap := value.(map[string]any); isMap {
 			out[name] = withoutNulls(fields)
-		} else if value != nil {
+		} else if value != nil || strings.Contains(name, "@") { // in {url: …}, a comma makes a field of the rest of a password
 			out[name] = value
 		}
 	}
@@ -105,6 +109,9 @@ func (r *valuesReport) addError(e *jsonschema.ValidationError) {
 	path := e.InstanceLocation
 	field, value := r.lookup(path)
 	got := describeValue(value)
+	if _, isText := value.(string); isText && strings.HasPrefix(field, "proxy") {
+		got = "a string" // even a malformed URL may have a password
+	}
 	switch k := e.ErrorKind.(type) {
 	case *kind.OneOf, *kind.AnyOf:
 		r.addAlternatives(e, got)
@@ -114,7 +121,7 @@ func (r *valuesReport) addError(e *jsonschema.ValidationError) {
 			known = slices.Sorted(maps.Keys(schema.Properties))
 		}
 		for _, name := range k.Properties {
-			text := fmt.Sprintf("unknown field %.80q", name)
+			text := "unknown field " + quote(name)
 			if len(known) > 0 {
 				text += ": " + suggest.Instead(name, known)
 			}
@@ -235,9 +242,17 @@ func describeValue(value any) string {
 	case []any:
 		return "a list"
 	case string:
-		return fmt.Sprintf("%.80q", value)
+		return quote(value)
 	case float64:
 		return strconv.FormatFloat(value, 'f', -1, 64)
 	}
 	return fmt.Sprint(value)
+}
+
+// quote returns the user's text for an error, unless it may be a URL with a password, or a key.
+func quote(text string) string {
+	if strings.Contains(text, "@") || strings.Contains(text, "PRIVATE KEY") {
+		return "(hidden, because it may be secret)"
+	}
+	return fmt.Sprintf("%.80q", text)
 }

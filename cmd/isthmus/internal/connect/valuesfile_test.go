@@ -61,3 +61,19 @@ func TestParseValuesChartDefaults(t *testing.T) {
 	_, err = ParseValues("values.yaml", bytes.Replace(text, []byte(`clusterset: ""`), []byte("clusterset: prod"), 1), "")
 	require.NoError(t, err)
 }
+
+func TestParseValuesHidesSecrets(t *testing.T) {
+	for _, text := range []string{
+		"proxy: http://me:hunter2@proxy.example",
+		"proxy: me:hunter2",
+		"proxy: {url: http://me:a,hunter2@proxy.example}",
+		"via: http://me:hunter2%zz@proxy.example",
+		"tls: |\n  -----BEGIN PRIVATE KEY-----\n  hunter2",
+		"-----BEGIN PRIVATE KEY-----\nhunter2\n-----END PRIVATE KEY-----",
+		"hunter2",
+	} {
+		_, err := ParseValues("v.yaml", []byte(text), "")
+		require.Error(t, err, text)
+		require.NotContains(t, err.Error(), "hunter2")
+	}
+}
