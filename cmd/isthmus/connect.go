@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"os"
+	"os/user"
 	"path/filepath"
 	"strings"
 	"time"
@@ -31,11 +32,23 @@ func clusterFlags(cmd *cobra.Command, o *clusters.Options) {
 
 // pkiFlag adds --pki, the directory with the CA's key.
 func pkiFlag(cmd *cobra.Command, to *string) {
-	dir := "isthmus-pki"
+	cmd.Flags().StringVar(to, "pki", defaultPKI(), "directory of the root CA and the certificates")
+}
+
+// defaultPKI is never a new directory in the current one, which may be a clone, a chart or an image's build context.
+func defaultPKI() string {
 	if config, err := os.UserConfigDir(); err == nil {
-		dir = filepath.Join(config, "isthmus")
+		return filepath.Join(config, "isthmus")
 	}
-	cmd.Flags().StringVar(to, "pki", dir, "directory of the root CA and the certificates")
+	const earlier = "isthmus-pki" // of earlier releases without $HOME
+	if _, err := os.Stat(earlier); err == nil {
+		return earlier
+	}
+	home := "/" // as in a container whose user has no name
+	if u, err := user.Current(); err == nil && filepath.IsAbs(u.HomeDir) {
+		home = u.HomeDir
+	}
+	return filepath.Join(home, ".config", "isthmus")
 }
 
 // released is the image repository of a release, without a tag. deploy/release sets it with -ldflags.

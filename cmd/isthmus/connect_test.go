@@ -1,6 +1,8 @@
 package main
 
 import (
+	"os"
+	"path/filepath"
 	"strings"
 	"testing"
 
@@ -30,4 +32,14 @@ func TestCommandsInPods(t *testing.T) {
 		require.NoError(t, cmd.ParseFlags(args), line)
 		require.NoError(t, cmd.ValidateArgs(cmd.Flags().Args()), line)
 	}
+}
+
+func TestDefaultPKIWithoutHome(t *testing.T) {
+	t.Chdir(t.TempDir())
+	t.Setenv("HOME", "")
+	t.Setenv("XDG_CONFIG_HOME", "")
+	dir := func() string { return newConnect().Flag("pki").DefValue }
+	require.True(t, filepath.IsAbs(dir()), dir())
+	require.NoError(t, os.Mkdir("isthmus-pki", 0o700))
+	require.Equal(t, "isthmus-pki", dir(), "an existing CA stays in use")
 }
