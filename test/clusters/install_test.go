@@ -64,7 +64,7 @@ func (f *fleet) install(t *testing.T) {
 	}
 	once := f.steps.once
 	for _, c := range f.clusters[2:] { // the manual has two
-		once = append(once, "isthmus pki issue --dir pki --cluster "+c.name)
+		once = append(once, "isthmus pki issue --dir ~/.config/isthmus --cluster "+c.name)
 	}
 	require.NoError(t, f.runSteps(f.clusters[0], once...))
 	each(t, f.clusters, func(c *cluster) error { return f.runSteps(c, f.steps.address...) })
@@ -122,6 +122,7 @@ func (f *fleet) edit(t testing.TB, file string, pairs ...string) {
 // runSteps runs commands in the copied directory, after the one that selects the cluster.
 func (f *fleet) runSteps(c *cluster, lines ...string) error {
 	script := strings.Join(append([]string{f.settings[c]}, lines...), "\n")
+	script = strings.NewReplacer("~/", f.dir+"/", "$HOME/", f.dir+"/").Replace(script) // keys stay out of the real home directory
 	_, err := c.shell(filepath.Join(f.dir, "deploy"), script, "")
 	return err
 }

@@ -259,7 +259,7 @@ func rollingRestart(t *testing.T, f *fleet, m *measurement) {
 // they run.
 func secretsRotated(t *testing.T, f *fleet, m *measurement) {
 	began := time.Now()
-	lines := append([]string{"isthmus pki issue --dir pki --cluster $CLUSTER"}, f.steps.secrets...)
+	lines := append([]string{"isthmus pki issue --dir ~/.config/isthmus --cluster $CLUSTER"}, f.steps.secrets...)
 	each(t, f.clusters, func(c *cluster) error { return f.runSteps(c, lines...) })
 	for _, c := range f.clusters {
 		c.awaitFiles(t, "app.kubernetes.io/part-of=isthmus", "certificate files reloaded", began)
