@@ -49,7 +49,9 @@ $(BIN) $(DEMO):
 # half of the first build.
 $(DEMO): TAGS := -tags demo
 
+# The directory has the demo's keys, so a new one is a link that leads out of the clone.
 demo: $(DEMO) ## run four clusters on loopback; stop with Ctrl-C
+	@[ $(origin DEMO_DIR) != file ] || [ -d $(DEMO_DIR) ] || { dir=$$(mktemp -d "$${TMPDIR:-/tmp}/isthmus-demo.XXXXXX") && ln -sfn "$$dir" $(DEMO_DIR); }
 	$(DEMO) demo --dir $(DEMO_DIR)
 
 # The copy keeps its modification time if the binary is unchanged, so that cached test results
