@@ -175,15 +175,15 @@ PROGRAMS := ISTHMUS_KUBE=$(CURDIR)/$(BUILD)/kube ISTHMUS_COREDNS=$(CURDIR)/$(BUI
 # Axe checks the accessibility of the web UI.
 AXE := $(BUILD)/axe.min.js
 
-$(AXE):
+$(AXE): | tools
 	@mkdir -p $(BUILD)
 	cd $(BUILD) && tar -xzOf "$$(npm pack --silent axe-core@4.10.3)" package/axe.min.js >$(@F).new
 	@mv $@.new $@
 
-screenshot: $(DEMO) ## update the picture of the web UI in the README
+screenshot: $(DEMO) tools ## update the picture of the web UI in the README
 	cd test/ui && ISTHMUS_BIN=$(CURDIR)/$(DEMO) ISTHMUS_PICTURE=$(CURDIR)/docs/map.png $(GO) test -count=1 -run Screenshot .
 
-page: $(DEMO) $(AXE) ## test the web UI in a real browser; ISTHMUS_SCREENSHOTS=DIR keeps pictures
+page: $(DEMO) $(AXE) tools ## test the web UI in a real browser; ISTHMUS_SCREENSHOTS=DIR keeps pictures
 	cd test/ui && ISTHMUS_BIN=$(CURDIR)/$(DEMO) ISTHMUS_AXE=$(CURDIR)/$(AXE) $(GO) test -count=1 -v .
 
 # Whole clusters on one machine. Without micromamba, this compiles Kubernetes for 18 minutes
@@ -240,26 +240,26 @@ platforms: copy kube ## test against the code of AWS's controllers, and the sche
 	cd test/platforms && $(PROGRAMS) ISTHMUS_BIN=$(CURDIR)/$(BUILD)/isthmus $(GOTEST) -count=1 .
 	cd test/platforms/ekspolicy && $(GOTEST) -count=1 .
 
-e2e-packages: build kube coredns certmanager deploy-tools page releases ## test with real API servers, mixed versions, manifests, reloads and resolvers
+e2e-packages: build tools kube coredns certmanager deploy-tools page releases ## test with real API servers, mixed versions, manifests, reloads and resolvers
 	$(PROGRAMS) ISTHMUS_BIN=$(CURDIR)/$(BIN) $(GOTEST) -count=1 -p 3 -timeout 40m $(E2E)
 	$(PROGRAMS) $(GOTEST) -count=1 -run ClusterDNS ./cmd/isthmus/internal/watch/
 
-smoke: copy rig coredns ## smoke test on two clusters: connect, export, one request through the tunnel
+smoke: copy tools rig coredns ## smoke test on two clusters: connect, export, one request through the tunnel
 	$(CLUSTERS) $(GO) test -count=1 -v -timeout 10m -run TestQuickStart ./test/clusters/
 
 # Two isolated sets of clusters. They run in parallel if each gets two CPUs: with fewer,
 # connections are lost whenever many Pods start.
-clusters: copy $(if $(KUBECONFIGS),,rig coredns traefik postgresql recipes certmanager deploy-tools releases) ## run all tests on full Kubernetes clusters
+clusters: copy $(if $(KUBECONFIGS),,tools rig coredns traefik postgresql recipes certmanager deploy-tools releases) ## run all tests on full Kubernetes clusters
 	@mkdir -p $(RIG)-2 && ln -sfn $(RIG)/build $(RIG)-2/build
 	+$(MAKE) -j$$(( $$(getconf _NPROCESSORS_ONLN) < 4 ? 1 : 2 )) --output-sync=target clusters-1 clusters-2
 
 clusters-1:
-	$(CLUSTERS) $(GO) test -count=1 -v -timeout 50m -skip 'TestConnect|TestFirstDay|TestQuickStart|TestSecurity|TestClientIdentity|TestTutorial|TestManagedPlatforms' ./test/clusters/
+	$(CLUSTERS) $(GO) test -count=1 -v -timeout 50m -skip 'TestConnect|TestFirstDay|TestQuickStart|TestSecurity|TestClientIdentity|TestTutorial|TestManagedPlatforms|TestPrivatePath' ./test/clusters/
 
 clusters-2:
-	$(CLUSTERS) ISTHMUS_RIG=$(RIG)-2 $(GO) test -count=1 -v -timeout 50m -run 'TestConnect|TestFirstDay|TestQuickStart|TestSecurity|TestClientIdentity|TestTutorial|TestManagedPlatforms' ./test/clusters/
+	$(CLUSTERS) ISTHMUS_RIG=$(RIG)-2 $(GO) test -count=1 -v -timeout 50m -run 'TestConnect|TestFirstDay|TestQuickStart|TestSecurity|TestClientIdentity|TestTutorial|TestManagedPlatforms|TestPrivatePath' ./test/clusters/
 
-e2e-faults: copy $(if $(KUBECONFIGS),,rig coredns traefik mongodb postgresql recipes certmanager deploy-tools releases) ## inject all faults into three clusters, at full length: 90 minutes, 5 GiB
+e2e-faults: copy $(if $(KUBECONFIGS),,tools rig coredns traefik mongodb postgresql recipes certmanager deploy-tools releases) ## inject all faults into three clusters, at full length: 90 minutes, 5 GiB
 	ISTHMUS_FAULTS=full ISTHMUS_CLUSTERS=3 $(CLUSTERS) $(GO) test -count=1 -v -timeout 2h ./test/clusters/
 
 # Some hours, and 16 GiB for 500 clusters. Seeds and figures go to standard output, the simulator's
@@ -300,8 +300,8 @@ bench-scale: build kube tools ## measure memory and sync time with 100 clusters 
 	ISTHMUS_KUBE=$(CURDIR)/$(BUILD)/kube ISTHMUS_BIN=$(CURDIR)/$(BIN) $(GO) test -count=1 -run '^$$' -bench Scale -benchtime 1x -timeout 40m ./test/scale/
 
 # dig for manual queries, dnsperf for bench-dns, a C compiler for the race detector, a name
-# server and a proxy for comparison, stub resolvers, promtool for the alerts, and a browser for
-# the web UI. Installing them must not start any service.
+# server and a proxy for comparison, stub resolvers, Prometheus for the alerts and the recipes, a browser for
+# the web UI, and a proxy and a packet capture for private clusters. Installing them must not start any service.
 tools: ## install the Debian packages that tests and benchmarks need
 	@missing=; command -v dig >/dev/null || missing="$$missing bind9-dnsutils"; \
 	command -v dnsperf >/dev/null || missing="$$missing dnsperf"; \
@@ -316,6 +316,9 @@ tools: ## install the Debian packages that tests and benchmarks need
 	command -v nft >/dev/null || missing="$$missing nftables"; \
 	command -v curl >/dev/null || missing="$$missing curl ca-certificates"; \
 	command -v promtool >/dev/null || missing="$$missing prometheus"; \
+	command -v squid >/dev/null || missing="$$missing squid"; \
+	command -v tcpdump >/dev/null || missing="$$missing tcpdump"; \
+	command -v openssl >/dev/null || missing="$$missing openssl"; \
 	command -v chromium-headless-shell >/dev/null || missing="$$missing chromium-headless-shell"; \
 	if [ -n "$$missing" ]; then \
 	  if command -v apt-get >/dev/null; then apt-get update -qq && RUNLEVEL=1 apt-get install -y -qq --no-install-recommends $$missing; \
