@@ -122,6 +122,26 @@ func TestRolloutFromEarlierRelease(t *testing.T) {
 	require.Eventually(t, next.Ready, 30*time.Second, 10*time.Millisecond)
 }
 
+// TestRolloutWaitsForSiblingsReply: the new watcher reaches one of two relays before it knows that the old one reaches both.
+func TestRolloutWaitsForSiblingsReply(t *testing.T) {
+	r, via := newRollout(t), []string{"hub", "hub2"}
+	old := r.start("old", via, only(via...))
+	r.lead(old)
+	eventually(t, "it is attached", func() bool { return len(old.RelayFailures()) == 0 })
+	cut := func(is bool) {
+		r.edge.mu.Lock()
+		defer r.edge.mu.Unlock()
+		r.edge.cut["old.edge"] = is
+	}
+	cut(true)
+	next := r.start("new", via, only("hub"))
+	ctx, cancel := context.WithTimeout(t.Context(), pollInterval*3/2)
+	defer cancel()
+	next.WaitToPublish(ctx)
+	cut(false)
+	r.requireHeld(next)
+}
+
 // TestClusterBecomesPrivate: the old watcher reaches the relay as a member of the pool.
 func TestClusterBecomesPrivate(t *testing.T) {
 	r := newRollout(t)

@@ -36,11 +36,12 @@ func (s *State) pathTo(local, cluster string) *Path {
 func (f *findings) checkRelaySessions() {
 	for _, failure := range f.state.RelayFailures {
 		add, effect := f.add, "The other relays carry its traffic"
-		if f.HeldBy != "" {
+		switch {
+		case f.HeldBy != "":
 			effect = "Until then, this watcher stays unready, so that it does not replace " + f.HeldBy
-		} else if len(f.state.RelayFailures) == len(f.state.Via) {
+		case len(f.state.RelayFailures) == len(f.state.Via):
 			effect = "Until then, no change arrives here or leaves"
-		} else if time.Since(failure.Since) < relayGracePeriod {
+		case time.Since(failure.Since) < relayGracePeriod:
 			add = f.note
 		}
 		add(f.Cluster, "allow outbound TCP to the relay's address, and check `via` and `proxy`. "+effect,

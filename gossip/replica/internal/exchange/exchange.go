@@ -87,6 +87,7 @@ func New(c Config) *Exchange {
 	f := promauto.With(c.Registerer)
 	x := &Exchange{
 		Config: c, cluster: c.Store.Cluster(), failures: map[string]failure{}, conns: map[rpc.Peer]*grpc.ClientConn{},
+		siblings:      siblingRelays{replies: map[string]siblingReply{}},
 		recordLimiter: limit.NewRate[string](recordsPerSecond, recordBurst),
 		listLimiter:   limit.NewRate[string](listsPerSecond, listBurst), branchLimiter: limit.NewRate[branch](branchesPerSecond, branchBurst),
 		announcements: f.NewCounterVec(prometheus.CounterOpts{

@@ -17,6 +17,9 @@ import (
 // wrong rollout.
 const siblingRelayTTL = 30 * time.Second
 
+// siblingReplyTime is how long a sibling may take to reply: five requests, a second apart. Older versions never do.
+const siblingReplyTime = 4500 * time.Millisecond
+
 // siblingRelays are the replies to RelayCheck.
 type siblingRelays struct {
 	mu      sync.Mutex
@@ -24,12 +27,13 @@ type siblingRelays struct {
 }
 
 type siblingReply struct {
-	relays []string
-	at     time.Time
+	relays  []string
+	at      time.Time
+	pending bool // there is no reply yet, and at is when it was first requested
 }
 
 // BetterSibling returns a sibling that reaches a relay that this watcher does not, while one of its own is unreachable. Otherwise it
-// returns "". Each call requests the replies for the next one.
+// returns "". Each call requests the replies for the next one, so the first calls return any sibling.
 func (x *Exchange) BetterSibling() (member string) {
 	failed := x.RelayErrors()
 	if len(failed) == 0 {
@@ -46,8 +50,13 @@ func (x *Exchange) BetterSibling() (member string) {
 		return !slices.ContainsFunc(siblings, func(p rpc.Peer) bool { return p.Name == name })
 	})
 	for _, sibling := range siblings {
-		reply, replied := x.siblings.replies[sibling.Name]
-		if !replied && presumeBetter || slices.ContainsFunc(reply.relays, func(relay string) bool { return !slices.Contains(attached, relay) }) {
+		reply, asked := x.siblings.replies[sibling.Name]
+		if !asked {
+			reply = siblingReply{at: time.Now(), pending: true}
+			x.siblings.replies[sibling.Name] = reply
+		}
+		mayBeBetter := reply.pending && (presumeBetter || time.Since(reply.at) < siblingReplyTime)
+		if mayBeBetter || slices.ContainsFunc(reply.relays, func(relay string) bool { return !slices.Contains(attached, relay) }) {
 			member = max(member, sibling.Name) // the same one each time
 		}
 	}
@@ -89,10 +98,7 @@ func (x *Exchange) handleRelayCheck(sender string, c *wire.RelayCheck) {
 func (s *siblingRelays) record(member string, relays []string) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.replies == nil {
-		s.replies = map[string]siblingReply{}
-	}
 	if last := s.replies[member]; len(relays) > 0 || len(last.relays) == 0 || time.Since(last.at) > siblingRelayTTL {
-		s.replies[member] = siblingReply{relays, time.Now()}
+		s.replies[member] = siblingReply{relays: relays, at: time.Now()}
 	}
 }
