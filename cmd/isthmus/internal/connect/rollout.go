@@ -22,6 +22,8 @@ const (
 	watcherName  = "isthmus-watcher"
 	watcherLabel = "app.kubernetes.io/name=" + watcherName
 	revisionKey  = "deployment.kubernetes.io/revision"
+	// undoTimeout bounds the one request that follows Ctrl-C.
+	undoTimeout = 10 * time.Second
 )
 
 // hasPathToKeep reports whether the cluster is or becomes private, and has watchers that may be connected.
@@ -46,8 +48,8 @@ func (f *fleet) installAll(ctx context.Context) error {
 var errHeld = errors.New("the rollout was stopped, and the old watchers keep serving. Allow that connection in the firewall and the proxy, " +
 	"or correct --relay, --proxy or `via` in --values, and run the command again")
 
-// verifyPath starts the rollout of the watchers alone, and waits for the first new one. If that is held, it undoes the rollout, which
-// would otherwise continue during the next outage of the relay.
+// verifyPath starts the rollout of the watchers alone, and waits for the first new one. Without one, also if it is interrupted, it undoes the
+// rollout, which would otherwise continue during the next outage of the relay.
 func (f *fleet) verifyPath(ctx context.Context, c *cluster, objects []*unstructured.Unstructured) error {
 	deployments := c.client.AppsV1().Deployments(namespace)
 	before, err := deployments.Get(ctx, watcherName, metav1.GetOptions{})
@@ -86,9 +88,11 @@ func (f *fleet) verifyPath(ctx context.Context, c *cluster, objects []*unstructu
 		}
 		return "waiting for the new watcher to reach its relays: " + cause, nil
 	})
-	if !errors.Is(err, errHeld) {
-		return err
+	if err == nil {
+		return nil
 	}
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), undoTimeout)
+	defer cancel()
 	undo, undoErr := appsapply.ExtractDeployment(before, fieldManager)
 	if undoErr == nil {
 		_, undoErr = deployments.Apply(ctx, undo, metav1.ApplyOptions{FieldManager: fieldManager, Force: true})
