@@ -37,7 +37,7 @@ func Disconnect(ctx context.Context, o Options) error {
 			left = append(left, c.name)
 		}
 	}
-	warned := f.warnOfLastRelays(f.privateClusters(ctx, all), left)
+	warned := f.warnOfLastRelays(f.privateClusters(ctx, all), all, left)
 	if o.DryRun {
 		_, err := fmt.Fprintf(f.Out, "Dry run: Isthmus would be uninstalled from %s.\n", strings.Join(f.names(), ", "))
 		return err
@@ -88,12 +88,15 @@ func (f *fleet) privateClusters(ctx context.Context, all map[string]member) map[
 }
 
 // warnOfLastRelays names the private clusters that stay while all their relays leave, and reports whether there is any.
-func (f *fleet) warnOfLastRelays(relays map[string][]string, left []string) (warned bool) {
+func (f *fleet) warnOfLastRelays(relays map[string][]string, all map[string]member, left []string) (warned bool) {
 	stays := func(name string) bool { return !slices.Contains(left, name) }
 	for _, name := range slices.Sorted(maps.Keys(relays)) {
 		if via := relays[name]; stays(name) && len(via) > 0 && !slices.ContainsFunc(via, stays) {
-			fmt.Fprintf(f.Out, "Warning: %[1]s will be cut off, because it has no relay besides %[2]s. "+
-				"Give it another first: isthmus connect --context %[1]s --context RELAY --relay RELAY\n", name, strings.Join(via, " and "))
+			remedy := "its administrator must add one to `via`"
+			if m, ours := all[name]; ours {
+				remedy = "isthmus connect --context " + m.Context + " --context RELAY --relay RELAY"
+			}
+			fmt.Fprintf(f.Out, "Warning: %s will be cut off, because it has no relay besides %s. Give it another first: %s\n", name, strings.Join(via, " and "), remedy)
 			warned = true
 		}
 	}
