@@ -73,7 +73,8 @@ const BackdatedUnit = "backdated 1h"
 
 // issuedAt returns when a certificate was issued. In doubt that is its notBefore, which revokes more.
 func issuedAt(cluster string, leaf *x509.Certificate) time.Time {
-	if slices.Contains(leaf.Subject.OrganizationalUnit, BackdatedUnit) || isUnmarkedBackdated(cluster, leaf) {
+	isOurCA := slices.Equal(leaf.Issuer.Organization, []string{"Isthmus"})
+	if isOurCA && (slices.Contains(leaf.Subject.OrganizationalUnit, BackdatedUnit) || isUnmarkedBackdated(cluster, leaf)) {
 		return leaf.NotBefore.Add(Backdate)
 	}
 	return leaf.NotBefore
@@ -84,8 +85,7 @@ func issuedAt(cluster string, leaf *x509.Certificate) time.Time {
 func isUnmarkedBackdated(cluster string, leaf *x509.Certificate) bool {
 	const day = 24 * time.Hour
 	lifetime := leaf.NotAfter.Sub(leaf.NotBefore) - Backdate
-	return lifetime > 0 && lifetime%day == 0 &&
-		slices.Equal(leaf.Issuer.Organization, []string{"Isthmus"}) && strings.HasPrefix(leaf.Subject.CommonName, cluster+" ")
+	return lifetime > 0 && lifetime%day == 0 && strings.HasPrefix(leaf.Subject.CommonName, cluster+" ")
 }
 
 // covers reports whether the revocation names a certificate of its cluster.
