@@ -56,6 +56,8 @@ const keysInChartDir = `
 isthmus pki init --clusterset prod; isthmus pki issue --cluster west; isthmus pki issue --cluster east
 isthmus pki init --clusterset prod --dir new
 isthmus pki secrets --cluster east >overlays/cluster/secrets.yaml
+isthmus pki secrets --cluster east | tee partner.yaml vendor.yaml >secrets.yaml
+cp pki/ca.key ca-key.pem; cp pki/ca.key templates/_key.pem
 tar -czf isthmus-0.0.1.tgz pki`
 
 // TestReadmeHelmUploadsNoKeys follows README.md, and searches all objects of the cluster for keys.
@@ -86,6 +88,11 @@ func TestReadmeHelmUploadsNoKeys(t *testing.T) {
 	w.do("mv .helmignore templates/checks.yaml ~; echo /crds >.helmignore; helm upgrade isthmus . -n isthmus",
 		"mv ~/.helmignore .; mv ~/checks.yaml templates; helm upgrade isthmus . -n isthmus")
 	require.Contains(t, w.do(check...), "revision 3: pki/ca.key\n")
+	require.Contains(t, w.do(check...), "revision 3: partner.yaml\n")
+
+	const proxy = "helm upgrade isthmus . -n isthmus --reuse-values --set 'tunnel.extraEnv[0].name=HTTPS_PROXY,tunnel.extraEnv[0].value="
+	require.Contains(t, w.do(proxy+"http://me:secret@proxy:3128'"), "Warning: tunnel.extraEnv puts the password of HTTPS_PROXY")
+	require.NotContains(t, w.do(proxy+"http://me@proxy:3128'"), "Warning: tunnel")
 }
 
 func TestHelmPackageHasNoKeys(t *testing.T) {
@@ -110,7 +117,7 @@ func TestChartRefusesKeys(t *testing.T) {
 	w := newWorkstation(t)
 	w.do("isthmus pki init --clusterset prod; isthmus pki issue --cluster west")
 	for name, command := range map[string]string{
-		"root.pem":            "cat pki/ca.crt pki/ca.key",
+		"root.txt":            "cat pki/ca.crt pki/ca.key",
 		"base/west.yaml":      "isthmus pki secrets --cluster west",
 		"overlays/offset-one": "(printf x; cat pki/ca.key) | base64",
 		"overlays/offset-two": "(printf xx; cat pki/ca.key) | base64",
