@@ -6,6 +6,7 @@ import (
 	"os/exec"
 	"path/filepath"
 	"slices"
+	"strings"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -113,9 +114,13 @@ func testRollback(t *testing.T, r testcluster.Release) {
 	text, err := os.ReadFile(filepath.Join(dir, "west", "west", "isthmus.yaml"))
 	require.NoError(t, err)
 	old := watcherConfig(t, text)
-	require.Zero(t, old.Security, "old watchers refuse the field")
+	if r.IsStrict() {
+		require.True(t, old.Security.IsolateNamespaces && old.Security.CloseDenied, "the strict settings stay")
+	} else {
+		require.Zero(t, old.Security, "old watchers refuse the field")
+	}
 	require.Equal(t, []string{"shop"}, old.Import.Rules[0].Namespaces, "the partner stays restricted")
-	require.NotContains(t, string(text), "isthmus-pod-identity")
+	require.Equal(t, r.IsStrict(), strings.Contains(string(text), "isthmus-pod-identity"))
 
 	west.set(false, podIdentity)
 	require.NoError(t, west.saveState(t.Context()))
