@@ -66,7 +66,7 @@ test: ONLY_E2E = ./deploy/release/ $(filter-out ./test/conform/ ./test/release/,
 test: PACKAGES = $(patsubst $(shell $(GO) list -m)/%,./%/,$(shell $(GO) list -e ./...))
 test: copy ## run the short tests
 	@GOGC=400 ISTHMUS_BIN=$(CURDIR)/$(BUILD)/isthmus $(GO) test -short -vet=off -p 6 -parallel 8 \
-	  ./test/process/ ./cmd/isthmus/internal/watch/ $(filter-out $(ONLY_E2E),$(PACKAGES))
+	  ./test/process/ ./internal/watcher/ $(filter-out $(ONLY_E2E),$(PACKAGES))
 
 # Tests that only drive other processes are skipped. The race detector needs no parallel threads,
 # and with them Go 1.26 occasionally crashes when timers of a synctest bubble expire together.
@@ -82,7 +82,7 @@ fuzz: ## fuzz each decoder for FUZZTIME (30s); FUZZ_COVER=module compiles less, 
 
 # Fuzzes the whole server over its sockets, which is slower than fuzzing a decoder.
 fuzz-server: ## fuzz a whole DNS server with raw packets for SERVER_FUZZTIME (5m)
-	GO=$(GO) test/fuzz $(SERVER_FUZZTIME) cmd/isthmus/internal/dns
+	GO=$(GO) test/fuzz $(SERVER_FUZZTIME) internal/agent
 
 vet: ## type-check all code, tests included
 	$(GO) vet ./...
@@ -110,7 +110,7 @@ fmt: ## format the sources
 
 generate: | $(BUF) ## generate the wire code, the chart's schema, and the references of the CLI and the metrics
 	$(BUF) generate
-	$(GO) test -count=1 -run TestSchema ./cmd/isthmus/internal/config -write
+	$(GO) test -count=1 -run TestSchema ./internal/config -write
 	$(GO) test -count=1 -run TestCLIReference ./cmd/isthmus -write
 	$(GO) test -count=1 ./test/reference -write
 
@@ -167,7 +167,7 @@ deploy-tools: | $(HELM) $(KUSTOMIZE) ## install helm and kustomize, fetch CRDs, 
 	install -m 644 "$$(dir $(ISTIO))/kubernetes/customresourcedefinitions.gen.yaml" $(TOOLS)/crds/istio.yaml
 
 # Tests that make test skips because they are slow or need other binaries.
-E2E := ./cmd/isthmus/internal/connect/ ./cmd/isthmus/internal/corefile/ ./discovery/kube/ ./gossip/tunnel/ ./deploy/... ./test/conform/ ./test/crash/ ./test/distance/ ./test/e2e/ ./test/kubetest/ ./test/memory/ ./test/private/ ./test/release/ ./test/reload/ ./test/resolvers/ ./test/rollout/ ./test/scale/ ./test/sim/ ./test/stock/ ./test/tunnel/
+E2E := ./internal/install/ ./internal/install/corefile/ ./discovery/kube/ ./gossip/tunnel/ ./deploy/... ./test/conform/ ./test/crash/ ./test/distance/ ./test/e2e/ ./test/kubetest/ ./test/memory/ ./test/private/ ./test/release/ ./test/reload/ ./test/resolvers/ ./test/rollout/ ./test/scale/ ./test/sim/ ./test/stock/ ./test/tunnel/
 
 PROGRAMS := ISTHMUS_KUBE=$(CURDIR)/$(BUILD)/kube ISTHMUS_COREDNS=$(CURDIR)/$(BUILD)/coredns \
   ISTHMUS_CERT_MANAGER=$(CURDIR)/$(BUILD)/certmanager ISTHMUS_DEPLOY_TOOLS=$(CURDIR)/$(TOOLS) $(RELEASES)
@@ -242,7 +242,7 @@ platforms: copy kube ## test against the code of AWS's controllers, and the sche
 
 e2e-packages: build tools kube coredns certmanager deploy-tools page releases ## test with real API servers, mixed versions, manifests, reloads and resolvers
 	$(PROGRAMS) ISTHMUS_BIN=$(CURDIR)/$(BIN) $(GOTEST) -count=1 -p 3 -timeout 40m $(E2E)
-	$(PROGRAMS) $(GOTEST) -count=1 -run ClusterDNS ./cmd/isthmus/internal/watch/
+	$(PROGRAMS) $(GOTEST) -count=1 -run ClusterDNS ./internal/watcher/
 
 smoke: copy tools rig coredns ## smoke test on two clusters: connect, export, one request through the tunnel
 	$(CLUSTERS) $(GO) test -count=1 -v -timeout 10m -run TestQuickStart ./test/clusters/

@@ -41,7 +41,7 @@ func goSources(t *testing.T, dirs ...string) string {
 
 // TestQuotedMessagesExist checks that the messages quoted in the documentation exist in the code.
 func TestQuotedMessagesExist(t *testing.T) {
-	code := goSources(t, "cmd", "discovery", "gossip", "plugin")
+	code := goSources(t, "cmd", "discovery", "gossip", "internal", "plugin")
 	read := func(page string) string {
 		data, err := os.ReadFile(page)
 		require.NoError(t, err)
@@ -63,7 +63,7 @@ func TestQuotedMessagesExist(t *testing.T) {
 func TestEventReasonsAreDocumented(t *testing.T) {
 	page, err := os.ReadFile(troubleshooting)
 	require.NoError(t, err)
-	code := goSources(t, filepath.Join("discovery", "kube"), filepath.Join("cmd", "isthmus", "internal", "watch"))
+	code := goSources(t, filepath.Join("discovery", "kube"), filepath.Join("internal", "watcher"))
 	reasons := regexp.MustCompile(`(?:EventType\w+, (?:Reason: )?|Condition\{Type: )"(\w+)"`).FindAllStringSubmatch(code, -1)
 	require.Greater(t, len(reasons), 6)
 	for _, m := range reasons {
@@ -76,11 +76,11 @@ func TestStatusMessagesAreDocumented(t *testing.T) {
 	data, err := os.ReadFile(troubleshooting)
 	require.NoError(t, err)
 	page := strings.ReplaceAll(string(data), "`", "")
-	internal := filepath.Join("..", "cmd", "isthmus", "internal")
-	files, err := filepath.Glob(filepath.Join(internal, "api", "*.go"))
+	internal := filepath.Join("..", "internal")
+	files, err := filepath.Glob(filepath.Join(internal, "status", "api", "*.go"))
 	require.NoError(t, err)
 	lines := 0
-	for _, file := range append(files, filepath.Join(internal, "watch", "clusterdns", "clusterdns.go")) {
+	for _, file := range append(files, filepath.Join(internal, "status", "clusterdns", "clusterdns.go")) {
 		if strings.HasSuffix(file, "_test.go") {
 			continue
 		}

@@ -7,8 +7,8 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/isthmus-dns/isthmus/cmd/isthmus/internal/api"
-	"github.com/isthmus-dns/isthmus/cmd/isthmus/internal/tunnel"
+	"github.com/isthmus-dns/isthmus/internal/status/api"
+	"github.com/isthmus-dns/isthmus/internal/tunnel"
 )
 
 func TestTunnelFailures(t *testing.T) {

@@ -8,10 +8,10 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/isthmus-dns/isthmus/cmd/isthmus/internal/clusters"
-	"github.com/isthmus-dns/isthmus/cmd/isthmus/internal/config"
-	"github.com/isthmus-dns/isthmus/cmd/isthmus/internal/dns"
-	"github.com/isthmus-dns/isthmus/cmd/isthmus/internal/watch"
+	"github.com/isthmus-dns/isthmus/internal/agent"
+	"github.com/isthmus-dns/isthmus/internal/clusters"
+	"github.com/isthmus-dns/isthmus/internal/config"
+	"github.com/isthmus-dns/isthmus/internal/watcher"
 )
 
 func newCheck() *cobra.Command {
@@ -74,13 +74,13 @@ func check(out io.Writer, file, corefile, manifests string) error {
 			if err != nil {
 				return err
 			}
-			return watch.Check(c, out)
+			return watcher.Check(c, out)
 		}},
 		{corefile, func() error {
 			log.SetOutput(io.Discard) // plugins log as if they were started
-			return dns.Check(corefile)
+			return agent.Check(corefile)
 		}},
-		{manifests, func() error { return watch.CheckManifests(manifests, out) }},
+		{manifests, func() error { return watcher.CheckManifests(manifests, out) }},
 	} {
 		if c.name == "" {
 			continue

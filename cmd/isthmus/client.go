@@ -10,8 +10,8 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/isthmus-dns/isthmus/cmd/isthmus/internal/api"
-	"github.com/isthmus-dns/isthmus/cmd/isthmus/internal/clusters"
+	"github.com/isthmus-dns/isthmus/internal/clusters"
+	"github.com/isthmus-dns/isthmus/internal/status/api"
 )
 
 // watcherTarget is the watcher that a command queries.

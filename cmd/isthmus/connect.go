@@ -12,9 +12,9 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/isthmus-dns/isthmus/cmd/isthmus/internal/clusters"
-	"github.com/isthmus-dns/isthmus/cmd/isthmus/internal/pki"
 	"github.com/isthmus-dns/isthmus/discovery"
+	"github.com/isthmus-dns/isthmus/internal/clusters"
+	"github.com/isthmus-dns/isthmus/internal/pki"
 )
 
 // clusterFlags adds the flags that name clusters.

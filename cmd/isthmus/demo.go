@@ -6,8 +6,8 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/isthmus-dns/isthmus/cmd/isthmus/internal/demo"
-	"github.com/isthmus-dns/isthmus/cmd/isthmus/internal/dns"
+	"github.com/isthmus-dns/isthmus/internal/agent"
+	"github.com/isthmus-dns/isthmus/internal/demo"
 )
 
 func newDemo() *cobra.Command {
@@ -27,7 +27,7 @@ func newDemo() *cobra.Command {
 				}
 			}
 			err := demo.Run(cmd.Context(), o)
-			var corefile *dns.CorefileError // includes a port that is in use
+			var corefile *agent.CorefileError // includes a port that is in use
 			if errors.Is(err, demo.ErrRunning) && !errors.As(err, &corefile) {
 				return err
 			}

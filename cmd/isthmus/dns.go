@@ -10,11 +10,11 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/isthmus-dns/isthmus/cmd/isthmus/internal/dns"
+	"github.com/isthmus-dns/isthmus/internal/agent"
 )
 
 func newDNS() *cobra.Command {
-	o := dns.Options{Version: moduleVersion()}
+	o := agent.Options{Version: moduleVersion()}
 	var listPlugins, showVersion bool
 	var logFormat string
 	cmd := &cobra.Command{
@@ -37,7 +37,7 @@ SIGUSR1 reloads the Corefile, SIGHUP is ignored, and SIGTERM and SIGINT stop it 
 		case logFormat != "text" && logFormat != "json":
 			return usage(fmt.Errorf("dns: --log-format %q: want text or json", logFormat))
 		case listPlugins:
-			_, err := fmt.Fprint(cmd.OutOrStdout(), dns.Plugins())
+			_, err := fmt.Fprint(cmd.OutOrStdout(), agent.Plugins())
 			return err
 		case showVersion:
 			_, err := fmt.Fprintln(cmd.OutOrStdout(), versions())
@@ -49,7 +49,7 @@ SIGUSR1 reloads the Corefile, SIGHUP is ignored, and SIGTERM and SIGINT stop it 
 	return cmd
 }
 
-func addAgentFlags(flags coreDNSFlags, o *dns.Options) {
+func addAgentFlags(flags coreDNSFlags, o *agent.Options) {
 	flags.stringVar(&o.File, "conf", "", "Corefile", "Corefile to load, or stdin")
 	flags.stringVar(&o.Port, "dns.port", "p", "", "port for server blocks that do not set one")
 	flags.stringVar(&o.PidFile, "pidfile", "", "", "file to write the process ID to")
@@ -57,7 +57,7 @@ func addAgentFlags(flags coreDNSFlags, o *dns.Options) {
 }
 
 // runDNS serves until ctx ends. If the Corefile can't be served, it returns a usage error.
-func runDNS(ctx context.Context, o dns.Options) error {
+func runDNS(ctx context.Context, o agent.Options) error {
 	reload := make(chan os.Signal, 1)
 	signal.Notify(reload, syscall.SIGUSR1)
 	defer signal.Stop(reload)
@@ -66,8 +66,8 @@ func runDNS(ctx context.Context, o dns.Options) error {
 	signal.Notify(ignored, syscall.SIGHUP)
 	defer signal.Stop(ignored)
 	o.Reload = reload
-	err := dns.Run(ctx, o)
-	var invalid *dns.CorefileError
+	err := agent.Run(ctx, o)
+	var invalid *agent.CorefileError
 	if errors.As(err, &invalid) {
 		return usage(err)
 	}

@@ -13,13 +13,13 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/isthmus-dns/isthmus/cmd/isthmus/internal/api"
-	"github.com/isthmus-dns/isthmus/cmd/isthmus/internal/clusters"
-	"github.com/isthmus-dns/isthmus/cmd/isthmus/internal/config"
-	"github.com/isthmus-dns/isthmus/cmd/isthmus/internal/watch"
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/discovery/kube"
 	"github.com/isthmus-dns/isthmus/internal/access"
+	"github.com/isthmus-dns/isthmus/internal/clusters"
+	"github.com/isthmus-dns/isthmus/internal/config"
+	"github.com/isthmus-dns/isthmus/internal/status/api"
+	"github.com/isthmus-dns/isthmus/internal/watcher"
 )
 
 // drainTimeout is how long a watcher may take to publish the change. It normally needs less than a second.
@@ -95,7 +95,7 @@ func withDrainAction(drained bool, cmd *cobra.Command) *cobra.Command {
 				return usage(err)
 			}
 			w.address = dialAddress(c.HTTP)
-			change = func(ctx context.Context) error { return watch.Drain(ctx, c, to) }
+			change = func(ctx context.Context) error { return watcher.Drain(ctx, c, to) }
 		case w.context == "":
 			var err error
 			if w.context, err = clusters.ContextOf(w.kubeconfig, cluster); err != nil {

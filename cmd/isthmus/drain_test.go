@@ -6,7 +6,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/isthmus-dns/isthmus/cmd/isthmus/internal/api"
+	"github.com/isthmus-dns/isthmus/internal/status/api"
 )
 
 // TestDrain: the command says what it does, warns of services that stay, and can be repeated. Each tool shows the state.

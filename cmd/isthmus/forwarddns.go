@@ -7,7 +7,7 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/isthmus-dns/isthmus/cmd/isthmus/internal/clusters"
+	"github.com/isthmus-dns/isthmus/internal/clusters"
 )
 
 func newForwardDNS() *cobra.Command {

@@ -6,7 +6,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/isthmus-dns/isthmus/cmd/isthmus/internal/api"
+	"github.com/isthmus-dns/isthmus/internal/status/api"
 )
 
 func TestListEncryption(t *testing.T) {

@@ -15,12 +15,12 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/isthmus-dns/isthmus/cmd/isthmus/internal/clusters"
-	"github.com/isthmus-dns/isthmus/cmd/isthmus/internal/config"
-	"github.com/isthmus-dns/isthmus/cmd/isthmus/internal/pki"
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/gossip/replica"
 	"github.com/isthmus-dns/isthmus/gossip/trust"
+	"github.com/isthmus-dns/isthmus/internal/clusters"
+	"github.com/isthmus-dns/isthmus/internal/config"
+	"github.com/isthmus-dns/isthmus/internal/pki"
 )
 
 // retireTimeout limits the time for one watcher. A few round trips are needed.

@@ -6,14 +6,14 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/isthmus-dns/isthmus/cmd/isthmus/internal/dns"
-	"github.com/isthmus-dns/isthmus/cmd/isthmus/internal/lifecycle"
+	"github.com/isthmus-dns/isthmus/internal/agent"
+	"github.com/isthmus-dns/isthmus/internal/lifecycle"
 )
 
 func newRun() *cobra.Command {
 	var file string
 	var level logLevel
-	o := dns.Options{Version: moduleVersion()}
+	o := agent.Options{Version: moduleVersion()}
 	cmd := &cobra.Command{
 		Use:   "run",
 		Short: "Run a watcher and an agent in one process",
@@ -35,8 +35,8 @@ property in the Corefile to this watcher's gossip address.`,
 }
 
 // runWatcherAndAgent checks both configurations before either half starts.
-func runWatcherAndAgent(ctx context.Context, file string, level slog.Level, o dns.Options) error {
-	if err := dns.Check(o.File); err != nil {
+func runWatcherAndAgent(ctx context.Context, file string, level slog.Level, o agent.Options) error {
+	if err := agent.Check(o.File); err != nil {
 		return usage(err)
 	}
 	w, err := newWatcher(file, level)

@@ -11,7 +11,7 @@ import (
 	"github.com/spf13/cobra"
 	"github.com/stretchr/testify/require"
 
-	"github.com/isthmus-dns/isthmus/cmd/isthmus/internal/api"
+	"github.com/isthmus-dns/isthmus/internal/status/api"
 )
 
 // TestStatusOfDenied: a cluster that is not imported is seen as one that has

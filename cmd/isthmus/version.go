@@ -10,7 +10,7 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/isthmus-dns/isthmus/cmd/isthmus/internal/api"
+	"github.com/isthmus-dns/isthmus/internal/status/api"
 )
 
 // version is the JSON output of "isthmus version".

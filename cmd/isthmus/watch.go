@@ -10,8 +10,8 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/isthmus-dns/isthmus/cmd/isthmus/internal/config"
-	"github.com/isthmus-dns/isthmus/cmd/isthmus/internal/watch"
+	"github.com/isthmus-dns/isthmus/internal/config"
+	"github.com/isthmus-dns/isthmus/internal/watcher"
 )
 
 func newWatch() *cobra.Command {
@@ -43,12 +43,12 @@ and locality take effect within a second, or immediately on SIGHUP. The log and
 
 // newWatcher reads a configuration, and opens the files and ports that it names. All of its
 // errors are usage errors, because the user can correct them there.
-func newWatcher(file string, level slog.Level) (*watch.Watcher, error) {
+func newWatcher(file string, level slog.Level) (*watcher.Watcher, error) {
 	c, err := config.Load(file)
 	if err != nil {
 		return nil, usage(err)
 	}
-	w, err := watch.New(c, watch.Options{Logger: newLogger(level), AccessLog: os.Stdout, Version: moduleVersion(), Reload: notifySIGHUP()})
+	w, err := watcher.New(c, watcher.Options{Logger: newLogger(level), AccessLog: os.Stdout, Version: moduleVersion(), Reload: notifySIGHUP()})
 	return w, usage(err)
 }
 
@@ -60,9 +60,9 @@ func notifySIGHUP() <-chan os.Signal {
 }
 
 // runWatcher runs until ctx ends. Some configuration errors, such as a duplicate cluster name, show only at run time.
-func runWatcher(ctx context.Context, w *watch.Watcher) error {
+func runWatcher(ctx context.Context, w *watcher.Watcher) error {
 	err := w.Run(ctx)
-	if watch.IsConfig(err) {
+	if watcher.IsConfig(err) {
 		return usage(err)
 	}
 	return err

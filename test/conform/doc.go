@@ -5,6 +5,6 @@
 // The table is a [Model]. [Model.Watch] publishes it as the product does (signed parts, mutual TLS, the stream to
 // agents). [Model.Zone] renders it without the plugin's code, so that an independent name server can serve the
 // same names. [Packets] are the queries of RFC 8906 and malformed variants. [Replies] and [Differences] list the
-// deviations from the RFCs and from the plain zone. The tests run the real binary; cmd/isthmus/internal/dns fuzzes
+// deviations from the RFCs and from the plain zone. The tests run the real binary; internal/agent fuzzes
 // a server with the same packets and table.
 package conform

@@ -13,7 +13,7 @@ func TestDemoBuild(t *testing.T) {
 	out, err := exec.Command("go", "list", "-tags", "demo", "-deps", module+"/cmd/isthmus").CombinedOutput()
 	require.NoError(t, err, string(out))
 	for dep := range strings.Lines(string(out)) {
-		for _, long := range []string{"k8s.io/client-go/kubernetes", "helm.sh/helm", "github.com/aws/aws-sdk-go-v2", module + "/cmd/isthmus/internal/connect"} {
+		for _, long := range []string{"k8s.io/client-go/kubernetes", "helm.sh/helm", "github.com/aws/aws-sdk-go-v2", module + "/internal/install"} {
 			require.False(t, strings.HasPrefix(dep, long), "the demo needs %s", dep)
 		}
 	}

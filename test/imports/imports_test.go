@@ -11,11 +11,13 @@ import (
 	"io/fs"
 	"os"
 	"os/exec"
+	"path"
 	"slices"
 	"strings"
 	"sync"
 	"testing"
 
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 )
 
@@ -69,80 +71,38 @@ func readSourceDirs() error {
 	})
 }
 
-// TestImportDirections checks which of our packages each tree may import.
-func TestImportDirections(t *testing.T) {
-	allowed := map[string][]string{
-		"discovery":            {},
-		"discovery/suggest":    {},
-		"discovery/answer":     {"discovery"},
-		"discovery/export":     {"discovery"},
-		"discovery/kube":       {"discovery"},
-		"discovery/locality":   {"discovery"},
-		"discovery/manifest":   {"discovery"},
-		"discovery/probe":      {"discovery"},
-		"discovery/virtual":    {"discovery"},
-		"discovery/atomicfile": {},
-		"discovery/lognews":    {},
-		"gossip/limit":         {},
-		"gossip":               {"discovery", "gossip/limit", "discovery/atomicfile", "discovery/lognews"},
-		"gossip/trust":         {"discovery/lognews"},
-		"gossip/transport":     {"gossip", "gossip/trust", "gossip/limit", "discovery/lognews"},
-		"gossip/tunnel":        {"gossip/trust", "gossip/limit", "gossip/tunnel", "discovery/lognews", "internal/dial", "internal/accesslog"},
-		"gossip/part":          {"discovery", "gossip/trust", "gossip/replica/wire"},
-		"gossip/replica":       {"discovery", "gossip/part", "gossip/trust", "gossip/replica", "gossip/limit", "discovery/atomicfile", "discovery/lognews"},
-		"gossip/replica/wire":  {},
+// layers are those of ARCHITECTURE.md, from the top. An entry includes the packages below it that have no entry of their own.
+var layers = []string{
+	"test",
+	"cmd",
+	"internal/watcher internal/agent internal/install internal/clusters internal/demo",
+	"internal/config internal/pki internal/status internal/tunnel internal/relay gossip/tunnel plugin deploy",
+	"gossip",
+	"discovery/answer discovery/export discovery/kube discovery/locality discovery/manifest discovery/probe discovery/virtual",
+	"internal/route",
+	"discovery internal/ledger",
+	"internal/access internal/accesslog internal/dial internal/finding internal/lifecycle internal/pods " +
+		"discovery/atomicfile discovery/lognews discovery/suggest gossip/limit",
+}
 
-		"gossip/replica/internal/rpc":       {"gossip/trust", "gossip/replica/wire"},
-		"gossip/replica/internal/store":     {"discovery", "gossip/part", "gossip/trust", "gossip/replica/wire"},
-		"gossip/replica/internal/pull":      {"discovery", "gossip/part", "gossip/replica/internal/store", "gossip/replica/internal/rpc", "gossip/replica/wire"},
-		"gossip/replica/internal/exchange":  {"discovery", "gossip/part", "gossip/trust", "gossip/limit", "gossip/replica/internal/pull", "gossip/replica/internal/store", "gossip/replica/internal/rpc", "gossip/replica/wire"},
-		"gossip/replica/internal/stream":    {"discovery", "gossip/part", "gossip/trust", "gossip/limit", "gossip/replica/internal/store", "gossip/replica/internal/rpc", "gossip/replica/wire"},
-		"gossip/replica/internal/podstream": {"gossip/trust", "gossip/replica/internal/rpc", "gossip/replica/wire"},
-		"gossip/replica/internal/agent":     {"discovery", "gossip/replica/internal/podstream", "gossip/part", "gossip/trust", "gossip/replica/internal/stream", "gossip/replica/internal/pull", "gossip/replica/internal/store", "gossip/replica/internal/rpc", "gossip/replica/wire"},
-		"gossip/replica/internal/publisher": {"discovery", "gossip/part", "gossip/trust", "gossip/replica/internal/store", "gossip/replica/wire"},
-		"gossip/replica/internal/storetest": {"discovery", "gossip/trust", "gossip/replica/internal/store", "test/parttest"},
-
-		"discovery/kube/kubernetes": {},
-
-		"gossip/tunnel/internal/wire": {},
-
-		"internal/access":    {},
-		"internal/accesslog": {},
-		"internal/pods":      {"internal/access"},
-		"internal/ledger":    {"discovery"},
-		"internal/dial":      {},
-		"internal/relay":     {"discovery", "gossip/trust", "gossip/limit", "internal/dial", "internal/relay"},
-
-		"internal/relay/wire": {},
-
-		"plugin/pkg/batch": {},
-		"plugin/isthmus":   {"discovery", "gossip/replica", "gossip/trust", "plugin/isthmus"},
+func layerOf(t *testing.T, name string) int {
+	for dir := name; dir != "."; dir = path.Dir(dir) {
+		if i := slices.IndexFunc(layers, func(layer string) bool { return slices.Contains(strings.Fields(layer), dir) }); i >= 0 {
+			return i
+		}
 	}
-	all := packages(t)
-	for name, may := range allowed {
-		p, ok := all[name]
-		require.True(t, ok, "%s is gone: update this test", name)
+	require.FailNow(t, "a new package: add it to a layer here and in ARCHITECTURE.md", name)
+	return 0
+}
+
+// TestLayers checks that no package imports one of a higher layer.
+func TestLayers(t *testing.T) {
+	for name, p := range packages(t) {
 		for _, imported := range p.Imports {
-			ours, isOurs := strings.CutPrefix(imported, module+"/")
-			if !isOurs {
-				continue
+			if ours, ok := strings.CutPrefix(imported, module+"/"); ok && path.Base(name) != "storetest" { // it serves tests
+				assert.GreaterOrEqual(t, layerOf(t, ours), layerOf(t, name), "%s imports %s of a higher layer", name, ours)
 			}
-			ok := ours == "internal/access" || ours == "internal/ledger" && strings.HasPrefix(name, "gossip/") ||
-				ours == "internal/pods" && (name == "discovery/kube" || strings.HasPrefix(name, "gossip/replica"))
-			for _, prefix := range may {
-				// A tree's name allows the packages below it, but gossip means
-				// only itself: memberlist must not come in through a sibling.
-				ok = ok || ours == prefix || prefix != "gossip" && strings.HasPrefix(ours, prefix+"/")
-			}
-			require.True(t, ok, "%s imports %s", name, ours)
 		}
-	}
-	for name := range all {
-		top, _, _ := strings.Cut(name, "/")
-		if top == "cmd" || top == "test" || top == "deploy" {
-			continue
-		}
-		require.Contains(t, allowed, name, "a new package: say here what it may import")
 	}
 }
 
@@ -173,7 +133,7 @@ func TestOnlyImporters(t *testing.T) {
 		"google.golang.org/grpc":          "gossip/replica",
 	}
 	for name, p := range packages(t) {
-		if strings.HasPrefix(name, "cmd/") || strings.HasPrefix(name, "test/") || name == "deploy" {
+		if layerOf(t, name) <= layerOf(t, "internal/watcher") || name == "deploy" { // these put the others together
 			continue
 		}
 		for _, imported := range p.Imports {
@@ -193,9 +153,9 @@ func TestOnlyImporters(t *testing.T) {
 func TestNotLinked(t *testing.T) {
 	all := packages(t)
 	for name, libraries := range map[string][]string{
-		"discovery/answer":         {module + "/gossip", "github.com/miekg/dns", "google.golang.org/grpc", "google.golang.org/protobuf"},
-		"cmd/isthmus/internal/api": {module + "/plugin", "github.com/coredns/coredns"},
-		"plugin/isthmus":           {"k8s.io/client-go", "github.com/hashicorp/memberlist"},
+		"discovery/answer":    {module + "/gossip", "github.com/miekg/dns", "google.golang.org/grpc", "google.golang.org/protobuf"},
+		"internal/status/api": {module + "/plugin", "github.com/coredns/coredns"},
+		"plugin/isthmus":      {"k8s.io/client-go", "github.com/hashicorp/memberlist"},
 	} {
 		require.Contains(t, all, name)
 		for _, dep := range all[name].Deps {

@@ -90,22 +90,33 @@ func (l list) commands(program, command string) error {
 
 // types reads the compiled packages: exported Go names, and the structs behind YAML and JSON.
 func (l list) types(tree string) error {
-	packages, err := loadPackages(tree, "./cmd/...", "./deploy", "./discovery/...", "./gossip/...", "./plugin/...")
+	patterns := []string{"./cmd/...", "./deploy", "./discovery/...", "./gossip/...", "./plugin/..."}
+	if _, err := os.Stat(filepath.Join(tree, "internal")); err == nil {
+		patterns = append(patterns, "./internal/...")
+	}
+	packages, err := loadPackages(tree, patterns...)
 	if err != nil {
 		return err
 	}
 	l.goAPI(packages)
+	// Each struct is in the first of its packages that exists in the tree.
+	const config, api = "internal/config cmd/isthmus/internal/config", "internal/status/api cmd/isthmus/internal/api"
 	for _, root := range []struct{ kind, tag, in, name string }{
-		{"watcher.yaml", "yaml", "cmd/isthmus/internal/config", "Config"},
-		{"/api/v1/status", "json", "cmd/isthmus/internal/api", "Status"},
-		{"/api/v1/services", "json", "cmd/isthmus/internal/api", "Services"},
-		{"/api/v1/gateways", "json", "cmd/isthmus/internal/api", "Checks"},
+		{"watcher.yaml", "yaml", config, "Config"},
+		{"/api/v1/status", "json", api, "Status"},
+		{"/api/v1/services", "json", api, "Services"},
+		{"/api/v1/gateways", "json", api, "Checks"},
 		{"/api/v1/explain", "json", "discovery/answer", "Explanation"},
-		{"/api/v1/calls", "json", "cmd/isthmus/internal/api", "Calls"},
-		{"/api/v1/topology", "json", "cmd/isthmus/internal/api", "Topology"},
-		{"invitation", "json", "cmd/isthmus/internal/connect", "Invitation"},
+		{"/api/v1/calls", "json", api, "Calls"},
+		{"/api/v1/topology", "json", api, "Topology"},
+		{"invitation", "json", "internal/install cmd/isthmus/internal/connect", "Invitation"},
 	} {
-		if object := packages[root.in].Scope().Lookup(root.name); object != nil { // older releases lack some
+		places := strings.Fields(root.in)
+		i := slices.IndexFunc(places, func(in string) bool { return packages[in] != nil })
+		if i < 0 {
+			return fmt.Errorf("no package %s: name its new place in test/release/collect.go", places[0])
+		}
+		if object := packages[places[i]].Scope().Lookup(root.name); object != nil { // older releases lack some
 			l.fields(root.kind, root.tag, "", object.Type())
 		}
 	}

@@ -1,0 +1,148 @@
+package agent
+
+import (
+	"bytes"
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strconv"
+	"strings"
+	"sync"
+
+	"github.com/coredns/caddy"
+	"github.com/coredns/caddy/caddyfile"
+	"github.com/coredns/coredns/core/dnsserver"
+
+	"github.com/isthmus-dns/isthmus/discovery/suggest"
+)
+
+const (
+	serverType = "dns"
+	// maxCorefile is the largest ConfigMap, and far beyond any Corefile.
+	maxCorefile = 1 << 20
+)
+
+// CorefileError is an error in a Corefile, or a reason why it cannot be served,
+// such as a port that is in use.
+type CorefileError struct {
+	File string
+	Line int // from 1; 0 when it is not known
+	Text string
+}
+
+// Error is "file:line: text".
+func (e *CorefileError) Error() string {
+	if e.Line == 0 {
+		return e.File + ": " + e.Text
+	}
+	return fmt.Sprintf("%s:%d: %s", e.File, e.Line, e.Text)
+}
+
+// stdin is the standard input, which can be read only once. The check, the start
+// and each reload use the same text.
+var stdin = sync.OnceValues(func() ([]byte, error) { return readBounded(os.Stdin) })
+
+func readBounded(r io.Reader) ([]byte, error) { return io.ReadAll(io.LimitReader(r, maxCorefile+1)) }
+
+func readText(file string) ([]byte, error) {
+	if file == "stdin" {
+		return stdin()
+	}
+	f, err := os.Open(filepath.Clean(file))
+	if err != nil {
+		return nil, err
+	}
+	defer f.Close()
+	return readBounded(f)
+}
+
+// readCorefile loads a Corefile; "stdin" is the standard input, as with CoreDNS.
+func readCorefile(file string) (caddy.CaddyfileInput, error) {
+	input := caddy.CaddyfileInput{Filepath: file, ServerTypeName: serverType}
+	text, err := readText(file)
+	if err != nil {
+		return input, unreadable(file, err)
+	}
+	if len(text) > maxCorefile {
+		return input, &CorefileError{File: file, Text: fmt.Sprintf("is larger than %d bytes: give a Corefile with --conf", maxCorefile)}
+	}
+	input.Contents = text
+	return input, nil
+}
+
+func unreadable(file string, err error) error {
+	var path *os.PathError
+	if errors.As(err, &path) {
+		err = path.Err
+	}
+	return &CorefileError{File: file, Text: fmt.Sprintf("cannot be read: %v: give a Corefile with --conf", err)}
+}
+
+// parseBlocks parses a Corefile into server blocks. It refuses an empty file, for
+// which CoreDNS would start a server with the whoami plugin.
+func parseBlocks(input caddy.Input) ([]caddyfile.ServerBlock, error) {
+	list, err := caddyfile.Parse(input.Path(), bytes.NewReader(input.Body()), dnsserver.Directives)
+	if err != nil {
+		return nil, locateError(input, err)
+	}
+	if len(list) == 0 {
+		return nil, &CorefileError{File: input.Path(), Text: "has no server block: add one, as in global:53 { isthmus }"}
+	}
+	return list, nil
+}
+
+// Check parses a Corefile and sets up its plugins. It starts none and opens no
+// port.
+func Check(file string) error {
+	input, err := readCorefile(file)
+	if err != nil {
+		return err
+	}
+	if _, err := parseBlocks(input); err != nil {
+		return err
+	}
+	if err := caddy.ValidateAndExecuteDirectives(input, nil, true); err != nil {
+		return locateError(input, err)
+	}
+	return nil
+}
+
+var (
+	// parseError is how CoreDNS reports an error: "FILE:LINE - Error during
+	// parsing: TEXT", after "plugin/NAME: " if a plugin found it.
+	parseError       = regexp.MustCompile(`^(?:plugin/([a-z0-9_]+): )*([^:]*):([0-9]+) - (?:Error during parsing: |Parse error: |Syntax error: )?(.*)$`)
+	unknownDirective = regexp.MustCompile(`^Unknown directive '(.*)'$`)
+)
+
+// locateError turns an error of CoreDNS into "FILE:LINE: TEXT". The line is missing
+// if CoreDNS does not say it.
+func locateError(input caddy.Input, err error) error {
+	text := strings.Join(strings.Fields(err.Error()), " ")
+	at := &CorefileError{File: input.Path(), Text: text}
+	m := parseError.FindStringSubmatch(text)
+	if m == nil {
+		return at
+	}
+	at.File, at.Text = m[2], m[4]
+	at.Line, _ = strconv.Atoi(m[3])
+	if u := unknownDirective.FindStringSubmatch(m[4]); u != nil {
+		at.Text = unknownPlugin(u[1])
+	} else if m[1] != "" {
+		at.Text = "plugin " + m[1] + ": " + m[4]
+	}
+	return at
+}
+
+func unknownPlugin(name string) string {
+	if slices.Contains(upstreamDirectives, name) {
+		return fmt.Sprintf("plugin %q is part of CoreDNS but not in isthmus: isthmus dns --plugins lists all", name)
+	}
+	if near := suggest.Nearest(name, dnsserver.Directives); near != "" {
+		return fmt.Sprintf("unknown plugin %q: did you mean %q?", name, near)
+	}
+	return fmt.Sprintf("unknown plugin %q: isthmus dns --plugins lists all", name)
+}

@@ -1,0 +1,206 @@
+package install
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"net"
+	"slices"
+	"strings"
+	"time"
+
+	corev1 "k8s.io/api/core/v1"
+	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+	"k8s.io/apimachinery/pkg/apis/meta/v1/unstructured"
+	"k8s.io/apimachinery/pkg/fields"
+
+	"github.com/isthmus-dns/isthmus/discovery/kube"
+)
+
+const (
+	// balancerActivityTimeout is how long to wait for a controller to start on a load balancer. Cloud controllers write an Event and a
+	// finalizer within seconds.
+	balancerActivityTimeout = 30 * time.Second
+	// expectedBalancerTimeout replaces it where load balancers are expected, but the controller may be missing or slow.
+	expectedBalancerTimeout = 3 * time.Minute
+	// balancerTimeout is far more than the few minutes that clouds need.
+	balancerTimeout = 15 * time.Minute
+	// balancerFailures take a cloud controller 75 s, because its backoff doubles from 5 s.
+	balancerFailures = 5
+)
+
+// The types of the Service isthmus-gossip.
+const (
+	loadBalancer = string(corev1.ServiceTypeLoadBalancer)
+	nodePort     = string(corev1.ServiceTypeNodePort)
+)
+
+// findAddress applies the objects that depend on no remote cluster, and finds the watchers' address. Unless the user has set its type,
+// the Service isthmus-gossip is a LoadBalancer where the cluster provides one, and a NodePort elsewhere.
+func (f *fleet) findAddress(ctx context.Context, c *cluster) error {
+	if c.private {
+		return c.applyFirst(ctx, "Namespace")
+	}
+	expected, err := c.expectsBalancer(ctx)
+	if err != nil {
+		return err
+	}
+	given := c.serviceType() != ""
+	if !given {
+		c.choose(c.firstServiceType(expected), "gossipService", "type")
+	}
+	if err := c.applyFirst(ctx, "Namespace", "Service"); err != nil {
+		return err
+	}
+	if c.serviceType() == loadBalancer {
+		if err := f.awaitBalancer(ctx, c, given, expected); err != nil {
+			return err
+		}
+	}
+	if advertise, _, _ := unstructured.NestedString(c.values, "gossip", "advertise"); advertise == "" {
+		if c.address, err = c.watcherAddress(ctx); err != nil {
+			return err
+		}
+		if strings.HasPrefix(c.address, "localhost:") { // Docker Desktop
+			return errors.New("the load balancer's address is localhost, which remote clusters can't reach: set gossip.advertise and tunnel.advertise to this machine's address in --values")
+		}
+	}
+	f.report(c, "gossip address is %s", c.address)
+	return c.recordWarmUp(ctx)
+}
+
+// applyFirst applies some kinds of the chart's objects, the state and the Secrets.
+func (c *cluster) applyFirst(ctx context.Context, kinds ...string) error {
+	if err := c.applyChart(ctx, kinds...); err != nil {
+		return err
+	}
+	if !c.hasPathToKeep() { // otherwise not before the path is verified
+		if err := c.saveState(ctx); err != nil { // so that an interrupted run can resume
+			return err
+		}
+	}
+	secrets, err := decodeObjects(c.secrets)
+	if err != nil {
+		return err
+	}
+	return c.apply(ctx, secrets...)
+}
+
+// firstServiceType returns the type of isthmus-gossip that is tried first.
+func (c *cluster) firstServiceType(expectsBalancer bool) string {
+	if was, _, _ := unstructured.NestedString(c.previous.chosen, "gossipService", "type"); was == nodePort && !expectsBalancer {
+		return cmp.Or(c.serviceType(), nodePort)
+	}
+	return cmp.Or(c.serviceType(), loadBalancer)
+}
+
+// awaitBalancer waits for the watchers' load balancer. If none appears and the user did not request one, it falls back to a node port.
+func (f *fleet) awaitBalancer(ctx context.Context, c *cluster, given, expected bool) error {
+	activityTimeout := balancerActivityTimeout
+	if expected {
+		activityTimeout = expectedBalancerTimeout
+	}
+	began, found := time.Now(), false
+	err := f.await(ctx, c, balancerTimeout, func(ctx context.Context) (string, error) {
+		_, err := kube.GossipAddress(ctx, c.client, namespace, "")
+		if found = err == nil; found {
+			return "", nil
+		}
+		activity, err := c.balancerActivity(ctx, began)
+		if err == nil && activity == "" && !given && time.Since(began) > activityTimeout {
+			return "", nil
+		}
+		return strings.TrimSuffix("waiting for a load balancer address: "+activity, ": "), err
+	})
+	if err != nil && time.Since(began) > balancerTimeout {
+		return fmt.Errorf("%w: if the cluster has no load balancer controller, set gossipService: {type: NodePort} in --values", err)
+	}
+	if err != nil || found {
+		return err
+	}
+	f.report(c, "no load balancer controller found, using node ports")
+	c.choose(nodePort, "gossipService", "type")
+	return c.applyChart(ctx, "Service")
+}
+
+func (c *cluster) serviceType() string {
+	kind, _, _ := unstructured.NestedString(c.values, "gossipService", "type")
+	return kind
+}
+
+// balancerActivity describes what a controller last did for the load balancer of isthmus-gossip, "" if nothing. A warning that
+// keeps repeating is an error, unless it precedes since: the Service may have been corrected.
+func (c *cluster) balancerActivity(ctx context.Context, since time.Time) (string, error) {
+	service, err := c.client.CoreV1().Services(namespace).Get(ctx, "isthmus-gossip", metav1.GetOptions{})
+	if err != nil {
+		return "", err
+	}
+	events, err := c.client.CoreV1().Events(namespace).List(ctx, metav1.ListOptions{FieldSelector: fields.Set{
+		"involvedObject.kind": "Service", "involvedObject.name": service.Name,
+	}.String()})
+	if err != nil {
+		return "", err
+	}
+	relevant := slices.DeleteFunc(events.Items, func(e corev1.Event) bool { // not from a load balancer controller
+		return strings.HasPrefix(e.Reason, "FailedToUpdateEndpoint")
+	})
+	if len(relevant) > 0 {
+		last := slices.MaxFunc(relevant, func(a, b corev1.Event) int { return a.LastTimestamp.Compare(b.LastTimestamp.Time) })
+		if last.Type == corev1.EventTypeWarning && last.Count >= balancerFailures && last.LastTimestamp.After(since) {
+			return "", permanentError{fmt.Errorf("the load balancer has failed %d times: %s: fix that, usually with gossipService.annotations in --values", last.Count, last.Message)}
+		}
+		return cmp.Or(last.Message, last.Reason), nil
+	}
+	if len(service.Finalizers) > 0 {
+		return "provisioning has started", nil
+	}
+	return "", nil
+}
+
+// expectsBalancer reports whether load balancers can be expected: the cluster runs in a cloud that has them, or
+// another Service of the same class has one.
+func (c *cluster) expectsBalancer(ctx context.Context) (bool, error) {
+	class, _, _ := unstructured.NestedString(c.values, "gossipService", "loadBalancerClass")
+	nodes, err := c.client.CoreV1().Nodes().List(ctx, metav1.ListOptions{})
+	if err != nil || class == "" && cloudAnnotations(nodes.Items) != nil {
+		return err == nil, err
+	}
+	services, err := c.client.CoreV1().Services(metav1.NamespaceAll).List(ctx, metav1.ListOptions{})
+	if err != nil {
+		return false, err
+	}
+	return slices.ContainsFunc(services.Items, func(s corev1.Service) bool {
+		same := class == "" || s.Spec.LoadBalancerClass != nil && *s.Spec.LoadBalancerClass == class
+		return same && s.Spec.Type == corev1.ServiceTypeLoadBalancer && len(s.Status.LoadBalancer.Ingress) > 0
+	}), nil
+}
+
+// watcherAddress returns where remote clusters reach the watchers. For a node port it picks a ready node, preferring the previous one,
+// then one with an external IP.
+func (c *cluster) watcherAddress(ctx context.Context) (string, error) {
+	nodes, err := c.client.CoreV1().Nodes().List(ctx, metav1.ListOptions{})
+	if err != nil {
+		return "", err
+	}
+	host, _, _ := net.SplitHostPort(c.address)
+	best, bestScore := "", 0
+	for _, node := range nodes.Items {
+		if !nodeReady(node) {
+			continue
+		}
+		score := 1
+		for _, a := range node.Status.Addresses {
+			if a.Type == corev1.NodeExternalIP {
+				score = max(score, 2)
+			}
+			if a.Address == host {
+				score = 3
+			}
+		}
+		if score > bestScore {
+			best, bestScore = node.Name, score
+		}
+	}
+	return kube.GossipAddress(ctx, c.client, namespace, best)
+}

@@ -1,0 +1,204 @@
+package install
+
+import (
+	"bytes"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"path"
+	"slices"
+	"strconv"
+	"strings"
+
+	"helm.sh/helm/v3/pkg/chartutil"
+	"helm.sh/helm/v3/pkg/engine"
+	"k8s.io/apimachinery/pkg/api/meta"
+	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+	"k8s.io/apimachinery/pkg/apis/meta/v1/unstructured"
+	"k8s.io/apimachinery/pkg/runtime/schema"
+	"k8s.io/apimachinery/pkg/util/yaml"
+
+	"github.com/isthmus-dns/isthmus/deploy"
+	"github.com/isthmus-dns/isthmus/internal/config"
+)
+
+// namespace is where all of Isthmus is installed.
+const namespace = "isthmus"
+
+// render returns the objects of the chart in the order in which they are applied. It returns an error if the watchers
+// would refuse their configuration.
+func (c *cluster) render() ([]*unstructured.Unstructured, error) {
+	chart, err := deploy.Chart()
+	if err != nil {
+		return nil, err
+	}
+	if c.values["expose"] != nil {
+		chart.Values["expose"] = nil // otherwise Helm warns on stderr that a table replaces a string
+	}
+	capabilities := chartutil.DefaultCapabilities.Copy()
+	version, err := chartutil.ParseKubeVersion(c.version)
+	if err != nil {
+		return nil, err
+	}
+	capabilities.KubeVersion = *version
+	capabilities.APIVersions = append(capabilities.APIVersions, c.apis...)
+	all, err := chartutil.ToRenderValues(chart, c.withPartners(), chartutil.ReleaseOptions{Name: "isthmus", Namespace: namespace, IsInstall: true}, capabilities)
+	if err != nil {
+		return nil, err
+	}
+	texts, err := engine.Engine{}.Render(chart, all)
+	if err != nil {
+		return nil, err
+	}
+	var objects []*unstructured.Unstructured
+	for name, text := range texts {
+		if path.Ext(name) != ".yaml" {
+			continue
+		}
+		some, err := decodeObjects([]byte(text))
+		if err != nil {
+			return nil, err
+		}
+		objects = append(objects, some...)
+	}
+	for _, object := range objects {
+		if text, found, _ := unstructured.NestedString(object.Object, "data", "watcher.yaml"); found {
+			if _, err := config.Parse("watcher.yaml", []byte(text)); err != nil {
+				return nil, fmt.Errorf("--values results in an invalid watcher configuration: %w", err)
+			}
+		}
+	}
+	slices.SortFunc(objects, func(a, b *unstructured.Unstructured) int {
+		if order := applyOrder(a.GetKind()) - applyOrder(b.GetKind()); order != 0 {
+			return order
+		}
+		return strings.Compare(a.GetKind()+a.GetName(), b.GetKind()+b.GetName())
+	})
+	return objects, nil
+}
+
+// applyOrder sorts a namespace before its objects, and the dependencies of Pods before workloads.
+func applyOrder(kind string) int {
+	switch kind {
+	case "Namespace":
+		return 0
+	case "Deployment", "DaemonSet":
+		return 2
+	}
+	return 1
+}
+
+// decodeObjects reads YAML documents.
+func decodeObjects(text []byte) (objects []*unstructured.Unstructured, err error) {
+	decoder := yaml.NewYAMLOrJSONDecoder(bytes.NewReader(text), 4096)
+	for {
+		object := &unstructured.Unstructured{}
+		switch err := decoder.Decode(object); {
+		case errors.Is(err, io.EOF):
+			return objects, nil
+		case err != nil:
+			return nil, err
+		case len(object.Object) > 0:
+			objects = append(objects, object)
+		}
+	}
+}
+
+// applyChart applies the chart's objects of the given kinds, or all if none is given.
+func (c *cluster) applyChart(ctx context.Context, kinds ...string) error {
+	objects, err := c.render()
+	if err != nil {
+		return err
+	}
+	return c.apply(ctx, slices.DeleteFunc(objects, func(o *unstructured.Unstructured) bool {
+		return len(kinds) > 0 && !slices.Contains(kinds, o.GetKind())
+	})...)
+}
+
+// chartKinds are the kinds of objects that the chart has ever had, without the namespace.
+var chartKinds = []schema.GroupVersionKind{
+	{Version: "v1", Kind: "ConfigMap"},
+	{Version: "v1", Kind: "ResourceQuota"},
+	{Version: "v1", Kind: "Service"},
+	{Version: "v1", Kind: "ServiceAccount"},
+	{Group: "apps", Version: "v1", Kind: "DaemonSet"},
+	{Group: "apps", Version: "v1", Kind: "Deployment"},
+	{Group: "cert-manager.io", Version: "v1", Kind: "Certificate"},
+	{Group: "monitoring.coreos.com", Version: "v1", Kind: "PrometheusRule"},
+	{Group: "monitoring.coreos.com", Version: "v1", Kind: "ServiceMonitor"},
+	{Group: "networking.k8s.io", Version: "v1", Kind: "NetworkPolicy"},
+	{Group: "policy", Version: "v1", Kind: "PodDisruptionBudget"},
+	{Group: "rbac.authorization.k8s.io", Version: "v1", Kind: "ClusterRole"},
+	{Group: "rbac.authorization.k8s.io", Version: "v1", Kind: "ClusterRoleBinding"},
+	{Group: "rbac.authorization.k8s.io", Version: "v1", Kind: "Role"},
+	{Group: "rbac.authorization.k8s.io", Version: "v1", Kind: "RoleBinding"},
+}
+
+// prune deletes objects that an earlier run applied and the chart no longer renders, such as unused RBAC rules. Ownership is decided
+// by managed fields, because labels can be copied.
+func (c *cluster) prune(ctx context.Context, objects []*unstructured.Unstructured) error {
+	revisions, err := c.revisions(ctx)
+	if err != nil {
+		return err
+	}
+	if !c.hasForwarder() { // the only object in another namespace
+		if err := c.client.RbacV1().RoleBindings(metav1.NamespaceSystem).Delete(ctx, forwarderName, metav1.DeleteOptions{}); ignoreNotFound(err) != nil {
+			return err
+		}
+	}
+	for _, kind := range chartKinds {
+		example := &unstructured.Unstructured{}
+		example.SetGroupVersionKind(kind)
+		example.SetNamespace(namespace)
+		resource, err := c.resource(example)
+		if meta.IsNoMatchError(err) { // the CRD is not installed
+			continue
+		}
+		if err != nil {
+			return err
+		}
+		existing, err := resource.List(ctx, metav1.ListOptions{LabelSelector: "app.kubernetes.io/part-of=isthmus,helm.sh/chart"})
+		if err != nil {
+			return fmt.Errorf("list %s: %w", kind.Kind, err)
+		}
+		for _, old := range existing.Items {
+			wanted := slices.ContainsFunc(objects, func(o *unstructured.Unstructured) bool {
+				return o.GetKind() == kind.Kind && o.GetName() == old.GetName()
+			})
+			mounted := kind.Kind == "ConfigMap" && strings.Contains(revisions, strconv.Quote(old.GetName()))
+			if wanted || mounted || !appliedByConnect(&old) {
+				continue
+			}
+			uid := old.GetUID()
+			err := resource.Delete(ctx, old.GetName(), metav1.DeleteOptions{Preconditions: &metav1.Preconditions{UID: &uid}})
+			if ignoreNotFound(err) != nil {
+				return fmt.Errorf("%s %s: %w", kind.Kind, old.GetName(), err)
+			}
+		}
+	}
+	return nil
+}
+
+// revisions returns the workloads' earlier Pod templates as JSON. The ConfigMaps that they mount must stay, for `kubectl rollout
+// undo`.
+func (c *cluster) revisions(ctx context.Context) (string, error) {
+	watchers, err := c.client.AppsV1().ReplicaSets(namespace).List(ctx, metav1.ListOptions{})
+	if err != nil {
+		return "", err
+	}
+	agents, err := c.client.AppsV1().ControllerRevisions(namespace).List(ctx, metav1.ListOptions{})
+	if err != nil {
+		return "", err
+	}
+	text, err := json.Marshal([]any{watchers.Items, agents.Items})
+	return string(text), err
+}
+
+// appliedByConnect reports whether connect is a field manager of the object.
+func appliedByConnect(object *unstructured.Unstructured) bool {
+	return slices.ContainsFunc(object.GetManagedFields(), func(f metav1.ManagedFieldsEntry) bool {
+		return f.Manager == fieldManager && f.Operation == metav1.ManagedFieldsOperationApply
+	})
+}

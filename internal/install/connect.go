@@ -1,0 +1,245 @@
+// Package install installs, tests and uninstalls Isthmus in Kubernetes clusters. Its inputs are kubeconfig contexts, chart values and
+// the PKI directory. Its outputs are Kubernetes objects, a server block in each cluster's Corefile, and progress lines. It accesses
+// clusters only through their API servers.
+//
+// The state that the next run needs is stored in the cluster itself (state.go). Every step is idempotent, so an interrupted command
+// resumes when it is run again.
+package install
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"log/slog"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"sigs.k8s.io/yaml"
+
+	"github.com/isthmus-dns/isthmus/discovery/kube"
+	"github.com/isthmus-dns/isthmus/internal/pki"
+)
+
+// Options are the command's flags.
+type Options struct {
+	Kubeconfig string
+	Contexts   []string // CONTEXT, or NAME=CONTEXT
+	Clusterset string
+	Zone       string // instead of global
+	PKI        pki.Dir
+	Image      string
+	Released   string         // the default image of a release binary, "" otherwise
+	Values     map[string]any // chart values; they override what connect detects
+	Invitation *Invitation    // instead of PKI
+	Version    string         // of this binary
+	Downgrade  bool           // allow an older version than the installed one
+	Internal   bool           // new load balancers get no public address
+	DNS        string         // DNSForward or DNSPods; "": as before, or detected
+	Private    []string       // clusters that accept no connections
+	Relays     []string       // clusters that relay for them; none: connect chooses
+	Proxies    []string       // CLUSTER=URL
+	DryRun     bool           // Disconnect only prints its warnings
+	Out        io.Writer
+}
+
+// fleet is the set of clusters that one command operates on.
+type fleet struct {
+	Options
+	clusters []*cluster
+	start    time.Time
+	readOnly bool
+	log      *slog.Logger // replaces Out in a Pod
+	mu       sync.Mutex   // for Out
+}
+
+// Connect installs or upgrades Isthmus in all clusters and tests connectivity between them.
+func Connect(ctx context.Context, o Options) error {
+	f, err := openFleet(ctx, o)
+	if err != nil {
+		return err
+	}
+	if err := f.prepare(true); err != nil {
+		return err
+	}
+	for _, step := range []func(context.Context) error{
+		f.preflight,
+		f.inParallel(f.refreshPeers),
+		f.inParallel(f.claimName), // before the cluster stores a name that is taken
+		f.inParallel(f.findAddress),
+		f.assignRelays,
+		f.exchangeAddresses,
+		f.updateOthers,             // before steps that may need manual work: clusters.yaml must list these clusters
+		f.inTurn(f.exposeServices), // it depends on the values of all clusters
+		f.installAll,
+		f.inParallel(f.setUpDNS),
+		f.detectPrivate,
+		f.inParallel(f.awaitPeers),
+		f.testConnectivity(firstTestTimeout),
+		f.inParallel(f.reportClosing),
+		f.inParallel(f.describePodDNS),
+	} {
+		if err := step(ctx); err != nil {
+			return err
+		}
+	}
+	_, err = fmt.Fprintf(o.Out, `
+Connected in %.0f s: %s. Export a service in one of them, and reach it from any Pod in the others:
+
+    kubectl --context %s -n NAMESPACE annotate service NAME isthmus.dev/export=true
+    curl http://NAME.NAMESPACE.%s
+`, time.Since(f.start).Seconds(), strings.Join(f.names(), ", "), f.clusters[0].context, f.clusters[0].zone())
+	return err
+}
+
+// prepare computes the values and issues the certificates. It changes nothing in the clusters. With redetect, values that the previous
+// run detected are detected again.
+func (f *fleet) prepare(redetect bool) error {
+	if f.Invitation != nil {
+		if err := f.Invitation.applyTo(f); err != nil {
+			return err
+		}
+	}
+	if err := f.chooseValues(redetect); err != nil {
+		return err
+	}
+	fresh := slices.ContainsFunc(f.clusters, func(c *cluster) bool { return !c.installed })
+	if fresh && slices.Contains(zones(f.clusters[0].values), publicZone) {
+		fmt.Fprintln(f.Out, "Warning: .global is a public top-level domain, and Pods will no longer resolve its public names. To avoid that, use --zone global.example.com")
+	}
+	if err := f.issueCertificates(); err != nil {
+		return err
+	}
+	if err := f.choosePrivate(); err != nil {
+		return err
+	}
+	for _, c := range f.clusters {
+		if err := c.chooseTunnel(); err != nil {
+			return err
+		}
+		if err := f.chooseSecurity(c); err != nil {
+			return &clusterError{c, err}
+		}
+		f.choosePodIdentity(c)
+	}
+	return f.inheritPartners()
+}
+
+// DryRun writes the manifests that Connect would apply, into one subdirectory per cluster.
+func DryRun(ctx context.Context, o Options, dir string) error {
+	f, err := openFleet(ctx, o)
+	if err != nil {
+		return err
+	}
+	if err := f.prepare(false); err != nil {
+		return err
+	}
+	for _, c := range f.clusters {
+		if err := f.adaptBalancer(ctx, c); err != nil {
+			return &clusterError{c, addRemedy(err)}
+		}
+		if c.private {
+			continue
+		}
+		if c.address == "" { // the output of an earlier dry run may have been applied
+			c.address, _ = kube.GossipAddress(ctx, c.client, namespace, "")
+		}
+		if c.address == "" {
+			fmt.Fprintf(o.Out, "%s has no address yet: run this command again when its Service isthmus-gossip has one, so that the other clusters can join it\n", c.name)
+		}
+	}
+	if err := f.assignRelays(ctx); err != nil {
+		return err
+	}
+	if err := f.exchangeAddresses(ctx); err != nil {
+		return err
+	}
+	for _, c := range f.clusters {
+		if c.values["expose"] == nil && f.prefersTunnel(c) {
+			c.choose(tunnel, "expose")
+		}
+		if c.values["expose"] == nil {
+			c.choose("nodePort", "expose")
+		}
+		f.finalizeExpose(c)
+		if err := c.updateSourceRanges(ctx); err != nil {
+			return err
+		}
+		clusterDir := filepath.Join(dir, c.name)
+		if err := c.writeKustomization(clusterDir); err != nil {
+			return err
+		}
+		fmt.Fprintf(o.Out, "kubectl --context %[1]s apply --server-side --force-conflicts -k %[2]s && kubectl --context %[1]s apply --server-side --force-conflicts -f %[2]s/secrets.yaml\n", c.context, clusterDir)
+	}
+	return f.saveMembers()
+}
+
+// writeKustomization writes the manifests to dir. The Secrets are in a separate file, which must not be committed to Git.
+func (c *cluster) writeKustomization(dir string) error {
+	if err := os.MkdirAll(dir, 0o700); err != nil {
+		return err
+	}
+	objects, err := c.render()
+	if err != nil {
+		return err
+	}
+	config, err := c.configMap()
+	if err != nil {
+		return err
+	}
+	files := map[string][]byte{
+		"secrets.yaml":       c.secrets,
+		".gitignore":         []byte("secrets.yaml\n"),
+		"kustomization.yaml": []byte("apiVersion: kustomize.config.k8s.io/v1beta1\nkind: Kustomization\nresources: [isthmus.yaml]\n"),
+	}
+	for _, object := range append(objects, config) {
+		text, err := yaml.Marshal(object.Object)
+		if err != nil {
+			return err
+		}
+		files["isthmus.yaml"] = append(append(files["isthmus.yaml"], "---\n"...), text...)
+	}
+	for name, text := range files {
+		if err := os.WriteFile(filepath.Join(dir, name), text, 0o600); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// Test checks connectivity between connected clusters.
+func Test(ctx context.Context, o Options) error {
+	f, err := openFleet(ctx, o)
+	if err != nil {
+		return err
+	}
+	if len(f.clusters) < 2 {
+		return errors.New("the test needs at least two clusters: add another --context")
+	}
+	for _, c := range f.clusters {
+		if !c.installed {
+			return fmt.Errorf("%s: Isthmus is not installed, or was not installed by `isthmus connect`", c.name)
+		}
+	}
+	if err := f.inParallel(f.chooseDNS)(ctx); err != nil {
+		return err
+	}
+	if err := f.inParallel(f.awaitPeers)(ctx); err != nil {
+		return err
+	}
+	return f.testConnectivity(testTimeout)(ctx)
+}
+
+// names returns the names of the clusters.
+func (f *fleet) names() []string {
+	var names []string
+	for _, c := range f.clusters {
+		names = append(names, c.name)
+	}
+	slices.Sort(names)
+	return names
+}

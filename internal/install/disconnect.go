@@ -1,0 +1,259 @@
+package install
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"os"
+	"slices"
+	"strings"
+	"time"
+
+	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+
+	"github.com/isthmus-dns/isthmus/discovery/locality"
+	"github.com/isthmus-dns/isthmus/gossip/replica"
+	"github.com/isthmus-dns/isthmus/gossip/trust"
+	"github.com/isthmus-dns/isthmus/internal/pki"
+	"github.com/isthmus-dns/isthmus/internal/status/api"
+)
+
+// Disconnect uninstalls Isthmus from the clusters, and removes their services from the remaining ones. It first warns of
+// private clusters that lose their last relay.
+func Disconnect(ctx context.Context, o Options) error {
+	f, err := openFleet(ctx, o)
+	if err != nil {
+		return err
+	}
+	all, err := readMembers(f.PKI)
+	if err != nil {
+		return err
+	}
+	var left []string
+	for _, c := range f.clusters {
+		if c.installed || all[c.name].Context == c.context { // not one that only has the same name
+			left = append(left, c.name)
+		}
+	}
+	warned := f.warnOfLastRelays(f.privateClusters(ctx, all), all, left)
+	if o.DryRun {
+		_, err := fmt.Fprintf(f.Out, "Dry run: Isthmus would be uninstalled from %s.\n", strings.Join(f.names(), ", "))
+		return err
+	}
+	if warned {
+		fmt.Fprintf(f.Out, "Continuing in %s: press Ctrl-C to cancel.\n", lastRelayPause)
+		select {
+		case <-ctx.Done():
+			return errors.New("interrupted: nothing was changed")
+		case <-time.After(lastRelayPause):
+		}
+	}
+	if err := f.inParallel(f.uninstall)(ctx); err != nil {
+		return err
+	}
+	return f.removeMembers(ctx, left)
+}
+
+// lastRelayPause is the time to read the warning. A prompt would break scripts.
+const lastRelayPause = 10 * time.Second
+
+// privateClusters returns the relays of each private cluster. The watchers also know those of partners, and a cluster's stored values
+// stand in if no watcher responds.
+func (f *fleet) privateClusters(ctx context.Context, all map[string]member) map[string][]string {
+	relays := map[string][]string{}
+	for _, c := range f.clusters {
+		if c.values["relay"] != true {
+			continue
+		}
+		s, _ := c.status(ctx) // a broken cluster must be removable
+		for _, known := range s.Clusters {
+			relays[known.Name] = known.Via
+		}
+	}
+	for name, m := range all {
+		if !m.Private || relays[name] != nil || slices.Contains(f.names(), name) {
+			continue
+		}
+		o := f.Options
+		o.Contexts = []string{m.Context}
+		if other, err := openFleet(ctx, o); err == nil { // removeMembers reports the error
+			for _, entry := range other.clusters[0].via() {
+				relays[name] = append(relays[name], relayName(entry))
+			}
+		}
+	}
+	return relays
+}
+
+// warnOfLastRelays names the private clusters that stay while all their relays leave, and reports whether there is any.
+func (f *fleet) warnOfLastRelays(relays map[string][]string, all map[string]member, left []string) (warned bool) {
+	stays := func(name string) bool { return !slices.Contains(left, name) }
+	for _, name := range slices.Sorted(maps.Keys(relays)) {
+		if via := relays[name]; stays(name) && len(via) > 0 && !slices.ContainsFunc(via, stays) {
+			remedy := "its administrator must add one to `via`"
+			if m, ours := all[name]; ours {
+				remedy = "isthmus connect --context " + m.Context + " --context RELAY --relay RELAY"
+			}
+			fmt.Fprintf(f.Out, "Warning: %s will be cut off, because it has no relay besides %s. Give it another first: %s\n", name, strings.Join(via, " and "), remedy)
+			warned = true
+		}
+	}
+	return warned
+}
+
+func (f *fleet) uninstall(ctx context.Context, c *cluster) error {
+	// Without its permissions, the forwarder can't restore the block.
+	rbac := c.client.RbacV1()
+	if err := cmp.Or(ignoreNotFound(rbac.RoleBindings(metav1.NamespaceSystem).Delete(ctx, forwarderName, metav1.DeleteOptions{})),
+		ignoreNotFound(rbac.ClusterRoleBindings().Delete(ctx, forwarderName, metav1.DeleteOptions{}))); err != nil {
+		return err
+	}
+	if err := f.stopForwarding(ctx, c); err != nil {
+		return err
+	}
+	if c.installed {
+		err := f.retireFromOthers(ctx, c)
+		if ctx.Err() != nil {
+			return ctx.Err()
+		}
+		if err != nil {
+			f.report(c, "could not notify the remaining clusters (%v): run `isthmus retire %s --context CONTEXT` with the context of one of them", err, c.name)
+		}
+	}
+	// These roles own the objects created for exported Services, which are garbage-collected with them.
+	roles := metav1.ListOptions{LabelSelector: "app.kubernetes.io/part-of=isthmus"}
+	if err := c.client.RbacV1().ClusterRoles().DeleteCollection(ctx, metav1.DeleteOptions{}, roles); err != nil {
+		return err
+	}
+	if err := c.client.RbacV1().ClusterRoleBindings().DeleteCollection(ctx, metav1.DeleteOptions{}, roles); err != nil {
+		return err
+	}
+	for _, name := range []string{testNamespace, namespace} {
+		if err := ignoreNotFound(c.client.CoreV1().Namespaces().Delete(ctx, name, metav1.DeleteOptions{})); err != nil {
+			return err
+		}
+	}
+	// Shorten the grace period: open connections would keep the tunnel running for minutes, and agents would wait for queries that no
+	// longer come. Pods are not replaced in a terminating namespace.
+	slow := metav1.ListOptions{LabelSelector: "app.kubernetes.io/name in (isthmus-tunnel, isthmus-agent)"}
+	if err := c.client.CoreV1().Pods(namespace).DeleteCollection(ctx, metav1.DeleteOptions{GracePeriodSeconds: new(int64(10))}, slow); err != nil {
+		return err
+	}
+	err := f.await(ctx, c, rolloutTimeout, c.namespaceDeleted(namespace))
+	if err == nil {
+		f.report(c, "Isthmus is uninstalled. Its annotations on your Services no longer have any effect")
+	}
+	return err
+}
+
+// retireFromOthers removes the cluster's services from all remaining clusters. It contacts any of their watchers, because seeds may be
+// gone, and the first cluster has none.
+func (f *fleet) retireFromOthers(ctx context.Context, c *cluster) error {
+	s, err := c.status(ctx)
+	all := slices.Collect(maps.Keys(c.peers))
+	for _, other := range s.Clusters {
+		all = append(all, other.Name)
+	}
+	leaves := func(name string) bool {
+		return name == c.name || slices.ContainsFunc(f.clusters, func(other *cluster) bool { return other.name == name })
+	}
+	if !slices.ContainsFunc(all, func(name string) bool { return !leaves(name) }) {
+		return nil // no cluster remains
+	}
+	if err != nil {
+		return err
+	}
+	command := append(slices.Clone(retireCommand), c.name)
+	for _, m := range s.Members {
+		// Between a private cluster and its relay there is no address, and the local watcher passes it on.
+		if address := cmp.Or(m.Address, "127.0.0.1:7946"); !leaves(m.Cluster) && !slices.Contains(command, address) { // watchers may share one
+			command = append(command, "--watcher", address)
+		}
+	}
+	_, err = c.exec(ctx, namespace, "app.kubernetes.io/name=isthmus-watcher", command...)
+	return err
+}
+
+// Retire removes a lost cluster from the clusters of o.Contexts and from clusters.yaml. It calls do with a certificate issued for that
+// cluster and a watcher's address. With undo, the cluster may rejoin.
+func Retire(ctx context.Context, o Options, name string, undo bool, do func(files trust.Files, watcher string) error) error {
+	f, err := openFleet(ctx, o)
+	if err != nil {
+		return err
+	}
+	c := f.clusters[0]
+	switch {
+	case c.name == name:
+		return fmt.Errorf("the context %s points to %s itself: use another cluster's context, or run `isthmus disconnect`", c.context, name)
+	case !c.installed:
+		return fmt.Errorf("%s: Isthmus is not installed, or was not installed by `isthmus connect`", c.name)
+	}
+	if _, err := os.Stat(o.PKI.CAKey()); err != nil {
+		return fmt.Errorf("the root CA's key is required: %w: set --pki to its directory", err)
+	}
+	if err := c.checkCA(o.PKI); err != nil {
+		return err
+	}
+	if _, err := o.PKI.Issue(name, pki.DefaultDays*24*time.Hour); err != nil {
+		return err
+	}
+	var failed error // kept apart: hints about the API server don't apply to it
+	err = c.forwardPort(ctx, gossipPort, func(address string) error {
+		failed = do(watcherFiles(o.PKI, name), address)
+		return nil
+	})
+	if errors.Is(failed, replica.ErrUnknownCluster) && !undo {
+		failed = nil // the others have forgotten it already
+	}
+	if err != nil || failed != nil || undo {
+		return cmp.Or(failed, addRemedy(err))
+	}
+	return f.removeMembers(ctx, []string{name})
+}
+
+// claimName prepares the other clusters for a name that was used before: a retired cluster may rejoin, and a rebuilt one replaces the
+// services of its predecessor.
+func (f *fleet) claimName(ctx context.Context, c *cluster) error {
+	if f.Invitation != nil {
+		return nil
+	}
+	for _, other := range f.clusters {
+		if other == c || !other.installed {
+			continue
+		}
+		s, err := other.status(ctx)
+		if err != nil { // an interrupted run has left it without watchers
+			continue
+		}
+		i := slices.IndexFunc(s.Clusters, func(known api.Cluster) bool { return known.Name == c.name })
+		switch {
+		case i < 0:
+			return f.retire(ctx, c, other, true)
+		case s.Clusters[i].UID == c.uid, s.Clusters[i].UID == c.values["uid"]:
+			return nil
+		case s.Silent(&s.Clusters[i]) < locality.SilentAfter: // also if this watcher has just started
+			return fmt.Errorf("another running cluster is named %s: rename this one with --context NAME=%s, or run `isthmus disconnect` on the other", c.name, c.context)
+		}
+		f.report(c, "cluster was rebuilt: removing its old services from the other clusters")
+		return f.retire(ctx, c, other, false)
+	}
+	return nil
+}
+
+// retire retires c at a watcher of other, or with undo lets it rejoin.
+func (f *fleet) retire(ctx context.Context, c, other *cluster, undo bool) error {
+	identity, err := trust.Load(watcherFiles(f.PKI, c.name), f.Clusterset)
+	if err != nil {
+		return err
+	}
+	err = other.forwardPort(ctx, gossipPort, func(address string) error {
+		_, err := replica.Retirement{Identity: identity, Watcher: address, Undo: undo}.Do(ctx)
+		return err
+	})
+	if errors.Is(err, replica.ErrUnknownCluster) {
+		return nil
+	}
+	return err
+}

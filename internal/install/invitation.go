@@ -1,0 +1,165 @@
+package install
+
+import (
+	"cmp"
+	"crypto/tls"
+	"crypto/x509"
+	"errors"
+	"fmt"
+	"maps"
+	"os"
+	"slices"
+	"strings"
+	"time"
+
+	corev1 "k8s.io/api/core/v1"
+	"k8s.io/apimachinery/pkg/apis/meta/v1/unstructured"
+	"k8s.io/apimachinery/pkg/runtime"
+	"sigs.k8s.io/yaml"
+
+	"github.com/isthmus-dns/isthmus/discovery"
+	"github.com/isthmus-dns/isthmus/gossip/trust"
+	"github.com/isthmus-dns/isthmus/internal/pki"
+)
+
+// Invitation lets another administrator connect a cluster. It contains only that cluster's certificates. The first cluster that uses
+// it owns the name.
+type Invitation struct {
+	Clusterset string            `json:"clusterset"`
+	Cluster    string            `json:"cluster"`
+	Expires    time.Time         `json:"expires"`
+	Peers      map[string]string `json:"peers"`   // gossip addresses by cluster
+	Secrets    string            `json:"secrets"` // the certificates, as `isthmus pki secrets` prints them
+	// Zone is omitted if it is global, because release 335541a rejects unknown fields. Its key sorts before "secrets": truncation
+	// after the certificates would go undetected.
+	Zone string `json:"domain,omitempty"`
+	// Relays are entries of `via`, which the cluster uses if it is Private or turns out to be.
+	Relays  []string `json:"relays,omitempty"`
+	Private bool     `json:"private,omitempty"`
+}
+
+// Invite creates an invitation for a cluster.
+func Invite(pkiDir pki.Dir, cluster string, valid time.Duration, private bool) ([]byte, error) {
+	all, err := readMembers(pkiDir)
+	if err != nil {
+		return nil, err
+	}
+	if len(all) == 0 {
+		return nil, fmt.Errorf("no clusters are registered in %s: run `isthmus connect` first, or set --pki to their directory", pkiDir)
+	}
+	if _, found := all[cluster]; found {
+		return nil, fmt.Errorf("%s is already connected: choose a name other than %s", cluster, strings.Join(slices.Sorted(maps.Keys(all)), ", "))
+	}
+	peers, zone := map[string]string{}, ""
+	var relays []string
+	for _, name := range slices.Sorted(maps.Keys(all)) {
+		m := all[name]
+		if !m.Private {
+			peers[name] = m.Address
+		}
+		if m.Relay != "" {
+			relays = append(relays, m.Relay)
+		}
+		if m.Zone != publicZone {
+			zone = cmp.Or(m.Zone, zone)
+		}
+	}
+	if private && len(relays) == 0 {
+		return nil, errors.New("--private needs a relay: first run `isthmus connect --context CONTEXT --relay CONTEXT` for a cluster that accepts connections")
+	}
+	expires := time.Now().Add(valid).UTC().Truncate(time.Second)
+	if _, err := pkiDir.Invite(cluster, pki.DefaultDays*24*time.Hour, expires); err != nil {
+		return nil, err
+	}
+	secrets, err := pkiDir.Secrets(cluster, namespace)
+	if err != nil {
+		return nil, err
+	}
+	clusterset, err := pkiDir.Clusterset()
+	if err != nil {
+		return nil, err
+	}
+	return yaml.Marshal(Invitation{
+		Clusterset: clusterset, Cluster: cluster, Expires: expires, Peers: peers, Secrets: string(secrets), Zone: zone, Relays: relays, Private: private,
+	})
+}
+
+// ReadInvitation reads an invitation from a file. It ignores fields of later releases.
+func ReadInvitation(file string) (*Invitation, error) {
+	if strings.Contains(file, "tls.key") && strings.Contains(file, "secrets:") { // the error would repeat it
+		return nil, errors.New("--invitation: want the name of a file, got its content")
+	}
+	text, err := os.ReadFile(file)
+	if err != nil {
+		return nil, err
+	}
+	i := &Invitation{}
+	if yaml.Unmarshal(text, i) != nil { // parsers quote their input, which has private keys
+		return nil, fmt.Errorf("%s is not an invitation, or is truncated: copy the complete output of `isthmus invite`", file)
+	}
+	if err := i.validate(); err != nil {
+		return nil, fmt.Errorf("%s: %w: copy the complete output of `isthmus invite`", file, err)
+	}
+	if time.Now().After(i.Expires) {
+		return nil, fmt.Errorf("%s expired on %s: request a new invitation, or omit --invitation to only upgrade", file, i.Expires.Format(time.RFC1123))
+	}
+	return i, nil
+}
+
+// validate returns an error if the invitation is incomplete, as happens when it is copied and pasted.
+func (i *Invitation) validate() error {
+	switch {
+	case i.Cluster == "" && i.Secrets == "":
+		return errors.New("there is no invitation in this file")
+	case i.Cluster == "", i.Clusterset == "", i.Expires.IsZero(), len(i.Peers) == 0:
+		return errors.New("the beginning of the invitation is missing")
+	}
+	if err := discovery.ValidLabel(i.Cluster); err != nil {
+		return fmt.Errorf("cluster %q %w", i.Cluster, err)
+	}
+	secrets, err := decodeObjects([]byte(i.Secrets))
+	if err != nil {
+		return errors.New("the invitation's certificates are truncated") // err may quote a Secret
+	}
+	for _, role := range trust.Roles() {
+		id := trust.ID{Clusterset: i.Clusterset, Cluster: i.Cluster, Role: role}
+		if role == trust.Tunnel && len(secrets) == 2 { // earlier releases issue no tunnel certificate
+			continue
+		}
+		if !slices.ContainsFunc(secrets, func(s *unstructured.Unstructured) bool { return hasCertificate(s, id) }) {
+			return fmt.Errorf("the certificate of the %s is missing or truncated", role)
+		}
+	}
+	return nil
+}
+
+// hasCertificate reports whether a Secret contains an identity's certificate, its key and the root CA.
+func hasCertificate(object *unstructured.Unstructured, id trust.ID) bool {
+	secret := corev1.Secret{}
+	if runtime.DefaultUnstructuredConverter.FromUnstructured(object.Object, &secret) != nil ||
+		secret.Name != "isthmus-"+string(id.Role)+"-tls" || secret.Namespace != namespace || secret.Type != corev1.SecretTypeTLS {
+		return false
+	}
+	pair, err := tls.X509KeyPair(secret.Data["tls.crt"], secret.Data["tls.key"])
+	return err == nil && len(pair.Leaf.URIs) == 1 && pair.Leaf.URIs[0].String() == id.String() && x509.NewCertPool().AppendCertsFromPEM(secret.Data["ca.crt"])
+}
+
+// applyTo gives the invitation's name, certificates and peers to the fleet's only cluster.
+func (i *Invitation) applyTo(f *fleet) error {
+	if len(f.clusters) != 1 {
+		return errors.New("an invitation is for one cluster: pass exactly one --context")
+	}
+	c := f.clusters[0]
+	if c.installed && c.name != i.Cluster {
+		return fmt.Errorf("this cluster is already connected as %s, but the invitation is for %s", c.name, i.Cluster)
+	}
+	if f.Zone != "" && i.Zone != "" && f.Zone != i.Zone {
+		return fmt.Errorf("the inviting clusters use the zone %s: omit --zone", i.Zone)
+	}
+	f.Zone = cmp.Or(f.Zone, i.Zone)
+	c.name, c.secrets = i.Cluster, []byte(i.Secrets)
+	for name, address := range i.Peers {
+		c.peers[name] = member{Address: address, Callers: c.peers[name].Callers}
+	}
+	return nil
+}

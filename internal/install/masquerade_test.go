@@ -1,0 +1,126 @@
+package install
+
+import (
+	"bufio"
+	"bytes"
+	"context"
+	"io"
+	"net"
+	"net/http"
+	"net/netip"
+	"strings"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/pires/go-proxyproto"
+	"github.com/stretchr/testify/require"
+	corev1 "k8s.io/api/core/v1"
+	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+)
+
+func TestReportMasquerading(t *testing.T) {
+	const own, node, older = "10.244.1.5", "192.0.2.11", "400 Bad Request"
+	const warning = "Warning: Pod traffic is masqueraded: the tunnel sees the source address " + node
+	for name, tt := range map[string]struct {
+		east, north []string // the responses in turn; the last one repeats
+		want        string
+	}{
+		"own address":            {[]string{own}, nil, ""},
+		"own IPv6 address":       {[]string{"fd00::5"}, nil, ""},
+		"IPv6 server":            {[]string{"::ffff:" + own}, nil, ""},
+		"masqueraded":            {[]string{node}, nil, warning},
+		"only between nodes":     {[]string{own, own, node, own}, nil, warning},
+		"late virtual IP":        {[]string{"", "", node}, nil, warning},
+		"one older cluster":      {[]string{older}, []string{node}, warning},
+		"only older clusters":    {[]string{older}, []string{older}, ""},
+		"not through the tunnel": {[]string{"east"}, []string{"north"}, ""},
+		"no response":            {[]string{""}, nil, "could not check"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				pod := &corev1.Pod{ObjectMeta: metav1.ObjectMeta{Name: "hello", Namespace: testNamespace, Labels: map[string]string{"app": "hello"}}}
+				pod.Status.PodIPs = []corev1.PodIP{{IP: own}, {IP: "fd00::5"}}
+				var out bytes.Buffer
+				f := &fleet{Options: Options{Out: &out}, start: time.Now()}
+				for _, name := range []string{"west", "east", "north"} {
+					c, _ := fakeCluster(t, name, pod)
+					c.set(true, "tunnel", "enabled")
+					c.set(tunnel, "expose")
+					f.clusters = append(f.clusters, c)
+				}
+				responses := map[string][]string{"addr-east.isthmus-test.global": tt.east, "addr-north.isthmus-test.global": tt.north}
+				require.NoError(t, f.reportMasquerading(t.Context(), f.clusters[0], func(_ context.Context, host string) (Reply, error) {
+					left := responses[host]
+					require.NotEmpty(t, left, host)
+					responses[host] = left[min(1, len(left)-1):]
+					return Reply{Server: left[0]}, nil
+				}))
+				require.Contains(t, out.String(), tt.want)
+				require.Equal(t, tt.want == warning, strings.Contains(out.String(), "Warning"), out.String())
+				require.Equal(t, tt.want == "", out.Len() == 0, out.String())
+			})
+		})
+	}
+}
+
+// TestServe checks that the test server responds with the client address of a PROXY header, and otherwise with its name.
+func TestServe(t *testing.T) {
+	listener, err := net.Listen("tcp", "127.0.0.1:0")
+	require.NoError(t, err)
+	ctx, cancel := context.WithCancel(t.Context())
+	done := make(chan error)
+	go func() { done <- serve(ctx, listener, "east") }()
+	for want, client := range map[string]string{"east": "", "10.244.1.5": "10.244.1.5:40000"} {
+		conn, err := net.Dial("tcp", listener.Addr().String())
+		require.NoError(t, err)
+		if client != "" {
+			_, err = proxyproto.HeaderProxyFromAddrs(2, net.TCPAddrFromAddrPort(netip.MustParseAddrPort(client)), conn.RemoteAddr()).WriteTo(conn)
+			require.NoError(t, err)
+		}
+		_, err = io.WriteString(conn, "GET / HTTP/1.0\r\n\r\n")
+		require.NoError(t, err)
+		response, err := http.ReadResponse(bufio.NewReader(conn), nil)
+		require.NoError(t, err)
+		got, err := io.ReadAll(response.Body)
+		require.NoError(t, err)
+		require.Equal(t, want+"\n", string(got))
+		require.NoError(t, response.Body.Close())
+		require.NoError(t, conn.Close())
+	}
+	cancel()
+	require.NoError(t, <-done)
+}
+
+// TestTestServices checks which Services the connectivity test exports, and that a restrictive default does not close them.
+func TestTestServices(t *testing.T) {
+	const export, clients, proxy = "isthmus.dev/export", "isthmus.dev/clients", "isthmus.dev/proxy-protocol"
+	restricted := map[string]map[string]string{
+		"hello-west": {export: "true", clients: "east,west"},
+		"addr-west":  {export: "true", clients: "east,west", proxy: "v2"},
+	}
+	for _, tt := range []struct {
+		expose, defaultClients string
+		want                   map[string]map[string]string // annotations by Service
+	}{
+		{"nodePort", "", map[string]map[string]string{"hello-west": {export: "true"}}},
+		{tunnel, "all", map[string]map[string]string{"hello-west": {export: "true"}, "addr-west": {export: "true", proxy: "v2"}}},
+		{tunnel, "namespace", restricted},
+		{tunnel, "none", restricted},
+	} {
+		t.Run(tt.expose+" "+tt.defaultClients, func(t *testing.T) {
+			c, _ := fakeCluster(t, "west")
+			c.set(tt.expose, "expose")
+			c.set(tt.defaultClients, security, "defaultClients")
+			objects, err := c.testServerObjects(t.Context(), "image", []string{"east", "west"})
+			require.NoError(t, err)
+			got := map[string]map[string]string{}
+			for _, object := range objects {
+				if object.GetKind() == "Service" {
+					got[object.GetName()] = object.GetAnnotations()
+				}
+			}
+			require.Equal(t, tt.want, got)
+		})
+	}
+}

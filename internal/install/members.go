@@ -1,0 +1,210 @@
+package install
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"net/url"
+	"os"
+	"path/filepath"
+	"reflect"
+	"slices"
+	"strings"
+
+	"sigs.k8s.io/yaml"
+
+	"github.com/isthmus-dns/isthmus/discovery/atomicfile"
+	"github.com/isthmus-dns/isthmus/internal/pki"
+)
+
+// clustersFile, in the PKI directory, lists all connected clusters. It is used for invitations, and to find the clusters that a
+// command does not name.
+const clustersFile = "clusters.yaml"
+
+// member is an entry of clustersFile: what other clusters need to know about a cluster.
+type member struct {
+	Address string   `json:"address"` // of its watchers
+	Context string   `json:"context"`
+	Zone    string   `json:"zone,omitempty"`
+	Callers []string `json:"callers,omitempty"` // the CIDRs from which its Pods connect to remote clusters
+	Private bool     `json:"private,omitempty"` // it has no address
+	Relay   string   `json:"relay,omitempty"`   // how private clusters name it in `via`, if it is a relay
+}
+
+// readMembers reads clustersFile. A missing file is an empty one.
+func readMembers(pkiDir pki.Dir) (map[string]member, error) {
+	all := map[string]member{}
+	text, err := os.ReadFile(filepath.Join(string(pkiDir), clustersFile))
+	if errors.Is(err, os.ErrNotExist) {
+		return all, nil
+	}
+	if err != nil {
+		return nil, err
+	}
+	if err := yaml.Unmarshal(text, &all); err != nil {
+		return nil, fmt.Errorf("%s in %s: %w", clustersFile, pkiDir, err)
+	}
+	return all, nil
+}
+
+// updateMembers rewrites clustersFile.
+func updateMembers(pkiDir pki.Dir, change func(map[string]member)) error {
+	all, err := readMembers(pkiDir)
+	if err != nil {
+		return err
+	}
+	change(all)
+	text, err := yaml.Marshal(all)
+	if err != nil {
+		return err
+	}
+	return atomicfile.Write(filepath.Join(string(pkiDir), clustersFile), text, 0o644)
+}
+
+// saveMembers adds the fleet's clusters to clustersFile.
+func (f *fleet) saveMembers() error {
+	if f.Invitation != nil { // the file belongs to another clusterset
+		return nil
+	}
+	all := f.members()
+	return updateMembers(f.PKI, func(saved map[string]member) {
+		for _, name := range f.names() {
+			saved[name] = all[name]
+		}
+	})
+}
+
+// updateOthers sends changed addresses to the clusters that this command does not name, so that they allow traffic from the fleet's
+// Pods. Only then does it update clustersFile, so that an interrupted run repeats the step.
+func (f *fleet) updateOthers(ctx context.Context) error {
+	if f.Invitation != nil {
+		return nil
+	}
+	before, err := readMembers(f.PKI)
+	if err != nil {
+		return err
+	}
+	all, names := f.members(), f.names()
+	if !slices.ContainsFunc(names, func(name string) bool { return !reflect.DeepEqual(before[name], all[name]) }) {
+		return nil
+	}
+	err = f.changeOthers(ctx, names, func(c *cluster) {
+		updates := maps.Clone(all)
+		for name, m := range updates {
+			if c.peers[name].Address == "" { // it discovers new clusters by gossip
+				m.Address = ""
+				updates[name] = m
+			}
+		}
+		c.addPeers(updates)
+	}, func(name, context string, err error) {
+		fmt.Fprintf(f.Out, "%s was not updated (%v): run `isthmus connect --context %s --context %s` when it is reachable\n", name, err, context, f.clusters[0].context)
+	})
+	if err != nil {
+		return err
+	}
+	return f.saveMembers()
+}
+
+// removeMembers removes disconnected clusters from the seeds of the remaining ones, and from clustersFile.
+func (f *fleet) removeMembers(ctx context.Context, left []string) error {
+	gone := func(name string, _ member) bool { return slices.Contains(left, name) }
+	err := f.changeOthers(ctx, left, func(c *cluster) {
+		maps.DeleteFunc(c.peers, gone)
+		c.setSeeds()
+		if c.dropRelays(left) {
+			fmt.Fprintf(f.Out, "%s has lost its last relay: run `isthmus connect --context %s --context CONTEXT --relay CONTEXT`\n", c.name, c.context)
+		} else if !slices.Equal(c.via(), c.previous.via()) {
+			fmt.Fprintf(f.Out, "%s now connects only to %s\n", c.name, c.describePath())
+		}
+	}, func(name, context string, err error) {
+		fmt.Fprintf(f.Out, "%s still tries to join %s: %v. If it still exists, run `isthmus connect --context %s` later\n", name, strings.Join(left, ", "), err, context)
+	})
+	if err != nil {
+		return err
+	}
+	return updateMembers(f.PKI, func(saved map[string]member) { maps.DeleteFunc(saved, gone) })
+}
+
+// changeOthers applies change to each cluster in clustersFile except the named ones. A cluster that is unreachable, or whose version
+// does not fit this binary, is left unchanged and passed to failed.
+func (f *fleet) changeOthers(ctx context.Context, except []string, change func(*cluster), failed func(name, context string, err error)) error {
+	all, err := readMembers(f.PKI)
+	if err != nil {
+		return err
+	}
+	for _, name := range slices.Sorted(maps.Keys(all)) {
+		if all[name].Context == "" || slices.Contains(except, name) {
+			continue
+		}
+		o := f.Options
+		o.Contexts, o.Downgrade = []string{all[name].Context}, false
+		other, err := openFleet(ctx, o)
+		if err == nil {
+			err = addRemedy(other.changeInstalled(ctx, other.clusters[0], change))
+		}
+		if ctx.Err() != nil {
+			return addRemedy(ctx.Err())
+		}
+		if err != nil {
+			failed(name, all[name].Context, err)
+		}
+	}
+	return nil
+}
+
+// changeInstalled applies change to a cluster's peers, if Isthmus is installed there.
+func (f *fleet) changeInstalled(ctx context.Context, c *cluster, change func(*cluster)) error {
+	if !c.installed {
+		return nil
+	}
+	if err := f.checkVersion(c); err != nil {
+		return err
+	}
+	if err := f.checkImage(c); err != nil {
+		return err
+	}
+	change(c)
+	if reflect.DeepEqual(c.peers, c.previous.peers) && slices.Equal(c.via(), c.previous.via()) {
+		return nil
+	}
+	if err := c.updateSourceRanges(ctx); err != nil {
+		return err
+	}
+	if err := c.saveState(ctx); err != nil || reflect.DeepEqual(c.values, c.previous.values) {
+		return err
+	}
+	return c.applyChart(ctx)
+}
+
+// Forget removes a retired cluster from clusters.yaml, if it is listed.
+func Forget(pkiDir pki.Dir, name string) error {
+	all, err := readMembers(pkiDir)
+	if _, found := all[name]; err != nil || !found {
+		return err
+	}
+	return updateMembers(pkiDir, func(saved map[string]member) { delete(saved, name) })
+}
+
+// addRetireHint suggests `isthmus retire` if err says that the API server of a cluster in clustersFile is unreachable.
+func addRetireHint(pkiDir pki.Dir, err error) error {
+	var failed *clusterError
+	var urlErr *url.Error
+	all, readErr := readMembers(pkiDir)
+	if pkiDir == "" || readErr != nil || !errors.As(err, &failed) || !errors.As(err, &urlErr) {
+		return err
+	}
+	name, other := "", ""
+	for _, n := range slices.Sorted(maps.Keys(all)) {
+		if all[n].Context == failed.cluster.context {
+			name = n
+		} else if other == "" {
+			other = all[n].Context
+		}
+	}
+	if name == "" || other == "" {
+		return err
+	}
+	return fmt.Errorf("%w. If the cluster is permanently gone, remove it from the others: isthmus retire %s --context %s", err, name, other)
+}

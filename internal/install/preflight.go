@@ -1,0 +1,113 @@
+package install
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"runtime"
+	"slices"
+	"strings"
+	"sync"
+
+	corev1 "k8s.io/api/core/v1"
+	"k8s.io/apimachinery/pkg/api/meta"
+	"k8s.io/apimachinery/pkg/apis/meta/v1/unstructured"
+	"k8s.io/apimachinery/pkg/runtime/schema"
+)
+
+// Check runs the preflight checks of Connect. It changes nothing, in the clusters or on this machine.
+func Check(ctx context.Context, o Options) error {
+	f, err := openFleet(ctx, o)
+	if err != nil {
+		return err
+	}
+	f.readOnly = true
+	if f.Image == "" && !slices.ContainsFunc(f.clusters, func(c *cluster) bool { return c.installed }) {
+		f.Image = cmp.Or(f.Released, "registry.example.com/isthmus:unknown")
+	}
+	if err := f.chooseValues(true); err != nil {
+		return err
+	}
+	for _, c := range f.clusters {
+		c.private = len(c.via()) > 0
+		c.hasTunnelCert = true // connect would issue it
+		if err := errors.Join(c.chooseTunnel(), f.chooseSecurity(c)); err != nil {
+			return err
+		}
+		f.choosePodIdentity(c)
+	}
+	if err := f.preflight(ctx); err != nil {
+		return err
+	}
+	_, err = fmt.Fprintf(o.Out, "%s: ok\n", strings.Join(f.names(), ", "))
+	return err
+}
+
+// preflight adapts the values to each cluster's platform, or returns all reasons why the installation would fail.
+func (f *fleet) preflight(ctx context.Context) error {
+	problems := make([][]error, len(f.clusters))
+	var checks sync.WaitGroup
+	for i, c := range f.clusters {
+		checks.Go(func() {
+			f.report(c, "%s %s, nodes: %s", c.platform(), c.version, cmp.Or(strings.Join(c.architectures(), " and "), "none"))
+			for _, check := range []func(context.Context, *cluster) error{f.checkNodes, f.checkCRDs, f.adaptBalancer, f.chooseDNS, f.checkAdmission} {
+				if err := check(ctx, c); err != nil {
+					problems[i] = append(problems[i], &clusterError{c, addRemedy(err)})
+				}
+			}
+		})
+	}
+	checks.Wait()
+	if ctx.Err() != nil {
+		return errInterrupted
+	}
+	return errors.Join(slices.Concat(problems...)...)
+}
+
+// buildCommand builds an image for the common architectures.
+const buildCommand = "docker buildx build --platform linux/amd64,linux/arm64 --push -t REGISTRY/isthmus:TAG ."
+
+func (f *fleet) checkNodes(_ context.Context, c *cluster) error {
+	// `docker build` takes the architecture of this machine. The registry is not asked, because only the nodes may have access.
+	if all := c.architectures(); f.Image != "" && len(all) > 0 && !slices.Equal(all, []string{runtime.GOARCH}) {
+		f.report(c, "this machine is %s, and the image must support %s: build it with `%s`", runtime.GOARCH, strings.Join(all, " and "), buildCommand)
+	}
+	if len(c.nodes) > 0 && !c.anyNode(func(n corev1.Node) bool { return !isServerless(n) }) {
+		return errors.New("all nodes are Fargate or virtual nodes, which can't run the agents' DaemonSet: add a node group with one Linux node or more")
+	}
+	return nil
+}
+
+// requiredCRDs lists the chart values that need a CustomResourceDefinition.
+var requiredCRDs = []struct {
+	value  []string
+	kind   schema.GroupKind
+	remedy string
+}{
+	{[]string{"mcs"}, schema.GroupKind{Group: "multicluster.x-k8s.io", Kind: "ServiceImport"}, "run `kubectl apply -f deploy/crds`"},
+	{[]string{"tls", "certManager", "enabled"}, schema.GroupKind{Group: "cert-manager.io", Kind: "Certificate"}, "install cert-manager"},
+	{[]string{"serviceMonitor", "enabled"}, schema.GroupKind{Group: "monitoring.coreos.com", Kind: "ServiceMonitor"}, "install the Prometheus Operator"},
+	{[]string{"prometheusRule", "enabled"}, schema.GroupKind{Group: "monitoring.coreos.com", Kind: "PrometheusRule"}, "install the Prometheus Operator"},
+}
+
+func (f *fleet) checkCRDs(_ context.Context, c *cluster) error {
+	var problems []error
+	for _, required := range requiredCRDs {
+		if enabled, _, _ := unstructured.NestedBool(c.values, required.value...); !enabled {
+			continue
+		}
+		_, err := c.mapper.RESTMapping(required.kind)
+		if !meta.IsNoMatchError(err) {
+			problems = append(problems, err)
+			continue
+		}
+		err = fmt.Errorf("%s needs the CRD %s: %s, or set it to false", strings.Join(required.value, "."), required.kind, required.remedy)
+		if required.value[0] == "mcs" && c.previous.values["mcs"] == true { // it runs without, so an upgrade must not fail
+			f.report(c, "%v", err)
+		} else {
+			problems = append(problems, err)
+		}
+	}
+	return errors.Join(problems...)
+}

@@ -1,0 +1,259 @@
+package install
+
+import (
+	"bytes"
+	"fmt"
+	"io"
+	"strings"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/require"
+	appsv1 "k8s.io/api/apps/v1"
+	corev1 "k8s.io/api/core/v1"
+	apierrors "k8s.io/apimachinery/pkg/api/errors"
+	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+	"k8s.io/apimachinery/pkg/apis/meta/v1/unstructured"
+
+	"github.com/isthmus-dns/isthmus/test/kubetest"
+)
+
+// platformTest is a real API server with CoreDNS, whose version and nodes a test can replace.
+type platformTest struct {
+	*kubelet
+	out bytes.Buffer
+}
+
+func (p *platformTest) open(t *testing.T, o Options, version string, nodes ...corev1.Node) (*fleet, *cluster) {
+	t.Helper()
+	p.out.Reset()
+	o.Kubeconfig, o.Contexts, o.Image, o.Out = kubeconfig(t, p.Admin()), []string{"west"}, "example.com/isthmus:v1", &p.out
+	f, err := openFleet(t.Context(), o)
+	require.NoError(t, err)
+	c := f.clusters[0]
+	c.version, c.nodes, c.hasTunnelCert = "v1.34.1"+version, nodes, true
+	require.NoError(t, f.chooseValues(true))
+	require.NoError(t, c.chooseTunnel())
+	return f, c
+}
+
+func labeledNode(name, provider string, labels ...string) corev1.Node {
+	node := *newNode(name, provider, corev1.ConditionTrue)
+	node.Labels = map[string]string{}
+	for _, label := range labels {
+		key, value, _ := strings.Cut(label, "=")
+		node.Labels[key] = value
+	}
+	return node
+}
+
+// deny adds an admission rule, and waits until check fails because of it.
+func (p *platformTest) deny(t *testing.T, name, resources, allowed string, check func() error) {
+	t.Helper()
+	p.ApplyYAML(fmt.Sprintf(`
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicy
+metadata: {name: %[1]s}
+spec:
+  matchConstraints: {resourceRules: [{apiGroups: ["", apps], apiVersions: [v1], operations: [CREATE, UPDATE], resources: [%[2]s]}]}
+  validations: [{expression: %[3]q}]
+---
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicyBinding
+metadata: {name: %[1]s}
+spec: {policyName: %[1]s, validationActions: [Deny]}`, name, resources, allowed))
+	require.Eventually(t, func() bool { return strings.Contains(fmt.Sprint(check()), name) }, time.Minute, 200*time.Millisecond)
+}
+
+func TestPreflight(t *testing.T) {
+	t.Parallel()
+	p := &platformTest{kubelet: startKubelet(t)}
+	p.ApplyYAML(`{apiVersion: v1, kind: ConfigMap, metadata: {name: coredns, namespace: kube-system}, data: {Corefile: ".:53 {\n reload\n}\nimport custom/*.server\n"}}`)
+	p.ApplyYAML("{apiVersion: v1, kind: ServiceAccount, metadata: {name: default, namespace: isthmus}}")
+	t.Run("load balancers", p.testBalancers)
+	t.Run("stops", p.testStops)
+	t.Run("DNS", p.testDNS)
+	t.Run("AKS Automatic", p.testAKSAutomatic)
+}
+
+func gossipAnnotations(t *testing.T, c *cluster) map[string]string {
+	annotations, _, err := unstructured.NestedStringMap(c.values, "gossipService", "annotations")
+	require.NoError(t, err)
+	return annotations
+}
+
+func (p *platformTest) testBalancers(t *testing.T) {
+	aws := labeledNode("a", "aws:///eu-west-1a/i-1")
+	own := map[string]any{"gossipService": map[string]any{"annotations": map[string]any{awsInternal: "true"}}}
+	for name, tt := range map[string]struct {
+		options Options
+		node    corev1.Node
+		want    map[string]string
+		says    string
+	}{
+		"AWS":                  {node: aws, want: map[string]string{awsScheme: "internet-facing", awsTargetType: "instance"}, says: "is internet-facing"},
+		"AWS, internal":        {Options{Internal: true}, aws, map[string]string{awsScheme: "internal", awsInternal: "true", awsTargetType: "instance"}, "is internal"},
+		"AWS, by the user":     {Options{Values: own}, aws, map[string]string{awsInternal: "true", awsTargetType: "instance"}, "is internal"},
+		"Azure, internal":      {Options{Internal: true}, labeledNode("a", "azure:///s"), map[string]string{"service.beta.kubernetes.io/azure-load-balancer-internal": "true"}, "is internal"},
+		"Hetzner":              {node: labeledNode("a", "hcloud://1", "topology.kubernetes.io/region=fsn1"), want: map[string]string{hetznerLocation: "fsn1"}},
+		"on premises":          {options: Options{Internal: true}, node: labeledNode("a", "")},
+		"another architecture": {node: labeledNode("a", "", "kubernetes.io/arch=s390x"), says: "the image must support s390x"},
+	} {
+		f, c := p.open(t, tt.options, "", tt.node)
+		require.NoError(t, f.preflight(t.Context()), name)
+		require.Equal(t, tt.want, gossipAnnotations(t, c), name)
+		require.Contains(t, p.out.String(), tt.says, name)
+	}
+	services := p.Client().CoreV1().Services(namespace)
+	_, err := services.Get(t.Context(), "isthmus-gossip", metav1.GetOptions{})
+	require.True(t, apierrors.IsNotFound(err), "nothing was changed")
+
+	p.ApplyYAML("{apiVersion: v1, kind: Service, metadata: {name: isthmus-gossip, namespace: isthmus}, spec: {type: LoadBalancer, ports: [{name: gossip, port: 7946}]}}")
+	f, c := p.open(t, Options{}, "", aws)
+	require.NoError(t, f.preflight(t.Context()))
+	require.Empty(t, gossipAnnotations(t, c), "an existing load balancer keeps its scheme")
+	f, _ = p.open(t, Options{Internal: true}, "", aws)
+	require.ErrorContains(t, f.preflight(t.Context()), "--internal would replace the existing load balancer")
+	require.NoError(t, services.Delete(t.Context(), "isthmus-gossip", metav1.DeleteOptions{}))
+}
+
+func (p *platformTest) testStops(t *testing.T) {
+	f, _ := p.open(t, Options{Internal: true, Values: map[string]any{"mcs": true, "serviceMonitor": map[string]any{"enabled": true}}}, "",
+		labeledNode("a", "nimbus://1", eksComputeType+"=fargate"))
+	err := f.preflight(t.Context())
+	for _, want := range []string{"add a node group", "kubectl apply -f deploy/crds", "install the Prometheus Operator", `does not know the cloud "nimbus"`} {
+		require.ErrorContains(t, err, want)
+	}
+
+	p.ApplyYAML("{apiVersion: v1, kind: Namespace, metadata: {name: isthmus, labels: {" + awsReadinessGates + ": enabled}}}")
+	f, _ = p.open(t, Options{Values: map[string]any{"gossipService": map[string]any{"annotations": map[string]any{awsTargetType: "ip"}}}}, "", labeledNode("a", "aws:///a/i-1"))
+	require.ErrorContains(t, f.preflight(t.Context()), "readiness gates would keep all Pods unready")
+}
+
+func (p *platformTest) testDNS(t *testing.T) {
+	auto, plain := labeledNode("a", "", eksComputeType+"=auto"), labeledNode("b", "")
+	requireMode := func(o Options, version string, podDNS, needsConfig bool, says string, nodes ...corev1.Node) (*fleet, *cluster) {
+		t.Helper()
+		f, c := p.open(t, o, version, nodes...)
+		require.NoError(t, f.preflight(t.Context()))
+		require.Equal(t, [2]bool{podDNS, needsConfig}, [2]bool{c.podDNS, c.needsDNSConfig()}, p.out.String())
+		require.Contains(t, p.out.String(), says)
+		return f, c
+	}
+	requireMode(Options{}, "", false, false, "Kubernetes", plain)
+	requireMode(Options{}, "-eks-1", true, true, "EKS Auto Mode", auto)
+	requireMode(Options{}, "-eks-1", false, true, "EKS", auto, plain)
+	requireMode(Options{}, "-gke.1", true, true, "Autopilot has no stub domains", labeledNode("gk3-a", ""))
+	requireMode(Options{}, "-gke.1", true, true, "Cloud DNS", plain)
+	requireMode(Options{DNS: DNSForward}, "-gke.1", false, false, "GKE", plain)
+	_, c := requireMode(Options{DNS: DNSPods}, "", true, true, "--dns pods", plain)
+	objects, err := c.testServerObjects(t.Context(), "image", nil)
+	require.NoError(t, err)
+	policy, _, _ := unstructured.NestedString(objects[len(objects)-1].Object, "spec", "template", "spec", "dnsPolicy")
+	require.Equal(t, "None", policy)
+
+	// From GKE 1.36, kube-dns is CoreDNS. Its Corefile is still not ours to edit.
+	p.ApplyYAML(strings.Replace(coredns, "metadata: {name: coredns, namespace: kube-system}\nspec", "metadata: {name: kube-dns, namespace: kube-system}\nspec", 1))
+	p.ApplyYAML("{apiVersion: v1, kind: ConfigMap, metadata: {name: kube-dns, namespace: kube-system}}")
+	f, c := requireMode(Options{}, "-gke.1", false, false, "GKE", plain)
+	require.NoError(t, f.setUpDNS(t.Context(), c))
+	config, err := p.Client().CoreV1().ConfigMaps("kube-system").Get(t.Context(), "kube-dns", metav1.GetOptions{})
+	require.NoError(t, err)
+	require.Contains(t, config.Data["stubDomains"], `"global"`)
+	require.Zero(t, p.trials.Load())
+	require.NoError(t, p.Client().AppsV1().Deployments("kube-system").Delete(t.Context(), "kube-dns", metav1.DeleteOptions{}))
+}
+
+func (p *platformTest) testAKSAutomatic(t *testing.T) {
+	node := labeledNode("a", "azure:///s", "kubernetes.azure.com/cluster=west")
+	f, c := p.open(t, Options{}, "", node)
+	rejections := func() error {
+		rejected, err := c.dryRun(t.Context(), namespace)
+		require.NoError(t, err)
+		return c.describeRejections(rejected, namespace)
+	}
+	p.deny(t, "wildcard-tolerations", "pods", "!has(object.spec.tolerations) || object.spec.tolerations.all(t, has(t.key))", rejections)
+	require.NoError(t, f.preflight(t.Context()))
+	require.Equal(t, []any{}, c.values["agent"].(map[string]any)["tolerations"])
+
+	servers, err := c.dnsServers(t.Context())
+	require.NoError(t, err)
+	p.deny(t, "system-pods", "pods", "request.namespace != 'kube-system'", func() error {
+		_, err := p.Client().CoreV1().Pods("kube-system").Create(t.Context(), servers[0].trialPod("", ""), metav1.CreateOptions{DryRun: []string{"All"}})
+		return err
+	})
+	require.NoError(t, f.setUpDNS(t.Context(), c))
+	custom, err := p.Client().CoreV1().ConfigMaps("kube-system").Get(t.Context(), "coredns-custom", metav1.GetOptions{})
+	require.NoError(t, err)
+	require.Contains(t, custom.Data["isthmus.server"], "global:53 {")
+
+	p.deny(t, "system-configs", "configmaps", "request.namespace != 'kube-system'", func() error {
+		reason, _ := c.whyNoForwarding(t.Context())
+		return fmt.Errorf("%s", reason)
+	})
+
+	// Gatekeeper's rule for unique selectors takes all Services without one for equal.
+	p.deny(t, "unique-selectors", "services", "has(object.spec.selector)", rejections)
+	err = f.preflight(t.Context())
+	require.ErrorContains(t, err, "rejects Service isthmus-virtual-ip")
+	require.ErrorContains(t, err, "--excluded-ns isthmus")
+	require.NotContains(t, err.Error(), "cluster-admin")
+}
+
+// TestCheckChangesNothing also covers a rule that applies only to the namespace in which a new installation is tried.
+func TestCheckChangesNothing(t *testing.T) {
+	t.Parallel()
+	p := &platformTest{kubelet: &kubelet{Cluster: kubetest.Start(t)}}
+	o := Options{Kubeconfig: kubeconfig(t, p.Admin()), Contexts: []string{"west"}, Out: io.Discard}
+	require.NoError(t, Check(t.Context(), o))
+	p.deny(t, "not-in-default", "deployments", "request.namespace != 'default'", func() error { return Check(t.Context(), o) })
+	require.ErrorContains(t, Check(t.Context(), o), "if isthmus is exempt, create it and check again")
+	_, err := p.Client().CoreV1().Namespaces().Get(t.Context(), namespace, metav1.GetOptions{})
+	require.True(t, apierrors.IsNotFound(err))
+
+	f, _ := p.open(t, Options{}, "")
+	require.NoError(t, f.preflight(t.Context()), "connect tries its own namespace")
+}
+
+func TestFailedCreateCountsWhilePodsAreMissing(t *testing.T) {
+	event := &corev1.Event{
+		ObjectMeta: metav1.ObjectMeta{Name: "e", Namespace: namespace}, Reason: "FailedCreate", Message: "status unknown for quota", LastTimestamp: metav1.Now(),
+		InvolvedObject: corev1.ObjectReference{Kind: "DaemonSet", Namespace: namespace, Name: "isthmus-agent"},
+	}
+	for created, fails := range map[int32]bool{1: true, 2: false} {
+		agents := &appsv1.DaemonSet{ObjectMeta: metav1.ObjectMeta{Name: "isthmus-agent", Namespace: namespace}}
+		agents.Status.DesiredNumberScheduled, agents.Status.UpdatedNumberScheduled = 2, created
+		c, _ := fakeCluster(t, "west", event, agents)
+		require.Equal(t, fails, c.podStartError(t.Context(), namespace, "image") != nil)
+	}
+}
+
+func TestFindAddressStops(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		f := &fleet{Options: Options{Out: io.Discard}}
+		c, _ := fakeCluster(t, "west", &corev1.Event{
+			ObjectMeta: metav1.ObjectMeta{Name: "e", Namespace: namespace}, Type: corev1.EventTypeWarning, Count: 5, Message: "no location is set",
+			LastTimestamp: metav1.NewTime(time.Now().Add(time.Second)), InvolvedObject: corev1.ObjectReference{Kind: "Service", Name: "isthmus-gossip"},
+		})
+		c.values["clusterset"], c.values["cluster"] = "prod", "west"
+		require.ErrorContains(t, f.findAddress(t.Context(), c), "no location is set: fix that, usually with gossipService.annotations")
+
+		service, err := c.client.CoreV1().Services(namespace).Get(t.Context(), "isthmus-gossip", metav1.GetOptions{})
+		require.NoError(t, err)
+		service.Status.LoadBalancer.Ingress = []corev1.LoadBalancerIngress{{Hostname: "localhost"}}
+		_, err = c.client.CoreV1().Services(namespace).UpdateStatus(t.Context(), service, metav1.UpdateOptions{})
+		require.NoError(t, err)
+		require.ErrorContains(t, f.findAddress(t.Context(), c), "address is localhost")
+	})
+}
+
+func TestAddressHint(t *testing.T) {
+	for want, c := range map[string]*cluster{
+		"the same --network":           {nodes: []corev1.Node{labeledNode("a", "k3s://k3d-west-server-0")}},
+		"the private address 10.1.2.3": {stored: stored{address: "10.1.2.3:7946"}},
+		"may be internal":              {stored: stored{address: "k8s-isthmus.elb.eu-west-1.amazonaws.com:7946"}},
+	} {
+		require.Contains(t, c.addressHint(), want)
+	}
+}

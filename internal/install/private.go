@@ -1,0 +1,355 @@
+package install
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"net"
+	"net/url"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	corev1 "k8s.io/api/core/v1"
+	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+	"k8s.io/apimachinery/pkg/apis/meta/v1/unstructured"
+	"sigs.k8s.io/yaml"
+
+	"github.com/isthmus-dns/isthmus/discovery"
+	"github.com/isthmus-dns/isthmus/internal/relay"
+)
+
+const (
+	// defaultRelays is how many relays a private cluster gets, so that either may fail.
+	defaultRelays = 2
+	// tunnelPort is where every relay's load balancer listens.
+	tunnelPort = "7947"
+	// proxyPort is the only port that most proxies allow.
+	proxyPort   = 443
+	proxySecret = "isthmus-proxy"
+)
+
+func (s *stored) via() []string {
+	via, _, _ := unstructured.NestedStringSlice(s.values, "via") // the chart's schema refuses others
+	return via
+}
+
+func (s *stored) proxyURL() string {
+	address, _, _ := unstructured.NestedString(s.values, "proxy", "url")
+	return address
+}
+
+func (s *stored) passwordSecret() string {
+	name, _, _ := unstructured.NestedString(s.values, "proxy", "passwordSecret")
+	return name
+}
+
+// relayName returns the cluster in an entry of `via`.
+func relayName(entry string) string {
+	name, _, _ := strings.Cut(entry, "=")
+	return name
+}
+
+// named returns the cluster that a flag names, by its name or its context.
+func (f *fleet) named(flag, name string) (*cluster, error) {
+	i := slices.IndexFunc(f.clusters, func(c *cluster) bool { return c.name == name || c.context == name })
+	if i < 0 {
+		return nil, fmt.Errorf("%s: %s is not among the clusters of this command, %s: add it with --context", flag, quote(name), strings.Join(f.names(), ", "))
+	}
+	return f.clusters[i], nil
+}
+
+// choosePrivate applies --private, --proxy and --relay. The relays' addresses are not known yet.
+func (f *fleet) choosePrivate() error {
+	for _, c := range f.clusters {
+		c.private = len(c.via()) > 0 || f.Invitation != nil && f.Invitation.Private
+	}
+	for _, name := range f.Private {
+		c, err := f.named("--private", name)
+		if err != nil {
+			return err
+		}
+		c.private = true
+	}
+	for _, text := range f.Proxies {
+		if err := f.useProxy(text); err != nil {
+			return err
+		}
+	}
+	for _, name := range f.Relays {
+		c, err := f.named("--relay", name)
+		if err != nil {
+			return err
+		}
+		c.set(true, "relay")
+	}
+	for _, c := range f.clusters {
+		if c.private && c.values["relay"] == true {
+			return fmt.Errorf("%s can't be both private and a relay: set relay: false in --values for it, after its private clusters have another relay", c.name)
+		}
+		if c.private && len(c.via()) == 0 && !f.mayHaveRelay() {
+			return &clusterError{c, errNoRelay}
+		}
+	}
+	return nil
+}
+
+var errNoRelay = errors.New("a private cluster needs a relay: add a cluster that accepts connections with --context, " +
+	"or ask for an invitation from `isthmus invite --private`")
+
+func (f *fleet) mayHaveRelay() bool {
+	known, _ := f.knownRelays() // a later step reports the error
+	return len(known) > 0 || slices.ContainsFunc(f.clusters, func(c *cluster) bool { return !c.private })
+}
+
+// useProxy applies one --proxy. A password in the URL goes to a Secret.
+func (f *fleet) useProxy(text string) error {
+	name, address, found := strings.Cut(text, "=")
+	isCluster := func(c *cluster) bool { return c.name == name || c.context == name }
+	if !found || strings.Contains(name, ":") && !slices.ContainsFunc(f.clusters, isCluster) { // the = may be in a password
+		return errors.New("--proxy: want CLUSTER=URL, such as edge=http://USER:PASSWORD@proxy.example.net:3128")
+	}
+	c, err := f.named("--proxy", name)
+	if err != nil {
+		return err
+	}
+	u, err := relay.ParseProxyURL(address)
+	if err != nil {
+		return fmt.Errorf("--proxy %s: %w", name, err)
+	}
+	c.private, c.proxy = true, map[string]any{}
+	if password, has := u.User.Password(); has {
+		name := c.proxySecretFor(password)
+		u.User, c.proxy["passwordSecret"] = url.User(u.User.Username()), name
+		secret, err := yaml.Marshal(corev1.Secret{
+			TypeMeta:   metav1.TypeMeta{APIVersion: "v1", Kind: "Secret"},
+			ObjectMeta: metav1.ObjectMeta{Name: name, Namespace: namespace}, Data: map[string][]byte{"password": []byte(password)},
+		})
+		if err != nil {
+			return err
+		}
+		c.secrets = slices.Concat(c.secrets, []byte("\n---\n"), secret)
+	} else if had := c.passwordSecret(); had != "" && u.User != nil {
+		c.proxy["passwordSecret"] = had
+	}
+	c.proxy["url"] = u.String()
+	return nil
+}
+
+// proxySecretFor returns the Secret for a password. A new one must not overwrite the one that running Pods read, so two names alternate.
+func (c *cluster) proxySecretFor(password string) string {
+	const second = proxySecret + "-2"
+	inUse, same := c.previous.passwordSecret(), password == c.proxyPassword
+	if inUse == proxySecret && !same || inUse == second && same {
+		return second
+	}
+	return proxySecret
+}
+
+// knownRelays returns the `via` entries of the relays that an invitation or clusters.yaml lists, by name.
+func (f *fleet) knownRelays() (map[string]string, error) {
+	relays := map[string]string{}
+	if f.Invitation != nil {
+		for _, entry := range f.Invitation.Relays {
+			relays[relayName(entry)] = entry
+		}
+		return relays, nil
+	}
+	all, err := readMembers(f.PKI)
+	for name, m := range all {
+		if m.Relay != "" && !slices.Contains(f.names(), name) {
+			relays[name] = m.Relay
+		}
+	}
+	return relays, err
+}
+
+// assignRelays gives each private cluster its relays, and replaces addresses that they no longer serve. It makes clusters relays
+// only if there is none.
+func (f *fleet) assignRelays(ctx context.Context) error {
+	relays, err := f.knownRelays()
+	if err != nil {
+		return err
+	}
+	isRelay := func(c *cluster) bool { return c.values["relay"] == true }
+	needed := slices.ContainsFunc(f.clusters, func(c *cluster) bool { return c.private && len(c.via()) == 0 })
+	appoint := needed && len(relays) == 0 && !slices.ContainsFunc(f.clusters, isRelay)
+	for _, c := range f.clusters {
+		if appoint && !c.private && !c.unreachable && c.hasTunnel() && len(relays) < defaultRelays {
+			c.set(true, "relay")
+			c.appointed = true
+		}
+		if isRelay(c) {
+			c.relayEntry = f.relayEntry(c)
+			relays[c.name] = c.relayEntry
+		}
+	}
+	for _, c := range f.clusters {
+		if c.private {
+			if err := f.setVia(ctx, c, relays); err != nil {
+				return &clusterError{c, addRemedy(err)}
+			}
+		}
+		f.reportPathChange(c)
+	}
+	return nil
+}
+
+// relayEntry returns how private clusters name a relay in `via`. Node ports get no address there, because nodes come and go.
+func (f *fleet) relayEntry(c *cluster) string {
+	if advertise, _, _ := unstructured.NestedString(c.values, "tunnel", "advertise"); advertise != "" {
+		if _, _, err := net.SplitHostPort(advertise); err != nil {
+			advertise = net.JoinHostPort(advertise, tunnelPort)
+		}
+		return c.name + "=" + advertise
+	}
+	host, _, _ := net.SplitHostPort(c.address)
+	if c.serviceType() == nodePort || host == "" {
+		return c.name
+	}
+	port, given, _ := unstructured.NestedNumberAsFloat64(c.values, "gossipService", "relayPort")
+	proxied := slices.ContainsFunc(f.clusters, func(c *cluster) bool { return c.proxy != nil })
+	// The load balancers of k3s are host ports, and Traefik has 443.
+	if !given && (proxied || len(f.Relays) > 0) && c.cloud() != "k3s" {
+		port, given = proxyPort, true
+		c.set(port, "gossipService", "relayPort")
+	}
+	if !given {
+		return c.name + "=" + net.JoinHostPort(host, tunnelPort)
+	}
+	return c.name + "=" + net.JoinHostPort(host, strconv.Itoa(int(port)))
+}
+
+// setVia sets a private cluster's relays: those of --relay, or those that it has, or else the first ones. Its firewall may allow
+// nothing but the existing entries, so each stays if the user has set it or the relay still serves it.
+func (f *fleet) setVia(ctx context.Context, c *cluster, relays map[string]string) error {
+	if c.proxy != nil {
+		c.set(c.proxy, "proxy")
+	}
+	if _, given := f.Values["via"]; given && len(c.via()) > 0 {
+		delete(c.chosen, "via")
+	} else if err := f.chooseVia(ctx, c, relays); err != nil {
+		return err
+	}
+	c.address, c.warmsUpUntil = "", time.Time{}
+	f.report(c, "private cluster: it needs only outbound TCP to %s", c.describePath())
+	return nil
+}
+
+func (f *fleet) chooseVia(ctx context.Context, c *cluster, relays map[string]string) error {
+	existing := c.via()
+	wasChosen, _, _ := unstructured.NestedStringSlice(c.chosen, "via")
+	firstProxy := c.proxy != nil && c.previous.proxyURL() == "" // the path is new anyway, and proxies want port 443
+	var via, chosen []string
+	for _, name := range f.relayNames(existing, relays) {
+		entry := relays[name]
+		if i := slices.IndexFunc(existing, func(e string) bool { return relayName(e) == name }); i >= 0 {
+			if !slices.Contains(wasChosen, existing[i]) {
+				via = append(via, existing[i])
+				continue
+			}
+			served, err := f.isServed(ctx, c, existing[i], entry)
+			if err != nil {
+				return err
+			}
+			if entry == "" || served && !firstProxy {
+				entry = existing[i]
+			}
+		}
+		via, chosen = append(via, entry), append(chosen, entry)
+	}
+	if len(via) == 0 {
+		return errNoRelay
+	}
+	c.set(toAny(via), "via")
+	if delete(c.chosen, "via"); len(chosen) > 0 {
+		c.chosen["via"] = toAny(chosen)
+	}
+	return nil
+}
+
+// relayNames returns the relays of a private cluster whose `via` has the existing entries.
+func (f *fleet) relayNames(existing []string, relays map[string]string) (names []string) {
+	for _, flag := range f.Relays {
+		c, _ := f.named("--relay", flag) // choosePrivate has checked it
+		if len(names) < discovery.MaxRelays && !slices.Contains(names, c.name) {
+			names = append(names, c.name)
+		}
+	}
+	if len(names) > 0 {
+		return names
+	}
+	for _, entry := range existing {
+		names = append(names, relayName(entry))
+	}
+	if len(names) > 0 {
+		return names
+	}
+	return slices.Sorted(maps.Keys(relays))[:min(len(relays), defaultRelays)]
+}
+
+// isServed reports whether a relay, which new clusters reach at current, still serves an entry of a private cluster's `via`.
+func (f *fleet) isServed(ctx context.Context, private *cluster, entry, current string) (bool, error) {
+	name, address, hasAddress := strings.Cut(entry, "=")
+	if !hasAddress { // the watchers find the address. A dry run writes such an entry while the relay has none
+		return private.seesPeers, nil
+	}
+	host, port, _ := net.SplitHostPort(address)
+	i := slices.IndexFunc(f.clusters, func(c *cluster) bool { return c.name == name })
+	if i < 0 { // a load balancer keeps the tunnel's port when it gets another
+		return entry == current || port == tunnelPort && strings.HasPrefix(current, name+"="+net.JoinHostPort(host, "")), nil
+	}
+	relay := f.clusters[i]
+	second, _, _ := unstructured.NestedNumberAsFloat64(relay.values, "gossipService", "relayPort")
+	if entry == current || relay.serviceType() == nodePort || port != tunnelPort && port != strconv.Itoa(int(second)) {
+		return entry == current, nil
+	}
+	if strings.HasPrefix(relay.address, net.JoinHostPort(host, "")) {
+		return true, nil
+	}
+	service, err := relay.client.CoreV1().Services(namespace).Get(ctx, "isthmus-gossip", metav1.GetOptions{})
+	if err != nil {
+		return false, ignoreNotFound(err)
+	}
+	return slices.ContainsFunc(service.Status.LoadBalancer.Ingress, func(in corev1.LoadBalancerIngress) bool { return in.IP == host || in.Hostname == host }), nil
+}
+
+// describePath says where a private cluster connects to.
+func (s *stored) describePath() string {
+	path := strings.Join(s.via(), " and ")
+	if s.proxyURL() != "" {
+		path += ", through the proxy " + s.proxyURL()
+	}
+	return path
+}
+
+// reportPathChange announces that a private cluster gets other relays, addresses or another proxy, which its firewall must allow.
+func (f *fleet) reportPathChange(c *cluster) {
+	switch was := c.previous.describePath(); {
+	case len(c.previous.via()) == 0, was == c.describePath():
+	case c.private:
+		f.report(c, "Warning: its path changes from %s to %s. Allow that in its firewall", was, c.describePath())
+	default:
+		f.report(c, "Warning: it no longer connects to %s, and must accept connections", was)
+	}
+}
+
+func toAny(texts []string) []any {
+	list := []any{}
+	for _, text := range texts {
+		list = append(list, text)
+	}
+	return list
+}
+
+// dropRelays removes disconnected clusters from `via`. The last relay stays, or the cluster would get a load balancer.
+func (c *cluster) dropRelays(left []string) (cutOff bool) {
+	was := c.via()
+	via := slices.DeleteFunc(slices.Clone(was), func(entry string) bool { return slices.Contains(left, relayName(entry)) })
+	if len(via) > 0 {
+		c.set(toAny(via), "via")
+	}
+	return len(via) == 0 && len(was) > 0
+}

@@ -1,0 +1,281 @@
+package install
+
+import (
+	"io"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+	corev1 "k8s.io/api/core/v1"
+	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+	"k8s.io/apimachinery/pkg/apis/meta/v1/unstructured"
+	"sigs.k8s.io/yaml"
+
+	"github.com/isthmus-dns/isthmus/internal/pki"
+)
+
+// planRelays runs the steps that decide about relays for the clusters a, b, c and edge, which have load balancers.
+func planRelays(t *testing.T, o Options, change func(*fleet)) (*fleet, error) {
+	if o.Out == nil {
+		o.Out = io.Discard
+	}
+	if o.PKI == "" {
+		o.PKI = pki.Dir(t.TempDir())
+	}
+	f := &fleet{Options: o}
+	for _, name := range []string{"a", "b", "c", "edge"} {
+		c, _ := fakeCluster(t, name)
+		require.NoError(t, c.mergeValues(map[string]any{}, true))
+		c.address, c.hasTunnelCert = name+".example:7946", true
+		f.clusters = append(f.clusters, c)
+	}
+	if change != nil {
+		change(f)
+	}
+	if err := f.choosePrivate(); err != nil {
+		return nil, err
+	}
+	for _, c := range f.clusters {
+		require.NoError(t, c.chooseTunnel())
+	}
+	if err := f.assignRelays(t.Context()); err != nil {
+		return nil, err
+	}
+	return f, f.exchangeAddresses(t.Context())
+}
+
+func TestAssignRelays(t *testing.T) {
+	edge := []string{"edge"}
+	for name, tt := range map[string]struct {
+		options Options
+		change  func(*fleet)
+		want    []string
+	}{
+		"the first two":     {Options{Private: edge}, nil, []string{"a=a.example:7947", "b=b.example:7947"}},
+		"as named":          {Options{Private: edge, Relays: []string{"c", "a"}}, nil, []string{"c=c.example:443", "a=a.example:443"}},
+		"a proxy":           {Options{Proxies: []string{"edge=http://squid.example:3128"}}, nil, []string{"a=a.example:443", "b=b.example:443"}},
+		"an existing relay": {Options{Private: edge}, func(f *fleet) { f.clusters[2].set(true, "relay") }, []string{"c=c.example:7947"}},
+		"node ports":        {Options{Private: edge, Relays: []string{"a"}}, func(f *fleet) { f.clusters[0].set(nodePort, "gossipService", "type") }, []string{"a"}},
+		"a new address": {Options{}, func(f *fleet) {
+			f.clusters[0].set(true, "relay")
+			f.clusters[3].choose([]any{"a=old.example:7947"}, "via")
+		}, []string{"a=a.example:7947"}},
+		"the user's address": {Options{}, func(f *fleet) {
+			f.clusters[0].set(true, "relay")
+			f.clusters[3].set([]any{"a=vpn.example:1"}, "via")
+		}, []string{"a=vpn.example:1"}},
+	} {
+		t.Run(name, func(t *testing.T) {
+			f, err := planRelays(t, tt.options, tt.change)
+			require.NoError(t, err)
+			require.Equal(t, tt.want, f.clusters[3].via())
+			require.Equal(t, []string{"b", "c"}, f.clusters[0].peerNames(), "a private cluster is no seed")
+			for _, c := range f.clusters {
+				_, err := c.render()
+				require.NoError(t, err)
+			}
+		})
+	}
+}
+
+// startFrom makes a cluster start from what it has stored, as the next command does.
+func startFrom(t *testing.T, c *cluster, from stored) {
+	object, err := from.configMap()
+	require.NoError(t, err)
+	data, _, _ := unstructured.NestedStringMap(object.Object, "data")
+	require.NoError(t, c.restore(data))
+	c.installed, c.seesPeers = true, true
+}
+
+// TestExistingPath: edge has reached the relay a, which has since got port 443.
+func TestExistingPath(t *testing.T) {
+	const old = "a=a.example:7947"
+	for name, tt := range map[string]struct {
+		had, want string
+		options   Options
+		change    func(*fleet)
+		warning   string
+	}{
+		"a second port":            {had: old, want: old},
+		"the relay is named again": {had: old, want: old, options: Options{Relays: []string{"a"}}},
+		"another cluster's proxy":  {had: old, want: old, options: Options{Proxies: []string{"c=http://squid.example:3128"}}},
+		"the relay is not in the command": {had: old, want: old, change: func(f *fleet) {
+			f.clusters = f.clusters[1:]
+			require.NoError(t, updateMembers(f.PKI, func(all map[string]member) { all["a"] = member{Relay: "a=a.example:443"} }))
+		}},
+		"an invitation": {had: old, want: old, change: func(f *fleet) {
+			f.clusters, f.Invitation = f.clusters[3:], &Invitation{Relays: []string{"a=a.example:443"}}
+		}},
+		"an advertised tunnel": {had: old, want: old, change: func(f *fleet) { f.clusters[0].set("front.example:8443", "tunnel", "advertise") }},
+		"a name for the load balancer": {had: "a=192.0.2.1:7947", want: "a=192.0.2.1:7947", change: func(f *fleet) {
+			service := &corev1.Service{ObjectMeta: metav1.ObjectMeta{Name: "isthmus-gossip"}}
+			service.Status.LoadBalancer.Ingress = []corev1.LoadBalancerIngress{{IP: "192.0.2.1"}}
+			_, err := f.clusters[0].client.CoreV1().Services(namespace).Update(t.Context(), service, metav1.UpdateOptions{})
+			require.NoError(t, err)
+		}},
+		"no address":     {had: "a", want: "a"},
+		"a second relay": {had: old, want: "b=b.example:443 " + old, options: Options{Relays: []string{"b", "a"}}, warning: "to b=b.example:443 and " + old},
+		"a closed port":  {had: "a=a.example:8443", want: "a=a.example:443", warning: "from a=a.example:8443 to a=a.example:443"},
+		"a lost address": {had: "a=gone.example:7947", want: "a=a.example:443", warning: "from a=gone.example:7947 to a=a.example:443"},
+		"its first proxy": {
+			had: old, want: "a=a.example:443", options: Options{Proxies: []string{"edge=http://squid.example:3128"}},
+			warning: "to a=a.example:443, through the proxy http://squid.example:3128",
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			var out strings.Builder
+			var edge *cluster
+			tt.options.Out = &out
+			_, err := planRelays(t, tt.options, func(f *fleet) {
+				f.clusters[0].set(true, "relay")
+				f.clusters[0].set(float64(443), "gossipService", "relayPort")
+				edge = f.clusters[3]
+				edge.choose([]any{tt.had}, "via")
+				startFrom(t, edge, edge.stored)
+				if tt.change != nil {
+					tt.change(f)
+				}
+			})
+			require.NoError(t, err)
+			require.Equal(t, strings.Fields(tt.want), edge.via())
+			require.Contains(t, out.String(), tt.warning)
+			require.Equal(t, tt.warning != "", strings.Contains(out.String(), "edge: Warning: its path changes"), out.String())
+		})
+	}
+}
+
+// TestUsersViaStays: an entry from --values replaces one that connect has chosen, and no later command takes it over.
+func TestUsersViaStays(t *testing.T) {
+	f, err := planRelays(t, Options{Private: []string{"edge"}}, nil)
+	require.NoError(t, err)
+	for _, o := range []Options{{Values: map[string]any{"via": []any{"a=vpn.example:1"}}}, {}, {}, {Relays: []string{"a"}}, {}} {
+		last := f.clusters[3].stored
+		f, err = planRelays(t, o, func(f *fleet) {
+			f.clusters[0].set(true, "relay")
+			startFrom(t, f.clusters[3], last)
+			require.NoError(t, f.clusters[3].mergeValues(o.Values, true))
+		})
+		require.NoError(t, err)
+		require.Equal(t, []string{"a=vpn.example:1"}, f.clusters[3].via())
+	}
+}
+
+func TestPrivateFlagErrors(t *testing.T) {
+	for want, o := range map[string]Options{
+		`--private: "egde" is not among the clusters`: {Private: []string{"egde"}},
+		"--proxy: want CLUSTER=URL":                   {Proxies: []string{"http://u:se=cret@proxy.example"}},
+		"--proxy edge: want an HTTP proxy":            {Proxies: []string{"edge=socks5://u:secret@proxy.example"}},
+		"a can't be both private and a relay":         {Private: []string{"a"}, Relays: []string{"a"}},
+		"a private cluster needs a relay":             {Private: []string{"a", "b", "c", "edge"}},
+	} {
+		_, err := planRelays(t, o, nil)
+		require.ErrorContains(t, err, want)
+		require.NotContains(t, err.Error(), "cret")
+	}
+}
+
+func TestFlagErrorsHidePasswords(t *testing.T) {
+	for _, o := range []Options{
+		{Proxies: []string{"me:hunter2=@proxy.example"}},
+		{Proxies: []string{"edge=http://me:hunter2#a@proxy.example"}},
+		{Proxies: []string{"edge=http://me:hunter2%zz@proxy.example"}},
+		{Proxies: []string{"edge=http://me:hunter2/a@proxy.example"}},
+		{Private: []string{"edge=http://me:hunter2@proxy.example"}},
+	} {
+		_, err := planRelays(t, o, nil)
+		require.Error(t, err)
+		require.NotContains(t, err.Error(), "hunter2")
+	}
+}
+
+func TestProxyPasswordInEnvironment(t *testing.T) {
+	for value, want := range map[string]bool{
+		"http://me:hunter2@proxy.example": true, "me:/hunter2#@proxy.example": true, "http://me@proxy.example:3128": false, "http://proxy.example:3128": false,
+	} {
+		var out strings.Builder
+		c, _ := fakeCluster(t, "edge")
+		values := map[string]any{"watcher": map[string]any{"extraEnv": []any{map[string]any{"name": "https_proxy", "value": value}}}}
+		f := &fleet{Options: Options{Values: values, Out: &out}, clusters: []*cluster{c}}
+		require.NoError(t, f.chooseValues(true))
+		require.Equal(t, want, strings.Contains(out.String(), "use valueFrom.secretKeyRef"), value)
+		require.NotContains(t, out.String(), "hunter2")
+	}
+}
+
+func TestProxyPasswordGoesToSecret(t *testing.T) {
+	f, err := planRelays(t, Options{Proxies: []string{"edge=http://me:p%40ss@proxy.example:3128"}}, nil)
+	require.NoError(t, err)
+	edge := f.clusters[3]
+	secrets, err := decodeObjects(edge.secrets)
+	require.NoError(t, err)
+	password, _, _ := unstructured.NestedString(secrets[0].Object, "data", "password")
+	require.Equal(t, "cEBzcw==", password)
+	objects, err := edge.render()
+	require.NoError(t, err)
+	text, err := yaml.Marshal(objects)
+	require.NoError(t, err)
+	require.Contains(t, string(text), "--proxy=http://me@proxy.example:3128")
+	require.NotContains(t, string(text), "p%40ss")
+	require.NotContains(t, string(text), "LoadBalancer")
+}
+
+// TestNewProxyPassword: the running Pods keep theirs until a new watcher has verified it.
+func TestNewProxyPassword(t *testing.T) {
+	last, inUse := newStored(), ""
+	for _, step := range []struct{ password, want string }{
+		{"one", "isthmus-proxy"}, {"one", "isthmus-proxy"}, {"two", "isthmus-proxy-2"}, {"two", "isthmus-proxy-2"}, {"one", "isthmus-proxy"},
+	} {
+		f, err := planRelays(t, Options{Proxies: []string{"edge=http://me:" + step.password + "@proxy.example:3128"}}, func(f *fleet) {
+			startFrom(t, f.clusters[3], last)
+			f.clusters[3].proxyPassword = inUse
+		})
+		require.NoError(t, err)
+		edge := f.clusters[3]
+		secrets, err := decodeObjects(edge.secrets)
+		require.NoError(t, err)
+		require.Equal(t, step.want, secrets[0].GetName())
+		require.Equal(t, step.want, edge.passwordSecret())
+		last, inUse = edge.stored, step.password
+	}
+}
+
+func TestPrivateInvitation(t *testing.T) {
+	pkiDir := pki.Dir(filepath.Join(t.TempDir(), "pki"))
+	require.NoError(t, pkiDir.Init("prod", false))
+	save := func(o Options) {
+		o.PKI = pkiDir
+		f, err := planRelays(t, o, nil)
+		require.NoError(t, err)
+		require.NoError(t, f.saveMembers())
+	}
+	save(Options{})
+	_, err := Invite(pkiDir, "partner", time.Hour, true)
+	require.ErrorContains(t, err, "--private needs a relay")
+
+	save(Options{Private: []string{"edge"}, Relays: []string{"b"}})
+	text, err := Invite(pkiDir, "partner", time.Hour, true)
+	require.NoError(t, err)
+	file := filepath.Join(t.TempDir(), "partner.yaml")
+	require.NoError(t, os.WriteFile(file, text, 0o600))
+	invitation, err := ReadInvitation(file)
+	require.NoError(t, err)
+	require.NotContains(t, invitation.Peers, "edge")
+	f, err := planRelays(t, Options{Invitation: invitation}, func(f *fleet) { f.clusters = f.clusters[:1] })
+	require.NoError(t, err)
+	require.Equal(t, []string{"b=b.example:443"}, f.clusters[0].via())
+}
+
+// TestStoredSeedsAreNotTheUsers: a second run changes no seed, and repairs one that is stored twice.
+func TestStoredSeedsAreNotTheUsers(t *testing.T) {
+	const address = "192.0.2.1:7946"
+	for _, peers := range []map[string]member{{"west": {Address: address}}, {"west": {Address: address}, address: {Address: address}}} {
+		c, _ := fakeCluster(t, "east")
+		c.peers = peers
+		c.setSeeds()
+		require.NoError(t, c.mergeValues(map[string]any{}, true))
+		require.Equal(t, map[string]member{"west": {Address: address}}, c.peers)
+	}
+}

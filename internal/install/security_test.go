@@ -1,0 +1,148 @@
+package install
+
+import (
+	"bytes"
+	"io"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+	"k8s.io/apimachinery/pkg/apis/meta/v1/unstructured"
+	"sigs.k8s.io/yaml"
+
+	"github.com/isthmus-dns/isthmus/internal/config"
+	"github.com/isthmus-dns/isthmus/internal/pki"
+)
+
+// watcherConfig returns the watcher.yaml among manifests.
+func watcherConfig(t *testing.T, manifests []byte) *config.Config {
+	t.Helper()
+	objects, err := decodeObjects(manifests)
+	require.NoError(t, err)
+	return watcherConfigOf(t, objects)
+}
+
+func watcherConfigOf(t *testing.T, objects []*unstructured.Unstructured) *config.Config {
+	t.Helper()
+	for _, object := range objects {
+		if text, found, _ := unstructured.NestedString(object.Object, "data", "watcher.yaml"); found {
+			c, err := config.Parse("watcher.yaml", []byte(text))
+			require.NoError(t, err)
+			return c
+		}
+	}
+	require.FailNow(t, "no watcher.yaml")
+	return nil
+}
+
+// reconnect runs connect's choices for west, with the ConfigMap of the last run (nil for a new cluster) and with --values. It
+// returns the new ConfigMap and the chart's objects.
+func reconnect(t *testing.T, out io.Writer, pkiDir pki.Dir, data map[string]string, values string) (map[string]string, []*unstructured.Unstructured) {
+	t.Helper()
+	c, _ := fakeCluster(t, "west")
+	if c.installed = data != nil; c.installed {
+		require.NoError(t, c.restore(data))
+	}
+	f := &fleet{Options: Options{Out: out, PKI: pkiDir, Image: "example.com/isthmus:v1"}, clusters: []*cluster{c}}
+	require.NoError(t, yaml.Unmarshal([]byte(values), &f.Values))
+	require.NoError(t, f.prepare(true))
+	require.NoError(t, f.exposeServices(t.Context(), c))
+	objects, err := c.render()
+	require.NoError(t, err)
+	stored, err := c.configMap()
+	require.NoError(t, err)
+	data, _, err = unstructured.NestedStringMap(stored.Object, "data")
+	require.NoError(t, err)
+	return data, objects
+}
+
+func TestSecurityDefaults(t *testing.T) {
+	isolated := config.Security{IsolateNamespaces: true, CheckLocalClients: true, CloseDenied: true}
+	strict := isolated
+	strict.RequireTunnel = true
+	trusting, lenient := strict, strict
+	trusting.TrustedNamespaces = []string{"infra"}
+	lenient.CloseDenied = false
+	partlyStrict := map[string]string{"values.yaml": "expose: tunnel", "chosen.yaml": "{expose: tunnel, security: {requireTunnel: true, isolateNamespaces: true}}"}
+	existing := map[string]string{"values.yaml": "expose: tunnel", "chosen.yaml": "expose: tunnel"}
+	for name, tt := range map[string]struct {
+		before map[string]string
+		runs   []string // --values
+		want   config.Security
+	}{
+		"new":                    {nil, []string{""}, strict},
+		"new, other expose":      {nil, []string{"expose: nodePort"}, isolated},
+		"new, no tunnel":         {nil, []string{"tunnel: {enabled: false}"}, isolated},
+		"new, opted out":         {nil, []string{"security: {requireTunnel: false}"}, isolated},
+		"opted out later":        {nil, []string{"", "security: {requireTunnel: false}", "expose: tunnel"}, isolated},
+		"other expose later":     {nil, []string{"", "expose: nodePort"}, isolated},
+		"back to the tunnel":     {nil, []string{"", "expose: nodePort", "expose: tunnel"}, strict},
+		"security: null":         {nil, []string{"", "security: null"}, strict},
+		"trusted namespace":      {nil, []string{"", "security: {trustedNamespaces: [infra]}"}, trusting},
+		"keeps connections":      {nil, []string{"", "security: {closeDenied: false}"}, lenient},
+		"existing, with choices": {partlyStrict, []string{""}, config.Security{RequireTunnel: true, IsolateNamespaces: true}},
+		"existing":               {existing, []string{""}, config.Security{}},
+		"existing, gives expose": {existing, []string{"expose: tunnel"}, config.Security{}},
+		"existing, opted in":     {existing, []string{"security: {requireTunnel: true}"}, config.Security{RequireTunnel: true}},
+	} {
+		t.Run(name, func(t *testing.T) {
+			pkiDir, data := pki.Dir(t.TempDir()), tt.before
+			var objects []*unstructured.Unstructured
+			for _, values := range tt.runs {
+				data, objects = reconnect(t, io.Discard, pkiDir, data, values)
+			}
+			require.Equal(t, tt.want, watcherConfigOf(t, objects).Security)
+			_, objects = reconnect(t, io.Discard, pkiDir, data, "")
+			require.Equal(t, tt.want, watcherConfigOf(t, objects).Security, "after an upgrade")
+		})
+	}
+}
+
+// TestSecurityWithoutTunnelCertificate: an invitation of a release without tunnels gives no requireTunnel, and connect says so.
+func TestSecurityWithoutTunnelCertificate(t *testing.T) {
+	c, _ := fakeCluster(t, "partner")
+	var out bytes.Buffer
+	f := &fleet{Options: Options{Out: &out, Invitation: &Invitation{Cluster: "partner"}}, clusters: []*cluster{c}}
+	require.NoError(t, c.chooseTunnel())
+	require.NoError(t, f.chooseSecurity(c))
+	require.NoError(t, f.exposeServices(t.Context(), c))
+	require.Equal(t, map[string]any{requireTunnel: false, isolateNamespaces: true, checkLocalClients: true, closeDenied: true}, c.values[security])
+	require.Contains(t, out.String(), "has no tunnel, so traffic to and from it is not encrypted")
+
+	given := map[string]any{security: map[string]any{requireTunnel: true}}
+	require.NoError(t, c.mergeValues(given, true))
+	require.ErrorContains(t, f.chooseSecurity(c), "security.requireTunnel needs a tunnel")
+}
+
+func TestPodIdentity(t *testing.T) {
+	existing := map[string]string{"values.yaml": "expose: tunnel", "chosen.yaml": "expose: tunnel"}
+	edited := map[string]string{"values.yaml": "podIdentity: false", "chosen.yaml": "podIdentity: true"}
+	for name, tt := range map[string]struct {
+		before            map[string]string
+		runs              []string // --values
+		granted, reported bool     // by the last run
+	}{
+		"new":                 {nil, []string{""}, true, true},
+		"new, withheld":       {nil, []string{"podIdentity: false"}, false, false},
+		"existing":            {existing, []string{""}, true, true},
+		"existing, withheld":  {existing, []string{"podIdentity: false", ""}, false, false},
+		"reported once":       {existing, []string{"", ""}, true, false},
+		"revoked":             {nil, []string{"", "podIdentity: false", ""}, false, false},
+		"back to the default": {nil, []string{"podIdentity: false", "podIdentity: null"}, true, true},
+		"edited ConfigMap":    {edited, []string{"", ""}, false, false},
+	} {
+		t.Run(name, func(t *testing.T) {
+			pkiDir, data := pki.Dir(t.TempDir()), tt.before
+			var objects []*unstructured.Unstructured
+			var out bytes.Buffer
+			for _, values := range tt.runs {
+				out.Reset()
+				data, objects = reconnect(t, &out, pkiDir, data, values)
+			}
+			require.Equal(t, tt.granted, slices.ContainsFunc(objects, func(o *unstructured.Unstructured) bool { return o.GetName() == "isthmus-pod-identity" }))
+			require.Equal(t, tt.reported, strings.Contains(out.String(), "permission to list and watch Pods"), out.String())
+			require.NotContains(t, data["values.yaml"], podIdentity, "earlier releases refuse or drop it")
+		})
+	}
+}

@@ -1,0 +1,145 @@
+package install
+
+import (
+	"context"
+	"errors"
+	"maps"
+	"reflect"
+
+	"k8s.io/apimachinery/pkg/apis/meta/v1/unstructured"
+	"k8s.io/apimachinery/pkg/runtime"
+	"sigs.k8s.io/yaml"
+)
+
+// stateConfigMap stores what the next run needs.
+const stateConfigMap = "isthmus-values"
+
+// stored is the content of stateConfigMap.
+type stored struct {
+	values     map[string]any    // of the chart
+	chosen     map[string]any    // the values that connect detected instead of the user setting them; it may change them
+	cliVersion string            // the version of isthmus that connected the cluster; "" for release 335541a
+	address    string            // of the cluster's watchers, for other clusters
+	peers      map[string]member // remote clusters by name
+}
+
+func newStored() stored {
+	return stored{values: map[string]any{}, chosen: map[string]any{}, peers: map[string]member{}}
+}
+
+// restore loads the ConfigMap's data into both the desired and the previous state.
+func (c *cluster) restore(data map[string]string) error {
+	return errors.Join(c.read(data), c.previous.read(data))
+}
+
+func (s *stored) read(data map[string]string) error {
+	*s = newStored()
+	s.address, s.cliVersion = data["address"], data["version"]
+	addresses, callers := map[string]string{}, map[string][]string{}
+	var problems []error
+	for name, to := range map[string]any{"values.yaml": &s.values, "chosen.yaml": &s.chosen, "peers.yaml": &addresses, "callers.yaml": &callers} {
+		if text := data[name]; text != "" { // commit 335541a has not all of them
+			problems = append(problems, yaml.Unmarshal([]byte(text), to))
+		}
+	}
+	for name, address := range addresses {
+		s.peers[name] = member{Address: address, Callers: callers[name]}
+	}
+	for name, ranges := range callers {
+		s.peers[name] = member{Address: addresses[name], Callers: ranges}
+	}
+	if _, found := data["chosen.yaml"]; !found {
+		s.chosen = legacyChoices(s.values)
+	}
+	if chosen, found := s.chosen["tunnel"]; found && s.values["tunnel"] == nil { // see configMap
+		s.values["tunnel"] = runtime.DeepCopyJSONValue(chosen)
+	}
+	if enabled, found := s.chosen[podIdentity]; found && s.values[podIdentity] == nil {
+		s.values[podIdentity] = enabled
+	}
+	delete(s.chosen, podIdentity)
+	s.restoreSecurity()
+	s.stripPartners()
+	return errors.Join(problems...)
+}
+
+// legacyChoices infers what release 335541a chose without recording it: node ports if no load balancer appeared within 30 s. Users who
+// request node ports usually set a port number.
+func legacyChoices(values map[string]any) map[string]any {
+	chosen := map[string]any{}
+	service, _, _ := unstructured.NestedMap(values, "gossipService")
+	if service["type"] != "NodePort" || service["nodePort"] != nil {
+		return chosen
+	}
+	chosen["gossipService"] = map[string]any{"type": "NodePort"}
+	if values["expose"] == "nodePort" {
+		chosen["expose"] = "nodePort"
+	}
+	return chosen
+}
+
+// configMap returns the ConfigMap. A tunnel and security settings that only connect has chosen are in chosen.yaml alone: earlier
+// releases read values.yaml, and commit 335541a refuses values that it does not know. So is podIdentity, even if the user has set it:
+// aef98fb5 drops such values, and the next upgrade would grant a permission that the user has withheld.
+func (s *stored) configMap() (*unstructured.Unstructured, error) {
+	addresses, callers := map[string]string{}, map[string][]string{}
+	for name, peer := range s.peers {
+		if peer.Address != "" {
+			addresses[name] = peer.Address
+		}
+		if len(peer.Callers) > 0 {
+			callers[name] = peer.Callers
+		}
+	}
+	values := s.withPartners()
+	s.omitChosenSecurity(values)
+	if chosen, found := s.chosen["tunnel"]; found && reflect.DeepEqual(chosen, values["tunnel"]) {
+		delete(values, "tunnel")
+	}
+	choices := maps.Clone(s.chosen)
+	if enabled := values[podIdentity]; enabled != nil {
+		choices[podIdentity] = enabled
+	}
+	delete(values, podIdentity)
+	data := map[string]any{"address": s.address, "version": s.cliVersion}
+	for name, part := range map[string]any{"values.yaml": values, "chosen.yaml": choices, "peers.yaml": addresses, "callers.yaml": callers} {
+		text, err := yaml.Marshal(part)
+		if err != nil {
+			return nil, err
+		}
+		data[name] = string(text)
+	}
+	return &unstructured.Unstructured{Object: map[string]any{
+		"apiVersion": "v1", "kind": "ConfigMap", "data": data,
+		"metadata": map[string]any{"name": stateConfigMap, "namespace": namespace, "labels": map[string]any{"app.kubernetes.io/part-of": "isthmus"}},
+	}}, nil
+}
+
+// saveState writes the ConfigMap. While expose is undecided, it keeps the previous run's value, in case this run is interrupted.
+func (c *cluster) saveState(ctx context.Context) error {
+	s := c.stored
+	if had := c.previous.values["expose"]; had != nil && s.values["expose"] == nil {
+		s.values, s.chosen = maps.Clone(s.values), maps.Clone(s.chosen)
+		s.values["expose"], s.chosen["expose"] = had, had
+	}
+	object, err := s.configMap()
+	if err != nil {
+		return err
+	}
+	return c.apply(ctx, object)
+}
+
+// set sets a value of the chart.
+func (s *stored) set(value any, path ...string) {
+	if err := unstructured.SetNestedField(s.values, value, path...); err != nil {
+		panic(err) // the schema of the chart has refused other types before
+	}
+}
+
+// choose sets a value and records that connect, not the user, chose it.
+func (s *stored) choose(value any, path ...string) {
+	s.set(value, path...)
+	if err := unstructured.SetNestedField(s.chosen, value, path...); err != nil {
+		panic(err) // connect alone writes chosen
+	}
+}

@@ -1,0 +1,258 @@
+package install
+
+import (
+	"bytes"
+	"cmp"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"strconv"
+	"strings"
+
+	"github.com/santhosh-tekuri/jsonschema/v6"
+	"github.com/santhosh-tekuri/jsonschema/v6/kind"
+	yamlnode "go.yaml.in/yaml/v3"
+	"sigs.k8s.io/yaml"
+
+	"github.com/isthmus-dns/isthmus/deploy"
+	"github.com/isthmus-dns/isthmus/discovery/suggest"
+	"github.com/isthmus-dns/isthmus/internal/config"
+)
+
+// ParseValues returns the chart values of a --values file, overridden by --expose. Text and expose may be empty. Errors in the file
+// are [config.Problems], with line, field and remedy.
+func ParseValues(file string, text []byte, expose string) (map[string]any, error) {
+	var document yamlnode.Node // for line numbers only: the values are decoded as Helm decodes them
+	nodeErr := yamlnode.Unmarshal(text, &document)
+	var decoded any
+	if err := yaml.Unmarshal(text, &decoded); err != nil {
+		return nil, config.Problems{config.SyntaxProblem(file, text, cmp.Or(nodeErr, err))}
+	}
+	values, isMap := decoded.(map[string]any)
+	if decoded == nil {
+		values = map[string]any{}
+	} else if !isMap {
+		got := describeValue(decoded)
+		if _, isText := decoded.(string); isText {
+			got = "text" // it may be a key or a password file
+		}
+		return nil, config.Problems{{File: file, Text: "want fields, got " + got}}
+	}
+	if expose != "" {
+		known := []string{config.ExposeNone, config.ExposeTunnel, config.ExposeNodePort, config.ExposeLoadBalancer}
+		if !slices.Contains(known, expose) {
+			return nil, fmt.Errorf("--expose: unknown value %.80q: %s", expose, suggest.Instead(expose, known))
+		}
+		values["expose"] = expose
+	}
+
+	schema, compiler, err := compileSchema()
+	if err != nil {
+		return nil, err
+	}
+	checked := withoutNulls(values)
+	delete(checked, "cluster") // --context names the cluster
+	var invalid *jsonschema.ValidationError
+	if errors.As(schema.Validate(checked), &invalid) {
+		r := valuesReport{file: file, document: &document, values: values, compiler: compiler}
+		r.addError(invalid)
+		slices.SortFunc(r.problems, func(a, b config.Problem) int { return cmp.Or(a.Line-b.Line, cmp.Compare(a.Text, b.Text)) })
+		if len(r.problems) > 0 {
+			return nil, slices.Compact(r.problems)
+		}
+	}
+	return values, nil
+}
+
+// compileSchema returns the chart's schema, and the compiler that resolves the URLs of its parts.
+func compileSchema() (*jsonschema.Schema, *jsonschema.Compiler, error) {
+	chart, err := deploy.Chart()
+	if err != nil {
+		return nil, nil, err
+	}
+	document, err := jsonschema.UnmarshalJSON(bytes.NewReader(chart.Schema))
+	if err != nil {
+		return nil, nil, err
+	}
+	compiler := jsonschema.NewCompiler()
+	if err := compiler.AddResource("values.schema.json", document); err != nil {
+		return nil, nil, err
+	}
+	schema, err := compiler.Compile("values.schema.json")
+	return schema, compiler, err
+}
+
+// withoutNulls returns a copy without null fields, which tell Helm to remove a value.
+func withoutNulls(values map[string]any) map[string]any {
+	out := map[string]any{}
+	for name, value := range values {
+		if fields, isMap := value.(map[string]any); isMap {
+			out[name] = withoutNulls(fields)
+		} else if value != nil || strings.Contains(name, "@") { // in {url: …}, a comma makes a field of the rest of a password
+			out[name] = value
+		}
+	}
+	return out
+}
+
+// valuesReport translates violations of the chart's schema into the wording of watcher.yaml's errors.
+type valuesReport struct {
+	file     string
+	document *yamlnode.Node
+	values   map[string]any
+	compiler *jsonschema.Compiler
+	problems config.Problems
+}
+
+func (r *valuesReport) addError(e *jsonschema.ValidationError) {
+	path := e.InstanceLocation
+	field, value := r.lookup(path)
+	got := describeValue(value)
+	if _, isText := value.(string); isText && strings.HasPrefix(field, "proxy") {
+		got = "a string" // even a malformed URL may have a password
+	}
+	switch k := e.ErrorKind.(type) {
+	case *kind.OneOf, *kind.AnyOf:
+		r.addAlternatives(e, got)
+	case *kind.AdditionalProperties:
+		var known []string
+		if schema, err := r.compiler.Compile(e.SchemaURL); err == nil {
+			known = slices.Sorted(maps.Keys(schema.Properties))
+		}
+		for _, name := range k.Properties {
+			text := "unknown field " + quote(name)
+			if len(known) > 0 {
+				text += ": " + suggest.Instead(name, known)
+			}
+			r.add(append(slices.Clone(path), name), field, text)
+		}
+	case *kind.Required:
+		if strings.Contains(field, "[") { // outside lists, defaults and stored values are merged in later
+			r.add(path, field, "is incomplete: add "+strings.Join(k.Missing, " and "))
+		}
+	case *kind.Type:
+		r.add(path, field, fmt.Sprintf("want %s, got %s", describeTypes(k.Want), got))
+	case *kind.Enum:
+		var known []string
+		for _, want := range k.Want {
+			if want != nil && want != "" {
+				known = append(known, fmt.Sprint(want))
+			}
+		}
+		r.add(path, field, fmt.Sprintf("unknown value %s: %s", got, suggest.Instead(fmt.Sprint(value), known)))
+	case *kind.Pattern:
+		r.add(path, field, fmt.Sprintf("want a value that matches %s, got %s", k.Want, got))
+	case *kind.Minimum:
+		r.add(path, field, fmt.Sprintf("want at least %s, got %s", k.Want.RatString(), got))
+	case *kind.Maximum:
+		r.add(path, field, fmt.Sprintf("want at most %s, got %s", k.Want.RatString(), got))
+	case *kind.MinLength, *kind.MinProperties:
+		r.add(path, field, "is empty: give a value or remove the field")
+	case *kind.MaxProperties:
+		r.add(path, field, fmt.Sprintf("has %d fields: give at most %d", k.Got, k.Want))
+	default:
+		for _, cause := range e.Causes {
+			r.addError(cause)
+		}
+		if len(e.Causes) == 0 {
+			r.add(path, field, e.Error())
+		}
+	}
+}
+
+// addAlternatives reports the errors of the alternative that has the value's type, or else the types that are allowed.
+func (r *valuesReport) addAlternatives(e *jsonschema.ValidationError, got string) {
+	var types []string
+	for _, cause := range e.Causes {
+		mismatch, ok := cause.ErrorKind.(*kind.Type)
+		if !ok || len(cause.InstanceLocation) > len(e.InstanceLocation) {
+			r.addError(cause)
+			return
+		}
+		types = append(types, mismatch.Want...)
+	}
+	field, _ := r.lookup(e.InstanceLocation)
+	r.add(e.InstanceLocation, field, fmt.Sprintf("want %s, got %s", describeTypes(types), got))
+}
+
+// add reports a problem of a field, in the line of path.
+func (r *valuesReport) add(path []string, field, text string) {
+	if field != "" {
+		text = field + ": " + text
+	}
+	r.problems = append(r.problems, config.Problem{File: r.file, Line: lineOf(r.document, path), Text: strings.ReplaceAll(text, "\n", " ")})
+}
+
+// lookup returns the value at a path, and its name as in gateways[0].port.
+func (r *valuesReport) lookup(path []string) (field string, value any) {
+	value = r.values
+	for _, name := range path {
+		switch parent := value.(type) {
+		case map[string]any:
+			field, value = field+"."+name, parent[name]
+		case []any:
+			i, _ := strconv.Atoi(name) // the validator's index into this list
+			field, value = field+"["+name+"]", parent[i]
+		}
+	}
+	return strings.TrimPrefix(field, "."), value
+}
+
+// lineOf returns the line of a field. For a field behind an alias or a merge key, it is that of the nearest parent.
+func lineOf(n *yamlnode.Node, path []string) (line int) {
+	if len(path) == 0 {
+		return 0
+	}
+	for i, child := range n.Content {
+		switch {
+		case n.Kind == yamlnode.DocumentNode:
+			return lineOf(child, path)
+		case n.Kind == yamlnode.SequenceNode && strconv.Itoa(i) == path[0]:
+			return cmp.Or(lineOf(child, path[1:]), child.Line)
+		case n.Kind == yamlnode.MappingNode && i%2 == 0 && child.Value == path[0]:
+			line = cmp.Or(lineOf(n.Content[i+1], path[1:]), child.Line) // the last duplicate wins
+		}
+	}
+	return line
+}
+
+// typeNames describe the types of JSON Schema. Null is left out: it is no remedy.
+var typeNames = map[string]string{
+	"object": "fields", "array": "a list like [a, b]", "string": "a string",
+	"boolean": "true or false", "integer": "an integer", "number": "a number",
+}
+
+func describeTypes(types []string) string {
+	var names []string
+	for _, t := range types {
+		if name := typeNames[t]; name != "" {
+			names = append(names, name)
+		}
+	}
+	return strings.Join(names, " or ")
+}
+
+func describeValue(value any) string {
+	switch value := value.(type) {
+	case nil:
+		return "no value"
+	case map[string]any:
+		return "fields"
+	case []any:
+		return "a list"
+	case string:
+		return quote(value)
+	case float64:
+		return strconv.FormatFloat(value, 'f', -1, 64)
+	}
+	return fmt.Sprint(value)
+}
+
+// quote returns the user's text for an error, unless it may be a URL with a password, or a key.
+func quote(text string) string {
+	if strings.Contains(text, "@") || strings.Contains(text, "PRIVATE KEY") {
+		return "(hidden, because it may be secret)"
+	}
+	return fmt.Sprintf("%.80q", text)
+}

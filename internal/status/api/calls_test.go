@@ -1,0 +1,53 @@
+package api
+
+import (
+	"io"
+	"net/http"
+	"net/http/httptest"
+	"net/netip"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/isthmus-dns/isthmus/internal/tunnel"
+)
+
+// TestCalls: a watcher adds up what the Pods of its tunnel have counted, and names those that don't answer.
+func TestCalls(t *testing.T) {
+	pod := func(answer string) netip.AddrPort {
+		s := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+			if r.URL.Path == "/calls" {
+				_, _ = io.WriteString(w, answer)
+			}
+		}))
+		t.Cleanup(s.Close)
+		return netip.MustParseAddrPort(s.Listener.Addr().String())
+	}
+	state := newFakeState()
+	c := serve(t, state)
+	got, err := c.Calls(t.Context())
+	require.NoError(t, err)
+	require.Equal(t, Calls{Calls: []tunnel.Traffic{}}, got, "no tunnel")
+
+	state.tunnels = []netip.AddrPort{
+		pod(`[{"service":"orders.shop","from":"west","to":"east","open":1,"calls":10,"failed":4,"bytes":100,"connectSeconds":0.1}]`),
+		pod(`[{"service":"db.shop","from":"east","to":"west","calls":7,"bytes":1},
+			{"service":"orders.shop","from":"west","to":"east","open":2,"calls":20,"failed":2,"bytes":50,"connectSeconds":0.05}]`),
+		pod(`<html>`),
+	}
+	got, err = c.Calls(t.Context())
+	require.NoError(t, err)
+	require.Len(t, got.Calls, 2)
+	require.InDelta(t, (6*0.1+18*0.05)/24, got.Calls[0].ConnectSeconds, 1e-9)
+	got.Calls[0].ConnectSeconds = 0
+	require.Equal(t, []tunnel.Traffic{
+		{Service: "orders.shop", From: "west", To: "east", Open: 3, Calls: 30, Failed: 6, Bytes: 150},
+		{Service: "db.shop", From: "east", To: "west", Calls: 7, Bytes: 1},
+	}, got.Calls)
+	require.Len(t, got.Unasked, 1)
+	require.Contains(t, got.Unasked[state.tunnels[2].String()], "invalid character")
+
+	w := httptest.NewRecorder()
+	newServer(state).http.Handler.ServeHTTP(w, httptest.NewRequest(http.MethodGet, "/api/v1/calls?limit=1", nil))
+	require.Contains(t, w.Body.String(), `"more":1`)
+}

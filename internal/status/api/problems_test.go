@@ -1,0 +1,143 @@
+package api
+
+import (
+	"errors"
+	"net/netip"
+	"net/url"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/isthmus-dns/isthmus/discovery"
+	"github.com/isthmus-dns/isthmus/discovery/answer"
+	"github.com/isthmus-dns/isthmus/discovery/kube"
+	"github.com/isthmus-dns/isthmus/gossip/part"
+	"github.com/isthmus-dns/isthmus/internal/status/clusterdns"
+)
+
+// TestStatusSeverity: only what needs action now is a problem and fails `isthmus status`; the rest are notes.
+func TestStatusSeverity(t *testing.T) {
+	long, short := time.Now().Add(-time.Hour), time.Now().Add(-time.Minute)
+	pending := errors.New("the Service isthmus/isthmus-gossip has no address yet")
+	away := &url.Error{Op: "Get", URL: "https://10.96.0.1:443/api/v1", Err: errors.New("dial tcp 10.96.0.1:443: i/o timeout")}
+	for name, tt := range map[string]struct {
+		change   func(*fakeState)
+		text     string // of the only problem or note
+		remedy   string
+		harmless bool
+	}{
+		"all is well": {change: func(*fakeState) {}},
+		"nobody has set up the way to the agents": {func(s *fakeState) { s.dns = []clusterdns.Fault{{Text: "no names", Remedy: "connect"}} }, "no names", "connect", true},
+		"the Corefile was restored":               {func(s *fakeState) { s.dns = []clusterdns.Fault{{Text: "no names", Remedy: "connect", Hurts: true}} }, "no names", "connect", false},
+		"a load balancer is being made": {
+			func(s *fakeState) { s.noAddress, s.noAddressAt = pending, short },
+			"remote clusters can't reach this watcher yet: the Service isthmus/isthmus-gossip has no address yet", "a few minutes", true,
+		},
+		"there are no load balancers": {
+			func(s *fakeState) { s.noAddress, s.noAddressAt = pending, long },
+			"remote clusters can't reach this watcher: the Service isthmus/isthmus-gossip has no address yet", "describe service isthmus-gossip", false,
+		},
+		"the control plane is upgraded": {func(s *fakeState) { s.noAddress, s.noAddressAt = away, short }, "the API server is unreachable: dial tcp 10.96.0.1:443: i/o timeout", "network policies", true},
+		"a network policy":              {func(s *fakeState) { s.noAddress, s.noAddressAt = away, long }, "the API server is unreachable: dial tcp 10.96.0.1:443: i/o timeout", "network policies", false},
+		"a network policy from the start": {
+			func(s *fakeState) { s.noAddress, s.noAddressAt, s.ready = away, short, false }, "the API server is unreachable: dial tcp 10.96.0.1:443: i/o timeout", "network policies", false,
+		},
+		"a cluster that joins or leaves": {
+			func(s *fakeState) { s.absent = map[string]time.Time{"north": time.Now()} }, "watchers of north are connected, but have published nothing yet", "`isthmus status` in north", true,
+		},
+		"a cluster that can't publish": {
+			func(s *fakeState) { s.absent = map[string]time.Time{"north": long} }, "watchers of north are connected, but have published nothing yet", "`isthmus status` in north", false,
+		},
+		"a node of another cluster died": {
+			func(s *fakeState) {
+				s.seeds, s.led = map[string]string{"a:1": "refused"}, map[string]string{"a:1": "east"}
+			},
+			"seed a:1 is unreachable (refused), it belonged to east", "run `isthmus connect` again", true,
+		},
+		"a cluster was never reached": {
+			func(s *fakeState) { s.seeds = map[string]string{"a:1": "refused"} }, "seed a:1 is unreachable (refused)", "`isthmus retire NAME --context CONTEXT`", false,
+		},
+		"a cluster burned down": {
+			func(s *fakeState) { s.silent = map[string]time.Duration{"east": time.Hour} }, "east has been unreachable for 1h0m0s", "`isthmus retire east --context CONTEXT`", false,
+		},
+		"another cluster's certificate": {
+			func(s *fakeState) {
+				s.silent, s.strangers = map[string]time.Duration{"east": time.Hour}, map[string]string{"east": "its certificate expired on 2026-12-24"}
+			}, "east has been unreachable for 1h0m0s, because this cluster refuses its watchers: its certificate expired on 2026-12-24", "renew the certificate of east", false,
+		},
+		"a clock that is slow": {
+			func(s *fakeState) {
+				s.silent, s.strangers = map[string]time.Duration{"east": time.Hour}, map[string]string{"east": "its certificate is valid from tomorrow, which is later than this machine's clock"}
+			}, "east has been unreachable for 1h0m0s, because this cluster refuses its watchers: its certificate is valid from tomorrow, which is later than this machine's clock", "correct the clock", false,
+		},
+		"a cluster was removed": {
+			func(s *fakeState) {
+				s.seeds, s.led, s.silent = map[string]string{"a:1": "refused"}, map[string]string{"a:1": "north"}, map[string]time.Duration{"north": time.Hour}
+			}, "seed a:1 is unreachable (refused), it belonged to north", "run `isthmus connect` again", true,
+		},
+		"a cluster that was not upgraded": {
+			func(s *fakeState) {
+				west := *discovery.FindCluster(*s.table.Records(), "west")
+				west.Version, west.Features = "v2", discovery.Features()
+				s.table.Apply("west", discovery.Update{Cluster: &west}, discovery.Version{Epoch: 3, Seq: 8})
+			},
+			"east runs an older version", "upgrade it", true,
+		},
+		"a cluster that was upgraded first": {
+			func(s *fakeState) {
+				s.behind = map[string]string{"east": "cluster east: " + part.ErrLayout.Error()}
+			}, "the services of east are missing or out of date: they use the format of a newer version", "upgrade this cluster", false,
+		},
+		"two sites with the same addresses": {
+			func(s *fakeState) {
+				s.taken = []discovery.Conflict{
+					{At: netip.MustParseAddrPort("10.0.0.5:0"), Holder: "node n1", Cluster: "east", Service: "user.production"},
+					{At: netip.MustParseAddrPort("[fd00::5]:80"), Holder: `gateway set "default"`, Cluster: "east", Service: "user.production"},
+				}
+			}, `gateways of east have addresses that are already in use in west: 10.0.0.5 (node n1), [fd00::5]:80 (gateway set "default")`,
+			"for user.production among others. Change the addresses in one cluster", false,
+		},
+		"a common load balancer": {
+			func(s *fakeState) {
+				s.taken = []discovery.Conflict{{At: netip.MustParseAddrPort("10.0.0.5:0"), Holder: "load balancer of production/user", Cluster: "east", Service: "user.production", Common: true}}
+			}, "west and east have the same gateway addresses: 10.0.0.5 (user.production)", "this is expected for a shared load balancer", true,
+		},
+		"a namespace that is being deleted": {change: func(s *fakeState) {
+			s.created = []kube.Outdated{{Service: "hello.isthmus-test", Setting: "expose", Since: long, Problem: "unable to create new content in namespace isthmus-test because it is being terminated"}}
+		}},
+	} {
+		t.Run(name, func(t *testing.T) {
+			state := newFakeState()
+			state.heard = map[string]time.Time{"west": time.Now(), "east": time.Now()}
+			tt.change(state)
+			got, err := serve(t, state).Status(t.Context())
+			require.NoError(t, err)
+			if tt.text == "" {
+				require.Empty(t, got.Problems)
+				require.Empty(t, got.Notes)
+				return
+			}
+			found, none := got.Problems, got.Notes
+			if tt.harmless {
+				found, none = none, found
+			}
+			require.Empty(t, none)
+			require.Len(t, found, 1)
+			require.Equal(t, tt.text, found[0].Text)
+			require.Contains(t, found[0].Remedy, tt.remedy)
+		})
+	}
+}
+
+// TestExplainWithoutDNS: an explanation is of no use to clients who never ask the agents, so it says so first.
+func TestExplainWithoutDNS(t *testing.T) {
+	state := newFakeState()
+	state.dns = []clusterdns.Fault{{Text: "no names", Remedy: "connect"}}
+	c := serve(t, state)
+	for from, want := range map[string][]string{"": {"no names: connect"}, "west": {"no names: connect"}, "east": nil, "eu/a": nil} {
+		e, err := c.Explain(t.Context(), answer.Question{Name: "user.production", From: from})
+		require.NoError(t, err)
+		require.Equal(t, want, e.Problems, from)
+	}
+}

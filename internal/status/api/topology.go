@@ -1,0 +1,200 @@
+package api
+
+import (
+	"cmp"
+	"fmt"
+	"maps"
+	"net/http"
+	"slices"
+	"time"
+
+	"github.com/isthmus-dns/isthmus/discovery"
+	"github.com/isthmus-dns/isthmus/discovery/locality"
+	"github.com/isthmus-dns/isthmus/discovery/probe"
+	"github.com/isthmus-dns/isthmus/internal/access"
+	"github.com/isthmus-dns/isthmus/internal/accesslog"
+	"github.com/isthmus-dns/isthmus/internal/status/rates"
+)
+
+// The lists of a Topology are as long as a page shows them.
+const maxBusiest, maxRecentClients = 8, 20
+
+// Topology is the response of /api/v1/topology: the clusters, and the traffic through the local tunnel. It does not scan the
+// table, so it can be polled.
+type Topology struct {
+	Clusterset string `json:"clusterset"`
+	Cluster    string `json:"cluster"`
+	Zone       string `json:"zone"`
+	Clusters   []Node `json:"clusters"`
+	// Total, Open, History, Busiest and Clients are limited to the requested service and cluster.
+	Total       rates.Rates          `json:"total"`
+	Open        uint64               `json:"open"`
+	History     []rates.Rates        `json:"history"` // oldest first
+	StepSeconds float64              `json:"stepSeconds"`
+	Busiest     []ServiceRates       `json:"busiest,omitempty"`
+	Clients     []accesslog.UsageRow `json:"clients,omitempty"` // the most recent ones
+	Unasked     map[string]string    `json:"unasked,omitempty"` // as in Calls
+}
+
+// Node is a cluster as the local one sees it. Its traffic is limited to the requested service.
+type Node struct {
+	Name     string `json:"name"`
+	Locality string `json:"locality,omitempty"`
+	Version  string `json:"version,omitempty"`
+	Services int    `json:"services"`
+	State    string `json:"state"`            // local, up, degraded or unreachable
+	Reason   string `json:"reason,omitempty"` // for the last two
+	Drained  bool   `json:"drained,omitempty"`
+	Private  bool   `json:"private,omitempty"`
+	Relay    bool   `json:"relay,omitempty"`
+	// Encrypted reports that both clusters have a tunnel, and Via is its relay. Plaintext reports that the tunnel has forwarded
+	// connections to one of its gateways.
+	Encrypted  bool    `json:"encrypted,omitempty"`
+	Via        string  `json:"via,omitempty"`
+	Plaintext  bool    `json:"plaintext,omitempty"`
+	RTTSeconds float64 `json:"rttSeconds,omitempty"`
+	// Out is the traffic of local clients to it, and In that of its clients to local services.
+	Out     rates.Rates `json:"out,omitzero"`
+	In      rates.Rates `json:"in,omitzero"`
+	Open    uint64      `json:"open,omitempty"`
+	Ejected []string    `json:"ejected,omitempty"` // services
+}
+
+// ServiceRates is the traffic of one service.
+type ServiceRates struct {
+	Service string `json:"service"`
+	rates.Rates
+	History []float64 `json:"history"` // of the connections
+}
+
+// topology serves /api/v1/topology. Parameters: service and cluster.
+func (h *handler) topology(w http.ResponseWriter, r *http.Request) {
+	state, latest := h.state(), h.sampler.get()
+	service, cluster := r.FormValue("service"), r.FormValue("cluster")
+	t := Topology{
+		Clusterset: h.about.Clusterset, Cluster: h.about.Cluster, Zone: h.about.Zone, Clusters: []Node{},
+		StepSeconds: rates.Step.Seconds(), Unasked: latest.unasked,
+	}
+	local := discovery.FindCluster(*state.Table.Records(), t.Cluster)
+	for _, c := range state.Table.Clusters() {
+		t.Clusters = append(t.Clusters, state.describeNode(local, c.Cluster, c.Services))
+	}
+	ofService := func(name string) bool { return service == "" || name == service }
+	t.addTraffic(latest, ofService, func(k rates.Key) bool {
+		return ofService(k.Service) && (cluster == "" || k.From == cluster || k.To == cluster)
+	})
+	t.Clients = recentClients(latest.clients, func(c accesslog.UsageRow) bool {
+		return ofService(c.Service) && (cluster == "" || c.Cluster == cluster)
+	})
+	writeJSON(w, t)
+}
+
+func (s *State) describeNode(local, c *discovery.Cluster, services int) Node {
+	n := Node{
+		Name: c.Name, Locality: c.Locality.String(), Version: c.Version, Services: services, State: "up",
+		Drained: c.Drained, Private: c.Private(), Relay: c.Relay,
+	}
+	if local == nil { // the watcher is starting
+		return n
+	}
+	if c.Name == local.Name {
+		n.State = "local"
+		return n
+	}
+	n.Encrypted = len(c.Tunnel) > 0 && len(local.Tunnel) > 0
+	if relays := local.RelaysTo(c); len(relays) > 0 {
+		n.Via = relays[0]
+	}
+	checks, down := s.Checks.Cluster(c.Name), 0
+	for _, r := range checks {
+		if r.Status == probe.Down {
+			down++
+		} else if rtt := r.RTT.Seconds(); r.Status == probe.Up && rtt > 0 && (n.RTTSeconds == 0 || rtt < n.RTTSeconds) {
+			n.RTTSeconds = rtt
+		}
+	}
+	if path := s.pathTo(local.Name, c.Name); path != nil {
+		n.Via, n.RTTSeconds = path.Relay, path.RTTSeconds
+	}
+	switch silent := s.Silent(c.Name); {
+	case down > 0 && down == len(checks):
+		n.State, n.Reason = "unreachable", "all health checks fail"
+	case silent >= locality.SilentAfter:
+		n.State, n.Reason = "unreachable", fmt.Sprintf("no heartbeat for %s", silent.Round(time.Second))
+	case down > 0:
+		n.State, n.Reason = "degraded", fmt.Sprintf("%d of %d health checks fail", down, len(checks))
+	}
+	return n
+}
+
+// addTraffic adds the traffic of some services to the nodes, and the sums of what is selected.
+func (t *Topology) addTraffic(latest *reading, ofService func(string) bool, selected func(rates.Key) bool) {
+	nodes := map[string]*Node{}
+	for i := range t.Clusters {
+		nodes[t.Clusters[i].Name] = &t.Clusters[i]
+	}
+	remote := func(k rates.Key) *Node {
+		if k.From == t.Cluster {
+			return nodes[k.To]
+		}
+		return nodes[k.From]
+	}
+	for _, row := range latest.traffic {
+		k := rates.Key{Service: row.Service, From: row.From, To: row.To}
+		if n := remote(k); n != nil && ofService(k.Service) {
+			n.Open, n.Plaintext = n.Open+row.Open, n.Plaintext || row.Plaintext
+			if row.Ejected {
+				n.Ejected = append(n.Ejected, row.Service)
+			}
+		}
+		if selected(k) {
+			t.Open += row.Open
+		}
+	}
+	services := map[string]*ServiceRates{}
+	for k, r := range latest.history.Current() {
+		switch n := remote(k); {
+		case n == nil || !ofService(k.Service):
+		case k.From == t.Cluster:
+			n.Out.Add(r, 1)
+		default:
+			n.In.Add(r, 1)
+		}
+		if selected(k) {
+			t.Total.Add(r, 1)
+			services[k.Service] = cmp.Or(services[k.Service], &ServiceRates{Service: k.Service})
+			services[k.Service].Add(r, 1)
+		}
+	}
+	delete(services, "")
+	t.History = latest.history.Series(selected)
+	busiest := slices.SortedFunc(maps.Values(services), func(a, b *ServiceRates) int {
+		return cmp.Or(cmp.Compare(b.Connections, a.Connections), cmp.Compare(b.Bytes, a.Bytes), cmp.Compare(a.Service, b.Service))
+	})
+	for _, s := range busiest[:min(len(busiest), maxBusiest)] {
+		for _, r := range latest.history.Series(func(k rates.Key) bool { return k.Service == s.Service && selected(k) }) {
+			s.History = append(s.History, r.Connections)
+		}
+		t.Busiest = append(t.Busiest, *s)
+	}
+}
+
+// recentClients returns the latest matching rows, half of them refusals if there are so many, in a stable order.
+func recentClients(all []accesslog.UsageRow, matches func(accesslog.UsageRow) bool) []accesslog.UsageRow {
+	var allowed, others []accesslog.UsageRow
+	for _, c := range all {
+		switch {
+		case !matches(c):
+		case c.Verdict == access.Allowed:
+			allowed = append(allowed, c)
+		default:
+			others = append(others, c)
+		}
+	}
+	latest := func(rows []accesslog.UsageRow, n int) []accesslog.UsageRow {
+		slices.SortFunc(rows, func(a, b accesslog.UsageRow) int { return b.LastSeen.Compare(a.LastSeen) })
+		return accesslog.MergeUsage(rows[:min(len(rows), n)])
+	}
+	others = latest(others, max(maxRecentClients/2, maxRecentClients-len(allowed)))
+	return append(others, latest(allowed, maxRecentClients-len(others))...)
+}

@@ -1,0 +1,311 @@
+package api
+
+import (
+	"net/netip"
+	"time"
+
+	"github.com/isthmus-dns/isthmus/discovery"
+	"github.com/isthmus-dns/isthmus/discovery/answer"
+	"github.com/isthmus-dns/isthmus/discovery/kube"
+	"github.com/isthmus-dns/isthmus/discovery/probe"
+	"github.com/isthmus-dns/isthmus/gossip/replica"
+	"github.com/isthmus-dns/isthmus/internal/accesslog"
+	"github.com/isthmus-dns/isthmus/internal/pods"
+	"github.com/isthmus-dns/isthmus/internal/status/clusterdns"
+)
+
+// State is what a watcher knows at one moment.
+type State struct {
+	Table   *discovery.Table
+	Members []Member
+	Leading bool // it publishes its cluster's part
+	Ready   bool // the table can be served to agents
+	// HeldBy is the sibling that keeps serving because this watcher cannot reach a relay; "" otherwise.
+	HeldBy string
+	// Problem is why this watcher was elected and does not publish; nil otherwise.
+	Problem error
+	// Waiting are remote clusters that were known before the table was lost, and have not been seen since.
+	Waiting []string
+	Config  Config
+	// Checks are the health check results for remote gateways.
+	Checks *probe.Snapshot
+	// Tunnels are the metrics addresses of the ready tunnel Pods. Nil without Kubernetes.
+	Tunnels []netip.AddrPort
+	// Clients returns the access decisions of a tunnel in the watcher's process. It is nil without one.
+	Clients func() []accesslog.UsageRow
+	// Pods says whether local clients can be identified.
+	Pods pods.State
+	// TakenPorts are the services without a virtual IP, because another process of this machine listens on that port.
+	TakenPorts map[discovery.Key]uint16
+	// Via are the relays of the local cluster, and RelayFailures those with which this watcher has no session.
+	Via           []string
+	RelayFailures []replica.Failure
+	// Reached reports that remote clusters can connect to the local one, and Unreachable is set if they cannot.
+	Reached     bool
+	Unreachable *replica.Failure
+	// Unreached are the unreachable seeds in gossip.join.
+	Unreached map[string]Reason
+	// Behind are clusters that send heartbeats but whose services cannot be fetched.
+	Behind map[string]Reason
+	// Absent are imported clusters that are connected but missing from the table, and since when.
+	Absent map[string]time.Time
+	// SeedOf returns the cluster last seen at a seed's address, or "".
+	SeedOf func(seed string) string
+	// Refused are remote clusters whose certificates this watcher refuses.
+	Refused map[string]Reason
+	// NoAddress is why the watcher does not know its public address, and NoAddressSince since when.
+	NoAddress      error
+	NoAddressSince time.Time
+	// DNS is what keeps Pods of this cluster from looking up names.
+	DNS         []clusterdns.Fault
+	Certificate *Certificate // nil without TLS
+	// Revoked lists the revocations, and OwnRevoked says which of them covers this watcher's certificate.
+	Revoked    []string
+	OwnRevoked error
+	// Outdated are the services whose managed objects differ from the desired state.
+	Outdated []kube.Outdated
+	// Troubles are the problems of local exports by namespace/name, except missing gateways. The key "" has those of
+	// the gateway sets.
+	Troubles map[string][]Reason
+	// Notes are the harmless findings, with the same keys.
+	Notes map[string][]Reason
+	// Conflicts are remote gateway addresses that are in use in the local cluster, sorted by cluster.
+	Conflicts []discovery.Conflict
+	// RoutedBy names the object that has the routing rule of a service, "" if watcher.yaml has it or none. It may be nil.
+	RoutedBy func(discovery.Key) string
+	// Gaps finds ports that clients miss in some clusters. It walks over the whole table. Nil finds none.
+	Gaps func() []answer.Gap
+	// NoVirtualIP is how many services have no virtual IP because of import.maxVirtualIPs.
+	NoVirtualIP int
+	// NoImports reports that the watcher may not create the ServiceImports that `mcs` asks for.
+	NoImports bool
+	// VirtualIPs says which clients of this cluster are sent to virtual IPs.
+	VirtualIPs discovery.VirtualIPs
+	// RequireTunnel is security.requireTunnel.
+	RequireTunnel bool
+	// NetworkListed reports that import.networks names the clusters that may claim the local cluster's network.
+	NetworkListed bool
+	// Exposes reports that gateways are created for Services that have none, and MayExpose that they could be.
+	Exposes, MayExpose bool
+
+	// Heard returns when a cluster was last seen, with a monotonic reading. ok is false if it was not seen since startup.
+	Heard func(cluster string) (at time.Time, ok bool)
+	// Delays are the propagation delays of each remote cluster's last change.
+	Delays map[string]time.Duration
+	// Silent returns the time since a remote cluster's last heartbeat, or since it appeared if there was none.
+	Silent func(cluster string) time.Duration
+}
+
+// Explain returns a routing decision as [answer.Decider] does, with its errors.
+type Explain func(answer.Question) (*answer.Explanation, error)
+
+// About is what does not change while a watcher runs.
+type About struct {
+	Version    string    `json:"version"`
+	Clusterset string    `json:"clusterset"`
+	Cluster    string    `json:"cluster"`
+	Watcher    string    `json:"watcher"` // its member name
+	Started    time.Time `json:"started"`
+	// Zone is the first DNS zone that the watcher knows of.
+	Zone string `json:"-"`
+	// Names are the watcher's host names.
+	Names []string `json:"-"`
+}
+
+// Member is a watcher in the pool.
+type Member struct {
+	Name    string `json:"name"` // "<watcher>.<cluster>"
+	Cluster string `json:"cluster"`
+	Address string `json:"address"` // host:port; empty between a private cluster and its relay
+	Self    bool   `json:"self,omitempty"`
+}
+
+// Status is the response of /api/v1/status.
+type Status struct {
+	About
+	Leading bool `json:"leading"`
+	Ready   bool `json:"ready"`
+	// HeldBy is the sibling that keeps serving because this watcher cannot reach a relay.
+	HeldBy string `json:"heldBy,omitempty"`
+	// Problem is why the watcher does not publish although it should.
+	Problem string `json:"problem,omitempty"`
+	// Waiting are clusters that were known before the table was lost and have not been seen since. Unknown names get
+	// SERVFAIL meanwhile.
+	Waiting  []string  `json:"waiting,omitempty"`
+	Config   Config    `json:"config"`
+	Clusters []Cluster `json:"clusters"` // by name
+	Members  []Member  `json:"members"`  // by name
+	// Certificate is absent without TLS.
+	Certificate *Certificate `json:"certificate,omitempty"`
+	// Revoked lists the revocations: "CLUSTER issuedBefore=TIME" or "CLUSTER serial=HEX".
+	Revoked []string `json:"revoked,omitempty"`
+	// Reachable reports whether remote clusters can connect to this one; absent while that is not known, and in a private cluster.
+	Reachable *bool `json:"reachable,omitempty"`
+	// Problems are sorted by severity; empty if the clusterset is healthy.
+	Problems []Problem `json:"problems"`
+	// Notes are informational and need no action now.
+	Notes []Problem `json:"notes,omitempty"`
+	// Summary is the most severe problem, or the number of reachable clusters.
+	Summary string `json:"summary"`
+}
+
+// Silent returns the time since a cluster's last heartbeat, or since startup if there was none.
+func (s *Status) Silent(c *Cluster) time.Duration {
+	if c.AgeSeconds == nil {
+		return time.Since(s.Started)
+	}
+	return time.Duration(*c.AgeSeconds) * time.Second
+}
+
+// Problem is something that is wrong, and what to do about it.
+type Problem struct {
+	// Cluster is the affected cluster.
+	Cluster string `json:"cluster"`
+	Text    string `json:"text"`
+	Remedy  string `json:"remedy"`
+}
+
+// Certificate says until when a certificate is valid.
+type Certificate struct {
+	NotAfter time.Time `json:"notAfter"`
+	// RenewBy is when it is overdue for renewal.
+	RenewBy time.Time `json:"renewBy"`
+}
+
+// Config describes the active configuration.
+type Config struct {
+	// Loaded is when it was read.
+	Loaded time.Time `json:"loaded"`
+	// Errors are those of the current file, with file and line. If there are any, an older version is active.
+	Errors []string `json:"errors,omitempty"`
+	// Restart are changed fields that take effect with a restart.
+	Restart []string `json:"restart,omitempty"`
+	// Routing and Health are human-readable summaries.
+	Routing string `json:"routing"`
+	Health  string `json:"health"`
+}
+
+// Cluster is a cluster of the table.
+type Cluster struct {
+	Name     string `json:"name"`
+	UID      string `json:"uid"`
+	Network  string `json:"network,omitempty"`
+	Locality string `json:"locality,omitempty"`
+	// Version is that of the watcher that publishes; absent for the first release, which doesn't say.
+	Version string `json:"version,omitempty"`
+	// Features are what the cluster understands beyond the first release.
+	Features []string `json:"features,omitempty"`
+	// Via are the relays of a private cluster, and Relay reports that it is one.
+	Via   []string `json:"via,omitempty"`
+	Relay bool     `json:"relay,omitempty"`
+	// Path is the relay through which the local tunnel reaches it now, with the round-trip time of both legs.
+	Path *Path `json:"path,omitempty"`
+	// Drained reports that its traffic is routed to other clusters where possible.
+	Drained bool `json:"drained,omitempty"`
+	// CloseAt is when the connections that were open before are closed, if it is drained with --close-after.
+	CloseAt time.Time `json:"closeAt,omitzero"`
+	Epoch   uint64    `json:"epoch"`
+	Seq     uint64    `json:"seq"`
+	// AgeSeconds is the time since the cluster was last seen; absent if it was not seen since startup.
+	AgeSeconds *int64 `json:"ageSeconds,omitempty"`
+	// DelaySeconds is the time from publishing the cluster's last change until it was in the table; absent if none has
+	// come since this watcher started.
+	DelaySeconds float64 `json:"delaySeconds,omitempty"`
+	Services     int     `json:"services"`
+	Gateways     int     `json:"gateways"` // in all its sets
+	// Checked has the health of these gateways. It is absent for the local cluster and for one without gateways.
+	Checked *Checked `json:"checked,omitempty"`
+}
+
+// Path is a working path through a relay.
+type Path struct {
+	Relay      string  `json:"relay"`
+	RTTSeconds float64 `json:"rttSeconds,omitempty"`
+}
+
+// Checked counts the gateways of a cluster's sets.
+type Checked struct {
+	Up      int `json:"up"`
+	Down    int `json:"down"`
+	Unknown int `json:"unknown"` // clients are sent to them, too
+	// RTTSeconds is the round-trip time to the nearest one that is up; absent if none was
+	// measured.
+	RTTSeconds float64 `json:"rttSeconds,omitempty"`
+}
+
+// Checks is the response of /api/v1/gateways.
+type Checks struct {
+	Gateways []Check `json:"gateways"` // by cluster, host name, address and port
+}
+
+// Check is the health of one address of a remote gateway.
+type Check struct {
+	Cluster string         `json:"cluster"`
+	Host    string         `json:"host,omitempty"` // the name that resolved to the address
+	Address netip.AddrPort `json:"address"`        // empty with Via
+	Via     string         `json:"via,omitempty"`  // the relay, which may be the cluster itself
+	Check   string         `json:"check"`          // tcp, tls or http
+	Status  string         `json:"status"`         // up, down or unknown
+	// Since is when this watcher learned the status; absent while unknown.
+	Since      *time.Time `json:"since,omitempty"`
+	RTTSeconds float64    `json:"rttSeconds,omitempty"`
+	// Error says why the last check failed, or why a healthy address is not used.
+	Error string `json:"error,omitempty"`
+}
+
+// Services is the response of /api/v1/services: one page, sorted by namespace and name.
+type Services struct {
+	Services []Service `json:"services"`
+	// Next continues after this page, as the parameter "after"; empty on the
+	// last one.
+	Next string `json:"next,omitempty"`
+}
+
+// Service is a name with the clusters that export it.
+type Service struct {
+	Namespace string     `json:"namespace"`
+	Name      string     `json:"name"`
+	Clusters  []Exported `json:"clusters"` // by name
+	// More is how many further clusters have it, if the client has limited them.
+	More int `json:"more,omitempty"`
+}
+
+// Exported is a service in one cluster.
+type Exported struct {
+	Cluster    string       `json:"cluster"`
+	Kind       string       `json:"kind"` // clusterip, headless or external
+	Ready      uint32       `json:"ready"`
+	Total      uint32       `json:"total"`
+	Weight     uint32       `json:"weight"`
+	Drained    bool         `json:"drained,omitempty"` // the service here, or the whole cluster
+	ClusterIPs []netip.Addr `json:"clusterIPs,omitempty"`
+	Ports      []Port       `json:"ports,omitempty"`
+	Gateways   []Gateway    `json:"gateways,omitempty"`
+	Via        []string     `json:"via,omitempty"` // the relays of a private cluster, whose tunnel has no address
+	Aliases    []string     `json:"aliases,omitempty"`
+	Clients    []string     `json:"clients,omitempty"` // the rules for who may use it; absent: all
+	Audit      bool         `json:"audit,omitempty"`   // the rules are not enforced
+	// Encrypted reports whether Isthmus encrypts the path between clusters; absent if there is no path.
+	Encrypted *bool `json:"encrypted,omitempty"`
+	// Problem is why remote clients cannot reach the service, with the remedy; absent if they can.
+	Problem string `json:"problem,omitempty"`
+}
+
+// Port is a service port; Gateway is its port at the gateway, 0 if the
+// gateway or the service's own port decides. NoGateway means that the service's
+// gateways do not forward it.
+type Port struct {
+	Name      string `json:"name,omitempty"`
+	Protocol  string `json:"protocol"`
+	Port      uint16 `json:"port"`
+	Gateway   uint16 `json:"gateway,omitempty"`
+	NoGateway bool   `json:"noGateway,omitempty"`
+}
+
+// Gateway is an address at which remote clusters reach a service.
+type Gateway struct {
+	Addresses []netip.Addr `json:"addresses,omitempty"`
+	Hostname  string       `json:"hostname,omitempty"`
+	Port      uint16       `json:"port,omitempty"`
+	Kind      string       `json:"kind"`
+}

@@ -1,0 +1,165 @@
+// Package rates turns the tunnel's counters into rates over the last minutes.
+//
+// Its input is the counters of each tunnel process, read at any intervals. It does no I/O.
+package rates
+
+import (
+	"cmp"
+	"slices"
+	"time"
+
+	"github.com/isthmus-dns/isthmus/internal/tunnel"
+)
+
+const (
+	// Step is the resolution of a series.
+	Step = 5 * time.Second
+	// Steps is the length of a series: five minutes.
+	Steps = 60
+	// maxRows bounds a sample to its busiest rows. The others are summed without their service. With a sample each second, a
+	// History then takes about 30 MiB at most.
+	maxRows = 500
+)
+
+// Key is the connections from one cluster's clients to a service in another.
+type Key struct{ Service, From, To string }
+
+// Rates are per second.
+type Rates struct {
+	Connections float64 `json:"connections"`
+	Bytes       float64 `json:"bytes"`
+	Errors      float64 `json:"errors"` // connections that failed or were reset
+	Denied      float64 `json:"denied"` // by client rules; no errors
+}
+
+// Add adds other rates, multiplied by a factor.
+func (r *Rates) Add(o Rates, factor float64) {
+	r.Connections += o.Connections * factor
+	r.Bytes += o.Bytes * factor
+	r.Errors += o.Errors * factor
+	r.Denied += o.Denied * factor
+}
+
+type row struct {
+	Key
+	Rates
+}
+
+// sample has the rates between two readings. It is immutable.
+type sample struct {
+	from, to time.Time
+	rows     []row
+}
+
+// History is immutable. The zero value has no readings.
+type History struct {
+	at       time.Time
+	counters map[string]map[Key]tunnel.Traffic // by process
+	samples  []sample
+}
+
+// With returns the history after a reading of each process's counters. A process counts from its second reading in a row, so one
+// that restarts or returns causes no spike.
+func (h History) With(now time.Time, byProcess map[string][]tunnel.Traffic) History {
+	next := History{at: now, counters: map[string]map[Key]tunnel.Traffic{}}
+	sums, seconds := map[Key]Rates{}, now.Sub(h.at).Seconds()
+	for process, all := range byProcess {
+		before, known := h.counters[process]
+		next.counters[process] = make(map[Key]tunnel.Traffic, len(all))
+		for _, t := range all {
+			key := Key{t.Service, t.From, t.To}
+			next.counters[process][key] = t
+			was, listed := before[key]
+			if d := increase(was, t); known && d != (Rates{}) && (listed || len(before) < tunnel.MaxTrafficRows) {
+				sum := sums[key]
+				sum.Add(d, 1/seconds)
+				sums[key] = sum
+			}
+		}
+	}
+	next.samples = slices.DeleteFunc(slices.Clone(h.samples), func(s sample) bool { return now.Sub(s.to) > Step*Steps })
+	if !h.at.IsZero() && seconds > 0 {
+		next.samples = append(next.samples, sample{h.at, now, busiest(sums)})
+	}
+	return next
+}
+
+func increase(was, is tunnel.Traffic) Rates {
+	by := func(was, is uint64) float64 { return float64(is - min(was, is)) }
+	denied := by(was.Denied, is.Denied)
+	return Rates{
+		Connections: by(was.Calls, is.Calls), Bytes: by(was.Bytes, is.Bytes), Denied: denied,
+		Errors: max(by(was.Failed+was.Resets, is.Failed+is.Resets)-denied, 0),
+	}
+}
+
+func busiest(sums map[Key]Rates) (rows []row) {
+	for key, r := range sums {
+		rows = append(rows, row{key, r})
+	}
+	if len(rows) <= maxRows {
+		return rows
+	}
+	slices.SortFunc(rows, func(a, b row) int {
+		return cmp.Or(cmp.Compare(b.Connections, a.Connections), cmp.Compare(b.Bytes, a.Bytes))
+	})
+	rest := map[Key]Rates{}
+	for _, r := range rows[maxRows:] {
+		key := Key{From: r.From, To: r.To}
+		sum := rest[key]
+		sum.Add(r.Rates, 1)
+		rest[key] = sum
+	}
+	rows = slices.Clone(rows[:maxRows])
+	for key, r := range rest {
+		rows = append(rows, row{key, r})
+	}
+	return rows
+}
+
+// overlap returns how much of a period a sample covers.
+func (s *sample) overlap(from, to time.Time) time.Duration {
+	return max(min(s.to.Sub(from), to.Sub(from))-max(s.from.Sub(from), 0), 0)
+}
+
+// Current returns the rates over the last Step.
+func (h History) Current() map[Key]Rates {
+	all := map[Key]Rates{}
+	if len(h.samples) == 0 {
+		return all
+	}
+	from := h.at.Add(-min(Step, h.at.Sub(h.samples[0].from)))
+	for _, s := range h.samples {
+		if share := s.overlap(from, h.at).Seconds() / h.at.Sub(from).Seconds(); share > 0 {
+			for _, r := range s.rows {
+				sum := all[r.Key]
+				sum.Add(r.Rates, share)
+				all[r.Key] = sum
+			}
+		}
+	}
+	return all
+}
+
+// Series returns the sum of the matching rates for each Step since the first reading, oldest first.
+func (h History) Series(matches func(Key) bool) []Rates {
+	if len(h.samples) == 0 {
+		return []Rates{}
+	}
+	covered := h.at.Sub(h.samples[0].from)
+	series := make([]Rates, min(int((covered+Step-1)/Step), Steps))
+	for _, s := range h.samples {
+		var sum Rates
+		for _, r := range s.rows {
+			if matches(r.Key) {
+				sum.Add(r.Rates, 1)
+			}
+		}
+		for i := range series {
+			age := time.Duration(len(series)-1-i) * Step
+			to := h.at.Add(-age)
+			series[i].Add(sum, s.overlap(to.Add(-Step), to).Seconds()/min(Step, covered-age).Seconds())
+		}
+	}
+	return series
+}

@@ -1,0 +1,310 @@
+package tunnel_test
+
+import (
+	"bufio"
+	"context"
+	"encoding/json"
+	"fmt"
+	"io"
+	"log/slog"
+	"net"
+	"net/netip"
+	"os"
+	"path/filepath"
+	"strings"
+	"sync"
+	"syscall"
+	"testing"
+	"time"
+
+	"github.com/pires/go-proxyproto"
+	"github.com/stretchr/testify/require"
+
+	"github.com/isthmus-dns/isthmus/discovery/answer"
+	"github.com/isthmus-dns/isthmus/discovery/atomicfile"
+	"github.com/isthmus-dns/isthmus/internal/config"
+	"github.com/isthmus-dns/isthmus/internal/pki"
+	"github.com/isthmus-dns/isthmus/internal/status/api"
+	"github.com/isthmus-dns/isthmus/internal/watcher"
+	"github.com/isthmus-dns/isthmus/test/freeport"
+	"github.com/isthmus-dns/isthmus/test/logbuffer"
+)
+
+// The same Pod addresses are used in both clusters.
+const (
+	apiPod     = "127.44.0.1" // shop/api
+	webPod     = "127.44.0.2" // shop/web
+	adsPod     = "127.44.0.3" // ads/api
+	hostPod    = "127.44.0.4" // shop/api on the host network
+	newAddress = "127.44.0.5"
+)
+
+const podManifest = `---
+apiVersion: v1
+kind: Pod
+metadata: {namespace: %s, name: %s}
+spec: {serviceAccountName: %s, hostNetwork: %t, containers: [{name: app, image: app}]}
+status: {podIP: %s}
+`
+
+const databaseManifest = `apiVersion: v1
+kind: Service
+metadata: {namespace: shop, name: db, annotations: {isthmus.dev/export: "true", %[2]s}}
+spec: {clusterIP: None, ports: [{name: tcp, port: %[1]d}, {name: udp, port: %[1]d, protocol: UDP}]}
+---
+apiVersion: discovery.k8s.io/v1
+kind: EndpointSlice
+metadata: {namespace: shop, name: db-1, labels: {kubernetes.io/service-name: db}}
+addressType: IPv4
+ports: [{name: tcp, port: %[1]d}, {name: udp, port: %[1]d, protocol: UDP}]
+endpoints: [{addresses: [127.0.0.1], hostname: db-0}]
+`
+
+// sites are the clusters west and east with their tunnels. east exports db.shop, which echoes.
+type sites struct {
+	t    *testing.T
+	dir  string
+	port uint16
+	logs map[string]*logbuffer.Buffer
+	api  map[string]*api.Client
+}
+
+func newSites(t *testing.T, annotations, eastSecurity string) *sites {
+	p := &sites{t: t, dir: t.TempDir(), logs: map[string]*logbuffer.Buffer{}, api: map[string]*api.Client{}}
+	p.serveEcho()
+	certificates := pki.Dir(filepath.Join(p.dir, "pki"))
+	require.NoError(t, certificates.Init("prod", false))
+	gossip := map[string]string{"west": freeport.Addr(t), "east": freeport.Addr(t)}
+	for name, other := range map[string]string{"west": "east", "east": "west"} {
+		_, err := certificates.Issue(name, time.Hour)
+		require.NoError(t, err)
+		require.NoError(t, os.Mkdir(filepath.Join(p.dir, name), 0o755))
+		p.write(name+"/pods.yaml", fmt.Sprintf(strings.Repeat(podManifest, 4), "shop", "api-0", "api", false, apiPod, "shop", "web-0", "web", false, webPod,
+			"ads", "api-0", "api", false, adsPod, "shop", "agent-0", "api", true, hostPod))
+		http := freeport.Addr(t)
+		text := fmt.Sprintf(site, name, freeport.Addr(t), gossip[name], gossip[other], http)
+		if name == "east" {
+			p.annotate(annotations)
+			text += "security: {" + eastSecurity + "}\n"
+		}
+		p.write(name+".yaml", text)
+		c, err := config.Load(filepath.Join(p.dir, name+".yaml"))
+		require.NoError(t, err)
+		p.logs[name] = &logbuffer.Buffer{}
+		w, err := watcher.New(c, watcher.Options{Logger: slog.New(slog.DiscardHandler), AccessLog: p.logs[name], Watcher: "w", AllowLoopback: true})
+		require.NoError(t, err)
+		background(t, w.Run)
+		p.api[name], err = api.NewClient(http)
+		require.NoError(t, err)
+	}
+	return p
+}
+
+func (p *sites) serveEcho() {
+	addr := freeport.Addr(p.t)
+	l, err := net.Listen("tcp", addr)
+	require.NoError(p.t, err)
+	udp, err := net.ListenPacket("udp", addr)
+	require.NoError(p.t, err)
+	p.port = listenerPort(l)
+	context.AfterFunc(p.t.Context(), func() { l.Close(); udp.Close() })
+	go func() {
+		for c, err := l.Accept(); err == nil; c, err = l.Accept() {
+			go func() { _, _ = io.Copy(c, c); c.Close() }()
+		}
+	}()
+	go func() {
+		b := make([]byte, 100)
+		for n, from, err := udp.ReadFrom(b); err == nil; n, from, err = udp.ReadFrom(b) {
+			_, _ = udp.WriteTo(b[:n], from)
+		}
+	}()
+}
+
+func (p *sites) write(file, text string) {
+	require.NoError(p.t, atomicfile.Write(filepath.Join(p.dir, file), []byte(text), 0o600))
+}
+
+func (p *sites) annotate(annotations string) {
+	p.write("east/db.yaml", fmt.Sprintf(databaseManifest, p.port, annotations))
+}
+
+// address returns the virtual IP and port of a name in west.
+func (p *sites) address(name string) (addr string) {
+	require.Eventually(p.t, func() bool {
+		e, err := p.api["west"].Explain(p.t.Context(), answer.Question{Name: name})
+		if err != nil || e.Candidates[0].VirtualIP == "" {
+			return false
+		}
+		addr = net.JoinHostPort(e.Candidates[0].VirtualIP, fmt.Sprint(p.port))
+		return true
+	}, time.Minute, 20*time.Millisecond)
+	return addr
+}
+
+// dial connects from a Pod's address.
+func (p *sites) dial(network, from, to string) (net.Conn, error) {
+	at := netip.AddrPortFrom(netip.MustParseAddr(from), 0)
+	d := net.Dialer{LocalAddr: net.TCPAddrFromAddrPort(at)}
+	if network == "udp" {
+		d.LocalAddr = net.UDPAddrFromAddrPort(at)
+	}
+	c, err := d.Dial(network, to)
+	if err == nil {
+		p.t.Cleanup(func() { c.Close() })
+		err = c.SetDeadline(time.Now().Add(time.Minute))
+	}
+	return c, err
+}
+
+// echoes reports whether a line comes back.
+func echoes(c net.Conn, err error) bool {
+	if err != nil {
+		return false
+	}
+	_, _ = io.WriteString(c, "ping\n")
+	line, _ := bufio.NewReader(c).ReadString('\n')
+	return line == "ping\n"
+}
+
+type logLine struct {
+	ID, Direction, ClientCluster, Namespace, ServiceAccount, Pod, Address, Unidentified string
+	Service, Member, Protocol, ServerCluster, Verdict, Reason                           string
+	BytesSent, BytesReceived                                                            int
+}
+
+// logged waits for the first line of a cluster's access log about a client's address.
+func (p *sites) logged(cluster, from, protocol string) (found logLine) {
+	p.t.Helper()
+	require.Eventually(p.t, func() bool {
+		for text := range strings.Lines(p.logs[cluster].String()) {
+			found = logLine{}
+			if json.Unmarshal([]byte(text), &found) == nil && strings.HasPrefix(found.Address, from+":") && found.Protocol == protocol {
+				return true
+			}
+		}
+		return false
+	}, time.Minute, 10*time.Millisecond, "%s has no line about %s", cluster, from)
+	return found
+}
+
+func TestClientsByServiceAccount(t *testing.T) {
+	t.Parallel()
+	p := newSites(t, "isthmus.dev/clients: 'central, west/shop/api'", "")
+	db, member := p.address("db.shop"), p.address("db-0.east.db.shop")
+
+	c, err := p.dial("tcp", apiPod, member)
+	require.True(t, echoes(c, err))
+	c.Close()
+	out, in := p.logged("west", apiPod, "tcp"), p.logged("east", apiPod, "tcp")
+	want := logLine{
+		ID: out.ID, Direction: "in", ClientCluster: "west", Namespace: "shop", ServiceAccount: "api", Pod: "api-0", Address: c.LocalAddr().String(),
+		Service: "db.shop", Member: "db-0", Protocol: "tcp", ServerCluster: "east", Verdict: "allowed", Reason: "rule west/shop/api", BytesSent: 5, BytesReceived: 5,
+	}
+	require.Equal(t, want, in)
+	want.Direction, want.Reason = "out", "accepted"
+	require.Equal(t, want, out)
+
+	for from, who := range map[string]string{webPod: "shop web web-0 ", adsPod: "ads api api-0 ", hostPod: "   node"} {
+		for range 10 { // enough to eject a cluster
+			require.False(t, echoes(p.dial("tcp", from, db)), who)
+			require.False(t, echoes(p.dial("tcp", from, member)), who)
+		}
+		udp, err := p.dial("udp", from, db)
+		require.NoError(t, err)
+		_, _ = io.WriteString(udp, "ping\n")
+		for _, l := range []logLine{p.logged("west", from, "tcp"), p.logged("east", from, "tcp"), p.logged("west", from, "udp"), p.logged("east", from, "udp")} {
+			require.Equal(t, "denied "+who, strings.Join([]string{l.Verdict, l.Namespace, l.ServiceAccount, l.Pod, l.Unidentified}, " "))
+		}
+	}
+	require.True(t, echoes(p.dial("udp", apiPod, db)))
+
+	calls, err := p.api["west"].Calls(t.Context())
+	require.NoError(t, err)
+	for _, row := range calls.Calls {
+		require.Zero(t, row.Ejections, "forbidden clients must not affect the others")
+	}
+	calls, err = p.api["east"].Calls(t.Context())
+	require.NoError(t, err)
+	require.Equal(t, map[string][]string{"db.shop": {"west/shop/api"}}, calls.Suggested)
+	require.Len(t, calls.Clients, 4)
+	for as, want := range map[string]string{"west/shop/api": "allowed: rule west/shop/api", "west/shop/web": "denied: no rule matches west/shop/web"} {
+		e, err := p.api["east"].Explain(t.Context(), answer.Question{Name: "db.shop", As: as})
+		require.NoError(t, err)
+		require.Contains(t, e.Access[0].Verdict+": "+e.Access[0].Reason, want)
+	}
+}
+
+func TestNewPodWaitsForItsIdentity(t *testing.T) {
+	t.Parallel()
+	p := newSites(t, "isthmus.dev/clients: '*/shop'", "")
+	c, err := p.dial("tcp", newAddress, p.address("db.shop"))
+	var wg sync.WaitGroup
+	defer wg.Wait()
+	wg.Go(func() {
+		time.Sleep(200 * time.Millisecond) // after the tunnel's first lookup
+		p.write("west/new.yaml", fmt.Sprintf(podManifest, "shop", "new-0", "default", false, newAddress))
+	})
+	require.True(t, echoes(c, err))
+}
+
+func TestFlowEndsWhenItsAddressIsReused(t *testing.T) {
+	t.Parallel()
+	p := newSites(t, "isthmus.dev/clients: west/shop", "")
+	require.True(t, echoes(p.dial("udp", apiPod, p.address("db.shop"))))
+	p.write("west/pods.yaml", fmt.Sprintf(podManifest, "ads", "other-0", "api", false, apiPod))
+	require.Equal(t, "api-0", p.logged("west", apiPod, "udp").Pod)
+	require.NotContains(t, p.logs["west"].String(), "other-0")
+}
+
+func TestChangedRulesCloseConnections(t *testing.T) {
+	t.Parallel()
+	for _, closes := range []bool{true, false} {
+		t.Run(fmt.Sprint("closeDenied: ", closes), func(t *testing.T) {
+			t.Parallel()
+			p := newSites(t, "isthmus.dev/clients: west/shop", fmt.Sprint("closeDenied: ", closes))
+			db := p.address("db.shop")
+			stays, err := p.dial("tcp", apiPod, db)
+			require.True(t, echoes(stays, err))
+			removed, err := p.dial("tcp", webPod, db)
+			require.True(t, echoes(removed, err))
+			require.True(t, echoes(p.dial("udp", webPod, db)))
+
+			p.annotate("isthmus.dev/clients: west/shop/api")
+			require.Equal(t, "closed", p.logged("east", webPod, "udp").Verdict)
+			if !closes {
+				require.Eventually(t, func() bool { return !echoes(p.dial("tcp", webPod, db)) }, time.Minute, 50*time.Millisecond)
+				require.Never(t, func() bool { return !echoes(removed, nil) }, 2500*time.Millisecond, 500*time.Millisecond)
+				return
+			}
+			_, err = io.ReadAll(removed)
+			require.ErrorIs(t, err, syscall.ECONNRESET)
+			require.Equal(t, "closed", p.logged("east", webPod, "tcp").Verdict)
+			require.True(t, echoes(stays, nil))
+
+			require.NoError(t, os.Remove(filepath.Join(p.dir, "east", "db.yaml")))
+			_, err = io.ReadAll(stays)
+			require.ErrorIs(t, err, syscall.ECONNRESET)
+			require.Equal(t, "the export was withdrawn", p.logged("east", apiPod, "tcp").Reason)
+		})
+	}
+}
+
+func TestAuditModeAndProxyHeader(t *testing.T) {
+	t.Parallel()
+	p := newSites(t, "isthmus.dev/proxy-protocol: v2", "defaultClients: none, auditClients: default, accessLog: refused")
+	c, err := p.dial("tcp", adsPod, p.address("db.shop"))
+	require.NoError(t, err)
+	header, err := proxyproto.Read(bufio.NewReader(c))
+	require.NoError(t, err)
+	c.Close()
+	in := p.logged("east", adsPod, "tcp")
+	require.Equal(t, "audited audited", in.Verdict+" "+p.logged("west", adsPod, "tcp").Verdict)
+	tlvs, err := header.TLVs()
+	require.NoError(t, err)
+	got := map[proxyproto.PP2Type]string{}
+	for _, tlv := range tlvs {
+		got[tlv.Type] = string(tlv.Value)
+	}
+	require.Equal(t, map[proxyproto.PP2Type]string{0x05: in.ID, 0xE1: "west", 0xE2: "ads", 0xE3: "api", 0xE4: "api-0"}, got)
+}

@@ -1,0 +1,258 @@
+package tunnel_test
+
+import (
+	"errors"
+	"io"
+	"net"
+	"net/netip"
+	"strings"
+	"syscall"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/isthmus-dns/isthmus/discovery"
+	"github.com/isthmus-dns/isthmus/discovery/locality"
+	"github.com/isthmus-dns/isthmus/gossip/trust"
+	"github.com/isthmus-dns/isthmus/internal/tunnel"
+)
+
+// pair is a client cluster and a server cluster with one table.
+type pair struct {
+	west, east *cluster
+	table      *discovery.Table
+	ports      map[discovery.Key][]discovery.VirtualPort
+	seq        uint64
+}
+
+func newPair(t *testing.T) *pair {
+	p := &pair{west: newCluster(t, "west"), east: newCluster(t, "east"), table: discovery.NewTable(), ports: map[discovery.Key][]discovery.VirtualPort{}}
+	p.table.Apply("west", discovery.Update{Whole: true, Cluster: p.west.record}, discovery.Version{Epoch: 1})
+	return p
+}
+
+// export publishes east's headless service db. Only loopback has a server.
+func (p *pair) export(endpoints ...discovery.Endpoint) {
+	s := p.east.service("db")
+	s.Kind, s.ClusterIPs, s.Endpoints, s.Counts = discovery.KindHeadless, nil, endpoints, []discovery.ZoneCount{{Total: uint32(len(endpoints))}}
+	for _, e := range endpoints {
+		if e.Ready {
+			s.Counts[0].Ready++
+		}
+		if e.NotServing {
+			s.Counts[0].NotServing++
+		}
+	}
+	p.publish(p.east, s)
+}
+
+func (p *pair) publish(c *cluster, services ...*discovery.Service) {
+	p.seq++
+	record := *c.record
+	p.table.Apply(c.name, discovery.Update{Whole: true, Cluster: &record, Services: services}, discovery.Version{Epoch: 1, Seq: p.seq})
+}
+
+func (p *pair) start(t *testing.T) (west *tunnel.Process) {
+	a, err := trust.NewAuthority("test")
+	require.NoError(t, err)
+	p.table.SetLoaded()
+	p.east.start(t, a, p.table, nil)
+	return p.west.start(t, a, p.table, p.ports)
+}
+
+func refuses(address string) bool {
+	c, err := net.Dial("tcp", address)
+	if err == nil {
+		_ = c.Close()
+	}
+	return errors.Is(err, syscall.ECONNREFUSED)
+}
+
+func awaitRefusal(t *testing.T, address string, refused bool) {
+	t.Helper()
+	require.Eventually(t, func() bool { return refuses(address) == refused }, 10*time.Second, 5*time.Millisecond)
+}
+
+// TestStoppedServerRefuses: the table still says that it is ready.
+func TestStoppedServerRefuses(t *testing.T) {
+	p := newPair(t)
+	service := p.east.virtualIP(t, p.ports, "db.shop")
+	p.export(discovery.Endpoint{Addr: loopback.Next(), Ready: true})
+	p.start(t)
+	awaitRefusal(t, service, true)
+	server, err := net.Listen("tcp", netip.AddrPortFrom(loopback.Next(), p.east.server).String())
+	require.NoError(t, err)
+	go serveName(server, "east")
+	awaitRefusal(t, service, false)
+	require.Equal(t, "hello east", dialAndRead(t, service))
+
+	require.NoError(t, server.Close())
+	require.Empty(t, dialAndRead(t, service))
+	time.Sleep(time.Second) // polling would add failures
+	require.True(t, refuses(service), "one connection is enough, because the server has replied before")
+}
+
+// TestNotServingMemberIsProbed: one that has crashed refuses before any client has tried. One that is starting up is reachable.
+func TestNotServingMemberIsProbed(t *testing.T) {
+	p := newPair(t)
+	starting, crashed := p.east.virtualIP(t, p.ports, "db-0.east.db.shop"), p.east.virtualIP(t, p.ports, "db-1.east.db.shop")
+	p.export(discovery.Endpoint{Addr: loopback, Hostname: "db-0", Ready: true, NotServing: true}, discovery.Endpoint{Addr: loopback.Next(), Hostname: "db-1", Ready: true, NotServing: true})
+	p.start(t)
+	require.Eventually(t, func() bool { return strings.Contains(p.west.log.String(), "refusing connections") }, 10*time.Second, time.Millisecond)
+	require.Empty(t, tunnel.TrafficOf(p.east.counts, "east"), "probes are no connections")
+	require.True(t, refuses(crashed))
+	require.Equal(t, "hello east", dialAndRead(t, starting))
+}
+
+func TestDownTargetsRefuse(t *testing.T) {
+	p := newPair(t)
+	service, member := p.east.virtualIP(t, p.ports, "db.shop"), p.east.virtualIP(t, p.ports, "db-0.east.db.shop")
+	first, second := discovery.Endpoint{Addr: loopback, Hostname: "db-0", Ready: true}, discovery.Endpoint{Addr: loopback.Next(), Hostname: "db-1", Ready: true}
+	p.export(first, second)
+	p.start(t)
+	require.Equal(t, "hello east", dialAndRead(t, member))
+	await := func(address string, refused bool) { awaitRefusal(t, address, refused) }
+
+	p.export(second)
+	await(member, true)
+	require.False(t, refuses(service))
+	second.Ready = false
+	p.export(second)
+	await(service, true)
+	p.export(first, second)
+	await(member, false)
+	await(service, false)
+	require.Equal(t, "hello east", dialAndRead(t, service))
+}
+
+func TestRefusingEndpointIsSkipped(t *testing.T) {
+	p := newPair(t)
+	service := p.east.virtualIP(t, p.ports, "db.shop")
+	p.export(discovery.Endpoint{Addr: loopback, Ready: true}, discovery.Endpoint{Addr: loopback.Next(), Ready: true})
+	p.start(t)
+	for range 20 {
+		require.Equal(t, "hello east", dialAndRead(t, service))
+	}
+}
+
+// TestEjectionFollowsRouting: east refuses because it has no address for the service.
+func TestEjectionFollowsRouting(t *testing.T) {
+	for name, tt := range map[string]struct {
+		failures       *int
+		attempts, want uint64
+	}{
+		"default":           {nil, 5, 1},
+		"below the default": {nil, 4, 0},
+		"lower threshold":   {new(2), 2, 1},
+		"disabled":          {new(0), 10, 0},
+	} {
+		t.Run(name, func(t *testing.T) {
+			p := newPair(t)
+			var err error
+			p.west.routing, err = locality.Routing{Services: []locality.Override{{Match: "shop/db", Rules: locality.Rules{Outliers: &locality.Outliers{Failures: tt.failures}}}}}.Encode()
+			require.NoError(t, err)
+			service, s := p.east.virtualIP(t, p.ports, "db.shop"), p.east.service("db")
+			s.ClusterIPs = nil
+			p.publish(p.east, s)
+			p.start(t)
+			for range tt.attempts {
+				require.Empty(t, dialAndRead(t, service))
+			}
+			want := []tunnel.Traffic{{Service: "db.shop", From: "west", Calls: tt.attempts, Failed: tt.attempts}}
+			if tt.want > 0 {
+				want = append(want, tunnel.Traffic{Service: "db.shop", From: "west", To: "east", Ejections: 1, Ejected: true})
+			}
+			require.ElementsMatch(t, want, tunnel.TrafficOf(p.west.counts, "west"))
+		})
+	}
+}
+
+func TestListenBeforePublishing(t *testing.T) {
+	p := newPair(t)
+	p.export(discovery.Endpoint{Addr: loopback, Hostname: "db-0", Ready: true})
+	west := p.start(t)
+	planned := map[discovery.Key][]discovery.VirtualPort{}
+	service := p.east.virtualIP(t, planned, "db.shop")
+	other, err := net.Listen("tcp", p.east.virtualIP(t, planned, "db-0.east.db.shop"))
+	require.NoError(t, err)
+	defer other.Close()
+	addrs := map[discovery.Key][]netip.Addr{"db.shop": {virtual}, "db-0.east.db.shop": {virtual}}
+
+	require.Equal(t, map[discovery.Key]uint16{"db-0.east.db.shop": p.east.server}, west.Listen(addrs, planned))
+	require.False(t, refuses(service))
+	require.NoError(t, other.Close())
+	require.Eventually(t, func() bool { return len(west.Listen(addrs, planned)) == 0 }, 10*time.Second, 50*time.Millisecond)
+}
+
+// TestClusterNameNeverFailsOver: the local cluster serves the same port at another address.
+func TestClusterNameNeverFailsOver(t *testing.T) {
+	p := newPair(t)
+	service, named := p.east.virtualIP(t, p.ports, "db.shop"), p.east.virtualIP(t, p.ports, "east.db.shop")
+	p.serveInWest(t)
+	p.export(discovery.Endpoint{Addr: loopback, Ready: true})
+	p.start(t)
+	require.Equal(t, "hello east", dialAndRead(t, named))
+	p.export()
+	awaitRefusal(t, named, true)
+	require.Equal(t, "hello west", dialAndRead(t, service))
+}
+
+// serveInWest exports db in west too.
+func (p *pair) serveInWest(t *testing.T) {
+	s := p.east.service("db")
+	s.ClusterIPs = []netip.Addr{netip.MustParseAddr("127.0.0.3")}
+	server, err := net.Listen("tcp", netip.AddrPortFrom(s.ClusterIPs[0], p.east.server).String())
+	require.NoError(t, err)
+	t.Cleanup(func() { _ = server.Close() })
+	go serveName(server, "west")
+	p.publish(p.west, s)
+}
+
+func TestDrainClosesConnectionsThatCanMove(t *testing.T) {
+	p := newPair(t)
+	service, member := p.east.virtualIP(t, p.ports, "db.shop"), p.east.virtualIP(t, p.ports, "db-0.east.db.shop")
+	p.serveInWest(t)
+	endpoint := discovery.Endpoint{Addr: loopback, Hostname: "db-0", Ready: true}
+	p.export(endpoint)
+	p.start(t)
+	open := func(address string) *net.TCPConn {
+		c, err := net.Dial("tcp", address)
+		require.NoError(t, err)
+		t.Cleanup(func() { _ = c.Close() })
+		require.NoError(t, c.SetDeadline(time.Now().Add(30*time.Second)))
+		return c.(*net.TCPConn)
+	}
+	movable, pinned := open(service), open(member)
+	require.Eventually(t, func() bool {
+		served := tunnel.TrafficOf(p.east.counts, "east")
+		return len(served) == 1 && served[0].Open == 2
+	}, 10*time.Second, time.Millisecond)
+
+	p.east.record.Drained, p.east.record.CloseAt = true, time.Now().Unix()+2
+	p.export(endpoint)
+	require.Equal(t, "hello west", dialAndRead(t, service))
+	_, err := movable.Read(make([]byte, 1))
+	require.ErrorIs(t, err, syscall.ECONNRESET)
+	require.GreaterOrEqual(t, time.Now().Unix(), p.east.record.CloseAt)
+	require.NoError(t, pinned.CloseWrite())
+	got, err := io.ReadAll(pinned)
+	require.NoError(t, err)
+	require.Equal(t, " east", string(got))
+}
+
+// TestOnlyRemoteClusterIsCutOff: with two clusters, routing never counts the other one as silent.
+func TestOnlyRemoteClusterIsCutOff(t *testing.T) {
+	p := newPair(t)
+	service := p.east.virtualIP(t, p.ports, "db.shop")
+	p.east.record.Tunnel[0].Check = discovery.CheckTLS
+	p.west.checks = map[string]map[discovery.GatewayAddress]discovery.GatewayState{"east": {discovery.WholeAddress(loopback): {Known: true}}}
+	p.east.record.Tunnel[0].Port = 1
+	p.export(discovery.Endpoint{Addr: loopback, Ready: true})
+	p.start(t)
+	require.False(t, refuses(service), "the outage may be short")
+	p.west.silence.Store(int64(21 * time.Second))
+	awaitRefusal(t, service, true)
+	p.west.silence.Store(0)
+	awaitRefusal(t, service, false)
+}

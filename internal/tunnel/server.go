@@ -1,0 +1,161 @@
+package tunnel
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"log/slog"
+	"net"
+	"net/http"
+	"net/netip"
+	"os"
+	"runtime/debug"
+	"sync/atomic"
+	"time"
+
+	"github.com/prometheus/client_golang/prometheus"
+	"github.com/prometheus/client_golang/prometheus/collectors"
+	"github.com/prometheus/client_golang/prometheus/promhttp"
+
+	"github.com/isthmus-dns/isthmus/discovery"
+	"github.com/isthmus-dns/isthmus/discovery/answer"
+	"github.com/isthmus-dns/isthmus/gossip/limit"
+	"github.com/isthmus-dns/isthmus/gossip/replica"
+	"github.com/isthmus-dns/isthmus/gossip/trust"
+	"github.com/isthmus-dns/isthmus/internal/lifecycle"
+	"github.com/isthmus-dns/isthmus/internal/pods"
+	"github.com/isthmus-dns/isthmus/internal/relay"
+)
+
+// handover exceeds the time until clients are routed to another Pod. The leading watcher does that, and is replaced within 10 s if it
+// is killed.
+const handover = 15 * time.Second
+
+// Options are those of the command line.
+type Options struct {
+	Watchers  []string // host:port
+	Siblings  []string // host:port of all replicas
+	Proxy     relay.Proxy
+	Files     trust.Files // of the role tunnel
+	Listen    string      // for other clusters
+	HTTP      string      // for the kubelet and Prometheus
+	Snapshot  string      // directory of the table's snapshot, "" for none
+	Node      string      // our name in the watcher's log
+	Grace     time.Duration
+	Limits    Limits
+	AccessLog io.Writer // nil: none
+	Logger    *slog.Logger
+}
+
+// Server is a standalone tunnel process, as in Kubernetes. It subscribes to a local watcher.
+type Server struct {
+	options    Options
+	identity   *trust.Identity
+	subscriber *replica.Subscriber
+	decider    *answer.Decider
+	metrics    *prometheus.Registry
+	process    *Process
+	http       net.Listener
+	closesAt   atomic.Pointer[time.Time] // when open connections are reset; nil until the shutdown begins
+}
+
+// Open reads the files and binds the ports.
+func Open(o Options) (*Server, error) {
+	s := &Server{options: o, metrics: prometheus.NewRegistry()}
+	var err error
+	if s.identity, err = trust.Load(o.Files, ""); err != nil {
+		return nil, err
+	}
+	if role := s.identity.ID().Role; role != trust.Tunnel && role != trust.Watcher {
+		return nil, fmt.Errorf("%s has the role %s, which remote clusters reject: issue a tunnel certificate with isthmus pki issue", o.Files.Cert, role)
+	}
+	localPods := pods.NewIndex()
+	s.subscriber, err = replica.NewSubscriber(replica.SubscriberConfig{
+		Watchers: o.Watchers, Identity: s.identity, Table: discovery.NewTable(), SnapshotDir: o.Snapshot, Node: o.Node, Pods: localPods, Logger: o.Logger,
+	})
+	if err != nil {
+		return nil, err
+	}
+	if err := s.subscriber.Restore(); err != nil {
+		o.Logger.Warn("snapshot not restored", "error", err)
+	}
+	source := answer.Source{Table: s.subscriber.Table(), Viewer: s.subscriber.View, Gateways: s.subscriber.Gateways, Heard: s.subscriber.Heard}
+	s.decider = answer.New(source, o.Logger)
+	port, err := net.Listen("tcp", o.Listen)
+	if err != nil {
+		return nil, fmt.Errorf("--listen: %w; stop the process that uses the port, or choose another", err)
+	}
+	if s.http, err = net.Listen("tcp", o.HTTP); err != nil {
+		_ = port.Close()
+		return nil, fmt.Errorf("--http: %w; stop the process that uses the port, or choose another", err)
+	}
+	s.metrics.MustRegister(collectors.NewGoCollector(), collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}), localPods)
+	s.metrics.MustRegister(s.identity.Gauges()...)
+	s.process, err = New(Config{
+		Identity: s.identity, Source: source, Decider: s.decider, Members: s.subscriber, Port: port, Watchers: o.Watchers, Siblings: o.Siblings, Proxy: o.Proxy,
+		Handover: handover, Grace: o.Grace, Limits: o.Limits, Pods: localPods, PodAddrs: podAddrs(), AccessLog: o.AccessLog, Logger: o.Logger, Registerer: s.metrics,
+	})
+	return s, err
+}
+
+// podAddrs returns the addresses of the Pod that the process runs in. Outside Kubernetes, clients share the tunnel's machine.
+func podAddrs() (all []netip.Addr) {
+	if os.Getenv("KUBERNETES_SERVICE_HOST") == "" {
+		return nil
+	}
+	addrs, _ := net.InterfaceAddrs() // without them, the guard still refuses to dial the tunnel
+	for _, a := range addrs {
+		if p, err := netip.ParsePrefix(a.String()); err == nil && p.Addr().IsGlobalUnicast() {
+			all = append(all, p.Addr())
+		}
+	}
+	return all
+}
+
+// Run serves until ctx ends and open connections have closed.
+func (s *Server) Run(ctx context.Context) error {
+	if os.Getenv("GOGC") == "" { // most memory belongs to open connections, and moving their bytes allocates nothing
+		debug.SetGCPercent(50)
+	}
+	log := s.options.Logger
+	log.Info("starting tunnel", "id", s.identity.ID().String(), "http", s.http.Addr().String())
+	defer context.AfterFunc(ctx, func() {
+		at := time.Now().Add(handover + s.options.Grace).UTC().Truncate(time.Second)
+		s.closesAt.Store(&at)
+		log.Info("shutting down: connections that stay open will be reset", "open", OpenConnections(TrafficOf(s.metrics, s.identity.ID().Cluster)), "at", at)
+	})()
+	return lifecycle.Run(
+		ctx,
+		lifecycle.Part{Name: "http", Run: s.serveHTTP},
+		lifecycle.Part{Name: "certificates", Run: func(ctx context.Context) error { return s.identity.Run(ctx, log) }},
+		lifecycle.Part{Name: "stream from watchers", Run: s.subscriber.Run},
+		lifecycle.Part{Name: "decisions", Run: s.decider.Run},
+		lifecycle.Part{Name: "tunnel", Run: s.process.Run, Ending: handover + s.options.Grace},
+	)
+}
+
+func (s *Server) serveHTTP(ctx context.Context) error {
+	mux := http.NewServeMux()
+	mux.Handle("GET /metrics", promhttp.HandlerFor(s.metrics, promhttp.HandlerOpts{MaxRequestsInFlight: 4}))
+	mux.HandleFunc("GET /calls", s.serveTraffic) // for watchers
+	mux.HandleFunc("GET /clients", s.serveClients)
+	mux.HandleFunc("GET /healthz", func(w http.ResponseWriter, _ *http.Request) { _, _ = fmt.Fprintln(w, "ok") })
+	mux.HandleFunc("GET /readyz", func(w http.ResponseWriter, _ *http.Request) {
+		if err := s.process.Ready(); err != nil {
+			http.Error(w, err.Error(), http.StatusServiceUnavailable)
+			return
+		}
+		_, _ = fmt.Fprintln(w, "ok")
+	})
+	server := &http.Server{
+		Handler: mux, ReadTimeout: 10 * time.Second, WriteTimeout: 30 * time.Second, IdleTimeout: time.Minute, MaxHeaderBytes: 16 << 10,
+		ErrorLog: slog.NewLogLogger(s.options.Logger.Handler(), slog.LevelDebug),
+	}
+	defer context.AfterFunc(ctx, func() { _ = server.Close() })()
+	err := server.Serve(limit.NewConns(64, 0).Listener(s.http, func() {}))
+	if errors.Is(err, http.ErrServerClosed) {
+		return nil
+	}
+	return err
+}

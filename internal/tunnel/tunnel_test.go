@@ -1,0 +1,390 @@
+package tunnel_test
+
+import (
+	"context"
+	"errors"
+	"io"
+	"log/slog"
+	"net"
+	"net/netip"
+	"os"
+	"path/filepath"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"syscall"
+	"testing"
+	"time"
+
+	"github.com/prometheus/client_golang/prometheus"
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/isthmus-dns/isthmus/discovery"
+	"github.com/isthmus-dns/isthmus/discovery/answer"
+	"github.com/isthmus-dns/isthmus/gossip/trust"
+	"github.com/isthmus-dns/isthmus/internal/pods"
+	"github.com/isthmus-dns/isthmus/internal/tunnel"
+	"github.com/isthmus-dns/isthmus/test/logbuffer"
+)
+
+var (
+	loopback = netip.MustParseAddr("127.0.0.1")
+	virtual  = netip.MustParseAddr("127.64.0.7")
+)
+
+// cluster is a cluster with one server, which says the cluster's name.
+type cluster struct {
+	name     string
+	port     net.Listener // its tunnel's
+	server   uint16       // the service's port
+	record   *discovery.Cluster
+	routing  string // encoded
+	counts   *prometheus.Registry
+	log      logbuffer.Buffer
+	silence  atomic.Int64 // since the last heartbeat of any cluster
+	checks   map[string]map[discovery.GatewayAddress]discovery.GatewayState
+	alone    atomic.Bool // it has heard that all others are retired
+	grace    time.Duration
+	pods     *pods.Index
+	podAddrs []netip.Addr
+	stop     func() // as SIGTERM does
+}
+
+func (c *cluster) IsMember(name string) bool { return !c.Retired(name) }
+func (c *cluster) Retired(name string) bool  { return name != c.name && c.alone.Load() }
+
+func listenerPort(l net.Listener) uint16 { return uint16(l.Addr().(*net.TCPAddr).Port) }
+
+func newCluster(t *testing.T, name string) *cluster {
+	listen := func() net.Listener {
+		l, err := net.Listen("tcp", "127.0.0.1:0")
+		require.NoError(t, err)
+		t.Cleanup(func() { l.Close() })
+		return l
+	}
+	server, c := listen(), &cluster{name: name, port: listen(), counts: prometheus.NewRegistry()}
+	c.server = listenerPort(server)
+	at := func(port uint16) []discovery.Gateway {
+		return []discovery.Gateway{{Addresses: []netip.Addr{loopback}, Port: port, Kind: discovery.GatewayStatic}}
+	}
+	c.record = &discovery.Cluster{
+		Name: name, UID: name, Tunnel: at(listenerPort(c.port)), GatewaySets: []discovery.GatewaySet{{Name: discovery.DefaultGatewaySet, Gateways: at(c.server)}},
+	}
+	go serveName(server, name)
+	return c
+}
+
+// serveName answers each connection with its request and a name.
+func serveName(server net.Listener, name string) {
+	for {
+		conn, err := server.Accept()
+		if err != nil {
+			return
+		}
+		go func() {
+			defer conn.Close()
+			request, _ := io.ReadAll(conn)
+			_, _ = conn.Write([]byte(string(request) + " " + name))
+		}()
+	}
+}
+
+// service is a cluster's record of a service that its server serves.
+func (c *cluster) service(name string) *discovery.Service {
+	return &discovery.Service{
+		Namespace: "shop", Name: name, Kind: discovery.KindClusterIP, ClusterIPs: []netip.Addr{loopback}, Tunnel: true,
+		Ports: []discovery.Port{{Protocol: discovery.TCP, Port: c.server}}, Counts: []discovery.ZoneCount{{Ready: 1, Total: 1}},
+	}
+}
+
+// virtualIP returns an address where clients of another cluster reach a service.
+func (c *cluster) virtualIP(t *testing.T, ports map[discovery.Key][]discovery.VirtualPort, key discovery.Key) string {
+	l, err := net.Listen("tcp", netip.AddrPortFrom(virtual, 0).String())
+	require.NoError(t, err)
+	require.NoError(t, l.Close())
+	ports[key] = []discovery.VirtualPort{{Protocol: discovery.TCP, Port: c.server, At: listenerPort(l)}}
+	return l.Addr().String()
+}
+
+// start runs a cluster's end of the tunnel, with listeners for the services.
+func (c *cluster) start(t *testing.T, a *trust.Authority, table *discovery.Table, ports map[discovery.Key][]discovery.VirtualPort) *tunnel.Process {
+	cert, key, err := a.Issue(trust.ID{Clusterset: a.Clusterset(), Cluster: c.name, Role: trust.Tunnel}, time.Hour)
+	require.NoError(t, err)
+	dir := t.TempDir()
+	files := trust.Files{Cert: filepath.Join(dir, "tls.crt"), Key: filepath.Join(dir, "tls.key"), CA: filepath.Join(dir, "ca.crt")}
+	for name, text := range map[string][]byte{files.Cert: cert, files.Key: key, files.CA: a.CertPEM()} {
+		require.NoError(t, os.WriteFile(name, text, 0o600))
+	}
+	identity, err := trust.Load(files, "")
+	require.NoError(t, err)
+	states := discovery.NewGatewayStates(c.checks, nil)
+	states.Ports, states.Virtual = ports, map[discovery.Key][]netip.Addr{}
+	for service := range ports {
+		states.Virtual[service] = []netip.Addr{virtual}
+	}
+	viewer := &discovery.Viewer{Cluster: c.name, Network: c.record.Network, Routing: c.routing}
+	source := answer.Source{
+		Table: table, Viewer: func() *discovery.Viewer { return viewer }, Gateways: func() *discovery.GatewayStates { return states },
+		Heard: func(string) (time.Time, bool) { return time.Now().Add(-time.Duration(c.silence.Load())), true },
+	}
+	log := slog.New(slog.NewTextHandler(io.MultiWriter(t.Output(), &c.log), nil))
+	p, err := tunnel.New(tunnel.Config{
+		Identity: identity, Source: source, Decider: answer.New(source, log), Port: c.port, Logger: log, Registerer: c.counts,
+		Members: c, Grace: c.grace, Pods: c.pods, PodAddrs: c.podAddrs,
+	})
+	require.NoError(t, err)
+	ctx, cancel := context.WithCancel(context.Background())
+	c.stop = cancel
+	ended := make(chan error, 1)
+	go func() { ended <- p.Run(ctx) }()
+	t.Cleanup(func() {
+		cancel()
+		require.NoError(t, <-ended)
+	})
+	require.Eventually(t, func() bool { return p.Ready() == nil }, 10*time.Second, time.Millisecond)
+	return p
+}
+
+// dialAndRead returns what a client gets, "" if its connection is reset.
+func dialAndRead(t *testing.T, address string) string {
+	t.Helper()
+	return dialAndReadFrom(t, nil, address)
+}
+
+func dialAndReadFrom(t *testing.T, from net.Addr, address string) string {
+	t.Helper()
+	conn, err := (&net.Dialer{LocalAddr: from}).Dial("tcp", address)
+	if errors.Is(err, syscall.ECONNRESET) {
+		return ""
+	}
+	require.NoError(t, err)
+	defer conn.Close()
+	_, _ = conn.Write([]byte("hello")) // fails after a reset, as the next line does
+	_ = conn.(*net.TCPConn).CloseWrite()
+	got, _ := io.ReadAll(conn)
+	return string(got)
+}
+
+// TestCalls: clients in west connect to Services of east, at the port of the Service.
+func TestCalls(t *testing.T) {
+	a, err := trust.NewAuthority("test")
+	require.NoError(t, err)
+	west, east, old := newCluster(t, "west"), newCluster(t, "east"), newCluster(t, "old")
+	for _, c := range []*cluster{east, old} { // one service has the same port everywhere
+		c.record.GatewaySets[0].Gateways[0].Port = c.server
+	}
+	headless := east.service("db")
+	headless.Kind, headless.ClusterIPs = discovery.KindHeadless, nil
+	headless.Endpoints = []discovery.Endpoint{{Addr: loopback, Hostname: "db-0", Ready: true}, {Addr: netip.MustParseAddr("127.0.0.2"), Hostname: "db-1", Ready: true}}
+	headless.Counts[0] = discovery.ZoneCount{Ready: 2, Total: 2}
+	central := east.service("central")
+	central.Clients = []string{"central"}
+	plain := old.service("plain")
+	plain.Tunnel = false
+
+	table, ports := discovery.NewTable(), map[discovery.Key][]discovery.VirtualPort{}
+	at := func(key discovery.Key, c *cluster) string { return c.virtualIP(t, ports, key) }
+	table.Apply("west", discovery.Update{Whole: true, Cluster: west.record, Services: []*discovery.Service{west.service("own")}}, discovery.Version{Epoch: 1})
+	table.Apply("east", discovery.Update{Whole: true, Cluster: east.record, Services: []*discovery.Service{east.service("orders"), headless, central}}, discovery.Version{Epoch: 1})
+	table.Apply("old", discovery.Update{Whole: true, Cluster: old.record, Services: []*discovery.Service{plain}}, discovery.Version{Epoch: 1})
+	table.SetLoaded()
+	tests := []struct {
+		name string
+		at   string
+		want string
+	}{
+		{"service of another cluster", at("orders.shop", east), "hello east"},
+		{"member of a headless service", at("db-0.east.db.shop", east), "hello east"},
+		{"service for another cluster", at("central.shop", east), ""},
+		{"cluster without a tunnel", at("plain.shop", old), "hello old"},
+		{"service of the local cluster", at("own.shop", west), "hello west"},
+	}
+	gone := at("gone.shop", east)
+	east.start(t, a, table, nil)
+	west.start(t, a, table, ports)
+	for _, tt := range tests {
+		t.Run(tt.name, func(t *testing.T) { require.Equal(t, tt.want, dialAndRead(t, tt.at)) })
+	}
+	_, err = net.Dial("tcp", gone)
+	require.ErrorIs(t, err, syscall.ECONNREFUSED)
+	// Both ends report the traffic. A connection within a cluster, or to one without a tunnel, is counted once.
+	requireTraffic := func(c *cluster, want ...tunnel.Traffic) {
+		require.EventuallyWithT(t, func(t *assert.CollectT) {
+			got := tunnel.TrafficOf(c.counts, c.name)
+			for i := range got {
+				assert.Equal(t, got[i].Failed == 0 && got[i].From == c.name, got[i].ConnectSeconds > 0)
+				assert.Equal(t, got[i].Failed == 0, got[i].Bytes >= uint64(len("hello old")))
+				got[i].ConnectSeconds, got[i].Bytes = 0, 0
+			}
+			assert.Subset(t, got, want)
+		}, 10*time.Second, 10*time.Millisecond)
+	}
+	requireTraffic(
+		west,
+		tunnel.Traffic{Service: "orders.shop", From: "west", To: "east", Calls: 1},
+		tunnel.Traffic{Service: "db.shop", From: "west", To: "east", Calls: 1},
+		tunnel.Traffic{Service: "central.shop", From: "west", Calls: 1, Failed: 1},
+		tunnel.Traffic{Service: "plain.shop", From: "west", To: "old", Calls: 1, Plaintext: true},
+		tunnel.Traffic{Service: "own.shop", From: "west", To: "west", Calls: 1},
+	)
+	requireTraffic(
+		east,
+		tunnel.Traffic{Service: "orders.shop", From: "west", To: "east", Calls: 1},
+		tunnel.Traffic{Service: "db.shop", From: "west", To: "east", Calls: 1},
+	)
+}
+
+// TestRetiredClusterIsDisconnected: a cluster that is retired may not connect to others any more, and its open connections end.
+func TestRetiredClusterIsDisconnected(t *testing.T) {
+	t.Run("running", func(t *testing.T) { testRetiredCluster(t, false) })
+	t.Run("terminating", func(t *testing.T) { testRetiredCluster(t, true) })
+}
+
+func testRetiredCluster(t *testing.T, terminating bool) {
+	a, err := trust.NewAuthority("test")
+	require.NoError(t, err)
+	west, east := newCluster(t, "west"), newCluster(t, "east")
+	east.grace = 20 * time.Second
+	table, ports := discovery.NewTable(), map[discovery.Key][]discovery.VirtualPort{}
+	orders := east.virtualIP(t, ports, "orders.shop")
+	for _, c := range []*cluster{west, east} {
+		u := discovery.Update{Whole: true, Cluster: c.record}
+		if c == east {
+			u.Services = []*discovery.Service{c.service("orders")}
+		}
+		table.Apply(c.name, u, discovery.Version{Epoch: 1})
+	}
+	table.SetLoaded()
+	east.start(t, a, table, nil)
+	west.start(t, a, table, ports)
+	require.Equal(t, "hello east", dialAndRead(t, orders))
+	open, err := net.Dial("tcp", orders)
+	require.NoError(t, err)
+	defer open.Close()
+	require.Eventually(t, func() bool {
+		served := tunnel.TrafficOf(east.counts, "east")
+		return len(served) == 1 && served[0].Open == 1
+	}, 10*time.Second, time.Millisecond)
+
+	if terminating {
+		east.stop()
+		require.Eventually(t, func() bool {
+			c, err := net.Dial("tcp", east.port.Addr().String())
+			return err != nil || c.Close() != nil
+		}, 10*time.Second, time.Millisecond, "the port closes")
+	}
+	east.alone.Store(true)
+	require.NoError(t, open.SetReadDeadline(time.Now().Add(10*time.Second)))
+	_, err = open.Read(make([]byte, 1))
+	require.ErrorIs(t, err, syscall.ECONNRESET)
+	if !terminating {
+		require.Empty(t, dialAndRead(t, orders))
+	}
+}
+
+// watched is a listener that signals when it is ready to take its first connection.
+type watched struct {
+	net.Listener
+	accepts func()
+}
+
+func (w watched) Accept() (net.Conn, error) {
+	w.accepts()
+	return w.Listener.Accept()
+}
+
+// TestConnectionsWaitForLocalCluster: connections wait until the local cluster is known, because before that all would be refused.
+func TestConnectionsWaitForLocalCluster(t *testing.T) {
+	a, err := trust.NewAuthority("test")
+	require.NoError(t, err)
+	west, east := newCluster(t, "west"), newCluster(t, "east")
+	known, theirs, ports := discovery.NewTable(), discovery.NewTable(), map[discovery.Key][]discovery.VirtualPort{}
+	orders := east.virtualIP(t, ports, "orders.shop")
+	publish := func(table *discovery.Table) {
+		table.Apply("east", discovery.Update{Whole: true, Cluster: east.record, Services: []*discovery.Service{east.service("orders")}}, discovery.Version{Epoch: 1})
+	}
+	publish(known)
+	known.Apply("west", discovery.Update{Whole: true, Cluster: west.record}, discovery.Version{Epoch: 1})
+	known.SetLoaded()
+	theirs.SetLoaded()
+	early, first := make(chan bool, 1), new(sync.Once)
+	east.port = watched{east.port, func() {
+		first.Do(func() { early <- len(*theirs.Records()) == 0 })
+	}}
+	east.start(t, a, theirs, nil)
+	west.start(t, a, known, ports)
+	publish(theirs)
+	require.False(t, <-early)
+	require.Equal(t, "hello east", dialAndRead(t, orders))
+}
+
+// TestClaimedAddresses: clients are served although another cluster of the same network says that their addresses are its own.
+func TestClaimedAddresses(t *testing.T) {
+	a, err := trust.NewAuthority("test")
+	require.NoError(t, err)
+	west, east := newCluster(t, "west"), newCluster(t, "east")
+	table, ports := discovery.NewTable(), map[discovery.Key][]discovery.VirtualPort{}
+	orders := east.virtualIP(t, ports, "orders.shop")
+	for _, c := range []*cluster{west, east} {
+		c.record.Network = "flat"
+	}
+	east.record.PodCIDRs = []netip.Prefix{netip.MustParsePrefix("0.0.0.0/0")}
+	table.Apply("west", discovery.Update{Whole: true, Cluster: west.record}, discovery.Version{Epoch: 1})
+	table.Apply("east", discovery.Update{Whole: true, Cluster: east.record, Services: []*discovery.Service{east.service("orders")}}, discovery.Version{Epoch: 1})
+	table.SetLoaded()
+	east.start(t, a, table, nil)
+	west.start(t, a, table, ports)
+	require.Equal(t, "hello east", dialAndRead(t, orders))
+}
+
+// TestOwnPodsAreRefused connects from the tunnel's own Pod, from another replica, and from an application.
+func TestOwnPodsAreRefused(t *testing.T) {
+	a, err := trust.NewAuthority("test")
+	require.NoError(t, err)
+	west, east := newCluster(t, "west"), newCluster(t, "east")
+	table, ports := discovery.NewTable(), map[discovery.Key][]discovery.VirtualPort{}
+	orders := east.virtualIP(t, ports, "orders.shop")
+	table.Apply("west", discovery.Update{Whole: true, Cluster: west.record}, discovery.Version{Epoch: 1})
+	table.Apply("east", discovery.Update{Whole: true, Cluster: east.record, Services: []*discovery.Service{east.service("orders")}}, discovery.Version{Epoch: 1})
+	table.SetLoaded()
+	west.pods, west.podAddrs = pods.NewIndex(), []netip.Addr{netip.MustParseAddr("127.0.9.1")}
+	for addr, namespace := range map[string]string{"127.0.9.1": "isthmus", "127.0.9.2": "isthmus", "127.0.9.3": "shop"} {
+		key := pods.Key{Namespace: namespace, Name: addr}
+		west.pods.Apply(pods.Change{Key: key, Pod: &pods.Pod{Key: key, ServiceAccount: "isthmus-tunnel", Addrs: []netip.Addr{netip.MustParseAddr(addr)}}})
+	}
+	east.start(t, a, table, nil)
+	west.start(t, a, table, ports)
+	for from, want := range map[string]string{"127.0.9.1": "", "127.0.9.2": "", "127.0.9.3": "hello east"} {
+		require.Equal(t, want, dialAndReadFrom(t, &net.TCPAddr{IP: net.ParseIP(from)}, orders), from)
+	}
+	require.Contains(t, west.log.String(), "the client is a Pod of the tunnel")
+}
+
+// TestPublishedVirtualIPIsNotDialled: a remote cluster publishes the local virtual IP of a restricted service as a gateway and as its tunnel.
+func TestPublishedVirtualIPIsNotDialled(t *testing.T) {
+	a, err := trust.NewAuthority("test")
+	require.NoError(t, err)
+	west, east, liar := newCluster(t, "west"), newCluster(t, "east"), newCluster(t, "liar")
+	table, ports := discovery.NewTable(), map[discovery.Key][]discovery.VirtualPort{}
+	orders := netip.MustParseAddrPort(east.virtualIP(t, ports, "orders.shop"))
+	baits := []string{liar.virtualIP(t, ports, "plain.shop"), liar.virtualIP(t, ports, "tunnelled.shop")}
+	liar.record.Tunnel = []discovery.Gateway{{Addresses: []netip.Addr{orders.Addr()}, Port: orders.Port(), Kind: discovery.GatewayStatic}}
+	plain := liar.service("plain")
+	plain.Tunnel, plain.Gateways = false, liar.record.Tunnel
+	table.Apply("west", discovery.Update{Whole: true, Cluster: west.record}, discovery.Version{Epoch: 1})
+	table.Apply("east", discovery.Update{Whole: true, Cluster: east.record, Services: []*discovery.Service{east.service("orders")}}, discovery.Version{Epoch: 1})
+	table.Apply("liar", discovery.Update{Whole: true, Cluster: liar.record, Services: []*discovery.Service{plain, liar.service("tunnelled")}}, discovery.Version{Epoch: 1})
+	table.SetLoaded()
+	east.start(t, a, table, nil)
+	west.start(t, a, table, ports)
+	for i, bait := range baits {
+		conn, err := net.Dial("tcp", bait)
+		if !errors.Is(err, syscall.ECONNRESET) {
+			require.NoError(t, err)
+			defer conn.Close()
+		}
+		require.Eventually(t, func() bool { return strings.Count(west.log.String(), "is a local virtual IP") > i }, 10*time.Second, time.Millisecond)
+	}
+	require.Empty(t, tunnel.TrafficOf(east.counts, "east"))
+}

@@ -1,0 +1,153 @@
+package watcher
+
+import (
+	"fmt"
+	"maps"
+	"net"
+	"os"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/isthmus-dns/isthmus/discovery"
+	"github.com/isthmus-dns/isthmus/discovery/export"
+	"github.com/isthmus-dns/isthmus/discovery/kube"
+	"github.com/isthmus-dns/isthmus/discovery/locality"
+	"github.com/isthmus-dns/isthmus/discovery/probe"
+	"github.com/isthmus-dns/isthmus/gossip"
+	"github.com/isthmus-dns/isthmus/internal/config"
+	"github.com/isthmus-dns/isthmus/internal/status/api"
+)
+
+// state returns what the watcher's HTTP server shows.
+func (w *Watcher) state() api.State {
+	c, last := w.live.Load(), w.reloads.last()
+	problems, notes := w.findings.current()
+	s := api.State{
+		Table: w.table, Leading: w.publisher.Publishes(), Problem: w.publisher.Problem(),
+		Ready: w.replica.Ready(), HeldBy: w.replica.HeldBy(), Waiting: w.replica.Waiting(), Heard: w.replica.Heard, Silent: w.explainer.Silent, Delays: w.replica.Delays(),
+		Checks: w.gateways.prober.Snapshot(), Unreached: api.ClassifyAll(w.pool.Unreached(), api.ClassifySeedError), Behind: api.ClassifyAll(w.replica.Behind(), api.ClassifySyncError),
+		Outdated: w.outdated(), Troubles: problems, Notes: notes, Conflicts: *w.conflicts.Load(), RoutedBy: w.view.ruleSource, Gaps: w.explainer.Gaps, NoVirtualIP: w.virtual.last().Missing, NoImports: w.virtual.last().Refused, VirtualIPs: c.Import.VirtualIPs, Exposes: c.Expose.Type != config.ExposeNone, MayExpose: w.client != nil,
+		DNS: w.dns.Faults(), SeedOf: w.pool.LostAt, Refused: api.ClassifyAll(w.transport.Refused(), api.ClassifyRefusal), Tunnels: w.virtual.tunnels(),
+		TakenPorts: w.virtual.takenPorts(), Pods: w.pods.State(),
+		Via: w.config.Record().Relays(), RelayFailures: w.replica.RelayFailures(), Reached: w.replica.Reached(), Unreachable: w.replica.Unreachable(),
+		RequireTunnel: w.config.Security.RequireTunnel, NetworkListed: c.Import.Accepted().Networks[c.Network] != nil,
+		Config: api.Config{
+			Loaded: last.at, Errors: last.errors, Restart: last.fields, Routing: w.view.brief(), Health: briefHealth(c.Health),
+		},
+	}
+	if w.tunnel != nil {
+		s.Clients = w.tunnel.Clients
+	}
+	// Siblings are seeds, too, and come and go.
+	maps.DeleteFunc(s.Unreached, func(seed string, _ api.Reason) bool { return !slices.Contains(c.Gossip.Join, seed) })
+	if a := w.addressStatus.Load(); a != nil {
+		s.NoAddress, s.NoAddressSince = a.err, a.since
+	}
+	accepted := c.Import.Accepted()
+	var absent []string
+	members := slices.Clone(w.pool.Members())
+	for _, p := range w.replica.Sessions() {
+		members = append(members, gossip.Member{Name: p.Name, Cluster: p.Cluster})
+	}
+	slices.SortFunc(members, func(a, b gossip.Member) int { return strings.Compare(a.Name, b.Name) })
+	for _, m := range members {
+		if m.Cluster != c.Cluster && accepted.Accepts(m.Cluster) && discovery.FindCluster(*w.table.Records(), m.Cluster) == nil {
+			absent = append(absent, m.Cluster)
+		}
+		s.Members = append(s.Members, api.Member{Name: m.Name, Cluster: m.Cluster, Address: m.Addr, Self: m.Self})
+	}
+	s.Absent = w.absent.update(absent)
+	s.OwnRevoked = w.identity.Ledger().CheckOwn(c.Cluster)
+	for _, r := range w.identity.Ledger().Revocations() {
+		s.Revoked = append(s.Revoked, r.String())
+	}
+	if !w.identity.Plaintext() {
+		s.Certificate = &api.Certificate{NotAfter: w.identity.NotAfter().UTC(), RenewBy: w.identity.RenewBy().UTC()}
+	}
+	return s
+}
+
+// firstSeen tracks when each name first appeared in a list. It is updated on each state request; the kubelet probes every 5 s.
+type firstSeen struct {
+	mu    sync.Mutex
+	names map[string]time.Time // guarded by mu
+}
+
+// update replaces the list. The result must not be modified.
+func (s *firstSeen) update(names []string) map[string]time.Time {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	next := map[string]time.Time{}
+	for _, name := range names {
+		at, known := s.names[name]
+		if !known {
+			at = time.Now()
+		}
+		next[name] = at
+	}
+	s.names = next
+	return next
+}
+
+// outdated returns the services whose managed objects differ from the desired state. While another watcher leads,
+// existing virtual IPs are left to it: the two may see different gateway health.
+func (w *Watcher) outdated() []kube.Outdated {
+	all := w.source.Outdated()
+	if at, heard := w.replica.Heard(w.config.Cluster); w.publisher.Publishes() || !heard || time.Since(at) > locality.SilentAfter {
+		return all
+	}
+	return slices.DeleteFunc(all, func(o kube.Outdated) bool {
+		return (o.Setting == virtualSetting || o.Setting == mcsSetting) && o.Problem == "" && len(w.replica.Gateways().VirtualIPs(o.Service)) > 0
+	})
+}
+
+// newAPI returns the watcher's HTTP server. All other components must exist.
+func (w *Watcher) newAPI() *api.Server {
+	var names []string
+	if name, err := os.Hostname(); err == nil {
+		names = append(names, strings.ToLower(name))
+	}
+	if host, _, err := net.SplitHostPort(w.config.Gossip.Advertise); err == nil {
+		names = append(names, strings.ToLower(host))
+	}
+	about := api.About{
+		Version: w.options.Version, Clusterset: w.config.Clusterset, Cluster: w.config.Cluster,
+		Watcher: w.member, Started: time.Now().UTC(), Names: names, Zone: export.DefaultZone,
+	}
+	if k := w.config.Source.Kubernetes; k != nil && len(k.Zones) > 0 {
+		about.Zone = k.Zones[0]
+	}
+	return api.New(about, w.state, w.explainer.Explain, w.metrics, w.log)
+}
+
+// briefRouting says in a line how a routing policy differs from the default.
+func briefRouting(r locality.Routing) string {
+	var parts []string
+	count := func(n int, what string) {
+		if n > 0 {
+			parts = append(parts, fmt.Sprintf("%s (%d)", what, n))
+		}
+	}
+	count(len(r.Failover), "failover")
+	count(len(r.Distribute), "distribute")
+	if r.Order == locality.OrderLatency {
+		parts = append(parts, "order latency")
+	}
+	if r.Affinity == locality.AffinityClient {
+		parts = append(parts, "affinity client")
+	}
+	if r.SpillBelow != nil {
+		parts = append(parts, fmt.Sprintf("spill below %d%%", *r.SpillBelow))
+	}
+	count(len(r.Services), "services")
+	if len(parts) == 0 {
+		return "default"
+	}
+	return strings.Join(parts, ", ")
+}
+
+func briefHealth(h probe.Health) string {
+	return fmt.Sprintf("every %s, timeout %s, down after %d, up after %d", h.Interval, h.Timeout, h.Unhealthy, h.Healthy)
+}

@@ -1,0 +1,185 @@
+package watcher
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"maps"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/isthmus-dns/isthmus/discovery"
+	"github.com/isthmus-dns/isthmus/discovery/export"
+	"github.com/isthmus-dns/isthmus/discovery/kube"
+	"github.com/isthmus-dns/isthmus/discovery/manifest"
+	"github.com/isthmus-dns/isthmus/gossip/part"
+	"github.com/isthmus-dns/isthmus/gossip/trust"
+	"github.com/isthmus-dns/isthmus/internal/config"
+)
+
+// Check validates the files that a configuration refers to. It opens no port or connection and writes no file. The error
+// has one line per problem. Notes, such as which manifests were read, go to out.
+func Check(c *config.Config, out io.Writer) error {
+	problems := []error{validateAdvertise(c), validateRecordSize(c)}
+	id, err := loadIdentity(c)
+	switch {
+	case err != nil:
+		problems = append(problems, err)
+	case !c.Insecure && time.Now().After(id.NotAfter()):
+		problems = append(problems, c.Problem("tls.cert", "%s expired on %s; renew it with `isthmus pki issue`",
+			c.TLS.Cert, id.NotAfter().Format(time.DateOnly)))
+	}
+	if file := c.Proxy.PasswordFile; file != "" {
+		if _, err := os.ReadFile(file); err != nil {
+			problems = append(problems, c.Problem("proxy.passwordFile", "%v; write the proxy's password to it", err))
+		}
+	}
+	if m := c.Source.Manifests; m != nil {
+		found, err := checkManifestDir(out, m.Dir, kube.Config{
+			Options: exportOptions(c, true),
+			Settings: kube.Settings{
+				Gateways: c.Entries(), Expose: new(c.Expose.Wanted()),
+				Cluster: c.Record(),
+			},
+		})
+		if err != nil {
+			err = c.Problem("source.manifests.dir", "%v", err)
+		}
+		problems = append(problems, found, err)
+	} else if errors.Join(problems...) == nil {
+		fmt.Fprintln(out, encryptionPolicy(c))
+	}
+	// Without a kubeconfig, the watcher uses its Pod's account, which is not here.
+	if k := c.Source.Kubernetes; k != nil && k.Kubeconfig != "" {
+		if _, err := kube.Connect(k.Kubeconfig, k.Context); err != nil {
+			problems = append(problems, c.Problem("source.kubernetes.kubeconfig", "%v", err))
+		}
+	}
+	return errors.Join(problems...)
+}
+
+// CheckManifests validates a directory of manifests as [Check] does, without knowing the cluster's gateways.
+func CheckManifests(dir string, out io.Writer) error {
+	found, err := checkManifestDir(out, dir, kube.Config{Options: export.Options{AllowLoopback: true}})
+	if err != nil {
+		return fmt.Errorf("%w; name a directory of manifests", err)
+	}
+	return found
+}
+
+// checkManifestDir returns the problems that a watcher would log for a directory, one per line. err means that the directory
+// cannot be read. Callers allow loopback addresses, which the demo's manifests use.
+func checkManifestDir(out io.Writer, dir string, c kube.Config) (found, err error) {
+	report, err := manifest.Check(dir, c)
+	if err != nil {
+		return nil, err
+	}
+	for _, p := range report.Notes {
+		p.File = filepath.Join(dir, p.File)
+		fmt.Fprintln(out, p)
+	}
+	fmt.Fprintf(out, "%s: %s\n", dir, report.Summary())
+	var problems []error
+	for _, p := range report.Problems {
+		p.File = filepath.Join(dir, p.File)
+		problems = append(problems, errors.New(p.String()))
+	}
+	if len(problems) > 0 {
+		return errors.Join(problems...), nil
+	}
+	return nil, listEncryption(out, dir, c)
+}
+
+// encryptionPolicy says which exports a configuration encrypts.
+func encryptionPolicy(c *config.Config) string {
+	text := "encrypted: only exports that select the tunnel. Set expose: tunnel and security.requireTunnel for all"
+	switch {
+	case c.Security.RequireTunnel:
+		text = "encrypted: all exports, unless isthmus.dev/gateway names another gateway"
+	case c.Expose.Type == config.ExposeTunnel:
+		text = "encrypted: only exports without a gateway, load balancer or node port. Set security.requireTunnel for all"
+	}
+	if c.Network != "" {
+		text += "; not encrypted: traffic within network " + c.Network
+	}
+	return text
+}
+
+// maxListed limits the services in a line of listEncryption.
+const maxListed = 10
+
+// listEncryption says which services of a directory are exported through the tunnel, and which are not.
+func listEncryption(out io.Writer, dir string, c kube.Config) error {
+	plaintext := "not encrypted"
+	if c.Settings.Cluster == nil {
+		c.Settings.Cluster, plaintext = &discovery.Cluster{}, "not encrypted, unless watcher.yaml selects the tunnel"
+	}
+	source, err := manifest.New(dir, "", c)
+	if err != nil {
+		return err
+	}
+	ctx, cancel := context.WithCancel(context.Background())
+	defer cancel()
+	names := map[string][]string{}
+	err = source.Run(ctx, func(u discovery.Update) {
+		if ctx.Err() != nil { // the first update has all services
+			return
+		}
+		cancel()
+		for _, s := range u.Services {
+			label := plaintext
+			if network := c.Settings.Cluster.Network; s.Tunnel && network != "" {
+				label = "encrypted, except within network " + network
+			} else if s.Tunnel {
+				label = "encrypted"
+			}
+			names[label] = append(names[label], s.Namespace+"/"+s.Name)
+		}
+	})
+	for _, label := range slices.Sorted(maps.Keys(names)) {
+		list := slices.Sorted(slices.Values(names[label]))
+		if more := len(list) - maxListed; more > 0 {
+			list = append(list[:maxListed], fmt.Sprintf("%d more", more))
+		}
+		fmt.Fprintf(out, "%s: %s: %s\n", dir, label, strings.Join(list, ", "))
+	}
+	return err
+}
+
+// validateAdvertise returns an error if remote clusters have no address for this one. They may join it even if it has no seeds.
+func validateAdvertise(c *config.Config) error {
+	if c.Gossip.Advertise == "" && c.Source.Kubernetes == nil && len(c.Via) == 0 {
+		return c.Problem("gossip.advertise", "is missing: add advertise: HOST:PORT, the address at which remote clusters reach this one")
+	}
+	return nil
+}
+
+// loadIdentity loads the watcher's certificate, which must name the cluster.
+func loadIdentity(c *config.Config) (*trust.Identity, error) {
+	own := trust.ID{Clusterset: c.Clusterset, Cluster: c.Cluster, Role: trust.Watcher}
+	if c.Insecure {
+		return trust.Insecure(own)
+	}
+	i, err := trust.Load(trust.Files{Cert: c.TLS.Cert, Key: c.TLS.Key, CA: c.TLS.CA}, c.Clusterset)
+	if err != nil {
+		return nil, c.Problem("tls", "%v", err)
+	}
+	if i.ID() != own {
+		return nil, c.Problem("tls.cert", "%s names %s, but this is %s; use that cluster's watcher certificate", c.TLS.Cert, i.ID(), own)
+	}
+	return i, nil
+}
+
+// validateRecordSize returns an error if other clusters would refuse this cluster's record.
+func validateRecordSize(c *config.Config) error {
+	record := c.Record()
+	record.GatewaySets = c.GatewaySets()
+	if err := part.Publishable(record); err != nil {
+		return c.Problem("gateways", "%v: name fewer gateways or addresses", err)
+	}
+	return nil
+}

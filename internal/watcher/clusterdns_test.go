@@ -1,0 +1,74 @@
+package watcher
+
+import (
+	"context"
+	"fmt"
+	"log/slog"
+	"net"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+	"k8s.io/client-go/kubernetes/fake"
+
+	"github.com/isthmus-dns/isthmus/deploy"
+	"github.com/isthmus-dns/isthmus/internal/status/clusterdns"
+	"github.com/isthmus-dns/isthmus/test/freeport"
+)
+
+// TestClusterDNS asks an agent through the CoreDNS of Kubernetes clusters, with the block of the installation and without it.
+func TestClusterDNS(t *testing.T) {
+	programs, err := filepath.Glob(filepath.Join(os.Getenv("ISTHMUS_COREDNS"), "[0-9]*"))
+	require.NoError(t, err)
+	if os.Getenv("ISTHMUS_COREDNS") == "" || len(programs) == 0 {
+		t.Skip("ISTHMUS_COREDNS names no folder with programs of CoreDNS")
+	}
+	agent := resolve(t, live(t, "west", ""))
+	block, err := deploy.Stub.ReadFile("stub/global.corefile")
+	require.NoError(t, err)
+	for _, program := range programs {
+		t.Run(filepath.Base(program), func(t *testing.T) {
+			port, dir := freeport.Port(t), t.TempDir()
+			resolv := filepath.Join(dir, "resolv.conf")
+			require.NoError(t, os.WriteFile(resolv, []byte("search x.svc.cluster.local svc.cluster.local\nnameserver 127.0.0.1\n"), 0o600))
+			start := func(blocks string) (stop func()) {
+				corefile := filepath.Join(dir, "Corefile")
+				require.NoError(t, os.WriteFile(corefile, []byte(blocks), 0o600))
+				ctx, cancel := context.WithCancel(t.Context())
+				coredns := exec.CommandContext(ctx, program, "-conf", corefile)
+				require.NoError(t, coredns.Start())
+				stop = func() {
+					cancel()
+					_ = coredns.Wait()
+				}
+				require.Eventually(t, func() bool {
+					conn, err := net.Dial("tcp", "127.0.0.1:"+port)
+					if err == nil {
+						conn.Close()
+					}
+					return err == nil
+				}, patience, 10*time.Millisecond)
+				return stop
+			}
+			// What a cluster forwards to, which does not know the zone.
+			main := fmt.Sprintf(".:%s {\n bind 127.0.0.1\n cache 30\n template IN ANY . {\n rcode NXDOMAIN\n }\n}\n", port)
+			ours := strings.NewReplacer("global:53 {", "global:"+port+" {\n bind 127.0.0.1", "10.96.0.53", agent.addr).Replace(string(block))
+			checker := clusterdns.New(clusterdns.Config{
+				Resolv: resolv, Port: port, Zones: []string{"global"}, Client: fake.NewClientset(), Namespace: "isthmus", Logger: slog.New(slog.DiscardHandler),
+			})
+			stop := start(main + ours)
+			require.Zero(t, checker.Look(t.Context()))
+			stop()
+			stop = start(main)
+			defer stop()
+			for wrong := range 3 {
+				require.Equal(t, wrong+1, checker.Look(t.Context()))
+			}
+			require.Contains(t, checker.Faults()[0].Text, "does not forward to the agents (127.0.0.1 says NXDOMAIN)")
+		})
+	}
+}

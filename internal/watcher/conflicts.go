@@ -1,0 +1,96 @@
+package watcher
+
+import (
+	"context"
+	"maps"
+	"net/netip"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/prometheus/client_golang/prometheus"
+
+	"github.com/isthmus-dns/isthmus/discovery"
+)
+
+const (
+	// conflictsSoon is how long changes are collected. If there is a conflict, 100,000 services take 0.1 s.
+	conflictsSoon = 100 * time.Millisecond
+	// holdersEvery is how often the addresses of nodes and load balancers are read if nothing else changes. 5,000 nodes
+	// take a millisecond.
+	holdersEvery = time.Second
+)
+
+// findConflicts tracks remote gateway addresses that are in use locally, until ctx ends. Agents omit them from answers.
+func (w *Watcher) findConflicts(ctx context.Context) error {
+	w.metrics.MustRegister(prometheus.NewGaugeFunc(prometheus.GaugeOpts{
+		Name: "isthmus_address_conflicts",
+		Help: "Remote gateway addresses that are already in use in the local cluster, and therefore omitted from DNS answers.",
+	}, func() float64 { return float64(len(withoutShared(*w.conflicts.Load()))) }))
+	var (
+		layout   uint64                   // of the table that was looked at
+		gateways *discovery.GatewayStates // which had the addresses of host names
+		holders  map[netip.Addr]string
+	)
+	return reconcileOnChange(ctx, conflictsSoon, holdersEvery, func() {
+		now, states, has := w.table.Layout(), w.replica.Gateways(), w.source.Holders()
+		if has != nil && w.replica.Ready() && (now != layout || !states.SameAddresses(gateways) || !maps.Equal(has, holders)) {
+			layout, gateways, holders = now, states, has
+			w.recordConflicts(discovery.ConflictsTrusting(w.table, w.config.Cluster, holders, gateways, w.trustsGateways))
+		}
+	}, w.table.Changed, w.replica.Changed)
+}
+
+// trustsGateways reports whether the gateways of a namespace's services prove that an address is in use here. A tenant could
+// name a remote cluster's gateway in an annotation, and so take it out of the answers for all services.
+func (w *Watcher) trustsGateways(namespace string) bool {
+	c := w.config
+	return c.Source.Kubernetes == nil || !c.Security.IsolateNamespaces || namespace == w.virtual.namespace ||
+		slices.Contains(c.Security.TrustedNamespaces, namespace)
+}
+
+// recordConflicts logs new conflicts and sends the current ones to the agents.
+func (w *Watcher) recordConflicts(found []discovery.Conflict) {
+	before := withoutShared(*w.conflicts.Swap(&found))
+	if now := withoutShared(found); len(now) > len(before) {
+		w.log.Warn("remote gateway addresses are in use locally and omitted from DNS answers: see `isthmus status`",
+			"addresses", len(now), "first", now[0].At.String(), "here", now[0].Holder, "there", now[0].Cluster)
+	}
+	w.view.change(func(v *discovery.Viewer) { v.Taken = discovery.FormatTaken(found) })
+}
+
+// withoutShared drops the conflicts that are shared load balancers.
+func withoutShared(all []discovery.Conflict) []discovery.Conflict {
+	return slices.DeleteFunc(slices.Clone(all), func(c discovery.Conflict) bool { return c.Common })
+}
+
+const (
+	// compareEvery is how often this cluster's addresses are compared with others' if the table changes.
+	compareEvery = 10 * time.Second
+	// maxOverlaps bounds the clusters that a log line names. Where all have the
+	// installer's default Pod network, all overlap.
+	maxOverlaps = 10
+)
+
+// watchOverlaps reports other clusters that claim this cluster's network although
+// they use the same addresses, until ctx ends.
+func (w *Watcher) watchOverlaps(ctx context.Context) error {
+	clusters := prometheus.NewGauge(prometheus.GaugeOpts{
+		Name: "isthmus_network_overlaps",
+		Help: "Remote clusters in the local cluster's network whose address ranges overlap with its own, so that clients may reach wrong Pods.",
+	})
+	w.metrics.MustRegister(clusters)
+	before := 0
+	return reconcileOnChange(ctx, compareEvery, time.Hour, func() {
+		network, others := discovery.Overlapping(w.config.Cluster, *w.table.Records())
+		clusters.Set(float64(len(others)))
+		switch {
+		case len(others) == 0 && before > 0:
+			w.log.Info("no other cluster of the network uses this cluster's addresses any more", "network", network)
+		case len(others) > before:
+			w.log.Warn("clusters of one network use the same addresses, names may resolve to wrong Pods: give them different networks in watcher.yaml, or none",
+				"network", network, "clusters", len(others), "others", strings.Join(others[:min(len(others), maxOverlaps)], ", "))
+		}
+		before = len(others)
+	}, w.table.Changed)
+}

@@ -1,0 +1,145 @@
+package watcher
+
+import (
+	"context"
+	"fmt"
+	"os"
+	"path/filepath"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/prometheus/client_golang/prometheus"
+
+	"github.com/isthmus-dns/isthmus/discovery"
+	"github.com/isthmus-dns/isthmus/discovery/kube"
+	"github.com/isthmus-dns/isthmus/discovery/lognews"
+	"github.com/isthmus-dns/isthmus/internal/config"
+)
+
+// A drained cluster gets traffic only if no other can serve it. The flag is stored next to the epoch, in a ConfigMap or in
+// the state directory, and published in the cluster's record.
+
+// drainEvery is how often watchers poll the flag, so that it takes effect everywhere within a second.
+const drainEvery = 500 * time.Millisecond
+
+// drain is the last value read of the drain flag.
+type drain struct {
+	last  atomic.Pointer[kube.DrainState]
+	known chan struct{} // closed after the first attempt to read it
+}
+
+func (d *drain) state() kube.DrainState {
+	if last := d.last.Load(); last != nil {
+		return *last
+	}
+	return kube.DrainState{}
+}
+
+// Drain sets or clears the drain flag of the configured cluster. Its running watchers pick it up.
+func Drain(ctx context.Context, c *config.Config, to kube.DrainState) error {
+	if c.Source.Kubernetes != nil {
+		clients, namespace, err := connect(c)
+		if err != nil {
+			return err
+		}
+		return kube.SetDrainState(ctx, clients.Kubernetes, namespace, to)
+	}
+	s := state{dir: c.State}
+	switch {
+	case !to.CloseAt.IsZero():
+		return s.write(drainedFile, to.CloseAt.UTC().Format(time.RFC3339))
+	case to.Drained:
+		return s.write(drainedFile, "true")
+	}
+	if err := os.Remove(filepath.Join(s.dir, drainedFile)); err != nil && !os.IsNotExist(err) {
+		return fmt.Errorf("%w; run it as the watcher's user", err)
+	}
+	return nil
+}
+
+// DrainState implements source.
+func (s state) DrainState(context.Context) (kube.DrainState, error) {
+	text, err := s.read(drainedFile)
+	closeAt, _ := time.Parse(time.RFC3339, text)
+	return kube.DrainState{Drained: text != "", CloseAt: closeAt}, err
+}
+
+// followDrain polls the drain flag and publishes changes, until ctx ends.
+func (w *Watcher) followDrain(ctx context.Context) error {
+	w.metrics.MustRegister(prometheus.NewGaugeFunc(prometheus.GaugeOpts{
+		Name: "isthmus_cluster_drained",
+		Help: "1 while this cluster is drained: its traffic is routed to other clusters where possible.",
+	}, func() float64 {
+		if w.drain.state().Drained {
+			return 1
+		}
+		return 0
+	}))
+	log := lognews.Logger(w.log)
+	known := sync.OnceFunc(func() { close(w.drain.known) })
+	ticker := time.NewTicker(drainEvery)
+	defer ticker.Stop()
+	read := false
+	for layout := uint64(0); ; {
+		now, err := w.source.DrainState(ctx)
+		switch own := discovery.FindCluster(*w.table.Records(), w.config.Cluster); {
+		case ctx.Err() != nil:
+			return nil
+		case err == nil:
+			read = true
+		case read:
+			now = w.drain.state()
+		case own != nil: // keep the last published value
+			if now.Drained = own.Drained; own.CloseAt != 0 {
+				now.CloseAt = time.Unix(own.CloseAt, 0)
+			}
+		}
+		if err != nil {
+			log.Warn("cannot read the drain flag", "error", err)
+		}
+		if was := w.drain.state(); was.Drained != now.Drained || !was.CloseAt.Equal(now.CloseAt) {
+			w.drain.last.Store(&now)
+			w.log.Info("drain flag changed", "drained", now.Drained)
+			w.updateSettings()
+		}
+		known()
+		if current := w.table.Layout(); current != layout {
+			layout = current
+			w.publisher.HideEndpoints(w.hiddenServices())
+		}
+		select {
+		case <-ctx.Done():
+			return nil
+		case <-ticker.C:
+		}
+	}
+}
+
+// hiddenServices returns the drained services that another cluster can serve. Their endpoints are hidden from clusters of the
+// first release, which do not understand the drain flag.
+func (w *Watcher) hiddenServices() (services []discovery.Key) {
+	records := *w.table.Records()
+	own := discovery.FindCluster(records, w.config.Cluster)
+	old := false
+	for _, c := range records {
+		old = old || c != own && !c.Knows(discovery.Drainable)
+	}
+	drained := func(s discovery.Shape) bool { return own.Drained || s.Service.Drained }
+	if own == nil || !old || !slices.ContainsFunc(w.table.Shapes(own.Name), drained) {
+		return nil
+	}
+	serves := func(c discovery.Candidate) bool {
+		record := discovery.FindCluster(records, c.Cluster)
+		return record != nil && !record.Drained && !c.Service.Drained && c.Service.Ready() > 0
+	}
+	w.table.Scan(func(e *discovery.Entry) bool {
+		// The local cluster is drained, so it never counts as serving.
+		if s := e.Candidate(own.Name); s != nil && (own.Drained || s.Drained) && slices.ContainsFunc(e.Candidates, serves) {
+			services = append(services, e.Key)
+		}
+		return true
+	})
+	return services
+}

@@ -1,0 +1,81 @@
+package watcher
+
+import (
+	"fmt"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/isthmus-dns/isthmus/discovery"
+	"github.com/isthmus-dns/isthmus/discovery/kube"
+	"github.com/isthmus-dns/isthmus/internal/config"
+)
+
+// TestDrain: clients in another cluster are sent elsewhere while a cluster is drained, or stay if there is nothing else. A
+// restart of its watcher changes nothing.
+func TestDrain(t *testing.T) {
+	t.Parallel()
+	const config = "gateways: [{addresses: [192.0.2.%d], check: {type: none}}]\n"
+	west, east, north := live(t, "west", ""), live(t, "east", fmt.Sprintf(config, 1)), live(t, "north", fmt.Sprintf(config, 2))
+	for i, r := range []*running{east, north} {
+		r.write(r.base + fmt.Sprintf(config, i+1) + r.gossiping(west.gossip))
+		r.manifest("db.yaml", database("5432", "", "10.244.0.9"))
+	}
+	dns := resolve(t, west)
+	dns.until("east=1 north=1")
+	for _, step := range []struct {
+		of      *running
+		drained bool
+		want    string
+	}{
+		{east, true, "north=1"},
+		{east, true, "north=1"},
+		{north, true, "east=1 north=1"},
+		{east, false, "east=1"},
+		{north, false, "east=1 north=1"},
+		{east, true, "north=1"},
+	} {
+		began := time.Now()
+		require.NoError(t, Drain(t.Context(), step.of.config, kube.DrainState{Drained: step.drained}))
+		dns.until(step.want)
+		require.NotEmpty(t, dns.address("db.vms.global."))
+		t.Logf("after %s", time.Since(began))
+	}
+	east.stop()
+	before := west.table.Clusters()[0].Version
+	dns.take()
+	east.start()
+	west.until("the new watcher has published", func() bool { return before.Less(west.table.Clusters()[0].Version) })
+	dns.until("north=1")
+	require.Equal(t, []string{"north=1"}, dns.take())
+	require.True(t, west.knows("east").Drained)
+}
+
+// TestDrainHidesEndpointsFromOldClusters: clusters of the first release see no endpoints of drained services, if another cluster serves them.
+func TestDrainHidesEndpointsFromOldClusters(t *testing.T) {
+	w := &Watcher{config: &config.Config{Cluster: "east"}, table: discovery.NewTable()}
+	publish := func(c discovery.Cluster, services ...*discovery.Service) {
+		w.table.Apply(c.Name, discovery.Update{Whole: true, Cluster: &c, Services: services}, discovery.Version{Epoch: 1})
+	}
+	service := func(name string, ready uint32, drained bool) *discovery.Service {
+		return &discovery.Service{Namespace: "shop", Name: name, Kind: discovery.KindClusterIP, Counts: []discovery.ZoneCount{{Ready: ready, Total: 1}}, Drained: drained}
+	}
+	own := func(drained bool) {
+		publish(discovery.Cluster{Name: "east", Features: discovery.Features(), Drained: drained},
+			service("both", 1, false), service("only", 1, false), service("asleep", 1, false), service("own", 1, true))
+	}
+	west := discovery.Cluster{Name: "west", Features: discovery.Features()}
+	others := []*discovery.Service{service("both", 1, false), service("asleep", 0, false), service("own", 1, false)}
+	own(true)
+	publish(west, others...)
+	require.Empty(t, w.hiddenServices(), "all clusters know what drained means")
+	west.Features = nil
+	publish(west, others...)
+	require.ElementsMatch(t, []discovery.Key{"both.shop", "own.shop"}, w.hiddenServices())
+	own(false)
+	require.Equal(t, []discovery.Key{"own.shop"}, w.hiddenServices())
+	west.Drained = true
+	publish(west, others...)
+	require.Empty(t, w.hiddenServices(), "then west does not want the clients either")
+}

@@ -1,0 +1,241 @@
+package watcher
+
+import (
+	"cmp"
+	"context"
+	"maps"
+	"net/netip"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"sync"
+
+	"github.com/isthmus-dns/isthmus/discovery"
+	"github.com/isthmus-dns/isthmus/discovery/export"
+	"github.com/isthmus-dns/isthmus/discovery/kube"
+	"github.com/isthmus-dns/isthmus/discovery/manifest"
+	"github.com/isthmus-dns/isthmus/gossip/replica"
+	"github.com/isthmus-dns/isthmus/internal/config"
+	"github.com/isthmus-dns/isthmus/internal/status/api"
+	"github.com/isthmus-dns/isthmus/internal/status/clusterdns"
+)
+
+// source is an API server, a directory of manifests, or the services in watcher.yaml. The cluster's
+// part comes from it. It also elects the publisher, and keeps the epoch and the names of known clusters.
+type source interface {
+	reader
+	// Elect calls lead whenever and for as long as this watcher publishes.
+	Elect(ctx context.Context, lead func(ctx context.Context)) error
+	// Report tells the owners of services whether they are exported, while this watcher
+	// publishes.
+	Report(ctx context.Context)
+	// DrainState reports whether the cluster's owner has drained it.
+	DrainState(ctx context.Context) (kube.DrainState, error)
+	// Outdated returns the services whose created objects differ from the desired state.
+	Outdated() []kube.Outdated
+	replica.Epochs
+	replica.Memory
+	replica.AccessStore
+}
+
+// reader is the part of a source that reads objects.
+type reader interface {
+	Run(ctx context.Context, emit func(discovery.Update)) error
+	// Set replaces the settings. It doesn't wait.
+	Set(kube.Settings)
+	// Holders returns what has the addresses of the cluster's nodes and load balancers, nil until that is known.
+	Holders() map[netip.Addr]string
+	// Inherit takes over what this cluster published last, when a term begins.
+	Inherit()
+	replica.Confirmer
+}
+
+// newSource makes the source that watcher.yaml names.
+func (w *Watcher) newSource() (source, error) {
+	c := kube.Config{
+		Settings: w.settings(), Options: exportOptions(w.config, w.options.AllowLoopback), Listener: &w.findings, Checks: w.endpoints, Table: w.table,
+		Pods: w.pods, Logger: w.log, Registerer: w.metrics,
+	}
+	if w.config.Source.Kubernetes != nil {
+		return w.newKubernetes(c)
+	}
+	return w.newStandalone(c)
+}
+
+// settings returns the source's current settings.
+func (w *Watcher) settings() kube.Settings {
+	c, drain := w.live.Load(), w.drain.state()
+	s := kube.Settings{Gateways: c.Entries(), MCS: c.MCS, Cluster: c.Record()}
+	s.Cluster.UID, s.Cluster.Drained = cmp.Or(w.config.UID, w.uid), drain.Drained
+	s.Cluster.Version, s.Cluster.Features = w.options.Version, discovery.Features()
+	if !drain.CloseAt.IsZero() {
+		s.Cluster.CloseAt = drain.CloseAt.Unix()
+	}
+	s.Expose = new(c.Expose.Wanted())
+	return s
+}
+
+// updateSettings passes the current settings to the source.
+func (w *Watcher) updateSettings() {
+	w.setting.Lock() // so that the newest come last
+	defer w.setting.Unlock()
+	w.source.Set(w.settings())
+}
+
+// publish passes a local update to the publisher, and the cluster's locality to the agents.
+func (w *Watcher) publish(u discovery.Update) {
+	if u.Cluster != nil {
+		w.view.change(func(v *discovery.Viewer) { v.Locality = u.Cluster.Locality })
+	}
+	w.publisher.Update(u)
+}
+
+func exportOptions(c *config.Config, allowLoopback bool) export.Options {
+	options := export.Options{
+		All:           c.Source.Export == config.ExportAll,
+		SharesNetwork: c.Network != "",
+		NodeAddresses: c.Source.Nodes,
+		AllowLoopback: allowLoopback,
+
+		RequireTunnel:     c.Security.RequireTunnel,
+		IsolateNamespaces: c.Security.IsolateNamespaces,
+		TrustedNamespaces: c.Security.TrustedNamespaces,
+		DefaultClients:    c.Security.DefaultClients,
+		AuditClients:      c.Security.AuditClients,
+		CheckLocalClients: c.Security.CheckLocalClients,
+	}
+	if k := c.Source.Kubernetes; k != nil {
+		options.Zones = k.Zones
+	}
+	return options
+}
+
+// newKubernetes makes a source that reads the cluster's API server. All watchers of the cluster
+// read it. The holder of a Lease publishes.
+func (w *Watcher) newKubernetes(config kube.Config) (source, error) {
+	c := w.config.Source.Kubernetes
+	clients, namespace, err := connect(w.config)
+	if err != nil {
+		return nil, err
+	}
+	config.Client, config.Dynamic, config.Namespace, config.Identity = clients.Kubernetes, clients.Dynamic, namespace, w.member
+	config.JoinedBy, config.Makers = w.replica.JoinedBy, w.virtual.makers()
+	local, err := kube.New(config)
+	if err != nil {
+		return nil, err
+	}
+	w.client, w.virtual.namespace, w.virtual.local = clients.Kubernetes, namespace, local
+	if c.Kubeconfig == "" { // it runs in a Pod of this cluster
+		zones := c.Zones
+		if len(zones) == 0 {
+			zones = []string{export.DefaultZone}
+		}
+		w.dns = clusterdns.New(clusterdns.Config{
+			Zones: zones, Client: clients.Kubernetes, Namespace: namespace, Watcher: w.member, Node: os.Getenv("NODE_NAME"),
+			MCS:    func() bool { return w.live.Load().MCS },
+			Logger: w.log, Registerer: w.metrics,
+		})
+	}
+	return local, nil
+}
+
+// connect returns access to the API server, and the namespace of the watchers.
+func connect(c *config.Config) (clients kube.Clients, namespace string, err error) {
+	k := c.Source.Kubernetes
+	if clients, err = kube.Connect(k.Kubeconfig, k.Context); err != nil {
+		return clients, "", c.Problem("source.kubernetes", "%v", err)
+	}
+	if namespace = cmp.Or(k.Namespace, os.Getenv("POD_NAMESPACE")); namespace != "" {
+		return clients, namespace, nil
+	}
+	data, err := os.ReadFile("/var/run/secrets/kubernetes.io/serviceaccount/namespace")
+	if err != nil {
+		return clients, "", c.Problem("source.kubernetes", "name the namespace for the Lease, or set POD_NAMESPACE: %v", err)
+	}
+	return clients, strings.TrimSpace(string(data)), nil
+}
+
+// standalone is a source without an API server. Its cluster has one watcher, which needs no election
+// to publish.
+type standalone struct {
+	reader
+	state
+}
+
+// Elect implements source.
+func (standalone) Elect(ctx context.Context, lead func(ctx context.Context)) error {
+	lead(ctx)
+	return nil
+}
+
+// Report implements source. It does nothing, because the log has the problems.
+func (standalone) Report(context.Context) {}
+
+// Outdated implements source. Nothing is created without an API server.
+func (standalone) Outdated() []kube.Outdated { return nil }
+
+func (w *Watcher) newStandalone(c kube.Config) (source, error) {
+	var objects reader
+	var err error
+	if m := w.config.Source.Manifests; m != nil {
+		if objects, err = manifest.New(m.Dir, filepath.Join(w.config.State, "manifests"), c); err != nil {
+			return nil, w.config.Problem("source.manifests.dir", "%v; create it or name another directory", err)
+		}
+	} else if objects, err = newStaticServices(&w.live, c); err != nil {
+		return nil, err
+	}
+	// The first start writes the uid, so all other checks come before.
+	s := state{dir: w.config.State}
+	if w.uid, err = s.uid(); err != nil {
+		return nil, w.config.Problem("state", "%v", err)
+	}
+	objects.Set(w.settings())
+	return standalone{objects, s}, nil
+}
+
+// findings are what the source says of the cluster's objects. They implement [kube.Listener].
+type findings struct {
+	view *view // has the routing rules
+
+	mu              sync.Mutex
+	problems, notes map[string][]api.Reason // by object; guarded by mu
+}
+
+// Found implements [kube.Listener].
+func (f *findings) Found(about kube.Finding) {
+	name := ""
+	var reasons []api.Reason
+	for _, text := range about.Texts {
+		reasons = append(reasons, api.ClassifyExportFinding(text))
+	}
+	switch about.Kind {
+	case "":
+	case "manifest":
+		name = "a manifest"
+	default:
+		name = strings.TrimPrefix(about.Kind+" "+about.Object.String(), "Service ")
+		// Status derives missing gateways from the table.
+		reasons = slices.DeleteFunc(reasons, func(r api.Reason) bool { return r.Cause == api.CauseNoGateway })
+	}
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	said := f.problems
+	if about.Harmless {
+		said = f.notes
+	}
+	if len(reasons) == 0 {
+		delete(said, name)
+	} else {
+		said[name] = reasons
+	}
+}
+
+// Routing implements [kube.Listener].
+func (f *findings) Routing(rules []export.RoutingRule) { f.view.setObjectRules(rules) }
+
+func (f *findings) current() (problems, notes map[string][]api.Reason) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	return maps.Clone(f.problems), maps.Clone(f.notes)
+}

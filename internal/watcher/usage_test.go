@@ -1,0 +1,51 @@
+package watcher
+
+import (
+	"context"
+	"fmt"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/isthmus-dns/isthmus/discovery"
+	"github.com/isthmus-dns/isthmus/discovery/probe"
+	"github.com/isthmus-dns/isthmus/internal/tunnel"
+)
+
+// TestUsageLimitsChecks: a private cluster among many checks its relay, itself, and the clusters that its clients use.
+func TestUsageLimitsChecks(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		table, names := discovery.NewTable(), []string{"hub", "self"}
+		var traffic []tunnel.Traffic
+		u := usage{paths: tunnel.Paths{Table: table, Cluster: "self"}, traffic: func(context.Context) []tunnel.Traffic { return traffic }}
+		checked := func() (clusters []string) {
+			var targets []probe.Target
+			for _, name := range names {
+				record := &discovery.Cluster{Name: name}
+				if name != "hub" {
+					record.Via = []discovery.Relay{{Cluster: "hub"}}
+				}
+				table.Apply(name, discovery.Update{Cluster: record}, discovery.Version{})
+				targets = append(targets, probe.Target{Cluster: name, Tunnel: true})
+			}
+			for _, target := range u.filter(t.Context(), targets) {
+				clusters = append(clusters, target.Cluster)
+			}
+			return clusters
+		}
+		for i := range maxAlwaysChecked {
+			names = append(names, fmt.Sprint("edge", i))
+		}
+		require.Equal(t, names, checked())
+
+		names = append(names, "more")
+		traffic = []tunnel.Traffic{{From: "self", To: "edge1", Calls: 3}, {From: "self", To: "edge2", Calls: 1, Open: 1}, {From: "edge3", To: "self", Calls: 9}}
+		require.Equal(t, []string{"hub", "self", "edge1", "edge2"}, checked())
+
+		time.Sleep(usedFor + time.Second)
+		require.True(t, u.isDue())
+		require.Equal(t, []string{"hub", "self", "edge2"}, checked())
+	})
+}

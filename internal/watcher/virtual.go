@@ -1,0 +1,214 @@
+package watcher
+
+import (
+	"context"
+	"maps"
+	"net"
+	"net/netip"
+	"slices"
+	"sync/atomic"
+	"time"
+
+	corev1 "k8s.io/api/core/v1"
+	discoveryv1 "k8s.io/api/discovery/v1"
+
+	"github.com/isthmus-dns/isthmus/discovery"
+	"github.com/isthmus-dns/isthmus/discovery/answer"
+	"github.com/isthmus-dns/isthmus/discovery/kube"
+	"github.com/isthmus-dns/isthmus/discovery/virtual"
+	"github.com/isthmus-dns/isthmus/gossip/replica"
+	"github.com/isthmus-dns/isthmus/internal/config"
+	"github.com/isthmus-dns/isthmus/internal/tunnel"
+)
+
+const (
+	// virtualSetting is the field of watcher.yaml that asks for virtual IPs, in the watcher's namespace.
+	virtualSetting = "import.virtualIPs"
+	// mcsSetting asks for them in the services' own namespaces, with ServiceImports.
+	mcsSetting = "mcs"
+	// tunnelService is the Service whose slices have the Pods of the cluster's tunnel.
+	tunnelService = "isthmus-tunnel"
+	// virtualSoon is how long changes are collected.
+	virtualSoon = 50 * time.Millisecond
+	// virtualLate is how often virtual IPs are looked at without a change: heartbeats time out without one, and
+	// new addresses become usable.
+	virtualLate = 500 * time.Millisecond
+)
+
+// objects are the local cluster's Kubernetes objects. A [kube.Source] has them.
+type objects interface {
+	LookAt(service discovery.Key)
+	CreatedServices(setting string) map[discovery.Key]*corev1.Service
+	CreatedChanged() <-chan struct{}
+	Namespace(name string) *corev1.Namespace
+	Service(service discovery.Key) *corev1.Service
+	Slices(service discovery.Key) []*discoveryv1.EndpointSlice
+}
+
+// virtualIPs tells package virtual what has changed, and others what it has decided: agents get the
+// addresses, and the source creates the objects.
+type virtualIPs struct {
+	namespace string
+	table     *discovery.Table
+	replica   *replica.Replica
+	decider   *answer.Decider
+	live      *atomic.Pointer[config.Config]
+	local     objects         // nil without an API server: then only the tunnel of this machine has virtual IPs, on loopback
+	tunnel    *tunnel.Process // nil if it is not in this process
+
+	// Changed by run only.
+	now   atomic.Pointer[virtual.IPs]
+	taken atomic.Pointer[map[discovery.Key]uint16] // withheld, because another process listens on that port
+}
+
+func (v *virtualIPs) run(ctx context.Context) error {
+	changes := []func() <-chan struct{}{v.table.Changed, v.replica.Changed}
+	switch {
+	case v.local != nil:
+		changes = append(changes, v.local.CreatedChanged)
+	case v.live.Load().Tunnel.Listen == "":
+		v.replica.SetVirtualIPs(map[discovery.Key][]netip.Addr{}) // agents may know those of a tunnel that has gone
+		<-ctx.Done()
+		return nil
+	}
+	return reconcileOnChange(ctx, virtualSoon, virtualLate, v.reconcile, changes...)
+}
+
+// reconcile brings the virtual IPs up to date.
+func (v *virtualIPs) reconcile() {
+	c, before := v.live.Load(), v.last()
+	world := virtual.World{
+		Now: time.Now(), Table: v.table, Viewer: v.replica.View(), Gateways: v.replica.Gateways(), Decider: v.decider, Limit: c.Import.MaxVirtualIPs,
+		PerCluster: c.Import.PerCluster,
+	}
+	var now virtual.IPs
+	var ports map[discovery.Key][]discovery.VirtualPort
+	if v.local == nil {
+		world.Loopback = true
+		if now = before.Next(world); now.Ports == nil {
+			return // agents keep what they know
+		}
+		_, port, _ := net.SplitHostPort(c.Tunnel.Listen) // clusters of two demos on one machine have the same names
+		world.Existing = now.OnLoopback(c.Cluster + ":" + port)
+		now = now.Next(world)
+		// A service that arrived between the two steps has no address yet. Released tunnels would listen for it on all addresses.
+		ports = maps.Clone(now.Ports)
+		maps.DeleteFunc(ports, func(service discovery.Key, _ []discovery.VirtualPort) bool { return len(now.Usable[service]) == 0 })
+	} else {
+		if world.Existing = v.existing(); world.Existing == nil {
+			return // the cluster is not known yet
+		}
+		world.Tunnel = v.local.Slices(discovery.MakeKey(v.namespace, tunnelService))
+		if svc := v.local.Service(discovery.MakeKey(v.namespace, tunnelService)); svc != nil {
+			world.TunnelSelector = svc.Spec.Selector
+		}
+		world.Reserved = v.local.Slices(discovery.MakeKey(v.namespace, virtual.Reservations))
+		if c.MCS {
+			world.Namespace = v.local.Namespace
+		}
+		now = before.Next(world)
+		ports = now.Ports
+	}
+	v.now.Store(&now)
+	if v.local != nil {
+		for _, service := range now.Since(before) {
+			v.local.LookAt(service)
+		}
+	}
+	v.publish(now.Usable, ports)
+}
+
+// publish gives the virtual IPs to agents. A tunnel in this process listens first.
+func (v *virtualIPs) publish(addrs map[discovery.Key][]netip.Addr, ports map[discovery.Key][]discovery.VirtualPort) {
+	if v.tunnel != nil {
+		taken := v.tunnel.Listen(addrs, ports)
+		v.taken.Store(&taken)
+		addrs, ports = maps.Clone(addrs), maps.Clone(ports)
+		for service := range taken {
+			delete(addrs, service)
+			delete(ports, service)
+		}
+	}
+	v.replica.LeadVirtualIPs(addrs, ports)
+}
+
+// takenPorts returns the virtual IPs that are withheld, each with its port that another process listens on.
+func (v *virtualIPs) takenPorts() map[discovery.Key]uint16 {
+	if taken := v.taken.Load(); taken != nil {
+		return *taken
+	}
+	return nil
+}
+
+// existing returns the virtual IPs that Kubernetes has, nil if that is not known yet.
+func (v *virtualIPs) existing() map[discovery.Key]virtual.Existing {
+	existing := map[discovery.Key]virtual.Existing{}
+	for _, setting := range []string{virtualSetting, mcsSetting} {
+		created := v.local.CreatedServices(setting)
+		if created == nil {
+			return nil
+		}
+		for service, svc := range created {
+			_, has := existing[service] // in the watcher's namespace, which tenants cannot change
+			if setting == mcsSetting && (has || svc.Name != virtual.Name(service)) {
+				continue
+			}
+			x := virtual.Existing{Addresses: svc.Spec.ClusterIPs, Standard: setting == mcsSetting, Ports: svc.Spec.Ports, Selector: len(svc.Spec.Selector) > 0}
+			x.Empty = x.Selector && len(v.local.Slices(discovery.MakeKey(svc.Namespace, svc.Name))) == 0
+			existing[service] = x
+		}
+	}
+	return existing
+}
+
+// tunnels returns where the Pods of the cluster's tunnel that are ready or are draining have their metrics. It returns nil
+// without Kubernetes.
+func (v *virtualIPs) tunnels() []netip.AddrPort {
+	if v.local == nil {
+		return nil
+	}
+	all := []netip.AddrPort{}
+	found := v.local.Slices(discovery.MakeKey(v.namespace, tunnelService))
+	for _, slice := range found {
+		if slice.AddressType != found[0].AddressType {
+			continue // Pods with addresses of two families are in slices of both
+		}
+		i := slices.IndexFunc(slice.Ports, func(p discoveryv1.EndpointPort) bool { return p.Name != nil && *p.Name == "http" && p.Port != nil })
+		for _, e := range slice.Endpoints {
+			serving := e.Conditions.Serving == nil || *e.Conditions.Serving
+			if i < 0 || !serving || len(e.Addresses) == 0 {
+				continue
+			}
+			if addr, err := netip.ParseAddr(e.Addresses[0]); err == nil {
+				all = append(all, netip.AddrPortFrom(addr, uint16(*slice.Ports[i].Port)))
+			}
+		}
+	}
+	return all
+}
+
+// last returns what was decided last.
+func (v *virtualIPs) last() virtual.IPs {
+	if now := v.now.Load(); now != nil {
+		return *now
+	}
+	return virtual.IPs{}
+}
+
+// makers returns those of virtual IPs: one for the watcher's namespace, and one for the services' own.
+func (v *virtualIPs) makers() map[string]kube.Maker {
+	maker := func(standard bool) kube.Maker {
+		return func(service discovery.Key) (wanted []kube.Object, known bool) {
+			ips := v.last()
+			all, known := ips.Objects(service, standard, v.namespace, v.local.Slices(service))
+			if reservation := ips.Reservation(service, v.namespace); reservation != nil && !standard {
+				all = append(all, reservation)
+			}
+			for _, o := range all {
+				wanted = append(wanted, o)
+			}
+			return wanted, known
+		}
+	}
+	return map[string]kube.Maker{virtualSetting: maker(false), mcsSetting: maker(true)}
+}
