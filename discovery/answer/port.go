@@ -1,6 +1,7 @@
 package answer
 
 import (
+	"cmp"
 	"fmt"
 	"net/netip"
 	"slices"
@@ -163,5 +164,6 @@ func (d *Decider) Gaps() (all []Gap) {
 		}
 		return len(all) < maxGaps
 	})
+	slices.SortFunc(all, func(a, b Gap) int { return cmp.Compare(a.Service, b.Service) })
 	return all
 }
