@@ -25,6 +25,11 @@ type router struct {
 	decider *answer.Decider
 }
 
+// NewRouter returns the tunnel's router. The decider must be that of the source.
+func NewRouter(source answer.Source, decider *answer.Decider) tunnel.Router {
+	return router{source, decider}
+}
+
 // Route implements tunnel.Router.
 func (r router) Route(to tunnel.Target, client netip.Addr) (peers []tunnel.Peer) {
 	key := keyOf(to)
