@@ -2,7 +2,7 @@
 // watcher's API share it, so they agree whenever they have the same data.
 //
 // A decision has three inputs: the service's records (discovery.Table), the state of clusters and gateways (state.go),
-// and the routing policy. The first two determine the route to each cluster (route.go). Package locality divides the
+// and the routing policy. From the first two, package route determines the path to each cluster. Package locality divides the
 // answers among the clusters. The decision is cached in the service's entry until an input changes.
 //
 // The package handles no DNS messages and does no I/O. Its data comes from a Source.
@@ -16,6 +16,7 @@ import (
 
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/discovery/locality"
+	"github.com/isthmus-dns/isthmus/internal/route"
 )
 
 // Decider makes routing decisions for the clients in one locality. All Deciders of a Source share one tracker.
@@ -72,7 +73,7 @@ func (d *Decider) Decide(e *discovery.Entry) *Decision {
 		return old
 	}
 	viewer := d.viewer(s)
-	routes, candidates := s.buildRoutes(&viewer, e)
+	routes, candidates := s.buildRoutes(e, s.paths.Resolve(e))
 	decision := s.decide(&viewer, e, routes, candidates)
 	decision.generation = s.generation
 	e.SetMemo(d, decision)
@@ -100,12 +101,13 @@ func (d *Decider) viewer(s *state) discovery.Viewer {
 	return v
 }
 
-// buildRoutes calls buildRoute for every cluster that exports a service.
-func (s *state) buildRoutes(viewer *discovery.Viewer, e *discovery.Entry) ([]Route, []locality.Candidate) {
+// buildRoutes returns the route to each cluster that exports a service, and that cluster as a candidate.
+func (s *state) buildRoutes(e *discovery.Entry, paths []route.Path) ([]Route, []locality.Candidate) {
 	routes, candidates := make([]Route, len(e.Candidates)), make([]locality.Candidate, len(e.Candidates))
-	closed, tunnelOnly := false, s.tunnelOnly(viewer, e)
-	for i, c := range e.Candidates {
-		routes[i], candidates[i] = s.buildRoute(viewer, e.Key, c, tunnelOnly)
+	closed := false
+	for i := range paths {
+		routes[i] = routeOf(&paths[i])
+		candidates[i] = s.candidateOf(e.Candidates[i], routes[i].Reach, paths[i].Hops)
 		closed = closed || routes[i].closed != nil
 	}
 	countServing(e, candidates)

@@ -107,12 +107,13 @@ func (d *Decider) Explain(q Question) (*Explanation, error) {
 	if err != nil {
 		return nil, err
 	}
-	if viewer.Cluster != "" && viewer.Cluster != s.viewer.Cluster { // a viewer outside all clusters has no CIDRs
+	if viewer.Cluster != s.viewer.Cluster {
 		there := *s
-		there.routable = s.routableFrom(viewer.Cluster)
+		there.paths = s.paths.From(&viewer)
 		s = &there
 	}
-	routes, candidates := s.buildRoutes(&viewer, e)
+	paths := s.paths.Resolve(e)
+	routes, candidates := s.buildRoutes(e, paths)
 	unreachable := name.unreachableReason(&routes[0])
 	if unreachable != "" {
 		routes[0], candidates[0].Reach = Route{Reach: locality.NoAddress}, locality.NoAddress
@@ -141,7 +142,7 @@ func (d *Decider) Explain(q Question) (*Explanation, error) {
 			out.Client.setAffinity(decision)
 		}
 	}
-	out.Candidates = d.explain(s, &viewer, decision, candidates)
+	out.Candidates = d.explain(s, &viewer, decision, paths, candidates)
 	if unreachable != "" {
 		out.Candidates[0].Problem = unreachable
 	}

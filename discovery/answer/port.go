@@ -3,7 +3,6 @@ package answer
 import (
 	"cmp"
 	"fmt"
-	"net/netip"
 	"slices"
 
 	"github.com/isthmus-dns/isthmus/discovery"
@@ -17,22 +16,6 @@ import (
 // minTakeoverShare is the share that fully healthy clusters must already have to take over the others' traffic. It is
 // one half, less rounding: a blocked port must not more than double any cluster's load.
 const minTakeoverShare = 0.499
-
-// closedPorts returns the gateway ports that are down on all of a cluster's addresses.
-func (s *state) closedPorts(cluster string, service *discovery.Service, ips []gatewayIP) (ports []uint16) {
-	if len(service.Ports) < 2 {
-		return nil
-	}
-	for _, check := range ips[0].gateway.PortChecks(nil, service) {
-		if !slices.ContainsFunc(ips, func(ip gatewayIP) bool {
-			state := s.gateways.State(cluster, discovery.GatewayAddress{AddrPort: netip.AddrPortFrom(ip.addr, check.Port), Check: check.Check})
-			return !state.Known || state.Up
-		}) {
-			ports = append(ports, check.Port)
-		}
-	}
-	return ports
-}
 
 // reopenUniquePorts restores closed ports that no other cluster serves: a port that may be down is better than none.
 func reopenUniquePorts(e *discovery.Entry, routes []Route, candidates []locality.Candidate) {

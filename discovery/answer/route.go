@@ -8,11 +8,11 @@ import (
 
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/discovery/locality"
+	"github.com/isthmus-dns/isthmus/internal/route"
 )
 
-// MaxAddresses limits the addresses per family in a route to a remote cluster. 250 A records fill a message of 4,096
-// bytes, and a client uses only the first few.
-const MaxAddresses = 250
+// MaxAddresses limits the addresses per family in a route to a remote cluster.
+const MaxAddresses = route.MaxAddresses
 
 // Route is how clients reach a service in one cluster.
 type Route struct {
@@ -22,8 +22,7 @@ type Route struct {
 	port   uint16       // the gateways' own, 0 if they name none
 	closed []uint16     // gateway ports that are down while others are up
 	sets   []addressSet // of gateways that do not all have the same weight, else nil
-	tunnel []net.IP     // of the cluster's tunnel, which clients never get
-	// plaintext reports that the cluster has gateways, and that clients may not use them: see state.tunnelOnly.
+	// plaintext reports that the cluster has gateways, and that clients may not use them.
 	plaintext bool
 }
 
@@ -111,59 +110,61 @@ func (r *Route) mappedPort(p *discovery.Port) uint16 {
 	return (&discovery.Gateway{Port: r.port}).PortFor(p)
 }
 
-// buildRoute returns a viewer's route to a service in one cluster, and that cluster as a candidate for
-// locality.Decide. key identifies the virtual IP. tunnelOnly excludes the gateways of remote clusters.
-func (s *state) buildRoute(viewer *discovery.Viewer, key discovery.Key, export discovery.Candidate, tunnelOnly bool) (Route, locality.Candidate) {
-	c, service := s.record(export.Cluster), export.Service
-	out := locality.Candidate{
-		Cluster: c.Name, Locality: c.Locality, Ready: service.Ready(), Total: service.Total(), Weight: service.Weight,
-		Freshness: s.liveness.states[c.Name], Spare: c.Drained || service.Drained,
+// routeOf returns what answers need of a path. One through the tunnel has no address: clients get the virtual IP.
+func routeOf(p *route.Path) (r Route) {
+	switch p.Reach {
+	case locality.ByService, locality.ByEndpoint:
+		return NewRoute(p.Reach, p.Addrs)
+	case locality.ByGateway:
+		r = gatewayRoute(p.Hops)
+		r.closed = p.Closed
+		return r
+	default:
+		return Route{Reach: p.Reach, plaintext: p.Excluded}
 	}
-	local := viewer.Cluster != "" && viewer.Cluster == c.Name
-	// An external service with only host names is reached through gateways even from the local cluster.
-	if hosted := service.Kind == discovery.KindExternal && len(service.Endpoints) == 0 && len(service.Gateways) > 0; local && !hosted {
-		addrs := service.ClusterIPs
-		if service.Kind != discovery.KindClusterIP || len(addrs) == 0 {
-			addrs = service.ServingEndpoints()
-		}
-		r := NewRoute(locality.ByService, addrs)
-		out.Reach = r.Reach
-		return r, out
-	}
-	if excludesViewer(export, viewer) {
-		out.Reach = locality.NoAddress
-		return Route{Reach: out.Reach}, out
-	}
-	ips, reach := s.serviceGatewayIPs(viewer, c, service)
-	r := Route{Reach: reach}
-	if tunnelOnly && !local && !service.Tunnel && (len(ips) > 0 || reach == locality.Unresolved) {
-		r = Route{Reach: locality.NoTunnel, plaintext: true}
-	} else if len(ips) > 0 {
-		ips = selectGatewayIPs(ips, service)
-		r = gatewayRoute(ips, &out)
-		if service.Tunnel {
-			r = s.tunnelRoute(viewer, key, r)
-		} else {
-			r.closed = s.closedPorts(c.Name, service, ips)
-		}
-	}
-	if c.SharesNetwork(viewer.Network) {
-		// Endpoints are not measured. They are as far away as the gateways.
-		routable := slices.DeleteFunc(service.ServingEndpoints(), func(a netip.Addr) bool { return !s.routable(a) })
-		if direct := NewRoute(locality.ByEndpoint, routable); direct.Reach.OK() {
-			r = direct
-		} else if r.Reach == locality.NoGateway && service.Ready() == 0 {
-			r.Reach = locality.NoAddress // it needs no gateway once an endpoint is ready
-		}
-	}
-	out.Reach = r.Reach
-	return r, out
 }
 
-// excludesViewer reports whether isthmus.dev/clients excludes the viewer's cluster. That cluster's agents never
-// receive the service, so this matters only for Question.From.
-func excludesViewer(c discovery.Candidate, viewer *discovery.Viewer) bool {
-	return !c.Service.Policy(c.Cluster).IsVisibleTo(viewer.Cluster)
+func gatewayRoute(hops []route.Hop) Route {
+	addrs := make([]netip.Addr, len(hops))
+	weight := func(h route.Hop) uint64 { return uint64(max(h.Gateway.Weight, 1)) }
+	uneven := false
+	for i, h := range hops {
+		addrs[i], uneven = h.Addr, uneven || weight(h) != weight(hops[0])
+	}
+	r := NewRoute(locality.ByGateway, addrs)
+	r.port = hops[0].Gateway.Port
+	for first := 0; uneven && first < len(hops); {
+		last := first + 1
+		for last < len(hops) && hops[last].Gateway == hops[first].Gateway {
+			last++
+		}
+		own := NewRoute(locality.ByGateway, addrs[first:last])
+		r.sets = append(r.sets, addressSet{weight: weight(hops[first]), v4: own.V4, v6: own.V6})
+		first = last
+	}
+	return r
+}
+
+// candidateOf returns an export as a candidate for locality.Decide, with the state and lowest round-trip time of its hops.
+func (s *state) candidateOf(export discovery.Candidate, reach locality.Reach, hops []route.Hop) locality.Candidate {
+	c, service := s.paths.Record(export.Cluster), export.Service
+	out := locality.Candidate{
+		Cluster: c.Name, Locality: c.Locality, Ready: service.Ready(), Total: service.Total(), Weight: service.Weight, Reach: reach,
+		Freshness: s.liveness.states[c.Name], Spare: c.Drained || service.Drained,
+	}
+	for _, h := range hops {
+		out.Gateway = max(out.Gateway, h.Health) // they are equally healthy, or never checked
+		if h.RTT == 0 {
+			continue
+		}
+		if out.RTT == 0 || h.RTT < out.RTT {
+			out.RTT = h.RTT
+		}
+		if band := s.health[c.Name][h.Measured].band; band != locality.NoBand && (out.Band == locality.NoBand || band < out.Band) {
+			out.Band = band
+		}
+	}
+	return out
 }
 
 // countServing counts only serving endpoints as ready, if any reachable cluster has one. Otherwise all published ones count: the

@@ -10,6 +10,7 @@ import (
 
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/discovery/locality"
+	"github.com/isthmus-dns/isthmus/internal/route"
 )
 
 // Source is what decisions depend on. Its functions are called for each query: they
@@ -36,12 +37,8 @@ type state struct {
 	gateways   *discovery.GatewayStates
 	health     map[string]map[discovery.GatewayAddress]health // by cluster
 	liveness   *liveness
-	// routable reports whether clients may be sent to an address of a remote cluster.
-	routable func(netip.Addr) bool
-	// taken holds remote addresses that conflict with something in the viewer's cluster. An address is exempt if the
-	// local record of the same service has it too.
-	taken discovery.Taken
-	table *discovery.Table
+	taken      discovery.Taken // parsed from the viewer
+	paths      *route.View
 }
 
 // health is the part of a gateway's state that decisions depend on.
@@ -101,12 +98,12 @@ func (t *tracker) updateLocked() *state {
 	}
 	s := &state{
 		viewer: viewer, records: t.source.Table.Records(), policies: t.compileLocked(viewer.Routing),
-		gateways: t.source.Gateways(), liveness: t.liveness.Load(), taken: old.taken, table: t.source.Table,
+		gateways: t.source.Gateways(), liveness: t.liveness.Load(), taken: old.taken,
 	}
 	if old.viewer == nil || viewer.Taken != old.viewer.Taken {
 		s.taken = discovery.ParseTaken(viewer.Taken)
 	}
-	s.routable = s.routableFrom(viewer.Cluster)
+	s.paths = route.New(viewer, *s.records, route.Live{Cluster: viewer.Cluster, Table: t.source.Table, Gateways: s.gateways, Taken: s.taken})
 	s.health = healthOf(s.gateways, old.health)
 	s.generation = old.generation
 	if s.viewer != old.viewer || s.records != old.records || s.policies != old.policies || !maps.Equal(s.liveness.states, old.liveness.states) ||
@@ -151,19 +148,12 @@ func (t *tracker) compileLocked(routing string) *locality.Policies {
 	return t.policies
 }
 
-// routableFrom returns a filter for the remote addresses that a cluster's clients may be sent to. cluster is "" for
-// clients outside all clusters.
-func (s *state) routableFrom(cluster string) func(netip.Addr) bool {
-	return discovery.FitFrom(discovery.FindCluster(*s.records, cluster))
-}
-
-// record returns a cluster's own record. A service may be in the table a moment before
-// its cluster's record: then only the name is known.
-func (s *state) record(cluster string) *discovery.Cluster {
-	if c := discovery.FindCluster(*s.records, cluster); c != nil {
-		return c
+// Paths returns the view that decisions are made from, or nil until the clients' location is known.
+func (t *tracker) Paths() *route.View {
+	if s := t.current(); s != nil {
+		return s.paths
 	}
-	return &discovery.Cluster{Name: cluster}
+	return nil
 }
 
 // Policy returns the routing policy of a service.
@@ -177,5 +167,5 @@ func (t *tracker) Policy(service discovery.Key) locality.Policy {
 // Fit reports whether clients may be sent to an address of another cluster.
 func (t *tracker) Fit(addr netip.Addr) bool {
 	s := t.current()
-	return s != nil && s.routable(addr)
+	return s != nil && s.paths.Fit(addr)
 }

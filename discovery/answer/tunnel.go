@@ -1,15 +1,11 @@
 package answer
 
 import (
-	"bytes"
 	"fmt"
-	"net"
-	"net/netip"
 	"slices"
 	"strings"
 
 	"github.com/isthmus-dns/isthmus/discovery"
-	"github.com/isthmus-dns/isthmus/discovery/locality"
 )
 
 // Some services are reachable only through the tunnel. Their names resolve to a virtual IP in the local cluster, which
@@ -154,33 +150,6 @@ func memberEntry(host, cluster string, member *discovery.Service) *discovery.Ent
 	}
 }
 
-// tunnelOnly reports whether the clients of a service must not be sent to plaintext gateways, because the viewer requires the
-// tunnel and some cluster, healthy or not, exports the service through it. The table decides: e may be a part of the service,
-// such as one cluster, one member, or the clusters that a connection has not tried yet.
-//
-// Endpoints on a shared network stay reachable. The viewer has a network only if its own configuration names one, and
-// import.networks limits the clusters that may claim it.
-func (s *state) tunnelOnly(viewer *discovery.Viewer, e *discovery.Entry) bool {
-	if !viewer.RequireTunnel {
-		return false
-	}
-	tunnelled := func(c discovery.Candidate) bool { return c.Service.Tunnel }
-	if slices.ContainsFunc(e.Candidates, tunnelled) {
-		return true
-	}
-	whole := s.table.Lookup(e.Key)
-	return whole != nil && slices.ContainsFunc(whole.Candidates, tunnelled)
-}
-
-// tunnelRoute returns the route through a cluster's tunnel. It has no address: clients get the virtual IP.
-func (s *state) tunnelRoute(viewer *discovery.Viewer, key discovery.Key, to Route) Route {
-	here := viewer.Cluster == s.viewer.Cluster // only the local cluster's virtual IPs are known
-	if viewer.Cluster == "" || here && (viewer.VirtualIPs == discovery.VirtualIPsNever || (s.gateways == nil || len(s.gateways.Ports[key]) == 0)) {
-		return Route{Reach: locality.NoTunnel}
-	}
-	return Route{Reach: locality.ByTunnel, tunnel: slices.Concat(to.V4, to.V6)}
-}
-
 // noTunnelProblem explains why clients cannot use the tunnel, with the remedy. key identifies the missing virtual IP.
 func (s *state) noTunnelProblem(viewer *discovery.Viewer, key discovery.Key) string {
 	const needs = "reachable only through the tunnel, "
@@ -189,21 +158,10 @@ func (s *state) noTunnelProblem(viewer *discovery.Viewer, key discovery.Key) str
 		return needs + "which accepts only clients inside a cluster"
 	case viewer.VirtualIPs == discovery.VirtualIPsNever:
 		return needs + "and clients need a virtual IP for that: remove `import.virtualIPs: never` from watcher.yaml"
-	case len(s.record(viewer.Cluster).Tunnel) == 0:
+	case len(s.paths.Local().Tunnel) == 0:
 		return needs + "and no virtual IP of " + viewer.Cluster + " routes to it: if there is no tunnel in " + viewer.Cluster + ", " + discovery.RemedyTunnel
 	case len(key) > MaxMemberKey:
 		return needs + fmt.Sprintf("and a virtual IP needs a shorter name: HOST.CLUSTER.NAME.NAMESPACE may have %d characters", MaxMemberKey)
 	}
 	return needs + "and it has no virtual IP in " + viewer.Cluster + " yet: if this persists, raise import.maxVirtualIPs in watcher.yaml"
-}
-
-// relaysUp returns the relays of a route through the tunnel, in order of preference.
-func (s *state) relaysUp(viewer *discovery.Viewer, cluster string, r *Route) (relays []string) {
-	for _, ip := range slices.SortedFunc(slices.Values(r.tunnel), func(a, b net.IP) int { return bytes.Compare(a, b) }) {
-		addr, _ := netip.AddrFromSlice(ip)
-		if relay := s.record(viewer.Cluster).RelayAt(s.record(cluster), addr); relay != "" {
-			relays = append(relays, relay)
-		}
-	}
-	return relays
 }

@@ -9,6 +9,7 @@ import (
 
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/discovery/locality"
+	"github.com/isthmus-dns/isthmus/internal/route"
 )
 
 // remedyUseSRV is the remedy for ports that an address query does not reveal.
@@ -71,11 +72,12 @@ func (d *Decider) Why(e *discovery.Entry) []Explained {
 		return nil
 	}
 	viewer := d.viewer(s)
-	routes, candidates := s.buildRoutes(&viewer, e)
-	return d.explain(s, &viewer, s.decide(&viewer, e, routes, candidates), candidates)
+	paths := s.paths.Resolve(e)
+	routes, candidates := s.buildRoutes(e, paths)
+	return d.explain(s, &viewer, s.decide(&viewer, e, routes, candidates), paths, candidates)
 }
 
-func (d *Decider) explain(s *state, viewer *discovery.Viewer, decision *Decision, candidates []locality.Candidate) []Explained {
+func (d *Decider) explain(s *state, viewer *discovery.Viewer, decision *Decision, paths []route.Path, candidates []locality.Candidate) []Explained {
 	out := make([]Explained, len(candidates))
 	for i, c := range candidates {
 		v, r := decision.All.Verdicts[i], &decision.Routes[i]
@@ -87,7 +89,7 @@ func (d *Decider) explain(s *state, viewer *discovery.Viewer, decision *Decision
 		case v.Tier == locality.TierOut:
 			state = "out"
 		}
-		access := s.record(c.Cluster).AccessTo(decision.Entry.Candidates[i].Service)
+		access := s.paths.Record(c.Cluster).AccessTo(decision.Entry.Candidates[i].Service)
 		out[i] = Explained{
 			Cluster: c.Cluster, Locality: c.Locality.String(), State: state, Tier: v.Tier.String(), Priority: v.Priority, Weight: v.Weight, Share: v.Share,
 			Ready: c.Ready, Total: c.Total, Way: c.Reach.String(), Gateway: gatewayState(c), RTTSeconds: c.RTT.Seconds(),
@@ -117,13 +119,19 @@ func (d *Decider) explain(s *state, viewer *discovery.Viewer, decision *Decision
 		if text := decision.describeGap(i); text != "" && out[i].Problem == "" {
 			out[i].Problem = text + ": " + remedyUseSRV
 		}
-		if c.Reach == locality.ByTunnel {
-			out[i].Via = strings.Join(s.relaysUp(viewer, c.Cluster, r), ",")
+		var tunnel []string
+		if r.Reach == locality.ByTunnel {
+			for _, hop := range paths[i].Hops {
+				tunnel = append(tunnel, cmp.Or(hop.Relay, hop.Addr.Unmap().String()))
+			}
+			if paths[i].Hops[0].Relay != "" {
+				out[i].Via = strings.Join(tunnel, ",")
+			}
 		}
-		out[i].Why = formatLine(c, v, r, &out[i])
+		out[i].Why = formatLine(c, v, r, tunnel, &out[i])
 		if of := decision.Entry.Candidates[i]; len(of.Service.Clients) > 0 && !of.Service.Audit {
 			only := "for clients in " + strings.Join(of.Service.Clients, ", ") + " only"
-			if !excludesViewer(of, viewer) {
+			if !s.paths.IsHidden(of) {
 				only = out[i].Rule + "; " + only
 			}
 			out[i].Rule = only
@@ -157,8 +165,8 @@ func gatewayState(c locality.Candidate) string {
 	return "-"
 }
 
-// formatLine returns the human-readable line, dropping addresses until it fits MaxLine.
-func formatLine(c locality.Candidate, v locality.Verdict, r *Route, x *Explained) string {
+// formatLine returns the human-readable line, dropping addresses until it fits MaxLine. tunnel has the addresses or relays of one.
+func formatLine(c locality.Candidate, v locality.Verdict, r *Route, tunnel []string, x *Explained) string {
 	via := "gateway"
 	switch r.Reach {
 	case locality.ByService, locality.NoAddress:
@@ -170,12 +178,12 @@ func formatLine(c locality.Candidate, v locality.Verdict, r *Route, x *Explained
 	}
 	start := fmt.Sprintf("%s: %s ready=%d/%d %s=", c.Cluster, v.Standing(), c.Ready, c.Total, via)
 	end := fmt.Sprintf(" up=%s rtt=%s age=%s rule=%q", x.Gateway, locality.RoundTrip(c.RTT), x.Age, x.Rule)
-	var all []string
-	for _, ip := range slices.Concat(r.V4, r.V6, r.tunnel) {
+	all := tunnel
+	for _, ip := range slices.Concat(r.V4, r.V6) {
 		all = append(all, ip.String())
 	}
 	if x.Via != "" {
-		start, all = start+"via:", strings.Split(x.Via, ",")
+		start += "via:"
 	}
 	if len(all) == 0 {
 		return start + "-" + end
@@ -199,14 +207,14 @@ func (d *Decider) GatewaysUp(c *discovery.Cluster) string {
 	for _, set := range c.GatewaySets {
 		for i := range set.Gateways {
 			total++
-			var ips []gatewayIP
+			var hops []route.Hop
 			if s != nil {
-				ips, _ = s.gatewayIPs(&discovery.Viewer{}, c, &set.Gateways[i], set.Gateways[i].PortChecks(nil, nil))
+				hops = s.paths.GatewayHops(c, &set.Gateways[i])
 			}
 			switch {
-			case slices.ContainsFunc(ips, func(ip gatewayIP) bool { return ip.status == locality.GatewayUp }):
+			case slices.ContainsFunc(hops, func(h route.Hop) bool { return h.Health == locality.GatewayUp }):
 				up++
-			case len(ips) == 0 || slices.ContainsFunc(ips, func(ip gatewayIP) bool { return ip.status != locality.GatewayDown }):
+			case len(hops) == 0 || slices.ContainsFunc(hops, func(h route.Hop) bool { return h.Health != locality.GatewayDown }):
 				unknown++
 			}
 		}

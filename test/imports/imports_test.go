@@ -78,8 +78,8 @@ var layers = []string{
 	"internal/watcher internal/agent internal/install internal/clusters internal/demo",
 	"internal/config internal/pki internal/status internal/tunnel internal/relay gossip/tunnel plugin deploy",
 	"gossip",
-	"discovery/answer discovery/export discovery/kube discovery/locality discovery/manifest discovery/probe discovery/virtual",
-	"internal/route",
+	"discovery/answer discovery/export discovery/kube discovery/manifest discovery/probe discovery/virtual",
+	"internal/route discovery/locality",
 	"discovery internal/ledger",
 	"internal/access internal/accesslog internal/dial internal/finding internal/lifecycle internal/pods " +
 		"discovery/atomicfile discovery/lognews discovery/suggest gossip/limit",

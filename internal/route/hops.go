@@ -1,0 +1,173 @@
+package route
+
+import (
+	"cmp"
+	"net/netip"
+	"slices"
+	"time"
+
+	"github.com/isthmus-dns/isthmus/discovery"
+	"github.com/isthmus-dns/isthmus/discovery/locality"
+)
+
+// MaxAddresses limits the addresses per family in a path to a remote cluster. 250 A records fill a message of 4,096
+// bytes, and a client uses only the first few.
+const MaxAddresses = 250
+
+// Hop is the first step to a remote cluster: an address of its gateway or tunnel, or a relay.
+type Hop struct {
+	Gateway *discovery.Gateway
+	Addr    netip.Addr // invalid with a Relay
+	Relay   string
+	Health  locality.Gateway
+	RTT     time.Duration
+	// Measured is the key of the health check that RTT is from.
+	Measured discovery.GatewayAddress
+}
+
+// serviceHops lists the hops of an export's entry. If there is none, reach says why.
+func (v *View) serviceHops(c Class, service *discovery.Service) (hops []Hop, reach locality.Reach) {
+	reach = locality.NoGateway
+	var checks [discovery.MaxPortChecks]discovery.PortCheck
+	for i := range c.Gateways {
+		found, why := v.gatewayHops(c.cluster, &c.Gateways[i], c.Gateways[i].PortChecks(checks[:0], service))
+		if c.Entry == Gateway { // a tunnel is authenticated, so a conflicting address is harmless
+			found, why = v.dropConflicting(c.cluster, service, found, why)
+		}
+		hops = append(hops, found...)
+		if why == locality.Unresolved || reach != locality.Unresolved && why != locality.NoGateway {
+			reach = why
+		}
+	}
+	unchecked := func(h Hop) bool { return h.Health == locality.GatewayUnchecked }
+	// Local gateways are checked only by remote clusters, and paths through relays perhaps only while they are used.
+	if name := c.cluster.Name; slices.ContainsFunc(hops, unchecked) && (name == v.live.Cluster || hops[0].Relay != "" || !v.live.Gateways.ChecksAll(name)) {
+		for i := range hops {
+			if unchecked(hops[i]) {
+				hops[i].Health = locality.GatewayUnknown
+			}
+		}
+	}
+	return hops, reach
+}
+
+// GatewayHops lists the addresses of one of a cluster's gateways, apart from any service.
+func (v *View) GatewayHops(c *discovery.Cluster, g *discovery.Gateway) []Hop {
+	hops, _ := v.From(&discovery.Viewer{}).gatewayHops(c, g, g.PortChecks(nil, nil))
+	return hops
+}
+
+// gatewayHops lists the addresses of one gateway, with their state at the ports where it is checked.
+func (v *View) gatewayHops(c *discovery.Cluster, g *discovery.Gateway, checks []discovery.PortCheck) (hops []Hop, reach locality.Reach) {
+	reach = locality.NoGateway
+	addrs := g.Addresses
+	if len(addrs) == 0 && g.Hostname != "" {
+		var known bool
+		if addrs, known = v.live.Gateways.Host(c.Name, g.Hostname); !known {
+			return nil, locality.Unresolved
+		}
+		reach = locality.NoHost
+	}
+	for _, addr := range addrs {
+		// A cluster may route local clients to its own Pods and Services.
+		if !v.fit(addr) && (c.Name != v.viewer.Cluster || !discovery.Fit(addr)) {
+			reach = locality.Refused
+			continue
+		}
+		hop := Hop{Gateway: g, Addr: addr, Health: locality.GatewayDown}
+		v.setHealth(c.Name, &hop, checks)
+		if g.Kind == discovery.GatewayTunnel {
+			if hop.Relay = v.local.RelayAt(c, addr); hop.Relay != "" {
+				hop.Addr = netip.Addr{}
+			}
+		}
+		hops = append(hops, hop)
+	}
+	return hops, reach
+}
+
+// dropConflicting removes the addresses of a remote service that belong to something else in the local cluster, unless the local
+// record of the same service has them too. If none is left, reach says why.
+func (v *View) dropConflicting(c *discovery.Cluster, service *discovery.Service, hops []Hop, reach locality.Reach) ([]Hop, locality.Reach) {
+	if len(v.live.Taken) == 0 || v.viewer.Cluster != v.live.Cluster || c.Name == v.viewer.Cluster {
+		return hops, reach
+	}
+	own := v.live.Table.Service(v.viewer.Cluster, service.Key())
+	left := slices.DeleteFunc(hops, func(h Hop) bool { return v.live.Taken.Has(h.Addr, h.Gateway, service) && !v.local.Names(own, h.Addr) })
+	if len(left) < len(hops) {
+		reach = locality.Refused
+	}
+	return left, reach
+}
+
+// setHealth sets the state and round-trip time of a hop from its health checks.
+func (v *View) setHealth(cluster string, hop *Hop, checks []discovery.PortCheck) {
+	other := false
+	for _, check := range checks {
+		at, state := v.live.Gateways.Find(cluster, discovery.GatewayAddress{AddrPort: netip.AddrPortFrom(hop.Addr, check.Port), Check: check.Check})
+		is := locality.GatewayUnknown
+		switch {
+		case state.Up:
+			is = locality.GatewayUp
+		case state.Known:
+			is = locality.GatewayDown
+		case check.Port != 0 && check.Check != discovery.CheckNone:
+			is = locality.GatewayUnchecked
+		}
+		if !check.Main {
+			other = other || is != locality.GatewayDown
+			continue
+		}
+		if is == locality.GatewayUp || hop.Health != locality.GatewayUp && is < hop.Health {
+			hop.Health = is
+		}
+		if state.RTT > 0 && (hop.RTT == 0 || state.RTT < hop.RTT) {
+			hop.RTT, hop.Measured = state.RTT, at
+		}
+	}
+	if hop.Health == locality.GatewayDown && other {
+		hop.Health = locality.GatewayPartly
+	}
+}
+
+// selectHops returns the addresses for clients, at most MaxAddresses per family. Addresses that are down or not
+// checked yet are omitted as long as there are others. All use the same port, because a client resolves port and
+// address in separate queries; the service's own port is preferred.
+func selectHops(hops []Hop, service *discovery.Service) []Hop {
+	rank := func(h Hop) locality.Gateway { return max(h.Health, locality.GatewayUp) } // one that is never checked counts as up
+	first := rank(slices.MinFunc(hops, func(x, y Hop) int { return cmp.Compare(rank(x), rank(y)) }))
+	hops = slices.DeleteFunc(hops, func(h Hop) bool { return rank(h) > first })
+	best := hops[0].Gateway
+	for _, h := range hops {
+		if !slices.ContainsFunc(service.Ports, func(p discovery.Port) bool { return !p.NoGateway && h.Gateway.PortFor(&p) != p.Port }) {
+			best = h.Gateway
+			break
+		}
+	}
+	remaining := map[bool]int{true: MaxAddresses, false: MaxAddresses} // of IPv4 and IPv6
+	return slices.DeleteFunc(hops, func(h Hop) bool {
+		if h.Gateway.Port != best.Port &&
+			slices.ContainsFunc(service.Ports, func(p discovery.Port) bool { return h.Gateway.PortFor(&p) != best.PortFor(&p) }) {
+			return true
+		}
+		v4 := h.Addr.Unmap().Is4()
+		remaining[v4]--
+		return remaining[v4] < 0
+	})
+}
+
+// closedPorts returns the gateway ports that are down on all of a cluster's addresses.
+func (v *View) closedPorts(cluster string, service *discovery.Service, hops []Hop) (ports []uint16) {
+	if len(service.Ports) < 2 {
+		return nil
+	}
+	for _, check := range hops[0].Gateway.PortChecks(nil, service) {
+		if !slices.ContainsFunc(hops, func(h Hop) bool {
+			state := v.live.Gateways.State(cluster, discovery.GatewayAddress{AddrPort: netip.AddrPortFrom(h.Addr, check.Port), Check: check.Check})
+			return !state.Known || state.Up
+		}) {
+			ports = append(ports, check.Port)
+		}
+	}
+	return ports
+}
