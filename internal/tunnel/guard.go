@@ -29,7 +29,7 @@ func (g guard) CheckAddress(a netip.Addr, remote bool) error {
 	switch at := discovery.Destination(a); {
 	case !remote && isConnectable(a.Unmap()):
 		return nil
-	case !remote || !discovery.FitFrom(g.paths.Record(g.paths.Cluster))(a):
+	case !remote || !g.paths.View().Fit(a):
 		what = "an address of this machine, of a metadata service, or in the local Pod or Service CIDR"
 	case g.isVirtualIP(at): // the CIDRs may be unknown
 		what = "a local virtual IP"
@@ -69,7 +69,7 @@ func (g guard) dialPublished(ctx context.Context, address string) (net.Conn, err
 // An address in the local cluster's own `via` is the administrator's, and may be that of a local egress gateway.
 func (g guard) relayDialer(proxy relay.Proxy) func(context.Context, string) (net.Conn, error) {
 	return func(ctx context.Context, address string) (net.Conn, error) {
-		local := g.paths.Record(g.paths.Cluster)
+		local := g.paths.View().Local()
 		isConfigured := slices.ContainsFunc(local.Via, func(r discovery.Relay) bool { return r.Address == address })
 		if isConfigured || local.Private() && proxy.Applies(address) {
 			return proxy.Dial(ctx, address)

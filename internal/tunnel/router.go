@@ -13,7 +13,7 @@ import (
 	"github.com/isthmus-dns/isthmus/discovery/answer"
 	"github.com/isthmus-dns/isthmus/discovery/locality"
 	"github.com/isthmus-dns/isthmus/gossip/tunnel"
-	"github.com/isthmus-dns/isthmus/internal/relay"
+	"github.com/isthmus-dns/isthmus/internal/route"
 )
 
 // maxClusters limits the clusters that one connection tries, and maxAddresses the addresses of each.
@@ -166,62 +166,38 @@ func pickCandidate(p *locality.Plan, client netip.Addr) int {
 	return p.Pick(rand.Uint64())
 }
 
-// candidatePeers returns where a cluster accepts the connection: at its tunnel, or at a gateway of the service.
+// candidatePeers returns where a cluster accepts the connection: at its tunnel, or where DNS would send the client.
 func (r router) candidatePeers(d *answer.Decision, i int, to tunnel.Target) (peers []tunnel.Peer) {
-	c := d.Entry.Candidates[i]
-	switch {
-	case c.Cluster == r.Viewer().Cluster:
+	c, paths := d.Entry.Candidates[i], r.decider.Paths()
+	switch paths.Forwarding(c, d.Routes[i].Reach, to.Cluster != "") {
+	case route.Local:
 		return []tunnel.Peer{{Cluster: c.Cluster}}
-	case c.Service.Tunnel, c.Service.Switching && to.Cluster != "": // a gateway cannot select a member
-		return r.tunnelPeers(c.Cluster)
-	case r.Viewer().RequireTunnel && d.Routes[i].Reach == locality.ByGateway && slices.ContainsFunc(c.Service.Gateways, isTenantChosen):
-		// The service has just left the tunnel. Connecting to its gateway from here would bypass the client's egress policy.
-		if c.Service.Switching {
-			return r.tunnelPeers(c.Cluster)
-		}
-		return nil
-	}
-	if at := d.Routes[i].Port(findPort(c.Service, to)); at != 0 {
-		for _, v6 := range []bool{false, true} {
-			for _, ip := range d.Routes[i].Addresses(v6, rand.Uint64) {
+	case route.Tunnel:
+		return tunnelPeers(paths, c.Cluster)
+	case route.Gateway, route.Direct:
+		if at := d.Routes[i].Port(findPort(c.Service, to)); at != 0 {
+			for _, ip := range slices.Concat(d.Routes[i].Addresses(false, rand.Uint64), d.Routes[i].Addresses(true, rand.Uint64)) {
 				peers = append(peers, tunnel.Peer{Cluster: c.Cluster, Plain: true, Addr: net.JoinHostPort(ip.String(), strconv.Itoa(int(at)))})
 			}
 		}
+	case route.None:
 	}
 	return sample(peers)
 }
 
-// isTenantChosen reports whether the owner of a Service may have chosen any address for its gateway.
-func isTenantChosen(g discovery.Gateway) bool {
-	return g.Kind != discovery.GatewayLoadBalancer && g.Kind != discovery.GatewayNodePort
-}
-
 // tunnelPeers returns addresses of a cluster's tunnel. Those that are down are used if there is no other.
-func (r router) tunnelPeers(cluster string) []tunnel.Peer {
-	record := discovery.FindCluster(*r.Table.Records(), cluster)
-	if record == nil {
-		return nil
-	}
-	paths := Paths{r.Table, r.Viewer().Cluster}
-	if relays := discovery.FindCluster(*r.Table.Records(), paths.Cluster).RelaysTo(record); len(relays) > 0 {
-		return r.relayedPeers(paths, cluster, relays)
+func tunnelPeers(paths *route.View, cluster string) []tunnel.Peer {
+	hops := paths.TunnelHops(cluster)
+	if len(hops) > 0 && hops[0].Relay != "" {
+		return relayedPeers(paths, cluster, hops)
 	}
 	var up, down []tunnel.Peer
-	for _, g := range record.Tunnel {
-		addrs := g.Addresses
-		if len(addrs) == 0 {
-			addrs, _ = r.Gateways().Host(cluster, g.Hostname)
-		}
-		for _, addr := range addrs {
-			at := netip.AddrPortFrom(addr.Unmap(), g.Port)
-			peer := tunnel.Peer{Cluster: cluster, Addr: at.String()}
-			switch s := r.Gateways().State(cluster, discovery.GatewayAddress{AddrPort: at, Check: discovery.CheckTLS}); {
-			case !r.decider.Fit(addr):
-			case s.Known && !s.Up:
-				down = append(down, peer)
-			default:
-				up = append(up, peer)
-			}
+	for _, hop := range hops {
+		peer := tunnel.Peer{Cluster: cluster, Addr: netip.AddrPortFrom(hop.Addr.Unmap(), hop.Gateway.Port).String()}
+		if hop.Health == locality.GatewayDown {
+			down = append(down, peer)
+		} else {
+			up = append(up, peer)
 		}
 	}
 	if len(up) == 0 {
@@ -232,20 +208,18 @@ func (r router) tunnelPeers(cluster string) []tunnel.Peer {
 
 // relayedPeers returns the paths to a cluster through relays: one address of each, and then a second one. Relays that fail their
 // health checks come last.
-func (r router) relayedPeers(paths Paths, cluster string, relays []string) []tunnel.Peer {
+func relayedPeers(paths *route.View, cluster string, hops []route.Hop) []tunnel.Peer {
 	var rounds [4][]tunnel.Peer
-	for i, g := range discovery.RelayGateways(len(relays)) {
-		first := 0
-		at := discovery.GatewayAddress{AddrPort: netip.AddrPortFrom(g.Addresses[0], g.Port), Check: g.Check}
-		if s := r.Gateways().State(cluster, at); s.Known && !s.Up {
+	for _, hop := range hops {
+		first, addrs := 0, []string{""} // the local cluster needs no address
+		if hop.Health == locality.GatewayDown {
 			first = 2
 		}
-		hops := []relay.Hop{{Relay: paths.Cluster}}
-		if relays[i] != paths.Cluster {
-			hops = paths.Hops(relays[i])
+		if hop.Relay != paths.Local().Name {
+			addrs = sample(paths.RelayAddresses(hop.Relay))
 		}
-		for n, hop := range hops[:min(len(hops), 2)] {
-			rounds[first+n] = append(rounds[first+n], tunnel.Peer{Cluster: cluster, Via: hop.Relay, Addr: hop.Addr})
+		for n, addr := range addrs[:min(len(addrs), 2)] {
+			rounds[first+n] = append(rounds[first+n], tunnel.Peer{Cluster: cluster, Via: hop.Relay, Addr: addr})
 		}
 	}
 	return slices.Concat(rounds[:]...)

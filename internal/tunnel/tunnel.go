@@ -106,7 +106,7 @@ func New(c Config) (*Process, error) {
 	}
 	l.tunnel, server.Accept = t, t.ServeLink
 	return &Process{config: c, tunnel: t, listeners: l, recorder: rec, relay: server, private: &relay.Private{
-		Client: client, Relays: func() []string { return paths.Record(paths.Cluster).Relays() }, Hops: paths.Hops, Accept: t.ServeLink,
+		Client: client, Relays: func() []string { return paths.View().Local().Relays() }, Hops: paths.Hops, Accept: t.ServeLink,
 		Logger: l.log, Registerer: c.Registerer,
 	}}, nil
 }

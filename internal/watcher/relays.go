@@ -72,7 +72,7 @@ func (w *Watcher) dialRelay(ctx context.Context, cluster string) (net.Conn, erro
 // checkRelayed is the health check of a tunnel behind a relay.
 func (w *Watcher) checkRelayed(ctx context.Context, t probe.Target) (time.Duration, error) {
 	paths := w.paths()
-	via := paths.Record(paths.Cluster).RelayAt(paths.Record(t.Cluster), t.Addr)
+	via := paths.View().RelayAt(t.Cluster, t.Addr)
 	if via == "" {
 		return 0, probe.ErrDirect
 	}

@@ -5,7 +5,6 @@ import (
 	"slices"
 	"time"
 
-	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/discovery/probe"
 	"github.com/isthmus-dns/isthmus/internal/tunnel"
 )
@@ -33,9 +32,9 @@ func (u *usage) isDue() bool { return !u.asked.IsZero() && time.Since(u.asked) >
 
 // filter removes the targets behind relays that are not in use, if there are many.
 func (u *usage) filter(ctx context.Context, targets []probe.Target) []probe.Target {
-	local, relayed := u.paths.Record(u.paths.Cluster), map[string]bool{}
+	view, relayed := u.paths.View(), map[string]bool{}
 	for _, t := range targets {
-		if t.Tunnel && t.Cluster != local.Name && isBehindRelay(local, u.paths.Record(t.Cluster)) {
+		if relays := view.Relays(t.Cluster); t.Tunnel && t.Cluster != u.paths.Cluster && len(relays) > 0 && relays[0] != t.Cluster {
 			relayed[t.Cluster] = true
 		}
 	}
@@ -49,11 +48,6 @@ func (u *usage) filter(ctx context.Context, targets []probe.Target) []probe.Targ
 	return slices.DeleteFunc(targets, func(t probe.Target) bool {
 		return t.Tunnel && relayed[t.Cluster] && time.Since(u.used[t.Cluster]) > usedFor
 	})
-}
-
-func isBehindRelay(local, target *discovery.Cluster) bool {
-	relays := local.RelaysTo(target)
-	return len(relays) > 0 && relays[0] != target.Name
 }
 
 func (u *usage) update(ctx context.Context) {
