@@ -23,10 +23,7 @@ func (v *View) RelayAt(cluster string, addr netip.Addr) string {
 // TunnelHops returns all hops to a cluster's tunnel, relays in order of preference.
 func (v *View) TunnelHops(cluster string) (hops []Hop) {
 	c := v.Record(cluster)
-	gateways := c.Tunnel
-	if relays := v.Relays(cluster); len(relays) > 0 {
-		gateways = discovery.RelayGateways(len(relays))
-	}
+	gateways := v.local.TunnelOf(c)
 	for i := range gateways {
 		found, _ := v.gatewayHops(c, &gateways[i], []discovery.PortCheck{{Port: gateways[i].Port, Check: discovery.CheckTLS, Main: true}})
 		hops = append(hops, found...)
