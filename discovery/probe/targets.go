@@ -7,6 +7,7 @@ import (
 	"slices"
 
 	"github.com/isthmus-dns/isthmus/discovery"
+	"github.com/isthmus-dns/isthmus/internal/route"
 )
 
 const (
@@ -24,16 +25,15 @@ const (
 // CheckNone. The order decides what a limit drops: sets come before per-service gateways, and one port of every
 // address before a second port of any.
 func Of(table *discovery.Table, localCluster string) (all []Target) {
-	records := *table.Records()
-	local := discovery.FindCluster(records, localCluster)
-	for _, c := range records {
-		f := &targetCollector{cluster: c, tunnel: local.TunnelOf(c), local: c.Name == localCluster, sets: map[Target]int{}, others: map[Target]int{}}
+	paths := route.Of(table, localCluster)
+	for _, c := range *table.Records() {
+		f := &targetCollector{cluster: c, local: c.Name == localCluster, sets: map[Target]int{}, others: map[Target]int{}}
 		for _, set := range c.GatewaySets {
 			f.addSet(set.Gateways)
 		}
 		for _, shape := range table.Shapes(c.Name) {
 			if shape.Ready { // otherwise it gets no traffic, and many gateways close the port
-				f.addService(shape.Service)
+				f.addService(shape.Service, paths.Classify(discovery.Candidate{Cluster: c.Name, Service: shape.Service}))
 			}
 		}
 		all = append(append(all, interleavePorts(f.sets)...), interleavePorts(f.others)...)
@@ -44,17 +44,17 @@ func Of(table *discovery.Table, localCluster string) (all []Target) {
 // targetCollector collects the targets of one cluster, each with its rank: the first port of any service is checked before the others.
 type targetCollector struct {
 	cluster      *discovery.Cluster
-	tunnel       []discovery.Gateway // as the local cluster reaches it
-	local        bool                // local gateways are only resolved; remote clusters check them
-	sets, others map[Target]int      // others has gateways of services, and other ports of the sets'
+	local        bool           // local gateways are only resolved; remote clusters check them
+	sets, others map[Target]int // others has gateways of services, and other ports of the sets'
 }
 
-func (f *targetCollector) addService(s *discovery.Service) {
-	if s.Tunnel {
-		f.addSet(f.tunnel)
+// addService adds the entry of a service even if the path is direct: it is the fallback, and gives the distance.
+func (f *targetCollector) addService(s *discovery.Service, class route.Class) {
+	gateways := class.Gateways
+	if class.Entry == route.Tunnel {
+		f.addSet(gateways)
 		return
 	}
-	gateways := f.cluster.GatewaysFor(s)
 	var checks []discovery.PortCheck
 	for i := range gateways {
 		checks = gateways[i].PortChecks(checks, s)

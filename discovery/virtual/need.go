@@ -6,6 +6,7 @@ import (
 
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/discovery/answer"
+	"github.com/isthmus-dns/isthmus/internal/route"
 )
 
 // demand decides which services need a virtual IP.
@@ -41,13 +42,8 @@ func (w *World) hasTunnel() bool { return w.Loopback || len(w.Tunnel) > 0 }
 // needsTunnel reports whether a virtual IP must forward to the local tunnel, because a cluster is reachable only through it,
 // or will be in a moment.
 func (w *World) needsTunnel(e *discovery.Entry) bool {
-	return w.hasTunnel() && slices.ContainsFunc(e.Candidates, func(c discovery.Candidate) bool {
-		if !c.Service.AcceptsTunnel() || c.Cluster == w.Viewer.Cluster {
-			return false
-		}
-		record := discovery.FindCluster(*w.Table.Records(), c.Cluster)
-		return record != nil && len(record.Tunnel) > 0 && (!record.SharesNetwork(w.Viewer.Network) || len(c.Service.Endpoints) == 0)
-	})
+	paths := route.New(w.Viewer, *w.Table.Records(), route.Live{})
+	return w.hasTunnel() && slices.ContainsFunc(e.Candidates, func(c discovery.Candidate) bool { return paths.Classify(c).NeedsTunnel })
 }
 
 // parts returns the members and clusters of a service that should have virtual IPs of their own.

@@ -116,7 +116,7 @@ func (p *Plan) newSlice(svc *corev1.Service, cluster, suffix string, family disc
 
 // gatewaySlice returns the slice for the gateways of one cluster. A cluster that is out has none: with
 // `ready: false` alone, kube-proxy would keep sending UDP there.
-func (p *Plan) gatewaySlice(svc *corev1.Service, r *route) *discoveryv1.EndpointSlice {
+func (p *Plan) gatewaySlice(svc *corev1.Service, r *gatewayRoute) *discoveryv1.EndpointSlice {
 	family := discoveryv1.AddressTypeIPv4
 	if r.v6 {
 		family = discoveryv1.AddressTypeIPv6

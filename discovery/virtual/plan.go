@@ -36,7 +36,7 @@ type Plan struct {
 	ports    []port
 	affinity bool
 
-	routes []route         // to remote gateways
+	routes []gatewayRoute  // to remote gateways
 	pods   map[port]string // the names of the local Service's ports, if it forwards to local Pods
 	// viaTunnel reports that the local tunnel replaces the routes. tunnelPorts are those that it gets connections for at the moment.
 	viaTunnel   bool
@@ -129,8 +129,8 @@ func (p port) kubernetes() corev1.Protocol {
 	return corev1.Protocol(strings.ToUpper(p.protocol.String()))
 }
 
-// route forwards to the gateways of one cluster in one address family.
-type route struct {
+// gatewayRoute forwards to the gateways of one cluster in one address family.
+type gatewayRoute struct {
 	cluster string
 	v6      bool
 	addrs   []string
@@ -144,7 +144,7 @@ func Of(decider *answer.Decider, d *answer.Decision, own string) *Plan {
 	p := newPlan(d, own)
 	p.addClusters(d, p.ports)
 	for _, at := range p.ports {
-		if _, served := p.pods[at]; served || slices.ContainsFunc(p.routes, func(r route) bool { return r.ports[at] != 0 }) {
+		if _, served := p.pods[at]; served || slices.ContainsFunc(p.routes, func(r gatewayRoute) bool { return r.ports[at] != 0 }) {
 			continue
 		}
 		some := &discovery.Entry{Key: d.Entry.Key}
@@ -223,8 +223,8 @@ func (p *Plan) addClusters(d *answer.Decision, only []port) {
 			}
 			continue
 		}
-		p.addRoute(route{c.Cluster, false, sortedAddresses(d.Routes[i].V4), ports}, d.V4, i)
-		p.addRoute(route{c.Cluster, true, sortedAddresses(d.Routes[i].V6), ports}, d.V6, i)
+		p.addRoute(gatewayRoute{c.Cluster, false, sortedAddresses(d.Routes[i].V4), ports}, d.V4, i)
+		p.addRoute(gatewayRoute{c.Cluster, true, sortedAddresses(d.Routes[i].V6), ports}, d.V6, i)
 	}
 }
 
@@ -239,8 +239,8 @@ func (p *Plan) limitRoutes(e *discovery.Entry, first int) {
 	for _, r := range routes {
 		rank[r.cluster] = shortHash(p.local + " " + string(p.service) + " " + r.cluster)
 	}
-	slices.SortStableFunc(routes, func(x, y route) int { return cmp.Compare(rank[x.cluster], rank[y.cluster]) })
-	routes = slices.DeleteFunc(routes, func(r route) bool {
+	slices.SortStableFunc(routes, func(x, y gatewayRoute) int { return cmp.Compare(rank[x.cluster], rank[y.cluster]) })
+	routes = slices.DeleteFunc(routes, func(r gatewayRoute) bool {
 		kept[r.v6]++
 		return kept[r.v6] > maxRoutes
 	})
@@ -248,11 +248,11 @@ func (p *Plan) limitRoutes(e *discovery.Entry, first int) {
 }
 
 // addRoute adds a route if its cluster gets traffic.
-func (p *Plan) addRoute(r route, plan *locality.Plan, cluster int) {
+func (p *Plan) addRoute(r gatewayRoute, plan *locality.Plan, cluster int) {
 	if plan.Empty() || !plan.Verdicts[cluster].In || len(r.addrs) == 0 || len(r.ports) == 0 {
 		return
 	}
-	if i := slices.IndexFunc(p.routes, func(o route) bool { return o.cluster == r.cluster && o.v6 == r.v6 }); i >= 0 {
+	if i := slices.IndexFunc(p.routes, func(o gatewayRoute) bool { return o.cluster == r.cluster && o.v6 == r.v6 }); i >= 0 {
 		maps.Copy(p.routes[i].ports, r.ports)
 		return
 	}

@@ -15,6 +15,7 @@ import (
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/discovery/answer"
 	"github.com/isthmus-dns/isthmus/discovery/locality"
+	"github.com/isthmus-dns/isthmus/internal/route"
 )
 
 // The reverse DNS domains (RFC 1035 section 3.5, RFC 3596 section 2.5).
@@ -87,16 +88,17 @@ func (l *sharedLink) reverseNames() *reverseNames {
 	}
 	begin := time.Now()
 	x = &reverseNames{layout: l.Table().Layout(), viewer: l.View(), states: l.Gateways(), gateways: map[string]answer.Route{}}
-	x.collect(l.Table(), l.decider.Fit)
+	x.collect(l.Table())
 	x.builtAt = time.Now()
 	x.buildTime = x.builtAt.Sub(begin)
 	r.current.Store(x)
 	return x
 }
 
-func (x *reverseNames) collect(table *discovery.Table, fit func(netip.Addr) bool) {
+func (x *reverseNames) collect(table *discovery.Table) {
 	gateways := map[string]map[netip.Addr]bool{} // by cluster
 	records := *table.Records()
+	paths := route.New(x.viewer, records, route.Live{})
 	for _, c := range records {
 		gateways[c.Name] = map[netip.Addr]bool{}
 		for _, set := range c.GatewaySets {
@@ -119,8 +121,7 @@ func (x *reverseNames) collect(table *discovery.Table, fit func(netip.Addr) bool
 					x.names = append(x.names, addrName{addr.Unmap(), rankLocal, string(key)})
 				}
 			}
-			record := discovery.FindCluster(records, c.Cluster)
-			if record == nil {
+			if gateways[c.Cluster] == nil {
 				continue // it came after we took the records
 			}
 			x.addGateways(gateways[c.Cluster], c.Cluster, c.Service.Gateways)
@@ -130,14 +131,14 @@ func (x *reverseNames) collect(table *discovery.Table, fit func(netip.Addr) bool
 					x.names = append(x.names, addrName{addr.Unmap(), rankLocal, string(e.Key)})
 				}
 			}
-			if c.Service.Kind == discovery.KindHeadless && (own || record.SharesNetwork(x.viewer.Network)) {
-				x.addHosts(e.Key, c, own, fit)
+			if c.Service.Kind == discovery.KindHeadless && (own || paths.Classify(c).Kind == route.Direct) {
+				x.addHosts(e.Key, c, own, paths.Fit)
 			}
 		}
 		return true
 	})
 	for cluster, known := range gateways {
-		x.nameGateways(cluster, known, fit)
+		x.nameGateways(cluster, known, paths.Fit)
 	}
 	slices.SortFunc(x.names, func(a, b addrName) int {
 		return cmp.Or(a.addr.Compare(b.addr), a.rank-b.rank, strings.Compare(a.name, b.name))
@@ -240,7 +241,7 @@ func (q *query) serveGateway(n name) (m *dns.Msg, res result, found bool) {
 		return nil, 0, false
 	}
 	cluster, _ := cutLast(string(n.key))
-	route, found := q.link.reverseNames().gateways[cluster]
+	gateways, found := q.link.reverseNames().gateways[cluster]
 	if !found {
 		return nil, 0, false
 	}
@@ -249,7 +250,7 @@ func (q *query) serveGateway(n name) (m *dns.Msg, res result, found bool) {
 		return m, res, true
 	}
 	if q.qtype == dns.TypeA || q.qtype == dns.TypeAAAA {
-		if m = q.addressReply(&route, q.random()); m != nil {
+		if m = q.addressReply(&gateways, q.random()); m != nil {
 			return m, resultAnswer, true
 		}
 	}
