@@ -90,14 +90,11 @@ func (w *World) entry(key discovery.Key) *discovery.Entry {
 // Clusters behind a tunnel don't count.
 func Needed(viewer *discovery.Viewer, records []*discovery.Cluster, e *discovery.Entry) bool {
 	var common []port
-	first, addresses := true, 0
+	first, addresses, paths := true, 0, route.New(viewer, records, route.Live{})
 	for _, c := range e.Candidates {
-		record := discovery.FindCluster(records, c.Cluster)
-		if c.Cluster == viewer.Cluster || record == nil || c.Service.Tunnel && !record.SharesNetwork(viewer.Network) {
-			continue
-		}
-		direct, gateways := record.SharesNetwork(viewer.Network) && len(c.Service.Endpoints) > 0, record.GatewaysFor(c.Service)
-		if !direct && len(gateways) == 0 {
+		class := paths.Classify(c)
+		direct, gateways := class.Kind == route.Direct, class.Gateways
+		if c.Cluster == viewer.Cluster || !direct && class.Kind != route.Gateway {
 			continue
 		}
 		ports := make([]port, 0, 8)
