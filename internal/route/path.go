@@ -47,7 +47,7 @@ func (v *View) Classify(export discovery.Candidate) Class {
 	switch {
 	case local && !hosted:
 		c.Kind = Local
-	case c.shared && len(s.Endpoints) > 0:
+	case c.shared && slices.ContainsFunc(s.Endpoints, func(e discovery.Endpoint) bool { return v.fit(e.Addr) }):
 		c.Kind = Direct
 	case len(c.Gateways) > 0:
 		c.Kind = c.Entry
