@@ -246,6 +246,15 @@ func Issue(t testing.TB, a *trust.Authority, id trust.ID, base string) {
 	require.NoError(t, os.WriteFile(base+".key", key, 0o600))
 }
 
+// IssueAll writes the certificates and keys of all roles of a cluster, as prefix + ROLE.crt and ROLE.key, and ca.crt beside them.
+func IssueAll(t testing.TB, a *trust.Authority, cluster, dir, prefix string) {
+	t.Helper()
+	require.NoError(t, os.WriteFile(filepath.Join(dir, "ca.crt"), a.CertPEM(), 0o600))
+	for _, role := range trust.Roles() {
+		Issue(t, a, trust.ID{Clusterset: a.Clusterset(), Cluster: cluster, Role: role}, filepath.Join(dir, prefix+string(role)))
+	}
+}
+
 // Identity returns the identity of the cluster's watcher, for a test that speaks its
 // protocols.
 func (c *Cluster) Identity() *trust.Identity {

@@ -15,8 +15,6 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
-
-	"github.com/isthmus-dns/isthmus/test/cluster"
 )
 
 var (
@@ -32,9 +30,8 @@ const warmup = 2 * time.Second
 // per query and of the ratio. The ratio is computed per round, because noise affects adjacent runs alike.
 func BenchmarkDNSPerf(b *testing.B) {
 	dnsperf := tool(b, "dnsperf")
-	program := cluster.Binary(b)
-	dir := b.TempDir()
-	watcher := startClusterset(b, dir, program)
+	west := startClusterset(b)
+	dir := west.Dir
 	writeHosts(b, dir)
 	input := filepath.Join(dir, "queries")
 	writeQueries(b, input)
@@ -46,8 +43,8 @@ func BenchmarkDNSPerf(b *testing.B) {
 	}{{"plain", false, 0}, {"usual", true, 0}, {"200 a second", false, 200}, {"2000 a second", false, 2000}, {"20000 a second", false, 20_000}} {
 		b.Run(stanza.name, func(b *testing.B) {
 			servers := []*server{
-				coreDNS(b, dir, program, "hosts", stanzaHosts, stanza.usual, "ISTHMUS_BATCH=off"),
-				coreDNS(b, dir, program, "isthmus", fmt.Sprintf(stanzaIsthmus, watcher), stanza.usual),
+				coreDNS(b, dir, "hosts", stanzaHosts, stanza.usual, "ISTHMUS_BATCH=off"),
+				coreDNS(b, dir, "isthmus", fmt.Sprintf(stanzaIsthmus, west.Gossip), stanza.usual),
 			}
 			if !stanza.usual { // Knot has no such plugins
 				servers = append(servers, startKnot(b, dir)...)

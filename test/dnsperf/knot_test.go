@@ -7,6 +7,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/isthmus-dns/isthmus/test/cluster"
 	"github.com/isthmus-dns/isthmus/test/knot"
 )
 
@@ -21,5 +22,7 @@ func startKnot(tb testing.TB, dir string) []*server {
 	if s == nil {
 		return nil
 	}
-	return []*server{{name: "knot", addr: s.Addr, process: start(tb, dir, "knotd", nil, s.Program, s.Args...)}}
+	p := cluster.Program(tb, dir, "knotd", s.Program, s.Args...)
+	p.Start()
+	return []*server{{name: "knot", addr: s.Addr, Process: p}}
 }

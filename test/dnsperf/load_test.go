@@ -45,12 +45,12 @@ func (s sample) perQuery() float64 {
 
 // measure runs one round. A lost query or an error response invalidates it.
 func measure(tb testing.TB, dnsperf string, s *server, input string, length time.Duration, rate int) sample {
-	before, err := cpuTime(s.pid)
+	before, err := cpuTime(s.PID())
 	require.NoError(tb, err)
 	r := load(tb, dnsperf, s, input, length, rate)
-	after, err := cpuTime(s.pid)
+	after, err := cpuTime(s.PID())
 	require.NoError(tb, err)
-	require.True(tb, s.alive(), "%s ended", s.name)
+	require.True(tb, s.Running(), "%s ended", s.name)
 	return sample{completed: r.completed, cpu: after - before, qps: r.qps, report: r}
 }
 

@@ -14,6 +14,7 @@ import (
 	"github.com/miekg/dns"
 	"github.com/stretchr/testify/require"
 
+	"github.com/isthmus-dns/isthmus/test/cluster"
 	"github.com/isthmus-dns/isthmus/test/freeport"
 )
 
@@ -23,19 +24,20 @@ type server struct {
 	addr string // of DNS, UDP
 	// profile is the address of its pprof plugin, "" if it has none.
 	profile string
-	*process
+	*cluster.Process
 }
 
 // Corefiles differ in the plugin that answers, and in nothing else.
 const (
 	corefile = `global:%[1]s {
+    root %[4]s
     bind 127.0.0.1
     bufsize 1232
 %[2]s%[3]s}
 `
 	stanzaIsthmus = `    isthmus {
         watcher %s
-        tls west-agent.crt west-agent.key ca.crt
+        tls agent.crt agent.key ca.crt
         ttl 5
     }
 `
@@ -47,7 +49,7 @@ const (
 )
 
 // coreDNS starts our binary as an agent. usual adds the plugins that most Corefiles have: errors, prometheus, loadbalance.
-func coreDNS(tb testing.TB, dir, program, name, stanza string, usual bool, env ...string) *server {
+func coreDNS(tb testing.TB, dir, name, stanza string, usual bool, env ...string) *server {
 	var more strings.Builder
 	if usual {
 		fmt.Fprintf(&more, "    errors\n    prometheus 127.0.0.1:%s\n    loadbalance\n", freeport.Port(tb))
@@ -60,10 +62,12 @@ func coreDNS(tb testing.TB, dir, program, name, stanza string, usual bool, env .
 	port := freeport.Port(tb)
 	s.addr = net.JoinHostPort("127.0.0.1", port)
 	file := fmt.Sprintf("Corefile-%s-%s", name, port)
-	text := fmt.Sprintf(corefile, port, more.String(), stanza)
+	text := fmt.Sprintf(corefile, port, more.String(), stanza, dir)
 	require.NoError(tb, os.WriteFile(filepath.Join(dir, file), []byte(text), 0o600))
 	// One CPU each: dnsperf uses the other, and no spinning threads add noise.
-	s.process = start(tb, dir, file, append(env, "GOMAXPROCS=1"), program, "dns", "--conf", file, "--quiet")
+	s.Process = cluster.Program(tb, dir, file, cluster.Binary(tb), "dns", "--conf", filepath.Join(dir, file), "--quiet")
+	s.Env = append(append(s.Env, env...), "GOMAXPROCS=1")
+	s.Start()
 	return s
 }
 
@@ -80,7 +84,7 @@ func writeHosts(tb testing.TB, dir string) {
 // them: a server that answers less has less to do.
 func (s *server) await(tb testing.TB) {
 	require.Eventually(tb, func() bool {
-		require.True(tb, s.alive(), "%s ended: %s", s.name, s.output())
+		require.True(tb, s.Running(), "%s ended", s.name)
 		m, err := s.query(qname(services - 1))
 		return err == nil && len(m.Answer) == 1
 	}, time.Minute, 50*time.Millisecond, "%s answers", s.name)

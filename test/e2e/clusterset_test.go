@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"io"
 	"net/http"
-	"os"
 	"path/filepath"
 	"testing"
 	"time"
@@ -234,18 +233,8 @@ func writePKI(t testing.TB, dir string, clusters ...string) {
 	t.Helper()
 	authority, err := trust.NewAuthority(clustersetName)
 	require.NoError(t, err)
-	write := func(name string, text []byte) {
-		require.NoError(t, os.WriteFile(filepath.Join(dir, name), text, 0o600))
-	}
-	write("ca.crt", authority.CertPEM())
-	for _, cluster := range clusters {
-		for _, role := range []trust.Role{trust.Watcher, trust.Agent} {
-			cert, key, err := authority.Issue(trust.ID{Clusterset: clustersetName, Cluster: cluster, Role: role}, time.Hour)
-			require.NoError(t, err)
-			files := tlsFiles(cluster, string(role))
-			write(files["cert"], cert)
-			write(files["key"], key)
-		}
+	for _, name := range clusters {
+		cluster.IssueAll(t, authority, name, dir, name+"-")
 	}
 }
 

@@ -88,10 +88,7 @@ func (cs *clusterset) add(name string) *site {
 	s := &site{t: cs.t, name: name, ip: fmt.Sprintf("10.0.%d.1", n), tunnel: fmt.Sprintf("10.0.%d.1:%d", n, 7100+n), dir: cs.t.TempDir()}
 	out, err := exec.Command("ip", "addr", "add", s.ip, "dev", "lo").CombinedOutput()
 	require.NoError(s.t, err, "%s", out)
-	for _, role := range []trust.Role{trust.Watcher, trust.Agent} {
-		cluster.Issue(s.t, cs.ca, trust.ID{Clusterset: cluster.Name, Cluster: name, Role: role}, filepath.Join(s.dir, string(role)))
-	}
-	s.write("ca.crt", string(cs.ca.CertPEM()))
+	cluster.IssueAll(s.t, cs.ca, name, s.dir, "")
 	s.write("Corefile", fmt.Sprintf(corefile, s.dir, s.ip, s.dns()))
 	s.serve()
 	return s

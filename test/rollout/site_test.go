@@ -53,10 +53,7 @@ func (s *site) install(ca *trust.Authority, peer *site) {
 	t := s.t
 	s.kube.Apply("../../deploy/base/namespace.yaml", "../../deploy/base/rbac.yaml", "../../deploy/components/pod-identity/rbac.yaml")
 	s.kube.WriteKubeconfig(filepath.Join(s.dir, "kubeconfig"), s.kube.Token("isthmus", "isthmus-watcher"))
-	s.write("ca.crt", string(ca.CertPEM()))
-	for _, role := range trust.Roles() {
-		cluster.Issue(t, ca, trust.ID{Clusterset: cluster.Name, Cluster: s.name, Role: role}, filepath.Join(s.dir, string(role)))
-	}
+	cluster.IssueAll(t, ca, s.name, s.dir, "")
 	var ingress []corev1.LoadBalancerIngress
 	for i := range replicas {
 		watcher, agent, pod, podIP := s.addr(trust.Watcher, i), s.addr(trust.Agent, i), s.pod(trust.Tunnel, i), s.addr(trust.Tunnel, i)
