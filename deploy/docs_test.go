@@ -77,7 +77,7 @@ func TestStatusMessagesAreDocumented(t *testing.T) {
 	require.NoError(t, err)
 	page := strings.ReplaceAll(string(data), "`", "")
 	internal := filepath.Join("..", "internal")
-	files, err := filepath.Glob(filepath.Join(internal, "status", "api", "*.go"))
+	files, err := filepath.Glob(filepath.Join(internal, "status", "*.go"))
 	require.NoError(t, err)
 	lines := 0
 	for _, file := range append(files, filepath.Join(internal, "status", "clusterdns", "clusterdns.go")) {

@@ -15,6 +15,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/isthmus-dns/isthmus/internal/status"
 	"github.com/isthmus-dns/isthmus/internal/status/api"
 )
 
@@ -53,7 +54,7 @@ func (p *page) run(ctx context.Context) error {
 	mux.Handle("GET /{$}", http.RedirectHandler("/"+p.clusters[0].name+"/ui/", http.StatusFound))
 	for _, c := range p.clusters {
 		prefix := "/" + c.name
-		mux.Handle("GET "+prefix+"/ui/", http.StripPrefix(prefix+"/ui/", api.UI())) // also while the cluster is off
+		mux.Handle("GET "+prefix+"/ui/", http.StripPrefix(prefix+"/ui/", status.UI())) // also while the cluster is off
 		mux.Handle("GET "+prefix+"/api/", http.StripPrefix(prefix, p.proxyTo(c)))
 	}
 	mux.HandleFunc("GET /panel.js", func(w http.ResponseWriter, _ *http.Request) {
@@ -64,7 +65,7 @@ func (p *page) run(ctx context.Context) error {
 	mux.HandleFunc("POST /switch", p.setSwitch)
 	p.addReleasedRoutes(mux)
 	server := &http.Server{
-		Handler:           api.RestrictHosts(nil, http.NewCrossOriginProtection().Handler(mux)),
+		Handler:           status.RestrictHosts(nil, http.NewCrossOriginProtection().Handler(mux)),
 		ReadHeaderTimeout: 5 * time.Second, IdleTimeout: 30 * time.Second, MaxHeaderBytes: 16 << 10,
 	}
 	defer context.AfterFunc(ctx, func() { _ = server.Close() })()

@@ -17,19 +17,20 @@ import (
 	"github.com/isthmus-dns/isthmus/discovery/probe"
 	"github.com/isthmus-dns/isthmus/gossip"
 	"github.com/isthmus-dns/isthmus/internal/config"
+	"github.com/isthmus-dns/isthmus/internal/status"
 	"github.com/isthmus-dns/isthmus/internal/status/api"
 )
 
 // state returns what the watcher's HTTP server shows.
-func (w *Watcher) state() api.State {
+func (w *Watcher) state() status.State {
 	c, last := w.live.Load(), w.reloads.last()
 	problems, notes := w.findings.current()
-	s := api.State{
+	s := status.State{
 		Table: w.table, Leading: w.publisher.Publishes(), Problem: w.publisher.Problem(),
 		Ready: w.replica.Ready(), HeldBy: w.replica.HeldBy(), Waiting: w.replica.Waiting(), Heard: w.replica.Heard, Silent: w.explainer.Silent, Delays: w.replica.Delays(),
-		Checks: w.gateways.prober.Snapshot(), Unreached: api.ClassifyAll(w.pool.Unreached(), api.ClassifySeedError), Behind: api.ClassifyAll(w.replica.Behind(), api.ClassifySyncError),
+		Checks: w.gateways.prober.Snapshot(), Unreached: status.ClassifyAll(w.pool.Unreached(), status.ClassifySeedError), Behind: status.ClassifyAll(w.replica.Behind(), status.ClassifySyncError),
 		Outdated: w.outdated(), Troubles: problems, Notes: notes, Conflicts: *w.conflicts.Load(), RoutedBy: w.view.ruleSource, Gaps: w.explainer.Gaps, NoVirtualIP: w.virtual.last().Missing, NoImports: w.virtual.last().Refused, VirtualIPs: c.Import.VirtualIPs, Exposes: c.Expose.Type != config.ExposeNone, MayExpose: w.client != nil,
-		DNS: w.dns.Faults(), SeedOf: w.pool.LostAt, Refused: api.ClassifyAll(w.transport.Refused(), api.ClassifyRefusal), Tunnels: w.virtual.tunnels(),
+		DNS: w.dns.Faults(), SeedOf: w.pool.LostAt, Refused: status.ClassifyAll(w.transport.Refused(), status.ClassifyRefusal), Tunnels: w.virtual.tunnels(),
 		TakenPorts: w.virtual.takenPorts(), Pods: w.pods.State(),
 		Via: w.config.Record().Relays(), RelayFailures: w.replica.RelayFailures(), Reached: w.replica.Reached(), Unreachable: w.replica.Unreachable(),
 		RequireTunnel: w.config.Security.RequireTunnel, NetworkListed: c.Import.Accepted().Networks[c.Network] != nil,
@@ -41,7 +42,7 @@ func (w *Watcher) state() api.State {
 		s.Clients = w.tunnel.Clients
 	}
 	// Siblings are seeds, too, and come and go.
-	maps.DeleteFunc(s.Unreached, func(seed string, _ api.Reason) bool { return !slices.Contains(c.Gossip.Join, seed) })
+	maps.DeleteFunc(s.Unreached, func(seed string, _ status.Reason) bool { return !slices.Contains(c.Gossip.Join, seed) })
 	if a := w.addressStatus.Load(); a != nil {
 		s.NoAddress, s.NoAddressSince = a.err, a.since
 	}
@@ -104,7 +105,7 @@ func (w *Watcher) outdated() []kube.Outdated {
 }
 
 // newAPI returns the watcher's HTTP server. All other components must exist.
-func (w *Watcher) newAPI() *api.Server {
+func (w *Watcher) newAPI() *status.Server {
 	var names []string
 	if name, err := os.Hostname(); err == nil {
 		names = append(names, strings.ToLower(name))
@@ -119,7 +120,7 @@ func (w *Watcher) newAPI() *api.Server {
 	if k := w.config.Source.Kubernetes; k != nil && len(k.Zones) > 0 {
 		about.Zone = k.Zones[0]
 	}
-	return api.New(about, w.state, w.explainer.Explain, w.metrics, w.log)
+	return status.New(about, w.state, w.explainer.Explain, w.metrics, w.log)
 }
 
 // briefRouting says in a line how a routing policy differs from the default.

@@ -17,7 +17,7 @@ import (
 	"github.com/isthmus-dns/isthmus/discovery/manifest"
 	"github.com/isthmus-dns/isthmus/gossip/replica"
 	"github.com/isthmus-dns/isthmus/internal/config"
-	"github.com/isthmus-dns/isthmus/internal/status/api"
+	"github.com/isthmus-dns/isthmus/internal/status"
 	"github.com/isthmus-dns/isthmus/internal/status/clusterdns"
 )
 
@@ -199,15 +199,15 @@ type findings struct {
 	view *view // has the routing rules
 
 	mu              sync.Mutex
-	problems, notes map[string][]api.Reason // by object; guarded by mu
+	problems, notes map[string][]status.Reason // by object; guarded by mu
 }
 
 // Found implements [kube.Listener].
 func (f *findings) Found(about kube.Finding) {
 	name := ""
-	var reasons []api.Reason
+	var reasons []status.Reason
 	for _, text := range about.Texts {
-		reasons = append(reasons, api.ClassifyExportFinding(text))
+		reasons = append(reasons, status.ClassifyExportFinding(text))
 	}
 	switch about.Kind {
 	case "":
@@ -216,7 +216,7 @@ func (f *findings) Found(about kube.Finding) {
 	default:
 		name = strings.TrimPrefix(about.Kind+" "+about.Object.String(), "Service ")
 		// Status derives missing gateways from the table.
-		reasons = slices.DeleteFunc(reasons, func(r api.Reason) bool { return r.Cause == api.CauseNoGateway })
+		reasons = slices.DeleteFunc(reasons, func(r status.Reason) bool { return r.Cause == status.CauseNoGateway })
 	}
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -234,7 +234,7 @@ func (f *findings) Found(about kube.Finding) {
 // Routing implements [kube.Listener].
 func (f *findings) Routing(rules []export.RoutingRule) { f.view.setObjectRules(rules) }
 
-func (f *findings) current() (problems, notes map[string][]api.Reason) {
+func (f *findings) current() (problems, notes map[string][]status.Reason) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	return maps.Clone(f.problems), maps.Clone(f.notes)

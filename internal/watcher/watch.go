@@ -31,7 +31,7 @@ import (
 	"github.com/isthmus-dns/isthmus/internal/config"
 	"github.com/isthmus-dns/isthmus/internal/lifecycle"
 	"github.com/isthmus-dns/isthmus/internal/pods"
-	"github.com/isthmus-dns/isthmus/internal/status/api"
+	"github.com/isthmus-dns/isthmus/internal/status"
 	"github.com/isthmus-dns/isthmus/internal/status/clusterdns"
 	"github.com/isthmus-dns/isthmus/internal/tunnel"
 )
@@ -77,7 +77,7 @@ type Watcher struct {
 	setting   sync.Mutex // held while the source gets new settings
 	uid       string     // the cluster's; "" if the API server has it
 	http      net.Listener
-	api       *api.Server
+	api       *status.Server
 	explainer *answer.Decider
 	gateways  *gateways
 	virtual   *virtualIPs
@@ -155,7 +155,7 @@ func (w *Watcher) initGossip() error {
 		Cluster: c.Cluster, Network: c.Network, Locality: c.Locality, Routing: routing, VirtualIPs: c.Import.VirtualIPs, Taken: discovery.TakenUnknown,
 		RequireTunnel: c.Security.RequireTunnel, CloseDenied: c.Security.CloseDenied, AccessLog: c.Security.AccessLog,
 	}
-	w.findings = findings{view: &w.view, problems: map[string][]api.Reason{}, notes: map[string][]api.Reason{}}
+	w.findings = findings{view: &w.view, problems: map[string][]status.Reason{}, notes: map[string][]status.Reason{}}
 	memory, seeds, findAddress := gossip.OpenMemory(c.State, w.log), seeds(c), w.findAddress
 	if w.isPrivate() {
 		memory, findAddress = &gossip.Memory{}, w.localAddress

@@ -154,6 +154,7 @@ func TestNotLinked(t *testing.T) {
 	all := packages(t)
 	for name, libraries := range map[string][]string{
 		"discovery/answer":    {module + "/gossip", "github.com/miekg/dns", "google.golang.org/grpc", "google.golang.org/protobuf"},
+		"internal/status":     {module + "/plugin", "github.com/coredns/coredns"},
 		"internal/status/api": {module + "/plugin", "github.com/coredns/coredns"},
 		"plugin/isthmus":      {"k8s.io/client-go", "github.com/hashicorp/memberlist"},
 	} {

@@ -8,13 +8,14 @@ import (
 	"io"
 	"net/http"
 	"net/url"
+	"strconv"
 	"strings"
 	"time"
 
 	"github.com/isthmus-dns/isthmus/discovery/answer"
 )
 
-// maxResponseBytes limits a response, in bytes. It fits maxLimit services with 64 gateways each.
+// maxResponseBytes limits a response, in bytes. It fits MaxLimit services with 64 gateways each.
 const maxResponseBytes = 64 << 20
 
 // clientTimeout equals the server's WriteTimeout.
@@ -121,4 +122,9 @@ func (c *Client) get(ctx context.Context, path string, query url.Values, into an
 		return fmt.Errorf("watcher's response: %w", err)
 	}
 	return nil
+}
+
+// Calls returns the tunnel's connection statistics.
+func (c *Client) Calls(ctx context.Context) (calls Calls, err error) {
+	return calls, c.get(ctx, "/api/v1/calls", url.Values{"limit": {strconv.Itoa(MaxLimit)}}, &calls)
 }

@@ -1,103 +1,17 @@
+// Package api has the JSON types of the watcher's HTTP API, and the client that the CLI uses to query it.
 package api
 
 import (
 	"net/netip"
 	"time"
 
-	"github.com/isthmus-dns/isthmus/discovery"
-	"github.com/isthmus-dns/isthmus/discovery/answer"
-	"github.com/isthmus-dns/isthmus/discovery/kube"
-	"github.com/isthmus-dns/isthmus/discovery/probe"
-	"github.com/isthmus-dns/isthmus/gossip/replica"
 	"github.com/isthmus-dns/isthmus/internal/accesslog"
-	"github.com/isthmus-dns/isthmus/internal/pods"
-	"github.com/isthmus-dns/isthmus/internal/status/clusterdns"
+	"github.com/isthmus-dns/isthmus/internal/status/rates"
+	"github.com/isthmus-dns/isthmus/internal/tunnel"
 )
 
-// State is what a watcher knows at one moment.
-type State struct {
-	Table   *discovery.Table
-	Members []Member
-	Leading bool // it publishes its cluster's part
-	Ready   bool // the table can be served to agents
-	// HeldBy is the sibling that keeps serving because this watcher cannot reach a relay; "" otherwise.
-	HeldBy string
-	// Problem is why this watcher was elected and does not publish; nil otherwise.
-	Problem error
-	// Waiting are remote clusters that were known before the table was lost, and have not been seen since.
-	Waiting []string
-	Config  Config
-	// Checks are the health check results for remote gateways.
-	Checks *probe.Snapshot
-	// Tunnels are the metrics addresses of the ready tunnel Pods. Nil without Kubernetes.
-	Tunnels []netip.AddrPort
-	// Clients returns the access decisions of a tunnel in the watcher's process. It is nil without one.
-	Clients func() []accesslog.UsageRow
-	// Pods says whether local clients can be identified.
-	Pods pods.State
-	// TakenPorts are the services without a virtual IP, because another process of this machine listens on that port.
-	TakenPorts map[discovery.Key]uint16
-	// Via are the relays of the local cluster, and RelayFailures those with which this watcher has no session.
-	Via           []string
-	RelayFailures []replica.Failure
-	// Reached reports that remote clusters can connect to the local one, and Unreachable is set if they cannot.
-	Reached     bool
-	Unreachable *replica.Failure
-	// Unreached are the unreachable seeds in gossip.join.
-	Unreached map[string]Reason
-	// Behind are clusters that send heartbeats but whose services cannot be fetched.
-	Behind map[string]Reason
-	// Absent are imported clusters that are connected but missing from the table, and since when.
-	Absent map[string]time.Time
-	// SeedOf returns the cluster last seen at a seed's address, or "".
-	SeedOf func(seed string) string
-	// Refused are remote clusters whose certificates this watcher refuses.
-	Refused map[string]Reason
-	// NoAddress is why the watcher does not know its public address, and NoAddressSince since when.
-	NoAddress      error
-	NoAddressSince time.Time
-	// DNS is what keeps Pods of this cluster from looking up names.
-	DNS         []clusterdns.Fault
-	Certificate *Certificate // nil without TLS
-	// Revoked lists the revocations, and OwnRevoked says which of them covers this watcher's certificate.
-	Revoked    []string
-	OwnRevoked error
-	// Outdated are the services whose managed objects differ from the desired state.
-	Outdated []kube.Outdated
-	// Troubles are the problems of local exports by namespace/name, except missing gateways. The key "" has those of
-	// the gateway sets.
-	Troubles map[string][]Reason
-	// Notes are the harmless findings, with the same keys.
-	Notes map[string][]Reason
-	// Conflicts are remote gateway addresses that are in use in the local cluster, sorted by cluster.
-	Conflicts []discovery.Conflict
-	// RoutedBy names the object that has the routing rule of a service, "" if watcher.yaml has it or none. It may be nil.
-	RoutedBy func(discovery.Key) string
-	// Gaps finds ports that clients miss in some clusters. It walks over the whole table. Nil finds none.
-	Gaps func() []answer.Gap
-	// NoVirtualIP is how many services have no virtual IP because of import.maxVirtualIPs.
-	NoVirtualIP int
-	// NoImports reports that the watcher may not create the ServiceImports that `mcs` asks for.
-	NoImports bool
-	// VirtualIPs says which clients of this cluster are sent to virtual IPs.
-	VirtualIPs discovery.VirtualIPs
-	// RequireTunnel is security.requireTunnel.
-	RequireTunnel bool
-	// NetworkListed reports that import.networks names the clusters that may claim the local cluster's network.
-	NetworkListed bool
-	// Exposes reports that gateways are created for Services that have none, and MayExpose that they could be.
-	Exposes, MayExpose bool
-
-	// Heard returns when a cluster was last seen, with a monotonic reading. ok is false if it was not seen since startup.
-	Heard func(cluster string) (at time.Time, ok bool)
-	// Delays are the propagation delays of each remote cluster's last change.
-	Delays map[string]time.Duration
-	// Silent returns the time since a remote cluster's last heartbeat, or since it appeared if there was none.
-	Silent func(cluster string) time.Duration
-}
-
-// Explain returns a routing decision as [answer.Decider] does, with its errors.
-type Explain func(answer.Question) (*answer.Explanation, error)
+// MaxLimit is the largest page that a client may request.
+const MaxLimit = 10_000
 
 // About is what does not change while a watcher runs.
 type About struct {
@@ -308,4 +222,65 @@ type Gateway struct {
 	Hostname  string       `json:"hostname,omitempty"`
 	Port      uint16       `json:"port,omitempty"`
 	Kind      string       `json:"kind"`
+}
+
+// Calls is the response of /api/v1/calls: the connections through the cluster's tunnel.
+type Calls struct {
+	Calls []tunnel.Traffic `json:"calls"` // most connections first
+	More  int              `json:"more,omitempty"`
+	// Unasked are the tunnel Pods that did not respond, with the error. Their connections are not counted.
+	Unasked map[string]string `json:"unasked,omitempty"`
+	// Clients are the access decisions by service and client, and MoreClients how many rows the limit has cut off.
+	Clients     []accesslog.UsageRow `json:"clients,omitempty"`
+	MoreClients int                  `json:"moreClients,omitempty"`
+	// Suggested has for each local service the value of isthmus.dev/clients that allows the clients that were admitted.
+	Suggested map[string][]string `json:"suggested,omitempty"`
+}
+
+// Topology is the response of /api/v1/topology: the clusters, and the traffic through the local tunnel. It does not scan the
+// table, so it can be polled.
+type Topology struct {
+	Clusterset string `json:"clusterset"`
+	Cluster    string `json:"cluster"`
+	Zone       string `json:"zone"`
+	Clusters   []Node `json:"clusters"`
+	// Total, Open, History, Busiest and Clients are limited to the requested service and cluster.
+	Total       rates.Rates          `json:"total"`
+	Open        uint64               `json:"open"`
+	History     []rates.Rates        `json:"history"` // oldest first
+	StepSeconds float64              `json:"stepSeconds"`
+	Busiest     []ServiceRates       `json:"busiest,omitempty"`
+	Clients     []accesslog.UsageRow `json:"clients,omitempty"` // the most recent ones
+	Unasked     map[string]string    `json:"unasked,omitempty"` // as in Calls
+}
+
+// Node is a cluster as the local one sees it. Its traffic is limited to the requested service.
+type Node struct {
+	Name     string `json:"name"`
+	Locality string `json:"locality,omitempty"`
+	Version  string `json:"version,omitempty"`
+	Services int    `json:"services"`
+	State    string `json:"state"`            // local, up, degraded or unreachable
+	Reason   string `json:"reason,omitempty"` // for the last two
+	Drained  bool   `json:"drained,omitempty"`
+	Private  bool   `json:"private,omitempty"`
+	Relay    bool   `json:"relay,omitempty"`
+	// Encrypted reports that both clusters have a tunnel, and Via is its relay. Plaintext reports that the tunnel has forwarded
+	// connections to one of its gateways.
+	Encrypted  bool    `json:"encrypted,omitempty"`
+	Via        string  `json:"via,omitempty"`
+	Plaintext  bool    `json:"plaintext,omitempty"`
+	RTTSeconds float64 `json:"rttSeconds,omitempty"`
+	// Out is the traffic of local clients to it, and In that of its clients to local services.
+	Out     rates.Rates `json:"out,omitzero"`
+	In      rates.Rates `json:"in,omitzero"`
+	Open    uint64      `json:"open,omitempty"`
+	Ejected []string    `json:"ejected,omitempty"` // services
+}
+
+// ServiceRates is the traffic of one service.
+type ServiceRates struct {
+	Service string `json:"service"`
+	rates.Rates
+	History []float64 `json:"history"` // of the connections
 }

@@ -1,4 +1,4 @@
-// Package api is the watcher's HTTP server, and the client that the CLI uses to query it:
+// Package status runs the checks behind `isthmus status`, and serves a watcher's HTTP API and web UI:
 //
 //	/metrics           Prometheus metrics
 //	/healthz           200 while the process serves
@@ -13,4 +13,4 @@
 //
 // The API is read-only and unauthenticated, so a watcher listens on loopback by default.
 // Responses are expensive to compute, so concurrent requests are limited.
-package api
+package status

@@ -1,4 +1,4 @@
-package api
+package status
 
 import (
 	"context"
@@ -13,6 +13,7 @@ import (
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/discovery/answer"
 	"github.com/isthmus-dns/isthmus/discovery/probe"
+	"github.com/isthmus-dns/isthmus/internal/status/api"
 )
 
 // TestUnroutable: clusters that have IPv6 only are named in a cluster without it. Those that have both are not.
@@ -37,7 +38,7 @@ func TestUnroutable(t *testing.T) {
 		time.Sleep(time.Minute)
 		cancel()
 		require.NoError(t, <-done)
-		f := findings{&Status{}, State{Checks: prober.Snapshot()}}
+		f := findings{&api.Status{}, State{Checks: prober.Snapshot()}}
 		f.checkRoutes()
 		require.Len(t, f.Problems, 1)
 		require.Equal(t, "this cluster has no route to the gateways of new: 2001:db8::1", f.Problems[0].Text)
@@ -46,7 +47,7 @@ func TestUnroutable(t *testing.T) {
 
 // TestPorts: ports that clients miss in other clusters are a problem, more ports elsewhere are a note.
 func TestPorts(t *testing.T) {
-	f := findings{&Status{}, State{Gaps: func() []answer.Gap {
+	f := findings{&api.Status{}, State{Gaps: func() []answer.Gap {
 		return []answer.Gap{{Service: "app.shop", Cluster: "east", Text: "it has no port 80, and north has"}, {Service: "db.shop", Cluster: "west", Text: "it has no port 81, and north has"}}
 	}}}
 	f.Cluster = "west"

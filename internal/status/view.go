@@ -1,4 +1,4 @@
-package api
+package status
 
 import (
 	"cmp"
@@ -11,13 +11,14 @@ import (
 
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/discovery/probe"
+	"github.com/isthmus-dns/isthmus/internal/status/api"
 )
 
 // buildStatus builds the response of /api/v1/status.
-func buildStatus(about About, state State) Status {
-	s := Status{
+func buildStatus(about api.About, state State) api.Status {
+	s := api.Status{
 		About: about, Leading: state.Leading, Ready: state.Ready, HeldBy: state.HeldBy, Waiting: state.Waiting, Config: state.Config,
-		Members: state.Members, Clusters: []Cluster{}, Certificate: state.Certificate,
+		Members: state.Members, Clusters: []api.Cluster{}, Certificate: state.Certificate,
 	}
 	if state.Reached || state.Unreachable != nil {
 		s.Reachable = &state.Reached
@@ -26,11 +27,11 @@ func buildStatus(about About, state State) Status {
 		s.Problem = state.Problem.Error()
 	}
 	for _, c := range state.Table.Clusters() {
-		var checked *Checked
+		var checked *api.Checked
 		if c.Cluster.Name != about.Cluster {
 			checked = summarizeHealth(state.Checks, c.Cluster)
 		}
-		s.Clusters = append(s.Clusters, Cluster{
+		s.Clusters = append(s.Clusters, api.Cluster{
 			Name: c.Cluster.Name, UID: c.Cluster.UID, Network: c.Cluster.Network, Locality: c.Cluster.Locality.String(),
 			Version: c.Cluster.Version, Features: c.Cluster.Features, Drained: c.Cluster.Drained, CloseAt: closeTime(c.Cluster),
 			Epoch: c.Version.Epoch, Seq: c.Version.Seq, AgeSeconds: ageSeconds(state, c.Cluster.Name), DelaySeconds: state.Delays[c.Cluster.Name].Seconds(),
@@ -39,7 +40,7 @@ func buildStatus(about About, state State) Status {
 		})
 	}
 	if s.Members == nil {
-		s.Members = []Member{}
+		s.Members = []api.Member{}
 	}
 	runChecks(&s, state)
 	s.Summary = summary(&s)
@@ -63,11 +64,11 @@ func countGateways(c *discovery.Cluster) (n int) {
 }
 
 // summarizeHealth counts a cluster's gateways by health. It returns nil if there are none.
-func summarizeHealth(checks *probe.Snapshot, c *discovery.Cluster) *Checked {
+func summarizeHealth(checks *probe.Snapshot, c *discovery.Cluster) *api.Checked {
 	if countGateways(c) == 0 {
 		return nil
 	}
-	var sum Checked
+	var sum api.Checked
 	var nearest time.Duration
 	for _, set := range c.GatewaySets {
 		for i := range set.Gateways {
@@ -105,12 +106,12 @@ func gatewayState(checks *probe.Snapshot, cluster string, g *discovery.Gateway) 
 }
 
 // listChecks lists all addresses that are checked.
-func (s *State) listChecks(local string) Checks {
+func (s *State) listChecks(local string) api.Checks {
 	clusters := maps.Collect(s.Checks.All())
-	out := Checks{Gateways: []Check{}}
+	out := api.Checks{Gateways: []api.Check{}}
 	for _, cluster := range slices.Sorted(maps.Keys(clusters)) {
 		for _, r := range clusters[cluster] {
-			c := Check{
+			c := api.Check{
 				Cluster: cluster, Host: r.Target.Host, Address: netip.AddrPortFrom(r.Target.Addr, r.Target.Port),
 				Check: r.Target.Check.String(), Status: r.Status.String(), RTTSeconds: r.RTT.Seconds(), Error: r.Error,
 			}
@@ -138,7 +139,7 @@ type serviceQuery struct {
 }
 
 // listServices lists services in the order of namespace and name.
-func (s *State) listServices(local string, v serviceQuery) Services {
+func (s *State) listServices(local string, v serviceQuery) api.Services {
 	table := s.Table
 	// The table is unordered and may have 100,000 services. Periodic sorting keeps only the first limit + 1.
 	var found []discovery.Key
@@ -166,7 +167,7 @@ func (s *State) listServices(local string, v serviceQuery) Services {
 	})
 	keep()
 	records := *table.Records()
-	out := Services{Services: []Service{}}
+	out := api.Services{Services: []api.Service{}}
 	table.Visit(found[:min(len(found), v.limit)], func(e *discovery.Entry) bool {
 		out.Services = append(out.Services, s.describeService(local, e, records, v.clusters))
 		return true
@@ -184,9 +185,9 @@ func compareKeys(a, b discovery.Key) int {
 	return cmp.Or(strings.Compare(namespace, otherNamespace), strings.Compare(name, other))
 }
 
-func (s *State) describeService(local string, e *discovery.Entry, records []*discovery.Cluster, clusters int) Service {
+func (s *State) describeService(local string, e *discovery.Entry, records []*discovery.Cluster, clusters int) api.Service {
 	namespace, name := e.Key.Split()
-	out := Service{Namespace: namespace, Name: name, Clusters: []Exported{}}
+	out := api.Service{Namespace: namespace, Name: name, Clusters: []api.Exported{}}
 	for i, c := range e.Candidates {
 		if clusters > 0 && i == clusters {
 			out.More = len(e.Candidates) - clusters
@@ -210,22 +211,22 @@ func closeTime(c *discovery.Cluster) time.Time {
 	return time.Unix(c.CloseAt, 0).UTC()
 }
 
-func describeExport(c discovery.Candidate, cluster *discovery.Cluster) Exported {
+func describeExport(c discovery.Candidate, cluster *discovery.Cluster) api.Exported {
 	s := c.Service
-	out := Exported{
+	out := api.Exported{
 		Cluster: c.Cluster, Kind: kinds[s.Kind], Ready: s.Serving(), Total: s.Total(),
 		Weight: max(s.Weight, 1), ClusterIPs: slices.Clone(s.ClusterIPs), Aliases: s.Aliases, Clients: s.Clients, Audit: s.Audit, Drained: s.Drained || cluster != nil && cluster.Drained,
 	}
 	for _, p := range s.Ports {
-		out.Ports = append(out.Ports, Port{Name: p.Name, Protocol: p.Protocol.String(), Port: p.Port, Gateway: p.Gateway, NoGateway: p.NoGateway})
+		out.Ports = append(out.Ports, api.Port{Name: p.Name, Protocol: p.Protocol.String(), Port: p.Port, Gateway: p.Gateway, NoGateway: p.NoGateway})
 	}
 	if cluster != nil {
 		for _, g := range cluster.GatewaysFor(s) {
 			if s.Tunnel && cluster.Private() {
-				out.Gateways, out.Via = []Gateway{{Kind: g.Kind.String()}}, cluster.Relays()
+				out.Gateways, out.Via = []api.Gateway{{Kind: g.Kind.String()}}, cluster.Relays()
 				break
 			}
-			out.Gateways = append(out.Gateways, Gateway{Addresses: g.Addresses, Hostname: g.Hostname, Port: g.Port, Kind: g.Kind.String()})
+			out.Gateways = append(out.Gateways, api.Gateway{Addresses: g.Addresses, Hostname: g.Hostname, Port: g.Port, Kind: g.Kind.String()})
 		}
 	}
 	return out

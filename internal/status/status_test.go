@@ -1,9 +1,8 @@
-package api
+package status
 
 import (
 	"cmp"
 	"context"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
@@ -26,12 +25,13 @@ import (
 	"github.com/isthmus-dns/isthmus/discovery/answer"
 	"github.com/isthmus-dns/isthmus/discovery/kube"
 	"github.com/isthmus-dns/isthmus/discovery/probe"
+	"github.com/isthmus-dns/isthmus/internal/status/api"
 	"github.com/isthmus-dns/isthmus/internal/status/clusterdns"
 )
 
 type fakeState struct {
 	table   *discovery.Table
-	members []Member
+	members []api.Member
 	leading bool
 	ready   bool
 	waiting []string
@@ -62,7 +62,7 @@ type fakeState struct {
 	requireTunnel, networkListed bool
 }
 
-var testConfig = Config{Loaded: time.Unix(1_700_000_060, 0).UTC(), Restart: []string{"http"}, Routing: "default", Health: "every 5s"}
+var testConfig = api.Config{Loaded: time.Unix(1_700_000_060, 0).UTC(), Restart: []string{"http"}, Routing: "default", Health: "every 5s"}
 
 func (s *fakeState) show() State {
 	out := State{
@@ -73,7 +73,7 @@ func (s *fakeState) show() State {
 		SeedOf: func(seed string) string { return s.led[seed] }, Tunnels: s.tunnels, RequireTunnel: s.requireTunnel, NetworkListed: s.networkListed,
 	}
 	if !s.expires.IsZero() {
-		out.Certificate = &Certificate{NotAfter: s.expires, RenewBy: s.expires.Add(-30 * 24 * time.Hour)}
+		out.Certificate = &api.Certificate{NotAfter: s.expires, RenewBy: s.expires.Add(-30 * 24 * time.Hour)}
 	}
 	return out
 }
@@ -92,7 +92,7 @@ func (s *fakeState) Explain(q answer.Question) (*answer.Explanation, error) {
 	}, slog.New(slog.DiscardHandler)).Explain(q)
 }
 
-var about = About{Version: "v1", Clusterset: "prod", Cluster: "west", Watcher: "w-0.west", Started: time.Unix(1_700_000_000, 0).UTC(), Names: []string{"example.com"}}
+var about = api.About{Version: "v1", Clusterset: "prod", Cluster: "west", Watcher: "w-0.west", Started: time.Unix(1_700_000_000, 0).UTC(), Names: []string{"example.com"}}
 
 func newService(namespace, name string, ready uint32) *discovery.Service {
 	return &discovery.Service{
@@ -104,7 +104,7 @@ func newService(namespace, name string, ready uint32) *discovery.Service {
 }
 
 func newFakeState() *fakeState {
-	s := &fakeState{table: discovery.NewTable(), leading: true, ready: true, members: []Member{{Name: "w-0.west", Cluster: "west", Address: "192.0.2.1:7946", Self: true}}}
+	s := &fakeState{table: discovery.NewTable(), leading: true, ready: true, members: []api.Member{{Name: "w-0.west", Cluster: "west", Address: "192.0.2.1:7946", Self: true}}}
 	gateway := discovery.Gateway{Addresses: []netip.Addr{netip.MustParseAddr("192.0.2.10")}, Port: 443, Kind: discovery.GatewayStatic}
 	s.table.Apply("west", discovery.Update{
 		Cluster: &discovery.Cluster{
@@ -122,7 +122,15 @@ func newServer(state *fakeState) *Server {
 }
 
 // serve runs a server as a watcher does.
-func serve(t *testing.T, state *fakeState) *Client {
+func serve(t *testing.T, state *fakeState) *api.Client {
+	t.Helper()
+	c, err := api.NewClient(listen(t, state))
+	require.NoError(t, err)
+	return c
+}
+
+// listen runs a server and returns its address.
+func listen(t *testing.T, state *fakeState) string {
 	t.Helper()
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	require.NoError(t, err)
@@ -134,9 +142,7 @@ func serve(t *testing.T, state *fakeState) *Client {
 		cancel()
 		require.NoError(t, <-result)
 	})
-	c, err := NewClient(l.Addr().String())
-	require.NoError(t, err)
-	return c
+	return l.Addr().String()
 }
 
 func TestStatus(t *testing.T) {
@@ -151,13 +157,13 @@ func TestStatus(t *testing.T) {
 	require.True(t, strings.HasPrefix(got.Summary, "east has been unreachable for "), got.Summary)
 	require.Len(t, got.Problems, 1)
 	got.Summary, got.Problems, got.Names = "", nil, about.Names
-	require.Equal(t, Status{
+	require.Equal(t, api.Status{
 		About: about, Leading: true, Ready: true, Config: testConfig,
-		Clusters: []Cluster{
+		Clusters: []api.Cluster{
 			{Name: "east", Epoch: 1, Seq: 1, Services: 1},
 			{Name: "west", UID: "u", Locality: "us-west1/us-west1-a", Epoch: 3, Seq: 7, AgeSeconds: age, Services: 2, Gateways: 1},
 		},
-		Members: []Member{{Name: "w-0.west", Cluster: "west", Address: "192.0.2.1:7946", Self: true}},
+		Members: []api.Member{{Name: "w-0.west", Cluster: "west", Address: "192.0.2.1:7946", Self: true}},
 	}, got)
 }
 
@@ -228,12 +234,12 @@ func TestStatusManagedObjectErrors(t *testing.T) {
 	state.table.Apply("west", discovery.Update{Cluster: &discovery.Cluster{Name: "west", UID: "u"}}, discovery.Version{Epoch: 3, Seq: 8})
 	state.exposes = true
 	c := serve(t, state)
-	problems := func() []Problem {
+	problems := func() []api.Problem {
 		got, err := c.Status(t.Context())
 		require.NoError(t, err)
 		return got.Problems
 	}
-	require.Equal(t, []Problem{{
+	require.Equal(t, []api.Problem{{
 		Cluster: "west", Text: "2 services of west have no gateway, remote clusters can't reach apollo/config, production/user",
 		Remedy: "check the Events in `kubectl -n apollo describe service config`",
 	}}, problems())
@@ -243,9 +249,9 @@ func TestStatusManagedObjectErrors(t *testing.T) {
 		state.created[i].Since = time.Now().Add(-time.Minute)
 	}
 	const text = "objects for `expose` in watcher.yaml are missing or out of date for production/user, apollo/config"
-	require.Equal(t, []Problem{{Cluster: "west", Text: text, Remedy: "check the Events in `kubectl -n production describe service user`"}}, problems(), "another watcher leads")
+	require.Equal(t, []api.Problem{{Cluster: "west", Text: text, Remedy: "check the Events in `kubectl -n production describe service user`"}}, problems(), "another watcher leads")
 	state.created[1].Problem = `expose: services "config-isthmus" is forbidden: exceeded quota: nodeports`
-	require.Equal(t, []Problem{{
+	require.Equal(t, []api.Problem{{
 		Cluster: "west", Text: text + `: services "config-isthmus" is forbidden: exceeded quota: nodeports`, Remedy: "fix this error; the watcher retries automatically",
 	}}, problems())
 	services, err := c.Services(t.Context(), "")
@@ -306,19 +312,19 @@ func TestGatewayWithoutPort(t *testing.T) {
 		})
 		got, err := serve(t, state).Status(t.Context())
 		require.NoError(t, err)
-		require.True(t, slices.ContainsFunc(got.Problems, func(p Problem) bool {
+		require.True(t, slices.ContainsFunc(got.Problems, func(p api.Problem) bool {
 			return p.Text == "gateways of east have host names that do not resolve: lb.example"
 		}))
 		if !refuses {
 			require.Equal(t, 1, got.Clusters[0].Checked.Up)
 			continue
 		}
-		require.Equal(t, &Checked{Down: 1}, got.Clusters[0].Checked)
-		require.Contains(t, got.Problems, Problem{
+		require.Equal(t, &api.Checked{Down: 1}, got.Clusters[0].Checked)
+		require.Contains(t, got.Problems, api.Problem{
 			Cluster: "east", Text: "gateways of east are unreachable: 192.0.2.4:30080 (1 of 1 addresses)",
 			Remedy: "check the gateway and the firewall. Traffic fails over to other clusters where possible",
 		})
-		require.Contains(t, got.Problems, Problem{
+		require.Contains(t, got.Problems, api.Problem{
 			Cluster: "east", Text: "the tunnel of east is unreachable: 192.0.2.5:7947 (1 of 1 addresses)",
 			Remedy: "check the tunnel Pods and the firewall. Traffic fails over to other clusters where possible",
 		})
@@ -358,16 +364,16 @@ func TestChecks(t *testing.T) {
 	c := serve(t, state)
 	got, err := c.Status(t.Context())
 	require.NoError(t, err)
-	require.Equal(t, &Checked{Up: 2, Down: 1, Unknown: 1, RTTSeconds: .02}, got.Clusters[0].Checked)
+	require.Equal(t, &api.Checked{Up: 2, Down: 1, Unknown: 1, RTTSeconds: .02}, got.Clusters[0].Checked)
 	require.Nil(t, got.Clusters[1].Checked, "our own")
-	var all Checks
-	require.NoError(t, c.get(t.Context(), "/api/v1/gateways", nil, &all))
-	require.Len(t, all.Gateways, 6, "at the gateways' own port, and at the one that a service has there")
-	require.NotNil(t, all.Gateways[4].Since)
-	all.Gateways[4].Since = nil
-	require.Equal(t, Check{
+	all, err := c.Gateways(t.Context())
+	require.NoError(t, err)
+	require.Len(t, all, 6, "at the gateways' own port, and at the one that a service has there")
+	require.NotNil(t, all[4].Since)
+	all[4].Since = nil
+	require.Equal(t, api.Check{
 		Cluster: "east", Address: netip.MustParseAddrPort("192.0.2.3:443"), Check: "tcp", Status: "down", Error: "connect: connection refused",
-	}, all.Gateways[4])
+	}, all[4])
 
 	state.taken = []discovery.Conflict{{At: netip.MustParseAddrPort("192.0.2.3:0"), Holder: "node n1", Cluster: "east", Service: "user.production"}}
 	checks, err := serve(t, state).Gateways(t.Context())
@@ -384,11 +390,11 @@ func TestServices(t *testing.T) {
 	require.Equal(t, "user", all[1].Name)
 	require.Equal(t, []string{"east", "west"}, []string{all[1].Clusters[0].Cluster, all[1].Clusters[1].Cluster})
 	require.Nil(t, all[1].Clusters[0].Gateways, "east has no record yet")
-	require.Equal(t, Exported{
+	require.Equal(t, api.Exported{
 		Cluster: "west", Kind: "clusterip", Ready: 2, Total: 3, Weight: 1, Encrypted: new(false),
 		ClusterIPs: []netip.Addr{netip.MustParseAddr("10.0.0.1")},
-		Ports:      []Port{{Name: "http", Protocol: "tcp", Port: 80, Gateway: 30080}},
-		Gateways:   []Gateway{{Addresses: []netip.Addr{netip.MustParseAddr("192.0.2.10")}, Port: 443, Kind: "static"}},
+		Ports:      []api.Port{{Name: "http", Protocol: "tcp", Port: 80, Gateway: 30080}},
+		Gateways:   []api.Gateway{{Addresses: []netip.Addr{netip.MustParseAddr("192.0.2.10")}, Port: 443, Kind: "static"}},
 	}, all[1].Clusters[1])
 	one, err := c.Services(t.Context(), "apollo")
 	require.NoError(t, err)
@@ -561,39 +567,19 @@ func TestConcurrencyLimitExemptsProbes(t *testing.T) {
 
 // TestConnectionsAreBounded: new clients get in, and the oldest connection has to go.
 func TestConnectionsAreBounded(t *testing.T) {
-	c := serve(t, newFakeState())
+	address := listen(t, newFakeState())
+	c, err := api.NewClient(address)
+	require.NoError(t, err)
 	var oldest net.Conn
 	for range maxConnections + 1 {
-		conn, err := net.Dial("tcp", c.base.Host)
+		conn, err := net.Dial("tcp", address)
 		require.NoError(t, err)
 		defer conn.Close()
 		oldest = cmp.Or(oldest, conn)
 	}
-	_, err := c.Status(t.Context())
+	_, err = c.Status(t.Context())
 	require.NoError(t, err)
 	require.NoError(t, oldest.SetReadDeadline(time.Now().Add(time.Second))) // the server waits 5 s for a request
 	_, err = oldest.Read(make([]byte, 1))
 	require.ErrorIs(t, err, io.EOF)
-}
-
-func TestClientErrors(t *testing.T) {
-	_, err := NewClient("ftp://x")
-	require.EqualError(t, err, `watcher address "ftp://x": want http://host:port`)
-	for _, tt := range []struct {
-		name, want string
-		answer     func(w http.ResponseWriter)
-	}{
-		{"refused", "too many (the watcher returned 503 Service Unavailable)", func(w http.ResponseWriter) { http.Error(w, "too\nmany", http.StatusServiceUnavailable) }},
-		{"not JSON", "watcher's response: invalid character 'h' looking for beginning of value", func(w http.ResponseWriter) { _, _ = io.WriteString(w, "hello") }},
-		{"pages without end", "the watcher's pagination does not advance", func(w http.ResponseWriter) { _ = json.NewEncoder(w).Encode(Services{Next: "a b"}) }},
-	} {
-		t.Run(tt.name, func(t *testing.T) {
-			server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { tt.answer(w) }))
-			defer server.Close()
-			c, err := NewClient(server.URL)
-			require.NoError(t, err)
-			_, err = c.Services(t.Context(), "")
-			require.EqualError(t, err, tt.want)
-		})
-	}
 }

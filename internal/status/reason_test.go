@@ -1,4 +1,4 @@
-package api
+package status
 
 import (
 	"context"
@@ -67,7 +67,7 @@ func TestClassifyUnexportedMessages(t *testing.T) {
 		{"gossip/transport", `Errorf\("([^"]+%w[^"]+%q[^"]+%q[^"]*)"`, ClassifySeedError, CauseCertificate},
 		{"discovery/export", `\("([^"]+trustedNamespaces[^"]*)", \w+, namespace\)`, ClassifyExportFinding, CauseIsolation},
 	} {
-		files, err := filepath.Glob(filepath.Join("../../..", tt.dir, "*.go"))
+		files, err := filepath.Glob(filepath.Join("../..", tt.dir, "*.go"))
 		require.NoError(t, err)
 		var source []byte
 		for _, file := range files {

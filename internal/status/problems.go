@@ -1,4 +1,4 @@
-package api
+package status
 
 import (
 	"errors"
@@ -9,6 +9,7 @@ import (
 	"unicode"
 
 	"github.com/isthmus-dns/isthmus/discovery"
+	"github.com/isthmus-dns/isthmus/internal/status/api"
 )
 
 // statusChecks are the checks behind `isthmus status`, most severe first. Each calls add for a problem that affects clients or needs
@@ -49,13 +50,13 @@ var statusChecks = []func(*findings){
 
 // findings collects the problems and notes of a Status.
 type findings struct {
-	*Status
+	*api.Status
 	state State
 }
 
 // runChecks fills in the problems and notes of an otherwise complete Status.
-func runChecks(s *Status, state State) {
-	s.Problems, s.Revoked = []Problem{}, state.Revoked
+func runChecks(s *api.Status, state State) {
+	s.Problems, s.Revoked = []api.Problem{}, state.Revoked
 	f := findings{s, state}
 	for _, check := range statusChecks {
 		check(&f)
@@ -72,8 +73,8 @@ func (f *findings) note(cluster, remedy, format string, args ...any) {
 	f.Notes = append(f.Notes, newProblem(cluster, remedy, format, args))
 }
 
-func newProblem(cluster, remedy, format string, args []any) Problem {
-	return Problem{Cluster: cluster, Text: strings.Map(printable, fmt.Sprintf(format, args...)), Remedy: remedy}
+func newProblem(cluster, remedy, format string, args []any) api.Problem {
+	return api.Problem{Cluster: cluster, Text: strings.Map(printable, fmt.Sprintf(format, args...)), Remedy: remedy}
 }
 
 // printable replaces terminal control characters. Some texts come from remote clusters.
@@ -96,7 +97,7 @@ func joinFirst(all []string) string {
 }
 
 // summary returns the worst problem, or says that there is none.
-func summary(s *Status) string {
+func summary(s *api.Status) string {
 	switch n := len(s.Problems); {
 	case n == 2:
 		return s.Problems[0].Text + ", and 1 more problem"

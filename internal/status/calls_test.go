@@ -1,4 +1,4 @@
-package api
+package status
 
 import (
 	"io"
@@ -9,6 +9,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/isthmus-dns/isthmus/internal/status/api"
 	"github.com/isthmus-dns/isthmus/internal/tunnel"
 )
 
@@ -27,7 +28,7 @@ func TestCalls(t *testing.T) {
 	c := serve(t, state)
 	got, err := c.Calls(t.Context())
 	require.NoError(t, err)
-	require.Equal(t, Calls{Calls: []tunnel.Traffic{}}, got, "no tunnel")
+	require.Equal(t, api.Calls{Calls: []tunnel.Traffic{}}, got, "no tunnel")
 
 	state.tunnels = []netip.AddrPort{
 		pod(`[{"service":"orders.shop","from":"west","to":"east","open":1,"calls":10,"failed":4,"bytes":100,"connectSeconds":0.1}]`),

@@ -1,4 +1,4 @@
-package api
+package status
 
 import (
 	"net/netip"
@@ -9,6 +9,7 @@ import (
 
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/discovery/answer"
+	"github.com/isthmus-dns/isthmus/internal/status/api"
 )
 
 // TestTunnels: what is behind a tunnel needs one in both clusters, and a virtual IP.
@@ -54,7 +55,7 @@ func TestTunnels(t *testing.T) {
 			}
 			got, err := serve(t, state).Status(t.Context())
 			require.NoError(t, err)
-			texts := func(all []Problem) (out []string) {
+			texts := func(all []api.Problem) (out []string) {
 				for _, p := range all {
 					require.NotEmpty(t, p.Remedy)
 					out = append(out, p.Text)

@@ -1,4 +1,4 @@
-package api
+package status
 
 import (
 	"slices"
@@ -7,6 +7,7 @@ import (
 
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/discovery/probe"
+	"github.com/isthmus-dns/isthmus/internal/status/api"
 )
 
 // relayGracePeriod is how long a relay may take to restart a watcher while another relay works.
@@ -23,10 +24,10 @@ func (s *State) relayOf(local string, t probe.Target) string {
 }
 
 // pathTo returns the preferred path to a remote cluster among those through relays that are up, or nil.
-func (s *State) pathTo(local, cluster string) *Path {
+func (s *State) pathTo(local, cluster string) *api.Path {
 	for _, r := range s.Checks.Cluster(cluster) { // sorted by address, which is the order of preference
 		if relay := s.relayOf(local, r.Target); relay != "" && r.Status == probe.Up && cluster != local {
-			return &Path{Relay: relay, RTTSeconds: r.RTT.Seconds()}
+			return &api.Path{Relay: relay, RTTSeconds: r.RTT.Seconds()}
 		}
 	}
 	return nil
@@ -53,7 +54,7 @@ func (f *findings) checkRelaySessions() {
 func (f *findings) checkReachable() {
 	if u := f.state.Unreachable; u != nil && f.state.NoAddress == nil {
 		add := f.note // a cluster that only imports works well enough
-		if slices.ContainsFunc(f.Clusters, func(c Cluster) bool { return c.Name == f.Cluster && c.Services > 0 }) {
+		if slices.ContainsFunc(f.Clusters, func(c api.Cluster) bool { return c.Name == f.Cluster && c.Services > 0 }) {
 			add = f.add
 		}
 		add(f.Cluster, "open that port to remote clusters. If this cluster cannot accept connections, run `isthmus connect --private "+f.Cluster+

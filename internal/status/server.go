@@ -1,4 +1,4 @@
-package api
+package status
 
 import (
 	"cmp"
@@ -21,13 +21,12 @@ import (
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/discovery/answer"
 	"github.com/isthmus-dns/isthmus/gossip/limit"
+	"github.com/isthmus-dns/isthmus/internal/status/api"
 )
 
 const (
 	// defaultLimit is the number of services in a page. A thousand take half a megabyte.
 	defaultLimit = 1000
-	// maxLimit is the largest page that a client may request.
-	maxLimit = 10_000
 	// maxConcurrentRequests limits concurrent requests. It is enough for a few users and Prometheus; further requests get 503.
 	maxConcurrentRequests = 16
 	// maxConnections bounds client connections, most of which are idle. Each takes 20 KiB, so without a
@@ -45,7 +44,7 @@ type Server struct {
 }
 
 // New returns a server for a watcher's state and metrics. state and explain are called concurrently, once per request.
-func New(about About, state func() State, explain Explain, metrics prometheus.Gatherer, log *slog.Logger) *Server {
+func New(about api.About, state func() State, explain Explain, metrics prometheus.Gatherer, log *slog.Logger) *Server {
 	h := &handler{about: about, state: state, explain: explain, metrics: metrics}
 	h.sampler.latest.Store(&reading{})
 	mux := http.NewServeMux()
@@ -67,7 +66,7 @@ func New(about About, state func() State, explain Explain, metrics prometheus.Ga
 	mux.Handle("/", RestrictHosts(about.Names, reportTiming(routes)))
 	return &Server{log: log, handler: h, http: &http.Server{
 		Handler: limitConcurrency(mux),
-		// Requests have no body and short headers; a response of maxLimit services takes seconds on a slow link.
+		// Requests have no body and short headers; a response of api.MaxLimit services takes seconds on a slow link.
 		ReadHeaderTimeout: 5 * time.Second,
 		ReadTimeout:       10 * time.Second,
 		WriteTimeout:      30 * time.Second,
@@ -132,7 +131,7 @@ func (w timedWriter) Write(b []byte) (int, error) {
 }
 
 type handler struct {
-	about   About
+	about   api.About
 	state   func() State
 	explain Explain
 	metrics prometheus.Gatherer
@@ -203,8 +202,8 @@ func parseCount(w http.ResponseWriter, query url.Values, name string, to *int) b
 		return true
 	}
 	n, err := strconv.Atoi(s)
-	if err != nil || n < 1 || n > maxLimit {
-		http.Error(w, fmt.Sprintf("%s: want a number from 1 to %d", name, maxLimit), http.StatusBadRequest)
+	if err != nil || n < 1 || n > api.MaxLimit {
+		http.Error(w, fmt.Sprintf("%s: want a number from 1 to %d", name, api.MaxLimit), http.StatusBadRequest)
 		return false
 	}
 	*to = n

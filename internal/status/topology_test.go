@@ -1,4 +1,4 @@
-package api
+package status
 
 import (
 	"encoding/json"
@@ -12,6 +12,7 @@ import (
 
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/internal/accesslog"
+	"github.com/isthmus-dns/isthmus/internal/status/api"
 	"github.com/isthmus-dns/isthmus/internal/status/rates"
 	"github.com/isthmus-dns/isthmus/internal/tunnel"
 )
@@ -30,7 +31,7 @@ func TestTopologyTraffic(t *testing.T) {
 	}
 	history := rates.History{}.With(now.Add(-rates.Step), map[string][]tunnel.Traffic{"": nil}).With(now, map[string][]tunnel.Traffic{"": traffic})
 	server.handler.sampler.latest.Store(&reading{history: history, traffic: traffic})
-	get := func(query string) (got Topology, east, south Node) {
+	get := func(query string) (got api.Topology, east, south api.Node) {
 		w := httptest.NewRecorder()
 		server.http.Handler.ServeHTTP(w, httptest.NewRequest(http.MethodGet, "http://localhost/api/v1/topology?"+query, nil))
 		require.Regexp(t, `^total;dur=\d`, w.Header().Get("Server-Timing"))

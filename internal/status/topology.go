@@ -1,4 +1,4 @@
-package api
+package status
 
 import (
 	"cmp"
@@ -13,66 +13,19 @@ import (
 	"github.com/isthmus-dns/isthmus/discovery/probe"
 	"github.com/isthmus-dns/isthmus/internal/access"
 	"github.com/isthmus-dns/isthmus/internal/accesslog"
+	"github.com/isthmus-dns/isthmus/internal/status/api"
 	"github.com/isthmus-dns/isthmus/internal/status/rates"
 )
 
 // The lists of a Topology are as long as a page shows them.
 const maxBusiest, maxRecentClients = 8, 20
 
-// Topology is the response of /api/v1/topology: the clusters, and the traffic through the local tunnel. It does not scan the
-// table, so it can be polled.
-type Topology struct {
-	Clusterset string `json:"clusterset"`
-	Cluster    string `json:"cluster"`
-	Zone       string `json:"zone"`
-	Clusters   []Node `json:"clusters"`
-	// Total, Open, History, Busiest and Clients are limited to the requested service and cluster.
-	Total       rates.Rates          `json:"total"`
-	Open        uint64               `json:"open"`
-	History     []rates.Rates        `json:"history"` // oldest first
-	StepSeconds float64              `json:"stepSeconds"`
-	Busiest     []ServiceRates       `json:"busiest,omitempty"`
-	Clients     []accesslog.UsageRow `json:"clients,omitempty"` // the most recent ones
-	Unasked     map[string]string    `json:"unasked,omitempty"` // as in Calls
-}
-
-// Node is a cluster as the local one sees it. Its traffic is limited to the requested service.
-type Node struct {
-	Name     string `json:"name"`
-	Locality string `json:"locality,omitempty"`
-	Version  string `json:"version,omitempty"`
-	Services int    `json:"services"`
-	State    string `json:"state"`            // local, up, degraded or unreachable
-	Reason   string `json:"reason,omitempty"` // for the last two
-	Drained  bool   `json:"drained,omitempty"`
-	Private  bool   `json:"private,omitempty"`
-	Relay    bool   `json:"relay,omitempty"`
-	// Encrypted reports that both clusters have a tunnel, and Via is its relay. Plaintext reports that the tunnel has forwarded
-	// connections to one of its gateways.
-	Encrypted  bool    `json:"encrypted,omitempty"`
-	Via        string  `json:"via,omitempty"`
-	Plaintext  bool    `json:"plaintext,omitempty"`
-	RTTSeconds float64 `json:"rttSeconds,omitempty"`
-	// Out is the traffic of local clients to it, and In that of its clients to local services.
-	Out     rates.Rates `json:"out,omitzero"`
-	In      rates.Rates `json:"in,omitzero"`
-	Open    uint64      `json:"open,omitempty"`
-	Ejected []string    `json:"ejected,omitempty"` // services
-}
-
-// ServiceRates is the traffic of one service.
-type ServiceRates struct {
-	Service string `json:"service"`
-	rates.Rates
-	History []float64 `json:"history"` // of the connections
-}
-
 // topology serves /api/v1/topology. Parameters: service and cluster.
 func (h *handler) topology(w http.ResponseWriter, r *http.Request) {
 	state, latest := h.state(), h.sampler.get()
 	service, cluster := r.FormValue("service"), r.FormValue("cluster")
-	t := Topology{
-		Clusterset: h.about.Clusterset, Cluster: h.about.Cluster, Zone: h.about.Zone, Clusters: []Node{},
+	t := api.Topology{
+		Clusterset: h.about.Clusterset, Cluster: h.about.Cluster, Zone: h.about.Zone, Clusters: []api.Node{},
 		StepSeconds: rates.Step.Seconds(), Unasked: latest.unasked,
 	}
 	local := discovery.FindCluster(*state.Table.Records(), t.Cluster)
@@ -80,7 +33,7 @@ func (h *handler) topology(w http.ResponseWriter, r *http.Request) {
 		t.Clusters = append(t.Clusters, state.describeNode(local, c.Cluster, c.Services))
 	}
 	ofService := func(name string) bool { return service == "" || name == service }
-	t.addTraffic(latest, ofService, func(k rates.Key) bool {
+	addTraffic(&t, latest, ofService, func(k rates.Key) bool {
 		return ofService(k.Service) && (cluster == "" || k.From == cluster || k.To == cluster)
 	})
 	t.Clients = recentClients(latest.clients, func(c accesslog.UsageRow) bool {
@@ -89,8 +42,8 @@ func (h *handler) topology(w http.ResponseWriter, r *http.Request) {
 	writeJSON(w, t)
 }
 
-func (s *State) describeNode(local, c *discovery.Cluster, services int) Node {
-	n := Node{
+func (s *State) describeNode(local, c *discovery.Cluster, services int) api.Node {
+	n := api.Node{
 		Name: c.Name, Locality: c.Locality.String(), Version: c.Version, Services: services, State: "up",
 		Drained: c.Drained, Private: c.Private(), Relay: c.Relay,
 	}
@@ -128,12 +81,12 @@ func (s *State) describeNode(local, c *discovery.Cluster, services int) Node {
 }
 
 // addTraffic adds the traffic of some services to the nodes, and the sums of what is selected.
-func (t *Topology) addTraffic(latest *reading, ofService func(string) bool, selected func(rates.Key) bool) {
-	nodes := map[string]*Node{}
+func addTraffic(t *api.Topology, latest *reading, ofService func(string) bool, selected func(rates.Key) bool) {
+	nodes := map[string]*api.Node{}
 	for i := range t.Clusters {
 		nodes[t.Clusters[i].Name] = &t.Clusters[i]
 	}
-	remote := func(k rates.Key) *Node {
+	remote := func(k rates.Key) *api.Node {
 		if k.From == t.Cluster {
 			return nodes[k.To]
 		}
@@ -151,7 +104,7 @@ func (t *Topology) addTraffic(latest *reading, ofService func(string) bool, sele
 			t.Open += row.Open
 		}
 	}
-	services := map[string]*ServiceRates{}
+	services := map[string]*api.ServiceRates{}
 	for k, r := range latest.history.Current() {
 		switch n := remote(k); {
 		case n == nil || !ofService(k.Service):
@@ -162,13 +115,13 @@ func (t *Topology) addTraffic(latest *reading, ofService func(string) bool, sele
 		}
 		if selected(k) {
 			t.Total.Add(r, 1)
-			services[k.Service] = cmp.Or(services[k.Service], &ServiceRates{Service: k.Service})
+			services[k.Service] = cmp.Or(services[k.Service], &api.ServiceRates{Service: k.Service})
 			services[k.Service].Add(r, 1)
 		}
 	}
 	delete(services, "")
 	t.History = latest.history.Series(selected)
-	busiest := slices.SortedFunc(maps.Values(services), func(a, b *ServiceRates) int {
+	busiest := slices.SortedFunc(maps.Values(services), func(a, b *api.ServiceRates) int {
 		return cmp.Or(cmp.Compare(b.Connections, a.Connections), cmp.Compare(b.Bytes, a.Bytes), cmp.Compare(a.Service, b.Service))
 	})
 	for _, s := range busiest[:min(len(busiest), maxBusiest)] {

@@ -1,4 +1,4 @@
-package api
+package status
 
 import (
 	"fmt"
@@ -9,6 +9,7 @@ import (
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/discovery/locality"
 	"github.com/isthmus-dns/isthmus/discovery/probe"
+	"github.com/isthmus-dns/isthmus/internal/status/api"
 )
 
 // checkGatewayHealth reports remote gateways that fail their health checks, or whose host names do not resolve.
@@ -17,7 +18,7 @@ func (f *findings) checkGatewayHealth() {
 	clusters := maps.Collect(checks.All())
 	for _, cluster := range slices.Sorted(maps.Keys(clusters)) {
 		add := f.add
-		if slices.ContainsFunc(f.Clusters, func(c Cluster) bool { return c.Name == cluster && (c.Services == 0 || c.Drained) }) {
+		if slices.ContainsFunc(f.Clusters, func(c api.Cluster) bool { return c.Name == cluster && (c.Services == 0 || c.Drained) }) {
 			add = f.note // no traffic goes there, and some gateways listen only while they have backends
 		}
 		tunnel, others, tunnelErrors := f.unhealthyAddresses(cluster, clusters[cluster])
@@ -38,7 +39,7 @@ func (f *findings) checkGatewayHealth() {
 
 // sendsHeartbeats reports whether a cluster was seen lately. Heartbeats use connections that are already open.
 func (f *findings) sendsHeartbeats(cluster string) bool {
-	return slices.ContainsFunc(f.Clusters, func(c Cluster) bool {
+	return slices.ContainsFunc(f.Clusters, func(c api.Cluster) bool {
 		return c.Name == cluster && c.AgeSeconds != nil && f.Silent(&c) < locality.SilentAfter
 	})
 }

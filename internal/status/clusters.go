@@ -1,4 +1,4 @@
-package api
+package status
 
 import (
 	"maps"
@@ -8,6 +8,7 @@ import (
 
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/discovery/locality"
+	"github.com/isthmus-dns/isthmus/internal/status/api"
 )
 
 // checkHeartbeats reports unreachable remote clusters, and a local cluster that no watcher publishes.
@@ -30,7 +31,7 @@ func (f *findings) checkHeartbeats() {
 			if why.Cause == CauseClock {
 				remedy = "correct the clock of this machine, or of the one that issued the certificate"
 			}
-		case slices.ContainsFunc(f.Members, func(m Member) bool { return m.Cluster == c.Name }):
+		case slices.ContainsFunc(f.Members, func(m api.Member) bool { return m.Cluster == c.Name }):
 			remedy = "its watchers are connected but publish nothing: run `isthmus status` in that cluster"
 		case len(c.Via) > 0:
 			remedy = "run `isthmus status` there: it must reach " + strings.Join(c.Via, " or ") + ". To remove it permanently, run `isthmus retire " + c.Name + " --context CONTEXT`"
@@ -88,7 +89,7 @@ func (f *findings) checkSeeds() {
 		case reason.Cause == CauseCertificate:
 			f.add(f.Cluster, "both clusters need valid certificates from the same CA: run `isthmus connect` again if it installed them, or issue new ones with `isthmus pki issue`",
 				"seed %s is unreachable (%s)", seed, why)
-		case cluster != "" && !slices.ContainsFunc(f.Clusters, func(c Cluster) bool { return c.Name == cluster && f.state.Silent(cluster) >= locality.SilentAfter }):
+		case cluster != "" && !slices.ContainsFunc(f.Clusters, func(c api.Cluster) bool { return c.Name == cluster && f.state.Silent(cluster) >= locality.SilentAfter }):
 			// The cluster is reachable at another address, or has left.
 			f.note(f.Cluster, gone, "seed %s is unreachable (%s), it belonged to %s", seed, why, cluster)
 		default:
@@ -118,7 +119,7 @@ func (f *findings) checkDrained() {
 			f.note(c.Name, "to undo this, run `isthmus undrain "+c.Name+"`", "%s is drained: its traffic is routed to other clusters where possible", c.Name)
 		}
 	}
-	if !slices.ContainsFunc(f.Clusters, func(c Cluster) bool { return c.Drained }) {
+	if !slices.ContainsFunc(f.Clusters, func(c api.Cluster) bool { return c.Drained }) {
 		return
 	}
 	records := *f.state.Table.Records()

@@ -1,4 +1,4 @@
-package api
+package status
 
 import (
 	"net/netip"
@@ -8,6 +8,7 @@ import (
 
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/discovery/answer"
+	"github.com/isthmus-dns/isthmus/internal/status/api"
 )
 
 // TestServicesWithoutEndpoints: `status` has those that may be scaled to zero as one note, and `list` says of each why.
@@ -27,11 +28,11 @@ func TestServicesWithoutEndpoints(t *testing.T) {
 		Table: table, Troubles: exportFindings(map[string][]string{"shop/broken": {"port 80 is odd", broken}}),
 		Notes: exportFindings(map[string][]string{"shop/idle": {"only 8 of 9 gateways are used", idle}, "shop/busy": {"only 8 of 9 gateways are used"}}),
 	}
-	f := findings{&Status{About: About{Cluster: "west"}}, state}
+	f := findings{&api.Status{About: api.About{Cluster: "west"}}, state}
 	f.checkEndpoints()
 	f.checkMissingGateways()
 	require.Empty(t, f.Problems, "a gateway would not help the broken one")
-	require.Equal(t, []Problem{{Cluster: "west", Text: "shop/idle has no endpoint, because no running Pod matches its selector", Remedy: "correct its selector"}}, f.Notes)
+	require.Equal(t, []api.Problem{{Cluster: "west", Text: "shop/idle has no endpoint, because no running Pod matches its selector", Remedy: "correct its selector"}}, f.Notes)
 
 	problems := map[string]string{}
 	for _, s := range state.listServices("west", serviceQuery{limit: 10}).Services {
@@ -47,7 +48,7 @@ func TestServicesWithoutEndpoints(t *testing.T) {
 	}, problems)
 
 	state.Notes["shop/other"] = []Reason{ClassifyExportFinding(idle)}
-	f = findings{&Status{About: About{Cluster: "west"}}, state}
+	f = findings{&api.Status{About: api.About{Cluster: "west"}}, state}
 	f.checkEndpoints()
 	require.Equal(t, "2 services of west have no endpoint, because no running Pod matches their selectors: shop/idle, shop/other", f.Notes[0].Text)
 }

@@ -1,0 +1,101 @@
+package status
+
+import (
+	"net/netip"
+	"time"
+
+	"github.com/isthmus-dns/isthmus/discovery"
+	"github.com/isthmus-dns/isthmus/discovery/answer"
+	"github.com/isthmus-dns/isthmus/discovery/kube"
+	"github.com/isthmus-dns/isthmus/discovery/probe"
+	"github.com/isthmus-dns/isthmus/gossip/replica"
+	"github.com/isthmus-dns/isthmus/internal/accesslog"
+	"github.com/isthmus-dns/isthmus/internal/pods"
+	"github.com/isthmus-dns/isthmus/internal/status/api"
+	"github.com/isthmus-dns/isthmus/internal/status/clusterdns"
+)
+
+// State is what a watcher knows at one moment.
+type State struct {
+	Table   *discovery.Table
+	Members []api.Member
+	Leading bool // it publishes its cluster's part
+	Ready   bool // the table can be served to agents
+	// HeldBy is the sibling that keeps serving because this watcher cannot reach a relay; "" otherwise.
+	HeldBy string
+	// Problem is why this watcher was elected and does not publish; nil otherwise.
+	Problem error
+	// Waiting are remote clusters that were known before the table was lost, and have not been seen since.
+	Waiting []string
+	Config  api.Config
+	// Checks are the health check results for remote gateways.
+	Checks *probe.Snapshot
+	// Tunnels are the metrics addresses of the ready tunnel Pods. Nil without Kubernetes.
+	Tunnels []netip.AddrPort
+	// Clients returns the access decisions of a tunnel in the watcher's process. It is nil without one.
+	Clients func() []accesslog.UsageRow
+	// Pods says whether local clients can be identified.
+	Pods pods.State
+	// TakenPorts are the services without a virtual IP, because another process of this machine listens on that port.
+	TakenPorts map[discovery.Key]uint16
+	// Via are the relays of the local cluster, and RelayFailures those with which this watcher has no session.
+	Via           []string
+	RelayFailures []replica.Failure
+	// Reached reports that remote clusters can connect to the local one, and Unreachable is set if they cannot.
+	Reached     bool
+	Unreachable *replica.Failure
+	// Unreached are the unreachable seeds in gossip.join.
+	Unreached map[string]Reason
+	// Behind are clusters that send heartbeats but whose services cannot be fetched.
+	Behind map[string]Reason
+	// Absent are imported clusters that are connected but missing from the table, and since when.
+	Absent map[string]time.Time
+	// SeedOf returns the cluster last seen at a seed's address, or "".
+	SeedOf func(seed string) string
+	// Refused are remote clusters whose certificates this watcher refuses.
+	Refused map[string]Reason
+	// NoAddress is why the watcher does not know its public address, and NoAddressSince since when.
+	NoAddress      error
+	NoAddressSince time.Time
+	// DNS is what keeps Pods of this cluster from looking up names.
+	DNS         []clusterdns.Fault
+	Certificate *api.Certificate // nil without TLS
+	// Revoked lists the revocations, and OwnRevoked says which of them covers this watcher's certificate.
+	Revoked    []string
+	OwnRevoked error
+	// Outdated are the services whose managed objects differ from the desired state.
+	Outdated []kube.Outdated
+	// Troubles are the problems of local exports by namespace/name, except missing gateways. The key "" has those of
+	// the gateway sets.
+	Troubles map[string][]Reason
+	// Notes are the harmless findings, with the same keys.
+	Notes map[string][]Reason
+	// Conflicts are remote gateway addresses that are in use in the local cluster, sorted by cluster.
+	Conflicts []discovery.Conflict
+	// RoutedBy names the object that has the routing rule of a service, "" if watcher.yaml has it or none. It may be nil.
+	RoutedBy func(discovery.Key) string
+	// Gaps finds ports that clients miss in some clusters. It walks over the whole table. Nil finds none.
+	Gaps func() []answer.Gap
+	// NoVirtualIP is how many services have no virtual IP because of import.maxVirtualIPs.
+	NoVirtualIP int
+	// NoImports reports that the watcher may not create the ServiceImports that `mcs` asks for.
+	NoImports bool
+	// VirtualIPs says which clients of this cluster are sent to virtual IPs.
+	VirtualIPs discovery.VirtualIPs
+	// RequireTunnel is security.requireTunnel.
+	RequireTunnel bool
+	// NetworkListed reports that import.networks names the clusters that may claim the local cluster's network.
+	NetworkListed bool
+	// Exposes reports that gateways are created for Services that have none, and MayExpose that they could be.
+	Exposes, MayExpose bool
+
+	// Heard returns when a cluster was last seen, with a monotonic reading. ok is false if it was not seen since startup.
+	Heard func(cluster string) (at time.Time, ok bool)
+	// Delays are the propagation delays of each remote cluster's last change.
+	Delays map[string]time.Duration
+	// Silent returns the time since a remote cluster's last heartbeat, or since it appeared if there was none.
+	Silent func(cluster string) time.Duration
+}
+
+// Explain returns a routing decision as [answer.Decider] does, with its errors.
+type Explain func(answer.Question) (*answer.Explanation, error)
