@@ -1,0 +1,113 @@
+// Package finding describes what is wrong as a value, so that no code has to inspect a message. Components produce findings,
+// and internal/status collects them.
+package finding
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"strings"
+)
+
+// Code identifies a kind of finding. Those of `isthmus status` are stable, and listed in docs/http-api.md.
+type Code string
+
+// The codes that one package produces and another one reads. All others are literals where they are produced.
+const (
+	CertificateRefused Code = "CertificateRefused" // one side of a handshake refuses the other's certificate
+	ConnectTimeout     Code = "ConnectTimeout"     // a health check's SYN gets no answer
+	HandshakeTimeout   Code = "HandshakeTimeout"   // it connects, and its TLS handshake hangs
+	HandshakeFailed    Code = "HandshakeFailed"    // it connects, and the peer does not speak TLS or has another identity
+	NoRoute            Code = "NoRoute"            // this machine cannot connect to an address
+	GatewayUnresolved  Code = "GatewayUnresolved"  // a gateway's host name has no address
+	RelayUnreachable   Code = "RelayUnreachable"   // a private cluster's watcher has no session with a relay
+	SyncFailed         Code = "SyncFailed"         // a cluster sends heartbeats, but its services cannot be fetched
+	NotExported        Code = "NotExported"        // the export of an object is refused
+	ExportProblem      Code = "ExportProblem"      // any finding about an exported object that has no code of its own
+	HealthCheckInvalid Code = "HealthCheckInvalid" // its endpoints cannot be checked
+	NamespaceIsolation Code = "NamespaceIsolation" // security.isolateNamespaces would restrict it
+	NoEndpointSlice    Code = "NoEndpointSlice"    // it lacks an EndpointSlice, or a port in one
+	NoEndpoint         Code = "NoEndpoint"         // it has no endpoints
+	NoGateway          Code = "NoGateway"          // remote clusters have no path to it
+	NoTunnel           Code = "NoTunnel"           // it needs a tunnel, and the cluster has none
+)
+
+// RemedyRenew is the remedy for a certificate that expires.
+const RemedyRenew = "run `isthmus connect` again if it installed this cluster. Otherwise run `isthmus pki issue`, or check why the certificate is not renewed. If the date does not change, the root CA is expiring: rotate it as in docs/operation.md"
+
+// Severity says whether a finding needs action.
+type Severity uint8
+
+// The severities.
+const (
+	Problem Severity = iota // affects clients or needs action now, and makes `isthmus status` fail
+	Note
+)
+
+// Subject is what a finding is about. Object is a seed's address or the like, if the finding is not about a whole cluster.
+type Subject struct{ Cluster, Object string }
+
+// Finding is a problem or a note. It is also an error, so that its code survives wrapping.
+type Finding struct {
+	Code         Code
+	Severity     Severity
+	Subject      Subject
+	Text, Remedy string // Remedy is empty if Text includes it
+	Cause        error  // the error or finding that this one follows from; it may be nil
+}
+
+// New returns a problem with the text of [fmt.Errorf]. The operand of %w becomes its cause.
+func New(code Code, format string, args ...any) Finding {
+	err := fmt.Errorf(format, args...)
+	return Finding{Code: code, Text: err.Error(), Cause: errors.Unwrap(err)}
+}
+
+// Error returns the text and the remedy in one line.
+func (f Finding) Error() string {
+	if f.Remedy == "" {
+		return f.Text
+	}
+	return f.Text + ": " + f.Remedy
+}
+
+func (f Finding) Unwrap() error { return f.Cause }
+
+// CodeOf returns the code of the first finding that err wraps, or "".
+func CodeOf(err error) Code {
+	f, _ := errors.AsType[Finding](err)
+	return f.Code
+}
+
+// Texts returns each finding in one line.
+func Texts(all []Finding) (texts []string) {
+	for _, f := range all {
+		texts = append(texts, f.Error())
+	}
+	return texts
+}
+
+// FromTexts returns a problem for each text.
+func FromTexts(code Code, texts ...string) (all []Finding) {
+	for _, text := range texts {
+		all = append(all, Finding{Code: code, Text: text})
+	}
+	return all
+}
+
+// Causes returns the text of each finding's cause, by the name of its subject. All must have a cause.
+func Causes(all []Finding) map[string]string {
+	causes := map[string]string{}
+	for _, f := range all {
+		causes[cmp.Or(f.Subject.Object, f.Subject.Cluster)] = f.Cause.Error()
+	}
+	return causes
+}
+
+// JoinFirst joins the first few names and counts the rest.
+func JoinFirst(names []string) string {
+	const listed = 3 // more make a message hard to read
+	if more := len(names) - listed; more > 0 {
+		return fmt.Sprintf("%s and %d more", strings.Join(names[:listed], ", "), more)
+	}
+	return strings.Join(names, ", ")
+}
