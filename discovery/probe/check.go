@@ -18,6 +18,7 @@ import (
 	"time"
 
 	"github.com/isthmus-dns/isthmus/discovery"
+	"github.com/isthmus-dns/isthmus/internal/finding"
 )
 
 // maxHeader limits what an HTTP server may send in one check. The body is not read, and crypto/tls has limits of its own.
@@ -26,6 +27,7 @@ const maxHeader = 64 << 10
 // result is what one check found.
 type result struct {
 	problem    string        // why it failed, without anything that differs each time; "" if the target is up
+	cause      finding.Code  // see State
 	rtt        time.Duration // how long connecting took; 0 if it didn't connect
 	silent     bool          // no response, not even a reset
 	localError bool          // the failure is local and says nothing about the target
@@ -80,7 +82,8 @@ func check(ctx context.Context, dial DialFunc, t Target, timeout time.Duration) 
 	conn, err := dial(ctx, netip.AddrPortFrom(t.Addr, t.Port))
 	if err != nil {
 		refused := errors.Is(err, syscall.ECONNREFUSED) || errors.Is(err, syscall.ECONNRESET)
-		return result{problem: describeFailure(ctx, "connect", err), silent: !refused, localError: errors.Is(err, ErrImpossible)}
+		problem, cause := describeFailure(ctx, "connect", err)
+		return result{problem: problem, cause: cause, silent: !refused, localError: errors.Is(err, ErrImpossible)}
 	}
 	defer conn.Close()
 	r := result{rtt: time.Since(start)}
@@ -88,9 +91,9 @@ func check(ctx context.Context, dial DialFunc, t Target, timeout time.Duration) 
 	defer context.AfterFunc(ctx, func() { _ = conn.SetDeadline(time.Unix(1, 0)) })()
 	switch t.Check {
 	case discovery.CheckTLS:
-		r.problem = checkTLS(ctx, conn, t)
+		r.problem, r.cause = checkTLS(ctx, conn, t)
 	case discovery.CheckHTTP:
-		r.problem = checkHTTP(ctx, conn, t)
+		r.problem, r.cause = checkHTTP(ctx, conn, t)
 	}
 	return r
 }
@@ -102,7 +105,7 @@ func insecureTLSConfig(t Target) *tls.Config {
 
 // checkTLS performs a TLS handshake. A peer that requests a client certificate counts as healthy, because the prober
 // has none to finish the handshake with.
-func checkTLS(ctx context.Context, conn net.Conn, t Target) string {
+func checkTLS(ctx context.Context, conn net.Conn, t Target) (string, finding.Code) {
 	certRequested := false
 	config := insecureTLSConfig(t)
 	config.GetClientCertificate = func(*tls.CertificateRequestInfo) (*tls.Certificate, error) {
@@ -118,9 +121,9 @@ func checkTLS(ctx context.Context, conn net.Conn, t Target) string {
 		return describeFailure(ctx, "tls", err)
 	}
 	if !isExpected {
-		return "tls: certificate of another server"
+		return "tls: certificate of another server", finding.HandshakeFailed
 	}
-	return ""
+	return "", ""
 }
 
 // namesCluster reports whether a certificate has a SPIFFE ID of a cluster. This detects wrong addresses and load balancers that
@@ -132,10 +135,10 @@ func namesCluster(cert *x509.Certificate, cluster string) bool {
 }
 
 // checkHTTP sends a GET request and checks the status. It follows no redirect, uses no proxy and reads no body.
-func checkHTTP(ctx context.Context, conn net.Conn, t Target) string {
+func checkHTTP(ctx context.Context, conn net.Conn, t Target) (string, finding.Code) {
 	u, err := url.ParseRequestURI(cmp.Or(t.Path, "/"))
 	if err != nil {
-		return "http: invalid path"
+		return "http: invalid path", ""
 	}
 	u.Scheme, u.Host = "http", netip.AddrPortFrom(t.Addr, t.Port).String()
 	if t.Secure {
@@ -152,23 +155,26 @@ func checkHTTP(ctx context.Context, conn net.Conn, t Target) string {
 	}
 	_ = response.Body.Close() // closes the connection
 	if response.StatusCode < http.StatusOK || response.StatusCode >= http.StatusBadRequest {
-		return fmt.Sprintf("http: status %d", response.StatusCode)
+		return fmt.Sprintf("http: status %d", response.StatusCode), ""
 	}
-	return ""
+	return "", ""
 }
 
 // describeFailure says why a step of a check failed. It omits addresses and ports, which vary, and any text from the
 // peer.
-func describeFailure(ctx context.Context, step string, err error) string {
+func describeFailure(ctx context.Context, step string, err error) (string, finding.Code) {
 	var errno syscall.Errno
 	var alert *net.OpError
 	var timeout net.Error
-	text := "no valid answer"
+	text, cause, timeoutCause := "no valid answer", finding.Code(""), finding.ConnectTimeout
+	if step == "tls" {
+		cause, timeoutCause = finding.HandshakeFailed, finding.HandshakeTimeout
+	}
 	switch {
 	case ctx.Err() != nil || errors.As(err, &timeout) && timeout.Timeout():
-		text = "timed out"
+		text, cause = "timed out", timeoutCause
 	case errors.Is(err, ErrImpossible):
-		text = ErrImpossible.Error()
+		text, cause = ErrImpossible.Error(), finding.NoRoute
 	case errors.As(err, &errno):
 		text = errno.Error()
 	case errors.Is(err, io.EOF) || errors.Is(err, io.ErrUnexpectedEOF):
@@ -176,5 +182,5 @@ func describeFailure(ctx context.Context, step string, err error) string {
 	case errors.As(err, &alert) && alert.Op == "remote error": // how crypto/tls wraps an alert
 		text = strings.TrimPrefix(alert.Err.Error(), "tls: ")
 	}
-	return step + ": " + text
+	return step + ": " + text, cause
 }

@@ -1,16 +1,17 @@
 package probe
 
 import (
+	"fmt"
 	"iter"
 	"maps"
 	"net/netip"
 	"slices"
-	"strings"
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
 
 	"github.com/isthmus-dns/isthmus/discovery"
+	"github.com/isthmus-dns/isthmus/internal/finding"
 )
 
 // Status is what is known of a target.
@@ -32,12 +33,13 @@ type State struct {
 	Since  time.Time     // when Status was decided; zero while nothing was
 	RTT    time.Duration // how long connecting takes; 0 if it never did
 	Error  string        // why the last check failed; "" if it didn't
+	Cause  finding.Code  // classifies Error if it has a remedy of its own
 	// Silent reports that the last check got no response at all. A refused connection shows that the host is up.
 	Silent bool
 }
 
 // Impossible reports that this machine can't check the target: it has no route there, such as one for IPv6.
-func (s State) Impossible() bool { return strings.HasSuffix(s.Error, ErrImpossible.Error()) }
+func (s State) Impossible() bool { return s.Cause == finding.NoRoute }
 
 // Result is a target with its state.
 type Result struct {
@@ -114,6 +116,34 @@ func (s *Snapshot) All() iter.Seq2[string, []Result] {
 			}
 		}
 	}
+}
+
+// Findings returns the clusters whose gateways cannot be checked: their host names do not resolve, or none has a route, as for
+// an IPv6-only cluster seen from an IPv4-only one.
+func (s *Snapshot) Findings() (all []finding.Finding) {
+	for _, cluster := range slices.Sorted(maps.Keys(s.Unresolved)) {
+		all = append(all, finding.Finding{
+			Code: finding.GatewayUnresolved, Subject: finding.Subject{Cluster: cluster}, Remedy: "check this watcher's /etc/resolv.conf, or correct the names in " + cluster,
+			Text: fmt.Sprintf("gateways of %s have host names that do not resolve: %s", cluster, finding.JoinFirst(s.Unresolved[cluster])),
+		})
+	}
+	for _, cluster := range slices.Sorted(maps.Keys(s.clusters)) {
+		var addrs []string
+		for _, r := range s.Cluster(cluster) {
+			if !r.Impossible() {
+				addrs = nil
+				break
+			}
+			addrs = append(addrs, r.Target.Addr.String())
+		}
+		if len(addrs) > 0 {
+			all = append(all, finding.Finding{
+				Code: finding.NoRoute, Subject: finding.Subject{Cluster: cluster}, Remedy: "add a route, or give the gateways an address in an IP family that this cluster has",
+				Text: fmt.Sprintf("this cluster has no route to the gateways of %s: %s", cluster, finding.JoinFirst(slices.Compact(addrs))),
+			})
+		}
+	}
+	return all
 }
 
 // States returns the snapshot as agents get it: the state of each address, and of ports that differ from it. Not every port is

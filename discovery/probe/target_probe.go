@@ -66,7 +66,7 @@ func (p *targetProbe) observe(r result, h Health) time.Duration {
 			p.RTT = p.rtt
 		}
 	}
-	p.Error = r.problem
+	p.Error, p.Cause = r.problem, r.cause
 	if r.localError {
 		return h.period()
 	}
