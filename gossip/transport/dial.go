@@ -12,6 +12,7 @@ import (
 
 	"github.com/isthmus-dns/isthmus/gossip"
 	"github.com/isthmus-dns/isthmus/gossip/trust"
+	"github.com/isthmus-dns/isthmus/internal/finding"
 )
 
 // dial opens a connection of a kind, until ctx ends: TCP, TLS, hello. Errors name
@@ -152,9 +153,11 @@ func (t *Transport) sendHello(c net.Conn, to gossip.Peer, k kind) (name string, 
 	case err != nil:
 		return "", err
 	case gossip.ClusterOf(a.name) != id.Cluster:
-		return "", fmt.Errorf("answered by %s with a certificate of cluster %s", a.name, id.Cluster)
+		return "", finding.New(finding.CertificateRefused, "answered by %s with a certificate of cluster %s", a.name, id.Cluster)
 	case a.code == codeSelf:
 		return "", gossip.ErrSelf
+	case a.code != codeOK && strings.Contains(a.reason, "certificate"): // released peers send only a text
+		return "", finding.New(finding.CertificateRefused, "refused by %s: %s", a.name, a.reason)
 	case a.code != codeOK:
 		return "", fmt.Errorf("refused by %s: %s", a.name, a.reason)
 	case to.Name != "" && a.name != to.Name:
@@ -166,11 +169,15 @@ func (t *Transport) sendHello(c net.Conn, to gossip.Peer, k kind) (name string, 
 // explainHandshakeError unwraps a certificate refusal, and explains an ALPN mismatch.
 func explainHandshakeError(err error) error {
 	var r *trust.RefusedError
-	if errors.As(err, &r) {
-		return r
-	}
 	var alert *net.OpError
-	if errors.As(err, &alert) && alert.Op == "remote error" && strings.Contains(err.Error(), "no application protocol") { // RFC 7301 section 3.2
+	switch {
+	case errors.As(err, &r) && (r.Reason == trust.ReasonWrongIdentity || r.Reason == trust.ReasonInvitation): // the certificate is valid
+		return r
+	case r != nil:
+		return finding.New(finding.CertificateRefused, "%w", r)
+	case strings.Contains(err.Error(), "certificate"): // crypto/tls does not export its errors
+		return finding.New(finding.CertificateRefused, "%w", err)
+	case errors.As(err, &alert) && alert.Op == "remote error" && strings.Contains(err.Error(), "no application protocol"): // RFC 7301 section 3.2
 		return fmt.Errorf("peer runs a newer version, which does not speak %s any more: upgrade this cluster (%w)", ProtoGossip, err)
 	}
 	return err
@@ -194,5 +201,5 @@ func (t *Transport) explainReplyError(c net.Conn, err error) error {
 	if certs := s.ConnectionState().PeerCertificates; len(certs) > 0 {
 		theirs = certs[len(certs)-1].Issuer.String()
 	}
-	return fmt.Errorf("peer refused our certificate (%w): ours was issued by %q, its own by %q; check its log for the reason", err, ours, theirs)
+	return finding.New(finding.CertificateRefused, "peer refused our certificate (%w): ours was issued by %q, its own by %q; check its log for the reason", err, ours, theirs)
 }

@@ -1,12 +1,16 @@
 package transport
 
 import (
+	"crypto/x509"
+	"errors"
 	"testing"
 	"time"
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/isthmus-dns/isthmus/gossip"
 	"github.com/isthmus-dns/isthmus/gossip/trust"
+	"github.com/isthmus-dns/isthmus/internal/finding"
 )
 
 // TestOutdatedCertificates: a cluster with an expired certificate is reported, whichever side connects. A certificate
@@ -28,4 +32,41 @@ func TestOutdatedCertificates(t *testing.T) {
 	why := "its certificate expired on " + east.cfg.Identity.NotAfter().UTC().Format(time.DateOnly)
 	require.Eventually(t, func() bool { return len(west.Refused()) == 2 }, patience, time.Millisecond)
 	require.Equal(t, map[string]string{"east": why, "north": why}, west.Refused())
+	for _, f := range west.Findings() {
+		require.Equal(t, "this cluster refuses its watchers: "+why, f.Text)
+		require.Equal(t, "renew the certificate of "+f.Subject.Cluster+": "+finding.RemedyRenew, f.Remedy)
+	}
+}
+
+func TestCertificateNotYetValid(t *testing.T) {
+	west := start(t, Config{Name: "w0.west", Identity: identity(t, newAuthority(t, "prod"), "west", trust.Watcher)})
+	early := &x509.Certificate{NotBefore: time.Date(2999, 1, 1, 0, 0, 0, 0, time.UTC)}
+	west.recordRefusedCert(&trust.RefusedError{Vouched: trust.ID{Cluster: "east"}, Err: x509.CertificateInvalidError{Cert: early}})
+	require.Equal(t, map[string]string{"east": "its certificate is valid from 2999-01-01T00:00:00Z, which is later than this machine's clock"}, west.Refused())
+	require.Contains(t, west.Findings()[0].Remedy, "correct the clock")
+}
+
+// TestDialErrorCodes: the code says whether new certificates would help, whichever side refuses. The pool relies on the
+// error wrapping its cause once.
+func TestDialErrorCodes(t *testing.T) {
+	t.Parallel()
+	prod, foreign := newAuthority(t, "prod"), newAuthority(t, "prod")
+	west := start(t, Config{Name: "w0.west", Identity: identity(t, prod, "west", trust.Watcher)})
+	east := start(t, Config{Name: "w0.east", Identity: identity(t, prod, "east", trust.Watcher)})
+	id, _ := issued(t, foreign, trust.ID{Clusterset: "prod", Cluster: "south", Role: trust.Watcher}, time.Hour, prod)
+	south := start(t, Config{Name: "w0.south", Identity: id})
+	for name, tt := range map[string]struct {
+		from *running
+		to   gossip.Peer
+		want finding.Code
+	}{
+		"we refuse":        {west, gossip.Peer{Addr: south.peer().Addr}, finding.CertificateRefused},
+		"the peer refuses": {south, gossip.Peer{Addr: west.peer().Addr}, finding.CertificateRefused},
+		"another cluster":  {west, gossip.Peer{Name: "w0.north", Addr: east.peer().Addr}, ""},
+	} {
+		_, err := dial(t, tt.from, tt.to)
+		require.Error(t, err, name)
+		require.Equal(t, tt.want, finding.CodeOf(err), name)
+		require.EqualError(t, err, describePeer(tt.to)+": "+errors.Unwrap(err).Error(), name)
+	}
 }

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/isthmus-dns/isthmus/gossip/trust"
+	"github.com/isthmus-dns/isthmus/internal/finding"
 )
 
 // watchTrust verifies all open connections again when the certificate files or revocations change, until ctx ends.
@@ -60,8 +61,8 @@ const refusedCertTTL = 2 * time.Minute
 
 // refusedCert records why a cluster's certificate was refused.
 type refusedCert struct {
-	at     time.Time
-	reason string
+	at      time.Time
+	finding finding.Finding
 }
 
 // recordRefusedCert records a handshake that failed because of a certificate's dates or the ledger. A trusted CA has
@@ -72,30 +73,35 @@ func (t *Transport) recordRefusedCert(err error) {
 	if !errors.As(err, &r) || r.Vouched.Cluster == "" {
 		return
 	}
-	var reason string
+	cluster := r.Vouched.Cluster
+	f := finding.Finding{Code: finding.CertificateRefused, Subject: finding.Subject{Cluster: cluster}, Remedy: "renew the certificate of " + cluster + ": " + finding.RemedyRenew}
 	switch {
 	case !errors.As(err, &invalid):
-		reason = r.Err.Error()
+		f.Cause = r.Err
 	case time.Now().Before(invalid.Cert.NotBefore):
-		reason = fmt.Sprintf("its certificate is valid from %s, which is later than this machine's clock", invalid.Cert.NotBefore.UTC().Format(time.RFC3339))
+		f.Cause = fmt.Errorf("its certificate is valid from %s, which is later than this machine's clock", invalid.Cert.NotBefore.UTC().Format(time.RFC3339))
+		f.Remedy = "correct the clock of this machine, or of the one that issued the certificate"
 	default:
-		reason = fmt.Sprintf("its certificate expired on %s", invalid.Cert.NotAfter.UTC().Format(time.DateOnly))
+		f.Cause = fmt.Errorf("its certificate expired on %s", invalid.Cert.NotAfter.UTC().Format(time.DateOnly))
 	}
+	f.Text = "this cluster refuses its watchers: " + f.Cause.Error()
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	t.refusedCerts[r.Vouched.Cluster] = refusedCert{time.Now(), reason}
+	t.refusedCerts[cluster] = refusedCert{time.Now(), f}
 }
 
-// Refused returns the clusters whose certificates were refused in the last two minutes because
-// of their dates, a revocation or an expired invitation, each with the reason.
-func (t *Transport) Refused() map[string]string {
+// Findings returns the clusters whose certificates were refused in the last two minutes because of their dates, a revocation or
+// an expired invitation, in no order.
+func (t *Transport) Findings() (all []finding.Finding) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	refused := map[string]string{}
-	for cluster, c := range t.refusedCerts {
+	for _, c := range t.refusedCerts {
 		if time.Since(c.at) < refusedCertTTL {
-			refused[cluster] = c.reason
+			all = append(all, c.finding)
 		}
 	}
-	return refused
+	return all
 }
+
+// Refused returns the clusters of [Transport.Findings], each with the reason.
+func (t *Transport) Refused() map[string]string { return finding.Causes(t.Findings()) }
