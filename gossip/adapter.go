@@ -6,6 +6,8 @@ import (
 	"fmt"
 	"net"
 	"net/netip"
+	"path"
+	"sync/atomic"
 	"time"
 
 	"github.com/hashicorp/memberlist"
@@ -62,6 +64,11 @@ func (a *adapter) DialAddressTimeout(to memberlist.Address, timeout time.Duratio
 	defer cancel()
 	conn, err := a.cfg.Transport.Dial(ctx, Peer{Name: to.Name, Addr: to.Addr})
 	if err != nil {
+		for dialError, target := range a.joining.Range {
+			if target == path.Join(to.Name, to.Addr) {
+				dialError.(*atomic.Pointer[error]).Store(&err)
+			}
+		}
 		return nil, err
 	}
 	return a.newStream(conn, true), nil

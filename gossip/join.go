@@ -1,6 +1,7 @@
 package gossip
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -11,7 +12,10 @@ import (
 	"strconv"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
+
+	"github.com/isthmus-dns/isthmus/internal/finding"
 )
 
 const (
@@ -50,7 +54,7 @@ type seed struct {
 
 	mu        sync.Mutex
 	addrs     []netip.AddrPort // as last resolved
-	lastError string           // why the last join failed
+	lastError error            // why the last join failed
 }
 
 func newSeeds(hostports []string) ([]*seed, error) {
@@ -76,19 +80,26 @@ func (p *Pool) SetSeeds(hostports []string) error {
 	return nil
 }
 
-// Unreached returns the seeds through which no member was reached, each with the reason. One reachable address per seed
-// suffices.
-func (p *Pool) Unreached() map[string]string {
-	unreached, live := map[string]string{}, p.roster.liveAddrs()
+// Findings returns the seeds through which no member was reached, sorted. One reachable address per seed
+// suffices. The subject has the seed, and the cluster that [Pool.LostAt] returns for it.
+func (p *Pool) Findings() (all []finding.Finding) {
+	live := p.roster.liveAddrs()
 	for _, s := range *p.seeds.Load() {
 		s.mu.Lock()
-		if s.lastError != "" && !slices.ContainsFunc(s.addrs, func(a netip.AddrPort) bool { return live[a] }) {
-			unreached[s.hostport] = s.lastError
-		}
+		addrs, err := s.addrs, s.lastError
 		s.mu.Unlock()
+		if err != nil && !slices.ContainsFunc(addrs, func(a netip.AddrPort) bool { return live[a] }) {
+			f := finding.New("SeedUnreachable", "seed %s is unreachable (%w)", s.hostport, err)
+			f.Subject = finding.Subject{Cluster: p.roster.lostAt(addrs), Object: s.hostport}
+			all = append(all, f)
+		}
 	}
-	return unreached
+	slices.SortFunc(all, func(a, b finding.Finding) int { return strings.Compare(a.Subject.Object, b.Subject.Object) })
+	return slices.CompactFunc(all, func(a, b finding.Finding) bool { return a.Subject.Object == b.Subject.Object })
 }
+
+// Unreached returns the seeds of [Pool.Findings], each with the reason.
+func (p *Pool) Unreached() map[string]string { return finding.Causes(p.Findings()) }
 
 // LostAt returns the cluster of a lost member that had an address of a seed, "" if there is none.
 func (p *Pool) LostAt(hostport string) string {
@@ -168,16 +179,17 @@ func (p *Pool) trySeed(ctx context.Context, s *seed) time.Duration {
 	}
 	failed := p.joinAll(targets)
 	if err == nil && len(failed) == len(addrs) {
-		err = failed[0]
+		if err = failed[0]; targets[0] == s.hostport { // don't repeat the address
+			err = errors.Unwrap(err)
+		}
 	}
 	if ctx.Err() != nil {
 		return 0
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.addrs, s.lastError = addrs, ""; err != nil {
-		s.lastError = strings.TrimPrefix(err.Error(), s.hostport+": ")
-		p.log.Warn("gossip pool not joined", "through", s.hostport, "error", s.lastError)
+	if s.addrs, s.lastError = addrs, err; err != nil {
+		p.log.Warn("gossip pool not joined", "through", s.hostport, "error", err.Error())
 	}
 	if len(targets) > 0 && len(failed) == 0 {
 		return balancedRejoinInterval
@@ -216,25 +228,25 @@ func (p *Pool) joinAll(targets []string) (failed []error) {
 
 // join joins through a target. Reaching this member itself is not an error.
 func (p *Pool) join(target string) error {
+	var dialError atomic.Pointer[error] // memberlist keeps only the text of an error
+	p.joining.Store(&dialError, target)
+	defer p.joining.Delete(&dialError)
 	_, err := p.list.Join([]string{target})
 	if err == nil {
 		p.metrics.joins.WithLabelValues("ok").Inc()
 		p.log.Info("gossip pool joined", "through", target, "members", len(p.Members()))
 		return nil
 	}
-	text := err.Error()
-	if strings.Contains(text, ErrSelf.Error()) { // memberlist keeps only the text of an error
+	if dialed := dialError.Load(); dialed != nil {
+		err = *dialed
+	}
+	if errors.Is(err, ErrSelf) {
 		return nil
 	}
 	p.metrics.joins.WithLabelValues("error").Inc()
-	if one := errors.Unwrap(err); one != nil { // of memberlist's list of one error
-		text = one.Error()
-	}
-	// memberlist, the transport and the net package all repeat the address.
-	for _, before := range []string{"failed to join ", "", "dial tcp "} {
-		text = strings.TrimPrefix(text, before+target+": ")
-	}
-	return fmt.Errorf("%s: %s", target, text)
+	// memberlist, the transport and the net package all repeat the address. The first two wrap one error.
+	text := strings.TrimPrefix(strings.TrimPrefix(cmp.Or(errors.Unwrap(err), err).Error(), "failed to join "+target+": "), "dial tcp "+target+": ")
+	return fmt.Errorf("%s: %w", target, finding.Finding{Code: finding.CodeOf(err), Text: text, Cause: err})
 }
 
 // resolve returns the addresses of a host:port, at least one and at most

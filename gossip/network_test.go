@@ -3,6 +3,7 @@ package gossip
 import (
 	"context"
 	"errors"
+	"fmt"
 	"net"
 	"net/netip"
 	"sync"
@@ -11,6 +12,8 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
+
+	"github.com/isthmus-dns/isthmus/internal/finding"
 )
 
 // network is a network in memory: buffered, losing what does not fit, like the
@@ -39,6 +42,9 @@ func (n *network) to(from *port, addr string) (*port, error) {
 	}
 	return p, nil
 }
+
+// foreignAddr is that of a watcher with another CA.
+const foreignAddr = "10.8.8.8:7946"
 
 // port is one member's Transport.
 type port struct {
@@ -90,6 +96,9 @@ func (p *port) WritePacket(b []byte, to Peer) (time.Time, error) {
 }
 
 func (p *port) Dial(_ context.Context, to Peer) (net.Conn, error) {
+	if to.Addr == foreignAddr {
+		return nil, fmt.Errorf("%s: %w", to.Addr, finding.New(finding.CertificateRefused, "unknown CA"))
+	}
 	dest, err := p.net.to(p, to.Addr)
 	if err != nil {
 		return nil, err

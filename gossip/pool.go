@@ -96,6 +96,7 @@ type Pool struct {
 
 	seeds    atomic.Pointer[[]*seed]
 	reseeded chan struct{} // capacity 1: seeds was replaced
+	joining  sync.Map      // the target of each join in progress, by the *atomic.Pointer[error] that receives its dial's error
 
 	ran  atomic.Bool
 	list *memberlist.Memberlist // set by Run

@@ -6,6 +6,8 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
+
+	"github.com/isthmus-dns/isthmus/internal/finding"
 )
 
 // TestUnreached: an unreachable seed is reported with the reason until its watcher starts.
@@ -30,5 +32,20 @@ func TestUnreached(t *testing.T) {
 		time.Sleep(2 * time.Minute)
 		require.Equal(t, "east", west.LostAt(eastern))
 		require.Empty(t, west.LostAt("10.9.9.9:7946"))
+	})
+}
+
+// TestSeedFindings: the transport's error is the cause, although memberlist keeps only its text. The member's own address is
+// no failure, even if two joins dial it at once.
+func TestSeedFindings(t *testing.T) {
+	bubble(t, func(t *testing.T, net *network) {
+		west := net.start(t, Config{Name: "w0.west", Advertise: firstAddr, Join: []string{"10.9.9.9:7946", foreignAddr, foreignAddr}})
+		defer stopAll([]*node{west})
+		time.Sleep(time.Minute)
+		got := west.Findings()
+		require.Equal(t, []string{"seed " + foreignAddr + " is unreachable (unknown CA)", "seed 10.9.9.9:7946 is unreachable (no route to 10.9.9.9:7946)"}, finding.Texts(got))
+		require.Equal(t, finding.CertificateRefused, finding.CodeOf(got[0].Cause))
+		require.Empty(t, finding.CodeOf(got[1].Cause))
+		require.Empty(t, west.joinAll([]string{firstAddr, firstAddr, "w1.west/" + firstAddr}))
 	})
 }
