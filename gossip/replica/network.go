@@ -2,11 +2,13 @@ package replica
 
 import (
 	"context"
+	"fmt"
 	"net"
 	"time"
 	"unsafe"
 
 	"github.com/isthmus-dns/isthmus/gossip/replica/internal/rpc"
+	"github.com/isthmus-dns/isthmus/internal/finding"
 )
 
 // ALPN is the protocol name that distinguishes gRPC from gossip on a watcher's port.
@@ -75,6 +77,30 @@ func (r *Replica) RelayFailures() (failures []Failure) {
 		}
 	}
 	return failures
+}
+
+// relayGracePeriod is how long a relay may take to restart a watcher while another relay works.
+const relayGracePeriod = 30 * time.Second
+
+// Findings returns what [Replica.RelayFailures] and [Replica.Behind] report.
+func (r *Replica) Findings() (all []finding.Finding) {
+	failures, heldBy := r.RelayFailures(), r.HeldBy()
+	for _, failure := range failures {
+		severity, effect := finding.Problem, "The other relays carry its traffic"
+		switch {
+		case heldBy != "":
+			effect = "Until then, this watcher stays unready, so that it does not replace " + heldBy
+		case len(failures) == len(r.config.Via):
+			effect = "Until then, no change arrives here or leaves"
+		case time.Since(failure.Since) < relayGracePeriod:
+			severity = finding.Note
+		}
+		all = append(all, finding.Finding{
+			Code: finding.RelayUnreachable, Severity: severity, Text: fmt.Sprintf("relay %s is unreachable: %s", failure.Cluster, failure.Text),
+			Subject: finding.Subject{Object: failure.Cluster}, Remedy: "allow outbound TCP to the relay's address, and check `via` and `proxy`. " + effect,
+		})
+	}
+	return append(all, r.exchange.Findings()...)
 }
 
 // Unreachable returns nil unless the last remote watchers that were asked could not connect to the local cluster.

@@ -12,6 +12,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/isthmus-dns/isthmus/discovery"
+	"github.com/isthmus-dns/isthmus/internal/finding"
 )
 
 // many returns services of which one message can't bring a change.
@@ -59,6 +60,8 @@ func TestOneWayConnectivity(t *testing.T) {
 		later(time.Minute)
 		require.Equal(t, -1, west.ready("east", "s199"))
 		require.Equal(t, map[string]string{"east": "w0.east at w0.east: no route to host"}, west.Behind())
+		require.Equal(t, finding.SyncFailed, west.Findings()[0].Code)
+		require.Equal(t, "the services of east are missing or out of date, because its watchers are unreachable (w0.east at w0.east: no route to host)", west.Findings()[0].Text)
 		west.alone.Store(false)
 		later(20 * time.Second)
 		require.Equal(t, 1, west.ready("east", "s199"))

@@ -27,6 +27,7 @@ import (
 	"github.com/isthmus-dns/isthmus/gossip/replica/internal/stream"
 	"github.com/isthmus-dns/isthmus/gossip/replica/wire"
 	"github.com/isthmus-dns/isthmus/gossip/trust"
+	"github.com/isthmus-dns/isthmus/internal/finding"
 	"github.com/isthmus-dns/isthmus/internal/pods"
 )
 
@@ -212,7 +213,7 @@ func (r *Replica) TellPassed(targets []uint64) { r.exchange.TellPassed(targets) 
 
 // Behind returns the clusters that send heartbeats but whose parts cannot be pulled, each with the reason. Their
 // services are missing or outdated.
-func (r *Replica) Behind() map[string]string { return r.exchange.Behind() }
+func (r *Replica) Behind() map[string]string { return finding.Causes(r.exchange.Findings()) }
 
 // Heard returns when a cluster's last heartbeat or version was announced, by the local monotonic clock, and false
 // before the first. Pulls do not count, because their data may be old.

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"net"
 	"slices"
+	"strings"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -13,6 +14,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/isthmus-dns/isthmus/gossip/trust"
+	"github.com/isthmus-dns/isthmus/internal/finding"
 )
 
 // rollout has the relays hub and hub2, and the watchers of the private cluster edge, which form a pool of their own.
@@ -89,6 +91,11 @@ func TestRolloutOfPrivateCluster(t *testing.T) {
 			next := r.start("new", tt.newVia, only(tt.newReaches...))
 			if tt.held {
 				r.requireHeld(next)
+				eventually(t, "it says why", func() bool {
+					return slices.ContainsFunc(next.Findings(), func(f finding.Finding) bool {
+						return f.Code == finding.RelayUnreachable && f.Severity == finding.Problem && strings.HasSuffix(f.Remedy, "does not replace old.edge")
+					})
+				})
 				r.edge.mu.Lock()
 				delete(r.edge.nodes, "old.edge")
 				r.edge.mu.Unlock()

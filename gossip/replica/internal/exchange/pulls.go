@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"slices"
 	"time"
 
@@ -18,6 +19,7 @@ import (
 	"github.com/isthmus-dns/isthmus/gossip/replica/internal/store"
 	"github.com/isthmus-dns/isthmus/gossip/replica/wire"
 	"github.com/isthmus-dns/isthmus/gossip/trust"
+	"github.com/isthmus-dns/isthmus/internal/finding"
 )
 
 const (
@@ -27,7 +29,7 @@ const (
 	maxAttempts = 10
 	// maxRefusedAttempts applies instead if the part is refused.
 	maxRefusedAttempts = 3
-	// behindAfter is how long pulls must fail before Behind reports it. A restart takes less.
+	// behindAfter is how long pulls must fail before Findings reports it. A restart takes less.
 	behindAfter = 30 * time.Second
 	// behindFor is how long after the last failure a cluster counts as behind. Its heartbeats trigger retries at least
 	// that often.
@@ -86,7 +88,7 @@ func (x *Exchange) Ended(a pull.Attempt, applied bool, err error) (last bool) {
 
 // failure says why a cluster's part can't be pulled.
 type failure struct {
-	reason      string
+	reason      error
 	first, last time.Time
 }
 
@@ -99,23 +101,34 @@ func (x *Exchange) recordFailure(a pull.Attempt, err error) {
 	if now.Sub(f.last) > behindFor {
 		f = failure{first: now}
 	}
-	if f.last = now; a.Number == 0 || f.reason == "" {
-		f.reason = err.Error()
+	if f.last = now; a.Number == 0 || f.reason == nil {
+		f.reason = err
 	}
 	x.failures[a.Cluster] = f
 }
 
-// Behind returns the clusters whose parts can't be pulled, each with the reason.
-func (x *Exchange) Behind() map[string]string {
+// Findings returns the clusters whose parts can't be pulled, by name.
+func (x *Exchange) Findings() (all []finding.Finding) {
 	x.mu.Lock()
 	defer x.mu.Unlock()
-	out := map[string]string{}
-	for cluster, f := range x.failures {
-		if time.Since(f.last) <= behindFor && f.last.Sub(f.first) >= behindAfter {
-			out[cluster] = f.reason
+	for _, cluster := range slices.Sorted(maps.Keys(x.failures)) {
+		if f := x.failures[cluster]; time.Since(f.last) <= behindFor && f.last.Sub(f.first) >= behindAfter {
+			all = append(all, syncFinding(cluster, f.reason))
 		}
 	}
-	return out
+	return all
+}
+
+func syncFinding(cluster string, cause error) finding.Finding {
+	f := finding.Finding{
+		Code: finding.SyncFailed, Subject: finding.Subject{Cluster: cluster}, Cause: cause,
+		Text:   fmt.Sprintf("the services of %s are missing or out of date, because its watchers are unreachable (%v)", cluster, cause),
+		Remedy: "allow connections from this cluster to that address. If it is wrong, correct gossip.advertise in " + cluster,
+	}
+	if errors.Is(cause, part.ErrLayout) {
+		f.Text, f.Remedy = fmt.Sprintf("the services of %s are missing or out of date: they use the format of a newer version", cluster), "upgrade this cluster"
+	}
+	return f
 }
 
 // choosePeer selects the peer to pull from, and counts it in outboundPulls unless the attempt is a copy. It prefers
