@@ -6,6 +6,8 @@ import (
 	"net/netip"
 	"slices"
 	"strings"
+
+	"github.com/isthmus-dns/isthmus/internal/finding"
 )
 
 // GatewayKind is where a gateway's address comes from.
@@ -179,7 +181,7 @@ type GatewaySet struct {
 	Gateways []Gateway
 }
 
-// NotReached is how problems begin that keep all other clusters from a service.
+// NotReached starts the problem of a service that no remote cluster can reach.
 const NotReached = "other clusters can't reach it"
 
 // RemedyExpose is how the remedy for a missing gateway begins. It needs an API server.
@@ -194,6 +196,7 @@ type Access struct {
 	// Problem says why no client in another cluster reaches the service, and Remedy
 	// what to do about it. Both are empty if they reach it.
 	Problem, Remedy string
+	Code            finding.Code // of the problem
 	// Note says how they reach it, if the owner may want to know.
 	Note string
 }
@@ -215,14 +218,10 @@ func (c *Cluster) AccessTo(s *Service) Access {
 		return Access{} // clusters on the network reach its endpoints, or will when there are any
 	}
 	if s.Tunnel && len(gateways) == 0 {
-		return Access{Problem: NotReached + ", the cluster has no tunnel", Remedy: RemedyTunnel}
+		return Access{Code: finding.NoTunnel, Problem: NotReached + ", the cluster has no tunnel", Remedy: RemedyTunnel}
 	}
 	if len(gateways) == 0 {
-		return Access{
-			Problem: NotReached + ", it has no gateway",
-			Remedy: fmt.Sprintf(RemedyExpose+"add %s, annotation isthmus.dev/gateway, or gateway set %q in watcher.yaml",
-				s.exposureOptions(), s.gatewaySetName()),
-		}
+		return Access{Code: finding.NoGateway, Problem: NotReached + ", it has no gateway", Remedy: RemedyExpose + s.GatewayRemedy()}
 	}
 	first := slices.IndexFunc(s.Ports, func(p Port) bool { return !p.NoGateway })
 	if s.Tunnel || first < 0 {
@@ -233,6 +232,11 @@ func (c *Cluster) AccessTo(s *Service) Access {
 		return Access{}
 	}
 	return Access{Note: fmt.Sprintf("its gateways listen on port %d instead of %d", gateways[0].PortFor(p), p.Port)}
+}
+
+// GatewayRemedy says how the owner of a service gives it a gateway.
+func (s *Service) GatewayRemedy() string {
+	return fmt.Sprintf("add %s, annotation isthmus.dev/gateway, or gateway set %q in watcher.yaml", s.exposureOptions(), s.gatewaySetName())
 }
 
 // exposureOptions lists the objects that can expose the service to remote clusters. A headless Service cannot be a

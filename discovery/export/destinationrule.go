@@ -11,6 +11,7 @@ import (
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 
 	"github.com/isthmus-dns/isthmus/discovery/locality"
+	"github.com/isthmus-dns/isthmus/internal/finding"
 )
 
 // DestinationRule has the fields of Istio's DestinationRule that distribute a host's traffic among localities, or eject outliers.
@@ -137,13 +138,14 @@ func RoutingRules(rules []*DestinationRule, o *Options, onFindings func(r *Desti
 			r.Spec.TrafficPolicy.LoadBalancer.LocalityLbSetting.convert(&rule.Rules, &owner)
 			rule.Outliers = r.outliers.convert(&owner)
 			for _, invalid := range (&locality.Routing{Services: []locality.Override{rule.Override}}).Validate() {
-				owner.problem("not used: %s: %s", strings.TrimPrefix(invalid.Path, "routing.services[0]."), invalid.Text)
+				path := strings.SplitN(invalid.Path, ".", 3) // the first two segments locate the rule in watcher.yaml
+				owner.problem("not used: %s: %s", path[len(path)-1], invalid.Text)
 			}
 			if len(owner.problems) == 0 && (rule.Distribute != nil || rule.Failover != nil || rule.Outliers != nil) {
 				out = append(out, rule)
 			}
 		}
-		onFindings(r, owner.problems, owner.notes)
+		onFindings(r, finding.Texts(owner.problems), finding.Texts(owner.notes))
 	}
 	return out
 }

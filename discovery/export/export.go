@@ -132,6 +132,8 @@ type Result struct {
 	Members []discovery.Endpoint
 	// Create has the objects that Opts.Expose wants for the Service.
 	Create []Created
+
+	report report // Problems and Notes, typed
 }
 
 // serviceState has the objects of a Service and the values parsed from them. It is complete before gateway sources get it, and they don't
@@ -169,17 +171,17 @@ func Build(in Input) Result {
 func build(in *serviceState, r *report) Result {
 	in.misplaced, in.keyword = in.misplacedKeys(r), parseKeyword(in.Service.Annotations[AnnotationGateway])
 	if reason := in.notExportedReason(r); reason != "" {
-		return Result{Reason: reason, Problems: r.problems, Notes: r.notes}
+		return r.addTo(Result{Reason: reason})
 	}
 	if reason := in.refuseEndpoints(r); reason != "" { // before any of them is checked
-		return Result{Reason: reason, Problems: r.problems}
+		return report{problems: r.problems}.addTo(Result{Reason: reason})
 	}
 	out := in.readService(r)
 	found := in.findGateways()
 	found.writeRecord(out, in.ports)
 	r.merge(&found.report)
 	if found.refused != "" {
-		return Result{Reason: found.refused, Problems: r.problems}
+		return report{problems: r.problems}.addTo(Result{Reason: found.refused})
 	}
 	if found.hasPath() {
 		warnUnenforced(out, r)
@@ -191,7 +193,7 @@ func build(in *serviceState, r *report) Result {
 		out.Tunnel = out.Tunnel && len(out.Gateways) == 0
 	}
 	if reason := fitRecord(out, r); reason != "" {
-		return Result{Reason: reason, Problems: r.problems, Notes: r.notes}
+		return r.addTo(Result{Reason: reason})
 	}
 	access := in.describeAccess(out, &found)
 	if len(out.Gateways) > 0 || out.GatewaySet != "" || out.Tunnel || in.Cluster != nil && access.Problem == "" {
@@ -202,7 +204,7 @@ func build(in *serviceState, r *report) Result {
 	if unserved.Problem != "" && in.Cluster != nil {
 		access = unserved
 	}
-	return Result{Service: out, Awaits: awaits, Access: access, Problems: r.problems, Notes: r.notes, Create: found.create, Members: overflowMembers(out, in.endpoints)}
+	return r.addTo(Result{Service: out, Awaits: awaits, Access: access, Create: found.create, Members: overflowMembers(out, in.endpoints)})
 }
 
 // readService completes the serviceState and returns the record, still without gateways and ports.

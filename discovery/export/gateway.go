@@ -9,6 +9,7 @@ import (
 	corev1 "k8s.io/api/core/v1"
 
 	"github.com/isthmus-dns/isthmus/discovery"
+	"github.com/isthmus-dns/isthmus/internal/finding"
 )
 
 // gatewaySources are tried in the order of docs/annotations.md. The first that finds a path to the Service wins.
@@ -82,7 +83,9 @@ func (f *gatewayResult) mergeNext(next *gatewayResult) {
 }
 
 // reportUnusable reports why no object can be used. A few are enough to show the cause. It is not called while any object works.
-func (f *gatewayResult) reportUnusable() { f.skipped.add(f.unusable[:min(len(f.unusable), 4)]...) }
+func (f *gatewayResult) reportUnusable() {
+	f.skipped.add(finding.FromTexts(finding.ExportProblem, f.unusable[:min(len(f.unusable), 4)]...)...)
+}
 
 // fromLoadBalancer uses the addresses in the Service's status. They have the Service's ports: that is what the type means.
 func fromLoadBalancer(in *serviceState, _ bool) (f gatewayResult) {

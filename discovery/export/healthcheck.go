@@ -14,6 +14,7 @@ import (
 	discoveryv1 "k8s.io/api/discovery/v1"
 
 	"github.com/isthmus-dns/isthmus/discovery"
+	"github.com/isthmus-dns/isthmus/internal/finding"
 )
 
 const (
@@ -56,14 +57,14 @@ func (in *serviceState) applyHealthChecks(endpoints []endpoint, r *report) {
 		port, err = in.checkPort(spec.portName)
 	}
 	if err != nil {
-		r.problem("%s: endpoints are not checked: %v", origin, err)
+		r.problems.add(finding.New(finding.HealthCheckInvalid, "%s: %w", origin, fmt.Errorf("endpoints are not checked: %w", err)))
 		return
 	}
 	count := 0
 	for i := range endpoints {
 		e := &endpoints[i]
 		if !in.Opts.mayConnect(e.Addr) {
-			r.problem("%s: endpoint %s is not checked: loopback, link-local and metadata addresses are not allowed", origin, e.Addr)
+			r.problems.add(finding.New(finding.HealthCheckInvalid, "%s: %w", origin, fmt.Errorf("endpoint %s is not checked: loopback, link-local and metadata addresses are not allowed", e.Addr)))
 			continue
 		}
 		spec.Endpoint = netip.AddrPortFrom(e.Addr, port)

@@ -10,6 +10,7 @@ import (
 	"k8s.io/apimachinery/pkg/util/intstr"
 
 	"github.com/isthmus-dns/isthmus/discovery"
+	"github.com/isthmus-dns/isthmus/internal/finding"
 )
 
 // port is a port of the record, with its numbers in the Service.
@@ -136,7 +137,7 @@ func (in *serviceState) hasBackend(kind discovery.Kind, p *corev1.ServicePort, r
 	case p.TargetPort.Type == intstr.String && len(in.Service.Spec.Selector) > 0:
 		r.problem("port %d has no backend, because no Pod has a port named %.80q: correct targetPort, or name the Pods' port", p.Port, p.TargetPort.StrVal)
 	default:
-		r.problem("port %d has no backend, because no EndpointSlice has a port named %.80q: use the Service's port name in the EndpointSlice", p.Port, p.Name)
+		r.problems.add(finding.New(finding.NoEndpointSlice, "port %d has no backend, because no EndpointSlice has a port named %.80q: use the Service's port name in the EndpointSlice", p.Port, p.Name))
 	}
 	return false
 }

@@ -9,6 +9,7 @@ import (
 	"k8s.io/apimachinery/pkg/labels"
 
 	"github.com/isthmus-dns/isthmus/discovery"
+	"github.com/isthmus-dns/isthmus/internal/finding"
 )
 
 // report collects the findings for the owner of a Service.
@@ -18,33 +19,43 @@ type report struct {
 }
 
 // findings are unique messages. Text from objects is truncated to 80 characters in them.
-type findings []string
+type findings []finding.Finding
 
 // maxFindings keeps one Service from filling the log.
 const maxFindings = 12
 
-func (f *findings) add(texts ...string) {
-	for _, text := range texts {
-		if len(*f) < maxFindings && !slices.Contains(*f, text) {
-			*f = append(*f, text)
+func (f *findings) add(all ...finding.Finding) {
+	for _, next := range all {
+		if len(*f) < maxFindings && !slices.ContainsFunc(*f, func(known finding.Finding) bool { return known.Error() == next.Error() }) {
+			*f = append(*f, next)
 		}
 	}
 }
 
+func newFinding(format string, args ...any) finding.Finding {
+	return finding.New(finding.ExportProblem, format, args...)
+}
+
 // problem adds a finding that needs action: clients are affected, or the configuration is invalid.
-func (r *report) problem(format string, args ...any) { r.problems.add(fmt.Sprintf(format, args...)) }
+func (r *report) problem(format string, args ...any) { r.problems.add(newFinding(format, args...)) }
 
 // note adds an informational finding.
-func (r *report) note(format string, args ...any) { r.notes.add(fmt.Sprintf(format, args...)) }
+func (r *report) note(format string, args ...any) { r.notes.add(newFinding(format, args...)) }
 
 // skip adds why a possible gateway is not used. That is a problem only if clients have no other one.
-func (r *report) skip(format string, args ...any) { r.skipped.add(fmt.Sprintf(format, args...)) }
+func (r *report) skip(format string, args ...any) { r.skipped.add(newFinding(format, args...)) }
 
 // merge adds the findings of another report.
 func (r *report) merge(other *report) {
 	r.problems.add(other.problems...)
 	r.notes.add(other.notes...)
 	r.skipped.add(other.skipped...)
+}
+
+// addTo returns a result with the findings.
+func (r report) addTo(out Result) Result {
+	out.Problems, out.Notes, out.report = finding.Texts(r.problems), finding.Texts(r.notes), r
+	return out
 }
 
 // Declared reports whether an annotation or a ServiceExport explicitly exports the Service, so that its owner expects a result. `export:
@@ -64,18 +75,31 @@ func Declared(in *Input, r *Result) bool {
 	return ours || ciliums != ""
 }
 
-// Complaints returns the warnings for the owner of a Service: why it is not exported, its problems, and that it is unreachable.
-func Complaints(in *Input, r *Result) []string {
-	out := slices.Clone(r.Problems)
+// Findings returns the notes, and the warnings for the owner of an object: why it is not exported, its problems, and, if it is
+// [Declared], that it is unreachable.
+func (r *Result) Findings(declared bool) (warnings, notes []finding.Finding) {
+	warnings = slices.Clone(r.report.problems)
 	switch {
-	case r.Reason == ReasonNoService && in.Export != nil:
-		out = append(out, "a ServiceExport names it, but there is no such Service")
+	case r.Reason == ReasonNoService && declared:
+		warnings = append(warnings, finding.New(finding.NotExported, "a ServiceExport names it, but there is no such Service"))
 	case r.Service == nil && !Intended(r.Reason):
-		out = slices.Insert(out, 0, "not exported: "+r.Reason)
-	case r.Access.Problem != "" && Declared(in, r):
-		out = append(out, r.Access.String())
+		warnings = slices.Insert(warnings, 0, finding.New(finding.NotExported, "not exported: %s", r.Reason))
+	case r.Access.Problem != "" && declared:
+		warnings = append(warnings, finding.Finding{Code: r.Access.Code, Text: r.Access.Problem, Remedy: r.Access.Remedy})
 	}
-	return out
+	for _, note := range r.report.notes {
+		note.Severity = finding.Note
+		notes = append(notes, note)
+	}
+	return warnings, notes
+}
+
+// Complaints returns the warnings of [Result.Findings] for a Service as text.
+func Complaints(in *Input, r *Result) []string {
+	edited := *r // the caller may have changed Problems
+	edited.report.problems = finding.FromTexts(finding.ExportProblem, r.Problems...)
+	warnings, _ := edited.Findings(Declared(in, r))
+	return finding.Texts(warnings)
 }
 
 // describeAccess returns how remote clusters reach the Service, or why they can't and the remedy.
@@ -84,12 +108,12 @@ func (in *serviceState) describeAccess(out *discovery.Service, found *gatewayRes
 		return discovery.Access{}
 	}
 	access := in.Cluster.AccessTo(out)
-	if in.Opts.Folder {
-		access.Remedy = strings.TrimPrefix(access.Remedy, discovery.RemedyExpose)
+	if in.Opts.Folder && access.Code == finding.NoGateway {
+		access.Remedy = out.GatewayRemedy()
 	}
 	switch {
 	case out.Tunnel && len(out.Ports) == 0 && in.Cluster.Network == "":
-		access = discovery.Access{Problem: discovery.NotReached + ", the tunnel needs its ports", Remedy: "add them to the Service"}
+		access = discovery.Access{Code: finding.NoGateway, Problem: discovery.NotReached + ", the tunnel needs its ports", Remedy: "add them to the Service"}
 	case access.Problem == "":
 		if access.Note != "" && found.fallbackReason != "" {
 			access.Note += " (" + found.fallbackReason + ")"
@@ -140,12 +164,13 @@ func (in *serviceState) diagnoseNoEndpoints(out *discovery.Service, r *report) (
 		in.completeFromManifest(out, r)
 	case len(out.Counts) > 0 || !Declared(&in.Input, &Result{Service: out}):
 	case selects:
-		r.note("%s, because no running Pod has the labels %.80s: correct its selector, unless it is scaled to zero on purpose", NoEndpoint, labels.Set(in.Service.Spec.Selector).String())
+		text := fmt.Sprintf("%s, because no running Pod has the labels %.80s", NoEndpoint, labels.Set(in.Service.Spec.Selector).String())
+		r.notes.add(finding.Finding{Code: finding.NoEndpoint, Text: text, Remedy: "correct its selector, unless it is scaled to zero on purpose"})
 	case len(in.Slices) == 0:
-		access = discovery.Access{Problem: NoEndpoint, Remedy: "without a selector, it needs an EndpointSlice with its addresses and the label " +
+		access = discovery.Access{Code: finding.NoEndpoint, Problem: NoEndpoint, Remedy: "without a selector, it needs an EndpointSlice with its addresses and the label " +
 			discoveryv1.LabelServiceName + ": " + in.Service.Name + ", or a host in annotation " + AnnotationGateway}
 	case !slices.ContainsFunc(in.Slices, func(s *discoveryv1.EndpointSlice) bool { return len(s.Endpoints) > 0 }):
-		access = discovery.Access{Problem: NoEndpoint, Remedy: "add addresses to its EndpointSlices, which are empty"}
+		access = discovery.Access{Code: finding.NoEndpoint, Problem: NoEndpoint, Remedy: "add addresses to its EndpointSlices, which are empty"}
 	}
 	return access
 }
@@ -159,8 +184,8 @@ func (in *serviceState) completeFromManifest(out *discovery.Service, r *report) 
 	case gateways:
 		out.Counts = []discovery.ZoneCount{{Ready: 1, Total: 1}}
 	case len(in.ips) == 0 && out.Kind == discovery.KindClusterIP:
-		r.problem("no clusterIP and no EndpointSlice: `kubectl get service,endpointslice -o yaml` prints them")
+		r.problems.add(finding.New(finding.NoEndpointSlice, "no clusterIP and no EndpointSlice: `kubectl get service,endpointslice -o yaml` prints them"))
 	default:
-		r.problem("no EndpointSlice, so its name does not resolve: `kubectl get service,endpointslice -o yaml` prints it")
+		r.problems.add(finding.New(finding.NoEndpointSlice, "no EndpointSlice, so its name does not resolve: `kubectl get service,endpointslice -o yaml` prints it"))
 	}
 }

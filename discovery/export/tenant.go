@@ -9,6 +9,8 @@ import (
 
 	corev1 "k8s.io/api/core/v1"
 	discoveryv1 "k8s.io/api/discovery/v1"
+
+	"github.com/isthmus-dns/isthmus/internal/finding"
 )
 
 // This file has the rules that confine a namespace to its own names and Pods.
@@ -35,7 +37,7 @@ func (o *Options) isolates(namespace string) bool { return o.IsolateNamespaces &
 // noteIsolation notes what namespace isolation would refuse, in a cluster where it is disabled.
 func (in *serviceState) noteIsolation(r *report, namespace, what string) {
 	if in.Opts.Protected != nil {
-		r.note("%s; security.isolateNamespaces would refuse that: add %s to security.trustedNamespaces before you enable it", what, namespace)
+		r.notes.add(finding.New(finding.NamespaceIsolation, "%s; security.isolateNamespaces would refuse that: add %s to security.trustedNamespaces before you enable it", what, namespace))
 	}
 }
 
