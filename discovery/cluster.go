@@ -144,11 +144,11 @@ func ParseLocality(s string) (Locality, error) {
 	}
 	parts := strings.Split(s, "/")
 	if len(parts) > 3 {
-		return Locality{}, fmt.Errorf("locality %.80q: has %d segments, want region[/zone[/subzone]]", s, len(parts))
+		return Locality{}, fmt.Errorf("locality %w", fmt.Errorf("%.80q: has %d segments, want region[/zone[/subzone]]", s, len(parts)))
 	}
 	for _, p := range parts {
 		if err := ValidLabelValue(p); err != nil {
-			return Locality{}, fmt.Errorf("locality %.80q: segment %.80q: %w", s, p, err)
+			return Locality{}, fmt.Errorf("locality %w", fmt.Errorf("%.80q: segment %.80q: %w", s, p, err))
 		}
 	}
 	parts = append(parts, "", "")

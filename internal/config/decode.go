@@ -2,6 +2,7 @@ package config
 
 import (
 	"cmp"
+	"errors"
 	"fmt"
 	"maps"
 	"net/netip"
@@ -248,7 +249,7 @@ func decodeScalar(field any, n *yaml.Node) (err error) {
 		*to = uint32(percent)
 	case *discovery.Locality:
 		if *to, err = discovery.ParseLocality(n.Value); err != nil {
-			return fmt.Errorf("%s: write region[/zone[/subzone]], as in us-west1/us-west1-a", strings.TrimPrefix(err.Error(), "locality "))
+			return fmt.Errorf("%w: write region[/zone[/subzone]], as in us-west1/us-west1-a", errors.Unwrap(err)) // the caller names the field
 		}
 	case *netip.Addr:
 		if *to, err = netip.ParseAddr(n.Value); err != nil {

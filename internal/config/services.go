@@ -13,6 +13,7 @@ import (
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/discovery/export"
 	"github.com/isthmus-dns/isthmus/internal/access"
+	"github.com/isthmus-dns/isthmus/internal/finding"
 )
 
 // Source is where this cluster's services come from: one of Kubernetes and
@@ -210,11 +211,12 @@ func (d *decoder) checkExport(path string, s *Service) {
 	service, slice := s.Objects()
 	delete(service.Annotations, export.AnnotationClients) // they are valid, and whether they can be enforced depends on the gateway
 	result := export.Build(export.Input{Service: service, Slices: []*discoveryv1.EndpointSlice{slice}})
-	for _, problem := range result.Problems {
-		if text, ok := strings.CutPrefix(problem, "annotation "+export.AnnotationCheck+": "); ok {
-			d.invalid(path+".check", "%s", text)
-		} else {
-			d.invalid(path, "%s", problem)
+	problems, _ := result.Findings(false)
+	for _, problem := range problems {
+		if problem.Code == finding.HealthCheckInvalid {
+			d.invalid(path+".check", "%v", problem.Cause)
+		} else if problem.Code != finding.NotExported {
+			d.invalid(path, "%v", problem)
 		}
 	}
 }
