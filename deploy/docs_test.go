@@ -4,6 +4,7 @@ import (
 	"go/ast"
 	"go/parser"
 	"go/token"
+	"go/types"
 	"io/fs"
 	"os"
 	"path/filepath"
@@ -71,28 +72,76 @@ func TestEventReasonsAreDocumented(t *testing.T) {
 	}
 }
 
+// statusSources parses the files that produce the findings of `isthmus status`.
+func statusSources(t *testing.T) (parsed []*ast.File) {
+	files, err := filepath.Glob("../internal/status/*.go")
+	require.NoError(t, err)
+	files = append(files, "../internal/status/clusterdns/clusterdns.go", "../discovery/probe/snapshot.go", "../gossip/join.go",
+		"../gossip/replica/network.go", "../gossip/replica/internal/exchange/pulls.go")
+	for _, name := range files {
+		if !strings.HasSuffix(name, "_test.go") {
+			file, err := parser.ParseFile(token.NewFileSet(), name, nil, 0)
+			require.NoError(t, err)
+			parsed = append(parsed, file)
+		}
+	}
+	return parsed
+}
+
+// findingArguments returns the code and the text of a call that makes a finding, and nil for any other call.
+func findingArguments(call *ast.CallExpr) (code, text ast.Node) {
+	switch types.ExprString(call.Fun) {
+	case "f.add", "f.note", "add": // a code, a cluster, a remedy and the text
+		return call.Args[0], call.Args[3]
+	case "finding.New":
+		return call.Args[0], call.Args[1]
+	}
+	return nil, nil
+}
+
+// TestStatusCodesAreDocumented checks that the API's page lists exactly the codes of `isthmus status`. They are permanent.
+func TestStatusCodesAreDocumented(t *testing.T) {
+	name := regexp.MustCompile(`^(?:"|finding\.)(\w+)"?$`) // a constant has the name of its value
+	produced := map[string]bool{}
+	for _, file := range statusSources(t) {
+		for n := range ast.Preorder(file) {
+			var code ast.Node
+			if call, ok := n.(*ast.CallExpr); ok {
+				code, _ = findingArguments(call)
+			} else if field, ok := n.(*ast.KeyValueExpr); ok && types.ExprString(field.Key) == "Code" {
+				code = field.Value
+			}
+			if expr, ok := code.(ast.Expr); ok {
+				if m := name.FindStringSubmatch(types.ExprString(expr)); m != nil {
+					produced[m[1]] = true
+				}
+			}
+		}
+	}
+	page, err := os.ReadFile(filepath.Join(docs, "http-api.md"))
+	require.NoError(t, err)
+	_, section, _ := strings.Cut(string(page), "\n#### Codes\n")
+	section, _, _ = strings.Cut(section, "\n#")
+	documented := map[string]bool{}
+	for _, m := range regexp.MustCompile("`([A-Z]\\w+)`").FindAllStringSubmatch(section, -1) {
+		documented[m[1]] = true
+	}
+	require.Greater(t, len(produced), 40)
+	require.Equal(t, produced, documented)
+}
+
 // TestStatusMessagesAreDocumented checks that the troubleshooting page has every message of `isthmus status`.
 func TestStatusMessagesAreDocumented(t *testing.T) {
 	data, err := os.ReadFile(troubleshooting)
 	require.NoError(t, err)
 	page := strings.ReplaceAll(string(data), "`", "")
-	internal := filepath.Join("..", "internal")
-	files, err := filepath.Glob(filepath.Join(internal, "status", "*.go"))
-	require.NoError(t, err)
 	lines := 0
-	for _, file := range append(files, filepath.Join(internal, "status", "clusterdns", "clusterdns.go")) {
-		if strings.HasSuffix(file, "_test.go") {
-			continue
-		}
-		parsed, err := parser.ParseFile(token.NewFileSet(), file, nil, 0)
-		require.NoError(t, err)
+	for _, parsed := range statusSources(t) {
 		ast.Inspect(parsed, func(n ast.Node) bool {
 			var text ast.Node
 			switch n := n.(type) {
-			case *ast.CallExpr: // add and note take a cluster, a remedy and the text
-				if name, ok := n.Fun.(*ast.SelectorExpr); ok && len(n.Args) > 2 && (name.Sel.Name == "add" || name.Sel.Name == "note") {
-					text = n.Args[2]
-				}
+			case *ast.CallExpr:
+				_, text = findingArguments(n)
 			case *ast.KeyValueExpr:
 				if name, ok := n.Key.(*ast.Ident); ok && name.Name == "Text" {
 					text = n.Value

@@ -6,18 +6,19 @@ import (
 	"time"
 
 	"github.com/isthmus-dns/isthmus/discovery"
+	"github.com/isthmus-dns/isthmus/internal/finding"
 	"github.com/isthmus-dns/isthmus/internal/pods"
 )
 
 // checkRevocations reports this watcher's revoked certificate, and clusters that cannot enforce revocations.
 func (f *findings) checkRevocations() {
 	if f.state.OwnRevoked != nil {
-		f.add(f.Cluster, "issue new certificates with `isthmus connect` or `isthmus pki issue`", "remote clusters refuse this watcher: %v", f.state.OwnRevoked)
+		f.add("CertificateRevoked", f.Cluster, "issue new certificates with `isthmus connect` or `isthmus pki issue`", "remote clusters refuse this watcher: %w", f.state.OwnRevoked)
 	}
 	if len(f.Revoked) == 0 {
 		return
 	}
-	f.note(f.Cluster, "certificates that are issued later are valid", "revoked: %s", joinFirst(f.Revoked))
+	f.note("RevocationsActive", f.Cluster, "certificates that are issued later are valid", "revoked: %s", finding.JoinFirst(f.Revoked))
 	var old []string
 	for _, c := range *f.state.Table.Records() {
 		if !c.Knows(discovery.Revocable) {
@@ -25,7 +26,7 @@ func (f *findings) checkRevocations() {
 		}
 	}
 	if len(old) > 0 {
-		f.add(old[0], "upgrade each of them, or replace the root CA", "too old to enforce revocations, so revoked certificates still work there: %s", joinFirst(old))
+		f.add("RevocationNotEnforced", old[0], "upgrade each of them, or replace the root CA", "too old to enforce revocations, so revoked certificates still work there: %s", finding.JoinFirst(old))
 	}
 }
 
@@ -33,13 +34,13 @@ func (f *findings) checkRevocations() {
 func (f *findings) checkIsolation() {
 	var names []string
 	for _, name := range slices.Sorted(maps.Keys(f.state.Notes)) {
-		if firstWithCause(f.state.Notes[name], CauseIsolation) != "" {
+		if len(withCode(f.state.Notes[name], finding.NamespaceIsolation)) > 0 {
 			names = append(names, name)
 		}
 	}
 	if len(names) > 0 {
-		f.note(f.Cluster, "their Events have the details. List the namespaces that may do this in security.trustedNamespaces, then set security.isolateNamespaces: true",
-			"exports with names or endpoints outside their namespace: %s", joinFirst(names))
+		f.note(finding.NamespaceIsolation, f.Cluster, "their Events have the details. List the namespaces that may do this in security.trustedNamespaces, then set security.isolateNamespaces: true",
+			"exports with names or endpoints outside their namespace: %s", finding.JoinFirst(names))
 	}
 }
 
@@ -75,16 +76,16 @@ func (f *findings) checkClientRules() {
 	switch confirmed := f.state.Pods.Confirmed; {
 	case len(needed) == 0:
 	case f.state.Pods.Disabled:
-		f.add(f.Cluster, "let the watchers list Pods: run `isthmus connect`, or set the chart value podIdentity. Without Kubernetes, add Pod manifests, or allow the whole cluster",
-			"%s does not identify its Pods, so none of them can use %s", f.Cluster, joinFirst(needed))
+		f.add("PodIdentityDisabled", f.Cluster, "let the watchers list Pods: run `isthmus connect`, or set the chart value podIdentity. Without Kubernetes, add Pod manifests, or allow the whole cluster",
+			"%s does not identify its Pods, so none of them can use %s", f.Cluster, finding.JoinFirst(needed))
 	case !confirmed.IsZero() && time.Since(confirmed) > pods.KeepFor/10:
-		f.add(f.Cluster, "check the API server", "the list of Pods is %s old. New Pods cannot use %s, and after %s none can",
-			time.Since(confirmed).Round(time.Second), joinFirst(needed), pods.KeepFor)
+		f.add("PodListStale", f.Cluster, "check the API server", "the list of Pods is %s old. New Pods cannot use %s, and after %s none can",
+			time.Since(confirmed).Round(time.Second), finding.JoinFirst(needed), pods.KeepFor)
 	}
 	if names := slices.Sorted(maps.Keys(old)); len(names) > 0 {
-		f.note(names[0], "upgrade them", "too old to identify Pods, so rules for namespaces allow none of their clients: %s", joinFirst(names))
+		f.note("PodIdentityUnsupported", names[0], "upgrade them", "too old to identify Pods, so rules for namespaces allow none of their clients: %s", finding.JoinFirst(names))
 	}
 	if len(audited) > 0 {
-		f.note(f.Cluster, "see who would be refused with `isthmus calls`, then remove security.auditClients", "audit mode, client rules are not enforced: %s", joinFirst(audited))
+		f.note("AuditMode", f.Cluster, "see who would be refused with `isthmus calls`, then remove security.auditClients", "audit mode, client rules are not enforced: %s", finding.JoinFirst(audited))
 	}
 }

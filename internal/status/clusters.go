@@ -8,6 +8,7 @@ import (
 
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/discovery/locality"
+	"github.com/isthmus-dns/isthmus/internal/finding"
 	"github.com/isthmus-dns/isthmus/internal/status/api"
 )
 
@@ -23,42 +24,34 @@ func (f *findings) checkHeartbeats() {
 		if age < locality.SilentAfter {
 			continue
 		}
-		text, remedy := "", "check that its watchers are running and that TCP port 7946 is open between the clusters. To remove it permanently, run `isthmus retire "+c.Name+" --context CONTEXT`"
-		switch why := f.state.Refused[c.Name]; {
-		case why.Text != "":
-			text = ", because this cluster refuses its watchers: " + why.Text
-			remedy = "renew the certificate of " + c.Name + ": " + remedyRenew
-			if why.Cause == CauseClock {
-				remedy = "correct the clock of this machine, or of the one that issued the certificate"
-			}
+		found := finding.New("ClusterUnreachable", "%s has been unreachable for %s", c.Name, age.Truncate(time.Second))
+		remedy := "check that its watchers are running and that TCP port 7946 is open between the clusters. To remove it permanently, run `isthmus retire " + c.Name + " --context CONTEXT`"
+		switch refusal, refused := findAbout(f.state.Refused, c.Name); {
+		case refused:
+			found.Text, found.Cause, remedy = found.Text+", because "+refusal.Text, refusal, refusal.Remedy
 		case slices.ContainsFunc(f.Members, func(m api.Member) bool { return m.Cluster == c.Name }):
 			remedy = "its watchers are connected but publish nothing: run `isthmus status` in that cluster"
 		case len(c.Via) > 0:
 			remedy = "run `isthmus status` there: it must reach " + strings.Join(c.Via, " or ") + ". To remove it permanently, run `isthmus retire " + c.Name + " --context CONTEXT`"
 		}
-		add := f.add
 		if c.Drained { // probably stopped for maintenance
-			add = f.note
+			found.Severity = finding.Note
 		}
-		add(c.Name, remedy+". Serving its last known records", "%s has been unreachable for %s%s", c.Name, age.Truncate(time.Second), text)
+		found.Subject.Cluster, found.Remedy = c.Name, remedy+". Serving its last known records"
+		f.collect(found)
 	}
 	if !published && f.Ready && f.Problem == "" {
-		f.add(f.Cluster, "check the watchers' logs; on Kubernetes, start with the holder of the Lease isthmus-watcher",
+		f.add("NoPublisher", f.Cluster, "check the watchers' logs; on Kubernetes, start with the holder of the Lease isthmus-watcher",
 			"no watcher publishes the services of %s", f.Cluster)
 	}
 }
 
-// checkSync reports clusters that send heartbeats but whose services cannot be fetched.
-func (f *findings) checkSync() {
-	for _, cluster := range slices.Sorted(maps.Keys(f.state.Behind)) {
-		why := f.state.Behind[cluster]
-		if why.Cause == CauseNewerFormat {
-			f.add(cluster, "upgrade this cluster", "the services of %s are missing or out of date: they use the format of a newer version", cluster)
-			continue
-		}
-		f.add(cluster, "allow connections from this cluster to that address. If it is wrong, correct gossip.advertise in "+cluster,
-			"the services of %s are missing or out of date, because its watchers are unreachable (%s)", cluster, why.Text)
+// findAbout returns the first finding about a cluster.
+func findAbout(all []finding.Finding, cluster string) (finding.Finding, bool) {
+	if i := slices.IndexFunc(all, func(f finding.Finding) bool { return f.Subject.Cluster == cluster }); i >= 0 {
+		return all[i], true
 	}
+	return finding.Finding{}, false
 }
 
 // absentGracePeriod is how long a cluster may take to publish after joining, or its watchers to stop after it has left.
@@ -67,35 +60,34 @@ const absentGracePeriod = time.Minute
 // checkAbsentClusters reports connected clusters that have published nothing.
 func (f *findings) checkAbsentClusters() {
 	for _, cluster := range slices.Sorted(maps.Keys(f.state.Absent)) {
-		if f.state.Behind[cluster].Text != "" {
+		if _, behind := findAbout(withCode(f.state.Replica, finding.SyncFailed), cluster); behind {
 			continue
 		}
 		add := f.add
 		if time.Since(f.state.Absent[cluster]) < absentGracePeriod {
 			add = f.note
 		}
-		add(cluster, "if this lasts longer than a minute, run `isthmus status` in "+cluster,
+		add("ClusterAbsent", cluster, "if this lasts longer than a minute, run `isthmus status` in "+cluster,
 			"watchers of %s are connected, but have published nothing yet", cluster)
 	}
 }
 
 // checkSeeds reports unreachable addresses in gossip.join. They are a problem only if a cluster may be missing because of them.
 func (f *findings) checkSeeds() {
-	for _, seed := range slices.Sorted(maps.Keys(f.state.Unreached)) {
-		reason, cluster := f.state.Unreached[seed], f.state.SeedOf(seed)
-		why := reason.Text
-		gone := "if this address is obsolete, run `isthmus connect` again if it installed this cluster, or correct gossip.join in watcher.yaml"
-		switch {
-		case reason.Cause == CauseCertificate:
-			f.add(f.Cluster, "both clusters need valid certificates from the same CA: run `isthmus connect` again if it installed them, or issue new ones with `isthmus pki issue`",
-				"seed %s is unreachable (%s)", seed, why)
+	const gone = "if this address is obsolete, run `isthmus connect` again if it installed this cluster, or correct gossip.join in watcher.yaml"
+	for _, seed := range f.state.Seeds {
+		switch cluster := seed.Subject.Cluster; {
+		case finding.CodeOf(seed.Cause) == finding.CertificateRefused:
+			seed.Remedy = "both clusters need valid certificates from the same CA: run `isthmus connect` again if it installed them, or issue new ones with `isthmus pki issue`"
 		case cluster != "" && !slices.ContainsFunc(f.Clusters, func(c api.Cluster) bool { return c.Name == cluster && f.state.Silent(cluster) >= locality.SilentAfter }):
 			// The cluster is reachable at another address, or has left.
-			f.note(f.Cluster, gone, "seed %s is unreachable (%s), it belonged to %s", seed, why, cluster)
+			seed.Severity, seed.Remedy = finding.Note, gone
+			seed.Text += ", it belonged to " + cluster
 		default:
-			f.add(f.Cluster, gone+". If its cluster no longer exists, run `isthmus retire NAME --context CONTEXT`. Otherwise open its TCP port to this cluster",
-				"seed %s is unreachable (%s)", seed, why)
+			seed.Remedy = gone + ". If its cluster no longer exists, run `isthmus retire NAME --context CONTEXT`. Otherwise open its TCP port to this cluster"
 		}
+		seed.Subject.Cluster = f.Cluster // its configuration has the seed
+		f.collect(seed)
 	}
 }
 
@@ -107,7 +99,7 @@ func (f *findings) checkVersions() {
 	}
 	for _, c := range records {
 		if !c.Knows(discovery.Tolerant) {
-			f.note(c.Name, "upgrade it before you use new features elsewhere: it may refuse all changes of a cluster that uses them", "%s runs an older version", c.Name)
+			f.note("OlderVersion", c.Name, "upgrade it before you use new features elsewhere: it may refuse all changes of a cluster that uses them", "%s runs an older version", c.Name)
 		}
 	}
 }
@@ -116,7 +108,7 @@ func (f *findings) checkVersions() {
 func (f *findings) checkDrained() {
 	for _, c := range f.Clusters {
 		if c.Drained {
-			f.note(c.Name, "to undo this, run `isthmus undrain "+c.Name+"`", "%s is drained: its traffic is routed to other clusters where possible", c.Name)
+			f.note("ClusterDrained", c.Name, "to undo this, run `isthmus undrain "+c.Name+"`", "%s is drained: its traffic is routed to other clusters where possible", c.Name)
 		}
 	}
 	if !slices.ContainsFunc(f.Clusters, func(c api.Cluster) bool { return c.Drained }) {
@@ -144,6 +136,6 @@ func (f *findings) checkDrained() {
 	})
 	if len(alone) > 0 {
 		slices.Sort(alone)
-		f.note(f.Cluster, "deploy them to another cluster before you stop these clusters", "services that run only in drained clusters still receive traffic: %s", joinFirst(alone))
+		f.note("OnlyInDrainedClusters", f.Cluster, "deploy them to another cluster before you stop these clusters", "services that run only in drained clusters still receive traffic: %s", finding.JoinFirst(alone))
 	}
 }

@@ -8,12 +8,22 @@ import (
 
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/discovery/answer"
+	"github.com/isthmus-dns/isthmus/internal/finding"
 	"github.com/isthmus-dns/isthmus/internal/status/api"
 )
 
+// check runs some of the checks in cluster west.
+func check(state State, checks ...func(*findings)) *api.Status {
+	s := &api.Status{About: api.About{Cluster: "west"}}
+	runChecks(s, state, checks...)
+	return s
+}
+
 // TestServicesWithoutEndpoints: `status` has those that may be scaled to zero as one note, and `list` says of each why.
 func TestServicesWithoutEndpoints(t *testing.T) {
-	const idle, broken = "it has no endpoint, because no running Pod has the labels app=x: correct its selector", "it has no endpoint: write an EndpointSlice"
+	idle := finding.Finding{Code: finding.NoEndpoint, Text: "it has no endpoint, because no running Pod has the labels app=x", Remedy: "correct its selector"}
+	broken := finding.Finding{Code: finding.NoEndpoint, Text: "it has no endpoint", Remedy: "write an EndpointSlice"}
+	other := finding.New(finding.ExportProblem, "only 8 of 9 gateways are used")
 	table := discovery.NewTable()
 	balanced := []discovery.Gateway{{Addresses: []netip.Addr{netip.MustParseAddr("192.0.2.1")}}}
 	record := func(name string, gateways []discovery.Gateway, ready uint32) *discovery.Service {
@@ -25,14 +35,12 @@ func TestServicesWithoutEndpoints(t *testing.T) {
 		table.Apply(cluster, discovery.Update{Whole: true, Cluster: &discovery.Cluster{Name: cluster, UID: cluster}, Services: services}, discovery.Version{Epoch: 1, Seq: 1})
 	}
 	state := State{
-		Table: table, Troubles: exportFindings(map[string][]string{"shop/broken": {"port 80 is odd", broken}}),
-		Notes: exportFindings(map[string][]string{"shop/idle": {"only 8 of 9 gateways are used", idle}, "shop/busy": {"only 8 of 9 gateways are used"}}),
+		Table: table, Troubles: map[string][]finding.Finding{"shop/broken": {other, broken}},
+		Notes: map[string][]finding.Finding{"shop/idle": {other, idle}, "shop/busy": {other}},
 	}
-	f := findings{&api.Status{About: api.About{Cluster: "west"}}, state}
-	f.checkEndpoints()
-	f.checkMissingGateways()
+	f := check(state, (*findings).checkEndpoints, (*findings).checkMissingGateways)
 	require.Empty(t, f.Problems, "a gateway would not help the broken one")
-	require.Equal(t, []api.Problem{{Cluster: "west", Text: "shop/idle has no endpoint, because no running Pod matches its selector", Remedy: "correct its selector"}}, f.Notes)
+	require.Equal(t, []api.Problem{{Code: "NoEndpoint", Cluster: "west", Text: "shop/idle has no endpoint, because no running Pod matches its selector", Remedy: "correct its selector"}}, f.Notes)
 
 	problems := map[string]string{}
 	for _, s := range state.listServices("west", serviceQuery{limit: 10}).Services {
@@ -41,15 +49,14 @@ func TestServicesWithoutEndpoints(t *testing.T) {
 		}
 	}
 	require.Equal(t, map[string]string{
-		"west idle": idle, "west broken": broken, "west busy": "", "east busy": "",
+		"west idle": idle.Text + ": correct its selector", "west broken": "it has no endpoint: write an EndpointSlice", "west busy": "", "east busy": "",
 		"west machines": "it has no endpoint, run `isthmus status` for the reason", "east machines": "it has no endpoint, run `isthmus list` in east for the reason",
 		"east idle":   "it has no endpoint, run `isthmus list` in east for the reason",
 		"east broken": discovery.NotReached + ", it has no gateway: run `isthmus list` in east for the remedy",
 	}, problems)
 
-	state.Notes["shop/other"] = []Reason{ClassifyExportFinding(idle)}
-	f = findings{&api.Status{About: api.About{Cluster: "west"}}, state}
-	f.checkEndpoints()
+	state.Notes["shop/other"] = []finding.Finding{idle}
+	f = check(state, (*findings).checkEndpoints)
 	require.Equal(t, "2 services of west have no endpoint, because no running Pod matches their selectors: shop/idle, shop/other", f.Notes[0].Text)
 }
 

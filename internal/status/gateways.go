@@ -9,13 +9,13 @@ import (
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/discovery/locality"
 	"github.com/isthmus-dns/isthmus/discovery/probe"
+	"github.com/isthmus-dns/isthmus/internal/finding"
 	"github.com/isthmus-dns/isthmus/internal/status/api"
 )
 
-// checkGatewayHealth reports remote gateways that fail their health checks, or whose host names do not resolve.
+// checkGatewayHealth reports remote gateways that fail their health checks.
 func (f *findings) checkGatewayHealth() {
-	checks := f.state.Checks
-	clusters := maps.Collect(checks.All())
+	clusters := maps.Collect(f.state.Checks.All())
 	for _, cluster := range slices.Sorted(maps.Keys(clusters)) {
 		add := f.add
 		if slices.ContainsFunc(f.Clusters, func(c api.Cluster) bool { return c.Name == cluster && (c.Services == 0 || c.Drained) }) {
@@ -23,17 +23,13 @@ func (f *findings) checkGatewayHealth() {
 		}
 		tunnel, others, tunnelErrors := f.unhealthyAddresses(cluster, clusters[cluster])
 		if tunnel != "" {
-			add(cluster, tunnelRemedy(tunnelErrors, f.sendsHeartbeats(cluster))+". Traffic fails over to other clusters where possible",
+			add("TunnelUnreachable", cluster, tunnelRemedy(tunnelErrors, f.sendsHeartbeats(cluster))+". Traffic fails over to other clusters where possible",
 				"the tunnel of %s is unreachable: %s", cluster, tunnel)
 		}
 		if others != "" {
-			add(cluster, "check the gateway and the firewall. Traffic fails over to other clusters where possible",
+			add("GatewayUnreachable", cluster, "check the gateway and the firewall. Traffic fails over to other clusters where possible",
 				"gateways of %s are unreachable: %s", cluster, others)
 		}
-	}
-	for _, cluster := range slices.Sorted(maps.Keys(checks.Unresolved)) {
-		f.add(cluster, "check this watcher's /etc/resolv.conf, or correct the names in "+cluster,
-			"gateways of %s have host names that do not resolve: %s", cluster, joinFirst(checks.Unresolved[cluster]))
 	}
 }
 
@@ -45,25 +41,24 @@ func (f *findings) sendsHeartbeats(cluster string) bool {
 }
 
 // tunnelRemedy names the likely cause of a tunnel's failed health checks.
-func tunnelRemedy(failures []Reason, sendsHeartbeats bool) string {
-	for _, r := range failures {
-		switch r.Cause {
-		case CauseHandshakeHangs:
+func tunnelRemedy(failures []finding.Code, sendsHeartbeats bool) string {
+	for _, cause := range failures {
+		switch cause {
+		case finding.HandshakeTimeout:
 			return "TCP connects, but the TLS handshake hangs. Check whether the path drops large packets (MTU), and whether a load balancer has no healthy tunnel behind it"
-		case CauseHandshakeFails:
+		case finding.HandshakeFailed:
 			return "TCP connects, but not to that tunnel. Check the address, and that its load balancer passes TCP unchanged: no TLS termination, HTTP or PROXY protocol"
-		case CauseConnectHangs:
+		case finding.ConnectTimeout:
 			if sendsHeartbeats {
 				return "new connections time out, but its heartbeats still arrive. Check whether a firewall drops this port, and whether the local NAT gateway has run out of source ports"
 			}
-		default:
 		}
 	}
 	return "check the tunnel Pods and the firewall"
 }
 
 // unhealthyAddresses lists a cluster's unhealthy addresses, separately for its tunnel and its other gateways.
-func (f *findings) unhealthyAddresses(cluster string, checks []probe.Result) (tunnel, others string, tunnelErrors []Reason) {
+func (f *findings) unhealthyAddresses(cluster string, checks []probe.Result) (tunnel, others string, tunnelErrors []finding.Code) {
 	record, dead, all := discovery.FindCluster(*f.state.Table.Records(), cluster), map[bool][]string{}, map[bool]int{}
 	for _, r := range checks {
 		if r.Target.Second || f.state.relayOf(f.Cluster, r.Target) != "" { // reported by checkPorts and checkRelayedPaths
@@ -75,7 +70,7 @@ func (f *findings) unhealthyAddresses(cluster string, checks []probe.Result) (tu
 		if all[isTunnel]++; r.Status == probe.Down {
 			dead[isTunnel] = append(dead[isTunnel], netip.AddrPortFrom(r.Target.Addr, r.Target.Port).String())
 			if isTunnel {
-				tunnelErrors = append(tunnelErrors, ClassifyCheckError(r.Error))
+				tunnelErrors = append(tunnelErrors, r.Cause)
 			}
 		}
 	}
@@ -83,28 +78,9 @@ func (f *findings) unhealthyAddresses(cluster string, checks []probe.Result) (tu
 		if len(dead[isTunnel]) == 0 {
 			return ""
 		}
-		return fmt.Sprintf("%s (%d of %d addresses)", joinFirst(dead[isTunnel]), len(dead[isTunnel]), all[isTunnel])
+		return fmt.Sprintf("%s (%d of %d addresses)", finding.JoinFirst(dead[isTunnel]), len(dead[isTunnel]), all[isTunnel])
 	}
 	return format(true), format(false), tunnelErrors
-}
-
-// checkRoutes reports clusters with no routable gateway, such as IPv6-only clusters seen from an IPv4-only one.
-func (f *findings) checkRoutes() {
-	clusters := maps.Collect(f.state.Checks.All())
-	for _, cluster := range slices.Sorted(maps.Keys(clusters)) {
-		var addrs []string
-		for _, r := range clusters[cluster] {
-			if !r.Impossible() {
-				addrs = nil
-				break
-			}
-			addrs = append(addrs, r.Target.Addr.String())
-		}
-		if addrs = slices.Compact(addrs); len(addrs) > 0 {
-			f.add(cluster, "add a route, or give the gateways an address in an IP family that this cluster has",
-				"this cluster has no route to the gateways of %s: %s", cluster, joinFirst(addrs))
-		}
-	}
 }
 
 // checkAddressConflicts reports remote gateway addresses that are, or may be, in use in the local cluster.
@@ -128,13 +104,13 @@ func (f *findings) checkAddressConflicts() {
 			here = append(here, fmt.Sprintf("%s (%s)", at, all[0].Holder))
 		}
 		if len(here) > 0 {
-			f.add(c.Cluster, "local clients are not routed there, for "+string(service)+" among others. Change the addresses in one cluster. "+
+			f.add("AddressConflict", c.Cluster, "local clients are not routed there, for "+string(service)+" among others. Change the addresses in one cluster. "+
 				"If it is one shared proxy, use its host name instead of the address in `gateways` of both clusters",
-				"gateways of %s have addresses that are already in use in %s: %s", c.Cluster, f.Cluster, joinFirst(here))
+				"gateways of %s have addresses that are already in use in %s: %s", c.Cluster, f.Cluster, finding.JoinFirst(here))
 		}
 		if len(common) > 0 {
-			f.note(c.Cluster, "this is expected for a shared load balancer. Otherwise local clients can't reach "+c.Cluster+": change the addresses in one cluster",
-				"%s and %s have the same gateway addresses: %s", f.Cluster, c.Cluster, joinFirst(common))
+			f.note("SharedAddress", c.Cluster, "this is expected for a shared load balancer. Otherwise local clients can't reach "+c.Cluster+": change the addresses in one cluster",
+				"%s and %s have the same gateway addresses: %s", f.Cluster, c.Cluster, finding.JoinFirst(common))
 		}
 	}
 }

@@ -4,6 +4,7 @@ import (
 	"slices"
 
 	"github.com/isthmus-dns/isthmus/discovery"
+	"github.com/isthmus-dns/isthmus/internal/finding"
 )
 
 // encrypted reports whether Isthmus encrypts the path to a cluster's service: from the local cluster, or, for a local service,
@@ -50,19 +51,19 @@ func (f *findings) checkPlaintext() {
 	const set = "set security.requireTunnel: true in watcher.yaml, or in the values of `isthmus connect` or the chart. "
 	strict := f.state.RequireTunnel
 	if !strict && len(exports) > 0 {
-		f.note(f.Cluster, set+"Then all exports use the tunnel, unless isthmus.dev/gateway names another gateway",
-			"%s has a tunnel, but these exports are not encrypted: %s", f.Cluster, joinFirst(exports))
+		f.note("PlaintextExport", f.Cluster, set+"Then all exports use the tunnel, unless isthmus.dev/gateway names another gateway",
+			"%s has a tunnel, but these exports are not encrypted: %s", f.Cluster, finding.JoinFirst(exports))
 	}
 	if !strict && len(mixed) > 0 {
-		f.note(f.Cluster, set+"Then local clients do not use these gateways",
-			"names that are exported through a tunnel can also be sent to plaintext gateways: %s", joinFirst(mixed))
+		f.note("PlaintextFailover", f.Cluster, set+"Then local clients do not use these gateways",
+			"names that are exported through a tunnel can also be sent to plaintext gateways: %s", finding.JoinFirst(mixed))
 	}
 	if strict && len(mixed) > 0 {
-		f.note(f.Cluster, "set isthmus.dev/gateway=tunnel on these Services, or security.requireTunnel in their clusters",
-			"security.requireTunnel excludes the plaintext gateways of %s, even for failover", joinFirst(mixed))
+		f.note("PlaintextExcluded", f.Cluster, "set isthmus.dev/gateway=tunnel on these Services, or security.requireTunnel in their clusters",
+			"security.requireTunnel excludes the plaintext gateways of %s, even for failover", finding.JoinFirst(mixed))
 	}
 	if strict && local.Network != "" && !f.state.NetworkListed {
-		f.note(f.Cluster, "list the clusters of this network in import.networks in watcher.yaml",
+		f.note("NetworkUnrestricted", f.Cluster, "list the clusters of this network in import.networks in watcher.yaml",
 			"any cluster can claim network %s, and is then reached without encryption despite security.requireTunnel", local.Network)
 	}
 }

@@ -13,7 +13,6 @@ import (
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/discovery/answer"
 	"github.com/isthmus-dns/isthmus/discovery/probe"
-	"github.com/isthmus-dns/isthmus/internal/status/api"
 )
 
 // TestUnroutable: clusters that have IPv6 only are named in a cluster without it. Those that have both are not.
@@ -38,8 +37,9 @@ func TestUnroutable(t *testing.T) {
 		time.Sleep(time.Minute)
 		cancel()
 		require.NoError(t, <-done)
-		f := findings{&api.Status{}, State{Checks: prober.Snapshot()}}
-		f.checkRoutes()
+		state := newFakeState()
+		state.checks = prober.Snapshot()
+		f := buildStatus(about, state.show())
 		require.Len(t, f.Problems, 1)
 		require.Equal(t, "this cluster has no route to the gateways of new: 2001:db8::1", f.Problems[0].Text)
 	})
@@ -47,11 +47,9 @@ func TestUnroutable(t *testing.T) {
 
 // TestPorts: ports that clients miss in other clusters are a problem, more ports elsewhere are a note.
 func TestPorts(t *testing.T) {
-	f := findings{&api.Status{}, State{Gaps: func() []answer.Gap {
+	f := check(State{Gaps: func() []answer.Gap {
 		return []answer.Gap{{Service: "app.shop", Cluster: "east", Text: "it has no port 80, and north has"}, {Service: "db.shop", Cluster: "west", Text: "it has no port 81, and north has"}}
-	}}}
-	f.Cluster = "west"
-	f.checkPorts()
+	}}, (*findings).checkPorts)
 	require.Len(t, f.Problems, 1)
 	require.Equal(t, "clients can't reach all ports of shop/app in east (it has no port 80, and north has)", f.Problems[0].Text)
 	require.Len(t, f.Notes, 1)

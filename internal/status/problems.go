@@ -1,35 +1,39 @@
 package status
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"net/url"
+	"slices"
 	"strings"
 	"time"
 	"unicode"
 
 	"github.com/isthmus-dns/isthmus/discovery"
+	"github.com/isthmus-dns/isthmus/internal/finding"
 	"github.com/isthmus-dns/isthmus/internal/status/api"
 )
 
-// statusChecks are the checks behind `isthmus status`, most severe first. Each calls add for a problem that affects clients or needs
-// action now, and note for anything else.
+// statusChecks are the checks behind `isthmus status`, most severe first. Each collects the findings of a component, or combines
+// the state of several.
 var statusChecks = []func(*findings){
 	(*findings).checkCertificateExpired, // the cause of all that follows
 	(*findings).checkRevocations,
-	(*findings).checkClusterDNS,
+	func(f *findings) { f.collect(f.state.DNS...) },
 	(*findings).checkAddress,
-	(*findings).checkRelaySessions,
+	func(f *findings) { f.collect(withCode(f.state.Replica, finding.RelayUnreachable)...) },
 	(*findings).checkReachable,
 	(*findings).checkPublishing,
 	(*findings).checkHeartbeats,
-	(*findings).checkSync,
+	func(f *findings) { f.collect(withCode(f.state.Replica, finding.SyncFailed)...) },
 	(*findings).checkAbsentClusters,
 	(*findings).checkSeeds,
 	(*findings).checkGatewayHealth,
+	func(f *findings) { f.collect(withCode(f.state.Checks.Findings(), finding.GatewayUnresolved)...) },
 	(*findings).checkRelayedPaths,
 	(*findings).checkRelayVersions,
-	(*findings).checkRoutes,
+	func(f *findings) { f.collect(withCode(f.state.Checks.Findings(), finding.NoRoute)...) },
 	(*findings).checkPorts,
 	(*findings).checkDrained,
 	(*findings).checkAddressConflicts,
@@ -52,29 +56,42 @@ var statusChecks = []func(*findings){
 type findings struct {
 	*api.Status
 	state State
+	all   []finding.Finding
 }
 
-// runChecks fills in the problems and notes of an otherwise complete Status.
-func runChecks(s *api.Status, state State) {
+// runChecks fills in the problems and notes of an otherwise complete Status. A finding that names no cluster is about the local one.
+func runChecks(s *api.Status, state State, checks ...func(*findings)) {
 	s.Problems, s.Revoked = []api.Problem{}, state.Revoked
-	f := findings{s, state}
-	for _, check := range statusChecks {
+	f := findings{Status: s, state: state}
+	for _, check := range checks {
 		check(&f)
+	}
+	for _, found := range f.all {
+		list := &s.Problems
+		if found.Severity == finding.Note {
+			list = &s.Notes
+		}
+		*list = append(*list, api.Problem{Code: found.Code, Cluster: cmp.Or(found.Subject.Cluster, s.Cluster), Text: strings.Map(printable, found.Text), Remedy: found.Remedy})
 	}
 }
 
-// add records a problem with a cluster. Problems make `isthmus status` fail.
-func (f *findings) add(cluster, remedy, format string, args ...any) {
-	f.Problems = append(f.Problems, newProblem(cluster, remedy, format, args))
+func (f *findings) collect(all ...finding.Finding) { f.all = append(f.all, all...) }
+
+// add records a problem with a cluster. The operand of %w becomes its cause.
+func (f *findings) add(code finding.Code, cluster, remedy, format string, args ...any) {
+	found := finding.New(code, format, args...)
+	found.Subject.Cluster, found.Remedy = cluster, remedy
+	f.collect(found)
 }
 
 // note records something that needs no action now.
-func (f *findings) note(cluster, remedy, format string, args ...any) {
-	f.Notes = append(f.Notes, newProblem(cluster, remedy, format, args))
+func (f *findings) note(code finding.Code, cluster, remedy, format string, args ...any) {
+	f.add(code, cluster, remedy, format, args...)
+	f.all[len(f.all)-1].Severity = finding.Note
 }
 
-func newProblem(cluster, remedy, format string, args []any) api.Problem {
-	return api.Problem{Cluster: cluster, Text: strings.Map(printable, fmt.Sprintf(format, args...)), Remedy: remedy}
+func withCode(all []finding.Finding, code finding.Code) []finding.Finding {
+	return slices.DeleteFunc(slices.Clone(all), func(f finding.Finding) bool { return f.Code != code })
 }
 
 // printable replaces terminal control characters. Some texts come from remote clusters.
@@ -83,17 +100,6 @@ func printable(r rune) rune {
 		return r
 	}
 	return ' '
-}
-
-// maxListed is how many services or gateways a problem lists.
-const maxListed = 3
-
-// joinFirst joins the first few names and counts the rest.
-func joinFirst(all []string) string {
-	if more := len(all) - maxListed; more > 0 {
-		return fmt.Sprintf("%s and %d more", strings.Join(all[:maxListed], ", "), more)
-	}
-	return strings.Join(all, ", ")
 }
 
 // summary returns the worst problem, or says that there is none.
@@ -111,31 +117,17 @@ func summary(s *api.Status) string {
 	return fmt.Sprintf("%d clusters, all reachable", len(s.Clusters))
 }
 
-// remedyRenew is the remedy for a certificate that expires.
-const remedyRenew = "run `isthmus connect` again if it installed this cluster. Otherwise run `isthmus pki issue`, or check why the certificate is not renewed. If the date does not change, the root CA is expiring: rotate it as in docs/operation.md"
-
 // checkCertificateExpired reports an expired certificate.
 func (f *findings) checkCertificateExpired() {
 	if c := f.Certificate; c != nil && time.Now().After(c.NotAfter) {
-		f.add(f.Cluster, "remote clusters refuse it: "+remedyRenew, "this watcher's certificate expired on %s", c.NotAfter.Format(time.DateOnly))
+		f.add("CertificateExpired", f.Cluster, "remote clusters refuse it: "+finding.RemedyRenew, "this watcher's certificate expired on %s", c.NotAfter.Format(time.DateOnly))
 	}
 }
 
 // checkCertificateRenewal reports a certificate that is overdue for renewal.
 func (f *findings) checkCertificateRenewal() {
 	if c := f.Certificate; c != nil && time.Now().After(c.RenewBy) && !time.Now().After(c.NotAfter) {
-		f.add(f.Cluster, remedyRenew, "this watcher's certificate expires on %s", c.NotAfter.Format(time.DateOnly))
-	}
-}
-
-// checkClusterDNS reports why Pods cannot resolve names of remote clusters.
-func (f *findings) checkClusterDNS() {
-	for _, fault := range f.state.DNS {
-		if fault.Hurts {
-			f.add(f.Cluster, fault.Remedy, "%s", fault.Text)
-		} else {
-			f.note(f.Cluster, fault.Remedy, "%s", fault.Text)
-		}
+		f.add("CertificateExpiring", f.Cluster, finding.RemedyRenew, "this watcher's certificate expires on %s", c.NotAfter.Format(time.DateOnly))
 	}
 }
 
@@ -154,28 +146,28 @@ func (f *findings) checkAddress() {
 		if soon { // an upgrade of the control plane takes minutes
 			add = f.note
 		}
-		add(f.Cluster, "check that it is up, and that network policies and firewalls allow egress from the watchers to its port (443 or 6443). "+
-			"Names still resolve, but local changes do not reach remote clusters", "the API server is unreachable: %v", request.Err)
+		add("APIServerUnreachable", f.Cluster, "check that it is up, and that network policies and firewalls allow egress from the watchers to its port (443 or 6443). "+
+			"Names still resolve, but local changes do not reach remote clusters", "the API server is unreachable: %w", request.Err)
 	case soon:
-		f.note(f.Cluster, "wait a few minutes for the load balancer. The local cluster works meanwhile",
-			"remote clusters can't reach this watcher yet: %v", err)
+		f.note("AddressPending", f.Cluster, "wait a few minutes for the load balancer. The local cluster works meanwhile",
+			"remote clusters can't reach this watcher yet: %w", err)
 	default:
-		f.add(f.Cluster, "check `kubectl -n isthmus describe service isthmus-gossip`. Without load balancers, run `isthmus connect` again, "+
-			"change the Service's type to NodePort, or set gossip.advertise in watcher.yaml", "remote clusters can't reach this watcher: %v", err)
+		f.add("NoAddress", f.Cluster, "check `kubectl -n isthmus describe service isthmus-gossip`. Without load balancers, run `isthmus connect` again, "+
+			"change the Service's type to NodePort, or set gossip.advertise in watcher.yaml", "remote clusters can't reach this watcher: %w", err)
 	}
 }
 
 // checkPublishing reports why this watcher does not publish, or has an incomplete table.
 func (f *findings) checkPublishing() {
 	if f.Problem != "" {
-		f.add(f.Cluster, "fix this error. Until then, remote clusters serve the last known records of "+f.Cluster, "nothing is published: %s", f.Problem)
+		f.add("NotPublishing", f.Cluster, "fix this error. Until then, remote clusters serve the last known records of "+f.Cluster, "nothing is published: %s", f.Problem)
 	}
 	if len(f.Waiting) > 0 {
-		f.add(f.Cluster, "open TCP port 7946 to one of them and check the certificates; if none of them exists any more, see docs/troubleshooting.md",
-			"the table was lost and no remote cluster is reachable, so names of %s get SERVFAIL", joinFirst(f.Waiting))
+		f.add("TableLost", f.Cluster, "open TCP port 7946 to one of them and check the certificates; if none of them exists any more, see docs/troubleshooting.md",
+			"the table was lost and no remote cluster is reachable, so names of %s get SERVFAIL", finding.JoinFirst(f.Waiting))
 	}
-	if !f.Ready && len(f.Problems) == 0 {
-		f.add(f.Cluster, "if this lasts longer than a minute, check the watcher's log",
+	if !f.Ready && !slices.ContainsFunc(f.all, func(found finding.Finding) bool { return found.Severity == finding.Problem }) {
+		f.add("NotReady", f.Cluster, "if this lasts longer than a minute, check the watcher's log",
 			"this watcher is not ready, its table is not synced yet")
 	}
 }
@@ -183,10 +175,10 @@ func (f *findings) checkPublishing() {
 // checkConfig reports errors in watcher.yaml.
 func (f *findings) checkConfig() {
 	if len(f.Config.Errors) > 0 {
-		f.add(f.Cluster, "fix it now: the watcher would fail at its next restart", "watcher.yaml is invalid and was not applied")
+		f.add("ConfigInvalid", f.Cluster, "fix it now: the watcher would fail at its next restart", "watcher.yaml is invalid and was not applied")
 	}
 	if network, others := discovery.Overlapping(f.Cluster, *f.state.Table.Records()); len(others) > 0 {
-		f.add(f.Cluster, "give them different networks in watcher.yaml, or none: clients may reach wrong Pods",
-			"%s uses the same addresses in network %s as %s", f.Cluster, network, joinFirst(others))
+		f.add("NetworkOverlap", f.Cluster, "give them different networks in watcher.yaml, or none: clients may reach wrong Pods",
+			"%s uses the same addresses in network %s as %s", f.Cluster, network, finding.JoinFirst(others))
 	}
 }

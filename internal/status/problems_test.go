@@ -12,13 +12,13 @@ import (
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/discovery/answer"
 	"github.com/isthmus-dns/isthmus/discovery/kube"
-	"github.com/isthmus-dns/isthmus/gossip/part"
-	"github.com/isthmus-dns/isthmus/internal/status/clusterdns"
+	"github.com/isthmus-dns/isthmus/internal/finding"
 )
 
 // TestStatusSeverity: only what needs action now is a problem and fails `isthmus status`; the rest are notes.
 func TestStatusSeverity(t *testing.T) {
 	long, short := time.Now().Add(-time.Hour), time.Now().Add(-time.Minute)
+	refused := errors.New("refused")
 	pending := errors.New("the Service isthmus/isthmus-gossip has no address yet")
 	away := &url.Error{Op: "Get", URL: "https://10.96.0.1:443/api/v1", Err: errors.New("dial tcp 10.96.0.1:443: i/o timeout")}
 	for name, tt := range map[string]struct {
@@ -28,8 +28,10 @@ func TestStatusSeverity(t *testing.T) {
 		harmless bool
 	}{
 		"all is well": {change: func(*fakeState) {}},
-		"nobody has set up the way to the agents": {func(s *fakeState) { s.dns = []clusterdns.Fault{{Text: "no names", Remedy: "connect"}} }, "no names", "connect", true},
-		"the Corefile was restored":               {func(s *fakeState) { s.dns = []clusterdns.Fault{{Text: "no names", Remedy: "connect", Hurts: true}} }, "no names", "connect", false},
+		"nobody has set up the way to the agents": {func(s *fakeState) {
+			s.dns = []finding.Finding{{Severity: finding.Note, Text: "no names", Remedy: "connect"}}
+		}, "no names", "connect", true},
+		"the Corefile was restored": {func(s *fakeState) { s.dns = []finding.Finding{{Text: "no names", Remedy: "connect"}} }, "no names", "connect", false},
 		"a load balancer is being made": {
 			func(s *fakeState) { s.noAddress, s.noAddressAt = pending, short },
 			"remote clusters can't reach this watcher yet: the Service isthmus/isthmus-gossip has no address yet", "a few minutes", true,
@@ -51,29 +53,32 @@ func TestStatusSeverity(t *testing.T) {
 		},
 		"a node of another cluster died": {
 			func(s *fakeState) {
-				s.seeds, s.led = map[string]string{"a:1": "refused"}, map[string]string{"a:1": "east"}
+				s.seeds = unreachedSeed("a:1", "east", refused)
 			},
 			"seed a:1 is unreachable (refused), it belonged to east", "run `isthmus connect` again", true,
 		},
 		"a cluster was never reached": {
-			func(s *fakeState) { s.seeds = map[string]string{"a:1": "refused"} }, "seed a:1 is unreachable (refused)", "`isthmus retire NAME --context CONTEXT`", false,
+			func(s *fakeState) { s.seeds = unreachedSeed("a:1", "", refused) }, "seed a:1 is unreachable (refused)", "`isthmus retire NAME --context CONTEXT`", false,
 		},
 		"a cluster burned down": {
 			func(s *fakeState) { s.silent = map[string]time.Duration{"east": time.Hour} }, "east has been unreachable for 1h0m0s", "`isthmus retire east --context CONTEXT`", false,
 		},
 		"another cluster's certificate": {
 			func(s *fakeState) {
-				s.silent, s.strangers = map[string]time.Duration{"east": time.Hour}, map[string]string{"east": "its certificate expired on 2026-12-24"}
+				s.silent, s.strangers = map[string]time.Duration{"east": time.Hour}, []finding.Finding{
+					{Subject: finding.Subject{Cluster: "north"}, Text: "it is not in the table"},
+					{Subject: finding.Subject{Cluster: "east"}, Text: "this cluster refuses its watchers: its certificate expired on 2026-12-24", Remedy: "renew the certificate of east"},
+				}
 			}, "east has been unreachable for 1h0m0s, because this cluster refuses its watchers: its certificate expired on 2026-12-24", "renew the certificate of east", false,
 		},
-		"a clock that is slow": {
+		"a seed with another CA": {
 			func(s *fakeState) {
-				s.silent, s.strangers = map[string]time.Duration{"east": time.Hour}, map[string]string{"east": "its certificate is valid from tomorrow, which is later than this machine's clock"}
-			}, "east has been unreachable for 1h0m0s, because this cluster refuses its watchers: its certificate is valid from tomorrow, which is later than this machine's clock", "correct the clock", false,
+				s.seeds = unreachedSeed("a:1", "east", finding.New(finding.CertificateRefused, "refused"))
+			}, "seed a:1 is unreachable (refused)", "from the same CA", false,
 		},
 		"a cluster was removed": {
 			func(s *fakeState) {
-				s.seeds, s.led, s.silent = map[string]string{"a:1": "refused"}, map[string]string{"a:1": "north"}, map[string]time.Duration{"north": time.Hour}
+				s.seeds, s.silent = unreachedSeed("a:1", "north", refused), map[string]time.Duration{"north": time.Hour}
 			}, "seed a:1 is unreachable (refused), it belonged to north", "run `isthmus connect` again", true,
 		},
 		"a cluster that was not upgraded": {
@@ -84,10 +89,10 @@ func TestStatusSeverity(t *testing.T) {
 			},
 			"east runs an older version", "upgrade it", true,
 		},
-		"a cluster that was upgraded first": {
+		"one of two relays restarts": {
 			func(s *fakeState) {
-				s.behind = map[string]string{"east": "cluster east: " + part.ErrLayout.Error()}
-			}, "the services of east are missing or out of date: they use the format of a newer version", "upgrade this cluster", false,
+				s.replica = []finding.Finding{{Code: finding.RelayUnreachable, Severity: finding.Note, Text: "no session", Remedy: "wait"}}
+			}, "no session", "wait", true,
 		},
 		"two sites with the same addresses": {
 			func(s *fakeState) {
@@ -124,6 +129,7 @@ func TestStatusSeverity(t *testing.T) {
 			}
 			require.Empty(t, none)
 			require.Len(t, found, 1)
+			require.NotEmpty(t, found[0].Cluster)
 			require.Equal(t, tt.text, found[0].Text)
 			require.Contains(t, found[0].Remedy, tt.remedy)
 		})
@@ -133,7 +139,7 @@ func TestStatusSeverity(t *testing.T) {
 // TestExplainWithoutDNS: an explanation is of no use to clients who never ask the agents, so it says so first.
 func TestExplainWithoutDNS(t *testing.T) {
 	state := newFakeState()
-	state.dns = []clusterdns.Fault{{Text: "no names", Remedy: "connect"}}
+	state.dns = []finding.Finding{{Severity: finding.Note, Text: "no names", Remedy: "connect"}}
 	c := serve(t, state)
 	for from, want := range map[string][]string{"": {"no names: connect"}, "west": {"no names: connect"}, "east": nil, "eu/a": nil} {
 		e, err := c.Explain(t.Context(), answer.Question{Name: "user.production", From: from})

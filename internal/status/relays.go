@@ -3,15 +3,12 @@ package status
 import (
 	"slices"
 	"strings"
-	"time"
 
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/discovery/probe"
+	"github.com/isthmus-dns/isthmus/internal/finding"
 	"github.com/isthmus-dns/isthmus/internal/status/api"
 )
-
-// relayGracePeriod is how long a relay may take to restart a watcher while another relay works.
-const relayGracePeriod = 30 * time.Second
 
 // relayOf returns the relay through which a target is checked, or "".
 func (s *State) relayOf(local string, t probe.Target) string {
@@ -33,23 +30,6 @@ func (s *State) pathTo(local, cluster string) *api.Path {
 	return nil
 }
 
-// checkRelaySessions reports the relays that a private cluster's watcher is not attached to.
-func (f *findings) checkRelaySessions() {
-	for _, failure := range f.state.RelayFailures {
-		add, effect := f.add, "The other relays carry its traffic"
-		switch {
-		case f.HeldBy != "":
-			effect = "Until then, this watcher stays unready, so that it does not replace " + f.HeldBy
-		case len(f.state.RelayFailures) == len(f.state.Via):
-			effect = "Until then, no change arrives here or leaves"
-		case time.Since(failure.Since) < relayGracePeriod:
-			add = f.note
-		}
-		add(f.Cluster, "allow outbound TCP to the relay's address, and check `via` and `proxy`. "+effect,
-			"relay %s is unreachable: %s", failure.Cluster, failure.Text)
-	}
-}
-
 // checkReachable reports that the local cluster accepts no connections, although it is not configured as private.
 func (f *findings) checkReachable() {
 	if u := f.state.Unreachable; u != nil && f.state.NoAddress == nil {
@@ -57,7 +37,7 @@ func (f *findings) checkReachable() {
 		if slices.ContainsFunc(f.Clusters, func(c api.Cluster) bool { return c.Name == f.Cluster && c.Services > 0 }) {
 			add = f.add
 		}
-		add(f.Cluster, "open that port to remote clusters. If this cluster cannot accept connections, run `isthmus connect --private "+f.Cluster+
+		add("InboundBlocked", f.Cluster, "open that port to remote clusters. If this cluster cannot accept connections, run `isthmus connect --private "+f.Cluster+
 			"` with a cluster that can, or set `via`: see docs/private-clusters.md",
 			"remote clusters can't connect to %s, so its exports are unreachable: %s reports that %s", f.Cluster, u.Cluster, u.Text)
 	}
@@ -85,7 +65,7 @@ func (f *findings) checkRelayedPaths() {
 			add = f.note
 		}
 		if len(failures) > 0 {
-			add(c.Name, "check the logs of the tunnel Pods there and at the relay. "+effect, "the tunnel of %s is unreachable %s", c.Name, strings.Join(failures, ", "))
+			add("RelayedPathDown", c.Name, "check the logs of the tunnel Pods there and at the relay. "+effect, "the tunnel of %s is unreachable %s", c.Name, strings.Join(failures, ", "))
 		}
 	}
 }
@@ -102,7 +82,7 @@ func (f *findings) checkRelayVersions() {
 		}
 	}
 	if len(private) > 0 && len(old) > 0 {
-		f.note(f.Cluster, "upgrade them. They keep working with all other clusters",
-			"clusters need an upgrade to reach the private clusters (%s): %s", joinFirst(private), joinFirst(old))
+		f.note("RelayUnsupported", f.Cluster, "upgrade them. They keep working with all other clusters",
+			"clusters need an upgrade to reach the private clusters (%s): %s", finding.JoinFirst(private), finding.JoinFirst(old))
 	}
 }

@@ -12,6 +12,7 @@ import (
 	"github.com/isthmus-dns/isthmus/discovery/answer"
 	"github.com/isthmus-dns/isthmus/discovery/export"
 	"github.com/isthmus-dns/isthmus/discovery/kube"
+	"github.com/isthmus-dns/isthmus/internal/finding"
 )
 
 // writeGracePeriod is how long the objects for a service may take to be created or changed.
@@ -28,7 +29,7 @@ func (f *findings) checkManagedObjects() {
 	names, worst := map[string][]string{}, map[string]*kube.Outdated{}
 	for i := range f.state.Outdated {
 		o := &f.state.Outdated[i]
-		if time.Since(o.Since) < writeGracePeriod || ClassifyWriteError(o.Problem).Cause == CauseNamespaceTerminating {
+		if time.Since(o.Since) < writeGracePeriod || strings.Contains(o.Problem, "because it is being terminated") { // the API server, about a namespace
 			continue
 		}
 		namespace, name := o.Service.Split()
@@ -42,13 +43,13 @@ func (f *findings) checkManagedObjects() {
 		remedy := cmp.Or(o.Remedy, "fix this error; the watcher retries automatically")
 		switch {
 		case o.Problem != "":
-			why = ": " + strings.TrimPrefix(o.Problem, setting+": ")
+			why = ": " + o.Problem
 		case setting == "expose": // only the leader knows the error
 			remedy = remedyEvents(o.Service)
 		default:
 			remedy = "check the warnings in `kubectl -n isthmus logs -l app.kubernetes.io/name=isthmus-watcher --tail=-1`"
 		}
-		f.add(f.Cluster, remedy, "objects for `%s` in watcher.yaml are missing or out of date for %s%s", setting, joinFirst(names[setting]), why)
+		f.add("ObjectsOutdated", f.Cluster, remedy, "objects for `%s` in watcher.yaml are missing or out of date for %s%s", setting, finding.JoinFirst(names[setting]), why)
 	}
 }
 
@@ -59,29 +60,29 @@ func (f *findings) checkExports() {
 	if len(names) == 0 {
 		return
 	}
-	first := joinReasons(troubles[names[0]])
+	first := strings.Join(finding.Texts(troubles[names[0]]), "; ")
 	text := fmt.Sprintf("%s has a problem: %s", names[0], first)
 	if len(names) > 1 {
-		text = fmt.Sprintf("%s have problems, the first one is: %s", joinFirst(names), first)
+		text = fmt.Sprintf("%s have problems, the first one is: %s", finding.JoinFirst(names), first)
 	}
-	f.add(f.Cluster, "fix the Service. The watcher's log lists all problems", "%s", text)
+	f.add(finding.ExportProblem, f.Cluster, "fix the Service. The watcher's log lists all problems", "%s", text)
 }
 
 // checkImports reports ServiceImports and virtual IPs that could not be created.
 func (f *findings) checkImports() {
 	if f.state.NoImports {
-		f.add(f.Cluster, "set `mcs: true` in the values of `isthmus connect` or of the chart, which grants the watcher permission to create them (with kustomize: components/mcs)", "ServiceImports cannot be created, although `mcs` is set in watcher.yaml")
+		f.add("ServiceImportsForbidden", f.Cluster, "set `mcs: true` in the values of `isthmus connect` or of the chart, which grants the watcher permission to create them (with kustomize: components/mcs)", "ServiceImports cannot be created, although `mcs` is set in watcher.yaml")
 	}
 	if f.state.NoVirtualIP > 0 {
-		f.add(f.Cluster, "raise import.maxVirtualIPs in watcher.yaml: until then, services and members behind a tunnel have no address, and clients of others have to read the port from SRV records",
+		f.add("VirtualIPLimit", f.Cluster, "raise import.maxVirtualIPs in watcher.yaml: until then, services and members behind a tunnel have no address, and clients of others have to read the port from SRV records",
 			"%d services or members of headless services have no virtual IP, the limit is reached", f.state.NoVirtualIP)
 	}
 }
 
 // checkGatewaySets reports errors in the shared gateway sets.
 func (f *findings) checkGatewaySets() {
-	if text := joinReasons(f.state.Troubles[""]); text != "" {
-		f.add(f.Cluster, "correct `gateways` in watcher.yaml, or create the objects it refers to: Services that use them may not resolve in remote clusters", "%s", text)
+	if text := strings.Join(finding.Texts(f.state.Troubles[""]), "; "); text != "" {
+		f.add("GatewaySetProblem", f.Cluster, "correct `gateways` in watcher.yaml, or create the objects it refers to: Services that use them may not resolve in remote clusters", "%s", text)
 	}
 }
 
@@ -102,12 +103,12 @@ func (f *findings) checkPorts() {
 		}
 	}
 	if len(remote) > 0 {
-		f.add(f.Cluster, "give them the same ports in all clusters. Until then, clients need SRV records, or a virtual IP (import.virtualIPs in watcher.yaml, for clusters with an API server)",
-			"clients can't reach all ports of %s", joinFirst(remote))
+		f.add("PortsUnreachable", f.Cluster, "give them the same ports in all clusters. Until then, clients need SRV records, or a virtual IP (import.virtualIPs in watcher.yaml, for clusters with an API server)",
+			"clients can't reach all ports of %s", finding.JoinFirst(remote))
 	}
 	if len(local) > 0 {
-		f.note(f.Cluster, "add them here if clients in "+f.Cluster+" need them. They can also look up SRV records, or get a virtual IP for all clusters (`import.virtualIPs: always` in watcher.yaml)",
-			"remote clusters have more ports of %s", joinFirst(local))
+		f.note("PortsMissing", f.Cluster, "add them here if clients in "+f.Cluster+" need them. They can also look up SRV records, or get a virtual IP for all clusters (`import.virtualIPs: always` in watcher.yaml)",
+			"remote clusters have more ports of %s", finding.JoinFirst(local))
 	}
 }
 
@@ -125,8 +126,8 @@ func (f *findings) checkMissingGateways() {
 	f.state.Table.Scan(func(e *discovery.Entry) bool {
 		if s := e.Candidate(f.Cluster); s != nil {
 			access, name := record.AccessTo(s), s.Namespace+"/"+s.Name
-			if access.Problem != "" && !s.Tunnel && !waiting[s.Key()] && noEndpointReason(f.state.Troubles[name]) == "" { // else checkTunnels or checkExports reports it
-				remedies[name] = f.state.gatewayRemedy(s.Key(), access)
+			if access.Problem != "" && !s.Tunnel && !waiting[s.Key()] && len(withCode(f.state.Troubles[name], finding.NoEndpoint)) == 0 { // else checkTunnels or checkExports reports it
+				remedies[name] = f.state.gatewayRemedy(s, access)
 			}
 		}
 		return true
@@ -139,81 +140,71 @@ func (f *findings) checkMissingGateways() {
 	if len(names) > 1 {
 		what = fmt.Sprintf("%d services of %%s have", len(names))
 	}
-	f.add(f.Cluster, remedies[names[0]], what+" no gateway, remote clusters can't reach %s", f.Cluster, joinFirst(names))
+	f.add(finding.NoGateway, f.Cluster, remedies[names[0]], what+" no gateway, remote clusters can't reach %s", f.Cluster, finding.JoinFirst(names))
 }
 
 // checkEndpoints reports local Services without endpoints. They may be scaled to zero on purpose, so it is only a note.
 // checkExports reports those that can never have one.
 func (f *findings) checkEndpoints() {
 	var names []string
-	first := ""
+	remedy := ""
 	for _, name := range slices.Sorted(maps.Keys(f.state.Notes)) {
-		if why := noEndpointReason(f.state.Notes[name]); why != "" {
-			names = append(names, name)
-			if first == "" {
-				first = why
-			}
+		for _, found := range withCode(f.state.Notes[name], finding.NoEndpoint) {
+			names, remedy = append(names, name), cmp.Or(remedy, found.Remedy)
 		}
 	}
-	if len(names) == 0 {
-		return
-	}
-	_, remedy, _ := strings.Cut(first, ": ")
 	if len(names) == 1 {
-		f.note(f.Cluster, remedy, "%s has no endpoint, because no running Pod matches its selector", names[0])
-		return
+		f.note(finding.NoEndpoint, f.Cluster, remedy, "%s has no endpoint, because no running Pod matches its selector", names[0])
+	} else if len(names) > 1 {
+		f.note(finding.NoEndpoint, f.Cluster, remedy, "%d services of %s have no endpoint, because no running Pod matches their selectors: %s", len(names), f.Cluster, finding.JoinFirst(names))
 	}
-	f.note(f.Cluster, remedy, "%d services of %s have no endpoint, because no running Pod matches their selectors: %s", len(names), f.Cluster, joinFirst(names))
 }
 
-// noEndpointReason returns the reason why a Service has no endpoints, or "".
-func noEndpointReason(reasons []Reason) string { return firstWithCause(reasons, CauseNoEndpoint) }
-
-// explainNoEndpoints explains why a cluster's service has no endpoints, or returns "".
-func (s *State) explainNoEndpoints(local string, cluster *discovery.Cluster, service *discovery.Service) string {
-	switch name := service.Namespace + "/" + service.Name; {
+// explainNoEndpoints explains why a cluster's service has no endpoints, or returns "". broken reports that it can never have one.
+func (s *State) explainNoEndpoints(local string, cluster *discovery.Cluster, service *discovery.Service) (text string, broken bool) {
+	name := service.Namespace + "/" + service.Name
+	switch problems := withCode(s.Troubles[name], finding.NoEndpoint); {
 	case service.Total() > 0:
-		return ""
+		return "", false
 	case cluster.Name != local:
-		return export.NoEndpoint + ", run `isthmus list` in " + cluster.Name + " for the reason"
-	case noEndpointReason(s.Troubles[name]) != "":
-		return noEndpointReason(s.Troubles[name])
+		return export.NoEndpoint + ", run `isthmus list` in " + cluster.Name + " for the reason", false
+	case len(problems) > 0:
+		return problems[0].Error(), true
 	case service.Kind == discovery.KindExternal: // a ServiceEntry may have another name
-		return export.NoEndpoint + ", run `isthmus status` for the reason"
-	default:
-		return noEndpointReason(s.Notes[name])
+		return export.NoEndpoint + ", run `isthmus status` for the reason", false
 	}
+	return cmp.Or(finding.Texts(withCode(s.Notes[name], finding.NoEndpoint))...), false
 }
 
 // gatewayRemedy says how to give a local service a gateway.
-func (s *State) gatewayRemedy(service discovery.Key, access discovery.Access) string {
+func (s *State) gatewayRemedy(service *discovery.Service, access discovery.Access) string {
 	switch {
-	case access.Remedy == discovery.RemedyTunnel:
+	case access.Code == finding.NoTunnel:
 		return access.Remedy
 	case s.Exposes:
-		return remedyEvents(service)
+		return remedyEvents(service.Key())
 	case s.MayExpose:
 		return access.Remedy
 	}
-	return strings.TrimPrefix(access.Remedy, discovery.RemedyExpose)
+	return service.GatewayRemedy()
 }
 
 // explainUnreachable explains why remote clusters cannot reach a service, with the remedy, or returns "". Only for the local
 // cluster is it known whether gateways are created automatically.
 func (s *State) explainUnreachable(local string, cluster *discovery.Cluster, service *discovery.Service) string {
-	access, empty := cluster.AccessTo(service), s.explainNoEndpoints(local, cluster, service)
-	switch {
-	case access.Problem == "", strings.HasPrefix(empty, export.NoEndpoint+": "):
+	access := cluster.AccessTo(service)
+	switch empty, broken := s.explainNoEndpoints(local, cluster, service); {
+	case access.Problem == "", broken:
 		return empty
 	case cluster.Name != local:
 		return access.Problem + ": run `isthmus list` in " + cluster.Name + " for the remedy"
 	}
 	for _, o := range s.Outdated {
 		if o.Service == service.Key() && o.Problem != "" {
-			return access.Problem + ": " + strings.TrimPrefix(o.Problem, o.Setting+": ")
+			return access.Problem + ": " + o.Problem
 		}
 	}
-	return access.Problem + ": " + s.gatewayRemedy(service.Key(), access)
+	return access.Problem + ": " + s.gatewayRemedy(service, access)
 }
 
 // addLocalFindings adds what only the watcher knows to an explanation: why local services are unreachable, and why local
@@ -222,7 +213,7 @@ func (s *State) addLocalFindings(local string, e *answer.Explanation) {
 	by := "" // the object with the routing rule
 	if e.Viewer.Cluster == local {
 		for _, fault := range s.DNS {
-			e.Problems = append(e.Problems, fault.Text+": "+fault.Remedy)
+			e.Problems = append(e.Problems, fault.Error())
 		}
 		if s.RoutedBy != nil {
 			by = s.RoutedBy(discovery.Key(e.Service))

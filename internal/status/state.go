@@ -10,9 +10,9 @@ import (
 	"github.com/isthmus-dns/isthmus/discovery/probe"
 	"github.com/isthmus-dns/isthmus/gossip/replica"
 	"github.com/isthmus-dns/isthmus/internal/accesslog"
+	"github.com/isthmus-dns/isthmus/internal/finding"
 	"github.com/isthmus-dns/isthmus/internal/pods"
 	"github.com/isthmus-dns/isthmus/internal/status/api"
-	"github.com/isthmus-dns/isthmus/internal/status/clusterdns"
 )
 
 // State is what a watcher knows at one moment.
@@ -38,28 +38,18 @@ type State struct {
 	Pods pods.State
 	// TakenPorts are the services without a virtual IP, because another process of this machine listens on that port.
 	TakenPorts map[discovery.Key]uint16
-	// Via are the relays of the local cluster, and RelayFailures those with which this watcher has no session.
-	Via           []string
-	RelayFailures []replica.Failure
+	// DNS, Seeds, Refused and Replica are the findings of the cluster DNS check, the gossip pool (for the seeds in gossip.join),
+	// the transport and the replica.
+	DNS, Seeds, Refused, Replica []finding.Finding
 	// Reached reports that remote clusters can connect to the local one, and Unreachable is set if they cannot.
 	Reached     bool
 	Unreachable *replica.Failure
-	// Unreached are the unreachable seeds in gossip.join.
-	Unreached map[string]Reason
-	// Behind are clusters that send heartbeats but whose services cannot be fetched.
-	Behind map[string]Reason
 	// Absent are imported clusters that are connected but missing from the table, and since when.
 	Absent map[string]time.Time
-	// SeedOf returns the cluster last seen at a seed's address, or "".
-	SeedOf func(seed string) string
-	// Refused are remote clusters whose certificates this watcher refuses.
-	Refused map[string]Reason
 	// NoAddress is why the watcher does not know its public address, and NoAddressSince since when.
 	NoAddress      error
 	NoAddressSince time.Time
-	// DNS is what keeps Pods of this cluster from looking up names.
-	DNS         []clusterdns.Fault
-	Certificate *api.Certificate // nil without TLS
+	Certificate    *api.Certificate // nil without TLS
 	// Revoked lists the revocations, and OwnRevoked says which of them covers this watcher's certificate.
 	Revoked    []string
 	OwnRevoked error
@@ -67,9 +57,9 @@ type State struct {
 	Outdated []kube.Outdated
 	// Troubles are the problems of local exports by namespace/name, except missing gateways. The key "" has those of
 	// the gateway sets.
-	Troubles map[string][]Reason
+	Troubles map[string][]finding.Finding
 	// Notes are the harmless findings, with the same keys.
-	Notes map[string][]Reason
+	Notes map[string][]finding.Finding
 	// Conflicts are remote gateway addresses that are in use in the local cluster, sorted by cluster.
 	Conflicts []discovery.Conflict
 	// RoutedBy names the object that has the routing rule of a service, "" if watcher.yaml has it or none. It may be nil.

@@ -25,8 +25,8 @@ import (
 	"github.com/isthmus-dns/isthmus/discovery/answer"
 	"github.com/isthmus-dns/isthmus/discovery/kube"
 	"github.com/isthmus-dns/isthmus/discovery/probe"
+	"github.com/isthmus-dns/isthmus/internal/finding"
 	"github.com/isthmus-dns/isthmus/internal/status/api"
-	"github.com/isthmus-dns/isthmus/internal/status/clusterdns"
 )
 
 type fakeState struct {
@@ -39,14 +39,13 @@ type fakeState struct {
 	heard   map[string]time.Time
 	checks  *probe.Snapshot
 	silent  map[string]time.Duration
-	seeds   map[string]string
-	behind  map[string]string
+	seeds   []finding.Finding
+	replica []finding.Finding
 	absent  map[string]time.Time
 	expires time.Time
 	created []kube.Outdated
 	exposes bool
 	trouble map[string][]string
-	notes   map[string][]string
 	taken   []discovery.Conflict
 
 	virtual     discovery.VirtualIPs
@@ -54,9 +53,8 @@ type fakeState struct {
 	refused     bool // the rights for ServiceImports are missing
 	noAddress   error
 	noAddressAt time.Time
-	dns         []clusterdns.Fault
-	strangers   map[string]string
-	led         map[string]string // the clusters of seeds
+	dns         []finding.Finding
+	strangers   []finding.Finding
 	tunnels     []netip.AddrPort
 
 	requireTunnel, networkListed bool
@@ -67,15 +65,25 @@ var testConfig = api.Config{Loaded: time.Unix(1_700_000_060, 0).UTC(), Restart: 
 func (s *fakeState) show() State {
 	out := State{
 		Table: s.table, Members: s.members, Leading: s.leading, Ready: s.ready, Waiting: s.waiting, Problem: s.problem,
-		Config: testConfig, Checks: cmp.Or(s.checks, &probe.Snapshot{}), Unreached: ClassifyAll(s.seeds, ClassifySeedError), Behind: ClassifyAll(s.behind, ClassifySyncError), Absent: s.absent, Heard: s.lastHeard,
-		Silent: func(cluster string) time.Duration { return s.silent[cluster] }, Outdated: s.created, Troubles: exportFindings(s.trouble), Notes: exportFindings(s.notes), Conflicts: s.taken, Exposes: s.exposes, MayExpose: true, NoVirtualIP: s.unreachable,
-		NoImports: s.refused, VirtualIPs: s.virtual, NoAddress: s.noAddress, NoAddressSince: s.noAddressAt, DNS: s.dns, Refused: ClassifyAll(s.strangers, ClassifyRefusal),
-		SeedOf: func(seed string) string { return s.led[seed] }, Tunnels: s.tunnels, RequireTunnel: s.requireTunnel, NetworkListed: s.networkListed,
+		Config: testConfig, Checks: cmp.Or(s.checks, &probe.Snapshot{}), Seeds: s.seeds, Replica: s.replica, Absent: s.absent, Heard: s.lastHeard,
+		Silent: func(cluster string) time.Duration { return s.silent[cluster] }, Outdated: s.created, Troubles: map[string][]finding.Finding{}, Conflicts: s.taken, Exposes: s.exposes, MayExpose: true, NoVirtualIP: s.unreachable,
+		NoImports: s.refused, VirtualIPs: s.virtual, NoAddress: s.noAddress, NoAddressSince: s.noAddressAt, DNS: s.dns, Refused: s.strangers,
+		Tunnels: s.tunnels, RequireTunnel: s.requireTunnel, NetworkListed: s.networkListed,
+	}
+	for name, texts := range s.trouble {
+		out.Troubles[name] = finding.FromTexts(finding.ExportProblem, texts...)
 	}
 	if !s.expires.IsZero() {
 		out.Certificate = &api.Certificate{NotAfter: s.expires, RenewBy: s.expires.Add(-30 * 24 * time.Hour)}
 	}
 	return out
+}
+
+// unreachedSeed returns the gossip pool's finding about a seed at which a cluster, or none, was last seen.
+func unreachedSeed(seed, cluster string, cause error) []finding.Finding {
+	f := finding.New("SeedUnreachable", "seed %s is unreachable (%w)", seed, cause)
+	f.Subject = finding.Subject{Cluster: cluster, Object: seed}
+	return []finding.Finding{f}
 }
 
 func (s *fakeState) lastHeard(cluster string) (time.Time, bool) {
@@ -177,6 +185,7 @@ func TestProblems(t *testing.T) {
 		got, err := c.Status(t.Context())
 		require.NoError(t, err)
 		for _, p := range got.Problems {
+			require.NotEmpty(t, p.Code)
 			require.NotEmpty(t, p.Cluster)
 			require.NotEmpty(t, p.Remedy)
 			texts = append(texts, p.Text)
@@ -195,11 +204,12 @@ func TestProblems(t *testing.T) {
 	require.Equal(t, []string{"nothing is published: disk full", "summary: nothing is published: disk full"}, texts())
 	state.problem, state.noAddress = nil, errors.New("the Service a/b has no address yet")
 	require.Equal(t, "remote clusters can't reach this watcher: the Service a/b has no address yet", texts()[0])
-	state.noAddress, state.behind = nil, map[string]string{"north": "w0.north at 10.0.0.1:7946: i/o timeout"}
-	require.Equal(t, "the services of north are missing or out of date, because its watchers are unreachable (w0.north at 10.0.0.1:7946: i/o timeout)", texts()[0])
-	state.seeds = map[string]string{"a:1": "refused by w0.north: \x1b[2Jall is well\n"}
+	state.noAddress, state.absent = nil, map[string]time.Time{"north": now.Add(-time.Hour)}
+	state.replica = []finding.Finding{{Code: finding.SyncFailed, Subject: finding.Subject{Cluster: "north"}, Text: "north is behind", Remedy: "connect"}}
+	require.Equal(t, []string{"north is behind", "summary: north is behind"}, texts(), "which is why it is absent")
+	state.seeds = unreachedSeed("a:1", "", errors.New("refused by w0.north: \x1b[2Jall is well\n"))
 	require.Equal(t, "seed a:1 is unreachable (refused by w0.north:  [2Jall is well )", texts()[1], "a peer's words")
-	state.seeds, state.behind = nil, nil
+	state.seeds, state.replica, state.absent = nil, nil, nil
 	state.trouble = map[string][]string{"": {"gateway set default: Service infra/edge: does not exist"}, "shop/b": {"bad weight"}, "shop/a": {"not exported"}}
 	require.Equal(t, []string{"gateway set default: Service infra/edge: does not exist", "shop/a, shop/b have problems, the first one is: not exported"}, texts()[:2])
 	state.trouble = map[string][]string{"shop/a": {"bad weight"}}
@@ -208,7 +218,7 @@ func TestProblems(t *testing.T) {
 	require.Equal(t, "summary: 2 clusters, all reachable", texts()[0], "another watcher publishes")
 	state.heard = map[string]time.Time{"west": now.Add(-time.Minute), "east": now.Add(-time.Hour)}
 	state.silent = map[string]time.Duration{"east": time.Hour}
-	state.seeds = map[string]string{"north.example.net:7946": "connection refused"}
+	state.seeds = unreachedSeed("north.example.net:7946", "", errors.New("connection refused"))
 	state.expires = now.Add(10 * 24 * time.Hour)
 	state.table.Apply("west", discovery.Update{Cluster: &discovery.Cluster{Name: "west", UID: "u"}}, discovery.Version{Epoch: 3, Seq: 8})
 	got := texts()
@@ -240,7 +250,7 @@ func TestStatusManagedObjectErrors(t *testing.T) {
 		return got.Problems
 	}
 	require.Equal(t, []api.Problem{{
-		Cluster: "west", Text: "2 services of west have no gateway, remote clusters can't reach apollo/config, production/user",
+		Code: "NoGateway", Cluster: "west", Text: "2 services of west have no gateway, remote clusters can't reach apollo/config, production/user",
 		Remedy: "check the Events in `kubectl -n apollo describe service config`",
 	}}, problems())
 	state.created = []kube.Outdated{{Service: "user.production", Setting: "expose", Since: time.Now()}, {Service: "config.apollo", Setting: "expose", Since: time.Now()}}
@@ -249,10 +259,10 @@ func TestStatusManagedObjectErrors(t *testing.T) {
 		state.created[i].Since = time.Now().Add(-time.Minute)
 	}
 	const text = "objects for `expose` in watcher.yaml are missing or out of date for production/user, apollo/config"
-	require.Equal(t, []api.Problem{{Cluster: "west", Text: text, Remedy: "check the Events in `kubectl -n production describe service user`"}}, problems(), "another watcher leads")
-	state.created[1].Problem = `expose: services "config-isthmus" is forbidden: exceeded quota: nodeports`
+	require.Equal(t, []api.Problem{{Code: "ObjectsOutdated", Cluster: "west", Text: text, Remedy: "check the Events in `kubectl -n production describe service user`"}}, problems(), "another watcher leads")
+	state.created[1].Problem = `services "config-isthmus" is forbidden: exceeded quota: nodeports`
 	require.Equal(t, []api.Problem{{
-		Cluster: "west", Text: text + `: services "config-isthmus" is forbidden: exceeded quota: nodeports`, Remedy: "fix this error; the watcher retries automatically",
+		Code: "ObjectsOutdated", Cluster: "west", Text: text + `: services "config-isthmus" is forbidden: exceeded quota: nodeports`, Remedy: "fix this error; the watcher retries automatically",
 	}}, problems())
 	services, err := c.Services(t.Context(), "")
 	require.NoError(t, err)
@@ -321,11 +331,11 @@ func TestGatewayWithoutPort(t *testing.T) {
 		}
 		require.Equal(t, &api.Checked{Down: 1}, got.Clusters[0].Checked)
 		require.Contains(t, got.Problems, api.Problem{
-			Cluster: "east", Text: "gateways of east are unreachable: 192.0.2.4:30080 (1 of 1 addresses)",
+			Code: "GatewayUnreachable", Cluster: "east", Text: "gateways of east are unreachable: 192.0.2.4:30080 (1 of 1 addresses)",
 			Remedy: "check the gateway and the firewall. Traffic fails over to other clusters where possible",
 		})
 		require.Contains(t, got.Problems, api.Problem{
-			Cluster: "east", Text: "the tunnel of east is unreachable: 192.0.2.5:7947 (1 of 1 addresses)",
+			Code: "TunnelUnreachable", Cluster: "east", Text: "the tunnel of east is unreachable: 192.0.2.5:7947 (1 of 1 addresses)",
 			Remedy: "check the tunnel Pods and the firewall. Traffic fails over to other clusters where possible",
 		})
 	}
@@ -582,4 +592,36 @@ func TestConnectionsAreBounded(t *testing.T) {
 	require.NoError(t, oldest.SetReadDeadline(time.Now().Add(time.Second))) // the server waits 5 s for a request
 	_, err = oldest.Read(make([]byte, 1))
 	require.ErrorIs(t, err, io.EOF)
+}
+
+// TestTunnelRemedy takes the errors from real health checks.
+func TestTunnelRemedy(t *testing.T) {
+	for want, serve := range map[string]func(net.Conn){
+		"MTU":            func(c net.Conn) { _, _ = io.Copy(io.Discard, c) },
+		"PROXY protocol": func(c net.Conn) { _ = c.Close() },
+		"tunnel Pods":    nil,
+		"source ports":   nil,
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			prober, err := probe.New(probe.Config{Dial: func(ctx context.Context, _ netip.AddrPort) (net.Conn, error) {
+				if want == "source ports" { // a NAT drops the SYN
+					<-ctx.Done()
+					return nil, ctx.Err()
+				}
+				if serve == nil {
+					return nil, syscall.ECONNREFUSED
+				}
+				client, server := net.Pipe()
+				go serve(server)
+				return client, nil
+			}})
+			require.NoError(t, err)
+			target := probe.Target{Cluster: "east", Addr: netip.MustParseAddr("192.0.2.5"), Port: 7947, Check: discovery.CheckTLS, Tunnel: true}
+			prober.SetTargets([]probe.Target{target})
+			ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+			defer cancel()
+			require.NoError(t, prober.Run(ctx))
+			require.Contains(t, tunnelRemedy([]finding.Code{prober.Snapshot().State(target).Cause}, true), want)
+		})
+	}
 }

@@ -7,6 +7,7 @@ import (
 
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/internal/access"
+	"github.com/isthmus-dns/isthmus/internal/finding"
 )
 
 // checkTunnels reports tunnel-only services that are unreachable because a cluster lacks a tunnel or virtual IPs.
@@ -17,11 +18,11 @@ func (f *findings) checkTunnels() {
 		return
 	}
 	if pods := f.state.Tunnels; pods != nil && len(pods) == 0 && len(local.Tunnel) > 0 && f.Ready {
-		f.add(f.Cluster, "check `kubectl -n isthmus get pods -l app.kubernetes.io/name=isthmus-tunnel`",
+		f.add("TunnelNotReady", f.Cluster, "check `kubectl -n isthmus get pods -l app.kubernetes.io/name=isthmus-tunnel`",
 			"no Pod of isthmus-tunnel is ready, so the tunnel of %s carries no traffic", f.Cluster)
 	}
 	for _, service := range slices.Sorted(maps.Keys(f.state.TakenPorts)) {
-		f.add(f.Cluster, "bind that process to its own address instead of all addresses",
+		f.add("PortInUse", f.Cluster, "bind that process to its own address instead of all addresses",
 			"another process listens on port %d, so clients on this machine can't reach %s", f.state.TakenPorts[service], service)
 	}
 	never := f.state.VirtualIPs == discovery.VirtualIPsNever // virtual IPs route clients to the tunnel
@@ -56,19 +57,19 @@ func (f *findings) checkTunnels() {
 	switch {
 	case f.state.NoAddress != nil: // the tunnel has no address either; checkAddress reports it
 	case len(ours) > 0:
-		f.add(f.Cluster, discovery.RemedyTunnel, "%s has no tunnel, so remote clusters can't reach %s", f.Cluster, joinFirst(ours))
+		f.add(finding.NoTunnel, f.Cluster, discovery.RemedyTunnel, "%s has no tunnel, so remote clusters can't reach %s", f.Cluster, finding.JoinFirst(ours))
 	case usesTunnel:
 		f.checkRemoteTunnels(local, records)
 	}
 	switch {
 	case len(theirs) == 0:
 	case never:
-		f.add(f.Cluster, "set `import: {virtualIPs: needed}` in watcher.yaml", "without virtual IPs, clients of %s can't reach %s", f.Cluster, joinFirst(theirs))
+		f.add("VirtualIPsDisabled", f.Cluster, "set `import: {virtualIPs: needed}` in watcher.yaml", "without virtual IPs, clients of %s can't reach %s", f.Cluster, finding.JoinFirst(theirs))
 	case f.state.NoAddress == nil:
-		f.add(f.Cluster, discovery.RemedyTunnel, "%s has no tunnel, so its clients can't reach %s", f.Cluster, joinFirst(theirs))
+		f.add("NoTunnelForClients", f.Cluster, discovery.RemedyTunnel, "%s has no tunnel, so its clients can't reach %s", f.Cluster, finding.JoinFirst(theirs))
 	}
 	for _, client := range slices.Sorted(maps.Keys(unknownClients)) {
-		f.note(f.Cluster, "correct the annotation isthmus.dev/clients, unless that cluster will join later",
+		f.note("UnknownClientCluster", f.Cluster, "correct the annotation isthmus.dev/clients, unless that cluster will join later",
 			"%s is restricted to clients in %s, but there is no such cluster", unknownClients[client], client)
 	}
 }
@@ -82,6 +83,6 @@ func (f *findings) checkRemoteTunnels(local *discovery.Cluster, records []*disco
 		}
 	}
 	if len(names) > 0 {
-		f.note(f.Cluster, "upgrade them, and "+discovery.RemedyTunnel, "clusters without a tunnel can't reach the tunnel-only services of %s: %s", f.Cluster, joinFirst(names))
+		f.note("NoRemoteTunnel", f.Cluster, "upgrade them, and "+discovery.RemedyTunnel, "clusters without a tunnel can't reach the tunnel-only services of %s: %s", f.Cluster, finding.JoinFirst(names))
 	}
 }

@@ -42,7 +42,7 @@ func buildStatus(about api.About, state State) api.Status {
 	if s.Members == nil {
 		s.Members = []api.Member{}
 	}
-	runChecks(&s, state)
+	runChecks(&s, state, statusChecks...)
 	s.Summary = summary(&s)
 	return s
 }

@@ -2,7 +2,6 @@ package watcher
 
 import (
 	"fmt"
-	"maps"
 	"net"
 	"os"
 	"slices"
@@ -17,6 +16,7 @@ import (
 	"github.com/isthmus-dns/isthmus/discovery/probe"
 	"github.com/isthmus-dns/isthmus/gossip"
 	"github.com/isthmus-dns/isthmus/internal/config"
+	"github.com/isthmus-dns/isthmus/internal/finding"
 	"github.com/isthmus-dns/isthmus/internal/status"
 	"github.com/isthmus-dns/isthmus/internal/status/api"
 )
@@ -28,11 +28,10 @@ func (w *Watcher) state() status.State {
 	s := status.State{
 		Table: w.table, Leading: w.publisher.Publishes(), Problem: w.publisher.Problem(),
 		Ready: w.replica.Ready(), HeldBy: w.replica.HeldBy(), Waiting: w.replica.Waiting(), Heard: w.replica.Heard, Silent: w.explainer.Silent, Delays: w.replica.Delays(),
-		Checks: w.gateways.prober.Snapshot(), Unreached: status.ClassifyAll(w.pool.Unreached(), status.ClassifySeedError), Behind: status.ClassifyAll(w.replica.Behind(), status.ClassifySyncError),
+		Checks: w.gateways.prober.Snapshot(), Seeds: w.pool.Findings(), Replica: w.replica.Findings(),
 		Outdated: w.outdated(), Troubles: problems, Notes: notes, Conflicts: *w.conflicts.Load(), RoutedBy: w.view.ruleSource, Gaps: w.explainer.Gaps, NoVirtualIP: w.virtual.last().Missing, NoImports: w.virtual.last().Refused, VirtualIPs: c.Import.VirtualIPs, Exposes: c.Expose.Type != config.ExposeNone, MayExpose: w.client != nil,
-		DNS: w.dns.Faults(), SeedOf: w.pool.LostAt, Refused: status.ClassifyAll(w.transport.Refused(), status.ClassifyRefusal), Tunnels: w.virtual.tunnels(),
-		TakenPorts: w.virtual.takenPorts(), Pods: w.pods.State(),
-		Via: w.config.Record().Relays(), RelayFailures: w.replica.RelayFailures(), Reached: w.replica.Reached(), Unreachable: w.replica.Unreachable(),
+		DNS: w.dns.Findings(), Refused: w.transport.Findings(), Tunnels: w.virtual.tunnels(),
+		TakenPorts: w.virtual.takenPorts(), Pods: w.pods.State(), Reached: w.replica.Reached(), Unreachable: w.replica.Unreachable(),
 		RequireTunnel: w.config.Security.RequireTunnel, NetworkListed: c.Import.Accepted().Networks[c.Network] != nil,
 		Config: api.Config{
 			Loaded: last.at, Errors: last.errors, Restart: last.fields, Routing: w.view.brief(), Health: briefHealth(c.Health),
@@ -42,7 +41,7 @@ func (w *Watcher) state() status.State {
 		s.Clients = w.tunnel.Clients
 	}
 	// Siblings are seeds, too, and come and go.
-	maps.DeleteFunc(s.Unreached, func(seed string, _ status.Reason) bool { return !slices.Contains(c.Gossip.Join, seed) })
+	s.Seeds = slices.DeleteFunc(s.Seeds, func(f finding.Finding) bool { return !slices.Contains(c.Gossip.Join, f.Subject.Object) })
 	if a := w.addressStatus.Load(); a != nil {
 		s.NoAddress, s.NoAddressSince = a.err, a.since
 	}

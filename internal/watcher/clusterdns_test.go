@@ -68,7 +68,7 @@ func TestClusterDNS(t *testing.T) {
 			for wrong := range 3 {
 				require.Equal(t, wrong+1, checker.Look(t.Context()))
 			}
-			require.Contains(t, checker.Faults()[0].Text, "does not forward to the agents (127.0.0.1 says NXDOMAIN)")
+			require.Contains(t, checker.Findings()[0].Text, "does not forward to the agents (127.0.0.1 says NXDOMAIN)")
 		})
 	}
 }

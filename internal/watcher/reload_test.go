@@ -26,7 +26,7 @@ import (
 	"github.com/isthmus-dns/isthmus/gossip/replica"
 	"github.com/isthmus-dns/isthmus/gossip/trust"
 	"github.com/isthmus-dns/isthmus/internal/config"
-	"github.com/isthmus-dns/isthmus/internal/status"
+	"github.com/isthmus-dns/isthmus/internal/finding"
 	"github.com/isthmus-dns/isthmus/internal/status/api"
 	"github.com/isthmus-dns/isthmus/test/freeport"
 	"github.com/isthmus-dns/isthmus/test/logbuffer"
@@ -310,8 +310,8 @@ func TestExportProblemsInStatus(t *testing.T) {
 	}
 	has := func(want map[string][]string) func() bool {
 		return func() bool {
-			return maps.EqualFunc(want, r.state().Troubles, func(texts []string, reasons []status.Reason) bool {
-				return slices.EqualFunc(texts, reasons, func(text string, reason status.Reason) bool { return text == reason.Text })
+			return maps.EqualFunc(want, r.state().Troubles, func(texts []string, reasons []finding.Finding) bool {
+				return slices.EqualFunc(texts, reasons, func(text string, reason finding.Finding) bool { return text == reason.Error() })
 			})
 		}
 	}

@@ -17,7 +17,7 @@ import (
 	"github.com/isthmus-dns/isthmus/discovery/manifest"
 	"github.com/isthmus-dns/isthmus/gossip/replica"
 	"github.com/isthmus-dns/isthmus/internal/config"
-	"github.com/isthmus-dns/isthmus/internal/status"
+	"github.com/isthmus-dns/isthmus/internal/finding"
 	"github.com/isthmus-dns/isthmus/internal/status/clusterdns"
 )
 
@@ -199,16 +199,12 @@ type findings struct {
 	view *view // has the routing rules
 
 	mu              sync.Mutex
-	problems, notes map[string][]status.Reason // by object; guarded by mu
+	problems, notes map[string][]finding.Finding // by object; guarded by mu
 }
 
 // Found implements [kube.Listener].
 func (f *findings) Found(about kube.Finding) {
-	name := ""
-	var reasons []status.Reason
-	for _, text := range about.Texts {
-		reasons = append(reasons, status.ClassifyExportFinding(text))
-	}
+	name, found := "", classify(about.Texts)
 	switch about.Kind {
 	case "":
 	case "manifest":
@@ -216,7 +212,7 @@ func (f *findings) Found(about kube.Finding) {
 	default:
 		name = strings.TrimPrefix(about.Kind+" "+about.Object.String(), "Service ")
 		// Status derives missing gateways from the table.
-		reasons = slices.DeleteFunc(reasons, func(r status.Reason) bool { return r.Cause == status.CauseNoGateway })
+		found = slices.DeleteFunc(slices.Clone(found), func(f finding.Finding) bool { return f.Code == finding.NoGateway || f.Code == finding.NoTunnel })
 	}
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -224,18 +220,35 @@ func (f *findings) Found(about kube.Finding) {
 	if about.Harmless {
 		said = f.notes
 	}
-	if len(reasons) == 0 {
+	if len(found) == 0 {
 		delete(said, name)
 	} else {
-		said[name] = reasons
+		said[name] = found
 	}
 }
 
 // Routing implements [kube.Listener].
 func (f *findings) Routing(rules []export.RoutingRule) { f.view.setObjectRules(rules) }
 
-func (f *findings) current() (problems, notes map[string][]status.Reason) {
+func (f *findings) current() (problems, notes map[string][]finding.Finding) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	return maps.Clone(f.problems), maps.Clone(f.notes)
+}
+
+// classify restores the codes of export's findings, which discovery/kube passes on as text.
+func classify(texts []string) []finding.Finding {
+	all := finding.FromTexts(finding.ExportProblem, texts...)
+	for i, text := range texts {
+		switch f := &all[i]; {
+		case strings.HasPrefix(text, export.NoEndpoint):
+			f.Code = finding.NoEndpoint
+			f.Text, f.Remedy, _ = strings.Cut(text, ": ")
+		case strings.HasPrefix(text, discovery.NotReached):
+			f.Code = finding.NoGateway
+		case strings.Contains(text, "security.isolateNamespaces"):
+			f.Code = finding.NamespaceIsolation
+		}
+	}
+	return all
 }

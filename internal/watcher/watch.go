@@ -29,6 +29,7 @@ import (
 	"github.com/isthmus-dns/isthmus/gossip/transport"
 	"github.com/isthmus-dns/isthmus/gossip/trust"
 	"github.com/isthmus-dns/isthmus/internal/config"
+	"github.com/isthmus-dns/isthmus/internal/finding"
 	"github.com/isthmus-dns/isthmus/internal/lifecycle"
 	"github.com/isthmus-dns/isthmus/internal/pods"
 	"github.com/isthmus-dns/isthmus/internal/status"
@@ -155,7 +156,7 @@ func (w *Watcher) initGossip() error {
 		Cluster: c.Cluster, Network: c.Network, Locality: c.Locality, Routing: routing, VirtualIPs: c.Import.VirtualIPs, Taken: discovery.TakenUnknown,
 		RequireTunnel: c.Security.RequireTunnel, CloseDenied: c.Security.CloseDenied, AccessLog: c.Security.AccessLog,
 	}
-	w.findings = findings{view: &w.view, problems: map[string][]status.Reason{}, notes: map[string][]status.Reason{}}
+	w.findings = findings{view: &w.view, problems: map[string][]finding.Finding{}, notes: map[string][]finding.Finding{}}
 	memory, seeds, findAddress := gossip.OpenMemory(c.State, w.log), seeds(c), w.findAddress
 	if w.isPrivate() {
 		memory, findAddress = &gossip.Memory{}, w.localAddress

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/isthmus-dns/isthmus/internal/accesslog"
+	"github.com/isthmus-dns/isthmus/internal/finding"
 	"github.com/isthmus-dns/isthmus/internal/status/rates"
 	"github.com/isthmus-dns/isthmus/internal/tunnel"
 )
@@ -73,6 +74,8 @@ func (s *Status) Silent(c *Cluster) time.Duration {
 
 // Problem is something that is wrong, and what to do about it.
 type Problem struct {
+	// Code is stable, unlike the texts. Older watchers omit it.
+	Code finding.Code `json:"code,omitempty"`
 	// Cluster is the affected cluster.
 	Cluster string `json:"cluster"`
 	Text    string `json:"text"`

@@ -22,6 +22,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 
 	"github.com/isthmus-dns/isthmus/discovery/kube/kubernetes"
+	"github.com/isthmus-dns/isthmus/internal/finding"
 )
 
 // MCSZone is the zone of the Multi-Cluster Services API. CoreDNS may answer for it from ServiceImports, without the agents.
@@ -55,28 +56,21 @@ type Config struct {
 	Registerer    prometheus.Registerer // nil: the metric goes nowhere
 }
 
-// Fault is a reason why Pods cannot resolve clusterset names correctly.
-type Fault struct {
-	Text, Remedy string
-	// Hurts is false if DNS forwarding was never configured, and for answers that are only stale.
-	Hurts bool
-}
-
 // Checker queries the cluster DNS while Run runs. A nil Checker does nothing.
 type Checker struct {
 	cfg       Config
 	servers   []string
 	zones     []*zone
 	forwarded map[string]bool // zones that were ever forwarded to the agents; only Run uses it
-	faults    atomic.Pointer[[]Fault]
+	faults    atomic.Pointer[[]finding.Finding]
 }
 
 // zone is what is known of a zone. Only Run uses it.
 type zone struct {
-	name     string      // without the trailing dot
-	failures int         // consecutive failures
-	fault    *Fault      // nil for none
-	unused   func() bool // reports that the zone is not needed now; nil if it always is
+	name     string           // without the trailing dot
+	failures int              // consecutive failures
+	fault    *finding.Finding // nil for none
+	unused   func() bool      // reports that the zone is not needed now; nil if it always is
 }
 
 // New makes a Checker. It returns nil where this process does not use the cluster's DNS: outside of Pods, and with
@@ -94,7 +88,7 @@ func New(c Config) *Checker {
 	if c.MCS != nil && !slices.Contains(c.Zones, MCSZone) {
 		checker.zones = append(checker.zones, &zone{name: MCSZone, unused: func() bool { return !c.MCS() }})
 	}
-	checker.faults.Store(new([]Fault))
+	checker.faults.Store(new([]finding.Finding))
 	if c.Registerer != nil {
 		c.Registerer.MustRegister(prometheus.NewGaugeFunc(prometheus.GaugeOpts{
 			Name: "isthmus_cluster_dns_faults",
@@ -105,16 +99,16 @@ func New(c Config) *Checker {
 }
 
 func (c *Checker) countFaults() (n float64) {
-	for _, f := range c.Faults() {
-		if f.Hurts {
+	for _, f := range c.Findings() {
+		if f.Severity == finding.Problem {
 			n++
 		}
 	}
 	return n
 }
 
-// Faults returns what is wrong now, each thing once.
-func (c *Checker) Faults() []Fault {
+// Findings returns why Pods cannot resolve clusterset names correctly, each reason once.
+func (c *Checker) Findings() []finding.Finding {
 	if c == nil {
 		return nil
 	}
@@ -142,9 +136,9 @@ func (c *Checker) Run(ctx context.Context) error {
 
 // Look checks all zones once. It returns the longest run of consecutive failures of any zone.
 func (c *Checker) Look(ctx context.Context) (wrong int) {
-	faults := []Fault{}
+	faults := []finding.Finding{}
 	for _, z := range c.zones {
-		var fault *Fault
+		var fault *finding.Finding
 		if z.unused == nil || !z.unused() {
 			fault = c.check(ctx, z.name)
 		}
@@ -167,12 +161,12 @@ func (c *Checker) Look(ctx context.Context) (wrong int) {
 }
 
 // check queries one zone. It returns nil if the agents respond.
-func (c *Checker) check(ctx context.Context, zone string) *Fault {
+func (c *Checker) check(ctx context.Context, zone string) *finding.Finding {
 	const forward = "(deploy/README.md, \"Configure DNS forwarding\")"
 	got, err := c.querySOA(ctx, zone, c.servers...)
 	if err != nil {
-		return &Fault{
-			Hurts: true, Text: fmt.Sprintf("the cluster DNS does not respond%s (%v)", c.onNode(), err),
+		return &finding.Finding{
+			Code: "ClusterDNSUnreachable", Text: fmt.Sprintf("the cluster DNS does not respond%s (%v)", c.onNode(), err),
 			Remedy: "check `kubectl -n kube-system get pods -l k8s-app=kube-dns` and the logs. If it is running, " +
 				"allow egress from the watchers to its port in your network policies",
 		}
@@ -189,15 +183,18 @@ func (c *Checker) check(ctx context.Context, zone string) *Fault {
 	}
 	switch {
 	case got.soa != nil && direct.soa != nil && isStale(got.soa, time.Unix(int64(direct.soa.Serial), 0)):
-		return &Fault{
-			Text: fmt.Sprintf("a cache keeps names of %s for longer than their TTL%s, so clients may be sent to gateways that are gone", zone, c.onNode()),
+		return &finding.Finding{
+			Code: "StaleDNSCache", Severity: finding.Note, Text: fmt.Sprintf("a cache keeps names of %s for longer than their TTL%s, so clients may be sent to gateways that are gone", zone, c.onNode()),
 			Remedy: "turn it off for this zone: `serve_stale` and long times of `cache` in a Corefile, `serveStale` of LocalDNS on AKS " +
 				forward,
 		}
 	case got.soa != nil: // only this machine's clock is wrong
 		return nil
 	}
-	f := &Fault{Hurts: c.wasForwarded(ctx, zone), Text: "Pods can't resolve names in " + zone + c.onNode() + ", because "}
+	f := &finding.Finding{Code: "NamesNotFound", Text: "Pods can't resolve names in " + zone + c.onNode() + ", because "}
+	if !c.wasForwarded(ctx, zone) { // DNS forwarding was never configured
+		f.Severity = finding.Note
+	}
 	switch {
 	case err != nil || direct.failed:
 		f.Text += fmt.Sprintf("no agent responds (%s)", cmp.Or(direct.summary, fmt.Sprint(err)))

@@ -23,6 +23,7 @@ import (
 	clienttesting "k8s.io/client-go/testing"
 
 	"github.com/isthmus-dns/isthmus/discovery/kube"
+	"github.com/isthmus-dns/isthmus/internal/finding"
 	"github.com/isthmus-dns/isthmus/test/freeport"
 )
 
@@ -127,17 +128,18 @@ func TestForwardingLostAndRestored(t *testing.T) {
 
 		first := start(nil)
 		time.Sleep(2 * time.Minute)
-		require.Len(t, first.Faults(), 2, "one for each zone")
-		require.Equal(t, Fault{
+		require.Len(t, first.Findings(), 2, "one for each zone")
+		require.Equal(t, finding.Finding{
+			Code: "NamesNotFound", Severity: finding.Note,
 			Text: "Pods can't resolve names in global on node n1, because the cluster DNS does not forward to the agents (127.0.0.1 says NXDOMAIN)",
 			Remedy: "run `isthmus connect` again if it installed this cluster. Otherwise make CoreDNS, and NodeLocal DNSCache if you use it, " +
 				"forward global to 127.0.0.2 (deploy/README.md, \"Configure DNS forwarding\")",
-		}, first.Faults()[0], "it hurts nobody before somebody has set it up")
+		}, first.Findings()[0], "it hurts nobody before somebody has set it up")
 		require.Empty(t, events())
 
 		cluster.now(agents)
 		time.Sleep(2 * time.Minute)
-		require.Empty(t, first.Faults())
+		require.Empty(t, first.Findings())
 		stored, err := client.CoreV1().ConfigMaps("isthmus").Get(t.Context(), kube.EpochName, metav1.GetOptions{})
 		require.NoError(t, err)
 		require.Equal(t, map[string]string{"epoch": "7", "forwarded": "global mesh.example"}, stored.Data)
@@ -145,17 +147,17 @@ func TestForwardingLostAndRestored(t *testing.T) {
 		cluster.now(soa("a0.nic.example.", 5)) // the zone of the Internet
 		next := start(registry)
 		time.Sleep(15 * time.Second)
-		require.Empty(t, next.Faults(), "one packet may be lost")
+		require.Empty(t, next.Findings(), "one packet may be lost")
 		time.Sleep(time.Minute)
-		require.Len(t, next.Faults(), 2)
-		require.True(t, next.Faults()[0].Hurts, "it has worked before, as another watcher has noted")
-		require.Contains(t, next.Faults()[0].Text, "(127.0.0.1 says that the zone is that of a0.nic.example.)")
+		require.Len(t, next.Findings(), 2)
+		require.Equal(t, finding.Problem, next.Findings()[0].Severity, "it has worked before, as another watcher has noted")
+		require.Contains(t, next.Findings()[0].Text, "(127.0.0.1 says that the zone is that of a0.nic.example.)")
 		require.EqualValues(t, 2, hurting())
 		require.Equal(t, []string{"NamesNotFound", "NamesNotFound"}, events()[:2])
 
 		cluster.now(agents)
 		time.Sleep(2 * time.Minute)
-		require.Empty(t, next.Faults())
+		require.Empty(t, next.Findings())
 		require.Zero(t, hurting())
 		require.Contains(t, events(), "NamesFound")
 	})
@@ -198,17 +200,17 @@ func TestFaultCauses(t *testing.T) {
 			}
 			c := New(Config{Resolv: resolv(t, podSearch), Port: port, Zones: []string{"global"}, Client: client, Namespace: "isthmus", Logger: slog.New(slog.DiscardHandler)})
 			for range failureThreshold {
-				require.Empty(t, c.Faults())
+				require.Empty(t, c.Findings())
 				c.Look(t.Context())
 			}
 			if tt.text == "" {
-				require.Empty(t, c.Faults())
+				require.Empty(t, c.Findings())
 				return
 			}
-			require.Len(t, c.Faults(), 1)
-			require.Contains(t, c.Faults()[0].Text, tt.text)
-			require.Contains(t, c.Faults()[0].Remedy, tt.remedy)
-			require.Equal(t, !tt.harmless, c.Faults()[0].Hurts)
+			require.Len(t, c.Findings(), 1)
+			require.Contains(t, c.Findings()[0].Text, tt.text)
+			require.Contains(t, c.Findings()[0].Remedy, tt.remedy)
+			require.Equal(t, tt.harmless, c.Findings()[0].Severity == finding.Note)
 		})
 	}
 }
@@ -237,11 +239,11 @@ func TestServiceImports(t *testing.T) {
 			c.Look(t.Context())
 		}
 		if tt.remedy == "" {
-			require.Empty(t, c.Faults())
+			require.Empty(t, c.Findings())
 			continue
 		}
-		require.Len(t, c.Faults(), 1)
-		require.Contains(t, c.Faults()[0].Remedy, tt.remedy)
+		require.Len(t, c.Findings(), 1)
+		require.Contains(t, c.Findings()[0].Remedy, tt.remedy)
 	}
 }
 
@@ -255,7 +257,7 @@ func TestOnlyInPods(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			c := New(Config{Resolv: file, Zones: []string{"global"}})
 			require.Nil(t, c)
-			require.Empty(t, c.Faults())
+			require.Empty(t, c.Findings())
 		})
 	}
 }

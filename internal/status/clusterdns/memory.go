@@ -12,6 +12,7 @@ import (
 	"k8s.io/apimachinery/pkg/fields"
 
 	"github.com/isthmus-dns/isthmus/discovery/kube"
+	"github.com/isthmus-dns/isthmus/internal/finding"
 )
 
 const (
@@ -85,15 +86,15 @@ func (c *Checker) agentAddress(ctx context.Context) string {
 }
 
 // reportFault records a zone's fault, nil for none. It logs and emits an Event when resolution breaks or recovers.
-func (c *Checker) reportFault(ctx context.Context, z *zone, now *Fault) {
-	hurt, hurts := z.fault != nil && z.fault.Hurts, now != nil && now.Hurts
+func (c *Checker) reportFault(ctx context.Context, z *zone, now *finding.Finding) {
+	hurt, hurts := z.fault != nil && z.fault.Severity == finding.Problem, now != nil && now.Severity == finding.Problem
 	z.fault = now
 	if hurt == hurts {
 		return
 	}
 	event := corev1.Event{Type: corev1.EventTypeNormal, Reason: "NamesFound", Message: "Pods can resolve names in " + z.name + " again"}
 	if hurts {
-		event = corev1.Event{Type: corev1.EventTypeWarning, Reason: "NamesNotFound", Message: now.Text + ": " + now.Remedy}
+		event = corev1.Event{Type: corev1.EventTypeWarning, Reason: "NamesNotFound", Message: now.Error()}
 		c.cfg.Logger.Warn("Pods can't resolve clusterset names", slog.String("zone", z.name), slog.String("problem", now.Text), slog.String("remedy", now.Remedy))
 	} else {
 		c.cfg.Logger.Info("Pods can resolve clusterset names again", slog.String("zone", z.name))
