@@ -14,6 +14,7 @@ import (
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/discovery/export"
 	"github.com/isthmus-dns/isthmus/discovery/kube/kubernetes"
+	"github.com/isthmus-dns/isthmus/internal/finding"
 	"github.com/isthmus-dns/isthmus/internal/pods"
 )
 
@@ -109,10 +110,11 @@ func (s *Source) Tell(f Finding) {
 
 // Finding has the problems or the notes that are logged about an object.
 type Finding struct {
-	Kind     string        // Service, ServiceEntry or DestinationRule; "" for the gateway sets; manifest for manifest files
-	Object   export.Object // empty for the last two
-	Harmless bool          // these are notes, and no problems
-	Texts    []string      // none: the previous ones are resolved
+	Kind     string            // Service, ServiceEntry or DestinationRule; "" for the gateway sets; manifest for manifest files
+	Object   export.Object     // empty for the last two
+	Harmless bool              // these are notes, and no problems
+	Texts    []string          // none: the previous ones are resolved
+	Typed    []finding.Finding // Texts with their codes
 }
 
 // Checks finds out which endpoints are down ([probe.Endpoints]). Only Run and Settle may block.

@@ -9,6 +9,7 @@ import (
 
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/discovery/export"
+	"github.com/isthmus-dns/isthmus/internal/finding"
 )
 
 // exposeSetting creates gateways for exported Services that have none. discovery/export says which.
@@ -77,7 +78,7 @@ func (w *controller) applyExpose(service discovery.Key, result *export.Result) {
 		return
 	}
 	if why := w.source.reconciler.failureMessage(exposeSetting, service); why != "" && len(result.Service.Gateways) == 0 {
-		result.Access = discovery.Access{Problem: discovery.NotReached + ", its gateway could not be created", Remedy: why}
+		result.Access = discovery.Access{Code: finding.NoGateway, Problem: discovery.NotReached + ", its gateway could not be created", Remedy: why}
 	}
 }
 

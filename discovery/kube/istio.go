@@ -2,7 +2,6 @@ package kube
 
 import (
 	"reflect"
-	"slices"
 	"strings"
 
 	corev1 "k8s.io/api/core/v1"
@@ -11,6 +10,7 @@ import (
 
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/discovery/export"
+	"github.com/isthmus-dns/isthmus/internal/finding"
 )
 
 // The indexes of ServiceEntries.
@@ -161,17 +161,12 @@ func (w *controller) syncEntries(key cache.ObjectName, taken bool, down func(dis
 func (w *controller) reportEntry(key cache.ObjectName, result *export.Result) {
 	at, _ := parseEntryName(key)
 	v := w.newStatus(result)
-	text, notes := slices.Clone(result.Problems), result.Notes
-	switch {
-	case export.Intended(result.Reason):
-		v, text, notes = nil, nil, nil
-	case !v.exported:
-		text = append([]string{"not exported: " + v.reason}, text...)
-	case v.access.Problem != "":
-		text = append(text, v.access.String())
+	warnings, notes := result.Findings(true)
+	if export.Intended(result.Reason) {
+		v, warnings, notes = nil, nil, nil
 	}
 	w.setStatus(key, v)
-	w.logFindings(entryProblems, key, at.Name, text)
+	w.logFindings(entryProblems, key, at.Name, warnings)
 	w.logFindings(entryNotes, key, at.Name, notes)
 }
 
@@ -195,8 +190,8 @@ func (w *controller) syncRouting(batch []cache.ObjectName) {
 	}
 	now := export.RoutingRules(filterByType[*export.DestinationRule](w.kinds.rules.List()), &w.options, func(r *export.DestinationRule, problems, notes []string) {
 		key := cache.NewObjectName(r.Namespace, rulePrefix+r.Name)
-		w.logFindings(ruleProblems, key, r.Name, problems)
-		w.logFindings(ruleNotes, key, r.Name, notes)
+		w.logFindings(ruleProblems, key, r.Name, finding.FromTexts(finding.ExportProblem, problems...))
+		w.logFindings(ruleNotes, key, r.Name, finding.FromTexts(finding.ExportProblem, notes...))
 	})
 	if listener := w.source.cfg.Listener; listener != nil && !reflect.DeepEqual(now, w.routing) {
 		w.routing = now

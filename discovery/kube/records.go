@@ -19,6 +19,7 @@ import (
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/discovery/export"
 	"github.com/isthmus-dns/isthmus/discovery/kube/kubernetes"
+	"github.com/isthmus-dns/isthmus/internal/finding"
 )
 
 // maxBatch bounds one update: 256 records take 2 ms to make (BenchmarkLook), so the first in a batch does not wait long for the last,
@@ -146,8 +147,9 @@ func (w *controller) syncService(key cache.ObjectName, u *discovery.Update) {
 	}
 	w.retireGateways(service, &in, result.Service)
 	w.applyExpose(service, &result)
-	w.logFindings(serviceProblems, key, key.Name, export.Complaints(&in, &result))
-	w.logFindings(serviceNotes, key, key.Name, result.Notes)
+	warnings, notes := result.Findings(export.Declared(&in, &result))
+	w.logFindings(serviceProblems, key, key.Name, warnings)
+	w.logFindings(serviceNotes, key, key.Name, notes)
 	var status *exportStatus // with `export: all`, most owners did not request the export and get no Events
 	if export.Declared(&in, &result) {
 		status = w.newStatus(&result)
@@ -230,7 +232,7 @@ func (w *controller) gatewaySets(entries []export.SetEntry) []discovery.GatewayS
 	sets, problems := export.GatewaySets(append(slices.Clip(entries), w.kinds.tunnelEntries()...), in)
 	markTunnel(sets)
 	w.source.metrics.setProblems.Set(float64(len(problems)))
-	w.logFindings(gatewaySetProblems, clusterItem, "", problems)
+	w.logFindings(gatewaySetProblems, clusterItem, "", finding.FromTexts(finding.ExportProblem, problems...))
 	return sets
 }
 

@@ -12,6 +12,7 @@ import (
 
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/discovery/export"
+	"github.com/isthmus-dns/isthmus/internal/finding"
 )
 
 // exportStatus is the export result of a declared Service, as reported to its owner.
@@ -67,7 +68,7 @@ func statusEvents(v *exportStatus, conflict, joined string) []serviceEvent {
 	switch {
 	case !v.exported:
 		out[0] = serviceEvent{corev1.EventTypeWarning, "NotExported", "not exported: " + v.reason}
-	case v.access.Problem == export.NoEndpoint:
+	case v.access.Code == finding.NoEndpoint:
 		out[0] = serviceEvent{corev1.EventTypeWarning, "NoEndpoint", v.access.String()}
 	case v.access.Problem != "":
 		out[0] = serviceEvent{corev1.EventTypeWarning, "NoGateway", v.access.String()}
@@ -138,16 +139,17 @@ var (
 )
 
 // logFindings logs the findings about an object and passes them to the listener, once until they change.
-func (w *controller) logFindings(messages logMessages, key cache.ObjectName, name string, texts []string) {
+func (w *controller) logFindings(messages logMessages, key cache.ObjectName, name string, found []finding.Finding) {
 	logged, level, attribute := w.loggedProblems, slog.LevelWarn, "problem"
 	if messages.harmless {
 		logged, level, attribute = w.loggedNotes, slog.LevelInfo, "note"
 	}
+	texts := finding.Texts(found)
 	text := strings.Join(texts, "; ")
 	if text == logged[key] {
 		return
 	}
-	w.source.Tell(Finding{Kind: messages.kind, Object: export.Object{Namespace: key.Namespace, Name: name}, Harmless: messages.harmless, Texts: texts})
+	w.source.Tell(Finding{Kind: messages.kind, Object: export.Object{Namespace: key.Namespace, Name: name}, Harmless: messages.harmless, Texts: texts, Typed: found})
 	var attrs []any
 	if name != "" {
 		attrs = []any{slog.String("namespace", key.Namespace), slog.String("name", name)}

@@ -19,6 +19,7 @@ import (
 	"github.com/isthmus-dns/isthmus/discovery/export"
 	"github.com/isthmus-dns/isthmus/discovery/kube"
 	"github.com/isthmus-dns/isthmus/discovery/suggest"
+	"github.com/isthmus-dns/isthmus/internal/finding"
 )
 
 // Problem is an error or a note about a manifest directory.
@@ -168,14 +169,16 @@ func (r *Report) Summary() string {
 }
 
 // findings implements kube.Listener.
-type findings struct{ problems, notes map[objectID][]string }
+type findings struct {
+	problems, notes map[objectID][]finding.Finding
+}
 
-func (f findings) Found(finding kube.Finding) {
+func (f findings) Found(about kube.Finding) {
 	byObject := f.problems
-	if finding.Harmless {
+	if about.Harmless {
 		byObject = f.notes
 	}
-	byObject[objectID{finding.Kind, finding.Object.Namespace, finding.Object.Name}] = finding.Texts
+	byObject[objectID{about.Kind, about.Object.Namespace, about.Object.Name}] = about.Typed
 }
 
 func (findings) Routing([]export.RoutingRule) {}
@@ -198,7 +201,7 @@ func Check(dir string, c kube.Config) (*Report, error) {
 	if c.Settings.Cluster == nil {
 		c.Settings.Cluster = &discovery.Cluster{}
 	}
-	found := findings{problems: map[objectID][]string{}, notes: map[objectID][]string{}}
+	found := findings{problems: map[objectID][]finding.Finding{}, notes: map[objectID][]finding.Finding{}}
 	c.Feed, c.Options.Folder, c.Listener = f.feedOnce, true, found
 	source, err := kube.New(c)
 	if err != nil {
@@ -227,9 +230,9 @@ func Check(dir string, c kube.Config) (*Report, error) {
 }
 
 // locateFindings appends the findings about objects to out, with their files and lines.
-func (f *directory) locateFindings(found map[objectID][]string, out []Problem) []Problem {
+func (f *directory) locateFindings(found map[objectID][]finding.Finding, out []Problem) []Problem {
 	missing, unparsed, objects, files := f.missingFunc(), f.unparsedWords(), f.byService(), map[string][]byte{}
-	for id, texts := range found {
+	for id, all := range found {
 		if id.kind != "" && f.objects[id] == nil && !missing(id) {
 			continue // it exists, but is invalid
 		}
@@ -238,11 +241,11 @@ func (f *directory) locateFindings(found map[objectID][]string, out []Problem) [
 				files[o.file], _ = os.ReadFile(filepath.Join(f.dir, o.file)) // it may have gone since
 			}
 		}
-		for _, text := range texts {
-			if unparsed[id.name] != nil && strings.Contains(text, "no EndpointSlice") {
+		for _, one := range all {
+			if unparsed[id.name] != nil && one.Code == finding.NoEndpointSlice {
 				continue // it has one, which is invalid
 			}
-			out = append(out, locate(files, id, objects[id], text))
+			out = append(out, locate(files, id, objects[id], one.Error()))
 		}
 	}
 	slices.SortFunc(out, Problem.compare)

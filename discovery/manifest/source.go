@@ -15,6 +15,7 @@ import (
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/discovery/kube"
 	"github.com/isthmus-dns/isthmus/discovery/lognews"
+	"github.com/isthmus-dns/isthmus/internal/finding"
 )
 
 // Source is a [kube.Source] of the objects in a directory. Methods that need an API server must not be called.
@@ -45,7 +46,9 @@ func New(dir, backupDir string, c kube.Config) (*Source, error) {
 	if err != nil {
 		return nil, err
 	}
-	f.report = func(problems []string) { source.Tell(kube.Finding{Kind: "manifest", Texts: problems}) }
+	f.report = func(problems []string) {
+		source.Tell(kube.Finding{Kind: "manifest", Texts: problems, Typed: finding.FromTexts(finding.ExportProblem, problems...)})
+	}
 	return &Source{Source: source, dir: dir, config: c}, nil
 }
 

@@ -204,7 +204,7 @@ type findings struct {
 
 // Found implements [kube.Listener].
 func (f *findings) Found(about kube.Finding) {
-	name, found := "", classify(about.Texts)
+	name, found := "", about.Typed
 	switch about.Kind {
 	case "":
 	case "manifest":
@@ -234,21 +234,4 @@ func (f *findings) current() (problems, notes map[string][]finding.Finding) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	return maps.Clone(f.problems), maps.Clone(f.notes)
-}
-
-// classify restores the codes of export's findings, which discovery/kube passes on as text.
-func classify(texts []string) []finding.Finding {
-	all := finding.FromTexts(finding.ExportProblem, texts...)
-	for i, text := range texts {
-		switch f := &all[i]; {
-		case strings.HasPrefix(text, export.NoEndpoint):
-			f.Code = finding.NoEndpoint
-			f.Text, f.Remedy, _ = strings.Cut(text, ": ")
-		case strings.HasPrefix(text, discovery.NotReached):
-			f.Code = finding.NoGateway
-		case strings.Contains(text, "security.isolateNamespaces"):
-			f.Code = finding.NamespaceIsolation
-		}
-	}
-	return all
 }
