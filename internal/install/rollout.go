@@ -13,6 +13,8 @@ import (
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/apis/meta/v1/unstructured"
 	appsapply "k8s.io/client-go/applyconfigurations/apps/v1"
+
+	"github.com/isthmus-dns/isthmus/internal/finding"
 )
 
 // A private cluster's new watcher becomes ready only if it reaches the relays as well as the old ones do. So one goes first, and
@@ -129,7 +131,7 @@ func (c *cluster) heldCause(ctx context.Context, pod string) string {
 	}
 	var causes []string
 	for _, p := range s.Problems {
-		if strings.HasSuffix(p.Remedy, s.HeldBy) {
+		if p.Code == finding.RelayUnreachable || p.Code == "" { // older watchers send no codes
 			causes = append(causes, p.Text)
 		}
 	}

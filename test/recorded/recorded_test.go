@@ -21,6 +21,7 @@ import (
 	"github.com/isthmus-dns/isthmus/discovery/answer"
 	"github.com/isthmus-dns/isthmus/discovery/probe"
 	proxy "github.com/isthmus-dns/isthmus/gossip/tunnel"
+	"github.com/isthmus-dns/isthmus/internal/status"
 	"github.com/isthmus-dns/isthmus/internal/status/api"
 	"github.com/isthmus-dns/isthmus/internal/tunnel"
 )
@@ -99,12 +100,12 @@ func TestTunnelPeers(t *testing.T) {
 func TestStatus(t *testing.T) {
 	Compare(t, "status", func(t *testing.T, c *Clusterset, w io.Writer) {
 		get := serveAPI(t, c)
-		var status api.Status
-		get("status", &status)
-		for i, p := range slices.Concat(status.Problems, status.Notes) {
-			fmt.Fprintln(w, "problem:", i < len(status.Problems), p.Cluster, p.Text, "|", p.Remedy)
+		var got api.Status
+		get("status", &got)
+		for i, p := range slices.Concat(got.Problems, got.Notes) {
+			fmt.Fprintln(w, "problem:", i < len(got.Problems), p.Cluster, p.Text, "|", p.Remedy)
 		}
-		for _, cluster := range status.Clusters {
+		for _, cluster := range got.Clusters {
 			fmt.Fprintln(w, "cluster:", cluster.Name, cluster.Via, cluster.Path, cluster.Checked)
 		}
 		var services api.Services
@@ -131,11 +132,11 @@ func TestStatus(t *testing.T) {
 func serveAPI(t *testing.T, c *Clusterset) (get func(path string, into any)) {
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	require.NoError(t, err)
-	state := api.State{
+	state := status.State{
 		Table: c.Table, Leading: true, Ready: true, Checks: c.Checks, Heard: c.Heard, Silent: func(string) time.Duration { return 0 },
 		Gaps: c.Decider.Gaps, VirtualIPs: c.Viewer().VirtualIPs, RequireTunnel: c.Viewer().RequireTunnel,
 	}
-	server := api.New(api.About{Cluster: Clusters[0]}, func() api.State { return state }, c.Decider.Explain, prometheus.NewRegistry(), slog.New(slog.DiscardHandler))
+	server := status.New(api.About{Cluster: Clusters[0]}, func() status.State { return state }, c.Decider.Explain, prometheus.NewRegistry(), slog.New(slog.DiscardHandler))
 	ctx, cancel := context.WithCancel(t.Context())
 	t.Cleanup(cancel)
 	go func() { _ = server.Serve(ctx, l) }() // a request would fail too
