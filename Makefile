@@ -96,13 +96,16 @@ $(BUILD)/tools/helm-%/bin/helm:
 $(BUILD)/tools/kustomize-%/bin/kustomize:
 	GO=$(GO) test/tool $(@D)/.. kustomize sigs.k8s.io/kustomize/kustomize/v5@v$*
 
+# The directory of each wire schema, and after a colon the one that it has in older baselines.
+SCHEMAS := gossip/replica/wire gossip/tunnel/internal/wire internal/tunnel/relay/wire:internal/relay/wire
+
 lint: | $(LINT) $(BUF) $(BASELINES) ## run linters; check formatting, the wire schema and the Go API
 	$(LINT) run ./...
 	@out=$$($(GO) run $(GOFUMPT) -l $$(git ls-files '*.go') | grep -v '\.pb\.go$$' || true); \
 	  if [ -n "$$out" ]; then echo "gofumpt: run make fmt for:" $$out >&2; exit 1; fi
 	$(BUF) lint
-	@set -ex; for release in $(BASELINES); do for schema in gossip/replica/wire gossip/tunnel/internal/wire internal/relay/wire; do \
-	  test ! -d $$release/$$schema || $(BUF) breaking $$schema --against $$release/$$schema; done; done
+	@set -ex; for release in $(BASELINES); do for places in $(SCHEMAS); do for old in $$(echo $$places | tr : ' '); do \
+	  test ! -d $$release/$$old || $(BUF) breaking $${places%%:*} --against $$release/$$old; done; done; done
 	test/release/apidiff $(PROTOCOL1) $(PREVIOUS)
 
 fmt: ## format the sources

@@ -2,7 +2,7 @@ version: v2
 modules:
   - path: gossip/replica/wire
   - path: gossip/tunnel/internal/wire
-  - path: internal/relay/wire
+  - path: internal/tunnel/relay/wire
 lint:
   use: [STANDARD]
   except:
@@ -16,3 +16,7 @@ lint:
 breaking:
   # The strictest set: other programs may have the generated Go code or the JSON names, too.
   use: [FILE]
+  ignore_only:
+    # These Go packages are internal, so they may move.
+    FILE_SAME_GO_PACKAGE:
+      - internal/tunnel/relay/wire/relay.proto

@@ -14,9 +14,9 @@ import (
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/discovery/locality"
 	"github.com/isthmus-dns/isthmus/internal/access"
-	"github.com/isthmus-dns/isthmus/internal/accesslog"
 	"github.com/isthmus-dns/isthmus/internal/status/api"
 	"github.com/isthmus-dns/isthmus/internal/tunnel"
+	"github.com/isthmus-dns/isthmus/internal/tunnel/accesslog"
 )
 
 func newCalls() *cobra.Command {

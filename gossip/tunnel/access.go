@@ -15,7 +15,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 
 	"github.com/isthmus-dns/isthmus/internal/access"
-	"github.com/isthmus-dns/isthmus/internal/accesslog"
+	"github.com/isthmus-dns/isthmus/internal/tunnel/accesslog"
 )
 
 // Identifier says who the clients of the local cluster are.

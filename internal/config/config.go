@@ -18,7 +18,7 @@ import (
 	"github.com/isthmus-dns/isthmus/discovery/locality"
 	"github.com/isthmus-dns/isthmus/discovery/probe"
 	"github.com/isthmus-dns/isthmus/gossip/replica"
-	"github.com/isthmus-dns/isthmus/internal/relay"
+	"github.com/isthmus-dns/isthmus/internal/tunnel/relay"
 )
 
 // DefaultGossipPort is memberlist's own default. On hosts, MetalLB or Docker Swarm may have it already.

@@ -5,7 +5,7 @@ import (
 
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/discovery/export"
-	"github.com/isthmus-dns/isthmus/internal/accesslog"
+	"github.com/isthmus-dns/isthmus/internal/tunnel/accesslog"
 )
 
 // Security has the access settings. New installations get the strict ones, which are off by default because each can change the

@@ -6,9 +6,9 @@ import (
 	"strings"
 	"sync"
 
-	"github.com/isthmus-dns/isthmus/internal/accesslog"
 	"github.com/isthmus-dns/isthmus/internal/status/api"
 	"github.com/isthmus-dns/isthmus/internal/tunnel"
+	"github.com/isthmus-dns/isthmus/internal/tunnel/accesslog"
 )
 
 func (h *handler) calls(w http.ResponseWriter, r *http.Request) {

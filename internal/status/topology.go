@@ -12,9 +12,9 @@ import (
 	"github.com/isthmus-dns/isthmus/discovery/locality"
 	"github.com/isthmus-dns/isthmus/discovery/probe"
 	"github.com/isthmus-dns/isthmus/internal/access"
-	"github.com/isthmus-dns/isthmus/internal/accesslog"
 	"github.com/isthmus-dns/isthmus/internal/status/api"
 	"github.com/isthmus-dns/isthmus/internal/status/rates"
+	"github.com/isthmus-dns/isthmus/internal/tunnel/accesslog"
 )
 
 // The lists of a Topology are as long as a page shows them.

@@ -10,8 +10,8 @@ import (
 	"github.com/isthmus-dns/isthmus/discovery/answer"
 	"github.com/isthmus-dns/isthmus/gossip/tunnel"
 	"github.com/isthmus-dns/isthmus/internal/access"
-	"github.com/isthmus-dns/isthmus/internal/accesslog"
 	"github.com/isthmus-dns/isthmus/internal/pods"
+	"github.com/isthmus-dns/isthmus/internal/tunnel/accesslog"
 )
 
 const (

@@ -11,7 +11,7 @@ import (
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/internal/dial"
 	"github.com/isthmus-dns/isthmus/internal/pods"
-	"github.com/isthmus-dns/isthmus/internal/relay"
+	"github.com/isthmus-dns/isthmus/internal/tunnel/relay"
 )
 
 // guard implements tunnel.Guard. Tenants and remote clusters choose the addresses that the tunnel dials, and the tunnel has an

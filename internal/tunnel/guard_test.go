@@ -9,7 +9,7 @@ import (
 
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/internal/pods"
-	"github.com/isthmus-dns/isthmus/internal/relay"
+	"github.com/isthmus-dns/isthmus/internal/tunnel/relay"
 )
 
 func newGuard(local *discovery.Cluster, virtualIPs ...netip.Addr) guard {

@@ -5,8 +5,8 @@ import (
 	"slices"
 
 	"github.com/isthmus-dns/isthmus/discovery"
-	"github.com/isthmus-dns/isthmus/internal/relay"
 	"github.com/isthmus-dns/isthmus/internal/route"
+	"github.com/isthmus-dns/isthmus/internal/tunnel/relay"
 )
 
 // Paths gives relays their view of the table. It does not wait for the viewer, which a private cluster learns only through a relay.

@@ -12,7 +12,7 @@ import (
 	"github.com/isthmus-dns/isthmus/gossip"
 	"github.com/isthmus-dns/isthmus/gossip/tunnel"
 	"github.com/isthmus-dns/isthmus/internal/dial"
-	"github.com/isthmus-dns/isthmus/internal/relay"
+	"github.com/isthmus-dns/isthmus/internal/tunnel/relay"
 )
 
 // relays implements tunnel.Relays. The local cluster's record says whether it is a relay, private or neither, so that can change

@@ -25,7 +25,7 @@ import (
 	"github.com/isthmus-dns/isthmus/gossip/trust"
 	"github.com/isthmus-dns/isthmus/internal/lifecycle"
 	"github.com/isthmus-dns/isthmus/internal/pods"
-	"github.com/isthmus-dns/isthmus/internal/relay"
+	"github.com/isthmus-dns/isthmus/internal/tunnel/relay"
 )
 
 // handover exceeds the time until clients are routed to another Pod. The leading watcher does that, and is replaced within 10 s if it

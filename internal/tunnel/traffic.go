@@ -16,7 +16,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 
 	"github.com/isthmus-dns/isthmus/internal/access"
-	"github.com/isthmus-dns/isthmus/internal/accesslog"
+	"github.com/isthmus-dns/isthmus/internal/tunnel/accesslog"
 )
 
 // Traffic counts the connections from one cluster's clients to a service in another, since the tunnel processes started.

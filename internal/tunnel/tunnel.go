@@ -25,9 +25,9 @@ import (
 	"github.com/isthmus-dns/isthmus/discovery/lognews"
 	"github.com/isthmus-dns/isthmus/gossip/trust"
 	"github.com/isthmus-dns/isthmus/gossip/tunnel"
-	"github.com/isthmus-dns/isthmus/internal/accesslog"
 	"github.com/isthmus-dns/isthmus/internal/pods"
-	"github.com/isthmus-dns/isthmus/internal/relay"
+	"github.com/isthmus-dns/isthmus/internal/tunnel/accesslog"
+	"github.com/isthmus-dns/isthmus/internal/tunnel/relay"
 )
 
 // Config is what a cluster's end of the tunnel needs.

@@ -14,8 +14,8 @@ import (
 	"github.com/isthmus-dns/isthmus/gossip/trust"
 	"github.com/isthmus-dns/isthmus/internal/config"
 	"github.com/isthmus-dns/isthmus/internal/dial"
-	"github.com/isthmus-dns/isthmus/internal/relay"
 	"github.com/isthmus-dns/isthmus/internal/tunnel"
+	"github.com/isthmus-dns/isthmus/internal/tunnel/relay"
 )
 
 // relayStagger is the delay between the addresses of a relay.

@@ -76,12 +76,12 @@ var layers = []string{
 	"test",
 	"cmd",
 	"internal/watcher internal/agent internal/install internal/clusters internal/demo",
-	"internal/config internal/pki internal/status internal/tunnel internal/relay gossip/tunnel plugin deploy",
+	"internal/config internal/pki internal/status internal/tunnel gossip/tunnel plugin deploy",
 	"gossip",
 	"discovery/answer discovery/export discovery/kube discovery/manifest discovery/probe discovery/virtual",
 	"internal/route discovery/locality",
 	"discovery internal/ledger",
-	"internal/access internal/accesslog internal/dial internal/finding internal/lifecycle internal/pods " +
+	"internal/access internal/dial internal/finding internal/lifecycle internal/pods " +
 		"discovery/atomicfile discovery/lognews discovery/suggest gossip/limit",
 }
 

@@ -13,7 +13,7 @@ import (
 
 	"github.com/isthmus-dns/isthmus/gossip/trust"
 	"github.com/isthmus-dns/isthmus/gossip/tunnel"
-	"github.com/isthmus-dns/isthmus/internal/relay"
+	"github.com/isthmus-dns/isthmus/internal/tunnel/relay"
 )
 
 // fixedRoute sends all connections to one peer through its relay, and accepts none.

@@ -44,13 +44,13 @@ var (
 	namePrefixes = map[string]string{"discovery/kube": "isthmus_kube_", "plugin/isthmus": "coredns_isthmus_"}
 	// components has the packages whose metrics are not the watcher's alone.
 	components = map[string]string{
-		"plugin/isthmus":     "Agent",
-		"internal/agent":     "Agent",
-		"gossip/tunnel":      "Tunnel",
-		"internal/relay":     "Tunnel",
-		"internal/accesslog": "Tunnel",
-		"internal/pods":      "Watcher and tunnel",
-		"gossip/trust":       "Watcher and tunnel",
+		"plugin/isthmus":            "Agent",
+		"internal/agent":            "Agent",
+		"gossip/tunnel":             "Tunnel",
+		"internal/tunnel/relay":     "Tunnel",
+		"internal/tunnel/accesslog": "Tunnel",
+		"internal/pods":             "Watcher and tunnel",
+		"gossip/trust":              "Watcher and tunnel",
 	}
 )
 

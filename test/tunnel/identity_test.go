@@ -19,8 +19,8 @@ import (
 	"github.com/isthmus-dns/isthmus/gossip/trust"
 	"github.com/isthmus-dns/isthmus/gossip/tunnel"
 	"github.com/isthmus-dns/isthmus/internal/access"
-	"github.com/isthmus-dns/isthmus/internal/accesslog"
 	"github.com/isthmus-dns/isthmus/internal/pods"
+	"github.com/isthmus-dns/isthmus/internal/tunnel/accesslog"
 )
 
 // identifying gives a tunnel what `isthmus tunnel` adds to it: an index of Pods, a rule for a service account, and the access log.

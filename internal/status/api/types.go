@@ -5,10 +5,10 @@ import (
 	"net/netip"
 	"time"
 
-	"github.com/isthmus-dns/isthmus/internal/accesslog"
 	"github.com/isthmus-dns/isthmus/internal/finding"
 	"github.com/isthmus-dns/isthmus/internal/status/rates"
 	"github.com/isthmus-dns/isthmus/internal/tunnel"
+	"github.com/isthmus-dns/isthmus/internal/tunnel/accesslog"
 )
 
 // MaxLimit is the largest page that a client may request.

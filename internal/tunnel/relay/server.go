@@ -17,7 +17,7 @@ import (
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/gossip/limit"
 	"github.com/isthmus-dns/isthmus/gossip/trust"
-	"github.com/isthmus-dns/isthmus/internal/relay/wire"
+	"github.com/isthmus-dns/isthmus/internal/tunnel/relay/wire"
 )
 
 // Directory knows the clusterset. Its methods must not wait, and callers get to read its errors.

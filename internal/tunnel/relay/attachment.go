@@ -12,7 +12,7 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/isthmus-dns/isthmus/internal/relay/wire"
+	"github.com/isthmus-dns/isthmus/internal/tunnel/relay/wire"
 )
 
 var errUnknown = errors.New("no replica knows it")

@@ -4,7 +4,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/prometheus/client_golang/prometheus/promauto"
 
-	"github.com/isthmus-dns/isthmus/internal/relay/wire"
+	"github.com/isthmus-dns/isthmus/internal/tunnel/relay/wire"
 )
 
 // Results of isthmus_relay_requests_total.

@@ -10,7 +10,7 @@ import (
 
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/internal/dial"
-	"github.com/isthmus-dns/isthmus/internal/relay/wire"
+	"github.com/isthmus-dns/isthmus/internal/tunnel/relay/wire"
 )
 
 const (

@@ -10,7 +10,7 @@ import (
 	"time"
 
 	"github.com/isthmus-dns/isthmus/gossip/trust"
-	"github.com/isthmus-dns/isthmus/internal/relay/wire"
+	"github.com/isthmus-dns/isthmus/internal/tunnel/relay/wire"
 )
 
 // Hop is an address of a relay's tunnel.

@@ -304,7 +304,7 @@ const file_relay_proto_rawDesc = "" +
 	"rtt_micros\x18\x02 \x01(\rR\trttMicros\"9\n" +
 	"\x06Signal\x12\x1b\n" +
 	"\tdial_back\x18\x01 \x01(\fR\bdialBack\x12\x12\n" +
-	"\x04ping\x18\x02 \x01(\x03R\x04pingB4Z2github.com/isthmus-dns/isthmus/internal/relay/wireb\x06proto3"
+	"\x04ping\x18\x02 \x01(\x03R\x04pingB;Z9github.com/isthmus-dns/isthmus/internal/tunnel/relay/wireb\x06proto3"
 
 var (
 	file_relay_proto_rawDescOnce sync.Once
