@@ -73,7 +73,7 @@ test: copy ## run the short tests
 # By default the detector also delays each exit by a second. The slowest packages start first.
 race: ## run the tests under the race detector
 	CGO_ENABLED=1 GORACE=atexit_sleep_ms=0 $(GOTEST) -race -cpu 1 -p 4 -parallel 4 \
-	  $$($(GO) list ./gossip/tunnel ./gossip/... ./... | grep -Ev "^$$($(GO) list -m)/(deploy|test)(/|$$)")
+	  $$($(GO) list ./internal/tunnel/proxy ./gossip/... ./... | grep -Ev "^$$($(GO) list -m)/(deploy|test)(/|$$)")
 
 # Two packages at once. Status 255 stops xargs.
 fuzz: ## fuzz each decoder for FUZZTIME (30s); FUZZ_COVER=module compiles less, for short runs
@@ -97,7 +97,7 @@ $(BUILD)/tools/kustomize-%/bin/kustomize:
 	GO=$(GO) test/tool $(@D)/.. kustomize sigs.k8s.io/kustomize/kustomize/v5@v$*
 
 # The directory of each wire schema, and after a colon the one that it has in older baselines.
-SCHEMAS := gossip/replica/wire gossip/tunnel/internal/wire internal/tunnel/relay/wire:internal/relay/wire
+SCHEMAS := gossip/replica/wire internal/tunnel/wire:gossip/tunnel/internal/wire internal/tunnel/relay/wire:internal/relay/wire
 
 lint: | $(LINT) $(BUF) $(BASELINES) ## run linters; check formatting, the wire schema and the Go API
 	$(LINT) run ./...
@@ -170,7 +170,7 @@ deploy-tools: | $(HELM) $(KUSTOMIZE) ## install helm and kustomize, fetch CRDs, 
 	install -m 644 "$$(dir $(ISTIO))/kubernetes/customresourcedefinitions.gen.yaml" $(TOOLS)/crds/istio.yaml
 
 # Tests that make test skips because they are slow or need other binaries.
-E2E := ./internal/install/ ./internal/install/corefile/ ./discovery/kube/ ./gossip/tunnel/ ./deploy/... ./test/conform/ ./test/crash/ ./test/distance/ ./test/e2e/ ./test/kubetest/ ./test/memory/ ./test/private/ ./test/release/ ./test/reload/ ./test/resolvers/ ./test/rollout/ ./test/scale/ ./test/sim/ ./test/stock/ ./test/tunnel/
+E2E := ./internal/install/ ./internal/install/corefile/ ./discovery/kube/ ./internal/tunnel/proxy/ ./deploy/... ./test/conform/ ./test/crash/ ./test/distance/ ./test/e2e/ ./test/kubetest/ ./test/memory/ ./test/private/ ./test/release/ ./test/reload/ ./test/resolvers/ ./test/rollout/ ./test/scale/ ./test/sim/ ./test/stock/ ./test/tunnel/
 
 PROGRAMS := ISTHMUS_KUBE=$(CURDIR)/$(BUILD)/kube ISTHMUS_COREDNS=$(CURDIR)/$(BUILD)/coredns \
   ISTHMUS_CERT_MANAGER=$(CURDIR)/$(BUILD)/certmanager ISTHMUS_DEPLOY_TOOLS=$(CURDIR)/$(TOOLS) $(RELEASES)

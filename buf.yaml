@@ -1,7 +1,7 @@
 version: v2
 modules:
   - path: gossip/replica/wire
-  - path: gossip/tunnel/internal/wire
+  - path: internal/tunnel/wire
   - path: internal/tunnel/relay/wire
 lint:
   use: [STANDARD]
@@ -19,4 +19,5 @@ breaking:
   ignore_only:
     # These Go packages are internal, so they may move.
     FILE_SAME_GO_PACKAGE:
+      - internal/tunnel/wire/tunnel.proto
       - internal/tunnel/relay/wire/relay.proto

@@ -1,315 +1,44 @@
+// Package tunnel keeps the released names of the tunnel's data path, which is in internal/tunnel/proxy.
+//
+// Deprecated: Run `isthmus tunnel` instead. These names keep working, but the package gets no new ones.
 package tunnel
 
-import (
-	"context"
-	"crypto/tls"
-	"errors"
-	"fmt"
-	"log/slog"
-	"net"
-	"net/netip"
-	"runtime"
-	"sync"
-	"sync/atomic"
-	"time"
+import "github.com/isthmus-dns/isthmus/internal/tunnel/proxy"
 
-	"github.com/prometheus/client_golang/prometheus"
-	"github.com/puzpuzpuz/xsync/v3"
-
-	"github.com/isthmus-dns/isthmus/discovery/lognews"
-	"github.com/isthmus-dns/isthmus/gossip/limit"
-	"github.com/isthmus-dns/isthmus/gossip/trust"
-	"github.com/isthmus-dns/isthmus/internal/dial"
-)
-
-// The ALPN protocols of links. A process offers all that it speaks.
+// The ALPN protocols of links.
 const (
-	Proto       = "isthmus-tunnel/1" // one connection at a time on each link
-	ProtoShared = "isthmus-tunnel/2" // streams on shared links
+	Proto       = proxy.Proto
+	ProtoShared = proxy.ProtoShared
 )
 
-// Peer is an address of a cluster's tunnel. The local cluster needs no address.
-type Peer struct {
-	Cluster string
-	Addr    string // host:port
-	// Plain says that the cluster has no tunnel for this service. The address is that of the service's gateway, and gets the
-	// client's bytes unencrypted.
-	Plain bool
-	// Via is the relay that has the address. Config.Relays connects through it.
-	Via string
-}
-
-// Relays connects links through other clusters, and relays for them.
-type Relays interface {
-	// Dial returns a connection to the tunnel of a peer that has a Via.
-	Dial(ctx context.Context, to Peer) (net.Conn, error)
-	// Protocol is the ALPN protocol of the connections to Config.Port that Serve gets.
-	Protocol() string
-	// Serve takes over an authenticated connection, which may be the local cluster's, and the TCP connection below it. It
-	// closes that or passes it to ServeLink before it returns, at the latest when ctx ends.
-	Serve(ctx context.Context, secured *tls.Conn, raw net.Conn)
-}
-
-// Router decides where connections go. It must not wait.
-type Router interface {
-	// Route returns the clusters that may take a client's connection, in order. The addresses of one cluster are adjacent.
-	Route(to Target, client netip.Addr) []Peer
-}
-
-// EjectionRouter is a Router that tunes outlier ejection.
-type EjectionRouter interface {
-	// Ejection returns the settings for a target. DefaultEjection applies to other Routers.
-	Ejection(to Target) Ejection
-}
-
-// Gate decides which cluster may connect to what here. It must not wait.
-type Gate interface {
-	// Accept returns the server for a cluster's connection, or why there is none. That cluster gets to read the error.
-	Accept(cluster string, to Target) (Server, error)
-}
-
-// FailoverGate is a Gate that knows more than one server.
-type FailoverGate interface {
-	// Servers is Accept for all servers, at least one, in the order in which they are tried.
-	Servers(cluster string, to Target) ([]Server, error)
-}
-
-// Server is where a connection ends.
-type Server struct {
-	Addr netip.AddrPort
-	// WantsClient says that a TCP server gets the client's address and identity first, in version 2 of the PROXY protocol.
-	WantsClient bool
-}
-
-// Config is what a Tunnel needs. Identity, Router and Gate are required.
-type Config struct {
-	Identity *trust.Identity
-	Router   Router
-	Gate     Gate
-	// Identifier, Authorizer and Recorder may be nil. Then a client is only its cluster, the Gate alone decides, and nothing is recorded.
-	Identifier Identifier
-	Authorizer Authorizer
-	Recorder   Recorder
-	Guard      Guard // nil: all addresses and clients are accepted
-	// Dial connects to remote clusters and to local servers; nil: the system's network.
-	Dial func(ctx context.Context, network, address string) (net.Conn, error)
-	// Port accepts links from remote clusters; nil: none.
-	Port   net.Listener
-	Relays Relays // nil: none
-	// ServersDown is called when the servers of all clusters have refused a TCP connection, if the port has replied before or is
-	// ejected. It may be nil, and must not wait. See AreServersDown.
-	ServersDown func(Target)
-	// Protocols are offered and accepted on links, the preferred one first; nil: ProtoShared and Proto.
-	Protocols []string
-	// Handover is how long new connections are still accepted when the process has to end, until load balancers know its
-	// successor. Grace is how long open connections may last after that.
-	Handover, Grace time.Duration
-	Limits          Limits       // the zero value takes DefaultLimits
-	Logger          *slog.Logger // nil: no log
-	// Registerer gets the metrics isthmus_tunnel_*; nil: none.
-	Registerer prometheus.Registerer
-}
-
-// Tunnel is one process's end of the tunnel. Make it with New, Run it, and give it listeners with Forward and ForwardUDP.
-type Tunnel struct {
-	cfg     Config
-	id      trust.ID
-	log     *slog.Logger // lognews.Logger
-	metrics *metrics
-
-	dialRemote dialFunc
-
-	pools    *xsync.MapOf[string, *pool] // by cluster
-	v1       *v1Pool
-	outliers outliers
-
-	served      serverSet
-	connections bridgeSet
-	flows       map[string]*bridgeSet // by direction
-	windows     windowBudget
-
-	tcpSlots, udpSlots            map[string]*slots   // by direction
-	sharedLinks, v1Links, opening limit.Count[string] // of remote clusters
-	halfOpen                      *limit.Conns        // have not authenticated yet
-	arrivals                      *limit.Rate[limit.Source]
-
-	leaving, ended context.Context // no new connections; none at all
-	leave, end     context.CancelFunc
-
-	active atomic.Int64 // listeners, and the connections and streams that they have accepted
-	files  atomic.Int64 // see Limits.Files
-
-	mu    sync.Mutex
-	wg    sync.WaitGroup
-	links map[*link]struct{}
-}
-
-type dialFunc = func(ctx context.Context, network, address string) (net.Conn, error)
-
-var errLeaving = errors.New("this process ends, or has a new certificate")
+// The types are documented in internal/tunnel/proxy.
+//
+//nolint:revive // one comment for all aliases
+type (
+	Authorizer     = proxy.Authorizer
+	Config         = proxy.Config
+	Connection     = proxy.Connection
+	Ejection       = proxy.Ejection
+	EjectionRouter = proxy.EjectionRouter
+	FailoverGate   = proxy.FailoverGate
+	Gate           = proxy.Gate
+	Guard          = proxy.Guard
+	Identifier     = proxy.Identifier
+	Limits         = proxy.Limits
+	Peer           = proxy.Peer
+	Recorder       = proxy.Recorder
+	Relays         = proxy.Relays
+	Router         = proxy.Router
+	Server         = proxy.Server
+	Target         = proxy.Target
+	Tunnel         = proxy.Tunnel
+)
 
 // New makes a Tunnel. It starts nothing.
-func New(cfg Config) (*Tunnel, error) {
-	switch {
-	case cfg.Identity == nil || cfg.Router == nil || cfg.Gate == nil:
-		return nil, errors.New("tunnel: an identity, a router and a gate are required")
-	case cfg.Identity.Plaintext():
-		return nil, errors.New("tunnel: certificates are required: create them with `isthmus pki`")
-	}
-	cfg.Limits = cfg.Limits.withDefaults()
-	dialRemote := cfg.Dial
-	if cfg.Dial == nil {
-		cfg.Dial, dialRemote = newDialer().dial, dial.Link
-	}
-	if cfg.Protocols == nil {
-		cfg.Protocols = []string{ProtoShared, Proto}
-	}
-	if cfg.Logger == nil {
-		cfg.Logger = slog.New(slog.DiscardHandler)
-	}
-	m, err := newMetrics(cfg.Registerer)
-	if err != nil {
-		return nil, fmt.Errorf("tunnel metrics: %w", err)
-	}
-	l := cfg.Limits
-	flows := 2 * l.Flows // those beyond l.Flows are being opened or evicted
-	t := &Tunnel{
-		cfg: cfg, id: cfg.Identity.ID(), log: lognews.Logger(cfg.Logger), metrics: m, dialRemote: dialRemote,
-		pools:    xsync.NewMapOf[string, *pool](),
-		flows:    map[string]*bridgeSet{directionOut: {}, directionIn: {}},
-		windows:  windowBudget{limit: int64(l.WindowBytes)},
-		tcpSlots: map[string]*slots{directionOut: {limit: l.Calls, perService: l.CallsPerService}, directionIn: {limit: l.Links, perService: l.ServedPerService}},
-		udpSlots: map[string]*slots{directionOut: {limit: flows, perService: flows}, directionIn: {limit: flows, perService: flows}},
-		halfOpen: limit.NewConns(l.Handshakes, time.Second),
-		arrivals: limit.NewRate[limit.Source](l.Arrivals, l.ArrivalBurst),
-		links:    map[*link]struct{}{},
-	}
-	t.v1 = &v1Pool{t: t, peers: map[Peer]*v1Peer{}, buffers: v1Buffers{limit: int64(l.Buffers)}, datagrams: v1Buffers{limit: int64(l.Buffers / 4)}}
-	t.outliers.ports, t.outliers.onChange = map[Target]*portHistory{}, t.reportEjection
-	t.outliers.settings = func(Target) Ejection { return DefaultEjection() }
-	if r, ok := cfg.Router.(EjectionRouter); ok {
-		t.outliers.settings = r.Ejection
-	}
-	t.leaving, t.leave = context.WithCancel(context.Background())
-	t.ended, t.end = context.WithCancel(context.Background())
-	return t, nil
-}
+func New(cfg Config) (*Tunnel, error) { return proxy.New(cfg) }
 
-// LastSeen returns when something last arrived on a shared link to a cluster: every second while one works. It is zero if the
-// cluster has not been used lately.
-func (t *Tunnel) LastSeen(cluster string) time.Time {
-	p, ok := t.pools.Load(cluster)
-	if !ok {
-		return time.Time{}
-	}
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	return p.lastSeen
-}
+// DefaultEjection returns the default settings of outlier ejection.
+func DefaultEjection() Ejection { return proxy.DefaultEjection() }
 
-func (t *Tunnel) reportEjection(service, cluster string, ejected bool) {
-	if !ejected {
-		t.metrics.ejected.WithLabelValues(service, cluster).Dec()
-		return
-	}
-	t.metrics.ejected.WithLabelValues(service, cluster).Inc()
-	t.metrics.ejections.WithLabelValues(service, cluster).Inc()
-	t.log.Warn("cluster ejected: its connections keep failing, so others are tried first", "service", service, "cluster", cluster)
-}
-
-// Run serves remote clusters until ctx ends. Then it lets open connections finish, also those of local clients, and returns
-// when all are gone.
-func (t *Tunnel) Run(ctx context.Context) error {
-	failed := make(chan error, 1)
-	if t.cfg.Port != nil {
-		t.spawn(func() { failed <- t.accept(t.cfg.Port, t.admit) })
-	}
-	t.spawn(t.keepTrust)
-	t.spawn(t.maintain)
-	var err error
-	select {
-	case <-ctx.Done():
-		time.Sleep(t.cfg.Handover)
-	case err = <-failed:
-	}
-	t.leave()
-	t.v1.close()
-	for end := time.Now().Add(t.cfg.Grace); t.busy() && time.Now().Before(end); {
-		time.Sleep(100 * time.Millisecond)
-	}
-	t.stop()
-	t.wg.Wait()
-	return err
-}
-
-// busy reports whether there are connections, or links that are about to close.
-func (t *Tunnel) busy() bool {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	return t.active.Load() > 0 || len(t.links) > 0 || t.udpSlots[directionOut].inUse() > 0
-}
-
-// spawn starts a goroutine that Run waits for, unless it is too late.
-func (t *Tunnel) spawn(f func()) bool {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	if t.ended.Err() != nil {
-		return false
-	}
-	t.wg.Go(f)
-	return true
-}
-
-// goCounted is spawn for work that gets the grace period.
-func (t *Tunnel) goCounted(f func()) bool {
-	t.active.Add(1)
-	return t.spawn(func() {
-		defer t.active.Add(-1)
-		f()
-	})
-}
-
-// stop resets all connections.
-func (t *Tunnel) stop() {
-	t.mu.Lock()
-	t.end() // spawn looks at it
-	t.mu.Unlock()
-	for _, l := range t.openLinks() {
-		_ = l.Close()
-	}
-	for _, set := range []*bridgeSet{&t.connections, t.flows[directionOut], t.flows[directionIn]} {
-		for _, r := range set.list() { // later ones fail to start
-			r.abort()
-		}
-	}
-}
-
-// accept serves each connection that admit lets in, until the process has to end or the listener is closed.
-func (t *Tunnel) accept(l net.Listener, admit func(net.Conn) (serve func())) error {
-	t.active.Add(1)
-	defer t.active.Add(-1)
-	defer context.AfterFunc(t.leaving, func() { _ = l.Close() })()
-	const first, last = 5 * time.Millisecond, time.Second // as net/http
-	for wait := first; ; {
-		conn, err := l.Accept()
-		switch {
-		case err == nil:
-			wait = first
-			if serve := admit(conn); serve != nil && !t.goCounted(serve) {
-				_ = conn.Close()
-			}
-			runtime.Gosched() // in a burst, the first connections get under way before the rest is accepted
-		case t.leaving.Err() != nil:
-			return nil
-		case errors.Is(err, net.ErrClosed):
-			return fmt.Errorf("tunnel listener: %w", err)
-		default:
-			if isOutOfFiles(err) {
-				t.metrics.refused.WithLabelValues(refusedFiles).Inc()
-			}
-			t.log.Warn("connection not accepted", "error", withoutPorts(err))
-			time.Sleep(wait)
-			wait = min(2*wait, last)
-		}
-	}
-}
+// DefaultLimits suit a process with 2 GiB of memory.
+func DefaultLimits() Limits { return proxy.DefaultLimits() }

@@ -19,10 +19,10 @@ import (
 
 	"github.com/isthmus-dns/isthmus/gossip/replica"
 	"github.com/isthmus-dns/isthmus/gossip/trust"
-	datapath "github.com/isthmus-dns/isthmus/gossip/tunnel"
 	"github.com/isthmus-dns/isthmus/internal/config"
 	"github.com/isthmus-dns/isthmus/internal/pki"
 	"github.com/isthmus-dns/isthmus/internal/tunnel"
+	"github.com/isthmus-dns/isthmus/internal/tunnel/proxy"
 	"github.com/isthmus-dns/isthmus/internal/watcher"
 	"github.com/isthmus-dns/isthmus/test/freeport"
 )
@@ -104,26 +104,26 @@ func (h *hub) join(cluster string) (stop func()) {
 }
 
 // fixedRoute sends each connection to one address, whatever the table says.
-type fixedRoute datapath.Peer
+type fixedRoute proxy.Peer
 
-func (p fixedRoute) Route(datapath.Target, netip.Addr) []datapath.Peer {
-	return []datapath.Peer{datapath.Peer(p)}
+func (p fixedRoute) Route(proxy.Target, netip.Addr) []proxy.Peer {
+	return []proxy.Peer{proxy.Peer(p)}
 }
 
-func (fixedRoute) Accept(string, datapath.Target) (datapath.Server, error) {
-	return datapath.Server{}, os.ErrPermission
+func (fixedRoute) Accept(string, proxy.Target) (proxy.Server, error) {
+	return proxy.Server{}, os.ErrPermission
 }
 
 // clients returns the addresses at which a cluster's present certificate connects to each of the hub's tunnels.
 func (h *hub) clients(cluster string) (addrs []string) {
 	for _, port := range h.ports {
 		route := fixedRoute{Cluster: "east", Addr: port}
-		d, err := datapath.New(datapath.Config{Identity: h.identity(cluster, trust.Tunnel), Router: route, Gate: route})
+		d, err := proxy.New(proxy.Config{Identity: h.identity(cluster, trust.Tunnel), Router: route, Gate: route})
 		require.NoError(h.t, err)
 		background(h.t, d.Run)
 		l, err := net.Listen("tcp", "127.0.0.1:0")
 		require.NoError(h.t, err)
-		go d.Forward(l, datapath.Target{Service: "orders.shop", Port: h.service})
+		go d.Forward(l, proxy.Target{Service: "orders.shop", Port: h.service})
 		addrs = append(addrs, l.Addr().String())
 	}
 	return addrs

@@ -8,10 +8,10 @@ import (
 
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/discovery/answer"
-	"github.com/isthmus-dns/isthmus/gossip/tunnel"
 	"github.com/isthmus-dns/isthmus/internal/access"
 	"github.com/isthmus-dns/isthmus/internal/pods"
 	"github.com/isthmus-dns/isthmus/internal/tunnel/accesslog"
+	"github.com/isthmus-dns/isthmus/internal/tunnel/proxy"
 )
 
 const (
@@ -22,14 +22,14 @@ const (
 	auditWait = 2 * time.Second
 )
 
-// identifier implements tunnel.Identifier with the Pods that the watchers know.
+// identifier implements proxy.Identifier with the Pods that the watchers know.
 type identifier struct {
 	answer.Source
 	pods *pods.Index
 }
 
-// Identify implements tunnel.Identifier. A connection waits only if a verdict depends on its identity.
-func (i identifier) Identify(ctx context.Context, to tunnel.Target, isAlive func() bool) access.Client {
+// Identify implements proxy.Identifier. A connection waits only if a verdict depends on its identity.
+func (i identifier) Identify(ctx context.Context, to proxy.Target, isAlive func() bool) access.Client {
 	q := pods.Query{Addr: to.Client.Addr(), IsAlive: isAlive}
 	if e, viewer := i.Table.Lookup(discovery.Key(to.Service)), i.Viewer(); e != nil && viewer != nil {
 		for _, c := range e.Candidates {
@@ -45,10 +45,10 @@ func (i identifier) Identify(ctx context.Context, to tunnel.Target, isAlive func
 	return i.pods.Identify(ctx, q)
 }
 
-// Owns implements tunnel.Identifier.
+// Owns implements proxy.Identifier.
 func (i identifier) Owns(c access.Client, addr netip.Addr) bool { return i.pods.Owns(c, addr) }
 
-// recorder implements tunnel.Recorder.
+// recorder implements proxy.Recorder.
 type recorder struct {
 	answer.Source
 	log   *accesslog.Log
@@ -57,7 +57,7 @@ type recorder struct {
 
 var countedOutcomes = []string{access.Allowed, access.Audited, access.Denied, access.Closed}
 
-// Decided implements tunnel.Recorder. Only members get these verdicts, and only for services that exist, which bounds the labels.
+// Decided implements proxy.Recorder. Only members get these verdicts, and only for services that exist, which bounds the labels.
 func (r recorder) Decided(c accesslog.Connection) {
 	if slices.Contains(countedOutcomes, c.Verdict.Outcome) {
 		r.usage.Add(accesslog.UsageKey{
@@ -67,7 +67,7 @@ func (r recorder) Decided(c accesslog.Connection) {
 	}
 }
 
-// Ended implements tunnel.Recorder.
+// Ended implements proxy.Recorder.
 func (r recorder) Ended(c accesslog.Connection) {
 	setting := accesslog.All
 	if v := r.Viewer(); v != nil {

@@ -9,8 +9,8 @@ import (
 
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/discovery/answer"
-	"github.com/isthmus-dns/isthmus/gossip/tunnel"
 	"github.com/isthmus-dns/isthmus/internal/access"
+	"github.com/isthmus-dns/isthmus/internal/tunnel/proxy"
 )
 
 // gate authorizes incoming connections by the local cluster's records, which remote clusters also have. Its errors appear in the
@@ -20,17 +20,17 @@ type gate struct {
 	members Members
 }
 
-// Accept implements tunnel.Gate.
-func (g gate) Accept(cluster string, to tunnel.Target) (tunnel.Server, error) {
+// Accept implements proxy.Gate.
+func (g gate) Accept(cluster string, to proxy.Target) (proxy.Server, error) {
 	all, err := g.Servers(cluster, to)
 	if err != nil {
-		return tunnel.Server{}, err
+		return proxy.Server{}, err
 	}
 	return all[0], nil
 }
 
 // export returns the local export that a member cluster asks for.
-func (g gate) export(cluster string, to tunnel.Target) (*discovery.Service, error) {
+func (g gate) export(cluster string, to proxy.Target) (*discovery.Service, error) {
 	viewer := g.Viewer()
 	if viewer == nil {
 		return nil, errors.New("this tunnel has just started and does not know its cluster yet")
@@ -48,8 +48,8 @@ func (g gate) export(cluster string, to tunnel.Target) (*discovery.Service, erro
 	return s, nil
 }
 
-// Authorize implements tunnel.Authorizer.
-func (g gate) Authorize(c access.Client, to tunnel.Target, probe bool) access.Verdict {
+// Authorize implements proxy.Authorizer.
+func (g gate) Authorize(c access.Client, to proxy.Target, probe bool) access.Verdict {
 	s, err := g.export(c.Cluster, to)
 	if err != nil {
 		return access.Verdict{Outcome: access.Failed, Reason: err.Error()}
@@ -61,8 +61,8 @@ func (g gate) Authorize(c access.Client, to tunnel.Target, probe bool) access.Ve
 	return p.Decide(c)
 }
 
-// Revoked implements tunnel.Authorizer. A connection stays if its Service moves to another gateway, or its cluster is unreachable.
-func (g gate) Revoked(c access.Client, to tunnel.Target) string {
+// Revoked implements proxy.Authorizer. A connection stays if its Service moves to another gateway, or its cluster is unreachable.
+func (g gate) Revoked(c access.Client, to proxy.Target) string {
 	viewer := g.Viewer()
 	if viewer == nil || !viewer.CloseDenied || discovery.FindCluster(*g.Table.Records(), viewer.Cluster) == nil {
 		return ""
@@ -80,8 +80,8 @@ func (g gate) Revoked(c access.Client, to tunnel.Target) string {
 // isConnectable is false for the address that the publisher gives to a withdrawn export while it withholds its removal.
 func isConnectable(a netip.Addr) bool { return discovery.Fit(a) || a.IsLoopback() }
 
-// Servers implements tunnel.FailoverGate, for a client that Authorize has admitted.
-func (g gate) Servers(cluster string, to tunnel.Target) (all []tunnel.Server, _ error) {
+// Servers implements proxy.FailoverGate, for a client that Authorize has admitted.
+func (g gate) Servers(cluster string, to proxy.Target) (all []proxy.Server, _ error) {
 	s, err := g.export(cluster, to)
 	if err != nil {
 		return nil, err
@@ -95,7 +95,7 @@ func (g gate) Servers(cluster string, to tunnel.Target) (all []tunnel.Server, _ 
 	}
 	for _, a := range addrs {
 		if isConnectable(a) {
-			all = append(all, tunnel.Server{Addr: netip.AddrPortFrom(a, to.Port), WantsClient: s.ProxyProtocol})
+			all = append(all, proxy.Server{Addr: netip.AddrPortFrom(a, to.Port), WantsClient: s.ProxyProtocol})
 		}
 	}
 	if len(all) == 0 {
@@ -134,7 +134,7 @@ func serverAddrs(s *discovery.Service, member string) (addrs []netip.Addr, _ err
 	return addrs, nil
 }
 
-func protocol(to tunnel.Target) discovery.Protocol {
+func protocol(to proxy.Target) discovery.Protocol {
 	if to.UDP {
 		return discovery.UDP
 	}

@@ -16,7 +16,7 @@ import (
 
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/discovery/answer"
-	"github.com/isthmus-dns/isthmus/gossip/tunnel"
+	"github.com/isthmus-dns/isthmus/internal/tunnel/proxy"
 )
 
 const (
@@ -35,21 +35,21 @@ const (
 // libpq and TCP health checks fail over after a refusal, but not after a reset.
 type listeners struct {
 	router router
-	tunnel *tunnel.Tunnel
+	tunnel *proxy.Tunnel
 	log    *slog.Logger // lognews.Logger
 	ready  atomic.Bool  // every desired port has been tried
 
 	mu                 sync.Mutex
 	published, planned map[binding]bool // those that DNS answers with, and those of Process.Listen
 	all                map[binding]*listener
-	suspects           map[tunnel.Target]suspicion // see probe.go
+	suspects           map[proxy.Target]suspicion // see probe.go
 	stopped            bool
 }
 
 // binding is a listen address and the target that its connections are forwarded to.
 type binding struct {
 	addr   string // from listenAddr
-	target tunnel.Target
+	target proxy.Target
 }
 
 // listener is open if it has a socket, has failed if it has an error, and otherwise refuses clients.
@@ -142,9 +142,9 @@ func listenAddr(p discovery.VirtualPort, virtualIPs []netip.Addr) (string, bool)
 }
 
 // parseTarget is the inverse of keyOf.
-func parseTarget(key discovery.Key) tunnel.Target {
+func parseTarget(key discovery.Key) proxy.Target {
 	host, cluster, service := answer.SplitKey(key)
-	return tunnel.Target{Member: host, Cluster: cluster, Service: string(service)}
+	return proxy.Target{Member: host, Cluster: cluster, Service: string(service)}
 }
 
 // update closes obsolete listeners before it opens new ones, because a port may have moved to another service.

@@ -4,7 +4,7 @@ import (
 	"context"
 	"time"
 
-	"github.com/isthmus-dns/isthmus/gossip/tunnel"
+	"github.com/isthmus-dns/isthmus/internal/tunnel/proxy"
 )
 
 // The table may call a server ready that refuses connections: it has just stopped, or publishNotReadyAddresses keeps its name.
@@ -22,7 +22,7 @@ const (
 )
 
 // suspect starts probing a target whose servers have refused a client.
-func (l *listeners) suspect(to tunnel.Target) {
+func (l *listeners) suspect(to proxy.Target) {
 	go func() { // an update may hold the lock for a while
 		l.mu.Lock()
 		defer l.mu.Unlock()
@@ -31,7 +31,7 @@ func (l *listeners) suspect(to tunnel.Target) {
 }
 
 // startProbing probes a target until a server accepts, or the table says that it is unavailable. The caller holds the lock.
-func (l *listeners) startProbing(to tunnel.Target) {
+func (l *listeners) startProbing(to proxy.Target) {
 	if l.suspects[to] != 0 {
 		return
 	}
@@ -50,7 +50,7 @@ func (l *listeners) startProbing(to tunnel.Target) {
 }
 
 // recordProbe applies the result of a probe, and reports whether another one is needed.
-func (l *listeners) recordProbe(to tunnel.Target, bindings []binding, down bool) (again bool) {
+func (l *listeners) recordProbe(to proxy.Target, bindings []binding, down bool) (again bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if l.stopped {

@@ -10,12 +10,12 @@ import (
 	"time"
 
 	"github.com/isthmus-dns/isthmus/gossip"
-	"github.com/isthmus-dns/isthmus/gossip/tunnel"
 	"github.com/isthmus-dns/isthmus/internal/dial"
+	"github.com/isthmus-dns/isthmus/internal/tunnel/proxy"
 	"github.com/isthmus-dns/isthmus/internal/tunnel/relay"
 )
 
-// relays implements tunnel.Relays. The local cluster's record says whether it is a relay, private or neither, so that can change
+// relays implements proxy.Relays. The local cluster's record says whether it is a relay, private or neither, so that can change
 // without a restart of the tunnel.
 type relays struct {
 	*relay.Server
@@ -25,7 +25,7 @@ type relays struct {
 
 func (relays) Protocol() string { return relay.Protocol }
 
-func (r relays) Dial(ctx context.Context, to tunnel.Peer) (net.Conn, error) {
+func (r relays) Dial(ctx context.Context, to proxy.Peer) (net.Conn, error) {
 	switch to.Via {
 	case r.paths.Cluster:
 		return r.Connect(ctx, to.Cluster)

@@ -12,8 +12,8 @@ import (
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/discovery/answer"
 	"github.com/isthmus-dns/isthmus/discovery/locality"
-	"github.com/isthmus-dns/isthmus/gossip/tunnel"
 	"github.com/isthmus-dns/isthmus/internal/route"
+	"github.com/isthmus-dns/isthmus/internal/tunnel/proxy"
 )
 
 // maxClusters limits the clusters that one connection tries, and maxAddresses the addresses of each.
@@ -26,12 +26,12 @@ type router struct {
 }
 
 // NewRouter returns the tunnel's router. The decider must be that of the source.
-func NewRouter(source answer.Source, decider *answer.Decider) tunnel.Router {
+func NewRouter(source answer.Source, decider *answer.Decider) proxy.Router {
 	return router{source, decider}
 }
 
-// Route implements tunnel.Router.
-func (r router) Route(to tunnel.Target, client netip.Addr) (peers []tunnel.Peer) {
+// Route implements proxy.Router.
+func (r router) Route(to proxy.Target, client netip.Addr) (peers []proxy.Peer) {
 	key := keyOf(to)
 	e := r.decider.Behind(key)
 	if e == nil {
@@ -54,20 +54,20 @@ func (r router) Route(to tunnel.Target, client netip.Addr) (peers []tunnel.Peer)
 		e = &discovery.Entry{Key: key, Candidates: slices.Delete(slices.Clone(e.Candidates), i, i+1)}
 	}
 	local := r.localFallback(to, peers)
-	if i := slices.IndexFunc(peers, func(p tunnel.Peer) bool { return r.isDrained(p.Cluster, to) }); i >= 0 && local != nil && !r.isDrained(local[0].Cluster, to) {
+	if i := slices.IndexFunc(peers, func(p proxy.Peer) bool { return r.isDrained(p.Cluster, to) }); i >= 0 && local != nil && !r.isDrained(local[0].Cluster, to) {
 		return slices.Insert(peers, i, local...)
 	}
 	return append(peers, local...)
 }
 
-func (r router) isDrained(cluster string, to tunnel.Target) bool {
+func (r router) isDrained(cluster string, to proxy.Target) bool {
 	record, s := discovery.FindCluster(*r.Table.Records(), cluster), r.Table.Service(cluster, discovery.Key(to.Service))
 	return record != nil && record.Drained || s != nil && s.Drained
 }
 
-// Ejection implements tunnel.EjectionRouter.
-func (r router) Ejection(to tunnel.Target) tunnel.Ejection {
-	e, set := tunnel.DefaultEjection(), r.decider.Policy(discovery.Key(to.Service)).Outliers()
+// Ejection implements proxy.EjectionRouter.
+func (r router) Ejection(to proxy.Target) proxy.Ejection {
+	e, set := proxy.DefaultEjection(), r.decider.Policy(discovery.Key(to.Service)).Outliers()
 	if set.Failures != nil {
 		e.Failures = *set.Failures
 	}
@@ -76,7 +76,7 @@ func (r router) Ejection(to tunnel.Target) tunnel.Ejection {
 }
 
 // keyOf returns the key of a target's virtual IP.
-func keyOf(to tunnel.Target) discovery.Key {
+func keyOf(to proxy.Target) discovery.Key {
 	switch {
 	case to.Member != "":
 		return answer.MemberKey(to.Member, to.Cluster, discovery.Key(to.Service))
@@ -110,7 +110,7 @@ func (r router) isSilent(cluster string, lastSeen time.Time) bool {
 var failedCheckReasons = []locality.Reason{locality.ReasonDown, locality.ReasonDownSilent, locality.ReasonPanic, locality.ReasonLastResort}
 
 // health rates a target by its best cluster. One that fails its health checks and is silent does not count.
-func (r router) health(to tunnel.Target, lastSeen func(cluster string) time.Time) health {
+func (r router) health(to proxy.Target, lastSeen func(cluster string) time.Time) health {
 	e := r.decider.Behind(keyOf(to))
 	if e == nil {
 		return unavailable
@@ -139,8 +139,8 @@ func (r router) health(to tunnel.Target, lastSeen func(cluster string) time.Time
 
 // localFallback returns the local cluster if it has the service and is not among the peers. Its clients only use the tunnel for it if
 // all remote clusters have failed or were drained since their DNS query.
-func (r router) localFallback(to tunnel.Target, peers []tunnel.Peer) []tunnel.Peer {
-	local := tunnel.Peer{Cluster: r.Viewer().Cluster}
+func (r router) localFallback(to proxy.Target, peers []proxy.Peer) []proxy.Peer {
+	local := proxy.Peer{Cluster: r.Viewer().Cluster}
 	e := r.Table.Lookup(discovery.Key(to.Service))
 	if e == nil || to.Cluster != "" || slices.Contains(peers, local) {
 		return nil
@@ -148,10 +148,10 @@ func (r router) localFallback(to tunnel.Target, peers []tunnel.Peer) []tunnel.Pe
 	if s := e.Candidate(local.Cluster); s == nil || s.Ready() == 0 || findPort(s, to) == nil {
 		return nil
 	}
-	return []tunnel.Peer{local}
+	return []proxy.Peer{local}
 }
 
-func findPort(s *discovery.Service, to tunnel.Target) *discovery.Port {
+func findPort(s *discovery.Service, to proxy.Target) *discovery.Port {
 	i := slices.IndexFunc(s.Ports, func(p discovery.Port) bool { return p.Port == to.Port && p.Protocol == protocol(to) })
 	if i < 0 {
 		return nil
@@ -167,17 +167,17 @@ func pickCandidate(p *locality.Plan, client netip.Addr) int {
 }
 
 // candidatePeers returns where a cluster accepts the connection: at its tunnel, or where DNS would send the client.
-func (r router) candidatePeers(d *answer.Decision, i int, to tunnel.Target) (peers []tunnel.Peer) {
+func (r router) candidatePeers(d *answer.Decision, i int, to proxy.Target) (peers []proxy.Peer) {
 	c, paths := d.Entry.Candidates[i], r.decider.Paths()
 	switch paths.Forwarding(c, d.Routes[i].Reach, to.Cluster != "") {
 	case route.Local:
-		return []tunnel.Peer{{Cluster: c.Cluster}}
+		return []proxy.Peer{{Cluster: c.Cluster}}
 	case route.Tunnel:
 		return tunnelPeers(paths, c.Cluster)
 	case route.Gateway, route.Direct:
 		if at := d.Routes[i].Port(findPort(c.Service, to)); at != 0 {
 			for _, ip := range slices.Concat(d.Routes[i].Addresses(false, rand.Uint64), d.Routes[i].Addresses(true, rand.Uint64)) {
-				peers = append(peers, tunnel.Peer{Cluster: c.Cluster, Plain: true, Addr: net.JoinHostPort(ip.String(), strconv.Itoa(int(at)))})
+				peers = append(peers, proxy.Peer{Cluster: c.Cluster, Plain: true, Addr: net.JoinHostPort(ip.String(), strconv.Itoa(int(at)))})
 			}
 		}
 	case route.None:
@@ -186,14 +186,14 @@ func (r router) candidatePeers(d *answer.Decision, i int, to tunnel.Target) (pee
 }
 
 // tunnelPeers returns addresses of a cluster's tunnel. Those that are down are used if there is no other.
-func tunnelPeers(paths *route.View, cluster string) []tunnel.Peer {
+func tunnelPeers(paths *route.View, cluster string) []proxy.Peer {
 	hops := paths.TunnelHops(cluster)
 	if len(hops) > 0 && hops[0].Relay != "" {
 		return relayedPeers(paths, cluster, hops)
 	}
-	var up, down []tunnel.Peer
+	var up, down []proxy.Peer
 	for _, hop := range hops {
-		peer := tunnel.Peer{Cluster: cluster, Addr: netip.AddrPortFrom(hop.Addr.Unmap(), hop.Gateway.Port).String()}
+		peer := proxy.Peer{Cluster: cluster, Addr: netip.AddrPortFrom(hop.Addr.Unmap(), hop.Gateway.Port).String()}
 		if hop.Health == locality.GatewayDown {
 			down = append(down, peer)
 		} else {
@@ -208,8 +208,8 @@ func tunnelPeers(paths *route.View, cluster string) []tunnel.Peer {
 
 // relayedPeers returns the paths to a cluster through relays: one address of each, and then a second one. Relays that fail their
 // health checks come last.
-func relayedPeers(paths *route.View, cluster string, hops []route.Hop) []tunnel.Peer {
-	var rounds [4][]tunnel.Peer
+func relayedPeers(paths *route.View, cluster string, hops []route.Hop) []proxy.Peer {
+	var rounds [4][]proxy.Peer
 	for _, hop := range hops {
 		first, addrs := 0, []string{""} // the local cluster needs no address
 		if hop.Health == locality.GatewayDown {
@@ -219,7 +219,7 @@ func relayedPeers(paths *route.View, cluster string, hops []route.Hop) []tunnel.
 			addrs = sample(paths.RelayAddresses(hop.Relay))
 		}
 		for n, addr := range addrs[:min(len(addrs), 2)] {
-			rounds[first+n] = append(rounds[first+n], tunnel.Peer{Cluster: cluster, Via: hop.Relay, Addr: addr})
+			rounds[first+n] = append(rounds[first+n], proxy.Peer{Cluster: cluster, Via: hop.Relay, Addr: addr})
 		}
 	}
 	return slices.Concat(rounds[:]...)

@@ -10,12 +10,12 @@ import (
 
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/discovery/answer"
-	"github.com/isthmus-dns/isthmus/gossip/tunnel"
+	"github.com/isthmus-dns/isthmus/internal/tunnel/proxy"
 )
 
 // TestRouterRequireTunnel: a plaintext gateway is no fallback for a tunnelled name, not even for a port that only it has.
 func TestRouterRequireTunnel(t *testing.T) {
-	route := func(requireTunnel bool, port uint16) []tunnel.Peer {
+	route := func(requireTunnel bool, port uint16) []proxy.Peer {
 		table := discovery.NewTable()
 		publish := func(c *discovery.Cluster, s discovery.Service) {
 			s.Namespace, s.Name, s.Kind, s.Counts = "shop", "web", discovery.KindClusterIP, []discovery.ZoneCount{{Ready: 1, Total: 1}}
@@ -33,23 +33,23 @@ func TestRouterRequireTunnel(t *testing.T) {
 			Table: table, Viewer: func() *discovery.Viewer { return viewer }, Gateways: func() *discovery.GatewayStates { return states },
 			Heard: func(string) (time.Time, bool) { return time.Now(), true },
 		}
-		return router{source, answer.New(source, slog.New(slog.DiscardHandler))}.Route(tunnel.Target{Service: "web.shop", Port: port}, netip.MustParseAddr("10.0.0.1"))
+		return router{source, answer.New(source, slog.New(slog.DiscardHandler))}.Route(proxy.Target{Service: "web.shop", Port: port}, netip.MustParseAddr("10.0.0.1"))
 	}
-	east := tunnel.Peer{Cluster: "east", Addr: "192.0.2.1:7947"}
-	require.ElementsMatch(t, []tunnel.Peer{east, {Cluster: "north", Addr: "192.0.2.8:80", Plain: true}}, route(false, 80))
+	east := proxy.Peer{Cluster: "east", Addr: "192.0.2.1:7947"}
+	require.ElementsMatch(t, []proxy.Peer{east, {Cluster: "north", Addr: "192.0.2.8:80", Plain: true}}, route(false, 80))
 	require.Len(t, route(false, 81), 1)
-	require.Equal(t, []tunnel.Peer{east}, route(true, 80))
+	require.Equal(t, []proxy.Peer{east}, route(true, 80))
 	require.Empty(t, route(true, 81))
 }
 
 // TestRouterAvoidsTenantsGateway: a Service leaves the tunnel for a gateway, while west's listener for it is still open.
 func TestRouterAvoidsTenantsGateway(t *testing.T) {
 	addrs := []netip.Addr{netip.MustParseAddr("192.0.2.2")}
-	viaTunnel, plain := []tunnel.Peer{{Cluster: "east", Addr: "198.51.100.1:7947"}}, []tunnel.Peer{{Cluster: "east", Addr: "192.0.2.2:10250", Plain: true}}
+	viaTunnel, plain := []proxy.Peer{{Cluster: "east", Addr: "198.51.100.1:7947"}}, []proxy.Peer{{Cluster: "east", Addr: "192.0.2.2:10250", Plain: true}}
 	for name, tt := range map[string]struct {
 		gateway   discovery.Gateway
 		switching bool
-		want      []tunnel.Peer
+		want      []proxy.Peer
 	}{
 		"address":                  {discovery.Gateway{Kind: discovery.GatewayStatic, Addresses: addrs}, false, nil},
 		"host name":                {discovery.Gateway{Kind: discovery.GatewayStatic, Hostname: "node.example.net"}, false, nil},
@@ -67,13 +67,13 @@ func TestRouterAvoidsTenantsGateway(t *testing.T) {
 				}},
 			}, discovery.Version{Epoch: 1})
 			states := discovery.NewGatewayStates(nil, map[string]discovery.GatewayHosts{"east": {"node.example.net": addrs}})
-			route := func(requireTunnel bool) []tunnel.Peer {
+			route := func(requireTunnel bool) []proxy.Peer {
 				viewer := &discovery.Viewer{Cluster: "west", RequireTunnel: requireTunnel}
 				source := answer.Source{
 					Table: table, Viewer: func() *discovery.Viewer { return viewer }, Gateways: func() *discovery.GatewayStates { return states },
 					Heard: func(string) (time.Time, bool) { return time.Now(), true },
 				}
-				return router{source, answer.New(source, slog.New(slog.DiscardHandler))}.Route(tunnel.Target{Service: "web.tenant", Port: 10250}, netip.Addr{})
+				return router{source, answer.New(source, slog.New(slog.DiscardHandler))}.Route(proxy.Target{Service: "web.tenant", Port: 10250}, netip.Addr{})
 			}
 			require.Equal(t, tt.want, route(true))
 			require.Equal(t, plain, route(false))

@@ -4,7 +4,7 @@
 // virtual IP, and package answer picks a cluster for each connection, as it does for DNS. Remote clusters connect to local Services on
 // port 7947, and are authorized by the local cluster's records. Local clients are identified by the watcher's list of Pods.
 //
-// The package moves no bytes, which gossip/tunnel does, and creates no objects in Kubernetes.
+// The package moves no bytes, which internal/tunnel/proxy does, and creates no objects in Kubernetes.
 package tunnel
 
 import (
@@ -24,9 +24,9 @@ import (
 	"github.com/isthmus-dns/isthmus/discovery/answer"
 	"github.com/isthmus-dns/isthmus/discovery/lognews"
 	"github.com/isthmus-dns/isthmus/gossip/trust"
-	"github.com/isthmus-dns/isthmus/gossip/tunnel"
 	"github.com/isthmus-dns/isthmus/internal/pods"
 	"github.com/isthmus-dns/isthmus/internal/tunnel/accesslog"
+	"github.com/isthmus-dns/isthmus/internal/tunnel/proxy"
 	"github.com/isthmus-dns/isthmus/internal/tunnel/relay"
 )
 
@@ -36,7 +36,7 @@ type Config struct {
 	Source   answer.Source
 	Decider  *answer.Decider // of the same source; the caller runs it
 	Port     net.Listener    // for other clusters
-	// Handover and Grace are as in tunnel.Config: how long new and open connections are served during shutdown.
+	// Handover and Grace are as in proxy.Config: how long new and open connections are served during shutdown.
 	Handover, Grace time.Duration
 	Limits          Limits
 	Members         Members
@@ -57,8 +57,8 @@ type Limits struct{ Connections, ConnectionsPerService, UDPFlows int }
 const MaxLimit = 1_000_000
 
 // expand returns the limits of the data path. By default, one service may have three fifths of all connections.
-func (l Limits) expand() tunnel.Limits {
-	all := tunnel.DefaultLimits()
+func (l Limits) expand() proxy.Limits {
+	all := proxy.DefaultLimits()
 	total := cmp.Or(l.Connections, all.Calls)
 	perService := cmp.Or(l.ConnectionsPerService, max(total*3/5, 1))
 	all.Calls, all.CallsPerService, all.ServedPerService, all.Flows = total, perService, perService, cmp.Or(l.UDPFlows, all.Flows)
@@ -75,7 +75,7 @@ type Members interface {
 // Process is a cluster's end of the tunnel.
 type Process struct {
 	config    Config
-	tunnel    *tunnel.Tunnel
+	tunnel    *proxy.Tunnel
 	listeners *listeners
 	relay     *relay.Server
 	private   *relay.Private
@@ -85,7 +85,7 @@ type Process struct {
 // New makes a Process. It listens for clients when it runs.
 func New(c Config) (*Process, error) {
 	r := router{c.Source, c.Decider}
-	l := &listeners{router: r, log: lognews.Logger(c.Logger), all: map[binding]*listener{}, suspects: map[tunnel.Target]suspicion{}}
+	l := &listeners{router: r, log: lognews.Logger(c.Logger), all: map[binding]*listener{}, suspects: map[proxy.Target]suspicion{}}
 	paths := Paths{c.Source.Table, c.Identity.ID().Cluster}
 	localPods := cmp.Or(c.Pods, pods.NewIndex())
 	guard := guard{paths, c.Source.Gateways, localPods, c.PodAddrs}
@@ -96,7 +96,7 @@ func New(c Config) (*Process, error) {
 	})
 	g := gate{c.Source, c.Members}
 	rec := recorder{c.Source, accesslog.New(cmp.Or(c.AccessLog, io.Discard), c.Registerer), accesslog.NewUsage(c.Registerer)}
-	t, err := tunnel.New(tunnel.Config{
+	t, err := proxy.New(proxy.Config{
 		Identifier: identifier{c.Source, localPods}, Authorizer: g, Recorder: rec, Guard: guard,
 		Identity: c.Identity, Router: r, Gate: g, Limits: c.Limits.expand(), ServersDown: l.suspect,
 		Port: c.Port, Relays: relays{server, paths, client}, Handover: c.Handover, Grace: c.Grace, Logger: c.Logger, Registerer: c.Registerer,
@@ -193,7 +193,7 @@ func (p *Process) leaveDrained() {
 	if len(due) == 0 {
 		return
 	}
-	n := p.tunnel.ResetWhere(func(c tunnel.Connection) bool {
+	n := p.tunnel.ResetWhere(func(c proxy.Connection) bool {
 		if !c.Began.Before(due[c.Cluster]) {
 			return false
 		}

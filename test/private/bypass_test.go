@@ -12,7 +12,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/isthmus-dns/isthmus/gossip/trust"
-	"github.com/isthmus-dns/isthmus/gossip/tunnel"
+	"github.com/isthmus-dns/isthmus/internal/tunnel/proxy"
 	"github.com/isthmus-dns/isthmus/internal/tunnel/relay"
 )
 
@@ -20,18 +20,18 @@ import (
 type fixedRoute struct {
 	*relay.Server // unused: there is no port
 	client        *relay.Client
-	peer          tunnel.Peer
+	peer          proxy.Peer
 }
 
-func (r fixedRoute) Route(tunnel.Target, netip.Addr) []tunnel.Peer { return []tunnel.Peer{r.peer} }
+func (r fixedRoute) Route(proxy.Target, netip.Addr) []proxy.Peer { return []proxy.Peer{r.peer} }
 
-func (fixedRoute) Accept(string, tunnel.Target) (tunnel.Server, error) {
-	return tunnel.Server{}, errors.ErrUnsupported
+func (fixedRoute) Accept(string, proxy.Target) (proxy.Server, error) {
+	return proxy.Server{}, errors.ErrUnsupported
 }
 
 func (fixedRoute) Protocol() string { return relay.Protocol }
 
-func (r fixedRoute) Dial(ctx context.Context, to tunnel.Peer) (net.Conn, error) {
+func (r fixedRoute) Dial(ctx context.Context, to proxy.Peer) (net.Conn, error) {
 	return r.client.Connect(ctx, relay.Hop{Relay: to.Via, Addr: to.Addr}, to.Cluster)
 }
 
@@ -40,13 +40,13 @@ func (s *site) bypassDNS(via *site, cluster, service string) string {
 	base := filepath.Join(s.dir, "watcher")
 	id, err := trust.Load(trust.Files{Cert: base + ".crt", Key: base + ".key", CA: filepath.Join(s.dir, "ca.crt")}, "")
 	require.NoError(s.t, err)
-	route := fixedRoute{client: &relay.Client{Identity: id, Dial: relay.Direct}, peer: tunnel.Peer{Cluster: cluster, Via: via.name, Addr: via.tunnel}}
-	t, err := tunnel.New(tunnel.Config{Identity: id, Router: route, Gate: route, Relays: route})
+	route := fixedRoute{client: &relay.Client{Identity: id, Dial: relay.Direct}, peer: proxy.Peer{Cluster: cluster, Via: via.name, Addr: via.tunnel}}
+	t, err := proxy.New(proxy.Config{Identity: id, Router: route, Gate: route, Relays: route})
 	require.NoError(s.t, err)
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	require.NoError(s.t, err)
 	go func() { _ = t.Run(s.t.Context()) }()
-	go t.Forward(l, tunnel.Target{Service: service, Port: 9000})
+	go t.Forward(l, proxy.Target{Service: service, Port: 9000})
 	conn, err := net.Dial("tcp", l.Addr().String())
 	require.NoError(s.t, err)
 	defer conn.Close()

@@ -27,7 +27,7 @@ All three also export the standard Go and process metrics, and agents those of C
 Names that end in ~_total~ are counters, ~isthmus_tunnel_connect_seconds~ is a histogram, and the others are gauges. A "call" in a metric's name is a
 connection through the tunnel.
 
-More label values are listed for the [agent](../plugin/isthmus/README.md#metrics), the [tunnel](../gossip/tunnel/README.md#metrics),
+More label values are listed for the [agent](../plugin/isthmus/README.md#metrics), the [tunnel](../internal/tunnel/proxy/README.md#metrics),
 [health checks](watcher.yaml.md#checks), [refused records](../gossip/replica/README.md#refusal-reasons) and
 [refused connections](../gossip/transport/README.md#refusal-reasons).
 `
@@ -46,7 +46,7 @@ var (
 	components = map[string]string{
 		"plugin/isthmus":            "Agent",
 		"internal/agent":            "Agent",
-		"gossip/tunnel":             "Tunnel",
+		"internal/tunnel/proxy":     "Tunnel",
 		"internal/tunnel/relay":     "Tunnel",
 		"internal/tunnel/accesslog": "Tunnel",
 		"internal/pods":             "Watcher and tunnel",

@@ -20,7 +20,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/isthmus-dns/isthmus/gossip/trust"
-	"github.com/isthmus-dns/isthmus/gossip/tunnel"
+	"github.com/isthmus-dns/isthmus/internal/tunnel/proxy"
 )
 
 var (
@@ -148,7 +148,7 @@ func startWays(tb testing.TB, server, udp netip.AddrPort, base int) []way {
 	far := func(at netip.AddrPort) string { return there + ":" + strconv.Itoa(int(at.Port())) }
 	ways := []way{
 		{name: "direct", near: server.String(), far: far(server), udp: udp.String(), farUDP: far(udp)},
-		tunnels(tb, ca, dir, server, udp, tunnel.ProtoShared, base), tunnels(tb, ca, dir, server, udp, tunnel.Proto, base+20), haproxy(tb, dir, server, base+10),
+		tunnels(tb, ca, dir, server, udp, proxy.ProtoShared, base), tunnels(tb, ca, dir, server, udp, proxy.Proto, base+20), haproxy(tb, dir, server, base+10),
 	}
 	for _, w := range ways {
 		require.Eventually(tb, func() bool { return exchange(w.near) == nil }, 10*time.Second, 10*time.Millisecond, w.name)

@@ -14,7 +14,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/isthmus-dns/isthmus/gossip/trust"
-	"github.com/isthmus-dns/isthmus/gossip/tunnel"
+	"github.com/isthmus-dns/isthmus/internal/tunnel/proxy"
 )
 
 // TestHangingProcess: a process that hangs keeps its connections, and its system goes on to
@@ -50,7 +50,7 @@ func TestHangingProcess(t *testing.T) {
 	launch(t, a, dir, "north", role{Port: local + ":7002", Forward: local + ":0", Server: says("north")})
 	launch(t, a, dir, "west", role{
 		Port: local + ":0", Forward: local + ":7003", Server: says("west"),
-		Peers: []tunnel.Peer{{Cluster: "east", Addr: local + ":7001"}, {Cluster: "north", Addr: local + ":7002"}},
+		Peers: []proxy.Peer{{Cluster: "east", Addr: local + ":7001"}, {Cluster: "north", Addr: local + ":7002"}},
 	})
 	served := func(by string) func() bool {
 		return func() bool {

@@ -17,10 +17,10 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/isthmus-dns/isthmus/gossip/trust"
-	"github.com/isthmus-dns/isthmus/gossip/tunnel"
 	"github.com/isthmus-dns/isthmus/internal/access"
 	"github.com/isthmus-dns/isthmus/internal/pods"
 	"github.com/isthmus-dns/isthmus/internal/tunnel/accesslog"
+	"github.com/isthmus-dns/isthmus/internal/tunnel/proxy"
 )
 
 // identifying gives a tunnel what `isthmus tunnel` adds to it: an index of Pods, a rule for a service account, and the access log.
@@ -31,7 +31,7 @@ type identifying struct {
 }
 
 // addIdentity sets up a role's Pods and log.
-func (r *role) addIdentity(c *tunnel.Config) error {
+func (r *role) addIdentity(c *proxy.Config) error {
 	null, err := os.OpenFile(os.DevNull, os.O_WRONLY, 0)
 	i := identifying{pods.NewIndex(), accesslog.New(null, nil), accesslog.NewUsage(nil)}
 	addr := netip.MustParseAddr(here)
@@ -51,18 +51,18 @@ func (r *role) addIdentity(c *tunnel.Config) error {
 	return err
 }
 
-func (i identifying) Identify(ctx context.Context, to tunnel.Target, isAlive func() bool) access.Client {
+func (i identifying) Identify(ctx context.Context, to proxy.Target, isAlive func() bool) access.Client {
 	return i.Index.Identify(ctx, pods.Query{Addr: to.Client.Addr(), IsAlive: isAlive})
 }
 
 // benchPolicy also admits the measurements that connect from other addresses.
 var benchPolicy = access.Policy{Rules: []string{"*/shop/api", access.AnyCluster}}
 
-func (identifying) Authorize(c access.Client, _ tunnel.Target, _ bool) access.Verdict {
+func (identifying) Authorize(c access.Client, _ proxy.Target, _ bool) access.Verdict {
 	return benchPolicy.Decide(c)
 }
-func (identifying) Revoked(access.Client, tunnel.Target) string { return "" }
-func (i identifying) Ended(c accesslog.Connection)              { i.log.Add(&c, accesslog.All) }
+func (identifying) Revoked(access.Client, proxy.Target) string { return "" }
+func (i identifying) Ended(c accesslog.Connection)             { i.log.Add(&c, accesslog.All) }
 
 func (i identifying) Decided(c accesslog.Connection) {
 	i.usage.Add(accesslog.UsageKey{Direction: c.Direction, Service: c.Service, Cluster: c.Client.Cluster, Verdict: c.Verdict.Outcome}, c.Verdict.Reason)
@@ -87,7 +87,7 @@ func BenchmarkIdentity(b *testing.B) {
 	}{{"plain", 0, false}, {"lookup", 100_000, false}, {"logged", 100_000, true}} {
 		at := func(n int) string { return fmt.Sprint(here, ":", 7700+10*i+n) }
 		east := role{Port: at(1), Forward: at(2), Server: server, Pods: variant.pods, Log: variant.log}
-		west := role{Port: at(3), Forward: at(4), Peers: []tunnel.Peer{{Cluster: "east-" + variant.name, Addr: east.Port}}, Pods: variant.pods, Log: variant.log}
+		west := role{Port: at(3), Forward: at(4), Peers: []proxy.Peer{{Cluster: "east-" + variant.name, Addr: east.Port}}, Pods: variant.pods, Log: variant.log}
 		w := way{name: variant.name, near: west.Forward, processes: []process{launch(b, ca, dir, "west-"+variant.name, west), launch(b, ca, dir, "east-"+variant.name, east)}}
 		require.Eventually(b, func() bool { return exchange(w.near) == nil }, 10*time.Second, 10*time.Millisecond, w.name)
 		ways = append(ways, w)
@@ -117,7 +117,7 @@ type aliveCheck struct {
 
 func (a *aliveCheck) Owns(access.Client, netip.Addr) bool { return true }
 
-func (a *aliveCheck) Identify(_ context.Context, _ tunnel.Target, isAlive func() bool) access.Client {
+func (a *aliveCheck) Identify(_ context.Context, _ proxy.Target, isAlive func() bool) access.Client {
 	<-a.begin
 	a.result <- isAlive()
 	return access.Client{}
@@ -133,10 +133,10 @@ func TestConnectionOfPreviousPod(t *testing.T) {
 	id, err := trust.Load(issue(t, ca, t.TempDir(), "west"), "")
 	require.NoError(t, err)
 	check := &aliveCheck{begin: make(chan bool), result: make(chan bool)}
-	tun, err := tunnel.New(tunnel.Config{Identity: id, Router: check, Gate: check, Identifier: check})
+	tun, err := proxy.New(proxy.Config{Identity: id, Router: check, Gate: check, Identifier: check})
 	require.NoError(t, err)
 	l := listen(t, "0.0.0.0:7799")
-	go tun.Forward(l, tunnel.Target{Service: "db.shop", Port: 80})
+	go tun.Forward(l, proxy.Target{Service: "db.shop", Port: 80})
 
 	startPod := func(connects bool) (conn net.Conn) {
 		var inside sync.WaitGroup

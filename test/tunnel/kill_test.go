@@ -12,7 +12,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/isthmus-dns/isthmus/gossip/trust"
-	"github.com/isthmus-dns/isthmus/gossip/tunnel"
+	"github.com/isthmus-dns/isthmus/internal/tunnel/proxy"
 )
 
 // TestKilledProcess: clients and servers see an error, not an end, so nobody takes a part of the data for all of it.
@@ -31,7 +31,7 @@ func TestKilledProcess(t *testing.T) {
 			dir, port, clients := t.TempDir(), []string{local + ":7011", local + ":7012"}[i], []string{local + ":7013", local + ":7014"}[i]
 			processes := map[string]process{
 				"east": launch(t, a, dir, "east", role{Port: port, Forward: local + ":0", Server: servers.Addr().(*net.TCPAddr).AddrPort()}),
-				"west": launch(t, a, dir, "west", role{Port: local + ":0", Forward: clients, Peers: []tunnel.Peer{{Cluster: "east", Addr: port}}}),
+				"west": launch(t, a, dir, "west", role{Port: local + ":0", Forward: clients, Peers: []proxy.Peer{{Cluster: "east", Addr: port}}}),
 			}
 			var client net.Conn
 			require.Eventually(t, func() bool {

@@ -22,7 +22,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/isthmus-dns/isthmus/gossip/trust"
-	"github.com/isthmus-dns/isthmus/gossip/tunnel"
+	"github.com/isthmus-dns/isthmus/internal/tunnel/proxy"
 	"github.com/isthmus-dns/isthmus/internal/tunnel/relay"
 )
 
@@ -34,7 +34,7 @@ type role struct {
 	Files   trust.Files
 	Port    string // for other clusters
 	Forward string // for clients
-	Peers   []tunnel.Peer
+	Peers   []proxy.Peer
 	Server  netip.AddrPort
 	UDP     string         // for clients that send datagrams, "" for none
 	Echo    netip.AddrPort // answers them
@@ -49,13 +49,13 @@ type role struct {
 	Handover, Grace time.Duration
 }
 
-func (r *role) Route(tunnel.Target, netip.Addr) []tunnel.Peer { return r.Peers }
+func (r *role) Route(proxy.Target, netip.Addr) []proxy.Peer { return r.Peers }
 
-func (r *role) Accept(_ string, to tunnel.Target) (tunnel.Server, error) {
+func (r *role) Accept(_ string, to proxy.Target) (proxy.Server, error) {
 	if to.UDP {
-		return tunnel.Server{Addr: r.Echo}, nil
+		return proxy.Server{Addr: r.Echo}, nil
 	}
-	return tunnel.Server{Addr: r.Server}, nil
+	return proxy.Server{Addr: r.Server}, nil
 }
 
 // run is the process.
@@ -78,23 +78,23 @@ func run(text string) error {
 	}
 	log := slog.New(slog.NewTextHandler(os.Stderr, nil))
 	relays := newRelays(id, log)
-	config := tunnel.Config{Identity: id, Router: &r, Gate: &r, Port: port, Relays: relays, Protocols: r.Protocols, Handover: r.Handover, Grace: r.Grace, Logger: log}
+	config := proxy.Config{Identity: id, Router: &r, Gate: &r, Port: port, Relays: relays, Protocols: r.Protocols, Handover: r.Handover, Grace: r.Grace, Logger: log}
 	if err := r.addIdentity(&config); err != nil {
 		return err
 	}
-	t, err := tunnel.New(config)
+	t, err := proxy.New(config)
 	if err != nil {
 		return err
 	}
 	debug.SetMemoryLimit(1800 << 20) // as in the Pod
 	debug.SetGCPercent(50)           // as in `isthmus tunnel`
-	go t.Forward(clients, tunnel.Target{Service: "bench.demo", Port: 80})
+	go t.Forward(clients, proxy.Target{Service: "bench.demo", Port: 80})
 	if r.UDP != "" {
 		socket, err := net.ListenPacket("udp", r.UDP)
 		if err != nil {
 			return err
 		}
-		go t.ForwardUDP(socket, tunnel.Target{Service: "bench.demo", Port: 80})
+		go t.ForwardUDP(socket, proxy.Target{Service: "bench.demo", Port: 80})
 	}
 	if r.Profile != "" {
 		f, err := os.Create(r.Profile)
@@ -167,14 +167,14 @@ func launch(tb testing.TB, a *trust.Authority, dir, name string, r role) process
 // tunnels starts the tunnels of two clusters, and of a third one that is far from the second.
 func tunnels(tb testing.TB, a *trust.Authority, dir string, server, echo netip.AddrPort, protocol string, base int) way {
 	name, suffix := "protocol 2", ""
-	if protocol == tunnel.Proto {
+	if protocol == proxy.Proto {
 		name, suffix = "protocol 1", "-1"
 	}
 	at := func(host string, n int) string { return fmt.Sprint(host, ":", base+n) }
 	only, to := []string{protocol}, "east"+suffix
 	east := role{Port: at(here, 2), Forward: at(here, 9), Server: server, Echo: echo, Protocols: only}
-	near := role{Port: at(here, 3), Forward: at(here, 1), UDP: at(here, 1), Peers: []tunnel.Peer{{Cluster: to, Addr: east.Port}}, Protocols: only}
-	distant := role{Port: at(here, 4), Forward: at(here, 5), UDP: at(here, 5), Peers: []tunnel.Peer{{Cluster: to, Addr: at(there, 2)}}, Protocols: only}
+	near := role{Port: at(here, 3), Forward: at(here, 1), UDP: at(here, 1), Peers: []proxy.Peer{{Cluster: to, Addr: east.Port}}, Protocols: only}
+	distant := role{Port: at(here, 4), Forward: at(here, 5), UDP: at(here, 5), Peers: []proxy.Peer{{Cluster: to, Addr: at(there, 2)}}, Protocols: only}
 	for _, r := range []*role{&east, &near, &distant} {
 		r.Pods, r.Log = 1, true
 	}

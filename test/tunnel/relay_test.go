@@ -15,7 +15,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/isthmus-dns/isthmus/gossip/trust"
-	"github.com/isthmus-dns/isthmus/gossip/tunnel"
+	"github.com/isthmus-dns/isthmus/internal/tunnel/proxy"
 	"github.com/isthmus-dns/isthmus/internal/tunnel/relay"
 )
 
@@ -39,7 +39,7 @@ func newRelays(id *trust.Identity, log *slog.Logger) relays {
 
 func (relays) Protocol() string { return relay.Protocol }
 
-func (r relays) Dial(ctx context.Context, to tunnel.Peer) (net.Conn, error) {
+func (r relays) Dial(ctx context.Context, to proxy.Peer) (net.Conn, error) {
 	return r.client.Connect(ctx, relay.Hop{Relay: to.Via, Addr: to.Addr}, to.Cluster)
 }
 
@@ -49,8 +49,8 @@ func startRelayed(tb testing.TB, server netip.AddrPort, base int) way {
 	ca, err := trust.NewAuthority("bench")
 	require.NoError(tb, err)
 	at := func(host string, n int) string { return fmt.Sprint(host, ":", base+n) }
-	via := func(host string) []tunnel.Peer {
-		return []tunnel.Peer{{Cluster: "edge", Via: "hub", Addr: at(host, 0)}}
+	via := func(host string) []proxy.Peer {
+		return []proxy.Peer{{Cluster: "edge", Via: "hub", Addr: at(host, 0)}}
 	}
 	launch(tb, ca, dir, "hub", role{Port: at(here, 0), Forward: at(here, 1)})
 	launch(tb, ca, dir, "edge", role{Port: at(here, 2), Forward: at(here, 3), Server: server, Via: &relay.Hop{Relay: "hub", Addr: at(here, 0)}})

@@ -16,7 +16,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/isthmus-dns/isthmus/gossip/trust"
-	"github.com/isthmus-dns/isthmus/gossip/tunnel"
+	"github.com/isthmus-dns/isthmus/internal/tunnel/proxy"
 )
 
 // balancer leads new connections to a process, as a Service does. Open ones stay.
@@ -86,7 +86,7 @@ func BenchmarkTunnelUpdate(b *testing.B) {
 		at.to.Store(&addr)
 		return p
 	}
-	clients := role{Peers: []tunnel.Peer{{Cluster: "east", Addr: east.Addr().String()}}}
+	clients := role{Peers: []proxy.Peer{{Cluster: "east", Addr: east.Addr().String()}}}
 	old := []process{replace("east", east, role{}), replace("west", west, clients)}
 	for b.Loop() {
 		var calls, failed atomic.Int64

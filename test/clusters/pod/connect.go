@@ -13,16 +13,16 @@ import (
 	"time"
 
 	"github.com/isthmus-dns/isthmus/gossip/trust"
-	"github.com/isthmus-dns/isthmus/gossip/tunnel"
+	"github.com/isthmus-dns/isthmus/internal/tunnel/proxy"
 )
 
 // only routes every connection to one cluster, regardless of its access policy, and accepts none.
-type only tunnel.Peer
+type only proxy.Peer
 
-func (o only) Route(tunnel.Target, netip.Addr) []tunnel.Peer { return []tunnel.Peer{tunnel.Peer(o)} }
+func (o only) Route(proxy.Target, netip.Addr) []proxy.Peer { return []proxy.Peer{proxy.Peer(o)} }
 
-func (only) Accept(string, tunnel.Target) (tunnel.Server, error) {
-	return tunnel.Server{}, errors.New("nothing is served here")
+func (only) Accept(string, proxy.Target) (proxy.Server, error) {
+	return proxy.Server{}, errors.New("nothing is served here")
 }
 
 // connect connects to port 80 of a service through a cluster's tunnel, with the certificate in a directory. It prints
@@ -33,7 +33,7 @@ func connect(cluster, address, service, dir string) error {
 	if err != nil {
 		return err
 	}
-	t, err := tunnel.New(tunnel.Config{
+	t, err := proxy.New(proxy.Config{
 		Identity: identity, Router: only{Cluster: cluster, Addr: address}, Gate: only{},
 		Logger: slog.New(slog.NewTextHandler(os.Stdout, nil)),
 	})
@@ -44,7 +44,7 @@ func connect(cluster, address, service, dir string) error {
 	if err != nil {
 		return err
 	}
-	go t.Forward(clients, tunnel.Target{Service: service, Port: 80})
+	go t.Forward(clients, proxy.Target{Service: service, Port: 80})
 	conn, err := net.Dial("tcp", clients.Addr().String())
 	if err != nil {
 		return err

@@ -1,0 +1,246 @@
+package proxy
+
+import (
+	"context"
+	"errors"
+	"maps"
+	"math/rand/v2"
+	"net"
+	"net/netip"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/prometheus/client_golang/prometheus"
+
+	"github.com/isthmus-dns/isthmus/internal/access"
+	"github.com/isthmus-dns/isthmus/internal/tunnel/accesslog"
+)
+
+// Identifier says who the clients of the local cluster are.
+type Identifier interface {
+	// Identify returns the client of a new connection, without its cluster. It may wait. isAlive reports whether the current owner
+	// of the client's address has the connection, and is nil for UDP.
+	Identify(ctx context.Context, to Target, isAlive func() bool) access.Client
+	// Owns reports whether a client that was identified still has its address.
+	Owns(access.Client, netip.Addr) bool
+}
+
+// Authorizer decides which clients may use a service, before the Gate names its servers. It must not wait.
+type Authorizer interface {
+	// Authorize returns the verdict for a new connection. The client's cluster gets to read its reason. A probe has no client beyond its
+	// cluster.
+	Authorize(c access.Client, to Target, probe bool) access.Verdict
+	// Revoked returns why an open connection must be closed, or "".
+	Revoked(c access.Client, to Target) string
+}
+
+// Guard keeps connections from looping back into the local cluster. It must not wait.
+type Guard interface {
+	// CheckAddress returns why an address must not be dialled: a remote tunnel's or gateway's, or else a local server's.
+	CheckAddress(a netip.Addr, remote bool) error
+	// CheckClient returns why the connections from a local address are refused.
+	CheckClient(netip.Addr) error
+}
+
+// dialChecked is every dial of the tunnel, apart from those of Config.Relays. With a Guard, the address must not be a host name.
+func (t *Tunnel) dialChecked(ctx context.Context, dial dialFunc, network, address string, remote bool) (net.Conn, error) {
+	if t.cfg.Guard != nil {
+		at, err := netip.ParseAddrPort(address)
+		if err == nil {
+			err = t.cfg.Guard.CheckAddress(at.Addr(), remote)
+		}
+		if err != nil {
+			return nil, err
+		}
+	}
+	return dial(ctx, network, address)
+}
+
+// admitClient takes a slot for a local client's connection.
+func (t *Tunnel) admitClient(to Target) (release func(), _ error) {
+	if t.cfg.Guard != nil {
+		if err := t.cfg.Guard.CheckClient(to.Client.Addr()); err != nil {
+			return nil, err
+		}
+	}
+	return t.acquire(directionOut, to, client{addr: to.Client.Addr()})
+}
+
+// Recorder is told about each connection at both its ends. It must not wait.
+type Recorder interface {
+	// Decided is called with the verdict for a new connection, and again if it is revoked.
+	Decided(accesslog.Connection)
+	// Ended is called once for each connection, also if it reached no server.
+	Ended(accesslog.Connection)
+}
+
+// trace is what both ends record about a connection. Within one process they share it.
+type trace struct {
+	id             uint64
+	client         access.Client
+	sent, received atomic.Int64 // by the client
+}
+
+// expired is a context for which nothing waits.
+var expired = func() context.Context {
+	ctx, cancel := context.WithCancel(context.Background())
+	cancel()
+	return ctx
+}()
+
+// identify returns the trace of a local client's connection.
+func (t *Tunnel) identify(ctx context.Context, conn endpoint, to Target) *trace {
+	tr := &trace{id: rand.Uint64()}
+	if t.cfg.Identifier != nil {
+		var isAlive func() bool
+		if !to.UDP {
+			isAlive = func() bool { return answersKeepalive(conn) }
+		}
+		tr.client = t.cfg.Identifier.Identify(ctx, to, isAlive)
+	}
+	tr.client.Cluster = t.id.Cluster
+	return tr
+}
+
+// counted also adds a connection's bytes to its trace.
+type counted struct {
+	prometheus.Counter
+	total *atomic.Int64
+}
+
+func (c counted) Add(n float64) {
+	c.Counter.Add(n)
+	c.total.Add(int64(n))
+}
+
+// countersOf returns the counters for the bytes that are sent to and received from a cluster.
+func (t *Tunnel) countersOf(direction string, to Target, cluster string) (sent, received prometheus.Counter) {
+	sent, received = t.metrics.bytesOf(direction, to.Service, cluster)
+	if direction == directionIn {
+		return counted{sent, &to.trace.received}, counted{received, &to.trace.sent}
+	}
+	return counted{sent, &to.trace.sent}, counted{received, &to.trace.received}
+}
+
+// record is one end of a connection.
+type record struct {
+	direction, serverCluster string
+	to                       Target
+	began                    time.Time
+	verdict                  access.Verdict
+}
+
+func (r *record) connection() accesslog.Connection {
+	to := r.to
+	return accesslog.Connection{
+		ID: to.trace.id, Direction: r.direction, Client: to.trace.client, Address: to.Client,
+		Service: to.Service, Member: to.Member, Port: to.Port, UDP: to.UDP, ServerCluster: r.serverCluster, Verdict: r.verdict,
+		Began: r.began, Duration: time.Since(r.began), Sent: to.trace.sent.Load(), Received: to.trace.received.Load(),
+	}
+}
+
+func (t *Tunnel) recordDecision(r *record) {
+	if t.cfg.Recorder != nil {
+		t.cfg.Recorder.Decided(r.connection())
+	}
+}
+
+func (t *Tunnel) recordEnd(r *record) {
+	if t.cfg.Recorder != nil {
+		t.cfg.Recorder.Ended(r.connection())
+	}
+}
+
+// deniedError is the refusal of one client by the Authorizer.
+type deniedError struct{ reason string }
+
+func (e deniedError) Error() string { return e.reason }
+
+// authorize returns the verdict for a request, and an error unless that admits it.
+func (t *Tunnel) authorize(r request) (access.Verdict, error) {
+	if t.cfg.Authorizer == nil {
+		return access.Verdict{Outcome: access.Allowed}, nil
+	}
+	switch v := t.cfg.Authorizer.Authorize(r.trace.client, r.Target, r.probe); {
+	case v.Admits():
+		return v, nil
+	case v.Outcome == access.Denied:
+		return v, deniedError{v.Reason}
+	default:
+		return v, errors.New(v.Reason)
+	}
+}
+
+// serverSet has the open connections to local servers, of both protocols.
+type serverSet struct {
+	mu  sync.Mutex
+	all map[*server]struct{}
+}
+
+func (s *serverSet) add(member *server) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.all == nil {
+		s.all = map[*server]struct{}{}
+	}
+	s.all[member] = struct{}{}
+}
+
+// remove removes a connection. Its verdict does not change afterwards.
+func (s *serverSet) remove(member *server) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	delete(s.all, member)
+}
+
+// revoke removes a connection and sets its verdict. It returns a copy of its record, or nil if it has ended.
+func (s *serverSet) revoke(member *server, reason string) *record {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if _, open := s.all[member]; !open {
+		return nil
+	}
+	delete(s.all, member)
+	member.verdict = access.Verdict{Outcome: access.Closed, Reason: reason}
+	return new(member.record)
+}
+
+func (s *serverSet) list() []*server {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return slices.Collect(maps.Keys(s.all))
+}
+
+// revoked returns why an open connection must be closed, or "". A flow has no connection to preserve, so it follows the rules in any case.
+func (t *Tunnel) revoked(to Target) string {
+	if to.UDP {
+		if v := t.cfg.Authorizer.Authorize(to.trace.client, to, false); !v.Admits() {
+			return v.Reason
+		}
+	}
+	return t.cfg.Authorizer.Revoked(to.trace.client, to)
+}
+
+// enforceAccess closes the connections that are revoked, and the flows whose client has lost its address. A new Pod with that
+// address and port would continue such a flow.
+func (t *Tunnel) enforceAccess() {
+	if t.cfg.Authorizer != nil {
+		for _, s := range t.served.list() {
+			if reason := t.revoked(s.to); reason != "" {
+				if r := t.served.revoke(s, reason); r != nil {
+					t.recordDecision(r)
+					reset(s.Conn) // its bridge resets the client
+				}
+			}
+		}
+	}
+	if t.cfg.Identifier != nil {
+		for _, r := range t.flows[directionOut].list() {
+			if c := r.to.trace.client; c.Pod != "" && !t.cfg.Identifier.Owns(c, r.to.Client.Addr()) {
+				t.spawn(r.expire) // a link that hangs may delay it
+			}
+		}
+	}
+}

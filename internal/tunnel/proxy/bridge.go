@@ -1,0 +1,154 @@
+package proxy
+
+import (
+	"context"
+	"io"
+	"sync/atomic"
+	"time"
+
+	"github.com/prometheus/client_golang/prometheus"
+)
+
+// flushTime is how long one side may take to accept the last bytes of the other side after that one was reset.
+const flushTime = 5 * time.Second
+
+// side is one end of a bridge: a socket, a flow or a stream. One goroutine reads it, and another one writes.
+type side interface {
+	// receive waits for a piece of the byte stream, or a datagram. It holds no buffer while it waits. io.EOF is a regular end.
+	// A TCP socket returns at most limit bytes.
+	receive(limit int) (chunk, error)
+	// waitGone waits after io.EOF until done is closed, or returns an error when the endpoint has vanished.
+	waitGone(done <-chan struct{}) error
+
+	send(chunk) error
+	// sendEnd ends the sending direction, and sendReset both, after all that was sent.
+	sendEnd() error
+	sendReset()
+
+	// limitSend, close and abort may be called at any time.
+	limitSend(deadline time.Time)
+	close()
+	abort()
+}
+
+// bridge joins a client or server of this cluster with a stream, or with another socket.
+type bridge struct {
+	local, remote  side
+	to             Target
+	cluster        string // at the remote side
+	sent, received prometheus.Counter
+	onReply        func()      // called for the first chunk of the remote side; may be nil
+	onLocalEnd     func()      // called when the local side has ended its direction; may be nil
+	isCurrent      func() bool // reports whether a flow still goes to the right place; may be nil
+
+	ended       atomic.Int32    // directions that have ended regularly
+	done        context.Context // ends when either direction fails, or both have ended
+	closeDone   context.CancelFunc
+	remoteFirst atomic.Bool // the remote side ended or was reset before the local one
+	chunks      atomic.Int64
+	sending     atomic.Int32 // goroutines that wait in send
+	expired     atomic.Bool
+
+	watch // guarded by the lock of its bridgeSet
+}
+
+// start carries each direction in a new goroutine: the caller's stack has grown by dialling, and an idle connection would keep it.
+// When both have ended and the sides are closed, it calls done, and reports whether that was without a reset.
+func (r *bridge) start(spawn func(func()) bool, done func(clean bool)) {
+	var failed, otherDone atomic.Bool
+	ended := func(err error) {
+		if err != nil {
+			failed.Store(true)
+		}
+		if !otherDone.Swap(true) {
+			return
+		}
+		clean := !failed.Load() || r.ended.Load() == 2
+		if !clean {
+			r.abort()
+		}
+		done(clean || r.expired.Load())
+	}
+	for _, direction := range []func(){
+		func() { ended(r.pump(r.local, r.remote, r.received, r.onReply)) },
+		func() { ended(r.pump(r.remote, r.local, r.sent, nil)) },
+	} {
+		if !spawn(direction) {
+			r.abort()
+			ended(errLeaving)
+		}
+	}
+}
+
+// pump carries one direction.
+func (r *bridge) pump(dst, src side, bytes prometheus.Counter, first func()) error {
+	for {
+		c, err := src.receive(maxSegment)
+		if err != nil {
+			if src == r.remote && r.ended.Load() == 0 && r.done.Err() == nil {
+				r.remoteFirst.Store(true)
+			}
+			if src == r.local && r.onLocalEnd != nil {
+				r.onLocalEnd()
+			}
+			return r.finish(dst, src, err)
+		}
+		if first != nil {
+			first()
+			first = nil
+		}
+		r.sending.Add(1)
+		err = dst.send(c)
+		r.sending.Add(-1)
+		r.chunks.Add(1)
+		bytes.Add(float64(len(c.payload())))
+		c.release()
+		if err != nil {
+			return r.failSend(src, err)
+		}
+	}
+}
+
+// failSend ends a direction whose receiver was reset. The other direction still delivers what that side had sent before.
+func (r *bridge) failSend(src side, err error) error {
+	src.limitSend(time.Now().Add(flushTime))
+	r.closeDone()
+	return err
+}
+
+// finish passes on how a direction has ended.
+func (r *bridge) finish(dst, src side, err error) error {
+	if err != io.EOF { //nolint:errorlint // errors that wrap it are about the link
+		r.closeDone()
+		dst.sendReset()
+		src.abort()
+		return err
+	}
+	if err := dst.sendEnd(); err != nil {
+		return r.failSend(src, err)
+	}
+	if r.ended.Add(1) == 2 {
+		r.closeDone()
+		dst.close()
+		src.close()
+		return nil
+	}
+	if err = src.waitGone(r.done.Done()); r.ended.Load() < 2 && (err != nil || r.done.Err() != nil) {
+		dst.sendReset()
+		src.abort()
+	}
+	return err
+}
+
+// abort resets both sides at once.
+func (r *bridge) abort() {
+	r.closeDone()
+	r.local.abort()
+	r.remote.abort()
+}
+
+// expire ends a flow. That is no failure.
+func (r *bridge) expire() {
+	r.expired.Store(true)
+	r.abort()
+}

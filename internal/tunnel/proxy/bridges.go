@@ -1,0 +1,205 @@
+package proxy
+
+import (
+	"cmp"
+	"context"
+	"maps"
+	"net/netip"
+	"slices"
+	"sync"
+	"time"
+)
+
+const (
+	// exchangeIdle ends a flow that was only active during its first exchangeTime, such as a DNS lookup. Conntrack does the same.
+	exchangeTime, exchangeIdle = 2 * time.Second, 30 * time.Second
+	// recheckInterval is how soon a flow in use follows a server that has moved.
+	recheckInterval = 2 * time.Second
+	// evictShare is the part of all flows that is evicted at once, so that they need not be sorted for each new one.
+	evictShare = 16
+)
+
+// bridgeSet has the open bridges of one kind.
+type bridgeSet struct {
+	mu      sync.Mutex
+	bridges map[*bridge]struct{}
+}
+
+// watch is what a set knows of a bridge.
+type watch struct {
+	owner                      client
+	seen                       int64 // chunks at the last look
+	began, lastActive, checked time.Time
+}
+
+// client is who is charged for a connection: an address of this cluster, or a remote cluster.
+type client struct {
+	addr    netip.Addr
+	cluster string
+}
+
+// carry starts a bridge and counts it. It calls done when the bridge has ended.
+func (t *Tunnel) carry(r *bridge, direction string, owner client, done func(clean bool)) {
+	r.done, r.closeDone = context.WithCancel(context.Background())
+	r.sent, r.received = t.countersOf(direction, r.to, r.cluster)
+	now := time.Now()
+	r.watch = watch{owner: owner, began: now, lastActive: now, checked: now}
+	set := &t.connections
+	if r.to.UDP {
+		set = t.flows[direction]
+	}
+	if set.add(r) > t.cfg.Limits.Flows && r.to.UDP {
+		for _, victim := range set.evict(max(t.cfg.Limits.Flows/evictShare, 1), func(other *bridge) bool { return other != r }) {
+			t.metrics.evicted.WithLabelValues("flows").Inc()
+			victim.expire()
+		}
+	}
+	ended := t.metrics.begin(direction, r.to.Service, r.cluster)
+	r.start(t.goCounted, func(clean bool) {
+		clean = clean || r.to.UDP // the peer ends a flow by a reset
+		set.remove(r)
+		ended(clean)
+		done(clean)
+	})
+}
+
+func (s *bridgeSet) add(r *bridge) (count int) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.bridges == nil {
+		s.bridges = map[*bridge]struct{}{}
+	}
+	s.bridges[r] = struct{}{}
+	return len(s.bridges)
+}
+
+func (s *bridgeSet) remove(r *bridge) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	delete(s.bridges, r)
+}
+
+func (s *bridgeSet) list() []*bridge {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return slices.Collect(maps.Keys(s.bridges))
+}
+
+// evict removes up to n of the candidates and returns them: the least recently used ones of the client that has the most.
+func (s *bridgeSet) evict(n int, candidate func(*bridge) bool) (victims []*bridge) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	byClient := map[client][]*bridge{}
+	for r := range s.bridges {
+		if candidate(r) {
+			byClient[r.owner] = append(byClient[r.owner], r)
+			if all := byClient[r.owner]; len(all) > len(victims) {
+				victims = all
+			}
+		}
+	}
+	slices.SortFunc(victims, func(a, b *bridge) int {
+		return cmp.Or(a.lastActive.Compare(b.lastActive), cmp.Compare(a.chunks.Load(), b.chunks.Load()))
+	})
+	victims = victims[:min(len(victims), n)]
+	for _, r := range victims {
+		delete(s.bridges, r)
+	}
+	return victims
+}
+
+// inspect notes which bridges were active. It returns those that have been idle for too long, the flows whose destination is
+// due for a check, and how many are stalled.
+func (s *bridgeSet) inspect(limit time.Duration) (idle, due []*bridge, stalled int) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	now := time.Now()
+	for r := range s.bridges {
+		switch chunks := r.chunks.Load(); {
+		case chunks != r.seen:
+			r.seen, r.lastActive = chunks, now
+			if r.isCurrent != nil && now.Sub(r.checked) >= recheckInterval {
+				r.checked, due = now, append(due, r)
+			}
+		case now.Sub(r.lastActive) >= limit, r.to.UDP && r.lastActive.Sub(r.began) <= exchangeTime && now.Sub(r.lastActive) >= exchangeIdle:
+			idle = append(idle, r)
+			delete(s.bridges, r)
+		case r.isStalled():
+			stalled++
+		}
+	}
+	return idle, due, stalled
+}
+
+// isStalled reports whether a receiver has not taken a chunk since the last inspection.
+func (r *bridge) isStalled() bool { return r.sending.Load() > 0 && r.chunks.Load() == r.seen }
+
+// Connection describes an open connection or flow of a local client.
+type Connection struct {
+	Target  Target
+	Cluster string // that serves it
+	Began   time.Time
+}
+
+// ResetWhere resets the connections and flows of local clients that match, and returns their number. Those of protocol 1 stay.
+func (t *Tunnel) ResetWhere(match func(Connection) bool) (n int) {
+	for _, set := range []*bridgeSet{&t.connections, t.flows[directionOut]} {
+		for _, r := range set.list() {
+			if r.owner.cluster == "" && match(Connection{r.to, r.cluster, r.began}) {
+				t.spawn(r.abort) // a link that hangs may delay it
+				n++
+			}
+		}
+	}
+	return n
+}
+
+// maintain does the periodic work of the tunnel until it ends.
+func (t *Tunnel) maintain() {
+	tick := time.NewTicker(heartbeat)
+	defer tick.Stop()
+	for {
+		select {
+		case <-t.ended.Done():
+			return
+		case <-tick.C:
+		}
+		for cluster, p := range t.pools.Range {
+			if !p.maintain() {
+				t.pools.Delete(cluster)
+			}
+		}
+		t.outliers.forget()
+		t.enforceAccess()
+		t.maintainConnections()
+		for _, set := range t.flows {
+			idle, due, _ := set.inspect(t.cfg.Limits.IdleUDP)
+			for _, r := range append(idle, slices.DeleteFunc(due, func(r *bridge) bool { return r.isCurrent() })...) {
+				t.spawnOrRun(r.expire)
+			}
+		}
+	}
+}
+
+// spawnOrRun ends a bridge that has left its set. A link that hangs may delay that, unless the tunnel has stopped.
+func (t *Tunnel) spawnOrRun(end func()) {
+	if !t.spawn(end) {
+		end()
+	}
+}
+
+func (t *Tunnel) maintainConnections() {
+	victims, _, stalled := t.connections.inspect(t.cfg.Limits.Idle)
+	for excess := stalled - t.cfg.Limits.Stalled; excess > 0; {
+		evicted := t.connections.evict(excess, (*bridge).isStalled)
+		if len(evicted) == 0 {
+			break
+		}
+		t.log.Warn("connections reset: too many have stopped reading", "service", evicted[0].to.Service, "limit", t.cfg.Limits.Stalled)
+		t.metrics.evicted.WithLabelValues("stalled").Add(float64(len(evicted)))
+		victims, excess = append(victims, evicted...), excess-len(evicted)
+	}
+	for _, r := range victims {
+		t.spawnOrRun(r.abort)
+	}
+}

@@ -1,0 +1,207 @@
+package proxy
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net"
+	"slices"
+	"time"
+
+	"github.com/pires/go-proxyproto"
+
+	"github.com/isthmus-dns/isthmus/internal/access"
+	"github.com/isthmus-dns/isthmus/internal/dial"
+)
+
+const (
+	// serverTimeout is how long the servers of a cluster get to accept a connection, unless it is the client's last resort.
+	serverTimeout = 3 * time.Second
+	// serverStagger is when the next endpoint is tried beside one that has not answered. It is TCP's first retransmission: a
+	// second connection at each small delay would look like a port scan to some servers.
+	serverStagger = time.Second
+	// maxServers bounds the endpoints that one connection tries.
+	maxServers = 8
+)
+
+// server is an open connection to a server or a plaintext gateway.
+type server struct {
+	net.Conn
+	release   func()      // its slot
+	isCurrent func() bool // reports whether a flow may still go there; nil for TCP and for a gateway
+	audited   bool        // only audit mode has admitted its client
+	record                // empty for a gateway and a probe. The lock of Tunnel.served guards its verdict
+}
+
+// response is what the client's cluster is told.
+func (s *server) response() response { return response{status: accepted, denied: s.audited} }
+
+// dialError is an error about reaching a server, as opposed to a refusal by the Gate.
+type dialError struct{ error }
+
+func (e dialError) Unwrap() error { return e.error }
+
+// servers asks the Gate.
+func (t *Tunnel) servers(cluster string, to Target) ([]Server, error) {
+	if g, ok := t.cfg.Gate.(FailoverGate); ok {
+		return g.Servers(cluster, to)
+	}
+	s, err := t.cfg.Gate.Accept(cluster, to)
+	return []Server{s}, err
+}
+
+// dialServer connects a cluster's request to a local server, if its client may use it.
+func (t *Tunnel) dialServer(ctx context.Context, cluster string, r request) (*server, error) {
+	if r.trace.client.Cluster == "" { // a remote client's cluster is the one that its link has authenticated
+		r.trace.client.Cluster = cluster
+	}
+	var s *server
+	verdict, err := t.authorize(r)
+	rec := record{direction: directionIn, serverCluster: t.id.Cluster, to: r.Target, began: time.Now(), verdict: verdict}
+	if err == nil {
+		s, err = t.connectServer(ctx, cluster, r)
+	}
+	if r.probe {
+		return s, err
+	}
+	t.recordDecision(&rec)
+	if err != nil {
+		if verdict.Admits() {
+			rec.verdict = access.Verdict{Outcome: access.Failed, Reason: err.Error()}
+		}
+		t.recordEnd(&rec)
+		return nil, err
+	}
+	s.record, s.audited = rec, verdict.Outcome == access.Audited
+	t.served.add(s)
+	releaseSlot := s.release
+	s.release = func() {
+		t.served.remove(s)
+		t.recordEnd(&s.record)
+		releaseSlot()
+	}
+	return s, nil
+}
+
+// connectServer connects to one of the servers that the Gate names.
+func (t *Tunnel) connectServer(ctx context.Context, cluster string, r request) (*server, error) {
+	all, err := t.servers(cluster, r.Target)
+	if err != nil {
+		return nil, err
+	}
+	release, err := t.acquire(directionIn, r.Target, client{cluster: cluster})
+	if err != nil {
+		return nil, err
+	}
+	s, err := t.raceServers(ctx, min(len(all), maxServers), r, false, func(i int, s *server) string {
+		if r.UDP {
+			s.isCurrent = func() bool {
+				now, err := t.servers(cluster, r.Target)
+				return err == nil && slices.Contains(now, all[i])
+			}
+		}
+		return all[i].Addr.String()
+	})
+	if err != nil {
+		release()
+		return nil, err
+	}
+	s.release = release
+	prepare(s.Conn)
+	if all[0].WantsClient && !r.UDP {
+		if err := writeProxyHeader(s, r.Target); err != nil {
+			reset(s.Conn)
+			release()
+			return nil, dialError{err}
+		}
+	}
+	return s, nil
+}
+
+// The TLVs for the client's identity, in the PROXY protocol's range for applications. Clouds use 0xE0, 0xEA and 0xEE.
+const (
+	tlvCluster proxyproto.PP2Type = 0xE1 + iota
+	tlvNamespace
+	tlvServiceAccount
+	tlvPod
+)
+
+// writeProxyHeader sends a server the address and the identity of its client.
+func writeProxyHeader(server net.Conn, to Target) error {
+	header, c := proxyproto.HeaderProxyFromAddrs(2, net.TCPAddrFromAddrPort(to.Client), server.RemoteAddr()), to.trace.client
+	err := header.SetTLVs(slices.DeleteFunc([]proxyproto.TLV{
+		{Type: proxyproto.PP2_TYPE_UNIQUE_ID, Value: fmt.Appendf(nil, "%016x", to.trace.id)},
+		{Type: tlvCluster, Value: []byte(c.Cluster)},
+		{Type: tlvNamespace, Value: []byte(c.Namespace)},
+		{Type: tlvServiceAccount, Value: []byte(c.ServiceAccount)},
+		{Type: tlvPod, Value: []byte(c.Pod)},
+	}, func(tlv proxyproto.TLV) bool { return len(tlv.Value) == 0 }))
+	if err == nil {
+		_, err = header.WriteTo(server)
+	}
+	return err
+}
+
+// dialGateway connects to a plaintext gateway of a remote cluster.
+func (t *Tunnel) dialGateway(ctx context.Context, addrs []Peer, r request) (*server, error) {
+	s, err := t.raceServers(ctx, len(addrs), r, true, func(i int, _ *server) string { return addrs[i].Addr })
+	if err == nil {
+		s.release = func() {}
+		linger(s.Conn, 0)
+	}
+	return s, err
+}
+
+// raceServers tries n addresses. address returns each, and may fill in the server.
+func (t *Tunnel) raceServers(ctx context.Context, n int, r request, remote bool, address func(int, *server) string) (*server, error) {
+	timeout, network := serverTimeout, "tcp"
+	if r.lastResort {
+		timeout = connectTimeout
+	}
+	if r.UDP {
+		network = "udp"
+	}
+	ctx, cancel := context.WithTimeout(ctx, timeout)
+	defer cancel()
+	s, err := dial.Race(ctx, n, serverStagger, func(ctx context.Context, i int) (s *server, err error) {
+		s = &server{}
+		s.Conn, err = t.dialChecked(ctx, t.cfg.Dial, network, address(i, s), remote)
+		return s, err
+	})
+	switch {
+	case isOutOfFiles(err):
+		return nil, errFiles
+	case isOutOfPorts(err):
+		return nil, &limitError{refusedPorts, "the tunnel has no free port for this server: add tunnel replicas"}
+	case err != nil:
+		return nil, dialError{err}
+	}
+	return s, nil
+}
+
+// refuseRequest counts and logs why a request got no server, and returns what its cluster is told.
+func (t *Tunnel) refuseRequest(direction, cluster string, to Target, err error) response {
+	result, reason := resultRefused, err.Error()
+	switch {
+	case t.countLimit(err):
+		result = resultLimit
+	case errors.As(err, new(dialError)):
+		result, reason = resultUnreachable, "its server does not answer" // local addresses are not the client's business
+	}
+	service, denied := "", errors.As(err, new(deniedError)) // the name may be invented, unless the service has rules
+	if denied {
+		service = to.Service
+	}
+	t.metrics.calls.WithLabelValues(direction, service, cluster, result).Inc()
+	t.log.Warn("connection refused", "cluster", cluster, "target", to.String(), "error", withoutPorts(err))
+	return response{refused, reason, isServerDown(err), denied}
+}
+
+// countLimit counts an error if it is about a limit.
+func (t *Tunnel) countLimit(err error) bool {
+	var limit *limitError
+	if errors.As(err, &limit) {
+		t.metrics.refused.WithLabelValues(limit.reason).Inc()
+	}
+	return limit != nil
+}

@@ -1,0 +1,68 @@
+package proxy
+
+import (
+	"net"
+	"time"
+
+	"golang.org/x/sys/unix"
+)
+
+// tcpClose is TCP_CLOSE of Linux's net/tcp_states.h.
+const tcpClose = 7
+
+// aborted reports whether a connection that can still be written to, and at whose end a
+// read has arrived, was reset. The system reports a reset once only: if that was to a
+// write, the next read sees an ordinary end.
+func aborted(c endpoint) bool {
+	tcp, ok := c.(*net.TCPConn)
+	if !ok {
+		return false
+	}
+	info, closed := tcpInfo(tcp)
+	return closed || info != nil && info.State == tcpClose
+}
+
+// tcpInfo returns the kernel's state of a socket, nil if that is not available.
+func tcpInfo(c *net.TCPConn) (info *unix.TCPInfo, closed bool) {
+	raw, err := c.SyscallConn()
+	if err != nil {
+		return nil, true
+	}
+	closed = raw.Control(func(fd uintptr) { info, err = unix.GetsockoptTCPInfo(int(fd), unix.IPPROTO_TCP, unix.TCP_INFO) }) != nil
+	if err != nil {
+		return nil, closed
+	}
+	return info, closed
+}
+
+// answersKeepalive reports whether the peer sends data, or acknowledges a TCP keepalive. Another host that has got its address answers with a reset.
+func answersKeepalive(c endpoint) bool {
+	tcp, ok := c.(*net.TCPConn)
+	if !ok {
+		return false
+	}
+	// The shortest idle time is a second. The rest allows for one lost probe.
+	const idle, timeout, clockTick = time.Second, 2500 * time.Millisecond, 10 * time.Millisecond
+	began := time.Now()
+	time.Sleep(2 * clockTick) // so that the reply is measurably later
+	_ = tcp.SetKeepAliveConfig(net.KeepAliveConfig{Enable: true, Idle: idle, Interval: idle})
+	defer func() { _ = tcp.SetKeepAliveConfig(net.KeepAliveConfig{Enable: true}) }()
+	for ; time.Since(began) < timeout; time.Sleep(clockTick) {
+		elapsed := time.Since(began)
+		info, _ := tcpInfo(tcp)
+		if info == nil || info.State == tcpClose {
+			return false
+		}
+		if time.Duration(min(info.Last_ack_recv, info.Last_data_recv))*time.Millisecond+clockTick < elapsed {
+			return true
+		}
+	}
+	return false
+}
+
+// limitUnsent bounds the bytes that wait in the kernel beyond those in flight.
+func limitUnsent(c *net.TCPConn, bytes int) {
+	if raw, err := c.SyscallConn(); err == nil {
+		_ = raw.Control(func(fd uintptr) { _ = unix.SetsockoptInt(int(fd), unix.IPPROTO_TCP, unix.TCP_NOTSENT_LOWAT, bytes) })
+	}
+}

@@ -1,0 +1,205 @@
+package proxy
+
+import (
+	"context"
+	"errors"
+	"net"
+	"net/netip"
+	"os"
+	"sync"
+	"sync/atomic"
+	"time"
+)
+
+const (
+	// flowQueue and socketQueue bound the bytes that wait to be carried, of one client port and of all of a socket. They
+	// hold the burst that arrives while a stream is opened.
+	flowQueue, socketQueue = 1 << 20, 16 << 20
+	// queueCost is what a datagram counts in addition to its payload.
+	queueCost = 64
+)
+
+// ForwardUDP carries the datagrams of a socket to a target, until the socket is closed or the process has to end.
+func (t *Tunnel) ForwardUDP(c net.PacketConn, to Target) {
+	to.UDP = true
+	t.files.Add(1)
+	defer t.files.Add(-1)
+	defer context.AfterFunc(t.leaving, func() { _ = c.Close() })()
+	if udp, ok := c.(*net.UDPConn); ok {
+		_ = udp.SetReadBuffer(flowQueue) // the kernel may grant less
+	}
+	s := &socket{conn: c, flows: map[netip.AddrPort]*flow{}, drop: func(reason string, n int) {
+		t.metrics.dropped.WithLabelValues(to.Service, reason).Add(float64(n))
+	}}
+	defer s.close()
+	b := make([]byte, maxPayload)
+	for {
+		n, from, err := c.ReadFrom(b)
+		if errors.Is(err, net.ErrClosed) {
+			return
+		}
+		udp, ok := from.(*net.UDPAddr)
+		if err != nil || !ok { // a client has closed its port (ICMP)
+			continue
+		}
+		if f := s.enqueue(b[:n], udp); f != nil && !t.spawn(func() { t.forward(f, f, to, addrOf(udp)) }) {
+			return
+		}
+	}
+}
+
+// socket sorts the datagrams that it receives by client port.
+type socket struct {
+	conn net.PacketConn
+	drop func(reason string, n int)
+
+	mu     sync.Mutex // also for the flows' queues
+	flows  map[netip.AddrPort]*flow
+	queued int
+}
+
+// enqueue queues a datagram. It returns its flow if that is new.
+func (s *socket) enqueue(b []byte, from *net.UDPAddr) (added *flow) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	f := s.flows[from.AddrPort()]
+	if f == nil {
+		f = &flow{socket: s, client: from, wake: make(chan struct{}, 1)}
+		s.flows[from.AddrPort()], added = f, f
+	}
+	f.datagrams.Add(1)
+	if f.queued >= flowQueue || s.queued >= socketQueue {
+		s.drop(dropQueue, 1)
+		return added
+	}
+	f.queue = append(f.queue, append(make(chunk, headerSize, headerSize+len(b)), b...))
+	f.account(queueCost + len(b))
+	f.notify()
+	return added
+}
+
+func (s *socket) close() {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for _, f := range s.flows {
+		f.closeLocked()
+	}
+}
+
+// flow is the datagrams of one client port. It is a side of a bridge, and an endpoint whose Read and Write take one datagram each.
+type flow struct {
+	socket    *socket
+	client    *net.UDPAddr
+	datagrams atomic.Int64  // from the client
+	wake      chan struct{} // one of the fields below has changed
+
+	// Guarded by the socket's lock.
+	queue    []chunk
+	queued   int
+	deadline time.Time
+	closed   bool
+}
+
+func (f *flow) account(bytes int) {
+	f.queued += bytes
+	f.socket.queued += bytes
+}
+
+func (f *flow) notify() {
+	select {
+	case f.wake <- struct{}{}:
+	default:
+	}
+}
+
+func (f *flow) receive(int) (chunk, error) {
+	f.socket.mu.Lock()
+	defer f.socket.mu.Unlock()
+	for {
+		var late <-chan time.Time
+		switch {
+		case f.closed:
+			return nil, net.ErrClosed
+		case !f.deadline.IsZero() && !time.Now().Before(f.deadline):
+			return nil, os.ErrDeadlineExceeded
+		case len(f.queue) > 0:
+			c := f.queue[0]
+			f.queue[0], f.queue = nil, f.queue[1:]
+			f.account(-queueCost - len(c.payload()))
+			return c, nil
+		case !f.deadline.IsZero():
+			late = time.After(time.Until(f.deadline))
+		}
+		f.socket.mu.Unlock()
+		select {
+		case <-f.wake:
+		case <-late:
+		}
+		f.socket.mu.Lock()
+	}
+}
+
+func (f *flow) Read(b []byte) (int, error) {
+	for {
+		c, err := f.receive(maxPayload)
+		if err != nil {
+			return 0, err
+		}
+		if len(c.payload()) <= len(b) {
+			return copy(b, c.payload()), nil
+		}
+		f.socket.drop(dropQueue, 1) // protocol 1 is short of buffers
+	}
+}
+
+func (f *flow) Write(b []byte) (int, error) {
+	n, err := f.socket.conn.WriteTo(b, f.client)
+	if err != nil {
+		f.socket.drop(dropSend, 1)
+	}
+	return n, err
+}
+
+func (f *flow) send(c chunk) error {
+	_, _ = f.Write(c.payload()) // a lost datagram does not end the flow
+	return nil
+}
+
+// SetReadDeadline ends a Read at that time, also one that has begun.
+func (f *flow) SetReadDeadline(at time.Time) error {
+	f.socket.mu.Lock()
+	defer f.socket.mu.Unlock()
+	f.deadline = at
+	f.notify()
+	return nil
+}
+
+// Close ends the flow. The client's next datagram begins a new one.
+func (f *flow) Close() error {
+	f.socket.mu.Lock()
+	defer f.socket.mu.Unlock()
+	f.closeLocked()
+	return nil
+}
+
+func (f *flow) closeLocked() {
+	if f.closed {
+		return
+	}
+	delete(f.socket.flows, f.client.AddrPort())
+	if len(f.queue) > 0 {
+		f.socket.drop(dropClosed, len(f.queue))
+	}
+	f.account(-f.queued)
+	f.closed, f.queue = true, nil
+	f.notify()
+}
+
+// A flow has no half-close and no reset: whatever ends a direction ends the flow.
+
+func (f *flow) waitGone(<-chan struct{}) error { return nil }
+func (f *flow) sendEnd() error                 { return f.Close() }
+func (f *flow) sendReset()                     { f.close() }
+func (f *flow) limitSend(time.Time)            {}
+func (f *flow) abort()                         { f.close() }
+func (f *flow) close()                         { _ = f.Close() }

@@ -1,0 +1,46 @@
+package proxy
+
+import (
+	"net"
+	"net/netip"
+	"runtime"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+)
+
+// TestFlowClosesWhileItIsRead: whoever reads may take the last datagram that Close wants to drop.
+func TestFlowClosesWhileItIsRead(t *testing.T) {
+	s, client := &socket{drop: func(string, int) {}, flows: map[netip.AddrPort]*flow{}}, net.UDPAddrFromAddrPort(netip.MustParseAddrPort("10.0.0.1:1000"))
+	done := make(chan struct{})
+	go func() {
+		defer close(done)
+		for i := range 50_000 {
+			f := s.enqueue([]byte("hello"), client)
+			for range i % 16 {
+				s.enqueue([]byte("hello"), client)
+			}
+			read := make(chan struct{})
+			go func() {
+				defer close(read)
+				for b := make([]byte, 10); ; {
+					if _, err := f.Read(b); err != nil {
+						return
+					}
+				}
+			}()
+			if i%2 == 0 {
+				runtime.Gosched()
+			}
+			_ = f.Close()
+			<-read
+		}
+	}()
+	select {
+	case <-done:
+	case <-time.After(30 * time.Second):
+		require.Fail(t, "Close hangs, and with it all clients of the socket")
+	}
+	require.Zero(t, s.queued)
+}
