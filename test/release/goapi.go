@@ -114,8 +114,10 @@ type aliasNames map[string]string
 
 func (a aliasNames) add(object types.Object) {
 	_, isType := object.(*types.TypeName)
-	if target, ok := types.Unalias(object.Type()).(*types.Named); ok && isType && isInternal(target.Obj().Pkg().Path()) {
-		a[target.Obj().Pkg().Path()+"."+target.Obj().Name()] = object.Pkg().Name() + "." + object.Name()
+	for alias, _ := object.Type().(*types.Alias); isType && alias != nil; alias, _ = alias.Rhs().(*types.Alias) { // an alias may name another one
+		if target, ok := alias.Rhs().(interface{ Obj() *types.TypeName }); ok && target.Obj().Pkg() != nil && isInternal(target.Obj().Pkg().Path()) {
+			a[target.Obj().Pkg().Path()+"."+target.Obj().Name()] = object.Pkg().Name() + "." + object.Name()
+		}
 	}
 }
 
