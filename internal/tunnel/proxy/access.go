@@ -3,12 +3,9 @@ package proxy
 import (
 	"context"
 	"errors"
-	"maps"
 	"math/rand/v2"
 	"net"
 	"net/netip"
-	"slices"
-	"sync"
 	"sync/atomic"
 	"time"
 
@@ -16,6 +13,8 @@ import (
 
 	"github.com/isthmus-dns/isthmus/internal/access"
 	"github.com/isthmus-dns/isthmus/internal/tunnel/accesslog"
+	"github.com/isthmus-dns/isthmus/internal/tunnel/link"
+	"github.com/isthmus-dns/isthmus/internal/tunnel/socket"
 )
 
 // Identifier says who the clients of the local cluster are.
@@ -76,13 +75,6 @@ type Recorder interface {
 	Ended(accesslog.Connection)
 }
 
-// trace is what both ends record about a connection. Within one process they share it.
-type trace struct {
-	id             uint64
-	client         access.Client
-	sent, received atomic.Int64 // by the client
-}
-
 // expired is a context for which nothing waits.
 var expired = func() context.Context {
 	ctx, cancel := context.WithCancel(context.Background())
@@ -90,17 +82,13 @@ var expired = func() context.Context {
 	return ctx
 }()
 
-// identify returns the trace of a local client's connection.
-func (t *Tunnel) identify(ctx context.Context, conn endpoint, to Target) *trace {
-	tr := &trace{id: rand.Uint64()}
-	if t.cfg.Identifier != nil {
-		var isAlive func() bool
-		if !to.UDP {
-			isAlive = func() bool { return answersKeepalive(conn) }
-		}
-		tr.client = t.cfg.Identifier.Identify(ctx, to, isAlive)
+// newTrace returns the trace of a local client's connection.
+func (t *Tunnel) newTrace(ctx context.Context, c Client) *link.Trace {
+	tr := &link.Trace{ID: rand.Uint64()}
+	if c.Identify != nil {
+		tr.Client = c.Identify(ctx)
 	}
-	tr.client.Cluster = t.id.Cluster
+	tr.Client.Cluster = t.id.Cluster
 	return tr
 }
 
@@ -116,18 +104,18 @@ func (c counted) Add(n float64) {
 }
 
 // countersOf returns the counters for the bytes that are sent to and received from a cluster.
-func (t *Tunnel) countersOf(direction string, to Target, cluster string) (sent, received prometheus.Counter) {
+func (t *Tunnel) countersOf(direction string, to link.Request, cluster string) (sent, received prometheus.Counter) {
 	sent, received = t.metrics.bytesOf(direction, to.Service, cluster)
 	if direction == directionIn {
-		return counted{sent, &to.trace.received}, counted{received, &to.trace.sent}
+		return counted{sent, &to.Trace.Received}, counted{received, &to.Trace.Sent}
 	}
-	return counted{sent, &to.trace.sent}, counted{received, &to.trace.received}
+	return counted{sent, &to.Trace.Sent}, counted{received, &to.Trace.Received}
 }
 
 // record is one end of a connection.
 type record struct {
 	direction, serverCluster string
-	to                       Target
+	to                       link.Request
 	began                    time.Time
 	verdict                  access.Verdict
 }
@@ -135,9 +123,9 @@ type record struct {
 func (r *record) connection() accesslog.Connection {
 	to := r.to
 	return accesslog.Connection{
-		ID: to.trace.id, Direction: r.direction, Client: to.trace.client, Address: to.Client,
+		ID: to.Trace.ID, Direction: r.direction, Client: to.Trace.Client, Address: to.Client,
 		Service: to.Service, Member: to.Member, Port: to.Port, UDP: to.UDP, ServerCluster: r.serverCluster, Verdict: r.verdict,
-		Began: r.began, Duration: time.Since(r.began), Sent: to.trace.sent.Load(), Received: to.trace.received.Load(),
+		Began: r.began, Duration: time.Since(r.began), Sent: to.Trace.Sent.Load(), Received: to.Trace.Received.Load(),
 	}
 }
 
@@ -159,11 +147,11 @@ type deniedError struct{ reason string }
 func (e deniedError) Error() string { return e.reason }
 
 // authorize returns the verdict for a request, and an error unless that admits it.
-func (t *Tunnel) authorize(r request) (access.Verdict, error) {
+func (t *Tunnel) authorize(r link.Request) (access.Verdict, error) {
 	if t.cfg.Authorizer == nil {
 		return access.Verdict{Outcome: access.Allowed}, nil
 	}
-	switch v := t.cfg.Authorizer.Authorize(r.trace.client, r.Target, r.probe); {
+	switch v := t.cfg.Authorizer.Authorize(r.Trace.Client, r.Target, r.Probe); {
 	case v.Admits():
 		return v, nil
 	case v.Outcome == access.Denied:
@@ -173,54 +161,26 @@ func (t *Tunnel) authorize(r request) (access.Verdict, error) {
 	}
 }
 
-// serverSet has the open connections to local servers, of both protocols.
-type serverSet struct {
-	mu  sync.Mutex
-	all map[*server]struct{}
-}
-
-func (s *serverSet) add(member *server) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	if s.all == nil {
-		s.all = map[*server]struct{}{}
-	}
-	s.all[member] = struct{}{}
-}
-
-// remove removes a connection. Its verdict does not change afterwards.
-func (s *serverSet) remove(member *server) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	delete(s.all, member)
-}
-
 // revoke removes a connection and sets its verdict. It returns a copy of its record, or nil if it has ended.
-func (s *serverSet) revoke(member *server, reason string) *record {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	if _, open := s.all[member]; !open {
+func (t *Tunnel) revoke(member *server, reason string) *record {
+	t.served.mu.Lock()
+	defer t.served.mu.Unlock()
+	if _, open := t.served.all[member]; !open {
 		return nil
 	}
-	delete(s.all, member)
+	delete(t.served.all, member)
 	member.verdict = access.Verdict{Outcome: access.Closed, Reason: reason}
 	return new(member.record)
 }
 
-func (s *serverSet) list() []*server {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	return slices.Collect(maps.Keys(s.all))
-}
-
 // revoked returns why an open connection must be closed, or "". A flow has no connection to preserve, so it follows the rules in any case.
-func (t *Tunnel) revoked(to Target) string {
+func (t *Tunnel) revoked(to link.Request) string {
 	if to.UDP {
-		if v := t.cfg.Authorizer.Authorize(to.trace.client, to, false); !v.Admits() {
+		if v := t.cfg.Authorizer.Authorize(to.Trace.Client, to.Target, false); !v.Admits() {
 			return v.Reason
 		}
 	}
-	return t.cfg.Authorizer.Revoked(to.trace.client, to)
+	return t.cfg.Authorizer.Revoked(to.Trace.Client, to.Target)
 }
 
 // enforceAccess closes the connections that are revoked, and the flows whose client has lost its address. A new Pod with that
@@ -229,16 +189,16 @@ func (t *Tunnel) enforceAccess() {
 	if t.cfg.Authorizer != nil {
 		for _, s := range t.served.list() {
 			if reason := t.revoked(s.to); reason != "" {
-				if r := t.served.revoke(s, reason); r != nil {
+				if r := t.revoke(s, reason); r != nil {
 					t.recordDecision(r)
-					reset(s.Conn) // its bridge resets the client
+					socket.Reset(s.Conn) // its bridge resets the client
 				}
 			}
 		}
 	}
 	if t.cfg.Identifier != nil {
 		for _, r := range t.flows[directionOut].list() {
-			if c := r.to.trace.client; c.Pod != "" && !t.cfg.Identifier.Owns(c, r.to.Client.Addr()) {
+			if c := r.to.Trace.Client; c.Pod != "" && !t.cfg.Identifier.Owns(c, r.to.Client.Addr()) {
 				t.spawn(r.expire) // a link that hangs may delay it
 			}
 		}

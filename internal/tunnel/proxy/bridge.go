@@ -7,34 +7,17 @@ import (
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
+
+	"github.com/isthmus-dns/isthmus/internal/tunnel/link"
 )
 
 // flushTime is how long one side may take to accept the last bytes of the other side after that one was reset.
 const flushTime = 5 * time.Second
 
-// side is one end of a bridge: a socket, a flow or a stream. One goroutine reads it, and another one writes.
-type side interface {
-	// receive waits for a piece of the byte stream, or a datagram. It holds no buffer while it waits. io.EOF is a regular end.
-	// A TCP socket returns at most limit bytes.
-	receive(limit int) (chunk, error)
-	// waitGone waits after io.EOF until done is closed, or returns an error when the endpoint has vanished.
-	waitGone(done <-chan struct{}) error
-
-	send(chunk) error
-	// sendEnd ends the sending direction, and sendReset both, after all that was sent.
-	sendEnd() error
-	sendReset()
-
-	// limitSend, close and abort may be called at any time.
-	limitSend(deadline time.Time)
-	close()
-	abort()
-}
-
 // bridge joins a client or server of this cluster with a stream, or with another socket.
 type bridge struct {
-	local, remote  side
-	to             Target
+	local, remote  link.Side
+	to             link.Request
 	cluster        string // at the remote side
 	sent, received prometheus.Counter
 	onReply        func()      // called for the first chunk of the remote side; may be nil
@@ -75,15 +58,15 @@ func (r *bridge) start(spawn func(func()) bool, done func(clean bool)) {
 	} {
 		if !spawn(direction) {
 			r.abort()
-			ended(errLeaving)
+			ended(link.ErrLeaving)
 		}
 	}
 }
 
 // pump carries one direction.
-func (r *bridge) pump(dst, src side, bytes prometheus.Counter, first func()) error {
+func (r *bridge) pump(dst, src link.Side, bytes prometheus.Counter, first func()) error {
 	for {
-		c, err := src.receive(maxSegment)
+		c, err := src.Receive(link.MaxSegment)
 		if err != nil {
 			if src == r.remote && r.ended.Load() == 0 && r.done.Err() == nil {
 				r.remoteFirst.Store(true)
@@ -98,11 +81,11 @@ func (r *bridge) pump(dst, src side, bytes prometheus.Counter, first func()) err
 			first = nil
 		}
 		r.sending.Add(1)
-		err = dst.send(c)
+		err = dst.Send(c)
 		r.sending.Add(-1)
 		r.chunks.Add(1)
-		bytes.Add(float64(len(c.payload())))
-		c.release()
+		bytes.Add(float64(len(c.Payload())))
+		c.Release()
 		if err != nil {
 			return r.failSend(src, err)
 		}
@@ -110,32 +93,32 @@ func (r *bridge) pump(dst, src side, bytes prometheus.Counter, first func()) err
 }
 
 // failSend ends a direction whose receiver was reset. The other direction still delivers what that side had sent before.
-func (r *bridge) failSend(src side, err error) error {
-	src.limitSend(time.Now().Add(flushTime))
+func (r *bridge) failSend(src link.Side, err error) error {
+	src.LimitSend(time.Now().Add(flushTime))
 	r.closeDone()
 	return err
 }
 
 // finish passes on how a direction has ended.
-func (r *bridge) finish(dst, src side, err error) error {
+func (r *bridge) finish(dst, src link.Side, err error) error {
 	if err != io.EOF { //nolint:errorlint // errors that wrap it are about the link
 		r.closeDone()
-		dst.sendReset()
-		src.abort()
+		dst.SendReset()
+		src.Abort()
 		return err
 	}
-	if err := dst.sendEnd(); err != nil {
+	if err := dst.SendEnd(); err != nil {
 		return r.failSend(src, err)
 	}
 	if r.ended.Add(1) == 2 {
 		r.closeDone()
-		dst.close()
-		src.close()
+		_ = dst.Close()
+		_ = src.Close()
 		return nil
 	}
-	if err = src.waitGone(r.done.Done()); r.ended.Load() < 2 && (err != nil || r.done.Err() != nil) {
-		dst.sendReset()
-		src.abort()
+	if err = src.WaitGone(r.done.Done()); r.ended.Load() < 2 && (err != nil || r.done.Err() != nil) {
+		dst.SendReset()
+		src.Abort()
 	}
 	return err
 }
@@ -143,8 +126,8 @@ func (r *bridge) finish(dst, src side, err error) error {
 // abort resets both sides at once.
 func (r *bridge) abort() {
 	r.closeDone()
-	r.local.abort()
-	r.remote.abort()
+	r.local.Abort()
+	r.remote.Abort()
 }
 
 // expire ends a flow. That is no failure.

@@ -8,6 +8,8 @@ import (
 	"slices"
 	"sync"
 	"time"
+
+	"github.com/isthmus-dns/isthmus/internal/tunnel/link"
 )
 
 const (
@@ -19,11 +21,36 @@ const (
 	evictShare = 16
 )
 
-// bridgeSet has the open bridges of one kind.
-type bridgeSet struct {
-	mu      sync.Mutex
-	bridges map[*bridge]struct{}
+// set has open connections.
+type set[T comparable] struct {
+	mu  sync.Mutex
+	all map[T]struct{}
 }
+
+func (s *set[T]) add(member T) (count int) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.all == nil {
+		s.all = map[T]struct{}{}
+	}
+	s.all[member] = struct{}{}
+	return len(s.all)
+}
+
+func (s *set[T]) remove(member T) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	delete(s.all, member)
+}
+
+func (s *set[T]) list() []T {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return slices.Collect(maps.Keys(s.all))
+}
+
+// bridgeSet has the open bridges of one kind.
+type bridgeSet struct{ set[*bridge] }
 
 // watch is what a set knows of a bridge.
 type watch struct {
@@ -38,8 +65,8 @@ type client struct {
 	cluster string
 }
 
-// carry starts a bridge and counts it. It calls done when the bridge has ended.
-func (t *Tunnel) carry(r *bridge, direction string, owner client, done func(clean bool)) {
+// track counts a bridge and applies the limits to it, until untrack is called. That also calls done.
+func (t *Tunnel) track(r *bridge, direction string, owner client, done func(clean bool)) (untrack func(clean bool)) {
 	r.done, r.closeDone = context.WithCancel(context.Background())
 	r.sent, r.received = t.countersOf(direction, r.to, r.cluster)
 	now := time.Now()
@@ -55,34 +82,12 @@ func (t *Tunnel) carry(r *bridge, direction string, owner client, done func(clea
 		}
 	}
 	ended := t.metrics.begin(direction, r.to.Service, r.cluster)
-	r.start(t.goCounted, func(clean bool) {
+	return func(clean bool) {
 		clean = clean || r.to.UDP // the peer ends a flow by a reset
 		set.remove(r)
 		ended(clean)
 		done(clean)
-	})
-}
-
-func (s *bridgeSet) add(r *bridge) (count int) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	if s.bridges == nil {
-		s.bridges = map[*bridge]struct{}{}
 	}
-	s.bridges[r] = struct{}{}
-	return len(s.bridges)
-}
-
-func (s *bridgeSet) remove(r *bridge) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	delete(s.bridges, r)
-}
-
-func (s *bridgeSet) list() []*bridge {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	return slices.Collect(maps.Keys(s.bridges))
 }
 
 // evict removes up to n of the candidates and returns them: the least recently used ones of the client that has the most.
@@ -90,7 +95,7 @@ func (s *bridgeSet) evict(n int, candidate func(*bridge) bool) (victims []*bridg
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	byClient := map[client][]*bridge{}
-	for r := range s.bridges {
+	for r := range s.all {
 		if candidate(r) {
 			byClient[r.owner] = append(byClient[r.owner], r)
 			if all := byClient[r.owner]; len(all) > len(victims) {
@@ -103,7 +108,7 @@ func (s *bridgeSet) evict(n int, candidate func(*bridge) bool) (victims []*bridg
 	})
 	victims = victims[:min(len(victims), n)]
 	for _, r := range victims {
-		delete(s.bridges, r)
+		delete(s.all, r)
 	}
 	return victims
 }
@@ -114,7 +119,7 @@ func (s *bridgeSet) inspect(limit time.Duration) (idle, due []*bridge, stalled i
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	now := time.Now()
-	for r := range s.bridges {
+	for r := range s.all {
 		switch chunks := r.chunks.Load(); {
 		case chunks != r.seen:
 			r.seen, r.lastActive = chunks, now
@@ -123,7 +128,7 @@ func (s *bridgeSet) inspect(limit time.Duration) (idle, due []*bridge, stalled i
 			}
 		case now.Sub(r.lastActive) >= limit, r.to.UDP && r.lastActive.Sub(r.began) <= exchangeTime && now.Sub(r.lastActive) >= exchangeIdle:
 			idle = append(idle, r)
-			delete(s.bridges, r)
+			delete(s.all, r)
 		case r.isStalled():
 			stalled++
 		}
@@ -145,7 +150,7 @@ type Connection struct {
 func (t *Tunnel) ResetWhere(match func(Connection) bool) (n int) {
 	for _, set := range []*bridgeSet{&t.connections, t.flows[directionOut]} {
 		for _, r := range set.list() {
-			if r.owner.cluster == "" && match(Connection{r.to, r.cluster, r.began}) {
+			if r.owner.cluster == "" && match(Connection{r.to.Target, r.cluster, r.began}) {
 				t.spawn(r.abort) // a link that hangs may delay it
 				n++
 			}
@@ -156,7 +161,7 @@ func (t *Tunnel) ResetWhere(match func(Connection) bool) (n int) {
 
 // maintain does the periodic work of the tunnel until it ends.
 func (t *Tunnel) maintain() {
-	tick := time.NewTicker(heartbeat)
+	tick := time.NewTicker(link.Heartbeat)
 	defer tick.Stop()
 	for {
 		select {
@@ -164,11 +169,7 @@ func (t *Tunnel) maintain() {
 			return
 		case <-tick.C:
 		}
-		for cluster, p := range t.pools.Range {
-			if !p.maintain() {
-				t.pools.Delete(cluster)
-			}
-		}
+		t.links.Maintain()
 		t.outliers.forget()
 		t.enforceAccess()
 		t.maintainConnections()

@@ -1,12 +1,10 @@
-// Package proxy carries TCP connections and UDP datagrams between clusters, through one port of
-// each cluster, encrypted with the certificates of gossip/trust.
+// Package proxy carries TCP connections and UDP datagrams between clusters: it admits them, fails over, and copies their bytes.
 //
-// A Router says which clusters may take a client's connection, and a Gate which server a remote
-// cluster's connection goes to. So the package knows neither DNS nor Kubernetes, and no policy.
+// A Router says which clusters may take a client's connection, and a Gate which server a remote cluster's connection goes to.
+// So the package knows neither DNS nor Kubernetes, and no policy. Packages link and linkv1 speak to the remote tunnel.
 //
-//	client ─▶ Forward ─▶ Router ─▶ stream ═══ shared link, TLS 1.3 ═══▶ Gate ─▶ server
+//	client ─▶ Forward ─▶ Open ─▶ Router ─▶ stream ═══ shared link, TLS 1.3 ═══▶ Gate ─▶ server
 //
-// A link is a TLS connection between two tunnels, a stream is one client connection on a link, and a
-// flow is the datagrams of one client port. README.md describes the protocol. The files v1_*.go speak
-// protocol 1, with one link per connection, to older releases.
+// Open returns a stream to a service, and needs no socket. Forward copies between that stream and a client's socket, and
+// ForwardUDP does so for each flow: the datagrams of one client port.
 package proxy

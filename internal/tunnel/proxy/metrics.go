@@ -16,13 +16,9 @@ const (
 	resultLost        = "lost"        // the cluster died before it answered
 )
 
-// Reasons of isthmus_tunnel_refused_total, beside those of trust.Reason.
+// Reasons of isthmus_tunnel_refused_total, beside those of package link.
 const (
-	refusedLimit    = "limit"    // too many connections of all or of one cluster, or of strangers
-	refusedRate     = "rate"     // connections of one address that come too fast
-	refusedTLS      = "tls"      // no TLS, or it broke off, or it took too long
-	refusedProtocol = "protocol" // another protocol, or it was violated
-
+	refusedRate        = "rate"        // connections of one address that come too fast
 	refusedConnections = "connections" // see Limits
 	refusedService     = "service"
 	refusedClient      = "client"

@@ -12,6 +12,8 @@ import (
 
 	"github.com/isthmus-dns/isthmus/internal/access"
 	"github.com/isthmus-dns/isthmus/internal/dial"
+	"github.com/isthmus-dns/isthmus/internal/tunnel/link"
+	"github.com/isthmus-dns/isthmus/internal/tunnel/socket"
 )
 
 const (
@@ -33,8 +35,10 @@ type server struct {
 	record                // empty for a gateway and a probe. The lock of Tunnel.served guards its verdict
 }
 
-// response is what the client's cluster is told.
-func (s *server) response() response { return response{status: accepted, denied: s.audited} }
+// acceptance is what the client's cluster is told.
+func (s *server) acceptance() link.Response {
+	return link.Response{Status: link.Accepted, Denied: s.audited}
+}
 
 // dialError is an error about reaching a server, as opposed to a refusal by the Gate.
 type dialError struct{ error }
@@ -51,17 +55,17 @@ func (t *Tunnel) servers(cluster string, to Target) ([]Server, error) {
 }
 
 // dialServer connects a cluster's request to a local server, if its client may use it.
-func (t *Tunnel) dialServer(ctx context.Context, cluster string, r request) (*server, error) {
-	if r.trace.client.Cluster == "" { // a remote client's cluster is the one that its link has authenticated
-		r.trace.client.Cluster = cluster
+func (t *Tunnel) dialServer(ctx context.Context, cluster string, r link.Request) (*server, error) {
+	if r.Trace.Client.Cluster == "" { // a remote client's cluster is the one that its link has authenticated
+		r.Trace.Client.Cluster = cluster
 	}
 	var s *server
 	verdict, err := t.authorize(r)
-	rec := record{direction: directionIn, serverCluster: t.id.Cluster, to: r.Target, began: time.Now(), verdict: verdict}
+	rec := record{direction: directionIn, serverCluster: t.id.Cluster, to: r, began: time.Now(), verdict: verdict}
 	if err == nil {
 		s, err = t.connectServer(ctx, cluster, r)
 	}
-	if r.probe {
+	if r.Probe {
 		return s, err
 	}
 	t.recordDecision(&rec)
@@ -84,7 +88,7 @@ func (t *Tunnel) dialServer(ctx context.Context, cluster string, r request) (*se
 }
 
 // connectServer connects to one of the servers that the Gate names.
-func (t *Tunnel) connectServer(ctx context.Context, cluster string, r request) (*server, error) {
+func (t *Tunnel) connectServer(ctx context.Context, cluster string, r link.Request) (*server, error) {
 	all, err := t.servers(cluster, r.Target)
 	if err != nil {
 		return nil, err
@@ -107,10 +111,10 @@ func (t *Tunnel) connectServer(ctx context.Context, cluster string, r request) (
 		return nil, err
 	}
 	s.release = release
-	prepare(s.Conn)
+	socket.Prepare(s.Conn)
 	if all[0].WantsClient && !r.UDP {
-		if err := writeProxyHeader(s, r.Target); err != nil {
-			reset(s.Conn)
+		if err := writeProxyHeader(s, r); err != nil {
+			socket.Reset(s.Conn)
 			release()
 			return nil, dialError{err}
 		}
@@ -127,10 +131,10 @@ const (
 )
 
 // writeProxyHeader sends a server the address and the identity of its client.
-func writeProxyHeader(server net.Conn, to Target) error {
-	header, c := proxyproto.HeaderProxyFromAddrs(2, net.TCPAddrFromAddrPort(to.Client), server.RemoteAddr()), to.trace.client
+func writeProxyHeader(server net.Conn, to link.Request) error {
+	header, c := proxyproto.HeaderProxyFromAddrs(2, net.TCPAddrFromAddrPort(to.Client), server.RemoteAddr()), to.Trace.Client
 	err := header.SetTLVs(slices.DeleteFunc([]proxyproto.TLV{
-		{Type: proxyproto.PP2_TYPE_UNIQUE_ID, Value: fmt.Appendf(nil, "%016x", to.trace.id)},
+		{Type: proxyproto.PP2_TYPE_UNIQUE_ID, Value: fmt.Appendf(nil, "%016x", to.Trace.ID)},
 		{Type: tlvCluster, Value: []byte(c.Cluster)},
 		{Type: tlvNamespace, Value: []byte(c.Namespace)},
 		{Type: tlvServiceAccount, Value: []byte(c.ServiceAccount)},
@@ -143,20 +147,20 @@ func writeProxyHeader(server net.Conn, to Target) error {
 }
 
 // dialGateway connects to a plaintext gateway of a remote cluster.
-func (t *Tunnel) dialGateway(ctx context.Context, addrs []Peer, r request) (*server, error) {
+func (t *Tunnel) dialGateway(ctx context.Context, addrs []Peer, r link.Request) (*server, error) {
 	s, err := t.raceServers(ctx, len(addrs), r, true, func(i int, _ *server) string { return addrs[i].Addr })
 	if err == nil {
 		s.release = func() {}
-		linger(s.Conn, 0)
+		socket.Linger(s.Conn, 0)
 	}
 	return s, err
 }
 
 // raceServers tries n addresses. address returns each, and may fill in the server.
-func (t *Tunnel) raceServers(ctx context.Context, n int, r request, remote bool, address func(int, *server) string) (*server, error) {
+func (t *Tunnel) raceServers(ctx context.Context, n int, r link.Request, remote bool, address func(int, *server) string) (*server, error) {
 	timeout, network := serverTimeout, "tcp"
-	if r.lastResort {
-		timeout = connectTimeout
+	if r.LastResort {
+		timeout = link.ConnectTimeout
 	}
 	if r.UDP {
 		network = "udp"
@@ -180,7 +184,7 @@ func (t *Tunnel) raceServers(ctx context.Context, n int, r request, remote bool,
 }
 
 // refuseRequest counts and logs why a request got no server, and returns what its cluster is told.
-func (t *Tunnel) refuseRequest(direction, cluster string, to Target, err error) response {
+func (t *Tunnel) refuseRequest(direction, cluster string, to Target, err error) link.Response {
 	result, reason := resultRefused, err.Error()
 	switch {
 	case t.countLimit(err):
@@ -193,8 +197,8 @@ func (t *Tunnel) refuseRequest(direction, cluster string, to Target, err error) 
 		service = to.Service
 	}
 	t.metrics.calls.WithLabelValues(direction, service, cluster, result).Inc()
-	t.log.Warn("connection refused", "cluster", cluster, "target", to.String(), "error", withoutPorts(err))
-	return response{refused, reason, isServerDown(err), denied}
+	t.log.Warn("connection refused", "cluster", cluster, "target", to.String(), "error", link.WithoutPorts(err))
+	return link.Response{Status: link.Refused, Reason: reason, ServerDown: isServerDown(err), Denied: denied}
 }
 
 // countLimit counts an error if it is about a limit.

@@ -1,72 +1,71 @@
 package proxy
 
 import (
-	"errors"
-	"io"
+	"slices"
+	"sync/atomic"
 	"time"
 
-	"github.com/libp2p/go-yamux/v5"
+	"github.com/isthmus-dns/isthmus/internal/tunnel/link"
+	"github.com/isthmus-dns/isthmus/internal/tunnel/linkv1"
 )
 
-var errReset = errors.New("connection reset at the remote end")
+// replyGrace is how long after a client's end a connection without a reply counts as failed.
+const replyGrace = time.Second
 
-// streamSide is a stream of a shared link. Ends and resets are frames, because a reset of the multiplexer discards what has
-// not been read: a client must get the response that a server sent before its reset.
-type streamSide struct{ stream *yamux.Stream }
+// Stream is a connection or flow that a server has accepted.
+type Stream struct {
+	t *Tunnel
+	record
+	path
+	hasSent     bool // early data
+	releaseSlot func()
+}
 
-// Read ignores an error that comes with bytes. It is about a window update, and the bytes that follow may all be here.
-func (s streamSide) Read(b []byte) (int, error) {
-	n, err := s.stream.Read(b)
-	if n > 0 {
-		return n, nil
+// path is how a stream reaches its server.
+type path struct {
+	remote    link.Side        // a stream of a shared link, or a socket
+	release   func(clean bool) // frees it
+	isCurrent func() bool      // see server
+	v1        *linkv1.Link     // instead of all that, in protocol 1
+}
+
+// Cluster returns the cluster that serves the stream.
+func (s *Stream) Cluster() string { return s.serverCluster }
+
+func (s *Stream) end() {
+	s.t.recordEnd(&s.record)
+	s.releaseSlot()
+}
+
+// track returns the stream's bridge, which tells the outlier detection how it goes. untrack ends the stream.
+func (s *Stream) track(local link.Side) (_ *bridge, untrack func(clean bool)) {
+	var judged atomic.Bool
+	r := &bridge{local: local, remote: s.remote, to: s.to, cluster: s.serverCluster}
+	t, to := s.t, &r.to.Target // each closure would keep a copy for as long as the connection is open
+	r.onReply = func() {
+		judged.Store(true)
+		t.outliers.record(*to, r.cluster, replied)
 	}
-	return 0, err
-}
-
-func (s streamSide) receive(int) (chunk, error) {
-	size, err := readLength(s)
-	switch {
-	case err != nil, size == frameReset:
-		return nil, errReset
-	case size == frameEnd:
-		return nil, io.EOF
-	case size == frameEmpty:
-		size = 0
+	// A client that neither sends nor waits has only checked the port. A datagram needs no reply.
+	judge := func() {
+		if (r.remoteFirst.Load() || !to.UDP && (s.hasSent || r.chunks.Load() > 0)) && !judged.Swap(true) {
+			t.outliers.record(*to, r.cluster, unanswered)
+		}
 	}
-	c := newChunk(size)[:headerSize+size]
-	if _, err := io.ReadFull(s, c.payload()); err != nil {
-		c.release()
-		return nil, errReset
+	r.onLocalEnd = func() {
+		if !judged.Load() { // a server that hangs does not close its side either. A late reply still clears the cluster
+			time.AfterFunc(replyGrace, judge)
+		}
 	}
-	return c, nil
-}
-
-func (s streamSide) waitGone(<-chan struct{}) error {
-	if _, err := readLength(s); err != io.EOF { //nolint:errorlint // errors that wrap it are about the link
-		return errReset
+	if to.UDP {
+		r.isCurrent = func() bool {
+			routed := slices.ContainsFunc(t.cfg.Router.Route(*to, to.Client.Addr()), func(p Peer) bool { return p.Cluster == r.cluster })
+			return routed && (s.isCurrent == nil || s.isCurrent())
+		}
 	}
-	return nil
+	return r, t.track(r, directionOut, client{addr: to.Client.Addr()}, func(clean bool) {
+		judge()
+		s.release(clean)
+		s.end()
+	})
 }
-
-func (s streamSide) send(c chunk) error {
-	_, err := s.stream.Write(c.frame())
-	return err
-}
-
-func (s streamSide) sendEnd() error {
-	_, err := s.stream.Write(endFrame)
-	return err
-}
-
-// sendReset closes the stream's direction before it resets the stream, so that the peer keeps what it has not read.
-func (s streamSide) sendReset() {
-	s.limitSend(time.Now().Add(deadAfter))
-	if _, err := s.stream.Write(resetFrame); err == nil {
-		_ = s.stream.CloseWrite()
-	}
-	s.abort()
-}
-
-func (s streamSide) limitSend(deadline time.Time) { _ = s.stream.SetWriteDeadline(deadline) }
-func (s streamSide) close()                       { _ = s.stream.Close() }
-func (s streamSide) abort()                       { _ = s.stream.Reset() }

@@ -2,7 +2,6 @@ package proxy
 
 import (
 	"context"
-	"crypto/tls"
 	"errors"
 	"fmt"
 	"log/slog"
@@ -14,41 +13,29 @@ import (
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
-	"github.com/puzpuzpuz/xsync/v3"
 
 	"github.com/isthmus-dns/isthmus/discovery/lognews"
 	"github.com/isthmus-dns/isthmus/gossip/limit"
 	"github.com/isthmus-dns/isthmus/gossip/trust"
 	"github.com/isthmus-dns/isthmus/internal/dial"
+	"github.com/isthmus-dns/isthmus/internal/tunnel/link"
+	"github.com/isthmus-dns/isthmus/internal/tunnel/linkv1"
 )
 
-// The ALPN protocols of links. A process offers all that it speaks.
+// The ALPN protocols of links.
 const (
-	Proto       = "isthmus-tunnel/1" // one connection at a time on each link
-	ProtoShared = "isthmus-tunnel/2" // streams on shared links
+	Proto       = link.Proto
+	ProtoShared = link.ProtoShared
 )
 
-// Peer is an address of a cluster's tunnel. The local cluster needs no address.
-type Peer struct {
-	Cluster string
-	Addr    string // host:port
-	// Plain says that the cluster has no tunnel for this service. The address is that of the service's gateway, and gets the
-	// client's bytes unencrypted.
-	Plain bool
-	// Via is the relay that has the address. Config.Relays connects through it.
-	Via string
-}
+// Target is what a connection is for.
+type Target = link.Target
 
-// Relays connects links through other clusters, and relays for them.
-type Relays interface {
-	// Dial returns a connection to the tunnel of a peer that has a Via.
-	Dial(ctx context.Context, to Peer) (net.Conn, error)
-	// Protocol is the ALPN protocol of the connections to Config.Port that Serve gets.
-	Protocol() string
-	// Serve takes over an authenticated connection, which may be the local cluster's, and the TCP connection below it. It
-	// closes that or passes it to ServeLink before it returns, at the latest when ctx ends.
-	Serve(ctx context.Context, secured *tls.Conn, raw net.Conn)
-}
+// Peer is an address of a cluster's tunnel.
+type Peer = link.Peer
+
+// Relays connects links through other clusters.
+type Relays = link.Relays
 
 // Router decides where connections go. It must not wait.
 type Router interface {
@@ -117,16 +104,13 @@ type Tunnel struct {
 	log     *slog.Logger // lognews.Logger
 	metrics *metrics
 
-	dialRemote dialFunc
-
-	pools    *xsync.MapOf[string, *pool] // by cluster
-	v1       *v1Pool
+	links    *link.Set
+	v1       *linkv1.Pool
 	outliers outliers
 
-	served      serverSet
+	served      set[*server]
 	connections bridgeSet
 	flows       map[string]*bridgeSet // by direction
-	windows     windowBudget
 
 	tcpSlots, udpSlots            map[string]*slots   // by direction
 	sharedLinks, v1Links, opening limit.Count[string] // of remote clusters
@@ -139,14 +123,11 @@ type Tunnel struct {
 	active atomic.Int64 // listeners, and the connections and streams that they have accepted
 	files  atomic.Int64 // see Limits.Files
 
-	mu    sync.Mutex
-	wg    sync.WaitGroup
-	links map[*link]struct{}
+	mu sync.Mutex
+	wg sync.WaitGroup
 }
 
 type dialFunc = func(ctx context.Context, network, address string) (net.Conn, error)
-
-var errLeaving = errors.New("this process ends, or has a new certificate")
 
 // New makes a Tunnel. It starts nothing.
 func New(cfg Config) (*Tunnel, error) {
@@ -174,17 +155,13 @@ func New(cfg Config) (*Tunnel, error) {
 	l := cfg.Limits
 	flows := 2 * l.Flows // those beyond l.Flows are being opened or evicted
 	t := &Tunnel{
-		cfg: cfg, id: cfg.Identity.ID(), log: lognews.Logger(cfg.Logger), metrics: m, dialRemote: dialRemote,
-		pools:    xsync.NewMapOf[string, *pool](),
+		cfg: cfg, id: cfg.Identity.ID(), log: lognews.Logger(cfg.Logger), metrics: m,
 		flows:    map[string]*bridgeSet{directionOut: {}, directionIn: {}},
-		windows:  windowBudget{limit: int64(l.WindowBytes)},
 		tcpSlots: map[string]*slots{directionOut: {limit: l.Calls, perService: l.CallsPerService}, directionIn: {limit: l.Links, perService: l.ServedPerService}},
 		udpSlots: map[string]*slots{directionOut: {limit: flows, perService: flows}, directionIn: {limit: flows, perService: flows}},
 		halfOpen: limit.NewConns(l.Handshakes, time.Second),
 		arrivals: limit.NewRate[limit.Source](l.Arrivals, l.ArrivalBurst),
-		links:    map[*link]struct{}{},
 	}
-	t.v1 = &v1Pool{t: t, peers: map[Peer]*v1Peer{}, buffers: v1Buffers{limit: int64(l.Buffers)}, datagrams: v1Buffers{limit: int64(l.Buffers / 4)}}
 	t.outliers.ports, t.outliers.onChange = map[Target]*portHistory{}, t.reportEjection
 	t.outliers.settings = func(Target) Ejection { return DefaultEjection() }
 	if r, ok := cfg.Router.(EjectionRouter); ok {
@@ -192,20 +169,27 @@ func New(cfg Config) (*Tunnel, error) {
 	}
 	t.leaving, t.leave = context.WithCancel(context.Background())
 	t.ended, t.end = context.WithCancel(context.Background())
+	t.links = link.NewSet(link.Config{
+		Identity: cfg.Identity, Protocols: cfg.Protocols, Relays: cfg.Relays,
+		DialTCP: func(ctx context.Context, address string) (net.Conn, error) {
+			return t.dialChecked(ctx, dialRemote, "tcp", address, true)
+		},
+		OnProtocol1:      func(l *link.Link) { t.v1.Put(linkv1.NewLink(l)) },
+		HandshakeTimeout: l.HandshakeTimeout, MaxStreams: l.Links + flows, WindowBytes: l.WindowBytes,
+		Leaving: t.leaving, Ended: t.ended, Spawn: t.spawn, Log: t.log, Gauge: m.links,
+	})
+	t.v1 = linkv1.NewPool(t.links, l.Buffers)
 	return t, nil
 }
 
-// LastSeen returns when something last arrived on a shared link to a cluster: every second while one works. It is zero if the
-// cluster has not been used lately.
-func (t *Tunnel) LastSeen(cluster string) time.Time {
-	p, ok := t.pools.Load(cluster)
-	if !ok {
-		return time.Time{}
-	}
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	return p.lastSeen
-}
+// LastSeen returns when something last arrived on a shared link to a cluster, or zero if it has not been used lately.
+func (t *Tunnel) LastSeen(cluster string) time.Time { return t.links.LastSeen(cluster) }
+
+// Cut closes all links with a cluster, and the connections on them. New ones are up to the Router and the Gate.
+func (t *Tunnel) Cut(cluster string) { t.CutWhere(func(c string) bool { return c == cluster }) }
+
+// CutWhere is Cut for all clusters that match.
+func (t *Tunnel) CutWhere(match func(cluster string) bool) { t.links.CutWhere(match) }
 
 func (t *Tunnel) reportEjection(service, cluster string, ejected bool) {
 	if !ejected {
@@ -224,7 +208,7 @@ func (t *Tunnel) Run(ctx context.Context) error {
 	if t.cfg.Port != nil {
 		t.spawn(func() { failed <- t.accept(t.cfg.Port, t.admit) })
 	}
-	t.spawn(t.keepTrust)
+	t.spawn(t.links.KeepTrust)
 	t.spawn(t.maintain)
 	var err error
 	select {
@@ -233,7 +217,7 @@ func (t *Tunnel) Run(ctx context.Context) error {
 	case err = <-failed:
 	}
 	t.leave()
-	t.v1.close()
+	t.v1.Close()
 	for end := time.Now().Add(t.cfg.Grace); t.busy() && time.Now().Before(end); {
 		time.Sleep(100 * time.Millisecond)
 	}
@@ -244,9 +228,7 @@ func (t *Tunnel) Run(ctx context.Context) error {
 
 // busy reports whether there are connections, or links that are about to close.
 func (t *Tunnel) busy() bool {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	return t.active.Load() > 0 || len(t.links) > 0 || t.udpSlots[directionOut].inUse() > 0
+	return t.active.Load() > 0 || !t.links.IsEmpty() || t.udpSlots[directionOut].inUse() > 0
 }
 
 // spawn starts a goroutine that Run waits for, unless it is too late.
@@ -274,9 +256,7 @@ func (t *Tunnel) stop() {
 	t.mu.Lock()
 	t.end() // spawn looks at it
 	t.mu.Unlock()
-	for _, l := range t.openLinks() {
-		_ = l.Close()
-	}
+	t.CutWhere(func(string) bool { return true })
 	for _, set := range []*bridgeSet{&t.connections, t.flows[directionOut], t.flows[directionIn]} {
 		for _, r := range set.list() { // later ones fail to start
 			r.abort()
@@ -307,7 +287,7 @@ func (t *Tunnel) accept(l net.Listener, admit func(net.Conn) (serve func())) err
 			if isOutOfFiles(err) {
 				t.metrics.refused.WithLabelValues(refusedFiles).Inc()
 			}
-			t.log.Warn("connection not accepted", "error", withoutPorts(err))
+			t.log.Warn("connection not accepted", "error", link.WithoutPorts(err))
 			time.Sleep(wait)
 			wait = min(2*wait, last)
 		}

@@ -9,6 +9,8 @@ import (
 	"sync"
 	"sync/atomic"
 	"time"
+
+	"github.com/isthmus-dns/isthmus/internal/tunnel/link"
 )
 
 const (
@@ -28,11 +30,11 @@ func (t *Tunnel) ForwardUDP(c net.PacketConn, to Target) {
 	if udp, ok := c.(*net.UDPConn); ok {
 		_ = udp.SetReadBuffer(flowQueue) // the kernel may grant less
 	}
-	s := &socket{conn: c, flows: map[netip.AddrPort]*flow{}, drop: func(reason string, n int) {
+	s := &udpSocket{conn: c, flows: map[netip.AddrPort]*flow{}, drop: func(reason string, n int) {
 		t.metrics.dropped.WithLabelValues(to.Service, reason).Add(float64(n))
 	}}
 	defer s.close()
-	b := make([]byte, maxPayload)
+	b := make([]byte, link.MaxPayload)
 	for {
 		n, from, err := c.ReadFrom(b)
 		if errors.Is(err, net.ErrClosed) {
@@ -48,8 +50,8 @@ func (t *Tunnel) ForwardUDP(c net.PacketConn, to Target) {
 	}
 }
 
-// socket sorts the datagrams that it receives by client port.
-type socket struct {
+// udpSocket sorts the datagrams that it receives by client port.
+type udpSocket struct {
 	conn net.PacketConn
 	drop func(reason string, n int)
 
@@ -59,7 +61,7 @@ type socket struct {
 }
 
 // enqueue queues a datagram. It returns its flow if that is new.
-func (s *socket) enqueue(b []byte, from *net.UDPAddr) (added *flow) {
+func (s *udpSocket) enqueue(b []byte, from *net.UDPAddr) (added *flow) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	f := s.flows[from.AddrPort()]
@@ -72,13 +74,13 @@ func (s *socket) enqueue(b []byte, from *net.UDPAddr) (added *flow) {
 		s.drop(dropQueue, 1)
 		return added
 	}
-	f.queue = append(f.queue, append(make(chunk, headerSize, headerSize+len(b)), b...))
+	f.queue = append(f.queue, append(make(link.Chunk, link.HeaderSize, link.HeaderSize+len(b)), b...))
 	f.account(queueCost + len(b))
 	f.notify()
 	return added
 }
 
-func (s *socket) close() {
+func (s *udpSocket) close() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for _, f := range s.flows {
@@ -86,19 +88,22 @@ func (s *socket) close() {
 	}
 }
 
-// flow is the datagrams of one client port. It is a side of a bridge, and an endpoint whose Read and Write take one datagram each.
+// flow is the datagrams of one client port. It is a side of a bridge, and a socket.Conn whose Read and Write take one datagram each.
 type flow struct {
-	socket    *socket
+	socket    *udpSocket
 	client    *net.UDPAddr
 	datagrams atomic.Int64  // from the client
 	wake      chan struct{} // one of the fields below has changed
 
 	// Guarded by the socket's lock.
-	queue    []chunk
+	queue    []link.Chunk
 	queued   int
 	deadline time.Time
 	closed   bool
 }
+
+// Datagrams counts those of the client, for protocol 1.
+func (f *flow) Datagrams() int64 { return f.datagrams.Load() }
 
 func (f *flow) account(bytes int) {
 	f.queued += bytes
@@ -112,7 +117,7 @@ func (f *flow) notify() {
 	}
 }
 
-func (f *flow) receive(int) (chunk, error) {
+func (f *flow) Receive(int) (link.Chunk, error) {
 	f.socket.mu.Lock()
 	defer f.socket.mu.Unlock()
 	for {
@@ -125,7 +130,7 @@ func (f *flow) receive(int) (chunk, error) {
 		case len(f.queue) > 0:
 			c := f.queue[0]
 			f.queue[0], f.queue = nil, f.queue[1:]
-			f.account(-queueCost - len(c.payload()))
+			f.account(-queueCost - len(c.Payload()))
 			return c, nil
 		case !f.deadline.IsZero():
 			late = time.After(time.Until(f.deadline))
@@ -141,12 +146,12 @@ func (f *flow) receive(int) (chunk, error) {
 
 func (f *flow) Read(b []byte) (int, error) {
 	for {
-		c, err := f.receive(maxPayload)
+		c, err := f.Receive(link.MaxPayload)
 		if err != nil {
 			return 0, err
 		}
-		if len(c.payload()) <= len(b) {
-			return copy(b, c.payload()), nil
+		if len(c.Payload()) <= len(b) {
+			return copy(b, c.Payload()), nil
 		}
 		f.socket.drop(dropQueue, 1) // protocol 1 is short of buffers
 	}
@@ -160,8 +165,8 @@ func (f *flow) Write(b []byte) (int, error) {
 	return n, err
 }
 
-func (f *flow) send(c chunk) error {
-	_, _ = f.Write(c.payload()) // a lost datagram does not end the flow
+func (f *flow) Send(c link.Chunk) error {
+	_, _ = f.Write(c.Payload()) // a lost datagram does not end the flow
 	return nil
 }
 
@@ -197,9 +202,8 @@ func (f *flow) closeLocked() {
 
 // A flow has no half-close and no reset: whatever ends a direction ends the flow.
 
-func (f *flow) waitGone(<-chan struct{}) error { return nil }
-func (f *flow) sendEnd() error                 { return f.Close() }
-func (f *flow) sendReset()                     { f.close() }
-func (f *flow) limitSend(time.Time)            {}
-func (f *flow) abort()                         { f.close() }
-func (f *flow) close()                         { _ = f.Close() }
+func (f *flow) WaitGone(<-chan struct{}) error { return nil }
+func (f *flow) SendEnd() error                 { return f.Close() }
+func (f *flow) SendReset()                     { _ = f.Close() }
+func (f *flow) LimitSend(time.Time)            {}
+func (f *flow) Abort()                         { _ = f.Close() }

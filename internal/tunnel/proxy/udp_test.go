@@ -12,7 +12,7 @@ import (
 
 // TestFlowClosesWhileItIsRead: whoever reads may take the last datagram that Close wants to drop.
 func TestFlowClosesWhileItIsRead(t *testing.T) {
-	s, client := &socket{drop: func(string, int) {}, flows: map[netip.AddrPort]*flow{}}, net.UDPAddrFromAddrPort(netip.MustParseAddrPort("10.0.0.1:1000"))
+	s, client := &udpSocket{drop: func(string, int) {}, flows: map[netip.AddrPort]*flow{}}, net.UDPAddrFromAddrPort(netip.MustParseAddrPort("10.0.0.1:1000"))
 	done := make(chan struct{})
 	go func() {
 		defer close(done)

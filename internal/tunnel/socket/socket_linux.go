@@ -1,4 +1,4 @@
-package proxy
+package socket
 
 import (
 	"net"
@@ -10,10 +10,10 @@ import (
 // tcpClose is TCP_CLOSE of Linux's net/tcp_states.h.
 const tcpClose = 7
 
-// aborted reports whether a connection that can still be written to, and at whose end a
+// Aborted reports whether a connection that can still be written to, and at whose end a
 // read has arrived, was reset. The system reports a reset once only: if that was to a
 // write, the next read sees an ordinary end.
-func aborted(c endpoint) bool {
+func Aborted(c Conn) bool {
 	tcp, ok := c.(*net.TCPConn)
 	if !ok {
 		return false
@@ -35,8 +35,8 @@ func tcpInfo(c *net.TCPConn) (info *unix.TCPInfo, closed bool) {
 	return info, closed
 }
 
-// answersKeepalive reports whether the peer sends data, or acknowledges a TCP keepalive. Another host that has got its address answers with a reset.
-func answersKeepalive(c endpoint) bool {
+// AnswersKeepalive reports whether the peer sends data, or acknowledges a TCP keepalive. Another host that has got its address answers with a reset.
+func AnswersKeepalive(c Conn) bool {
 	tcp, ok := c.(*net.TCPConn)
 	if !ok {
 		return false

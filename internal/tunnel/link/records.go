@@ -1,4 +1,4 @@
-package proxy
+package link
 
 import (
 	"errors"
@@ -7,8 +7,10 @@ import (
 )
 
 const (
-	// recordSize is what a small TLS record carries, and bulkSize the largest.
-	recordSize, bulkSize = 4 << 10, 16 << 10
+	// RecordSize is what a small TLS record carries.
+	RecordSize = 4 << 10
+	// BulkSize is what the largest one carries.
+	BulkSize = 16 << 10
 	// recordCost is what a record adds (RFC 8446 section 5.2: header, type and tag).
 	recordCost = 5 + 1 + 16
 )
@@ -80,8 +82,8 @@ func (r *records) settle() {
 	r.buffer, r.ahead = nil, nil
 }
 
-// writeRecords sends b in records of a size, with one system call. The buffer holds them meanwhile.
-func (l *link) writeRecords(b []byte, size int, buffer []byte) (err error) {
+// WriteRecords sends b in records of a size, with one system call. The buffer holds them meanwhile.
+func (l *Link) WriteRecords(b []byte, size int, buffer []byte) (err error) {
 	below := l.NetConn().(*records)
 	below.hold(buffer)
 	for len(b) > 0 && err == nil {
@@ -92,9 +94,9 @@ func (l *link) writeRecords(b []byte, size int, buffer []byte) (err error) {
 	return errors.Join(err, below.release())
 }
 
-// readRecords reads a part of a frame: a record, and what else has arrived whole.
-func (l *link) readRecords(b []byte) (n int, err error) {
-	if len(b) <= recordSize {
+// ReadRecords reads a part of a frame: a record, and what else has arrived whole.
+func (l *Link) ReadRecords(b []byte) (n int, err error) {
+	if len(b) <= RecordSize {
 		return l.Read(b)
 	}
 	below := l.NetConn().(*records)
@@ -104,7 +106,7 @@ func (l *link) readRecords(b []byte) (n int, err error) {
 		var more int
 		more, err = l.Read(b[n:])
 		n += more
-		if next := min(recordSize, len(b)-n); err != nil || next == 0 || len(below.ahead) < next+recordCost {
+		if next := min(RecordSize, len(b)-n); err != nil || next == 0 || len(below.ahead) < next+recordCost {
 			break
 		}
 	}

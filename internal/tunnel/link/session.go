@@ -1,4 +1,4 @@
-package proxy
+package link
 
 import (
 	"context"
@@ -13,15 +13,17 @@ import (
 )
 
 const (
-	// heartbeat is how often both ends ping each other. It also keeps NATs from forgetting the link.
-	heartbeat = time.Second
+	// Heartbeat is how often both ends ping each other. It also keeps NATs from forgetting the link.
+	Heartbeat = time.Second
 	// overdueAfter is the silence after which a link gets no new streams.
-	overdueAfter = 3 * heartbeat
+	overdueAfter = 3 * Heartbeat
 	// replyMargin is how much longer than two round trips a new stream may go unacknowledged before its link gets no more.
 	// It is Linux's minimum retransmission timeout, so one lost packet is tolerated.
 	replyMargin = 200 * time.Millisecond
-	// failoverTimeout is how long a connection waits for a cluster if it has another one to try.
-	failoverTimeout = 5 * time.Second
+	// FailoverTimeout is how long a connection waits for a cluster if it has another one to try.
+	FailoverTimeout = 5 * time.Second
+	// ConnectTimeout is how long a connection waits for its last cluster. Most clients give up sooner.
+	ConnectTimeout = time.Minute
 	// deadAfter is the silence after which a link is closed. TCP retransmits 25 s and 51 s after a loss, so connections
 	// survive an outage of 50 s.
 	deadAfter = 55 * time.Second
@@ -32,13 +34,13 @@ const (
 	// pathRate, in bytes per second, bounds a window to twice what 5 Gbit/s keep in flight. The multiplexer would also grow
 	// it for the delay in its own queues, which only gives a stalled reader more to hold.
 	pathRate = 1250e6
-	// openBacklog is how many streams of a link can be opened within one round trip.
-	openBacklog = 1024
+	// OpenBacklog is how many streams of a link can be opened within one round trip.
+	OpenBacklog = 1024
 )
 
 // session is a link of protocol 2.
 type session struct {
-	*link
+	*Link
 	mux      *yamux.Session
 	out      *batchWriter
 	lastRead atomic.Int64 // since started
@@ -49,15 +51,15 @@ type session struct {
 }
 
 // newSession starts the multiplexer on a link.
-func (t *Tunnel) newSession(l *link, start func(net.Conn, *yamux.Config, func() (yamux.MemoryManager, error)) (*yamux.Session, error)) (*session, error) {
+func (set *Set) newSession(l *Link, start func(net.Conn, *yamux.Config, func() (yamux.MemoryManager, error)) (*yamux.Session, error)) (*session, error) {
 	c := yamux.DefaultConfig()
 	c.LogOutput = io.Discard // errors reach the streams
-	c.EnableKeepAlive, c.MeasureRTTInterval, c.ConnectionWriteTimeout = false, heartbeat, 2*deadAfter
-	c.AcceptBacklog, c.MaxIncomingStreams = openBacklog, uint32(t.cfg.Limits.Links+2*t.cfg.Limits.Flows)
+	c.EnableKeepAlive, c.MeasureRTTInterval, c.ConnectionWriteTimeout = false, Heartbeat, 2*deadAfter
+	c.AcceptBacklog, c.MaxIncomingStreams = OpenBacklog, uint32(set.MaxStreams)
 	c.ReadBufSize, c.MaxStreamWindowSize = 0, maxWindow // TLS has a buffer
-	s := &session{link: l, out: newBatchWriter(l), started: time.Now()}
+	s := &session{Link: l, out: newBatchWriter(l), started: time.Now()}
 	var err error
-	if s.mux, err = start(s, c, func() (yamux.MemoryManager, error) { return &window{budget: &t.windows, session: s}, nil }); err != nil {
+	if s.mux, err = start(s, c, func() (yamux.MemoryManager, error) { return &window{budget: &set.windows, session: s}, nil }); err != nil {
 		_ = l.Close()
 	}
 	return s, err
@@ -65,7 +67,7 @@ func (t *Tunnel) newSession(l *link, start func(net.Conn, *yamux.Config, func() 
 
 // Read implements net.Conn for the multiplexer.
 func (s *session) Read(b []byte) (int, error) {
-	n, err := s.readRecords(b)
+	n, err := s.ReadRecords(b)
 	if n > 0 {
 		s.lastRead.Store(int64(time.Since(s.started)))
 		s.asked.Store(0)
@@ -110,7 +112,7 @@ func (s *session) pathWindow() int64 {
 // sendDrain tells the peer that the link takes no more streams. It arrives after all that was written before.
 func (s *session) sendDrain(ctx context.Context) {
 	if stream, err := s.mux.OpenStream(ctx); err == nil { // otherwise the link is closed
-		_, _ = stream.Write(request{drain: true}.frame())
+		_, _ = stream.Write(Request{Drain: true}.Frame())
 		_ = stream.Close()
 	}
 }
@@ -118,7 +120,7 @@ func (s *session) sendDrain(ctx context.Context) {
 // supervise calls check every heartbeat until the link is closed. It closes a link that is dead.
 func (s *session) supervise(check func()) {
 	defer func() { _ = s.mux.Close() }()
-	tick := time.NewTicker(heartbeat)
+	tick := time.NewTicker(Heartbeat)
 	defer tick.Stop()
 	for s.silence() < deadAfter {
 		select {

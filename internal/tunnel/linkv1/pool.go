@@ -1,4 +1,4 @@
-package proxy
+package linkv1
 
 import (
 	"cmp"
@@ -8,68 +8,75 @@ import (
 	"slices"
 	"sync"
 	"time"
+
+	"github.com/isthmus-dns/isthmus/internal/tunnel/link"
 )
 
 const (
-	// v1Idle is how many links without a connection wait for each peer, so that a connection rarely has
+	// idleLinks is how many links without a connection wait for each peer, so that a connection rarely has
 	// to make one. New ones are made when half of them are in use. Links of connections that have
-	// ended wait, too, for v1IdleTime.
-	v1Idle     = 4
-	v1IdleTime = time.Minute
-	// v1DownTime is how long a peer that could not be reached is only tried after all others.
-	v1DownTime = 10 * time.Second
-	// v1Dials is how many connections make a link at once. More would wait for the processor, until
+	// ended wait, too, for idleTime.
+	idleLinks = 4
+	idleTime  = time.Minute
+	// downTime is how long a peer that could not be reached is only tried after all others.
+	downTime = 10 * time.Second
+	// maxDials is how many connections make a link at once. More would wait for the processor, until
 	// the first ones are given up. Over 50 ms that makes 3,000 links a second.
-	v1Dials = 512
+	maxDials = 512
 )
 
-// v1Pool has idle links of protocol 1, by peer. Each has sent a heartbeat in the last moments.
-type v1Pool struct {
-	t *Tunnel
+// Pool has idle links of protocol 1, by peer. Each has sent a heartbeat in the last moments.
+type Pool struct {
+	links *link.Set
 	// Each UDP flow keeps a large buffer at the server's end, so flows have a budget of their own.
-	buffers, datagrams v1Buffers
+	buffers, datagrams buffers
 
 	mu     sync.Mutex
 	closed bool
-	peers  map[Peer]*v1Peer
+	peers  map[link.Peer]*peerState
 }
 
-// v1Peer is what is known of a peer.
-type v1Peer struct {
-	idle     []*v1Link // the one that waits longest first
-	coming   int       // links that will be idle soon
+// peerState is what is known of a peer.
+type peerState struct {
+	idle     []*Link // the one that waits longest first
+	coming   int     // links that will be idle soon
 	lastUsed time.Time
 	down     time.Time // since when it can't be reached
 	dials    chan struct{}
 }
 
-// inOrder returns the peers with those last that could not be reached a moment ago.
-func (s *v1Pool) inOrder(peers []Peer) []Peer {
+// NewPool makes a Pool whose connections share so many large buffers.
+func NewPool(links *link.Set, large int) *Pool {
+	return &Pool{links: links, peers: map[link.Peer]*peerState{}, buffers: buffers{limit: int64(large)}, datagrams: buffers{limit: int64(large / 4)}}
+}
+
+// InOrder returns the peers with those last that could not be reached a moment ago.
+func (s *Pool) InOrder(peers []link.Peer) []link.Peer {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	isDown := func(p Peer) int {
+	isDown := func(p link.Peer) int {
 		if s.isDownLocked(p) {
 			return 1
 		}
 		return 0
 	}
-	return slices.SortedStableFunc(slices.Values(peers), func(a, b Peer) int { return cmp.Compare(isDown(a), isDown(b)) })
+	return slices.SortedStableFunc(slices.Values(peers), func(a, b link.Peer) int { return cmp.Compare(isDown(a), isDown(b)) })
 }
 
-// allDown reports whether none of the peers could be reached a moment ago.
-func (s *v1Pool) allDown(peers []Peer) bool {
+// AllDown reports whether none of the peers could be reached a moment ago.
+func (s *Pool) AllDown(peers []link.Peer) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return !slices.ContainsFunc(peers, func(p Peer) bool { return !s.isDownLocked(p) })
+	return !slices.ContainsFunc(peers, func(p link.Peer) bool { return !s.isDownLocked(p) })
 }
 
-func (s *v1Pool) isDownLocked(p Peer) bool {
+func (s *Pool) isDownLocked(p link.Peer) bool {
 	k := s.peers[p]
-	return k != nil && time.Since(k.down) < v1DownTime
+	return k != nil && time.Since(k.down) < downTime
 }
 
 // take returns a link for a connection, and whether it was idle.
-func (s *v1Pool) take(peer Peer) (l *v1Link, reused bool, err error) {
+func (s *Pool) take(peer link.Peer) (l *Link, reused bool, err error) {
 	began := time.Now()
 	l, k := s.idle(peer)
 	if l != nil {
@@ -81,7 +88,7 @@ func (s *v1Pool) take(peer Peer) (l *v1Link, reused bool, err error) {
 		return l, true, nil
 	}
 	if s.downSince(k).After(began) {
-		return nil, false, errDown
+		return nil, false, link.ErrDown
 	}
 	if l, err = s.dial(peer); err == nil {
 		s.listen(l)
@@ -90,7 +97,7 @@ func (s *v1Pool) take(peer Peer) (l *v1Link, reused bool, err error) {
 }
 
 // idle takes the idle link that was used last, if there is one.
-func (s *v1Pool) idle(peer Peer) (*v1Link, *v1Peer) {
+func (s *Pool) idle(peer link.Peer) (*Link, *peerState) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	k := s.peerLocked(peer)
@@ -100,7 +107,7 @@ func (s *v1Pool) idle(peer Peer) (*v1Link, *v1Peer) {
 		last := len(k.idle) - 1
 		l := k.idle[last]
 		k.idle = k.idle[:last]
-		if !l.isStale() {
+		if !l.IsStale() {
 			return l, k
 		}
 		_ = l.Close()
@@ -108,21 +115,21 @@ func (s *v1Pool) idle(peer Peer) (*v1Link, *v1Peer) {
 	return nil, k
 }
 
-func (s *v1Pool) downSince(k *v1Peer) time.Time {
+func (s *Pool) downSince(k *peerState) time.Time {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return k.down
 }
 
-func (s *v1Pool) peerLocked(peer Peer) *v1Peer {
+func (s *Pool) peerLocked(peer link.Peer) *peerState {
 	k := s.peers[peer]
 	if k == nil {
 		for p, old := range s.peers { // addresses come and go
-			if len(old.idle)+old.coming == 0 && time.Since(old.lastUsed) > warmTime {
+			if len(old.idle)+old.coming == 0 && time.Since(old.lastUsed) > link.WarmTime {
 				delete(s.peers, p)
 			}
 		}
-		k = &v1Peer{dials: make(chan struct{}, v1Dials)}
+		k = &peerState{dials: make(chan struct{}, maxDials)}
 		s.peers[peer] = k
 	}
 	return k
@@ -130,14 +137,14 @@ func (s *v1Pool) peerLocked(peer Peer) *v1Peer {
 
 // refillLocked makes new idle links for a peer that is in use. If one fails, the next connection
 // tries again.
-func (s *v1Pool) refillLocked(peer Peer, k *v1Peer) {
-	if s.closed || time.Since(k.lastUsed) > warmTime || len(k.idle)+k.coming >= v1Idle/2 {
+func (s *Pool) refillLocked(peer link.Peer, k *peerState) {
+	if s.closed || time.Since(k.lastUsed) > link.WarmTime || len(k.idle)+k.coming >= idleLinks/2 {
 		return
 	}
-	for len(k.idle)+k.coming < v1Idle {
-		if !s.t.spawn(func() {
+	for len(k.idle)+k.coming < idleLinks {
+		if !s.links.Spawn(func() {
 			if l, err := s.dial(peer); err == nil {
-				s.put(l)
+				s.Put(l)
 			}
 			s.mu.Lock()
 			defer s.mu.Unlock()
@@ -150,18 +157,18 @@ func (s *v1Pool) refillLocked(peer Peer, k *v1Peer) {
 }
 
 // dial opens a link and remembers whether the peer can be reached.
-func (s *v1Pool) dial(peer Peer) (*v1Link, error) {
-	ctx, cancel := context.WithTimeout(s.t.ended, v1Silence)
+func (s *Pool) dial(peer link.Peer) (*Link, error) {
+	ctx, cancel := context.WithTimeout(s.links.Ended, maxSilence)
 	defer cancel()
-	l, err := s.t.dialLink(ctx, peer, Proto)
+	l, err := s.links.Dial(ctx, peer, link.Proto)
 	if s.note(peer, err == nil); err != nil {
 		return nil, err
 	}
-	return newV1Link(l), nil
+	return NewLink(l), nil
 }
 
 // note remembers whether a peer can be reached.
-func (s *v1Pool) note(peer Peer, up bool) {
+func (s *Pool) note(peer link.Peer, up bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	k := s.peerLocked(peer)
@@ -171,56 +178,56 @@ func (s *v1Pool) note(peer Peer, up bool) {
 	}
 }
 
-// put makes a link idle as soon as the server's end is ready. That end may still notice
+// Put makes a link idle as soon as the server's end is ready. That end may still notice
 // that the last connection has failed, and close the link.
-func (s *v1Pool) put(l *v1Link) {
+func (s *Pool) Put(l *Link) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.closed || l.isStale() {
+	if s.closed || l.IsStale() {
 		_ = l.Close()
 		return
 	}
 	l.returning = true
-	s.peerLocked(l.peer).coming++
+	s.peerLocked(l.Peer).coming++
 	s.listen(l)
 }
 
 // listen waits for the response to a link's next connection.
-func (s *v1Pool) listen(l *v1Link) {
-	next := make(chan v1Reply, 1)
+func (s *Pool) listen(l *Link) {
+	next := make(chan reply, 1)
 	l.reply = next
-	if !s.t.spawn(func() {
+	if !s.links.Spawn(func() {
 		a, err := l.awaitResponse(func() { s.onHeartbeat(l) })
 		s.remove(l, errors.Is(err, os.ErrDeadlineExceeded))
-		next <- v1Reply{a, err}
+		next <- reply{a, err}
 	}) {
-		next <- v1Reply{err: errLeaving}
+		next <- reply{err: link.ErrLeaving}
 	}
 }
 
 // onHeartbeat makes a returning link idle. An idle one is closed if it is
 // not needed.
-func (s *v1Pool) onHeartbeat(l *v1Link) {
+func (s *Pool) onHeartbeat(l *Link) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	k := s.peerLocked(l.peer)
+	k := s.peerLocked(l.Peer)
 	at := slices.Index(k.idle, l)
-	extra := len(k.idle) > v1Idle && time.Since(l.idleSince) > v1IdleTime || time.Since(k.lastUsed) > warmTime
+	extra := len(k.idle) > idleLinks && time.Since(l.idleSince) > idleTime || time.Since(k.lastUsed) > link.WarmTime
 	switch {
 	case l.returning && !s.closed:
 		l.returning, l.idleSince = false, time.Now()
 		k.coming--
 		k.idle = append(k.idle, l)
-	case l.returning, at >= 0 && (extra || l.isStale()):
+	case l.returning, at >= 0 && (extra || l.IsStale()):
 		_ = l.Close() // remove does the rest
 	}
 }
 
 // remove closes an idle link that has ended, and may replace it.
-func (s *v1Pool) remove(l *v1Link, silent bool) {
+func (s *Pool) remove(l *Link, silent bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	k := s.peerLocked(l.peer)
+	k := s.peerLocked(l.Peer)
 	at := slices.Index(k.idle, l)
 	switch {
 	case l.returning:
@@ -228,7 +235,7 @@ func (s *v1Pool) remove(l *v1Link, silent bool) {
 		k.coming--
 	case at >= 0:
 		k.idle = slices.Delete(k.idle, at, at+1)
-		s.refillLocked(l.peer, k)
+		s.refillLocked(l.Peer, k)
 	default:
 		return // it has a connection
 	}
@@ -238,8 +245,8 @@ func (s *v1Pool) remove(l *v1Link, silent bool) {
 	}
 }
 
-// close ends all links without a connection.
-func (s *v1Pool) close() {
+// Close ends all links without a connection.
+func (s *Pool) Close() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.closed = true

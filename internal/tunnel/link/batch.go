@@ -1,4 +1,4 @@
-package proxy
+package link
 
 import "runtime"
 
@@ -8,24 +8,24 @@ const batchSize = 1200
 // batchWriter merges the small frames of a link into one TLS record and one system call. The multiplexer writes each frame by
 // itself, and a short connection has about ten. There is no timer: a batch leaves when it is full, or no other goroutine has work.
 type batchWriter struct {
-	link *link
+	link *Link
 	// lock guards the rest, and is held while the link is written to, which may take long.
 	lock      chan struct{}
 	pending   []byte
 	scheduled bool
 }
 
-func newBatchWriter(l *link) *batchWriter { return &batchWriter{link: l, lock: make(chan struct{}, 1)} }
+func newBatchWriter(l *Link) *batchWriter { return &batchWriter{link: l, lock: make(chan struct{}, 1)} }
 
 // Write queues or sends a frame. If a queued one cannot be sent, the link is closed.
 func (w *batchWriter) Write(b []byte) (int, error) {
 	w.lock <- struct{}{}
 	defer func() { <-w.lock }()
-	if len(b) > bulkSize {
+	if len(b) > BulkSize {
 		w.flush()
 		buffer := large.Get().(*[largeSize]byte)
 		defer large.Put(buffer)
-		return len(b), w.link.writeRecords(b, bulkSize, buffer[:])
+		return len(b), w.link.WriteRecords(b, BulkSize, buffer[:])
 	}
 	switch w.pending = append(w.pending, b...); {
 	case len(w.pending) >= batchSize:

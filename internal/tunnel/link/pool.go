@@ -1,4 +1,4 @@
-package proxy
+package link
 
 import (
 	"context"
@@ -27,22 +27,17 @@ const (
 	relayedLinkAge = 2 * time.Minute
 	// maxDraining stops that replacement while long connections hold so many old links: a NAT may have only 64 ports.
 	maxDraining = 8
-	// warmTime is how long links are kept after the last connection to their cluster.
-	warmTime = time.Hour
+	// WarmTime is how long links are kept after the last connection to their cluster.
+	WarmTime = time.Hour
 	// dialStagger is the delay between the addresses of a cluster (RFC 8305 section 5).
 	dialStagger = 250 * time.Millisecond
 	// redialAfter is the pause after a failed dial, and reprobeAfter after one that found protocol 1.
 	redialAfter, reprobeAfter = 200 * time.Millisecond, time.Minute
 )
 
-var (
-	errProtocol1 = errors.New("the cluster speaks only protocol 1")
-	errDown      = errors.New("the cluster did not answer a moment ago")
-)
-
-// pool has the shared links to one remote cluster.
-type pool struct {
-	t       *Tunnel
+// Pool has the shared links to one remote cluster.
+type Pool struct {
+	set     *Set
 	created time.Time
 
 	mu       sync.Mutex
@@ -74,27 +69,48 @@ const (
 	linkClosing            // its last stream has ended, and the peer was asked to close it
 )
 
-// poolOf returns the pool for some addresses of one cluster.
-func (t *Tunnel) poolOf(addrs []Peer) *pool {
-	p, _ := t.pools.LoadOrCompute(addrs[0].Cluster, func() *pool { return &pool{t: t, created: time.Now()} })
+// PoolOf returns the pool for some addresses of one cluster.
+func (set *Set) PoolOf(addrs []Peer) *Pool {
+	p, _ := set.pools.LoadOrCompute(addrs[0].Cluster, func() *Pool { return &Pool{set: set, created: time.Now()} })
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.addrs = addrs
 	return p
 }
 
-// isDown reports whether the cluster has no working link, and did not answer lately. Dials in the background end that.
-func (p *pool) isDown() bool {
+// LastSeen returns when something last arrived on a shared link to a cluster: every second while one works. It is zero if the
+// cluster has not been used lately.
+func (set *Set) LastSeen(cluster string) time.Time {
+	p, ok := set.pools.Load(cluster)
+	if !ok {
+		return time.Time{}
+	}
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if p.best() != nil || errors.Is(p.failure, errProtocol1) {
+	return p.lastSeen
+}
+
+// Maintain replaces the links that are gone, and forgets unused pools. Call it every Heartbeat.
+func (set *Set) Maintain() {
+	for cluster, p := range set.pools.Range {
+		if !p.maintain() {
+			set.pools.Delete(cluster)
+		}
+	}
+}
+
+// IsDown reports whether the cluster has no working link, and did not answer lately. Dials in the background end that.
+func (p *Pool) IsDown() bool {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if p.best() != nil || errors.Is(p.failure, ErrProtocol1) {
 		return false
 	}
 	return p.failure != nil || slices.ContainsFunc(p.links, func(l *pooled) bool { return l.state == linkActive && l.silence() > overdueAfter })
 }
 
 // acquire returns the best link for a connection that arrived at a time, and dials if there is none. Call release afterwards.
-func (p *pool) acquire(ctx context.Context, arrived time.Time) (*pooled, error) {
+func (p *Pool) acquire(ctx context.Context, arrived time.Time) (*pooled, error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.lastUsed = time.Now()
@@ -105,12 +121,12 @@ func (p *pool) acquire(ctx context.Context, arrived time.Time) (*pooled, error) 
 			l.streams++
 			p.grow()
 			return l, nil
-		case errors.Is(p.failure, errProtocol1):
+		case errors.Is(p.failure, ErrProtocol1):
 			p.grow()
 			return nil, p.failure
 		case p.failure != nil && (waited || p.dialing == nil && time.Now().Before(p.nextDial)):
 			if p.failedAt.Before(arrived) { // its cause may be gone
-				return nil, errDown
+				return nil, ErrDown
 			}
 			return nil, p.failure
 		}
@@ -123,7 +139,7 @@ func (p *pool) acquire(ctx context.Context, arrived time.Time) (*pooled, error) 
 
 // await releases the lock until a dial has ended, which it reports. If links are only late with a reply, it returns early to let
 // the caller look at them again. Meanwhile no byte of the client has left, so the connection can still go to another cluster.
-func (p *pool) await(ctx context.Context, linksAreLate bool) (dialed bool) {
+func (p *Pool) await(ctx context.Context, linksAreLate bool) (dialed bool) {
 	var dialing <-chan struct{}
 	var recheck <-chan time.Time
 	if p.usable() < maxLinks {
@@ -143,7 +159,7 @@ func (p *pool) await(ctx context.Context, linksAreLate bool) (dialed bool) {
 	return false
 }
 
-func (p *pool) release(l *pooled) {
+func (p *Pool) release(l *pooled) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	l.streams--
@@ -151,7 +167,7 @@ func (p *pool) release(l *pooled) {
 }
 
 // drain stops new streams on a link.
-func (p *pool) drain(l *pooled) {
+func (p *Pool) drain(l *pooled) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	l.state = max(l.state, linkDraining)
@@ -159,18 +175,18 @@ func (p *pool) drain(l *pooled) {
 }
 
 // closeIfDrained leaves the closing to the peer: only that end knows when our last bytes have arrived.
-func (p *pool) closeIfDrained(l *pooled) {
+func (p *Pool) closeIfDrained(l *pooled) {
 	if l.state == linkDraining && l.streams == 0 {
 		l.state = linkClosing
-		p.t.spawn(func() { l.sendDrain(p.t.ended) })
+		p.set.Spawn(func() { l.sendDrain(p.set.Ended) })
 	}
 }
 
 func (l *pooled) isUsable() bool {
-	return l.state == linkActive && l.silence() <= overdueAfter && !l.isStale() && !l.mux.IsClosed()
+	return l.state == linkActive && l.silence() <= overdueAfter && !l.IsStale() && !l.mux.IsClosed()
 }
 
-func (p *pool) usable() (n int) {
+func (p *Pool) usable() (n int) {
 	for _, l := range p.links {
 		if l.isUsable() {
 			n++
@@ -181,7 +197,7 @@ func (p *pool) usable() (n int) {
 
 // best returns the usable link with the fewest streams among those without a bulk transfer, or else the slowest.
 // It skips links whose reply is overdue.
-func (p *pool) best() (best *pooled) {
+func (p *Pool) best() (best *pooled) {
 	load := func(l *pooled) int64 {
 		if l.rate >= bulkRate {
 			return l.rate << 20 // more than any number of streams
@@ -197,8 +213,8 @@ func (p *pool) best() (best *pooled) {
 }
 
 // grow dials another link in the background if the pool needs one.
-func (p *pool) grow() {
-	if p.dialing != nil || p.closed || p.t.leaving.Err() != nil || time.Now().Before(p.nextDial) || time.Since(p.lastUsed) > warmTime {
+func (p *Pool) grow() {
+	if p.dialing != nil || p.closed || p.set.Leaving.Err() != nil || time.Now().Before(p.nextDial) || time.Since(p.lastUsed) > WarmTime {
 		return
 	}
 	if n, l := p.usable(), p.best(); n < minLinks || n < maxLinks && l != nil && l.rate >= bulkRate {
@@ -207,41 +223,41 @@ func (p *pool) grow() {
 }
 
 // dial starts a dial unless one runs, and returns the channel that is closed when it ends.
-func (p *pool) dial() <-chan struct{} {
+func (p *Pool) dial() <-chan struct{} {
 	if p.dialing != nil {
 		return p.dialing
 	}
 	done, addrs, began := make(chan struct{}), p.addrs, time.Now()
 	p.dialing = done
-	if !p.t.spawn(func() {
-		s, err := p.t.dialSession(addrs)
+	if !p.set.Spawn(func() {
+		s, err := p.set.dialSession(addrs)
 		p.add(s, err, began)
 	}) {
-		p.dialing, p.failure = nil, errLeaving
+		p.dialing, p.failure = nil, ErrLeaving
 		close(done)
 	}
 	return done
 }
 
 // add takes the result of a dial.
-func (p *pool) add(s *session, err error, began time.Time) {
+func (p *Pool) add(s *session, err error, began time.Time) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	close(p.dialing)
 	p.dialing, p.failure, p.failedAt = nil, err, began
 	switch {
-	case errors.Is(err, errProtocol1):
+	case errors.Is(err, ErrProtocol1):
 		p.nextDial = time.Now().Add(reprobeAfter)
 	case err != nil:
 		p.nextDial = time.Now().Add(redialAfter)
 	default:
 		age := linkAge
-		if s.peer.Via != "" {
+		if s.Peer.Via != "" {
 			age = relayedLinkAge
 		}
 		l := &pooled{session: s, retire: time.Now().Add(age + rand.N(age/2))}
 		p.links = append(p.links, l)
-		if !p.t.spawn(func() { p.run(l) }) {
+		if !p.set.Spawn(func() { p.run(l) }) {
 			_ = l.Close()
 		}
 		p.grow()
@@ -249,9 +265,9 @@ func (p *pool) add(s *session, err error, began time.Time) {
 }
 
 // run looks after a link until it is closed.
-func (p *pool) run(l *pooled) {
-	p.t.spawn(func() { p.acceptDrain(l) })
-	defer context.AfterFunc(p.t.leaving, func() { p.drain(l) })()
+func (p *Pool) run(l *pooled) {
+	p.set.Spawn(func() { p.acceptDrain(l) })
+	defer context.AfterFunc(p.set.Leaving, func() { p.drain(l) })()
 	var counted int64
 	l.supervise(func() {
 		p.mu.Lock()
@@ -261,12 +277,12 @@ func (p *pool) run(l *pooled) {
 		}
 		moved := l.moved.Load()
 		l.rate, counted = moved-counted, moved
-		old := time.Now().After(l.retire) && len(p.links)-p.usable() < maxDraining && (p.usable() > 1 || time.Since(p.lastUsed) > warmTime)
-		if old || l.isStale() || p.closed || p.t.leaving.Err() != nil {
+		old := time.Now().After(l.retire) && len(p.links)-p.usable() < maxDraining && (p.usable() > 1 || time.Since(p.lastUsed) > WarmTime)
+		if old || l.IsStale() || p.closed || p.set.Leaving.Err() != nil {
 			l.state = max(l.state, linkDraining)
 			p.closeIfDrained(l)
 		}
-		if l.state == linkClosing && l.silence() > failoverTimeout && p.t.leaving.Err() != nil {
+		if l.state == linkClosing && l.silence() > FailoverTimeout && p.set.Leaving.Err() != nil {
 			_ = l.Close() // a process that ends does not wait for a dead peer
 		}
 	})
@@ -276,14 +292,14 @@ func (p *pool) run(l *pooled) {
 }
 
 // acceptDrain handles the streams that the accepting end opens. Only one that drains the link is expected.
-func (p *pool) acceptDrain(l *pooled) {
+func (p *Pool) acceptDrain(l *pooled) {
 	for {
 		stream, err := l.mux.AcceptStream()
 		if err != nil {
 			return
 		}
-		_ = stream.SetReadDeadline(time.Now().Add(failoverTimeout))
-		if r, err := readMessage(stream, parseRequest); err == nil && r.drain {
+		_ = stream.SetReadDeadline(time.Now().Add(FailoverTimeout))
+		if r, err := readMessage(stream, ParseRequest); err == nil && r.Drain {
 			p.drain(l)
 		}
 		_ = stream.Reset()
@@ -291,50 +307,50 @@ func (p *pool) acceptDrain(l *pooled) {
 }
 
 // maintain replaces the links that are gone. It returns false when the pool is no longer needed.
-func (p *pool) maintain() bool {
+func (p *Pool) maintain() bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.closed = min(time.Since(p.created), time.Since(p.lastUsed)) > warmTime && len(p.links) == 0 && p.dialing == nil
-	if !errors.Is(p.failure, errProtocol1) { // its next connection finds out whether the cluster was upgraded
+	p.closed = min(time.Since(p.created), time.Since(p.lastUsed)) > WarmTime && len(p.links) == 0 && p.dialing == nil
+	if !errors.Is(p.failure, ErrProtocol1) { // its next connection finds out whether the cluster was upgraded
 		p.grow()
 	}
 	return !p.closed
 }
 
 // dialSession races the addresses of a cluster, and starts a session on the first link that is accepted.
-func (t *Tunnel) dialSession(addrs []Peer) (*session, error) {
-	ctx, cancel := context.WithTimeout(t.ended, failoverTimeout)
+func (set *Set) dialSession(addrs []Peer) (*session, error) {
+	ctx, cancel := context.WithTimeout(set.Ended, FailoverTimeout)
 	defer cancel()
-	l, err := dial.Race(ctx, len(addrs), dialStagger, func(ctx context.Context, i int) (*link, error) {
-		l, err := t.dialAccepted(ctx, addrs[i])
+	l, err := dial.Race(ctx, len(addrs), dialStagger, func(ctx context.Context, i int) (*Link, error) {
+		l, err := set.dialAccepted(ctx, addrs[i])
 		if err != nil && !errors.Is(ctx.Err(), context.Canceled) {
-			t.logUnreachable(addrs[i], err)
+			set.LogUnreachable(addrs[i], err)
 		}
 		return l, err
 	})
 	if err != nil {
 		return nil, err
 	}
-	if l.protocol() == Proto {
-		t.v1.put(newV1Link(l))
-		return nil, errProtocol1
+	if l.Protocol() == Proto {
+		set.OnProtocol1(l)
+		return nil, ErrProtocol1
 	}
-	return t.newSession(l, yamux.Client)
+	return set.newSession(l, yamux.Client)
 }
 
 // dialAccepted dials a link. In protocol 2 it also waits for the peer's verdict, because TLS 1.3 gives the client none.
-func (t *Tunnel) dialAccepted(ctx context.Context, peer Peer) (*link, error) {
-	l, err := t.dialLink(ctx, peer, t.cfg.Protocols...)
-	if err != nil || l.protocol() == Proto {
+func (set *Set) dialAccepted(ctx context.Context, peer Peer) (*Link, error) {
+	l, err := set.Dial(ctx, peer, set.Protocols...)
+	if err != nil || l.Protocol() == Proto {
 		return l, err
 	}
 	stop := context.AfterFunc(ctx, func() { _ = l.Close() })
-	r, err := readMessage(l, parseResponse)
+	r, err := readMessage(l, ParseResponse)
 	switch {
 	case !stop():
 		err = ctx.Err()
-	case err == nil && r.status != accepted:
-		err = fmt.Errorf("link refused: %.200q", r.reason)
+	case err == nil && r.Status != Accepted:
+		err = fmt.Errorf("link refused: %.200q", r.Reason)
 	}
 	if err != nil {
 		_ = l.Close()
@@ -343,10 +359,11 @@ func (t *Tunnel) dialAccepted(ctx context.Context, peer Peer) (*link, error) {
 	return l, nil
 }
 
-func (t *Tunnel) logUnreachable(peer Peer, err error) {
-	if refusesCertificate(err) {
-		t.log.Warn("cluster refuses our certificate, and its log has the reason", "cluster", peer.Cluster, "address", peer.Addr)
+// LogUnreachable logs why a link to a peer has failed.
+func (set *Set) LogUnreachable(peer Peer, err error) {
+	if RefusesCertificate(err) {
+		set.Log.Warn("cluster refuses our certificate, and its log has the reason", "cluster", peer.Cluster, "address", peer.Addr)
 	} else {
-		t.log.Warn("cluster not reached", "cluster", peer.Cluster, "address", peer.Addr, "error", withoutPorts(err))
+		set.Log.Warn("cluster not reached", "cluster", peer.Cluster, "address", peer.Addr, "error", WithoutPorts(err))
 	}
 }

@@ -1,0 +1,67 @@
+package linkv1
+
+import (
+	"errors"
+	"os"
+
+	"github.com/isthmus-dns/isthmus/internal/tunnel/link"
+)
+
+// Open sends a request to a peer, with the errors of link.Pool.Open. It returns a link if the response is Accepted.
+func (s *Pool) Open(peer link.Peer, r link.Request, early *link.Early) (*Link, link.Response, error) {
+	for {
+		l, reused, err := s.take(peer)
+		if err != nil {
+			s.links.LogUnreachable(peer, err)
+			return nil, link.Response{}, err
+		}
+		answer, sent := l.exchange(link.Request{Target: r.Target, Trace: r.Trace}, early)
+		switch {
+		case answer.err == nil && answer.Status == link.Accepted:
+			return l, answer.Response, nil
+		case answer.err == nil && answer.Status != link.Draining:
+			if l.send(link.EndFrame) == nil {
+				s.Put(l)
+			} else {
+				_ = l.Close()
+			}
+			return nil, answer.Response, nil
+		}
+		_ = l.Close()
+		switch {
+		case link.RefusesCertificate(answer.err):
+			s.links.LogUnreachable(peer, answer.err)
+			return nil, link.Response{}, link.ErrCertificate
+		case errors.Is(answer.err, os.ErrDeadlineExceeded):
+			s.note(peer, false)
+			reused = false // other links will not do better
+		}
+		switch {
+		case answer.err != nil && sent && early.Len() > 0 && !r.UDP: // datagrams may arrive twice
+			return nil, link.Response{}, link.ErrLost
+		case !reused, early.ClientGone():
+			return nil, link.Response{}, link.ErrDown
+		}
+	}
+}
+
+// exchange sends the request and the client's first bytes, and waits for the response. A new link gets nothing before its
+// first heartbeat. If it breaks earlier, it is certain that nothing was delivered.
+func (l *Link) exchange(req link.Request, early *link.Early) (r reply, sent bool) {
+	select {
+	case r = <-l.reply:
+		if r.err == nil && r.Status == link.Accepted {
+			r.err = link.ErrFrame
+		}
+		return r, false
+	case <-l.ready:
+	}
+	if err := l.send(early.After(req)); err != nil {
+		return reply{err: err}, true
+	}
+	defer early.Forward(l, func() {})()
+	if r = <-l.reply; r.err != nil {
+		_ = l.Close() // a write may wait for it
+	}
+	return r, true
+}
