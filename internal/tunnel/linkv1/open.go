@@ -2,7 +2,10 @@ package linkv1
 
 import (
 	"errors"
+	"net"
 	"os"
+	"sync"
+	"time"
 
 	"github.com/isthmus-dns/isthmus/internal/tunnel/link"
 )
@@ -65,3 +68,65 @@ func (l *Link) exchange(req link.Request, early *link.Early) (r reply, sent bool
 	}
 	return r, true
 }
+
+// side is a TCP connection on a link, for a caller that has no socket to give to Carry.
+type side struct {
+	pool *Pool
+	link *Link
+	end  sync.Once // afterwards the link is closed, or belongs to the pool
+
+	mu      sync.Mutex // held while the link is written to
+	sentEnd bool
+}
+
+// Side returns the connection on a link from Open. Close it only after both directions have ended.
+func (s *Pool) Side(l *Link) link.Side {
+	c := &side{pool: s, link: l}
+	c.sendHeartbeats()
+	return c
+}
+
+func (s *side) sendHeartbeats() {
+	time.AfterFunc(tick, func() {
+		if s.write(link.EmptyFrame, false) == nil {
+			s.sendHeartbeats()
+		}
+	})
+}
+
+func (s *side) write(frame []byte, isLast bool) error {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.sentEnd {
+		return net.ErrClosed
+	}
+	s.sentEnd = isLast
+	_, err := s.link.Write(frame)
+	return err
+}
+
+func (s *side) Receive(int) (link.Chunk, error) {
+	for {
+		_ = s.link.SetReadDeadline(time.Now().Add(3 * tick)) // the read has the error
+		c, err := link.ReadChunk(s.link)
+		if err != nil || len(c.Payload()) > 0 {
+			return c, err
+		}
+		c.Release() // a heartbeat
+	}
+}
+
+func (s *side) Close() error {
+	s.end.Do(func() {
+		s.LimitSend(time.Time{})
+		s.pool.Put(s.link)
+	})
+	return nil
+}
+
+func (s *side) WaitGone(<-chan struct{}) error { return nil }
+func (s *side) Send(c link.Chunk) error        { return s.write(c.Frame(), false) }
+func (s *side) SendEnd() error                 { return s.write(link.EndFrame, true) }
+func (s *side) SendReset()                     { s.Abort() }
+func (s *side) LimitSend(deadline time.Time)   { _ = s.link.SetWriteDeadline(deadline) }
+func (s *side) Abort()                         { s.end.Do(func() { _ = s.link.Close() }) }

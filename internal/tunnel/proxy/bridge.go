@@ -68,10 +68,9 @@ func (r *bridge) pump(dst, src link.Side, bytes prometheus.Counter, first func()
 	for {
 		c, err := src.Receive(link.MaxSegment)
 		if err != nil {
-			if src == r.remote && r.ended.Load() == 0 && r.done.Err() == nil {
-				r.remoteFirst.Store(true)
-			}
-			if src == r.local && r.onLocalEnd != nil {
+			if src == r.remote {
+				r.noteRemoteEnd()
+			} else if r.onLocalEnd != nil {
 				r.onLocalEnd()
 			}
 			return r.finish(dst, src, err)
@@ -80,15 +79,26 @@ func (r *bridge) pump(dst, src link.Side, bytes prometheus.Counter, first func()
 			first()
 			first = nil
 		}
-		r.sending.Add(1)
-		err = dst.Send(c)
-		r.sending.Add(-1)
-		r.chunks.Add(1)
-		bytes.Add(float64(len(c.Payload())))
-		c.Release()
-		if err != nil {
+		if err := r.send(dst, c, bytes); err != nil {
 			return r.failSend(src, err)
 		}
+	}
+}
+
+// send sends a chunk, counts it and releases it.
+func (r *bridge) send(dst link.Side, c link.Chunk, bytes prometheus.Counter) error {
+	r.sending.Add(1)
+	err := dst.Send(c)
+	r.sending.Add(-1)
+	r.chunks.Add(1)
+	bytes.Add(float64(len(c.Payload())))
+	c.Release()
+	return err
+}
+
+func (r *bridge) noteRemoteEnd() {
+	if r.ended.Load() == 0 && r.done.Err() == nil {
+		r.remoteFirst.Store(true)
 	}
 }
 
@@ -126,7 +136,9 @@ func (r *bridge) finish(dst, src link.Side, err error) error {
 // abort resets both sides at once.
 func (r *bridge) abort() {
 	r.closeDone()
-	r.local.Abort()
+	if r.local != nil { // a Conn has none
+		r.local.Abort()
+	}
 	r.remote.Abort()
 }
 

@@ -1,7 +1,11 @@
 package proxy
 
 import (
+	"errors"
+	"io"
+	"net"
 	"slices"
+	"sync"
 	"sync/atomic"
 	"time"
 
@@ -12,7 +16,7 @@ import (
 // replyGrace is how long after a client's end a connection without a reply counts as failed.
 const replyGrace = time.Second
 
-// Stream is a connection or flow that a server has accepted.
+// Stream is a connection or flow that a server has accepted. It holds its resources until its Conn is closed.
 type Stream struct {
 	t *Tunnel
 	record
@@ -68,4 +72,138 @@ func (s *Stream) track(local link.Side) (_ *bridge, untrack func(clean bool)) {
 		s.release(clean)
 		s.end()
 	})
+}
+
+// Conn reads and writes the bytes of a TCP stream, in the caller's goroutines. Limits, metrics and outlier ejection apply as to
+// a client's socket. One Read may run at a time. There are no deadlines: Close interrupts Read and Write.
+type Conn struct {
+	r     *bridge
+	close func()
+
+	unread  link.Chunk
+	offset  int // in its payload
+	replied bool
+	readErr error
+
+	writing sync.Mutex
+	sentEnd bool
+}
+
+// Conn returns the stream's bytes. Call it once, right after Open.
+func (s *Stream) Conn() *Conn {
+	if s.v1 != nil {
+		s.remote, s.release = s.t.v1.Side(s.v1), func(bool) {}
+	}
+	r, untrack := s.track(nil)
+	c := &Conn{r: r}
+	s.t.active.Add(1)
+	c.close = sync.OnceFunc(func() {
+		isIdle := c.writing.TryLock()
+		s.t.spawnOrRun(func() { // a stalled server may delay it
+			defer s.t.active.Add(-1)
+			untrack(c.finish(isIdle))
+		})
+	})
+	return c
+}
+
+// Read returns io.EOF only if the server has ended its direction regularly, and all its bytes have arrived.
+func (c *Conn) Read(b []byte) (int, error) {
+	if c.unread == nil && c.readErr == nil {
+		c.unread, c.readErr = c.receive()
+	}
+	if c.readErr != nil {
+		return 0, c.readErr
+	}
+	n := copy(b, c.unread.Payload()[c.offset:])
+	if c.offset += n; c.offset == len(c.unread.Payload()) {
+		c.unread.Release()
+		c.unread, c.offset = nil, 0
+	}
+	return n, nil
+}
+
+func (c *Conn) receive() (link.Chunk, error) {
+	r := c.r
+	chunk, err := r.remote.Receive(link.MaxSegment)
+	if err != nil {
+		r.noteRemoteEnd()
+		if errors.Is(err, io.EOF) {
+			r.ended.Add(1)
+		} else {
+			r.closeDone()
+		}
+		return nil, err
+	}
+	if !c.replied {
+		c.replied = true
+		r.onReply()
+	}
+	r.chunks.Add(1)
+	r.received.Add(float64(len(chunk.Payload())))
+	return chunk, nil
+}
+
+// Write waits until the stream has room for all of b.
+func (c *Conn) Write(b []byte) (n int, _ error) {
+	c.writing.Lock()
+	defer c.writing.Unlock()
+	if c.sentEnd {
+		return 0, net.ErrClosed
+	}
+	for part := range slices.Chunk(b, link.MaxSegment) {
+		if err := c.r.send(c.r.remote, append(link.NewChunk(len(part))[:link.HeaderSize], part...), c.r.sent); err != nil {
+			c.r.closeDone()
+			return n, err
+		}
+		n += len(part)
+	}
+	return n, nil
+}
+
+// CloseWrite ends the direction to the server.
+func (c *Conn) CloseWrite() error {
+	c.writing.Lock()
+	defer c.writing.Unlock()
+	return c.sendEnd()
+}
+
+func (c *Conn) sendEnd() error {
+	if c.sentEnd {
+		return nil
+	}
+	c.sentEnd = true
+	c.r.ended.Add(1) // first, because the server may answer with its own end at once
+	c.r.onLocalEnd()
+	err := c.r.remote.SendEnd()
+	if err != nil {
+		c.r.closeDone()
+	}
+	return err
+}
+
+// Close ends the stream after all that was written. It resets the stream if a Write is under way.
+func (c *Conn) Close() error {
+	c.close()
+	return nil
+}
+
+// finish closes the remote side, and reports whether that was without a reset. isIdle says that the caller has locked writing.
+func (c *Conn) finish(isIdle bool) (clean bool) {
+	r := c.r
+	if isIdle {
+		defer c.writing.Unlock()
+		r.remote.LimitSend(time.Now().Add(link.ConnectTimeout))
+		clean = r.done.Err() == nil && c.sendEnd() == nil
+	}
+	r.closeDone()
+	switch {
+	case !clean:
+		r.remote.Abort()
+	case r.ended.Load() == 2:
+		_ = r.remote.Close()
+	default: // the server's further bytes have no reader
+		r.remote.SendReset()
+	}
+	return clean
 }

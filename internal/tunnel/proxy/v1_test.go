@@ -23,7 +23,8 @@ func TestProtocol1(t *testing.T) {
 		"ClusterVanishes": TestClusterVanishes, "Upgrade": TestUpgrade, "Idle": TestIdle, "SlowReader": TestSlowReader, "IdleUDP": TestIdleUDP,
 		"Questions": TestQuestions, "ShortOutage": TestShortOutage, "RollingUpdate": TestRollingUpdate, "Random": TestRandomEnds,
 		"RequestIsNeverDeliveredTwice": TestRequestIsNeverDeliveredTwice, "LinkEndsWithCertificate": TestLinkEndsWithCertificate,
-		"RevocationEndsConnections": TestRevocationEndsConnections,
+		"RevocationEndsConnections": TestRevocationEndsConnections, "Open": TestOpen, "OpenNeverDeliversTwice": TestOpenNeverDeliversTwice,
+		"ConnEnds": TestConnEnds, "ConnStaysOpen": TestConnStaysOpen,
 	} {
 		t.Run(name, test)
 	}
