@@ -35,6 +35,9 @@ type Class struct {
 	shared  bool // the viewer is on its network
 }
 
+// IsTunnelOnly reports whether clients have no other path than the tunnel, which the exporting cluster may lack.
+func (c Class) IsTunnelOnly() bool { return c.Entry == Tunnel && (c.Kind == Tunnel || c.Kind == None) }
+
 // Classify returns the kind of the path to an export.
 func (v *View) Classify(export discovery.Candidate) Class {
 	cluster, s := v.Record(export.Cluster), export.Service

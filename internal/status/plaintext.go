@@ -5,43 +5,25 @@ import (
 
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/internal/finding"
+	"github.com/isthmus-dns/isthmus/internal/route"
 )
-
-// encrypted reports whether Isthmus encrypts the path to a cluster's service: from the local cluster, or, for a local service,
-// from all remote ones. It returns nil if there is no path. local may be nil.
-func encrypted(local, cluster *discovery.Cluster, s *discovery.Service) *bool {
-	switch {
-	case usesSharedNetwork(local, cluster, s):
-		return new(false)
-	case len(cluster.GatewaysFor(s)) == 0:
-		return nil
-	}
-	return new(s.Tunnel)
-}
-
-// usesSharedNetwork reports whether a service's endpoints are reached over a shared network, without a gateway or the tunnel.
-func usesSharedNetwork(local, cluster *discovery.Cluster, s *discovery.Service) bool {
-	return local != nil && cluster.SharesNetwork(local.Network) && len(s.Endpoints) > 0
-}
 
 // checkPlaintext notes traffic that bypasses the tunnel, and clusters that security.requireTunnel excludes.
 func (f *findings) checkPlaintext() {
-	records := *f.state.Table.Records()
-	local := discovery.FindCluster(records, f.Cluster)
+	paths, local := route.Of(f.state.Table, f.Cluster), discovery.FindCluster(*f.state.Table.Records(), f.Cluster)
 	if local == nil {
 		return
 	}
 	var exports, mixed []string // local plaintext exports; remote ones of a tunnelled name
 	f.state.Table.Scan(func(e *discovery.Entry) bool {
-		tunnelled := slices.ContainsFunc(e.Candidates, func(c discovery.Candidate) bool { return c.Service.Tunnel })
+		tunnelled := paths.IsTunnelled(e)
 		for _, c := range e.Candidates {
-			s, cluster := c.Service, discovery.FindCluster(records, c.Cluster)
-			switch {
-			case s.Tunnel || cluster == nil || len(cluster.GatewaysFor(s)) == 0:
-			case cluster == local && len(local.Tunnel) > 0:
-				exports = append(exports, s.Namespace+"/"+s.Name)
-			case cluster != local && tunnelled && !usesSharedNetwork(local, cluster, s):
-				mixed = append(mixed, s.Namespace+"/"+s.Name+" in "+c.Cluster)
+			switch class := paths.Classify(c); {
+			case class.Entry != route.Gateway || len(class.Gateways) == 0:
+			case c.Cluster == f.Cluster && len(local.Tunnel) > 0:
+				exports = append(exports, c.Service.Namespace+"/"+c.Service.Name)
+			case c.Cluster != f.Cluster && tunnelled && class.Kind == route.Gateway:
+				mixed = append(mixed, c.Service.Namespace+"/"+c.Service.Name+" in "+c.Cluster)
 			}
 		}
 		return true

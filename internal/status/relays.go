@@ -7,17 +7,16 @@ import (
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/discovery/probe"
 	"github.com/isthmus-dns/isthmus/internal/finding"
+	"github.com/isthmus-dns/isthmus/internal/route"
 	"github.com/isthmus-dns/isthmus/internal/status/api"
 )
 
 // relayOf returns the relay through which a target is checked, or "".
 func (s *State) relayOf(local string, t probe.Target) string {
-	records := *s.Table.Records()
-	target := discovery.FindCluster(records, t.Cluster)
-	if !t.Tunnel || target == nil {
+	if !t.Tunnel {
 		return ""
 	}
-	return discovery.FindCluster(records, local).RelayAt(target, t.Addr)
+	return route.Of(s.Table, local).RelayAt(t.Cluster, t.Addr)
 }
 
 // pathTo returns the preferred path to a remote cluster among those through relays that are up, or nil.

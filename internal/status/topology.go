@@ -12,6 +12,7 @@ import (
 	"github.com/isthmus-dns/isthmus/discovery/locality"
 	"github.com/isthmus-dns/isthmus/discovery/probe"
 	"github.com/isthmus-dns/isthmus/internal/access"
+	"github.com/isthmus-dns/isthmus/internal/route"
 	"github.com/isthmus-dns/isthmus/internal/status/api"
 	"github.com/isthmus-dns/isthmus/internal/status/rates"
 	"github.com/isthmus-dns/isthmus/internal/tunnel/accesslog"
@@ -55,7 +56,7 @@ func (s *State) describeNode(local, c *discovery.Cluster, services int) api.Node
 		return n
 	}
 	n.Encrypted = len(c.Tunnel) > 0 && len(local.Tunnel) > 0
-	if relays := local.RelaysTo(c); len(relays) > 0 {
+	if relays := route.Of(s.Table, local.Name).Relays(c.Name); len(relays) > 0 {
 		n.Via = relays[0]
 	}
 	checks, down := s.Checks.Cluster(c.Name), 0

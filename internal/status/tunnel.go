@@ -8,6 +8,7 @@ import (
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/internal/access"
 	"github.com/isthmus-dns/isthmus/internal/finding"
+	"github.com/isthmus-dns/isthmus/internal/route"
 )
 
 // checkTunnels reports tunnel-only services that are unreachable because a cluster lacks a tunnel or virtual IPs.
@@ -25,16 +26,16 @@ func (f *findings) checkTunnels() {
 		f.add("PortInUse", f.Cluster, "bind that process to its own address instead of all addresses",
 			"another process listens on port %d, so clients on this machine can't reach %s", f.state.TakenPorts[service], service)
 	}
+	paths := route.Of(f.state.Table, f.Cluster)
 	never := f.state.VirtualIPs == discovery.VirtualIPsNever // virtual IPs route clients to the tunnel
 	var ours, theirs []string                                // services that can't be reached
 	usesTunnel := false                                      // whether any local service is exported through the tunnel
 	unknownClients := map[string]string{}                    // unknown clusters in isthmus.dev/clients, each with a service
 	f.state.Table.Scan(func(e *discovery.Entry) bool {
 		for _, c := range e.Candidates {
-			s, cluster := c.Service, discovery.FindCluster(records, c.Cluster)
+			s := c.Service
 			if c.Cluster != f.Cluster {
-				direct := cluster != nil && cluster.SharesNetwork(local.Network) && len(s.Endpoints) > 0
-				if s.Tunnel && !direct && s.Ready() > 0 && (never || len(local.Tunnel) == 0) {
+				if (never || len(local.Tunnel) == 0) && s.Ready() > 0 && paths.Classify(c).IsTunnelOnly() {
 					theirs = append(theirs, s.Namespace+"/"+s.Name+" in "+c.Cluster)
 				}
 				continue

@@ -11,6 +11,7 @@ import (
 
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/discovery/probe"
+	"github.com/isthmus-dns/isthmus/internal/route"
 	"github.com/isthmus-dns/isthmus/internal/status/api"
 )
 
@@ -187,6 +188,7 @@ func compareKeys(a, b discovery.Key) int {
 
 func (s *State) describeService(local string, e *discovery.Entry, records []*discovery.Cluster, clusters int) api.Service {
 	namespace, name := e.Key.Split()
+	paths := route.Of(s.Table, local)
 	out := api.Service{Namespace: namespace, Name: name, Clusters: []api.Exported{}}
 	for i, c := range e.Candidates {
 		if clusters > 0 && i == clusters {
@@ -197,7 +199,9 @@ func (s *State) describeService(local string, e *discovery.Entry, records []*dis
 		is := describeExport(c, cluster)
 		if cluster != nil {
 			is.Problem = s.explainUnreachable(local, cluster, c.Service)
-			is.Encrypted = encrypted(discovery.FindCluster(records, local), cluster, c.Service)
+			if encrypted, ok := paths.Encrypted(c); ok {
+				is.Encrypted = &encrypted
+			}
 		}
 		out.Clusters = append(out.Clusters, is)
 	}

@@ -177,3 +177,14 @@ func TestModelIsPlain(t *testing.T) {
 		require.True(t, plain, "discovery depends on %s", dep)
 	}
 }
+
+// TestOnlyRouteDecidesPaths keeps the rules for relays and shared networks from being copied again. The model in discovery defines them.
+func TestOnlyRouteDecidesPaths(t *testing.T) {
+	out, err := exec.Command("grep", "-rnE", "--include=*.go", "--exclude=*_test.go", `\.(SharesNetwork|RelaysTo|TunnelOf)\(|\.RelayAt\([^,]*(Record|Find)`,
+		"../../cmd", "../../discovery", "../../gossip", "../../internal", "../../plugin").Output()
+	require.NoError(t, err)
+	for line := range strings.Lines(string(out)) {
+		file, _, _ := strings.Cut(line, ":")
+		assert.Contains(t, []string{"../../discovery", "../../internal/route"}, path.Dir(file), "use package route: %s", line)
+	}
+}
