@@ -4,7 +4,10 @@
 // to connect, so there the build tag demo leaves it out.
 package clusters
 
-import "github.com/isthmus-dns/isthmus/internal/install"
+import (
+	"github.com/isthmus-dns/isthmus/internal/install"
+	"github.com/isthmus-dns/isthmus/internal/install/values"
+)
 
 // Options are those of connect.
 type Options = install.Options
@@ -27,7 +30,7 @@ var (
 	Forget         = install.Forget
 	ForwardDNS     = install.ForwardDNS
 	Invite         = install.Invite
-	ParseValues    = install.ParseValues
+	ParseValues    = values.Parse
 	ReadInvitation = install.ReadInvitation
 	Restrict       = install.Restrict
 	Retire         = install.Retire

@@ -12,10 +12,10 @@ import (
 
 	corev1 "k8s.io/api/core/v1"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
-	"k8s.io/apimachinery/pkg/apis/meta/v1/unstructured"
 	"k8s.io/apimachinery/pkg/fields"
 
 	"github.com/isthmus-dns/isthmus/discovery/kube"
+	"github.com/isthmus-dns/isthmus/internal/install/values"
 )
 
 const (
@@ -48,7 +48,7 @@ func (f *fleet) findAddress(ctx context.Context, c *cluster) error {
 	}
 	given := c.serviceType() != ""
 	if !given {
-		c.choose(c.firstServiceType(expected), "gossipService", "type")
+		choose(c, values.ServiceType, c.firstServiceType(expected))
 	}
 	if err := c.applyFirst(ctx, "Namespace", "Service"); err != nil {
 		return err
@@ -58,7 +58,7 @@ func (f *fleet) findAddress(ctx context.Context, c *cluster) error {
 			return err
 		}
 	}
-	if advertise, _, _ := unstructured.NestedString(c.values, "gossip", "advertise"); advertise == "" {
+	if values.Advertise.Get(c.values) == "" {
 		if c.address, err = c.watcherAddress(ctx); err != nil {
 			return err
 		}
@@ -89,7 +89,7 @@ func (c *cluster) applyFirst(ctx context.Context, kinds ...string) error {
 
 // firstServiceType returns the type of isthmus-gossip that is tried first.
 func (c *cluster) firstServiceType(expectsBalancer bool) string {
-	if was, _, _ := unstructured.NestedString(c.previous.chosen, "gossipService", "type"); was == nodePort && !expectsBalancer {
+	if values.ServiceType.Get(c.previous.chosen) == nodePort && !expectsBalancer {
 		return cmp.Or(c.serviceType(), nodePort)
 	}
 	return cmp.Or(c.serviceType(), loadBalancer)
@@ -120,13 +120,8 @@ func (f *fleet) awaitBalancer(ctx context.Context, c *cluster, given, expected b
 		return err
 	}
 	f.report(c, "no load balancer controller found, using node ports")
-	c.choose(nodePort, "gossipService", "type")
+	choose(c, values.ServiceType, nodePort)
 	return c.applyChart(ctx, "Service")
-}
-
-func (c *cluster) serviceType() string {
-	kind, _, _ := unstructured.NestedString(c.values, "gossipService", "type")
-	return kind
 }
 
 // balancerActivity describes what a controller last did for the load balancer of isthmus-gossip, "" if nothing. A warning that
@@ -161,7 +156,7 @@ func (c *cluster) balancerActivity(ctx context.Context, since time.Time) (string
 // expectsBalancer reports whether load balancers can be expected: the cluster runs in a cloud that has them, or
 // another Service of the same class has one.
 func (c *cluster) expectsBalancer(ctx context.Context) (bool, error) {
-	class, _, _ := unstructured.NestedString(c.values, "gossipService", "loadBalancerClass")
+	class := values.LoadBalancerClass.Get(c.values)
 	nodes, err := c.client.CoreV1().Nodes().List(ctx, metav1.ListOptions{})
 	if err != nil || class == "" && cloudAnnotations(nodes.Items) != nil {
 		return err == nil, err

@@ -17,6 +17,8 @@ import (
 	"k8s.io/client-go/dynamic"
 	"k8s.io/client-go/kubernetes/fake"
 	k8stesting "k8s.io/client-go/testing"
+
+	"github.com/isthmus-dns/isthmus/internal/install/values"
 )
 
 // applier takes what connect applies. The Service isthmus-gossip gets its type in the fake cluster, too.
@@ -73,7 +75,7 @@ func fakeCluster(t *testing.T, name string, objects ...runtime.Object) (c *clust
 	})
 	types = &[]string{}
 	c = &cluster{name: name, context: name, namespace: namespace, version: "v1.37.0", client: client, dynamic: applier{t: t, client: client, types: types}, mapper: anyKind{}, stored: newStored()}
-	c.values["image"] = imageValues("example.com/isthmus:v1")
+	c.values["image"] = values.SplitImage("example.com/isthmus:v1")
 	return c, types
 }
 

@@ -14,6 +14,8 @@ import (
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/apis/meta/v1/unstructured"
 	"k8s.io/apimachinery/pkg/runtime"
+
+	"github.com/isthmus-dns/isthmus/internal/install/values"
 )
 
 // admissionMessage matches the refusals that no RBAC permission can lift. The status does not tell them from others.
@@ -61,17 +63,17 @@ func (f *fleet) checkAdmission(ctx context.Context, c *cluster) error {
 // dropWildcardToleration keeps the agents off tainted nodes if that makes the cluster accept them, as on AKS Automatic.
 func (f *fleet) dropWildcardToleration(ctx context.Context, c *cluster, in string, rejected []rejection) ([]rejection, error) {
 	isAgent := func(r rejection) bool { return r.name == "isthmus-agent" }
-	if _, given, _ := unstructured.NestedSlice(c.values, "agent", "tolerations"); given || !slices.ContainsFunc(rejected, isAgent) {
+	if _, given := values.AgentTolerations.Lookup(c.values); given || !slices.ContainsFunc(rejected, isAgent) {
 		return rejected, nil
 	}
 	without := c.clone()
-	without.set([]any{}, "agent", "tolerations")
+	values.AgentTolerations.Set(without.values, []any{})
 	left, err := without.dryRun(ctx, in)
 	if err != nil || slices.ContainsFunc(left, isAgent) {
 		return rejected, err
 	}
 	f.report(c, "wildcard tolerations are not allowed, so tainted nodes get no agent and their Pods query one on another node")
-	c.set([]any{}, "agent", "tolerations")
+	values.AgentTolerations.Set(c.values, []any{})
 	return left, nil
 }
 
@@ -135,9 +137,9 @@ func (c *cluster) objectsToAdmit(ctx context.Context) ([]*unstructured.Unstructu
 		return nil, err
 	}
 	planned := c.clone()
-	planned.set(c.firstServiceType(expected), "gossipService", "type")
+	values.ServiceType.Set(planned.values, c.firstServiceType(expected))
 	if c.private {
-		planned.set(string(corev1.ServiceTypeClusterIP), "gossipService", "type")
+		values.ServiceType.Set(planned.values, string(corev1.ServiceTypeClusterIP))
 	}
 	objects, err := planned.render()
 	if err != nil {

@@ -12,7 +12,8 @@ import (
 
 	corev1 "k8s.io/api/core/v1"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
-	"k8s.io/apimachinery/pkg/apis/meta/v1/unstructured"
+
+	"github.com/isthmus-dns/isthmus/internal/install/values"
 )
 
 const (
@@ -51,7 +52,7 @@ func (f *fleet) adaptBalancer(ctx context.Context, c *cluster) error {
 	if ignoreNotFound(err) != nil {
 		return err
 	}
-	annotations, _, _ := unstructured.NestedMap(c.values, "gossipService", "annotations")
+	annotations := values.ServiceAnnotations.Get(c.values)
 	if err == nil && existing.Spec.Type == corev1.ServiceTypeLoadBalancer {
 		for name, value := range existing.Annotations {
 			annotations = withDefaults(annotations, map[string]any{name: value})
@@ -66,7 +67,7 @@ func (f *fleet) adaptBalancer(ctx context.Context, c *cluster) error {
 		return err
 	}
 	if annotations = withDefaults(annotations, defaults); len(defaults) > 0 {
-		c.set(annotations, "gossipService", "annotations")
+		values.ServiceAnnotations.Set(c.values, annotations)
 	}
 	switch {
 	case hasInternalAnnotation(annotations):
@@ -140,7 +141,7 @@ func (c *cluster) recordWarmUp(ctx context.Context) error {
 // addressHint says why remote clusters may be unable to reach the cluster's address, or returns "".
 func (c *cluster) addressHint() string {
 	host, _, _ := net.SplitHostPort(c.address)
-	annotations, _, _ := unstructured.NestedMap(c.values, "gossipService", "annotations")
+	annotations := values.ServiceAnnotations.Get(c.values)
 	switch p := c.platform(); {
 	case p == k3d || p == minikube:
 		return fmt.Sprintf(". %s gives each cluster its own Docker network: create all of them with the same --network", p)

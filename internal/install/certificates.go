@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"github.com/isthmus-dns/isthmus/gossip/trust"
+	"github.com/isthmus-dns/isthmus/internal/install/values"
 	"github.com/isthmus-dns/isthmus/internal/pki"
 )
 
@@ -22,7 +23,7 @@ const defaultClusterset = "prod"
 // issueCertificates issues each cluster's certificates, and creates the root CA if there is none.
 func (f *fleet) issueCertificates() error {
 	if f.Invitation != nil {
-		f.clusters[0].set(f.Invitation.Clusterset, "clusterset")
+		values.Clusterset.Set(f.clusters[0].values, f.Invitation.Clusterset)
 		return nil
 	}
 	if _, err := os.Stat(f.PKI.CA()); errors.Is(err, fs.ErrNotExist) {
@@ -58,7 +59,7 @@ func (f *fleet) issueCertificates() error {
 		if c.secrets, err = f.PKI.Secrets(c.name, namespace); err != nil {
 			return err
 		}
-		c.set(clusterset, "clusterset")
+		values.Clusterset.Set(c.values, clusterset)
 	}
 	return nil
 }

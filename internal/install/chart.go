@@ -22,6 +22,7 @@ import (
 
 	"github.com/isthmus-dns/isthmus/deploy"
 	"github.com/isthmus-dns/isthmus/internal/config"
+	"github.com/isthmus-dns/isthmus/internal/install/values"
 )
 
 // namespace is where all of Isthmus is installed.
@@ -34,8 +35,8 @@ func (c *cluster) render() ([]*unstructured.Unstructured, error) {
 	if err != nil {
 		return nil, err
 	}
-	if c.values["expose"] != nil {
-		chart.Values["expose"] = nil // otherwise Helm warns on stderr that a table replaces a string
+	if values.Expose.IsSet(c.values) {
+		values.Expose.Set(chart.Values, nil) // otherwise Helm warns on stderr that a table replaces a string
 	}
 	capabilities := chartutil.DefaultCapabilities.Copy()
 	version, err := chartutil.ParseKubeVersion(c.version)

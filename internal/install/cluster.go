@@ -1,6 +1,7 @@
 package install
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"time"
@@ -14,6 +15,8 @@ import (
 	"k8s.io/client-go/dynamic"
 	"k8s.io/client-go/kubernetes"
 	"k8s.io/client-go/rest"
+
+	"github.com/isthmus-dns/isthmus/internal/install/values"
 )
 
 // cluster is a Kubernetes cluster selected with --context: its clients, its observed state and its desired state.
@@ -133,9 +136,7 @@ func (f *fleet) inspect(ctx context.Context, c *cluster) error {
 	if err := c.restore(stored.Data); err != nil {
 		return fmt.Errorf("ConfigMap %s: %w", stateConfigMap, err)
 	}
-	if name, _ := c.values["cluster"].(string); name != "" {
-		c.name = name
-	}
+	c.name = cmp.Or(values.Cluster.Get(c.values), c.name)
 	secret, err := c.client.CoreV1().Secrets(namespace).Get(ctx, "isthmus-watcher-tls", metav1.GetOptions{})
 	if err == nil {
 		c.caPEM, c.expired = secret.Data["ca.crt"], certExpired(secret.Data["tls.crt"])

@@ -22,6 +22,7 @@ import (
 	"sigs.k8s.io/yaml"
 
 	"github.com/isthmus-dns/isthmus/discovery/kube"
+	"github.com/isthmus-dns/isthmus/internal/install/values"
 	"github.com/isthmus-dns/isthmus/internal/pki"
 )
 
@@ -108,7 +109,7 @@ func (f *fleet) prepare(redetect bool) error {
 		return err
 	}
 	fresh := slices.ContainsFunc(f.clusters, func(c *cluster) bool { return !c.installed })
-	if fresh && slices.Contains(zones(f.clusters[0].values), publicZone) {
+	if fresh && slices.Contains(values.Zones(f.clusters[0].values), values.PublicZone) {
 		fmt.Fprintln(f.Out, "Warning: .global is a public top-level domain, and Pods will no longer resolve its public names. To avoid that, use --zone global.example.com")
 	}
 	if err := f.issueCertificates(); err != nil {
@@ -159,11 +160,11 @@ func DryRun(ctx context.Context, o Options, dir string) error {
 		return err
 	}
 	for _, c := range f.clusters {
-		if c.values["expose"] == nil && f.prefersTunnel(c) {
-			c.choose(tunnel, "expose")
+		if !values.Expose.IsSet(c.values) && f.prefersTunnel(c) {
+			choose(c, values.ExposeMode, tunnel)
 		}
-		if c.values["expose"] == nil {
-			c.choose("nodePort", "expose")
+		if !values.Expose.IsSet(c.values) {
+			choose(c, values.ExposeMode, "nodePort")
 		}
 		f.finalizeExpose(c)
 		if err := c.updateSourceRanges(ctx); err != nil {

@@ -20,21 +20,10 @@ import (
 	clientcmdapi "k8s.io/client-go/tools/clientcmd/api"
 
 	"github.com/isthmus-dns/isthmus/internal/config"
+	"github.com/isthmus-dns/isthmus/internal/install/values"
 	"github.com/isthmus-dns/isthmus/internal/pki"
 	"github.com/isthmus-dns/isthmus/test/kubetest"
 )
-
-func TestImageValues(t *testing.T) {
-	for name, want := range map[string][3]string{
-		"isthmus":                              {"isthmus", "latest", ""},
-		"registry:5000/a/isthmus":              {"registry:5000/a/isthmus", "latest", ""},
-		"isthmus@sha256:012345":                {"isthmus", "", "sha256:012345"},
-		"registry:5000/a/isthmus:v1":           {"registry:5000/a/isthmus", "v1", ""},
-		"example.com/isthmus:v1@sha256:012345": {"example.com/isthmus", "v1", "sha256:012345"},
-	} {
-		require.Equal(t, map[string]any{"repository": want[0], "tag": want[1], "digest": want[2]}, imageValues(name))
-	}
-}
 
 // kubeconfig writes a file with the contexts west and east.
 func kubeconfig(t *testing.T, all ...*rest.Config) string {
@@ -103,7 +92,7 @@ func TestDryRunTwoClusters(t *testing.T) {
 	require.NoError(t, err)
 	f.clusters[1].values = map[string]any{} // it is new
 	require.NoError(t, f.prepare(true))
-	require.Equal(t, imageValues("example.com/isthmus:v1"), f.clusters[1].values["image"])
+	require.Equal(t, values.SplitImage("example.com/isthmus:v1"), f.clusters[1].values["image"])
 }
 
 // TestRepeatedRun: a later run needs neither the name of the clusterset nor the CA, and no other is made.

@@ -15,6 +15,7 @@ import (
 
 	"github.com/isthmus-dns/isthmus/discovery/export"
 	"github.com/isthmus-dns/isthmus/discovery/locality"
+	"github.com/isthmus-dns/isthmus/internal/install/values"
 )
 
 const (
@@ -141,11 +142,11 @@ func (f *fleet) probeOthers(ctx context.Context, from *cluster, limit time.Durat
 		if to == from {
 			continue
 		}
-		if to.values["expose"] == "none" {
+		if values.ExposeMode.Get(to.values) == "none" {
 			f.report(from, "skipping the test of %s, where exported Services get no gateway (--expose)", to.name)
 			continue
 		}
-		if to.values["expose"] == tunnel && !from.hasTunnel() {
+		if to.exposesByTunnel() && !from.hasTunnel() {
 			missing := "tunnel.enabled"
 			if from.serviceType() == string(corev1.ServiceTypeClusterIP) { // remote clusters can't reach it
 				missing += " and tunnel.advertise"
@@ -209,9 +210,9 @@ func (c *cluster) testServerObjects(ctx context.Context, image string, clients [
 		return nil, err
 	}
 	objects = slices.Replace(objects, 1, 2, c.testServices(objects[1], clients)...)
-	pulls, found, err := unstructured.NestedSlice(c.values, "imagePullSecrets")
-	if !found || err != nil {
-		return objects, err
+	pulls, found := values.ImagePullSecrets.Lookup(c.values)
+	if !found {
+		return objects, nil
 	}
 	for _, pull := range pulls {
 		name, _, _ := unstructured.NestedString(pull.(map[string]any), "name") // the chart's schema refuses others
@@ -233,7 +234,7 @@ func (c *cluster) testServerObjects(ctx context.Context, image string, clients [
 // testServices adapts the test Service to the cluster, and adds the one that reportMasquerading needs.
 func (c *cluster) testServices(hello *unstructured.Unstructured, clients []string) []*unstructured.Unstructured {
 	annotations := hello.GetAnnotations()
-	if allowed := securitySection(c.values)["defaultClients"]; allowed == "namespace" || allowed == "none" {
+	if allowed := values.DefaultClients.Get(c.values); allowed == "namespace" || allowed == "none" {
 		// Whole clusters by name: every release with a tunnel reads that form, and it matches unidentified Pods.
 		annotations[export.AnnotationClients] = strings.Join(clients, ",")
 		hello.SetAnnotations(annotations)

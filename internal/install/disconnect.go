@@ -16,6 +16,7 @@ import (
 	"github.com/isthmus-dns/isthmus/discovery/locality"
 	"github.com/isthmus-dns/isthmus/gossip/replica"
 	"github.com/isthmus-dns/isthmus/gossip/trust"
+	"github.com/isthmus-dns/isthmus/internal/install/values"
 	"github.com/isthmus-dns/isthmus/internal/pki"
 	"github.com/isthmus-dns/isthmus/internal/status/api"
 )
@@ -64,7 +65,7 @@ const lastRelayPause = 10 * time.Second
 func (f *fleet) privateClusters(ctx context.Context, all map[string]member) map[string][]string {
 	relays := map[string][]string{}
 	for _, c := range f.clusters {
-		if c.values["relay"] != true {
+		if !c.isRelay() {
 			continue
 		}
 		s, _ := c.status(ctx) // a broken cluster must be removable
@@ -228,10 +229,10 @@ func (f *fleet) claimName(ctx context.Context, c *cluster) error {
 			continue
 		}
 		i := slices.IndexFunc(s.Clusters, func(known api.Cluster) bool { return known.Name == c.name })
-		switch {
+		switch uid, given := values.UID.Lookup(c.values); {
 		case i < 0:
 			return f.retire(ctx, c, other, true)
-		case s.Clusters[i].UID == c.uid, s.Clusters[i].UID == c.values["uid"]:
+		case s.Clusters[i].UID == c.uid, given && s.Clusters[i].UID == uid:
 			return nil
 		case s.Silent(&s.Clusters[i]) < locality.SilentAfter: // also if this watcher has just started
 			return fmt.Errorf("another running cluster is named %s: rename this one with --context NAME=%s, or run `isthmus disconnect` on the other", c.name, c.context)

@@ -41,7 +41,7 @@ func TestDisconnectLastRelay(t *testing.T) {
 		via, contexts string
 		want          bool
 	}{{"west hub", "west", false}, {"west", "west east", false}, {"west=192.0.2.1:443", "west", true}} {
-		east.set(toAny(strings.Fields(tt.via)), "via")
+		east.set(strings.Fields(tt.via), "via")
 		require.NoError(t, east.saveState(t.Context()))
 		out.Reset()
 		o.Contexts = strings.Fields(tt.contexts)

@@ -19,6 +19,7 @@ import (
 	"github.com/isthmus-dns/isthmus/deploy"
 	"github.com/isthmus-dns/isthmus/discovery/kube"
 	"github.com/isthmus-dns/isthmus/internal/install/corefile"
+	"github.com/isthmus-dns/isthmus/internal/install/values"
 	"github.com/isthmus-dns/isthmus/internal/status/clusterdns"
 )
 
@@ -36,7 +37,7 @@ func (f *fleet) setUpDNS(ctx context.Context, c *cluster) error {
 // configureDNS makes the cluster DNS forward the zones to the agents. It then records that for the watchers, so that they report
 // missing forwarding as a fault even if another tool reverts the Corefile before their first check.
 func (f *fleet) configureDNS(ctx context.Context, c *cluster) error {
-	zones := forwardedZones(c.values)
+	zones := values.ForwardedZones(c.values)
 	if err := f.forwardZones(ctx, c, zones); err != nil {
 		return err
 	}
@@ -145,7 +146,7 @@ func stubBlock(zones []string, address string) (string, error) {
 
 // stopForwarding removes our server block from the cluster DNS. That needs no trial Pod: the server has run without the block before.
 func (f *fleet) stopForwarding(ctx context.Context, c *cluster) error {
-	zones, address := forwardedZones(c.values), ""
+	zones, address := values.ForwardedZones(c.values), ""
 	service, err := c.client.CoreV1().Services(c.namespace).Get(ctx, "isthmus-dns", metav1.GetOptions{})
 	if ignoreNotFound(err) != nil {
 		return err

@@ -25,33 +25,6 @@ import (
 	"github.com/isthmus-dns/isthmus/test/kubetest"
 )
 
-func TestZones(t *testing.T) {
-	for _, tt := range []struct {
-		name  string
-		zones []any
-		want  []string
-	}{
-		{"the chart's default", nil, []string{"global"}},
-		{"another one", []any{"Global.Example.com."}, []string{"global.example.com"}},
-		{"two, and addresses", []any{"10.0.0.0/8", "in-addr.arpa", "global", "clusterset.local", "global.", "."}, []string{"global", "clusterset.local"}},
-		{"only what is not forwarded", []any{".", "10.in-addr.arpa."}, []string{"global"}},
-	} {
-		t.Run(tt.name, func(t *testing.T) {
-			values := map[string]any{}
-			if tt.zones != nil {
-				values["agent"] = map[string]any{"zones": tt.zones}
-			}
-			require.Equal(t, tt.want, zones(values))
-		})
-	}
-	agent := func(key string, value any) map[string]any {
-		return map[string]any{"mcs": true, "agent": map[string]any{key: value}}
-	}
-	require.Equal(t, []string{"global", "clusterset.local"}, forwardedZones(map[string]any{"mcs": true}))
-	require.Equal(t, []string{"clusterset.local", "a.example"}, forwardedZones(agent("zones", []any{"clusterset.local", "a.example"})))
-	require.Equal(t, []string{"global"}, forwardedZones(agent("corefile", ". {\n}\n")), "the user's own agents may not have the zone")
-}
-
 // kubelet plays the node that CoreDNS runs on. It starts Pods of trials, and ends those whose Corefile has an
 // option that this CoreDNS does not know.
 type kubelet struct {

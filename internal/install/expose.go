@@ -12,7 +12,8 @@ import (
 
 	corev1 "k8s.io/api/core/v1"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
-	"k8s.io/apimachinery/pkg/apis/meta/v1/unstructured"
+
+	"github.com/isthmus-dns/isthmus/internal/install/values"
 )
 
 // internalAnnotations make a cloud's load balancers internal; they are public by default. The key is the prefix of a node's
@@ -57,15 +58,15 @@ func routesToPods(s *corev1.Service) bool {
 
 // exposeServices chooses how remote clusters reach exported Services that have no gateway. It prefers the most restricted option.
 func (f *fleet) exposeServices(ctx context.Context, c *cluster) error {
-	if c.values["expose"] == nil && f.prefersTunnel(c) {
-		c.choose(tunnel, "expose")
+	if !values.Expose.IsSet(c.values) && f.prefersTunnel(c) {
+		choose(c, values.ExposeMode, tunnel)
 	}
-	if c.values["expose"] == nil {
+	if !values.Expose.IsSet(c.values) {
 		expose, err := c.chooseExpose(ctx)
 		if err != nil {
 			return err
 		}
-		c.choose(expose, "expose")
+		choose(c, values.Expose, expose)
 	}
 	f.finalizeExpose(c)
 	return nil
@@ -73,7 +74,7 @@ func (f *fleet) exposeServices(ctx context.Context, c *cluster) error {
 
 // updateSourceRanges refreshes the load balancers' source ranges, if connect chose them.
 func (c *cluster) updateSourceRanges(ctx context.Context) error {
-	if _, found, _ := unstructured.NestedSlice(c.chosen, "expose", "loadBalancer", "sourceRanges"); !found {
+	if _, found := values.ExposeSourceRanges.Lookup(c.chosen); !found {
 		return nil
 	}
 	service, err := c.client.CoreV1().Services(namespace).Get(ctx, "isthmus-gossip", metav1.GetOptions{})
@@ -81,7 +82,7 @@ func (c *cluster) updateSourceRanges(ctx context.Context) error {
 		return err
 	}
 	if ranges := c.peerSourceRanges(service.Spec.IPFamilies); len(ranges) > 0 { // an empty list would allow all sources
-		c.choose(ranges, "expose", "loadBalancer", "sourceRanges")
+		choose(c, values.ExposeSourceRanges, ranges)
 	}
 	return nil
 }
@@ -101,20 +102,20 @@ func (c *cluster) chooseExpose(ctx context.Context) (any, error) {
 	if err != nil {
 		return nil, err
 	}
-	balancer := map[string]any{}
+	balancer := map[string]any{"expose": map[string]any{"loadBalancer": map[string]any{}}}
 	if annotations := cloudAnnotations(nodes.Items); annotations != nil {
-		balancer["annotations"] = maps.Clone(annotations)
+		values.ExposeAnnotations.Set(balancer, annotations)
 	}
 	if ranges := c.peerSourceRanges(service.Spec.IPFamilies); len(ranges) > 0 {
-		balancer["sourceRanges"] = ranges
+		values.ExposeSourceRanges.Set(balancer, ranges)
 	}
 	if routesToPods(service) {
-		balancer["nodePorts"] = false
+		values.ExposeNodePorts.Set(balancer, false)
 	}
-	if balancer["annotations"] == nil && balancer["sourceRanges"] == nil && !isPrivate(service.Status.LoadBalancer.Ingress[0].IP) {
+	if !values.ExposeAnnotations.IsSet(balancer) && !values.ExposeSourceRanges.IsSet(balancer) && !isPrivate(service.Status.LoadBalancer.Ingress[0].IP) {
 		return "none", nil // until a remote cluster's source ranges are known
 	}
-	return map[string]any{"loadBalancer": balancer}, nil
+	return values.Expose.Get(balancer), nil
 }
 
 // tunnel is the value of expose by which only clusters of the clusterset reach exported Services.
@@ -123,32 +124,26 @@ const tunnel = "tunnel"
 // chooseTunnel enables the tunnel, which Pods also need to reach tunnelled services in remote clusters. It needs a certificate, which
 // invitations of earlier releases lack.
 func (c *cluster) chooseTunnel() error {
-	relayed := c.private || c.values["relay"] == true
-	if enabled, given, _ := unstructured.NestedBool(c.values, "tunnel", "enabled"); given {
+	relayed := c.private || c.isRelay()
+	if enabled, given := values.TunnelEnabled.Lookup(c.values); given {
 		if relayed && !enabled {
 			return &clusterError{c, errors.New("private clusters and relays need the tunnel: set tunnel: {enabled: true} in --values")}
 		}
 		return nil
 	}
 	certified := c.hasTunnelCert || bytes.Contains(c.secrets, []byte("name: isthmus-tunnel-tls"))
-	wanted := relayed || c.values["expose"] == tunnel || c.values["expose"] == nil && c.previous.values["expose"] == tunnel
+	wanted := relayed || c.exposesByTunnel() || !values.Expose.IsSet(c.values) && c.previous.exposesByTunnel()
 	if wanted && !certified {
 		return &clusterError{c, errors.New("the tunnel needs a certificate: request a new invitation, or set --pki to the root CA's directory")}
 	}
-	c.choose(wanted || certified && c.tunnelReachable(), "tunnel", "enabled")
+	choose(c, values.TunnelEnabled, wanted || certified && c.tunnelReachable())
 	return nil
 }
 
 // tunnelReachable reports whether the values allow remote clusters to reach a tunnel.
 func (c *cluster) tunnelReachable() bool {
-	policy, _, _ := unstructured.NestedString(c.values, "gossipService", "externalTrafficPolicy")
-	advertise, _, _ := unstructured.NestedString(c.values, "tunnel", "advertise")
+	policy, advertise := values.TrafficPolicy.Get(c.values), values.TunnelAdvertise.Get(c.values)
 	return policy != string(corev1.ServiceExternalTrafficPolicyLocal) && (c.serviceType() != string(corev1.ServiceTypeClusterIP) || advertise != "")
-}
-
-func (c *cluster) hasTunnel() bool {
-	enabled, _, _ := unstructured.NestedBool(c.values, "tunnel", "enabled")
-	return enabled
 }
 
 // prefersTunnel reports whether a cluster's exported Services default to the tunnel. A cluster that has used gateways keeps them. One
@@ -157,7 +152,7 @@ func (f *fleet) prefersTunnel(c *cluster) bool {
 	if c.private {
 		return true
 	}
-	switch c.previous.values["expose"] {
+	switch values.Expose.Get(c.previous.values) {
 	case tunnel:
 		return c.hasTunnel()
 	case nil, "none":
@@ -170,23 +165,21 @@ func (f *fleet) prefersTunnel(c *cluster) bool {
 // balancers.
 func (c *cluster) keepsNodePorts() bool {
 	host, _, _ := net.SplitHostPort(c.previous.address)
-	return c.seesPeers && c.previous.chosen["expose"] == "nodePort" && !isPrivate(host)
+	return c.seesPeers && values.ExposeMode.Get(c.previous.chosen) == "nodePort" && !isPrivate(host)
 }
 
 // describeExpose describes how exported Services are exposed, and who can connect to them.
 func (c *cluster) describeExpose() string {
-	switch expose := c.values["expose"].(type) {
+	switch expose := values.Expose.Get(c.values).(type) {
 	case map[string]any:
-		if gateway, found := expose["gateway"]; found {
+		if gateway, found := values.ExposeGateway.Lookup(c.values); found {
 			return fmt.Sprintf("a route at %v. Any client that reaches it can connect", gateway)
 		}
-		annotations, _, _ := unstructured.NestedMap(expose, "loadBalancer", "annotations")
 		kind := "a load balancer each"
-		if hasInternalAnnotation(annotations) {
+		if hasInternalAnnotation(values.ExposeAnnotations.Get(c.values)) {
 			kind = "an internal load balancer each"
 		}
-		ranges, _, _ := unstructured.NestedStringSlice(expose, "loadBalancer", "sourceRanges")
-		switch {
+		switch ranges := values.ExposeSourceRanges.Get(c.values); {
 		case len(ranges) > 4:
 			return fmt.Sprintf("%s. Only %s and %d other networks can connect", kind, strings.Join(ranges[:3], ", "), len(ranges)-3)
 		case len(ranges) > 0:
@@ -220,16 +213,13 @@ func hasInternalAnnotation(annotations map[string]any) bool {
 
 // gatewayRemedy returns what to do if another cluster can't reach this cluster's gateways.
 func (c *cluster) gatewayRemedy(other *cluster) string {
-	balancer, _, _ := unstructured.NestedMap(c.values, "expose", "loadBalancer")
-	annotations, _, _ := unstructured.NestedMap(balancer, "annotations")
-	ranges, _, _ := unstructured.NestedStringSlice(balancer, "sourceRanges")
-	switch {
-	case c.values["expose"] == tunnel && len(c.via())+len(other.via()) > 0:
+	switch ranges := values.ExposeSourceRanges.Get(c.values); {
+	case c.exposesByTunnel() && len(c.via())+len(other.via()) > 0:
 		return fmt.Sprintf("it routes through a relay. Run `isthmus status` in %s and %s", other.name, c.name)
-	case c.values["expose"] == tunnel:
+	case c.exposesByTunnel():
 		return fmt.Sprintf("it routes through the tunnels of both clusters. Open the port tunnel of the Service isthmus-gossip in %[1]s for %[2]s, or use --private %[1]s%[3]s",
 			c.name, other.name, c.addressHint())
-	case hasInternalAnnotation(annotations):
+	case hasInternalAnnotation(values.ExposeAnnotations.Get(c.values)):
 		return fmt.Sprintf("it is an internal load balancer. Connect the private networks of %s and %s, or use public load balancers: --expose loadBalancer, or expose with sourceRanges in --values", c.name, other.name)
 	case len(ranges) > 0:
 		return fmt.Sprintf("it allows only %s. If %s connects from another address, such as a NAT gateway's, set expose.loadBalancer.sourceRanges in --values", strings.Join(ranges, ", "), other.name)

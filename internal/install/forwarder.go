@@ -9,10 +9,10 @@ import (
 	"sync/atomic"
 	"time"
 
-	"k8s.io/apimachinery/pkg/apis/meta/v1/unstructured"
 	"k8s.io/client-go/tools/clientcmd"
 
 	"github.com/isthmus-dns/isthmus/discovery/lognews"
+	"github.com/isthmus-dns/isthmus/internal/install/values"
 )
 
 // forwarderName is the name of the chart's objects for dnsForwarding.
@@ -47,9 +47,7 @@ func ForwardDNS(ctx context.Context, o ForwarderOptions) error {
 		return err
 	}
 	c.namespace = o.Namespace
-	if err := unstructured.SetNestedStringSlice(c.values, o.Zones, "agent", "zones"); err != nil {
-		return err
-	}
+	values.AgentZones.Set(c.values, o.Zones)
 	var ready atomic.Bool
 	stop, err := serveProbes(o.HTTP, &ready)
 	if err != nil {

@@ -54,7 +54,7 @@ func (f *fleet) install(ctx context.Context, c *cluster) error {
 // awaitRetiredGateways waits after a switch to the tunnel until the watchers have deleted the gateways that they had created. Pruning
 // their ClusterRole would delete those at once, while clients still use them.
 func (f *fleet) awaitRetiredGateways(ctx context.Context, c *cluster) error {
-	if c.values["expose"] != tunnel {
+	if !c.exposesByTunnel() {
 		return nil
 	}
 	began := time.Now()

@@ -19,6 +19,7 @@ import (
 
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/gossip/trust"
+	"github.com/isthmus-dns/isthmus/internal/install/values"
 	"github.com/isthmus-dns/isthmus/internal/pki"
 )
 
@@ -60,7 +61,7 @@ func Invite(pkiDir pki.Dir, cluster string, valid time.Duration, private bool) (
 		if m.Relay != "" {
 			relays = append(relays, m.Relay)
 		}
-		if m.Zone != publicZone {
+		if m.Zone != values.PublicZone {
 			zone = cmp.Or(m.Zone, zone)
 		}
 	}

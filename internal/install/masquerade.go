@@ -23,7 +23,7 @@ const (
 
 // addressService returns the name of the test Service that responds with the client's address, "" if the cluster has none.
 func (c *cluster) addressService() string {
-	if c.values["expose"] != tunnel {
+	if !c.exposesByTunnel() {
 		return ""
 	}
 	return "addr-" + c.name

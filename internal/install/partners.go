@@ -16,6 +16,7 @@ import (
 	"sigs.k8s.io/yaml"
 
 	"github.com/isthmus-dns/isthmus/discovery/atomicfile"
+	"github.com/isthmus-dns/isthmus/internal/install/values"
 	"github.com/isthmus-dns/isthmus/internal/pki"
 )
 
@@ -25,7 +26,7 @@ import (
 
 const (
 	partnersFile = "partners.yaml"
-	partnersKey  = "partners" // in chosen.yaml
+	partnersKey  = "partners" // in chosen.yaml; no value of the chart
 	anyNamespace = "*"        // lifts a restriction
 	noNamespace  = "-"        // a pattern that matches none: an empty list would mean all
 )
@@ -159,31 +160,27 @@ func (s *stored) partners() partners {
 
 // withPartners returns a shallow copy of the values, with the rules for partners.
 func (s *stored) withPartners() map[string]any {
-	values := maps.Clone(s.values)
-	given, _ := values["import"].(map[string]any)
-	own, _ := given["rules"].([]any)
+	all, own := maps.Clone(s.values), values.ImportRules.Get(s.values)
 	if rules := s.partners().rules(own); len(rules) > 0 {
 		imports := map[string]any{}
-		maps.Copy(imports, given)
-		imports["rules"] = append(rules, own...)
-		values["import"] = imports
+		maps.Copy(imports, values.Import.Get(all))
+		values.Import.Set(all, imports)
+		values.ImportRules.Set(all, append(rules, own...))
 	}
-	return values
+	return all
 }
 
 // stripPartners undoes withPartners. Rules that were changed since are the user's own.
 func (s *stored) stripPartners() {
-	imports, _ := s.values["import"].(map[string]any)
-	rules, _ := imports["rules"].([]any)
-	n := len(s.partners())
+	rules, n := values.ImportRules.Get(s.values), len(s.partners())
 	if n == 0 || n > len(rules) || !reflect.DeepEqual(rules[:n], s.partners().rules(rules[n:])) {
 		return
 	}
-	if imports["rules"] = rules[n:]; n == len(rules) {
-		delete(imports, "rules")
+	if values.ImportRules.Set(s.values, rules[n:]); n == len(rules) {
+		values.ImportRules.Delete(s.values)
 	}
-	if len(imports) == 0 {
-		delete(s.values, "import")
+	if len(values.Import.Get(s.values)) == 0 {
+		values.Import.Delete(s.values)
 	}
 }
 

@@ -12,6 +12,7 @@ import (
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 
 	"github.com/isthmus-dns/isthmus/discovery/locality"
+	"github.com/isthmus-dns/isthmus/internal/install/values"
 	"github.com/isthmus-dns/isthmus/internal/status/api"
 )
 
@@ -108,12 +109,12 @@ func (c *cluster) addPeers(all map[string]member) {
 
 // setSeeds sets the seeds to the addresses of the other clusters.
 func (c *cluster) setSeeds() {
-	seeds := []any{}
+	var seeds []string
 	for _, name := range c.peerNames() {
 		seeds = append(seeds, c.peers[name].Address)
 	}
-	slices.SortFunc(seeds, func(a, b any) int { return strings.Compare(a.(string), b.(string)) })
-	c.set(seeds, "gossip", "join")
+	slices.Sort(seeds)
+	values.Seeds.Set(c.values, seeds)
 }
 
 // peerNames returns the remote clusters whose address is known. In a dry run, some have none yet.
@@ -167,7 +168,7 @@ func isPrivate(address string) bool {
 var sharedAddressSpace = netip.MustParsePrefix("100.64.0.0/10")
 
 // peerSourceRanges returns the source CIDRs of all remote clusters in the given IP families. Some clouds reject other families.
-func (c *cluster) peerSourceRanges(families []corev1.IPFamily) []any {
+func (c *cluster) peerSourceRanges(families []corev1.IPFamily) []string {
 	found := map[string]bool{}
 	for _, peer := range c.peers {
 		for _, text := range peer.Callers {
@@ -180,9 +181,5 @@ func (c *cluster) peerSourceRanges(families []corev1.IPFamily) []any {
 			}
 		}
 	}
-	ranges := []any{}
-	for _, text := range slices.Sorted(maps.Keys(found)) {
-		ranges = append(ranges, text)
-	}
-	return ranges
+	return slices.Sorted(maps.Keys(found))
 }

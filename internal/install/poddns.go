@@ -8,7 +8,8 @@ import (
 
 	corev1 "k8s.io/api/core/v1"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
-	"k8s.io/apimachinery/pkg/apis/meta/v1/unstructured"
+
+	"github.com/isthmus-dns/isthmus/internal/install/values"
 )
 
 // Where the cluster DNS can't forward a zone, client Pods use the agents as their name server. Agents forward all other names.
@@ -20,15 +21,15 @@ const (
 )
 
 // dnsKey stores --dns in chosen.yaml. It is no value of the chart.
-const dnsKey = "dns"
+const dnsKey values.Key[string] = "dns"
 
 // chooseDNS decides how Pods resolve the zone.
 func (f *fleet) chooseDNS(ctx context.Context, c *cluster) (err error) {
 	if f.DNS != "" {
-		c.chosen[dnsKey] = f.DNS
+		dnsKey.Set(c.chosen, f.DNS)
 	}
 	reason := "--dns pods is set"
-	switch c.chosen[dnsKey] {
+	switch dnsKey.Get(c.chosen) {
 	case DNSForward:
 		return nil
 	case DNSPods:
@@ -121,10 +122,4 @@ func (f *fleet) describePodDNS(ctx context.Context, c *cluster) error {
 		f.report(c, "to resolve .%s, add this to the spec of client Pods (docs/platforms.md):\n\n    %s\n", c.zone(), strings.ReplaceAll(fields, "\n", "\n    "))
 	}
 	return err
-}
-
-// hasForwarder reports whether the chart's controller maintains the forwarding instead of connect.
-func (c *cluster) hasForwarder() bool {
-	enabled, _, _ := unstructured.NestedBool(c.values, "dnsForwarding", "enabled")
-	return enabled
 }

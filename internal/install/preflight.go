@@ -12,8 +12,9 @@ import (
 
 	corev1 "k8s.io/api/core/v1"
 	"k8s.io/apimachinery/pkg/api/meta"
-	"k8s.io/apimachinery/pkg/apis/meta/v1/unstructured"
 	"k8s.io/apimachinery/pkg/runtime/schema"
+
+	"github.com/isthmus-dns/isthmus/internal/install/values"
 )
 
 // Check runs the preflight checks of Connect. It changes nothing, in the clusters or on this machine.
@@ -81,20 +82,20 @@ func (f *fleet) checkNodes(_ context.Context, c *cluster) error {
 
 // requiredCRDs lists the chart values that need a CustomResourceDefinition.
 var requiredCRDs = []struct {
-	value  []string
+	key    values.Key[bool]
 	kind   schema.GroupKind
 	remedy string
 }{
-	{[]string{"mcs"}, schema.GroupKind{Group: "multicluster.x-k8s.io", Kind: "ServiceImport"}, "run `kubectl apply -f deploy/crds`"},
-	{[]string{"tls", "certManager", "enabled"}, schema.GroupKind{Group: "cert-manager.io", Kind: "Certificate"}, "install cert-manager"},
-	{[]string{"serviceMonitor", "enabled"}, schema.GroupKind{Group: "monitoring.coreos.com", Kind: "ServiceMonitor"}, "install the Prometheus Operator"},
-	{[]string{"prometheusRule", "enabled"}, schema.GroupKind{Group: "monitoring.coreos.com", Kind: "PrometheusRule"}, "install the Prometheus Operator"},
+	{values.MCS, schema.GroupKind{Group: "multicluster.x-k8s.io", Kind: "ServiceImport"}, "run `kubectl apply -f deploy/crds`"},
+	{"tls.certManager.enabled", schema.GroupKind{Group: "cert-manager.io", Kind: "Certificate"}, "install cert-manager"},
+	{"serviceMonitor.enabled", schema.GroupKind{Group: "monitoring.coreos.com", Kind: "ServiceMonitor"}, "install the Prometheus Operator"},
+	{"prometheusRule.enabled", schema.GroupKind{Group: "monitoring.coreos.com", Kind: "PrometheusRule"}, "install the Prometheus Operator"},
 }
 
 func (f *fleet) checkCRDs(_ context.Context, c *cluster) error {
 	var problems []error
 	for _, required := range requiredCRDs {
-		if enabled, _, _ := unstructured.NestedBool(c.values, required.value...); !enabled {
+		if !required.key.Get(c.values) {
 			continue
 		}
 		_, err := c.mapper.RESTMapping(required.kind)
@@ -102,8 +103,8 @@ func (f *fleet) checkCRDs(_ context.Context, c *cluster) error {
 			problems = append(problems, err)
 			continue
 		}
-		err = fmt.Errorf("%s needs the CRD %s: %s, or set it to false", strings.Join(required.value, "."), required.kind, required.remedy)
-		if required.value[0] == "mcs" && c.previous.values["mcs"] == true { // it runs without, so an upgrade must not fail
+		err = fmt.Errorf("%s needs the CRD %s: %s, or set it to false", required.key, required.kind, required.remedy)
+		if required.key == values.MCS && values.MCS.Get(c.previous.values) { // it runs without, so an upgrade must not fail
 			f.report(c, "%v", err)
 		} else {
 			problems = append(problems, err)

@@ -14,10 +14,10 @@ import (
 
 	corev1 "k8s.io/api/core/v1"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
-	"k8s.io/apimachinery/pkg/apis/meta/v1/unstructured"
 	"sigs.k8s.io/yaml"
 
 	"github.com/isthmus-dns/isthmus/discovery"
+	"github.com/isthmus-dns/isthmus/internal/install/values"
 	"github.com/isthmus-dns/isthmus/internal/tunnel/relay"
 )
 
@@ -31,21 +31,6 @@ const (
 	proxySecret = "isthmus-proxy"
 )
 
-func (s *stored) via() []string {
-	via, _, _ := unstructured.NestedStringSlice(s.values, "via") // the chart's schema refuses others
-	return via
-}
-
-func (s *stored) proxyURL() string {
-	address, _, _ := unstructured.NestedString(s.values, "proxy", "url")
-	return address
-}
-
-func (s *stored) passwordSecret() string {
-	name, _, _ := unstructured.NestedString(s.values, "proxy", "passwordSecret")
-	return name
-}
-
 // relayName returns the cluster in an entry of `via`.
 func relayName(entry string) string {
 	name, _, _ := strings.Cut(entry, "=")
@@ -56,7 +41,7 @@ func relayName(entry string) string {
 func (f *fleet) named(flag, name string) (*cluster, error) {
 	i := slices.IndexFunc(f.clusters, func(c *cluster) bool { return c.name == name || c.context == name })
 	if i < 0 {
-		return nil, fmt.Errorf("%s: %s is not among the clusters of this command, %s: add it with --context", flag, quote(name), strings.Join(f.names(), ", "))
+		return nil, fmt.Errorf("%s: %s is not among the clusters of this command, %s: add it with --context", flag, values.Quote(name), strings.Join(f.names(), ", "))
 	}
 	return f.clusters[i], nil
 }
@@ -83,10 +68,10 @@ func (f *fleet) choosePrivate() error {
 		if err != nil {
 			return err
 		}
-		c.set(true, "relay")
+		values.Relay.Set(c.values, true)
 	}
 	for _, c := range f.clusters {
-		if c.private && c.values["relay"] == true {
+		if c.private && c.isRelay() {
 			return fmt.Errorf("%s can't be both private and a relay: set relay: false in --values for it, after its private clusters have another relay", c.name)
 		}
 		if c.private && len(c.via()) == 0 && !f.mayHaveRelay() {
@@ -173,15 +158,14 @@ func (f *fleet) assignRelays(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	isRelay := func(c *cluster) bool { return c.values["relay"] == true }
 	needed := slices.ContainsFunc(f.clusters, func(c *cluster) bool { return c.private && len(c.via()) == 0 })
-	appoint := needed && len(relays) == 0 && !slices.ContainsFunc(f.clusters, isRelay)
+	appoint := needed && len(relays) == 0 && !slices.ContainsFunc(f.clusters, (*cluster).isRelay)
 	for _, c := range f.clusters {
 		if appoint && !c.private && !c.unreachable && c.hasTunnel() && len(relays) < defaultRelays {
-			c.set(true, "relay")
+			values.Relay.Set(c.values, true)
 			c.appointed = true
 		}
-		if isRelay(c) {
+		if c.isRelay() {
 			c.relayEntry = f.relayEntry(c)
 			relays[c.name] = c.relayEntry
 		}
@@ -199,7 +183,7 @@ func (f *fleet) assignRelays(ctx context.Context) error {
 
 // relayEntry returns how private clusters name a relay in `via`. Node ports get no address there, because nodes come and go.
 func (f *fleet) relayEntry(c *cluster) string {
-	if advertise, _, _ := unstructured.NestedString(c.values, "tunnel", "advertise"); advertise != "" {
+	if advertise := values.TunnelAdvertise.Get(c.values); advertise != "" {
 		if _, _, err := net.SplitHostPort(advertise); err != nil {
 			advertise = net.JoinHostPort(advertise, tunnelPort)
 		}
@@ -209,12 +193,12 @@ func (f *fleet) relayEntry(c *cluster) string {
 	if c.serviceType() == nodePort || host == "" {
 		return c.name
 	}
-	port, given, _ := unstructured.NestedNumberAsFloat64(c.values, "gossipService", "relayPort")
+	port, given := values.RelayPort.Lookup(c.values)
 	proxied := slices.ContainsFunc(f.clusters, func(c *cluster) bool { return c.proxy != nil })
 	// The load balancers of k3s are host ports, and Traefik has 443.
 	if !given && (proxied || len(f.Relays) > 0) && c.cloud() != "k3s" {
 		port, given = proxyPort, true
-		c.set(port, "gossipService", "relayPort")
+		values.RelayPort.Set(c.values, port)
 	}
 	if !given {
 		return c.name + "=" + net.JoinHostPort(host, tunnelPort)
@@ -226,10 +210,10 @@ func (f *fleet) relayEntry(c *cluster) string {
 // nothing but the existing entries, so each stays if the user has set it or the relay still serves it.
 func (f *fleet) setVia(ctx context.Context, c *cluster, relays map[string]string) error {
 	if c.proxy != nil {
-		c.set(c.proxy, "proxy")
+		values.Proxy.Set(c.values, c.proxy)
 	}
-	if _, given := f.Values["via"]; given && len(c.via()) > 0 {
-		delete(c.chosen, "via")
+	if values.Via.Has(f.Values) && len(c.via()) > 0 {
+		values.Via.Delete(c.chosen)
 	} else if err := f.chooseVia(ctx, c, relays); err != nil {
 		return err
 	}
@@ -240,7 +224,7 @@ func (f *fleet) setVia(ctx context.Context, c *cluster, relays map[string]string
 
 func (f *fleet) chooseVia(ctx context.Context, c *cluster, relays map[string]string) error {
 	existing := c.via()
-	wasChosen, _, _ := unstructured.NestedStringSlice(c.chosen, "via")
+	wasChosen := values.Via.Get(c.chosen)
 	firstProxy := c.proxy != nil && c.previous.proxyURL() == "" // the path is new anyway, and proxies want port 443
 	var via, chosen []string
 	for _, name := range f.relayNames(existing, relays) {
@@ -263,9 +247,9 @@ func (f *fleet) chooseVia(ctx context.Context, c *cluster, relays map[string]str
 	if len(via) == 0 {
 		return errNoRelay
 	}
-	c.set(toAny(via), "via")
-	if delete(c.chosen, "via"); len(chosen) > 0 {
-		c.chosen["via"] = toAny(chosen)
+	values.Via.Set(c.values, via)
+	if values.Via.Delete(c.chosen); len(chosen) > 0 {
+		values.Via.Set(c.chosen, chosen)
 	}
 	return nil
 }
@@ -302,7 +286,7 @@ func (f *fleet) isServed(ctx context.Context, private *cluster, entry, current s
 		return entry == current || port == tunnelPort && strings.HasPrefix(current, name+"="+net.JoinHostPort(host, "")), nil
 	}
 	relay := f.clusters[i]
-	second, _, _ := unstructured.NestedNumberAsFloat64(relay.values, "gossipService", "relayPort")
+	second := values.RelayPort.Get(relay.values)
 	if entry == current || relay.serviceType() == nodePort || port != tunnelPort && port != strconv.Itoa(int(second)) {
 		return entry == current, nil
 	}
@@ -336,20 +320,12 @@ func (f *fleet) reportPathChange(c *cluster) {
 	}
 }
 
-func toAny(texts []string) []any {
-	list := []any{}
-	for _, text := range texts {
-		list = append(list, text)
-	}
-	return list
-}
-
 // dropRelays removes disconnected clusters from `via`. The last relay stays, or the cluster would get a load balancer.
 func (c *cluster) dropRelays(left []string) (cutOff bool) {
 	was := c.via()
 	via := slices.DeleteFunc(slices.Clone(was), func(entry string) bool { return slices.Contains(left, relayName(entry)) })
 	if len(via) > 0 {
-		c.set(toAny(via), "via")
+		values.Via.Set(c.values, via)
 	}
 	return len(via) == 0 && len(was) > 0
 }

@@ -5,9 +5,8 @@ import (
 	"slices"
 	"time"
 
-	"k8s.io/apimachinery/pkg/apis/meta/v1/unstructured"
-
 	"github.com/isthmus-dns/isthmus/discovery"
+	"github.com/isthmus-dns/isthmus/internal/install/values"
 	"github.com/isthmus-dns/isthmus/internal/status/api"
 )
 
@@ -27,13 +26,13 @@ func (f *fleet) detectPrivate(ctx context.Context) error {
 	canRelay := func(c *cluster) bool { return !c.private && !c.unreachable && c.hasTunnel() }
 	found := false
 	for _, c := range f.clusters {
-		if c.unreachable && c.values["expose"] == tunnel && (c.values["relay"] != true || c.appointed) && (len(known) > 0 || slices.ContainsFunc(f.clusters, canRelay)) {
+		if c.unreachable && c.exposesByTunnel() && (!c.isRelay() || c.appointed) && (len(known) > 0 || slices.ContainsFunc(f.clusters, canRelay)) {
 			f.report(c, "remote clusters can't connect to %s. To skip this detection, use --private %s", c.address, c.name)
 			c.private, found = true, true
 			f.dismissRelay(c)
-			if _, chosen, _ := unstructured.NestedString(c.chosen, "gossipService", "type"); chosen {
-				unstructured.RemoveNestedField(c.chosen, "gossipService", "type")
-				unstructured.RemoveNestedField(c.values, "gossipService", "type")
+			if _, chosen := values.ServiceType.Lookup(c.chosen); chosen {
+				values.ServiceType.Delete(c.chosen)
+				values.ServiceType.Delete(c.values)
 			}
 		}
 	}
@@ -53,12 +52,12 @@ func (f *fleet) dismissRelay(relay *cluster) {
 	if !relay.appointed {
 		return
 	}
-	delete(relay.values, "relay")
-	unstructured.RemoveNestedField(relay.values, "gossipService", "relayPort")
+	values.Relay.Delete(relay.values)
+	values.RelayPort.Delete(relay.values)
 	relay.appointed, relay.relayEntry = false, ""
 	for _, c := range f.clusters {
 		if c.dropRelays([]string{relay.name}) {
-			delete(c.values, "via")
+			values.Via.Delete(c.values)
 		}
 	}
 }

@@ -7,8 +7,9 @@ import (
 	"reflect"
 
 	"k8s.io/apimachinery/pkg/apis/meta/v1/unstructured"
-	"k8s.io/apimachinery/pkg/runtime"
 	"sigs.k8s.io/yaml"
+
+	"github.com/isthmus-dns/isthmus/internal/install/values"
 )
 
 // stateConfigMap stores what the next run needs.
@@ -51,13 +52,13 @@ func (s *stored) read(data map[string]string) error {
 	if _, found := data["chosen.yaml"]; !found {
 		s.chosen = legacyChoices(s.values)
 	}
-	if chosen, found := s.chosen["tunnel"]; found && s.values["tunnel"] == nil { // see configMap
-		s.values["tunnel"] = runtime.DeepCopyJSONValue(chosen)
+	if !values.Tunnel.IsSet(s.values) { // see configMap
+		values.Tunnel.Copy(s.values, s.chosen)
 	}
-	if enabled, found := s.chosen[podIdentity]; found && s.values[podIdentity] == nil {
-		s.values[podIdentity] = enabled
+	if !values.PodIdentity.IsSet(s.values) {
+		values.PodIdentity.Copy(s.values, s.chosen)
 	}
-	delete(s.chosen, podIdentity)
+	values.PodIdentity.Delete(s.chosen)
 	s.restoreSecurity()
 	s.stripPartners()
 	return errors.Join(problems...)
@@ -65,15 +66,14 @@ func (s *stored) read(data map[string]string) error {
 
 // legacyChoices infers what release 335541a chose without recording it: node ports if no load balancer appeared within 30 s. Users who
 // request node ports usually set a port number.
-func legacyChoices(values map[string]any) map[string]any {
+func legacyChoices(all map[string]any) map[string]any {
 	chosen := map[string]any{}
-	service, _, _ := unstructured.NestedMap(values, "gossipService")
-	if service["type"] != "NodePort" || service["nodePort"] != nil {
+	if values.ServiceType.Get(all) != nodePort || values.NodePort.IsSet(all) {
 		return chosen
 	}
-	chosen["gossipService"] = map[string]any{"type": "NodePort"}
-	if values["expose"] == "nodePort" {
-		chosen["expose"] = "nodePort"
+	values.ServiceType.Copy(chosen, all)
+	if values.ExposeMode.Get(all) == "nodePort" {
+		values.Expose.Copy(chosen, all)
 	}
 	return chosen
 }
@@ -91,18 +91,17 @@ func (s *stored) configMap() (*unstructured.Unstructured, error) {
 			callers[name] = peer.Callers
 		}
 	}
-	values := s.withPartners()
-	s.omitChosenSecurity(values)
-	if chosen, found := s.chosen["tunnel"]; found && reflect.DeepEqual(chosen, values["tunnel"]) {
-		delete(values, "tunnel")
+	all, choices := s.withPartners(), maps.Clone(s.chosen)
+	s.omitChosenSecurity(all)
+	if values.Tunnel.Has(choices) && reflect.DeepEqual(values.Tunnel.Get(choices), values.Tunnel.Get(all)) {
+		values.Tunnel.Delete(all)
 	}
-	choices := maps.Clone(s.chosen)
-	if enabled := values[podIdentity]; enabled != nil {
-		choices[podIdentity] = enabled
+	if values.PodIdentity.IsSet(all) {
+		values.PodIdentity.Copy(choices, all)
 	}
-	delete(values, podIdentity)
+	values.PodIdentity.Delete(all)
 	data := map[string]any{"address": s.address, "version": s.cliVersion}
-	for name, part := range map[string]any{"values.yaml": values, "chosen.yaml": choices, "peers.yaml": addresses, "callers.yaml": callers} {
+	for name, part := range map[string]any{"values.yaml": all, "chosen.yaml": choices, "peers.yaml": addresses, "callers.yaml": callers} {
 		text, err := yaml.Marshal(part)
 		if err != nil {
 			return nil, err
@@ -118,9 +117,10 @@ func (s *stored) configMap() (*unstructured.Unstructured, error) {
 // saveState writes the ConfigMap. While expose is undecided, it keeps the previous run's value, in case this run is interrupted.
 func (c *cluster) saveState(ctx context.Context) error {
 	s := c.stored
-	if had := c.previous.values["expose"]; had != nil && s.values["expose"] == nil {
+	if values.Expose.IsSet(c.previous.values) && !values.Expose.IsSet(s.values) {
 		s.values, s.chosen = maps.Clone(s.values), maps.Clone(s.chosen)
-		s.values["expose"], s.chosen["expose"] = had, had
+		values.Expose.Copy(s.values, c.previous.values)
+		values.Expose.Copy(s.chosen, c.previous.values)
 	}
 	object, err := s.configMap()
 	if err != nil {
@@ -129,17 +129,19 @@ func (c *cluster) saveState(ctx context.Context) error {
 	return c.apply(ctx, object)
 }
 
-// set sets a value of the chart.
-func (s *stored) set(value any, path ...string) {
-	if err := unstructured.SetNestedField(s.values, value, path...); err != nil {
-		panic(err) // the schema of the chart has refused other types before
-	}
+// choose sets a value and records that connect, not the user, chose it.
+func choose[T any](c *cluster, key values.Key[T], value T) {
+	key.Set(c.values, value)
+	key.Set(c.chosen, value)
 }
 
-// choose sets a value and records that connect, not the user, chose it.
-func (s *stored) choose(value any, path ...string) {
-	s.set(value, path...)
-	if err := unstructured.SetNestedField(s.chosen, value, path...); err != nil {
-		panic(err) // connect alone writes chosen
-	}
-}
+func (s *stored) serviceType() string    { return values.ServiceType.Get(s.values) }
+func (s *stored) hasTunnel() bool        { return values.TunnelEnabled.Get(s.values) }
+func (s *stored) exposesByTunnel() bool  { return values.ExposeMode.Get(s.values) == tunnel }
+func (s *stored) isRelay() bool          { return values.Relay.Get(s.values) }
+func (s *stored) via() []string          { return values.Via.Get(s.values) }
+func (s *stored) proxyURL() string       { return values.ProxyURL.Get(s.values) }
+func (s *stored) passwordSecret() string { return values.ProxySecret.Get(s.values) }
+
+// hasForwarder reports whether the chart's controller maintains the forwarding instead of connect.
+func (s *stored) hasForwarder() bool { return values.DNSForwarding.Get(s.values) }

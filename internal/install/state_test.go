@@ -12,6 +12,7 @@ import (
 	"github.com/stretchr/testify/require"
 	"k8s.io/apimachinery/pkg/apis/meta/v1/unstructured"
 
+	"github.com/isthmus-dns/isthmus/internal/install/values"
 	"github.com/isthmus-dns/isthmus/internal/pki"
 	testcluster "github.com/isthmus-dns/isthmus/test/cluster"
 	"github.com/isthmus-dns/isthmus/test/kubetest"
@@ -167,4 +168,23 @@ func storedIn(t *testing.T, file string) (s stored) {
 	require.NoError(t, err)
 	require.NoError(t, s.read(data))
 	return s
+}
+
+// Tests spell out the paths that are stored, instead of using the keys of the package values.
+const (
+	security          = "security"
+	requireTunnel     = "requireTunnel"
+	isolateNamespaces = "isolateNamespaces"
+	checkLocalClients = "checkLocalClients"
+	closeDenied       = "closeDenied"
+	podIdentity       = "podIdentity"
+)
+
+func (s *stored) set(value any, path ...string) {
+	values.Key[any](strings.Join(path, ".")).Set(s.values, value)
+}
+
+func (s *stored) choose(value any, path ...string) {
+	s.set(value, path...)
+	values.Key[any](strings.Join(path, ".")).Set(s.chosen, value)
 }

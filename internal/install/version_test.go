@@ -8,6 +8,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/isthmus-dns/isthmus/internal/install/values"
 	"github.com/isthmus-dns/isthmus/internal/pki"
 	"github.com/isthmus-dns/isthmus/test/kubetest"
 )
@@ -29,7 +30,7 @@ func TestUnknownValues(t *testing.T) {
 			require.NoError(t, want.read(map[string]string{"values.yaml": tt.rest}))
 			require.NoError(t, c.restore(map[string]string{"values.yaml": tt.stored}))
 			c.installed = true
-			c.set(imageValues("example.com/isthmus:v1"), "image")
+			c.set(values.SplitImage("example.com/isthmus:v1"), "image")
 			var out bytes.Buffer
 			f := &fleet{Options: Options{Out: &out}, clusters: []*cluster{c}, start: time.Now()}
 			require.NoError(t, f.chooseValues(false))

@@ -1,4 +1,4 @@
-package install
+package values
 
 import (
 	"bytes"
@@ -28,7 +28,7 @@ func TestParseValuesErrors(t *testing.T) {
 		{"syntax", "mcs: true\na: b: c", "", "v.yaml:2: not YAML: mapping values are not allowed"},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
-			_, err := ParseValues("v.yaml", []byte(tt.text), tt.expose)
+			_, err := Parse("v.yaml", []byte(tt.text), tt.expose)
 			require.ErrorContains(t, err, tt.want)
 			require.NotContains(t, err.Error(), "oneOf")
 		})
@@ -47,7 +47,7 @@ func TestParseValues(t *testing.T) {
 		{"YAML 1.1, as in Helm", "mcs: yes", "", map[string]any{"mcs": true}},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
-			got, err := ParseValues("v.yaml", []byte(tt.text), tt.expose)
+			got, err := Parse("v.yaml", []byte(tt.text), tt.expose)
 			require.NoError(t, err)
 			require.Equal(t, tt.want, got)
 		})
@@ -56,9 +56,9 @@ func TestParseValues(t *testing.T) {
 
 // TestParseValuesChartDefaults: users start from a copy of the chart's values.yaml.
 func TestParseValuesChartDefaults(t *testing.T) {
-	text, err := os.ReadFile("../../deploy/values.yaml")
+	text, err := os.ReadFile("../../../deploy/values.yaml")
 	require.NoError(t, err)
-	_, err = ParseValues("values.yaml", bytes.Replace(text, []byte(`clusterset: ""`), []byte("clusterset: prod"), 1), "")
+	_, err = Parse("values.yaml", bytes.Replace(text, []byte(`clusterset: ""`), []byte("clusterset: prod"), 1), "")
 	require.NoError(t, err)
 }
 
@@ -72,7 +72,7 @@ func TestParseValuesHidesSecrets(t *testing.T) {
 		"-----BEGIN PRIVATE KEY-----\nhunter2\n-----END PRIVATE KEY-----",
 		"hunter2",
 	} {
-		_, err := ParseValues("v.yaml", []byte(text), "")
+		_, err := Parse("v.yaml", []byte(text), "")
 		require.Error(t, err, text)
 		require.NotContains(t, err.Error(), "hunter2")
 	}

@@ -1,4 +1,4 @@
-package install
+package values
 
 import (
 	"bytes"
@@ -20,9 +20,9 @@ import (
 	"github.com/isthmus-dns/isthmus/internal/config"
 )
 
-// ParseValues returns the chart values of a --values file, overridden by --expose. Text and expose may be empty. Errors in the file
+// Parse returns the chart values of a --values file, overridden by --expose. Text and expose may be empty. Errors in the file
 // are [config.Problems], with line, field and remedy.
-func ParseValues(file string, text []byte, expose string) (map[string]any, error) {
+func Parse(file string, text []byte, expose string) (map[string]any, error) {
 	var document yamlnode.Node // for line numbers only: the values are decoded as Helm decodes them
 	nodeErr := yamlnode.Unmarshal(text, &document)
 	var decoded any
@@ -44,7 +44,7 @@ func ParseValues(file string, text []byte, expose string) (map[string]any, error
 		if !slices.Contains(known, expose) {
 			return nil, fmt.Errorf("--expose: unknown value %.80q: %s", expose, suggest.Instead(expose, known))
 		}
-		values["expose"] = expose
+		ExposeMode.Set(values, expose)
 	}
 
 	schema, compiler, err := compileSchema()
@@ -52,7 +52,7 @@ func ParseValues(file string, text []byte, expose string) (map[string]any, error
 		return nil, err
 	}
 	checked := withoutNulls(values)
-	delete(checked, "cluster") // --context names the cluster
+	Cluster.Delete(checked) // --context names the cluster
 	var invalid *jsonschema.ValidationError
 	if errors.As(schema.Validate(checked), &invalid) {
 		r := valuesReport{file: file, document: &document, values: values, compiler: compiler}
@@ -121,7 +121,7 @@ func (r *valuesReport) addError(e *jsonschema.ValidationError) {
 			known = slices.Sorted(maps.Keys(schema.Properties))
 		}
 		for _, name := range k.Properties {
-			text := "unknown field " + quote(name)
+			text := "unknown field " + Quote(name)
 			if len(known) > 0 {
 				text += ": " + suggest.Instead(name, known)
 			}
@@ -242,17 +242,70 @@ func describeValue(value any) string {
 	case []any:
 		return "a list"
 	case string:
-		return quote(value)
+		return Quote(value)
 	case float64:
 		return strconv.FormatFloat(value, 'f', -1, 64)
 	}
 	return fmt.Sprint(value)
 }
 
-// quote returns the user's text for an error, unless it may be a URL with a password, or a key.
-func quote(text string) string {
+// Quote returns the user's text for an error, unless it may be a URL with a password, or a key.
+func Quote(text string) string {
 	if strings.Contains(text, "@") || strings.Contains(text, "PRIVATE KEY") {
 		return "(hidden, because it may be secret)"
 	}
 	return fmt.Sprintf("%.80q", text)
+}
+
+// DropUnknown removes the values that the chart's schema refuses, and returns their names.
+func DropUnknown(values map[string]any) (dropped []string, err error) {
+	schema, _, err := compileSchema()
+	if err != nil {
+		return nil, err
+	}
+	for {
+		var refused *jsonschema.ValidationError
+		if !errors.As(schema.Validate(values), &refused) {
+			return dropped, nil
+		}
+		path := invalidPath(refused)
+		if len(path) == 0 { // something is missing, which the user may give now
+			return dropped, nil
+		}
+		removePath(values, path)
+		dropped = append(dropped, strings.Join(path, "."))
+	}
+}
+
+// invalidPath returns the path of an invalid value. Among the alternatives of a oneOf, the deepest error belongs to the intended one.
+func invalidPath(e *jsonschema.ValidationError) []string {
+	path := e.InstanceLocation
+	if unknown, ok := e.ErrorKind.(*kind.AdditionalProperties); ok {
+		path = append(slices.Clone(path), slices.Min(unknown.Properties))
+	}
+	for _, cause := range e.Causes {
+		if inner := invalidPath(cause); len(inner) > len(path) {
+			path = inner
+		}
+	}
+	return path
+}
+
+// removePath deletes a value from nested maps and slices.
+func removePath(from any, path []string) any {
+	switch from := from.(type) {
+	case map[string]any:
+		if len(path) == 1 {
+			delete(from, path[0])
+		} else {
+			from[path[0]] = removePath(from[path[0]], path[1:])
+		}
+	case []any:
+		i, _ := strconv.Atoi(path[0])
+		if len(path) == 1 {
+			return slices.Delete(from, i, i+1)
+		}
+		from[i] = removePath(from[i], path[1:])
+	}
+	return from
 }
