@@ -1,11 +1,12 @@
 //go:build !demo
 
-// Package clusters is what commands use of internal/connect. That takes a tenth of the first build, and `make demo` has no clusters
+// Package clusters is what commands use of internal/install. That takes a tenth of the first build, and `make demo` has no clusters
 // to connect, so there the build tag demo leaves it out.
 package clusters
 
 import (
 	"github.com/isthmus-dns/isthmus/internal/install"
+	"github.com/isthmus-dns/isthmus/internal/install/kubeclient"
 	"github.com/isthmus-dns/isthmus/internal/install/values"
 )
 
@@ -16,16 +17,16 @@ type Options = install.Options
 type ForwarderOptions = install.ForwarderOptions
 
 // ErrContext is an error in the kubeconfig, or in the name of a context.
-var ErrContext = install.ErrContext
+var ErrContext = kubeclient.ErrContext
 
-// These are the functions of internal/connect.
+// These are the functions of internal/install.
 var (
 	Call           = install.Call
 	Check          = install.Check
 	Connect        = install.Connect
-	ContextOf      = install.ContextOf
+	ContextOf      = kubeclient.ContextOf
 	Disconnect     = install.Disconnect
-	Drain          = install.Drain
+	Drain          = kubeclient.Drain
 	DryRun         = install.DryRun
 	Forget         = install.Forget
 	ForwardDNS     = install.ForwardDNS
@@ -36,6 +37,6 @@ var (
 	Retire         = install.Retire
 	Serve          = install.Serve
 	Test           = install.Test
-	ToGossip       = install.ToGossip
-	Through        = install.Through
+	ToGossip       = kubeclient.ToGossip
+	Through        = kubeclient.Through
 )

@@ -15,6 +15,7 @@ import (
 	"k8s.io/apimachinery/pkg/fields"
 
 	"github.com/isthmus-dns/isthmus/discovery/kube"
+	"github.com/isthmus-dns/isthmus/internal/install/kubeclient"
 	"github.com/isthmus-dns/isthmus/internal/install/values"
 )
 
@@ -80,11 +81,11 @@ func (c *cluster) applyFirst(ctx context.Context, kinds ...string) error {
 			return err
 		}
 	}
-	secrets, err := decodeObjects(c.secrets)
+	secrets, err := kubeclient.DecodeObjects(c.secrets)
 	if err != nil {
 		return err
 	}
-	return c.apply(ctx, secrets...)
+	return c.Apply(ctx, secrets...)
 }
 
 // firstServiceType returns the type of isthmus-gossip that is tried first.
@@ -102,8 +103,8 @@ func (f *fleet) awaitBalancer(ctx context.Context, c *cluster, given, expected b
 		activityTimeout = expectedBalancerTimeout
 	}
 	began, found := time.Now(), false
-	err := f.await(ctx, c, balancerTimeout, func(ctx context.Context) (string, error) {
-		_, err := kube.GossipAddress(ctx, c.client, namespace, "")
+	err := f.progress(c).Await(ctx, balancerTimeout, func(ctx context.Context) (string, error) {
+		_, err := kube.GossipAddress(ctx, c.Client, namespace, "")
 		if found = err == nil; found {
 			return "", nil
 		}
@@ -127,11 +128,11 @@ func (f *fleet) awaitBalancer(ctx context.Context, c *cluster, given, expected b
 // balancerActivity describes what a controller last did for the load balancer of isthmus-gossip, "" if nothing. A warning that
 // keeps repeating is an error, unless it precedes since: the Service may have been corrected.
 func (c *cluster) balancerActivity(ctx context.Context, since time.Time) (string, error) {
-	service, err := c.client.CoreV1().Services(namespace).Get(ctx, "isthmus-gossip", metav1.GetOptions{})
+	service, err := c.Client.CoreV1().Services(namespace).Get(ctx, "isthmus-gossip", metav1.GetOptions{})
 	if err != nil {
 		return "", err
 	}
-	events, err := c.client.CoreV1().Events(namespace).List(ctx, metav1.ListOptions{FieldSelector: fields.Set{
+	events, err := c.Client.CoreV1().Events(namespace).List(ctx, metav1.ListOptions{FieldSelector: fields.Set{
 		"involvedObject.kind": "Service", "involvedObject.name": service.Name,
 	}.String()})
 	if err != nil {
@@ -143,7 +144,7 @@ func (c *cluster) balancerActivity(ctx context.Context, since time.Time) (string
 	if len(relevant) > 0 {
 		last := slices.MaxFunc(relevant, func(a, b corev1.Event) int { return a.LastTimestamp.Compare(b.LastTimestamp.Time) })
 		if last.Type == corev1.EventTypeWarning && last.Count >= balancerFailures && last.LastTimestamp.After(since) {
-			return "", permanentError{fmt.Errorf("the load balancer has failed %d times: %s: fix that, usually with gossipService.annotations in --values", last.Count, last.Message)}
+			return "", kubeclient.Permanent(fmt.Errorf("the load balancer has failed %d times: %s: fix that, usually with gossipService.annotations in --values", last.Count, last.Message))
 		}
 		return cmp.Or(last.Message, last.Reason), nil
 	}
@@ -157,11 +158,11 @@ func (c *cluster) balancerActivity(ctx context.Context, since time.Time) (string
 // another Service of the same class has one.
 func (c *cluster) expectsBalancer(ctx context.Context) (bool, error) {
 	class := values.LoadBalancerClass.Get(c.values)
-	nodes, err := c.client.CoreV1().Nodes().List(ctx, metav1.ListOptions{})
+	nodes, err := c.Client.CoreV1().Nodes().List(ctx, metav1.ListOptions{})
 	if err != nil || class == "" && cloudAnnotations(nodes.Items) != nil {
 		return err == nil, err
 	}
-	services, err := c.client.CoreV1().Services(metav1.NamespaceAll).List(ctx, metav1.ListOptions{})
+	services, err := c.Client.CoreV1().Services(metav1.NamespaceAll).List(ctx, metav1.ListOptions{})
 	if err != nil {
 		return false, err
 	}
@@ -174,7 +175,7 @@ func (c *cluster) expectsBalancer(ctx context.Context) (bool, error) {
 // watcherAddress returns where remote clusters reach the watchers. For a node port it picks a ready node, preferring the previous one,
 // then one with an external IP.
 func (c *cluster) watcherAddress(ctx context.Context) (string, error) {
-	nodes, err := c.client.CoreV1().Nodes().List(ctx, metav1.ListOptions{})
+	nodes, err := c.Client.CoreV1().Nodes().List(ctx, metav1.ListOptions{})
 	if err != nil {
 		return "", err
 	}
@@ -197,5 +198,5 @@ func (c *cluster) watcherAddress(ctx context.Context) (string, error) {
 			best, bestScore = node.Name, score
 		}
 	}
-	return kube.GossipAddress(ctx, c.client, namespace, best)
+	return kube.GossipAddress(ctx, c.Client, namespace, best)
 }

@@ -18,6 +18,7 @@ import (
 	"k8s.io/client-go/kubernetes/fake"
 	k8stesting "k8s.io/client-go/testing"
 
+	"github.com/isthmus-dns/isthmus/internal/install/kubeclient"
 	"github.com/isthmus-dns/isthmus/internal/install/values"
 )
 
@@ -74,7 +75,8 @@ func fakeCluster(t *testing.T, name string, objects ...runtime.Object) (c *clust
 		return true, &corev1.NodeList{Items: []corev1.Node{*node.(*corev1.Node)}}, nil
 	})
 	types = &[]string{}
-	c = &cluster{name: name, context: name, namespace: namespace, version: "v1.37.0", client: client, dynamic: applier{t: t, client: client, types: types}, mapper: anyKind{}, stored: newStored()}
+	c = &cluster{namespace: namespace, stored: newStored()}
+	c.Cluster = kubeclient.Cluster{Name: name, Context: name, Version: "v1.37.0", Client: client, Dynamic: applier{t: t, client: client, types: types}, Mapper: anyKind{}}
 	c.values["image"] = values.SplitImage("example.com/isthmus:v1")
 	return c, types
 }
@@ -163,7 +165,7 @@ func TestFindAddressLoadBalancer(t *testing.T) {
 				}
 				if tt.after > 0 {
 					time.AfterFunc(tt.after, func() {
-						services := c.client.CoreV1().Services(namespace)
+						services := c.Client.CoreV1().Services(namespace)
 						service, err := services.Get(context.Background(), "isthmus-gossip", metav1.GetOptions{})
 						require.NoError(t, err)
 						service.Status.LoadBalancer.Ingress = []corev1.LoadBalancerIngress{{IP: "192.0.2.1"}}
@@ -203,10 +205,10 @@ func TestWatcherAddressSkipsDeadNode(t *testing.T) {
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			c, _ := fakeCluster(t, "west", newNode("a", "", tt.a, internalIP("10.0.0.1")), newNode("b", "", tt.b, internalIP("10.0.0.2")))
-			service, err := c.client.CoreV1().Services(namespace).Get(t.Context(), "isthmus-gossip", metav1.GetOptions{})
+			service, err := c.Client.CoreV1().Services(namespace).Get(t.Context(), "isthmus-gossip", metav1.GetOptions{})
 			require.NoError(t, err)
 			service.Spec.Type = corev1.ServiceTypeNodePort
-			_, err = c.client.CoreV1().Services(namespace).Update(t.Context(), service, metav1.UpdateOptions{})
+			_, err = c.Client.CoreV1().Services(namespace).Update(t.Context(), service, metav1.UpdateOptions{})
 			require.NoError(t, err)
 			c.address = tt.before
 			got, err := c.watcherAddress(t.Context())

@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"regexp"
 	"slices"
 	"strings"
 
@@ -15,15 +14,9 @@ import (
 	"k8s.io/apimachinery/pkg/apis/meta/v1/unstructured"
 	"k8s.io/apimachinery/pkg/runtime"
 
+	"github.com/isthmus-dns/isthmus/internal/install/kubeclient"
 	"github.com/isthmus-dns/isthmus/internal/install/values"
 )
-
-// admissionMessage matches the refusals that no RBAC permission can lift. The status does not tell them from others.
-var admissionMessage = regexp.MustCompile(`admission webhook .* denied|ValidatingAdmissionPolicy|GKE Warden|violates PodSecurity|(exceeded|failed) quota`)
-
-func isAdmissionRefusal(err error) bool {
-	return errors.As(err, new(*apierrors.StatusError)) && admissionMessage.MatchString(err.Error())
-}
 
 // sampleVirtualIP stands for the Services that watchers create.
 const sampleVirtualIP = `{apiVersion: v1, kind: Service, spec: {ports: [{port: 80}]},
@@ -39,7 +32,7 @@ type rejection struct {
 // `default`. Only if that fails does connect create its empty namespace, which the rule may exempt.
 func (f *fleet) checkAdmission(ctx context.Context, c *cluster) error {
 	in := namespace
-	if _, err := c.client.CoreV1().Namespaces().Get(ctx, namespace, metav1.GetOptions{}); apierrors.IsNotFound(err) {
+	if _, err := c.Client.CoreV1().Namespaces().Get(ctx, namespace, metav1.GetOptions{}); apierrors.IsNotFound(err) {
 		in = metav1.NamespaceDefault
 	}
 	rejected, err := c.dryRun(ctx, in)
@@ -79,7 +72,7 @@ func (f *fleet) dropWildcardToleration(ctx context.Context, c *cluster, in strin
 
 func (c *cluster) describeRejections(rejected []rejection, in string) error {
 	remedy := "allow them in the namespace " + namespace + ", or adapt them with --values"
-	if c.platform() == aks {
+	if c.Platform() == kubeclient.AKS {
 		remedy = "exempt Isthmus with `az aks safeguards update --resource-group GROUP --name CLUSTER --excluded-ns " + namespace + "`"
 	}
 	if in != namespace {
@@ -109,12 +102,12 @@ func (c *cluster) dryRun(ctx context.Context, in string) (rejected []rejection, 
 		if object.GetNamespace() == namespace {
 			object.SetNamespace(in)
 		}
-		resource, err := c.resource(object)
+		resource, err := c.Resource(object)
 		if meta.IsNoMatchError(err) { // see checkCRDs
 			continue
 		}
 		if err == nil {
-			options := metav1.ApplyOptions{FieldManager: fieldManager, Force: true, DryRun: []string{metav1.DryRunAll}}
+			options := metav1.ApplyOptions{FieldManager: kubeclient.FieldManager, Force: true, DryRun: []string{metav1.DryRunAll}}
 			_, err = resource.Apply(ctx, object.GetName(), object, options)
 		}
 		r := rejection{object.GetKind(), object.GetName(), err}
@@ -122,7 +115,7 @@ func (c *cluster) dryRun(ctx context.Context, in string) (rejected []rejection, 
 			r.kind = "Pods of"
 		}
 		switch {
-		case isAdmissionRefusal(err):
+		case kubeclient.IsAdmissionRefusal(err):
 			rejected = append(rejected, r)
 		case err != nil && object.GetKind() != "Pod": // a new namespace has no service account yet
 			return nil, fmt.Errorf("%s %s: %w", r.kind, r.name, err)
@@ -160,6 +153,6 @@ func (c *cluster) objectsToAdmit(ctx context.Context) ([]*unstructured.Unstructu
 		}
 		objects = append(objects, pod)
 	}
-	samples, err := decodeObjects([]byte("---\n" + sampleVirtualIP))
+	samples, err := kubeclient.DecodeObjects([]byte("---\n" + sampleVirtualIP))
 	return append(objects, samples...), err
 }

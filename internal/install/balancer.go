@@ -13,6 +13,7 @@ import (
 	corev1 "k8s.io/api/core/v1"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 
+	"github.com/isthmus-dns/isthmus/internal/install/kubeclient"
 	"github.com/isthmus-dns/isthmus/internal/install/values"
 )
 
@@ -48,8 +49,8 @@ func (f *fleet) adaptBalancer(ctx context.Context, c *cluster) error {
 	if kind := c.serviceType(); kind != "" && kind != loadBalancer {
 		return nil
 	}
-	existing, err := c.client.CoreV1().Services(namespace).Get(ctx, "isthmus-gossip", metav1.GetOptions{})
-	if ignoreNotFound(err) != nil {
+	existing, err := c.Client.CoreV1().Services(namespace).Get(ctx, "isthmus-gossip", metav1.GetOptions{})
+	if kubeclient.IgnoreNotFound(err) != nil {
 		return err
 	}
 	annotations := values.ServiceAnnotations.Get(c.values)
@@ -82,10 +83,10 @@ func (f *fleet) adaptBalancer(ctx context.Context, c *cluster) error {
 func (f *fleet) balancerDefaults(c *cluster, given map[string]any) (map[string]any, error) {
 	defaults := map[string]any{}
 	if f.Internal {
-		maps.Copy(defaults, internalAnnotations[c.cloud()])
-		maps.Copy(defaults, internalOnRequest[c.cloud()])
-		if len(defaults) == 0 && len(given) == 0 && !slices.Contains(withoutCloud, c.cloud()) { // it would be public
-			return nil, fmt.Errorf("--internal does not know the cloud %q: set its annotation for internal load balancers in gossipService.annotations", c.cloud())
+		maps.Copy(defaults, internalAnnotations[c.Cloud()])
+		maps.Copy(defaults, internalOnRequest[c.Cloud()])
+		if len(defaults) == 0 && len(given) == 0 && !slices.Contains(withoutCloud, c.Cloud()) { // it would be public
+			return nil, fmt.Errorf("--internal does not know the cloud %q: set its annotation for internal load balancers in gossipService.annotations", c.Cloud())
 		}
 		for name, value := range defaults {
 			if given[name] != nil && given[name] != value {
@@ -93,7 +94,7 @@ func (f *fleet) balancerDefaults(c *cluster, given map[string]any) (map[string]a
 			}
 		}
 	}
-	switch c.cloud() {
+	switch c.Cloud() {
 	case "aws":
 		// An ip target takes minutes to register, so each rollout would cut the cluster off.
 		defaults[awsTargetType] = "instance"
@@ -104,7 +105,7 @@ func (f *fleet) balancerDefaults(c *cluster, given map[string]any) (map[string]a
 		if f.Internal {
 			defaults["load-balancer.hetzner.cloud/use-private-ip"] = "true"
 		}
-		if region := c.nodes[0].Labels[corev1.LabelTopologyRegion]; region != "" && given[hetznerNetworkZone] == nil {
+		if region := c.Nodes[0].Labels[corev1.LabelTopologyRegion]; region != "" && given[hetznerNetworkZone] == nil {
 			defaults[hetznerLocation] = region
 		}
 	}
@@ -118,16 +119,16 @@ func withDefaults(given, defaults map[string]any) map[string]any {
 }
 
 func (c *cluster) checkReadinessGates(ctx context.Context, annotations map[string]any) error {
-	ns, err := c.client.CoreV1().Namespaces().Get(ctx, namespace, metav1.GetOptions{})
+	ns, err := c.Client.CoreV1().Namespaces().Get(ctx, namespace, metav1.GetOptions{})
 	if err != nil || ns.Labels[awsReadinessGates] != "enabled" || annotations[awsTargetType] != "ip" || !c.hasTunnel() {
-		return ignoreNotFound(err)
+		return kubeclient.IgnoreNotFound(err)
 	}
-	return fmt.Errorf("with ip targets, readiness gates would keep all Pods unready: run `kubectl --context %s label namespace %s %s-`", c.context, namespace, awsReadinessGates)
+	return fmt.Errorf("with ip targets, readiness gates would keep all Pods unready: run `kubectl --context %s label namespace %s %s-`", c.Context, namespace, awsReadinessGates)
 }
 
 // recordWarmUp notes until when the cluster's load balancer may still be starting.
 func (c *cluster) recordWarmUp(ctx context.Context) error {
-	service, err := c.client.CoreV1().Services(namespace).Get(ctx, "isthmus-gossip", metav1.GetOptions{})
+	service, err := c.Client.CoreV1().Services(namespace).Get(ctx, "isthmus-gossip", metav1.GetOptions{})
 	if err != nil || len(service.Status.LoadBalancer.Ingress) == 0 {
 		return err
 	}
@@ -142,13 +143,13 @@ func (c *cluster) recordWarmUp(ctx context.Context) error {
 func (c *cluster) addressHint() string {
 	host, _, _ := net.SplitHostPort(c.address)
 	annotations := values.ServiceAnnotations.Get(c.values)
-	switch p := c.platform(); {
-	case p == k3d || p == minikube:
+	switch p := c.Platform(); {
+	case p == kubeclient.K3d || p == kubeclient.Minikube:
 		return fmt.Sprintf(". %s gives each cluster its own Docker network: create all of them with the same --network", p)
 	case isPrivate(host) || hasInternalAnnotation(annotations):
-		return fmt.Sprintf(". %s has the private address %s, so remote clusters need a route to its network", c.name, host)
+		return fmt.Sprintf(". %s has the private address %s, so remote clusters need a route to its network", c.Name, host)
 	case strings.HasSuffix(host, ".amazonaws.com") && annotations[awsScheme] == nil:
-		return fmt.Sprintf(". The load balancer of %s has no scheme, so it may be internal: see docs/platforms.md", c.name)
+		return fmt.Sprintf(". The load balancer of %s has no scheme, so it may be internal: see docs/platforms.md", c.Name)
 	}
 	return ""
 }

@@ -34,7 +34,7 @@ func (f *fleet) issueCertificates() error {
 			return nil
 		}
 		if i := slices.IndexFunc(f.clusters, func(c *cluster) bool { return !fresh(c) }); i >= 0 {
-			return fmt.Errorf("%s is already connected, but its root CA is not in %s: set --pki to the directory that it was connected with", f.clusters[i].name, f.PKI)
+			return fmt.Errorf("%s is already connected, but its root CA is not in %s: set --pki to the directory that it was connected with", f.clusters[i].Name, f.PKI)
 		}
 		if err := f.PKI.Init(cmp.Or(f.Clusterset, defaultClusterset), false); err != nil {
 			return err
@@ -53,10 +53,10 @@ func (f *fleet) issueCertificates() error {
 		if err := c.checkCA(f.PKI); err != nil {
 			return err
 		}
-		if _, err := f.PKI.Issue(c.name, pki.DefaultDays*24*time.Hour); err != nil {
+		if _, err := f.PKI.Issue(c.Name, pki.DefaultDays*24*time.Hour); err != nil {
 			return err
 		}
-		if c.secrets, err = f.PKI.Secrets(c.name, namespace); err != nil {
+		if c.secrets, err = f.PKI.Secrets(c.Name, namespace); err != nil {
 			return err
 		}
 		values.Clusterset.Set(c.values, clusterset)
@@ -71,7 +71,7 @@ func (c *cluster) checkCA(pkiDir pki.Dir) error {
 		return err
 	}
 	if len(c.caPEM) > 0 && !bytes.Contains(c.caPEM, bytes.TrimSpace(root)) {
-		return fmt.Errorf("%s does not trust the root CA in %s: set --pki to the directory that it was connected with", c.name, pkiDir)
+		return fmt.Errorf("%s does not trust the root CA in %s: set --pki to the directory that it was connected with", c.Name, pkiDir)
 	}
 	return nil
 }

@@ -1,12 +1,9 @@
 package install
 
 import (
-	"bytes"
 	"context"
 	"encoding/json"
-	"errors"
 	"fmt"
-	"io"
 	"path"
 	"slices"
 	"strconv"
@@ -18,15 +15,12 @@ import (
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/apis/meta/v1/unstructured"
 	"k8s.io/apimachinery/pkg/runtime/schema"
-	"k8s.io/apimachinery/pkg/util/yaml"
 
 	"github.com/isthmus-dns/isthmus/deploy"
 	"github.com/isthmus-dns/isthmus/internal/config"
+	"github.com/isthmus-dns/isthmus/internal/install/kubeclient"
 	"github.com/isthmus-dns/isthmus/internal/install/values"
 )
-
-// namespace is where all of Isthmus is installed.
-const namespace = "isthmus"
 
 // render returns the objects of the chart in the order in which they are applied. It returns an error if the watchers
 // would refuse their configuration.
@@ -39,12 +33,12 @@ func (c *cluster) render() ([]*unstructured.Unstructured, error) {
 		values.Expose.Set(chart.Values, nil) // otherwise Helm warns on stderr that a table replaces a string
 	}
 	capabilities := chartutil.DefaultCapabilities.Copy()
-	version, err := chartutil.ParseKubeVersion(c.version)
+	version, err := chartutil.ParseKubeVersion(c.Version)
 	if err != nil {
 		return nil, err
 	}
 	capabilities.KubeVersion = *version
-	capabilities.APIVersions = append(capabilities.APIVersions, c.apis...)
+	capabilities.APIVersions = append(capabilities.APIVersions, c.APIs...)
 	all, err := chartutil.ToRenderValues(chart, c.withPartners(), chartutil.ReleaseOptions{Name: "isthmus", Namespace: namespace, IsInstall: true}, capabilities)
 	if err != nil {
 		return nil, err
@@ -58,7 +52,7 @@ func (c *cluster) render() ([]*unstructured.Unstructured, error) {
 		if path.Ext(name) != ".yaml" {
 			continue
 		}
-		some, err := decodeObjects([]byte(text))
+		some, err := kubeclient.DecodeObjects([]byte(text))
 		if err != nil {
 			return nil, err
 		}
@@ -91,29 +85,13 @@ func applyOrder(kind string) int {
 	return 1
 }
 
-// decodeObjects reads YAML documents.
-func decodeObjects(text []byte) (objects []*unstructured.Unstructured, err error) {
-	decoder := yaml.NewYAMLOrJSONDecoder(bytes.NewReader(text), 4096)
-	for {
-		object := &unstructured.Unstructured{}
-		switch err := decoder.Decode(object); {
-		case errors.Is(err, io.EOF):
-			return objects, nil
-		case err != nil:
-			return nil, err
-		case len(object.Object) > 0:
-			objects = append(objects, object)
-		}
-	}
-}
-
 // applyChart applies the chart's objects of the given kinds, or all if none is given.
 func (c *cluster) applyChart(ctx context.Context, kinds ...string) error {
 	objects, err := c.render()
 	if err != nil {
 		return err
 	}
-	return c.apply(ctx, slices.DeleteFunc(objects, func(o *unstructured.Unstructured) bool {
+	return c.Apply(ctx, slices.DeleteFunc(objects, func(o *unstructured.Unstructured) bool {
 		return len(kinds) > 0 && !slices.Contains(kinds, o.GetKind())
 	})...)
 }
@@ -145,7 +123,7 @@ func (c *cluster) prune(ctx context.Context, objects []*unstructured.Unstructure
 		return err
 	}
 	if !c.hasForwarder() { // the only object in another namespace
-		if err := c.client.RbacV1().RoleBindings(metav1.NamespaceSystem).Delete(ctx, forwarderName, metav1.DeleteOptions{}); ignoreNotFound(err) != nil {
+		if err := c.Client.RbacV1().RoleBindings(metav1.NamespaceSystem).Delete(ctx, forwarderName, metav1.DeleteOptions{}); kubeclient.IgnoreNotFound(err) != nil {
 			return err
 		}
 	}
@@ -153,7 +131,7 @@ func (c *cluster) prune(ctx context.Context, objects []*unstructured.Unstructure
 		example := &unstructured.Unstructured{}
 		example.SetGroupVersionKind(kind)
 		example.SetNamespace(namespace)
-		resource, err := c.resource(example)
+		resource, err := c.Resource(example)
 		if meta.IsNoMatchError(err) { // the CRD is not installed
 			continue
 		}
@@ -174,7 +152,7 @@ func (c *cluster) prune(ctx context.Context, objects []*unstructured.Unstructure
 			}
 			uid := old.GetUID()
 			err := resource.Delete(ctx, old.GetName(), metav1.DeleteOptions{Preconditions: &metav1.Preconditions{UID: &uid}})
-			if ignoreNotFound(err) != nil {
+			if kubeclient.IgnoreNotFound(err) != nil {
 				return fmt.Errorf("%s %s: %w", kind.Kind, old.GetName(), err)
 			}
 		}
@@ -185,11 +163,11 @@ func (c *cluster) prune(ctx context.Context, objects []*unstructured.Unstructure
 // revisions returns the workloads' earlier Pod templates as JSON. The ConfigMaps that they mount must stay, for `kubectl rollout
 // undo`.
 func (c *cluster) revisions(ctx context.Context) (string, error) {
-	watchers, err := c.client.AppsV1().ReplicaSets(namespace).List(ctx, metav1.ListOptions{})
+	watchers, err := c.Client.AppsV1().ReplicaSets(namespace).List(ctx, metav1.ListOptions{})
 	if err != nil {
 		return "", err
 	}
-	agents, err := c.client.AppsV1().ControllerRevisions(namespace).List(ctx, metav1.ListOptions{})
+	agents, err := c.Client.AppsV1().ControllerRevisions(namespace).List(ctx, metav1.ListOptions{})
 	if err != nil {
 		return "", err
 	}
@@ -200,6 +178,6 @@ func (c *cluster) revisions(ctx context.Context) (string, error) {
 // appliedByConnect reports whether connect is a field manager of the object.
 func appliedByConnect(object *unstructured.Unstructured) bool {
 	return slices.ContainsFunc(object.GetManagedFields(), func(f metav1.ManagedFieldsEntry) bool {
-		return f.Manager == fieldManager && f.Operation == metav1.ManagedFieldsOperationApply
+		return f.Manager == kubeclient.FieldManager && f.Operation == metav1.ManagedFieldsOperationApply
 	})
 }

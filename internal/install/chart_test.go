@@ -11,6 +11,7 @@ import (
 	apierrors "k8s.io/apimachinery/pkg/api/errors"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 
+	"github.com/isthmus-dns/isthmus/internal/install/kubeclient"
 	"github.com/isthmus-dns/isthmus/internal/pki"
 	"github.com/isthmus-dns/isthmus/test/kubetest"
 )
@@ -34,9 +35,9 @@ func TestPrune(t *testing.T) {
 	west := run()
 	const labels = "labels: {app.kubernetes.io/part-of: isthmus, helm.sh/chart: isthmus-0.1.0}"
 	server.ApplyYAML("{apiVersion: v1, kind: ConfigMap, metadata: {name: users, namespace: isthmus, " + labels + "}}")
-	older, err := decodeObjects([]byte("{apiVersion: policy/v1, kind: PodDisruptionBudget, metadata: {name: older, namespace: isthmus, " + labels + "}, spec: {minAvailable: 1}}"))
+	older, err := kubeclient.DecodeObjects([]byte("{apiVersion: policy/v1, kind: PodDisruptionBudget, metadata: {name: older, namespace: isthmus, " + labels + "}, spec: {minAvailable: 1}}"))
 	require.NoError(t, err)
-	require.NoError(t, west.apply(t.Context(), older[0]))
+	require.NoError(t, west.Apply(t.Context(), older[0]))
 
 	client := server.Client()
 	watchers, err := client.AppsV1().Deployments("isthmus").Get(t.Context(), "isthmus-watcher", metav1.GetOptions{})
@@ -70,7 +71,7 @@ func TestPrune(t *testing.T) {
 // TestChartKinds: a kind of object that the chart gets must be found again when it leaves.
 func TestChartKinds(t *testing.T) {
 	c, _ := fakeCluster(t, "west")
-	c.apis = []string{"security.openshift.io/v1"}
+	c.APIs = []string{"security.openshift.io/v1"}
 	f := &fleet{Options: Options{Values: map[string]any{
 		"expose": "nodePort", "mcs": true, "tls": map[string]any{"certManager": map[string]any{"enabled": true}},
 		"serviceMonitor": map[string]any{"enabled": true}, "prometheusRule": map[string]any{"enabled": true},

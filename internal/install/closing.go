@@ -7,6 +7,7 @@ import (
 
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 
+	"github.com/isthmus-dns/isthmus/internal/install/kubeclient"
 	traffic "github.com/isthmus-dns/isthmus/internal/tunnel"
 )
 
@@ -16,7 +17,7 @@ const killMargin = 10 * time.Second
 // reportClosing says how many connections the replaced tunnel Pods still carry, and when they end. It takes the time from the Pods,
 // because those of older versions do not report it.
 func (f *fleet) reportClosing(ctx context.Context, c *cluster) error {
-	pods, err := c.client.CoreV1().Pods(namespace).List(ctx, metav1.ListOptions{LabelSelector: "app.kubernetes.io/name=isthmus-tunnel"})
+	pods, err := c.Client.CoreV1().Pods(namespace).List(ctx, metav1.ListOptions{LabelSelector: "app.kubernetes.io/name=isthmus-tunnel"})
 	if err != nil {
 		return err
 	}
@@ -25,7 +26,7 @@ func (f *fleet) reportClosing(ctx context.Context, c *cluster) error {
 		if pod.DeletionTimestamp == nil {
 			continue
 		}
-		_ = c.forwardPod(ctx, pod.Name, httpPort, func(address string) error { // fails for a Pod that has just exited
+		_ = c.ForwardPod(ctx, pod.Name, kubeclient.HTTPPort, func(address string) error { // fails for a Pod that has just exited
 			rows, err := traffic.AskTraffic(ctx, netip.MustParseAddrPort(address))
 			if open := traffic.OpenConnections(rows); open > 0 {
 				sum.Add(traffic.Traffic{Closing: open, ClosesAt: pod.DeletionTimestamp.Add(-killMargin)})

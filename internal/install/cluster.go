@@ -6,43 +6,32 @@ import (
 	"fmt"
 	"time"
 
-	corev1 "k8s.io/api/core/v1"
+	"golang.org/x/sync/errgroup"
 	apierrors "k8s.io/apimachinery/pkg/api/errors"
-	"k8s.io/apimachinery/pkg/api/meta"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
-	"k8s.io/apimachinery/pkg/apis/meta/v1/unstructured"
-	"k8s.io/apimachinery/pkg/types"
-	"k8s.io/client-go/dynamic"
-	"k8s.io/client-go/kubernetes"
-	"k8s.io/client-go/rest"
 
+	"github.com/isthmus-dns/isthmus/internal/install/kubeclient"
 	"github.com/isthmus-dns/isthmus/internal/install/values"
 )
 
+const namespace = kubeclient.Namespace
+
 // cluster is a Kubernetes cluster selected with --context: its clients, its observed state and its desired state.
 type cluster struct {
-	context   string // in the kubeconfig
-	name      string // in the clusterset
+	kubeclient.Cluster
 	namespace string // of Isthmus. It differs from the constant only for the forwarder, which Helm installs
-	config    *rest.Config
-	client    kubernetes.Interface
-	dynamic   dynamic.Interface
-	mapper    meta.ResettableRESTMapper
 
 	// Observed state:
-	uid           string // of the namespace kube-system; identifies the cluster
-	version       string
-	apis          []string      // GROUP/VERSION
-	nodes         []corev1.Node // when the command began
-	warmsUpUntil  time.Time     // while its new load balancer may not forward yet
-	installed     bool          // by connect, possibly incompletely
-	caPEM         []byte        // the root CAs that its watchers trust
-	expired       bool          // its certificates have expired
-	hasTunnelCert bool          // its tunnel has a certificate
-	seesPeers     bool          // its watchers receive heartbeats from a remote cluster
-	unreachable   bool          // remote clusters have failed to connect to it
-	proxyPassword string        // that its Pods use
-	previous      stored        // written by the previous run
+	uid           string    // of the namespace kube-system; identifies the cluster
+	warmsUpUntil  time.Time // while its new load balancer may not forward yet
+	installed     bool      // by connect, possibly incompletely
+	caPEM         []byte    // the root CAs that its watchers trust
+	expired       bool      // its certificates have expired
+	hasTunnelCert bool      // its tunnel has a certificate
+	seesPeers     bool      // its watchers receive heartbeats from a remote cluster
+	unreachable   bool      // remote clusters have failed to connect to it
+	proxyPassword string    // that its Pods use
+	previous      stored    // written by the previous run
 
 	// Desired state:
 	stored
@@ -55,25 +44,19 @@ type cluster struct {
 	relayEntry  string         // how private clusters name it in `via`, if it is a relay
 }
 
-// fieldManager owns what connect writes.
-const fieldManager = "isthmus-connect"
-
-// requestTimeout limits a request to an API server.
-const requestTimeout = 15 * time.Second
-
 // openFleet reads the kubeconfig and inspects each cluster.
 func openFleet(ctx context.Context, o Options) (*fleet, error) {
-	file, err := loadKubeconfig(o.Kubeconfig)
+	file, err := kubeclient.LoadKubeconfig(o.Kubeconfig)
 	if err != nil {
 		return nil, err
 	}
 	f := &fleet{Options: o, start: time.Now()}
 	for _, text := range o.Contexts {
-		c, err := newCluster(file, text)
+		access, err := kubeclient.New(file, text)
 		if err != nil {
 			return nil, err
 		}
-		f.clusters = append(f.clusters, c)
+		f.clusters = append(f.clusters, &cluster{Cluster: *access, namespace: namespace, stored: newStored()})
 	}
 	if err := f.inParallel(f.inspect)(ctx); err != nil {
 		return nil, addRetireHint(o.PKI, err)
@@ -81,53 +64,53 @@ func openFleet(ctx context.Context, o Options) (*fleet, error) {
 	names, uids := map[string]string{}, map[string]string{}
 	for _, c := range f.clusters {
 		if other := uids[c.uid]; other != "" {
-			return nil, fmt.Errorf("the contexts %s and %s point to the same cluster: omit one of them", other, c.context)
+			return nil, fmt.Errorf("the contexts %s and %s point to the same cluster: omit one of them", other, c.Context)
 		}
-		if other := names[c.name]; other != "" {
-			return nil, fmt.Errorf("the clusters of the contexts %s and %s would both be named %s: rename one with --context NAME=%s", other, c.context, c.name, c.context)
+		if other := names[c.Name]; other != "" {
+			return nil, fmt.Errorf("the clusters of the contexts %s and %s would both be named %s: rename one with --context NAME=%s", other, c.Context, c.Name, c.Context)
 		}
-		names[c.name], uids[c.uid] = c.context, c.context
+		names[c.Name], uids[c.uid] = c.Context, c.Context
 	}
 	return f, nil
 }
 
 // inspect reads the cluster's observed state.
 func (f *fleet) inspect(ctx context.Context, c *cluster) error {
-	version, err := c.client.Discovery().ServerVersion()
+	version, err := c.Client.Discovery().ServerVersion()
 	if err != nil {
 		return err
 	}
-	c.version = version.GitVersion
-	groups, err := c.client.Discovery().ServerGroups()
+	c.Version = version.GitVersion
+	groups, err := c.Client.Discovery().ServerGroups()
 	if err != nil {
 		return err
 	}
-	c.apis = metav1.ExtractGroupVersions(groups)
-	nodes, err := c.client.CoreV1().Nodes().List(ctx, metav1.ListOptions{})
+	c.APIs = metav1.ExtractGroupVersions(groups)
+	nodes, err := c.Client.CoreV1().Nodes().List(ctx, metav1.ListOptions{})
 	if err != nil {
 		return err
 	}
-	c.nodes = nodes.Items
-	system, err := c.client.CoreV1().Namespaces().Get(ctx, metav1.NamespaceSystem, metav1.GetOptions{})
+	c.Nodes = nodes.Items
+	system, err := c.Client.CoreV1().Namespaces().Get(ctx, metav1.NamespaceSystem, metav1.GetOptions{})
 	if err != nil {
 		return err
 	}
 	c.uid = string(system.UID)
-	if err := f.await(ctx, c, rolloutTimeout, c.namespaceDeleted(namespace)); err != nil { // disconnect was interrupted
+	if err := f.progress(c).Await(ctx, kubeclient.RolloutTimeout, c.NamespaceDeleted(namespace)); err != nil { // disconnect was interrupted
 		return err
 	}
-	stored, err := c.client.CoreV1().ConfigMaps(namespace).Get(ctx, stateConfigMap, metav1.GetOptions{})
+	stored, err := c.Client.CoreV1().ConfigMaps(namespace).Get(ctx, stateConfigMap, metav1.GetOptions{})
 	if apierrors.IsNotFound(err) {
 		in := namespace
-		binding, err := c.client.RbacV1().ClusterRoleBindings().Get(ctx, "isthmus-watcher", metav1.GetOptions{})
+		binding, err := c.Client.RbacV1().ClusterRoleBindings().Get(ctx, "isthmus-watcher", metav1.GetOptions{})
 		if err == nil && len(binding.Subjects) > 0 {
 			in = binding.Subjects[0].Namespace // Helm may have used another one
 		}
-		_, err = c.client.AppsV1().Deployments(in).Get(ctx, "isthmus-watcher", metav1.GetOptions{})
+		_, err = c.Client.AppsV1().Deployments(in).Get(ctx, "isthmus-watcher", metav1.GetOptions{})
 		if err == nil {
 			return fmt.Errorf("found an installation by kustomize or Helm: keep using that tool, or delete the namespace %s first", in)
 		}
-		return ignoreNotFound(err)
+		return kubeclient.IgnoreNotFound(err)
 	}
 	if err != nil {
 		return err
@@ -136,71 +119,75 @@ func (f *fleet) inspect(ctx context.Context, c *cluster) error {
 	if err := c.restore(stored.Data); err != nil {
 		return fmt.Errorf("ConfigMap %s: %w", stateConfigMap, err)
 	}
-	c.name = cmp.Or(values.Cluster.Get(c.values), c.name)
-	secret, err := c.client.CoreV1().Secrets(namespace).Get(ctx, "isthmus-watcher-tls", metav1.GetOptions{})
+	c.Name = cmp.Or(values.Cluster.Get(c.values), c.Name)
+	secret, err := c.Client.CoreV1().Secrets(namespace).Get(ctx, "isthmus-watcher-tls", metav1.GetOptions{})
 	if err == nil {
 		c.caPEM, c.expired = secret.Data["ca.crt"], certExpired(secret.Data["tls.crt"])
 	}
-	if ignoreNotFound(err) != nil {
+	if kubeclient.IgnoreNotFound(err) != nil {
 		return err
 	}
 	if name := c.passwordSecret(); name != "" {
-		if secret, err = c.client.CoreV1().Secrets(namespace).Get(ctx, name, metav1.GetOptions{}); err == nil {
+		if secret, err = c.Client.CoreV1().Secrets(namespace).Get(ctx, name, metav1.GetOptions{}); err == nil {
 			c.proxyPassword = string(secret.Data["password"])
-		} else if ignoreNotFound(err) != nil {
+		} else if kubeclient.IgnoreNotFound(err) != nil {
 			return err
 		}
 	}
-	_, err = c.client.CoreV1().Secrets(namespace).Get(ctx, "isthmus-tunnel-tls", metav1.GetOptions{})
+	_, err = c.Client.CoreV1().Secrets(namespace).Get(ctx, "isthmus-tunnel-tls", metav1.GetOptions{})
 	c.hasTunnelCert = err == nil
-	return ignoreNotFound(err)
+	return kubeclient.IgnoreNotFound(err)
 }
 
-// namespaceDeleted returns a condition that waits while a namespace is terminating. Objects applied to it would be lost.
-func (c *cluster) namespaceDeleted(name string) func(context.Context) (string, error) {
-	return func(ctx context.Context) (string, error) {
-		ns, err := c.client.CoreV1().Namespaces().Get(ctx, name, metav1.GetOptions{})
-		if err != nil || ns.DeletionTimestamp == nil {
-			return "", ignoreNotFound(err)
+// progress returns where lines about a cluster go.
+func (f *fleet) progress(c *cluster) kubeclient.Progress {
+	return func(line string) {
+		if f.log != nil {
+			f.log.Info("progress", "step", line)
+			return
 		}
-		// The namespace controller retries after half of the longest grace period that it has seen (163 s for the tunnel), or when the
-		// namespace changes.
-		patch := fmt.Appendf(nil, `{"metadata": {"annotations": {"awaited-at": "%d"}}}`, time.Now().Truncate(5*time.Second).Unix())
-		_, _ = c.client.CoreV1().Namespaces().Patch(ctx, name, types.MergePatchType, patch, metav1.PatchOptions{}) // best effort
-		return "waiting for the namespace " + name + " to be deleted", nil
+		f.mu.Lock()
+		defer f.mu.Unlock()
+		fmt.Fprintf(f.Out, "%4.0fs  %s: %s\n", time.Since(f.start).Seconds(), c.Name, line)
 	}
 }
 
-// apply creates or updates objects by server-side apply.
-func (c *cluster) apply(ctx context.Context, objects ...*unstructured.Unstructured) error {
-	for _, object := range objects {
-		resource, err := c.resource(object)
-		if err == nil {
-			_, err = resource.Apply(ctx, object.GetName(), object, metav1.ApplyOptions{FieldManager: fieldManager, Force: true})
+func (f *fleet) report(c *cluster, format string, args ...any) { f.progress(c).Report(format, args...) }
+
+// clusterError is the error of a step in one cluster.
+type clusterError struct {
+	cluster *cluster
+	err     error
+}
+
+func (e *clusterError) Error() string { return e.cluster.Name + ": " + e.err.Error() }
+
+func (e *clusterError) Unwrap() error { return e.err }
+
+// inTurn returns a step that runs do for one cluster after the other.
+func (f *fleet) inTurn(do func(context.Context, *cluster) error) func(context.Context) error {
+	return func(ctx context.Context) error {
+		for _, c := range f.clusters {
+			if err := do(ctx, c); err != nil {
+				return &clusterError{c, kubeclient.AddRemedy(err)}
+			}
 		}
-		if err != nil {
-			return fmt.Errorf("%s %s: %w", object.GetKind(), object.GetName(), err)
-		}
-	}
-	return nil
-}
-
-func (c *cluster) resource(object *unstructured.Unstructured) (dynamic.ResourceInterface, error) {
-	kind := object.GroupVersionKind()
-	mapping, err := c.mapper.RESTMapping(kind.GroupKind(), kind.Version)
-	if err != nil {
-		return nil, err
-	}
-	if mapping.Scope.Name() == meta.RESTScopeNameNamespace {
-		return c.dynamic.Resource(mapping.Resource).Namespace(object.GetNamespace()), nil
-	}
-	return c.dynamic.Resource(mapping.Resource), nil
-}
-
-// ignoreNotFound returns nil for a NotFound error.
-func ignoreNotFound(err error) error {
-	if apierrors.IsNotFound(err) {
 		return nil
 	}
-	return err
+}
+
+// inParallel returns a step that runs do for all clusters concurrently. If do changes a cluster's state, it must not read another's.
+func (f *fleet) inParallel(do func(context.Context, *cluster) error) func(context.Context) error {
+	return func(ctx context.Context) error {
+		g, ctx := errgroup.WithContext(ctx)
+		for _, c := range f.clusters {
+			g.Go(func() error {
+				if err := do(ctx, c); err != nil {
+					return &clusterError{c, kubeclient.AddRemedy(err)}
+				}
+				return nil
+			})
+		}
+		return g.Wait()
+	}
 }

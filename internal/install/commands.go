@@ -2,6 +2,7 @@ package install
 
 import (
 	"context"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
@@ -11,6 +12,9 @@ import (
 	"time"
 
 	"github.com/pires/go-proxyproto"
+
+	"github.com/isthmus-dns/isthmus/internal/install/kubeclient"
+	"github.com/isthmus-dns/isthmus/internal/status/api"
 )
 
 // These commands run in Pods, as does `hello --name CLUSTER` in connectivity.go. The binary there may be older or newer than this one,
@@ -96,4 +100,22 @@ func Call(ctx context.Context, host string) (r Reply) {
 		r.Server = response.Status
 	}
 	return r
+}
+
+// status returns the status of one of the cluster's watchers.
+func (c *cluster) status(ctx context.Context) (api.Status, error) {
+	pod, err := c.PickPod(ctx, namespace, kubeclient.WatcherLabel)
+	if err != nil {
+		return api.Status{}, fmt.Errorf("its watcher does not respond: %w", err)
+	}
+	return c.podStatus(ctx, pod)
+}
+
+func (c *cluster) podStatus(ctx context.Context, pod string) (s api.Status, err error) {
+	// The command exits with 1 if it finds problems, but its output is still valid.
+	out, err := c.ExecIn(ctx, namespace, pod, statusCommand...)
+	if json.Unmarshal(out, &s) != nil {
+		return s, fmt.Errorf("its watcher does not respond: %w", err)
+	}
+	return s, nil
 }

@@ -22,6 +22,7 @@ import (
 	"sigs.k8s.io/yaml"
 
 	"github.com/isthmus-dns/isthmus/discovery/kube"
+	"github.com/isthmus-dns/isthmus/internal/install/kubeclient"
 	"github.com/isthmus-dns/isthmus/internal/install/values"
 	"github.com/isthmus-dns/isthmus/internal/pki"
 )
@@ -93,7 +94,7 @@ Connected in %.0f s: %s. Export a service in one of them, and reach it from any 
 
     kubectl --context %s -n NAMESPACE annotate service NAME isthmus.dev/export=true
     curl http://NAME.NAMESPACE.%s
-`, time.Since(f.start).Seconds(), strings.Join(f.names(), ", "), f.clusters[0].context, f.clusters[0].zone())
+`, time.Since(f.start).Seconds(), strings.Join(f.names(), ", "), f.clusters[0].Context, f.clusters[0].zone())
 	return err
 }
 
@@ -141,16 +142,16 @@ func DryRun(ctx context.Context, o Options, dir string) error {
 	}
 	for _, c := range f.clusters {
 		if err := f.adaptBalancer(ctx, c); err != nil {
-			return &clusterError{c, addRemedy(err)}
+			return &clusterError{c, kubeclient.AddRemedy(err)}
 		}
 		if c.private {
 			continue
 		}
 		if c.address == "" { // the output of an earlier dry run may have been applied
-			c.address, _ = kube.GossipAddress(ctx, c.client, namespace, "")
+			c.address, _ = kube.GossipAddress(ctx, c.Client, namespace, "")
 		}
 		if c.address == "" {
-			fmt.Fprintf(o.Out, "%s has no address yet: run this command again when its Service isthmus-gossip has one, so that the other clusters can join it\n", c.name)
+			fmt.Fprintf(o.Out, "%s has no address yet: run this command again when its Service isthmus-gossip has one, so that the other clusters can join it\n", c.Name)
 		}
 	}
 	if err := f.assignRelays(ctx); err != nil {
@@ -170,11 +171,11 @@ func DryRun(ctx context.Context, o Options, dir string) error {
 		if err := c.updateSourceRanges(ctx); err != nil {
 			return err
 		}
-		clusterDir := filepath.Join(dir, c.name)
+		clusterDir := filepath.Join(dir, c.Name)
 		if err := c.writeKustomization(clusterDir); err != nil {
 			return err
 		}
-		fmt.Fprintf(o.Out, "kubectl --context %[1]s apply --server-side --force-conflicts -k %[2]s && kubectl --context %[1]s apply --server-side --force-conflicts -f %[2]s/secrets.yaml\n", c.context, clusterDir)
+		fmt.Fprintf(o.Out, "kubectl --context %[1]s apply --server-side --force-conflicts -k %[2]s && kubectl --context %[1]s apply --server-side --force-conflicts -f %[2]s/secrets.yaml\n", c.Context, clusterDir)
 	}
 	return f.saveMembers()
 }
@@ -223,7 +224,7 @@ func Test(ctx context.Context, o Options) error {
 	}
 	for _, c := range f.clusters {
 		if !c.installed {
-			return fmt.Errorf("%s: Isthmus is not installed, or was not installed by `isthmus connect`", c.name)
+			return fmt.Errorf("%s: Isthmus is not installed, or was not installed by `isthmus connect`", c.Name)
 		}
 	}
 	if err := f.inParallel(f.chooseDNS)(ctx); err != nil {
@@ -239,7 +240,7 @@ func Test(ctx context.Context, o Options) error {
 func (f *fleet) names() []string {
 	var names []string
 	for _, c := range f.clusters {
-		names = append(names, c.name)
+		names = append(names, c.Name)
 	}
 	slices.Sort(names)
 	return names

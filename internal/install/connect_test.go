@@ -20,6 +20,7 @@ import (
 	clientcmdapi "k8s.io/client-go/tools/clientcmd/api"
 
 	"github.com/isthmus-dns/isthmus/internal/config"
+	"github.com/isthmus-dns/isthmus/internal/install/kubeclient"
 	"github.com/isthmus-dns/isthmus/internal/install/values"
 	"github.com/isthmus-dns/isthmus/internal/pki"
 	"github.com/isthmus-dns/isthmus/test/kubetest"
@@ -63,15 +64,15 @@ func TestDryRunTwoClusters(t *testing.T) {
 		f, err := openFleet(t.Context(), o)
 		require.NoError(t, err)
 		for i, c := range f.clusters {
-			text, err := os.ReadFile(filepath.Join(dir, c.name, "kustomization.yaml"))
+			text, err := os.ReadFile(filepath.Join(dir, c.Name, "kustomization.yaml"))
 			require.NoError(t, err)
 			require.NotContains(t, string(text), "secrets.yaml", "which is not in Git")
-			text, err = os.ReadFile(filepath.Join(dir, c.name, "isthmus.yaml"))
+			text, err = os.ReadFile(filepath.Join(dir, c.Name, "isthmus.yaml"))
 			require.NoError(t, err)
-			objects, err := decodeObjects(text)
+			objects, err := kubeclient.DecodeObjects(text)
 			require.NoError(t, err)
 			for _, object := range objects {
-				require.NoError(t, c.apply(t.Context(), object))
+				require.NoError(t, c.Apply(t.Context(), object))
 				if text, found, _ := unstructured.NestedString(object.Object, "data", "watcher.yaml"); found {
 					parsed, err := config.Parse("watcher.yaml", []byte(text))
 					require.NoError(t, err)
@@ -122,10 +123,10 @@ func TestRepeatedRun(t *testing.T) {
 	west := f.clusters[0]
 	require.NoError(t, west.applyChart(t.Context(), "Namespace"))
 	require.NoError(t, west.saveState(t.Context()))
-	secrets, err := decodeObjects(west.secrets)
+	secrets, err := kubeclient.DecodeObjects(west.secrets)
 	require.NoError(t, err)
 	for _, secret := range secrets {
-		require.NoError(t, west.apply(t.Context(), secret))
+		require.NoError(t, west.Apply(t.Context(), secret))
 	}
 	o.PKI, o.Image = pki.Dir(filepath.Join(dir, "partner")), "example.com/isthmus:v2" // came by an invitation, say
 	text := run(o)
@@ -152,7 +153,7 @@ func TestRepeatedRun(t *testing.T) {
 		_, err = pods.UpdateStatus(t.Context(), pod, metav1.UpdateOptions{})
 		require.NoError(t, err)
 	}
-	pod, err := west.pickPod(t.Context(), "isthmus", "app=x")
+	pod, err := west.PickPod(t.Context(), "isthmus", "app=x")
 	require.NoError(t, err)
 	require.Equal(t, "b", pod)
 
@@ -162,7 +163,7 @@ func TestRepeatedRun(t *testing.T) {
 	objects, err := west.testServerObjects(t.Context(), "example.com/isthmus:v1", f.names())
 	require.NoError(t, err)
 	for _, object := range objects {
-		require.NoError(t, west.apply(t.Context(), object))
+		require.NoError(t, west.Apply(t.Context(), object))
 	}
 	copied, err := c.Client().CoreV1().Secrets("isthmus-test").Get(t.Context(), "registry", metav1.GetOptions{})
 	require.NoError(t, err)
@@ -195,7 +196,7 @@ func TestRepeatedRun(t *testing.T) {
 	require.NoError(t, west.saveState(t.Context()))
 	var said bytes.Buffer
 	o.Out = &said
-	f = &fleet{Options: o, clusters: []*cluster{{name: "east", context: "east", installed: true}}}
+	f = &fleet{Options: o, clusters: []*cluster{{Cluster: kubeclient.Cluster{Name: "east", Context: "east"}, installed: true}}}
 	require.NoError(t, updateMembers(f.PKI, func(noted map[string]member) {
 		for _, name := range []string{"east", "lost", "west"} {
 			noted[name] = member{Context: name}
@@ -250,11 +251,11 @@ func TestDryRun(t *testing.T) {
 	for _, name := range []string{"isthmus.yaml", "secrets.yaml"} {
 		text, err := os.ReadFile(filepath.Join(dir, "west", name))
 		require.NoError(t, err)
-		objects, err := decodeObjects(text)
+		objects, err := kubeclient.DecodeObjects(text)
 		require.NoError(t, err)
 		for _, object := range objects {
 			kinds[object.GetKind()]++
-			require.NoError(t, f.clusters[0].apply(t.Context(), object))
+			require.NoError(t, f.clusters[0].Apply(t.Context(), object))
 		}
 	}
 	require.Equal(t, 3, kinds["Secret"])
@@ -263,15 +264,15 @@ func TestDryRun(t *testing.T) {
 
 	// The chart makes the same objects.
 	if helm := os.Getenv("ISTHMUS_DEPLOY_TOOLS"); helm != "" {
-		out, err := exec.Command(filepath.Join(helm, "helm"), "template", "isthmus", filepath.Join("..", "..", "deploy"), "-n", "isthmus", "--kube-version", f.clusters[0].version,
+		out, err := exec.Command(filepath.Join(helm, "helm"), "template", "isthmus", filepath.Join("..", "..", "deploy"), "-n", "isthmus", "--kube-version", f.clusters[0].Version,
 			"--set", "clusterset=prod,cluster=west,expose=tunnel,namespace.create=true,image.repository=example.com/isthmus,image.tag=v1",
 			"--set", "podIdentity=true,security.requireTunnel=true,security.isolateNamespaces=true,security.checkLocalClients=true,security.closeDenied=true").CombinedOutput()
 		require.NoError(t, err, string(out))
-		charts, err := decodeObjects(out)
+		charts, err := kubeclient.DecodeObjects(out)
 		require.NoError(t, err)
 		text, err := os.ReadFile(filepath.Join(dir, "west", "isthmus.yaml"))
 		require.NoError(t, err)
-		written, err := decodeObjects(text)
+		written, err := kubeclient.DecodeObjects(text)
 		require.NoError(t, err)
 		require.ElementsMatch(t, charts, slices.DeleteFunc(written, func(o *unstructured.Unstructured) bool { return o.GetName() == stateConfigMap }))
 	}

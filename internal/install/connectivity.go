@@ -15,6 +15,7 @@ import (
 
 	"github.com/isthmus-dns/isthmus/discovery/export"
 	"github.com/isthmus-dns/isthmus/discovery/locality"
+	"github.com/isthmus-dns/isthmus/internal/install/kubeclient"
 	"github.com/isthmus-dns/isthmus/internal/install/values"
 )
 
@@ -27,9 +28,6 @@ const (
 	firstTestTimeout = 5 * time.Minute
 	testTimeout      = 30 * time.Second
 )
-
-// testNamespace holds the connectivity test's objects, and is deleted afterwards.
-const testNamespace = "isthmus-test"
 
 // testPodLabel selects the test Pod, which is both server and client.
 const testPodLabel = "app=hello"
@@ -72,7 +70,7 @@ spec:
 func (f *fleet) awaitPeers(ctx context.Context, c *cluster) error {
 	limit, reason := f.peersLimit()
 	hint := ""
-	err := f.await(ctx, c, limit, func(ctx context.Context) (string, error) {
+	err := f.progress(c).Await(ctx, limit, func(ctx context.Context) (string, error) {
 		s, err := c.status(ctx)
 		if err != nil {
 			return "", err
@@ -80,12 +78,12 @@ func (f *fleet) awaitPeers(ctx context.Context, c *cluster) error {
 		reachable, alone := map[string]bool{}, true
 		for _, other := range s.Clusters {
 			reachable[other.Name] = other.AgeSeconds != nil && time.Duration(*other.AgeSeconds)*time.Second < locality.SilentAfter
-			alone = alone && (other.Name == c.name || !reachable[other.Name])
+			alone = alone && (other.Name == c.Name || !reachable[other.Name])
 		}
 		var missing []string
 		for _, other := range f.clusters {
-			if !reachable[other.name] {
-				missing, hint = append(missing, other.name), other.addressHint()
+			if !reachable[other.Name] {
+				missing, hint = append(missing, other.Name), other.addressHint()
 			}
 		}
 		if known := c.peerNames(); alone && len(f.clusters) == 1 && len(known) > 0 {
@@ -143,7 +141,7 @@ func (f *fleet) probeOthers(ctx context.Context, from *cluster, limit time.Durat
 			continue
 		}
 		if values.ExposeMode.Get(to.values) == "none" {
-			f.report(from, "skipping the test of %s, where exported Services get no gateway (--expose)", to.name)
+			f.report(from, "skipping the test of %s, where exported Services get no gateway (--expose)", to.Name)
 			continue
 		}
 		if to.exposesByTunnel() && !from.hasTunnel() {
@@ -151,27 +149,27 @@ func (f *fleet) probeOthers(ctx context.Context, from *cluster, limit time.Durat
 			if from.serviceType() == string(corev1.ServiceTypeClusterIP) { // remote clusters can't reach it
 				missing += " and tunnel.advertise"
 			}
-			f.report(from, "skipping the test of %s, whose exported Services require a tunnel. %s has none (set %s in --values)", to.name, from.name, missing)
+			f.report(from, "skipping the test of %s, whose exported Services require a tunnel. %s has none (set %s in --values)", to.Name, from.Name, missing)
 			continue
 		}
-		err := f.await(ctx, from, limit, func(ctx context.Context) (string, error) { return from.probeCluster(ctx, to) })
+		err := f.progress(from).Await(ctx, limit, func(ctx context.Context) (string, error) { return from.probeCluster(ctx, to) })
 		if err != nil {
 			return err
 		}
-		f.report(from, "a Pod reached http://%s in %s", to.helloName(), to.name)
+		f.report(from, "a Pod reached http://%s in %s", to.helloName(), to.Name)
 	}
 	return nil
 }
 
-func (c *cluster) helloName() string { return c.testHost("hello-" + c.name) }
+func (c *cluster) helloName() string { return c.testHost("hello-" + c.Name) }
 
 func (c *cluster) testHost(service string) string {
-	return service + "." + testNamespace + "." + c.zone()
+	return service + "." + kubeclient.TestNamespace + "." + c.zone()
 }
 
 // startTestServer deploys the test server and waits until it is available.
 func (f *fleet) startTestServer(ctx context.Context, c *cluster) error {
-	watchers, err := c.client.AppsV1().Deployments(namespace).Get(ctx, "isthmus-watcher", metav1.GetOptions{})
+	watchers, err := c.Client.AppsV1().Deployments(namespace).Get(ctx, "isthmus-watcher", metav1.GetOptions{})
 	if err != nil {
 		return err
 	}
@@ -180,32 +178,32 @@ func (f *fleet) startTestServer(ctx context.Context, c *cluster) error {
 	if err != nil {
 		return err
 	}
-	if err := f.await(ctx, c, rolloutTimeout, c.namespaceDeleted(testNamespace)); err != nil { // of the last run
+	if err := f.progress(c).Await(ctx, kubeclient.RolloutTimeout, c.NamespaceDeleted(kubeclient.TestNamespace)); err != nil { // of the last run
 		return err
 	}
-	if err := c.apply(ctx, objects...); err != nil {
+	if err := c.Apply(ctx, objects...); err != nil {
 		return err
 	}
-	return f.await(ctx, c, rolloutTimeout, func(ctx context.Context) (string, error) {
-		server, err := c.client.AppsV1().Deployments(testNamespace).Get(ctx, "hello", metav1.GetOptions{})
+	return f.progress(c).Await(ctx, kubeclient.RolloutTimeout, func(ctx context.Context) (string, error) {
+		server, err := c.Client.AppsV1().Deployments(kubeclient.TestNamespace).Get(ctx, "hello", metav1.GetOptions{})
 		if err != nil || server.Status.AvailableReplicas > 0 {
 			return "", err
 		}
-		return "waiting for the test server", c.podStartError(ctx, testNamespace, image)
+		return "waiting for the test server", c.PodStartError(ctx, kubeclient.TestNamespace, image)
 	})
 }
 
 // testServerObjects returns the test server's objects, with copies of the image pull Secrets. clients are the clusters under test.
 func (c *cluster) testServerObjects(ctx context.Context, image string, clients []string) ([]*unstructured.Unstructured, error) {
-	manifests := strings.NewReplacer("IMAGE", image, "CLUSTER", c.name).Replace(testManifests)
+	manifests := strings.NewReplacer("IMAGE", image, "CLUSTER", c.Name).Replace(testManifests)
 	if c.needsDNSConfig() {
-		fields, err := c.podDNSFields(ctx, testNamespace)
+		fields, err := c.podDNSFields(ctx, kubeclient.TestNamespace)
 		if err != nil {
 			return nil, err
 		}
 		manifests += "      " + strings.ReplaceAll(fields, "\n", "\n      ")
 	}
-	objects, err := decodeObjects([]byte(manifests))
+	objects, err := kubeclient.DecodeObjects([]byte(manifests))
 	if err != nil {
 		return nil, err
 	}
@@ -216,7 +214,7 @@ func (c *cluster) testServerObjects(ctx context.Context, image string, clients [
 	}
 	for _, pull := range pulls {
 		name, _, _ := unstructured.NestedString(pull.(map[string]any), "name") // the chart's schema refuses others
-		secret, err := c.client.CoreV1().Secrets(namespace).Get(ctx, name, metav1.GetOptions{})
+		secret, err := c.Client.CoreV1().Secrets(namespace).Get(ctx, name, metav1.GetOptions{})
 		if err != nil {
 			return nil, err
 		}
@@ -225,7 +223,7 @@ func (c *cluster) testServerObjects(ctx context.Context, image string, clients [
 			data[key] = base64.StdEncoding.EncodeToString(value)
 		}
 		objects = slices.Insert(objects, 1, &unstructured.Unstructured{Object: map[string]any{ // after the namespace
-			"apiVersion": "v1", "kind": "Secret", "type": string(secret.Type), "data": data, "metadata": map[string]any{"name": name, "namespace": testNamespace},
+			"apiVersion": "v1", "kind": "Secret", "type": string(secret.Type), "data": data, "metadata": map[string]any{"name": name, "namespace": kubeclient.TestNamespace},
 		}})
 	}
 	return objects, unstructured.SetNestedSlice(objects[len(objects)-1].Object, pulls, "spec", "template", "spec", "imagePullSecrets")
@@ -251,7 +249,7 @@ func (c *cluster) testServices(hello *unstructured.Unstructured, clients []strin
 
 // requestFromTestPod makes the test Pod send an HTTP request to a host.
 func (c *cluster) requestFromTestPod(ctx context.Context, host string) (r Reply, err error) {
-	out, err := c.exec(ctx, testNamespace, testPodLabel, append(slices.Clone(helloCommand), host)...)
+	out, err := c.Exec(ctx, kubeclient.TestNamespace, testPodLabel, append(slices.Clone(helloCommand), host)...)
 	if json.Unmarshal(out, &r) != nil {
 		return r, fmt.Errorf("the test Pod does not respond: %w", err)
 	}
@@ -267,26 +265,26 @@ func (c *cluster) probeCluster(ctx context.Context, to *cluster) (string, error)
 		return "", err
 	}
 	switch {
-	case r.Server == to.name:
+	case r.Server == to.Name:
 		return "", nil
 	case len(r.Addresses) == 0 && r.Agents == "":
 		return fmt.Sprintf("DNS: %s does not resolve (%s), although the agents resolve it: the cluster DNS does not forward the zone %s to them yet (deploy/README.md, \"Configure DNS forwarding\"). If it can't, as with Cloud DNS for GKE, connect with --dns pods", name, r.Problem, c.zone()), nil
 	case len(r.Addresses) == 0:
-		return fmt.Sprintf("DNS: %s does not resolve (%s): %s has no gateway for it yet: run `isthmus status` there", name, r.Agents, to.name), nil
+		return fmt.Sprintf("DNS: %s does not resolve (%s): %s has no gateway for it yet: run `isthmus status` there", name, r.Agents, to.Name), nil
 	case r.Server == "":
 		return fmt.Sprintf("gateway: %s resolves to %s, which does not respond (%s): %s", name, strings.Join(r.Addresses, ", "), r.Problem, to.gatewayRemedy(c)), nil
 	}
-	return fmt.Sprintf("service: %s resolves to %s, where %q responds instead of %s", name, strings.Join(r.Addresses, ", "), r.Server, to.name), nil
+	return fmt.Sprintf("service: %s resolves to %s, where %q responds instead of %s", name, strings.Join(r.Addresses, ", "), r.Server, to.Name), nil
 }
 
 // deleteTestServers deletes the test namespaces, even after an interruption.
 func (f *fleet) deleteTestServers(ctx context.Context) {
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), requestTimeout)
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), kubeclient.RequestTimeout)
 	defer cancel()
 	_ = f.inParallel(func(ctx context.Context, c *cluster) error {
-		err := ignoreNotFound(c.client.CoreV1().Namespaces().Delete(ctx, testNamespace, metav1.DeleteOptions{}))
+		err := kubeclient.IgnoreNotFound(c.Client.CoreV1().Namespaces().Delete(ctx, kubeclient.TestNamespace, metav1.DeleteOptions{}))
 		if err != nil {
-			f.report(c, "delete the namespace %s: %v", testNamespace, err)
+			f.report(c, "delete the namespace %s: %v", kubeclient.TestNamespace, err)
 		}
 		return nil
 	})(ctx)

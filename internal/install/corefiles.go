@@ -13,6 +13,7 @@ import (
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 
 	"github.com/isthmus-dns/isthmus/internal/install/corefile"
+	"github.com/isthmus-dns/isthmus/internal/install/kubeclient"
 )
 
 // dnsServer is a CoreDNS of the cluster, or a NodeLocal DNSCache, as its Deployment or DaemonSet describes it.
@@ -30,7 +31,7 @@ func (s *dnsServer) String() string { return s.kind + " " + s.name }
 
 // dnsServers returns the DNS servers that the cluster's Pods query.
 func (c *cluster) dnsServers(ctx context.Context) (all []*dnsServer, err error) {
-	if p := c.platform(); p == gke || p == gkeAutopilot { // GKE generates their Corefiles from the ConfigMap kube-dns
+	if p := c.Platform(); p == kubeclient.GKE || p == kubeclient.GKEAutopilot { // GKE generates their Corefiles from the ConfigMap kube-dns
 		return nil, nil
 	}
 	add := func(kind, name string, selector *metav1.LabelSelector, template corev1.PodTemplateSpec) {
@@ -51,7 +52,7 @@ func (c *cluster) dnsServers(ctx context.Context) (all []*dnsServer, err error) 
 			}
 		}
 	}
-	apps := c.client.AppsV1()
+	apps := c.Client.AppsV1()
 	deployments, err := apps.Deployments(metav1.NamespaceSystem).List(ctx, metav1.ListOptions{})
 	if err != nil {
 		return nil, err
@@ -128,7 +129,7 @@ func (c *cluster) corefiles(ctx context.Context, s *dnsServer) (all []*dnsFile, 
 	if name == "" {
 		return nil, nil
 	}
-	configs := c.client.CoreV1().ConfigMaps(metav1.NamespaceSystem)
+	configs := c.Client.CoreV1().ConfigMaps(metav1.NamespaceSystem)
 	config, err := configs.Get(ctx, name, metav1.GetOptions{})
 	if err != nil {
 		return nil, err
@@ -170,7 +171,7 @@ var ownLabels = map[string]string{"app.kubernetes.io/part-of": "isthmus"}
 
 // saveDNSFile writes a file's new text to its ConfigMap. A key or ConfigMap that connect created is deleted once it is empty.
 func (c *cluster) saveDNSFile(ctx context.Context, t *dnsFile, next string) (err error) {
-	configs := c.client.CoreV1().ConfigMaps(metav1.NamespaceSystem)
+	configs := c.Client.CoreV1().ConfigMaps(metav1.NamespaceSystem)
 	if t.config.Data == nil {
 		t.config.Data = map[string]string{}
 	}
@@ -182,10 +183,10 @@ func (c *cluster) saveDNSFile(ctx context.Context, t *dnsFile, next string) (err
 	case len(t.config.Data) == 0 && created:
 		err = configs.Delete(ctx, t.config.Name, metav1.DeleteOptions{})
 	case t.config.ResourceVersion == "":
-		_, err = configs.Create(ctx, t.config, metav1.CreateOptions{FieldManager: fieldManager})
+		_, err = configs.Create(ctx, t.config, metav1.CreateOptions{FieldManager: kubeclient.FieldManager})
 	default:
 		var saved *corev1.ConfigMap
-		if saved, err = configs.Update(ctx, t.config, metav1.UpdateOptions{FieldManager: fieldManager}); err == nil {
+		if saved, err = configs.Update(ctx, t.config, metav1.UpdateOptions{FieldManager: kubeclient.FieldManager}); err == nil {
 			*t.config = *saved // which other files share
 		}
 	}

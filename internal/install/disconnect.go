@@ -16,6 +16,7 @@ import (
 	"github.com/isthmus-dns/isthmus/discovery/locality"
 	"github.com/isthmus-dns/isthmus/gossip/replica"
 	"github.com/isthmus-dns/isthmus/gossip/trust"
+	"github.com/isthmus-dns/isthmus/internal/install/kubeclient"
 	"github.com/isthmus-dns/isthmus/internal/install/values"
 	"github.com/isthmus-dns/isthmus/internal/pki"
 	"github.com/isthmus-dns/isthmus/internal/status/api"
@@ -34,8 +35,8 @@ func Disconnect(ctx context.Context, o Options) error {
 	}
 	var left []string
 	for _, c := range f.clusters {
-		if c.installed || all[c.name].Context == c.context { // not one that only has the same name
-			left = append(left, c.name)
+		if c.installed || all[c.Name].Context == c.Context { // not one that only has the same name
+			left = append(left, c.Name)
 		}
 	}
 	warned := f.warnOfLastRelays(f.privateClusters(ctx, all), all, left)
@@ -106,9 +107,9 @@ func (f *fleet) warnOfLastRelays(relays map[string][]string, all map[string]memb
 
 func (f *fleet) uninstall(ctx context.Context, c *cluster) error {
 	// Without its permissions, the forwarder can't restore the block.
-	rbac := c.client.RbacV1()
-	if err := cmp.Or(ignoreNotFound(rbac.RoleBindings(metav1.NamespaceSystem).Delete(ctx, forwarderName, metav1.DeleteOptions{})),
-		ignoreNotFound(rbac.ClusterRoleBindings().Delete(ctx, forwarderName, metav1.DeleteOptions{}))); err != nil {
+	rbac := c.Client.RbacV1()
+	if err := cmp.Or(kubeclient.IgnoreNotFound(rbac.RoleBindings(metav1.NamespaceSystem).Delete(ctx, forwarderName, metav1.DeleteOptions{})),
+		kubeclient.IgnoreNotFound(rbac.ClusterRoleBindings().Delete(ctx, forwarderName, metav1.DeleteOptions{}))); err != nil {
 		return err
 	}
 	if err := f.stopForwarding(ctx, c); err != nil {
@@ -120,29 +121,29 @@ func (f *fleet) uninstall(ctx context.Context, c *cluster) error {
 			return ctx.Err()
 		}
 		if err != nil {
-			f.report(c, "could not notify the remaining clusters (%v): run `isthmus retire %s --context CONTEXT` with the context of one of them", err, c.name)
+			f.report(c, "could not notify the remaining clusters (%v): run `isthmus retire %s --context CONTEXT` with the context of one of them", err, c.Name)
 		}
 	}
 	// These roles own the objects created for exported Services, which are garbage-collected with them.
 	roles := metav1.ListOptions{LabelSelector: "app.kubernetes.io/part-of=isthmus"}
-	if err := c.client.RbacV1().ClusterRoles().DeleteCollection(ctx, metav1.DeleteOptions{}, roles); err != nil {
+	if err := c.Client.RbacV1().ClusterRoles().DeleteCollection(ctx, metav1.DeleteOptions{}, roles); err != nil {
 		return err
 	}
-	if err := c.client.RbacV1().ClusterRoleBindings().DeleteCollection(ctx, metav1.DeleteOptions{}, roles); err != nil {
+	if err := c.Client.RbacV1().ClusterRoleBindings().DeleteCollection(ctx, metav1.DeleteOptions{}, roles); err != nil {
 		return err
 	}
-	for _, name := range []string{testNamespace, namespace} {
-		if err := ignoreNotFound(c.client.CoreV1().Namespaces().Delete(ctx, name, metav1.DeleteOptions{})); err != nil {
+	for _, name := range []string{kubeclient.TestNamespace, namespace} {
+		if err := kubeclient.IgnoreNotFound(c.Client.CoreV1().Namespaces().Delete(ctx, name, metav1.DeleteOptions{})); err != nil {
 			return err
 		}
 	}
 	// Shorten the grace period: open connections would keep the tunnel running for minutes, and agents would wait for queries that no
 	// longer come. Pods are not replaced in a terminating namespace.
 	slow := metav1.ListOptions{LabelSelector: "app.kubernetes.io/name in (isthmus-tunnel, isthmus-agent)"}
-	if err := c.client.CoreV1().Pods(namespace).DeleteCollection(ctx, metav1.DeleteOptions{GracePeriodSeconds: new(int64(10))}, slow); err != nil {
+	if err := c.Client.CoreV1().Pods(namespace).DeleteCollection(ctx, metav1.DeleteOptions{GracePeriodSeconds: new(int64(10))}, slow); err != nil {
 		return err
 	}
-	err := f.await(ctx, c, rolloutTimeout, c.namespaceDeleted(namespace))
+	err := f.progress(c).Await(ctx, kubeclient.RolloutTimeout, c.NamespaceDeleted(namespace))
 	if err == nil {
 		f.report(c, "Isthmus is uninstalled. Its annotations on your Services no longer have any effect")
 	}
@@ -158,7 +159,7 @@ func (f *fleet) retireFromOthers(ctx context.Context, c *cluster) error {
 		all = append(all, other.Name)
 	}
 	leaves := func(name string) bool {
-		return name == c.name || slices.ContainsFunc(f.clusters, func(other *cluster) bool { return other.name == name })
+		return name == c.Name || slices.ContainsFunc(f.clusters, func(other *cluster) bool { return other.Name == name })
 	}
 	if !slices.ContainsFunc(all, func(name string) bool { return !leaves(name) }) {
 		return nil // no cluster remains
@@ -166,14 +167,14 @@ func (f *fleet) retireFromOthers(ctx context.Context, c *cluster) error {
 	if err != nil {
 		return err
 	}
-	command := append(slices.Clone(retireCommand), c.name)
+	command := append(slices.Clone(retireCommand), c.Name)
 	for _, m := range s.Members {
 		// Between a private cluster and its relay there is no address, and the local watcher passes it on.
 		if address := cmp.Or(m.Address, "127.0.0.1:7946"); !leaves(m.Cluster) && !slices.Contains(command, address) { // watchers may share one
 			command = append(command, "--watcher", address)
 		}
 	}
-	_, err = c.exec(ctx, namespace, "app.kubernetes.io/name=isthmus-watcher", command...)
+	_, err = c.Exec(ctx, namespace, kubeclient.WatcherLabel, command...)
 	return err
 }
 
@@ -186,10 +187,10 @@ func Retire(ctx context.Context, o Options, name string, undo bool, do func(file
 	}
 	c := f.clusters[0]
 	switch {
-	case c.name == name:
-		return fmt.Errorf("the context %s points to %s itself: use another cluster's context, or run `isthmus disconnect`", c.context, name)
+	case c.Name == name:
+		return fmt.Errorf("the context %s points to %s itself: use another cluster's context, or run `isthmus disconnect`", c.Context, name)
 	case !c.installed:
-		return fmt.Errorf("%s: Isthmus is not installed, or was not installed by `isthmus connect`", c.name)
+		return fmt.Errorf("%s: Isthmus is not installed, or was not installed by `isthmus connect`", c.Name)
 	}
 	if _, err := os.Stat(o.PKI.CAKey()); err != nil {
 		return fmt.Errorf("the root CA's key is required: %w: set --pki to its directory", err)
@@ -201,7 +202,7 @@ func Retire(ctx context.Context, o Options, name string, undo bool, do func(file
 		return err
 	}
 	var failed error // kept apart: hints about the API server don't apply to it
-	err = c.forwardPort(ctx, gossipPort, func(address string) error {
+	err = c.ForwardPort(ctx, kubeclient.GossipPort, func(address string) error {
 		failed = do(watcherFiles(o.PKI, name), address)
 		return nil
 	})
@@ -209,7 +210,7 @@ func Retire(ctx context.Context, o Options, name string, undo bool, do func(file
 		failed = nil // the others have forgotten it already
 	}
 	if err != nil || failed != nil || undo {
-		return cmp.Or(failed, addRemedy(err))
+		return cmp.Or(failed, kubeclient.AddRemedy(err))
 	}
 	return f.removeMembers(ctx, []string{name})
 }
@@ -228,14 +229,14 @@ func (f *fleet) claimName(ctx context.Context, c *cluster) error {
 		if err != nil { // an interrupted run has left it without watchers
 			continue
 		}
-		i := slices.IndexFunc(s.Clusters, func(known api.Cluster) bool { return known.Name == c.name })
+		i := slices.IndexFunc(s.Clusters, func(known api.Cluster) bool { return known.Name == c.Name })
 		switch uid, given := values.UID.Lookup(c.values); {
 		case i < 0:
 			return f.retire(ctx, c, other, true)
 		case s.Clusters[i].UID == c.uid, given && s.Clusters[i].UID == uid:
 			return nil
 		case s.Silent(&s.Clusters[i]) < locality.SilentAfter: // also if this watcher has just started
-			return fmt.Errorf("another running cluster is named %s: rename this one with --context NAME=%s, or run `isthmus disconnect` on the other", c.name, c.context)
+			return fmt.Errorf("another running cluster is named %s: rename this one with --context NAME=%s, or run `isthmus disconnect` on the other", c.Name, c.Context)
 		}
 		f.report(c, "cluster was rebuilt: removing its old services from the other clusters")
 		return f.retire(ctx, c, other, false)
@@ -245,11 +246,11 @@ func (f *fleet) claimName(ctx context.Context, c *cluster) error {
 
 // retire retires c at a watcher of other, or with undo lets it rejoin.
 func (f *fleet) retire(ctx context.Context, c, other *cluster, undo bool) error {
-	identity, err := trust.Load(watcherFiles(f.PKI, c.name), f.Clusterset)
+	identity, err := trust.Load(watcherFiles(f.PKI, c.Name), f.Clusterset)
 	if err != nil {
 		return err
 	}
-	err = other.forwardPort(ctx, gossipPort, func(address string) error {
+	err = other.ForwardPort(ctx, kubeclient.GossipPort, func(address string) error {
 		_, err := replica.Retirement{Identity: identity, Watcher: address, Undo: undo}.Do(ctx)
 		return err
 	})

@@ -57,7 +57,7 @@ func TestDisconnectLastRelay(t *testing.T) {
 		}
 	})
 	require.EqualError(t, Disconnect(ctx, o), "interrupted: nothing was changed")
-	waiting, err := west.namespaceDeleted(namespace)(t.Context())
+	waiting, err := west.NamespaceDeleted(namespace)(t.Context())
 	require.NoError(t, err)
 	require.Empty(t, waiting)
 }

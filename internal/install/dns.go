@@ -19,6 +19,7 @@ import (
 	"github.com/isthmus-dns/isthmus/deploy"
 	"github.com/isthmus-dns/isthmus/discovery/kube"
 	"github.com/isthmus-dns/isthmus/internal/install/corefile"
+	"github.com/isthmus-dns/isthmus/internal/install/kubeclient"
 	"github.com/isthmus-dns/isthmus/internal/install/values"
 	"github.com/isthmus-dns/isthmus/internal/status/clusterdns"
 )
@@ -28,7 +29,7 @@ func (f *fleet) setUpDNS(ctx context.Context, c *cluster) error {
 	if c.podDNS || c.hasForwarder() {
 		return nil
 	}
-	if p := c.platform(); p == eks || p == rke2 || p == talos {
+	if p := c.Platform(); p == kubeclient.EKS || p == kubeclient.RKE2 || p == kubeclient.Talos {
 		f.report(c, "%s may reset the Corefile in an upgrade: to restore the block automatically, set dnsForwarding: {enabled: true} in --values", p)
 	}
 	return f.configureDNS(ctx, c)
@@ -42,12 +43,12 @@ func (f *fleet) configureDNS(ctx context.Context, c *cluster) error {
 		return err
 	}
 	patch := fmt.Appendf(nil, `{"data":{%q:%q}}`, clusterdns.Forwarded, strings.Join(zones, " "))
-	_, err := c.client.CoreV1().ConfigMaps(c.namespace).Patch(ctx, kube.EpochName, types.MergePatchType, patch, metav1.PatchOptions{FieldManager: fieldManager})
-	return ignoreNotFound(err)
+	_, err := c.Client.CoreV1().ConfigMaps(c.namespace).Patch(ctx, kube.EpochName, types.MergePatchType, patch, metav1.PatchOptions{FieldManager: kubeclient.FieldManager})
+	return kubeclient.IgnoreNotFound(err)
 }
 
 func (f *fleet) forwardZones(ctx context.Context, c *cluster, zones []string) error {
-	service, err := c.client.CoreV1().Services(c.namespace).Get(ctx, "isthmus-dns", metav1.GetOptions{})
+	service, err := c.Client.CoreV1().Services(c.namespace).Get(ctx, "isthmus-dns", metav1.GetOptions{})
 	if err != nil {
 		return err
 	}
@@ -147,8 +148,8 @@ func stubBlock(zones []string, address string) (string, error) {
 // stopForwarding removes our server block from the cluster DNS. That needs no trial Pod: the server has run without the block before.
 func (f *fleet) stopForwarding(ctx context.Context, c *cluster) error {
 	zones, address := values.ForwardedZones(c.values), ""
-	service, err := c.client.CoreV1().Services(c.namespace).Get(ctx, "isthmus-dns", metav1.GetOptions{})
-	if ignoreNotFound(err) != nil {
+	service, err := c.Client.CoreV1().Services(c.namespace).Get(ctx, "isthmus-dns", metav1.GetOptions{})
+	if kubeclient.IgnoreNotFound(err) != nil {
 		return err
 	}
 	if err == nil {
@@ -203,9 +204,9 @@ func (f *fleet) stopForwarding(ctx context.Context, c *cluster) error {
 // whether the cluster has that operator.
 func (f *fleet) configureOpenShiftDNS(ctx context.Context, c *cluster, zones []string, address string) (bool, error) {
 	kind := schema.GroupVersionResource{Group: "operator.openshift.io", Version: "v1", Resource: "dnses"}
-	settings, err := c.dynamic.Resource(kind).Get(ctx, "default", metav1.GetOptions{})
+	settings, err := c.Dynamic.Resource(kind).Get(ctx, "default", metav1.GetOptions{})
 	if err != nil {
-		return false, ignoreNotFound(err)
+		return false, kubeclient.IgnoreNotFound(err)
 	}
 	before, _, err := unstructured.NestedSlice(settings.Object, "spec", "servers")
 	if err != nil {
@@ -242,17 +243,17 @@ func (f *fleet) configureOpenShiftDNS(ctx context.Context, c *cluster, zones []s
 	if err := unstructured.SetNestedSlice(settings.Object, servers, "spec", "servers"); err != nil {
 		return true, err
 	}
-	_, err = c.dynamic.Resource(kind).Update(ctx, settings, metav1.UpdateOptions{FieldManager: fieldManager})
+	_, err = c.Dynamic.Resource(kind).Update(ctx, settings, metav1.UpdateOptions{FieldManager: kubeclient.FieldManager})
 	return true, err
 }
 
 // configureKubeDNS sets the stub domains that kube-dns (GKE) forwards to the agents, replacing earlier ones. It reports whether the
 // cluster has the kube-dns ConfigMap.
 func (f *fleet) configureKubeDNS(ctx context.Context, c *cluster, zones []string, address string) (bool, error) {
-	configs := c.client.CoreV1().ConfigMaps(metav1.NamespaceSystem)
+	configs := c.Client.CoreV1().ConfigMaps(metav1.NamespaceSystem)
 	config, err := configs.Get(ctx, "kube-dns", metav1.GetOptions{})
 	if err != nil {
-		return false, ignoreNotFound(err)
+		return false, kubeclient.IgnoreNotFound(err)
 	}
 	const key = "stubDomains"
 	domains := map[string]json.RawMessage{}
@@ -289,13 +290,13 @@ func (f *fleet) configureKubeDNS(ctx context.Context, c *cluster, zones []string
 	if len(domains) == 0 {
 		delete(config.Data, key)
 	}
-	_, err = configs.Update(ctx, config, metav1.UpdateOptions{FieldManager: fieldManager})
+	_, err = configs.Update(ctx, config, metav1.UpdateOptions{FieldManager: kubeclient.FieldManager})
 	return true, err
 }
 
 // warnAboutAKSLocalDNS warns about a setting that can only be changed through AKS.
 func (f *fleet) warnAboutAKSLocalDNS(ctx context.Context, c *cluster, zones []string) error {
-	nodes, err := c.client.CoreV1().Nodes().List(ctx, metav1.ListOptions{LabelSelector: "kubernetes.azure.com/localdns-state=enabled", Limit: 1})
+	nodes, err := c.Client.CoreV1().Nodes().List(ctx, metav1.ListOptions{LabelSelector: "kubernetes.azure.com/localdns-state=enabled", Limit: 1})
 	if err == nil && len(nodes.Items) > 0 {
 		f.report(c, "Pods use AKS LocalDNS, which may serve records that are an hour old: disable serveStale for %s (deploy/README.md, \"Configure DNS forwarding\")", strings.Join(zones, " and "))
 	}

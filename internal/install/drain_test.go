@@ -8,16 +8,17 @@ import (
 	"k8s.io/client-go/rest"
 
 	"github.com/isthmus-dns/isthmus/discovery/kube"
+	"github.com/isthmus-dns/isthmus/internal/install/kubeclient"
 	"github.com/isthmus-dns/isthmus/test/kubetest"
 )
 
 func TestContextOf(t *testing.T) {
 	file := kubeconfig(t, &rest.Config{Host: "https://127.0.0.1:1"}, &rest.Config{Host: "https://127.0.0.1:1"}) // west and east
-	context, err := ContextOf(file, "east")
+	context, err := kubeclient.ContextOf(file, "east")
 	require.NoError(t, err)
 	require.Equal(t, "east", context)
-	_, err = ContextOf(file, "north")
-	require.ErrorIs(t, err, ErrContext)
+	_, err = kubeclient.ContextOf(file, "north")
+	require.ErrorIs(t, err, kubeclient.ErrContext)
 	require.ErrorContains(t, err, "0 contexts in the kubeconfig match north: select the cluster's context with --context")
 }
 
@@ -26,11 +27,11 @@ func TestDrain(t *testing.T) {
 	c := kubetest.Start(t)
 	c.ApplyYAML("{apiVersion: v1, kind: Namespace, metadata: {name: " + namespace + "}}")
 	file := kubeconfig(t, c.Admin())
-	require.NoError(t, Drain(t.Context(), file, "west", kube.DrainState{Drained: true}))
+	require.NoError(t, kubeclient.Drain(t.Context(), file, "west", kube.DrainState{Drained: true}))
 	stored, err := c.Client().CoreV1().ConfigMaps(namespace).Get(t.Context(), kube.EpochName, metav1.GetOptions{})
 	require.NoError(t, err)
 	require.Equal(t, map[string]string{"drained": "true"}, stored.Data)
-	require.ErrorIs(t, Drain(t.Context(), file, "north", kube.DrainState{Drained: true}), ErrContext)
+	require.ErrorIs(t, kubeclient.Drain(t.Context(), file, "north", kube.DrainState{Drained: true}), kubeclient.ErrContext)
 	c.StopAPI()
-	require.ErrorContains(t, Drain(t.Context(), file, "west", kube.DrainState{Drained: false}), "API server unreachable")
+	require.ErrorContains(t, kubeclient.Drain(t.Context(), file, "west", kube.DrainState{Drained: false}), "API server unreachable")
 }

@@ -77,7 +77,7 @@ func (c *cluster) updateSourceRanges(ctx context.Context) error {
 	if _, found := values.ExposeSourceRanges.Lookup(c.chosen); !found {
 		return nil
 	}
-	service, err := c.client.CoreV1().Services(namespace).Get(ctx, "isthmus-gossip", metav1.GetOptions{})
+	service, err := c.Client.CoreV1().Services(namespace).Get(ctx, "isthmus-gossip", metav1.GetOptions{})
 	if err != nil {
 		return err
 	}
@@ -91,14 +91,14 @@ func (c *cluster) chooseExpose(ctx context.Context) (any, error) {
 	if c.keepsNodePorts() {
 		return "nodePort", nil
 	}
-	service, err := c.client.CoreV1().Services(namespace).Get(ctx, "isthmus-gossip", metav1.GetOptions{})
+	service, err := c.Client.CoreV1().Services(namespace).Get(ctx, "isthmus-gossip", metav1.GetOptions{})
 	if err != nil {
 		return nil, err
 	}
 	if len(service.Status.LoadBalancer.Ingress) == 0 {
 		return "nodePort", nil
 	}
-	nodes, err := c.client.CoreV1().Nodes().List(ctx, metav1.ListOptions{})
+	nodes, err := c.Client.CoreV1().Nodes().List(ctx, metav1.ListOptions{})
 	if err != nil {
 		return nil, err
 	}
@@ -215,14 +215,14 @@ func hasInternalAnnotation(annotations map[string]any) bool {
 func (c *cluster) gatewayRemedy(other *cluster) string {
 	switch ranges := values.ExposeSourceRanges.Get(c.values); {
 	case c.exposesByTunnel() && len(c.via())+len(other.via()) > 0:
-		return fmt.Sprintf("it routes through a relay. Run `isthmus status` in %s and %s", other.name, c.name)
+		return fmt.Sprintf("it routes through a relay. Run `isthmus status` in %s and %s", other.Name, c.Name)
 	case c.exposesByTunnel():
 		return fmt.Sprintf("it routes through the tunnels of both clusters. Open the port tunnel of the Service isthmus-gossip in %[1]s for %[2]s, or use --private %[1]s%[3]s",
-			c.name, other.name, c.addressHint())
+			c.Name, other.Name, c.addressHint())
 	case hasInternalAnnotation(values.ExposeAnnotations.Get(c.values)):
-		return fmt.Sprintf("it is an internal load balancer. Connect the private networks of %s and %s, or use public load balancers: --expose loadBalancer, or expose with sourceRanges in --values", c.name, other.name)
+		return fmt.Sprintf("it is an internal load balancer. Connect the private networks of %s and %s, or use public load balancers: --expose loadBalancer, or expose with sourceRanges in --values", c.Name, other.Name)
 	case len(ranges) > 0:
-		return fmt.Sprintf("it allows only %s. If %s connects from another address, such as a NAT gateway's, set expose.loadBalancer.sourceRanges in --values", strings.Join(ranges, ", "), other.name)
+		return fmt.Sprintf("it allows only %s. If %s connects from another address, such as a NAT gateway's, set expose.loadBalancer.sourceRanges in --values", strings.Join(ranges, ", "), other.Name)
 	}
-	return fmt.Sprintf("open this port of %s for %s, or choose another gateway with --expose", c.name, other.name)
+	return fmt.Sprintf("open this port of %s for %s, or choose another gateway with --expose", c.Name, other.Name)
 }

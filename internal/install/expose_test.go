@@ -76,7 +76,7 @@ func TestChooseExpose(t *testing.T) {
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			c, _ := fakeCluster(t, "west", newNode("n", tt.cloud, corev1.ConditionTrue, internalIP("10.1.2.3")))
-			services := c.client.CoreV1().Services(namespace)
+			services := c.Client.CoreV1().Services(namespace)
 			service, err := services.Get(t.Context(), "isthmus-gossip", metav1.GetOptions{})
 			require.NoError(t, err)
 			if tt.balancer != "" {

@@ -12,6 +12,7 @@ import (
 	"k8s.io/client-go/tools/clientcmd"
 
 	"github.com/isthmus-dns/isthmus/discovery/lognews"
+	"github.com/isthmus-dns/isthmus/internal/install/kubeclient"
 	"github.com/isthmus-dns/isthmus/internal/install/values"
 )
 
@@ -42,8 +43,8 @@ func ForwardDNS(ctx context.Context, o ForwarderOptions) error {
 	if err != nil {
 		return fmt.Errorf("API server: %w: run this in a Pod, or set --kubeconfig", err)
 	}
-	c := &cluster{context: "CONTEXT", stored: newStored()}
-	if err := c.connect(config); err != nil {
+	c := &cluster{Cluster: kubeclient.Cluster{Context: "CONTEXT"}, stored: newStored()}
+	if err := c.Connect(config); err != nil {
 		return err
 	}
 	c.namespace = o.Namespace
@@ -73,11 +74,11 @@ func ForwardDNS(ctx context.Context, o ForwarderOptions) error {
 }
 
 func (f *fleet) reconcileDNS(ctx context.Context, c *cluster, remove bool) error {
-	version, err := c.client.Discovery().ServerVersion()
+	version, err := c.Client.Discovery().ServerVersion()
 	if err != nil {
 		return err
 	}
-	if c.version = version.GitVersion; remove {
+	if c.Version = version.GitVersion; remove {
 		return f.stopForwarding(ctx, c)
 	}
 	return f.configureDNS(ctx, c)

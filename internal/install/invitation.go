@@ -19,6 +19,7 @@ import (
 
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/gossip/trust"
+	"github.com/isthmus-dns/isthmus/internal/install/kubeclient"
 	"github.com/isthmus-dns/isthmus/internal/install/values"
 	"github.com/isthmus-dns/isthmus/internal/pki"
 )
@@ -118,7 +119,7 @@ func (i *Invitation) validate() error {
 	if err := discovery.ValidLabel(i.Cluster); err != nil {
 		return fmt.Errorf("cluster %q %w", i.Cluster, err)
 	}
-	secrets, err := decodeObjects([]byte(i.Secrets))
+	secrets, err := kubeclient.DecodeObjects([]byte(i.Secrets))
 	if err != nil {
 		return errors.New("the invitation's certificates are truncated") // err may quote a Secret
 	}
@@ -151,14 +152,14 @@ func (i *Invitation) applyTo(f *fleet) error {
 		return errors.New("an invitation is for one cluster: pass exactly one --context")
 	}
 	c := f.clusters[0]
-	if c.installed && c.name != i.Cluster {
-		return fmt.Errorf("this cluster is already connected as %s, but the invitation is for %s", c.name, i.Cluster)
+	if c.installed && c.Name != i.Cluster {
+		return fmt.Errorf("this cluster is already connected as %s, but the invitation is for %s", c.Name, i.Cluster)
 	}
 	if f.Zone != "" && i.Zone != "" && f.Zone != i.Zone {
 		return fmt.Errorf("the inviting clusters use the zone %s: omit --zone", i.Zone)
 	}
 	f.Zone = cmp.Or(f.Zone, i.Zone)
-	c.name, c.secrets = i.Cluster, []byte(i.Secrets)
+	c.Name, c.secrets = i.Cluster, []byte(i.Secrets)
 	for name, address := range i.Peers {
 		c.peers[name] = member{Address: address, Callers: c.peers[name].Callers}
 	}

@@ -7,6 +7,8 @@ import (
 	"time"
 
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+
+	"github.com/isthmus-dns/isthmus/internal/install/kubeclient"
 )
 
 // The tunnel identifies a client by its source address, which SNAT replaces. To detect that, the test Pod connects to a remote Service
@@ -26,7 +28,7 @@ func (c *cluster) addressService() string {
 	if !c.exposesByTunnel() {
 		return ""
 	}
-	return "addr-" + c.name
+	return "addr-" + c.Name
 }
 
 // reportMasquerading warns if the cluster's tunnel does not see the test Pod's own address. Connections work regardless, so only an
@@ -59,7 +61,7 @@ func (f *fleet) sampleSources(ctx context.Context, from *cluster, request func(c
 			continue
 		}
 		host := to.testHost(to.addressService())
-		err := f.await(ctx, from, sourceTimeout, func(ctx context.Context) (string, error) {
+		err := f.progress(from).Await(ctx, sourceTimeout, func(ctx context.Context) (string, error) {
 			for len(seen) < sourceSamples {
 				r, err := request(ctx, host)
 				if err != nil || r.Server == "" {
@@ -82,7 +84,7 @@ func (f *fleet) sampleSources(ctx context.Context, from *cluster, request func(c
 
 // withoutTestPods removes the addresses of the cluster's test Pods.
 func (c *cluster) withoutTestPods(ctx context.Context, addresses []netip.Addr) ([]netip.Addr, error) {
-	pods, err := c.client.CoreV1().Pods(testNamespace).List(ctx, metav1.ListOptions{LabelSelector: testPodLabel})
+	pods, err := c.Client.CoreV1().Pods(kubeclient.TestNamespace).List(ctx, metav1.ListOptions{LabelSelector: testPodLabel})
 	if err != nil {
 		return nil, err
 	}

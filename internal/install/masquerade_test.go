@@ -17,6 +17,8 @@ import (
 	"github.com/stretchr/testify/require"
 	corev1 "k8s.io/api/core/v1"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+
+	"github.com/isthmus-dns/isthmus/internal/install/kubeclient"
 )
 
 func TestReportMasquerading(t *testing.T) {
@@ -39,7 +41,7 @@ func TestReportMasquerading(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				pod := &corev1.Pod{ObjectMeta: metav1.ObjectMeta{Name: "hello", Namespace: testNamespace, Labels: map[string]string{"app": "hello"}}}
+				pod := &corev1.Pod{ObjectMeta: metav1.ObjectMeta{Name: "hello", Namespace: kubeclient.TestNamespace, Labels: map[string]string{"app": "hello"}}}
 				pod.Status.PodIPs = []corev1.PodIP{{IP: own}, {IP: "fd00::5"}}
 				var out bytes.Buffer
 				f := &fleet{Options: Options{Out: &out}, start: time.Now()}

@@ -15,6 +15,7 @@ import (
 	"sigs.k8s.io/yaml"
 
 	"github.com/isthmus-dns/isthmus/discovery/atomicfile"
+	"github.com/isthmus-dns/isthmus/internal/install/kubeclient"
 	"github.com/isthmus-dns/isthmus/internal/pki"
 )
 
@@ -99,7 +100,7 @@ func (f *fleet) updateOthers(ctx context.Context) error {
 		}
 		c.addPeers(updates)
 	}, func(name, context string, err error) {
-		fmt.Fprintf(f.Out, "%s was not updated (%v): run `isthmus connect --context %s --context %s` when it is reachable\n", name, err, context, f.clusters[0].context)
+		fmt.Fprintf(f.Out, "%s was not updated (%v): run `isthmus connect --context %s --context %s` when it is reachable\n", name, err, context, f.clusters[0].Context)
 	})
 	if err != nil {
 		return err
@@ -114,9 +115,9 @@ func (f *fleet) removeMembers(ctx context.Context, left []string) error {
 		maps.DeleteFunc(c.peers, gone)
 		c.setSeeds()
 		if c.dropRelays(left) {
-			fmt.Fprintf(f.Out, "%s has lost its last relay: run `isthmus connect --context %s --context CONTEXT --relay CONTEXT`\n", c.name, c.context)
+			fmt.Fprintf(f.Out, "%s has lost its last relay: run `isthmus connect --context %s --context CONTEXT --relay CONTEXT`\n", c.Name, c.Context)
 		} else if !slices.Equal(c.via(), c.previous.via()) {
-			fmt.Fprintf(f.Out, "%s now connects only to %s\n", c.name, c.describePath())
+			fmt.Fprintf(f.Out, "%s now connects only to %s\n", c.Name, c.describePath())
 		}
 	}, func(name, context string, err error) {
 		fmt.Fprintf(f.Out, "%s still tries to join %s: %v. If it still exists, run `isthmus connect --context %s` later\n", name, strings.Join(left, ", "), err, context)
@@ -142,10 +143,10 @@ func (f *fleet) changeOthers(ctx context.Context, except []string, change func(*
 		o.Contexts, o.Downgrade = []string{all[name].Context}, false
 		other, err := openFleet(ctx, o)
 		if err == nil {
-			err = addRemedy(other.changeInstalled(ctx, other.clusters[0], change))
+			err = kubeclient.AddRemedy(other.changeInstalled(ctx, other.clusters[0], change))
 		}
 		if ctx.Err() != nil {
-			return addRemedy(ctx.Err())
+			return kubeclient.AddRemedy(ctx.Err())
 		}
 		if err != nil {
 			failed(name, all[name].Context, err)
@@ -197,7 +198,7 @@ func addRetireHint(pkiDir pki.Dir, err error) error {
 	}
 	name, other := "", ""
 	for _, n := range slices.Sorted(maps.Keys(all)) {
-		if all[n].Context == failed.cluster.context {
+		if all[n].Context == failed.cluster.Context {
 			name = n
 		} else if other == "" {
 			other = all[n].Context

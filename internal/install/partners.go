@@ -16,6 +16,7 @@ import (
 	"sigs.k8s.io/yaml"
 
 	"github.com/isthmus-dns/isthmus/discovery/atomicfile"
+	"github.com/isthmus-dns/isthmus/internal/install/kubeclient"
 	"github.com/isthmus-dns/isthmus/internal/install/values"
 	"github.com/isthmus-dns/isthmus/internal/pki"
 )
@@ -100,9 +101,9 @@ func applyPartners(ctx context.Context, o Options) error {
 		return err
 	}
 	if err := c.saveState(ctx); err != nil {
-		return addRemedy(err)
+		return kubeclient.AddRemedy(err)
 	}
-	return addRemedy(c.applyChart(ctx))
+	return kubeclient.AddRemedy(c.applyChart(ctx))
 }
 
 func readPartners(pkiDir pki.Dir) (partners, error) {
@@ -137,7 +138,7 @@ func (f *fleet) inheritPartners() error {
 	for _, c := range f.clusters {
 		delete(c.chosen, partnersKey)
 		for name, namespaces := range all {
-			if name == c.name || slices.Contains(namespaces, anyNamespace) {
+			if name == c.Name || slices.Contains(namespaces, anyNamespace) {
 				continue
 			}
 			if err := unstructured.SetNestedStringSlice(c.chosen, namespaces, partnersKey, name); err != nil {

@@ -12,6 +12,7 @@ import (
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 
 	"github.com/isthmus-dns/isthmus/discovery/locality"
+	"github.com/isthmus-dns/isthmus/internal/install/kubeclient"
 	"github.com/isthmus-dns/isthmus/internal/install/values"
 	"github.com/isthmus-dns/isthmus/internal/status/api"
 )
@@ -38,7 +39,7 @@ func (c *cluster) learnPeers(s *api.Status) {
 	})
 	for _, m := range s.Members { // for clusters connected by others, assume that Pods share the watchers' network
 		peer := c.peers[m.Cluster]
-		if at, err := netip.ParseAddrPort(m.Address); err == nil && isPrivate(at.Addr().String()) && m.Cluster != c.name && len(peer.Callers) == 0 {
+		if at, err := netip.ParseAddrPort(m.Address); err == nil && isPrivate(at.Addr().String()) && m.Cluster != c.Name && len(peer.Callers) == 0 {
 			peer.Callers = []string{widenPrefix(netip.PrefixFrom(at.Addr(), at.Addr().BitLen()))}
 			c.peers[m.Cluster] = peer
 		}
@@ -54,7 +55,7 @@ func (c *cluster) learnPeers(s *api.Status) {
 		}
 	}
 	c.seesPeers = slices.ContainsFunc(s.Clusters, func(known api.Cluster) bool {
-		return known.Name != c.name && known.AgeSeconds != nil && s.Silent(&known) < locality.SilentAfter
+		return known.Name != c.Name && known.AgeSeconds != nil && s.Silent(&known) < locality.SilentAfter
 	})
 }
 
@@ -63,7 +64,7 @@ func (f *fleet) exchangeAddresses(ctx context.Context) error {
 	for _, c := range f.clusters {
 		var err error
 		if c.sourceCIDRs, err = c.findSourceCIDRs(ctx); err != nil {
-			return &clusterError{c, addRemedy(err)}
+			return &clusterError{c, kubeclient.AddRemedy(err)}
 		}
 	}
 	all := f.members()
@@ -84,7 +85,7 @@ func (f *fleet) members() map[string]member {
 		}
 	}
 	for _, c := range f.clusters {
-		all[c.name] = member{Address: c.address, Context: c.context, Callers: c.sourceCIDRs, Zone: c.zone(), Private: c.private, Relay: c.relayEntry}
+		all[c.Name] = member{Address: c.address, Context: c.Context, Callers: c.sourceCIDRs, Zone: c.zone(), Private: c.private, Relay: c.relayEntry}
 	}
 	return all
 }
@@ -92,7 +93,7 @@ func (f *fleet) members() map[string]member {
 // addPeers merges information about remote clusters into the peers and seeds.
 func (c *cluster) addPeers(all map[string]member) {
 	for name, m := range all {
-		if name == c.name {
+		if name == c.Name {
 			continue
 		}
 		peer := c.peers[name]
@@ -126,7 +127,7 @@ func (c *cluster) peerNames() []string {
 // findSourceCIDRs returns the CIDRs from which the cluster's Pods connect to remote clusters: those of the nodes, and those of the
 // Pods in case the network does not masquerade them.
 func (c *cluster) findSourceCIDRs(ctx context.Context) ([]string, error) {
-	nodes, err := c.client.CoreV1().Nodes().List(ctx, metav1.ListOptions{})
+	nodes, err := c.Client.CoreV1().Nodes().List(ctx, metav1.ListOptions{})
 	if err != nil {
 		return nil, err
 	}

@@ -19,6 +19,8 @@ import (
 	"k8s.io/client-go/tools/portforward"
 	"k8s.io/streaming/pkg/httpstream"
 	"k8s.io/streaming/pkg/httpstream/spdy"
+
+	"github.com/isthmus-dns/isthmus/internal/install/kubeclient"
 )
 
 // TestPickPod: a watcher that is ready is asked, and the leader if it is one of them.
@@ -32,7 +34,7 @@ func TestPickPod(t *testing.T) {
 		lease := &coordinationv1.Lease{ObjectMeta: metav1.ObjectMeta{Name: "isthmus-watcher", Namespace: namespace}}
 		lease.Spec.HolderIdentity = &leader
 		c, _ := fakeCluster(t, "west", pod("a", "False"), pod("b", "True"), pod("c", "True"), lease)
-		got, err := c.pickPod(t.Context(), namespace, "")
+		got, err := c.PickPod(t.Context(), namespace, "")
 		require.NoError(t, err)
 		require.Equal(t, want, got, leader)
 	}
@@ -78,7 +80,7 @@ func TestWebSockets(t *testing.T) {
 		<-connection.CloseChan()
 	}))
 	defer server.Close()
-	err := Through(t.Context(), kubeconfig(t, &rest.Config{Host: server.URL}), "west", func(address string) error {
+	err := kubeclient.Through(t.Context(), kubeconfig(t, &rest.Config{Host: server.URL}), "west", func(address string) error {
 		response, err := http.Get("http://" + address)
 		if err != nil {
 			return err

@@ -9,6 +9,7 @@ import (
 	corev1 "k8s.io/api/core/v1"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 
+	"github.com/isthmus-dns/isthmus/internal/install/kubeclient"
 	"github.com/isthmus-dns/isthmus/internal/install/values"
 )
 
@@ -45,30 +46,30 @@ func (f *fleet) chooseDNS(ctx context.Context, c *cluster) (err error) {
 
 // whyNoForwarding returns why the cluster DNS can't forward a zone to the agents, "" if it can.
 func (c *cluster) whyNoForwarding(ctx context.Context) (string, error) {
-	switch p := c.platform(); {
-	case p == openShift:
+	switch p := c.Platform(); {
+	case p == kubeclient.OpenShift:
 		return "", nil
-	case p == gkeAutopilot:
+	case p == kubeclient.GKEAutopilot:
 		return "GKE Autopilot has no stub domains", nil
-	case len(c.nodes) > 0 && !c.anyNode(func(n corev1.Node) bool { return n.Labels[eksComputeType] != "auto" }):
+	case len(c.Nodes) > 0 && !c.AnyNode(func(n corev1.Node) bool { return n.Labels[kubeclient.EKSComputeType] != "auto" }):
 		return "EKS Auto Mode runs CoreDNS on each node, without a Corefile", nil
-	case p == gke:
-		kubeDNS, err := c.client.AppsV1().Deployments(metav1.NamespaceSystem).Get(ctx, "kube-dns", metav1.GetOptions{})
+	case p == kubeclient.GKE:
+		kubeDNS, err := c.Client.AppsV1().Deployments(metav1.NamespaceSystem).Get(ctx, "kube-dns", metav1.GetOptions{})
 		if err != nil || *kubeDNS.Spec.Replicas == 0 {
-			return "kube-dns does not run, and Cloud DNS can't forward to a ClusterIP", ignoreNotFound(err)
+			return "kube-dns does not run, and Cloud DNS can't forward to a ClusterIP", kubeclient.IgnoreNotFound(err)
 		}
 	}
 	config, err := c.dnsConfigMap(ctx)
 	if err != nil || config == nil {
 		return "no CoreDNS or kube-dns was found in kube-system", err
 	}
-	configs := c.client.CoreV1().ConfigMaps(metav1.NamespaceSystem)
+	configs := c.Client.CoreV1().ConfigMaps(metav1.NamespaceSystem)
 	if dryRun := []string{metav1.DryRunAll}; config.ResourceVersion == "" {
 		_, err = configs.Create(ctx, config, metav1.CreateOptions{DryRun: dryRun})
 	} else {
 		_, err = configs.Update(ctx, config, metav1.UpdateOptions{DryRun: dryRun})
 	}
-	if isAdmissionRefusal(err) {
+	if kubeclient.IsAdmissionRefusal(err) {
 		return fmt.Sprintf("an admission rule protects the ConfigMap %s (%v)", config.Name, err), nil
 	}
 	return "", nil // configureDNS reports other errors, with the block to add
@@ -87,21 +88,21 @@ func (c *cluster) dnsConfigMap(ctx context.Context) (*corev1.ConfigMap, error) {
 		}
 		return files[max(0, slices.IndexFunc(files, func(t *dnsFile) bool { return t.own }))].config, nil
 	}
-	config, err := c.client.CoreV1().ConfigMaps(metav1.NamespaceSystem).Get(ctx, "kube-dns", metav1.GetOptions{})
+	config, err := c.Client.CoreV1().ConfigMaps(metav1.NamespaceSystem).Get(ctx, "kube-dns", metav1.GetOptions{})
 	if err != nil {
-		return nil, ignoreNotFound(err)
+		return nil, kubeclient.IgnoreNotFound(err)
 	}
 	return config, nil
 }
 
 // needsDNSConfig reports whether some Pods must name the agents. Those on Auto Mode nodes don't query the cluster's CoreDNS.
 func (c *cluster) needsDNSConfig() bool {
-	return c.podDNS || c.anyNode(func(n corev1.Node) bool { return n.Labels[eksComputeType] == "auto" })
+	return c.podDNS || c.AnyNode(func(n corev1.Node) bool { return n.Labels[kubeclient.EKSComputeType] == "auto" })
 }
 
 // podDNSFields returns the fields of a Pod's spec that make it query the agents, as YAML.
 func (c *cluster) podDNSFields(ctx context.Context, podNamespace string) (string, error) {
-	service, err := c.client.CoreV1().Services(namespace).Get(ctx, "isthmus-dns", metav1.GetOptions{})
+	service, err := c.Client.CoreV1().Services(namespace).Get(ctx, "isthmus-dns", metav1.GetOptions{})
 	if err != nil {
 		return "", err
 	}

@@ -14,6 +14,7 @@ import (
 	"k8s.io/apimachinery/pkg/api/meta"
 	"k8s.io/apimachinery/pkg/runtime/schema"
 
+	"github.com/isthmus-dns/isthmus/internal/install/kubeclient"
 	"github.com/isthmus-dns/isthmus/internal/install/values"
 )
 
@@ -51,30 +52,27 @@ func (f *fleet) preflight(ctx context.Context) error {
 	var checks sync.WaitGroup
 	for i, c := range f.clusters {
 		checks.Go(func() {
-			f.report(c, "%s %s, nodes: %s", c.platform(), c.version, cmp.Or(strings.Join(c.architectures(), " and "), "none"))
+			f.report(c, "%s %s, nodes: %s", c.Platform(), c.Version, cmp.Or(strings.Join(c.Architectures(), " and "), "none"))
 			for _, check := range []func(context.Context, *cluster) error{f.checkNodes, f.checkCRDs, f.adaptBalancer, f.chooseDNS, f.checkAdmission} {
 				if err := check(ctx, c); err != nil {
-					problems[i] = append(problems[i], &clusterError{c, addRemedy(err)})
+					problems[i] = append(problems[i], &clusterError{c, kubeclient.AddRemedy(err)})
 				}
 			}
 		})
 	}
 	checks.Wait()
 	if ctx.Err() != nil {
-		return errInterrupted
+		return kubeclient.ErrInterrupted
 	}
 	return errors.Join(slices.Concat(problems...)...)
 }
 
-// buildCommand builds an image for the common architectures.
-const buildCommand = "docker buildx build --platform linux/amd64,linux/arm64 --push -t REGISTRY/isthmus:TAG ."
-
 func (f *fleet) checkNodes(_ context.Context, c *cluster) error {
 	// `docker build` takes the architecture of this machine. The registry is not asked, because only the nodes may have access.
-	if all := c.architectures(); f.Image != "" && len(all) > 0 && !slices.Equal(all, []string{runtime.GOARCH}) {
-		f.report(c, "this machine is %s, and the image must support %s: build it with `%s`", runtime.GOARCH, strings.Join(all, " and "), buildCommand)
+	if all := c.Architectures(); f.Image != "" && len(all) > 0 && !slices.Equal(all, []string{runtime.GOARCH}) {
+		f.report(c, "this machine is %s, and the image must support %s: build it with `%s`", runtime.GOARCH, strings.Join(all, " and "), kubeclient.BuildCommand)
 	}
-	if len(c.nodes) > 0 && !c.anyNode(func(n corev1.Node) bool { return !isServerless(n) }) {
+	if len(c.Nodes) > 0 && !c.AnyNode(func(n corev1.Node) bool { return !kubeclient.IsServerless(n) }) {
 		return errors.New("all nodes are Fargate or virtual nodes, which can't run the agents' DaemonSet: add a node group with one Linux node or more")
 	}
 	return nil
@@ -98,7 +96,7 @@ func (f *fleet) checkCRDs(_ context.Context, c *cluster) error {
 		if !required.key.Get(c.values) {
 			continue
 		}
-		_, err := c.mapper.RESTMapping(required.kind)
+		_, err := c.Mapper.RESTMapping(required.kind)
 		if !meta.IsNoMatchError(err) {
 			problems = append(problems, err)
 			continue

@@ -16,6 +16,7 @@ import (
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/apis/meta/v1/unstructured"
 
+	"github.com/isthmus-dns/isthmus/internal/install/kubeclient"
 	"github.com/isthmus-dns/isthmus/test/kubetest"
 )
 
@@ -32,7 +33,7 @@ func (p *platformTest) open(t *testing.T, o Options, version string, nodes ...co
 	f, err := openFleet(t.Context(), o)
 	require.NoError(t, err)
 	c := f.clusters[0]
-	c.version, c.nodes, c.hasTunnelCert = "v1.34.1"+version, nodes, true
+	c.Version, c.Nodes, c.hasTunnelCert = "v1.34.1"+version, nodes, true
 	require.NoError(t, f.chooseValues(true))
 	require.NoError(t, c.chooseTunnel())
 	return f, c
@@ -120,7 +121,7 @@ func (p *platformTest) testBalancers(t *testing.T) {
 
 func (p *platformTest) testStops(t *testing.T) {
 	f, _ := p.open(t, Options{Internal: true, Values: map[string]any{"mcs": true, "serviceMonitor": map[string]any{"enabled": true}}}, "",
-		labeledNode("a", "nimbus://1", eksComputeType+"=fargate"))
+		labeledNode("a", "nimbus://1", kubeclient.EKSComputeType+"=fargate"))
 	err := f.preflight(t.Context())
 	for _, want := range []string{"add a node group", "kubectl apply -f deploy/crds", "install the Prometheus Operator", `does not know the cloud "nimbus"`} {
 		require.ErrorContains(t, err, want)
@@ -132,7 +133,7 @@ func (p *platformTest) testStops(t *testing.T) {
 }
 
 func (p *platformTest) testDNS(t *testing.T) {
-	auto, plain := labeledNode("a", "", eksComputeType+"=auto"), labeledNode("b", "")
+	auto, plain := labeledNode("a", "", kubeclient.EKSComputeType+"=auto"), labeledNode("b", "")
 	requireMode := func(o Options, version string, podDNS, needsConfig bool, says string, nodes ...corev1.Node) (*fleet, *cluster) {
 		t.Helper()
 		f, c := p.open(t, o, version, nodes...)
@@ -225,7 +226,7 @@ func TestFailedCreateCountsWhilePodsAreMissing(t *testing.T) {
 		agents := &appsv1.DaemonSet{ObjectMeta: metav1.ObjectMeta{Name: "isthmus-agent", Namespace: namespace}}
 		agents.Status.DesiredNumberScheduled, agents.Status.UpdatedNumberScheduled = 2, created
 		c, _ := fakeCluster(t, "west", event, agents)
-		require.Equal(t, fails, c.podStartError(t.Context(), namespace, "image") != nil)
+		require.Equal(t, fails, c.PodStartError(t.Context(), namespace, "image") != nil)
 	}
 }
 
@@ -239,10 +240,10 @@ func TestFindAddressStops(t *testing.T) {
 		c.values["clusterset"], c.values["cluster"] = "prod", "west"
 		require.ErrorContains(t, f.findAddress(t.Context(), c), "no location is set: fix that, usually with gossipService.annotations")
 
-		service, err := c.client.CoreV1().Services(namespace).Get(t.Context(), "isthmus-gossip", metav1.GetOptions{})
+		service, err := c.Client.CoreV1().Services(namespace).Get(t.Context(), "isthmus-gossip", metav1.GetOptions{})
 		require.NoError(t, err)
 		service.Status.LoadBalancer.Ingress = []corev1.LoadBalancerIngress{{Hostname: "localhost"}}
-		_, err = c.client.CoreV1().Services(namespace).UpdateStatus(t.Context(), service, metav1.UpdateOptions{})
+		_, err = c.Client.CoreV1().Services(namespace).UpdateStatus(t.Context(), service, metav1.UpdateOptions{})
 		require.NoError(t, err)
 		require.ErrorContains(t, f.findAddress(t.Context(), c), "address is localhost")
 	})
@@ -250,7 +251,7 @@ func TestFindAddressStops(t *testing.T) {
 
 func TestAddressHint(t *testing.T) {
 	for want, c := range map[string]*cluster{
-		"the same --network":           {nodes: []corev1.Node{labeledNode("a", "k3s://k3d-west-server-0")}},
+		"the same --network":           {Cluster: kubeclient.Cluster{Nodes: []corev1.Node{labeledNode("a", "k3s://k3d-west-server-0")}}},
 		"the private address 10.1.2.3": {stored: stored{address: "10.1.2.3:7946"}},
 		"may be internal":              {stored: stored{address: "k8s-isthmus.elb.eu-west-1.amazonaws.com:7946"}},
 	} {

@@ -17,6 +17,7 @@ import (
 	"sigs.k8s.io/yaml"
 
 	"github.com/isthmus-dns/isthmus/discovery"
+	"github.com/isthmus-dns/isthmus/internal/install/kubeclient"
 	"github.com/isthmus-dns/isthmus/internal/install/values"
 	"github.com/isthmus-dns/isthmus/internal/tunnel/relay"
 )
@@ -39,7 +40,7 @@ func relayName(entry string) string {
 
 // named returns the cluster that a flag names, by its name or its context.
 func (f *fleet) named(flag, name string) (*cluster, error) {
-	i := slices.IndexFunc(f.clusters, func(c *cluster) bool { return c.name == name || c.context == name })
+	i := slices.IndexFunc(f.clusters, func(c *cluster) bool { return c.Name == name || c.Context == name })
 	if i < 0 {
 		return nil, fmt.Errorf("%s: %s is not among the clusters of this command, %s: add it with --context", flag, values.Quote(name), strings.Join(f.names(), ", "))
 	}
@@ -72,7 +73,7 @@ func (f *fleet) choosePrivate() error {
 	}
 	for _, c := range f.clusters {
 		if c.private && c.isRelay() {
-			return fmt.Errorf("%s can't be both private and a relay: set relay: false in --values for it, after its private clusters have another relay", c.name)
+			return fmt.Errorf("%s can't be both private and a relay: set relay: false in --values for it, after its private clusters have another relay", c.Name)
 		}
 		if c.private && len(c.via()) == 0 && !f.mayHaveRelay() {
 			return &clusterError{c, errNoRelay}
@@ -92,7 +93,7 @@ func (f *fleet) mayHaveRelay() bool {
 // useProxy applies one --proxy. A password in the URL goes to a Secret.
 func (f *fleet) useProxy(text string) error {
 	name, address, found := strings.Cut(text, "=")
-	isCluster := func(c *cluster) bool { return c.name == name || c.context == name }
+	isCluster := func(c *cluster) bool { return c.Name == name || c.Context == name }
 	if !found || strings.Contains(name, ":") && !slices.ContainsFunc(f.clusters, isCluster) { // the = may be in a password
 		return errors.New("--proxy: want CLUSTER=URL, such as edge=http://USER:PASSWORD@proxy.example.net:3128")
 	}
@@ -167,13 +168,13 @@ func (f *fleet) assignRelays(ctx context.Context) error {
 		}
 		if c.isRelay() {
 			c.relayEntry = f.relayEntry(c)
-			relays[c.name] = c.relayEntry
+			relays[c.Name] = c.relayEntry
 		}
 	}
 	for _, c := range f.clusters {
 		if c.private {
 			if err := f.setVia(ctx, c, relays); err != nil {
-				return &clusterError{c, addRemedy(err)}
+				return &clusterError{c, kubeclient.AddRemedy(err)}
 			}
 		}
 		f.reportPathChange(c)
@@ -187,23 +188,23 @@ func (f *fleet) relayEntry(c *cluster) string {
 		if _, _, err := net.SplitHostPort(advertise); err != nil {
 			advertise = net.JoinHostPort(advertise, tunnelPort)
 		}
-		return c.name + "=" + advertise
+		return c.Name + "=" + advertise
 	}
 	host, _, _ := net.SplitHostPort(c.address)
 	if c.serviceType() == nodePort || host == "" {
-		return c.name
+		return c.Name
 	}
 	port, given := values.RelayPort.Lookup(c.values)
 	proxied := slices.ContainsFunc(f.clusters, func(c *cluster) bool { return c.proxy != nil })
 	// The load balancers of k3s are host ports, and Traefik has 443.
-	if !given && (proxied || len(f.Relays) > 0) && c.cloud() != "k3s" {
+	if !given && (proxied || len(f.Relays) > 0) && c.Cloud() != "k3s" {
 		port, given = proxyPort, true
 		values.RelayPort.Set(c.values, port)
 	}
 	if !given {
-		return c.name + "=" + net.JoinHostPort(host, tunnelPort)
+		return c.Name + "=" + net.JoinHostPort(host, tunnelPort)
 	}
-	return c.name + "=" + net.JoinHostPort(host, strconv.Itoa(int(port)))
+	return c.Name + "=" + net.JoinHostPort(host, strconv.Itoa(int(port)))
 }
 
 // setVia sets a private cluster's relays: those of --relay, or those that it has, or else the first ones. Its firewall may allow
@@ -258,8 +259,8 @@ func (f *fleet) chooseVia(ctx context.Context, c *cluster, relays map[string]str
 func (f *fleet) relayNames(existing []string, relays map[string]string) (names []string) {
 	for _, flag := range f.Relays {
 		c, _ := f.named("--relay", flag) // choosePrivate has checked it
-		if len(names) < discovery.MaxRelays && !slices.Contains(names, c.name) {
-			names = append(names, c.name)
+		if len(names) < discovery.MaxRelays && !slices.Contains(names, c.Name) {
+			names = append(names, c.Name)
 		}
 	}
 	if len(names) > 0 {
@@ -281,7 +282,7 @@ func (f *fleet) isServed(ctx context.Context, private *cluster, entry, current s
 		return private.seesPeers, nil
 	}
 	host, port, _ := net.SplitHostPort(address)
-	i := slices.IndexFunc(f.clusters, func(c *cluster) bool { return c.name == name })
+	i := slices.IndexFunc(f.clusters, func(c *cluster) bool { return c.Name == name })
 	if i < 0 { // a load balancer keeps the tunnel's port when it gets another
 		return entry == current || port == tunnelPort && strings.HasPrefix(current, name+"="+net.JoinHostPort(host, "")), nil
 	}
@@ -293,9 +294,9 @@ func (f *fleet) isServed(ctx context.Context, private *cluster, entry, current s
 	if strings.HasPrefix(relay.address, net.JoinHostPort(host, "")) {
 		return true, nil
 	}
-	service, err := relay.client.CoreV1().Services(namespace).Get(ctx, "isthmus-gossip", metav1.GetOptions{})
+	service, err := relay.Client.CoreV1().Services(namespace).Get(ctx, "isthmus-gossip", metav1.GetOptions{})
 	if err != nil {
-		return false, ignoreNotFound(err)
+		return false, kubeclient.IgnoreNotFound(err)
 	}
 	return slices.ContainsFunc(service.Status.LoadBalancer.Ingress, func(in corev1.LoadBalancerIngress) bool { return in.IP == host || in.Hostname == host }), nil
 }

@@ -14,6 +14,7 @@ import (
 	"k8s.io/apimachinery/pkg/apis/meta/v1/unstructured"
 	"sigs.k8s.io/yaml"
 
+	"github.com/isthmus-dns/isthmus/internal/install/kubeclient"
 	"github.com/isthmus-dns/isthmus/internal/pki"
 )
 
@@ -113,7 +114,7 @@ func TestExistingPath(t *testing.T) {
 		"a name for the load balancer": {had: "a=192.0.2.1:7947", want: "a=192.0.2.1:7947", change: func(f *fleet) {
 			service := &corev1.Service{ObjectMeta: metav1.ObjectMeta{Name: "isthmus-gossip"}}
 			service.Status.LoadBalancer.Ingress = []corev1.LoadBalancerIngress{{IP: "192.0.2.1"}}
-			_, err := f.clusters[0].client.CoreV1().Services(namespace).Update(t.Context(), service, metav1.UpdateOptions{})
+			_, err := f.clusters[0].Client.CoreV1().Services(namespace).Update(t.Context(), service, metav1.UpdateOptions{})
 			require.NoError(t, err)
 		}},
 		"no address":     {had: "a", want: "a"},
@@ -209,7 +210,7 @@ func TestProxyPasswordGoesToSecret(t *testing.T) {
 	f, err := planRelays(t, Options{Proxies: []string{"edge=http://me:p%40ss@proxy.example:3128"}}, nil)
 	require.NoError(t, err)
 	edge := f.clusters[3]
-	secrets, err := decodeObjects(edge.secrets)
+	secrets, err := kubeclient.DecodeObjects(edge.secrets)
 	require.NoError(t, err)
 	password, _, _ := unstructured.NestedString(secrets[0].Object, "data", "password")
 	require.Equal(t, "cEBzcw==", password)
@@ -234,7 +235,7 @@ func TestNewProxyPassword(t *testing.T) {
 		})
 		require.NoError(t, err)
 		edge := f.clusters[3]
-		secrets, err := decodeObjects(edge.secrets)
+		secrets, err := kubeclient.DecodeObjects(edge.secrets)
 		require.NoError(t, err)
 		require.Equal(t, step.want, secrets[0].GetName())
 		require.Equal(t, step.want, edge.passwordSecret())

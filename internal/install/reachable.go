@@ -27,7 +27,7 @@ func (f *fleet) detectPrivate(ctx context.Context) error {
 	found := false
 	for _, c := range f.clusters {
 		if c.unreachable && c.exposesByTunnel() && (!c.isRelay() || c.appointed) && (len(known) > 0 || slices.ContainsFunc(f.clusters, canRelay)) {
-			f.report(c, "remote clusters can't connect to %s. To skip this detection, use --private %s", c.address, c.name)
+			f.report(c, "remote clusters can't connect to %s. To skip this detection, use --private %s", c.address, c.Name)
 			c.private, found = true, true
 			f.dismissRelay(c)
 			if _, chosen := values.ServiceType.Lookup(c.chosen); chosen {
@@ -56,7 +56,7 @@ func (f *fleet) dismissRelay(relay *cluster) {
 	values.RelayPort.Delete(relay.values)
 	relay.appointed, relay.relayEntry = false, ""
 	for _, c := range f.clusters {
-		if c.dropRelays([]string{relay.name}) {
+		if c.dropRelays([]string{relay.Name}) {
 			values.Via.Delete(c.values)
 		}
 	}
@@ -69,15 +69,15 @@ func (f *fleet) awaitReachable(ctx context.Context, c *cluster) error {
 	}
 	limit, reason := f.peersLimit()
 	began := time.Now()
-	return f.await(ctx, c, 2*limit, func(ctx context.Context) (string, error) {
+	return f.progress(c).Await(ctx, 2*limit, func(ctx context.Context) (string, error) {
 		s, err := c.status(ctx)
 		if err != nil {
 			return "", err
 		}
 		canAsk := func(known api.Cluster) bool { return slices.Contains(known.Features, discovery.Relayed) }
-		older := slices.ContainsFunc(s.Clusters, func(known api.Cluster) bool { return !canAsk(known) && (known.Name == c.name || len(s.Clusters) == 2) })
+		older := slices.ContainsFunc(s.Clusters, func(known api.Cluster) bool { return !canAsk(known) && (known.Name == c.Name || len(s.Clusters) == 2) })
 		// Only the load balancers of clouds are slow to start.
-		warming := cloudAnnotations(c.nodes) != nil && time.Now().Before(c.warmsUpUntil)
+		warming := cloudAnnotations(c.Nodes) != nil && time.Now().Before(c.warmsUpUntil)
 		c.unreachable = s.Reachable != nil && !*s.Reachable
 		if s.Reachable != nil && (*s.Reachable || !warming && time.Since(began) > staleVerdict) || older || time.Since(began) > limit {
 			return "", nil

@@ -15,15 +15,15 @@ import (
 	appsapply "k8s.io/client-go/applyconfigurations/apps/v1"
 
 	"github.com/isthmus-dns/isthmus/internal/finding"
+	"github.com/isthmus-dns/isthmus/internal/install/kubeclient"
 )
 
 // A private cluster's new watcher becomes ready only if it reaches the relays as well as the old ones do. So one goes first, and
 // verifies the path for the tunnels, the load balancer and the stored values.
 
 const (
-	watcherName  = "isthmus-watcher"
-	watcherLabel = "app.kubernetes.io/name=" + watcherName
-	revisionKey  = "deployment.kubernetes.io/revision"
+	watcherName = "isthmus-watcher"
+	revisionKey = "deployment.kubernetes.io/revision"
 	// undoTimeout bounds the one request that follows Ctrl-C.
 	undoTimeout = 10 * time.Second
 )
@@ -53,10 +53,10 @@ var errHeld = errors.New("the rollout was stopped, and the old watchers keep ser
 // verifyPath starts the rollout of the watchers alone, and waits for the first new one. Without one, also if it is interrupted, it undoes the
 // rollout, which would otherwise continue during the next outage of the relay.
 func (f *fleet) verifyPath(ctx context.Context, c *cluster, objects []*unstructured.Unstructured) error {
-	deployments := c.client.AppsV1().Deployments(namespace)
+	deployments := c.Client.AppsV1().Deployments(namespace)
 	before, err := deployments.Get(ctx, watcherName, metav1.GetOptions{})
 	if err != nil {
-		return ignoreNotFound(err) // the first installation was interrupted
+		return kubeclient.IgnoreNotFound(err) // the first installation was interrupted
 	}
 	if !c.installed { // the next run would not detect again that it is private
 		if err := c.saveState(ctx); err != nil {
@@ -66,27 +66,27 @@ func (f *fleet) verifyPath(ctx context.Context, c *cluster, objects []*unstructu
 	first := slices.DeleteFunc(slices.Clone(objects), func(o *unstructured.Unstructured) bool {
 		return o.GetName() == "isthmus-gossip" || applyOrder(o.GetKind()) == applyOrder("Deployment") && o.GetName() != watcherName
 	})
-	if err := c.apply(ctx, first...); err != nil {
+	if err := c.Apply(ctx, first...); err != nil {
 		return err
 	}
 	limit, _ := f.peersLimit()
 	var heldSince time.Time
-	err = f.await(ctx, c, rolloutTimeout+limit, func(ctx context.Context) (string, error) {
+	err = f.progress(c).Await(ctx, kubeclient.RolloutTimeout+limit, func(ctx context.Context) (string, error) {
 		pods, err := c.newWatchers(ctx)
-		if err != nil || slices.ContainsFunc(pods, podReady) {
+		if err != nil || slices.ContainsFunc(pods, kubeclient.PodReady) {
 			return "", err
 		}
 		if len(pods) == 0 {
-			return "waiting for a new watcher", c.podStartError(ctx, namespace, "")
+			return "waiting for a new watcher", c.PodStartError(ctx, namespace, "")
 		}
 		cause := c.heldCause(ctx, pods[0].Name)
 		switch {
 		case cause == "":
-			return "waiting for a new watcher", c.podStartError(ctx, namespace, pods[0].Spec.Containers[0].Image)
+			return "waiting for a new watcher", c.PodStartError(ctx, namespace, pods[0].Spec.Containers[0].Image)
 		case heldSince.IsZero():
 			heldSince = time.Now()
 		case time.Since(heldSince) > limit:
-			return "", permanentError{fmt.Errorf("its new watcher can't connect to %s (%s): %w", c.describePath(), cause, errHeld)}
+			return "", kubeclient.Permanent(fmt.Errorf("its new watcher can't connect to %s (%s): %w", c.describePath(), cause, errHeld))
 		}
 		return "waiting for the new watcher to reach its relays: " + cause, nil
 	})
@@ -95,20 +95,20 @@ func (f *fleet) verifyPath(ctx context.Context, c *cluster, objects []*unstructu
 	}
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), undoTimeout)
 	defer cancel()
-	undo, undoErr := appsapply.ExtractDeployment(before, fieldManager)
+	undo, undoErr := appsapply.ExtractDeployment(before, kubeclient.FieldManager)
 	if undoErr == nil {
-		_, undoErr = deployments.Apply(ctx, undo, metav1.ApplyOptions{FieldManager: fieldManager, Force: true})
+		_, undoErr = deployments.Apply(ctx, undo, metav1.ApplyOptions{FieldManager: kubeclient.FieldManager, Force: true})
 	}
 	return errors.Join(err, undoErr)
 }
 
 // newWatchers returns the Pods of the watchers' latest revision.
 func (c *cluster) newWatchers(ctx context.Context) ([]corev1.Pod, error) {
-	d, err := c.client.AppsV1().Deployments(namespace).Get(ctx, watcherName, metav1.GetOptions{})
+	d, err := c.Client.AppsV1().Deployments(namespace).Get(ctx, watcherName, metav1.GetOptions{})
 	if err != nil || d.Status.ObservedGeneration < d.Generation {
 		return nil, err
 	}
-	sets, err := c.client.AppsV1().ReplicaSets(namespace).List(ctx, metav1.ListOptions{LabelSelector: watcherLabel})
+	sets, err := c.Client.AppsV1().ReplicaSets(namespace).List(ctx, metav1.ListOptions{LabelSelector: kubeclient.WatcherLabel})
 	if err != nil {
 		return nil, err
 	}
@@ -116,7 +116,7 @@ func (c *cluster) newWatchers(ctx context.Context) ([]corev1.Pod, error) {
 	if i < 0 {
 		return nil, nil
 	}
-	pods, err := c.client.CoreV1().Pods(namespace).List(ctx, metav1.ListOptions{LabelSelector: metav1.FormatLabelSelector(sets.Items[i].Spec.Selector)})
+	pods, err := c.Client.CoreV1().Pods(namespace).List(ctx, metav1.ListOptions{LabelSelector: metav1.FormatLabelSelector(sets.Items[i].Spec.Selector)})
 	if err != nil {
 		return nil, err
 	}

@@ -12,13 +12,14 @@ import (
 	"sigs.k8s.io/yaml"
 
 	"github.com/isthmus-dns/isthmus/internal/config"
+	"github.com/isthmus-dns/isthmus/internal/install/kubeclient"
 	"github.com/isthmus-dns/isthmus/internal/pki"
 )
 
 // watcherConfig returns the watcher.yaml among manifests.
 func watcherConfig(t *testing.T, manifests []byte) *config.Config {
 	t.Helper()
-	objects, err := decodeObjects(manifests)
+	objects, err := kubeclient.DecodeObjects(manifests)
 	require.NoError(t, err)
 	return watcherConfigOf(t, objects)
 }

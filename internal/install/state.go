@@ -126,7 +126,7 @@ func (c *cluster) saveState(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	return c.apply(ctx, object)
+	return c.Apply(ctx, object)
 }
 
 // choose sets a value and records that connect, not the user, chose it.

@@ -12,6 +12,7 @@ import (
 	"github.com/stretchr/testify/require"
 	"k8s.io/apimachinery/pkg/apis/meta/v1/unstructured"
 
+	"github.com/isthmus-dns/isthmus/internal/install/kubeclient"
 	"github.com/isthmus-dns/isthmus/internal/install/values"
 	"github.com/isthmus-dns/isthmus/internal/pki"
 	testcluster "github.com/isthmus-dns/isthmus/test/cluster"
@@ -160,7 +161,7 @@ func storedIn(t *testing.T, file string) (s stored) {
 	t.Helper()
 	text, err := os.ReadFile(file)
 	require.NoError(t, err)
-	objects, err := decodeObjects(text)
+	objects, err := kubeclient.DecodeObjects(text)
 	require.NoError(t, err)
 	i := slices.IndexFunc(objects, func(o *unstructured.Unstructured) bool { return o.GetName() == stateConfigMap })
 	require.NotEqual(t, -1, i)

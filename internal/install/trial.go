@@ -15,6 +15,8 @@ import (
 	"k8s.io/apimachinery/pkg/api/resource"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/types"
+
+	"github.com/isthmus-dns/isthmus/internal/install/kubeclient"
 )
 
 const (
@@ -44,7 +46,7 @@ func (f *fleet) changeCorefile(ctx context.Context, c *cluster, s *dnsServer, t 
 		}
 		return fmt.Errorf("%s does not start with the new block: %w. Nothing was changed", s, err)
 	}
-	if t.own && isAdmissionRefusal(err) { // AKS Automatic allows no Pod in kube-system, and documents this file for such blocks
+	if t.own && kubeclient.IsAdmissionRefusal(err) { // AKS Automatic allows no Pod in kube-system, and documents this file for such blocks
 		f.report(c, "no trial Pod is allowed: writing %s untested", t)
 		return c.saveDNSFile(ctx, t, next)
 	}
@@ -59,7 +61,7 @@ func (f *fleet) changeCorefile(ctx context.Context, c *cluster, s *dnsServer, t 
 		return err
 	}
 	done, polls := map[string]bool{}, 0
-	err = f.await(ctx, c, reloadTimeout, func(ctx context.Context) (string, error) {
+	err = f.progress(c).Await(ctx, reloadTimeout, func(ctx context.Context) (string, error) {
 		if polls++; polls == 3 && s.reloads { // the kubelet may have seen the Pod's change before the ConfigMap's
 			if err := c.reloadDNS(ctx, s); err != nil {
 				return "", err
@@ -68,7 +70,7 @@ func (f *fleet) changeCorefile(ctx context.Context, c *cluster, s *dnsServer, t 
 		return c.reloaded(ctx, s, sum, done)
 	})
 	if err != nil && ctx.Err() == nil {
-		f.report(c, "%v: run `kubectl --context %s -n kube-system rollout restart %s %s`", err, c.context, strings.ToLower(s.kind), s.name)
+		f.report(c, "%v: run `kubectl --context %s -n kube-system rollout restart %s %s`", err, c.Context, strings.ToLower(s.kind), s.name)
 		return nil
 	}
 	return err
@@ -86,17 +88,17 @@ func (f *fleet) tryCorefile(ctx context.Context, c *cluster, s *dnsServer, t *dn
 		config.Data = map[string]string{}
 	}
 	config.Data[t.key] = next
-	if config, err = c.client.CoreV1().ConfigMaps(metav1.NamespaceSystem).Create(ctx, config, metav1.CreateOptions{}); err != nil {
+	if config, err = c.Client.CoreV1().ConfigMaps(metav1.NamespaceSystem).Create(ctx, config, metav1.CreateOptions{}); err != nil {
 		return "", err
 	}
-	pods := c.client.CoreV1().Pods(metav1.NamespaceSystem)
+	pods := c.Client.CoreV1().Pods(metav1.NamespaceSystem)
 	pod, err := pods.Create(ctx, s.trialPod(t.config.Name, config.Name), metav1.CreateOptions{})
 	if err != nil {
 		return "", err
 	}
 	var end error
 	var started, ready time.Time // as seen from here
-	err = f.await(ctx, c, trialTimeout, func(ctx context.Context) (string, error) {
+	err = f.progress(c).Await(ctx, trialTimeout, func(ctx context.Context) (string, error) {
 		pod, err := pods.Get(ctx, pod.Name, metav1.GetOptions{})
 		if err != nil {
 			return "", err
@@ -173,12 +175,12 @@ var trialMeta = metav1.ObjectMeta{
 
 // endTrial removes the objects of all trials.
 func (c *cluster) endTrial(ctx context.Context) error {
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), requestTimeout)
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), kubeclient.RequestTimeout)
 	defer cancel()
 	all := metav1.ListOptions{LabelSelector: "app.kubernetes.io/name=isthmus-dns-trial"}
 	return errors.Join(
-		c.client.CoreV1().Pods(metav1.NamespaceSystem).DeleteCollection(ctx, *metav1.NewDeleteOptions(0), all),
-		c.client.CoreV1().ConfigMaps(metav1.NamespaceSystem).DeleteCollection(ctx, metav1.DeleteOptions{}, all),
+		c.Client.CoreV1().Pods(metav1.NamespaceSystem).DeleteCollection(ctx, *metav1.NewDeleteOptions(0), all),
+		c.Client.CoreV1().ConfigMaps(metav1.NamespaceSystem).DeleteCollection(ctx, metav1.DeleteOptions{}, all),
 	)
 }
 
@@ -219,7 +221,7 @@ func (c *cluster) reloadDNS(ctx context.Context, s *dnsServer) error {
 	if !s.reloads {
 		return c.restart(ctx, s, map[string]any{"kubectl.kubernetes.io/restartedAt": now}) // as kubectl rollout restart
 	}
-	pods := c.client.CoreV1().Pods(metav1.NamespaceSystem)
+	pods := c.Client.CoreV1().Pods(metav1.NamespaceSystem)
 	list, err := pods.List(ctx, metav1.ListOptions{LabelSelector: s.selector})
 	if err != nil {
 		return err
@@ -230,10 +232,10 @@ func (c *cluster) reloadDNS(ctx context.Context, s *dnsServer) error {
 			return s.State.Waiting != nil && s.State.Waiting.Reason == "CrashLoopBackOff"
 		}) {
 			err = pods.Delete(ctx, pod.Name, metav1.DeleteOptions{}) // skips a back-off of up to 5 minutes
-		} else if podReady(pod) {
-			_, err = pods.Patch(ctx, pod.Name, types.MergePatchType, patch, metav1.PatchOptions{FieldManager: fieldManager})
+		} else if kubeclient.PodReady(pod) {
+			_, err = pods.Patch(ctx, pod.Name, types.MergePatchType, patch, metav1.PatchOptions{FieldManager: kubeclient.FieldManager})
 		}
-		if ignoreNotFound(err) != nil && !isAdmissionRefusal(err) {
+		if kubeclient.IgnoreNotFound(err) != nil && !kubeclient.IsAdmissionRefusal(err) {
 			return err
 		}
 	}
@@ -246,28 +248,28 @@ func (c *cluster) restart(ctx context.Context, s *dnsServer, annotations map[str
 	if err != nil {
 		return err
 	}
-	options := metav1.PatchOptions{FieldManager: fieldManager}
+	options := metav1.PatchOptions{FieldManager: kubeclient.FieldManager}
 	if s.kind == "DaemonSet" {
-		_, err = c.client.AppsV1().DaemonSets(metav1.NamespaceSystem).Patch(ctx, s.name, types.StrategicMergePatchType, patch, options)
+		_, err = c.Client.AppsV1().DaemonSets(metav1.NamespaceSystem).Patch(ctx, s.name, types.StrategicMergePatchType, patch, options)
 	} else {
-		_, err = c.client.AppsV1().Deployments(metav1.NamespaceSystem).Patch(ctx, s.name, types.StrategicMergePatchType, patch, options)
+		_, err = c.Client.AppsV1().Deployments(metav1.NamespaceSystem).Patch(ctx, s.name, types.StrategicMergePatchType, patch, options)
 	}
 	return err
 }
 
 // reloaded is a condition that waits until all ready Pods log the checksum. done caches those that have.
 func (c *cluster) reloaded(ctx context.Context, s *dnsServer, sum string, done map[string]bool) (text string, err error) {
-	pods, err := c.client.CoreV1().Pods(metav1.NamespaceSystem).List(ctx, metav1.ListOptions{LabelSelector: s.selector})
+	pods, err := c.Client.CoreV1().Pods(metav1.NamespaceSystem).List(ctx, metav1.ListOptions{LabelSelector: s.selector})
 	if err != nil {
 		return "", err
 	}
 	for _, pod := range pods.Items {
-		if done[pod.Name] || !podReady(pod) { // evicted, or on a dead node
+		if done[pod.Name] || !kubeclient.PodReady(pod) { // evicted, or on a dead node
 			continue
 		}
 		// It may log all queries.
 		options := &corev1.PodLogOptions{Container: s.container.Name, TailLines: new(int64(5000))}
-		log, err := c.client.CoreV1().Pods(metav1.NamespaceSystem).GetLogs(pod.Name, options).DoRaw(ctx)
+		log, err := c.Client.CoreV1().Pods(metav1.NamespaceSystem).GetLogs(pod.Name, options).DoRaw(ctx)
 		if err != nil {
 			return "", err
 		}

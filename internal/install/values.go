@@ -68,7 +68,7 @@ func (c *cluster) mergeValues(given map[string]any, redetect bool) error {
 		values.Expose.Delete(c.values)
 	}
 	c.values = chartutil.CoalesceTables(given, c.values)
-	values.Cluster.Set(c.values, c.name)
+	values.Cluster.Set(c.values, c.Name)
 	if !values.Clusterset.IsSet(c.values) {
 		values.Clusterset.Set(c.values, defaultClusterset)
 	}
@@ -116,7 +116,7 @@ func (f *fleet) chooseZones() error {
 		}
 		if !slices.Equal(values.Zones(c.values), values.Zones(first.values)) {
 			return fmt.Errorf("%s has the zone %s, and %s has %s: all clusters of a clusterset need the same, see --zone",
-				first.name, strings.Join(values.Zones(first.values), ", "), c.name, strings.Join(values.Zones(c.values), ", "))
+				first.Name, strings.Join(values.Zones(first.values), ", "), c.Name, strings.Join(values.Zones(c.values), ", "))
 		}
 	}
 	return f.checkZoneChange()
@@ -130,9 +130,9 @@ func (f *fleet) checkZoneChange() error {
 			continue
 		}
 		for _, peer := range c.peerNames() {
-			if c.peers[peer].Address != peer && !slices.ContainsFunc(f.clusters, func(other *cluster) bool { return other.name == peer }) {
+			if c.peers[peer].Address != peer && !slices.ContainsFunc(f.clusters, func(other *cluster) bool { return other.Name == peer }) {
 				return fmt.Errorf("%s has the zone %s, and all clusters of a clusterset need the same: omit --zone, or add %s with --context",
-					c.name, strings.Join(was, ", "), peer)
+					c.Name, strings.Join(was, ", "), peer)
 			}
 		}
 	}

@@ -8,6 +8,7 @@ import (
 	"golang.org/x/mod/module"
 	"golang.org/x/mod/semver"
 
+	"github.com/isthmus-dns/isthmus/internal/install/kubeclient"
 	"github.com/isthmus-dns/isthmus/internal/install/values"
 )
 
@@ -44,7 +45,7 @@ func (f *fleet) chooseImage(c *cluster) error {
 				return nil
 			}
 		}
-		return errors.New("--image is missing: in a clone of Isthmus, run `" + buildCommand + "`, and pass that name with --image")
+		return errors.New("--image is missing: in a clone of Isthmus, run `" + kubeclient.BuildCommand + "`, and pass that name with --image")
 	}
 	return nil
 }

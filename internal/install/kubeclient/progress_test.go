@@ -1,4 +1,4 @@
-package install
+package kubeclient
 
 import (
 	"bytes"
@@ -23,8 +23,8 @@ func TestAwaitPrintsEachLineOnce(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				var out bytes.Buffer
-				f, i := &fleet{Options: Options{Out: &out}, start: time.Now()}, 0
-				err := f.await(t.Context(), &cluster{name: "west"}, 5*time.Minute, func(context.Context) (string, error) {
+				p, i := Progress(func(line string) { fmt.Fprintln(&out, line) }), 0
+				err := p.Await(t.Context(), 5*time.Minute, func(context.Context) (string, error) {
 					i++
 					return text(i), nil
 				})
@@ -40,8 +40,7 @@ func TestAwaitPrintsEachLineOnce(t *testing.T) {
 // TestAwaitPersistentError: an error may pass, and ends the wait if it does not.
 func TestAwaitPersistentError(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		var out bytes.Buffer
-		f, broken := &fleet{Options: Options{Out: &out}, start: time.Now()}, errors.New("connection refused")
+		p, broken := Progress(func(string) {}), errors.New("connection refused")
 		began := time.Now()
 		look := func(until time.Duration) func(context.Context) (string, error) {
 			return func(context.Context) (string, error) {
@@ -51,8 +50,8 @@ func TestAwaitPersistentError(t *testing.T) {
 				return "", nil
 			}
 		}
-		require.NoError(t, f.await(t.Context(), &cluster{name: "west"}, time.Minute, look(10*time.Second)))
-		require.ErrorIs(t, f.await(t.Context(), &cluster{name: "west"}, time.Minute, look(time.Hour)), broken)
+		require.NoError(t, p.Await(t.Context(), time.Minute, look(10*time.Second)))
+		require.ErrorIs(t, p.Await(t.Context(), time.Minute, look(time.Hour)), broken)
 		require.Less(t, time.Since(began), time.Minute)
 	})
 }

@@ -1,0 +1,250 @@
+// Package kubeclient is the installer's access to one cluster, named by a kubeconfig context: its objects, its Pods and its platform.
+// It explains the API server's errors, and prints progress while it waits. It knows neither the chart nor other clusters.
+package kubeclient
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"maps"
+	"regexp"
+	"slices"
+	"strings"
+	"time"
+
+	corev1 "k8s.io/api/core/v1"
+	apierrors "k8s.io/apimachinery/pkg/api/errors"
+	"k8s.io/apimachinery/pkg/api/meta"
+	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+	"k8s.io/apimachinery/pkg/apis/meta/v1/unstructured"
+	"k8s.io/apimachinery/pkg/types"
+	"k8s.io/apimachinery/pkg/util/yaml"
+	cached "k8s.io/client-go/discovery/cached/memory"
+	"k8s.io/client-go/dynamic"
+	"k8s.io/client-go/kubernetes"
+	"k8s.io/client-go/rest"
+	"k8s.io/client-go/restmapper"
+	"k8s.io/client-go/tools/clientcmd"
+	clientcmdapi "k8s.io/client-go/tools/clientcmd/api"
+
+	"github.com/isthmus-dns/isthmus/discovery"
+	"github.com/isthmus-dns/isthmus/discovery/kube"
+	"github.com/isthmus-dns/isthmus/discovery/suggest"
+)
+
+const (
+	// Namespace is where all of Isthmus is installed.
+	Namespace = "isthmus"
+	// TestNamespace holds the connectivity test's objects, and is deleted afterwards.
+	TestNamespace = "isthmus-test"
+	// FieldManager owns what connect writes.
+	FieldManager = "isthmus-connect"
+	// RequestTimeout limits a request to an API server.
+	RequestTimeout = 15 * time.Second
+	// RolloutTimeout includes the time to pull an image.
+	RolloutTimeout = 5 * time.Minute
+)
+
+// Cluster has the clients of a Kubernetes cluster, and what the command has read to tell its platform.
+type Cluster struct {
+	Context string // in the kubeconfig
+	Name    string // in the clusterset
+	Client  kubernetes.Interface
+	Dynamic dynamic.Interface
+	Mapper  meta.ResettableRESTMapper
+	Version string
+	APIs    []string      // GROUP/VERSION
+	Nodes   []corev1.Node // when the command began
+	config  *rest.Config
+}
+
+// ErrContext is wrapped by errors about an invalid kubeconfig or context name.
+var ErrContext = errors.New("invalid context")
+
+// LoadKubeconfig reads the given kubeconfig, or by default those that kubectl would read.
+func LoadKubeconfig(kubeconfig string) (*clientcmdapi.Config, error) {
+	rules := clientcmd.NewDefaultClientConfigLoadingRules()
+	rules.ExplicitPath = kubeconfig
+	file, err := rules.Load()
+	if err != nil {
+		return nil, fmt.Errorf("kubeconfig: %w", err)
+	}
+	if len(file.Contexts) == 0 {
+		return nil, errors.New("no kubeconfig with contexts found: set --kubeconfig or KUBECONFIG")
+	}
+	return file, nil
+}
+
+// New returns the cluster of a --context, which is CONTEXT or NAME=CONTEXT. It sends no request.
+func New(file *clientcmdapi.Config, text string) (*Cluster, error) {
+	c := &Cluster{Context: text, Name: clusterName(text)}
+	if name, rest, found := strings.Cut(text, "="); found && file.Contexts[text] == nil {
+		c.Context, c.Name = rest, name
+	}
+	if file.Contexts[c.Context] == nil {
+		return nil, fmt.Errorf("no context %q in the kubeconfig: %s", c.Context, suggest.Instead(c.Context, slices.Sorted(maps.Keys(file.Contexts))))
+	}
+	if err := discovery.ValidLabel(c.Name); err != nil {
+		return nil, fmt.Errorf("cluster name %q %w: choose another with --context NAME=%s", c.Name, err, c.Context)
+	}
+	config, err := clientcmd.NewDefaultClientConfig(*file, &clientcmd.ConfigOverrides{CurrentContext: c.Context}).ClientConfig()
+	if err == nil {
+		err = c.Connect(config)
+	}
+	if err != nil {
+		return nil, fmt.Errorf("context %s: %w", c.Context, err)
+	}
+	return c, nil
+}
+
+// Connect creates the cluster's clients.
+func (c *Cluster) Connect(config *rest.Config) (err error) {
+	c.config = config
+	c.config.QPS, c.config.Burst = 50, 100
+	c.config.WarningHandler = rest.NoWarnings{} // warnings would interleave with the progress lines
+	limited := rest.CopyConfig(c.config)
+	limited.Timeout = RequestTimeout
+	if c.Client, err = kubernetes.NewForConfig(limited); err != nil {
+		return err
+	}
+	if c.Dynamic, err = dynamic.NewForConfig(limited); err != nil {
+		return err
+	}
+	c.Mapper = restmapper.NewDeferredDiscoveryRESTMapper(cached.NewMemCacheClient(c.Client.Discovery()))
+	return nil
+}
+
+// notLabel matches characters that a cluster name can't contain.
+var notLabel = regexp.MustCompile(`[^a-z0-9]+`)
+
+// contextPatterns match the context names that tools generate, and capture the cluster's name.
+var contextPatterns = []*regexp.Regexp{
+	regexp.MustCompile(`^[^/]*/(?:api-)?([^/:]+):\d+/`),      // OpenShift: PROJECT/api-CLUSTER-DOMAIN:6443/USER
+	regexp.MustCompile(`^gke_[^_]+_[^_]+_(.+)$`),             // gcloud: gke_PROJECT_ZONE_CLUSTER
+	regexp.MustCompile(`^(?:.*@)?([^.@]+)\..*\.eksctl\.io$`), // eksctl: USER@CLUSTER.REGION.eksctl.io
+	regexp.MustCompile(`^arn:[^:]*:eks:[^/]*/(.+)$`),         // aws
+	regexp.MustCompile(`^(?:kind-|k3d-)(.+)$`),               // kind, k3d
+	regexp.MustCompile(`^[^/@]+@(.+)$`),                      // kubeadm, Talos: USER@CLUSTER
+	regexp.MustCompile(`^(.+)$`),                             // any other name
+}
+
+// clusterName derives a cluster's default name from its context.
+func clusterName(context string) string {
+	for _, form := range contextPatterns {
+		if found := form.FindStringSubmatch(context); found != nil {
+			return strings.Trim(notLabel.ReplaceAllString(strings.ToLower(found[1]), "-"), "-")
+		}
+	}
+	return ""
+}
+
+// ContextOf returns the kubeconfig context whose name matches a cluster's.
+func ContextOf(kubeconfig, name string) (string, error) {
+	file, err := LoadKubeconfig(kubeconfig)
+	if err != nil {
+		return "", fmt.Errorf("%w: %w", ErrContext, err)
+	}
+	var found []string
+	for context := range file.Contexts {
+		if context == name {
+			return context, nil
+		}
+		if clusterName(context) == name {
+			found = append(found, context)
+		}
+	}
+	if len(found) != 1 {
+		return "", fmt.Errorf("%w: %d contexts in the kubeconfig match %s: select the cluster's context with --context", ErrContext, len(found), name)
+	}
+	return found[0], nil
+}
+
+// clusterOf returns the cluster of a context.
+func clusterOf(kubeconfig, context string) (*Cluster, error) {
+	file, err := LoadKubeconfig(kubeconfig)
+	if err != nil {
+		return nil, fmt.Errorf("%w: %w", ErrContext, err)
+	}
+	c, err := New(file, context)
+	if err != nil {
+		return nil, fmt.Errorf("%w: %w", ErrContext, err)
+	}
+	return c, nil
+}
+
+// Drain sets or clears the drained flag that the watchers of a context's cluster read.
+func Drain(ctx context.Context, kubeconfig, context string, to kube.DrainState) error {
+	c, err := clusterOf(kubeconfig, context)
+	if err != nil {
+		return err
+	}
+	return AddRemedy(kube.SetDrainState(ctx, c.Client, Namespace, to))
+}
+
+// NamespaceDeleted returns a condition that waits while a namespace is terminating. Objects applied to it would be lost.
+func (c *Cluster) NamespaceDeleted(name string) func(context.Context) (string, error) {
+	return func(ctx context.Context) (string, error) {
+		ns, err := c.Client.CoreV1().Namespaces().Get(ctx, name, metav1.GetOptions{})
+		if err != nil || ns.DeletionTimestamp == nil {
+			return "", IgnoreNotFound(err)
+		}
+		// The namespace controller retries after half of the longest grace period that it has seen (163 s for the tunnel), or when the
+		// namespace changes.
+		patch := fmt.Appendf(nil, `{"metadata": {"annotations": {"awaited-at": "%d"}}}`, time.Now().Truncate(5*time.Second).Unix())
+		_, _ = c.Client.CoreV1().Namespaces().Patch(ctx, name, types.MergePatchType, patch, metav1.PatchOptions{}) // best effort
+		return "waiting for the namespace " + name + " to be deleted", nil
+	}
+}
+
+// Apply creates or updates objects by server-side apply.
+func (c *Cluster) Apply(ctx context.Context, objects ...*unstructured.Unstructured) error {
+	for _, object := range objects {
+		resource, err := c.Resource(object)
+		if err == nil {
+			_, err = resource.Apply(ctx, object.GetName(), object, metav1.ApplyOptions{FieldManager: FieldManager, Force: true})
+		}
+		if err != nil {
+			return fmt.Errorf("%s %s: %w", object.GetKind(), object.GetName(), err)
+		}
+	}
+	return nil
+}
+
+// Resource returns the client for the kind and namespace of an object.
+func (c *Cluster) Resource(object *unstructured.Unstructured) (dynamic.ResourceInterface, error) {
+	kind := object.GroupVersionKind()
+	mapping, err := c.Mapper.RESTMapping(kind.GroupKind(), kind.Version)
+	if err != nil {
+		return nil, err
+	}
+	if mapping.Scope.Name() == meta.RESTScopeNameNamespace {
+		return c.Dynamic.Resource(mapping.Resource).Namespace(object.GetNamespace()), nil
+	}
+	return c.Dynamic.Resource(mapping.Resource), nil
+}
+
+// IgnoreNotFound returns nil for a NotFound error.
+func IgnoreNotFound(err error) error {
+	if apierrors.IsNotFound(err) {
+		return nil
+	}
+	return err
+}
+
+// DecodeObjects reads YAML documents.
+func DecodeObjects(text []byte) (objects []*unstructured.Unstructured, err error) {
+	decoder := yaml.NewYAMLOrJSONDecoder(bytes.NewReader(text), 4096)
+	for {
+		object := &unstructured.Unstructured{}
+		switch err := decoder.Decode(object); {
+		case errors.Is(err, io.EOF):
+			return objects, nil
+		case err != nil:
+			return nil, err
+		case len(object.Object) > 0:
+			objects = append(objects, object)
+		}
+	}
+}

@@ -1,0 +1,101 @@
+package kubeclient
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net/url"
+	"regexp"
+	"time"
+
+	apierrors "k8s.io/apimachinery/pkg/api/errors"
+)
+
+// Progress prints a line about one cluster.
+type Progress func(line string)
+
+// Report formats a line and prints it.
+func (p Progress) Report(format string, args ...any) { p(fmt.Sprintf(format, args...)) }
+
+const (
+	// errorTolerance is how long an error must persist to end a wait.
+	errorTolerance = 15 * time.Second
+	// remindAfter is when a progress line is first repeated. The interval then doubles.
+	remindAfter = 30 * time.Second
+)
+
+// digits matches the counters in a progress line, which don't make it a new line.
+var digits = regexp.MustCompile(`\d+`)
+
+// Await polls a condition once a second until it returns "". Any other text describes what is awaited, and is printed when it changes.
+// A persistent error ends the wait.
+func (p Progress) Await(ctx context.Context, limit time.Duration, condition func(context.Context) (string, error)) error {
+	began := time.Now()
+	lastSuccess, lastPrinted, pause, printed := began, began, remindAfter, map[string]bool{}
+	for {
+		text, err := condition(ctx)
+		switch {
+		case err == nil && text == "":
+			return nil
+		case err == nil:
+			lastSuccess = time.Now()
+		case ctx.Err() != nil, errors.As(err, new(permanentError)), time.Since(lastSuccess) > errorTolerance, time.Since(began) > limit:
+			return err
+		default:
+			text = err.Error()
+		}
+		if time.Since(began) > limit {
+			return fmt.Errorf("%s (timed out after %s)", text, limit)
+		}
+		key := digits.ReplaceAllString(text, "0")
+		if printed[key] && time.Since(lastPrinted) >= pause {
+			pause *= 2
+			delete(printed, key)
+		}
+		if !printed[key] {
+			p(text)
+			printed[key], lastPrinted = true, time.Now()
+		}
+		select {
+		case <-ctx.Done():
+			return ctx.Err()
+		case <-time.After(time.Second):
+		}
+	}
+}
+
+type permanentError struct{ error }
+
+// Permanent marks an error so that it ends a wait at once.
+func Permanent(err error) error { return permanentError{err} }
+
+func (e permanentError) Unwrap() error { return e.error }
+
+// ErrInterrupted is the error of a command that the user has cancelled.
+var ErrInterrupted = errors.New("interrupted: run the same command again to resume")
+
+// AddRemedy appends a remedy to common API server errors.
+func AddRemedy(err error) error {
+	var urlErr *url.Error
+	switch {
+	case errors.Is(err, context.Canceled):
+		return ErrInterrupted
+	case IsAdmissionRefusal(err):
+		return fmt.Errorf("%w: exempt the namespaces %s and %s from that rule", err, Namespace, TestNamespace)
+	case apierrors.IsForbidden(err):
+		return fmt.Errorf("%w: use an account with cluster-admin permissions", err)
+	case apierrors.IsUnauthorized(err):
+		return fmt.Errorf("%w: log in to the cluster again", err)
+	case errors.As(err, &urlErr):
+		return fmt.Errorf("API server unreachable: %w: check that `kubectl get nodes` works in this context", err)
+	}
+	return err
+}
+
+// admissionMessage matches the refusals that no RBAC permission can lift. The status does not tell them from others.
+var admissionMessage = regexp.MustCompile(`admission webhook .* denied|ValidatingAdmissionPolicy|GKE Warden|violates PodSecurity|(exceeded|failed) quota`)
+
+// IsAdmissionRefusal reports whether an admission rule or a quota has refused a request.
+func IsAdmissionRefusal(err error) bool {
+	return errors.As(err, new(*apierrors.StatusError)) && admissionMessage.MatchString(err.Error())
+}
