@@ -6,6 +6,7 @@ package clusters
 
 import (
 	"github.com/isthmus-dns/isthmus/internal/install"
+	"github.com/isthmus-dns/isthmus/internal/install/dnsforward"
 	"github.com/isthmus-dns/isthmus/internal/install/kubeclient"
 	"github.com/isthmus-dns/isthmus/internal/install/values"
 )
@@ -14,7 +15,7 @@ import (
 type Options = install.Options
 
 // ForwarderOptions are those of forward-dns.
-type ForwarderOptions = install.ForwarderOptions
+type ForwarderOptions = dnsforward.Options
 
 // ErrContext is an error in the kubeconfig, or in the name of a context.
 var ErrContext = kubeclient.ErrContext
@@ -29,7 +30,7 @@ var (
 	Drain          = kubeclient.Drain
 	DryRun         = install.DryRun
 	Forget         = install.Forget
-	ForwardDNS     = install.ForwardDNS
+	ForwardDNS     = dnsforward.Run
 	Invite         = install.Invite
 	ParseValues    = values.Parse
 	ReadInvitation = install.ReadInvitation

@@ -75,7 +75,7 @@ func fakeCluster(t *testing.T, name string, objects ...runtime.Object) (c *clust
 		return true, &corev1.NodeList{Items: []corev1.Node{*node.(*corev1.Node)}}, nil
 	})
 	types = &[]string{}
-	c = &cluster{namespace: namespace, stored: newStored()}
+	c = &cluster{stored: newStored()}
 	c.Cluster = kubeclient.Cluster{Name: name, Context: name, Version: "v1.37.0", Client: client, Dynamic: applier{t: t, client: client, types: types}, Mapper: anyKind{}}
 	c.values["image"] = values.SplitImage("example.com/isthmus:v1")
 	return c, types

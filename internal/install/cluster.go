@@ -19,7 +19,6 @@ const namespace = kubeclient.Namespace
 // cluster is a Kubernetes cluster selected with --context: its clients, its observed state and its desired state.
 type cluster struct {
 	kubeclient.Cluster
-	namespace string // of Isthmus. It differs from the constant only for the forwarder, which Helm installs
 
 	// Observed state:
 	uid           string    // of the namespace kube-system; identifies the cluster
@@ -56,7 +55,7 @@ func openFleet(ctx context.Context, o Options) (*fleet, error) {
 		if err != nil {
 			return nil, err
 		}
-		f.clusters = append(f.clusters, &cluster{Cluster: *access, namespace: namespace, stored: newStored()})
+		f.clusters = append(f.clusters, &cluster{Cluster: *access, stored: newStored()})
 	}
 	if err := f.inParallel(f.inspect)(ctx); err != nil {
 		return nil, addRetireHint(o.PKI, err)
@@ -142,10 +141,6 @@ func (f *fleet) inspect(ctx context.Context, c *cluster) error {
 // progress returns where lines about a cluster go.
 func (f *fleet) progress(c *cluster) kubeclient.Progress {
 	return func(line string) {
-		if f.log != nil {
-			f.log.Info("progress", "step", line)
-			return
-		}
 		f.mu.Lock()
 		defer f.mu.Unlock()
 		fmt.Fprintf(f.Out, "%4.0fs  %s: %s\n", time.Since(f.start).Seconds(), c.Name, line)

@@ -11,7 +11,6 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"log/slog"
 	"os"
 	"path/filepath"
 	"slices"
@@ -55,8 +54,7 @@ type fleet struct {
 	clusters []*cluster
 	start    time.Time
 	readOnly bool
-	log      *slog.Logger // replaces Out in a Pod
-	mu       sync.Mutex   // for Out
+	mu       sync.Mutex // for Out
 }
 
 // Connect installs or upgrades Isthmus in all clusters and tests connectivity between them.

@@ -15,6 +15,7 @@ import (
 
 	"github.com/isthmus-dns/isthmus/discovery/export"
 	"github.com/isthmus-dns/isthmus/discovery/locality"
+	"github.com/isthmus-dns/isthmus/internal/install/dnsforward"
 	"github.com/isthmus-dns/isthmus/internal/install/kubeclient"
 	"github.com/isthmus-dns/isthmus/internal/install/values"
 )
@@ -197,7 +198,7 @@ func (f *fleet) startTestServer(ctx context.Context, c *cluster) error {
 func (c *cluster) testServerObjects(ctx context.Context, image string, clients []string) ([]*unstructured.Unstructured, error) {
 	manifests := strings.NewReplacer("IMAGE", image, "CLUSTER", c.Name).Replace(testManifests)
 	if c.needsDNSConfig() {
-		fields, err := c.podDNSFields(ctx, kubeclient.TestNamespace)
+		fields, err := dnsforward.PodFields(ctx, &c.Cluster, kubeclient.TestNamespace)
 		if err != nil {
 			return nil, err
 		}

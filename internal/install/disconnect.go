@@ -112,7 +112,7 @@ func (f *fleet) uninstall(ctx context.Context, c *cluster) error {
 		kubeclient.IgnoreNotFound(rbac.ClusterRoleBindings().Delete(ctx, forwarderName, metav1.DeleteOptions{}))); err != nil {
 		return err
 	}
-	if err := f.stopForwarding(ctx, c); err != nil {
+	if err := f.dns(c).Remove(ctx); err != nil {
 		return err
 	}
 	if c.installed {

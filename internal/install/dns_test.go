@@ -251,7 +251,7 @@ func TestConfigureCoreDNS(t *testing.T) {
 			said.Reset()
 			k.trials.Store(0)
 			west.values["mcs"] = tt.mcs
-			err := f.configureDNS(t.Context(), west)
+			err := f.dns(west).Configure(t.Context())
 			require.Equal(t, tt.trials, k.trials.Load())
 			if tt.reason != "" {
 				require.Contains(t, fmt.Sprint(said.String(), err), tt.reason)
@@ -261,7 +261,7 @@ func TestConfigureCoreDNS(t *testing.T) {
 			require.NoError(t, err, said.String())
 			after := state(t)
 			require.Contains(t, after[tt.config][tt.key], tt.want)
-			require.NoError(t, f.configureDNS(t.Context(), west))
+			require.NoError(t, f.dns(west).Configure(t.Context()))
 			require.Equal(t, after, state(t))
 			require.Equal(t, tt.trials, k.trials.Load(), "what is there already needs no trial")
 
@@ -269,10 +269,10 @@ func TestConfigureCoreDNS(t *testing.T) {
 			if tt.config == "coredns" {
 				_, err := configs.Update(t.Context(), &corev1.ConfigMap{ObjectMeta: metav1.ObjectMeta{Name: "coredns"}, Data: tt.before["coredns"]}, metav1.UpdateOptions{})
 				require.NoError(t, err)
-				require.NoError(t, f.configureDNS(t.Context(), west))
+				require.NoError(t, f.dns(west).Configure(t.Context()))
 				require.Equal(t, after, state(t))
 			}
-			require.NoError(t, f.stopForwarding(t.Context(), west))
+			require.NoError(t, f.dns(west).Remove(t.Context()))
 			require.Equal(t, before, state(t))
 		})
 	}
@@ -280,9 +280,9 @@ func TestConfigureCoreDNS(t *testing.T) {
 	t.Run("NodeLocal DNSCache", func(t *testing.T) {
 		k.ApplyYAML(nodeLocal)
 		before := state(t)
-		require.NoError(t, f.configureDNS(t.Context(), west))
+		require.NoError(t, f.dns(west).Configure(t.Context()))
 		require.Contains(t, state(t)["node-local-dns"]["Corefile"], "global:53 {\n    bind 169.254.20.10\n    errors")
-		require.NoError(t, f.stopForwarding(t.Context(), west))
+		require.NoError(t, f.dns(west).Remove(t.Context()))
 		require.Equal(t, before, state(t))
 	})
 	left, err := k.Client().CoreV1().Pods("kube-system").List(t.Context(), metav1.ListOptions{LabelSelector: "app.kubernetes.io/name=isthmus-dns-trial"})
@@ -304,7 +304,7 @@ func TestConfigureOtherDNS(t *testing.T) {
 	f, err := openFleet(t.Context(), Options{Kubeconfig: kubeconfig(t, c.Admin()), Contexts: []string{"west"}, Out: &said})
 	require.NoError(t, err)
 	west := f.clusters[0]
-	require.ErrorContains(t, f.configureDNS(t.Context(), west), "configure the cluster DNS to forward global to 10.96.0.53")
+	require.ErrorContains(t, f.dns(west).Configure(t.Context()), "configure the cluster DNS to forward global to 10.96.0.53")
 	c.ApplyYAML("{apiVersion: v1, kind: ConfigMap, metadata: {name: isthmus-epoch, namespace: isthmus}, data: {epoch: '7'}}")
 
 	t.Run("kube-dns of GKE", func(t *testing.T) {
@@ -318,12 +318,12 @@ func TestConfigureOtherDNS(t *testing.T) {
 			_, err := configs.Create(t.Context(), &corev1.ConfigMap{ObjectMeta: metav1.ObjectMeta{Name: "kube-dns"}, Data: map[string]string{"stubDomains": before}}, metav1.CreateOptions{})
 			require.NoError(t, err)
 			for range 2 {
-				require.NoError(t, f.configureDNS(t.Context(), west))
+				require.NoError(t, f.dns(west).Configure(t.Context()))
 				config, err := configs.Get(t.Context(), "kube-dns", metav1.GetOptions{})
 				require.NoError(t, err)
 				require.Equal(t, want, config.Data["stubDomains"])
 			}
-			require.NoError(t, f.stopForwarding(t.Context(), west))
+			require.NoError(t, f.dns(west).Remove(t.Context()))
 			config, err := configs.Get(t.Context(), "kube-dns", metav1.GetOptions{})
 			require.NoError(t, err)
 			require.Equal(t, strings.ReplaceAll(before, " ", ""), config.Data["stubDomains"])
@@ -347,11 +347,11 @@ func TestConfigureOtherDNS(t *testing.T) {
 		}
 		before := servers()
 		require.Len(t, before, 1)
-		require.NoError(t, f.configureDNS(t.Context(), west))
+		require.NoError(t, f.dns(west).Configure(t.Context()))
 		require.Equal(t, append(before, map[string]any{
 			"name": "isthmus", "zones": []any{"global"}, "forwardPlugin": map[string]any{"policy": "Random", "upstreams": []any{"10.96.0.53"}},
 		}), servers())
-		require.NoError(t, f.stopForwarding(t.Context(), west))
+		require.NoError(t, f.dns(west).Remove(t.Context()))
 		require.Equal(t, before, servers())
 	})
 }

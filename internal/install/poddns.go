@@ -2,13 +2,11 @@ package install
 
 import (
 	"context"
-	"fmt"
-	"slices"
 	"strings"
 
 	corev1 "k8s.io/api/core/v1"
-	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 
+	"github.com/isthmus-dns/isthmus/internal/install/dnsforward"
 	"github.com/isthmus-dns/isthmus/internal/install/kubeclient"
 	"github.com/isthmus-dns/isthmus/internal/install/values"
 )
@@ -35,7 +33,7 @@ func (f *fleet) chooseDNS(ctx context.Context, c *cluster) (err error) {
 		return nil
 	case DNSPods:
 	default:
-		if reason, err = c.whyNoForwarding(ctx); err != nil || reason == "" {
+		if reason, err = f.dns(c).WhyImpossible(ctx); err != nil || reason == "" {
 			return err
 		}
 	}
@@ -44,73 +42,9 @@ func (f *fleet) chooseDNS(ctx context.Context, c *cluster) (err error) {
 	return nil
 }
 
-// whyNoForwarding returns why the cluster DNS can't forward a zone to the agents, "" if it can.
-func (c *cluster) whyNoForwarding(ctx context.Context) (string, error) {
-	switch p := c.Platform(); {
-	case p == kubeclient.OpenShift:
-		return "", nil
-	case p == kubeclient.GKEAutopilot:
-		return "GKE Autopilot has no stub domains", nil
-	case len(c.Nodes) > 0 && !c.AnyNode(func(n corev1.Node) bool { return n.Labels[kubeclient.EKSComputeType] != "auto" }):
-		return "EKS Auto Mode runs CoreDNS on each node, without a Corefile", nil
-	case p == kubeclient.GKE:
-		kubeDNS, err := c.Client.AppsV1().Deployments(metav1.NamespaceSystem).Get(ctx, "kube-dns", metav1.GetOptions{})
-		if err != nil || *kubeDNS.Spec.Replicas == 0 {
-			return "kube-dns does not run, and Cloud DNS can't forward to a ClusterIP", kubeclient.IgnoreNotFound(err)
-		}
-	}
-	config, err := c.dnsConfigMap(ctx)
-	if err != nil || config == nil {
-		return "no CoreDNS or kube-dns was found in kube-system", err
-	}
-	configs := c.Client.CoreV1().ConfigMaps(metav1.NamespaceSystem)
-	if dryRun := []string{metav1.DryRunAll}; config.ResourceVersion == "" {
-		_, err = configs.Create(ctx, config, metav1.CreateOptions{DryRun: dryRun})
-	} else {
-		_, err = configs.Update(ctx, config, metav1.UpdateOptions{DryRun: dryRun})
-	}
-	if kubeclient.IsAdmissionRefusal(err) {
-		return fmt.Sprintf("an admission rule protects the ConfigMap %s (%v)", config.Name, err), nil
-	}
-	return "", nil // configureDNS reports other errors, with the block to add
-}
-
-// dnsConfigMap returns the ConfigMap that forwardZones would change, nil if there is none. It may not exist yet.
-func (c *cluster) dnsConfigMap(ctx context.Context) (*corev1.ConfigMap, error) {
-	servers, err := c.dnsServers(ctx)
-	if err != nil {
-		return nil, err
-	}
-	if i := slices.IndexFunc(servers, func(s *dnsServer) bool { return !s.cache }); i >= 0 {
-		files, err := c.corefiles(ctx, servers[i])
-		if err != nil || len(files) == 0 {
-			return &corev1.ConfigMap{}, err
-		}
-		return files[max(0, slices.IndexFunc(files, func(t *dnsFile) bool { return t.own }))].config, nil
-	}
-	config, err := c.Client.CoreV1().ConfigMaps(metav1.NamespaceSystem).Get(ctx, "kube-dns", metav1.GetOptions{})
-	if err != nil {
-		return nil, kubeclient.IgnoreNotFound(err)
-	}
-	return config, nil
-}
-
 // needsDNSConfig reports whether some Pods must name the agents. Those on Auto Mode nodes don't query the cluster's CoreDNS.
 func (c *cluster) needsDNSConfig() bool {
 	return c.podDNS || c.AnyNode(func(n corev1.Node) bool { return n.Labels[kubeclient.EKSComputeType] == "auto" })
-}
-
-// podDNSFields returns the fields of a Pod's spec that make it query the agents, as YAML.
-func (c *cluster) podDNSFields(ctx context.Context, podNamespace string) (string, error) {
-	service, err := c.Client.CoreV1().Services(namespace).Get(ctx, "isthmus-dns", metav1.GetOptions{})
-	if err != nil {
-		return "", err
-	}
-	return fmt.Sprintf(`dnsPolicy: None
-dnsConfig:
-  nameservers: [%q]
-  searches: [%s.svc.cluster.local, svc.cluster.local, cluster.local]
-  options: [{name: ndots, value: "5"}]`, service.Spec.ClusterIP, podNamespace), nil
 }
 
 // describePodDNS prints what client Pods need.
@@ -118,9 +52,27 @@ func (f *fleet) describePodDNS(ctx context.Context, c *cluster) error {
 	if !c.needsDNSConfig() {
 		return nil
 	}
-	fields, err := c.podDNSFields(ctx, "NAMESPACE")
+	fields, err := dnsforward.PodFields(ctx, &c.Cluster, "NAMESPACE")
 	if err == nil {
 		f.report(c, "to resolve .%s, add this to the spec of client Pods (docs/platforms.md):\n\n    %s\n", c.zone(), strings.ReplaceAll(fields, "\n", "\n    "))
 	}
 	return err
 }
+
+// setUpDNS configures the cluster DNS, unless it is left alone or the forwarder maintains it.
+func (f *fleet) setUpDNS(ctx context.Context, c *cluster) error {
+	if c.podDNS || c.hasForwarder() {
+		return nil
+	}
+	if p := c.Platform(); p == kubeclient.EKS || p == kubeclient.RKE2 || p == kubeclient.Talos {
+		f.report(c, "%s may reset the Corefile in an upgrade: to restore the block automatically, set dnsForwarding: {enabled: true} in --values", p)
+	}
+	return f.dns(c).Configure(ctx)
+}
+
+func (f *fleet) dns(c *cluster) *dnsforward.Editor {
+	return &dnsforward.Editor{Cluster: &c.Cluster, Progress: f.progress(c), Namespace: namespace, Zones: values.ForwardedZones(c.values)}
+}
+
+// forwarderName is the name of the chart's objects for dnsForwarding.
+const forwarderName = "isthmus-dns-forwarder"

@@ -178,10 +178,11 @@ func (p *platformTest) testAKSAutomatic(t *testing.T) {
 	require.NoError(t, f.preflight(t.Context()))
 	require.Equal(t, []any{}, c.values["agent"].(map[string]any)["tolerations"])
 
-	servers, err := c.dnsServers(t.Context())
+	server, err := p.Client().AppsV1().Deployments("kube-system").Get(t.Context(), "coredns", metav1.GetOptions{})
 	require.NoError(t, err)
 	p.deny(t, "system-pods", "pods", "request.namespace != 'kube-system'", func() error {
-		_, err := p.Client().CoreV1().Pods("kube-system").Create(t.Context(), servers[0].trialPod("", ""), metav1.CreateOptions{DryRun: []string{"All"}})
+		pod := &corev1.Pod{ObjectMeta: metav1.ObjectMeta{Name: "trial"}, Spec: server.Spec.Template.Spec}
+		_, err := p.Client().CoreV1().Pods("kube-system").Create(t.Context(), pod, metav1.CreateOptions{DryRun: []string{"All"}})
 		return err
 	})
 	require.NoError(t, f.setUpDNS(t.Context(), c))
@@ -190,7 +191,7 @@ func (p *platformTest) testAKSAutomatic(t *testing.T) {
 	require.Contains(t, custom.Data["isthmus.server"], "global:53 {")
 
 	p.deny(t, "system-configs", "configmaps", "request.namespace != 'kube-system'", func() error {
-		reason, _ := c.whyNoForwarding(t.Context())
+		reason, _ := f.dns(c).WhyImpossible(t.Context())
 		return fmt.Errorf("%s", reason)
 	})
 

@@ -1,4 +1,4 @@
-package install
+package dnsforward
 
 import (
 	"context"
@@ -38,39 +38,39 @@ func (c crashError) Error() string { return string(c) }
 
 // changeCorefile saves a new Corefile after a trial Pod has started with it. The running Pods reload it without a restart, and the
 // trial shows that their replacements will start, too.
-func (f *fleet) changeCorefile(ctx context.Context, c *cluster, s *dnsServer, t *dnsFile, next string) error {
-	sum, err := f.tryCorefile(ctx, c, s, t, next)
+func (e *Editor) changeCorefile(ctx context.Context, s *dnsServer, t *dnsFile, next string) error {
+	sum, err := e.tryCorefile(ctx, s, t, next)
 	if errors.As(err, new(crashError)) {
-		if _, before := f.tryCorefile(ctx, c, s, t, t.config.Data[t.key]); errors.As(before, new(crashError)) {
+		if _, before := e.tryCorefile(ctx, s, t, t.config.Data[t.key]); errors.As(before, new(crashError)) {
 			return fmt.Errorf("%s would not restart with its current Corefile: %w. Fix %s before its Pods restart, then run the command again. Nothing was changed", s, before, t)
 		}
 		return fmt.Errorf("%s does not start with the new block: %w. Nothing was changed", s, err)
 	}
 	if t.own && kubeclient.IsAdmissionRefusal(err) { // AKS Automatic allows no Pod in kube-system, and documents this file for such blocks
-		f.report(c, "no trial Pod is allowed: writing %s untested", t)
-		return c.saveDNSFile(ctx, t, next)
+		e.Report("no trial Pod is allowed: writing %s untested", t)
+		return e.saveDNSFile(ctx, t, next)
 	}
 	if err != nil {
 		return fmt.Errorf("%w: %w", errTrialFailed, err)
 	}
-	if err := c.saveDNSFile(ctx, t, next); err != nil {
+	if err := e.saveDNSFile(ctx, t, next); err != nil {
 		return err
 	}
-	f.report(c, "wrote %s", t)
-	if err := c.reloadDNS(ctx, s); err != nil || sum == "" {
+	e.Report("wrote %s", t)
+	if err := e.reloadDNS(ctx, s); err != nil || sum == "" {
 		return err
 	}
 	done, polls := map[string]bool{}, 0
-	err = f.progress(c).Await(ctx, reloadTimeout, func(ctx context.Context) (string, error) {
+	err = e.Await(ctx, reloadTimeout, func(ctx context.Context) (string, error) {
 		if polls++; polls == 3 && s.reloads { // the kubelet may have seen the Pod's change before the ConfigMap's
-			if err := c.reloadDNS(ctx, s); err != nil {
+			if err := e.reloadDNS(ctx, s); err != nil {
 				return "", err
 			}
 		}
-		return c.reloaded(ctx, s, sum, done)
+		return e.reloaded(ctx, s, sum, done)
 	})
 	if err != nil && ctx.Err() == nil {
-		f.report(c, "%v: run `kubectl --context %s -n kube-system rollout restart %s %s`", err, c.Context, strings.ToLower(s.kind), s.name)
+		e.Report("%v: run `kubectl --context %s -n kube-system rollout restart %s %s`", err, e.Context, strings.ToLower(s.kind), s.name)
 		return nil
 	}
 	return err
@@ -78,27 +78,27 @@ func (f *fleet) changeCorefile(ctx context.Context, c *cluster, s *dnsServer, t 
 
 // tryCorefile starts a copy of the DNS server's Pod with another Corefile, and returns the checksum that the reload plugin logs. If
 // the server exits, the error is a crashError.
-func (f *fleet) tryCorefile(ctx context.Context, c *cluster, s *dnsServer, t *dnsFile, next string) (sum string, err error) {
-	if err := c.endTrial(ctx); err != nil { // of an interrupted run
+func (e *Editor) tryCorefile(ctx context.Context, s *dnsServer, t *dnsFile, next string) (sum string, err error) {
+	if err := e.endTrial(ctx); err != nil { // of an interrupted run
 		return "", err
 	}
-	defer func() { err = errors.Join(err, c.endTrial(ctx)) }()
+	defer func() { err = errors.Join(err, e.endTrial(ctx)) }()
 	config := &corev1.ConfigMap{ObjectMeta: trialMeta, Data: maps.Clone(t.config.Data), BinaryData: t.config.BinaryData}
 	if config.Data == nil {
 		config.Data = map[string]string{}
 	}
 	config.Data[t.key] = next
-	if config, err = c.Client.CoreV1().ConfigMaps(metav1.NamespaceSystem).Create(ctx, config, metav1.CreateOptions{}); err != nil {
+	if config, err = e.Client.CoreV1().ConfigMaps(metav1.NamespaceSystem).Create(ctx, config, metav1.CreateOptions{}); err != nil {
 		return "", err
 	}
-	pods := c.Client.CoreV1().Pods(metav1.NamespaceSystem)
+	pods := e.Client.CoreV1().Pods(metav1.NamespaceSystem)
 	pod, err := pods.Create(ctx, s.trialPod(t.config.Name, config.Name), metav1.CreateOptions{})
 	if err != nil {
 		return "", err
 	}
 	var end error
 	var started, ready time.Time // as seen from here
-	err = f.progress(c).Await(ctx, trialTimeout, func(ctx context.Context) (string, error) {
+	err = e.Await(ctx, trialTimeout, func(ctx context.Context) (string, error) {
 		pod, err := pods.Get(ctx, pod.Name, metav1.GetOptions{})
 		if err != nil {
 			return "", err
@@ -174,13 +174,13 @@ var trialMeta = metav1.ObjectMeta{
 }
 
 // endTrial removes the objects of all trials.
-func (c *cluster) endTrial(ctx context.Context) error {
+func (e *Editor) endTrial(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), kubeclient.RequestTimeout)
 	defer cancel()
 	all := metav1.ListOptions{LabelSelector: "app.kubernetes.io/name=isthmus-dns-trial"}
 	return errors.Join(
-		c.Client.CoreV1().Pods(metav1.NamespaceSystem).DeleteCollection(ctx, *metav1.NewDeleteOptions(0), all),
-		c.Client.CoreV1().ConfigMaps(metav1.NamespaceSystem).DeleteCollection(ctx, metav1.DeleteOptions{}, all),
+		e.Client.CoreV1().Pods(metav1.NamespaceSystem).DeleteCollection(ctx, *metav1.NewDeleteOptions(0), all),
+		e.Client.CoreV1().ConfigMaps(metav1.NamespaceSystem).DeleteCollection(ctx, metav1.DeleteOptions{}, all),
 	)
 }
 
@@ -216,12 +216,12 @@ func (s *dnsServer) trialPod(old, config string) *corev1.Pod {
 
 // reloadDNS makes a DNS server read its ConfigMaps. The kubelet updates mounted files at once if a Pod's annotations change, and
 // otherwise within two minutes. Without the reload plugin, CoreDNS must restart.
-func (c *cluster) reloadDNS(ctx context.Context, s *dnsServer) error {
+func (e *Editor) reloadDNS(ctx context.Context, s *dnsServer) error {
 	now := time.Now().Format(time.RFC3339)
 	if !s.reloads {
-		return c.restart(ctx, s, map[string]any{"kubectl.kubernetes.io/restartedAt": now}) // as kubectl rollout restart
+		return e.restart(ctx, s, map[string]any{"kubectl.kubernetes.io/restartedAt": now}) // as kubectl rollout restart
 	}
-	pods := c.Client.CoreV1().Pods(metav1.NamespaceSystem)
+	pods := e.Client.CoreV1().Pods(metav1.NamespaceSystem)
 	list, err := pods.List(ctx, metav1.ListOptions{LabelSelector: s.selector})
 	if err != nil {
 		return err
@@ -243,23 +243,23 @@ func (c *cluster) reloadDNS(ctx context.Context, s *dnsServer) error {
 }
 
 // restart replaces the Pods of a DNS server by setting annotations of its template.
-func (c *cluster) restart(ctx context.Context, s *dnsServer, annotations map[string]any) error {
+func (e *Editor) restart(ctx context.Context, s *dnsServer, annotations map[string]any) error {
 	patch, err := json.Marshal(map[string]any{"spec": map[string]any{"template": map[string]any{"metadata": map[string]any{"annotations": annotations}}}})
 	if err != nil {
 		return err
 	}
 	options := metav1.PatchOptions{FieldManager: kubeclient.FieldManager}
 	if s.kind == "DaemonSet" {
-		_, err = c.Client.AppsV1().DaemonSets(metav1.NamespaceSystem).Patch(ctx, s.name, types.StrategicMergePatchType, patch, options)
+		_, err = e.Client.AppsV1().DaemonSets(metav1.NamespaceSystem).Patch(ctx, s.name, types.StrategicMergePatchType, patch, options)
 	} else {
-		_, err = c.Client.AppsV1().Deployments(metav1.NamespaceSystem).Patch(ctx, s.name, types.StrategicMergePatchType, patch, options)
+		_, err = e.Client.AppsV1().Deployments(metav1.NamespaceSystem).Patch(ctx, s.name, types.StrategicMergePatchType, patch, options)
 	}
 	return err
 }
 
 // reloaded is a condition that waits until all ready Pods log the checksum. done caches those that have.
-func (c *cluster) reloaded(ctx context.Context, s *dnsServer, sum string, done map[string]bool) (text string, err error) {
-	pods, err := c.Client.CoreV1().Pods(metav1.NamespaceSystem).List(ctx, metav1.ListOptions{LabelSelector: s.selector})
+func (e *Editor) reloaded(ctx context.Context, s *dnsServer, sum string, done map[string]bool) (text string, err error) {
+	pods, err := e.Client.CoreV1().Pods(metav1.NamespaceSystem).List(ctx, metav1.ListOptions{LabelSelector: s.selector})
 	if err != nil {
 		return "", err
 	}
@@ -269,7 +269,7 @@ func (c *cluster) reloaded(ctx context.Context, s *dnsServer, sum string, done m
 		}
 		// It may log all queries.
 		options := &corev1.PodLogOptions{Container: s.container.Name, TailLines: new(int64(5000))}
-		log, err := c.Client.CoreV1().Pods(metav1.NamespaceSystem).GetLogs(pod.Name, options).DoRaw(ctx)
+		log, err := e.Client.CoreV1().Pods(metav1.NamespaceSystem).GetLogs(pod.Name, options).DoRaw(ctx)
 		if err != nil {
 			return "", err
 		}

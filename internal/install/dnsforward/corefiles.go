@@ -1,4 +1,4 @@
-package install
+package dnsforward
 
 import (
 	"context"
@@ -30,8 +30,8 @@ type dnsServer struct {
 func (s *dnsServer) String() string { return s.kind + " " + s.name }
 
 // dnsServers returns the DNS servers that the cluster's Pods query.
-func (c *cluster) dnsServers(ctx context.Context) (all []*dnsServer, err error) {
-	if p := c.Platform(); p == kubeclient.GKE || p == kubeclient.GKEAutopilot { // GKE generates their Corefiles from the ConfigMap kube-dns
+func (e *Editor) dnsServers(ctx context.Context) (all []*dnsServer, err error) {
+	if p := e.Platform(); p == kubeclient.GKE || p == kubeclient.GKEAutopilot { // GKE generates their Corefiles from the ConfigMap kube-dns
 		return nil, nil
 	}
 	add := func(kind, name string, selector *metav1.LabelSelector, template corev1.PodTemplateSpec) {
@@ -52,7 +52,7 @@ func (c *cluster) dnsServers(ctx context.Context) (all []*dnsServer, err error) 
 			}
 		}
 	}
-	apps := c.Client.AppsV1()
+	apps := e.Client.AppsV1()
 	deployments, err := apps.Deployments(metav1.NamespaceSystem).List(ctx, metav1.ListOptions{})
 	if err != nil {
 		return nil, err
@@ -117,7 +117,7 @@ type dnsFile struct {
 func (t *dnsFile) String() string { return t.key + " in the ConfigMap " + t.config.Name }
 
 // corefiles returns the Corefile of a DNS server, and the files that it imports blocks from.
-func (c *cluster) corefiles(ctx context.Context, s *dnsServer) (all []*dnsFile, err error) {
+func (e *Editor) corefiles(ctx context.Context, s *dnsServer) (all []*dnsFile, err error) {
 	add := func(config *corev1.ConfigMap, key string, own bool) {
 		t := &dnsFile{config: config, key: key, own: own}
 		if t.File, t.err = corefile.Parse(config.Data[key]); t.err != nil {
@@ -129,7 +129,7 @@ func (c *cluster) corefiles(ctx context.Context, s *dnsServer) (all []*dnsFile, 
 	if name == "" {
 		return nil, nil
 	}
-	configs := c.Client.CoreV1().ConfigMaps(metav1.NamespaceSystem)
+	configs := e.Client.CoreV1().ConfigMaps(metav1.NamespaceSystem)
 	config, err := configs.Get(ctx, name, metav1.GetOptions{})
 	if err != nil {
 		return nil, err
@@ -170,8 +170,8 @@ func (c *cluster) corefiles(ctx context.Context, s *dnsServer) (all []*dnsFile, 
 var ownLabels = map[string]string{"app.kubernetes.io/part-of": "isthmus"}
 
 // saveDNSFile writes a file's new text to its ConfigMap. A key or ConfigMap that connect created is deleted once it is empty.
-func (c *cluster) saveDNSFile(ctx context.Context, t *dnsFile, next string) (err error) {
-	configs := c.Client.CoreV1().ConfigMaps(metav1.NamespaceSystem)
+func (e *Editor) saveDNSFile(ctx context.Context, t *dnsFile, next string) (err error) {
+	configs := e.Client.CoreV1().ConfigMaps(metav1.NamespaceSystem)
 	if t.config.Data == nil {
 		t.config.Data = map[string]string{}
 	}

@@ -1,4 +1,6 @@
-package install
+// Package dnsforward makes a cluster's DNS forward zones to the agents: CoreDNS, NodeLocal DNSCache, kube-dns or OpenShift's operator.
+// `isthmus connect` does that once, and `isthmus forward-dns` continuously. It knows nothing else of an installation.
+package dnsforward
 
 import (
 	"bytes"
@@ -11,6 +13,7 @@ import (
 	"slices"
 	"strings"
 
+	corev1 "k8s.io/api/core/v1"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/apis/meta/v1/unstructured"
 	"k8s.io/apimachinery/pkg/runtime/schema"
@@ -20,62 +23,57 @@ import (
 	"github.com/isthmus-dns/isthmus/discovery/kube"
 	"github.com/isthmus-dns/isthmus/internal/install/corefile"
 	"github.com/isthmus-dns/isthmus/internal/install/kubeclient"
-	"github.com/isthmus-dns/isthmus/internal/install/values"
 	"github.com/isthmus-dns/isthmus/internal/status/clusterdns"
 )
 
-// setUpDNS is configureDNS, unless the cluster's DNS is left alone or the forwarder maintains it.
-func (f *fleet) setUpDNS(ctx context.Context, c *cluster) error {
-	if c.podDNS || c.hasForwarder() {
-		return nil
-	}
-	if p := c.Platform(); p == kubeclient.EKS || p == kubeclient.RKE2 || p == kubeclient.Talos {
-		f.report(c, "%s may reset the Corefile in an upgrade: to restore the block automatically, set dnsForwarding: {enabled: true} in --values", p)
-	}
-	return f.configureDNS(ctx, c)
+// Editor changes the DNS of one cluster.
+type Editor struct {
+	*kubeclient.Cluster
+	kubeclient.Progress
+	Namespace string   // of the Service isthmus-dns
+	Zones     []string // at least one
 }
 
-// configureDNS makes the cluster DNS forward the zones to the agents. It then records that for the watchers, so that they report
+// Configure makes the cluster DNS forward the zones to the agents. It then records that for the watchers, so that they report
 // missing forwarding as a fault even if another tool reverts the Corefile before their first check.
-func (f *fleet) configureDNS(ctx context.Context, c *cluster) error {
-	zones := values.ForwardedZones(c.values)
-	if err := f.forwardZones(ctx, c, zones); err != nil {
+func (e *Editor) Configure(ctx context.Context) error {
+	if err := e.forwardZones(ctx, e.Zones); err != nil {
 		return err
 	}
-	patch := fmt.Appendf(nil, `{"data":{%q:%q}}`, clusterdns.Forwarded, strings.Join(zones, " "))
-	_, err := c.Client.CoreV1().ConfigMaps(c.namespace).Patch(ctx, kube.EpochName, types.MergePatchType, patch, metav1.PatchOptions{FieldManager: kubeclient.FieldManager})
+	patch := fmt.Appendf(nil, `{"data":{%q:%q}}`, clusterdns.Forwarded, strings.Join(e.Zones, " "))
+	_, err := e.Client.CoreV1().ConfigMaps(e.Namespace).Patch(ctx, kube.EpochName, types.MergePatchType, patch, metav1.PatchOptions{FieldManager: kubeclient.FieldManager})
 	return kubeclient.IgnoreNotFound(err)
 }
 
-func (f *fleet) forwardZones(ctx context.Context, c *cluster, zones []string) error {
-	service, err := c.Client.CoreV1().Services(c.namespace).Get(ctx, "isthmus-dns", metav1.GetOptions{})
+func (e *Editor) forwardZones(ctx context.Context, zones []string) error {
+	service, err := e.Client.CoreV1().Services(e.Namespace).Get(ctx, "isthmus-dns", metav1.GetOptions{})
 	if err != nil {
 		return err
 	}
 	address := service.Spec.ClusterIP
-	if managed, err := f.configureOpenShiftDNS(ctx, c, zones, address); managed || err != nil {
+	if managed, err := e.configureOpenShiftDNS(ctx, zones, address); managed || err != nil {
 		return err
 	}
-	servers, err := c.dnsServers(ctx)
+	servers, err := e.dnsServers(ctx)
 	if err != nil {
 		return err
 	}
 	if !slices.ContainsFunc(servers, func(s *dnsServer) bool { return !s.cache }) {
-		if found, err := f.configureKubeDNS(ctx, c, zones, address); found || err != nil {
+		if found, err := e.configureKubeDNS(ctx, zones, address); found || err != nil {
 			return err
 		}
 		return fmt.Errorf("no CoreDNS found in the namespace kube-system: configure the cluster DNS to forward %s to %s (deploy/README.md, \"Configure DNS forwarding\"), then run `isthmus test`", strings.Join(zones, " and "), address)
 	}
 	for _, s := range servers {
-		if err := f.forwardInCorefile(ctx, c, s, zones, address); err != nil {
+		if err := e.forwardInCorefile(ctx, s, zones, address); err != nil {
 			return err
 		}
 	}
-	return f.warnAboutAKSLocalDNS(ctx, c, zones)
+	return e.warnAboutAKSLocalDNS(ctx, zones)
 }
 
 // forwardInCorefile adds our server block to a DNS server's configuration, after checking that the server starts with it.
-func (f *fleet) forwardInCorefile(ctx context.Context, c *cluster, s *dnsServer, zones []string, address string) error {
+func (e *Editor) forwardInCorefile(ctx context.Context, s *dnsServer, zones []string, address string) error {
 	stub, err := stubBlock(zones, address)
 	if err != nil {
 		return err
@@ -83,7 +81,7 @@ func (f *fleet) forwardInCorefile(ctx context.Context, c *cluster, s *dnsServer,
 	manualFix := func(err error) error {
 		return fmt.Errorf("%s can't be changed safely and was left unchanged: %w. Fix this or add a block for %s manually, then run the command again:\n%s", s, err, strings.Join(zones, " and "), stub)
 	}
-	all, err := c.corefiles(ctx, s)
+	all, err := e.corefiles(ctx, s)
 	if err != nil {
 		return err
 	}
@@ -107,13 +105,13 @@ func (f *fleet) forwardInCorefile(ctx context.Context, c *cluster, s *dnsServer,
 		text, err := t.With(stub)
 		if taken := new(corefile.Taken); errors.As(err, &taken) {
 			if !strings.Contains(taken.Block, address) && !taken.Answers {
-				f.report(c, "%s, %v is left unchanged: make sure that it forwards to %s", t, err, address)
+				e.Report("%s, %v is left unchanged: make sure that it forwards to %s", t, err, address)
 			}
 			rest := slices.DeleteFunc(slices.Clone(zones), func(zone string) bool { return zone == taken.Zone })
 			if len(rest) == 0 {
 				return nil
 			}
-			return f.forwardInCorefile(ctx, c, s, rest, address)
+			return e.forwardInCorefile(ctx, s, rest, address)
 		}
 		if err != nil {
 			return manualFix(err)
@@ -125,7 +123,7 @@ func (f *fleet) forwardInCorefile(ctx context.Context, c *cluster, s *dnsServer,
 	if next == all[ours].config.Data[all[ours].key] {
 		return nil
 	}
-	err = f.changeCorefile(ctx, c, s, all[ours], next)
+	err = e.changeCorefile(ctx, s, all[ours], next)
 	if errors.Is(err, errTrialFailed) {
 		return manualFix(err)
 	}
@@ -145,28 +143,28 @@ func stubBlock(zones []string, address string) (string, error) {
 	return usual.Block(zones, strings.ReplaceAll(string(text), "10.96.0.53", address))
 }
 
-// stopForwarding removes our server block from the cluster DNS. That needs no trial Pod: the server has run without the block before.
-func (f *fleet) stopForwarding(ctx context.Context, c *cluster) error {
-	zones, address := values.ForwardedZones(c.values), ""
-	service, err := c.Client.CoreV1().Services(c.namespace).Get(ctx, "isthmus-dns", metav1.GetOptions{})
+// Remove removes our server block from the cluster DNS. That needs no trial Pod: the server has run without the block before.
+func (e *Editor) Remove(ctx context.Context) error {
+	zones, address := e.Zones, ""
+	service, err := e.Client.CoreV1().Services(e.Namespace).Get(ctx, "isthmus-dns", metav1.GetOptions{})
 	if kubeclient.IgnoreNotFound(err) != nil {
 		return err
 	}
 	if err == nil {
 		address = service.Spec.ClusterIP
 	}
-	if _, err := f.configureOpenShiftDNS(ctx, c, nil, address); err != nil {
+	if _, err := e.configureOpenShiftDNS(ctx, nil, address); err != nil {
 		return err
 	}
-	if _, err := f.configureKubeDNS(ctx, c, nil, address); err != nil {
+	if _, err := e.configureKubeDNS(ctx, nil, address); err != nil {
 		return err
 	}
-	servers, err := c.dnsServers(ctx)
+	servers, err := e.dnsServers(ctx)
 	if err != nil {
 		return err
 	}
 	for _, s := range servers {
-		all, err := c.corefiles(ctx, s)
+		all, err := e.corefiles(ctx, s)
 		if err != nil {
 			return err
 		}
@@ -174,25 +172,25 @@ func (f *fleet) stopForwarding(ctx context.Context, c *cluster) error {
 		for _, t := range all {
 			if t.err != nil {
 				if strings.Contains(t.config.Data[t.key], zones[0]) {
-					f.report(c, "%v: remove the block for %s manually, if there is one", t.err, zones[0])
+					e.Report("%v: remove the block for %s manually, if there is one", t.err, zones[0])
 				}
 				continue
 			}
 			if next := t.Without(zones); next != t.config.Data[t.key] {
-				if err := c.saveDNSFile(ctx, t, next); err != nil {
+				if err := e.saveDNSFile(ctx, t, next); err != nil {
 					return err
 				}
 				changed = true
 			}
 		}
 		if changed {
-			if err := c.reloadDNS(ctx, s); err != nil {
+			if err := e.reloadDNS(ctx, s); err != nil {
 				return err
 			}
 		}
 		const old = "isthmus.dev/forwards-to" // set by release 335541a
 		if _, found := s.template.Annotations[old]; found {
-			if err := c.restart(ctx, s, map[string]any{old: nil}); err != nil {
+			if err := e.restart(ctx, s, map[string]any{old: nil}); err != nil {
 				return err
 			}
 		}
@@ -202,9 +200,9 @@ func (f *fleet) stopForwarding(ctx context.Context, c *cluster) error {
 
 // configureOpenShiftDNS sets the zones that OpenShift's DNS operator forwards to the agents, replacing earlier ones. It reports
 // whether the cluster has that operator.
-func (f *fleet) configureOpenShiftDNS(ctx context.Context, c *cluster, zones []string, address string) (bool, error) {
+func (e *Editor) configureOpenShiftDNS(ctx context.Context, zones []string, address string) (bool, error) {
 	kind := schema.GroupVersionResource{Group: "operator.openshift.io", Version: "v1", Resource: "dnses"}
-	settings, err := c.Dynamic.Resource(kind).Get(ctx, "default", metav1.GetOptions{})
+	settings, err := e.Dynamic.Resource(kind).Get(ctx, "default", metav1.GetOptions{})
 	if err != nil {
 		return false, kubeclient.IgnoreNotFound(err)
 	}
@@ -222,7 +220,7 @@ func (f *fleet) configureOpenShiftDNS(ctx context.Context, c *cluster, zones []s
 		theirs, _, _ := unstructured.NestedStringSlice(fields, "zones")
 		for _, zone := range theirs {
 			if slices.Contains(zones, zone) {
-				f.report(c, "the server %v of dns.operator/default already has the zone %s and is left unchanged: make sure that it forwards to %s", fields["name"], zone, address)
+				e.Report("the server %v of dns.operator/default already has the zone %s and is left unchanged: make sure that it forwards to %s", fields["name"], zone, address)
 				zones = slices.DeleteFunc(slices.Clone(zones), func(ours string) bool { return ours == zone })
 			}
 		}
@@ -243,14 +241,14 @@ func (f *fleet) configureOpenShiftDNS(ctx context.Context, c *cluster, zones []s
 	if err := unstructured.SetNestedSlice(settings.Object, servers, "spec", "servers"); err != nil {
 		return true, err
 	}
-	_, err = c.Dynamic.Resource(kind).Update(ctx, settings, metav1.UpdateOptions{FieldManager: kubeclient.FieldManager})
+	_, err = e.Dynamic.Resource(kind).Update(ctx, settings, metav1.UpdateOptions{FieldManager: kubeclient.FieldManager})
 	return true, err
 }
 
 // configureKubeDNS sets the stub domains that kube-dns (GKE) forwards to the agents, replacing earlier ones. It reports whether the
 // cluster has the kube-dns ConfigMap.
-func (f *fleet) configureKubeDNS(ctx context.Context, c *cluster, zones []string, address string) (bool, error) {
-	configs := c.Client.CoreV1().ConfigMaps(metav1.NamespaceSystem)
+func (e *Editor) configureKubeDNS(ctx context.Context, zones []string, address string) (bool, error) {
+	configs := e.Client.CoreV1().ConfigMaps(metav1.NamespaceSystem)
 	config, err := configs.Get(ctx, "kube-dns", metav1.GetOptions{})
 	if err != nil {
 		return false, kubeclient.IgnoreNotFound(err)
@@ -274,7 +272,7 @@ func (f *fleet) configureKubeDNS(ctx context.Context, c *cluster, zones []string
 	})
 	for _, zone := range zones {
 		if domains[zone] != nil {
-			f.report(c, "%s in the ConfigMap kube-dns already has %s, which is left unchanged: make sure that it forwards to %s", key, zone, address)
+			e.Report("%s in the ConfigMap kube-dns already has %s, which is left unchanged: make sure that it forwards to %s", key, zone, address)
 		} else {
 			domains[zone] = json.RawMessage(ours)
 		}
@@ -295,10 +293,74 @@ func (f *fleet) configureKubeDNS(ctx context.Context, c *cluster, zones []string
 }
 
 // warnAboutAKSLocalDNS warns about a setting that can only be changed through AKS.
-func (f *fleet) warnAboutAKSLocalDNS(ctx context.Context, c *cluster, zones []string) error {
-	nodes, err := c.Client.CoreV1().Nodes().List(ctx, metav1.ListOptions{LabelSelector: "kubernetes.azure.com/localdns-state=enabled", Limit: 1})
+func (e *Editor) warnAboutAKSLocalDNS(ctx context.Context, zones []string) error {
+	nodes, err := e.Client.CoreV1().Nodes().List(ctx, metav1.ListOptions{LabelSelector: "kubernetes.azure.com/localdns-state=enabled", Limit: 1})
 	if err == nil && len(nodes.Items) > 0 {
-		f.report(c, "Pods use AKS LocalDNS, which may serve records that are an hour old: disable serveStale for %s (deploy/README.md, \"Configure DNS forwarding\")", strings.Join(zones, " and "))
+		e.Report("Pods use AKS LocalDNS, which may serve records that are an hour old: disable serveStale for %s (deploy/README.md, \"Configure DNS forwarding\")", strings.Join(zones, " and "))
 	}
 	return err
+}
+
+// WhyImpossible returns why the cluster DNS can't forward a zone to the agents, "" if it can.
+func (e *Editor) WhyImpossible(ctx context.Context) (string, error) {
+	switch p := e.Platform(); {
+	case p == kubeclient.OpenShift:
+		return "", nil
+	case p == kubeclient.GKEAutopilot:
+		return "GKE Autopilot has no stub domains", nil
+	case len(e.Nodes) > 0 && !e.AnyNode(func(n corev1.Node) bool { return n.Labels[kubeclient.EKSComputeType] != "auto" }):
+		return "EKS Auto Mode runs CoreDNS on each node, without a Corefile", nil
+	case p == kubeclient.GKE:
+		kubeDNS, err := e.Client.AppsV1().Deployments(metav1.NamespaceSystem).Get(ctx, "kube-dns", metav1.GetOptions{})
+		if err != nil || *kubeDNS.Spec.Replicas == 0 {
+			return "kube-dns does not run, and Cloud DNS can't forward to a ClusterIP", kubeclient.IgnoreNotFound(err)
+		}
+	}
+	config, err := e.dnsConfigMap(ctx)
+	if err != nil || config == nil {
+		return "no CoreDNS or kube-dns was found in kube-system", err
+	}
+	configs := e.Client.CoreV1().ConfigMaps(metav1.NamespaceSystem)
+	if dryRun := []string{metav1.DryRunAll}; config.ResourceVersion == "" {
+		_, err = configs.Create(ctx, config, metav1.CreateOptions{DryRun: dryRun})
+	} else {
+		_, err = configs.Update(ctx, config, metav1.UpdateOptions{DryRun: dryRun})
+	}
+	if kubeclient.IsAdmissionRefusal(err) {
+		return fmt.Sprintf("an admission rule protects the ConfigMap %s (%v)", config.Name, err), nil
+	}
+	return "", nil // Configure reports other errors, with the block to add
+}
+
+// dnsConfigMap returns the ConfigMap that forwardZones would change, nil if there is none. It may not exist yet.
+func (e *Editor) dnsConfigMap(ctx context.Context) (*corev1.ConfigMap, error) {
+	servers, err := e.dnsServers(ctx)
+	if err != nil {
+		return nil, err
+	}
+	if i := slices.IndexFunc(servers, func(s *dnsServer) bool { return !s.cache }); i >= 0 {
+		files, err := e.corefiles(ctx, servers[i])
+		if err != nil || len(files) == 0 {
+			return &corev1.ConfigMap{}, err
+		}
+		return files[max(0, slices.IndexFunc(files, func(t *dnsFile) bool { return t.own }))].config, nil
+	}
+	config, err := e.Client.CoreV1().ConfigMaps(metav1.NamespaceSystem).Get(ctx, "kube-dns", metav1.GetOptions{})
+	if err != nil {
+		return nil, kubeclient.IgnoreNotFound(err)
+	}
+	return config, nil
+}
+
+// PodFields returns the fields of a Pod's spec that make it query the agents, as YAML.
+func PodFields(ctx context.Context, c *kubeclient.Cluster, podNamespace string) (string, error) {
+	service, err := c.Client.CoreV1().Services(kubeclient.Namespace).Get(ctx, "isthmus-dns", metav1.GetOptions{})
+	if err != nil {
+		return "", err
+	}
+	return fmt.Sprintf(`dnsPolicy: None
+dnsConfig:
+  nameservers: [%q]
+  searches: [%s.svc.cluster.local, svc.cluster.local, cluster.local]
+  options: [{name: ndots, value: "5"}]`, service.Spec.ClusterIP, podNamespace), nil
 }

@@ -1,4 +1,4 @@
-package install
+package dnsforward
 
 import (
 	"context"
@@ -16,9 +16,6 @@ import (
 	"github.com/isthmus-dns/isthmus/internal/install/values"
 )
 
-// forwarderName is the name of the chart's objects for dnsForwarding.
-const forwarderName = "isthmus-dns-forwarder"
-
 const (
 	// forwardInterval is how soon a Corefile that was reset gets the block again. A pass without a change is five small reads.
 	forwardInterval = 15 * time.Second
@@ -26,8 +23,8 @@ const (
 	maxForwardBackoff = 5 * time.Minute
 )
 
-// ForwarderOptions are the flags of `isthmus forward-dns`.
-type ForwarderOptions struct {
+// Options are the flags of `isthmus forward-dns`.
+type Options struct {
 	Kubeconfig string // "" in a Pod
 	Namespace  string // of the Service isthmus-dns
 	Zones      []string
@@ -36,29 +33,28 @@ type ForwarderOptions struct {
 	Logger     *slog.Logger
 }
 
-// ForwardDNS keeps the cluster DNS forwarding the zones to the agents, with the same edits as Connect, until ctx ends. It is ready
+// Run keeps the cluster DNS forwarding the zones to the agents, with the same edits as connect, until ctx ends. It is ready
 // once a pass has succeeded.
-func ForwardDNS(ctx context.Context, o ForwarderOptions) error {
+func Run(ctx context.Context, o Options) error {
 	config, err := clientcmd.BuildConfigFromFlags("", o.Kubeconfig)
 	if err != nil {
 		return fmt.Errorf("API server: %w: run this in a Pod, or set --kubeconfig", err)
 	}
-	c := &cluster{Cluster: kubeclient.Cluster{Context: "CONTEXT"}, stored: newStored()}
-	if err := c.Connect(config); err != nil {
+	log, given := lognews.Logger(o.Logger), map[string]any{}
+	values.AgentZones.Set(given, o.Zones)
+	e := &Editor{Cluster: &kubeclient.Cluster{Context: "CONTEXT"}, Namespace: o.Namespace, Zones: values.Zones(given)}
+	e.Progress = func(line string) { log.Info("progress", "step", line) }
+	if err := e.Connect(config); err != nil {
 		return err
 	}
-	c.namespace = o.Namespace
-	values.AgentZones.Set(c.values, o.Zones)
 	var ready atomic.Bool
 	stop, err := serveProbes(o.HTTP, &ready)
 	if err != nil {
 		return err
 	}
 	defer stop()
-	log := lognews.Logger(o.Logger)
-	f := &fleet{log: log}
 	for pause := forwardInterval; ; {
-		if err := f.reconcileDNS(ctx, c, o.Remove); err == nil {
+		if err := e.reconcileDNS(ctx, o.Remove); err == nil {
 			pause = forwardInterval
 			ready.Store(true)
 		} else if ctx.Err() == nil {
@@ -73,15 +69,15 @@ func ForwardDNS(ctx context.Context, o ForwarderOptions) error {
 	}
 }
 
-func (f *fleet) reconcileDNS(ctx context.Context, c *cluster, remove bool) error {
-	version, err := c.Client.Discovery().ServerVersion()
+func (e *Editor) reconcileDNS(ctx context.Context, remove bool) error {
+	version, err := e.Client.Discovery().ServerVersion()
 	if err != nil {
 		return err
 	}
-	if c.Version = version.GitVersion; remove {
-		return f.stopForwarding(ctx, c)
+	if e.Version = version.GitVersion; remove {
+		return e.Remove(ctx)
 	}
-	return f.configureDNS(ctx, c)
+	return e.Configure(ctx)
 }
 
 func serveProbes(address string, ready *atomic.Bool) (stop func(), err error) {
