@@ -9,6 +9,7 @@ import (
 	"github.com/isthmus-dns/isthmus/internal/install/dnsforward"
 	"github.com/isthmus-dns/isthmus/internal/install/kubeclient"
 	"github.com/isthmus-dns/isthmus/internal/install/values"
+	"github.com/isthmus-dns/isthmus/internal/install/verify"
 )
 
 // Options are those of connect.
@@ -22,7 +23,7 @@ var ErrContext = kubeclient.ErrContext
 
 // These are the functions of internal/install.
 var (
-	Call           = install.Call
+	Call           = verify.Call
 	Check          = install.Check
 	Connect        = install.Connect
 	ContextOf      = kubeclient.ContextOf
@@ -36,7 +37,7 @@ var (
 	ReadInvitation = install.ReadInvitation
 	Restrict       = install.Restrict
 	Retire         = install.Retire
-	Serve          = install.Serve
+	Serve          = verify.Serve
 	Test           = install.Test
 	ToGossip       = kubeclient.ToGossip
 	Through        = kubeclient.Through

@@ -160,7 +160,7 @@ func TestRepeatedRun(t *testing.T) {
 	// The test server is pulled as the watchers are.
 	c.ApplyYAML("{apiVersion: v1, kind: Secret, metadata: {name: registry, namespace: isthmus}, type: kubernetes.io/dockerconfigjson, stringData: {.dockerconfigjson: '{}'}}")
 	west.values["imagePullSecrets"] = []any{map[string]any{"name": "registry"}}
-	objects, err := west.testServerObjects(t.Context(), "example.com/isthmus:v1", f.names())
+	objects, err := f.site(west).ServerObjects(t.Context(), "example.com/isthmus:v1", f.names())
 	require.NoError(t, err)
 	for _, object := range objects {
 		require.NoError(t, west.Apply(t.Context(), object))

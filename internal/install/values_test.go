@@ -81,7 +81,7 @@ func TestZone(t *testing.T) {
 			}
 			for _, c := range f.clusters {
 				require.Equal(t, tt.want, c.zone())
-				require.Equal(t, "hello-"+c.Name+".isthmus-test."+tt.want, c.helloName())
+				require.Equal(t, "hello-"+c.Name+".isthmus-test."+tt.want, f.site(c).Host())
 			}
 			require.Equal(t, tt.warns, bytes.Contains(out.Bytes(), []byte("--zone global.example.com")), out.String())
 		})

@@ -1,9 +1,10 @@
-package install
+package verify
 
 import (
 	"bufio"
 	"bytes"
 	"context"
+	"fmt"
 	"io"
 	"net"
 	"net/http"
@@ -11,12 +12,12 @@ import (
 	"strings"
 	"testing"
 	"testing/synctest"
-	"time"
 
 	"github.com/pires/go-proxyproto"
 	"github.com/stretchr/testify/require"
 	corev1 "k8s.io/api/core/v1"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+	"k8s.io/client-go/kubernetes/fake"
 
 	"github.com/isthmus-dns/isthmus/internal/install/kubeclient"
 )
@@ -44,15 +45,15 @@ func TestReportMasquerading(t *testing.T) {
 				pod := &corev1.Pod{ObjectMeta: metav1.ObjectMeta{Name: "hello", Namespace: kubeclient.TestNamespace, Labels: map[string]string{"app": "hello"}}}
 				pod.Status.PodIPs = []corev1.PodIP{{IP: own}, {IP: "fd00::5"}}
 				var out bytes.Buffer
-				f := &fleet{Options: Options{Out: &out}, start: time.Now()}
+				var all []*Site
 				for _, name := range []string{"west", "east", "north"} {
-					c, _ := fakeCluster(t, name, pod)
-					c.set(true, "tunnel", "enabled")
-					c.set(tunnel, "expose")
-					f.clusters = append(f.clusters, c)
+					all = append(all, &Site{
+						Cluster: &kubeclient.Cluster{Name: name, Client: fake.NewClientset(pod)}, Progress: func(line string) { fmt.Fprintln(&out, line) },
+						Values: map[string]any{"tunnel": map[string]any{"enabled": true}, "expose": "tunnel"},
+					})
 				}
 				responses := map[string][]string{"addr-east.isthmus-test.global": tt.east, "addr-north.isthmus-test.global": tt.north}
-				require.NoError(t, f.reportMasquerading(t.Context(), f.clusters[0], func(_ context.Context, host string) (Reply, error) {
+				require.NoError(t, all[0].ReportMasquerading(t.Context(), all, func(_ context.Context, host string) (Reply, error) {
 					left := responses[host]
 					require.NotEmpty(t, left, host)
 					responses[host] = left[min(1, len(left)-1):]
@@ -106,15 +107,13 @@ func TestTestServices(t *testing.T) {
 		want                   map[string]map[string]string // annotations by Service
 	}{
 		{"nodePort", "", map[string]map[string]string{"hello-west": {export: "true"}}},
-		{tunnel, "all", map[string]map[string]string{"hello-west": {export: "true"}, "addr-west": {export: "true", proxy: "v2"}}},
-		{tunnel, "namespace", restricted},
-		{tunnel, "none", restricted},
+		{"tunnel", "all", map[string]map[string]string{"hello-west": {export: "true"}, "addr-west": {export: "true", proxy: "v2"}}},
+		{"tunnel", "namespace", restricted},
+		{"tunnel", "none", restricted},
 	} {
 		t.Run(tt.expose+" "+tt.defaultClients, func(t *testing.T) {
-			c, _ := fakeCluster(t, "west")
-			c.set(tt.expose, "expose")
-			c.set(tt.defaultClients, security, "defaultClients")
-			objects, err := c.testServerObjects(t.Context(), "image", []string{"east", "west"})
+			c := &Site{Cluster: &kubeclient.Cluster{Name: "west"}, Values: map[string]any{"expose": tt.expose, "security": map[string]any{"defaultClients": tt.defaultClients}}}
+			objects, err := c.ServerObjects(t.Context(), "image", []string{"east", "west"})
 			require.NoError(t, err)
 			got := map[string]map[string]string{}
 			for _, object := range objects {

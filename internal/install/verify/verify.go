@@ -1,0 +1,269 @@
+// Package verify tests connectivity as an application would: a Pod in one cluster sends a request to a service in another. It reports
+// the step that fails, and whether Pod traffic is masqueraded. The caller chooses the clusters.
+package verify
+
+import (
+	"context"
+	"encoding/base64"
+	"encoding/json"
+	"fmt"
+	"net/netip"
+	"slices"
+	"strings"
+	"time"
+
+	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+	"k8s.io/apimachinery/pkg/apis/meta/v1/unstructured"
+
+	"github.com/isthmus-dns/isthmus/discovery/export"
+	"github.com/isthmus-dns/isthmus/internal/config"
+	"github.com/isthmus-dns/isthmus/internal/install/dnsforward"
+	"github.com/isthmus-dns/isthmus/internal/install/kubeclient"
+	"github.com/isthmus-dns/isthmus/internal/install/values"
+)
+
+// Site is a cluster that takes part in the test.
+type Site struct {
+	*kubeclient.Cluster
+	kubeclient.Progress
+	Values         map[string]any // of its installation
+	NeedsDNSConfig bool           // its Pods must name the agents
+}
+
+// testPodLabel selects the test Pod, which is both server and client.
+const testPodLabel = "app=hello"
+
+// testManifests are a server that responds with its cluster's name, and its exported Service.
+const testManifests = `
+apiVersion: v1
+kind: Namespace
+metadata: {name: isthmus-test, labels: {app.kubernetes.io/part-of: isthmus}}
+---
+apiVersion: v1
+kind: Service
+metadata: {name: hello-CLUSTER, namespace: isthmus-test, annotations: {isthmus.dev/export: "true"}}
+spec:
+  selector: {app: hello}
+  ports: [{name: http, port: 80, targetPort: 8080}]
+---
+apiVersion: apps/v1
+kind: Deployment
+metadata: {name: hello, namespace: isthmus-test}
+spec:
+  selector: {matchLabels: {app: hello}}
+  template:
+    metadata: {labels: {app: hello}}
+    spec:
+      automountServiceAccountToken: false
+      securityContext: {runAsNonRoot: true, seccompProfile: {type: RuntimeDefault}}
+      containers:
+        - name: hello
+          image: IMAGE
+          args: [hello, --name, CLUSTER]
+          readinessProbe: {httpGet: {path: /, port: 8080}, periodSeconds: 1}
+          livenessProbe: {httpGet: {path: /, port: 8080}, timeoutSeconds: 10}
+          resources: {requests: {cpu: 10m, memory: 16Mi}}
+          securityContext: {allowPrivilegeEscalation: false, readOnlyRootFilesystem: true, capabilities: {drop: [ALL]}}
+`
+
+// Host returns the name of the test server in the clusterset.
+func (s *Site) Host() string { return s.testHost("hello-" + s.Name) }
+
+func (s *Site) testHost(service string) string {
+	return service + "." + kubeclient.TestNamespace + "." + values.Zones(s.Values)[0]
+}
+
+// StartServer deploys the test server and waits until it is available. clients are the clusters under test.
+func (s *Site) StartServer(ctx context.Context, clients []string) error {
+	watchers, err := s.Client.AppsV1().Deployments(kubeclient.Namespace).Get(ctx, "isthmus-watcher", metav1.GetOptions{})
+	if err != nil {
+		return err
+	}
+	image := watchers.Spec.Template.Spec.Containers[0].Image
+	objects, err := s.ServerObjects(ctx, image, clients)
+	if err != nil {
+		return err
+	}
+	if err := s.Await(ctx, kubeclient.RolloutTimeout, s.NamespaceDeleted(kubeclient.TestNamespace)); err != nil { // of the last run
+		return err
+	}
+	if err := s.Apply(ctx, objects...); err != nil {
+		return err
+	}
+	return s.Await(ctx, kubeclient.RolloutTimeout, func(ctx context.Context) (string, error) {
+		server, err := s.Client.AppsV1().Deployments(kubeclient.TestNamespace).Get(ctx, "hello", metav1.GetOptions{})
+		if err != nil || server.Status.AvailableReplicas > 0 {
+			return "", err
+		}
+		return "waiting for the test server", s.PodStartError(ctx, kubeclient.TestNamespace, image)
+	})
+}
+
+// ServerObjects returns the test server's objects, with copies of the image pull Secrets.
+func (s *Site) ServerObjects(ctx context.Context, image string, clients []string) ([]*unstructured.Unstructured, error) {
+	manifests := strings.NewReplacer("IMAGE", image, "CLUSTER", s.Name).Replace(testManifests)
+	if s.NeedsDNSConfig {
+		fields, err := dnsforward.PodFields(ctx, s.Cluster, kubeclient.TestNamespace)
+		if err != nil {
+			return nil, err
+		}
+		manifests += "      " + strings.ReplaceAll(fields, "\n", "\n      ")
+	}
+	objects, err := kubeclient.DecodeObjects([]byte(manifests))
+	if err != nil {
+		return nil, err
+	}
+	objects = slices.Replace(objects, 1, 2, s.testServices(objects[1], clients)...)
+	pulls, found := values.ImagePullSecrets.Lookup(s.Values)
+	if !found {
+		return objects, nil
+	}
+	for _, pull := range pulls {
+		name, _, _ := unstructured.NestedString(pull.(map[string]any), "name") // the chart's schema refuses others
+		secret, err := s.Client.CoreV1().Secrets(kubeclient.Namespace).Get(ctx, name, metav1.GetOptions{})
+		if err != nil {
+			return nil, err
+		}
+		data := map[string]any{}
+		for key, value := range secret.Data {
+			data[key] = base64.StdEncoding.EncodeToString(value)
+		}
+		objects = slices.Insert(objects, 1, &unstructured.Unstructured{Object: map[string]any{ // after the namespace
+			"apiVersion": "v1", "kind": "Secret", "type": string(secret.Type), "data": data, "metadata": map[string]any{"name": name, "namespace": kubeclient.TestNamespace},
+		}})
+	}
+	return objects, unstructured.SetNestedSlice(objects[len(objects)-1].Object, pulls, "spec", "template", "spec", "imagePullSecrets")
+}
+
+// testServices adapts the test Service to the cluster, and adds the one that ReportMasquerading needs.
+func (s *Site) testServices(hello *unstructured.Unstructured, clients []string) []*unstructured.Unstructured {
+	annotations := hello.GetAnnotations()
+	if allowed := values.DefaultClients.Get(s.Values); allowed == "namespace" || allowed == "none" {
+		// Whole clusters by name: every release with a tunnel reads that form, and it matches unidentified Pods.
+		annotations[export.AnnotationClients] = strings.Join(clients, ",")
+		hello.SetAnnotations(annotations)
+	}
+	if s.addressService() == "" {
+		return []*unstructured.Unstructured{hello}
+	}
+	address := hello.DeepCopy()
+	address.SetName(s.addressService())
+	annotations[export.AnnotationProxyProtocol] = "v2"
+	address.SetAnnotations(annotations)
+	return []*unstructured.Unstructured{address, hello}
+}
+
+// Request makes the test Pod send an HTTP request to a host.
+func (s *Site) Request(ctx context.Context, host string) (r Reply, err error) {
+	out, err := s.Exec(ctx, kubeclient.TestNamespace, testPodLabel, append(slices.Clone(helloCommand), host)...)
+	if json.Unmarshal(out, &r) != nil {
+		return r, fmt.Errorf("the test Pod does not respond: %w", err)
+	}
+	return r, nil
+}
+
+// Probe sends one request from the test Pod to a remote cluster. It returns the failing step and its likely cause, "" on
+// success. remedy is for a gateway that does not respond.
+func (s *Site) Probe(ctx context.Context, to *Site, remedy string) (string, error) {
+	name := to.Host()
+	r, err := s.Request(ctx, name)
+	if err != nil {
+		return "", err
+	}
+	switch {
+	case r.Server == to.Name:
+		return "", nil
+	case len(r.Addresses) == 0 && r.Agents == "":
+		return fmt.Sprintf("DNS: %s does not resolve (%s), although the agents resolve it: the cluster DNS does not forward the zone %s to them yet (deploy/README.md, \"Configure DNS forwarding\"). If it can't, as with Cloud DNS for GKE, connect with --dns pods", name, r.Problem, values.Zones(s.Values)[0]), nil
+	case len(r.Addresses) == 0:
+		return fmt.Sprintf("DNS: %s does not resolve (%s): %s has no gateway for it yet: run `isthmus status` there", name, r.Agents, to.Name), nil
+	case r.Server == "":
+		return fmt.Sprintf("gateway: %s resolves to %s, which does not respond (%s): %s", name, strings.Join(r.Addresses, ", "), r.Problem, remedy), nil
+	}
+	return fmt.Sprintf("service: %s resolves to %s, where %q responds instead of %s", name, strings.Join(r.Addresses, ", "), r.Server, to.Name), nil
+}
+
+// The tunnel identifies a client by its source address, which SNAT replaces. To detect that, the test Pod connects to a remote Service
+// with the PROXY protocol, whose server responds with the address that the local tunnel saw. Comparing addresses needs neither
+// podIdentity nor the access log, and does not depend on whether the tunnel knows the Pod yet.
+
+const (
+	// sourceSamples is the number of connections to check. Some networks masquerade only traffic that leaves the node, and a
+	// connection may go to a tunnel Pod on the same one.
+	sourceSamples = 4
+	// sourceTimeout covers the delay between the virtual IPs of two Services that were created together.
+	sourceTimeout = 15 * time.Second
+)
+
+// addressService returns the name of the test Service that responds with the client's address, "" if the cluster has none.
+func (s *Site) addressService() string {
+	if values.ExposeMode.Get(s.Values) != config.ExposeTunnel {
+		return ""
+	}
+	return "addr-" + s.Name
+}
+
+// ReportMasquerading warns if the cluster's tunnel does not see the test Pod's own address. Connections work regardless, so only an
+// interruption is an error.
+func (s *Site) ReportMasquerading(ctx context.Context, all []*Site, request func(ctx context.Context, host string) (Reply, error)) error {
+	if !values.TunnelEnabled.Get(s.Values) {
+		return nil
+	}
+	seen, err := s.sampleSources(ctx, all, request)
+	if err == nil && len(seen) > 0 {
+		seen, err = s.withoutTestPods(ctx, seen)
+	}
+	switch {
+	case ctx.Err() != nil:
+		return ctx.Err()
+	case err != nil:
+		s.Report("could not check whether Pod traffic is masqueraded: %v", err)
+	case len(seen) > 0:
+		s.Report("Warning: Pod traffic is masqueraded: the tunnel sees the source address %s instead of the test Pod's. It can't identify this "+
+			"cluster's Pods, so only whole-cluster entries of isthmus.dev/clients match them. Turn off kube-proxy's masqueradeAll, and make its "+
+			"clusterCIDR and the nonMasqueradeCIDRs of ip-masq-agent cover all Pod addresses", seen[0])
+	}
+	return nil
+}
+
+// sampleSources returns the test Pod's source addresses according to the first remote cluster that can tell. Older releases can't.
+func (s *Site) sampleSources(ctx context.Context, all []*Site, request func(context.Context, string) (Reply, error)) (seen []netip.Addr, err error) {
+	for _, to := range all {
+		if to.Name == s.Name || to.addressService() == "" {
+			continue
+		}
+		host := to.testHost(to.addressService())
+		err := s.Await(ctx, sourceTimeout, func(ctx context.Context) (string, error) {
+			for len(seen) < sourceSamples {
+				r, err := request(ctx, host)
+				if err != nil || r.Server == "" {
+					return "waiting for http://" + host, err
+				}
+				address, invalid := netip.ParseAddr(r.Server)
+				if invalid != nil {
+					break
+				}
+				seen = append(seen, address.Unmap().WithZone(""))
+			}
+			return "", nil
+		})
+		if err != nil || len(seen) > 0 {
+			return seen, err
+		}
+	}
+	return nil, nil
+}
+
+// withoutTestPods removes the addresses of the cluster's test Pods.
+func (s *Site) withoutTestPods(ctx context.Context, addresses []netip.Addr) ([]netip.Addr, error) {
+	pods, err := s.Client.CoreV1().Pods(kubeclient.TestNamespace).List(ctx, metav1.ListOptions{LabelSelector: testPodLabel})
+	if err != nil {
+		return nil, err
+	}
+	for _, pod := range pods.Items {
+		for _, ip := range pod.Status.PodIPs {
+			addresses = slices.DeleteFunc(addresses, func(a netip.Addr) bool { return a.String() == ip.IP })
+		}
+	}
+	return addresses, nil
+}
