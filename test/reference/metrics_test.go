@@ -114,7 +114,8 @@ func findMetrics(t *testing.T) []metric {
 				return true
 			}
 			if !strings.HasPrefix(m.name, "isthmus_") {
-				m.name = namePrefixes[dir] + m.name
+				owner, _, _ := strings.Cut(dir, "/internal/")
+				m.name = namePrefixes[owner] + m.name
 			}
 			if m.component = components[dir]; m.component == "" {
 				m.component = "Watcher"
