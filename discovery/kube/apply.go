@@ -28,6 +28,7 @@ import (
 	mcsv1beta1 "sigs.k8s.io/mcs-api/pkg/apis/v1beta1"
 
 	"github.com/isthmus-dns/isthmus/discovery"
+	"github.com/isthmus-dns/isthmus/discovery/kube/internal/apiserver"
 )
 
 // This file writes the objects that create.go plans, as JSON merge patches against the existing ones. Server-side apply is not suitable: it
@@ -128,7 +129,7 @@ func createObject(ctx context.Context, objects dynamic.ResourceInterface, w *wri
 			if made, err = objects.Create(ctx, again, options); !apierrors.IsInvalid(err) {
 				return made, err
 			}
-			sleep(ctx, addressRetryDelay)
+			apiserver.Sleep(ctx, addressRetryDelay)
 		}
 	}
 	return objects.Create(ctx, w.content, options)

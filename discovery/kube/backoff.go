@@ -14,6 +14,7 @@ import (
 	"k8s.io/client-go/tools/cache"
 
 	"github.com/isthmus-dns/isthmus/discovery"
+	"github.com/isthmus-dns/isthmus/discovery/kube/internal/apiserver"
 )
 
 const (
@@ -111,13 +112,13 @@ func (p *writeBackoff) recordResult(class writeClass, err error) (retryAfter tim
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	before := len(p.refusals)
-	if !isUnreachable(err) {
+	if !apiserver.IsUnreachable(err) {
 		delete(p.refusals, writeClass{})
 	}
 	quota := apierrors.IsForbidden(err) && strings.Contains(err.Error(), "exceeded quota")
 	pause := max(refusedRetry, time.Duration(len(p.refusals))*refusedRetryPerClass)
 	switch {
-	case isUnreachable(err):
+	case apiserver.IsUnreachable(err):
 		class, pause = writeClass{}, unreachableRetry
 	case !quota && remedyFor(class.setting, err) == "":
 		delete(p.refusals, class)

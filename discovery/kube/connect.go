@@ -7,7 +7,6 @@ import (
 	"net"
 	"net/http"
 	"strconv"
-	"strings"
 
 	corev1 "k8s.io/api/core/v1"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
@@ -17,6 +16,7 @@ import (
 	"k8s.io/client-go/rest"
 	"k8s.io/client-go/tools/clientcmd"
 
+	"github.com/isthmus-dns/isthmus/discovery/kube/internal/apiserver"
 	"github.com/isthmus-dns/isthmus/discovery/kube/kubernetes"
 )
 
@@ -59,7 +59,7 @@ func ConnectTo(config *rest.Config) (Clients, error) {
 	config = rest.CopyConfig(config)
 	config.UserAgent = "isthmus-watcher"
 	config.QPS, config.Burst = writeQPS, writeBurst
-	config.Wrap(func(next http.RoundTripper) http.RoundTripper { return attemptTransport{next} })
+	config.Wrap(func(next http.RoundTripper) http.RoundTripper { return apiserver.Transport{Next: next} })
 	dyn, err := dynamic.NewForConfig(config)
 	if err != nil {
 		return Clients{}, fmt.Errorf("API server access: %w", err)
@@ -74,43 +74,6 @@ func ConnectTo(config *rest.Config) (Clients, error) {
 		return Clients{}, fmt.Errorf("API server access: %w", err)
 	}
 	return Clients{Kubernetes: typed, Dynamic: dyn}, nil
-}
-
-// attemptTransport reports requests that did not reach a working API server. client-go retries some of them, so its callers see only the last
-// response.
-type attemptTransport struct{ next http.RoundTripper }
-
-type failedAttempt struct{}
-
-// withFailureHook returns a context whose requests call failed for each attempt that fails.
-func withFailureHook(ctx context.Context, failed func()) context.Context {
-	return context.WithValue(ctx, failedAttempt{}, failed)
-}
-
-// RoundTrip implements [http.RoundTripper].
-func (a attemptTransport) RoundTrip(r *http.Request) (*http.Response, error) {
-	response, err := a.next.RoundTrip(r)
-	failed, _ := r.Context().Value(failedAttempt{}).(func())
-	if failed != nil && r.Context().Err() == nil && (err != nil || isUnavailableStatus(response.StatusCode) && !isThrottled(response)) {
-		failed()
-	}
-	return response, err
-}
-
-// isUnavailableStatus reports whether a status code is that of a load balancer without an API server, or of an API server that is starting. 429 means that
-// it has not read its storage yet, unless it is throttling.
-func isUnavailableStatus(code int) bool {
-	switch code {
-	case http.StatusTooManyRequests, http.StatusBadGateway, http.StatusServiceUnavailable, http.StatusGatewayTimeout:
-		return true
-	}
-	return false
-}
-
-// isThrottled distinguishes an overloaded API server from one that is starting. API Priority and Fairness responds with plain text, and a storage
-// that is not ready with a Status. client-go honors Retry-After, and nothing is lost meanwhile.
-func isThrottled(response *http.Response) bool {
-	return response.StatusCode == http.StatusTooManyRequests && strings.HasPrefix(response.Header.Get("Content-Type"), "text/")
 }
 
 // gossipService is the Service through which remote clusters reach the watchers.

@@ -1,8 +1,6 @@
 package kube
 
-import (
-	"github.com/prometheus/client_golang/prometheus"
-)
+import "github.com/prometheus/client_golang/prometheus"
 
 // metrics have no label that grows with the cluster.
 type metrics struct {

@@ -2,7 +2,6 @@ package kube
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"log/slog"
 	"reflect"
@@ -23,6 +22,8 @@ import (
 	apiwatch "k8s.io/apimachinery/pkg/watch"
 	"k8s.io/client-go/tools/cache"
 	"k8s.io/klog/v2"
+
+	"github.com/isthmus-dns/isthmus/discovery/kube/internal/apiserver"
 )
 
 // requestBackoff applies to failed requests. client-go's default grows to a minute, and after an outage changes would be missed for as long.
@@ -86,7 +87,7 @@ func (s *Source) newMirror(k kind) *mirror {
 func (m *mirror) run(ctx context.Context) {
 	for m.enabled != nil && !m.enabled() {
 		m.markSynced()
-		if !sleep(ctx, enabledPollInterval) {
+		if !apiserver.Sleep(ctx, enabledPollInterval) {
 			return
 		}
 	}
@@ -124,7 +125,7 @@ func (m *mirror) run(ctx context.Context) {
 // send sends a request in the API version that is currently preferred. lists is true if it requests all objects.
 func (m *mirror) send(ctx context.Context, lists bool, request func(context.Context, *cache.ListWatch) error) error {
 	failed := false
-	ctx = withFailureHook(ctx, func() { failed = true })
+	ctx = apiserver.WithFailureHook(ctx, func() { failed = true })
 	lw, err := m.client(ctx)
 	if err == nil {
 		err = request(ctx, lw)
@@ -210,7 +211,7 @@ func (m *mirror) recordResult(ctx context.Context, err error) {
 		}
 	case apierrors.IsTooManyRequests(err): // client-go has retried ten times
 		m.logOnChange(slog.LevelWarn, "API server is throttling requests, retrying", err)
-	case isUnreachable(err):
+	case apiserver.IsUnreachable(err):
 		level := slog.LevelWarn
 		if !m.required { // a few lines are enough
 			level = slog.LevelDebug
@@ -221,7 +222,7 @@ func (m *mirror) recordResult(ctx context.Context, err error) {
 	}
 	m.source.metrics.watchErrors.WithLabelValues(m.resource).Inc()
 	if forbidden || apierrors.IsNotFound(err) {
-		sleep(ctx, min(time.Second<<min(m.refused-1, 10), m.source.cfg.DiscoverEvery))
+		apiserver.Sleep(ctx, min(time.Second<<min(m.refused-1, 10), m.source.cfg.DiscoverEvery))
 	}
 }
 
@@ -239,12 +240,6 @@ func (m *mirror) logOnChange(level slog.Level, problem string, err error) {
 		problem = "kind is listed now"
 	}
 	m.source.log.Log(context.Background(), level, problem, attrs...)
-}
-
-// isUnreachable reports whether err means that no working API server was reached.
-func isUnreachable(err error) bool {
-	var answer apierrors.APIStatus
-	return err != nil && (!errors.As(err, &answer) || isUnavailableStatus(int(answer.Status().Code)))
 }
 
 // Update implements [cache.ReflectorStore] and [Store]. It ignores changes of fields that the source does not read, such as a node's

@@ -18,6 +18,7 @@ import (
 	apiwatch "k8s.io/apimachinery/pkg/watch"
 	"k8s.io/client-go/tools/cache"
 
+	"github.com/isthmus-dns/isthmus/discovery/kube/internal/apiserver"
 	"github.com/isthmus-dns/isthmus/internal/pods"
 )
 
@@ -93,7 +94,7 @@ func (s *Source) followPods(ctx context.Context) {
 		default:
 			s.log.Debug("Pods not watched, retrying", slog.Any("error", err))
 		}
-		if !sleep(ctx, pause) {
+		if !apiserver.Sleep(ctx, pause) {
 			return
 		}
 	}
@@ -126,7 +127,7 @@ var errNoPods = errors.New("the response has no Pods")
 func (s *Source) watchPods(ctx context.Context, lw *cache.ListWatch, version string) (string, error) {
 	ctx, cancel := context.WithTimeout(ctx, podWatchTimeout+pods.FreshFor)
 	defer cancel()
-	ctx = withFailureHook(ctx, cancel) // client-go would retry, but after an outage only a new list is reliable: see errRelist
+	ctx = apiserver.WithFailureHook(ctx, cancel) // client-go would retry, but after an outage only a new list is reliable: see errRelist
 	began, seconds := time.Now(), int64(podWatchTimeout/time.Second)
 	w, err := lw.WatchWithContext(ctx, metav1.ListOptions{ResourceVersion: version, AllowWatchBookmarks: true, TimeoutSeconds: &seconds})
 	if err != nil {
@@ -159,9 +160,9 @@ func (s *Source) watchPods(ctx context.Context, lw *cache.ListWatch, version str
 // packets have begun to vanish, but these requests share its HTTP/2 connection.
 func (s *Source) confirmPods(ctx context.Context) {
 	// The first pause lets the watch deliver what it has missed.
-	for pause := confirmInterval / 10; sleep(ctx, pause); pause = confirmInterval {
+	for pause := confirmInterval / 10; apiserver.Sleep(ctx, pause); pause = confirmInterval {
 		asked := time.Now()
-		if err := s.cfg.Client.CoreV1().RESTClient().Get().AbsPath("/version").Do(ctx).Error(); !isUnreachable(err) {
+		if err := s.cfg.Client.CoreV1().RESTClient().Get().AbsPath("/version").Do(ctx).Error(); !apiserver.IsUnreachable(err) {
 			s.cfg.Pods.SetState(pods.State{Confirmed: asked})
 		}
 	}
@@ -196,7 +197,7 @@ func (s *Source) confirmFedPods(ctx context.Context) {
 		if len(s.controller.kinds.pods.ListKeys()) == 0 {
 			state = pods.State{Disabled: true}
 		}
-		if s.cfg.Pods.SetState(state); !sleep(ctx, confirmInterval) {
+		if s.cfg.Pods.SetState(state); !apiserver.Sleep(ctx, confirmInterval) {
 			return
 		}
 	}

@@ -21,6 +21,7 @@ import (
 
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/discovery/export"
+	"github.com/isthmus-dns/isthmus/discovery/kube/internal/apiserver"
 	"github.com/isthmus-dns/isthmus/discovery/kube/kubernetes"
 )
 
@@ -89,7 +90,7 @@ func (s *Source) Report(ctx context.Context) {
 	w.mu.Lock()
 	w.reports, w.events = queue, r.events
 	for key, v := range w.statuses {
-		if !s.isFirstTerm.Load() { // later terms repeat only warnings
+		if !s.candidate.FirstTerm.Load() { // later terms repeat only warnings
 			r.reported[key] = reported{events: []serviceEvent{v.exportedEvent(), v.noteEvent()}}
 		}
 		queue.Add(key)
@@ -232,7 +233,7 @@ func (r *reporter) recordResult(what string, err error) {
 		return
 	}
 	r.source.metrics.reports.WithLabelValues("error").Inc()
-	if isUnreachable(err) || apierrors.IsNotFound(err) || apierrors.IsTooManyRequests(err) || apierrors.HasStatusCause(err, corev1.NamespaceTerminatingCause) {
+	if apiserver.IsUnreachable(err) || apierrors.IsNotFound(err) || apierrors.IsTooManyRequests(err) || apierrors.HasStatusCause(err, corev1.NamespaceTerminatingCause) {
 		return // it is tried again, or has gone
 	}
 	r.warnOnce.Do(func() {

@@ -23,6 +23,9 @@ import (
 	"k8s.io/client-go/tools/cache"
 
 	"github.com/isthmus-dns/isthmus/discovery"
+	"github.com/isthmus-dns/isthmus/discovery/kube/internal/apiserver"
+	"github.com/isthmus-dns/isthmus/discovery/kube/internal/lease"
+	"github.com/isthmus-dns/isthmus/discovery/lognews"
 )
 
 const (
@@ -36,14 +39,13 @@ const (
 // Source is one watcher's view of its cluster. Run, Elect and NextEpoch are independent: a standby replica also runs its source, so that it
 // can publish as soon as it is elected.
 type Source struct {
-	cfg         Config
-	current     atomic.Pointer[Settings]
-	log         *slog.Logger
-	metrics     *metrics
-	controller  *controller
-	reconciler  *reconciler
-	leadsUntil  atomic.Pointer[time.Time] // until when this replica holds the Lease
-	isFirstTerm atomic.Bool               // no watcher has led before the current term
+	cfg        Config
+	current    atomic.Pointer[Settings]
+	log        *slog.Logger
+	metrics    *metrics
+	controller *controller
+	reconciler *reconciler
+	candidate  *lease.Candidate
 }
 
 // New returns a Source. It starts nothing and sends no request.
@@ -61,7 +63,7 @@ func New(cfg Config) (*Source, error) {
 	if err != nil {
 		return nil, fmt.Errorf("kubernetes source: %w", err)
 	}
-	s := &Source{log: cfg.Logger, metrics: m}
+	s := &Source{log: cfg.Logger, metrics: m, candidate: &lease.Candidate{Identity: cfg.Identity, Log: lognews.Logger(cfg.Logger), Leader: m.leader}}
 	if cfg.Listener == nil && cfg.Problems != nil {
 		cfg.Listener = problemsListener(cfg.Problems)
 	}
@@ -172,7 +174,7 @@ func (w *controller) waitForSync(ctx context.Context) bool {
 		if !logged && ctx.Err() == nil {
 			w.source.log.Warn("cluster UID not read, retrying", slog.Any("error", err))
 		}
-		if !sleep(ctx, uidRetry) {
+		if !apiserver.Sleep(ctx, uidRetry) {
 			return false
 		}
 	}
@@ -189,18 +191,6 @@ func (w *controller) waitForSync(ctx context.Context) bool {
 		}
 	}
 	return ctx.Err() == nil
-}
-
-// sleep waits for d. It returns false if ctx ended first.
-func sleep(ctx context.Context, d time.Duration) bool {
-	timer := time.NewTimer(d)
-	defer timer.Stop()
-	select {
-	case <-timer.C:
-		return true
-	case <-ctx.Done():
-		return false
-	}
 }
 
 // waitFor waits until done is closed; false when ctx ended first.
@@ -255,3 +245,21 @@ func (s *Source) Confirm(ctx context.Context, gone, emptied []discovery.Key) err
 	}
 	return nil
 }
+
+// LeaseName is the Lease that a cluster's watchers compete for.
+const LeaseName = lease.Name
+
+// Elect runs leader election for the cluster's publisher until ctx ends. lead runs while this replica holds the Lease; its ctx ends when
+// the Lease is lost or Elect's ctx ends. The Lease is released as soon as lead has returned, and not before, so that the next leader need
+// not wait. If lead returns by itself, this replica releases the Lease and is a candidate again.
+//
+// A Lease is no lock: a leader that was stopped and wakes up may believe for a moment that it still leads. The epoch makes that
+// harmless.
+func (s *Source) Elect(ctx context.Context, lead func(ctx context.Context)) error {
+	s.candidate.Run(ctx, s.cfg.Client.CoordinationV1().Leases(s.cfg.Namespace), lead)
+	return nil
+}
+
+// Holds reports whether this process holds the Lease, by its own clock and without asking the API server. If the process was
+// stopped for longer than the Lease lasts, it is false at once, even before lead's ctx has ended.
+func (s *Source) Holds() bool { return s.candidate.Holds() }

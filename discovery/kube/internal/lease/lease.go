@@ -1,22 +1,25 @@
-package kube
+// Package lease elects one of a cluster's watchers with a Kubernetes Lease. It does not know what the leader does.
+package lease
 
 import (
 	"context"
+	"log/slog"
 	"math/rand/v2"
 	"sync/atomic"
 	"time"
 
+	"github.com/prometheus/client_golang/prometheus"
 	coordinationv1 "k8s.io/api/coordination/v1"
 	"k8s.io/apimachinery/pkg/api/equality"
 	apierrors "k8s.io/apimachinery/pkg/api/errors"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/utils/ptr"
 
-	"github.com/isthmus-dns/isthmus/discovery/lognews"
+	"github.com/isthmus-dns/isthmus/discovery/kube/internal/apiserver"
 )
 
-// LeaseName is the Lease that a cluster's watchers compete for.
-const LeaseName = "isthmus-watcher"
+// Name is that of the Lease.
+const Name = "isthmus-watcher"
 
 // A killed leader is replaced within 10 s. The other watchers read the Lease every 1 to 2.2 retry periods. So they see its last renewal up
 // to 1.65 s late, wait 6 s by their own clock, and read it again up to 1.65 s later: 9.3 s at worst. A leader that can't renew for 4 s
@@ -29,39 +32,40 @@ const (
 	requestTimeout = renewDeadline / 2
 )
 
-// Elect runs leader election for the cluster's publisher until ctx ends. lead runs while this replica holds the Lease; its ctx ends when
-// the Lease is lost or Elect's ctx ends. The Lease is released as soon as lead has returned, and not before, so that the next leader need
-// not wait. If lead returns by itself, this replica releases the Lease and is a candidate again.
-//
-// A Lease is no lock: a leader that was stopped and wakes up may believe for a moment that it still leads. The epoch makes that
-// harmless.
+// Candidate is one replica in the election.
+type Candidate struct {
+	Identity  string
+	Log       *slog.Logger
+	Leader    prometheus.Gauge // 1 during a term
+	FirstTerm atomic.Bool      // no watcher has led before the current term
+	until     atomic.Pointer[time.Time]
+}
+
+// Run competes for the Lease until ctx ends, and calls lead for each term.
 //
 // The rules are those of client-go's leaderelection, so that watchers with either can compete. That package is not used because
 // it compiles all informers of Kubernetes, which takes a quarter of the first build.
-func (s *Source) Elect(ctx context.Context, lead func(ctx context.Context)) error {
-	l := &lease{api: s.cfg.Client.CoordinationV1().Leases(s.cfg.Namespace), identity: s.cfg.Identity, until: &s.leadsUntil}
-	log := lognews.Logger(s.log)
+func (c *Candidate) Run(ctx context.Context, api leases, lead func(ctx context.Context)) {
+	l := &lease{api: api, identity: c.Identity, until: &c.until}
 	for ctx.Err() == nil {
 		held, err := l.tryAcquire(ctx)
 		if err != nil && ctx.Err() == nil {
-			log.Warn("Lease not read or written, so this watcher can't be elected", "lease", LeaseName, "error", err)
+			c.Log.Warn("Lease not read or written, so this watcher can't be elected", "lease", Name, "error", err)
 		}
 		if held {
-			s.metrics.leader.Set(1)
-			s.isFirstTerm.Store(l.created)
+			c.Leader.Set(1)
+			c.FirstTerm.Store(l.created)
 			l.lead(ctx, lead)
-			s.metrics.leader.Set(0)
+			c.Leader.Set(0)
 		}
 		// The pause also gives others their turn after a lead that returned.
-		sleep(ctx, retryPeriod+rand.N(retryPeriod*6/5))
+		apiserver.Sleep(ctx, retryPeriod+rand.N(retryPeriod*6/5))
 	}
-	return nil
 }
 
-// Holds reports whether this process holds the Lease, by its own clock and without asking the API server. If the process was
-// stopped for longer than the Lease lasts, it is false at once, even before lead's ctx has ended.
-func (s *Source) Holds() bool {
-	until := s.leadsUntil.Load()
+// Holds reports whether this replica holds the Lease, by its own clock.
+func (c *Candidate) Holds() bool {
+	until := c.until.Load()
 	return until != nil && time.Now().Before(*until)
 }
 
@@ -86,11 +90,11 @@ type leases interface {
 // tryAcquire acquires the Lease if it is free, expired or already this replica's, and reports whether this replica holds it.
 func (l *lease) tryAcquire(ctx context.Context) (bool, error) {
 	reading, cancel := context.WithTimeout(ctx, requestTimeout)
-	now, err := l.api.Get(reading, LeaseName, metav1.GetOptions{})
+	now, err := l.api.Get(reading, Name, metav1.GetOptions{})
 	cancel()
 	switch l.created = apierrors.IsNotFound(err); {
 	case l.created:
-		now = &coordinationv1.Lease{ObjectMeta: metav1.ObjectMeta{Name: LeaseName}}
+		now = &coordinationv1.Lease{ObjectMeta: metav1.ObjectMeta{Name: Name}}
 	case err != nil:
 		return false, err
 	}
@@ -160,7 +164,7 @@ func (l *lease) lead(ctx context.Context, lead func(ctx context.Context)) {
 func (l *lease) renew(ctx context.Context) bool {
 	ctx, cancel := context.WithDeadline(ctx, l.observedAt.Add(renewDeadline))
 	defer cancel()
-	for sleep(ctx, retryPeriod) {
+	for apiserver.Sleep(ctx, retryPeriod) {
 		held, err := l.write(ctx, l.identity)
 		if held {
 			return true
@@ -179,7 +183,7 @@ func (l *lease) release(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, renewDeadline)
 	defer cancel()
 	for range 3 {
-		now, err := l.api.Get(ctx, LeaseName, metav1.GetOptions{})
+		now, err := l.api.Get(ctx, Name, metav1.GetOptions{})
 		if err != nil || ptr.Deref(now.Spec.HolderIdentity, "") != l.identity {
 			return
 		}
