@@ -3,6 +3,7 @@ package kube
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"log/slog"
 	"slices"
@@ -15,25 +16,22 @@ import (
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/apis/meta/v1/unstructured"
 	"k8s.io/apimachinery/pkg/runtime"
+	"k8s.io/apimachinery/pkg/runtime/schema"
+	"k8s.io/apimachinery/pkg/types"
+	"k8s.io/client-go/dynamic"
 	"k8s.io/client-go/tools/cache"
 	"k8s.io/client-go/util/workqueue"
 	mcsv1beta1 "sigs.k8s.io/mcs-api/pkg/apis/v1beta1"
 
 	"github.com/isthmus-dns/isthmus/discovery"
-	"github.com/isthmus-dns/isthmus/discovery/export"
+	"github.com/isthmus-dns/isthmus/discovery/kube/internal/apiserver"
+	"github.com/isthmus-dns/isthmus/discovery/kube/internal/managed"
 	"github.com/isthmus-dns/isthmus/discovery/lognews"
 )
 
 // Some settings make Isthmus create objects: gateways for exported Services, and virtual IPs for remote services. This file reconciles
 // them. All watchers of a cluster compare, so that each can report what is out of date, but only the leader writes. Objects that Isthmus
 // did not create are never changed.
-
-// The annotations that mark created objects. Objects without them are not managed by Isthmus.
-const (
-	markFor     = export.AnnotationCreatedFor
-	markBy      = "isthmus.dev/created-by" // the setting
-	markContent = "isthmus.dev/content"    // HASH/NAME: a hash of what was written, to find changes without reading all fields
-)
 
 const (
 	// createWorkers write at the same time: 1,000 objects take 2 s where the API server answers in 15 ms.
@@ -109,44 +107,13 @@ func (c *reconciler) run(ctx context.Context) {
 
 // enqueueOwner enqueues the service that an object was created for, if any.
 func (c *reconciler) enqueueOwner(obj any) {
-	service, _ := createdFor(obj)
+	service, _ := managed.CreatedFor(obj)
 	if service == "" {
 		return
 	}
 	c.queue.Add(service)
 	if _, ok := obj.(*corev1.Service); ok {
 		c.services.Notify()
-	}
-}
-
-// createdFor returns the service and the setting that an object was created for; empty if it is not ours.
-func createdFor(obj any) (service discovery.Key, setting string) {
-	o, ok := obj.(metav1.Object)
-	if !ok {
-		return "", ""
-	}
-	marks := o.GetAnnotations()
-	namespace, name, found := strings.Cut(marks[markFor], "/")
-	if !found {
-		return "", ""
-	}
-	return discovery.MakeKey(namespace, name), marks[markBy]
-}
-
-// stripForgedMark removes the mark from an object that Isthmus cannot have created. Users and tools copy objects with their annotations, and tenants
-// can write any annotation. Outside the watcher's namespace, a mark counts only for a service of the object's namespace.
-func (s *Source) stripForgedMark(obj any) {
-	o, ok := obj.(metav1.Object)
-	if !ok || !hasCreatedMark(o.GetAnnotations()) {
-		return
-	}
-	marks := o.GetAnnotations()
-	namespace, service, _ := strings.Cut(marks[markFor], "/")
-	_, name, _ := strings.Cut(marks[markContent], "/")
-	// The settings that create objects in tenants' namespaces are single words. That of the watcher's own virtual IPs is not.
-	plausible := o.GetNamespace() == namespace && discovery.ValidLabel(service) == nil && discovery.ValidLabel(marks[markBy]) == nil
-	if name != o.GetName() || o.GetNamespace() != s.cfg.Namespace && !plausible {
-		delete(marks, markFor)
 	}
 }
 
@@ -264,7 +231,7 @@ func (c *reconciler) write(ctx context.Context, w *write, dryRun []string) (retr
 func (c *reconciler) planWrites(setting string, service discovery.Key, wanted []Object) (out []write) {
 	kept := map[string]bool{}
 	for _, o := range wanted {
-		content, hash, err := withMarks(o, setting, service)
+		content, hash, err := managed.WithMarks(o, setting, service)
 		name := cache.NewObjectName(o.GetNamespace(), o.GetName()).String()
 		w := write{writeClass: writeClass{setting: setting, kind: content.GetKind(), namespace: o.GetNamespace()}, id: content.GetKind() + " " + name, desired: o, content: content}
 		w.signature, w.mirror = w.id+" "+hash, c.source.controller.kinds.mirrorFor(w.kind)
@@ -275,7 +242,7 @@ func (c *reconciler) planWrites(setting string, service discovery.Key, wanted []
 		}
 		kept[w.id] = true
 		obj, exists, _ := w.mirror.GetByKey(name) // its error is always nil
-		if forService, bySetting := createdFor(obj); forService != service || bySetting != setting {
+		if forService, bySetting := managed.CreatedFor(obj); forService != service || bySetting != setting {
 			if w.verb = "create"; exists {
 				w.err = fmt.Errorf("%s %s exists and was not created by Isthmus: rename or delete it", w.kind, name)
 			}
@@ -284,11 +251,11 @@ func (c *reconciler) planWrites(setting string, service discovery.Key, wanted []
 		}
 		w.existing = obj.(metav1.Object)
 		if w.patch = c.pendingPatch(service, w.id, obj, content.Object); w.patch != nil {
-			w.verb, w.repair = "patch", w.existing.GetAnnotations()[markContent] == hash
+			w.verb, w.repair = "patch", w.existing.GetAnnotations()[managed.MarkContent] == hash
 			out = append(out, w)
 		}
 		if in, ok := obj.(*mcsv1beta1.ServiceImport); ok {
-			w.verb, w.repair, w.status = "patch status", false, importStatus(in, o.(*mcsv1beta1.ServiceImport))
+			w.verb, w.repair, w.status = "patch status", false, managed.ImportStatus(in, o.(*mcsv1beta1.ServiceImport))
 			if w.patch = c.pendingPatch(service, w.id+"/status", obj, w.status); w.patch != nil {
 				w.signature = w.id + " " + string(w.patch)
 				out = append(out, w)
@@ -317,5 +284,138 @@ func (c *reconciler) setOwnerReference(ctx context.Context, setting string, cont
 		return err
 	}
 	content.SetOwnerReferences([]metav1.OwnerReference{{APIVersion: "rbac.authorization.k8s.io/v1", Kind: "ClusterRole", Name: role.Name, UID: role.UID}})
+	return nil
+}
+
+// The address of a deleted Service becomes free a moment after it is gone.
+const addressAttempts, addressRetryDelay = 5, 200 * time.Millisecond
+
+// resourceClient returns access to the objects of a kind in a namespace.
+func (m *mirror) resourceClient(ctx context.Context, namespace string) (dynamic.ResourceInterface, error) {
+	version := "v1" // of the built-in kinds
+	if len(m.versions) > 0 {
+		var err error
+		if version, err = m.servedVersion(ctx); err != nil {
+			return nil, err
+		}
+	}
+	gvr := schema.GroupVersionResource{Group: m.group, Version: version, Resource: m.resource}
+	return m.source.cfg.Dynamic.Resource(gvr).Namespace(namespace), nil
+}
+
+// apply makes one change in the API server. A dry run changes nothing.
+func (c *reconciler) apply(ctx context.Context, w *write, dryRun []string) error {
+	objects, err := w.mirror.resourceClient(ctx, w.namespace)
+	if err != nil {
+		return err
+	}
+	var made *unstructured.Unstructured
+	switch w.verb {
+	case "create":
+		if err := c.setOwnerReference(ctx, w.setting, w.content); err != nil {
+			return err
+		}
+		made, err = createObject(ctx, objects, w, dryRun)
+	case "patch":
+		made, err = c.patchOrDelete(ctx, objects, w, dryRun)
+	case "patch status":
+		made, err = objects.Patch(ctx, w.existing.GetName(), types.MergePatchType, w.patch, metav1.PatchOptions{FieldManager: managed.Component, DryRun: dryRun}, "status")
+		return c.recordAcceptedDiff(w.id+"/status", w.status, made, err)
+	case "delete":
+		c.acceptedDiffs.Delete(w.id)
+		c.acceptedDiffs.Delete(w.id + "/status")
+		return c.remove(ctx, objects, w.existing, dryRun)
+	}
+	return c.recordAcceptedDiff(w.id, w.content.Object, made, err)
+}
+
+// createObject creates an object, and fails if the name is taken. Clients may have cached a Service's previous cluster IPs, so it requests them
+// again unless they were reallocated.
+func createObject(ctx context.Context, objects dynamic.ResourceInterface, w *write, dryRun []string) (made *unstructured.Unstructured, err error) {
+	options := metav1.CreateOptions{FieldManager: managed.Component, DryRun: dryRun}
+	if svc, ok := w.desired.(*corev1.Service); ok && len(svc.Spec.ClusterIPs) > 0 {
+		again := w.content.DeepCopy()
+		err = errors.Join(unstructured.SetNestedField(again.Object, svc.Spec.ClusterIPs[0], "spec", "clusterIP"),
+			unstructured.SetNestedStringSlice(again.Object, svc.Spec.ClusterIPs, "spec", "clusterIPs"))
+		if err != nil {
+			return nil, err
+		}
+		for range addressAttempts {
+			if made, err = objects.Create(ctx, again, options); !apierrors.IsInvalid(err) {
+				return made, err
+			}
+			apiserver.Sleep(ctx, addressRetryDelay)
+		}
+	}
+	return objects.Create(ctx, w.content, options)
+}
+
+// patchOrDelete patches an object. If a field is immutable it deletes the object, which is then recreated.
+func (c *reconciler) patchOrDelete(ctx context.Context, objects dynamic.ResourceInterface, w *write, dryRun []string) (*unstructured.Unstructured, error) {
+	if svc, ok := w.existing.(*corev1.Service); ok && len(svc.Spec.Selector) > 0 {
+		if selector, _, _ := unstructured.NestedFieldNoCopy(w.content.Object, "spec", "selector"); selector == nil {
+			return nil, c.remove(ctx, objects, w.existing, dryRun) // or its Pods would stay in Kubernetes' EndpointSlices permanently
+		}
+	}
+	made, err := objects.Patch(ctx, w.existing.GetName(), types.MergePatchType, w.patch, metav1.PatchOptions{FieldManager: managed.Component, DryRun: dryRun})
+	if !apierrors.IsInvalid(err) {
+		return made, err
+	}
+	// A policy or an invalid value may reject the new object too. Then the old one is better than none.
+	_, again := objects.Create(ctx, w.content, metav1.CreateOptions{DryRun: []string{metav1.DryRunAll}})
+	if !apierrors.IsAlreadyExists(again) {
+		return nil, err
+	}
+	return nil, c.remove(ctx, objects, w.existing, dryRun)
+}
+
+// remove deletes an object, unless another one has its name by now.
+func (c *reconciler) remove(ctx context.Context, objects dynamic.ResourceInterface, o metav1.Object, dryRun []string) error {
+	uid := o.GetUID()
+	err := objects.Delete(ctx, o.GetName(), metav1.DeleteOptions{Preconditions: &metav1.Preconditions{UID: &uid}, DryRun: dryRun})
+	if apierrors.IsNotFound(err) {
+		return nil
+	}
+	if svc, ok := o.(*corev1.Service); ok && err == nil && dryRun == nil && len(svc.Spec.LoadBalancerSourceRanges) > 0 && !managed.OwnsField(svc, "loadBalancerSourceRanges") {
+		service, _ := managed.CreatedFor(svc)
+		c.source.controller.emitEvent(cache.NewObjectName(service.Split()), serviceEvent{corev1.EventTypeWarning, "SourceRangesRemoved", fmt.Sprintf(
+			"Service %s was removed, and with it its loadBalancerSourceRanges, which Isthmus had not set: %s. If it is recreated, it accepts all clients "+
+				"unless `expose` in watcher.yaml has sourceRanges", svc.Name, strings.Join(svc.Spec.LoadBalancerSourceRanges, ", "))})
+	}
+	return err
+}
+
+// acceptedDiff is the difference between a desired object and what the API server stored: an old CRD drops new fields, and a webhook may mutate
+// others. That may change, so it is tolerated only for acceptedDiffTTL.
+type acceptedDiff struct {
+	patch string
+	until time.Time
+}
+
+const acceptedDiffTTL = time.Hour
+
+// pendingPatch returns the patch that brings an object up to date. It is nil if the object is in the desired state, or differs only by an
+// acceptedDiff.
+func (c *reconciler) pendingPatch(service discovery.Key, id string, obj any, want map[string]any) []byte {
+	patch := managed.Patch(obj, want)
+	found, _ := c.acceptedDiffs.Load(id)
+	made, _ := found.(acceptedDiff)
+	if left := time.Until(made.until); patch != nil && left > 0 && made.patch == string(patch) {
+		c.queue.AddAfter(service, left)
+		return nil
+	}
+	return patch
+}
+
+// recordAcceptedDiff remembers how the result of a write differs from the desired object.
+func (c *reconciler) recordAcceptedDiff(id string, want map[string]any, made *unstructured.Unstructured, err error) error {
+	if err != nil || made == nil {
+		return err
+	}
+	if patch := managed.Patch(made, want); patch != nil {
+		c.acceptedDiffs.Store(id, acceptedDiff{string(patch), time.Now().Add(acceptedDiffTTL)})
+	} else {
+		c.acceptedDiffs.Delete(id)
+	}
 	return nil
 }

@@ -13,6 +13,7 @@ import (
 
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/discovery/export"
+	"github.com/isthmus-dns/isthmus/discovery/kube/internal/managed"
 )
 
 // mcsGroup is the API group of ServiceExport and ServiceImport.
@@ -125,7 +126,7 @@ func (s *Source) newKinds(enqueue func(cache.ObjectName)) *kinds {
 		add(kind{
 			name: "ServiceImport", group: mcsGroup, resource: "serviceimports", versions: []string{"v1beta1"}, enabled: wanted,
 			trim: convertTransform(func(i *mcsv1beta1.ServiceImport) {
-				if !hasCreatedMark(i.Annotations) {
+				if !managed.HasMark(i.Annotations) {
 					i.Spec = mcsv1beta1.ServiceImportSpec{}
 				}
 			}), changed: func(any) {},
@@ -136,7 +137,7 @@ func (s *Source) newKinds(enqueue func(cache.ObjectName)) *kinds {
 
 // indexByMark is the index function of byMark.
 func indexByMark(obj any) ([]string, error) {
-	if service, setting := createdFor(obj); service != "" {
+	if service, setting := managed.CreatedFor(obj); service != "" {
 		return []string{setting + " " + string(service)}, nil
 	}
 	return nil, nil
@@ -206,7 +207,7 @@ func (k *kinds) balancerChanged(svc *corev1.Service) {
 
 // exportedBy returns the Service whose record depends on this one: itself, or that for which it was created.
 func exportedBy(svc *corev1.Service) cache.ObjectName {
-	if service, _ := createdFor(svc); service != "" {
+	if service, _ := managed.CreatedFor(svc); service != "" {
 		return cache.NewObjectName(service.Split())
 	}
 	return cache.NewObjectName(svc.Namespace, svc.Name)
@@ -281,7 +282,7 @@ func (k *kinds) routeChanged(route *export.Route) {
 	for _, at := range route.Backends() {
 		k.enqueue(cache.NewObjectName(at.Namespace, at.Name))
 	}
-	if ours, _ := createdFor(route); ours == "" && k.exposeGateway() != (export.Object{}) {
+	if ours, _ := managed.CreatedFor(route); ours == "" && k.exposeGateway() != (export.Object{}) {
 		k.enqueueExposed() // it may have taken or given up one of their host names
 	}
 }

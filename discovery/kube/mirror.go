@@ -24,6 +24,7 @@ import (
 	"k8s.io/klog/v2"
 
 	"github.com/isthmus-dns/isthmus/discovery/kube/internal/apiserver"
+	"github.com/isthmus-dns/isthmus/discovery/kube/internal/managed"
 )
 
 // requestBackoff applies to failed requests. client-go's default grows to a minute, and after an outage changes would be missed for as long.
@@ -249,7 +250,7 @@ func (m *mirror) Update(obj any) error {
 	if err != nil {
 		return err
 	}
-	m.source.stripForgedMark(obj)
+	managed.StripForgedMark(obj, m.source.cfg.Namespace)
 	before, had, err := m.Get(obj)
 	if err != nil || had && reflect.DeepEqual(before, obj) {
 		return err

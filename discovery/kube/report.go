@@ -22,6 +22,7 @@ import (
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/discovery/export"
 	"github.com/isthmus-dns/isthmus/discovery/kube/internal/apiserver"
+	"github.com/isthmus-dns/isthmus/discovery/kube/internal/managed"
 	"github.com/isthmus-dns/isthmus/discovery/kube/kubernetes"
 )
 
@@ -36,8 +37,6 @@ const (
 	reportRate, reportBurst = 20, 100
 	// forbiddenRetry is how long conditions are not written after the API server has forbidden it.
 	forbiddenRetry = time.Minute
-	// component is the name under which conditions and Events are written.
-	component = "isthmus-watcher"
 )
 
 // setStatus stores the export status of a Service, nil for none. The leader reports it.
@@ -80,7 +79,7 @@ func (s *Source) Report(ctx context.Context) {
 	}
 	ctx = klog.NewContext(ctx, logr.Discard()) // recordResult logs what matters, once
 	r := &reporter{source: s, controller: w, limit: rate.NewLimiter(reportRate, reportBurst), reported: map[cache.ObjectName]reported{}}
-	events, stop := kubernetes.Record(ctx, s.cfg.Client, corev1.EventSource{Component: component, Host: s.cfg.Identity},
+	events, stop := kubernetes.Record(ctx, s.cfg.Client, corev1.EventSource{Component: managed.Component, Host: s.cfg.Identity},
 		func(err error) { r.recordResult("Events", err) })
 	defer stop()
 	r.events = events
@@ -217,7 +216,7 @@ func (r *reporter) applyConditions(ctx context.Context, e *serviceExport, condit
 	if err == nil {
 		gvr := e.GroupVersionKind().GroupVersion().WithResource("serviceexports")
 		_, err = r.source.cfg.Dynamic.Resource(gvr).Namespace(e.Namespace).ApplyStatus(ctx, e.Name, &unstructured.Unstructured{Object: content},
-			metav1.ApplyOptions{FieldManager: component})
+			metav1.ApplyOptions{FieldManager: managed.Component})
 	}
 	if apierrors.IsForbidden(err) {
 		r.forbidden = time.Now()

@@ -8,6 +8,7 @@ import (
 
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/discovery/export"
+	"github.com/isthmus-dns/isthmus/discovery/kube/internal/managed"
 )
 
 // A service moves between a gateway and the tunnel in two phases. In both its record says Switching, so that the tunnel accepts
@@ -68,10 +69,10 @@ func keepPath(s, published *discovery.Service) {
 
 // retireGateways keeps the created gateways of a service for a while after it has moved to the tunnel.
 func (w *controller) retireGateways(service discovery.Key, in *export.Input, s *discovery.Service) {
-	isCreated := func(r *export.Route) bool { owner, _ := createdFor(r); return owner == service }
+	isCreated := func(r *export.Route) bool { owner, _ := managed.CreatedFor(r); return owner == service }
 	hasCreated := slices.ContainsFunc(in.Routes, isCreated)
 	if in.Second != nil {
-		owner, _ := createdFor(in.Second)
+		owner, _ := managed.CreatedFor(in.Second)
 		hasCreated = hasCreated || owner == service
 	}
 	until, known := w.retired.Load(service)

@@ -12,6 +12,7 @@ import (
 
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/discovery/export"
+	"github.com/isthmus-dns/isthmus/discovery/kube/internal/managed"
 )
 
 // TestCreatedGatewayOutlivesSwitch: a watcher starts with `expose: tunnel`, and finds the node port that its predecessor created.
@@ -32,7 +33,7 @@ func TestCreatedGatewayOutlivesSwitch(t *testing.T) {
 				Settings: Settings{Cluster: &discovery.Cluster{Name: "west"}, Expose: &export.Expose{Tunnel: true}},
 				Feed: func(ctx context.Context, stores map[string]Store, ready func()) {
 					_ = stores["Service"].Update(web)
-					_ = stores["Service"].Update(service("web-isthmus", map[string]string{markFor: "shop/web", markBy: "expose", markContent: "hash/web-isthmus"}))
+					_ = stores["Service"].Update(service("web-isthmus", map[string]string{managed.MarkFor: "shop/web", managed.MarkBy: "expose", managed.MarkContent: "hash/web-isthmus"}))
 					ready()
 					<-ctx.Done()
 				},

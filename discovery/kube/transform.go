@@ -13,6 +13,7 @@ import (
 	"k8s.io/client-go/tools/cache"
 
 	"github.com/isthmus-dns/isthmus/discovery/export"
+	"github.com/isthmus-dns/isthmus/discovery/kube/internal/managed"
 )
 
 // Each object is trimmed to the fields that discovery/export reads before it is cached. In a cluster of 100,000 Pods the rest would take
@@ -49,7 +50,7 @@ func convertTransform[T any, P interface {
 			Namespace: u.GetNamespace(), Name: u.GetName(), UID: u.GetUID(), CreationTimestamp: u.GetCreationTimestamp(), DeletionTimestamp: u.GetDeletionTimestamp(),
 			Labels: u.GetLabels(), Annotations: u.GetAnnotations(),
 		}
-		if hasCreatedMark(m.Annotations) {
+		if managed.HasMark(m.Annotations) {
 			m.ManagedFields = u.GetManagedFields()
 		}
 		trimMeta(m)
@@ -63,9 +64,6 @@ func convertTransform[T any, P interface {
 	}
 }
 
-// hasCreatedMark reports whether an object is marked as created by Isthmus. Such objects are cached whole, to detect drift.
-func hasCreatedMark(annotations map[string]string) bool { return annotations[markFor] != "" }
-
 // trimMeta drops all but the name, the UID, the timestamps, and the relevant labels and annotations.
 func trimMeta(m *metav1.ObjectMeta) {
 	labels, annotations, fields := m.Labels, m.Annotations, m.ManagedFields
@@ -73,9 +71,9 @@ func trimMeta(m *metav1.ObjectMeta) {
 		Namespace: m.Namespace, Name: m.Name, UID: m.UID, CreationTimestamp: m.CreationTimestamp, DeletionTimestamp: m.DeletionTimestamp,
 		Labels: relevantKeys(m.Labels), Annotations: relevantKeys(m.Annotations),
 	}
-	if hasCreatedMark(annotations) {
+	if managed.HasMark(annotations) {
 		m.Labels, m.Annotations = labels, annotations
-		m.ManagedFields = slices.DeleteFunc(fields, func(by metav1.ManagedFieldsEntry) bool { return by.Manager != component })
+		m.ManagedFields = slices.DeleteFunc(fields, func(by metav1.ManagedFieldsEntry) bool { return by.Manager != managed.Component })
 	}
 }
 
