@@ -12,6 +12,7 @@ import (
 	"k8s.io/client-go/tools/cache"
 
 	"github.com/isthmus-dns/isthmus/discovery"
+	"github.com/isthmus-dns/isthmus/discovery/kube/internal/mirror"
 )
 
 func TestConfigValidate(t *testing.T) {
@@ -65,7 +66,7 @@ func BenchmarkLook(b *testing.B) {
 		Settings: Settings{Cluster: &discovery.Cluster{}},
 	})
 	require.NoError(b, err)
-	for m, obj := range map[*mirror]any{s.controller.kinds.services: fullService(corev1.ServiceTypeNodePort), s.controller.kinds.slices: fullSlice(), s.controller.kinds.nodes: fullNode()} {
+	for m, obj := range map[*mirror.Mirror]any{s.controller.kinds.services: fullService(corev1.ServiceTypeNodePort), s.controller.kinds.slices: fullSlice(), s.controller.kinds.nodes: fullNode()} {
 		require.NoError(b, m.Update(obj))
 	}
 	b.ReportAllocs()

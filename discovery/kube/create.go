@@ -16,7 +16,6 @@ import (
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/apis/meta/v1/unstructured"
 	"k8s.io/apimachinery/pkg/runtime"
-	"k8s.io/apimachinery/pkg/runtime/schema"
 	"k8s.io/apimachinery/pkg/types"
 	"k8s.io/client-go/dynamic"
 	"k8s.io/client-go/tools/cache"
@@ -26,6 +25,7 @@ import (
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/discovery/kube/internal/apiserver"
 	"github.com/isthmus-dns/isthmus/discovery/kube/internal/managed"
+	"github.com/isthmus-dns/isthmus/discovery/kube/internal/mirror"
 	"github.com/isthmus-dns/isthmus/discovery/lognews"
 )
 
@@ -125,7 +125,7 @@ type write struct {
 	err       error  // why it can't be written
 
 	id       string                     // "KIND NAMESPACE/NAME"
-	mirror   *mirror                    // has the objects of that kind
+	mirror   *mirror.Mirror             // has the objects of that kind
 	existing metav1.Object              // nil if there is none
 	desired  Object                     // nil if there should be none
 	content  *unstructured.Unstructured // the wanted object as it is sent
@@ -264,9 +264,9 @@ func (c *reconciler) planWrites(setting string, service discovery.Key, wanted []
 	}
 	for _, m := range c.source.controller.kinds.all {
 		for _, o := range listByIndex[metav1.Object](m, byMark, setting+" "+string(service)) {
-			id := m.name + " " + cache.NewObjectName(o.GetNamespace(), o.GetName()).String()
+			id := m.Name + " " + cache.NewObjectName(o.GetNamespace(), o.GetName()).String()
 			if !kept[id] && o.GetDeletionTimestamp() == nil {
-				out = append(out, write{writeClass: writeClass{setting, "delete", m.name, o.GetNamespace()}, signature: id, id: id, mirror: m, existing: o})
+				out = append(out, write{writeClass: writeClass{setting, "delete", m.Name, o.GetNamespace()}, signature: id, id: id, mirror: m, existing: o})
 			}
 		}
 	}
@@ -290,22 +290,9 @@ func (c *reconciler) setOwnerReference(ctx context.Context, setting string, cont
 // The address of a deleted Service becomes free a moment after it is gone.
 const addressAttempts, addressRetryDelay = 5, 200 * time.Millisecond
 
-// resourceClient returns access to the objects of a kind in a namespace.
-func (m *mirror) resourceClient(ctx context.Context, namespace string) (dynamic.ResourceInterface, error) {
-	version := "v1" // of the built-in kinds
-	if len(m.versions) > 0 {
-		var err error
-		if version, err = m.servedVersion(ctx); err != nil {
-			return nil, err
-		}
-	}
-	gvr := schema.GroupVersionResource{Group: m.group, Version: version, Resource: m.resource}
-	return m.source.cfg.Dynamic.Resource(gvr).Namespace(namespace), nil
-}
-
 // apply makes one change in the API server. A dry run changes nothing.
 func (c *reconciler) apply(ctx context.Context, w *write, dryRun []string) error {
-	objects, err := w.mirror.resourceClient(ctx, w.namespace)
+	objects, err := w.mirror.ResourceClient(ctx, w.namespace)
 	if err != nil {
 		return err
 	}

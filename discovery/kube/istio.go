@@ -10,6 +10,7 @@ import (
 
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/discovery/export"
+	"github.com/isthmus-dns/isthmus/discovery/kube/internal/mirror"
 	"github.com/isthmus-dns/isthmus/internal/finding"
 )
 
@@ -20,15 +21,15 @@ const (
 )
 
 // addIstio adds Istio's kinds, and where there is no API server, Pods. Their ServiceEntries may choose Pods, too.
-func (k *kinds) addIstio(add func(kind) *mirror) {
+func (k *kinds) addIstio(add func(mirror.Kind) *mirror.Mirror) {
 	o, inNamespace := &k.source.cfg.Options, cache.Indexers{cache.NamespaceIndex: cache.MetaNamespaceIndexFunc}
-	istio := func(kind kind) *mirror {
-		kind.group, kind.versions = export.IstioGroup, []string{"v1", "v1beta1", "v1alpha3"} // with the same fields
+	istio := func(kind mirror.Kind) *mirror.Mirror {
+		kind.Group, kind.Versions = export.IstioGroup, []string{"v1", "v1beta1", "v1alpha3"} // with the same fields
 		return add(kind)
 	}
-	k.entries = istio(kind{
-		name: "ServiceEntry", resource: "serviceentries", trim: convertTransform(func(e *export.ServiceEntry) { e.Bound(o) }), changed: typedHandler(k.entryChanged),
-		indexers: cache.Indexers{byClaim: typedIndex(func(e *export.ServiceEntry) []string {
+	k.entries = istio(mirror.Kind{
+		Name: "ServiceEntry", Resource: "serviceentries", Trim: convertTransform(func(e *export.ServiceEntry) { e.Bound(o) }), Changed: typedHandler(k.entryChanged),
+		Indexers: cache.Indexers{byClaim: typedIndex(func(e *export.ServiceEntry) []string {
 			if e.Declared() {
 				return []string{claimKey(e, o).String()}
 			}
@@ -40,16 +41,16 @@ func (k *kinds) addIstio(add func(kind) *mirror) {
 			return nil
 		})},
 	})
-	k.workloads = istio(kind{name: "WorkloadEntry", resource: "workloadentries", trim: convertTransform[export.WorkloadEntry](nil), indexers: inNamespace, changed: typedHandler(k.workloadChanged)})
+	k.workloads = istio(mirror.Kind{Name: "WorkloadEntry", Resource: "workloadentries", Trim: convertTransform[export.WorkloadEntry](nil), Indexers: inNamespace, Changed: typedHandler(k.workloadChanged)})
 	if k.source.cfg.Feed != nil {
-		k.pods = add(kind{name: "Pod", trim: podWorkload, indexers: inNamespace, changed: typedHandler(k.workloadChanged)})
+		k.pods = add(mirror.Kind{Name: "Pod", Trim: podWorkload, Indexers: inNamespace, Changed: typedHandler(k.workloadChanged)})
 	}
-	k.groups = istio(kind{name: "WorkloadGroup", resource: "workloadgroups", trim: convertTransform[export.WorkloadGroup](nil), indexers: inNamespace, changed: typedHandler(func(g *export.WorkloadGroup) {
+	k.groups = istio(mirror.Kind{Name: "WorkloadGroup", Resource: "workloadgroups", Trim: convertTransform[export.WorkloadGroup](nil), Indexers: inNamespace, Changed: typedHandler(func(g *export.WorkloadGroup) {
 		k.enqueueSelecting(g.Namespace, func(e *export.ServiceEntry) bool { return e.Groups(g) })
 	})})
-	k.rules = istio(kind{
-		name: "DestinationRule", resource: "destinationrules", trim: convertTransform(func(r *export.DestinationRule) { r.Bound(o) }),
-		changed: typedHandler(func(r *export.DestinationRule) { k.enqueue(cache.NewObjectName(r.Namespace, rulePrefix+r.Name)) }),
+	k.rules = istio(mirror.Kind{
+		Name: "DestinationRule", Resource: "destinationrules", Trim: convertTransform(func(r *export.DestinationRule) { r.Bound(o) }),
+		Changed: typedHandler(func(r *export.DestinationRule) { k.enqueue(cache.NewObjectName(r.Namespace, rulePrefix+r.Name)) }),
 	})
 }
 

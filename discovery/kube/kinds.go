@@ -2,6 +2,7 @@ package kube
 
 import (
 	"cmp"
+	"maps"
 	"slices"
 	"strings"
 
@@ -14,6 +15,7 @@ import (
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/discovery/export"
 	"github.com/isthmus-dns/isthmus/discovery/kube/internal/managed"
+	"github.com/isthmus-dns/isthmus/discovery/kube/internal/mirror"
 )
 
 // mcsGroup is the API group of ServiceExport and ServiceImport.
@@ -37,15 +39,15 @@ var clusterItem = cache.ObjectName{}
 type kinds struct {
 	source  *Source
 	enqueue func(cache.ObjectName)
-	all     []*mirror
+	all     []*mirror.Mirror
 
-	services, slices, nodes                    *mirror
-	exports, ingresses, serviceCIDRs, gateways *mirror
-	listenerSets, entries, workloads           *mirror
-	groups, rules                              *mirror // WorkloadGroups and DestinationRules
-	pods                                       *mirror // nil with an API server, which may have 100,000
-	namespaces                                 *mirror // nil without an API server
-	routes                                     []*mirror
+	services, slices, nodes                    *mirror.Mirror
+	exports, ingresses, serviceCIDRs, gateways *mirror.Mirror
+	listenerSets, entries, workloads           *mirror.Mirror
+	groups, rules                              *mirror.Mirror // WorkloadGroups and DestinationRules
+	pods                                       *mirror.Mirror // nil with an API server, which may have 100,000
+	namespaces                                 *mirror.Mirror // nil without an API server
+	routes                                     []*mirror.Mirror
 }
 
 // routeKinds are the kinds of routes, in the order of their names.
@@ -62,55 +64,62 @@ var routeKinds = []struct {
 
 func (s *Source) newKinds(enqueue func(cache.ObjectName)) *kinds {
 	k := &kinds{source: s, enqueue: enqueue}
-	add := func(kind kind) *mirror {
-		m := s.newMirror(kind)
+	add := func(kind mirror.Kind) *mirror.Mirror {
+		changed, indexers := kind.Changed, cache.Indexers{byMark: indexByMark}
+		maps.Copy(indexers, kind.Indexers)
+		kind.Indexers, kind.Remedy = indexers, cmp.Or(kind.Remedy, permissionRemedy(""))
+		kind.Changed = func(obj any) {
+			changed(obj)
+			s.reconciler.enqueueOwner(obj)
+		}
+		m := mirror.New(s.cluster, kind)
 		k.all = append(k.all, m)
 		return m
 	}
-	k.services = add(kind{
-		name: "Service", resource: "services", required: true, trim: trimTransform(trimService), changed: typedHandler(k.serviceChanged),
-		indexers: cache.Indexers{usesNodes: typedIndex(func(svc *corev1.Service) []string {
+	k.services = add(mirror.Kind{
+		Name: "Service", Resource: "services", Required: true, Trim: trimTransform(trimService), Changed: typedHandler(k.serviceChanged),
+		Indexers: cache.Indexers{usesNodes: typedIndex(func(svc *corev1.Service) []string {
 			if export.UsesNodes(svc) {
 				return []string{usesNodes}
 			}
 			return nil
 		}), byAddress: typedIndex(balancerAddresses)},
 	})
-	k.slices = add(kind{
-		name: "EndpointSlice", group: discoveryv1.GroupName, resource: "endpointslices", required: true, trim: trimTransform(trimSlice), changed: typedHandler(k.sliceChanged),
-		indexers: cache.Indexers{byService: typedIndex(func(slice *discoveryv1.EndpointSlice) []string {
+	k.slices = add(mirror.Kind{
+		Name: "EndpointSlice", Group: discoveryv1.GroupName, Resource: "endpointslices", Required: true, Trim: trimTransform(trimSlice), Changed: typedHandler(k.sliceChanged),
+		Indexers: cache.Indexers{byService: typedIndex(func(slice *discoveryv1.EndpointSlice) []string {
 			return []string{cache.NewObjectName(export.Owner(slice)).String()}
 		})},
 	})
-	k.nodes = add(kind{name: "Node", resource: "nodes", required: true, trim: trimTransform(trimNode), changed: typedHandler(k.nodeChanged)})
-	k.exports = add(kind{
-		name: "ServiceExport", group: mcsGroup, resource: "serviceexports", versions: []string{"v1beta1", "v1alpha1"}, required: true,
-		trim: convertTransform[serviceExport](nil), changed: typedHandler(func(e *serviceExport) { enqueue(cache.NewObjectName(e.Namespace, e.Name)) }),
+	k.nodes = add(mirror.Kind{Name: "Node", Resource: "nodes", Required: true, Trim: trimTransform(trimNode), Changed: typedHandler(k.nodeChanged)})
+	k.exports = add(mirror.Kind{
+		Name: "ServiceExport", Group: mcsGroup, Resource: "serviceexports", Versions: []string{"v1beta1", "v1alpha1"}, Required: true,
+		Trim: convertTransform[serviceExport](nil), Changed: typedHandler(func(e *serviceExport) { enqueue(cache.NewObjectName(e.Namespace, e.Name)) }),
 	})
-	k.ingresses = add(kind{
-		name: "Ingress", group: networkingv1.GroupName, resource: "ingresses", trim: trimTransform(trimIngress), changed: typedHandler(k.ingressChanged),
-		indexers: cache.Indexers{byBackend: typedIndex(ingressBackends)},
+	k.ingresses = add(mirror.Kind{
+		Name: "Ingress", Group: networkingv1.GroupName, Resource: "ingresses", Trim: trimTransform(trimIngress), Changed: typedHandler(k.ingressChanged),
+		Indexers: cache.Indexers{byBackend: typedIndex(ingressBackends)},
 	})
-	k.serviceCIDRs = add(kind{ // Kubernetes 1.33 and later
-		name: "ServiceCIDR", group: networkingv1.GroupName, resource: "servicecidrs", trim: trimTransform(trimServiceCIDR), changed: func(any) { enqueue(clusterItem) },
+	k.serviceCIDRs = add(mirror.Kind{ // Kubernetes 1.33 and later
+		Name: "ServiceCIDR", Group: networkingv1.GroupName, Resource: "servicecidrs", Trim: trimTransform(trimServiceCIDR), Changed: func(any) { enqueue(clusterItem) },
 	})
-	k.gateways = add(kind{
-		name: "Gateway", group: export.GatewayGroup, resource: "gateways", versions: []string{"v1", "v1beta1"},
-		trim: convertTransform[export.Gateway](nil), changed: typedHandler(k.gatewayChanged),
+	k.gateways = add(mirror.Kind{
+		Name: "Gateway", Group: export.GatewayGroup, Resource: "gateways", Versions: []string{"v1", "v1beta1"},
+		Trim: convertTransform[export.Gateway](nil), Changed: typedHandler(k.gatewayChanged),
 	})
-	k.listenerSets = add(kind{
-		name: "ListenerSet", group: export.GatewayGroup, resource: "listenersets", versions: []string{"v1"},
-		trim: convertTransform[export.Gateway](nil), changed: typedHandler(k.parentChanged),
-		indexers: cache.Indexers{byParent: typedIndex(func(set *export.Gateway) []string {
+	k.listenerSets = add(mirror.Kind{
+		Name: "ListenerSet", Group: export.GatewayGroup, Resource: "listenersets", Versions: []string{"v1"},
+		Trim: convertTransform[export.Gateway](nil), Changed: typedHandler(k.parentChanged),
+		Indexers: cache.Indexers{byParent: typedIndex(func(set *export.Gateway) []string {
 			return []string{set.Spec.ParentRef.In(set.Namespace).Object.String()}
 		})},
 	})
 	k.addIstio(add)
 	for _, r := range routeKinds {
-		k.routes = append(k.routes, add(kind{
-			name: r.name, group: export.GatewayGroup, resource: r.resource, versions: r.versions,
-			trim: convertTransform(func(route *export.Route) { route.Kind = r.name }), changed: typedHandler(k.routeChanged),
-			indexers: cache.Indexers{
+		k.routes = append(k.routes, add(mirror.Kind{
+			Name: r.name, Group: export.GatewayGroup, Resource: r.resource, Versions: r.versions,
+			Trim: convertTransform(func(route *export.Route) { route.Kind = r.name }), Changed: typedHandler(k.routeChanged),
+			Indexers: cache.Indexers{
 				byBackend: typedIndex(func(r *export.Route) []string { return objectNames(r.Backends()) }),
 				byParent:  typedIndex(func(r *export.Route) []string { return objectNames(r.Parents()) }),
 				byHost:    typedIndex(func(r *export.Route) []string { return r.Spec.Hostnames }),
@@ -119,17 +128,17 @@ func (s *Source) newKinds(enqueue func(cache.ObjectName)) *kinds {
 	}
 	if s.cfg.Feed == nil || s.cfg.MCS != nil {
 		wanted := func() bool { return s.settings().MCS }
-		k.namespaces = add(kind{name: "Namespace", resource: "namespaces", enabled: wanted, trim: trimTransform(func(n *corev1.Namespace) {
+		k.namespaces = add(mirror.Kind{Name: "Namespace", Resource: "namespaces", Enabled: wanted, Remedy: permissionRemedy(mcsSetting), Trim: trimTransform(func(n *corev1.Namespace) {
 			trimMeta(&n.ObjectMeta)
 			n.Spec, n.Status = corev1.NamespaceSpec{}, corev1.NamespaceStatus{}
-		}), changed: func(any) {}})
-		add(kind{
-			name: "ServiceImport", group: mcsGroup, resource: "serviceimports", versions: []string{"v1beta1"}, enabled: wanted,
-			trim: convertTransform(func(i *mcsv1beta1.ServiceImport) {
+		}), Changed: func(any) {}})
+		add(mirror.Kind{
+			Name: "ServiceImport", Group: mcsGroup, Resource: "serviceimports", Versions: []string{"v1beta1"}, Enabled: wanted, Remedy: permissionRemedy(mcsSetting),
+			Trim: convertTransform(func(i *mcsv1beta1.ServiceImport) {
 				if !managed.HasMark(i.Annotations) {
 					i.Spec = mcsv1beta1.ServiceImportSpec{}
 				}
-			}), changed: func(any) {},
+			}), Changed: func(any) {},
 		})
 	}
 	return k

@@ -14,22 +14,23 @@ import (
 
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/discovery/export"
+	"github.com/isthmus-dns/isthmus/discovery/kube/internal/mirror"
 )
 
 // getObject returns the object of that key, nil if there is none.
-func getObject[T any](m *mirror, key string) *T {
+func getObject[T any](m *mirror.Mirror, key string) *T {
 	obj, _, _ := m.GetByKey(key) // its error is always nil
 	t, _ := obj.(*T)
 	return t
 }
 
 // finder returns a function that finds objects of a kind.
-func finder[T any](m *mirror) func(export.Object) *T {
+func finder[T any](m *mirror.Mirror) func(export.Object) *T {
 	return func(at export.Object) *T { return getObject[T](m, at.String()) }
 }
 
 // listByIndex returns the objects under a value of an index.
-func listByIndex[T any](m *mirror, index, value string) []T {
+func listByIndex[T any](m *mirror.Mirror, index, value string) []T {
 	objs, _ := m.ByIndex(index, value) // only an index that doesn't exist is an error
 	return filterByType[T](objs)
 }
@@ -45,8 +46,8 @@ func filterByType[T any](objs []any) []T {
 }
 
 // mirrorFor returns the mirror of a kind, nil if the source doesn't read it.
-func (k *kinds) mirrorFor(kind string) *mirror {
-	if i := slices.IndexFunc(k.all, func(m *mirror) bool { return m.name == kind }); i >= 0 {
+func (k *kinds) mirrorFor(kind string) *mirror.Mirror {
+	if i := slices.IndexFunc(k.all, func(m *mirror.Mirror) bool { return m.Name == kind }); i >= 0 {
 		return k.all[i]
 	}
 	return nil

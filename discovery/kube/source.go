@@ -25,6 +25,7 @@ import (
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/discovery/kube/internal/apiserver"
 	"github.com/isthmus-dns/isthmus/discovery/kube/internal/lease"
+	"github.com/isthmus-dns/isthmus/discovery/kube/internal/mirror"
 	"github.com/isthmus-dns/isthmus/discovery/lognews"
 )
 
@@ -45,6 +46,7 @@ type Source struct {
 	metrics    *metrics
 	controller *controller
 	reconciler *reconciler
+	cluster    *mirror.Cluster
 	candidate  *lease.Candidate
 }
 
@@ -73,7 +75,9 @@ func New(cfg Config) (*Source, error) {
 		maps.Copy(makers, cfg.Makers)
 		cfg.Makers = makers
 	}
-	s.cfg = cfg
+	s.cfg, s.cluster = cfg, &mirror.Cluster{
+		Client: cfg.Client, Dynamic: cfg.Dynamic, Namespace: cfg.Namespace, DiscoverEvery: cfg.DiscoverEvery, Log: cfg.Logger, Forbidden: m.forbidden, WatchErrors: m.watchErrors,
+	}
 	s.reconciler = newReconciler(s)
 	s.controller = newController(s)
 	return s, nil
@@ -126,22 +130,23 @@ func (w *controller) startAndSync(ctx context.Context, wg *sync.WaitGroup) bool 
 	feed := w.source.cfg.Feed
 	if feed == nil {
 		for _, m := range w.kinds.all {
-			wg.Go(func() { m.run(ctx) })
+			wg.Go(func() { m.Run(ctx) })
 		}
-		if w.source.cfg.Pods != nil {
-			wg.Go(func() { w.source.followPods(ctx) })
+		if index := w.source.cfg.Pods; index != nil {
+			wg.Go(func() { (&mirror.Pods{Cluster: w.source.cluster, Index: index}).Run(ctx) })
 		}
 		return w.waitForSync(ctx)
 	}
 	stores, fed := map[string]Store{}, make(chan struct{})
 	for _, m := range w.kinds.all {
-		stores[m.name] = m
+		stores[m.Name] = m
 	}
 	if index := w.source.cfg.Pods; index != nil {
-		stores["Pod"] = fedPods{stores["Pod"], index}
+		store := mirror.FedPods{Mirror: w.kinds.pods, Index: index}
+		stores["Pod"] = store
 		wg.Go(func() {
 			if waitFor(ctx, fed) {
-				w.source.confirmFedPods(ctx)
+				store.Confirm(ctx)
 			}
 		})
 	}
@@ -179,14 +184,14 @@ func (w *controller) waitForSync(ctx context.Context) bool {
 		}
 	}
 	for _, m := range w.kinds.all {
-		if m.required && !waitFor(ctx, m.synced) {
+		if m.Required && !waitFor(ctx, m.Synced) {
 			return false
 		}
 	}
 	within, cancel := context.WithTimeout(ctx, optionalSyncTimeout)
 	defer cancel()
 	for _, m := range w.kinds.all {
-		if !waitFor(within, m.synced) && ctx.Err() == nil {
+		if !waitFor(within, m.Synced) && ctx.Err() == nil {
 			w.source.log.Warn("kind not listed yet, continuing without it", slog.String("kind", m.String()))
 		}
 	}

@@ -1,4 +1,4 @@
-package kube
+package mirror
 
 import (
 	"cmp"
@@ -65,16 +65,22 @@ func hasFinished(pod *corev1.Pod) bool {
 			!slices.ContainsFunc(s.ContainerStatuses, mayRun) && !slices.ContainsFunc(s.InitContainerStatuses, mayRun)
 }
 
-// followPods keeps Config.Pods equal to the API server's Pods until ctx ends.
-func (s *Source) followPods(ctx context.Context) {
-	lw := cache.NewListWatchFromClient(s.cfg.Client.CoreV1().RESTClient(), "pods", metav1.NamespaceAll, livePods)
+// Pods fills an index with the Pods of a cluster.
+type Pods struct {
+	*Cluster
+	Index *pods.Index
+}
+
+// Run keeps the index equal to the API server's Pods until ctx ends.
+func (p *Pods) Run(ctx context.Context) {
+	lw := cache.NewListWatchFromClient(p.Client.CoreV1().RESTClient(), "pods", metav1.NamespaceAll, livePods)
 	for refusals, backoff := 0, requestBackoff; ; {
-		version, err := s.listPods(ctx, lw)
+		version, err := p.listPods(ctx, lw)
 		if err == nil {
 			refusals, backoff = 0, requestBackoff
 		}
 		for err == nil && ctx.Err() == nil {
-			version, err = s.watchPods(ctx, lw, version)
+			version, err = p.watchPods(ctx, lw, version)
 		}
 		pause := backoff.Step()
 		switch {
@@ -82,17 +88,17 @@ func (s *Source) followPods(ctx context.Context) {
 			return
 		case apierrors.IsForbidden(err):
 			// An API server that starts forbids everything for a moment, so a known list is left to expire.
-			if time.Since(s.cfg.Pods.State().Confirmed) > pods.KeepFor {
-				s.cfg.Pods.SetState(pods.State{Disabled: true})
-				s.cfg.Pods.Replace(nil)
+			if time.Since(p.Index.State().Confirmed) > pods.KeepFor {
+				p.Index.SetState(pods.State{Disabled: true})
+				p.Index.Replace(nil)
 			}
 			if refusals++; refusals == 2 {
-				s.log.Info("listing Pods is forbidden, so local clients match only rules for the whole cluster: " +
+				p.Log.Info("listing Pods is forbidden, so local clients match only rules for the whole cluster: " +
 					"run `isthmus connect`, set the chart value podIdentity, or apply deploy/components/pod-identity")
 			}
-			pause = min(time.Second<<min(refusals-1, 10), s.cfg.DiscoverEvery)
+			pause = min(time.Second<<min(refusals-1, 10), p.DiscoverEvery)
 		default:
-			s.log.Debug("Pods not watched, retrying", slog.Any("error", err))
+			p.Log.Debug("Pods not watched, retrying", slog.Any("error", err))
 		}
 		if !apiserver.Sleep(ctx, pause) {
 			return
@@ -101,7 +107,7 @@ func (s *Source) followPods(ctx context.Context) {
 }
 
 // listPods replaces the index, and returns the resource version of the list.
-func (s *Source) listPods(ctx context.Context, lw *cache.ListWatch) (version string, _ error) {
+func (p *Pods) listPods(ctx context.Context, lw *cache.ListWatch) (version string, _ error) {
 	all, seconds := map[pods.Key]*pods.Pod{}, int64(podListTimeout/time.Second)
 	for o := (metav1.ListOptions{Limit: podPage, TimeoutSeconds: &seconds}); ; {
 		obj, err := lw.ListWithContext(ctx, o)
@@ -110,12 +116,12 @@ func (s *Source) listPods(ctx context.Context, lw *cache.ListWatch) (version str
 			return "", cmp.Or(err, errNoPods)
 		}
 		for i := range page.Items {
-			if c := podChange(&page.Items[i]); c.Pod != nil {
-				all[c.Key] = c.Pod
+			if change := podChange(&page.Items[i]); change.Pod != nil {
+				all[change.Key] = change.Pod
 			}
 		}
 		if o.Continue = page.Continue; o.Continue == "" {
-			s.cfg.Pods.Replace(all)
+			p.Index.Replace(all)
 			return page.ResourceVersion, nil
 		}
 	}
@@ -124,7 +130,7 @@ func (s *Source) listPods(ctx context.Context, lw *cache.ListWatch) (version str
 var errNoPods = errors.New("the response has no Pods")
 
 // watchPods applies the events of one watch, and confirms the index while that is open. It returns the version to continue from.
-func (s *Source) watchPods(ctx context.Context, lw *cache.ListWatch, version string) (string, error) {
+func (p *Pods) watchPods(ctx context.Context, lw *cache.ListWatch, version string) (string, error) {
 	ctx, cancel := context.WithTimeout(ctx, podWatchTimeout+pods.FreshFor)
 	defer cancel()
 	ctx = apiserver.WithFailureHook(ctx, cancel) // client-go would retry, but after an outage only a new list is reliable: see errRelist
@@ -137,16 +143,16 @@ func (s *Source) watchPods(ctx context.Context, lw *cache.ListWatch, version str
 	var confirming sync.WaitGroup
 	defer confirming.Wait()
 	defer cancel()
-	confirming.Go(func() { s.confirmPods(ctx) })
+	confirming.Go(func() { p.confirmPods(ctx) })
 	for event := range w.ResultChan() {
 		pod, ok := event.Object.(*corev1.Pod)
 		switch {
 		case !ok:
 			return "", apierrors.FromObject(event.Object)
 		case event.Type == apiwatch.Deleted:
-			s.cfg.Pods.Apply(pods.Change{Key: pods.Key{Namespace: pod.Namespace, Name: pod.Name}})
+			p.Index.Apply(pods.Change{Key: pods.Key{Namespace: pod.Namespace, Name: pod.Name}})
 		case event.Type != apiwatch.Bookmark:
-			s.cfg.Pods.Apply(podChange(pod))
+			p.Index.Apply(podChange(pod))
 		}
 		version = pod.ResourceVersion
 	}
@@ -158,46 +164,46 @@ func (s *Source) watchPods(ctx context.Context, lw *cache.ListWatch, version str
 
 // confirmPods marks the Pods as current whenever the API server responds, until ctx ends. A watch stays open for 45 s after its
 // packets have begun to vanish, but these requests share its HTTP/2 connection.
-func (s *Source) confirmPods(ctx context.Context) {
+func (p *Pods) confirmPods(ctx context.Context) {
 	// The first pause lets the watch deliver what it has missed.
 	for pause := confirmInterval / 10; apiserver.Sleep(ctx, pause); pause = confirmInterval {
 		asked := time.Now()
-		if err := s.cfg.Client.CoreV1().RESTClient().Get().AbsPath("/version").Do(ctx).Error(); !apiserver.IsUnreachable(err) {
-			s.cfg.Pods.SetState(pods.State{Confirmed: asked})
+		if err := p.Client.CoreV1().RESTClient().Get().AbsPath("/version").Do(ctx).Error(); !apiserver.IsUnreachable(err) {
+			p.Index.SetState(pods.State{Confirmed: asked})
 		}
 	}
 }
 
-// fedPods passes the Pods of a Feed to the index too.
-type fedPods struct {
-	Store
-	index *pods.Index
+// FedPods passes the Pods of a Feed to the index too.
+type FedPods struct {
+	*Mirror
+	Index *pods.Index
 }
 
-// Update implements Store.
-func (f fedPods) Update(obj any) error {
+// Update implements kube.Store.
+func (f FedPods) Update(obj any) error {
 	if pod, ok := obj.(*corev1.Pod); ok {
-		f.index.Apply(podChange(pod))
+		f.Index.Apply(podChange(pod))
 	}
-	return f.Store.Update(obj)
+	return f.Mirror.Update(obj)
 }
 
-// Delete implements Store.
-func (f fedPods) Delete(obj any) error {
+// Delete implements kube.Store.
+func (f FedPods) Delete(obj any) error {
 	if m, err := meta.Accessor(obj); err == nil {
-		f.index.Apply(pods.Change{Key: pods.Key{Namespace: m.GetNamespace(), Name: m.GetName()}})
+		f.Index.Apply(pods.Change{Key: pods.Key{Namespace: m.GetNamespace(), Name: m.GetName()}})
 	}
-	return f.Store.Delete(obj)
+	return f.Mirror.Delete(obj)
 }
 
-// confirmFedPods marks the Pods of a Feed as current until ctx ends. A Feed without Pods identifies no client, so none waits for that.
-func (s *Source) confirmFedPods(ctx context.Context) {
+// Confirm marks the Pods of a Feed as current until ctx ends. A Feed without Pods identifies no client, so none waits for that.
+func (f FedPods) Confirm(ctx context.Context) {
 	for {
 		state := pods.State{Confirmed: time.Now()}
-		if len(s.controller.kinds.pods.ListKeys()) == 0 {
+		if len(f.ListKeys()) == 0 {
 			state = pods.State{Disabled: true}
 		}
-		if s.cfg.Pods.SetState(state); !apiserver.Sleep(ctx, confirmInterval) {
+		if f.Index.SetState(state); !apiserver.Sleep(ctx, confirmInterval) {
 			return
 		}
 	}

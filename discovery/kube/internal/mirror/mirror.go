@@ -1,4 +1,6 @@
-package kube
+// Package mirror caches the objects of an API server or a Feed, and keeps them through outages and missing permissions. The caller
+// says how each kind is trimmed and indexed, and what depends on it.
+package mirror
 
 import (
 	"context"
@@ -10,6 +12,7 @@ import (
 	"time"
 
 	"github.com/go-logr/logr"
+	"github.com/prometheus/client_golang/prometheus"
 	corev1 "k8s.io/api/core/v1"
 	discoveryv1 "k8s.io/api/discovery/v1"
 	networkingv1 "k8s.io/api/networking/v1"
@@ -20,11 +23,13 @@ import (
 	"k8s.io/apimachinery/pkg/runtime/schema"
 	"k8s.io/apimachinery/pkg/util/wait"
 	apiwatch "k8s.io/apimachinery/pkg/watch"
+	"k8s.io/client-go/dynamic"
 	"k8s.io/client-go/tools/cache"
 	"k8s.io/klog/v2"
 
 	"github.com/isthmus-dns/isthmus/discovery/kube/internal/apiserver"
 	"github.com/isthmus-dns/isthmus/discovery/kube/internal/managed"
+	"github.com/isthmus-dns/isthmus/discovery/kube/kubernetes"
 )
 
 // requestBackoff applies to failed requests. client-go's default grows to a minute, and after an outage changes would be missed for as long.
@@ -38,31 +43,43 @@ const enabledPollInterval = time.Second
 // four minutes.
 const maxNotFound = 12
 
-// kind is a kind of object that the source reads.
-type kind struct {
-	name            string // as in a manifest: "Service"
-	group, resource string
-	versions        []string // in the order of preference
-	// required kinds decide which services are exported. Nothing is published before they are listed, because services would be removed in
+// Cluster is what all mirrors of a cluster share.
+type Cluster struct {
+	Client        kubernetes.Interface
+	Dynamic       dynamic.Interface
+	Namespace     string        // the watcher's
+	DiscoverEvery time.Duration // the longest pause after a refusal
+	Log           *slog.Logger
+	Forbidden     *prometheus.GaugeVec   // by resource
+	WatchErrors   *prometheus.CounterVec // by resource
+}
+
+// Kind is a kind of object that the source reads.
+type Kind struct {
+	Name            string // as in a manifest: "Service"
+	Group, Resource string
+	Versions        []string // in the order of preference
+	// Required kinds decide which services are exported. Nothing is published before they are listed, because services would be removed in
 	// all clusters. Other kinds only provide gateways.
-	required bool
-	enabled  func() bool // reports whether the kind is read by now; nil: always
-	trim     cache.TransformFunc
-	indexers cache.Indexers
-	changed  func(obj any) // enqueues what depends on an object
+	Required bool
+	Enabled  func() bool // reports whether the kind is read by now; nil: always
+	Trim     cache.TransformFunc
+	Indexers cache.Indexers
+	Remedy   string        // how to get the permission to list it
+	Changed  func(obj any) // enqueues what depends on an object
 }
 
-func (k *kind) String() string {
-	return schema.GroupResource{Group: k.group, Resource: k.resource}.String()
+func (k *Kind) String() string {
+	return schema.GroupResource{Group: k.Group, Resource: k.Resource}.String()
 }
 
-// mirror caches the objects of one kind. A client-go Reflector or a Feed fills it.
-type mirror struct {
-	kind
+// Mirror caches the objects of one kind. A client-go Reflector or a Feed fills it.
+type Mirror struct {
+	Kind
 	cache.Indexer
-	source     *Source
-	synced     chan struct{} // closed when the objects are listed, or when it is clear that they can't be
-	markSynced func()        // closes synced
+	cluster    *Cluster
+	Synced     chan struct{} // closed when the objects are listed, or when it is clear that they can't be
+	markSynced func()        // closes Synced
 
 	// The Reflector's goroutine owns the rest.
 	problem      string // why the last request failed, as it was logged; "" for none
@@ -74,19 +91,16 @@ type mirror struct {
 // the last seen version would then miss changes permanently, and a list that is at least as new might block as long.
 var errRelist = apierrors.NewResourceExpired("the API server was unreachable: relisting")
 
-func (s *Source) newMirror(k kind) *mirror {
-	if k.indexers == nil {
-		k.indexers = cache.Indexers{}
-	}
-	k.indexers[byMark] = indexByMark
-	m := &mirror{kind: k, source: s, Indexer: cache.NewIndexer(cache.MetaNamespaceKeyFunc, k.indexers), synced: make(chan struct{})}
-	m.markSynced = sync.OnceFunc(func() { close(m.synced) })
+// New returns an empty mirror.
+func New(c *Cluster, k Kind) *Mirror {
+	m := &Mirror{Kind: k, cluster: c, Indexer: cache.NewIndexer(cache.MetaNamespaceKeyFunc, k.Indexers), Synced: make(chan struct{})}
+	m.markSynced = sync.OnceFunc(func() { close(m.Synced) })
 	return m
 }
 
-// run lists and watches until ctx ends. While the API server is unreachable, the cached objects stay.
-func (m *mirror) run(ctx context.Context) {
-	for m.enabled != nil && !m.enabled() {
+// Run lists and watches until ctx ends. While the API server is unreachable, the cached objects stay.
+func (m *Mirror) Run(ctx context.Context) {
+	for m.Enabled != nil && !m.Enabled() {
 		m.markSynced()
 		if !apiserver.Sleep(ctx, enabledPollInterval) {
 			return
@@ -120,11 +134,11 @@ func (m *mirror) run(ctx context.Context) {
 			return w, err
 		},
 	}
-	cache.NewReflectorWithOptions(lw, nil, m, cache.ReflectorOptions{Name: m.resource, TypeDescription: m.name, Backoff: &requestBackoff}).RunWithContext(ctx)
+	cache.NewReflectorWithOptions(lw, nil, m, cache.ReflectorOptions{Name: m.Resource, TypeDescription: m.Name, Backoff: &requestBackoff}).RunWithContext(ctx)
 }
 
 // send sends a request in the API version that is currently preferred. lists is true if it requests all objects.
-func (m *mirror) send(ctx context.Context, lists bool, request func(context.Context, *cache.ListWatch) error) error {
+func (m *Mirror) send(ctx context.Context, lists bool, request func(context.Context, *cache.ListWatch) error) error {
 	failed := false
 	ctx = apiserver.WithFailureHook(ctx, func() { failed = true })
 	lw, err := m.client(ctx)
@@ -137,9 +151,9 @@ func (m *mirror) send(ctx context.Context, lists bool, request func(context.Cont
 }
 
 // client returns access to the kind. Built-in kinds come as protobuf.
-func (m *mirror) client(ctx context.Context) (*cache.ListWatch, error) {
+func (m *Mirror) client(ctx context.Context) (*cache.ListWatch, error) {
 	var builtin cache.Getter
-	switch client := m.source.cfg.Client; m.group {
+	switch client := m.cluster.Client; m.Group {
 	case corev1.GroupName:
 		builtin = client.CoreV1().RESTClient()
 	case discoveryv1.GroupName:
@@ -151,38 +165,38 @@ func (m *mirror) client(ctx context.Context) (*cache.ListWatch, error) {
 		if err != nil {
 			return nil, err
 		}
-		objects := m.source.cfg.Dynamic.Resource(schema.GroupVersionResource{Group: m.group, Version: version, Resource: m.resource})
+		objects := m.cluster.Dynamic.Resource(schema.GroupVersionResource{Group: m.Group, Version: version, Resource: m.Resource})
 		return &cache.ListWatch{
 			ListWithContextFunc:  func(ctx context.Context, o metav1.ListOptions) (runtime.Object, error) { return objects.List(ctx, o) },
 			WatchFuncWithContext: objects.Watch,
 		}, nil
 	}
-	return cache.NewListWatchFromClient(builtin, m.resource, metav1.NamespaceAll, fields.Everything()), nil
+	return cache.NewListWatchFromClient(builtin, m.Resource, metav1.NamespaceAll, fields.Everything()), nil
 }
 
 // servedVersion returns the preferred version that the API server has of a CRD's kind.
-func (m *mirror) servedVersion(ctx context.Context) (string, error) {
-	for _, version := range m.versions {
-		gv := schema.GroupVersion{Group: m.group, Version: version}
-		list, err := m.source.cfg.Client.Discovery().ServerResourcesForGroupVersionWithContext(ctx, gv.String())
+func (m *Mirror) servedVersion(ctx context.Context) (string, error) {
+	for _, version := range m.Versions {
+		gv := schema.GroupVersion{Group: m.Group, Version: version}
+		list, err := m.cluster.Client.Discovery().ServerResourcesForGroupVersionWithContext(ctx, gv.String())
 		if err != nil && !apierrors.IsNotFound(err) {
 			return "", fmt.Errorf("resources of %s: %w", gv, err)
 		}
-		if err == nil && slices.ContainsFunc(list.APIResources, func(r metav1.APIResource) bool { return r.Name == m.resource }) {
+		if err == nil && slices.ContainsFunc(list.APIResources, func(r metav1.APIResource) bool { return r.Name == m.Resource }) {
 			return version, nil
 		}
 	}
-	return "", apierrors.NewNotFound(schema.GroupResource{Group: m.group, Resource: m.resource}, "")
+	return "", apierrors.NewNotFound(schema.GroupResource{Group: m.Group, Resource: m.Resource}, "")
 }
 
 // recordResult records and logs the result of a request. If a retry would be refused too, it sleeps for up to DiscoverEvery.
-func (m *mirror) recordResult(ctx context.Context, err error) {
+func (m *Mirror) recordResult(ctx context.Context, err error) {
 	forbidden := apierrors.IsForbidden(err) || apierrors.IsUnauthorized(err)
 	switch {
 	case err == nil:
 		m.logOnChange(slog.LevelInfo, "", nil)
 		m.refused = 0
-		m.source.metrics.forbidden.WithLabelValues(m.resource).Set(0)
+		m.cluster.Forbidden.WithLabelValues(m.Resource).Set(0)
 		return
 	case ctx.Err() != nil, apierrors.IsInvalid(err), apierrors.IsResourceExpired(err), apierrors.IsGone(err):
 		return // the Reflector relists
@@ -194,41 +208,41 @@ func (m *mirror) recordResult(ctx context.Context, err error) {
 		}
 	case forbidden && m.refused == 0: // an API server that starts forbids everything for a moment
 		m.refused++
-	case forbidden && m.enabled != nil:
-		m.logOnChange(slog.LevelWarn, "listing this kind is forbidden, so ServiceImports are not created: "+permissionRemedy(mcsSetting), err)
+	case forbidden && m.Enabled != nil:
+		m.logOnChange(slog.LevelWarn, "listing this kind is forbidden, so ServiceImports are not created: "+m.Remedy, err)
 		m.refused++
 		m.markSynced()
 	case forbidden:
-		m.source.metrics.forbidden.WithLabelValues(m.resource).Set(1)
-		if m.required {
+		m.cluster.Forbidden.WithLabelValues(m.Resource).Set(1)
+		if m.Required {
 			m.logOnChange(slog.LevelError, "listing this kind is forbidden, and exports depend on it: nothing new is published until the ClusterRole "+
-				"isthmus-watcher allows list and watch: "+permissionRemedy(""), err)
+				"isthmus-watcher allows list and watch: "+m.Remedy, err)
 		} else {
 			m.logOnChange(slog.LevelWarn, "listing this kind is forbidden, continuing with cached objects: to use its gateways and services, "+
-				"allow the ClusterRole isthmus-watcher to list and watch it: "+permissionRemedy(""), err)
+				"allow the ClusterRole isthmus-watcher to list and watch it: "+m.Remedy, err)
 		}
-		if m.refused++; !m.required {
+		if m.refused++; !m.Required {
 			m.markSynced()
 		}
 	case apierrors.IsTooManyRequests(err): // client-go has retried ten times
 		m.logOnChange(slog.LevelWarn, "API server is throttling requests, retrying", err)
 	case apiserver.IsUnreachable(err):
 		level := slog.LevelWarn
-		if !m.required { // a few lines are enough
+		if !m.Required { // a few lines are enough
 			level = slog.LevelDebug
 		}
 		m.logOnChange(level, "API server unreachable", err)
 	default:
 		m.logOnChange(slog.LevelWarn, "kind can't be listed, retrying: check its CRD and the API server", err)
 	}
-	m.source.metrics.watchErrors.WithLabelValues(m.resource).Inc()
+	m.cluster.WatchErrors.WithLabelValues(m.Resource).Inc()
 	if forbidden || apierrors.IsNotFound(err) {
-		apiserver.Sleep(ctx, min(time.Second<<min(m.refused-1, 10), m.source.cfg.DiscoverEvery))
+		apiserver.Sleep(ctx, min(time.Second<<min(m.refused-1, 10), m.cluster.DiscoverEvery))
 	}
 }
 
 // logOnChange logs why requests fail, once until that changes.
-func (m *mirror) logOnChange(level slog.Level, problem string, err error) {
+func (m *Mirror) logOnChange(level slog.Level, problem string, err error) {
 	if problem == m.problem {
 		return
 	}
@@ -240,17 +254,17 @@ func (m *mirror) logOnChange(level slog.Level, problem string, err error) {
 	if problem == "" {
 		problem = "kind is listed now"
 	}
-	m.source.log.Log(context.Background(), level, problem, attrs...)
+	m.cluster.Log.Log(context.Background(), level, problem, attrs...)
 }
 
-// Update implements [cache.ReflectorStore] and [Store]. It ignores changes of fields that the source does not read, such as a node's
+// Update implements [cache.ReflectorStore] and kube.Store. It ignores changes of fields that the source does not read, such as a node's
 // heartbeat.
-func (m *mirror) Update(obj any) error {
-	obj, err := m.trim(obj)
+func (m *Mirror) Update(obj any) error {
+	obj, err := m.Trim(obj)
 	if err != nil {
 		return err
 	}
-	managed.StripForgedMark(obj, m.source.cfg.Namespace)
+	managed.StripForgedMark(obj, m.cluster.Namespace)
 	before, had, err := m.Get(obj)
 	if err != nil || had && reflect.DeepEqual(before, obj) {
 		return err
@@ -259,19 +273,17 @@ func (m *mirror) Update(obj any) error {
 		return err
 	}
 	if had {
-		m.changed(before) // a slice may have belonged to another Service
-		m.source.reconciler.enqueueOwner(before)
+		m.Changed(before) // a slice may have belonged to another Service
 	}
-	m.changed(obj)
-	m.source.reconciler.enqueueOwner(obj)
+	m.Changed(obj)
 	return nil
 }
 
 // Add implements [cache.ReflectorStore].
-func (m *mirror) Add(obj any) error { return m.Update(obj) }
+func (m *Mirror) Add(obj any) error { return m.Update(obj) }
 
-// Delete implements [cache.ReflectorStore] and [Store].
-func (m *mirror) Delete(obj any) error {
+// Delete implements [cache.ReflectorStore] and kube.Store.
+func (m *Mirror) Delete(obj any) error {
 	before, had, err := m.Get(obj)
 	if err != nil || !had {
 		return err
@@ -279,13 +291,12 @@ func (m *mirror) Delete(obj any) error {
 	if err := m.Indexer.Delete(before); err != nil {
 		return err
 	}
-	m.changed(before)
-	m.source.reconciler.enqueueOwner(before)
+	m.Changed(before)
 	return nil
 }
 
 // Replace implements [cache.ReflectorStore].
-func (m *mirror) Replace(objs []any, _ string) error {
+func (m *Mirror) Replace(objs []any, _ string) error {
 	listed := make(map[string]bool, len(objs))
 	for _, obj := range objs {
 		key, err := cache.MetaNamespaceKeyFunc(obj)
@@ -309,4 +320,17 @@ func (m *mirror) Replace(objs []any, _ string) error {
 }
 
 // Transformer implements [cache.TransformingStore]: long lists are trimmed while they arrive.
-func (m *mirror) Transformer() cache.TransformFunc { return m.trim }
+func (m *Mirror) Transformer() cache.TransformFunc { return m.Trim }
+
+// ResourceClient returns access to the objects of a kind in a namespace.
+func (m *Mirror) ResourceClient(ctx context.Context, namespace string) (dynamic.ResourceInterface, error) {
+	version := "v1" // of the built-in kinds
+	if len(m.Versions) > 0 {
+		var err error
+		if version, err = m.servedVersion(ctx); err != nil {
+			return nil, err
+		}
+	}
+	gvr := schema.GroupVersionResource{Group: m.Group, Version: version, Resource: m.Resource}
+	return m.cluster.Dynamic.Resource(gvr).Namespace(namespace), nil
+}
