@@ -26,6 +26,7 @@ import (
 	"github.com/isthmus-dns/isthmus/discovery/kube/internal/apiserver"
 	"github.com/isthmus-dns/isthmus/discovery/kube/internal/managed"
 	"github.com/isthmus-dns/isthmus/discovery/kube/internal/mirror"
+	"github.com/isthmus-dns/isthmus/discovery/kube/internal/report"
 	"github.com/isthmus-dns/isthmus/discovery/lognews"
 )
 
@@ -365,7 +366,7 @@ func (c *reconciler) remove(ctx context.Context, objects dynamic.ResourceInterfa
 	}
 	if svc, ok := o.(*corev1.Service); ok && err == nil && dryRun == nil && len(svc.Spec.LoadBalancerSourceRanges) > 0 && !managed.OwnsField(svc, "loadBalancerSourceRanges") {
 		service, _ := managed.CreatedFor(svc)
-		c.source.controller.emitEvent(cache.NewObjectName(service.Split()), serviceEvent{corev1.EventTypeWarning, "SourceRangesRemoved", fmt.Sprintf(
+		c.source.controller.emitEvent(cache.NewObjectName(service.Split()), report.Event{Type: corev1.EventTypeWarning, Reason: "SourceRangesRemoved", Message: fmt.Sprintf(
 			"Service %s was removed, and with it its loadBalancerSourceRanges, which Isthmus had not set: %s. If it is recreated, it accepts all clients "+
 				"unless `expose` in watcher.yaml has sourceRanges", svc.Name, strings.Join(svc.Spec.LoadBalancerSourceRanges, ", "))})
 	}

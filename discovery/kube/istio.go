@@ -11,6 +11,7 @@ import (
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/discovery/export"
 	"github.com/isthmus-dns/isthmus/discovery/kube/internal/mirror"
+	"github.com/isthmus-dns/isthmus/discovery/kube/internal/report"
 	"github.com/isthmus-dns/isthmus/internal/finding"
 )
 
@@ -161,7 +162,7 @@ func (w *controller) syncEntries(key cache.ObjectName, taken bool, down func(dis
 // reportEntry records and logs the status of a ServiceEntry.
 func (w *controller) reportEntry(key cache.ObjectName, result *export.Result) {
 	at, _ := parseEntryName(key)
-	v := w.newStatus(result)
+	v := report.NewStatus(result, w.options.SharesNetwork)
 	warnings, notes := result.Findings(true)
 	if export.Intended(result.Reason) {
 		v, warnings, notes = nil, nil, nil

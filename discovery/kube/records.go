@@ -18,6 +18,7 @@ import (
 
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/discovery/export"
+	"github.com/isthmus-dns/isthmus/discovery/kube/internal/report"
 	"github.com/isthmus-dns/isthmus/discovery/kube/kubernetes"
 	"github.com/isthmus-dns/isthmus/internal/finding"
 )
@@ -41,12 +42,12 @@ type controller struct {
 	local          *discovery.Cluster // the local cluster's record as it was last built
 	options        export.Options     // with the local Pod and Service CIDRs
 	addresses      addressBook
-	exported       map[cache.ObjectName]bool         // the exported Services
-	loggedProblems map[cache.ObjectName]string       // the problems that were last logged of an object
-	loggedNotes    map[cache.ObjectName]string       // and the notes
-	heldUntil      map[cache.ObjectName]time.Time    // until when gateways are held, by Service or gateway set
-	switches       map[cache.ObjectName]pathSwitch   // see switch.go
-	statuses       map[cache.ObjectName]exportStatus // of declared Services
+	exported       map[cache.ObjectName]bool          // the exported Services
+	loggedProblems map[cache.ObjectName]string        // the problems that were last logged of an object
+	loggedNotes    map[cache.ObjectName]string        // and the notes
+	heldUntil      map[cache.ObjectName]time.Time     // until when gateways are held, by Service or gateway set
+	switches       map[cache.ObjectName]pathSwitch    // see switch.go
+	statuses       map[cache.ObjectName]report.Status // of declared Services
 	reports        workqueue.TypedDelayingInterface[cache.ObjectName]
 	events         kubernetes.Recorder                     // while this replica reports
 	claims         map[cache.ObjectName][]cache.ObjectName // the ServiceEntries that claimed each service's name at its last sync
@@ -60,7 +61,7 @@ func newController(s *Source) *controller {
 	w := &controller{
 		source: s, queue: workqueue.NewTyped[cache.ObjectName](), synced: make(chan struct{}), options: s.cfg.Options,
 		exported: map[cache.ObjectName]bool{}, loggedProblems: map[cache.ObjectName]string{}, loggedNotes: map[cache.ObjectName]string{}, heldUntil: map[cache.ObjectName]time.Time{},
-		statuses: map[cache.ObjectName]exportStatus{}, claims: map[cache.ObjectName][]cache.ObjectName{}, switches: map[cache.ObjectName]pathSwitch{},
+		statuses: map[cache.ObjectName]report.Status{}, claims: map[cache.ObjectName][]cache.ObjectName{}, switches: map[cache.ObjectName]pathSwitch{},
 	}
 	w.options.TrustedNamespaces = append(slices.Clone(w.options.TrustedNamespaces), s.cfg.Namespace)
 	w.kinds = s.newKinds(w.queue.Add)
@@ -150,9 +151,9 @@ func (w *controller) syncService(key cache.ObjectName, u *discovery.Update) {
 	warnings, notes := result.Findings(export.Declared(&in, &result))
 	w.logFindings(serviceProblems, key, key.Name, warnings)
 	w.logFindings(serviceNotes, key, key.Name, notes)
-	var status *exportStatus // with `export: all`, most owners did not request the export and get no Events
+	var status *report.Status // with `export: all`, most owners did not request the export and get no Events
 	if export.Declared(&in, &result) {
-		status = w.newStatus(&result)
+		status = report.NewStatus(&result, w.options.SharesNetwork)
 	}
 	w.setStatus(key, status)
 	if entry := w.syncEntries(key, result.Service != nil, in.Down); entry != nil {

@@ -4,6 +4,7 @@ import (
 	"context"
 	"log/slog"
 	"slices"
+	"strings"
 	"sync"
 	"time"
 
@@ -23,7 +24,9 @@ import (
 	"github.com/isthmus-dns/isthmus/discovery/export"
 	"github.com/isthmus-dns/isthmus/discovery/kube/internal/apiserver"
 	"github.com/isthmus-dns/isthmus/discovery/kube/internal/managed"
+	"github.com/isthmus-dns/isthmus/discovery/kube/internal/report"
 	"github.com/isthmus-dns/isthmus/discovery/kube/kubernetes"
+	"github.com/isthmus-dns/isthmus/internal/finding"
 )
 
 const (
@@ -40,7 +43,7 @@ const (
 )
 
 // setStatus stores the export status of a Service, nil for none. The leader reports it.
-func (w *controller) setStatus(key cache.ObjectName, now *exportStatus) {
+func (w *controller) setStatus(key cache.ObjectName, now *report.Status) {
 	_, had := w.statuses[key]
 	if now != nil {
 		w.statuses[key] = *now
@@ -65,7 +68,7 @@ type reporter struct {
 
 // reported is what was last written about a Service.
 type reported struct {
-	events   []serviceEvent
+	events   []report.Event
 	conflict bool
 	refused  []metav1.Condition // rejected by the API server; retried when they change
 }
@@ -90,7 +93,7 @@ func (s *Source) Report(ctx context.Context) {
 	w.reports, w.events = queue, r.events
 	for key, v := range w.statuses {
 		if !s.candidate.FirstTerm.Load() { // later terms repeat only warnings
-			r.reported[key] = reported{events: []serviceEvent{v.exportedEvent(), v.noteEvent()}}
+			r.reported[key] = reported{events: []report.Event{v.ExportedEvent(), v.NoteEvent()}}
 		}
 		queue.Add(key)
 	}
@@ -122,7 +125,7 @@ func (r *reporter) report(ctx context.Context, key cache.ObjectName) bool {
 	local := w.local
 	w.mu.Unlock()
 	var reason, message, joined string
-	if name := discovery.MakeKey(key.Namespace, key.Name); v.exported {
+	if name := discovery.MakeKey(key.Namespace, key.Name); v.Exported {
 		if table := r.source.cfg.Table; table != nil && local != nil {
 			table.Visit([]discovery.Key{name}, func(e *discovery.Entry) bool {
 				reason, message = export.Conflict(local.Name, e.Candidates)
@@ -134,7 +137,7 @@ func (r *reporter) report(ctx context.Context, key cache.ObjectName) bool {
 		}
 	}
 	before := r.reported[key]
-	now := reported{events: statusEvents(&v, message, joined), conflict: reason != "", refused: before.refused}
+	now := reported{events: report.Events(&v, message, joined), conflict: reason != "", refused: before.refused}
 	if now.conflict != before.conflict {
 		r.source.metrics.conflicts.Add(map[bool]float64{true: 1, false: -1}[now.conflict])
 	}
@@ -142,14 +145,14 @@ func (r *reporter) report(ctx context.Context, key cache.ObjectName) bool {
 		delete(r.reported, key)
 		return false
 	}
-	ref, newEvents := w.objectRef(key), []serviceEvent(nil)
-	noteCleared := v.notes == "" && slices.ContainsFunc(before.events, func(n serviceEvent) bool { return n.reason == v.noteEvent().reason && n.message != "" })
+	ref, newEvents := w.objectRef(key), []report.Event(nil)
+	noteCleared := v.Notes == "" && slices.ContainsFunc(before.events, func(n report.Event) bool { return n.Reason == v.NoteEvent().Reason && n.Message != "" })
 	for i, n := range now.events {
 		if ref != nil && (!slices.Contains(before.events, n) || i == 0 && noteCleared) { // an outdated note must not be the last Event
 			newEvents = append(newEvents, n)
 		}
 	}
-	want := statusConditions(&v, reason, message)
+	want := report.Conditions(&v, reason, message)
 	e, stale := w.staleConditions(key, want)
 	if slices.Equal(want, before.refused) || time.Since(r.forbidden) < forbiddenRetry {
 		stale = nil
@@ -158,7 +161,7 @@ func (r *reporter) report(ctx context.Context, key cache.ObjectName) bool {
 		return false
 	}
 	for _, n := range newEvents {
-		r.events.Event(ref, n.eventType, n.reason, n.message)
+		r.events.Event(ref, n.Type, n.Reason, n.Message)
 	}
 	if len(stale) > 0 && !r.applyConditions(ctx, e, stale) {
 		now.refused = want
@@ -182,12 +185,12 @@ func (w *controller) objectRef(key cache.ObjectName) *corev1.ObjectReference {
 }
 
 // emitEvent writes an Event about a service at once, if this replica leads.
-func (w *controller) emitEvent(key cache.ObjectName, n serviceEvent) {
+func (w *controller) emitEvent(key cache.ObjectName, n report.Event) {
 	w.mu.Lock()
 	events := w.events
 	w.mu.Unlock()
 	if ref := w.objectRef(key); events != nil && ref != nil {
-		events.Event(ref, n.eventType, n.reason, n.message)
+		events.Event(ref, n.Type, n.Reason, n.Message)
 	}
 }
 
@@ -239,4 +242,45 @@ func (r *reporter) recordResult(what string, err error) {
 		r.source.log.Warn("Events or conditions not written. If forbidden, allow the ClusterRole isthmus-watcher to patch "+
 			"serviceexports/status, and create and patch events: "+permissionRemedy(""), slog.String("what", what), slog.Any("error", err))
 	})
+}
+
+// logMessages has the log messages for one kind of object. They are written in full, so that a search finds them.
+type logMessages struct {
+	kind, raised, cleared string
+	harmless              bool
+}
+
+var (
+	serviceProblems    = logMessages{"Service", "Service has a problem", "Service no longer has a problem", false}
+	serviceNotes       = logMessages{"Service", "note about a Service", "note about a Service no longer applies", true}
+	entryProblems      = logMessages{"ServiceEntry", "ServiceEntry has a problem", "ServiceEntry no longer has a problem", false}
+	entryNotes         = logMessages{"ServiceEntry", "note about a ServiceEntry", "note about a ServiceEntry no longer applies", true}
+	ruleProblems       = logMessages{"DestinationRule", "DestinationRule has a problem", "DestinationRule no longer has a problem", false}
+	ruleNotes          = logMessages{"DestinationRule", "note about a DestinationRule", "note about a DestinationRule no longer applies", true}
+	gatewaySetProblems = logMessages{"", "gateway set has a problem: Services that it serves may have no address in remote clusters", "gateway sets no longer have a problem", false}
+)
+
+// logFindings logs the findings about an object and passes them to the listener, once until they change.
+func (w *controller) logFindings(messages logMessages, key cache.ObjectName, name string, found []finding.Finding) {
+	texts := finding.Texts(found)
+	logged, level, attribute := w.loggedProblems, slog.LevelWarn, "problem"
+	if messages.harmless {
+		logged, level, attribute = w.loggedNotes, slog.LevelInfo, "note"
+	}
+	text := strings.Join(texts, "; ")
+	if text == logged[key] {
+		return
+	}
+	w.source.Tell(Finding{Kind: messages.kind, Object: export.Object{Namespace: key.Namespace, Name: name}, Harmless: messages.harmless, Texts: texts, Typed: found})
+	var attrs []any
+	if name != "" {
+		attrs = []any{slog.String("namespace", key.Namespace), slog.String("name", name)}
+	}
+	if text == "" {
+		delete(logged, key)
+		w.source.log.Info(messages.cleared, attrs...)
+		return
+	}
+	logged[key] = text
+	w.source.log.Log(context.Background(), level, messages.raised, append(attrs, slog.String(attribute, text))...)
 }

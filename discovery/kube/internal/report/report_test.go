@@ -1,4 +1,4 @@
-package kube
+package report
 
 import (
 	"strings"
@@ -26,10 +26,9 @@ func TestExportedEventNamesEncryption(t *testing.T) {
 		{"shared network, translated ports", discovery.Service{Tunnel: true, Counts: counts}, true, "", "; encrypted"},
 	} {
 		t.Run(test.name, func(t *testing.T) {
-			w := &controller{options: export.Options{SharesNetwork: test.shared}}
-			got := statusEvents(w.newStatus(&export.Result{Service: &test.service, Access: discovery.Access{Note: test.note}}), "", "")[0]
-			require.Equal(t, "Exported", got.reason)
-			require.True(t, strings.HasSuffix(got.message, test.want), got.message)
+			got := Events(NewStatus(&export.Result{Service: &test.service, Access: discovery.Access{Note: test.note}}, test.shared), "", "")[0]
+			require.Equal(t, "Exported", got.Reason)
+			require.True(t, strings.HasSuffix(got.Message, test.want), got.Message)
 		})
 	}
 }
