@@ -14,7 +14,6 @@ import (
 
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/internal/clusters"
-	"github.com/isthmus-dns/isthmus/internal/pki"
 )
 
 // clusterFlags adds the flags that name clusters.
@@ -61,7 +60,7 @@ func newConnect() *cobra.Command {
 	if released != "" {
 		o.Released = released + ":" + moduleVersion()
 	}
-	var pkiDir, invitation, values, expose, dryRun string
+	var invitation, values, expose, dryRun string
 	cmd := &cobra.Command{
 		Use:   "connect",
 		Short: "Install Isthmus in clusters and verify their connectivity",
@@ -77,7 +76,6 @@ permissions. Run it again to upgrade, to repair, to add clusters or to renew cer
 			return noArgs(cmd, args)
 		},
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			o.PKI = pki.Dir(pkiDir)
 			var err error
 			if o.Values, err = readValues(values, expose); err != nil {
 				return err
@@ -104,7 +102,7 @@ permissions. Run it again to upgrade, to repair, to add clusters or to renew cer
 		}
 		return usage(err)
 	})
-	pkiFlag(cmd, &pkiDir)
+	pkiFlag(cmd, (*string)(&o.PKI))
 	cmd.Flags().StringVar(&o.Clusterset, "clusterset", "", "name of the clusterset; default: that of the CA in --pki, or prod")
 	cmd.Flags().StringVar(&o.Zone, "zone", "", "DNS zone of the clusterset, such as global.example.com; default: that of the connected clusters, or global")
 	cmd.Flags().StringVar(&o.Image, "image", "", "Isthmus image that the clusters can pull; default: "+cmp.Or(o.Released, "the matching image in release binaries, none in this build"))
@@ -149,25 +147,20 @@ func newTest() *cobra.Command {
 
 func newDisconnect() *cobra.Command {
 	o := clusters.Options{Version: moduleVersion()}
-	var pkiDir string
 	cmd := &cobra.Command{
 		Use:     "disconnect",
 		Short:   "Uninstall Isthmus from clusters and withdraw their services",
 		Example: `  isthmus disconnect --context east`,
 		Args:    noArgs,
-		RunE: func(cmd *cobra.Command, _ []string) error {
-			o.PKI = pki.Dir(pkiDir)
-			return clusters.Disconnect(cmd.Context(), o)
-		},
+		RunE:    func(cmd *cobra.Command, _ []string) error { return clusters.Disconnect(cmd.Context(), o) },
 	}
 	clusterFlags(cmd, &o)
-	pkiFlag(cmd, &pkiDir)
+	pkiFlag(cmd, (*string)(&o.PKI))
 	cmd.Flags().BoolVar(&o.DryRun, "dry-run", false, "only print which private clusters would lose their last relay")
 	return cmd
 }
 
 func newInvite() *cobra.Command {
-	var pkiDir string
 	var valid time.Duration
 	var namespaces []string
 	var private bool
@@ -196,8 +189,8 @@ updated, the invitation is still printed and the exit code is 1.`,
 					return usage(err)
 				}
 			}
-			o.PKI, o.Out = pki.Dir(pkiDir), cmd.ErrOrStderr()
-			text, err := clusters.Invite(pki.Dir(pkiDir), args[0], valid, private)
+			o.Out = cmd.ErrOrStderr()
+			text, err := clusters.Invite(o.PKI, args[0], valid, private)
 			if err != nil {
 				return usage(err)
 			}
@@ -206,7 +199,7 @@ updated, the invitation is still printed and the exit code is 1.`,
 			return errors.Join(restricted, err)
 		},
 	}
-	pkiFlag(cmd, &pkiDir)
+	pkiFlag(cmd, (*string)(&o.PKI))
 	cmd.Flags().DurationVar(&valid, "valid", 24*time.Hour, "how long the invitation can be used")
 	cmd.Flags().BoolVar(&private, "private", false, "that cluster accepts no connections, and uses your relays; default: detected when it connects")
 	cmd.Flags().StringSliceVar(&namespaces, "namespaces", nil, "the only namespaces in which that cluster may export; '*' lifts an earlier restriction")

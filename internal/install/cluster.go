@@ -159,6 +159,16 @@ func (e *clusterError) Error() string { return e.cluster.Name + ": " + e.err.Err
 
 func (e *clusterError) Unwrap() error { return e.err }
 
+// runSteps runs steps in order, until one fails.
+func runSteps(ctx context.Context, steps ...func(context.Context) error) error {
+	for _, step := range steps {
+		if err := step(ctx); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
 // inTurn returns a step that runs do for one cluster after the other.
 func (f *fleet) inTurn(do func(context.Context, *cluster) error) func(context.Context) error {
 	return func(ctx context.Context) error {

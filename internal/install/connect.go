@@ -7,6 +7,7 @@
 package install
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -53,7 +54,7 @@ type fleet struct {
 	Options
 	clusters []*cluster
 	start    time.Time
-	readOnly bool
+	readOnly bool       // the command changes nothing in the clusters
 	mu       sync.Mutex // for Out
 }
 
@@ -66,7 +67,7 @@ func Connect(ctx context.Context, o Options) error {
 	if err := f.prepare(true); err != nil {
 		return err
 	}
-	for _, step := range []func(context.Context) error{
+	err = runSteps(ctx,
 		f.preflight,
 		f.inParallel(f.refreshPeers),
 		f.inParallel(f.claimName), // before the cluster stores a name that is taken
@@ -82,10 +83,9 @@ func Connect(ctx context.Context, o Options) error {
 		f.testConnectivity(firstTestTimeout),
 		f.inParallel(f.reportClosing),
 		f.inParallel(f.describePodDNS),
-	} {
-		if err := step(ctx); err != nil {
-			return err
-		}
+	)
+	if err != nil {
+		return err
 	}
 	_, err = fmt.Fprintf(o.Out, `
 Connected in %.0f s: %s. Export a service in one of them, and reach it from any Pod in the others:
@@ -135,6 +135,7 @@ func DryRun(ctx context.Context, o Options, dir string) error {
 	if err != nil {
 		return err
 	}
+	f.readOnly = true
 	if err := f.prepare(false); err != nil {
 		return err
 	}
@@ -152,21 +153,11 @@ func DryRun(ctx context.Context, o Options, dir string) error {
 			fmt.Fprintf(o.Out, "%s has no address yet: run this command again when its Service isthmus-gossip has one, so that the other clusters can join it\n", c.Name)
 		}
 	}
-	if err := f.assignRelays(ctx); err != nil {
-		return err
-	}
-	if err := f.exchangeAddresses(ctx); err != nil {
+	if err := runSteps(ctx, f.assignRelays, f.exchangeAddresses); err != nil {
 		return err
 	}
 	for _, c := range f.clusters {
-		if !values.Expose.IsSet(c.values) && f.prefersTunnel(c) {
-			choose(c, values.ExposeMode, tunnel)
-		}
-		if !values.Expose.IsSet(c.values) {
-			choose(c, values.ExposeMode, "nodePort")
-		}
-		f.finalizeExpose(c)
-		if err := c.updateSourceRanges(ctx); err != nil {
+		if err := cmp.Or(f.exposeServices(ctx, c), c.updateSourceRanges(ctx)); err != nil {
 			return err
 		}
 		clusterDir := filepath.Join(dir, c.Name)
@@ -225,13 +216,7 @@ func Test(ctx context.Context, o Options) error {
 			return fmt.Errorf("%s: Isthmus is not installed, or was not installed by `isthmus connect`", c.Name)
 		}
 	}
-	if err := f.inParallel(f.chooseDNS)(ctx); err != nil {
-		return err
-	}
-	if err := f.inParallel(f.awaitPeers)(ctx); err != nil {
-		return err
-	}
-	return f.testConnectivity(testTimeout)(ctx)
+	return runSteps(ctx, f.inParallel(f.chooseDNS), f.inParallel(f.awaitPeers), f.testConnectivity(testTimeout))
 }
 
 // names returns the names of the clusters.

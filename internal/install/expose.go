@@ -62,7 +62,7 @@ func (f *fleet) exposeServices(ctx context.Context, c *cluster) error {
 		choose(c, values.ExposeMode, tunnel)
 	}
 	if !values.Expose.IsSet(c.values) {
-		expose, err := c.chooseExpose(ctx)
+		expose, err := f.chooseExpose(ctx, c)
 		if err != nil {
 			return err
 		}
@@ -87,8 +87,8 @@ func (c *cluster) updateSourceRanges(ctx context.Context) error {
 	return nil
 }
 
-func (c *cluster) chooseExpose(ctx context.Context) (any, error) {
-	if c.keepsNodePorts() {
+func (f *fleet) chooseExpose(ctx context.Context, c *cluster) (any, error) {
+	if f.readOnly || c.keepsNodePorts() { // a dry run does not wait for a load balancer
 		return "nodePort", nil
 	}
 	service, err := c.Client.CoreV1().Services(namespace).Get(ctx, "isthmus-gossip", metav1.GetOptions{})

@@ -224,8 +224,7 @@ func (f *fleet) setVia(ctx context.Context, c *cluster, relays map[string]string
 }
 
 func (f *fleet) chooseVia(ctx context.Context, c *cluster, relays map[string]string) error {
-	existing := c.via()
-	wasChosen := values.Via.Get(c.chosen)
+	existing, wasChosen := c.via(), values.Via.Get(c.chosen)
 	firstProxy := c.proxy != nil && c.previous.proxyURL() == "" // the path is new anyway, and proxies want port 443
 	var via, chosen []string
 	for _, name := range f.relayNames(existing, relays) {

@@ -39,12 +39,7 @@ func (f *fleet) detectPrivate(ctx context.Context) error {
 	if !found {
 		return err
 	}
-	for _, step := range []func(context.Context) error{f.assignRelays, f.exchangeAddresses, f.updateOthers, f.installAll} {
-		if err := step(ctx); err != nil {
-			return err
-		}
-	}
-	return nil
+	return runSteps(ctx, f.assignRelays, f.exchangeAddresses, f.updateOthers, f.installAll)
 }
 
 // dismissRelay undoes the choice of a relay that has turned out to be private. assignRelays replaces it if it was the only one.

@@ -162,12 +162,11 @@ func ContextOf(kubeconfig, name string) (string, error) {
 }
 
 // clusterOf returns the cluster of a context.
-func clusterOf(kubeconfig, context string) (*Cluster, error) {
+func clusterOf(kubeconfig, context string) (c *Cluster, err error) {
 	file, err := LoadKubeconfig(kubeconfig)
-	if err != nil {
-		return nil, fmt.Errorf("%w: %w", ErrContext, err)
+	if err == nil {
+		c, err = New(file, context)
 	}
-	c, err := New(file, context)
 	if err != nil {
 		return nil, fmt.Errorf("%w: %w", ErrContext, err)
 	}
