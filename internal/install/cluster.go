@@ -9,6 +9,7 @@ import (
 	"golang.org/x/sync/errgroup"
 	apierrors "k8s.io/apimachinery/pkg/api/errors"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+	"k8s.io/apimachinery/pkg/runtime"
 
 	"github.com/isthmus-dns/isthmus/internal/install/kubeclient"
 	"github.com/isthmus-dns/isthmus/internal/install/values"
@@ -195,4 +196,11 @@ func (f *fleet) inParallel(do func(context.Context, *cluster) error) func(contex
 		}
 		return g.Wait()
 	}
+}
+
+// clone returns a copy whose values can be changed.
+func (c *cluster) clone() *cluster {
+	other := *c
+	other.values = runtime.DeepCopyJSON(c.values)
+	return &other
 }

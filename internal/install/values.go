@@ -2,16 +2,22 @@ package install
 
 import (
 	"cmp"
+	"errors"
 	"fmt"
+	"maps"
 	"reflect"
 	"regexp"
 	"slices"
 	"strings"
 
+	"golang.org/x/mod/module"
+	"golang.org/x/mod/semver"
 	"helm.sh/helm/v3/pkg/chartutil"
+	"k8s.io/apimachinery/pkg/apis/meta/v1/unstructured"
 	"k8s.io/apimachinery/pkg/runtime"
 	"k8s.io/apimachinery/pkg/util/validation"
 
+	"github.com/isthmus-dns/isthmus/internal/install/kubeclient"
 	"github.com/isthmus-dns/isthmus/internal/install/values"
 )
 
@@ -141,3 +147,135 @@ func (f *fleet) checkZoneChange() error {
 
 // zone returns the zone that tests and messages use.
 func (c *cluster) zone() string { return values.Zones(c.values)[0] }
+
+// checkVersion drops stored values that this version does not know. It returns an error if a newer version connected the cluster,
+// unless --downgrade is set.
+func (f *fleet) checkVersion(c *cluster) error {
+	if isOlder(f.Version, c.cliVersion) && !f.Downgrade {
+		return fmt.Errorf("connected by isthmus %s, which is newer than this binary (%s): use that version, or pass --downgrade", c.cliVersion, f.Version)
+	}
+	dropped, err := values.DropUnknown(c.values)
+	if len(dropped) > 0 {
+		f.report(c, "dropping stored values that this version of isthmus does not know: %s", strings.Join(dropped, ", "))
+	}
+	return err
+}
+
+// isOlder reports whether a version precedes another. Versions such as "(devel)" and "latest" are not ordered.
+func isOlder(version, than string) bool {
+	return semver.IsValid(version) && semver.IsValid(than) && semver.Compare(version, than) < 0
+}
+
+// chooseImage sets the image: --image, else the release's, else the installed one, else another cluster's.
+func (f *fleet) chooseImage(c *cluster) error {
+	used := values.ImageRepository.Get(c.values)
+	switch {
+	case f.Image != "":
+		values.Image.Set(c.values, values.SplitImage(f.Image))
+	case f.Released != "" && (used == "" || used == values.SplitImage(f.Released)["repository"]): // the user's own registry stays
+		values.Image.Set(c.values, values.SplitImage(f.Released))
+	case used == "":
+		for _, other := range f.clusters { // a new cluster gets what those before it have
+			if same, found := values.Image.Lookup(other.values); found {
+				values.Image.Set(c.values, same)
+				return nil
+			}
+		}
+		return errors.New("--image is missing: in a clone of Isthmus, run `" + kubeclient.BuildCommand + "`, and pass that name with --image")
+	}
+	return nil
+}
+
+// checkImage returns an error if the chosen image is older than the installed one, or than this binary. A binary with a pseudo-version
+// is not compared.
+func (f *fleet) checkImage(c *cluster) error {
+	switch tag, was := values.ImageTag.Get(c.values), values.ImageTag.Get(c.previous.values); {
+	case f.Downgrade:
+		return nil
+	case isOlder(tag, was):
+		return fmt.Errorf("the image %s is older than %s, which is installed: set a newer one with --image, or pass --downgrade", tag, was)
+	case isOlder(tag, f.Version) && !module.IsPseudoVersion(f.Version):
+		return fmt.Errorf("the image %s may not support the configuration of the newer isthmus %s: set an image of %[2]s with --image, or pass --downgrade", tag, f.Version)
+	}
+	return nil
+}
+
+// New clusters get the strict settings of `security`. They are chosen once, in the first run, so an upgrade changes no route.
+
+// chooseSecurity gives a new cluster the strict settings that the user has not given. It precedes the first write, after which
+// an interrupted run finds the cluster installed.
+func (f *fleet) chooseSecurity(c *cluster) error {
+	for _, key := range []values.Key[bool]{values.RequireTunnel, values.IsolateNamespaces, values.CheckLocalClients, values.CloseDenied} {
+		if key.Has(c.chosen) {
+			key.Copy(c.values, c.chosen) // `security: null` removes only the user's own
+		} else if !c.installed && !key.IsSet(c.values) {
+			choose(c, key, true)
+		}
+	}
+	if values.RequireTunnel.Has(c.chosen) && values.ExposeMode.Get(f.Values) == tunnel {
+		choose(c, values.RequireTunnel, true)
+	}
+	c.limitRequireTunnel()
+	if values.RequireTunnel.Get(c.values) && !c.hasTunnel() {
+		return errors.New("security.requireTunnel needs a tunnel, and this cluster gets none: set it to false, or enable the tunnel")
+	}
+	return nil
+}
+
+// limitRequireTunnel turns off a requireTunnel that connect has chosen if there is no tunnel, or if it would override another `expose`.
+func (c *cluster) limitRequireTunnel() {
+	if values.RequireTunnel.Get(c.chosen) && (!c.hasTunnel() || values.Expose.IsSet(c.values) && !c.exposesByTunnel()) {
+		choose(c, values.RequireTunnel, false)
+	}
+}
+
+// finalizeExpose adjusts requireTunnel once `expose` is known, and reports how Services are exposed.
+func (f *fleet) finalizeExpose(c *cluster) {
+	c.limitRequireTunnel()
+	if values.RequireTunnel.Get(c.values) {
+		f.report(c, "exported Services use the tunnel, unless isthmus.dev/gateway overrides it. Only clusters of this clusterset that have a tunnel can connect")
+		return
+	}
+	f.report(c, "exported Services without a gateway get %s", c.describeExpose())
+	if c.hasTunnel() {
+		f.report(c, "traffic through gateways, node ports and load balancers is not encrypted: security.requireTunnel is off")
+	} else {
+		f.report(c, "has no tunnel, so traffic to and from it is not encrypted")
+	}
+}
+
+// releaseSecurity makes the settings that the user gives now the user's own.
+func (s *stored) releaseSecurity(given map[string]any) {
+	for name := range values.Security.Get(given) {
+		delete(values.Security.Get(s.chosen), name)
+	}
+}
+
+// omitChosenSecurity removes the settings that connect has chosen from a shallow copy of the values.
+func (s *stored) omitChosenSecurity(all map[string]any) {
+	given := maps.Clone(values.Security.Get(all))
+	maps.DeleteFunc(given, func(name string, _ any) bool { return values.Security.Get(s.chosen)[name] != nil })
+	if values.Security.Set(all, given); len(given) == 0 {
+		values.Security.Delete(all)
+	}
+}
+
+// restoreSecurity undoes omitChosenSecurity. A setting that the user has written into the ConfigMap since is the user's own.
+func (s *stored) restoreSecurity() {
+	s.releaseSecurity(s.values)
+	for name, value := range values.Security.Get(s.chosen) {
+		_ = unstructured.SetNestedField(s.values, value, string(values.Security), name) // if security is no mapping, the chart's schema says so
+	}
+}
+
+// choosePodIdentity enables podIdentity unless the user has disabled it. Unlike the strict settings, it refuses no client, so existing
+// clusters get it too.
+func (f *fleet) choosePodIdentity(c *cluster) {
+	if values.PodIdentity.IsSet(c.values) {
+		return
+	}
+	values.PodIdentity.Set(c.values, true)
+	if !values.PodIdentity.Get(c.previous.values) {
+		f.report(c, "watchers get permission to list and watch Pods, to identify clients. To withhold it, set podIdentity: false in --values")
+	}
+}
