@@ -133,7 +133,7 @@ func (w *controller) startAndSync(ctx context.Context, wg *sync.WaitGroup) bool 
 			wg.Go(func() { m.Run(ctx) })
 		}
 		if index := w.source.cfg.Pods; index != nil {
-			wg.Go(func() { (&mirror.Pods{Cluster: w.source.cluster, Index: index}).Run(ctx) })
+			wg.Go(func() { w.source.cluster.FollowPods(ctx, index) })
 		}
 		return w.waitForSync(ctx)
 	}

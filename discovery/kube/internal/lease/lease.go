@@ -38,7 +38,12 @@ type Candidate struct {
 	Log       *slog.Logger
 	Leader    prometheus.Gauge // 1 during a term
 	FirstTerm atomic.Bool      // no watcher has led before the current term
-	until     atomic.Pointer[time.Time]
+
+	api        leases
+	until      atomic.Pointer[time.Time] // how long this replica holds the Lease; nil if it does not
+	observed   *coordinationv1.Lease     // as it was read or written last
+	created    bool                      // the last attempt to acquire it found none
+	observedAt time.Time                 // when it was first seen with this content
 }
 
 // Run competes for the Lease until ctx ends, and calls lead for each term.
@@ -46,16 +51,16 @@ type Candidate struct {
 // The rules are those of client-go's leaderelection, so that watchers with either can compete. That package is not used because
 // it compiles all informers of Kubernetes, which takes a quarter of the first build.
 func (c *Candidate) Run(ctx context.Context, api leases, lead func(ctx context.Context)) {
-	l := &lease{api: api, identity: c.Identity, until: &c.until}
+	c.api, c.observed = api, nil
 	for ctx.Err() == nil {
-		held, err := l.tryAcquire(ctx)
+		held, err := c.tryAcquire(ctx)
 		if err != nil && ctx.Err() == nil {
 			c.Log.Warn("Lease not read or written, so this watcher can't be elected", "lease", Name, "error", err)
 		}
 		if held {
 			c.Leader.Set(1)
-			c.FirstTerm.Store(l.created)
-			l.lead(ctx, lead)
+			c.FirstTerm.Store(c.created)
+			c.lead(ctx, lead)
 			c.Leader.Set(0)
 		}
 		// The pause also gives others their turn after a lead that returned.
@@ -69,17 +74,6 @@ func (c *Candidate) Holds() bool {
 	return until != nil && time.Now().Before(*until)
 }
 
-// lease is one replica's side of the Lease.
-type lease struct {
-	api      leases
-	identity string
-	until    *atomic.Pointer[time.Time] // how long this replica holds it; nil if it does not
-
-	observed   *coordinationv1.Lease // as it was read or written last
-	created    bool                  // the last attempt to acquire it found none
-	observedAt time.Time             // when it was first seen with this content
-}
-
 // leases is what the election needs of the API server.
 type leases interface {
 	Get(context.Context, string, metav1.GetOptions) (*coordinationv1.Lease, error)
@@ -88,33 +82,33 @@ type leases interface {
 }
 
 // tryAcquire acquires the Lease if it is free, expired or already this replica's, and reports whether this replica holds it.
-func (l *lease) tryAcquire(ctx context.Context) (bool, error) {
+func (c *Candidate) tryAcquire(ctx context.Context) (bool, error) {
 	reading, cancel := context.WithTimeout(ctx, requestTimeout)
-	now, err := l.api.Get(reading, Name, metav1.GetOptions{})
+	now, err := c.api.Get(reading, Name, metav1.GetOptions{})
 	cancel()
-	switch l.created = apierrors.IsNotFound(err); {
-	case l.created:
+	switch c.created = apierrors.IsNotFound(err); {
+	case c.created:
 		now = &coordinationv1.Lease{ObjectMeta: metav1.ObjectMeta{Name: Name}}
 	case err != nil:
 		return false, err
 	}
-	if l.observed == nil || !equality.Semantic.DeepEqual(l.observed.Spec, now.Spec) {
-		l.observedAt = time.Now()
+	if c.observed == nil || !equality.Semantic.DeepEqual(c.observed.Spec, now.Spec) {
+		c.observedAt = time.Now()
 	}
-	l.observed = now
-	if holder := ptr.Deref(now.Spec.HolderIdentity, ""); holder != "" && holder != l.identity {
-		if lasts := time.Duration(ptr.Deref(now.Spec.LeaseDurationSeconds, 0)) * time.Second; time.Since(l.observedAt) < lasts {
+	c.observed = now
+	if holder := ptr.Deref(now.Spec.HolderIdentity, ""); holder != "" && holder != c.Identity {
+		if lasts := time.Duration(ptr.Deref(now.Spec.LeaseDurationSeconds, 0)) * time.Second; time.Since(c.observedAt) < lasts {
 			return false, nil
 		}
 	}
-	return l.write(ctx, l.identity)
+	return c.write(ctx, c.Identity)
 }
 
 // write updates the last observed Lease with a holder, and reports whether that succeeded. It does nothing if another writer came first.
-func (l *lease) write(ctx context.Context, holder string) (bool, error) {
+func (c *Candidate) write(ctx context.Context, holder string) (bool, error) {
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
-	began, next := time.Now(), l.observed.DeepCopy()
+	began, next := time.Now(), c.observed.DeepCopy()
 	if holder != "" && ptr.Deref(next.Spec.HolderIdentity, "") != holder {
 		next.Spec.AcquireTime = &metav1.MicroTime{Time: began}
 		next.Spec.LeaseTransitions = new(ptr.Deref(next.Spec.LeaseTransitions, 0) + 1)
@@ -123,9 +117,9 @@ func (l *lease) write(ctx context.Context, holder string) (bool, error) {
 	next.Spec.LeaseDurationSeconds = new(int32(leaseDuration / time.Second))
 	var err error
 	if next.ResourceVersion == "" {
-		next, err = l.api.Create(ctx, next, metav1.CreateOptions{})
+		next, err = c.api.Create(ctx, next, metav1.CreateOptions{})
 	} else {
-		next, err = l.api.Update(ctx, next, metav1.UpdateOptions{})
+		next, err = c.api.Update(ctx, next, metav1.UpdateOptions{})
 	}
 	if apierrors.IsConflict(err) || apierrors.IsAlreadyExists(err) || apierrors.IsNotFound(err) {
 		return false, nil
@@ -133,15 +127,15 @@ func (l *lease) write(ctx context.Context, holder string) (bool, error) {
 	if err != nil {
 		return false, err
 	}
-	l.observed, l.observedAt = next, began
-	if holder == l.identity {
-		l.until.Store(new(began.Add(leaseDuration)))
+	c.observed, c.observedAt = next, began
+	if holder == c.Identity {
+		c.until.Store(new(began.Add(leaseDuration)))
 	}
 	return true, nil
 }
 
 // lead runs lead, and renews the Lease until it has returned.
-func (l *lease) lead(ctx context.Context, lead func(ctx context.Context)) {
+func (c *Candidate) lead(ctx context.Context, lead func(ctx context.Context)) {
 	term, end := context.WithCancel(ctx)
 	defer end()
 	// The Lease is held while lead shuts down, so ctx does not cancel this context.
@@ -152,25 +146,25 @@ func (l *lease) lead(ctx context.Context, lead func(ctx context.Context)) {
 		defer stop()
 		lead(term)
 	}()
-	for l.renew(renewing) {
+	for c.renew(renewing) {
 	}
-	l.until.Store(nil)
+	c.until.Store(nil)
 	end()
 	<-done
-	l.release(context.WithoutCancel(ctx))
+	c.release(context.WithoutCancel(ctx))
 }
 
 // renew waits for its time and renews the Lease. It is false when the Lease is lost, and when ctx has ended.
-func (l *lease) renew(ctx context.Context) bool {
-	ctx, cancel := context.WithDeadline(ctx, l.observedAt.Add(renewDeadline))
+func (c *Candidate) renew(ctx context.Context) bool {
+	ctx, cancel := context.WithDeadline(ctx, c.observedAt.Add(renewDeadline))
 	defer cancel()
 	for apiserver.Sleep(ctx, retryPeriod) {
-		held, err := l.write(ctx, l.identity)
+		held, err := c.write(ctx, c.Identity)
 		if held {
 			return true
 		}
 		if err == nil { // another writer has changed the Lease, perhaps only its labels
-			if held, err = l.tryAcquire(ctx); held || err == nil {
+			if held, err = c.tryAcquire(ctx); held || err == nil {
 				return held
 			}
 		}
@@ -179,16 +173,16 @@ func (l *lease) renew(ctx context.Context) bool {
 }
 
 // release gives the Lease up, if it is still this replica's. A request that was cut short may have changed it.
-func (l *lease) release(ctx context.Context) {
+func (c *Candidate) release(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, renewDeadline)
 	defer cancel()
 	for range 3 {
-		now, err := l.api.Get(ctx, Name, metav1.GetOptions{})
-		if err != nil || ptr.Deref(now.Spec.HolderIdentity, "") != l.identity {
+		now, err := c.api.Get(ctx, Name, metav1.GetOptions{})
+		if err != nil || ptr.Deref(now.Spec.HolderIdentity, "") != c.Identity {
 			return
 		}
-		l.observed = now
-		if free, err := l.write(ctx, ""); free || err != nil {
+		c.observed = now
+		if free, err := c.write(ctx, ""); free || err != nil {
 			return
 		}
 	}

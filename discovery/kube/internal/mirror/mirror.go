@@ -161,11 +161,10 @@ func (m *Mirror) client(ctx context.Context) (*cache.ListWatch, error) {
 	case networkingv1.GroupName:
 		builtin = client.NetworkingV1().RESTClient()
 	default:
-		version, err := m.servedVersion(ctx)
+		objects, err := m.ResourceClient(ctx, metav1.NamespaceAll)
 		if err != nil {
 			return nil, err
 		}
-		objects := m.cluster.Dynamic.Resource(schema.GroupVersionResource{Group: m.Group, Version: version, Resource: m.Resource})
 		return &cache.ListWatch{
 			ListWithContextFunc:  func(ctx context.Context, o metav1.ListOptions) (runtime.Object, error) { return objects.List(ctx, o) },
 			WatchFuncWithContext: objects.Watch,

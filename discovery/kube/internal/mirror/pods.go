@@ -65,22 +65,16 @@ func hasFinished(pod *corev1.Pod) bool {
 			!slices.ContainsFunc(s.ContainerStatuses, mayRun) && !slices.ContainsFunc(s.InitContainerStatuses, mayRun)
 }
 
-// Pods fills an index with the Pods of a cluster.
-type Pods struct {
-	*Cluster
-	Index *pods.Index
-}
-
-// Run keeps the index equal to the API server's Pods until ctx ends.
-func (p *Pods) Run(ctx context.Context) {
-	lw := cache.NewListWatchFromClient(p.Client.CoreV1().RESTClient(), "pods", metav1.NamespaceAll, livePods)
+// FollowPods keeps the index equal to the API server's Pods until ctx ends.
+func (c *Cluster) FollowPods(ctx context.Context, index *pods.Index) {
+	lw := cache.NewListWatchFromClient(c.Client.CoreV1().RESTClient(), "pods", metav1.NamespaceAll, livePods)
 	for refusals, backoff := 0, requestBackoff; ; {
-		version, err := p.listPods(ctx, lw)
+		version, err := c.listPods(ctx, index, lw)
 		if err == nil {
 			refusals, backoff = 0, requestBackoff
 		}
 		for err == nil && ctx.Err() == nil {
-			version, err = p.watchPods(ctx, lw, version)
+			version, err = c.watchPods(ctx, index, lw, version)
 		}
 		pause := backoff.Step()
 		switch {
@@ -88,17 +82,17 @@ func (p *Pods) Run(ctx context.Context) {
 			return
 		case apierrors.IsForbidden(err):
 			// An API server that starts forbids everything for a moment, so a known list is left to expire.
-			if time.Since(p.Index.State().Confirmed) > pods.KeepFor {
-				p.Index.SetState(pods.State{Disabled: true})
-				p.Index.Replace(nil)
+			if time.Since(index.State().Confirmed) > pods.KeepFor {
+				index.SetState(pods.State{Disabled: true})
+				index.Replace(nil)
 			}
 			if refusals++; refusals == 2 {
-				p.Log.Info("listing Pods is forbidden, so local clients match only rules for the whole cluster: " +
+				c.Log.Info("listing Pods is forbidden, so local clients match only rules for the whole cluster: " +
 					"run `isthmus connect`, set the chart value podIdentity, or apply deploy/components/pod-identity")
 			}
-			pause = min(time.Second<<min(refusals-1, 10), p.DiscoverEvery)
+			pause = min(time.Second<<min(refusals-1, 10), c.DiscoverEvery)
 		default:
-			p.Log.Debug("Pods not watched, retrying", slog.Any("error", err))
+			c.Log.Debug("Pods not watched, retrying", slog.Any("error", err))
 		}
 		if !apiserver.Sleep(ctx, pause) {
 			return
@@ -107,7 +101,7 @@ func (p *Pods) Run(ctx context.Context) {
 }
 
 // listPods replaces the index, and returns the resource version of the list.
-func (p *Pods) listPods(ctx context.Context, lw *cache.ListWatch) (version string, _ error) {
+func (c *Cluster) listPods(ctx context.Context, index *pods.Index, lw *cache.ListWatch) (version string, _ error) {
 	all, seconds := map[pods.Key]*pods.Pod{}, int64(podListTimeout/time.Second)
 	for o := (metav1.ListOptions{Limit: podPage, TimeoutSeconds: &seconds}); ; {
 		obj, err := lw.ListWithContext(ctx, o)
@@ -121,7 +115,7 @@ func (p *Pods) listPods(ctx context.Context, lw *cache.ListWatch) (version strin
 			}
 		}
 		if o.Continue = page.Continue; o.Continue == "" {
-			p.Index.Replace(all)
+			index.Replace(all)
 			return page.ResourceVersion, nil
 		}
 	}
@@ -130,7 +124,7 @@ func (p *Pods) listPods(ctx context.Context, lw *cache.ListWatch) (version strin
 var errNoPods = errors.New("the response has no Pods")
 
 // watchPods applies the events of one watch, and confirms the index while that is open. It returns the version to continue from.
-func (p *Pods) watchPods(ctx context.Context, lw *cache.ListWatch, version string) (string, error) {
+func (c *Cluster) watchPods(ctx context.Context, index *pods.Index, lw *cache.ListWatch, version string) (string, error) {
 	ctx, cancel := context.WithTimeout(ctx, podWatchTimeout+pods.FreshFor)
 	defer cancel()
 	ctx = apiserver.WithFailureHook(ctx, cancel) // client-go would retry, but after an outage only a new list is reliable: see errRelist
@@ -143,16 +137,16 @@ func (p *Pods) watchPods(ctx context.Context, lw *cache.ListWatch, version strin
 	var confirming sync.WaitGroup
 	defer confirming.Wait()
 	defer cancel()
-	confirming.Go(func() { p.confirmPods(ctx) })
+	confirming.Go(func() { c.confirmPods(ctx, index) })
 	for event := range w.ResultChan() {
 		pod, ok := event.Object.(*corev1.Pod)
 		switch {
 		case !ok:
 			return "", apierrors.FromObject(event.Object)
 		case event.Type == apiwatch.Deleted:
-			p.Index.Apply(pods.Change{Key: pods.Key{Namespace: pod.Namespace, Name: pod.Name}})
+			index.Apply(pods.Change{Key: pods.Key{Namespace: pod.Namespace, Name: pod.Name}})
 		case event.Type != apiwatch.Bookmark:
-			p.Index.Apply(podChange(pod))
+			index.Apply(podChange(pod))
 		}
 		version = pod.ResourceVersion
 	}
@@ -164,12 +158,12 @@ func (p *Pods) watchPods(ctx context.Context, lw *cache.ListWatch, version strin
 
 // confirmPods marks the Pods as current whenever the API server responds, until ctx ends. A watch stays open for 45 s after its
 // packets have begun to vanish, but these requests share its HTTP/2 connection.
-func (p *Pods) confirmPods(ctx context.Context) {
+func (c *Cluster) confirmPods(ctx context.Context, index *pods.Index) {
 	// The first pause lets the watch deliver what it has missed.
 	for pause := confirmInterval / 10; apiserver.Sleep(ctx, pause); pause = confirmInterval {
 		asked := time.Now()
-		if err := p.Client.CoreV1().RESTClient().Get().AbsPath("/version").Do(ctx).Error(); !apiserver.IsUnreachable(err) {
-			p.Index.SetState(pods.State{Confirmed: asked})
+		if err := c.Client.CoreV1().RESTClient().Get().AbsPath("/version").Do(ctx).Error(); !apiserver.IsUnreachable(err) {
+			index.SetState(pods.State{Confirmed: asked})
 		}
 	}
 }
