@@ -46,7 +46,7 @@ type controller struct {
 	loggedProblems map[cache.ObjectName]string        // the problems that were last logged of an object
 	loggedNotes    map[cache.ObjectName]string        // and the notes
 	heldUntil      map[cache.ObjectName]time.Time     // until when gateways are held, by Service or gateway set
-	switches       map[cache.ObjectName]pathSwitch    // see switch.go
+	switches       map[cache.ObjectName]pathSwitch    // see switchPath
 	statuses       map[cache.ObjectName]report.Status // of declared Services
 	reports        workqueue.TypedDelayingInterface[cache.ObjectName]
 	events         kubernetes.Recorder                     // while this replica reports
@@ -294,4 +294,52 @@ func (w *controller) enqueueExported() {
 	for _, e := range filterByType[*export.ServiceEntry](w.kinds.entries.List()) { // one without a usable endpoint is not sent
 		w.kinds.entryChanged(e)
 	}
+}
+
+// tunnelSet is the gateway set that becomes [discovery.Cluster.Tunnel]. No set in watcher.yaml can have this name.
+const tunnelSet = "of the tunnel"
+
+// tunnelPort is the name of the tunnel's port at the Service isthmus-gossip.
+const tunnelPort = "tunnel"
+
+// tunnelService is the Service through which remote clusters reach the tunnel.
+func (k *kinds) tunnelService() export.Object {
+	return export.Object{Namespace: k.source.cfg.Namespace, Name: gossipService}
+}
+
+// tunnelEntries returns the entry of tunnelSet: the tunnel port of the Service isthmus-gossip. It returns none if the Service has no such
+// port, or if watcher.yaml sets the tunnel's address.
+func (k *kinds) tunnelEntries() []export.SetEntry {
+	at := k.tunnelService()
+	svc := getObject[corev1.Service](k.services, at.String())
+	if c := k.source.settings().Cluster; svc == nil || c == nil || len(c.Tunnel) > 0 {
+		return nil
+	}
+	i := slices.IndexFunc(svc.Spec.Ports, func(p corev1.ServicePort) bool { return p.Name == tunnelPort })
+	if i < 0 {
+		return nil
+	}
+	gateway := discovery.Gateway{Port: uint16(svc.Spec.Ports[i].Port), Check: discovery.CheckTLS, Weight: 1}
+	return []export.SetEntry{{Set: tunnelSet, From: export.FromService, Object: at, Gateway: gateway}}
+}
+
+// markTunnel marks the gateways of tunnelSet as a tunnel's, because clients must not use them.
+func markTunnel(sets []discovery.GatewaySet) {
+	for _, set := range sets {
+		for i := range set.Gateways {
+			if set.Name == tunnelSet {
+				set.Gateways[i].Kind = discovery.GatewayTunnel
+			}
+		}
+	}
+}
+
+// takeTunnel moves tunnelSet to its place in the record.
+func (w *controller) takeTunnel(record *discovery.Cluster) {
+	record.GatewaySets = slices.DeleteFunc(record.GatewaySets, func(s discovery.GatewaySet) bool {
+		if s.Name == tunnelSet {
+			record.Tunnel = s.Gateways
+		}
+		return s.Name == tunnelSet
+	})
 }
