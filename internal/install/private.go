@@ -287,8 +287,7 @@ func (f *fleet) isServed(ctx context.Context, private *cluster, entry, current s
 		return entry == current || port == tunnelPort && strings.HasPrefix(current, name+"="+net.JoinHostPort(host, "")), nil
 	}
 	relay := f.clusters[i]
-	second := values.RelayPort.Get(relay.values)
-	if entry == current || relay.serviceType() == nodePort || port != tunnelPort && port != strconv.Itoa(int(second)) {
+	if entry == current || relay.serviceType() == nodePort || port != tunnelPort && port != strconv.Itoa(int(values.RelayPort.Get(relay.values))) {
 		return entry == current, nil
 	}
 	if strings.HasPrefix(relay.address, net.JoinHostPort(host, "")) {

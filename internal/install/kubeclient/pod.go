@@ -25,8 +25,9 @@ import (
 
 // The ports of watchers, and the label of their Pods.
 const (
-	GossipPort, HTTPPort = 7946, 8080
-	WatcherLabel         = "app.kubernetes.io/name=isthmus-watcher"
+	GossipPort   = 7946
+	HTTPPort     = 8080
+	WatcherLabel = "app.kubernetes.io/name=isthmus-watcher"
 )
 
 // PickPod returns a running Pod with the labels. It prefers ready Pods, because a crashing Pod's phase is also Running, and among
