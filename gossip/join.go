@@ -15,6 +15,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/isthmus-dns/isthmus/internal/backoff"
 	"github.com/isthmus-dns/isthmus/internal/finding"
 )
 
@@ -136,19 +137,16 @@ func (p *Pool) keepJoined(ctx context.Context) {
 // retryLoop calls try until ctx ends, and waits for the duration that it returns. While no remote cluster is known, it
 // backs off from firstRetry instead.
 func (p *Pool) retryLoop(ctx context.Context, try func(context.Context) time.Duration) {
-	alone := firstRetry
+	alone := 0
 	for ctx.Err() == nil {
 		wait := try(ctx)
 		if p.isIsolated() {
-			wait, alone = min(alone, wait), min(2*alone, rejoinInterval)
+			wait, alone = min(backoff.Delay(firstRetry, rejoinInterval, alone), wait), alone+1
 		} else {
-			alone = firstRetry
+			alone = 0
 		}
 		for ctx.Err() == nil && wait > 0 {
-			select {
-			case <-ctx.Done():
-			case <-time.After(jitter(min(wait, rejoinInterval))):
-			}
+			backoff.Sleep(ctx, jitter(min(wait, rejoinInterval)))
 			if wait -= rejoinInterval; p.roster.recentlyLostCluster() {
 				break
 			}

@@ -16,6 +16,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 
 	"github.com/isthmus-dns/isthmus/discovery/lognews"
+	"github.com/isthmus-dns/isthmus/internal/backoff"
 )
 
 const (
@@ -233,7 +234,7 @@ func (p *Pool) memberlistConfig(a *adapter) *memberlist.Config {
 // resolveAdvertise resolves the advertised host, and prefers IPv4. It retries, because DNS and load balancers may start
 // later. Until a public address exists, it returns a fallback address if there is one.
 func (p *Pool) resolveAdvertise(ctx context.Context) (addr netip.AddrPort, public, ok bool) {
-	for wait := firstRetry; ; wait = min(2*wait, rejoinInterval) {
+	for failures := 0; ; failures++ {
 		address, addrs, err := p.lookupAdvertise(ctx)
 		if err == nil {
 			addr = slices.MinFunc(addrs, netip.AddrPort.Compare) // IPv4 sorts before IPv6
@@ -245,10 +246,8 @@ func (p *Pool) resolveAdvertise(ctx context.Context) (addr netip.AddrPort, publi
 			p.log.Info("gossip started without a public address", "advertise", addr.String())
 			return addr, false, true
 		}
-		select {
-		case <-ctx.Done():
+		if !backoff.Sleep(ctx, jitter(backoff.Delay(firstRetry, rejoinInterval, failures))) {
 			return addr, false, false
-		case <-time.After(jitter(wait)):
 		}
 	}
 }

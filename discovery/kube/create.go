@@ -23,11 +23,11 @@ import (
 	mcsv1beta1 "sigs.k8s.io/mcs-api/pkg/apis/v1beta1"
 
 	"github.com/isthmus-dns/isthmus/discovery"
-	"github.com/isthmus-dns/isthmus/discovery/kube/internal/apiserver"
 	"github.com/isthmus-dns/isthmus/discovery/kube/internal/managed"
 	"github.com/isthmus-dns/isthmus/discovery/kube/internal/mirror"
 	"github.com/isthmus-dns/isthmus/discovery/kube/internal/report"
 	"github.com/isthmus-dns/isthmus/discovery/lognews"
+	"github.com/isthmus-dns/isthmus/internal/backoff"
 )
 
 // Some settings make Isthmus create objects: gateways for exported Services, and virtual IPs for remote services. This file reconciles
@@ -332,7 +332,7 @@ func createObject(ctx context.Context, objects dynamic.ResourceInterface, w *wri
 			if made, err = objects.Create(ctx, again, options); !apierrors.IsInvalid(err) {
 				return made, err
 			}
-			apiserver.Sleep(ctx, addressRetryDelay)
+			backoff.Sleep(ctx, addressRetryDelay)
 		}
 	}
 	return objects.Create(ctx, w.content, options)

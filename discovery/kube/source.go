@@ -23,10 +23,10 @@ import (
 	"k8s.io/client-go/tools/cache"
 
 	"github.com/isthmus-dns/isthmus/discovery"
-	"github.com/isthmus-dns/isthmus/discovery/kube/internal/apiserver"
 	"github.com/isthmus-dns/isthmus/discovery/kube/internal/lease"
 	"github.com/isthmus-dns/isthmus/discovery/kube/internal/mirror"
 	"github.com/isthmus-dns/isthmus/discovery/lognews"
+	"github.com/isthmus-dns/isthmus/internal/backoff"
 )
 
 const (
@@ -179,7 +179,7 @@ func (w *controller) waitForSync(ctx context.Context) bool {
 		if !logged && ctx.Err() == nil {
 			w.source.log.Warn("cluster UID not read, retrying", slog.Any("error", err))
 		}
-		if !apiserver.Sleep(ctx, uidRetry) {
+		if !backoff.Sleep(ctx, uidRetry) {
 			return false
 		}
 	}

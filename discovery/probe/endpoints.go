@@ -8,6 +8,7 @@ import (
 	"sync"
 
 	"github.com/isthmus-dns/isthmus/discovery"
+	"github.com/isthmus-dns/isthmus/internal/backoff"
 )
 
 // Endpoints health-checks local endpoints that no kubelet probes: machines outside Kubernetes. Every watcher replica
@@ -82,7 +83,7 @@ func (e *Endpoints) Run(ctx context.Context, onChange func(discovery.Key)) error
 // suspended process has checked nothing.
 func (e *Endpoints) Settle(ctx context.Context) {
 	for range e.Health().FirstVerdict() / publishInterval {
-		if e.Decided() || !sleepContext(ctx, publishInterval) {
+		if e.Decided() || !backoff.Sleep(ctx, publishInterval) {
 			return
 		}
 	}

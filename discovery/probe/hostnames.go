@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/isthmus-dns/isthmus/discovery"
+	"github.com/isthmus-dns/isthmus/internal/backoff"
 )
 
 const (
@@ -98,9 +99,9 @@ func (p *Prober) resolveHosts(ctx context.Context, cluster string) {
 				p.failures.Warn("gateway host name not resolved", "cluster", cluster, "host", name, "error", err)
 			}
 			p.recordLookup(cluster, name, found, err)
-			sleepContext(ctx, pauseAfterName)
+			backoff.Sleep(ctx, pauseAfterName)
 		}
-		if len(hosts) == 0 || !sleepContext(ctx, pauseAfterAll) {
+		if len(hosts) == 0 || !backoff.Sleep(ctx, pauseAfterAll) {
 			return
 		}
 	}

@@ -25,6 +25,7 @@ import (
 
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/discovery/lognews"
+	"github.com/isthmus-dns/isthmus/internal/backoff"
 )
 
 const (
@@ -185,15 +186,6 @@ func (p *Prober) wakeUp() {
 	}
 }
 
-func sleepContext(ctx context.Context, d time.Duration) bool {
-	select {
-	case <-ctx.Done():
-		return false
-	case <-time.After(d):
-		return true
-	}
-}
-
 // Run checks until ctx ends, and returns when all its goroutines have. Call it once.
 func (p *Prober) Run(ctx context.Context) error {
 	var running sync.WaitGroup
@@ -201,7 +193,7 @@ func (p *Prober) Run(ctx context.Context) error {
 	for {
 		p.reconcile(ctx, &running)
 		p.publish()
-		if !sleepContext(ctx, publishInterval) {
+		if !backoff.Sleep(ctx, publishInterval) {
 			return nil
 		}
 		select {

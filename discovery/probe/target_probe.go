@@ -4,6 +4,8 @@ import (
 	"context"
 	"log/slog"
 	"time"
+
+	"github.com/isthmus-dns/isthmus/internal/backoff"
 )
 
 // targetProbe is the check state of one target.
@@ -21,7 +23,7 @@ type targetProbe struct {
 // runChecks checks a target until ctx ends, starting after wait.
 func (p *Prober) runChecks(ctx context.Context, t Target, probe *targetProbe, h Health, wait time.Duration) {
 	var start time.Time // of the last check
-	for sleepContext(ctx, wait) {
+	for backoff.Sleep(ctx, wait) {
 		if wait = p.postponement(probe, start); wait > 0 {
 			continue
 		}

@@ -15,6 +15,7 @@ import (
 	"github.com/isthmus-dns/isthmus/gossip"
 	"github.com/isthmus-dns/isthmus/gossip/limit"
 	"github.com/isthmus-dns/isthmus/gossip/trust"
+	"github.com/isthmus-dns/isthmus/internal/backoff"
 )
 
 // ProtoGossip is the ALPN protocol of gossip connections.
@@ -168,8 +169,7 @@ func (t *Transport) Run(ctx context.Context) error {
 // accept gives each connection its goroutine until the listener is closed.
 func (t *Transport) accept(ctx context.Context) error {
 	const first, last = 5 * time.Millisecond, time.Second // as net/http
-	wait := first
-	for {
+	for failures := 0; ; {
 		raw, err := t.listener.Accept()
 		switch {
 		case ctx.Err() != nil:
@@ -181,14 +181,11 @@ func (t *Transport) accept(ctx context.Context) error {
 			return fmt.Errorf("gossip listener: %w", err)
 		case err != nil: // out of file descriptors, or the peer gave up
 			t.log.Warn("connection not accepted", "error", err)
-			select {
-			case <-ctx.Done():
-			case <-time.After(wait):
-			}
-			wait = min(2*wait, last)
+			backoff.Sleep(ctx, backoff.Delay(first, last, failures))
+			failures++
 			continue
 		}
-		wait = first
+		failures = 0
 		// Connections that a sibling forwards were rate-limited there.
 		from := limit.SourceOf(raw.RemoteAddr())
 		if !t.siblings.hasSource(from) && !t.arrivals.Allow(from) {

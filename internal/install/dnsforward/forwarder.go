@@ -12,6 +12,7 @@ import (
 	"k8s.io/client-go/tools/clientcmd"
 
 	"github.com/isthmus-dns/isthmus/discovery/lognews"
+	"github.com/isthmus-dns/isthmus/internal/backoff"
 	"github.com/isthmus-dns/isthmus/internal/install/kubeclient"
 	"github.com/isthmus-dns/isthmus/internal/install/values"
 )
@@ -53,18 +54,16 @@ func Run(ctx context.Context, o Options) error {
 		return err
 	}
 	defer stop()
-	for pause := forwardInterval; ; {
+	for failures := 0; ; {
 		if err := e.reconcileDNS(ctx, o.Remove); err == nil {
-			pause = forwardInterval
+			failures = 0
 			ready.Store(true)
 		} else if ctx.Err() == nil {
 			log.Error("cluster DNS not configured", "error", err)
-			pause = min(2*pause, maxForwardBackoff)
+			failures++
 		}
-		select {
-		case <-ctx.Done():
+		if !backoff.Sleep(ctx, backoff.Delay(forwardInterval, maxForwardBackoff, failures)) {
 			return nil
-		case <-time.After(pause):
 		}
 	}
 }

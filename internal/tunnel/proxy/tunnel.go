@@ -17,6 +17,7 @@ import (
 	"github.com/isthmus-dns/isthmus/discovery/lognews"
 	"github.com/isthmus-dns/isthmus/gossip/limit"
 	"github.com/isthmus-dns/isthmus/gossip/trust"
+	"github.com/isthmus-dns/isthmus/internal/backoff"
 	"github.com/isthmus-dns/isthmus/internal/dial"
 	"github.com/isthmus-dns/isthmus/internal/tunnel/link"
 	"github.com/isthmus-dns/isthmus/internal/tunnel/linkv1"
@@ -270,11 +271,11 @@ func (t *Tunnel) accept(l net.Listener, admit func(net.Conn) (serve func())) err
 	defer t.active.Add(-1)
 	defer context.AfterFunc(t.leaving, func() { _ = l.Close() })()
 	const first, last = 5 * time.Millisecond, time.Second // as net/http
-	for wait := first; ; {
+	for failures := 0; ; {
 		conn, err := l.Accept()
 		switch {
 		case err == nil:
-			wait = first
+			failures = 0
 			if serve := admit(conn); serve != nil && !t.goCounted(serve) {
 				_ = conn.Close()
 			}
@@ -288,8 +289,8 @@ func (t *Tunnel) accept(l net.Listener, admit func(net.Conn) (serve func())) err
 				t.metrics.refused.WithLabelValues(refusedFiles).Inc()
 			}
 			t.log.Warn("connection not accepted", "error", link.WithoutPorts(err))
-			time.Sleep(wait)
-			wait = min(2*wait, last)
+			time.Sleep(backoff.Delay(first, last, failures))
+			failures++
 		}
 	}
 }

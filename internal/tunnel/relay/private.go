@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
-	"math/rand/v2"
 	"net"
 	"slices"
 	"sync"
@@ -14,6 +13,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/prometheus/client_golang/prometheus/promauto"
 
+	"github.com/isthmus-dns/isthmus/internal/backoff"
 	"github.com/isthmus-dns/isthmus/internal/tunnel/relay/wire"
 )
 
@@ -63,20 +63,13 @@ func (p *Private) Run(ctx context.Context) {
 				all.Go(func() { p.keepAttached(attaching, relay) })
 			}
 		}
-		sleep(ctx, time.Second)
-	}
-}
-
-func sleep(ctx context.Context, d time.Duration) {
-	select {
-	case <-ctx.Done():
-	case <-time.After(d):
+		backoff.Sleep(ctx, time.Second)
 	}
 }
 
 func (p *Private) keepAttached(ctx context.Context, relay string) {
 	defer p.attached.DeleteLabelValues(relay)
-	for attempt, wait := 0, firstRetry; ctx.Err() == nil; attempt, wait = attempt+1, min(2*wait, lastRetry) {
+	for attempt, failures := 0, 0; ctx.Err() == nil; attempt, failures = attempt+1, failures+1 {
 		p.attached.WithLabelValues(relay).Set(0)
 		began, err := time.Now(), errors.New("its tunnel has no known address")
 		if hops := p.Hops(relay); len(hops) > 0 {
@@ -86,9 +79,9 @@ func (p *Private) keepAttached(ctx context.Context, relay string) {
 			p.Logger.Warn("not attached to relay", "relay", relay, "error", err)
 		}
 		if time.Since(began) > detachAfter {
-			wait = firstRetry
+			failures = 0
 		}
-		sleep(ctx, wait/2+rand.N(wait))
+		backoff.Sleep(ctx, backoff.Jitter(backoff.Delay(firstRetry, lastRetry, failures)))
 	}
 }
 

@@ -6,7 +6,6 @@ import (
 	"errors"
 	"net/http"
 	"strings"
-	"time"
 
 	apierrors "k8s.io/apimachinery/pkg/api/errors"
 )
@@ -52,14 +51,4 @@ func isThrottled(response *http.Response) bool {
 func IsUnreachable(err error) bool {
 	var answer apierrors.APIStatus
 	return err != nil && (!errors.As(err, &answer) || isUnavailableStatus(int(answer.Status().Code)))
-}
-
-// Sleep waits for d. It returns false if ctx ended first.
-func Sleep(ctx context.Context, d time.Duration) bool {
-	select {
-	case <-time.After(d):
-		return true
-	case <-ctx.Done():
-		return false
-	}
 }

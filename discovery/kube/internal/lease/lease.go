@@ -15,7 +15,7 @@ import (
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/utils/ptr"
 
-	"github.com/isthmus-dns/isthmus/discovery/kube/internal/apiserver"
+	"github.com/isthmus-dns/isthmus/internal/backoff"
 )
 
 // Name is that of the Lease.
@@ -64,7 +64,7 @@ func (c *Candidate) Run(ctx context.Context, api leases, lead func(ctx context.C
 			c.Leader.Set(0)
 		}
 		// The pause also gives others their turn after a lead that returned.
-		apiserver.Sleep(ctx, retryPeriod+rand.N(retryPeriod*6/5))
+		backoff.Sleep(ctx, retryPeriod+rand.N(retryPeriod*6/5))
 	}
 }
 
@@ -158,7 +158,7 @@ func (c *Candidate) lead(ctx context.Context, lead func(ctx context.Context)) {
 func (c *Candidate) renew(ctx context.Context) bool {
 	ctx, cancel := context.WithDeadline(ctx, c.observedAt.Add(renewDeadline))
 	defer cancel()
-	for apiserver.Sleep(ctx, retryPeriod) {
+	for backoff.Sleep(ctx, retryPeriod) {
 		held, err := c.write(ctx, c.Identity)
 		if held {
 			return true

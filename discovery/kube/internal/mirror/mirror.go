@@ -30,6 +30,7 @@ import (
 	"github.com/isthmus-dns/isthmus/discovery/kube/internal/apiserver"
 	"github.com/isthmus-dns/isthmus/discovery/kube/internal/managed"
 	"github.com/isthmus-dns/isthmus/discovery/kube/kubernetes"
+	"github.com/isthmus-dns/isthmus/internal/backoff"
 )
 
 // requestBackoff applies to failed requests. client-go's default grows to a minute, and after an outage changes would be missed for as long.
@@ -102,7 +103,7 @@ func New(c *Cluster, k Kind) *Mirror {
 func (m *Mirror) Run(ctx context.Context) {
 	for m.Enabled != nil && !m.Enabled() {
 		m.markSynced()
-		if !apiserver.Sleep(ctx, enabledPollInterval) {
+		if !backoff.Sleep(ctx, enabledPollInterval) {
 			return
 		}
 	}
@@ -236,7 +237,7 @@ func (m *Mirror) recordResult(ctx context.Context, err error) {
 	}
 	m.cluster.WatchErrors.WithLabelValues(m.Resource).Inc()
 	if forbidden || apierrors.IsNotFound(err) {
-		apiserver.Sleep(ctx, min(time.Second<<min(m.refused-1, 10), m.cluster.DiscoverEvery))
+		backoff.Sleep(ctx, backoff.Delay(time.Second, m.cluster.DiscoverEvery, m.refused-1))
 	}
 }
 

@@ -19,6 +19,7 @@ import (
 	"k8s.io/client-go/tools/cache"
 
 	"github.com/isthmus-dns/isthmus/discovery/kube/internal/apiserver"
+	"github.com/isthmus-dns/isthmus/internal/backoff"
 	"github.com/isthmus-dns/isthmus/internal/pods"
 )
 
@@ -68,15 +69,15 @@ func hasFinished(pod *corev1.Pod) bool {
 // FollowPods keeps the index equal to the API server's Pods until ctx ends.
 func (c *Cluster) FollowPods(ctx context.Context, index *pods.Index) {
 	lw := cache.NewListWatchFromClient(c.Client.CoreV1().RESTClient(), "pods", metav1.NamespaceAll, livePods)
-	for refusals, backoff := 0, requestBackoff; ; {
+	for refusals, pacing := 0, requestBackoff; ; {
 		version, err := c.listPods(ctx, index, lw)
 		if err == nil {
-			refusals, backoff = 0, requestBackoff
+			refusals, pacing = 0, requestBackoff
 		}
 		for err == nil && ctx.Err() == nil {
 			version, err = c.watchPods(ctx, index, lw, version)
 		}
-		pause := backoff.Step()
+		pause := pacing.Step()
 		switch {
 		case ctx.Err() != nil:
 			return
@@ -90,11 +91,11 @@ func (c *Cluster) FollowPods(ctx context.Context, index *pods.Index) {
 				c.Log.Info("listing Pods is forbidden, so local clients match only rules for the whole cluster: " +
 					"run `isthmus connect`, set the chart value podIdentity, or apply deploy/components/pod-identity")
 			}
-			pause = min(time.Second<<min(refusals-1, 10), c.DiscoverEvery)
+			pause = backoff.Delay(time.Second, c.DiscoverEvery, refusals-1)
 		default:
 			c.Log.Debug("Pods not watched, retrying", slog.Any("error", err))
 		}
-		if !apiserver.Sleep(ctx, pause) {
+		if !backoff.Sleep(ctx, pause) {
 			return
 		}
 	}
@@ -160,7 +161,7 @@ func (c *Cluster) watchPods(ctx context.Context, index *pods.Index, lw *cache.Li
 // packets have begun to vanish, but these requests share its HTTP/2 connection.
 func (c *Cluster) confirmPods(ctx context.Context, index *pods.Index) {
 	// The first pause lets the watch deliver what it has missed.
-	for pause := confirmInterval / 10; apiserver.Sleep(ctx, pause); pause = confirmInterval {
+	for pause := confirmInterval / 10; backoff.Sleep(ctx, pause); pause = confirmInterval {
 		asked := time.Now()
 		if err := c.Client.CoreV1().RESTClient().Get().AbsPath("/version").Do(ctx).Error(); !apiserver.IsUnreachable(err) {
 			index.SetState(pods.State{Confirmed: asked})
@@ -197,7 +198,7 @@ func (f FedPods) Confirm(ctx context.Context) {
 		if len(f.ListKeys()) == 0 {
 			state = pods.State{Disabled: true}
 		}
-		if f.Index.SetState(state); !apiserver.Sleep(ctx, confirmInterval) {
+		if f.Index.SetState(state); !backoff.Sleep(ctx, confirmInterval) {
 			return
 		}
 	}

@@ -27,6 +27,7 @@ import (
 	"github.com/isthmus-dns/isthmus/gossip/replica/internal/stream"
 	"github.com/isthmus-dns/isthmus/gossip/replica/wire"
 	"github.com/isthmus-dns/isthmus/gossip/trust"
+	"github.com/isthmus-dns/isthmus/internal/backoff"
 	"github.com/isthmus-dns/isthmus/internal/pods"
 )
 
@@ -177,8 +178,7 @@ const (
 
 // runSessions keeps a session open to one of the watchers until ctx ends.
 func (s *Subscriber) runSessions(ctx context.Context) error {
-	backoff := minReconnect
-	for ctx.Err() == nil {
+	for failures := 0; ctx.Err() == nil; failures++ {
 		watchers := slices.Clone(s.config.Watchers)
 		rand.Shuffle(len(watchers), func(i, j int) { watchers[i], watchers[j] = watchers[j], watchers[i] })
 		for _, addr := range watchers {
@@ -188,15 +188,11 @@ func (s *Subscriber) runSessions(ctx context.Context) error {
 				return nil
 			}
 			if time.Since(began) > stableSessionAge {
-				backoff = minReconnect
+				failures = 0
 			}
 			s.dedupLog.Warn("stream from watcher ended", "watcher", addr, "error", rpc.PlainError(err))
 		}
-		select {
-		case <-ctx.Done():
-		case <-time.After(backoff/2 + rand.N(backoff)):
-		}
-		backoff = min(2*backoff, maxReconnect)
+		backoff.Sleep(ctx, backoff.Jitter(backoff.Delay(minReconnect, maxReconnect, failures)))
 	}
 	return nil
 }

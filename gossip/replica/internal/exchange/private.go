@@ -23,6 +23,7 @@ import (
 	"github.com/isthmus-dns/isthmus/gossip/replica/internal/rpc"
 	"github.com/isthmus-dns/isthmus/gossip/replica/internal/store"
 	"github.com/isthmus-dns/isthmus/gossip/replica/wire"
+	"github.com/isthmus-dns/isthmus/internal/backoff"
 )
 
 const (
@@ -115,7 +116,7 @@ func (x *Exchange) RelayErrors() map[string]RelayError {
 
 // keepAttached keeps a session with a relay until ctx ends.
 func (x *Exchange) keepAttached(ctx context.Context, relay string) {
-	for wait := firstAttachRetry; ; wait = min(2*wait, lastAttachRetry) {
+	for failures := 0; ctx.Err() == nil; failures++ {
 		began := time.Now()
 		err := x.attach(ctx, relay)
 		if ctx.Err() != nil {
@@ -128,13 +129,9 @@ func (x *Exchange) keepAttached(ctx context.Context, relay string) {
 			x.Store.Log.Warn("no session with relay", "relay", relay, "error", err)
 		}
 		if time.Since(began) > time.Minute {
-			wait = firstAttachRetry
+			failures = 0
 		}
-		select {
-		case <-ctx.Done():
-			return
-		case <-time.After(wait/2 + rand.N(wait)):
-		}
+		backoff.Sleep(ctx, backoff.Jitter(backoff.Delay(firstAttachRetry, lastAttachRetry, failures)))
 	}
 }
 

@@ -18,6 +18,7 @@ import (
 	"github.com/isthmus-dns/isthmus/gossip/replica/internal/rpc"
 	"github.com/isthmus-dns/isthmus/gossip/replica/internal/store"
 	"github.com/isthmus-dns/isthmus/gossip/replica/wire"
+	"github.com/isthmus-dns/isthmus/internal/backoff"
 )
 
 // Source fetches parts from peers.
@@ -246,7 +247,7 @@ func (p *Puller) planRetry(cluster string, w *request, tried request, err error,
 		return minBackoff, true
 	case !last:
 		w.attempt++
-		pause = min(minBackoff<<min(tried.attempt, 10), maxBackoff)
+		pause = backoff.Delay(minBackoff, maxBackoff, tried.attempt)
 		return pause/2 + rand.N(pause/2), true // spreads peers that began at the same time
 	}
 	if p.requests[cluster] == w {
