@@ -2,14 +2,14 @@ package demo
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"net"
 	"net/http"
 	"strings"
-	"time"
 
 	"golang.org/x/sync/errgroup"
+
+	"github.com/isthmus-dns/isthmus/internal/httpserver"
 )
 
 // cluster is one of the clusters. Its addresses are on loopback. Linux has all addresses of
@@ -119,15 +119,13 @@ func (b *backend) off() bool {
 // run answers each request with the cluster's name. While it is switched off, nothing listens there.
 func (b *backend) run(ctx context.Context) error {
 	for {
-		s := &http.Server{
-			ReadHeaderTimeout: 5 * time.Second, IdleTimeout: 30 * time.Second, MaxHeaderBytes: 16 << 10,
-			Handler: http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { fmt.Fprintln(w, b.cluster.name) }),
-		}
+		on, switchOff := context.WithCancel(ctx)
 		go func() {
 			waitUntil(ctx, b.off)
-			_ = s.Close() // ends Serve
+			switchOff()
 		}()
-		if err := s.Serve(b.listener); !errors.Is(err, http.ErrServerClosed) {
+		reply := func(w http.ResponseWriter, _ *http.Request) { fmt.Fprintln(w, b.cluster.name) }
+		if err := httpserver.Run(on, &http.Server{Handler: http.HandlerFunc(reply)}, b.listener); err != nil {
 			return err
 		}
 		waitUntil(ctx, func() bool { return !b.off() })

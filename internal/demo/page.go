@@ -5,7 +5,6 @@ import (
 	"context"
 	_ "embed" // the panel
 	"encoding/json"
-	"errors"
 	"fmt"
 	"net"
 	"net/http"
@@ -15,6 +14,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/isthmus-dns/isthmus/internal/httpserver"
 	"github.com/isthmus-dns/isthmus/internal/status"
 	"github.com/isthmus-dns/isthmus/internal/status/api"
 )
@@ -64,15 +64,7 @@ func (p *page) run(ctx context.Context) error {
 	mux.HandleFunc("GET /switch", p.listSwitches)
 	mux.HandleFunc("POST /switch", p.setSwitch)
 	p.addReleasedRoutes(mux)
-	server := &http.Server{
-		Handler:           status.RestrictHosts(nil, http.NewCrossOriginProtection().Handler(mux)),
-		ReadHeaderTimeout: 5 * time.Second, IdleTimeout: 30 * time.Second, MaxHeaderBytes: 16 << 10,
-	}
-	defer context.AfterFunc(ctx, func() { _ = server.Close() })()
-	if err := server.Serve(p.listener); !errors.Is(err, http.ErrServerClosed) {
-		return err
-	}
-	return nil
+	return httpserver.Run(ctx, &http.Server{Handler: status.RestrictHosts(nil, http.NewCrossOriginProtection().Handler(mux))}, p.listener)
 }
 
 // proxyTo passes requests to a cluster's watcher. A header tells the web UI to load the panel, and where DNS is.

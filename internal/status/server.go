@@ -21,6 +21,7 @@ import (
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/discovery/answer"
 	"github.com/isthmus-dns/isthmus/gossip/limit"
+	"github.com/isthmus-dns/isthmus/internal/httpserver"
 	"github.com/isthmus-dns/isthmus/internal/status/api"
 )
 
@@ -32,8 +33,6 @@ const (
 	// maxConnections bounds client connections, most of which are idle. Each takes 20 KiB, so without a
 	// limit one Pod could exhaust the watcher's memory.
 	maxConnections = 512
-	// shutdownTimeout is how long Serve waits for in-flight requests on shutdown.
-	shutdownTimeout = 2 * time.Second
 )
 
 // Server serves a watcher's HTTP API.
@@ -65,34 +64,14 @@ func New(about api.About, state func() State, explain Explain, metrics prometheu
 	routes.Handle("GET /{$}", http.RedirectHandler("/ui/", http.StatusFound))
 	mux.Handle("/", RestrictHosts(about.Names, reportTiming(routes)))
 	return &Server{log: log, handler: h, http: &http.Server{
-		Handler: limitConcurrency(mux),
-		// Requests have no body and short headers; a response of api.MaxLimit services takes seconds on a slow link.
-		ReadHeaderTimeout: 5 * time.Second,
-		ReadTimeout:       10 * time.Second,
-		WriteTimeout:      30 * time.Second,
-		IdleTimeout:       60 * time.Second,
-		MaxHeaderBytes:    16 << 10,
-		ErrorLog:          slog.NewLogLogger(log.Handler(), slog.LevelDebug),
+		Handler:  limitConcurrency(mux),
+		ErrorLog: slog.NewLogLogger(log.Handler(), slog.LevelDebug),
 	}}
 }
 
 // Serve accepts requests until ctx ends, then closes l.
 func (s *Server) Serve(ctx context.Context, l net.Listener) error {
-	stopped := make(chan error, 1)
-	defer context.AfterFunc(ctx, func() {
-		ending, cancel := context.WithTimeout(context.WithoutCancel(ctx), shutdownTimeout)
-		defer cancel()
-		err := s.http.Shutdown(ending)
-		if err != nil {
-			err = s.http.Close() // ends the requests that are left
-		}
-		stopped <- err
-	})()
-	l = limit.NewConns(maxConnections, 0).Listener(l, func() {})
-	if err := s.http.Serve(l); !errors.Is(err, http.ErrServerClosed) {
-		return fmt.Errorf("http server: %w", err)
-	}
-	return <-stopped
+	return httpserver.Run(ctx, s.http, limit.NewConns(maxConnections, 0).Listener(l, func() {}))
 }
 
 // limitConcurrency limits concurrent requests. Kubelet probes are exempt, or a busy watcher would be restarted.

@@ -2,7 +2,6 @@ package tunnel
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"io"
 	"log/slog"
@@ -23,6 +22,7 @@ import (
 	"github.com/isthmus-dns/isthmus/gossip/limit"
 	"github.com/isthmus-dns/isthmus/gossip/replica"
 	"github.com/isthmus-dns/isthmus/gossip/trust"
+	"github.com/isthmus-dns/isthmus/internal/httpserver"
 	"github.com/isthmus-dns/isthmus/internal/lifecycle"
 	"github.com/isthmus-dns/isthmus/internal/pods"
 	"github.com/isthmus-dns/isthmus/internal/tunnel/relay"
@@ -148,14 +148,6 @@ func (s *Server) serveHTTP(ctx context.Context) error {
 		}
 		_, _ = fmt.Fprintln(w, "ok")
 	})
-	server := &http.Server{
-		Handler: mux, ReadTimeout: 10 * time.Second, WriteTimeout: 30 * time.Second, IdleTimeout: time.Minute, MaxHeaderBytes: 16 << 10,
-		ErrorLog: slog.NewLogLogger(s.options.Logger.Handler(), slog.LevelDebug),
-	}
-	defer context.AfterFunc(ctx, func() { _ = server.Close() })()
-	err := server.Serve(limit.NewConns(64, 0).Listener(s.http, func() {}))
-	if errors.Is(err, http.ErrServerClosed) {
-		return nil
-	}
-	return err
+	server := &http.Server{Handler: mux, ErrorLog: slog.NewLogLogger(s.options.Logger.Handler(), slog.LevelDebug)}
+	return httpserver.Run(ctx, server, limit.NewConns(64, 0).Listener(s.http, func() {}))
 }

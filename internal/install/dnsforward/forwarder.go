@@ -13,6 +13,7 @@ import (
 
 	"github.com/isthmus-dns/isthmus/discovery/lognews"
 	"github.com/isthmus-dns/isthmus/internal/backoff"
+	"github.com/isthmus-dns/isthmus/internal/httpserver"
 	"github.com/isthmus-dns/isthmus/internal/install/kubeclient"
 	"github.com/isthmus-dns/isthmus/internal/install/values"
 )
@@ -49,11 +50,16 @@ func Run(ctx context.Context, o Options) error {
 		return err
 	}
 	var ready atomic.Bool
-	stop, err := serveProbes(o.HTTP, &ready)
+	l, err := net.Listen("tcp", o.HTTP)
 	if err != nil {
-		return err
+		return fmt.Errorf("--http: %w: choose a free port", err)
 	}
-	defer stop()
+	probes := func(w http.ResponseWriter, r *http.Request) {
+		if r.URL.Path == "/readyz" && !ready.Load() {
+			http.Error(w, "the cluster DNS is not configured yet: see the log", http.StatusServiceUnavailable)
+		}
+	}
+	go func() { _ = httpserver.Run(ctx, &http.Server{Handler: http.HandlerFunc(probes)}, l) }() // the kubelet notices a failure
 	for failures := 0; ; {
 		if err := e.reconcileDNS(ctx, o.Remove); err == nil {
 			failures = 0
@@ -77,19 +83,4 @@ func (e *Editor) reconcileDNS(ctx context.Context, remove bool) error {
 		return e.Remove(ctx)
 	}
 	return e.Configure(ctx)
-}
-
-func serveProbes(address string, ready *atomic.Bool) (stop func(), err error) {
-	l, err := net.Listen("tcp", address)
-	if err != nil {
-		return nil, fmt.Errorf("--http: %w: choose a free port", err)
-	}
-	s := &http.Server{ReadHeaderTimeout: 5 * time.Second, IdleTimeout: time.Minute, MaxHeaderBytes: 16 << 10}
-	s.Handler = http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		if r.URL.Path == "/readyz" && !ready.Load() {
-			http.Error(w, "the cluster DNS is not configured yet: see the log", http.StatusServiceUnavailable)
-		}
-	})
-	go func() { _ = s.Serve(l) }()
-	return func() { _ = s.Close() }, nil
 }

@@ -6,7 +6,6 @@ import (
 	"context"
 	"encoding/base64"
 	"encoding/json"
-	"errors"
 	"fmt"
 	"io"
 	"net"
@@ -22,6 +21,7 @@ import (
 
 	"github.com/isthmus-dns/isthmus/discovery/export"
 	"github.com/isthmus-dns/isthmus/internal/config"
+	"github.com/isthmus-dns/isthmus/internal/httpserver"
 	"github.com/isthmus-dns/isthmus/internal/install/dnsforward"
 	"github.com/isthmus-dns/isthmus/internal/install/kubeclient"
 	"github.com/isthmus-dns/isthmus/internal/install/values"
@@ -297,7 +297,6 @@ func Serve(ctx context.Context, name string) error {
 func serve(ctx context.Context, listener net.Listener, name string) error {
 	type connKey struct{}
 	s := &http.Server{
-		ReadHeaderTimeout: 5 * time.Second, IdleTimeout: 30 * time.Second, MaxHeaderBytes: 16 << 10,
 		ConnContext: func(ctx context.Context, conn net.Conn) context.Context {
 			return context.WithValue(ctx, connKey{}, conn)
 		},
@@ -311,12 +310,8 @@ func serve(ctx context.Context, listener net.Listener, name string) error {
 			fmt.Fprintln(w, text)
 		}),
 	}
-	defer context.AfterFunc(ctx, func() { _ = s.Close() })()
 	optional := func(proxyproto.ConnPolicyOptions) (proxyproto.Policy, error) { return proxyproto.USE, nil }
-	if err := s.Serve(&proxyproto.Listener{Listener: listener, ConnPolicy: optional}); !errors.Is(err, http.ErrServerClosed) {
-		return err
-	}
-	return nil
+	return httpserver.Run(ctx, s, &proxyproto.Listener{Listener: listener, ConnPolicy: optional})
 }
 
 // Call resolves a host name and sends it an HTTP request, as an application in a Pod would.
