@@ -4,9 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"math"
-	"strconv"
-	"strings"
 	"time"
 
 	corev1 "k8s.io/api/core/v1"
@@ -14,44 +11,62 @@ import (
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 
 	"github.com/isthmus-dns/isthmus/discovery/kube/kubernetes"
+	"github.com/isthmus-dns/isthmus/internal/state"
 )
 
 // EpochName is the ConfigMap with the state that must outlive all watchers: the last allocated epoch, as a decimal number; the names of the
 // remote clusters, separated by spaces; whether the cluster is drained; and revocations and retirements.
 const (
-	EpochName   = "isthmus-epoch"
-	epochKey    = "epoch"
-	clustersKey = "clusters"
-	accessKey   = "access"  // see gossip/replica/access.go
-	drainedKey  = "drained" // "true" or not there
-	closeAtKey  = "closeAt" // RFC 3339, or not there
+	EpochName  = "isthmus-epoch"
+	drainedKey = "drained" // "true" or not there
+	closeAtKey = "closeAt" // RFC 3339, or not there
 )
 
-// NextEpoch allocates max(stored, atLeast) + 1 by compare-and-swap on the ConfigMap's resourceVersion, so no two calls in any replica get
-// the same epoch. atLeast is the highest epoch of this cluster seen anywhere, so that none is reused after etcd is restored or the
-// ConfigMap is deleted. A stored value that is not a number is an error, because only the operator can know the previous one.
+// NextEpoch implements replica.Epochs, by compare-and-swap on the ConfigMap's resourceVersion.
 func (s *Source) NextEpoch(ctx context.Context, atLeast uint64) (uint64, error) {
-	var next uint64
-	err := s.updateState(ctx, func(data map[string]string) (err error) {
-		if next, err = EpochAfter(data[epochKey], atLeast); err != nil {
-			return fmt.Errorf("in ConfigMap %s: %w (restore the last epoch, or delete the ConfigMap)", EpochName, err)
-		}
-		data[epochKey] = strconv.FormatUint(next, 10)
-		return nil
-	})
-	if err != nil {
-		return 0, fmt.Errorf("epoch: %w", err)
-	}
-	return next, nil
+	return s.store().NextEpoch(ctx, atLeast)
 }
 
 // Known returns the clusters that Remember stored last.
-func (s *Source) Known(ctx context.Context) ([]string, error) {
-	data, err := s.readState(ctx)
-	if err != nil {
-		return nil, fmt.Errorf("known clusters: %w", err)
+func (s *Source) Known(ctx context.Context) ([]string, error) { return s.store().Known(ctx) }
+
+// Remember stores the names of the known remote clusters.
+func (s *Source) Remember(ctx context.Context, clusters []string) error {
+	return s.store().Remember(ctx, clusters)
+}
+
+// UpdateAccess implements replica.AccessStore.
+func (s *Source) UpdateAccess(ctx context.Context, update func(stored string) string) error {
+	return s.store().UpdateAccess(ctx, update)
+}
+
+func (s *Source) store() state.Store { return state.Store{Backend: stateMap{s}} }
+
+// stateMap implements state.Backend with the ConfigMap.
+type stateMap struct{ *Source }
+
+func (m stateMap) Read(ctx context.Context, key string) (string, error) {
+	data, err := m.readState(ctx)
+	return data[key], err
+}
+
+var errUnchanged = errors.New("nothing to write")
+
+func (m stateMap) Update(ctx context.Context, key string, change func(stored string) (string, error)) error {
+	err := m.updateState(ctx, func(data map[string]string) (err error) {
+		before := data[key]
+		if data[key], err = change(before); err != nil {
+			return fmt.Errorf("in ConfigMap %s: %w (restore the last %s, or delete the ConfigMap)", EpochName, err, key)
+		}
+		if data[key] == before {
+			return errUnchanged
+		}
+		return nil
+	})
+	if errors.Is(err, errUnchanged) {
+		return nil
 	}
-	return strings.Fields(data[clustersKey]), nil
+	return err
 }
 
 // readState returns what is in the ConfigMap, nothing if there is none.
@@ -64,35 +79,6 @@ func (s *Source) readState(ctx context.Context) (map[string]string, error) {
 		return nil, err
 	}
 	return found.Data, nil
-}
-
-// Remember stores the names of the known remote clusters.
-func (s *Source) Remember(ctx context.Context, clusters []string) error {
-	err := s.updateState(ctx, func(data map[string]string) error {
-		data[clustersKey] = strings.Join(clusters, " ")
-		return nil
-	})
-	if err != nil {
-		return fmt.Errorf("known clusters: %w", err)
-	}
-	return nil
-}
-
-var errUnchanged = errors.New("nothing to write")
-
-// UpdateAccess implements replica.AccessStore.
-func (s *Source) UpdateAccess(ctx context.Context, update func(stored string) string) error {
-	err := s.updateState(ctx, func(data map[string]string) error {
-		before := data[accessKey]
-		if data[accessKey] = update(before); data[accessKey] == before {
-			return errUnchanged
-		}
-		return nil
-	})
-	if err != nil && !errors.Is(err, errUnchanged) {
-		return fmt.Errorf("revocations and retirements: %w", err)
-	}
-	return nil
 }
 
 // updateState changes the ConfigMap, and retries on conflicts.
@@ -126,24 +112,12 @@ func (s *Source) updateState(ctx context.Context, change func(data map[string]st
 }
 
 // EpochAfter returns the epoch after the stored one, which is "" for none, and after the highest one that was seen anywhere.
-func EpochAfter(stored string, seen uint64) (uint64, error) {
-	if stored != "" {
-		last, err := strconv.ParseUint(stored, 10, 64)
-		if err != nil {
-			return 0, errors.New("is no number")
-		}
-		seen = max(seen, last)
-	}
-	if seen == math.MaxUint64 {
-		return 0, fmt.Errorf("no number is left above %d", seen)
-	}
-	return seen + 1, nil
-}
+func EpochAfter(stored string, seen uint64) (uint64, error) { return state.EpochAfter(stored, seen) }
 
 // Drained reports whether [Drain] has drained the cluster.
 func (s *Source) Drained(ctx context.Context) (bool, error) {
-	state, err := s.DrainState(ctx)
-	return state.Drained, err
+	drain, err := s.DrainState(ctx)
+	return drain.Drained, err
 }
 
 // DrainState is what `isthmus drain` stores.
@@ -171,17 +145,17 @@ func Drain(ctx context.Context, client kubernetes.Interface, namespace string, d
 }
 
 // SetDrainState is Drain with a time for open connections.
-func SetDrainState(ctx context.Context, client kubernetes.Interface, namespace string, state DrainState) error {
+func SetDrainState(ctx context.Context, client kubernetes.Interface, namespace string, drain DrainState) error {
 	m, _ := newMetrics(nil) // it can't fail without a registry
 	s := &Source{cfg: Config{Client: client, Namespace: namespace}, metrics: m}
 	err := s.updateState(ctx, func(data map[string]string) error {
 		delete(data, drainedKey)
 		delete(data, closeAtKey)
-		if state.Drained {
+		if drain.Drained {
 			data[drainedKey] = "true"
 		}
-		if !state.CloseAt.IsZero() {
-			data[closeAtKey] = state.CloseAt.UTC().Format(time.RFC3339)
+		if !drain.CloseAt.IsZero() {
+			data[closeAtKey] = drain.CloseAt.UTC().Format(time.RFC3339)
 		}
 		return nil
 	})

@@ -46,7 +46,7 @@ func Drain(ctx context.Context, c *config.Config, to kube.DrainState) error {
 		}
 		return kube.SetDrainState(ctx, clients.Kubernetes, namespace, to)
 	}
-	s := state{dir: c.State}
+	s := stateDir{dir: c.State}
 	switch {
 	case !to.CloseAt.IsZero():
 		return s.write(drainedFile, to.CloseAt.UTC().Format(time.RFC3339))
@@ -60,7 +60,7 @@ func Drain(ctx context.Context, c *config.Config, to kube.DrainState) error {
 }
 
 // DrainState implements source.
-func (s state) DrainState(context.Context) (kube.DrainState, error) {
+func (s stateDir) DrainState(context.Context) (kube.DrainState, error) {
 	text, err := s.read(drainedFile)
 	closeAt, _ := time.Parse(time.RFC3339, text)
 	return kube.DrainState{Drained: text != "", CloseAt: closeAt}, err

@@ -18,6 +18,7 @@ import (
 	"github.com/isthmus-dns/isthmus/gossip/replica"
 	"github.com/isthmus-dns/isthmus/internal/config"
 	"github.com/isthmus-dns/isthmus/internal/finding"
+	"github.com/isthmus-dns/isthmus/internal/state"
 	"github.com/isthmus-dns/isthmus/internal/status/clusterdns"
 )
 
@@ -160,7 +161,8 @@ func connect(c *config.Config) (clients kube.Clients, namespace string, err erro
 // to publish.
 type standalone struct {
 	reader
-	state
+	stateDir
+	state.Store
 }
 
 // Elect implements source.
@@ -186,12 +188,12 @@ func (w *Watcher) newStandalone(c kube.Config) (source, error) {
 		return nil, err
 	}
 	// The first start writes the uid, so all other checks come before.
-	s := state{dir: w.config.State}
+	s := stateDir{dir: w.config.State}
 	if w.uid, err = s.uid(); err != nil {
 		return nil, w.config.Problem("state", "%v", err)
 	}
 	objects.Set(w.settings())
-	return standalone{objects, s}, nil
+	return standalone{objects, s, state.Store{Backend: s}}, nil
 }
 
 // findings are what the source says of the cluster's objects. They implement [kube.Listener].

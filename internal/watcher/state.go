@@ -9,38 +9,31 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
-	"strconv"
 	"strings"
 	"sync"
 
 	"github.com/isthmus-dns/isthmus/discovery/atomicfile"
-	"github.com/isthmus-dns/isthmus/discovery/kube"
 	"github.com/isthmus-dns/isthmus/internal/config"
 )
 
-// state is the directory in which a watcher without an API server keeps its
+// stateDir is the directory in which a watcher without an API server keeps its
 // cluster's uid and epoch, and which other clusters it knows. On Kubernetes all
 // of that lies in the API server.
-type state struct {
+type stateDir struct {
 	dir string
 }
 
-// Files of the directory. Each holds one line of text, so that a person can correct
-// it. Names of clusters are separated by spaces.
+// Files of the directory, beside those of package state. Each holds text, so that a person can correct it.
 const (
-	uidFile      = "uid"
-	epochFile    = "epoch"
-	clustersFile = "clusters"
-	accessFile   = "access"  // has several lines: see gossip/replica/access.go
-	drainedFile  = "drained" // is there while the cluster is drained: "true", or when connections are closed (RFC 3339)
+	uidFile     = "uid"
+	drainedFile = "drained" // is there while the cluster is drained: "true", or when connections are closed (RFC 3339)
 )
 
-// epochMu keeps two publishers in one process from taking the same epoch. Two processes must not
-// share a directory.
-var epochMu sync.Mutex
+// stateMu makes updates atomic within one process. Two processes must not share a directory.
+var stateMu sync.Mutex
 
 // uid reads the cluster's uid, or makes one the first time.
-func (s state) uid() (string, error) {
+func (s stateDir) uid() (string, error) {
 	got, err := s.read(uidFile)
 	if err != nil {
 		return "", err
@@ -64,48 +57,31 @@ func uidLost(c *config.Config) string {
 		filepath.Join(c.State, uidFile))
 }
 
-// NextEpoch implements replica.Epochs.
-func (s state) NextEpoch(_ context.Context, atLeast uint64) (uint64, error) {
-	epochMu.Lock()
-	defer epochMu.Unlock()
-	text, err := s.read(epochFile)
-	if err != nil {
-		return 0, err
-	}
-	next, err := kube.EpochAfter(text, atLeast)
-	if err != nil {
-		return 0, fmt.Errorf("%s: %w; remove it: the epoch then follows what other clusters hold", filepath.Join(s.dir, epochFile), err)
-	}
-	return next, s.write(epochFile, strconv.FormatUint(next, 10))
-}
+// Read implements state.Backend. Each key is a file.
+func (s stateDir) Read(_ context.Context, key string) (string, error) { return s.read(key) }
 
-// Known implements replica.Memory.
-func (s state) Known(context.Context) ([]string, error) {
-	text, err := s.read(clustersFile)
-	return strings.Fields(text), err
-}
-
-// Remember implements replica.Memory.
-func (s state) Remember(_ context.Context, clusters []string) error {
-	return s.write(clustersFile, strings.Join(clusters, " "))
-}
-
-// UpdateAccess implements replica.AccessStore.
-func (s state) UpdateAccess(_ context.Context, update func(stored string) string) error {
-	before, err := s.read(accessFile)
+// Update implements state.Backend.
+func (s stateDir) Update(_ context.Context, key string, change func(stored string) (string, error)) error {
+	stateMu.Lock()
+	defer stateMu.Unlock()
+	before, err := s.read(key)
 	if err != nil {
 		return err
 	}
-	if text := update(before); text != before {
-		return s.write(accessFile, text)
+	text, err := change(before)
+	if err != nil {
+		return fmt.Errorf("%s: %w; remove it: the %s then follows what other clusters hold", filepath.Join(s.dir, key), err, key)
 	}
-	return nil
+	if text == before {
+		return nil
+	}
+	return s.write(key, text)
 }
 
 // maxStateFile is the largest file in bytes, that of a ConfigMap.
 const maxStateFile = 1 << 20
 
-func (s state) read(name string) (string, error) {
+func (s stateDir) read(name string) (string, error) {
 	f, err := os.Open(filepath.Join(s.dir, name))
 	if errors.Is(err, fs.ErrNotExist) {
 		return "", nil
@@ -125,7 +101,7 @@ func (s state) read(name string) (string, error) {
 }
 
 // write returns when the text is on disk, because an epoch must never be used twice.
-func (s state) write(name, text string) error {
+func (s stateDir) write(name, text string) error {
 	if err := atomicfile.Write(filepath.Join(s.dir, name), []byte(text+"\n"), 0o644); err != nil {
 		return fmt.Errorf("%w; name a directory that the watcher may write to", err)
 	}

@@ -8,10 +8,12 @@ import (
 	"testing"
 
 	"github.com/stretchr/testify/require"
+
+	"github.com/isthmus-dns/isthmus/internal/state"
 )
 
 func TestUIDIsMadeOnce(t *testing.T) {
-	s := state{dir: filepath.Join(t.TempDir(), "a", "b")}
+	s := stateDir{dir: filepath.Join(t.TempDir(), "a", "b")}
 	first, err := s.uid()
 	require.NoError(t, err)
 	require.NotEmpty(t, first)
@@ -21,9 +23,9 @@ func TestUIDIsMadeOnce(t *testing.T) {
 }
 
 func TestEpochsOnlyRise(t *testing.T) {
-	s := state{dir: t.TempDir()}
+	s := stateDir{dir: t.TempDir()}
 	for _, tt := range []struct{ atLeast, want uint64 }{{0, 1}, {0, 2}, {40, 41}, {7, 42}} {
-		got, err := s.NextEpoch(t.Context(), tt.atLeast)
+		got, err := (state.Store{Backend: s}).NextEpoch(t.Context(), tt.atLeast)
 		require.NoError(t, err)
 		require.Equal(t, tt.want, got)
 	}
@@ -37,7 +39,7 @@ func TestNoEpochIsGivenTwice(t *testing.T) {
 	for range 8 {
 		wg.Go(func() {
 			for range 4 {
-				epoch, err := state{dir: dir}.NextEpoch(t.Context(), 0)
+				epoch, err := state.Store{Backend: stateDir{dir: dir}}.NextEpoch(t.Context(), 0)
 				mu.Lock()
 				if err != nil || given[epoch] {
 					t.Errorf("epoch %d: %v", epoch, err)
@@ -53,15 +55,15 @@ func TestNoEpochIsGivenTwice(t *testing.T) {
 
 func TestCorruptStateErrors(t *testing.T) {
 	for _, tt := range []struct{ name, file, text, want string }{
-		{"no number", epochFile, "seven", "is no number; remove it"},
-		{"the last number", epochFile, "18446744073709551615", "no number is left"},
-		{"negative", epochFile, "-1", "is no number; remove it"},
-		{"long", epochFile, strings.Repeat("1", maxStateFile+1), "is longer than 1048576 bytes; remove it"},
+		{"no number", "epoch", "seven", "is no number; remove it"},
+		{"the last number", "epoch", "18446744073709551615", "no number is left"},
+		{"negative", "epoch", "-1", "is no number; remove it"},
+		{"long", "epoch", strings.Repeat("1", maxStateFile+1), "is longer than 1048576 bytes; remove it"},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
-			s := state{dir: t.TempDir()}
+			s := stateDir{dir: t.TempDir()}
 			require.NoError(t, os.WriteFile(filepath.Join(s.dir, tt.file), []byte(tt.text), 0o600))
-			_, err := s.NextEpoch(t.Context(), 0)
+			_, err := (state.Store{Backend: s}).NextEpoch(t.Context(), 0)
 			require.ErrorContains(t, err, tt.want)
 			require.ErrorContains(t, err, filepath.Join(s.dir, tt.file))
 		})
@@ -69,7 +71,7 @@ func TestCorruptStateErrors(t *testing.T) {
 	t.Run("folder can't be made", func(t *testing.T) {
 		file := filepath.Join(t.TempDir(), "file")
 		require.NoError(t, os.WriteFile(file, nil, 0o600))
-		_, err := state{dir: filepath.Join(file, "state")}.uid()
+		_, err := stateDir{dir: filepath.Join(file, "state")}.uid()
 		require.Error(t, err)
 	})
 }
