@@ -189,3 +189,11 @@ func (s *stored) choose(value any, path ...string) {
 	s.set(value, path...)
 	values.Key[any](strings.Join(path, ".")).Set(s.chosen, value)
 }
+
+// TestNullSections: a section that --values removes does not keep connect from choosing values in it.
+func TestNullSections(t *testing.T) {
+	for _, text := range []string{"security: null", "image: null"} {
+		_, objects := reconnect(t, io.Discard, pki.Dir(t.TempDir()), nil, text)
+		require.True(t, watcherConfigOf(t, objects).Security.IsolateNamespaces, text)
+	}
+}

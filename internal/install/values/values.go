@@ -96,6 +96,11 @@ func (k Key[T]) Has(in map[string]any) bool {
 
 // Set stores a copy of the value, and creates the mappings above it.
 func (k Key[T]) Set(in map[string]any, value T) {
+	for i, c := range k {
+		if parent := Key[any](k[:i]); c == '.' && !parent.IsSet(in) {
+			parent.Delete(in) // a null with which the user has removed the section
+		}
+	}
 	var err error
 	if texts, ok := any(value).([]string); ok {
 		err = unstructured.SetNestedStringSlice(in, texts, k.path()...)
