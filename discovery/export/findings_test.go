@@ -29,7 +29,8 @@ func TestFindingCodes(t *testing.T) {
 			func(in *export.Input) {
 				in.Service.Annotations[export.AnnotationAliases], in.Opts.Protected = "web.example.com", func(netip.Addr) string { return "" }
 			},
-			[]finding.Code{finding.NoGateway}, []finding.Code{finding.NamespaceIsolation, finding.NoEndpoint},
+			[]finding.Code{finding.NoGateway},
+			[]finding.Code{finding.NamespaceIsolation, finding.NoEndpoint},
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
