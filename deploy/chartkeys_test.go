@@ -56,7 +56,7 @@ const keysInChartDir = `
 isthmus pki init --clusterset prod; isthmus pki issue --cluster west; isthmus pki issue --cluster east
 isthmus pki init --clusterset prod --dir new
 isthmus pki secrets --cluster east >overlays/cluster/secrets.yaml
-isthmus pki secrets --cluster east | tee partner.yaml vendor.yaml >secrets.yaml
+isthmus pki secrets --cluster east | tee partner.yaml vendor.yaml vault.yaml values-east.yaml Customer.yaml >secrets.yaml
 cp pki/ca.key ca-key.pem; cp pki/ca.key templates/_key.pem
 tar -czf isthmus-0.0.1.tgz pki`
 
