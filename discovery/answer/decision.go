@@ -73,7 +73,8 @@ func (d *Decider) Decide(e *discovery.Entry) *Decision {
 		return old
 	}
 	viewer := d.viewer(s)
-	routes, candidates := s.buildRoutes(e, s.paths.Resolve(e))
+	var few [4]route.Path // some names are decided for each query
+	routes, candidates := s.buildRoutes(e, s.paths.Resolve(few[:0], e))
 	decision := s.decide(&viewer, e, routes, candidates)
 	decision.generation = s.generation
 	e.SetMemo(d, decision)

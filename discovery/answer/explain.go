@@ -112,7 +112,7 @@ func (d *Decider) Explain(q Question) (*Explanation, error) {
 		there.paths = s.paths.From(&viewer)
 		s = &there
 	}
-	paths := s.paths.Resolve(e)
+	paths := s.paths.Resolve(nil, e)
 	routes, candidates := s.buildRoutes(e, paths)
 	unreachable := name.unreachableReason(&routes[0])
 	if unreachable != "" {

@@ -72,7 +72,7 @@ func (d *Decider) Why(e *discovery.Entry) []Explained {
 		return nil
 	}
 	viewer := d.viewer(s)
-	paths := s.paths.Resolve(e)
+	paths := s.paths.Resolve(nil, e)
 	routes, candidates := s.buildRoutes(e, paths)
 	return d.explain(s, &viewer, s.decide(&viewer, e, routes, candidates), paths, candidates)
 }

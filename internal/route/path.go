@@ -88,11 +88,12 @@ type Path struct {
 	Excluded bool
 }
 
-// Resolve returns the path to each export of an entry.
-func (v *View) Resolve(e *discovery.Entry) []Path {
-	paths, tunnelOnly := make([]Path, len(e.Candidates)), v.viewer.RequireTunnel && v.IsTunnelled(e)
-	for i, export := range e.Candidates {
-		paths[i] = v.resolve(e.Key, export, tunnelOnly)
+// Resolve appends the path to each export of an entry to paths.
+func (v *View) Resolve(paths []Path, e *discovery.Entry) []Path {
+	tunnelOnly := v.viewer.RequireTunnel && v.IsTunnelled(e)
+	paths = slices.Grow(paths, len(e.Candidates))
+	for _, export := range e.Candidates {
+		paths = append(paths, v.resolve(e.Key, export, tunnelOnly))
 	}
 	return paths
 }

@@ -22,7 +22,7 @@ func TestClassifyAgreesWithResolve(t *testing.T) {
 		c := recorded.Generate(t, seed)
 		view := c.Decider.Paths()
 		c.Table.Scan(func(e *discovery.Entry) bool {
-			for i, p := range view.Resolve(e) {
+			for i, p := range view.Resolve(nil, e) {
 				if export := e.Candidates[i]; p.Reach.OK() && export.Service.Ready() > 0 {
 					require.Equal(t, kinds[p.Reach], view.Classify(export).Kind, "seed %d: %s in %s", seed, e.Key, export.Cluster)
 					seen[kinds[p.Reach]] = true
