@@ -42,8 +42,11 @@ func (w *World) hasTunnel() bool { return w.Loopback || len(w.Tunnel) > 0 }
 // needsTunnel reports whether a virtual IP must forward to the local tunnel, because a cluster is reachable only through it,
 // or will be in a moment.
 func (w *World) needsTunnel(e *discovery.Entry) bool {
+	if !w.hasTunnel() {
+		return false
+	}
 	paths := route.New(w.Viewer, *w.Table.Records(), route.Live{})
-	return w.hasTunnel() && slices.ContainsFunc(e.Candidates, func(c discovery.Candidate) bool { return paths.Classify(c).NeedsTunnel })
+	return slices.ContainsFunc(e.Candidates, func(c discovery.Candidate) bool { return paths.Classify(c).NeedsTunnel })
 }
 
 // parts returns the members and clusters of a service that should have virtual IPs of their own.
@@ -94,7 +97,7 @@ func Needed(viewer *discovery.Viewer, records []*discovery.Cluster, e *discovery
 	for _, c := range e.Candidates {
 		class := paths.Classify(c)
 		direct, gateways := class.Kind == route.Direct, class.Gateways
-		if c.Cluster == viewer.Cluster || !direct && class.Kind != route.Gateway {
+		if c.Cluster == viewer.Cluster || discovery.FindCluster(records, c.Cluster) == nil || !direct && class.Kind != route.Gateway {
 			continue
 		}
 		ports := make([]port, 0, 8)
