@@ -182,7 +182,8 @@ func (c *Conn) sendEnd() error {
 	return err
 }
 
-// Close ends the stream after all that was written. It resets the stream if a Write is under way.
+// Close ends the stream. As with a TCP socket, unread input or a Write that is under way makes that a reset, which may drop what was
+// written. To deliver everything, call CloseWrite and read to io.EOF first.
 func (c *Conn) Close() error {
 	c.close()
 	return nil
