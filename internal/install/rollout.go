@@ -201,12 +201,26 @@ func (f *fleet) verifyPath(ctx context.Context, c *cluster, objects []*unstructu
 	first := slices.DeleteFunc(slices.Clone(objects), func(o *unstructured.Unstructured) bool {
 		return o.GetName() == "isthmus-gossip" || applyOrder(o.GetKind()) == applyOrder("Deployment") && o.GetName() != watcherName
 	})
-	if err := c.Apply(ctx, first...); err != nil {
-		return err
+	if err = c.Apply(ctx, first...); err == nil { // a request that has failed may still have been applied
+		err = f.awaitNewWatcher(ctx, c)
 	}
+	if err == nil {
+		return nil
+	}
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), undoTimeout)
+	defer cancel()
+	undo, undoErr := appsapply.ExtractDeployment(before, kubeclient.FieldManager)
+	if undoErr == nil {
+		_, undoErr = deployments.Apply(ctx, undo, metav1.ApplyOptions{FieldManager: kubeclient.FieldManager, Force: true})
+	}
+	return errors.Join(err, undoErr)
+}
+
+// awaitNewWatcher waits until a watcher of the latest revision is ready.
+func (f *fleet) awaitNewWatcher(ctx context.Context, c *cluster) error {
 	limit, _ := f.peersLimit()
 	var heldSince time.Time
-	err = f.progress(c).Await(ctx, kubeclient.RolloutTimeout+limit, func(ctx context.Context) (string, error) {
+	return f.progress(c).Await(ctx, kubeclient.RolloutTimeout+limit, func(ctx context.Context) (string, error) {
 		pods, err := c.newWatchers(ctx)
 		if err != nil || slices.ContainsFunc(pods, kubeclient.PodReady) {
 			return "", err
@@ -225,16 +239,6 @@ func (f *fleet) verifyPath(ctx context.Context, c *cluster, objects []*unstructu
 		}
 		return "waiting for the new watcher to reach its relays: " + cause, nil
 	})
-	if err == nil {
-		return nil
-	}
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), undoTimeout)
-	defer cancel()
-	undo, undoErr := appsapply.ExtractDeployment(before, kubeclient.FieldManager)
-	if undoErr == nil {
-		_, undoErr = deployments.Apply(ctx, undo, metav1.ApplyOptions{FieldManager: kubeclient.FieldManager, Force: true})
-	}
-	return errors.Join(err, undoErr)
 }
 
 // newWatchers returns the Pods of the watchers' latest revision.
