@@ -125,9 +125,13 @@ func (a *Authority) issue(id ID, lifetime time.Duration, units ...string) (certP
 		return nil, nil, err
 	}
 	now := time.Now()
+	notBefore := now
+	if ledger.MayBackdate(a.cert.Subject) {
+		notBefore, units = now.Add(-backdate), append(units, ledger.BackdatedUnit)
+	}
 	template := &x509.Certificate{
-		Subject:               pkix.Name{CommonName: id.Cluster + " " + string(id.Role), OrganizationalUnit: append(units, ledger.BackdatedUnit)}, // package ledger reads both
-		NotBefore:             now.Add(-backdate),
+		Subject:               pkix.Name{CommonName: id.Cluster + " " + string(id.Role), OrganizationalUnit: units}, // package ledger reads both
+		NotBefore:             notBefore,
 		NotAfter:              now.Add(lifetime),
 		KeyUsage:              x509.KeyUsageDigitalSignature,
 		ExtKeyUsage:           []x509.ExtKeyUsage{x509.ExtKeyUsageServerAuth, x509.ExtKeyUsageClientAuth},

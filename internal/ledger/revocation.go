@@ -6,6 +6,7 @@ import (
 	"crypto/rand"
 	"crypto/sha256"
 	"crypto/x509"
+	"crypto/x509/pkix"
 	"encoding/base64"
 	"errors"
 	"fmt"
@@ -71,10 +72,12 @@ const Backdate = time.Hour
 // BackdatedUnit is the organizational unit with which a CA says that it has applied Backdate.
 const BackdatedUnit = "backdated 1h"
 
+// MayBackdate reports whether a CA is one of `isthmus pki init`. Others may copy BackdatedUnit from a request.
+func MayBackdate(ca pkix.Name) bool { return slices.Equal(ca.Organization, []string{"Isthmus"}) }
+
 // issuedAt returns when a certificate was issued. In doubt that is its notBefore, which revokes more.
 func issuedAt(cluster string, leaf *x509.Certificate) time.Time {
-	isOurCA := slices.Equal(leaf.Issuer.Organization, []string{"Isthmus"})
-	if isOurCA && (slices.Contains(leaf.Subject.OrganizationalUnit, BackdatedUnit) || isUnmarkedBackdated(cluster, leaf)) {
+	if MayBackdate(leaf.Issuer) && (slices.Contains(leaf.Subject.OrganizationalUnit, BackdatedUnit) || isUnmarkedBackdated(cluster, leaf)) {
 		return leaf.NotBefore.Add(Backdate)
 	}
 	return leaf.NotBefore
