@@ -160,6 +160,7 @@ func TestReload(t *testing.T) {
 		seen := queries.Load()
 		require.Eventually(t, func() bool { return queries.Load() > seen+20 }, 10*time.Second, time.Millisecond)
 	}
+	answered() // a reload while the first accept is still starting can hang in CoreDNS
 	for _, more := range []string{"", " ttl 7\n", "", " ttl 8\n fallthrough\n"} {
 		next, err := i.Load().Restart(corefile(body(more)))
 		require.NoError(t, err)
