@@ -2,10 +2,13 @@
 Helm stores every file of the chart in the release's Secret. Secrets, invitations and kubeconfigs contain keys in base64,
 where one of three offsets of the PEM label is aligned. Binary files, such as archives, cannot be searched.
 */ -}}
-{{- $key := list "PRIVATEKEY-----" (b64enc "PRIVATE K") (b64enc "RIVATE KE") (b64enc "IVATE KEY") "\\x00" | join "|" -}}
+{{- $marks := list "PRIVATEKEY-----" (b64enc "PRIVATE K") (b64enc "RIVATE KE") (b64enc "IVATE KEY") "\x00" -}}
 {{- range $name, $_ := .Files -}}
-  {{- if regexMatch $key (regexReplaceAll "\\s+" ($.Files.Get $name) "") -}}
-    {{- fail (printf "%s contains a private key or binary data, and Helm would upload it to the cluster: move it out of the chart's directory" $name) -}}
+  {{- $text := nospace ($.Files.Get $name) -}}
+  {{- range $marks -}}
+    {{- if contains . $text -}}
+      {{- fail (printf "%s contains a private key or binary data, and Helm would upload it to the cluster: move it out of the chart's directory" $name) -}}
+    {{- end -}}
   {{- end -}}
 {{- end -}}
 {{- /*
