@@ -28,7 +28,7 @@ func TestStatusSeverity(t *testing.T) {
 		harmless bool
 	}{
 		"all is well": {change: func(*fakeState) {}},
-		"nobody has set up the way to the agents": {func(s *fakeState) {
+		"forwarding to the agents is not set up": {func(s *fakeState) {
 			s.dns = []finding.Finding{{Severity: finding.Note, Text: "no names", Remedy: "connect"}}
 		}, "no names", "connect", true},
 		"the Corefile was restored": {func(s *fakeState) { s.dns = []finding.Finding{{Text: "no names", Remedy: "connect"}} }, "no names", "connect", false},

@@ -134,7 +134,7 @@ func TestForwardingLostAndRestored(t *testing.T) {
 			Text: "Pods can't resolve names in global on node n1, because the cluster DNS does not forward to the agents (127.0.0.1 says NXDOMAIN)",
 			Remedy: "run `isthmus connect` again if it installed this cluster. Otherwise make CoreDNS, and NodeLocal DNSCache if you use it, " +
 				"forward global to 127.0.0.2 (deploy/README.md, \"Configure DNS forwarding\")",
-		}, first.Findings()[0], "it hurts nobody before somebody has set it up")
+		}, first.Findings()[0], "only a note until forwarding is set up")
 		require.Empty(t, events())
 
 		cluster.now(agents)
