@@ -11,8 +11,10 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/pires/go-proxyproto"
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 	corev1 "k8s.io/api/core/v1"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
@@ -105,6 +107,15 @@ func (s *site) run(role trust.Role, i int, binary string) {
 	}[role]
 	s.processes[name] = cluster.Program(s.t, s.dir, name, command[0], command[1:]...)
 	s.processes[name].Start()
+	if role != trust.Tunnel {
+		// Its peers serve without it, so nothing else waits for it. Until it listens, SIGTERM would kill it.
+		addr := s.addr(role, i) + map[trust.Role]string{trust.Watcher: ":8080", trust.Agent: ":53"}[role]
+		require.EventuallyWithT(s.t, func(c *assert.CollectT) {
+			conn, err := net.Dial("tcp", addr)
+			require.NoError(c, err)
+			_ = conn.Close()
+		}, time.Minute, 20*time.Millisecond, "%s does not listen", name)
+	}
 }
 
 // export creates an exported Service with one member, and starts its servers at TCP and UDP port 9000. They
