@@ -47,7 +47,7 @@ func (o *Options) addressRefusal(a netip.Addr) string {
 func (o *Options) parseGatewayAddr(text string) (netip.Addr, error) {
 	a, err := netip.ParseAddr(text)
 	if err != nil {
-		return netip.Addr{}, fmt.Errorf("%.80q is not an IP address", text)
+		return netip.Addr{}, newFinding("%.80q is not an IP address", word(text))
 	}
 	a = a.Unmap()
 	if why := o.addressRefusal(a); why != "" {
@@ -93,10 +93,10 @@ func (o *Options) parseGatewayHost(text string) (string, error) {
 		return "", err
 	}
 	if local := host == "localhost" || strings.HasSuffix(host, ".localhost"); local && !o.AllowLoopback {
-		return "", fmt.Errorf("host %.80q refused: loopback", host)
+		return "", newFinding("host %.80q refused: loopback", word(host))
 	}
 	if strings.HasSuffix(host, ".svc.cluster.local") {
-		return "", fmt.Errorf("host %.80q refused: it resolves to a different Service in each cluster", host)
+		return "", newFinding("host %.80q refused: it resolves to a different Service in each cluster", word(host))
 	}
 	return host, nil
 }
@@ -109,7 +109,7 @@ func splitPort(text string) (host string, port uint16, err error) {
 	host, digits, err := net.SplitHostPort(text)
 	n, portErr := strconv.ParseUint(digits, 10, 16)
 	if err != nil || portErr != nil || n == 0 {
-		return "", 0, fmt.Errorf("%.80q is not HOST:PORT with a port from 1 to 65535 and an IPv6 address in brackets", text)
+		return "", 0, newFinding("%.80q is not HOST:PORT with a port from 1 to 65535 and an IPv6 address in brackets", word(text))
 	}
 	return host, uint16(n), nil
 }
@@ -125,7 +125,7 @@ func parseHost(text string) (string, error) {
 		err = errors.New("ends in a number: neither a host name nor an IP address") // RFC 1123 section 2.1
 	}
 	if err != nil {
-		return "", fmt.Errorf("host %.80q: %w", text, err)
+		return "", newFinding("host %.80q: %w", word(text), err)
 	}
 	return host, nil
 }

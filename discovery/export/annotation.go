@@ -68,7 +68,7 @@ func Reads(name string) bool {
 func readWeight(text string, out *discovery.Service, r *report) {
 	n, err := strconv.ParseUint(strings.TrimSpace(text), 10, 32)
 	if err != nil || n > discovery.MaxWeight {
-		r.problem("annotation %s: %.80q is not a number from 0 to %d", AnnotationWeight, text, discovery.MaxWeight)
+		r.problem("annotation %s: %.80q is not a number from 0 to %d", word(AnnotationWeight), text, discovery.MaxWeight)
 		return
 	}
 	out.Weight, out.Drained = uint32(n), n == 0
@@ -76,7 +76,7 @@ func readWeight(text string, out *discovery.Service, r *report) {
 
 func readProxyProtocol(text string, out *discovery.Service, r *report) {
 	if out.ProxyProtocol = strings.TrimSpace(text) == "v2"; !out.ProxyProtocol {
-		r.problem("annotation %s: %.80q is not v2", AnnotationProxyProtocol, text)
+		r.problem("annotation %s: %.80q is not v2", word(AnnotationProxyProtocol), text)
 	}
 }
 
@@ -86,7 +86,7 @@ func readAliases(text string, out *discovery.Service, r *report) {
 	for _, text := range splitList(text) {
 		host, err := parseHost(text)
 		if err != nil {
-			r.problem("annotation %s: %v", AnnotationAliases, err)
+			r.problem("annotation %s: %v", word(AnnotationAliases), err)
 			continue
 		}
 		all = append(all, host)
@@ -94,7 +94,7 @@ func readAliases(text string, out *discovery.Service, r *report) {
 	slices.Sort(all)
 	all = slices.Compact(all)
 	if len(all) > discovery.MaxAliases {
-		r.problem("annotation %s: only the first %d of %d hosts are used", AnnotationAliases, discovery.MaxAliases, len(all))
+		r.problem("annotation %s: only the first %d of %d hosts are used", word(AnnotationAliases), discovery.MaxAliases, len(all))
 		all = slices.Clip(all[:discovery.MaxAliases])
 	}
 	out.Aliases = all

@@ -21,14 +21,14 @@ func readClients(text string, out *discovery.Service, r *report) {
 	out.Clients = nil
 	for _, rule := range splitList(text) {
 		if err := access.ValidRule(rule); err != nil {
-			r.problem("annotation %s: %.80q %v", AnnotationClients, rule, err)
+			r.problem("annotation %s: %.80q %v", word(AnnotationClients), rule, err)
 			continue
 		}
 		out.Clients = append(out.Clients, rule)
 	}
 	slices.Sort(out.Clients)
 	if out.Clients = slices.Compact(out.Clients); len(out.Clients) > discovery.MaxClients {
-		r.problem("annotation %s: only the first %d of %d entries are allowed", AnnotationClients, discovery.MaxClients, len(out.Clients))
+		r.problem("annotation %s: only the first %d of %d entries are allowed", word(AnnotationClients), discovery.MaxClients, len(out.Clients))
 		out.Clients = slices.Clip(out.Clients[:discovery.MaxClients])
 	}
 	// Local clients have always been exempt from a list of clusters. An invalid entry must not turn other rules into one.
@@ -56,7 +56,7 @@ func (in *serviceState) applyClientSettings(out *discovery.Service, r *report) {
 		out.Clients = []string{access.AnyCluster + "/" + out.Namespace}
 	case in.Opts.DefaultClients == ClientsNone:
 		out.Clients = []string{access.NoClients}
-		r.note("security.defaultClients allows no client through the tunnel: list the clients in annotation %s", AnnotationClients)
+		r.note("security.defaultClients allows no client through the tunnel: list the clients in annotation %s", word(AnnotationClients))
 	}
 	if len(out.Clients) == 0 || slices.Contains(out.Clients, access.AnyCluster) {
 		out.Clients, out.CheckLocal = nil, false
@@ -72,9 +72,9 @@ func warnUnenforced(out *discovery.Service, r *report) {
 	case len(out.Clients) == 0 || out.Tunnel:
 	case slices.ContainsFunc(out.Clients, func(rule string) bool { return !access.IsWholeCluster(rule) }):
 		r.problem("annotation %s, or security.defaultClients, cannot be enforced at a plaintext gateway: any client that reaches it can connect. Set %s: %s",
-			AnnotationClients, AnnotationGateway, gatewayTunnel)
+			word(AnnotationClients), AnnotationGateway, gatewayTunnel)
 	default:
 		r.note("annotation %s: unlisted clusters can't resolve the name, but any client that reaches a gateway of the Service can connect: set %s: %s to refuse them",
-			AnnotationClients, AnnotationGateway, gatewayTunnel)
+			word(AnnotationClients), AnnotationGateway, gatewayTunnel)
 	}
 }

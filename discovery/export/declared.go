@@ -25,6 +25,11 @@ const (
 	ReasonBeyondBounds = "the record breaks the model's bounds"
 )
 
+// reasonAnnotations are the annotations that the owner has to correct, by reason.
+var reasonAnnotations = map[string]word{
+	ReasonUnreadable: AnnotationExport, ReasonNoClients: AnnotationClients, ReasonExternalName: AnnotationGateway, reasonHostNames: AnnotationGateway,
+}
+
 // Intended reports whether a Service is deliberately not exported. All other reasons are reported to its owner.
 func Intended(reason string) bool {
 	switch reason {
@@ -43,7 +48,7 @@ func (in *serviceState) notExportedReason(r *report) string {
 		yes, err := strconv.ParseBool(strings.TrimSpace(text))
 		switch {
 		case err != nil:
-			r.problem("annotation %s: %.80q is neither true nor false", AnnotationExport, text)
+			r.problem("annotation %s: %.80q is neither true nor false", word(AnnotationExport), text)
 			if in.Export == nil {
 				// Under `export: all` the value may have been meant to opt out, so the safe reading is "no".
 				return ReasonUnreadable
@@ -75,7 +80,7 @@ func (in *serviceState) notExportedReason(r *report) string {
 		return ReasonNoClients
 	}
 	if _, ours := svc.Annotations[AnnotationExport]; !ours && in.Export == nil && !in.Opts.All {
-		r.note("exported because Cilium shares it; Isthmus ignores clustermesh.cilium.io/global on its Namespace: set %s: \"false\" to keep it local", AnnotationExport)
+		r.note("exported because Cilium shares it; Isthmus ignores clustermesh.cilium.io/global on its Namespace: set %s: \"false\" to keep it local", word(AnnotationExport))
 	}
 	return ""
 }
@@ -123,7 +128,7 @@ func readCilium(svc *corev1.Service, r *report) (global, shared bool) {
 	}
 	key, affinity := ciliumAnnotation(svc.Annotations, AnnotationCiliumAffinity)
 	if affinity != "" && affinity != "local" {
-		r.note("annotation %s: %.80q is ignored: the local cluster is preferred, unless `routing` in watcher.yaml overrides it", key, affinity)
+		r.note("annotation %s: %.80q is ignored: the local cluster is preferred, unless `routing` in watcher.yaml overrides it", word(key), affinity)
 	}
 	return true, ciliumFlag(svc, r, AnnotationCiliumShared, true)
 }
@@ -136,7 +141,7 @@ func ciliumFlag(svc *corev1.Service, r *report, name string, fallback bool) bool
 	}
 	yes, err := strconv.ParseBool(value)
 	if err != nil {
-		r.problem("annotation %s: %.80q is neither true nor false", key, value)
+		r.problem("annotation %s: %.80q is neither true nor false", word(key), value)
 	}
 	return yes && err == nil
 }

@@ -62,7 +62,7 @@ func (in *serviceState) clusterIPs(kind discovery.Kind, r *report) []netip.Addr 
 	for _, text := range texts {
 		a, err := netip.ParseAddr(text)
 		if err != nil || !isUnicast(a) {
-			r.problem("cluster IP %.80q is not a unicast address", text)
+			r.problem("cluster IP %.80q is not a unicast address", word(text))
 			continue
 		}
 		if a = a.Unmap(); len(out) < discovery.MaxAddresses && !slices.Contains(out, a) {
@@ -108,7 +108,7 @@ func (in *serviceState) readEndpoints(r *report) (out []endpoint, terminating bo
 			// The API defines only the first address, and kube-proxy ignores the others.
 			a, err := netip.ParseAddr(e.Addresses[0])
 			if err != nil || !isUnicast(a) {
-				r.problem("endpoint address %.80q is not a unicast address", e.Addresses[0])
+				r.problem("endpoint address %.80q is not a unicast address", word(e.Addresses[0]))
 				continue
 			}
 			read := endpoint{node: deref(e.NodeName, "")}

@@ -211,7 +211,7 @@ func build(in *serviceState, r *report) Result {
 func (in *serviceState) readService(r *report) *discovery.Service {
 	svc := in.Service
 	if svc.Namespace == "dns" && svc.Name == "ns" {
-		r.problem("ns.dns is the zone's own name server, so this name never resolves to the Service: rename the Service, or give it an alias (annotation %s)", AnnotationAliases)
+		r.problem("ns.dns is the zone's own name server, so this name never resolves to the Service: rename the Service, or give it an alias (annotation %s)", word(AnnotationAliases))
 	}
 	in.kind = kindOf(&svc.Spec)
 	out := &discovery.Service{

@@ -57,14 +57,14 @@ func (in *serviceState) applyHealthChecks(endpoints []endpoint, r *report) {
 		port, err = in.checkPort(spec.portName)
 	}
 	if err != nil {
-		r.problems.add(finding.New(finding.HealthCheckInvalid, "%s: %w", origin, fmt.Errorf("endpoints are not checked: %w", err)))
+		r.problems.add(finding.New(finding.HealthCheckInvalid, "%s: %w", origin, fmt.Errorf("endpoints are not checked: %w", err)).About(AnnotationCheck))
 		return
 	}
 	count := 0
 	for i := range endpoints {
 		e := &endpoints[i]
 		if !in.Opts.mayConnect(e.Addr) {
-			r.problems.add(finding.New(finding.HealthCheckInvalid, "%s: %w", origin, fmt.Errorf("endpoint %s is not checked: loopback, link-local and metadata addresses are not allowed", e.Addr)))
+			r.problems.add(finding.New(finding.HealthCheckInvalid, "%s: %w", origin, fmt.Errorf("endpoint %s is not checked: loopback, link-local and metadata addresses are not allowed", e.Addr)).About(AnnotationCheck))
 			continue
 		}
 		spec.Endpoint = netip.AddrPortFrom(e.Addr, port)
@@ -73,7 +73,7 @@ func (in *serviceState) applyHealthChecks(endpoints []endpoint, r *report) {
 		}
 	}
 	if count > MaxChecked {
-		r.note("%s: only %d of %d endpoints are checked: split them across several Services", origin, MaxChecked, count)
+		r.notes.add(newFinding("%s: only %d of %d endpoints are checked: split them across several Services", origin, MaxChecked, count).About(AnnotationCheck))
 	}
 }
 

@@ -45,7 +45,7 @@ func fromAnnotation(in *serviceState, _ bool) (f gatewayResult) {
 		return onlyTunnel(in)
 	case in.keyword == gatewayIngress:
 		if f = fromFrontends(in, false); !f.hasPath() {
-			f.problem("annotation %s: no Ingress or route with an address points to the Service", AnnotationGateway)
+			f.problem("annotation %s: no Ingress or route with an address points to the Service", word(AnnotationGateway))
 		}
 		f.final = f.pending && in.Opts.RequireTunnel
 		return f
@@ -54,7 +54,7 @@ func fromAnnotation(in *serviceState, _ bool) (f gatewayResult) {
 	case strings.HasPrefix(strings.ToLower(text), gatewaySetPrefix):
 		name := strings.TrimSpace(text[len(gatewaySetPrefix):])
 		if err := discovery.ValidLabel(name); err != nil {
-			f.problem("annotation %s: set %.80q %v", AnnotationGateway, name, err)
+			f.problem("annotation %s: set %.80q %v", word(AnnotationGateway), name, err)
 		} else {
 			f.set = name
 		}
@@ -65,7 +65,7 @@ func fromAnnotation(in *serviceState, _ bool) (f gatewayResult) {
 		tunnel := onlyTunnel(in)
 		f.mergeNext(&tunnel)
 		f.invalid = true
-		f.note("annotation %s: until it is corrected, only the tunnel is used", AnnotationGateway)
+		f.note("annotation %s: until it is corrected, only the tunnel is used", word(AnnotationGateway))
 	}
 	return f
 }
@@ -75,16 +75,16 @@ func fromServiceType(in *serviceState) (f gatewayResult) {
 	switch kind := cmp.Or(in.Service.Spec.Type, corev1.ServiceTypeClusterIP); {
 	case in.keyword == gatewayLoadBalancer && kind == corev1.ServiceTypeLoadBalancer:
 		if f = fromLoadBalancer(in, false); !f.hasPath() {
-			f.problem("annotation %s: %q: the load balancer has no address yet: check the Events of the Service", AnnotationGateway, in.keyword)
+			f.problem("annotation %s: %q: the load balancer has no address yet: check the Events of the Service", word(AnnotationGateway), in.keyword)
 		}
 		f.final = true
 	case in.keyword == gatewayLoadBalancer:
-		f.problem("annotation %s: %q needs a load balancer, and the type is %.80s: set type: LoadBalancer, or use %s", AnnotationGateway, in.keyword, kind, gatewayTunnel)
+		f.problem("annotation %s: %q needs a load balancer, and the type is %.80s: set type: LoadBalancer, or use %s", word(AnnotationGateway), in.keyword, kind, gatewayTunnel)
 	case UsesNodes(in.Service):
 		f = fromNodePort(in, false)
 		f.final = true
 	default:
-		f.problem("annotation %s: %q needs a node port, and the Service has none: set type: NodePort, or use %s", AnnotationGateway, in.keyword, gatewayTunnel)
+		f.problem("annotation %s: %q needs a node port, and the Service has none: set type: NodePort, or use %s", word(AnnotationGateway), in.keyword, gatewayTunnel)
 	}
 	return f
 }
@@ -94,24 +94,24 @@ func fromAddresses(in *serviceState, elements []string) (f gatewayResult) {
 	for _, element := range elements {
 		t, err := in.Opts.parseTarget(element)
 		if err != nil {
-			f.problem("annotation %s: %v", AnnotationGateway, err)
+			f.problem("annotation %s: %v", word(AnnotationGateway), err)
 			continue
 		}
 		// A port or a trailing dot shows that a single label is meant as a host name.
-		word := t.host != "" && t.host != "localhost" && !strings.ContainsAny(element, ".:")
-		if !word && parseKeyword(t.host) == "" {
+		isWord := t.host != "" && t.host != "localhost" && !strings.ContainsAny(element, ".:")
+		if !isWord && parseKeyword(t.host) == "" {
 			f.gateways = append(f.gateways, t.gateway(discovery.GatewayStatic))
 			continue
 		}
 		near := suggest.Nearest(t.host, gatewayKeywords)
 		f.problem("annotation %s: %.80q is not a fully qualified host name: did you mean %q? Write one of %s or %sNAME, and nothing else",
-			AnnotationGateway, element, cmp.Or(near, gatewayTunnel), strings.Join(gatewayKeywords, ", "), gatewaySetPrefix)
+			word(AnnotationGateway), element, cmp.Or(near, gatewayTunnel), strings.Join(gatewayKeywords, ", "), gatewaySetPrefix)
 		if near != "" || len(elements) == 1 {
 			return gatewayResult{report: f.report}
 		}
 	}
 	if len(f.gateways) == 0 {
-		f.problem("annotation %s: names no usable gateway", AnnotationGateway)
+		f.problem("annotation %s: names no usable gateway", word(AnnotationGateway))
 	}
 	return f
 }

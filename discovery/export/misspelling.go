@@ -61,7 +61,7 @@ func (in *serviceState) misplacedKeys(r *report) map[string]bool {
 		// Labels have many other uses, so only the prefix may differ.
 		if name, _ := cutProduct(strings.ToLower(key)); slices.Contains(annotationNames(), annotationPrefix+name) {
 			intended[annotationPrefix+name] = true
-			r.problem("%.80s is a label here and has no effect: write it as an annotation", key)
+			r.problem("%.80s is a label here and has no effect: write it as an annotation", word(key))
 		}
 	}
 	for _, key := range slices.Sorted(maps.Keys(in.Service.Annotations)) {
@@ -69,9 +69,9 @@ func (in *serviceState) misplacedKeys(r *report) map[string]bool {
 		case near == key:
 		case near != "":
 			intended[near] = true
-			r.problem("annotation %.80s is unknown: did you mean %s?", key, near)
+			r.problem("annotation %.80s is unknown: did you mean %s?", word(key), near)
 		case strings.HasPrefix(key, annotationPrefix):
-			r.problem("annotation %.80s is unknown: remove it, or use one of %s", key, strings.Join(annotationNames(), ", "))
+			r.problem("annotation %.80s is unknown: remove it, or use one of %s", word(key), strings.Join(annotationNames(), ", "))
 		}
 	}
 	e := cmp.Or(in.Export, &Export{})
@@ -79,7 +79,7 @@ func (in *serviceState) misplacedKeys(r *report) map[string]bool {
 		for _, key := range slices.Sorted(maps.Keys(keys)) {
 			if near := intendedKey(key); near == AnnotationClients || near == AnnotationGateway {
 				intended[near] = true
-				r.problem("%.80s has no effect on a ServiceExport: remove it, and annotate the Service with %s", key, near)
+				r.problem("%.80s has no effect on a ServiceExport: remove it, and annotate the Service with %s", word(key), near)
 			}
 		}
 	}

@@ -42,7 +42,7 @@ func (in *serviceState) readPorts(kind discovery.Kind, r *report) []port {
 		protocol, known := transports[p.Protocol]
 		switch {
 		case !known:
-			r.problem("port %d: protocol %.80q is unknown", p.Port, string(p.Protocol))
+			r.problem("port %d: protocol %.80q is unknown", p.Port, word(p.Protocol))
 			continue
 		case p.Port < 1 || p.Port > 65535:
 			r.problem("port %d: not a port number", p.Port)
@@ -53,7 +53,7 @@ func (in *serviceState) readPorts(kind discovery.Kind, r *report) []port {
 		}
 		name := p.Name
 		if name != "" && discovery.ValidLabel(name) != nil {
-			r.problem("port %d: name %.80q is not a DNS label", p.Port, name)
+			r.problem("port %d: name %.80q is not a DNS label", p.Port, word(name))
 			name = ""
 		}
 		converted := port{Port: discovery.Port{Name: name, Protocol: protocol, Port: uint16(p.Port)}, name: p.Name, number: uint16(p.Port)}
@@ -135,9 +135,9 @@ func (in *serviceState) hasBackend(kind discovery.Kind, p *corev1.ServicePort, r
 	case !known, named, kind != discovery.KindClusterIP && len(in.targetPorts(p)) > 0:
 		return true
 	case p.TargetPort.Type == intstr.String && len(in.Service.Spec.Selector) > 0:
-		r.problem("port %d has no backend, because no Pod has a port named %.80q: correct targetPort, or name the Pods' port", p.Port, p.TargetPort.StrVal)
+		r.problem("port %d has no backend, because no Pod has a port named %.80q: correct targetPort, or name the Pods' port", p.Port, word(p.TargetPort.StrVal))
 	default:
-		r.problems.add(finding.New(finding.NoEndpointSlice, "port %d has no backend, because no EndpointSlice has a port named %.80q: use the Service's port name in the EndpointSlice", p.Port, p.Name))
+		r.problems.add(finding.New(finding.NoEndpointSlice, "port %d has no backend, because no EndpointSlice has a port named %.80q: use the Service's port name in the EndpointSlice", p.Port, word(p.Name)))
 	}
 	return false
 }

@@ -32,6 +32,9 @@ func (f *findings) add(all ...finding.Finding) {
 	}
 }
 
+// word marks the operand of a message that the finding is about.
+type word = finding.Word
+
 func newFinding(format string, args ...any) finding.Finding {
 	return finding.New(finding.ExportProblem, format, args...)
 }
@@ -83,9 +86,9 @@ func (r *Result) Findings(declared bool) (warnings, notes []finding.Finding) {
 	case r.Reason == ReasonNoService && declared:
 		warnings = append(warnings, finding.New(finding.NotExported, "a ServiceExport names it, but there is no such Service"))
 	case r.Service == nil && !Intended(r.Reason):
-		warnings = slices.Insert(warnings, 0, finding.New(finding.NotExported, "not exported: %s", r.Reason))
+		warnings = slices.Insert(warnings, 0, finding.New(finding.NotExported, "not exported: %s", r.Reason).About(reasonAnnotations[r.Reason]))
 	case r.Access.Problem != "" && declared:
-		warnings = append(warnings, finding.Finding{Code: r.Access.Code, Text: r.Access.Problem, Remedy: r.Access.Remedy})
+		warnings = append(warnings, finding.Finding{Code: r.Access.Code, Text: r.Access.Problem, Remedy: r.Access.Remedy}.About(AnnotationGateway))
 	}
 	for _, note := range r.report.notes {
 		note.Severity = finding.Note

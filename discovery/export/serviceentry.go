@@ -121,7 +121,7 @@ func (e *entryBuilder) convert(in *EntryInput) (refused string) {
 	var ports []EntryPort
 	for _, p := range spec.Ports[:min(len(spec.Ports), maxEntryPorts)] {
 		if p.TargetPort = cmp.Or(p.TargetPort, p.Number); p.TargetPort < 1 || p.TargetPort > 65535 {
-			e.problem("port %.80q: %d is not a port number", p.Name, p.TargetPort)
+			e.problem("port %.80q: %d is not a port number", word(p.Name), p.TargetPort)
 			continue
 		}
 		ports = append(ports, p)
@@ -202,13 +202,13 @@ func (e *entryBuilder) parseEndpoint(w *Workload, ports []EntryPort) (m entryEnd
 	for i, p := range ports {
 		number := cmp.Or(w.Ports[p.Name], p.TargetPort)
 		if number < 1 || number > 65535 {
-			return m, fmt.Errorf("%.80s: port %d of %.80q is not a port number", w.Address, number, p.Name)
+			return m, newFinding("%.80s: port %d of %.80q is not a port number", w.Address, number, word(p.Name))
 		}
 		m.ports[i] = uint16(number)
 	}
 	locality, err := discovery.ParseLocality(w.Locality)
 	if err != nil {
-		e.problem("endpoint %.80s: %v", w.Address, err)
+		e.problems.add(newFinding("endpoint %.80s: %v", w.Address, err).About(word(w.Locality)))
 	}
 	m.Zone = locality.Zone
 	m.weight = uint32(min(max(w.Weight, 0), discovery.MaxWeight))

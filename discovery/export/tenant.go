@@ -50,7 +50,7 @@ func (in *serviceState) allowedAliases(aliases []string, r *report) (allowed []s
 		case in.Opts.trusts(namespace) || in.Opts.namespaceOf(host) == namespace:
 		case in.Opts.IsolateNamespaces:
 			r.problem("annotation %s: %.80q is not used, security.isolateNamespaces allows only names that end in .%s.%s: rename it, or %s",
-				AnnotationAliases, host, namespace, in.Opts.zones()[0], remedyTrust)
+				word(AnnotationAliases), host, namespace, in.Opts.zones()[0], remedyTrust)
 			continue
 		default:
 			in.noteIsolation(r, namespace, "an alias is outside the names of its namespace")
@@ -82,7 +82,7 @@ func (in *serviceState) refuseEndpoints(r *report) (reason string) {
 		a, err := netip.ParseAddr(text)
 		a = a.Unmap()
 		if why := in.Opts.protectedReason(a); why != "" {
-			r.problem("endpoint %.80q of %s is %s", text, source, why)
+			r.problem("endpoint %.80q of %s is %s", word(text), source, why)
 			reason = reasonProtected
 		}
 		what := ""

@@ -8,7 +8,6 @@ import (
 	"maps"
 	"os"
 	"path/filepath"
-	"regexp"
 	"slices"
 	"strings"
 	"unicode"
@@ -245,7 +244,7 @@ func (f *directory) locateFindings(found map[objectID][]finding.Finding, out []P
 			if unparsed[id.name] != nil && one.Code == finding.NoEndpointSlice {
 				continue // it has one, which is invalid
 			}
-			out = append(out, locate(files, id, objects[id], one.Error()))
+			out = append(out, locate(files, id, objects[id], one))
 		}
 	}
 	slices.SortFunc(out, Problem.compare)
@@ -281,16 +280,13 @@ func (f *directory) byService() map[objectID][]*object {
 	return out
 }
 
-// subjectPattern matches what a message is about: an annotation, or a quoted value.
-var subjectPattern = regexp.MustCompile(`isthmus\.dev/[\w./-]*\w|"[^"]+"`)
-
-// locate finds the line that a message is about, or else that of the first object.
-func locate(files map[string][]byte, id objectID, objects []*object, message string) Problem {
+// locate finds the line that a finding is about, or else that of the first object.
+func locate(files map[string][]byte, id objectID, objects []*object, found finding.Finding) Problem {
 	if len(objects) == 0 {
-		return Problem{Text: message}
+		return Problem{Text: found.Error()}
 	}
-	text := id.String() + ": " + message
-	if word := strings.Trim(subjectPattern.FindString(message), `"`); word != "" {
+	text := id.String() + ": " + found.Error()
+	if word := found.Subject.Word; word != "" {
 		for _, o := range objects {
 			line := 0
 			for content := range bytes.Lines(files[o.file]) {

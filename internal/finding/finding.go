@@ -45,7 +45,13 @@ const (
 )
 
 // Subject is what a finding is about. Object is a seed's address or the like, if the finding is not about a whole cluster.
-type Subject struct{ Cluster, Object string }
+type Subject struct {
+	Cluster, Object string
+	Word            Word // "" for the object as a whole
+}
+
+// Word is an annotation's name or a value, as it is written in an object. It locates a finding in a manifest.
+type Word string
 
 // Finding is a problem or a note. It is also an error, so that its code survives wrapping.
 type Finding struct {
@@ -56,10 +62,25 @@ type Finding struct {
 	Cause        error  // the error or finding that this one follows from; it may be nil
 }
 
-// New returns a problem with the text of [fmt.Errorf]. The operand of %w becomes its cause.
+// New returns a problem with the text of [fmt.Errorf]. The operand of %w becomes its cause. It is about the first operand that is
+// a [Word], or a finding about one.
 func New(code Code, format string, args ...any) Finding {
 	err := fmt.Errorf(format, args...)
-	return Finding{Code: code, Text: err.Error(), Cause: errors.Unwrap(err)}
+	f := Finding{Code: code, Text: err.Error(), Cause: errors.Unwrap(err)}
+	for _, arg := range args {
+		word, _ := arg.(Word)
+		if inner, ok := arg.(Finding); ok {
+			word = inner.Subject.Word
+		}
+		f.Subject.Word = cmp.Or(f.Subject.Word, word)
+	}
+	return f
+}
+
+// About returns the finding with another word.
+func (f Finding) About(word Word) Finding {
+	f.Subject.Word = word
+	return f
 }
 
 // Error returns the text and the remedy in one line.
