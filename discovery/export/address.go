@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"net"
 	"net/netip"
+	"slices"
 	"strconv"
 	"strings"
 
@@ -20,25 +21,21 @@ func (o *Options) addressRefusal(a netip.Addr) string {
 		return "unspecified"
 	case a.IsMulticast():
 		return "multicast"
-	case a.IsLoopback():
-		if !o.AllowLoopback {
-			return "loopback"
-		}
+	case a.IsLoopback() && o.AllowLoopback:
 		return ""
+	case a.IsLoopback():
+		return "loopback"
 	case a.IsLinkLocalUnicast():
 		return "link-local"
 	case !a.IsGlobalUnicast():
 		return "not unicast"
 	}
-	for _, p := range o.PodCIDRs {
-		if p.Contains(a) {
-			return "in Pod CIDR " + p.String()
-		}
+	contains := func(p netip.Prefix) bool { return p.Contains(a) }
+	if i := slices.IndexFunc(o.PodCIDRs, contains); i >= 0 {
+		return "in Pod CIDR " + o.PodCIDRs[i].String()
 	}
-	for _, p := range o.ServiceCIDRs {
-		if p.Contains(a) {
-			return "in Service CIDR " + p.String()
-		}
+	if i := slices.IndexFunc(o.ServiceCIDRs, contains); i >= 0 {
+		return "in Service CIDR " + o.ServiceCIDRs[i].String()
 	}
 	return ""
 }

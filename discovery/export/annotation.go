@@ -56,12 +56,9 @@ var annotations = []annotation{
 // Reads reports whether this package uses a label or annotation of that name on Services, EndpointSlices, routes or ServiceEntries. Sources
 // may drop all others.
 func Reads(name string) bool {
-	for _, owner := range []string{annotationPrefix, "service.cilium.io/", "io.cilium/"} {
-		if strings.HasPrefix(name, owner) {
-			return true
-		}
-	}
-	return name == discoveryv1.LabelServiceName || name == AnnotationHealthChecks || slices.Contains(remoteMarkers, name) ||
+	owns := func(prefix string) bool { return strings.HasPrefix(name, prefix) }
+	return owns(annotationPrefix) || owns("service.cilium.io/") || owns("io.cilium/") ||
+		name == discoveryv1.LabelServiceName || name == AnnotationHealthChecks || slices.Contains(remoteMarkers, name) ||
 		name == discoveryv1.LabelManagedBy || intendedKey(name) != ""
 }
 
@@ -82,22 +79,23 @@ func readProxyProtocol(text string, out *discovery.Service, r *report) {
 
 // readAliases parses the valid aliases, sorted and deduplicated.
 func readAliases(text string, out *discovery.Service, r *report) {
-	var all []string
-	for _, text := range splitList(text) {
-		host, err := parseHost(text)
-		if err != nil {
-			r.problem("annotation %s: %v", word(AnnotationAliases), err)
-			continue
+	out.Aliases = r.parseList(AnnotationAliases, text, parseHost, discovery.MaxAliases, "hosts are used")
+}
+
+// parseList returns the valid elements of an annotation, sorted, deduplicated and at most limit. kept ends the message about the limit.
+func (r *report) parseList(name word, text string, parse func(string) (string, error), limit int, kept string) (all []string) {
+	for _, element := range splitList(text) {
+		if parsed, err := parse(element); err != nil {
+			r.problem("annotation %s: %v", name, err)
+		} else {
+			all = append(all, parsed)
 		}
-		all = append(all, host)
 	}
 	slices.Sort(all)
-	all = slices.Compact(all)
-	if len(all) > discovery.MaxAliases {
-		r.problem("annotation %s: only the first %d of %d hosts are used", word(AnnotationAliases), discovery.MaxAliases, len(all))
-		all = slices.Clip(all[:discovery.MaxAliases])
+	if all = slices.Compact(all); len(all) > limit {
+		r.problem("annotation %s: only the first %d of %d %s", name, limit, len(all), kept)
 	}
-	out.Aliases = all
+	return truncate(all, limit)
 }
 
 // splitList splits at commas and drops empty elements, so that a trailing comma or a folded YAML string does no harm.

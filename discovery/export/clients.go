@@ -1,6 +1,7 @@
 package export
 
 import (
+	"fmt"
 	"slices"
 	"strings"
 
@@ -18,19 +19,12 @@ const (
 
 // readClients parses the rules, sorted and deduplicated. An invalid one never widens access.
 func readClients(text string, out *discovery.Service, r *report) {
-	out.Clients = nil
-	for _, rule := range splitList(text) {
+	out.Clients = r.parseList(AnnotationClients, text, func(rule string) (string, error) {
 		if err := access.ValidRule(rule); err != nil {
-			r.problem("annotation %s: %.80q %v", word(AnnotationClients), rule, err)
-			continue
+			return "", fmt.Errorf("%.80q %w", rule, err)
 		}
-		out.Clients = append(out.Clients, rule)
-	}
-	slices.Sort(out.Clients)
-	if out.Clients = slices.Compact(out.Clients); len(out.Clients) > discovery.MaxClients {
-		r.problem("annotation %s: only the first %d of %d entries are allowed", word(AnnotationClients), discovery.MaxClients, len(out.Clients))
-		out.Clients = slices.Clip(out.Clients[:discovery.MaxClients])
-	}
+		return rule, nil
+	}, discovery.MaxClients, "entries are allowed")
 	// Local clients have always been exempt from a list of clusters. An invalid entry must not turn other rules into one.
 	out.CheckLocal = strings.Contains(text, "/")
 }

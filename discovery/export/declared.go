@@ -1,6 +1,7 @@
 package export
 
 import (
+	"slices"
 	"strconv"
 	"strings"
 
@@ -32,11 +33,7 @@ var reasonAnnotations = map[string]word{
 
 // Intended reports whether a Service is deliberately not exported. All other reasons are reported to its owner.
 func Intended(reason string) bool {
-	switch reason {
-	case ReasonNoService, ReasonBeingDeleted, ReasonCreated, ReasonNotDeclared, ReasonOptedOut, ReasonNotShared, ReasonKubernetes:
-		return true
-	}
-	return false
+	return slices.Contains([]string{ReasonNoService, ReasonBeingDeleted, ReasonCreated, ReasonNotDeclared, ReasonOptedOut, ReasonNotShared, ReasonKubernetes}, reason)
 }
 
 // notExportedReason returns why the Service is not to be exported, "" if it is.

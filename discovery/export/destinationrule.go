@@ -93,9 +93,7 @@ func (r *DestinationRule) match(o *Options) (namespace, match string) {
 	if all {
 		host = "x." + host
 	}
-	with := *o
-	with.Zones = append(slices.Clone(o.zones()), mcsZone)
-	at, ok := with.parseServiceHost(host)
+	at, ok := (&Options{Zones: o.allZones()}).parseServiceHost(host)
 	switch {
 	case !ok:
 		return "", ""
@@ -115,8 +113,7 @@ func (r *DestinationRule) Bound(o *Options) {
 // RoutingRules returns the rules by precedence: those for a single service first, then the older ones. Of several for the same services
 // only the first is used. onFindings receives the problems and notes of each DestinationRule.
 func RoutingRules(rules []*DestinationRule, o *Options, onFindings func(r *DestinationRule, problems, notes []string)) []RoutingRule {
-	rules = slices.Clone(rules)
-	slices.SortFunc(rules, func(x, y *DestinationRule) int {
+	rules = slices.SortedFunc(slices.Values(rules), func(x, y *DestinationRule) int {
 		return cmp.Or(trueFirst(!strings.HasPrefix(x.Spec.Host, "*"), !strings.HasPrefix(y.Spec.Host, "*")),
 			x.CreationTimestamp.Time.Compare(y.CreationTimestamp.Time), strings.Compare(x.Namespace, y.Namespace), strings.Compare(x.Name, y.Name))
 	})
@@ -183,8 +180,7 @@ func (o *outlierDetection) convert(owner *report) *locality.Outliers {
 	if o == nil {
 		return nil
 	}
-	var wrongType *json.UnmarshalTypeError
-	if errors.As(o.invalid, &wrongType) {
+	if wrongType, ok := errors.AsType[*json.UnmarshalTypeError](o.invalid); ok {
 		owner.note("outlierDetection is not used: %s is %.40s, want %s", wrongType.Field, wrongType.Value, wrongType.Type.Kind())
 		return nil
 	}

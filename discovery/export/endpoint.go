@@ -41,11 +41,7 @@ func isMirrored(o metav1.Object) bool {
 // localSlices returns the EndpointSlices with local endpoints. Kubernetes copies the labels of a Service to its EndpointSlices, so for a
 // mirrored Service all of them count.
 func localSlices(svc *corev1.Service, all []*discoveryv1.EndpointSlice) []*discoveryv1.EndpointSlice {
-	unused := func(s *discoveryv1.EndpointSlice) bool { return s == nil || isMirrored(s) && !isMirrored(svc) }
-	if !slices.ContainsFunc(all, unused) {
-		return all
-	}
-	return slices.DeleteFunc(slices.Clone(all), unused)
+	return slices.DeleteFunc(slices.Clone(all), func(s *discoveryv1.EndpointSlice) bool { return s == nil || isMirrored(s) && !isMirrored(svc) })
 }
 
 // clusterIPs are the virtual addresses, the primary one first.

@@ -114,6 +114,14 @@ type Input struct {
 	Opts Options
 }
 
+// lookup calls one of the functions of an input. A nil function finds nothing.
+func lookup[K, V any](find func(K) V, key K) (found V) {
+	if find != nil {
+		found = find(key)
+	}
+	return found
+}
+
 // Result is the output of Build.
 type Result struct {
 	// Service is the record; nil means "not exported" and Reason says why.

@@ -102,12 +102,10 @@ func fromCreatedRoute(in *serviceState, routes []*Route) (f gatewayResult) {
 		f.skip("no route at Gateway %s: %s", at, why)
 		return f
 	}
-	hosts := in.hosts
-	if len(hosts) > maxHostnames {
-		f.problem("Gateway %s routes only the first %d of %d host names", at, maxHostnames, len(hosts))
-		hosts = hosts[:maxHostnames]
+	if len(in.hosts) > maxHostnames {
+		f.problem("Gateway %s routes only the first %d of %d host names", at, maxHostnames, len(in.hosts))
 	}
-	f.create, f.missing = []Created{in.desiredRoute(kind, hosts)}, len(routes) == 0
+	f.create, f.missing = []Created{in.desiredRoute(kind, truncate(in.hosts, maxHostnames))}, len(routes) == 0
 	f.useFrontends(in.ports, in.gatewayFrontends(routes, &f))
 	return f
 }
@@ -148,11 +146,8 @@ func (in *serviceState) gatewayProblem(kind string) string {
 // hostConflict describes a user's route that has one of the Service's host names, or returns "". Some controllers choose randomly between
 // two routes with the same name.
 func (in *serviceState) hostConflict() string {
-	if in.RoutesFor == nil {
-		return ""
-	}
 	for _, host := range in.hosts {
-		for _, r := range in.RoutesFor(host) {
+		for _, r := range lookup(in.RoutesFor, host) {
 			if r.DeletionTimestamp == nil && in.competesForHost(r) {
 				return fmt.Sprintf("%s has the host name %s", r, host)
 			}

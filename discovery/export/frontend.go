@@ -75,13 +75,13 @@ func (f *frontend) addPort(index int, o frontendPort) {
 	}
 }
 
-// mcsZone is the service zone of KEP-1645.
-const mcsZone = "svc.clusterset.local"
+// allZones returns the zones of the options, and the service zone of KEP-1645.
+func (o *Options) allZones() []string { return append(slices.Clone(o.zones()), "svc.clusterset.local") }
 
 // hostNames returns the names that remote clients use for the Service. "*." covers the per-cluster and per-endpoint names.
 func (in *serviceState) hostNames(aliases []string) []string {
 	var out []string
-	for _, zone := range append(slices.Clone(in.Opts.zones()), mcsZone) {
+	for _, zone := range in.Opts.allZones() {
 		name := in.Service.Name + "." + in.Service.Namespace + "." + zone
 		out = append(out, name, "*."+name)
 	}
@@ -112,12 +112,11 @@ func SharedHost(host string) bool { return host == "" || host[0] == '*' }
 // no gateway. Of several, the first by name is kept.
 func (f *gatewayResult) noteUnused(name string) { f.unused = min(cmp.Or(f.unused, name), name) }
 
-// findPort returns the index of the Service port with that protocol and that number or name. TCP and UDP may have the same number.
-func findPort(ports []port, number int32, name string, protocol discovery.Protocol) (int, bool) {
-	i := slices.IndexFunc(ports, func(p port) bool {
+// findPort returns the index of the Service port with that protocol and that number or name, or -1. TCP and UDP may have the same number.
+func findPort(ports []port, number int32, name string, protocol discovery.Protocol) int {
+	return slices.IndexFunc(ports, func(p port) bool {
 		return p.Protocol == protocol && (int32(p.number) == number || number == 0 && name != "" && p.name == name)
 	})
-	return i, i >= 0
 }
 
 // statusAddress converts a load balancer address. It prefers the IP address to the host name, which needs a DNS lookup.

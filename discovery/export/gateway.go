@@ -160,10 +160,9 @@ func (f *gatewayResult) writeRecord(out *discovery.Service, ports []port) {
 	}
 	slices.SortFunc(f.gateways, compareGateways)
 	all := slices.CompactFunc(f.gateways, func(x, y discovery.Gateway) bool { return compareGateways(x, y) == 0 })
-	out.Gateways = gatewaysWithin(maxGatewayBytes, all[:min(len(all), discovery.MaxGateways)])
+	out.Gateways = gatewaysWithin(maxGatewayBytes, truncate(all, discovery.MaxGateways))
 	if len(out.Gateways) < len(all) {
 		f.note("only %d of %d gateways are used", len(out.Gateways), len(all))
-		out.Gateways = slices.Clone(out.Gateways)
 	}
 	for i := range out.Gateways {
 		out.Gateways[i].Check = check

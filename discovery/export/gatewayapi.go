@@ -248,10 +248,8 @@ const (
 
 // findCondition returns the condition of a type, empty if it is not there.
 func findCondition(conditions []Condition, kind string) Condition {
-	for _, c := range conditions {
-		if c.Type == kind {
-			return c
-		}
+	if i := slices.IndexFunc(conditions, func(c Condition) bool { return c.Type == kind }); i >= 0 {
+		return conditions[i]
 	}
 	return Condition{}
 }

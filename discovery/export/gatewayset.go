@@ -106,20 +106,14 @@ func (e *SetEntry) resolve(in *SetInput, r *report) (found []discovery.Gateway, 
 		}
 		return e.resolveService(&serviceState{Input: Input{Service: svc, Slices: localSlices(svc, all), Nodes: in.Nodes, Opts: in.Opts}}, r)
 	case FromIngress:
-		var ing *networkingv1.Ingress
-		if in.Ingress != nil {
-			ing = in.Ingress(e.Object)
-		}
+		ing := lookup(in.Ingress, e.Object)
 		if ing == nil || ing.DeletionTimestamp != nil {
 			return nil, gone
 		}
 		found = in.Opts.statusGateways("status", discovery.GatewayIngress, ingressAddresses(ing), r)
 		candidates = ingressPorts(ing, "")
 	default:
-		var gw *Gateway
-		if in.Gateway != nil {
-			gw = in.Gateway(e.Object)
-		}
+		gw := lookup(in.Gateway, e.Object)
 		if gw == nil || gw.DeletionTimestamp != nil {
 			return nil, gone
 		}
@@ -194,8 +188,7 @@ func mergeAddresses(found []discovery.Gateway, e *SetEntry, port uint16) []disco
 	}
 	if len(merged.Addresses) > 0 {
 		slices.SortFunc(merged.Addresses, netip.Addr.Compare)
-		merged.Addresses = slices.Compact(merged.Addresses)
-		merged.Addresses = merged.Addresses[:min(len(merged.Addresses), discovery.MaxAddresses)]
+		merged.Addresses = truncate(slices.Compact(merged.Addresses), discovery.MaxAddresses)
 		out = append(out, merged)
 	}
 	slices.SortFunc(out, func(x, y discovery.Gateway) int { return strings.Compare(x.Hostname, y.Hostname) })

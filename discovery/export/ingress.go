@@ -53,8 +53,7 @@ func BoundIngress(ing *networkingv1.Ingress) {
 
 // ingressFrontends returns the Ingresses that route to the Service.
 func (in *serviceState) ingressFrontends(found *gatewayResult) (out []frontend) {
-	sorted := slices.Clone(in.Ingresses)
-	slices.SortFunc(sorted, func(x, y *networkingv1.Ingress) int { return strings.Compare(x.Name, y.Name) })
+	sorted := slices.SortedFunc(slices.Values(in.Ingresses), func(x, y *networkingv1.Ingress) int { return strings.Compare(x.Name, y.Name) })
 	count := 0
 	for _, ing := range sorted {
 		if ing.Namespace != in.Service.Namespace || ing.DeletionTimestamp != nil {
@@ -95,11 +94,8 @@ func ingressAddresses(ing *networkingv1.Ingress) []GatewayAddress {
 func (in *serviceState) addIngressPorts(f *frontend, ing *networkingv1.Ingress, found *gatewayResult) bool {
 	byHost := map[string][]frontendPort{}
 	eachBackend(ing, func(backend *networkingv1.IngressServiceBackend, host, path string) {
-		if backend.Name != in.Service.Name {
-			return
-		}
-		index, ok := findPort(in.ports, backend.Port.Number, backend.Port.Name, discovery.TCP)
-		if !ok {
+		index := findPort(in.ports, backend.Port.Number, backend.Port.Name, discovery.TCP)
+		if backend.Name != in.Service.Name || index < 0 {
 			return
 		}
 		candidates, known := byHost[host]

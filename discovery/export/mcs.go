@@ -95,10 +95,7 @@ func Conflict(cluster string, candidates []discovery.Candidate) (reason, message
 }
 
 func importedBy(s *discovery.Service) discovery.Imported {
-	if s.Imported == nil {
-		return discovery.Imported{}
-	}
-	return *s.Imported
+	return deref(s.Imported, discovery.Imported{})
 }
 
 // ipFamilies returns whether a service has IPv4 (true) and IPv6 (false): its cluster IPs, else its endpoints. It is empty while there
@@ -116,15 +113,10 @@ func ipFamilies(s *discovery.Service) map[bool]bool {
 
 // samePorts compares the service-level ports, in any order.
 func samePorts(x, y *discovery.Service) bool {
-	if len(x.Ports) != len(y.Ports) {
-		return false
-	}
-	for _, p := range x.Ports {
-		if !slices.ContainsFunc(y.Ports, func(q discovery.Port) bool {
+	isMissing := func(p discovery.Port) bool {
+		return !slices.ContainsFunc(y.Ports, func(q discovery.Port) bool {
 			return p.Name == q.Name && p.Protocol == q.Protocol && p.Port == q.Port && p.AppProtocol == q.AppProtocol
-		}) {
-			return false
-		}
+		})
 	}
-	return true
+	return len(x.Ports) == len(y.Ports) && !slices.ContainsFunc(x.Ports, isMissing)
 }

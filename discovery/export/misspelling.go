@@ -21,11 +21,7 @@ func intendedKey(key string) string {
 	if !ours {
 		return ""
 	}
-	var names []string
-	for _, a := range annotations {
-		names = append(names, strings.TrimPrefix(a.name, annotationPrefix))
-	}
-	if near := suggest.Nearest(name, names); near != "" {
+	if near := suggest.Nearest(name, annotationNames("")); near != "" {
 		return annotationPrefix + near
 	}
 	switch {
@@ -59,7 +55,7 @@ func (in *serviceState) misplacedKeys(r *report) map[string]bool {
 	intended := map[string]bool{}
 	for _, key := range slices.Sorted(maps.Keys(in.Service.Labels)) {
 		// Labels have many other uses, so only the prefix may differ.
-		if name, _ := cutProduct(strings.ToLower(key)); slices.Contains(annotationNames(), annotationPrefix+name) {
+		if name, _ := cutProduct(strings.ToLower(key)); slices.Contains(annotationNames(""), name) {
 			intended[annotationPrefix+name] = true
 			r.problem("%.80s is a label here and has no effect: write it as an annotation", word(key))
 		}
@@ -71,7 +67,7 @@ func (in *serviceState) misplacedKeys(r *report) map[string]bool {
 			intended[near] = true
 			r.problem("annotation %.80s is unknown: did you mean %s?", word(key), near)
 		case strings.HasPrefix(key, annotationPrefix):
-			r.problem("annotation %.80s is unknown: remove it, or use one of %s", word(key), strings.Join(annotationNames(), ", "))
+			r.problem("annotation %.80s is unknown: remove it, or use one of %s", word(key), strings.Join(annotationNames(annotationPrefix), ", "))
 		}
 	}
 	e := cmp.Or(in.Export, &Export{})
@@ -86,10 +82,10 @@ func (in *serviceState) misplacedKeys(r *report) map[string]bool {
 	return intended
 }
 
-// annotationNames returns the names of our annotations.
-func annotationNames() (names []string) {
+// annotationNames returns the names of our annotations, with that prefix instead of theirs.
+func annotationNames(prefix string) (names []string) {
 	for _, a := range annotations {
-		names = append(names, a.name)
+		names = append(names, prefix+strings.TrimPrefix(a.name, annotationPrefix))
 	}
 	return names
 }

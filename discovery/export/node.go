@@ -104,10 +104,7 @@ const maxNodes = 8
 
 // nodeGateway returns a node's gateway and whether the node is cordoned, or why it is unusable.
 func (in *serviceState) nodeGateway(name string, f *gatewayResult) (g discovery.Gateway, cordoned bool, why string) {
-	var node *corev1.Node
-	if in.Nodes != nil {
-		node = in.Nodes(name)
-	}
+	node := lookup(in.Nodes, name)
 	switch {
 	case node == nil:
 		return g, false, "unknown"

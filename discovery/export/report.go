@@ -64,11 +64,8 @@ func (r report) addTo(out Result) Result {
 // Declared reports whether an annotation or a ServiceExport explicitly exports the Service, so that its owner expects a result. `export:
 // all` does not count.
 func Declared(in *Input, r *Result) bool {
-	if in.Export != nil {
-		return true
-	}
-	if in.Service == nil {
-		return false
+	if in.Export != nil || in.Service == nil {
+		return in.Export != nil
 	}
 	_, ours := in.Service.Annotations[AnnotationExport]
 	ciliums, _ := ciliumAnnotation(in.Service.Annotations, AnnotationCiliumGlobal)

@@ -81,7 +81,7 @@ func (in *serviceState) backendPorts(route *Route, f *gatewayResult) []int {
 				f.noteUnused(route.String())
 				continue
 			}
-			if index, ok := findPort(in.ports, deref(ref.Port, 0), "", protocol); ok {
+			if index := findPort(in.ports, deref(ref.Port, 0), "", protocol); index >= 0 {
 				found[index] = true
 			}
 		}
@@ -152,8 +152,8 @@ func (in *serviceState) attachRoute(route *Route, ref *ParentRef, portIndexes []
 // k3s, the lowest port wins: the one in front of a Gateway has 80 or 443.
 func (o *Options) externalPort(gw *Gateway, l *Listener, balancers func(address string) []*corev1.Service) uint16 {
 	found := int32(0)
-	for i := 0; i < len(gw.Status.Addresses) && balancers != nil; i++ {
-		for _, svc := range balancers(gw.Status.Addresses[i].Value) {
+	for _, address := range gw.Status.Addresses {
+		for _, svc := range lookup(balancers, address.Value) {
 			if svc.Namespace != gw.Namespace && o.isolates(svc.Namespace) {
 				continue // it would draw the Gateway's clients to its own port
 			}
@@ -179,10 +179,7 @@ func (in *serviceState) findParent(p Parent) *Gateway {
 	if p.Kind == "ListenerSet" {
 		find = in.ListenerSet
 	}
-	if find == nil {
-		return nil
-	}
-	if found := find(p.Object); found != nil && found.DeletionTimestamp == nil {
+	if found := lookup(find, p.Object); found != nil && found.DeletionTimestamp == nil {
 		return found
 	}
 	return nil
@@ -257,27 +254,19 @@ func (g *Gateway) attachedListeners(route *Route, ref *ParentRef) []*Listener {
 
 // listenerStatus returns the status of a listener. Without one, the listener is assumed to have a route.
 func (g *Gateway) listenerStatus(name string) ListenerStatus {
-	for _, s := range g.Status.Listeners {
-		if s.Name == name {
-			return s
-		}
+	if i := slices.IndexFunc(g.Status.Listeners, func(s ListenerStatus) bool { return s.Name == name }); i >= 0 {
+		return g.Status.Listeners[i]
 	}
 	return ListenerStatus{AttachedRoutes: 1}
 }
 
 // hostsIntersect reports whether a listener's host name and those of a route have names in common; "" and none are any.
 func hostsIntersect(listener string, hosts []string) bool {
-	if listener == "" || len(hosts) == 0 {
-		return true
-	}
-	return slices.ContainsFunc(hosts, func(h string) bool { return hostMatches(listener, h) || hostMatches(h, listener) })
+	return listener == "" || len(hosts) == 0 || slices.ContainsFunc(hosts, func(h string) bool { return hostMatches(listener, h) || hostMatches(h, listener) })
 }
 
 // hostMatches reports whether a Gateway API host pattern matches a host or another pattern. "*" matches one or more labels.
 func hostMatches(pattern, host string) bool {
-	if strings.EqualFold(pattern, host) {
-		return true
-	}
 	rest, wild := strings.CutPrefix(strings.ToLower(pattern), "*")
-	return wild && strings.HasSuffix(strings.ToLower(host), rest)
+	return strings.EqualFold(pattern, host) || wild && strings.HasSuffix(strings.ToLower(host), rest)
 }

@@ -50,8 +50,7 @@ type EntryResult struct {
 // BuildEntries makes the record of a service that is not in the cluster. Of several ServiceEntries that have its name, the oldest
 // that can be exported gets it. The results of the others say why they are not exported.
 func BuildEntries(in EntryInput) []EntryResult {
-	entries := slices.Clone(in.Entries)
-	slices.SortFunc(entries, func(x, y *ServiceEntry) int {
+	entries := slices.SortedFunc(slices.Values(in.Entries), func(x, y *ServiceEntry) int {
 		return cmp.Or(x.CreationTimestamp.Time.Compare(y.CreationTimestamp.Time), strings.Compare(x.Name, y.Name))
 	})
 	taken := ""

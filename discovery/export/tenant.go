@@ -63,7 +63,7 @@ func (in *serviceState) allowedAliases(aliases []string, r *report) (allowed []s
 // namespaceOf returns the namespace that a normalized host name belongs to, "" if none. Of nested zones the innermost counts, as in DNS.
 func (o *Options) namespaceOf(host string) (namespace string) {
 	longest := 0
-	for _, zone := range append(slices.Clone(o.zones()), mcsZone) {
+	for _, zone := range o.allZones() {
 		if rest, ok := strings.CutSuffix("."+host, "."+zone); ok && len(zone) > longest {
 			namespace, longest = rest[strings.LastIndexByte(rest, '.')+1:], len(zone)
 		}

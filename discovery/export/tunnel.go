@@ -47,17 +47,16 @@ func throughTunnel(in *serviceState) (f gatewayResult) {
 	switch {
 	case len(in.ports) == 0:
 		f.problem("the tunnel can't forward to a Service without ports: add them")
-		return f
 	case in.hasHostEndpoints():
 		f.problem("the tunnel can't forward to host names: give the endpoints addresses")
-		return f
+	default:
+		f.tunnel = true
 	}
 	for _, p := range in.ports {
-		if !tunnelSupports(p) {
+		if f.tunnel && !tunnelSupports(p) {
 			f.note("port %d: the tunnel supports only TCP and UDP", p.number)
 		}
 	}
-	f.tunnel = true
 	return f
 }
 
