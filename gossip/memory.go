@@ -88,12 +88,11 @@ func (m *Memory) persist(ctx context.Context, r *roster) {
 	if m.path == "" {
 		return
 	}
-	tick := time.NewTicker(memoryInterval)
-	defer tick.Stop()
+	tick := time.Tick(memoryInterval)
 	for ctx.Err() == nil {
 		select {
 		case <-ctx.Done():
-		case <-tick.C:
+		case <-tick:
 		}
 		if peers, changed := r.known(); changed || ctx.Err() != nil {
 			m.write(peers)

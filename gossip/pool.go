@@ -306,10 +306,8 @@ func (p *Pool) waitForAddressChange(ctx context.Context, advertise netip.AddrPor
 		if !public {
 			wait = rejoinInterval
 		}
-		select {
-		case <-ctx.Done():
+		if !backoff.Sleep(ctx, jitter(wait)) {
 			return
-		case <-time.After(jitter(wait)):
 		}
 		switch address, addrs, err := p.lookupAdvertise(ctx); {
 		case err != nil: // it may still be right

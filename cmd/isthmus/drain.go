@@ -16,6 +16,7 @@ import (
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/discovery/kube"
 	"github.com/isthmus-dns/isthmus/internal/access"
+	"github.com/isthmus-dns/isthmus/internal/backoff"
 	"github.com/isthmus-dns/isthmus/internal/clusters"
 	"github.com/isthmus-dns/isthmus/internal/config"
 	"github.com/isthmus-dns/isthmus/internal/status/api"
@@ -158,10 +159,8 @@ func drain(ctx context.Context, out io.Writer, client *api.Client, cluster strin
 	ctx, cancel := context.WithTimeout(ctx, drainTimeout)
 	defer cancel()
 	for now := before; now.Drained != to.Drained || !now.CloseAt.Equal(to.CloseAt); {
-		select {
-		case <-ctx.Done():
+		if !backoff.Sleep(ctx, 100*time.Millisecond) {
 			return errors.New("the change is saved, but no watcher has published it yet: check `isthmus status`")
-		case <-time.After(100 * time.Millisecond):
 		}
 		if now, err = fetchCluster(); err != nil {
 			return err

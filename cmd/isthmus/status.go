@@ -14,6 +14,7 @@ import (
 
 	"github.com/isthmus-dns/isthmus/discovery/answer"
 	"github.com/isthmus-dns/isthmus/discovery/locality"
+	"github.com/isthmus-dns/isthmus/internal/backoff"
 	"github.com/isthmus-dns/isthmus/internal/status/api"
 )
 
@@ -65,13 +66,11 @@ watcher is unreachable, and 0 otherwise. Notes do not affect it.`,
 			case err == nil && (late || len(s.Problems) == 0):
 				return showStatus(cmd, format, s, calls)
 			}
-			select {
-			case <-cmd.Context().Done():
+			if !backoff.Sleep(cmd.Context(), 2*time.Second) {
 				if watch {
 					return nil
 				}
 				return errReported
-			case <-time.After(2 * time.Second):
 			}
 		}
 	}

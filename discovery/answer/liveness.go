@@ -11,8 +11,7 @@ import (
 
 // Run checks for missing heartbeats once a second until ctx ends.
 func (t *tracker) Run(ctx context.Context) error {
-	ticker := time.NewTicker(time.Second)
-	defer ticker.Stop()
+	ticker := time.Tick(time.Second)
 	for {
 		if viewer := t.source.Viewer(); viewer != nil {
 			t.updateLiveness(viewer)
@@ -20,7 +19,7 @@ func (t *tracker) Run(ctx context.Context) error {
 		select {
 		case <-ctx.Done():
 			return nil
-		case <-ticker.C:
+		case <-ticker:
 		}
 	}
 }

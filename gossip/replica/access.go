@@ -65,14 +65,13 @@ func (r *Replica) IsMember(cluster string) bool {
 
 // runAccessSync persists access changes and sends them to agents, until ctx ends.
 func (r *Replica) runAccessSync(ctx context.Context) {
-	tick := time.NewTicker(pollInterval)
-	defer tick.Stop()
+	tick := time.Tick(pollInterval)
 	for {
 		r.updateAccess(ctx)
 		select {
 		case <-ctx.Done():
 			return
-		case <-tick.C:
+		case <-tick:
 		}
 	}
 }

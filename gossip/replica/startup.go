@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/isthmus-dns/isthmus/discovery"
+	"github.com/isthmus-dns/isthmus/internal/backoff"
 )
 
 // phase is a watcher's startup phase.
@@ -128,10 +129,8 @@ func (r *Replica) waitForRelays(ctx context.Context) {
 			return
 		}
 		r.startup.heldBy.Store(&sibling)
-		select {
-		case <-ctx.Done():
+		if !backoff.Sleep(ctx, pollInterval) {
 			return
-		case <-time.After(pollInterval):
 		}
 	}
 }
@@ -149,8 +148,7 @@ func (r *Replica) HeldBy() string {
 func (r *Replica) waitForCompleteTable(ctx context.Context) {
 	r.metrics.incomplete.Set(1)
 	began := time.Now()
-	tick := time.NewTicker(pollInterval)
-	defer tick.Stop()
+	tick := time.Tick(pollInterval)
 	for !r.isComplete(ctx) {
 		if !r.startup.hasReached(phaseServing) && time.Since(began) >= firstClusterTimeout {
 			r.waitForRelays(ctx) // siblings may have joined late
@@ -160,7 +158,7 @@ func (r *Replica) waitForCompleteTable(ctx context.Context) {
 		select {
 		case <-ctx.Done():
 			return
-		case <-tick.C:
+		case <-tick:
 		}
 	}
 	r.waitForRelays(ctx)
@@ -222,8 +220,7 @@ func (r *Replica) Ready() bool { return r.startup.hasReached(phaseServing) && r.
 
 // persistKnownClusters keeps the memory equal to a complete table until ctx ends.
 func (r *Replica) persistKnownClusters(ctx context.Context) {
-	tick := time.NewTicker(pollInterval)
-	defer tick.Stop()
+	tick := time.Tick(pollInterval)
 	var last *[]*discovery.Cluster // another pointer when a cluster comes or goes
 	// If ctx has ended before the table was complete, clusters are missing in it.
 	for r.memory != nil && ctx.Err() == nil {
@@ -238,7 +235,7 @@ func (r *Replica) persistKnownClusters(ctx context.Context) {
 		}
 		select {
 		case <-ctx.Done():
-		case <-tick.C:
+		case <-tick:
 		}
 	}
 }

@@ -13,6 +13,7 @@ import (
 
 	"github.com/isthmus-dns/isthmus/gossip"
 	"github.com/isthmus-dns/isthmus/gossip/limit"
+	"github.com/isthmus-dns/isthmus/internal/backoff"
 )
 
 const (
@@ -44,10 +45,7 @@ type siblings struct {
 func (s *siblings) run(ctx context.Context) {
 	for ctx.Err() == nil && len(s.t.cfg.Siblings) > 0 {
 		s.refresh(ctx)
-		select {
-		case <-ctx.Done():
-		case <-time.After(minRefreshInterval):
-		}
+		backoff.Sleep(ctx, minRefreshInterval)
 		select {
 		case <-ctx.Done():
 		case <-s.refreshNow:

@@ -199,14 +199,13 @@ func (i *Identity) Run(ctx context.Context, log *slog.Logger) error {
 		<-ctx.Done()
 		return nil
 	}
-	tick := time.NewTicker(rotateInterval)
-	defer tick.Stop()
+	tick := time.Tick(rotateInterval)
 	dedupLog := lognews.Logger(log)
 	for last := i.fingerprint; ; {
 		select {
 		case <-ctx.Done():
 			return nil
-		case <-tick.C:
+		case <-tick:
 		}
 		now := i.files.fingerprint()
 		if now == last {

@@ -11,6 +11,8 @@ import (
 	"time"
 
 	mdns "github.com/miekg/dns"
+
+	"github.com/isthmus-dns/isthmus/internal/backoff"
 )
 
 // client is a Pod that keeps connecting to a service.
@@ -36,10 +38,7 @@ func runClients(ctx context.Context, clusters []*cluster, wanted func() bool) er
 				if !c.cluster.switches.all.Load() {
 					c.request(ctx)
 				}
-				select {
-				case <-ctx.Done():
-				case <-time.After(rand.N(2 * c.pause)):
-				}
+				backoff.Sleep(ctx, rand.N(2*c.pause))
 			}
 		})
 	}

@@ -14,6 +14,7 @@ import (
 	mdns "github.com/miekg/dns"
 
 	"github.com/isthmus-dns/isthmus/internal/agent"
+	"github.com/isthmus-dns/isthmus/internal/backoff"
 	"github.com/isthmus-dns/isthmus/internal/config"
 	"github.com/isthmus-dns/isthmus/internal/lifecycle"
 	"github.com/isthmus-dns/isthmus/internal/watcher"
@@ -152,10 +153,8 @@ func superviseWatcher(ctx context.Context, w *watcher.Watcher, c *cluster, o Opt
 		if !told {
 			fmt.Fprintf(o.Out, "The watcher of %s has stopped and is restarted every %v, the others keep running: %v\n", c.name, restartDelay, err)
 		}
-		select {
-		case <-ctx.Done():
+		if !backoff.Sleep(ctx, restartDelay) {
 			return nil
-		case <-time.After(restartDelay):
 		}
 		if w, err = newWatcher(c, o, log); err != nil {
 			return err
@@ -227,10 +226,8 @@ func waitForDNS(ctx context.Context, c *cluster, names []string) bool {
 		if complete {
 			return true
 		}
-		select {
-		case <-ctx.Done():
+		if !backoff.Sleep(ctx, 50*time.Millisecond) {
 			return false
-		case <-time.After(50 * time.Millisecond):
 		}
 	}
 }

@@ -16,6 +16,7 @@ import (
 	"github.com/isthmus-dns/isthmus/discovery/locality"
 	"github.com/isthmus-dns/isthmus/gossip/replica"
 	"github.com/isthmus-dns/isthmus/gossip/trust"
+	"github.com/isthmus-dns/isthmus/internal/backoff"
 	"github.com/isthmus-dns/isthmus/internal/install/kubeclient"
 	"github.com/isthmus-dns/isthmus/internal/install/values"
 	"github.com/isthmus-dns/isthmus/internal/pki"
@@ -46,10 +47,8 @@ func Disconnect(ctx context.Context, o Options) error {
 	}
 	if warned {
 		fmt.Fprintf(f.Out, "Continuing in %s: press Ctrl-C to cancel.\n", lastRelayPause)
-		select {
-		case <-ctx.Done():
+		if !backoff.Sleep(ctx, lastRelayPause) {
 			return errors.New("interrupted: nothing was changed")
-		case <-time.After(lastRelayPause):
 		}
 	}
 	if err := f.inParallel(f.uninstall)(ctx); err != nil {

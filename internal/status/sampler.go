@@ -41,15 +41,14 @@ func (s *sampler) get() *reading {
 
 // RunSampler reads the tunnel's counters for /api/v1/topology until ctx ends.
 func (s *Server) RunSampler(ctx context.Context) error {
-	tick := time.NewTicker(liveInterval)
-	defer tick.Stop()
+	tick := time.Tick(liveInterval)
 	var last time.Time
 	var took time.Duration
 	for {
 		select {
 		case <-ctx.Done():
 			return nil
-		case <-tick.C:
+		case <-tick:
 		}
 		live := time.Since(time.Unix(s.handler.sampler.requested.Load(), 0)) < idleInterval
 		if since := time.Since(last); since >= idleInterval || live && since >= min(restFactor*took, rates.Step) {

@@ -4,6 +4,8 @@ import (
 	"context"
 	"reflect"
 	"time"
+
+	"github.com/isthmus-dns/isthmus/internal/backoff"
 )
 
 const (
@@ -24,10 +26,8 @@ func reconcileOnChange(ctx context.Context, minInterval, resync time.Duration, r
 		}
 		began := time.Now()
 		reconcile()
-		select {
-		case <-ctx.Done():
+		if !backoff.Sleep(ctx, max(minInterval, min(pauseFactor*time.Since(began), maxPause))) {
 			return nil
-		case <-time.After(max(minInterval, min(pauseFactor*time.Since(began), maxPause))):
 		}
 		events = append(events, reflect.SelectCase{Dir: reflect.SelectRecv, Chan: reflect.ValueOf(time.After(resync))})
 		if i, _, _ := reflect.Select(events); i == 0 {

@@ -79,8 +79,7 @@ func (w *Watcher) followDrain(ctx context.Context) error {
 	}))
 	log := lognews.Logger(w.log)
 	known := sync.OnceFunc(func() { close(w.drain.known) })
-	ticker := time.NewTicker(drainEvery)
-	defer ticker.Stop()
+	ticker := time.Tick(drainEvery)
 	read := false
 	for layout := uint64(0); ; {
 		now, err := w.source.DrainState(ctx)
@@ -112,7 +111,7 @@ func (w *Watcher) followDrain(ctx context.Context) error {
 		select {
 		case <-ctx.Done():
 			return nil
-		case <-ticker.C:
+		case <-ticker:
 		}
 	}
 }

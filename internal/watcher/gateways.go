@@ -10,6 +10,7 @@ import (
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/discovery/probe"
 	"github.com/isthmus-dns/isthmus/gossip/replica"
+	"github.com/isthmus-dns/isthmus/internal/backoff"
 	"github.com/isthmus-dns/isthmus/internal/tunnel"
 )
 
@@ -83,12 +84,8 @@ func (g *gateways) run(ctx context.Context) error {
 
 // shareChecks sends passed checks to sibling watchers, which can then postpone theirs, until ctx ends.
 func (w *Watcher) shareChecks(ctx context.Context) error {
-	for {
-		select {
-		case <-ctx.Done():
-			return nil
-		case <-time.After(probe.ShareEvery):
-			w.replica.TellPassed(w.gateways.prober.Passed())
-		}
+	for backoff.Sleep(ctx, probe.ShareEvery) {
+		w.replica.TellPassed(w.gateways.prober.Passed())
 	}
+	return nil
 }

@@ -31,8 +31,7 @@ func (w *Watcher) watchConfig(ctx context.Context) error {
 		}
 		return content{text: string(text)}
 	}
-	ticker := time.NewTicker(readEvery)
-	defer ticker.Stop()
+	ticker := time.Tick(readEvery)
 	var before, applied content
 	for asked := false; ; {
 		now := read()
@@ -50,7 +49,7 @@ func (w *Watcher) watchConfig(ctx context.Context) error {
 			return nil
 		case <-w.options.Reload:
 			asked = true
-		case <-ticker.C:
+		case <-ticker:
 			asked = false
 		}
 	}

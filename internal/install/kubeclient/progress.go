@@ -9,6 +9,8 @@ import (
 	"time"
 
 	apierrors "k8s.io/apimachinery/pkg/api/errors"
+
+	"github.com/isthmus-dns/isthmus/internal/backoff"
 )
 
 // Progress prints a line about one cluster.
@@ -56,10 +58,8 @@ func (p Progress) Await(ctx context.Context, limit time.Duration, condition func
 			p(text)
 			printed[key], lastPrinted = true, time.Now()
 		}
-		select {
-		case <-ctx.Done():
+		if !backoff.Sleep(ctx, time.Second) {
 			return ctx.Err()
-		case <-time.After(time.Second):
 		}
 	}
 }

@@ -22,6 +22,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 
 	"github.com/isthmus-dns/isthmus/discovery/kube/kubernetes"
+	"github.com/isthmus-dns/isthmus/internal/backoff"
 	"github.com/isthmus-dns/isthmus/internal/finding"
 )
 
@@ -122,10 +123,8 @@ func (c *Checker) Run(ctx context.Context) error {
 		return nil
 	}
 	for wait := retryInterval; ; {
-		select {
-		case <-ctx.Done():
+		if !backoff.Sleep(ctx, wait*3/4+rand.N(wait/2)) { // jitter for watchers that start together
 			return nil
-		case <-time.After(wait*3/4 + rand.N(wait/2)): // jitter for watchers that start together
 		}
 		wait = checkInterval
 		if wrong := c.Look(ctx); wrong > 0 {

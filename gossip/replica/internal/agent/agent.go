@@ -260,10 +260,8 @@ func (s *Subscriber) finishSync(ctx context.Context, addr string, partial bool) 
 	for decodeErr := s.tally.decodeError(); decodeErr != nil; decodeErr = s.tally.decodeError() {
 		s.config.Table.SetPartial()
 		s.dedupLog.Warn("cannot decode some clusters, unknown names get SERVFAIL", "watcher", addr, "error", decodeErr)
-		select {
-		case <-ctx.Done():
+		if !backoff.Sleep(ctx, time.Second) {
 			return true
-		case <-time.After(time.Second):
 		}
 	}
 	s.config.Table.SetLoaded()

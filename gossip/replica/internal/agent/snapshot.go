@@ -168,14 +168,13 @@ var frameOptions = protodelim.UnmarshalOptions{MaxSize: maxFrame}
 // runSnapshotWriter writes the table when it has changed, not too often, and once more at the end.
 func (s *Subscriber) runSnapshotWriter(ctx context.Context) error {
 	var next time.Time
-	tick := time.NewTicker(snapshotPoll)
-	defer tick.Stop()
+	tick := time.Tick(snapshotPoll)
 	for {
 		select {
 		case <-ctx.Done():
 			s.saveIfDirty()
 			return nil
-		case <-tick.C:
+		case <-tick:
 			if !time.Now().Before(next) && s.dirty.Load() {
 				s.saveIfDirty()
 				next = time.Now().Add(s.snapshotInterval())

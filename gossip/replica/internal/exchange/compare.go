@@ -15,6 +15,7 @@ import (
 	"github.com/isthmus-dns/isthmus/gossip/replica/internal/rpc"
 	"github.com/isthmus-dns/isthmus/gossip/replica/internal/store"
 	"github.com/isthmus-dns/isthmus/gossip/replica/wire"
+	"github.com/isthmus-dns/isthmus/internal/backoff"
 )
 
 // Anti-entropy: a watcher periodically compares versions with a random peer, and each side sends the heads that the
@@ -39,12 +40,7 @@ const (
 
 // compareVersions sends versions to one random peer after another until ctx ends.
 func (x *Exchange) compareVersions(ctx context.Context) {
-	for {
-		select {
-		case <-ctx.Done():
-			return
-		case <-time.After(compareInterval/2 + rand.N(compareInterval)):
-		}
+	for backoff.Sleep(ctx, backoff.Jitter(compareInterval)) {
 		if peers := x.randomPeer(); len(peers) > 0 {
 			x.sendDigests(peers[0].Name, x.digests(maxCompared), new(x.Store.Identity.Ledger().Hash()))
 		}
@@ -159,10 +155,8 @@ func (x *Exchange) CopyAllHeads(ctx context.Context) bool {
 		if answered.Load() && !early {
 			return true
 		}
-		select {
-		case <-ctx.Done():
+		if !backoff.Sleep(ctx, headsRetryInterval) {
 			return answered.Load()
-		case <-time.After(headsRetryInterval):
 		}
 	}
 }

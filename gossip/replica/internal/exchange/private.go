@@ -7,7 +7,6 @@ import (
 	"fmt"
 	"maps"
 	"math"
-	"math/rand/v2"
 	"net"
 	"slices"
 	"strings"
@@ -222,10 +221,8 @@ func (x *Exchange) keepInSync(s *session) error {
 			d.Heartbeat = math.MaxUint64 // we want none
 		}
 		x.sendDigests(s.peer.Name, digests, new(x.Store.Identity.Ledger().Hash()))
-		select {
-		case <-s.ctx.Done():
+		if !backoff.Sleep(s.ctx, backoff.Jitter(compareInterval)) {
 			return errSessionEnded
-		case <-time.After(compareInterval/2 + rand.N(compareInterval)):
 		}
 	}
 }

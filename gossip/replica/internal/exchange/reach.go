@@ -17,6 +17,7 @@ import (
 	"github.com/isthmus-dns/isthmus/gossip/replica/internal/rpc"
 	"github.com/isthmus-dns/isthmus/gossip/replica/internal/store"
 	"github.com/isthmus-dns/isthmus/gossip/replica/wire"
+	"github.com/isthmus-dns/isthmus/internal/backoff"
 )
 
 // Behind a firewall, a watcher still gossips over the connections that it opens, and nothing looks wrong from there. So it asks
@@ -61,12 +62,7 @@ func (x *Exchange) Unreachable() *Unreachable {
 
 // checkReach asks one random remote watcher after another, until ctx ends. Older versions do not reply.
 func (x *Exchange) checkReach(ctx context.Context) {
-	for {
-		select {
-		case <-ctx.Done():
-			return
-		case <-time.After(reachRetry*3/4 + rand.N(reachRetry/2)):
-		}
+	for backoff.Sleep(ctx, reachRetry*3/4+rand.N(reachRetry/2)) {
 		x.reach.mu.Lock()
 		if time.Since(x.reach.reached) >= reachInterval {
 			if _, others := x.onePeerPerCluster(x.peers()); len(others) > 0 {

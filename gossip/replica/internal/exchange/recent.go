@@ -4,7 +4,6 @@ import (
 	"context"
 	"fmt"
 	"hash/crc32"
-	"math/rand/v2"
 	"slices"
 	"strings"
 	"sync"
@@ -13,6 +12,7 @@ import (
 	"github.com/isthmus-dns/isthmus/gossip/part"
 	"github.com/isthmus-dns/isthmus/gossip/replica/internal/rpc"
 	"github.com/isthmus-dns/isthmus/gossip/replica/wire"
+	"github.com/isthmus-dns/isthmus/internal/backoff"
 )
 
 // A lost message is missing at every watcher downstream. So several times a second each watcher sends its recently
@@ -171,12 +171,7 @@ func (r *recent) unknown(offered []uint32) []uint32 {
 
 // gossipRecent periodically sends the recent versions to a random peer, until ctx ends.
 func (x *Exchange) gossipRecent(ctx context.Context) {
-	for {
-		select {
-		case <-ctx.Done():
-			return
-		case <-time.After(recentInterval/2 + rand.N(recentInterval)):
-		}
+	for backoff.Sleep(ctx, backoff.Jitter(recentInterval)) {
 		x.send(x.randomPeer(), recentMessage(x.recent.list()))
 	}
 }

@@ -20,6 +20,7 @@ import (
 	"github.com/isthmus-dns/isthmus/gossip/replica/internal/rpc"
 	"github.com/isthmus-dns/isthmus/gossip/replica/internal/store"
 	"github.com/isthmus-dns/isthmus/gossip/replica/wire"
+	"github.com/isthmus-dns/isthmus/internal/backoff"
 )
 
 // A relay publishes the updates of private clusters in the pool as if they were its own, and sends them each new version
@@ -119,12 +120,7 @@ func (x *Exchange) Committed(c store.Commit) {
 
 // sendLiveness tells the private clusters which clusters have become alive or silent, until ctx ends.
 func (x *Exchange) sendLiveness(ctx context.Context) {
-	for {
-		select {
-		case <-ctx.Done():
-			return
-		case <-time.After(livenessInterval):
-		}
+	for backoff.Sleep(ctx, livenessInterval) {
 		alive := map[string]bool{}
 		for _, h := range x.Store.Heads() {
 			if at, ok := x.Store.Heard(h.Cluster); ok && time.Since(at) < aliveFor {

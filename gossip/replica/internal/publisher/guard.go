@@ -127,14 +127,13 @@ func (p *Publisher) isLostLocked(key string, record []byte) bool {
 
 // confirmHeld has the source confirm held removals, until ctx ends.
 func (p *Publisher) confirmHeld(ctx context.Context) {
-	tick := time.NewTicker(time.Second)
-	defer tick.Stop()
+	tick := time.Tick(time.Second)
 	log := lognews.Logger(p.config.Store.Log)
 	for lastAttempt := (time.Time{}); ; {
 		select {
 		case <-ctx.Done():
 			return
-		case <-tick.C:
+		case <-tick:
 		}
 		gone, emptied := p.dueForConfirmation()
 		if len(gone)+len(emptied) == 0 || time.Since(lastAttempt) < confirmRetryInterval {

@@ -11,6 +11,7 @@ import (
 	"github.com/isthmus-dns/isthmus/gossip/part"
 	"github.com/isthmus-dns/isthmus/gossip/replica/internal/store"
 	"github.com/isthmus-dns/isthmus/gossip/replica/wire"
+	"github.com/isthmus-dns/isthmus/internal/backoff"
 )
 
 // Epochs stores the highest epoch that this cluster ever published under.
@@ -68,10 +69,8 @@ func (p *Publisher) Lead(ctx context.Context, epochs Epochs) error {
 		p.problem.Store(&err)
 		log.Error("nothing is published", "error", err)
 		// If another watcher is the rightful leader, ctx ends during this pause, or Holds returns false after it.
-		select {
-		case <-ctx.Done():
+		if !backoff.Sleep(ctx, epochRetry) {
 			return nil
-		case <-time.After(epochRetry):
 		}
 	}
 }

@@ -22,6 +22,7 @@ import (
 	"github.com/isthmus-dns/isthmus/gossip/part"
 	"github.com/isthmus-dns/isthmus/gossip/replica/internal/store"
 	"github.com/isthmus-dns/isthmus/gossip/replica/wire"
+	"github.com/isthmus-dns/isthmus/internal/backoff"
 )
 
 // Config configures the publisher.
@@ -298,12 +299,7 @@ func (p *Publisher) warnOverQuota(next *part.Part) {
 // leader: no Lease can be renewed while the API server is down, and remote clusters must not consider this one dead.
 func (p *Publisher) Run(ctx context.Context) error {
 	wait := heartbeatInterval
-	for {
-		select {
-		case <-ctx.Done():
-			return nil
-		case <-time.After(wait):
-		}
+	for backoff.Sleep(ctx, wait) {
 		wait = heartbeatInterval
 		if last := p.lastAnnounced.Load(); last != nil && time.Since(*last) < heartbeatInterval {
 			wait -= time.Since(*last)
@@ -313,6 +309,7 @@ func (p *Publisher) Run(ctx context.Context) error {
 			p.config.Store.Log.Error("heartbeat not sent", "error", err)
 		}
 	}
+	return nil
 }
 
 // sendHeartbeat creates the next heartbeat if the last version is ours.

@@ -219,10 +219,8 @@ func (p *Puller) pullWithRetry(cluster string, w *request) {
 		if !again {
 			return
 		}
-		select {
-		case <-w.ctx.Done():
+		if !backoff.Sleep(w.ctx, max(pause, p.store.ThrottledFor(cluster))) {
 			return
-		case <-time.After(max(pause, p.store.ThrottledFor(cluster))):
 		}
 	}
 }

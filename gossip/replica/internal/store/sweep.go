@@ -45,8 +45,7 @@ type Dropped struct {
 
 // Run sweeps every minute, and immediately after a revocation, until ctx ends. It calls swept with each result.
 func (w *Sweeper) Run(ctx context.Context, swept func(gone []Dropped)) {
-	tick := time.NewTicker(sweepInterval)
-	defer tick.Stop()
+	tick := time.Tick(sweepInterval)
 	for generation := 0; ; {
 		changed := w.Store.Identity.Changed()
 		if now := w.Store.Identity.Ledger().Generation(); now != generation {
@@ -57,7 +56,7 @@ func (w *Sweeper) Run(ctx context.Context, swept func(gone []Dropped)) {
 		case <-ctx.Done():
 			return
 		case <-changed:
-		case <-tick.C:
+		case <-tick:
 			swept(w.Sweep())
 		}
 	}

@@ -228,13 +228,12 @@ func (s *Service) NotifyDropped(cluster string) { s.updates.add(forgetMessage(cl
 // Run periodically sends agents the versions of the clusters that were seen since the last time, until ctx ends. An
 // agent pulls the versions that it lacks.
 func (s *Service) Run(ctx context.Context) error {
-	tick := time.NewTicker(heartbeatInterval)
-	defer tick.Stop()
+	tick := time.Tick(heartbeatInterval)
 	for last := time.Now(); ; {
 		select {
 		case <-ctx.Done():
 			return nil
-		case <-tick.C:
+		case <-tick:
 		}
 		now := time.Now()
 		heard := &wire.Digests{}
