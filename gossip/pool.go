@@ -1,6 +1,7 @@
 package gossip
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -111,12 +112,8 @@ func New(cfg Config) (*Pool, error) {
 	if cfg.Resolver == nil {
 		cfg.Resolver = net.DefaultResolver
 	}
-	if cfg.Logger == nil {
-		cfg.Logger = slog.New(slog.DiscardHandler)
-	}
-	if cfg.Memory == nil {
-		cfg.Memory = &Memory{}
-	}
+	cfg.Logger = cmp.Or(cfg.Logger, slog.New(slog.DiscardHandler))
+	cfg.Memory = cmp.Or(cfg.Memory, &Memory{})
 	p := &Pool{
 		cfg: cfg, log: lognews.Logger(cfg.Logger), roster: newRoster(cfg.Name),
 		messages: make(chan Packet, maxQueued), changed: make(chan struct{}, 1), reseeded: make(chan struct{}, 1),

@@ -27,8 +27,7 @@ func newDemo() *cobra.Command {
 				}
 			}
 			err := demo.Run(cmd.Context(), o)
-			var corefile *agent.CorefileError // includes a port that is in use
-			if errors.Is(err, demo.ErrRunning) && !errors.As(err, &corefile) {
+			if errors.Is(err, demo.ErrRunning) && !errors.As(err, new(*agent.CorefileError)) { // that includes a port that is in use
 				return err
 			}
 			return usage(err)

@@ -67,8 +67,7 @@ func runDNS(ctx context.Context, o agent.Options) error {
 	defer signal.Stop(ignored)
 	o.Reload = reload
 	err := agent.Run(ctx, o)
-	var invalid *agent.CorefileError
-	if errors.As(err, &invalid) {
+	if _, ok := errors.AsType[*agent.CorefileError](err); ok {
 		return usage(err)
 	}
 	return err

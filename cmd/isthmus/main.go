@@ -44,8 +44,7 @@ func execute(ctx context.Context, args []string) int {
 	for line := range strings.SplitSeq(strings.TrimSpace(err.Error()), "\n") {
 		fmt.Fprintf(os.Stderr, "isthmus: %s\n", line)
 	}
-	var invalid *usageError
-	if errors.As(err, &invalid) {
+	if _, ok := errors.AsType[*usageError](err); ok {
 		return exitUsage
 	}
 	return exitFailure

@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"encoding/json"
 	"fmt"
 	"io"
@@ -34,9 +35,7 @@ func printResult(out io.Writer, format string, v any, table func(io.Writer)) err
 // printRow writes a line of cells. It writes "-" for an empty one, so that scripts can split lines.
 func printRow(w io.Writer, cells ...string) {
 	for i, cell := range cells {
-		if cell == "" {
-			cells[i] = "-"
-		}
+		cells[i] = cmp.Or(cell, "-")
 	}
 	_, _ = fmt.Fprintln(w, strings.Join(cells, "\t")) // the tabwriter keeps its error for Flush
 }

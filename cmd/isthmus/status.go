@@ -47,10 +47,9 @@ watcher is unreachable, and 0 otherwise. Notes do not affect it.`,
 				}
 				return err
 			})
-			var invalid *usageError
 			late := !time.Now().Before(deadline)
 			switch {
-			case errors.As(err, &invalid):
+			case errors.As(err, new(*usageError)):
 				return err
 			case watch:
 				_, _ = fmt.Fprint(cmd.OutOrStdout(), clearScreen)

@@ -190,10 +190,7 @@ func (c *reconciler) failureMessage(setting string, service discovery.Key) strin
 	if o.Setting != setting {
 		return ""
 	}
-	if o.Remedy != "" {
-		return o.Remedy
-	}
-	return o.Problem
+	return cmp.Or(o.Remedy, o.Problem)
 }
 
 // errorMessage returns the API server's message without the object's name, so that all writes that a quota rejects have the same one.

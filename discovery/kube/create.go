@@ -359,8 +359,7 @@ func (c *reconciler) patchOrDelete(ctx context.Context, objects dynamic.Resource
 
 // remove deletes an object, unless another one has its name by now.
 func (c *reconciler) remove(ctx context.Context, objects dynamic.ResourceInterface, o metav1.Object, dryRun []string) error {
-	uid := o.GetUID()
-	err := objects.Delete(ctx, o.GetName(), metav1.DeleteOptions{Preconditions: &metav1.Preconditions{UID: &uid}, DryRun: dryRun})
+	err := objects.Delete(ctx, o.GetName(), metav1.DeleteOptions{Preconditions: &metav1.Preconditions{UID: new(o.GetUID())}, DryRun: dryRun})
 	if apierrors.IsNotFound(err) {
 		return nil
 	}

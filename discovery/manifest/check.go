@@ -197,9 +197,7 @@ func Check(dir string, c kube.Config) (*Report, error) {
 	if _, err := f.read(false); err != nil {
 		return nil, fmt.Errorf("manifest directory: %w", err)
 	}
-	if c.Settings.Cluster == nil {
-		c.Settings.Cluster = &discovery.Cluster{}
-	}
+	c.Settings.Cluster = cmp.Or(c.Settings.Cluster, &discovery.Cluster{})
 	found := findings{problems: map[objectID][]finding.Finding{}, notes: map[objectID][]finding.Finding{}}
 	c.Feed, c.Options.Folder, c.Listener = f.feedOnce, true, found
 	source, err := kube.New(c)

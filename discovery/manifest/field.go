@@ -32,8 +32,7 @@ func (p *parser) decode(n *yaml.Node, gvk schema.GroupVersionKind, text []byte) 
 	}
 	value := typed.(metav1.Object)
 	unknown, err := kjson.UnmarshalStrict(text, value)
-	var typeErr *json.UnmarshalTypeError
-	if errors.As(err, &typeErr) && typeErr.Type != nil {
+	if typeErr, ok := errors.AsType[*json.UnmarshalTypeError](err); ok && typeErr.Type != nil {
 		is, _, _ := strings.Cut(typeErr.Value, " ")
 		key, found := findField(n, typeErr.Field, yamlTags[is])
 		p.errorf(cmp.Or(key, n).Line, "field %s: is a %s, want %s%s", typeErr.Field, typeErr.Value, typeErr.Type, typeHint(typeErr.Type, found))

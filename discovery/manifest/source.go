@@ -6,6 +6,7 @@
 package manifest
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"log/slog"
@@ -31,9 +32,7 @@ func New(dir, backupDir string, c kube.Config) (*Source, error) {
 	if _, err := os.ReadDir(dir); err != nil {
 		return nil, fmt.Errorf("manifest directory: %w", err)
 	}
-	if c.Logger == nil {
-		c.Logger = slog.New(slog.DiscardHandler)
-	}
+	c.Logger = cmp.Or(c.Logger, slog.New(slog.DiscardHandler))
 	f := newDirectory(dir)
 	f.backupDir, f.log = backupDir, lognews.Logger(c.Logger.With("dir", dir))
 	if c.Registerer != nil {

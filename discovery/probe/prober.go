@@ -116,9 +116,7 @@ func New(cfg Config) (*Prober, error) {
 	if cfg.Dial == nil {
 		cfg.Dial = dialTCP
 	}
-	if cfg.Logger == nil {
-		cfg.Logger = slog.New(slog.DiscardHandler)
-	}
+	cfg.Logger = cmp.Or(cfg.Logger, slog.New(slog.DiscardHandler))
 	cfg.Purpose = cmp.Or(cfg.Purpose, purposeGateway)
 	p := &Prober{
 		cfg: cfg, failures: lognews.Logger(cfg.Logger), wake: make(chan struct{}, 1), health: cfg.Health,

@@ -4,6 +4,7 @@ package limit
 
 import (
 	"context"
+	"maps"
 	"net"
 	"net/netip"
 	"sync"
@@ -132,11 +133,7 @@ func (r *Rate[K]) limiterFor(k K) *rate.Limiter {
 // busy, it forgets half of them, so that this does not happen for each new key.
 func (r *Rate[K]) evictLocked() {
 	now := time.Now()
-	for k, l := range r.byKey {
-		if l.TokensAt(now) >= float64(r.burst) {
-			delete(r.byKey, k)
-		}
-	}
+	maps.DeleteFunc(r.byKey, func(_ K, l *rate.Limiter) bool { return l.TokensAt(now) >= float64(r.burst) })
 	for k := range r.byKey {
 		if len(r.byKey) <= maxKeys/2 {
 			return

@@ -7,6 +7,8 @@ import (
 	"sync/atomic"
 	"time"
 
+	"k8s.io/utils/ptr"
+
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/internal/backoff"
 )
@@ -138,10 +140,7 @@ func (r *Replica) waitForRelays(ctx context.Context) {
 // HeldBy returns the sibling because of which this watcher does not become ready, or "". That sibling reaches a relay that this one
 // does not, or is too old to say.
 func (r *Replica) HeldBy() string {
-	if sibling := r.startup.heldBy.Load(); sibling != nil {
-		return *sibling
-	}
-	return ""
+	return ptr.Deref(r.startup.heldBy.Load(), "")
 }
 
 // waitForCompleteTable waits until the table is complete or ctx ends. If that takes long, agents get what there is.
@@ -208,10 +207,7 @@ func (r *Replica) RememberIn(m Memory) { r.memory = m }
 
 // Waiting returns the known clusters that are missing. It is empty when the table is complete.
 func (r *Replica) Waiting() []string {
-	if missing := r.startup.missing.Load(); missing != nil {
-		return *missing
-	}
-	return nil
+	return ptr.Deref(r.startup.missing.Load(), nil)
 }
 
 // Ready reports whether agents may receive the table. It must contain the local cluster, but remote ones may be missing

@@ -1,6 +1,7 @@
 package trust
 
 import (
+	"cmp"
 	"crypto/x509"
 	"errors"
 	"fmt"
@@ -37,9 +38,7 @@ type RefusedError struct {
 
 func (e *RefusedError) Error() string {
 	peer := e.Peer
-	if peer == "" {
-		peer = "peer"
-	}
+	peer = cmp.Or(peer, "peer")
 	switch e.Reason {
 	case ReasonNoCertificate:
 		return fmt.Sprintf("%s refused: it presented no certificate", peer)

@@ -75,8 +75,7 @@ func readCorefile(file string) (caddy.CaddyfileInput, error) {
 }
 
 func unreadable(file string, err error) error {
-	var path *os.PathError
-	if errors.As(err, &path) {
+	if path, ok := errors.AsType[*os.PathError](err); ok {
 		err = path.Err
 	}
 	return &CorefileError{File: file, Text: fmt.Sprintf("cannot be read: %v: give a Corefile with --conf", err)}

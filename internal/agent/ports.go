@@ -1,6 +1,7 @@
 package agent
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"net"
@@ -25,9 +26,7 @@ func checkPortsFree(input caddy.Input, list []caddyfile.ServerBlock) error {
 			if scheme != transport.DNS || err != nil {
 				continue
 			}
-			if port == "" {
-				port = dnsserver.Port
-			}
+			port = cmp.Or(port, dnsserver.Port)
 			for _, host := range bindAddresses(b) {
 				address := net.JoinHostPort(host, port)
 				if inUse(address) {

@@ -35,8 +35,7 @@ func Read(file string) ([]byte, error) {
 		text, err = io.ReadAll(io.LimitReader(f, maxFile+1))
 	}
 	if err != nil {
-		var path *os.PathError
-		if errors.As(err, &path) {
+		if path, ok := errors.AsType[*os.PathError](err); ok {
 			err = path.Err
 		}
 		return nil, Problems{{File: file, Text: fmt.Sprintf("cannot be read: %v: give a file with -c", err)}}

@@ -89,8 +89,7 @@ func (d *decoder) checkOverride(path string, missing bool) {
 func (d *decoder) validateHealth(h *probe.Health) {
 	d.checkRange("health.unhealthy", h.Unhealthy, probe.MaxThreshold)
 	d.checkRange("health.healthy", h.Healthy, probe.MaxThreshold)
-	var fieldErr *probe.FieldError
-	if errors.As(h.Validate(), &fieldErr) {
+	if fieldErr, ok := errors.AsType[*probe.FieldError](h.Validate()); ok {
 		d.invalid("health."+fieldErr.Field, "%s", fieldErr.Text)
 	}
 }

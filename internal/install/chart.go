@@ -1,6 +1,7 @@
 package install
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"fmt"
@@ -66,10 +67,7 @@ func (c *cluster) render() ([]*unstructured.Unstructured, error) {
 		}
 	}
 	slices.SortFunc(objects, func(a, b *unstructured.Unstructured) int {
-		if order := applyOrder(a.GetKind()) - applyOrder(b.GetKind()); order != 0 {
-			return order
-		}
-		return strings.Compare(a.GetKind()+a.GetName(), b.GetKind()+b.GetName())
+		return cmp.Or(applyOrder(a.GetKind())-applyOrder(b.GetKind()), strings.Compare(a.GetKind()+a.GetName(), b.GetKind()+b.GetName()))
 	})
 	return objects, nil
 }
@@ -150,8 +148,7 @@ func (c *cluster) prune(ctx context.Context, objects []*unstructured.Unstructure
 			if wanted || mounted || !appliedByConnect(&old) {
 				continue
 			}
-			uid := old.GetUID()
-			err := resource.Delete(ctx, old.GetName(), metav1.DeleteOptions{Preconditions: &metav1.Preconditions{UID: &uid}})
+			err := resource.Delete(ctx, old.GetName(), metav1.DeleteOptions{Preconditions: &metav1.Preconditions{UID: new(old.GetUID())}})
 			if kubeclient.IgnoreNotFound(err) != nil {
 				return fmt.Errorf("%s %s: %w", kind.Kind, old.GetName(), err)
 			}

@@ -48,12 +48,8 @@ func cloudAnnotations(nodes []corev1.Node) map[string]any {
 // routesToPods reports whether a load balancer routes to Pods without a node port. Cloud load balancers usually need one, and Azure
 // rejects a Service without it.
 func routesToPods(s *corev1.Service) bool {
-	for _, name := range []string{"metallb.io/ip-allocated-from-pool", "metallb.universe.tf/ip-allocated-from-pool"} {
-		if s.Annotations[name] != "" {
-			return true
-		}
-	}
-	return slices.ContainsFunc(s.Status.Conditions, func(c metav1.Condition) bool { return c.Type == "cilium.io/IPAMRequestSatisfied" })
+	return s.Annotations["metallb.io/ip-allocated-from-pool"] != "" || s.Annotations["metallb.universe.tf/ip-allocated-from-pool"] != "" ||
+		slices.ContainsFunc(s.Status.Conditions, func(c metav1.Condition) bool { return c.Type == "cilium.io/IPAMRequestSatisfied" })
 }
 
 // exposeServices chooses how remote clusters reach exported Services that have no gateway. It prefers the most restricted option.

@@ -197,10 +197,9 @@ func Forget(pkiDir pki.Dir, name string) error {
 
 // addRetireHint suggests `isthmus retire` if err says that the API server of a cluster in clustersFile is unreachable.
 func addRetireHint(pkiDir pki.Dir, err error) error {
-	var failed *clusterError
-	var urlErr *url.Error
+	failed, ok := errors.AsType[*clusterError](err)
 	all, readErr := readMembers(pkiDir)
-	if pkiDir == "" || readErr != nil || !errors.As(err, &failed) || !errors.As(err, &urlErr) {
+	if pkiDir == "" || readErr != nil || !ok || !errors.As(err, new(*url.Error)) {
 		return err
 	}
 	name, other := "", ""

@@ -19,7 +19,7 @@ import (
 func buildStatus(about api.About, state State) api.Status {
 	s := api.Status{
 		About: about, Leading: state.Leading, Ready: state.Ready, HeldBy: state.HeldBy, Waiting: state.Waiting, Config: state.Config,
-		Members: state.Members, Clusters: []api.Cluster{}, Certificate: state.Certificate,
+		Members: append([]api.Member{}, state.Members...), Clusters: []api.Cluster{}, Certificate: state.Certificate,
 	}
 	if state.Reached || state.Unreachable != nil {
 		s.Reachable = &state.Reached
@@ -40,9 +40,6 @@ func buildStatus(about api.About, state State) api.Status {
 			Via: c.Cluster.Relays(), Relay: c.Cluster.Relay, Path: state.pathTo(about.Cluster, c.Cluster.Name),
 		})
 	}
-	if s.Members == nil {
-		s.Members = []api.Member{}
-	}
 	runChecks(&s, state, statusChecks...)
 	s.Summary = summary(&s)
 	return s
@@ -53,8 +50,7 @@ func ageSeconds(state State, cluster string) *int64 {
 	if !ok {
 		return nil
 	}
-	seconds := int64(time.Since(at) / time.Second)
-	return &seconds
+	return new(int64(time.Since(at) / time.Second))
 }
 
 func countGateways(c *discovery.Cluster) (n int) {
@@ -120,8 +116,7 @@ func (s *State) listChecks(local string) api.Checks {
 				c.Address = netip.AddrPort{}
 			}
 			if r.Status != probe.Unknown {
-				since := r.Since.UTC()
-				c.Since = &since
+				c.Since = new(r.Since.UTC())
 			}
 			out.Gateways = append(out.Gateways, c)
 		}

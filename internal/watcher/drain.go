@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
+	"k8s.io/utils/ptr"
 
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/discovery/kube"
@@ -31,10 +32,7 @@ type drain struct {
 }
 
 func (d *drain) state() kube.DrainState {
-	if last := d.last.Load(); last != nil {
-		return *last
-	}
-	return kube.DrainState{}
+	return ptr.Deref(d.last.Load(), kube.DrainState{})
 }
 
 // Drain sets or clears the drain flag of the configured cluster. Its running watchers pick it up.

@@ -11,6 +11,7 @@ import (
 
 	corev1 "k8s.io/api/core/v1"
 	discoveryv1 "k8s.io/api/discovery/v1"
+	"k8s.io/utils/ptr"
 
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/discovery/answer"
@@ -134,10 +135,7 @@ func (v *virtualIPs) publish(addrs map[discovery.Key][]netip.Addr, ports map[dis
 
 // takenPorts returns the virtual IPs that are withheld, each with its port that another process listens on.
 func (v *virtualIPs) takenPorts() map[discovery.Key]uint16 {
-	if taken := v.taken.Load(); taken != nil {
-		return *taken
-	}
-	return nil
+	return ptr.Deref(v.taken.Load(), nil)
 }
 
 // existing returns the virtual IPs that Kubernetes has, nil if that is not known yet.
@@ -189,10 +187,7 @@ func (v *virtualIPs) tunnels() []netip.AddrPort {
 
 // last returns what was decided last.
 func (v *virtualIPs) last() virtual.IPs {
-	if now := v.now.Load(); now != nil {
-		return *now
-	}
-	return virtual.IPs{}
+	return ptr.Deref(v.now.Load(), virtual.IPs{})
 }
 
 // makers returns those of virtual IPs: one for the watcher's namespace, and one for the services' own.

@@ -191,8 +191,7 @@ func (q *query) tunnelMembersRoute(c *discovery.Candidate) *answer.Route {
 	for _, member := range c.Service.Endpoints {
 		addrs = append(addrs, q.link.Gateways().VirtualIPs(answer.MemberKey(member.Hostname, c.Cluster, c.Service.Key()))...)
 	}
-	r := answer.NewRoute(locality.ByService, addrs)
-	return &r
+	return new(answer.NewRoute(locality.ByService, addrs))
 }
 
 // concatIPs concatenates two lists, without copying if one is empty.
@@ -283,11 +282,9 @@ func (q *query) serveMCSMemberPorts(d *answer.Decision, n name) (*dns.Msg, resul
 			p := srvTarget{target: target, route: route, priority: v.Priority, weight: mcsWeight}
 			switch {
 			case route.Reach == locality.ByTunnel:
-				own := answer.NewRoute(locality.ByService, q.link.Gateways().VirtualIPs(answer.MemberKey(host, c.Cluster, d.Entry.Key)))
-				p.route = &own
+				p.route = new(answer.NewRoute(locality.ByService, q.link.Gateways().VirtualIPs(answer.MemberKey(host, c.Cluster, d.Entry.Key))))
 			case isDirect(route):
-				own := answer.NewRoute(route.Reach, addrs)
-				p.route = &own
+				p.route = new(answer.NewRoute(route.Reach, addrs))
 			case !route.ReachesMember(c.Service):
 				p.route = &answer.Route{} // section 2.4.2 wants the record, and host gives the name no address
 			}

@@ -76,7 +76,6 @@ var ErrInterrupted = errors.New("interrupted: run the same command again to resu
 
 // AddRemedy appends a remedy to common API server errors.
 func AddRemedy(err error) error {
-	var urlErr *url.Error
 	switch {
 	case errors.Is(err, context.Canceled):
 		return ErrInterrupted
@@ -86,7 +85,7 @@ func AddRemedy(err error) error {
 		return fmt.Errorf("%w: use an account with cluster-admin permissions", err)
 	case apierrors.IsUnauthorized(err):
 		return fmt.Errorf("%w: log in to the cluster again", err)
-	case errors.As(err, &urlErr):
+	case errors.As(err, new(*url.Error)):
 		return fmt.Errorf("API server unreachable: %w: check that `kubectl get nodes` works in this context", err)
 	}
 	return err

@@ -53,8 +53,7 @@ func Parse(file string, text []byte, expose string) (map[string]any, error) {
 	}
 	checked := withoutNulls(values)
 	Cluster.Delete(checked) // --context names the cluster
-	var invalid *jsonschema.ValidationError
-	if errors.As(schema.Validate(checked), &invalid) {
+	if invalid, ok := errors.AsType[*jsonschema.ValidationError](schema.Validate(checked)); ok {
 		r := valuesReport{file: file, document: &document, values: values, compiler: compiler}
 		r.addError(invalid)
 		slices.SortFunc(r.problems, func(a, b config.Problem) int { return cmp.Or(a.Line-b.Line, cmp.Compare(a.Text, b.Text)) })
@@ -264,8 +263,8 @@ func DropUnknown(values map[string]any) (dropped []string, err error) {
 		return nil, err
 	}
 	for {
-		var refused *jsonschema.ValidationError
-		if !errors.As(schema.Validate(values), &refused) {
+		refused, ok := errors.AsType[*jsonschema.ValidationError](schema.Validate(values))
+		if !ok {
 			return dropped, nil
 		}
 		path := invalidPath(refused)

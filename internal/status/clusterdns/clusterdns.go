@@ -240,8 +240,7 @@ func (c *Checker) querySOA(ctx context.Context, zone string, servers ...string) 
 	for _, server := range servers {
 		reply, _, failed := client.ExchangeContext(ctx, question, net.JoinHostPort(server, c.cfg.Port))
 		if failed != nil {
-			var op *net.OpError
-			if errors.As(failed, &op) { // without the ports, which differ each time
+			if op, ok := errors.AsType[*net.OpError](failed); ok { // without the ports, which differ each time
 				failed = op.Err
 			}
 			err = fmt.Errorf("%s: %w", server, failed)

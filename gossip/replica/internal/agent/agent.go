@@ -5,6 +5,7 @@
 package agent
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"log/slog"
@@ -74,9 +75,7 @@ func New(c Config) (*Subscriber, error) {
 	if len(c.Watchers) == 0 || c.Identity == nil || c.Table == nil {
 		return nil, errors.New("subscriber: watchers, identity and table are required")
 	}
-	if c.Logger == nil {
-		c.Logger = slog.New(slog.DiscardHandler)
-	}
+	c.Logger = cmp.Or(c.Logger, slog.New(slog.DiscardHandler))
 	s := &Subscriber{config: c, log: c.Logger, dedupLog: lognews.Logger(c.Logger), tally: newTally()}
 	s.store = store.New(store.Config{Identity: c.Identity, Limits: c.Limits, Table: c.Table, Log: s.log, FollowsWatcher: true, Refused: s.recordRefusal})
 	s.forget.Store(int64(store.DefaultForget))

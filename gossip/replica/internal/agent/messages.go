@@ -199,9 +199,7 @@ func (s *Subscriber) setView(w *wire.Viewer) {
 func (s *Subscriber) setRules(w *wire.Viewer) error {
 	s.setAccess(w.GetAccess())
 	forget := time.Duration(min(w.GetForgetSeconds(), maxForgetSeconds)) * time.Second
-	if forget == 0 {
-		forget = store.DefaultForget
-	}
+	forget = cmp.Or(forget, store.DefaultForget)
 	s.forget.Store(int64(max(forget, store.MinForget)))
 	im, err := part.DecodeImport(w.GetImport())
 	if err != nil {

@@ -8,6 +8,8 @@ import (
 	"io"
 	"time"
 
+	"k8s.io/utils/ptr"
+
 	"github.com/isthmus-dns/isthmus/gossip/part"
 	"github.com/isthmus-dns/isthmus/gossip/replica/wire"
 )
@@ -260,10 +262,7 @@ func (s *Store) Claim(uid string) error {
 
 // UID returns the uid that was claimed, or "".
 func (s *Store) UID() string {
-	if uid := s.uid.Load(); uid != nil {
-		return *uid
-	}
-	return ""
+	return ptr.Deref(s.uid.Load(), "")
 }
 
 // Drop drops a cluster that our watcher has dropped.

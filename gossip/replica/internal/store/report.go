@@ -63,8 +63,7 @@ func Reason(err error) string {
 			return reason
 		}
 	}
-	var refused *trust.RefusedError
-	if errors.As(err, &refused) {
+	if refused, ok := errors.AsType[*trust.RefusedError](err); ok {
 		return string(refused.Reason)
 	}
 	return otherReason

@@ -126,9 +126,7 @@ func (m *Members) Encode() *wire.Members { return m.diff(nil) }
 // diff returns what has changed. Nil was not known.
 func (m *Members) diff(was *Members) *wire.Members {
 	w := &wire.Members{Whole: was == nil}
-	if was == nil {
-		was = &Members{}
-	}
+	was = cmp.Or(was, &Members{})
 	add := func(key discovery.Key, before, all []discovery.Endpoint) {
 		if len(all) > 0 && len(all) == len(before) && &all[0] == &before[0] { // most services keep their list
 			return
