@@ -20,7 +20,6 @@ import (
 )
 
 func newCalls() *cobra.Command {
-	var format string
 	cmd := &cobra.Command{
 		Use:   "calls",
 		Short: "Show the connections through the tunnel",
@@ -37,21 +36,10 @@ allow the identified clients that each local service has admitted.`,
 		Example: `  isthmus calls --context west`,
 		Args:    noArgs,
 	}
-	w := watcherFlags(cmd)
-	outputFlag(cmd, &format)
-	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
-		return w.withClient(cmd.Context(), func(client *api.Client) error {
-			calls, err := client.Calls(cmd.Context())
-			if err != nil {
-				return err
-			}
-			return printResult(cmd.OutOrStdout(), format, calls, func(out io.Writer) {
-				connectionTable(out, calls)
-				clientTable(out, calls)
-			})
-		})
-	}
-	return cmd
+	return printQuery(cmd, (*api.Client).Calls, func(out io.Writer, calls api.Calls) {
+		connectionTable(out, calls)
+		clientTable(out, calls)
+	})
 }
 
 // tunnelFailures prints what went wrong in the tunnel for a service, or for all if that is "". It prints nothing if nothing did.

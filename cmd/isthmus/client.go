@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"io"
 	"os"
 	"strings"
 	"time"
@@ -51,6 +52,21 @@ func (w *watcherTarget) withClient(ctx context.Context, f func(*api.Client) erro
 		}
 		return f(client)
 	})
+}
+
+// printQuery makes a command print what it fetches from the watcher, as JSON or as a table.
+func printQuery[T any](cmd *cobra.Command, fetch func(*api.Client, context.Context) (T, error), table func(io.Writer, T)) *cobra.Command {
+	w, format := watcherFlags(cmd), outputFlag(cmd)
+	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
+		return w.withClient(cmd.Context(), func(client *api.Client) error {
+			result, err := fetch(client, cmd.Context())
+			if err != nil {
+				return err
+			}
+			return printResult(cmd.OutOrStdout(), *format, result, func(out io.Writer) { table(out, result) })
+		})
+	}
+	return cmd
 }
 
 // completionTimeout is how long a shell waits for suggestions.

@@ -149,7 +149,11 @@ func drain(ctx context.Context, out io.Writer, client *api.Client, cluster strin
 		return err
 	}
 	if to.Drained {
-		if err := warnNoFailover(ctx, out, client, cluster); err != nil {
+		services, err := client.Services(ctx, "")
+		if err != nil {
+			return err
+		}
+		if _, err := io.WriteString(out, failoverWarnings(services, cluster)); err != nil {
 			return err
 		}
 	}
@@ -188,16 +192,6 @@ func describeClosing(out io.Writer, all []api.Cluster, at time.Time) {
 		}
 	}
 	listNames(out, "too old to close their clients' connections", old)
-}
-
-// warnNoFailover warns about the services that cannot fail over to another cluster.
-func warnNoFailover(ctx context.Context, out io.Writer, client *api.Client, cluster string) error {
-	services, err := client.Services(ctx, "")
-	if err != nil {
-		return err
-	}
-	_, err = io.WriteString(out, failoverWarnings(services, cluster))
-	return err
 }
 
 // failoverWarnings lists the services that are ready only in cluster, as far as its watcher can see. A watcher does not receive

@@ -17,7 +17,7 @@ import (
 )
 
 func newExplain() *cobra.Command {
-	var format, client string
+	var client string
 	var q answer.Question
 	cmd := &cobra.Command{
 		Use:   "explain NAME",
@@ -38,7 +38,7 @@ that exclude all of its clients, so run it in the exporting cluster.`,
   isthmus explain user-service.production --from us-east1/us-east1-b -o json`,
 		Args: func(cmd *cobra.Command, args []string) error { return usage(cobra.ExactArgs(1)(cmd, args)) },
 	}
-	w := watcherFlags(cmd)
+	w, format := watcherFlags(cmd), outputFlag(cmd)
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		q.Name = args[0]
 		if client != "" {
@@ -52,7 +52,7 @@ that exclude all of its clients, so run it in the exporting cluster.`,
 			if err != nil {
 				return err
 			}
-			return printResult(cmd.OutOrStdout(), format, e, func(out io.Writer) {
+			return printResult(cmd.OutOrStdout(), *format, e, func(out io.Writer) {
 				explanationTable(out, e)
 				if !e.Viewer.Elsewhere {
 					calls, _ := client.Calls(cmd.Context()) // older watchers have no tunnel
@@ -62,7 +62,6 @@ that exclude all of its clients, so run it in the exporting cluster.`,
 		})
 	}
 	cmd.ValidArgsFunction = w.complete(serviceNames)
-	outputFlag(cmd, &format)
 	cmd.Flags().StringVar(&q.From, "from", "", "location of the client: a cluster, or REGION[/ZONE[/SUBZONE]]; default: the watcher's cluster")
 	cmd.Flags().StringVar(&client, "client", "", "IP address of the client, for routing with affinity: client")
 	cmd.Flags().StringVar(&q.As, "as", "", "check the access of this client: CLUSTER[/NAMESPACE[/SERVICEACCOUNT]]")

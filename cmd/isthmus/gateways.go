@@ -13,25 +13,13 @@ import (
 )
 
 func newGateways() *cobra.Command {
-	var format string
 	cmd := &cobra.Command{
 		Use:     "gateways",
 		Short:   "List the gateways of remote clusters and their health",
 		Example: `  isthmus gateways --context west`,
 		Args:    noArgs,
 	}
-	w := watcherFlags(cmd)
-	outputFlag(cmd, &format)
-	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
-		return w.withClient(cmd.Context(), func(client *api.Client) error {
-			checks, err := client.Gateways(cmd.Context())
-			if err != nil {
-				return err
-			}
-			return printResult(cmd.OutOrStdout(), format, checks, func(out io.Writer) { gatewayTable(out, checks) })
-		})
-	}
-	return cmd
+	return printQuery(cmd, (*api.Client).Gateways, gatewayTable)
 }
 
 func gatewayTable(w io.Writer, checks []api.Check) {

@@ -13,7 +13,7 @@ import (
 )
 
 func newList() *cobra.Command {
-	var format, namespace string
+	var namespace string
 	cmd := &cobra.Command{
 		Use:   "list",
 		Short: "List the services of the clusterset by cluster",
@@ -26,7 +26,7 @@ certain clients.`,
   isthmus list --context west -n production -o json`,
 		Args: noArgs,
 	}
-	w := watcherFlags(cmd)
+	w, format := watcherFlags(cmd), outputFlag(cmd)
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
 		return w.withClient(cmd.Context(), func(client *api.Client) error {
 			status, err := client.Status(cmd.Context())
@@ -37,10 +37,9 @@ certain clients.`,
 			if err != nil {
 				return err
 			}
-			return printResult(cmd.OutOrStdout(), format, services, func(out io.Writer) { serviceTable(out, status.Clusters, services) })
+			return printResult(cmd.OutOrStdout(), *format, services, func(out io.Writer) { serviceTable(out, status.Clusters, services) })
 		})
 	}
-	outputFlag(cmd, &format)
 	cmd.Flags().StringVarP(&namespace, "namespace", "n", "", "list only the services in this namespace")
 	return cmd
 }

@@ -86,6 +86,14 @@ func noArgs(cmd *cobra.Command, args []string) error {
 	return usage(err)
 }
 
+// oneCluster refuses all but one argument, with a usage error.
+func oneCluster(cmd *cobra.Command, args []string) error {
+	if len(args) != 1 {
+		return usage(fmt.Errorf("%s: want the name of one cluster, got %d; see `isthmus %[1]s -h`", cmd.Name(), len(args)))
+	}
+	return nil
+}
+
 func newRoot() *cobra.Command {
 	var showVersion bool
 	root := &cobra.Command{

@@ -12,8 +12,8 @@ import (
 )
 
 // outputFlag adds -o, table or json.
-func outputFlag(cmd *cobra.Command, format *string) {
-	cmd.Flags().StringVarP(format, "output", "o", "table", "output format: table or json")
+func outputFlag(cmd *cobra.Command) *string {
+	return cmd.Flags().StringP("output", "o", "table", "output format: table or json")
 }
 
 // printResult writes v as JSON or calls table, which writes lines of tab-separated

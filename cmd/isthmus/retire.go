@@ -61,12 +61,7 @@ again when they start. The cluster's key is enough to undo a retirement, so use
 		Example: `  isthmus retire west --context east
   isthmus retire west --watcher east.example.net:7946 \
       --cert pki/west-watcher.crt --key pki/west-watcher.key --ca pki/ca.crt`,
-		Args: func(_ *cobra.Command, args []string) error {
-			if len(args) != 1 {
-				return usage(fmt.Errorf("retire: want the name of one cluster, got %d; see `isthmus retire -h`", len(args)))
-			}
-			return nil
-		},
+		Args: oneCluster,
 		RunE: func(cmd *cobra.Command, args []string) error {
 			r.cluster, r.from.Out = args[0], cmd.OutOrStdout()
 			if r.context != "" {
@@ -115,7 +110,7 @@ func (r *retireOptions) run(ctx context.Context, in io.Reader, out io.Writer) er
 	}
 	var problems []error
 	for _, watcher := range r.watchers {
-		m := replica.Retirement{Identity: identity, Watcher: watcher, Undo: r.undo}
+		m := replica.Retirement{Identity: identity, Watcher: withGossipPort(watcher), Undo: r.undo}
 		found, err := withRetireTimeout(ctx, m.Look)
 		if err != nil {
 			problems = append(problems, err)
@@ -184,8 +179,8 @@ func (r *retireOptions) loadIdentity() (*trust.Identity, error) {
 			r.watchers = c.Gossip.Join
 		}
 	}
-	if err := r.checkWatchers(); err != nil {
-		return nil, err
+	if len(r.watchers) == 0 {
+		return nil, errors.New("retire: no watcher is given: add --watcher HOST:PORT, the gossip port of any other cluster")
 	}
 	if insecure {
 		return trust.Insecure(own)
@@ -203,16 +198,6 @@ func (r *retireOptions) loadIdentity() (*trust.Identity, error) {
 			r.files.Cert, identity.ID(), own, r.cluster, r.cluster)
 	}
 	return identity, nil
-}
-
-func (r *retireOptions) checkWatchers() error {
-	if len(r.watchers) == 0 {
-		return errors.New("retire: no watcher is given: add --watcher HOST:PORT, the gossip port of any other cluster")
-	}
-	for i, w := range r.watchers {
-		r.watchers[i] = withGossipPort(w)
-	}
-	return nil
 }
 
 // withGossipPort adds the default port to an address that has none.

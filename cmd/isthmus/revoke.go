@@ -37,12 +37,7 @@ gossips it. Choose a cluster that you still trust. With cert-manager or Vault as
 list the certificates under "revoked" in watcher.yaml instead.`,
 		Example: `  isthmus revoke partner --context east
   isthmus revoke west --cert pki/west-agent.crt --pki pki --watcher east.example.net`,
-		Args: func(_ *cobra.Command, args []string) error {
-			if len(args) != 1 {
-				return usage(fmt.Errorf("revoke: want the name of one cluster, got %d; see `isthmus revoke -h`", len(args)))
-			}
-			return nil
-		},
+		Args: oneCluster,
 		RunE: func(cmd *cobra.Command, args []string) error {
 			o.cluster = args[0]
 			if err := o.validate(); err != nil {

@@ -19,7 +19,6 @@ import (
 )
 
 func newStatus() *cobra.Command {
-	var format string
 	var watch bool
 	var wait time.Duration
 	cmd := &cobra.Command{
@@ -32,8 +31,7 @@ watcher is unreachable, and 0 otherwise. Notes do not affect it.`,
   isthmus status --wait 5m && echo healthy`,
 		Args: noArgs,
 	}
-	w := watcherFlags(cmd)
-	outputFlag(cmd, &format)
+	w, format := watcherFlags(cmd), outputFlag(cmd)
 	cmd.Flags().BoolVarP(&watch, "watch", "w", false, "refresh every two seconds until Ctrl-C")
 	cmd.Flags().DurationVar(&wait, "wait", 0, "wait up to this long for all problems to clear")
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
@@ -57,13 +55,13 @@ watcher is unreachable, and 0 otherwise. Notes do not affect it.`,
 					_, _ = fmt.Fprintln(cmd.OutOrStdout(), err)
 					break
 				}
-				if err := showStatus(cmd, format, s, calls); err != nil && !errors.Is(err, errReported) {
+				if err := showStatus(cmd, *format, s, calls); err != nil && !errors.Is(err, errReported) {
 					return err
 				}
 			case err != nil && late:
 				return err
 			case err == nil && (late || len(s.Problems) == 0):
-				return showStatus(cmd, format, s, calls)
+				return showStatus(cmd, *format, s, calls)
 			}
 			if !backoff.Sleep(cmd.Context(), 2*time.Second) {
 				if watch {

@@ -22,7 +22,7 @@ type version struct {
 }
 
 func newVersion() *cobra.Command {
-	var format string
+	var format *string
 	cmd := &cobra.Command{
 		Use:     "version",
 		Short:   "Show the versions of Isthmus, CoreDNS and Go",
@@ -30,10 +30,10 @@ func newVersion() *cobra.Command {
 		Args:    noArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			v := versions()
-			return printResult(cmd.OutOrStdout(), format, v, func(w io.Writer) { _, _ = fmt.Fprintln(w, v) })
+			return printResult(cmd.OutOrStdout(), *format, v, func(w io.Writer) { _, _ = fmt.Fprintln(w, v) })
 		},
 	}
-	outputFlag(cmd, &format)
+	format = outputFlag(cmd)
 	return cmd
 }
 

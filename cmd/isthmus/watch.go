@@ -48,15 +48,10 @@ func newWatcher(file string, level slog.Level) (*watcher.Watcher, error) {
 	if err != nil {
 		return nil, usage(err)
 	}
-	w, err := watcher.New(c, watcher.Options{Logger: newLogger(level), AccessLog: os.Stdout, Version: moduleVersion(), Reload: notifySIGHUP()})
+	reload := make(chan os.Signal, 1)
+	signal.Notify(reload, syscall.SIGHUP)
+	w, err := watcher.New(c, watcher.Options{Logger: newLogger(level), AccessLog: os.Stdout, Version: moduleVersion(), Reload: reload})
 	return w, usage(err)
-}
-
-// notifySIGHUP returns a channel of SIGHUP signals, each of which reloads the watcher's configuration.
-func notifySIGHUP() <-chan os.Signal {
-	c := make(chan os.Signal, 1)
-	signal.Notify(c, syscall.SIGHUP)
-	return c
 }
 
 // runWatcher runs until ctx ends. Some configuration errors, such as a duplicate cluster name, show only at run time.
