@@ -19,25 +19,26 @@ func (f *findings) checkRevocations() {
 		return
 	}
 	f.note("RevocationsActive", f.Cluster, "certificates that are issued later are valid", "revoked: %s", finding.JoinFirst(f.Revoked))
-	var old []string
-	for _, c := range *f.state.Table.Records() {
-		if !c.Knows(discovery.Revocable) {
-			old = append(old, c.Name)
-		}
-	}
-	if len(old) > 0 {
+	if old := f.clustersWithout(discovery.Revocable); len(old) > 0 {
 		f.add("RevocationNotEnforced", old[0], "upgrade each of them, or replace the root CA", "too old to enforce revocations, so revoked certificates still work there: %s", finding.JoinFirst(old))
 	}
 }
 
-// checkIsolation reports the exports that security.isolateNamespaces would restrict.
-func (f *findings) checkIsolation() {
-	var names []string
-	for _, name := range slices.Sorted(maps.Keys(f.state.Notes)) {
-		if len(withCode(f.state.Notes[name], finding.NamespaceIsolation)) > 0 {
-			names = append(names, name)
+// clustersWithout returns the clusters that are too old for a feature.
+func (f *findings) clustersWithout(feature string) (old []string) {
+	for _, c := range *f.state.Table.Records() {
+		if !c.Knows(feature) {
+			old = append(old, c.Name)
 		}
 	}
+	return old
+}
+
+// checkIsolation reports the exports that security.isolateNamespaces would restrict.
+func (f *findings) checkIsolation() {
+	names := slices.DeleteFunc(slices.Sorted(maps.Keys(f.state.Notes)), func(name string) bool {
+		return len(withCode(f.state.Notes[name], finding.NamespaceIsolation)) == 0
+	})
 	if len(names) > 0 {
 		f.note(finding.NamespaceIsolation, f.Cluster, "their Events have the details. List the namespaces that may do this in security.trustedNamespaces, then set security.isolateNamespaces: true",
 			"exports with names or endpoints outside their namespace: %s", finding.JoinFirst(names))

@@ -93,14 +93,11 @@ func (f *findings) checkSeeds() {
 
 // checkVersions reports clusters that are too old for what this one may publish after its next upgrade.
 func (f *findings) checkVersions() {
-	records := *f.state.Table.Records()
-	if local := discovery.FindCluster(records, f.Cluster); local == nil || !local.Knows(discovery.Tolerant) {
+	if local := discovery.FindCluster(*f.state.Table.Records(), f.Cluster); local == nil || !local.Knows(discovery.Tolerant) {
 		return
 	}
-	for _, c := range records {
-		if !c.Knows(discovery.Tolerant) {
-			f.note("OlderVersion", c.Name, "upgrade it before you use new features elsewhere: it may refuse all changes of a cluster that uses them", "%s runs an older version", c.Name)
-		}
+	for _, name := range f.clustersWithout(discovery.Tolerant) {
+		f.note("OlderVersion", name, "upgrade it before you use new features elsewhere: it may refuse all changes of a cluster that uses them", "%s runs an older version", name)
 	}
 }
 

@@ -71,16 +71,13 @@ func (f *findings) checkRelayedPaths() {
 
 // checkRelayVersions reports the clusters that cannot reach private ones.
 func (f *findings) checkRelayVersions() {
-	var private, old []string
+	var private []string
 	for _, c := range f.Clusters {
 		if len(c.Via) > 0 {
 			private = append(private, c.Name)
 		}
-		if !slices.Contains(c.Features, discovery.Relayed) {
-			old = append(old, c.Name)
-		}
 	}
-	if len(private) > 0 && len(old) > 0 {
+	if old := f.clustersWithout(discovery.Relayed); len(private) > 0 && len(old) > 0 {
 		f.note("RelayUnsupported", f.Cluster, "upgrade them. They keep working with all other clusters",
 			"clusters need an upgrade to reach the private clusters (%s): %s", finding.JoinFirst(private), finding.JoinFirst(old))
 	}

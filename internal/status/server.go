@@ -38,7 +38,6 @@ const (
 // Server serves a watcher's HTTP API.
 type Server struct {
 	http    *http.Server
-	log     *slog.Logger
 	handler *handler
 }
 
@@ -63,7 +62,7 @@ func New(about api.About, state func() State, explain Explain, metrics prometheu
 	routes.Handle("GET /ui/", http.StripPrefix("/ui/", UI()))
 	routes.Handle("GET /{$}", http.RedirectHandler("/ui/", http.StatusFound))
 	mux.Handle("/", RestrictHosts(about.Names, reportTiming(routes)))
-	return &Server{log: log, handler: h, http: &http.Server{
+	return &Server{handler: h, http: &http.Server{
 		Handler:  limitConcurrency(mux),
 		ErrorLog: slog.NewLogLogger(log.Handler(), slog.LevelDebug),
 	}}

@@ -1,6 +1,7 @@
 package watcher
 
 import (
+	"cmp"
 	"fmt"
 	"net"
 	"os"
@@ -81,11 +82,7 @@ func (s *firstSeen) update(names []string) map[string]time.Time {
 	defer s.mu.Unlock()
 	next := map[string]time.Time{}
 	for _, name := range names {
-		at, known := s.names[name]
-		if !known {
-			at = time.Now()
-		}
-		next[name] = at
+		next[name] = cmp.Or(s.names[name], time.Now())
 	}
 	s.names = next
 	return next

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
+	"github.com/prometheus/client_golang/prometheus/promauto"
 
 	"github.com/isthmus-dns/isthmus/discovery"
 )
@@ -75,11 +76,10 @@ const (
 // watchOverlaps reports other clusters that claim this cluster's network although
 // they use the same addresses, until ctx ends.
 func (w *Watcher) watchOverlaps(ctx context.Context) error {
-	clusters := prometheus.NewGauge(prometheus.GaugeOpts{
+	clusters := promauto.With(w.metrics).NewGauge(prometheus.GaugeOpts{
 		Name: "isthmus_network_overlaps",
 		Help: "Remote clusters in the local cluster's network whose address ranges overlap with its own, so that clients may reach wrong Pods.",
 	})
-	w.metrics.MustRegister(clusters)
 	before := 0
 	return reconcileOnChange(ctx, compareEvery, time.Hour, func() {
 		network, others := discovery.Overlapping(w.config.Cluster, *w.table.Records())

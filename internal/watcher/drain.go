@@ -10,7 +10,6 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/prometheus/client_golang/prometheus"
 	"k8s.io/utils/ptr"
 
 	"github.com/isthmus-dns/isthmus/discovery"
@@ -66,15 +65,8 @@ func (s stateDir) DrainState(context.Context) (kube.DrainState, error) {
 
 // followDrain polls the drain flag and publishes changes, until ctx ends.
 func (w *Watcher) followDrain(ctx context.Context) error {
-	w.metrics.MustRegister(prometheus.NewGaugeFunc(prometheus.GaugeOpts{
-		Name: "isthmus_cluster_drained",
-		Help: "1 while this cluster is drained: its traffic is routed to other clusters where possible.",
-	}, func() float64 {
-		if w.drain.state().Drained {
-			return 1
-		}
-		return 0
-	}))
+	w.registerFlag("isthmus_cluster_drained", "1 while this cluster is drained: its traffic is routed to other clusters where possible.",
+		func() bool { return w.drain.state().Drained })
 	log := lognews.Logger(w.log)
 	known := sync.OnceFunc(func() { close(w.drain.known) })
 	ticker := time.Tick(drainEvery)
@@ -119,10 +111,7 @@ func (w *Watcher) followDrain(ctx context.Context) error {
 func (w *Watcher) hiddenServices() (services []discovery.Key) {
 	records := *w.table.Records()
 	own := discovery.FindCluster(records, w.config.Cluster)
-	old := false
-	for _, c := range records {
-		old = old || c != own && !c.Knows(discovery.Drainable)
-	}
+	old := slices.ContainsFunc(records, func(c *discovery.Cluster) bool { return c != own && !c.Knows(discovery.Drainable) })
 	drained := func(s discovery.Shape) bool { return own.Drained || s.Service.Drained }
 	if own == nil || !old || !slices.ContainsFunc(w.table.Shapes(own.Name), drained) {
 		return nil

@@ -1,6 +1,7 @@
 package watcher
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"net/url"
@@ -55,9 +56,7 @@ func (n *network) Peers() []replica.Peer {
 		if m.Cluster == n.cluster {
 			way := n.sibling(m.Name)
 			now.siblings, now.siblingAddrs = append(now.siblings, m), append(now.siblingAddrs, way)
-			if way != "" {
-				peer.Addr = way
-			}
+			peer.Addr = cmp.Or(way, peer.Addr)
 		}
 		now.list = append(now.list, peer)
 	}
@@ -68,15 +67,8 @@ func (n *network) Peers() []replica.Peer {
 // isCurrent reports whether the list is still right: neither the members nor the siblings' addresses
 // have changed.
 func (p *peers) isCurrent(members []gossip.Member, sibling func(string) string) bool {
-	if len(members) != len(p.of) || len(members) > 0 && &members[0] != &p.of[0] {
-		return false
-	}
-	for i, m := range p.siblings {
-		if sibling(m.Name) != p.siblingAddrs[i] {
-			return false
-		}
-	}
-	return true
+	return len(members) == len(p.of) && (len(members) == 0 || &members[0] == &p.of[0]) &&
+		slices.EqualFunc(p.siblings, p.siblingAddrs, func(m gossip.Member, addr string) bool { return sibling(m.Name) == addr })
 }
 
 // addressStatus is the last error of findAddress, and since when it has been failing.

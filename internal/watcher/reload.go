@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
+	"github.com/prometheus/client_golang/prometheus/promauto"
 
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/internal/config"
@@ -142,25 +143,25 @@ type reloaded struct {
 }
 
 func newReloads(r prometheus.Registerer) *reloads {
+	f := promauto.With(r)
 	m := &reloads{
-		successful: prometheus.NewGauge(prometheus.GaugeOpts{
+		successful: f.NewGauge(prometheus.GaugeOpts{
 			Name: "isthmus_config_last_reload_successful",
 			Help: "1 if the last reload of watcher.yaml succeeded; 0 if the file is invalid and an earlier version is active.",
 		}),
-		at: prometheus.NewGauge(prometheus.GaugeOpts{
+		at: f.NewGauge(prometheus.GaugeOpts{
 			Name: "isthmus_config_last_reload_success_timestamp_seconds",
 			Help: "Time of the last successful load of watcher.yaml, in seconds since the Unix epoch.",
 		}),
-		restart: prometheus.NewGauge(prometheus.GaugeOpts{
+		restart: f.NewGauge(prometheus.GaugeOpts{
 			Name: "isthmus_config_restart_fields",
 			Help: "Number of changed fields in watcher.yaml that need a restart of the watcher.",
 		}),
-		total: prometheus.NewCounterVec(prometheus.CounterOpts{
+		total: f.NewCounterVec(prometheus.CounterOpts{
 			Name: "isthmus_config_reloads_total",
 			Help: "Times that watcher.yaml was read, at the start and when it had changed, by outcome: ok or error.",
 		}, []string{"outcome"}),
 	}
-	r.MustRegister(m.successful, m.at, m.restart, m.total)
 	for _, outcome := range []string{"ok", "error"} {
 		m.total.WithLabelValues(outcome)
 	}

@@ -52,18 +52,6 @@ type reader interface {
 	replica.Confirmer
 }
 
-// newSource makes the source that watcher.yaml names.
-func (w *Watcher) newSource() (source, error) {
-	c := kube.Config{
-		Settings: w.settings(), Options: exportOptions(w.config, w.options.AllowLoopback), Listener: &w.findings, Checks: w.endpoints, Table: w.table,
-		Pods: w.pods, Logger: w.log, Registerer: w.metrics,
-	}
-	if w.config.Source.Kubernetes != nil {
-		return w.newKubernetes(c)
-	}
-	return w.newStandalone(c)
-}
-
 // settings returns the source's current settings.
 func (w *Watcher) settings() kube.Settings {
 	c, drain := w.live.Load(), w.drain.state()

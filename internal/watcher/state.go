@@ -35,16 +35,11 @@ var stateMu sync.Mutex
 // uid reads the cluster's uid, or makes one the first time.
 func (s stateDir) uid() (string, error) {
 	got, err := s.read(uidFile)
-	if err != nil {
-		return "", err
-	}
-	if got == "" {
+	if err == nil && got == "" {
 		got = rand.Text()
-		if err := s.write(uidFile, got); err != nil {
-			return "", err
-		}
+		err = s.write(uidFile, got)
 	}
-	return got, nil
+	return got, err
 }
 
 // uidLost returns how to bring the uid back, where it lies in a directory. Only the

@@ -173,8 +173,7 @@ func (v *virtualIPs) tunnels() []netip.AddrPort {
 		}
 		i := slices.IndexFunc(slice.Ports, func(p discoveryv1.EndpointPort) bool { return p.Name != nil && *p.Name == "http" && p.Port != nil })
 		for _, e := range slice.Endpoints {
-			serving := e.Conditions.Serving == nil || *e.Conditions.Serving
-			if i < 0 || !serving || len(e.Addresses) == 0 {
+			if i < 0 || !ptr.Deref(e.Conditions.Serving, true) || len(e.Addresses) == 0 {
 				continue
 			}
 			if addr, err := netip.ParseAddr(e.Addresses[0]); err == nil {

@@ -5,6 +5,7 @@
 package watcher
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -22,6 +23,7 @@ import (
 
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/discovery/answer"
+	"github.com/isthmus-dns/isthmus/discovery/kube"
 	"github.com/isthmus-dns/isthmus/discovery/kube/kubernetes"
 	"github.com/isthmus-dns/isthmus/discovery/probe"
 	"github.com/isthmus-dns/isthmus/gossip"
@@ -172,7 +174,7 @@ func (w *Watcher) initGossip() error {
 	}
 	w.view.notify = w.replica.SetView
 	w.publisher = w.replica.NewPublisher()
-	w.metrics.MustRegister(leadingGauge(w.publisher))
+	w.registerFlag("isthmus_watcher_leading", "1 while this watcher publishes its cluster's part. The sum over a cluster's watchers should be 1.", w.publisher.Publishes)
 	w.pool, err = gossip.New(gossip.Config{
 		Name: w.member, Advertise: c.Gossip.Advertise, FindAddress: findAddress, Join: seeds, LocalOnly: w.isPrivate(),
 		Transport: w.transport, Handler: w.replica, Memory: memory, Logger: w.log, Registerer: w.metrics,
@@ -229,9 +231,17 @@ func (w *Watcher) initTunnel() error {
 	return err
 }
 
-// initSource makes the source, which reads this cluster.
+// initSource makes the source that watcher.yaml names, which reads this cluster.
 func (w *Watcher) initSource() (err error) {
-	if w.source, err = w.newSource(); err != nil {
+	c := kube.Config{
+		Settings: w.settings(), Options: exportOptions(w.config, w.options.AllowLoopback), Listener: &w.findings, Checks: w.endpoints, Table: w.table,
+		Pods: w.pods, Logger: w.log, Registerer: w.metrics,
+	}
+	newSource := w.newStandalone
+	if w.config.Source.Kubernetes != nil {
+		newSource = w.newKubernetes
+	}
+	if w.source, err = newSource(c); err != nil {
 		return err
 	}
 	w.replica.RememberIn(w.source)
@@ -318,10 +328,7 @@ func (w *Watcher) lead(ctx context.Context) error {
 // memberName returns "<watcher>.<cluster>". A host name often has several labels. Only the
 // first one is used.
 func memberName(watcher, cluster string) (string, error) {
-	if watcher == "" {
-		watcher = os.Getenv("POD_NAME")
-	}
-	if watcher == "" {
+	if watcher = cmp.Or(watcher, os.Getenv("POD_NAME")); watcher == "" {
 		host, err := os.Hostname()
 		if err != nil {
 			return "", fmt.Errorf("host name: %w; set POD_NAME", err)
