@@ -183,12 +183,8 @@ func keepPath(s, published *discovery.Service) {
 
 // retireGateways keeps the created gateways of a service for a while after it has moved to the tunnel.
 func (w *controller) retireGateways(service discovery.Key, in *export.Input, s *discovery.Service) {
-	isCreated := func(r *export.Route) bool { owner, _ := managed.CreatedFor(r); return owner == service }
-	hasCreated := slices.ContainsFunc(in.Routes, isCreated)
-	if in.Second != nil {
-		owner, _ := managed.CreatedFor(in.Second)
-		hasCreated = hasCreated || owner == service
-	}
+	isCreated := func(obj any) bool { owner, _ := managed.CreatedFor(obj); return owner == service }
+	hasCreated := in.Second != nil && isCreated(in.Second) || slices.ContainsFunc(in.Routes, func(r *export.Route) bool { return isCreated(r) })
 	until, known := w.retired.Load(service)
 	switch {
 	case s == nil || !s.Tunnel || !hasCreated:

@@ -10,6 +10,7 @@ import (
 	discoveryv1 "k8s.io/api/discovery/v1"
 	networkingv1 "k8s.io/api/networking/v1"
 	"k8s.io/client-go/tools/cache"
+	"k8s.io/utils/ptr"
 	mcsv1beta1 "sigs.k8s.io/mcs-api/pkg/apis/v1beta1"
 
 	"github.com/isthmus-dns/isthmus/discovery"
@@ -280,10 +281,8 @@ func (k *kinds) gatewayChanged(gw *export.Gateway) {
 
 // parentChanged enqueues the Services behind the routes of a Gateway or ListenerSet.
 func (k *kinds) parentChanged(parent *export.Gateway) {
-	for _, routes := range k.routes {
-		for _, route := range listByIndex[*export.Route](routes, byParent, parent.Namespace+"/"+parent.Name) {
-			k.routeChanged(route)
-		}
+	for _, route := range k.routesBy(byParent, parent.Namespace+"/"+parent.Name) {
+		k.routeChanged(route)
 	}
 }
 
@@ -298,10 +297,7 @@ func (k *kinds) routeChanged(route *export.Route) {
 
 // exposeGateway returns the Gateway that gets routes, empty if none does.
 func (k *kinds) exposeGateway() export.Object {
-	if expose := k.source.settings().Expose; expose != nil {
-		return expose.Gateway
-	}
-	return export.Object{}
+	return ptr.Deref(k.source.settings().Expose, export.Expose{}).Gateway
 }
 
 // enqueueExposed enqueues the Services for which something was created.

@@ -68,22 +68,20 @@ func (k *kinds) exportInput(key cache.ObjectName) export.Input {
 		Gateway:     finder[export.Gateway](k.gateways),
 		ListenerSet: finder[export.Gateway](k.listenerSets),
 		Second:      getObject[corev1.Service](k.services, cache.NewObjectName(key.Namespace, export.CreatedName(key.Name)).String()),
-		RoutesFor:   k.routesFor,
+		Routes:      k.routesBy(byBackend, key.String()),
+		RoutesFor:   func(host string) []*export.Route { return k.routesBy(byHost, host) },
 		Balancers:   k.balancers,
 		NodeNames:   k.nodes.ListKeys,
-	}
-	for _, routes := range k.routes {
-		in.Routes = append(in.Routes, listByIndex[*export.Route](routes, byBackend, key.String())...)
 	}
 	return in
 }
 
 func (k *kinds) node(name string) *corev1.Node { return getObject[corev1.Node](k.nodes, name) }
 
-// routesFor returns the routes for a host name.
-func (k *kinds) routesFor(host string) (out []*export.Route) {
+// routesBy returns the routes of all kinds under a value of an index.
+func (k *kinds) routesBy(index, value string) (out []*export.Route) {
 	for _, routes := range k.routes {
-		out = append(out, listByIndex[*export.Route](routes, byHost, host)...)
+		out = append(out, listByIndex[*export.Route](routes, index, value)...)
 	}
 	return out
 }
@@ -133,9 +131,7 @@ func (e *serviceExport) export() *export.Export {
 // Holders returns the addresses of the cluster's nodes and load balancers, each with what has it, such as "node n1".
 // Services count even if they are not exported. The result is nil until all objects are known.
 func (s *Source) Holders() map[netip.Addr]string {
-	select {
-	case <-s.controller.synced:
-	default:
+	if !isClosed(s.controller.synced) {
 		return nil
 	}
 	k, out := s.controller.kinds, map[netip.Addr]string{}
@@ -164,9 +160,7 @@ func (s *Source) Holders() map[netip.Addr]string {
 // CreatedServices returns the Services that a setting has created, by the service that they are for. It is nil until the
 // cluster is known.
 func (s *Source) CreatedServices(setting string) map[discovery.Key]*corev1.Service {
-	select {
-	case <-s.controller.synced:
-	default:
+	if !isClosed(s.controller.synced) {
 		return nil
 	}
 	created := map[discovery.Key]*corev1.Service{}

@@ -231,7 +231,11 @@ func (w *controller) gatewaySets(entries []export.SetEntry) []discovery.GatewayS
 		Nodes: w.kinds.node, Balancers: w.kinds.balancers, Opts: w.options,
 	}
 	sets, problems := export.GatewaySets(append(slices.Clip(entries), w.kinds.tunnelEntries()...), in)
-	markTunnel(sets)
+	if i := slices.IndexFunc(sets, func(s discovery.GatewaySet) bool { return s.Name == tunnelSet }); i >= 0 {
+		for j := range sets[i].Gateways {
+			sets[i].Gateways[j].Kind = discovery.GatewayTunnel // clients must not use them
+		}
+	}
 	w.source.metrics.setProblems.Set(float64(len(problems)))
 	w.logFindings(gatewaySetProblems, clusterItem, "", finding.FromTexts(finding.ExportProblem, problems...))
 	return sets
@@ -321,17 +325,6 @@ func (k *kinds) tunnelEntries() []export.SetEntry {
 	}
 	gateway := discovery.Gateway{Port: uint16(svc.Spec.Ports[i].Port), Check: discovery.CheckTLS, Weight: 1}
 	return []export.SetEntry{{Set: tunnelSet, From: export.FromService, Object: at, Gateway: gateway}}
-}
-
-// markTunnel marks the gateways of tunnelSet as a tunnel's, because clients must not use them.
-func markTunnel(sets []discovery.GatewaySet) {
-	for _, set := range sets {
-		for i := range set.Gateways {
-			if set.Name == tunnelSet {
-				set.Gateways[i].Kind = discovery.GatewayTunnel
-			}
-		}
-	}
 }
 
 // takeTunnel moves tunnelSet to its place in the record.

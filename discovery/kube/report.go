@@ -57,13 +57,12 @@ func (w *controller) setStatus(key cache.ObjectName, now *report.Status) {
 
 // reporter is the state of Report during one leadership term.
 type reporter struct {
-	source     *Source
-	controller *controller
-	events     kubernetes.Recorder
-	limit      *rate.Limiter
-	reported   map[cache.ObjectName]reported
-	forbidden  time.Time // when conditions were forbidden last
-	warnOnce   sync.Once
+	source    *Source
+	events    kubernetes.Recorder
+	limit     *rate.Limiter
+	reported  map[cache.ObjectName]reported
+	forbidden time.Time // when conditions were forbidden last
+	warnOnce  sync.Once
 }
 
 // reported is what was last written about a Service.
@@ -81,7 +80,7 @@ func (s *Source) Report(ctx context.Context) {
 		return
 	}
 	ctx = klog.NewContext(ctx, logr.Discard()) // recordResult logs what matters, once
-	r := &reporter{source: s, controller: w, limit: rate.NewLimiter(reportRate, reportBurst), reported: map[cache.ObjectName]reported{}}
+	r := &reporter{source: s, limit: rate.NewLimiter(reportRate, reportBurst), reported: map[cache.ObjectName]reported{}}
 	events, stop := kubernetes.Record(ctx, s.cfg.Client, corev1.EventSource{Component: managed.Component, Host: s.cfg.Identity},
 		func(err error) { r.recordResult("Events", err) })
 	defer stop()
@@ -119,7 +118,7 @@ func (s *Source) Report(ctx context.Context) {
 // report writes the changed Events and conditions of a Service. It returns false if the Service is no longer declared and need not be
 // requeued.
 func (r *reporter) report(ctx context.Context, key cache.ObjectName) bool {
-	w := r.controller
+	w := r.source.controller
 	w.mu.Lock()
 	v, declared := w.statuses[key]
 	local := w.local

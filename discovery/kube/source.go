@@ -201,7 +201,11 @@ func waitFor(ctx context.Context, done <-chan struct{}) bool {
 	case <-done:
 	case <-ctx.Done():
 	}
-	select { // both may be ready
+	return isClosed(done) // both may be ready
+}
+
+func isClosed(done <-chan struct{}) bool {
+	select {
 	case <-done:
 		return true
 	default:

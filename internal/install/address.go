@@ -228,10 +228,7 @@ const balancerWarmUp = 10 * time.Minute
 // adaptBalancer annotates a new Service isthmus-gossip for its cloud. An existing load balancer stays as it is, because another scheme
 // would replace it and its address.
 func (f *fleet) adaptBalancer(ctx context.Context, c *cluster) error {
-	if c.private {
-		return nil
-	}
-	if kind := c.serviceType(); kind != "" && kind != loadBalancer {
+	if kind := c.serviceType(); c.private || kind != "" && kind != loadBalancer {
 		return nil
 	}
 	existing, err := c.Client.CoreV1().Services(namespace).Get(ctx, "isthmus-gossip", metav1.GetOptions{})

@@ -52,8 +52,7 @@ func (f *fleet) awaitPeers(ctx context.Context, c *cluster) error {
 		if len(missing) == 0 {
 			return "", nil
 		}
-		text := "waiting for a heartbeat from " + strings.Join(missing, ", ")
-		text += reason
+		text := "waiting for a heartbeat from " + strings.Join(missing, ", ") + reason
 		for _, p := range s.Problems {
 			return text + ": " + p.Text + ": " + p.Remedy, nil
 		}

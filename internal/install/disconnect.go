@@ -157,9 +157,7 @@ func (f *fleet) retireFromOthers(ctx context.Context, c *cluster) error {
 	for _, other := range s.Clusters {
 		all = append(all, other.Name)
 	}
-	leaves := func(name string) bool {
-		return name == c.Name || slices.ContainsFunc(f.clusters, func(other *cluster) bool { return other.Name == name })
-	}
+	leaves := func(name string) bool { return slices.Contains(f.names(), name) }
 	if !slices.ContainsFunc(all, func(name string) bool { return !leaves(name) }) {
 		return nil // no cluster remains
 	}

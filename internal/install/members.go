@@ -206,8 +206,8 @@ func addRetireHint(pkiDir pki.Dir, err error) error {
 	for _, n := range slices.Sorted(maps.Keys(all)) {
 		if all[n].Context == failed.cluster.Context {
 			name = n
-		} else if other == "" {
-			other = all[n].Context
+		} else {
+			other = cmp.Or(other, all[n].Context)
 		}
 	}
 	if name == "" || other == "" {

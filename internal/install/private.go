@@ -94,11 +94,10 @@ func (f *fleet) mayHaveRelay() bool {
 // useProxy applies one --proxy. A password in the URL goes to a Secret.
 func (f *fleet) useProxy(text string) error {
 	name, address, found := strings.Cut(text, "=")
-	isCluster := func(c *cluster) bool { return c.Name == name || c.Context == name }
-	if !found || strings.Contains(name, ":") && !slices.ContainsFunc(f.clusters, isCluster) { // the = may be in a password
+	c, err := f.named("--proxy", name)
+	if !found || strings.Contains(name, ":") && err != nil { // the = may be in a password
 		return errors.New("--proxy: want CLUSTER=URL, such as edge=http://USER:PASSWORD@proxy.example.net:3128")
 	}
-	c, err := f.named("--proxy", name)
 	if err != nil {
 		return err
 	}

@@ -263,10 +263,8 @@ func (e *Editor) tryCorefile(ctx context.Context, s *dnsServer, t *dnsFile, next
 		return "", err
 	}
 	defer func() { err = errors.Join(err, e.endTrial(ctx)) }()
-	config := &corev1.ConfigMap{ObjectMeta: trialMeta, Data: maps.Clone(t.config.Data), BinaryData: t.config.BinaryData}
-	if config.Data == nil {
-		config.Data = map[string]string{}
-	}
+	config := &corev1.ConfigMap{ObjectMeta: trialMeta, Data: map[string]string{}, BinaryData: t.config.BinaryData}
+	maps.Copy(config.Data, t.config.Data)
 	config.Data[t.key] = next
 	if config, err = e.Client.CoreV1().ConfigMaps(metav1.NamespaceSystem).Create(ctx, config, metav1.CreateOptions{}); err != nil {
 		return "", err

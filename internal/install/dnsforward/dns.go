@@ -235,7 +235,7 @@ func (e *Editor) configureOpenShiftDNS(ctx context.Context, zones []string, addr
 			"name": ours, "zones": all, "forwardPlugin": map[string]any{"policy": "Random", "upstreams": []any{address}},
 		})
 	}
-	if reflect.DeepEqual(servers, before) || len(servers) == len(before) && len(before) == 0 {
+	if reflect.DeepEqual(servers, before) || len(servers)+len(before) == 0 {
 		return true, nil
 	}
 	if err := unstructured.SetNestedSlice(settings.Object, servers, "spec", "servers"); err != nil {

@@ -83,7 +83,7 @@ func (c *Cluster) ExecIn(ctx context.Context, namespace, pod string, command ...
 		return nil, err
 	}
 	var out, stderr bytes.Buffer
-	err = executor.StreamWithContext(withoutKlog(ctx), remotecommand.StreamOptions{Stdout: &out, Stderr: io.Writer(&stderr)})
+	err = executor.StreamWithContext(withoutKlog(ctx), remotecommand.StreamOptions{Stdout: &out, Stderr: &stderr})
 	if text := strings.TrimSpace(stderr.String()); err != nil && text != "" {
 		err = errors.New(text)
 	}
@@ -187,10 +187,9 @@ func (c *Cluster) PodStartError(ctx context.Context, namespace, image string) er
 				if c.hasWrongArchitecture(ctx, &pod, s) {
 					return permanentError{fmt.Errorf("the image %s is for another architecture than the node %s: build it with `%s`", image, pod.Spec.NodeName, BuildCommand)}
 				}
-				if reason != "CrashLoopBackOff" {
-					continue
+				if reason == "CrashLoopBackOff" {
+					return fmt.Errorf("%s is in CrashLoopBackOff: see `kubectl --context %s -n %s logs %s --previous`", pod.Name, c.Context, namespace, pod.Name)
 				}
-				return fmt.Errorf("%s is in CrashLoopBackOff: see `kubectl --context %s -n %s logs %s --previous`", pod.Name, c.Context, namespace, pod.Name)
 			}
 		}
 	}

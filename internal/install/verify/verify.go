@@ -329,12 +329,11 @@ func Call(ctx context.Context, host string) (r Reply) {
 		}
 		return r
 	}
+	var response *http.Response
 	request, err := http.NewRequestWithContext(ctx, http.MethodGet, "http://"+host, nil)
-	if err != nil {
-		r.Problem = err.Error()
-		return r
+	if err == nil {
+		response, err = (&http.Client{Timeout: 3 * time.Second}).Do(request)
 	}
-	response, err := (&http.Client{Timeout: 3 * time.Second}).Do(request)
 	if err != nil {
 		r.Problem = err.Error()
 		return r
