@@ -28,7 +28,10 @@ type SubscriberConfig struct {
 }
 
 // Subscriber keeps an agent's table equal to its watcher's. It verifies all signatures itself.
-type Subscriber struct{ agent *agent.Subscriber }
+type Subscriber struct {
+	agent  *agent.Subscriber
+	config *SubscriberConfig
+}
 
 // NewSubscriber returns a subscriber that does nothing before Run.
 func NewSubscriber(c SubscriberConfig) (*Subscriber, error) {
@@ -39,7 +42,7 @@ func NewSubscriber(c SubscriberConfig) (*Subscriber, error) {
 	if err != nil {
 		return nil, err
 	}
-	return &Subscriber{a}, nil
+	return &Subscriber{a, &c}, nil
 }
 
 // Restore fills the table from the snapshot, if there is one. Call it before Run.
@@ -49,10 +52,10 @@ func (s *Subscriber) Restore() error { return s.agent.Restore() }
 func (s *Subscriber) Run(ctx context.Context) error { return s.agent.Run(ctx) }
 
 // Table returns the table that the subscriber fills.
-func (s *Subscriber) Table() *discovery.Table { return s.agent.Table() }
+func (s *Subscriber) Table() *discovery.Table { return s.config.Table }
 
 // Identity returns the certificate that the subscriber presents to watchers.
-func (s *Subscriber) Identity() *trust.Identity { return s.agent.Identity() }
+func (s *Subscriber) Identity() *trust.Identity { return s.config.Identity }
 
 // View returns the last known description of the local cluster, or nil. The pointer changes only with the content.
 func (s *Subscriber) View() *discovery.Viewer { return s.agent.View() }

@@ -32,17 +32,14 @@ import (
 	"github.com/isthmus-dns/isthmus/internal/pods"
 )
 
-// Limits bound what one cluster may make others hold.
-type Limits = part.Limits
-
 // Config is what an agent's copy of the table needs.
 type Config struct {
 	Watchers    []string        // host:port of the local cluster's watchers; names are resolved at each connect
 	Identity    *trust.Identity // an agent's, or a watcher's when both run in one process
 	Table       *discovery.Table
-	SnapshotDir string // directory of the snapshot; "" disables snapshots
-	Node        string // our node's name, for the watcher's log
-	Limits      Limits // zero: those of this process's memory
+	SnapshotDir string      // directory of the snapshot; "" disables snapshots
+	Node        string      // our node's name, for the watcher's log
+	Limits      part.Limits // zero: those of this process's memory
 	// Dial connects to a watcher. The peer has no name. Nil: TCP, and the identity's TLS.
 	Dial   rpc.Dialer
 	Pods   *pods.Index // gets the local cluster's Pods; nil: they are not requested
@@ -82,12 +79,6 @@ func New(c Config) (*Subscriber, error) {
 	s.puller = pull.New(s.store, watcherSource{s})
 	return s, nil
 }
-
-// Table is the table that the subscriber fills.
-func (s *Subscriber) Table() *discovery.Table { return s.config.Table }
-
-// Identity returns the certificate that watchers are shown.
-func (s *Subscriber) Identity() *trust.Identity { return s.config.Identity }
 
 // View returns the description of the local cluster from the watcher or the snapshot, or nil. The pointer changes only
 // with the content.

@@ -117,12 +117,12 @@ func TestAgentWaitsForEveryPart(t *testing.T) {
 		s.accept(spoilt.Announcement())
 		go s.finishSync(t.Context(), "w", false)
 		parttest.Pass(time.Minute)
-		require.False(t, s.Table().Loaded(), "a part is missing")
+		require.False(t, s.config.Table.Loaded(), "a part is missing")
 		parttest.Pass(5 * time.Minute)
-		require.True(t, s.Table().Loaded())
+		require.True(t, s.config.Table.Loaded())
 		require.False(t, s.Stale())
-		require.Equal(t, 3, parttest.Ready(s.Table(), "user", "east"))
-		require.Equal(t, -1, parttest.Ready(s.Table(), "user", "spoilt"))
+		require.Equal(t, 3, parttest.Ready(s.config.Table, "user", "east"))
+		require.Equal(t, -1, parttest.Ready(s.config.Table, "user", "spoilt"))
 	})
 }
 
@@ -169,7 +169,7 @@ func TestSnapshotWithUnknownPatterns(t *testing.T) {
 	s.saveIfDirty()
 	again := unconnected(t, identity, dir)
 	require.NoError(t, again.Restore())
-	require.Equal(t, 3, parttest.Ready(again.Table(), "user", "west"))
+	require.Equal(t, 3, parttest.Ready(again.config.Table, "user", "west"))
 	require.Equal(t, "west", again.View().Cluster)
 }
 
@@ -207,11 +207,11 @@ func TestUnreachableClustersAreForgotten(t *testing.T) {
 		require.Less(t, time.Since(at), 10*time.Second)
 		_, heard = s.Heard("south")
 		require.False(t, heard)
-		require.Equal(t, 1, parttest.Ready(s.Table(), "user", "east"))
-		require.Equal(t, -1, parttest.Ready(s.Table(), "user", "south"))
+		require.Equal(t, 1, parttest.Ready(s.config.Table, "user", "east"))
+		require.Equal(t, -1, parttest.Ready(s.config.Table, "user", "south"))
 
 		s.handleMessage(&wire.StreamMessage{Body: &wire.StreamMessage_Forget{Forget: &wire.Forget{Cluster: "east"}}})
-		require.Equal(t, -1, parttest.Ready(s.Table(), "user", "east"))
+		require.Equal(t, -1, parttest.Ready(s.config.Table, "user", "east"))
 		_, heard = s.Heard("east")
 		require.False(t, heard)
 	})
@@ -222,6 +222,6 @@ func TestUnknownMessageKindsAreIgnored(t *testing.T) {
 	s, m := unconnected(t, parttest.Identity(t, "west", trust.Agent), ""), &wire.StreamMessage{}
 	require.NoError(t, proto.Unmarshal(protowire.AppendBytes(protowire.AppendTag(nil, 900, protowire.BytesType), []byte("later")), m))
 	s.handleMessage(m)
-	require.Empty(t, s.Table().Clusters())
+	require.Empty(t, s.config.Table.Clusters())
 	require.Empty(t, s.Tally().Refused)
 }

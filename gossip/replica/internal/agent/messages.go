@@ -136,10 +136,7 @@ func (s *Subscriber) recordRefusal(cluster string, err error) {
 
 // setMembers applies a members message once its last chunk has arrived.
 func (s *Subscriber) setMembers(w *wire.Members) {
-	from := s.members.Load()
-	if s.pendingMembers != nil {
-		from = s.pendingMembers
-	}
+	from := cmp.Or(s.pendingMembers, s.members.Load())
 	own := s.config.Identity.ID().Cluster
 	if v := s.View(); v != nil { // without TLS, only the watcher knows
 		own = v.Cluster
@@ -198,8 +195,7 @@ func (s *Subscriber) setView(w *wire.Viewer) {
 // setRules applies the watcher's import rules and forget timeout. Invalid rules leave the previous ones active.
 func (s *Subscriber) setRules(w *wire.Viewer) error {
 	s.setAccess(w.GetAccess())
-	forget := time.Duration(min(w.GetForgetSeconds(), maxForgetSeconds)) * time.Second
-	forget = cmp.Or(forget, store.DefaultForget)
+	forget := cmp.Or(time.Duration(min(w.GetForgetSeconds(), maxForgetSeconds))*time.Second, store.DefaultForget)
 	s.forget.Store(int64(max(forget, store.MinForget)))
 	im, err := part.DecodeImport(w.GetImport())
 	if err != nil {

@@ -23,6 +23,6 @@ func TestBatch(t *testing.T) {
 		batch.Announcements = append(batch.Announcements, encoded[:len(encoded)/2], encoded)
 	}
 	s.handleMessage(&wire.StreamMessage{Body: &wire.StreamMessage_Batch{Batch: batch}})
-	require.EqualValues(t, 2, parttest.Ready(s.Table(), "user", "east"))
-	require.EqualValues(t, 2, parttest.Ready(s.Table(), "user", "south"))
+	require.EqualValues(t, 2, parttest.Ready(s.config.Table, "user", "east"))
+	require.EqualValues(t, 2, parttest.Ready(s.config.Table, "user", "south"))
 }

@@ -216,9 +216,7 @@ func (s *Subscriber) saveIfDirty() {
 func (s *Subscriber) writeSnapshot(f io.Writer, view *discovery.Viewer) error {
 	sum := sha256.New()
 	w := bufio.NewWriterSize(io.MultiWriter(f, sum), 64<<10)
-	if _, err := w.WriteString(snapshotMagic); err != nil {
-		return err
-	}
+	_, _ = w.WriteString(snapshotMagic) // it fits into the buffer
 	header := &wire.SnapshotHeader{Clusterset: s.config.Identity.ID().Clusterset, Viewer: stream.EncodeView(view, s.store.Import(), time.Duration(s.forget.Load()))}
 	header.Viewer.Access = s.access()
 	if addresses := stream.OnlyAddresses(s.Gateways()); addresses != nil { // states would be of any age

@@ -58,7 +58,7 @@ func TestSnapshotWithRefusedPartIsIncomplete(t *testing.T) {
 	subscriberWithParts(t, identity, dir, owned(p, "west"), owned(p, "east"))
 	s := unconnected(t, identity, dir)
 	require.NoError(t, s.Restore())
-	require.True(t, s.Table().Loaded())
+	require.True(t, s.config.Table.Loaded())
 
 	old := parttest.NewPKI(t)
 	former := old.Identity("west", trust.Agent)
@@ -67,7 +67,7 @@ func TestSnapshotWithRefusedPartIsIncomplete(t *testing.T) {
 	err := s.Restore()
 	require.ErrorContains(t, err, "2 of 2 clusters")
 	require.ErrorContains(t, err, "does not chain to a trusted root")
-	require.False(t, s.Table().Loaded())
+	require.False(t, s.config.Table.Loaded())
 	require.Nil(t, s.View())
 }
 
@@ -91,7 +91,7 @@ func TestSnapshotFollowsNewCA(t *testing.T) {
 
 	s = unconnected(t, after.Identity("west", trust.Agent), dir)
 	require.NoError(t, s.Restore())
-	require.Equal(t, 1, parttest.Ready(s.Table(), "user", "east"))
+	require.Equal(t, 1, parttest.Ready(s.config.Table, "user", "east"))
 }
 
 // TestAnyPartCanBeReadBack: records without bytes under long keys, of a kind
@@ -111,11 +111,11 @@ func TestAnyPartCanBeReadBack(t *testing.T) {
 	info, err := os.Stat(filepath.Join(dir, snapshotFile))
 	require.NoError(t, err)
 	require.Greater(t, info.Size(), int64(maxFrame))
-	require.NotEmpty(t, s.Table().Clusters())
+	require.NotEmpty(t, s.config.Table.Clusters())
 
 	again := unconnected(t, identity, dir)
 	require.NoError(t, again.Restore())
-	require.Equal(t, len(s.Table().Clusters()), len(again.Table().Clusters()))
+	require.Equal(t, len(s.config.Table.Clusters()), len(again.config.Table.Clusters()))
 }
 
 // TestFullDisk: an agent that can't write its copy tries again, and does not fill the disk with
@@ -181,10 +181,10 @@ func TestSnapshotWithOversizedPart(t *testing.T) {
 	})
 	require.NoError(t, err)
 	require.ErrorContains(t, s.Restore(), "1 of 3 clusters are refused: ")
-	require.False(t, s.Table().Loaded())
-	require.Equal(t, 1, parttest.Ready(s.Table(), "user", "east"))
-	require.Equal(t, 2, parttest.Ready(s.Table(), "user", "west"))
-	require.Nil(t, s.Table().Lookup(discovery.MakeKey("production", "s1")))
+	require.False(t, s.config.Table.Loaded())
+	require.Equal(t, 1, parttest.Ready(s.config.Table, "user", "east"))
+	require.Equal(t, 2, parttest.Ready(s.config.Table, "user", "west"))
+	require.Nil(t, s.config.Table.Lookup(discovery.MakeKey("production", "s1")))
 }
 
 // TestTombstoneIsOnDisk: an agent that restarts keeps older heads out.
@@ -208,7 +208,7 @@ func TestTombstoneIsOnDisk(t *testing.T) {
 	s.saveIfDirty()
 	s = load()
 	require.True(t, s.store.Head("east").Retired)
-	require.Empty(t, s.Table().Clusters())
+	require.Empty(t, s.config.Table.Clusters())
 	_, result, err := s.store.Accept(&wire.Announcement{Head: before.Signed})
 	require.NoError(t, err)
 	require.Equal(t, store.Old, result)

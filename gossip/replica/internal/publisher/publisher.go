@@ -133,8 +133,7 @@ func (p *Publisher) setLocked(key string, r record, err error) {
 		p.removeLocked(key)
 		return
 	}
-	before, known := p.desired[key]
-	if known && before.live != r.live || !known {
+	if before, known := p.desired[key]; !known || before.live != r.live {
 		p.urgent = true
 	}
 	p.desired[key] = r
@@ -318,7 +317,7 @@ func (p *Publisher) sendHeartbeat() error {
 	if have == nil || have.Epoch != p.epoch.Load() {
 		return nil
 	}
-	w := proto.Clone(have.Head).(*wire.Head)
+	w := proto.CloneOf(have.Head)
 	w.Heartbeat++
 	h, err := part.Sign(p.config.Store.Identity, w)
 	if err != nil {
