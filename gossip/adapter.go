@@ -13,6 +13,7 @@ import (
 	"github.com/hashicorp/memberlist"
 
 	"github.com/isthmus-dns/isthmus/gossip/limit"
+	"github.com/isthmus-dns/isthmus/internal/wake"
 )
 
 // adapter presents the Transport to memberlist, and validates all input first (gate.go).
@@ -96,7 +97,7 @@ func (a *adapter) receivePackets() {
 			return
 		case pkt := <-a.cfg.Transport.Packets():
 			if a.roster.markSeen(pkt.Sender) {
-				trySend(a.changed, struct{}{})
+				wake.Notify(a.changed)
 			}
 			if len(pkt.Buf) > 0 && pkt.Buf[0] == typeUser {
 				a.metrics.received.Inc()
@@ -197,7 +198,7 @@ var (
 func (d *delegate) NotifyJoin(n *memberlist.Node) {
 	d.cfg.Logger.Info("member joined", "member", n.Name, "addr", nodeAddr(n).String())
 	d.roster.join(n.Name, nodeAddr(n))
-	trySend(d.changed, struct{}{})
+	wake.Notify(d.changed)
 }
 
 // NotifyLeave notes that a member died or left.
@@ -207,7 +208,7 @@ func (d *delegate) NotifyLeave(n *memberlist.Node) {
 	}
 	d.cfg.Logger.Info("member died or left", "member", n.Name)
 	d.roster.leave(n.Name)
-	trySend(d.changed, struct{}{})
+	wake.Notify(d.changed)
 }
 
 // NotifyUpdate ignores metadata changes.

@@ -17,6 +17,7 @@ import (
 
 	"github.com/isthmus-dns/isthmus/internal/backoff"
 	"github.com/isthmus-dns/isthmus/internal/finding"
+	"github.com/isthmus-dns/isthmus/internal/wake"
 )
 
 const (
@@ -77,7 +78,7 @@ func (p *Pool) SetSeeds(hostports []string) error {
 		return err
 	}
 	p.seeds.Store(&seeds)
-	trySend(p.reseeded, struct{}{})
+	wake.Notify(p.reseeded)
 	return nil
 }
 
@@ -126,10 +127,7 @@ func (p *Pool) keepJoined(ctx context.Context) {
 		for _, s := range *p.seeds.Load() {
 			all.Go(func() { p.retryLoop(current, func(ctx context.Context) time.Duration { return p.trySeed(ctx, s) }) })
 		}
-		select {
-		case <-ctx.Done():
-		case <-p.reseeded:
-		}
+		wake.Wait(ctx, p.reseeded)
 		cancel()
 	}
 }

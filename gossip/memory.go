@@ -18,6 +18,7 @@ import (
 
 	"github.com/isthmus-dns/isthmus/discovery/atomicfile"
 	"github.com/isthmus-dns/isthmus/discovery/lognews"
+	"github.com/isthmus-dns/isthmus/internal/wake"
 )
 
 const (
@@ -90,10 +91,7 @@ func (m *Memory) persist(ctx context.Context, r *roster) {
 	}
 	tick := time.Tick(memoryInterval)
 	for ctx.Err() == nil {
-		select {
-		case <-ctx.Done():
-		case <-tick:
-		}
+		wake.Wait(ctx, tick)
 		if peers, changed := r.known(); changed || ctx.Err() != nil {
 			m.write(peers)
 		}

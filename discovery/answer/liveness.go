@@ -7,6 +7,7 @@ import (
 
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/discovery/locality"
+	"github.com/isthmus-dns/isthmus/internal/wake"
 )
 
 // Run checks for missing heartbeats once a second until ctx ends.
@@ -16,10 +17,8 @@ func (t *tracker) Run(ctx context.Context) error {
 		if viewer := t.source.Viewer(); viewer != nil {
 			t.updateLiveness(viewer)
 		}
-		select {
-		case <-ctx.Done():
+		if !wake.Wait(ctx, ticker) {
 			return nil
-		case <-ticker:
 		}
 	}
 }

@@ -28,6 +28,7 @@ import (
 	"github.com/isthmus-dns/isthmus/discovery/kube/internal/mirror"
 	"github.com/isthmus-dns/isthmus/discovery/lognews"
 	"github.com/isthmus-dns/isthmus/internal/backoff"
+	"github.com/isthmus-dns/isthmus/internal/wake"
 )
 
 const (
@@ -197,11 +198,7 @@ func (w *controller) waitForSync(ctx context.Context) bool {
 
 // waitFor waits until done is closed; false when ctx ended first.
 func waitFor(ctx context.Context, done <-chan struct{}) bool {
-	select {
-	case <-done:
-	case <-ctx.Done():
-	}
-	return isClosed(done) // both may be ready
+	return wake.Wait(ctx, done) || isClosed(done) // both may be ready
 }
 
 func isClosed(done <-chan struct{}) bool {

@@ -9,6 +9,7 @@ import (
 
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/internal/backoff"
+	"github.com/isthmus-dns/isthmus/internal/wake"
 )
 
 // Endpoints health-checks local endpoints that no kubelet probes: machines outside Kubernetes. Every watcher replica
@@ -62,12 +63,7 @@ func (e *Endpoints) Run(ctx context.Context, onChange func(discovery.Key)) error
 	defer checking.Wait()
 	seen := e.Snapshot()
 	checking.Go(func() { _ = e.Prober.Run(ctx) }) // it ends with ctx
-	for {
-		select {
-		case <-ctx.Done():
-			return nil
-		case <-seen.Outdated():
-		}
+	for wake.Wait(ctx, seen.Outdated()) {
 		now := e.Snapshot()
 		for service, states := range now.clusters {
 			if !maps.Equal(states, seen.clusters[service]) {
@@ -76,6 +72,7 @@ func (e *Endpoints) Run(ctx context.Context, onChange func(discovery.Key)) error
 		}
 		seen = now
 	}
+	return nil
 }
 
 // Settle waits until all endpoints have a status, but no longer than it takes to detect a dead one, so that a starting

@@ -13,6 +13,7 @@ import (
 
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/internal/backoff"
+	"github.com/isthmus-dns/isthmus/internal/wake"
 )
 
 const (
@@ -145,7 +146,7 @@ func (p *Prober) recordLookup(cluster, name string, found []netip.Addr, err erro
 	}
 	if failed := len(found) == 0; failed != h.failed {
 		h.failed = failed
-		p.wakeUp()
+		wake.Notify(p.wake)
 	}
 	if len(h.seen) != seen || !slices.Equal(h.latest, latest) {
 		p.changeLocked()

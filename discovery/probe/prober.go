@@ -26,6 +26,7 @@ import (
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/discovery/lognews"
 	"github.com/isthmus-dns/isthmus/internal/backoff"
+	"github.com/isthmus-dns/isthmus/internal/wake"
 )
 
 const (
@@ -174,14 +175,7 @@ func (p *Prober) Decided() bool {
 
 func (p *Prober) changeLocked() {
 	p.changed, p.decided = true, false
-	p.wakeUp()
-}
-
-func (p *Prober) wakeUp() {
-	select {
-	case p.wake <- struct{}{}:
-	default:
-	}
+	wake.Notify(p.wake)
 }
 
 // Run checks until ctx ends, and returns when all its goroutines have. Call it once.
@@ -191,13 +185,8 @@ func (p *Prober) Run(ctx context.Context) error {
 	for {
 		p.reconcile(ctx, &running)
 		p.publish()
-		if !backoff.Sleep(ctx, publishInterval) {
+		if !backoff.Sleep(ctx, publishInterval) || !wake.Wait(ctx, p.wake) {
 			return nil
-		}
-		select {
-		case <-ctx.Done():
-			return nil
-		case <-p.wake:
 		}
 	}
 }

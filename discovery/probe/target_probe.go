@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/isthmus-dns/isthmus/internal/backoff"
+	"github.com/isthmus-dns/isthmus/internal/wake"
 )
 
 // targetProbe is the check state of one target.
@@ -41,7 +42,7 @@ func (p *Prober) runChecks(ctx context.Context, t Target, probe *targetProbe, h 
 		}
 		p.mu.Unlock()
 		if after != before {
-			p.wakeUp()
+			wake.Notify(p.wake)
 		}
 		if after.Status != before.Status && (before.Status != Unknown || after.Status == Down) { // that a new target is up changes no answer
 			level := map[Status]slog.Level{Up: slog.LevelInfo, Down: slog.LevelWarn}[after.Status]

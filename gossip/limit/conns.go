@@ -5,6 +5,8 @@ import (
 	"net"
 	"sync"
 	"time"
+
+	"github.com/isthmus-dns/isthmus/internal/wake"
 )
 
 // Conns bounds open connections without locking out new ones. When it is full, it evicts the oldest connection of the
@@ -78,10 +80,7 @@ func (c *Conns) leave(e *entry) (evicted bool) {
 	defer c.mu.Unlock()
 	if e.element != nil {
 		c.removeLocked(e)
-		select {
-		case c.left <- struct{}{}:
-		default:
-		}
+		wake.Notify(c.left)
 	}
 	return e.evicted
 }

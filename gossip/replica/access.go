@@ -12,6 +12,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/isthmus-dns/isthmus/gossip/replica/wire"
+	"github.com/isthmus-dns/isthmus/internal/wake"
 )
 
 // Access control state must survive a restart of all watchers: the ledger, retirements, and the member clusters that
@@ -68,10 +69,8 @@ func (r *Replica) runAccessSync(ctx context.Context) {
 	tick := time.Tick(pollInterval)
 	for {
 		r.updateAccess(ctx)
-		select {
-		case <-ctx.Done():
+		if !wake.Wait(ctx, tick) {
 			return
-		case <-tick:
 		}
 	}
 }
@@ -193,10 +192,8 @@ func (r *Replica) enforceRevocations(ctx context.Context) {
 				}
 			}
 		}
-		select {
-		case <-ctx.Done():
+		if !wake.Wait(ctx, changed) {
 			return
-		case <-changed:
 		}
 	}
 }

@@ -11,6 +11,7 @@ import (
 
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/internal/backoff"
+	"github.com/isthmus-dns/isthmus/internal/wake"
 )
 
 // phase is a watcher's startup phase.
@@ -73,10 +74,8 @@ func (r *Replica) waitUntil(ctx context.Context, until func() bool) bool {
 		if until() {
 			return true
 		}
-		select {
-		case <-ctx.Done():
+		if !wake.Wait(ctx, changed) {
 			return false
-		case <-changed:
 		}
 	}
 }
@@ -154,10 +153,8 @@ func (r *Replica) waitForCompleteTable(ctx context.Context) {
 			r.enterPhase(phaseServing)
 			r.log.Warn("no known cluster is reachable, unknown names get SERVFAIL until one is", "clusters", r.Waiting())
 		}
-		select {
-		case <-ctx.Done():
+		if !wake.Wait(ctx, tick) {
 			return
-		case <-tick:
 		}
 	}
 	r.waitForRelays(ctx)
@@ -229,10 +226,7 @@ func (r *Replica) persistKnownClusters(ctx context.Context) {
 				last = records
 			}
 		}
-		select {
-		case <-ctx.Done():
-		case <-tick:
-		}
+		wake.Wait(ctx, tick)
 	}
 }
 

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/isthmus-dns/isthmus/gossip"
+	"github.com/isthmus-dns/isthmus/internal/wake"
 )
 
 const (
@@ -70,10 +71,7 @@ func (t *Transport) withLink(name string, f func(*link)) error {
 }
 
 func (l *link) signal() {
-	select {
-	case l.wake <- struct{}{}:
-	default:
-	}
+	wake.Notify(l.wake)
 }
 
 // enqueue queues a packet or drops it.

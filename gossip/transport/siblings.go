@@ -14,6 +14,7 @@ import (
 	"github.com/isthmus-dns/isthmus/gossip"
 	"github.com/isthmus-dns/isthmus/gossip/limit"
 	"github.com/isthmus-dns/isthmus/internal/backoff"
+	"github.com/isthmus-dns/isthmus/internal/wake"
 )
 
 const (
@@ -74,10 +75,7 @@ func (s *siblings) find(ctx context.Context, name string) (netip.AddrPort, bool)
 	if addr, ok := s.addr(name); ok || len(s.t.cfg.Siblings) == 0 {
 		return addr, ok
 	}
-	select {
-	case s.refreshNow <- struct{}{}:
-	default:
-	}
+	wake.Notify(s.refreshNow)
 	select {
 	case <-looked:
 	case <-ctx.Done():

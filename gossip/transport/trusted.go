@@ -12,6 +12,7 @@ import (
 
 	"github.com/isthmus-dns/isthmus/gossip/trust"
 	"github.com/isthmus-dns/isthmus/internal/finding"
+	"github.com/isthmus-dns/isthmus/internal/wake"
 )
 
 // watchTrust verifies all open connections again when the certificate files or revocations change, until ctx ends.
@@ -25,10 +26,7 @@ func (t *Transport) watchTrust(ctx context.Context) {
 		for c := range open {
 			t.checkTrust(c)
 		}
-		select {
-		case <-ctx.Done():
-		case <-changed:
-		}
+		wake.Wait(ctx, changed)
 	}
 }
 

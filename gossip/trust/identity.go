@@ -17,6 +17,7 @@ import (
 
 	"github.com/isthmus-dns/isthmus/discovery/lognews"
 	"github.com/isthmus-dns/isthmus/internal/ledger"
+	"github.com/isthmus-dns/isthmus/internal/wake"
 )
 
 // Identity is this process's certificate and key, and the roots it trusts. It
@@ -201,12 +202,7 @@ func (i *Identity) Run(ctx context.Context, log *slog.Logger) error {
 	}
 	tick := time.Tick(rotateInterval)
 	dedupLog := lognews.Logger(log)
-	for last := i.fingerprint; ; {
-		select {
-		case <-ctx.Done():
-			return nil
-		case <-tick:
-		}
+	for last := i.fingerprint; wake.Wait(ctx, tick); {
 		now := i.files.fingerprint()
 		if now == last {
 			continue
@@ -219,6 +215,7 @@ func (i *Identity) Run(ctx context.Context, log *slog.Logger) error {
 		last = now
 		log.Info("certificate files reloaded", "id", i.id.String(), "expires", i.NotAfter())
 	}
+	return nil
 }
 
 // Reload reads the files now. On an error the old certificate stays active. A certificate that is not valid yet does not

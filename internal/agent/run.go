@@ -14,6 +14,8 @@ import (
 	"github.com/coredns/caddy"
 	"github.com/coredns/coredns/core/dnsserver"
 	clog "github.com/coredns/coredns/plugin/pkg/log"
+
+	"github.com/isthmus-dns/isthmus/internal/wake"
 )
 
 // Options are the settings of a server.
@@ -106,7 +108,9 @@ func Run(ctx context.Context, o Options) error {
 	if o.Started != nil {
 		o.Started(addresses(instance))
 	}
-	s.serve(ctx, o.Reload)
+	for wake.Wait(ctx, o.Reload) {
+		s.reload()
+	}
 	return s.stop()
 }
 
@@ -130,17 +134,6 @@ func configure(o Options) {
 	}
 	clog.SetOutput(o.Output)
 	log.SetFlags(0) // as in CoreDNS: log collectors add the time
-}
-
-func (s *server) serve(ctx context.Context, reload <-chan os.Signal) {
-	for {
-		select {
-		case <-ctx.Done():
-			return
-		case <-reload:
-			s.reload()
-		}
-	}
 }
 
 // reload replaces the instance by one with the current Corefile.

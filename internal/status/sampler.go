@@ -10,6 +10,7 @@ import (
 	"github.com/isthmus-dns/isthmus/internal/status/rates"
 	"github.com/isthmus-dns/isthmus/internal/tunnel"
 	"github.com/isthmus-dns/isthmus/internal/tunnel/accesslog"
+	"github.com/isthmus-dns/isthmus/internal/wake"
 )
 
 const (
@@ -44,12 +45,7 @@ func (s *Server) RunSampler(ctx context.Context) error {
 	tick := time.Tick(liveInterval)
 	var last time.Time
 	var took time.Duration
-	for {
-		select {
-		case <-ctx.Done():
-			return nil
-		case <-tick:
-		}
+	for wake.Wait(ctx, tick) {
 		live := time.Since(time.Unix(s.handler.sampler.requested.Load(), 0)) < idleInterval
 		if since := time.Since(last); since >= idleInterval || live && since >= min(restFactor*took, rates.Step) {
 			last = time.Now()
@@ -57,6 +53,7 @@ func (s *Server) RunSampler(ctx context.Context) error {
 			took = time.Since(last)
 		}
 	}
+	return nil
 }
 
 func (h *handler) sample(ctx context.Context, withClients bool) {

@@ -16,6 +16,7 @@ import (
 	"github.com/isthmus-dns/isthmus/discovery/kube"
 	"github.com/isthmus-dns/isthmus/discovery/lognews"
 	"github.com/isthmus-dns/isthmus/internal/config"
+	"github.com/isthmus-dns/isthmus/internal/wake"
 )
 
 // A drained cluster gets traffic only if no other can serve it. The flag is stored next to the epoch, in a ConfigMap or in
@@ -98,10 +99,8 @@ func (w *Watcher) followDrain(ctx context.Context) error {
 			layout = current
 			w.publisher.HideEndpoints(w.hiddenServices())
 		}
-		select {
-		case <-ctx.Done():
+		if !wake.Wait(ctx, ticker) {
 			return nil
-		case <-ticker:
 		}
 	}
 }

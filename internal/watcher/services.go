@@ -9,6 +9,7 @@ import (
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/discovery/kube"
 	"github.com/isthmus-dns/isthmus/internal/config"
+	"github.com/isthmus-dns/isthmus/internal/wake"
 )
 
 // staticServices reads the services in watcher.yaml. They become the objects that they would be in
@@ -54,10 +55,8 @@ func (l *staticServices) feed(ctx context.Context, stores map[string]kube.Store,
 		}
 		before = now
 		ready()
-		select {
-		case <-ctx.Done():
+		if !wake.Wait(ctx, changed) {
 			return
-		case <-changed:
 		}
 	}
 }

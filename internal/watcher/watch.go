@@ -37,6 +37,7 @@ import (
 	"github.com/isthmus-dns/isthmus/internal/status"
 	"github.com/isthmus-dns/isthmus/internal/status/clusterdns"
 	"github.com/isthmus-dns/isthmus/internal/tunnel"
+	"github.com/isthmus-dns/isthmus/internal/wake"
 )
 
 // Options are the settings that are not in watcher.yaml.
@@ -292,12 +293,10 @@ func (w *Watcher) Run(ctx context.Context) error {
 		lifecycle.Part{Name: "heartbeat", Run: w.publisher.Run},
 		lifecycle.Part{Name: "drain", Run: w.followDrain},
 		lifecycle.Part{Name: "source", Run: func(ctx context.Context) error {
-			select {
-			case <-w.drain.known: // the cluster's first record says so
-				return w.source.Run(ctx, w.publish)
-			case <-ctx.Done():
+			if !wake.Wait(ctx, w.drain.known) { // the cluster's first record says so
 				return nil
 			}
+			return w.source.Run(ctx, w.publish)
 		}},
 		lifecycle.Part{Name: "publisher", Run: w.lead},
 		lifecycle.Part{Name: "configuration", Run: w.watchConfig},

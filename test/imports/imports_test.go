@@ -81,7 +81,7 @@ var layers = []string{
 	"discovery/answer discovery/export discovery/kube discovery/manifest discovery/probe discovery/virtual",
 	"internal/route discovery/locality",
 	"discovery internal/ledger",
-	"internal/access internal/backoff internal/dial internal/finding internal/httpserver internal/state internal/lifecycle internal/pods " +
+	"internal/access internal/backoff internal/dial internal/finding internal/httpserver internal/state internal/lifecycle internal/wake internal/pods " +
 		"discovery/atomicfile discovery/lognews discovery/suggest gossip/limit",
 }
 

@@ -23,6 +23,7 @@ import (
 	"github.com/isthmus-dns/isthmus/gossip/replica/internal/store"
 	"github.com/isthmus-dns/isthmus/gossip/replica/internal/stream"
 	"github.com/isthmus-dns/isthmus/gossip/replica/wire"
+	"github.com/isthmus-dns/isthmus/internal/wake"
 )
 
 // An agent's snapshot is a magic line, length-delimited protobufs (SnapshotHeader, then PullResponses), and the
@@ -169,18 +170,14 @@ var frameOptions = protodelim.UnmarshalOptions{MaxSize: maxFrame}
 func (s *Subscriber) runSnapshotWriter(ctx context.Context) error {
 	var next time.Time
 	tick := time.Tick(snapshotPoll)
-	for {
-		select {
-		case <-ctx.Done():
+	for wake.Wait(ctx, tick) {
+		if !time.Now().Before(next) && s.dirty.Load() {
 			s.saveIfDirty()
-			return nil
-		case <-tick:
-			if !time.Now().Before(next) && s.dirty.Load() {
-				s.saveIfDirty()
-				next = time.Now().Add(s.snapshotInterval())
-			}
+			next = time.Now().Add(s.snapshotInterval())
 		}
 	}
+	s.saveIfDirty()
+	return nil
 }
 
 // snapshotInterval returns the least time between two copies.

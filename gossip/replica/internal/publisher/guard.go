@@ -7,6 +7,7 @@ import (
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/discovery/lognews"
 	"github.com/isthmus-dns/isthmus/gossip/part"
+	"github.com/isthmus-dns/isthmus/internal/wake"
 )
 
 // Confirmer is a source that can be read a second time.
@@ -129,12 +130,7 @@ func (p *Publisher) isLostLocked(key string, record []byte) bool {
 func (p *Publisher) confirmHeld(ctx context.Context) {
 	tick := time.Tick(time.Second)
 	log := lognews.Logger(p.config.Store.Log)
-	for lastAttempt := (time.Time{}); ; {
-		select {
-		case <-ctx.Done():
-			return
-		case <-tick:
-		}
+	for lastAttempt := (time.Time{}); wake.Wait(ctx, tick); {
 		gone, emptied := p.dueForConfirmation()
 		if len(gone)+len(emptied) == 0 || time.Since(lastAttempt) < confirmRetryInterval {
 			continue

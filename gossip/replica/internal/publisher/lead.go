@@ -12,6 +12,7 @@ import (
 	"github.com/isthmus-dns/isthmus/gossip/replica/internal/store"
 	"github.com/isthmus-dns/isthmus/gossip/replica/wire"
 	"github.com/isthmus-dns/isthmus/internal/backoff"
+	"github.com/isthmus-dns/isthmus/internal/wake"
 )
 
 // Epochs stores the highest epoch that this cluster ever published under.
@@ -202,10 +203,8 @@ func (p *Publisher) waitSynced(ctx context.Context) error {
 		if synced {
 			return nil
 		}
-		select {
-		case <-ctx.Done():
+		if !wake.Wait(ctx, p.wake) {
 			return ctx.Err()
-		case <-p.wake:
 		}
 	}
 }

@@ -23,6 +23,7 @@ import (
 	"github.com/isthmus-dns/isthmus/gossip/replica/internal/store"
 	"github.com/isthmus-dns/isthmus/gossip/replica/wire"
 	"github.com/isthmus-dns/isthmus/internal/backoff"
+	"github.com/isthmus-dns/isthmus/internal/wake"
 )
 
 // Config configures the publisher.
@@ -117,7 +118,7 @@ func (p *Publisher) Update(u discovery.Update) {
 			}
 		}
 	}
-	p.wakeUp()
+	wake.Notify(p.wake)
 }
 
 func (p *Publisher) setLocked(key string, r record, err error) {
@@ -163,7 +164,7 @@ func (p *Publisher) HideEndpoints(services []discovery.Key) {
 	maps.Copy(p.pending, hidden)
 	maps.Copy(p.pending, p.hidden)
 	p.hidden, p.urgent = hidden, true
-	p.wakeUp()
+	wake.Notify(p.wake)
 }
 
 // valueLocked returns the record of a service as it is published.
@@ -178,13 +179,6 @@ func (p *Publisher) valueLocked(key string) []byte {
 	return value
 }
 
-func (p *Publisher) wakeUp() {
-	select {
-	case p.wake <- struct{}{}:
-	default:
-	}
-}
-
 // markAllPending compares all keys with what is published, at the next version.
 func (p *Publisher) markAllPending() {
 	p.mu.Lock()
@@ -197,7 +191,7 @@ func (p *Publisher) markAllPending() {
 		p.pending[it.Key] = true
 	}
 	p.urgent = true
-	p.wakeUp()
+	wake.Notify(p.wake)
 }
 
 func (p *Publisher) takePending() map[string]bool {

@@ -5,6 +5,7 @@ import (
 	"slices"
 
 	"github.com/isthmus-dns/isthmus/gossip/part"
+	"github.com/isthmus-dns/isthmus/internal/wake"
 )
 
 const (
@@ -34,7 +35,7 @@ func (p *Puller) Copy(member string, heads []*part.Head) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.offers = append(p.offers, slices.Repeat([]offer{o}, maxCopiesPerMember)...)
-	p.wakeUp()
+	wake.Notify(p.wake)
 }
 
 // copyFrom fetches the parts that no other copy has begun with, until one fails.

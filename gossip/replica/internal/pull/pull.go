@@ -19,6 +19,7 @@ import (
 	"github.com/isthmus-dns/isthmus/gossip/replica/internal/store"
 	"github.com/isthmus-dns/isthmus/gossip/replica/wire"
 	"github.com/isthmus-dns/isthmus/internal/backoff"
+	"github.com/isthmus-dns/isthmus/internal/wake"
 )
 
 // Source fetches parts from peers.
@@ -110,15 +111,8 @@ func (p *Puller) Want(cluster string, v discovery.Version, from Hint) bool {
 		return false
 	}
 	w.version = v
-	p.wakeUp()
+	wake.Notify(p.wake)
 	return true
-}
-
-func (p *Puller) wakeUp() {
-	select {
-	case p.wake <- struct{}{}:
-	default:
-	}
 }
 
 // Wanted returns how many clusters are wanted.
@@ -162,10 +156,8 @@ func (p *Puller) CaughtUp(ctx context.Context) bool {
 		if left == 0 {
 			return true
 		}
-		select {
-		case <-ctx.Done():
+		if !wake.Wait(ctx, ended) {
 			return false
-		case <-ended:
 		}
 	}
 }
@@ -187,10 +179,8 @@ func (p *Puller) Run(ctx context.Context) error {
 		}
 		p.offers = nil
 		p.mu.Unlock()
-		select {
-		case <-ctx.Done():
+		if !wake.Wait(ctx, p.wake) {
 			return nil
-		case <-p.wake:
 		}
 	}
 }

@@ -30,6 +30,7 @@ import (
 	"github.com/isthmus-dns/isthmus/gossip/replica/internal/store"
 	"github.com/isthmus-dns/isthmus/gossip/replica/wire"
 	"github.com/isthmus-dns/isthmus/gossip/trust"
+	"github.com/isthmus-dns/isthmus/internal/wake"
 )
 
 const (
@@ -229,12 +230,7 @@ func (s *Service) NotifyDropped(cluster string) { s.updates.add(forgetMessage(cl
 // agent pulls the versions that it lacks.
 func (s *Service) Run(ctx context.Context) error {
 	tick := time.Tick(heartbeatInterval)
-	for last := time.Now(); ; {
-		select {
-		case <-ctx.Done():
-			return nil
-		case <-tick:
-		}
+	for last := time.Now(); wake.Wait(ctx, tick); {
 		now := time.Now()
 		heard := &wire.Digests{}
 		for _, h := range s.Store.Heads() {
@@ -245,4 +241,5 @@ func (s *Service) Run(ctx context.Context) error {
 		last = now
 		s.updates.add(&wire.StreamMessage{Body: &wire.StreamMessage_Heard{Heard: heard}})
 	}
+	return nil
 }
