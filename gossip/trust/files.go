@@ -44,7 +44,7 @@ func (f Files) load(clusterset string) (*material, error) {
 	}
 	svid, err := newSVID(certs, key)
 	if err != nil {
-		return nil, fmt.Errorf("%s with key %s: %s; reissue both, for example with `isthmus pki issue`", f.Cert, f.Key, trimSVIDPrefix(err))
+		return nil, fmt.Errorf("%s with key %s: %s; reissue both, for example with `isthmus pki issue`", f.Cert, f.Key, strings.TrimPrefix(err.Error(), "x509svid: "))
 	}
 	td := svid.ID.TrustDomain()
 	if clusterset != "" && td.Name() != clusterset {
@@ -134,9 +134,4 @@ func (f Files) fingerprint() string {
 		}
 	}
 	return b.String()
-}
-
-// trimSVIDPrefix takes a library's prefix off its error.
-func trimSVIDPrefix(err error) string {
-	return strings.TrimPrefix(err.Error(), "x509svid: ")
 }

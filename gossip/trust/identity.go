@@ -7,7 +7,6 @@ import (
 	"fmt"
 	"log/slog"
 	"strings"
-	"sync"
 	"sync/atomic"
 	"time"
 
@@ -15,6 +14,7 @@ import (
 	"github.com/spiffe/go-spiffe/v2/spiffeid"
 	"github.com/spiffe/go-spiffe/v2/svid/x509svid"
 
+	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/discovery/lognews"
 	"github.com/isthmus-dns/isthmus/internal/ledger"
 	"github.com/isthmus-dns/isthmus/internal/wake"
@@ -30,8 +30,7 @@ type Identity struct {
 	current     atomic.Pointer[material]
 	ledger      *ledger.Ledger
 
-	mu      sync.Mutex
-	changed chan struct{} // closed at the next change
+	changed discovery.Signal
 }
 
 // material is one consistent state of the three files.
@@ -46,7 +45,7 @@ type material struct {
 // clusterset as its trust domain (any, if that is empty) and chain to the CA
 // file; errors name the file and what to do.
 func Load(files Files, clusterset string) (*Identity, error) {
-	i := &Identity{files: files, fingerprint: files.fingerprint(), changed: make(chan struct{})}
+	i := &Identity{files: files, fingerprint: files.fingerprint()}
 	m, err := files.load(clusterset)
 	if err != nil {
 		return nil, err
@@ -54,7 +53,7 @@ func Load(files Files, clusterset string) (*Identity, error) {
 	if i.id, err = parseID(m.svid.ID); err != nil {
 		return nil, fmt.Errorf("%s: %w", files.Cert, err)
 	}
-	i.ledger = ledger.New(i.notify)
+	i.ledger = ledger.New(i.changed.Notify)
 	i.setMaterial(m)
 	return i, nil
 }
@@ -74,8 +73,8 @@ func Insecure(id ID) (*Identity, error) {
 	if err != nil {
 		return nil, err
 	}
-	i := &Identity{id: id, plaintext: true, changed: make(chan struct{})}
-	i.ledger = ledger.New(i.notify)
+	i := &Identity{id: id, plaintext: true}
+	i.ledger = ledger.New(i.changed.Notify)
 	i.current.Store(&material{svid: svid, signers: newSigners(nil), expiring: svid.Certificates[0]})
 	return i, nil
 }
@@ -113,24 +112,13 @@ func (i *Identity) RenewBy() time.Time {
 
 // Changed returns a channel that is closed when changed files have been loaded, or the revocations change.
 // Call it before you look at what may change.
-func (i *Identity) Changed() <-chan struct{} {
-	i.mu.Lock()
-	defer i.mu.Unlock()
-	return i.changed
-}
+func (i *Identity) Changed() <-chan struct{} { return i.changed.Changed() }
 
 // setMaterial replaces the files' content and closes the channel of Changed.
 func (i *Identity) setMaterial(m *material) {
 	i.ledger.SetIdentity(m.bundle.X509Authorities(), m.svid.Certificates)
 	i.current.Store(m)
-	i.notify()
-}
-
-func (i *Identity) notify() {
-	i.mu.Lock()
-	defer i.mu.Unlock()
-	close(i.changed)
-	i.changed = make(chan struct{})
+	i.changed.Notify()
 }
 
 var errPlaintext = errors.New("plaintext identity has no TLS configuration")

@@ -37,8 +37,7 @@ type RefusedError struct {
 }
 
 func (e *RefusedError) Error() string {
-	peer := e.Peer
-	peer = cmp.Or(peer, "peer")
+	peer := cmp.Or(e.Peer, "peer")
 	switch e.Reason {
 	case ReasonNoCertificate:
 		return fmt.Sprintf("%s refused: it presented no certificate", peer)

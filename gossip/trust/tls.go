@@ -38,10 +38,7 @@ func (i *Identity) config(allow func(ID) error, protos []string) *tls.Config {
 		NextProtos: protos,
 		// A resumed session would outlive the rotation of a root.
 		SessionTicketsDisabled: true,
-		VerifyConnection: func(cs tls.ConnectionState) error {
-			_, err := i.verifyPeer(cs, allow)
-			return err
-		},
+		VerifyConnection:       func(cs tls.ConnectionState) error { return i.verifyPeer(cs, allow) },
 	}
 }
 
@@ -55,9 +52,9 @@ func (i *Identity) certificate() *tls.Certificate {
 }
 
 // verifyPeer authenticates the other side of a handshake.
-func (i *Identity) verifyPeer(cs tls.ConnectionState, allow func(ID) error) (ID, error) {
+func (i *Identity) verifyPeer(cs tls.ConnectionState, allow func(ID) error) error {
 	if len(cs.PeerCertificates) == 0 {
-		return ID{}, &RefusedError{Reason: ReasonNoCertificate}
+		return &RefusedError{Reason: ReasonNoCertificate}
 	}
 	m := i.current.Load()
 	claimed := claimedID(cs.PeerCertificates[0])
@@ -70,19 +67,19 @@ func (i *Identity) verifyPeer(cs tls.ConnectionState, allow func(ID) error) (ID,
 		if spiffe, err := x509svid.IDFromCert(cs.PeerCertificates[0]); err == nil && r.Reason == ReasonExpired && verifyUndated(cs.PeerCertificates, m.bundle) == nil {
 			r.Vouched, _ = parseID(spiffe)
 		}
-		return ID{}, r
+		return r
 	}
 	id, err := parseID(spiffe)
 	if err == nil && allow != nil {
 		err = allow(id)
 	}
 	if err != nil {
-		return ID{}, &RefusedError{Reason: ReasonWrongIdentity, Peer: claimed, Issuer: issuerOf(cs.PeerCertificates), Err: err}
+		return &RefusedError{Reason: ReasonWrongIdentity, Peer: claimed, Issuer: issuerOf(cs.PeerCertificates), Err: err}
 	}
 	if err := i.checkRevoked(id, cs.PeerCertificates); err != nil {
-		return ID{}, err
+		return err
 	}
-	return id, i.useInvitation(id, cs.PeerCertificates)
+	return i.useInvitation(id, cs.PeerCertificates)
 }
 
 func (i *Identity) checkRevoked(id ID, chain []*x509.Certificate) error {
