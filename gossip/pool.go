@@ -274,12 +274,9 @@ func (p *Pool) fallbackAddress(ctx context.Context) (own netip.AddrPort, ok bool
 		})
 	}
 	all.Wait()
-	select {
-	case own = <-found:
-		return own, true
-	default:
-		return own, false
-	}
+	close(found)
+	own, ok = <-found
+	return own, ok
 }
 
 // lookupAdvertise returns the advertised host:port and its addresses.

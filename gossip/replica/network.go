@@ -73,7 +73,7 @@ func (r *Replica) RelayFailures() (failures []Failure) {
 	all := r.exchange.RelayErrors()
 	for _, relay := range r.config.Via {
 		if e, ok := all[relay]; ok {
-			failures = append(failures, Failure{Cluster: relay, Text: e.Text, Since: e.Since})
+			failures = append(failures, Failure(e))
 		}
 	}
 	return failures
@@ -104,13 +104,7 @@ func (r *Replica) Findings() (all []finding.Finding) {
 }
 
 // Unreachable returns nil unless the last remote watchers that were asked could not connect to the local cluster.
-func (r *Replica) Unreachable() *Failure {
-	u := r.exchange.Unreachable()
-	if u == nil {
-		return nil
-	}
-	return &Failure{Cluster: u.By, Text: u.Problem, Since: u.Since}
-}
+func (r *Replica) Unreachable() *Failure { return (*Failure)(r.exchange.Unreachable()) }
 
 // Reached reports whether the last remote watcher that was asked could connect to the local cluster.
 func (r *Replica) Reached() bool { return r.exchange.Reached() }

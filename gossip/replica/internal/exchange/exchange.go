@@ -14,6 +14,7 @@ import (
 	"strings"
 	"sync"
 	"sync/atomic"
+	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/prometheus/client_golang/prometheus/promauto"
@@ -49,6 +50,12 @@ type Config struct {
 	TunnelProblem func(cluster string) string
 	// Ready reports whether this watcher serves its agents. Nil: never.
 	Ready func() bool
+}
+
+// Failure is a problem with connections between the local cluster and a remote one.
+type Failure struct {
+	Cluster, Text string
+	Since         time.Time
 }
 
 // Exchange is safe for concurrent use.

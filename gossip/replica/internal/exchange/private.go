@@ -32,23 +32,17 @@ const (
 	sessionCompared = 8
 )
 
-// RelayError says why a watcher has no session with a relay.
-type RelayError struct {
-	Text  string
-	Since time.Time
-}
-
 // privateState is what a private cluster's watcher has besides its sessions.
 type privateState struct {
 	attached *prometheus.GaugeVec
 
 	mu     sync.Mutex
-	errors map[string]RelayError      // by relay
+	errors map[string]Failure         // by relay
 	alive  map[string]map[string]bool // the clusters that each relay hears
 }
 
 func (p *privateState) init(f promauto.Factory, via []string) {
-	p.errors, p.alive = map[string]RelayError{}, map[string]map[string]bool{}
+	p.errors, p.alive = map[string]Failure{}, map[string]map[string]bool{}
 	p.attached = f.NewGaugeVec(prometheus.GaugeOpts{
 		Name: "isthmus_replica_relay_attached", Help: "1 if this watcher of a private cluster has a session with the relay, else 0.",
 	}, []string{"relay"})
@@ -73,7 +67,7 @@ func (p *privateState) setDetached(relay string, err error) bool {
 	if !ok {
 		was.Since = time.Now()
 	}
-	p.errors[relay] = RelayError{Text: err.Error(), Since: was.Since}
+	p.errors[relay] = Failure{Cluster: relay, Text: err.Error(), Since: was.Since}
 	delete(p.alive, relay)
 	return was.Text != err.Error()
 }
@@ -107,7 +101,7 @@ func (p *privateState) aliveClusters() (clusters []string) {
 }
 
 // RelayErrors returns the relays with which this watcher has no session.
-func (x *Exchange) RelayErrors() map[string]RelayError {
+func (x *Exchange) RelayErrors() map[string]Failure {
 	x.private.mu.Lock()
 	defer x.private.mu.Unlock()
 	return maps.Clone(x.private.errors)
@@ -206,7 +200,9 @@ func (x *Exchange) openSession(s *session) (sessionStream, error) {
 // keepInSync copies what a new session has missed, and then compares a few versions now and then. It returns when that fails, or
 // the session ends.
 func (x *Exchange) keepInSync(s *session) error {
-	x.sendOwnHead(s)
+	if own := x.Store.Head(x.cluster); own != nil {
+		s.send(sessionMessage(encode(&wire.Announcement{Head: own.Signed}, &wire.Route{})))
+	}
 	if err := x.CopyHeads(s.ctx, s.peer); err != nil {
 		return err
 	}
@@ -224,11 +220,5 @@ func (x *Exchange) keepInSync(s *session) error {
 		if !backoff.Sleep(s.ctx, backoff.Jitter(compareInterval)) {
 			return errSessionEnded
 		}
-	}
-}
-
-func (x *Exchange) sendOwnHead(s *session) {
-	if own := x.Store.Head(x.cluster); own != nil {
-		s.send(sessionMessage(encode(&wire.Announcement{Head: own.Signed}, &wire.Route{})))
 	}
 }

@@ -136,10 +136,9 @@ func syncFinding(cluster string, cause error) finding.Finding {
 // are signed.
 func (x *Exchange) choosePeer(a pull.Attempt) (rpc.Peer, bool) {
 	if a.Copy {
-		for _, p := range x.peersAndRelays() {
-			if p.Name == a.Hint.Member {
-				return p, true
-			}
+		peers := x.peersAndRelays()
+		if i := slices.IndexFunc(peers, func(p rpc.Peer) bool { return p.Name == a.Hint.Member }); i >= 0 {
+			return peers[i], true
 		}
 		return rpc.Peer{}, false
 	}

@@ -33,13 +33,6 @@ const (
 	reachPerSecond, reachBurst = 1, 4
 )
 
-// Unreachable says that remote clusters cannot connect to this one.
-type Unreachable struct {
-	By      string // the cluster that has tried last
-	Problem string
-	Since   time.Time
-}
-
 type reachState struct {
 	limiter *limit.Rate[string]
 
@@ -47,11 +40,11 @@ type reachState struct {
 	asked    string // the member whose reply counts
 	reached  time.Time
 	failures int
-	last     Unreachable
+	last     Failure // Cluster has tried last
 }
 
 // Unreachable returns nil unless the last remote watchers that tried could not connect to this cluster.
-func (x *Exchange) Unreachable() *Unreachable {
+func (x *Exchange) Unreachable() *Failure {
 	x.reach.mu.Lock()
 	defer x.reach.mu.Unlock()
 	if x.reach.failures < reachFailures {
@@ -132,7 +125,7 @@ func (r *reachState) record(sender, problem string) {
 	if r.failures++; r.failures == 1 {
 		r.last.Since = time.Now()
 	}
-	r.last.By, r.last.Problem = clusterOf(sender), store.Truncate(problem)
+	r.last.Cluster, r.last.Text = clusterOf(sender), store.Truncate(problem)
 }
 
 // Reached reports whether a remote watcher could connect to this cluster when one was last asked.

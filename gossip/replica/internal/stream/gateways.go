@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"google.golang.org/protobuf/proto"
+	"k8s.io/utils/ptr"
 
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/gossip/part"
@@ -55,10 +56,8 @@ func (s *Service) Gateways() *discovery.GatewayStates { return s.gateways.Load()
 func (s *Service) SetVirtualIPs(all map[discovery.Key][]netip.Addr, ports map[discovery.Key][]discovery.VirtualPort) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	states, before := discovery.GatewayStates{Preliminary: true}, s.gateways.Load()
-	if before != nil {
-		states = *before
-	}
+	before := s.gateways.Load()
+	states := ptr.Deref(before, discovery.GatewayStates{Preliminary: true})
 	states.Virtual, states.Ports = validVirtualIPs(s, all), validVirtualIPs(s, ports)
 	if before.SameAddresses(&states) {
 		return
@@ -278,10 +277,7 @@ func EncodeVirtualIPs(g *discovery.GatewayStates) *wire.VirtualIPs {
 
 // ApplyVirtualIPs returns the states with the virtual IPs of a message. Invalid entries are skipped.
 func ApplyVirtualIPs(g *discovery.GatewayStates, w *wire.VirtualIPs) (*discovery.GatewayStates, error) {
-	next := discovery.GatewayStates{Preliminary: true}
-	if g != nil {
-		next = *g
-	}
+	next := ptr.Deref(g, discovery.GatewayStates{Preliminary: true})
 	all, ports := map[discovery.Key][]netip.Addr{}, map[discovery.Key][]discovery.VirtualPort{}
 	if !w.GetWhole() {
 		maps.Copy(all, next.Virtual)
