@@ -64,8 +64,11 @@ func readText(file string) ([]byte, error) {
 func readCorefile(file string) (caddy.CaddyfileInput, error) {
 	input := caddy.CaddyfileInput{Filepath: file, ServerTypeName: serverType}
 	text, err := readText(file)
+	if path, ok := errors.AsType[*os.PathError](err); ok {
+		err = path.Err
+	}
 	if err != nil {
-		return input, unreadable(file, err)
+		return input, &CorefileError{File: file, Text: fmt.Sprintf("cannot be read: %v: give a Corefile with --conf", err)}
 	}
 	if len(text) > maxCorefile {
 		return input, &CorefileError{File: file, Text: fmt.Sprintf("is larger than %d bytes: give a Corefile with --conf", maxCorefile)}
@@ -74,34 +77,28 @@ func readCorefile(file string) (caddy.CaddyfileInput, error) {
 	return input, nil
 }
 
-func unreadable(file string, err error) error {
-	if path, ok := errors.AsType[*os.PathError](err); ok {
-		err = path.Err
-	}
-	return &CorefileError{File: file, Text: fmt.Sprintf("cannot be read: %v: give a Corefile with --conf", err)}
-}
-
-// parseBlocks parses a Corefile into server blocks. It refuses an empty file, for
+// parseCorefile reads a Corefile and parses it into server blocks. It refuses an empty file, for
 // which CoreDNS would start a server with the whoami plugin.
-func parseBlocks(input caddy.Input) ([]caddyfile.ServerBlock, error) {
+func parseCorefile(file string) (caddy.Input, []caddyfile.ServerBlock, error) {
+	input, err := readCorefile(file)
+	if err != nil {
+		return nil, nil, err
+	}
 	list, err := caddyfile.Parse(input.Path(), bytes.NewReader(input.Body()), dnsserver.Directives)
 	if err != nil {
-		return nil, locateError(input, err)
+		return nil, nil, locateError(input, err)
 	}
 	if len(list) == 0 {
-		return nil, &CorefileError{File: input.Path(), Text: "has no server block: add one, as in global:53 { isthmus }"}
+		return nil, nil, &CorefileError{File: input.Path(), Text: "has no server block: add one, as in global:53 { isthmus }"}
 	}
-	return list, nil
+	return input, list, nil
 }
 
 // Check parses a Corefile and sets up its plugins. It starts none and opens no
 // port.
 func Check(file string) error {
-	input, err := readCorefile(file)
+	input, _, err := parseCorefile(file)
 	if err != nil {
-		return err
-	}
-	if _, err := parseBlocks(input); err != nil {
 		return err
 	}
 	if err := caddy.ValidateAndExecuteDirectives(input, nil, true); err != nil {

@@ -247,9 +247,7 @@ func TestASecondServerIsRefused(t *testing.T) {
 	port := freeport.Port(t)
 	file := corefile(t, hosts(port, "192.0.2.1"))
 	start(t, Options{File: file})
-	input, err := readCorefile(file)
-	require.NoError(t, err)
-	list, err := parseBlocks(input)
+	input, list, err := parseCorefile(file)
 	require.NoError(t, err)
 	require.ErrorContains(t, checkPortsFree(input, list), "is in use")
 }

@@ -1,6 +1,7 @@
 package agent
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -51,21 +52,18 @@ var errAlreadyRunning = errors.New("dns: a server is already running in this pro
 // package variables.
 type server struct {
 	running   sync.Mutex
-	source    atomic.Pointer[source]
+	file      atomic.Pointer[string]         // the Corefile, for a reload
 	current   atomic.Pointer[caddy.Instance] // nil while none runs
 	reloading reloadLock
 }
-
-// source reads the current Corefile for a reload.
-type source struct{ load func() (caddy.Input, error) }
 
 var processServer = sync.OnceValue(func() *server {
 	s := new(server)
 	// The reload plugin gets the Corefile from the process's loader and restarts
 	// the instance itself. The hook tells us about the new instance.
 	caddy.RegisterCaddyfileLoader(isthmusDirective, caddy.LoaderFunc(func(string) (caddy.Input, error) {
-		if from := s.source.Load(); from != nil && s.current.Load() != nil {
-			return from.load()
+		if file := s.file.Load(); file != nil && s.current.Load() != nil {
+			return readCorefile(*file)
 		}
 		return nil, nil
 	}))
@@ -88,19 +86,15 @@ func Run(ctx context.Context, o Options) error {
 	}
 	defer s.running.Unlock()
 	configure(o)
-	input, err := readCorefile(o.File)
-	if err != nil {
-		return err
-	}
-	list, err := parseBlocks(input)
+	input, list, err := parseCorefile(o.File)
 	if err != nil {
 		return err
 	}
 	if err := checkPortsFree(input, list); err != nil {
 		return err
 	}
-	s.source.Store(&source{func() (caddy.Input, error) { return readCorefile(o.File) }})
-	defer s.source.Store(nil)
+	s.file.Store(&o.File)
+	defer s.file.Store(nil)
 	instance, err := caddy.Start(input)
 	if err != nil {
 		return locateError(input, err)
@@ -121,10 +115,7 @@ func configure(o Options) {
 	caddy.AppVersion = o.Version
 	caddy.PidFile = o.PidFile
 	dnsserver.Quiet = o.Quiet
-	dnsserver.Port = o.Port
-	if o.Port == "" {
-		dnsserver.Port = dnsserver.DefaultPort
-	}
+	dnsserver.Port = cmp.Or(o.Port, dnsserver.DefaultPort)
 	if o.Output == nil {
 		o.Output = os.Stdout
 	}
@@ -138,12 +129,8 @@ func configure(o Options) {
 
 // reload replaces the instance by one with the current Corefile.
 func (s *server) reload() {
-	input, err := s.source.Load().load()
+	input, _, err := parseCorefile(*s.file.Load())
 	if err != nil {
-		clog.Errorf("Reload: %v", err)
-		return
-	}
-	if _, err := parseBlocks(input); err != nil {
 		clog.Errorf("Reload: %v", err)
 		return
 	}
@@ -173,11 +160,9 @@ func (s *server) stop() error {
 		instance.Wait()
 		close(done)
 	}()
-	late := time.NewTimer(stopTimeout)
-	defer late.Stop()
 	select {
 	case <-done:
-	case <-late.C:
+	case <-time.After(stopTimeout):
 		errs = append(errs, fmt.Errorf("servers did not stop within %v", stopTimeout))
 	}
 	if err := errors.Join(errs...); err != nil {

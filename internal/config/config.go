@@ -101,11 +101,8 @@ func defaults() *Config {
 
 // validate checks the values, and normalizes names and addresses.
 func (d *decoder) validate(c *Config) {
-	for _, required := range [][2]string{{"clusterset", "clusterset: prod"}, {"cluster", "cluster: west"}} {
-		if !d.isSet(required[0]) {
-			d.invalid(required[0], "is missing: add %s", required[1])
-		}
-	}
+	d.checkSet("clusterset", "add clusterset: prod")
+	d.checkSet("cluster", "add cluster: west")
 	d.checkString("clusterset", c.Clusterset, validClusterset)
 	d.checkString("cluster", c.Cluster, discovery.ValidLabel)
 	if c.UID != "" {
@@ -163,9 +160,7 @@ func (d *decoder) validateTLS(c *Config) {
 			name string
 			file *string
 		}{{"cert", &c.TLS.Cert}, {"key", &c.TLS.Key}, {"ca", &c.TLS.CA}} {
-			if !d.isSet("tls." + f.name) {
-				d.invalid("tls."+f.name, "is missing: add %s: FILE", f.name)
-			}
+			d.checkSet("tls."+f.name, "add "+f.name+": FILE")
 			d.resolvePath("tls."+f.name, f.file)
 		}
 	}

@@ -57,12 +57,8 @@ func (d *decoder) validateRelays(c *Config) {
 			names = append(names, r.Cluster)
 		}
 	}
-	d.validateProxy(&c.Proxy)
-}
-
-func (d *decoder) validateProxy(p *relay.Proxy) {
-	d.resolvePath("proxy.passwordFile", &p.PasswordFile)
-	if err := p.Validate(); err != nil {
+	d.resolvePath("proxy.passwordFile", &c.Proxy.PasswordFile)
+	if err := c.Proxy.Validate(); err != nil {
 		d.invalid("proxy.url", "%v", err)
 	}
 }

@@ -31,9 +31,7 @@ func (d *decoder) validateRevoked(c *Config) {
 	}
 	for i, r := range c.Revoked {
 		path := fmt.Sprintf("revoked[%d]", i)
-		if !d.isSet(path + ".cluster") {
-			d.invalid(path+".cluster", "is missing: name the certificate's cluster")
-		}
+		d.checkSet(path+".cluster", "name the certificate's cluster")
 		if d.isSet(path+".issuedBefore") == d.isSet(path+".serial") {
 			d.invalid(path, "give either issuedBefore: 2026-01-31T12:00:00Z, or the serial of one certificate")
 		}

@@ -61,9 +61,7 @@ func (d *decoder) validateSource(s *Source) {
 	case s.Kubernetes != nil && s.Manifests != nil:
 		d.invalid("source", "has kubernetes and manifests: give one of them")
 	case s.Manifests != nil:
-		if !d.isSet("source.manifests.dir") {
-			d.invalid("source.manifests.dir", "is missing: add dir: DIR")
-		}
+		d.checkSet("source.manifests.dir", "add dir: DIR")
 		d.resolvePath("source.manifests.dir", &s.Manifests.Dir)
 	case s.Kubernetes != nil:
 		d.resolvePath("source.kubernetes.kubeconfig", &s.Kubernetes.Kubeconfig)
@@ -178,9 +176,7 @@ func (d *decoder) validatePorts(path string, s *Service) {
 	names := map[string]bool{}
 	for i, p := range s.Ports {
 		path := fmt.Sprintf("%s.ports[%d]", path, i)
-		if !d.isSet(path + ".port") {
-			d.invalid(path+".port", "is missing: add port: 8080")
-		}
+		d.checkSet(path+".port", "add port: 8080")
 		d.checkRange(path+".port", p.Port, 65535)
 		d.checkString(path+".name", p.Name, discovery.ValidLabel)
 		if p.Protocol == string(corev1.ProtocolTCP) || p.Protocol == string(corev1.ProtocolUDP) {

@@ -26,6 +26,12 @@ func (d *decoder) invalid(path, format string, args ...any) {
 	}
 }
 
+func (d *decoder) checkSet(path, remedy string) {
+	if !d.isSet(path) {
+		d.invalid(path, "is missing: %s", remedy)
+	}
+}
+
 func (d *decoder) checkString(path, value string, valid func(string) error) {
 	if d.isSet(path) {
 		if err := valid(value); err != nil {
