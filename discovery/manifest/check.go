@@ -130,7 +130,8 @@ type Report struct {
 	Notes    []Problem // what is ignored and harmless
 	Services int       // and ServiceEntries
 	Exported int
-	Others   []string // files and directories that are not read; directories end with a slash
+	Records  []*discovery.Service // of those that are exported
+	Others   []string             // files and directories that are not read; directories end with a slash
 }
 
 // maxSkippedNames is how many files a summary names.
@@ -210,7 +211,7 @@ func Check(dir string, c kube.Config) (*Report, error) {
 	// Items that are queued when the first update is emitted are processed before Run returns.
 	if err := source.Run(ctx, func(u discovery.Update) {
 		if cancel(); u.Whole {
-			report.Exported = len(u.Services)
+			report.Exported, report.Records = len(u.Services), u.Services
 		}
 	}); err != nil {
 		return nil, err

@@ -42,8 +42,8 @@ func (p *parser) decode(n *yaml.Node, gvk schema.GroupVersionKind, text []byte) 
 		return nil
 	}
 	for _, err := range unknown {
-		var field kjson.FieldError
-		if !errors.As(err, &field) {
+		field, ok := errors.AsType[kjson.FieldError](err)
+		if !ok {
 			continue
 		}
 		path := indexPattern.ReplaceAllString(field.FieldPath(), "")

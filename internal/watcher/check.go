@@ -1,7 +1,6 @@
 package watcher
 
 import (
-	"context"
 	"errors"
 	"fmt"
 	"io"
@@ -91,7 +90,8 @@ func checkManifestDir(out io.Writer, dir string, c kube.Config) (found, err erro
 	if len(problems) > 0 {
 		return errors.Join(problems...), nil
 	}
-	return nil, listEncryption(out, dir, c)
+	listEncryption(out, dir, c.Settings.Cluster, report.Records)
+	return nil, nil
 }
 
 // encryptionPolicy says which exports a configuration encrypts.
@@ -113,33 +113,21 @@ func encryptionPolicy(c *config.Config) string {
 const maxListed = 10
 
 // listEncryption says which services of a directory are exported through the tunnel, and which are not.
-func listEncryption(out io.Writer, dir string, c kube.Config) error {
+func listEncryption(out io.Writer, dir string, cluster *discovery.Cluster, services []*discovery.Service) {
 	plaintext := "not encrypted"
-	if c.Settings.Cluster == nil {
-		c.Settings.Cluster, plaintext = &discovery.Cluster{}, "not encrypted, unless watcher.yaml selects the tunnel"
+	if cluster == nil {
+		cluster, plaintext = &discovery.Cluster{}, "not encrypted, unless watcher.yaml selects the tunnel"
 	}
-	source, err := manifest.New(dir, "", c)
-	if err != nil {
-		return err
-	}
-	ctx, cancel := context.WithCancel(context.Background())
-	defer cancel()
 	names := map[string][]string{}
-	err = source.Run(ctx, func(u discovery.Update) {
-		if ctx.Err() != nil { // the first update has all services
-			return
+	for _, s := range services {
+		label := plaintext
+		if s.Tunnel && cluster.Network != "" {
+			label = "encrypted, except within network " + cluster.Network
+		} else if s.Tunnel {
+			label = "encrypted"
 		}
-		cancel()
-		for _, s := range u.Services {
-			label := plaintext
-			if network := c.Settings.Cluster.Network; s.Tunnel && network != "" {
-				label = "encrypted, except within network " + network
-			} else if s.Tunnel {
-				label = "encrypted"
-			}
-			names[label] = append(names[label], s.Namespace+"/"+s.Name)
-		}
-	})
+		names[label] = append(names[label], s.Namespace+"/"+s.Name)
+	}
 	for _, label := range slices.Sorted(maps.Keys(names)) {
 		list := slices.Sorted(slices.Values(names[label]))
 		if more := len(list) - maxListed; more > 0 {
@@ -147,7 +135,6 @@ func listEncryption(out io.Writer, dir string, c kube.Config) error {
 		}
 		fmt.Fprintf(out, "%s: %s: %s\n", dir, label, strings.Join(list, ", "))
 	}
-	return err
 }
 
 // validateAdvertise returns an error if remote clusters have no address for this one. They may join it even if it has no seeds.
