@@ -80,8 +80,7 @@ func fromExpose(in *serviceState, earlierPending bool) gatewayResult {
 		return f
 	}
 	f.pending, f.missing = false, false // the second Service replaces the route
-	second := fromCreatedService(in)
-	f.mergeNext(&second)
+	f.mergeNext(fromCreatedService(in))
 	return f
 }
 
@@ -252,8 +251,7 @@ func fromCreatedService(in *serviceState) gatewayResult {
 	second.ports = second.readPorts(discovery.KindClusterIP, &r)
 	f := fromLoadBalancer(&second, false)
 	if !f.hasPath() {
-		nodes := nodeGateways(&second)
-		f.mergeNext(&nodes)
+		f.mergeNext(nodeGateways(&second))
 	}
 	r.merge(&f.report)
 	f.report, f.create = r, wanted

@@ -57,14 +57,13 @@ func (f *frontend) selectPorts(ports []port) []uint16 {
 	out := make([]uint16, len(ports)) // 0: not routed
 	for i, candidates := range f.ports {
 		secure := ports[i].usesTLS()
-		best := slices.MinFunc(candidates, func(x, y frontendPort) int {
+		out[i] = slices.MinFunc(candidates, func(x, y frontendPort) int {
 			return cmp.Or(
 				trueFirst(x.port == ports[i].number, y.port == ports[i].number),
 				trueFirst(x.tls == secure, y.tls == secure),
 				cmp.Compare(x.port, y.port),
 			)
-		})
-		out[i] = best.port
+		}).port
 	}
 	return out
 }

@@ -63,8 +63,7 @@ func (f *gatewayResult) hasPath() bool {
 func (in *serviceState) findGateways() gatewayResult {
 	var all gatewayResult
 	for _, source := range gatewaySources {
-		next := source(in, all.pending)
-		all.mergeNext(&next)
+		all.mergeNext(source(in, all.pending))
 		if all.hasPath() || all.final {
 			break
 		}
@@ -73,7 +72,7 @@ func (in *serviceState) findGateways() gatewayResult {
 }
 
 // mergeNext merges the next source's result into one that has no path yet.
-func (f *gatewayResult) mergeNext(next *gatewayResult) {
+func (f *gatewayResult) mergeNext(next gatewayResult) {
 	f.gateways, f.set, f.defaultSet, f.tunnel, f.ports = next.gateways, next.set, next.defaultSet, next.tunnel, next.ports
 	f.pending, f.missing = f.pending || next.pending, f.missing || next.missing
 	f.unused, f.fallbackReason = cmp.Or(f.unused, next.unused), cmp.Or(f.fallbackReason, next.fallbackReason)

@@ -123,10 +123,8 @@ var checkTypes = map[string]discovery.EndpointCheck{
 // Service.
 func parseCheck(text string) (spec checkSpec, err error) {
 	text = strings.TrimSpace(text)
-	rest, path := text, ""
-	if i := strings.IndexByte(text, '/'); i >= 0 {
-		rest, path = text[:i], text[i:]
-	}
+	rest, _, _ := strings.Cut(text, "/")
+	path := text[len(rest):]
 	kind, port, hasPort := strings.Cut(rest, ":")
 	known := false
 	if spec.EndpointCheck, known = checkTypes[strings.ToLower(kind)]; !known {

@@ -62,8 +62,7 @@ func fromAnnotation(in *serviceState, _ bool) (f gatewayResult) {
 		f = fromAddresses(in, splitList(text))
 	}
 	if !f.hasPath() && !f.final {
-		tunnel := onlyTunnel(in)
-		f.mergeNext(&tunnel)
+		f.mergeNext(onlyTunnel(in))
 		f.invalid = true
 		f.note("annotation %s: until it is corrected, only the tunnel is used", word(AnnotationGateway))
 	}

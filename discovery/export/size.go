@@ -116,11 +116,10 @@ func gatewaysWithin(maxBytes int, gateways []discovery.Gateway) []discovery.Gate
 
 // overflowMembers returns all endpoints of a headless Service if they don't fit into its record, else nil.
 func overflowMembers(record *discovery.Service, endpoints []endpoint) []discovery.Endpoint {
-	if record.Kind != discovery.KindHeadless || len(record.Endpoints) == len(endpoints) {
-		return nil
-	}
-	if all := endpointsWithIP(endpoints, record.Kind); len(record.Endpoints) < len(all) {
-		return all
+	if record.Kind == discovery.KindHeadless && len(record.Endpoints) != len(endpoints) {
+		if all := endpointsWithIP(endpoints, record.Kind); len(record.Endpoints) < len(all) {
+			return all
+		}
 	}
 	return nil
 }
