@@ -95,13 +95,17 @@ func ClusterLocality(nodes []*corev1.Node) (out discovery.Locality) {
 	}
 	delete(regions, "")
 	delete(zones, "")
-	for region, n := range regions {
-		if best := regions[out.Region]; n > best || n == best && region < out.Region {
-			out.Region = region
-		}
-	}
+	out.Region = commonest(regions, "", cmp.Compare)
 	if len(regions) == 1 && len(zones) == 1 {
 		out.Zone = slices.Collect(maps.Keys(zones))[0]
 	}
 	return out
+}
+
+// commonest returns the key with the highest count, of equals the lowest, or none if there is no key.
+func commonest[K comparable](counts map[K]int, none K, compare func(x, y K) int) K {
+	if len(counts) == 0 {
+		return none
+	}
+	return slices.MinFunc(slices.Collect(maps.Keys(counts)), func(x, y K) int { return cmp.Or(counts[y]-counts[x], compare(x, y)) })
 }

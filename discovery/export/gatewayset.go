@@ -96,11 +96,10 @@ func (e *SetEntry) resolve(in *SetInput, r *report) (found []discovery.Gateway, 
 	var candidates []frontendPort
 	switch e.From {
 	case FromService:
-		var svc *corev1.Service
-		var all []*discoveryv1.EndpointSlice
-		if in.Service != nil {
-			svc, all = in.Service(e.Object)
+		if in.Service == nil {
+			return nil, gone
 		}
+		svc, all := in.Service(e.Object)
 		if svc == nil || svc.DeletionTimestamp != nil {
 			return nil, gone
 		}

@@ -7,6 +7,7 @@ import (
 	"strings"
 
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+	"k8s.io/apimachinery/pkg/labels"
 
 	"github.com/isthmus-dns/isthmus/discovery"
 )
@@ -175,11 +176,11 @@ func (o *Options) parseServiceHost(host string) (Object, bool) {
 	}
 	host = strings.ToLower(strings.TrimSuffix(host, "."))
 	for _, zone := range o.zones() {
-		labels, ok := strings.CutSuffix(host, "."+zone)
+		rest, ok := strings.CutSuffix(host, "."+zone)
 		if !ok {
 			continue
 		}
-		name, namespace, _ := strings.Cut(labels, ".")
+		name, namespace, _ := strings.Cut(rest, ".")
 		if discovery.ValidLabel(name) == nil && discovery.ValidLabel(namespace) == nil {
 			return Object{Namespace: namespace, Name: name}, true
 		}
@@ -204,16 +205,7 @@ func (e *ServiceEntry) selects(namespace string, object, spec map[string]string)
 	if e.Spec.WorkloadSelector == nil || len(e.Spec.WorkloadSelector.Labels) == 0 || e.Namespace != namespace {
 		return false
 	}
-	for name, want := range e.Spec.WorkloadSelector.Labels {
-		got, ok := object[name]
-		if !ok {
-			got, ok = spec[name]
-		}
-		if !ok || got != want {
-			return false
-		}
-	}
-	return true
+	return labels.ValidatedSetSelector(e.Spec.WorkloadSelector.Labels).Matches(labels.Merge(spec, object))
 }
 
 // Judge sets the Healthy condition, as Istio does.

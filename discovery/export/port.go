@@ -98,13 +98,7 @@ func (in *serviceState) targetPorts(p *corev1.ServicePort) map[uint16]int {
 // targetPort returns the number on which most Pods serve a Service port: during a rollout, a named port can have two. On a tie the lower
 // one wins. If no EndpointSlice has the port, it is the Service's.
 func (in *serviceState) targetPort(p *corev1.ServicePort) uint16 {
-	best, most := uint16(p.Port), -1
-	for port, n := range in.targetPorts(p) {
-		if n > most || n == most && port < best {
-			best, most = port, n
-		}
-	}
-	return best
+	return commonest(in.targetPorts(p), uint16(p.Port), cmp.Compare)
 }
 
 // portsMatchTargets reports whether Pods listen on the Service's port numbers. Only then can clients connect to them directly: an address

@@ -71,9 +71,8 @@ func (in *serviceState) backendPorts(route *Route, f *gatewayResult) []int {
 		protocol = discovery.UDP
 	}
 	for _, rule := range route.Spec.Rules {
-		for i := range rule.BackendRefs {
-			ref := &rule.BackendRefs[i]
-			at, ok := route.backend(ref)
+		for _, ref := range rule.BackendRefs {
+			at, ok := route.backend(&ref)
 			if !ok || at != (Object{in.Service.Namespace, in.Service.Name}) {
 				continue
 			}
@@ -188,8 +187,7 @@ func (in *serviceState) findParent(p Parent) *Gateway {
 // rejectionReason returns why no controller has accepted the route at that parent, or "" if one has.
 func (r *Route) rejectionReason(ref *ParentRef) string {
 	why := "has not accepted it: no controller has reported a status"
-	for i := range r.Status.Parents {
-		p := &r.Status.Parents[i]
+	for _, p := range r.Status.Parents {
 		if p.ParentRef.In(r.Namespace) != ref.In(r.Namespace) ||
 			deref(p.ParentRef.SectionName, "") != deref(ref.SectionName, "") || deref(p.ParentRef.Port, 0) != deref(ref.Port, 0) {
 			continue

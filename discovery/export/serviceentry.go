@@ -273,11 +273,7 @@ func (e *entryBuilder) keepMajorityPorts(all []entryEndpoint) (used [maxEntryPor
 	for i := range all {
 		counts[all[i].ports]++
 	}
-	for ports, n := range counts {
-		if n > counts[used] || n == counts[used] && slices.Compare(ports[:], used[:]) < 0 {
-			used = ports
-		}
-	}
+	used = commonest(counts, used, func(x, y [maxEntryPorts]uint16) int { return slices.Compare(x[:], y[:]) })
 	for i := range all {
 		if m := &all[i]; m.ports == used {
 			e.endpoints = append(e.endpoints, m.endpoint)
