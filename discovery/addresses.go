@@ -86,7 +86,7 @@ func Overlapping(cluster string, all []*Cluster) (network string, others []strin
 		if c == own || !c.SharesNetwork(own.Network) {
 			continue
 		}
-		shared, found := firstOverlap(c.PodCIDRs, own.PodCIDRs, own.ServiceCIDRs)
+		shared, found := firstOverlap(c.PodCIDRs, slices.Concat(own.PodCIDRs, own.ServiceCIDRs))
 		if !found {
 			shared, found = firstOverlap(c.ServiceCIDRs, own.PodCIDRs)
 		}
@@ -98,14 +98,10 @@ func Overlapping(cluster string, all []*Cluster) (network string, others []strin
 }
 
 // firstOverlap returns the first prefix that overlaps with one of the others.
-func firstOverlap(prefixes []netip.Prefix, others ...[]netip.Prefix) (shared netip.Prefix, found bool) {
+func firstOverlap(prefixes, others []netip.Prefix) (shared netip.Prefix, found bool) {
 	for _, p := range prefixes {
-		for _, list := range others {
-			for _, other := range list {
-				if p.Overlaps(other) {
-					return p, true
-				}
-			}
+		if slices.ContainsFunc(others, p.Overlaps) {
+			return p, true
 		}
 	}
 	return netip.Prefix{}, false

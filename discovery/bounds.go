@@ -1,6 +1,7 @@
 package discovery
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"net/netip"
@@ -120,13 +121,7 @@ func (c *Cluster) Validate() error {
 	if len(c.UID) > MaxUID {
 		return fmt.Errorf("uid is longer than %d bytes", MaxUID)
 	}
-	if err := validVersion(c.Version); err != nil {
-		return err
-	}
-	if err := validOptional(c.Network, ValidLabelValue, "network"); err != nil {
-		return err
-	}
-	if err := c.Locality.Validate(); err != nil {
+	if err := cmp.Or(validVersion(c.Version), validOptional(c.Network, ValidLabelValue, "network"), c.Locality.Validate()); err != nil {
 		return err
 	}
 	if len(c.PodCIDRs) > MaxCIDRs || len(c.ServiceCIDRs) > MaxCIDRs || len(c.GatewaySets) > MaxGateways || len(c.Features) > MaxFeatures {
@@ -147,10 +142,7 @@ func (c *Cluster) Validate() error {
 			return err
 		}
 	}
-	if err := validRelays(c.Via); err != nil {
-		return err
-	}
-	return validGateways(c.Tunnel)
+	return cmp.Or(validRelays(c.Via), validGateways(c.Tunnel))
 }
 
 // validVersion rejects terminal control characters.
@@ -187,13 +179,11 @@ func (p Port) validate() error {
 }
 
 func (e Endpoint) validate() error {
-	if err := validAddrs([]netip.Addr{e.Addr}); err != nil {
-		return err
-	}
-	if err := validOptional(e.Hostname, ValidLabel, "endpoint hostname"); err != nil {
-		return err
-	}
-	return validOptional(e.Zone, ValidLabelValue, "zone")
+	return cmp.Or(
+		validAddrs([]netip.Addr{e.Addr}),
+		validOptional(e.Hostname, ValidLabel, "endpoint hostname"),
+		validOptional(e.Zone, ValidLabelValue, "zone"),
+	)
 }
 
 func validGateways(gateways []Gateway) error {
@@ -213,13 +203,8 @@ func validGateways(gateways []Gateway) error {
 		case g.Weight > MaxWeight:
 			return fmt.Errorf("weight %d is above %d", g.Weight, MaxWeight)
 		}
-		if err := validOptional(g.Hostname, ValidHostname, "gateway hostname"); err != nil {
-			return err
-		}
-		if err := validOptional(g.Zone, ValidLabelValue, "zone"); err != nil {
-			return err
-		}
-		if err := validAddrs(g.Addresses); err != nil {
+		err := cmp.Or(validOptional(g.Hostname, ValidHostname, "gateway hostname"), validOptional(g.Zone, ValidLabelValue, "zone"), validAddrs(g.Addresses))
+		if err != nil {
 			return err
 		}
 	}

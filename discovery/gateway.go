@@ -23,24 +23,13 @@ const (
 	GatewayTunnel       GatewayKind = 6 // for the tunnels of other clusters only
 )
 
-// String is the kind's name in _why and in the API.
-func (k GatewayKind) String() string {
-	switch k {
-	case GatewayStatic:
-		return "static"
-	case GatewayLoadBalancer:
-		return "loadbalancer"
-	case GatewayNodePort:
-		return "nodeport"
-	case GatewayIngress:
-		return "ingress"
-	case GatewayAPI:
-		return "gateway"
-	case GatewayTunnel:
-		return "tunnel"
-	}
-	return "unknown"
+var gatewayKindNames = map[GatewayKind]string{
+	GatewayStatic: "static", GatewayLoadBalancer: "loadbalancer", GatewayNodePort: "nodeport",
+	GatewayIngress: "ingress", GatewayAPI: "gateway", GatewayTunnel: "tunnel",
 }
+
+// String is the kind's name in _why and in the API.
+func (k GatewayKind) String() string { return cmp.Or(gatewayKindNames[k], "unknown") }
 
 // Check is how other clusters test whether a gateway is up.
 type Check uint8
@@ -53,20 +42,10 @@ const (
 	CheckNone Check = 4
 )
 
+var checkNames = map[Check]string{0: "tcp", CheckTCP: "tcp", CheckTLS: "tls", CheckHTTP: "http", CheckNone: "none"}
+
 // String is the check's name in records, metrics and the API.
-func (c Check) String() string {
-	switch c {
-	case 0, CheckTCP:
-		return "tcp"
-	case CheckTLS:
-		return "tls"
-	case CheckHTTP:
-		return "http"
-	case CheckNone:
-		return "none"
-	}
-	return "unknown"
-}
+func (c Check) String() string { return cmp.Or(checkNames[c], "unknown") }
 
 // Gateway is an address in front of a cluster that clients elsewhere can
 // reach: either IP addresses or a host name that the viewer resolves.

@@ -31,13 +31,8 @@ const (
 
 // String is the protocol's SRV label without the underscore (RFC 2782).
 func (p Protocol) String() string {
-	switch p {
-	case TCP:
-		return "tcp"
-	case UDP:
-		return "udp"
-	case SCTP:
-		return "sctp"
+	if p >= TCP && p <= SCTP {
+		return [...]string{TCP: "tcp", UDP: "udp", SCTP: "sctp"}[p]
 	}
 	return fmt.Sprintf("protocol-%d", uint8(p))
 }
@@ -126,22 +121,22 @@ func (s *Service) gatewaySetName() string { return cmp.Or(s.GatewaySet, DefaultG
 // AcceptsTunnel reports whether remote clusters may connect to it through the tunnel.
 func (s *Service) AcceptsTunnel() bool { return s.Tunnel || s.Switching }
 
-// Ready is the number of ready endpoints in all zones.
-func (s *Service) Ready() uint32 {
-	var n uint32
+func (s *Service) allZones() (sum ZoneCount) {
 	for _, c := range s.Counts {
-		n += c.Ready
+		sum.Ready += c.Ready
+		sum.Total += c.Total
+		sum.NotServing += c.NotServing
 	}
-	return n
+	return sum
 }
+
+// Ready is the number of ready endpoints in all zones.
+func (s *Service) Ready() uint32 { return s.allZones().Ready }
 
 // Serving is the number of ready endpoints that also pass their readiness probe.
 func (s *Service) Serving() uint32 {
-	var n uint32
-	for _, c := range s.Counts {
-		n += c.Ready - c.NotServing
-	}
-	return n
+	all := s.allZones()
+	return all.Ready - all.NotServing
 }
 
 // ServingEndpoints returns the addresses for the service's traffic: those that are serving, or else those that are ready.
@@ -156,13 +151,7 @@ func (s *Service) ServingEndpoints() (addrs []netip.Addr) {
 }
 
 // Total is the number of endpoints in all zones, ready or not.
-func (s *Service) Total() uint32 {
-	var n uint32
-	for _, c := range s.Counts {
-		n += c.Total
-	}
-	return n
-}
+func (s *Service) Total() uint32 { return s.allZones().Total }
 
 const (
 	// MaxImported limits the exported labels and annotations of a service, in bytes.
