@@ -111,20 +111,18 @@ func (r *Route) mappedPort(p *discovery.Port) uint16 {
 }
 
 // routeOf returns what answers need of a path. One through the tunnel has no address: clients get the virtual IP.
-func routeOf(p *route.Path) (r Route) {
+func routeOf(p *route.Path) Route {
 	switch p.Reach {
 	case locality.ByService, locality.ByEndpoint:
 		return NewRoute(p.Reach, p.Addrs)
 	case locality.ByGateway:
-		r = gatewayRoute(p.Hops)
-		r.closed = p.Closed
-		return r
+		return gatewayRoute(p.Hops, p.Closed)
 	default:
 		return Route{Reach: p.Reach, plaintext: p.Excluded}
 	}
 }
 
-func gatewayRoute(hops []route.Hop) Route {
+func gatewayRoute(hops []route.Hop, closed []uint16) Route {
 	addrs := make([]netip.Addr, len(hops))
 	weight := func(h route.Hop) uint64 { return uint64(max(h.Gateway.Weight, 1)) }
 	uneven := false
@@ -132,7 +130,7 @@ func gatewayRoute(hops []route.Hop) Route {
 		addrs[i], uneven = h.Addr, uneven || weight(h) != weight(hops[0])
 	}
 	r := NewRoute(locality.ByGateway, addrs)
-	r.port = hops[0].Gateway.Port
+	r.port, r.closed = hops[0].Gateway.Port, closed
 	for first := 0; uneven && first < len(hops); {
 		last := first + 1
 		for last < len(hops) && hops[last].Gateway == hops[first].Gateway {

@@ -165,17 +165,14 @@ func gatewayState(c locality.Candidate) string {
 	return "-"
 }
 
+// addressLabels name the addresses in a line, unless they are a gateway's.
+var addressLabels = map[locality.Reach]string{
+	locality.ByService: "address", locality.NoAddress: "address", locality.ByEndpoint: "endpoints", locality.ByTunnel: "tunnel",
+}
+
 // formatLine returns the human-readable line, dropping addresses until it fits MaxLine. tunnel has the addresses or relays of one.
 func formatLine(c locality.Candidate, v locality.Verdict, r *Route, tunnel []string, x *Explained) string {
-	via := "gateway"
-	switch r.Reach {
-	case locality.ByService, locality.NoAddress:
-		via = "address"
-	case locality.ByEndpoint:
-		via = "endpoints"
-	case locality.ByTunnel:
-		via = "tunnel"
-	}
+	via := cmp.Or(addressLabels[r.Reach], "gateway")
 	start := fmt.Sprintf("%s: %s ready=%d/%d %s=", c.Cluster, v.Standing(), c.Ready, c.Total, via)
 	end := fmt.Sprintf(" up=%s rtt=%s age=%s rule=%q", x.Gateway, locality.RoundTrip(c.RTT), x.Age, x.Rule)
 	all := tunnel

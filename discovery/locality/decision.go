@@ -16,6 +16,7 @@
 package locality
 
 import (
+	"cmp"
 	"time"
 
 	"github.com/isthmus-dns/isthmus/discovery"
@@ -169,6 +170,10 @@ func (d *decision) assignTiers() {
 	}
 }
 
+var unreachableReasons = map[Reach]Reason{
+	NoGateway: ReasonNoGateway, Unresolved: ReasonUnresolved, NoHost: ReasonNoHost, Refused: ReasonRefused, NoTunnel: ReasonNoTunnel,
+}
+
 // unusableReason returns why a candidate is ineligible regardless of other candidates, or ReasonNone.
 func (c *Candidate) unusableReason() Reason {
 	switch {
@@ -176,18 +181,8 @@ func (c *Candidate) unusableReason() Reason {
 		return ReasonDrained
 	case c.Ready == 0:
 		return ReasonNoReady
-	case c.Reach == NoGateway:
-		return ReasonNoGateway
-	case c.Reach == Unresolved:
-		return ReasonUnresolved
-	case c.Reach == NoHost:
-		return ReasonNoHost
-	case c.Reach == Refused:
-		return ReasonRefused
-	case c.Reach == NoTunnel:
-		return ReasonNoTunnel
 	case !c.Reach.OK():
-		return ReasonNoAddress
+		return cmp.Or(unreachableReasons[c.Reach], ReasonNoAddress)
 	}
 	return ReasonNone
 }

@@ -4,6 +4,7 @@ import (
 	"encoding/binary"
 	"math"
 	"net/netip"
+	"sort"
 )
 
 // Plan is the routing decision for one service and one viewer. It is immutable. The zero Plan has no candidates.
@@ -30,16 +31,7 @@ func (p *Plan) Pick(r uint64) int {
 	if len(p.chosen) == 0 {
 		return -1
 	}
-	lo, hi := 0, len(p.bounds)
-	for lo < hi {
-		mid := (lo + hi) / 2
-		if r < p.bounds[mid] {
-			hi = mid
-		} else {
-			lo = mid + 1
-		}
-	}
-	return p.chosen[lo]
+	return p.chosen[sort.Search(len(p.bounds), func(i int) bool { return r < p.bounds[i] })]
 }
 
 // assignRanges gives each chosen candidate a range of 64-bit numbers in proportion to its share.

@@ -1,6 +1,7 @@
 package locality
 
 import (
+	"cmp"
 	"fmt"
 	"strconv"
 	"time"
@@ -114,44 +115,21 @@ var bandTexts = [Bands + 1]string{
 	"round trip 256ms to 512ms", "round trip above 512ms",
 }
 
+// The names of paths and states in explanations.
+var (
+	reachNames     = map[Reach]string{ByService: "service", ByEndpoint: "endpoint", ByGateway: "gateway", ByTunnel: "tunnel"}
+	gatewayNames   = map[Gateway]string{GatewayUp: "up", GatewayPartly: "partly", GatewayDown: "down"}
+	freshnessNames = map[Freshness]string{Silent: "silent", Frozen: "frozen"}
+)
+
 // String returns the path's name in explanations.
-func (r Reach) String() string {
-	switch r {
-	case ByService:
-		return "service"
-	case ByEndpoint:
-		return "endpoint"
-	case ByGateway:
-		return "gateway"
-	case ByTunnel:
-		return "tunnel"
-	}
-	return "none"
-}
+func (r Reach) String() string { return cmp.Or(reachNames[r], "none") }
 
 // String returns the state's name in explanations.
-func (g Gateway) String() string {
-	switch g {
-	case GatewayUp:
-		return "up"
-	case GatewayPartly:
-		return "partly"
-	case GatewayDown:
-		return "down"
-	}
-	return "unknown"
-}
+func (g Gateway) String() string { return cmp.Or(gatewayNames[g], "unknown") }
 
 // String returns the state's name in explanations.
-func (f Freshness) String() string {
-	switch f {
-	case Silent:
-		return "silent"
-	case Frozen:
-		return "frozen"
-	}
-	return "fresh"
-}
+func (f Freshness) String() string { return cmp.Or(freshnessNames[f], "fresh") }
 
 // RoundTrip returns a time as text, "-" if it was not measured. It is always in milliseconds,
 // because dig does not show the µ of a TXT record.

@@ -197,8 +197,8 @@ type Verdict struct {
 func (p *Plan) setVerdicts(d *decision) {
 	nearest := slices.IndexFunc(d.groups, func(g group) bool { return g.load > 0 })
 	for i := range p.Verdicts {
-		if !d.admits(i) && d.placements[i].admission != partlyUp { // SRV records point to the ports that are up
-			p.Verdicts[i] = Verdict{Tier: TierOut, Band: p.Verdicts[i].Band, Reason: d.placements[i].outReason()}
+		if at := &d.placements[i]; !d.admits(i) && at.admission != partlyUp { // SRV records point to the ports that are up
+			p.Verdicts[i] = Verdict{Tier: TierOut, Band: p.Verdicts[i].Band, Reason: cmp.Or(at.unusable, outReasons[at.admission])}
 			continue
 		}
 		d.setVerdict(i, nearest)
@@ -214,20 +214,8 @@ func (p *Plan) setVerdicts(d *decision) {
 	p.assignRanges(d)
 }
 
-// outReason returns why a candidate is out.
-func (at *placement) outReason() Reason {
-	switch at.admission {
-	case unchecked:
-		return ReasonUnchecked
-	case drained:
-		return ReasonDrained
-	case gatewayDown:
-		return ReasonDown
-	case lastResort:
-		return ReasonDownSilent
-	}
-	return at.unusable
-}
+// outReasons has why a usable candidate is out, by its eligibility level.
+var outReasons = [never + 1]Reason{unchecked: ReasonUnchecked, drained: ReasonDrained, gatewayDown: ReasonDown, lastResort: ReasonDownSilent}
 
 // setVerdict fills in the verdict of an eligible candidate. nearest is the first group with a load.
 func (d *decision) setVerdict(i, nearest int) {

@@ -1,6 +1,7 @@
 package locality
 
 import (
+	"math/bits"
 	"slices"
 	"time"
 
@@ -86,7 +87,7 @@ func (l *tierOrder) priority(c *Candidate, band Band) int {
 		return l.first(TierOwn)
 	}
 	if band == NoBand {
-		band = likelyBand(near)
+		band = likelyBands[near]
 	}
 	at := l.first(TierOther)
 	if l.latency && band != NoBand {
@@ -152,26 +153,13 @@ func NextBand(previous Band, rtt time.Duration) Band {
 			return previous
 		}
 	}
-	for b := Band(1); b < Bands; b++ {
-		if rtt < bandEnd(b) {
-			return b
-		}
-	}
-	return Bands
+	return min(Band(1+bits.Len64(uint64(rtt/bandUnit))), Bands)
 }
 
 // bandEnd returns the first time above a band.
 func bandEnd(b Band) time.Duration { return bandUnit << (b - 1) }
 
-// likelyBand returns the band of a candidate that was not measured, if it is in the viewer's
+// likelyBands has the band of a candidate that was not measured, if it is in the viewer's
 // zone or region. Otherwise it would come after a measured cluster on another continent. Clouds
 // promise less than 1 ms inside a zone and about 1 to 2 ms between the zones of a region.
-func likelyBand(near Tier) Band {
-	switch near {
-	case TierSubzone, TierZone:
-		return 1
-	case TierRegion:
-		return 3
-	}
-	return NoBand
-}
+var likelyBands = [Tiers]Band{TierSubzone: 1, TierZone: 1, TierRegion: 3}
