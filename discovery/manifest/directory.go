@@ -1,7 +1,6 @@
 package manifest
 
 import (
-	"bytes"
 	"cmp"
 	"context"
 	"encoding/json"
@@ -262,15 +261,13 @@ func (f *directory) describeReadError(root *os.Root, name string, err error) str
 }
 
 // marshalObjects returns objects as a manifest.
-func marshalObjects(objects []*object) []byte {
-	var out bytes.Buffer
+func marshalObjects(objects []*object) (out []byte) {
 	for _, o := range objects {
 		if text, err := json.Marshal(o.value); err == nil {
-			out.WriteString("---\n")
-			out.Write(append(text, '\n'))
+			out = fmt.Appendf(out, "---\n%s\n", text)
 		}
 	}
-	return out.Bytes()
+	return out
 }
 
 // reportProblems logs and reports errors and objects that have no effect.

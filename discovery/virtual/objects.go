@@ -99,15 +99,19 @@ func shortHash(text string) string {
 	return hex.EncodeToString(sum[:5])
 }
 
-func (p *Plan) newSlice(svc *corev1.Service, cluster, suffix string, family discoveryv1.AddressType) *discoveryv1.EndpointSlice {
-	slice := &discoveryv1.EndpointSlice{
+func emptySlice(namespace, name, service string, family discoveryv1.AddressType) *discoveryv1.EndpointSlice {
+	return &discoveryv1.EndpointSlice{
 		TypeMeta: metav1.TypeMeta{APIVersion: "discovery.k8s.io/v1", Kind: "EndpointSlice"},
 		ObjectMeta: metav1.ObjectMeta{
-			Namespace: svc.Namespace, Name: svc.Name + "-" + suffix,
-			Labels: map[string]string{discoveryv1.LabelServiceName: svc.Name, discoveryv1.LabelManagedBy: manager},
+			Namespace: namespace, Name: name,
+			Labels: map[string]string{discoveryv1.LabelServiceName: service, discoveryv1.LabelManagedBy: manager},
 		},
 		AddressType: family,
 	}
+}
+
+func (p *Plan) newSlice(svc *corev1.Service, cluster, suffix string, family discoveryv1.AddressType) *discoveryv1.EndpointSlice {
+	slice := emptySlice(svc.Namespace, svc.Name+"-"+suffix, svc.Name, family)
 	if p.imported != nil {
 		slice.Labels[mcsv1beta1.LabelServiceName], slice.Labels[mcsv1beta1.LabelSourceCluster] = p.imported.Name, cluster
 	}

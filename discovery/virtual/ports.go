@@ -9,7 +9,6 @@ import (
 
 	corev1 "k8s.io/api/core/v1"
 	discoveryv1 "k8s.io/api/discovery/v1"
-	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/discovery/export"
@@ -62,14 +61,7 @@ func (p IPs) Reservation(service discovery.Key, namespace string) Object {
 	if !v.standard || !v.viaTunnel() || len(v.numbers) == 0 {
 		return nil
 	}
-	slice := &discoveryv1.EndpointSlice{
-		TypeMeta: metav1.TypeMeta{APIVersion: "discovery.k8s.io/v1", Kind: "EndpointSlice"},
-		ObjectMeta: metav1.ObjectMeta{
-			Namespace: namespace, Name: "ports-" + Name(service),
-			Labels: map[string]string{discoveryv1.LabelServiceName: Reservations, discoveryv1.LabelManagedBy: manager},
-		},
-		AddressType: discoveryv1.AddressTypeIPv4,
-	}
+	slice := emptySlice(namespace, "ports-"+Name(service), Reservations, discoveryv1.AddressTypeIPv4)
 	for _, at := range v.plan.ports {
 		if n := v.numbers[at]; n != 0 {
 			slice.Ports = append(slice.Ports, discoveryv1.EndpointPort{Name: new(at.String()), Protocol: new(at.kubernetes()), Port: new(int32(n))})

@@ -17,8 +17,7 @@ import (
 // disagree about the service, the oldest export wins.
 func (p *Plan) Standard(e *discovery.Entry) *Plan {
 	out, first := *p, slices.MinFunc(e.Candidates, discovery.ByAge).Service
-	extra := first.Imported
-	extra = cmp.Or(extra, &discovery.Imported{})
+	extra := cmp.Or(first.Imported, &discovery.Imported{})
 	in := &mcsv1beta1.ServiceImport{
 		TypeMeta:   metav1.TypeMeta{APIVersion: mcsv1beta1.GroupVersion.String(), Kind: mcsv1beta1.ServiceImportKindName},
 		ObjectMeta: metav1.ObjectMeta{Namespace: first.Namespace, Name: first.Name, Labels: extra.Labels, Annotations: extra.Annotations},
