@@ -188,14 +188,10 @@ func ValidPattern(p string) error {
 		return errors.New("is empty")
 	case len(p) > discovery.MaxLabel:
 		return fmt.Errorf("has %d bytes, at most %d are allowed", len(p), discovery.MaxLabel)
-	case strings.ContainsFunc(p, invalidPatternRune):
+	case strings.Trim(p, "abcdefghijklmnopqrstuvwxyz0123456789-*") != "":
 		return errors.New("wants lower-case letters, digits, '-', and '*' for any text")
 	}
 	return nil
-}
-
-func invalidPatternRune(r rune) bool {
-	return (r < 'a' || r > 'z') && (r < '0' || r > '9') && r != '-' && r != '*'
 }
 
 func matchesAny(patterns []string, s string) bool {

@@ -72,8 +72,8 @@ func encodeClients(s *discovery.Service) (clusters, rules []string) {
 func EncodeService(s *discovery.Service) ([]byte, error) {
 	w := &wire.Service{
 		Namespace: s.Namespace, Name: s.Name, Kind: uint32(s.Kind),
-		ClusterIps: encodeAddrs(s.ClusterIPs), GatewaySet: s.GatewaySet,
-		Gateways: encodeGateways(s.Gateways), Weight: s.Weight, Aliases: s.Aliases,
+		ClusterIps: convert(s.ClusterIPs, netip.Addr.AsSlice), GatewaySet: s.GatewaySet,
+		Gateways: convert(s.Gateways, encodeGateway), Weight: s.Weight, Aliases: s.Aliases,
 		ClientAffinity: s.ClientAffinity, ExportedAt: s.ExportedAt, Drained: s.Drained,
 		Tunnel: s.Tunnel, ProxyProtocol: s.ProxyProtocol, Switching: s.Switching, CheckLocal: s.CheckLocal, Audit: s.Audit,
 	}
@@ -115,17 +115,17 @@ func HideEndpoints(value []byte) ([]byte, error) {
 func EncodeCluster(c *discovery.Cluster) ([]byte, error) {
 	w := &wire.Cluster{
 		Name: c.Name, Uid: c.UID, Network: c.Network, Locality: EncodeLocality(c.Locality),
-		PodCidrs: encodePrefixes(c.PodCIDRs), ServiceCidrs: encodePrefixes(c.ServiceCIDRs),
+		PodCidrs: convert(c.PodCIDRs, encodePrefix), ServiceCidrs: convert(c.ServiceCIDRs, encodePrefix),
 		Version: c.Version, Features: c.Features, Drained: c.Drained, CloseAt: c.CloseAt, Relay: c.Relay,
 	}
 	for _, r := range c.Via {
 		w.Via = append(w.Via, &wire.Relay{Cluster: r.Cluster, Address: r.Address})
 	}
 	if !c.Private() {
-		w.Tunnel = encodeGateways(c.Tunnel)
+		w.Tunnel = convert(c.Tunnel, encodeGateway)
 	}
 	for _, g := range c.GatewaySets {
-		w.GatewaySets = append(w.GatewaySets, &wire.GatewaySet{Name: g.Name, Gateways: encodeGateways(g.Gateways)})
+		w.GatewaySets = append(w.GatewaySets, &wire.GatewaySet{Name: g.Name, Gateways: convert(g.Gateways, encodeGateway)})
 	}
 	return deterministic.Marshal(w)
 }
@@ -149,32 +149,14 @@ func DecodeLocality(w *wire.Locality) discovery.Locality {
 	return discovery.Locality{Region: w.GetRegion(), Zone: w.GetZone(), Subzone: w.GetSubzone()}
 }
 
-func encodeGateways(gateways []discovery.Gateway) []*wire.Gateway {
-	var out []*wire.Gateway
-	for _, g := range gateways {
-		out = append(out, &wire.Gateway{
-			Addresses: encodeAddrs(g.Addresses), Hostname: g.Hostname, Port: uint32(g.Port),
-			Kind: uint32(g.Kind), Zone: g.Zone, Weight: g.Weight, Check: uint32(g.Check),
-		})
+func encodeGateway(g discovery.Gateway) *wire.Gateway {
+	return &wire.Gateway{
+		Addresses: convert(g.Addresses, netip.Addr.AsSlice), Hostname: g.Hostname, Port: uint32(g.Port),
+		Kind: uint32(g.Kind), Zone: g.Zone, Weight: g.Weight, Check: uint32(g.Check),
 	}
-	return out
 }
 
-func encodeAddrs(addrs []netip.Addr) [][]byte {
-	var out [][]byte
-	for _, a := range addrs {
-		out = append(out, a.AsSlice())
-	}
-	return out
-}
-
-func encodePrefixes(prefixes []netip.Prefix) [][]byte {
-	var out [][]byte
-	for _, p := range prefixes {
-		out = append(out, append(p.Addr().AsSlice(), byte(p.Bits())))
-	}
-	return out
-}
+func encodePrefix(p netip.Prefix) []byte { return append(p.Addr().AsSlice(), byte(p.Bits())) }
 
 // DecodeService decodes and checks a service's record. The record must be about the
 // service that its key names.
@@ -189,18 +171,18 @@ func DecodeService(key discovery.Key, value []byte) (*discovery.Service, error) 
 	d := &decoder{}
 	s := &discovery.Service{
 		Namespace: intern(w.Namespace), Name: w.Name, Kind: discovery.Kind(clampEnum(w.Kind)),
-		Ports: decodeList(d, w.Ports, (*decoder).servicePort), ClusterIPs: decodeList(d, w.ClusterIps, (*decoder).addr),
-		Counts: decodeList(d, w.Counts, (*decoder).count), Endpoints: decodeList(d, w.Endpoints, (*decoder).endpoint),
-		GatewaySet: intern(w.GatewaySet), Gateways: decodeList(d, w.Gateways, (*decoder).gateway),
+		Ports: convert(w.Ports, d.servicePort), ClusterIPs: convert(w.ClusterIps, d.addr),
+		Counts: convert(w.Counts, d.count), Endpoints: convert(w.Endpoints, d.endpoint),
+		GatewaySet: intern(w.GatewaySet), Gateways: convert(w.Gateways, d.gateway),
 		Weight: w.Weight, Aliases: w.Aliases, ClientAffinity: w.ClientAffinity, ExportedAt: w.ExportedAt, Drained: w.Drained,
-		Tunnel: w.Tunnel, Clients: decodeList(d, w.Clients, func(_ *decoder, c string) string { return intern(c) }),
+		Tunnel: w.Tunnel, Clients: convert(w.Clients, intern),
 		ProxyProtocol: w.ProxyProtocol, Switching: w.Switching, CheckLocal: w.CheckLocal, Audit: w.Audit,
 	}
 	if s.Tunnel {
 		s.GatewaySet, s.Gateways = "", nil
 	}
 	if len(w.DrainedCounts) > 0 {
-		s.Counts = decodeList(d, w.DrainedCounts, (*decoder).count)
+		s.Counts = convert(w.DrainedCounts, d.count)
 	}
 	if m := w.Imported; m != nil {
 		s.Imported = &discovery.Imported{
@@ -229,10 +211,10 @@ func DecodeCluster(name string, value []byte) (*discovery.Cluster, error) {
 	d := &decoder{}
 	c := &discovery.Cluster{
 		Name: w.Name, UID: w.Uid, Network: w.Network, Locality: DecodeLocality(w.Locality),
-		PodCIDRs: decodeList(d, w.PodCidrs, (*decoder).prefix), ServiceCIDRs: decodeList(d, w.ServiceCidrs, (*decoder).prefix),
-		GatewaySets: decodeList(d, w.GatewaySets, (*decoder).gatewaySet), Version: w.Version, Features: w.Features, Drained: w.Drained,
-		CloseAt: w.CloseAt, Tunnel: decodeList(d, w.Tunnel, (*decoder).gateway), Relay: w.Relay,
-		Via: decodeList(d, w.Via, func(_ *decoder, r *wire.Relay) discovery.Relay {
+		PodCIDRs: convert(w.PodCidrs, d.prefix), ServiceCIDRs: convert(w.ServiceCidrs, d.prefix),
+		GatewaySets: convert(w.GatewaySets, d.gatewaySet), Version: w.Version, Features: w.Features, Drained: w.Drained,
+		CloseAt: w.CloseAt, Tunnel: convert(w.Tunnel, d.gateway), Relay: w.Relay,
+		Via: convert(w.Via, func(r *wire.Relay) discovery.Relay {
 			return discovery.Relay{Cluster: r.GetCluster(), Address: r.GetAddress()}
 		}),
 	}
@@ -257,14 +239,14 @@ func DecodeCluster(name string, value []byte) (*discovery.Cluster, error) {
 // intern deduplicates a string. Most of 100,000 services share a few dozen namespaces, zones and port names.
 func intern(s string) string { return unique.Make(s).Value() }
 
-// decodeList decodes a list into one that has exactly the length it needs.
-func decodeList[W, T any](d *decoder, in []W, decode func(*decoder, W) T) []T {
+// convert encodes or decodes a list into one that has exactly the length it needs.
+func convert[From, To any](in []From, f func(From) To) []To {
 	if len(in) == 0 {
 		return nil
 	}
-	out := make([]T, len(in))
-	for i, w := range in {
-		out[i] = decode(d, w)
+	out := make([]To, len(in))
+	for i, v := range in {
+		out[i] = f(v)
 	}
 	return out
 }
@@ -320,7 +302,7 @@ func (d *decoder) endpoint(e *wire.Endpoint) discovery.Endpoint {
 }
 
 func (d *decoder) gatewaySet(g *wire.GatewaySet) discovery.GatewaySet {
-	return discovery.GatewaySet{Name: g.GetName(), Gateways: decodeList(d, g.GetGateways(), (*decoder).gateway)}
+	return discovery.GatewaySet{Name: g.GetName(), Gateways: convert(g.GetGateways(), d.gateway)}
 }
 
 func (d *decoder) gateway(g *wire.Gateway) discovery.Gateway {
@@ -328,7 +310,7 @@ func (d *decoder) gateway(g *wire.Gateway) discovery.Gateway {
 	// An unknown check becomes CheckNone, so the gateway stays usable. Refusing the record would remove all of the
 	// cluster's gateways.
 	return discovery.Gateway{
-		Addresses: decodeList(d, g.GetAddresses(), (*decoder).addr), Hostname: g.GetHostname(), Port: d.port(g.GetPort()),
+		Addresses: convert(g.GetAddresses(), d.addr), Hostname: g.GetHostname(), Port: d.port(g.GetPort()),
 		Kind: discovery.GatewayKind(clampEnum(g.GetKind())), Zone: g.GetZone(), Weight: g.GetWeight(), Check: check,
 	}
 }
