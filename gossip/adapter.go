@@ -189,11 +189,6 @@ type delegate struct {
 	until context.Context // memberlist keeps reporting deaths after shutdown
 }
 
-var (
-	_ memberlist.EventDelegate = (*delegate)(nil)
-	_ memberlist.AliveDelegate = (*delegate)(nil)
-)
-
 // NotifyJoin notes a new member.
 func (d *delegate) NotifyJoin(n *memberlist.Node) {
 	d.cfg.Logger.Info("member joined", "member", n.Name, "addr", nodeAddr(n).String())

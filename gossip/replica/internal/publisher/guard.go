@@ -42,12 +42,11 @@ type guard struct {
 	heldSince time.Time  // when the hold began; zero without one
 }
 
-// resetGuard begins a term. Another watcher may have published meanwhile, and what is lost is judged by what is
-// published.
-func (p *Publisher) resetGuard() {
+// resetGuard replaces the guard, which ends its hold.
+func (p *Publisher) resetGuard(g guard) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.guard = guard{}
+	p.guard = g
 	p.config.Held.Set(0)
 }
 
@@ -177,9 +176,6 @@ func (p *Publisher) release(confirmed []discovery.Key) {
 	_, have := p.config.Store.Get(p.cluster)
 	p.config.Store.Log.Info("removal of services is confirmed", "removed", len(keys))
 	rest := have.With(nil, keys)
-	p.mu.Lock()
-	p.guard = guard{before: rest, recent: rest, rotatedAt: time.Now()}
-	p.config.Held.Set(0)
-	p.mu.Unlock()
+	p.resetGuard(guard{before: rest, recent: rest, rotatedAt: time.Now()})
 	p.markAllPending()
 }

@@ -109,7 +109,7 @@ func (p *Publisher) runTerm(ctx context.Context, epochs Epochs) error {
 		return err
 	}
 	p.config.Store.Log.Info("publishing", "cluster", p.cluster, "epoch", epoch)
-	p.resetGuard()
+	p.resetGuard(guard{}) // another watcher may have published meanwhile, and what is lost is judged by what is published
 	if p.onTermStart != nil {
 		p.onTermStart()
 	}
@@ -119,7 +119,7 @@ func (p *Publisher) runTerm(ctx context.Context, epochs Epochs) error {
 	defer holds.Wait()
 	defer stop()
 	p.markAllPending()
-	if err := p.publish(&wire.Head{Epoch: epoch, Seq: 1}, p.takePending()); err != nil {
+	if err := p.publish(&wire.Head{Epoch: epoch, Seq: 1}); err != nil {
 		return err
 	}
 	p.epoch.Store(epoch)

@@ -194,27 +194,21 @@ func (p *Publisher) markAllPending() {
 	wake.Notify(p.wake)
 }
 
-func (p *Publisher) takePending() map[string]bool {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	keys := p.pending
-	p.pending, p.urgent = map[string]bool{}, false
-	return keys
-}
-
 // publishPending publishes what has changed. It fails if another leader has taken a new epoch.
 func (p *Publisher) publishPending(epoch uint64) error {
 	h, err := p.headOfEpoch(epoch)
 	if err != nil {
 		return err
 	}
-	return p.publish(&wire.Head{Epoch: h.Epoch, Seq: h.Seq + 1, Heartbeat: h.Heartbeat}, p.takePending())
+	return p.publish(&wire.Head{Epoch: h.Epoch, Seq: h.Seq + 1, Heartbeat: h.Heartbeat})
 }
 
-// changes returns how the named keys differ from what is published. It leaves out what must not go out yet.
-func (p *Publisher) changes(have *part.Part, keys map[string]bool) (changed []part.Item, removed []string) {
+// changes takes the pending keys, and returns how they differ from what is published. It leaves out what must not go out yet.
+func (p *Publisher) changes(have *part.Part) (changed []part.Item, removed []string) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
+	keys := p.pending
+	p.pending, p.urgent = map[string]bool{}, false
 	hold := p.holdLocked(have, keys, time.Now())
 	for key := range keys {
 		was, published := have.Get(key)
@@ -240,9 +234,9 @@ func (p *Publisher) changes(have *part.Part, keys map[string]bool) (changed []pa
 }
 
 // publish makes and spreads the next version, if anything did change. A new epoch is announced even without a change.
-func (p *Publisher) publish(w *wire.Head, keys map[string]bool) error {
+func (p *Publisher) publish(w *wire.Head) error {
 	_, have := p.config.Store.Get(p.cluster)
-	changed, removed := p.changes(have, keys)
+	changed, removed := p.changes(have)
 	if len(changed) == 0 && len(removed) == 0 && w.Seq > 1 {
 		return nil
 	}

@@ -206,10 +206,7 @@ func (p *Puller) pullWithRetry(cluster string, w *request) {
 		}
 		last := p.Source.Ended(a, applied, err)
 		pause, again := p.planRetry(cluster, w, tried, err, last)
-		if !again {
-			return
-		}
-		if !backoff.Sleep(w.ctx, max(pause, p.store.ThrottledFor(cluster))) {
+		if !again || !backoff.Sleep(w.ctx, max(pause, p.store.ThrottledFor(cluster))) {
 			return
 		}
 	}
