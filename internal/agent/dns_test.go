@@ -39,7 +39,7 @@ func start(t testing.TB, o Options) (stop func() error) {
 	t.Helper()
 	ctx, cancel := context.WithCancel(t.Context())
 	started, result := make(chan struct{}), make(chan error, 1)
-	o.Started = func([]string) { close(started) }
+	o.Started = func() { close(started) }
 	if o.Output == nil {
 		o.Output = new(logbuffer.Buffer)
 	}
@@ -108,7 +108,7 @@ func TestStopAtOnce(t *testing.T) {
 				begin := time.Now()
 				require.NoError(t, Run(ctx, Options{
 					File: corefile(t, ".:0 {\n  bind "+bind+"\n  whoami\n}\n"), Output: new(logbuffer.Buffer),
-					Started: func([]string) { cancel() },
+					Started: func() { cancel() },
 				}))
 				require.Less(t, time.Since(begin), stopTimeout/2)
 			}

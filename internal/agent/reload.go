@@ -5,7 +5,6 @@ import (
 	"errors"
 	"io"
 	"net"
-	"net/netip"
 	"slices"
 	"sync"
 	"time"
@@ -25,16 +24,6 @@ type reloadLock struct {
 	holder *caddy.Instance
 }
 
-// acquire locks mu, even if it returns an error: Caddy then reports a failed reload, which unlocks it.
-func (t *reloadLock) acquire(i *caddy.Instance, isCurrent func() bool) error {
-	t.mu.Lock()
-	t.holder = i
-	if !isCurrent() {
-		return errReplaced
-	}
-	return nil
-}
-
 // release unlocks mu if this instance's reload holds it.
 func (t *reloadLock) release(i *caddy.Instance) {
 	if t.holder == i {
@@ -50,12 +39,14 @@ func (t *reloadLock) release(i *caddy.Instance) {
 // that is stopped before it starts reading misses the stop and keeps serving, so a reload first waits until the old instance reads.
 func (s *server) setCurrent(i *caddy.Instance) {
 	i.OnRestart = slices.Insert(i.OnRestart, 0, func() error {
-		if err := s.reloading.acquire(i, func() bool { return s.current.Load() == i }); err != nil {
+		s.reloading.mu.Lock() // held even after an error: Caddy then reports a failed reload, which unlocks it
+		s.reloading.holder = i
+		if s.current.Load() != i {
 			// Only the last hook may run, which unlocks mu. Those of the plugins
 			// would open again what the old instance has closed, such as the port of
 			// its health checks, and nothing would close it.
 			i.OnRestartFailed = i.OnRestartFailed[len(i.OnRestartFailed)-1:]
-			return err
+			return errReplaced
 		}
 		awaitServing(i)
 		return nil
@@ -104,7 +95,7 @@ func respondsToProbe(ctx context.Context, network string, to net.Addr) bool {
 	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
 	defer cancel()
 	var d net.Dialer
-	c, err := d.DialContext(ctx, network, dialAddress(to))
+	c, err := d.DialContext(ctx, network, to.String()) // for a socket at all addresses, net dials loopback
 	if err != nil {
 		<-ctx.Done() // so that the caller does not retry at once
 		return false
@@ -123,17 +114,4 @@ func respondsToProbe(ctx context.Context, network string, to net.Addr) bool {
 	reply := make([]byte, len(message))
 	_, err = io.ReadFull(c, reply)
 	return err == nil
-}
-
-// dialAddress returns an address for connections to a socket, which may be bound to all addresses.
-func dialAddress(a net.Addr) string {
-	address, err := netip.ParseAddrPort(a.String())
-	if err != nil || !address.Addr().IsUnspecified() {
-		return a.String()
-	}
-	loopback := netip.IPv6Loopback()
-	if address.Addr().Is4() {
-		loopback = netip.AddrFrom4([4]byte{127, 0, 0, 1})
-	}
-	return netip.AddrPortFrom(loopback, address.Port()).String()
 }

@@ -38,9 +38,8 @@ type Options struct {
 	// Reload reads the Corefile again at each value and keeps the sockets. If
 	// the new one has an error, it is logged and the old one stays. May be nil.
 	Reload <-chan os.Signal
-	// Started is called once, when all sockets are open, with the addresses
-	// as network and host:port. May be nil.
-	Started func(addresses []string)
+	// Started is called once, when all sockets are open. May be nil.
+	Started func()
 }
 
 // stopTimeout limits the wait for servers to stop. CoreDNS gives open connections 5 s.
@@ -95,12 +94,11 @@ func Run(ctx context.Context, o Options) error {
 	}
 	s.file.Store(&o.File)
 	defer s.file.Store(nil)
-	instance, err := caddy.Start(input)
-	if err != nil {
+	if _, err := caddy.Start(input); err != nil {
 		return locateError(input, err)
 	}
 	if o.Started != nil {
-		o.Started(addresses(instance))
+		o.Started()
 	}
 	for wake.Wait(ctx, o.Reload) {
 		s.reload()
@@ -116,9 +114,7 @@ func configure(o Options) {
 	caddy.PidFile = o.PidFile
 	dnsserver.Quiet = o.Quiet
 	dnsserver.Port = cmp.Or(o.Port, dnsserver.DefaultPort)
-	if o.Output == nil {
-		o.Output = os.Stdout
-	}
+	o.Output = cmp.Or[io.Writer](o.Output, os.Stdout)
 	if o.JSON {
 		_ = clog.Configure("json", o.Output) // only an unknown format fails
 		return
@@ -169,17 +165,4 @@ func (s *server) stop() error {
 		return fmt.Errorf("dns: stop: %w", err)
 	}
 	return nil
-}
-
-func addresses(instance *caddy.Instance) []string {
-	var all []string
-	for _, s := range instance.Servers() {
-		if a := s.LocalAddr(); a != nil {
-			all = append(all, "udp "+a.String())
-		}
-		if a := s.Addr(); a != nil {
-			all = append(all, "tcp "+a.String())
-		}
-	}
-	return all
 }
