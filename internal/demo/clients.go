@@ -46,21 +46,28 @@ func runClients(ctx context.Context, clusters []*cluster, wanted func() bool) er
 	return nil
 }
 
+// resolve returns the first address of a name in the cluster's DNS, or nil.
+func (c *cluster) resolve(ctx context.Context, name string) net.IP {
+	q := new(mdns.Msg).SetQuestion(name, mdns.TypeA)
+	r, _, err := (&mdns.Client{Timeout: time.Second}).ExchangeContext(ctx, q, fmt.Sprintf("127.0.0.1:%d", c.dns))
+	if err == nil && len(r.Answer) > 0 {
+		if a, ok := r.Answer[0].(*mdns.A); ok {
+			return a.A
+		}
+	}
+	return nil
+}
+
 // request resolves the service and sends one request. It returns the cluster that has responded, or "".
 func (c client) request(ctx context.Context) string {
 	ctx, cancel := context.WithTimeout(ctx, time.Second)
 	defer cancel()
-	q := new(mdns.Msg).SetQuestion(c.service+".production.global.", mdns.TypeA)
-	r, _, err := new(mdns.Client).ExchangeContext(ctx, q, fmt.Sprintf("127.0.0.1:%d", c.cluster.dns))
-	if err != nil || len(r.Answer) == 0 {
-		return ""
-	}
-	a, ok := r.Answer[0].(*mdns.A)
-	if !ok {
+	ip := c.cluster.resolve(ctx, c.service+".production.global.")
+	if ip == nil {
 		return ""
 	}
 	d := net.Dialer{LocalAddr: &net.TCPAddr{IP: net.ParseIP(c.address)}}
-	conn, err := d.DialContext(ctx, "tcp", a.A.String()+":8080")
+	conn, err := d.DialContext(ctx, "tcp", ip.String()+":8080")
 	if err != nil {
 		return ""
 	}

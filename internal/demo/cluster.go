@@ -21,6 +21,7 @@ type cluster struct {
 	tunnel   int  // port of its tunnel
 	http     int  // port of its watcher's page, metrics and API
 	net      int  // its addresses are 127.<net>.x.y
+	shift    int  // see newClusters
 	private  bool // it accepts no connections
 	relay    bool
 	switches switches
@@ -33,7 +34,7 @@ const maxShift = 250
 // addresses, so that several demos can run.
 func newClusters(shift int) (all []*cluster) {
 	for i, name := range []string{"west", "central", "east", "edge"} {
-		all = append(all, &cluster{name: name, dns: 1053 + i + shift, gossip: 7946 + i + shift, tunnel: 7646 + i + shift, http: 8081 + i + shift, net: 1 + i + shift})
+		all = append(all, &cluster{name: name, dns: 1053 + i + shift, gossip: 7946 + i + shift, tunnel: 7646 + i + shift, http: 8081 + i + shift, net: 1 + i + shift, shift: shift})
 	}
 	all[0].relay, all[2].relay = true, true
 	all[3].private, all[3].http = true, pagePort+1+shift
@@ -64,12 +65,7 @@ func (c *cluster) addresses() []string {
 
 // manifest puts the cluster's addresses into a manifest. The embedded ones are for a demo without shift.
 func (c *cluster) manifest(text string) string {
-	for i, unshifted := range newClusters(0) {
-		if c.name == unshifted.name {
-			return strings.ReplaceAll(text, fmt.Sprintf("127.%d.", i+1), fmt.Sprintf("127.%d.", c.net))
-		}
-	}
-	return text
+	return strings.ReplaceAll(text, fmt.Sprintf("127.%d.", c.net-c.shift), fmt.Sprintf("127.%d.", c.net))
 }
 
 // backend is the HTTP server of an address.

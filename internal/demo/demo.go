@@ -9,9 +9,8 @@ import (
 	"net"
 	"os"
 	"path/filepath"
+	"slices"
 	"time"
-
-	mdns "github.com/miekg/dns"
 
 	"github.com/isthmus-dns/isthmus/internal/agent"
 	"github.com/isthmus-dns/isthmus/internal/backoff"
@@ -137,23 +136,18 @@ func superviseWatcher(ctx context.Context, w *watcher.Watcher, c *cluster, o Opt
 		}()
 		err := w.Run(running)
 		stop()
-		if c.switches.all.Load() {
+		switch {
+		case c.switches.all.Load():
 			waitUntil(ctx, func() bool { return !c.switches.all.Load() })
-			if ctx.Err() != nil {
-				return nil
-			}
-			if w, err = newWatcher(c, o, log); err != nil {
-				return err
-			}
-			continue
-		}
-		if ctx.Err() != nil || !watcher.IsConfig(err) {
+		case ctx.Err() != nil || !watcher.IsConfig(err):
 			return err
+		default:
+			if !told {
+				fmt.Fprintf(o.Out, "The watcher of %s has stopped and is restarted every %v, the others keep running: %v\n", c.name, restartDelay, err)
+			}
+			backoff.Sleep(ctx, restartDelay)
 		}
-		if !told {
-			fmt.Fprintf(o.Out, "The watcher of %s has stopped and is restarted every %v, the others keep running: %v\n", c.name, restartDelay, err)
-		}
-		if !backoff.Sleep(ctx, restartDelay) {
+		if ctx.Err() != nil {
 			return nil
 		}
 		if w, err = newWatcher(c, o, log); err != nil {
@@ -213,23 +207,12 @@ func guide(ctx context.Context, o Options, clusters []*cluster) error {
 // waitForDNS waits until a cluster's DNS answers names of all clusters. It returns false if ctx
 // ends first.
 func waitForDNS(ctx context.Context, c *cluster, names []string) bool {
-	client := &mdns.Client{Timeout: time.Second}
-	addr := fmt.Sprintf("127.0.0.1:%d", c.dns)
-	for {
-		complete := true
-		for _, name := range names {
-			q := new(mdns.Msg)
-			q.SetQuestion(name, mdns.TypeA)
-			r, _, err := client.ExchangeContext(ctx, q, addr)
-			complete = complete && err == nil && len(r.Answer) > 0
-		}
-		if complete {
-			return true
-		}
+	for slices.ContainsFunc(names, func(name string) bool { return c.resolve(ctx, name) == nil }) {
 		if !backoff.Sleep(ctx, 50*time.Millisecond) {
 			return false
 		}
 	}
+	return true
 }
 
 const guideText = `Ready after %.1[1]f s. Clusters west, central and east answer DNS on ports %[5]d, %[6]d and %[7]d.

@@ -1,6 +1,7 @@
 package demo
 
 import (
+	"cmp"
 	"embed"
 	"errors"
 	"fmt"
@@ -43,7 +44,7 @@ func prepare(dir string, clusters []*cluster) error {
 		}
 		fmt.Fprintf(&corefile, corefileBlock, c.name, c.dns, c.gossip)
 	}
-	return writeOnce(corefilePath(dir), corefile.String())
+	return writeOnce(filepath.Join(dir, "Corefile"), corefile.String())
 }
 
 // present returns the clusters that a directory has, or all for a new one. Older releases had no private cluster.
@@ -58,8 +59,6 @@ func present(dir string, all []*cluster) []*cluster {
 }
 
 func configFile(dir string, c *cluster) string { return filepath.Join(dir, c.name+"-watcher.yaml") }
-
-func corefilePath(dir string) string { return filepath.Join(dir, "Corefile") }
 
 // watcherYAML returns a cluster's configuration.
 func watcherYAML(c *cluster, clusters []*cluster) string {
@@ -164,9 +163,6 @@ func writeOnce(path, text string) error {
 	if err != nil {
 		return err
 	}
-	if _, err := f.WriteString(text); err != nil {
-		f.Close()
-		return err
-	}
-	return f.Close()
+	_, err = f.WriteString(text)
+	return cmp.Or(err, f.Close())
 }
