@@ -54,11 +54,11 @@ func (q *query) serveApex() (*dns.Msg, result) {
 	return nil, resultNoData
 }
 
-// serveNameServer answers ns.dns.ZONE.
-func (q *query) serveNameServer() (*dns.Msg, result) {
+// serveRoute answers a name that has only the addresses of a route, such as ns.dns.ZONE. r chooses the first one.
+func (q *query) serveRoute(route *answer.Route, r uint64) (*dns.Msg, result) {
 	switch q.qtype {
 	case dns.TypeA, dns.TypeAAAA:
-		if m := q.addressReply(&q.server, 0); m != nil {
+		if m := q.addressReply(route, r); m != nil {
 			return m, resultAnswer
 		}
 	case dns.TypeANY:

@@ -44,7 +44,12 @@ func (p *Isthmus) Ready() bool { return p.link.ready() }
 
 // CacheBypassZones implements cache.ZoneBypasser. The cache plugin in the same server block must skip these zones,
 // because it would give all clients the same cluster.
-func (p *Isthmus) CacheBypassZones() []string { return p.zones.origins() }
+func (p *Isthmus) CacheBypassZones() (origins []string) {
+	for _, z := range p.zones {
+		origins = append(origins, z.origin)
+	}
+	return origins
+}
 
 // Answers reports whether a name (lower case, fully qualified) resolves from the table alone within microseconds, so
 // that it can be served inline. In a large table, reverse and gateway names take 100 ms, and names with an underscore

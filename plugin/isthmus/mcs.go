@@ -179,10 +179,7 @@ func (q *query) serveMCSMembers(d *answer.Decision) (*dns.Msg, result) {
 		return q.serveAddresses(d, -1)
 	}
 	q.applyAffinity(d.All)
-	if m := q.addressReply(&all, q.random()); m != nil {
-		return m, resultAnswer
-	}
-	return nil, resultNoData
+	return q.serveRoute(&all, q.random())
 }
 
 // tunnelMembersRoute returns a route to the virtual IPs of the members that are reached through a tunnel.

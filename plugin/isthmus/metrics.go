@@ -70,9 +70,6 @@ func newMetrics(reg prometheus.Registerer, r *registry) *metrics {
 // selectedReasons is the number of reasons that a selected cluster can have.
 const selectedReasons = locality.ReasonLastResort + 1
 
-// count counts an answer of addresses.
-func (m *metrics) count(tier locality.Tier, reason locality.Reason) { m.answers[tier][reason].Inc() }
-
 const metricPrefix = plugin.Namespace + "_" + pluginName + "_"
 
 func newDesc(name, help string, labels ...string) *prometheus.Desc {

@@ -145,10 +145,8 @@ func (n name) unknown() name { return name{namespace: n.namespace, key: n.key} }
 
 // cutLast splits off the last label.
 func cutLast(s string) (head, last string) {
-	if i := strings.LastIndexByte(s, '.'); i >= 0 {
-		return s[:i], s[i+1:]
-	}
-	return "", s
+	i := strings.LastIndexByte(s, '.')
+	return s[:max(i, 0)], s[i+1:]
 }
 
 // endsEscaped reports whether the dot after s is part of a label, as in "a\.pin". The

@@ -3,6 +3,7 @@ package isthmus
 import (
 	"errors"
 	"fmt"
+	"maps"
 	"net"
 	"os"
 	"path/filepath"
@@ -93,12 +94,7 @@ func parse(c *caddy.Controller) (*stanza, error) {
 		args := c.RemainingArgs()
 		switch {
 		case !known:
-			names := make([]string, 0, len(properties))
-			for name := range properties {
-				names = append(names, name)
-			}
-			slices.Sort(names)
-			return nil, c.Errf("unknown property %q, %s", name, suggest.Instead(name, names))
+			return nil, c.Errf("unknown property %q, %s", name, suggest.Instead(name, slices.Sorted(maps.Keys(properties))))
 		case seen[name] && !slices.Contains(repeatable, name):
 			return nil, c.Errf("%s is specified twice: remove one", name)
 		case len(args) < p.min || len(args) > p.max:
@@ -190,28 +186,22 @@ func (s *stanza) setTTL(args []string) error {
 // setZones reads the zones, by default those of the server block. A server block for the root zone selects
 // defaultZone, so that the plugin never claims the whole DNS.
 func (s *stanza) setZones(args, block []string) error {
+	inherited := len(args) == 0
+	if inherited {
+		args = block
+	}
 	for _, arg := range args {
 		origins, err := originsOf(arg)
 		if err != nil {
 			return err
 		}
+		if inherited && origins[0] == "." {
+			origins = []string{defaultZone}
+		}
 		s.origins = append(s.origins, origins...)
 	}
 	if slices.Contains(s.origins, ".") {
 		return fmt.Errorf("the root zone is not supported: omit it to use %s", defaultZone)
-	}
-	if len(args) > 0 {
-		return nil
-	}
-	for _, key := range block {
-		origins, err := originsOf(key)
-		if err != nil {
-			return err
-		}
-		if origins[0] == "." {
-			origins = []string{defaultZone}
-		}
-		s.origins = append(s.origins, origins...)
 	}
 	return nil
 }

@@ -55,7 +55,7 @@ func (q *query) resolve() (*dns.Msg, result) {
 	case nameApex:
 		return q.serveApex()
 	case nameServer:
-		return q.serveNameServer()
+		return q.serveRoute(&q.server, 0)
 	case nameVersion:
 		return q.serveVersion()
 	}
@@ -70,9 +70,11 @@ func (q *query) resolve() (*dns.Msg, result) {
 			return q.serveService(n, e)
 		}
 	}
-	if n.namespace == labelGateway {
-		if m, res, found := q.serveGateway(n); found {
-			return m, res
+	// CLUSTER.gateway.ZONE has the addresses whose PTR records have that name. A service's name comes before it.
+	if n.namespace == labelGateway && n.kind == nameService && n.cluster == "" {
+		cluster, _ := cutLast(string(n.key))
+		if gateways, found := q.link.reverseNames().gateways[cluster]; found {
+			return q.serveRoute(&gateways, q.random())
 		}
 	}
 	full := q.name[:len(q.name)-1]
@@ -159,9 +161,9 @@ func (q *query) serveAddresses(d *answer.Decision, cluster int) (*dns.Msg, resul
 		return nil, q.emptyResult(d, cluster)
 	}
 	if named {
-		q.metrics.count(v.Tier, locality.ReasonNone)
+		q.metrics.answers[v.Tier][locality.ReasonNone].Inc()
 	} else {
-		q.metrics.count(v.Tier, v.Reason)
+		q.metrics.answers[v.Tier][v.Reason].Inc()
 	}
 	return m, resultAnswer
 }

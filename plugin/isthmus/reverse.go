@@ -2,6 +2,7 @@ package isthmus
 
 import (
 	"cmp"
+	"maps"
 	"net/netip"
 	"slices"
 	"strconv"
@@ -105,31 +106,28 @@ func (x *reverseNames) collect(table *discovery.Table) {
 			x.addGateways(gateways[c.Name], c.Name, set.Gateways)
 		}
 	}
-	table.Scan(func(e *discovery.Entry) bool {
-		for _, addr := range x.states.VirtualIPs(e.Key) {
-			x.names = append(x.names, addrName{addr.Unmap(), rankLocal, string(e.Key)})
+	addLocal := func(key discovery.Key, addrs []netip.Addr) {
+		for _, addr := range addrs {
+			x.names = append(x.names, addrName{addr.Unmap(), rankLocal, string(key)})
 		}
+	}
+	table.Scan(func(e *discovery.Entry) bool {
+		addLocal(e.Key, x.states.VirtualIPs(e.Key))
 		for key := range answer.Members(e) {
-			for _, addr := range x.states.VirtualIPs(key) {
-				x.names = append(x.names, addrName{addr.Unmap(), rankLocal, string(key)})
-			}
+			addLocal(key, x.states.VirtualIPs(key))
 		}
 		for _, c := range e.Candidates {
 			if c.Service.Tunnel {
 				key := answer.ClusterKey(c.Cluster, e.Key)
-				for _, addr := range x.states.VirtualIPs(key) {
-					x.names = append(x.names, addrName{addr.Unmap(), rankLocal, string(key)})
-				}
+				addLocal(key, x.states.VirtualIPs(key))
 			}
 			if gateways[c.Cluster] == nil {
 				continue // it came after we took the records
 			}
 			x.addGateways(gateways[c.Cluster], c.Cluster, c.Service.Gateways)
 			own := c.Cluster == x.viewer.Cluster
-			for _, addr := range c.Service.ClusterIPs {
-				if own {
-					x.names = append(x.names, addrName{addr.Unmap(), rankLocal, string(e.Key)})
-				}
+			if own {
+				addLocal(e.Key, c.Service.ClusterIPs)
 			}
 			if c.Service.Kind == discovery.KindHeadless && (own || paths.Classify(c).Kind == route.Direct) {
 				x.addHosts(e.Key, c, own, paths.Fit)
@@ -176,12 +174,7 @@ func (x *reverseNames) addGateways(known map[netip.Addr]bool, cluster string, ga
 // nameGateways names the addresses of a cluster's gateways, as many as one answer has: the
 // name of a PTR record has that address in turn.
 func (x *reverseNames) nameGateways(cluster string, known map[netip.Addr]bool, fit func(netip.Addr) bool) {
-	var addrs []netip.Addr
-	for addr := range known {
-		if fit(addr) {
-			addrs = append(addrs, addr)
-		}
-	}
+	addrs := slices.DeleteFunc(slices.Collect(maps.Keys(known)), func(addr netip.Addr) bool { return !fit(addr) })
 	if len(addrs) == 0 {
 		return
 	}
@@ -232,29 +225,6 @@ func (q *query) serveReverse() (*dns.Msg, result) {
 		return nil, resultNoData
 	}
 	return q.recordReply(rrs...)
-}
-
-// serveGateway answers CLUSTER.gateway.ZONE with the addresses whose PTR records have that name.
-// A service's name comes before it.
-func (q *query) serveGateway(n name) (m *dns.Msg, res result, found bool) {
-	if n.kind != nameService || n.cluster != "" {
-		return nil, 0, false
-	}
-	cluster, _ := cutLast(string(n.key))
-	gateways, found := q.link.reverseNames().gateways[cluster]
-	if !found {
-		return nil, 0, false
-	}
-	if q.qtype == dns.TypeANY {
-		m, res = q.serveANY()
-		return m, res, true
-	}
-	if q.qtype == dns.TypeA || q.qtype == dns.TypeAAAA {
-		if m = q.addressReply(&gateways, q.random()); m != nil {
-			return m, resultAnswer, true
-		}
-	}
-	return nil, resultNoData, true
 }
 
 // parseReverse reads the address of a reverse name (lower case, fully qualified), or the

@@ -100,10 +100,3 @@ func isSubdomain(origin, name string) bool {
 	// The byte before may be a dot that is part of a label ("a\.global.").
 	return i == 0 || name[i-1] == '.' && (strings.IndexByte(name, '\\') < 0 || dns.IsSubDomain(origin, name))
 }
-
-func (zs zones) origins() (origins []string) {
-	for _, z := range zs {
-		origins = append(origins, z.origin)
-	}
-	return origins
-}
