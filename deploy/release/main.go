@@ -152,16 +152,13 @@ func (r *release) build(p binary) error {
 
 // writeLicenses writes the licenses of all modules linked into the binaries.
 func writeLicenses(to string, programs []binary) error {
-	out, err := os.Create(to)
-	if err != nil {
-		return err
-	}
 	command := exec.Command("go", "run", "./deploy/release/licenses")
 	for _, p := range programs {
 		command.Args = append(command.Args, p.file)
 	}
-	command.Stdout, command.Stderr = out, os.Stderr
-	return errors.Join(command.Run(), out.Close())
+	command.Stderr = os.Stderr
+	text, err := command.Output()
+	return errors.Join(err, os.WriteFile(to, text, 0o644))
 }
 
 // notes returns what the CHANGELOG says about the version.

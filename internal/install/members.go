@@ -167,10 +167,7 @@ func (f *fleet) changeInstalled(ctx context.Context, c *cluster, change func(*cl
 	if !c.installed {
 		return nil
 	}
-	if err := f.checkVersion(c); err != nil {
-		return err
-	}
-	if err := f.checkImage(c); err != nil {
+	if err := cmp.Or(f.checkVersion(c), f.checkImage(c)); err != nil {
 		return err
 	}
 	change(c)

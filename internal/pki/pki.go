@@ -3,6 +3,7 @@
 package pki
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"io/fs"
@@ -28,9 +29,6 @@ const (
 
 // Dir is the path of a PKI directory.
 type Dir string
-
-// errExists is wrapped by Init's error if a root CA already exists.
-var errExists = errors.New("already exists")
 
 func (f Dir) path(name string) string { return filepath.Join(string(f), name) }
 
@@ -65,7 +63,7 @@ func (f Dir) Init(clusterset string, force bool) error {
 	}
 	for _, file := range []string{f.CAKey(), f.CA()} {
 		if _, err := os.Lstat(file); err == nil && !force {
-			return fmt.Errorf("%s %w: use it, or replace it with --force, which invalidates all certificates that it has issued", file, errExists)
+			return fmt.Errorf("%s already exists: use it, or replace it with --force, which invalidates all certificates that it has issued", file)
 		}
 	}
 	if err := atomicfile.Write(f.CAKey(), key, keyMode); err != nil {
@@ -121,12 +119,9 @@ func (f Dir) Clusterset() (string, error) {
 }
 
 func (f Dir) loadCA() (*trust.Authority, error) {
-	cert, err := os.ReadFile(f.CA())
-	if err != nil {
-		return nil, addMissingCAHint(err)
-	}
-	key, err := os.ReadFile(f.CAKey())
-	if err != nil {
+	cert, certErr := os.ReadFile(f.CA())
+	key, keyErr := os.ReadFile(f.CAKey())
+	if err := cmp.Or(certErr, keyErr); err != nil {
 		return nil, addMissingCAHint(err)
 	}
 	authority, err := trust.LoadAuthority(cert, key)

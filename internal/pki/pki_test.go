@@ -45,9 +45,9 @@ func TestInitKeepsExistingCA(t *testing.T) {
 	f := newDir(t)
 	before, err := os.ReadFile(f.CA())
 	require.NoError(t, err)
-	require.ErrorIs(t, f.Init("prod", false), errExists)
+	require.ErrorContains(t, f.Init("prod", false), "already exists")
 	require.NoError(t, os.Remove(f.CA())) // half of a root counts
-	require.ErrorIs(t, f.Init("prod", false), errExists)
+	require.ErrorContains(t, f.Init("prod", false), "already exists")
 	require.NoError(t, f.Init("prod", true))
 	after, err := os.ReadFile(f.CA())
 	require.NoError(t, err)

@@ -2,13 +2,13 @@ package dnsforward
 
 import (
 	"context"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"maps"
 	"path"
 	"regexp"
 	"slices"
+	"strconv"
 	"strings"
 	"time"
 
@@ -397,7 +397,7 @@ func (s *dnsServer) trialPod(old, config string) *corev1.Pod {
 func (e *Editor) reloadDNS(ctx context.Context, s *dnsServer) error {
 	now := time.Now().Format(time.RFC3339)
 	if !s.reloads {
-		return e.restart(ctx, s, map[string]any{"kubectl.kubernetes.io/restartedAt": now}) // as kubectl rollout restart
+		return e.restart(ctx, s, "kubectl.kubernetes.io/restartedAt", strconv.Quote(now)) // as kubectl rollout restart
 	}
 	pods := e.Client.CoreV1().Pods(metav1.NamespaceSystem)
 	list, err := pods.List(ctx, metav1.ListOptions{LabelSelector: s.selector})
@@ -420,12 +420,9 @@ func (e *Editor) reloadDNS(ctx context.Context, s *dnsServer) error {
 	return nil
 }
 
-// restart replaces the Pods of a DNS server by setting annotations of its template.
-func (e *Editor) restart(ctx context.Context, s *dnsServer, annotations map[string]any) error {
-	patch, err := json.Marshal(map[string]any{"spec": map[string]any{"template": map[string]any{"metadata": map[string]any{"annotations": annotations}}}})
-	if err != nil {
-		return err
-	}
+// restart replaces the Pods of a DNS server by setting an annotation of its template. The value is JSON.
+func (e *Editor) restart(ctx context.Context, s *dnsServer, annotation, value string) (err error) {
+	patch := fmt.Appendf(nil, `{"spec":{"template":{"metadata":{"annotations":{%q:%s}}}}}`, annotation, value)
 	options := metav1.PatchOptions{FieldManager: kubeclient.FieldManager}
 	if s.kind == "DaemonSet" {
 		_, err = e.Client.AppsV1().DaemonSets(metav1.NamespaceSystem).Patch(ctx, s.name, types.StrategicMergePatchType, patch, options)

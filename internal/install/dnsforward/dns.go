@@ -190,7 +190,7 @@ func (e *Editor) Remove(ctx context.Context) error {
 		}
 		const old = "isthmus.dev/forwards-to" // set by release 335541a
 		if _, found := s.template.Annotations[old]; found {
-			if err := e.restart(ctx, s, map[string]any{old: nil}); err != nil {
+			if err := e.restart(ctx, s, old, "null"); err != nil {
 				return err
 			}
 		}
