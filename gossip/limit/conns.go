@@ -47,12 +47,10 @@ func (c *Conns) Enter(conn net.Conn, from Source) (leave func() (evicted bool)) 
 		if wait == 0 {
 			return func() bool { return c.leave(e) }
 		}
-		late := time.NewTimer(wait)
 		select {
 		case <-c.left:
-		case <-late.C:
+		case <-time.After(wait):
 		}
-		late.Stop()
 	}
 }
 

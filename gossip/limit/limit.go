@@ -34,10 +34,7 @@ func prefixOf(a net.Addr, bits, bits6 int) Source {
 	if ip.Is6() {
 		bits = bits6
 	}
-	p, err := ip.Prefix(bits)
-	if err != nil {
-		return Source{}
-	}
+	p, _ := ip.Prefix(bits) // the length fits the family
 	return Source(p)
 }
 

@@ -3,9 +3,11 @@
 package lifecycle
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"time"
 )
 
@@ -26,36 +28,28 @@ const stopGrace = 10 * time.Second
 // It returns the error of the part that ended by itself, or nil if ctx ended.
 func Run(ctx context.Context, parts ...Part) error {
 	ended := make(chan error, len(parts))
-	running := make([]*running, 0, len(parts))
+	var stops []func() error
 	for _, p := range parts {
-		running = append(running, start(ctx, p, ended))
+		stops = append(stops, start(ctx, p, ended))
 	}
 	var err error
 	select {
 	case <-ctx.Done():
 	case err = <-ended:
 	}
-	for i := len(running) - 1; i >= 0; i-- {
-		if stopped := running[i].stop(); err == nil {
-			err = stopped
-		}
+	for _, stop := range slices.Backward(stops) {
+		err = cmp.Or(err, stop())
 	}
 	return err
 }
 
-type running struct {
-	part   Part
-	cancel context.CancelFunc
-	done   chan struct{}
-}
-
 // start runs a part with its own context. That does not end with the parent, because Run
 // stops the parts one after the other.
-func start(parent context.Context, p Part, ended chan<- error) *running {
+func start(parent context.Context, p Part, ended chan<- error) (stop func() error) {
 	ctx, cancel := context.WithCancel(context.WithoutCancel(parent))
-	r := &running{part: p, cancel: cancel, done: make(chan struct{})}
+	done := make(chan struct{})
 	go func() {
-		defer close(r.done)
+		defer close(done)
 		err := p.Run(ctx)
 		if ctx.Err() != nil {
 			return // it was told to
@@ -65,18 +59,13 @@ func start(parent context.Context, p Part, ended chan<- error) *running {
 		}
 		ended <- fmt.Errorf("%s: %w", p.Name, err)
 	}()
-	return r
-}
-
-func (r *running) stop() error {
-	r.cancel()
-	grace := r.part.Ending + stopGrace
-	timer := time.NewTimer(grace)
-	defer timer.Stop()
-	select {
-	case <-r.done:
-		return nil
-	case <-timer.C:
-		return fmt.Errorf("%s: did not stop within %v", r.part.Name, grace)
+	return func() error {
+		cancel()
+		select {
+		case <-done:
+			return nil
+		case <-time.After(p.Ending + stopGrace):
+			return fmt.Errorf("%s: did not stop within %v", p.Name, p.Ending+stopGrace)
+		}
 	}
 }

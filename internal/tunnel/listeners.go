@@ -66,8 +66,7 @@ var errPortTaken = errors.New("another process listens on this port")
 
 // run keeps the listeners in sync with the virtual IPs until ctx ends. The tunnel closes them after its handover.
 func (l *listeners) run(ctx context.Context) error {
-	tick := time.NewTicker(pollInterval)
-	defer tick.Stop()
+	tick := time.Tick(pollInterval)
 	var seen *discovery.GatewayStates
 	var updated time.Time
 	var tableChanged <-chan struct{}
@@ -92,7 +91,7 @@ func (l *listeners) run(ctx context.Context) error {
 			return nil
 		case <-tableChanged:
 			updated, tableChanged = time.Time{}, nil
-		case <-tick.C:
+		case <-tick:
 		}
 	}
 }
