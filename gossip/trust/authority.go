@@ -23,9 +23,6 @@ import (
 // rootLifetime is long, because replacing a root CA affects every cluster.
 const rootLifetime = 10 * 365 * 24 * time.Hour
 
-// backdate lets a new certificate be used by a machine whose clock is behind.
-const backdate = ledger.Backdate
-
 // Authority is the root CA of a clusterset, as used by "isthmus pki". SPIRE or cert-manager can replace it.
 type Authority struct {
 	clusterset string
@@ -52,7 +49,7 @@ func NewAuthority(clusterset string) (*Authority, error) {
 	template := &x509.Certificate{
 		// The key digest distinguishes two CAs of one clusterset in error messages.
 		Subject:               pkix.Name{Organization: []string{"Isthmus"}, CommonName: clusterset + " root " + hex.EncodeToString(sum[:4])},
-		NotBefore:             now.Add(-backdate),
+		NotBefore:             now.Add(-ledger.Backdate),
 		NotAfter:              now.Add(rootLifetime),
 		KeyUsage:              x509.KeyUsageCertSign | x509.KeyUsageCRLSign,
 		IsCA:                  true,
@@ -127,7 +124,7 @@ func (a *Authority) issue(id ID, lifetime time.Duration, units ...string) (certP
 	now := time.Now()
 	notBefore := now
 	if ledger.MayBackdate(a.cert.Subject) {
-		notBefore, units = now.Add(-backdate), append(units, ledger.BackdatedUnit)
+		notBefore, units = now.Add(-ledger.Backdate), append(units, ledger.BackdatedUnit)
 	}
 	template := &x509.Certificate{
 		Subject:               pkix.Name{CommonName: id.Cluster + " " + string(id.Role), OrganizationalUnit: units}, // package ledger reads both

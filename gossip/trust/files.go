@@ -55,7 +55,9 @@ func (f Files) load(clusterset string) (*material, error) {
 	for _, root := range roots {
 		bundle.AddX509Authority(root)
 	}
-	if err := verifyOwn(svid, bundle); err != nil {
+	// Peers check the dates: a wrong clock must not keep DNS from starting.
+	if err := verifyUndated(svid.Certificates, bundle); err != nil {
+		err = &RefusedError{Reason: ReasonWrongRoot, Peer: svid.ID.String(), Issuer: issuerOf(svid.Certificates), Trusted: rootsOf(bundle), Err: err}
 		return nil, fmt.Errorf("%s: %w; reissue it from a trusted CA, or add its CA to %s", f.Cert, err, f.CA)
 	}
 	return &material{svid: svid, bundle: bundle, signers: newSigners(bundle), expiring: expiringCertificate(svid.Certificates, bundle)}, nil
@@ -72,18 +74,6 @@ func expiringCertificate(chain []*x509.Certificate, bundle *x509bundle.Bundle) *
 		}
 	}
 	return cmp.Or(ends, chain[0])
-}
-
-// verifyOwn checks that our certificate chains to a trusted CA. It ignores dates, which peers check: a wrong clock must
-// not keep DNS from starting.
-func verifyOwn(svid *x509svid.SVID, bundle *x509bundle.Bundle) error {
-	if err := verifyUndated(svid.Certificates, bundle); err != nil {
-		return &RefusedError{
-			Reason: ReasonWrongRoot, Peer: svid.ID.String(),
-			Issuer: issuerOf(svid.Certificates), Trusted: rootsOf(bundle), Err: err,
-		}
-	}
-	return nil
 }
 
 func readCertificates(path, what string) ([]*x509.Certificate, error) {

@@ -121,8 +121,6 @@ func (i *Identity) setMaterial(m *material) {
 	i.changed.Notify()
 }
 
-var errPlaintext = errors.New("plaintext identity has no TLS configuration")
-
 // Role is what a certificate's holder may do.
 type Role string
 
@@ -171,8 +169,7 @@ func (id ID) uri() (spiffeid.ID, error) {
 	if err != nil {
 		return spiffeid.ID{}, fmt.Errorf("cluster %q: %w", id.Cluster, err)
 	}
-	_, err = parseID(s)
-	return s, err
+	return s, nil
 }
 
 // rotateInterval is how soon new files are seen. Kubernetes itself takes up to
@@ -222,7 +219,7 @@ func (i *Identity) Reload() error {
 	}
 	before := i.current.Load()
 	sameRoots := m.bundle.Equal(before.bundle)
-	if begins, now := m.svid.Certificates[0].NotBefore, time.Now(); now.Before(begins) && validAt(before.svid.Certificates[0], now) && verifyOwn(before.svid, m.bundle) == nil {
+	if begins, now := m.svid.Certificates[0].NotBefore, time.Now(); now.Before(begins) && validAt(before.svid.Certificates[0], now) && verifyUndated(before.svid.Certificates, m.bundle) == nil {
 		err = fmt.Errorf("%s: is not valid before %s, so the previous certificate stays active until then; check the clocks of this machine and the issuer",
 			i.files.Cert, begins.UTC().Format(time.RFC3339))
 		if m.svid, m.expiring = before.svid, expiringCertificate(before.svid.Certificates, m.bundle); sameRoots {

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/spiffe/go-spiffe/v2/bundle/x509bundle"
+	"github.com/spiffe/go-spiffe/v2/svid/x509svid"
 )
 
 // Reason is why a peer was refused, in one word. It is a metric's label.
@@ -58,23 +59,21 @@ func (e *RefusedError) Error() string {
 func (e *RefusedError) Unwrap() error { return e.Err }
 
 // newRefusedError classifies a verification error of package x509svid.
-func newRefusedError(peer string, certs []*x509.Certificate, bundle *x509bundle.Bundle, err error) *RefusedError {
-	r := &RefusedError{Reason: ReasonWrongRoot, Peer: peer, Issuer: issuerOf(certs), Trusted: rootsOf(bundle), Err: err}
+func newRefusedError(certs []*x509.Certificate, bundle *x509bundle.Bundle, err error) *RefusedError {
+	claimed, _ := x509svid.IDFromCert(certs[0]) // zero if it has none
+	r := &RefusedError{Reason: ReasonWrongRoot, Peer: claimed.String(), Issuer: issuerOf(certs), Trusted: rootsOf(bundle), Err: err}
 	var invalid x509.CertificateInvalidError
 	switch {
 	case errors.As(err, &invalid) && invalid.Reason == x509.Expired:
 		r.Reason, r.Err = ReasonExpired, invalid // without the prefixes of two libraries
-	case peer == "":
+	case claimed.IsZero():
 		r.Reason = ReasonNotSPIFFE
 	}
 	return r
 }
 
-// issuerOf returns the last issuer of a chain.
+// issuerOf returns the last issuer of a chain, which must not be empty.
 func issuerOf(certs []*x509.Certificate) string {
-	if len(certs) == 0 {
-		return ""
-	}
 	return certs[len(certs)-1].Issuer.String()
 }
 

@@ -48,17 +48,13 @@ var ErrBadSignature = errors.New("signature does not match")
 // Sign signs a message with the current key. The message must begin with a
 // string that says what it is, so that no signature serves two purposes.
 func (i *Identity) Sign(message []byte) (Signature, error) {
-	svid := i.current.Load().svid
-	digest, opts := digestFor(svid.PrivateKey.Public(), message)
-	sig, err := svid.PrivateKey.Sign(rand.Reader, digest, opts)
+	c := i.certificate()
+	digest, opts := digestFor(c.Leaf.PublicKey, message)
+	sig, err := c.PrivateKey.(crypto.Signer).Sign(rand.Reader, digest, opts)
 	if err != nil {
 		return Signature{}, fmt.Errorf("signature: %w", err)
 	}
-	s := Signature{KeyID: keyID(svid.Certificates[0].Raw), Sig: sig}
-	for _, cert := range svid.Certificates {
-		s.Chain = append(s.Chain, cert.Raw)
-	}
-	return s, nil
+	return Signature{KeyID: keyID(c.Leaf.Raw), Sig: sig, Chain: c.Certificate}, nil
 }
 
 // Verify checks a signature over a message and returns its signer. It ignores the
@@ -167,11 +163,11 @@ func (s *signers) verifyChain(key [keyIDLen]byte, chain [][]byte) (*Signer, erro
 	}
 	spiffe, err := x509svid.IDFromCert(certs[0])
 	if err != nil {
-		return nil, newRefusedError("", certs, s.bundle, err)
+		return nil, newRefusedError(certs, s.bundle, err)
 	}
 	if s.bundle != nil {
 		if err := verifyUndated(certs, s.bundle); err != nil {
-			return nil, newRefusedError(spiffe.String(), certs, s.bundle, err)
+			return nil, newRefusedError(certs, s.bundle, err)
 		}
 	}
 	id, err := parseID(spiffe)

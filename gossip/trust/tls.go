@@ -3,6 +3,7 @@ package trust
 import (
 	"crypto/tls"
 	"crypto/x509"
+	"errors"
 	"fmt"
 	"time"
 
@@ -31,7 +32,7 @@ func (i *Identity) Client(allow func(ID) error, serverName string, protos ...str
 
 func (i *Identity) config(allow func(ID) error, protos []string) *tls.Config {
 	if i.plaintext {
-		panic(errPlaintext)
+		panic(errors.New("plaintext identity has no TLS configuration"))
 	}
 	return &tls.Config{
 		MinVersion: tls.VersionTLS13,
@@ -57,13 +58,12 @@ func (i *Identity) verifyPeer(cs tls.ConnectionState, allow func(ID) error) erro
 		return &RefusedError{Reason: ReasonNoCertificate}
 	}
 	m := i.current.Load()
-	claimed := claimedID(cs.PeerCertificates[0])
 	spiffe, _, err := x509svid.Verify(cs.PeerCertificates, m.bundle)
 	if at := verifyTime(m.svid.Certificates[0], cs.PeerCertificates[0], time.Now()); err != nil && !at.IsZero() {
 		spiffe, _, err = x509svid.Verify(cs.PeerCertificates, m.bundle, x509svid.WithTime(at))
 	}
 	if err != nil {
-		r := newRefusedError(claimed, cs.PeerCertificates, m.bundle, err)
+		r := newRefusedError(cs.PeerCertificates, m.bundle, err)
 		if spiffe, err := x509svid.IDFromCert(cs.PeerCertificates[0]); err == nil && r.Reason == ReasonExpired && verifyUndated(cs.PeerCertificates, m.bundle) == nil {
 			r.Vouched, _ = parseID(spiffe)
 		}
@@ -74,7 +74,7 @@ func (i *Identity) verifyPeer(cs tls.ConnectionState, allow func(ID) error) erro
 		err = allow(id)
 	}
 	if err != nil {
-		return &RefusedError{Reason: ReasonWrongIdentity, Peer: claimed, Issuer: issuerOf(cs.PeerCertificates), Err: err}
+		return &RefusedError{Reason: ReasonWrongIdentity, Peer: spiffe.String(), Issuer: issuerOf(cs.PeerCertificates), Err: err}
 	}
 	if err := i.checkRevoked(id, cs.PeerCertificates); err != nil {
 		return err
@@ -104,7 +104,7 @@ func (i *Identity) Trusts(cs tls.ConnectionState) error {
 	}
 	m := i.current.Load()
 	if err := verifyUndated(cs.PeerCertificates, m.bundle); err != nil {
-		return newRefusedError(claimedID(cs.PeerCertificates[0]), cs.PeerCertificates, m.bundle, err)
+		return newRefusedError(cs.PeerCertificates, m.bundle, err)
 	}
 	id, err := PeerID(cs)
 	if err != nil {
@@ -126,28 +126,17 @@ func PeerID(cs tls.ConnectionState) (ID, error) {
 	return parseID(spiffe)
 }
 
-func claimedID(cert *x509.Certificate) string {
-	id, err := x509svid.IDFromCert(cert)
-	if err != nil {
-		return ""
-	}
-	return id.String()
-}
-
 // verifyTime returns another time for which to verify a peer's certificate that
 // is out of date now, or zero if there is none. A clock that is earlier than our
 // own certificate is certainly behind. Then the peer's is verified for the first
 // moment at which both are valid. A clock that is ahead gets no such tolerance: it
 // looks the same as a clusterset whose certificates have all expired.
 func verifyTime(own, peer *x509.Certificate, now time.Time) time.Time {
-	if !now.Before(own.NotBefore) {
-		return time.Time{}
-	}
 	both := own.NotBefore
 	if peer.NotBefore.After(both) {
 		both = peer.NotBefore
 	}
-	if !validAt(own, both) || !validAt(peer, both) {
+	if !now.Before(own.NotBefore) || !validAt(own, both) || !validAt(peer, both) {
 		return time.Time{}
 	}
 	return both
