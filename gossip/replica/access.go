@@ -67,11 +67,9 @@ func (r *Replica) IsMember(cluster string) bool {
 // runAccessSync persists access changes and sends them to agents, until ctx ends.
 func (r *Replica) runAccessSync(ctx context.Context) {
 	tick := time.Tick(pollInterval)
-	for {
+	r.updateAccess(ctx)
+	for wake.Wait(ctx, tick) {
 		r.updateAccess(ctx)
-		if !wake.Wait(ctx, tick) {
-			return
-		}
 	}
 }
 

@@ -73,7 +73,8 @@ func New(c Config) (*Subscriber, error) {
 		return nil, errors.New("subscriber: watchers, identity and table are required")
 	}
 	c.Logger = cmp.Or(c.Logger, slog.New(slog.DiscardHandler))
-	s := &Subscriber{config: c, log: c.Logger, dedupLog: lognews.Logger(c.Logger), tally: newTally()}
+	s := &Subscriber{config: c, log: c.Logger, dedupLog: lognews.Logger(c.Logger)}
+	s.tally = &tally{count: Tally{Refused: map[string]uint64{}, Pulls: map[string]uint64{}}, clusters: map[string]error{}}
 	s.store = store.New(store.Config{Identity: c.Identity, Limits: c.Limits, Table: c.Table, Log: s.log, FollowsWatcher: true, Refused: s.recordRefusal})
 	s.forget.Store(int64(store.DefaultForget))
 	s.puller = pull.New(s.store, watcherSource{s})

@@ -142,14 +142,13 @@ func (s *Subscriber) setMembers(w *wire.Members) {
 		own = v.Cluster
 	}
 	now, err := from.Apply(w, own)
+	s.pendingMembers = nil
 	switch {
 	case err != nil:
-		s.pendingMembers = nil
 		s.recordRefusal("", err)
 	case w.GetMore():
 		s.pendingMembers = now
 	default:
-		s.pendingMembers = nil
 		now.Replace(s.members.Swap(now), s.store)
 		s.dirty.Store(true)
 	}

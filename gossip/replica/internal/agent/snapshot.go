@@ -128,7 +128,7 @@ func (s *Subscriber) restoreParts(frames *bufio.Reader) error {
 			return m, nil
 		}
 		m := &wire.PullResponse{}
-		if end = frameOptions.UnmarshalFrom(frames, m); end != nil {
+		if end = (protodelim.UnmarshalOptions{MaxSize: maxFrame}).UnmarshalFrom(frames, m); end != nil {
 			return nil, end
 		}
 		if m.Head != nil {
@@ -164,8 +164,6 @@ func (s *Subscriber) restoreParts(frames *bufio.Reader) error {
 	return nil
 }
 
-var frameOptions = protodelim.UnmarshalOptions{MaxSize: maxFrame}
-
 // runSnapshotWriter writes the table when it has changed, not too often, and once more at the end.
 func (s *Subscriber) runSnapshotWriter(ctx context.Context) error {
 	var next time.Time
@@ -173,20 +171,15 @@ func (s *Subscriber) runSnapshotWriter(ctx context.Context) error {
 	for wake.Wait(ctx, tick) {
 		if !time.Now().Before(next) && s.dirty.Load() {
 			s.saveIfDirty()
-			next = time.Now().Add(s.snapshotInterval())
+			var size uint64
+			for _, h := range s.store.Heads() {
+				size += h.Bytes
+			}
+			next = time.Now().Add(max(minSnapshotInterval, time.Duration(size/snapshotRate)*time.Second))
 		}
 	}
 	s.saveIfDirty()
 	return nil
-}
-
-// snapshotInterval returns the least time between two copies.
-func (s *Subscriber) snapshotInterval() time.Duration {
-	var size uint64
-	for _, h := range s.store.Heads() {
-		size += h.Bytes
-	}
-	return max(minSnapshotInterval, time.Duration(size/snapshotRate)*time.Second)
 }
 
 // snapshotMu serializes snapshot writes: two subscribers may share a directory during a Corefile reload.

@@ -29,10 +29,6 @@ type tally struct {
 	clusters map[string]error // decode errors in this session; "" stands for heads without a cluster; guarded by mu
 }
 
-func newTally() *tally {
-	return &tally{count: Tally{Refused: map[string]uint64{}, Pulls: map[string]uint64{}}, clusters: map[string]error{}}
-}
-
 // Tally returns what was counted up to now. It is a copy.
 func (s *Subscriber) Tally() Tally {
 	t := s.tally

@@ -122,16 +122,7 @@ func gatewaysSince(g, old *discovery.GatewayStates) iter.Seq[*wire.GatewayStates
 	return func(yield func(*wire.GatewayStates) bool) {
 		m, size := &wire.GatewayStates{Whole: old == nil, Preliminary: g.Preliminary}, 0
 		old := cmp.Or(old, &discovery.GatewayStates{})
-		names := map[string]bool{}
-		for _, of := range []*discovery.GatewayStates{g, old} {
-			for cluster := range of.Clusters {
-				names[cluster] = true
-			}
-			for cluster := range of.Hosts {
-				names[cluster] = true
-			}
-		}
-		for cluster := range names {
+		for cluster := range union(maps.Keys(g.Clusters), maps.Keys(g.Hosts), maps.Keys(old.Clusters), maps.Keys(old.Hosts)) {
 			if maps.Equal(g.Clusters[cluster], old.Clusters[cluster]) && g.Hosts[cluster].Equal(old.Hosts[cluster]) {
 				continue
 			}
@@ -146,6 +137,17 @@ func gatewaysSince(g, old *discovery.GatewayStates) iter.Seq[*wire.GatewayStates
 		}
 		yield(m)
 	}
+}
+
+// union returns the set of all keys.
+func union[K comparable](all ...iter.Seq[K]) map[K]bool {
+	set := map[K]bool{}
+	for _, keys := range all {
+		for key := range keys {
+			set[key] = true
+		}
+	}
+	return set
 }
 
 func encodeGatewaysOf(cluster string, states map[discovery.GatewayAddress]discovery.GatewayState, hosts discovery.GatewayHosts) *wire.ClusterGateways {
@@ -247,16 +249,7 @@ func virtualIPsMessage(g, old *discovery.GatewayStates) *wire.StreamMessage {
 	if w.Whole {
 		old = &discovery.GatewayStates{}
 	}
-	services := map[discovery.Key]bool{}
-	for _, of := range []*discovery.GatewayStates{g, old} {
-		for service := range of.Virtual {
-			services[service] = true
-		}
-		for service := range of.Ports {
-			services[service] = true
-		}
-	}
-	for service := range services {
+	for service := range union(maps.Keys(g.Virtual), maps.Keys(g.Ports), maps.Keys(old.Virtual), maps.Keys(old.Ports)) {
 		addrs, ports := g.Virtual[service], g.Ports[service]
 		if slices.Equal(addrs, old.Virtual[service]) && slices.Equal(ports, old.Ports[service]) {
 			continue

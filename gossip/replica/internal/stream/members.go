@@ -127,20 +127,13 @@ func (m *Members) Encode() *wire.Members { return m.diff(nil) }
 func (m *Members) diff(was *Members) *wire.Members {
 	w := &wire.Members{Whole: was == nil}
 	was = cmp.Or(was, &Members{})
-	add := func(key discovery.Key, before, all []discovery.Endpoint) {
+	for key := range union(maps.Keys(m.byService), maps.Keys(was.byService)) {
+		before, all := was.byService[key], m.byService[key]
 		if len(all) > 0 && len(all) == len(before) && &all[0] == &before[0] { // most services keep their list
-			return
+			continue
 		}
 		if c := diffEndpoints(key, before, all); len(c.Changed)+len(c.Removed) > 0 {
 			w.Services = append(w.Services, c)
-		}
-	}
-	for key, all := range m.byService {
-		add(key, was.byService[key], all)
-	}
-	for key, before := range was.byService {
-		if m.byService[key] == nil {
-			add(key, before, nil)
 		}
 	}
 	return w

@@ -8,7 +8,6 @@ package stream
 import (
 	"context"
 	"errors"
-	"iter"
 	"log/slog"
 	"net"
 	"slices"
@@ -87,13 +86,11 @@ func New(c Config) *Service {
 // Changed returns a channel that is closed when View or Gateways has changed.
 func (s *Service) Changed() <-chan struct{} { return s.changed.Changed() }
 
-// maySubscribe allows the local cluster's agents and watchers.
-func maySubscribe(own, id trust.ID) bool { return id.Cluster == own.Cluster }
-
 // Subscribe implements the RPC.
 func (s *Service) Subscribe(req *wire.SubscribeRequest, stream grpc.ServerStreamingServer[wire.StreamMessage]) error {
 	ctx := stream.Context()
-	if _, err := rpc.Caller(ctx, s.Store.Identity, maySubscribe); err != nil {
+	isLocal := func(own, id trust.ID) bool { return id.Cluster == own.Cluster } // agents and watchers alike
+	if _, err := rpc.Caller(ctx, s.Store.Identity, isLocal); err != nil {
 		return err
 	}
 	from := limit.Source{}
@@ -109,7 +106,7 @@ func (s *Service) Subscribe(req *wire.SubscribeRequest, stream grpc.ServerStream
 	defer s.streams.Leave(from)
 	s.agents.Inc()
 	defer s.agents.Dec()
-	if err := stream.Send(viewerMessage(s.viewer())); err != nil {
+	if err := stream.Send(s.viewerMessage()); err != nil {
 		return err
 	}
 	if !s.WaitReady(ctx) {
@@ -149,10 +146,8 @@ func (s withoutLoopback) Send(m *wire.StreamMessage) error {
 func (s *Service) streamUpdates(stream grpc.ServerStreamingServer[wire.StreamMessage], batches bool) error {
 	read := s.updates.open()
 	defer s.updates.close()
-	for m := range s.initialMessages() {
-		if err := stream.Send(m); err != nil {
-			return err
-		}
+	if err := s.sendState(stream.Send); err != nil {
+		return err
 	}
 	for {
 		m, more, err := s.updates.next(read)
@@ -173,51 +168,49 @@ func (s *Service) streamUpdates(stream grpc.ServerStreamingServer[wire.StreamMes
 		if rest := batchDelayPerAgent * time.Duration(s.updates.readerCount()); rest > time.Millisecond {
 			time.Sleep(rest)
 		}
-		select {
-		case <-more:
-		case <-stream.Context().Done():
+		if !wake.Wait(stream.Context(), more) {
 			return context.Cause(stream.Context())
 		}
 	}
 }
 
-// initialMessages returns what agents have to know now: the view, the clusters that they must forget, the versions of all parts,
+// sendState sends what agents have to know now: the view, the clusters that they must forget, the versions of all parts,
 // the gateways, the members of headless services, and whether that is all.
-func (s *Service) initialMessages() iter.Seq[*wire.StreamMessage] {
-	return func(yield func(*wire.StreamMessage) bool) {
-		partial := !s.Complete() // read first: if it is false, the parts below are all
-		if !yield(viewerMessage(s.viewer())) {
-			return
-		}
-		for _, cluster := range s.Store.Forgotten() { // an agent may have them on its disk
-			if !yield(forgetMessage(cluster)) {
-				return
-			}
-		}
-		for _, h := range s.Store.Heads() {
-			if !yield(AnnouncementMessage(&wire.Announcement{Head: h.Bare()})) {
-				return
-			}
-		}
-		if g := s.gateways.Load(); g != nil {
-			for m := range gatewaysSince(g, nil) {
-				if !yield(gatewaysMessage(m)) {
-					return
-				}
-			}
-			if g.Virtual != nil && !yield(virtualIPsMessage(g, nil)) {
-				return
-			}
-		}
-		if m := s.members.Load(); m != nil {
-			for _, piece := range m.messages() {
-				if !yield(piece) {
-					return
-				}
-			}
-		}
-		yield(syncedMessage(partial))
+func (s *Service) sendState(send func(*wire.StreamMessage) error) error {
+	partial := !s.Complete() // read first: if it is false, the parts below are all
+	if err := send(s.viewerMessage()); err != nil {
+		return err
 	}
+	for _, cluster := range s.Store.Forgotten() { // an agent may have them on its disk
+		if err := send(forgetMessage(cluster)); err != nil {
+			return err
+		}
+	}
+	for _, h := range s.Store.Heads() {
+		if err := send(AnnouncementMessage(&wire.Announcement{Head: h.Bare()})); err != nil {
+			return err
+		}
+	}
+	if g := s.gateways.Load(); g != nil {
+		for m := range gatewaysSince(g, nil) {
+			if err := send(gatewaysMessage(m)); err != nil {
+				return err
+			}
+		}
+		if g.Virtual != nil {
+			if err := send(virtualIPsMessage(g, nil)); err != nil {
+				return err
+			}
+		}
+	}
+	if m := s.members.Load(); m != nil {
+		for _, piece := range m.messages() {
+			if err := send(piece); err != nil {
+				return err
+			}
+		}
+	}
+	return send(syncedMessage(partial))
 }
 
 // NotifyComplete notifies agents that the table has all known clusters.

@@ -128,10 +128,6 @@ func AnnouncementMessage(a *wire.Announcement) *wire.StreamMessage {
 	return &wire.StreamMessage{Body: &wire.StreamMessage_Announcement{Announcement: a}}
 }
 
-func viewerMessage(v *wire.Viewer) *wire.StreamMessage {
-	return &wire.StreamMessage{Body: &wire.StreamMessage_Viewer{Viewer: v}}
-}
-
 func gatewaysMessage(g *wire.GatewayStates) *wire.StreamMessage {
 	return &wire.StreamMessage{Body: &wire.StreamMessage_GatewayStates{GatewayStates: g}}
 }

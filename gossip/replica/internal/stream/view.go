@@ -16,11 +16,11 @@ import (
 // MaxRouting is the length of the longest routing policy, in bytes.
 const MaxRouting = 64 << 10
 
-// viewer returns the description of the local cluster for agents.
-func (s *Service) viewer() *wire.Viewer {
+// viewerMessage returns the description of the local cluster for agents.
+func (s *Service) viewerMessage() *wire.StreamMessage {
 	v := EncodeView(s.view.Load(), s.Store.Import(), s.Forget)
 	v.Access = EncodeAccess(s.Store.Identity.Ledger(), s.access.Load().GetMembers())
-	return v
+	return &wire.StreamMessage{Body: &wire.StreamMessage_Viewer{Viewer: v}}
 }
 
 // EncodeAccess returns a ledger, and the members of the clusterset that are not in the table.
@@ -49,7 +49,7 @@ func (s *Service) NotifyAccess() {
 func (s *Service) sendAccess(members []string) {
 	now := EncodeAccess(s.Store.Identity.Ledger(), members)
 	if before := s.access.Swap(now); !proto.Equal(before, now) {
-		s.updates.add(viewerMessage(s.viewer()))
+		s.updates.add(s.viewerMessage())
 	}
 }
 
@@ -69,7 +69,7 @@ func (s *Service) SetImport(im part.Import) error {
 	}
 	held := s.Store.Heads()
 	s.Store.SetImport(&im)
-	s.updates.add(viewerMessage(s.viewer()))
+	s.updates.add(s.viewerMessage())
 	for _, h := range held {
 		if !im.Accepts(h.Cluster) && !h.Retired && h.Cluster != s.cluster { // for agents that can't read the pattern
 			s.updates.add(forgetMessage(h.Cluster))
@@ -108,5 +108,5 @@ func (s *Service) SetView(v discovery.Viewer) {
 	}
 	s.view.Store(&v)
 	s.changed.Notify()
-	s.updates.add(viewerMessage(s.viewer()))
+	s.updates.add(s.viewerMessage())
 }
