@@ -35,15 +35,12 @@ const (
 // annotationPrefix is the prefix of all Isthmus annotations.
 const annotationPrefix = "isthmus.dev/"
 
-// annotation describes an Isthmus annotation. read parses it into a field of the record; it is nil for those that are parsed where they are
-// used.
-type annotation struct {
+// annotations lists all Isthmus annotations, in the order of docs/annotations.md. read parses one into a field of the record; it is nil
+// for those that are parsed where they are used.
+var annotations = []struct {
 	name string
 	read func(text string, out *discovery.Service, r *report)
-}
-
-// annotations lists all Isthmus annotations, in the order of docs/annotations.md.
-var annotations = []annotation{
+}{
 	{AnnotationExport, nil},
 	{AnnotationGateway, nil},
 	{AnnotationClients, readClients},

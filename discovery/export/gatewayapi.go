@@ -233,10 +233,8 @@ func (r *Route) Backends() []Object {
 
 // backend is the Service that a reference sends traffic to; false when it is of another kind or gets none.
 func (r *Route) backend(ref *BackendRef) (Object, bool) {
-	if deref(ref.Group, "") != "" || deref(ref.Kind, "Service") != "Service" || deref(ref.Weight, 1) == 0 {
-		return Object{}, false
-	}
-	return Object{deref(ref.Namespace, r.Namespace), ref.Name}, true
+	isService := deref(ref.Group, "") == "" && deref(ref.Kind, "Service") == "Service"
+	return Object{deref(ref.Namespace, r.Namespace), ref.Name}, isService && deref(ref.Weight, 1) != 0
 }
 
 // The values of Condition.Status that change behavior. The API server creates Gateways with Unknown, which stays if no controller writes

@@ -177,11 +177,8 @@ func (o *Options) parseServiceHost(host string) (Object, bool) {
 	host = strings.ToLower(strings.TrimSuffix(host, "."))
 	for _, zone := range o.zones() {
 		rest, ok := strings.CutSuffix(host, "."+zone)
-		if !ok {
-			continue
-		}
 		name, namespace, _ := strings.Cut(rest, ".")
-		if discovery.ValidLabel(name) == nil && discovery.ValidLabel(namespace) == nil {
+		if ok && discovery.ValidLabel(name) == nil && discovery.ValidLabel(namespace) == nil {
 			return Object{Namespace: namespace, Name: name}, true
 		}
 	}

@@ -61,7 +61,8 @@ func (in *serviceState) readPorts(kind discovery.Kind, r *report) []port {
 			converted.AppProtocol = app
 		}
 		if kind != discovery.KindClusterIP {
-			converted.Port.Port = in.targetPort(p)
+			// During a rollout, a named port can have two numbers. If no EndpointSlice has the port, it is the Service's.
+			converted.Port.Port = commonest(in.targetPorts(p), converted.number, cmp.Compare)
 		}
 		if kind == discovery.KindExternal && converted.Port.Port != converted.number {
 			r.problem("port %d: its endpoints listen on %d, and ports are not translated without a cluster IP: set port: %[2]d", p.Port, converted.Port.Port)
@@ -93,12 +94,6 @@ func (in *serviceState) targetPorts(p *corev1.ServicePort) map[uint16]int {
 		}
 	}
 	return counts
-}
-
-// targetPort returns the number on which most Pods serve a Service port: during a rollout, a named port can have two. On a tie the lower
-// one wins. If no EndpointSlice has the port, it is the Service's.
-func (in *serviceState) targetPort(p *corev1.ServicePort) uint16 {
-	return commonest(in.targetPorts(p), uint16(p.Port), cmp.Compare)
 }
 
 // portsMatchTargets reports whether Pods listen on the Service's port numbers. Only then can clients connect to them directly: an address
