@@ -10,11 +10,12 @@ import (
 	"sync"
 	"time"
 
+	"k8s.io/utils/ptr"
+
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/discovery/export"
 	"github.com/isthmus-dns/isthmus/discovery/kube"
 	"github.com/isthmus-dns/isthmus/discovery/locality"
-	"github.com/isthmus-dns/isthmus/discovery/probe"
 	"github.com/isthmus-dns/isthmus/gossip"
 	"github.com/isthmus-dns/isthmus/internal/config"
 	"github.com/isthmus-dns/isthmus/internal/finding"
@@ -32,10 +33,11 @@ func (w *Watcher) state() status.State {
 		Checks: w.gateways.prober.Snapshot(), Seeds: w.pool.Findings(), Replica: w.replica.Findings(),
 		Outdated: w.outdated(), Troubles: problems, Notes: notes, Conflicts: *w.conflicts.Load(), RoutedBy: w.view.ruleSource, Gaps: w.explainer.Gaps, NoVirtualIP: w.virtual.last().Missing, NoImports: w.virtual.last().Refused, VirtualIPs: c.Import.VirtualIPs, Exposes: c.Expose.Type != config.ExposeNone, MayExpose: w.client != nil,
 		DNS: w.dns.Findings(), Refused: w.transport.Findings(), Tunnels: w.virtual.tunnels(),
-		TakenPorts: w.virtual.takenPorts(), Pods: w.pods.State(), Reached: w.replica.Reached(), Unreachable: w.replica.Unreachable(),
+		TakenPorts: ptr.Deref(w.virtual.taken.Load(), nil), Pods: w.pods.State(), Reached: w.replica.Reached(), Unreachable: w.replica.Unreachable(),
 		RequireTunnel: w.config.Security.RequireTunnel, NetworkListed: c.Import.Accepted().Networks[c.Network] != nil,
 		Config: api.Config{
-			Loaded: last.at, Errors: last.errors, Restart: last.fields, Routing: w.view.brief(), Health: briefHealth(c.Health),
+			Loaded: last.at, Errors: last.errors, Restart: last.fields, Routing: w.view.brief(),
+			Health: fmt.Sprintf("every %s, timeout %s, down after %d, up after %d", c.Health.Interval, c.Health.Timeout, c.Health.Unhealthy, c.Health.Healthy),
 		},
 	}
 	if w.tunnel != nil {
@@ -143,8 +145,4 @@ func briefRouting(r locality.Routing) string {
 		return "default"
 	}
 	return strings.Join(parts, ", ")
-}
-
-func briefHealth(h probe.Health) string {
-	return fmt.Sprintf("every %s, timeout %s, down after %d, up after %d", h.Interval, h.Timeout, h.Unhealthy, h.Healthy)
 }

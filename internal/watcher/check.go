@@ -23,7 +23,7 @@ import (
 // Check validates the files that a configuration refers to. It opens no port or connection and writes no file. The error
 // has one line per problem. Notes, such as which manifests were read, go to out.
 func Check(c *config.Config, out io.Writer) error {
-	problems := []error{validateAdvertise(c), validateRecordSize(c)}
+	problems := validatePublishable(c)
 	id, err := loadIdentity(c)
 	switch {
 	case err != nil:
@@ -137,14 +137,6 @@ func listEncryption(out io.Writer, dir string, cluster *discovery.Cluster, servi
 	}
 }
 
-// validateAdvertise returns an error if remote clusters have no address for this one. They may join it even if it has no seeds.
-func validateAdvertise(c *config.Config) error {
-	if c.Gossip.Advertise == "" && c.Source.Kubernetes == nil && len(c.Via) == 0 {
-		return c.Problem("gossip.advertise", "is missing: add advertise: HOST:PORT, the address at which remote clusters reach this one")
-	}
-	return nil
-}
-
 // loadIdentity loads the watcher's certificate, which must name the cluster.
 func loadIdentity(c *config.Config) (*trust.Identity, error) {
 	own := trust.ID{Clusterset: c.Clusterset, Cluster: c.Cluster, Role: trust.Watcher}
@@ -161,12 +153,16 @@ func loadIdentity(c *config.Config) (*trust.Identity, error) {
 	return i, nil
 }
 
-// validateRecordSize returns an error if other clusters would refuse this cluster's record.
-func validateRecordSize(c *config.Config) error {
+// validatePublishable returns why remote clusters could not reach this one, or would refuse its record.
+func validatePublishable(c *config.Config) (problems []error) {
+	// They may join it even if it has no seeds.
+	if c.Gossip.Advertise == "" && c.Source.Kubernetes == nil && len(c.Via) == 0 {
+		problems = append(problems, c.Problem("gossip.advertise", "is missing: add advertise: HOST:PORT, the address at which remote clusters reach this one"))
+	}
 	record := c.Record()
 	record.GatewaySets = c.GatewaySets()
 	if err := part.Publishable(record); err != nil {
-		return c.Problem("gateways", "%v: name fewer gateways or addresses", err)
+		problems = append(problems, c.Problem("gateways", "%v: name fewer gateways or addresses", err))
 	}
-	return nil
+	return problems
 }

@@ -39,8 +39,6 @@ type peers struct {
 	siblingAddrs []string // the siblings' own addresses
 }
 
-var _ replica.Network = (*network)(nil)
-
 // Peers implements replica.Network. It is called for each message and there may be 3,000 peers, so the list is cached.
 func (n *network) Peers() []replica.Peer {
 	members := n.Members()

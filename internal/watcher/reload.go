@@ -25,17 +25,14 @@ const readEvery = 500 * time.Millisecond
 // reads give the same text, because editors may truncate a file before they write.
 func (w *Watcher) watchConfig(ctx context.Context) error {
 	type content struct{ text, problem string }
-	read := func() content {
-		text, err := config.Read(w.config.File())
-		if err != nil {
-			return content{problem: err.Error()}
-		}
-		return content{text: string(text)}
-	}
 	ticker := time.Tick(readEvery)
 	var before, applied content
 	for asked := false; ; {
-		now := read()
+		text, err := config.Read(w.config.File())
+		now := content{text: string(text)}
+		if err != nil {
+			now = content{problem: err.Error()}
+		}
 		if asked || now == before && now != applied {
 			applied = now
 			if now.problem != "" {
@@ -56,21 +53,16 @@ func (w *Watcher) watchConfig(ctx context.Context) error {
 	}
 }
 
-// apply parses and applies new contents of watcher.yaml. If they are invalid, nothing changes.
+// apply parses new contents of watcher.yaml, applies the fields that can change while the watcher runs, and reports those
+// that need a restart. If the contents are invalid, nothing changes.
 func (w *Watcher) apply(text string, asked bool) error {
 	next, err := config.Parse(w.config.File(), []byte(text))
 	if err == nil {
-		err = errors.Join(validateAdvertise(next), validateRecordSize(next))
+		err = errors.Join(validatePublishable(next)...)
 	}
 	if err != nil {
 		return err
 	}
-	return w.applyConfig(next, asked)
-}
-
-// applyConfig applies the fields that can change while the watcher runs, and reports those that
-// need a restart.
-func (w *Watcher) applyConfig(next *config.Config, asked bool) error {
 	before := w.live.Load()
 	change, now := before.ChangeTo(next), before.WithLive(next)
 	for _, name := range change.Live {
@@ -80,7 +72,8 @@ func (w *Watcher) applyConfig(next *config.Config, asked bool) error {
 	}
 	w.live.Store(now)
 	w.updateSettings()
-	w.reloads.recordSuccess(change.Restart)
+	w.reloads.total.WithLabelValues("ok").Inc()
+	w.reloads.setActive(change.Restart)
 	if len(change.Live) > 0 || asked {
 		w.log.Info("configuration reloaded", "event", "policy-changed", "file", w.config.File(), "changed", strings.Join(change.Live, ", "))
 	}
@@ -144,27 +137,23 @@ type reloaded struct {
 
 func newReloads(r prometheus.Registerer) *reloads {
 	f := promauto.With(r)
+	gauge := func(name, help string) prometheus.Gauge {
+		return f.NewGauge(prometheus.GaugeOpts{Name: name, Help: help})
+	}
 	m := &reloads{
-		successful: f.NewGauge(prometheus.GaugeOpts{
-			Name: "isthmus_config_last_reload_successful",
-			Help: "1 if the last reload of watcher.yaml succeeded; 0 if the file is invalid and an earlier version is active.",
-		}),
-		at: f.NewGauge(prometheus.GaugeOpts{
-			Name: "isthmus_config_last_reload_success_timestamp_seconds",
-			Help: "Time of the last successful load of watcher.yaml, in seconds since the Unix epoch.",
-		}),
-		restart: f.NewGauge(prometheus.GaugeOpts{
-			Name: "isthmus_config_restart_fields",
-			Help: "Number of changed fields in watcher.yaml that need a restart of the watcher.",
-		}),
+		successful: gauge("isthmus_config_last_reload_successful",
+			"1 if the last reload of watcher.yaml succeeded; 0 if the file is invalid and an earlier version is active."),
+		at: gauge("isthmus_config_last_reload_success_timestamp_seconds",
+			"Time of the last successful load of watcher.yaml, in seconds since the Unix epoch."),
+		restart: gauge("isthmus_config_restart_fields",
+			"Number of changed fields in watcher.yaml that need a restart of the watcher."),
 		total: f.NewCounterVec(prometheus.CounterOpts{
 			Name: "isthmus_config_reloads_total",
 			Help: "Times that watcher.yaml was read, at the start and when it had changed, by outcome: ok or error.",
 		}, []string{"outcome"}),
 	}
-	for _, outcome := range []string{"ok", "error"} {
-		m.total.WithLabelValues(outcome)
-	}
+	m.total.WithLabelValues("ok")
+	m.total.WithLabelValues("error")
 	m.setActive(nil)
 	return m
 }
@@ -178,11 +167,6 @@ func (m *reloads) setActive(restart []string) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	m.now = reloaded{at: now.UTC(), fields: slices.Clone(restart)}
-}
-
-func (m *reloads) recordSuccess(restart []string) {
-	m.total.WithLabelValues("ok").Inc()
-	m.setActive(restart)
 }
 
 func (m *reloads) recordFailure(wrong []string) {

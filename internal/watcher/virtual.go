@@ -133,11 +133,6 @@ func (v *virtualIPs) publish(addrs map[discovery.Key][]netip.Addr, ports map[dis
 	v.replica.LeadVirtualIPs(addrs, ports)
 }
 
-// takenPorts returns the virtual IPs that are withheld, each with its port that another process listens on.
-func (v *virtualIPs) takenPorts() map[discovery.Key]uint16 {
-	return ptr.Deref(v.taken.Load(), nil)
-}
-
 // existing returns the virtual IPs that Kubernetes has, nil if that is not known yet.
 func (v *virtualIPs) existing() map[discovery.Key]virtual.Existing {
 	existing := map[discovery.Key]virtual.Existing{}

@@ -120,7 +120,7 @@ func New(c *config.Config, o Options) (*Watcher, error) {
 
 // identify loads the watcher's certificate and derives its member name.
 func (w *Watcher) identify() error {
-	err := errors.Join(validateAdvertise(w.config), validateRecordSize(w.config))
+	err := errors.Join(validatePublishable(w.config)...)
 	if err != nil {
 		return err
 	}
@@ -204,6 +204,16 @@ func (w *Watcher) initRouting() (err error) {
 	w.explainer = answer.New(w.answerSource(), w.log)
 	w.virtual = &virtualIPs{table: w.table, replica: w.replica, decider: w.explainer, live: &w.live}
 	return nil
+}
+
+// registerFlag registers a gauge that is 1 while isSet.
+func (w *Watcher) registerFlag(name, help string, isSet func() bool) {
+	w.metrics.MustRegister(prometheus.NewGaugeFunc(prometheus.GaugeOpts{Name: name, Help: help}, func() float64 {
+		if isSet() {
+			return 1
+		}
+		return 0
+	}))
 }
 
 // answerSource is what the watcher knows of the clusterset.
