@@ -103,7 +103,7 @@ func resolve(t *testing.T, of *running) *resolver {
 		"global:%s {\n bind 127.0.0.1\n isthmus {\n watcher %s\n insecure\n clusterset prod\n locality west\n }\n}\n", port, of.gossip), 0o600))
 	started := make(chan struct{})
 	of.begin(func(ctx context.Context) error {
-		return agent.Run(ctx, agent.Options{File: corefile, Quiet: true, Output: io.Discard, Started: func([]string) { close(started) }})
+		return agent.Run(ctx, agent.Options{File: corefile, Quiet: true, Output: io.Discard, Started: func() { close(started) }})
 	})
 	select {
 	case <-started:
