@@ -1,0 +1,189 @@
+// Package account divides what a tunnel process has among clusters, services and clients, so that none of them can take it from the others.
+//
+// What can be refused is shared: see Take. Bytes that have arrived cannot be refused, so they are evicted: see Buffer. The package
+// knows no sockets or streams, only their owners.
+package account
+
+import (
+	"net/netip"
+	"sync"
+	"sync/atomic"
+)
+
+// Owner is who is charged. Each field may be unknown.
+type Owner struct {
+	Cluster string // of a remote client
+	Service string
+	Client  netip.Addr // as its cluster saw it. A hostile cluster can invent addresses, so clusters have a share too
+}
+
+// Resource is something that can be refused.
+type Resource uint8
+
+// The resources. Connections and flows count from their admission, so they include pending dials.
+const (
+	ConnectionsOut Resource = iota // of local clients
+	ConnectionsIn                  // to local servers
+	FlowsOut
+	FlowsIn
+	Files
+	Windows   // bytes by which receive windows have grown
+	Datagrams // bytes of UDP that wait for a link
+	resources
+)
+
+// Limit bounds a resource. Without PerService, one service has a share like a cluster.
+type Limit struct{ Total, PerService int }
+
+// Config is what an Account needs.
+type Config struct {
+	Limits [resources]Limit
+	// Memory bounds the bytes of all Buffers.
+	Memory int
+	// OnEvict is called with the owner that has most, when buffers are evicted.
+	OnEvict func(largest Owner, buffers int)
+}
+
+// Account is safe for concurrent use.
+type Account struct {
+	cfg      Config
+	buffered atomic.Int64
+
+	mu      sync.Mutex
+	used    map[key]int
+	buffers map[*Buffer]struct{}
+}
+
+// key is a counter. A zero field of the owner stands for the sum over that field.
+type key struct {
+	resource Resource
+	Owner
+}
+
+// New makes an empty Account.
+func New(cfg Config) *Account {
+	return &Account{cfg: cfg, used: map[key]int{}, buffers: map[*Buffer]struct{}{}}
+}
+
+// Scope says whose allowance is used up.
+type Scope int
+
+// The scopes, from the widest.
+const (
+	Granted Scope = iota
+	Process
+	Service
+	Cluster
+	Client
+)
+
+const (
+	// clientShare and groupShare are the part that a client, and a cluster or a service, may have of what the others leave.
+	clientShare, groupShare = 0.8, 0.9
+	// modestShare replaces groupShare for a client that holds less than a modestPart of its group. Otherwise the floods of its
+	// neighbours would shut it out as soon as those of others shrink the group's share.
+	modestShare, modestPart = 0.95, 0.01
+	// minShared is the smallest limit that is divided. A user who allows ten connections expects that one client gets them.
+	minShared = 65
+)
+
+// Take charges n units, or returns the scope that has no room for them. The shares nest, so that a client leaves a part of its
+// cluster's share to its neighbours, at both ends of a link.
+func (a *Account) Take(r Resource, o Owner, n int) Scope {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	limit := a.cfg.Limits[r]
+	room := limit.Total - a.used[key{resource: r}]
+	if room < n {
+		return Process
+	}
+	if o.Service != "" {
+		service, left := key{r, Owner{Service: o.Service}}, room
+		if limit.Total >= minShared {
+			left = share(room, a.used[service], max(a.partOf(service, key{r, o}), float64(limit.PerService)/float64(limit.Total)))
+		}
+		if limit.PerService > 0 {
+			left = min(left, limit.PerService-a.used[service])
+		}
+		if left < n {
+			return Service
+		}
+		if refused := a.checkShares(key{r, o}, left, n); refused != Granted && a.used[service]+left >= minShared {
+			return refused
+		}
+	}
+	if refused := a.checkShares(key{r, Owner{Cluster: o.Cluster, Client: o.Client}}, room, n); refused != Granted && limit.Total >= minShared {
+		return refused
+	}
+	a.add(r, o, n)
+	return Granted
+}
+
+// checkShares checks the share of a cluster in some room, and that of a client in the cluster's.
+func (a *Account) checkShares(k key, room, n int) Scope {
+	if k.Cluster != "" {
+		cluster := key{k.resource, Owner{Cluster: k.Cluster, Service: k.Service}}
+		if room = share(room, a.used[cluster], a.partOf(cluster, k)); room < n {
+			return Cluster
+		}
+	}
+	if k.Client.IsValid() && share(room, a.used[k], clientShare) < n {
+		return Client
+	}
+	return Granted
+}
+
+// partOf returns the part that a cluster or service may have when one of its clients asks.
+func (a *Account) partOf(group, client key) float64 {
+	if client.Client.IsValid() && float64(a.used[client]) < modestPart*float64(a.used[group]) {
+		return modestShare
+	}
+	return groupShare
+}
+
+// share returns how much more a holder may take, if it may have a part of what the others leave. The first unit is always allowed.
+func share(room, held int, part float64) int {
+	return max(int(part*float64(room+held)), min(room, 1)) - held
+}
+
+// Force charges what cannot be refused, such as a listener.
+func (a *Account) Force(r Resource, o Owner, n int) {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	a.add(r, o, n)
+}
+
+// Return gives back what was taken.
+func (a *Account) Return(r Resource, o Owner, n int) {
+	if n != 0 {
+		a.Force(r, o, -n)
+	}
+}
+
+func (a *Account) add(r Resource, o Owner, n int) {
+	count := func(o Owner) {
+		k := key{r, o}
+		if a.used[k] += n; a.used[k] == 0 {
+			delete(a.used, k)
+		}
+	}
+	for _, service := range []string{"", o.Service} {
+		count(Owner{Service: service})
+		if o.Cluster != "" {
+			count(Owner{Cluster: o.Cluster, Service: service})
+		}
+		if o.Client.IsValid() {
+			count(Owner{o.Cluster, service, o.Client})
+		}
+		if o.Service == "" {
+			break
+		}
+	}
+}
+
+// Used returns how much of a resource is in use.
+func (a *Account) Used(r Resource) int {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	return a.used[key{resource: r}]
+}
