@@ -29,6 +29,9 @@ func (g gate) Accept(cluster string, to proxy.Target) (proxy.Server, error) {
 	return all[0], nil
 }
 
+// Admit implements proxy.MemberGate.
+func (g gate) Admit(cluster string) error { return checkMember(g.members, cluster) }
+
 // export returns the local export that a member cluster asks for.
 func (g gate) export(cluster string, to proxy.Target) (*discovery.Service, error) {
 	viewer := g.Viewer()

@@ -94,8 +94,8 @@ func (s *schedule) bound(began time.Duration) time.Duration {
 func (e event) isOnPath(to string) bool { return e.cluster == to || e.cluster == hub && to == north }
 
 // excuses reports whether a fault may break a connection to a cluster that was open between two times. An outage only excuses those
-// that it has caught, unless they had nowhere else to go.
-func (e event) excuses(to string, began, ended time.Duration, hasAlternative bool) bool {
+// that it has caught, unless they had nowhere else to go. Then an open one survives.
+func (e event) excuses(to string, began, ended time.Duration, hasAlternative, survives bool) bool {
 	if !e.isOnPath(to) || ended < e.at {
 		return false
 	}
@@ -104,7 +104,7 @@ func (e event) excuses(to string, began, ended time.Duration, hasAlternative boo
 		if hasAlternative {
 			return began < e.at+failover
 		}
-		return began < e.end()+failover
+		return began < e.end()+failover && !(survives && e.isOutage())
 	case kill:
 		return began < e.at+time.Second
 	case restart: // the grace period ends
@@ -125,13 +125,13 @@ func (s *schedule) hasAlternative(to service, e event) bool {
 
 // expect checks the result of a well-behaved client's connection. Faults may excuse a failure, and other clients never do.
 func (w *world) expect(err error, c client, began time.Duration, servedBy string) {
-	candidates := c.service.clusters
+	candidates, survives := c.service.clusters, servedBy != "" && len(c.service.clusters) == 1 && len(w.faults) == 1
 	if servedBy != "" {
 		candidates = []string{servedBy}
 	}
 	for _, f := range w.faults {
 		if f.kind == revocation && c.cluster == f.cluster && w.now() >= f.at ||
-			slices.ContainsFunc(candidates, func(to string) bool { return f.excuses(to, began, w.now(), w.hasAlternative(c.service, f)) }) {
+			slices.ContainsFunc(candidates, func(to string) bool { return f.excuses(to, began, w.now(), w.hasAlternative(c.service, f), survives) }) {
 			return
 		}
 	}
@@ -162,14 +162,18 @@ func (w *world) checkBounds() {
 		if links, _ := w.replica(cluster, 0).host.Open(); links > maxLinks*(1+len(w.faults)) {
 			w.violated("bounds", "%s has %d links", cluster, links)
 		}
+		if buffered := w.replica(cluster, 0).gauge("isthmus_tunnel_buffered_bytes"); buffered > w.limits.Memory {
+			w.violated("bounds", "%s buffers %d bytes", cluster, buffered)
+		}
 	}
 }
 
 // checkLeaks checks what the tunnels hold after all clients have gone.
 func (w *world) checkLeaks() {
 	for _, r := range w.all {
-		if _, sockets := r.host.Open(); sockets > 0 || r.gauge("isthmus_tunnel_calls") > 0 {
-			w.violated("leak", "a tunnel of %s has %d sockets, and counts %d connections", r.cluster, sockets, r.gauge("isthmus_tunnel_calls"))
+		_, sockets := r.host.Open()
+		if open, buffered := r.gauge("isthmus_tunnel_calls"), r.gauge("isthmus_tunnel_buffered_bytes"); sockets > 0 || open > 0 || buffered != 0 {
+			w.violated("leak", "a tunnel of %s has %d sockets, and counts %d connections and %d bytes", r.cluster, sockets, open, buffered)
 		}
 	}
 }

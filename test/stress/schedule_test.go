@@ -83,9 +83,15 @@ func newSchedule(seed uint64) *schedule {
 		scale = 30
 	}
 	l.Calls, l.CallsPerService, l.Links, l.ServedPerService, l.Flows = 200*scale, 120*scale, 200*scale, 120*scale, 40*scale
-	l.IdleUDP = 10 * time.Second
-	for range 1 + r.IntN(4) {
-		s.clients = append(s.clients, newClientEvent(r, l.CallsPerService))
+	l.IdleUDP, l.Memory = 10*time.Second, 4<<20*scale
+	for floods, n := 0, 1+r.IntN(4); len(s.clients) < n; {
+		e := newClientEvent(r, l.CallsPerService)
+		if e.count >= l.CallsPerService {
+			if floods++; floods > 2 { // each leaves a fifth of what it found, which is nothing after three with these limits
+				continue
+			}
+		}
+		s.clients = append(s.clients, e)
 	}
 	for range r.IntN(3) {
 		s.faults = append(s.faults, newFault(r))

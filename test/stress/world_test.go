@@ -199,7 +199,7 @@ func (w *world) shutDown() {
 
 // gauge returns the sum of a metric.
 func (r *replica) gauge(name string) (sum int) {
-	families, _ := r.registry.Gather()
+	families, _ := r.registry.Gather() // partial results are still returned
 	for _, f := range families {
 		if f.GetName() == name {
 			for _, m := range f.Metric {

@@ -20,11 +20,12 @@ const (
 	RefusedLimit    = "limit"    // too many connections of all or of one cluster, or of strangers
 	RefusedTLS      = "tls"      // no TLS, or it broke off, or it took too long
 	RefusedProtocol = "protocol" // another protocol, or it was violated
+	RefusedMember   = "member"   // its cluster has not joined the clusterset, or was retired
 )
 
 // Accept does the TLS handshake, and then calls leave. It returns a link, or why the caller must close the connection. It returns
 // neither after a health check, or when a connection for Config.Relays has ended.
-func (set *Set) Accept(raw net.Conn, leave func() (evicted bool)) (_ *Link, reason string, _ error) {
+func (set *Set) Accept(raw net.Conn, relayed bool, leave func() (evicted bool)) (_ *Link, reason string, _ error) {
 	changed := set.Identity.Changed()
 	cfg := set.Identity.Server(set.checkClient, set.Protocols...)
 	cfg.DynamicRecordSizingDisabled = true // WriteRecords chooses the size
@@ -54,7 +55,7 @@ func (set *Set) Accept(raw net.Conn, leave func() (evicted bool)) (_ *Link, reas
 	case set.Relays != nil && protocol == set.Relays.Protocol():
 		set.Relays.Serve(set.Ended, conn, raw)
 	default:
-		return set.track(conn, "in", Peer{Cluster: id.Cluster}, changed), "", nil
+		return set.track(conn, "in", Peer{Cluster: id.Cluster}, relayed, changed), "", nil
 	}
 	return nil, "", nil
 }
@@ -77,12 +78,12 @@ func (set *Set) checkClient(id trust.ID) error {
 
 // Serve sends an accepted link of protocol 2 its verdict. Then it passes each stream to handle, which must not wait, until that
 // returns false or the link is closed. The context ends with the link.
-func (set *Set) Serve(l *Link, verdict Response, handle func(context.Context, Stream) bool) {
+func (set *Set) Serve(l *Link, verdict Response, handle func(context.Context, *Stream) bool) {
 	_ = l.SetWriteDeadline(time.Now().Add(FailoverTimeout))
 	if _, err := l.Write(verdict.Frame()); err != nil || verdict.Status != Accepted {
 		return
 	}
-	s, err := set.newSession(l, yamux.Server)
+	s, err := set.newSession(l, 0, yamux.Server)
 	if err != nil {
 		return
 	}
@@ -90,26 +91,29 @@ func (set *Set) Serve(l *Link, verdict Response, handle func(context.Context, St
 	defer cancel()
 	drain := sync.OnceFunc(func() { set.Spawn(func() { s.sendDrain(ctx) }) })
 	defer context.AfterFunc(set.Leaving, drain)()
-	set.Spawn(func() {
-		s.supervise(func() {
+	if !set.Spawn(func() {
+		s.supervise(func(moved int64) bool {
 			if s.IsStale() {
 				drain()
 			}
+			return moved >= bulkRate // the dialing end keeps the link alive, and only windows need the round-trip time here
 		})
-	})
+	}) {
+		s.shutDown()
+	}
 	for {
-		if stream, err := s.mux.AcceptStream(); err != nil || !handle(ctx, Stream{stream}) {
+		if stream, err := s.accept(); err != nil || !handle(ctx, stream) {
 			return
 		}
 	}
 }
 
 // ReadRequest reads the first message of a stream that the peer has opened.
-func (s Stream) ReadRequest() (Request, error) {
-	_ = s.stream.SetReadDeadline(time.Now().Add(deadAfter))
-	defer func() { _ = s.stream.SetReadDeadline(time.Time{}) }()
+func (s *Stream) ReadRequest() (Request, error) {
+	_ = s.raw.SetReadDeadline(time.Now().Add(deadAfter))
+	defer func() { _ = s.raw.SetReadDeadline(time.Time{}) }()
 	return readMessage(s, ParseRequest)
 }
 
 // Respond sends the response. If that fails, so does the next use of the stream.
-func (s Stream) Respond(r Response) { _, _ = s.stream.Write(r.Frame()) }
+func (s *Stream) Respond(r Response) { _, _ = s.Write(r.Frame()) }

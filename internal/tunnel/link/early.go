@@ -5,6 +5,7 @@ import (
 	"errors"
 	"io"
 	"os"
+	"sync/atomic"
 	"time"
 )
 
@@ -15,7 +16,7 @@ const maxEarly = 16 << 10
 // a round trip, and is kept for the next cluster in case this one refuses.
 type Early struct {
 	frames     []byte
-	bytes      int // of payload
+	bytes      atomic.Int64 // of payload
 	clientGone bool
 
 	client interface{ SetReadDeadline(time.Time) error } // interrupts from
@@ -24,9 +25,10 @@ type Early struct {
 
 // EarlyBytes returns early data with the start of b, which is at most 16 KiB. Len says how much.
 func EarlyBytes(b []byte) *Early {
-	e := &Early{bytes: min(len(b), maxEarly)}
-	if e.bytes > 0 {
-		e.frames = append(make(Chunk, HeaderSize), b[:e.bytes]...).Frame()
+	e := &Early{}
+	if b = b[:min(len(b), maxEarly)]; len(b) > 0 {
+		e.frames = append(make(Chunk, HeaderSize), b...).Frame()
+		e.bytes.Store(int64(len(b)))
 	}
 	return e
 }
@@ -37,7 +39,7 @@ func EarlyFrom(client interface{ SetReadDeadline(time.Time) error }, from Side) 
 }
 
 // Len returns how many bytes of the client it has.
-func (e *Early) Len() int { return e.bytes }
+func (e *Early) Len() int { return int(e.bytes.Load()) }
 
 // ClientGone reports whether the client has reset its connection.
 func (e *Early) ClientGone() bool { return e.clientGone }
@@ -62,7 +64,8 @@ func (e *Early) Forward(w io.Writer, gone func()) (stop func()) {
 				}
 				return
 			}
-			e.frames, e.bytes = append(e.frames, c.Frame()...), e.bytes+len(c.Payload())
+			e.frames = append(e.frames, c.Frame()...)
+			e.bytes.Add(int64(len(c.Payload())))
 			_, err = w.Write(c)
 			c.Release()
 			if err != nil {

@@ -6,6 +6,7 @@
 package link
 
 import (
+	"cmp"
 	"context"
 	"crypto/tls"
 	"errors"
@@ -16,12 +17,14 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/puzpuzpuz/xsync/v3"
 
 	"github.com/isthmus-dns/isthmus/gossip/trust"
+	"github.com/isthmus-dns/isthmus/internal/tunnel/account"
 )
 
 // The ALPN protocols of links. A process offers all that it speaks.
@@ -64,7 +67,7 @@ type Config struct {
 
 	HandshakeTimeout time.Duration // of an accepted link
 	MaxStreams       int           // that a peer may open on one link
-	WindowBytes      int           // by which the receive windows of all streams together may grow
+	Account          *account.Account
 
 	// Links drain when Leaving ends, and new ones are closed after Ended. Spawn starts a goroutine, unless Ended has ended.
 	Leaving, Ended context.Context
@@ -77,8 +80,7 @@ type Config struct {
 // Set is all links of a process, in both directions and both protocols.
 type Set struct {
 	Config
-	pools   *xsync.MapOf[string, *Pool] // by cluster
-	windows windowBudget
+	pools *xsync.MapOf[string, *Pool] // by cluster
 
 	mu    sync.Mutex
 	links map[*Link]struct{}
@@ -86,21 +88,23 @@ type Set struct {
 
 // NewSet makes a Set. It starts nothing: run KeepTrust, and call Maintain.
 func NewSet(cfg Config) *Set {
-	return &Set{Config: cfg, pools: xsync.NewMapOf[string, *Pool](), windows: windowBudget{limit: int64(cfg.WindowBytes)}, links: map[*Link]struct{}{}}
+	return &Set{Config: cfg, pools: xsync.NewMapOf[string, *Pool](), links: map[*Link]struct{}{}}
 }
 
 // Link is an authenticated connection between two tunnels, in either protocol.
 type Link struct {
 	*tls.Conn
 	Peer    Peer            // without an address at the accepting end
+	relayed bool            // it passes through a relay
+	retired atomic.Bool     // see RetireRelayed
 	changed <-chan struct{} // closed when our certificate or the revocations have changed since the handshake
 	expires time.Time       // when the first of both certificates does
 	untrack func()
 }
 
 // track registers a link until it is closed.
-func (set *Set) track(c *tls.Conn, direction string, peer Peer, changed <-chan struct{}) *Link {
-	l := &Link{Conn: c, Peer: peer, changed: changed, expires: set.Identity.NotAfter()}
+func (set *Set) track(c *tls.Conn, direction string, peer Peer, relayed bool, changed <-chan struct{}) *Link {
+	l := &Link{Conn: c, Peer: peer, relayed: relayed, changed: changed, expires: set.Identity.NotAfter()}
 	if theirs := c.ConnectionState().PeerCertificates[0].NotAfter; theirs.Before(l.expires) {
 		l.expires = theirs
 	}
@@ -136,7 +140,7 @@ func (l *Link) IsStale() bool {
 	case <-l.changed:
 		return true
 	default:
-		return time.Now().After(l.expires)
+		return l.retired.Load() || time.Now().After(l.expires)
 	}
 }
 
@@ -161,11 +165,11 @@ func (set *Set) Dial(ctx context.Context, peer Peer, protocols ...string) (*Link
 	if err := conn.HandshakeContext(ctx); err != nil {
 		_ = raw.Close()
 		if errors.Is(err, context.DeadlineExceeded) {
-			err = errors.New("TCP connects, but the TLS handshake hangs: check the path's MTU")
+			err = errors.New("TCP connects, but the TLS handshake hangs: check that the remote tunnel runs, and the path's MTU")
 		}
 		return nil, err
 	}
-	return set.track(conn, "out", peer, changed), nil
+	return set.track(conn, "out", peer, peer.Via != "" && peer.Via != peer.Cluster, changed), nil
 }
 
 func (set *Set) dialPeer(ctx context.Context, peer Peer) (net.Conn, error) {
@@ -224,6 +228,15 @@ func (set *Set) CutWhere(match func(cluster string) bool) {
 	for _, l := range set.all() {
 		if match(l.Peer.Cluster) {
 			_ = l.Close()
+		}
+	}
+}
+
+// RetireRelayed replaces the links that may pass through a relay. Those that were accepted do not know which relay is theirs.
+func (set *Set) RetireRelayed(relay string) {
+	for _, l := range set.all() {
+		if l.relayed && cmp.Or(l.Peer.Via, relay) == relay {
+			l.retired.Store(true)
 		}
 	}
 }

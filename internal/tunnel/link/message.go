@@ -89,6 +89,7 @@ type Response struct {
 	Reason     string
 	ServerDown bool
 	Denied     bool
+	Limited    bool
 }
 
 // Status is the result of a Request.
@@ -116,7 +117,7 @@ func (r Request) Frame() []byte {
 
 // Frame encodes the response.
 func (r Response) Frame() []byte {
-	return frameOf(&wire.Response{Result: uint32(r.Status), Reason: []byte(r.Reason[:min(len(r.Reason), maxMessage/2)]), ServerDown: r.ServerDown, Denied: r.Denied})
+	return frameOf(&wire.Response{Result: uint32(r.Status), Reason: []byte(r.Reason[:min(len(r.Reason), maxMessage/2)]), ServerDown: r.ServerDown, Denied: r.Denied, Limited: r.Limited})
 }
 
 func frameOf(m proto.Message) []byte {
@@ -150,7 +151,7 @@ func ParseResponse(b []byte) (Response, error) {
 	if err := proto.Unmarshal(b, &w); err != nil {
 		return Response{}, fmt.Errorf("%w: %w", ErrMessage, err)
 	}
-	return Response{Status(w.Result), string(w.Reason), w.ServerDown, w.Denied}, nil
+	return Response{Status(w.Result), string(w.Reason), w.ServerDown, w.Denied, w.Limited}, nil
 }
 
 // ReadLength reads the header of a frame.

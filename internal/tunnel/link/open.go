@@ -20,75 +20,84 @@ var (
 	errOverdue = errors.New("the link has stopped answering")
 )
 
-// Open opens a stream for a connection that arrived at a time. It tries another link if one drains, or breaks before the client's
+// Open opens a stream for a connection that arrived at a time. It tries another link if one drains, or fails before the client's
 // bytes have left. A refusal is no error. If the response is Accepted, call release when the stream has ended.
-func (p *Pool) Open(ctx context.Context, r Request, early *Early, arrived time.Time) (_ Stream, _ Response, release func(clean bool), _ error) {
-	for range maxLinks + 1 {
+func (p *Pool) Open(ctx context.Context, r Request, early *Early, arrived time.Time) (_ *Stream, _ Response, release func(clean bool), _ error) {
+	for range 2 * maxLinks {
 		l, err := p.acquire(ctx, arrived)
-		if RefusesCertificate(err) {
+		if refusal, ok := errors.AsType[notMemberError](err); ok {
+			return nil, Response{Status: Refused, Reason: refusal.reason}, nil, nil
+		} else if RefusesCertificate(err) {
 			err = ErrCertificate
 		}
 		if err != nil {
-			return Stream{}, Response{}, nil, err
+			return nil, Response{}, nil, err
 		}
-		remote, answer, err := l.exchange(ctx, r, early)
+		// Without early data, a last resort need not wait for a link that has stopped answering if there is another.
+		remote, answer, err := l.exchange(ctx, r, early, func() bool { return !r.LastResort || early.Len() == 0 && p.Reaches(0) })
 		if err == nil && answer.Status == Accepted {
 			return remote, answer, func(bool) { p.release(l) }, nil
 		}
-		if err != nil && !errors.Is(ctx.Err(), context.Canceled) || answer.Status == Draining {
+		// No other error retires the link, because a client can cause them. One that is overdue is avoided until it answers.
+		if answer.Status == Draining || errors.Is(err, yamux.ErrStreamsExhausted) {
 			p.drain(l)
 		}
 		p.release(l)
 		switch {
 		case err == nil && answer.Status != Draining:
-			return Stream{}, answer, nil, nil
-		case err != nil && early.bytes > 0 && !r.UDP && !errors.Is(err, errNotSent): // datagrams may arrive twice
-			return Stream{}, Response{}, nil, ErrLost
+			return nil, answer, nil, nil
+		case err != nil && early.Len() > 0 && !r.UDP && !errors.Is(err, errNotSent): // datagrams may arrive twice
+			return nil, Response{}, nil, ErrLost
 		case errors.Is(err, errOverdue) && p.IsDown(), early.clientGone, ctx.Err() != nil:
-			return Stream{}, Response{}, nil, ErrDown
+			return nil, Response{}, nil, ErrDown
 		}
 	}
-	return Stream{}, Response{}, nil, ErrDown
+	return nil, Response{}, nil, ErrDown
 }
 
 // exchange sends a request and the client's first bytes, and waits for the response.
-func (s *session) exchange(ctx context.Context, r Request, early *Early) (Stream, Response, error) {
-	opening, cancel := context.WithTimeout(ctx, FailoverTimeout)
-	stream, err := s.open(opening)
+func (s *session) exchange(ctx context.Context, r Request, early *Early, hasAlternative func() bool) (*Stream, Response, error) {
+	opening, cancel := context.WithTimeout(ctx, s.failoverTimeout())
+	remote, err := s.open(opening)
 	cancel()
 	if err != nil {
-		return Stream{}, Response{}, errNotSent
+		return nil, Response{}, errors.Join(errNotSent, err)
 	}
-	remote := Stream{stream}
-	remote.LimitSend(time.Now().Add(ConnectTimeout))
+	if remote.LimitSend(time.Now().Add(s.failoverTimeout())); r.LastResort {
+		remote.LimitSend(time.Now().Add(ConnectTimeout))
+	}
 	var answer Response
-	if _, err = stream.Write(early.After(r)); err == nil {
-		stop := early.Forward(stream, remote.Abort)
-		answer, err = s.awaitResponse(ctx, remote, r.LastResort)
+	if _, err = remote.Write(early.After(r)); err == nil {
+		remote.LimitSend(time.Time{})
+		stop := early.Forward(remote, remote.Abort)
+		answer, err = s.awaitResponse(ctx, remote, hasAlternative)
 		if err != nil || answer.Status != Accepted {
-			remote.Abort() // before stop, which may wait for a write
+			remote.LimitSend(time.Now()) // stop waits for a write
+			remote.Abort()
 		}
 		stop()
 	} else {
 		remote.Abort()
 	}
-	remote.LimitSend(time.Time{})
 	return remote, answer, err
 }
 
-// awaitResponse waits for as long as the link is alive. If another cluster is left to try, it gives up on a silent link.
-func (s *session) awaitResponse(ctx context.Context, remote Stream, lastResort bool) (Response, error) {
-	defer func() { _ = remote.stream.SetReadDeadline(time.Time{}) }()
+// failoverTimeout returns how long a link may fail to answer if there is an alternative.
+func (s *session) failoverTimeout() time.Duration { return max(FailoverTimeout, 4*s.roundTrip()) }
+
+// awaitResponse waits for as long as the link is alive. If there is an alternative, it gives up on a link that does not answer.
+func (s *session) awaitResponse(ctx context.Context, remote *Stream, hasAlternative func() bool) (Response, error) {
+	defer func() { _ = remote.raw.SetReadDeadline(time.Time{}) }()
 	for {
-		wait := Heartbeat
-		if !lastResort {
-			wait = min(wait, FailoverTimeout-s.silence())
-		}
-		if wait <= 0 || ctx.Err() != nil {
+		wait := min(Heartbeat, s.failoverTimeout()-s.unanswered())
+		if wait <= 0 && hasAlternative() || ctx.Err() != nil {
 			return Response{}, errOverdue
+		} else if wait <= 0 {
+			wait = Heartbeat
 		}
-		_ = remote.stream.SetReadDeadline(time.Now().Add(wait))
-		if _, err := remote.stream.Read(nil); !errors.Is(err, yamux.ErrTimeout) { // it waits for bytes, and takes none
+		_ = remote.raw.SetReadDeadline(time.Now().Add(wait))
+		if _, err := remote.Read(nil); !errors.Is(err, yamux.ErrTimeout) { // it waits for bytes, and takes none
+			_ = remote.raw.SetReadDeadline(time.Now().Add(s.failoverTimeout()))
 			return readMessage(remote, ParseResponse)
 		}
 	}
@@ -101,13 +110,9 @@ func (p *Pool) Probe(ctx context.Context, r Request) Response {
 		return Response{}
 	}
 	defer p.release(l)
-	stream, err := l.open(ctx)
-	if err != nil {
-		return Response{}
+	remote, answer, _ := l.exchange(ctx, r, &Early{}, func() bool { return true })
+	if remote != nil {
+		remote.Abort()
 	}
-	remote := Stream{stream}
-	defer remote.Abort()
-	_, _ = stream.Write(r.Frame()) // the read meets the same error
-	answer, _ := l.awaitResponse(ctx, remote, false)
 	return answer
 }

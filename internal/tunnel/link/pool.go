@@ -3,34 +3,27 @@ package link
 import (
 	"context"
 	"errors"
-	"fmt"
 	"math/rand/v2"
 	"slices"
 	"sync"
 	"time"
-
-	"github.com/libp2p/go-yamux/v5"
-
-	"github.com/isthmus-dns/isthmus/internal/dial"
 )
 
 const (
-	// minLinks spreads the streams to a cluster over its tunnel Pods.
-	minLinks = 4
-	// maxLinks is reached when the others carry bulk transfers. With packet loss, sharing a link with one triples the latency.
+	// spreadLinks is reached when connections overlap. It spreads them over the cluster's tunnel Pods.
+	spreadLinks = 4
+	// maxLinks is reached when the others are busy. With packet loss, sharing a link with a bulk transfer triples the latency.
 	maxLinks = 8
-	// bulkRate is in bytes per heartbeat. TCP still moves several times that over 50 ms with 1 % loss.
-	bulkRate = 64 << 10
+	// A link is busy if it moves bulkRate bytes in a heartbeat, or less with a backlog: minTurn with busyDelay in its queues.
+	bulkRate, busyDelay = 64 << 10, 50 * time.Millisecond
 	// linkAge is when a link is replaced, so that new tunnel Pods get load. Up to half of it is added at random.
 	linkAge = 10 * time.Minute
-	// relayedLinkAge replaces it through a relay, whose Pods cannot ask for a drain. They end after five minutes.
+	// relayedLinkAge replaces it through a relay, in case that does not announce when its Pod ends, which takes five minutes.
 	relayedLinkAge = 2 * time.Minute
 	// maxDraining stops that replacement while long connections hold so many old links: a NAT may have only 64 ports.
 	maxDraining = 8
-	// WarmTime is how long links are kept after the last connection to their cluster.
-	WarmTime = time.Hour
-	// dialStagger is the delay between the addresses of a cluster (RFC 8305 section 5).
-	dialStagger = 250 * time.Millisecond
+	// WarmTime is how long a link is kept after the last connection to its cluster, and spareTime the further ones.
+	WarmTime, spareTime = time.Hour, time.Minute
 	// redialAfter is the pause after a failed dial, and reprobeAfter after one that found protocol 1.
 	redialAfter, reprobeAfter = 200 * time.Millisecond, time.Minute
 )
@@ -45,7 +38,9 @@ type Pool struct {
 	lastUsed time.Time // zero while the cluster was only a standby, which needs no links
 	lastSeen time.Time // of any link, as of its last heartbeat
 	links    []*pooled
-	dialing  chan struct{} // closed when the current dial ends; nil: none runs
+	setup    time.Duration // of the last link
+	dialing  bool
+	outcome  chan struct{} // closed when the current dial ends or is late; nil: it is, or none runs
 	failure  error         // of the last dial
 	failedAt time.Time     // when that dial began
 	nextDial time.Time
@@ -55,10 +50,12 @@ type Pool struct {
 // pooled is a link of a pool. The pool's lock guards its fields.
 type pooled struct {
 	*session
-	state   linkState
-	streams int
-	rate    int64 // bytes in the last heartbeat
-	retire  time.Time
+	state       linkState
+	streams     int
+	busy        int64 // bytes in the last heartbeat; 0 unless it is busy
+	lastActive  time.Time
+	steadySince time.Time // when it was last overdue
+	retire      time.Time
 }
 
 type linkState int
@@ -78,7 +75,7 @@ func (set *Set) PoolOf(addrs []Peer) *Pool {
 	return p
 }
 
-// LastSeen returns when something last arrived on a shared link to a cluster: every second while one works. It is zero if the
+// LastSeen returns when something last arrived on a shared link to a cluster: every few seconds while one works. It is zero if the
 // cluster has not been used lately.
 func (set *Set) LastSeen(cluster string) time.Time {
 	p, ok := set.pools.Load(cluster)
@@ -106,7 +103,16 @@ func (p *Pool) IsDown() bool {
 	if p.best() != nil || errors.Is(p.failure, ErrProtocol1) {
 		return false
 	}
-	return p.failure != nil || slices.ContainsFunc(p.links, func(l *pooled) bool { return l.state == linkActive && l.silence() > overdueAfter })
+	return p.failure != nil || slices.ContainsFunc(p.links, func(l *pooled) bool { return l.state == linkActive && l.isOverdue(unusableAfter) })
+}
+
+// Reaches reports whether a link has been answering for some time, or the cluster has answered in protocol 1. It dials if there is none.
+func (p *Pool) Reaches(since time.Duration) bool {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.lastUsed = time.Now()
+	p.grow()
+	return errors.Is(p.failure, ErrProtocol1) || p.count(func(l *pooled) bool { return l.isUsable() && time.Since(l.steadySince) >= since }) > 0
 }
 
 // acquire returns the best link for a connection that arrived at a time, and dials if there is none. Call release afterwards.
@@ -115,43 +121,43 @@ func (p *Pool) acquire(ctx context.Context, arrived time.Time) (*pooled, error) 
 	defer p.mu.Unlock()
 	p.lastUsed = time.Now()
 	for waited := false; ; {
-		l := p.best()
-		switch {
-		case l != nil && (l.rate < bulkRate || waited || p.usable() >= maxLinks || p.failure != nil):
-			l.streams++
-			p.grow()
+		switch l := p.best(); {
+		case l != nil:
+			if l.streams++; l.streams > 1 && p.usable() < spreadLinks {
+				p.dialSpare()
+			}
+			l.lastActive = p.lastUsed
 			return l, nil
 		case errors.Is(p.failure, ErrProtocol1):
-			p.grow()
+			p.dialSpare()
 			return nil, p.failure
-		case p.failure != nil && (waited || p.dialing == nil && time.Now().Before(p.nextDial)):
+		case p.failure != nil && (waited || p.outcome == nil && (p.dialing || time.Now().Before(p.nextDial))):
 			if p.failedAt.Before(arrived) { // its cause may be gone
 				return nil, ErrDown
 			}
 			return nil, p.failure
 		}
-		waited = p.await(ctx, l == nil && p.usable() > 0) || waited
+		waited = p.await(ctx) || waited
 		if ctx.Err() != nil {
 			return nil, ctx.Err()
 		}
 	}
 }
 
-// await releases the lock until a dial has ended, which it reports. If links are only late with a reply, it returns early to let
-// the caller look at them again. Meanwhile no byte of the client has left, so the connection can still go to another cluster.
-func (p *Pool) await(ctx context.Context, linksAreLate bool) (dialed bool) {
-	var dialing <-chan struct{}
-	var recheck <-chan time.Time
+// await releases the lock until a dial has ended or is late, which it reports. If links are only late with a reply, it returns early
+// to let the caller look at them again. Meanwhile no byte of the client has left, so the connection can still go to another cluster.
+func (p *Pool) await(ctx context.Context) (dialed bool) {
 	if p.usable() < maxLinks {
-		dialing = p.dial()
+		p.dial()
 	}
-	if linksAreLate || dialing == nil {
-		recheck = time.After(replyMargin / 4)
+	outcome, recheck := p.outcome, (<-chan time.Time)(nil)
+	if len(p.links) > 0 || outcome == nil {
+		recheck = time.After(lateAfter / 4)
 	}
 	p.mu.Unlock()
 	defer p.mu.Lock()
 	select {
-	case <-dialing:
+	case <-outcome:
 		return true
 	case <-recheck:
 	case <-ctx.Done():
@@ -183,84 +189,110 @@ func (p *Pool) closeIfDrained(l *pooled) {
 }
 
 func (l *pooled) isUsable() bool {
-	return l.state == linkActive && l.silence() <= overdueAfter && !l.IsStale() && !l.mux.IsClosed()
+	return l.state == linkActive && !l.isOverdue(unusableAfter) && !l.IsStale() && !l.mux.IsClosed()
 }
 
-func (p *Pool) usable() (n int) {
+func (p *Pool) usable() int { return p.count((*pooled).isUsable) }
+
+func (p *Pool) count(match func(*pooled) bool) (n int) {
 	for _, l := range p.links {
-		if l.isUsable() {
+		if match(l) {
 			n++
 		}
 	}
 	return n
 }
 
-// best returns the usable link with the fewest streams among those without a bulk transfer, or else the slowest.
-// It skips links whose reply is overdue.
+// best returns the usable link with the fewest streams among those that are not busy, or else the slowest. It skips links whose
+// reply is late.
 func (p *Pool) best() (best *pooled) {
-	load := func(l *pooled) int64 {
-		if l.rate >= bulkRate {
-			return l.rate << 20 // more than any number of streams
-		}
-		return int64(l.streams)
-	}
+	load := func(l *pooled) int64 { return l.busy<<20 + int64(l.streams) }
 	for _, l := range p.links {
-		if l.isUsable() && !l.isReplyOverdue() && (best == nil || load(l) < load(best)) {
+		if l.isUsable() && !l.isOverdue(lateAfter) && (best == nil || load(l) < load(best)) {
 			best = l
 		}
 	}
 	return best
 }
 
-// grow dials another link in the background if the pool needs one.
+// isSpare reports whether a link is ready for a new connection, and for some time to come.
+func (l *pooled) isSpare() bool { return l.isUsable() && l.busy == 0 && time.Now().Before(l.retire) }
+
+// mayRotate reports whether an old link may be replaced.
+func (p *Pool) mayRotate() bool { return len(p.links)-p.usable() < maxDraining }
+
+// grow dials another link if the next connection would have to wait for one, or get a busy or old one.
 func (p *Pool) grow() {
-	if p.dialing != nil || p.closed || p.set.Leaving.Err() != nil || time.Now().Before(p.nextDial) || time.Since(p.lastUsed) > WarmTime {
-		return
+	hasSpare := p.count(func(l *pooled) bool { return l.isSpare() || l.isUsable() && l.busy == 0 && !p.mayRotate() }) > 0
+	if !hasSpare && p.usable() < maxLinks && time.Since(p.lastUsed) <= WarmTime {
+		p.dialSpare()
 	}
-	if n, l := p.usable(), p.best(); n < minLinks || n < maxLinks && l != nil && l.rate >= bulkRate {
+}
+
+// dialSpare dials a link that no connection waits for.
+func (p *Pool) dialSpare() {
+	if !p.closed && p.set.Leaving.Err() == nil && !time.Now().Before(p.nextDial) {
 		p.dial()
 	}
 }
 
-// dial starts a dial unless one runs, and returns the channel that is closed when it ends.
-func (p *Pool) dial() <-chan struct{} {
-	if p.dialing != nil {
-		return p.dialing
+// dial starts a dial unless one runs.
+func (p *Pool) dial() {
+	if p.dialing {
+		return
 	}
-	done, addrs, began := make(chan struct{}), p.addrs, time.Now()
-	p.dialing = done
+	began, setup, outcome := time.Now(), p.setup, make(chan struct{})
+	p.dialing, p.outcome = true, outcome
 	if !p.set.Spawn(func() {
-		s, err := p.set.dialSession(addrs)
-		p.add(s, err, began)
+		defer time.AfterFunc(dialTimeout(setup), func() {
+			p.mu.Lock()
+			defer p.mu.Unlock()
+			if p.outcome == outcome {
+				p.conclude(ErrDown, began)
+			}
+		}).Stop()
+		s, setup, err := p.set.dialSession(p.addresses, setup)
+		p.add(s, setup, err, began)
 	}) {
-		p.dialing, p.failure = nil, ErrLeaving
-		close(done)
+		p.dialing = false
+		p.conclude(ErrLeaving, began)
 	}
-	return done
+}
+
+func (p *Pool) addresses() []Peer {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return p.addrs
+}
+
+// conclude wakes the connections that wait for a dial.
+func (p *Pool) conclude(err error, began time.Time) {
+	if p.outcome != nil {
+		close(p.outcome)
+	}
+	p.outcome, p.failure, p.failedAt = nil, err, began
 }
 
 // add takes the result of a dial.
-func (p *Pool) add(s *session, err error, began time.Time) {
+func (p *Pool) add(s *session, setup time.Duration, err error, began time.Time) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	close(p.dialing)
-	p.dialing, p.failure, p.failedAt = nil, err, began
-	switch {
+	p.dialing = false
+	switch p.conclude(err, began); {
 	case errors.Is(err, ErrProtocol1):
 		p.nextDial = time.Now().Add(reprobeAfter)
 	case err != nil:
 		p.nextDial = time.Now().Add(redialAfter)
 	default:
 		age := linkAge
-		if s.Peer.Via != "" {
+		if s.relayed {
 			age = relayedLinkAge
 		}
-		l := &pooled{session: s, retire: time.Now().Add(age + rand.N(age/2))}
-		p.links = append(p.links, l)
+		l := &pooled{session: s, lastActive: time.Now(), steadySince: time.Now(), retire: time.Now().Add(age + rand.N(age/2))}
+		p.links, p.setup = append(p.links, l), setup
 		if !p.set.Spawn(func() { p.run(l) }) {
-			_ = l.Close()
+			go l.shutDown()
 		}
-		p.grow()
 	}
 }
 
@@ -268,41 +300,62 @@ func (p *Pool) add(s *session, err error, began time.Time) {
 func (p *Pool) run(l *pooled) {
 	p.set.Spawn(func() { p.acceptDrain(l) })
 	defer context.AfterFunc(p.set.Leaving, func() { p.drain(l) })()
-	var counted int64
-	l.supervise(func() {
+	var carried int // streams at the last heartbeat: they end before the link does
+	l.supervise(func(moved int64) (ping bool) {
 		p.mu.Lock()
 		defer p.mu.Unlock()
-		if at := time.Now().Add(-l.silence()); at.After(p.lastSeen) {
-			p.lastSeen = at
-		}
-		moved := l.moved.Load()
-		l.rate, counted = moved-counted, moved
-		old := time.Now().After(l.retire) && len(p.links)-p.usable() < maxDraining && (p.usable() > 1 || time.Since(p.lastUsed) > WarmTime)
-		if old || l.IsStale() || p.closed || p.set.Leaving.Err() != nil {
-			l.state = max(l.state, linkDraining)
-			p.closeIfDrained(l)
-		}
-		if l.state == linkClosing && l.silence() > FailoverTimeout && p.set.Leaving.Err() != nil {
-			_ = l.Close() // a process that ends does not wait for a dead peer
-		}
+		carried = l.streams
+		p.inspect(l, moved)
+		return time.Since(l.lastActive) < idleAfter || l.silence() >= idleHeartbeat-Heartbeat/2 && l.unanswered() == 0
 	})
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.links = slices.DeleteFunc(p.links, func(other *pooled) bool { return other == l })
+	if carried = max(carried, l.streams); carried > 0 && l.state != linkClosing && p.set.Ended.Err() == nil {
+		p.set.Log.Warn("link lost, and its connections are reset: the remote tunnel has stopped, or a proxy or firewall has closed it",
+			"cluster", l.Peer.Cluster, "address", l.Peer.Addr, "connections", carried, "age", l.now().Round(time.Second).String())
+	}
+}
+
+// inspect updates a link's state at each heartbeat.
+func (p *Pool) inspect(l *pooled, moved int64) {
+	now := time.Now()
+	if at := now.Add(-l.silence()); at.After(p.lastSeen) {
+		p.lastSeen = at
+	}
+	if moved > 0 {
+		l.lastActive = now
+	}
+	if l.isOverdue(unusableAfter) {
+		l.steadySince = now
+	}
+	if l.busy = 0; moved >= bulkRate || moved >= minTurn && l.queueDelay() > busyDelay {
+		l.busy = moved
+	}
+	hasSuccessor := p.count(func(other *pooled) bool { return other != l && other.isSpare() }) > 0 || now.Sub(p.lastUsed) > WarmTime
+	old := now.After(l.retire) && p.mayRotate() && (hasSuccessor || p.usable() >= maxLinks)
+	unused := l.streams == 0 && now.Sub(l.lastActive) > spareTime && hasSuccessor
+	if old || unused || l.IsStale() || p.closed || p.set.Leaving.Err() != nil {
+		l.state = max(l.state, linkDraining)
+		p.closeIfDrained(l)
+	}
+	if l.state == linkClosing && l.isOverdue(FailoverTimeout) && p.set.Leaving.Err() != nil {
+		_ = l.Close() // a process that ends does not wait for a dead peer
+	}
 }
 
 // acceptDrain handles the streams that the accepting end opens. Only one that drains the link is expected.
 func (p *Pool) acceptDrain(l *pooled) {
 	for {
-		stream, err := l.mux.AcceptStream()
+		stream, err := l.accept()
 		if err != nil {
 			return
 		}
-		_ = stream.SetReadDeadline(time.Now().Add(FailoverTimeout))
+		_ = stream.raw.SetReadDeadline(time.Now().Add(FailoverTimeout))
 		if r, err := readMessage(stream, ParseRequest); err == nil && r.Drain {
 			p.drain(l)
 		}
-		_ = stream.Reset()
+		stream.Abort()
 	}
 }
 
@@ -310,60 +363,9 @@ func (p *Pool) acceptDrain(l *pooled) {
 func (p *Pool) maintain() bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.closed = min(time.Since(p.created), time.Since(p.lastUsed)) > WarmTime && len(p.links) == 0 && p.dialing == nil
+	p.closed = min(time.Since(p.created), time.Since(p.lastUsed)) > WarmTime && len(p.links) == 0 && !p.dialing
 	if !errors.Is(p.failure, ErrProtocol1) { // its next connection finds out whether the cluster was upgraded
 		p.grow()
 	}
 	return !p.closed
-}
-
-// dialSession races the addresses of a cluster, and starts a session on the first link that is accepted.
-func (set *Set) dialSession(addrs []Peer) (*session, error) {
-	ctx, cancel := context.WithTimeout(set.Ended, FailoverTimeout)
-	defer cancel()
-	l, err := dial.Race(ctx, len(addrs), dialStagger, func(ctx context.Context, i int) (*Link, error) {
-		l, err := set.dialAccepted(ctx, addrs[i])
-		if err != nil && !errors.Is(ctx.Err(), context.Canceled) {
-			set.LogUnreachable(addrs[i], err)
-		}
-		return l, err
-	})
-	if err != nil {
-		return nil, err
-	}
-	if l.Protocol() == Proto {
-		set.OnProtocol1(l)
-		return nil, ErrProtocol1
-	}
-	return set.newSession(l, yamux.Client)
-}
-
-// dialAccepted dials a link. In protocol 2 it also waits for the peer's verdict, because TLS 1.3 gives the client none.
-func (set *Set) dialAccepted(ctx context.Context, peer Peer) (*Link, error) {
-	l, err := set.Dial(ctx, peer, set.Protocols...)
-	if err != nil || l.Protocol() == Proto {
-		return l, err
-	}
-	stop := context.AfterFunc(ctx, func() { _ = l.Close() })
-	r, err := readMessage(l, ParseResponse)
-	switch {
-	case !stop():
-		err = ctx.Err()
-	case err == nil && r.Status != Accepted:
-		err = fmt.Errorf("link refused: %.200q", r.Reason)
-	}
-	if err != nil {
-		_ = l.Close()
-		return nil, err
-	}
-	return l, nil
-}
-
-// LogUnreachable logs why a link to a peer has failed.
-func (set *Set) LogUnreachable(peer Peer, err error) {
-	if RefusesCertificate(err) {
-		set.Log.Warn("cluster refuses our certificate, and its log has the reason", "cluster", peer.Cluster, "address", peer.Addr)
-	} else {
-		set.Log.Warn("cluster not reached", "cluster", peer.Cluster, "address", peer.Addr, "error", WithoutPorts(err))
-	}
 }

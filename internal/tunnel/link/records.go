@@ -30,6 +30,9 @@ type records struct {
 	ahead  []byte // what is left in it
 }
 
+// NetConn returns the connection below.
+func (r *records) NetConn() net.Conn { return r.Conn }
+
 func (r *records) Write(b []byte) (int, error) {
 	r.mu.Lock()
 	defer r.mu.Unlock()

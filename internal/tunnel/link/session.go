@@ -2,178 +2,266 @@ package link
 
 import (
 	"context"
+	"encoding/binary"
 	"errors"
 	"io"
 	"math"
 	"net"
-	"sync/atomic"
+	"sync"
 	"time"
 
 	"github.com/libp2p/go-yamux/v5"
+
+	"github.com/isthmus-dns/isthmus/internal/tunnel/account"
 )
 
+// A session stands between the multiplexer and TLS, and reads the header of each of its frames. The multiplexer opens and closes
+// streams, and keeps their bytes in order. The session does the rest, because the library cannot say what it buffers, has one long
+// queue for all streams, pings at a fixed rate, and loses credit when it grows a window.
+
+// The header of a frame, as in the yamux specification.
 const (
-	// Heartbeat is how often both ends ping each other. It also keeps NATs from forgetting the link.
-	Heartbeat = time.Second
-	// overdueAfter is the silence after which a link gets no new streams.
-	overdueAfter = 3 * Heartbeat
-	// replyMargin is how much longer than two round trips a new stream may go unacknowledged before its link gets no more.
-	// It is Linux's minimum retransmission timeout, so one lost packet is tolerated.
-	replyMargin = 200 * time.Millisecond
-	// FailoverTimeout is how long a connection waits for a cluster if it has another one to try.
-	FailoverTimeout = 5 * time.Second
-	// ConnectTimeout is how long a connection waits for its last cluster. Most clients give up sooner.
-	ConnectTimeout = time.Minute
-	// deadAfter is the silence after which a link is closed. TCP retransmits 25 s and 51 s after a loss, so connections
-	// survive an outage of 50 s.
-	deadAfter = 55 * time.Second
-	// initialWindow is fixed by the multiplexer's protocol.
-	initialWindow = 256 << 10
-	// maxWindow is for 2.5 Gbit/s over a round trip of 50 ms.
-	maxWindow = 16 << 20
-	// pathRate, in bytes per second, bounds a window to twice what 5 Gbit/s keep in flight. The multiplexer would also grow
-	// it for the delay in its own queues, which only gives a stalled reader more to hold.
-	pathRate = 1250e6
-	// OpenBacklog is how many streams of a link can be opened within one round trip.
-	OpenBacklog = 1024
+	muxHeaderSize = 12
+
+	typeData, typeWindow, typePing = 0, 1, 2
+	flagSYN, flagACK, flagRST      = 1, 2, 8
+	// flagSilent and flagAwake are our own, on a window update without credit: the stream's server has stopped acknowledging, or does
+	// so again. The multiplexer ignores flags that it does not know.
+	flagSilent, flagAwake = 0x100, 0x200
 )
+
+type muxHeader [muxHeaderSize]byte
+
+func newMuxHeader(kind byte, flags uint16, stream, length uint32) (h muxHeader) {
+	h[1] = kind
+	binary.BigEndian.PutUint16(h[2:], flags)
+	binary.BigEndian.PutUint32(h[4:], stream)
+	h.setLength(length)
+	return h
+}
+
+func (h *muxHeader) kind() byte           { return h[1] }
+func (h *muxHeader) flags() uint16        { return binary.BigEndian.Uint16(h[2:]) }
+func (h *muxHeader) has(flag uint16) bool { return h.flags()&flag != 0 }
+func (h *muxHeader) stream() uint32       { return binary.BigEndian.Uint32(h[4:]) }
+func (h *muxHeader) length() uint32       { return binary.BigEndian.Uint32(h[8:]) }
+func (h *muxHeader) setLength(n uint32)   { binary.BigEndian.PutUint32(h[8:], n) }
+
+// openBacklog is how many streams of a link can be opened within one round trip.
+const openBacklog = 1024
+
+var errWindow = errors.New("the peer has exceeded a stream's window")
 
 // session is a link of protocol 2.
 type session struct {
 	*Link
-	mux      *yamux.Session
-	out      *batchWriter
-	lastRead atomic.Int64 // since started
-	asked    atomic.Int64 // since started: when the first stream was opened after lastRead; 0: none was
-	started  time.Time
-	minRTT   atomic.Int64
-	moved    atomic.Int64 // bytes in both directions
+	set *Set
+	mux *yamux.Session
+	out *batchWriter
+	// buffer has what waits to be sent, and the streams that no connection has claimed yet.
+	buffer *account.Buffer
+
+	heartbeat
+	pacer
+
+	// Of the multiplexer's reading goroutine: the rest of a header, and of its payload.
+	header  muxHeader
+	unread  []byte
+	payload int
+
+	mu      sync.Mutex
+	streams map[uint32]*Stream // nil when the link is closed
 }
 
-// newSession starts the multiplexer on a link.
-func (set *Set) newSession(l *Link, start func(net.Conn, *yamux.Config, func() (yamux.MemoryManager, error)) (*yamux.Session, error)) (*session, error) {
+// newSession starts the multiplexer on a link. rtt is an estimate, or zero.
+func (set *Set) newSession(l *Link, rtt time.Duration, start func(net.Conn, *yamux.Config, func() (yamux.MemoryManager, error)) (*yamux.Session, error)) (*session, error) {
 	c := yamux.DefaultConfig()
 	c.LogOutput = io.Discard // errors reach the streams
-	c.EnableKeepAlive, c.MeasureRTTInterval, c.ConnectionWriteTimeout = false, Heartbeat, 2*deadAfter
-	c.AcceptBacklog, c.MaxIncomingStreams = OpenBacklog, uint32(set.MaxStreams)
-	c.ReadBufSize, c.MaxStreamWindowSize = 0, maxWindow // TLS has a buffer
-	s := &session{Link: l, out: newBatchWriter(l), started: time.Now()}
+	c.EnableKeepAlive, c.MeasureRTTInterval, c.ConnectionWriteTimeout = false, math.MaxInt64, 2*deadAfter
+	c.AcceptBacklog, c.MaxIncomingStreams = openBacklog, uint32(set.MaxStreams)
+	c.ReadBufSize = 0 // TLS has a buffer
+	// It always allows half of its window, so only ours applies.
+	c.InitialStreamWindowSize, c.MaxStreamWindowSize = 4*maxWindow, 4*maxWindow
+	s := &session{Link: l, set: set, out: newBatchWriter(l), streams: map[uint32]*Stream{}}
+	s.buffer = set.Account.Buffer(account.Owner{Cluster: l.Peer.Cluster}, func() { _ = l.Close() })
+	s.heartbeat.init(rtt)
 	var err error
-	if s.mux, err = start(s, c, func() (yamux.MemoryManager, error) { return &window{budget: &set.windows, session: s}, nil }); err != nil {
+	if s.mux, err = start(s, c, nil); err != nil {
+		s.buffer.Close()
 		_ = l.Close()
 	}
 	return s, err
 }
 
 // Read implements net.Conn for the multiplexer.
-func (s *session) Read(b []byte) (int, error) {
-	n, err := s.ReadRecords(b)
-	if n > 0 {
-		s.lastRead.Store(int64(time.Since(s.started)))
-		s.asked.Store(0)
-		s.moved.Add(int64(n))
+func (s *session) Read(b []byte) (n int, err error) {
+	if len(s.unread) == 0 && s.payload == 0 {
+		if _, err = io.ReadFull(s.Link, s.header[:]); err != nil {
+			return 0, err
+		}
+		s.noteArrival(0)
+		if err = s.inspect(&s.header); err != nil {
+			return 0, err
+		}
+		s.unread = s.header[:]
+	}
+	if len(s.unread) > 0 {
+		n = copy(b, s.unread)
+		s.unread = s.unread[n:]
+		return n, nil
+	}
+	if n, err = s.ReadRecords(b[:min(len(b), s.payload)]); n > 0 {
+		s.payload -= n
+		s.noteArrival(n)
 	}
 	return n, err
 }
 
-// Write implements net.Conn for the multiplexer.
+// inspect applies the header of an incoming frame, before the multiplexer does.
+func (s *session) inspect(h *muxHeader) error {
+	if h.kind() == typePing && h.has(flagACK) {
+		s.notePong(h.length())
+	}
+	if h.kind() > typeWindow {
+		return nil
+	}
+	stream := s.find(h.stream())
+	if stream == nil && h.has(flagSYN) {
+		stream = s.register(h.stream())
+	}
+	if stream != nil {
+		stream.noteFlags(h)
+	}
+	switch size := h.length(); {
+	case h.kind() == typeWindow || size == 0:
+	case size > maxWindow:
+		return errWindow
+	case stream == nil: // we have closed it, but the multiplexer may still have it
+		h.setLength(0)
+		_, err := io.CopyN(io.Discard, s.Link, int64(size))
+		return err
+	default:
+		s.payload = int(size)
+		return stream.noteArrival(s.payload)
+	}
+	return nil
+}
+
+// Write implements net.Conn for the multiplexer, which writes one whole frame at a time.
 func (s *session) Write(b []byte) (int, error) {
-	s.moved.Add(int64(len(b)))
+	switch h := (*muxHeader)(b); {
+	case h.kind() == typeData:
+		size := int(h.length())
+		s.moved.Add(int64(size))
+		s.noteSent(s.Link, size)
+		s.buffer.Add(-size)
+		if stream := s.find(h.stream()); stream != nil {
+			stream.noteSent(size)
+		}
+	case h.kind() != typeWindow:
+	case h.has(flagRST):
+		if stream := s.find(h.stream()); stream != nil { // the multiplexer has refused it
+			stream.release()
+		}
+	case h.flags() == 0:
+		return len(b), nil
+	default:
+		h.setLength(0) // see Stream.grant
+	}
 	return s.out.Write(b)
 }
 
-// silence returns how long nothing has arrived.
-func (s *session) silence() time.Duration {
-	return time.Since(s.started) - time.Duration(s.lastRead.Load())
+// SetWriteDeadline implements net.Conn for the multiplexer. The batchWriter sets it, because it writes our frames too.
+func (*session) SetWriteDeadline(time.Time) error { return nil }
+
+// sendControl sends a frame without a payload, ahead of the multiplexer's queue. It does not wait.
+func (s *session) sendControl(kind byte, flags uint16, stream, length uint32) {
+	h := newMuxHeader(kind, flags, stream, length)
+	s.out.Queue(h[:])
+}
+
+func (s *session) find(id uint32) *Stream {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.streams[id]
+}
+
+// register adds a stream. It returns nil if the link is closed.
+func (s *session) register(id uint32) *Stream {
+	stream := newStream(s, id)
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.streams == nil {
+		return nil
+	}
+	s.streams[id] = stream
+	return stream
 }
 
 // open opens a stream, which the peer's multiplexer acknowledges at once, however slow its server is.
-func (s *session) open(ctx context.Context) (*yamux.Stream, error) {
-	s.asked.CompareAndSwap(0, max(1, int64(time.Since(s.started))))
-	return s.mux.OpenStream(ctx)
-}
-
-// isReplyOverdue reports whether nothing has arrived in time after a stream was opened.
-func (s *session) isReplyOverdue() bool {
-	asked := time.Duration(s.asked.Load())
-	return asked != 0 && time.Since(s.started)-asked > 2*s.mux.RTT()+replyMargin
-}
-
-// pathWindow returns the largest useful window, from the lowest round-trip time so far.
-func (s *session) pathWindow() int64 {
-	rtt := s.mux.RTT()
-	if lowest := time.Duration(s.minRTT.Load()); lowest > 0 && lowest < rtt {
-		rtt = lowest
+func (s *session) open(ctx context.Context) (*Stream, error) {
+	s.expectReply()
+	raw, err := s.mux.OpenStream(ctx)
+	if err != nil {
+		return nil, err
 	}
-	s.minRTT.Store(int64(rtt))
-	return max(int64(rtt.Seconds()*pathRate), 2*initialWindow) // the initial one costs a tenth of the throughput
+	stream := s.register(raw.StreamID())
+	if stream == nil {
+		return nil, net.ErrClosed
+	}
+	stream.raw = raw
+	return stream, nil
+}
+
+// accept returns the next stream that the peer has opened.
+func (s *session) accept() (*Stream, error) {
+	for {
+		raw, err := s.mux.AcceptStream()
+		if err != nil {
+			return nil, err
+		}
+		if stream := s.find(raw.StreamID()); stream != nil {
+			stream.raw = raw
+			return stream, nil
+		}
+		_ = raw.Reset() // the peer has used the number of a stream that was just refused
+	}
 }
 
 // sendDrain tells the peer that the link takes no more streams. It arrives after all that was written before.
 func (s *session) sendDrain(ctx context.Context) {
-	if stream, err := s.mux.OpenStream(ctx); err == nil { // otherwise the link is closed
+	if stream, err := s.open(ctx); err == nil { // otherwise the link is closed
 		_, _ = stream.Write(Request{Drain: true}.Frame())
 		_ = stream.Close()
 	}
 }
 
-// supervise calls check every heartbeat until the link is closed. It closes a link that is dead.
-func (s *session) supervise(check func()) {
-	defer func() { _ = s.mux.Close() }()
+// supervise calls check every heartbeat until the link is closed, and pings if that returns true. It closes a link that is dead.
+func (s *session) supervise(check func(moved int64) (ping bool)) {
+	defer s.shutDown()
 	tick := time.NewTicker(Heartbeat)
 	defer tick.Stop()
-	for s.silence() < deadAfter {
+	for ping := true; s.silence() < deadAfter; {
+		if ping {
+			s.sendControl(typePing, flagSYN, 0, s.newPing())
+		}
 		select {
 		case <-s.mux.CloseChan():
 			return
 		case <-tick.C:
-			s.pathWindow() // samples the round-trip time, also while the link is idle
-			check()
+			ping = check(s.moved.Swap(0))
 		}
 	}
 }
 
-// windowBudget bounds how far the receive windows of all streams together grow beyond their initial 256 KiB.
-type windowBudget struct {
-	limit int64
-	used  atomic.Int64
-}
-
-// window is one stream's share of the budget. It implements yamux.MemoryManager.
-type window struct {
-	budget  *windowBudget
-	session *session
-	grown   atomic.Int64
-	done    atomic.Bool
-}
-
-var errNoWindow = errors.New("no memory for a larger window")
-
-// ReserveMemory always grants the initial window, which has the highest priority: an error would close the whole link.
-func (w *window) ReserveMemory(size int, priority uint8) error {
-	if priority == math.MaxUint8 {
-		return nil
+func (s *session) shutDown() {
+	_ = s.mux.Close()
+	s.mu.Lock()
+	streams := s.streams
+	s.streams = nil
+	s.mu.Unlock()
+	for _, stream := range streams {
+		stream.noteGone()
 	}
-	if initialWindow+w.grown.Load()+int64(size) > w.session.pathWindow() {
-		return errNoWindow
-	}
-	w.grown.Add(int64(size))
-	if w.budget.used.Add(int64(size)) > w.budget.limit {
-		w.ReleaseMemory(size)
-		return errNoWindow
-	}
-	if w.done.Load() { // a finished stream is still being read
-		w.Done()
-	}
-	return nil
-}
-
-func (w *window) ReleaseMemory(size int) {
-	w.grown.Add(-int64(size))
-	w.budget.used.Add(-int64(size))
-}
-
-func (w *window) Done() {
-	w.done.Store(true)
-	w.budget.used.Add(-w.grown.Swap(0))
+	s.buffer.Close()
 }

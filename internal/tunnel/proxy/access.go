@@ -64,7 +64,7 @@ func (t *Tunnel) admitClient(to Target) (release func(), _ error) {
 			return nil, err
 		}
 	}
-	return t.acquire(directionOut, to, client{addr: to.Client.Addr()})
+	return t.acquire(directionOut, t.id.Cluster, to)
 }
 
 // Recorder is told about each connection at both its ends. It must not wait.
@@ -199,7 +199,7 @@ func (t *Tunnel) enforceAccess() {
 	if t.cfg.Identifier != nil {
 		for _, r := range t.flows[directionOut].list() {
 			if c := r.to.Trace.Client; c.Pod != "" && !t.cfg.Identifier.Owns(c, r.to.Client.Addr()) {
-				t.spawn(r.expire) // a link that hangs may delay it
+				r.expire()
 			}
 		}
 	}

@@ -8,6 +8,7 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 
+	"github.com/isthmus-dns/isthmus/internal/tunnel/account"
 	"github.com/isthmus-dns/isthmus/internal/tunnel/link"
 )
 
@@ -20,9 +21,10 @@ type bridge struct {
 	to             link.Request
 	cluster        string // at the remote side
 	sent, received prometheus.Counter
-	onReply        func()      // called for the first chunk of the remote side; may be nil
-	onLocalEnd     func()      // called when the local side has ended its direction; may be nil
-	isCurrent      func() bool // reports whether a flow still goes to the right place; may be nil
+	buffer         *account.Buffer  // what it holds, and who is charged for that
+	onReply        func()           // called for the first chunk of the remote side; may be nil
+	onLocalEnd     func(reset bool) // called when the local side has ended its direction; may be nil
+	isCurrent      func() bool      // reports whether a flow still goes to the right place; may be nil
 
 	ended       atomic.Int32    // directions that have ended regularly
 	done        context.Context // ends when either direction fails, or both have ended
@@ -30,6 +32,7 @@ type bridge struct {
 	remoteFirst atomic.Bool // the remote side ended or was reset before the local one
 	chunks      atomic.Int64
 	sending     atomic.Int32 // goroutines that wait in send
+	delivering  atomic.Bool  // one of them for the local side
 	expired     atomic.Bool
 
 	watch // guarded by the lock of its bridgeSet
@@ -71,7 +74,7 @@ func (r *bridge) pump(dst, src link.Side, bytes prometheus.Counter, first func()
 			if src == r.remote {
 				r.noteRemoteEnd()
 			} else if r.onLocalEnd != nil {
-				r.onLocalEnd()
+				r.onLocalEnd(err != io.EOF) //nolint:errorlint // as in finish
 			}
 			return r.finish(dst, src, err)
 		}
@@ -87,8 +90,14 @@ func (r *bridge) pump(dst, src link.Side, bytes prometheus.Counter, first func()
 
 // send sends a chunk, counts it and releases it.
 func (r *bridge) send(dst link.Side, c link.Chunk, bytes prometheus.Counter) error {
+	if dst == r.local {
+		r.delivering.Store(true)
+		defer r.delivering.Store(false)
+	}
 	r.sending.Add(1)
+	r.buffer.Add(cap(c))
 	err := dst.Send(c)
+	r.buffer.Add(-cap(c))
 	r.sending.Add(-1)
 	r.chunks.Add(1)
 	bytes.Add(float64(len(c.Payload())))

@@ -4,11 +4,11 @@ import (
 	"cmp"
 	"context"
 	"maps"
-	"net/netip"
 	"slices"
 	"sync"
 	"time"
 
+	"github.com/isthmus-dns/isthmus/internal/tunnel/account"
 	"github.com/isthmus-dns/isthmus/internal/tunnel/link"
 )
 
@@ -54,23 +54,25 @@ type bridgeSet struct{ set[*bridge] }
 
 // watch is what a set knows of a bridge.
 type watch struct {
-	owner                      client
+	incoming                   bool  // it serves a remote cluster
 	seen                       int64 // chunks at the last look
 	began, lastActive, checked time.Time
 }
 
-// client is who is charged for a connection: an address of this cluster, or a remote cluster.
-type client struct {
-	addr    netip.Addr
-	cluster string
-}
-
 // track counts a bridge and applies the limits to it, until untrack is called. That also calls done.
-func (t *Tunnel) track(r *bridge, direction string, owner client, done func(clean bool)) (untrack func(clean bool)) {
+func (t *Tunnel) track(r *bridge, direction string, done func(clean bool)) (untrack func(clean bool)) {
 	r.done, r.closeDone = context.WithCancel(context.Background())
 	r.sent, r.received = t.countersOf(direction, r.to, r.cluster)
 	now := time.Now()
-	r.watch = watch{owner: owner, began: now, lastActive: now, checked: now}
+	r.watch = watch{incoming: direction == directionIn, began: now, lastActive: now, checked: now}
+	from := t.id.Cluster
+	if r.incoming {
+		from = r.cluster
+	}
+	r.buffer = t.account.Buffer(t.ownerOf(from, r.to.Target), r.abort)
+	if stream, ok := r.remote.(*link.Stream); ok {
+		stream.ChargeTo(r.buffer)
+	}
 	set := &t.connections
 	if r.to.UDP {
 		set = t.flows[direction]
@@ -85,26 +87,24 @@ func (t *Tunnel) track(r *bridge, direction string, owner client, done func(clea
 	return func(clean bool) {
 		clean = clean || r.to.UDP // the peer ends a flow by a reset
 		set.remove(r)
+		r.buffer.Close()
 		ended(clean)
 		done(clean)
 	}
 }
 
-// evict removes up to n of the candidates and returns them: the least recently used ones of the client that has the most.
+// evict removes up to n of the candidates and returns them: the least recently used ones of the owners that have the most.
 func (s *bridgeSet) evict(n int, candidate func(*bridge) bool) (victims []*bridge) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	byClient := map[client][]*bridge{}
 	for r := range s.all {
 		if candidate(r) {
-			byClient[r.owner] = append(byClient[r.owner], r)
-			if all := byClient[r.owner]; len(all) > len(victims) {
-				victims = all
-			}
+			victims = append(victims, r)
 		}
 	}
+	byOwner := account.Ranking(victims, func(r *bridge) (account.Owner, int) { return r.buffer.Owner, 1 })
 	slices.SortFunc(victims, func(a, b *bridge) int {
-		return cmp.Or(a.lastActive.Compare(b.lastActive), cmp.Compare(a.chunks.Load(), b.chunks.Load()))
+		return cmp.Or(byOwner(a.buffer.Owner, b.buffer.Owner), a.lastActive.Compare(b.lastActive), cmp.Compare(a.chunks.Load(), b.chunks.Load()))
 	})
 	victims = victims[:min(len(victims), n)]
 	for _, r := range victims {
@@ -150,8 +150,8 @@ type Connection struct {
 func (t *Tunnel) ResetWhere(match func(Connection) bool) (n int) {
 	for _, set := range []*bridgeSet{&t.connections, t.flows[directionOut]} {
 		for _, r := range set.list() {
-			if r.owner.cluster == "" && match(Connection{r.to.Target, r.cluster, r.began}) {
-				t.spawn(r.abort) // a link that hangs may delay it
+			if !r.incoming && match(Connection{r.to.Target, r.cluster, r.began}) {
+				r.abort()
 				n++
 			}
 		}
@@ -173,34 +173,26 @@ func (t *Tunnel) maintain() {
 		t.outliers.forget()
 		t.enforceAccess()
 		t.maintainConnections()
+		t.checkLiveness()
 		for _, set := range t.flows {
 			idle, due, _ := set.inspect(t.cfg.Limits.IdleUDP)
 			for _, r := range append(idle, slices.DeleteFunc(due, func(r *bridge) bool { return r.isCurrent() })...) {
-				t.spawnOrRun(r.expire)
+				r.expire()
 			}
 		}
 	}
 }
 
-// spawnOrRun ends a bridge that has left its set. A link that hangs may delay that, unless the tunnel has stopped.
-func (t *Tunnel) spawnOrRun(end func()) {
-	if !t.spawn(end) {
-		end()
-	}
-}
-
 func (t *Tunnel) maintainConnections() {
 	victims, _, stalled := t.connections.inspect(t.cfg.Limits.Idle)
-	for excess := stalled - t.cfg.Limits.Stalled; excess > 0; {
-		evicted := t.connections.evict(excess, (*bridge).isStalled)
-		if len(evicted) == 0 {
-			break
+	if excess := stalled - t.cfg.Limits.Stalled; excess > 0 {
+		if evicted := t.connections.evict(excess, (*bridge).isStalled); len(evicted) > 0 {
+			t.log.Warn("connections reset: too many have stopped reading", "service", evicted[0].to.Service, "limit", t.cfg.Limits.Stalled)
+			t.metrics.evicted.WithLabelValues("stalled").Add(float64(len(evicted)))
+			victims = append(victims, evicted...)
 		}
-		t.log.Warn("connections reset: too many have stopped reading", "service", evicted[0].to.Service, "limit", t.cfg.Limits.Stalled)
-		t.metrics.evicted.WithLabelValues("stalled").Add(float64(len(evicted)))
-		victims, excess = append(victims, evicted...), excess-len(evicted)
 	}
 	for _, r := range victims {
-		t.spawnOrRun(r.abort)
+		r.abort()
 	}
 }

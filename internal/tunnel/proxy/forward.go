@@ -13,8 +13,7 @@ import (
 
 // Forward carries the connections of a listener to a target, until the listener is closed or the process has to end.
 func (t *Tunnel) Forward(l net.Listener, to Target) {
-	t.files.Add(1)
-	defer t.files.Add(-1)
+	defer t.countListener()()
 	_ = t.accept(l, func(c net.Conn) func() {
 		return func() {
 			socket.Prepare(c)

@@ -2,18 +2,18 @@ package proxy
 
 import (
 	"cmp"
-	"fmt"
 	"math"
-	"sync"
 	"syscall"
 	"time"
+
+	"github.com/isthmus-dns/isthmus/internal/tunnel/account"
 )
 
 // Limits bound what clients and remote clusters can use. Each refusal counts in isthmus_tunnel_refused_total, with the reason
 // that is named here.
 type Limits struct {
 	// Calls bounds the TCP connections of local clients ("connections"), and CallsPerService those to one service ("service").
-	// One client address gets at most four fifths of what the others leave ("client").
+	// One client address gets at most four fifths of what the others leave, and one remote cluster nine tenths ("client").
 	Calls, CallsPerService int
 	// Links bounds the links from remote clusters, and LinksPerCluster those from one ("limit"). Links also bounds the TCP
 	// connections to local servers, and ServedPerService those to one service, with the same reasons as for clients.
@@ -42,6 +42,9 @@ type Limits struct {
 	Stalled int
 	// WindowBytes is the memory by which the receive windows of all streams together may grow.
 	WindowBytes int
+	// Memory bounds the bytes that wait for a receiver or a link. Beyond it, datagrams are dropped, and the client, service or
+	// cluster that holds the most has connections reset.
+	Memory int
 	// Files bounds the listeners and the sockets of clients and servers ("files"). The default is nine tenths of the process's
 	// limit, which leaves room for links and for accepting a client to refuse it.
 	Files int
@@ -53,8 +56,8 @@ func DefaultLimits() Limits {
 		Calls: 20000, CallsPerService: 12000,
 		Links: 20000, LinksPerCluster: 12000, ServedPerService: 12000,
 
-		Handshakes:       4096,            // 80 MiB
-		HandshakeTimeout: 5 * time.Second, // a client waits for it, and then tries the next cluster
+		Handshakes:       4096,             // 80 MiB
+		HandshakeTimeout: 15 * time.Second, // up to two round trips over two satellite links
 		// A handshake costs 0.3 ms: a third of a core. A whole cluster may come from one address, and with protocol 1 all
 		// its connections at once after an upgrade.
 		Arrivals: 1000, ArrivalBurst: 12000,
@@ -64,7 +67,7 @@ func DefaultLimits() Limits {
 
 		Buffers: 2048, // 128 MiB, and 32 MiB for UDP
 
-		Flows: 8192, Stalled: 1024, WindowBytes: 256 << 20, Files: fileLimit() / 10 * 9,
+		Flows: 8192, Stalled: 1024, WindowBytes: 256 << 20, Memory: 768 << 20, Files: fileLimit() / 10 * 9,
 	}
 }
 
@@ -74,7 +77,7 @@ func (l Limits) withDefaults() Limits {
 		return d
 	}
 	l.Flows, l.Stalled, l.WindowBytes = cmp.Or(l.Flows, d.Flows), cmp.Or(l.Stalled, d.Stalled), cmp.Or(l.WindowBytes, d.WindowBytes)
-	l.Files = cmp.Or(l.Files, d.Files)
+	l.Files, l.Memory = cmp.Or(l.Files, d.Files), cmp.Or(l.Memory, d.Memory)
 	return l
 }
 
@@ -86,28 +89,63 @@ func fileLimit() int {
 	return int(min(l.Cur, math.MaxInt32))
 }
 
+// datagramShare is the part of Memory that is for datagrams.
+const datagramShare = 16
+
+// newAccount returns the account that enforces the limits.
+func (t *Tunnel) newAccount() *account.Account {
+	l := t.cfg.Limits
+	cfg := account.Config{Memory: l.Memory - l.Memory/datagramShare, OnEvict: func(largest account.Owner, n int) {
+		t.metrics.evicted.WithLabelValues("memory").Add(float64(n))
+		t.log.Warn("connections reset: their receivers are too slow for the tunnel's memory", "cluster", largest.Cluster, "service", largest.Service, "client", largest.Client)
+	}}
+	flows := account.Limit{Total: 2 * l.Flows, PerService: 2 * l.Flows} // those beyond l.Flows are being opened or evicted
+	cfg.Limits[account.ConnectionsOut] = account.Limit{Total: l.Calls, PerService: l.CallsPerService}
+	cfg.Limits[account.ConnectionsIn] = account.Limit{Total: l.Links, PerService: l.ServedPerService}
+	cfg.Limits[account.FlowsOut], cfg.Limits[account.FlowsIn] = flows, flows
+	cfg.Limits[account.Files].Total = l.Files
+	cfg.Limits[account.Windows].Total = l.WindowBytes
+	cfg.Limits[account.Datagrams].Total = l.Memory / datagramShare
+	return account.New(cfg)
+}
+
+// ownerOf returns who is charged for a connection from a cluster.
+func (t *Tunnel) ownerOf(cluster string, to Target) account.Owner {
+	if cluster == t.id.Cluster {
+		cluster = ""
+	}
+	return account.Owner{Cluster: cluster, Service: to.Service, Client: to.Client.Addr()}
+}
+
 // acquire takes a slot and a file for a connection or flow, or returns a *limitError.
-func (t *Tunnel) acquire(direction string, to Target, c client) (release func(), err error) {
-	pool, files := t.tcpSlots[direction], int64(1)
-	if to.UDP {
-		pool = t.udpSlots[direction]
+func (t *Tunnel) acquire(direction, cluster string, to Target) (release func(), err error) {
+	slot, files := account.ConnectionsOut, 1
+	switch {
+	case to.UDP && direction == directionOut: // clients share the listener's socket
+		slot, files = account.FlowsOut, 0
+	case to.UDP:
+		slot = account.FlowsIn
+	case direction == directionIn:
+		slot = account.ConnectionsIn
 	}
-	if to.UDP && direction == directionOut { // clients share the listener's socket
-		files = 0
+	owner := t.ownerOf(cluster, to)
+	if scope := t.account.Take(slot, owner, 1); scope != account.Granted {
+		return nil, limitErrors[scope]
 	}
-	if t.files.Add(files) > int64(t.cfg.Limits.Files) && files > 0 {
-		t.files.Add(-files)
+	if files > 0 && t.account.Take(account.Files, owner, files) != account.Granted {
+		t.account.Return(slot, owner, 1)
 		return nil, errFiles
 	}
-	releaseSlot, err := pool.acquire(to.Service, c)
-	if err != nil {
-		t.files.Add(-files)
-		return nil, err
-	}
 	return func() {
-		releaseSlot()
-		t.files.Add(-files)
+		t.account.Return(slot, owner, 1)
+		t.account.Return(account.Files, owner, files)
 	}, nil
+}
+
+// countListener counts a listener's file until done is called.
+func (t *Tunnel) countListener() (done func()) {
+	t.account.Force(account.Files, account.Owner{}, 1)
+	return func() { t.account.Return(account.Files, account.Owner{}, 1) }
 }
 
 // limitError is a refusal because of a limit.
@@ -120,68 +158,9 @@ func (e *limitError) Error() string { return e.text }
 
 var errFiles = &limitError{refusedFiles, "the tunnel has too many open files: raise its limit (ulimit -n)"}
 
-const (
-	// A client may hold fairShare times the slots that are still free. Up to smallShare, it is not compared with them.
-	fairShare, smallShare = 4, 64
-)
-
-// slots counts the connections or flows of one direction.
-type slots struct {
-	limit, perService int
-
-	mu    sync.Mutex
-	count map[slotKey]int // with the zero value of either field: the sum
-}
-
-type slotKey struct {
-	service string
-	client  client
-}
-
-// slotKeys returns the counters of a connection: all, the service's, and if there is a client, its own and its own for the service.
-func slotKeys(service string, c client) []slotKey {
-	keys := []slotKey{{}, {service: service}, {client: c}, {service, c}}
-	if c == (client{}) {
-		return keys[:2]
-	}
-	return keys
-}
-
-// acquire takes a slot, or returns a *limitError.
-func (s *slots) acquire(service string, c client) (release func(), err error) {
-	keys := slotKeys(service, c)
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	free, freeInService := s.limit-s.count[keys[0]], s.perService-s.count[keys[1]]
-	switch {
-	case free <= 0:
-		return nil, &limitError{refusedConnections, fmt.Sprintf("too many connections: at most %d", s.limit)}
-	case freeInService <= 0:
-		return nil, &limitError{refusedService, fmt.Sprintf("too many connections to this service: at most %d", s.perService)}
-	case len(keys) > 2 && (s.count[keys[2]] >= max(fairShare*free, smallShare) || s.count[keys[3]] >= max(fairShare*freeInService, smallShare)):
-		return nil, &limitError{refusedClient, "too many connections of this client: the rest is kept for others"}
-	}
-	s.add(keys, 1)
-	return func() {
-		s.mu.Lock()
-		defer s.mu.Unlock()
-		s.add(slotKeys(service, c), -1) // smaller than keeping them
-	}, nil
-}
-
-func (s *slots) add(keys []slotKey, n int) {
-	if s.count == nil {
-		s.count = map[slotKey]int{}
-	}
-	for _, key := range keys {
-		if s.count[key] += n; s.count[key] == 0 {
-			delete(s.count, key)
-		}
-	}
-}
-
-func (s *slots) inUse() int {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	return s.count[slotKey{}]
+var limitErrors = map[account.Scope]*limitError{
+	account.Process: {refusedConnections, "too many connections: raise the tunnel's limit, or add replicas"},
+	account.Service: {refusedService, "too many connections to this service: raise the tunnel's limit, or add replicas"},
+	account.Cluster: {refusedClient, "too many connections of this cluster: the rest is kept for others"},
+	account.Client:  {refusedClient, "too many connections of this client: the rest is kept for others"},
 }

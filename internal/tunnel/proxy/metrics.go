@@ -52,9 +52,9 @@ type metrics struct {
 	ejected                     *prometheus.GaugeVec
 }
 
-func newMetrics(r prometheus.Registerer) (*metrics, error) {
+func newMetrics() *metrics {
 	call := []string{"direction", "service", "cluster"}
-	m := &metrics{
+	return &metrics{
 		calls: prometheus.NewCounterVec(prometheus.CounterOpts{
 			Name: "isthmus_tunnel_calls_total",
 			Help: "Connections and UDP flows that have ended. The direction is out, in or plain; the result is ok, reset, limit, refused, unreachable or lost.",
@@ -86,7 +86,7 @@ func newMetrics(r prometheus.Registerer) (*metrics, error) {
 		}, []string{"service", "reason"}),
 		evicted: prometheus.NewCounterVec(prometheus.CounterOpts{
 			Name: "isthmus_tunnel_evicted_total",
-			Help: "UDP flows and stalled connections that were closed to make room for others, by limit: flows or stalled.",
+			Help: "UDP flows and stalled connections that were closed to make room for others, by limit: flows, stalled or memory.",
 		}, []string{"limit"}),
 		ejections: prometheus.NewCounterVec(prometheus.CounterOpts{
 			Name: "isthmus_tunnel_ejections_total",
@@ -97,14 +97,21 @@ func newMetrics(r prometheus.Registerer) (*metrics, error) {
 			Help: "Ports of a service for which a cluster is ejected now.",
 		}, []string{"service", "cluster"}),
 	}
+}
+
+func (m *metrics) register(r prometheus.Registerer, buffered func() int) error {
 	if r == nil {
-		return m, nil
+		return nil
 	}
+	memory := prometheus.NewGaugeFunc(prometheus.GaugeOpts{
+		Name: "isthmus_tunnel_buffered_bytes",
+		Help: "Bytes of connections that wait for a receiver or a link. Beyond 720 MiB, those who hold the most have connections reset.",
+	}, func() float64 { return float64(buffered()) })
 	var errs []error
-	for _, c := range []prometheus.Collector{m.calls, m.open, m.bytes, m.connect, m.refused, m.links, m.dropped, m.evicted, m.ejections, m.ejected} {
+	for _, c := range []prometheus.Collector{m.calls, m.open, m.bytes, m.connect, m.refused, m.links, m.dropped, m.evicted, m.ejections, m.ejected, memory} {
 		errs = append(errs, r.Register(c))
 	}
-	return m, errors.Join(errs...)
+	return errors.Join(errs...)
 }
 
 // begin counts a connection as open, until ended is called.

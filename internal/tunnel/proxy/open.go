@@ -152,6 +152,14 @@ func (t *Tunnel) route(to Target) (clusters [][]Peer) {
 	return clusters
 }
 
+// FirstChoice returns the cluster that a new connection would try first, "" if there is none.
+func (t *Tunnel) FirstChoice(to Target) string {
+	if clusters := t.route(to); len(clusters) > 0 {
+		return clusters[0][0].Cluster
+	}
+	return ""
+}
+
 // isDirect reports whether a peer is reached without a link.
 func (t *Tunnel) isDirect(p Peer) bool { return p.Plain || p.Cluster == t.id.Cluster }
 
@@ -165,7 +173,7 @@ func (o *opening) tryAll(ctx context.Context, clusters [][]Peer) attempt {
 	last, serversDown := attempt{result: resultUnreachable}, true
 	for i, addrs := range clusters {
 		cluster, r := addrs[0].Cluster, link.Request{Target: o.to.Target, Trace: o.to.Trace, LastResort: i == len(clusters)-1}
-		undoAttempt := o.t.outliers.attempt(r.Target, cluster)
+		noVerdict := o.t.outliers.attempt(r.Target, cluster)
 		try := o.tryTunnel
 		if o.t.isDirect(addrs[0]) {
 			try = o.tryDirect
@@ -177,21 +185,22 @@ func (o *opening) tryAll(ctx context.Context, clusters [][]Peer) attempt {
 			o.t.metrics.connect.WithLabelValues(o.to.Service, cluster).Observe(time.Since(o.began).Seconds())
 			sent, _ := o.t.countersOf(directionOut, o.to, cluster)
 			sent.Add(float64(o.early.Len()))
+			a.path.noVerdict = noVerdict
 			return a
-		case o.early.ClientGone():
-			return attempt{result: resultReset}
-		case errors.Is(ctx.Err(), context.Canceled) && o.t.ended.Err() == nil: // by the caller, which says nothing about the cluster
-			undoAttempt()
+		case o.early.ClientGone(), errors.Is(ctx.Err(), context.Canceled) && o.t.ended.Err() == nil: // that says nothing about the cluster
+			noVerdict()
 			return attempt{result: resultReset}
 		case a.result == resultLost:
 			o.t.log.Warn("connection lost: its cluster vanished, and may have delivered the request", "cluster", cluster, "service", o.to.Service)
 			return a
-		case a.answer.Denied: // a forbidden client must not get a cluster ejected for the others, or keep it so
-			undoAttempt()
+		case a.answer.Denied, a.answer.Limited: // a forbidden or greedy client must not get a cluster ejected for the others, or keep it so
+			noVerdict()
 			last = a
 		case a.result == resultRefused:
 			o.t.outliers.record(r.Target, cluster, connectFailed)
 			last = a
+		default:
+			noVerdict()
 		}
 		serversDown = serversDown && a.serversDown
 	}

@@ -17,7 +17,7 @@ type Ejection struct {
 func DefaultEjection() Ejection { return Ejection{Failures: 5, Duration: 10 * time.Second} }
 
 const (
-	// maxEjection caps an ejection, which doubles with each failed probe.
+	// maxEjection caps an ejection, which doubles with each failed trial.
 	maxEjection = 5 * time.Minute
 	// outlierMemory is how long the history of an unused port is kept.
 	outlierMemory = 2 * maxEjection
@@ -44,6 +44,7 @@ type outlier struct {
 	failures int           // in a row
 	ejection time.Duration // zero: not ejected
 	until    time.Time
+	onTrial  bool // the ejection is over, and a connection tries the cluster
 }
 
 // outcome is what a connection has shown about a cluster.
@@ -80,20 +81,21 @@ func (o *outliers) isOutage(to Target) bool {
 	return h != nil && (h.replies || slices.ContainsFunc(slices.Collect(maps.Values(h.clusters)), func(c *outlier) bool { return c.ejection > 0 }))
 }
 
-// attempt notes that a connection tries a cluster. If its ejection is over, this is the probe, and the others stay away.
-// undo makes the next connection the probe, because this one says nothing about the servers.
-func (o *outliers) attempt(to Target, cluster string) (undo func()) {
+// attempt notes that a connection tries a cluster. If its ejection is over, this is the trial, and the others stay away.
+// noVerdict makes the next connection the trial, because this one has said nothing about the servers.
+func (o *outliers) attempt(to Target, cluster string) (noVerdict func()) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	if h := o.ports[portOf(to)]; h != nil {
 		if c := h.clusters[cluster]; c != nil && c.ejection > 0 && !time.Now().Before(c.until) {
-			ejection := c.ejection
-			c.ejection = max(c.ejection, min(2*c.ejection, maxEjection))
-			c.until = time.Now().Add(c.ejection)
+			until := time.Now().Add(c.ejection)
+			c.until, c.onTrial = until, true
 			return func() {
 				o.mu.Lock()
 				defer o.mu.Unlock()
-				c.ejection, c.until = ejection, time.Now()
+				if c.onTrial && c.until == until {
+					c.until = time.Now()
+				}
 			}
 		}
 	}
@@ -125,6 +127,9 @@ func (o *outliers) record(to Target, cluster string, what outcome) {
 		if c.failures++; c.failures >= settings.Failures && c.ejection == 0 {
 			c.ejection, c.until = settings.Duration, time.Now().Add(settings.Duration)
 			o.onChange(to.Service, cluster, true)
+		} else if c.onTrial {
+			c.ejection = max(c.ejection, min(2*c.ejection, maxEjection))
+			c.until, c.onTrial = time.Now().Add(c.ejection), false
 		}
 	}
 }

@@ -12,15 +12,11 @@ import (
 	"github.com/isthmus-dns/isthmus/internal/tunnel/socket"
 )
 
-const (
-	// sharedPerCluster bounds the shared links from one cluster: 16 from each of 32 tunnel Pods.
-	sharedPerCluster = 512
-	// openingPerCluster bounds its streams that have no server yet, each of which may buffer 256 KiB.
-	openingPerCluster = 2 * link.OpenBacklog
-)
+// sharedPerCluster bounds the shared links from one cluster: 16 from each of 32 tunnel Pods.
+const sharedPerCluster = 512
 
 // admit lets in a connection to the port. It waits if too many have not authenticated yet.
-func (t *Tunnel) admit(raw net.Conn) (serve func()) {
+func (t *Tunnel) admit(raw net.Conn, relayed bool) (serve func()) {
 	from := limit.SourceOf(raw.RemoteAddr())
 	if !t.arrivals.Allow(from) {
 		t.refuseLink(raw, refusedRate, errors.New("connections come too fast from this address"))
@@ -28,7 +24,7 @@ func (t *Tunnel) admit(raw net.Conn) (serve func()) {
 	}
 	leave := t.halfOpen.Enter(raw, from)
 	return func() {
-		if l, reason, err := t.links.Accept(raw, leave); err != nil {
+		if l, reason, err := t.links.Accept(raw, relayed, leave); err != nil {
 			t.refuseLink(raw, reason, err)
 		} else if l != nil {
 			t.serve(l)
@@ -38,7 +34,7 @@ func (t *Tunnel) admit(raw net.Conn) (serve func()) {
 
 // ServeLink takes over a connection from a remote tunnel that has arrived through a relay instead of the port.
 func (t *Tunnel) ServeLink(raw net.Conn) {
-	if serve := t.admit(raw); serve != nil && !t.goCounted(serve) {
+	if serve := t.admit(raw, true); serve != nil && !t.goCounted(serve) {
 		_ = raw.Close()
 	}
 }
@@ -64,7 +60,10 @@ func (t *Tunnel) serve(l *link.Link) {
 		count, perCluster = &t.v1Links, limits.LinksPerCluster
 	}
 	verdict := link.Response{Status: link.Accepted}
-	if count.Enter(cluster, perCluster, limits.Links) {
+	if err := t.checkMember(l); err != nil {
+		t.countRefusal(l, link.RefusedMember, err)
+		verdict = link.Response{Status: link.Refused, Reason: err.Error(), Denied: true}
+	} else if count.Enter(cluster, perCluster, limits.Links) {
 		defer count.Leave(cluster)
 	} else {
 		err := fmt.Errorf("too many connections: at most %d, and %d of cluster %s", limits.Links, perCluster, cluster)
@@ -75,58 +74,62 @@ func (t *Tunnel) serve(l *link.Link) {
 		t.serveV1(linkv1.NewLink(l), verdict)
 		return
 	}
-	t.links.Serve(l, verdict, func(ctx context.Context, remote link.Stream) bool {
-		if !t.opening.Enter(cluster, openingPerCluster, limits.Links) {
-			err := &limitError{refusedConnections, "too many connections are waiting for their servers"}
-			remote.Respond(t.refuseRequest(directionIn, cluster, Target{}, err))
-			_ = remote.Close()
-			return true
-		}
+	t.links.Serve(l, verdict, func(ctx context.Context, remote *link.Stream) bool {
 		return t.goCounted(func() { t.serveStream(ctx, l, remote) })
 	})
 }
 
-// serveStream connects a stream to its server, and carries it.
-func (t *Tunnel) serveStream(ctx context.Context, l *link.Link, remote link.Stream) {
-	cluster := l.Peer.Cluster
-	server := t.answerStream(ctx, l, remote)
-	t.opening.Leave(cluster)
-	if server == nil {
-		return
+// checkMember refuses a shared link of a stranger, which could make us buffer its streams. Protocol 1 buffers nothing.
+func (t *Tunnel) checkMember(l *link.Link) error {
+	if g, ok := t.cfg.Gate.(MemberGate); ok && l.Protocol() == ProtoShared {
+		return g.Admit(l.Peer.Cluster)
 	}
-	to := server.to
-	r := &bridge{local: newSocketSide(server.Conn, to.UDP, t.metrics.dropper(to.Service, dropSend)), remote: remote, to: to, cluster: cluster, isCurrent: server.isCurrent}
-	r.start(t.goCounted, t.track(r, directionIn, client{cluster: cluster}, func(bool) { server.release() }))
+	return nil
 }
 
-// answerStream reads a stream's request, and responds. Without a server, it has closed the stream.
-func (t *Tunnel) answerStream(ctx context.Context, l *link.Link, remote link.Stream) *server {
-	r, err := remote.ReadRequest()
-	if err != nil {
+// serveStream reads a stream's request, connects it to its server, and carries it.
+func (t *Tunnel) serveStream(ctx context.Context, l *link.Link, remote *link.Stream) {
+	request, err := remote.ReadRequest()
+	switch {
+	case err != nil:
 		if errors.Is(err, link.ErrMessage) || errors.Is(err, link.ErrFrame) {
 			t.countRefusal(l, link.RefusedProtocol, err)
 		}
 		remote.Abort()
-		return nil
-	}
-	switch {
-	case r.Drain:
+		return
+	case request.Drain:
 		_ = l.Close()
-		return nil
-	case t.leaving.Err() != nil || l.IsStale():
-		remote.Respond(link.Response{Status: link.Draining})
-	case r.Probe:
-		remote.Respond(t.probeServers(ctx, l.Peer.Cluster, r))
-	default:
-		server, err := t.dialServer(ctx, l.Peer.Cluster, r)
-		if err == nil {
-			remote.Respond(server.acceptance())
-			return server
-		}
-		remote.Respond(t.refuseRequest(directionIn, l.Peer.Cluster, r.Target, err))
+		return
 	}
-	_ = remote.Close()
-	return nil
+	cluster := l.Peer.Cluster
+	pending := t.account.Buffer(t.ownerOf(cluster, request.Target), remote.Abort)
+	defer pending.Close()
+	remote.ChargeTo(pending)
+	server, answer := t.answer(ctx, l, remote, request)
+	if remote.Respond(answer); server == nil {
+		_ = remote.Close()
+		return
+	}
+	to := server.to
+	r := &bridge{local: newSocketSide(server.Conn, to.UDP, t.metrics.dropper(to.Service, dropSend)), remote: remote, to: to, cluster: cluster, isCurrent: server.isCurrent}
+	r.start(t.goCounted, t.track(r, directionIn, func(bool) { server.release() }))
+}
+
+// answer returns the response to a request, and its server if that has accepted. A reset of the stream cancels the dial.
+func (t *Tunnel) answer(ctx context.Context, l *link.Link, remote *link.Stream, r link.Request) (*server, link.Response) {
+	ctx, cancel := remote.WhileOpen(ctx)
+	defer cancel()
+	switch {
+	case t.leaving.Err() != nil || l.IsStale():
+		return nil, link.Response{Status: link.Draining}
+	case r.Probe:
+		return nil, t.probeServers(ctx, l.Peer.Cluster, r)
+	}
+	server, err := t.dialServer(ctx, l.Peer.Cluster, r)
+	if err != nil {
+		return nil, t.refuseRequest(directionIn, l.Peer.Cluster, r.Target, err)
+	}
+	return server, server.acceptance()
 }
 
 // serveV1 connects the requests of a link of protocol 1 to their servers, and carries them.

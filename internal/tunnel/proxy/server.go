@@ -93,7 +93,7 @@ func (t *Tunnel) connectServer(ctx context.Context, cluster string, r link.Reque
 	if err != nil {
 		return nil, err
 	}
-	release, err := t.acquire(directionIn, r.Target, client{cluster: cluster})
+	release, err := t.acquire(directionIn, cluster, r.Target)
 	if err != nil {
 		return nil, err
 	}
@@ -180,6 +180,7 @@ func (t *Tunnel) raceServers(ctx context.Context, n int, r link.Request, remote 
 	case err != nil:
 		return nil, dialError{err}
 	}
+	socket.Watch(s.Conn)
 	return s, nil
 }
 
@@ -189,6 +190,9 @@ func (t *Tunnel) refuseRequest(direction, cluster string, to Target, err error) 
 	switch {
 	case t.countLimit(err):
 		result = resultLimit
+	case errors.Is(err, context.Canceled): // the client has gone
+		t.metrics.calls.WithLabelValues(direction, to.Service, cluster, resultReset).Inc()
+		return link.Response{Status: link.Refused, Reason: "the tunnel has stopped"}
 	case errors.As(err, new(dialError)):
 		result, reason = resultUnreachable, "its server does not answer" // local addresses are not the client's business
 	}
@@ -198,7 +202,7 @@ func (t *Tunnel) refuseRequest(direction, cluster string, to Target, err error) 
 	}
 	t.metrics.calls.WithLabelValues(direction, service, cluster, result).Inc()
 	t.log.Warn("connection refused", "cluster", cluster, "target", to.String(), "error", link.WithoutPorts(err))
-	return link.Response{Status: link.Refused, Reason: reason, ServerDown: isServerDown(err), Denied: denied}
+	return link.Response{Status: link.Refused, Reason: reason, ServerDown: isServerDown(err), Denied: denied, Limited: result == resultLimit}
 }
 
 // countLimit counts an error if it is about a limit.

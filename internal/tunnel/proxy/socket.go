@@ -4,6 +4,7 @@ import (
 	"errors"
 	"io"
 	"net"
+	"sync"
 	"sync/atomic"
 	"syscall"
 	"time"
@@ -22,6 +23,10 @@ type socketSide struct {
 	udp     bool
 	dropped func() // counts a datagram that was not sent
 	sentEnd atomic.Bool
+
+	recheck time.Time // before it, the peer cannot count as dead. Only isSilent uses it
+	muting  sync.Mutex
+	muted   bool
 }
 
 func newSocketSide(conn net.Conn, udp bool, dropped func()) *socketSide {
@@ -66,6 +71,9 @@ func (s *socketSide) read(size int) (c link.Chunk, err error) {
 		return nil, closed
 	}
 	switch {
+	case n > 0 && link.HeaderSize+n <= link.SmallSize: // it may have to wait for its link
+		defer c.Release()
+		return append(link.NewChunk(n)[:0], c[:link.HeaderSize+n]...), nil
 	case n > 0 || s.udp && err == nil:
 		return c[:link.HeaderSize+n], nil
 	case err == nil:
@@ -121,6 +129,31 @@ func (s *socketSide) LimitSend(deadline time.Time) { _ = s.conn.SetWriteDeadline
 func (s *socketSide) Abort()                       { socket.Reset(s.conn) }
 
 func (s *socketSide) Close() error {
+	s.muting.Lock()
+	defer s.muting.Unlock()
+	if s.muted { // the last bytes need acknowledgements
+		socket.Mute(s.conn, false)
+	}
 	socket.Linger(s.conn, -1)
 	return s.conn.Close()
+}
+
+// isSilent reports whether the peer counts as dead.
+func (s *socketSide) isSilent() bool {
+	if time.Now().Before(s.recheck) {
+		return false
+	}
+	silence, missed := socket.Silence(s.conn)
+	s.recheck = time.Now().Add(link.SilentAfter - silence)
+	return missed && silence >= link.SilentAfter
+}
+
+// mute stops or resumes acknowledging the peer's packets.
+func (s *socketSide) mute(muted bool) {
+	s.muting.Lock()
+	defer s.muting.Unlock()
+	if s.muted != muted {
+		s.muted = muted
+		socket.Mute(s.conn, muted)
+	}
 }

@@ -30,6 +30,7 @@ type path struct {
 	remote    link.Side        // a stream of a shared link, or a socket
 	release   func(clean bool) // frees it
 	isCurrent func() bool      // see server
+	noVerdict func()           // see outliers.attempt
 	v1        *linkv1.Link     // instead of all that, in protocol 1
 }
 
@@ -52,12 +53,21 @@ func (s *Stream) track(local link.Side) (_ *bridge, untrack func(clean bool)) {
 	}
 	// A client that neither sends nor waits has only checked the port. A datagram needs no reply.
 	judge := func() {
-		if (r.remoteFirst.Load() || !to.UDP && (s.hasSent || r.chunks.Load() > 0)) && !judged.Swap(true) {
+		switch {
+		case judged.Load():
+		case !r.remoteFirst.Load() && (to.UDP || !s.hasSent && r.chunks.Load() == 0):
+			s.noVerdict()
+		case !judged.Swap(true):
 			t.outliers.record(*to, r.cluster, unanswered)
 		}
 	}
-	r.onLocalEnd = func() {
-		if !judged.Load() { // a server that hangs does not close its side either. A late reply still clears the cluster
+	r.onLocalEnd = func(reset bool) {
+		switch {
+		case judged.Load():
+		case reset && !r.remoteFirst.Load() && time.Since(r.began) < replyGrace: // the server had no chance
+			judged.Store(true)
+			s.noVerdict()
+		default: // a server that hangs does not close its side either. A late reply still clears the cluster
 			time.AfterFunc(replyGrace, judge)
 		}
 	}
@@ -67,7 +77,7 @@ func (s *Stream) track(local link.Side) (_ *bridge, untrack func(clean bool)) {
 			return routed && (s.isCurrent == nil || s.isCurrent())
 		}
 	}
-	return r, t.track(r, directionOut, client{addr: to.Client.Addr()}, func(clean bool) {
+	return r, t.track(r, directionOut, func(clean bool) {
 		judge()
 		s.release(clean)
 		s.end()
@@ -99,10 +109,13 @@ func (s *Stream) Conn() *Conn {
 	s.t.active.Add(1)
 	c.close = sync.OnceFunc(func() {
 		isIdle := c.writing.TryLock()
-		s.t.spawnOrRun(func() { // a stalled server may delay it
+		finish := func() {
 			defer s.t.active.Add(-1)
 			untrack(c.finish(isIdle))
-		})
+		}
+		if !s.t.spawn(finish) { // a stalled server may delay it
+			finish()
+		}
 	})
 	return c
 }
@@ -174,7 +187,7 @@ func (c *Conn) sendEnd() error {
 	}
 	c.sentEnd = true
 	c.r.ended.Add(1) // first, because the server may answer with its own end at once
-	c.r.onLocalEnd()
+	c.r.onLocalEnd(false)
 	err := c.r.remote.SendEnd()
 	if err != nil {
 		c.r.closeDone()

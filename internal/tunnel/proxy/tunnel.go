@@ -19,6 +19,7 @@ import (
 	"github.com/isthmus-dns/isthmus/gossip/trust"
 	"github.com/isthmus-dns/isthmus/internal/backoff"
 	"github.com/isthmus-dns/isthmus/internal/dial"
+	"github.com/isthmus-dns/isthmus/internal/tunnel/account"
 	"github.com/isthmus-dns/isthmus/internal/tunnel/link"
 	"github.com/isthmus-dns/isthmus/internal/tunnel/linkv1"
 )
@@ -60,6 +61,12 @@ type Gate interface {
 type FailoverGate interface {
 	// Servers is Accept for all servers, at least one, in the order in which they are tried.
 	Servers(cluster string, to Target) ([]Server, error)
+}
+
+// MemberGate is a Gate that refuses the links of some clusters.
+type MemberGate interface {
+	// Admit returns an error unless a remote cluster belongs to the clusterset. That cluster gets to read it.
+	Admit(cluster string) error
 }
 
 // Server is where a connection ends.
@@ -113,20 +120,22 @@ type Tunnel struct {
 	connections bridgeSet
 	flows       map[string]*bridgeSet // by direction
 
-	tcpSlots, udpSlots            map[string]*slots   // by direction
-	sharedLinks, v1Links, opening limit.Count[string] // of remote clusters
-	halfOpen                      *limit.Conns        // have not authenticated yet
-	arrivals                      *limit.Rate[limit.Source]
+	account              *account.Account
+	sharedLinks, v1Links limit.Count[string] // of remote clusters
+	halfOpen             *limit.Conns        // have not authenticated yet
+	arrivals             *limit.Rate[limit.Source]
 
 	leaving, ended context.Context // no new connections; none at all
 	leave, end     context.CancelFunc
 
 	active atomic.Int64 // listeners, and the connections and streams that they have accepted
-	files  atomic.Int64 // see Limits.Files
 
 	mu sync.Mutex
 	wg sync.WaitGroup
 }
+
+// minStreams is how many streams a link may have in any case. The multiplexer resets further ones, whereas a limit sends a response.
+const minStreams = 1 << 15
 
 type dialFunc = func(ctx context.Context, network, address string) (net.Conn, error)
 
@@ -149,19 +158,16 @@ func New(cfg Config) (*Tunnel, error) {
 	if cfg.Logger == nil {
 		cfg.Logger = slog.New(slog.DiscardHandler)
 	}
-	m, err := newMetrics(cfg.Registerer)
-	if err != nil {
-		return nil, fmt.Errorf("tunnel metrics: %w", err)
-	}
-	l := cfg.Limits
-	flows := 2 * l.Flows // those beyond l.Flows are being opened or evicted
+	l, m := cfg.Limits, newMetrics()
 	t := &Tunnel{
 		cfg: cfg, id: cfg.Identity.ID(), log: lognews.Logger(cfg.Logger), metrics: m,
 		flows:    map[string]*bridgeSet{directionOut: {}, directionIn: {}},
-		tcpSlots: map[string]*slots{directionOut: {limit: l.Calls, perService: l.CallsPerService}, directionIn: {limit: l.Links, perService: l.ServedPerService}},
-		udpSlots: map[string]*slots{directionOut: {limit: flows, perService: flows}, directionIn: {limit: flows, perService: flows}},
 		halfOpen: limit.NewConns(l.Handshakes, time.Second),
 		arrivals: limit.NewRate[limit.Source](l.Arrivals, l.ArrivalBurst),
+	}
+	t.account = t.newAccount()
+	if err := m.register(cfg.Registerer, t.account.Buffered); err != nil {
+		return nil, fmt.Errorf("tunnel metrics: %w", err)
 	}
 	t.outliers.ports, t.outliers.onChange = map[Target]*portHistory{}, t.reportEjection
 	t.outliers.settings = func(Target) Ejection { return DefaultEjection() }
@@ -176,7 +182,7 @@ func New(cfg Config) (*Tunnel, error) {
 			return t.dialChecked(ctx, dialRemote, "tcp", address, true)
 		},
 		OnProtocol1:      func(l *link.Link) { t.v1.Put(linkv1.NewLink(l)) },
-		HandshakeTimeout: l.HandshakeTimeout, MaxStreams: l.Links + flows, WindowBytes: l.WindowBytes,
+		HandshakeTimeout: l.HandshakeTimeout, MaxStreams: max(l.Links+2*l.Flows, minStreams), Account: t.account,
 		Leaving: t.leaving, Ended: t.ended, Spawn: t.spawn, Log: t.log, Gauge: m.links,
 	})
 	t.v1 = linkv1.NewPool(t.links, l.Buffers)
@@ -191,6 +197,9 @@ func (t *Tunnel) Cut(cluster string) { t.CutWhere(func(c string) bool { return c
 
 // CutWhere is Cut for all clusters that match.
 func (t *Tunnel) CutWhere(match func(cluster string) bool) { t.links.CutWhere(match) }
+
+// LeaveRelay replaces the links through a relay, because one of its replicas is shutting down. Open connections continue.
+func (t *Tunnel) LeaveRelay(relay string) { t.links.RetireRelayed(relay) }
 
 func (t *Tunnel) reportEjection(service, cluster string, ejected bool) {
 	if !ejected {
@@ -207,7 +216,7 @@ func (t *Tunnel) reportEjection(service, cluster string, ejected bool) {
 func (t *Tunnel) Run(ctx context.Context) error {
 	failed := make(chan error, 1)
 	if t.cfg.Port != nil {
-		t.spawn(func() { failed <- t.accept(t.cfg.Port, t.admit) })
+		t.spawn(func() { failed <- t.accept(t.cfg.Port, func(c net.Conn) func() { return t.admit(c, false) }) })
 	}
 	t.spawn(t.links.KeepTrust)
 	t.spawn(t.maintain)
@@ -229,7 +238,7 @@ func (t *Tunnel) Run(ctx context.Context) error {
 
 // busy reports whether there are connections, or links that are about to close.
 func (t *Tunnel) busy() bool {
-	return t.active.Load() > 0 || !t.links.IsEmpty() || t.udpSlots[directionOut].inUse() > 0
+	return t.active.Load() > 0 || !t.links.IsEmpty() || t.account.Used(account.FlowsOut) > 0
 }
 
 // spawn starts a goroutine that Run waits for, unless it is too late.

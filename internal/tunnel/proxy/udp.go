@@ -10,13 +10,14 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/isthmus-dns/isthmus/internal/tunnel/account"
 	"github.com/isthmus-dns/isthmus/internal/tunnel/link"
+	"github.com/isthmus-dns/isthmus/internal/wake"
 )
 
 const (
-	// flowQueue and socketQueue bound the bytes that wait to be carried, of one client port and of all of a socket. They
-	// hold the burst that arrives while a stream is opened.
-	flowQueue, socketQueue = 1 << 20, 16 << 20
+	// flowQueue bounds the bytes of one client port that wait to be carried. It holds the burst that arrives while a stream is opened.
+	flowQueue = 1 << 20
 	// queueCost is what a datagram counts in addition to its payload.
 	queueCost = 64
 )
@@ -24,13 +25,12 @@ const (
 // ForwardUDP carries the datagrams of a socket to a target, until the socket is closed or the process has to end.
 func (t *Tunnel) ForwardUDP(c net.PacketConn, to Target) {
 	to.UDP = true
-	t.files.Add(1)
-	defer t.files.Add(-1)
+	defer t.countListener()()
 	defer context.AfterFunc(t.leaving, func() { _ = c.Close() })()
 	if udp, ok := c.(*net.UDPConn); ok {
 		_ = udp.SetReadBuffer(flowQueue) // the kernel may grant less
 	}
-	s := &udpSocket{conn: c, flows: map[netip.AddrPort]*flow{}, drop: func(reason string, n int) {
+	s := &udpSocket{conn: c, account: t.account, service: to.Service, flows: map[netip.AddrPort]*flow{}, drop: func(reason string, n int) {
 		t.metrics.dropped.WithLabelValues(to.Service, reason).Add(float64(n))
 	}}
 	defer s.close()
@@ -52,12 +52,13 @@ func (t *Tunnel) ForwardUDP(c net.PacketConn, to Target) {
 
 // udpSocket sorts the datagrams that it receives by client port.
 type udpSocket struct {
-	conn net.PacketConn
-	drop func(reason string, n int)
+	conn    net.PacketConn
+	account *account.Account
+	service string
+	drop    func(reason string, n int)
 
-	mu     sync.Mutex // also for the flows' queues
-	flows  map[netip.AddrPort]*flow
-	queued int
+	mu    sync.Mutex // also for the flows' queues
+	flows map[netip.AddrPort]*flow
 }
 
 // enqueue queues a datagram. It returns its flow if that is new.
@@ -70,13 +71,13 @@ func (s *udpSocket) enqueue(b []byte, from *net.UDPAddr) (added *flow) {
 		s.flows[from.AddrPort()], added = f, f
 	}
 	f.datagrams.Add(1)
-	if f.queued >= flowQueue || s.queued >= socketQueue {
+	if f.queued >= flowQueue || s.account.Take(account.Datagrams, f.owner(), queueCost+len(b)) != account.Granted {
 		s.drop(dropQueue, 1)
 		return added
 	}
 	f.queue = append(f.queue, append(make(link.Chunk, link.HeaderSize, link.HeaderSize+len(b)), b...))
-	f.account(queueCost + len(b))
-	f.notify()
+	f.queued += queueCost + len(b)
+	wake.Notify(f.wake)
 	return added
 }
 
@@ -105,16 +106,14 @@ type flow struct {
 // Datagrams counts those of the client, for protocol 1.
 func (f *flow) Datagrams() int64 { return f.datagrams.Load() }
 
-func (f *flow) account(bytes int) {
-	f.queued += bytes
-	f.socket.queued += bytes
+func (f *flow) owner() account.Owner {
+	return account.Owner{Service: f.socket.service, Client: addrOf(f.client).Addr()}
 }
 
-func (f *flow) notify() {
-	select {
-	case f.wake <- struct{}{}:
-	default:
-	}
+// unqueue returns bytes that have left the queue to the account.
+func (f *flow) unqueue(bytes int) {
+	f.queued -= bytes
+	f.socket.account.Return(account.Datagrams, f.owner(), bytes)
 }
 
 func (f *flow) Receive(int) (link.Chunk, error) {
@@ -130,7 +129,7 @@ func (f *flow) Receive(int) (link.Chunk, error) {
 		case len(f.queue) > 0:
 			c := f.queue[0]
 			f.queue[0], f.queue = nil, f.queue[1:]
-			f.account(-queueCost - len(c.Payload()))
+			f.unqueue(queueCost + len(c.Payload()))
 			return c, nil
 		case !f.deadline.IsZero():
 			late = time.After(time.Until(f.deadline))
@@ -175,7 +174,7 @@ func (f *flow) SetReadDeadline(at time.Time) error {
 	f.socket.mu.Lock()
 	defer f.socket.mu.Unlock()
 	f.deadline = at
-	f.notify()
+	wake.Notify(f.wake)
 	return nil
 }
 
@@ -195,9 +194,9 @@ func (f *flow) closeLocked() {
 	if len(f.queue) > 0 {
 		f.socket.drop(dropClosed, len(f.queue))
 	}
-	f.account(-f.queued)
+	f.unqueue(f.queued)
 	f.closed, f.queue = true, nil
-	f.notify()
+	wake.Notify(f.wake)
 }
 
 // A flow has no half-close and no reset: whatever ends a direction ends the flow.

@@ -8,11 +8,15 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
+
+	"github.com/isthmus-dns/isthmus/internal/tunnel/account"
 )
 
 // TestFlowClosesWhileItIsRead: whoever reads may take the last datagram that Close wants to drop.
 func TestFlowClosesWhileItIsRead(t *testing.T) {
-	s, client := &udpSocket{drop: func(string, int) {}, flows: map[netip.AddrPort]*flow{}}, net.UDPAddrFromAddrPort(netip.MustParseAddrPort("10.0.0.1:1000"))
+	var limits account.Config
+	limits.Limits[account.Datagrams].Total = 1 << 20
+	s, client := &udpSocket{account: account.New(limits), drop: func(string, int) {}, flows: map[netip.AddrPort]*flow{}}, net.UDPAddrFromAddrPort(netip.MustParseAddrPort("10.0.0.1:1000"))
 	done := make(chan struct{})
 	go func() {
 		defer close(done)
@@ -42,5 +46,5 @@ func TestFlowClosesWhileItIsRead(t *testing.T) {
 	case <-time.After(30 * time.Second):
 		require.Fail(t, "Close hangs, and with it all clients of the socket")
 	}
-	require.Zero(t, s.queued)
+	require.Zero(t, s.account.Used(account.Datagrams))
 }

@@ -27,6 +27,23 @@ func Prepare(c Conn) {
 	}
 }
 
+// LimitUnsent bounds the bytes that wait in the kernel beyond those in flight. It looks below TLS and other wrappers.
+func LimitUnsent(c net.Conn, bytes int) {
+	switch c := c.(type) {
+	case *net.TCPConn:
+		limitUnsent(c, bytes)
+	case interface{ NetConn() net.Conn }:
+		LimitUnsent(c.NetConn(), bytes)
+	}
+}
+
+// Watch makes the kernel probe a server soon enough for Silence. It gives up after 150 s, as with Go's defaults.
+func Watch(c Conn) {
+	if tcp, ok := c.(*net.TCPConn); ok {
+		_ = tcp.SetKeepAliveConfig(net.KeepAliveConfig{Enable: true, Idle: 5 * time.Second, Interval: 2 * time.Second, Count: 73})
+	}
+}
+
 // Reset closes a connection so that its other end sees an error, not an end.
 func Reset(c Conn) {
 	Linger(c, 0)

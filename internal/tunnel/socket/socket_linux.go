@@ -60,7 +60,40 @@ func AnswersKeepalive(c Conn) bool {
 	return false
 }
 
-// limitUnsent bounds the bytes that wait in the kernel beyond those in flight.
+// Silence returns how long the peer has sent nothing, and whether it has missed several probes or retransmissions meanwhile. A
+// peer that only does not read still answers them.
+func Silence(c Conn) (_ time.Duration, missed bool) {
+	tcp, ok := c.(*net.TCPConn)
+	if !ok {
+		return 0, false
+	}
+	info, _ := tcpInfo(tcp)
+	if info == nil {
+		return 0, false
+	}
+	return time.Duration(min(info.Last_ack_recv, info.Last_data_recv)) * time.Millisecond, max(info.Probes, info.Retransmits) >= 2
+}
+
+// Mute makes the kernel drop the packets of a connection, or accept them again. A kernel that refuses the filter keeps acknowledging.
+func Mute(c Conn, muted bool) {
+	tcp, ok := c.(*net.TCPConn)
+	if !ok {
+		return
+	}
+	raw, err := tcp.SyscallConn()
+	if err != nil {
+		return
+	}
+	_ = raw.Control(func(fd uintptr) {
+		if muted {
+			dropAll := &unix.SockFprog{Len: 1, Filter: &unix.SockFilter{Code: unix.BPF_RET | unix.BPF_K}}
+			_ = unix.SetsockoptSockFprog(int(fd), unix.SOL_SOCKET, unix.SO_ATTACH_FILTER, dropAll)
+		} else {
+			_ = unix.SetsockoptInt(int(fd), unix.SOL_SOCKET, unix.SO_DETACH_FILTER, 0)
+		}
+	})
+}
+
 func limitUnsent(c *net.TCPConn, bytes int) {
 	if raw, err := c.SyscallConn(); err == nil {
 		_ = raw.Control(func(fd uintptr) { _ = unix.SetsockoptInt(int(fd), unix.IPPROTO_TCP, unix.TCP_NOTSENT_LOWAT, bytes) })

@@ -2,12 +2,22 @@
 
 package socket
 
-import "net"
+import (
+	"net"
+	"time"
+)
 
 // Aborted cannot tell a reset from an end on this system.
 func Aborted(Conn) bool { return false }
 
-func limitUnsent(c *net.TCPConn, bytes int) { _ = c.SetWriteBuffer(bytes) }
+// limitUnsent can only bound the bytes in flight too, so it never goes below socketBuffer.
+func limitUnsent(c *net.TCPConn, bytes int) { _ = c.SetWriteBuffer(max(bytes, socketBuffer)) }
+
+// Silence cannot ask the kernel on this system.
+func Silence(Conn) (_ time.Duration, missed bool) { return 0, false }
+
+// Mute does nothing on this system.
+func Mute(Conn, bool) {}
 
 // AnswersKeepalive cannot ask the kernel on this system, so it fails closed.
 func AnswersKeepalive(Conn) bool { return false }

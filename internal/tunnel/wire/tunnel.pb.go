@@ -170,13 +170,14 @@ func (x *Request) GetUnidentified() string {
 	return ""
 }
 
-// Response answers a Request. In protocol 2, one also accepts or refuses the link.
+// Response answers a Request. In protocol 2, one also accepts or refuses the link, with denied if its cluster is no member.
 type Response struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Result        uint32                 `protobuf:"varint,1,opt,name=result,proto3" json:"result,omitempty"`                           // 1: accepted; 2: refused; 3: use another link. Nothing was delivered unless it is 1
 	Reason        []byte                 `protobuf:"bytes,2,opt,name=reason,proto3" json:"reason,omitempty"`                            // for the log
 	ServerDown    bool                   `protobuf:"varint,3,opt,name=server_down,json=serverDown,proto3" json:"server_down,omitempty"` // protocol 2, with 2: the servers themselves refused, not a rule or a limit
 	Denied        bool                   `protobuf:"varint,4,opt,name=denied,proto3" json:"denied,omitempty"`                           // no rule allows this client, which says nothing about the servers. With 1: it is admitted by audit mode
+	Limited       bool                   `protobuf:"varint,5,opt,name=limited,proto3" json:"limited,omitempty"`                         // with 2: a limit was reached, which says nothing about the servers either
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -239,6 +240,13 @@ func (x *Response) GetDenied() bool {
 	return false
 }
 
+func (x *Response) GetLimited() bool {
+	if x != nil {
+		return x.Limited
+	}
+	return false
+}
+
 var File_tunnel_proto protoreflect.FileDescriptor
 
 const file_tunnel_proto_rawDesc = "" +
@@ -259,13 +267,14 @@ const file_tunnel_proto_rawDesc = "" +
 	" \x01(\tR\tnamespace\x12'\n" +
 	"\x0fservice_account\x18\v \x01(\tR\x0eserviceAccount\x12\x10\n" +
 	"\x03pod\x18\f \x01(\tR\x03pod\x12\"\n" +
-	"\funidentified\x18\r \x01(\tR\funidentified\"s\n" +
+	"\funidentified\x18\r \x01(\tR\funidentified\"\x8d\x01\n" +
 	"\bResponse\x12\x16\n" +
 	"\x06result\x18\x01 \x01(\rR\x06result\x12\x16\n" +
 	"\x06reason\x18\x02 \x01(\fR\x06reason\x12\x1f\n" +
 	"\vserver_down\x18\x03 \x01(\bR\n" +
 	"serverDown\x12\x16\n" +
-	"\x06denied\x18\x04 \x01(\bR\x06deniedB5Z3github.com/isthmus-dns/isthmus/internal/tunnel/wireb\x06proto3"
+	"\x06denied\x18\x04 \x01(\bR\x06denied\x12\x18\n" +
+	"\alimited\x18\x05 \x01(\bR\alimitedB5Z3github.com/isthmus-dns/isthmus/internal/tunnel/wireb\x06proto3"
 
 var (
 	file_tunnel_proto_rawDescOnce sync.Once
