@@ -7,6 +7,7 @@ import (
 	"path"
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/isthmus-dns/isthmus/discovery"
 )
@@ -89,6 +90,14 @@ func (p Policy) Outliers() Outliers {
 		return Outliers{}
 	}
 	return *p.rules.Outliers
+}
+
+// CloseAfter returns how long connections to a cluster stay open after it is no longer selected, 0 for no limit.
+func (p Policy) CloseAfter() time.Duration {
+	if p.rules.CloseAfter == nil {
+		return 0
+	}
+	return *p.rules.CloseAfter
 }
 
 // compile makes a policy from valid rules.

@@ -51,6 +51,8 @@ type Rules struct {
 	SpillBelow *uint32 `yaml:"spillBelow"`
 	// Outliers tunes the tunnel's outlier ejection. Nil means its defaults.
 	Outliers *Outliers `yaml:"outliers" json:",omitempty"`
+	// CloseAfter is how long the tunnel keeps a connection to a cluster that is no longer selected. Nil and 0 mean until it ends.
+	CloseAfter *time.Duration `yaml:"closeAfter" json:",omitempty"`
 }
 
 // Outliers says when the tunnel ejects a cluster whose connections keep failing.
@@ -128,6 +130,8 @@ const (
 	MaxOverrides = 256
 	// MaxEjection limits Outliers.Ejection. A cluster that should stay out for longer can be drained.
 	MaxEjection = time.Hour
+	// maxCloseAfter limits Rules.CloseAfter to the tunnel's idle timeout.
+	maxCloseAfter = 24 * time.Hour
 )
 
 // FieldError describes an invalid field of a routing policy.
@@ -189,6 +193,9 @@ func (c *validator) checkRules(path string, r *Rules) {
 	}
 	if o := r.Outliers; o != nil && (o.Ejection < 0 || o.Ejection > MaxEjection) {
 		c.addError(path+".outliers.ejection", "%s: want at most %s", o.Ejection, MaxEjection)
+	}
+	if d := r.CloseAfter; d != nil && *d != 0 && (*d < time.Second || *d > maxCloseAfter) {
+		c.addError(path+".closeAfter", "%s: want 1s to %s, or 0s to keep connections open", *d, maxCloseAfter)
 	}
 }
 

@@ -5,6 +5,7 @@ import (
 	"io"
 	"net"
 	"net/netip"
+	"os"
 	"strings"
 	"syscall"
 	"testing"
@@ -209,6 +210,14 @@ func (p *pair) serveInWest(t *testing.T) {
 	p.publish(p.west, s)
 }
 
+func openConnection(t *testing.T, address string) *net.TCPConn {
+	c, err := net.Dial("tcp", address)
+	require.NoError(t, err)
+	t.Cleanup(func() { _ = c.Close() })
+	require.NoError(t, c.SetDeadline(time.Now().Add(30*time.Second)))
+	return c.(*net.TCPConn)
+}
+
 func TestDrainClosesConnectionsThatCanMove(t *testing.T) {
 	p := newPair(t)
 	service, member := p.east.virtualIP(t, p.ports, "db.shop"), p.east.virtualIP(t, p.ports, "db-0.east.db.shop")
@@ -216,14 +225,7 @@ func TestDrainClosesConnectionsThatCanMove(t *testing.T) {
 	endpoint := discovery.Endpoint{Addr: loopback, Hostname: "db-0", Ready: true}
 	p.export(endpoint)
 	p.start(t)
-	open := func(address string) *net.TCPConn {
-		c, err := net.Dial("tcp", address)
-		require.NoError(t, err)
-		t.Cleanup(func() { _ = c.Close() })
-		require.NoError(t, c.SetDeadline(time.Now().Add(30*time.Second)))
-		return c.(*net.TCPConn)
-	}
-	movable, pinned := open(service), open(member)
+	movable, pinned := openConnection(t, service), openConnection(t, member)
 	require.Eventually(t, func() bool {
 		served := tunnel.TrafficOf(p.east.counts, "east")
 		return len(served) == 1 && served[0].Open == 2
@@ -235,6 +237,34 @@ func TestDrainClosesConnectionsThatCanMove(t *testing.T) {
 	_, err := movable.Read(make([]byte, 1))
 	require.ErrorIs(t, err, syscall.ECONNRESET)
 	require.GreaterOrEqual(t, time.Now().Unix(), p.east.record.CloseAt)
+	require.NoError(t, pinned.CloseWrite())
+	got, err := io.ReadAll(pinned)
+	require.NoError(t, err)
+	require.Equal(t, " east", string(got))
+}
+
+// TestCloseAfterFailsBack: a client has failed over to east, and then the local Pods return.
+func TestCloseAfterFailsBack(t *testing.T) {
+	p := newPair(t)
+	p.west.routing = `{"Services": [{"Match": "shop/db", "CloseAfter": 1000000000}]}`
+	service, member := p.east.virtualIP(t, p.ports, "db.shop"), p.east.virtualIP(t, p.ports, "db-0.east.db.shop")
+	p.export(discovery.Endpoint{Addr: loopback, Hostname: "db-0", Ready: true})
+	p.start(t)
+	movable, pinned := openConnection(t, service), openConnection(t, member)
+	require.NoError(t, movable.SetReadDeadline(time.Now().Add(3*time.Second)))
+	_, err := movable.Read(make([]byte, 1))
+	require.ErrorIs(t, err, os.ErrDeadlineExceeded, "east is still selected")
+
+	began := time.Now()
+	p.serveInWest(t)
+	require.NoError(t, movable.SetReadDeadline(began.Add(30*time.Second)))
+	_, err = movable.Read(make([]byte, 1))
+	require.ErrorIs(t, err, syscall.ECONNRESET)
+	require.GreaterOrEqual(t, time.Since(began), time.Second)
+	cached := openConnection(t, service)
+	require.NoError(t, cached.SetReadDeadline(time.Now().Add(3*time.Second)))
+	_, err = cached.Read(make([]byte, 1))
+	require.ErrorIs(t, err, os.ErrDeadlineExceeded, "a client that keeps the virtual IP would come back each time")
 	require.NoError(t, pinned.CloseWrite())
 	got, err := io.ReadAll(pinned)
 	require.NoError(t, err)

@@ -33,12 +33,9 @@ func NewRouter(source answer.Source, decider *answer.Decider) proxy.Router {
 // Route implements proxy.Router.
 func (r router) Route(to proxy.Target, client netip.Addr) (peers []proxy.Peer) {
 	key := keyOf(to)
-	e := r.decider.Behind(key)
+	e := withPort(r.decider.Behind(key), to)
 	if e == nil {
 		return nil
-	}
-	if left := slices.DeleteFunc(slices.Clone(e.Candidates), func(c discovery.Candidate) bool { return findPort(c.Service, to) == nil }); len(left) < len(e.Candidates) {
-		e = &discovery.Entry{Key: key, Candidates: left}
 	}
 	// The next one is where the client would be sent if those before did not exist.
 	for n := 0; n < maxClusters && len(e.Candidates) > 0; n++ {
@@ -58,6 +55,33 @@ func (r router) Route(to proxy.Target, client netip.Addr) (peers []proxy.Peer) {
 		return slices.Insert(peers, i, local...)
 	}
 	return append(peers, local...)
+}
+
+// withPort returns the candidates that have a target's port, or nil.
+func withPort(e *discovery.Entry, to proxy.Target) *discovery.Entry {
+	if e == nil {
+		return nil
+	}
+	if left := slices.DeleteFunc(slices.Clone(e.Candidates), func(c discovery.Candidate) bool { return findPort(c.Service, to) == nil }); len(left) < len(e.Candidates) {
+		return &discovery.Entry{Key: keyOf(to), Candidates: left}
+	}
+	return e
+}
+
+// selected returns the clusters that have a share of a target's new connections. DNS sends clients to the local one directly.
+func (r router) selected(to proxy.Target) (clusters []string) {
+	e := withPort(r.Table.Lookup(keyOf(to)), to)
+	if to.Cluster != "" || e == nil || len(e.Candidates) == 0 {
+		return nil
+	}
+	if d := r.decider.Decide(e); d != nil {
+		for i, v := range d.All.Verdicts {
+			if v.In {
+				clusters = append(clusters, e.Candidates[i].Cluster)
+			}
+		}
+	}
+	return clusters
 }
 
 func (r router) isDrained(cluster string, to proxy.Target) bool {

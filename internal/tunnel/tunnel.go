@@ -166,13 +166,14 @@ func (p *Process) awaitLocalCluster(ctx context.Context) {
 	}
 }
 
-// disconnect closes the connections of retired and drained clusters until ctx ends.
+// disconnect closes the connections of retired, drained and unselected clusters until ctx ends.
 func (p *Process) disconnect(ctx context.Context) {
 	tick := time.NewTicker(time.Second)
 	defer tick.Stop()
-	for {
+	for unselected := map[destination]standing(nil); ; {
 		p.tunnel.CutWhere(p.config.Members.Retired) // the gate refuses new ones
 		p.leaveDrained()
+		unselected = p.leaveUnselected(unselected)
 		select {
 		case <-ctx.Done():
 			return
