@@ -93,10 +93,12 @@ func BenchmarkTunnel(b *testing.B) {
 			defer time.Sleep(10 * roundTrip) // until the path is empty
 			bytes, took := download(b, w.far, 5**turn)
 			return []float64{bytes * 8 / 1e6 / took.Seconds()}
-		}, figure{"throughput, 50 ms away", "%.0f Mbit/s", "0.8 × direct", func(r row) bool { return r.tunnel >= 0.8*r.direct }})
+		}, figure{"throughput, 50 ms away", "%.0f Mbit/s", "0.95 × direct", func(r row) bool { return r.tunnel >= 0.95*r.direct }})
 		measure(1, func(w way) []float64 { return besideBulk(b, w.far) },
 			figure{"first byte beside two downloads, 1 % loss, p99", "%.0f ms", "1.5 × protocol 1", func(r row) bool { return r.tunnel <= 1.5*r.v1 }},
-			figure{"request on an open connection that may share their link, p99", "%.0f ms", "", nil})
+			figure{"request on an open connection that may share their link, p99", "%.0f ms", "1.2 × direct", func(r row) bool { return r.tunnel <= 1.2*r.direct }})
+		measure(1, func(w way) []float64 { return []float64{besideManyDownloads(b, w.far)} },
+			figure{"first byte beside 32 downloads on 10 Mbit/s", "%.0f ms", "2 × direct", func(r row) bool { return r.tunnel <= 2*r.direct }})
 		measure(*rounds, func(w way) []float64 {
 			before := w.cpu(b)
 			n := calls(b, w.near)
@@ -110,14 +112,16 @@ func BenchmarkTunnel(b *testing.B) {
 			times := requests(b, "udp", w.udp)
 			return []float64{median(times), float64((w.cpu(b) - before).Microseconds()) / float64(len(times))}
 		}, figure{"UDP: request and answer", "%.3f ms", "", nil}, figure{"UDP: CPU time for both, both ends", "%.0f µs", "", nil})
-		small := func(r row) bool { return r.tunnel <= 16 }
-		measure(1, func(w way) []float64 { return memory(b, w) },
-			figure{"memory of an idle connection, clients' end", "%.1f KiB", "16 KiB", small}, figure{"and servers' end", "%.1f KiB", "16 KiB", small})
 		if isWanted("the tunnel without and with a relay") {
 			compareRelayed(b, table, ways[1], startRelayed(b, server, 7350))
 		}
 		// The rest needs new processes: memory that they have freed would hide what is measured, and links must cross the NAT.
 		none := func(r row) bool { return r.tunnel == 0 }
+		if small := func(r row) bool { return r.tunnel <= 16 }; isWanted("memory of an idle connection") {
+			ways = startWays(b, server, udp, 7700)
+			measure(1, func(w way) []float64 { return memory(b, w) },
+				figure{"memory of an idle connection, clients' end", "%.1f KiB", "16 KiB", small}, figure{"and servers' end", "%.1f KiB", "16 KiB", small})
+		}
 		if isWanted("1,000 stalled readers") {
 			ways = startWays(b, server, udp, 7400)
 			measure(1, func(w way) []float64 { return stalledReaders(b, w) },
@@ -156,7 +160,11 @@ func startWays(tb testing.TB, server, udp netip.AddrPort, base int) []way {
 			require.Eventually(tb, func() bool { return exchange(w.far) == nil }, 10*time.Second, 10*time.Millisecond, w.name)
 		}
 	}
-	time.Sleep(20 * roundTrip) // further links are dialled
+	for range 4 { // connections that overlap make the tunnels dial their further links
+		firstBytes(tb, ways[1].far, 8, 0)
+		firstBytes(tb, ways[1].near, 8, 0)
+		time.Sleep(5 * roundTrip)
+	}
 	return ways
 }
 

@@ -24,6 +24,11 @@ const (
 // lossPercent of the packets to and from there are dropped.
 var lossPercent atomic.Int32
 
+// bytesPerSecond limits the packets to and from there together, behind a queue of queueTime. 0: no limit.
+var bytesPerSecond atomic.Int64
+
+const queueTime = 100 * time.Millisecond
+
 // command runs a program with arguments that have no spaces.
 func command(tb testing.TB, line string) {
 	words := strings.Fields(line)
@@ -51,7 +56,7 @@ func distance(tb testing.TB) {
 	queue, random := make(chan delayed, 1<<16), rand.New(rand.NewPCG(1, 2))
 	go func() {
 		defer close(queue)
-		for {
+		for idleAt := time.Now(); ; {
 			packet := make([]byte, 2000)
 			n, err := device.Read(packet)
 			if err != nil {
@@ -64,8 +69,12 @@ func distance(tb testing.TB) {
 			from, to := [4]byte(packet[12:16]), [4]byte(packet[16:20])
 			copy(packet[12:16], to[:])
 			copy(packet[16:20], from[:])
-			if random.Int32N(100) >= lossPercent.Load() {
-				queue <- delayed{packet[:n], time.Now().Add(roundTrip / 2)}
+			wait := max(time.Until(idleAt), 0)
+			if random.Int32N(100) >= lossPercent.Load() && wait < queueTime {
+				if rate := bytesPerSecond.Load(); rate > 0 {
+					idleAt = time.Now().Add(wait + time.Duration(n)*time.Second/time.Duration(rate))
+				}
+				queue <- delayed{packet[:n], time.Now().Add(wait + roundTrip/2)}
 			}
 		}
 	}()

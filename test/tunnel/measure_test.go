@@ -123,6 +123,29 @@ func besideBulk(tb testing.TB, addr string) []float64 {
 	return []float64{first, slices.Max(worst)}
 }
 
+// besideManyDownloads returns the median of new connections' first bytes on a slow path that 32 downloads fill.
+func besideManyDownloads(tb testing.TB, addr string) float64 {
+	defer time.Sleep(20 * roundTrip) // until the path is empty
+	bytesPerSecond.Store(10e6 / 8)
+	defer bytesPerSecond.Store(0)
+	for range 32 {
+		c, err := net.Dial("tcp", addr)
+		require.NoError(tb, err)
+		defer c.Close()
+		_, err = c.Write([]byte("d"))
+		require.NoError(tb, err)
+		go io.Copy(io.Discard, c)
+		time.Sleep(200 * time.Millisecond)
+	}
+	times := make([]float64, 15)
+	for i := range times {
+		began := time.Now()
+		_ = exchange(addr) // one that fails has taken its 5 s
+		times[i] = milliseconds(time.Since(began))
+	}
+	return median(times)
+}
+
 func download(tb testing.TB, addr string, length time.Duration) (bytes float64, took time.Duration) {
 	c, err := net.Dial("tcp", addr)
 	require.NoError(tb, err)
