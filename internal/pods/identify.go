@@ -1,6 +1,7 @@
 package pods
 
 import (
+	"cmp"
 	"context"
 	"net/netip"
 	"slices"
@@ -12,6 +13,11 @@ import (
 // The API server learns late that a Pod has got or lost an address, so a new Pod may connect from an address that the Index still
 // gives to its predecessor. But the API server has bound that Pod to its node before. So an address is in doubt while its Pod
 // may end and a Pod with another identity is starting on the same node.
+//
+// A Pod can stay without an address for days, so one that is stuck raises no doubt. That is a judgement: the API server learns of a
+// Pod's sandbox, also through PodReadyToStartContainers, no sooner than of its predecessor's end, and shows a Pod that lacks a volume
+// like one that lacks an address. The second kind takes the next address that is released, so no Pod counts as stuck on a node
+// that has lately reused one.
 
 const (
 	// statusLag is how long a kubelet may take to report that a Pod has ended. A Pod that is still listed that long after a
@@ -19,6 +25,13 @@ const (
 	statusLag = 5 * time.Second
 	// vanishedFor is how long a Pod that has vanished without an address still counts as starting.
 	vanishedFor = 2 * statusLag
+	// stuckAfter is how long a Pod has to be without an address to count as stuck. Kubernetes aims to start a Pod in 5 s.
+	stuckAfter = 30 * time.Second
+	// reuseWithin is how soon a released address is taken on a node that has no other: a kubelet retries a sandbox every 10 to 15 s.
+	// scarceFor is how long the node then counts as short of addresses, which must span the time between the ends of its Jobs.
+	reuseWithin, scarceFor = 30 * time.Second, 5 * time.Minute
+	// settleWait is enough to settle a doubt: statusLag, and the time until the list is confirmed after that.
+	settleWait = statusLag + FreshFor
 	// FreshFor is how long after its confirmation the list counts as current.
 	FreshFor = 5 * time.Second
 	// KeepFor is how long an outdated list still identifies the Pods that are not expected to end.
@@ -30,20 +43,32 @@ const (
 // Query is a connection whose client is wanted.
 type Query struct {
 	Addr netip.Addr
-	Wait time.Duration // how long the address may stay unknown or in doubt
+	// Wait is how long the address may stay unknown. Unless it is zero, one that is in doubt gets the time that settles the doubt.
+	Wait time.Duration
 	// IsAlive reports whether the address's current owner still has the connection. It may block, and is nil for UDP.
 	IsAlive func() bool
 }
 
-// Identify returns the client of a connection that has just arrived, without its cluster.
-func (x *Index) Identify(ctx context.Context, q Query) access.Client {
+// Result is the client of a connection, without its cluster.
+type Result struct {
+	access.Client
+	WaitedFor string // why it was not identified at once, like Unidentified; "" if it did not wait
+	Starting  Key    // the starting Pod that has caused the wait, if any
+}
+
+// Identify returns the client of a connection that has just arrived.
+func (x *Index) Identify(ctx context.Context, q Query) (result Result) {
 	arrived := time.Now()
 	first := x.lookup(q.Addr, arrived, false)
 	r, shared := first, false
 	for !r.final && time.Since(arrived) < q.Wait {
+		if result.WaitedFor = r.doubt; r.doubt == access.Ambiguous {
+			q.Wait, result.Starting = max(q.Wait, settleWait), cmp.Or(r.successor, result.Starting)
+		}
 		select {
 		case <-ctx.Done():
-			return access.Client{Unidentified: r.doubt}
+			result.Unidentified = r.doubt
+			return result
 		case <-time.After(pollInterval):
 		}
 		shared = shared || r.owners > 1
@@ -56,16 +81,17 @@ func (x *Index) Identify(ctx context.Context, q Query) access.Client {
 			r.doubt = access.Ambiguous
 		}
 	}
-	if r.doubt != "" {
-		return access.Client{Unidentified: r.doubt}
+	if result.Unidentified = r.doubt; r.doubt == "" {
+		result.Client = access.Client{Namespace: r.pod.Namespace, ServiceAccount: r.pod.ServiceAccount, Pod: r.pod.Name}
 	}
-	return access.Client{Namespace: r.pod.Namespace, ServiceAccount: r.pod.ServiceAccount, Pod: r.pod.Name}
+	return result
 }
 
 type lookupResult struct {
 	owners    int    // Pods that have the address
 	pod       *Pod   // the only one
 	contested bool   // another Pod may have had the address, or may have it now
+	successor Key    // a starting Pod that may have it now
 	doubt     string // why pod is not known to be the client
 	final     bool   // waiting will not help
 }
@@ -77,7 +103,8 @@ func (x *Index) lookup(addr netip.Addr, arrived time.Time, shared bool) lookupRe
 	owners, age := x.byAddr[addr], time.Since(x.confirmed)
 	r := lookupResult{owners: len(owners)}
 	if len(owners) == 1 {
-		r.pod, r.contested = owners[0], shared || x.mayHaveSuccessor(owners[0])
+		r.pod, r.successor = owners[0], x.findSuccessor(owners[0])
+		r.contested = shared || r.successor != Key{}
 	}
 	switch {
 	case x.disabled:
@@ -98,8 +125,19 @@ func (x *Index) lookup(addr netip.Addr, arrived time.Time, shared bool) lookupRe
 	return r
 }
 
-func (x *Index) mayHaveSuccessor(p *Pod) bool {
-	return slices.ContainsFunc(x.starting[p.Node], func(o *Pod) bool { return o.Namespace != p.Namespace || o.ServiceAccount != p.ServiceAccount })
+// findSuccessor returns a Pod with another identity that may be about to get an address on p's node, or the zero Key.
+func (x *Index) findSuccessor(p *Pod) Key {
+	for _, o := range x.starting[p.Node] {
+		if (o.Namespace != p.Namespace || o.ServiceAccount != p.ServiceAccount) && !x.isStuck(o) {
+			return o.Key
+		}
+	}
+	return Key{}
+}
+
+func (x *Index) isStuck(p *Pod) bool {
+	since, listed := x.startingSince[p.Key]
+	return listed && x.confirmed.Sub(since) >= stuckAfter && x.reused[p.Node].IsZero()
 }
 
 // Owns reports whether a client that was identified still has its address.

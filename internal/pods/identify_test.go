@@ -50,7 +50,7 @@ func TestIdentify(t *testing.T) {
 		{name: "two running Pods", before: changes{pod("api"), pod("web")}, want: "ambiguous", took: 10 * time.Second},
 		{name: "Job on a quiet node", before: changes{pod("api", job), pod("web", starting, func(p *pods.Pod) { p.Node = "node-2" })}, want: "api"},
 		{name: "Job beside one of its kind", before: changes{pod("api", job), pod("api-2", starting, func(p *pods.Pod) { p.ServiceAccount = "api" })}, want: "api"},
-		{name: "Job beside a Pod that never starts", before: changes{pod("api", job), pod("web", starting)}, want: "api", took: 5 * time.Second},
+		{name: "Job beside a starting Pod", before: changes{pod("api", job), pod("web", starting)}, want: "api", took: 5 * time.Second},
 		{
 			name: "successor connects before the Job's end is known", before: changes{pod("api", job), pod("web", starting)},
 			later: changes{gone("api"), pod("web")}, isAlive: alive, want: "web", took: 2 * time.Second,
@@ -90,11 +90,88 @@ func TestIdentify(t *testing.T) {
 	}
 }
 
+// confirm confirms the list every second until the test ends.
+func confirm(t *testing.T, x *pods.Index) {
+	go func() {
+		for tick := time.Tick(time.Second); ; {
+			x.SetState(pods.State{Confirmed: time.Now()})
+			select {
+			case <-tick:
+			case <-t.Context().Done():
+				return
+			}
+		}
+	}()
+}
+
+func TestStuckPod(t *testing.T) {
+	type changes = []pods.Change
+	other := func(p *pods.Pod) { p.Addrs = []netip.Addr{addr.Next()} }
+	onHost := func(p *pods.Pod) { p.Addrs, p.HostNetwork = []netip.Addr{netip.MustParseAddr("192.0.2.1")}, true }
+	for _, test := range []struct {
+		name     string
+		then     changes       // an hour after the Pod got stuck
+		pause    time.Duration // until the connections
+		waitsFor string
+	}{
+		{name: "for an hour"},
+		{name: "second one, for 31 s", then: changes{pod("web", starting)}, pause: 31 * time.Second},
+		{name: "that is terminating", then: changes{pod("stuck", starting, job)}},
+		{name: "while other Pods come and go", then: changes{pod("a", other), pod("a", other, job), gone("a"), pod("b", onHost), pod("c", onHost)}},
+		{name: "beside a new Pod", then: changes{pod("web", starting)}, waitsFor: "web"},
+		{name: "that has vanished, and may have run", then: changes{gone("stuck")}, waitsFor: "stuck"},
+		{name: "that is created again", then: changes{gone("stuck"), pod("stuck", starting)}, pause: 12 * time.Second, waitsFor: "stuck"},
+		{name: "on a node that reuses addresses", then: changes{pod("a", other), gone("a"), pod("b", other)}, pause: 4 * time.Minute, waitsFor: "stuck"},
+		{name: "on a node that reuses them before their release is known", then: changes{pod("a", other), pod("b", other)}, waitsFor: "stuck"},
+		{name: "on a node that no longer does", then: changes{pod("a", other), gone("a"), pod("b", other)}, pause: 6 * time.Minute},
+	} {
+		for mode, q := range map[string]pods.Query{
+			"TCP":   {Addr: addr, Wait: 10 * time.Second, IsAlive: func() bool { return true }},
+			"UDP":   {Addr: addr, Wait: 10 * time.Second},
+			"audit": {Addr: addr, Wait: 2 * time.Second},
+		} {
+			t.Run(test.name+"/"+mode, func(t *testing.T) {
+				synctest.Test(t, func(t *testing.T) {
+					x := pods.NewIndex()
+					x.Apply(pod("api", job), pod("stuck", starting))
+					confirm(t, x)
+					time.Sleep(time.Hour)
+					x.Apply(test.then...)
+					time.Sleep(test.pause)
+					began := time.Now()
+					got := x.Identify(t.Context(), q)
+					require.Equal(t, "api", got.ServiceAccount)
+					require.Equal(t, test.waitsFor, got.Starting.Name)
+					require.Equal(t, test.waitsFor != "", time.Since(began) > 0)
+				})
+			})
+		}
+	}
+}
+
+// TestPodThatWaitsForAnAddress: it looks stuck, but takes the Job's address, and connects 4 s before the API server knows.
+func TestPodThatWaitsForAnAddress(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		x := pods.NewIndex()
+		x.Apply(pod("first", job), pod("web", starting))
+		confirm(t, x)
+		time.Sleep(time.Hour)
+		x.Apply(gone("first"))
+		time.Sleep(15 * time.Second)
+		x.Apply(pod("api", job))
+		time.Sleep(time.Minute)
+		q := pods.Query{Addr: addr, Wait: 10 * time.Second, IsAlive: func() bool { return true }}
+		require.Equal(t, "api", x.Identify(t.Context(), q).ServiceAccount)
+		time.AfterFunc(4*time.Second, func() { x.Apply(gone("api"), pod("web")) })
+		require.Equal(t, "web", x.Identify(t.Context(), q).ServiceAccount)
+	})
+}
+
 func TestDoubtWithoutWaiting(t *testing.T) {
 	x := pods.NewIndex()
 	x.SetState(pods.State{Confirmed: time.Now()})
 	x.Apply(pod("api", job))
-	api := x.Identify(t.Context(), pods.Query{Addr: addr})
+	api := x.Identify(t.Context(), pods.Query{Addr: addr}).Client
 	require.True(t, x.Owns(api, addr))
 	x.Apply(pod("web", starting))
 	require.Equal(t, "ambiguous", x.Identify(t.Context(), pods.Query{Addr: addr}).Unidentified)

@@ -5,6 +5,7 @@
 package pods
 
 import (
+	"cmp"
 	"maps"
 	"net/netip"
 	"slices"
@@ -59,6 +60,10 @@ type Index struct {
 	confirmed time.Time         // when the Pods were last known to be current; zero: never
 	disabled  bool
 	followers map[chan Change]struct{}
+
+	startingSince map[Key]time.Time        // when a starting Pod was first listed; vanished ones have no entry
+	released      map[netip.Addr]time.Time // for reuseWithin after a Pod has lost the address
+	reused        map[string]time.Time     // by node, for scarceFor after a Pod has got such an address
 }
 
 // vanishedPod was deleted or has finished before its address was listed. It may have used one, and a deleted one may still run.
@@ -69,7 +74,10 @@ type vanishedPod struct {
 
 // NewIndex returns an Index that waits for its first list.
 func NewIndex() *Index {
-	return &Index{pods: map[Key]*Pod{}, byAddr: map[netip.Addr][]*Pod{}, starting: map[string][]*Pod{}, followers: map[chan Change]struct{}{}}
+	return &Index{
+		pods: map[Key]*Pod{}, byAddr: map[netip.Addr][]*Pod{}, starting: map[string][]*Pod{}, followers: map[chan Change]struct{}{},
+		startingSince: map[Key]time.Time{}, released: map[netip.Addr]time.Time{}, reused: map[string]time.Time{},
+	}
 }
 
 // Apply applies changes at once.
@@ -101,6 +109,7 @@ func (x *Index) apply(c Change) {
 	if before.equal(c.Pod) {
 		return
 	}
+	x.recordTimes(before, c)
 	if before != nil {
 		delete(x.pods, c.Key)
 		if c.Pod == nil && len(before.Addrs) == 0 {
@@ -131,6 +140,26 @@ func (x *Index) apply(c Change) {
 	}
 }
 
+// recordTimes notes what isStuck needs to know about a change, before it is applied.
+func (x *Index) recordTimes(before *Pod, c Change) {
+	now, was, is := time.Now(), cmp.Or(before, &Pod{}), cmp.Or(c.Pod, &Pod{})
+	if c.Pod == nil || len(is.Addrs) > 0 {
+		delete(x.startingSince, c.Key)
+	} else if before == nil || len(was.Addrs) > 0 || was.Node != is.Node {
+		x.startingSince[c.Key] = now
+	}
+	for _, a := range was.Addrs {
+		if !slices.Contains(is.Addrs, a) {
+			x.released[a] = now
+		}
+	}
+	for _, a := range is.Addrs {
+		if !is.HostNetwork && !slices.Contains(was.Addrs, a) && (len(x.byAddr[a]) > 0 || now.Sub(x.released[a]) < reuseWithin) {
+			x.reused[is.Node] = now
+		}
+	}
+}
+
 func removeFrom[K comparable](m map[K][]*Pod, key K, p *Pod) {
 	if left := slices.DeleteFunc(m[key], func(o *Pod) bool { return o == p }); len(left) > 0 {
 		m[key] = left
@@ -153,6 +182,8 @@ func (x *Index) SetState(s State) {
 	for ; len(x.vanished) > 0 && time.Since(x.vanished[0].at) > vanishedFor; x.vanished = x.vanished[1:] {
 		removeFrom(x.starting, x.vanished[0].Node, x.vanished[0].Pod)
 	}
+	maps.DeleteFunc(x.released, func(_ netip.Addr, at time.Time) bool { return time.Since(at) > reuseWithin })
+	maps.DeleteFunc(x.reused, func(_ string, at time.Time) bool { return time.Since(at) > scarceFor })
 }
 
 // State returns the state.

@@ -42,7 +42,7 @@ func (i identifier) Identify(ctx context.Context, to proxy.Target, isAlive func(
 			}
 		}
 	}
-	return i.pods.Identify(ctx, q)
+	return i.pods.Identify(ctx, q).Client
 }
 
 // Owns implements proxy.Identifier.

@@ -52,7 +52,7 @@ func (r *role) addIdentity(c *proxy.Config) error {
 }
 
 func (i identifying) Identify(ctx context.Context, to proxy.Target, isAlive func() bool) access.Client {
-	return i.Index.Identify(ctx, pods.Query{Addr: to.Client.Addr(), IsAlive: isAlive})
+	return i.Index.Identify(ctx, pods.Query{Addr: to.Client.Addr(), IsAlive: isAlive}).Client
 }
 
 // benchPolicy also admits the measurements that connect from other addresses.
