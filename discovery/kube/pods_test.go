@@ -11,6 +11,7 @@ import (
 	"net/netip"
 	"runtime"
 	"strconv"
+	"strings"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -98,25 +99,33 @@ func TestPodIdentities(t *testing.T) {
 	is("10.244.0.1", "unknown")
 }
 
-// TestPodsOfHangingAPIServer: an open watch alone does not make the list current.
-func TestPodsOfHangingAPIServer(t *testing.T) {
+// TestPodsOfFailingAPIServer: neither an open watch nor a response that needs no storage makes the list current.
+func TestPodsOfFailingAPIServer(t *testing.T) {
 	t.Parallel()
-	var hangs atomic.Bool
-	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		w.Header().Set("Content-Type", "application/json")
-		if r.FormValue("watch") == "" && !hangs.Load() && (r.URL.Path == "/version" || r.URL.Path == "/api/v1/pods") {
-			fmt.Fprint(w, `{"kind": "PodList", "apiVersion": "v1"}`)
-			return
-		}
-		w.(http.Flusher).Flush()
-		<-r.Context().Done()
-	}))
-	t.Cleanup(server.Close)
-	index := podindex.NewIndex()
-	follow(t, newSource(t, &rest.Config{Host: server.URL}, func(cfg *kube.Config) { cfg.Pods = index }))
-	eventually(t, func() bool { return !index.State().Confirmed.IsZero() }, "listed")
-	hangs.Store(true)
-	eventually(t, func() bool { return time.Since(index.State().Confirmed) > 2*time.Second }, "no longer confirmed")
+	for name, code := range map[string]int{"hangs": 0, "no storage": http.StatusInternalServerError, "expired token": http.StatusUnauthorized} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			var fails atomic.Bool
+			server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+				w.Header().Set("Content-Type", "application/json")
+				switch listsPods := r.FormValue("watch") == "" && strings.HasSuffix(r.URL.Path, "/pods"); {
+				case r.URL.Path == "/version", listsPods && !fails.Load():
+					fmt.Fprint(w, `{"kind": "PodList", "apiVersion": "v1"}`)
+				case listsPods && code != 0:
+					w.WriteHeader(code)
+				default:
+					w.(http.Flusher).Flush()
+					<-r.Context().Done()
+				}
+			}))
+			t.Cleanup(server.Close)
+			index := podindex.NewIndex()
+			follow(t, newSource(t, &rest.Config{Host: server.URL}, func(cfg *kube.Config) { cfg.Pods = index }))
+			eventually(t, func() bool { return !index.State().Confirmed.IsZero() }, "listed")
+			fails.Store(true)
+			eventually(t, func() bool { return time.Since(index.State().Confirmed) > 2*time.Second }, "no longer confirmed")
+		})
+	}
 }
 
 // BenchmarkPodMemory reports the heap that 100,000 Pods take in a watcher, beside the same Pods untrimmed. A stand-in serves the list,
@@ -143,10 +152,12 @@ func BenchmarkPodMemory(b *testing.B) {
 			_ = json.NewEncoder(w).Encode(page(first))
 			return
 		}
-		if r.URL.Path != "/version" {
-			w.(http.Flusher).Flush()
-			<-r.Context().Done()
+		if r.URL.Path == "/api/v1/namespaces/default/pods" {
+			fmt.Fprint(w, `{"kind": "PodList", "apiVersion": "v1"}`)
+			return
 		}
+		w.(http.Flusher).Flush()
+		<-r.Context().Done()
 	}))
 	defer server.Close()
 	heap := func() float64 {

@@ -157,13 +157,15 @@ func (c *Cluster) watchPods(ctx context.Context, index *pods.Index, lw *cache.Li
 	return version, ctx.Err()
 }
 
-// confirmPods marks the Pods as current whenever the API server responds, until ctx ends. A watch stays open for 45 s after its
-// packets have begun to vanish, but these requests share its HTTP/2 connection.
+// confirmPods marks the Pods as current whenever the API server can read them, until ctx ends. A watch stays open for 45 s after its
+// packets have begun to vanish, but these requests share its HTTP/2 connection. A list without a resource version needs etcd, and
+// one for a single name reads a single key, which need not exist.
 func (c *Cluster) confirmPods(ctx context.Context, index *pods.Index) {
 	// The first pause lets the watch deliver what it has missed.
 	for pause := confirmInterval / 10; backoff.Sleep(ctx, pause); pause = confirmInterval {
 		asked := time.Now()
-		if err := c.Client.CoreV1().RESTClient().Get().AbsPath("/version").Do(ctx).Error(); !apiserver.IsUnreachable(err) {
+		list := c.Client.CoreV1().RESTClient().Get().Namespace(metav1.NamespaceDefault).Resource("pods")
+		if list.Param("fieldSelector", "metadata.name=isthmus-storage-check").Do(ctx).Error() == nil {
 			index.SetState(pods.State{Confirmed: asked})
 		}
 	}
