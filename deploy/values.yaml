@@ -100,6 +100,7 @@ gossip:
 #                            # namespace (the same one, in any cluster) or none
 #   auditClients: none       # log instead of refusing: none, default (only for defaultClients) or all
 #   accessLog: all           # the connections that the tunnel logs to stdout: all, refused or none
+#   keepIdentities: 5m       # how long Pods stay identified without the API server or the watchers
 security: {}
 # Certificates that are refused, for users of cert-manager or Vault:
 # [{cluster: east, issuedBefore: "2026-01-31T12:00:00Z"}, {cluster: west, serial: "1f3a"}].

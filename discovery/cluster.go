@@ -5,6 +5,7 @@ import (
 	"net/netip"
 	"slices"
 	"strings"
+	"time"
 )
 
 // Cluster is the record that a cluster publishes about itself.
@@ -105,9 +106,10 @@ type Viewer struct {
 	Taken string
 	// RequireTunnel keeps clients from plaintext gateways of a name that any cluster exports through its tunnel.
 	RequireTunnel bool
-	// CloseDenied and AccessLog are the settings of the cluster's tunnels with those names.
-	CloseDenied bool
-	AccessLog   string
+	// CloseDenied, AccessLog and KeepIdentities are the settings of the cluster's tunnels with those names.
+	CloseDenied    bool
+	AccessLog      string
+	KeepIdentities time.Duration // 0: the default
 }
 
 // VirtualIPs selects which clients get a service's virtual IP: a local Service that forwards to remote gateways.

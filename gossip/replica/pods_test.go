@@ -63,6 +63,9 @@ func TestTunnelFollowsPods(t *testing.T) {
 	require.Equal(t, contents(source), contents(copied))
 	require.GreaterOrEqual(t, time.Since(copied.State().Confirmed), 59*time.Second, "a heartbeat does not make an old list current")
 
+	west.SetView(discovery.Viewer{Cluster: "west", KeepIdentities: time.Hour})
+	eventually(t, "the setting", func() bool { return copied.KeepFor() == time.Hour })
+
 	burst := []pods.Change{{Key: pod(7).Key}}
 	for i := range 10_000 { // more than a stream's queue holds
 		burst = append(burst, pod(2500+i))

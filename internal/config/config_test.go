@@ -264,6 +264,7 @@ watcher.yaml:7: import.clusters.allow[1]: "a.b": wants lower-case letters, digit
 		{"import rule, bytes", "import:\n  rules:\n  - {clusters: [a], bytes: 4MB}", `watcher.yaml:7: import.rules[0].bytes: "4MB" is not a size: want a number of bytes up to 1073741824, or one of KiB, MiB or GiB as in 4MiB`},
 		{"import rule, bytes out of range", "import:\n  rules:\n  - {clusters: [a], bytes: 17179869184GiB}", `watcher.yaml:7: import.rules[0].bytes: "17179869184GiB" is not a size: want a number of bytes up to 1073741824, or one of KiB, MiB or GiB as in 4MiB`},
 		{"import rule, aliases", "import:\n  rules:\n  - {clusters: [a], aliases: no}", `watcher.yaml:7: import.rules[0].aliases: want true or false, got "no"`},
+		{"identities kept too briefly", "security: {keepIdentities: 5s}", `watcher.yaml:5: security.keepIdentities: want a duration from 10s to 24h0m0s, got 5s`},
 		{"forget too soon", "forget: 1m", `watcher.yaml:5: forget: want a duration from 10m0s to 8760h0m0s, got 1m0s`},
 		{"forget without a unit", "forget: 24", `watcher.yaml:5: forget: want a duration like 5s or 500ms, got "24"`},
 		{"empty file name", "state: \"\"", `watcher.yaml:5: state: "" is not a file name`},

@@ -2,6 +2,7 @@ package config
 
 import (
 	"fmt"
+	"time"
 
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/discovery/export"
@@ -26,9 +27,14 @@ type Security struct {
 	CloseDenied bool `yaml:"closeDenied"`
 	// AccessLog is which connections the tunnel logs.
 	AccessLog string `yaml:"accessLog"`
+	// KeepIdentities is how long Pods stay identified without the API server or the watchers. Zero takes the default.
+	KeepIdentities time.Duration `yaml:"keepIdentities"`
 }
 
 const maxTrustedNamespaces = 1000
+
+// The bounds of KeepIdentities. A current list of Pods can be 5 s old.
+const minKeepIdentities, maxKeepIdentities = 10 * time.Second, 24 * time.Hour
 
 func (d *decoder) validateSecurity(c *Config) {
 	if c.Security.RequireTunnel && d.noAPIServer(c) && !d.isSet("tunnel") {
@@ -41,4 +47,7 @@ func (d *decoder) validateSecurity(c *Config) {
 	d.checkEnum("security.defaultClients", c.Security.DefaultClients, export.ClientsAll, export.ClientsNamespace, export.ClientsNone)
 	d.checkEnum("security.auditClients", c.Security.AuditClients, export.ClientsNone, export.ClientsDefault, export.ClientsAll)
 	d.checkEnum("security.accessLog", c.Security.AccessLog, accesslog.All, accesslog.Refused, accesslog.None)
+	if keep := c.Security.KeepIdentities; keep != 0 && (keep < minKeepIdentities || keep > maxKeepIdentities) {
+		d.invalid("security.keepIdentities", "want a duration from %s to %s, got %s", minKeepIdentities, maxKeepIdentities, keep)
+	}
 }

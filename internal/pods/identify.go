@@ -34,8 +34,8 @@ const (
 	settleWait = statusLag + FreshFor
 	// FreshFor is how long after its confirmation the list counts as current.
 	FreshFor = 5 * time.Second
-	// KeepFor is how long an outdated list still identifies the Pods that are not expected to end.
-	KeepFor = 5 * time.Minute
+	// DefaultKeepFor is the default of Index.KeepFor. It outlasts a restart of the API server or of all watchers.
+	DefaultKeepFor = 5 * time.Minute
 
 	pollInterval = 20 * time.Millisecond
 )
@@ -109,7 +109,7 @@ func (x *Index) lookup(addr netip.Addr, arrived time.Time, shared bool) lookupRe
 	switch {
 	case x.disabled:
 		r.doubt, r.final = access.Disabled, true
-	case age > KeepFor:
+	case age > x.KeepFor():
 		r.doubt, r.final = access.Stale, !x.confirmed.IsZero()
 	case slices.ContainsFunc(owners, func(p *Pod) bool { return p.HostNetwork }):
 		r.doubt, r.final = access.Node, true
@@ -145,7 +145,7 @@ func (x *Index) Owns(c access.Client, addr netip.Addr) bool {
 	x.mu.RLock()
 	defer x.mu.RUnlock()
 	owners := x.byAddr[addr]
-	return len(owners) == 1 && owners[0].Key == Key{c.Namespace, c.Pod} && time.Since(x.confirmed) <= KeepFor
+	return len(owners) == 1 && owners[0].Key == Key{c.Namespace, c.Pod} && time.Since(x.confirmed) <= x.KeepFor()
 }
 
 // Has reports whether a Pod has an address. Those on the host network have their node's.

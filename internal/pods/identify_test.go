@@ -11,6 +11,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/stretchr/testify/require"
 
+	"github.com/isthmus-dns/isthmus/internal/access"
 	"github.com/isthmus-dns/isthmus/internal/pods"
 )
 
@@ -165,6 +166,31 @@ func TestPodThatWaitsForAnAddress(t *testing.T) {
 		time.AfterFunc(4*time.Second, func() { x.Apply(gone("api"), pod("web")) })
 		require.Equal(t, "web", x.Identify(t.Context(), q).ServiceAccount)
 	})
+}
+
+// TestOutage: the index learns nothing, so whichever Pod has the address meanwhile is identified as the last one that was listed.
+func TestOutage(t *testing.T) {
+	for _, test := range []struct {
+		keepFor, outage time.Duration
+		want            string
+	}{
+		{0, 4 * time.Minute, "api"},
+		{0, 6 * time.Minute, "stale"},
+		{10 * time.Second, 4 * time.Minute, "stale"},
+		{10 * time.Second, 11 * time.Second, "stale"},
+		{time.Hour, 59 * time.Minute, "api"},
+		{time.Hour, 61 * time.Minute, "stale"},
+	} {
+		t.Run(fmt.Sprint(test.outage, " of ", test.keepFor), func(t *testing.T) {
+			x := pods.NewIndex()
+			x.SetKeepFor(test.keepFor)
+			x.Apply(pod("api"))
+			x.SetState(pods.State{Confirmed: time.Now().Add(-test.outage)})
+			got := x.Identify(t.Context(), pods.Query{Addr: addr, Wait: 10 * time.Second})
+			require.Equal(t, test.want, cmp.Or(got.ServiceAccount, got.Unidentified))
+			require.Equal(t, test.want == "api", x.Owns(access.Client{Namespace: "shop", Pod: "api"}, addr))
+		})
+	}
 }
 
 func TestDoubtWithoutWaiting(t *testing.T) {

@@ -10,6 +10,7 @@ import (
 	"net/netip"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 	"unique"
 
@@ -60,6 +61,7 @@ type Index struct {
 	confirmed time.Time         // when the Pods were last known to be current; zero: never
 	disabled  bool
 	followers map[chan Change]struct{}
+	keepFor   atomic.Int64 // a time.Duration
 
 	startingSince map[Key]time.Time        // when a starting Pod was first listed; vanished ones have no entry
 	released      map[netip.Addr]time.Time // for reuseWithin after a Pod has lost the address
@@ -193,6 +195,14 @@ func (x *Index) State() State {
 	return State{x.confirmed, x.disabled}
 }
 
+// KeepFor returns how long an outdated list still identifies the Pods that are not expected to end.
+func (x *Index) KeepFor() time.Duration {
+	return cmp.Or(time.Duration(x.keepFor.Load()), DefaultKeepFor)
+}
+
+// SetKeepFor sets KeepFor. Zero takes the default.
+func (x *Index) SetKeepFor(d time.Duration) { x.keepFor.Store(int64(d)) }
+
 // Follow returns all Pods and their later changes, until stop is called. The channel is closed if its reader is too slow.
 func (x *Index) Follow() (all []*Pod, changes <-chan Change, stop func()) {
 	x.mu.Lock()
@@ -208,7 +218,7 @@ func (x *Index) Follow() (all []*Pod, changes <-chan Change, stop func()) {
 
 var (
 	countDesc = prometheus.NewDesc("isthmus_pods", "Pods whose identity is known. Absent if the cluster does not identify Pods.", nil, nil)
-	ageDesc   = prometheus.NewDesc("isthmus_pods_age_seconds", "Time since the list of Pods was last known to be current. After 300 s, no client is identified.", nil, nil)
+	ageDesc   = prometheus.NewDesc("isthmus_pods_age_seconds", "Time since the list of Pods was last known to be current. After security.keepIdentities (300 s by default), no client is identified.", nil, nil)
 )
 
 // Describe implements prometheus.Collector.

@@ -7,7 +7,6 @@ import (
 
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/internal/finding"
-	"github.com/isthmus-dns/isthmus/internal/pods"
 )
 
 // checkRevocations reports this watcher's revoked certificate, and clusters that cannot enforce revocations.
@@ -45,6 +44,9 @@ func (f *findings) checkIsolation() {
 	}
 }
 
+// staleListAfter is longer than an API server takes to restart.
+const staleListAfter = 30 * time.Second
+
 // checkClientRules reports rules for namespaces that no Pod can match, and rules that are not enforced.
 func (f *findings) checkClientRules() {
 	var needed, audited []string // services that need the identity of local clients; local ones in audit mode
@@ -79,9 +81,9 @@ func (f *findings) checkClientRules() {
 	case f.state.Pods.Disabled:
 		f.add("PodIdentityDisabled", f.Cluster, "let the watchers list Pods: run `isthmus connect`, or set the chart value podIdentity. Without Kubernetes, add Pod manifests, or allow the whole cluster",
 			"%s does not identify its Pods, so none of them can use %s", f.Cluster, finding.JoinFirst(needed))
-	case !confirmed.IsZero() && time.Since(confirmed) > pods.KeepFor/10:
-		f.add("PodListStale", f.Cluster, "check the API server", "the list of Pods is %s old. New Pods cannot use %s, and after %s none can",
-			time.Since(confirmed).Round(time.Second), finding.JoinFirst(needed), pods.KeepFor)
+	case !confirmed.IsZero() && time.Since(confirmed) > min(f.state.KeepIdentities, staleListAfter):
+		f.add("PodListStale", f.Cluster, "check the API server", "the list of Pods is %s old. New Pods cannot use %s, and after %s (security.keepIdentities) none can",
+			time.Since(confirmed).Round(time.Second), finding.JoinFirst(needed), f.state.KeepIdentities)
 	}
 	if names := slices.Sorted(maps.Keys(old)); len(names) > 0 {
 		f.note("PodIdentityUnsupported", names[0], "upgrade them", "too old to identify Pods, so rules for namespaces allow none of their clients: %s", finding.JoinFirst(names))

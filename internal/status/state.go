@@ -34,8 +34,9 @@ type State struct {
 	Tunnels []netip.AddrPort
 	// Clients returns the access decisions of a tunnel in the watcher's process. It is nil without one.
 	Clients func() []accesslog.UsageRow
-	// Pods says whether local clients can be identified.
-	Pods pods.State
+	// Pods says whether local clients can be identified, and KeepIdentities for how long after the list's confirmation.
+	Pods           pods.State
+	KeepIdentities time.Duration
 	// TakenPorts are the services without a virtual IP, because another process of this machine listens on that port.
 	TakenPorts map[discovery.Key]uint16
 	// DNS, Seeds, Refused and Replica are the findings of the cluster DNS check, the gossip pool (for the seeds in gossip.join),

@@ -158,7 +158,9 @@ func (w *Watcher) initGossip() error {
 	w.view.configured, w.view.now = c.Routing, discovery.Viewer{
 		Cluster: c.Cluster, Network: c.Network, Locality: c.Locality, Routing: routing, VirtualIPs: c.Import.VirtualIPs, Taken: discovery.TakenUnknown,
 		RequireTunnel: c.Security.RequireTunnel, CloseDenied: c.Security.CloseDenied, AccessLog: c.Security.AccessLog,
+		KeepIdentities: c.Security.KeepIdentities,
 	}
+	w.pods.SetKeepFor(c.Security.KeepIdentities)
 	w.findings = findings{view: &w.view, problems: map[string][]finding.Finding{}, notes: map[string][]finding.Finding{}}
 	memory, seeds, findAddress := gossip.OpenMemory(c.State, w.log), seeds(c), w.findAddress
 	if w.isPrivate() {

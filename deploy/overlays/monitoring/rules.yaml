@@ -170,7 +170,7 @@ spec:
           labels: {severity: warning}
           annotations:
             summary: "{{ $labels.pod }} has an outdated list of Pods"
-            runbook: "After 5 minutes, it identifies no client, and local Pods match only whole-cluster entries of isthmus.dev/clients. Check `kubectl -n isthmus logs {{ $labels.pod }}`. A watcher needs the API server and permission to list and watch Pods. A tunnel needs a watcher with a current list"
+            runbook: "After security.keepIdentities (5 minutes by default), it identifies no client, and local Pods match only whole-cluster entries of isthmus.dev/clients. Check `kubectl -n isthmus logs {{ $labels.pod }}`. A watcher needs the API server and permission to list and watch Pods. A tunnel needs a watcher with a current list"
         - alert: IsthmusRelayUnreachable
           expr: isthmus_replica_relay_attached == 0 or isthmus_relay_attached == 0
           for: 5m

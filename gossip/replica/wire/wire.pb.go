@@ -3482,13 +3482,14 @@ type Viewer struct {
 	VirtualIps    uint32                 `protobuf:"varint,7,opt,name=virtual_ips,json=virtualIps,proto3" json:"virtual_ips,omitempty"`          // discovery.VirtualIPs
 	// Addresses and ports that other clusters name and that belong to something else in this
 	// one, separated by spaces; at most 64 KiB.
-	Taken         string  `protobuf:"bytes,8,opt,name=taken,proto3" json:"taken,omitempty"`
-	RequireTunnel bool    `protobuf:"varint,9,opt,name=require_tunnel,json=requireTunnel,proto3" json:"require_tunnel,omitempty"` // security.requireTunnel
-	Access        *Access `protobuf:"bytes,10,opt,name=access,proto3" json:"access,omitempty"`                                    // absent: the watcher is older, and the agent keeps what it has
-	CloseDenied   bool    `protobuf:"varint,11,opt,name=close_denied,json=closeDenied,proto3" json:"close_denied,omitempty"`      // security.closeDenied
-	AccessLog     string  `protobuf:"bytes,12,opt,name=access_log,json=accessLog,proto3" json:"access_log,omitempty"`             // security.accessLog
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Taken                 string  `protobuf:"bytes,8,opt,name=taken,proto3" json:"taken,omitempty"`
+	RequireTunnel         bool    `protobuf:"varint,9,opt,name=require_tunnel,json=requireTunnel,proto3" json:"require_tunnel,omitempty"`                            // security.requireTunnel
+	Access                *Access `protobuf:"bytes,10,opt,name=access,proto3" json:"access,omitempty"`                                                               // absent: the watcher is older, and the agent keeps what it has
+	CloseDenied           bool    `protobuf:"varint,11,opt,name=close_denied,json=closeDenied,proto3" json:"close_denied,omitempty"`                                 // security.closeDenied
+	AccessLog             string  `protobuf:"bytes,12,opt,name=access_log,json=accessLog,proto3" json:"access_log,omitempty"`                                        // security.accessLog
+	KeepIdentitiesSeconds uint32  `protobuf:"varint,13,opt,name=keep_identities_seconds,json=keepIdentitiesSeconds,proto3" json:"keep_identities_seconds,omitempty"` // security.keepIdentities; 0: the default
+	unknownFields         protoimpl.UnknownFields
+	sizeCache             protoimpl.SizeCache
 }
 
 func (x *Viewer) Reset() {
@@ -3603,6 +3604,13 @@ func (x *Viewer) GetAccessLog() string {
 		return x.AccessLog
 	}
 	return ""
+}
+
+func (x *Viewer) GetKeepIdentitiesSeconds() uint32 {
+	if x != nil {
+		return x.KeepIdentitiesSeconds
+	}
+	return 0
 }
 
 // Access is what decides which certificates and clusters are accepted.
@@ -4315,7 +4323,7 @@ const file_wire_proto_rawDesc = "" +
 	"\x05check\x18\x03 \x01(\rR\x05check\x12\x0e\n" +
 	"\x02up\x18\x04 \x01(\bR\x02up\x12\x1d\n" +
 	"\n" +
-	"rtt_micros\x18\x05 \x01(\rR\trttMicros\"\xb6\x03\n" +
+	"rtt_micros\x18\x05 \x01(\rR\trttMicros\"\xee\x03\n" +
 	"\x06Viewer\x12\x18\n" +
 	"\acluster\x18\x01 \x01(\tR\acluster\x12\x18\n" +
 	"\anetwork\x18\x02 \x01(\tR\anetwork\x125\n" +
@@ -4331,7 +4339,8 @@ const file_wire_proto_rawDesc = "" +
 	" \x01(\v2\x17.isthmus.wire.v1.AccessR\x06access\x12!\n" +
 	"\fclose_denied\x18\v \x01(\bR\vcloseDenied\x12\x1d\n" +
 	"\n" +
-	"access_log\x18\f \x01(\tR\taccessLog\"V\n" +
+	"access_log\x18\f \x01(\tR\taccessLog\x126\n" +
+	"\x17keep_identities_seconds\x18\r \x01(\rR\x15keepIdentitiesSeconds\"V\n" +
 	"\x06Access\x12\x18\n" +
 	"\arecords\x18\x01 \x03(\tR\arecords\x12\x18\n" +
 	"\arevoked\x18\x02 \x03(\tR\arevoked\x12\x18\n" +

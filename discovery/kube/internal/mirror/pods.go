@@ -83,7 +83,7 @@ func (c *Cluster) FollowPods(ctx context.Context, index *pods.Index) {
 			return
 		case apierrors.IsForbidden(err):
 			// An API server that starts forbids everything for a moment, so a known list is left to expire.
-			if time.Since(index.State().Confirmed) > pods.KeepFor {
+			if time.Since(index.State().Confirmed) > index.KeepFor() {
 				index.SetState(pods.State{Disabled: true})
 				index.Replace(nil)
 			}

@@ -186,9 +186,17 @@ func (s *Subscriber) setView(w *wire.Viewer) {
 		v.Taken = old.Taken
 	}
 	if old == nil || *old != *v {
-		s.view.Store(v)
+		s.storeView(v)
 		s.dirty.Store(true)
 	}
+}
+
+// storeView makes a view the current one.
+func (s *Subscriber) storeView(v *discovery.Viewer) {
+	if s.config.Pods != nil {
+		s.config.Pods.SetKeepFor(v.KeepIdentities)
+	}
+	s.view.Store(v)
 }
 
 // setRules applies the watcher's import rules and forget timeout. Invalid rules leave the previous ones active.

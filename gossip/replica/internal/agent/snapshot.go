@@ -101,7 +101,7 @@ func (s *Subscriber) restore(f io.Reader, size int64) error {
 	case rulesErr != nil: // without the rules, too much would be accepted
 		return rulesErr
 	}
-	s.view.Store(view)
+	s.storeView(view)
 	if header.Members != nil {
 		s.setMembers(header.Members)
 	}

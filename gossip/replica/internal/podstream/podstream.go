@@ -140,7 +140,7 @@ func Follow(ctx context.Context, dial func() (*grpc.ClientConn, error), x *pods.
 
 // disableIfExpired notes that a watcher does not identify Pods. Another one's list stays in use until it expires.
 func disableIfExpired(x *pods.Index) {
-	if time.Since(x.State().Confirmed) > pods.KeepFor {
+	if time.Since(x.State().Confirmed) > x.KeepFor() {
 		x.SetState(pods.State{Disabled: true})
 	}
 }
