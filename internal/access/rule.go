@@ -22,11 +22,20 @@ const (
 // Length limits of Kubernetes names (RFC 1123).
 const maxLabel, maxSubdomain = 63, 253
 
-// Client is the origin of a connection. Either Namespace and ServiceAccount are set, or Unidentified may say why not.
+// Client is the origin of a connection. Unidentified may say why it had no identity when it connected. If it has a Namespace and
+// ServiceAccount nevertheless, it has waited long for them.
 type Client struct {
 	Cluster                        string
 	Namespace, ServiceAccount, Pod string
 	Unidentified                   string
+}
+
+// Causes returns why the client has no identity, or else why it has waited for it.
+func (c Client) Causes() (unidentified, waitedFor string) {
+	if c.Namespace == "" {
+		return c.Unidentified, ""
+	}
+	return "", c.Unidentified
 }
 
 // Why a client has no identity beyond its cluster.
@@ -62,7 +71,9 @@ func ParseClient(text string) (Client, error) {
 func (c Client) Sanitized() Client {
 	switch {
 	case isName(c.Namespace, maxLabel) && isName(c.ServiceAccount, maxSubdomain) && isName(c.Pod, maxSubdomain):
-		c.Unidentified = ""
+		if unidentifiedReasons[c.Unidentified] == "" {
+			c.Unidentified = ""
+		}
 		return c
 	case unidentifiedReasons[c.Unidentified] != "":
 		return Client{Cluster: c.Cluster, Unidentified: c.Unidentified}
@@ -160,7 +171,7 @@ func (p Policy) Decide(c Client) Verdict {
 		return Verdict{Allowed, "local clients are exempt from a list of clusters"}
 	}
 	v := Verdict{Denied, "no rule matches " + c.String() + ": see isthmus.dev/clients on the Service"}
-	if why := unidentifiedReasons[c.Unidentified]; why != "" && p.NeedsIdentity(c.Cluster) {
+	if why := unidentifiedReasons[c.Unidentified]; why != "" && c.Namespace == "" && p.NeedsIdentity(c.Cluster) {
 		v.Reason = "the rules for " + c.Cluster + " need the client's identity, but " + why
 	}
 	if p.Audit {

@@ -35,6 +35,12 @@ func TestDecide(t *testing.T) {
 func TestSanitized(t *testing.T) {
 	valid := access.Client{Cluster: "west", Namespace: "shop", ServiceAccount: "api.v2", Pod: "api-0"}
 	require.Equal(t, valid, valid.Sanitized())
+	waited := valid
+	waited.Unidentified = access.Ambiguous
+	require.Equal(t, waited, waited.Sanitized())
+	require.Contains(t, access.Policy{Rules: []string{"west/ads"}}.Decide(waited).Reason, "no rule matches west/shop/api.v2")
+	waited.Unidentified = "\x1b[2J"
+	require.Equal(t, valid, waited.Sanitized())
 	for _, c := range []access.Client{
 		{Namespace: "shop/api", ServiceAccount: "x", Pod: "x"},
 		{Namespace: "shop", ServiceAccount: "api", Pod: "x\n{}"},

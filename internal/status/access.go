@@ -1,12 +1,15 @@
 package status
 
 import (
+	"cmp"
 	"maps"
 	"slices"
 	"time"
 
 	"github.com/isthmus-dns/isthmus/discovery"
+	"github.com/isthmus-dns/isthmus/internal/access"
 	"github.com/isthmus-dns/isthmus/internal/finding"
+	"github.com/isthmus-dns/isthmus/internal/tunnel"
 )
 
 // checkRevocations reports this watcher's revoked certificate, and clusters that cannot enforce revocations.
@@ -90,5 +93,42 @@ func (f *findings) checkClientRules() {
 	}
 	if len(audited) > 0 {
 		f.note("AuditMode", f.Cluster, "see who would be refused with `isthmus calls`, then remove security.auditClients", "audit mode, client rules are not enforced: %s", finding.JoinFirst(audited))
+	}
+}
+
+// identityRemedies say what to do in the clients' cluster, by the cause of a missing identity.
+var identityRemedies = map[string]string{
+	access.Stale:     "check the API server and the watchers. security.keepIdentities sets how long identities outlast them",
+	access.Ambiguous: "look for Pods that are starting on the clients' node, and for a shortage of Pod addresses there",
+	access.Unknown:   "check that the clients are Pods outside the host network, and that their kubelet reports new Pods promptly",
+	access.Node:      "move the clients off the host network, and check for masquerading with `isthmus test`",
+	access.Disabled:  "upgrade Isthmus, and let the watchers list Pods",
+}
+
+// checkIdentityGaps reports the clients that have lately waited for their identity, or were refused for lack of one. Only an outdated
+// list of Pods is a problem: with the other causes, the rules may well be meant to refuse the client.
+func (f *findings) checkIdentityGaps() {
+	gaps := slices.Clone(f.state.IdentityGaps)
+	slices.SortFunc(gaps, func(a, b tunnel.IdentityGap) int {
+		return cmp.Or(cmp.Compare(a.Cluster, b.Cluster), cmp.Compare(a.Cause, b.Cause), cmp.Compare(b.Starting, a.Starting), cmp.Compare(a.Service, b.Service))
+	})
+	reported := map[tunnel.IdentityGap]bool{} // by another tunnel Pod
+	for _, g := range gaps {
+		kind := tunnel.IdentityGap{Cluster: g.Cluster, Cause: g.Cause, Refused: g.Refused}
+		if reported[kind] {
+			continue
+		}
+		reported[kind] = true
+		switch remedy := "in " + g.Cluster + ", " + identityRemedies[g.Cause]; {
+		case g.Refused && g.Cause == access.Stale:
+			f.add("ClientIdentityStale", g.Cluster, remedy, "an outdated list of Pods keeps clients in %s from using %s", g.Cluster, g.Service)
+		case g.Refused:
+			f.note("ClientUnidentified", g.Cluster, remedy, "refused for lack of an identity (%s): clients of %s in %s", g.Cause, g.Service, g.Cluster)
+		case g.Starting != "":
+			f.note("ClientIdentityDelayed", g.Cluster, "if this lasts, find out why that Pod has no address with `kubectl describe pod`, or delete it",
+				"waiting for their identity while Pod %s starts on their node: clients of %s in %s", g.Starting, g.Service, g.Cluster)
+		default:
+			f.note("ClientIdentityDelayed", g.Cluster, remedy, "waiting for their identity (%s): clients of %s in %s", g.Cause, g.Service, g.Cluster)
+		}
 	}
 }

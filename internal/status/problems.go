@@ -46,6 +46,7 @@ var statusChecks = []func(*findings){
 	(*findings).checkPlaintext,
 	(*findings).checkIsolation,
 	(*findings).checkClientRules,
+	(*findings).checkIdentityGaps,
 	(*findings).checkEndpoints,
 	(*findings).checkExports,
 	(*findings).checkCertificateRenewal,

@@ -3,6 +3,7 @@ package status
 import (
 	"context"
 	"maps"
+	"net/netip"
 	"slices"
 	"sync/atomic"
 	"time"
@@ -26,6 +27,7 @@ type reading struct {
 	traffic []tunnel.Traffic
 	clients []accesslog.UsageRow // only while a page is open
 	unasked map[string]string
+	gaps    []tunnel.IdentityGap
 }
 
 // sampler keeps a reading up to date.
@@ -40,7 +42,7 @@ func (s *sampler) get() *reading {
 	return s.latest.Load()
 }
 
-// RunSampler reads the tunnel's counters for /api/v1/topology until ctx ends.
+// RunSampler reads the tunnel's counters for /api/v1/topology and /api/v1/status until ctx ends.
 func (s *Server) RunSampler(ctx context.Context) error {
 	tick := time.Tick(liveInterval)
 	var last time.Time
@@ -66,6 +68,8 @@ func (h *handler) sample(ctx context.Context, withClients bool) {
 		history: h.sampler.latest.Load().history.With(at, byProcess), unasked: unasked,
 		traffic: tunnel.Sum(slices.Concat(slices.Collect(maps.Values(byProcess))...)),
 	}
+	responding := slices.DeleteFunc(slices.Clone(state.Tunnels), func(pod netip.AddrPort) bool { return unasked[pod.String()] != "" })
+	next.gaps = tunnel.FetchIdentityGaps(ctx, responding)
 	if withClients {
 		next.clients = state.clients(ctx)
 	}

@@ -11,6 +11,7 @@ import (
 	"net/http"
 	"net/netip"
 	"net/url"
+	"slices"
 	"strconv"
 	"strings"
 	"time"
@@ -139,7 +140,9 @@ func (h *handler) ready(w http.ResponseWriter, _ *http.Request) {
 }
 
 func (h *handler) status(w http.ResponseWriter, _ *http.Request) {
-	writeJSON(w, buildStatus(h.about, h.state()))
+	state := h.state()
+	state.IdentityGaps = slices.Concat(state.IdentityGaps, h.sampler.latest.Load().gaps)
+	writeJSON(w, buildStatus(h.about, state))
 }
 
 func (h *handler) gateways(w http.ResponseWriter, _ *http.Request) {

@@ -12,6 +12,7 @@ import (
 	"github.com/isthmus-dns/isthmus/internal/finding"
 	"github.com/isthmus-dns/isthmus/internal/pods"
 	"github.com/isthmus-dns/isthmus/internal/status/api"
+	"github.com/isthmus-dns/isthmus/internal/tunnel"
 	"github.com/isthmus-dns/isthmus/internal/tunnel/accesslog"
 )
 
@@ -34,6 +35,8 @@ type State struct {
 	Tunnels []netip.AddrPort
 	// Clients returns the access decisions of a tunnel in the watcher's process. It is nil without one.
 	Clients func() []accesslog.UsageRow
+	// IdentityGaps are those of that tunnel. The server adds those of Tunnels.
+	IdentityGaps []tunnel.IdentityGap
 	// Pods says whether local clients can be identified, and KeepIdentities for how long after the list's confirmation.
 	Pods           pods.State
 	KeepIdentities time.Duration

@@ -1,6 +1,7 @@
 package tunnel
 
 import (
+	"cmp"
 	"context"
 	"net/netip"
 	"slices"
@@ -20,29 +21,49 @@ const (
 	identityWait = 10 * time.Second
 	// auditWait is shorter, because audit mode must not hold up clients that will never be identified.
 	auditWait = 2 * time.Second
+	// longWait is from when a wait is reported. It is more than a new Pod usually needs.
+	longWait = 2 * time.Second
 )
 
 // identifier implements proxy.Identifier with the Pods that the watchers know.
 type identifier struct {
 	answer.Source
-	pods *pods.Index
+	cluster string
+	pods    *pods.Index
+	gaps    *identityGaps
 }
 
 // Identify implements proxy.Identifier. A connection waits only if a verdict depends on its identity.
 func (i identifier) Identify(ctx context.Context, to proxy.Target, isAlive func() bool) access.Client {
-	q := pods.Query{Addr: to.Client.Addr(), IsAlive: isAlive}
-	if e, viewer := i.Table.Lookup(discovery.Key(to.Service)), i.Viewer(); e != nil && viewer != nil {
-		for _, c := range e.Candidates {
-			switch p := c.Service.Policy(c.Cluster); {
-			case !p.NeedsIdentity(viewer.Cluster) || to.Cluster != "" && to.Cluster != c.Cluster:
-			case p.Audit:
-				q.Wait = max(q.Wait, auditWait)
-			default:
-				q.Wait = identityWait
-			}
+	began := time.Now()
+	r := i.pods.Identify(ctx, pods.Query{Addr: to.Client.Addr(), IsAlive: isAlive, Wait: identityWaitFor(i.Table, to.Service, i.cluster, to.Cluster)})
+	if r.WaitedFor != "" && time.Since(began) >= longWait {
+		gap := IdentityGap{Cluster: i.cluster, Cause: r.WaitedFor, Service: to.Service}
+		if r.Starting != (pods.Key{}) {
+			gap.Starting = r.Starting.Namespace + "/" + r.Starting.Name
+		}
+		i.gaps.add(gap)
+		r.Unidentified = cmp.Or(r.Unidentified, r.WaitedFor)
+	}
+	return r.Client
+}
+
+// identityWaitFor returns how long a client may wait for its identity, and zero if no verdict depends on it. serverCluster is "" for any.
+func identityWaitFor(table *discovery.Table, service, clientCluster, serverCluster string) (wait time.Duration) {
+	e := table.Lookup(discovery.Key(service))
+	if e == nil {
+		return 0
+	}
+	for _, c := range e.Candidates {
+		switch p := c.Service.Policy(c.Cluster); {
+		case !p.NeedsIdentity(clientCluster) || serverCluster != "" && serverCluster != c.Cluster:
+		case p.Audit:
+			wait = max(wait, auditWait)
+		default:
+			wait = identityWait
 		}
 	}
-	return i.pods.Identify(ctx, q).Client
+	return wait
 }
 
 // Owns implements proxy.Identifier.
@@ -51,19 +72,29 @@ func (i identifier) Owns(c access.Client, addr netip.Addr) bool { return i.pods.
 // recorder implements proxy.Recorder.
 type recorder struct {
 	answer.Source
-	log   *accesslog.Log
-	usage *accesslog.Usage
+	cluster string
+	log     *accesslog.Log
+	gaps    *identityGaps
+	usage   *accesslog.Usage
 }
 
 var countedOutcomes = []string{access.Allowed, access.Audited, access.Denied, access.Closed}
 
 // Decided implements proxy.Recorder. Only members get these verdicts, and only for services that exist, which bounds the labels.
 func (r recorder) Decided(c accesslog.Connection) {
-	if slices.Contains(countedOutcomes, c.Verdict.Outcome) {
-		r.usage.Add(accesslog.UsageKey{
-			Direction: c.Direction, Service: c.Service, Cluster: c.Client.Cluster, Namespace: c.Client.Namespace,
-			ServiceAccount: c.Client.ServiceAccount, Unidentified: c.Client.Unidentified, Verdict: c.Verdict.Outcome,
-		}, c.Verdict.Reason)
+	if !slices.Contains(countedOutcomes, c.Verdict.Outcome) {
+		return
+	}
+	unidentified, waitedFor := c.Client.Causes()
+	r.usage.Add(accesslog.UsageKey{
+		Direction: c.Direction, Service: c.Service, Cluster: c.Client.Cluster, Namespace: c.Client.Namespace,
+		ServiceAccount: c.Client.ServiceAccount, Unidentified: unidentified, Verdict: c.Verdict.Outcome,
+	}, c.Verdict.Reason)
+	switch denied := c.Verdict.Outcome == access.Denied; {
+	case denied && unidentified != "" && identityWaitFor(r.Table, c.Service, c.Client.Cluster, c.ServerCluster) > 0:
+		r.gaps.add(IdentityGap{Cluster: c.Client.Cluster, Cause: unidentified, Refused: true, Service: c.Service})
+	case waitedFor != "" && c.Verdict.Admits() && c.Client.Cluster != r.cluster: // the identifier reports local ones
+		r.gaps.add(IdentityGap{Cluster: c.Client.Cluster, Cause: waitedFor, Service: c.Service})
 	}
 }
 

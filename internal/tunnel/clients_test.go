@@ -62,15 +62,16 @@ endpoints: [{addresses: [127.0.0.1], hostname: db-0}]
 
 // sites are the clusters west and east with their tunnels. east exports db.shop, which echoes.
 type sites struct {
-	t    *testing.T
-	dir  string
-	port uint16
-	logs map[string]*logbuffer.Buffer
-	api  map[string]*api.Client
+	t        *testing.T
+	dir      string
+	port     uint16
+	logs     map[string]*logbuffer.Buffer
+	api      map[string]*api.Client
+	messages map[string]*logbuffer.Buffer // the process log, as opposed to the access log
 }
 
 func newSites(t *testing.T, annotations, eastSecurity string) *sites {
-	p := &sites{t: t, dir: t.TempDir(), logs: map[string]*logbuffer.Buffer{}, api: map[string]*api.Client{}}
+	p := &sites{t: t, dir: t.TempDir(), logs: map[string]*logbuffer.Buffer{}, api: map[string]*api.Client{}, messages: map[string]*logbuffer.Buffer{}}
 	p.serveEcho()
 	certificates := pki.Dir(filepath.Join(p.dir, "pki"))
 	require.NoError(t, certificates.Init("prod", false))
@@ -90,8 +91,8 @@ func newSites(t *testing.T, annotations, eastSecurity string) *sites {
 		p.write(name+".yaml", text)
 		c, err := config.Load(filepath.Join(p.dir, name+".yaml"))
 		require.NoError(t, err)
-		p.logs[name] = &logbuffer.Buffer{}
-		w, err := watcher.New(c, watcher.Options{Logger: slog.New(slog.DiscardHandler), AccessLog: p.logs[name], Watcher: "w", AllowLoopback: true})
+		p.logs[name], p.messages[name] = &logbuffer.Buffer{}, &logbuffer.Buffer{}
+		w, err := watcher.New(c, watcher.Options{Logger: slog.New(slog.NewTextHandler(p.messages[name], nil)), AccessLog: p.logs[name], Watcher: "w", AllowLoopback: true})
 		require.NoError(t, err)
 		background(t, w.Run)
 		p.api[name], err = api.NewClient(http)
@@ -169,7 +170,7 @@ func echoes(c net.Conn, err error) bool {
 
 type logLine struct {
 	ID, Direction, ClientCluster, Namespace, ServiceAccount, Pod, Address, Unidentified string
-	Service, Member, Protocol, ServerCluster, Verdict, Reason                           string
+	Service, Member, Protocol, ServerCluster, Verdict, Reason, WaitedFor                string
 	BytesSent, BytesReceived                                                            int
 }
 
@@ -218,6 +219,10 @@ func TestClientsByServiceAccount(t *testing.T) {
 		}
 	}
 	require.True(t, echoes(p.dial("udp", apiPod, db)))
+	for _, cluster := range []string{"west", "east"} {
+		require.Equal(t, []string{"note ClientUnidentified: refused for lack of an identity (node): clients of db.shop in west"}, p.identityFindings(cluster))
+		require.Equal(t, 1, strings.Count(p.messages[cluster].String(), "client refused for lack of an identity"))
+	}
 
 	calls, err := p.api["west"].Calls(t.Context())
 	require.NoError(t, err)
@@ -246,6 +251,38 @@ func TestNewPodWaitsForItsIdentity(t *testing.T) {
 		p.write("west/new.yaml", fmt.Sprintf(podManifest, "shop", "new-0", "default", false, newAddress))
 	})
 	require.True(t, echoes(c, err))
+}
+
+// identityFindings returns what a cluster's status says about the identity of clients.
+func (p *sites) identityFindings(cluster string) (all []string) {
+	s, err := p.api[cluster].Status(p.t.Context())
+	require.NoError(p.t, err)
+	for severity, list := range map[string][]api.Problem{"problem": s.Problems, "note": s.Notes} {
+		for _, f := range list {
+			if strings.HasPrefix(string(f.Code), "Client") {
+				all = append(all, fmt.Sprintf("%s %s: %s", severity, f.Code, f.Text))
+			}
+		}
+	}
+	return all
+}
+
+func TestWaitIsReportedInBothClusters(t *testing.T) {
+	t.Parallel()
+	p := newSites(t, "isthmus.dev/clients: west/shop", "auditClients: all")
+	p.write("west/job.yaml", `{apiVersion: v1, kind: Pod, metadata: {namespace: ads, name: slow}, spec: {containers: [{name: app, image: app}]}}
+---
+{apiVersion: v1, kind: Pod, metadata: {namespace: shop, name: job}, spec: {restartPolicy: Never, containers: [{name: app, image: app}]}, status: {podIP: `+newAddress+`}}`)
+	c, err := p.dial("tcp", newAddress, p.address("db.shop"))
+	require.True(t, echoes(c, err))
+	c.Close()
+	for cluster, why := range map[string]string{"west": "while Pod ads/slow starts on their node", "east": "(ambiguous)"} {
+		l := p.logged(cluster, newAddress, "tcp")
+		require.Equal(t, []string{"allowed", "job", "", "ambiguous"}, []string{l.Verdict, l.Pod, l.Unidentified, l.WaitedFor})
+		require.Equal(t, []string{"note ClientIdentityDelayed: waiting for their identity " + why + ": clients of db.shop in west"}, p.identityFindings(cluster))
+		require.Contains(t, p.messages[cluster].String(), "client waited for its identity")
+	}
+	require.Contains(t, p.messages["west"].String(), "startingPod=ads/slow")
 }
 
 func TestFlowEndsWhenItsAddressIsReused(t *testing.T) {

@@ -95,9 +95,10 @@ func New(c Config) (*Process, error) {
 		Siblings: (&siblings{names: c.Siblings, port: c.Port.Addr()}).get, Logger: l.log, Registerer: c.Registerer,
 	})
 	g := gate{c.Source, c.Members}
-	rec := recorder{c.Source, accesslog.New(cmp.Or(c.AccessLog, io.Discard), c.Registerer), accesslog.NewUsage(c.Registerer)}
+	gaps := &identityGaps{log: l.log, latest: map[IdentityGap]timedGap{}}
+	rec := recorder{c.Source, paths.Cluster, accesslog.New(cmp.Or(c.AccessLog, io.Discard), c.Registerer), gaps, accesslog.NewUsage(c.Registerer)}
 	t, err := proxy.New(proxy.Config{
-		Identifier: identifier{c.Source, localPods}, Authorizer: g, Recorder: rec, Guard: guard,
+		Identifier: identifier{c.Source, paths.Cluster, localPods, gaps}, Authorizer: g, Recorder: rec, Guard: guard,
 		Identity: c.Identity, Router: r, Gate: g, Limits: c.Limits.expand(), ServersDown: l.suspect,
 		Port: c.Port, Relays: relays{server, paths, client}, Handover: c.Handover, Grace: c.Grace, Logger: c.Logger, Registerer: c.Registerer,
 	})

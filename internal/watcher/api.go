@@ -41,7 +41,7 @@ func (w *Watcher) state() status.State {
 		},
 	}
 	if w.tunnel != nil {
-		s.Clients = w.tunnel.Clients
+		s.Clients, s.IdentityGaps = w.tunnel.Clients, w.tunnel.IdentityGaps()
 	}
 	// Siblings are seeds, too, and come and go.
 	s.Seeds = slices.DeleteFunc(s.Seeds, func(f finding.Finding) bool { return !slices.Contains(c.Gossip.Join, f.Subject.Object) })

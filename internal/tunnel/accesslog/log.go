@@ -70,6 +70,7 @@ type line struct {
 	Pod             string         `json:"pod,omitempty"`
 	Address         netip.AddrPort `json:"address,omitzero"`
 	Unidentified    string         `json:"unidentified,omitempty"`
+	WaitedFor       string         `json:"waitedFor,omitempty"`
 	Service         string         `json:"service"`
 	Member          string         `json:"member,omitempty"`
 	Port            uint16         `json:"port"`
@@ -87,10 +88,11 @@ func (c *Connection) line() line {
 	if c.UDP {
 		protocol = "udp"
 	}
+	unidentified, waitedFor := c.Client.Causes()
 	return line{
 		Time: c.Began.UTC(), ID: fmt.Sprintf("%016x", c.ID), Direction: c.Direction,
 		ClientCluster: c.Client.Cluster, Namespace: c.Client.Namespace, ServiceAccount: c.Client.ServiceAccount, Pod: c.Client.Pod,
-		Address: c.Address, Unidentified: c.Client.Unidentified,
+		Address: c.Address, Unidentified: unidentified, WaitedFor: waitedFor,
 		Service: c.Service, Member: c.Member, Port: c.Port, Protocol: protocol, ServerCluster: c.ServerCluster,
 		Verdict: c.Verdict.Outcome, Reason: c.Verdict.Reason,
 		BytesSent: c.Sent, BytesReceived: c.Received, DurationSeconds: float64(c.Duration.Microseconds()) / 1e6,

@@ -44,7 +44,7 @@ type Request struct {
 	Namespace      string `protobuf:"bytes,10,opt,name=namespace,proto3" json:"namespace,omitempty"`
 	ServiceAccount string `protobuf:"bytes,11,opt,name=service_account,json=serviceAccount,proto3" json:"service_account,omitempty"`
 	Pod            string `protobuf:"bytes,12,opt,name=pod,proto3" json:"pod,omitempty"`
-	Unidentified   string `protobuf:"bytes,13,opt,name=unidentified,proto3" json:"unidentified,omitempty"` // why they are absent: see access.Client
+	Unidentified   string `protobuf:"bytes,13,opt,name=unidentified,proto3" json:"unidentified,omitempty"` // why they are absent, or else why the client has waited for them: see access.Client
 	unknownFields  protoimpl.UnknownFields
 	sizeCache      protoimpl.SizeCache
 }
