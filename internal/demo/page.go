@@ -64,7 +64,7 @@ func (p *page) run(ctx context.Context) error {
 	mux.HandleFunc("GET /switch", p.listSwitches)
 	mux.HandleFunc("POST /switch", p.setSwitch)
 	p.addReleasedRoutes(mux)
-	return httpserver.Run(ctx, &http.Server{Handler: status.RestrictHosts(nil, http.NewCrossOriginProtection().Handler(mux))}, p.listener)
+	return httpserver.Run(ctx, &http.Server{Handler: httpserver.RestrictHosts(nil, http.NewCrossOriginProtection().Handler(mux))}, p.listener)
 }
 
 // proxyTo passes requests to a cluster's watcher. A header tells the web UI to load the panel, and where DNS is.

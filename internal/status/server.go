@@ -47,10 +47,10 @@ func New(about api.About, state func() State, explain Explain, metrics prometheu
 	h := &handler{about: about, state: state, explain: explain, metrics: metrics}
 	h.sampler.latest.Store(&reading{})
 	mux := http.NewServeMux()
-	mux.Handle("GET /metrics", promhttp.HandlerFor(metrics, promhttp.HandlerOpts{
+	mux.Handle("GET /metrics", httpserver.RestrictBrowserHosts(about.Names, promhttp.HandlerFor(metrics, promhttp.HandlerOpts{
 		MaxRequestsInFlight: 4, Timeout: 10 * time.Second, // Prometheus's default scrape timeout
 		ErrorLog: slog.NewLogLogger(log.Handler(), slog.LevelWarn),
-	}))
+	})))
 	mux.HandleFunc("GET /healthz", func(w http.ResponseWriter, _ *http.Request) { _, _ = fmt.Fprintln(w, "ok") })
 	mux.HandleFunc("GET /readyz", h.ready)
 	routes := http.NewServeMux()
@@ -62,7 +62,7 @@ func New(about api.About, state func() State, explain Explain, metrics prometheu
 	routes.HandleFunc("GET /api/v1/topology", h.topology)
 	routes.Handle("GET /ui/", http.StripPrefix("/ui/", UI()))
 	routes.Handle("GET /{$}", http.RedirectHandler("/ui/", http.StatusFound))
-	mux.Handle("/", RestrictHosts(about.Names, reportTiming(routes)))
+	mux.Handle("/", httpserver.RestrictHosts(about.Names, reportTiming(routes)))
 	return &Server{handler: h, http: &http.Server{
 		Handler:  limitConcurrency(mux),
 		ErrorLog: slog.NewLogLogger(log.Handler(), slog.LevelDebug),

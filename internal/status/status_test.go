@@ -503,6 +503,20 @@ func TestUISecurityAndCaching(t *testing.T) {
 		}
 	}
 	require.Equal(t, http.StatusOK, get("attacker.example", "/healthz", "").Code, "kubelets may use any name")
+	for _, test := range []struct {
+		host, header, value string
+		want                int
+	}{
+		{"watcher.corp.example:8080", "User-Agent", "Prometheus/3.5.0", http.StatusOK},
+		{"localhost:8080", "User-Agent", "Mozilla/5.0", http.StatusOK},
+		{"attacker.example", "User-Agent", "Mozilla/5.0", http.StatusMisdirectedRequest},
+		{"attacker.example", "Accept-Language", "en", http.StatusMisdirectedRequest},
+	} {
+		w, r := httptest.NewRecorder(), httptest.NewRequest(http.MethodGet, "http://"+test.host+"/metrics", nil)
+		r.Header.Set(test.header, test.value)
+		newServer(state).http.Handler.ServeHTTP(w, r)
+		require.Equal(t, test.want, w.Code, test)
+	}
 
 	services := get("localhost", "/api/v1/services?search=user.prod", "")
 	require.Contains(t, services.Body.String(), `"name":"user"`)

@@ -3,11 +3,7 @@ package status
 import (
 	"embed"
 	"io/fs"
-	"net"
 	"net/http"
-	"net/netip"
-	"slices"
-	"strings"
 )
 
 // ui holds the web UI. Its only dependency is in ui/vendor.
@@ -31,25 +27,5 @@ func UI() http.Handler {
 		w.Header().Set("X-Content-Type-Options", "nosniff")
 		w.Header().Set("Cache-Control", "no-cache") // another version may run at the same address
 		server.ServeHTTP(w, r)
-	})
-}
-
-// RestrictHosts rejects requests whose Host is not the watcher's. This prevents DNS rebinding, by which a web site could read
-// the API through a visitor's browser.
-func RestrictHosts(own []string, next http.Handler) http.Handler {
-	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		host, _, err := net.SplitHostPort(r.Host)
-		if err != nil {
-			host = r.Host
-		}
-		host = strings.ToLower(strings.TrimSuffix(strings.Trim(host, "[]"), "."))
-		_, notAddress := netip.ParseAddr(host)
-		// An attacker cannot register a name without a dot, or a cluster-internal one.
-		private := !strings.Contains(host, ".") || strings.HasSuffix(host, ".svc") || strings.HasSuffix(host, ".svc.cluster.local")
-		if notAddress != nil && !private && !slices.Contains(own, host) {
-			http.Error(w, "unknown host name "+host+": use the watcher's IP address, or the name in gossip.advertise", http.StatusMisdirectedRequest)
-			return
-		}
-		next.ServeHTTP(w, r)
 	})
 }

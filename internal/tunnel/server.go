@@ -149,6 +149,6 @@ func (s *Server) serveHTTP(ctx context.Context) error {
 		}
 		_, _ = fmt.Fprintln(w, "ok")
 	})
-	server := &http.Server{Handler: mux, ErrorLog: slog.NewLogLogger(s.options.Logger.Handler(), slog.LevelDebug)}
+	server := &http.Server{Handler: httpserver.RestrictBrowserHosts(nil, mux), ErrorLog: slog.NewLogLogger(s.options.Logger.Handler(), slog.LevelDebug)}
 	return httpserver.Run(ctx, server, limit.NewConns(64, 0).Listener(s.http, func() {}))
 }
