@@ -23,7 +23,7 @@ func (h *handler) calls(w http.ResponseWriter, r *http.Request) {
 	out.Calls, out.Unasked = tunnel.ClusterTraffic(r.Context(), h.metrics, h.about.Cluster, state.Tunnels)
 	wg.Wait()
 	out.Suggested, out.MoreClients = accesslog.Suggest(out.Clients), max(len(out.Clients)-limit, 0)
-	out.Clients = out.Clients[:len(out.Clients)-out.MoreClients]
+	out.Clients = accesslog.Limit(out.Clients, limit)
 	out.More = max(len(out.Calls)-limit, 0)
 	out.Calls = append([]tunnel.Traffic{}, out.Calls[:len(out.Calls)-out.More]...)
 	writeJSON(w, out)

@@ -1,6 +1,8 @@
 package status
 
 import (
+	"encoding/json"
+	"fmt"
 	"io"
 	"net/http"
 	"net/http/httptest"
@@ -11,6 +13,7 @@ import (
 
 	"github.com/isthmus-dns/isthmus/internal/status/api"
 	"github.com/isthmus-dns/isthmus/internal/tunnel"
+	"github.com/isthmus-dns/isthmus/internal/tunnel/accesslog"
 )
 
 // TestCalls: a watcher adds up what the Pods of its tunnel have counted, and names those that don't answer.
@@ -51,4 +54,21 @@ func TestCalls(t *testing.T) {
 	w := httptest.NewRecorder()
 	newServer(state).http.Handler.ServeHTTP(w, httptest.NewRequest(http.MethodGet, "/api/v1/calls?limit=1", nil))
 	require.Contains(t, w.Body.String(), `"more":1`)
+}
+
+func TestCallsLimitIsSharedByClusters(t *testing.T) {
+	row := func(cluster, service, namespace string) accesslog.UsageRow {
+		return accesslog.UsageRow{UsageKey: accesslog.UsageKey{Direction: accesslog.In, Cluster: cluster, Service: service, Namespace: namespace}}
+	}
+	rows := []accesslog.UsageRow{row("east", "web.shop", "shop"), row("east", "web.shop", "web")}
+	for i := range 100 {
+		rows = append(rows, row("hostile", "api.shop", fmt.Sprint("n", i)))
+	}
+	h, w := newServer(newFakeState()).handler, httptest.NewRecorder()
+	h.state = func() State { return State{Clients: func() []accesslog.UsageRow { return rows }} }
+	h.calls(w, httptest.NewRequest(http.MethodGet, "/api/v1/calls?limit=10", nil))
+	var got api.Calls
+	require.NoError(t, json.Unmarshal(w.Body.Bytes(), &got))
+	require.Equal(t, rows[:2], got.Clients[8:])
+	require.Equal(t, 92, got.MoreClients)
 }

@@ -107,6 +107,23 @@ func MergeUsage(all []UsageRow) []UsageRow {
 	})
 }
 
+// Limit returns at most n of the rows of MergeUsage. Clusters take turns, each with its most recent row, so that one cluster cannot
+// displace the clients of others.
+func Limit(rows []UsageRow, n int) []UsageRow {
+	if len(rows) <= n {
+		return rows
+	}
+	ranked := slices.Clone(rows)
+	slices.SortStableFunc(ranked, func(a, b UsageRow) int { return b.LastSeen.Compare(a.LastSeen) })
+	turn, turns := map[UsageKey]int{}, map[string]int{}
+	for _, row := range ranked {
+		turns[row.Cluster]++
+		turn[row.UsageKey] = turns[row.Cluster]
+	}
+	slices.SortStableFunc(ranked, func(a, b UsageRow) int { return cmp.Compare(turn[a.UsageKey], turn[b.UsageKey]) })
+	return MergeUsage(ranked[:n])
+}
+
 // Suggest returns, for each local service, the narrowest rules that allow the clients that were admitted. A cluster gets a rule for all
 // its clients only if none of them was identified: a new Pod is often seen before its identity.
 func Suggest(rows []UsageRow) map[string][]string {
