@@ -51,6 +51,8 @@ func TestClientIdentity(t *testing.T) {
 	o.logDuration(t, "connected")
 
 	t.Run("ChangedRule", func(t *testing.T) { testChangedRule(t, o) })
+	west.apply(t, fmt.Sprintf(stuckPod, o.images.tools)) // it stays for all further subtests
+	t.Run("StuckPod", func(t *testing.T) { testStuckPod(t, o) })
 	t.Run("Rules", func(t *testing.T) { testIdentityRules(t, o) })
 	t.Run("ReusedAddresses", func(t *testing.T) { testReusedAddresses(t, o) })
 	t.Run("Masquerading", func(t *testing.T) { testMasquerading(t, o) })
@@ -96,6 +98,53 @@ func testChangedRule(t *testing.T, o *operator) {
 		t.Fatal("the connection is still open")
 	}
 	east.awaitAccess(t, func(a access) bool { return a.Pod == "client" && a.ClientCluster == "west" && a.Verdict == "closed" })
+}
+
+// stuckPod never starts, because its Secret is missing. It is on the node of west's oneShot Pods.
+const stuckPod = `{apiVersion: v1, kind: Pod, metadata: {name: stuck, namespace: billing}, spec: {
+  nodeName: c1-n2, automountServiceAccountToken: false, volumes: [{name: missing, secret: {secretName: missing}}],
+  containers: [{name: app, image: "%s", command: [sleep, "3600"], volumeMounts: [{name: missing, mountPath: /missing}]}]}}`
+
+// requireStuck checks that stuckPod is on its node without an address.
+func (c *cluster) requireStuck(t *testing.T) {
+	t.Helper()
+	require.Equal(t, "ContainerCreating", c.kubectl(t, "-n billing get pod stuck -o jsonpath={.status.podIP}{.status.containerStatuses[0].state.waiting.reason}"))
+}
+
+// testStuckPod compares a Job's connections to a service that needs its identity with those to one that does not. It must run before
+// the node reuses addresses, after which no Pod counts as stuck there.
+func testStuckPod(t *testing.T, o *operator) {
+	const rounds = 21
+	west, east := o.clusters[0], o.clusters[1]
+	stuckAt := time.Now().Add(35 * time.Second) // 30 s, and the time until the tunnels have confirmed that
+	east.apply(t, `{apiVersion: v1, kind: Service, spec: {selector: {app: web}, ports: [{name: http, port: 80, targetPort: main}]},
+  metadata: {name: open, namespace: demo, annotations: {isthmus.dev/export: "true", isthmus.dev/clients: west}}}`)
+	west.apply(t, fmt.Sprintf(`{apiVersion: v1, kind: Pod, metadata: {name: long-job, namespace: shop}, spec: {
+  nodeName: c1-n2, restartPolicy: Never, serviceAccountName: api, automountServiceAccountToken: false, terminationGracePeriodSeconds: 1,
+  containers: [{name: curl, image: "%s", command: [sleep, "3600"]}]}}`, o.images.tools))
+	defer west.kubectl(t, "-n shop delete pod long-job")
+	west.kubectl(t, "-n shop wait --for=condition=Ready pod/long-job --timeout="+waitTimeout.String())
+	west.awaitCurl(t, "http://open.demo.global", "Name: east")
+	restricted, open := west.virtualIP(t, "web"), west.virtualIP(t, "open")
+	time.Sleep(time.Until(stuckAt))
+
+	request := func(address string) time.Duration {
+		out := west.kubectl(t, "-n shop exec long-job -- curl -fsS --max-time 30 -o /dev/null -w '%{time_total}s' http://"+address)
+		took, err := time.ParseDuration(out)
+		require.NoError(t, err)
+		return took
+	}
+	t.Logf("the first connection took %v", request(restricted))
+	var with, without []time.Duration
+	for range rounds { // in turns, so that the machine's load affects both alike
+		with, without = append(with, request(restricted)), append(without, request(open))
+	}
+	slices.Sort(with)
+	slices.Sort(without)
+	t.Logf("median %v, at most %v; unrestricted: %v, %v", with[rounds/2], with[rounds-1], without[rounds/2], without[rounds-1])
+	require.LessOrEqual(t, with[rounds/2]-without[rounds/2], 50*time.Millisecond)
+	west.requireStuck(t)
+	east.awaitAccess(t, func(a access) bool { return a.Pod == "long-job" && a.Reason == "rule west/shop/api" })
 }
 
 // testIdentityRules checks who gets in, and what both ends log.
@@ -167,6 +216,7 @@ func testReusedAddresses(t *testing.T, o *operator) {
 	}
 	require.NoError(t, g.Wait())
 	o.logDuration(t, fmt.Sprint(count, " Pods"))
+	west.requireStuck(t)
 
 	var admitted, refused, unnamed []string
 	log := east.accessLog(t)
