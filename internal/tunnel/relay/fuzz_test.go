@@ -68,12 +68,16 @@ func FuzzRecordReader(f *testing.F) {
 
 // FuzzProxyResponse: only a 2xx status opens the connection, and the error for others is one short line.
 func FuzzProxyResponse(f *testing.F) {
-	for _, seed := range []string{"HTTP/1.1 200 OK\r\n\r\n", "HTTP/1.0 407 No\r\nA: b\r\n\r\n", "HTTP/1.1 503 x\r\n\r\n", "SSH-2.0\r\n\x1b[2J"} {
+	for _, seed := range []string{"HTTP/1.1 200 OK\r\n\r\n", "HTTP/1.0 407 No\r\nProxy-Authenticate: NTLM, A b=\"c\"\r\n\r\n", "HTTP/1.1 503 x\r\n\r\n", "SSH-2.0\r\n\x1b[2J"} {
 		f.Add([]byte(seed))
 	}
-	success := regexp.MustCompile(`^HTTP/\d\.\d +2\d\d`)
+	success := regexp.MustCompile(`(?m)^HTTP/\d\.\d +2\d\d`)
 	f.Fuzz(func(t *testing.T, b []byte) {
-		err := Proxy{}.connect(scripted{input: bytes.NewReader(b)}, url.UserPassword("edge", "secret"), "relay.test:443")
+		user := url.UserPassword("edge", "secret")
+		response, err := connect(scripted{input: bytes.NewReader(b)}, user, "relay.test:443")
+		if err == nil {
+			err = response.explain(user, "relay.test:443", false)
+		}
 		if err == nil {
 			require.Regexp(t, success, string(b))
 			return

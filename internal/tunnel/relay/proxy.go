@@ -14,8 +14,12 @@ import (
 	"net/netip"
 	"net/url"
 	"os"
+	"regexp"
+	"slices"
+	"strconv"
 	"strings"
 	"syscall"
+	"time"
 
 	"golang.org/x/net/http/httpproxy"
 
@@ -23,8 +27,14 @@ import (
 	"github.com/isthmus-dns/isthmus/internal/dial"
 )
 
-// maxProxyResponse bounds the header of a proxy's response.
-const maxProxyResponse = 16 << 10
+const (
+	// maxProxyResponse bounds the header of a proxy's response.
+	maxProxyResponse = 16 << 10
+	// dialTimeout bounds name resolution and the TCP handshake. It allows a lost query, and then two round trips of 2 s.
+	dialTimeout = 12 * time.Second
+	// proxyTimeout bounds the response to CONNECT, for which the proxy authenticates, resolves and connects.
+	proxyTimeout = 15 * time.Second
+)
 
 // Proxy is the HTTP proxy of a private cluster. Without a URL, HTTPS_PROXY and NO_PROXY decide.
 type Proxy struct {
@@ -98,8 +108,13 @@ func addUnusedProxyHint(err error) error {
 	return err
 }
 
-// Dial connects to host:port, through the proxy if there is one for it.
+// Dial connects to host:port, through the proxy if there is one for it. After the proxy has rejected a password, all calls in the
+// process repeat that error for a time, or until the password changes.
 func (p Proxy) Dial(ctx context.Context, address string) (net.Conn, error) {
+	return p.dial(ctx, address, dial.Link)
+}
+
+func (p Proxy) dial(ctx context.Context, address string, dialProxy func(ctx context.Context, network, address string) (net.Conn, error)) (net.Conn, error) {
 	u, err := p.urlFor(address)
 	if err != nil {
 		return nil, err
@@ -109,18 +124,34 @@ func (p Proxy) Dial(ctx context.Context, address string) (net.Conn, error) {
 		return conn, addUnusedProxyHint(err)
 	}
 	at := net.JoinHostPort(u.Hostname(), cmp.Or(u.Port(), map[string]string{"http": "80", "https": "443"}[u.Scheme]))
-	conn, err := dial.Link(ctx, "tcp", at)
+	login := loginAt(u.User.Username(), u.Host)
+	user, err := p.withPassword(u.User)
+	if err = cmp.Or(err, login.backingOff(user.String())); err != nil {
+		return nil, fmt.Errorf("proxy %s %w", at, err)
+	}
+	began := time.Now()
+	dialing, cancel := context.WithTimeout(ctx, dialTimeout)
+	defer cancel()
+	conn, err := dialProxy(dialing, "tcp", at)
 	if err != nil {
 		return nil, fmt.Errorf("proxy %s is unreachable: %w", at, withoutAddresses(err))
 	}
 	if u.Scheme == "https" {
 		conn = tls.Client(conn, &tls.Config{ServerName: u.Hostname(), MinVersion: tls.VersionTLS12})
 	}
-	stop := context.AfterFunc(ctx, func() { _ = conn.Close() })
-	err = p.connect(conn, u.User, address)
-	if !stop() {
-		err = fmt.Errorf("does not answer, or cannot reach %s", address)
-	}
+	err = login.try(ctx, user.String(), time.Second+2*time.Since(began), func() (int, error) {
+		ctx, cancel := context.WithTimeout(ctx, proxyTimeout)
+		defer cancel()
+		stop := context.AfterFunc(ctx, func() { _ = conn.Close() })
+		response, err := connect(conn, user, address)
+		switch {
+		case !stop():
+			return 0, fmt.Errorf("does not answer, or cannot reach %s", address)
+		case err != nil:
+			return 0, fmt.Errorf("gives no HTTP response: %.200s", withoutAddresses(err).Error())
+		}
+		return response.status, response.explain(user, address, login.wasAllowed(address, response.status/100 == 2))
+	})
 	if err != nil {
 		_ = conn.Close()
 		return nil, fmt.Errorf("proxy %s %w", at, err)
@@ -128,45 +159,109 @@ func (p Proxy) Dial(ctx context.Context, address string) (net.Conn, error) {
 	return conn, nil
 }
 
-// connect sends the request CONNECT (RFC 9110 section 9.3.6). Its errors continue a sentence about the proxy.
-func (p Proxy) connect(conn net.Conn, user *url.Userinfo, address string) error {
-	request := &http.Request{Method: http.MethodConnect, URL: &url.URL{Opaque: address}, Host: address, Header: http.Header{"User-Agent": {"isthmus"}}}
-	password, hasPassword := user.Password()
-	if p.PasswordFile != "" {
-		text, err := os.ReadFile(p.PasswordFile)
-		if err != nil {
-			return fmt.Errorf("needs its password: %w", err)
-		}
-		password, hasPassword = strings.TrimRight(string(text), "\r\n"), true
+// Rejected reports whether the proxy for an address has rejected the last login of this process. Open connections outlast that.
+func (p Proxy) Rejected(address string) bool {
+	u, _ := p.urlFor(address)
+	if u == nil {
+		return false
 	}
-	if user != nil {
+	l := loginAt(u.User.Username(), u.Host)
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return l.rejected.err != nil
+}
+
+// withPassword adds the current password from the file, if there is one.
+func (p Proxy) withPassword(user *url.Userinfo) (*url.Userinfo, error) {
+	if p.PasswordFile == "" || user == nil {
+		return user, nil
+	}
+	text, err := os.ReadFile(p.PasswordFile)
+	if err != nil {
+		return nil, fmt.Errorf("needs its password: %w", err)
+	}
+	return url.UserPassword(user.Username(), strings.TrimRight(string(text), "\r\n")), nil
+}
+
+// proxyResponse is the final response to CONNECT.
+type proxyResponse struct {
+	status  int
+	schemes []string // of authentication
+}
+
+var (
+	statusLine = regexp.MustCompile(`^HTTP/\d\.\d +([1-9]\d\d)\b`)
+	// quotedString and challenge find the schemes in Proxy-Authenticate (RFC 9110 section 11.6.1). A parameter is followed by "=".
+	quotedString = regexp.MustCompile(`"(\\.|[^"\\])*"`)
+	challenge    = regexp.MustCompile(`^\s*([\w-]{1,20})(\s*$|\s+[^=\s])`)
+)
+
+// maxSchemes bounds the schemes in an error.
+const maxSchemes = 4
+
+// connect sends the request CONNECT. It does not use http.ReadResponse, which checks the body's headers: a client must ignore them
+// (RFC 9110 section 9.3.6).
+func connect(conn net.Conn, user *url.Userinfo, address string) (r proxyResponse, _ error) {
+	request := &http.Request{Method: http.MethodConnect, URL: &url.URL{Opaque: address}, Host: address, Header: http.Header{"User-Agent": {"isthmus"}}}
+	if password, _ := user.Password(); user != nil {
 		request.Header.Set("Proxy-Authorization", "Basic "+base64.StdEncoding.EncodeToString([]byte(user.Username()+":"+password)))
 	}
-	err := request.Write(conn)
-	var response *http.Response
-	if err == nil { // the server says nothing before our ClientHello, so the buffer takes only the response
-		response, err = http.ReadResponse(bufio.NewReader(io.LimitReader(conn, maxProxyResponse)), request) //nolint:bodyclose // the body is the connection
+	if err := request.Write(conn); err != nil {
+		return r, err
 	}
+	// The server says nothing before our ClientHello, so the buffer takes only the response.
+	lines := bufio.NewScanner(io.LimitReader(conn, maxProxyResponse))
+	for lines.Scan() {
+		switch name, value, _ := strings.Cut(lines.Text(), ":"); {
+		case r.status == 0:
+			match := statusLine.FindStringSubmatch(lines.Text())
+			if match == nil {
+				return r, fmt.Errorf("it begins with %.20q", lines.Text())
+			}
+			r.status, _ = strconv.Atoi(match[1])
+		case lines.Text() == "" && r.status >= http.StatusOK:
+			return r, nil
+		case lines.Text() == "":
+			r = proxyResponse{}
+		case strings.EqualFold(name, "Proxy-Authenticate"):
+			for part := range strings.SplitSeq(quotedString.ReplaceAllString(value, `""`), ",") {
+				if match := challenge.FindStringSubmatch(part); match != nil {
+					r.schemes = append(r.schemes, match[1])
+				}
+			}
+		}
+	}
+	return r, cmp.Or(lines.Err(), io.ErrUnexpectedEOF)
+}
+
+// explain returns nil for a success. Its errors continue a sentence about the proxy.
+func (r proxyResponse) explain(user *url.Userinfo, address string, allowedBefore bool) error {
+	_, hasPassword := user.Password()
+	lacksBasic := len(r.schemes) > 0 && !slices.ContainsFunc(r.schemes, func(s string) bool { return strings.EqualFold(s, "Basic") })
 	switch {
-	case err != nil:
-		return fmt.Errorf("gives no HTTP response: %.200s", withoutAddresses(err).Error())
-	case response.StatusCode/100 == 2:
+	case r.status/100 == 2:
 		return nil
-	case response.StatusCode == http.StatusProxyAuthRequired && user != nil && hasPassword:
-		return fmt.Errorf("rejects the password of %s (407): correct it. Only Basic authentication is supported", user.Username())
-	case response.StatusCode == http.StatusProxyAuthRequired:
+	case r.status == http.StatusProxyAuthRequired && lacksBasic:
+		return fmt.Errorf("offers only %s authentication (407): enable Basic there, or exempt this client", strings.Join(r.schemes[:min(len(r.schemes), maxSchemes)], ", "))
+	case r.status == http.StatusProxyAuthRequired && hasPassword:
+		return fmt.Errorf("rejects the password of %s (407): correct it", user.Username())
+	case r.status == http.StatusProxyAuthRequired:
 		return errors.New("wants a password (407): put the user in the proxy's URL, and set its password")
-	case response.StatusCode < http.StatusInternalServerError:
-		return fmt.Errorf("refuses CONNECT to %s (%d): allow it there, or give the relay port 443", address, response.StatusCode)
+	case r.status == http.StatusTooManyRequests, r.status == http.StatusForbidden && allowedBefore:
+		return fmt.Errorf("refuses further connections to %s (%d): check its connection limit, and whether its rules have changed", address, r.status)
+	case r.status == http.StatusServiceUnavailable && allowedBefore:
+		return fmt.Errorf("cannot reach %s any more (503): check the relay, and the proxy's connection limit", address)
+	case r.status < http.StatusInternalServerError:
+		return fmt.Errorf("refuses CONNECT to %s (%d): allow it there, or give the relay port 443", address, r.status)
 	}
-	return fmt.Errorf("cannot reach %s (%d)", address, response.StatusCode)
+	return fmt.Errorf("cannot reach %s (%d)", address, r.status)
 }
 
 // Direct connects to host:port without a proxy. Remote clusters choose host names, so one must not point to this machine or to a
 // metadata service. Callers check addresses.
 func Direct(ctx context.Context, address string) (net.Conn, error) {
 	_, notIP := netip.ParseAddrPort(address)
-	d := net.Dialer{Control: func(network, resolved string, c syscall.RawConn) error {
+	d := net.Dialer{Timeout: dialTimeout, Control: func(network, resolved string, c syscall.RawConn) error {
 		if at, _ := netip.ParseAddrPort(resolved); notIP != nil && !discovery.Fit(at.Addr()) {
 			return fmt.Errorf("the name resolves to %s, which is not a remote address", at.Addr())
 		}

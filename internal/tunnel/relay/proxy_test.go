@@ -1,7 +1,19 @@
 package relay
 
 import (
+	"bufio"
+	"context"
+	"io"
+	"net"
+	"net/http"
+	"os"
+	"path/filepath"
+	"strings"
+	"sync"
+	"sync/atomic"
 	"testing"
+	"testing/synctest"
+	"time"
 
 	"github.com/stretchr/testify/require"
 )
@@ -62,4 +74,105 @@ func TestUnusedProxyVariableIsNamed(t *testing.T) {
 			require.NotContains(t, err.Error(), "hunter")
 		})
 	}
+}
+
+// dialScripted dials through a proxy in memory, which responds to each request with the result of respond.
+func dialScripted(ctx context.Context, p Proxy, address string, respond func(*http.Request) string) error {
+	conn, err := p.dial(ctx, address, func(context.Context, string, string) (net.Conn, error) {
+		ours, theirs := net.Pipe()
+		go func() {
+			defer theirs.Close()
+			if r, err := http.ReadRequest(bufio.NewReader(theirs)); err == nil {
+				_, _ = io.WriteString(theirs, respond(r))
+			}
+		}()
+		return ours, nil
+	})
+	if err == nil {
+		_ = conn.Close()
+	}
+	return err
+}
+
+func TestProxyResponses(t *testing.T) {
+	const ok, authenticate = "HTTP/1.1 200 OK\r\n", "HTTP/1.1 407 No\r\nProxy-Authenticate: "
+	for name, tt := range map[string]struct{ before, response, want string }{
+		"identity":             {"", ok + "Transfer-Encoding: identity\r\n", ""},
+		"negative length":      {"", ok + "Content-Length: -1\r\n", ""},
+		"informational":        {"", "HTTP/1.1 100 Continue\r\n\r\n" + ok, ""},
+		"only informational":   {"", "HTTP/1.1 100 Continue\r\n", "gives no HTTP response"},
+		"other schemes":        {"", authenticate + "NTLM\r\nproxy-authenticate: Digest realm=\"a, Basic b\", qop = auth, Negotiate\r\n", "only NTLM, Digest, Negotiate auth"},
+		"many schemes":         {"", authenticate + "\x1b[2J, " + strings.Repeat("A, ", 1000) + "\r\n", "only A, A, A, A auth"},
+		"also Basic":           {"", authenticate + "NTLM, basic realm=\"a\"\r\n", "rejects the password of u"},
+		"forbidden":            {"", "HTTP/1.1 403 No\r\n", "allow it there"},
+		"forbidden later":      {ok, "HTTP/1.1 403 No\r\n", "connection limit"},
+		"too many":             {"", "HTTP/1.1 429 No\r\n", "connection limit"},
+		"unavailable later":    {ok, "HTTP/1.1 503 No\r\n", "connection limit"},
+		"unavailable at first": {"", "HTTP/1.1 503 No\r\n", "cannot reach hub.test:443 (503)"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Cleanup(logins.Clear)
+			p := Proxy{URL: "http://u:p@proxy.test"}
+			_ = dialScripted(t.Context(), p, "hub.test:443", func(*http.Request) string { return tt.before + "\r\n" })
+			err := dialScripted(t.Context(), p, "hub.test:443", func(*http.Request) string { return tt.response + "\r\n" })
+			if tt.want == "" {
+				require.NoError(t, err)
+			} else {
+				require.ErrorContains(t, err, tt.want)
+			}
+		})
+	}
+}
+
+func TestRejectedPasswordBacksOff(t *testing.T) {
+	t.Cleanup(logins.Clear)
+	synctest.Test(t, func(t *testing.T) {
+		p := Proxy{"http://u@proxy.test", filepath.Join(t.TempDir(), "password")}
+		require.NoError(t, os.WriteFile(p.PasswordFile, []byte("old"), 0o600))
+		var failed, explained atomic.Int32
+		respond := func(r *http.Request) string {
+			time.Sleep(100 * time.Millisecond)
+			if r.Header.Get("Proxy-Authorization") == "Basic dTpuZXc=" { // u:new
+				return "HTTP/1.1 200 OK\r\n\r\n"
+			}
+			failed.Add(1)
+			return "HTTP/1.1 407 No\r\n\r\n"
+		}
+		dialFor := func(seconds int) (logins int32) {
+			var all sync.WaitGroup
+			for range 10 {
+				all.Go(func() {
+					for range seconds {
+						if err := dialScripted(t.Context(), p, "hub.test:443", respond); err != nil && strings.Contains(err.Error(), "rejects the password") {
+							explained.Add(1)
+						}
+						time.Sleep(time.Second)
+					}
+				})
+			}
+			all.Wait()
+			return failed.Swap(0)
+		}
+		require.EqualValues(t, 3, dialFor(60))
+		require.EqualValues(t, 600, explained.Load())
+		require.EqualValues(t, 3, dialFor(600))
+		require.True(t, p.Rejected("hub.test:443"))
+
+		require.NoError(t, os.WriteFile(p.PasswordFile, []byte("new"), 0o600))
+		require.NoError(t, dialScripted(t.Context(), p, "hub.test:443", respond))
+		require.False(t, p.Rejected("hub.test:443"))
+	})
+}
+
+func TestUnreachableRelayDoesNotBlockProxy(t *testing.T) {
+	t.Cleanup(logins.Clear)
+	synctest.Test(t, func(t *testing.T) {
+		p, began := Proxy{URL: "http://u:p@proxy.test"}, time.Now()
+		go func() {
+			_ = dialScripted(t.Context(), p, "dead.test:443", func(*http.Request) string { <-t.Context().Done(); return "" })
+		}()
+		synctest.Wait()
+		require.NoError(t, dialScripted(t.Context(), p, "hub.test:443", func(*http.Request) string { return "HTTP/1.1 200 OK\r\n\r\n" }))
+		require.LessOrEqual(t, time.Since(began), time.Second)
+	})
 }
