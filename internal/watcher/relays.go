@@ -53,7 +53,7 @@ func (w *Watcher) dialRelay(ctx context.Context, cluster string) (net.Conn, erro
 		}
 		return nil
 	}, cluster+"."+w.config.Clusterset, replica.ALPN)
-	return dial.Race(ctx, len(hops)+len(seeds), relayStagger, func(ctx context.Context, i int) (conn net.Conn, err error) {
+	connect := func(ctx context.Context, i int) (conn net.Conn, err error) {
 		var address string
 		if i < len(hops) {
 			address = hops[i].Addr
@@ -66,6 +66,9 @@ func (w *Watcher) dialRelay(ctx context.Context, cluster string) (net.Conn, erro
 			return nil, err
 		}
 		return relay.Secure(ctx, conn, address, cfg)
+	}
+	return relay.Open(ctx, func(ctx context.Context, _ int) (net.Conn, error) {
+		return dial.Race(ctx, len(hops)+len(seeds), relayStagger, connect)
 	})
 }
 

@@ -24,6 +24,14 @@ type attachment struct {
 	tokens   chan []byte  // of dial-backs
 	lastPong atomic.Int64 // since began
 	rtt      atomic.Int64
+	ended    context.Context
+}
+
+func (a *attachment) roundTrip() time.Duration { return time.Duration(a.rtt.Load()) }
+
+// pongTimeout returns the longest time between two pongs, if one may be late by that much.
+func (a *attachment) pongTimeout(late time.Duration) time.Duration {
+	return pingInterval + late + 2*a.roundTrip()
 }
 
 // dialBack waits for a private cluster's answer.
@@ -42,14 +50,14 @@ func (s *Server) serveAttachment(c *caller, r *wire.Request) error {
 	case s.leaving.Err() != nil:
 		return errLeaving
 	}
-	a := &attachment{caller: c, began: time.Now(), tokens: make(chan []byte)}
+	ctx, cancel := context.WithCancel(s.leaving)
+	defer cancel()
+	a := &attachment{caller: c, began: time.Now(), tokens: make(chan []byte), ended: ctx}
 	if !s.add(a) {
 		return limitError{fmt.Errorf("too many tunnels of one cluster: at most %d", s.Limits.Attachments)}
 	}
 	defer s.remove(a)
 	s.accept(c, r, 0)
-	ctx, cancel := context.WithCancel(s.leaving)
-	defer cancel()
 	go func() {
 		defer cancel()
 		a.readPongs()
@@ -85,7 +93,9 @@ func (s *Server) attached(cluster string) []*attachment {
 	all := slices.Clone(s.attachments[cluster])
 	s.mu.Unlock()
 	mathrand.Shuffle(len(all), func(i, j int) { all[i], all[j] = all[j], all[i] })
-	return slices.DeleteFunc(all, func(a *attachment) bool { return time.Since(a.began)-time.Duration(a.lastPong.Load()) > staleAfter })
+	return slices.DeleteFunc(all, func(a *attachment) bool {
+		return time.Since(a.began)-time.Duration(a.lastPong.Load()) > a.pongTimeout(staleAfter)
+	})
 }
 
 func (a *attachment) writeSignals(ctx context.Context) {
@@ -93,7 +103,7 @@ func (a *attachment) writeSignals(ctx context.Context) {
 	defer tick.Stop()
 	for signal := (&wire.Signal{}); ; {
 		signal.Ping = int64(time.Since(a.began))
-		_ = a.SetWriteDeadline(time.Now().Add(staleAfter))
+		_ = a.SetWriteDeadline(time.Now().Add(detachAfter))
 		if writeMessage(a.secured, signal) != nil {
 			return
 		}
@@ -110,20 +120,22 @@ func (a *attachment) writeSignals(ctx context.Context) {
 func (a *attachment) readPongs() {
 	for pongs := time.Duration(0); pongs <= time.Since(a.began)/pingInterval+1; pongs++ { // more than pings would be a flood
 		signal := &wire.Signal{}
-		_ = a.SetReadDeadline(time.Now().Add(detachAfter))
+		_ = a.SetReadDeadline(time.Now().Add(a.pongTimeout(detachAfter)))
 		if readMessage(a.secured, signal) != nil {
 			return
 		}
 		now := time.Since(a.began)
 		a.lastPong.Store(int64(now))
-		a.rtt.Store(int64(min(max(now-time.Duration(signal.GetPing()), 0), detachAfter)))
+		a.rtt.Store(int64(min(max(now-time.Duration(signal.GetPing()), 0), maxRoundTrip)))
 	}
 }
 
 // requestDialBack asks an attached tunnel for a new connection, and waits for it.
 func (s *Server) requestDialBack(ctx context.Context, a *attachment, cluster string) (net.Conn, error) {
-	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
+	ctx, cancel := context.WithTimeout(ctx, setupTimeout)
 	defer cancel()
+	// The tunnel may be dead, or have moved to another replica with its answer under way.
+	defer context.AfterFunc(a.ended, func() { time.AfterFunc(requestTimeout+2*a.roundTrip(), cancel) })()
 	token, waiting := rand.Text(), &dialBack{cluster: cluster, answered: make(chan net.Conn), gone: ctx.Done()}
 	s.mu.Lock()
 	s.dialBacks[token] = waiting
@@ -156,6 +168,8 @@ func (s *Server) takeDialBack(token, cluster string) *dialBack {
 func (s *Server) serveAnswer(ctx context.Context, c *caller, r *wire.Request) error {
 	waiting := s.takeDialBack(string(r.GetAnswer()), c.cluster)
 	if waiting == nil {
+		ctx, cancel := context.WithTimeout(ctx, requestTimeout)
+		defer cancel()
 		sibling, err := s.askSiblings(ctx, c, &wire.Request{Operation: r.GetOperation()})
 		if err != nil {
 			return unreachableError{errors.New("no request waits for this answer")}

@@ -1,15 +1,18 @@
 package relay
 
 import (
+	"cmp"
 	"context"
 	"crypto/tls"
 	"errors"
 	"fmt"
+	"io"
 	"net"
 	"strings"
 	"time"
 
 	"github.com/isthmus-dns/isthmus/gossip/trust"
+	"github.com/isthmus-dns/isthmus/internal/dial"
 	"github.com/isthmus-dns/isthmus/internal/tunnel/relay/wire"
 )
 
@@ -46,10 +49,31 @@ func (c *Client) Check(ctx context.Context, via Hop, cluster string) (time.Durat
 	return conn.roundTrip + conn.beyond, nil
 }
 
+// Open connects to a relay over a path that may be slow, or end at a frozen replica. It starts further attempts beside a late one,
+// until one succeeds or the first fails.
+func Open[C io.Closer](ctx context.Context, attempt func(ctx context.Context, i int) (C, error)) (C, error) {
+	ctx, cancel := context.WithTimeout(ctx, setupTimeout)
+	defer cancel()
+	var first error
+	conn, err := dial.Hedge(ctx, func(int) time.Duration { return hedgeAfter }, func(ctx context.Context, i int) (C, error) {
+		conn, err := attempt(ctx, i)
+		if i == 0 && err != nil {
+			first = err
+			cancel()
+		}
+		return conn, err
+	})
+	if err != nil { // all attempts have returned
+		err = cmp.Or(first, err)
+	}
+	return conn, err
+}
+
 // accepted is a connection whose request was accepted.
 type accepted struct {
 	net.Conn  // TCP
 	secured   *tls.Conn
+	via       Hop
 	roundTrip time.Duration // to the other end
 	beyond    time.Duration // from the relay to the cluster that was checked
 }
@@ -75,14 +99,14 @@ func (c *Client) request(ctx context.Context, via Hop, r *wire.Request) (*accept
 	if err != nil {
 		return nil, err
 	}
-	conn, records := &accepted{Conn: raw}, &recordReader{Conn: raw}
+	conn, records := &accepted{Conn: raw, via: via}, &recordReader{Conn: raw}
 	if conn.secured, err = Secure(ctx, records, via.Addr, c.tlsConfig(via)); err != nil {
 		if strings.Contains(err.Error(), "no application protocol") { // crypto/tls does not export its alerts
 			err = fmt.Errorf("%s %w at %s: use its tunnel's port, and upgrade it if it is older", via.Relay, errNoProtocol, via.Addr)
 		}
 		return nil, err
 	}
-	conn.roundTrip = records.roundTrip
+	conn.roundTrip = min(records.roundTrip, maxRoundTrip)
 	stop := context.AfterFunc(ctx, func() { _ = raw.Close() })
 	response := &wire.Response{}
 	if err = writeMessage(conn.secured, r); err == nil {

@@ -14,10 +14,13 @@ import (
 )
 
 const (
-	// dialBackStagger is when another attachment is tried beside one that has not answered. An answer takes three round trips.
+	// dialBackStagger is when another attachment is tried beside one that has not answered, in addition to the four round
+	// trips that an answer takes through a proxy.
 	dialBackStagger = time.Second
 	// dialStagger is the same for addresses of clusters and siblings.
 	dialStagger = 250 * time.Millisecond
+	// checkTimeout bounds the work for a check, which takes two round trips to a reachable cluster.
+	checkTimeout = 8 * time.Second
 )
 
 // unreachableError says that the request was allowed, and its target does not answer.
@@ -29,6 +32,8 @@ func (s *Server) Connect(ctx context.Context, target string) (net.Conn, error) {
 }
 
 func (s *Server) serveConnect(ctx context.Context, c *caller, r *wire.Request) error {
+	ctx, cancel := context.WithTimeout(ctx, setupTimeout)
+	defer cancel()
 	target := r.GetConnect()
 	addrs, err := s.locate(c, target)
 	if err != nil {
@@ -67,8 +72,11 @@ func (s *Server) locate(c *caller, target string) ([]string, error) {
 
 // connectPrivate tries the target's tunnels that are attached here, and then asks the siblings.
 func (s *Server) connectPrivate(ctx context.Context, c *caller, target string) (net.Conn, error) {
-	attached := s.attached(target)
-	conn, err := dial.Race(ctx, len(attached)+1, dialBackStagger, func(ctx context.Context, i int) (net.Conn, error) {
+	attached, stagger := s.attached(target), dialBackStagger
+	if len(attached) > 0 {
+		stagger += 4 * attached[0].roundTrip()
+	}
+	conn, err := dial.Race(ctx, len(attached)+1, stagger, func(ctx context.Context, i int) (net.Conn, error) {
 		if i < len(attached) {
 			return s.requestDialBack(ctx, attached[i], target)
 		}
@@ -159,6 +167,8 @@ func (s *Server) check(ctx context.Context, c *caller, target string) (time.Dura
 	if target == s.cluster {
 		return 0, nil
 	}
+	ctx, cancel := context.WithTimeout(ctx, checkTimeout)
+	defer cancel()
 	addrs, err := s.locate(c, target)
 	if err != nil {
 		return 0, err
@@ -173,7 +183,7 @@ func (s *Server) check(ctx context.Context, c *caller, target string) (time.Dura
 		return conn.roundTrip, nil
 	}
 	if attached := s.attached(target); len(attached) > 0 {
-		return time.Duration(attached[0].rtt.Load()), nil
+		return attached[0].roundTrip(), nil
 	}
 	sibling, err := s.askSiblings(ctx, c, &wire.Request{Operation: &wire.Request_Check{Check: target}})
 	if err != nil {

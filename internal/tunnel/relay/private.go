@@ -73,7 +73,7 @@ func (p *Private) keepAttached(ctx context.Context, relay string) {
 		p.attached.WithLabelValues(relay).Set(0)
 		began, err := time.Now(), errors.New("its tunnel has no known address")
 		if hops := p.Hops(relay); len(hops) > 0 {
-			err = p.attach(ctx, hops[attempt%len(hops)])
+			err = p.attach(ctx, slices.Concat(hops[attempt%len(hops):], hops[:attempt%len(hops)]))
 		}
 		if ctx.Err() == nil {
 			p.Logger.Warn("not attached to relay", "relay", relay, "error", err)
@@ -86,13 +86,14 @@ func (p *Private) keepAttached(ctx context.Context, relay string) {
 }
 
 // attach dials back for a relay until the connection breaks or ctx ends.
-func (p *Private) attach(ctx context.Context, via Hop) error {
-	opening, cancel := context.WithTimeout(ctx, requestTimeout)
-	conn, err := p.Client.request(opening, via, &wire.Request{Operation: &wire.Request_Attach{Attach: true}})
-	cancel()
+func (p *Private) attach(ctx context.Context, hops []Hop) error {
+	conn, err := Open(ctx, func(ctx context.Context, i int) (*accepted, error) {
+		return p.Client.request(ctx, hops[i%len(hops)], &wire.Request{Operation: &wire.Request_Attach{Attach: true}})
+	})
 	if err != nil {
 		return err
 	}
+	via := conn.via
 	defer conn.Close()
 	defer context.AfterFunc(ctx, func() { _ = conn.Close() })()
 	p.attached.WithLabelValues(via.Relay).Set(1)
@@ -100,7 +101,7 @@ func (p *Private) attach(ctx context.Context, via Hop) error {
 	answering := make(chan struct{}, maxAnswers)
 	for trusted := p.Client.Identity.Changed(); ; {
 		signal := &wire.Signal{}
-		_ = conn.SetDeadline(time.Now().Add(detachAfter))
+		_ = conn.SetDeadline(time.Now().Add(pingInterval + detachAfter + 2*conn.roundTrip))
 		err := readMessage(conn.secured, signal)
 		if err == nil && signal.GetDialBack() == nil {
 			err = writeMessage(conn.secured, signal)
@@ -125,7 +126,7 @@ func (p *Private) attach(ctx context.Context, via Hop) error {
 }
 
 func (p *Private) answer(ctx context.Context, via Hop, token []byte) {
-	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
+	ctx, cancel := context.WithTimeout(ctx, setupTimeout)
 	defer cancel()
 	for range answerAttempts {
 		conn, err := p.Client.stream(ctx, via, &wire.Request{Operation: &wire.Request_Answer{Answer: token}})

@@ -25,11 +25,20 @@ const Protocol = "isthmus-relay/1"
 
 const (
 	maxMessage = 1 << 10
-	// requestTimeout bounds the arrival of a request, and the work for it. Callers wait 5 s.
+	// requestTimeout bounds the arrival of a request, and the work for it within the relay's cluster.
 	requestTimeout = 4 * time.Second
-	// pingInterval is how often the relay pings an attached tunnel. After staleAfter without a reply it requests no dial-backs there, and
-	// after detachAfter both ends close the connection.
-	pingInterval, staleAfter, detachAfter = time.Second, 3 * time.Second, 6 * time.Second
+	// setupTimeout bounds a request that needs a new connection between clusters. Name resolution, an https proxy and a watcher's
+	// second handshake make that seven round trips, of up to 2 s each.
+	setupTimeout = 30 * time.Second
+	// hedgeAfter is when another attempt starts beside a late one, which a load balancer may have given to a frozen replica.
+	hedgeAfter = 4 * time.Second
+	// maxRoundTrip caps the measurements that extend deadlines.
+	maxRoundTrip = 5 * time.Second
+	// pingInterval is how often the relay pings an attached tunnel.
+	pingInterval = time.Second
+	// The relay requests no dial-backs while a ping is staleAfter late, and both ends close the connection when one is detachAfter
+	// late. Two round trips are added to each.
+	staleAfter, detachAfter = 2 * time.Second, 5 * time.Second
 )
 
 func writeMessage(w io.Writer, m proto.Message) error {

@@ -211,8 +211,6 @@ func (s *Server) enter(c *caller) (leave func(), err error) {
 
 // dispatch returns an error only before it has accepted the request.
 func (s *Server) dispatch(ctx context.Context, c *caller, r *wire.Request) error {
-	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
-	defer cancel()
 	switch op := r.GetOperation().(type) {
 	case *wire.Request_Attach:
 		return s.serveAttachment(c, r)
@@ -241,6 +239,8 @@ func (s *Server) serveWatcher(ctx context.Context, c *caller, r *wire.Request) e
 	case s.leaving.Err() != nil:
 		return errLeaving
 	}
+	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
+	defer cancel()
 	watcher, err := s.Watcher(ctx)
 	if err != nil {
 		s.Logger.Warn("local watchers not reached", "error", err)
