@@ -156,3 +156,13 @@ func TestClusterBecomesPrivate(t *testing.T) {
 	r.lead(r.edge.start(t, r.pki, "old.edge", "edge"))
 	r.requireHeld(r.start("new", []string{"hub"}, only()))
 }
+
+// TestSlowDialToRelay takes longer to connect than gRPC allows a direct connection.
+func TestSlowDialToRelay(t *testing.T) {
+	r := newRollout(t)
+	n := r.start("w0", []string{"hub"}, func(string) bool {
+		<-time.After(6 * time.Second) // the watchers have real sockets
+		return true
+	})
+	require.Eventually(t, func() bool { return len(n.RelayFailures()) == 0 }, 30*time.Second, 10*time.Millisecond)
+}

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"io"
 	"math/rand/v2"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -163,7 +164,11 @@ func (x *Exchange) CopyAllHeads(ctx context.Context) bool {
 
 // CopyHeads fetches all heads of a peer, and pulls newer versions.
 func (x *Exchange) CopyHeads(ctx context.Context, peer rpc.Peer) error {
-	ctx, cancel := context.WithTimeout(ctx, headsTimeout)
+	timeout := headsTimeout
+	if slices.Contains(x.Via, peer.Cluster) { // the path may be slow, and no other peer can stand in
+		timeout = rpc.PullTimeout
+	}
+	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	conn, err := x.connection(peer)
 	if err != nil {

@@ -11,6 +11,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
@@ -28,6 +29,8 @@ import (
 const (
 	// firstAttachRetry is doubled with each attempt that fails, up to lastAttachRetry.
 	firstAttachRetry, lastAttachRetry = 250 * time.Millisecond, 5 * time.Second
+	// relayDialTimeout allows for a proxy and two TLS handshakes on a slow path.
+	relayDialTimeout = 30 * time.Second
 	// sessionCompared is how many clusters a private watcher compares with its relay at a time. That only repairs failed pulls.
 	sessionCompared = 8
 )
@@ -162,16 +165,20 @@ func (x *Exchange) attach(ctx context.Context, relay string) error {
 
 // openSession connects to a relay and exchanges names. The connection is closed when the session ends.
 func (x *Exchange) openSession(s *session) (sessionStream, error) {
-	dialed := make(chan net.Conn, 1)
-	conn, err := rpc.Dial(x.Store.Identity, s.peer, func(ctx context.Context, to rpc.Peer) (net.Conn, error) {
-		c, err := x.DialRelay(ctx, to.Cluster)
-		if err == nil {
-			select {
-			case dialed <- c:
-			default:
-			}
+	// gRPC would give the dial only the few seconds of a direct one.
+	dialing, cancel := context.WithTimeout(s.ctx, relayDialTimeout)
+	defer cancel()
+	dialed, err := x.DialRelay(dialing, s.peer.Cluster)
+	if err != nil {
+		return nil, err
+	}
+	context.AfterFunc(s.ctx, func() { _ = dialed.Close() })
+	var used atomic.Bool
+	conn, err := rpc.Dial(x.Store.Identity, s.peer, func(context.Context, rpc.Peer) (net.Conn, error) {
+		if used.Swap(true) {
+			return nil, errSessionEnded
 		}
-		return c, err
+		return dialed, nil
 	})
 	if err != nil {
 		return nil, err
@@ -190,7 +197,7 @@ func (x *Exchange) openSession(s *session) (sessionStream, error) {
 	if watcher, _, _ := strings.Cut(first.GetMember(), "."); discovery.ValidLabel(watcher) != nil || clusterOf(first.GetMember()) != s.peer.Cluster {
 		return nil, fmt.Errorf("answered by %.130q", first.GetMember())
 	}
-	if secured, ok := (<-dialed).(*tls.Conn); ok {
+	if secured, ok := dialed.(*tls.Conn); ok {
 		s.tls = new(secured.ConnectionState())
 	}
 	s.peer.Name, s.conn = first.GetMember(), conn
