@@ -1,6 +1,7 @@
 package probe_test
 
 import (
+	"context"
 	"fmt"
 	"math/rand/v2"
 	"net/netip"
@@ -13,6 +14,7 @@ import (
 
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/discovery/probe"
+	"github.com/isthmus-dns/isthmus/internal/backoff"
 )
 
 var healths = []probe.Health{
@@ -407,4 +409,27 @@ func TestRTT(t *testing.T) {
 		time.Sleep(5 * time.Minute)
 		require.InEpsilon(t, 120*time.Millisecond, p.Snapshot().State(gateway).RTT, 0.1)
 	})
+}
+
+func TestTunnelOnSlowPath(t *testing.T) {
+	for _, rtt := range []time.Duration{700 * time.Millisecond, 2 * time.Second} {
+		bubble(t, func(t *testing.T) {
+			var took atomic.Int64
+			took.Store(int64(3 * rtt))
+			p := start(t, nil, probe.Config{Relayed: func(ctx context.Context, _ probe.Target) (time.Duration, error) {
+				backoff.Sleep(ctx, time.Duration(took.Load()))
+				return rtt, ctx.Err()
+			}})
+			tunnel := target("east", at(1))
+			tunnel.Tunnel = true
+			p.SetTargets([]probe.Target{tunnel})
+			up := await(t, p, tunnel, probe.Up, 30*time.Second)
+			time.Sleep(time.Hour)
+			require.Equal(t, probe.Up, p.Snapshot().State(tunnel).Status)
+			require.WithinDuration(t, up, p.Snapshot().State(tunnel).Since, time.Second)
+
+			took.Store(int64(time.Hour))
+			await(t, p, tunnel, probe.Down, 33*time.Second)
+		})
+	}
 }

@@ -24,12 +24,13 @@ type targetProbe struct {
 // runChecks checks a target until ctx ends, starting after wait.
 func (p *Prober) runChecks(ctx context.Context, t Target, probe *targetProbe, h Health, wait time.Duration) {
 	var start time.Time // of the last check
+	timeout := h.Timeout
 	for backoff.Sleep(ctx, wait) {
 		if wait = p.postponement(probe, start); wait > 0 {
 			continue
 		}
 		start = time.Now()
-		r := p.checkAnyPath(ctx, t, h.Timeout)
+		r := p.checkAnyPath(ctx, t, timeout)
 		if ctx.Err() != nil {
 			return
 		}
@@ -41,6 +42,9 @@ func (p *Prober) runChecks(ctx context.Context, t Target, probe *targetProbe, h 
 			p.passed = append(p.passed, probe.id)
 		}
 		p.mu.Unlock()
+		if t.Tunnel {
+			timeout = nextTimeout(timeout, time.Since(start), r, after.Status, h)
+		}
 		if after != before {
 			wake.Notify(p.wake)
 		}
@@ -53,14 +57,29 @@ func (p *Prober) runChecks(ctx context.Context, t Target, probe *targetProbe, h 
 	}
 }
 
+// maxTunnelTimeout allows a check of three round trips of 2 s.
+const maxTunnelTimeout = 8 * time.Second
+
+// nextTimeout adapts the timeout of a tunnel's checks to a slow path. It is twice what the last good check took, and doubles after a
+// timeout. It grows only while the tunnel is down, so that a failure is not detected later.
+func nextTimeout(timeout, took time.Duration, r result, status Status, h Health) time.Duration {
+	switch {
+	case r.problem == "":
+		timeout = 2 * max(took, r.rtt)
+	case status == Down && took >= timeout:
+		timeout *= 2
+	}
+	return max(h.Timeout, min(timeout, maxTunnelTimeout))
+}
+
 // observe records a result and returns the time between the starts of this check and the next.
 //
 // As in Envoy, an unknown target is up with its first good check. It is down only after Unhealthy bad ones in a row, as in
 // Kubernetes: a single lost packet says nothing, however new the target.
 func (p *targetProbe) observe(r result, h Health) time.Duration {
 	if r.rtt > 0 {
-		// A lost SYN adds a second that is not latency, so outliers are capped.
-		if p.rtt == 0 {
+		// A lost SYN adds a second or more that is not latency, so outliers are capped, and one that came first is replaced.
+		if p.rtt == 0 || p.rtt > time.Second && r.rtt < p.rtt/2 {
 			p.rtt = r.rtt
 		}
 		p.rtt += (min(r.rtt, 2*p.rtt) - p.rtt) / 8
