@@ -18,9 +18,6 @@ import (
 	"github.com/isthmus-dns/isthmus/internal/tunnel/relay"
 )
 
-// relayStagger is the delay between the addresses of a relay.
-const relayStagger = 500 * time.Millisecond
-
 func (w *Watcher) paths() tunnel.Paths {
 	return tunnel.Paths{Table: w.table, Cluster: w.config.Cluster}
 }
@@ -68,7 +65,7 @@ func (w *Watcher) dialRelay(ctx context.Context, cluster string) (net.Conn, erro
 		return relay.Secure(ctx, conn, address, cfg)
 	}
 	return relay.Open(ctx, func(ctx context.Context, _ int) (net.Conn, error) {
-		return dial.Race(ctx, len(hops)+len(seeds), relayStagger, connect)
+		return dial.Race(ctx, len(hops)+len(seeds), relay.Stagger, connect)
 	})
 }
 
@@ -86,17 +83,11 @@ func (w *Watcher) checkRelayed(ctx context.Context, t probe.Target) (time.Durati
 	if len(hops) == 0 {
 		return 0, fmt.Errorf("the tunnel of %s has no known address", via)
 	}
-	rtt, err := dial.Race(ctx, len(hops), relayStagger, func(ctx context.Context, i int) (roundTrip, error) {
-		rtt, err := w.relayClient().Check(ctx, hops[i], t.Cluster)
-		return roundTrip(rtt), err
-	})
-	return time.Duration(rtt), err
+	if w.isPrivate() && w.config.Proxy.Rejected(hops[0].Addr) { // the open connection would hide that no new one works
+		return w.relayClient().CheckAny(ctx, hops, t.Cluster)
+	}
+	return w.relayChecks.Check(ctx, hops, t.Cluster)
 }
-
-// roundTrip is a result of dial.Race that holds nothing.
-type roundTrip time.Duration
-
-func (roundTrip) Close() error { return nil }
 
 // localHops returns the addresses of the local tunnel.
 func (w *Watcher) localHops() (hops []relay.Hop) {

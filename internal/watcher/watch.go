@@ -37,6 +37,7 @@ import (
 	"github.com/isthmus-dns/isthmus/internal/status"
 	"github.com/isthmus-dns/isthmus/internal/status/clusterdns"
 	"github.com/isthmus-dns/isthmus/internal/tunnel"
+	"github.com/isthmus-dns/isthmus/internal/tunnel/relay"
 	"github.com/isthmus-dns/isthmus/internal/wake"
 )
 
@@ -91,6 +92,7 @@ type Watcher struct {
 	findings  findings
 	dns       *clusterdns.Checker // nil where the cluster's DNS is not used
 
+	relayChecks   *relay.Checker
 	drain         drain
 	conflicts     atomic.Pointer[[]discovery.Conflict] // addresses of other clusters that are something else here
 	addressStatus atomic.Pointer[addressStatus]
@@ -192,6 +194,7 @@ func (w *Watcher) initGossip() error {
 // initRouting creates the routing components: the health checks of gateways and endpoints, and the decisions for `explain` and for
 // virtual IPs.
 func (w *Watcher) initRouting() (err error) {
+	w.relayChecks = relay.NewChecker(w.relayClient())
 	checks := probe.Config{Health: w.config.Health, Relayed: w.checkRelayed, Logger: w.log, Registerer: w.metrics}
 	if w.gateways, err = newGateways(w.config.Cluster, w.table, w.replica, checks); err != nil {
 		return err
@@ -296,6 +299,7 @@ func (w *Watcher) Run(ctx context.Context) error {
 		lifecycle.Part{Name: "explain", Run: w.explainer.Run},
 		lifecycle.Part{Name: "gossip", Run: w.pool.Run},
 		lifecycle.Part{Name: "gateways", Run: w.gateways.run},
+		lifecycle.Part{Name: "relayed checks", Run: w.relayChecks.Run},
 		lifecycle.Part{Name: "shared checks", Run: w.shareChecks},
 		lifecycle.Part{Name: "virtual IPs", Run: w.virtual.run},
 		lifecycle.Part{Name: "tunnel", Run: w.tunnel.Run, Ending: tunnelGrace},

@@ -57,7 +57,7 @@ func (s *Server) serveAttachment(c *caller, r *wire.Request) error {
 		return limitError{fmt.Errorf("too many tunnels of one cluster: at most %d", s.Limits.Attachments)}
 	}
 	defer s.remove(a)
-	s.accept(c, r, 0)
+	s.accept(c, r)
 	go func() {
 		defer cancel()
 		a.readPongs()
@@ -174,11 +174,11 @@ func (s *Server) serveAnswer(ctx context.Context, c *caller, r *wire.Request) er
 		if err != nil {
 			return unreachableError{errors.New("no request waits for this answer")}
 		}
-		s.accept(c, r, 0)
+		s.accept(c, r)
 		copyBoth(c.Conn, sibling.Conn, func(int) {})
 		return nil
 	}
-	s.accept(c, r, 0)
+	s.accept(c, r)
 	lent := &lentConn{Conn: c.Conn, closed: make(chan struct{})}
 	select {
 	case waiting.answered <- lent:

@@ -16,6 +16,9 @@ import (
 	"github.com/isthmus-dns/isthmus/internal/tunnel/relay/wire"
 )
 
+// Stagger is the delay between the addresses of a relay.
+const Stagger = 500 * time.Millisecond
+
 // Hop is an address of a relay's tunnel.
 type Hop struct {
 	Relay string
@@ -41,12 +44,21 @@ func (c *Client) Watcher(ctx context.Context, via Hop) (net.Conn, error) {
 
 // Check returns the round-trip time to a cluster through a relay, which may be the relay itself, or why it cannot be reached.
 func (c *Client) Check(ctx context.Context, via Hop, cluster string) (time.Duration, error) {
-	conn, err := c.request(ctx, via, &wire.Request{Operation: &wire.Request_Check{Check: cluster}})
+	return c.CheckAny(ctx, []Hop{via}, cluster)
+}
+
+// CheckAny is Check at the first of a relay's addresses that succeeds. Each call opens a connection, unlike those of a Checker.
+func (c *Client) CheckAny(ctx context.Context, hops []Hop, cluster string) (time.Duration, error) {
+	conn, err := c.requestAny(ctx, hops, &wire.Request{Operation: &wire.Request_Check{Check: cluster}})
 	if err != nil {
 		return 0, err
 	}
 	_ = conn.Close()
-	return conn.roundTrip + conn.beyond, nil
+	return conn.roundTrip + micros(conn.response.GetRttMicros()), nil
+}
+
+func (c *Client) requestAny(ctx context.Context, hops []Hop, r *wire.Request) (*accepted, error) {
+	return dial.Race(ctx, len(hops), Stagger, func(ctx context.Context, i int) (*accepted, error) { return c.request(ctx, hops[i], r) })
 }
 
 // Open connects to a relay over a path that may be slow, or end at a frozen replica. It starts further attempts beside a late one,
@@ -75,7 +87,7 @@ type accepted struct {
 	secured   *tls.Conn
 	via       Hop
 	roundTrip time.Duration // to the other end
-	beyond    time.Duration // from the relay to the cluster that was checked
+	response  *wire.Response
 }
 
 // errNoProtocol says that the other end does not offer Protocol.
@@ -117,15 +129,22 @@ func (c *Client) request(ctx context.Context, via Hop, r *wire.Request) (*accept
 		err = fmt.Errorf("%s: no response: %w", via.Relay, ctx.Err())
 	case err != nil:
 		err = fmt.Errorf("%s: %w", via.Relay, withoutAddresses(err))
-	case response.GetRefusal() != "":
-		err = refusal{via.Relay, strings.Map(printable, response.GetRefusal())}
+	default:
+		err = refusalIn(response, via)
 	}
 	if err != nil {
 		_ = raw.Close()
 		return nil, err
 	}
-	conn.beyond = time.Duration(response.GetRttMicros()) * time.Microsecond
+	conn.response = response
 	return conn, nil
+}
+
+func refusalIn(r *wire.Response, via Hop) error {
+	if r.GetRefusal() == "" {
+		return nil
+	}
+	return refusal{via.Relay, strings.Map(printable, r.GetRefusal())}
 }
 
 func printable(r rune) rune {

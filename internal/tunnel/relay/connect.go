@@ -53,7 +53,7 @@ func (s *Server) serveConnect(ctx context.Context, c *caller, r *wire.Request) e
 	if err != nil {
 		return err
 	}
-	s.accept(c, r, 0)
+	s.accept(c, r)
 	s.splice(c, conn)
 	return nil
 }
@@ -190,5 +190,5 @@ func (s *Server) check(ctx context.Context, c *caller, target string) (time.Dura
 		return 0, notAttached(target)
 	}
 	_ = sibling.Close()
-	return sibling.beyond, nil
+	return micros(sibling.response.GetRttMicros()), nil
 }

@@ -41,6 +41,10 @@ const (
 	staleAfter, detachAfter = 2 * time.Second, 5 * time.Second
 )
 
+func micros(n uint32) time.Duration { return time.Duration(n) * time.Microsecond }
+
+func toMicros(d time.Duration) uint32 { return uint32(min(d, time.Minute).Microseconds()) }
+
 func writeMessage(w io.Writer, m proto.Message) error {
 	var b bytes.Buffer
 	if _, err := protodelim.MarshalTo(&b, m); err != nil {

@@ -94,6 +94,8 @@ type caller struct {
 	cluster   string
 	forwarded bool // by a sibling, on behalf of that cluster
 	joining   bool // it connects to a watcher, so it need not be a member yet
+
+	responding chan struct{} // capacity 1: a lock, for the checks that share a connection
 }
 
 // limitError is a refusal because of Limits.
@@ -150,7 +152,7 @@ func (s *Server) authorize(c *caller) error {
 // passes it to Config.Accept.
 func (s *Server) Serve(ctx context.Context, secured *tls.Conn, raw net.Conn) {
 	defer context.AfterFunc(ctx, func() { _ = raw.Close() })()
-	c, r := &caller{Conn: raw, secured: secured, state: secured.ConnectionState()}, &wire.Request{}
+	c, r := &caller{Conn: raw, secured: secured, state: secured.ConnectionState(), responding: make(chan struct{}, 1)}, &wire.Request{}
 	id, err := trust.PeerID(c.state)
 	_ = raw.SetDeadline(time.Now().Add(requestTimeout))
 	if err != nil || readMessage(secured, r) != nil {
@@ -186,7 +188,7 @@ func (s *Server) enter(c *caller) (leave func(), err error) {
 	}
 	source := limit.SourceOf(c.RemoteAddr())
 	if !s.clusters.Enter(c.cluster, s.Limits.PerCluster, s.Limits.Connections) {
-		return nil, limitError{fmt.Errorf("too many connections: at most %d, and %d of one cluster", s.Limits.Connections, s.Limits.PerCluster)}
+		return nil, s.tooManyConnections()
 	}
 	if !s.sources.Enter(source, s.Limits.PerSource, s.Limits.Connections) {
 		s.clusters.Leave(c.cluster)
@@ -209,9 +211,13 @@ func (s *Server) enter(c *caller) (leave func(), err error) {
 	return leave, nil
 }
 
+func (s *Server) tooManyConnections() error {
+	return limitError{fmt.Errorf("too many connections: at most %d, and %d of one cluster", s.Limits.Connections, s.Limits.PerCluster)}
+}
+
 // dispatch returns an error only before it has accepted the request.
 func (s *Server) dispatch(ctx context.Context, c *caller, r *wire.Request) error {
-	switch op := r.GetOperation().(type) {
+	switch r.GetOperation().(type) {
 	case *wire.Request_Attach:
 		return s.serveAttachment(c, r)
 	case *wire.Request_Answer:
@@ -219,11 +225,10 @@ func (s *Server) dispatch(ctx context.Context, c *caller, r *wire.Request) error
 	case *wire.Request_Connect:
 		return s.serveConnect(ctx, c, r)
 	case *wire.Request_Check:
-		rtt, err := s.check(ctx, c, op.Check)
-		if err == nil {
-			s.accept(c, r, rtt)
+		if r.GetCheckId() != 0 {
+			return s.serveChecks(ctx, c, r)
 		}
-		return err
+		return s.serveCheck(ctx, c, r)
 	case *wire.Request_Watcher:
 		return s.serveWatcher(ctx, c, r)
 	}
@@ -247,15 +252,15 @@ func (s *Server) serveWatcher(ctx context.Context, c *caller, r *wire.Request) e
 		return unreachableError{errors.New("its watchers do not answer")}
 	}
 	defer context.AfterFunc(s.leaving, func() { _ = c.Close() })()
-	s.accept(c, r, 0)
+	s.accept(c, r)
 	s.splice(c, watcher)
 	return nil
 }
 
 // accept sends the response. If that fails, so does the next use of the connection.
-func (s *Server) accept(c *caller, r *wire.Request, rtt time.Duration) {
+func (s *Server) accept(c *caller, r *wire.Request) {
 	s.count(c, r, resultOK)
-	respond(c, &wire.Response{RttMicros: uint32(min(rtt, time.Minute).Microseconds())})
+	respond(c, &wire.Response{CheckId: r.GetCheckId()})
 }
 
 func (s *Server) refuse(c *caller, r *wire.Request, err error) {
@@ -270,7 +275,7 @@ func (s *Server) refuse(c *caller, r *wire.Request, err error) {
 	if !c.forwarded && r.GetCheck() == "" {
 		s.Logger.Warn("relay request refused", "cluster", c.cluster, "request", operationOf(r), "error", err)
 	}
-	respond(c, &wire.Response{Refusal: fmt.Sprintf("%.200s", err.Error())})
+	respond(c, &wire.Response{CheckId: r.GetCheckId(), Refusal: fmt.Sprintf("%.200s", err.Error())})
 }
 
 func (s *Server) count(c *caller, r *wire.Request, result string) {
@@ -280,6 +285,8 @@ func (s *Server) count(c *caller, r *wire.Request, result string) {
 }
 
 func respond(c *caller, response *wire.Response) {
+	c.responding <- struct{}{}
+	defer func() { <-c.responding }()
 	_ = c.SetWriteDeadline(time.Now().Add(requestTimeout))
 	if writeMessage(c.secured, response) != nil {
 		_ = c.Close()

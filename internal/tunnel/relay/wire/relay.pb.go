@@ -36,7 +36,9 @@ type Request struct {
 	//	*Request_Link
 	Operation isRequest_Operation `protobuf_oneof:"operation"`
 	// The cluster for which a replica of the relay asks another one. Such a request is not passed on again.
-	Caller        string `protobuf:"bytes,6,opt,name=caller,proto3" json:"caller,omitempty"`
+	Caller string `protobuf:"bytes,6,opt,name=caller,proto3" json:"caller,omitempty"`
+	// Of a check, if not 0: further checks follow on this connection, without waiting for responses.
+	CheckId       uint32 `protobuf:"varint,8,opt,name=check_id,json=checkId,proto3" json:"check_id,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -139,6 +141,13 @@ func (x *Request) GetCaller() string {
 	return ""
 }
 
+func (x *Request) GetCheckId() uint32 {
+	if x != nil {
+		return x.CheckId
+	}
+	return 0
+}
+
 type isRequest_Operation interface {
 	isRequest_Operation()
 }
@@ -181,8 +190,10 @@ func (*Request_Link) isRequest_Operation() {}
 
 type Response struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	Refusal       string                 `protobuf:"bytes,1,opt,name=refusal,proto3" json:"refusal,omitempty"`                       // empty: accepted
-	RttMicros     uint32                 `protobuf:"varint,2,opt,name=rtt_micros,json=rttMicros,proto3" json:"rtt_micros,omitempty"` // of a check: between the relay and the cluster
+	Refusal       string                 `protobuf:"bytes,1,opt,name=refusal,proto3" json:"refusal,omitempty"`                          // empty: accepted
+	RttMicros     uint32                 `protobuf:"varint,2,opt,name=rtt_micros,json=rttMicros,proto3" json:"rtt_micros,omitempty"`    // of a check: between the relay and the cluster
+	CheckId       uint32                 `protobuf:"varint,3,opt,name=check_id,json=checkId,proto3" json:"check_id,omitempty"`          // that of the request. An older relay sends none, and closes the connection
+	WorkMicros    uint32                 `protobuf:"varint,4,opt,name=work_micros,json=workMicros,proto3" json:"work_micros,omitempty"` // of a check: from the request to the response
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -227,6 +238,20 @@ func (x *Response) GetRefusal() string {
 func (x *Response) GetRttMicros() uint32 {
 	if x != nil {
 		return x.RttMicros
+	}
+	return 0
+}
+
+func (x *Response) GetCheckId() uint32 {
+	if x != nil {
+		return x.CheckId
+	}
+	return 0
+}
+
+func (x *Response) GetWorkMicros() uint32 {
+	if x != nil {
+		return x.WorkMicros
 	}
 	return 0
 }
@@ -288,7 +313,7 @@ var File_relay_proto protoreflect.FileDescriptor
 
 const file_relay_proto_rawDesc = "" +
 	"\n" +
-	"\vrelay.proto\x12\x10isthmus.relay.v1\"\xc8\x01\n" +
+	"\vrelay.proto\x12\x10isthmus.relay.v1\"\xe3\x01\n" +
 	"\aRequest\x12\x18\n" +
 	"\x06attach\x18\x01 \x01(\bH\x00R\x06attach\x12\x1a\n" +
 	"\aconnect\x18\x02 \x01(\tH\x00R\aconnect\x12\x16\n" +
@@ -296,12 +321,16 @@ const file_relay_proto_rawDesc = "" +
 	"\x06answer\x18\x04 \x01(\fH\x00R\x06answer\x12\x1a\n" +
 	"\awatcher\x18\x05 \x01(\bH\x00R\awatcher\x12\x14\n" +
 	"\x04link\x18\a \x01(\bH\x00R\x04link\x12\x16\n" +
-	"\x06caller\x18\x06 \x01(\tR\x06callerB\v\n" +
-	"\toperation\"C\n" +
+	"\x06caller\x18\x06 \x01(\tR\x06caller\x12\x19\n" +
+	"\bcheck_id\x18\b \x01(\rR\acheckIdB\v\n" +
+	"\toperation\"\x7f\n" +
 	"\bResponse\x12\x18\n" +
 	"\arefusal\x18\x01 \x01(\tR\arefusal\x12\x1d\n" +
 	"\n" +
-	"rtt_micros\x18\x02 \x01(\rR\trttMicros\"9\n" +
+	"rtt_micros\x18\x02 \x01(\rR\trttMicros\x12\x19\n" +
+	"\bcheck_id\x18\x03 \x01(\rR\acheckId\x12\x1f\n" +
+	"\vwork_micros\x18\x04 \x01(\rR\n" +
+	"workMicros\"9\n" +
 	"\x06Signal\x12\x1b\n" +
 	"\tdial_back\x18\x01 \x01(\fR\bdialBack\x12\x12\n" +
 	"\x04ping\x18\x02 \x01(\x03R\x04pingB;Z9github.com/isthmus-dns/isthmus/internal/tunnel/relay/wireb\x06proto3"
