@@ -21,6 +21,7 @@ var errUnknown = errors.New("no replica knows it")
 type attachment struct {
 	*caller
 	began    time.Time
+	quiet    bool         // as in the request
 	tokens   chan []byte  // of dial-backs
 	lastPong atomic.Int64 // since began
 	rtt      atomic.Int64
@@ -31,7 +32,7 @@ func (a *attachment) roundTrip() time.Duration { return time.Duration(a.rtt.Load
 
 // pongTimeout returns the longest time between two pongs, if one may be late by that much.
 func (a *attachment) pongTimeout(late time.Duration) time.Duration {
-	return pingInterval + late + 2*a.roundTrip()
+	return pingIntervalFor(a.quiet) + late + 2*a.roundTrip()
 }
 
 // dialBack waits for a private cluster's answer.
@@ -52,7 +53,7 @@ func (s *Server) serveAttachment(c *caller, r *wire.Request) error {
 	}
 	ctx, cancel := context.WithCancel(s.leaving)
 	defer cancel()
-	a := &attachment{caller: c, began: time.Now(), tokens: make(chan []byte), ended: ctx}
+	a := &attachment{caller: c, began: time.Now(), quiet: r.GetQuiet(), tokens: make(chan []byte), ended: ctx}
 	if !s.add(a) {
 		return limitError{fmt.Errorf("too many tunnels of one cluster: at most %d", s.Limits.Attachments)}
 	}
@@ -99,7 +100,7 @@ func (s *Server) attached(cluster string) []*attachment {
 }
 
 func (a *attachment) writeSignals(ctx context.Context) {
-	tick := time.NewTicker(pingInterval)
+	tick := time.NewTicker(pingIntervalFor(a.quiet))
 	defer tick.Stop()
 	for signal := (&wire.Signal{}); ; {
 		signal.Ping = int64(time.Since(a.began))
@@ -118,7 +119,7 @@ func (a *attachment) writeSignals(ctx context.Context) {
 }
 
 func (a *attachment) readPongs() {
-	for pongs := time.Duration(0); pongs <= time.Since(a.began)/pingInterval+1; pongs++ { // more than pings would be a flood
+	for pongs := time.Duration(0); pongs <= time.Since(a.began)/pingIntervalFor(a.quiet)+1; pongs++ { // more than pings would be a flood
 		signal := &wire.Signal{}
 		_ = a.SetReadDeadline(time.Now().Add(a.pongTimeout(detachAfter)))
 		if readMessage(a.secured, signal) != nil {

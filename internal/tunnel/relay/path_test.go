@@ -15,6 +15,7 @@ import (
 
 	"github.com/isthmus-dns/isthmus/gossip/trust"
 	"github.com/isthmus-dns/isthmus/internal/backoff"
+	"github.com/isthmus-dns/isthmus/internal/tunnel/relay/wire"
 	"github.com/isthmus-dns/isthmus/test/simnet"
 )
 
@@ -127,5 +128,37 @@ func TestAttachBesideFrozenReplica(t *testing.T) {
 		s.next.Store(1)
 		time.Sleep(3100 * time.Millisecond)
 		require.Len(t, s.servers[1].attached("edge"), 1)
+	})
+}
+
+func TestIdleAttachment(t *testing.T) {
+	simulate(t, 10*time.Millisecond, func(t *testing.T, s *simulation) {
+		go s.private().Run(t.Context())
+		time.Sleep(time.Second)
+		s.written.Store(0)
+		time.Sleep(time.Minute)
+		require.EqualValues(t, 12, s.written.Load())
+
+		s.next.Store(1)
+		s.hosts[0].Freeze(true)
+		time.Sleep(10 * time.Second)
+		require.Len(t, s.servers[1].attached("edge"), 1)
+		s.edge.Freeze(true)
+		time.Sleep(7100 * time.Millisecond)
+		require.Empty(t, s.servers[1].attached("edge"))
+	})
+}
+
+func TestOlderTunnelIsPingedEachSecond(t *testing.T) {
+	simulate(t, 0, func(t *testing.T, s *simulation) {
+		conn, err := s.client.request(t.Context(), s.hops[0], &wire.Request{Operation: &wire.Request_Attach{Attach: true}})
+		require.NoError(t, err)
+		began := time.Now()
+		for range 21 {
+			signal := &wire.Signal{}
+			require.NoError(t, readMessage(conn.secured, signal))
+			require.NoError(t, writeMessage(conn.secured, signal))
+		}
+		require.Equal(t, 20*time.Second, time.Since(began))
 	})
 }

@@ -88,7 +88,7 @@ func (p *Private) keepAttached(ctx context.Context, relay string) {
 // attach dials back for a relay until the connection breaks or ctx ends.
 func (p *Private) attach(ctx context.Context, hops []Hop) error {
 	conn, err := Open(ctx, func(ctx context.Context, i int) (*accepted, error) {
-		return p.Client.request(ctx, hops[i%len(hops)], &wire.Request{Operation: &wire.Request_Attach{Attach: true}})
+		return p.Client.request(ctx, hops[i%len(hops)], &wire.Request{Operation: &wire.Request_Attach{Attach: true}, Quiet: true})
 	})
 	if err != nil {
 		return err
@@ -101,7 +101,7 @@ func (p *Private) attach(ctx context.Context, hops []Hop) error {
 	answering := make(chan struct{}, maxAnswers)
 	for trusted := p.Client.Identity.Changed(); ; {
 		signal := &wire.Signal{}
-		_ = conn.SetDeadline(time.Now().Add(pingInterval + detachAfter + 2*conn.roundTrip))
+		_ = conn.SetDeadline(time.Now().Add(pingIntervalFor(conn.response.GetQuiet()) + detachAfter + 2*conn.roundTrip))
 		err := readMessage(conn.secured, signal)
 		if err == nil && signal.GetDialBack() == nil {
 			err = writeMessage(conn.secured, signal)

@@ -34,12 +34,20 @@ const (
 	hedgeAfter = 4 * time.Second
 	// maxRoundTrip caps the measurements that extend deadlines.
 	maxRoundTrip = 5 * time.Second
-	// pingInterval is how often the relay pings an attached tunnel.
-	pingInterval = time.Second
+	// pingInterval is how often the relay pings an attached tunnel, and olderPingInterval if either is an older release. Load
+	// balancers close idle connections after as little as 10 s.
+	pingInterval, olderPingInterval = 5 * time.Second, time.Second
 	// The relay requests no dial-backs while a ping is staleAfter late, and both ends close the connection when one is detachAfter
 	// late. Two round trips are added to each.
 	staleAfter, detachAfter = 2 * time.Second, 5 * time.Second
 )
+
+func pingIntervalFor(quiet bool) time.Duration {
+	if quiet {
+		return pingInterval
+	}
+	return olderPingInterval
+}
 
 func micros(n uint32) time.Duration { return time.Duration(n) * time.Microsecond }
 

@@ -260,7 +260,7 @@ func (s *Server) serveWatcher(ctx context.Context, c *caller, r *wire.Request) e
 // accept sends the response. If that fails, so does the next use of the connection.
 func (s *Server) accept(c *caller, r *wire.Request) {
 	s.count(c, r, resultOK)
-	respond(c, &wire.Response{CheckId: r.GetCheckId()})
+	respond(c, &wire.Response{CheckId: r.GetCheckId(), Quiet: r.GetQuiet()})
 }
 
 func (s *Server) refuse(c *caller, r *wire.Request, err error) {

@@ -38,7 +38,9 @@ type Request struct {
 	// The cluster for which a replica of the relay asks another one. Such a request is not passed on again.
 	Caller string `protobuf:"bytes,6,opt,name=caller,proto3" json:"caller,omitempty"`
 	// Of a check, if not 0: further checks follow on this connection, without waiting for responses.
-	CheckId       uint32 `protobuf:"varint,8,opt,name=check_id,json=checkId,proto3" json:"check_id,omitempty"`
+	CheckId uint32 `protobuf:"varint,8,opt,name=check_id,json=checkId,proto3" json:"check_id,omitempty"`
+	// Of attach: the caller can wait 5 s for a ping, and sends no other Signal back.
+	Quiet         bool `protobuf:"varint,9,opt,name=quiet,proto3" json:"quiet,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -148,6 +150,13 @@ func (x *Request) GetCheckId() uint32 {
 	return 0
 }
 
+func (x *Request) GetQuiet() bool {
+	if x != nil {
+		return x.Quiet
+	}
+	return false
+}
+
 type isRequest_Operation interface {
 	isRequest_Operation()
 }
@@ -194,6 +203,7 @@ type Response struct {
 	RttMicros     uint32                 `protobuf:"varint,2,opt,name=rtt_micros,json=rttMicros,proto3" json:"rtt_micros,omitempty"`    // of a check: between the relay and the cluster
 	CheckId       uint32                 `protobuf:"varint,3,opt,name=check_id,json=checkId,proto3" json:"check_id,omitempty"`          // that of the request. An older relay sends none, and closes the connection
 	WorkMicros    uint32                 `protobuf:"varint,4,opt,name=work_micros,json=workMicros,proto3" json:"work_micros,omitempty"` // of a check: from the request to the response
+	Quiet         bool                   `protobuf:"varint,5,opt,name=quiet,proto3" json:"quiet,omitempty"`                             // of attach: pings come every 5 s instead of every second
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -256,6 +266,13 @@ func (x *Response) GetWorkMicros() uint32 {
 	return 0
 }
 
+func (x *Response) GetQuiet() bool {
+	if x != nil {
+		return x.Quiet
+	}
+	return false
+}
+
 // Signal goes from the relay to an attached tunnel, which sends pings back.
 type Signal struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -313,7 +330,7 @@ var File_relay_proto protoreflect.FileDescriptor
 
 const file_relay_proto_rawDesc = "" +
 	"\n" +
-	"\vrelay.proto\x12\x10isthmus.relay.v1\"\xe3\x01\n" +
+	"\vrelay.proto\x12\x10isthmus.relay.v1\"\xf9\x01\n" +
 	"\aRequest\x12\x18\n" +
 	"\x06attach\x18\x01 \x01(\bH\x00R\x06attach\x12\x1a\n" +
 	"\aconnect\x18\x02 \x01(\tH\x00R\aconnect\x12\x16\n" +
@@ -322,15 +339,17 @@ const file_relay_proto_rawDesc = "" +
 	"\awatcher\x18\x05 \x01(\bH\x00R\awatcher\x12\x14\n" +
 	"\x04link\x18\a \x01(\bH\x00R\x04link\x12\x16\n" +
 	"\x06caller\x18\x06 \x01(\tR\x06caller\x12\x19\n" +
-	"\bcheck_id\x18\b \x01(\rR\acheckIdB\v\n" +
-	"\toperation\"\x7f\n" +
+	"\bcheck_id\x18\b \x01(\rR\acheckId\x12\x14\n" +
+	"\x05quiet\x18\t \x01(\bR\x05quietB\v\n" +
+	"\toperation\"\x95\x01\n" +
 	"\bResponse\x12\x18\n" +
 	"\arefusal\x18\x01 \x01(\tR\arefusal\x12\x1d\n" +
 	"\n" +
 	"rtt_micros\x18\x02 \x01(\rR\trttMicros\x12\x19\n" +
 	"\bcheck_id\x18\x03 \x01(\rR\acheckId\x12\x1f\n" +
 	"\vwork_micros\x18\x04 \x01(\rR\n" +
-	"workMicros\"9\n" +
+	"workMicros\x12\x14\n" +
+	"\x05quiet\x18\x05 \x01(\bR\x05quiet\"9\n" +
 	"\x06Signal\x12\x1b\n" +
 	"\tdial_back\x18\x01 \x01(\fR\bdialBack\x12\x12\n" +
 	"\x04ping\x18\x02 \x01(\x03R\x04pingB;Z9github.com/isthmus-dns/isthmus/internal/tunnel/relay/wireb\x06proto3"
