@@ -21,9 +21,10 @@ var errUnknown = errors.New("no replica knows it")
 type attachment struct {
 	*caller
 	began    time.Time
-	quiet    bool         // as in the request
-	tokens   chan []byte  // of dial-backs
-	lastPong atomic.Int64 // since began
+	quiet    bool          // as in the request
+	tokens   chan []byte   // of dial-backs
+	leaving  chan struct{} // capacity 1: a replica is leaving
+	lastPong atomic.Int64  // since began
 	rtt      atomic.Int64
 	ended    context.Context
 }
@@ -53,7 +54,7 @@ func (s *Server) serveAttachment(c *caller, r *wire.Request) error {
 	}
 	ctx, cancel := context.WithCancel(s.leaving)
 	defer cancel()
-	a := &attachment{caller: c, began: time.Now(), quiet: r.GetQuiet(), tokens: make(chan []byte), ended: ctx}
+	a := &attachment{caller: c, began: time.Now(), quiet: r.GetQuiet(), tokens: make(chan []byte), leaving: make(chan struct{}, 1), ended: ctx}
 	if !s.add(a) {
 		return limitError{fmt.Errorf("too many tunnels of one cluster: at most %d", s.Limits.Attachments)}
 	}
@@ -108,11 +109,13 @@ func (a *attachment) writeSignals(ctx context.Context) {
 		if writeMessage(a.secured, signal) != nil {
 			return
 		}
+		signal.Reset()
 		select {
 		case <-ctx.Done():
 			return
 		case <-tick.C:
-			signal.DialBack = nil
+		case <-a.leaving:
+			signal.Leaving = true
 		case signal.DialBack = <-a.tokens:
 		}
 	}
@@ -195,6 +198,9 @@ type lentConn struct {
 	once   sync.Once
 	closed chan struct{}
 }
+
+// NetConn returns the connection below, as that of tls.Conn does.
+func (c *lentConn) NetConn() net.Conn { return c.Conn }
 
 func (c *lentConn) Close() error {
 	defer c.once.Do(func() { close(c.closed) }) // afterwards, or the owner may close it first

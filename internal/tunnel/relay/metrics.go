@@ -25,7 +25,7 @@ func newMetrics(r prometheus.Registerer) *metrics {
 	return &metrics{
 		requests: f.NewCounterVec(prometheus.CounterOpts{
 			Name: "isthmus_relay_requests_total",
-			Help: "Requests to this relay (attach, connect, check, answer, watcher or unknown), by result (ok, refused, limit or unreachable).",
+			Help: "Requests to this relay (attach, connect, check, answer, watcher, leave or unknown), by result (ok, refused, limit or unreachable).",
 		}, []string{"request", "result"}),
 		bytes: f.NewCounterVec(prometheus.CounterOpts{
 			Name: "isthmus_relay_bytes_total", Help: "Bytes relayed in both directions, by the cluster that opened the connection.",

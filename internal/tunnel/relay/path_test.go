@@ -162,3 +162,20 @@ func TestOlderTunnelIsPingedEachSecond(t *testing.T) {
 		require.Equal(t, 20*time.Second, time.Since(began))
 	})
 }
+
+func TestLeavingIsRateLimited(t *testing.T) {
+	simulate(t, 0, func(t *testing.T, s *simulation) {
+		var calls atomic.Int32
+		p := s.private()
+		p.Leaving = func(string) { calls.Add(1) }
+		go p.Run(t.Context())
+		for range 100 {
+			time.Sleep(50 * time.Millisecond)
+			s.servers[0].AnnounceLeave(t.Context())
+		}
+		require.EqualValues(t, 1, calls.Load())
+		time.Sleep(time.Minute)
+		require.EqualValues(t, 2, calls.Load(), "the last signal is not lost")
+		require.EqualValues(t, 1, s.dials.Load())
+	})
+}

@@ -15,6 +15,7 @@ import (
 
 	"github.com/isthmus-dns/isthmus/internal/backoff"
 	"github.com/isthmus-dns/isthmus/internal/tunnel/relay/wire"
+	"github.com/isthmus-dns/isthmus/internal/wake"
 )
 
 const (
@@ -24,6 +25,8 @@ const (
 	maxAnswers = 256
 	// answerAttempts allows for a replica of the relay that does not know the waiting one yet.
 	answerAttempts = 3
+	// leavingInterval is the least time between calls of Leaving for a relay, which could be hostile.
+	leavingInterval = 10 * time.Second
 )
 
 // Private keeps a private cluster's tunnel attached to its relays.
@@ -33,7 +36,9 @@ type Private struct {
 	Relays func() []string
 	Hops   func(relay string) []Hop
 	// Accept takes over a connection from a remote tunnel, which has not authenticated yet.
-	Accept     func(net.Conn)
+	Accept func(net.Conn)
+	// Leaving is called when a replica of a relay shuts down, and may be nil. Signals that come too fast are merged into a later call.
+	Leaving    func(relay string)
 	Logger     *slog.Logger
 	Registerer prometheus.Registerer
 
@@ -60,20 +65,27 @@ func (p *Private) Run(ctx context.Context) {
 			if running[relay] == nil {
 				attaching, stop := context.WithCancel(ctx)
 				running[relay] = stop
-				all.Go(func() { p.keepAttached(attaching, relay) })
+				leaving := make(chan struct{}, 1)
+				all.Go(func() { p.keepAttached(attaching, relay, leaving) })
+				all.Go(func() {
+					for p.Leaving != nil && wake.Wait(attaching, leaving) {
+						p.Leaving(relay)
+						backoff.Sleep(attaching, leavingInterval)
+					}
+				})
 			}
 		}
 		backoff.Sleep(ctx, time.Second)
 	}
 }
 
-func (p *Private) keepAttached(ctx context.Context, relay string) {
+func (p *Private) keepAttached(ctx context.Context, relay string, leaving chan<- struct{}) {
 	defer p.attached.DeleteLabelValues(relay)
 	for attempt, failures := 0, 0; ctx.Err() == nil; attempt, failures = attempt+1, failures+1 {
 		p.attached.WithLabelValues(relay).Set(0)
 		began, err := time.Now(), errors.New("its tunnel has no known address")
 		if hops := p.Hops(relay); len(hops) > 0 {
-			err = p.attach(ctx, slices.Concat(hops[attempt%len(hops):], hops[:attempt%len(hops)]))
+			err = p.attach(ctx, slices.Concat(hops[attempt%len(hops):], hops[:attempt%len(hops)]), leaving)
 		}
 		if ctx.Err() == nil {
 			p.Logger.Warn("not attached to relay", "relay", relay, "error", err)
@@ -86,7 +98,7 @@ func (p *Private) keepAttached(ctx context.Context, relay string) {
 }
 
 // attach dials back for a relay until the connection breaks or ctx ends.
-func (p *Private) attach(ctx context.Context, hops []Hop) error {
+func (p *Private) attach(ctx context.Context, hops []Hop, leaving chan<- struct{}) error {
 	conn, err := Open(ctx, func(ctx context.Context, i int) (*accepted, error) {
 		return p.Client.request(ctx, hops[i%len(hops)], &wire.Request{Operation: &wire.Request_Attach{Attach: true}, Quiet: true})
 	})
@@ -103,7 +115,7 @@ func (p *Private) attach(ctx context.Context, hops []Hop) error {
 		signal := &wire.Signal{}
 		_ = conn.SetDeadline(time.Now().Add(pingIntervalFor(conn.response.GetQuiet()) + detachAfter + 2*conn.roundTrip))
 		err := readMessage(conn.secured, signal)
-		if err == nil && signal.GetDialBack() == nil {
+		if err == nil && signal.GetDialBack() == nil && !signal.GetLeaving() {
 			err = writeMessage(conn.secured, signal)
 		}
 		select {
@@ -114,6 +126,9 @@ func (p *Private) attach(ctx context.Context, hops []Hop) error {
 		}
 		if err != nil {
 			return fmt.Errorf("connection lost: %w", withoutAddresses(err))
+		}
+		if signal.GetLeaving() {
+			wake.Notify(leaving)
 		}
 		if signal.GetDialBack() != nil && len(answering) < maxAnswers {
 			answering <- struct{}{}

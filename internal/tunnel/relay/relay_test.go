@@ -184,6 +184,24 @@ func TestLeaveKeepsConnections(t *testing.T) {
 	requireEcho(t, conn)
 }
 
+func TestAnnounceLeave(t *testing.T) {
+	f, left := newFixture(t, 2, DefaultLimits()), make(chan string, 1)
+	go (&Private{
+		Client: f.client("edge"), Logger: discard, Relays: func() []string { return []string{"hub"} }, Hops: func(string) []Hop { return f.replicas[1:] },
+		Leaving: func(relay string) { left <- relay },
+	}).Run(t.Context())
+	require.Eventually(t, func() bool { return len(f.servers[1].attached("edge")) > 0 }, time.Minute, time.Millisecond)
+
+	_, err := f.client("cloud").request(t.Context(), f.replicas[1], &wire.Request{Caller: "hub", Operation: &wire.Request_Leave{Leave: true}})
+	require.EqualError(t, err, "hub: only replicas of the relay may announce a shutdown")
+	require.Empty(t, left)
+
+	f.servers[0].Leave()
+	f.servers[0].AnnounceLeave(t.Context())
+	require.Eventually(t, func() bool { return len(left) > 0 }, time.Minute, time.Millisecond)
+	require.Equal(t, "hub", <-left)
+}
+
 func TestStrangersReachNothing(t *testing.T) {
 	f := newFixture(t, 1, DefaultLimits())
 	f.attach(0, 0)

@@ -18,6 +18,7 @@ import (
 	"github.com/isthmus-dns/isthmus/gossip/limit"
 	"github.com/isthmus-dns/isthmus/gossip/trust"
 	"github.com/isthmus-dns/isthmus/internal/tunnel/relay/wire"
+	"github.com/isthmus-dns/isthmus/internal/wake"
 )
 
 // Directory knows the clusterset. Its methods must not wait, and callers get to read its errors.
@@ -114,6 +115,50 @@ func NewServer(c Config) *Server {
 
 // Leave sends private clusters to another replica. Links between tunnels stay open.
 func (s *Server) Leave() { s.leave() }
+
+// AnnounceLeave tells the private clusters to replace their links through this relay. Call it after Leave, when they have attached to
+// the siblings and this replica gets no new connections. It returns when the siblings have responded, or after a few seconds.
+func (s *Server) AnnounceLeave(ctx context.Context) {
+	if s.Directory.Relays() != nil {
+		return
+	}
+	s.signalLeaving()
+	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
+	defer cancel()
+	var all sync.WaitGroup
+	defer all.Wait()
+	for _, addr := range s.Siblings(ctx) {
+		all.Go(func() {
+			conn, err := s.client.request(ctx, Hop{Relay: s.cluster, Addr: addr}, &wire.Request{Operation: &wire.Request_Leave{Leave: true}})
+			if err != nil { // it may be leaving too, or be an older release
+				s.Logger.Info("shutdown not announced to sibling", "sibling", addr, "error", err)
+				return
+			}
+			_ = conn.Close()
+		})
+	}
+}
+
+func (s *Server) signalLeaving() {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for _, attachments := range s.attachments {
+		for _, a := range attachments {
+			if a.quiet { // an older tunnel would send it back, like a ping
+				wake.Notify(a.leaving)
+			}
+		}
+	}
+}
+
+func (s *Server) serveLeave(c *caller, r *wire.Request) error {
+	if id, err := trust.PeerID(c.state); err != nil || c.forwarded || tunnelOf(s.cluster)(id) != nil {
+		return errors.New("only replicas of the relay may announce a shutdown")
+	}
+	s.signalLeaving()
+	s.accept(c, r)
+	return nil
+}
 
 // Run closes the connections of clusters that are revoked or retired, until ctx ends.
 func (s *Server) Run(ctx context.Context) {
@@ -231,6 +276,8 @@ func (s *Server) dispatch(ctx context.Context, c *caller, r *wire.Request) error
 		return s.serveCheck(ctx, c, r)
 	case *wire.Request_Watcher:
 		return s.serveWatcher(ctx, c, r)
+	case *wire.Request_Leave:
+		return s.serveLeave(c, r)
 	}
 	return errors.New("unknown request: upgrade the relay")
 }

@@ -34,6 +34,7 @@ type Request struct {
 	//	*Request_Answer
 	//	*Request_Watcher
 	//	*Request_Link
+	//	*Request_Leave
 	Operation isRequest_Operation `protobuf_oneof:"operation"`
 	// The cluster for which a replica of the relay asks another one. Such a request is not passed on again.
 	Caller string `protobuf:"bytes,6,opt,name=caller,proto3" json:"caller,omitempty"`
@@ -136,6 +137,15 @@ func (x *Request) GetLink() bool {
 	return false
 }
 
+func (x *Request) GetLeave() bool {
+	if x != nil {
+		if x, ok := x.Operation.(*Request_Leave); ok {
+			return x.Leave
+		}
+	}
+	return false
+}
+
 func (x *Request) GetCaller() string {
 	if x != nil {
 		return x.Caller
@@ -185,6 +195,10 @@ type Request_Link struct {
 	Link bool `protobuf:"varint,7,opt,name=link,proto3,oneof"` // from a relay to any tunnel: a link of another cluster follows on this connection
 }
 
+type Request_Leave struct {
+	Leave bool `protobuf:"varint,10,opt,name=leave,proto3,oneof"` // from a replica of the relay to its siblings: send Signal.leaving
+}
+
 func (*Request_Attach) isRequest_Operation() {}
 
 func (*Request_Connect) isRequest_Operation() {}
@@ -196,6 +210,8 @@ func (*Request_Answer) isRequest_Operation() {}
 func (*Request_Watcher) isRequest_Operation() {}
 
 func (*Request_Link) isRequest_Operation() {}
+
+func (*Request_Leave) isRequest_Operation() {}
 
 type Response struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -278,6 +294,7 @@ type Signal struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	DialBack      []byte                 `protobuf:"bytes,1,opt,name=dial_back,json=dialBack,proto3" json:"dial_back,omitempty"` // a token: connect to the relay again, and answer with it
 	Ping          int64                  `protobuf:"varint,2,opt,name=ping,proto3" json:"ping,omitempty"`
+	Leaving       bool                   `protobuf:"varint,3,opt,name=leaving,proto3" json:"leaving,omitempty"` // a replica of the relay is shutting down: replace the links through the relay. Only after Request.quiet
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -326,11 +343,18 @@ func (x *Signal) GetPing() int64 {
 	return 0
 }
 
+func (x *Signal) GetLeaving() bool {
+	if x != nil {
+		return x.Leaving
+	}
+	return false
+}
+
 var File_relay_proto protoreflect.FileDescriptor
 
 const file_relay_proto_rawDesc = "" +
 	"\n" +
-	"\vrelay.proto\x12\x10isthmus.relay.v1\"\xf9\x01\n" +
+	"\vrelay.proto\x12\x10isthmus.relay.v1\"\x91\x02\n" +
 	"\aRequest\x12\x18\n" +
 	"\x06attach\x18\x01 \x01(\bH\x00R\x06attach\x12\x1a\n" +
 	"\aconnect\x18\x02 \x01(\tH\x00R\aconnect\x12\x16\n" +
@@ -338,6 +362,8 @@ const file_relay_proto_rawDesc = "" +
 	"\x06answer\x18\x04 \x01(\fH\x00R\x06answer\x12\x1a\n" +
 	"\awatcher\x18\x05 \x01(\bH\x00R\awatcher\x12\x14\n" +
 	"\x04link\x18\a \x01(\bH\x00R\x04link\x12\x16\n" +
+	"\x05leave\x18\n" +
+	" \x01(\bH\x00R\x05leave\x12\x16\n" +
 	"\x06caller\x18\x06 \x01(\tR\x06caller\x12\x19\n" +
 	"\bcheck_id\x18\b \x01(\rR\acheckId\x12\x14\n" +
 	"\x05quiet\x18\t \x01(\bR\x05quietB\v\n" +
@@ -349,10 +375,11 @@ const file_relay_proto_rawDesc = "" +
 	"\bcheck_id\x18\x03 \x01(\rR\acheckId\x12\x1f\n" +
 	"\vwork_micros\x18\x04 \x01(\rR\n" +
 	"workMicros\x12\x14\n" +
-	"\x05quiet\x18\x05 \x01(\bR\x05quiet\"9\n" +
+	"\x05quiet\x18\x05 \x01(\bR\x05quiet\"S\n" +
 	"\x06Signal\x12\x1b\n" +
 	"\tdial_back\x18\x01 \x01(\fR\bdialBack\x12\x12\n" +
-	"\x04ping\x18\x02 \x01(\x03R\x04pingB;Z9github.com/isthmus-dns/isthmus/internal/tunnel/relay/wireb\x06proto3"
+	"\x04ping\x18\x02 \x01(\x03R\x04ping\x12\x18\n" +
+	"\aleaving\x18\x03 \x01(\bR\aleavingB;Z9github.com/isthmus-dns/isthmus/internal/tunnel/relay/wireb\x06proto3"
 
 var (
 	file_relay_proto_rawDescOnce sync.Once
@@ -392,6 +419,7 @@ func file_relay_proto_init() {
 		(*Request_Answer)(nil),
 		(*Request_Watcher)(nil),
 		(*Request_Link)(nil),
+		(*Request_Leave)(nil),
 	}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
