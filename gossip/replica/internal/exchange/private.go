@@ -174,7 +174,7 @@ func (x *Exchange) openSession(s *session) (sessionStream, error) {
 	}
 	context.AfterFunc(s.ctx, func() { _ = dialed.Close() })
 	var used atomic.Bool
-	conn, err := rpc.Dial(x.Store.Identity, s.peer, func(context.Context, rpc.Peer) (net.Conn, error) {
+	conn, err := rpc.DialSession(x.Store.Identity, s.peer, func(context.Context, rpc.Peer) (net.Conn, error) {
 		if used.Swap(true) {
 			return nil, errSessionEnded
 		}

@@ -48,7 +48,7 @@ type Dialer func(ctx context.Context, to Peer) (net.Conn, error)
 
 // Dial creates a connection to a watcher. It connects at the first call, and resolves the address at each attempt.
 // Without a cluster, any watcher that answers will do. Without a Dialer, it uses TCP and the identity's TLS.
-func Dial(identity *trust.Identity, to Peer, d Dialer) (*grpc.ClientConn, error) {
+func Dial(identity *trust.Identity, to Peer, d Dialer, more ...grpc.DialOption) (*grpc.ClientConn, error) {
 	if d == nil {
 		d = func(ctx context.Context, to Peer) (net.Conn, error) { return connect(ctx, identity, to) }
 	}
@@ -67,7 +67,16 @@ func Dial(identity *trust.Identity, to Peer, d Dialer) (*grpc.ClientConn, error)
 		// The Dialer has done the TLS handshake.
 		grpc.WithTransportCredentials(insecure.NewCredentials()),
 	}
-	return grpc.NewClient("passthrough:///"+to.Addr, options...)
+	return grpc.NewClient("passthrough:///"+to.Addr, append(options, more...)...)
+}
+
+// staticWindow is a fixed flow control window. With a dynamic one, gRPC follows each message that it receives with a ping, which
+// doubles the traffic of an idle session.
+const staticWindow = MaxMessage
+
+// DialSession is Dial for the session of a private cluster, whose path may be metered.
+func DialSession(identity *trust.Identity, to Peer, d Dialer) (*grpc.ClientConn, error) {
+	return Dial(identity, to, d, grpc.WithStaticStreamWindowSize(staticWindow), grpc.WithStaticConnWindowSize(4*staticWindow))
 }
 
 // connect dials and, unless the identity is plaintext, performs the TLS handshake. The SNI names the target watcher or
@@ -134,7 +143,7 @@ func Serve(ctx context.Context, l net.Listener, identity *trust.Identity, calls 
 	defer cancel()
 	options := []grpc.ServerOption{
 		grpc.MaxRecvMsgSize(MaxMessage), grpc.MaxSendMsgSize(MaxMessage), grpc.MaxConcurrentStreams(16),
-		grpc.ConnectionTimeout(dialTimeout),
+		grpc.ConnectionTimeout(dialTimeout), grpc.StaticStreamWindowSize(staticWindow), grpc.StaticConnWindowSize(staticWindow),
 		// 5,000 agents have a connection each, on which they say almost nothing.
 		grpc.ReadBufferSize(quietBuffer),
 		grpc.KeepaliveParams(keepalive.ServerParameters{MaxConnectionIdle: idleConnection, Time: 20 * time.Second, Timeout: 10 * time.Second}),
