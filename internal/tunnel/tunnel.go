@@ -24,6 +24,7 @@ import (
 	"github.com/isthmus-dns/isthmus/discovery/answer"
 	"github.com/isthmus-dns/isthmus/discovery/lognews"
 	"github.com/isthmus-dns/isthmus/gossip/trust"
+	"github.com/isthmus-dns/isthmus/internal/backoff"
 	"github.com/isthmus-dns/isthmus/internal/pods"
 	"github.com/isthmus-dns/isthmus/internal/tunnel/accesslog"
 	"github.com/isthmus-dns/isthmus/internal/tunnel/proxy"
@@ -108,7 +109,7 @@ func New(c Config) (*Process, error) {
 	l.tunnel, server.Accept = t, t.ServeLink
 	return &Process{config: c, tunnel: t, listeners: l, recorder: rec, relay: server, private: &relay.Private{
 		Client: client, Relays: func() []string { return paths.View().Local().Relays() }, Hops: paths.Hops, Accept: t.ServeLink,
-		Logger: l.log, Registerer: c.Registerer,
+		Leaving: t.LeaveRelay, Logger: l.log, Registerer: c.Registerer,
 	}}, nil
 }
 
@@ -151,6 +152,9 @@ func (p *Process) Run(ctx context.Context) error {
 	g.Go(func() error {
 		p.private.Run(ctx)
 		p.relay.Leave()
+		if backoff.Sleep(forwarding, p.config.Handover) { // until then, a new link could pass through this process again
+			p.relay.AnnounceLeave(forwarding)
+		}
 		return nil
 	})
 	g.Go(func() error { p.disconnect(forwarding); return nil })
