@@ -1,3 +1,6 @@
+// Post-quantum key exchange would take a tenth of the time.
+//
+//go:debug tlsmlkem=0
 package stress
 
 import (
@@ -16,7 +19,7 @@ import (
 
 var (
 	first = flag.Uint64("first", 0, "the first seed")
-	seeds = flag.Uint64("seeds", 0, "how many seeds to run")
+	seeds = flag.Uint64("seeds", 60, "how many seeds to run; with -short, a tenth of them")
 	logs  = flag.Bool("logs", false, "print the tunnels' log after a failure")
 )
 
@@ -25,6 +28,9 @@ func TestSeeds(t *testing.T) {
 	var files certificates
 	dir := t.TempDir()
 	synctest.Test(t, func(t *testing.T) { files = issue(t, dir) })
+	if testing.Short() {
+		*seeds /= 10
+	}
 	for seed := *first; seed < *first+*seeds; seed++ {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
 			t.Parallel()

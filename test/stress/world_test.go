@@ -140,12 +140,18 @@ func (w *world) start(cluster string) *replica {
 	switch cluster {
 	case north:
 		private := &relay.Private{
-			Client: client, Relays: func() []string { return []string{hub} }, Accept: r.ServeLink, Logger: log,
+			Client: client, Relays: func() []string { return []string{hub} }, Accept: r.ServeLink, Leaving: r.LeaveRelay, Logger: log,
 			Hops: func(string) []relay.Hop { return []relay.Hop{{Relay: hub, Addr: tunnelAddr(hub)}} },
 		}
 		w.running.Go(func() { private.Run(ctx) })
 	case hub:
-		w.running.Go(func() { server.Run(ctx) })
+		w.running.Go(func() {
+			server.Run(ctx)
+			time.Sleep(handover)
+			server.AnnounceLeave(context.Background()) // it has no sibling, so it tells its own attachments before it ends them
+			time.Sleep(time.Millisecond)
+			server.Leave()
+		})
 	case west, south:
 		for _, s := range services {
 			l := r.host.Listen(s.virtualIP(cluster))
