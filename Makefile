@@ -35,7 +35,7 @@ export GOFLAGS := $(shell $(GO) env GOFLAGS 2>/dev/null) -trimpath
 GOTEST := GOGC=400 $(GO) test -exec 'env -u GOGC' -vet=off
 
 .DEFAULT_GOAL := build
-.PHONY: build copy demo test race fuzz fuzz-server vet lint fmt generate baseline releases released e2e e2e-packages smoke clusters clusters-1 clusters-2 e2e-faults page screenshot rig coredns certmanager traefik mongodb postgresql recipes platforms bench bench-propagation bench-dns bench-tunnel bench-scale soak nightly release kube vuln clean help tools deploy-tools
+.PHONY: build copy demo test race fuzz fuzz-server vet lint fmt generate baseline releases released e2e e2e-packages smoke clusters clusters-1 clusters-2 e2e-faults page screenshot rig coredns certmanager traefik mongodb postgresql recipes platforms bench bench-propagation bench-dns bench-tunnel bench-scale soak stress nightly release kube vuln clean help tools deploy-tools
 
 build: $(BIN) ## build bin/isthmus
 
@@ -170,7 +170,7 @@ deploy-tools: | $(HELM) $(KUSTOMIZE) ## install helm and kustomize, fetch CRDs, 
 	install -m 644 "$$(dir $(ISTIO))/kubernetes/customresourcedefinitions.gen.yaml" $(TOOLS)/crds/istio.yaml
 
 # Tests that make test skips because they are slow or need other binaries.
-E2E := ./internal/install/ ./internal/install/corefile/ ./discovery/kube/ ./internal/tunnel/proxy/ ./deploy/... ./test/conform/ ./test/crash/ ./test/distance/ ./test/e2e/ ./test/kubetest/ ./test/memory/ ./test/private/ ./test/release/ ./test/reload/ ./test/resolvers/ ./test/rollout/ ./test/scale/ ./test/sim/ ./test/stock/ ./test/tunnel/
+E2E := ./internal/install/ ./internal/install/corefile/ ./discovery/kube/ ./internal/tunnel/proxy/ ./deploy/... ./test/conform/ ./test/crash/ ./test/distance/ ./test/e2e/ ./test/kubetest/ ./test/memory/ ./test/private/ ./test/release/ ./test/reload/ ./test/resolvers/ ./test/rollout/ ./test/scale/ ./test/sim/ ./test/stock/ ./test/stress/ ./test/tunnel/
 
 PROGRAMS := ISTHMUS_KUBE=$(CURDIR)/$(BUILD)/kube ISTHMUS_COREDNS=$(CURDIR)/$(BUILD)/coredns \
   ISTHMUS_CERT_MANAGER=$(CURDIR)/$(BUILD)/certmanager ISTHMUS_DEPLOY_TOOLS=$(CURDIR)/$(TOOLS) $(RELEASES)
@@ -277,7 +277,12 @@ soak: build kube tools ## run the property, simulation, crash, reload and Knot t
 	ISTHMUS_SOAK=1 ISTHMUS_BIN=$(CURDIR)/$(BIN) $(GO) test -count=1 -run Differential -v -timeout 1h ./test/conform/
 	ISTHMUS_SOAK=1 ISTHMUS_KUBE=$(CURDIR)/$(BUILD)/kube ISTHMUS_BIN=$(CURDIR)/$(BIN) $(GO) test -count=1 -run ManyVirtualIPs -v ./test/e2e/
 
-nightly: fuzz-server soak ## run the tests that are too slow for CI
+SEEDS ?= 10000
+
+stress: ## simulate the tunnel under random clients and faults for SEEDS (10000) seeds: 25 minutes
+	GOGC=400 $(GO) test -count=1 -timeout 3h ./test/stress/ -seeds $(SEEDS)
+
+nightly: fuzz-server soak stress ## run the tests that are too slow for CI
 
 # Where the image will be pushed. The binary and the chart default to it.
 IMAGE ?= ghcr.io/isthmus-dns/isthmus

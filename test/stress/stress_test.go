@@ -19,7 +19,7 @@ import (
 
 var (
 	first = flag.Uint64("first", 0, "the first seed")
-	seeds = flag.Uint64("seeds", 60, "how many seeds to run; with -short, a tenth of them")
+	seeds = flag.Uint64("seeds", 60, "how many seeds to run")
 	logs  = flag.Bool("logs", false, "print the tunnels' log after a failure")
 )
 
@@ -28,9 +28,6 @@ func TestSeeds(t *testing.T) {
 	var files certificates
 	dir := t.TempDir()
 	synctest.Test(t, func(t *testing.T) { files = issue(t, dir) })
-	if testing.Short() {
-		*seeds /= 10
-	}
 	for seed := *first; seed < *first+*seeds; seed++ {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
 			t.Parallel()
