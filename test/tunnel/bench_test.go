@@ -53,6 +53,7 @@ func BenchmarkTunnel(b *testing.B) {
 	ways := startWays(b, server, udp, 7300)
 	for b.Loop() {
 		table := tabwriter.NewWriter(os.Stdout, 0, 8, 2, ' ', 0) // b.Output() ends after ten lines
+		b.Cleanup(func() { _ = table.Flush() })                  // also the rows before a failure
 		fmt.Fprint(table, "\n\tdirect\tprotocol 2\tprotocol 1\tHAProxy\ttarget\t\n")
 		isWanted := regexp.MustCompile(*only).MatchString
 		measure := func(rounds int, f func(way) []float64, figures ...figure) {
@@ -139,7 +140,6 @@ func BenchmarkTunnel(b *testing.B) {
 			measure(1, throughNAT,
 				figure{"NAT with 64 ports: failed of 5,000 open connections", "%.0f", "0", none}, figure{"and of 10,000 lookups in 10 s", "%.0f", "0", none})
 		}
-		require.NoError(b, table.Flush())
 	}
 	b.ReportMetric(0, "ns/op") // a run's length says nothing
 }

@@ -80,6 +80,8 @@ const (
 const (
 	// clientShare and groupShare are the part that a client, and a cluster or a service, may have of what the others leave.
 	clientShare, groupShare = 0.8, 0.9
+	// memberShare is a client's part of its cluster's share. So it gets here what its own tunnel allows it.
+	memberShare = 0.89
 	// modestShare replaces groupShare for a client that holds less than a modestPart of its group. Otherwise the floods of its
 	// neighbours would shut it out as soon as those of others shrink the group's share.
 	modestShare, modestPart = 0.95, 0.01
@@ -121,13 +123,15 @@ func (a *Account) Take(r Resource, o Owner, n int) Scope {
 
 // checkShares checks the share of a cluster in some room, and that of a client in the cluster's.
 func (a *Account) checkShares(k key, room, n int) Scope {
+	part := clientShare
 	if k.Cluster != "" {
+		part = memberShare
 		cluster := key{k.resource, Owner{Cluster: k.Cluster, Service: k.Service}}
 		if room = share(room, a.used[cluster], a.partOf(cluster, k)); room < n {
 			return Cluster
 		}
 	}
-	if k.Client.IsValid() && share(room, a.used[k], clientShare) < n {
+	if k.Client.IsValid() && share(room, a.used[k], part) < n {
 		return Client
 	}
 	return Granted

@@ -41,7 +41,7 @@ func TestShares(t *testing.T) {
 		refused           account.Scope
 	}{
 		"local client":               {1000, 600, owner("", "orders", 1), 480, account.Client},
-		"remote client":              {1000, 600, owner("west", "orders", 1), 432, account.Client},
+		"remote client":              {1000, 600, owner("west", "orders", 1), 480, account.Client},
 		"cluster without addresses":  {1000, 600, account.Owner{Cluster: "west", Service: "orders"}, 540, account.Cluster},
 		"service":                    {1000, 600, account.Owner{Service: "orders"}, 600, account.Service},
 		"service that may have all":  {1000, 1000, account.Owner{Service: "orders"}, 1000, account.Process},

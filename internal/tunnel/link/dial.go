@@ -16,8 +16,8 @@ const (
 	dialStagger = 250 * time.Millisecond
 	// quickHedges is how many attempts follow each other at the pace of a normal dial. After them the delay doubles.
 	quickHedges = 8
-	// setupTrips is how many round trips a link takes at least: TCP, TLS and the verdict.
-	setupTrips = 3
+	// setupTrips is how many round trips a link takes at least: TCP, TLS and the verdict. maxSetupTrips is for a relay and a proxy.
+	setupTrips, maxSetupTrips = 3, 10
 )
 
 // notMemberError is the refusal of a link by a cluster that does not count ours as a member.

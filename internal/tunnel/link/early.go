@@ -7,6 +7,8 @@ import (
 	"os"
 	"sync/atomic"
 	"time"
+
+	"github.com/isthmus-dns/isthmus/internal/tunnel/account"
 )
 
 // maxEarly is how much of a TCP connection is sent before its cluster answers: TCP's initial window (RFC 6928).
@@ -18,6 +20,7 @@ type Early struct {
 	frames     []byte
 	bytes      atomic.Int64 // of payload
 	clientGone bool
+	buffer     *account.Buffer // may be nil
 
 	client interface{ SetReadDeadline(time.Time) error } // interrupts from
 	from   Side                                          // nil: nothing follows
@@ -37,6 +40,9 @@ func EarlyBytes(b []byte) *Early {
 func EarlyFrom(client interface{ SetReadDeadline(time.Time) error }, from Side) *Early {
 	return &Early{client: client, from: from}
 }
+
+// ChargeTo charges the data that is read from now on.
+func (e *Early) ChargeTo(b *account.Buffer) { e.buffer = b }
 
 // Len returns how many bytes of the client it has.
 func (e *Early) Len() int { return int(e.bytes.Load()) }
@@ -65,6 +71,9 @@ func (e *Early) Forward(w io.Writer, gone func()) (stop func()) {
 				return
 			}
 			e.frames = append(e.frames, c.Frame()...)
+			if e.buffer != nil {
+				e.buffer.Add(len(c))
+			}
 			e.bytes.Add(int64(len(c.Payload())))
 			_, err = w.Write(c)
 			c.Release()

@@ -34,7 +34,7 @@ func (p *Pool) Open(ctx context.Context, r Request, early *Early, arrived time.T
 			return nil, Response{}, nil, err
 		}
 		// Without early data, a last resort need not wait for a link that has stopped answering if there is another.
-		remote, answer, err := l.exchange(ctx, r, early, func() bool { return !r.LastResort || early.Len() == 0 && p.Reaches(0) })
+		remote, answer, err := l.exchange(ctx, r, early, func() bool { return !r.LastResort || early.Len() == 0 && p.Reaches(SilentAfter, 0) })
 		if err == nil && answer.Status == Accepted {
 			return remote, answer, func(bool) { p.release(l) }, nil
 		}

@@ -106,13 +106,16 @@ func (p *Pool) IsDown() bool {
 	return p.failure != nil || slices.ContainsFunc(p.links, func(l *pooled) bool { return l.state == linkActive && l.isOverdue(unusableAfter) })
 }
 
-// Reaches reports whether a link has been answering for some time, or the cluster has answered in protocol 1. It dials if there is none.
-func (p *Pool) Reaches(since time.Duration) bool {
+// Reaches reports whether a link has got something within a time, and has been answering steadily for another one. A cluster that has
+// answered in protocol 1 counts too. It dials if there is no link.
+func (p *Pool) Reaches(within, steady time.Duration) bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.lastUsed = time.Now()
 	p.grow()
-	return errors.Is(p.failure, ErrProtocol1) || p.count(func(l *pooled) bool { return l.isUsable() && time.Since(l.steadySince) >= since }) > 0
+	return errors.Is(p.failure, ErrProtocol1) || p.count(func(l *pooled) bool {
+		return l.isUsable() && l.silence() < within && time.Since(l.steadySince) >= steady
+	}) > 0
 }
 
 // acquire returns the best link for a connection that arrived at a time, and dials if there is none. Call release afterwards.
@@ -328,6 +331,12 @@ func (p *Pool) inspect(l *pooled, moved int64) {
 	}
 	if l.isOverdue(unusableAfter) {
 		l.steadySince = now
+	}
+	if l.isUsable() && l.silence() < now.Sub(p.failedAt) && !p.dialing && !errors.Is(p.failure, ErrProtocol1) {
+		p.failure = nil // only a spare link has failed
+	}
+	if rtt := time.Duration(l.minRTT.Load()); rtt > 0 { // the last dial may have waited for a frozen replica, or for an outage to end
+		p.setup = min(p.setup, maxSetupTrips*rtt+time.Second)
 	}
 	if l.busy = 0; moved >= bulkRate || moved >= minTurn && l.queueDelay() > busyDelay {
 		l.busy = moved

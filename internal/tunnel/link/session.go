@@ -50,7 +50,10 @@ func (h *muxHeader) setLength(n uint32)   { binary.BigEndian.PutUint32(h[8:], n)
 // openBacklog is how many streams of a link can be opened within one round trip.
 const openBacklog = 1024
 
-var errWindow = errors.New("the peer has exceeded a stream's window")
+var (
+	errWindow = errors.New("the peer has exceeded a stream's window")
+	errReused = errors.New("the peer has opened a stream twice")
+)
 
 // session is a link of protocol 2.
 type session struct {
@@ -126,7 +129,10 @@ func (s *session) inspect(h *muxHeader) error {
 		return nil
 	}
 	stream := s.find(h.stream())
-	if stream == nil && h.has(flagSYN) {
+	if h.has(flagSYN) {
+		if stream != nil {
+			return errReused
+		}
 		stream = s.register(h.stream())
 	}
 	if stream != nil {
@@ -220,11 +226,11 @@ func (s *session) accept() (*Stream, error) {
 		if err != nil {
 			return nil, err
 		}
-		if stream := s.find(raw.StreamID()); stream != nil {
+		if stream := s.find(raw.StreamID()); stream != nil && stream.raw == nil {
 			stream.raw = raw
 			return stream, nil
 		}
-		_ = raw.Reset() // the peer has used the number of a stream that was just refused
+		_ = raw.Reset() // the peer has used the number of an earlier stream
 	}
 }
 

@@ -52,7 +52,7 @@ type Stream struct {
 
 func newStream(s *session, id uint32) *Stream {
 	stream := &Stream{session: s, id: id, window: window{buffer: s.buffer, size: initialWindow, grantedAt: s.now()}, sent: make(chan struct{}, 1)}
-	stream.charge(unclaimedCost)
+	stream.chargeFixed(unclaimedCost)
 	return stream
 }
 
@@ -101,12 +101,12 @@ func (s *Stream) release() {
 	s.noteGone()
 }
 
-// LinkSilence returns how long the remote tunnel has been silent if it counts as dead, and otherwise zero.
-func (s *Stream) LinkSilence() time.Duration {
+// Unanswered returns how long the remote tunnel has owed a reply if it counts as dead, and otherwise zero.
+func (s *Stream) Unanswered() time.Duration {
 	if !s.session.isSilent() {
 		return 0
 	}
-	return s.session.silence()
+	return s.session.unanswered()
 }
 
 // IsServerSilent reports whether the accepting end has said that the stream's server counts as dead.
@@ -125,11 +125,10 @@ func (s *Stream) SetServerSilent(silent bool) {
 // Read ignores an error that comes with bytes. It is about a window update, and the bytes that follow may all be here.
 func (s *Stream) Read(b []byte) (int, error) {
 	n, err := s.raw.Read(b)
-	if n > 0 {
-		s.noteRead(n)
-		return n, nil
+	if n == 0 {
+		return 0, err
 	}
-	return 0, err
+	return n, s.noteRead(n)
 }
 
 // Write queues a message or early data, without waiting for the stream's turn.

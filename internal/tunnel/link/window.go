@@ -29,7 +29,8 @@ type window struct {
 	size      int32
 	held      int32         // bytes that have arrived, and were not read
 	read      int32         // bytes that were read, and not granted again
-	charged   int32         // for held, and unclaimedCost
+	charged   int32         // for held
+	fixed     int32         // charged until it is closed: unclaimedCost, and the multiplexer's list of frames, which never shrinks
 	grantedAt time.Duration // since the link began
 }
 
@@ -41,7 +42,10 @@ func (s *Stream) noteArrival(size int) error {
 		return errWindow
 	}
 	s.held += int32(size)
-	s.charge(1<<bits.Len(uint(size-1)) + segmentCost) // its buffers are powers of two
+	s.charge(1<<bits.Len(uint(size-1)) + segmentCost)               // its buffers are powers of two
+	if list := s.charged - 2*s.held; list > s.fixed+unclaimedCost { // many tiny frames
+		s.chargeFixed(int(list - s.fixed))
+	}
 	return nil
 }
 
@@ -52,19 +56,26 @@ func (s *Stream) charge(n int) {
 	}
 }
 
+func (s *Stream) chargeFixed(n int) {
+	if s.buffer != nil {
+		s.fixed += int32(n)
+		s.buffer.Add(n)
+	}
+}
+
 // noteRead frees bytes that were read, and lets the peer send more once half of the window is used.
-func (s *Stream) noteRead(n int) {
+func (s *Stream) noteRead(n int) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	charged := int64(s.charged)
-	if s.buffer == s.session.buffer {
-		charged -= unclaimedCost
+	if n > int(s.held) { // they belong to an earlier stream with this number
+		return errReused
 	}
-	s.charge(-int(charged * int64(n) / int64(s.held)))
+	s.charge(-int(int64(s.charged) * int64(n) / int64(s.held)))
 	s.held, s.read = s.held-int32(n), s.read+int32(n)
 	if s.read >= s.size/2 && s.buffer != nil {
 		s.grant()
 	}
+	return nil
 }
 
 // grant sends the credit for what was read. It doubles a window that was used up within a few round trips.
@@ -86,13 +97,12 @@ func (s *Stream) ChargeTo(b *account.Buffer) {
 	if s.buffer == nil {
 		return
 	}
-	charged := int(s.charged)
-	s.charge(-charged)
 	if s.buffer == s.session.buffer {
-		charged -= unclaimedCost
+		s.chargeFixed(-unclaimedCost)
 	}
+	s.buffer.Add(-int(s.charged + s.fixed))
 	s.buffer = b
-	s.charge(charged)
+	s.buffer.Add(int(s.charged + s.fixed))
 }
 
 // closeWindow returns all that the stream was charged.
@@ -101,7 +111,7 @@ func (s *Stream) closeWindow() {
 	defer s.mu.Unlock()
 	if s.buffer != nil {
 		s.session.set.Account.Return(account.Windows, s.buffer.Owner, int(s.size-initialWindow))
-		s.charge(-int(s.charged))
+		s.buffer.Add(-int(s.charged + s.fixed))
 		s.buffer = nil
 	}
 }

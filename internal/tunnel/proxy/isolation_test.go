@@ -1,6 +1,7 @@
 package proxy_test
 
 import (
+	"bytes"
 	"context"
 	"crypto/tls"
 	"encoding/binary"
@@ -9,6 +10,7 @@ import (
 	"net"
 	"net/netip"
 	"runtime"
+	"slices"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -179,6 +181,53 @@ func TestHostileLinkIsBounded(t *testing.T) {
 			})
 		})
 	}
+}
+
+// TestStreamOpenedTwice: the multiplexer allows that after a reset, while the first one may still wait to be accepted.
+func TestStreamOpenedTwice(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		w := newWorld(t, "west", "east")
+		_, id := issue(t, w.authority, "south", trust.Tunnel)
+		raw, err := w.dial(t.Context(), "east")
+		require.NoError(t, err)
+		conn := tls.Client(raw, id.Client(nil, "", proxy.ProtoShared))
+		hear(t, conn) // the verdict
+		const window, fin, rst = 1, 4, 8
+		end := func(flag byte) []byte { return []byte{0, window, 0, flag, 0, 0, 0, 1, 0, 0, 0, 0} }
+		go func() {
+			_, _ = conn.Write(bytes.Repeat(slices.Concat(dataFrame(1, []byte{0, 1, 2}), end(fin), end(rst)), 100))
+		}()
+		began := time.Now()
+		_, _ = io.Copy(io.Discard, conn)
+		require.Zero(t, time.Since(began), "the link is closed")
+		require.Equal(t, "east ", hear(t, w.clients("west", "east")()))
+	})
+}
+
+// TestSlowDialDoesNotDelayFailover: the last link has waited 40 s for a paused cluster.
+func TestSlowDialDoesNotDelayFailover(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		w := newWorld(t, "east", "north")
+		var dials atomic.Int32
+		w.start("west", func(c *proxy.Config) {
+			c.Dial = func(ctx context.Context, _, to string) (net.Conn, error) {
+				if to == "east" && dials.Add(1) > 1 {
+					<-ctx.Done()
+					return nil, ctx.Err()
+				} else if to == "east" {
+					time.Sleep(40 * time.Second)
+				}
+				return w.dial(ctx, to)
+			}
+		})
+		require.Equal(t, "east ", hear(t, w.clients("west", "east")()))
+		time.Sleep(5 * time.Second)
+		w.clusters["east"].Cut("west")
+		synctest.Wait()
+		began := time.Now()
+		require.Equal(t, "north ", hear(t, w.clients("west", "east", "north")()))
+		require.LessOrEqual(t, time.Since(began), 5*time.Second)
+	})
 }
 
 // members is a MemberGate that knows only west.

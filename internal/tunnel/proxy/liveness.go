@@ -1,6 +1,7 @@
 package proxy
 
 import (
+	"cmp"
 	"slices"
 	"time"
 
@@ -10,6 +11,9 @@ import (
 // The tunnel acknowledges a client's packets, which disables the client's own TCP timeouts and keepalives. So it detects a dead server
 // or cluster in their place. If the client has somewhere else to go, the connection is reset. Otherwise the tunnel stops acknowledging:
 // the connection survives the outage, unless the client's own timeouts end it.
+
+// fifthRetransmission is when TCP's has been answered. Other links need not notice a shorter outage.
+const fifthRetransmission = 7 * time.Second
 
 // checkLiveness is called at each heartbeat.
 func (t *Tunnel) checkLiveness() {
@@ -37,11 +41,11 @@ func (t *Tunnel) diagnose(r *bridge) (isDead, hasAlternative bool) {
 	if r.delivering.Load() { // the client first gets what has arrived
 		return false, false
 	}
-	var linkSilence time.Duration
+	var unanswered time.Duration // by the link
 	switch remote := r.remote.(type) {
 	case *link.Stream:
-		linkSilence = remote.LinkSilence()
-		isDead = linkSilence > 0 || remote.IsServerSilent()
+		unanswered = remote.Unanswered()
+		isDead = unanswered > 0 || remote.IsServerSilent()
 	case *socketSide:
 		if isDead = remote.isSilent(); isDead && r.cluster == t.id.Cluster && t.hasOtherServer(r.cluster, r.to.Target, remote) {
 			return true, true
@@ -49,11 +53,11 @@ func (t *Tunnel) diagnose(r *bridge) (isDead, hasAlternative bool) {
 	}
 	return isDead, isDead && slices.ContainsFunc(t.route(r.to.Target), func(addrs []Peer) bool {
 		switch {
-		case addrs[0].Cluster != r.cluster: // only a link shows that it is not our own network that has failed
-			return t.isDirect(addrs[0]) || t.links.PoolOf(addrs).Reaches(0)
-		case linkSilence > 0 && !t.isDirect(addrs[0]):
+		case addrs[0].Cluster != r.cluster: // only a later reply shows that it is not our own network that has failed
+			return t.isDirect(addrs[0]) || t.links.PoolOf(addrs).Reaches(cmp.Or(unanswered, link.SilentAfter), 0)
+		case unanswered >= fifthRetransmission && !t.isDirect(addrs[0]):
 			// Another replica. After an outage of the path, TCP may take as long again to retransmit on the old link.
-			return t.links.PoolOf(addrs).Reaches(linkSilence/2 + 2*link.Heartbeat)
+			return t.links.PoolOf(addrs).Reaches(unanswered, unanswered/2+2*link.Heartbeat)
 		}
 		return false
 	})

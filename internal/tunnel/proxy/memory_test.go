@@ -382,7 +382,7 @@ func TestIdleUDP(t *testing.T) {
 			}
 			time.Sleep(80 * time.Second)
 		}
-		require.LessOrEqual(t, w.hosts["east"].dialed.Load(), int32(12), "links are used again")
+		require.LessOrEqual(t, w.hosts["east"].dialed.Load(), int32(15), "links are used again, apart from the second one, which closes in each pause")
 	})
 }
 

@@ -114,6 +114,9 @@ func (o *opening) connect(caller context.Context) attempt {
 	if caller != o.t.ended {
 		defer context.AfterFunc(caller, cancel)()
 	}
+	buffer := o.t.account.Buffer(o.t.ownerOf(o.t.id.Cluster, o.to.Target), cancel)
+	defer buffer.Close()
+	o.early.ChargeTo(buffer)
 	for {
 		a := o.tryAll(ctx, o.t.route(o.to.Target))
 		if a.result != resultUnreachable || o.t.leaving.Err() != nil {
