@@ -7,7 +7,6 @@ import (
 	"strings"
 
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
-	"k8s.io/apimachinery/pkg/labels"
 
 	"github.com/isthmus-dns/isthmus/discovery"
 )
@@ -202,7 +201,16 @@ func (e *ServiceEntry) selects(namespace string, object, spec map[string]string)
 	if e.Spec.WorkloadSelector == nil || len(e.Spec.WorkloadSelector.Labels) == 0 || e.Namespace != namespace {
 		return false
 	}
-	return labels.ValidatedSetSelector(e.Spec.WorkloadSelector.Labels).Matches(labels.Merge(spec, object))
+	for name, want := range e.Spec.WorkloadSelector.Labels { // without an allocation: this runs for each pair in a namespace
+		got, ok := object[name]
+		if !ok {
+			got, ok = spec[name]
+		}
+		if !ok || got != want {
+			return false
+		}
+	}
+	return true
 }
 
 // Judge sets the Healthy condition, as Istio does.

@@ -84,6 +84,8 @@ func (r *Result) Findings(declared bool) (warnings, notes []finding.Finding) {
 		warnings = append(warnings, finding.New(finding.NotExported, "a ServiceExport names it, but there is no such Service"))
 	case r.Service == nil && !Intended(r.Reason):
 		warnings = slices.Insert(warnings, 0, finding.New(finding.NotExported, "not exported: %s", r.Reason).About(reasonAnnotations[r.Reason]))
+	case r.Access.Code == finding.NoEndpoint && declared:
+		warnings = append(warnings, finding.Finding{Code: r.Access.Code, Text: r.Access.Problem, Remedy: r.Access.Remedy})
 	case r.Access.Problem != "" && declared:
 		warnings = append(warnings, finding.Finding{Code: r.Access.Code, Text: r.Access.Problem, Remedy: r.Access.Remedy}.About(AnnotationGateway))
 	}

@@ -46,6 +46,8 @@ func newGateways(own string, table *discovery.Table, agents agents, c probe.Conf
 func (g *gateways) run(ctx context.Context) error {
 	var checking sync.WaitGroup
 	defer checking.Wait()
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel() // also ends the prober after a panic
 	checking.Go(func() {
 		if err := g.prober.Run(ctx); err != nil {
 			g.log.Error("gateway health checks stopped", "error", err)
