@@ -141,6 +141,7 @@ func (d *decoder) decode(n *yaml.Node, v reflect.Value, path string) {
 		}
 	case isNull(n):
 		d.malformed(n, path, "has no value: give one or remove the field")
+	case strings.HasSuffix(path, ".closeAfter") && n.Value == "0s": // the one duration that may be zero
 	case d.expectKind(n, yaml.ScalarNode, path, "one value"):
 		if err := decodeScalar(v.Addr().Interface(), n); err != nil {
 			d.malformed(n, path, "%v", err)
