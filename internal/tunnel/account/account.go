@@ -84,7 +84,7 @@ const (
 	memberShare = 0.89
 	// modestShare replaces groupShare for a client that holds less than a modestPart of its group. Otherwise the floods of its
 	// neighbours would shut it out as soon as those of others shrink the group's share.
-	modestShare, modestPart = 0.95, 0.01
+	modestShare, modestPart = 0.97, 0.01
 	// minShared is the smallest limit that is divided. A user who allows ten connections expects that one client gets them.
 	minShared = 65
 )

@@ -2,11 +2,11 @@ package account_test
 
 import (
 	"net/netip"
+	"slices"
 	"testing"
 	"testing/synctest"
 
 	"github.com/stretchr/testify/require"
-	"pgregory.net/rapid"
 
 	"github.com/isthmus-dns/isthmus/internal/tunnel/account"
 )
@@ -59,24 +59,39 @@ func TestShares(t *testing.T) {
 
 // TestTwoFloodsLeaveRoom: whatever two clients take, a third one gets a connection to any service. Nothing stays afterwards.
 func TestTwoFloodsLeaveRoom(t *testing.T) {
-	rapid.Check(t, func(t *rapid.T) {
-		a, taken := withLimit(1000, 600), map[account.Owner]int{}
-		cluster, service := rapid.SampledFrom([]string{"", "west", "south"}), rapid.SampledFrom([]string{"orders", "ledger", "edge"})
-		for client := range byte(2) {
-			from := cluster.Draw(t, "cluster")
-			for _, to := range rapid.SliceOfN(service, 1, 3).Draw(t, "services") {
-				n, _ := takeAll(a, owner(from, to, client))
-				taken[owner(from, to, client)] += n
+	clusters, services := []string{"", "west", "south"}, []string{"orders", "ledger", "edge"}
+	// The names are interchangeable, so the first flood needs fewer cases.
+	var first, second [][]account.Owner
+	for _, from := range clusters {
+		for _, order := range [][]string{services, {"ledger", "orders", "edge"}, {"edge", "orders", "ledger"}, {"ledger", "edge", "orders"}} {
+			var one, other []account.Owner
+			for _, to := range order {
+				one, other = append(one, owner(from, to, 1)), append(other, owner(from, to, 2))
+				if second = append(second, other); from != "south" && order[0] == services[0] {
+					first = append(first, one)
+				}
 			}
 		}
-		third := owner(cluster.Draw(t, "cluster"), service.Draw(t, "service"), 9)
-		require.Equal(t, account.Granted, a.Take(resource, third, 1))
-		a.Return(resource, third, 1)
-		for o, n := range taken {
-			a.Return(resource, o, n)
+	}
+	for _, one := range first {
+		for _, other := range second {
+			a, taken := withLimit(1000, 600), map[account.Owner]int{}
+			for _, o := range slices.Concat(one, other) {
+				taken[o], _ = takeAll(a, o)
+			}
+			for _, from := range clusters {
+				for _, to := range services {
+					third := owner(from, to, 9)
+					require.Equal(t, account.Granted, a.Take(resource, third, 1), "%v after %v", third, taken)
+					a.Return(resource, third, 1)
+				}
+			}
+			for o, n := range taken {
+				a.Return(resource, o, n)
+			}
+			require.Zero(t, a.Used(resource))
 		}
-		require.Zero(t, a.Used(resource))
-	})
+	}
 }
 
 // TestEvictionFindsTheCause: the largest single buffer is innocent in each case.
