@@ -138,7 +138,7 @@ func (k *Checker) keep(c *checkConn, hops []Hop, end func()) {
 		return
 	}
 	state := c.secured.ConnectionState()
-	if c.response.GetCheckId() == 0 { // an older relay
+	if c.response.GetCheckId() == 0 { // an older relay, or one that is leaving
 		_ = c.Close()
 		backoff.Sleep(c.ended, checkIdle)
 		return
@@ -241,8 +241,9 @@ func (k *Checker) exchange(ctx context.Context, c *checkConn, cluster string) (t
 
 // serveChecks responds to the checks on a connection, in any order, until it ends. Each that is under way counts as a connection.
 func (s *Server) serveChecks(ctx context.Context, c *caller, r *wire.Request) error {
-	if s.leaving.Err() != nil {
-		return errLeaving
+	if s.leaving.Err() != nil { // the load balancer may offer no other replica yet, so it responds like a relay that keeps none open
+		r.CheckId = 0
+		return s.serveCheck(ctx, c, r)
 	}
 	defer context.AfterFunc(s.leaving, func() { _ = c.Close() })()
 	var checks sync.WaitGroup

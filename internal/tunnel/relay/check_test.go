@@ -81,6 +81,21 @@ func TestChecksMoveToAnotherReplica(t *testing.T) {
 	}
 }
 
+func TestLeavingReplicaAnswersChecks(t *testing.T) {
+	simulate(t, 10*time.Millisecond, func(t *testing.T, s *simulation) {
+		check := startChecker(t, s.client, s.hops)
+		for i := range 4 {
+			if i == 1 {
+				for _, server := range s.servers {
+					server.Leave()
+				}
+			}
+			_, err := check("hub", 2*time.Second)
+			require.NoError(t, err)
+		}
+	})
+}
+
 func TestOpenCheckConnectionIsPoliced(t *testing.T) {
 	simulate(t, 0, func(t *testing.T, s *simulation) {
 		check := startChecker(t, s.client, s.hops)
