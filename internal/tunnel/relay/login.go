@@ -1,8 +1,10 @@
 package relay
 
 import (
+	"cmp"
 	"context"
 	"net/http"
+	"net/url"
 	"sync"
 	"time"
 )
@@ -20,10 +22,11 @@ var logins sync.Map
 
 // login is what the connections through a proxy have learnt about it.
 type login struct {
-	mu       sync.Mutex
-	leader   context.Context // ends when the connection that others wait for has its response
-	rejected rejection
-	allowed  map[string]bool // addresses for which CONNECT has worked
+	mu        sync.Mutex
+	leader    context.Context // ends when the connection that others wait for has its response
+	rejected  rejection
+	allowed   map[string]bool   // addresses for which CONNECT has worked
+	byAddress map[string]*login // see loginFor
 }
 
 // rejection is the last response 407. It does not apply to other credentials.
@@ -38,9 +41,19 @@ func (r rejection) appliesTo(credentials string) bool {
 	return r.err != nil && r.credentials == credentials
 }
 
-func loginAt(user, proxy string) *login {
-	l, _ := logins.LoadOrStore([2]string{user, proxy}, &login{allowed: map[string]bool{}})
-	return l.(*login)
+func newLogin() *login { return &login{allowed: map[string]bool{}, byAddress: map[string]*login{}} }
+
+// loginFor returns the login for an address. Without a user, no account can be locked, and a proxy may exempt some addresses from
+// authentication. So then each has its own.
+func loginFor(proxy *url.URL, address string) *login {
+	stored, _ := logins.LoadOrStore([2]string{proxy.User.Username(), proxy.Host}, newLogin())
+	l := stored.(*login)
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if proxy.User == nil && l.byAddress[address] == nil && len(l.byAddress) < maxAllowed {
+		l.byAddress[address] = newLogin()
+	}
+	return cmp.Or(l.byAddress[address], l)
 }
 
 // backingOff returns the proxy's last error while the credentials must not be tried.

@@ -124,7 +124,7 @@ func (p Proxy) dial(ctx context.Context, address string, dialProxy func(ctx cont
 		return conn, addUnusedProxyHint(err)
 	}
 	at := net.JoinHostPort(u.Hostname(), cmp.Or(u.Port(), map[string]string{"http": "80", "https": "443"}[u.Scheme]))
-	login := loginAt(u.User.Username(), u.Host)
+	login := loginFor(u, address)
 	user, err := p.withPassword(u.User)
 	if err = cmp.Or(err, login.backingOff(user.String())); err != nil {
 		return nil, fmt.Errorf("proxy %s %w", at, err)
@@ -165,7 +165,7 @@ func (p Proxy) Rejected(address string) bool {
 	if u == nil {
 		return false
 	}
-	l := loginAt(u.User.Username(), u.Host)
+	l := loginFor(u, address)
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return l.rejected.err != nil

@@ -164,6 +164,23 @@ func TestRejectedPasswordBacksOff(t *testing.T) {
 	})
 }
 
+func TestExemptAddressNeedsNoLogin(t *testing.T) {
+	t.Cleanup(logins.Clear)
+	p, asked := Proxy{URL: "http://proxy.test"}, map[string]int{}
+	respond := func(r *http.Request) string {
+		if asked[r.Host]++; r.Host == "hub.test:443" {
+			return "HTTP/1.1 200 OK\r\n\r\n"
+		}
+		return "HTTP/1.1 407 No\r\n\r\n"
+	}
+	for range 3 {
+		require.Error(t, dialScripted(t.Context(), p, "other.test:443", respond))
+		require.False(t, p.Rejected("hub.test:443"))
+		require.NoError(t, dialScripted(t.Context(), p, "hub.test:443", respond))
+	}
+	require.Equal(t, map[string]int{"hub.test:443": 3, "other.test:443": 1}, asked)
+}
+
 func TestUnreachableRelayDoesNotBlockProxy(t *testing.T) {
 	t.Cleanup(logins.Clear)
 	synctest.Test(t, func(t *testing.T) {
