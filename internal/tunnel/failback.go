@@ -17,9 +17,10 @@ type destination struct {
 
 // standing is what routing says about a destination.
 type standing struct {
-	closeAfter time.Duration // 0: its connections stay
-	selected   []string      // the clusters that get new connections instead
-	since      time.Time
+	closeAfter  time.Duration // 0: its connections stay
+	selected    []string      // the clusters that get new connections instead
+	since       time.Time
+	wasSelected bool // before that, while it had connections
 }
 
 // leaveUnselected applies `closeAfter`: it resets the connections to clusters that routing no longer selects, so that their clients
@@ -31,8 +32,11 @@ func (p *Process) leaveUnselected(before map[destination]standing) map[destinati
 		d.port.Client = netip.AddrPort{}
 		s, known := all[d]
 		if !known {
-			if s = r.standingOf(d); s.closeAfter > 0 && before[d].closeAfter > 0 {
-				s.since = before[d].since
+			last, seen := before[d]
+			if s = r.standingOf(d); last.closeAfter > 0 {
+				s.since, s.wasSelected = last.since, last.wasSelected
+			} else {
+				s.wasSelected = seen
 			}
 			all[d] = s
 		}
@@ -44,8 +48,11 @@ func (p *Process) leaveUnselected(before map[destination]standing) map[destinati
 		if now.Sub(s.since) < wait || now.Sub(c.Began) < wait {
 			return false
 		}
-		// Only DNS points to the local cluster. A client that does not query again comes back here, and is not reset a second time.
-		return slices.Contains(s.selected, p.tunnel.FirstChoice(c.Target)) || slices.Contains(s.selected, r.Viewer().Cluster) && c.Began.Sub(s.since) < s.closeAfter
+		// A client that came here although routing said otherwise would come back after each reset: because the selected cluster
+		// denies it, or because that is the local one, to which only DNS points.
+		followedRouting := s.wasSelected && c.Began.Sub(s.since) < s.closeAfter
+		return slices.Contains(s.selected, p.tunnel.FirstChoice(c.Target)) && (followedRouting || !c.DeniedElsewhere) ||
+			slices.Contains(s.selected, r.Viewer().Cluster) && followedRouting
 	})
 	if n > 0 {
 		p.config.Logger.Info("connections reset: routing no longer selects their cluster", "connections", n)
@@ -59,7 +66,7 @@ func (r router) standingOf(d destination) standing {
 		return standing{}
 	}
 	if selected := r.selected(d.port); !slices.Contains(selected, d.cluster) {
-		return standing{closeAfter, selected, time.Now()}
+		return standing{closeAfter: closeAfter, selected: selected, since: time.Now()}
 	}
 	return standing{}
 }

@@ -261,8 +261,9 @@ func TestCloseAfterFailsBack(t *testing.T) {
 	_, err = movable.Read(make([]byte, 1))
 	require.ErrorIs(t, err, syscall.ECONNRESET)
 	require.GreaterOrEqual(t, time.Since(began), time.Second)
+	time.Sleep(1500 * time.Millisecond) // the tunnel looks once while there is no connection
 	cached := openConnection(t, service)
-	require.NoError(t, cached.SetReadDeadline(time.Now().Add(3*time.Second)))
+	require.NoError(t, cached.SetReadDeadline(time.Now().Add(4*time.Second)))
 	_, err = cached.Read(make([]byte, 1))
 	require.ErrorIs(t, err, os.ErrDeadlineExceeded, "a client that keeps the virtual IP would come back each time")
 	require.NoError(t, pinned.CloseWrite())

@@ -35,6 +35,8 @@ type bridge struct {
 	delivering  atomic.Bool  // one of them for the local side
 	expired     atomic.Bool
 
+	deniedElsewhere bool // see Connection
+
 	watch // guarded by the lock of its bridgeSet
 }
 

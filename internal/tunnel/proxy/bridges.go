@@ -144,13 +144,15 @@ type Connection struct {
 	Target  Target
 	Cluster string // that serves it
 	Began   time.Time
+	// DeniedElsewhere says that a cluster which was tried first has denied the client.
+	DeniedElsewhere bool
 }
 
 // ResetWhere resets the connections and flows of local clients that match, and returns their number. Those of protocol 1 stay.
 func (t *Tunnel) ResetWhere(match func(Connection) bool) (n int) {
 	for _, set := range []*bridgeSet{&t.connections, t.flows[directionOut]} {
 		for _, r := range set.list() {
-			if !r.incoming && match(Connection{r.to.Target, r.cluster, r.began}) {
+			if !r.incoming && match(Connection{r.to.Target, r.cluster, r.began, r.deniedElsewhere}) {
 				r.abort()
 				n++
 			}

@@ -521,3 +521,20 @@ func TestDeniedClientDoesNotProlongEjection(t *testing.T) {
 		require.Equal(t, "east ", hear(t, connect()))
 	})
 }
+
+func TestConnectionRemembersDenial(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		w, deny := newWorld(t, "north"), &denying{}
+		west := w.start("west")
+		w.start("east", func(c *proxy.Config) { c.Authorizer = deny })
+		connect := w.clients("west", "east", "north")
+		for _, denied := range []bool{false, true} {
+			deny.Store(denied)
+			defer connect().Close()
+			time.Sleep(time.Second)
+		}
+		got := map[string]bool{}
+		west.ResetWhere(func(c proxy.Connection) bool { got[c.Cluster] = c.DeniedElsewhere; return false })
+		require.Equal(t, map[string]bool{"east": false, "north": true}, got)
+	})
+}

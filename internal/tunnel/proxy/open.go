@@ -173,7 +173,7 @@ func (o *opening) tryAll(ctx context.Context, clusters [][]Peer) attempt {
 		o.t.log.Warn("client refused: no cluster can serve it, and `isthmus explain` says why", "service", o.to.Service, "port", o.to.Port)
 		return attempt{result: resultRefused, answer: link.Response{Reason: "no cluster can serve it"}}
 	}
-	last, serversDown := attempt{result: resultUnreachable}, true
+	last, serversDown, denied := attempt{result: resultUnreachable}, true, false
 	for i, addrs := range clusters {
 		cluster, r := addrs[0].Cluster, link.Request{Target: o.to.Target, Trace: o.to.Trace, LastResort: i == len(clusters)-1}
 		noVerdict := o.t.outliers.attempt(r.Target, cluster)
@@ -188,7 +188,7 @@ func (o *opening) tryAll(ctx context.Context, clusters [][]Peer) attempt {
 			o.t.metrics.connect.WithLabelValues(o.to.Service, cluster).Observe(time.Since(o.began).Seconds())
 			sent, _ := o.t.countersOf(directionOut, o.to, cluster)
 			sent.Add(float64(o.early.Len()))
-			a.path.noVerdict = noVerdict
+			a.path.noVerdict, a.path.deniedElsewhere = noVerdict, denied
 			return a
 		case o.early.ClientGone(), errors.Is(ctx.Err(), context.Canceled) && o.t.ended.Err() == nil: // that says nothing about the cluster
 			noVerdict()
@@ -198,7 +198,7 @@ func (o *opening) tryAll(ctx context.Context, clusters [][]Peer) attempt {
 			return a
 		case a.answer.Denied, a.answer.Limited: // a forbidden or greedy client must not get a cluster ejected for the others, or keep it so
 			noVerdict()
-			last = a
+			last, denied = a, denied || a.answer.Denied
 		case a.result == resultRefused:
 			o.t.outliers.record(r.Target, cluster, connectFailed)
 			last = a

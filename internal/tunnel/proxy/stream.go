@@ -32,6 +32,8 @@ type path struct {
 	isCurrent func() bool      // see server
 	noVerdict func()           // see outliers.attempt
 	v1        *linkv1.Link     // instead of all that, in protocol 1
+
+	deniedElsewhere bool // see Connection
 }
 
 // Cluster returns the cluster that serves the stream.
@@ -45,7 +47,7 @@ func (s *Stream) end() {
 // track returns the stream's bridge, which tells the outlier detection how it goes. untrack ends the stream.
 func (s *Stream) track(local link.Side) (_ *bridge, untrack func(clean bool)) {
 	var judged atomic.Bool
-	r := &bridge{local: local, remote: s.remote, to: s.to, cluster: s.serverCluster}
+	r := &bridge{local: local, remote: s.remote, to: s.to, cluster: s.serverCluster, deniedElsewhere: s.deniedElsewhere}
 	t, to := s.t, &r.to.Target // each closure would keep a copy for as long as the connection is open
 	r.onReply = func() {
 		judged.Store(true)
