@@ -103,7 +103,7 @@ func (x *Index) lookup(addr netip.Addr, arrived time.Time, shared bool) lookupRe
 	owners, age := x.byAddr[addr], time.Since(x.confirmed)
 	r := lookupResult{owners: len(owners)}
 	if len(owners) == 1 {
-		r.pod, r.successor = owners[0], x.findSuccessor(owners[0])
+		r.pod, r.successor = owners[0], x.findSuccessor(owners[0], arrived)
 		r.contested = shared || r.successor != Key{}
 	}
 	switch {
@@ -126,18 +126,19 @@ func (x *Index) lookup(addr netip.Addr, arrived time.Time, shared bool) lookupRe
 }
 
 // findSuccessor returns a Pod with another identity that may be about to get an address on p's node, or the zero Key.
-func (x *Index) findSuccessor(p *Pod) Key {
+func (x *Index) findSuccessor(p *Pod, arrived time.Time) Key {
 	for _, o := range x.starting[p.Node] {
-		if (o.Namespace != p.Namespace || o.ServiceAccount != p.ServiceAccount) && !x.isStuck(o) {
+		if (o.Namespace != p.Namespace || o.ServiceAccount != p.ServiceAccount) && !x.isStuck(o, arrived) {
 			return o.Key
 		}
 	}
 	return Key{}
 }
 
-func (x *Index) isStuck(p *Pod) bool {
+// isStuck reports whether a Pod was stuck already when a connection arrived.
+func (x *Index) isStuck(p *Pod, arrived time.Time) bool {
 	since, listed := x.startingSince[p.Key]
-	return listed && x.confirmed.Sub(since) >= stuckAfter && x.reused[p.Node].IsZero()
+	return listed && min(x.confirmed.Sub(since), arrived.Sub(since)) >= stuckAfter && x.reused[p.Node].IsZero()
 }
 
 // Owns reports whether a client that was identified still has its address.

@@ -150,6 +150,18 @@ func TestStuckPod(t *testing.T) {
 	}
 }
 
+func TestPodThatSeemsToGetStuckDuringAWait(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		x := pods.NewIndex()
+		x.Apply(pod("api", job), pod("web", starting))
+		confirm(t, x)
+		time.Sleep(29 * time.Second)
+		time.AfterFunc(4*time.Second, func() { x.Apply(gone("api"), pod("web")) })
+		q := pods.Query{Addr: addr, Wait: 10 * time.Second, IsAlive: func() bool { return true }}
+		require.Equal(t, "web", x.Identify(t.Context(), q).ServiceAccount)
+	})
+}
+
 // TestPodThatWaitsForAnAddress: it looks stuck, but takes the Job's address, and connects 4 s before the API server knows.
 func TestPodThatWaitsForAnAddress(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {

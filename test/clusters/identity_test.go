@@ -143,6 +143,7 @@ func testStuckPod(t *testing.T, o *operator) {
 	slices.Sort(without)
 	t.Logf("median %v, at most %v; unrestricted: %v, %v", with[rounds/2], with[rounds-1], without[rounds/2], without[rounds-1])
 	require.LessOrEqual(t, with[rounds/2]-without[rounds/2], 50*time.Millisecond)
+	require.Less(t, with[rounds-1], 2*time.Second, "one has waited for the stuck Pod")
 	west.requireStuck(t)
 	east.awaitAccess(t, func(a access) bool { return a.Pod == "long-job" && a.Reason == "rule west/shop/api" })
 }
