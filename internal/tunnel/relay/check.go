@@ -21,6 +21,8 @@ const (
 	// checkIdle closes a connection that no check needs, or whose address is no longer published. A relay that keeps none open is
 	// asked again after that time.
 	checkIdle = time.Minute
+	// checkAge is when a connection is replaced: an old one hides that a proxy or firewall allows no new ones.
+	checkAge = 150 * time.Second
 )
 
 // Checker does health checks through relays, on one open connection to each.
@@ -109,22 +111,42 @@ func (k *Checker) connTo(hops []Hop) *checkConn {
 	if k.stopped.Err() != nil {
 		return nil
 	}
+	k.conns[relay] = k.start(hops)
+	return k.conns[relay]
+}
+
+// start opens a connection in the background.
+func (k *Checker) start(hops []Hop) *checkConn {
 	ctx, end := context.WithCancel(k.stopped)
 	c := &checkConn{
 		opened: make(chan struct{}), ended: ctx, writing: make(chan struct{}, 1), suspect: make(chan struct{}, 1),
 		pending: map[uint32]chan *wire.Response{}, used: time.Now(), sent: time.Now(),
 	}
-	k.conns[relay] = c
 	k.running.Go(func() {
 		k.keep(c, hops, end)
 		end()
 		k.mu.Lock()
 		defer k.mu.Unlock()
-		if k.conns[relay] == c {
-			delete(k.conns, relay)
+		if k.conns[hops[0].Relay] == c {
+			delete(k.conns, hops[0].Relay)
 		}
 	})
 	return c
+}
+
+// replace ends a connection once its successor is open, or has failed. On a slow path, checks would time out while they wait for that.
+func (k *Checker) replace(c *checkConn, hops []Hop, end func()) {
+	if !backoff.Sleep(c.ended, checkAge) {
+		return
+	}
+	next := k.start(hops)
+	<-next.opened
+	k.mu.Lock()
+	defer k.mu.Unlock()
+	if k.conns[hops[0].Relay] == c {
+		k.conns[hops[0].Relay], next.used = next, c.used
+	}
+	end()
 }
 
 // keep opens a connection with a check of the relay itself, and returns when it is no longer usable.
@@ -148,6 +170,7 @@ func (k *Checker) keep(c *checkConn, hops []Hop, end func()) {
 		defer end()
 		k.readResponses(c)
 	})
+	k.running.Go(func() { k.replace(c, hops, end) })
 	for suspect := false; ; {
 		k.mu.Lock()
 		unused, silent, rtt := time.Since(c.used), time.Since(c.sent), max(c.rtt, c.roundTrip)

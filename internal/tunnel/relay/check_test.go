@@ -39,7 +39,7 @@ func TestChecksShareConnection(t *testing.T) {
 				require.Greater(t, s.written.Load(), written, "load balancers close silent connections")
 			}
 		}
-		require.EqualValues(t, 1, s.dials.Load())
+		require.EqualValues(t, 1+20*32*time.Second/checkAge, s.dials.Load())
 		time.Sleep(checkIdle)
 		require.Zero(t, s.servers[0].clusters.Sum(), "an unused connection is closed")
 	})
@@ -50,8 +50,11 @@ func TestCheckConnectionOpensInBackground(t *testing.T) {
 		check := startChecker(t, s.client, s.hops)
 		_, err := check("hub", 4*time.Second)
 		require.Error(t, err)
-		_, err = check("hub", 5*time.Second)
-		require.NoError(t, err)
+		for began := time.Now(); time.Since(began) < 3*checkAge; { // nor does its replacement delay a check
+			_, err = check("hub", 5*time.Second)
+			require.NoError(t, err)
+		}
+		require.Greater(t, int(s.dials.Load()), 2)
 	})
 }
 
