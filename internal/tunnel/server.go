@@ -116,7 +116,7 @@ func podAddrs() (all []netip.Addr) {
 // Run serves until ctx ends and open connections have closed.
 func (s *Server) Run(ctx context.Context) error {
 	if os.Getenv("GOGC") == "" { // most memory belongs to open connections, and moving their bytes allocates nothing
-		debug.SetGCPercent(50)
+		debug.SetGCPercent(33)
 	}
 	log := s.options.Logger
 	log.Info("starting tunnel", "id", s.identity.ID().String(), "http", s.http.Addr().String())

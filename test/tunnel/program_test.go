@@ -87,7 +87,7 @@ func run(text string) error {
 		return err
 	}
 	debug.SetMemoryLimit(1800 << 20) // as in the Pod
-	debug.SetGCPercent(50)           // as in `isthmus tunnel`
+	debug.SetGCPercent(33)           // as in `isthmus tunnel`
 	go t.Forward(clients, proxy.Target{Service: "bench.demo", Port: 80})
 	if r.UDP != "" {
 		socket, err := net.ListenPacket("udp", r.UDP)
