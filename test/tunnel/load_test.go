@@ -34,8 +34,8 @@ func atRate(n int, f func() error) float64 {
 	for i := range n {
 		time.Sleep(time.Until(began.Add(time.Duration(i) * time.Millisecond)))
 		calls.Go(func() {
-			if f() != nil {
-				failed.Add(1)
+			if err := f(); err != nil && failed.Add(1) <= 3 {
+				fmt.Printf("call %d of %d failed after %v: %v\n", i, n, time.Since(began)-time.Duration(i)*time.Millisecond, err)
 			}
 		})
 	}
