@@ -10,6 +10,8 @@ import (
 	"time"
 
 	"github.com/coredns/caddy"
+
+	"github.com/isthmus-dns/isthmus/internal/backoff"
 )
 
 // errReplaced stops a reload of an instance that another reload has replaced.
@@ -22,12 +24,14 @@ type reloadLock struct {
 	// holder is the instance that is being replaced, nil for none. Caddy can
 	// report the end of a reload twice, and only the first may unlock mu.
 	holder *caddy.Instance
+	ended  context.CancelFunc // called at the end of its reload
 }
 
 // release unlocks mu if this instance's reload holds it.
 func (t *reloadLock) release(i *caddy.Instance) {
 	if t.holder == i {
 		t.holder = nil
+		t.ended()
 		t.mu.Unlock()
 	}
 }
@@ -40,7 +44,8 @@ func (t *reloadLock) release(i *caddy.Instance) {
 func (s *server) setCurrent(i *caddy.Instance) {
 	i.OnRestart = slices.Insert(i.OnRestart, 0, func() error {
 		s.reloading.mu.Lock() // held even after an error: Caddy then reports a failed reload, which unlocks it
-		s.reloading.holder = i
+		reloading, ended := context.WithCancel(context.Background())
+		s.reloading.holder, s.reloading.ended = i, ended
 		if s.current.Load() != i {
 			// Only the last hook may run, which unlocks mu. Those of the plugins
 			// would open again what the old instance has closed, such as the port of
@@ -49,6 +54,7 @@ func (s *server) setCurrent(i *caddy.Instance) {
 			return errReplaced
 		}
 		awaitServing(i)
+		go wakeServers(reloading, i)
 		return nil
 	})
 	i.OnRestartFailed = append(i.OnRestartFailed, func() error { // the last one
@@ -57,6 +63,14 @@ func (s *server) setCurrent(i *caddy.Instance) {
 	})
 	if before := s.current.Swap(i); before != nil {
 		s.reloading.release(before)
+	}
+}
+
+// wakeServers probes an instance's sockets while its reload takes long. Duplicating a socket makes it blocking for a moment. A server
+// that reads just then waits in the kernel, and cannot be stopped before something arrives.
+func wakeServers(reloading context.Context, i *caddy.Instance) {
+	for backoff.Sleep(reloading, 4*probeTimeout) {
+		awaitServing(i)
 	}
 }
 

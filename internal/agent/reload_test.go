@@ -5,6 +5,8 @@ import (
 	"net"
 	"os"
 	"slices"
+	"strconv"
+	"strings"
 	"sync"
 	"syscall"
 	"testing"
@@ -115,4 +117,25 @@ func TestStopAmongReloads(t *testing.T) {
 		require.False(t, listening("127.0.0.1:"+port))
 		require.NotContains(t, out.String(), "[PANIC]")
 	}
+}
+
+// TestReloadWakesBlockedServers makes the sockets blocking, as a reload does for a moment.
+func TestReloadWakesBlockedServers(t *testing.T) {
+	port, reload, out := freeport.Port(t), make(chan os.Signal), new(logbuffer.Buffer)
+	start(t, Options{File: corefile(t, hosts(port, "192.0.2.1")), Reload: reload, Output: out})
+	sockets := 0
+	for fd := range 1024 {
+		at, _ := syscall.Getsockname(fd)
+		if at, ok := at.(*syscall.SockaddrInet4); ok && strconv.Itoa(at.Port) == port {
+			require.NoError(t, syscall.SetNonblock(fd, false))
+			sockets++
+		}
+	}
+	require.Equal(t, 2, sockets)
+	t.Cleanup(func() { // so that a failure does not hang
+		_, _ = query("udp", port, "a.example.")
+		_, _ = query("tcp", port, "a.example.")
+	})
+	reload <- syscall.SIGUSR1
+	require.Eventually(t, func() bool { return strings.Contains(out.String(), "Reloading complete") }, 20*time.Second, 10*time.Millisecond)
 }
