@@ -5,6 +5,7 @@
 package account
 
 import (
+	"cmp"
 	"net/netip"
 	"sync"
 	"sync/atomic"
@@ -51,6 +52,7 @@ type Account struct {
 
 	mu      sync.Mutex
 	used    map[key]int
+	clients map[key]int // how many hold some of a service
 	buffers map[*Buffer]struct{}
 }
 
@@ -62,7 +64,7 @@ type key struct {
 
 // New makes an empty Account.
 func New(cfg Config) *Account {
-	return &Account{cfg: cfg, used: map[key]int{}, buffers: map[*Buffer]struct{}{}}
+	return &Account{cfg: cfg, used: map[key]int{}, clients: map[key]int{}, buffers: map[*Buffer]struct{}{}}
 }
 
 // Scope says whose allowance is used up.
@@ -85,6 +87,8 @@ const (
 	// modestShare replaces groupShare for a client that holds less than a modestPart of its group. Otherwise the floods of its
 	// neighbours would shut it out as soon as those of others shrink the group's share.
 	modestShare, modestPart = 0.97, 0.01
+	// crowdPart: a service with more clients than this part of a group's units has a crowd, which is a flood of modest clients.
+	crowdPart = 0.1
 	// minShared is the smallest limit that is divided. A user who allows ten connections expects that one client gets them.
 	minShared = 65
 )
@@ -99,10 +103,12 @@ func (a *Account) Take(r Resource, o Owner, n int) Scope {
 	if room < n {
 		return Process
 	}
+	service := key{r, Owner{Service: o.Service}}
+	crowd := a.clients[service]
 	if o.Service != "" {
-		service, left := key{r, Owner{Service: o.Service}}, room
+		left := room
 		if limit.Total >= minShared {
-			left = share(room, a.used[service], max(a.partOf(service, key{r, o}), float64(limit.PerService)/float64(limit.Total)))
+			left = share(room, a.used[service], max(a.partOf(service, key{r, o}, crowd), float64(limit.PerService)/float64(limit.Total)))
 		}
 		if limit.PerService > 0 {
 			left = min(left, limit.PerService-a.used[service])
@@ -110,11 +116,11 @@ func (a *Account) Take(r Resource, o Owner, n int) Scope {
 		if left < n {
 			return Service
 		}
-		if refused := a.checkShares(key{r, o}, left, n); refused != Granted && a.used[service]+left >= minShared {
+		if refused := a.checkShares(key{r, o}, left, n, crowd); refused != Granted && a.used[service]+left >= minShared {
 			return refused
 		}
 	}
-	if refused := a.checkShares(key{r, Owner{Cluster: o.Cluster, Client: o.Client}}, room, n); refused != Granted && limit.Total >= minShared {
+	if refused := a.checkShares(key{r, Owner{Cluster: o.Cluster, Client: o.Client}}, room, n, crowd); refused != Granted && limit.Total >= minShared {
 		return refused
 	}
 	a.add(r, o, n)
@@ -122,12 +128,12 @@ func (a *Account) Take(r Resource, o Owner, n int) Scope {
 }
 
 // checkShares checks the share of a cluster in some room, and that of a client in the cluster's.
-func (a *Account) checkShares(k key, room, n int) Scope {
+func (a *Account) checkShares(k key, room, n, crowd int) Scope {
 	part := clientShare
 	if k.Cluster != "" {
 		part = memberShare
 		cluster := key{k.resource, Owner{Cluster: k.Cluster, Service: k.Service}}
-		if room = share(room, a.used[cluster], a.partOf(cluster, k)); room < n {
+		if room = share(room, a.used[cluster], a.partOf(cluster, k, crowd)); room < n {
 			return Cluster
 		}
 	}
@@ -137,9 +143,9 @@ func (a *Account) checkShares(k key, room, n int) Scope {
 	return Granted
 }
 
-// partOf returns the part that a cluster or service may have when one of its clients asks.
-func (a *Account) partOf(group, client key) float64 {
-	if client.Client.IsValid() && float64(a.used[client]) < modestPart*float64(a.used[group]) {
+// partOf returns the part that a cluster or service may have when one of its clients asks, for a service that has so many.
+func (a *Account) partOf(group, client key, crowd int) float64 {
+	if held := float64(a.used[group]); client.Client.IsValid() && float64(a.used[client]) < modestPart*held && float64(crowd) < crowdPart*held {
 		return modestShare
 	}
 	return groupShare
@@ -165,11 +171,15 @@ func (a *Account) Return(r Resource, o Owner, n int) {
 }
 
 func (a *Account) add(r Resource, o Owner, n int) {
-	count := func(o Owner) {
+	addTo := func(m map[key]int, o Owner, n int) {
 		k := key{r, o}
-		if a.used[k] += n; a.used[k] == 0 {
-			delete(a.used, k)
+		if m[k] += n; m[k] == 0 {
+			delete(m, k)
 		}
+	}
+	count := func(o Owner) { addTo(a.used, o, n) }
+	if before := a.used[key{r, o}]; o.Client.IsValid() && (before == 0) != (before+n == 0) {
+		addTo(a.clients, Owner{Service: o.Service}, cmp.Compare(n, 0))
 	}
 	for _, service := range []string{"", o.Service} {
 		count(Owner{Service: service})

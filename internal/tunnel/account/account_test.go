@@ -94,6 +94,21 @@ func TestTwoFloodsLeaveRoom(t *testing.T) {
 	}
 }
 
+// TestTwoCrowdsLeaveRoom: many clients of two services that hang leave room for those of a third one, also in their own cluster.
+func TestTwoCrowdsLeaveRoom(t *testing.T) {
+	for _, cluster := range []string{"", "west"} {
+		a := withLimit(1000, 600)
+		for i, service := range []string{"silent", "slow"} {
+			for n := range 1000 {
+				a.Take(resource, account.Owner{Cluster: cluster, Service: service, Client: netip.AddrFrom4([4]byte{10, 1 + byte(i), byte(n >> 8), byte(n)})}, 1)
+			}
+		}
+		for client := range byte(20) {
+			require.Equal(t, account.Granted, a.Take(resource, owner(cluster, "orders", client), 1), "client %d of %q", client, cluster)
+		}
+	}
+}
+
 // TestEvictionFindsTheCause: the largest single buffer is innocent in each case.
 func TestEvictionFindsTheCause(t *testing.T) {
 	for name, guilty := range map[string]func(i byte) account.Owner{
