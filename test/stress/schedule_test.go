@@ -77,17 +77,18 @@ type schedule struct {
 func newSchedule(seed uint64) *schedule {
 	r := rand.New(rand.NewPCG(seed, 1))
 	s := &schedule{seed: seed, delay: pick[time.Duration](r, 1, 10, 40) * time.Millisecond, limits: proxy.DefaultLimits()}
-	// Small limits are reached with less work. One run in 50 has limits beyond the tunnel's built-in ones.
-	l, scale := &s.limits, 1
+	// Small limits are reached with less work. One run in 50 has limits beyond the tunnel's built-in ones. Each flood leaves a fifth
+	// of what it found, and only with those limits is that enough for all other clients after a second one.
+	l, calls, scale, maxFloods := &s.limits, 600, 1, 1
 	if seed%50 == 49 {
-		scale = 30
+		calls, scale, maxFloods = 6000, 30, 2
 	}
-	l.Calls, l.CallsPerService, l.Links, l.ServedPerService, l.Flows = 200*scale, 120*scale, 200*scale, 120*scale, 40*scale
-	l.IdleUDP, l.Memory = 10*time.Second, 4<<20*scale
+	l.Calls, l.CallsPerService, l.Links, l.ServedPerService = calls, calls*6/10, calls, calls*6/10
+	l.IdleUDP, l.Flows, l.Memory = 10*time.Second, 40*scale, 4<<20*scale
 	for floods, n := 0, 1+r.IntN(4); len(s.clients) < n; {
 		e := newClientEvent(r, l.CallsPerService)
 		if e.count >= l.CallsPerService {
-			if floods++; floods > 2 { // each leaves a fifth of what it found, which is nothing after three with these limits
+			if floods++; floods > maxFloods {
 				continue
 			}
 		}
