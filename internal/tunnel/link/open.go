@@ -63,6 +63,9 @@ func (s *session) exchange(ctx context.Context, r Request, early *Early, hasAlte
 	if err != nil {
 		return nil, Response{}, errors.Join(errNotSent, err)
 	}
+	if early.buffer != nil { // many streams that wait for a silent server must not get the link evicted
+		remote.ChargeTo(early.buffer)
+	}
 	if remote.LimitSend(time.Now().Add(s.failoverTimeout())); r.LastResort {
 		remote.LimitSend(time.Now().Add(ConnectTimeout))
 	}
