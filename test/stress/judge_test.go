@@ -107,8 +107,8 @@ func (e event) excuses(to string, began, ended time.Duration, hasAlternative, su
 		return began < e.end()+failover && !(survives && e.isOutage())
 	case kill:
 		return began < e.at+time.Second
-	case restart: // the grace period ends
-		return began < e.at+handover+time.Second && ended >= e.at+handover+grace
+	case restart: // the grace period ends. A link that a second fault has kept from hearing of it is only replaced by its age
+		return (began < e.at+handover+2*time.Second || e.cluster == hub && !hasAlternative) && ended >= e.at+handover+grace
 	default:
 		return false
 	}

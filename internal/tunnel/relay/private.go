@@ -27,6 +27,8 @@ const (
 	answerAttempts = 3
 	// leavingInterval is the least time between calls of Leaving for a relay, which could be hostile.
 	leavingInterval = 10 * time.Second
+	// leavingDelay precedes a call, so that it covers the links that were being set up through the replica.
+	leavingDelay = time.Second
 )
 
 // Private keeps a private cluster's tunnel attached to its relays.
@@ -68,9 +70,9 @@ func (p *Private) Run(ctx context.Context) {
 				leaving := make(chan struct{}, 1)
 				all.Go(func() { p.keepAttached(attaching, relay, leaving) })
 				all.Go(func() {
-					for p.Leaving != nil && wake.Wait(attaching, leaving) {
+					for p.Leaving != nil && wake.Wait(attaching, leaving) && backoff.Sleep(attaching, leavingDelay) {
 						p.Leaving(relay)
-						backoff.Sleep(attaching, leavingInterval)
+						backoff.Sleep(attaching, leavingInterval-leavingDelay)
 					}
 				})
 			}
