@@ -206,7 +206,8 @@ func testReusedAddresses(t *testing.T, o *operator) {
 	g, ctx := errgroup.WithContext(t.Context())
 	g.SetLimit(addresses + 1)
 	for i := range pods {
-		pods[i] = oneShot{name: fmt.Sprint("job-", i), namespace: "shop", account: []string{"api", "batch"}[i%2]}
+		// Pods that all wait equally long take the addresses in turn, so each round swaps the accounts.
+		pods[i] = oneShot{name: fmt.Sprint("job-", i), namespace: "shop", account: []string{"api", "batch"}[(i+i/addresses)%2]}
 		g.Go(func() (err error) {
 			connected[i], err = pods[i].run(ctx, o.fleet, west, address)
 			if err == nil && i%4 < 2 { // the others stay, and keep their address in their status
