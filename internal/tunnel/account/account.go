@@ -52,7 +52,7 @@ type Account struct {
 
 	mu      sync.Mutex
 	used    map[key]int
-	clients map[key]int // how many hold some of a service
+	clients map[key]int // the number of clients of each service
 	buffers map[*Buffer]struct{}
 }
 
@@ -87,7 +87,7 @@ const (
 	// modestShare replaces groupShare for a client that holds less than a modestPart of its group. Otherwise the floods of its
 	// neighbours would shut it out as soon as those of others shrink the group's share.
 	modestShare, modestPart = 0.97, 0.01
-	// crowdPart: a service with more clients than this part of a group's units has a crowd, which is a flood of modest clients.
+	// crowdPart bounds a service's clients, relative to what a group holds. Beyond it they are a flood, and none counts as modest.
 	crowdPart = 0.1
 	// minShared is the smallest limit that is divided. A user who allows ten connections expects that one client gets them.
 	minShared = 65
@@ -143,7 +143,7 @@ func (a *Account) checkShares(k key, room, n, crowd int) Scope {
 	return Granted
 }
 
-// partOf returns the part that a cluster or service may have when one of its clients asks, for a service that has so many.
+// partOf returns the part that a cluster or service may have when one of its clients asks. crowd is the number of clients of that service.
 func (a *Account) partOf(group, client key, crowd int) float64 {
 	if held := float64(a.used[group]); client.Client.IsValid() && float64(a.used[client]) < modestPart*held && float64(crowd) < crowdPart*held {
 		return modestShare

@@ -94,7 +94,7 @@ func TestTwoFloodsLeaveRoom(t *testing.T) {
 	}
 }
 
-// TestTwoCrowdsLeaveRoom: many clients of two services that hang leave room for those of a third one, also in their own cluster.
+// TestTwoCrowdsLeaveRoom: many clients of two services that hang do not shut out those of a third one, even in their own cluster.
 func TestTwoCrowdsLeaveRoom(t *testing.T) {
 	for _, cluster := range []string{"", "west"} {
 		a := withLimit(1000, 600)

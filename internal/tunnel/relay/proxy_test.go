@@ -166,7 +166,7 @@ func TestRejectedPasswordBacksOff(t *testing.T) {
 
 func TestExemptAddressNeedsNoLogin(t *testing.T) {
 	t.Cleanup(logins.Clear)
-	p, asked := Proxy{URL: "http://proxy.test"}, map[string]int{}
+	p, asked := Proxy{URL: "http://192.0.2.1:3128"}, map[string]int{}
 	respond := func(r *http.Request) string {
 		if asked[r.Host]++; r.Host == "hub.test:443" {
 			return "HTTP/1.1 200 OK\r\n\r\n"
