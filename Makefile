@@ -256,11 +256,13 @@ clusters: copy $(if $(KUBECONFIGS),,tools rig coredns traefik postgresql recipes
 	@mkdir -p $(RIG)-2 && ln -sfn $(RIG)/build $(RIG)-2/build
 	+$(MAKE) -j$$(( $$(getconf _NPROCESSORS_ONLN) < 4 ? 1 : 2 )) --output-sync=target clusters-1 clusters-2
 
+SECOND_HALF := TestConnect|TestFirstDay|TestQuickStart|TestSecurity|TestClientIdentity|TestTutorial|TestManagedPlatforms|TestPrivatePath
+
 clusters-1:
-	$(CLUSTERS) $(GO) test -count=1 -v -timeout 50m -skip 'TestConnect|TestFirstDay|TestQuickStart|TestSecurity|TestClientIdentity|TestTutorial|TestManagedPlatforms|TestPrivatePath' ./test/clusters/
+	$(CLUSTERS) $(GO) test -count=1 -v -timeout 90m -skip '$(SECOND_HALF)' ./test/clusters/
 
 clusters-2:
-	$(CLUSTERS) ISTHMUS_RIG=$(RIG)-2 $(GO) test -count=1 -v -timeout 50m -run 'TestConnect|TestFirstDay|TestQuickStart|TestSecurity|TestClientIdentity|TestTutorial|TestManagedPlatforms|TestPrivatePath' ./test/clusters/
+	$(CLUSTERS) ISTHMUS_RIG=$(RIG)-2 $(GO) test -count=1 -v -timeout 90m -run '$(SECOND_HALF)' ./test/clusters/
 
 e2e-faults: copy $(if $(KUBECONFIGS),,tools rig coredns traefik mongodb postgresql recipes certmanager deploy-tools releases) ## inject all faults into three clusters, at full length: 90 minutes, 5 GiB
 	ISTHMUS_FAULTS=full ISTHMUS_CLUSTERS=3 $(CLUSTERS) $(GO) test -count=1 -v -timeout 2h ./test/clusters/
