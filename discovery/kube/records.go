@@ -47,6 +47,7 @@ type controller struct {
 	loggedNotes    map[cache.ObjectName]string        // and the notes
 	heldUntil      map[cache.ObjectName]time.Time     // until when gateways are held, by Service or gateway set
 	switches       map[cache.ObjectName]pathSwitch    // see switchPath
+	readySince     map[cache.ObjectName]time.Time     // see delayFailback
 	statuses       map[cache.ObjectName]report.Status // of declared Services
 	reports        workqueue.TypedDelayingInterface[cache.ObjectName]
 	events         kubernetes.Recorder                     // while this replica reports
@@ -62,6 +63,7 @@ func newController(s *Source) *controller {
 		source: s, queue: workqueue.NewTyped[cache.ObjectName](), synced: make(chan struct{}), options: s.cfg.Options,
 		exported: map[cache.ObjectName]bool{}, loggedProblems: map[cache.ObjectName]string{}, loggedNotes: map[cache.ObjectName]string{}, heldUntil: map[cache.ObjectName]time.Time{},
 		statuses: map[cache.ObjectName]report.Status{}, claims: map[cache.ObjectName][]cache.ObjectName{}, switches: map[cache.ObjectName]pathSwitch{},
+		readySince: map[cache.ObjectName]time.Time{},
 	}
 	w.options.TrustedNamespaces = append(slices.Clone(w.options.TrustedNamespaces), s.cfg.Namespace)
 	w.kinds = s.newKinds(w.queue.Add)
@@ -160,6 +162,7 @@ func (w *controller) syncService(key cache.ObjectName, u *discovery.Update) {
 		result = *entry
 	}
 	w.switchPath(key, &result)
+	w.delayFailback(key, result.Service)
 	if checker != nil {
 		checker.Check(service, checks)
 	}

@@ -1,0 +1,50 @@
+package kube
+
+import (
+	"slices"
+	"time"
+
+	"k8s.io/client-go/tools/cache"
+
+	"github.com/isthmus-dns/isthmus/discovery"
+)
+
+const (
+	// failbackDelay is how long kube-proxy gets to route a ClusterIP to its first ready Pod. It writes its rules at most once a
+	// second, while a record reaches DNS in milliseconds. A connection that comes in between is refused. For a new Service it
+	// hangs for minutes, because conntrack keeps it untranslated.
+	failbackDelay = 3 * time.Second
+	// failbackRecheck is how soon the delay ends if the remote clusters lose their endpoints meanwhile.
+	failbackRecheck = 200 * time.Millisecond
+)
+
+// delayFailback counts the first ready endpoints of a ClusterIP as unready for failbackDelay, while a remote cluster has ready ones.
+func (w *controller) delayFailback(key cache.ObjectName, s *discovery.Service) {
+	if s == nil || s.Ready() == 0 || s.Kind != discovery.KindClusterIP || w.options.Folder {
+		delete(w.readySince, key)
+		return
+	}
+	since, known := w.readySince[key]
+	if !known && isClosed(w.synced) {
+		since = time.Now()
+	}
+	if time.Since(since) >= failbackDelay || !w.isReadyElsewhere(s.Key()) {
+		w.readySince[key] = time.Time{}
+		return
+	}
+	w.readySince[key] = since
+	for i := range s.Counts {
+		s.Counts[i].Ready, s.Counts[i].NotServing = 0, 0
+	}
+	time.AfterFunc(failbackRecheck, func() { w.queue.Add(key) })
+}
+
+func (w *controller) isReadyElsewhere(service discovery.Key) (ready bool) {
+	if table := w.source.cfg.Table; table != nil && w.local != nil {
+		table.Visit([]discovery.Key{service}, func(e *discovery.Entry) bool {
+			ready = slices.ContainsFunc(e.Candidates, func(c discovery.Candidate) bool { return c.Cluster != w.local.Name && c.Service.Ready() > 0 })
+			return true
+		})
+	}
+	return ready
+}
