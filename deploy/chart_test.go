@@ -102,8 +102,9 @@ func TestChartMatchesKustomize(t *testing.T) {
 		{"monitoring", "overlays/monitoring", []string{"serviceMonitor.enabled=true", "prometheusRule.enabled=true"}, nil},
 		{"expose", "components/expose", []string{"expose=nodePort"}, nil},
 		{"mcs", "components/mcs", []string{"mcs=true"}, nil},
+		{"import", "components/import", []string{"importServices=true"}, nil},
 		{"pod-identity", "components/pod-identity", []string{"podIdentity=true"}, nil},
-		{"tunnel", "overlays/cluster", []string{"tunnel.enabled=true", "podIdentity=true", "image.repository=registry.example.com/isthmus", "image.tag=v0.1.0"}, nil},
+		{"tunnel", "overlays/cluster", []string{"tunnel.enabled=true", "podIdentity=true", "importServices=true", "image.repository=registry.example.com/isthmus", "image.tag=v0.1.0"}, nil},
 		{"minimal", "overlays/minimal", []string{
 			"watcher.replicas=1", "gossipService.type=NodePort", "gossipService.nodePort=30946",
 			"gossip.join={198.51.100.11:30946}",

@@ -69,8 +69,9 @@ func permissions(t *testing.T, c *kubetest.Cluster, namespace, account string) [
 	return lines
 }
 
-// documentedPermissions returns the watcher's permissions in docs/security.md: by default, and with `podIdentity`, `expose` or `mcs`.
-func documentedPermissions(t *testing.T) (always, identifying, exposing, importing []string) {
+// documentedPermissions returns the watcher's permissions in docs/security.md: by default, and with `podIdentity`,
+// `importServices`, both, `expose` or `mcs`.
+func documentedPermissions(t *testing.T) (always, identifying, failingOver, standard, exposing, importing []string) {
 	t.Helper()
 	section, err := os.ReadFile(filepath.Join(docs, "security.md"))
 	require.NoError(t, err)
@@ -78,7 +79,7 @@ func documentedPermissions(t *testing.T) (always, identifying, exposing, importi
 	for _, m := range regexp.MustCompile("(?s)```\n(.*?)```").FindAllStringSubmatch(string(section), -1) {
 		lists = append(lists, strings.Split(strings.TrimSpace(m[1]), "\n")[1:]) // without the head
 	}
-	require.Len(t, lists, 4)
+	require.Len(t, lists, 5)
 	resource := func(line string) string { return line[:strings.IndexByte(line, ' ')] }
 	with := func(more []string) []string {
 		all := slices.Clone(more)
@@ -90,13 +91,13 @@ func documentedPermissions(t *testing.T) (always, identifying, exposing, importi
 		slices.Sort(all)
 		return all
 	}
-	return lists[0], with(lists[1]), with(lists[2]), with(lists[3])
+	return lists[0], with(lists[1]), with(lists[2]), with(slices.Concat(lists[1], lists[2])), with(lists[3]), with(lists[4])
 }
 
 // TestRBACMatchesDocs checks that the base and the chart grant exactly the permissions in docs/security.md.
 func TestRBACMatchesDocs(t *testing.T) {
 	t.Parallel()
-	always, identifying, exposing, importing := documentedPermissions(t)
+	always, identifying, failingOver, standard, exposing, importing := documentedPermissions(t)
 	c := kubetest.Start(t)
 	c.Apply("base/namespace.yaml")
 	for _, tt := range []struct {
@@ -108,14 +109,16 @@ func TestRBACMatchesDocs(t *testing.T) {
 		{"helm", rendered(t), always},
 		{"components/pod-identity", kustomize(t, filepath.Join("components", "pod-identity")), identifying},
 		{"helm with podIdentity", rendered(t, "podIdentity=true"), identifying},
-		{"overlays/cluster", kustomize(t, filepath.Join("overlays", "cluster")), identifying},
+		{"overlays/cluster", kustomize(t, filepath.Join("overlays", "cluster")), standard},
+		{"components/import", kustomize(t, filepath.Join("components", "import")), failingOver},
+		{"helm with importServices", rendered(t, "importServices=true"), failingOver},
 		{"components/expose", kustomize(t, filepath.Join("components", "expose")), exposing},
 		{"helm with expose", rendered(t, "expose=nodePort"), exposing},
 		{"components/mcs", kustomize(t, filepath.Join("components", "mcs")), importing},
 		{"helm with mcs", rendered(t, "mcs=true"), importing},
 	} {
 		t.Run(tt.form, func(t *testing.T) {
-			for _, setting := range []string{"isthmus-pod-identity", "isthmus-expose", "isthmus-mcs"} { // of the other forms
+			for _, setting := range []string{"isthmus-pod-identity", "isthmus-import", "isthmus-expose", "isthmus-mcs"} { // of the other forms
 				err := c.Client().RbacV1().ClusterRoleBindings().Delete(t.Context(), setting, metav1.DeleteOptions{})
 				require.True(t, err == nil || apierrors.IsNotFound(err), "%v", err)
 			}

@@ -1,6 +1,7 @@
 package deploy_test
 
 import (
+	"strings"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -48,6 +49,18 @@ func grantsPods(t *testing.T, c *kubetest.Cluster) bool {
 	_, err := c.Client().RbacV1().ClusterRoleBindings().Get(t.Context(), "isthmus-pod-identity", metav1.GetOptions{})
 	require.True(t, err == nil || apierrors.IsNotFound(err), "%v", err)
 	return err == nil
+}
+
+func TestHelmImportServices(t *testing.T) {
+	t.Parallel()
+	c := kubetest.Start(t)
+	access := adminKubeconfig(t, c)
+	for i, step := range []string{"install --create-namespace", "upgrade", "upgrade --set importServices=false", "upgrade"} {
+		out, err := run(tool(t, "helm"), append(strings.Fields(step), "isthmus", chart, "--set", "clusterset=prod,cluster=west", "--namespace", "isthmus", "--kubeconfig", access)...)
+		require.NoError(t, err, out)
+		_, err = c.Client().RbacV1().ClusterRoles().Get(t.Context(), "isthmus-import", metav1.GetOptions{})
+		require.Equal(t, i < 2, err == nil, "%s: %v", step, err)
+	}
 }
 
 // TestHelmPodIdentity checks that a new installation may read Pods, and that upgrades keep the state until the value changes it.

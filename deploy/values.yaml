@@ -80,6 +80,10 @@ mcs: false
 # enabled in new installations. An upgrade keeps the current state, and `helm template` omits it.
 podIdentity: null
 
+# Lets the watcher write EndpointSlices in all namespaces, for Services with the annotation isthmus.dev/import
+# (docs/failover.md). Empty: as for podIdentity.
+importServices: null
+
 gossip:
   # host:port for remote clusters; empty: the address of the Service isthmus-gossip, once it has one.
   advertise: ""

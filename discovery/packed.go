@@ -104,7 +104,12 @@ func shapeHash(s *Service) uint32 {
 	for i := range s.Gateways {
 		h = hashOf(hashOf(h, s.Gateways[i].Hostname), s.Gateways[i].Addresses...)
 	}
-	return hashOf(hashOf(hashOf(h, s.Kind), s.GatewaySet), s.Tunnel, s.ClientAffinity, s.Drained, s.ProxyProtocol, s.Switching, s.CheckLocal, s.Audit, s.Imported == nil)
+	if s.Pods != nil {
+		for _, g := range s.Pods.Groups {
+			h = hashOf(hashOf(h, g.Ports...), g.Addrs...)
+		}
+	}
+	return hashOf(hashOf(hashOf(h, s.Kind), s.GatewaySet), s.Tunnel, s.ClientAffinity, s.Drained, s.ProxyProtocol, s.Switching, s.CheckLocal, s.Audit, s.Imported == nil, s.Pods == nil)
 }
 
 // pack packs a service. Release it when the table no longer has it.

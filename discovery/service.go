@@ -94,6 +94,7 @@ type Service struct {
 	Endpoints       []Endpoint
 	Clients         []string  // who may use it, each as CLUSTER[/NAMESPACE[/SERVICEACCOUNT]]; none: all
 	Imported        *Imported // nil if there is nothing of it
+	Pods            *Pods     // what its own tunnel dials; nil: the ClusterIP
 	ExportedAt      int64     // Unix seconds; the oldest export wins conflicts (KEP-1645)
 	Weight          uint32    // relative to other clusters, per ready endpoint; 0 means 1
 	Kind            Kind      // small fields come last to avoid padding
@@ -104,6 +105,29 @@ type Service struct {
 	Switching       bool      // it is moving between a gateway and the tunnel, and both work
 	CheckLocal      bool      // Clients also applies to the local clients that come through the tunnel
 	Audit           bool      // clients that Clients does not match are logged, but not refused
+}
+
+// Pods are the serving endpoints of a Service whose ClusterIP may route to the tunnel, because it imports. Only its own cluster uses them.
+type Pods struct {
+	Groups []PodGroup
+}
+
+// PodGroup has Pods with the same port numbers. During a rollout, a named port can have several.
+type PodGroup struct {
+	Ports []uint16 // for each of Service.Ports; 0 if they lack it
+	Addrs []netip.Addr
+}
+
+// At returns the addresses for the service's port with that index.
+func (p *Pods) At(port int) (all []netip.AddrPort) {
+	for _, g := range p.Groups {
+		if port < len(g.Ports) && g.Ports[port] != 0 {
+			for _, a := range g.Addrs {
+				all = append(all, netip.AddrPortFrom(a, g.Ports[port]))
+			}
+		}
+	}
+	return all
 }
 
 // Policy returns who may connect to this export of the given cluster.

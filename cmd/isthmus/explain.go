@@ -115,7 +115,24 @@ func explanationTable(w io.Writer, e *answer.Explanation) {
 	}
 	explainEncryption(w, e.Candidates)
 	explainProblems(w, e.Candidates)
+	explainImports(w, e.Imports)
 	explainAccess(w, e.Access)
+}
+
+// explainImports prints who serves the ordinary names of the importing Services.
+func explainImports(w io.Writer, all []answer.Import) {
+	if len(all) > 0 {
+		_, _ = fmt.Fprintln(w)
+	}
+	for _, im := range all {
+		_, _ = fmt.Fprintf(w, "Service %s is %s", im.Name, im.Text)
+		if im.State == answer.ImportShared {
+			_, _ = fmt.Fprintf(w, ": the tunnel gets %.0f%% of new connections", 100*im.TunnelShare)
+		}
+		if _, _ = fmt.Fprintln(w); im.Problem != "" {
+			_, _ = fmt.Fprintf(w, "  %s\n", im.Problem)
+		}
+	}
 }
 
 // explainAccess prints the verdict of each cluster for the client of --as.

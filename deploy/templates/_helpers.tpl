@@ -32,15 +32,15 @@ without this one's.
 {{- end }}
 
 {{- /*
-"true" if the watcher may read Pods. By default, a new installation may, and an upgrade keeps the current state. A
+"true" if the watcher gets an optional ClusterRole. Without a value, a new installation does, and an upgrade keeps the current state. A
 role that was applied by other means is not the release's: Helm would refuse to take it over.
 */ -}}
-{{- define "isthmus.podIdentity" -}}
-{{- $role := lookup "rbac.authorization.k8s.io/v1" "ClusterRole" "" "isthmus-pod-identity" -}}
-{{- if kindIs "bool" .Values.podIdentity -}}
-  {{- if .Values.podIdentity }}true{{ end -}}
-{{- else if lookup "apps/v1" "Deployment" .Release.Namespace "isthmus-watcher" -}}
-  {{- if eq (dig "metadata" "annotations" "meta.helm.sh/release-name" "" $role) .Release.Name }}true{{ end -}}
+{{- define "isthmus.grants" -}}
+{{- $role := lookup "rbac.authorization.k8s.io/v1" "ClusterRole" "" .role -}}
+{{- if kindIs "bool" .value -}}
+  {{- if .value }}true{{ end -}}
+{{- else if lookup "apps/v1" "Deployment" .root.Release.Namespace "isthmus-watcher" -}}
+  {{- if eq (dig "metadata" "annotations" "meta.helm.sh/release-name" "" $role) .root.Release.Name }}true{{ end -}}
 {{- else if lookup "v1" "Namespace" "" "kube-system" -}}
   true
 {{- end -}}

@@ -10,7 +10,9 @@ change in them.
 {{- if include "isthmus.tunnel" $ }}{{ $files = append $files "../components/tunnel/tunnel" }}{{ end -}}
 {{- if and (include "isthmus.tunnel" $) $v.networkPolicy.enabled }}{{ $files = append $files "../components/tunnel/network-policy" }}{{ end -}}
 {{- if not (has (include "isthmus.expose" $) (list "none" "tunnel")) }}{{ $files = append $files "../components/expose/rbac" }}{{ end -}}
-{{- if include "isthmus.podIdentity" $ }}{{ $files = append $files "../components/pod-identity/rbac" }}{{ end -}}
+{{- range $component, $value := dict "pod-identity" $v.podIdentity "import" $v.importServices }}
+  {{- if include "isthmus.grants" (dict "root" $ "role" (print "isthmus-" $component) "value" $value) }}{{ $files = append $files (printf "../components/%s/rbac" $component) }}{{ end }}
+{{- end -}}
 {{- if $v.mcs }}{{ $files = append $files "../components/mcs/rbac" }}{{ end -}}
 {{- if ($v.dnsForwarding | default dict).enabled }}
   {{- $files = concat $files (list "../components/dns-forwarder/rbac" "../components/dns-forwarder/forwarder") }}

@@ -47,7 +47,33 @@ type Explanation struct {
 	Access []Access `json:"access,omitempty"`
 	// Problems prevent the clients' queries from reaching the agents. Only a watcher sets them.
 	Problems []string `json:"problems,omitempty"`
+	// Imports are the local Services that import it. Only a watcher sets them.
+	Imports []Import `json:"imports,omitempty"`
 }
+
+// Import is the state of a Service with the annotation isthmus.dev/import.
+type Import struct {
+	Name    string      `json:"name"`              // its own name.namespace
+	Service string      `json:"service,omitempty"` // the one that it imports; absent if that is refused
+	Cluster string      `json:"cluster,omitempty"` // if it imports from one only
+	State   ImportState `json:"state"`
+	Text    string      `json:"text"`
+	// TunnelShare is the part of new connections that kube-proxy sends to the tunnel, and Clusters are where these would go.
+	TunnelShare float64  `json:"tunnelShare"`
+	Clusters    []string `json:"clusters,omitempty"`
+	Problem     string   `json:"problem,omitempty"` // with its remedy
+}
+
+// ImportState says who serves an importing Service.
+type ImportState string
+
+// The states.
+const (
+	ImportLocal       ImportState = "local"
+	ImportShared      ImportState = "shared" // local Pods and remote clusters
+	ImportRemote      ImportState = "remote"
+	ImportUnavailable ImportState = "unavailable"
+)
 
 // Viewer is where a client is.
 type Viewer struct {

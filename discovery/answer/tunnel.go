@@ -27,6 +27,10 @@ func ClusterKey(cluster string, service discovery.Key) discovery.Key {
 	return discovery.Key(cluster + "." + string(service))
 }
 
+// AllClusters takes the place of a cluster in [ClusterKey] for a virtual IP that routes to all clusters, including the local one.
+// No cluster can have this name.
+const AllClusters = "-"
+
 // SplitKey splits the key of any virtual IP. host and cluster are "" if it has none.
 func SplitKey(key discovery.Key) (host, cluster string, service discovery.Key) {
 	rest := string(key)
@@ -60,6 +64,8 @@ func (d *Decider) Behind(key discovery.Key) *discovery.Entry {
 		return nil
 	case cluster == "":
 		return withoutLocal(viewer, e)
+	case cluster == AllClusters:
+		return e
 	case host == "":
 		return Clusters(e)[key]
 	}

@@ -14,6 +14,8 @@ import (
 const (
 	// AnnotationExport: "true" exports, "false" opts out.
 	AnnotationExport = "isthmus.dev/export"
+	// AnnotationImport: "true", "always", SERVICE or CLUSTER.SERVICE lets remote clusters serve the Service's ordinary name.
+	AnnotationImport = "isthmus.dev/import"
 	// AnnotationGateway: "tunnel", "ingress", "loadBalancer", "nodePort", "set:NAME", or addresses and host names,
 	// each optionally with a port: "192.0.2.1:443, [2001:db8::1]:443".
 	AnnotationGateway = "isthmus.dev/gateway"
@@ -35,7 +37,7 @@ const (
 // annotationPrefix is the prefix of all Isthmus annotations.
 const annotationPrefix = "isthmus.dev/"
 
-// annotations lists all Isthmus annotations, in the order of docs/annotations.md. read parses one into a field of the record; it is nil
+// annotations lists all Isthmus annotations. read parses one into a field of the record; it is nil
 // for those that are parsed where they are used.
 var annotations = []struct {
 	name string
@@ -48,13 +50,14 @@ var annotations = []struct {
 	{AnnotationWeight, readWeight},
 	{AnnotationAliases, readAliases},
 	{AnnotationCheck, nil},
+	{AnnotationImport, nil},
 }
 
 // Reads reports whether this package uses a label or annotation of that name on Services, EndpointSlices, routes or ServiceEntries. Sources
 // may drop all others.
 func Reads(name string) bool {
 	owns := func(prefix string) bool { return strings.HasPrefix(name, prefix) }
-	return owns(annotationPrefix) || owns("service.cilium.io/") || owns("io.cilium/") ||
+	return owns(annotationPrefix) || owns("service.cilium.io/") || owns("io.cilium/") || owns("cloud.google.com/neg") ||
 		name == discoveryv1.LabelServiceName || name == AnnotationHealthChecks || slices.Contains(remoteMarkers, name) ||
 		name == discoveryv1.LabelManagedBy || intendedKey(name) != ""
 }

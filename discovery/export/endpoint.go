@@ -41,7 +41,9 @@ func isMirrored(o metav1.Object) bool {
 // localSlices returns the EndpointSlices with local endpoints. Kubernetes copies the labels of a Service to its EndpointSlices, so for a
 // mirrored Service all of them count.
 func localSlices(svc *corev1.Service, all []*discoveryv1.EndpointSlice) []*discoveryv1.EndpointSlice {
-	return slices.DeleteFunc(slices.Clone(all), func(s *discoveryv1.EndpointSlice) bool { return s == nil || isMirrored(s) && !isMirrored(svc) })
+	return slices.DeleteFunc(slices.Clone(all), func(s *discoveryv1.EndpointSlice) bool {
+		return s == nil || IsImportSlice(s) || isMirrored(s) && !isMirrored(svc)
+	})
 }
 
 // clusterIPs are the virtual addresses, the primary one first.

@@ -60,6 +60,8 @@ type Options struct {
 	Protected func(netip.Addr) string
 	// NotPod returns why an address can't be that of a Pod with its own network, else "". It may be nil.
 	NotPod func(netip.Addr) string
+	// IsTunnel reports whether a Pod of the local tunnel has an address. It may be nil.
+	IsTunnel func(netip.Addr) bool
 }
 
 // The values of Options.NodeAddresses, those of corev1.NodeAddressType.
@@ -253,6 +255,7 @@ func (in *serviceState) readService(r *report) *discovery.Service {
 		out.Endpoints = selectEndpoints(endpointsWithIP(endpoints, in.kind), maxEndpointBytes)
 	}
 	in.ports = in.readPorts(in.kind, r)
+	out.Pods = in.readPods()
 	return out
 }
 

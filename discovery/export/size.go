@@ -54,6 +54,8 @@ func endpointBytes(endpoints ...discovery.Endpoint) (n int) {
 	return n
 }
 
+func podGroupBytes(g discovery.PodGroup) int { return 6 + 3*len(g.Ports) + addressBytes(g.Addrs) }
+
 func serviceBytes(s *discovery.Service) int {
 	n := 27 + stringBytes(s.Namespace, s.Name, s.GatewaySet) + stringBytes(s.Aliases...) + addressBytes(s.ClusterIPs)
 	if len(s.Clients) > 0 {
@@ -68,6 +70,12 @@ func serviceBytes(s *discovery.Service) int {
 			for key, value := range list {
 				n += 3 + stringBytes(key, value)
 			}
+		}
+	}
+	if s.Pods != nil {
+		n += 4
+		for _, g := range s.Pods.Groups {
+			n += podGroupBytes(g)
 		}
 	}
 	for i := range s.Counts {

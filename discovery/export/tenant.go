@@ -136,7 +136,7 @@ func (in *serviceState) eachAddress(f func(text, source string, selected bool)) 
 	if in.Service.Spec.ClusterIP == corev1.ClusterIPNone { // kube-proxy has no part in it
 		all = in.Slices
 	}
-	for _, slice := range slices.SortedFunc(slices.Values(all), func(x, y *discoveryv1.EndpointSlice) int { return strings.Compare(x.Name, y.Name) }) {
+	for _, slice := range sortedSlices(all) {
 		if slice.AddressType == discoveryv1.AddressTypeFQDN {
 			continue
 		}
@@ -147,7 +147,13 @@ func (in *serviceState) eachAddress(f func(text, source string, selected bool)) 
 			e := &slice.Endpoints[i]
 			// A Pod that is down gets no connections, and its address may already be reassigned.
 			down := !deref(e.Conditions.Ready, true) && !deref(e.Conditions.Serving, true) && !in.Service.Spec.PublishNotReadyAddresses
-			if len(e.Addresses) > 0 && (!selected || !down) {
+			switch {
+			case len(e.Addresses) == 0:
+			case IsImportSlice(slice): // it may still have the address of a tunnel Pod that has gone
+				if a, _ := netip.ParseAddr(e.Addresses[0]); !lookup(in.Opts.IsTunnel, a) && !down {
+					f(e.Addresses[0], source, true)
+				}
+			case !selected || !down:
 				f(e.Addresses[0], source, selected)
 			}
 		}

@@ -219,6 +219,9 @@ func remedyFor(setting string, err error) string {
 // permissionRemedy returns how to grant the watcher the permissions for a setting; "" means those that it always needs. Only a kustomize installation
 // has the files.
 func permissionRemedy(setting string) string {
+	if setting == importSetting {
+		return "`importServices: true` in the values of `isthmus connect` or of the chart grants it; with kustomize, `kubectl apply -k deploy/components/import`"
+	}
 	if setting == exposeSetting || setting == mcsSetting {
 		return "`" + setting + "` in the values of `isthmus connect` or of the chart grants it; with kustomize, `kubectl apply -k deploy/components/" + setting + "`"
 	}

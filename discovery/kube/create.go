@@ -16,6 +16,7 @@ import (
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/apis/meta/v1/unstructured"
 	"k8s.io/apimachinery/pkg/runtime"
+	"k8s.io/apimachinery/pkg/runtime/schema"
 	"k8s.io/apimachinery/pkg/types"
 	"k8s.io/client-go/dynamic"
 	"k8s.io/client-go/tools/cache"
@@ -80,16 +81,21 @@ func newReconciler(s *Source) *reconciler {
 // LookAt enqueues a service, so that its created objects are reconciled. It doesn't wait.
 func (s *Source) LookAt(service discovery.Key) { s.reconciler.queue.Add(service) }
 
+// LookAtAll enqueues all services that have created objects.
+func (s *Source) LookAtAll() {
+	for _, m := range s.controller.kinds.all {
+		for _, obj := range m.List() {
+			s.reconciler.enqueueOwner(obj)
+		}
+	}
+}
+
 // run reconciles until ctx ends. It starts after the initial sync.
 func (c *reconciler) run(ctx context.Context) {
 	if !waitFor(ctx, c.source.controller.synced) {
 		return
 	}
-	for _, m := range c.source.controller.kinds.all {
-		for _, obj := range m.List() {
-			c.enqueueOwner(obj)
-		}
-	}
+	c.source.LookAtAll()
 	var workers sync.WaitGroup
 	defer workers.Wait()
 	for range createWorkers {
@@ -274,17 +280,20 @@ func (c *reconciler) planWrites(setting string, service discovery.Key, wanted []
 	return out
 }
 
+var clusterRoles = schema.GroupVersionResource{Group: "rbac.authorization.k8s.io", Version: "v1", Resource: "clusterroles"}
+
 // setOwnerReference makes the ClusterRole that permits creating an object in a user's namespace its owner, so that Kubernetes garbage-collects the object
 // when Isthmus is uninstalled. The role's UID changes when it is recreated, so it is read each time.
 func (c *reconciler) setOwnerReference(ctx context.Context, setting string, content *unstructured.Unstructured) error {
 	if content.GetNamespace() == c.source.cfg.Namespace {
 		return nil
 	}
-	role, err := c.source.cfg.Client.RbacV1().ClusterRoles().Get(ctx, "isthmus-"+setting, metav1.GetOptions{})
+	// The other client's rate limit would delay the renewal of the Lease.
+	role, err := c.source.cfg.Dynamic.Resource(clusterRoles).Get(ctx, "isthmus-"+setting, metav1.GetOptions{})
 	if err != nil {
 		return err
 	}
-	content.SetOwnerReferences([]metav1.OwnerReference{{APIVersion: "rbac.authorization.k8s.io/v1", Kind: "ClusterRole", Name: role.Name, UID: role.UID}})
+	content.SetOwnerReferences([]metav1.OwnerReference{{APIVersion: "rbac.authorization.k8s.io/v1", Kind: "ClusterRole", Name: role.GetName(), UID: role.GetUID()}})
 	return nil
 }
 

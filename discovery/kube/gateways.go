@@ -218,6 +218,9 @@ const exposeSetting = "expose"
 // mcsSetting creates ServiceImports. As with exposeSetting, a ClusterRole has its name.
 const mcsSetting = "mcs"
 
+// importSetting adds EndpointSlices to Services that import. A ClusterRole has its name, too.
+const importSetting = "import"
+
 // linger is how long a node port or load balancer stays after its Service has got another gateway. Remote clients use the old one for the
 // DNS TTL, 5 s.
 const linger = 10 * time.Second

@@ -26,6 +26,7 @@ const mcsGroup = "multicluster.x-k8s.io"
 const (
 	byService = "service"    // slices by "namespace/name" of their Service
 	usesNodes = "uses-nodes" // Services whose record depends on nodes, all under usesNodes
+	mayImport = "may-import" // Services with an annotation that can make them import, all under mayImport
 	byBackend = "backend"    // Ingresses and routes by "namespace/name" of their backend Services
 	byParent  = "parent"     // routes and ListenerSets by "namespace/name" of their Gateways and ListenerSets
 	byHost    = "host"       // routes by host name
@@ -84,7 +85,7 @@ func (s *Source) newKinds(enqueue func(cache.ObjectName)) *kinds {
 				return []string{usesNodes}
 			}
 			return nil
-		}), byAddress: typedIndex(balancerAddresses)},
+		}), byAddress: typedIndex(balancerAddresses), mayImport: typedIndex(indexImport)},
 	})
 	k.slices = add(mirror.Kind{
 		Name: "EndpointSlice", Group: discoveryv1.GroupName, Resource: "endpointslices", Required: true, Trim: trimTransform(trimSlice), Changed: typedHandler(k.sliceChanged),
@@ -169,6 +170,13 @@ func typedIndex[T any](values func(T) []string) cache.IndexFunc {
 		}
 		return nil, nil
 	}
+}
+
+func indexImport(svc *corev1.Service) []string {
+	if _, set := export.ImportValue(svc, true); set && !managed.HasMark(svc.Annotations) {
+		return []string{mayImport}
+	}
+	return nil
 }
 
 func balancerAddresses(svc *corev1.Service) []string {

@@ -191,6 +191,11 @@ func (s *Source) Service(service discovery.Key) *corev1.Service {
 	return getObject[corev1.Service](s.controller.kinds.services, cache.NewObjectName(service.Split()).String())
 }
 
+// Importers returns the Services that have isthmus.dev/import, or are global for Cilium. They must not be changed.
+func (s *Source) Importers() []*corev1.Service {
+	return listByIndex[*corev1.Service](s.controller.kinds.services, mayImport, mayImport)
+}
+
 // Slices returns the EndpointSlices of a Service. They must not be changed.
 func (s *Source) Slices(service discovery.Key) []*discoveryv1.EndpointSlice {
 	return listByIndex[*discoveryv1.EndpointSlice](s.controller.kinds.slices, byService, cache.NewObjectName(service.Split()).String())

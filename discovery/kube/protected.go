@@ -135,6 +135,7 @@ func (w *controller) optionsFor(namespace string) export.Options {
 	o := w.options
 	if namespace != w.source.cfg.Namespace {
 		o.Protected, o.NotPod = w.protected, w.notPod
+		o.IsTunnel = func(a netip.Addr) bool { return w.addresses.holders[a] == heldByTunnel }
 	}
 	return o
 }

@@ -183,14 +183,20 @@ func (w *controller) objectRef(key cache.ObjectName) *corev1.ObjectReference {
 	return nil
 }
 
+// Event writes an Event about a Service. It returns false if this replica does not lead.
+func (s *Source) Event(service discovery.Key, eventType, reason, message string) bool {
+	return s.controller.emitEvent(cache.NewObjectName(service.Split()), report.Event{Type: eventType, Reason: reason, Message: message})
+}
+
 // emitEvent writes an Event about a service at once, if this replica leads.
-func (w *controller) emitEvent(key cache.ObjectName, n report.Event) {
+func (w *controller) emitEvent(key cache.ObjectName, n report.Event) (leads bool) {
 	w.mu.Lock()
 	events := w.events
 	w.mu.Unlock()
 	if ref := w.objectRef(key); events != nil && ref != nil {
 		events.Event(ref, n.Type, n.Reason, n.Message)
 	}
+	return events != nil
 }
 
 // staleConditions returns the ServiceExport of a Service and the conditions to write, none if it has them.

@@ -144,3 +144,8 @@ func RoundTrip(d time.Duration) string {
 	}
 	return strconv.FormatFloat(ms, 'g', 3, 64) + "ms"
 }
+
+// FailsChecks reports whether a candidate fails its health checks, even if it gets traffic for lack of a better one.
+func (r Reason) FailsChecks() bool {
+	return r == ReasonDown || r == ReasonDownSilent || r == ReasonPanic || r == ReasonLastResort
+}

@@ -6,6 +6,7 @@ import (
 
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/discovery/answer"
+	"github.com/isthmus-dns/isthmus/discovery/locality"
 	"github.com/isthmus-dns/isthmus/internal/route"
 )
 
@@ -49,6 +50,19 @@ func (w *World) needsTunnel(e *discovery.Entry) bool {
 	return slices.ContainsFunc(e.Candidates, func(c discovery.Candidate) bool { return paths.Classify(c).NeedsTunnel })
 }
 
+// isImported reports whether a Service imports a key, and the tunnel may forward to all its clusters.
+func (w *World) isImported(key discovery.Key) bool {
+	if !w.Imported[key] || !w.hasTunnel() || w.Viewer.VirtualIPs == discovery.VirtualIPsNever || len(key) > answer.MaxMemberKey {
+		return false
+	}
+	strict := *w.Viewer
+	strict.RequireTunnel = true // or an annotation could make the tunnel dial any address that a tenant has chosen
+	e, paths := w.Decider.Behind(key), route.New(&strict, *w.Table.Records(), route.Live{})
+	return e != nil && len(e.Candidates) > 0 && (w.needsTunnel(e) || !slices.ContainsFunc(e.Candidates, func(c discovery.Candidate) bool {
+		return paths.Forwarding(c, locality.ByGateway, false) == route.None
+	}))
+}
+
 // parts returns the members and clusters of a service that should have virtual IPs of their own.
 func (w *World) parts(e *discovery.Entry) (keys []discovery.Key) {
 	if w.Viewer.VirtualIPs == discovery.VirtualIPsNever || !w.hasTunnel() {
@@ -81,7 +95,7 @@ func (w *World) entry(key discovery.Key) *discovery.Entry {
 	switch host, cluster, service := answer.SplitKey(key); {
 	case cluster == "":
 		return w.Table.Lookup(key)
-	case host == "" && !w.isPerCluster(service):
+	case host == "" && !w.isPerCluster(service) && !w.Imported[key]:
 		return nil
 	}
 	return w.Decider.Behind(key)

@@ -70,7 +70,7 @@ func (w *World) replan(service discovery.Key, before vip, standard bool) vip {
 	if e == nil || targets == nil {
 		return before // it has just vanished
 	}
-	d, viaTunnel := w.Decider.Decide(targets), w.needsTunnel(targets)
+	d, viaTunnel := w.Decider.Decide(targets), w.needsTunnel(targets) || w.isImported(service)
 	if d == before.decision && standard == before.standard && viaTunnel == before.viaTunnel() {
 		return before
 	}
@@ -81,6 +81,7 @@ func (w *World) replan(service discovery.Key, before vip, standard bool) vip {
 	} else {
 		now.plan = Of(w.Decider, d, w.Viewer.Cluster)
 	}
+	now.plan.service = service // the entry behind answer.AllClusters has another key
 	if standard {
 		now.plan = now.plan.Standard(e)
 	}

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"fmt"
 	"iter"
+	"maps"
 	"slices"
 	"time"
 
@@ -65,6 +66,11 @@ func selectServices(w *World, found *inventory, previous map[discovery.Key]vip, 
 			s.scan = fullScan{} // it is missing now
 		}
 	}
+	for _, key := range slices.Sorted(maps.Keys(w.Imported)) {
+		if _, has := s.selected[key]; !has && len(s.selected) < w.Limit {
+			s.keep(key)
+		}
+	}
 	var parts []discovery.Key // after all services
 	for e := range s.candidates() {
 		parts = append(parts, w.parts(e)...)
@@ -87,6 +93,10 @@ func (s *selection) claimName(service discovery.Key) bool {
 
 // keep selects a service that has a virtual IP, if it still needs one.
 func (s *selection) keep(service discovery.Key) {
+	if s.isImported(service) && s.claimName(service) {
+		s.selected[service] = s.previous[service]
+		return
+	}
 	e := s.entry(service)
 	if e == nil || !s.wants(e, true) || !s.claimName(service) {
 		return

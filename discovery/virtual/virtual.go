@@ -21,6 +21,7 @@ import (
 
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/discovery/answer"
+	"github.com/isthmus-dns/isthmus/discovery/export"
 )
 
 // World is everything that virtual IPs depend on.
@@ -33,7 +34,9 @@ type World struct {
 	Limit    int             // import.maxVirtualIPs
 	// PerCluster is import.perCluster: NAMESPACE/NAME patterns of the services that get a virtual IP for each tunnelled cluster.
 	PerCluster []string
-	Existing   map[discovery.Key]Existing
+	// Imported are the keys that Services import. The tunnel listens for them, whatever the paths to their clusters are.
+	Imported map[discovery.Key]bool
+	Existing map[discovery.Key]Existing
 	// Reserved are the existing objects of [IPs.Reservation]: the slices of [Reservations] in the watcher's namespace.
 	Reserved []*discoveryv1.EndpointSlice
 	// Namespace returns a local namespace, or nil. The function is nil unless ServiceImports are enabled (mcs).
@@ -122,6 +125,14 @@ func (w *World) namespacesRefused() bool {
 	return w.Namespace != nil && w.Namespace(metav1.NamespaceSystem) == nil
 }
 
+// Known reports whether all clusters were known, so that the virtual IPs could be planned.
+func (p IPs) Known() bool { return p.vips != nil }
+
+// IsListening reports whether the tunnel has had the time to open the Ports of a virtual IP.
+func (p IPs) IsListening(service discovery.Key) bool {
+	return len(p.Ports[service]) > 0 && len(p.Usable[service]) > 0 && p.vips[service].frozenUntil.IsZero()
+}
+
 // Since returns the services whose objects may have changed since an earlier state.
 func (p IPs) Since(before IPs) (changed []discovery.Key) {
 	for service, v := range p.vips {
@@ -166,7 +177,7 @@ func (p IPs) Objects(service discovery.Key, standard bool, namespace string, pod
 	if v.selector == selectTunnel {
 		tunnel.slices = nil
 	}
-	svc, all := v.plan.render(namespace, pods, tunnel)
+	svc, all := v.plan.render(namespace, slices.DeleteFunc(slices.Clone(pods), export.IsImportSlice), tunnel)
 	for _, slice := range all {
 		objects = append(objects, slice)
 	}

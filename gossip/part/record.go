@@ -86,6 +86,11 @@ func EncodeService(s *discovery.Service) ([]byte, error) {
 			AffinitySeconds: m.AffinitySeconds, LocalTraffic: m.LocalTraffic, TrafficDistribution: m.TrafficDistribution, Labels: m.Labels, Annotations: m.Annotations,
 		}
 	}
+	if s.Pods != nil {
+		w.Pods = &wire.ServicePods{Groups: convert(s.Pods.Groups, func(g discovery.PodGroup) *wire.PodGroup {
+			return &wire.PodGroup{Ports: convert(g.Ports, func(n uint16) uint32 { return uint32(n) }), Addrs: convert(g.Addrs, netip.Addr.AsSlice)}
+		})}
+	}
 	for _, p := range s.Ports {
 		w.Ports = append(w.Ports, &wire.Port{
 			Name: p.Name, Protocol: uint32(p.Protocol), Port: uint32(p.Port), Gateway: uint32(p.Gateway), NoGateway: p.NoGateway, AppProtocol: p.AppProtocol,
@@ -183,6 +188,11 @@ func DecodeService(key discovery.Key, value []byte) (*discovery.Service, error) 
 	}
 	if len(w.DrainedCounts) > 0 {
 		s.Counts = convert(w.DrainedCounts, d.count)
+	}
+	if w.Pods != nil {
+		s.Pods = &discovery.Pods{Groups: convert(w.Pods.Groups, func(g *wire.PodGroup) discovery.PodGroup {
+			return discovery.PodGroup{Ports: convert(g.GetPorts(), d.port), Addrs: convert(g.GetAddrs(), d.addr)}
+		})}
 	}
 	if m := w.Imported; m != nil {
 		s.Imported = &discovery.Imported{

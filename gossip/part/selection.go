@@ -236,6 +236,7 @@ const (
 	fieldClients     = 18
 	fieldClientRules = 21
 	fieldAudit       = 23
+	fieldPods        = 24
 )
 
 // footprint estimates an item's memory use, encoded and in the table, without decoding it. The encoded length is no
@@ -272,6 +273,11 @@ func footprint(it Item) int {
 			size += 64 + len(value)
 		case fieldAliases: // the host and the domains above it are index nodes
 			size += 200 + 100*min(bytes.Count(value, []byte(".")), discovery.AliasParents)
+		case fieldPods:
+			groups, _ := protowire.ConsumeBytes(value)
+			for _, group := range fields(groups) {
+				size += 64 + 4*len(group)
+			}
 		case fieldImported: // each label takes 100, however short it is
 			imported, _ := protowire.ConsumeBytes(value)
 			for range fields(imported) {

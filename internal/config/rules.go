@@ -24,6 +24,10 @@ type Import struct {
 	MaxVirtualIPs int                  `yaml:"maxVirtualIPs"`
 	// PerCluster are NAMESPACE/NAME patterns of the services whose tunnelled clusters each get a virtual IP.
 	PerCluster []string `yaml:"perCluster"`
+	// Cilium makes Cilium's global Services import, as if they had isthmus.dev/import.
+	Cilium bool `yaml:"cilium"`
+	// ExternalServices are NAMESPACE/NAME patterns of the Services that may import although clients outside the cluster reach them.
+	ExternalServices []string `yaml:"externalServices"`
 }
 
 // Accepted returns the rules as replicas apply them.
@@ -33,16 +37,24 @@ func (im *Import) Accepted() part.Import {
 	return rules
 }
 
+func (d *decoder) checkServicePatterns(field string, patterns []string) {
+	for i, pattern := range patterns {
+		for _, problem := range (&locality.Routing{Services: []locality.Override{{Match: pattern}}}).Validate() {
+			d.invalid(fmt.Sprintf("%s[%d]", field, i), "%s", problem.Text)
+		}
+	}
+}
+
 func (d *decoder) validateImport(c *Config) {
 	accepted := c.Import.Accepted()
 	for _, problem := range accepted.Mistakes(func(path string) bool { return d.isSet("import." + path) }) {
 		d.invalid("import."+problem.Path, "%s", problem.Text)
 	}
 	d.checkRange("import.maxVirtualIPs", c.Import.MaxVirtualIPs, discovery.MaxVirtualIPs)
-	for i, pattern := range c.Import.PerCluster {
-		for _, problem := range (&locality.Routing{Services: []locality.Override{{Match: pattern}}}).Validate() {
-			d.invalid(fmt.Sprintf("import.perCluster[%d]", i), "%s", problem.Text)
-		}
+	d.checkServicePatterns("import.perCluster", c.Import.PerCluster)
+	d.checkServicePatterns("import.externalServices", c.Import.ExternalServices)
+	if c.Import.Cilium && d.noAPIServer(c) {
+		d.invalid("import.cilium", "needs an API server to create EndpointSlices in: remove it, or give source: {kubernetes: {}}")
 	}
 	switch {
 	case !c.MCS:

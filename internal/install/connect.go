@@ -124,7 +124,7 @@ func (f *fleet) prepare(redetect bool) error {
 		if err := f.chooseSecurity(c); err != nil {
 			return &clusterError{c, err}
 		}
-		f.choosePodIdentity(c)
+		f.choosePermissions(c)
 	}
 	return f.inheritPartners()
 }

@@ -40,7 +40,7 @@ func Check(ctx context.Context, o Options) error {
 		if err := errors.Join(c.chooseTunnel(), f.chooseSecurity(c)); err != nil {
 			return err
 		}
-		f.choosePodIdentity(c)
+		f.choosePermissions(c)
 	}
 	if err := f.preflight(ctx); err != nil {
 		return err

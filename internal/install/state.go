@@ -55,10 +55,12 @@ func (s *stored) read(data map[string]string) error {
 	if !values.Tunnel.IsSet(s.values) { // see configMap
 		values.Tunnel.Copy(s.values, s.chosen)
 	}
-	if !values.PodIdentity.IsSet(s.values) {
-		values.PodIdentity.Copy(s.values, s.chosen)
+	for _, p := range permissions {
+		if !p.IsSet(s.values) {
+			p.Copy(s.values, s.chosen)
+		}
+		p.Delete(s.chosen)
 	}
-	values.PodIdentity.Delete(s.chosen)
 	s.restoreSecurity()
 	s.stripPartners()
 	return errors.Join(problems...)
@@ -79,7 +81,7 @@ func legacyChoices(all map[string]any) map[string]any {
 }
 
 // configMap returns the ConfigMap. A tunnel and security settings that only connect has chosen are in chosen.yaml alone: earlier
-// releases read values.yaml, and commit 335541a refuses values that it does not know. So is podIdentity, even if the user has set it:
+// releases read values.yaml, and commit 335541a refuses values that it does not know. So are permissions, even if the user has set them:
 // aef98fb5 drops such values, and the next upgrade would grant a permission that the user has withheld.
 func (s *stored) configMap() (*unstructured.Unstructured, error) {
 	addresses, callers := map[string]string{}, map[string][]string{}
@@ -96,10 +98,12 @@ func (s *stored) configMap() (*unstructured.Unstructured, error) {
 	if values.Tunnel.Has(choices) && reflect.DeepEqual(values.Tunnel.Get(choices), values.Tunnel.Get(all)) {
 		values.Tunnel.Delete(all)
 	}
-	if values.PodIdentity.IsSet(all) {
-		values.PodIdentity.Copy(choices, all)
+	for _, p := range permissions {
+		if p.IsSet(all) {
+			p.Copy(choices, all)
+		}
+		p.Delete(all)
 	}
-	values.PodIdentity.Delete(all)
 	data := map[string]any{"address": s.address, "version": s.cliVersion}
 	for name, part := range map[string]any{"values.yaml": all, "chosen.yaml": choices, "peers.yaml": addresses, "callers.yaml": callers} {
 		text, err := yaml.Marshal(part)

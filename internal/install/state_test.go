@@ -125,11 +125,13 @@ func testRollback(t *testing.T, r testcluster.Release) {
 	require.Equal(t, r.IsStrict(), strings.Contains(string(text), "isthmus-pod-identity"))
 
 	west.set(false, podIdentity)
+	west.set(false, "importServices")
 	require.NoError(t, west.saveState(t.Context()))
 	out, err = back()
 	require.NoError(t, err, out)
 	if r.HasTunnel() { // the oldest release has no chosen.yaml
 		require.Equal(t, false, storedIn(t, filepath.Join(dir, "west", "west", "isthmus.yaml")).values[podIdentity], "the next upgrade must not grant it")
+		require.Equal(t, false, storedIn(t, filepath.Join(dir, "west", "west", "isthmus.yaml")).values["importServices"])
 	}
 
 	west.releaseSecurity(west.values) // as in clusters that have opted in

@@ -40,6 +40,7 @@ var statusChecks = []func(*findings){
 	(*findings).checkVersions,
 	(*findings).checkManagedObjects,
 	(*findings).checkImports,
+	(*findings).checkImporters,
 	(*findings).checkGatewaySets,
 	(*findings).checkMissingGateways,
 	(*findings).checkTunnels,

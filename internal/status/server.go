@@ -202,7 +202,8 @@ func (h *handler) explanation(w http.ResponseWriter, r *http.Request) {
 			return
 		}
 	}
-	e, err := h.explain(question)
+	state := h.state()
+	e, err := state.explainWithImports(h.explain, question)
 	switch {
 	case errors.Is(err, answer.ErrUnknownService):
 		http.Error(w, err.Error(), http.StatusNotFound)
@@ -211,7 +212,6 @@ func (h *handler) explanation(w http.ResponseWriter, r *http.Request) {
 	case err != nil:
 		http.Error(w, err.Error(), http.StatusServiceUnavailable)
 	default:
-		state := h.state()
 		state.addLocalFindings(h.about.Cluster, e)
 		writeJSON(w, e)
 	}

@@ -72,6 +72,8 @@ type State struct {
 	Gaps func() []answer.Gap
 	// NoVirtualIP is how many services have no virtual IP because of import.maxVirtualIPs.
 	NoVirtualIP int
+	// Imports are the Services with isthmus.dev/import, by name.
+	Imports []answer.Import
 	// NoImports reports that the watcher may not create the ServiceImports that `mcs` asks for.
 	NoImports bool
 	// VirtualIPs says which clients of this cluster are sent to virtual IPs.

@@ -27,7 +27,7 @@ func (h *handler) topology(w http.ResponseWriter, r *http.Request) {
 	service, cluster := r.FormValue("service"), r.FormValue("cluster")
 	t := api.Topology{
 		Clusterset: h.about.Clusterset, Cluster: h.about.Cluster, Zone: h.about.Zone, Clusters: []api.Node{},
-		StepSeconds: rates.Step.Seconds(), Unasked: latest.unasked,
+		StepSeconds: rates.Step.Seconds(), Unasked: latest.unasked, Imports: state.importsOf(service),
 	}
 	local := discovery.FindCluster(*state.Table.Records(), t.Cluster)
 	for _, c := range state.Table.Clusters() {

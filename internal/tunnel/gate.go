@@ -9,6 +9,7 @@ import (
 
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/discovery/answer"
+	"github.com/isthmus-dns/isthmus/discovery/locality"
 	"github.com/isthmus-dns/isthmus/internal/access"
 	"github.com/isthmus-dns/isthmus/internal/tunnel/proxy"
 )
@@ -71,13 +72,17 @@ func (g gate) Revoked(c access.Client, to proxy.Target) string {
 		return ""
 	}
 	s := g.Table.Service(viewer.Cluster, discovery.Key(to.Service))
-	if s == nil || len(s.ClusterIPs) > 0 && !isConnectable(s.ClusterIPs[0]) {
+	if s == nil || isWithdrawn(s) {
 		return "the export was withdrawn"
 	}
 	if v := s.Policy(viewer.Cluster).Decide(c); !v.Admits() {
 		return v.Reason
 	}
 	return ""
+}
+
+func isWithdrawn(s *discovery.Service) bool {
+	return len(s.ClusterIPs) > 0 && !isConnectable(s.ClusterIPs[0])
 }
 
 // isConnectable is false for the address that the publisher gives to a withdrawn export while it withholds its removal.
@@ -92,13 +97,13 @@ func (g gate) Servers(cluster string, to proxy.Target) (all []proxy.Server, _ er
 	if findPort(s, to) == nil {
 		return nil, fmt.Errorf("it has no %s port %d", protocol(to), to.Port)
 	}
-	addrs, err := serverAddrs(s, to.Member)
+	addrs, err := serversOf(s, to)
 	if err != nil {
 		return nil, err
 	}
 	for _, a := range addrs {
-		if isConnectable(a) {
-			all = append(all, proxy.Server{Addr: netip.AddrPortFrom(a, to.Port), WantsClient: s.ProxyProtocol})
+		if isConnectable(a.Addr()) {
+			all = append(all, proxy.Server{Addr: a, WantsClient: s.ProxyProtocol})
 		}
 	}
 	if len(all) == 0 {
@@ -117,6 +122,33 @@ func checkMember(members Members, cluster string) error {
 	return nil
 }
 
+// serversOf returns where to connect for a port that the service has, in the order to try.
+func serversOf(s *discovery.Service, to proxy.Target) (all []netip.AddrPort, _ error) {
+	if s.Pods == nil || to.Member != "" || isWithdrawn(s) {
+		addrs, err := serverAddrs(s, to.Member)
+		for _, a := range addrs {
+			all = append(all, netip.AddrPortFrom(a, to.Port))
+		}
+		return all, err
+	}
+	// The ClusterIP may route back into the tunnel.
+	if all = s.Pods.At(slices.Index(s.Ports, *findPort(s, to))); len(all) == 0 {
+		return nil, errNoEndpoint
+	}
+	rand.Shuffle(len(all), func(i, j int) { all[i], all[j] = all[j], all[i] })
+	if s.ClientAffinity {
+		draw := locality.DrawFor(locality.ClientHash(to.Client.Addr()))
+		for i, at := range all {
+			if draw.Better(locality.ClientHash(at.Addr()), 1) {
+				all[0], all[i] = at, all[0]
+			}
+		}
+	}
+	return all, nil
+}
+
+var errNoEndpoint = errors.New("none of its endpoints is ready")
+
 // clusterIPTries is how often a ClusterIP is tried at most. kube-proxy picks an endpoint for each attempt.
 const clusterIPTries = 3
 
@@ -131,7 +163,7 @@ func serverAddrs(s *discovery.Service, member string) (addrs []netip.Addr, _ err
 		}
 	}
 	if addrs = s.ServingEndpoints(); len(addrs) == 0 {
-		return nil, errors.New("none of its endpoints is ready")
+		return nil, errNoEndpoint
 	}
 	rand.Shuffle(len(addrs), func(i, j int) { addrs[i], addrs[j] = addrs[j], addrs[i] })
 	return addrs, nil

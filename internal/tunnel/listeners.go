@@ -143,6 +143,9 @@ func listenAddr(p discovery.VirtualPort, virtualIPs []netip.Addr) (string, bool)
 // parseTarget is the inverse of keyOf.
 func parseTarget(key discovery.Key) proxy.Target {
 	host, cluster, service := answer.SplitKey(key)
+	if cluster == answer.AllClusters {
+		return proxy.Target{Service: string(service), WithLocal: true}
+	}
 	return proxy.Target{Member: host, Cluster: cluster, Service: string(service)}
 }
 

@@ -32,8 +32,7 @@ func NewRouter(source answer.Source, decider *answer.Decider) proxy.Router {
 
 // Route implements proxy.Router.
 func (r router) Route(to proxy.Target, client netip.Addr) (peers []proxy.Peer) {
-	key := keyOf(to)
-	e := withPort(r.decider.Behind(key), to)
+	e := withPort(r.decider.Behind(keyOf(to)), to)
 	if e == nil {
 		return nil
 	}
@@ -48,7 +47,7 @@ func (r router) Route(to proxy.Target, client netip.Addr) (peers []proxy.Peer) {
 			break
 		}
 		peers = append(peers, r.candidatePeers(d, i, to)...)
-		e = &discovery.Entry{Key: key, Candidates: slices.Delete(slices.Clone(e.Candidates), i, i+1)}
+		e = &discovery.Entry{Key: e.Key, Candidates: slices.Delete(slices.Clone(e.Candidates), i, i+1)}
 	}
 	local := r.localFallback(to, peers)
 	if i := slices.IndexFunc(peers, func(p proxy.Peer) bool { return r.isDrained(p.Cluster, to) }); i >= 0 && local != nil && !r.isDrained(local[0].Cluster, to) {
@@ -63,14 +62,14 @@ func withPort(e *discovery.Entry, to proxy.Target) *discovery.Entry {
 		return nil
 	}
 	if left := slices.DeleteFunc(slices.Clone(e.Candidates), func(c discovery.Candidate) bool { return findPort(c.Service, to) == nil }); len(left) < len(e.Candidates) {
-		return &discovery.Entry{Key: keyOf(to), Candidates: left}
+		return &discovery.Entry{Key: e.Key, Candidates: left}
 	}
 	return e
 }
 
 // selected returns the clusters that have a share of a target's new connections. DNS sends clients to the local one directly.
 func (r router) selected(to proxy.Target) (clusters []string) {
-	e := withPort(r.Table.Lookup(keyOf(to)), to)
+	e := withPort(r.Table.Lookup(discovery.Key(to.Service)), to)
 	if to.Cluster != "" || e == nil || len(e.Candidates) == 0 {
 		return nil
 	}
@@ -104,6 +103,8 @@ func keyOf(to proxy.Target) discovery.Key {
 	switch {
 	case to.Member != "":
 		return answer.MemberKey(to.Member, to.Cluster, discovery.Key(to.Service))
+	case to.WithLocal:
+		return answer.ClusterKey(answer.AllClusters, discovery.Key(to.Service))
 	case to.Cluster != "":
 		return answer.ClusterKey(to.Cluster, discovery.Key(to.Service))
 	}
@@ -131,8 +132,6 @@ func (r router) isSilent(cluster string, lastSeen time.Time) bool {
 	return time.Since(lastSeen) >= outageAfter
 }
 
-var failedCheckReasons = []locality.Reason{locality.ReasonDown, locality.ReasonDownSilent, locality.ReasonPanic, locality.ReasonLastResort}
-
 // health rates a target by its best cluster. One that fails its health checks and is silent does not count.
 func (r router) health(to proxy.Target, lastSeen func(cluster string) time.Time) health {
 	e := r.decider.Behind(keyOf(to))
@@ -145,8 +144,7 @@ func (r router) health(to proxy.Target, lastSeen func(cluster string) time.Time)
 	}
 	best := unavailable
 	for i, c := range e.Candidates {
-		failsChecks := slices.Contains(failedCheckReasons, d.All.Verdicts[i].Reason)
-		unreachable := failsChecks && r.isSilent(c.Cluster, lastSeen(c.Cluster))
+		unreachable := d.All.Verdicts[i].Reason.FailsChecks() && r.isSilent(c.Cluster, lastSeen(c.Cluster))
 		switch {
 		case unreachable || c.Service.Ready() == 0 || findPort(c.Service, to) == nil:
 		case c.Service.Serving() > 0:

@@ -18,6 +18,7 @@ import (
 	"github.com/isthmus-dns/isthmus/discovery/locality"
 	"github.com/isthmus-dns/isthmus/gossip"
 	"github.com/isthmus-dns/isthmus/internal/config"
+	"github.com/isthmus-dns/isthmus/internal/failover"
 	"github.com/isthmus-dns/isthmus/internal/finding"
 	"github.com/isthmus-dns/isthmus/internal/status"
 	"github.com/isthmus-dns/isthmus/internal/status/api"
@@ -32,7 +33,7 @@ func (w *Watcher) state() status.State {
 		Ready: w.replica.Ready(), HeldBy: w.replica.HeldBy(), Waiting: w.replica.Waiting(), Heard: w.replica.Heard, Silent: w.explainer.Silent, Delays: w.replica.Delays(),
 		Checks: w.gateways.prober.Snapshot(), Seeds: w.pool.Findings(), Replica: w.replica.Findings(),
 		Outdated: w.outdated(), Troubles: problems, Notes: notes, Conflicts: *w.conflicts.Load(), RoutedBy: w.view.ruleSource, Gaps: w.explainer.Gaps, NoVirtualIP: w.virtual.last().Missing, NoImports: w.virtual.last().Refused, VirtualIPs: c.Import.VirtualIPs, Exposes: c.Expose.Type != config.ExposeNone, MayExpose: w.client != nil,
-		DNS: w.dns.Findings(), Refused: w.transport.Findings(), Tunnels: w.virtual.tunnels(),
+		DNS: w.dns.Findings(), Refused: w.transport.Findings(), Tunnels: w.virtual.tunnels(), Imports: w.virtual.imports.Statuses(),
 		TakenPorts: ptr.Deref(w.virtual.taken.Load(), nil), Pods: w.pods.State(), KeepIdentities: w.pods.KeepFor(), Reached: w.replica.Reached(), Unreachable: w.replica.Unreachable(),
 		RequireTunnel: w.config.Security.RequireTunnel, NetworkListed: c.Import.Accepted().Networks[c.Network] != nil,
 		Config: api.Config{
@@ -93,7 +94,7 @@ func (s *firstSeen) update(names []string) map[string]time.Time {
 // outdated returns the services whose managed objects differ from the desired state. While another watcher leads,
 // existing virtual IPs are left to it: the two may see different gateway health.
 func (w *Watcher) outdated() []kube.Outdated {
-	all := w.source.Outdated()
+	all := slices.DeleteFunc(w.source.Outdated(), func(o kube.Outdated) bool { return o.Setting == failover.Setting }) // State.Imports has those
 	if at, heard := w.replica.Heard(w.config.Cluster); w.publisher.Publishes() || !heard || time.Since(at) > locality.SilentAfter {
 		return all
 	}

@@ -17,6 +17,7 @@ import (
 	"github.com/isthmus-dns/isthmus/discovery/manifest"
 	"github.com/isthmus-dns/isthmus/gossip/replica"
 	"github.com/isthmus-dns/isthmus/internal/config"
+	"github.com/isthmus-dns/isthmus/internal/failover"
 	"github.com/isthmus-dns/isthmus/internal/finding"
 	"github.com/isthmus-dns/isthmus/internal/state"
 	"github.com/isthmus-dns/isthmus/internal/status/clusterdns"
@@ -115,6 +116,8 @@ func (w *Watcher) newKubernetes(config kube.Config) (source, error) {
 		return nil, err
 	}
 	w.client, w.virtual.namespace, w.virtual.local = clients.Kubernetes, namespace, local
+	w.virtual.imports = failover.Controller{Source: local, Cluster: w.config.Cluster, Table: w.table, Decider: w.explainer}
+	w.metrics.MustRegister(&w.virtual.imports)
 	if c.Kubeconfig == "" { // it runs in a Pod of this cluster
 		zones := c.Zones
 		if len(zones) == 0 {

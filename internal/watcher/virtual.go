@@ -19,6 +19,7 @@ import (
 	"github.com/isthmus-dns/isthmus/discovery/virtual"
 	"github.com/isthmus-dns/isthmus/gossip/replica"
 	"github.com/isthmus-dns/isthmus/internal/config"
+	"github.com/isthmus-dns/isthmus/internal/failover"
 	"github.com/isthmus-dns/isthmus/internal/tunnel"
 )
 
@@ -54,8 +55,9 @@ type virtualIPs struct {
 	replica   *replica.Replica
 	decider   *answer.Decider
 	live      *atomic.Pointer[config.Config]
-	local     objects         // nil without an API server: then only the tunnel of this machine has virtual IPs, on loopback
-	tunnel    *tunnel.Process // nil if it is not in this process
+	local     objects             // nil without an API server: then only the tunnel of this machine has virtual IPs, on loopback
+	imports   failover.Controller // it has no Source without an API server
+	tunnel    *tunnel.Process     // nil if it is not in this process
 
 	// Changed by run only.
 	now   atomic.Pointer[virtual.IPs]
@@ -106,6 +108,9 @@ func (v *virtualIPs) reconcile() {
 		world.Reserved = v.local.Slices(discovery.MakeKey(v.namespace, virtual.Reservations))
 		if c.MCS {
 			world.Namespace = v.local.Namespace
+		}
+		if v.imports.Source != nil {
+			world.Imported = v.imports.Update(failover.Options{Cilium: c.Import.Cilium, ExternalServices: c.Import.ExternalServices}, before, world.Tunnel)
 		}
 		now = before.Next(world)
 		ports = now.Ports
@@ -184,7 +189,7 @@ func (v *virtualIPs) last() virtual.IPs {
 	return ptr.Deref(v.now.Load(), virtual.IPs{})
 }
 
-// makers returns those of virtual IPs: one for the watcher's namespace, and one for the services' own.
+// makers returns those of virtual IPs: one for the watcher's namespace, and one for the services' own. A third is for imports.
 func (v *virtualIPs) makers() map[string]kube.Maker {
 	maker := func(standard bool) kube.Maker {
 		return func(service discovery.Key) (wanted []kube.Object, known bool) {
@@ -199,5 +204,5 @@ func (v *virtualIPs) makers() map[string]kube.Maker {
 			return wanted, known
 		}
 	}
-	return map[string]kube.Maker{virtualSetting: maker(false), mcsSetting: maker(true)}
+	return map[string]kube.Maker{virtualSetting: maker(false), mcsSetting: maker(true), failover.Setting: v.imports.Slices}
 }

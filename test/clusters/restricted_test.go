@@ -49,7 +49,7 @@ func testRestricted(t *testing.T, f *fleet) {
 				}
 			}
 		}
-		require.ElementsMatch(t, []string{"isthmus-watcher is isthmus-watcher", "isthmus-watcher is isthmus-pod-identity"}, roles)
+		require.ElementsMatch(t, []string{"isthmus-watcher is isthmus-watcher", "isthmus-watcher is isthmus-pod-identity", "isthmus-watcher is isthmus-import"}, roles)
 	}
 }
 

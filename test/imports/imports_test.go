@@ -78,7 +78,7 @@ var layers = []string{
 	"internal/watcher internal/agent internal/install internal/clusters internal/demo",
 	"internal/config internal/pki internal/status internal/tunnel gossip/tunnel plugin deploy",
 	"gossip",
-	"discovery/answer discovery/export discovery/kube discovery/manifest discovery/probe discovery/virtual",
+	"discovery/answer discovery/export discovery/kube discovery/manifest discovery/probe discovery/virtual internal/failover",
 	"internal/route discovery/locality",
 	"discovery internal/ledger",
 	"internal/access internal/backoff internal/dial internal/finding internal/httpserver internal/state internal/lifecycle internal/wake internal/pods " +

@@ -10,6 +10,7 @@ image: {repository: registry.example.com/isthmus, tag: v0.1.0}
 # `helm install` turns these on in a new installation. Argo CD and `helm template` need them here.
 tunnel: {enabled: true}
 podIdentity: true
+importServices: true
 security: {requireTunnel: true, isolateNamespaces: true, checkLocalClients: true, closeDenied: true}
 namespace: {create: true}
 

@@ -6,6 +6,7 @@ resources: [../../base]
 components:
   - ../../components/tunnel # goes with expose: tunnel in watcher.yaml
   - ../../components/pod-identity # identifies clients by namespace and service account
+  - ../../components/import # fails over ordinary Service names
 configMapGenerator:
   - name: isthmus-watcher-config
     namespace: isthmus

@@ -53,7 +53,8 @@ const (
 	CheckLocalClients  Key[bool]           = "security.checkLocalClients"
 	CloseDenied        Key[bool]           = "security.closeDenied"
 	DefaultClients     Key[string]         = "security.defaultClients"
-	PodIdentity        Key[bool]           = "podIdentity" // lets watchers read Pods
+	PodIdentity        Key[bool]           = "podIdentity"    // lets watchers read Pods
+	ImportServices     Key[bool]           = "importServices" // lets them write EndpointSlices
 	Import             Key[map[string]any] = "import"
 	ImportRules        Key[[]any]          = "import.rules"
 	AgentZones         Key[[]string]       = "agent.zones"

@@ -5,6 +5,7 @@ import (
 	"net/netip"
 	"time"
 
+	"github.com/isthmus-dns/isthmus/discovery/answer"
 	"github.com/isthmus-dns/isthmus/internal/finding"
 	"github.com/isthmus-dns/isthmus/internal/status/rates"
 	"github.com/isthmus-dns/isthmus/internal/tunnel"
@@ -255,6 +256,8 @@ type Topology struct {
 	Busiest     []ServiceRates       `json:"busiest,omitempty"`
 	Clients     []accesslog.UsageRow `json:"clients,omitempty"` // the most recent ones
 	Unasked     map[string]string    `json:"unasked,omitempty"` // as in Calls
+	// Imports are the local Services that import the requested service, or else those that their own Pods do not serve.
+	Imports []answer.Import `json:"imports,omitempty"`
 }
 
 // Node is a cluster as the local one sees it. Its traffic is limited to the requested service.

@@ -82,7 +82,7 @@ function View({ topology: t, resolver, trigger, view, change }) {
     ${Object.entries(t.unasked ?? {}).map(([pod, why]) => html`<p role="alert" class="error">The traffic of the tunnel Pod ${pod} is missing: ${why}</p>`)}
     <${Totals} topology=${t} />
     ${view.cluster && html`<${ClusterFacts} cluster=${selected} />`}
-    <${TopologyMap} key=${view.service ?? ""} clusters=${clusters} local=${clusters.find((c) => c.name === t.cluster)} view=${view} />
+    <${TopologyMap} key=${view.service ?? ""} clusters=${clusters} local=${clusters.find((c) => c.name === t.cluster)} imports=${t.imports} view=${view} />
     <div class="columns">
       ${view.service ? html`
         <${Shares} routes=${routes} error=${explained.error} problems=${explanation?.problems ?? []} clusters=${clusters} local=${t.cluster} view=${view} change=${change} />

@@ -137,7 +137,13 @@ function Edges({ canvas }) {
   return html`<svg class="edges" aria-hidden="true">${edges.map((e) => html`<g class=${e.edge} style=${e.style}><path d=${e.d} /><path class="dots" d=${e.d} /></g>`)}</svg>`;
 }
 
-export function TopologyMap({ clusters, local, view }) {
+const importTones = { local: "good", shared: "good", remote: "warn", unavailable: "bad" };
+
+const Import = ({ name, service, state, text, problem }) => html`<p class="import">
+  <${Badge} tone=${importTones[state]}>${state}<//> Service <a href=${linkTo({ service: service ?? name })}>${name}</a> is ${text}.
+  ${problem && html` <span class="error">${problem}</span>`}</p>`;
+
+export function TopologyMap({ clusters, local, imports = [], view }) {
   const canvas = useRef(), focus = useRef();
   const [search, setSearch] = useState(""), [toggled, setToggled] = useState({}), [shown, show] = useState(pageSize);
   useLayoutEffect(() => { // expanding replaces a region's button
@@ -167,6 +173,7 @@ export function TopologyMap({ clusters, local, view }) {
       </div>
       <${Edges} canvas=${canvas} />
     </div>
+    ${imports.map((i) => html`<${Import} key=${i.name} ...${i} />`)}
     <p class="note">As ${local.name} sees it. Rates cover its own tunnel: → from its clients, ← to its services. Traffic between other clusters,
       within ${local.name}, and from Pods straight to a gateway is not visible here.</p>
   </section>`;

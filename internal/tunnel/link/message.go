@@ -25,7 +25,9 @@ type Target struct {
 	Member  string // host name of one member, "" for any
 	Port    uint16
 	UDP     bool
-	Client  netip.AddrPort // as its cluster saw it; zero if unknown
+	// WithLocal makes the local cluster a candidate like any other, instead of the last resort. It is not sent.
+	WithLocal bool
+	Client    netip.AddrPort // as its cluster saw it; zero if unknown
 }
 
 func (t Target) String() string {

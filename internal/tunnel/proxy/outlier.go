@@ -59,7 +59,7 @@ const (
 )
 
 func portOf(to Target) Target {
-	return Target{Service: to.Service, Member: to.Member, Cluster: to.Cluster, Port: to.Port, UDP: to.UDP}
+	return Target{Service: to.Service, Member: to.Member, Cluster: to.Cluster, Port: to.Port, UDP: to.UDP, WithLocal: to.WithLocal}
 }
 
 // isEjected reports whether a connection should avoid a cluster.

@@ -26,6 +26,9 @@ func heldRecord(published, wanted []byte) []byte {
 	if wanted != nil {
 		held.Clients, held.ClientRules, held.CheckLocal, held.Audit = want.Clients, want.ClientRules, want.CheckLocal, want.Audit
 	}
+	if was.Pods != nil || want.Pods != nil { // other Pods may get their addresses
+		held.Pods = &wire.ServicePods{}
+	}
 	removed := func(p *wire.Port) bool {
 		return !slices.ContainsFunc(want.Ports, func(o *wire.Port) bool { return o.Port == p.Port && o.Protocol == p.Protocol })
 	}

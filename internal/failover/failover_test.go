@@ -1,0 +1,324 @@
+package failover_test
+
+import (
+	"log/slog"
+	"net/netip"
+	"slices"
+	"strings"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/require"
+	corev1 "k8s.io/api/core/v1"
+	discoveryv1 "k8s.io/api/discovery/v1"
+	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+
+	"github.com/isthmus-dns/isthmus/discovery"
+	"github.com/isthmus-dns/isthmus/discovery/answer"
+	"github.com/isthmus-dns/isthmus/discovery/export"
+	"github.com/isthmus-dns/isthmus/discovery/kube"
+	"github.com/isthmus-dns/isthmus/discovery/virtual"
+	"github.com/isthmus-dns/isthmus/internal/failover"
+)
+
+// west is a cluster with one Service, whose objects are written at once. East exports orders.
+type west struct {
+	*failover.Controller
+	world   virtual.World
+	ips     virtual.IPs
+	options failover.Options
+	svc     *corev1.Service
+	own     *discoveryv1.EndpointSlice
+	added   []*discoveryv1.EndpointSlice
+	events  []string
+}
+
+func (w *west) Importers() []*corev1.Service { return []*corev1.Service{w.svc} }
+func (w *west) Outdated() []kube.Outdated    { return nil }
+func (w *west) LookAtAll()                   { w.LookAt(discovery.MakeKey("shop", w.svc.Name)) }
+
+func (w *west) Slices(discovery.Key) []*discoveryv1.EndpointSlice {
+	return append(slices.Clip(w.added), w.own)
+}
+
+func (w *west) Event(_ discovery.Key, _, reason, _ string) bool {
+	w.events = append(w.events, reason)
+	return true
+}
+
+func (w *west) LookAt(key discovery.Key) {
+	if objects, known := w.Controller.Slices(key); known {
+		w.added = nil
+		for _, o := range objects {
+			w.added = append(w.added, o.(*discoveryv1.EndpointSlice))
+		}
+	}
+}
+
+func sliceOf(family discoveryv1.AddressType, addrs ...string) *discoveryv1.EndpointSlice {
+	s := &discoveryv1.EndpointSlice{AddressType: family}
+	for _, a := range addrs {
+		s.Endpoints = append(s.Endpoints, discoveryv1.Endpoint{Addresses: []string{a}})
+	}
+	return s
+}
+
+func inWest(t *testing.T, value string, test func(*testing.T, *west)) {
+	synctest.Test(t, func(t *testing.T) {
+		w := &west{own: sliceOf("IPv4"), svc: &corev1.Service{
+			ObjectMeta: metav1.ObjectMeta{Namespace: "shop", Name: "orders", Annotations: map[string]string{export.AnnotationImport: value}},
+			Spec: corev1.ServiceSpec{
+				Selector: map[string]string{"app": "orders"}, IPFamilies: []corev1.IPFamily{"IPv4", "IPv6"},
+				Ports: []corev1.ServicePort{{Name: "web", Protocol: "TCP", Port: 80}, {Name: "dns", Protocol: "UDP", Port: 5353}},
+			},
+		}}
+		w.world = virtual.World{
+			Viewer: &discovery.Viewer{Cluster: "west"}, Limit: 10, Gateways: &discovery.GatewayStates{},
+			Tunnel: []*discoveryv1.EndpointSlice{sliceOf("IPv4", "10.1.0.9"), sliceOf("IPv6", "fd00::9")},
+		}
+		w.restart()
+		w.export("east", "shop", "orders", 1)
+		w.Table.SetLoaded()
+		test(t, w)
+	})
+}
+
+// restart replaces the watcher with one that has no table yet.
+func (w *west) restart() {
+	w.world.Table, w.ips = discovery.NewTable(), virtual.IPs{}
+	w.world.Decider = answer.New(answer.Source{
+		Table: w.world.Table, Viewer: func() *discovery.Viewer { return w.world.Viewer }, Gateways: func() *discovery.GatewayStates { return w.world.Gateways },
+		Heard: func(string) (time.Time, bool) { return time.Now(), true },
+	}, slog.New(slog.DiscardHandler))
+	w.Controller = &failover.Controller{Source: w, Cluster: "west", Table: w.world.Table, Decider: w.world.Decider}
+}
+
+var gateways = []discovery.Gateway{{Kind: discovery.GatewayLoadBalancer, Addresses: []netip.Addr{netip.MustParseAddr("192.0.2.1")}, Port: 7947}}
+
+func (w *west) export(cluster, namespace, name string, ready uint32, edits ...func(*discovery.Service)) {
+	s := &discovery.Service{
+		Namespace: namespace, Name: name, Kind: discovery.KindClusterIP, Tunnel: true, ClusterIPs: []netip.Addr{netip.MustParseAddr("10.96.0.1")},
+		Ports:  []discovery.Port{{Name: "http", Protocol: discovery.TCP, Port: 80}, {Name: "dns", Protocol: discovery.UDP, Port: 53}},
+		Counts: []discovery.ZoneCount{{Ready: ready, Total: 1}},
+	}
+	for _, edit := range edits {
+		edit(s)
+	}
+	w.Table.Apply(cluster, discovery.Update{Cluster: &discovery.Cluster{Name: cluster, Tunnel: gateways}, Services: []*discovery.Service{s}}, discovery.Version{Epoch: 1})
+}
+
+func throughGateway(s *discovery.Service) { s.Tunnel, s.Gateways = false, slices.Clone(gateways) }
+
+// step is one pass of the watcher.
+func (w *west) step() {
+	time.Sleep(time.Second / 2)
+	w.world.Now, w.world.Imported = time.Now(), w.Update(w.options, w.ips, w.world.Tunnel)
+	if w.ips = w.ips.Next(w.world); w.ips.Known() {
+		w.world.Gateways, w.world.Existing = &discovery.GatewayStates{Virtual: w.ips.Usable, Ports: w.ips.Ports}, map[discovery.Key]virtual.Existing{}
+		for key := range w.ips.Ports {
+			w.world.Existing[key] = virtual.Existing{Addresses: []string{"10.96.1.1"}}
+		}
+	}
+}
+
+// settle returns the ready endpoints after ten seconds.
+func (w *west) settle() string {
+	for range 20 {
+		w.step()
+	}
+	return w.ready()
+}
+
+func (w *west) ready() string {
+	var all []string
+	for _, s := range w.added {
+		for _, e := range s.Endpoints {
+			if *e.Conditions.Ready || *e.Conditions.Serving {
+				all = append(all, e.Addresses...)
+			}
+		}
+	}
+	return strings.Join(all, " ")
+}
+
+func (w *west) setPods(addrs ...string) {
+	w.own = sliceOf("IPv4", addrs...)
+	w.LookAtAll()
+}
+
+const tunnel = "10.1.0.9 fd00::9"
+
+func TestFailoverAndBack(t *testing.T) {
+	inWest(t, "true", func(t *testing.T, w *west) {
+		w.setPods("10.1.0.1")
+		w.settle()
+		require.Equal(t, "orders-isthmus-ipv6", w.added[1].Name)
+		require.Empty(t, w.added[0].Endpoints)
+
+		w.setPods()
+		require.Equal(t, tunnel, w.ready(), "without waiting for a pass")
+		listeners := w.ips.Ports["orders.shop"]
+		require.EqualValues(t, listeners[1].At, *w.added[0].Ports[0].Port, "by number")
+		require.EqualValues(t, listeners[0].At, *w.added[0].Ports[1].Port, "by name")
+		w.settle()
+		w.export("east", "shop", "orders", 0)
+		require.Empty(t, w.settle())
+		w.export("east", "shop", "orders", 1)
+		require.Equal(t, tunnel, w.settle())
+
+		w.setPods("10.1.0.1")
+		require.Empty(t, w.settle())
+		require.True(t, *w.added[0].Endpoints[0].Conditions.Terminating)
+		time.Sleep(5 * time.Minute)
+		w.step()
+		require.Empty(t, w.added[0].Endpoints)
+		require.Equal(t, []string{"Imported", "FailedOver", "ImportUnavailable", "FailedOver", "FailedBack"}, w.events)
+
+		w.svc.Annotations = nil
+		w.step()
+		require.Empty(t, w.added)
+		require.Empty(t, w.Statuses())
+	})
+}
+
+func TestForms(t *testing.T) {
+	for value, want := range map[string]string{"orders": "west", "east.orders": "east", " West.Orders\n": "west", "plain": "east"} {
+		inWest(t, value, func(t *testing.T, w *west) {
+			w.export("west", "shop", "orders", 1)
+			w.export("east", "shop", "plain", 1, throughGateway)
+			w.svc.Name, w.svc.Spec.Selector = "canary", nil
+			require.Equal(t, tunnel, w.settle(), value)
+			require.Equal(t, []string{want}, w.Statuses()[0].Clusters, value)
+			require.Equal(t, []string{"Imported"}, w.events, value)
+		})
+	}
+}
+
+func TestStandbyIsAnnounced(t *testing.T) {
+	inWest(t, "true", func(t *testing.T, w *west) {
+		w.setPods("10.1.0.1")
+		w.settle()
+		w.export("east", "shop", "orders", 0)
+		w.settle()
+		require.Equal(t, []string{"Imported", "Imported"}, w.events)
+	})
+}
+
+func TestFailoverOutlivesItsVirtualIP(t *testing.T) {
+	inWest(t, "true", func(t *testing.T, w *west) {
+		w.settle()
+		for range 20 {
+			w.world.Existing = nil
+			w.step()
+			require.Equal(t, tunnel, w.ready())
+		}
+		require.Contains(t, w.Statuses()[0].Problem, "no virtual IP")
+	})
+}
+
+func TestCilium(t *testing.T) {
+	inWest(t, "", func(t *testing.T, w *west) {
+		w.setPods("10.1.0.1", "10.1.0.2", "10.1.0.3")
+		w.svc.Annotations = map[string]string{export.AnnotationCiliumGlobal: "true"}
+		require.Empty(t, w.settle())
+		w.options.Cilium = true
+		require.Equal(t, tunnel, w.settle())
+		require.InDelta(t, 0.25, w.Statuses()[0].TunnelShare, 0.001)
+		w.svc.Annotations[export.AnnotationCiliumAffinity] = "local"
+		require.Empty(t, w.settle())
+		w.setPods()
+		require.Equal(t, tunnel, w.settle())
+		w.svc.Annotations[export.AnnotationImport] = "false"
+		require.Empty(t, w.settle())
+	})
+}
+
+func TestInvalidValueChangesNothing(t *testing.T) {
+	for value, near := range map[string]string{"ture": "true", "yes": "true", "": "true", "allways": "always", "est.orders": "east.orders", "east/orders": "east.orders"} {
+		inWest(t, "true", func(t *testing.T, w *west) {
+			w.settle()
+			before := w.added
+			w.svc.Annotations[export.AnnotationImport] = value
+			require.Equal(t, tunnel, w.settle())
+			require.Equal(t, before, w.added)
+			require.Contains(t, w.Statuses()[0].Problem, `did you mean "`+near+`"?`)
+		})
+	}
+}
+
+func TestChangedTargetIsMakeBeforeBreak(t *testing.T) {
+	inWest(t, "east.orders", func(t *testing.T, w *west) {
+		w.export("north", "shop", "orders", 1)
+		w.settle()
+		w.svc.Annotations[export.AnnotationImport] = "north.orders"
+		for range 20 {
+			w.step()
+			require.Equal(t, tunnel, w.ready())
+		}
+		require.Equal(t, []string{"north"}, w.Statuses()[0].Clusters)
+		require.NotContains(t, w.ips.Ports, discovery.Key("east.orders.shop"))
+	})
+}
+
+func TestImportStaysInItsNamespace(t *testing.T) {
+	for _, value := range []string{"ledger", "ledger.bank", "east.ledger.bank", "bank/ledger", "-.ledger.bank", ".ledger.bank"} {
+		inWest(t, value, func(t *testing.T, w *west) {
+			w.export("east", "bank", "ledger", 1)
+			w.settle()
+			require.Empty(t, w.added, value)
+			require.Contains(t, w.Statuses()[0].Problem, "in namespace shop")
+		})
+	}
+}
+
+func TestImportRefusals(t *testing.T) {
+	for remedy, edit := range map[string]func(*west){
+		"headless":                func(w *west) { w.svc.Spec.ClusterIP = "None" },
+		"internalTrafficPolicy":   func(w *west) { w.svc.Spec.InternalTrafficPolicy = new(corev1.ServiceInternalTrafficPolicyLocal) },
+		"NEGs":                    func(w *west) { w.svc.Annotations["cloud.google.com/neg-status"] = "{}" },
+		"import.externalServices": func(w *west) { w.svc.Spec.Type = corev1.ServiceTypeNodePort },
+		"external IPs":            func(w *west) { w.svc.Spec.ExternalIPs = []string{"192.0.2.9"} },
+		"could loop":              func(w *west) { w.export("west", "shop", "orders", 0, throughGateway) },
+		"no Pod of the tunnel":    func(w *west) { w.world.Tunnel = []*discoveryv1.EndpointSlice{sliceOf("IPv4")} },
+		"tunnel in both clusters": func(w *west) { // a tenant has chosen the gateway's address
+			w.export("east", "shop", "orders", 1, throughGateway, func(s *discovery.Service) { s.Gateways[0].Kind = discovery.GatewayStatic })
+		},
+		"enable the tunnel": func(w *west) { w.world.Tunnel = nil },
+	} {
+		inWest(t, "true", func(t *testing.T, w *west) {
+			w.svc.Annotations["cloud.google.com/neg"] = `{"ingress": true}`
+			require.Equal(t, tunnel, w.settle())
+			edit(w)
+			require.Empty(t, w.settle(), remedy)
+			require.Contains(t, w.Statuses()[0].Problem, remedy)
+			require.Equal(t, "ImportProblem", w.events[len(w.events)-1])
+		})
+	}
+	inWest(t, "true", func(t *testing.T, w *west) {
+		w.svc.Spec.Type, w.options.ExternalServices = corev1.ServiceTypeLoadBalancer, []string{"shop/*"}
+		require.Equal(t, tunnel, w.settle())
+	})
+}
+
+func TestImportWaitsUntilTheExportListsItsPods(t *testing.T) {
+	inWest(t, "true", func(t *testing.T, w *west) {
+		w.export("west", "shop", "orders", 0)
+		require.Empty(t, w.settle())
+		w.export("west", "shop", "orders", 0, func(s *discovery.Service) { s.Pods = &discovery.Pods{} })
+		require.Equal(t, tunnel, w.settle())
+	})
+}
+
+func TestWatcherWithoutTableKeepsTheFailover(t *testing.T) {
+	inWest(t, "true", func(t *testing.T, w *west) {
+		w.settle()
+		ports := w.added[0].Ports
+		w.restart()
+		w.world.Tunnel[0] = sliceOf("IPv4", "10.1.0.10")
+		require.Equal(t, "10.1.0.10 fd00::9", w.settle())
+		require.Equal(t, ports, w.added[0].Ports)
+		w.setPods("10.1.0.1")
+		require.Empty(t, w.ready())
+	})
+}
