@@ -59,6 +59,13 @@ func TestPrivatePath(t *testing.T) {
 			require.Equal(t, before, state(), "the same values and Pods")
 		})
 	}
+	t.Run("OrdinaryName", func(t *testing.T) {
+		for c, name := range map[*cluster]string{hub: "web", shop: "web-west"} {
+			c.apply(t, `{apiVersion: v1, kind: Service, metadata: {name: `+name+`, namespace: demo, annotations: {isthmus.dev/import: "true"}}, spec: {ports: [{port: 80}]}}`)
+		}
+		hub.awaitCurl(t, "http://web", "Name: east")
+		shop.awaitCurl(t, "http://web-west", "Name: west")
+	})
 	t.Run("WorkingRollout", func(t *testing.T) {
 		o.run(t, "connect --context east"+values("watcher: {podAnnotations: {restarted: once}}"))
 		require.NotEqual(t, before, state())

@@ -4,6 +4,8 @@
 //	gateway DOMAIN    an HTTP gateway on port 8080, as an Ingress controller is one: a
 //	                  request for SERVICE.NAMESPACE.ZONE goes to SERVICE.NAMESPACE.DOMAIN
 //	ask NAME|URL...   queries the names and requests the URLs continuously, and prints the results
+//	load URL...       opens 50 connections a second, and prints each result
+//	udp ADDRESS       sends a datagram, and prints the reply
 //	call CLUSTER ADDRESS SERVICE DIRECTORY
 //	                  connects to a service through a cluster's tunnel, with the certificate in a directory
 package main
@@ -33,13 +35,22 @@ func main() {
 		log.Fatal(http.ListenAndServe(":8080", gateway(args[0])))
 	case os.Args[1] == "ask" && len(args) > 0:
 		log.Fatal(runProbes(args))
+	case os.Args[1] == "load" && len(args) > 0:
+		runLoad(args)
+	case os.Args[1] == "udp" && len(args) == 1:
+		if err := sendDatagram(args[0]); err != nil {
+			log.Fatal(err)
+		}
 	default:
-		log.Fatal("usage: pod [echo] | gateway DOMAIN | call CLUSTER ADDRESS SERVICE DIRECTORY | ask NAME|URL...")
+		log.Fatal("usage: pod [echo] | gateway DOMAIN | call CLUSTER ADDRESS SERVICE DIRECTORY | load URL... | udp ADDRESS | ask NAME|URL...")
 	}
 }
 
 // echo responds with the server's identity, like traefik/whoami, and with the path that the request took.
 func echo(w http.ResponseWriter, r *http.Request) {
+	if r.URL.Path == "/crash" {
+		os.Exit(1)
+	}
 	fmt.Fprintf(w, "Name: %s\nGateway: %q\n", os.Getenv("CLUSTER"), r.Header.Get(passed))
 }
 
