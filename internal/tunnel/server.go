@@ -94,7 +94,7 @@ func Open(o Options) (*Server, error) {
 	s.metrics.MustRegister(s.identity.Gauges()...)
 	s.process, err = New(Config{
 		Identity: s.identity, Source: source, Decider: s.decider, Members: s.subscriber, Port: port, Watchers: o.Watchers, Siblings: o.Siblings, Proxy: o.Proxy,
-		Handover: handover, Grace: o.Grace, Limits: o.Limits, Pods: localPods, PodAddrs: podAddrs(), AccessLog: o.AccessLog, Logger: o.Logger, Registerer: s.metrics,
+		Handover: handover, ExtendHandover: o.Grace / 2, Grace: o.Grace, Limits: o.Limits, Pods: localPods, PodAddrs: podAddrs(), AccessLog: o.AccessLog, Logger: o.Logger, Registerer: s.metrics,
 	})
 	return s, err
 }

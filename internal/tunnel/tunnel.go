@@ -37,10 +37,10 @@ type Config struct {
 	Source   answer.Source
 	Decider  *answer.Decider // of the same source; the caller runs it
 	Port     net.Listener    // for other clusters
-	// Handover and Grace are as in proxy.Config: how long new and open connections are served during shutdown.
-	Handover, Grace time.Duration
-	Limits          Limits
-	Members         Members
+	// Handover, ExtendHandover and Grace are as in proxy.Config: how long new and open connections are served during shutdown.
+	Handover, ExtendHandover, Grace time.Duration
+	Limits                          Limits
+	Members                         Members
 	// Watchers and Siblings are host:port of the local watchers and of the tunnel's replicas, which a relay connects to.
 	Watchers, Siblings []string
 	Proxy              relay.Proxy  // of a private cluster
@@ -101,7 +101,7 @@ func New(c Config) (*Process, error) {
 	t, err := proxy.New(proxy.Config{
 		Identifier: identifier{c.Source, paths.Cluster, localPods, gaps}, Authorizer: g, Recorder: rec, Guard: guard,
 		Identity: c.Identity, Router: r, Gate: g, Limits: c.Limits.expand(), ServersDown: l.suspect,
-		Port: c.Port, Relays: relays{server, paths, client}, Handover: c.Handover, Grace: c.Grace, Logger: c.Logger, Registerer: c.Registerer,
+		Port: c.Port, Relays: relays{server, paths, client}, Handover: c.Handover, ExtendHandover: c.ExtendHandover, Grace: c.Grace, Logger: c.Logger, Registerer: c.Registerer,
 	})
 	if err != nil {
 		return nil, err

@@ -36,7 +36,7 @@ spec:
       automountServiceAccountToken: false
       enableServiceLinks: false
       priorityClassName: system-cluster-critical
-      # A terminating Pod accepts new connections for up to 15 s, and drains open ones for 5 minutes.
+      # A terminating Pod accepts new connections for at least 15 s, and drains open ones for 5 minutes.
       terminationGracePeriodSeconds: 325
       nodeSelector:
         kubernetes.io/os: linux

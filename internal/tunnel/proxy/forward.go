@@ -4,6 +4,7 @@ import (
 	"context"
 	"net"
 	"net/netip"
+	"time"
 
 	"github.com/isthmus-dns/isthmus/internal/access"
 	"github.com/isthmus-dns/isthmus/internal/tunnel/link"
@@ -15,6 +16,7 @@ import (
 func (t *Tunnel) Forward(l net.Listener, to Target) {
 	defer t.countListener()()
 	_ = t.accept(l, func(c net.Conn) func() {
+		t.lastClient.Store(time.Now().Unix())
 		return func() {
 			socket.Prepare(c)
 			t.forward(c, newSocketSide(c, false, nil), to, addrOf(c.RemoteAddr()))

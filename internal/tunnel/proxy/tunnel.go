@@ -99,8 +99,10 @@ type Config struct {
 	// Handover is how long new connections are still accepted when the process has to end, until load balancers know its
 	// successor. Grace is how long open connections may last after that.
 	Handover, Grace time.Duration
-	Limits          Limits       // the zero value takes DefaultLimits
-	Logger          *slog.Logger // nil: no log
+	// ExtendHandover is how much of Grace may be added to Handover, while local clients may still be routed here.
+	ExtendHandover time.Duration
+	Limits         Limits       // the zero value takes DefaultLimits
+	Logger         *slog.Logger // nil: no log
 	// Registerer gets the metrics isthmus_tunnel_*; nil: none.
 	Registerer prometheus.Registerer
 }
@@ -128,7 +130,8 @@ type Tunnel struct {
 	leaving, ended context.Context // no new connections; none at all
 	leave, end     context.CancelFunc
 
-	active atomic.Int64 // listeners, and the connections and streams that they have accepted
+	listeners, lastClient atomic.Int64 // for local clients, and when the last one came, in Unix seconds
+	active                atomic.Int64 // listeners, and the connections and streams that they have accepted
 
 	mu sync.Mutex
 	wg sync.WaitGroup
@@ -221,19 +224,37 @@ func (t *Tunnel) Run(ctx context.Context) error {
 	t.spawn(t.links.KeepTrust)
 	t.spawn(t.maintain)
 	var err error
+	grace := t.cfg.Grace
 	select {
 	case <-ctx.Done():
 		time.Sleep(t.cfg.Handover)
+		grace -= t.extendHandover()
 	case err = <-failed:
 	}
 	t.leave()
 	t.v1.Close()
-	for end := time.Now().Add(t.cfg.Grace); t.busy() && time.Now().Before(end); {
+	for end := time.Now().Add(grace); t.busy() && time.Now().Before(end); {
 		time.Sleep(100 * time.Millisecond)
 	}
 	t.stop()
 	t.wg.Wait()
 	return err
+}
+
+const (
+	// handoverPerListener allows a busy API server to update the EndpointSlices that point to a listener.
+	handoverPerListener = 60 * time.Millisecond
+	// handoverQuiet is how long no client must have come.
+	handoverQuiet = 5 * time.Second
+)
+
+// extendHandover waits until no EndpointSlice should list this process any more, and returns how long that took.
+func (t *Tunnel) extendHandover() time.Duration {
+	began, least := time.Now(), time.Duration(t.listeners.Load())*handoverPerListener-t.cfg.Handover
+	for time.Since(began) < t.cfg.ExtendHandover && (time.Since(began) < least || time.Since(time.Unix(t.lastClient.Load(), 0)) < handoverQuiet) {
+		time.Sleep(100 * time.Millisecond)
+	}
+	return time.Since(began)
 }
 
 // busy reports whether there are connections, or links that are about to close.
