@@ -303,8 +303,8 @@ bench-propagation: build kube ## measure how long a change takes to reach a remo
 bench-dns: build tools ## compare CPU per query with CoreDNS's hosts plugin
 	ISTHMUS_BIN=$(CURDIR)/$(BIN) $(GO) test -count=1 -run '^$$' -bench DNSPerf -benchtime 1x -timeout 20m ./test/dnsperf/
 
-bench-tunnel: tools ## compare the tunnel with HAProxy
-	$(GO) test -count=1 -run '^$$' -bench 'Tunnel|Identity' -benchtime 1x -timeout 20m ./test/tunnel/
+bench-tunnel: build tools ## compare the tunnel with HAProxy
+	ISTHMUS_BIN=$(CURDIR)/$(BIN) $(GO) test -count=1 -run '^$$' -bench 'Tunnel|Identity' -benchtime 1x -timeout 20m ./test/tunnel/
 
 bench-scale: build kube tools ## measure memory and sync time with 100 clusters of 1,000 services, and 500 of 2,000
 	ISTHMUS_KUBE=$(CURDIR)/$(BUILD)/kube ISTHMUS_BIN=$(CURDIR)/$(BIN) $(GO) test -count=1 -run '^$$' -bench Scale -benchtime 1x -timeout 40m ./test/scale/

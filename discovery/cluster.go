@@ -110,7 +110,12 @@ type Viewer struct {
 	CloseDenied    bool
 	AccessLog      string
 	KeepIdentities time.Duration // 0: the default
+	// RequestRules are those of the cluster's VirtualServices, as package httprule encodes them.
+	RequestRules string
 }
+
+// RulesUnknown stands for the RequestRules of a watcher that has not read its cluster yet. Tunnels keep theirs.
+const RulesUnknown = "null"
 
 // VirtualIPs selects which clients get a service's virtual IP: a local Service that forwards to remote gateways.
 type VirtualIPs uint8

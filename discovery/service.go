@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"net/netip"
 	"slices"
+	"strings"
 
 	"github.com/isthmus-dns/isthmus/internal/access"
 )
@@ -49,6 +50,12 @@ type Port struct {
 	// NoGateway reports that the service's own gateways do not forward this port.
 	NoGateway   bool
 	AppProtocol string // as the Service has it
+}
+
+// IsHTTP reports whether the port's application protocol, or else its name, says plaintext HTTP. Names are read as Istio does.
+func (p Port) IsHTTP() bool {
+	protocol, _, _ := strings.Cut(strings.ToLower(cmp.Or(p.AppProtocol, p.Name)), "-")
+	return p.Protocol == TCP && slices.Contains([]string{"http", "http2", "h2c", "grpc", "kubernetes.io/h2c", "kubernetes.io/ws"}, protocol)
 }
 
 // ZoneCount is how many endpoints a service has in one zone of its cluster.
@@ -105,6 +112,7 @@ type Service struct {
 	Switching       bool      // it is moving between a gateway and the tunnel, and both work
 	CheckLocal      bool      // Clients also applies to the local clients that come through the tunnel
 	Audit           bool      // clients that Clients does not match are logged, but not refused
+	PerRequest      bool      // clients' tunnels route each request to its HTTP ports
 }
 
 // Pods are the serving endpoints of a Service whose ClusterIP may route to the tunnel, because it imports. Only its own cluster uses them.

@@ -24,13 +24,13 @@ func newCalls() *cobra.Command {
 		Use:   "calls",
 		Short: "Show the connections through the tunnel",
 		Long: `Show the TCP connections through the cluster's tunnel since its processes started, by
-service, client cluster and serving cluster. These are connections, not HTTP or gRPC
-requests. FAILED counts those that reached no backend: run "isthmus explain SERVICE"
+service, client cluster and serving cluster. Services with "balance: request" also have
+a table of their requests. FAILED counts those that reached no backend: run "isthmus explain SERVICE"
 for the reason. Rows without a service were refused by this cluster; see the tunnel's log.
 RESET counts connections that were aborted later, EJECTIONS how often a failing cluster
 was moved to the end of the order, and DROPPED lost UDP datagrams.
 
-A second table shows the clients by namespace and service account, with their verdicts:
+The last table shows the clients by namespace and service account, with their verdicts:
 "in" for local services, and "out" for local clients. Below it is the annotation that would
 allow the identified clients that each local service has admitted.`,
 		Example: `  isthmus calls --context west`,
@@ -38,6 +38,7 @@ allow the identified clients that each local service has admitted.`,
 	}
 	return printQuery(cmd, (*api.Client).Calls, func(out io.Writer, calls api.Calls) {
 		connectionTable(out, calls)
+		requestTable(out, calls)
 		clientTable(out, calls)
 	})
 }
@@ -77,6 +78,18 @@ func connectionTable(w io.Writer, calls api.Calls) {
 	}
 	for _, pod := range slices.Sorted(maps.Keys(calls.Unasked)) {
 		_, _ = fmt.Fprintf(w, "connections of %s are missing, it is unreachable: %s\n", pod, calls.Unasked[pod])
+	}
+}
+
+func requestTable(w io.Writer, calls api.Calls) {
+	for i, c := range slices.DeleteFunc(slices.Clone(calls.Calls), func(c tunnel.Traffic) bool { return c.Requests == tunnel.Requests{} }) {
+		if i == 0 {
+			_, _ = fmt.Fprintln(w)
+			printRow(w, "SERVICE", "TO", "REQUESTS", "4XX", "5XX", "RETRIED", "MEAN TIME")
+		}
+		r := c.Requests
+		mean := locality.RoundTrip(time.Duration(r.Seconds / float64(max(r.Total, 1)) * float64(time.Second)))
+		printRow(w, c.Service, c.To, fmt.Sprint(r.Total), fmt.Sprint(r.ClientErrors), fmt.Sprint(r.ServerErrors), fmt.Sprint(r.Retries), mean)
 	}
 }
 

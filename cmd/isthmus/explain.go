@@ -30,10 +30,13 @@ DNS name of the service.
 times are measured from the watcher's cluster, so they are not shown for other locations.
 
 --as says whether a client is allowed, and by which rule. A cluster does not see the exports
-that exclude all of its clients, so run it in the exporting cluster.`,
+that exclude all of its clients, so run it in the exporting cluster.
+
+--header, --path and --method describe a request to a service with "balance: request".`,
 		Example: `  isthmus explain user-service.production
   isthmus explain user-service.production.global --without east
   isthmus explain ledger.production --as west/shop/api
+  isthmus explain ledger.production --header plan=gold --path /orders
   isthmus explain mongo-0.east.mongo.production.global
   isthmus explain user-service.production --from us-east1/us-east1-b -o json`,
 		Args: func(cmd *cobra.Command, args []string) error { return usage(cobra.ExactArgs(1)(cmd, args)) },
@@ -54,6 +57,7 @@ that exclude all of its clients, so run it in the exporting cluster.`,
 			}
 			return printResult(cmd.OutOrStdout(), *format, e, func(out io.Writer) {
 				explanationTable(out, e)
+				explainRequest(out, e.Request, q)
 				if !e.Viewer.Elsewhere {
 					calls, _ := client.Calls(cmd.Context()) // older watchers have no tunnel
 					tunnelFailures(out, calls, e.Service)
@@ -66,6 +70,9 @@ that exclude all of its clients, so run it in the exporting cluster.`,
 	cmd.Flags().StringVar(&client, "client", "", "IP address of the client, for routing with affinity: client")
 	cmd.Flags().StringVar(&q.As, "as", "", "check the access of this client: CLUSTER[/NAMESPACE[/SERVICEACCOUNT]]")
 	cmd.Flags().StringArrayVar(&q.Without, "without", nil, "simulate that this cluster is drained; may be repeated")
+	cmd.Flags().StringArrayVar(&q.Headers, "header", nil, "header of the request, as NAME=VALUE; may be repeated")
+	cmd.Flags().StringVar(&q.Path, "path", "", "path of the request; default: /")
+	cmd.Flags().StringVar(&q.Method, "method", "", "method of the request; default: GET")
 	for _, flag := range []string{"from", "without"} {
 		_ = cmd.RegisterFlagCompletionFunc(flag, w.complete(clusterNames)) // fails for unknown flags only
 	}
@@ -117,6 +124,27 @@ func explanationTable(w io.Writer, e *answer.Explanation) {
 	explainProblems(w, e.Candidates)
 	explainImports(w, e.Imports)
 	explainAccess(w, e.Access)
+}
+
+// explainRequest prints the rule for an HTTP request, and where it goes.
+func explainRequest(w io.Writer, r *answer.Request, q answer.Question) {
+	switch {
+	case r == nil && q.Method+q.Path == "" && len(q.Headers) == 0:
+	case r == nil:
+		_, _ = fmt.Fprintln(w, "\nrouted per connection, so no rule applies: that needs isthmus.dev/balance=request, an HTTP port and the local tunnel")
+	case r.By == "":
+		_, _ = fmt.Fprintln(w, "\nrouted per request: no VirtualService rule matches, so the shares above apply")
+	default:
+		_, _ = fmt.Fprintf(w, "\nrouted per request: rule %q of %s applies, with %d retries", r.Rule, r.By, r.Retries)
+		if r.TimeoutSeconds > 0 {
+			_, _ = fmt.Fprintf(w, " and a timeout of %gs", r.TimeoutSeconds)
+		}
+		_, _ = fmt.Fprintln(w)
+		printRow(w, "DESTINATION", "CLUSTER", "STATE", "SHARE")
+		for _, d := range r.Destinations {
+			printRow(w, d.Service, d.Cluster, d.State, strconv.FormatFloat(d.Share*100, 'g', 3, 64)+"%")
+		}
+	}
 }
 
 // explainImports prints who serves the ordinary names of the importing Services.

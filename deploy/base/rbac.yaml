@@ -46,7 +46,7 @@ rules:
     verbs: [list, watch]
   # Optional: VMs, external services and their routing rules.
   - apiGroups: [networking.istio.io]
-    resources: [serviceentries, workloadentries, workloadgroups, destinationrules]
+    resources: [serviceentries, workloadentries, workloadgroups, destinationrules, virtualservices]
     verbs: [list, watch]
   # Optional: reports the export status to a Service's owner.
   - apiGroups: [multicluster.x-k8s.io]

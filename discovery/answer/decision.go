@@ -57,8 +57,9 @@ type Decision struct {
 
 	avoid4, avoid6 *locality.Plan // V4 and V6 without clusters that have a dead port; nil if none is left out
 
-	virtual    Route  // to the virtual IP, with the families in which clients get it
-	direct     int    // the cluster that clients reach without it, -1 for none
+	virtual    Route // to the virtual IP, with the families in which clients get it
+	direct     int   // the cluster that clients reach without it, -1 for none
+	perRequest bool
 	generation uint64 // of the state that it was made from
 }
 

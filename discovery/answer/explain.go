@@ -26,6 +26,9 @@ type Question struct {
 	Without []string
 	// As is a client whose access is wanted: CLUSTER[/NAMESPACE[/SERVICEACCOUNT]].
 	As string
+	// Method, Path and Headers describe an HTTP request. Each header is NAME=VALUE.
+	Method, Path string
+	Headers      []string
 }
 
 // Explanation is the answer to a Question.
@@ -45,6 +48,8 @@ type Explanation struct {
 	Candidates []Explained `json:"candidates"`
 	// Access is the result for Question.As, if that was set.
 	Access []Access `json:"access,omitempty"`
+	// Request is absent unless the local tunnel routes each request for this name.
+	Request *Request `json:"request,omitempty"`
 	// Problems prevent the clients' queries from reaching the agents. Only a watcher sets them.
 	Problems []string `json:"problems,omitempty"`
 	// Imports are the local Services that import it. Only a watcher sets them.
@@ -171,6 +176,11 @@ func (d *Decider) Explain(q Question) (*Explanation, error) {
 	out.Candidates = d.explain(s, &viewer, decision, paths, candidates)
 	if unreachable != "" {
 		out.Candidates[0].Problem = unreachable
+	}
+	if decision.perRequest && name.cluster == "" {
+		if out.Request, err = d.explainRequest(s, e.Key, q); err != nil {
+			return nil, err
+		}
 	}
 	if q.As != "" {
 		if out.Access, err = explainAccess(e, q.As, *s.records); err != nil {

@@ -10,6 +10,7 @@ import (
 
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/discovery/locality"
+	"github.com/isthmus-dns/isthmus/internal/httprule"
 	"github.com/isthmus-dns/isthmus/internal/route"
 )
 
@@ -39,6 +40,7 @@ type state struct {
 	liveness   *liveness
 	taken      discovery.Taken // parsed from the viewer
 	paths      *route.View
+	rules      func() httprule.Set
 }
 
 // health is the part of a gateway's state that decisions depend on.
@@ -98,7 +100,10 @@ func (t *tracker) updateLocked() *state {
 	}
 	s := &state{
 		viewer: viewer, records: t.source.Table.Records(), policies: t.compileLocked(viewer.Routing),
-		gateways: t.source.Gateways(), liveness: t.liveness.Load(), taken: old.taken,
+		gateways: t.source.Gateways(), liveness: t.liveness.Load(), taken: old.taken, rules: old.rules,
+	}
+	if old.viewer == nil || viewer.RequestRules != old.viewer.RequestRules {
+		s.rules = t.decodeRules(viewer.RequestRules)
 	}
 	if old.viewer == nil || viewer.Taken != old.viewer.Taken {
 		s.taken = discovery.ParseTaken(viewer.Taken)

@@ -50,7 +50,7 @@ func HostKey(host, cluster string, member *discovery.Service) discovery.Key {
 }
 
 // Behind returns the clusters that the virtual IP of a key may route to, or nil. It omits the local
-// cluster unless `virtualIPs: always` is set. The entry is stable while the service is unchanged, so decisions about
+// cluster unless `virtualIPs: always` or `balance: request` is set. The entry is stable while the service is unchanged, so decisions about
 // it stay cached.
 func (d *Decider) Behind(key discovery.Key) *discovery.Entry {
 	viewer := d.source.Viewer()
@@ -62,6 +62,8 @@ func (d *Decider) Behind(key discovery.Key) *discovery.Entry {
 	switch {
 	case e == nil:
 		return nil
+	case cluster == "" && d.current().includesLocal(e):
+		return e
 	case cluster == "":
 		return withoutLocal(viewer, e)
 	case cluster == AllClusters:
@@ -82,7 +84,7 @@ func (d *Decider) Behind(key discovery.Key) *discovery.Entry {
 }
 
 func withoutLocal(viewer *discovery.Viewer, e *discovery.Entry) *discovery.Entry {
-	if viewer.VirtualIPs == discovery.VirtualIPsAlways || e.Candidate(viewer.Cluster) == nil {
+	if e.Candidate(viewer.Cluster) == nil {
 		return e
 	}
 	type without string

@@ -20,8 +20,8 @@ func (d *Decision) setVirtual(s *state, viewer *discovery.Viewer) {
 	if viewer.VirtualIPs == discovery.VirtualIPsNever || viewer.Cluster != s.viewer.Cluster {
 		return
 	}
-	always := viewer.VirtualIPs == discovery.VirtualIPsAlways
-	if !always {
+	always := s.includesLocal(d.Entry)
+	if d.perRequest = always && s.perRequest(d.Entry); !always {
 		d.direct = d.Index(viewer.Cluster)
 	}
 	if len(all) == 0 {
@@ -104,7 +104,7 @@ func (d *Decision) share(cluster int, candidates []locality.Candidate) float64 {
 	if plan := cmp.Or(d.avoid4, d.avoid6); plan != nil {
 		return plan.Verdicts[cluster].Share
 	}
-	if d.virtualIP(cluster) == nil || !d.All.Verdicts[cluster].In || d.Tunnelled() {
+	if d.virtualIP(cluster) == nil || !d.All.Verdicts[cluster].In || d.Tunnelled() || d.perRequest {
 		return d.All.Verdicts[cluster].Share
 	}
 	v6 := len(d.virtual.V4) == 0

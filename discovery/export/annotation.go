@@ -8,6 +8,8 @@ import (
 	discoveryv1 "k8s.io/api/discovery/v1"
 
 	"github.com/isthmus-dns/isthmus/discovery"
+	"github.com/isthmus-dns/isthmus/discovery/locality"
+	"github.com/isthmus-dns/isthmus/discovery/suggest"
 )
 
 // The annotations of a Service.
@@ -27,6 +29,8 @@ const (
 	// AnnotationWeight: up to discovery.MaxWeight, relative to the other clusters that export the Service. With 0, it gets traffic only if
 	// no other cluster can serve.
 	AnnotationWeight = "isthmus.dev/weight"
+	// AnnotationBalance: "request" routes each HTTP or gRPC request, instead of each "connection".
+	AnnotationBalance = "isthmus.dev/balance"
 	// AnnotationAliases: host names, comma separated.
 	AnnotationAliases = "isthmus.dev/aliases"
 	// AnnotationCheck: the health check for endpoints without a readiness probe, as TYPE[:PORT][/PATH]: "tcp", "tls:443",
@@ -51,6 +55,7 @@ var annotations = []struct {
 	{AnnotationAliases, readAliases},
 	{AnnotationCheck, nil},
 	{AnnotationImport, nil},
+	{AnnotationBalance, readBalance},
 }
 
 // Reads reports whether this package uses a label or annotation of that name on Services, EndpointSlices, routes or ServiceEntries. Sources
@@ -69,6 +74,13 @@ func readWeight(text string, out *discovery.Service, r *report) {
 		return
 	}
 	out.Weight, out.Drained = uint32(n), n == 0
+}
+
+func readBalance(text string, out *discovery.Service, r *report) {
+	value, known := strings.ToLower(strings.TrimSpace(text)), []string{string(locality.BalanceRequest), string(locality.BalanceConnection)}
+	if out.PerRequest = value == known[0]; !slices.Contains(known, value) {
+		r.problem("annotation %s: %.80q is unknown: %s", word(AnnotationBalance), text, suggest.Instead(value, known))
+	}
 }
 
 func readProxyProtocol(text string, out *discovery.Service, r *report) {

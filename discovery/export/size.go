@@ -72,6 +72,9 @@ func serviceBytes(s *discovery.Service) int {
 			}
 		}
 	}
+	if s.PerRequest {
+		n += 3
+	}
 	if s.Pods != nil {
 		n += 4
 		for _, g := range s.Pods.Groups {

@@ -50,6 +50,8 @@ type Config struct {
 	// Listener receives findings and routing rules. It may be nil.
 	Listener Listener
 
+	// Requests receives the rules of VirtualServices. Nil: they are only validated.
+	Requests RequestRouting
 	// Checks health-checks endpoints that have no readiness probe. Nil: they are not checked.
 	Checks Checks
 
@@ -120,7 +122,7 @@ func (s *Source) Tell(f Finding) {
 
 // Finding has the problems or the notes that are logged about an object.
 type Finding struct {
-	Kind     string            // Service, ServiceEntry or DestinationRule; "" for the gateway sets; manifest for manifest files
+	Kind     string            // Service, ServiceEntry, DestinationRule or VirtualService; "" for the gateway sets; manifest for manifest files
 	Object   export.Object     // empty for the last two
 	Harmless bool              // these are notes, and no problems
 	Texts    []string          // none: the previous ones are resolved

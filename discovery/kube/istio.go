@@ -49,6 +49,9 @@ func (k *kinds) addIstio(add func(mirror.Kind) *mirror.Mirror) {
 	k.groups = istio(mirror.Kind{Name: "WorkloadGroup", Resource: "workloadgroups", Trim: convertTransform[export.WorkloadGroup](nil), Indexers: inNamespace, Changed: typedHandler(func(g *export.WorkloadGroup) {
 		k.enqueueSelecting(g.Namespace, func(e *export.ServiceEntry) bool { return e.Groups(g) })
 	})})
+	k.virtualServices = istio(mirror.Kind{
+		Name: "VirtualService", Resource: "virtualservices", Trim: convertTransform(func(v *virtualService) { v.convert(o.Zones) }), Changed: func(any) { k.enqueue(rulesItem) },
+	})
 	k.rules = istio(mirror.Kind{
 		Name: "DestinationRule", Resource: "destinationrules", Trim: convertTransform(func(r *export.DestinationRule) { r.Bound(o) }),
 		Changed: typedHandler(func(r *export.DestinationRule) { k.enqueue(cache.NewObjectName(r.Namespace, rulePrefix+r.Name)) }),

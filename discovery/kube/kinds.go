@@ -47,6 +47,7 @@ type kinds struct {
 	exports, ingresses, serviceCIDRs, gateways *mirror.Mirror
 	listenerSets, entries, workloads           *mirror.Mirror
 	groups, rules                              *mirror.Mirror // WorkloadGroups and DestinationRules
+	virtualServices                            *mirror.Mirror
 	pods                                       *mirror.Mirror // nil with an API server, which may have 100,000
 	namespaces                                 *mirror.Mirror // nil without an API server
 	routes                                     []*mirror.Mirror

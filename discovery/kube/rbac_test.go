@@ -58,6 +58,7 @@ func TestRBAC(t *testing.T) {
 		{"service entries", "networking.istio.io", "serviceentries", "", "", []string{"list", "watch"}},
 		{"workload entries", "networking.istio.io", "workloadentries", "", "", []string{"list", "watch"}},
 		{"workload groups", "networking.istio.io", "workloadgroups", "", "", []string{"list", "watch"}},
+		{"virtual services", "networking.istio.io", "virtualservices", "", "", []string{"list", "watch"}},
 		{"destination rules", "networking.istio.io", "destinationrules", "", "", []string{"list", "watch"}},
 		{"pods", "", "pods", "", "", nil},
 		{"token requests", "", "serviceaccounts/token", namespace, "isthmus-watcher", nil},

@@ -53,6 +53,7 @@ type controller struct {
 	events         kubernetes.Recorder                     // while this replica reports
 	claims         map[cache.ObjectName][]cache.ObjectName // the ServiceEntries that claimed each service's name at its last sync
 	routing        []export.RoutingRule                    // as last passed to the listener
+	rules          ruleState
 
 	desired sync.Map // what `expose` wants for services: discovery.Key → *desiredObjects
 	retired sync.Map // until when the created gateways of tunnelled services stay: discovery.Key → time.Time
@@ -94,7 +95,7 @@ func (w *controller) processBatch(batch []cache.ObjectName, whole bool) {
 	w.source.metrics.services.Set(float64(len(w.exported)))
 	problems := 0
 	for key := range w.loggedProblems {
-		if key != clusterItem && !strings.HasPrefix(key.Name, rulePrefix) {
+		if isExportKey(key) {
 			problems++
 		}
 	}
@@ -119,11 +120,18 @@ func (w *controller) buildRecords(batch []cache.ObjectName, u *discovery.Update)
 		w.syncAddresses()
 	}
 	w.syncRouting(batch)
+	if slices.Contains(batch, rulesItem) {
+		w.syncRequestRules()
+	}
 	for _, key := range batch {
-		if key != clusterItem && !strings.HasPrefix(key.Name, rulePrefix) {
+		if isExportKey(key) {
 			w.syncService(key, u)
 		}
 	}
+}
+
+func isExportKey(key cache.ObjectName) bool {
+	return key != clusterItem && !strings.HasPrefix(key.Name, rulePrefix) && !strings.HasPrefix(key.Name, rulesItem.Name)
 }
 
 // syncService builds the record of one Service and adds it, or its removal, to the update. A ServiceEntry's record is used if no Service has the

@@ -256,13 +256,15 @@ type logMessages struct {
 }
 
 var (
-	serviceProblems    = logMessages{"Service", "Service has a problem", "Service no longer has a problem", false}
-	serviceNotes       = logMessages{"Service", "note about a Service", "note about a Service no longer applies", true}
-	entryProblems      = logMessages{"ServiceEntry", "ServiceEntry has a problem", "ServiceEntry no longer has a problem", false}
-	entryNotes         = logMessages{"ServiceEntry", "note about a ServiceEntry", "note about a ServiceEntry no longer applies", true}
-	ruleProblems       = logMessages{"DestinationRule", "DestinationRule has a problem", "DestinationRule no longer has a problem", false}
-	ruleNotes          = logMessages{"DestinationRule", "note about a DestinationRule", "note about a DestinationRule no longer applies", true}
-	gatewaySetProblems = logMessages{"", "gateway set has a problem: Services that it serves may have no address in remote clusters", "gateway sets no longer have a problem", false}
+	serviceProblems        = logMessages{"Service", "Service has a problem", "Service no longer has a problem", false}
+	serviceNotes           = logMessages{"Service", "note about a Service", "note about a Service no longer applies", true}
+	entryProblems          = logMessages{"ServiceEntry", "ServiceEntry has a problem", "ServiceEntry no longer has a problem", false}
+	entryNotes             = logMessages{"ServiceEntry", "note about a ServiceEntry", "note about a ServiceEntry no longer applies", true}
+	ruleProblems           = logMessages{"DestinationRule", "DestinationRule has a problem", "DestinationRule no longer has a problem", false}
+	ruleNotes              = logMessages{"DestinationRule", "note about a DestinationRule", "note about a DestinationRule no longer applies", true}
+	virtualServiceProblems = logMessages{"VirtualService", "VirtualService has a problem", "VirtualService no longer has a problem", false}
+	virtualServiceNotes    = logMessages{"VirtualService", "note about a VirtualService", "note about a VirtualService no longer applies", true}
+	gatewaySetProblems     = logMessages{"", "gateway set has a problem: Services that it serves may have no address in remote clusters", "gateway sets no longer have a problem", false}
 )
 
 // logFindings logs the findings about an object and passes them to the listener, once until they change.

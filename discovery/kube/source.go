@@ -112,6 +112,7 @@ func (s *Source) Run(ctx context.Context, emit func(discovery.Update)) error {
 	}
 	w.emit = emit
 	w.queue.Add(clusterItem)
+	w.queue.Add(rulesItem)
 	all := w.nextBatch(math.MaxInt)
 	if s.cfg.Checks != nil {
 		w.startHealthChecks(ctx, &wg, all)
@@ -218,7 +219,7 @@ func (s *Source) Confirm(ctx context.Context, gone, emptied []discovery.Key) err
 	cfg := s.cfg
 	cfg.Settings = Settings{Cluster: &discovery.Cluster{}}
 	cfg.Logger, cfg.Registerer, cfg.Checks, cfg.Listener, cfg.Table, cfg.Makers, cfg.Pods = nil, nil, nil, nil, nil, nil, nil
-	cfg.Cluster, cfg.Gateways, cfg.Expose, cfg.MCS, cfg.Problems = nil, nil, nil, nil, nil
+	cfg.Cluster, cfg.Gateways, cfg.Expose, cfg.MCS, cfg.Problems, cfg.Requests = nil, nil, nil, nil, nil, nil
 	second, err := New(cfg)
 	if err != nil {
 		return err

@@ -100,6 +100,9 @@ func (p Policy) CloseAfter() time.Duration {
 	return *p.rules.CloseAfter
 }
 
+// Balance returns the setting of that name, or "".
+func (p Policy) Balance() Balance { return p.rules.Balance }
+
 // compile makes a policy from valid rules.
 func compile(r Rules) Policy {
 	p := Policy{rules: r}

@@ -31,6 +31,15 @@ const (
 	AffinityClient Affinity = "client" // the client's address decides
 )
 
+// Balance selects what the tunnel routes on a service's HTTP ports.
+type Balance string
+
+// The choices; empty leaves it to the exports' annotation.
+const (
+	BalanceConnection Balance = "connection"
+	BalanceRequest    Balance = "request"
+)
+
 // Routing is a cluster's routing policy as written in watcher.yaml. It resembles Istio's
 // localityLbSetting. Its zero value is the default policy.
 type Routing struct {
@@ -53,6 +62,7 @@ type Rules struct {
 	Outliers *Outliers `yaml:"outliers" json:",omitempty"`
 	// CloseAfter is how long the tunnel keeps a connection to a cluster that is no longer selected. Nil and 0 mean until it ends.
 	CloseAfter *time.Duration `yaml:"closeAfter" json:",omitempty"`
+	Balance    Balance        `yaml:"balance" json:",omitempty"`
 }
 
 // Outliers says when the tunnel ejects a cluster whose connections keep failing.
@@ -185,6 +195,7 @@ func (c *validator) checkRules(path string, r *Rules) {
 	c.checkDistribute(path+".distribute", r.Distribute)
 	c.checkEnum(path+".order", string(r.Order), string(OrderLocality), string(OrderLatency))
 	c.checkEnum(path+".affinity", string(r.Affinity), string(AffinityNone), string(AffinityClient))
+	c.checkEnum(path+".balance", string(r.Balance), string(BalanceConnection), string(BalanceRequest))
 	if r.SpillBelow != nil && *r.SpillBelow > 100 {
 		c.addError(path+".spillBelow", "%d: want percent from 0 to 100", *r.SpillBelow)
 	}

@@ -40,7 +40,7 @@ var tooDeepMessage = fmt.Sprintf("nested deeper than %d levels: a bracket or the
 var apiVersions = map[string]string{
 	"Service": "v1", "Node": "v1", "Pod": "v1", "EndpointSlice": "discovery.k8s.io/v1", "Ingress": "networking.k8s.io/v1", "ServiceCIDR": "networking.k8s.io/v1",
 	"ServiceExport": "multicluster.x-k8s.io/v1beta1", "ServiceEntry": "networking.istio.io/v1", "WorkloadEntry": "networking.istio.io/v1",
-	"WorkloadGroup": "networking.istio.io/v1", "DestinationRule": "networking.istio.io/v1",
+	"WorkloadGroup": "networking.istio.io/v1", "DestinationRule": "networking.istio.io/v1", "VirtualService": "networking.istio.io/v1",
 	"Gateway": "gateway.networking.k8s.io/v1", "ListenerSet": "gateway.networking.k8s.io/v1",
 	"GRPCRoute": "gateway.networking.k8s.io/v1", "HTTPRoute": "gateway.networking.k8s.io/v1", "TCPRoute": "gateway.networking.k8s.io/v1",
 	"TLSRoute": "gateway.networking.k8s.io/v1", "UDPRoute": "gateway.networking.k8s.io/v1",

@@ -22,6 +22,8 @@ func (d demand) wants(e *discovery.Entry, has bool) bool {
 	switch {
 	case d.Viewer.VirtualIPs == discovery.VirtualIPsNever:
 		return false
+	case d.isPerRequest(e):
+		return true
 	case d.Loopback:
 		return d.needsTunnel(e)
 	case d.Viewer.VirtualIPs == discovery.VirtualIPsAlways:
@@ -50,17 +52,27 @@ func (w *World) needsTunnel(e *discovery.Entry) bool {
 	return slices.ContainsFunc(e.Candidates, func(c discovery.Candidate) bool { return paths.Classify(c).NeedsTunnel })
 }
 
-// isImported reports whether a Service imports a key, and the tunnel may forward to all its clusters.
+// isImported reports whether the tunnel listens for a key because a Service imports it.
 func (w *World) isImported(key discovery.Key) bool {
-	if !w.Imported[key] || !w.hasTunnel() || w.Viewer.VirtualIPs == discovery.VirtualIPsNever || len(key) > answer.MaxMemberKey {
+	return w.Imported[key] && len(key) <= answer.MaxMemberKey && w.canUseTunnel(w.Decider.Behind(key))
+}
+
+// isPerRequest reports whether the tunnel routes each request to a service, even those that stay in the local cluster.
+func (w *World) isPerRequest(e *discovery.Entry) bool {
+	return w.hasTunnel() && w.Decider.PerRequest(e) && w.canUseTunnel(e)
+}
+
+// canUseTunnel reports whether the virtual IP of an entry may route to the tunnel, even if it need not.
+func (w *World) canUseTunnel(e *discovery.Entry) bool {
+	if e == nil || len(e.Candidates) == 0 || !w.hasTunnel() || w.Viewer.VirtualIPs == discovery.VirtualIPsNever {
 		return false
 	}
 	strict := *w.Viewer
 	strict.RequireTunnel = true // or an annotation could make the tunnel dial any address that a tenant has chosen
-	e, paths := w.Decider.Behind(key), route.New(&strict, *w.Table.Records(), route.Live{})
-	return e != nil && len(e.Candidates) > 0 && (w.needsTunnel(e) || !slices.ContainsFunc(e.Candidates, func(c discovery.Candidate) bool {
+	paths := route.New(&strict, *w.Table.Records(), route.Live{})
+	return w.needsTunnel(e) || !slices.ContainsFunc(e.Candidates, func(c discovery.Candidate) bool {
 		return paths.Forwarding(c, locality.ByGateway, false) == route.None
-	}))
+	})
 }
 
 // parts returns the members and clusters of a service that should have virtual IPs of their own.

@@ -70,7 +70,11 @@ func (w *World) replan(service discovery.Key, before vip, standard bool) vip {
 	if e == nil || targets == nil {
 		return before // it has just vanished
 	}
-	d, viaTunnel := w.Decider.Decide(targets), w.needsTunnel(targets) || w.isImported(service)
+	perRequest := service == e.Key && w.isPerRequest(e)
+	if perRequest {
+		targets = e
+	}
+	d, viaTunnel := w.Decider.Decide(targets), w.needsTunnel(targets) || w.isImported(service) || perRequest
 	if d == before.decision && standard == before.standard && viaTunnel == before.viaTunnel() {
 		return before
 	}
@@ -80,6 +84,9 @@ func (w *World) replan(service discovery.Key, before vip, standard bool) vip {
 		now.plan = ToTunnel(d, w.Viewer.Cluster)
 	} else {
 		now.plan = Of(w.Decider, d, w.Viewer.Cluster)
+	}
+	if perRequest {
+		now.plan.sendHTTPToTunnel(e)
 	}
 	now.plan.service = service // the entry behind answer.AllClusters has another key
 	if standard {
@@ -185,6 +192,15 @@ func ToTunnel(d *answer.Decision, own string) *Plan {
 		p.tunnelPorts = slices.DeleteFunc(slices.Clone(p.ports), func(at port) bool { _, served := p.pods[at]; return served })
 	}
 	return p
+}
+
+// sendHTTPToTunnel takes the HTTP ports from the local Pods, because the tunnel routes each of their requests.
+func (p *Plan) sendHTTPToTunnel(e *discovery.Entry) {
+	isHTTP := func(at port) bool { return at.protocol == discovery.TCP && answer.IsHTTPPort(e, at.number) }
+	p.tunnelPorts = slices.DeleteFunc(slices.Clone(p.ports), func(at port) bool { return !isHTTP(at) && !slices.Contains(p.tunnelPorts, at) })
+	if maps.DeleteFunc(p.pods, func(at port, _ string) bool { return isHTTP(at) }); len(p.pods) == 0 {
+		p.pods = nil
+	}
 }
 
 // newPlan returns a plan with all ports and no endpoints.

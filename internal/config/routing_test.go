@@ -74,7 +74,7 @@ func TestRoutingErrors(t *testing.T) {
 	}{
 		{"no mapping", "routing: latency", `watcher.yaml:5: routing: want fields, got "latency"`},
 		{"unknown field", "routing:\n  failovr: []", `watcher.yaml:6: routing: unknown field "failovr": did you mean "failover"?`},
-		{"unknown field, none near", "routing:\n  weights: []", `watcher.yaml:6: routing: unknown field "weights": want one of failover, distribute, order, affinity, spillBelow, outliers, closeAfter, services`},
+		{"unknown field, none near", "routing:\n  weights: []", `watcher.yaml:6: routing: unknown field "weights": want one of failover, distribute, order, affinity, spillBelow, outliers, closeAfter, balance, services`},
 		{"unknown order", "routing:\n  order: latncy", `watcher.yaml:6: routing.order: unknown value "latncy": did you mean "latency"?`},
 		{"unknown order, none near", "routing:\n  order: random", `watcher.yaml:6: routing.order: unknown value "random": want one of locality, latency`},
 		{"unknown affinity", "routing: {affinity: clients}", `watcher.yaml:5: routing.affinity: unknown value "clients": did you mean "client"?`},

@@ -75,6 +75,9 @@ func (c client) request(ctx context.Context) string {
 	defer context.AfterFunc(ctx, func() { conn.Close() })()
 	fmt.Fprint(conn, "GET / HTTP/1.0\r\n\r\n")
 	response, _ := io.ReadAll(io.LimitReader(conn, 1<<10))
-	_, body, _ := strings.Cut(string(response), "\r\n\r\n")
+	header, body, _ := strings.Cut(string(response), "\r\n\r\n")
+	if !strings.HasPrefix(header, "HTTP/1.0 200") {
+		return ""
+	}
 	return strings.TrimSpace(body)
 }

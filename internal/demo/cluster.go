@@ -120,7 +120,12 @@ func (b *backend) run(ctx context.Context) error {
 			waitUntil(ctx, b.off)
 			switchOff()
 		}()
-		reply := func(w http.ResponseWriter, _ *http.Request) { fmt.Fprintln(w, b.cluster.name) }
+		reply := func(w http.ResponseWriter, _ *http.Request) {
+			if b.cluster.switches.failing.Load() {
+				w.WriteHeader(http.StatusServiceUnavailable)
+			}
+			fmt.Fprintln(w, b.cluster.name)
+		}
 		if err := httpserver.Run(on, &http.Server{Handler: http.HandlerFunc(reply)}, b.listener); err != nil {
 			return err
 		}

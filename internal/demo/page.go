@@ -34,6 +34,7 @@ type page struct {
 // switches are the parts of a cluster that the page can switch off.
 type switches struct {
 	gateway, all atomic.Bool // true: off
+	failing      atomic.Bool // its servers reply 503
 }
 
 // switchPollInterval is how soon a part notices that it was switched.
@@ -83,7 +84,7 @@ func (p *page) proxyTo(c *cluster) http.Handler {
 func (p *page) listSwitches(w http.ResponseWriter, _ *http.Request) {
 	var all []map[string]any
 	for _, c := range p.clusters {
-		state := map[string]any{"name": c.name, "cluster": !c.switches.all.Load()}
+		state := map[string]any{"name": c.name, "cluster": !c.switches.all.Load(), "503": c.switches.failing.Load()}
 		if !c.private {
 			state["gateway"] = !c.switches.gateway.Load()
 		}
@@ -93,11 +94,14 @@ func (p *page) listSwitches(w http.ResponseWriter, _ *http.Request) {
 }
 
 func (p *page) setSwitch(w http.ResponseWriter, r *http.Request) {
-	part := &p.requestedCluster(r).switches.gateway
-	if r.FormValue("what") == "cluster" {
-		part = &p.requestedCluster(r).switches.all
+	switch s, off := &p.requestedCluster(r).switches, r.FormValue("on") == "false"; r.FormValue("what") {
+	case "cluster":
+		s.all.Store(off)
+	case "503":
+		s.failing.Store(!off)
+	default:
+		s.gateway.Store(off)
 	}
-	part.Store(r.FormValue("on") == "false")
 	p.listSwitches(w, r)
 }
 
@@ -120,7 +124,7 @@ func (p *page) addReleasedRoutes(mux *http.ServeMux) {
 		all, _ := watcher.Calls(r.Context())                                // there are none while the cluster is off
 		for _, c := range all.Calls {
 			if c.From == from.name {
-				served[c.To] += c.Calls - c.Failed
+				served[c.To] += max(c.Calls-c.Failed, c.Requests.Total-c.Requests.ClientErrors)
 			}
 		}
 		_ = json.NewEncoder(w).Encode(served)

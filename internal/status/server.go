@@ -195,6 +195,7 @@ func parseCount(w http.ResponseWriter, query url.Values, name string, to *int) b
 func (h *handler) explanation(w http.ResponseWriter, r *http.Request) {
 	query := r.URL.Query()
 	question := answer.Question{Name: query.Get("name"), From: query.Get("from"), Without: query["without"], As: query.Get("as")}
+	question.Method, question.Path, question.Headers = query.Get("method"), query.Get("path"), query["header"]
 	if s := query.Get("client"); s != "" {
 		var err error
 		if question.Client, err = netip.ParseAddr(s); err != nil {

@@ -123,11 +123,11 @@ func addTraffic(t *api.Topology, latest *reading, ofService func(string) bool, s
 	delete(services, "")
 	t.History = latest.history.Series(selected)
 	busiest := slices.SortedFunc(maps.Values(services), func(a, b *api.ServiceRates) int {
-		return cmp.Or(cmp.Compare(b.Connections, a.Connections), cmp.Compare(b.Bytes, a.Bytes), cmp.Compare(a.Service, b.Service))
+		return cmp.Or(cmp.Compare(max(b.Connections, b.Requests), max(a.Connections, a.Requests)), cmp.Compare(b.Bytes, a.Bytes), cmp.Compare(a.Service, b.Service))
 	})
 	for _, s := range busiest[:min(len(busiest), maxBusiest)] {
 		for _, r := range latest.history.Series(func(k rates.Key) bool { return k.Service == s.Service && selected(k) }) {
-			s.History = append(s.History, r.Connections)
+			s.History = append(s.History, max(r.Connections, r.Requests))
 		}
 		t.Busiest = append(t.Busiest, *s)
 	}

@@ -40,7 +40,7 @@ func (p *Process) leaveUnselected(before map[destination]standing) map[destinati
 			}
 			all[d] = s
 		}
-		if s.closeAfter == 0 {
+		if s.closeAfter == 0 || c.Pinned {
 			return false
 		}
 		// The jitter keeps the clients from connecting all at once. One that began later has just failed over, and gets its own time.

@@ -2,6 +2,7 @@ package tunnel
 
 import (
 	"cmp"
+	"iter"
 	"math/rand/v2"
 	"net"
 	"net/netip"
@@ -32,28 +33,31 @@ func NewRouter(source answer.Source, decider *answer.Decider) proxy.Router {
 
 // Route implements proxy.Router.
 func (r router) Route(to proxy.Target, client netip.Addr) (peers []proxy.Peer) {
-	e := withPort(r.decider.Behind(keyOf(to)), to)
-	if e == nil {
-		return nil
-	}
-	// The next one is where the client would be sent if those before did not exist.
-	for n := 0; n < maxClusters && len(e.Candidates) > 0; n++ {
-		d := r.decider.Decide(e)
-		if d == nil { // the clients' locality is not known yet
-			break
-		}
-		i := pickCandidate(d.All, client)
-		if i < 0 {
-			break
-		}
+	for d, i := range r.inOrder(withPort(r.decider.Behind(keyOf(to)), to), client) {
 		peers = append(peers, r.candidatePeers(d, i, to)...)
-		e = &discovery.Entry{Key: e.Key, Candidates: slices.Delete(slices.Clone(e.Candidates), i, i+1)}
 	}
 	local := r.localFallback(to, peers)
 	if i := slices.IndexFunc(peers, func(p proxy.Peer) bool { return r.isDrained(p.Cluster, to) }); i >= 0 && local != nil && !r.isDrained(local[0].Cluster, to) {
 		return slices.Insert(peers, i, local...)
 	}
 	return append(peers, local...)
+}
+
+// inOrder yields candidates with their decisions. Each is where the client would be sent if those before did not exist.
+func (r router) inOrder(e *discovery.Entry, client netip.Addr) iter.Seq2[*answer.Decision, int] {
+	return func(yield func(*answer.Decision, int) bool) {
+		for n := 0; n < maxClusters && e != nil && len(e.Candidates) > 0; n++ {
+			d := r.decider.Decide(e)
+			if d == nil { // the clients' locality is not known yet
+				return
+			}
+			i := pickCandidate(d.All, client)
+			if i < 0 || !yield(d, i) {
+				return
+			}
+			e = &discovery.Entry{Key: e.Key, Candidates: slices.Delete(slices.Clone(e.Candidates), i, i+1)}
+		}
+	}
 }
 
 // withPort returns the candidates that have a target's port, or nil.

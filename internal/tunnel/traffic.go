@@ -42,6 +42,16 @@ type Traffic struct {
 	// Closing are those of the open connections whose tunnel process is shutting down. The last of them is reset at ClosesAt.
 	Closing  uint64    `json:"closing,omitempty"`
 	ClosesAt time.Time `json:"closesAt,omitzero"`
+	Requests Requests  `json:"requests,omitzero"`
+}
+
+// Requests counts the HTTP requests that the clients' tunnel has routed.
+type Requests struct {
+	Total        uint64  `json:"total"`
+	ClientErrors uint64  `json:"4xx"`
+	ServerErrors uint64  `json:"5xx"`
+	Retries      uint64  `json:"retries"`
+	Seconds      float64 `json:"seconds"` // of all together
 }
 
 const (
@@ -99,6 +109,11 @@ func TrafficOf(metrics prometheus.Gatherer, cluster string) []Traffic {
 				t.Ejected = n > 0
 			case "isthmus_tunnel_bytes_total":
 				t.Bytes = n
+			case "isthmus_tunnel_request_retries_total":
+				t.Requests.Retries = n
+			case "isthmus_tunnel_request_seconds":
+				byClass := map[string]uint64{label["class"]: m.GetHistogram().GetSampleCount()}
+				t.Requests = Requests{Total: byClass[label["class"]], ClientErrors: byClass["4xx"], ServerErrors: byClass["5xx"], Seconds: m.GetHistogram().GetSampleSum()}
 			case "isthmus_tunnel_connect_seconds":
 				if h := m.GetHistogram(); h.GetSampleCount() > 0 {
 					t.ConnectSeconds = h.GetSampleSum() / float64(h.GetSampleCount())
@@ -156,6 +171,11 @@ func (t *Traffic) Add(more Traffic) {
 	t.Plaintext = t.Plaintext || more.Plaintext
 	t.Ejections += more.Ejections
 	t.Ejected = t.Ejected || more.Ejected
+	t.Requests.Total += more.Requests.Total
+	t.Requests.ClientErrors += more.Requests.ClientErrors
+	t.Requests.ServerErrors += more.Requests.ServerErrors
+	t.Requests.Retries += more.Requests.Retries
+	t.Requests.Seconds += more.Requests.Seconds
 	t.Closing += more.Closing
 	if more.ClosesAt.After(t.ClosesAt) {
 		t.ClosesAt = more.ClosesAt

@@ -29,6 +29,8 @@ import (
 	"github.com/isthmus-dns/isthmus/internal/tunnel/accesslog"
 	"github.com/isthmus-dns/isthmus/internal/tunnel/proxy"
 	"github.com/isthmus-dns/isthmus/internal/tunnel/relay"
+	"github.com/isthmus-dns/isthmus/internal/tunnel/requests"
+	"github.com/isthmus-dns/isthmus/internal/tunnel/tracing"
 )
 
 // Config is what a cluster's end of the tunnel needs.
@@ -78,6 +80,7 @@ type Process struct {
 	config    Config
 	tunnel    *proxy.Tunnel
 	listeners *listeners
+	requests  *requests.Server
 	relay     *relay.Server
 	private   *relay.Private
 	recorder  recorder
@@ -98,16 +101,17 @@ func New(c Config) (*Process, error) {
 	g := gate{c.Source, c.Members}
 	gaps := &identityGaps{log: l.log, latest: map[IdentityGap]timedGap{}}
 	rec := recorder{c.Source, paths.Cluster, accesslog.New(cmp.Or(c.AccessLog, io.Discard), c.Registerer), gaps, accesslog.NewUsage(c.Registerer)}
+	perRequest := requests.New(r, c.Registerer)
 	t, err := proxy.New(proxy.Config{
-		Identifier: identifier{c.Source, paths.Cluster, localPods, gaps}, Authorizer: g, Recorder: rec, Guard: guard,
+		Identifier: identifier{c.Source, paths.Cluster, localPods, gaps}, Authorizer: g, Recorder: rec, Guard: guard, Requests: perRequest,
 		Identity: c.Identity, Router: r, Gate: g, Limits: c.Limits.expand(), ServersDown: l.suspect,
 		Port: c.Port, Relays: relays{server, paths, client}, Handover: c.Handover, ExtendHandover: c.ExtendHandover, Grace: c.Grace, Logger: c.Logger, Registerer: c.Registerer,
 	})
 	if err != nil {
 		return nil, err
 	}
-	l.tunnel, server.Accept = t, t.ServeLink
-	return &Process{config: c, tunnel: t, listeners: l, recorder: rec, relay: server, private: &relay.Private{
+	l.tunnel, perRequest.Tunnel, server.Accept = t, t, t.ServeLink
+	return &Process{config: c, tunnel: t, listeners: l, requests: perRequest, recorder: rec, relay: server, private: &relay.Private{
 		Client: client, Relays: func() []string { return paths.View().Local().Relays() }, Hops: paths.Hops, Accept: t.ServeLink,
 		Leaving: t.LeaveRelay, Logger: l.log, Registerer: c.Registerer,
 	}}, nil
@@ -146,6 +150,13 @@ func (p *Process) Run(ctx context.Context) error {
 		defer ended()
 		p.awaitLocalCluster(ctx)
 		return p.tunnel.Run(ctx)
+	})
+	g.Go(func() error {
+		tracer, flush := tracing.FromEnvironment(forwarding, p.listeners.log)
+		defer flush()
+		p.requests.Tracer = tracer
+		p.requests.Run(ctx, forwarding, p.config.Handover)
+		return nil
 	})
 	g.Go(func() error { p.relay.Run(forwarding); return nil })
 	g.Go(func() error { p.recorder.log.Run(forwarding); return nil })

@@ -97,3 +97,15 @@ func (v *view) ruleSource(service discovery.Key) string {
 	}
 	return ""
 }
+
+// requestRouting implements [kube.RequestRouting].
+type requestRouting struct{ *Watcher }
+
+// PerRequest is true for all services until the table is complete, so that a new watcher takes no rules from the tunnels.
+func (r requestRouting) PerRequest(service discovery.Key) bool {
+	return !r.table.Complete() || r.explainer.PerRequest(r.table.Lookup(service))
+}
+
+func (r requestRouting) SetRequestRules(encoded string) {
+	r.view.change(func(v *discovery.Viewer) { v.RequestRules = encoded })
+}

@@ -160,7 +160,7 @@ func (w *Watcher) initGossip() error {
 	w.view.configured, w.view.now = c.Routing, discovery.Viewer{
 		Cluster: c.Cluster, Network: c.Network, Locality: c.Locality, Routing: routing, VirtualIPs: c.Import.VirtualIPs, Taken: discovery.TakenUnknown,
 		RequireTunnel: c.Security.RequireTunnel, CloseDenied: c.Security.CloseDenied, AccessLog: c.Security.AccessLog,
-		KeepIdentities: c.Security.KeepIdentities,
+		KeepIdentities: c.Security.KeepIdentities, RequestRules: discovery.RulesUnknown,
 	}
 	w.pods.SetKeepFor(c.Security.KeepIdentities)
 	w.findings = findings{view: &w.view, problems: map[string][]finding.Finding{}, notes: map[string][]finding.Finding{}}
@@ -251,7 +251,7 @@ func (w *Watcher) initTunnel() error {
 func (w *Watcher) initSource() (err error) {
 	c := kube.Config{
 		Settings: w.settings(), Options: exportOptions(w.config, w.options.AllowLoopback), Listener: &w.findings, Checks: w.endpoints, Table: w.table,
-		Pods: w.pods, Logger: w.log, Registerer: w.metrics,
+		Requests: requestRouting{w}, Pods: w.pods, Logger: w.log, Registerer: w.metrics,
 	}
 	newSource := w.newStandalone
 	if w.config.Source.Kubernetes != nil {

@@ -26,21 +26,24 @@ type shop struct {
 	west, east *cluster
 }
 
-func startShop(t *testing.T, values string) shop {
+func startShop(t *testing.T) shop {
 	o := startTwo(t)
-	s := shop{o, o.clusters[0], o.clusters[1]}
-	file := filepath.Join(o.dir, "values.yaml")
-	require.NoError(t, os.WriteFile(file, []byte(values), 0o600))
 	for _, c := range o.clusters {
 		c.apply(t, o.renderManifest(c, orders))
 	}
-	o.run(t, "connect --context west --context east --values "+file+" --image "+o.images.product)
-	return s
+	return shop{o, o.clusters[0], o.clusters[1]}
+}
+
+func (s shop) connect(t *testing.T, contexts, values string) {
+	file := filepath.Join(s.dir, "values.yaml")
+	require.NoError(t, os.WriteFile(file, []byte(values), 0o600))
+	s.run(t, "connect "+contexts+" --values "+file+" --image "+s.images.product)
 }
 
 // TestOrdinaryNames follows docs/failover.md.
 func TestOrdinaryNames(t *testing.T) {
-	s := startShop(t, "import: {cilium: true, maxVirtualIPs: 1100}")
+	s := startShop(t)
+	s.connect(t, "--context west --context east", "import: {cilium: true, maxVirtualIPs: 1100}")
 	t.Run("GlobalName", func(t *testing.T) { s.cycle(t, "http://orders.shop.global.", 3) })
 	for _, c := range s.clusters {
 		c.kubectl(t, "-n shop annotate service orders isthmus.dev/import=true")
@@ -346,5 +349,6 @@ spec:
   ports:
     - {name: http, port: 80, targetPort: main}
     - {name: admin, port: 81, targetPort: 8081}
+    - {name: grpc, port: 9090}
     - {name: udp, port: 53, targetPort: 8080, protocol: UDP}
 `

@@ -24,7 +24,7 @@ const metricsIntro = `# Metrics
 Watchers and tunnels serve Prometheus metrics at ~:8080/metrics~. Agents serve them at ~:9153/metrics~, or wherever ~prometheus~ in the Corefile says.
 All three also export the standard Go and process metrics, and agents those of CoreDNS. For the dashboard and alerts, see [operation](operation.md).
 
-Names that end in ~_total~ are counters, ~isthmus_tunnel_connect_seconds~ is a histogram, and the others are gauges. A "call" in a metric's name is a
+Names that end in ~_total~ are counters, ~isthmus_tunnel_connect_seconds~ and ~isthmus_tunnel_request_seconds~ are histograms, and the others are gauges. A "call" in a metric's name is a
 connection through the tunnel.
 
 More label values are listed for the [agent](../plugin/isthmus/README.md#metrics), the [tunnel](../internal/tunnel/proxy/README.md#metrics),
@@ -47,6 +47,7 @@ var (
 		"plugin/isthmus":            "Agent",
 		"internal/agent":            "Agent",
 		"internal/tunnel/proxy":     "Tunnel",
+		"internal/tunnel/requests":  "Tunnel",
 		"internal/tunnel/relay":     "Tunnel",
 		"internal/tunnel/accesslog": "Tunnel",
 		"internal/pods":             "Watcher and tunnel",

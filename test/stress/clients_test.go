@@ -20,10 +20,11 @@ type client struct {
 	cluster string
 	host    *simnet.Host
 	service service
+	http    bool
 }
 
 func (w *world) newClient(cluster string, s service) client {
-	return client{w, cluster, w.newHost(cluster), s}
+	return client{w, cluster, w.newHost(cluster), s, false}
 }
 
 // connection is one of a client. Closing it resets it, unless it has ended regularly.
@@ -35,7 +36,11 @@ type connection struct {
 
 // connect opens a connection, without sending anything.
 func (c client) connect(request, response int) *connection {
-	conn, err := c.host.Dial(context.Background(), c.service.virtualIP(c.cluster))
+	address := c.service.virtualIP(c.cluster)
+	if c.http {
+		address = atHTTPPort(address)
+	}
+	conn, err := c.host.Dial(context.Background(), address)
 	if err != nil {
 		panic(err) // the clients' tunnels never stop
 	}
@@ -118,11 +123,16 @@ func (w *world) misbehave(e event) {
 		if e.kind == crowd {
 			c = w.newClient(e.cluster, c.service)
 		}
+		c.http = e.http
 		conn := c.connect(e.request, e.response)
 		all.Go(func() {
 			defer conn.Close()
 			defer context.AfterFunc(w.ended, func() { _ = conn.Close() })()
-			conn.act(e.kind, i)
+			if e.http {
+				conn.actHTTP(e.kind, i)
+			} else {
+				conn.act(e.kind, i)
+			}
 		})
 		if !w.pause(e.length / time.Duration(e.count)) {
 			return

@@ -50,6 +50,7 @@ type event struct {
 
 	service, count    int // of a client
 	request, response int // bytes
+	http              bool
 
 	replica int // of a fault
 	delay   time.Duration
@@ -61,7 +62,7 @@ func (e event) end() time.Duration { return e.at + e.length }
 func (e event) String() string {
 	s := fmt.Sprintf("%6s to %6s  %s in %s", e.at, e.end(), e.kind, e.cluster)
 	if e.count > 0 {
-		return s + fmt.Sprintf(": %d to %s, %d bytes up, %d down", e.count, services[e.service].name, e.request, e.response)
+		return s + fmt.Sprintf(": %d to %s, %d bytes up, %d down, HTTP %t", e.count, services[e.service].name, e.request, e.response, e.http)
 	}
 	return s + fmt.Sprintf(": replica %d, delay %s, %d bytes a second", e.replica, e.delay, e.rate)
 }
@@ -96,6 +97,9 @@ func newSchedule(seed uint64) *schedule {
 	}
 	for range r.IntN(3) {
 		s.faults = append(s.faults, newFault(r))
+	}
+	for i := range s.clients {
+		s.clients[i].http = r.IntN(3) == 0
 	}
 	return s
 }

@@ -84,7 +84,7 @@ func body(id uint32, offset, limit int) []byte {
 	return rest[:min(len(rest), limit)]
 }
 
-func writeBody(c net.Conn, id uint32, length int) error {
+func writeBody(c io.Writer, id uint32, length int) error {
 	for sent := 0; sent < length; {
 		n, err := c.Write(body(id, sent, length-sent))
 		if sent += n; err != nil {
@@ -95,7 +95,7 @@ func writeBody(c net.Conn, id uint32, length int) error {
 }
 
 // readBody reads to the end, and checks each byte. It returns nil for a regular end.
-func (w *world) readBody(c net.Conn, id uint32, length int) error {
+func (w *world) readBody(c io.Reader, id uint32, length int) error {
 	b := make([]byte, min(length+1, 32<<10))
 	for got := 0; ; {
 		n, err := c.Read(b)
@@ -131,13 +131,15 @@ func (w *world) startServers() {
 				w.net.Change(cluster, site, func(p *simnet.Path) { p.Cut = true })
 			default:
 			}
-			l := w.newHost(site).Listen(s.serverAddr(cluster))
-			w.closers = append(w.closers, l.Close)
-			w.running.Go(func() {
-				for c, err := l.Accept(); err == nil; c, err = l.Accept() {
-					w.running.Go(func() { w.serve(c.(*simnet.Conn), s, cluster) })
-				}
-			})
+			for address, serve := range map[string]func(*simnet.Conn, service, string){s.serverAddr(cluster): w.serve, atHTTPPort(s.serverAddr(cluster)): w.serveHTTP} {
+				l := w.newHost(site).Listen(address)
+				w.closers = append(w.closers, l.Close)
+				w.running.Go(func() {
+					for c, err := l.Accept(); err == nil; c, err = l.Accept() {
+						w.running.Go(func() { serve(c.(*simnet.Conn), s, cluster) })
+					}
+				})
+			}
 		}
 	}
 }

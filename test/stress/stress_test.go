@@ -73,6 +73,7 @@ func (w *world) run() {
 		}
 		at(t, w.checkBounds)
 	}
+	at(0, w.newClient(west, services[w.seed%healthyServices]).keepRequesting)
 	at(length, w.end)
 	all.Wait()
 	time.Sleep(settling + time.Minute - 5*time.Second)

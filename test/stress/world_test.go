@@ -22,6 +22,7 @@ import (
 	"github.com/isthmus-dns/isthmus/internal/ledger"
 	"github.com/isthmus-dns/isthmus/internal/tunnel/proxy"
 	"github.com/isthmus-dns/isthmus/internal/tunnel/relay"
+	"github.com/isthmus-dns/isthmus/internal/tunnel/requests"
 	"github.com/isthmus-dns/isthmus/test/logbuffer"
 	"github.com/isthmus-dns/isthmus/test/simnet"
 )
@@ -131,12 +132,16 @@ func (w *world) start(cluster string) *replica {
 	if cluster != north {
 		cfg.Port = r.host.Listen(tunnelAddr(cluster))
 	}
+	perRequest := requests.New(rules{cluster}, nil)
+	cfg.Requests = perRequest
 	var err error
 	if r.Tunnel, err = proxy.New(cfg); err != nil {
 		panic(err)
 	}
 	server.Accept = r.ServeLink
-	w.running.Go(func() { _ = r.Run(ctx) }) // a killed one has lost its port
+	perRequest.Tunnel = r.Tunnel
+	ended, end := context.WithCancel(context.Background())
+	w.running.Go(func() { defer end(); _ = r.Run(ctx) }) // a killed one has lost its port
 	switch cluster {
 	case north:
 		private := &relay.Private{
@@ -153,9 +158,12 @@ func (w *world) start(cluster string) *replica {
 			server.Leave()
 		})
 	case west, south:
+		w.running.Go(func() { perRequest.Run(ctx, ended, handover) })
 		for _, s := range services {
 			l := r.host.Listen(s.virtualIP(cluster))
 			w.running.Go(func() { r.Forward(l, proxy.Target{Service: s.name, Port: 80}) })
+			web := r.host.Listen(atHTTPPort(s.virtualIP(cluster)))
+			w.running.Go(func() { r.Forward(web, proxy.Target{Service: s.name, Port: httpPort}) })
 		}
 	}
 	w.mu.Lock()
@@ -231,7 +239,7 @@ func (rules) Route(to proxy.Target, _ netip.Addr) (peers []proxy.Peer) {
 }
 
 func (r rules) Accept(_ string, to proxy.Target) (proxy.Server, error) {
-	return proxy.Server{Addr: netip.MustParseAddrPort(serviceNamed(to.Service).serverAddr(r.cluster))}, nil
+	return proxy.Server{Addr: netip.AddrPortFrom(netip.MustParseAddrPort(serviceNamed(to.Service).serverAddr(r.cluster)).Addr(), to.Port)}, nil
 }
 
 func (rules) Authorize(_ access.Client, to proxy.Target, _ bool) access.Verdict {

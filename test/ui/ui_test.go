@@ -94,6 +94,12 @@ func testDemo(t *testing.T) {
 		require.Contains(t, do(b, chromedp.Evaluate[string](fmt.Sprintf("fetch(%q).then((r) => r.text())", path), chromedp.EvalAwaitPromise)), want)
 	}
 
+	b.click("switch", "503 east")
+	b.row("east", "ejected")
+	b.row("central", `[\d.]+.req.s`)
+	b.inspect("demo-503")
+	b.click("switch", "503 east")
+
 	b.click("switch", "cluster east")
 	took := b.row("east", "unreachable")
 	t.Logf("the map shows that east is off after %.1f s", took.Seconds())

@@ -526,6 +526,7 @@ type Service struct {
 	CheckLocal    bool         `protobuf:"varint,22,opt,name=check_local,json=checkLocal,proto3" json:"check_local,omitempty"` // the rules also apply to local clients that come through the tunnel
 	Audit         bool         `protobuf:"varint,23,opt,name=audit,proto3" json:"audit,omitempty"`                             // clients that match no rule are not refused
 	Pods          *ServicePods `protobuf:"bytes,24,opt,name=pods,proto3" json:"pods,omitempty"`                                // present: its own tunnel dials these, and never the ClusterIP
+	PerRequest    bool         `protobuf:"varint,25,opt,name=per_request,json=perRequest,proto3" json:"per_request,omitempty"` // isthmus.dev/balance: request
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -726,6 +727,13 @@ func (x *Service) GetPods() *ServicePods {
 		return x.Pods
 	}
 	return nil
+}
+
+func (x *Service) GetPerRequest() bool {
+	if x != nil {
+		return x.PerRequest
+	}
+	return false
 }
 
 // ServicePods is a discovery.Pods.
@@ -3593,6 +3601,7 @@ type Viewer struct {
 	CloseDenied           bool    `protobuf:"varint,11,opt,name=close_denied,json=closeDenied,proto3" json:"close_denied,omitempty"`                                 // security.closeDenied
 	AccessLog             string  `protobuf:"bytes,12,opt,name=access_log,json=accessLog,proto3" json:"access_log,omitempty"`                                        // security.accessLog
 	KeepIdentitiesSeconds uint32  `protobuf:"varint,13,opt,name=keep_identities_seconds,json=keepIdentitiesSeconds,proto3" json:"keep_identities_seconds,omitempty"` // security.keepIdentities; 0: the default
+	RequestRules          string  `protobuf:"bytes,14,opt,name=request_rules,json=requestRules,proto3" json:"request_rules,omitempty"`                               // JSON of package httprule; at most 256 KiB
 	unknownFields         protoimpl.UnknownFields
 	sizeCache             protoimpl.SizeCache
 }
@@ -3716,6 +3725,13 @@ func (x *Viewer) GetKeepIdentitiesSeconds() uint32 {
 		return x.KeepIdentitiesSeconds
 	}
 	return 0
+}
+
+func (x *Viewer) GetRequestRules() string {
+	if x != nil {
+		return x.RequestRules
+	}
+	return ""
 }
 
 // Access is what decides which certificates and clusters are accepted.
@@ -4201,7 +4217,7 @@ const file_wire_proto_rawDesc = "" +
 	"\x04kind\x18\x04 \x01(\rR\x04kind\x12\x12\n" +
 	"\x04zone\x18\x05 \x01(\tR\x04zone\x12\x16\n" +
 	"\x06weight\x18\x06 \x01(\rR\x06weight\x12\x14\n" +
-	"\x05check\x18\a \x01(\rR\x05check\"\xf4\x06\n" +
+	"\x05check\x18\a \x01(\rR\x05check\"\x95\a\n" +
 	"\aService\x12\x1c\n" +
 	"\tnamespace\x18\x01 \x01(\tR\tnamespace\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x12\n" +
@@ -4231,7 +4247,9 @@ const file_wire_proto_rawDesc = "" +
 	"\vcheck_local\x18\x16 \x01(\bR\n" +
 	"checkLocal\x12\x14\n" +
 	"\x05audit\x18\x17 \x01(\bR\x05audit\x120\n" +
-	"\x04pods\x18\x18 \x01(\v2\x1c.isthmus.wire.v1.ServicePodsR\x04pods\"@\n" +
+	"\x04pods\x18\x18 \x01(\v2\x1c.isthmus.wire.v1.ServicePodsR\x04pods\x12\x1f\n" +
+	"\vper_request\x18\x19 \x01(\bR\n" +
+	"perRequest\"@\n" +
 	"\vServicePods\x121\n" +
 	"\x06groups\x18\x01 \x03(\v2\x19.isthmus.wire.v1.PodGroupR\x06groups\"6\n" +
 	"\bPodGroup\x12\x14\n" +
@@ -4434,7 +4452,7 @@ const file_wire_proto_rawDesc = "" +
 	"\x05check\x18\x03 \x01(\rR\x05check\x12\x0e\n" +
 	"\x02up\x18\x04 \x01(\bR\x02up\x12\x1d\n" +
 	"\n" +
-	"rtt_micros\x18\x05 \x01(\rR\trttMicros\"\xee\x03\n" +
+	"rtt_micros\x18\x05 \x01(\rR\trttMicros\"\x93\x04\n" +
 	"\x06Viewer\x12\x18\n" +
 	"\acluster\x18\x01 \x01(\tR\acluster\x12\x18\n" +
 	"\anetwork\x18\x02 \x01(\tR\anetwork\x125\n" +
@@ -4451,7 +4469,8 @@ const file_wire_proto_rawDesc = "" +
 	"\fclose_denied\x18\v \x01(\bR\vcloseDenied\x12\x1d\n" +
 	"\n" +
 	"access_log\x18\f \x01(\tR\taccessLog\x126\n" +
-	"\x17keep_identities_seconds\x18\r \x01(\rR\x15keepIdentitiesSeconds\"V\n" +
+	"\x17keep_identities_seconds\x18\r \x01(\rR\x15keepIdentitiesSeconds\x12#\n" +
+	"\rrequest_rules\x18\x0e \x01(\tR\frequestRules\"V\n" +
 	"\x06Access\x12\x18\n" +
 	"\arecords\x18\x01 \x03(\tR\arecords\x12\x18\n" +
 	"\arevoked\x18\x02 \x03(\tR\arevoked\x12\x18\n" +

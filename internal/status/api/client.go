@@ -78,12 +78,11 @@ func (c *Client) Services(ctx context.Context, namespace string) ([]Service, err
 // Explain returns the routing decision for a service. If q.From is empty, it is for clients in
 // the watcher's cluster, wherever the caller is.
 func (c *Client) Explain(ctx context.Context, q answer.Question) (*answer.Explanation, error) {
-	query := url.Values{"name": {q.Name}, "without": q.Without}
-	if q.From != "" {
-		query.Set("from", q.From)
-	}
-	if q.As != "" {
-		query.Set("as", q.As)
+	query := url.Values{"name": {q.Name}, "without": q.Without, "header": q.Headers}
+	for name, value := range map[string]string{"from": q.From, "as": q.As, "method": q.Method, "path": q.Path} {
+		if value != "" {
+			query.Set(name, value)
+		}
 	}
 	if q.Client.IsValid() {
 		query.Set("client", q.Client.String())

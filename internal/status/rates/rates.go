@@ -28,8 +28,11 @@ type Key struct{ Service, From, To string }
 type Rates struct {
 	Connections float64 `json:"connections"`
 	Bytes       float64 `json:"bytes"`
-	Errors      float64 `json:"errors"` // connections that failed or were reset
+	Errors      float64 `json:"errors"` // connections that failed or were reset, and requests with 5xx
 	Denied      float64 `json:"denied"` // by client rules; no errors
+	// Requests are those that were routed one by one, and RequestSeconds is the sum of their durations.
+	Requests       float64 `json:"requests,omitempty"`
+	RequestSeconds float64 `json:"requestSeconds,omitempty"`
 }
 
 // Add adds other rates, multiplied by a factor.
@@ -38,6 +41,8 @@ func (r *Rates) Add(o Rates, factor float64) {
 	r.Bytes += o.Bytes * factor
 	r.Errors += o.Errors * factor
 	r.Denied += o.Denied * factor
+	r.Requests += o.Requests * factor
+	r.RequestSeconds += o.RequestSeconds * factor
 }
 
 type row struct {
@@ -89,7 +94,8 @@ func increase(was, is tunnel.Traffic) Rates {
 	denied := by(was.Denied, is.Denied)
 	return Rates{
 		Connections: by(was.Calls, is.Calls), Bytes: by(was.Bytes, is.Bytes), Denied: denied,
-		Errors: max(by(was.Failed+was.Resets, is.Failed+is.Resets)-denied, 0),
+		Errors:   max(by(was.Failed+was.Resets, is.Failed+is.Resets)-denied, by(was.Requests.ServerErrors, is.Requests.ServerErrors)),
+		Requests: by(was.Requests.Total, is.Requests.Total), RequestSeconds: max(is.Requests.Seconds-was.Requests.Seconds, 0),
 	}
 }
 

@@ -127,7 +127,7 @@ function Busiest({ services = [] }) {
     <ul class="busiest">${services.toSorted((a, b) => a.service.localeCompare(b.service)).map((s) => html`<li key=${s.service}>
       <a href=${linkTo({ service: s.service })}>${s.service}</a>
       <${Chart} values=${s.history} label="Connections to ${s.service}" />
-      <span class="reason">${number(s.connections)} conn/s · ${throughput(s.bytes)}${s.errors > 0 && html` · <b class="error">${number(s.errors)} err/s</b>`}</span>
+      <span class="reason">${s.requests > 0 && `${number(s.requests)} req/s · `}${number(s.connections)} conn/s · ${throughput(s.bytes)}${s.errors > 0 && html` · <b class="error">${number(s.errors)} err/s</b>`}</span>
     </li>`)}</ul>
   </section>`;
 }

@@ -9,8 +9,8 @@ const pageSize = 6; // regions, and clusters of one region
 
 const regionOf = (c) => c.locality?.split("/")[0] || "no region";
 const sum = (all, value) => all.reduce((total, item) => total + (value(item) ?? 0), 0);
-const sumRates = (all) => Object.fromEntries(["connections", "bytes", "errors", "denied"].map((name) => [name, sum(all, (r) => r?.[name])]));
-const isActive = (r) => r?.connections > 0 || r?.bytes > 0;
+const sumRates = (all) => Object.fromEntries(["connections", "bytes", "errors", "denied", "requests", "requestSeconds"].map((name) => [name, sum(all, (r) => r?.[name])]));
+const isActive = (r) => r?.connections > 0 || r?.requests > 0 || r?.bytes > 0;
 const isDown = (c) => c.state === "unreachable" || c.simulated;
 const hasTrouble = (c) => isDown(c) || c.state === "degraded" || Boolean(c.ejected);
 
@@ -33,6 +33,7 @@ export const States = ({ cluster: c }) => html`
 function Flow({ arrow, name, rates }) {
   return isActive(rates) && html`<span class="flow">
     <span role="img" aria-label=${name}>${arrow}</span> <b>${number(rates.connections)}</b> conn/s · ${throughput(rates.bytes)}
+    ${rates.requests > 0 && html` · <b>${number(rates.requests)}</b>\u00a0req/s, ${milliseconds(rates.requestSeconds / rates.requests)}`}
     ${rates.errors > 0 && html` · <b class="error">${number(rates.errors)} err/s</b>`}
   </span>`;
 }

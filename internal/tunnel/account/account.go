@@ -28,6 +28,7 @@ const (
 	FlowsOut
 	FlowsIn
 	Files
+	Requests  // HTTP requests in flight
 	Windows   // bytes by which receive windows have grown
 	Datagrams // bytes of UDP that wait for a link
 	resources

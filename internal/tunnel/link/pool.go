@@ -87,6 +87,12 @@ func (set *Set) LastSeen(cluster string) time.Time {
 	return p.lastSeen
 }
 
+// IsDown is [Pool.IsDown] for a cluster that may have no pool.
+func (set *Set) IsDown(cluster string) bool {
+	p, ok := set.pools.Load(cluster)
+	return ok && p.IsDown()
+}
+
 // Maintain replaces the links that are gone, and forgets unused pools. Call it every Heartbeat.
 func (set *Set) Maintain() {
 	for cluster, p := range set.pools.Range {
@@ -185,6 +191,7 @@ func (p *Pool) drain(l *pooled) {
 
 // closeIfDrained leaves the closing to the peer: only that end knows when our last bytes have arrived.
 func (p *Pool) closeIfDrained(l *pooled) {
+	l.draining.Store(l.state != linkActive)
 	if l.state == linkDraining && l.streams == 0 {
 		l.state = linkClosing
 		p.set.Spawn(func() { l.sendDrain(p.set.Ended) })

@@ -8,6 +8,7 @@ import (
 	"math"
 	"net"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/libp2p/go-yamux/v5"
@@ -62,7 +63,8 @@ type session struct {
 	mux *yamux.Session
 	out *batchWriter
 	// buffer has what waits to be sent, and the streams that no connection has claimed yet.
-	buffer *account.Buffer
+	buffer   *account.Buffer
+	draining atomic.Bool // its pool gives it no new streams
 
 	heartbeat
 	pacer

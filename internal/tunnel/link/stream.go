@@ -109,6 +109,11 @@ func (s *Stream) Unanswered() time.Duration {
 	return s.session.unanswered()
 }
 
+// IsReusable reports whether the stream should get further requests: its link is not being replaced, and both it and the server answer.
+func (s *Stream) IsReusable() bool {
+	return !s.session.draining.Load() && !s.session.isOverdue(unusableAfter) && !s.IsServerSilent() && !s.gone.Load()
+}
+
 // IsServerSilent reports whether the accepting end has said that the stream's server counts as dead.
 func (s *Stream) IsServerSilent() bool { return s.serverSilent.Load() }
 

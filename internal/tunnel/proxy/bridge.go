@@ -36,6 +36,7 @@ type bridge struct {
 	expired     atomic.Bool
 
 	deniedElsewhere bool // see Connection
+	pinned          bool // see Upstream
 
 	watch // guarded by the lock of its bridgeSet
 }

@@ -146,13 +146,15 @@ type Connection struct {
 	Began   time.Time
 	// DeniedElsewhere says that a cluster which was tried first has denied the client.
 	DeniedElsewhere bool
+	// Pinned says that a request rule has chosen the cluster.
+	Pinned bool
 }
 
 // ResetWhere resets the connections and flows of local clients that match, and returns their number. Those of protocol 1 stay.
 func (t *Tunnel) ResetWhere(match func(Connection) bool) (n int) {
 	for _, set := range []*bridgeSet{&t.connections, t.flows[directionOut]} {
 		for _, r := range set.list() {
-			if !r.incoming && match(Connection{r.to.Target, r.cluster, r.began, r.deniedElsewhere}) {
+			if !r.incoming && match(Connection{r.to.Target, r.cluster, r.began, r.deniedElsewhere, r.pinned}) {
 				r.abort()
 				n++
 			}

@@ -19,6 +19,9 @@ func (t *Tunnel) Forward(l net.Listener, to Target) {
 		t.lastClient.Store(time.Now().Unix())
 		return func() {
 			socket.Prepare(c)
+			if t.cfg.Requests != nil && t.cfg.Requests.Wants(to) && t.handOver(c, to) {
+				return
+			}
 			t.forward(c, newSocketSide(c, false, nil), to, addrOf(c.RemoteAddr()))
 		}
 	})

@@ -103,6 +103,7 @@ func (t *Tunnel) newAccount() *account.Account {
 	cfg.Limits[account.ConnectionsOut] = account.Limit{Total: l.Calls, PerService: l.CallsPerService}
 	cfg.Limits[account.ConnectionsIn] = account.Limit{Total: l.Links, PerService: l.ServedPerService}
 	cfg.Limits[account.FlowsOut], cfg.Limits[account.FlowsIn] = flows, flows
+	cfg.Limits[account.Requests].Total = (l.Calls + 1) / 2 // each takes several times the memory of a connection
 	cfg.Limits[account.Files].Total = l.Files
 	cfg.Limits[account.Windows].Total = l.WindowBytes
 	cfg.Limits[account.Datagrams].Total = l.Memory / datagramShare

@@ -17,8 +17,9 @@ const retryInterval = 200 * time.Millisecond
 
 // Errors of Open that a caller may want to tell from others.
 var (
-	ErrDenied = errors.New("no rule allows this client")
-	ErrLost   = link.ErrLost
+	ErrDenied  = errors.New("no rule allows this client")
+	ErrLimited = errors.New("a limit of the tunnel is reached")
+	ErrLost    = link.ErrLost
 )
 
 // Client is for whom a stream is opened. Its address is in the Target. Both functions may be nil.
@@ -27,13 +28,15 @@ type Client struct {
 	Identify func(context.Context) access.Client
 	// Refuse is called as soon as Open has failed, before the failure is recorded.
 	Refuse func()
+	// Upstream is set for a stream that carries routed requests.
+	Upstream *Upstream
 }
 
 // Open opens a stream to a service. It applies the limits, asks the Router, and tries the clusters until one accepts. The early
 // data, which may be nil, reaches at most one server. After an error it has reached none, unless that is ErrLost or the context's.
 // The context is only for opening, and its end may take a few seconds to be noticed.
 func (t *Tunnel) Open(ctx context.Context, to Target, c Client, early *link.Early) (*Stream, error) {
-	s := &Stream{t: t, record: record{direction: directionOut, to: link.Request{Target: to}, began: time.Now()}}
+	s := &Stream{t: t, upstream: c.Upstream, record: record{direction: directionOut, to: link.Request{Target: to}, began: time.Now()}}
 	if c.Refuse == nil {
 		c.Refuse = func() {}
 	}
@@ -51,24 +54,31 @@ func (t *Tunnel) Open(ctx context.Context, to Target, c Client, early *link.Earl
 		c.Refuse()
 		s.to.Trace, s.verdict = t.newTrace(expired, c), access.Verdict{Outcome: access.Failed, Reason: err.Error()}
 		t.recordEnd(&s.record)
+		if result == resultLimit {
+			err = fmt.Errorf("%w: %w", ErrLimited, err)
+		}
 		return nil, err
 	}
 	s.to.Trace = t.newTrace(ctx, c)
-	a := (&opening{t: t, to: s.to, early: early, began: time.Now()}).connect(ctx)
+	a := (&opening{t: t, to: s.to, early: early, upstream: c.Upstream, began: time.Now()}).connect(ctx)
 	s.path, s.hasSent, s.serverCluster, s.verdict = a.path, early.Len() > 0, a.cluster, a.verdict()
 	t.recordDecision(&s.record)
 	if a.result == resultOK {
 		return s, nil
 	}
 	defer s.end()
-	t.metrics.calls.WithLabelValues(directionOut, to.Service, "", a.result).Inc()
-	if a.serversDown && !to.UDP && t.cfg.ServersDown != nil && t.outliers.isOutage(to) {
+	if !c.Upstream.hasAlternative() {
+		t.metrics.calls.WithLabelValues(directionOut, to.Service, "", a.result).Inc()
+	}
+	if a.serversDown && c.Upstream == nil && !to.UDP && t.cfg.ServersDown != nil && t.outliers.isOutage(to) {
 		t.cfg.ServersDown(portOf(to))
 	}
 	c.Refuse()
 	switch {
 	case a.result == resultLost:
 		return nil, ErrLost
+	case a.answer.Limited:
+		return nil, fmt.Errorf("%w: %s", ErrLimited, a.answer.Reason)
 	case a.answer.Denied:
 		return nil, fmt.Errorf("%w: %s", ErrDenied, a.answer.Reason)
 	}
@@ -77,10 +87,11 @@ func (t *Tunnel) Open(ctx context.Context, to Target, c Client, early *link.Earl
 
 // opening is a connection that no cluster has accepted yet.
 type opening struct {
-	t     *Tunnel
-	to    link.Request
-	early *link.Early
-	began time.Time
+	t        *Tunnel
+	to       link.Request
+	upstream *Upstream
+	early    *link.Early
+	began    time.Time
 }
 
 // attempt is the result of trying one cluster.
@@ -118,8 +129,8 @@ func (o *opening) connect(caller context.Context) attempt {
 	defer buffer.Close()
 	o.early.ChargeTo(buffer)
 	for {
-		a := o.tryAll(ctx, o.t.route(o.to.Target))
-		if a.result != resultUnreachable || o.t.leaving.Err() != nil {
+		a := o.tryAll(ctx, o.route())
+		if a.result != resultUnreachable || o.t.leaving.Err() != nil || o.upstream.hasAlternative() {
 			return a
 		}
 		select {
@@ -128,6 +139,17 @@ func (o *opening) connect(caller context.Context) attempt {
 		case <-time.After(retryInterval):
 		}
 	}
+}
+
+func (o *opening) route() [][]Peer {
+	if o.upstream == nil {
+		return o.t.route(o.to.Target)
+	}
+	addrs := o.upstream.Peers()
+	if len(addrs) == 0 {
+		return nil
+	}
+	return [][]Peer{addrs}
 }
 
 // route returns the addresses of each cluster to try. Those that are ejected or down come last.
@@ -174,9 +196,10 @@ func (o *opening) tryAll(ctx context.Context, clusters [][]Peer) attempt {
 		return attempt{result: resultRefused, answer: link.Response{Reason: "no cluster can serve it"}}
 	}
 	last, serversDown, denied := attempt{result: resultUnreachable}, true, false
+	outliers := o.t.outliersFor(o.upstream)
 	for i, addrs := range clusters {
-		cluster, r := addrs[0].Cluster, link.Request{Target: o.to.Target, Trace: o.to.Trace, LastResort: i == len(clusters)-1}
-		noVerdict := o.t.outliers.attempt(r.Target, cluster)
+		cluster, r := addrs[0].Cluster, link.Request{Target: o.to.Target, Trace: o.to.Trace, LastResort: i == len(clusters)-1 && !o.upstream.hasAlternative()}
+		noVerdict := outliers.attempt(r.Target, cluster)
 		try := o.tryTunnel
 		if o.t.isDirect(addrs[0]) {
 			try = o.tryDirect
@@ -184,7 +207,7 @@ func (o *opening) tryAll(ctx context.Context, clusters [][]Peer) attempt {
 		a := try(ctx, addrs, r)
 		switch {
 		case a.result == resultOK:
-			o.t.outliers.record(r.Target, cluster, connected)
+			outliers.record(r.Target, cluster, connected)
 			o.t.metrics.connect.WithLabelValues(o.to.Service, cluster).Observe(time.Since(o.began).Seconds())
 			sent, _ := o.t.countersOf(directionOut, o.to, cluster)
 			sent.Add(float64(o.early.Len()))
@@ -200,7 +223,7 @@ func (o *opening) tryAll(ctx context.Context, clusters [][]Peer) attempt {
 			noVerdict()
 			last, denied = a, denied || a.answer.Denied
 		case a.result == resultRefused:
-			o.t.outliers.record(r.Target, cluster, connectFailed)
+			outliers.record(r.Target, cluster, connectFailed)
 			last = a
 		default:
 			noVerdict()

@@ -24,7 +24,7 @@ const (
 )
 
 // outliers knows which clusters keep failing for which service port. An ejected cluster is only tried after the others, so
-// the last one is never lost.
+// the last one is never lost. A nil one records nothing.
 type outliers struct {
 	onChange func(service, cluster string, ejected bool) // called with the lock held
 	settings func(Target) Ejection
@@ -84,6 +84,9 @@ func (o *outliers) isOutage(to Target) bool {
 // attempt notes that a connection tries a cluster. If its ejection is over, this is the trial, and the others stay away.
 // noVerdict makes the next connection the trial, because this one has said nothing about the servers.
 func (o *outliers) attempt(to Target, cluster string) (noVerdict func()) {
+	if o == nil {
+		return func() {}
+	}
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	if h := o.ports[portOf(to)]; h != nil {
@@ -103,6 +106,9 @@ func (o *outliers) attempt(to Target, cluster string) (noVerdict func()) {
 }
 
 func (o *outliers) record(to Target, cluster string, what outcome) {
+	if o == nil {
+		return
+	}
 	settings := o.settings(to)
 	o.mu.Lock()
 	defer o.mu.Unlock()

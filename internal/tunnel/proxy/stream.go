@@ -21,6 +21,7 @@ type Stream struct {
 	t *Tunnel
 	record
 	path
+	upstream    *Upstream
 	hasSent     bool // early data
 	releaseSlot func()
 }
@@ -47,11 +48,11 @@ func (s *Stream) end() {
 // track returns the stream's bridge, which tells the outlier detection how it goes. untrack ends the stream.
 func (s *Stream) track(local link.Side) (_ *bridge, untrack func(clean bool)) {
 	var judged atomic.Bool
-	r := &bridge{local: local, remote: s.remote, to: s.to, cluster: s.serverCluster, deniedElsewhere: s.deniedElsewhere}
+	r := &bridge{local: local, remote: s.remote, to: s.to, cluster: s.serverCluster, deniedElsewhere: s.deniedElsewhere, pinned: s.upstream != nil && s.upstream.Pinned}
 	t, to := s.t, &r.to.Target // each closure would keep a copy for as long as the connection is open
 	r.onReply = func() {
 		judged.Store(true)
-		t.outliers.record(*to, r.cluster, replied)
+		t.outliersFor(s.upstream).record(*to, r.cluster, replied)
 	}
 	// A client that neither sends nor waits has only checked the port. A datagram needs no reply.
 	judge := func() {
@@ -60,7 +61,7 @@ func (s *Stream) track(local link.Side) (_ *bridge, untrack func(clean bool)) {
 		case !r.remoteFirst.Load() && (to.UDP || !s.hasSent && r.chunks.Load() == 0):
 			s.noVerdict()
 		case !judged.Swap(true):
-			t.outliers.record(*to, r.cluster, unanswered)
+			t.outliersFor(s.upstream).record(*to, r.cluster, unanswered)
 		}
 	}
 	r.onLocalEnd = func(reset bool) {
@@ -174,6 +175,12 @@ func (c *Conn) Write(b []byte) (n int, _ error) {
 		n += len(part)
 	}
 	return n, nil
+}
+
+// IsReusable reports whether the stream should get further requests.
+func (c *Conn) IsReusable() bool {
+	stream, shared := c.r.remote.(*link.Stream)
+	return c.r.done.Err() == nil && (!shared || stream.IsReusable())
 }
 
 // CloseWrite ends the direction to the server.

@@ -85,7 +85,8 @@ type Config struct {
 	Identifier Identifier
 	Authorizer Authorizer
 	Recorder   Recorder
-	Guard      Guard // nil: all addresses and clients are accepted
+	Guard      Guard    // nil: all addresses and clients are accepted
+	Requests   Requests // nil: all connections are only copied
 	// Dial connects to remote clusters and to local servers; nil: the system's network.
 	Dial func(ctx context.Context, network, address string) (net.Conn, error)
 	// Port accepts links from remote clusters; nil: none.

@@ -2,8 +2,10 @@
 package socket
 
 import (
+	"errors"
 	"io"
 	"net"
+	"syscall"
 	"time"
 )
 
@@ -55,4 +57,26 @@ func Linger(c Conn, sec int) {
 	if tcp, ok := c.(interface{ SetLinger(sec int) error }); ok {
 		_ = tcp.SetLinger(sec) // fails on a closed connection only
 	}
+}
+
+// Peek waits for the first byte of a TCP connection, and leaves it there. It returns 0 for other connections.
+func Peek(c Conn) (byte, error) {
+	tcp, ok := c.(*net.TCPConn)
+	if !ok {
+		return 0, nil
+	}
+	raw, err := tcp.SyscallConn()
+	if err != nil {
+		return 0, err
+	}
+	first, n := [1]byte{}, 0
+	err = raw.Read(func(fd uintptr) bool {
+		var failure error
+		n, _, failure = syscall.Recvfrom(int(fd), first[:], syscall.MSG_PEEK)
+		return !errors.Is(failure, syscall.EAGAIN)
+	})
+	if err == nil && n < 1 {
+		err = io.EOF
+	}
+	return first[0], err
 }

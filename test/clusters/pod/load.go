@@ -15,11 +15,15 @@ const loadInterval = 20 * time.Millisecond
 // end in Unix nanoseconds, and the server's cluster or the error.
 func runLoad(urls []string) {
 	client := &http.Client{Timeout: attempts * queryTimeout, Transport: &http.Transport{DisableKeepAlives: true}}
-	for i, tick := 0, time.Tick(loadInterval); ; i++ {
+	repeat(loadInterval, func(i int) (string, error) { return get(client, urls[i%len(urls)]) })
+}
+
+func repeat(interval time.Duration, request func(i int) (string, error)) {
+	for i, tick := 0, time.Tick(interval); ; i++ {
 		<-tick
 		go func() {
 			sent := time.Now()
-			who, err := get(client, urls[i%len(urls)])
+			who, err := request(i)
 			if err != nil {
 				who = "error: " + err.Error()
 			}

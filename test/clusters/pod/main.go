@@ -1,10 +1,11 @@
 // Command pod runs in the tests' own Pods:
 //
-//	[echo]            answers HTTP on ports 8080 and 8081, and datagrams on 8080, with the cluster's name
+//	[echo]            answers HTTP on ports 8080 and 8081, gRPC on 9090, and datagrams on 8080, with the cluster's name
 //	gateway DOMAIN    an HTTP gateway on port 8080, as an Ingress controller is one: a
 //	                  request for SERVICE.NAMESPACE.ZONE goes to SERVICE.NAMESPACE.DOMAIN
 //	ask NAME|URL...   queries the names and requests the URLs continuously, and prints the results
 //	load URL...       opens 50 connections a second, and prints each result
+//	grpc ADDRESS      sends 100 requests a second on one connection, and prints each result
 //	udp ADDRESS       sends a datagram, and prints the reply
 //	call CLUSTER ADDRESS SERVICE DIRECTORY
 //	                  connects to a service through a cluster's tunnel, with the certificate in a directory
@@ -25,6 +26,7 @@ func main() {
 	switch args := os.Args[2:]; {
 	case os.Args[1] == "echo" && len(args) == 0:
 		go datagrams(":8080")
+		go func() { log.Fatal(serveGRPC(":9090")) }()
 		go func() { log.Fatal(http.ListenAndServe(":8081", http.HandlerFunc(echo))) }()
 		log.Fatal(http.ListenAndServe(":8080", http.HandlerFunc(echo)))
 	case os.Args[1] == "call" && len(args) == 4:
@@ -37,12 +39,14 @@ func main() {
 		log.Fatal(runProbes(args))
 	case os.Args[1] == "load" && len(args) > 0:
 		runLoad(args)
+	case os.Args[1] == "grpc" && len(args) == 1:
+		runGRPCLoad(args[0])
 	case os.Args[1] == "udp" && len(args) == 1:
 		if err := sendDatagram(args[0]); err != nil {
 			log.Fatal(err)
 		}
 	default:
-		log.Fatal("usage: pod [echo] | gateway DOMAIN | call CLUSTER ADDRESS SERVICE DIRECTORY | load URL... | udp ADDRESS | ask NAME|URL...")
+		log.Fatal("usage: pod [echo] | gateway DOMAIN | call CLUSTER ADDRESS SERVICE DIRECTORY | load URL... | grpc ADDRESS | udp ADDRESS | ask NAME|URL...")
 	}
 }
 

@@ -185,6 +185,9 @@ func (s *Subscriber) setView(w *wire.Viewer) {
 	if old != nil && v.Taken == discovery.TakenUnknown {
 		v.Taken = old.Taken
 	}
+	if old != nil && v.RequestRules == discovery.RulesUnknown {
+		v.RequestRules = old.RequestRules
+	}
 	if old == nil || *old != *v {
 		s.storeView(v)
 		s.dirty.Store(true)

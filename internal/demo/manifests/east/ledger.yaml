@@ -7,6 +7,7 @@ metadata:
   annotations:
     isthmus.dev/export: "true"
     isthmus.dev/gateway: tunnel
+    isthmus.dev/balance: request
     isthmus.dev/clients: west/shop/api
 spec:
   clusterIP: 127.3.1.4

@@ -1,0 +1,170 @@
+// Package httprule has the rules that route single HTTP requests: matches, weighted destinations, timeouts and retries.
+//
+// A watcher makes them from VirtualServices, and sends them to its tunnels as JSON. The package does no I/O, and does not know which
+// clusters are up.
+package httprule
+
+import (
+	"cmp"
+	"encoding/json"
+	"fmt"
+	"math/rand/v2"
+	"net/http"
+	"regexp"
+	"slices"
+	"strings"
+	"time"
+)
+
+// Host has the rules for one name of a service. The first that matches applies.
+type Host struct {
+	Service string // NAME.NAMESPACE
+	Alias   string `json:",omitempty"` // the only host name that the rules are for
+	By      string // the object that has them
+	Rules   []Rule
+}
+
+// Rule routes the requests that match. The zero value leaves all to the usual routing.
+type Rule struct {
+	Name    string
+	Matches []Match       `json:",omitempty"` // any of them; none: all requests
+	Route   []Destination `json:",omitempty"`
+	Timeout time.Duration `json:",omitempty"` // until the end of the response
+	Retries Retries       `json:",omitzero"`
+}
+
+// Match has conditions that must all hold.
+type Match []Condition
+
+// The fields of a Condition that are no headers, named as in HTTP/2.
+const (
+	FieldPath   = ":path" // without the query
+	FieldMethod = ":method"
+)
+
+// Condition requires that a field is present and matches a pattern.
+type Condition struct {
+	Field   string
+	Pattern *regexp.Regexp
+}
+
+// Destination gets a share of a rule's requests. With weight 0 it is a standby.
+type Destination struct {
+	Service string `json:"service,omitempty"` // "": the requested one
+	Cluster string `json:"cluster,omitempty"` // "": by the usual routing
+	Local   bool   `json:"local,omitempty"`   // instead of Cluster
+	Port    uint16 `json:"port,omitempty"`    // 0: the requested one
+	Weight  uint32 `json:"weight"`
+}
+
+// Retries says when a request is repeated although a server may have processed it.
+type Retries struct {
+	Attempts      int           // after the first one
+	PerTryTimeout time.Duration // until the response's header
+	NoResponse    bool          // after a reset or PerTryTimeout
+	ServerErrors  bool          // any 5xx
+	Statuses      []int
+	GRPCCodes     []string
+}
+
+// Covers reports whether a response asks for a retry.
+func (r *Retries) Covers(res *http.Response) bool {
+	return r.ServerErrors && res.StatusCode >= 500 || slices.Contains(r.Statuses, res.StatusCode) || slices.Contains(r.GRPCCodes, res.Header.Get("Grpc-Status"))
+}
+
+func (m Match) matches(r *http.Request) bool {
+	for _, c := range m {
+		values := r.Header[c.Field]
+		switch c.Field {
+		case FieldPath:
+			values = []string{r.URL.EscapedPath()}
+		case FieldMethod:
+			values = []string{r.Method}
+		case "Host":
+			values = []string{r.Host}
+		}
+		if len(values) == 0 || c.Pattern == nil || !c.Pattern.MatchString(strings.Join(values, ",")) {
+			return false
+		}
+	}
+	return true
+}
+
+var usualRouting = []Destination{{Weight: 1}}
+
+// Destinations returns the rule's destinations, at least one.
+func (r *Rule) Destinations() []Destination {
+	if len(r.Route) == 0 {
+		return usualRouting
+	}
+	return r.Route
+}
+
+// Draw returns the destinations in the order to try: drawn by weight, and then the standbys.
+func (r *Rule) Draw() []Destination {
+	if len(r.Route) < 2 {
+		return r.Destinations()
+	}
+	all, total := slices.Clone(r.Route), int64(0)
+	for _, d := range all {
+		total += int64(d.Weight)
+	}
+	for first := 0; total > 0; first++ {
+		i := first
+		for x := rand.Int64N(total); x >= int64(all[i].Weight); i++ {
+			x -= int64(all[i].Weight)
+		}
+		drawn := all[i]
+		copy(all[first+1:], all[first:i])
+		all[first], total = drawn, total-int64(drawn.Weight)
+	}
+	return all
+}
+
+// MaxBytes bounds the encoded rules of a cluster, which travel in one message with its other settings.
+const MaxBytes = 256 << 10
+
+// Encode returns the form that Decode reads, "" for no rules.
+func Encode(hosts []Host) string {
+	if len(hosts) == 0 {
+		return ""
+	}
+	text, _ := json.Marshal(hosts) // none of its types can fail
+	return string(text)
+}
+
+// Set has the rules of all services. It is immutable, and may be nil.
+type Set map[string][]Host
+
+// Decode reads the result of Encode.
+func Decode(text string) (Set, error) {
+	if len(text) > MaxBytes {
+		return nil, fmt.Errorf("request rules: %d bytes, at most %d are allowed", len(text), MaxBytes)
+	}
+	var hosts []Host
+	if err := json.Unmarshal([]byte(cmp.Or(text, "[]")), &hosts); err != nil {
+		return nil, fmt.Errorf("request rules: %w", err)
+	}
+	s := Set{}
+	for _, h := range hosts {
+		s[h.Service] = append(s[h.Service], h)
+	}
+	return s, nil
+}
+
+var noRule Rule
+
+// Find returns the rule for a request to a service, and the object that has it. If there is none, that is the zero Rule and "".
+func (s Set) Find(service string, r *http.Request) (_ *Rule, by string) {
+	hosts := s[service]
+	name, _, _ := strings.Cut(r.Host, ":")
+	for _, alias := range [...]string{strings.TrimSuffix(name, "."), ""} {
+		i := slices.IndexFunc(hosts, func(h Host) bool { return strings.EqualFold(h.Alias, alias) })
+		for j := 0; i >= 0 && j < len(hosts[i].Rules); j++ {
+			if rule := &hosts[i].Rules[j]; len(rule.Matches) == 0 || slices.ContainsFunc(rule.Matches, func(m Match) bool { return m.matches(r) }) {
+				return rule, hosts[i].By
+			}
+		}
+	}
+	return &noRule, ""
+}

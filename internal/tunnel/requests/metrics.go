@@ -1,0 +1,35 @@
+package requests
+
+import (
+	"time"
+
+	"github.com/prometheus/client_golang/prometheus"
+)
+
+type metrics struct {
+	seconds *prometheus.HistogramVec
+	retries *prometheus.CounterVec
+}
+
+func newMetrics(r prometheus.Registerer) *metrics {
+	m := &metrics{
+		seconds: prometheus.NewHistogramVec(prometheus.HistogramOpts{
+			Name:    "isthmus_tunnel_request_seconds",
+			Help:    "Number and duration of routed requests, by the cluster of their last attempt and the status class, 1xx to 5xx. gRPC errors count as 4xx or 5xx.",
+			Buckets: []float64{.001, .005, .01, .025, .05, .1, .25, .5, 1, 2.5, 10},
+		}, []string{"service", "cluster", "class"}),
+		retries: prometheus.NewCounterVec(prometheus.CounterOpts{
+			Name: "isthmus_tunnel_request_retries_total",
+			Help: "Attempts that failed in a cluster and were repeated.",
+		}, []string{"service", "cluster"}),
+	}
+	if r != nil {
+		r.MustRegister(m.seconds, m.retries)
+	}
+	return m
+}
+
+func (m *metrics) observe(service, cluster string, status int, took time.Duration) {
+	class := [...]string{"5xx", "1xx", "2xx", "3xx", "4xx", "5xx"}[min(status/100, 5)]
+	m.seconds.WithLabelValues(service, cluster, class).Observe(took.Seconds())
+}

@@ -1,0 +1,214 @@
+package requests_test
+
+import (
+	"cmp"
+	"fmt"
+	"io"
+	"net"
+	"net/http"
+	"net/http/httptest"
+	"slices"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+	collector "go.opentelemetry.io/proto/otlp/collector/trace/v1"
+	"golang.org/x/net/http2"
+	"google.golang.org/protobuf/proto"
+
+	"github.com/isthmus-dns/isthmus/discovery/answer"
+	"github.com/isthmus-dns/isthmus/internal/tunnel"
+)
+
+func TestOneConnectionFollowsRouting(t *testing.T) {
+	inBothVersions(t, func(t *testing.T, http2 bool) {
+		var broken sync.Map
+		s := newWebShop(t, func(cluster string, w http.ResponseWriter, _ *http.Request) {
+			if _, is := broken.Load(cluster); is {
+				w.WriteHeader(http.StatusServiceUnavailable)
+			}
+			fmt.Fprint(w, cluster)
+		})
+		c := s.client(apiPod, s.virtual, http2)
+		reaches := func(cluster string) {
+			t.Helper()
+			require.Eventually(t, func() bool { return c.post("/", "") == cluster }, time.Minute, 20*time.Millisecond)
+		}
+		broken.Store("east", true)
+		require.Equal(t, map[string]int{"503": 5, "north": 3}, c.count(8, "/"))
+		calls, err := s.api.Calls(t.Context())
+		require.NoError(t, err)
+		east := calls.Calls[slices.IndexFunc(calls.Calls, func(c tunnel.Traffic) bool { return c.To == "east" })]
+		require.True(t, east.Ejected)
+		require.EqualValues(t, 5, east.Requests.ServerErrors)
+		broken.Clear()
+		reaches("east")
+
+		s.export("west", "")
+		reaches("west")
+		s.export("west", `isthmus.dev/weight: "0"`)
+		reaches("east")
+		s.stop["east"]()
+		require.Equal(t, map[string]int{"north": 10}, c.count(10, "/"))
+		require.EqualValues(t, 1, c.dials.Load())
+	})
+}
+
+func TestRules(t *testing.T) {
+	inBothVersions(t, func(t *testing.T, http2 bool) {
+		var attempts atomic.Int32
+		s := newWebShop(t, func(cluster string, w http.ResponseWriter, r *http.Request) {
+			attempts.Add(1)
+			body, _ := io.ReadAll(r.Body)
+			switch fault := cmp.Or(r.URL.Query().Get(cluster), r.URL.Query().Get("all")); fault {
+			case "hang":
+				<-r.Context().Done()
+			case "fail":
+				w.WriteHeader(http.StatusInternalServerError)
+			case "reset":
+				panic(http.ErrAbortHandler)
+			}
+			fmt.Fprintf(w, "%s%s", cluster, body)
+		})
+		s.route(`{name: gold, match: [{headers: {plan: {exact: gold}}}], route: [{destination: {host: north.web.shop.global}}]},
+  {match: [{uri: {exact: /timeout}}], route: [{destination: {host: web.shop.global}}], timeout: 100ms},
+  {match: [{uri: {prefix: /retry}}], route: [{destination: {host: web.shop.global}}], retries: {attempts: 1, retryOn: 5xx, perTryTimeout: 2s}},
+  {match: [{uri: {regex: /spl.t}}], route: [{destination: {host: east.web.shop.global}, weight: 70}, {destination: {host: web.shop.svc.cluster.north}, weight: 30}]},
+  {route: [{destination: {host: web.shop.svc.cluster.local}, weight: 100}, {destination: {host: east.web.shop.global}, weight: 0}]}`)
+		c := s.client(apiPod, s.virtual, http2)
+		require.Equal(t, "north", c.post("/", "", "Plan", "gold"))
+		require.InDelta(t, 90, c.count(300, "/split")["north"], 45)
+		require.Equal(t, "504", c.post("/timeout?all=hang", ""))
+		body := strings.Repeat("0123456789", 5000)
+		for _, fault := range []string{"fail", "reset", "hang"} {
+			require.Equal(t, "east", c.post("/", ""), "the standby")
+			require.Equal(t, "north"+body, c.post("/retry?east="+fault, body), fault)
+		}
+		attempts.Store(0)
+		require.Equal(t, "500", c.post("/retry?east=fail", body+body), "too long to keep")
+		require.Contains(t, []string{"502", "error"}, c.post("/?east=reset", "x"))
+		require.EqualValues(t, 2, attempts.Swap(0), "no rule asks for a retry")
+
+		require.Equal(t, map[string]int{"500": 400}, c.count(400, "/retry?all=fail"))
+		require.InDelta(t, 400+100+80, attempts.Load(), 5, "the budget's savings, and a fifth")
+
+		e, err := s.api.Explain(t.Context(), answer.Question{Name: "web.shop", Headers: []string{"plan=gold"}})
+		require.NoError(t, err)
+		require.Equal(t, &answer.Request{
+			Rule: "gold", By: "VirtualService shop/web", Destinations: []answer.RequestShare{{Service: "web.shop", Cluster: "north", State: "in", Share: 1}},
+		}, e.Request)
+	})
+}
+
+// TestUnprocessedRequestIsRetried also pins the text by which GOAWAY is recognized.
+func TestUnprocessedRequestIsRetried(t *testing.T) {
+	t.Parallel()
+	var attempts atomic.Int32
+	serve := func(c net.Conn) {
+		defer c.Close()
+		_, _ = io.CopyN(io.Discard, c, int64(len(http2.ClientPreface)))
+		f := http2.NewFramer(c, c)
+		_ = f.WriteSettings()
+		for frame, err := f.ReadFrame(); err == nil; frame, err = f.ReadFrame() {
+			if data, ok := frame.(*http2.DataFrame); ok && data.Length > 0 {
+				switch attempts.Add(1) {
+				case 1:
+					_ = f.WriteRSTStream(data.StreamID, http2.ErrCodeRefusedStream)
+				case 2:
+					_ = f.WriteGoAway(0, http2.ErrCodeNo, nil)
+				default:
+					_ = f.WriteHeaders(http2.HeadersFrameParam{StreamID: data.StreamID, BlockFragment: []byte{0x88}, EndHeaders: true}) // status 200
+					_ = f.WriteData(data.StreamID, true, data.Data())
+				}
+			}
+		}
+	}
+	s := newShop(t, func(_ string, l net.Listener) {
+		for c, err := l.Accept(); err == nil; c, err = l.Accept() {
+			go serve(c)
+		}
+	})
+	stream, more := io.Pipe() // it stays open, as in gRPC
+	defer more.Close()
+	r, _ := http.NewRequest(http.MethodPost, "http://web/", stream)
+	go fmt.Fprint(more, "order")
+	res, err := s.client(apiPod, s.virtual, true).RoundTrip(r)
+	require.NoError(t, err)
+	defer res.Body.Close()
+	body, err := io.ReadAll(res.Body)
+	require.NoError(t, err)
+	require.Equal(t, "order", string(body))
+	require.EqualValues(t, 3, attempts.Load())
+}
+
+func TestClientsShareNoUpstream(t *testing.T) {
+	inBothVersions(t, func(t *testing.T, http2 bool) {
+		s := newWebShop(t, func(_ string, w http.ResponseWriter, r *http.Request) { fmt.Fprint(w, r.RemoteAddr) })
+		const unknown = "127.45.0.9" // as with masquerading
+		upstreamOf := func(pod string) string { return s.client(pod, s.virtual, http2).post("/", "") }
+		users := map[string]string{}
+		for i := range 30 {
+			pod := []string{apiPod, webPod, unknown}[i%3]
+			upstream := upstreamOf(pod)
+			require.True(t, users[upstream] == "" || users[upstream] == pod && pod != unknown, "%s after %s", pod, users[upstream])
+			users[upstream] = pod
+		}
+		require.Less(t, len(users), 25, "the connections of one Pod do share")
+	})
+}
+
+func TestDeniedClient(t *testing.T) {
+	t.Parallel()
+	s := newWebShop(t, func(cluster string, w http.ResponseWriter, _ *http.Request) { fmt.Fprint(w, cluster) })
+	for _, cluster := range []string{"east", "north"} {
+		s.export(cluster, "isthmus.dev/clients: west/shop/api")
+	}
+	require.Eventually(t, func() bool {
+		e, err := s.api.Explain(t.Context(), answer.Question{Name: "web.shop", As: "west/shop/web"})
+		return err == nil && e.Access[0].Verdict == "denied" && e.Access[1].Verdict == "denied"
+	}, time.Minute, 20*time.Millisecond)
+	for _, http2 := range []bool{false, true} {
+		require.Equal(t, "east", s.client(apiPod, s.virtual, http2).post("/", ""))
+		require.Equal(t, map[string]int{"403": 10}, s.client(webPod, s.virtual, http2).count(10, "/"))
+	}
+	require.Equal(t, "7", s.client(webPod, s.virtual, true).post("/", "", "Content-Type", "application/grpc"))
+}
+
+func TestSpanForEachAttempt(t *testing.T) {
+	spans := make(chan string, 10)
+	sink := httptest.NewServer(http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
+		body, _ := io.ReadAll(r.Body)
+		var batch collector.ExportTraceServiceRequest
+		if proto.Unmarshal(body, &batch) != nil {
+			return
+		}
+		for _, span := range batch.ResourceSpans[0].ScopeSpans[0].Spans {
+			for _, a := range span.Attributes {
+				if a.Key == "isthmus.cluster" {
+					spans <- fmt.Sprintf("%s %x 00-%x-%x-01", a.Value.GetStringValue(), span.ParentSpanId, span.TraceId, span.SpanId)
+				}
+			}
+		}
+	}))
+	defer sink.Close()
+	t.Setenv("OTEL_EXPORTER_OTLP_ENDPOINT", sink.URL)
+	t.Setenv("OTEL_BSP_SCHEDULE_DELAY", "10")
+	s := newWebShop(t, func(cluster string, w http.ResponseWriter, r *http.Request) {
+		if cluster == "east" {
+			w.WriteHeader(http.StatusBadGateway)
+		}
+		fmt.Fprint(w, r.Header.Get("Traceparent"))
+	})
+	s.route("{route: [{destination: {host: web.shop.global}}], retries: {attempts: 1, retryOn: gateway-error}}")
+	const parent = "00-11111111111111111111111111111111-2222222222222222-0"
+	c := s.client(apiPod, s.virtual, false)
+	require.Empty(t, c.post("/", ""))
+	require.Equal(t, parent+"0", c.post("/", "", "Traceparent", parent+"0"))
+	received := c.post("/", "", "Traceparent", parent+"1")
+	require.Eventually(t, func() bool { return len(spans) == 2 }, time.Minute, 10*time.Millisecond)
+	require.Contains(t, <-spans, "east 2222222222222222")
+	require.Equal(t, "north 2222222222222222 "+received, <-spans)
+}
