@@ -9,6 +9,7 @@ import (
 	"github.com/isthmus-dns/isthmus/discovery/answer"
 	"github.com/isthmus-dns/isthmus/discovery/locality"
 	"github.com/isthmus-dns/isthmus/internal/httprule"
+	"github.com/isthmus-dns/isthmus/internal/route"
 	"github.com/isthmus-dns/isthmus/internal/tunnel/proxy"
 	"github.com/isthmus-dns/isthmus/internal/tunnel/requests"
 )
@@ -32,7 +33,8 @@ func (r router) Rule(to proxy.Target, request *http.Request) *httprule.Rule {
 
 // Backends implements requests.Router.
 func (r router) Backends(to proxy.Target, d httprule.Destination, yield func(requests.Backend) bool) {
-	if d.Service != "" && d.Service != to.Service {
+	isOther := d.Service != "" && d.Service != to.Service
+	if isOther {
 		to.Service, to.WithLocal = d.Service, true
 	}
 	if to.Port = cmp.Or(d.Port, to.Port); d.Local {
@@ -47,6 +49,11 @@ func (r router) Backends(to proxy.Target, d httprule.Destination, yield func(req
 	}
 	for decision, i := range r.inOrder(e, to.Client.Addr()) {
 		c, reason := decision.Entry.Candidates[i], decision.All.Verdicts[i].Reason
+		if isOther { // a rule must not make the tunnel dial an address that a tenant has chosen
+			if by := r.decider.Paths().Forwarding(c, decision.Routes[i].Reach, false); by != route.Local && by != route.Tunnel {
+				continue
+			}
+		}
 		b := requests.Backend{
 			Target: to, Cluster: c.Cluster, Pinned: d.Cluster != "", Servers: int(c.Service.Ready()), Drained: reason == locality.ReasonSpare, Down: reason.FailsChecks(),
 			Peers: func() []proxy.Peer { return r.candidatePeers(decision, i, to) },

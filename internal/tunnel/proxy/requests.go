@@ -68,11 +68,20 @@ func (t *Tunnel) handOver(conn net.Conn, to Target) bool {
 		client = t.cfg.Identifier.Identify(t.ended, to, func() bool { return socket.AnswersKeepalive(conn) })
 	}
 	t.active.Add(1)
+	t.handedOver.Add(1)
 	t.cfg.Requests.Serve(conn, to, client, func() {
 		release()
+		t.handedOver.Add(-1)
 		t.active.Add(-1)
 	})
 	return true
+}
+
+// awaitLastRequests keeps the links usable after Leaving, until Config.Requests has told its clients to reconnect.
+func (t *Tunnel) awaitLastRequests() {
+	for end := time.Now().Add(t.cfg.Handover / 5); t.handedOver.Load() > 0 && time.Now().Before(end); {
+		time.Sleep(100 * time.Millisecond)
+	}
 }
 
 // Leaving is closed when the tunnel accepts no more connections.
@@ -82,8 +91,13 @@ func (t *Tunnel) Leaving() <-chan struct{} { return t.leaving.Done() }
 func (t *Tunnel) Account() *account.Account { return t.account }
 
 // Avoids reports whether a cluster should be tried last, because it is ejected for a port or its links are down.
-func (t *Tunnel) Avoids(to Target, cluster string) bool {
-	return t.outliers.isEjected(to, cluster) || t.links.IsDown(cluster)
+func (t *Tunnel) Avoids(to Target, cluster string, peers func() []Peer) bool {
+	if t.links.IsDown(cluster) { // PoolOf also tells the pool of new addresses
+		if addrs := peers(); len(addrs) == 0 || !t.isDirect(addrs[0]) && t.links.PoolOf(addrs).IsDown() {
+			return true
+		}
+	}
+	return t.outliers.isEjected(to, cluster)
 }
 
 // Verdict is what a request has shown about its cluster.

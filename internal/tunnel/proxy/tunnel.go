@@ -130,7 +130,9 @@ type Tunnel struct {
 
 	leaving, ended context.Context // no new connections; none at all
 	leave, end     context.CancelFunc
+	drainLinks     context.CancelFunc
 
+	handedOver            atomic.Int64 // connections of Config.Requests
 	listeners, lastClient atomic.Int64 // for local clients, and when the last one came, in Unix seconds
 	active                atomic.Int64 // listeners, and the connections and streams that they have accepted
 
@@ -180,6 +182,8 @@ func New(cfg Config) (*Tunnel, error) {
 	}
 	t.leaving, t.leave = context.WithCancel(context.Background())
 	t.ended, t.end = context.WithCancel(context.Background())
+	draining, drainLinks := context.WithCancel(context.Background())
+	t.drainLinks = drainLinks
 	t.links = link.NewSet(link.Config{
 		Identity: cfg.Identity, Protocols: cfg.Protocols, Relays: cfg.Relays,
 		DialTCP: func(ctx context.Context, address string) (net.Conn, error) {
@@ -187,7 +191,7 @@ func New(cfg Config) (*Tunnel, error) {
 		},
 		OnProtocol1:      func(l *link.Link) { t.v1.Put(linkv1.NewLink(l)) },
 		HandshakeTimeout: l.HandshakeTimeout, MaxStreams: max(l.Links+2*l.Flows, minStreams), Account: t.account,
-		Leaving: t.leaving, Ended: t.ended, Spawn: t.spawn, Log: t.log, Gauge: m.links,
+		Leaving: draining, Ended: t.ended, Spawn: t.spawn, Log: t.log, Gauge: m.links,
 	})
 	t.v1 = linkv1.NewPool(t.links, l.Buffers)
 	return t, nil
@@ -233,8 +237,11 @@ func (t *Tunnel) Run(ctx context.Context) error {
 	case err = <-failed:
 	}
 	t.leave()
+	end := time.Now().Add(grace)
+	t.awaitLastRequests()
+	t.drainLinks()
 	t.v1.Close()
-	for end := time.Now().Add(grace); t.busy() && time.Now().Before(end); {
+	for t.busy() && time.Now().Before(end) {
 		time.Sleep(100 * time.Millisecond)
 	}
 	t.stop()

@@ -26,6 +26,8 @@ const (
 	maxSafeRetries = 3
 	// retryPause is Envoy's, before a retry that a rule has asked for.
 	retryPause = 25 * time.Millisecond
+	// unansweredAfter is how long a client must have waited in vain for its cancellation to count against the cluster.
+	unansweredAfter = time.Second
 )
 
 var (
@@ -34,6 +36,7 @@ var (
 	errReset     = errors.New("the connection to the server was lost")
 	errStale     = errors.New("the server has closed a reused connection")
 	errBody      = errors.New("the request's body is malformed or incomplete")
+	errHeader    = errors.New("the request's header is malformed, or too large for the server")
 	errConnect   = errors.New("CONNECT is not supported with `balance: request`")
 )
 
@@ -120,8 +123,10 @@ func (x *exchange) run(ctx context.Context) {
 		*left--
 		a.end()
 		x.metrics.retries.WithLabelValues(x.client.to.Service, x.cluster).Inc()
-		if !a.unprocessed {
+		if !a.unprocessed || x.retries > 0 { // one refusal is a server that restarts
 			x.tried = append(x.tried, a.backend.place())
+		}
+		if !a.unprocessed {
 			backoff.Sleep(ctx, retryPause)
 		}
 	}
@@ -140,7 +145,7 @@ func (x *exchange) connect(ctx context.Context) (*attempt, error) {
 		switch {
 		case err == nil:
 			x.refused = x.refused[:len(x.refused)-1]
-			return &attempt{exchange: x, backend: b, upstream: u, judge: judge}, nil
+			return &attempt{exchange: x, backend: b, upstream: u, judge: judge, began: time.Now()}, nil
 		case errors.Is(err, proxy.ErrDenied), errors.Is(err, proxy.ErrLimited), x.in.Context().Err() != nil:
 			judge(proxy.NoVerdict)
 		default:
@@ -165,7 +170,7 @@ func (x *exchange) choose() (best Backend, found bool) {
 			if slices.Contains(x.tried, b.place()) {
 				rank += tried
 			}
-			if b.Down || x.Tunnel.Avoids(b.Target, b.Cluster) {
+			if b.Down || x.Tunnel.Avoids(b.Target, b.Cluster, b.Peers) {
 				rank += avoided
 			}
 			if rank < lowest && !slices.Contains(x.refused, b.place()) {
@@ -184,6 +189,7 @@ func (x *exchange) choose() (best Backend, found bool) {
 type attempt struct {
 	*exchange
 	backend  Backend
+	began    time.Time
 	upstream *upstream
 	judge    func(proxy.Verdict) // nil once it was called
 	cancel   context.CancelCauseFunc
@@ -222,6 +228,10 @@ func (a *attempt) send(ctx context.Context) {
 		a.upstream.hold(-sizeOf(res.Header))
 		return
 	}
+	if !a.sent && isUnsendable(err) {
+		a.err = errHeader
+		return
+	}
 	a.err, a.unprocessed = a.explain(err), a.ctx.Err() == nil && (!a.sent || isRefused(err))
 	if errors.Is(a.err, errReset) && reused && a.in.ProtoMajor == 1 {
 		a.err = errStale
@@ -232,6 +242,11 @@ func (a *attempt) send(ctx context.Context) {
 // error for GOAWAY.
 func isRefused(err error) bool {
 	return isResetWith(err, http2.ErrCodeRefusedStream) || strings.HasSuffix(err.Error(), "graceful shutdown GOAWAY")
+}
+
+// isUnsendable reports whether net/http has rejected the request itself. It exports no errors for that.
+func isUnsendable(err error) bool {
+	return strings.Contains(err.Error(), "invalid ") || strings.Contains(err.Error(), "header list larger")
 }
 
 func isResetWith(err error, code http2.ErrCode) bool {
@@ -258,7 +273,12 @@ func (a *attempt) explain(err error) error {
 // verdict says what the attempt has shown about its cluster so far.
 func (a *attempt) verdict() proxy.Verdict {
 	switch {
-	case a.unprocessed && a.retries < maxSafeRetries, errors.Is(a.err, errStale), errors.Is(a.err, errBody), errors.Is(a.err, context.Canceled), errors.Is(a.err, context.DeadlineExceeded):
+	case errors.Is(a.err, context.Canceled), errors.Is(a.err, context.DeadlineExceeded):
+		if a.res == nil && time.Since(a.began) >= unansweredAfter && a.body.commit() {
+			return proxy.Failed
+		}
+		return proxy.NoVerdict
+	case a.unprocessed && a.retries < maxSafeRetries, errors.Is(a.err, errStale), errors.Is(a.err, errBody), errors.Is(a.err, errHeader):
 		return proxy.NoVerdict
 	case a.err != nil, a.res.StatusCode >= 500, a.grpcCode == grpcUnavailable:
 		return proxy.Failed

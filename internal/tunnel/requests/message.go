@@ -98,6 +98,7 @@ func (a *attempt) outgoing(ctx context.Context) *http.Request {
 	}
 	target.Scheme, target.Host = "http", cmp.Or(in.Host, a.client.to.Service)
 	out := (&http.Request{Method: in.Method, URL: &target, Header: in.Header, ContentLength: in.ContentLength, TransferEncoding: in.TransferEncoding}).WithContext(ctx)
+	out.ProtoMajor, out.ProtoMinor = 1, 1 // or the transport does not wait for 100 Continue
 	if a.body != nil {
 		a.body.attach(out, a.upstream.closed)
 	}
@@ -108,6 +109,9 @@ func (a *attempt) outgoing(ctx context.Context) *http.Request {
 func (a *attempt) forwardInterim(status int, header textproto.MIMEHeader) error {
 	a.mu.Lock()
 	defer a.mu.Unlock()
+	if a.in.Header["Expect"] != nil { // it would race with that 100
+		return nil
+	}
 	if status != http.StatusContinue && !a.returned && a.in.ProtoMajor == 1 && a.in.ProtoMinor > 0 { // in HTTP/2, a slow client would block all streams
 		maps.Copy(a.w.Header(), header)
 		a.w.WriteHeader(status)
@@ -152,6 +156,9 @@ func (a *attempt) respond() {
 		h.Set("Trailer", strings.Join(slices.Sorted(maps.Keys(a.res.Trailer)), ", "))
 	}
 	a.writeHeader(a.res.StatusCode)
+	if a.res.StatusCode == http.StatusNotModified { // its Content-Length announces no body
+		return
+	}
 	if a.err = a.copyBody(); a.err != nil {
 		a.abort()
 		return
@@ -239,7 +246,7 @@ func classify(err error) (status int, grpcCode string) {
 		return http.StatusForbidden, grpcDenied
 	case errors.Is(err, proxy.ErrLimited):
 		return http.StatusTooManyRequests, grpcExhausted
-	case errors.Is(err, errBody):
+	case errors.Is(err, errBody), errors.Is(err, errHeader):
 		return http.StatusBadRequest, grpcInternal
 	case errors.Is(err, errConnect):
 		return http.StatusMethodNotAllowed, grpcInternal

@@ -115,15 +115,16 @@ func TestMalformedRequests(t *testing.T) {
 	})
 	const post = "POST / HTTP/1.1\nHost: web\n"
 	for text, status := range map[string]string{
-		"this is not HTTP\n\n":                               "400",
-		post + "Host: other\n\n":                             "400",
-		post + "Content-Length: 1\nContent-Length: 2\n\nab":  "400",
-		post + "Content-Length: +1\n\na":                     "400",
-		post + "Transfer-Encoding : chunked\n\n0\n\n":        "400",
-		post + "Transfer-Encoding: chunked\n\nzz\nab\n0\n\n": "400",
-		post + "Transfer-Encoding: gzip, chunked\n\n0\n\n":   "501", // RFC 9112, section 6.1
-		post + "X: " + strings.Repeat("x", 80_000) + "\n\n":  "431",
-		"CONNECT other:25 HTTP/1.1\nHost: other\n\n":         "405",
+		"this is not HTTP\n\n": "400",
+		post + "Transfer-Encoding: chunked\nTrailer: a b\n\n0\n\n": "400",
+		post + "Host: other\n\n":                                   "400",
+		post + "Content-Length: 1\nContent-Length: 2\n\nab":        "400",
+		post + "Content-Length: +1\n\na":                           "400",
+		post + "Transfer-Encoding : chunked\n\n0\n\n":              "400",
+		post + "Transfer-Encoding: chunked\n\nzz\nab\n0\n\n":       "400",
+		post + "Transfer-Encoding: gzip, chunked\n\n0\n\n":         "501", // RFC 9112, section 6.1
+		post + "X: " + strings.Repeat("x", 80_000) + "\n\n":        "431",
+		"CONNECT other:25 HTTP/1.1\nHost: other\n\n":               "405",
 	} {
 		require.Equal(t, status, exchangeRaw(t, s.virtual, text)[:3], "%.80s", text)
 	}

@@ -2,6 +2,7 @@ package requests_test
 
 import (
 	"cmp"
+	"context"
 	"fmt"
 	"io"
 	"net"
@@ -55,6 +56,37 @@ func TestOneConnectionFollowsRouting(t *testing.T) {
 		require.Equal(t, map[string]int{"north": 10}, c.count(10, "/"))
 		require.EqualValues(t, 1, c.dials.Load())
 	})
+}
+
+func TestHangingClusterIsEjected(t *testing.T) {
+	t.Parallel()
+	var hanging, clients sync.WaitGroup
+	s := newWebShop(t, func(cluster string, w http.ResponseWriter, r *http.Request) {
+		if r.URL.Path == "/hang" {
+			hanging.Done()
+			<-r.Context().Done()
+		}
+		fmt.Fprint(w, cluster)
+	})
+	c := s.client(apiPod, s.virtual, false)
+	ctx, giveUp := context.WithCancel(t.Context())
+	for range 10 {
+		hanging.Add(1)
+		clients.Go(func() {
+			r, _ := http.NewRequestWithContext(ctx, http.MethodGet, "http://web/hang", nil)
+			if res, err := c.RoundTrip(r); err == nil {
+				_ = res.Body.Close()
+			}
+		})
+	}
+	hanging.Wait()
+	time.Sleep(time.Second)
+	giveUp()
+	clients.Wait()
+	require.Eventually(t, func() bool {
+		calls, err := s.api.Calls(t.Context())
+		return err == nil && slices.ContainsFunc(calls.Calls, func(c tunnel.Traffic) bool { return c.To == "east" && c.Ejected })
+	}, time.Minute, 20*time.Millisecond)
 }
 
 func TestRules(t *testing.T) {
