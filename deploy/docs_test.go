@@ -190,7 +190,7 @@ func TestMetricsExist(t *testing.T) {
 		data, err := os.ReadFile(file)
 		require.NoError(t, err)
 		for _, name := range regexp.MustCompile(`\b(?:coredns_)?isthmus_[a-z_]+\b`).FindAllString(string(data), -1) {
-			names[strings.TrimSuffix(name, "_bucket")] = true // of a histogram
+			names[strings.TrimSuffix(strings.TrimSuffix(name, "_bucket"), "_count")] = true // of a histogram
 		}
 		for _, m := range regexp.MustCompile(`\{reason=~?"([^"]+)"\}`).FindAllStringSubmatch(string(data), -1) {
 			for _, reason := range strings.Split(strings.ReplaceAll(m[1], `\|`, "|"), "|") {

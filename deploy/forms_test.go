@@ -109,6 +109,7 @@ func TestFormsAreAccepted(t *testing.T) {
 		}
 	}
 	s.ApplyYAML("{apiVersion: v1, kind: Namespace, metadata: {name: istio-system}}")
+	s.ApplyYAML("{apiVersion: v1, kind: Namespace, metadata: {name: shop}}")
 	s.remarks.take()
 	if secrets := issueSecrets(t); secrets != nil {
 		files["isthmus pki secrets"] = secrets

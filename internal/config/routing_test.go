@@ -114,7 +114,7 @@ func TestRoutingErrors(t *testing.T) {
 		{"service without match", "routing:\n  services:\n  - order: latency", `watcher.yaml:7: routing.services[0].match: "": want NAMESPACE/NAME, where * matches any characters`},
 		{"service of no namespace", "routing:\n  services:\n  - match: payment", `watcher.yaml:7: routing.services[0].match: "payment": want NAMESPACE/NAME, where * matches any characters`},
 		{"service twice", "routing:\n  services:\n  - match: a/b\n  - match: a/b\n    order: latency", `watcher.yaml:8: routing.services[1].match: is never used: routing.services[0] has the same`},
-		{"service in a service", "routing:\n  services:\n  - match: a/b\n    services: []", `watcher.yaml:8: routing.services[0]: unknown field "services": want one of match, failover, distribute, order, affinity, spillBelow, outliers, closeAfter`},
+		{"service in a service", "routing:\n  services:\n  - match: a/b\n    services: []", `watcher.yaml:8: routing.services[0]: unknown field "services": want one of match, failover, distribute, order, affinity, spillBelow, outliers, closeAfter, balance`},
 		{"service, rules of nothing", "routing:\n  services:\n  - match: a/b\n    failover:", `watcher.yaml:8: routing.services[0].failover: has no value: write [] for no rules, or remove the field to keep those of routing`},
 		{"service, deep", "routing:\n  services:\n  - match: a/b\n  - match: c/d\n    distribute:\n    - from: a\n      to: {b: 70}", `watcher.yaml:11: routing.services[1].distribute[0].to: weights sum up to 70, want 100`},
 		{"services is no list", "routing:\n  services: {match: a/b}", `watcher.yaml:6: routing.services: want a list like [a, b], got fields`},
