@@ -183,7 +183,7 @@ func TestFailoverAndBack(t *testing.T) {
 }
 
 func TestForms(t *testing.T) {
-	for value, want := range map[string]string{"orders": "west", "east.orders": "east", " West.Orders\n": "west", "plain": "east"} {
+	for value, want := range map[string]string{"orders": "west", "east.orders": "east", " West.Orders\n": "west", "plain": "east"} { //nolint:gocritic // the whitespace is under test
 		inWest(t, value, func(t *testing.T, w *west) {
 			w.export("west", "shop", "orders", 1)
 			w.export("east", "shop", "plain", 1, throughGateway)

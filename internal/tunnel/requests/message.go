@@ -219,7 +219,7 @@ func (a *attempt) switchProtocols() {
 		a.fail(errReset)
 		return
 	}
-	defer a.client.Close()
+	defer func() { _ = a.client.Close() }()
 	_, _ = fmt.Fprintf(client, "HTTP/1.1 %s\r\n", a.res.Status) // a failure shows when copying
 	_ = a.res.Header.Write(client)
 	_, _ = client.WriteString("\r\n")
