@@ -99,8 +99,9 @@ $(BUILD)/tools/kustomize-%/bin/kustomize:
 # The directory of each wire schema, and after a colon the one that it has in older baselines.
 SCHEMAS := gossip/replica/wire internal/tunnel/wire:gossip/tunnel/internal/wire internal/tunnel/relay/wire:internal/relay/wire
 
+# Each clone has its own cache: a shared one has the paths of other clones, in which nolint comments are then looked up.
 lint: | $(LINT) $(BUF) $(BASELINES) ## run linters; check formatting, the wire schema and the Go API
-	$(LINT) run ./...
+	GOLANGCI_LINT_CACHE=$(CURDIR)/$(BUILD)/lint-cache $(LINT) run ./...
 	@out=$$($(GO) run $(GOFUMPT) -l $$(git ls-files '*.go') | grep -v '\.pb\.go$$' || true); \
 	  if [ -n "$$out" ]; then echo "gofumpt: run make fmt for:" $$out >&2; exit 1; fi
 	$(BUF) lint
