@@ -1,7 +1,6 @@
 package tunnel
 
 import (
-	"context"
 	"errors"
 	"io"
 	"log/slog"
@@ -64,8 +63,8 @@ type listener struct {
 // errPortTaken says that clients of a virtual IP would reach another process.
 var errPortTaken = errors.New("another process listens on this port")
 
-// run keeps the listeners in sync with the virtual IPs until ctx ends. The tunnel closes them after its handover.
-func (l *listeners) run(ctx context.Context) error {
+// run keeps the listeners in sync with the virtual IPs until the tunnel closes them, after its handover.
+func (l *listeners) run(leaving <-chan struct{}) error {
 	tick := time.Tick(pollInterval)
 	var seen *discovery.GatewayStates
 	var updated time.Time
@@ -84,7 +83,7 @@ func (l *listeners) run(ctx context.Context) error {
 			time.Sleep(min(restFactor*time.Since(updated), recheckInterval))
 		}
 		select {
-		case <-ctx.Done():
+		case <-leaving:
 			l.mu.Lock()
 			defer l.mu.Unlock()
 			l.stopped = true

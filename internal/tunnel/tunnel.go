@@ -143,7 +143,7 @@ func (p *Process) Run(ctx context.Context) error {
 		return nil
 	}
 	g, ctx := errgroup.WithContext(ctx)
-	g.Go(func() error { return p.listeners.run(ctx) })
+	g.Go(func() error { return p.listeners.run(p.tunnel.Leaving()) })
 	// Revocations, retirements and drains also apply during the grace period.
 	forwarding, ended := context.WithCancel(context.WithoutCancel(ctx))
 	g.Go(func() error {

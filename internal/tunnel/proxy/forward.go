@@ -4,7 +4,6 @@ import (
 	"context"
 	"net"
 	"net/netip"
-	"time"
 
 	"github.com/isthmus-dns/isthmus/internal/access"
 	"github.com/isthmus-dns/isthmus/internal/tunnel/link"
@@ -16,7 +15,7 @@ import (
 func (t *Tunnel) Forward(l net.Listener, to Target) {
 	defer t.countListener()()
 	_ = t.accept(l, func(c net.Conn) func() {
-		t.lastClient.Store(time.Now().Unix())
+		t.noteClient()
 		return func() {
 			socket.Prepare(c)
 			if t.cfg.Requests != nil && t.cfg.Requests.Wants(to) && t.handOver(c, to) {

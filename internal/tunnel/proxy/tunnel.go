@@ -249,22 +249,6 @@ func (t *Tunnel) Run(ctx context.Context) error {
 	return err
 }
 
-const (
-	// handoverPerListener allows a busy API server to update the EndpointSlices that point to a listener.
-	handoverPerListener = 60 * time.Millisecond
-	// handoverQuiet is how long no client must have come.
-	handoverQuiet = 5 * time.Second
-)
-
-// extendHandover waits until no EndpointSlice should list this process any more, and returns how long that took.
-func (t *Tunnel) extendHandover() time.Duration {
-	began, least := time.Now(), time.Duration(t.listeners.Load())*handoverPerListener-t.cfg.Handover
-	for time.Since(began) < t.cfg.ExtendHandover && (time.Since(began) < least || time.Since(time.Unix(t.lastClient.Load(), 0)) < handoverQuiet) {
-		time.Sleep(100 * time.Millisecond)
-	}
-	return time.Since(began)
-}
-
 // busy reports whether there are connections, or links that are about to close.
 func (t *Tunnel) busy() bool {
 	return t.active.Load() > 0 || !t.links.IsEmpty() || t.account.Used(account.FlowsOut) > 0

@@ -44,8 +44,11 @@ func (t *Tunnel) ForwardUDP(c net.PacketConn, to Target) {
 		if err != nil || !ok { // a client has closed its port (ICMP)
 			continue
 		}
-		if f := s.enqueue(b[:n], udp); f != nil && !t.spawn(func() { t.forward(f, f, to, addrOf(udp)) }) {
-			return
+		if f := s.enqueue(b[:n], udp); f != nil {
+			t.noteClient()
+			if !t.spawn(func() { t.forward(f, f, to, addrOf(udp)) }) {
+				return
+			}
 		}
 	}
 }
