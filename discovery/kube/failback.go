@@ -18,7 +18,8 @@ const (
 	failbackRecheck = 200 * time.Millisecond
 )
 
-// delayFailback counts the first ready endpoints of a ClusterIP as unready for failbackDelay, while a remote cluster has ready ones.
+// delayFailback counts the first ready endpoints of a ClusterIP as unready for failbackDelay, while a remote cluster has ready ones
+// and is not drained.
 func (w *controller) delayFailback(key cache.ObjectName, s *discovery.Service) {
 	if s == nil || s.Ready() == 0 || s.Kind != discovery.KindClusterIP || w.options.Folder {
 		delete(w.readySince, key)
@@ -42,7 +43,10 @@ func (w *controller) delayFailback(key cache.ObjectName, s *discovery.Service) {
 func (w *controller) isReadyElsewhere(service discovery.Key) (ready bool) {
 	if table := w.source.cfg.Table; table != nil && w.local != nil {
 		table.Visit([]discovery.Key{service}, func(e *discovery.Entry) bool {
-			ready = slices.ContainsFunc(e.Candidates, func(c discovery.Candidate) bool { return c.Cluster != w.local.Name && c.Service.Ready() > 0 })
+			ready = slices.ContainsFunc(e.Candidates, func(c discovery.Candidate) bool {
+				record := discovery.FindCluster(*table.Records(), c.Cluster)
+				return c.Cluster != w.local.Name && c.Service.Ready() > 0 && !c.Service.Drained && (record == nil || !record.Drained)
+			})
 			return true
 		})
 	}

@@ -37,5 +37,11 @@ func TestFailbackWaitsForKubeProxy(t *testing.T) {
 		setEast(1)
 		f.put(selectedAt("10.1.0.6"))
 		require.Equal(t, 1, readyAfter(0))
+
+		table.Apply("east", discovery.Update{Cluster: &discovery.Cluster{Name: "east", Drained: true}}, discovery.Version{Epoch: 1})
+		f.drop(pod)
+		f.drop(selectedAt("10.1.0.6"))
+		f.put(pod)
+		require.Equal(t, 1, readyAfter(0), "a drained cluster gives up its traffic at once")
 	})
 }

@@ -161,8 +161,10 @@ func (r *round) next(svc *corev1.Service, value string, im importer) *importer {
 	}
 	if chosen.key != "" {
 		var problem string
-		clusters = r.servingClusters(chosen, seen.local > 0)
-		im.plan, problem = r.planSlices(svc, chosen, seen, len(clusters) > 0)
+		var failsChecks bool
+		clusters, failsChecks = r.servingClusters(chosen, seen.local > 0)
+		// Failed checks do not end a failover: the tunnel's links may work, and it refuses by itself if they do not.
+		im.plan, problem = r.planSlices(svc, chosen, seen, len(clusters) > 0 || failsChecks && seen.tunnel > 0 && seen.local == 0)
 		im.plan.draining, im.problem = time.Since(im.lastActive) < drainTime, cmp.Or(im.problem, problem)
 	} else if time.Since(im.lastActive) < removalDelay {
 		im.plan.families = svc.Spec.IPFamilies
@@ -198,10 +200,11 @@ func (r *round) choose(key discovery.Key, value string, seen observation, im *im
 }
 
 // servingClusters returns the healthy clusters that the tunnel prefers for a request. Drained ones count only without local Pods.
-func (r *round) servingClusters(q request, hasPods bool) (clusters []string) {
+// failsChecks says that it would try one that fails its health checks.
+func (r *round) servingClusters(q request, hasPods bool) (clusters []string, failsChecks bool) {
 	e := r.Decider.Behind(q.key)
 	if e == nil {
-		return nil
+		return nil, false
 	}
 	if q.key == q.service && e.Candidate(r.Cluster) != nil { // with `virtualIPs: always`
 		isLocal := func(c discovery.Candidate) bool { return c.Cluster == r.Cluster }
@@ -210,9 +213,13 @@ func (r *round) servingClusters(q request, hasPods bool) (clusters []string) {
 	d := r.Decider.Decide(e)
 	for i, c := range e.Candidates {
 		drained := c.Service.Drained || r.Decider.Paths().Record(c.Cluster).Drained
-		if v := d.All.Verdicts[i]; v.In && !v.Reason.FailsChecks() && c.Service.Ready() > 0 && !(drained && hasPods && q.value == valueAlways) {
+		switch v := d.All.Verdicts[i]; {
+		case !v.In || c.Service.Ready() == 0 || drained && hasPods && q.value == valueAlways:
+		case v.Reason.FailsChecks():
+			failsChecks = true
+		default:
 			clusters = append(clusters, c.Cluster)
 		}
 	}
-	return clusters
+	return clusters, failsChecks
 }

@@ -32,6 +32,7 @@ type west struct {
 	own     *discoveryv1.EndpointSlice
 	added   []*discoveryv1.EndpointSlice
 	events  []string
+	checks  map[string]map[discovery.GatewayAddress]discovery.GatewayState
 }
 
 func (w *west) Importers() []*corev1.Service { return []*corev1.Service{w.svc} }
@@ -115,7 +116,7 @@ func (w *west) step() {
 	time.Sleep(time.Second / 2)
 	w.world.Now, w.world.Imported = time.Now(), w.Update(w.options, w.ips, w.world.Tunnel)
 	if w.ips = w.ips.Next(w.world); w.ips.Known() {
-		w.world.Gateways, w.world.Existing = &discovery.GatewayStates{Virtual: w.ips.Usable, Ports: w.ips.Ports}, map[discovery.Key]virtual.Existing{}
+		w.world.Gateways, w.world.Existing = &discovery.GatewayStates{Clusters: w.checks, Virtual: w.ips.Usable, Ports: w.ips.Ports}, map[discovery.Key]virtual.Existing{}
 		for key := range w.ips.Ports {
 			w.world.Existing[key] = virtual.Existing{Addresses: []string{"10.96.1.1"}}
 		}
@@ -214,6 +215,20 @@ func TestFailoverOutlivesItsVirtualIP(t *testing.T) {
 			require.Equal(t, tunnel, w.ready())
 		}
 		require.Contains(t, w.Statuses()[0].Problem, "no virtual IP")
+	})
+}
+
+func TestFailoverOutlivesFailedChecks(t *testing.T) {
+	inWest(t, "true", func(t *testing.T, w *west) {
+		require.Equal(t, tunnel, w.settle())
+		w.checks = map[string]map[discovery.GatewayAddress]discovery.GatewayState{"east": {}}
+		for _, check := range []discovery.Check{discovery.CheckTCP, discovery.CheckTLS} {
+			w.checks["east"][discovery.GatewayAddress{AddrPort: netip.MustParseAddrPort("192.0.2.1:7947"), Check: check}] = discovery.GatewayState{Known: true}
+		}
+		require.Equal(t, tunnel, w.settle())
+		require.Equal(t, answer.ImportUnavailable, w.Statuses()[0].State)
+		w.setPods("10.1.0.1")
+		require.Empty(t, w.settle())
 	})
 }
 

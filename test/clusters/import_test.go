@@ -44,12 +44,13 @@ func (s shop) connect(t *testing.T, contexts, values string) {
 func TestOrdinaryNames(t *testing.T) {
 	s := startShop(t)
 	s.connect(t, "--context west --context east", "import: {cilium: true, maxVirtualIPs: 1100}")
-	t.Run("GlobalName", func(t *testing.T) { s.cycle(t, "http://orders.shop.global.", 3) })
+	t.Run("GlobalName", func(t *testing.T) { s.cycle(t, "http://orders.shop.global.", 2) })
 	for _, c := range s.clusters {
 		c.kubectl(t, "-n shop annotate service orders isthmus.dev/import=true")
 	}
 	s.west.awaitEvent(t, "orders", "east on standby")
 	t.Run("Graceful", func(t *testing.T) { s.cycle(t, ordersURL, 2) })
+	t.Run("GlobalNameOfImporter", func(t *testing.T) { s.cycle(t, "http://orders.shop.global.", 1) })
 	t.Run("BothAtZero", s.testBothAtZero)
 	t.Run("Crash", s.testCrash)
 	t.Run("Access", s.testAccess)
