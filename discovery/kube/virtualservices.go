@@ -103,7 +103,7 @@ func (w *controller) syncRequestRules() {
 			case w.source.cfg.Requests != nil && !w.source.cfg.Requests.PerRequest(discovery.Key(host.Service)):
 				notes = finding.FromTexts(finding.ExportProblem, "not used for "+host.Service+": export it with an HTTP port and "+export.AnnotationBalance+"=request")
 			default:
-				used, problems = true, append(problems, accepted.add(v, host)...)
+				used, problems = true, slices.Concat(problems, accepted.add(v, host), w.checkDestinations(host))
 			}
 		}
 		if used {
@@ -128,6 +128,40 @@ func (w *controller) syncRequestRules() {
 	if len(all) > 0 {
 		w.rules.resync = time.AfterFunc(rulesResync, func() { w.queue.Add(rulesItem) })
 	}
+}
+
+// checkDestinations reports the destinations that no cluster exports. Their requests go to the rule's other destinations, or fail.
+func (w *controller) checkDestinations(host httprule.Host) []finding.Finding {
+	table := w.source.cfg.Table
+	if table == nil || !table.Complete() || w.local == nil {
+		return nil
+	}
+	var missing []string
+	for _, rule := range host.Rules {
+		for _, d := range rule.Route {
+			name := cmp.Or(d.Service, host.Service)
+			if d.Local {
+				d.Cluster = w.local.Name
+			}
+			if e := table.Lookup(discovery.Key(name)); e != nil && slices.ContainsFunc(e.Candidates, func(c discovery.Candidate) bool {
+				return (d.Cluster == "" || d.Cluster == c.Cluster) && (d.Port == 0 || slices.ContainsFunc(c.Service.Ports, func(p discovery.Port) bool { return p.Port == d.Port }))
+			}) {
+				continue
+			}
+			if d.Port != 0 {
+				name = fmt.Sprintf("port %d of %s", d.Port, name)
+			}
+			if d.Cluster != "" {
+				name += " in " + d.Cluster
+			}
+			missing = append(missing, name)
+		}
+	}
+	if len(missing) == 0 {
+		return nil
+	}
+	slices.Sort(missing)
+	return finding.FromTexts(finding.ExportProblem, "destinations that are not exported get no requests: "+finding.JoinFirst(slices.Compact(missing))+": export them, or correct the route")
 }
 
 // resolveHost finds the service of a name. As in DNS, a service's own name comes before an alias.

@@ -99,6 +99,15 @@ func (b *body) commit() (complete bool) {
 	return errors.Is(b.err, io.EOF)
 }
 
+func (b *body) isComplete() bool {
+	if b == nil {
+		return true
+	}
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	return errors.Is(b.err, io.EOF)
+}
+
 func (b *body) isBroken() bool {
 	if b == nil {
 		return false

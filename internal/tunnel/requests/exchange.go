@@ -28,6 +28,8 @@ const (
 	retryPause = 25 * time.Millisecond
 	// unansweredAfter is how long a client must have waited in vain for its cancellation to count against the cluster.
 	unansweredAfter = time.Second
+	// abandonedTogether is the time within which a client's cancellations count as one. A Pod that exits cancels all its long polls.
+	abandonedTogether = 100 * time.Millisecond
 )
 
 var (
@@ -48,6 +50,7 @@ type exchange struct {
 	client *client
 	rule   *httprule.Rule
 	body   *body // nil if there is none
+	first  bool  // on the client's connection
 
 	tried   []place // by an attempt
 	refused []place // they gave no connection
@@ -66,7 +69,7 @@ func (b *Backend) place() place { return place{b.Target.Service, b.Cluster, b.Ta
 
 func (s *Server) serveRequest(w http.ResponseWriter, in *http.Request) {
 	c, began := in.Context().Value(clientKey{}).(*client), time.Now()
-	x := &exchange{Server: s, w: w, in: in, client: c}
+	x := &exchange{Server: s, w: w, in: in, client: c, first: !c.used.Swap(true)}
 	defer func() { s.metrics.observe(c.to.Service, x.cluster, x.status, time.Since(began)) }()
 	size := len(in.RequestURI) + sizeOf(in.Header)
 	c.buffer.Add(size - int(c.unparsed.Swap(0)))
@@ -233,7 +236,7 @@ func (a *attempt) send(ctx context.Context) {
 		return
 	}
 	a.err, a.unprocessed = a.explain(err), a.ctx.Err() == nil && (!a.sent || isRefused(err))
-	if errors.Is(a.err, errReset) && reused && a.in.ProtoMajor == 1 {
+	if errors.Is(a.err, errReset) && reused && a.in.ProtoMajor == 1 && !a.first { // clients repeat no request of a new connection
 		a.err = errStale
 	}
 }
@@ -274,9 +277,11 @@ func (a *attempt) explain(err error) error {
 func (a *attempt) verdict() proxy.Verdict {
 	switch {
 	case errors.Is(a.err, context.Canceled), errors.Is(a.err, context.DeadlineExceeded):
-		if a.res == nil && time.Since(a.began) >= unansweredAfter && a.body.commit() {
+		if a.res == nil && time.Since(a.began) >= unansweredAfter && a.body.isComplete() && a.pools.noteAbandoned(a.upstream.pool) {
 			return proxy.Failed
 		}
+		return proxy.NoVerdict
+	case errors.Is(a.err, errTimeout) && a.res == nil && !a.body.isComplete(): // the server may be waiting for the client
 		return proxy.NoVerdict
 	case a.unprocessed && a.retries < maxSafeRetries, errors.Is(a.err, errStale), errors.Is(a.err, errBody), errors.Is(a.err, errHeader):
 		return proxy.NoVerdict

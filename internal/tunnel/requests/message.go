@@ -181,6 +181,7 @@ func (a *attempt) copyBody() error {
 		}
 		n, err := a.res.Body.Read(chunk[:])
 		if copied += int64(n); n > 0 {
+			a.reportVerdict() // a gRPC stream that delivers works, and may have its status only days later
 			a.upstream.hold(-n - frameOverhead)
 			if _, err := a.w.Write(chunk[:n]); err != nil {
 				return context.Canceled

@@ -25,6 +25,8 @@ const (
 	// maxIdle is below the 5 s after which Node.js and Apache close an idle connection, which would race with a request.
 	maxIdle       = 4 * time.Second
 	sweepInterval = time.Second / 2
+	// maxIdleFirst replaces maxIdle for a connection's first request, which its client would not repeat. Gunicorn closes after 2 s.
+	maxIdleFirst = time.Second
 	// The exporting cluster picks a random Pod for each connection. HTTP/2 gets spreadPerServer for each, up to maxSpread, and adds
 	// one after every spreadAfter requests.
 	spreadPerServer, maxSpread, spreadAfter = 3, 12, 8
@@ -58,6 +60,8 @@ type pool struct {
 	denial   error
 	deniedAt time.Time
 	closed   bool // its owner has gone
+
+	abandonedAt time.Time // of the last cancellation that has counted against the cluster
 }
 
 type dial struct {
@@ -90,7 +94,7 @@ func (ps *pools) get(ctx context.Context, x *exchange, b Backend) (*upstream, er
 	for dials := 0; ; dials++ {
 		ps.mu.Lock()
 		p := ps.poolOf(key)
-		u := p.reserve()
+		u := p.reserve(x.first)
 		denial := p.denial
 		spread := u != nil && key.http2 && p.dialing == nil && b.Servers > 1 && p.requests%spreadAfter == 0 && len(p.conns) < min(spreadPerServer*b.Servers, maxSpread)
 		if spread {
@@ -131,14 +135,14 @@ func (ps *pools) poolOf(key poolKey) *pool {
 }
 
 // reserve takes the connections of HTTP/2 in turn, and the last used one of HTTP/1.
-func (p *pool) reserve() *upstream {
+func (p *pool) reserve(first bool) *upstream {
 	p.requests++
 	for n, now := len(p.conns)-1, time.Now(); n >= 0; n-- {
 		i := n
 		if p.http2 {
 			i = (n + p.requests) % len(p.conns)
 		}
-		if u := p.conns[i]; u.isFresh(now) && u.http.Reserve() == nil {
+		if u := p.conns[i]; u.isFresh(now) && (p.http2 || !first || now.Sub(u.idleSince) < maxIdleFirst) && u.http.Reserve() == nil {
 			if !p.http2 {
 				p.conns = slices.Delete(p.conns, i, i+1)
 			}
@@ -206,6 +210,16 @@ func (ps *pools) dialOwn(ctx context.Context, key poolKey, x *exchange, b Backen
 	case <-ctx.Done():
 		return nil, ctx.Err()
 	}
+}
+
+// noteAbandoned reports whether a cancellation is the first of those that a client makes together.
+func (ps *pools) noteAbandoned(p *pool) (counts bool) {
+	ps.mu.Lock()
+	defer ps.mu.Unlock()
+	if counts = time.Since(p.abandonedAt) >= abandonedTogether; counts {
+		p.abandonedAt = time.Now()
+	}
+	return counts
 }
 
 func (p *pool) noteDenial(err error) {

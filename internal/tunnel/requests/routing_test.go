@@ -15,6 +15,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 	collector "go.opentelemetry.io/proto/otlp/collector/trace/v1"
 	"golang.org/x/net/http2"
@@ -58,35 +59,111 @@ func TestOneConnectionFollowsRouting(t *testing.T) {
 	})
 }
 
-func TestHangingClusterIsEjected(t *testing.T) {
+func TestAbandonedRequests(t *testing.T) {
 	t.Parallel()
-	var hanging, clients sync.WaitGroup
-	s := newWebShop(t, func(cluster string, w http.ResponseWriter, r *http.Request) {
-		if r.URL.Path == "/hang" {
-			hanging.Done()
-			<-r.Context().Done()
-		}
-		fmt.Fprint(w, cluster)
+	var hanging, ended sync.WaitGroup
+	s := newWebShop(t, func(_ string, _ http.ResponseWriter, r *http.Request) {
+		defer ended.Done()
+		hanging.Done()
+		<-r.Context().Done()
 	})
 	c := s.client(apiPod, s.virtual, false)
-	ctx, giveUp := context.WithCancel(t.Context())
-	for range 10 {
-		hanging.Add(1)
-		clients.Go(func() {
-			r, _ := http.NewRequestWithContext(ctx, http.MethodGet, "http://web/hang", nil)
-			if res, err := c.RoundTrip(r); err == nil {
-				_ = res.Body.Close()
-			}
-		})
+	abandon := func(pause time.Duration) {
+		var cancels []func()
+		for range 6 {
+			ctx, cancel := context.WithCancel(t.Context())
+			cancels = append(cancels, cancel)
+			hanging.Add(1)
+			ended.Add(1)
+			go func() {
+				r, _ := http.NewRequestWithContext(ctx, http.MethodGet, "http://web/", nil)
+				if res, err := c.RoundTrip(r); err == nil {
+					_ = res.Body.Close()
+				}
+			}()
+		}
+		hanging.Wait()
+		time.Sleep(time.Second)
+		for _, cancel := range cancels {
+			cancel()
+			time.Sleep(pause)
+		}
+		ended.Wait()
 	}
-	hanging.Wait()
-	time.Sleep(time.Second)
-	giveUp()
-	clients.Wait()
-	require.Eventually(t, func() bool {
-		calls, err := s.api.Calls(t.Context())
-		return err == nil && slices.ContainsFunc(calls.Calls, func(c tunnel.Traffic) bool { return c.To == "east" && c.Ejected })
-	}, time.Minute, 20*time.Millisecond)
+	abandon(0)
+	require.Never(t, s.isEastEjected, 300*time.Millisecond, 20*time.Millisecond, "a Pod has exited")
+	abandon(500 * time.Millisecond)
+	require.Eventually(t, s.isEastEjected, time.Minute, 20*time.Millisecond, "the cluster hangs")
+}
+
+func (s *shop) isEastEjected() bool {
+	calls, err := s.api.Calls(s.t.Context())
+	return err == nil && slices.ContainsFunc(calls.Calls, func(c tunnel.Traffic) bool { return c.To == "east" && c.Ejected })
+}
+
+func TestWhatEjects(t *testing.T) {
+	t.Parallel()
+	s := newWebShop(t, func(_ string, w http.ResponseWriter, r *http.Request) {
+		_, _ = io.Copy(io.Discard, r.Body)
+		switch r.URL.Path {
+		case "/stream":
+			fmt.Fprint(w, "message")
+			w.(http.Flusher).Flush()
+			panic(http.ErrAbortHandler)
+		case "/unavailable":
+			w.Header().Set("Grpc-Status", "14")
+		}
+	})
+	s.route(`{match: [{uri: {exact: /upload}}], route: [{destination: {host: web.shop.global}}], timeout: 50ms}, {route: [{destination: {host: web.shop.global}}]}`)
+	c := s.client(apiPod, s.virtual, true)
+	for range 6 {
+		c.post("/stream", "", "Content-Type", "application/grpc")
+	}
+	require.False(t, s.isEastEjected(), "streams that have delivered, and were then lost with their Pod")
+	for range 6 {
+		stalled, more := io.Pipe()
+		r, _ := http.NewRequest(http.MethodPost, "http://web/upload", stalled)
+		res, err := c.RoundTrip(r)
+		require.NoError(t, err)
+		require.Equal(t, http.StatusGatewayTimeout, res.StatusCode)
+		_, _ = more.Close(), res.Body.Close()
+	}
+	require.False(t, s.isEastEjected(), "uploads that their client has stalled")
+	for range 5 {
+		require.Equal(t, "14", c.post("/unavailable", "", "Content-Type", "application/grpc"))
+	}
+	require.True(t, s.isEastEjected())
+}
+
+func TestServerClosesSharedUpstream(t *testing.T) {
+	t.Parallel()
+	s := newWebShop(t, func(_ string, w http.ResponseWriter, r *http.Request) {
+		if r.URL.Path == "/close" {
+			panic(http.ErrAbortHandler)
+		}
+		fmt.Fprint(w, r.RemoteAddr)
+	})
+	connect := func() *client { return s.client(apiPod, s.virtual, false) }
+	idle := connect().post("/", "")
+	time.Sleep(1500 * time.Millisecond)
+	require.NotEqual(t, idle, connect().post("/", ""), "a server may be about to close it")
+	require.Equal(t, "502", connect().post("/close", ""), "a client does not repeat its first request")
+}
+
+func TestUnknownDestination(t *testing.T) {
+	t.Parallel()
+	s := newWebShop(t, func(string, http.ResponseWriter, *http.Request) {})
+	s.route(`{route: [{destination: {host: web-v2}, weight: 1}, {destination: {host: eats.web.shop.global}, weight: 1},
+  {destination: {host: web.shop.global, port: {number: 1}}, weight: 1}, {destination: {host: east.web.shop.global}, weight: 1}]}`)
+	require.EventuallyWithT(t, func(c *assert.CollectT) {
+		status, err := s.api.Status(t.Context())
+		require.NoError(c, err)
+		text := fmt.Sprint(status.Problems)
+		for _, want := range []string{"web-v2.shop in west", "web.shop in eats", "port 1 of web.shop"} {
+			require.Contains(c, text, want)
+		}
+		require.NotContains(c, text, "in east")
+	}, time.Minute, 100*time.Millisecond)
 }
 
 func TestRules(t *testing.T) {

@@ -149,6 +149,8 @@ type client struct {
 	private  atomic.Bool
 	ownPools []poolKey    // guarded by the lock of pools
 	unparsed atomic.Int64 // bytes since the last request, which may be an unfinished header
+
+	used atomic.Bool // it has sent a request
 }
 
 func (c *client) Read(b []byte) (int, error) {
