@@ -59,20 +59,28 @@ func tunnelFailures(w io.Writer, calls api.Calls, service string) {
 		_, _ = fmt.Fprintf(w, "\ntunnel, since it started: %d connections, %d failed, %d reset, %d ejections, %d datagrams dropped; see `isthmus calls`\n",
 			sum.Calls, sum.Failed, sum.Resets, sum.Ejections, sum.Dropped)
 	}
-	if sum.Closing > 0 {
-		_, _ = fmt.Fprintf(w, "\nnote: %s\n", tunnel.DescribeClosing(sum.Closing, sum.ClosesAt))
+	if text := sum.DescribeClosing(); text != "" {
+		_, _ = fmt.Fprintf(w, "\nnote: %s\n", text)
 	}
 	listNames(w, "ejected, because connections keep failing", ejected)
 }
 
 func connectionTable(w io.Writer, calls api.Calls) {
 	printRow(w, "SERVICE", "FROM", "TO", "OPEN", "CONNECTIONS", "FAILED", "BYTES", "CONNECT TIME", "RESET", "EJECTIONS", "DROPPED")
+	var relayed []string
 	for _, c := range calls.Calls {
+		if c.Relayed > 0 {
+			relayed = append(relayed, fmt.Sprintf("%d from %s", c.Relayed, c.From))
+			if c.Calls == 0 {
+				continue
+			}
+		}
 		number := func(n uint64) string { return strconv.FormatUint(n, 10) }
 		connects := locality.RoundTrip(time.Duration(c.ConnectSeconds * float64(time.Second)))
 		printRow(w, c.Service, c.From, c.To, number(c.Open), number(c.Calls), number(c.Failed), number(c.Bytes), connects,
 			number(c.Resets), number(c.Ejections), number(c.Dropped))
 	}
+	listNames(w, "links relayed to other clusters", relayed)
 	if calls.More > 0 {
 		_, _ = fmt.Fprintf(w, "and %d more with fewer connections\n", calls.More)
 	}

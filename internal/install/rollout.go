@@ -141,14 +141,15 @@ func (f *fleet) reportClosing(ctx context.Context, c *cluster) error {
 		}
 		_ = c.ForwardPod(ctx, pod.Name, kubeclient.HTTPPort, func(address string) error { // fails for a Pod that has just exited
 			rows, err := traffic.AskTraffic(ctx, netip.MustParseAddrPort(address))
-			if open := traffic.OpenConnections(rows); open > 0 {
-				sum.Add(traffic.Traffic{Closing: open, ClosesAt: pod.DeletionTimestamp.Add(-killMargin)})
+			for _, row := range rows {
+				row.MarkClosing(pod.DeletionTimestamp.Add(-killMargin))
+				sum.Add(row)
 			}
 			return err
 		})
 	}
-	if sum.Closing > 0 {
-		f.report(c, "%s. The value tunnel.graceSeconds sets that time for the next upgrade", traffic.DescribeClosing(sum.Closing, sum.ClosesAt))
+	if text := sum.DescribeClosing(); text != "" {
+		f.report(c, "%s. The value tunnel.graceSeconds sets that time for the next upgrade", text)
 	}
 	return nil
 }

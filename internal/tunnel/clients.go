@@ -99,7 +99,12 @@ func (r recorder) Decided(c accesslog.Connection) {
 }
 
 // Ended implements proxy.Recorder.
-func (r recorder) Ended(c accesslog.Connection) {
+func (r recorder) Ended(c accesslog.Connection) { r.write(c) }
+
+// StillOpen implements proxy.OpenRecorder.
+func (r recorder) StillOpen(c accesslog.Connection) { r.write(c) }
+
+func (r recorder) write(c accesslog.Connection) {
 	setting := accesslog.All
 	if v := r.Viewer(); v != nil {
 		setting = v.AccessLog

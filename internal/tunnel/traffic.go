@@ -43,6 +43,10 @@ type Traffic struct {
 	Closing  uint64    `json:"closing,omitempty"`
 	ClosesAt time.Time `json:"closesAt,omitzero"`
 	Requests Requests  `json:"requests,omitzero"`
+	// Relayed counts the open links from From to other clusters that pass through this one. Each carries any number of connections,
+	// which a relay cannot see. ClosingRelayed are those of a process that is shutting down.
+	Relayed        uint64 `json:"relayed,omitempty"`
+	ClosingRelayed uint64 `json:"closingRelayed,omitempty"`
 }
 
 // Requests counts the HTTP requests that the clients' tunnel has routed.
@@ -89,6 +93,10 @@ func TrafficOf(metrics prometheus.Gatherer, cluster string) []Traffic {
 				}
 				if label["direction"] == accesslog.Out { // the label is the client's cluster
 					t.To = ""
+				}
+			case "isthmus_relay_links":
+				if t.From, t.Relayed = label["peer"], n; n == 0 {
+					continue
 				}
 			case "isthmus_tunnel_calls":
 				t.Open, t.Calls = n, n
@@ -176,23 +184,39 @@ func (t *Traffic) Add(more Traffic) {
 	t.Requests.ServerErrors += more.Requests.ServerErrors
 	t.Requests.Retries += more.Requests.Retries
 	t.Requests.Seconds += more.Requests.Seconds
+	t.Relayed += more.Relayed
 	t.Closing += more.Closing
+	t.ClosingRelayed += more.ClosingRelayed
 	if more.ClosesAt.After(t.ClosesAt) {
 		t.ClosesAt = more.ClosesAt
 	}
 }
 
-// DescribeClosing says how many connections a shutdown will reset, and when.
-func DescribeClosing(connections uint64, at time.Time) string {
-	return fmt.Sprintf("terminating tunnel Pods have %d open connections, which are reset at %s (in %s) unless they end first. Their clients must reconnect",
-		connections, at.Local().Format("15:04:05 MST"), max(time.Until(at), 0).Round(time.Second))
+// MarkClosing says that what is open will be reset at a time.
+func (t *Traffic) MarkClosing(at time.Time) {
+	if t.Open+t.Relayed > 0 {
+		t.Closing, t.ClosingRelayed, t.ClosesAt = t.Open, t.Relayed, at
+	}
+}
+
+// DescribeClosing says how many connections a shutdown will reset, and when. It returns "" if there are none.
+func (t *Traffic) DescribeClosing() string {
+	if t.Closing+t.ClosingRelayed == 0 {
+		return ""
+	}
+	relayed := ""
+	if t.ClosingRelayed > 0 {
+		relayed = fmt.Sprintf(" and %d links that they relay for other clusters' connections", t.ClosingRelayed)
+	}
+	return fmt.Sprintf("terminating tunnel Pods have %d open connections%s, which are reset at %s (in %s) unless they end first. Their clients must reconnect",
+		t.Closing, relayed, t.ClosesAt.Local().Format("15:04:05 MST"), max(time.Until(t.ClosesAt), 0).Round(time.Second))
 }
 
 func (s *Server) serveTraffic(w http.ResponseWriter, _ *http.Request) {
 	all := TrafficOf(s.metrics, s.identity.ID().Cluster)
 	for i := range all {
-		if at := s.closesAt.Load(); at != nil && all[i].Open > 0 {
-			all[i].Closing, all[i].ClosesAt = all[i].Open, *at
+		if at := s.closesAt.Load(); at != nil {
+			all[i].MarkClosing(*at)
 		}
 	}
 	w.Header().Set("Content-Type", "application/json")

@@ -54,6 +54,7 @@ type Connection struct {
 	UDP             bool
 	ServerCluster   string // "" if no cluster has responded
 	Verdict         access.Verdict
+	State           State
 	Began           time.Time
 	Duration        time.Duration
 	Sent, Received  int64 // by the client
@@ -78,6 +79,7 @@ type line struct {
 	ServerCluster   string         `json:"serverCluster,omitempty"`
 	Verdict         string         `json:"verdict"`
 	Reason          string         `json:"reason"`
+	State           string         `json:"state,omitempty"`
 	BytesSent       int64          `json:"bytesSent"`
 	BytesReceived   int64          `json:"bytesReceived"`
 	DurationSeconds float64        `json:"durationSeconds"`
@@ -94,12 +96,12 @@ func (c *Connection) line() line {
 		ClientCluster: c.Client.Cluster, Namespace: c.Client.Namespace, ServiceAccount: c.Client.ServiceAccount, Pod: c.Client.Pod,
 		Address: c.Address, Unidentified: unidentified, WaitedFor: waitedFor,
 		Service: c.Service, Member: c.Member, Port: c.Port, Protocol: protocol, ServerCluster: c.ServerCluster,
-		Verdict: c.Verdict.Outcome, Reason: c.Verdict.Reason,
+		Verdict: c.Verdict.Outcome, Reason: c.Verdict.Reason, State: c.State.String(),
 		BytesSent: c.Sent, BytesReceived: c.Received, DurationSeconds: float64(c.Duration.Microseconds()) / 1e6,
 	}
 }
 
-// Log writes one JSON line for each connection. It never blocks its callers.
+// Log writes a JSON line for each connection that it gets. It never blocks its callers.
 type Log struct {
 	out     io.Writer
 	queue   chan *Connection
@@ -113,7 +115,7 @@ func New(out io.Writer, r prometheus.Registerer) *Log {
 	})}
 }
 
-// Add queues the line of a connection that has ended, if the setting includes it. The log owns c afterwards.
+// Add queues the line of a connection, if the setting includes it. The log owns c afterwards.
 func (l *Log) Add(c *Connection, setting string) {
 	if setting == None || setting == Refused && c.Verdict.Outcome == access.Allowed {
 		return

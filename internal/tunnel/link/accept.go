@@ -92,7 +92,16 @@ func (set *Set) Serve(l *Link, verdict Response, handle func(context.Context, *S
 	drain := sync.OnceFunc(func() { set.Spawn(func() { s.sendDrain(ctx) }) })
 	defer context.AfterFunc(set.Leaving, drain)()
 	if !set.Spawn(func() {
+		var carried int // streams at the last heartbeat: they end before the link does
+		defer func() {
+			if carried > 0 && !l.Drained.Load() && set.Ended.Err() == nil {
+				set.Log.Warn(linkLost, "cluster", l.Peer.Cluster, "connections", carried, "age", s.now().Round(time.Second).String())
+			}
+		}()
 		s.supervise(func(moved int64) bool {
+			s.mu.Lock()
+			carried = len(s.streams)
+			s.mu.Unlock()
 			if s.IsStale() {
 				drain()
 			}

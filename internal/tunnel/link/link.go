@@ -95,6 +95,7 @@ func NewSet(cfg Config) *Set {
 type Link struct {
 	*tls.Conn
 	Peer    Peer            // without an address at the accepting end
+	Drained atomic.Bool     // the dialing end has no stream left, and has asked to close it
 	relayed bool            // it passes through a relay
 	retired atomic.Bool     // see RetireRelayed
 	changed <-chan struct{} // closed when our certificate or the revocations have changed since the handshake

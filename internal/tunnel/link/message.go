@@ -75,7 +75,8 @@ var (
 type Trace struct {
 	ID             uint64
 	Client         access.Client
-	Sent, Received atomic.Int64 // by the client
+	Sent, Received atomic.Int64  // by the client
+	End            atomic.Uint32 // the first cause of its end, as an accesslog.State
 }
 
 // Request is a wire.Request.

@@ -322,7 +322,7 @@ func (p *Pool) run(l *pooled) {
 	defer p.mu.Unlock()
 	p.links = slices.DeleteFunc(p.links, func(other *pooled) bool { return other == l })
 	if carried = max(carried, l.streams); carried > 0 && l.state != linkClosing && p.set.Ended.Err() == nil {
-		p.set.Log.Warn("link lost, and its connections are reset: the remote tunnel has stopped, or a proxy or firewall has closed it",
+		p.set.Log.Warn(linkLost,
 			"cluster", l.Peer.Cluster, "address", l.Peer.Addr, "connections", carried, "age", l.now().Round(time.Second).String())
 	}
 }

@@ -48,6 +48,8 @@ func (h *muxHeader) stream() uint32       { return binary.BigEndian.Uint32(h[4:]
 func (h *muxHeader) length() uint32       { return binary.BigEndian.Uint32(h[8:]) }
 func (h *muxHeader) setLength(n uint32)   { binary.BigEndian.PutUint32(h[8:], n) }
 
+const linkLost = "link lost, and its connections are reset: the remote tunnel has stopped, or a proxy or firewall has closed it"
+
 // openBacklog is how many streams of a link can be opened within one round trip.
 const openBacklog = 1024
 

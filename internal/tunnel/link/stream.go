@@ -45,6 +45,7 @@ type Stream struct {
 	queued       atomic.Int64  // bytes in the multiplexer's queue
 	sent         chan struct{} // some of them have left, or the stream is gone
 	gone         atomic.Bool   // it was reset or closed, or its link was
+	peerReset    atomic.Bool
 	onGone       atomic.Pointer[context.CancelFunc]
 	serverSilent atomic.Bool
 	aborted      sync.Once
@@ -58,6 +59,7 @@ func newStream(s *session, id uint32) *Stream {
 
 func (s *Stream) noteFlags(h *muxHeader) {
 	if h.has(flagRST) {
+		s.peerReset.Store(true)
 		s.noteGone()
 	}
 	if h.has(flagSilent | flagAwake) {
@@ -113,6 +115,9 @@ func (s *Stream) Unanswered() time.Duration {
 func (s *Stream) IsReusable() bool {
 	return !s.session.draining.Load() && !s.session.isOverdue(unusableAfter) && !s.IsServerSilent() && !s.gone.Load()
 }
+
+// IsLinkLost reports whether the stream's link has closed, and the peer had not reset the stream before.
+func (s *Stream) IsLinkLost() bool { return s.session.mux.IsClosed() && !s.peerReset.Load() }
 
 // IsServerSilent reports whether the accepting end has said that the stream's server counts as dead.
 func (s *Stream) IsServerSilent() bool { return s.serverSilent.Load() }

@@ -7,7 +7,6 @@ import (
 	"net"
 	"net/netip"
 	"sync/atomic"
-	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
 
@@ -67,14 +66,6 @@ func (t *Tunnel) admitClient(to Target) (release func(), _ error) {
 	return t.acquire(directionOut, t.id.Cluster, to)
 }
 
-// Recorder is told about each connection at both its ends. It must not wait.
-type Recorder interface {
-	// Decided is called with the verdict for a new connection, and again if it is revoked.
-	Decided(accesslog.Connection)
-	// Ended is called once for each connection, also if it reached no server.
-	Ended(accesslog.Connection)
-}
-
 // expired is a context for which nothing waits.
 var expired = func() context.Context {
 	ctx, cancel := context.WithCancel(context.Background())
@@ -110,35 +101,6 @@ func (t *Tunnel) countersOf(direction string, to link.Request, cluster string) (
 		return counted{sent, &to.Trace.Received}, counted{received, &to.Trace.Sent}
 	}
 	return counted{sent, &to.Trace.Sent}, counted{received, &to.Trace.Received}
-}
-
-// record is one end of a connection.
-type record struct {
-	direction, serverCluster string
-	to                       link.Request
-	began                    time.Time
-	verdict                  access.Verdict
-}
-
-func (r *record) connection() accesslog.Connection {
-	to := r.to
-	return accesslog.Connection{
-		ID: to.Trace.ID, Direction: r.direction, Client: to.Trace.Client, Address: to.Client,
-		Service: to.Service, Member: to.Member, Port: to.Port, UDP: to.UDP, ServerCluster: r.serverCluster, Verdict: r.verdict,
-		Began: r.began, Duration: time.Since(r.began), Sent: to.Trace.Sent.Load(), Received: to.Trace.Received.Load(),
-	}
-}
-
-func (t *Tunnel) recordDecision(r *record) {
-	if t.cfg.Recorder != nil {
-		t.cfg.Recorder.Decided(r.connection())
-	}
-}
-
-func (t *Tunnel) recordEnd(r *record) {
-	if t.cfg.Recorder != nil {
-		t.cfg.Recorder.Ended(r.connection())
-	}
 }
 
 // deniedError is the refusal of one client by the Authorizer.
@@ -191,6 +153,7 @@ func (t *Tunnel) enforceAccess() {
 			if reason := t.revoked(s.to); reason != "" {
 				if r := t.revoke(s, reason); r != nil {
 					t.recordDecision(r)
+					noteEnd(s.to, accesslog.Revoked)
 					socket.Reset(s.Conn) // its bridge resets the client
 				}
 			}
@@ -199,7 +162,7 @@ func (t *Tunnel) enforceAccess() {
 	if t.cfg.Identifier != nil {
 		for _, r := range t.flows[directionOut].list() {
 			if c := r.to.Trace.Client; c.Pod != "" && !t.cfg.Identifier.Owns(c, r.to.Client.Addr()) {
-				r.expire()
+				r.expire(accesslog.Revoked)
 			}
 		}
 	}

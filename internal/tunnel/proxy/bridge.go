@@ -8,6 +8,7 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 
+	"github.com/isthmus-dns/isthmus/internal/tunnel/accesslog"
 	"github.com/isthmus-dns/isthmus/internal/tunnel/account"
 	"github.com/isthmus-dns/isthmus/internal/tunnel/link"
 )
@@ -53,7 +54,7 @@ func (r *bridge) start(spawn func(func()) bool, done func(clean bool)) {
 			return
 		}
 		clean := !failed.Load() || r.ended.Load() == 2
-		if !clean {
+		if noteResult(r.to, clean && !r.to.UDP); !clean {
 			r.abort()
 		}
 		done(clean || r.expired.Load())
@@ -63,7 +64,7 @@ func (r *bridge) start(spawn func(func()) bool, done func(clean bool)) {
 		func() { ended(r.pump(r.remote, r.local, r.sent, nil)) },
 	} {
 		if !spawn(direction) {
-			r.abort()
+			r.reset(accesslog.Shutdown)
 			ended(link.ErrLeaving)
 		}
 	}
@@ -86,6 +87,7 @@ func (r *bridge) pump(dst, src link.Side, bytes prometheus.Counter, first func()
 			first = nil
 		}
 		if err := r.send(dst, c, bytes); err != nil {
+			r.noteBroken(dst)
 			return r.failSend(src, err)
 		}
 	}
@@ -124,12 +126,17 @@ func (r *bridge) failSend(src link.Side, err error) error {
 // finish passes on how a direction has ended.
 func (r *bridge) finish(dst, src link.Side, err error) error {
 	if err != io.EOF { //nolint:errorlint // errors that wrap it are about the link
+		r.noteBroken(src)
 		r.closeDone()
 		dst.SendReset()
 		src.Abort()
 		return err
 	}
+	if r.to.UDP {
+		noteEnd(r.to, accesslog.Closed)
+	}
 	if err := dst.SendEnd(); err != nil {
+		r.noteBroken(dst)
 		return r.failSend(src, err)
 	}
 	if r.ended.Add(1) == 2 {
@@ -139,10 +146,31 @@ func (r *bridge) finish(dst, src link.Side, err error) error {
 		return nil
 	}
 	if err = src.WaitGone(r.done.Done()); r.ended.Load() < 2 && (err != nil || r.done.Err() != nil) {
+		r.noteBroken(src)
 		dst.SendReset()
 		src.Abort()
 	}
 	return err
+}
+
+// noteBroken records the side that has failed as the cause of the end.
+func (r *bridge) noteBroken(side link.Side) {
+	switch stream, shared := side.(*link.Stream); {
+	case shared && stream.IsLinkLost():
+		noteEnd(r.to, accesslog.LinkLost)
+	case r.to.UDP: // the peer ends a flow by a reset
+		noteEnd(r.to, accesslog.Closed)
+	case (side == r.local) == r.incoming:
+		noteEnd(r.to, accesslog.ServerReset)
+	default:
+		noteEnd(r.to, accesslog.ClientReset)
+	}
+}
+
+// reset is abort for a cause in the tunnel.
+func (r *bridge) reset(cause accesslog.State) {
+	noteEnd(r.to, cause)
+	r.abort()
 }
 
 // abort resets both sides at once.
@@ -155,7 +183,7 @@ func (r *bridge) abort() {
 }
 
 // expire ends a flow. That is no failure.
-func (r *bridge) expire() {
+func (r *bridge) expire(cause accesslog.State) {
 	r.expired.Store(true)
-	r.abort()
+	r.reset(cause)
 }

@@ -8,6 +8,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/isthmus-dns/isthmus/internal/tunnel/accesslog"
 	"github.com/isthmus-dns/isthmus/internal/tunnel/account"
 	"github.com/isthmus-dns/isthmus/internal/tunnel/link"
 )
@@ -69,7 +70,7 @@ func (t *Tunnel) track(r *bridge, direction string, done func(clean bool)) (untr
 	if r.incoming {
 		from = r.cluster
 	}
-	r.buffer = t.account.Buffer(t.ownerOf(from, r.to.Target), r.abort)
+	r.buffer = t.account.Buffer(t.ownerOf(from, r.to.Target), func() { r.reset(accesslog.Evicted) })
 	if stream, ok := r.remote.(*link.Stream); ok {
 		stream.ChargeTo(r.buffer)
 	}
@@ -80,7 +81,7 @@ func (t *Tunnel) track(r *bridge, direction string, done func(clean bool)) (untr
 	if set.add(r) > t.cfg.Limits.Flows && r.to.UDP {
 		for _, victim := range set.evict(max(t.cfg.Limits.Flows/evictShare, 1), func(other *bridge) bool { return other != r }) {
 			t.metrics.evicted.WithLabelValues("flows").Inc()
-			victim.expire()
+			victim.expire(accesslog.Evicted)
 		}
 	}
 	ended := t.metrics.begin(direction, r.to.Service, r.cluster)
@@ -155,7 +156,7 @@ func (t *Tunnel) ResetWhere(match func(Connection) bool) (n int) {
 	for _, set := range []*bridgeSet{&t.connections, t.flows[directionOut]} {
 		for _, r := range set.list() {
 			if !r.incoming && match(Connection{r.to.Target, r.cluster, r.began, r.deniedElsewhere, r.pinned}) {
-				r.abort()
+				r.reset(accesslog.Rerouted)
 				n++
 			}
 		}
@@ -178,25 +179,31 @@ func (t *Tunnel) maintain() {
 		t.enforceAccess()
 		t.maintainConnections()
 		t.checkLiveness()
+		t.recordOpen()
 		for _, set := range t.flows {
 			idle, due, _ := set.inspect(t.cfg.Limits.IdleUDP)
-			for _, r := range append(idle, slices.DeleteFunc(due, func(r *bridge) bool { return r.isCurrent() })...) {
-				r.expire()
+			for _, r := range idle {
+				r.expire(accesslog.Idle)
+			}
+			for _, r := range slices.DeleteFunc(due, func(r *bridge) bool { return r.isCurrent() }) {
+				r.expire(accesslog.Rerouted)
 			}
 		}
 	}
 }
 
 func (t *Tunnel) maintainConnections() {
-	victims, _, stalled := t.connections.inspect(t.cfg.Limits.Idle)
+	idle, _, stalled := t.connections.inspect(t.cfg.Limits.Idle)
 	if excess := stalled - t.cfg.Limits.Stalled; excess > 0 {
 		if evicted := t.connections.evict(excess, (*bridge).isStalled); len(evicted) > 0 {
 			t.log.Warn("connections reset: too many have stopped reading", "service", evicted[0].to.Service, "limit", t.cfg.Limits.Stalled)
 			t.metrics.evicted.WithLabelValues("stalled").Add(float64(len(evicted)))
-			victims = append(victims, evicted...)
+			for _, r := range evicted {
+				r.reset(accesslog.Evicted)
+			}
 		}
 	}
-	for _, r := range victims {
-		r.abort()
+	for _, r := range idle {
+		r.reset(accesslog.Idle)
 	}
 }

@@ -72,6 +72,7 @@ func (t *Tunnel) carryV1(l *linkv1.Link, local socket.Conn, to link.Request, dir
 	}
 	ended := t.metrics.begin(direction, to.Service, l.Peer.Cluster)
 	clean, reusable := t.v1.Carry(l, c)
+	noteResult(to, clean)
 	ended(clean)
 	return reusable
 }

@@ -5,6 +5,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/isthmus-dns/isthmus/internal/tunnel/accesslog"
 	"github.com/isthmus-dns/isthmus/internal/tunnel/link"
 )
 
@@ -22,7 +23,7 @@ func (t *Tunnel) checkLiveness() {
 		switch local, _ := r.local.(*socketSide); {
 		case isDead && hasAlternative:
 			t.log.Warn("connections reset: their server or cluster does not answer, and another one does", "service", r.to.Service, "cluster", r.cluster)
-			r.abort()
+			r.reset(accesslog.Unresponsive)
 		case r.incoming:
 			r.remote.(*link.Stream).SetServerSilent(isDead)
 		case local != nil:

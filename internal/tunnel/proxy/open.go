@@ -64,6 +64,7 @@ func (t *Tunnel) Open(ctx context.Context, to Target, c Client, early *link.Earl
 	s.path, s.hasSent, s.serverCluster, s.verdict = a.path, early.Len() > 0, a.cluster, a.verdict()
 	t.recordDecision(&s.record)
 	if a.result == resultOK {
+		t.opened.add(s)
 		return s, nil
 	}
 	defer s.end()

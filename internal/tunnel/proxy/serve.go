@@ -98,6 +98,7 @@ func (t *Tunnel) serveStream(ctx context.Context, l *link.Link, remote *link.Str
 		remote.Abort()
 		return
 	case request.Drain:
+		l.Drained.Store(true)
 		_ = l.Close()
 		return
 	}

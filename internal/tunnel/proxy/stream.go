@@ -9,6 +9,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/isthmus-dns/isthmus/internal/tunnel/accesslog"
 	"github.com/isthmus-dns/isthmus/internal/tunnel/link"
 	"github.com/isthmus-dns/isthmus/internal/tunnel/linkv1"
 )
@@ -41,6 +42,7 @@ type path struct {
 func (s *Stream) Cluster() string { return s.serverCluster }
 
 func (s *Stream) end() {
+	s.t.opened.remove(s)
 	s.t.recordEnd(&s.record)
 	s.releaseSlot()
 }
@@ -114,7 +116,10 @@ func (s *Stream) Conn() *Conn {
 		isIdle := c.writing.TryLock()
 		finish := func() {
 			defer s.t.active.Add(-1)
-			untrack(c.finish(isIdle))
+			clean := c.finish(isIdle)
+			noteEnd(r.to, accesslog.ClientReset)
+			noteResult(r.to, clean)
+			untrack(clean)
 		}
 		if !s.t.spawn(finish) { // a stalled server may delay it
 			finish()
@@ -147,6 +152,7 @@ func (c *Conn) receive() (link.Chunk, error) {
 		if errors.Is(err, io.EOF) {
 			r.ended.Add(1)
 		} else {
+			r.noteBroken(r.remote)
 			r.closeDone()
 		}
 		return nil, err
@@ -169,6 +175,7 @@ func (c *Conn) Write(b []byte) (n int, _ error) {
 	}
 	for part := range slices.Chunk(b, link.MaxSegment) {
 		if err := c.r.send(c.r.remote, append(link.NewChunk(len(part))[:link.HeaderSize], part...), c.r.sent); err != nil {
+			c.r.noteBroken(c.r.remote)
 			c.r.closeDone()
 			return n, err
 		}

@@ -19,6 +19,7 @@ import (
 	"github.com/isthmus-dns/isthmus/gossip/trust"
 	"github.com/isthmus-dns/isthmus/internal/backoff"
 	"github.com/isthmus-dns/isthmus/internal/dial"
+	"github.com/isthmus-dns/isthmus/internal/tunnel/accesslog"
 	"github.com/isthmus-dns/isthmus/internal/tunnel/account"
 	"github.com/isthmus-dns/isthmus/internal/tunnel/link"
 	"github.com/isthmus-dns/isthmus/internal/tunnel/linkv1"
@@ -120,6 +121,7 @@ type Tunnel struct {
 	outliers outliers
 
 	served      set[*server]
+	opened      set[*Stream]
 	connections bridgeSet
 	flows       map[string]*bridgeSet // by direction
 
@@ -279,6 +281,12 @@ func (t *Tunnel) stop() {
 	t.mu.Lock()
 	t.end() // spawn looks at it
 	t.mu.Unlock()
+	for _, s := range t.served.list() {
+		noteEnd(s.to, accesslog.Shutdown)
+	}
+	for _, s := range t.opened.list() {
+		noteEnd(s.to, accesslog.Shutdown)
+	}
 	t.CutWhere(func(string) bool { return true })
 	for _, set := range []*bridgeSet{&t.connections, t.flows[directionOut], t.flows[directionIn]} {
 		for _, r := range set.list() { // later ones fail to start

@@ -53,6 +53,11 @@ func (s *Server) serveConnect(ctx context.Context, c *caller, r *wire.Request) e
 	if err != nil {
 		return err
 	}
+	if !c.forwarded && c.cluster != s.cluster && target != s.cluster { // the local tunnel counts the connections on its own links
+		links := s.metrics.links.WithLabelValues(c.cluster)
+		links.Inc()
+		defer links.Dec()
+	}
 	s.accept(c, r)
 	s.splice(c, conn)
 	return nil

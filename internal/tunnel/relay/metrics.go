@@ -16,8 +16,8 @@ const (
 )
 
 type metrics struct {
-	requests, bytes          *prometheus.CounterVec
-	attachments, connections *prometheus.GaugeVec
+	requests, bytes                 *prometheus.CounterVec
+	attachments, connections, links *prometheus.GaugeVec
 }
 
 func newMetrics(r prometheus.Registerer) *metrics {
@@ -32,6 +32,9 @@ func newMetrics(r prometheus.Registerer) *metrics {
 		}, []string{"peer"}),
 		attachments: f.NewGaugeVec(prometheus.GaugeOpts{
 			Name: "isthmus_relay_attachments", Help: "Tunnels of a private cluster that are attached to this replica of a relay.",
+		}, []string{"peer"}),
+		links: f.NewGaugeVec(prometheus.GaugeOpts{
+			Name: "isthmus_relay_links", Help: "Those of the open relayed connections that join the tunnels of two other clusters, by the cluster that opened them.",
 		}, []string{"peer"}),
 		connections: f.NewGaugeVec(prometheus.GaugeOpts{
 			Name: "isthmus_relay_connections", Help: "Open relayed connections, by the cluster that opened them.",
