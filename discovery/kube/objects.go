@@ -201,6 +201,13 @@ func (s *Source) Slices(service discovery.Key) []*discoveryv1.EndpointSlice {
 	return listByIndex[*discoveryv1.EndpointSlice](s.controller.kinds.slices, byService, cache.NewObjectName(service.Split()).String())
 }
 
+// SelectsPods reports whether a local Service has endpoints in a slice that no watcher has written.
+func (s *Source) SelectsPods(service discovery.Key) bool {
+	return slices.ContainsFunc(s.Slices(service), func(slice *discoveryv1.EndpointSlice) bool {
+		return !managed.HasMark(slice.Annotations) && len(slice.Endpoints) > 0
+	})
+}
+
 // Each object is trimmed to the fields that discovery/export reads before it is cached. In a cluster of 100,000 Pods the rest would take
 // most of the watcher's memory: managedFields alone are half of a small object. The trimmed object is also used to detect changes, so it
 // has no resourceVersion and no heartbeat times.

@@ -20,6 +20,9 @@ type selectorMode int
 const (
 	noSelector selectorMode = iota
 	selectTunnel
+	// awaitTunnel selects the tunnel again, and keeps the watcher's slices until Kubernetes has filled its own. kube-proxy would
+	// refuse connections in between, for up to a second.
+	awaitTunnel
 	// selectNothing replaces a selector that is no longer wanted. Without any, Kubernetes would leave its slices as they were.
 	selectNothing
 )
@@ -27,7 +30,7 @@ const (
 // labels returns the Service's selector, given that of the tunnel's Pods.
 func (m selectorMode) labels(tunnel map[string]string) map[string]string {
 	switch m {
-	case selectTunnel:
+	case selectTunnel, awaitTunnel:
 		return tunnel
 	case selectNothing:
 		return map[string]string{"isthmus.dev/select": "nothing"}
@@ -52,6 +55,8 @@ func withSelectors(w *World, found *inventory, numbered map[discovery.Key]vip) m
 		switch x, exists := found.services[service]; {
 		case v.standard: // a selector does not reach into another namespace
 			v.selector = noSelector
+		case x.Selector && onlyTunnel && !x.Selects && (v.selector == selectNothing || v.selector == awaitTunnel):
+			v.selector = awaitTunnel
 		case x.Selector && onlyTunnel:
 			v.selector = selectTunnel
 		case x.Selector:

@@ -31,6 +31,10 @@ func TestSelector(t *testing.T) {
 	w.behind("east", exported(1, "", http))
 	w.next()
 	w.Now = w.Now.Add(time.Minute)
+	require.Regexp(t, `^web 10.244.0.10:\d+ app=tunnel$`, w.next(), "Kubernetes has no endpoints yet")
+	web := w.Existing["web.shop"]
+	web.Selects = true
+	w.Existing["web.shop"] = web
 	require.Equal(t, "web app=tunnel", w.next())
 }
 

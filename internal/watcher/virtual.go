@@ -45,6 +45,7 @@ type objects interface {
 	Namespace(name string) *corev1.Namespace
 	Service(service discovery.Key) *corev1.Service
 	Slices(service discovery.Key) []*discoveryv1.EndpointSlice
+	SelectsPods(service discovery.Key) bool
 }
 
 // virtualIPs tells package virtual what has changed, and others what it has decided: agents get the
@@ -152,7 +153,10 @@ func (v *virtualIPs) existing() map[discovery.Key]virtual.Existing {
 				continue
 			}
 			x := virtual.Existing{Addresses: svc.Spec.ClusterIPs, Standard: setting == mcsSetting, Ports: svc.Spec.Ports, Selector: len(svc.Spec.Selector) > 0}
-			x.Empty = x.Selector && len(v.local.Slices(discovery.MakeKey(svc.Namespace, svc.Name))) == 0
+			if x.Selector {
+				key := discovery.MakeKey(svc.Namespace, svc.Name)
+				x.Empty, x.Selects = len(v.local.Slices(key)) == 0, v.local.SelectsPods(key)
+			}
 			existing[service] = x
 		}
 	}
