@@ -40,6 +40,9 @@ const (
 	reportRate, reportBurst = 20, 100
 	// forbiddenRetry is how long conditions are not written after the API server has forbidden it.
 	forbiddenRetry = time.Minute
+	// A new leader does not know whether its predecessor's last Event was a warning. So it repeats the others too, but only once its term
+	// has outlasted a rollout, slowly, and up to maxRepeats. Events expire after an hour anyway.
+	repeatAfter, repeatPause, maxRepeats = 2 * time.Minute, 200 * time.Millisecond, 500
 )
 
 // setStatus stores the export status of a Service, nil for none. The leader reports it.
@@ -68,6 +71,7 @@ type reporter struct {
 // reported is what was last written about a Service.
 type reported struct {
 	events   []report.Event
+	repeatAt time.Time // of events, which are only assumed to be the last ones; zero if they are
 	conflict bool
 	refused  []metav1.Condition // rejected by the API server; retried when they change
 }
@@ -91,8 +95,12 @@ func (s *Source) Report(ctx context.Context) {
 	w.mu.Lock()
 	w.reports, w.events = queue, r.events
 	for key, v := range w.statuses {
-		if !s.candidate.FirstTerm.Load() { // later terms repeat only warnings
-			r.reported[key] = reported{events: []report.Event{v.ExportedEvent(), v.NoteEvent()}}
+		if !s.candidate.FirstTerm.Load() {
+			at := time.Now().Add(repeatAfter + time.Duration(len(r.reported))*repeatPause)
+			if len(r.reported) >= maxRepeats {
+				at = time.Time{}
+			}
+			r.reported[key] = reported{events: []report.Event{v.ExportedEvent(), v.NoteEvent()}, repeatAt: at}
 		}
 		queue.Add(key)
 	}
@@ -145,11 +153,21 @@ func (r *reporter) report(ctx context.Context, key cache.ObjectName) bool {
 		return false
 	}
 	ref, newEvents := w.objectRef(key), []report.Event(nil)
-	noteCleared := v.Notes == "" && slices.ContainsFunc(before.events, func(n report.Event) bool { return n.Reason == v.NoteEvent().Reason && n.Message != "" })
-	for i, n := range now.events {
-		if ref != nil && (!slices.Contains(before.events, n) || i == 0 && noteCleared) { // an outdated note must not be the last Event
+	outdated := slices.ContainsFunc(before.events, func(n report.Event) bool { // it must not be the last Event
+		return (n.Type == corev1.EventTypeWarning || n.Reason == v.NoteEvent().Reason) && n.Message != "" && !slices.Contains(now.events, n)
+	})
+	if time.Now().Before(before.repeatAt) {
+		now.repeatAt = before.repeatAt
+	} else if !before.repeatAt.IsZero() {
+		before.events = nil
+	}
+	for _, n := range now.events {
+		if ref != nil && !slices.Contains(before.events, n) {
 			newEvents = append(newEvents, n)
 		}
+	}
+	if ref != nil && outdated && len(newEvents) == 0 {
+		newEvents = now.events[:1]
 	}
 	want := report.Conditions(&v, reason, message)
 	e, stale := w.staleConditions(key, want)

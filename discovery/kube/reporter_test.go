@@ -127,6 +127,24 @@ func TestReportSkipsExistingExports(t *testing.T) {
 	})
 }
 
+func TestOutdatedWarningsAreSuperseded(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		server := &writesOnly{}
+		f := reporting(t, server, 1)
+		pass(time.Hour)
+		require.Equal(t, 1, server.tried("Exported s0."), "the previous leader may have left a warning")
+
+		svc := declare(0)[0]
+		svc.SetAnnotations(map[string]string{"isthmus.dev/weight": "heavy"})
+		f.put(svc)
+		pass(time.Minute)
+		require.Equal(t, 1, server.tried("ExportProblem s0."))
+		f.put(declare(0)[0])
+		pass(time.Minute)
+		require.Equal(t, 2, server.tried("Exported s0.")+server.tried("again s0."))
+	})
+}
+
 // TestStatusEvents: harmless findings are reported, and need no action.
 func TestStatusEvents(t *testing.T) {
 	for _, affinity := range []string{"remote", "none", "", "local"} {
