@@ -15,6 +15,7 @@ import (
 // alerting maps each alert to the series that fire it, one per line, and its expected labels. A case name may follow
 // the alert's.
 var alerting = map[string][2]string{
+	"IsthmusServiceUnavailable": {`isthmus_services_unavailable{name="db.shop",pod="a"} 1x40`, "{severity: critical, name: db.shop}"},
 	"IsthmusTwoPublishers":      {`isthmus_replica_refused_total{reason="cloned"} 0x15 1x30`, "{severity: critical, reason: cloned}"},
 	"IsthmusRemovalsHeld":       {`isthmus_publisher_held_removals 3x40`, "{severity: warning}"},
 	"IsthmusFlooded":            {`isthmus_transport_slowed_seconds_total 0+30x40`, "{severity: warning}"},
@@ -40,7 +41,7 @@ var alerting = map[string][2]string{
 	"IsthmusAgentDown":          {`up{job="isthmus-dns",pod="a"} 0x40`, "{severity: warning, job: isthmus-dns, pod: a}"},
 	"IsthmusTunnelDown":         {`up{job="isthmus-tunnel",pod="a"} 0x40`, "{severity: warning, job: isthmus-tunnel, pod: a}"},
 	"IsthmusCallsFail": {
-		`isthmus_tunnel_calls_total{direction="out",service="web.shop",result="unreachable",pod="a"} 0+5x40`,
+		`isthmus_tunnel_failures_total{service="web.shop",result="unreachable",pod="a"} 0+5x40`,
 		"{severity: warning, direction: out, service: web.shop, result: unreachable, pod: a}",
 	},
 	"IsthmusAccessLogDropped": {`isthmus_tunnel_access_log_dropped_total{pod="a"} 0+5x40`, "{severity: warning, pod: a}"},
@@ -110,9 +111,8 @@ func TestAlertsFire(t *testing.T) {
 			require.NoError(t, yaml.Unmarshal([]byte(fires[1]), &labels))
 			annotations := map[string]string{}
 			for name, value := range rule.Annotations {
-				annotations[name] = regexp.MustCompile(`\{\{ \$labels\.(\w+) \}\}`).ReplaceAllStringFunc(value, func(field string) string {
-					return labels[strings.Trim(strings.TrimPrefix(field, "{{ $labels."), " }")]
-				})
+				label := regexp.MustCompile(`\{\{ (?:or )?\$labels\.(\w+) [^}]*\}\}`)
+				annotations[name] = label.ReplaceAllStringFunc(value, func(field string) string { return labels[label.FindStringSubmatch(field)[1]] })
 			}
 			one.Checks = []check{{"20m", rule.Alert, []map[string]any{{"exp_labels": labels, "exp_annotations": annotations}}}}
 			tests = append(tests, one)

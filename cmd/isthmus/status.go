@@ -96,10 +96,14 @@ func showStatus(cmd *cobra.Command, format string, s api.Status, calls api.Calls
 func statusTable(w io.Writer, s api.Status) {
 	_, _ = fmt.Fprintln(w, s.Summary)
 	for i, p := range s.Problems {
-		if i > 0 { // the first one is the summary
+		if p.Consequence {
+			_, _ = fmt.Fprintf(w, "  so %s\n", p.Text)
+		} else if i > 0 { // the first one is the summary
 			_, _ = fmt.Fprintln(w, p.Text)
 		}
-		_, _ = fmt.Fprintf(w, "  %s\n", p.Remedy)
+		if i == len(s.Problems)-1 || !s.Problems[i+1].Consequence {
+			_, _ = fmt.Fprintf(w, "  %s\n", p.Remedy)
+		}
 	}
 	for _, p := range s.Notes {
 		_, _ = fmt.Fprintf(w, "note: %s\n  %s\n", p.Text, p.Remedy)

@@ -82,6 +82,14 @@ func (d *Decider) Decide(e *discovery.Entry) *Decision {
 	return decision
 }
 
+// Candidates returns what Decide passes to package locality, in the entry's order, or nil until the clients' location is known.
+func (d *Decider) Candidates(e *discovery.Entry) (candidates []locality.Candidate) {
+	if s := d.current(); s != nil {
+		_, candidates = s.buildRoutes(e, s.paths.Resolve(nil, e))
+	}
+	return candidates
+}
+
 // Only returns the decision for clients that query cluster i by name, and that cluster's index in it. Such clients
 // have no alternative, so they get its gateway, ports and published endpoints even if these are down.
 func (d *Decider) Only(all *Decision, i int) (*Decision, int) {

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"net/netip"
 	"slices"
+	"strings"
 
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/discovery/locality"
@@ -228,11 +229,30 @@ func (d *Decider) viewerFrom(s *state, text string) (discovery.Viewer, error) {
 	if err != nil {
 		return local, detailedError{ErrQuestion, fmt.Sprintf("from %.255q: want a cluster or REGION[/ZONE[/SUBZONE]]: %v", text, err)}
 	}
+	if err := checkPlace(text, *s.records, local.Locality); err != nil {
+		return local, err
+	}
 	there := slices.DeleteFunc(slices.Clone(*s.records), func(c *discovery.Cluster) bool { return c.Locality != where })
 	if len(there) == 1 {
 		return in(there[0]), nil
 	}
 	return discovery.Viewer{Locality: where}, nil
+}
+
+// checkPlace rejects a misspelt cluster or region. Any other word is a region without a cluster, as us-east2 is beside us-east1.
+func checkPlace(text string, records []*discovery.Cluster, local discovery.Locality) error {
+	regions := []string{local.Region}
+	var clusters []string
+	for _, c := range records {
+		clusters, regions = append(clusters, c.Name), append(regions, c.Locality.Region)
+	}
+	const digits = "0123456789"
+	isSibling := func(region string) bool { return strings.TrimRight(region, digits) == strings.TrimRight(text, digits) }
+	near := suggest.Nearest(text, slices.DeleteFunc(append(clusters, regions...), func(name string) bool { return name == "" }))
+	if near == "" || strings.Contains(text, "/") || slices.ContainsFunc(regions, isSibling) {
+		return nil
+	}
+	return detailedError{ErrQuestion, fmt.Sprintf("from %.63q: no such cluster or region, did you mean %q? For a new region, write REGION/ZONE", text, near)}
 }
 
 const (

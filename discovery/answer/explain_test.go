@@ -71,6 +71,7 @@ func TestExplainFrom(t *testing.T) {
 		"east":      {Cluster: "east", Locality: "us-east/b", Elsewhere: true},
 		"us-east/b": {Cluster: "east", Locality: "us-east/b", Elsewhere: true},
 		"us-east/c": {Locality: "us-east/c", Elsewhere: true}, // two clusters
+		"us-east2":  {Locality: "us-east2", Elsewhere: true},
 		"asia":      {Locality: "asia", Elsewhere: true},
 	} {
 		e := explain(t, d, answer.Question{Name: "web.shop", From: from})
@@ -162,6 +163,8 @@ func TestExplainErrors(t *testing.T) {
 		{answer.Question{}, `name "": want NAME.NAMESPACE, with or without a zone, or an alias`},
 		{answer.Question{Name: "_why.x"}, `name "_why.x": want NAME.NAMESPACE, with or without a zone, or an alias`},
 		{answer.Question{Name: "web.shop", From: "a/b/c/d"}, `from "a/b/c/d": want a cluster or REGION[/ZONE[/SUBZONE]]: `},
+		{answer.Question{Name: "web.shop", From: "eats"}, `from "eats": no such cluster or region, did you mean "east"?`},
+		{answer.Question{Name: "web.shop", From: "us-eats"}, `from "us-eats": no such cluster or region, did you mean "us-east"?`},
 		{answer.Question{Name: "web.shop", Without: []string{"wets"}}, `without "wets": no such cluster, did you mean "west"?`},
 		{answer.Question{Name: "web.shop", Without: []string{"west", "tokyo"}}, `without "tokyo": no such cluster`},
 		{answer.Question{Name: "web.shop", Without: []string{""}}, `without "": no such cluster`},

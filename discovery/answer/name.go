@@ -19,10 +19,23 @@ type target struct {
 	shared  bool               // its virtual IP also routes to other clusters
 }
 
+// PlainName returns the DNS name in a form that Isthmus prints: NAMESPACE/NAME, a name with a port, or a URL.
+func PlainName(name string) string {
+	name = strings.ToLower(strings.TrimSpace(name))
+	if _, rest, isURL := strings.Cut(name, "://"); isURL {
+		name, _, _ = strings.Cut(rest, "/")
+	}
+	name, _, _ = strings.Cut(name, ":")
+	if namespace, service, ok := strings.Cut(name, "/"); ok {
+		return service + "." + namespace
+	}
+	return strings.TrimSuffix(name, ".")
+}
+
 // resolveName resolves a name in any zone, with any prefix that the DNS plugin accepts: `_why`, a port, a topology
 // zone, a cluster, or an endpoint's host name.
 func (d *Decider) resolveName(name string) (*target, error) {
-	plain := strings.TrimSuffix(strings.ToLower(name), ".")
+	plain := PlainName(name)
 	if i := strings.LastIndex("."+plain, "._"); i >= 0 {
 		_, plain, _ = strings.Cut(plain[i:], ".")
 	}

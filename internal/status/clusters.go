@@ -8,6 +8,7 @@ import (
 
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/discovery/locality"
+	"github.com/isthmus-dns/isthmus/discovery/probe"
 	"github.com/isthmus-dns/isthmus/internal/finding"
 	"github.com/isthmus-dns/isthmus/internal/status/api"
 )
@@ -21,7 +22,7 @@ func (f *findings) checkHeartbeats() {
 			continue
 		}
 		age := f.state.Silent(c.Name)
-		if age < locality.SilentAfter {
+		if !f.isUnreachable(c.Name) {
 			continue
 		}
 		found := finding.New("ClusterUnreachable", "%s has been unreachable for %s", c.Name, age.Truncate(time.Second))
@@ -29,8 +30,10 @@ func (f *findings) checkHeartbeats() {
 		switch refusal, refused := findAbout(f.state.Refused, c.Name); {
 		case refused:
 			found.Text, found.Cause, remedy = found.Text+", because "+refusal.Text, refusal, refusal.Remedy
-		case slices.ContainsFunc(f.Members, func(m api.Member) bool { return m.Cluster == c.Name }):
+		case slices.ContainsFunc(f.Members, func(m api.Member) bool { return m.Cluster == c.Name }) && !f.failsAllChecks(c.Name):
 			remedy = "its watchers are connected but publish nothing: run `isthmus status` in that cluster"
+		case len(f.localRelays()) > 0: // its heartbeats come through them
+			remedy = "run `isthmus status` there, and in this cluster's relay " + strings.Join(f.localRelays(), " or ")
 		case len(c.Via) > 0:
 			remedy = "run `isthmus status` there: it must reach " + strings.Join(c.Via, " or ") + ". To remove it permanently, run `isthmus retire " + c.Name + " --context CONTEXT`"
 		}
@@ -44,6 +47,20 @@ func (f *findings) checkHeartbeats() {
 		f.add("NoPublisher", f.Cluster, "check the watchers' logs; on Kubernetes, start with the holder of the Lease isthmus-watcher",
 			"no watcher publishes the services of %s", f.Cluster)
 	}
+}
+
+// heartbeatOverdue is when a cluster has missed one, which it sends every 10 s.
+const heartbeatOverdue = 12 * time.Second
+
+// isUnreachable reports whether a remote cluster is silent. If all its health checks fail too, one missed heartbeat is enough.
+func (f *findings) isUnreachable(cluster string) bool {
+	age := f.state.Silent(cluster)
+	return age >= locality.SilentAfter || age >= heartbeatOverdue && f.failsAllChecks(cluster)
+}
+
+func (f *findings) failsAllChecks(cluster string) bool {
+	checks := f.state.Checks.Cluster(cluster)
+	return len(checks) > 0 && !slices.ContainsFunc(checks, func(r probe.Result) bool { return r.Status != probe.Down })
 }
 
 // findAbout returns the first finding about a cluster.
@@ -79,13 +96,14 @@ func (f *findings) checkSeeds() {
 		switch cluster := seed.Subject.Cluster; {
 		case finding.CodeOf(seed.Cause) == finding.CertificateRefused:
 			seed.Remedy = "both clusters need valid certificates from the same CA: run `isthmus connect` again if it installed them, or issue new ones with `isthmus pki issue`"
-		case cluster != "" && !slices.ContainsFunc(f.Clusters, func(c api.Cluster) bool { return c.Name == cluster && f.state.Silent(cluster) >= locality.SilentAfter }):
+		case cluster != "" && !slices.ContainsFunc(f.Clusters, func(c api.Cluster) bool { return c.Name == cluster && f.isUnreachable(cluster) }):
 			// The cluster is reachable at another address, or has left.
 			seed.Severity, seed.Remedy = finding.Note, gone
 			seed.Text += ", it belonged to " + cluster
 		default:
 			seed.Remedy = gone + ". If its cluster no longer exists, run `isthmus retire NAME --context CONTEXT`. Otherwise open its TCP port to this cluster"
 		}
+		f.seedClusters[seed.Subject.Object] = seed.Subject.Cluster
 		seed.Subject.Cluster = f.Cluster // its configuration has the seed
 		f.collect(seed)
 	}

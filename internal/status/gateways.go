@@ -5,6 +5,7 @@ import (
 	"maps"
 	"net/netip"
 	"slices"
+	"time"
 
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/discovery/locality"
@@ -33,11 +34,12 @@ func (f *findings) checkGatewayHealth() {
 	}
 }
 
-// sendsHeartbeats reports whether a cluster was seen lately. Heartbeats use connections that are already open.
+// sendsHeartbeats reports whether a cluster was seen lately, and since its checks began to fail. Heartbeats use connections that are
+// already open.
 func (f *findings) sendsHeartbeats(cluster string) bool {
-	return slices.ContainsFunc(f.Clusters, func(c api.Cluster) bool {
-		return c.Name == cluster && c.AgeSeconds != nil && f.Silent(&c) < locality.SilentAfter
-	})
+	at, heard := f.state.Heard(cluster)
+	return heard && time.Since(at) < locality.SilentAfter &&
+		slices.ContainsFunc(f.state.Checks.Cluster(cluster), func(r probe.Result) bool { return r.Status == probe.Down && at.After(r.Since) })
 }
 
 // tunnelRemedy names the likely cause of a tunnel's failed health checks.
@@ -45,7 +47,11 @@ func tunnelRemedy(failures []finding.Code, sendsHeartbeats bool) string {
 	for _, cause := range failures {
 		switch cause {
 		case finding.HandshakeTimeout:
-			return "TCP connects, but the TLS handshake hangs. Check whether the path drops large packets (MTU), and whether a load balancer has no healthy tunnel behind it"
+			const hangs = "TCP connects, but the TLS handshake hangs. Check whether the tunnel's Pods are frozen or overloaded, and whether a load balancer has no healthy one behind it"
+			if sendsHeartbeats {
+				return hangs + ". If they are fine, the path may drop large packets (MTU)"
+			}
+			return hangs
 		case finding.HandshakeFailed:
 			return "TCP connects, but not to that tunnel. Check the address, and that its load balancer passes TCP unchanged: no TLS termination, HTTP or PROXY protocol"
 		case finding.ConnectTimeout:

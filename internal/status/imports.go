@@ -44,7 +44,7 @@ func (f *findings) checkImporters() {
 
 // explainWithImports adds the Services that import the explained one. The name of one that is not exported stands for what it imports.
 func (s *State) explainWithImports(explain Explain, q answer.Question) (*answer.Explanation, error) {
-	asked := strings.ToLower(q.Name) + "."
+	asked := answer.PlainName(q.Name) + "."
 	isAsked := func(im answer.Import) bool { return asked == im.Name+"." || strings.HasPrefix(asked, im.Name+".svc.") }
 	e, err := explain(q)
 	if i := slices.IndexFunc(s.Imports, isAsked); i >= 0 && errors.Is(err, answer.ErrUnknownService) {

@@ -52,6 +52,9 @@ var statusChecks = []func(*findings){
 	(*findings).checkExports,
 	(*findings).checkCertificateRenewal,
 	(*findings).checkConfig,
+	(*findings).findCauses,
+	(*findings).checkOutages,
+	(*findings).checkFailovers,
 }
 
 // findings collects the problems and notes of a Status.
@@ -59,21 +62,29 @@ type findings struct {
 	*api.Status
 	state State
 	all   []finding.Finding
+
+	causes       map[int]int       // indexes in all, by effect
+	seedClusters map[string]string // which cluster was last seen at an unreachable seed
 }
 
 // runChecks fills in the problems and notes of an otherwise complete Status. A finding that names no cluster is about the local one.
 func runChecks(s *api.Status, state State, checks ...func(*findings)) {
 	s.Problems, s.Revoked = []api.Problem{}, state.Revoked
-	f := findings{Status: s, state: state}
+	f := findings{Status: s, state: state, causes: map[int]int{}, seedClusters: map[string]string{}}
 	for _, check := range checks {
 		check(&f)
 	}
-	for _, found := range f.all {
-		list := &s.Problems
-		if found.Severity == finding.Note {
-			list = &s.Notes
+	for _, i := range f.order() {
+		found := f.all[i]
+		p := api.Problem{Code: found.Code, Cluster: cmp.Or(found.Subject.Cluster, s.Cluster), Text: strings.Map(printable, found.Text), Remedy: found.Remedy}
+		if p.Consequence = f.rootOf(i) != i; p.Consequence {
+			p.Remedy = f.all[f.rootOf(i)].Remedy
 		}
-		*list = append(*list, api.Problem{Code: found.Code, Cluster: cmp.Or(found.Subject.Cluster, s.Cluster), Text: strings.Map(printable, found.Text), Remedy: found.Remedy})
+		if found.Severity == finding.Note {
+			s.Notes = append(s.Notes, p)
+		} else {
+			s.Problems = append(s.Problems, p)
+		}
 	}
 }
 
@@ -106,7 +117,7 @@ func printable(r rune) rune {
 
 // summary returns the worst problem, or says that there is none.
 func summary(s *api.Status) string {
-	switch n := len(s.Problems); {
+	switch n := len(slices.DeleteFunc(slices.Clone(s.Problems), func(p api.Problem) bool { return p.Consequence })); {
 	case n == 2:
 		return s.Problems[0].Text + ", and 1 more problem"
 	case n > 2:
@@ -165,7 +176,11 @@ func (f *findings) checkPublishing() {
 		f.add("NotPublishing", f.Cluster, "fix this error. Until then, remote clusters serve the last known records of "+f.Cluster, "nothing is published: %s", f.Problem)
 	}
 	if len(f.Waiting) > 0 {
-		f.add("TableLost", f.Cluster, "open TCP port 7946 to one of them and check the certificates; if none of them exists any more, see docs/troubleshooting.md",
+		remedy := "open TCP port 7946 to one of them"
+		if len(f.localRelays()) > 0 {
+			remedy = "restore the path to a relay"
+		}
+		f.add("TableLost", f.Cluster, remedy+" and check the certificates; if none of them exists any more, see docs/troubleshooting.md",
 			"the table was lost and no remote cluster is reachable, so names of %s get SERVFAIL", finding.JoinFirst(f.Waiting))
 	}
 	if !f.Ready && !slices.ContainsFunc(f.all, func(found finding.Finding) bool { return found.Severity == finding.Problem }) {

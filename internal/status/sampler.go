@@ -8,6 +8,8 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/isthmus-dns/isthmus/discovery"
+	"github.com/isthmus-dns/isthmus/internal/route"
 	"github.com/isthmus-dns/isthmus/internal/status/rates"
 	"github.com/isthmus-dns/isthmus/internal/tunnel"
 	"github.com/isthmus-dns/isthmus/internal/tunnel/accesslog"
@@ -19,6 +21,8 @@ const (
 	idleInterval, liveInterval = 15 * time.Second, time.Second
 	// restFactor times the duration of a reading is the least pause after it, up to rates.Step.
 	restFactor = 100
+	// maxScanPause bounds that pause after a scan of the table, and so the age of the metric of unavailable services.
+	maxScanPause = time.Minute
 )
 
 // reading is the tunnel's latest state. It is immutable.
@@ -28,6 +32,7 @@ type reading struct {
 	clients []accesslog.UsageRow // only while a page is open
 	unasked map[string]string
 	gaps    []tunnel.IdentityGap
+	faults  []tunnel.Fault
 }
 
 // sampler keeps a reading up to date.
@@ -45,7 +50,7 @@ func (s *sampler) get() *reading {
 // RunSampler reads the tunnel's counters for /api/v1/topology and /api/v1/status until ctx ends.
 func (s *Server) RunSampler(ctx context.Context) error {
 	tick := time.Tick(liveInterval)
-	var last time.Time
+	var last, nextScan time.Time
 	var took time.Duration
 	for wake.Wait(ctx, tick) {
 		live := time.Since(time.Unix(s.handler.sampler.requested.Load(), 0)) < idleInterval
@@ -54,8 +59,46 @@ func (s *Server) RunSampler(ctx context.Context) error {
 			s.handler.sample(ctx, live)
 			took = time.Since(last)
 		}
+		if began := time.Now(); began.After(nextScan) {
+			s.handler.scan()
+			nextScan = began.Add(min(restFactor*time.Since(began), maxScanPause))
+		}
 	}
 	return nil
+}
+
+// scan updates what the metrics and the map need from the whole table.
+func (h *handler) scan() {
+	state, plaintext := h.fullState(), map[string]bool{}
+	h.impact.Assess(state.world())
+	paths := route.Of(state.Table, h.about.Cluster)
+	for _, c := range *state.Table.Records() {
+		plaintext[c.Name] = slices.ContainsFunc(state.Table.Shapes(c.Name), func(s discovery.Shape) bool {
+			encrypted, ok := paths.Encrypted(discovery.Candidate{Cluster: c.Name, Service: s.Service})
+			return ok && !encrypted
+		})
+	}
+	h.plaintext.Store(&plaintext)
+}
+
+// noteClients tells the impact tracker which services have local clients that were not denied.
+func (h *handler) noteClients(r *reading) {
+	current := r.history.Current()
+	for _, t := range r.traffic {
+		rate := current[rates.Key{Service: t.Service, From: t.From, To: t.To}]
+		if t.From == h.about.Cluster && (t.Open > 0 || rate.Connections > rate.Denied || rate.Requests > 0) {
+			h.impact.NoteClient(discovery.Key(t.Service), t.To)
+		}
+	}
+}
+
+// dropDisproved removes the faults of clusters that serve most requests: only the clients of one tunnel Pod get errors.
+func (h *handler) dropDisproved(r *reading) {
+	current := r.history.Current()
+	r.faults = slices.DeleteFunc(r.faults, func(f tunnel.Fault) bool {
+		rate := current[rates.Key{Service: f.Service, From: h.about.Cluster, To: f.Cluster}]
+		return !f.Refuses && rate.Requests > 2*rate.Errors
+	})
 }
 
 func (h *handler) sample(ctx context.Context, withClients bool) {
@@ -69,7 +112,9 @@ func (h *handler) sample(ctx context.Context, withClients bool) {
 		traffic: tunnel.Sum(slices.Concat(slices.Collect(maps.Values(byProcess))...)),
 	}
 	responding := slices.DeleteFunc(slices.Clone(state.Tunnels), func(pod netip.AddrPort) bool { return unasked[pod.String()] != "" })
-	next.gaps = tunnel.FetchIdentityGaps(ctx, responding)
+	next.gaps, next.faults = tunnel.FetchIdentityGaps(ctx, responding), tunnel.FetchFaults(ctx, responding)
+	h.noteClients(next)
+	h.dropDisproved(next)
 	if withClients {
 		next.clients = state.clients(ctx)
 	}

@@ -6,6 +6,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"hash/crc32"
 	"log/slog"
 	"net"
 	"net/http"
@@ -14,6 +15,7 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"sync/atomic"
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
@@ -24,6 +26,7 @@ import (
 	"github.com/isthmus-dns/isthmus/gossip/limit"
 	"github.com/isthmus-dns/isthmus/internal/httpserver"
 	"github.com/isthmus-dns/isthmus/internal/status/api"
+	"github.com/isthmus-dns/isthmus/internal/status/impact"
 )
 
 const (
@@ -46,6 +49,7 @@ type Server struct {
 func New(about api.About, state func() State, explain Explain, metrics prometheus.Gatherer, log *slog.Logger) *Server {
 	h := &handler{about: about, state: state, explain: explain, metrics: metrics}
 	h.sampler.latest.Store(&reading{})
+	h.plaintext.Store(&map[string]bool{})
 	mux := http.NewServeMux()
 	mux.Handle("GET /metrics", httpserver.RestrictBrowserHosts(about.Names, promhttp.HandlerFor(metrics, promhttp.HandlerOpts{
 		MaxRequestsInFlight: 4, Timeout: 10 * time.Second, // Prometheus's default scrape timeout
@@ -68,6 +72,9 @@ func New(about api.About, state func() State, explain Explain, metrics prometheu
 		ErrorLog: slog.NewLogLogger(log.Handler(), slog.LevelDebug),
 	}}
 }
+
+// Collector returns the metric of unavailable services, which RunSampler keeps up to date.
+func (s *Server) Collector() prometheus.Collector { return &s.handler.impact }
 
 // Serve accepts requests until ctx ends, then closes l.
 func (s *Server) Serve(ctx context.Context, l net.Listener) error {
@@ -115,6 +122,9 @@ type handler struct {
 	explain Explain
 	metrics prometheus.Gatherer
 	sampler sampler
+	impact  impact.Tracker
+	// plaintext has the remote clusters with exports that bypass the tunnel.
+	plaintext atomic.Pointer[map[string]bool]
 }
 
 // ready serves the readiness probe. A watcher that cannot publish, or waits for remote clusters, says so but is
@@ -139,9 +149,16 @@ func (h *handler) ready(w http.ResponseWriter, _ *http.Request) {
 	}
 }
 
+// fullState adds what the tunnel's Pods have reported.
+func (h *handler) fullState() State {
+	state, latest := h.state(), h.sampler.latest.Load()
+	state.IdentityGaps, state.Faults = slices.Concat(state.IdentityGaps, latest.gaps), slices.Concat(state.Faults, latest.faults)
+	return state
+}
+
 func (h *handler) status(w http.ResponseWriter, _ *http.Request) {
-	state := h.state()
-	state.IdentityGaps = slices.Concat(state.IdentityGaps, h.sampler.latest.Load().gaps)
+	state := h.fullState()
+	state.impact = *h.impact.Assess(state.world())
 	writeJSON(w, buildStatus(h.about, state))
 }
 
@@ -163,9 +180,11 @@ func (h *handler) services(w http.ResponseWriter, r *http.Request) {
 			return
 		}
 	}
-	state := h.state()
+	state := h.fullState()
+	v.world, v.zone = state.world(), h.about.Zone
 	// The web UI polls, and usually nothing has changed.
-	tag := fmt.Sprintf(`"%d.%d.%d.%t"`, h.about.Started.UnixNano(), state.Table.Generation(), len(state.Outdated), state.Exposes)
+	health := crc32.ChecksumIEEE(fmt.Append(nil, v.world.Troubled, v.world.Faults)) // prints maps in order
+	tag := fmt.Sprintf(`"%d.%d.%d.%t.%x"`, h.about.Started.UnixNano(), state.Table.Generation(), len(state.Outdated), state.Exposes, health)
 	w.Header().Set("ETag", tag)
 	w.Header().Set("Cache-Control", "no-cache")
 	if r.Header.Get("If-None-Match") == tag {

@@ -12,6 +12,7 @@ import (
 	"github.com/isthmus-dns/isthmus/internal/finding"
 	"github.com/isthmus-dns/isthmus/internal/pods"
 	"github.com/isthmus-dns/isthmus/internal/status/api"
+	"github.com/isthmus-dns/isthmus/internal/status/impact"
 	"github.com/isthmus-dns/isthmus/internal/tunnel"
 	"github.com/isthmus-dns/isthmus/internal/tunnel/accesslog"
 )
@@ -37,6 +38,13 @@ type State struct {
 	Clients func() []accesslog.UsageRow
 	// IdentityGaps are those of that tunnel. The server adds those of Tunnels.
 	IdentityGaps []tunnel.IdentityGap
+	// Faults are those of that tunnel too.
+	Faults []tunnel.Fault
+	// Decider and Viewer are for local clients. Without them, no service is judged.
+	Decider *answer.Decider
+	Viewer  *discovery.Viewer
+	// RevokedClusters are those in Revoked.
+	RevokedClusters map[string]bool
 	// Pods says whether local clients can be identified, and KeepIdentities for how long after the list's confirmation.
 	Pods           pods.State
 	KeepIdentities time.Duration
@@ -91,6 +99,8 @@ type State struct {
 	Delays map[string]time.Duration
 	// Silent returns the time since a remote cluster's last heartbeat, or since it appeared if there was none.
 	Silent func(cluster string) time.Duration
+
+	impact impact.Report // the server sets it
 }
 
 // Explain returns a routing decision as [answer.Decider] does, with its errors.

@@ -31,14 +31,16 @@ func (h *handler) topology(w http.ResponseWriter, r *http.Request) {
 	}
 	local := discovery.FindCluster(*state.Table.Records(), t.Cluster)
 	for _, c := range state.Table.Clusters() {
-		t.Clusters = append(t.Clusters, state.describeNode(local, c.Cluster, c.Services))
+		n := state.describeNode(local, c.Cluster, c.Services)
+		n.Plaintext = n.Encrypted && service == "" && (*h.plaintext.Load())[n.Name]
+		t.Clusters = append(t.Clusters, n)
 	}
 	ofService := func(name string) bool { return service == "" || name == service }
 	addTraffic(&t, latest, ofService, func(k rates.Key) bool {
 		return ofService(k.Service) && (cluster == "" || k.From == cluster || k.To == cluster)
 	})
 	t.Clients = recentClients(latest.clients, func(c accesslog.UsageRow) bool {
-		return ofService(c.Service) && (cluster == "" || c.Cluster == cluster)
+		return ofService(c.Service) && (cluster == "" || c.Cluster == cluster || slices.Contains(c.Servers, cluster))
 	})
 	writeJSON(w, t)
 }

@@ -10,9 +10,11 @@ import (
 	"time"
 
 	"github.com/isthmus-dns/isthmus/discovery"
+	"github.com/isthmus-dns/isthmus/discovery/answer"
 	"github.com/isthmus-dns/isthmus/discovery/probe"
 	"github.com/isthmus-dns/isthmus/internal/route"
 	"github.com/isthmus-dns/isthmus/internal/status/api"
+	"github.com/isthmus-dns/isthmus/internal/status/impact"
 )
 
 // buildStatus builds the response of /api/v1/status.
@@ -128,10 +130,29 @@ func (s *State) listChecks(local string) api.Checks {
 type serviceQuery struct {
 	name      discovery.Key // one service, "" for all
 	namespace string        // "" for all
-	search    string        // substring of NAME.NAMESPACE
+	search    string        // see matcher
 	after     string        // pagination cursor
 	limit     int           // services per page
 	clusters  int           // clusters per service; 0 for all
+
+	zone  string
+	world *impact.World // may be nil
+}
+
+// matcher returns the test for search: a part of a service's name in any printed form, or the name of a cluster that exports it.
+func (v *serviceQuery) matcher() func(*discovery.Entry) bool {
+	text := answer.PlainName(v.search)
+	for _, suffix := range []string{v.zone, "svc.cluster.local", "svc.clusterset.local"} {
+		text = strings.TrimSuffix(text, "."+suffix)
+	}
+	name, namespace, _ := strings.Cut(text, ".")
+	isPath := strings.Contains(v.search, "/") // which is typed from the namespace on
+	return func(e *discovery.Entry) bool {
+		if in, is := e.Key.Split(); isPath {
+			return in == namespace && strings.HasPrefix(is, name)
+		}
+		return strings.Contains(string(e.Key), text) || e.Candidate(text) != nil || strings.Contains("."+text+".", "."+string(e.Key)+".")
+	}
 }
 
 // listServices lists services in the order of namespace and name.
@@ -147,14 +168,14 @@ func (s *State) listServices(local string, v serviceQuery) api.Services {
 			last = found[v.limit]
 		}
 	}
-	scan := table.Scan
+	scan, matches := table.Scan, v.matcher()
 	if v.name != "" {
 		scan = func(f func(*discovery.Entry) bool) { table.Visit([]discovery.Key{v.name}, f) }
 	}
 	scan(func(e *discovery.Entry) bool {
 		in, _ := e.Key.Split()
 		if (v.namespace == "" || in == v.namespace) && (last == "" || compareKeys(e.Key, last) < 0) &&
-			strings.Contains(string(e.Key), v.search) && (v.after == "" || pageCursor(e.Key) > v.after) {
+			matches(e) && (v.after == "" || pageCursor(e.Key) > v.after) {
 			if found = append(found, e.Key); len(found) > 2*(v.limit+1) {
 				keep()
 			}
@@ -165,7 +186,14 @@ func (s *State) listServices(local string, v serviceQuery) api.Services {
 	records := *table.Records()
 	out := api.Services{Services: []api.Service{}}
 	table.Visit(found[:min(len(found), v.limit)], func(e *discovery.Entry) bool {
-		out.Services = append(out.Services, s.describeService(local, e, records, v.clusters))
+		service := s.describeService(local, e, records, v.clusters)
+		if v.world != nil {
+			obstacles := v.world.Obstacles(e)
+			for i, c := range service.Clusters {
+				service.Clusters[i].Problem = cmp.Or(c.Problem, explainObstacle(obstacles, c.Cluster))
+			}
+		}
+		out.Services = append(out.Services, service)
 		return true
 	})
 	if len(found) > v.limit {

@@ -86,10 +86,10 @@ func (r recorder) Decided(c accesslog.Connection) {
 		return
 	}
 	unidentified, waitedFor := c.Client.Causes()
-	r.usage.Add(accesslog.UsageKey{
+	r.usage.AddServedBy(accesslog.UsageKey{
 		Direction: c.Direction, Service: c.Service, Cluster: c.Client.Cluster, Namespace: c.Client.Namespace,
 		ServiceAccount: c.Client.ServiceAccount, Unidentified: unidentified, Verdict: c.Verdict.Outcome,
-	}, c.Verdict.Reason)
+	}, c.Verdict.Reason, c.ServerCluster)
 	switch denied := c.Verdict.Outcome == access.Denied; {
 	case denied && unidentified != "" && identityWaitFor(r.Table, c.Service, c.Client.Cluster, c.ServerCluster) > 0:
 		r.gaps.add(IdentityGap{Cluster: c.Client.Cluster, Cause: unidentified, Refused: true, Service: c.Service})

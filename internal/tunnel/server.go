@@ -141,6 +141,7 @@ func (s *Server) serveHTTP(ctx context.Context) error {
 	mux.HandleFunc("GET /calls", s.serveTraffic) // for watchers
 	mux.HandleFunc("GET /clients", s.serveClients)
 	mux.HandleFunc("GET /identity-gaps", s.serveIdentityGaps)
+	mux.HandleFunc("GET /faults", s.serveFaults)
 	mux.HandleFunc("GET /healthz", func(w http.ResponseWriter, _ *http.Request) { _, _ = fmt.Fprintln(w, "ok") })
 	mux.HandleFunc("GET /readyz", func(w http.ResponseWriter, _ *http.Request) {
 		if err := s.process.Ready(); err != nil {

@@ -42,11 +42,12 @@ func (w *Watcher) state() status.State {
 		},
 	}
 	if w.tunnel != nil {
-		s.Clients, s.IdentityGaps = w.tunnel.Clients, w.tunnel.IdentityGaps()
+		s.Clients, s.IdentityGaps, s.Faults = w.tunnel.Clients, w.tunnel.IdentityGaps(), w.tunnel.Faults()
 	}
+	s.Decider, s.Viewer, s.RevokedClusters = w.explainer, w.replica.View(), map[string]bool{}
 	// Siblings are seeds, too, and come and go.
 	s.Seeds = slices.DeleteFunc(s.Seeds, func(f finding.Finding) bool { return !slices.Contains(c.Gossip.Join, f.Subject.Object) })
-	if a := w.addressStatus.Load(); a != nil {
+	if a := cmp.Or(w.apiOutage.Load(), w.addressStatus.Load()); a != nil {
 		s.NoAddress, s.NoAddressSince = a.err, a.since
 	}
 	accepted := c.Import.Accepted()
@@ -65,7 +66,7 @@ func (w *Watcher) state() status.State {
 	s.Absent = w.absent.update(absent)
 	s.OwnRevoked = w.identity.Ledger().CheckOwn(c.Cluster)
 	for _, r := range w.identity.Ledger().Revocations() {
-		s.Revoked = append(s.Revoked, r.String())
+		s.Revoked, s.RevokedClusters[r.Cluster] = append(s.Revoked, r.String()), true
 	}
 	if !w.identity.Plaintext() {
 		s.Certificate = &api.Certificate{NotAfter: w.identity.NotAfter().UTC(), RenewBy: w.identity.RenewBy().UTC()}

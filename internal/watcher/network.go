@@ -13,6 +13,7 @@ import (
 	"github.com/isthmus-dns/isthmus/discovery/kube"
 	"github.com/isthmus-dns/isthmus/gossip"
 	"github.com/isthmus-dns/isthmus/gossip/replica"
+	"github.com/isthmus-dns/isthmus/internal/backoff"
 	"github.com/isthmus-dns/isthmus/internal/config"
 )
 
@@ -91,6 +92,26 @@ func (w *Watcher) findAddress(ctx context.Context) (string, error) {
 	}
 	w.addressStatus.Store(now)
 	return address, err
+}
+
+// apiCheckInterval is longer than the source takes to confirm the list of Pods.
+const apiCheckInterval = 5 * time.Second
+
+// watchAPIServer finds out whether the API server is why the list of Pods is not confirmed. findAddress would notice it only later,
+// and does not run in a private cluster or with gossip.advertise.
+func (w *Watcher) watchAPIServer(ctx context.Context) error {
+	for backoff.Sleep(ctx, apiCheckInterval) {
+		var outage *addressStatus
+		if list := w.pods.State(); w.client != nil && !list.Disabled && !list.Confirmed.IsZero() && time.Since(list.Confirmed) > apiCheckInterval {
+			request, cancel := context.WithTimeout(ctx, apiCheckInterval)
+			if _, err := kube.GossipAddress(request, w.client, w.virtual.namespace, os.Getenv("NODE_NAME")); errors.As(err, new(*url.Error)) {
+				outage = &addressStatus{err: err, since: list.Confirmed}
+			}
+			cancel()
+		}
+		w.apiOutage.Store(outage)
+	}
+	return nil
 }
 
 // seeds returns the addresses to join. Siblings are among them: watchers that share one

@@ -96,7 +96,8 @@ type Watcher struct {
 	drain         drain
 	conflicts     atomic.Pointer[[]discovery.Conflict] // addresses of other clusters that are something else here
 	addressStatus atomic.Pointer[addressStatus]
-	absent        firstSeen // other clusters that are connected and have published nothing
+	apiOutage     atomic.Pointer[addressStatus] // see watchAPIServer
+	absent        firstSeen                     // other clusters that are connected and have published nothing
 }
 
 // New reads all files and binds all ports of a watcher, so that errors show before anything runs. Close it if it is not run.
@@ -117,6 +118,7 @@ func New(c *config.Config, o Options) (*Watcher, error) {
 		}
 	}
 	w.api = w.newAPI()
+	w.metrics.MustRegister(w.api.Collector())
 	return w, nil
 }
 
@@ -303,6 +305,7 @@ func (w *Watcher) Run(ctx context.Context) error {
 		lifecycle.Part{Name: "shared checks", Run: w.shareChecks},
 		lifecycle.Part{Name: "virtual IPs", Run: w.virtual.run},
 		lifecycle.Part{Name: "tunnel", Run: w.tunnel.Run, Ending: tunnelGrace},
+		lifecycle.Part{Name: "API server", Run: w.watchAPIServer},
 		lifecycle.Part{Name: "overlaps", Run: w.watchOverlaps},
 		lifecycle.Part{Name: "taken addresses", Run: w.findConflicts},
 		lifecycle.Part{Name: "cluster DNS", Run: w.dns.Run},

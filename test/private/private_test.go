@@ -52,7 +52,7 @@ func TestAllDirections(t *testing.T) {
 	}
 
 	shop.hasMetrics(`isthmus_relay_attached{relay="hub"} 1`, `isthmus_replica_relay_attached{relay="hub"} 1`)
-	hub.hasMetrics(`isthmus_relay_requests_total{request="connect",result="ok"}`)
+	hub.hasMetrics(`isthmus_relay_requests_total{request="connect",result="ok"}`, `isthmus_relay_links{peer="shop"}`)
 
 	hub.Kill()
 	shop.prints("relay hub is unreachable: proxy "+proxy.Addr+" cannot reach "+hub.ip, "status")

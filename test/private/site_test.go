@@ -75,6 +75,7 @@ services:
 const corefile = `global {
     root %[1]s
     bind %[3]s
+    prometheus %[2]s:9153
     isthmus {
         watcher %[2]s:7946
         tls agent.crt agent.key ca.crt

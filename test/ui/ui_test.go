@@ -57,6 +57,8 @@ func TestPage(t *testing.T) {
 	dir := startDemo(t, shift)
 	t.Run("Demo", testDemo)
 	t.Run("Watcher", func(t *testing.T) { testWatcher(t, dir) })
+	t.Run("Search", testSearch)
+	t.Run("Outage", testOutage)
 	t.Run("Sizes", testSizes)
 }
 
@@ -74,11 +76,13 @@ func (b *browser) row(cluster, pattern string) time.Duration {
 
 // testDemo takes down a cluster and then a gateway, and follows the traffic on the map.
 func testDemo(t *testing.T) {
-	const traffic = `encrypted · [\d.]+ ms → [\d.]+ conn.s · [\d.]+ k?B.s`
+	const traffic = `encrypted(, some plaintext)? · [\d.]+ ms → [\d.]+ conn.s · [\d.]+ k?B.s`
 	b := openBrowser(t)
 	do(b, chromedp.Navigate("http://"+demoHost))
 	b.row("east", traffic)
 	b.row("central", traffic)
+	b.row("east", "encrypted, some plaintext")
+	b.row("edge", "attached here|via east")
 	b.inspect("demo-overview")
 	b.click("link", "ledger")
 	b.find("heading", "ledger.production.global")
@@ -178,6 +182,44 @@ func testWatcher(t *testing.T, dir string) {
 	do(b, chromedp.KeyEvent("\r"))
 	b.find("heading", "edge")
 	b.inspect("cluster")
+}
+
+func testSearch(t *testing.T) {
+	b := openBrowser(t)
+	for _, text := range []string{"ledger.production.global", "LEDGER", "production/ledger", "edge"} {
+		do(b, chromedp.Navigate("http://"+demoHost+"/west/ui/#q="))
+		b.find("heading", "Overview")
+		b.on("searchbox", "Find a service", "this.focus()")
+		do(b, chromedp.KeyEvent(text+"\r"))
+		b.find("heading", map[bool]string{false: "ledger", true: "sensors"}[text == "edge"]+".production.global")
+	}
+	do(b, chromedp.Navigate("http://"+demoHost+"/west/ui/#service=ledger.production&from=eats"))
+	b.reads(`did you mean "east"?`)
+	do(b, chromedp.Navigate("http://"+demoHost+"/west/ui/#cluster=east"))
+	b.reads("west/shop/api")
+}
+
+// testOutage switches off both clusters that export ledger.
+func testOutage(t *testing.T) {
+	b := openBrowser(t)
+	do(b, chromedp.Navigate("http://"+demoHost+"/west/ui/#service=ledger.production"))
+	b.reads("4 clusters, all reachable")
+	b.click("switch", "cluster east")
+	b.click("switch", "cluster central")
+	b.reads("No cluster can serve ledger.production")
+	b.reads("plus uncounted refusals")
+	b.reads("has been unreachable")
+	b.reads("2 problems")
+	b.inspect("outage")
+	do(b, chromedp.Evaluate[bool](`document.querySelector("summary").focus(), true`))
+	do(b, chromedp.KeyEvent("\r"))
+	b.reads("so no cluster can serve")
+	do(b, chromedp.KeyEvent("\x1b"))
+	require.False(t, do(b, chromedp.Evaluate[bool](`document.querySelector("details").open`)))
+	b.click("switch", "cluster east")
+	b.click("switch", "cluster central")
+	b.reads("4 clusters, all reachable")
+	require.NotContains(t, b.text(), "No cluster can serve")
 }
 
 // TestScreenshot writes the README's picture.

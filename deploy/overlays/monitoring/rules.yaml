@@ -9,6 +9,13 @@ spec:
   groups:
     - name: isthmus
       rules:
+        - alert: IsthmusServiceUnavailable
+          expr: max without (instance, pod, node) (isthmus_services_unavailable) > 0
+          for: 1m
+          labels: {severity: critical}
+          annotations:
+            summary: No cluster can serve {{ or $labels.name "further services" }}
+            runbook: "`kubectl -n isthmus exec deploy/isthmus-watcher -- /isthmus status` names the cause first, and its remedy"
         - alert: IsthmusTwoPublishers
           expr: increase(isthmus_replica_refused_total{reason=~"equivocation|cloned"}[10m]) > 0
           labels: {severity: critical}
@@ -152,9 +159,9 @@ spec:
             summary: A tunnel Pod is down, crash-looping or not ready
             runbook: "The other replica carries the traffic meanwhile. Check `kubectl -n isthmus get pods -o wide -l app.kubernetes.io/name=isthmus-tunnel` and `kubectl -n isthmus logs POD --previous`"
         - alert: IsthmusCallsFail
-          expr: increase(isthmus_tunnel_calls_total{direction="out",result=~"limit|refused|unreachable|lost"}[10m]) > 10
+          expr: increase(isthmus_tunnel_failures_total[10m]) > 10
           for: 5m
-          labels: {severity: warning}
+          labels: {severity: warning, direction: out}
           annotations:
             summary: Tunnel connections to {{ $labels.service }} are failing ({{ $labels.result }})
             runbook: "Find the reason in `kubectl -n isthmus logs -l app.kubernetes.io/name=isthmus-tunnel --tail=-1 --prefix`, and look it up in docs/troubleshooting.md"

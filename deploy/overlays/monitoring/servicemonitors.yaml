@@ -42,3 +42,6 @@ spec:
       app.kubernetes.io/name: isthmus-tunnel
   endpoints:
     - port: http
+      # The Operator sets `service` on each target, so Prometheus renames ours. honorLabels would also override a target's `cluster`.
+      metricRelabelings:
+        - {action: replace, sourceLabels: [exported_service], regex: (.+), targetLabel: service}

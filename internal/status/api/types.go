@@ -7,6 +7,7 @@ import (
 
 	"github.com/isthmus-dns/isthmus/discovery/answer"
 	"github.com/isthmus-dns/isthmus/internal/finding"
+	"github.com/isthmus-dns/isthmus/internal/status/impact"
 	"github.com/isthmus-dns/isthmus/internal/status/rates"
 	"github.com/isthmus-dns/isthmus/internal/tunnel"
 	"github.com/isthmus-dns/isthmus/internal/tunnel/accesslog"
@@ -61,6 +62,10 @@ type Status struct {
 	Problems []Problem `json:"problems"`
 	// Notes are informational and need no action now.
 	Notes []Problem `json:"notes,omitempty"`
+	// Unavailable are the services that no cluster can serve, and FailedOver those that are not served where they would be. Both are limited.
+	Unavailable     []impact.Service `json:"unavailable,omitempty"`
+	MoreUnavailable int              `json:"moreUnavailable,omitempty"`
+	FailedOver      []impact.Service `json:"failedOver,omitempty"`
 	// Summary is the most severe problem, or the number of reachable clusters.
 	Summary string `json:"summary"`
 }
@@ -81,6 +86,8 @@ type Problem struct {
 	Cluster string `json:"cluster"`
 	Text    string `json:"text"`
 	Remedy  string `json:"remedy"`
+	// Consequence reports that it follows from the last problem before it that is none, and has the remedy of that.
+	Consequence bool `json:"consequence,omitempty"`
 }
 
 // Certificate says until when a certificate is valid.
@@ -272,7 +279,7 @@ type Node struct {
 	Private  bool   `json:"private,omitempty"`
 	Relay    bool   `json:"relay,omitempty"`
 	// Encrypted reports that both clusters have a tunnel, and Via is its relay. Plaintext reports that the tunnel has forwarded
-	// connections to one of its gateways.
+	// connections to one of its gateways, or that some of its exports bypass the tunnel.
 	Encrypted  bool    `json:"encrypted,omitempty"`
 	Via        string  `json:"via,omitempty"`
 	Plaintext  bool    `json:"plaintext,omitempty"`

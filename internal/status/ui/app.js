@@ -7,6 +7,7 @@ import { Clients, Connect, routesOf, ServiceList, Shares } from "./service.js";
 
 const smallClusterset = 30; // up to here, polling is cheap, and the status is fetched whenever the map changes
 const maxProblems = 20;
+const maxUnavailable = 5; // services in the banner
 
 function App() {
   const [view, change] = useView();
@@ -24,13 +25,14 @@ function App() {
       <${Verdict} status=${status} error=${topology.error} />
       <button class="theme" aria-label="Switch between light and dark" onClick=${switchTheme}><${Icon} name="theme" /></button>
     </header>
+    <${Outage} status=${topology.error ? undefined : status} />
     <div class="layout">
       <aside aria-label="Controls">
         ${Panel && html`<${Panel} />`}
         ${t && html`<${ServiceList} clusters=${t.clusters} view=${view} change=${change} />`}
       </aside>
       <main class=${topology.error ? "outdated" : ""}>
-        ${t?.clusters.some((c) => c.name === t.cluster) ? html`<${View} topology=${t} resolver=${topology.demo?.resolver} trigger=${trigger} view=${view} change=${change} />`
+        ${t?.clusters.some((c) => c.name === t.cluster) ? html`<${View} topology=${t} resolver=${topology.demo?.resolver} trigger=${trigger} unavailable=${status?.unavailable ?? []} view=${view} change=${change} />`
           : html`<h1>${t ? "The watcher has not read its cluster yet" : topology.error ? "No data" : "Loading …"}</h1>`}
       </main>
     </div>`;
@@ -54,25 +56,49 @@ function switchTheme() {
 function Verdict({ status, error }) {
   if (error) return html`<p class="verdict" role="status"><${Badge} tone="bad">The watcher is unreachable: ${error}<//></p>`;
   if (!status) return html`<p class="verdict" role="status"></p>`;
-  const findings = [...status.problems, ...(status.notes ?? [])];
-  const badge = html`<${Badge} tone=${status.problems.length ? "bad" : "good"}>
-    ${status.problems.length ? count(status.problems.length, "problem") : status.summary}${status.notes ? `, ${count(status.notes.length, "note")}` : ""}<//>`;
+  const problems = groupProblems(status), findings = [...problems, ...(status.notes ?? [])];
+  const badge = html`<${Badge} tone=${problems.length ? "bad" : "good"}>
+    ${problems.length ? count(problems.length, "problem") : status.summary}${status.notes ? `, ${count(status.notes.length, "note")}` : ""}<//>`;
   if (findings.length === 0) return html`<p class="verdict" role="status">${badge}</p>`;
-  return html`<details class="verdict">
-    <summary><span role="status">${badge}</span> <span class="first"><${Message} text=${status.problems[0]?.text.split(": ")[0] ?? "Details"} /></span></summary>
-    <ul>${findings.slice(0, maxProblems).map((p) => html`<li><b><${Message} text=${p.text} /></b><br /><${Message} text=${p.remedy} /></li>`)}
+  const closeOnEscape = ({ key, currentTarget }) => { if (key === "Escape") currentTarget.open = false; };
+  return html`<details class="verdict" onKeyDown=${closeOnEscape}>
+    <summary><span role="status">${badge}</span> <span class="first"><${Message} text=${problems[0]?.text.split(": ")[0] ?? "Details"} /></span></summary>
+    <ul>${findings.slice(0, maxProblems).map((p) => html`<li><b><${Message} text=${p.text} /></b><br />
+      ${p.consequences?.map((c) => html`<span class="muted">so <${Message} text=${c.text} /></span><br />`)}<${Message} text=${p.remedy} /></li>`)}
       ${findings.length > maxProblems && html`<li><code>isthmus status</code> lists ${findings.length - maxProblems} more.</li>`}</ul>
   </details>`;
 }
 
-function View({ topology: t, resolver, trigger, view, change }) {
+// groupProblems returns the causes, each with its consequences.
+function groupProblems(status) {
+  const causes = [];
+  for (const p of status.problems) {
+    if (p.consequence) causes.at(-1).consequences.push(p);
+    else causes.push({ ...p, consequences: [] });
+  }
+  return causes;
+}
+
+// Outage is the banner for the services that no cluster can serve. Their cause is the first problem.
+function Outage({ status }) {
+  if (!status?.unavailable) return null;
+  const shown = status.unavailable.slice(0, maxUnavailable), more = status.unavailable.length - shown.length + (status.moreUnavailable ?? 0);
+  const otherCauses = status.problems.filter((p) => p.code === "ServiceUnavailable").length - 1;
+  return html`<section class="outage bad" role="alert" aria-label="Outage">
+    <b>No cluster can serve ${shown.map((s, i) => html`${i > 0 && ", "}<a href=${linkTo({ service: s.service })}>${s.service}</a>`)}${more > 0 && ` and ${more} more`}.</b>
+    ${" "}Cause: <${Message} text=${status.problems[0].text} />${otherCauses > 0 && `, and ${count(otherCauses, "other cause")}`}.
+  </section>`;
+}
+
+function View({ topology: t, resolver, trigger, unavailable, view, change }) {
   const question = view.service ? [["name", view.service], ["from", view.from ?? ""], ...view.without.map((c) => ["without", c])] : null;
   const explained = useAPI("explain", question, 500, { trigger });
   const explanation = !explained.error && explained.value?.service === view.service ? explained.value : undefined;
+  const isOut = unavailable.some((s) => !view.service || s.service === view.service);
   const routes = explanation ? routesOf(explanation, explanation.without ?? []) : [];
   // The map's edges start here, so it cannot show the routes of clients elsewhere.
   const byCluster = new Map(routes.map((r) => [r.cluster, explanation.viewer.elsewhere ? { way: "none", rule: "exports it" } : r]));
-  const clusters = t.clusters.map((c) => ({ ...c, route: byCluster.get(c.name), simulated: Boolean(view.service) && view.without.includes(c.name) }));
+  const clusters = t.clusters.map((c) => ({ ...c, viaLocal: c.via === t.cluster, route: byCluster.get(c.name), simulated: Boolean(view.service) && view.without.includes(c.name) }));
   const selected = clusters.find((c) => c.name === view.cluster);
   return html`
     <div class="head">
@@ -80,7 +106,7 @@ function View({ topology: t, resolver, trigger, view, change }) {
       ${(view.service || view.cluster) && html`<a href=${linkTo({ q: view.q })}>Back to the overview</a>`}
     </div>
     ${Object.entries(t.unasked ?? {}).map(([pod, why]) => html`<p role="alert" class="error">The traffic of the tunnel Pod ${pod} is missing: ${why}</p>`)}
-    <${Totals} topology=${t} />
+    <${Totals} topology=${t} isOut=${isOut} />
     ${view.cluster && html`<${ClusterFacts} cluster=${selected} />`}
     <${TopologyMap} key=${view.service ?? ""} clusters=${clusters} local=${clusters.find((c) => c.name === t.cluster)} imports=${t.imports} view=${view} />
     <div class="columns">
@@ -91,7 +117,8 @@ function View({ topology: t, resolver, trigger, view, change }) {
     </div>`;
 }
 
-function Totals({ topology: t }) {
+// In an outage the kernel refuses the connections, so the tunnel cannot count them.
+function Totals({ topology: t, isOut }) {
   const perSecond = (n) => `${number(n)}/s`, seconds = Math.max(t.history.length - 1, 12) * t.stepSeconds;
   const tile = (name, title, format, extra) => {
     const values = t.history.map((r) => r[name]), peak = `peak ${format(Math.max(...values, 0))} in ${Math.round(seconds / 60)} min`;
@@ -104,7 +131,7 @@ function Totals({ topology: t }) {
   };
   return html`<section class="tiles" aria-label="Traffic through the tunnel">
     ${tile("connections", "Tunnel connections", perSecond, `${number(t.open)} open`)}${tile("bytes", "Throughput", throughput)}
-    ${tile("errors", "Errors", perSecond)}${tile("denied", "Denied", perSecond)}
+    ${tile("errors", "Errors", perSecond, isOut && html`<span class="error">plus uncounted refusals</span>`)}${tile("denied", "Denied", perSecond)}
   </section>`;
 }
 
@@ -113,7 +140,7 @@ function ClusterFacts({ cluster: c }) {
   const facts = {
     State: html`<${States} cluster=${c} /> ${c.reason ?? (c.state === "local" ? "this cluster" : "reachable")}`,
     Locality: c.locality, Exports: count(c.services, "service"), "Round trip": c.rttSeconds && milliseconds(c.rttSeconds),
-    Relay: c.via, "Ejected for": c.ejected?.join(", "), Version: c.version,
+    Relay: c.viaLocal ? "this cluster" : c.via, "Ejected for": c.ejected?.join(", "), Version: c.version,
   };
   return html`<section class="card" aria-label="Details"><dl>
     ${Object.entries(facts).map(([name, value]) => value && html`<dt>${name}</dt><dd>${value}</dd>`)}

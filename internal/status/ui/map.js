@@ -18,8 +18,8 @@ const hasTrouble = (c) => isDown(c) || c.state === "degraded" || Boolean(c.eject
 function pathOf(c) {
   const encrypted = c.route && c.route.way !== "none" ? c.route.encrypted : c.encrypted;
   if (!encrypted) return { kind: "plaintext", text: c.route ? "plaintext" : "no tunnel" };
-  const via = c.via === c.name ? undefined : c.via;
-  const text = via ? `encrypted, via ${via}` : "encrypted";
+  const via = c.via === c.name || c.viaLocal ? undefined : c.via;
+  const text = via ? `encrypted, via ${via}` : c.viaLocal ? "encrypted, attached here" : "encrypted";
   return { kind: via ? "relayed" : "encrypted", text: c.plaintext && !c.route ? `${text}, some plaintext` : text };
 }
 

@@ -1,5 +1,5 @@
 // The list of services, and the details of one.
-import { html, useState } from "./vendor/htm-preact-3.1.1.js";
+import { html, useEffect, useState } from "./vendor/htm-preact-3.1.1.js";
 import { linkTo, useAPI } from "./data.js";
 import { ago, Badge, colourOf, Command, count, Dot, Icon, Message, milliseconds, More, percent, sentence } from "./parts.js";
 
@@ -13,12 +13,20 @@ function Chip({ export: e, cluster }) {
 }
 
 export function ServiceList({ clusters, view, change }) {
-  const { value, error } = useAPI("services", { limit: pageSize, clusters: maxChips, search: view.q?.trim() ?? "", after: view.after ?? "" }, 1000);
+  const { value, current, error } = useAPI("services", { limit: pageSize, clusters: maxChips, search: view.q?.trim() ?? "", after: view.after ?? "" }, 1000);
+  const [entered, setEntered] = useState(false); // Enter selects the first result, which may not have arrived yet
+  useEffect(() => {
+    if (!entered || !current) return;
+    setEntered(false);
+    const [first] = current.services;
+    if (first) location.hash = linkTo({ service: `${first.name}.${first.namespace}`, q: view.q });
+  }, [entered, current]);
   const [previous, setPrevious] = useState([]); // the cursors of earlier pages
   const turn = (after, earlier) => { setPrevious(earlier); change({ after }); };
   return html`<nav class="card services" aria-labelledby="services">
     <h2 id="services">Services</h2>
-    <input type="search" aria-label="Find a service" placeholder="Find a name or namespace" value=${view.q ?? ""}
+    <input type="search" aria-label="Find a service" placeholder="Find a name, namespace or cluster" value=${view.q ?? ""}
+      onKeyDown=${(e) => setEntered(e.key === "Enter")}
       onInput=${(e) => { setPrevious([]); change({ q: e.target.value, after: "" }); }} />
     ${error && !value && html`<p class="error">${error}</p>`}
     <ul>${value?.services.map((s) => {
@@ -100,14 +108,19 @@ export function Shares({ routes, error, problems, clusters, local, view, change 
 
 const tones = { allowed: "good", audited: "warn", denied: "bad", closed: "bad" };
 
+const unidentified = {
+  disabled: "its cluster does not identify Pods", unknown: "no running Pod has its address", node: "it has a node's address",
+  ambiguous: "its address may have changed Pods", stale: "the list of Pods is out of date",
+};
+
 // Clients lists who has connected, or was refused.
 export function Clients({ rows = [], view }) {
   return html`<section class="card" aria-labelledby="clients">
     <h2 id="clients">Recent clients</h2>
-    ${rows.length === 0 && html`<p class="muted">None has used the tunnel since it started.</p>`}
+    ${rows.length === 0 && html`<p class="muted">${view.cluster ? "None has lately used the tunnel to or from this cluster." : "None has used the tunnel since it started."}</p>`}
     <ul class="clients">${rows.map((c) => html`<li>
       <span><${Dot} name=${c.cluster} /><b>${[c.cluster, c.namespace, c.serviceAccount].filter(Boolean).join("/")}</b>
-        ${!c.namespace && html` <span class="muted">(${c.unidentified})</span>`}
+        ${!c.namespace && html` <span class="muted">(unidentified: ${unidentified[c.unidentified] ?? c.unidentified})</span>`}
         ${!view.service && html` → <a href=${linkTo({ service: c.service })}>${c.service}</a>`}</span>
       <${Badge} tone=${tones[c.verdict] ?? "warn"}>${c.verdict}<//>
       <span class="reason">${count(c.connections, c.direction === "in" ? "inbound connection" : "outbound connection")}, the last ${ago(c.lastSeen)}. ${sentence(c.reason)}.</span>

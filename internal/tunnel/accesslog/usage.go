@@ -39,6 +39,19 @@ type UsageRow struct {
 	Reason      string    `json:"reason"` // of the last connection
 	Connections uint64    `json:"connections"`
 	LastSeen    time.Time `json:"lastSeen"`
+	// Servers are the clusters that have lately responded to the client.
+	Servers []string `json:"servers,omitempty"`
+}
+
+// maxServers bounds UsageRow.Servers.
+const maxServers = 4
+
+// withServer adds a cluster to a list, which it does not modify.
+func withServer(all []string, cluster string) []string {
+	if cluster == "" || slices.Contains(all, cluster) {
+		return all
+	}
+	return append(slices.Clone(all[max(len(all)-maxServers+1, 0):]), cluster)
 }
 
 // Usage counts verdicts by client. It is safe for concurrent use.
@@ -58,11 +71,15 @@ func NewUsage(r prometheus.Registerer) *Usage {
 }
 
 // Add counts a verdict. The key's service and cluster become metric labels, so they must come from a bounded set.
-func (u *Usage) Add(key UsageKey, reason string) {
+func (u *Usage) Add(key UsageKey, reason string) { u.AddServedBy(key, reason, "") }
+
+// AddServedBy is Add with the cluster that has responded.
+func (u *Usage) AddServedBy(key UsageKey, reason, server string) {
 	u.verdicts.WithLabelValues(key.Direction, key.Service, key.Cluster, key.Verdict).Inc()
 	u.mu.Lock()
 	defer u.mu.Unlock()
-	u.rows[key] = UsageRow{UsageKey: key, Reason: reason, Connections: u.rows[key].Connections + 1, LastSeen: time.Now()}
+	was := u.rows[key]
+	u.rows[key] = UsageRow{UsageKey: key, Reason: reason, Connections: was.Connections + 1, LastSeen: time.Now(), Servers: withServer(was.Servers, server)}
 	if len(u.rows) > MaxUsageRows {
 		u.evict()
 	}
@@ -97,6 +114,9 @@ func MergeUsage(all []UsageRow) []UsageRow {
 		sum := merged[row.UsageKey]
 		if row.Connections += sum.Connections; sum.LastSeen.After(row.LastSeen) {
 			row.LastSeen, row.Reason = sum.LastSeen, sum.Reason
+		}
+		for _, server := range sum.Servers {
+			row.Servers = withServer(row.Servers, server)
 		}
 		merged[row.UsageKey] = row
 	}

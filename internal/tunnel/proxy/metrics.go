@@ -48,8 +48,8 @@ type metrics struct {
 	refused *prometheus.CounterVec
 	links   *prometheus.GaugeVec
 
-	dropped, evicted, ejections *prometheus.CounterVec
-	ejected                     *prometheus.GaugeVec
+	dropped, evicted, ejections, failures *prometheus.CounterVec
+	ejected                               *prometheus.GaugeVec
 }
 
 func newMetrics() *metrics {
@@ -59,6 +59,10 @@ func newMetrics() *metrics {
 			Name: "isthmus_tunnel_calls_total",
 			Help: "Connections and UDP flows that have ended. The direction is out, in or plain; the result is ok, reset, limit, refused, unreachable or lost.",
 		}, append(call, "result")),
+		failures: prometheus.NewCounterVec(prometheus.CounterOpts{
+			Name: "isthmus_tunnel_failures_total",
+			Help: "Connections of local clients that reached no server, apart from denied ones. The result is limit, refused, unreachable or lost.",
+		}, []string{"service", "result"}),
 		open: prometheus.NewGaugeVec(prometheus.GaugeOpts{
 			Name: "isthmus_tunnel_calls",
 			Help: "Open connections and UDP flows.",
@@ -108,10 +112,18 @@ func (m *metrics) register(r prometheus.Registerer, buffered func() int) error {
 		Help: "Bytes of connections that wait for a receiver or a link. Beyond 720 MiB, those who hold the most have connections reset.",
 	}, func() float64 { return float64(buffered()) })
 	var errs []error
-	for _, c := range []prometheus.Collector{m.calls, m.open, m.bytes, m.connect, m.refused, m.links, m.dropped, m.evicted, m.ejections, m.ejected, memory} {
+	for _, c := range []prometheus.Collector{m.calls, m.failures, m.open, m.bytes, m.connect, m.refused, m.links, m.dropped, m.evicted, m.ejections, m.ejected, memory} {
 		errs = append(errs, r.Register(c))
 	}
 	return errors.Join(errs...)
+}
+
+// countUnserved counts a local client's connection that no server has accepted. A denial is no failure, nor is a client that gives up.
+func (m *metrics) countUnserved(service, result string, denied bool) {
+	m.calls.WithLabelValues(directionOut, service, "", result).Inc()
+	if !denied && result != resultReset {
+		m.failures.WithLabelValues(service, result).Inc()
+	}
 }
 
 // begin counts a connection as open, until ended is called.

@@ -17,9 +17,10 @@ const retryInterval = 200 * time.Millisecond
 
 // Errors of Open that a caller may want to tell from others.
 var (
-	ErrDenied  = errors.New("no rule allows this client")
-	ErrLimited = errors.New("a limit of the tunnel is reached")
-	ErrLost    = link.ErrLost
+	ErrDenied      = errors.New("no rule allows this client")
+	ErrLimited     = errors.New("a limit of the tunnel is reached")
+	ErrServersDown = errors.New("no server accepts the connection")
+	ErrLost        = link.ErrLost
 )
 
 // Client is for whom a stream is opened. Its address is in the Target. Both functions may be nil.
@@ -50,7 +51,7 @@ func (t *Tunnel) Open(ctx context.Context, to Target, c Client, early *link.Earl
 			result, message = resultLimit, "client refused: too many connections"
 		}
 		t.log.Warn(message, "service", to.Service, "error", err)
-		t.metrics.calls.WithLabelValues(directionOut, to.Service, "", result).Inc()
+		t.metrics.countUnserved(to.Service, result, false)
 		c.Refuse()
 		s.to.Trace, s.verdict = t.newTrace(expired, c), access.Verdict{Outcome: access.Failed, Reason: err.Error()}
 		t.recordEnd(&s.record)
@@ -69,7 +70,7 @@ func (t *Tunnel) Open(ctx context.Context, to Target, c Client, early *link.Earl
 	}
 	defer s.end()
 	if !c.Upstream.hasAlternative() {
-		t.metrics.calls.WithLabelValues(directionOut, to.Service, "", a.result).Inc()
+		t.metrics.countUnserved(to.Service, a.result, a.answer.Denied)
 	}
 	if a.serversDown && c.Upstream == nil && !to.UDP && t.cfg.ServersDown != nil && t.outliers.isOutage(to) {
 		t.cfg.ServersDown(portOf(to))
@@ -82,6 +83,8 @@ func (t *Tunnel) Open(ctx context.Context, to Target, c Client, early *link.Earl
 		return nil, fmt.Errorf("%w: %s", ErrLimited, a.answer.Reason)
 	case a.answer.Denied:
 		return nil, fmt.Errorf("%w: %s", ErrDenied, a.answer.Reason)
+	case a.serversDown:
+		return nil, fmt.Errorf("%w: %s", ErrServersDown, a.answer.Reason)
 	}
 	return nil, cmp.Or(ctx.Err(), errors.New(s.verdict.Reason))
 }

@@ -41,7 +41,9 @@ type portHistory struct {
 }
 
 type outlier struct {
-	failures int           // in a row
+	failures int // in a row
+	failedAt time.Time
+	refuses  bool          // the last failure was to connect
 	ejection time.Duration // zero: not ejected
 	until    time.Time
 	onTrial  bool // the ejection is over, and a connection tries the cluster
@@ -56,6 +58,7 @@ const (
 	replied               // and has sent something
 	acceptedV1            // by protocol 1, which does not report replies
 	unanswered            // it ended without a reply, although one was due
+	requestFailed         // with a 5xx, or without a response
 )
 
 func portOf(to Target) Target {
@@ -125,11 +128,12 @@ func (o *outliers) record(to Target, cluster string, what outcome) {
 			o.onChange(to.Service, cluster, false)
 		}
 		delete(h.clusters, cluster)
-	case what == connectFailed, what == unanswered && h.replies:
+	case what == connectFailed, what == requestFailed, what == unanswered && h.replies:
 		if c == nil {
 			c = &outlier{}
 			h.clusters[cluster] = c
 		}
+		c.failedAt, c.refuses = time.Now(), what == connectFailed
 		if c.failures++; c.failures >= settings.Failures && c.ejection == 0 {
 			c.ejection, c.until = settings.Duration, time.Now().Add(settings.Duration)
 			o.onChange(to.Service, cluster, true)
@@ -138,6 +142,30 @@ func (o *outliers) record(to Target, cluster string, what outcome) {
 			c.until, c.onTrial = time.Now().Add(c.ejection), false
 		}
 	}
+}
+
+// Outlier is a cluster that is ejected for a port.
+type Outlier struct {
+	Target  Target
+	Cluster string
+	Refuses bool // its servers accept no connection, as opposed to failing afterwards
+}
+
+// Outliers returns those whose last failure is recent. While one cluster of a port keeps failing, so do the others that are still
+// ejected: only their trials get requests.
+func (t *Tunnel) Outliers(within time.Duration) (all []Outlier) {
+	t.outliers.mu.Lock()
+	defer t.outliers.mu.Unlock()
+	for port, h := range t.outliers.ports {
+		isRecent := func(c *outlier) bool { return c.ejection > 0 && time.Since(c.failedAt) < within }
+		fails := slices.ContainsFunc(slices.Collect(maps.Values(h.clusters)), isRecent)
+		for cluster, c := range h.clusters {
+			if isRecent(c) || fails && time.Since(c.until) < within {
+				all = append(all, Outlier{port, cluster, c.refuses})
+			}
+		}
+	}
+	return all
 }
 
 // forget drops the history of ports and clusters that are no longer used.

@@ -108,6 +108,7 @@ const (
 	NoVerdict Verdict = iota
 	Succeeded
 	Failed
+	NotConnected
 )
 
 // BeginRequest tells the outlier detection that a request tries a cluster. Call end once.
@@ -120,6 +121,8 @@ func (t *Tunnel) BeginRequest(to Target, cluster string) (end func(Verdict)) {
 		case Succeeded:
 			t.outliers.record(to, cluster, replied)
 		case Failed:
+			t.outliers.record(to, cluster, requestFailed)
+		case NotConnected:
 			t.outliers.record(to, cluster, connectFailed)
 		}
 	}

@@ -151,6 +151,8 @@ func (x *exchange) connect(ctx context.Context) (*attempt, error) {
 			return &attempt{exchange: x, backend: b, upstream: u, judge: judge, began: time.Now()}, nil
 		case errors.Is(err, proxy.ErrDenied), errors.Is(err, proxy.ErrLimited), x.in.Context().Err() != nil:
 			judge(proxy.NoVerdict)
+		case errors.Is(err, proxy.ErrServersDown):
+			judge(proxy.NotConnected)
 		default:
 			judge(proxy.Failed)
 		}

@@ -1,0 +1,82 @@
+package impact_test
+
+import (
+	"fmt"
+	"log/slog"
+	"net/netip"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/isthmus-dns/isthmus/discovery"
+	"github.com/isthmus-dns/isthmus/discovery/answer"
+	"github.com/isthmus-dns/isthmus/internal/status/impact"
+	"github.com/isthmus-dns/isthmus/internal/tunnel"
+)
+
+// worldOf has db.shop with {ready, total} endpoints by cluster. Clients are in west.
+func worldOf(exports map[string][2]uint32, faults ...tunnel.Fault) *impact.World {
+	w := &impact.World{Table: discovery.NewTable(), Viewer: &discovery.Viewer{Cluster: "west"}, Faults: map[discovery.Key][]tunnel.Fault{"db.shop": faults}}
+	for i, name := range []string{"west", "east", "north"} {
+		address := []netip.Addr{netip.AddrFrom4([4]byte{192, 0, 2, byte(i + 1)})}
+		u := discovery.Update{Cluster: &discovery.Cluster{Name: name, Tunnel: []discovery.Gateway{{Kind: discovery.GatewayLoadBalancer, Addresses: address, Port: 7947}}}}
+		if n, ok := exports[name]; ok {
+			u.Services = []*discovery.Service{{
+				Namespace: "shop", Name: "db", Kind: discovery.KindClusterIP, Tunnel: true, ClusterIPs: []netip.Addr{netip.MustParseAddr("10.96.0.1")},
+				Ports: []discovery.Port{{Protocol: discovery.TCP, Port: 1}, {Protocol: discovery.TCP, Port: 2}}, Counts: []discovery.ZoneCount{{Ready: n[0], Total: n[1]}},
+			}}
+		}
+		w.Table.Apply(name, u, discovery.Version{Epoch: 1})
+	}
+	virtualIP := &discovery.GatewayStates{Ports: map[discovery.Key][]discovery.VirtualPort{"db.shop": {{Protocol: discovery.TCP, Port: 1}}}}
+	w.Decider = answer.New(answer.Source{
+		Table: w.Table, Viewer: func() *discovery.Viewer { return w.Viewer }, Gateways: func() *discovery.GatewayStates { return virtualIP },
+		Heard: func(string) (time.Time, bool) { return time.Now(), true },
+	}, slog.New(slog.DiscardHandler))
+	return w
+}
+
+func TestAssess(t *testing.T) {
+	type exports = map[string][2]uint32
+	for name, tt := range map[string]struct {
+		world *impact.World
+		want  string // unavailable, dormant, failed over
+	}{
+		"a standby fails":         {worldOf(exports{"west": {1, 1}, "east": {0, 1}}), "[] [] []"},
+		"a remote one has no Pod": {worldOf(exports{"east": {0, 0}, "north": {1, 1}}), "[] [] []"},
+		"the local one has none":  {worldOf(exports{"west": {0, 0}, "east": {1, 1}}), "[] [] [{db.shop 0 [{west scaledToZero}] [east]}]"},
+		"scaled to zero":          {worldOf(exports{"east": {0, 0}}), "[] [{db.shop 0 [{east scaledToZero}] []}] []"},
+		"all refuse":              {worldOf(exports{"east": {1, 1}}, tunnel.Fault{Port: 2, Refuses: true}), "[{db.shop 2 [{east refusing}] []}] [] []"},
+		"different ports fail": {
+			worldOf(exports{"east": {1, 1}, "north": {1, 1}}, tunnel.Fault{Port: 1, Cluster: "east"}, tunnel.Fault{Port: 2, Cluster: "north"}),
+			"[] [] [{db.shop 2 [{north failing}] [east]}]",
+		},
+	} {
+		r := new(impact.Tracker).Assess(tt.world)
+		require.Equal(t, tt.want, fmt.Sprint(r.Unavailable, r.Dormant, r.FailedOver), name)
+	}
+}
+
+func TestWhenAnOutageCounts(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var tracker impact.Tracker
+		alarmAfter := func(d time.Duration, ready, total uint32) bool {
+			time.Sleep(d)
+			return len(tracker.Assess(worldOf(map[string][2]uint32{"east": {ready, total}})).Unavailable) > 0
+		}
+		require.False(t, alarmAfter(0, 0, 1), "its first Pod starts")
+		require.True(t, alarmAfter(time.Minute, 0, 1))
+		require.False(t, alarmAfter(0, 1, 1))
+
+		tracker.NoteClient("db.shop", "east")
+		require.False(t, alarmAfter(5*time.Minute, 0, 0), "scaled to zero for lack of clients")
+		require.False(t, alarmAfter(0, 1, 1))
+
+		tracker.NoteClient("db.shop", "east")
+		require.True(t, alarmAfter(time.Second, 0, 0))
+		require.True(t, alarmAfter(14*time.Minute, 0, 0))
+		require.False(t, alarmAfter(time.Minute, 0, 0))
+	})
+}
