@@ -239,7 +239,7 @@ func (d *Decider) viewerFrom(s *state, text string) (discovery.Viewer, error) {
 	return discovery.Viewer{Locality: where}, nil
 }
 
-// checkPlace rejects a misspelt cluster or region. Any other word is a region without a cluster, as us-east2 is beside us-east1.
+// checkPlace rejects a misspelt cluster or region. Any other word is a region without a cluster, as us-east2 and us-west1 are beside us-east1.
 func checkPlace(text string, records []*discovery.Cluster, local discovery.Locality) error {
 	regions := []string{local.Region}
 	var clusters []string
@@ -248,7 +248,7 @@ func checkPlace(text string, records []*discovery.Cluster, local discovery.Local
 	}
 	const digits = "0123456789"
 	isSibling := func(region string) bool { return strings.TrimRight(region, digits) == strings.TrimRight(text, digits) }
-	near := suggest.Nearest(text, slices.DeleteFunc(append(clusters, regions...), func(name string) bool { return name == "" }))
+	near := suggest.Nearest(text, slices.DeleteFunc(append(clusters, regions...), func(name string) bool { return name == "" || !suggest.IsSlip(text, name) }))
 	if near == "" || strings.Contains(text, "/") || slices.ContainsFunc(regions, isSibling) {
 		return nil
 	}

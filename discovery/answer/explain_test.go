@@ -72,6 +72,7 @@ func TestExplainFrom(t *testing.T) {
 		"us-east/b": {Cluster: "east", Locality: "us-east/b", Elsewhere: true},
 		"us-east/c": {Locality: "us-east/c", Elsewhere: true}, // two clusters
 		"us-east2":  {Locality: "us-east2", Elsewhere: true},
+		"eu-west":   {Locality: "eu-west", Elsewhere: true},
 		"asia":      {Locality: "asia", Elsewhere: true},
 	} {
 		e := explain(t, d, answer.Question{Name: "web.shop", From: from})

@@ -38,6 +38,19 @@ func Nearest(unknown string, known []string) string {
 	return best
 }
 
+// IsSlip reports whether two names differ by one edit, or by two neighbouring bytes that are swapped.
+func IsSlip(a, b string) bool {
+	if len(a) > 64 || len(b) > 64 {
+		return false
+	}
+	for i := 1; i < len(a); i++ {
+		if a != b && a[:i-1]+a[i:i+1]+a[i-1:i]+a[i+1:] == b {
+			return true
+		}
+	}
+	return distance(a, b) == 1
+}
+
 // distance returns how many bytes must be inserted, deleted or replaced to make b of a (Levenshtein).
 func distance(a, b string) int {
 	row := make([]int, len(b)+1)

@@ -186,12 +186,12 @@ func testWatcher(t *testing.T, dir string) {
 
 func testSearch(t *testing.T) {
 	b := openBrowser(t)
-	for _, text := range []string{"ledger.production.global", "LEDGER", "production/ledger", "edge"} {
+	for _, text := range []string{"ledger.production.global", "LEDGER", "production/ledger", "central", "sensors"} {
 		do(b, chromedp.Navigate("http://"+demoHost+"/west/ui/#q="))
 		b.find("heading", "Overview")
 		b.on("searchbox", "Find a service", "this.focus()")
 		do(b, chromedp.KeyEvent(text+"\r"))
-		b.find("heading", map[bool]string{false: "ledger", true: "sensors"}[text == "edge"]+".production.global")
+		b.find("heading", map[bool]string{false: "ledger", true: "sensors"}[text == "sensors"]+".production.global")
 	}
 	do(b, chromedp.Navigate("http://"+demoHost+"/west/ui/#service=ledger.production&from=eats"))
 	b.reads(`did you mean "east"?`)
@@ -206,7 +206,7 @@ func testOutage(t *testing.T) {
 	b.reads("4 clusters, all reachable")
 	b.click("switch", "cluster east")
 	b.click("switch", "cluster central")
-	b.reads("No cluster can serve ledger.production")
+	b.reads("No cluster can serve apollo-configservice.apollo, ledger.production, payment-service.production")
 	b.reads("plus uncounted refusals")
 	b.reads("has been unreachable")
 	b.reads("2 problems")
