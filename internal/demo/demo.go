@@ -135,9 +135,10 @@ func superviseWatcher(ctx context.Context, w *watcher.Watcher, c *cluster, o Opt
 			stop()
 		}()
 		err := w.Run(running)
+		switchedOff := running.Err() != nil && ctx.Err() == nil // it may be on again by now
 		stop()
 		switch {
-		case c.switches.all.Load():
+		case switchedOff:
 			waitUntil(ctx, func() bool { return !c.switches.all.Load() })
 		case ctx.Err() != nil || !watcher.IsConfig(err):
 			return err
