@@ -239,7 +239,7 @@ func (d *Decider) viewerFrom(s *state, text string) (discovery.Viewer, error) {
 	return discovery.Viewer{Locality: where}, nil
 }
 
-// checkPlace rejects a misspelt cluster or region. Any other word is a region without a cluster, as us-east2 and us-west1 are beside us-east1.
+// checkPlace rejects a misspelt cluster or region. Any other word is a region without a cluster. Another number (us-east2) is no typo.
 func checkPlace(text string, records []*discovery.Cluster, local discovery.Locality) error {
 	regions := []string{local.Region}
 	var clusters []string

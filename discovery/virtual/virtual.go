@@ -57,7 +57,7 @@ type Existing struct {
 	Ports     []corev1.ServicePort
 	Selector  bool // its Service has one
 	Empty     bool // and Kubernetes has not created an EndpointSlice for it yet
-	Selects   bool // or it has, with endpoints
+	Selects   bool // Kubernetes has put endpoints into its EndpointSlices
 }
 
 // IPs are the virtual IPs that a cluster should have. They are immutable. A watcher starts with the zero value, which

@@ -82,8 +82,7 @@ func (h *handler) scan() {
 }
 
 // noteClients tells the impact tracker which services have local clients that were not denied.
-func (h *handler) noteClients(r *reading) {
-	current := r.history.Current()
+func (h *handler) noteClients(r *reading, current map[rates.Key]rates.Rates) {
 	for _, t := range r.traffic {
 		rate := current[rates.Key{Service: t.Service, From: t.From, To: t.To}]
 		if t.From == h.about.Cluster && (t.Open > 0 || rate.Connections > rate.Denied || rate.Requests > 0) {
@@ -93,8 +92,7 @@ func (h *handler) noteClients(r *reading) {
 }
 
 // dropDisproved removes the faults of clusters that serve most requests: only the clients of one tunnel Pod get errors.
-func (h *handler) dropDisproved(r *reading) {
-	current := r.history.Current()
+func (h *handler) dropDisproved(r *reading, current map[rates.Key]rates.Rates) {
 	r.faults = slices.DeleteFunc(r.faults, func(f tunnel.Fault) bool {
 		rate := current[rates.Key{Service: f.Service, From: h.about.Cluster, To: f.Cluster}]
 		return !f.Refuses && rate.Requests > 2*rate.Errors
@@ -113,8 +111,9 @@ func (h *handler) sample(ctx context.Context, withClients bool) {
 	}
 	responding := slices.DeleteFunc(slices.Clone(state.Tunnels), func(pod netip.AddrPort) bool { return unasked[pod.String()] != "" })
 	next.gaps, next.faults = tunnel.FetchIdentityGaps(ctx, responding), tunnel.FetchFaults(ctx, responding)
-	h.noteClients(next)
-	h.dropDisproved(next)
+	current := next.history.Current()
+	h.noteClients(next, current)
+	h.dropDisproved(next, current)
 	if withClients {
 		next.clients = state.clients(ctx)
 	}

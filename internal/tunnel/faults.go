@@ -2,11 +2,7 @@ package tunnel
 
 import (
 	"context"
-	"encoding/json"
-	"maps"
-	"net/http"
 	"net/netip"
-	"slices"
 	"time"
 )
 
@@ -39,13 +35,7 @@ func (p *Process) Faults() []Fault {
 	return all[:min(len(all), MaxTrafficRows)]
 }
 
-func (s *Server) serveFaults(w http.ResponseWriter, _ *http.Request) {
-	w.Header().Set("Content-Type", "application/json")
-	_ = json.NewEncoder(w).Encode(s.process.Faults()) // fails only when the client has gone
-}
-
 // FetchFaults returns the faults of all the tunnel's Pods. Those of older releases have none.
 func FetchFaults(ctx context.Context, pods []netip.AddrPort) []Fault {
-	byPod, _ := gatherRows[Fault](ctx, pods, "/faults")
-	return slices.Concat(slices.Collect(maps.Values(byPod))...)
+	return allRows[Fault](ctx, pods, "/faults")
 }

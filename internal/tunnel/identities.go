@@ -2,12 +2,8 @@ package tunnel
 
 import (
 	"context"
-	"encoding/json"
 	"log/slog"
-	"maps"
-	"net/http"
 	"net/netip"
-	"slices"
 	"sync"
 	"time"
 )
@@ -68,13 +64,7 @@ func (g *identityGaps) recent() []IdentityGap {
 // IdentityGaps returns the gaps of the last minute, in no order.
 func (p *Process) IdentityGaps() []IdentityGap { return p.recorder.gaps.recent() }
 
-func (s *Server) serveIdentityGaps(w http.ResponseWriter, _ *http.Request) {
-	w.Header().Set("Content-Type", "application/json")
-	_ = json.NewEncoder(w).Encode(s.process.IdentityGaps()) // fails only when the client has gone
-}
-
 // FetchIdentityGaps returns the gaps of all the tunnel's Pods. Those of older releases have none.
 func FetchIdentityGaps(ctx context.Context, pods []netip.AddrPort) []IdentityGap {
-	byPod, _ := gatherRows[IdentityGap](ctx, pods, "/identity-gaps")
-	return slices.Concat(slices.Collect(maps.Values(byPod))...)
+	return allRows[IdentityGap](ctx, pods, "/identity-gaps")
 }

@@ -139,9 +139,9 @@ func (s *Server) serveHTTP(ctx context.Context) error {
 	mux := http.NewServeMux()
 	mux.Handle("GET /metrics", promhttp.HandlerFor(s.metrics, promhttp.HandlerOpts{MaxRequestsInFlight: 4}))
 	mux.HandleFunc("GET /calls", s.serveTraffic) // for watchers
-	mux.HandleFunc("GET /clients", s.serveClients)
-	mux.HandleFunc("GET /identity-gaps", s.serveIdentityGaps)
-	mux.HandleFunc("GET /faults", s.serveFaults)
+	mux.HandleFunc("GET /clients", serveRows(s.process.Clients))
+	mux.HandleFunc("GET /identity-gaps", serveRows(s.process.IdentityGaps))
+	mux.HandleFunc("GET /faults", serveRows(s.process.Faults))
 	mux.HandleFunc("GET /healthz", func(w http.ResponseWriter, _ *http.Request) { _, _ = fmt.Fprintln(w, "ok") })
 	mux.HandleFunc("GET /readyz", func(w http.ResponseWriter, _ *http.Request) {
 		if err := s.process.Ready(); err != nil {

@@ -274,6 +274,20 @@ func gatherRows[Row any](ctx context.Context, pods []netip.AddrPort, path string
 	return byPod, unasked
 }
 
+// allRows returns the rows of the Pods that respond.
+func allRows[Row any](ctx context.Context, pods []netip.AddrPort, path string) []Row {
+	byPod, _ := gatherRows[Row](ctx, pods, path)
+	return slices.Concat(slices.Collect(maps.Values(byPod))...)
+}
+
+// serveRows serves what gatherRows fetches.
+func serveRows[Row any](rows func() []Row) http.HandlerFunc {
+	return func(w http.ResponseWriter, _ *http.Request) {
+		w.Header().Set("Content-Type", "application/json")
+		_ = json.NewEncoder(w).Encode(rows()) // fails only when the client has gone
+	}
+}
+
 // TrafficByPod returns the traffic of each tunnel Pod, and the errors of those that did not respond.
 func TrafficByPod(ctx context.Context, pods []netip.AddrPort) (byPod map[string][]Traffic, unasked map[string]string) {
 	return gatherRows[Traffic](ctx, pods, "/calls")
@@ -285,13 +299,7 @@ func ClusterTraffic(ctx context.Context, metrics prometheus.Gatherer, cluster st
 	return Sum(slices.Concat(slices.AppendSeq([][]Traffic{TrafficOf(metrics, cluster)}, maps.Values(byPod))...)), unasked
 }
 
-func (s *Server) serveClients(w http.ResponseWriter, _ *http.Request) {
-	w.Header().Set("Content-Type", "application/json")
-	_ = json.NewEncoder(w).Encode(s.process.Clients()) // fails only when the client has gone
-}
-
 // ClusterClients sums the verdicts of this process and of the tunnel's Pods. Those of older releases have none.
 func ClusterClients(ctx context.Context, own []accesslog.UsageRow, pods []netip.AddrPort) []accesslog.UsageRow {
-	byPod, _ := gatherRows[accesslog.UsageRow](ctx, pods, "/clients")
-	return accesslog.MergeUsage(slices.Concat(slices.AppendSeq([][]accesslog.UsageRow{own}, maps.Values(byPod))...))
+	return accesslog.MergeUsage(slices.Concat(own, allRows[accesslog.UsageRow](ctx, pods, "/clients")))
 }

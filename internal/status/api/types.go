@@ -86,7 +86,7 @@ type Problem struct {
 	Cluster string `json:"cluster"`
 	Text    string `json:"text"`
 	Remedy  string `json:"remedy"`
-	// Consequence reports that it follows from the last problem before it that is none, and has the remedy of that.
+	// Consequence reports that this problem follows from the nearest one above it without the flag, whose remedy it repeats.
 	Consequence bool `json:"consequence,omitempty"`
 }
 
