@@ -130,50 +130,65 @@ func TestStatusCodesAreDocumented(t *testing.T) {
 	require.Equal(t, produced, documented)
 }
 
-// TestStatusMessagesAreDocumented checks that the troubleshooting page has every message of `isthmus status`.
-func TestStatusMessagesAreDocumented(t *testing.T) {
+// findingTextAndRemedy returns the text and the remedy of a call or literal that makes a finding. Either may be nil.
+func findingTextAndRemedy(n ast.Node) (text, remedy ast.Node) {
+	switch n := n.(type) {
+	case *ast.CallExpr:
+		if _, text = findingArguments(n); text != nil && types.ExprString(n.Fun) != "finding.New" {
+			remedy = n.Args[2]
+		}
+	case *ast.CompositeLit:
+		fields := map[string]ast.Node{}
+		for _, element := range n.Elts {
+			if field, ok := element.(*ast.KeyValueExpr); ok {
+				fields[types.ExprString(field.Key)] = field.Value
+			}
+		}
+		text, remedy = fields["Text"], fields["Remedy"]
+	}
+	if literal, ok := remedy.(*ast.BasicLit); ok && literal.Value == `""` {
+		remedy = nil
+	}
+	return text, remedy
+}
+
+// searchPhrase returns the longest constant part of the string literals in text, or "" if it has none.
+func searchPhrase(t *testing.T, text ast.Node) (phrase string) {
+	t.Helper()
+	for n := range ast.Preorder(text) {
+		if literal, ok := n.(*ast.BasicLit); ok && literal.Kind == token.STRING {
+			format, err := strconv.Unquote(literal.Value)
+			require.NoError(t, err)
+			for _, part := range regexp.MustCompile("%[a-z]|[`:,]").Split(format, -1) {
+				if part = strings.Trim(part, " ()"); len(part) > len(phrase) {
+					phrase = part
+				}
+			}
+		}
+	}
+	return phrase
+}
+
+// TestStatusMessagesHaveRemedyOrAreDocumented checks that each message of `isthmus status` is created with a remedy, or is in
+// the troubleshooting page.
+func TestStatusMessagesHaveRemedyOrAreDocumented(t *testing.T) {
 	data, err := os.ReadFile(troubleshooting)
 	require.NoError(t, err)
-	page := strings.ReplaceAll(string(data), "`", "")
-	lines := 0
-	for _, parsed := range statusSources(t) {
-		ast.Inspect(parsed, func(n ast.Node) bool {
-			var text ast.Node
-			switch n := n.(type) {
-			case *ast.CallExpr:
-				_, text = findingArguments(n)
-			case *ast.KeyValueExpr:
-				if name, ok := n.Key.(*ast.Ident); ok && name.Name == "Text" {
-					text = n.Value
-				}
-			case *ast.AssignStmt:
-				if name, ok := n.Lhs[0].(*ast.SelectorExpr); ok && name.Sel.Name == "Text" {
-					text = n.Rhs[0]
-				}
+	page := strings.Join(strings.Fields(string(data)), " ") // a message may stand on two lines
+	withRemedy := 0
+	for _, file := range statusSources(t) {
+		for n := range ast.Preorder(file) {
+			switch text, remedy := findingTextAndRemedy(n); {
+			case text == nil:
+			case remedy != nil:
+				withRemedy++
+			default:
+				phrase := searchPhrase(t, text)
+				assert.True(t, strings.Contains(page, phrase), "%q needs a remedy, or an entry in %s", phrase, troubleshooting)
 			}
-			if text == nil {
-				return true
-			}
-			ast.Inspect(text, func(n ast.Node) bool {
-				literal, ok := n.(*ast.BasicLit)
-				if !ok {
-					return true
-				}
-				format, err := strconv.Unquote(literal.Value)
-				require.NoError(t, err)
-				for _, part := range regexp.MustCompile("%[a-z]|[`:,]").Split(format, -1) { // the first that can be searched for
-					if part = strings.Trim(part, " ()"); strings.Count(part, " ") >= 2 {
-						lines++
-						assert.True(t, strings.Contains(page, part), part)
-						break
-					}
-				}
-				return false
-			})
-			return true
-		})
+		}
 	}
-	require.Greater(t, lines, 20)
+	require.Greater(t, withRemedy, 40)
 }
 
 // TestMetricsExist checks that the metrics and reason labels in the rules and documentation exist in the code.
