@@ -300,12 +300,12 @@ func (s shop) testThousandServices(t *testing.T) {
 	t.Log("after", time.Since(began), figures.FindAllString(s.watcherMetrics(t), -1))
 }
 
-// replaceTunnel rolls out the tunnel, and waits until the old Pods have gone.
+// replaceTunnel rolls out the tunnel, and waits until the old Pods have gone. They accept connections for up to 165 s.
 func (c *cluster) replaceTunnel(t *testing.T) {
 	old := strings.Fields(c.kubectl(t, "-n isthmus get pods -l app.kubernetes.io/name=isthmus-tunnel -o name"))
 	c.kubectl(t, "-n isthmus rollout restart deployment isthmus-tunnel")
 	c.awaitRollout(t, "isthmus", "deployment/isthmus-tunnel")
-	c.kubectl(t, "-n isthmus wait --for=delete --timeout="+waitTimeout.String()+" "+strings.Join(old, " "))
+	c.kubectl(t, "-n isthmus wait --for=delete --timeout=200s "+strings.Join(old, " "))
 }
 
 // testPermission removes the ClusterRole, as disconnect, a rollback and `importServices: false` do.

@@ -30,16 +30,18 @@ func (c *cluster) canI(t testing.TB, account string) (all []permission) {
 	return all
 }
 
-// permissions parses the manual's RBAC tables for the base and for Pod identity, which have fixed-width columns.
+// permissions parses the manual's RBAC tables for the base, Pod identity and imports, which have fixed-width columns.
 func (m manual) permissions(t testing.TB) (all []permission) {
 	t.Helper()
 	const names, verbs = len("RESOURCES                                        "), len("RESOURCES                                        RESOURCE NAMES       ")
 	_, list, found := strings.Cut(string(m), "# RBAC permissions\n")
 	require.True(t, found)
-	for _, table := range strings.Split(list, "```\nRESOURCES")[1:3] {
+	for _, table := range strings.Split(list, "```\nRESOURCES")[1:4] {
 		table, _, _ = strings.Cut(table, "```")
 		for _, line := range strings.Split(strings.TrimSpace(table), "\n")[1:] {
-			all = append(all, permission{strings.TrimSpace(line[:names]), strings.TrimSpace(line[names:verbs]), line[verbs:]})
+			if p := (permission{strings.TrimSpace(line[:names]), strings.TrimSpace(line[names:verbs]), line[verbs:]}); !slices.Contains(all, p) {
+				all = append(all, p)
+			}
 		}
 	}
 	return all
