@@ -1,4 +1,4 @@
-# Values that correspond to watcher.yaml fields (docs/watcher.yaml.md) have the same name and meaning.
+# Most fields of watcher.yaml are values too. docs/watcher.yaml.md describes them, and lists the exceptions.
 # clusterset and cluster are required, and so is gossip.join in all clusters but the first. values.schema.json
 # rejects unknown keys.
 
@@ -49,6 +49,9 @@ tunnel:
   graceSeconds: null
   # For each Pod and direction; empty: {connections: 20000, connectionsPerService: 60 % of that, udpFlows: 8192}.
   limits: {}
+  # The nodes' addresses, as in [10.0.0.0/16]. The NetworkPolicy admits only Pods, so it needs them if Pod traffic
+  # is masqueraded, and for hostNetwork clients. Anything in these ranges can then connect as this cluster.
+  nodeCIDRs: []
   priorityClassName: system-cluster-critical
   nodeSelector: {kubernetes.io/os: linux}
   tolerations: []
@@ -165,7 +168,7 @@ agent:
   priorityClassName: system-node-critical
   nodeSelector: {kubernetes.io/os: linux}
   tolerations: [{operator: Exists}] # run on every node, so that queries stay on the node
-  affinity: # these nodes run no DaemonSets
+  affinity: # these nodes run no DaemonSets; omitted on GKE, or with null
     nodeAffinity:
       requiredDuringSchedulingIgnoredDuringExecution:
         nodeSelectorTerms:

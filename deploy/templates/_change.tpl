@@ -3,7 +3,7 @@
 {{- $o := .object }}{{ $root := .root }}{{ $v := .root.Values }}{{ $m := .object.metadata }}
 {{- $namespace := $root.Release.Namespace }}
 {{- $id := printf "%s %s" $o.kind $m.name }}
-{{- $_ := set $m "labels" (merge $m.labels (dict "app.kubernetes.io/managed-by" $root.Release.Service "helm.sh/chart" (printf "%s-%s" $root.Chart.Name $root.Chart.Version))) }}
+{{- $_ := set $m "labels" (merge $m.labels (dict "app.kubernetes.io/managed-by" $root.Release.Service "helm.sh/chart" (include "isthmus.chart" $root))) }}
 {{- if and $m.namespace (ne $m.namespace "kube-system") }}{{ $_ := set $m "namespace" $namespace }}{{ end }}
 {{- range $o.subjects }}{{ $_ := set . "namespace" $namespace }}{{ end }}
 {{- if eq $o.kind "Namespace" }}
@@ -13,7 +13,11 @@
   {{- include "isthmus.changePod" (dict "workload" $o "root" $root "values" $v.watcher "secret" $v.tls.watcherSecret "part" "watcher") }}
   {{- include "isthmus.mountProxyPassword" (dict "workload" $o "proxy" $v.proxy) }}
 {{- else if eq $id "DaemonSet isthmus-agent" }}
+  {{- $baseAffinity := toJson $o.spec.template.spec.affinity }}
   {{- include "isthmus.changePod" (dict "workload" $o "root" $root "values" $v.agent "secret" $v.tls.agentSecret "part" "agent") }}
+  {{- /* GKE has no such nodes as the default affinity avoids, and Autopilot refuses its keys. `helm template` cuts the version's suffix. */}}
+  {{- $gke := or (contains "-gke." $root.Capabilities.KubeVersion.Version) ($root.Capabilities.APIVersions.Has "networking.gke.io/v1") }}
+  {{- if and $gke (eq (toJson $v.agent.affinity) $baseAffinity) }}{{ $_ := unset $o.spec.template.spec "affinity" }}{{ end }}
 {{- else if eq $id "Deployment isthmus-tunnel" }}
   {{- $_ := set $o.spec "replicas" $v.tunnel.replicas }}
   {{- include "isthmus.changePod" (dict "workload" $o "root" $root "values" $v.tunnel "secret" $v.tls.tunnelSecret) }}
@@ -57,6 +61,9 @@
   {{- if lt (regexFind "^[0-9]+" $root.Capabilities.KubeVersion.Minor | int) 34 }}{{ $_ := unset $o.spec "trafficDistribution" }}{{ end }}
 {{- else if eq $o.kind "NetworkPolicy" }}
   {{- include "isthmus.changePolicy" (dict "spec" $o.spec "values" $v.networkPolicy "openShift" (include "isthmus.openShift" $root)) }}
+  {{- if eq $m.name "isthmus-tunnel" }}
+    {{- range $v.tunnel.nodeCIDRs }}{{ $_ := set $o.spec "ingress" (append $o.spec.ingress (dict "from" (list (dict "ipBlock" (dict "cidr" .))))) }}{{ end }}
+  {{- end }}
 {{- else if eq $o.kind "ServiceMonitor" }}
   {{- $_ := set $m "labels" (merge $m.labels $v.serviceMonitor.labels) }}
   {{- with $v.serviceMonitor.interval }}{{ $_ := set (first $o.spec.endpoints) "interval" . }}{{ end }}

@@ -5,7 +5,12 @@ app.kubernetes.io/name: {{ . }}
 {{ end -}}
 app.kubernetes.io/part-of: isthmus
 app.kubernetes.io/managed-by: {{ .root.Release.Service }}
-helm.sh/chart: {{ .root.Chart.Name }}-{{ .root.Chart.Version }}
+helm.sh/chart: {{ include "isthmus.chart" .root }}
+{{- end }}
+
+{{- /* The chart's name and version as a label value. Flux appends + and the commit to the version. */ -}}
+{{- define "isthmus.chart" -}}
+{{- regexReplaceAll "[-_.]+$" (printf "%s-%s" .Chart.Name .Chart.Version | replace "+" "_" | trunc 63) "" -}}
 {{- end }}
 
 {{- /*

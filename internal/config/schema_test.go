@@ -9,6 +9,7 @@ import (
 	"reflect"
 	"regexp"
 	"slices"
+	"strconv"
 	"strings"
 	"testing"
 
@@ -40,10 +41,12 @@ func TestSchema(t *testing.T) {
 	require.Equal(t, string(old), text, "run: go test ./internal/config -run TestSchema -write")
 }
 
-// schema is a JSON schema. It has names and kinds: the binary validates values, with better errors.
+// schema is a JSON schema. It has names, kinds and ranges: deploy/templates/_checks.tpl has the forms of strings, with better errors.
 type schema struct {
 	Type                 any               `yaml:"type,omitempty"`
 	Enum                 []string          `yaml:"enum,omitempty"`
+	Minimum              int               `yaml:"minimum,omitempty"`
+	Maximum              int               `yaml:"maximum,omitempty"`
 	AdditionalProperties any               `yaml:"additionalProperties,omitempty"`
 	Properties           map[string]schema `yaml:"properties,omitempty"`
 	Items                *schema           `yaml:"items,omitempty"`
@@ -76,7 +79,12 @@ func schemaOf(v reflect.Value, path string) schema {
 	case size || v.Kind() == reflect.Uint32: // with a unit, or a percentage
 		return schema{Type: []string{"integer", "string"}}
 	case v.Kind() == reflect.Int:
-		return schema{Type: "integer"}
+		s := schema{Type: "integer"}
+		if m := refusal(path, "-1", `want a number from 1 to (\d+)`); m != "" {
+			s.Minimum = 1
+			s.Maximum, _ = strconv.Atoi(m)
+		}
+		return s
 	case v.Kind() == reflect.Bool:
 		return schema{Type: "boolean"}
 	}
@@ -85,7 +93,14 @@ func schemaOf(v reflect.Value, path string) schema {
 
 // choices returns the values that a field can have, nil for any. The binary lists them if there is no such value.
 func choices(path string) []string {
-	text := `"no such value"`
+	if list := refusal(path, `"no such value"`, `unknown value "no such value": want one of (.*)`); list != "" {
+		return strings.Split(list, ", ")
+	}
+	return nil
+}
+
+// refusal returns the group that a pattern finds in the errors for a field with the given YAML text, "" if there is no match.
+func refusal(path, text, pattern string) string {
 	for _, name := range slices.Backward(strings.Split(path, ".")) {
 		if list, ok := strings.CutSuffix(name, "[]"); ok {
 			name, text = list, "["+text+"]"
@@ -93,11 +108,10 @@ func choices(path string) []string {
 		text = fmt.Sprintf("{%q: %s}", name, text)
 	}
 	_, err := Parse("", []byte(text))
-	m := regexp.MustCompile(`unknown value "no such value": want one of (.*)`).FindStringSubmatch(fmt.Sprint(err))
-	if m == nil {
-		return nil
+	if m := regexp.MustCompile(pattern).FindStringSubmatch(fmt.Sprint(err)); m != nil {
+		return m[1]
 	}
-	return strings.Split(m[1], ", ")
+	return ""
 }
 
 // formatJSON returns JSON with as much on a line as there is room for.

@@ -16,9 +16,9 @@ spec:
     - ports:
         - protocol: TCP
           port: 7947
-    # Local Pods, whose connections get this cluster's identity. This excludes hostNetwork Pods: for those,
-    # allow the node addresses in your own policy. There is no port range, because Cilium before 1.16 reads
-    # only its first port.
+    # Local Pods, whose connections get this cluster's identity. This excludes hostNetwork Pods and masqueraded
+    # traffic: for those, allow the node addresses in your own policy, or with the chart's tunnel.nodeCIDRs.
+    # There is no port range, because Cilium before 1.16 reads only its first port.
     - from:
         - namespaceSelector: {}
     # The rule above already lets Pods read metrics. The chart puts networkPolicy.metricsFrom here, for

@@ -5,6 +5,8 @@ metadata: {name: isthmus, namespace: argocd}
 spec:
   goTemplate: true
   goTemplateOptions: [missingkey=error]
+  # Otherwise removing a cluster's label deletes its state, and leaves its DNS forwarding to a dead address.
+  syncPolicy: {preserveResourcesOnDeletion: true}
   generators:
     - clusters:
         selector: {matchLabels: {isthmus: "true"}}
@@ -15,7 +17,7 @@ spec:
       destination: {server: "{{ .server }}", namespace: isthmus}
       sources:
         - repoURL: https://github.com/isthmus-dns/isthmus
-          targetRevision: v0.1.0
+          targetRevision: main # better: the commit that your image was built from
           path: deploy
           helm:
             releaseName: isthmus
@@ -24,3 +26,4 @@ spec:
         - {repoURL: "https://git.example.net/platform/fleet", targetRevision: main, ref: fleet}
       syncPolicy:
         automated: {prune: true, selfHeal: true}
+        syncOptions: [PruneLast=true] # old Pods need their ConfigMaps until the new ones are ready

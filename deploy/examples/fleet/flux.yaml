@@ -4,7 +4,7 @@ kind: GitRepository
 metadata: {name: isthmus, namespace: flux-system}
 spec:
   url: https://github.com/isthmus-dns/isthmus
-  ref: {tag: v0.1.0}
+  ref: {branch: main} # add commit: the one that your image was built from
   interval: 1h
 ---
 apiVersion: helm.toolkit.fluxcd.io/v2
@@ -15,6 +15,8 @@ spec:
   targetNamespace: isthmus
   interval: 10m
   timeout: 15m # a new load balancer
+  install: {strategy: {name: RetryOnFailure}} # by default, one timeout is final
+  upgrade: {strategy: {name: RetryOnFailure}}
   chart:
     spec:
       chart: deploy
