@@ -3,6 +3,7 @@ package deploy_test
 import (
 	"os"
 	"path/filepath"
+	"strings"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -105,4 +106,52 @@ func TestEgressExample(t *testing.T) {
 	all := policiesOf(t, decode(t, string(text)))
 	require.True(t, all.allow(shop, tunnel, "Egress", "TCP", intstr.FromInt32(41234)))
 	require.False(t, all.allow(shop, outside, "Egress", "TCP", intstr.FromInt32(443)))
+}
+
+// TestChartVersionWithBuildMetadata: Flux appends the commit to the version of a chart from Git.
+func TestChartVersionWithBuildMetadata(t *testing.T) {
+	t.Parallel()
+	s := newServer(t)
+	dir := t.TempDir()
+	for version, label := range map[string]string{
+		"0.1.0+7a8d1dae1234":                          "isthmus-0.1.0_7a8d1dae1234",
+		"0.1.0-" + strings.Repeat("a", 48) + "+7a8d1": "isthmus-0.1.0-" + strings.Repeat("a", 48),
+	} {
+		out, err := run(tool(t, "helm"), "package", chart, "--version", version, "--destination", dir)
+		require.NoError(t, err, out)
+		out, err = run(tool(t, "helm"), "upgrade", "--install", "--take-ownership", "isthmus", filepath.Join(dir, "isthmus-"+version+".tgz"),
+			"-f", "examples/fleet/values.yaml", "--set", "cluster=west", "--namespace", "isthmus", "--kubeconfig", adminKubeconfig(t, s.Cluster))
+		require.NoError(t, err, out)
+		watchers, err := s.Client().AppsV1().Deployments("isthmus").Get(t.Context(), "isthmus-watcher", metav1.GetOptions{})
+		require.NoError(t, err)
+		require.Equal(t, label, watchers.Labels["helm.sh/chart"])
+	}
+}
+
+// TestAgentAffinityOnGKE renders as Argo CD does, which passes the API groups but no suffix of the version.
+func TestAgentAffinityOnGKE(t *testing.T) {
+	for api, want := range map[string]bool{"networking.gke.io/v1": false, "example.com/v1": true} {
+		out, err := run(tool(t, "helm"), "template", chart, "--kube-version", "1.36.0", "--api-versions", api, "--set", strings.Join(cluster, ","))
+		require.NoError(t, err, out)
+		agent := pod(t, &unstructured.Unstructured{Object: byName(t, decode(t, out))["DaemonSet isthmus-agent"]})
+		require.Equal(t, want, agent.Spec.Affinity != nil, api)
+	}
+}
+
+func TestNodeCIDRs(t *testing.T) {
+	for _, p := range policiesOf(t, rendered(t, "tunnel.enabled=true", "tunnel.nodeCIDRs={10.0.0.0/16,2001:db8::/64}")) {
+		var got, want []string
+		for _, rule := range p.Spec.Ingress {
+			if len(rule.From) == 1 && rule.From[0].IPBlock != nil && len(rule.Ports) == 0 {
+				got = append(got, rule.From[0].IPBlock.CIDR)
+			}
+		}
+		if p.Name == "isthmus-tunnel" {
+			want = []string{"10.0.0.0/16", "2001:db8::/64"}
+		}
+		require.Equal(t, want, got, p.Name)
+	}
+	out, err := helm(t, append(cluster, "tunnel.nodeCIDRs={10.0.0.1}")...)
+	require.Error(t, err)
+	require.Contains(t, out, "tunnel.nodeCIDRs: want a CIDR")
 }

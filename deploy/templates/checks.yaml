@@ -19,3 +19,4 @@ urlParse would repeat a malformed URL in its error.
 {{- if regexMatch ":|%3[aA]" (regexReplaceAll `^\w+://|(\[[\w:.%]+\])?(:\d*)?/*$` $url "") -}}
   {{- fail "proxy.url must not contain a password: write http://USER@HOST:PORT, store the password under the key password in a Secret, and set proxy.passwordSecret to its name" -}}
 {{- end -}}
+{{- include "isthmus.checkWatcher" . -}}

@@ -39,6 +39,7 @@ func (c *cluster) render() ([]*unstructured.Unstructured, error) {
 		return nil, err
 	}
 	capabilities.KubeVersion = *version
+	capabilities.KubeVersion.Version = c.Version // with the platform's suffix, as in `helm install`
 	capabilities.APIVersions = append(capabilities.APIVersions, c.APIs...)
 	all, err := chartutil.ToRenderValues(chart, c.withPartners(), chartutil.ReleaseOptions{Name: "isthmus", Namespace: namespace, IsInstall: true}, capabilities)
 	if err != nil {
@@ -46,7 +47,7 @@ func (c *cluster) render() ([]*unstructured.Unstructured, error) {
 	}
 	texts, err := engine.Engine{}.Render(chart, all)
 	if err != nil {
-		return nil, err
+		return nil, fmt.Errorf("chart values: %w", err)
 	}
 	var objects []*unstructured.Unstructured
 	for name, text := range texts {

@@ -1,0 +1,105 @@
+{{- /*
+isthmus.checkWatcher fails for a watcher.yaml that the watcher would refuse, so that users of GitOps learn it before a rollout. The
+schema has the names, types and ranges. Only the watcher checks the rules of `routing` and `import` against each other.
+TestChartAgreesWithWatcher keeps both in step.
+*/ -}}
+{{- define "isthmus.checkWatcher" -}}
+{{- $label := "[a-z0-9]([-a-z0-9]{0,61}[a-z0-9])?" }}{{ $value := "[A-Za-z0-9]([-\\w.]{0,61}[A-Za-z0-9])?" }}
+{{- $octet := "(25[0-5]|(2[0-4]|1\\d|[1-9])?\\d)" }}{{ $ipv4 := printf "(%s\\.){3}%[1]s" $octet }}{{ $ipv6 := "[[:xdigit:]]*:[[:xdigit:]:.]+" }}
+{{- $name := printf "(%s\\.)*%[1]s" $label }}{{ $host := printf "(%s\\.)*([-a-z0-9]*[a-z]|[a-z0-9][-a-z0-9]*[-a-z][0-9]+|[a-z][0-9]+)\\.?" $label }}
+{{- $port := "0*([1-9]\\d{0,3}|[1-5]\\d{4}|6[0-4]\\d{3}|65[0-4]\\d\\d|655[0-2]\\d|6553[0-5])" }}
+{{- $address := dict "form" (printf "(%s|%s)(:%s)?|\\[[^]]+\\]:%[3]s" $ipv4 $host $port) "want" "HOST:PORT, such as east.example.net:7946 or [2001:db8::7]:7946" }}
+{{- $cidr := dict "form" (printf "%s/(3[0-2]|[12]?\\d)|%s/\\d{1,3}" $ipv4 $ipv6) "want" "a CIDR, such as 198.51.100.0/24" }}
+{{- $cluster := dict "form" $label "want" "a lower-case DNS label" }}
+{{- $word := dict "form" $value "want" "letters, digits and inner '-', '_' or '.'" }}
+{{- $object := dict "form" (printf "%s/%s\\.?" $label $name) "want" "NAMESPACE/NAME" }}
+{{- $c := include "isthmus.watcherConfig" . | fromYaml }}
+{{- $forms := dict
+  "uid" $word
+  "network" $word
+  "locality" (dict "form" (printf "%s(/%[1]s){0,2}" $value) "want" "region[/zone[/subzone]], such as us-west1/us-west1-a")
+  "gossip.advertise" $address
+  "gossip.join" $address
+  "tunnel.advertise" $address
+  "via" (dict "form" (printf "%s(=(%s|\\[[^]]+\\]):%s)?" $label $name $port) "want" "CLUSTER or CLUSTER=HOST:PORT, such as hub=hub.example.net:443")
+  "gateways.name" $cluster
+  "gateways.zone" $word
+  "gateways.addresses" (dict "form" (printf "%s|%s" $ipv4 $ipv6) "want" "an IP address without a port")
+  "gateways.hostname" (dict "form" $host "want" "a lower-case host name")
+  "gateways.service" $object
+  "gateways.ingress" $object
+  "gateways.gateway" $object
+  "expose.gateway" $object
+  "expose.loadBalancer.sourceRanges" $cidr
+  "revoked.cluster" $cluster
+  "revoked.issuedBefore" (dict "form" "\\d{4}-\\d\\d-\\d\\dT\\d\\d?:\\d\\d:\\d\\d([.,]\\d+)?(Z|[-+]\\d\\d:\\d\\d)" "want" "a time such as 2026-01-31T12:00:00Z")
+  "revoked.serial" (dict "form" "(?i)\\s*(serial=)?[ :-]*(0x)?[[:xdigit:] :-]+\\s*" "want" "a hexadecimal serial number")
+  "security.trustedNamespaces" $cluster
+}}
+{{- $duration := dict "form" "\\+?((\\d+\\.?\\d*|\\.\\d+)(ns|us|µs|μs|ms|s|m|h))+" "want" "a duration such as 5s or 24h" }}
+{{- range list "forget" "security.keepIdentities" "health.interval" "health.timeout" "routing.closeAfter" "routing.outliers.ejection" "routing.services.closeAfter" "routing.services.outliers.ejection" }}
+  {{- $_ := set $forms . $duration }}
+{{- end }}
+{{- range $path, $form := $forms }}{{ include "isthmus.checkForm" (merge (dict "path" $path "rest" (splitList "." $path) "value" $c) $form) }}{{ end }}
+{{- include "isthmus.checkForm" (merge (dict "path" "tunnel.nodeCIDRs" "rest" (list "tunnel" "nodeCIDRs") "value" (pick .Values "tunnel")) $cidr) }}
+{{- include "isthmus.checkDuration" (list "forget" $c.forget "10m" "8760h") }}
+{{- include "isthmus.checkDuration" (list "security.keepIdentities" (dig "security" "keepIdentities" "" $c) "10s" "24h") }}
+{{- include "isthmus.checkDuration" (list "health.interval" (dig "health" "interval" "" $c) "100ms" "1h") }}
+{{- include "isthmus.checkDuration" (list "health.timeout" (dig "health" "timeout" "2s" $c) "1ns" (dig "health" "interval" "5s" $c)) }}
+{{- range compact (concat (list $c.gossip.advertise (dig "tunnel" "advertise" "" $c)) ($c.gossip.join | default list)) }}
+  {{- if regexMatch `^(0\.0\.0\.0|\[::\])(:|$)` . }}{{ fail (printf "%q is not an address that others can connect to: correct it in gossip or tunnel" .) }}{{ end }}
+{{- end }}
+{{- if and (kindIs "map" $c.expose) (eq (toJson (dig "loadBalancer" "sourceRanges" "" $c.expose)) "[]") }}
+  {{- fail "expose.loadBalancer.sourceRanges: is empty, which would allow all sources: give CIDRs, or remove the field to allow all" }}
+{{- end }}
+{{- range $c.gateways }}
+  {{- if ne 1 (len (compact (list .addresses .hostname .service .ingress .gateway))) }}{{ fail "gateways: give each exactly one of addresses, hostname, service, ingress and gateway" }}{{ end }}
+{{- end }}
+{{- range $c.revoked }}
+  {{- if or (not .cluster) (eq (empty .issuedBefore) (empty .serial)) }}{{ fail "revoked: give each a cluster, and either issuedBefore or serial" }}{{ end }}
+{{- end }}
+{{- if and $c.mcs (ne (dig "import" "virtualIPs" "always" $c) "always") }}{{ fail "import.virtualIPs: mcs: true needs always: remove one of them" }}{{ end }}
+{{- include "isthmus.checkRelays" $c }}
+{{- end }}
+
+{{- /* Fails unless each string below "value" at the path "rest" has the form. Lists are searched. What may be a password is not quoted. */ -}}
+{{- define "isthmus.checkForm" -}}
+{{- if kindIs "slice" .value }}
+  {{- range .value }}{{ include "isthmus.checkForm" (set (omit $ "value") "value" .) }}{{ end }}
+{{- else if kindIs "map" .value }}
+  {{- if hasKey .value (first .rest) }}{{ include "isthmus.checkForm" (set (set (omit . "value") "value" (get .value (first .rest))) "rest" (rest .rest)) }}{{ end }}
+{{- else if and (not .rest) (kindIs "string" .value) (not (regexMatch (printf "^(%s)$" .form) .value)) }}
+  {{- fail (printf "%s: want %s%s" .path .want (ternary "" (printf ", got %.80q" .value) (regexMatch "@|-----BEGIN|LS0tLS1CRUdJTi" .value))) }}
+{{- end }}
+{{- end }}
+
+{{- /* Takes a field's path, its value, and the least and the most. Templates can compare durations only as times. */ -}}
+{{- define "isthmus.checkDuration" -}}
+{{- $now := now }}{{ $least := index . 2 }}{{ $most := index . 3 }}
+{{- with index . 1 }}
+  {{- if or ((dateModify . $now).Before (dateModify $least $now)) ((dateModify . $now).After (dateModify $most $now)) }}
+    {{- fail (printf "%s: want a duration from %s to %s, got %s" (first $) $least $most .) }}
+  {{- end }}
+{{- end }}
+{{- end }}
+
+{{- define "isthmus.checkRelays" -}}
+{{- $names := list }}
+{{- range .via }}
+  {{- $name := first (splitList "=" .) }}
+  {{- if eq $name $.cluster }}{{ fail (printf "via: %s is this cluster: name one that has relay: true" $name) }}{{ end }}
+  {{- if has $name $names }}{{ fail (printf "via: %s is listed twice: keep one" $name) }}{{ end }}
+  {{- if and (eq $name .) (not $.gossip.join) }}{{ fail (printf "via: %s has no address: write %[1]s=HOST:PORT with the address of its tunnel, or add its watchers to gossip.join" $name) }}{{ end }}
+  {{- $names = append $names $name }}
+{{- end }}
+{{- if gt (len $names) 4 }}{{ fail "via: give at most 4 relays" }}{{ end }}
+{{- if and .via .relay }}{{ fail "relay: a private cluster cannot relay: remove relay or via" }}{{ end }}
+{{- if and .via .tunnel }}{{ fail "tunnel.advertise: a private cluster is reached through its relays: remove tunnel.advertise or via" }}{{ end }}
+{{- if and .proxy (not .via) }}{{ fail "proxy: is for private clusters: add via: [RELAY], or remove proxy" }}{{ end }}
+{{- with dig "proxy" "url" "" . }}
+  {{- if not (regexMatch `^(?i:https?)://(([\w.~!$&'()*+,;=@-]|%[[:xdigit:]]{2})*@)?([^\s/?#@:%\\]+|\[[\w:.%]+\])(:\d*)?/*$` .) }}
+    {{- fail `proxy.url: want http://HOST:PORT or http://USER@HOST:PORT; percent-encode special characters before the @, such as \ (%5C)` }}
+  {{- end }}
+  {{- if and $.proxy.passwordFile (not (contains "@" .)) }}{{ fail "proxy.url: has no user for proxy.passwordSecret: write http://USER@HOST:PORT" }}{{ end }}
+{{- end }}
+{{- end }}
