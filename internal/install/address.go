@@ -159,9 +159,8 @@ func (c *cluster) balancerActivity(ctx context.Context, since time.Time) (string
 // another Service of the same class has one.
 func (c *cluster) expectsBalancer(ctx context.Context) (bool, error) {
 	class := values.LoadBalancerClass.Get(c.values)
-	nodes, err := c.Client.CoreV1().Nodes().List(ctx, metav1.ListOptions{})
-	if err != nil || class == "" && cloudAnnotations(nodes.Items) != nil {
-		return err == nil, err
+	if class == "" && c.cloudAnnotations() != nil {
+		return true, nil
 	}
 	services, err := c.Client.CoreV1().Services(metav1.NamespaceAll).List(ctx, metav1.ListOptions{})
 	if err != nil {

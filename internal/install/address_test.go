@@ -78,6 +78,11 @@ func fakeCluster(t *testing.T, name string, objects ...runtime.Object) (c *clust
 	c = &cluster{stored: newStored()}
 	c.Cluster = kubeclient.Cluster{Name: name, Context: name, Version: "v1.37.0", Client: client, Dynamic: applier{t: t, client: client, types: types}, Mapper: anyKind{}}
 	c.values["image"] = values.SplitImage("example.com/isthmus:v1")
+	for _, object := range objects {
+		if node, ok := object.(*corev1.Node); ok {
+			c.Nodes = append(c.Nodes, *node)
+		}
+	}
 	return c, types
 }
 

@@ -16,8 +16,8 @@ import (
 	"github.com/isthmus-dns/isthmus/internal/install/values"
 )
 
-// internalAnnotations make a cloud's load balancers internal; they are public by default. The key is the prefix of a node's
-// spec.providerID. On gce, clients in other regions also need global access.
+// internalAnnotations make a cloud's load balancers internal; they are public by default. The key is the result of
+// Cluster.Cloud. On gce, clients in other regions also need global access.
 var internalAnnotations = map[string]map[string]any{
 	"aws": { // the first is read by the cloud controller, the second by the AWS Load Balancer Controller
 		"service.beta.kubernetes.io/aws-load-balancer-internal": "true",
@@ -33,17 +33,8 @@ var internalAnnotations = map[string]map[string]any{
 	"openstack": {"service.beta.kubernetes.io/openstack-internal-load-balancer": "true"},
 }
 
-// cloudAnnotations returns the internalAnnotations of the nodes' cloud, nil for an unknown cloud.
-func cloudAnnotations(nodes []corev1.Node) map[string]any {
-	for _, node := range nodes {
-		for name, annotations := range internalAnnotations {
-			if strings.HasPrefix(node.Spec.ProviderID, name) {
-				return annotations
-			}
-		}
-	}
-	return nil
-}
+// cloudAnnotations returns the internalAnnotations of the cluster's cloud, nil for an unknown cloud.
+func (c *cluster) cloudAnnotations() map[string]any { return internalAnnotations[c.Cloud()] }
 
 // routesToPods reports whether a load balancer routes to Pods without a node port. Cloud load balancers usually need one, and Azure
 // rejects a Service without it.
@@ -94,12 +85,8 @@ func (f *fleet) chooseExpose(ctx context.Context, c *cluster) (any, error) {
 	if len(service.Status.LoadBalancer.Ingress) == 0 {
 		return "nodePort", nil
 	}
-	nodes, err := c.Client.CoreV1().Nodes().List(ctx, metav1.ListOptions{})
-	if err != nil {
-		return nil, err
-	}
 	balancer := map[string]any{"expose": map[string]any{"loadBalancer": map[string]any{}}}
-	if annotations := cloudAnnotations(nodes.Items); annotations != nil {
+	if annotations := c.cloudAnnotations(); annotations != nil {
 		values.ExposeAnnotations.Set(balancer, annotations)
 	}
 	if ranges := c.peerSourceRanges(service.Spec.IPFamilies); len(ranges) > 0 {
@@ -209,12 +196,13 @@ func hasInternalAnnotation(annotations map[string]any) bool {
 
 // gatewayRemedy returns what to do if another cluster can't reach this cluster's gateways.
 func (c *cluster) gatewayRemedy(other *cluster) string {
+	masquerading := "If " + other.Name + " masquerades Pod traffic and enforces NetworkPolicies, set tunnel.nodeCIDRs there in --values"
 	switch ranges := values.ExposeSourceRanges.Get(c.values); {
 	case c.exposesByTunnel() && len(c.via())+len(other.via()) > 0:
-		return fmt.Sprintf("it routes through a relay. Run `isthmus status` in %s and %s", other.Name, c.Name)
+		return fmt.Sprintf("it routes through a relay. Run `isthmus status` in %s and %s. %s", other.Name, c.Name, masquerading)
 	case c.exposesByTunnel():
-		return fmt.Sprintf("it routes through the tunnels of both clusters. Open the port tunnel of the Service isthmus-gossip in %[1]s for %[2]s, or use --private %[1]s%[3]s",
-			c.Name, other.Name, c.addressHint())
+		return fmt.Sprintf("it routes through the tunnels of both clusters. Open the port tunnel of the Service isthmus-gossip in %[1]s for %[2]s, or use --private %[1]s%[3]s. %[4]s",
+			c.Name, other.Name, c.addressHint(), masquerading)
 	case hasInternalAnnotation(values.ExposeAnnotations.Get(c.values)):
 		return fmt.Sprintf("it is an internal load balancer. Connect the private networks of %s and %s, or use public load balancers: --expose loadBalancer, or expose with sourceRanges in --values", c.Name, other.Name)
 	case len(ranges) > 0:

@@ -17,6 +17,7 @@ import (
 	"k8s.io/apimachinery/pkg/apis/meta/v1/unstructured"
 
 	"github.com/isthmus-dns/isthmus/internal/install/kubeclient"
+	"github.com/isthmus-dns/isthmus/internal/install/values"
 	"github.com/isthmus-dns/isthmus/test/kubetest"
 )
 
@@ -75,7 +76,74 @@ func TestPreflight(t *testing.T) {
 	t.Run("load balancers", p.testBalancers)
 	t.Run("stops", p.testStops)
 	t.Run("DNS", p.testDNS)
+	t.Run("EKS without nodes", p.testEKSWithoutNodes)
 	t.Run("AKS Automatic", p.testAKSAutomatic)
+}
+
+// testEKSWithoutNodes: a new cluster of Auto Mode gets its first node only when a Pod needs one.
+func (p *platformTest) testEKSWithoutNodes(t *testing.T) {
+	for scheme, o := range map[string]Options{"internet-facing": {}, "internal": {Internal: true}} {
+		f, c := p.open(t, o, "-eks-113cf36")
+		require.NoError(t, f.preflight(t.Context()))
+		require.Equal(t, scheme, gossipAnnotations(t, c)[awsScheme])
+		expected, err := c.expectsBalancer(t.Context())
+		require.NoError(t, err)
+		require.True(t, expected, "it does not fall back to node ports")
+	}
+}
+
+// TestAutopilotAdmitsAgents imitates the rule autogke-node-affinity-selector-limitation.
+func TestAutopilotAdmitsAgents(t *testing.T) {
+	t.Parallel()
+	p := &platformTest{kubelet: &kubelet{Cluster: kubetest.Start(t)}}
+	preflight := func(version string, o Options) error {
+		f, _ := p.open(t, o, version, labeledNode("gk3-a", "gce://p/z/gk3-a"))
+		f.readOnly = true
+		return f.preflight(t.Context())
+	}
+	const terms = "object.spec.template.spec.?affinity.?nodeAffinity.?requiredDuringSchedulingIgnoredDuringExecution.?nodeSelectorTerms.orValue([])"
+	p.deny(t, "affinity-keys", "daemonsets", terms+".all(t, t.matchExpressions.all(e, e.key.contains('kubernetes.io/')))", func() error { return preflight("", Options{}) })
+	require.NoError(t, preflight("-gke.1014001", Options{}))
+
+	own, err := values.Parse("values.yaml", []byte(`agent: {affinity: {nodeAffinity: {requiredDuringSchedulingIgnoredDuringExecution: {
+  nodeSelectorTerms: [{matchExpressions: [{key: pool, operator: Exists}]}]}}}}`), "")
+	require.NoError(t, err)
+	require.ErrorContains(t, preflight("-gke.1014001", Options{Values: own}), "affinity-keys", "the user's affinity is kept")
+}
+
+// TestPreflightCoversTestServer uses the rules of Kyverno's best practices, and Gatekeeper's for unique selectors.
+func TestPreflightCoversTestServer(t *testing.T) {
+	t.Parallel()
+	p := &platformTest{kubelet: &kubelet{Cluster: kubetest.Start(t)}}
+	p.ApplyYAML("{apiVersion: v1, kind: ServiceAccount, metadata: {name: default, namespace: default}}")
+	p.ApplyYAML("{apiVersion: v1, kind: Namespace, metadata: {name: isthmus}}")
+	p.ApplyYAML(strings.ReplaceAll(`{apiVersion: apps/v1, kind: Deployment, metadata: {name: hello, namespace: default},
+  spec: {selector: {matchLabels: OWN}, template: {metadata: {labels: OWN}, spec: {containers: [{name: a, image: a}]}}}}`, "OWN", "{app: users}"))
+	o := Options{Kubeconfig: kubeconfig(t, p.Admin()), Contexts: []string{"west"}, Out: io.Discard}
+	check := func() error { return Check(t.Context(), o) }
+	bare := func() error {
+		pod := &corev1.Pod{ObjectMeta: metav1.ObjectMeta{Name: "bare"}, Spec: corev1.PodSpec{Containers: []corev1.Container{{Name: "a", Image: "a"}}}}
+		_, err := p.Client().CoreV1().Pods("default").Create(t.Context(), pod, metav1.CreateOptions{DryRun: []string{metav1.DryRunAll}})
+		return err
+	}
+	p.deny(t, "best-practices", "pods", "object.metadata.?labels['app.kubernetes.io/name'].hasValue() && "+
+		"object.spec.containers.all(c, c.?resources.?limits.memory.hasValue() && c.?resources.?requests.cpu.hasValue())", bare)
+	require.NoError(t, check(), "the user's Deployment of the same name is no conflict either")
+
+	f, c := p.open(t, Options{Values: map[string]any{"expose": "tunnel"}}, "")
+	objects, err := f.site(c).ServerObjects(t.Context(), "image", nil)
+	require.NoError(t, err)
+	require.Equal(t, []string{"Service", "Service"}, []string{objects[1].GetKind(), objects[2].GetKind()})
+	require.NotEqual(t, objects[1].Object["spec"].(map[string]any)["selector"], objects[2].Object["spec"].(map[string]any)["selector"])
+
+	p.deny(t, "all-but-ours", "deployments", "request.namespace.startsWith('isthmus')", check)
+	require.ErrorContains(t, check(), "if isthmus-test is exempt, create it and check again")
+	require.NoError(t, f.preflight(t.Context()), "connect tries the test's namespace")
+
+	p.deny(t, "all-but-isthmus", "services", "request.namespace == 'isthmus'", check)
+	require.ErrorContains(t, f.preflight(t.Context()), "rejects Service addr-west in isthmus-test")
+	p.deny(t, "no-secrets", "secrets", "false", check)
+	p.deny(t, "no-state", "configmaps", "object.metadata.name.contains('-config-')", check)
 }
 
 func gossipAnnotations(t *testing.T, c *cluster) map[string]string {
@@ -170,9 +238,11 @@ func (p *platformTest) testAKSAutomatic(t *testing.T) {
 	node := labeledNode("a", "azure:///s", "kubernetes.azure.com/cluster=west")
 	f, c := p.open(t, Options{}, "", node)
 	rejections := func() error {
-		rejected, err := c.dryRun(t.Context(), namespace)
+		objects, err := c.objectsToAdmit(t.Context())
 		require.NoError(t, err)
-		return c.describeRejections(rejected, namespace)
+		result, err := f.try(t.Context(), c, namespace, objects)
+		require.NoError(t, err)
+		return c.describeRejections(result)
 	}
 	p.deny(t, "wildcard-tolerations", "pods", "!has(object.spec.tolerations) || object.spec.tolerations.all(t, has(t.key))", rejections)
 	require.NoError(t, f.preflight(t.Context()))
@@ -199,7 +269,7 @@ func (p *platformTest) testAKSAutomatic(t *testing.T) {
 	p.deny(t, "unique-selectors", "services", "has(object.spec.selector)", rejections)
 	err = f.preflight(t.Context())
 	require.ErrorContains(t, err, "rejects Service isthmus-virtual-ip")
-	require.ErrorContains(t, err, "--excluded-ns isthmus")
+	require.ErrorContains(t, err, "--excluded-ns isthmus isthmus-test")
 	require.NotContains(t, err.Error(), "cluster-admin")
 }
 

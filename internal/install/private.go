@@ -391,7 +391,7 @@ func (f *fleet) awaitReachable(ctx context.Context, c *cluster) error {
 		canAsk := func(known api.Cluster) bool { return slices.Contains(known.Features, discovery.Relayed) }
 		older := slices.ContainsFunc(s.Clusters, func(known api.Cluster) bool { return !canAsk(known) && (known.Name == c.Name || len(s.Clusters) == 2) })
 		// Only the load balancers of clouds are slow to start.
-		warming := cloudAnnotations(c.Nodes) != nil && time.Now().Before(c.warmsUpUntil)
+		warming := c.cloudAnnotations() != nil && time.Now().Before(c.warmsUpUntil)
 		c.unreachable = s.Reachable != nil && !*s.Reachable
 		if s.Reachable != nil && (*s.Reachable || !warming && time.Since(began) > staleVerdict) || older || time.Since(began) > limit {
 			return "", nil

@@ -221,7 +221,7 @@ func testConnectErrors(t *testing.T, o *operator) {
 
 	west.apply(t, "{apiVersion: v1, kind: ResourceQuota, metadata: {name: none, namespace: isthmus}, spec: {hard: {pods: '0'}}}")
 	west.kubectl(t, "-n isthmus delete pods --all --now")
-	o.runExpectingError(t, both+o.images.product, "west: the cluster rejects Pods", "exceeded quota", "allow them in the namespace isthmus")
+	o.runExpectingError(t, both+o.images.product, "west: the cluster rejects Pods", "exceeded quota", "allow them in the namespaces isthmus")
 	west.kubectl(t, "-n isthmus delete quota none")
 
 	o.rig.mustRun(t, "stop-api", "2")

@@ -298,7 +298,8 @@ func (c *Cluster) AnyNode(match func(corev1.Node) bool) bool {
 	return slices.ContainsFunc(c.Nodes, match)
 }
 
-// Cloud returns the scheme of the nodes' provider ID, such as aws, or "".
+// Cloud returns the scheme of the nodes' provider ID, such as aws, or "". Without nodes, as in a new cluster of EKS Auto Mode, the
+// API server's version decides.
 func (c *Cluster) Cloud() string {
 	for _, node := range c.Nodes {
 		if strings.HasPrefix(node.Spec.ProviderID, "ocid1.") { // Oracle's often have no scheme
@@ -308,7 +309,7 @@ func (c *Cluster) Cloud() string {
 			return scheme
 		}
 	}
-	return ""
+	return map[Platform]string{EKS: "aws", GKE: "gce"}[c.Platform()]
 }
 
 // Architectures returns those of the Linux nodes.

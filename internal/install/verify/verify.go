@@ -46,18 +46,22 @@ metadata: {name: isthmus-test, labels: {app.kubernetes.io/part-of: isthmus}}
 ---
 apiVersion: v1
 kind: Service
-metadata: {name: hello-CLUSTER, namespace: isthmus-test, annotations: {isthmus.dev/export: "true"}}
+metadata:
+  name: hello-CLUSTER
+  namespace: isthmus-test
+  labels: {app.kubernetes.io/name: hello, app.kubernetes.io/part-of: isthmus}
+  annotations: {isthmus.dev/export: "true"}
 spec:
   selector: {app: hello}
   ports: [{name: http, port: 80, targetPort: 8080}]
 ---
 apiVersion: apps/v1
 kind: Deployment
-metadata: {name: hello, namespace: isthmus-test}
+metadata: {name: hello, namespace: isthmus-test, labels: {app.kubernetes.io/name: hello, app.kubernetes.io/part-of: isthmus}}
 spec:
   selector: {matchLabels: {app: hello}}
   template:
-    metadata: {labels: {app: hello}}
+    metadata: {labels: {app: hello, app.kubernetes.io/name: hello, app.kubernetes.io/part-of: isthmus}}
     spec:
       automountServiceAccountToken: false
       securityContext: {runAsNonRoot: true, seccompProfile: {type: RuntimeDefault}}
@@ -67,7 +71,7 @@ spec:
           args: [hello, --name, CLUSTER]
           readinessProbe: {httpGet: {path: /, port: 8080}, periodSeconds: 1}
           livenessProbe: {httpGet: {path: /, port: 8080}, timeoutSeconds: 10}
-          resources: {requests: {cpu: 10m, memory: 16Mi}}
+          resources: {requests: {cpu: 10m, memory: 16Mi}, limits: {memory: 128Mi}} # the server and a client
           securityContext: {allowPrivilegeEscalation: false, readOnlyRootFilesystem: true, capabilities: {drop: [ALL]}}
 `
 
@@ -104,21 +108,29 @@ func (s *Site) StartServer(ctx context.Context, clients []string) error {
 	})
 }
 
-// ServerObjects returns the test server's objects, with copies of the image pull Secrets.
-func (s *Site) ServerObjects(ctx context.Context, image string, clients []string) ([]*unstructured.Unstructured, error) {
+// PlannedObjects returns the test server's objects as far as they are known before Isthmus is installed. podFields is YAML for the
+// Pod's spec.
+func (s *Site) PlannedObjects(image string, clients []string, podFields string) ([]*unstructured.Unstructured, error) {
 	manifests := strings.NewReplacer("IMAGE", image, "CLUSTER", s.Name).Replace(testManifests)
-	if s.NeedsDNSConfig {
-		fields, err := dnsforward.PodFields(ctx, s.Cluster, kubeclient.TestNamespace)
-		if err != nil {
-			return nil, err
-		}
-		manifests += "      " + strings.ReplaceAll(fields, "\n", "\n      ")
-	}
-	objects, err := kubeclient.DecodeObjects([]byte(manifests))
+	objects, err := kubeclient.DecodeObjects([]byte(manifests + "      " + strings.ReplaceAll(podFields, "\n", "\n      ")))
 	if err != nil {
 		return nil, err
 	}
-	objects = slices.Replace(objects, 1, 2, s.testServices(objects[1], clients)...)
+	return slices.Replace(objects, 1, 2, s.testServices(objects[1], clients)...), nil
+}
+
+// ServerObjects returns the test server's objects, with copies of the image pull Secrets.
+func (s *Site) ServerObjects(ctx context.Context, image string, clients []string) (_ []*unstructured.Unstructured, err error) {
+	fields := ""
+	if s.NeedsDNSConfig {
+		if fields, err = dnsforward.PodFields(ctx, s.Cluster, kubeclient.TestNamespace); err != nil {
+			return nil, err
+		}
+	}
+	objects, err := s.PlannedObjects(image, clients, fields)
+	if err != nil {
+		return nil, err
+	}
 	pulls, found := values.ImagePullSecrets.Lookup(s.Values)
 	if !found {
 		return objects, nil
@@ -153,6 +165,7 @@ func (s *Site) testServices(hello *unstructured.Unstructured, clients []string) 
 	}
 	address := hello.DeepCopy()
 	address.SetName(s.addressService())
+	address.Object["spec"].(map[string]any)["selector"] = map[string]any{"app.kubernetes.io/name": "hello"} // some policies want it unique
 	annotations[export.AnnotationProxyProtocol] = "v2"
 	address.SetAnnotations(annotations)
 	return []*unstructured.Unstructured{address, hello}
@@ -208,7 +221,7 @@ func (s *Site) addressService() string {
 	return "addr-" + s.Name
 }
 
-// ReportMasquerading warns if the cluster's tunnel does not see the test Pod's own address. Connections work regardless, so only an
+// ReportMasquerading warns if the cluster's tunnel does not see the test Pod's own address. The test has succeeded, so only an
 // interruption is an error.
 func (s *Site) ReportMasquerading(ctx context.Context, all []*Site, request func(ctx context.Context, host string) (Reply, error)) error {
 	if !values.TunnelEnabled.Get(s.Values) {
@@ -226,7 +239,7 @@ func (s *Site) ReportMasquerading(ctx context.Context, all []*Site, request func
 	case len(seen) > 0:
 		s.Report("Warning: Pod traffic is masqueraded: the tunnel sees the source address %s instead of the test Pod's. It can't identify this "+
 			"cluster's Pods, so only whole-cluster entries of isthmus.dev/clients match them. Turn off kube-proxy's masqueradeAll, and make its "+
-			"clusterCIDR and the nonMasqueradeCIDRs of ip-masq-agent cover all Pod addresses", seen[0])
+			"clusterCIDR and the nonMasqueradeCIDRs of ip-masq-agent cover all Pod addresses. Until then, enforced NetworkPolicies need tunnel.nodeCIDRs", seen[0])
 	}
 	return nil
 }
