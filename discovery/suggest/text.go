@@ -46,3 +46,14 @@ func Invisible(text []byte, line int) string {
 	}
 	return ""
 }
+
+// YAMLError rewords those errors of the YAML parser that don't name their cause.
+func YAMLError(text string) string {
+	switch {
+	case strings.HasPrefix(text, "unknown anchor"): // its name may be a password
+		return "unknown anchor: quote values that start with *"
+	case text == "did not find expected alphabetic or numeric character":
+		return "a value starts with * or &: put it in quotes"
+	}
+	return text
+}

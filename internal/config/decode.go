@@ -51,6 +51,7 @@ type decoder struct {
 	lines    map[string]int  // of each field in the file, by its path, as in gateways[0].port
 	broken   map[string]bool // fields that have an error or contain one
 	secret   map[string]bool // fields whose value may be a password or a key
+	switches []string        // string fields that have true or false
 }
 
 var (
@@ -142,6 +143,9 @@ func (d *decoder) decode(n *yaml.Node, v reflect.Value, path string) {
 	case isNull(n):
 		d.malformed(n, path, "has no value: give one or remove the field")
 	case strings.HasSuffix(path, ".closeAfter") && n.Value == "0s": // the one duration that may be zero
+	case v.Kind() == reflect.String && n.ShortTag() == "!!bool": // if the field has choices, validation names them
+		v.SetString(n.Value)
+		d.switches = append(d.switches, path)
 	case d.expectKind(n, yaml.ScalarNode, path, "one value"):
 		if err := decodeScalar(v.Addr().Interface(), n); err != nil {
 			d.malformed(n, path, "%v", err)
@@ -275,6 +279,9 @@ func decodeScalar(field any, n *yaml.Node) (err error) {
 		*to = discovery.VirtualIPs(i)
 	default:
 		form := scalarTypes[reflect.TypeOf(field).Elem().Kind()]
+		if unquoted := (&yaml.Node{Kind: yaml.ScalarNode, Value: n.Value}); n.ShortTag() == "!!str" && form[0] != "!!str" && unquoted.ShortTag() == form[0] {
+			return fmt.Errorf("want %s, got %s: remove the quotes", form[1], describeNode(n))
+		}
 		if n.ShortTag() != form[0] || n.Decode(field) != nil {
 			return fmt.Errorf("want %s, got %s", form[1], describeNode(n))
 		}

@@ -58,6 +58,9 @@ func Parse(file string, text []byte) (*Config, error) {
 	if root.Kind == yaml.MappingNode {
 		d.validate(c)
 	}
+	for _, path := range d.switches {
+		d.invalid(path, "want a quoted string, got true or false")
+	}
 	if len(d.problems) > 0 {
 		slices.SortStableFunc(d.problems, func(a, b Problem) int { return a.Line - b.Line })
 		return nil, d.problems
@@ -119,10 +122,7 @@ func parseYAMLError(err error) *Problem {
 	if line == 0 || parserError.MatchString(m[2]) {
 		line++
 	}
-	if strings.HasPrefix(m[2], "unknown anchor") { // its name may be a password
-		m[2] = "unknown anchor: quote values that start with *"
-	}
-	return &Problem{Line: line, Text: "not YAML: " + m[2]}
+	return &Problem{Line: line, Text: "not YAML: " + suggest.YAMLError(m[2])}
 }
 
 // Problem is one error in a file. Its text is one line.

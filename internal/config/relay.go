@@ -26,6 +26,8 @@ func (c *Config) Record() *discovery.Cluster {
 	return record
 }
 
+func (c *Config) impliesTunnel() bool { return c.Relay || len(c.Via) > 0 }
+
 func (d *decoder) validateRelays(c *Config) {
 	private := len(c.Via) > 0
 	switch {

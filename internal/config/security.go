@@ -37,7 +37,7 @@ const maxTrustedNamespaces = 1000
 const minKeepIdentities, maxKeepIdentities = 10 * time.Second, 24 * time.Hour
 
 func (d *decoder) validateSecurity(c *Config) {
-	if c.Security.RequireTunnel && d.noAPIServer(c) && !d.isSet("tunnel") {
+	if c.Security.RequireTunnel && d.noAPIServer(c) && !d.isSet("tunnel") && !c.impliesTunnel() {
 		d.invalid("security.requireTunnel", "needs a tunnel: add tunnel: {}")
 	}
 	for i, name := range c.Security.TrustedNamespaces {

@@ -48,7 +48,7 @@ func (t *Tunnel) Gateways() []discovery.Gateway {
 
 func (d *decoder) validateTunnel(c *Config) {
 	t, given, standalone := &c.Tunnel, d.isSet("tunnel"), d.noAPIServer(c)
-	relayed := c.Relay || len(c.Via) > 0 // either implies a tunnel
+	relayed := c.impliesTunnel()
 	switch {
 	case c.Insecure && given:
 		d.invalid("tunnel", "needs certificates: give tls instead of insecure")

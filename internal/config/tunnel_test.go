@@ -55,3 +55,10 @@ func TestServiceClients(t *testing.T) {
 	_, err = parse("[East]")
 	require.EqualError(t, err, `watcher.yaml:4: services[0].clients[0]: "East": has a cluster that is not a lower-case DNS label (a-z, 0-9 and inner '-')`)
 }
+
+func TestRequireTunnelWithoutKubernetes(t *testing.T) {
+	for text, valid := range map[string]bool{"via: [hub=hub.example.net:443]": true, "relay: true": true, "tunnel: {}": true, "relay: false": false} {
+		_, err := Parse("watcher.yaml", []byte("clusterset: prod\ncluster: west\ntls: {cert: c, key: k, ca: a}\nservices: []\nsecurity: {requireTunnel: true}\n"+text))
+		require.Equal(t, valid, err == nil, "%s: %v", text, err)
+	}
+}
