@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"maps"
 	"os"
@@ -12,6 +13,7 @@ import (
 	"strings"
 	"unicode"
 
+	corev1 "k8s.io/api/core/v1"
 	discoveryv1 "k8s.io/api/discovery/v1"
 
 	"github.com/isthmus-dns/isthmus/discovery"
@@ -49,7 +51,7 @@ func (f *directory) parseErrors() (out []Problem) {
 	return out
 }
 
-// findIneffective finds duplicate objects, and EndpointSlices without a Service. Harmless ones are returned as notes.
+// findIneffective finds duplicate objects, EndpointSlices without a Service, and Pods that identify no client. Harmless ones are returned as notes.
 func (f *directory) findIneffective() (problems, notes []Problem) {
 	missing := f.missingFunc()
 	withoutSlices := f.withoutSlices()
@@ -74,6 +76,15 @@ func (f *directory) findIneffective() (problems, notes []Problem) {
 					continue
 				}
 				problems = append(problems, p)
+			} else if pod, ok := o.value.(*corev1.Pod); ok {
+				if err := checkPod(pod); err != nil {
+					p := Problem{o.file, o.line, fmt.Sprintf("%.200s identifies no client: %v", o.declaredAs, err)}
+					if errors.Is(err, errNoAddress) { // as in any manifest for kubectl apply
+						notes = append(notes, p)
+					} else {
+						problems = append(problems, p)
+					}
+				}
 			}
 		}
 	}
@@ -130,6 +141,7 @@ type Report struct {
 	Notes    []Problem // what is ignored and harmless
 	Services int       // and ServiceEntries
 	Exported int
+	Pods     int // that identify clients
 	Records  []*discovery.Service // of those that are exported
 	Others   []string             // files and directories that are not read; directories end with a slash
 }
@@ -146,6 +158,9 @@ func (r *Report) Summary() string {
 		return fmt.Sprint(n, " ", plural)
 	}
 	out := fmt.Sprintf("%s, %d exported", count(r.Services, "Service", "Services"), r.Exported)
+	if r.Pods > 0 {
+		out += ", " + count(r.Pods, "Pod", "Pods")
+	}
 	var others []string
 	dirs := 0
 	for _, name := range r.Others {
@@ -216,9 +231,11 @@ func Check(dir string, c kube.Config) (*Report, error) {
 	}); err != nil {
 		return nil, err
 	}
-	for id := range f.objects {
+	for id, o := range f.objects {
 		if id.kind == "Service" || id.kind == "ServiceEntry" {
 			report.Services++
+		} else if pod, ok := o.value.(*corev1.Pod); ok && checkPod(pod) == nil {
+			report.Pods++
 		}
 	}
 	ineffective, harmless := f.findIneffective()

@@ -21,6 +21,7 @@ import (
 	"k8s.io/apimachinery/pkg/runtime/schema"
 	utilruntime "k8s.io/apimachinery/pkg/util/runtime"
 
+	"github.com/isthmus-dns/isthmus/discovery/export"
 	"github.com/isthmus-dns/isthmus/discovery/suggest"
 )
 
@@ -154,6 +155,9 @@ func (p *parser) parsePart(part part) {
 
 // recordUnparsed records text whose objects are unknown.
 func (p *parser) recordUnparsed(text []byte, line int, problem string) {
+	if bytes.Contains(text, []byte(export.AnnotationClients)) {
+		problem += ". Until then, a running watcher keeps the previous " + export.AnnotationClients + ", which may allow all"
+	}
 	p.errorf(line, "%s", problem)
 	p.unparsed, p.unparsedTexts = true, append(p.unparsedTexts, text)
 	p.isManifest = p.isManifest || bytes.Contains(text, []byte("apiVersion"))

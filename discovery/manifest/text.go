@@ -63,7 +63,7 @@ func (p part) documents(isJSON bool) (out []*yaml.Node, line int, err error) {
 		if line, text = yamlError(err.Error()); len(p.text) <= maxSearch {
 			line = errorLine(p.text, err)
 		}
-		line, err = line+p.lineOffset, errors.New(text)
+		line, err = line+p.lineOffset, errors.New(suggest.YAMLError(text))
 	}
 	for _, n := range out {
 		shiftLines(n, p.lineOffset)
