@@ -91,8 +91,15 @@ func (c Client) String() string {
 // ValidRule returns why a rule is invalid. The error does not repeat the rule.
 func ValidRule(rule string) error {
 	parts := strings.SplitN(rule, "/", 4)
-	if len(parts) > 3 {
+	switch {
+	case strings.HasPrefix(rule, "system:serviceaccount"):
+		return errors.New("is a user name of RBAC: write CLUSTER/NAMESPACE/SERVICEACCOUNT, with * for any cluster")
+	case strings.ContainsAny(strings.TrimSpace(rule), ";| \t\r\n"):
+		return errors.New("looks like several rules: separate them with commas")
+	case len(parts) > 3:
 		return errors.New("has too many parts: write CLUSTER[/NAMESPACE[/SERVICEACCOUNT]]")
+	case len(parts) == 3 && parts[1] == AnyCluster && parts[2] != AnyCluster:
+		return errors.New("has * as its namespace: a service account belongs to one, so write a rule for each namespace")
 	}
 	for i, part := range parts {
 		switch kind := [...]string{"cluster", "namespace", "service account"}[i]; {

@@ -70,3 +70,18 @@ func FuzzRule(f *testing.F) {
 		}
 	})
 }
+
+func TestValidRuleNamesTheCause(t *testing.T) {
+	for rule, want := range map[string]string{
+		"west/shop; central":             "separate them with commas",
+		"west/shop\ncentral":             "separate them with commas",
+		"west/shop/api east/shop/api":    "separate them with commas",
+		"west|east":                      "separate them with commas",
+		"system:serviceaccount:shop:api": "write CLUSTER/NAMESPACE/SERVICEACCOUNT",
+		"system:serviceaccounts:shop":    "write CLUSTER/NAMESPACE/SERVICEACCOUNT",
+		"*/*/api":                        "write a rule for each namespace",
+		"west/*/*":                       "leave out that part",
+	} {
+		require.ErrorContains(t, access.ValidRule(rule), want, rule)
+	}
+}
