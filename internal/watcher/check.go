@@ -5,7 +5,6 @@ import (
 	"fmt"
 	"io"
 	"maps"
-	"os"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -32,8 +31,8 @@ func Check(c *config.Config, out io.Writer) error {
 		problems = append(problems, c.Problem("tls.cert", "%s expired on %s; renew it with `isthmus pki issue`",
 			c.TLS.Cert, id.NotAfter().Format(time.DateOnly)))
 	}
-	if file := c.Proxy.PasswordFile; file != "" {
-		if _, err := os.ReadFile(file); err != nil {
+	if c.Proxy.PasswordFile != "" {
+		if _, err := c.Proxy.Password(); err != nil {
 			problems = append(problems, c.Problem("proxy.passwordFile", "%v; write the proxy's password to it", err))
 		}
 	}

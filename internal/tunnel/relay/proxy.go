@@ -22,6 +22,8 @@ import (
 	"time"
 
 	"golang.org/x/net/http/httpproxy"
+	"golang.org/x/text/encoding/unicode"
+	"golang.org/x/text/transform"
 
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/internal/dial"
@@ -176,11 +178,27 @@ func (p Proxy) withPassword(user *url.Userinfo) (*url.Userinfo, error) {
 	if p.PasswordFile == "" || user == nil {
 		return user, nil
 	}
-	text, err := os.ReadFile(p.PasswordFile)
+	password, err := p.Password()
 	if err != nil {
 		return nil, fmt.Errorf("needs its password: %w", err)
 	}
-	return url.UserPassword(user.Username(), strings.TrimRight(string(text), "\r\n")), nil
+	return url.UserPassword(user.Username(), password), nil
+}
+
+// Password reads the password file. After a byte order mark, as Windows writes it, that may be UTF-16.
+func (p Proxy) Password() (string, error) {
+	text, err := os.ReadFile(p.PasswordFile)
+	if err == nil {
+		text, _, err = transform.Bytes(unicode.BOMOverride(transform.Nop), text)
+	}
+	if err != nil {
+		return "", err
+	}
+	password := strings.TrimRight(string(text), "\r\n")
+	if strings.ContainsAny(password, "\x00\r\n") { // RFC 7617 section 2
+		return "", fmt.Errorf("%s is not one line of UTF-8", p.PasswordFile)
+	}
+	return password, nil
 }
 
 // proxyResponse is the final response to CONNECT.
