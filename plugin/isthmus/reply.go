@@ -69,6 +69,8 @@ func (q *query) initReply(h *replyHead) *dns.Msg {
 		Authoritative:    true,
 		RecursionDesired: q.req.RecursionDesired,
 		CheckingDisabled: q.req.CheckingDisabled,
+		// Without it, nslookup and host go on to the next name server, which does not know the zone.
+		RecursionAvailable: q.req.RecursionDesired,
 	}
 	h.question[0] = q.req.Question[0]
 	m.Question = h.question[:]
