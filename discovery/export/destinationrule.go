@@ -29,6 +29,7 @@ type DestinationRule struct {
 	} `json:"spec"`
 
 	outliers *outlierDetection // of the traffic policy. The type of Spec is released, and cannot grow
+	unused   string            // the fields that it has and that would change routing in Istio
 }
 
 // outlierDetection has Istio's fields that apply to TCP.
@@ -59,8 +60,36 @@ func (r *DestinationRule) UnmarshalJSON(text []byte) error {
 		more.Spec.TrafficPolicy.OutlierDetection = &outlierDetection{invalid: err}
 	}
 	err := json.Unmarshal(text, (*fields)(r))
-	r.outliers = more.Spec.TrafficPolicy.OutlierDetection
+	r.outliers, r.unused = more.Spec.TrafficPolicy.OutlierDetection, unusedFields(text)
 	return err
+}
+
+func unusedFields(text []byte) string {
+	var r struct {
+		Spec struct {
+			Subsets       json.RawMessage
+			TrafficPolicy struct {
+				PortLevelSettings json.RawMessage
+				LoadBalancer      struct{ ZoneAwareLbSetting json.RawMessage }
+			}
+		}
+	}
+	_ = json.Unmarshal(text, &r) // the caller reports errors
+	var names []string
+	for name, value := range map[string]json.RawMessage{
+		"subsets": r.Spec.Subsets, "portLevelSettings": r.Spec.TrafficPolicy.PortLevelSettings, "zoneAwareLbSetting": r.Spec.TrafficPolicy.LoadBalancer.ZoneAwareLbSetting,
+	} {
+		if value != nil {
+			names = append(names, name)
+		}
+	}
+	slices.Sort(names)
+	return strings.Join(names, ", ")
+}
+
+// hasSettings reports whether the rule has any field that is used.
+func (r *DestinationRule) hasSettings() bool {
+	return r.Spec.TrafficPolicy.LoadBalancer.LocalityLbSetting != nil || r.outliers != nil
 }
 
 // LocalityLbSetting is Istio's. It has one of the three lists.
@@ -86,7 +115,7 @@ type RoutingRule struct {
 // match returns the services that the rule applies to, in the form of locality.Override: one, or with "*." all of a namespace. It is empty
 // if the rule is not about an Isthmus service name.
 func (r *DestinationRule) match(o *Options) (namespace, match string) {
-	if r.Spec.TrafficPolicy.LoadBalancer.LocalityLbSetting == nil && r.outliers == nil {
+	if !r.hasSettings() && r.unused == "" {
 		return "", ""
 	}
 	host, all := strings.CutPrefix(r.Spec.Host, "*.")
@@ -122,8 +151,11 @@ func RoutingRules(rules []*DestinationRule, o *Options, onFindings func(r *Desti
 		var owner report
 		namespace, match := r.match(o)
 		first := slices.IndexFunc(out, func(x RoutingRule) bool { return x.Match == match })
+		if match != "" && r.unused != "" {
+			owner.note("not used: %s. Only localityLbSetting and outlierDetection of the top-level trafficPolicy apply", r.unused)
+		}
 		switch {
-		case match == "" || r.DeletionTimestamp != nil:
+		case match == "" || r.DeletionTimestamp != nil || !r.hasSettings():
 		case namespace != r.Namespace: // or a tenant could redirect the clients of another
 			owner.note("not used: rules for names of namespace %s must be in that namespace", namespace)
 		case r.Spec.WorkloadSelector != nil:
@@ -187,6 +219,12 @@ func (o *outlierDetection) convert(owner *report) *locality.Outliers {
 	thresholds := []uint32{deref(o.ServerErrors, cmp.Or(o.Errors, istioFailures)), o.GatewayErrors}
 	if o.Split {
 		thresholds = []uint32{deref(o.LocalFailures, istioFailures)}
+	}
+	switch { // Istio's proxies differ in these two cases
+	case o.Split && deref(o.LocalFailures, 1) == 0:
+		owner.note("consecutiveLocalOriginFailures: 0 disables ejection here, while Istio then uses %d", istioFailures)
+	case !o.Split && o.ServerErrors == nil && o.Errors > 0:
+		owner.note("consecutiveErrors applies here, while Istio ignores it: write consecutive5xxErrors")
 	}
 	out := &locality.Outliers{Failures: new(0), Ejection: istioEjection}
 	if enabled := slices.DeleteFunc(thresholds, func(n uint32) bool { return n == 0 }); len(enabled) > 0 {

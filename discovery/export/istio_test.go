@@ -174,7 +174,8 @@ func TestOutlierDetection(t *testing.T) {
 		{"{consecutive5xxErrors: 7, consecutiveGatewayErrors: 2}", 2, 30 * time.Second, ""},
 		{"{consecutive5xxErrors: 0, consecutiveGatewayErrors: 9}", 9, 30 * time.Second, ""},
 		{"{consecutive5xxErrors: 0}", 0, 30 * time.Second, ""},
-		{"{consecutiveErrors: 3}", 3, 30 * time.Second, ""},
+		{"{consecutiveErrors: 3}", 3, 30 * time.Second, "Istio ignores it"},
+		{"{splitExternalLocalOriginErrors: true, consecutiveLocalOriginFailures: 0}", 0, 30 * time.Second, "Istio then uses 5"},
 		{"{splitExternalLocalOriginErrors: true, consecutiveLocalOriginFailures: 8, consecutive5xxErrors: 1}", 8, 30 * time.Second, ""},
 		{"{baseEjectionTime: 48h}", 5, time.Hour, "baseEjectionTime is limited to 1h"},
 		{"{maxEjectionPercent: 10}", 5, 30 * time.Second, "are not used"},
@@ -195,5 +196,24 @@ func TestOutlierDetection(t *testing.T) {
 			}
 			require.Equal(t, locality.Rules{Outliers: &locality.Outliers{Failures: &tt.failures, Ejection: tt.ejection}}, got[0].Rules)
 		})
+	}
+}
+
+func TestUnusedFieldsOfDestinationRule(t *testing.T) {
+	for spec, want := range map[string]string{
+		"host: web.shop.global, subsets: [{name: v1}]":                                        "not used: subsets.",
+		"host: web.shop.global, trafficPolicy: {portLevelSettings: [{port: {number: 80}}]}":   "not used: portLevelSettings.",
+		"host: web.shop.global, trafficPolicy: {loadBalancer: {zoneAwareLbSetting: {}}}":      "not used: zoneAwareLbSetting.",
+		"host: web.shop.global, subsets: [{name: v1}], trafficPolicy: {outlierDetection: {}}": "not used: subsets.",
+		"host: web, subsets: [{name: v1}]":                                                    "",
+	} {
+		r := read[export.DestinationRule](t, "metadata: {namespace: shop, name: a}\nspec: {"+spec+"}")
+		r.Bound(&export.Options{})
+		got := export.RoutingRules([]*export.DestinationRule{r}, &export.Options{}, func(_ *export.DestinationRule, problems, notes []string) {
+			require.Empty(t, problems)
+			require.Equal(t, want == "", len(notes) == 0, spec)
+			require.Contains(t, strings.Join(notes, ""), want)
+		})
+		require.Equal(t, strings.Contains(spec, "outlierDetection"), len(got) == 1, spec)
 	}
 }
