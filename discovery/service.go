@@ -109,6 +109,7 @@ type Service struct {
 	Drained         bool      // as Cluster.Drained, for this service alone
 	Tunnel          bool      // other clusters reach it through the cluster's tunnel, and in no other way
 	ProxyProtocol   bool      // the tunnel tells its server the client's address by the PROXY protocol, version 2
+	ProxyNoTLVs     bool      // that header has only addresses
 	Switching       bool      // it is moving between a gateway and the tunnel, and both work
 	CheckLocal      bool      // Clients also applies to the local clients that come through the tunnel
 	Audit           bool      // clients that Clients does not match are logged, but not refused

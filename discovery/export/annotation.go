@@ -24,7 +24,8 @@ const (
 	// AnnotationClients: who may use the Service, as CLUSTER[/NAMESPACE[/SERVICEACCOUNT]], comma separated. Without it,
 	// Options.DefaultClients decides.
 	AnnotationClients = "isthmus.dev/clients"
-	// AnnotationProxyProtocol: "v2" makes the tunnel send the client's address to the server in a PROXY protocol v2 header.
+	// AnnotationProxyProtocol: "v2" makes the tunnel send the client's address to the server in a PROXY protocol v2 header. "v2-no-tlvs"
+	// omits the identity, for servers that read only short headers.
 	AnnotationProxyProtocol = "isthmus.dev/proxy-protocol"
 	// AnnotationWeight: up to discovery.MaxWeight, relative to the other clusters that export the Service. With 0, it gets traffic only if
 	// no other cluster can serve.
@@ -84,8 +85,9 @@ func readBalance(text string, out *discovery.Service, r *report) {
 }
 
 func readProxyProtocol(text string, out *discovery.Service, r *report) {
-	if out.ProxyProtocol = strings.TrimSpace(text) == "v2"; !out.ProxyProtocol {
-		r.problem("annotation %s: %.80q is not v2", word(AnnotationProxyProtocol), text)
+	out.ProxyNoTLVs = strings.TrimSpace(text) == "v2-no-tlvs"
+	if out.ProxyProtocol = out.ProxyNoTLVs || strings.TrimSpace(text) == "v2"; !out.ProxyProtocol {
+		r.problem("annotation %s: %.80q is not v2 or v2-no-tlvs", word(AnnotationProxyProtocol), text)
 	}
 }
 

@@ -105,7 +105,7 @@ func TestBadAnnotationsAreProblems(t *testing.T) {
 		{"weight of words", export.AnnotationWeight, "heavy", `annotation isthmus.dev/weight: "heavy" is not a number from 0 to 1048576`},
 		{"weight below 0", export.AnnotationWeight, "-1", `annotation isthmus.dev/weight: "-1" is not a number from 0 to 1048576`},
 		{"weight beyond bounds", export.AnnotationWeight, "1048577", `annotation isthmus.dev/weight: "1048577" is not a number from 0 to 1048576`},
-		{"PROXY protocol of another version", export.AnnotationProxyProtocol, "v1", `annotation isthmus.dev/proxy-protocol: "v1" is not v2`},
+		{"PROXY protocol of another version", export.AnnotationProxyProtocol, "v1", `annotation isthmus.dev/proxy-protocol: "v1" is not v2 or v2-no-tlvs`},
 		{"alias", export.AnnotationAliases, "a_b.example", `annotation isthmus.dev/aliases: host "a_b.example": label "a_b" is not a lower-case DNS label (a-z, 0-9 and inner '-')`},
 		{"set", export.AnnotationGateway, "set:No Such", `annotation isthmus.dev/gateway: set "No Such" is not a lower-case DNS label (a-z, 0-9 and inner '-')`},
 		{"gateway", export.AnnotationGateway, "192.0.2.999", `annotation isthmus.dev/gateway: host "192.0.2.999": ends in a number: neither a host name nor an IP address`},

@@ -72,6 +72,9 @@ func serviceBytes(s *discovery.Service) int {
 			}
 		}
 	}
+	if s.ProxyNoTLVs {
+		n += 3
+	}
 	if s.PerRequest {
 		n += 3
 	}

@@ -75,7 +75,7 @@ func EncodeService(s *discovery.Service) ([]byte, error) {
 		ClusterIps: convert(s.ClusterIPs, netip.Addr.AsSlice), GatewaySet: s.GatewaySet,
 		Gateways: convert(s.Gateways, encodeGateway), Weight: s.Weight, Aliases: s.Aliases,
 		ClientAffinity: s.ClientAffinity, ExportedAt: s.ExportedAt, Drained: s.Drained,
-		Tunnel: s.Tunnel, ProxyProtocol: s.ProxyProtocol, Switching: s.Switching, CheckLocal: s.CheckLocal, Audit: s.Audit, PerRequest: s.PerRequest,
+		Tunnel: s.Tunnel, ProxyProtocol: s.ProxyProtocol, ProxyNoTlvs: s.ProxyNoTLVs, Switching: s.Switching, CheckLocal: s.CheckLocal, Audit: s.Audit, PerRequest: s.PerRequest,
 	}
 	w.Clients, w.ClientRules = encodeClients(s)
 	if s.Tunnel {
@@ -181,7 +181,7 @@ func DecodeService(key discovery.Key, value []byte) (*discovery.Service, error) 
 		GatewaySet: intern(w.GatewaySet), Gateways: convert(w.Gateways, d.gateway),
 		Weight: w.Weight, Aliases: w.Aliases, ClientAffinity: w.ClientAffinity, ExportedAt: w.ExportedAt, Drained: w.Drained,
 		Tunnel: w.Tunnel, Clients: convert(w.Clients, intern),
-		ProxyProtocol: w.ProxyProtocol, Switching: w.Switching, CheckLocal: w.CheckLocal, Audit: w.Audit, PerRequest: w.PerRequest,
+		ProxyProtocol: w.ProxyProtocol, ProxyNoTLVs: w.ProxyNoTlvs, Switching: w.Switching, CheckLocal: w.CheckLocal, Audit: w.Audit, PerRequest: w.PerRequest,
 	}
 	if s.Tunnel {
 		s.GatewaySet, s.Gateways = "", nil

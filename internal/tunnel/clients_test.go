@@ -345,3 +345,17 @@ func TestAuditModeAndProxyHeader(t *testing.T) {
 	}
 	require.Equal(t, map[proxyproto.PP2Type]string{0x05: in.ID, 0xE1: "west", 0xE2: "ads", 0xE3: "api", 0xE4: "api-0"}, got)
 }
+
+func TestProxyHeaderWithoutTLVs(t *testing.T) {
+	t.Parallel()
+	p := newSites(t, "isthmus.dev/proxy-protocol: v2-no-tlvs", "defaultClients: all")
+	c, err := p.dial("tcp", adsPod, p.address("db.shop"))
+	require.NoError(t, err)
+	defer c.Close()
+	header, err := proxyproto.Read(bufio.NewReader(c))
+	require.NoError(t, err)
+	require.Equal(t, c.LocalAddr().String(), header.SourceAddr.String())
+	tlvs, err := header.TLVs()
+	require.NoError(t, err)
+	require.Empty(t, tlvs)
+}

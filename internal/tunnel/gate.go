@@ -103,7 +103,7 @@ func (g gate) Servers(cluster string, to proxy.Target) (all []proxy.Server, _ er
 	}
 	for _, a := range addrs {
 		if isConnectable(a.Addr()) {
-			all = append(all, proxy.Server{Addr: a, WantsClient: s.ProxyProtocol})
+			all = append(all, proxy.Server{Addr: a, WantsClient: s.ProxyProtocol, NoTLVs: s.ProxyNoTLVs})
 		}
 	}
 	if len(all) == 0 {

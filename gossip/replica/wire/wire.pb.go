@@ -523,10 +523,11 @@ type Service struct {
 	Switching bool `protobuf:"varint,20,opt,name=switching,proto3" json:"switching,omitempty"`
 	// All rules, CLUSTER[/NAMESPACE[/SERVICEACCOUNT]], if clients cannot express them.
 	ClientRules   []string     `protobuf:"bytes,21,rep,name=client_rules,json=clientRules,proto3" json:"client_rules,omitempty"`
-	CheckLocal    bool         `protobuf:"varint,22,opt,name=check_local,json=checkLocal,proto3" json:"check_local,omitempty"` // the rules also apply to local clients that come through the tunnel
-	Audit         bool         `protobuf:"varint,23,opt,name=audit,proto3" json:"audit,omitempty"`                             // clients that match no rule are not refused
-	Pods          *ServicePods `protobuf:"bytes,24,opt,name=pods,proto3" json:"pods,omitempty"`                                // present: its own tunnel dials these, and never the ClusterIP
-	PerRequest    bool         `protobuf:"varint,25,opt,name=per_request,json=perRequest,proto3" json:"per_request,omitempty"` // isthmus.dev/balance: request
+	CheckLocal    bool         `protobuf:"varint,22,opt,name=check_local,json=checkLocal,proto3" json:"check_local,omitempty"`      // the rules also apply to local clients that come through the tunnel
+	Audit         bool         `protobuf:"varint,23,opt,name=audit,proto3" json:"audit,omitempty"`                                  // clients that match no rule are not refused
+	Pods          *ServicePods `protobuf:"bytes,24,opt,name=pods,proto3" json:"pods,omitempty"`                                     // present: its own tunnel dials these, and never the ClusterIP
+	PerRequest    bool         `protobuf:"varint,25,opt,name=per_request,json=perRequest,proto3" json:"per_request,omitempty"`      // isthmus.dev/balance: request
+	ProxyNoTlvs   bool         `protobuf:"varint,26,opt,name=proxy_no_tlvs,json=proxyNoTlvs,proto3" json:"proxy_no_tlvs,omitempty"` // the header of proxy_protocol has only addresses
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -732,6 +733,13 @@ func (x *Service) GetPods() *ServicePods {
 func (x *Service) GetPerRequest() bool {
 	if x != nil {
 		return x.PerRequest
+	}
+	return false
+}
+
+func (x *Service) GetProxyNoTlvs() bool {
+	if x != nil {
+		return x.ProxyNoTlvs
 	}
 	return false
 }
@@ -4217,7 +4225,7 @@ const file_wire_proto_rawDesc = "" +
 	"\x04kind\x18\x04 \x01(\rR\x04kind\x12\x12\n" +
 	"\x04zone\x18\x05 \x01(\tR\x04zone\x12\x16\n" +
 	"\x06weight\x18\x06 \x01(\rR\x06weight\x12\x14\n" +
-	"\x05check\x18\a \x01(\rR\x05check\"\x95\a\n" +
+	"\x05check\x18\a \x01(\rR\x05check\"\xb9\a\n" +
 	"\aService\x12\x1c\n" +
 	"\tnamespace\x18\x01 \x01(\tR\tnamespace\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x12\n" +
@@ -4249,7 +4257,8 @@ const file_wire_proto_rawDesc = "" +
 	"\x05audit\x18\x17 \x01(\bR\x05audit\x120\n" +
 	"\x04pods\x18\x18 \x01(\v2\x1c.isthmus.wire.v1.ServicePodsR\x04pods\x12\x1f\n" +
 	"\vper_request\x18\x19 \x01(\bR\n" +
-	"perRequest\"@\n" +
+	"perRequest\x12\"\n" +
+	"\rproxy_no_tlvs\x18\x1a \x01(\bR\vproxyNoTlvs\"@\n" +
 	"\vServicePods\x121\n" +
 	"\x06groups\x18\x01 \x03(\v2\x19.isthmus.wire.v1.PodGroupR\x06groups\"6\n" +
 	"\bPodGroup\x12\x14\n" +

@@ -113,7 +113,7 @@ func (t *Tunnel) connectServer(ctx context.Context, cluster string, r link.Reque
 	s.release = release
 	socket.Prepare(s.Conn)
 	if all[0].WantsClient && !r.UDP {
-		if err := writeProxyHeader(s, r); err != nil {
+		if err := writeProxyHeader(s, r, all[0].NoTLVs); err != nil {
 			socket.Reset(s.Conn)
 			release()
 			return nil, dialError{err}
@@ -131,7 +131,7 @@ const (
 )
 
 // writeProxyHeader sends a server the address and the identity of its client.
-func writeProxyHeader(server net.Conn, to link.Request) error {
+func writeProxyHeader(server net.Conn, to link.Request, noTLVs bool) error {
 	header, c := proxyproto.HeaderProxyFromAddrs(2, net.TCPAddrFromAddrPort(to.Client), server.RemoteAddr()), to.Trace.Client
 	err := header.SetTLVs(slices.DeleteFunc([]proxyproto.TLV{
 		{Type: proxyproto.PP2_TYPE_UNIQUE_ID, Value: fmt.Appendf(nil, "%016x", to.Trace.ID)},
@@ -139,7 +139,7 @@ func writeProxyHeader(server net.Conn, to link.Request) error {
 		{Type: tlvNamespace, Value: []byte(c.Namespace)},
 		{Type: tlvServiceAccount, Value: []byte(c.ServiceAccount)},
 		{Type: tlvPod, Value: []byte(c.Pod)},
-	}, func(tlv proxyproto.TLV) bool { return len(tlv.Value) == 0 }))
+	}, func(tlv proxyproto.TLV) bool { return noTLVs || len(tlv.Value) == 0 }))
 	if err == nil {
 		_, err = header.WriteTo(server)
 	}

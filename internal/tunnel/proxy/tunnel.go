@@ -75,6 +75,8 @@ type Server struct {
 	Addr netip.AddrPort
 	// WantsClient says that a TCP server gets the client's address and identity first, in version 2 of the PROXY protocol.
 	WantsClient bool
+	// NoTLVs omits the identity. nginx before 1.23.3 refuses a header of more than 107 bytes.
+	NoTLVs bool
 }
 
 // Config is what a Tunnel needs. Identity, Router and Gate are required.
