@@ -1,7 +1,7 @@
 # docker build -t isthmus .                             compiles from source
 # docker build -t isthmus --build-arg BINARY=made .     uses ./isthmus, prebuilt with
 #                                                       CGO_ENABLED=0 go build -trimpath -ldflags="-s -w" ./cmd/isthmus
-# To use a Go module proxy, add --build-arg GOPROXY=URL.
+# To use a Go module proxy, add --build-arg GOPROXY=URL. For FIPS 140-3 mode, add --build-arg GOFIPS140=v1.0.0.
 ARG BINARY=build
 ARG GO=1.26
 
@@ -13,6 +13,7 @@ COPY . .
 ARG TARGETOS
 ARG TARGETARCH
 ARG GOPROXY
+ARG GOFIPS140=off
 # The cache mounts persist on the builder, so rebuilds are incremental.
 RUN --mount=type=cache,target=/go/pkg/mod --mount=type=cache,target=/root/.cache/go-build \
     CGO_ENABLED=0 GOOS=$TARGETOS GOARCH=$TARGETARCH go build -trimpath -ldflags="-s -w" -o /out/isthmus ./cmd/isthmus && \

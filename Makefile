@@ -29,6 +29,8 @@ DEMO_DIR ?= isthmus-demo
 # Binaries and tests use the same settings, so that each package is compiled once. -trimpath
 # lets clones in other directories share the build cache.
 export CGO_ENABLED := 0
+# make GOFIPS140=v1.0.0 links that version of Go's cryptographic module, and turns FIPS 140-3 mode on.
+export GOFIPS140 ?= off
 export GOFLAGS := $(shell $(GO) env GOFLAGS 2>/dev/null) -trimpath
 
 # The linker spends a third of its time collecting garbage. Tests that measure memory must not inherit the setting.
@@ -37,7 +39,7 @@ GOTEST := GOGC=400 $(GO) test -exec 'env -u GOGC' -vet=off
 .DEFAULT_GOAL := build
 .PHONY: build copy demo test race fuzz fuzz-server vet lint fmt generate baseline releases released e2e e2e-packages smoke clusters clusters-1 clusters-2 e2e-faults page screenshot rig coredns certmanager traefik mongodb postgresql recipes platforms bench bench-propagation bench-dns bench-tunnel bench-scale soak stress nightly release kube vuln clean help tools deploy-tools
 
-build: $(BIN) ## build bin/isthmus
+build: $(BIN) ## build bin/isthmus; GOFIPS140=v1.0.0 for FIPS 140-3 mode
 
 # Always run go build: its cache tracks changes better than make.
 .PHONY: $(BIN) $(DEMO)

@@ -2,6 +2,7 @@ package main
 
 import (
 	"cmp"
+	"crypto/fips140"
 	"fmt"
 	"io"
 	"runtime"
@@ -19,6 +20,8 @@ type version struct {
 	CoreDNS  string `json:"coredns"`
 	Go       string `json:"go"`
 	Platform string `json:"platform"` // GOOS/GOARCH
+	// FIPS140 is the version of Go's cryptographic module, if the process is in FIPS 140-3 mode.
+	FIPS140 string `json:"fips140,omitempty"`
 }
 
 func newVersion() *cobra.Command {
@@ -38,15 +41,23 @@ func newVersion() *cobra.Command {
 }
 
 func versions() version {
-	return version{
+	v := version{
 		Isthmus: moduleVersion(), CoreDNS: dependencyVersion("github.com/coredns/coredns"),
 		Go: runtime.Version(), Platform: runtime.GOOS + "/" + runtime.GOARCH,
 	}
+	if fips140.Enabled() {
+		v.FIPS140 = fips140.Version()
+	}
+	return v
 }
 
 // String returns the versions in one line.
 func (v version) String() string {
-	return fmt.Sprintf("isthmus %s, CoreDNS %s, %s %s", v.Isthmus, v.CoreDNS, v.Go, v.Platform)
+	text := fmt.Sprintf("isthmus %s, CoreDNS %s, %s %s", v.Isthmus, v.CoreDNS, v.Go, v.Platform)
+	if v.FIPS140 != "" {
+		text += ", FIPS 140-3 mode with module " + v.FIPS140
+	}
+	return text
 }
 
 // versionsDiffer reports whether clusters run different versions.

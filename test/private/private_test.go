@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"os"
+	"os/exec"
 	"strings"
 	"testing"
 	"time"
@@ -186,4 +187,21 @@ func TestPreviousRelease(t *testing.T) {
 			allReach(hub, edge, cloud)
 		})
 	}
+}
+
+// TestFIPSOnly runs gossip, the tunnel and a relay in the mode in which an algorithm that is not approved fails or panics.
+func TestFIPSOnly(t *testing.T) {
+	const only = "GODEBUG=fips140=only"
+	cs, binary := newClusterset(t), cluster.Binary(t)
+	hub, edge, plain := cs.add("hub"), cs.add("edge"), cs.add("plain")
+	hub.start(binary, hub.gossip()+"relay: true\n", only)
+	edge.start(binary, edge.gossip(hub)+"via: [hub]\n", only)
+	plain.start(binary, plain.gossip(hub))
+	allReach(hub, edge, plain)
+
+	version := exec.CommandContext(t.Context(), binary, "version")
+	version.Env = []string{only}
+	out, err := version.Output()
+	require.NoError(t, err)
+	require.Contains(t, string(out), "FIPS 140-3 mode")
 }
