@@ -45,6 +45,9 @@ cluster: its platform, DNS, admission rules, CRDs and node architectures.`,
 		if done, err := flags.parse(args); done {
 			return err
 		}
+		if values != "" && len(o.Contexts) == 0 && file+corefile+manifests == "" {
+			return usage(errors.New("check: -f takes chart values, and needs --context: for a watcher's configuration, use -c"))
+		}
 		if file == "" && corefile == "" && manifests == "" && len(o.Contexts) == 0 {
 			return usage(errors.New("check: nothing to check: give -c, --conf, --manifests or --context"))
 		}

@@ -43,3 +43,16 @@ func TestDefaultPKIWithoutHome(t *testing.T) {
 	require.NoError(t, os.Mkdir("isthmus-pki", 0o700))
 	require.Equal(t, "isthmus-pki", dir(), "an existing CA stays in use")
 }
+
+func TestMisplacedArguments(t *testing.T) {
+	for args, want := range map[string]string{
+		"connect west east":     "name each cluster with --context",
+		"disconnect west":       "name each cluster with --context",
+		"test west":             "name each cluster with --context",
+		"check -f watcher.yaml": "use -c",
+	} {
+		root := newRoot()
+		root.SetArgs(strings.Fields(args))
+		require.ErrorContains(t, root.Execute(), want, args)
+	}
+}

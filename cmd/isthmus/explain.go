@@ -26,8 +26,9 @@ func newExplain() *cobra.Command {
 or excludes each cluster. NAME is SERVICE.NAMESPACE, with or without the zone, or any other
 DNS name of the service.
 
---without simulates a drained cluster, and --from a client in another location. Round-trip
-times are measured from the watcher's cluster, so they are not shown for other locations.
+--without leaves out a cluster, as in an outage. Unlike a drain, it leaves out the last one
+too. --from simulates a client in another location. Round-trip times are measured from the
+watcher's cluster, so they are not shown for other locations.
 
 --as says whether a client is allowed, and by which rule. A cluster does not see the exports
 that exclude all of its clients, so run it in the exporting cluster.
@@ -69,7 +70,7 @@ that exclude all of its clients, so run it in the exporting cluster.
 	cmd.Flags().StringVar(&q.From, "from", "", "location of the client: a cluster, or REGION[/ZONE[/SUBZONE]]; default: the watcher's cluster")
 	cmd.Flags().StringVar(&client, "client", "", "IP address of the client, for routing with affinity: client")
 	cmd.Flags().StringVar(&q.As, "as", "", "check the access of this client: CLUSTER[/NAMESPACE[/SERVICEACCOUNT]]")
-	cmd.Flags().StringArrayVar(&q.Without, "without", nil, "simulate that this cluster is drained; may be repeated")
+	cmd.Flags().StringArrayVar(&q.Without, "without", nil, "leave out this cluster, as in an outage; may be repeated")
 	cmd.Flags().StringArrayVar(&q.Headers, "header", nil, "header of the request, as NAME=VALUE; may be repeated")
 	cmd.Flags().StringVar(&q.Path, "path", "", "path of the request; default: /")
 	cmd.Flags().StringVar(&q.Method, "method", "", "method of the request; default: GET")
