@@ -48,7 +48,7 @@ func (c *cluster) gateway() string { return fmt.Sprintf("127.%d.0.10", c.net) }
 func (c *cluster) refusedPod() string { return fmt.Sprintf("127.%d.2.61", c.net) }
 
 // addresses returns the addresses of its HTTP servers: the gateway, and the Services and Pods of
-// the manifests. 30880 is apollo's NodePort.
+// the manifests. 30880 is a node port in the directories of older releases.
 func (c *cluster) addresses() []string {
 	all := []string{c.gateway() + ":8080"}
 	for host := 1; host <= 4; host++ {

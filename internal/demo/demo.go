@@ -228,9 +228,9 @@ In west, a service that runs in west, in the other two, and in east only:
   dig @127.0.0.1 -p %[5]d +noall +answer _http._tcp.apollo-configservice.apollo.global SRV
 Why this answer:
   dig @127.0.0.1 -p %[5]d +short _why.payment-service.production.global TXT
-Connect to the resolved address (each server responds with its cluster's name):
+Connect to a plaintext gateway (each server responds with its cluster's name):
   curl http://$(dig @127.0.0.1 -p %[5]d +short payment-service.production.global):8080
-The same through one encrypted port of each cluster, for one service account in west:
+All other services use the encrypted tunnel. This one is for one service account in west:
   curl http://$(dig @127.0.0.1 -p %[5]d +short ledger.production.global):8080
 %[9]sChange something: set "ready: false" in %[2]s/east/payment-service.yaml, save, and query again.
 What a watcher knows:

@@ -78,7 +78,7 @@ func watcherYAML(c *cluster, clusters []*cluster) string {
 gossip: {listen: 127.0.0.1:%[2]d, advertise: 127.0.0.1:%[2]d, join: [%[3]s]}`, c.gateway(), c.gossip, strings.Join(join, ", "))
 	switch {
 	case c.private:
-		network = fmt.Sprintf("via: [%s]\nexpose: tunnel\ngossip: {listen: 127.0.0.1:%d}", strings.Join(via, ", "), c.gossip)
+		network = fmt.Sprintf("via: [%s]\ngossip: {listen: 127.0.0.1:%d}", strings.Join(via, ", "), c.gossip)
 	case c.relay:
 		network += "\nrelay: true"
 	}
@@ -88,6 +88,8 @@ source:
   manifests: {dir: %[2]s}
 %[3]s
 tunnel: {listen: 127.0.0.1:%[4]d}
+expose: tunnel
+security: {requireTunnel: true, isolateNamespaces: true, checkLocalClients: true, closeDenied: true}
 tls: {cert: pki/%[2]s-watcher.crt, key: pki/%[2]s-watcher.key, ca: pki/ca.crt}
 state: state/%[2]s
 health: {interval: 500ms, timeout: 500ms, unhealthy: 2}

@@ -2,7 +2,6 @@ package demo
 
 import (
 	"context"
-	"io"
 	"os"
 	"path/filepath"
 	"regexp"
@@ -33,7 +32,11 @@ func TestFilesAreSound(t *testing.T) {
 		conf, err := config.Load(configFile(".", c))
 		require.NoError(t, err)
 		require.Equal(t, c.name, conf.Cluster)
-		require.NoError(t, watcher.Check(conf, io.Discard))
+		var out strings.Builder
+		require.NoError(t, watcher.Check(conf, &out))
+		for _, plaintext := range regexp.MustCompile(`not encrypted: (.*)`).FindAllStringSubmatch(out.String(), -1) {
+			require.Equal(t, "production/payment-service", plaintext[1])
+		}
 	}
 	require.NoError(t, agent.Check("Corefile"))
 }
@@ -95,11 +98,7 @@ func TestEveryAnswerHasAServer(t *testing.T) {
 			for _, e := range s.Endpoints {
 				require.Contains(t, c.addresses(), e.Addr.String()+":8080")
 			}
-			for _, g := range s.Gateways {
-				require.Equal(t, discovery.GatewayNodePort, g.Kind)
-				require.Contains(t, c.addresses(), g.Addresses[0].String()+":30880")
-				require.Equal(t, uint16(30880), s.Ports[0].Gateway)
-			}
+			require.Empty(t, s.Gateways)
 		}
 		require.Contains(t, c.addresses(), c.gateway()+":8080")
 	}
@@ -140,7 +139,7 @@ func TestDirectoryWithoutTunnel(t *testing.T) {
 	for _, c := range shifted {
 		text, err := os.ReadFile(configFile("old", c))
 		require.NoError(t, err)
-		text = regexp.MustCompile(`(?m)^tunnel: .*\n`).ReplaceAll(text, nil)
+		text = regexp.MustCompile(`(?m)^(tunnel|expose|security): .*\n`).ReplaceAll(text, nil)
 		require.NoError(t, os.WriteFile(configFile("old", c), text, 0o600))
 		require.NoError(t, os.RemoveAll(filepath.Join("old", c.name, "ledger.yaml")))
 	}

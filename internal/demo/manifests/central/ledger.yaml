@@ -6,7 +6,6 @@ metadata:
   name: ledger
   annotations:
     isthmus.dev/export: "true"
-    isthmus.dev/gateway: tunnel
     isthmus.dev/balance: request
     isthmus.dev/clients: west/shop/api
 spec:

@@ -6,10 +6,9 @@ metadata:
   annotations:
     isthmus.dev/export: "true"
 spec:
-  type: NodePort # other clusters reach it at a node's address, on this port
   clusterIP: 127.3.1.3
   ports:
-    - {name: http, port: 8080, nodePort: 30880}
+    - {name: http, port: 8080}
 ---
 # Change "ready" of an endpoint, save, and ask again in another cluster.
 apiVersion: discovery.k8s.io/v1

@@ -5,6 +5,7 @@ metadata:
   name: payment-service
   annotations:
     isthmus.dev/export: "true"
+    isthmus.dev/gateway: set:default # the plaintext gateway of watcher.yaml, instead of the tunnel
 spec:
   clusterIP: 127.3.1.2
   ports:
