@@ -174,7 +174,7 @@ func guide(ctx context.Context, o Options, clusters []*cluster) error {
 	started := time.Now()
 	waiting, cancel := context.WithTimeout(ctx, readyTimeout)
 	defer cancel()
-	names := []string{"apollo-configservice.apollo.global.", "east.user-service.production.global.", "west.orders.production.global."}
+	names := []string{"apollo-configservice.apollo.global.", "payment-service.production.global.", "orders.production.global."}
 	if conf, err := config.Load(configFile(".", clusters[0])); err == nil && conf.Tunnel.Listen == "" {
 		fmt.Fprintf(o.Out, "%s was created by a release without the tunnel, so encrypted connections fail. Remove it to start over.\n", o.Dir)
 	} else {
@@ -225,7 +225,7 @@ In west, a service that runs in west, in the other two, and in east only:
   dig @127.0.0.1 -p %[5]d +noall +answer user-service.production.global
   dig @127.0.0.1 -p %[5]d +noall +answer payment-service.production.global
   dig @127.0.0.1 -p %[5]d +noall +answer apollo-configservice.apollo.global
-  dig @127.0.0.1 -p %[5]d +noall +answer _http._tcp.apollo-configservice.apollo.global SRV
+  dig @127.0.0.1 -p %[5]d +noall +answer _http._tcp.payment-service.production.global SRV
 Why this answer:
   dig @127.0.0.1 -p %[5]d +short _why.payment-service.production.global TXT
 Connect to a plaintext gateway (each server responds with its cluster's name):
