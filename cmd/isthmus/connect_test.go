@@ -47,6 +47,8 @@ func TestDefaultPKIWithoutHome(t *testing.T) {
 func TestMisplacedArguments(t *testing.T) {
 	for args, want := range map[string]string{
 		"connect west east":     "name each cluster with --context",
+		"connect --context a b": "name each cluster with --context",
+		"list payments":         "unknown command",
 		"disconnect west":       "name each cluster with --context",
 		"test west":             "name each cluster with --context",
 		"check -f watcher.yaml": "use -c",

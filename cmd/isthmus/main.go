@@ -73,7 +73,7 @@ func noArgs(cmd *cobra.Command, args []string) error {
 	if len(args) > 0 && strings.Contains(args[0], "@") { // cobra would repeat it
 		return usage(fmt.Errorf("%s: unexpected argument, not shown because it may contain a password: check for spaces in a flag's value", cmd.CommandPath()))
 	}
-	if len(args) > 0 && cmd.Flags().Lookup("context") != nil && !cmd.Flags().Changed("context") {
+	if contexts := cmd.Flags().Lookup("context"); len(args) > 0 && contexts != nil && contexts.Value.Type() == "stringArray" {
 		return usage(fmt.Errorf("%s: unexpected argument %.80q: name each cluster with --context NAME", cmd.CommandPath(), args[0]))
 	}
 	err := cobra.NoArgs(cmd, args)

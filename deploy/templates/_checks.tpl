@@ -1,6 +1,6 @@
 {{- /*
 isthmus.checkWatcher fails for a watcher.yaml that the watcher would refuse, so that users of GitOps learn it before a rollout. The
-schema has the names, types and ranges. Only the watcher checks the rules of `routing` and `import` against each other.
+schema has the names, types and ranges. Only the watcher checks the rules of `routing` and `import`, and IPv6 addresses in full.
 TestChartAgreesWithWatcher keeps both in step.
 */ -}}
 {{- define "isthmus.checkWatcher" -}}
@@ -9,7 +9,7 @@ TestChartAgreesWithWatcher keeps both in step.
 {{- $name := printf "(%s\\.)*%[1]s" $label }}{{ $host := printf "(%s\\.)*([-a-z0-9]*[a-z]|[a-z0-9][-a-z0-9]*[-a-z][0-9]+|[a-z][0-9]+)\\.?" $label }}
 {{- $port := "0*([1-9]\\d{0,3}|[1-5]\\d{4}|6[0-4]\\d{3}|65[0-4]\\d\\d|655[0-2]\\d|6553[0-5])" }}
 {{- $address := dict "form" (printf "(%s|%s)(:%s)?|\\[[^]]+\\]:%[3]s" $ipv4 $host $port) "want" "HOST:PORT, such as east.example.net:7946 or [2001:db8::7]:7946" }}
-{{- $cidr := dict "form" (printf "%s/(3[0-2]|[12]?\\d)|%s/\\d{1,3}" $ipv4 $ipv6) "want" "a CIDR, such as 198.51.100.0/24" }}
+{{- $cidr := dict "form" (printf "%s/(3[0-2]|[12]?\\d)|%s/(12[0-8]|1[01]\\d|[1-9]?\\d)" $ipv4 $ipv6) "want" "a CIDR, such as 198.51.100.0/24" }}
 {{- $cluster := dict "form" $label "want" "a lower-case DNS label" }}
 {{- $word := dict "form" $value "want" "letters, digits and inner '-', '_' or '.'" }}
 {{- $object := dict "form" (printf "%s/%s\\.?" $label $name) "want" "NAMESPACE/NAME" }}
@@ -31,6 +31,8 @@ TestChartAgreesWithWatcher keeps both in step.
   "gateways.gateway" $object
   "expose.gateway" $object
   "expose.loadBalancer.sourceRanges" $cidr
+  "expose.loadBalancer.class" (dict "form" (printf "(?i)(%s/)?%s" $name $value) "want" "a name such as example.com/internal")
+  "source.kubernetes.zones" (dict "form" (printf "(?i)%s\\.?" $name) "want" "DNS names in agent.zones")
   "revoked.cluster" $cluster
   "revoked.issuedBefore" (dict "form" "\\d{4}-\\d\\d-\\d\\dT\\d\\d?:\\d\\d:\\d\\d([.,]\\d+)?(Z|[-+]\\d\\d:\\d\\d)" "want" "a time such as 2026-01-31T12:00:00Z")
   "revoked.serial" (dict "form" "(?i)\\s*(serial=)?[ :-]*(0x)?[[:xdigit:] :-]+\\s*" "want" "a hexadecimal serial number")
@@ -46,14 +48,15 @@ TestChartAgreesWithWatcher keeps both in step.
 {{- include "isthmus.checkDuration" (list "security.keepIdentities" (dig "security" "keepIdentities" "" $c) "10s" "24h") }}
 {{- include "isthmus.checkDuration" (list "health.interval" (dig "health" "interval" "" $c) "100ms" "1h") }}
 {{- include "isthmus.checkDuration" (list "health.timeout" (dig "health" "timeout" "2s" $c) "1ns" (dig "health" "interval" "5s" $c)) }}
-{{- range compact (concat (list $c.gossip.advertise (dig "tunnel" "advertise" "" $c)) ($c.gossip.join | default list)) }}
-  {{- if regexMatch `^(0\.0\.0\.0|\[::\])(:|$)` . }}{{ fail (printf "%q is not an address that others can connect to: correct it in gossip or tunnel" .) }}{{ end }}
-{{- end }}
-{{- if and (kindIs "map" $c.expose) (eq (toJson (dig "loadBalancer" "sourceRanges" "" $c.expose)) "[]") }}
-  {{- fail "expose.loadBalancer.sourceRanges: is empty, which would allow all sources: give CIDRs, or remove the field to allow all" }}
-{{- end }}
+{{- with $c.health }}{{ include "isthmus.checkHealth" . }}{{ end }}
+{{- if kindIs "map" $c.expose }}{{ with $c.expose.loadBalancer }}{{ include "isthmus.checkSourceRanges" . }}{{ end }}{{ end }}
+{{- $published := concat (list $c.gossip.advertise (dig "tunnel" "advertise" "" $c)) ($c.gossip.join | default list) }}
 {{- range $c.gateways }}
+  {{- $published = concat $published (.addresses | default list) }}
   {{- if ne 1 (len (compact (list .addresses .hostname .service .ingress .gateway))) }}{{ fail "gateways: give each exactly one of addresses, hostname, service, ingress and gateway" }}{{ end }}
+{{- end }}
+{{- range compact $published }}
+  {{- if regexMatch `^(0\.0\.0\.0|\[::\])(:|$)|^::$` . }}{{ fail (printf "%q is not an address that others can connect to: correct it in gossip, tunnel or gateways" .) }}{{ end }}
 {{- end }}
 {{- range $c.revoked }}
   {{- if or (not .cluster) (eq (empty .issuedBefore) (empty .serial)) }}{{ fail "revoked: give each a cluster, and either issuedBefore or serial" }}{{ end }}
@@ -81,6 +84,28 @@ TestChartAgreesWithWatcher keeps both in step.
     {{- fail (printf "%s: want a duration from %s to %s, got %s" (first $) $least $most .) }}
   {{- end }}
 {{- end }}
+{{- end }}
+
+{{- /* As probe.Health: the checks that mark a target down must end within interval × unhealthy + 0.7 s. */ -}}
+{{- define "isthmus.checkHealth" -}}
+{{- $now := now }}{{ $count := int (.unhealthy | default 3) }}
+{{- $interval := ((dateModify (.interval | default "5s") $now).Sub $now).Nanoseconds }}
+{{- $timeout := ((dateModify (.timeout | default "2s") $now).Sub $now).Nanoseconds }}
+{{- if gt (add (div $interval 2) $timeout (mul (max (div $interval 2) $timeout) (sub $count 1))) (add (mul $interval $count) 700000000) }}
+  {{- fail (printf "health.timeout: is too long for %d checks to fail in time: lower it, or raise the interval" $count) }}
+{{- end }}
+{{- end }}
+
+{{- define "isthmus.checkSourceRanges" -}}
+{{- if eq (toJson .sourceRanges) "[]" }}
+  {{- fail "expose.loadBalancer.sourceRanges: is empty, which would allow all sources: give CIDRs, or remove the field to allow all" }}
+{{- end }}
+{{- range .sourceRanges }}{{ if not (contains ":" .) }}
+  {{- $parts := regexSplit "[./]" . -1 }}{{ $address := 0 }}{{ $size := 1 }}
+  {{- range initial $parts }}{{ $address = add (mul $address 256) (atoi .) }}{{ end }}
+  {{- range until (int (sub 32 (atoi (last $parts)))) }}{{ $size = mul $size 2 }}{{ end }}
+  {{- if mod $address $size }}{{ fail (printf "expose.loadBalancer.sourceRanges: %q has an address within the range: write the range's first address, or /32" .) }}{{ end }}
+{{- end }}{{ end }}
 {{- end }}
 
 {{- define "isthmus.checkRelays" -}}

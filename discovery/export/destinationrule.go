@@ -79,7 +79,7 @@ func unusedFields(text []byte) string {
 	for name, value := range map[string]json.RawMessage{
 		"subsets": r.Spec.Subsets, "portLevelSettings": r.Spec.TrafficPolicy.PortLevelSettings, "zoneAwareLbSetting": r.Spec.TrafficPolicy.LoadBalancer.ZoneAwareLbSetting,
 	} {
-		if value != nil {
+		if text := string(value); text != "" && text != "null" && text != "[]" {
 			names = append(names, name)
 		}
 	}

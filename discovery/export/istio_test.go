@@ -205,6 +205,7 @@ func TestUnusedFieldsOfDestinationRule(t *testing.T) {
 		"host: web.shop.global, trafficPolicy: {portLevelSettings: [{port: {number: 80}}]}":   "not used: portLevelSettings.",
 		"host: web.shop.global, trafficPolicy: {loadBalancer: {zoneAwareLbSetting: {}}}":      "not used: zoneAwareLbSetting.",
 		"host: web.shop.global, subsets: [{name: v1}], trafficPolicy: {outlierDetection: {}}": "not used: subsets.",
+		"host: web.shop.global, subsets: []":                                                  "",
 		"host: web, subsets: [{name: v1}]":                                                    "",
 	} {
 		r := read[export.DestinationRule](t, "metadata: {namespace: shop, name: a}\nspec: {"+spec+"}")

@@ -79,7 +79,7 @@ func (f *directory) findIneffective() (problems, notes []Problem) {
 			} else if pod, ok := o.value.(*corev1.Pod); ok {
 				if err := checkPod(pod); err != nil {
 					p := Problem{o.file, o.line, fmt.Sprintf("%.200s identifies no client: %v", o.declaredAs, err)}
-					if errors.Is(err, errNoAddress) { // as in any manifest for kubectl apply
+					if errors.Is(err, errNoAddress) || errors.Is(err, errFinished) {
 						notes = append(notes, p)
 					} else {
 						problems = append(problems, p)
@@ -141,7 +141,7 @@ type Report struct {
 	Notes    []Problem // what is ignored and harmless
 	Services int       // and ServiceEntries
 	Exported int
-	Pods     int // that identify clients
+	Pods     int                  // that identify clients
 	Records  []*discovery.Service // of those that are exported
 	Others   []string             // files and directories that are not read; directories end with a slash
 }

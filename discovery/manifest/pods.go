@@ -11,10 +11,17 @@ import (
 	"k8s.io/apimachinery/pkg/util/validation"
 )
 
-var errNoAddress = errors.New("it has no address: add status.podIP")
+// These are usual in a manifest for kubectl apply, and in a dump of a cluster.
+var (
+	errNoAddress = errors.New("it has no address: add status.podIP")
+	errFinished  = errors.New("it has finished")
+)
 
 // checkPod returns why the tunnel cannot identify a client by a Pod. An API server would refuse the same values.
 func checkPod(pod *corev1.Pod) error {
+	if pod.Status.Phase == corev1.PodSucceeded || pod.Status.Phase == corev1.PodFailed {
+		return errFinished
+	}
 	addresses := slices.DeleteFunc(append([]corev1.PodIP{{IP: pod.Status.PodIP}}, pod.Status.PodIPs...), func(ip corev1.PodIP) bool { return ip.IP == "" })
 	if len(addresses) == 0 {
 		return errNoAddress

@@ -16,6 +16,7 @@ func TestCheckPods(t *testing.T) {
 		{meta + ", " + status, "", ""},
 		{meta + `, status: {podIPs: [{ip: "2001:db8::1"}]}`, "", ""},
 		{meta, "", "Pod shop/a identifies no client: it has no address: add status.podIP"},
+		{meta + ", status: {podIP: 192.0.2.1, phase: Succeeded}", "", "it has finished"},
 		{meta + ", status: {podIP: 192.0.2.1/32}", `"192.0.2.1/32" is not an IP address`, ""},
 		{meta + `, status: {podIP: "192.0.2.1 "}`, `"192.0.2.1 " is not an IP address`, ""},
 		{meta + ", status: {podIP: vm1.example.net}", "is not an IP address", ""},

@@ -66,6 +66,10 @@ func (f *fleet) checkAdmission(ctx context.Context, c *cluster) error {
 	if err != nil {
 		return err
 	}
+	if len(test.rejected) > 0 && c.installed && test.triedIn != test.namespace { // the test has passed before, and deleted its namespace
+		f.report(c, "Warning: unless %s is exempt, the connectivity test will fail: %v", test.namespace, test.rejected[0].err)
+		test.rejected = nil
+	}
 	return c.describeRejections(own, test)
 }
 
@@ -99,7 +103,7 @@ func (f *fleet) try(ctx context.Context, c *cluster, name string, objects []*uns
 	if err := c.Apply(ctx, slices.DeleteFunc(slices.Clone(objects), isOther)...); err != nil {
 		return t, err
 	}
-	t.triedIn = name
+	t.triedIn, c.madeTestNamespace = name, name == kubeclient.TestNamespace
 	t.rejected, err = c.dryRun(ctx, t, objects)
 	return t, err
 }

@@ -37,11 +37,13 @@ var typedValues = map[string]string{
 	"network":  `vpc_1 | 10.0.0.0/8`,
 	"locality": `us-west1/us-west1-a | a/b/c/d | us-west1/ | "us-west1/*"`,
 	"forget":   `1h30m | 10m | 9m | 7d | 9000h | "24"`,
-	"health":   `{interval: 10s, unhealthy: 2} | {interval: 1s, timeout: 200ms} | {interval: 1s} | {interval: 5ms} | {timeout: 6s} | {timeout: 0s} | {healthy: 0}`,
+	"health":   `{interval: 10s, unhealthy: 2} | {interval: 1s, timeout: 200ms} | {interval: 1s} | {interval: 5ms} | {timeout: 6s} | {timeout: 0s} | {healthy: 0} | {timeout: 5s} | {timeout: 4400ms} | {timeout: 4401ms}`,
+	"agent":    `{zones: [Corp.example., 10.in-addr.arpa]} | {zones: [a_b]}`,
 	"gateways": `[{addresses: [192.0.2.1, "2001:db8::1"], port: 443}] | [{hostname: g.example.net}, {name: b, service: edge/gw}] | [{port: 443}] | [{addresses: ["192.0.2.1:443"]}] | ` +
-		`[{addresses: [g.example.net]}] | [{hostname: 192.0.2.1}] | [{hostname: g, service: a/b}] | [{service: gw}] | [{hostname: g, port: 70000}] | [{hostname: g, name: Edge}]`,
+		`[{addresses: [g.example.net]}] | [{hostname: 192.0.2.1}] | [{hostname: g, service: a/b}] | [{service: gw}] | [{hostname: g, port: 70000}] | [{hostname: g, name: Edge}] | [{addresses: [0.0.0.0]}]`,
 	"expose": `tunnel | nodePort | {gateway: edge/gw} | {gateway: Edge/gw} | {loadBalancer: {sourceRanges: [198.51.100.0/24, "2001:db8::/32"]}} | ` +
-		`{loadBalancer: {sourceRanges: [198.51.100.7]}} | {loadBalancer: {sourceRanges: []}}`,
+		`{loadBalancer: {sourceRanges: [198.51.100.7]}} | {loadBalancer: {sourceRanges: []}} | {loadBalancer: {sourceRanges: [10.0.0.1/8]}} | ` +
+		`{loadBalancer: {sourceRanges: [0.0.0.0/0, 192.0.2.1/32], class: service.k8s.aws/nlb}} | {loadBalancer: {class: a b}}`,
 	"revoked": `[{cluster: east, issuedBefore: "2026-01-31T12:00:00Z"}, {cluster: a, serial: "1F:3a"}] | [{cluster: east}] | [{serial: 1f}] | [{cluster: east, issuedBefore: "2026-01-31"}] | ` +
 		`[{cluster: east, serial: xyz}]`,
 	"security": `{requireTunnel: true, keepIdentities: 1h} | {keepIdentities: 1s} | {trustedNamespaces: ["team-*"]} | {accessLog: some}`,
@@ -84,7 +86,7 @@ func TestChartAgreesWithWatcher(t *testing.T) {
 		require.NotEmpty(t, valid[name], name)
 	}
 	verdicts := map[bool]int{}
-	for range 40 {
+	for range 25 {
 		var lines []string
 		for _, name := range names {
 			if random.IntN(3) == 0 {

@@ -42,6 +42,8 @@ type cluster struct {
 	proxy       map[string]any // from --proxy; it becomes a value together with `via`
 	appointed   bool           // this command has chosen it as a relay
 	relayEntry  string         // how private clusters name it in `via`, if it is a relay
+
+	madeTestNamespace bool // preflight has created it
 }
 
 // openFleet reads the kubeconfig and inspects each cluster.

@@ -85,6 +85,9 @@ func Connect(ctx context.Context, o Options) error {
 		f.inParallel(f.describePodDNS),
 	)
 	if err != nil {
+		if slices.ContainsFunc(f.clusters, func(c *cluster) bool { return c.madeTestNamespace }) {
+			f.deleteTestServers(ctx)
+		}
 		return err
 	}
 	_, err = fmt.Fprintf(o.Out, `

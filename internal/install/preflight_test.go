@@ -18,6 +18,7 @@ import (
 
 	"github.com/isthmus-dns/isthmus/internal/install/kubeclient"
 	"github.com/isthmus-dns/isthmus/internal/install/values"
+	"github.com/isthmus-dns/isthmus/internal/pki"
 	"github.com/isthmus-dns/isthmus/test/kubetest"
 )
 
@@ -138,10 +139,28 @@ func TestPreflightCoversTestServer(t *testing.T) {
 
 	p.deny(t, "all-but-ours", "deployments", "request.namespace.startsWith('isthmus')", check)
 	require.ErrorContains(t, check(), "if isthmus-test is exempt, create it and check again")
+	installed, west := p.open(t, Options{}, "")
+	installed.readOnly, west.installed = true, true
+	require.NoError(t, installed.preflight(t.Context()))
+	require.Contains(t, p.out.String(), "Warning: unless isthmus-test is exempt")
 	require.NoError(t, f.preflight(t.Context()), "connect tries the test's namespace")
 
 	p.deny(t, "all-but-isthmus", "services", "request.namespace == 'isthmus'", check)
 	require.ErrorContains(t, f.preflight(t.Context()), "rejects Service addr-west in isthmus-test")
+	failing := o
+	failing.Image, failing.PKI = "example.com/isthmus:v1", pki.Dir(t.TempDir())
+	namespaces := p.Client().CoreV1().Namespaces()
+	require.NoError(t, namespaces.Delete(t.Context(), kubeclient.TestNamespace, metav1.DeleteOptions{}))
+	ended, err := namespaces.Get(t.Context(), kubeclient.TestNamespace, metav1.GetOptions{})
+	require.NoError(t, err)
+	ended.Spec.Finalizers = nil // no controller runs here
+	_, err = namespaces.Finalize(t.Context(), ended, metav1.UpdateOptions{})
+	require.NoError(t, err)
+	require.ErrorContains(t, Connect(t.Context(), failing), "all-but-isthmus")
+	left, err := namespaces.Get(t.Context(), kubeclient.TestNamespace, metav1.GetOptions{})
+	require.NoError(t, err)
+	require.NotNil(t, left.DeletionTimestamp, "a failed connect deletes it")
+
 	p.deny(t, "no-secrets", "secrets", "false", check)
 	p.deny(t, "no-state", "configmaps", "object.metadata.name.contains('-config-')", check)
 }

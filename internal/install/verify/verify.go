@@ -116,7 +116,10 @@ func (s *Site) PlannedObjects(image string, clients []string, podFields string) 
 	if err != nil {
 		return nil, err
 	}
-	return slices.Replace(objects, 1, 2, s.testServices(objects[1], clients)...), nil
+	if pulls, found := values.ImagePullSecrets.Lookup(s.Values); found {
+		err = unstructured.SetNestedSlice(objects[len(objects)-1].Object, pulls, "spec", "template", "spec", "imagePullSecrets")
+	}
+	return slices.Replace(objects, 1, 2, s.testServices(objects[1], clients)...), err
 }
 
 // ServerObjects returns the test server's objects, with copies of the image pull Secrets.
@@ -131,11 +134,7 @@ func (s *Site) ServerObjects(ctx context.Context, image string, clients []string
 	if err != nil {
 		return nil, err
 	}
-	pulls, found := values.ImagePullSecrets.Lookup(s.Values)
-	if !found {
-		return objects, nil
-	}
-	for _, pull := range pulls {
+	for _, pull := range values.ImagePullSecrets.Get(s.Values) {
 		name, _, _ := unstructured.NestedString(pull.(map[string]any), "name") // the chart's schema refuses others
 		secret, err := s.Client.CoreV1().Secrets(kubeclient.Namespace).Get(ctx, name, metav1.GetOptions{})
 		if err != nil {
@@ -149,7 +148,7 @@ func (s *Site) ServerObjects(ctx context.Context, image string, clients []string
 			"apiVersion": "v1", "kind": "Secret", "type": string(secret.Type), "data": data, "metadata": map[string]any{"name": name, "namespace": kubeclient.TestNamespace},
 		}})
 	}
-	return objects, unstructured.SetNestedSlice(objects[len(objects)-1].Object, pulls, "spec", "template", "spec", "imagePullSecrets")
+	return objects, nil
 }
 
 // testServices adapts the test Service to the cluster, and adds the one that ReportMasquerading needs.

@@ -197,13 +197,13 @@ func TestUnreachableRelayDoesNotBlockProxy(t *testing.T) {
 func TestPasswordFileEncodings(t *testing.T) {
 	p := Proxy{PasswordFile: filepath.Join(t.TempDir(), "password")}
 	for text, want := range map[string]string{
-		"pä\r\n":                          "pä",
-		"p\xe4":                           "p\xe4", // some proxies want Latin-1
-		"\xef\xbb\xbfpä\r\n":              "pä",
+		"pä\r\n":                            "pä",
+		"p\xe4":                             "p\xe4", // some proxies want Latin-1
+		"\xef\xbb\xbfpä\r\n":                "pä",
 		"\xff\xfep\x00\xe4\x00\r\x00\n\x00": "pä",
-		"\xfe\xff\x00p\x00\xe4":           "pä",
-		"p\x00a\x00":                      "",
-		"user\npassword\n":                "",
+		"\xfe\xff\x00p\x00\xe4":             "pä",
+		"p\x00a\x00":                        "",
+		"user\npassword\n":                  "",
 	} {
 		require.NoError(t, os.WriteFile(p.PasswordFile, []byte(text), 0o600))
 		got, err := p.Password()
