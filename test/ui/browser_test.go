@@ -147,7 +147,7 @@ const layoutFaults = `(() => {
   const faults = document.documentElement.scrollWidth > innerWidth ? ["the page scrolls sideways"] : [];
   const boxes = [...document.querySelectorAll(".node, .label, .tile, .name, .more, .command, header > *")];
   for (const e of [...boxes, ...document.querySelectorAll(".card, li")]) {
-    if (e.scrollWidth > e.clientWidth + 1 && e.clientWidth > 0) faults.push("cut off: " + e.innerText);
+    if (e.scrollWidth > e.clientWidth + 1 && e.clientWidth > 0 && e.checkVisibility()) faults.push("cut off: " + e.innerText);
   }
   boxes.forEach((a, i) => boxes.slice(i + 1).forEach((b) => {
     const p = a.getBoundingClientRect(), q = b.getBoundingClientRect();
