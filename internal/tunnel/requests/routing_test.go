@@ -40,12 +40,18 @@ func TestOneConnectionFollowsRouting(t *testing.T) {
 			require.Eventually(t, func() bool { return c.post("/", "") == cluster }, time.Minute, 20*time.Millisecond)
 		}
 		broken.Store("east", true)
-		require.Equal(t, map[string]int{"503": 5, "north": 3}, c.count(8, "/"))
+		require.Equal(t, map[string]int{"503": 4}, c.count(4, "/"))
+		began := time.Now()
+		require.Equal(t, "503", c.post("/", ""))
+		later := c.count(3, "/")
+		trials := later["503"] // a busy machine may outlast the ejection
+		require.LessOrEqual(t, trials, int(time.Since(began)/ejection))
+		require.Equal(t, 3-trials, later["north"])
 		calls, err := s.api.Calls(t.Context())
 		require.NoError(t, err)
 		east := calls.Calls[slices.IndexFunc(calls.Calls, func(c tunnel.Traffic) bool { return c.To == "east" })]
 		require.True(t, east.Ejected)
-		require.EqualValues(t, 5, east.Requests.ServerErrors)
+		require.EqualValues(t, 5+trials, east.Requests.ServerErrors)
 		broken.Clear()
 		reaches("east")
 

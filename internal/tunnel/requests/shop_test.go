@@ -44,12 +44,14 @@ type shop struct {
 
 var serverIPs = map[string]string{"west": "127.45.1.1", "east": "127.45.1.2", "north": "127.45.1.3"}
 
+const ejection = 2 * time.Second
+
 const watcherYAML = `clusterset: prod
 cluster: %[1]s
 locality: %[1]s
 source: {manifests: {dir: %[1]s}}
 expose: tunnel
-routing: {failover: [{from: west, to: [east, north]}], outliers: {ejection: 2s}}
+routing: {failover: [{from: west, to: [east, north]}], outliers: {ejection: %[6]s}}
 health: {interval: 200ms, timeout: 200ms, unhealthy: 50}
 tunnel: {listen: %[2]s}
 gossip: {listen: %[3]s, advertise: %[3]s, join: [%[4]s]}
@@ -78,7 +80,7 @@ func newShop(t *testing.T, serve func(cluster string, l net.Listener)) *shop {
 			s.export(name, "")
 		}
 		gossip, status := freeport.Addr(t), freeport.Addr(t)
-		s.write(name+".yaml", watcherYAML, name, freeport.Addr(t), gossip, seed, status)
+		s.write(name+".yaml", watcherYAML, name, freeport.Addr(t), gossip, seed, status, ejection)
 		seed = cmp.Or(seed, gossip)
 		s.start(name)
 		s.api, err = api.NewClient(status)
