@@ -20,6 +20,7 @@ import (
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 
 	"github.com/isthmus-dns/isthmus/discovery"
+	"github.com/isthmus-dns/isthmus/discovery/export/internal/size"
 )
 
 // Options are the cluster's export settings.
@@ -252,7 +253,7 @@ func (in *serviceState) readService(r *report) *discovery.Service {
 	in.applyHealthChecks(endpoints, r)
 	in.endpoints, out.Counts = endpoints, countZones(endpoints, terminating)
 	if in.kind != discovery.KindClusterIP || in.Opts.SharesNetwork && in.portsMatchTargets() {
-		out.Endpoints = selectEndpoints(endpointsWithIP(endpoints, in.kind), maxEndpointBytes)
+		out.Endpoints = size.EndpointsWithin(endpointsWithIP(endpoints, in.kind), size.MaxEndpoints)
 	}
 	in.ports = in.readPorts(in.kind, r)
 	out.Pods = in.readPods()

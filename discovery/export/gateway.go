@@ -9,6 +9,7 @@ import (
 	corev1 "k8s.io/api/core/v1"
 
 	"github.com/isthmus-dns/isthmus/discovery"
+	"github.com/isthmus-dns/isthmus/discovery/export/internal/size"
 	"github.com/isthmus-dns/isthmus/internal/finding"
 )
 
@@ -159,7 +160,7 @@ func (f *gatewayResult) writeRecord(out *discovery.Service, ports []port) {
 	}
 	slices.SortFunc(f.gateways, compareGateways)
 	all := slices.CompactFunc(f.gateways, func(x, y discovery.Gateway) bool { return compareGateways(x, y) == 0 })
-	out.Gateways = gatewaysWithin(maxGatewayBytes, truncate(all, discovery.MaxGateways))
+	out.Gateways = size.GatewaysWithin(size.MaxGateways, truncate(all, discovery.MaxGateways))
 	if len(out.Gateways) < len(all) {
 		f.note("only %d of %d gateways are used", len(out.Gateways), len(all))
 	}

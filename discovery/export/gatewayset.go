@@ -12,6 +12,7 @@ import (
 	networkingv1 "k8s.io/api/networking/v1"
 
 	"github.com/isthmus-dns/isthmus/discovery"
+	"github.com/isthmus-dns/isthmus/discovery/export/internal/size"
 )
 
 // From is the kind of the object whose addresses an entry of a gateway set uses.
@@ -51,16 +52,16 @@ type SetInput struct {
 // GatewaySets returns the cluster's sets, in the order of their first entries, and problems for the operator. An object without an address
 // adds no gateway, so a set may be empty. Gateways that don't fit into the cluster's record are omitted.
 func GatewaySets(entries []SetEntry, in SetInput) (sets []discovery.GatewaySet, problems []string) {
-	remaining := maxSetBytes
+	remaining := size.MaxSets
 	setIndex := map[string]int{} // of each set
 	for _, e := range entries {
 		if _, known := setIndex[e.Set]; !known {
 			setIndex[e.Set] = len(sets)
 			sets = append(sets, discovery.GatewaySet{Name: e.Set})
-			remaining -= 3 + stringBytes(e.Set)
+			remaining -= 3 + size.OfStrings(e.Set)
 		}
 		if e.From == FromNothing { // static gateways fit, or watcher.yaml would have been rejected
-			remaining -= gatewayBytes(e.Gateway)
+			remaining -= size.OfGateways(e.Gateway)
 		}
 	}
 	for _, e := range entries {
@@ -78,12 +79,12 @@ func GatewaySets(entries []SetEntry, in SetInput) (sets []discovery.GatewaySet, 
 		}
 		fits := found[:min(len(found), discovery.MaxGateways-len(sets[i].Gateways))]
 		if e.From != FromNothing {
-			fits = gatewaysWithin(remaining, fits)
-			remaining -= gatewayBytes(fits...)
+			fits = size.GatewaysWithin(remaining, fits)
+			remaining -= size.OfGateways(fits...)
 		}
 		if len(fits) < len(found) {
 			problems = append(problems, fmt.Sprintf("gateway set %s: %d gateways are omitted: the limits are %d per set and %d KiB for all sets",
-				e.Set, len(found)-len(fits), discovery.MaxGateways, maxSetBytes>>10))
+				e.Set, len(found)-len(fits), discovery.MaxGateways, size.MaxSets>>10))
 		}
 		sets[i].Gateways = append(sets[i].Gateways, fits...)
 	}

@@ -10,6 +10,7 @@ import (
 	discoveryv1 "k8s.io/api/discovery/v1"
 
 	"github.com/isthmus-dns/isthmus/discovery"
+	"github.com/isthmus-dns/isthmus/discovery/export/internal/size"
 )
 
 // A Service that imports has EndpointSlices that may point to the local tunnel: see internal/failover. They are no local endpoints,
@@ -73,11 +74,11 @@ func (in *serviceState) podGroups(usable func(discoveryv1.EndpointConditions, ne
 			}
 		}
 		slices.SortFunc(g.Addrs, netip.Addr.Compare)
-		for len(g.Addrs) > 0 && podGroupBytes(g) > free {
+		for len(g.Addrs) > 0 && size.OfPodGroup(g) > free {
 			g.Addrs = g.Addrs[:len(g.Addrs)/2]
 		}
 		if len(g.Addrs) > 0 {
-			groups, free = append(groups, g), free-podGroupBytes(g)
+			groups, free = append(groups, g), free-size.OfPodGroup(g)
 		}
 	}
 	return groups
