@@ -66,7 +66,7 @@ func (f *fleet) checkAdmission(ctx context.Context, c *cluster) error {
 	if err != nil {
 		return err
 	}
-	if len(test.rejected) > 0 && c.installed && test.triedIn != test.namespace { // the test has passed before, and deleted its namespace
+	if len(test.rejected) > 0 && c.installed { // the test must not block an upgrade
 		f.report(c, "Warning: unless %s is exempt, the connectivity test will fail: %v", test.namespace, test.rejected[0].err)
 		test.rejected = nil
 	}

@@ -147,6 +147,8 @@ func TestPreflightCoversTestServer(t *testing.T) {
 
 	p.deny(t, "all-but-isthmus", "services", "request.namespace == 'isthmus'", check)
 	require.ErrorContains(t, f.preflight(t.Context()), "rejects Service addr-west in isthmus-test")
+	installed.readOnly = false
+	require.NoError(t, installed.preflight(t.Context()), "an upgrade goes ahead")
 	failing := o
 	failing.Image, failing.PKI = "example.com/isthmus:v1", pki.Dir(t.TempDir())
 	namespaces := p.Client().CoreV1().Namespaces()
