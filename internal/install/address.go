@@ -264,10 +264,10 @@ func (f *fleet) adaptBalancer(ctx context.Context, c *cluster) error {
 func (f *fleet) balancerDefaults(c *cluster, given map[string]any) (map[string]any, error) {
 	defaults := map[string]any{}
 	if f.Internal {
-		maps.Copy(defaults, internalAnnotations[c.Cloud()])
-		maps.Copy(defaults, internalOnRequest[c.Cloud()])
-		if len(defaults) == 0 && len(given) == 0 && !slices.Contains(withoutCloud, c.Cloud()) { // it would be public
-			return nil, fmt.Errorf("--internal does not know the cloud %q: set its annotation for internal load balancers in gossipService.annotations", c.Cloud())
+		maps.Copy(defaults, internalAnnotations[c.cloud()])
+		maps.Copy(defaults, internalOnRequest[c.cloud()])
+		if len(defaults) == 0 && len(given) == 0 && !slices.Contains(withoutCloud, c.cloud()) { // it would be public
+			return nil, fmt.Errorf("--internal does not know the cloud %q: set its annotation for internal load balancers in gossipService.annotations", c.cloud())
 		}
 		for name, value := range defaults {
 			if given[name] != nil && given[name] != value {
@@ -275,7 +275,7 @@ func (f *fleet) balancerDefaults(c *cluster, given map[string]any) (map[string]a
 			}
 		}
 	}
-	switch c.Cloud() {
+	switch c.cloud() {
 	case "aws":
 		// An ip target takes minutes to register, so each rollout would cut the cluster off.
 		defaults[awsTargetType] = "instance"

@@ -17,7 +17,7 @@ import (
 )
 
 // internalAnnotations make a cloud's load balancers internal; they are public by default. The key is the result of
-// Cluster.Cloud. On gce, clients in other regions also need global access.
+// cluster.cloud. On gce, clients in other regions also need global access.
 var internalAnnotations = map[string]map[string]any{
 	"aws": { // the first is read by the cloud controller, the second by the AWS Load Balancer Controller
 		"service.beta.kubernetes.io/aws-load-balancer-internal": "true",
@@ -33,8 +33,22 @@ var internalAnnotations = map[string]map[string]any{
 	"openstack": {"service.beta.kubernetes.io/openstack-internal-load-balancer": "true"},
 }
 
+// cloud returns the provider of the cluster's load balancers, or "". Among mixed nodes it prefers a known cloud, and then any cloud,
+// because overlooking one makes a load balancer public.
+func (c *cluster) cloud() (found string) {
+	for _, provider := range c.Providers() {
+		if internalAnnotations[provider] != nil || internalOnRequest[provider] != nil {
+			return provider
+		}
+		if slices.Contains(withoutCloud, found) {
+			found = provider
+		}
+	}
+	return found
+}
+
 // cloudAnnotations returns the internalAnnotations of the cluster's cloud, nil for an unknown cloud.
-func (c *cluster) cloudAnnotations() map[string]any { return internalAnnotations[c.Cloud()] }
+func (c *cluster) cloudAnnotations() map[string]any { return internalAnnotations[c.cloud()] }
 
 // routesToPods reports whether a load balancer routes to Pods without a node port. Cloud load balancers usually need one, and Azure
 // rejects a Service without it.

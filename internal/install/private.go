@@ -197,7 +197,7 @@ func (f *fleet) relayEntry(c *cluster) string {
 	port, given := values.RelayPort.Lookup(c.values)
 	proxied := slices.ContainsFunc(f.clusters, func(c *cluster) bool { return c.proxy != nil })
 	// The load balancers of k3s are host ports, and Traefik has 443.
-	if !given && (proxied || len(f.Relays) > 0) && c.Cloud() != "k3s" {
+	if !given && (proxied || len(f.Relays) > 0) && !slices.Contains(c.Providers(), "k3s") {
 		port, given = proxyPort, true
 		values.RelayPort.Set(c.values, port)
 	}

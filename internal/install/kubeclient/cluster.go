@@ -298,18 +298,20 @@ func (c *Cluster) AnyNode(match func(corev1.Node) bool) bool {
 	return slices.ContainsFunc(c.Nodes, match)
 }
 
-// Cloud returns the scheme of the nodes' provider ID, such as aws, or "". Without nodes, as in a new cluster of EKS Auto Mode, the
-// API server's version decides.
-func (c *Cluster) Cloud() string {
+// Providers returns the schemes of the nodes' provider IDs, such as aws, and then the cloud in the API server's version: a new cluster
+// of EKS Auto Mode has no nodes.
+func (c *Cluster) Providers() (all []string) {
 	for _, node := range c.Nodes {
 		if strings.HasPrefix(node.Spec.ProviderID, "ocid1.") { // Oracle's often have no scheme
-			return "oci"
-		}
-		if scheme, _, found := strings.Cut(node.Spec.ProviderID, "://"); found {
-			return scheme
+			all = append(all, "oci")
+		} else if scheme, _, found := strings.Cut(node.Spec.ProviderID, "://"); found {
+			all = append(all, scheme)
 		}
 	}
-	return map[Platform]string{EKS: "aws", GKE: "gce"}[c.Platform()]
+	if cloud, found := map[Platform]string{EKS: "aws", GKE: "gce", GKEAutopilot: "gce"}[c.Platform()]; found {
+		all = append(all, cloud)
+	}
+	return all
 }
 
 // Architectures returns those of the Linux nodes.
