@@ -1,6 +1,6 @@
 {{- /*
 isthmus.checkWatcher fails for a watcher.yaml that the watcher would refuse, so that users of GitOps learn it before a rollout. The
-schema has the names, types and ranges. Only the watcher checks the rules of `routing` and `import`, and IPv6 addresses in full.
+schema has the names, types and ranges. Only the watcher checks IPv6 addresses in full, the lengths of lists, and duplicate or empty patterns.
 TestChartAgreesWithWatcher keeps both in step.
 */ -}}
 {{- define "isthmus.checkWatcher" -}}
@@ -13,6 +13,7 @@ TestChartAgreesWithWatcher keeps both in step.
 {{- $cluster := dict "form" $label "want" "a lower-case DNS label" }}
 {{- $word := dict "form" $value "want" "letters, digits and inner '-', '_' or '.'" }}
 {{- $object := dict "form" (printf "%s/%s\\.?" $label $name) "want" "NAMESPACE/NAME" }}
+{{- $pattern := dict "form" "[-a-z0-9*]{1,63}" "want" "a lower-case name, where * matches any characters" }}
 {{- $c := include "isthmus.watcherConfig" . | fromYaml }}
 {{- $forms := dict
   "uid" $word
@@ -37,6 +38,11 @@ TestChartAgreesWithWatcher keeps both in step.
   "revoked.issuedBefore" (dict "form" "\\d{4}-\\d\\d-\\d\\dT\\d\\d?:\\d\\d:\\d\\d([.,]\\d+)?(Z|[-+]\\d\\d:\\d\\d)" "want" "a time such as 2026-01-31T12:00:00Z")
   "revoked.serial" (dict "form" "(?i)\\s*(serial=)?[ :-]*(0x)?[[:xdigit:] :-]+\\s*" "want" "a hexadecimal serial number")
   "security.trustedNamespaces" $cluster
+  "import.clusters.allow" $pattern
+  "import.clusters.deny" $pattern
+  "import.rules.clusters" $pattern
+  "import.rules.namespaces" $pattern
+  "routing.services.match" (dict "form" (printf "%s/%[1]s" $pattern.form) "want" "NAMESPACE/NAME, where * matches any characters")
 }}
 {{- $duration := dict "form" "\\+?((\\d+\\.?\\d*|\\.\\d+)(ns|us|µs|μs|ms|s|m|h))+" "want" "a duration such as 5s or 24h" }}
 {{- range list "forget" "security.keepIdentities" "health.interval" "health.timeout" "routing.closeAfter" "routing.outliers.ejection" "routing.services.closeAfter" "routing.services.outliers.ejection" }}
@@ -48,6 +54,19 @@ TestChartAgreesWithWatcher keeps both in step.
 {{- include "isthmus.checkDuration" (list "security.keepIdentities" (dig "security" "keepIdentities" "" $c) "10s" "24h") }}
 {{- include "isthmus.checkDuration" (list "health.interval" (dig "health" "interval" "" $c) "100ms" "1h") }}
 {{- include "isthmus.checkDuration" (list "health.timeout" (dig "health" "timeout" "2s" $c) "1ns" (dig "health" "interval" "5s" $c)) }}
+{{- with $c.routing }}
+  {{- include "isthmus.checkRouting" (dict "path" "routing" "rules" . "word" $value) }}
+  {{- range .services }}
+    {{- if not .match }}{{ fail "routing.services: give each a match, such as shop/*" }}{{ end }}
+    {{- include "isthmus.checkRouting" (dict "path" "routing.services" "rules" . "word" $value) }}
+  {{- end }}
+{{- end }}
+{{- with $c.import }}
+  {{- range $name, $lists := pick . "owners" "networks" }}
+    {{- include "isthmus.checkForm" (merge (dict "path" (print "import." $name) "value" (values ($lists | default dict))) $pattern) }}
+  {{- end }}
+  {{- range .rules }}{{ if not .clusters }}{{ fail `import.rules: give each the clusters that it is for, or clusters: ["*"]` }}{{ end }}{{ end }}
+{{- end }}
 {{- with $c.health }}{{ include "isthmus.checkHealth" . }}{{ end }}
 {{- if kindIs "map" $c.expose }}{{ with $c.expose.loadBalancer }}{{ include "isthmus.checkSourceRanges" . }}{{ end }}{{ end }}
 {{- $published := concat (list $c.gossip.advertise (dig "tunnel" "advertise" "" $c)) ($c.gossip.join | default list) }}
@@ -84,6 +103,26 @@ TestChartAgreesWithWatcher keeps both in step.
     {{- fail (printf "%s: want a duration from %s to %s, got %s" (first $) $least $most .) }}
   {{- end }}
 {{- end }}
+{{- end }}
+
+{{- /* Checks the locality.Rules at a path. "word" is the form of a region or zone. */ -}}
+{{- define "isthmus.checkRouting" -}}
+{{- range .rules.failover }}
+  {{- if or (not .from) (not .to) (has .from .to) }}{{ fail (printf "%s.failover: give each a region in from, and other regions in to" $.path) }}{{ end }}
+  {{- include "isthmus.checkForm" (dict "path" (print $.path ".failover") "value" (list .from .to) "form" $.word "want" "a region, without zone and wildcard") }}
+{{- end }}
+{{- range .rules.distribute }}
+  {{- $sum := 0 }}
+  {{- range .to }}
+    {{- if lt (int .) 1 }}{{ fail (printf "%s.distribute: want weights from 1 to 100: omit localities that should get no traffic" $.path) }}{{ end }}
+    {{- $sum = add $sum . }}
+  {{- end }}
+  {{- if ne $sum 100 }}{{ fail (printf "%s.distribute: the weights in to sum up to %d, want 100" $.path $sum) }}{{ end }}
+  {{- include "isthmus.checkForm" (dict "path" (print $.path ".distribute") "value" (list (.from | default "") (keys .to))
+    "form" (printf "(%s/){0,2}(%[1]s|\\*)" $.word) "want" "localities in from and to, such as us-west1/*") }}
+{{- end }}
+{{- if regexMatch "[1-9]" (.rules.closeAfter | default "") }}{{ include "isthmus.checkDuration" (list (print .path ".closeAfter") .rules.closeAfter "1s" "24h") }}{{ end }}
+{{- with .rules.outliers }}{{ include "isthmus.checkDuration" (list (print $.path ".outliers.ejection") .ejection "0s" "1h") }}{{ end }}
 {{- end }}
 
 {{- /* As probe.Health: the checks that mark a target down must end within interval × unhealthy + 0.7 s. */ -}}

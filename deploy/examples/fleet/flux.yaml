@@ -1,4 +1,5 @@
 # For a Flux Kustomization that substitutes CLUSTER (postBuild), and generates the ConfigMap isthmus-values from values.yaml.
+# RetryOnFailure needs Flux 2.7 or later.
 apiVersion: source.toolkit.fluxcd.io/v1
 kind: GitRepository
 metadata: {name: isthmus, namespace: flux-system}
