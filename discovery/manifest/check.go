@@ -4,7 +4,6 @@ import (
 	"bytes"
 	"cmp"
 	"context"
-	"errors"
 	"fmt"
 	"maps"
 	"os"
@@ -13,7 +12,6 @@ import (
 	"strings"
 	"unicode"
 
-	corev1 "k8s.io/api/core/v1"
 	discoveryv1 "k8s.io/api/discovery/v1"
 
 	"github.com/isthmus-dns/isthmus/discovery"
@@ -55,6 +53,7 @@ func (f *directory) parseErrors() (out []Problem) {
 func (f *directory) findIneffective() (problems, notes []Problem) {
 	missing := f.missingFunc()
 	withoutSlices := f.withoutSlices()
+	_, problems, notes = f.checkPods()
 	for _, known := range f.files {
 		notes = append(notes, known.notes...)
 		for _, o := range known.objects {
@@ -76,15 +75,6 @@ func (f *directory) findIneffective() (problems, notes []Problem) {
 					continue
 				}
 				problems = append(problems, p)
-			} else if pod, ok := o.value.(*corev1.Pod); ok {
-				if err := checkPod(pod); err != nil {
-					p := Problem{o.file, o.line, fmt.Sprintf("%.200s identifies no client: %v", o.declaredAs, err)}
-					if errors.Is(err, errNoAddress) || errors.Is(err, errFinished) {
-						notes = append(notes, p)
-					} else {
-						problems = append(problems, p)
-					}
-				}
 			}
 		}
 	}
@@ -231,11 +221,10 @@ func Check(dir string, c kube.Config) (*Report, error) {
 	}); err != nil {
 		return nil, err
 	}
-	for id, o := range f.objects {
+	report.Pods, _, _ = f.checkPods()
+	for id := range f.objects {
 		if id.kind == "Service" || id.kind == "ServiceEntry" {
 			report.Services++
-		} else if pod, ok := o.value.(*corev1.Pod); ok && checkPod(pod) == nil {
-			report.Pods++
 		}
 	}
 	ineffective, harmless := f.findIneffective()

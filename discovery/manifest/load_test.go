@@ -255,6 +255,6 @@ func TestUnquotedClientRule(t *testing.T) {
 	for _, rule := range []string{"*/shop", "*", "*/shop/api, west"} {
 		got := load(t, map[string]string{"a.yaml": "apiVersion: v1\nkind: Service\nmetadata:\n  name: a\n  annotations:\n    isthmus.dev/clients: " + rule + "\n"})
 		require.Equal(t, []string{"a.yaml:6: a value starts with * or &: put it in quotes. " +
-			"Until then, a running watcher keeps the previous isthmus.dev/clients, which may allow all"}, got)
+			"Until the file is valid, a running watcher keeps the previous isthmus.dev/clients, which may allow all"}, got)
 	}
 }

@@ -156,7 +156,7 @@ func (p *parser) parsePart(part part) {
 // recordUnparsed records text whose objects are unknown.
 func (p *parser) recordUnparsed(text []byte, line int, problem string) {
 	if bytes.Contains(text, []byte(export.AnnotationClients)) {
-		problem += ". Until then, a running watcher keeps the previous " + export.AnnotationClients + ", which may allow all"
+		problem += ". Until the file is valid, a running watcher keeps the previous " + export.AnnotationClients + ", which may allow all"
 	}
 	p.errorf(line, "%s", problem)
 	p.unparsed, p.unparsedTexts = true, append(p.unparsedTexts, text)

@@ -2,7 +2,6 @@ package manifest
 
 import (
 	"cmp"
-	"errors"
 	"fmt"
 	"net/netip"
 	"slices"
@@ -11,24 +10,65 @@ import (
 	"k8s.io/apimachinery/pkg/util/validation"
 )
 
-// These are usual in a manifest for kubectl apply, and in a dump of a cluster.
-var (
-	errNoAddress = errors.New("it has no address: add status.podIP")
-	errFinished  = errors.New("it has finished")
-)
+// checkPods counts the Pods by which the tunnel can identify a client, and reports the others. What is usual in a manifest for kubectl
+// apply, or in a dump of a cluster, is only a note.
+func (f *directory) checkPods() (usable int, problems, notes []Problem) {
+	owners := map[string]int{}
+	for _, o := range f.objects {
+		if pod, ok := o.value.(*corev1.Pod); ok && !hasFinished(pod) {
+			for _, address := range addressesOf(pod) {
+				owners[address]++
+			}
+		}
+	}
+	for _, o := range f.objects {
+		pod, ok := o.value.(*corev1.Pod)
+		if !ok {
+			continue
+		}
+		note := func(reason string) {
+			notes = append(notes, Problem{o.file, o.line, fmt.Sprintf("%.200s identifies no client: %s", o.declaredAs, reason)})
+		}
+		switch addresses, err := addressesOf(pod), validatePod(pod); {
+		case hasFinished(pod):
+			note("it has finished")
+		case len(addresses) == 0:
+			note("it has no address: add status.podIP")
+		case err != nil:
+			problems = append(problems, Problem{o.file, o.line, fmt.Sprintf("%.200s: %v", o.declaredAs, err)})
+		case pod.Spec.HostNetwork:
+			note("it shares its node's address: remove spec.hostNetwork")
+		case !slices.ContainsFunc(addresses, func(a string) bool { return owners[a] == 1 }):
+			note("another Pod has the address " + addresses[0] + " too: give each its own")
+		default:
+			usable++
+		}
+	}
+	return usable, problems, notes
+}
 
-// checkPod returns why the tunnel cannot identify a client by a Pod. An API server would refuse the same values.
-func checkPod(pod *corev1.Pod) error {
-	if pod.Status.Phase == corev1.PodSucceeded || pod.Status.Phase == corev1.PodFailed {
-		return errFinished
+func hasFinished(pod *corev1.Pod) bool {
+	return pod.Status.Phase == corev1.PodSucceeded || pod.Status.Phase == corev1.PodFailed
+}
+
+// addressesOf returns a Pod's distinct addresses, the valid ones in their canonical form.
+func addressesOf(pod *corev1.Pod) (all []string) {
+	for _, ip := range append([]corev1.PodIP{{IP: pod.Status.PodIP}}, pod.Status.PodIPs...) {
+		if a, err := netip.ParseAddr(ip.IP); err == nil {
+			all = append(all, a.Unmap().String())
+		} else if ip.IP != "" {
+			all = append(all, ip.IP)
+		}
 	}
-	addresses := slices.DeleteFunc(append([]corev1.PodIP{{IP: pod.Status.PodIP}}, pod.Status.PodIPs...), func(ip corev1.PodIP) bool { return ip.IP == "" })
-	if len(addresses) == 0 {
-		return errNoAddress
-	}
-	for _, ip := range addresses {
-		if a, err := netip.ParseAddr(ip.IP); err != nil || a.Zone() != "" {
-			return fmt.Errorf("its address %.80q is not an IP address: write one like 192.0.2.20, without a prefix length or a port", ip.IP)
+	slices.Sort(all)
+	return slices.Compact(all)
+}
+
+// validatePod refuses the addresses and names that an API server would.
+func validatePod(pod *corev1.Pod) error {
+	for _, address := range addressesOf(pod) {
+		if a, err := netip.ParseAddr(address); err != nil || a.Zone() != "" {
+			return fmt.Errorf("its address %.80q is not an IP address: write one like 192.0.2.20, without a prefix length or a port", address)
 		}
 	}
 	for _, name := range []struct {

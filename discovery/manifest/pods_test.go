@@ -12,11 +12,16 @@ import (
 
 func TestCheckPods(t *testing.T) {
 	const meta, status = "metadata: {name: a, namespace: shop}", "status: {podIP: 192.0.2.1}"
+	const second = "}\n---\n{apiVersion: v1, kind: Pod, metadata: {name: b}, "
 	for _, tt := range []struct{ fields, problem, note string }{
 		{meta + ", " + status, "", ""},
 		{meta + `, status: {podIPs: [{ip: "2001:db8::1"}]}`, "", ""},
 		{meta, "", "Pod shop/a identifies no client: it has no address: add status.podIP"},
 		{meta + ", status: {podIP: 192.0.2.1, phase: Succeeded}", "", "it has finished"},
+		{meta + ", status: {podIP: 192.0.2.1, podIPs: [{ip: 192.0.2.1}]}", "", ""},
+		{meta + ", spec: {hostNetwork: true}, " + status, "", "remove spec.hostNetwork"},
+		{meta + ", " + status + second + status, "", "another Pod has the address 192.0.2.1"},
+		{meta + `, status: {podIP: "2001:DB8:0::1"}` + second + `status: {podIP: "2001:db8::1"}`, "", "another Pod has the address 2001:db8::1"},
 		{meta + ", status: {podIP: 192.0.2.1/32}", `"192.0.2.1/32" is not an IP address`, ""},
 		{meta + `, status: {podIP: "192.0.2.1 "}`, `"192.0.2.1 " is not an IP address`, ""},
 		{meta + ", status: {podIP: vm1.example.net}", "is not an IP address", ""},
