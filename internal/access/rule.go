@@ -94,10 +94,14 @@ func ValidRule(rule string) error {
 	switch {
 	case strings.HasPrefix(rule, "system:serviceaccount"):
 		return errors.New("is a user name of RBAC: write CLUSTER/NAMESPACE/SERVICEACCOUNT, with * for any cluster")
+	case strings.Contains(rule, " /"), strings.Contains(rule, "/ "):
+		return errors.New("has a space next to a slash: remove it")
 	case strings.ContainsAny(strings.TrimSpace(rule), ";| \t\r\n"):
 		return errors.New("looks like several rules: separate them with commas")
 	case len(parts) > 3:
 		return errors.New("has too many parts: write CLUSTER[/NAMESPACE[/SERVICEACCOUNT]]")
+	case strings.ContainsAny(rule, `:\`):
+		return errors.New("has another separator than /: write CLUSTER[/NAMESPACE[/SERVICEACCOUNT]]")
 	case len(parts) == 3 && parts[1] == AnyCluster && parts[2] != AnyCluster:
 		return errors.New("has * as its namespace: a service account belongs to one, so write a rule for each namespace")
 	}
