@@ -23,7 +23,7 @@ func Revoke(ctx context.Context, identity *trust.Identity, watcher, record strin
 	defer conn.Close()
 	_, err = wire.NewReplicaClient(conn).Announce(ctx, &wire.AnnounceRequest{Records: []string{record}})
 	switch {
-	case status.Code(err) == codes.InvalidArgument && strings.Contains(err.Error(), "announcement is missing"):
+	case status.Code(err) == codes.InvalidArgument && strings.Contains(err.Error(), "announcement is missing"): // released peers send only this text
 		return fmt.Errorf("watcher %s: its version does not know revocations: upgrade that cluster, or name another one", watcher)
 	case err != nil:
 		return fmt.Errorf("watcher %s: %w", watcher, rpc.PlainError(err))
