@@ -16,34 +16,28 @@ import (
 // tutorialStep matches a block of commands, and the output that the tutorial expects of it, if any.
 var tutorialStep = regexp.MustCompile("```sh\n([^`]*)```\n(?:\n```text\n([^`]*)```)?")
 
-// TestTutorial runs the commands of docs/tutorial.md as written, apart from the two public images. They include those of the
-// README's quick start. As the tutorial says, a check is repeated if its output differs.
-func TestTutorial(t *testing.T) {
-	if os.Getenv(kubeconfigsEnv) != "" {
-		t.Skip("it needs clusters of its own")
-	}
-	t.Setenv(clustersEnv, "2")
-	t.Setenv(keepEnv, "")
-	f := start(t, "1.12.1")
-	o, root := newOperator(t, f), t.TempDir()
-	read := func(name string) string {
-		text, err := os.ReadFile(filepath.Join("..", "..", name))
-		require.NoError(t, err)
-		return string(text)
-	}
-	const example = "deploy/examples/echo.yaml"
-	require.NoError(t, os.MkdirAll(filepath.Join(root, filepath.Dir(example)), 0o755))
-	require.NoError(t, os.WriteFile(filepath.Join(root, example), []byte(replace(t, read(example), "traefik/whoami:v1.11.0", f.images.pod)), 0o600))
-	require.NoError(t, os.Symlink(o.program, filepath.Join(root, "isthmus")))
-	run := func(script string) (string, error) {
-		cmd := exec.CommandContext(t.Context(), "sh", "-ec", script)
-		cmd.Dir, cmd.Env = root, o.command(t.Context()).Env
-		cmd.Env = append(cmd.Env, "IMAGE="+f.images.product, "PATH="+root+string(os.PathListSeparator)+f.clusters[0].path)
-		out, err := cmd.CombinedOutput()
-		return strings.Join(strings.Fields(string(out)), " "), err
-	}
+// readmeCommand matches a command in a numbered list.
+var readmeCommand = regexp.MustCompile(`(?m)^ {7}(\S.*)`)
 
-	steps := tutorialStep.FindAllStringSubmatch(replace(t, read("docs/tutorial.md"), "curlimages/curl:8.10.1", f.images.tools), -1)
+// TestReadme runs each command of the README's quick start once, from step 2 on. Step 1 needs Docker and a registry.
+func TestReadme(t *testing.T) {
+	run := startReader(t)
+	_, steps, _ := strings.Cut(readSource(t, "README.md"), "\n2. ")
+	steps, _, _ = strings.Cut(steps, "\n## ")
+	replies := 0
+	for _, command := range readmeCommand.FindAllStringSubmatch(steps, -1) {
+		t.Log(command[1])
+		out, err := run(command[1])
+		require.NoError(t, err, out)
+		replies += strings.Count(out, "Name: east")
+	}
+	require.Equal(t, 2, replies, "one for the .global name, and one for the ordinary name")
+}
+
+// TestTutorial runs the commands of docs/tutorial.md. As the tutorial says, a check is repeated if its output differs.
+func TestTutorial(t *testing.T) {
+	run := startReader(t)
+	steps := tutorialStep.FindAllStringSubmatch(readSource(t, "docs/tutorial.md"), -1)
 	require.Greater(t, len(steps), 10)
 	for _, step := range steps {
 		script, want := step[1], step[2]
@@ -61,4 +55,32 @@ func TestTutorial(t *testing.T) {
 			}
 		}, waitTimeout, time.Second)
 	}
+}
+
+// startReader starts west and east. run executes a document's commands as written, apart from the two public images.
+func startReader(t *testing.T) (run func(script string) (string, error)) {
+	if os.Getenv(kubeconfigsEnv) != "" {
+		t.Skip("it needs clusters of its own")
+	}
+	t.Setenv(clustersEnv, "2")
+	t.Setenv(keepEnv, "")
+	f := start(t, "1.12.1")
+	o, root := newOperator(t, f), t.TempDir()
+	const example = "deploy/examples/echo.yaml"
+	require.NoError(t, os.MkdirAll(filepath.Join(root, filepath.Dir(example)), 0o755))
+	require.NoError(t, os.WriteFile(filepath.Join(root, example), []byte(replace(t, readSource(t, example), "traefik/whoami:v1.11.0", f.images.pod)), 0o600))
+	require.NoError(t, os.Symlink(o.program, filepath.Join(root, "isthmus")))
+	return func(script string) (string, error) {
+		cmd := exec.CommandContext(t.Context(), "sh", "-ec", strings.ReplaceAll(script, "curlimages/curl:8.10.1", f.images.tools))
+		cmd.Dir, cmd.Env = root, o.command(t.Context()).Env
+		cmd.Env = append(cmd.Env, "IMAGE="+f.images.product, "PATH="+root+string(os.PathListSeparator)+f.clusters[0].path)
+		out, err := cmd.CombinedOutput()
+		return strings.Join(strings.Fields(string(out)), " "), err
+	}
+}
+
+func readSource(t *testing.T, name string) string {
+	text, err := os.ReadFile(filepath.Join("..", "..", name))
+	require.NoError(t, err)
+	return string(text)
 }
