@@ -41,11 +41,11 @@ GOTEST := GOGC=400 $(GO) test -exec 'env -u GOGC' -vet=off
 
 build: $(BIN) ## build bin/isthmus; GOFIPS140=v1.0.0 for FIPS 140-3 mode
 
-# Always run go build: its cache tracks changes better than make.
+# Always run go build: its cache tracks changes better than make. GOGC saves the compiler most of its garbage collection.
 .PHONY: $(BIN) $(DEMO)
 $(BIN) $(DEMO):
 	@command -v $(GO) >/dev/null || { echo "make: Go 1.26 or newer is needed: https://go.dev/doc/install" >&2; exit 2; }
-	$(GO) build $(TAGS) -ldflags '-s -w' -o $@ ./cmd/isthmus
+	GOGC=400 $(GO) build $(TAGS) -ldflags '-s -w' -o $@ ./cmd/isthmus
 
 # The same binary without the Kubernetes client and most CoreDNS plugins, which take
 # half of the first build.
@@ -259,7 +259,7 @@ clusters: copy $(if $(KUBECONFIGS),,tools rig coredns traefik postgresql recipes
 	@mkdir -p $(RIG)-2 && ln -sfn $(RIG)/build $(RIG)-2/build
 	+$(MAKE) -j$$(( $$(getconf _NPROCESSORS_ONLN) < 4 ? 1 : 2 )) --output-sync=target clusters-1 clusters-2
 
-SECOND_HALF := TestConnect|TestFirstDay|TestQuickStart|TestSecurity|TestClientIdentity|TestTutorial|TestManagedPlatforms|TestPrivatePath
+SECOND_HALF := TestConnect|TestFirstDay|TestQuickStart|TestReadme|TestSecurity|TestClientIdentity|TestTutorial|TestManagedPlatforms|TestPrivatePath
 
 clusters-1:
 	$(CLUSTERS) $(GO) test -count=1 -v -timeout 90m -skip '$(SECOND_HALF)' ./test/clusters/
@@ -267,8 +267,9 @@ clusters-1:
 clusters-2:
 	$(CLUSTERS) ISTHMUS_RIG=$(RIG)-2 $(GO) test -count=1 -v -timeout 90m -run '$(SECOND_HALF)' ./test/clusters/
 
-e2e-faults: copy $(if $(KUBECONFIGS),,tools rig coredns traefik mongodb postgresql recipes certmanager deploy-tools releases) ## inject all faults into three clusters, at full length: 90 minutes, 5 GiB
-	ISTHMUS_FAULTS=full ISTHMUS_CLUSTERS=3 $(CLUSTERS) $(GO) test -count=1 -v -timeout 2h ./test/clusters/
+# The other tests have no full length: make clusters runs them.
+e2e-faults: copy $(if $(KUBECONFIGS),,tools rig coredns traefik mongodb certmanager deploy-tools releases) ## inject all faults into three clusters, at full length: 90 minutes, 5 GiB
+	ISTHMUS_FAULTS=full ISTHMUS_CLUSTERS=3 $(CLUSTERS) $(GO) test -count=1 -v -timeout 2h -run 'TestClusters|TestConnect|TestMongoDB' ./test/clusters/
 
 # Some hours, and 16 GiB for 500 clusters. Seeds and figures go to standard output, the simulator's
 # tables and plots to build/sim.
