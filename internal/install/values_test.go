@@ -31,7 +31,8 @@ func TestChooseValuesInvalid(t *testing.T) {
 		{map[string]any{"gossip": "east:7946"}, "/gossip"},
 		{map[string]any{"namespace": true}, "/namespace"},
 		{map[string]any{"agent": map[string]any{"later": "1"}}, "'later' not allowed"},
-		{map[string]any{"import": map[string]any{"clusters": map[string]any{"allow": []any{"a b"}}}}, "watcher.yaml"},
+		{map[string]any{"import": map[string]any{"clusters": map[string]any{"allow": []any{"a b"}}}}, "import.clusters.allow"},
+		{map[string]any{"gateways": []any{map[string]any{"addresses": []any{"2001:db8:::1"}}}}, "watcher.yaml"}, // the chart lets it pass
 	} {
 		c, _ := fakeCluster(t, "west")
 		f := &fleet{Options: Options{Out: io.Discard, Values: tt.given}, clusters: []*cluster{c}}
