@@ -1,6 +1,6 @@
 {{- /*
 isthmus.checkWatcher fails for a watcher.yaml that the watcher would refuse, so that users of GitOps learn it before a rollout. The
-schema has the names, types and ranges. Only the watcher checks IPv6 addresses in full, the lengths of lists, and duplicate or empty patterns.
+schema has the names, types and ranges. Rarer errors are left to the watcher, such as those in IPv6 addresses, sizes and the keys of `import`.
 TestChartAgreesWithWatcher keeps both in step.
 */ -}}
 {{- define "isthmus.checkWatcher" -}}
@@ -114,15 +114,16 @@ TestChartAgreesWithWatcher keeps both in step.
 {{- range .rules.distribute }}
   {{- $sum := 0 }}
   {{- range .to }}
-    {{- if lt (int .) 1 }}{{ fail (printf "%s.distribute: want weights from 1 to 100: omit localities that should get no traffic" $.path) }}{{ end }}
-    {{- $sum = add $sum . }}
+    {{- $weight := toString . | trimSuffix "%" | atoi }}
+    {{- if lt $weight 1 }}{{ fail (printf "%s.distribute: want weights from 1 to 100: omit localities that should get no traffic" $.path) }}{{ end }}
+    {{- $sum = add $sum $weight }}
   {{- end }}
   {{- if ne $sum 100 }}{{ fail (printf "%s.distribute: the weights in to sum up to %d, want 100" $.path $sum) }}{{ end }}
   {{- include "isthmus.checkForm" (dict "path" (print $.path ".distribute") "value" (list (.from | default "") (keys .to))
     "form" (printf "(%s/){0,2}(%[1]s|\\*)" $.word) "want" "localities in from and to, such as us-west1/*") }}
 {{- end }}
-{{- if regexMatch "[1-9]" (.rules.closeAfter | default "") }}{{ include "isthmus.checkDuration" (list (print .path ".closeAfter") .rules.closeAfter "1s" "24h") }}{{ end }}
-{{- with .rules.outliers }}{{ include "isthmus.checkDuration" (list (print $.path ".outliers.ejection") .ejection "0s" "1h") }}{{ end }}
+{{- if ne (.rules.closeAfter | default "0s") "0s" }}{{ include "isthmus.checkDuration" (list (print .path ".closeAfter") .rules.closeAfter "1s" "24h") }}{{ end }}
+{{- with .rules.outliers }}{{ include "isthmus.checkDuration" (list (print $.path ".outliers.ejection") .ejection "1ns" "1h") }}{{ end }}
 {{- end }}
 
 {{- /* As probe.Health: the checks that mark a target down must end within interval × unhealthy + 0.7 s. */ -}}

@@ -53,6 +53,7 @@ var typedValues = map[string]string{
 	"routing": `{closeAfter: 0s, order: latency} | {closeAfter: soon} | {services: [{match: a/b, outliers: {ejection: "30"}}]} | {closeAfter: 1ms} | {outliers: {ejection: 2h}} | ` +
 		`{failover: [{from: a, to: [b, c]}], closeAfter: 1s, outliers: {failures: 0}, services: [{match: "a/*", failover: [], distribute: [{from: "*", to: {"a/*": 70, b/c/d: 30}}]}]} | ` +
 		`{failover: [{from: a}]} | {failover: [{from: a, to: [a]}]} | {failover: [{from: a/b, to: [c]}]} | {services: [{match: web.shop}]} | {services: [{order: latency}]} | ` +
+		`{distribute: [{from: a, to: {b: 70%, c: "020", d: "10"}}]} | {distribute: [{from: a, to: {b: 70%}}]} | {closeAfter: 0m} | {outliers: {ejection: 0s}} | ` +
 		`{distribute: [{from: a, to: {b: 50}}]} | {distribute: [{from: a, to: {b: 100, c: 0}}]} | {distribute: [{from: "us-*", to: {b: 100}}]} | {distribute: [{to: {b: 100}}]}`,
 }
 

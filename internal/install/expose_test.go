@@ -109,7 +109,6 @@ func TestChooseExpose(t *testing.T) {
 	}
 }
 
-// TestSourceCIDRs: the ranges have room for nodes that come later, and none for strangers.
 func TestCloudOfMixedNodes(t *testing.T) {
 	for _, tt := range []struct{ version, first, second, want string }{
 		{"v1.37.0", "eks-hybrid:///a", "aws:///b", "aws"},
@@ -124,6 +123,7 @@ func TestCloudOfMixedNodes(t *testing.T) {
 	}
 }
 
+// TestSourceCIDRs: the ranges have room for nodes that come later, and none for strangers.
 func TestSourceCIDRs(t *testing.T) {
 	node := newNode("n", "", corev1.ConditionTrue, internalIP("10.1.2.3"), externalIP("203.0.113.7"), corev1.NodeAddress{Type: corev1.NodeHostName, Address: "n"}, internalIP("2001:db8:0:1f0::3"))
 	node.Spec.PodCIDRs = []string{"10.244.3.0/24", "100.64.0.0/12"}
