@@ -1,6 +1,6 @@
 {{- /*
 isthmus.checkWatcher fails for a watcher.yaml that the watcher would refuse, so that users of GitOps learn it before a rollout. The
-schema has the names, types and ranges. Rarer errors are left to the watcher, such as those in IPv6 addresses, sizes and the keys of `import`.
+schema has the names, types and ranges. Rarer errors are left to the watcher, such as those in IPv6 addresses, and duplicate rules.
 TestChartAgreesWithWatcher keeps both in step.
 */ -}}
 {{- define "isthmus.checkWatcher" -}}
@@ -14,6 +14,7 @@ TestChartAgreesWithWatcher keeps both in step.
 {{- $word := dict "form" $value "want" "letters, digits and inner '-', '_' or '.'" }}
 {{- $object := dict "form" (printf "%s/%s\\.?" $label $name) "want" "NAMESPACE/NAME" }}
 {{- $pattern := dict "form" "[-a-z0-9*]{1,63}" "want" "a lower-case name, where * matches any characters" }}
+{{- $services := dict "form" (printf "%s/%[1]s" $pattern.form) "want" "NAMESPACE/NAME, where * matches any characters" }}
 {{- $c := include "isthmus.watcherConfig" . | fromYaml }}
 {{- $forms := dict
   "uid" $word
@@ -42,7 +43,9 @@ TestChartAgreesWithWatcher keeps both in step.
   "import.clusters.deny" $pattern
   "import.rules.clusters" $pattern
   "import.rules.namespaces" $pattern
-  "routing.services.match" (dict "form" (printf "%s/%[1]s" $pattern.form) "want" "NAMESPACE/NAME, where * matches any characters")
+  "import.perCluster" $services
+  "import.externalServices" $services
+  "routing.services.match" $services
 }}
 {{- $duration := dict "form" "\\+?((\\d+\\.?\\d*|\\.\\d+)(ns|us|µs|μs|ms|s|m|h))+" "want" "a duration such as 5s or 24h" }}
 {{- range list "forget" "security.keepIdentities" "health.interval" "health.timeout" "routing.closeAfter" "routing.outliers.ejection" "routing.services.closeAfter" "routing.services.outliers.ejection" }}
@@ -65,7 +68,9 @@ TestChartAgreesWithWatcher keeps both in step.
   {{- range $name, $lists := pick . "owners" "networks" }}
     {{- include "isthmus.checkForm" (merge (dict "path" (print "import." $name) "value" (values ($lists | default dict))) $pattern) }}
   {{- end }}
-  {{- range .rules }}{{ if not .clusters }}{{ fail `import.rules: give each the clusters that it is for, or clusters: ["*"]` }}{{ end }}{{ end }}
+  {{- include "isthmus.checkForm" (dict "path" "import.owners" "value" (keys (.owners | default dict))
+    "form" (print $pattern.form "|" $name) "want" "namespaces or domains as keys, such as shop-* or shop.example") }}
+  {{- include "isthmus.checkImport" . }}
 {{- end }}
 {{- with $c.health }}{{ include "isthmus.checkHealth" . }}{{ end }}
 {{- if kindIs "map" $c.expose }}{{ with $c.expose.loadBalancer }}{{ include "isthmus.checkSourceRanges" . }}{{ end }}{{ end }}
@@ -105,6 +110,27 @@ TestChartAgreesWithWatcher keeps both in step.
 {{- end }}
 {{- end }}
 
+{{- /* An empty list could mean none or all, so the watcher refuses it. */ -}}
+{{- define "isthmus.checkImport" -}}
+{{- $lists := dict "clusters.allow" (.clusters | default dict).allow }}
+{{- range $field, $entries := pick . "owners" "networks" }}
+  {{- range $name, $list := $entries }}{{ $_ := set $lists (printf "%s[%.80q]" $field $name) $list }}{{ end }}
+{{- end }}
+{{- range $i, $rule := .rules }}
+  {{- if not .clusters }}{{ fail `import.rules: give each the clusters that it is for, or clusters: ["*"]` }}{{ end }}
+  {{- $_ := set $lists (printf "rules[%d].namespaces" $i) .namespaces }}
+  {{- range $field, $size := pick . "bytes" "octets" }}
+    {{- $text := toJson $size | trimAll `"` }}{{ $unit := regexFind "[KMG]iB$" $text }}{{ $number := trimSuffix $unit $text | atoi }}
+    {{- if or (lt $number 1) (gt $number (get (dict "" 1073741824 "KiB" 1048576 "MiB" 1024 "GiB" 1) $unit)) }}
+      {{- fail (printf "import.rules[%d].%s: want a size up to 1GiB in whole bytes, KiB, MiB or GiB, such as 4MiB, got %.80q" $i $field $text) }}
+    {{- end }}
+  {{- end }}
+{{- end }}
+{{- range $path, $list := $lists }}
+  {{- if eq (toJson $list) "[]" }}{{ fail (printf "import.%s: is empty: give patterns, or remove the field to accept all" $path) }}{{ end }}
+{{- end }}
+{{- end }}
+
 {{- /* Checks the locality.Rules at a path. "word" is the form of a region or zone. */ -}}
 {{- define "isthmus.checkRouting" -}}
 {{- range .rules.failover }}
@@ -123,7 +149,12 @@ TestChartAgreesWithWatcher keeps both in step.
     "form" (printf "(%s/){0,2}(%[1]s|\\*)" $.word) "want" "localities in from and to, such as us-west1/*") }}
 {{- end }}
 {{- if ne (.rules.closeAfter | default "0s") "0s" }}{{ include "isthmus.checkDuration" (list (print .path ".closeAfter") .rules.closeAfter "1s" "24h") }}{{ end }}
-{{- with .rules.outliers }}{{ include "isthmus.checkDuration" (list (print $.path ".outliers.ejection") .ejection "1ns" "1h") }}{{ end }}
+{{- include "isthmus.checkForm" (dict "path" (print .path ".spillBelow") "value" (dig "spillBelow" 0 .rules | toString)
+  "form" `0*(100|\d?\d)%?` "want" "a percentage from 0 to 100, such as 50%") }}
+{{- with .rules.outliers }}
+  {{- include "isthmus.checkDuration" (list (print $.path ".outliers.ejection") .ejection "1ns" "1h") }}
+  {{- if lt (int .failures) 0 }}{{ fail (printf "%s.outliers.failures: want a number of connections, or 0 to disable ejection" $.path) }}{{ end }}
+{{- end }}
 {{- end }}
 
 {{- /* As probe.Health: the checks that mark a target down must end within interval × unhealthy + 0.7 s. */ -}}
@@ -164,6 +195,9 @@ TestChartAgreesWithWatcher keeps both in step.
 {{- with dig "proxy" "url" "" . }}
   {{- if not (regexMatch `^(?i:https?)://(([\w.~!$&'()*+,;=@-]|%[[:xdigit:]]{2})*@)?([^\s/?#@:%\\]+|\[[\w:.%]+\])(:\d*)?/*$` .) }}
     {{- fail `proxy.url: want http://HOST:PORT or http://USER@HOST:PORT; percent-encode special characters before the @, such as \ (%5C)` }}
+  {{- end }}
+  {{- with regexFind `:\d+/*$` . | trimAll ":/" }}
+    {{- if or (lt (atoi .) 1) (gt (atoi .) 65535) }}{{ fail "proxy.url: want a port from 1 to 65535" }}{{ end }}
   {{- end }}
   {{- if and $.proxy.passwordFile (not (contains "@" .)) }}{{ fail "proxy.url: has no user for proxy.passwordSecret: write http://USER@HOST:PORT" }}{{ end }}
 {{- end }}

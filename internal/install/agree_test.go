@@ -29,7 +29,8 @@ var typedValues = map[string]string{
 		`[hub=hub.example.net] | [hub=h:0] | [hub=h:65536] | [west=h:1] | [a=h:1, a=i:1] | [a=h:1, b=h:1, c=h:1, d=h:1, e=h:1] | [hub=https://h:443] | [hub=H:1]`,
 	"relay": `true | false`,
 	"proxy": `{url: "http://p:3128"} | {url: "https://CORP%5Cu@p/", passwordSecret: s} | {url: "http://u@corp@p:1"} | {passwordSecret: s} | {url: "p:3128"} | {url: "socks5://p:1080"} | ` +
-		`{url: "http://p:3128", passwordSecret: s} | {url: "http://u:secret@p"} | {url: 'http://CORP\u@p'} | {url: "http://p/wpad.dat"} | {url: "http://"} | {url: "http://p:x"} | {url: "http://p:1 "}`,
+		`{url: "http://p:3128", passwordSecret: s} | {url: "http://u:secret@p"} | {url: 'http://CORP\u@p'} | {url: "http://p/wpad.dat"} | {url: "http://"} | {url: "http://p:x"} | {url: "http://p:1 "} | ` +
+		`{url: "http://p:99999"} | {url: "http://p:0/"} | {url: "http://p:65535"} | {url: "http://[2001:db8::0]"}`,
 	"tunnel": `{advertise: "t.example.net:443"} | {advertise: t.example.net} | {advertise: "tcp://t:443"} | {advertise: ":443"}`,
 	"gossip": `{join: ["east.example.net:7946"]} | {join: [east.example.net., "[2001:db8::7]:7946", 192.0.2.7, host1]} | {join: ["2001:db8::7"]} | {join: ["a:1,b:1"]} | ` +
 		`{join: ["East.example.net:7946"]} | {join: [203.0.113.700]} | {advertise: "w:70000"} | {advertise: "w.example.net:7946 "} | {advertise: "0.0.0.0:7946"}`,
@@ -49,9 +50,14 @@ var typedValues = map[string]string{
 	"security": `{requireTunnel: true, keepIdentities: 1h} | {keepIdentities: 1s} | {trustedNamespaces: ["team-*"]} | {accessLog: some}`,
 	"mcs":      `true | false`,
 	"import": `{virtualIPs: always} | {virtualIPs: never} | {maxVirtualIPs: 0} | {clusters: {deny: [East]}} | {networks: {east: [10.0.0.1]}} | {owners: {shop: ["a,b"]}} | ` +
-		`{clusters: {allow: ["prod-*"]}, owners: {shop: [east]}, networks: {}, rules: [{clusters: ["*"], namespaces: [shop]}]} | {rules: [{namespaces: [shop]}]}`,
+		`{clusters: {allow: ["prod-*"]}, owners: {shop: [east]}, networks: {}, rules: [{clusters: ["*"], namespaces: [shop]}]} | {rules: [{namespaces: [shop]}]} | ` +
+		`{perCluster: ["shop/*"], externalServices: [a/b], owners: {shop.example: [a], "a-*": [b]}, clusters: {deny: []}} | {perCluster: [web.shop]} | {externalServices: ["*"]} | ` +
+		`{owners: {"*.example": [a]}} | {owners: {shop/web: [a]}} | {owners: {shop: []}} | {networks: {a: []}} | {clusters: {allow: []}} | {rules: [{clusters: [a], namespaces: []}]} | ` +
+		`{rules: [{clusters: [a], bytes: 1024MiB}, {clusters: [b], bytes: 1073741824}, {clusters: [c], octets: 4KiB}]} | {rules: [{clusters: [a], bytes: 4Mi}]} | ` +
+		`{rules: [{clusters: [a], bytes: 2GiB}]} | {rules: [{clusters: [a], bytes: 0}]} | {rules: [{clusters: [a], octets: 1.5MiB}]}`,
 	"routing": `{closeAfter: 0s, order: latency} | {closeAfter: soon} | {services: [{match: a/b, outliers: {ejection: "30"}}]} | {closeAfter: 1ms} | {outliers: {ejection: 2h}} | ` +
 		`{failover: [{from: a, to: [b, c]}], closeAfter: 1s, outliers: {failures: 0}, services: [{match: "a/*", failover: [], distribute: [{from: "*", to: {"a/*": 70, b/c/d: 30}}]}]} | ` +
+		`{spillBelow: 100%, services: [{match: a/b, spillBelow: 0}]} | {spillBelow: 150} | {spillBelow: ""} | {services: [{match: a/b, spillBelow: 0.5%}]} | {outliers: {failures: -1}} | ` +
 		`{failover: [{from: a}]} | {failover: [{from: a, to: [a]}]} | {failover: [{from: a/b, to: [c]}]} | {services: [{match: web.shop}]} | {services: [{order: latency}]} | ` +
 		`{distribute: [{from: a, to: {b: 70%, c: "020", d: "10"}}]} | {distribute: [{from: a, to: {b: 70%}}]} | {closeAfter: 0m} | {outliers: {ejection: 0s}} | ` +
 		`{distribute: [{from: a, to: {b: 50}}]} | {distribute: [{from: a, to: {b: 100, c: 0}}]} | {distribute: [{from: "us-*", to: {b: 100}}]} | {distribute: [{to: {b: 100}}]}`,

@@ -54,6 +54,9 @@ func ParseProxyURL(text string) (*url.URL, error) {
 		strings.Trim(u.Path, "/")+u.RawQuery+u.Fragment != "" || strings.Contains(u.User.Username(), ":") {
 		return nil, errors.New(`want an HTTP proxy, such as http://HOST:PORT or http://USER@HOST:PORT; percent-encode special characters before the @, such as \ (%5C), # (%23), / (%2F) and % (%25)`)
 	}
+	if port, err := strconv.ParseUint(u.Port(), 10, 16); u.Port() != "" && (err != nil || port == 0) {
+		return nil, errors.New("want a port from 1 to 65535")
+	}
 	return u, nil
 }
 
