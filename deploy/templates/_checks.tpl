@@ -14,7 +14,7 @@ TestChartAgreesWithWatcher keeps both in step.
 {{- $word := dict "form" $value "want" "letters, digits and inner '-', '_' or '.'" }}
 {{- $object := dict "form" (printf "%s/%s\\.?" $label $name) "want" "NAMESPACE/NAME" }}
 {{- $pattern := dict "form" "[-a-z0-9*]{1,63}" "want" "a lower-case name, where * matches any characters" }}
-{{- $services := dict "form" (printf "%s/%[1]s" $pattern.form) "want" "NAMESPACE/NAME, where * matches any characters" }}
+{{- $services := dict "form" (printf "%s/%[1]s" (replace "0-9" "0-9*" $label)) "want" "NAMESPACE/NAME, where * matches any characters" }}
 {{- $c := include "isthmus.watcherConfig" . | fromYaml }}
 {{- $forms := dict
   "uid" $word

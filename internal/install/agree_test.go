@@ -51,7 +51,7 @@ var typedValues = map[string]string{
 	"mcs":      `true | false`,
 	"import": `{virtualIPs: always} | {virtualIPs: never} | {maxVirtualIPs: 0} | {clusters: {deny: [East]}} | {networks: {east: [10.0.0.1]}} | {owners: {shop: ["a,b"]}} | ` +
 		`{clusters: {allow: ["prod-*"]}, owners: {shop: [east]}, networks: {}, rules: [{clusters: ["*"], namespaces: [shop]}]} | {rules: [{namespaces: [shop]}]} | ` +
-		`{perCluster: ["shop/*"], externalServices: [a/b], owners: {shop.example: [a], "a-*": [b]}, clusters: {deny: []}} | {perCluster: [web.shop]} | {externalServices: ["*"]} | ` +
+		`{perCluster: ["shop/*"], externalServices: [a/b], owners: {shop.example: [a], "a-*": [b]}, clusters: {deny: []}} | {perCluster: [web.shop]} | {perCluster: [a/b-]} | {externalServices: ["*"]} | ` +
 		`{owners: {"*.example": [a]}} | {owners: {shop/web: [a]}} | {owners: {shop: []}} | {networks: {a: []}} | {clusters: {allow: []}} | {rules: [{clusters: [a], namespaces: []}]} | ` +
 		`{rules: [{clusters: [a], bytes: 1024MiB}, {clusters: [b], bytes: 1073741824}, {clusters: [c], octets: 4KiB}]} | {rules: [{clusters: [a], bytes: 4Mi}]} | ` +
 		`{rules: [{clusters: [a], bytes: 2GiB}]} | {rules: [{clusters: [a], bytes: 0}]} | {rules: [{clusters: [a], octets: 1.5MiB}]}`,
