@@ -202,14 +202,14 @@ func (s *tally) countConnections(a prober, runs []probe.Run, end, vanished time.
 			continue
 		}
 		to.made += run.Count
-		if run.Answer != probe.Lost {
+		if !strings.HasPrefix(run.Answer, probe.Lost) {
 			continue
 		}
 		to.lost += run.Count
 		if after := run.To.Sub(vanished); run.From.After(vanished.Add(-failoverGrace)) && after < failoverGrace {
 			to.excused += run.Count
 		} else if len(s.examples) < 10 { // the others are for answers
-			s.examples = append(s.examples, fmt.Sprintf("%s %s: %d calls of %s", run.From.Format("15:04:05.000"), a.node, run.Count, run.Name))
+			s.examples = append(s.examples, fmt.Sprintf("%s %s: %d calls %s", run.From.Format("15:04:05.000"), a.node, run.Count, run.Answer))
 		}
 	}
 	return rest

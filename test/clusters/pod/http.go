@@ -41,7 +41,7 @@ func (l *journal) requestLoop(to string) {
 		go func() {
 			who, err := get(client, to)
 			if err != nil {
-				who = probe.Lost
+				who = probe.Lost + " " + err.Error()
 			}
 			l.note(probe.Call, to, sent, who)
 		}()
