@@ -1,6 +1,6 @@
 {{- /*
 isthmus.checkWatcher fails for a watcher.yaml that the watcher would refuse, so that users of GitOps learn it before a rollout. The
-schema has the names, types and ranges. Rarer errors are left to the watcher, such as those in IPv6 addresses, and duplicate rules.
+schema has the names, types and ranges. Rarer errors are left to the watcher, such as malformed IPv6 addresses and duplicate rules.
 TestChartAgreesWithWatcher keeps both in step.
 */ -}}
 {{- define "isthmus.checkWatcher" -}}
@@ -64,14 +64,7 @@ TestChartAgreesWithWatcher keeps both in step.
     {{- include "isthmus.checkRouting" (dict "path" "routing.services" "rules" . "word" $value) }}
   {{- end }}
 {{- end }}
-{{- with $c.import }}
-  {{- range $name, $lists := pick . "owners" "networks" }}
-    {{- include "isthmus.checkForm" (merge (dict "path" (print "import." $name) "value" (values ($lists | default dict))) $pattern) }}
-  {{- end }}
-  {{- include "isthmus.checkForm" (dict "path" "import.owners" "value" (keys (.owners | default dict))
-    "form" (print $pattern.form "|" $name) "want" "namespaces or domains as keys, such as shop-* or shop.example") }}
-  {{- include "isthmus.checkImport" . }}
-{{- end }}
+{{- with $c.import }}{{ include "isthmus.checkImport" (dict "import" . "pattern" $pattern "domain" $name) }}{{ end }}
 {{- with $c.health }}{{ include "isthmus.checkHealth" . }}{{ end }}
 {{- if kindIs "map" $c.expose }}{{ with $c.expose.loadBalancer }}{{ include "isthmus.checkSourceRanges" . }}{{ end }}{{ end }}
 {{- $published := concat (list $c.gossip.advertise (dig "tunnel" "advertise" "" $c)) ($c.gossip.join | default list) }}
@@ -87,6 +80,9 @@ TestChartAgreesWithWatcher keeps both in step.
 {{- end }}
 {{- if and $c.mcs (ne (dig "import" "virtualIPs" "always" $c) "always") }}{{ fail "import.virtualIPs: mcs: true needs always: remove one of them" }}{{ end }}
 {{- include "isthmus.checkRelays" $c }}
+{{- with dig "proxy" "url" "" $c | regexFind `:\d+/*$` }}
+  {{- if not (regexMatch (printf "^:%s/*$" $port) .) }}{{ fail "proxy.url: want a port from 1 to 65535" }}{{ end }}
+{{- end }}
 {{- end }}
 
 {{- /* Fails unless each string below "value" at the path "rest" has the form. Lists are searched. What may be a password is not quoted. */ -}}
@@ -110,13 +106,18 @@ TestChartAgreesWithWatcher keeps both in step.
 {{- end }}
 {{- end }}
 
-{{- /* An empty list could mean none or all, so the watcher refuses it. */ -}}
+{{- /* Checks the maps, rules and sizes of "import". An empty list is refused where it could mean none or all. */ -}}
 {{- define "isthmus.checkImport" -}}
-{{- $lists := dict "clusters.allow" (.clusters | default dict).allow }}
-{{- range $field, $entries := pick . "owners" "networks" }}
-  {{- range $name, $list := $entries }}{{ $_ := set $lists (printf "%s[%.80q]" $field $name) $list }}{{ end }}
+{{- include "isthmus.checkForm" (dict "path" "import.owners" "value" (keys (.import.owners | default dict))
+  "form" (print .pattern.form "|" .domain) "want" "namespaces or domains as keys, such as shop-* or shop.example") }}
+{{- $lists := dict "clusters.allow" (.import.clusters | default dict).allow }}
+{{- range $field, $entries := pick .import "owners" "networks" }}
+  {{- range $name, $list := $entries }}
+    {{- include "isthmus.checkForm" (merge (dict "path" (print "import." $field) "value" $list) $.pattern) }}
+    {{- $_ := set $lists (printf "%s[%.80q]" $field $name) $list }}
+  {{- end }}
 {{- end }}
-{{- range $i, $rule := .rules }}
+{{- range $i, $rule := .import.rules }}
   {{- if not .clusters }}{{ fail `import.rules: give each the clusters that it is for, or clusters: ["*"]` }}{{ end }}
   {{- $_ := set $lists (printf "rules[%d].namespaces" $i) .namespaces }}
   {{- range $field, $size := pick . "bytes" "octets" }}
@@ -195,9 +196,6 @@ TestChartAgreesWithWatcher keeps both in step.
 {{- with dig "proxy" "url" "" . }}
   {{- if not (regexMatch `^(?i:https?)://(([\w.~!$&'()*+,;=@-]|%[[:xdigit:]]{2})*@)?([^\s/?#@:%\\]+|\[[\w:.%]+\])(:\d*)?/*$` .) }}
     {{- fail `proxy.url: want http://HOST:PORT or http://USER@HOST:PORT; percent-encode special characters before the @, such as \ (%5C)` }}
-  {{- end }}
-  {{- with regexFind `:\d+/*$` . | trimAll ":/" }}
-    {{- if or (lt (atoi .) 1) (gt (atoi .) 65535) }}{{ fail "proxy.url: want a port from 1 to 65535" }}{{ end }}
   {{- end }}
   {{- if and $.proxy.passwordFile (not (contains "@" .)) }}{{ fail "proxy.url: has no user for proxy.passwordSecret: write http://USER@HOST:PORT" }}{{ end }}
 {{- end }}
