@@ -209,7 +209,7 @@ func (s *tally) countConnections(a prober, runs []probe.Run, end, vanished time.
 		if after := run.To.Sub(vanished); run.From.After(vanished.Add(-failoverGrace)) && after < failoverGrace {
 			to.excused += run.Count
 		} else if len(s.examples) < 10 { // the others are for answers
-			s.examples = append(s.examples, fmt.Sprintf("%s %s: %d calls %s", run.From.Format("15:04:05.000"), a.node, run.Count, run.Answer))
+			s.examples = append(s.examples, fmt.Sprintf("%s %s: %d calls of %s: %s", run.From.Format("15:04:05.000"), a.node, run.Count, run.Name, run.Answer))
 		}
 	}
 	return rest
