@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"strings"
 	"time"
 
 	"golang.org/x/sync/errgroup"
@@ -158,7 +159,11 @@ type clusterError struct {
 	err     error
 }
 
-func (e *clusterError) Error() string { return e.cluster.Name + ": " + e.err.Error() }
+// Error names the cluster in each line, because the errors of several clusters are printed together.
+func (e *clusterError) Error() string {
+	prefix := e.cluster.Name + ": "
+	return prefix + strings.ReplaceAll(e.err.Error(), "\n", "\n"+prefix)
+}
 
 func (e *clusterError) Unwrap() error { return e.err }
 

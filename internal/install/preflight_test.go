@@ -290,8 +290,31 @@ func (p *platformTest) testAKSAutomatic(t *testing.T) {
 	p.deny(t, "unique-selectors", "services", "has(object.spec.selector)", rejections)
 	err = f.preflight(t.Context())
 	require.ErrorContains(t, err, "rejects Service isthmus-virtual-ip")
-	require.ErrorContains(t, err, "--excluded-ns isthmus isthmus-test")
+	require.Regexp(t, "\nwest: exempt .* --excluded-ns isthmus isthmus-test", err.Error())
 	require.NotContains(t, err.Error(), "cluster-admin")
+}
+
+func TestImmutableFieldsHaveRemedy(t *testing.T) {
+	t.Parallel()
+	p := &platformTest{kubelet: &kubelet{Cluster: kubetest.Start(t)}}
+	p.ApplyYAML("{apiVersion: v1, kind: Namespace, metadata: {name: isthmus}}")
+	f, c := p.open(t, Options{Values: map[string]any{"gossipService": map[string]any{"loadBalancerClass": "example.com/new"}}}, "")
+	for _, existing := range []string{
+		`{apiVersion: v1, kind: Service, metadata: {name: isthmus-gossip, namespace: isthmus},
+  spec: {type: LoadBalancer, loadBalancerClass: example.com/old, ports: [{name: old, port: 1}]}}`,
+		"{apiVersion: v1, kind: Secret, type: Opaque, metadata: {name: isthmus-tls, namespace: isthmus}}",
+	} {
+		p.ApplyYAML(existing)
+		objects, err := kubeclient.DecodeObjects([]byte("---\n" + existing))
+		require.NoError(t, err)
+		name := objects[0].GetName()
+		require.Regexp(t, name+": .*keep the previous value, or delete that object", f.preflight(t.Context()))
+
+		resource, err := c.Resource(objects[0])
+		require.NoError(t, err)
+		require.NoError(t, resource.Delete(t.Context(), name, metav1.DeleteOptions{}))
+		require.NoError(t, f.preflight(t.Context()), "the remedy works")
+	}
 }
 
 // TestCheckChangesNothing also covers a rule that applies only to the namespace in which a new installation is tried.
