@@ -63,10 +63,10 @@ func (o *operator) runExpectingError(t *testing.T, line string, want ...string) 
 	t.Helper()
 	out, err := o.command(t.Context(), strings.Fields(line)...).CombinedOutput()
 	require.Error(t, err, "isthmus %s\n%s", line, out)
-	last := string(out)[max(0, strings.LastIndex(string(out), "isthmus: ")):]
-	t.Logf("isthmus %s\n%s", line, last)
+	message := regexp.MustCompile(`(?ms)^isthmus: .*`).FindString(string(out)) // without the progress before it
+	t.Logf("isthmus %s\n%s", line, message)
 	for _, text := range want {
-		require.Contains(t, last, text, "isthmus %s\n%s", line, out)
+		require.Contains(t, message, text, "isthmus %s\n%s", line, out)
 	}
 }
 
