@@ -120,9 +120,10 @@ TestChartAgreesWithWatcher keeps both in step.
 {{- range $i, $rule := .import.rules }}
   {{- if not .clusters }}{{ fail `import.rules: give each the clusters that it is for, or clusters: ["*"]` }}{{ end }}
   {{- $_ := set $lists (printf "rules[%d].namespaces" $i) .namespaces }}
+  {{- if and .bytes .octets }}{{ fail (printf "import.rules[%d]: octets is another name for bytes: remove it" $i) }}{{ end }}
   {{- range $field, $size := pick . "bytes" "octets" }}
     {{- $text := toJson $size | trimAll `"` }}{{ $unit := regexFind "[KMG]iB$" $text }}{{ $number := trimSuffix $unit $text | atoi }}
-    {{- if or (lt $number 1) (gt $number (get (dict "" 1073741824 "KiB" 1048576 "MiB" 1024 "GiB" 1) $unit)) }}
+    {{- if or (hasPrefix "+" $text) (lt $number 1) (gt $number (get (dict "" 1073741824 "KiB" 1048576 "MiB" 1024 "GiB" 1) $unit)) }}
       {{- fail (printf "import.rules[%d].%s: want a size up to 1GiB in whole bytes, KiB, MiB or GiB, such as 4MiB, got %.80q" $i $field $text) }}
     {{- end }}
   {{- end }}

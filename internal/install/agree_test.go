@@ -54,7 +54,8 @@ var typedValues = map[string]string{
 		`{perCluster: ["shop/*"], externalServices: [a/b], owners: {shop.example: [a], "a-*": [b]}, clusters: {deny: []}} | {perCluster: [web.shop]} | {perCluster: [a/b-]} | {externalServices: ["*"]} | ` +
 		`{owners: {"*.example": [a]}} | {owners: {shop/web: [a]}} | {owners: {shop: []}} | {networks: {a: []}} | {clusters: {allow: []}} | {rules: [{clusters: [a], namespaces: []}]} | ` +
 		`{rules: [{clusters: [a], bytes: 1024MiB}, {clusters: [b], bytes: 1073741824}, {clusters: [c], octets: 4KiB}]} | {rules: [{clusters: [a], bytes: 4Mi}]} | ` +
-		`{rules: [{clusters: [a], bytes: 2GiB}]} | {rules: [{clusters: [a], bytes: 0}]} | {rules: [{clusters: [a], octets: 1.5MiB}]}`,
+		`{rules: [{clusters: [a], bytes: 2GiB}]} | {rules: [{clusters: [a], bytes: 0}]} | {rules: [{clusters: [a], octets: 1.5MiB}]} | ` +
+		`{rules: [{clusters: [a], bytes: +4MiB}]} | {rules: [{clusters: [a], bytes: 4MiB, octets: 4MiB}]}`,
 	"routing": `{closeAfter: 0s, order: latency} | {closeAfter: soon} | {services: [{match: a/b, outliers: {ejection: "30"}}]} | {closeAfter: 1ms} | {outliers: {ejection: 2h}} | ` +
 		`{failover: [{from: a, to: [b, c]}], closeAfter: 1s, outliers: {failures: 0}, services: [{match: "a/*", failover: [], distribute: [{from: "*", to: {"a/*": 70, b/c/d: 30}}]}]} | ` +
 		`{spillBelow: 100%, services: [{match: a/b, spillBelow: 0}]} | {spillBelow: 150} | {spillBelow: ""} | {services: [{match: a/b, spillBelow: 0.5%}]} | {outliers: {failures: -1}} | ` +
