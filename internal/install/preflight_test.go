@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"fmt"
 	"io"
+	"net/netip"
 	"strings"
 	"testing"
 	"testing/synctest"
@@ -294,27 +295,29 @@ func (p *platformTest) testAKSAutomatic(t *testing.T) {
 	require.NotContains(t, err.Error(), "cluster-admin")
 }
 
-func TestImmutableFieldsHaveRemedy(t *testing.T) {
+func TestPreflightWithImmutableFields(t *testing.T) {
 	t.Parallel()
 	p := &platformTest{kubelet: &kubelet{Cluster: kubetest.Start(t)}}
-	p.ApplyYAML("{apiVersion: v1, kind: Namespace, metadata: {name: isthmus}}")
-	f, c := p.open(t, Options{Values: map[string]any{"gossipService": map[string]any{"loadBalancerClass": "example.com/new"}}}, "")
-	for _, existing := range []string{
-		`{apiVersion: v1, kind: Service, metadata: {name: isthmus-gossip, namespace: isthmus},
-  spec: {type: LoadBalancer, loadBalancerClass: example.com/old, ports: [{name: old, port: 1}]}}`,
-		"{apiVersion: v1, kind: Secret, type: Opaque, metadata: {name: isthmus-tls, namespace: isthmus}}",
-	} {
-		p.ApplyYAML(existing)
-		objects, err := kubeclient.DecodeObjects([]byte("---\n" + existing))
-		require.NoError(t, err)
-		name := objects[0].GetName()
-		require.Regexp(t, name+": .*keep the previous value, or delete that object", f.preflight(t.Context()))
-
-		resource, err := c.Resource(objects[0])
-		require.NoError(t, err)
-		require.NoError(t, resource.Delete(t.Context(), name, metav1.DeleteOptions{}))
-		require.NoError(t, f.preflight(t.Context()), "the remedy works")
+	preflight := func(class, clusterIP string) error {
+		f, _ := p.open(t, Options{Values: map[string]any{
+			"gossipService": map[string]any{"loadBalancerClass": class}, "dnsService": map[string]any{"clusterIP": clusterIP},
+		}}, "")
+		return f.preflight(t.Context())
 	}
+	p.ApplyYAML("{apiVersion: v1, kind: Namespace, metadata: {name: isthmus}}")
+	p.ApplyYAML("{apiVersion: v1, kind: Service, metadata: {name: isthmus-dns, namespace: isthmus}, spec: {ports: [{name: old, port: 1}]}}")
+	p.ApplyYAML(`{apiVersion: v1, kind: Service, metadata: {name: isthmus-gossip, namespace: isthmus},
+  spec: {type: LoadBalancer, loadBalancerClass: example.com/old, ports: [{name: old, port: 1}]}}`)
+	dns, err := p.Client().CoreV1().Services(namespace).Get(t.Context(), "isthmus-dns", metav1.GetOptions{})
+	require.NoError(t, err)
+	address := netip.MustParseAddr(dns.Spec.ClusterIP)
+
+	require.Regexp(t, "Service isthmus-gossip: .*keep the previous value", preflight("example.com/new", address.String()))
+	require.Regexp(t, "Service isthmus-dns: .*keep the previous value", preflight("example.com/old", address.Prev().String()))
+	require.NoError(t, preflight("example.com/old", address.String()), "the remedy works")
+
+	p.ApplyYAML("{apiVersion: v1, kind: Secret, type: Opaque, metadata: {name: isthmus-tls, namespace: isthmus}}")
+	require.NoError(t, preflight("example.com/old", address.String()), "connect does not write the user's Secret")
 }
 
 // TestCheckChangesNothing also covers a rule that applies only to the namespace in which a new installation is tried.

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"net/url"
 	"regexp"
+	"strings"
 	"time"
 
 	apierrors "k8s.io/apimachinery/pkg/api/errors"
@@ -81,8 +82,8 @@ func AddRemedy(err error) error {
 		return ErrInterrupted
 	case IsAdmissionRefusal(err):
 		return fmt.Errorf("%w: exempt the namespaces %s and %s from that rule", err, Namespace, TestNamespace)
-	case apierrors.IsInvalid(err) && immutableMessage.MatchString(err.Error()):
-		return fmt.Errorf("%w: keep the previous value, or delete that object and run the command again; a Service then gets a new address", err)
+	case apierrors.IsInvalid(err) && strings.Contains(err.Error(), "may not change once set"): // a Service's class or cluster IP
+		return fmt.Errorf("%w: keep the previous value in --values: only a new installation can have another", err)
 	case apierrors.IsForbidden(err):
 		return fmt.Errorf("%w: use an account with cluster-admin permissions", err)
 	case apierrors.IsUnauthorized(err):
@@ -92,10 +93,6 @@ func AddRemedy(err error) error {
 	}
 	return err
 }
-
-// immutableMessage matches the refusals to change a field of an existing object, which have no status of their own. It omits
-// ConfigMaps and Secrets that a user has marked immutable, whose data must not be deleted.
-var immutableMessage = regexp.MustCompile(`may not change once set|field is immutable($|[],])`)
 
 // admissionMessage matches the refusals that no RBAC permission can lift. The status does not tell them from others.
 var admissionMessage = regexp.MustCompile(`admission webhook .* denied|ValidatingAdmissionPolicy|GKE Warden|violates PodSecurity|(exceeded|failed) quota`)
