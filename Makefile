@@ -272,7 +272,7 @@ clusters-2:
 	$(CLUSTERS) ISTHMUS_RIG=$(RIG)-2 $(GO) test -count=1 -v -timeout 90m -run '$(SECOND_HALF)' ./test/clusters/
 
 # The other tests have no full length: make clusters runs them.
-e2e-faults: copy $(if $(KUBECONFIGS),,tools rig coredns traefik mongodb certmanager deploy-tools releases) ## inject all faults into three clusters, at full length: 90 minutes, 5 GiB
+e2e-faults: copy $(if $(KUBECONFIGS),,tools rig coredns traefik mongodb certmanager deploy-tools releases) ## inject all faults into three clusters, at full length: 60 minutes, 5 GiB
 	ISTHMUS_FAULTS=full ISTHMUS_CLUSTERS=3 $(CLUSTERS) $(GO) test -count=1 -v -timeout 2h -run 'TestClusters|TestConnect|TestMongoDB' ./test/clusters/
 
 # Some hours, and 16 GiB for 500 clusters. Seeds and figures go to standard output, the simulator's
