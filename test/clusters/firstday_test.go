@@ -89,6 +89,7 @@ func TestFirstDay(t *testing.T) {
 		return nil
 	})
 	f.logDuration(t, "status reports that the Corefile lost its block")
+	west.awaitRollout(t, "kube-system", "deployment/coredns")
 	pods := west.dnsPods(t)
 	o.run(t, connect)
 	require.Equal(t, pods, west.dnsPods(t), "CoreDNS reads its Corefile without a restart")
