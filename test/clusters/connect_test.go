@@ -63,7 +63,8 @@ func (o *operator) runExpectingError(t *testing.T, line string, want ...string) 
 	t.Helper()
 	out, err := o.command(t.Context(), strings.Fields(line)...).CombinedOutput()
 	require.Error(t, err, "isthmus %s\n%s", line, out)
-	message := regexp.MustCompile(`(?ms)^isthmus: .*`).FindString(string(out)) // without the progress before it
+	// Omit the progress before the error. The report of status has no such prefix, and is kept whole.
+	message := string(out)[max(0, strings.Index("\n"+string(out), "\nisthmus: ")):]
 	t.Logf("isthmus %s\n%s", line, message)
 	for _, text := range want {
 		require.Contains(t, message, text, "isthmus %s\n%s", line, out)
