@@ -45,15 +45,15 @@ build: $(BIN) ## build bin/isthmus; GOFIPS140=v1.0.0 for FIPS 140-3 mode
 .PHONY: $(BIN) $(DEMO)
 $(BIN) $(DEMO):
 	@command -v $(GO) >/dev/null || { echo "make: Go 1.26 or newer is needed: https://go.dev/doc/install" >&2; exit 2; }
-	GOGC=400 $(GO) build $(TAGS) $(QUICK) -ldflags '-s -w' -o $@ ./cmd/isthmus
+	GOGC=400 $(GO) build $(TAGS) $(DEMO_GCFLAGS) -ldflags '-s -w' -o $@ ./cmd/isthmus
 
 # The same binary without the Kubernetes client and most CoreDNS plugins, which take
 # half of the first build.
 $(DEMO): TAGS := -tags demo
 
-# Without inlining and debug information, the first build takes a quarter less time. After a
-# normal build, the packages in its cache save more.
-demo: QUICK := $(if $(wildcard $(BIN)),,-gcflags='all=-l -dwarf=false')
+# Without inlining and debug information, the first build takes a quarter less time. If bin/isthmus
+# exists, reusing its cached packages is faster.
+demo: DEMO_GCFLAGS := $(if $(wildcard $(BIN)),,-gcflags='all=-l -dwarf=false')
 
 # The directory has the demo's keys, so a new one is a link that leads out of the clone.
 demo: $(DEMO) ## run four clusters on loopback; stop with Ctrl-C

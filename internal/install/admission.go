@@ -165,7 +165,7 @@ func (c *cluster) dryRun(ctx context.Context, t trial, objects []*unstructured.U
 		switch {
 		case err != nil:
 		case t.triedIn != t.namespace && object.GetNamespace() == t.triedIn, r.kind == "Secret":
-			// A user's object may have the same name there, or that of sampleSecret. Admission comes before that conflict.
+			// These objects are stand-ins, so a user's object may have the same name. Admission comes before that conflict.
 			_, err = resource.Create(ctx, object, metav1.CreateOptions{DryRun: []string{metav1.DryRunAll}})
 			if apierrors.IsAlreadyExists(err) {
 				continue
