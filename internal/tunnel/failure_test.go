@@ -226,10 +226,7 @@ func TestDrainClosesConnectionsThatCanMove(t *testing.T) {
 	p.export(endpoint)
 	p.start(t)
 	movable, pinned := openConnection(t, service), openConnection(t, member)
-	require.Eventually(t, func() bool {
-		served := tunnel.TrafficOf(p.east.counts, "east")
-		return len(served) == 1 && served[0].Open == 2
-	}, 10*time.Second, time.Millisecond)
+	p.west.awaitOpen(t, 2)
 
 	p.east.record.Drained, p.east.record.CloseAt = true, time.Now().Unix()+2
 	p.export(endpoint)

@@ -146,6 +146,12 @@ func (c *cluster) start(t *testing.T, a *trust.Authority, table *discovery.Table
 	return p
 }
 
+// awaitOpen waits until n connections are open. The client's cluster counts one when the server's has accepted it.
+func (c *cluster) awaitOpen(t *testing.T, n uint64) {
+	t.Helper()
+	require.Eventually(t, func() bool { return tunnel.OpenConnections(tunnel.TrafficOf(c.counts, c.name)) == n }, 10*time.Second, time.Millisecond)
+}
+
 // dialAndRead returns what a client gets, "" if its connection is reset.
 func dialAndRead(t *testing.T, address string) string {
 	t.Helper()
@@ -259,13 +265,11 @@ func testRetiredCluster(t *testing.T, terminating bool) {
 	east.start(t, a, table, nil)
 	west.start(t, a, table, ports)
 	require.Equal(t, "hello east", dialAndRead(t, orders))
+	west.awaitOpen(t, 0) // or that connection could pass for the next one
 	open, err := net.Dial("tcp", orders)
 	require.NoError(t, err)
 	defer open.Close()
-	require.Eventually(t, func() bool {
-		served := tunnel.TrafficOf(east.counts, "east")
-		return len(served) == 1 && served[0].Open == 1
-	}, 10*time.Second, time.Millisecond)
+	west.awaitOpen(t, 1)
 
 	if terminating {
 		east.stop()
