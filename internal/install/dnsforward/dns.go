@@ -26,6 +26,9 @@ import (
 	"github.com/isthmus-dns/isthmus/internal/status/clusterdns"
 )
 
+// ErrUnsafe is wrapped by errors that end with a server block, which the user has to add to a Corefile.
+var ErrUnsafe = errors.New("can't be changed safely and was left unchanged")
+
 // Editor changes the DNS of one cluster.
 type Editor struct {
 	*kubeclient.Cluster
@@ -79,7 +82,7 @@ func (e *Editor) forwardInCorefile(ctx context.Context, s *dnsServer, zones []st
 		return err
 	}
 	manualFix := func(err error) error {
-		return fmt.Errorf("%s can't be changed safely and was left unchanged: %w. Fix this or add a block for %s manually, then run the command again:\n%s", s, err, strings.Join(zones, " and "), stub)
+		return fmt.Errorf("%s %w: %w. Fix this or add a block for %s manually, then run the command again:\n%s", s, ErrUnsafe, err, strings.Join(zones, " and "), stub)
 	}
 	all, err := e.corefiles(ctx, s)
 	if err != nil {
