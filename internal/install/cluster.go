@@ -3,7 +3,6 @@ package install
 import (
 	"cmp"
 	"context"
-	"errors"
 	"fmt"
 	"strings"
 	"time"
@@ -13,7 +12,6 @@ import (
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/runtime"
 
-	"github.com/isthmus-dns/isthmus/internal/install/dnsforward"
 	"github.com/isthmus-dns/isthmus/internal/install/kubeclient"
 	"github.com/isthmus-dns/isthmus/internal/install/values"
 )
@@ -161,13 +159,9 @@ type clusterError struct {
 	err     error
 }
 
-// Error names the cluster in each line, because the errors of several clusters are printed together. A block that the user
-// has to copy stays as it is.
+// Error names the cluster in each line, because the errors of several clusters are printed together.
 func (e *clusterError) Error() string {
 	prefix := e.cluster.Name + ": "
-	if errors.Is(e.err, dnsforward.ErrUnsafe) {
-		return prefix + e.err.Error()
-	}
 	return prefix + strings.ReplaceAll(e.err.Error(), "\n", "\n"+prefix)
 }
 

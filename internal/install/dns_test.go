@@ -236,7 +236,7 @@ func TestConfigureCoreDNS(t *testing.T) {
 		{name: "ServiceImports", mcs: true, before: map[string]map[string]string{"coredns": {"Corefile": main("53", "")}}, config: "coredns", key: "Corefile", want: "global:53 clusterset.local:53 {", trials: 1},
 		{name: "ServiceImports, and a user's block for them", mcs: true, before: map[string]map[string]string{"coredns": {"Corefile": main("53", "clusterset.local {\n    forward . 10.96.12.34\n}\n")}}, config: "coredns", key: "Corefile", want: "\nglobal:53 {", trials: 1},
 		{name: "ServiceImports that CoreDNS reads", mcs: true, before: map[string]map[string]string{"coredns": {"Corefile": strings.Replace(main("53", ""), "cluster.local", "cluster.local clusterset.local {\n        multicluster clusterset.local\n    }", 1)}}, config: "coredns", key: "Corefile", want: "\nglobal:53 {", trials: 1},
-		{name: "the block in the error can be copied", before: map[string]map[string]string{"coredns": {"Corefile": main("53", "}\n")}}, reason: "\nglobal:53 {\n    errors {\n"},
+		{name: "no block for the cluster", before: map[string]map[string]string{"coredns": {"Corefile": "a.example:53 {\n    errors\n}\n"}}, reason: "add the block above"},
 		{name: "a brace too many", before: map[string]map[string]string{"coredns": {"Corefile": main("53", "}\n")}}, reason: "line 6: \"}\" is not followed by a block in braces"},
 		{name: "an option that this CoreDNS does not know", before: map[string]map[string]string{"coredns": {"Corefile": strings.Replace(main("53", ""), "errors", "newest_option", 1)}}, reason: "would not restart with its current Corefile: /etc/coredns/Corefile:3 - Error during parsing: Unknown directive 'newest_option'", trials: 2},
 	} {
@@ -252,11 +252,14 @@ func TestConfigureCoreDNS(t *testing.T) {
 			said.Reset()
 			k.trials.Store(0)
 			west.values["mcs"] = tt.mcs
-			err := f.inTurn(func(ctx context.Context, c *cluster) error { return f.dns(c).Configure(ctx) })(t.Context())
+			err := f.dns(west).Configure(t.Context())
 			require.Equal(t, tt.trials, k.trials.Load())
 			if tt.reason != "" {
 				require.Contains(t, fmt.Sprint(said.String(), err), tt.reason)
 				require.Equal(t, before, state(t), "nothing was changed")
+				if strings.Contains(fmt.Sprint(err), "the block above") {
+					require.Regexp(t, `\nglobal:53 {\n(    .*\n)+}\n`, said.String(), "it can be pasted")
+				}
 				return
 			}
 			require.NoError(t, err, said.String())

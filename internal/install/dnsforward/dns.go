@@ -26,9 +26,6 @@ import (
 	"github.com/isthmus-dns/isthmus/internal/status/clusterdns"
 )
 
-// ErrUnsafe is wrapped by errors that end with a server block, which the user has to add to a Corefile.
-var ErrUnsafe = errors.New("can't be changed safely and was left unchanged")
-
 // Editor changes the DNS of one cluster.
 type Editor struct {
 	*kubeclient.Cluster
@@ -82,7 +79,8 @@ func (e *Editor) forwardInCorefile(ctx context.Context, s *dnsServer, zones []st
 		return err
 	}
 	manualFix := func(err error) error {
-		return fmt.Errorf("%s %w: %w. Fix this or add a block for %s manually, then run the command again:\n%s", s, ErrUnsafe, err, strings.Join(zones, " and "), stub)
+		e.Report("%s needs this block in its Corefile:\n\n%s", s, stub) // each line of an error gets a prefix
+		return fmt.Errorf("%s can't be changed safely and was left unchanged: %w. Fix this or add the block above manually, then run the command again", s, err)
 	}
 	all, err := e.corefiles(ctx, s)
 	if err != nil {
@@ -100,9 +98,11 @@ func (e *Editor) forwardInCorefile(ctx context.Context, s *dnsServer, zones []st
 			ours = i
 		}
 	}
-	if stub, err = all[0].Block(zones, stub); err != nil {
+	adapted, err := all[0].Block(zones, stub)
+	if err != nil {
 		return manualFix(err)
 	}
+	stub = adapted
 	next := ""
 	for i, t := range all {
 		text, err := t.With(stub)
