@@ -29,8 +29,9 @@ import (
 // option that this CoreDNS does not know.
 type kubelet struct {
 	*kubetest.Cluster
-	t      *testing.T
-	trials atomic.Int32
+	t       *testing.T
+	trials  atomic.Int32
+	stalled atomic.Bool // Pods of trials stay pending
 }
 
 const coredns = `
@@ -136,7 +137,7 @@ func startKubelet(t *testing.T) *kubelet {
 	require.NoError(t, err)
 	go func() {
 		for event := range watch.ResultChan() {
-			if event.Type == "ADDED" {
+			if event.Type == "ADDED" && !k.stalled.Load() {
 				k.trials.Add(1)
 				k.run(event.Object.(*corev1.Pod))
 			}
@@ -288,6 +289,18 @@ func TestConfigureCoreDNS(t *testing.T) {
 		require.Contains(t, state(t)["node-local-dns"]["Corefile"], "global:53 {\n    bind 169.254.20.10\n    errors")
 		require.NoError(t, f.dns(west).Remove(t.Context()))
 		require.Equal(t, before, state(t))
+	})
+	t.Run("a cancelled trial offers no block", func(t *testing.T) {
+		k.ApplyYAML(nodeLocal)
+		k.stalled.Store(true)
+		ctx, cancel := context.WithCancel(t.Context())
+		defer cancel()
+		e := f.dns(west)
+		e.Progress = func(line string) {
+			require.Contains(t, line, "in a trial Pod")
+			cancel()
+		}
+		require.ErrorIs(t, e.Configure(ctx), context.Canceled)
 	})
 	left, err := k.Client().CoreV1().Pods("kube-system").List(t.Context(), metav1.ListOptions{LabelSelector: "app.kubernetes.io/name=isthmus-dns-trial"})
 	require.NoError(t, err)

@@ -79,8 +79,11 @@ func (e *Editor) forwardInCorefile(ctx context.Context, s *dnsServer, zones []st
 		return err
 	}
 	manualFix := func(err error) error {
+		if ctx.Err() != nil { // another cluster has failed, or the user has interrupted the trial
+			return ctx.Err()
+		}
 		e.Report("%s needs this block in its Corefile:\n\n%s", s, stub) // each line of an error gets a prefix
-		return fmt.Errorf("%s can't be changed safely and was left unchanged: %w. Fix this or add the block above manually, then run the command again", s, err)
+		return fmt.Errorf("%s can't be changed safely and was left unchanged: %w. Fix this or add the block above, which forwards %s to %s, then run the command again", s, err, strings.Join(zones, " and "), address)
 	}
 	all, err := e.corefiles(ctx, s)
 	if err != nil {
