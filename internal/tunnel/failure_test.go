@@ -226,7 +226,7 @@ func TestDrainClosesConnectionsThatCanMove(t *testing.T) {
 	p.export(endpoint)
 	p.start(t)
 	movable, pinned := openConnection(t, service), openConnection(t, member)
-	p.west.awaitOpen(t, 2)
+	p.east.awaitOpen(t, 2)
 
 	p.east.record.Drained, p.east.record.CloseAt = true, time.Now().Unix()+2
 	p.export(endpoint)
