@@ -6,6 +6,8 @@ import (
 	"slices"
 	"strings"
 	"time"
+
+	"github.com/isthmus-dns/isthmus/internal/ipfamily"
 )
 
 // Cluster is the record that a cluster publishes about itself.
@@ -112,6 +114,8 @@ type Viewer struct {
 	KeepIdentities time.Duration // 0: the default
 	// RequestRules are those of the cluster's VirtualServices, as package httprule encodes them.
 	RequestRules string
+	// IPFamilies are those of the clients. If they are unknown, the CIDRs of the cluster's record decide.
+	IPFamilies ipfamily.Clients
 }
 
 // RulesUnknown stands for the RequestRules of a watcher that has not read its cluster yet. Tunnels keep theirs.

@@ -250,8 +250,9 @@ func TestParseErrors(t *testing.T) {
 		{"insecure and tls", "insecure: true", `watcher.yaml:5: insecure: true can't be combined with tls: remove one of them`},
 		{"insecure is no truth value", "insecure: yes please", `watcher.yaml:5: insecure: want true or false, got "yes please"`},
 		{"import of a list", "import: {clusters: [east]}", `watcher.yaml:5: import.clusters: want fields, got a list`},
-		{"import, unknown", "import:\n  quotas: 5", `watcher.yaml:6: import: unknown field "quotas": want one of clusters, rules, owners, networks, virtualIPs, maxVirtualIPs, perCluster, cilium, externalServices`},
+		{"import, unknown", "import:\n  quotas: 5", `watcher.yaml:6: import: unknown field "quotas": want one of clusters, rules, owners, networks, virtualIPs, maxVirtualIPs, perCluster, cilium, externalServices, ipFamilies`},
 		{"mcs without virtual IPs", "mcs: true\nimport: {virtualIPs: needed}", "watcher.yaml:6: import.virtualIPs: mcs: true needs always, because ServiceImports have the virtual IP: remove virtualIPs here, or mcs"},
+		{"import, IP families", "import: {ipFamilies: ipv6}", `watcher.yaml:5: import.ipFamilies: unknown value "ipv6": did you mean "IPv6"?`},
 		{"import, virtual IPs", "import: {virtualIPs: allways, maxVirtualIPs: 0}", `watcher.yaml:5: import.virtualIPs: unknown value "allways": did you mean "always"?
 watcher.yaml:5: import.maxVirtualIPs: want a number from 1 to 5000, got 0`},
 		{"import, pattern", "import:\n  clusters:\n    allow: [West, a.b]", `watcher.yaml:7: import.clusters.allow[0]: "West": wants lower-case letters, digits, '-', and '*' for any text

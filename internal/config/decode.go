@@ -18,6 +18,7 @@ import (
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/discovery/export"
 	"github.com/isthmus-dns/isthmus/discovery/suggest"
+	"github.com/isthmus-dns/isthmus/internal/ipfamily"
 )
 
 const (
@@ -277,6 +278,12 @@ func decodeScalar(field any, n *yaml.Node) (err error) {
 			return fmt.Errorf("unknown value %.80q: %s", n.Value, suggest.Instead(n.Value, names))
 		}
 		*to = discovery.VirtualIPs(i)
+	case *ipfamily.Clients:
+		i := slices.Index(ipfamily.Names(), n.Value)
+		if i < 0 {
+			return fmt.Errorf("unknown value %.80q: %s", n.Value, suggest.Instead(n.Value, ipfamily.Names()))
+		}
+		*to = ipfamily.Clients(i)
 	default:
 		form := scalarTypes[reflect.TypeOf(field).Elem().Kind()]
 		if unquoted := (&yaml.Node{Kind: yaml.ScalarNode, Value: n.Value}); n.ShortTag() == "!!str" && form[0] != "!!str" && unquoted.ShortTag() == form[0] {

@@ -9,6 +9,7 @@ import (
 	"github.com/isthmus-dns/isthmus/discovery/probe"
 	"github.com/isthmus-dns/isthmus/gossip/part"
 	"github.com/isthmus-dns/isthmus/gossip/replica"
+	"github.com/isthmus-dns/isthmus/internal/ipfamily"
 )
 
 // Import is what this cluster accepts from others, everything by default, and how its
@@ -28,6 +29,8 @@ type Import struct {
 	Cilium bool `yaml:"cilium"`
 	// ExternalServices are NAMESPACE/NAME patterns of the Services that may import although clients outside the cluster reach them.
 	ExternalServices []string `yaml:"externalServices"`
+	// IPFamilies are those of the local clients. The watcher detects them if they are unknown.
+	IPFamilies ipfamily.Clients `yaml:"ipFamilies"`
 }
 
 // Accepted returns the rules as replicas apply them.

@@ -72,6 +72,7 @@ func (w *Watcher) apply(text string, asked bool) error {
 	}
 	w.live.Store(now)
 	w.updateSettings()
+	w.updateClientFamilies()
 	w.reloads.total.WithLabelValues("ok").Inc()
 	w.reloads.setActive(change.Restart)
 	if len(change.Live) > 0 || asked {

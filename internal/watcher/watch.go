@@ -163,6 +163,7 @@ func (w *Watcher) initGossip() error {
 		Cluster: c.Cluster, Network: c.Network, Locality: c.Locality, Routing: routing, VirtualIPs: c.Import.VirtualIPs, Taken: discovery.TakenUnknown,
 		RequireTunnel: c.Security.RequireTunnel, CloseDenied: c.Security.CloseDenied, AccessLog: c.Security.AccessLog,
 		KeepIdentities: c.Security.KeepIdentities, RequestRules: discovery.RulesUnknown,
+		IPFamilies: cmp.Or(c.Import.IPFamilies, w.detectClientFamilies()),
 	}
 	w.pods.SetKeepFor(c.Security.KeepIdentities)
 	w.findings = findings{view: &w.view, problems: map[string][]finding.Finding{}, notes: map[string][]finding.Finding{}}
@@ -308,6 +309,7 @@ func (w *Watcher) Run(ctx context.Context) error {
 		lifecycle.Part{Name: "API server", Run: w.watchAPIServer},
 		lifecycle.Part{Name: "overlaps", Run: w.watchOverlaps},
 		lifecycle.Part{Name: "taken addresses", Run: w.findConflicts},
+		lifecycle.Part{Name: "IP families", Run: w.followClientFamilies},
 		lifecycle.Part{Name: "cluster DNS", Run: w.dns.Run},
 		lifecycle.Part{Name: "heartbeat", Run: w.publisher.Run},
 		lifecycle.Part{Name: "drain", Run: w.followDrain},

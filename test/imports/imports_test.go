@@ -82,7 +82,7 @@ var layers = []string{
 	"internal/route internal/httprule discovery/locality",
 	"discovery internal/ledger",
 	"internal/access internal/backoff internal/dial internal/finding internal/httpserver internal/state internal/lifecycle internal/wake internal/pods " +
-		"discovery/atomicfile discovery/lognews discovery/suggest gossip/limit",
+		"internal/ipfamily discovery/atomicfile discovery/lognews discovery/suggest gossip/limit",
 }
 
 func layerOf(t *testing.T, name string) int {
@@ -173,7 +173,8 @@ func TestNotLinked(t *testing.T) {
 func TestModelIsPlain(t *testing.T) {
 	for _, dep := range packages(t)["discovery"].Deps {
 		first, _, _ := strings.Cut(dep, "/")
-		plain := !strings.Contains(first, ".") || dep == module+"/internal/access" || dep == module+"/internal/finding" || strings.HasPrefix(dep, "vendor/") || strings.HasPrefix(dep, "github.com/puzpuzpuz/xsync/")
+		isLibrary := slices.Contains([]string{"access", "finding", "ipfamily"}, strings.TrimPrefix(dep, module+"/internal/"))
+		plain := !strings.Contains(first, ".") || isLibrary || strings.HasPrefix(dep, "vendor/") || strings.HasPrefix(dep, "github.com/puzpuzpuz/xsync/")
 		require.True(t, plain, "discovery depends on %s", dep)
 	}
 }

@@ -1,0 +1,48 @@
+package watcher
+
+import (
+	"cmp"
+	"context"
+	"net"
+	"time"
+
+	"github.com/isthmus-dns/isthmus/discovery"
+	"github.com/isthmus-dns/isthmus/internal/ipfamily"
+)
+
+const (
+	// familiesSoon is how long changes of the table are collected before the clients' families are detected again.
+	familiesSoon = time.Second
+	// familiesEvery is how often they are detected otherwise. A host may get its IPv6 address after the watcher has started.
+	familiesEvery = 10 * time.Second
+)
+
+// followClientFamilies keeps the IP families of local clients up to date for the agents, until ctx ends.
+func (w *Watcher) followClientFamilies(ctx context.Context) error {
+	return reconcileOnChange(ctx, familiesSoon, familiesEvery, w.updateClientFamilies, w.table.Changed)
+}
+
+func (w *Watcher) updateClientFamilies() {
+	detected := w.detectClientFamilies()
+	w.view.change(func(v *discovery.Viewer) { v.IPFamilies = cmp.Or(w.live.Load().Import.IPFamilies, detected) })
+}
+
+// detectClientFamilies returns the IP families that local clients appear to have. A watcher in a Pod has those of
+// all Pods. One that runs elsewhere takes them from the cluster's CIDRs or, at a site without any, from its host.
+func (w *Watcher) detectClientFamilies() ipfamily.Clients {
+	if w.options.AllowLoopback {
+		return ipfamily.Unknown // clients and gateways are on loopback, whatever other addresses the host has
+	}
+	source := w.config.Source.Kubernetes
+	inPod := source != nil && source.Kubeconfig == ""
+	if local := discovery.FindCluster(*w.table.Records(), w.config.Cluster); local != nil && !inPod {
+		if families := ipfamily.OfCluster(local.PodCIDRs, local.ServiceCIDRs); families != ipfamily.Unknown {
+			return families
+		}
+	}
+	addrs, err := net.InterfaceAddrs()
+	if err != nil {
+		return ipfamily.Unknown // a sandbox may forbid netlink
+	}
+	return ipfamily.OfHost(addrs)
+}

@@ -1,0 +1,31 @@
+package watcher
+
+import (
+	"net"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/isthmus-dns/isthmus/internal/ipfamily"
+)
+
+// TestClientFamilies: agents get the families of the host, unless the cluster has CIDRs or watcher.yaml names them.
+func TestClientFamilies(t *testing.T) {
+	t.Parallel()
+	r := live(t, "west", "")
+	agentHas := func(want ipfamily.Clients) func() bool {
+		return func() bool { return r.agent.View().IPFamilies == want }
+	}
+	addrs, err := net.InterfaceAddrs()
+	require.NoError(t, err)
+	r.until("those of the host", agentHas(ipfamily.OfHost(addrs)))
+
+	r.manifest("node.yaml", "{apiVersion: v1, kind: Node, metadata: {name: n1}, spec: {podCIDRs: ['fd00:1::/64']}}")
+	r.until("those of the Pod CIDRs", agentHas(ipfamily.IPv6))
+
+	r.write(r.base + "import: {ipFamilies: mixed}\n" + r.gossiping())
+	r.until("those of watcher.yaml", agentHas(ipfamily.Mixed))
+
+	r.write(r.base + "import: {ipFamilies: auto}\n" + r.gossiping())
+	r.until("those of the Pod CIDRs again", agentHas(ipfamily.IPv6))
+}
