@@ -9,13 +9,13 @@
 package answer
 
 import (
-	"cmp"
 	"log/slog"
 	"net/netip"
 	"slices"
 
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/discovery/locality"
+	"github.com/isthmus-dns/isthmus/internal/ipfamily"
 	"github.com/isthmus-dns/isthmus/internal/route"
 )
 
@@ -52,10 +52,13 @@ type Decision struct {
 	// Routes are in the order of the entry's candidates, as the verdicts of all plans.
 	Routes []Route
 	// All covers every reachable cluster; V4 and V6 cover those with an address of that family. They are the same plan
-	// if the family makes no difference.
+	// if the family makes no difference. DNS answers follow Plan and Effective instead.
 	All, V4, V6 *locality.Plan
 
-	avoid4, avoid6 *locality.Plan // V4 and V6 without clusters that have a dead port; nil if none is left out
+	clients   ipfamily.Clients
+	primaryV6 bool // the family that decides where clients go: see family.go
+	// answer4 and answer6 are the plans for A and AAAA queries.
+	answer4, answer6 *locality.Plan
 
 	virtual    Route // to the virtual IP, with the families in which clients get it
 	direct     int   // the cluster that clients reach without it, -1 for none
@@ -127,19 +130,27 @@ func (s *state) buildRoutes(e *discovery.Entry, paths []route.Path) ([]Route, []
 	return routes, candidates
 }
 
+// inputs are what the plans of one decision are made from.
+type inputs struct {
+	viewer     discovery.Viewer
+	policy     locality.Policy
+	candidates []locality.Candidate
+	virtualIPs []netip.Addr // of the service, whether or not clients get them
+}
+
 func (s *state) decide(viewer *discovery.Viewer, e *discovery.Entry, routes []Route, candidates []locality.Candidate) *Decision {
-	policy := s.policies.For(e.Key)
+	in := &inputs{viewer: *viewer, policy: s.policies.For(e.Key), candidates: candidates, virtualIPs: s.gateways.VirtualIPs(e.Key)}
 	if WantsAffinity(viewer, e) {
-		policy = policy.WithAffinity()
+		in.policy = in.policy.WithAffinity()
 	}
-	d := &Decision{Entry: e, Routes: routes, All: locality.Decide(*viewer, policy, candidates)}
-	virtual := s.gateways.VirtualIPs(e.Key)
-	d.V4 = d.planFamily(false, virtual, viewer, policy, candidates)
-	d.V6 = d.planFamily(true, virtual, viewer, policy, candidates)
-	d.setVirtual(s, viewer)
+	d := &Decision{Entry: e, Routes: routes, All: locality.Decide(*viewer, in.policy, candidates), clients: s.clientFamilies(viewer)}
+	d.V4 = d.planFamily(false, in)
+	d.V6 = d.planFamily(true, in)
+	d.setVirtual(s, in)
+	d.chooseFamilies()
 	if !d.HasVirtualIP() {
-		d.avoid4 = d.avoidDeadPorts(d.V4, viewer, policy, candidates)
-		d.avoid6 = d.avoidDeadPorts(d.V6, viewer, policy, candidates)
+		d.answer4 = d.avoidDeadPorts(d.answer4, in)
+		d.answer6 = d.avoidDeadPorts(d.answer6, in)
 	}
 	return d
 }
@@ -151,45 +162,6 @@ func WantsAffinity(viewer *discovery.Viewer, e *discovery.Entry) bool {
 		return own.ClientAffinity
 	}
 	return len(e.Candidates) > 0 && slices.MinFunc(e.Candidates, discovery.ByAge).Service.ClientAffinity
-}
-
-// planFamily returns the plan for the clusters that have an address of one family, so that a query resolves as long as
-// any cluster has one.
-//
-// The local cluster is the exception: a remote IPv6 address would draw dual-stack clients away from a local IPv4
-// Service.
-func (d *Decision) planFamily(v6 bool, virtual []netip.Addr, viewer *discovery.Viewer, policy locality.Policy, candidates []locality.Candidate) *locality.Plan {
-	var some []locality.Candidate
-	for i := range d.Routes {
-		r := &d.Routes[i]
-		has := len(ofFamily(v6, r.V4, r.V6)) > 0
-		if r.Reach == locality.ByTunnel {
-			has = slices.ContainsFunc(virtual, func(a netip.Addr) bool { return a.Unmap().Is6() == v6 })
-		}
-		if !r.Reach.OK() || has {
-			continue
-		}
-		if d.All.Verdicts[i].In && viewer.Cluster != "" && candidates[i].Cluster == viewer.Cluster {
-			return &locality.Plan{}
-		}
-		if some == nil {
-			some = slices.Clone(candidates)
-		}
-		// It has no endpoint in this family, so none is missed there.
-		some[i].Reach, some[i].Ready, some[i].Total = locality.NoAddress, 0, 0
-	}
-	if some == nil {
-		return d.All
-	}
-	return locality.Decide(*viewer, policy, some)
-}
-
-// Plan returns the plan for clients that look up an address of one family.
-func (d *Decision) Plan(v6 bool) *locality.Plan {
-	if v6 {
-		return cmp.Or(d.avoid6, d.V6)
-	}
-	return cmp.Or(d.avoid4, d.V4)
 }
 
 // Index returns a cluster's index among the candidates, or -1 if it does not export the service.

@@ -97,7 +97,7 @@ type Client struct {
 	// Cluster is the cluster that the client sticks to; absent without affinity.
 	Cluster string `json:"cluster,omitempty"`
 	// ClusterIPv6 is the one for AAAA, if it is another because clusters have addresses
-	// of different families.
+	// of different families and not all clients have both.
 	ClusterIPv6 string `json:"clusterIPv6,omitempty"`
 	// VirtualIP is set instead of Cluster if the name resolves to a virtual IP, which then applies the affinity.
 	VirtualIP string `json:"virtualIP,omitempty"`

@@ -11,6 +11,7 @@ import (
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/discovery/answer"
 	"github.com/isthmus-dns/isthmus/discovery/locality"
+	"github.com/isthmus-dns/isthmus/internal/ipfamily"
 )
 
 // TestExplainWithout: if a cluster were drained, its clients would get what they get without it.
@@ -38,6 +39,7 @@ func TestExplainClientAffinity(t *testing.T) {
 	for i, gateways := range []string{"192.0.2.4", "192.0.2.5", "2001:db8::6", "2001:db8::7 192.0.2.7"} {
 		w.publish(fmt.Sprint("c", i), "us-east/b", gateways, service("web.shop"))
 	}
+	w.viewer.IPFamilies = ipfamily.Mixed
 	d := w.decider()
 	client := netip.MustParseAddr("10.1.2.3")
 	require.Equal(t, &answer.Client{Address: client}, explain(t, d, answer.Question{Name: "web.shop", Client: client}).Client, "no affinity")

@@ -67,12 +67,12 @@ func (d *Decision) missingPort(cluster int) (port *discovery.Port, at string) {
 }
 
 // avoidDeadPorts recomputes a plan without the clusters that have a port down, for clients that get gateway addresses.
-// It never moves traffic to a more distant tier. It returns nil if the plan is unchanged.
-func (d *Decision) avoidDeadPorts(plan *locality.Plan, viewer *discovery.Viewer, policy locality.Policy, candidates []locality.Candidate) *locality.Plan {
+// It never moves traffic to a more distant tier. It returns the same plan if it leaves none out.
+func (d *Decision) avoidDeadPorts(plan *locality.Plan, in *inputs) *locality.Plan {
 	if !slices.ContainsFunc(d.Routes, func(r Route) bool { return r.closed != nil }) {
-		return nil
+		return plan
 	}
-	left, dead, share := slices.Clone(candidates), false, 0.0
+	left, dead, share := slices.Clone(in.candidates), false, 0.0
 	for i, v := range plan.Verdicts {
 		switch {
 		case !v.In:
@@ -84,9 +84,9 @@ func (d *Decision) avoidDeadPorts(plan *locality.Plan, viewer *discovery.Viewer,
 		}
 	}
 	if !dead || share < minTakeoverShare {
-		return nil
+		return plan
 	}
-	return locality.Decide(*viewer, policy, left)
+	return locality.Decide(in.viewer, in.policy, left)
 }
 
 // hasDeadPort reports whether a non-metrics port is down in a cluster and up in another.
@@ -100,7 +100,7 @@ func (d *Decision) hasDeadPort(cluster int) bool {
 // describeGap describes a port that is missing in a selected cluster. It returns "" if there is none or clients get a
 // virtual IP.
 func (d *Decision) describeGap(cluster int) string {
-	if !d.All.Verdicts[cluster].In || d.virtualIP(cluster) != nil {
+	if !d.Effective().Verdicts[cluster].In || d.virtualIP(cluster) != nil {
 		return ""
 	}
 	switch p, at := d.missingPort(cluster); {
@@ -113,7 +113,7 @@ func (d *Decision) describeGap(cluster int) string {
 	}
 }
 
-// Gap is a port that some clients of a service cannot reach.
+// Gap is a port or an IP family that a service lacks in a selected cluster.
 type Gap struct {
 	Service discovery.Key
 	Cluster string // where they are sent

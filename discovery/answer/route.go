@@ -82,7 +82,9 @@ func (r *Route) AddressesFor(v6 bool, client uint64) (addrs []net.IP, kept int) 
 	return addrs, kept
 }
 
-func ofFamily(v6 bool, four, six []net.IP) []net.IP {
+func (r *Route) hasAddress(v6 bool) bool { return len(ofFamily(v6, r.V4, r.V6)) > 0 }
+
+func ofFamily[T any](v6 bool, four, six T) T {
 	if v6 {
 		return six
 	}

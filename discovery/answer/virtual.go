@@ -1,7 +1,6 @@
 package answer
 
 import (
-	"cmp"
 	"net"
 	"net/netip"
 	"slices"
@@ -14,9 +13,9 @@ import (
 // clusters. Package virtual builds it.
 
 // setVirtual determines the families in which clients get the virtual IP.
-func (d *Decision) setVirtual(s *state, viewer *discovery.Viewer) {
+func (d *Decision) setVirtual(s *state, in *inputs) {
 	d.direct = -1
-	all := s.gateways.VirtualIPs(d.Entry.Key)
+	viewer := in.viewer
 	if viewer.VirtualIPs == discovery.VirtualIPsNever || viewer.Cluster != s.viewer.Cluster {
 		return
 	}
@@ -24,13 +23,13 @@ func (d *Decision) setVirtual(s *state, viewer *discovery.Viewer) {
 	if d.perRequest = always && s.perRequest(d.Entry); !always {
 		d.direct = d.Index(viewer.Cluster)
 	}
-	if len(all) == 0 {
+	if len(in.virtualIPs) == 0 {
 		return
 	}
 	var addrs []netip.Addr
-	for _, addr := range all {
+	for _, addr := range in.virtualIPs {
 		// Behind a resolver, agents cannot see the client's address. kube-proxy can.
-		if always || d.All.Affine() || d.portsDiffer(d.Plan(addr.Is6())) {
+		if always || d.All.Affine() || d.portsDiffer(d.familyPlan(addr.Is6())) {
 			addrs = append(addrs, addr)
 		}
 	}
@@ -38,10 +37,25 @@ func (d *Decision) setVirtual(s *state, viewer *discovery.Viewer) {
 	// A cluster whose Services have one family gives its clients no gateways in the other one: these have other ports.
 	switch {
 	case len(d.virtual.V4) > 0 && len(d.virtual.V6) == 0 && d.portsDiffer(d.V6):
-		d.V6 = &locality.Plan{}
+		d.V6 = d.planDirect(true, in)
 	case len(d.virtual.V6) > 0 && len(d.virtual.V4) == 0 && d.portsDiffer(d.V4):
-		d.V4 = &locality.Plan{}
+		d.V4 = d.planDirect(false, in)
 	}
+}
+
+// planDirect returns the plan for a family in which clients have no virtual IP. It has the local cluster if that is
+// selected and has no address in the other family, because the name would otherwise resolve in neither.
+func (d *Decision) planDirect(v6 bool, in *inputs) *locality.Plan {
+	if d.direct < 0 || !d.All.Verdicts[d.direct].In || d.Routes[d.direct].hasAddress(!v6) {
+		return emptyPlan
+	}
+	only := slices.Clone(in.candidates)
+	for i := range only {
+		if i != d.direct {
+			only[i].Reach, only[i].Ready, only[i].Total = locality.NoAddress, 0, 0
+		}
+	}
+	return locality.Decide(in.viewer, in.policy, only)
 }
 
 // portsDiffer reports whether clients that get gateway addresses may miss a port, because a gateway listens on a
@@ -83,7 +97,7 @@ func (d *Decision) HasVirtualIP() bool { return len(d.virtual.V4)+len(d.virtual.
 
 // To returns the route for clients that are sent to a cluster: the virtual IP, or the cluster's own.
 func (d *Decision) To(cluster int, v6 bool) *Route {
-	if cluster != d.direct && len(ofFamily(v6, d.virtual.V4, d.virtual.V6)) > 0 {
+	if cluster != d.direct && d.virtual.hasAddress(v6) {
 		return &d.virtual
 	}
 	return &d.Routes[cluster]
@@ -92,25 +106,38 @@ func (d *Decision) To(cluster int, v6 bool) *Route {
 // virtualIP returns the address by which clients are sent to a cluster, nil if they get the
 // cluster's own.
 func (d *Decision) virtualIP(cluster int) net.IP {
-	if all := slices.Concat(d.virtual.V4, d.virtual.V6); cluster != d.direct && len(all) > 0 {
+	v6 := d.reportedFamily()
+	if all := ofFamily(v6, d.virtual.V4, d.virtual.V6); cluster != d.direct && len(all) > 0 {
 		return all[0]
 	}
 	return nil
 }
 
+// reportedFamily returns the family whose answers explanations describe: the primary one, unless only the other has
+// the virtual IP.
+func (d *Decision) reportedFamily() (v6 bool) {
+	v6 = d.primaryV6
+	onlyOther := !d.virtual.hasAddress(v6) && d.HasVirtualIP()
+	if onlyOther && !d.Plan(!v6).Empty() {
+		return !v6
+	}
+	return v6
+}
+
 // share returns which part of the clients a cluster really gets. Connections to a virtual IP are
 // divided by the number of addresses that clusters have there, except by a tunnel.
 func (d *Decision) share(cluster int, candidates []locality.Candidate) float64 {
-	if plan := cmp.Or(d.avoid4, d.avoid6); plan != nil {
+	plan := d.Effective()
+	if answers := d.Plan(d.primaryV6); answers != d.familyPlan(d.primaryV6) { // it avoids dead ports
+		return answers.Verdicts[cluster].Share
+	}
+	if d.virtualIP(cluster) == nil || !plan.Verdicts[cluster].In || d.Tunnelled() || d.perRequest {
 		return plan.Verdicts[cluster].Share
 	}
-	if d.virtualIP(cluster) == nil || !d.All.Verdicts[cluster].In || d.Tunnelled() || d.perRequest {
-		return d.All.Verdicts[cluster].Share
-	}
-	v6 := len(d.virtual.V4) == 0
+	v6 := d.reportedFamily()
 	var own, all, shares float64
 	for i := range d.Routes {
-		r, v := &d.Routes[i], &d.All.Verdicts[i]
+		r, v := &d.Routes[i], &plan.Verdicts[i]
 		if !v.In || i == d.direct {
 			continue
 		}

@@ -197,7 +197,9 @@ type Verdict struct {
 func (p *Plan) setVerdicts(d *decision) {
 	nearest := slices.IndexFunc(d.groups, func(g group) bool { return g.load > 0 })
 	for i := range p.Verdicts {
-		if at := &d.placements[i]; !d.admits(i) && at.admission != partlyUp { // SRV records point to the ports that are up
+		at := &d.placements[i]
+		servesSomePorts := at.admission == partlyUp && !d.candidates[i].Spare // SRV records point to the ports that are up
+		if !d.admits(i) && !servesSomePorts {
 			p.Verdicts[i] = Verdict{Tier: TierOut, Band: p.Verdicts[i].Band, Reason: cmp.Or(at.unusable, outReasons[at.admission])}
 			continue
 		}
@@ -215,7 +217,13 @@ func (p *Plan) setVerdicts(d *decision) {
 }
 
 // outReasons has why a usable candidate is out, by its eligibility level.
-var outReasons = [never + 1]Reason{unchecked: ReasonUnchecked, drained: ReasonDrained, gatewayDown: ReasonDown, lastResort: ReasonDownSilent}
+var outReasons = [never + 1]Reason{
+	unchecked:   ReasonUnchecked,
+	drained:     ReasonDrained,
+	partlyUp:    ReasonDrained, // otherwise it is on standby
+	gatewayDown: ReasonDown,
+	lastResort:  ReasonDownSilent,
+}
 
 // setVerdict fills in the verdict of an eligible candidate. nearest is the first group with a load.
 func (d *decision) setVerdict(i, nearest int) {

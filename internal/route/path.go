@@ -88,6 +88,19 @@ type Path struct {
 	Excluded bool
 }
 
+// LacksFamily reports whether clients connect to addresses of the export, and none of them is in an IP family.
+func (p *Path) LacksFamily(v6 bool) bool {
+	isInFamily := func(addr netip.Addr) bool { return addr.Unmap().Is6() == v6 }
+	switch p.Reach {
+	case locality.ByService, locality.ByEndpoint:
+		return !slices.ContainsFunc(p.Addrs, isInFamily)
+	case locality.ByGateway:
+		return !slices.ContainsFunc(p.Hops, func(h Hop) bool { return isInFamily(h.Addr) })
+	default:
+		return false
+	}
+}
+
 // Resolve appends the path to each export of an entry to paths.
 func (v *View) Resolve(paths []Path, e *discovery.Entry) []Path {
 	tunnelOnly := v.viewer.RequireTunnel && v.IsTunnelled(e)

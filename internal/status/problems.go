@@ -35,6 +35,7 @@ var statusChecks = []func(*findings){
 	(*findings).checkRelayVersions,
 	func(f *findings) { f.collect(withCode(f.state.Checks.Findings(), finding.NoRoute)...) },
 	(*findings).checkPorts,
+	(*findings).checkFamilies,
 	(*findings).checkDrained,
 	(*findings).checkAddressConflicts,
 	(*findings).checkVersions,

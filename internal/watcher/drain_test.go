@@ -23,18 +23,18 @@ func TestDrain(t *testing.T) {
 		r.manifest("db.yaml", database("5432", "", "10.244.0.9"))
 	}
 	dns := resolve(t, west)
-	dns.until("east=1 north=1")
+	dns.until("east=50 north=50")
 	for _, step := range []struct {
 		of      *running
 		drained bool
 		want    string
 	}{
-		{east, true, "north=1"},
-		{east, true, "north=1"},
-		{north, true, "east=1 north=1"},
-		{east, false, "east=1"},
-		{north, false, "east=1 north=1"},
-		{east, true, "north=1"},
+		{east, true, "north=100"},
+		{east, true, "north=100"},
+		{north, true, "east=50 north=50"},
+		{east, false, "east=100"},
+		{north, false, "east=50 north=50"},
+		{east, true, "north=100"},
 	} {
 		began := time.Now()
 		require.NoError(t, Drain(t.Context(), step.of.config, kube.DrainState{Drained: step.drained}))
@@ -47,8 +47,8 @@ func TestDrain(t *testing.T) {
 	dns.take()
 	east.start()
 	west.until("the new watcher has published", func() bool { return before.Less(west.table.Clusters()[0].Version) })
-	dns.until("north=1")
-	require.Equal(t, []string{"north=1"}, dns.take())
+	dns.until("north=100")
+	require.Equal(t, []string{"north=100"}, dns.take())
 	require.True(t, west.knows("east").Drained)
 }
 

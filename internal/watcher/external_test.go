@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"io"
 	"maps"
+	"math"
 	"net"
 	"os"
 	"path/filepath"
@@ -113,7 +114,7 @@ func resolve(t *testing.T, of *running) *resolver {
 	return &resolver{t: t, addr: "127.0.0.1:" + port, seen: map[string]bool{}}
 }
 
-// weights asks for the SRV records of the database: "cluster=weight", sorted.
+// weights asks for the SRV records of the database: "cluster=percent", sorted.
 func (r *resolver) weights() string {
 	query := new(mdns.Msg)
 	query.SetQuestion("db.vms.global.", mdns.TypeSRV)
@@ -126,7 +127,7 @@ func (r *resolver) weights() string {
 	for _, rr := range answer.Answer {
 		if srv, ok := rr.(*mdns.SRV); ok {
 			cluster, _, _ := strings.Cut(srv.Target, ".")
-			out = append(out, fmt.Sprintf("%s=%d", cluster, srv.Weight))
+			out = append(out, fmt.Sprintf("%s=%d", cluster, (100*int(srv.Weight)+math.MaxUint16/2)/math.MaxUint16))
 		}
 	}
 	slices.Sort(out)
@@ -184,15 +185,15 @@ func TestVirtualMachineDiesAndReturns(t *testing.T) {
 	central.manifest("db.yaml", database("1", "", hosts...)) // nobody checks: all are ready
 	east.manifest("db.yaml", database(port, ", isthmus.dev/check: tcp", hosts...))
 	names := resolve(t, west)
-	names.until("central=3 east=3")
+	names.until("central=50 east=50")
 
 	machines[1].die()
-	t.Logf("another cluster's answers have it no more after %s (promised: 2.5s)", names.until("central=3 east=2"))
+	t.Logf("another cluster's answers have it no more after %s (promised: 2.5s)", names.until("central=60 east=40"))
 	machines[1].start()
-	t.Logf("it is back after %s", names.until("central=3 east=3"))
+	t.Logf("it is back after %s", names.until("central=50 east=50"))
 
 	machines[2].die()
-	names.until("central=3 east=2")
+	names.until("central=60 east=40")
 	names.take()
 	asking := west.begin(func(ctx context.Context) error {
 		for ctx.Err() == nil {
@@ -206,14 +207,14 @@ func TestVirtualMachineDiesAndReturns(t *testing.T) {
 	east.until("the new watcher has checked all", func() bool { return up("up") == 2 && up("down") == 1 })
 	asking()
 	names.weights()
-	require.Equal(t, []string{"central=3 east=2"}, names.take(), "and nothing else in between")
+	require.Equal(t, []string{"central=60 east=40"}, names.take(), "and nothing else in between")
 
 	machines[2].start()
-	names.until("central=3 east=3")
+	names.until("central=50 east=50")
 	for _, m := range machines {
 		m.die()
 	}
-	t.Logf("a cluster whose machines are all dead is out after %s", names.until("central=3"))
+	t.Logf("a cluster whose machines are all dead is out after %s", names.until("central=100"))
 }
 
 // checked is the watcher's metric of its own endpoints, by state.

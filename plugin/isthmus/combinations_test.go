@@ -128,7 +128,7 @@ func TestCombinations(t *testing.T) {
 		{name: remote, qtype: "A", want: centralIP + " | " + eastIP},
 		{name: own, qtype: "TXT", want: "NODATA"},
 		{name: nowhere, qtype: "A", want: "NXDOMAIN"},
-		{name: "_http._tcp." + remote, qtype: "SRV", want: "3 2 15443 east." + remote + " 3 3 15443 central." + remote},
+		{name: "_http._tcp." + remote, qtype: "SRV", want: "3 26214 15443 east." + remote + " 3 39321 15443 central." + remote},
 	}
 	for _, tt := range []struct {
 		name, text string
@@ -195,7 +195,7 @@ func TestCombinations(t *testing.T) {
 		{"any", "global:PORT {\n any\n" + ours() + "}", append(slices.Clone(plain), asks{name: own, qtype: "ANY", want: `"ANY obsoleted" "See RFC 8482"`})},
 		{
 			"minimal", "global:PORT {\n minimal\n" + ours() + "}",
-			append(slices.Clone(plain), asks{name: own, qtype: "SRV", want: "0 2 80 west." + own + " 3 3 15443 central." + own + " 3 3 15443 east." + own, check: extraIs(0)}, asks{name: own, qtype: "ANY", want: `"RFC8482" ""`}),
+			append(slices.Clone(plain), asks{name: own, qtype: "SRV", want: "0 65535 80 west." + own + " 3 3 15443 central." + own + " 3 3 15443 east." + own, check: extraIs(0)}, asks{name: own, qtype: "ANY", want: `"RFC8482" ""`}),
 		},
 		{"header", "global:PORT {\n header {\n response set ra\n response clear aa\n }\n" + ours() + "}", append(slices.Clone(plain), asks{name: own, qtype: "A", want: ownIP, check: func(m *dns.Msg) error {
 			if m.Authoritative || !m.RecursionAvailable {

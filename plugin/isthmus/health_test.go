@@ -18,6 +18,7 @@ import (
 
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/discovery/locality"
+	"github.com/isthmus-dns/isthmus/internal/ipfamily"
 )
 
 // TestDownAddressesAreOmitted: addresses that are down leave the answers while their cluster
@@ -67,15 +68,15 @@ func TestNamesOfOneCluster(t *testing.T) {
 	w.serve().requireAnswers(map[string]string{
 		"db.shop.global A":                      "192.0.2.3",
 		"far.db.shop.global A":                  "192.0.2.1",
-		"far.db.shop.global SRV":                "3 1 443 far.db.shop.global.",
+		"far.db.shop.global SRV":                "3 65535 443 far.db.shop.global.",
 		"db-0.far.db.shop.global A":             "192.0.2.1",
 		"z.pin._zone.db.shop.global A":          "192.0.2.1",
 		"z.prefer._zone.db.shop.global A":       "192.0.2.3",
 		"z.prefer._zone.far.db.shop.global A":   "192.0.2.1",
 		"r.prefer._region.db.shop.global A":     "192.0.2.3",
 		"z.pin._zone.near.db.shop.global A":     "NODATA",
-		"db.shop.global SRV":                    "3 1 443 near.db.shop.global.",
-		"_http._tcp.far.db.shop.global SRV":     "3 1 443 far.db.shop.global.",
+		"db.shop.global SRV":                    "3 65535 443 near.db.shop.global.",
+		"_http._tcp.far.db.shop.global SRV":     "3 65535 443 far.db.shop.global.",
 		"y.prefer._zone.near.db.shop.global A":  "192.0.2.3",
 		"x.prefer._zone.far.db.shop.global A":   "192.0.2.1",
 		"x.prefer._zone.other.db.shop.global A": "NXDOMAIN",
@@ -90,6 +91,8 @@ func TestLastAddressOfAFamily(t *testing.T) {
 	w.publish(cluster("six", "us-east/a", gateway(443, "2001:db8::6")), service("web.shop", 1, 1))
 	w.check("six [2001:db8::6]:443 down")
 	s := w.serve()
+	require.Equal(t, "NODATA", s.answer("web.shop.global AAAA"), "dual-stack clients would wait for the dead address")
+	w.setClientFamilies(ipfamily.Mixed)
 	s.requireAnswers(map[string]string{"web.shop.global A": "192.0.2.4", "web.shop.global AAAA": "2001:db8::6"}, "one in each family")
 	metrics := s.exposition()
 	require.Contains(t, metrics, `answers_total{reason="panic",tier="other"} 1`)

@@ -276,7 +276,7 @@ func (q *query) serveMCSMemberPorts(d *answer.Decision, n name) (*dns.Msg, resul
 			if len(addrs) == 0 || len(target) > maxName {
 				continue
 			}
-			p := srvTarget{target: target, route: route, priority: v.Priority, weight: mcsWeight}
+			p := srvTarget{target: target, route: route, standing: standing{priority: v.Priority}, weight: mcsWeight}
 			switch {
 			case route.Reach == locality.ByTunnel:
 				p.route = new(answer.NewRoute(locality.ByService, q.link.Gateways().VirtualIPs(answer.MemberKey(host, c.Cluster, d.Entry.Key))))

@@ -107,10 +107,10 @@ func TestMCSDifferingPorts(t *testing.T) {
 	w.publish(east, export("http", 9000))
 	both.dig(`SRV _http._tcp.same.data.svc.clusterset.local.  0 100 9000 same.data.svc.clusterset.local.`)
 	w.publish(east, export("http", 9001))
-	both.dig(`SRV _http._tcp.same.data.svc.clusterset.local.  3 1 9000 central.same.data.global., 3 1 9001 east.same.data.global.`)
+	both.dig(`SRV _http._tcp.same.data.svc.clusterset.local.  3 32767 9000 central.same.data.global., 3 32767 9001 east.same.data.global.`)
 	alone.dig(`SRV _http._tcp.same.data.svc.clusterset.local. NODATA`)
 	w.publish(east, export("web", 9000))
-	both.dig(`SRV _http._tcp.same.data.svc.clusterset.local.  3 1 9000 central.same.data.global.`)
+	both.dig(`SRV _http._tcp.same.data.svc.clusterset.local.  3 65535 9000 central.same.data.global.`)
 }
 
 // If clusters disagree whether a service is headless, the local cluster decides, else

@@ -159,7 +159,7 @@ func TestPortWithoutName(t *testing.T) {
 	s.Ports[0].Name = ""
 	w.publish(cluster("far", east, gateway(443, "192.0.2.1")), s)
 	w.serveZones("global").dig(`
-SRV  single.production.global.            3 1 443 far.single.production.global.
+SRV  single.production.global.            3 65535 443 far.single.production.global.
 SRV  _tcp.single.production.global.       NXDOMAIN
 SRV  _tcp.far.single.production.global.   NXDOMAIN
 `)
@@ -196,7 +196,7 @@ func TestNestedZones(t *testing.T) {
 	s := demo(t).serveZones("global example shop.example x.y.svc.set.a.b.global deep.east.payment-service.production.global "+
 		"in-addr.arpa 3.2.172.in-addr.arpa 10.in-addr.arpa q.local", "mcs set.a.b.global local m.n.o.q.local")
 	s.dig(`
-SRV  payment-service.production.example.   3 2 15443 east.payment-service.production.example., 3 3 15443 central.payment-service.production.example.
+SRV  payment-service.production.example.   3 26214 15443 east.payment-service.production.example., 3 39321 15443 central.payment-service.production.example.
 A    www.shop.example.                     10.1.0.1
 A    www.shop.example.global.              NXDOMAIN
 `)

@@ -43,8 +43,12 @@ func TestPortHealth(t *testing.T) {
 			w.check(checks...)
 			s := w.serve()
 			srv := func(port, clusters string) (text string) {
+				weight := "65535"
+				if strings.Contains(clusters, " ") {
+					weight = "32767"
+				}
 				for _, name := range strings.Fields(clusters) {
-					text += ", 3 1 " + port + " " + name + ".app.shop.global."
+					text += ", 3 " + weight + " " + port + " " + name + ".app.shop.global."
 				}
 				return strings.TrimPrefix(text, ", ")
 			}

@@ -7,6 +7,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/isthmus-dns/isthmus/discovery"
+	"github.com/isthmus-dns/isthmus/internal/ipfamily"
 )
 
 // TestReach: clients reach a service by its own addresses in their cluster, by its
@@ -175,9 +176,14 @@ func TestFamilies(t *testing.T) {
 	w.publish(cluster("six", "us-central/a", gateway(1, "2001:db8::6")), service("far.shop", 1, 1), service("own.shop", 1, 1))
 	s := w.serve()
 	s.requireAnswers(map[string]string{
+		"far.shop.global A": "192.0.2.4", "far.shop.global AAAA": "NODATA",
+		"own.shop.global A": "10.1.0.77", "own.shop.global AAAA": "NODATA",
+	}, "dual-stack clients")
+	w.setClientFamilies(ipfamily.Mixed)
+	s.requireAnswers(map[string]string{
 		"far.shop.global A": "192.0.2.4", "far.shop.global AAAA": "2001:db8::6",
 		"own.shop.global A": "10.1.0.77", "own.shop.global AAAA": "NODATA",
-	}, "by locality")
+	}, "some clients have only IPv6")
 	w.route(policy("distribute", "us-west/* 50", "us-central/* 50"))
 	require.Equal(t, "NODATA", s.answer("own.shop.global AAAA"), "a rule that also names the local cluster")
 	w.route(policy("distribute", "us-central/* 100"))

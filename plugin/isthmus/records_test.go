@@ -40,17 +40,17 @@ func portsWorld(t testing.TB) *world {
 // A record has the tier, the weight inside the tier and the port at the gateway.
 func TestSRV(t *testing.T) {
 	portsWorld(t).serveZones("global").dig(`
-SRV  user-service.production.global.            0 2 80 west.user-service.production.global., 3 3 15443 central.user-service.production.global., 3 3 15443 east.user-service.production.global.
-SRV  _http._tcp.east.user-service.production.global.  3 3 15443 east.user-service.production.global.
-SRV  _http._tcp.apollo-configservice.apollo.global.   3 1 30880 east.apollo-configservice.apollo.global.
+SRV  user-service.production.global.            0 65535 80 west.user-service.production.global., 3 3 15443 central.user-service.production.global., 3 3 15443 east.user-service.production.global.
+SRV  _http._tcp.east.user-service.production.global.  3 65535 15443 east.user-service.production.global.
+SRV  _http._tcp.apollo-configservice.apollo.global.   3 65535 30880 east.apollo-configservice.apollo.global.
 # gateways of one cluster are used at one port: the service's own if any has it, else that of the first
-SRV  web.p.global.                3 4 15443 two.web.p.global., 3 2 443 one.web.p.global.
-SRV  _http._tcp.two.web.p.global. 3 4 15443 two.web.p.global.
+SRV  web.p.global.                3 43690 15443 two.web.p.global., 3 21845 443 one.web.p.global.
+SRV  _http._tcp.two.web.p.global. 3 65535 15443 two.web.p.global.
 A    two.web.p.global.            192.0.2.1
-SRV  _http._tcp.mixed.p.global.   3 1 80 mix.mixed.p.global.
-SRV  _https._tcp.mixed.p.global.  3 1 443 mix.mixed.p.global.
+SRV  _http._tcp.mixed.p.global.   3 65535 80 mix.mixed.p.global.
+SRV  _https._tcp.mixed.p.global.  3 65535 443 mix.mixed.p.global.
 # a port that no gateway serves has no record
-SRV  node.p.global.               3 4 30080 two.node.p.global.
+SRV  node.p.global.               3 65535 30080 two.node.p.global.
 SRV  _admin._tcp.node.p.global.   NODATA
 `)
 }
@@ -198,8 +198,8 @@ func TestSRVRecordsDiffer(t *testing.T) {
 	w.publish(cluster("west", west), s)
 	w.publish(cluster("east", east, gateway(15443, "192.0.2.3")), s)
 	w.serveZones("global").dig(`
-SRV  resolver.infra.global.                0 1 53 west.resolver.infra.global., 0 1 9153 west.resolver.infra.global., 3 1 15443 east.resolver.infra.global.
-SRV  _metrics._tcp.resolver.infra.global.  0 1 9153 west.resolver.infra.global., 3 1 15443 east.resolver.infra.global.
+SRV  resolver.infra.global.                0 32767 53 west.resolver.infra.global., 0 32767 9153 west.resolver.infra.global., 3 1 15443 east.resolver.infra.global.
+SRV  _metrics._tcp.resolver.infra.global.  0 65535 9153 west.resolver.infra.global., 3 1 15443 east.resolver.infra.global.
 `)
 }
 

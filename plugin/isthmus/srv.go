@@ -1,8 +1,6 @@
 package isthmus
 
 import (
-	"cmp"
-	"math"
 	"math/rand/v2"
 	"slices"
 	"strconv"
@@ -28,12 +26,12 @@ const (
 
 // srvTarget is the target and port of a service in one cluster. It becomes an SRV, SVCB or HTTPS record.
 type srvTarget struct {
-	target   string
-	route    *answer.Route
-	port     uint16
-	priority int     // the number of the tier
-	weight   uint16  // inside the tier
-	order    float64 // inside the tier, drawn by weight
+	standing
+	target string
+	route  *answer.Route
+	port   uint16
+	weight uint16  // among the targets with the same priority
+	order  float64 // among them, drawn by share
 }
 
 // servePort answers _port._proto and _proto names, which exist if a cluster has such a port.
@@ -77,8 +75,8 @@ func (n *name) matches(p discovery.Port) bool {
 	return (n.port == "" || n.port == p.Name) && (n.proto == "" || n.proto == p.Protocol.String())
 }
 
-// serveTargets answers SRV, SVCB and HTTPS with the targets of a port in all clusters, or in one. The nearest tier
-// comes first. Within a tier the order is a weighted shuffle, for clients that just take the first record (RFC 2782).
+// serveTargets answers SRV, SVCB and HTTPS with the targets of a port in all clusters, or in one. The selected
+// clusters come first. Within a priority the order is a weighted shuffle, for clients that just take the first record.
 // With affinity, the client's cluster comes first.
 func (q *query) serveTargets(d *answer.Decision, cluster int, n name) (*dns.Msg, result) {
 	if q.qtype == dns.TypeHTTPS && !speaksHTTPS(d, cluster, n) {
@@ -88,20 +86,15 @@ func (q *query) serveTargets(d *answer.Decision, cluster int, n name) (*dns.Msg,
 	if d.Tunnelled() && (cluster < 0 || q.exact) && q.scope == "" && perCluster == nil {
 		return q.serveCommonPorts(d, n) // no name of a single cluster has an address
 	}
-	var totals [locality.MaxPriorities]uint64
-	for _, v := range d.All.Verdicts {
-		if v.Tier != locality.TierOut {
-			totals[v.Priority] += v.Weight
-		}
+	plan := d.All
+	if cluster < 0 {
+		plan = d.Effective()
 	}
-	kept := -1
-	if cluster < 0 && q.applyAffinity(d.All) {
-		kept = d.All.PickFor(q.client)
-	}
+	nearest := nearestSelected(plan)
 	all := make([]srvTarget, 0, 8) // on the stack
 	targets, random := q.targetNames(d.Entry), rand.New(randSource(q.random))
-	for i := range d.All.Verdicts {
-		v := &d.All.Verdicts[i]
+	for i := range plan.Verdicts {
+		v := &plan.Verdicts[i]
 		if v.Tier == locality.TierOut || cluster >= 0 && i != cluster {
 			continue
 		}
@@ -109,15 +102,9 @@ func (q *query) serveTargets(d *answer.Decision, cluster int, n name) (*dns.Msg,
 		if perCluster != nil {
 			route = perCluster[i]
 		}
-		p := srvTarget{target: targets[i], route: route, priority: v.Priority}
+		p := srvTarget{standing: standingOf(v, nearest), target: targets[i], route: route}
 		if len(p.target) > maxName || route.Reach == locality.ByTunnel { // the virtual IP also routes to other clusters
 			continue
-		}
-		// Weights are scaled if their sum doesn't fit 16 bits. None becomes 0, which means
-		// "a very small chance of being selected" (RFC 2782).
-		p.weight = uint16(max(1, v.Weight/(totals[v.Priority]/math.MaxUint16+1)))
-		if kept >= 0 && i != kept {
-			p.weight = 0
 		}
 		ports := q.queriedPorts(n, route, c.Service.Ports)
 		for j := range ports {
@@ -126,10 +113,7 @@ func (q *query) serveTargets(d *answer.Decision, cluster int, n name) (*dns.Msg,
 			}
 			// Sorting by such a number is the same as drawing by weight one after the other
 			// (Efraimidis and Spirakis, "Weighted random sampling with a reservoir").
-			p.port, p.order = route.Port(&ports[j]), random.ExpFloat64()/float64(v.Weight)
-			if i == kept {
-				p.order = 0
-			}
+			p.port, p.order = route.Port(&ports[j]), random.ExpFloat64()/p.share
 			// Several ports of a service may be one at the gateway, and the records of an
 			// RRset differ (RFC 2181 section 5).
 			if p.port != 0 && !slices.ContainsFunc(all[own:], func(o srvTarget) bool { return o.port == p.port }) {
@@ -141,7 +125,14 @@ func (q *query) serveTargets(d *answer.Decision, cluster int, n name) (*dns.Msg,
 	if len(all) == 0 {
 		return nil, q.emptyResult(d, cluster)
 	}
-	slices.SortFunc(all, func(x, y srvTarget) int { return cmp.Or(x.priority-y.priority, cmp.Compare(x.order, y.order)) })
+	assignWeights(all)
+	if cluster < 0 && q.applyAffinity(plan) && !plan.Empty() {
+		stickTo(all, targets[plan.PickFor(q.client)])
+	}
+	sortTargets(all)
+	if q.qtype != dns.TypeSRV {
+		rankServing(all)
+	}
 	return q.targetReply(all[:min(len(all), maxRRSet)]), resultAnswer
 }
 
@@ -167,16 +158,16 @@ func (q *query) clusterRoutes(d *answer.Decision) (routes []*answer.Route) {
 // serveCommonPorts answers with the service itself as the target of each port that the name means.
 func (q *query) serveCommonPorts(d *answer.Decision, n name) (*dns.Msg, result) {
 	r := q.random()
-	v4, v6 := q.pickCluster(d.V4, r), q.pickCluster(d.V6, r)
+	v4, v6 := q.pickCluster(d.Plan(false), r), q.pickCluster(d.Plan(true), r)
 	if v4 < 0 && v6 < 0 {
 		return nil, q.emptyResult(d, -1)
 	}
 	route := &answer.Route{Reach: locality.ByService}
 	if v4 >= 0 {
-		route.V4, q.stale = q.routeTo(d, v4, false).V4, d.V4.Verdicts[v4].Stale
+		route.V4, q.stale = q.routeTo(d, v4, false).V4, d.Plan(false).Verdicts[v4].Stale
 	}
 	if v6 >= 0 {
-		route.V6, q.stale = q.routeTo(d, v6, true).V6, q.stale || d.V6.Verdicts[v6].Stale
+		route.V6, q.stale = q.routeTo(d, v6, true).V6, q.stale || d.Plan(true).Verdicts[v6].Stale
 	}
 	target := string(d.Entry.Key) + "." + q.zone.origin
 	if q.zone.kind == zoneMCS {
@@ -253,7 +244,7 @@ func speaksHTTPS(d *answer.Decision, cluster int, n name) (found bool) {
 			continue
 		}
 		has := len(webPort(n, &d.Routes[i], c.Service.Ports)) > 0
-		if !has && cluster < 0 && d.All.Verdicts[i].In {
+		if !has && cluster < 0 && d.Effective().Verdicts[i].In {
 			return false
 		}
 		found = found || has

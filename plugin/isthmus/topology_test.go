@@ -92,10 +92,10 @@ A  a.pin._zone.z.global.                     NXDOMAIN
 A  a.pin._subzone.db.z.global.               NXDOMAIN
 A  a.pin._zone.host.west.db.z.global.        NXDOMAIN
 # other types; targets stand for no more than the name that was asked for
-SRV    us-west1-b.pin._zone.db.z.global.     0 1 80 us-west1-b.pin._zone.west.db.z.global., 3 1 80 us-west1-b.pin._zone.flat.db.z.global.
-SRV    us-east1-c.pin._zone.db.z.global.     3 2 15443 us-east1-c.pin._zone.east.db.z.global.
-SRV    corp.pin._region.db.z.global.         3 2 80 corp.pin._region.flat.db.z.global.
-SRV    us-west1-b.pin._zone.west.db.z.global.  0 1 80 us-west1-b.pin._zone.west.db.z.global.
+SRV    us-west1-b.pin._zone.db.z.global.     0 65535 80 us-west1-b.pin._zone.west.db.z.global., 3 1 80 us-west1-b.pin._zone.flat.db.z.global.
+SRV    us-east1-c.pin._zone.db.z.global.     3 65535 15443 us-east1-c.pin._zone.east.db.z.global.
+SRV    corp.pin._region.db.z.global.         3 65535 80 corp.pin._region.flat.db.z.global.
+SRV    us-west1-b.pin._zone.west.db.z.global.  0 65535 80 us-west1-b.pin._zone.west.db.z.global.
 AAAA   us-west1-b.pin._zone.db.z.global.     NODATA
 HTTPS  us-west1-b.pin._zone.db.z.global.     NODATA
 TXT    nowhere.prefer._zone.db.z.global.     NODATA

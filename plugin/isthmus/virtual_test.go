@@ -30,7 +30,7 @@ func TestVirtualIP(t *testing.T) {
 		"east.web.shop.global A":           "192.0.2.1",
 		"x.pin._zone.web.shop.global A":    "192.0.2.1",
 		"x.prefer._zone.web.shop.global A": "192.0.2.1",
-		"web.shop.global SRV":              "3 1 443 east.web.shop.global.",
+		"web.shop.global SRV":              "3 65535 443 east.web.shop.global.",
 		"7.0.96.10.in-addr.arpa PTR":       "web.shop.global.",
 	}
 	s.requireAnswers(gateways, "needed")

@@ -20,6 +20,7 @@ import (
 
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/discovery/locality"
+	"github.com/isthmus-dns/isthmus/internal/ipfamily"
 	"github.com/isthmus-dns/isthmus/plugin/isthmus"
 )
 
@@ -116,6 +117,13 @@ func (w *world) route(r locality.Routing) {
 	require.NoError(w, err)
 	view := *w.view.Load()
 	view.Routing = text
+	w.view.Store(&view)
+}
+
+// setClientFamilies does what `import.ipFamilies` does.
+func (w *world) setClientFamilies(families ipfamily.Clients) {
+	view := *w.view.Load()
+	view.IPFamilies = families
 	w.view.Store(&view)
 }
 

@@ -1,6 +1,7 @@
 package conform
 
 import (
+	"cmp"
 	"slices"
 	"strings"
 
@@ -110,6 +111,13 @@ var Differences = []Difference{
 		},
 	},
 	{
+		// SVCB and HTTPS records that share the first priority in the plain zone get consecutive ones, drawn by weight.
+		"order of service bindings",
+		func(part string, c *Compared) bool {
+			return part == partAnswer && (c.Type == dns.TypeSVCB || c.Type == dns.TypeHTTPS) && c.ranksFirstPriority()
+		},
+	},
+	{
 		// The text of _why and _clusters. The plain zone has one string instead.
 		"for people",
 		func(part string, c *Compared) bool {
@@ -175,8 +183,49 @@ func (c *Compared) only(rrtype uint16) bool {
 // someOf reports whether our answer is a subset of the name's records.
 func (c *Compared) someOf(n *Node) bool {
 	return n != nil && !slices.ContainsFunc(c.Ours.msg.Answer, func(rr dns.RR) bool {
-		return !slices.ContainsFunc(n.Records, func(o dns.RR) bool { return dns.IsDuplicate(rr, o) })
+		return !slices.ContainsFunc(n.Records, func(o dns.RR) bool { return dns.IsDuplicate(withPriority(rr, 1), withPriority(o, 1)) })
 	})
+}
+
+// ranksFirstPriority reports whether our service bindings are the plain ones, with consecutive priorities for those
+// that share the first.
+func (c *Compared) ranksFirstPriority() bool {
+	ours, plain := c.Ours.msg.Answer, c.Plain.msg.Answer
+	if len(ours) == 0 || len(ours) != len(plain) {
+		return false
+	}
+	first := binding(slices.MinFunc(plain, func(x, y dns.RR) int { return cmp.Compare(binding(x).Priority, binding(y).Priority) })).Priority
+	later := slices.DeleteFunc(slices.Clone(plain), func(rr dns.RR) bool { return binding(rr).Priority == first })
+	ranked := len(plain) - len(later)
+	restored := &dns.Msg{}
+	for i, rr := range ours {
+		priority := binding(rr).Priority
+		if i < ranked && priority != first+uint16(i) {
+			return false
+		}
+		restored.Answer = append(restored.Answer, withPriority(rr, priority-uint16(min(i, ranked-1))))
+	}
+	return slices.Equal(ReadReply(restored).Answer, c.Plain.Answer)
+}
+
+// binding returns the data of an SVCB or HTTPS record, or nil.
+func binding(rr dns.RR) *dns.SVCB {
+	switch rr := rr.(type) {
+	case *dns.SVCB:
+		return rr
+	case *dns.HTTPS:
+		return &rr.SVCB
+	}
+	return nil
+}
+
+// withPriority returns a copy of a record, with the priority if it is a service binding.
+func withPriority(rr dns.RR, priority uint16) dns.RR {
+	rr = dns.Copy(rr)
+	if b := binding(rr); b != nil {
+		b.Priority = priority
+	}
+	return rr
 }
 
 func withoutSerial(soa string) string {

@@ -1,7 +1,6 @@
 package conform
 
 import (
-	"math/big"
 	"net/netip"
 	"slices"
 
@@ -16,6 +15,9 @@ type route struct {
 	// level ranges from 0 for the local cluster to 3 for the farthest. tier is the same, or -1 if the route is unusable.
 	level, tier int
 	weight      uint32
+	// share is its part of the traffic, and priority that of its SRV records. divide sets them.
+	share    float64
+	priority int
 	// gateway is one of those that it leads through. Nil if it leads through none.
 	gateway *discovery.Gateway
 	// sets are alternatives: an answer has the addresses of one of them.
@@ -35,7 +37,7 @@ func (m *Model) routes(key discovery.Key) []route {
 			}
 		}
 	}
-	return all
+	return divide(all)
 }
 
 func (m *Model) route(c *discovery.Cluster, s *discovery.Service) route {
@@ -194,64 +196,4 @@ func family(sets [][]netip.Addr, six bool) [][]netip.Addr {
 		}
 	}
 	return all
-}
-
-// chosen returns the possible answers to a query for the service's addresses of one family: those of all tiers that
-// get traffic. If the local cluster has no address of the family, there is no answer.
-func chosen(ways []route, six bool) [][]netip.Addr {
-	var all [][]netip.Addr
-	loaded := loads(ways, six)
-	for _, w := range ways {
-		sets := family(w.sets, six)
-		if w.tier == 0 && len(sets) == 0 {
-			return nil
-		}
-		if w.tier != out && loaded[w.tier] {
-			all = append(all, sets...)
-		}
-	}
-	return all
-}
-
-// loads reports which tiers get a share of the answers of one family. It follows Envoy's pseudocode ("Priority
-// levels"), in fractions: a tier in which half of the endpoints are ready keeps all traffic. Endpoints without an
-// address of the family don't count.
-func loads(ways []route, six bool) (loaded [4]bool) {
-	one := big.NewRat(1, 1)
-	var health [4]*big.Rat
-	sum := new(big.Rat)
-	for tier := range health {
-		var healthy, total int64
-		for _, w := range ways {
-			if w.level != tier || len(family(w.sets, six)) == 0 {
-				continue
-			}
-			total += int64(w.service.Total())
-			if w.tier != out {
-				healthy += int64(w.service.Ready())
-			}
-		}
-		health[tier] = new(big.Rat)
-		if total > 0 {
-			health[tier] = least(one, big.NewRat(2*healthy, total))
-		}
-		sum.Add(sum, health[tier])
-	}
-	normal, left := least(one, sum), big.NewRat(1, 1)
-	for tier := range health {
-		if normal.Sign() == 0 {
-			break
-		}
-		load := least(left, new(big.Rat).Quo(health[tier], normal))
-		left = new(big.Rat).Sub(left, load)
-		loaded[tier] = load.Sign() > 0
-	}
-	return loaded
-}
-
-func least(a, b *big.Rat) *big.Rat {
-	if a.Cmp(b) < 0 {
-		return a
-	}
-	return b
 }

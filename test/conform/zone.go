@@ -34,6 +34,8 @@ type Node struct {
 	Choices map[uint16][][]string
 	// Explains marks records that are meant for people to read. Records then has a single placeholder.
 	Explains bool
+
+	shares map[*dns.SRV]float64
 }
 
 // types are those of its records, but for Empty.
@@ -79,6 +81,9 @@ func (m *Model) Zone(origin string) *Zone {
 		if strings.HasSuffix("."+host+".", "."+origin) {
 			z.names(host+".", key, m.routes(key))
 		}
+	}
+	for _, n := range z.Nodes {
+		n.scaleWeights()
 	}
 	return z
 }
@@ -169,9 +174,13 @@ func (z *Zone) service(m *Model, key discovery.Key) {
 // names are those that a service has under its own name and under an alias.
 func (z *Zone) names(name string, key discovery.Key, ways []route) {
 	z.touch(name)
-	z.addresses(name, chosen(ways, false))
-	z.addresses(name, chosen(ways, true))
-	z.ports(name, key, ways)
+	taken, answers := forDualStack(ways)
+	z.addresses(name, answers)
+	z.ports(name, key, taken)
+	for _, w := range ways { // the names of all ports exist
+		w.tier = out
+		z.ports(name, key, []route{w})
+	}
 	z.explain("_why." + name)
 }
 
@@ -201,7 +210,9 @@ func (z *Zone) ports(name string, key discovery.Key, ways []route) {
 
 func (z *Zone) srv(owner, target string, w *route, p discovery.Port) {
 	if port := w.port(p); port != 0 && w.tier != out {
-		z.add(owner, dns.TypeSRV, &dns.SRV{Priority: uint16(w.tier), Weight: uint16(w.weight), Port: port, Target: target})
+		srv := &dns.SRV{Priority: uint16(w.priority), Weight: uint16(w.weight), Port: port, Target: target}
+		z.add(owner, dns.TypeSRV, srv)
+		z.Nodes[owner].shares[srv] = w.srvShare()
 	}
 }
 
@@ -262,7 +273,7 @@ func (z *Zone) binding(owner string, rrtype uint16, target string, w *route, p d
 	if port == 0 || w.tier == out {
 		return
 	}
-	rr := dns.SVCB{Priority: uint16(w.tier) + 1, Target: target, Value: []dns.SVCBKeyValue{&dns.SVCBPort{Port: port}}}
+	rr := dns.SVCB{Priority: uint16(w.priority) + 1, Target: target, Value: []dns.SVCBKeyValue{&dns.SVCBPort{Port: port}}}
 	var four dns.SVCBIPv4Hint
 	var six dns.SVCBIPv6Hint
 	for _, a := range slices.Concat(w.sets...) {
@@ -289,7 +300,7 @@ func (z *Zone) binding(owner string, rrtype uint16, target string, w *route, p d
 func (z *Zone) touch(name string) *Node {
 	n := z.Nodes[name]
 	if n == nil {
-		n = &Node{Choices: map[uint16][][]string{}}
+		n = &Node{Choices: map[uint16][][]string{}, shares: map[*dns.SRV]float64{}}
 		z.Nodes[name] = n
 		n.Records = append(n.Records, &dns.EUI48{Hdr: header(name, Empty), Address: 1})
 	}

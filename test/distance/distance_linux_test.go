@@ -44,7 +44,7 @@ func TestNearestGateway(t *testing.T) {
 	s, west := start(t)
 
 	s.Step("all are one tier", func(*testing.T) {
-		west.Answers(name, "SRV", "3 2 8080 kyoto."+name+" 3 2 8080 lisbon."+name+" 3 2 8080 quito."+name)
+		west.Answers(name, "SRV", "3 21845 8080 kyoto."+name+" 3 21845 8080 lisbon."+name+" 3 21845 8080 quito."+name)
 	})
 	west.Rewrite("gossip:", "routing: {order: latency}\ngossip:")
 	s.Step("the nearest first", func(t *testing.T) {

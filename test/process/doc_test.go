@@ -52,7 +52,7 @@ func expected(s *cluster.Set) []cluster.Expect {
 			list = append(list,
 				expect("stock.shop.global.", "A", c.Gateway),
 				expect("east.stock.shop.global.", "A", c.Gateway),
-				expect("stock.shop.global.", "SRV", "3 3 8080 east.stock.shop.global."),
+				expect("stock.shop.global.", "SRV", "3 65535 8080 east.stock.shop.global."),
 				expect("west.stock.shop.global.", "A", "NXDOMAIN"))
 		}
 	}

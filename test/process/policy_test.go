@@ -18,7 +18,7 @@ func TestPolicy(t *testing.T) {
 	}
 	s.Start()
 	const cart, pay = "cart.shop.global.", "pay.shop.global."
-	const either = "3 2 8080 central.cart.shop.global. 3 2 8080 east.cart.shop.global."
+	const either = "3 32767 8080 central.cart.shop.global. 3 32767 8080 east.cart.shop.global."
 	west.Answers(cart, "SRV", either)
 
 	begun := time.Now()
@@ -27,16 +27,16 @@ func TestPolicy(t *testing.T) {
   services: [{match: "*/pay", failover: [{from: region-west, to: [region-central]}]}]
 gossip:`)
 	west.Answers(cart, "A", east.Gateway)
-	west.Answers(cart, "SRV", "3 2 8080 east.cart.shop.global. 4 2 8080 central.cart.shop.global.")
+	west.Answers(cart, "SRV", "3 65535 8080 east.cart.shop.global. 4 2 8080 central.cart.shop.global.")
 	t.Logf("%s from the file to the answers", time.Since(begun).Round(time.Millisecond))
-	west.Answers(pay, "SRV", "3 2 8080 central.pay.shop.global. 4 2 8080 east.pay.shop.global.")
+	west.Answers(pay, "SRV", "3 65535 8080 central.pay.shop.global. 4 2 8080 east.pay.shop.global.")
 	central.Answers(cart, "A", central.ClusterIP("cart"))
 
 	// An agent has the policy from disk, too.
 	west.Watcher.Stop()
 	west.Agent.Stop()
 	west.Agent.Start()
-	west.Answers(cart, "SRV", "3 2 8080 east.cart.shop.global. 4 2 8080 central.cart.shop.global.")
+	west.Answers(cart, "SRV", "3 65535 8080 east.cart.shop.global. 4 2 8080 central.cart.shop.global.")
 
 	west.Watcher.Start()
 	back()

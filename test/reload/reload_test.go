@@ -176,7 +176,7 @@ func world(t *testing.T) (*agent, []question) {
 		{"own.shop.global.", dns.TypeA, []string{west.ClusterIP("own")}},
 		{"far.shop.global.", dns.TypeA, []string{east.Gateway}},
 		{"far.shop.example.", dns.TypeA, []string{east.Gateway}},
-		{"_http._tcp.far.shop.global.", dns.TypeSRV, []string{"3 1 8080 east.far.shop.global."}},
+		{"_http._tcp.far.shop.global.", dns.TypeSRV, []string{"3 65535 8080 east.far.shop.global."}},
 		{"own.shop.global.", dns.TypeAAAA, []string{""}},
 		{"nobody.shop.global.", dns.TypeA, []string{"NXDOMAIN"}},
 		{"elsewhere.test.", dns.TypeA, []string{"REFUSED"}},

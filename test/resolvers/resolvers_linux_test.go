@@ -55,7 +55,7 @@ func queries() []query {
 		{name: "forty.production.global", kind: v4, want: forty, unlike: truncated},
 		{name: "hundred.production.global", kind: both, want: hundred, unlike: truncated},
 		{name: "hundred.production.global", kind: v4, want: hundred, unlike: truncated},
-		{name: "_http._tcp.elsewhere.production.global", kind: srv, want: "3 3 8080 east.elsewhere.production.global."},
+		{name: "_http._tcp.elsewhere.production.global", kind: srv, want: "3 65535 8080 east.elsewhere.production.global."},
 		{name: "_grpc._tcp.elsewhere.production.global", kind: srv, want: nxdomain},
 		{name: "nobody.production.global", kind: both, want: nxdomain},
 		{name: "nobody.production.global", kind: v4, want: nxdomain},

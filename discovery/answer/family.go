@@ -1,0 +1,224 @@
+package answer
+
+import (
+	"cmp"
+	"fmt"
+	"net/netip"
+	"slices"
+
+	"github.com/isthmus-dns/isthmus/discovery"
+	"github.com/isthmus-dns/isthmus/discovery/locality"
+	"github.com/isthmus-dns/isthmus/internal/ipfamily"
+	"github.com/isthmus-dns/isthmus/internal/route"
+)
+
+// A dual-stack client merges the A and AAAA answers, and most prefer IPv6 (RFC 6724). If each family were routed by
+// itself, the only cluster with an IPv6 address would get all such clients, even as a canary or while it is drained.
+// So a name resolves only in the families that all selected clusters have. A family that some clients depend on
+// resolves as long as any cluster has it.
+
+// emptyPlan is that of a family in which a name does not resolve.
+var emptyPlan = &locality.Plan{}
+
+// clientFamilies returns the IP families of a viewer's clients. Older watchers do not send them, and the viewers in
+// remote clusters have none.
+func (s *state) clientFamilies(viewer *discovery.Viewer) ipfamily.Clients {
+	if viewer.IPFamilies != ipfamily.Unknown {
+		return viewer.IPFamilies
+	}
+	if record := discovery.FindCluster(*s.records, viewer.Cluster); record != nil {
+		return ipfamily.OfCluster(record.PodCIDRs, record.ServiceCIDRs)
+	}
+	return ipfamily.Unknown
+}
+
+// planFamily returns the plan for the clusters that have an address of one family.
+//
+// It is empty if the local cluster is selected and has none: a remote IPv6 address must not draw clients away from a
+// local IPv4 Service.
+func (d *Decision) planFamily(v6 bool, in *inputs) *locality.Plan {
+	var some []locality.Candidate
+	selectedLacksFamily := false
+	for i := range d.Routes {
+		if !d.Routes[i].Reach.OK() || in.canReach(&d.Routes[i], v6) {
+			continue
+		}
+		if d.All.Verdicts[i].In {
+			if in.viewer.Cluster != "" && in.candidates[i].Cluster == in.viewer.Cluster {
+				return emptyPlan
+			}
+			selectedLacksFamily = true
+		}
+		if some == nil {
+			some = slices.Clone(in.candidates)
+		}
+		// It has no endpoint in this family, so none is missed there.
+		some[i].Reach, some[i].Ready, some[i].Total = locality.NoAddress, 0, 0
+	}
+	if some == nil || !selectedLacksFamily && !d.clients.Need(v6) {
+		return d.All
+	}
+	return locality.Decide(in.viewer, in.policy, some)
+}
+
+// canReach reports whether clients can take a route in a family. They reach the tunnel at the virtual IPs.
+func (in *inputs) canReach(r *Route, v6 bool) bool {
+	if r.Reach == locality.ByTunnel {
+		return slices.ContainsFunc(in.virtualIPs, func(a netip.Addr) bool { return a.Unmap().Is6() == v6 })
+	}
+	return r.hasAddress(v6)
+}
+
+// familyPlan returns V4 or V6.
+func (d *Decision) familyPlan(v6 bool) *locality.Plan {
+	return ofFamily(v6, d.V4, d.V6)
+}
+
+// lostShare returns the part of the traffic that is meant for clusters which clients cannot reach in a family.
+func (d *Decision) lostShare(v6 bool) (lost float64) {
+	plan := d.familyPlan(v6)
+	for i, v := range d.All.Verdicts {
+		if v.In && (plan.Empty() || plan.Verdicts[i].Tier == locality.TierOut) {
+			lost += v.Share
+		}
+	}
+	return lost
+}
+
+// chooseFamilies decides which families the name resolves in, and by which plans.
+func (d *Decision) chooseFamilies() {
+	d.primaryV6 = d.clients == ipfamily.IPv6
+	if d.clients != ipfamily.IPv4 && d.clients != ipfamily.IPv6 {
+		// If no family is common to all selected clusters, the one that moves less traffic does less harm.
+		d.primaryV6 = d.V4.Empty() || d.lostShare(true) < d.lostShare(false)
+	}
+	primary, secondary := d.familyPlan(d.primaryV6), d.familyPlan(!d.primaryV6)
+	switch {
+	case d.clients == ipfamily.Mixed:
+		// Each family has clients that depend on it.
+	case d.lostShare(d.primaryV6) > 0 && !d.clients.HaveBoth():
+		// No client should use the secondary family. If one does after all, it may be the only way to a healthy cluster.
+	case d.lostShare(!d.primaryV6) > 0:
+		secondary = emptyPlan
+	default:
+		secondary = primary
+	}
+	d.answer4, d.answer6 = primary, secondary
+	if d.primaryV6 {
+		d.answer4, d.answer6 = secondary, primary
+	}
+}
+
+// Plan returns the plan for clients that look up an address of one family. It is empty if the name does not resolve
+// in that family.
+func (d *Decision) Plan(v6 bool) *locality.Plan {
+	return cmp.Or(ofFamily(v6, d.answer4, d.answer6), d.familyPlan(v6))
+}
+
+// Effective returns the plan that SRV, SVCB and HTTPS records carry, and that explanations show. It is All, less the
+// clusters that lack the IP family in which clients connect.
+func (d *Decision) Effective() *locality.Plan {
+	primary := d.familyPlan(d.primaryV6)
+	if primary == d.All || primary.Empty() || d.clients == ipfamily.Mixed || d.tunnelDecides() {
+		return d.All
+	}
+	return primary
+}
+
+// tunnelDecides reports whether the local tunnel selects the cluster for all clients. It connects in either family,
+// whichever the client has used.
+func (d *Decision) tunnelDecides() bool {
+	if d.Tunnelled() && !d.HasVirtualIP() {
+		return true // the virtual IP is being created, or is in a remote cluster, so its families are unknown
+	}
+	primary := d.familyPlan(d.primaryV6)
+	entersTunnel := (d.perRequest || d.Tunnelled()) && d.virtual.hasAddress(d.primaryV6)
+	if !entersTunnel || primary.Empty() {
+		return false
+	}
+	return d.direct < 0 || !d.All.Verdicts[d.direct].In && !primary.Verdicts[d.direct].In
+}
+
+// missingFamily returns the name of the family that keeps a selected cluster from getting its share, or "".
+func (d *Decision) missingFamily(cluster int) string {
+	if !d.All.Verdicts[cluster].In || d.tunnelDecides() {
+		return ""
+	}
+	r := &d.Routes[cluster]
+	if r.Reach == locality.ByTunnel {
+		if !d.clients.HaveBoth() {
+			return "" // a virtual IP has the families of the cluster, or is on loopback
+		}
+		r = &d.virtual
+	}
+	for _, v6 := range []bool{false, true} {
+		isUsed := v6 == d.primaryV6
+		if d.clients == ipfamily.Mixed {
+			isUsed = !d.familyPlan(v6).Empty() // a service need not have both families
+		}
+		if isUsed && !r.hasAddress(v6) {
+			return ipfamily.Name(v6)
+		}
+	}
+	return ""
+}
+
+// describeFamilyGap says why a selected cluster does not get its share, and returns the remedy. Both are "" if it
+// does. Together they fit MaxLine.
+func (d *Decision) describeFamilyGap(cluster int) (text, remedy string) {
+	family := d.missingFamily(cluster)
+	switch {
+	case family == "":
+		return "", ""
+	case d.clients.HaveBoth():
+		return fmt.Sprintf("it has no usable %s address, and the selected clusters have no IP family in common, so DNS cannot keep their shares", family),
+			fmt.Sprintf("give it an %s address, or export the service through the tunnel", family)
+	}
+	return fmt.Sprintf("it has no usable %[1]s address, so %[1]s-only clients cannot reach it", family),
+		fmt.Sprintf("give it an %s address, or export the service through the tunnel. If there are no such clients, set import.ipFamilies in watcher.yaml", family)
+}
+
+// FamilyGaps finds the services whose answers cannot follow the routing decision, because a selected cluster lacks an
+// IP family. It walks over the whole table.
+func (d *Decider) FamilyGaps() (all []Gap) {
+	s := d.current()
+	if s == nil {
+		return nil
+	}
+	clients := s.clientFamilies(s.viewer)
+	var paths []route.Path
+	d.source.Table.Scan(func(e *discovery.Entry) bool {
+		if clients.HaveBoth() && len(e.Candidates) == 1 {
+			return true
+		}
+		paths = s.paths.Resolve(paths[:0], e)
+		if !mayHaveFamilyGap(clients, paths) {
+			return true
+		}
+		decision := d.Decide(e)
+		for i, c := range e.Candidates {
+			if text, _ := decision.describeFamilyGap(i); text != "" {
+				all = append(all, Gap{e.Key, c.Cluster, text})
+				break
+			}
+		}
+		return len(all) < maxGaps
+	})
+	slices.SortFunc(all, func(a, b Gap) int { return cmp.Compare(a.Service, b.Service) })
+	return all
+}
+
+// mayHaveFamilyGap is false for most services, and much cheaper than a decision.
+func mayHaveFamilyGap(clients ipfamily.Clients, paths []route.Path) bool {
+	someLack := func(v6 bool) bool {
+		return slices.ContainsFunc(paths, func(p route.Path) bool { return p.LacksFamily(v6) })
+	}
+	switch clients {
+	case ipfamily.IPv6:
+		return someLack(true)
+	case ipfamily.Mixed:
+		return len(paths) > 1 && (someLack(false) || someLack(true))
+	default:
+		return someLack(false) // otherwise all have IPv4 in common
+	}
+}

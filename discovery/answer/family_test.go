@@ -1,0 +1,147 @@
+package answer_test
+
+import (
+	"fmt"
+	"net/netip"
+	"strings"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/isthmus-dns/isthmus/discovery"
+	"github.com/isthmus-dns/isthmus/discovery/answer"
+	"github.com/isthmus-dns/isthmus/internal/ipfamily"
+)
+
+// selected returns the clusters that A or AAAA answers point to.
+func selected(d *answer.Decision, v6 bool) string {
+	var names []string
+	for i, v := range d.Plan(v6).Verdicts {
+		if v.In {
+			names = append(names, d.Entry.Candidates[i].Cluster)
+		}
+	}
+	return strings.Join(names, " ")
+}
+
+// TestIPFamilies: main has nine endpoints. other has one, and is a canary in the same zone or a standby far away.
+func TestIPFamilies(t *testing.T) {
+	const (
+		main4, main6, mainBoth    = "192.0.2.1", "2001:db8::1", "192.0.2.1 2001:db8::1"
+		other4, other6, otherBoth = "192.0.2.2", "2001:db8::2", "192.0.2.2 2001:db8::2"
+		canary, standby           = "us-west/a", "us-east/a"
+	)
+	for _, tc := range []struct {
+		name               string
+		clients            ipfamily.Clients
+		main, other, where string
+		a, aaaa            string
+		gap                string // the cluster that does not get its share, and the beginning of the reason
+	}{
+		{"both have both", ipfamily.DualStack, mainBoth, otherBoth, canary, "main other", "main other", ""},
+		{"only the canary has IPv6", ipfamily.DualStack, main4, otherBoth, canary, "main other", "", ""},
+		{"only the canary has IPv4", ipfamily.DualStack, main6, otherBoth, canary, "", "main other", ""},
+		{"only the standby has IPv6", ipfamily.Unknown, main4, otherBoth, standby, "main", "", ""},
+		{"the standby has the other family", ipfamily.DualStack, main6, other4, standby, "", "main", ""},
+		{"no common family, most is IPv4", ipfamily.DualStack, main4, other6, canary, "main", "", "other: it has no usable IPv4 address, and the selected"},
+		{"no common family, most is IPv6", ipfamily.DualStack, main6, other4, canary, "", "main", "other: it has no usable IPv6 address, and the selected"},
+		{"IPv4 clients, IPv4 everywhere", ipfamily.IPv4, main4, otherBoth, canary, "main other", "", ""},
+		{"IPv4 clients need the standby", ipfamily.IPv4, main6, other4, standby, "other", "main", "main: it has no usable IPv4 address, so IPv4-only"},
+		{"IPv6 clients need the standby", ipfamily.IPv6, main4, otherBoth, standby, "main", "other", "main: it has no usable IPv6 address, so IPv6-only"},
+		{"IPv6 clients, no IPv6 anywhere", ipfamily.IPv6, main4, other4, standby, "main", "", "main: it has no usable IPv6 address, so IPv6-only"},
+		{"mixed clients", ipfamily.Mixed, main4, otherBoth, canary, "main other", "other", "main: it has no usable IPv6 address, so IPv6-only"},
+		{"mixed clients, no IPv6 anywhere", ipfamily.Mixed, main4, other4, canary, "main other", "", ""},
+	} {
+		t.Run(tc.name, func(t *testing.T) {
+			w := newWorld(t)
+			w.viewer.IPFamilies = tc.clients
+			nine := service("web.shop")
+			nine.Counts[0] = discovery.ZoneCount{Ready: 9, Total: 9}
+			w.publish("main", "us-west/a", tc.main, nine)
+			w.publish("other", tc.where, tc.other, service("web.shop"))
+			d := w.decider()
+
+			decision := d.Decide(w.table.Lookup("web.shop"))
+			require.Equal(t, tc.a, selected(decision, false), "A")
+			require.Equal(t, tc.aaaa, selected(decision, true), "AAAA")
+
+			var explained []string
+			for _, c := range explain(t, d, answer.Question{Name: "web.shop"}).Candidates {
+				if c.Problem != "" {
+					require.LessOrEqual(t, len(c.Problem), answer.MaxLine, "a TXT string would cut off the remedy")
+					explained = append(explained, c.Cluster+": "+c.Problem)
+				}
+			}
+			gaps := d.FamilyGaps()
+			if tc.gap == "" {
+				require.Empty(t, explained)
+				require.Empty(t, gaps)
+				return
+			}
+			require.Len(t, explained, 1)
+			require.Contains(t, explained[0], tc.gap)
+			require.Contains(t, explained[0], ": give it an IPv")
+			require.Len(t, gaps, 1)
+			require.Contains(t, fmt.Sprint(gaps[0].Cluster, ": ", gaps[0].Text), tc.gap)
+		})
+	}
+}
+
+// TestIPFamiliesOfRemoteViewer: `explain --from` takes the families from that cluster, not from the local one.
+func TestIPFamiliesOfRemoteViewer(t *testing.T) {
+	w := newWorld(t)
+	w.viewer.IPFamilies = ipfamily.IPv4
+	w.publish("near", "us-west/a", "192.0.2.1", service("web.shop"))
+	w.publish("far", "us-east/a", "192.0.2.2 2001:db8::2", service("web.shop"))
+	six := &discovery.Cluster{Name: "six", UID: "six", Locality: w.viewer.Locality, PodCIDRs: []netip.Prefix{netip.MustParsePrefix("fd00::/48")}}
+	w.table.Apply("six", discovery.Update{Cluster: six, Whole: true}, discovery.Version{Epoch: 1})
+	require.Equal(t, "near", explain(t, w.decider(), answer.Question{Name: "web.shop"}).Candidates[0].Cluster)
+	require.Equal(t, "far", explain(t, w.decider(), answer.Question{Name: "web.shop", From: "six"}).Candidates[0].Cluster)
+}
+
+// TestIPFamiliesBehindTunnel: the tunnel connects to gateways of either family, so they need none in common.
+func TestIPFamiliesBehindTunnel(t *testing.T) {
+	w := newWorld(t)
+	w.tunnel("west", "192.0.2.3")
+	w.tunnel("east", "192.0.2.1", service("web.shop"))
+	w.publish("six", "eu/a", "2001:db8::6", service("web.shop"))
+	w.lead("10.96.0.7", "web.shop")
+	d := w.decider()
+	for _, c := range explain(t, d, answer.Question{Name: "web.shop"}).Candidates {
+		require.InDelta(t, 0.5, c.Share, 0.001, c.Cluster)
+		require.Empty(t, c.Problem, c.Cluster)
+	}
+	require.Empty(t, d.FamilyGaps())
+}
+
+// TestLocalIPv6ServiceBesideLoopbackTunnel: without Kubernetes, virtual IPs are IPv4. A standby behind one does not
+// keep the name from resolving to the local service.
+func TestLocalIPv6ServiceBesideLoopbackTunnel(t *testing.T) {
+	w := newWorld(t)
+	local := service("web.shop")
+	local.ClusterIPs = []netip.Addr{netip.MustParseAddr("fd00::1")}
+	w.tunnel("west", "192.0.2.3", local)
+	w.tunnel("east", "192.0.2.1", service("web.shop"))
+	w.lead("127.64.0.1", "web.shop")
+	decision := w.decider().Decide(w.table.Lookup("web.shop"))
+	require.Equal(t, "west", selected(decision, true))
+	require.Empty(t, selected(decision, false))
+}
+
+// TestVirtualIPKeepsBothFamilies: clients may have cached the virtual IP in a family that the name no longer resolves
+// in, so it keeps its endpoints.
+func TestVirtualIPKeepsBothFamilies(t *testing.T) {
+	w := newWorld(t)
+	w.viewer.VirtualIPs = discovery.VirtualIPsAlways
+	w.publish("main", "us-west/a", "2001:db8::1", service("web.shop"))
+	w.publish("other", "us-east/a", "192.0.2.2 2001:db8::2", service("web.shop"))
+	w.gateways = &discovery.GatewayStates{Virtual: map[discovery.Key][]netip.Addr{
+		"web.shop": {netip.MustParseAddr("10.96.0.7"), netip.MustParseAddr("fd00:96::7")},
+	}}
+	d := w.decider()
+	decision := d.Decide(w.table.Lookup("web.shop"))
+	require.Empty(t, selected(decision, false))
+	require.False(t, decision.V4.Empty())
+	first := explain(t, d, answer.Question{Name: "web.shop"}).Candidates[0]
+	require.Equal(t, "main fd00:96::7 1", fmt.Sprint(first.Cluster, " ", first.VirtualIP, " ", first.Share))
+}
