@@ -5,6 +5,7 @@ import (
 	"crypto/tls"
 	"math"
 	"net"
+	"net/netip"
 	"sync/atomic"
 	"time"
 
@@ -85,6 +86,12 @@ func (c *conn) Close() error {
 		f()
 	}
 	return c.Conn.Close()
+}
+
+// remoteIP returns the peer's address without its port.
+func (c *conn) remoteIP() netip.Addr {
+	tcp, _ := c.RemoteAddr().(*net.TCPAddr)
+	return tcp.AddrPort().Addr().Unmap()
 }
 
 // closeWrite ends our direction. The other one goes on.

@@ -163,6 +163,7 @@ func (t *Transport) sendHello(c net.Conn, to gossip.Peer, k kind) (name string, 
 	case to.Name != "" && a.name != to.Name:
 		return "", fmt.Errorf("answered by %s", a.name)
 	}
+	t.duplicates.HandleNotice(a.name, a.reason)
 	return a.name, nil
 }
 

@@ -7,6 +7,7 @@ import (
 	"strings"
 
 	"github.com/isthmus-dns/isthmus/gossip"
+	"github.com/isthmus-dns/isthmus/gossip/transport/internal/duplicate"
 )
 
 // The hello, which the dialer sends first:
@@ -66,6 +67,10 @@ type hello struct {
 	to       string // "" when only an address is known
 }
 
+func (h hello) process() duplicate.Process {
+	return duplicate.Process{Member: h.from, Instance: h.instance}
+}
+
 func (h hello) encode() []byte {
 	b := append([]byte(magic), helloVersion, byte(h.kind))
 	b = append(b, h.instance[:]...)
@@ -123,7 +128,7 @@ func readHello(r io.Reader) (hello, error) {
 type helloReply struct {
 	code   code
 	name   string // the responding member
-	reason string // why the connection is refused
+	reason string // why the connection is refused; with codeOK, a notice of package duplicate, which older versions ignore
 }
 
 func (a helloReply) encode() []byte {

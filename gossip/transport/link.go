@@ -244,13 +244,13 @@ func (l *link) write(c *packetConn, b []byte) {
 
 // servePackets adds an accepted connection to its peer's link and reads it to its
 // end.
-func (t *Transport) servePackets(ctx context.Context, base *conn, secured net.Conn, from string) {
+func (t *Transport) servePackets(ctx context.Context, base *conn, secured net.Conn, h hello) {
 	base.markEstablished(kindPackets.String())
-	c := &packetConn{Conn: secured, base: base}
+	c := &packetConn{Conn: secured, base: base, dialer: new(h.process())}
 	var l *link
 	err := secured.SetDeadline(time.Time{})
 	if err == nil {
-		err = t.withLink(from, func(found *link) { l = found; l.add(c) })
+		err = t.withLink(h.from, func(found *link) { l = found; l.add(c) })
 	}
 	if err != nil {
 		t.refuse(base.RemoteAddr(), refusedLimit, err)

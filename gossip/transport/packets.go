@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/isthmus-dns/isthmus/gossip"
+	"github.com/isthmus-dns/isthmus/gossip/transport/internal/duplicate"
 )
 
 const (
@@ -34,6 +35,7 @@ var (
 type packetConn struct {
 	net.Conn // TLS, or plain
 	base     *conn
+	dialer   *duplicate.Process // nil if we dialed: the reply to a hello does not identify the process
 }
 
 // WritePacket queues a packet for a peer, which must have a name. It never blocks. A
@@ -103,6 +105,9 @@ func (l *link) deliver(ctx context.Context, c *packetConn) error {
 			return err
 		}
 		t.metrics.received.Inc()
+		if c.dialer != nil {
+			t.duplicates.Observe(*c.dialer, c.base.remoteIP())
+		}
 		select {
 		case t.packets <- gossip.Packet{Buf: buf, From: c.RemoteAddr(), Sender: l.name, At: time.Now()}:
 		case <-ctx.Done():

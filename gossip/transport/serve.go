@@ -77,7 +77,7 @@ func (t *Transport) serve(ctx context.Context, c *conn, leave func() (evicted bo
 		c.markEstablished(h.kind.String())
 		t.deliverConn(ctx, c, t.streams, a.conn)
 	case h.kind == kindPackets:
-		t.servePackets(ctx, c, a.conn, h.from)
+		t.servePackets(ctx, c, a.conn, h)
 	default: // kindIdentify needs only the reply
 		_ = c.Close()
 	}
@@ -156,11 +156,24 @@ func (t *Transport) handleHello(base *conn, from inbound) (hello, error) {
 		a.code = codeSelf
 	case err != nil:
 		a.code, a.reason = codeRefused, err.Error()
+	default:
+		a.reason = t.checkDuplicate(base, h)
 	}
 	if _, werr := c.Write(a.encode()); err == nil {
 		err = werr
 	}
 	return h, err
+}
+
+// checkDuplicate records which process has sent an accepted hello. If another one uses the same name, it returns a notice
+// for the reply: packets reach only one of the two, so they may never hear of each other.
+func (t *Transport) checkDuplicate(c *conn, h hello) (notice string) {
+	t.duplicates.Observe(h.process(), c.remoteIP())
+	notice = t.duplicates.NoticeFor(h.from)
+	if notice != "" {
+		t.log.Warn("two watchers have the same name: stop one of them", "member", h.from, "from", c.remoteIP().String())
+	}
+	return notice
 }
 
 // checkHello compares the hello, whose names readHello has checked, with the certificate

@@ -15,8 +15,10 @@ import (
 	"github.com/isthmus-dns/isthmus/discovery/lognews"
 	"github.com/isthmus-dns/isthmus/gossip"
 	"github.com/isthmus-dns/isthmus/gossip/limit"
+	"github.com/isthmus-dns/isthmus/gossip/transport/internal/duplicate"
 	"github.com/isthmus-dns/isthmus/gossip/trust"
 	"github.com/isthmus-dns/isthmus/internal/backoff"
+	"github.com/isthmus-dns/isthmus/internal/finding"
 )
 
 // ProtoGossip is the ALPN protocol of gossip connections.
@@ -53,6 +55,8 @@ type Transport struct {
 	listener net.Listener
 	grpc     *grpcListener
 	siblings *siblings
+
+	duplicates *duplicate.Detector
 
 	halfOpen   *limit.Conns // not yet authenticated
 	arrivals   *limit.Rate[limit.Source]
@@ -93,6 +97,7 @@ func Listen(cfg Config) (*Transport, error) {
 	l := cfg.Limits
 	t := &Transport{
 		cfg: cfg, id: cfg.Identity.ID(), log: lognews.Logger(cfg.Logger),
+		duplicates:   duplicate.NewDetector(cfg.Name, l.WriteTimeout),
 		halfOpen:     limit.NewConns(l.Handshakes, slowHandshake),
 		arrivals:     limit.NewRate[limit.Source](l.Arrivals, l.ArrivalBurst),
 		newStreams:   limit.NewRate[string](l.StreamRate, l.StreamBurst),
@@ -138,6 +143,11 @@ func (t *Transport) Packets() <-chan gossip.Packet { return t.packets }
 
 // Streams delivers streams from all peers.
 func (t *Transport) Streams() <-chan net.Conn { return t.streams }
+
+// Findings returns the clusters of [Transport.Refused], and the member names that two live processes use.
+func (t *Transport) Findings() []finding.Finding {
+	return append(t.refusedCertFindings(), t.duplicates.Findings()...)
+}
 
 // Run serves until ctx ends, and returns when everything of it has ended but
 // the gRPC connections that were handed out: those are their server's. It may

@@ -88,9 +88,8 @@ func (t *Transport) recordRefusedCert(err error) {
 	t.refusedCerts[cluster] = refusedCert{time.Now(), f}
 }
 
-// Findings returns the clusters whose certificates were refused in the last two minutes because of their dates, a revocation or
-// an expired invitation, in no order.
-func (t *Transport) Findings() (all []finding.Finding) {
+// refusedCertFindings returns the clusters whose certificates were refused recently, in no order.
+func (t *Transport) refusedCertFindings() (all []finding.Finding) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	for _, c := range t.refusedCerts {
@@ -101,5 +100,6 @@ func (t *Transport) Findings() (all []finding.Finding) {
 	return all
 }
 
-// Refused returns the clusters of [Transport.Findings], each with the reason.
-func (t *Transport) Refused() map[string]string { return finding.Causes(t.Findings()) }
+// Refused returns the clusters whose certificates were refused in the last two minutes because of their dates, a revocation or
+// an expired invitation, each with the reason.
+func (t *Transport) Refused() map[string]string { return finding.Causes(t.refusedCertFindings()) }

@@ -21,6 +21,7 @@ var cutOff = []finding.Code{"ClusterUnreachable", "TunnelUnreachable", "RelayedP
 // explanations are tried in order, so the widest causes come first.
 var explanations = []explanation{
 	{[]finding.Code{"CertificateExpired", "CertificateRevoked"}, append(slices.Clip(cutOff), finding.RelayUnreachable, "InboundBlocked"), isProblem},
+	{[]finding.Code{finding.DuplicateMember}, []finding.Code{"ClusterUnreachable"}, isThisWatcher}, // its packets go to the other process
 	{[]finding.Code{finding.RelayUnreachable}, cutOff, func(f *findings, cause, effect *finding.Finding) bool {
 		return cause.Severity == finding.Problem && (cause.Subject.Object == effect.Subject.Cluster || f.hasNoRelay())
 	}},
@@ -37,6 +38,10 @@ var explanations = []explanation{
 }
 
 func isProblem(_ *findings, cause, _ *finding.Finding) bool { return cause.Severity == finding.Problem }
+
+func isThisWatcher(f *findings, cause, _ *finding.Finding) bool {
+	return cause.Subject.Object == f.Watcher
+}
 
 func sameCluster(_ *findings, cause, effect *finding.Finding) bool {
 	return cause.Subject.Cluster == effect.Subject.Cluster

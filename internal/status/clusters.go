@@ -27,7 +27,7 @@ func (f *findings) checkHeartbeats() {
 		}
 		found := finding.New("ClusterUnreachable", "%s has been unreachable for %s", c.Name, age.Truncate(time.Second))
 		remedy := "check that its watchers are running and that TCP port 7946 is open between the clusters. To remove it permanently, run `isthmus retire " + c.Name + " --context CONTEXT`"
-		switch refusal, refused := findAbout(f.state.Refused, c.Name); {
+		switch refusal, refused := findAbout(withCode(f.state.Transport, finding.CertificateRefused), c.Name); {
 		case refused:
 			found.Text, found.Cause, remedy = found.Text+", because "+refusal.Text, refusal, refusal.Remedy
 		case slices.ContainsFunc(f.Members, func(m api.Member) bool { return m.Cluster == c.Name }) && !f.failsAllChecks(c.Name):

@@ -22,6 +22,7 @@ var statusChecks = []func(*findings){
 	(*findings).checkRevocations,
 	func(f *findings) { f.collect(f.state.DNS...) },
 	(*findings).checkAddress,
+	func(f *findings) { f.collect(withCode(f.state.Transport, finding.DuplicateMember)...) },
 	func(f *findings) { f.collect(withCode(f.state.Replica, finding.RelayUnreachable)...) },
 	(*findings).checkReachable,
 	(*findings).checkPublishing,

@@ -12,6 +12,7 @@ import (
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/discovery/answer"
 	"github.com/isthmus-dns/isthmus/discovery/kube"
+	"github.com/isthmus-dns/isthmus/gossip"
 	"github.com/isthmus-dns/isthmus/internal/finding"
 )
 
@@ -65,9 +66,9 @@ func TestStatusSeverity(t *testing.T) {
 		},
 		"another cluster's certificate": {
 			func(s *fakeState) {
-				s.silent, s.strangers = map[string]time.Duration{"east": time.Hour}, []finding.Finding{
-					{Subject: finding.Subject{Cluster: "north"}, Text: "it is not in the table"},
-					{Subject: finding.Subject{Cluster: "east"}, Text: "this cluster refuses its watchers: its certificate expired on 2026-12-24", Remedy: "renew the certificate of east"},
+				s.silent, s.transport = map[string]time.Duration{"east": time.Hour}, []finding.Finding{
+					{Code: finding.CertificateRefused, Subject: finding.Subject{Cluster: "north"}, Text: "it is not in the table"},
+					{Code: finding.CertificateRefused, Subject: finding.Subject{Cluster: "east"}, Text: "this cluster refuses its watchers: its certificate expired on 2026-12-24", Remedy: "renew the certificate of east"},
 				}
 			}, "east has been unreachable for 1h0m0s, because this cluster refuses its watchers: its certificate expired on 2026-12-24", "renew the certificate of east", false,
 		},
@@ -132,6 +133,29 @@ func TestStatusSeverity(t *testing.T) {
 			require.NotEmpty(t, found[0].Cluster)
 			require.Equal(t, tt.text, found[0].Text)
 			require.Contains(t, found[0].Remedy, tt.remedy)
+		})
+	}
+}
+
+// TestDuplicateMember: a watcher whose packets go to its copy blames the copy, and not the clusters that it no longer hears.
+func TestDuplicateMember(t *testing.T) {
+	for member, isCause := range map[string]bool{about.Watcher: true, "w-1.west": false, "w-0.north": false} {
+		t.Run(member, func(t *testing.T) {
+			state := newFakeState()
+			state.heard = map[string]time.Time{"west": time.Now(), "east": time.Now()}
+			state.silent = map[string]time.Duration{"east": time.Hour}
+			state.transport = []finding.Finding{{
+				Code: finding.DuplicateMember, Subject: finding.Subject{Cluster: gossip.ClusterOf(member), Object: member},
+				Text: "two watchers have the same name", Remedy: "stop one of them",
+			}}
+			got, err := serve(t, state).Status(t.Context())
+			require.NoError(t, err)
+			require.Len(t, got.Problems, 2)
+			require.Equal(t, finding.DuplicateMember, got.Problems[0].Code)
+			unreachable := got.Problems[1]
+			require.Equal(t, "east has been unreachable for 1h0m0s", unreachable.Text)
+			require.Equal(t, isCause, unreachable.Consequence)
+			require.Equal(t, isCause, unreachable.Remedy == "stop one of them", unreachable.Remedy)
 		})
 	}
 }

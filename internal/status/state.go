@@ -50,9 +50,9 @@ type State struct {
 	KeepIdentities time.Duration
 	// TakenPorts are the services without a virtual IP, because another process of this machine listens on that port.
 	TakenPorts map[discovery.Key]uint16
-	// DNS, Seeds, Refused and Replica are the findings of the cluster DNS check, the gossip pool (for the seeds in gossip.join),
+	// DNS, Seeds, Transport and Replica are the findings of the cluster DNS check, the gossip pool (for the seeds in gossip.join),
 	// the transport and the replica.
-	DNS, Seeds, Refused, Replica []finding.Finding
+	DNS, Seeds, Transport, Replica []finding.Finding
 	// Reached reports that remote clusters can connect to the local one, and Unreachable is set if they cannot.
 	Reached     bool
 	Unreachable *replica.Failure

@@ -54,7 +54,7 @@ type fakeState struct {
 	noAddress   error
 	noAddressAt time.Time
 	dns         []finding.Finding
-	strangers   []finding.Finding
+	transport   []finding.Finding
 	tunnels     []netip.AddrPort
 
 	requireTunnel, networkListed bool
@@ -67,7 +67,7 @@ func (s *fakeState) show() State {
 		Table: s.table, Members: s.members, Leading: s.leading, Ready: s.ready, Waiting: s.waiting, Problem: s.problem,
 		Config: testConfig, Checks: cmp.Or(s.checks, &probe.Snapshot{}), Seeds: s.seeds, Replica: s.replica, Absent: s.absent, Heard: s.lastHeard,
 		Silent: func(cluster string) time.Duration { return s.silent[cluster] }, Outdated: s.created, Troubles: map[string][]finding.Finding{}, Conflicts: s.taken, Exposes: s.exposes, MayExpose: true, NoVirtualIP: s.unreachable,
-		NoImports: s.refused, VirtualIPs: s.virtual, NoAddress: s.noAddress, NoAddressSince: s.noAddressAt, DNS: s.dns, Refused: s.strangers,
+		NoImports: s.refused, VirtualIPs: s.virtual, NoAddress: s.noAddress, NoAddressSince: s.noAddressAt, DNS: s.dns, Transport: s.transport,
 		Tunnels: s.tunnels, RequireTunnel: s.requireTunnel, NetworkListed: s.networkListed,
 	}
 	for name, texts := range s.trouble {

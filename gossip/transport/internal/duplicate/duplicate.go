@@ -1,0 +1,177 @@
+// Package duplicate detects two live processes that use one member name, such as a machine and its copy.
+//
+// The transport tells it from which process each hello and packet comes, and what peers say about the local watcher's
+// name. Its findings go to `isthmus status`. It knows nothing of connections, and does not decide which process is the
+// original.
+package duplicate
+
+import (
+	"cmp"
+	"fmt"
+	"net/netip"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/isthmus-dns/isthmus/gossip"
+	"github.com/isthmus-dns/isthmus/internal/finding"
+)
+
+const (
+	// retention is how long a process counts as alive after it was last seen, and how long a peer's notice counts. A
+	// watcher sends a heartbeat every 10 s, and rejoins every 15 s while its replies go to the other process.
+	retention = time.Minute
+
+	// maxPerCluster bounds the processes that are tracked for one cluster, whose certificate is valid for any number of
+	// them. It is as many as the cluster may have member names.
+	maxPerCluster = 64
+
+	// noticePrefix begins a notice. Two IP addresses follow, separated by a space.
+	noticePrefix = "duplicate "
+)
+
+// Process identifies a remote watcher process. Addresses cannot: one process may have several, and several may share one.
+type Process struct {
+	Member   string  // "<watcher>.<cluster>", which the transport has authenticated
+	Instance [8]byte // random, chosen when the process starts
+}
+
+// activity is when and where a process was seen.
+type activity struct {
+	Process
+	first, last time.Time
+	source      netip.Addr // of its first connection
+}
+
+// sources are the addresses from which two processes connect. They are equal behind one NAT gateway.
+type sources [2]netip.Addr
+
+func (s sources) String() string {
+	if s[0] == s[1] {
+		return "both at " + s[0].String()
+	}
+	return fmt.Sprintf("at %s and %s", s[0], s[1])
+}
+
+// notice is a peer's report that another process uses the local watcher's name.
+type notice struct {
+	peer     string
+	sources  sources
+	received time.Time
+}
+
+// Detector tracks the processes behind member names. It is safe for concurrent use.
+type Detector struct {
+	self     string
+	maxDelay time.Duration
+
+	mu        sync.Mutex
+	byCluster map[string][]activity // in the order in which the processes were first seen
+	notice    notice                // the latest one
+}
+
+// NewDetector returns the detector of the member self. maxDelay is how long data can be in transit, and so how long a
+// process can still be seen after its successor has started.
+func NewDetector(self string, maxDelay time.Duration) *Detector {
+	return &Detector{self: self, maxDelay: maxDelay, byCluster: map[string][]activity{}}
+}
+
+// Observe records that data from a process has arrived.
+func (d *Detector) Observe(p Process, source netip.Addr) {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	cluster, now := gossip.ClusterOf(p.Member), time.Now()
+	live := d.pruneLocked(cluster)
+	if i := slices.IndexFunc(live, func(a activity) bool { return a.Process == p }); i >= 0 {
+		live[i].last = now
+		return
+	}
+	if len(live) < maxPerCluster && len(d.byCluster) < gossip.MaxMembers {
+		d.byCluster[cluster] = append(live, activity{Process: p, first: now, last: now, source: source})
+	}
+}
+
+// pruneLocked forgets the processes of a cluster that were not seen for long, and returns the others.
+func (d *Detector) pruneLocked(cluster string) []activity {
+	live := slices.DeleteFunc(d.byCluster[cluster], func(a activity) bool { return time.Since(a.last) >= retention })
+	if len(live) == 0 {
+		delete(d.byCluster, cluster)
+		return nil
+	}
+	d.byCluster[cluster] = live
+	return live
+}
+
+// duplicatesIn returns the names that two of the live processes use. After a restart, the earlier process is not
+// seen again. So a name counts only if the earlier process was still seen after the later one had appeared.
+func duplicatesIn(live []activity, maxDelay time.Duration) map[string]sources {
+	found := map[string]sources{}
+	for i, earlier := range live {
+		for _, later := range live[i+1:] {
+			overlap := earlier.last.Sub(later.first)
+			if earlier.Member == later.Member && overlap > maxDelay {
+				found[earlier.Member] = sources{earlier.source, later.source}
+			}
+		}
+	}
+	return found
+}
+
+// NoticeFor returns the text that tells a member that two processes use its name, or "" if only one does.
+func (d *Detector) NoticeFor(member string) string {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	live := d.pruneLocked(gossip.ClusterOf(member))
+	s, found := duplicatesIn(live, d.maxDelay)[member]
+	if !found {
+		return ""
+	}
+	return fmt.Sprintf("%s%s %s", noticePrefix, s[0], s[1])
+}
+
+// HandleNotice records a peer's notice about the local watcher's name. It ignores any other text, which a later version
+// may send.
+func (d *Detector) HandleNotice(peer, text string) {
+	addresses, isNotice := strings.CutPrefix(text, noticePrefix)
+	if !isNotice {
+		return
+	}
+	var s sources
+	first, second, _ := strings.Cut(addresses, " ")
+	for i, address := range []string{first, second} {
+		addr, err := netip.ParseAddr(address)
+		if err != nil {
+			return
+		}
+		s[i] = addr.WithZone("") // a zone can be any text
+	}
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	d.notice = notice{peer: peer, sources: s, received: time.Now()}
+}
+
+// Findings returns a problem for each name that two processes use, sorted by name. The subject's object is the name.
+func (d *Detector) Findings() (all []finding.Finding) {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	if n := d.notice; n.peer != "" && time.Since(n.received) < retention {
+		all = append(all, newFinding(d.self, fmt.Sprintf("this watcher and another have the same name %s: %s sees them %s", d.self, n.peer, n.sources)))
+	}
+	for cluster := range d.byCluster {
+		for member, s := range duplicatesIn(d.pruneLocked(cluster), d.maxDelay) {
+			all = append(all, newFinding(member, fmt.Sprintf("two watchers have the same name %s, %s", member, s)))
+		}
+	}
+	slices.SortFunc(all, func(a, b finding.Finding) int { return cmp.Compare(a.Subject.Object, b.Subject.Object) })
+	return all
+}
+
+func newFinding(member, text string) finding.Finding {
+	cluster := gossip.ClusterOf(member)
+	return finding.Finding{
+		Code: finding.DuplicateMember, Subject: finding.Subject{Cluster: cluster, Object: member}, Text: text,
+		Remedy: "stop one of them. To keep a copy of a machine running, give it its own cluster name, certificate and state directory. " +
+			"Until then, services of " + cluster + " may be missing or outdated",
+	}
+}
