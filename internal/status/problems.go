@@ -26,6 +26,7 @@ var statusChecks = []func(*findings){
 	func(f *findings) { f.collect(withCode(f.state.Replica, finding.RelayUnreachable)...) },
 	(*findings).checkReachable,
 	(*findings).checkPublishing,
+	(*findings).checkStateSaved,
 	(*findings).checkHeartbeats,
 	func(f *findings) { f.collect(withCode(f.state.Replica, finding.SyncFailed)...) },
 	(*findings).checkAbsentClusters,
@@ -189,6 +190,15 @@ func (f *findings) checkPublishing() {
 		f.add("NotReady", f.Cluster, "if this lasts longer than a minute, check the watcher's log",
 			"this watcher is not ready, its table is not synced yet")
 	}
+}
+
+// checkStateSaved reports that the state directory cannot be written. If that stops publishing, checkPublishing has the error.
+func (f *findings) checkStateSaved() {
+	if f.state.NotSaved == nil || f.Problem != "" {
+		return
+	}
+	f.add("StateNotSaved", f.Cluster, "fix this error. Until then, a restart loses new revocations and retirements unless a remote cluster is reachable",
+		"the watcher's state is not saved: %w", f.state.NotSaved)
 }
 
 // checkConfig reports errors in watcher.yaml.

@@ -27,6 +27,8 @@ type State struct {
 	HeldBy string
 	// Problem is why this watcher was elected and does not publish; nil otherwise.
 	Problem error
+	// NotSaved is why the state directory cannot be written, with the remedy; nil otherwise.
+	NotSaved error
 	// Waiting are remote clusters that were known before the table was lost, and have not been seen since.
 	Waiting []string
 	Config  api.Config

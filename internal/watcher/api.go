@@ -44,6 +44,7 @@ func (w *Watcher) state() status.State {
 	if w.tunnel != nil {
 		s.Clients, s.IdentityGaps, s.Faults = w.tunnel.Clients, w.tunnel.IdentityGaps(), w.tunnel.Faults()
 	}
+	s.NotSaved = w.stateFailure.current()
 	s.Decider, s.Viewer, s.RevokedClusters = w.explainer, w.replica.View(), map[string]bool{}
 	// Siblings are seeds, too, and come and go.
 	s.Seeds = slices.DeleteFunc(s.Seeds, func(f finding.Finding) bool { return !slices.Contains(c.Gossip.Join, f.Subject.Object) })

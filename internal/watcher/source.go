@@ -179,7 +179,7 @@ func (w *Watcher) newStandalone(c kube.Config) (source, error) {
 		return nil, err
 	}
 	// The first start writes the uid, so all other checks come before.
-	s := stateDir{dir: w.config.State}
+	s := stateDir{dir: w.config.State, failure: &w.stateFailure}
 	if w.uid, err = s.uid(); err != nil {
 		return nil, w.config.Problem("state", "%v", err)
 	}

@@ -11,6 +11,8 @@ import (
 	"path/filepath"
 	"strings"
 	"sync"
+	"syscall"
+	"time"
 
 	"github.com/isthmus-dns/isthmus/discovery/atomicfile"
 	"github.com/isthmus-dns/isthmus/internal/config"
@@ -20,7 +22,8 @@ import (
 // cluster's uid and epoch, and which other clusters it knows. On Kubernetes all
 // of that lies in the API server.
 type stateDir struct {
-	dir string
+	dir     string
+	failure *writeFailure // records the results of Update; it may be nil
 }
 
 // Files of the directory, beside those of package state. Each holds text, so that a person can correct it.
@@ -67,10 +70,13 @@ func (s stateDir) Update(_ context.Context, key string, change func(stored strin
 	if err != nil {
 		return fmt.Errorf("%s: %w; remove it: the %s then follows what other clusters hold", filepath.Join(s.dir, key), err, key)
 	}
-	if text == before {
-		return nil
+	if text != before {
+		err = s.write(key, text)
 	}
-	return s.write(key, text)
+	if s.failure != nil {
+		s.failure.record(err)
+	}
+	return err
 }
 
 // maxStateFile is the largest file in bytes, that of a ConfigMap.
@@ -82,7 +88,7 @@ func (s stateDir) read(name string) (string, error) {
 		return "", nil
 	}
 	if err != nil {
-		return "", fmt.Errorf("%w; name a directory that the watcher may write to", err)
+		return "", s.withRemedy(err)
 	}
 	defer f.Close()
 	data, err := io.ReadAll(io.LimitReader(f, maxStateFile+1))
@@ -97,8 +103,85 @@ func (s stateDir) read(name string) (string, error) {
 
 // write returns when the text is on disk, because an epoch must never be used twice.
 func (s stateDir) write(name, text string) error {
-	if err := atomicfile.Write(filepath.Join(s.dir, name), []byte(text+"\n"), 0o644); err != nil {
-		return fmt.Errorf("%w; name a directory that the watcher may write to", err)
+	path, content := filepath.Join(s.dir, name), []byte(text+"\n")
+	err := atomicfile.Write(path, content, 0o644)
+	isFull := errors.Is(err, syscall.ENOSPC) || errors.Is(err, syscall.EDQUOT)
+	if isFull && canOverwrite(path, content) {
+		err = overwrite(path, content)
+	}
+	if err != nil {
+		return s.withRemedy(err)
 	}
 	return nil
+}
+
+// sectorSize is how many bytes any disk writes either completely or not at all.
+const sectorSize = 512
+
+// canOverwrite reports whether overwrite would leave either the old or the new content after a crash. That holds for the
+// epoch, which has 13 digits.
+func canOverwrite(path string, content []byte) bool {
+	info, err := os.Stat(path)
+	return err == nil && info.Size() == int64(len(content)) && len(content) <= sectorSize
+}
+
+// overwrite writes into the block that a file already has. That needs no free space, except on a copy-on-write file system.
+func overwrite(path string, content []byte) error {
+	f, err := os.OpenFile(path, os.O_WRONLY, 0)
+	if err != nil {
+		return err
+	}
+	defer f.Close() // Sync reports the errors
+	if _, err := f.Write(content); err != nil {
+		return err
+	}
+	return f.Sync()
+}
+
+// withRemedy adds the remedy to an error of the file system. It never suggests an empty directory in place of one that
+// has state, because the cluster would lose its uid.
+func (s stateDir) withRemedy(err error) error {
+	const move = "or move it with its files and change `state` in watcher.yaml"
+	var remedy string
+	switch {
+	case errors.Is(err, syscall.ENOSPC):
+		remedy = "free space or inodes on the file system of " + s.dir
+	case errors.Is(err, syscall.EDQUOT):
+		remedy = "free space on the file system of " + s.dir + ", or raise the disk quota"
+	case errors.Is(err, syscall.EROFS):
+		remedy = "mount " + s.dir + " read-write, " + move
+	case errors.Is(err, fs.ErrPermission):
+		remedy = "let this user read and write " + s.dir + ", " + move
+	case errors.Is(err, syscall.ENOTDIR):
+		remedy = "name a directory that the watcher may write to"
+	default:
+		remedy = "check " + s.dir + " and its disk"
+	}
+	return fmt.Errorf("%w; %s", err, remedy)
+}
+
+// writeFailureTTL is how long a failed write counts. A writer retries within two seconds, unless its change was undone.
+const writeFailureTTL = 5 * time.Second
+
+// writeFailure is the result of the last update of the state directory.
+type writeFailure struct {
+	mu  sync.Mutex
+	err error
+	at  time.Time
+}
+
+func (f *writeFailure) record(err error) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	f.err, f.at = err, time.Now()
+}
+
+// current returns the error while writes keep failing, and otherwise nil.
+func (f *writeFailure) current() error {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	if time.Since(f.at) > writeFailureTTL {
+		return nil
+	}
+	return f.err
 }

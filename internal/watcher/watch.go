@@ -97,6 +97,7 @@ type Watcher struct {
 	conflicts     atomic.Pointer[[]discovery.Conflict] // addresses of other clusters that are something else here
 	addressStatus atomic.Pointer[addressStatus]
 	apiOutage     atomic.Pointer[addressStatus] // see watchAPIServer
+	stateFailure  writeFailure                  // of the state directory
 	absent        firstSeen                     // other clusters that are connected and have published nothing
 }
 

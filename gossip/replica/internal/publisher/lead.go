@@ -173,7 +173,7 @@ func (p *Publisher) nextEpoch(ctx context.Context, epochs Epochs) (uint64, error
 	epoch, err := epochs.NextEpoch(ctx, max(seen, uint64(max(time.Now().UnixMilli(), 0))))
 	switch {
 	case err != nil:
-		return 0, fmt.Errorf("epoch: %w", err)
+		return 0, err // it names the epoch
 	case epoch > part.MaxEpoch:
 		return 0, fmt.Errorf("%w: the store gave %d", errNoEpochLeft, epoch)
 	case epoch <= seen:
