@@ -7,6 +7,8 @@ import (
 	"testing"
 
 	"github.com/stretchr/testify/require"
+
+	"github.com/isthmus-dns/isthmus/test/smalldisk"
 )
 
 // restarted is a source on a directory with user and order, started for the
@@ -92,6 +94,25 @@ func TestEmptyDirectoryAtStartup(t *testing.T) {
 	r.until("order.production=0")
 	require.Equal(t, 1, r.count())
 	require.True(t, r.last().Whole)
+}
+
+// TestBackupOnFullDisk: a backup that cannot be replaced stays complete.
+func TestBackupOnFullDisk(t *testing.T) {
+	t.Parallel()
+	dir, disk := t.TempDir(), smalldisk.New(t)
+	keep := filepath.Join(disk, "manifests")
+	write(t, dir, "user.yaml", docs(serviceYAML("user"), sliceYAML("user", 1)))
+	first := startWithBackup(t, dir, keep)
+	first.until("user.production=1")
+	smalldisk.Fill(t, disk)
+	comments := strings.Repeat("# more than the blocks of the backup can hold\n", 2000)
+	write(t, dir, "user.yaml", docs(serviceYAML("user")+comments, sliceYAML("user", 2)))
+	first.until("user.production=2")
+	first.untilLogged("manifest not backed up for the next start")
+	first.stop()
+
+	write(t, dir, "user.yaml", "apiVersion: [")
+	startWithBackup(t, dir, keep).until("user.production=1")
 }
 
 func TestBackupNotWritable(t *testing.T) {

@@ -233,11 +233,25 @@ func (f *directory) loadFile(root *os.Root, name string) bool {
 		if len(now.errs) > 0 {
 			data = marshalObjects(now.objects)
 		}
-		if err := errors.Join(os.MkdirAll(f.backupDir, 0o700), os.WriteFile(backup, data, 0o600)); err != nil {
+		if err := writeBackup(backup, data); err != nil {
 			f.log.Warn("manifest not backed up for the next start", "error", err)
 		}
 	}
 	return changed
+}
+
+// writeBackup replaces a backup, and keeps the previous one if the disk is full: a truncated manifest may be valid and mean
+// something else. Unlike package atomicfile it does not sync, which would delay a start with thousands of files.
+func writeBackup(path string, data []byte) error {
+	if err := os.MkdirAll(filepath.Dir(path), 0o700); err != nil {
+		return err
+	}
+	temporary := path + ".tmp" // no manifest has this extension
+	if err := os.WriteFile(temporary, data, 0o600); err != nil {
+		_ = os.Remove(temporary) // the first error counts
+		return err
+	}
+	return os.Rename(temporary, path)
 }
 
 func readManifest(root *os.Root, info fs.FileInfo, name string) ([]byte, error) {
