@@ -35,6 +35,9 @@ type RefusedError struct {
 	// Vouched is whose certificate it is if a trusted CA has signed it and it is out of date, revoked or from an expired invitation.
 	Vouched ID
 	Err     error
+
+	// ourClusterset and peerClusterset are set if they differ. No root is trusted for another clusterset, not even our own.
+	ourClusterset, peerClusterset string
 }
 
 func (e *RefusedError) Error() string {
@@ -43,6 +46,10 @@ func (e *RefusedError) Error() string {
 	case ReasonNoCertificate:
 		return fmt.Sprintf("%s refused: it presented no certificate", peer)
 	case ReasonWrongRoot:
+		if e.peerClusterset != "" {
+			return fmt.Sprintf("%s refused: its certificate is for clusterset %q, and ours for %q: correct the address, or issue both for the same clusterset",
+				peer, e.peerClusterset, e.ourClusterset)
+		}
 		return fmt.Sprintf("%s refused: its certificate was issued by %q, which does not chain to a trusted root CA (%s)",
 			peer, e.Issuer, strings.Join(e.Trusted, ", "))
 	case ReasonExpired:
@@ -68,6 +75,8 @@ func newRefusedError(certs []*x509.Certificate, bundle *x509bundle.Bundle, err e
 		r.Reason, r.Err = ReasonExpired, invalid // without the prefixes of two libraries
 	case claimed.IsZero():
 		r.Reason = ReasonNotSPIFFE
+	case bundle != nil && claimed.TrustDomain() != bundle.TrustDomain():
+		r.ourClusterset, r.peerClusterset = bundle.TrustDomain().Name(), claimed.TrustDomain().Name()
 	}
 	return r
 }

@@ -79,6 +79,26 @@ func TestPeersOfOneCA(t *testing.T) {
 	require.Equal(t, "spiffe://prod/cluster/east/watcher", peer.String())
 }
 
+// TestOtherClusterset: the error names the clustersets, because trusting the peer's root would not help.
+func TestOtherClusterset(t *testing.T) {
+	prod := authority(t)
+	staging, err := trust.NewAuthority("staging")
+	require.NoError(t, err)
+	east, err := trust.Load(issue(t, t.TempDir(), staging, trust.ID{Clusterset: "staging", Cluster: "east", Role: trust.Watcher}, time.Hour), "staging")
+	require.NoError(t, err)
+	files := issue(t, t.TempDir(), prod, trust.ID{Clusterset: "prod", Cluster: "west", Role: trust.Watcher}, time.Hour)
+	write(t, files.CA, string(prod.CertPEM())+string(staging.CertPEM()))
+	west, err := trust.Load(files, "prod")
+	require.NoError(t, err)
+
+	_, _, err = handshake(t, east.Server(nil, "h2"), west.Client(nil, "", "h2"))
+	var refused *trust.RefusedError
+	require.ErrorAs(t, err, &refused)
+	require.Equal(t, trust.ReasonWrongRoot, refused.Reason)
+	require.ErrorContains(t, err, `spiffe://staging/cluster/east/watcher refused: its certificate is for clusterset "staging", and ours for "prod"`)
+	require.NotContains(t, err.Error(), "trusted root")
+}
+
 func TestRefusals(t *testing.T) {
 	a := authority(t)
 	west := load(t, a, "west", trust.Watcher)

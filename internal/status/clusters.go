@@ -95,7 +95,7 @@ func (f *findings) checkSeeds() {
 	for _, seed := range f.state.Seeds {
 		switch cluster := seed.Subject.Cluster; {
 		case finding.CodeOf(seed.Cause) == finding.CertificateRefused:
-			seed.Remedy = "both clusters need valid certificates from the same CA: run `isthmus connect` again if it installed them, or issue new ones with `isthmus pki issue`"
+			seed.Remedy = "both clusters need valid certificates from the same CA, for the same clusterset: run `isthmus connect` again if it installed them, or issue new ones with `isthmus pki issue`"
 		case cluster != "" && !slices.ContainsFunc(f.Clusters, func(c api.Cluster) bool { return c.Name == cluster && f.isUnreachable(cluster) }):
 			// The cluster is reachable at another address, or has left.
 			seed.Severity, seed.Remedy = finding.Note, gone
