@@ -32,8 +32,11 @@ const MCSZone = "clusterset.local"
 const (
 	// checkInterval is the check interval: one query a minute per watcher and zone.
 	checkInterval = time.Minute
-	// retryInterval is the delay after the first failure. It doubles up to checkInterval, so that a repair is noticed soon.
+	// retryInterval is the delay after the first failure. It doubles up to checkInterval.
 	retryInterval = 10 * time.Second
+	// repairInterval is how often a zone is queried while it is reported as not resolving. `isthmus connect` takes longer
+	// to verify the forwarding that it has configured, so the finding is gone when it returns.
+	repairInterval = 2 * time.Second
 	// failureThreshold consecutive failures are a fault. They span half a minute, which covers a CoreDNS restart.
 	failureThreshold = 3
 	// timeout is for one name server. Those of a cluster answer within milliseconds, or not at all.
@@ -123,12 +126,31 @@ func (c *Checker) Run(ctx context.Context) error {
 		return nil
 	}
 	for wait := retryInterval; ; {
-		if !backoff.Sleep(ctx, wait*3/4+rand.N(wait/2)) { // jitter for watchers that start together
+		c.waitForNextCheck(ctx, wait*3/4+rand.N(wait/2)) // jitter for watchers that start together
+		if ctx.Err() != nil {
 			return nil
 		}
 		wait = checkInterval
 		if wrong := c.Look(ctx); wrong > 0 {
 			wait = min(retryInterval<<min(wrong-1, failureThreshold), checkInterval)
+		}
+	}
+}
+
+// waitForNextCheck waits for the given time, or until a zone that was reported resolves again, or ctx ends. Unlike a
+// check, it sends no request to the API server.
+func (c *Checker) waitForNextCheck(ctx context.Context, wait time.Duration) {
+	ctx, cancel := context.WithTimeout(ctx, wait)
+	defer cancel()
+	for backoff.Sleep(ctx, repairInterval) {
+		for _, z := range c.zones {
+			if z.fault == nil || z.fault.Code == "StaleDNSCache" { // its names resolve
+				continue
+			}
+			got, err := c.querySOA(ctx, z.name, c.servers...)
+			if err == nil && got.soa != nil {
+				return
+			}
 		}
 	}
 }

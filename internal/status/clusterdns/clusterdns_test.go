@@ -163,6 +163,28 @@ func TestForwardingLostAndRestored(t *testing.T) {
 	})
 }
 
+// TestRepairIsNoticedAtOnce: status must not advise running `isthmus connect` right after it has configured the forwarding.
+func TestRepairIsNoticedAtOnce(t *testing.T) {
+	port := freeport.Port(t)
+	cluster := serve(t, net.JoinHostPort(clusterIP, port), agents)
+	serve(t, net.JoinHostPort(agentsIP, port), agents)
+	file := resolv(t, podSearch)
+	synctest.Test(t, func(t *testing.T) {
+		client := fake.NewClientset(service("isthmus-dns", agentsIP), epoch(""))
+		c := New(Config{Resolv: file, Port: port, Zones: []string{"global"}, Client: client, Namespace: "isthmus", Logger: slog.New(slog.DiscardHandler)})
+		go func() { _ = c.Run(t.Context()) }()
+		for range 5 { // a check may be due by chance
+			cluster.now(rcode(dns.RcodeNameError))
+			time.Sleep(3 * time.Minute)
+			require.Len(t, c.Findings(), 1)
+
+			cluster.now(agents)
+			time.Sleep(3 * time.Second)
+			require.Empty(t, c.Findings())
+		}
+	})
+}
+
 // TestFaultCauses: each is told with what mends it.
 func TestFaultCauses(t *testing.T) {
 	refuses := rcode(dns.RcodeRefused)
