@@ -128,8 +128,16 @@ func (p *Plan) Import(ips []string) *mcsv1beta1.ServiceImport {
 	}
 	in := p.imported.DeepCopy()
 	for _, ip := range ips {
-		if addr, err := netip.ParseAddr(ip); err == nil && in.Spec.Type != mcsv1beta1.Headless {
-			in.Spec.IPs, in.Spec.IPFamilies = append(in.Spec.IPs, ip), append(in.Spec.IPFamilies, familyOf(addr))
+		addr, err := netip.ParseAddr(ip)
+		switch {
+		case err != nil:
+		case in.Spec.Type != mcsv1beta1.Headless:
+			in.Spec.IPs = append(in.Spec.IPs, ip)
+			in.Spec.IPFamilies = append(in.Spec.IPFamilies, familyOf(addr))
+		case len(in.Spec.IPFamilies) == 0:
+			// No Pod has an address yet, and records lack the exported Service's families. Until then it gets the default of
+			// any Service: the local cluster's primary family, which is that of the first address.
+			in.Spec.IPFamilies = []corev1.IPFamily{familyOf(addr)}
 		}
 	}
 	return in

@@ -106,3 +106,28 @@ flat-ipv4 http:TCP/80 10.1.0.1=web-0 10.1.0.2=web-1`},
 		})
 	}
 }
+
+// TestHeadlessImportFamilies: a headless ServiceImport has the families of its Pods, and the cluster's primary one before
+// a Pod has an address.
+func TestHeadlessImportFamilies(t *testing.T) {
+	for name, tt := range map[string]struct {
+		pods, serviceIPs []string
+		want             string
+	}{
+		"no Pod":                 {nil, []string{"10.96.0.7", "fd00::7"}, "[IPv4]"},
+		"no Pod, and IPv6 first": {nil, []string{"fd00::7", "10.96.0.7"}, "[IPv6]"},
+		"a Pod of another":       {[]string{"fd01::1"}, []string{"10.96.0.7"}, "[IPv6]"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			s := exported(0, "192.0.2.1", http)
+			s.Kind, s.ClusterIPs, s.Endpoints = discovery.KindHeadless, nil, nil
+			for _, ip := range tt.pods {
+				s.Endpoints = append(s.Endpoints, discovery.Endpoint{Addr: netip.MustParseAddr(ip)})
+			}
+			all := clusters{"east": s}
+			in := plan(t, all, locality.Rules{}, nil).Standard(all.entry()).Import(tt.serviceIPs)
+			require.Equal(t, tt.want, fmt.Sprint(in.Spec.IPFamilies))
+			require.Empty(t, in.Spec.IPs)
+		})
+	}
+}
