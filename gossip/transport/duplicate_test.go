@@ -77,6 +77,26 @@ func TestDuplicateNameWithoutPackets(t *testing.T) {
 	require.Len(t, original.Findings(), 1)
 }
 
+// TestDisplacedProcessIsTold: the original has no reason to dial, because its connection stays open. West has dialed that
+// connection, and so cannot tell whose packets it carries.
+func TestDisplacedProcessIsTold(t *testing.T) {
+	t.Parallel()
+	prod := newAuthority(t, "prod")
+	limits := Limits{WriteTimeout: overlap}
+	west := start(t, Config{Name: "w0.west", Identity: identity(t, prod, "west", trust.Watcher), Limits: limits})
+	east := Config{Name: "w0.east", Identity: identity(t, prod, "east", trust.Watcher), Limits: limits}
+	original, clone := start(t, east), start(t, east)
+	sendPacket(t, west, original)
+	deadline := time.Now().Add(patience)
+	for len(original.Findings()) == 0 {
+		require.True(t, time.Now().Before(deadline), "the original is not told")
+		sendPacket(t, clone, west)
+		sendPacket(t, original, west)
+		time.Sleep(overlap / 10)
+	}
+	require.Equal(t, finding.DuplicateMember, original.Findings()[0].Code)
+}
+
 func TestRestartIsNoDuplicate(t *testing.T) {
 	t.Parallel()
 	west, before, after := startWestAndTwoEasts(t)

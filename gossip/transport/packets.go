@@ -105,6 +105,9 @@ func (l *link) deliver(ctx context.Context, c *packetConn) error {
 			return err
 		}
 		t.metrics.received.Inc()
+		if gossip.ClusterOf(l.name) != t.id.Cluster {
+			t.heardRemote.Store(true)
+		}
 		if c.dialer != nil {
 			t.duplicates.Observe(*c.dialer, c.base.remoteIP())
 		}

@@ -165,17 +165,6 @@ func (t *Transport) handleHello(base *conn, from inbound) (hello, error) {
 	return h, err
 }
 
-// checkDuplicate records which process has sent an accepted hello. If another one uses the same name, it returns a notice
-// for the reply: packets reach only one of the two, so they may never hear of each other.
-func (t *Transport) checkDuplicate(c *conn, h hello) (notice string) {
-	t.duplicates.Observe(h.process(), c.remoteIP())
-	notice = t.duplicates.NoticeFor(h.from)
-	if notice != "" {
-		t.log.Warn("two watchers have the same name: stop one of them", "member", h.from, "from", c.remoteIP().String())
-	}
-	return notice
-}
-
 // checkHello compares the hello, whose names readHello has checked, with the certificate
 // and with ourselves.
 func (t *Transport) checkHello(a inbound, h hello) error {

@@ -9,6 +9,7 @@ import (
 	"log/slog"
 	"net"
 	"sync"
+	"sync/atomic"
 	"syscall"
 	"time"
 
@@ -56,7 +57,8 @@ type Transport struct {
 	grpc     *grpcListener
 	siblings *siblings
 
-	duplicates *duplicate.Detector
+	duplicates  *duplicate.Detector
+	heardRemote atomic.Bool // a remote cluster has sent a packet since sendHellosWhileIgnored last looked
 
 	halfOpen   *limit.Conns // not yet authenticated
 	arrivals   *limit.Rate[limit.Source]
@@ -166,6 +168,7 @@ func (t *Transport) Run(ctx context.Context) error {
 	defer context.AfterFunc(ctx, func() { _ = t.listener.Close() })()
 	t.spawn(func() { t.siblings.run(ctx) })
 	t.spawn(func() { t.watchTrust(ctx) })
+	t.spawn(func() { t.sendHellosWhileIgnored(ctx) })
 
 	err := t.accept(ctx)
 	cancel()

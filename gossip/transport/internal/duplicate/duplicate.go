@@ -20,7 +20,7 @@ import (
 
 const (
 	// retention is how long a process counts as alive after it was last seen, and how long a peer's notice counts. A
-	// watcher sends a heartbeat every 10 s, and rejoins every 15 s while its replies go to the other process.
+	// watcher sends a heartbeat every 10 s, and a hello as often while the packets for it go to the other process.
 	retention = time.Minute
 
 	// maxPerCluster bounds the processes that are tracked for one cluster, whose certificate is valid for any number of
@@ -130,25 +130,34 @@ func (d *Detector) NoticeFor(member string) string {
 	return fmt.Sprintf("%s%s %s", noticePrefix, s[0], s[1])
 }
 
-// HandleNotice records a peer's notice about the local watcher's name. It ignores any other text, which a later version
-// may send.
+// HandleNotice records a peer's notice about the local watcher's name. Any other text, or none, withdraws an earlier
+// notice of that peer.
 func (d *Detector) HandleNotice(peer, text string) {
+	s, isNotice := parseNotice(text)
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	switch {
+	case isNotice:
+		d.notice = notice{peer: peer, sources: s, received: time.Now()}
+	case peer == d.notice.peer:
+		d.notice = notice{}
+	}
+}
+
+func parseNotice(text string) (s sources, ok bool) {
 	addresses, isNotice := strings.CutPrefix(text, noticePrefix)
 	if !isNotice {
-		return
+		return sources{}, false
 	}
-	var s sources
 	first, second, _ := strings.Cut(addresses, " ")
 	for i, address := range []string{first, second} {
 		addr, err := netip.ParseAddr(address)
 		if err != nil {
-			return
+			return sources{}, false
 		}
 		s[i] = addr.WithZone("") // a zone can be any text
 	}
-	d.mu.Lock()
-	defer d.mu.Unlock()
-	d.notice = notice{peer: peer, sources: s, received: time.Now()}
+	return s, true
 }
 
 // Findings returns a problem for each name that two processes use, sorted by name. The subject's object is the name.

@@ -108,7 +108,11 @@ func TestNotice(t *testing.T) {
 
 		time.Sleep(time.Minute)
 		require.Empty(t, west.NoticeFor("w0.east"))
-		require.Empty(t, east.Findings())
+		require.Empty(t, east.Findings(), "the notice has expired")
+
+		east.HandleNotice("w0.west", notice)
+		east.HandleNotice("w0.west", "")
+		require.Empty(t, east.Findings(), "the notice was withdrawn")
 	})
 }
 
