@@ -85,8 +85,8 @@ func TestReadmeHelmUploadsNoKeys(t *testing.T) {
 	require.Empty(t, w.do(check...))
 
 	// The check in SECURITY.md finds a release of a chart without these protections, also after the next upgrade.
-	w.do("mv .helmignore templates/checks.yaml ~; echo /crds >.helmignore; helm upgrade isthmus . -n isthmus",
-		"mv ~/.helmignore .; mv ~/checks.yaml templates; helm upgrade isthmus . -n isthmus")
+	w.do("mv .helmignore templates/checks.yaml templates/NOTES.txt ~; echo /crds >.helmignore; helm upgrade isthmus . -n isthmus",
+		"mv ~/.helmignore .; mv ~/checks.yaml ~/NOTES.txt templates; helm upgrade isthmus . -n isthmus")
 	require.Contains(t, w.do(check...), "revision 3: pki/ca.key\n")
 	require.Contains(t, w.do(check...), "revision 3: partner.yaml\n")
 

@@ -1,3 +1,9 @@
+{{- /* The text of the chart's file "name", with LF line ends. Helm itself returns "" for a file that is missing. */ -}}
+{{- define "isthmus.readFile" -}}
+{{- $problem := printf "%s is missing or empty, so an upgrade would delete objects: use a complete copy of the chart, with its own .helmignore" .name -}}
+{{- .root.Files.Get .name | required $problem | replace "\r\n" "\n" -}}
+{{- end }}
+
 {{- /* Labels of an object; "name" is the component's, or empty for what both share. */ -}}
 {{- define "isthmus.labels" -}}
 {{- with .name -}}
@@ -137,7 +143,7 @@ present configuration has. requireTunnel would override any other `expose`, so i
 {{ end -}}
 {{- end }}
 
-{{- /* The name of a ConfigMap ends with a hash of its text, as kustomize has it. */ -}}
+{{- /* The name of a ConfigMap ends with a hash of its text, as kustomize has it. YAML reads CRLF as LF, so the hash does too. */ -}}
 {{- define "isthmus.configName" -}}
-isthmus-{{ .part }}-config-{{ include (printf "isthmus.%sConfig" .part) .root | sha256sum | trunc 10 }}
+isthmus-{{ .part }}-config-{{ include (printf "isthmus.%sConfig" .part) .root | replace "\r\n" "\n" | sha256sum | trunc 10 }}
 {{- end }}

@@ -1,3 +1,4 @@
+{{- define "templates/checks.yaml: use a complete copy of the chart, with its own .helmignore" }}{{/* for NOTES.txt */}}{{ end -}}
 {{- /*
 Helm stores every file of the chart in the release's Secret. Secrets, invitations and kubeconfigs contain keys in base64,
 where one of three offsets of the PEM label is aligned. Binary files, such as archives, cannot be searched.

@@ -1,3 +1,4 @@
+{{- define "templates/configmaps.yaml: use a complete copy of the chart, with its own .helmignore" }}{{/* for NOTES.txt */}}{{ end -}}
 {{- /* A changed ConfigMap gets a new name, so an older binary never reads a newer configuration. */ -}}
 {{- $names := list }}
 {{- range $part, $file := dict "watcher" "watcher.yaml" "agent" "Corefile" }}

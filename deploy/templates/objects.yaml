@@ -1,3 +1,4 @@
+{{- define "templates/objects.yaml: use a complete copy of the chart, with its own .helmignore" }}{{/* for NOTES.txt */}}{{ end -}}
 {{- /*
 The objects are the files that kustomize uses, too. _change.tpl says what the values
 change in them.
@@ -22,7 +23,7 @@ change in them.
 {{- if $v.serviceMonitor.enabled }}{{ $files = append $files "../overlays/monitoring/servicemonitors" }}{{ end -}}
 {{- if $v.prometheusRule.enabled }}{{ $files = append $files "../overlays/monitoring/rules" }}{{ $files = append $files "../overlays/monitoring/dashboard" }}{{ end -}}
 {{- range $file := $files }}
-{{- range splitList "\n---\n" ($.Files.Get (clean (printf "base/%s.yaml" $file))) }}
+{{- range splitList "\n---\n" (include "isthmus.readFile" (dict "root" $ "name" (clean (printf "base/%s.yaml" $file)))) }}
 {{- $object := fromYaml . }}
 {{- if or (ne $object.metadata.name "isthmus-tunnel-tls") (include "isthmus.tunnel" $) }}
 {{- include "isthmus.change" (dict "object" $object "root" $) }}
