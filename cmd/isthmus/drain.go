@@ -43,8 +43,8 @@ another cluster can serve, so that their clients reconnect there.
 The command needs the kubeconfig context of that cluster, by default the one with the
 cluster's name. Without Kubernetes, run it on the watcher's machine with -c watcher.yaml.
 
-A cluster whose API server is down can't be drained. Instead, set
-import: {clusters: {deny: [CLUSTER]}} in watcher.yaml of the other clusters.`,
+A cluster whose API server is down can't be drained. Instead, add it to
+import.clusters.deny in watcher.yaml of the other clusters.`,
 		Example: `  isthmus drain east
   isthmus drain east --close-after 2m
   isthmus drain east --context admin@east.example.net`,
@@ -107,7 +107,7 @@ func withDrainAction(drained bool, cmd *cobra.Command) *cobra.Command {
 			return drain(cmd.Context(), cmd.OutOrStdout(), client, cluster, to, change)
 		})
 		if drained && w.context != "" && errors.As(err, new(*url.Error)) {
-			return fmt.Errorf("%w\n%s can't be drained without its API server. Until then, set import: {clusters: {deny: [%s]}} in watcher.yaml of the other clusters",
+			return fmt.Errorf("%w\n%s can't be drained without its API server. Until then, add %s to import.clusters.deny in watcher.yaml of the other clusters",
 				err, cluster, cluster)
 		}
 		return err

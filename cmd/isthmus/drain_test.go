@@ -60,7 +60,7 @@ func TestDrainWithoutAPIServer(t *testing.T) {
 	code, _, stderr := run(t, s.dir, "drain", "west", "--kubeconfig", "kubeconfig")
 	require.Equal(t, 1, code)
 	require.Contains(t, stderr, "isthmus: API server unreachable: ")
-	require.Contains(t, stderr, "\nisthmus: west can't be drained without its API server. Until then, set import: {clusters: {deny: [west]}} in watcher.yaml of the other clusters\n")
+	require.Contains(t, stderr, "\nisthmus: west can't be drained without its API server. Until then, add west to import.clusters.deny in watcher.yaml of the other clusters\n")
 }
 
 // TestDrainWarningWithRestrictedClients: east does not see central's export for west, so it must not claim that there is none.

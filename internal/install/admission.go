@@ -146,7 +146,10 @@ func (c *cluster) describeRejections(trials ...trial) error {
 	}
 	remedy := fmt.Sprintf("allow them in the namespaces %s and %s, or adapt those in %[1]s with --values", namespace, kubeclient.TestNamespace)
 	if c.Platform() == kubeclient.AKS {
-		remedy = fmt.Sprintf("exempt Isthmus with `az aks safeguards update --resource-group GROUP --name CLUSTER --excluded-ns %s %s`", namespace, kubeclient.TestNamespace)
+		// The help of --excluded-ns speaks of adding namespaces, but those that it omits lose their exemption.
+		remedy = fmt.Sprintf("exempt Isthmus from Deployment Safeguards. The update replaces the list of exemptions, so first read excludedNamespaces with "+
+			"`az aks safeguards show --resource-group GROUP --name CLUSTER`, and repeat them all as EXISTING in "+
+			"`az aks safeguards update --resource-group GROUP --name CLUSTER --excluded-ns EXISTING %s %s`", namespace, kubeclient.TestNamespace)
 	}
 	return errors.New(strings.Join(append(lines, strings.Join(append([]string{remedy}, notes...), ". ")), "\n"))
 }

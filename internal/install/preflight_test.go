@@ -291,7 +291,7 @@ func (p *platformTest) testAKSAutomatic(t *testing.T) {
 	p.deny(t, "unique-selectors", "services", "has(object.spec.selector)", rejections)
 	err = f.preflight(t.Context())
 	require.ErrorContains(t, err, "rejects Service isthmus-virtual-ip")
-	require.Regexp(t, "\nwest: exempt .* --excluded-ns isthmus isthmus-test", err.Error())
+	require.Regexp(t, "\nwest: exempt .* replaces the list .*`az aks safeguards show .* --excluded-ns EXISTING isthmus isthmus-test`", err.Error(), "other teams keep their exemptions")
 	require.NotContains(t, err.Error(), "cluster-admin")
 }
 
