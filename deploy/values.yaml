@@ -101,6 +101,7 @@ gossip:
 #   checkLocalClients: true  # a list of clusters in isthmus.dev/clients also applies to local
 #                            # clients that come through the tunnel
 #   closeDenied: true        # changed rules and withdrawn exports close open connections
+#   restrictReports: true    # only watchers and port-forwards read the tunnel's reports
 # Other settings, with their defaults:
 #   trustedNamespaces: []    # exempt from isolateNamespaces
 #   defaultClients: all      # the clients of an export without isthmus.dev/clients: all,

@@ -108,10 +108,11 @@ type Viewer struct {
 	Taken string
 	// RequireTunnel keeps clients from plaintext gateways of a name that any cluster exports through its tunnel.
 	RequireTunnel bool
-	// CloseDenied, AccessLog and KeepIdentities are the settings of the cluster's tunnels with those names.
-	CloseDenied    bool
-	AccessLog      string
-	KeepIdentities time.Duration // 0: the default
+	// CloseDenied, RestrictReports, AccessLog and KeepIdentities are the settings of the cluster's tunnels with those names.
+	CloseDenied     bool
+	RestrictReports bool
+	AccessLog       string
+	KeepIdentities  time.Duration // 0: the default
 	// RequestRules are those of the cluster's VirtualServices, as package httprule encodes them.
 	RequestRules string
 	// IPFamilies are those of the clients. If they are unknown, the CIDRs of the cluster's record decide.

@@ -85,7 +85,7 @@ func connectionTable(w io.Writer, calls api.Calls) {
 		_, _ = fmt.Fprintf(w, "and %d more with fewer connections\n", calls.More)
 	}
 	for _, pod := range slices.Sorted(maps.Keys(calls.Unasked)) {
-		_, _ = fmt.Fprintf(w, "connections of %s are missing, it is unreachable: %s\n", pod, calls.Unasked[pod])
+		_, _ = fmt.Fprintf(w, "connections of %s are missing: %s\n", pod, calls.Unasked[pod])
 	}
 }
 

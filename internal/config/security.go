@@ -25,6 +25,8 @@ type Security struct {
 	CheckLocalClients bool   `yaml:"checkLocalClients"`
 	// CloseDenied closes the open connections that changed rules or a withdrawn export no longer allow.
 	CloseDenied bool `yaml:"closeDenied"`
+	// RestrictReports lets only watchers and port-forwards read the reports on the tunnel's HTTP port.
+	RestrictReports bool `yaml:"restrictReports"`
 	// AccessLog is which connections the tunnel logs.
 	AccessLog string `yaml:"accessLog"`
 	// KeepIdentities is how long Pods stay identified without the API server or the watchers. Zero takes the default.

@@ -140,7 +140,7 @@ func (f *fleet) reportClosing(ctx context.Context, c *cluster) error {
 			continue
 		}
 		_ = c.ForwardPod(ctx, pod.Name, kubeclient.HTTPPort, func(address string) error { // fails for a Pod that has just exited
-			rows, err := traffic.AskTraffic(ctx, netip.MustParseAddrPort(address))
+			rows, err := traffic.ReportClient{}.Traffic(ctx, netip.MustParseAddrPort(address))
 			for _, row := range rows {
 				row.MarkClosing(pod.DeletionTimestamp.Add(-killMargin))
 				sum.Add(row)

@@ -59,13 +59,19 @@ func reconnect(t *testing.T, out io.Writer, pkiDir pki.Dir, data map[string]stri
 }
 
 func TestSecurityDefaults(t *testing.T) {
-	isolated := config.Security{IsolateNamespaces: true, CheckLocalClients: true, CloseDenied: true}
+	isolated := config.Security{IsolateNamespaces: true, CheckLocalClients: true, CloseDenied: true, RestrictReports: true}
 	strict := isolated
 	strict.RequireTunnel = true
 	trusting, lenient := strict, strict
 	trusting.TrustedNamespaces = []string{"infra"}
 	lenient.CloseDenied = false
 	partlyStrict := map[string]string{"values.yaml": "expose: tunnel", "chosen.yaml": "{expose: tunnel, security: {requireTunnel: true, isolateNamespaces: true}}"}
+	openReports := strict
+	openReports.RestrictReports = false
+	beforeRestrictReports := map[string]string{
+		"values.yaml": "expose: tunnel",
+		"chosen.yaml": "{expose: tunnel, security: {requireTunnel: true, isolateNamespaces: true, checkLocalClients: true, closeDenied: true}}",
+	}
 	existing := map[string]string{"values.yaml": "expose: tunnel", "chosen.yaml": "expose: tunnel"}
 	for name, tt := range map[string]struct {
 		before map[string]string
@@ -82,6 +88,9 @@ func TestSecurityDefaults(t *testing.T) {
 		"security: null":         {nil, []string{"", "security: null"}, strict},
 		"trusted namespace":      {nil, []string{"", "security: {trustedNamespaces: [infra]}"}, trusting},
 		"keeps connections":      {nil, []string{"", "security: {closeDenied: false}"}, lenient},
+		"opens reports":          {nil, []string{"", "security: {restrictReports: false}"}, openReports},
+		"existing, open reports": {beforeRestrictReports, []string{""}, openReports},
+		"existing, closes them":  {beforeRestrictReports, []string{"security: {restrictReports: true}"}, strict},
 		"existing, with choices": {partlyStrict, []string{""}, config.Security{RequireTunnel: true, IsolateNamespaces: true}},
 		"existing":               {existing, []string{""}, config.Security{}},
 		"existing, gives expose": {existing, []string{"expose: tunnel"}, config.Security{}},
@@ -108,7 +117,7 @@ func TestSecurityWithoutTunnelCertificate(t *testing.T) {
 	require.NoError(t, c.chooseTunnel())
 	require.NoError(t, f.chooseSecurity(c))
 	require.NoError(t, f.exposeServices(t.Context(), c))
-	require.Equal(t, map[string]any{requireTunnel: false, isolateNamespaces: true, checkLocalClients: true, closeDenied: true}, c.values[security])
+	require.Equal(t, map[string]any{requireTunnel: false, isolateNamespaces: true, checkLocalClients: true, closeDenied: true, restrictReports: true}, c.values[security])
 	require.Contains(t, out.String(), "has no tunnel, so traffic to and from it is not encrypted")
 
 	given := map[string]any{security: map[string]any{requireTunnel: true}}

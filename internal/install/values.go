@@ -205,7 +205,7 @@ func (f *fleet) checkImage(c *cluster) error {
 // chooseSecurity gives a new cluster the strict settings that the user has not given. It precedes the first write, after which
 // an interrupted run finds the cluster installed.
 func (f *fleet) chooseSecurity(c *cluster) error {
-	for _, key := range []values.Key[bool]{values.RequireTunnel, values.IsolateNamespaces, values.CheckLocalClients, values.CloseDenied} {
+	for _, key := range []values.Key[bool]{values.RequireTunnel, values.IsolateNamespaces, values.CheckLocalClients, values.CloseDenied, values.RestrictReports} {
 		if key.Has(c.chosen) {
 			key.Copy(c.values, c.chosen) // `security: null` removes only the user's own
 		} else if !c.installed && !key.IsSet(c.values) {

@@ -20,7 +20,8 @@ func (h *handler) calls(w http.ResponseWriter, r *http.Request) {
 	state := h.state()
 	var wg sync.WaitGroup
 	wg.Go(func() { out.Clients = state.clients(r.Context()) })
-	out.Calls, out.Unasked = tunnel.ClusterTraffic(r.Context(), h.metrics, h.about.Cluster, state.Tunnels)
+	traffic, failed := state.Reports.ClusterTraffic(r.Context(), h.metrics, h.about.Cluster, state.Tunnels)
+	out.Calls, out.Unasked = traffic, errorTexts(failed)
 	wg.Wait()
 	out.Suggested, out.MoreClients = accesslog.Suggest(out.Clients), max(len(out.Clients)-limit, 0)
 	out.Clients = accesslog.Limit(out.Clients, limit)
@@ -29,13 +30,21 @@ func (h *handler) calls(w http.ResponseWriter, r *http.Request) {
 	writeJSON(w, out)
 }
 
+func errorTexts(byPod map[string]error) map[string]string {
+	texts := map[string]string{}
+	for pod, err := range byPod {
+		texts[pod] = err.Error()
+	}
+	return texts
+}
+
 // clients returns the access decisions of all tunnel processes.
 func (s *State) clients(ctx context.Context) []accesslog.UsageRow {
 	var own []accesslog.UsageRow
 	if s.Clients != nil {
 		own = s.Clients()
 	}
-	all := tunnel.ClusterClients(ctx, own, s.Tunnels)
+	all := s.Reports.ClusterClients(ctx, own, s.Tunnels)
 	for i := range all {
 		all[i].Reason = strings.Map(printable, all[i].Reason) // a remote cluster may have written it
 	}

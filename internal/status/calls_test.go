@@ -56,6 +56,29 @@ func TestCalls(t *testing.T) {
 	require.Contains(t, w.Body.String(), `"more":1`)
 }
 
+// TestRefusedWatcherIsReported: one Pod refuses the watcher. Another has just ended, which is no problem.
+func TestRefusedWatcherIsReported(t *testing.T) {
+	refusing := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { w.WriteHeader(http.StatusForbidden) }))
+	defer refusing.Close()
+	ended := httptest.NewServer(http.NotFoundHandler())
+	ended.Close()
+	state, address := newFakeState(), refusing.Listener.Addr().String()
+	state.tunnels = []netip.AddrPort{netip.MustParseAddrPort(address), netip.MustParseAddrPort(ended.Listener.Addr().String())}
+
+	h, w := newServer(state).handler, httptest.NewRecorder()
+	h.sample(t.Context(), false)
+	h.status(w, nil)
+	var got api.Status
+	require.NoError(t, json.Unmarshal(w.Body.Bytes(), &got))
+	require.Len(t, got.Problems, 1)
+	require.EqualValues(t, "TunnelReportsRefused", got.Problems[0].Code)
+	require.Contains(t, got.Problems[0].Text, "the tunnel Pods "+address+", so")
+
+	calls, err := serve(t, state).Calls(t.Context())
+	require.NoError(t, err)
+	require.Equal(t, "access refused", calls.Unasked[address])
+}
+
 func TestCallsLimitIsSharedByClusters(t *testing.T) {
 	row := func(cluster, service, namespace string) accesslog.UsageRow {
 		return accesslog.UsageRow{UsageKey: accesslog.UsageKey{Direction: accesslog.In, Cluster: cluster, Service: service, Namespace: namespace}}

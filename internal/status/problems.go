@@ -47,6 +47,7 @@ var statusChecks = []func(*findings){
 	(*findings).checkGatewaySets,
 	(*findings).checkMissingGateways,
 	(*findings).checkTunnels,
+	(*findings).checkTunnelReports,
 	(*findings).checkPlaintext,
 	(*findings).checkIsolation,
 	(*findings).checkClientRules,

@@ -2,6 +2,7 @@ package status
 
 import (
 	"context"
+	"errors"
 	"maps"
 	"net/netip"
 	"slices"
@@ -27,12 +28,13 @@ const (
 
 // reading is the tunnel's latest state. It is immutable.
 type reading struct {
-	history rates.History
-	traffic []tunnel.Traffic
-	clients []accesslog.UsageRow // only while a page is open
-	unasked map[string]string
-	gaps    []tunnel.IdentityGap
-	faults  []tunnel.Fault
+	history  rates.History
+	traffic  []tunnel.Traffic
+	clients  []accesslog.UsageRow // only while a page is open
+	unasked  map[string]string
+	refusing map[string]error // those of unasked that refuse this watcher
+	gaps     []tunnel.IdentityGap
+	faults   []tunnel.Fault
 }
 
 // sampler keeps a reading up to date.
@@ -101,16 +103,17 @@ func (h *handler) dropDisproved(r *reading, current map[rates.Key]rates.Rates) {
 
 func (h *handler) sample(ctx context.Context, withClients bool) {
 	state, at := h.state(), time.Now()
-	byProcess, unasked := tunnel.TrafficByPod(ctx, state.Tunnels)
+	byProcess, failed := state.Reports.TrafficByPod(ctx, state.Tunnels)
 	if state.Clients != nil {
 		byProcess[""] = tunnel.TrafficOf(h.metrics, h.about.Cluster)
 	}
 	next := &reading{
-		history: h.sampler.latest.Load().history.With(at, byProcess), unasked: unasked,
+		history: h.sampler.latest.Load().history.With(at, byProcess), unasked: errorTexts(failed), refusing: maps.Clone(failed),
 		traffic: tunnel.Sum(slices.Concat(slices.Collect(maps.Values(byProcess))...)),
 	}
-	responding := slices.DeleteFunc(slices.Clone(state.Tunnels), func(pod netip.AddrPort) bool { return unasked[pod.String()] != "" })
-	next.gaps, next.faults = tunnel.FetchIdentityGaps(ctx, responding), tunnel.FetchFaults(ctx, responding)
+	maps.DeleteFunc(next.refusing, func(_ string, err error) bool { return !errors.Is(err, tunnel.ErrReportRefused) })
+	responding := slices.DeleteFunc(slices.Clone(state.Tunnels), func(pod netip.AddrPort) bool { return failed[pod.String()] != nil })
+	next.gaps, next.faults = state.Reports.IdentityGaps(ctx, responding), state.Reports.Faults(ctx, responding)
 	current := next.history.Current()
 	h.noteClients(next, current)
 	h.dropDisproved(next, current)

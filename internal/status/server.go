@@ -153,6 +153,7 @@ func (h *handler) ready(w http.ResponseWriter, _ *http.Request) {
 func (h *handler) fullState() State {
 	state, latest := h.state(), h.sampler.latest.Load()
 	state.IdentityGaps, state.Faults = slices.Concat(state.IdentityGaps, latest.gaps), slices.Concat(state.Faults, latest.faults)
+	state.RefusingTunnels = latest.refusing
 	return state
 }
 

@@ -36,6 +36,9 @@ type State struct {
 	Checks *probe.Snapshot
 	// Tunnels are the metrics addresses of the ready tunnel Pods. Nil without Kubernetes.
 	Tunnels []netip.AddrPort
+	// Reports fetches the reports of Tunnels. The server adds RefusingTunnels: the errors of those that refuse it, by address.
+	Reports         tunnel.ReportClient
+	RefusingTunnels map[string]error
 	// Clients returns the access decisions of a tunnel in the watcher's process. It is nil without one.
 	Clients func() []accesslog.UsageRow
 	// IdentityGaps are those of that tunnel. The server adds those of Tunnels.

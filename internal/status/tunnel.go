@@ -75,6 +75,16 @@ func (f *findings) checkTunnels() {
 	}
 }
 
+// checkTunnelReports reports tunnel Pods that refuse this watcher. What only they know is missing from the other checks.
+func (f *findings) checkTunnelReports() {
+	pods := slices.Sorted(maps.Keys(f.state.RefusingTunnels))
+	if len(pods) == 0 {
+		return
+	}
+	f.add("TunnelReportsRefused", f.Cluster, "give the watchers and the tunnel valid certificates of this cluster, and remove any proxy between them",
+		"this watcher can't read the reports of the tunnel Pods %s, so their connections and faults are not shown (%w)", finding.JoinFirst(pods), f.state.RefusingTunnels[pods[0]])
+}
+
 // checkRemoteTunnels reports remote clusters that cannot use the local tunnel. Older releases only see a missing gateway.
 func (f *findings) checkRemoteTunnels(local *discovery.Cluster, records []*discovery.Cluster) {
 	var names []string

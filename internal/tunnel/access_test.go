@@ -40,6 +40,7 @@ type hub struct {
 	pki     pki.Dir
 	gossip  string
 	ports   [2]string // of the two tunnels
+	http    string    // of the one that streams
 	service uint16
 	stop    func()
 }
@@ -52,8 +53,9 @@ func newHub(t *testing.T) *hub {
 	h.service = newCluster(t, "east").server
 	require.NoError(t, os.WriteFile(filepath.Join(dir, "east", "orders.yaml"), fmt.Appendf(nil, openService, h.service), 0o600))
 	h.stop = h.watch("east", h.ports[0], h.gossip, "", "")
+	h.http = freeport.Addr(t)
 	s, err := tunnel.Open(tunnel.Options{
-		Watchers: []string{h.gossip}, Files: h.files("east", trust.Tunnel), Listen: h.ports[1], HTTP: freeport.Addr(t), Logger: slog.New(slog.DiscardHandler),
+		Watchers: []string{h.gossip}, Files: h.files("east", trust.Tunnel), Listen: h.ports[1], HTTP: h.http, Logger: slog.New(slog.DiscardHandler),
 	})
 	require.NoError(t, err)
 	ctx, cancel := context.WithCancel(context.Background())

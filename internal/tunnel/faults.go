@@ -1,10 +1,6 @@
 package tunnel
 
-import (
-	"context"
-	"net/netip"
-	"time"
-)
+import "time"
 
 // faultShownFor is how long an ejection counts after its last failure. Without clients, nothing shows that it still applies.
 const faultShownFor = time.Minute
@@ -33,9 +29,4 @@ func (p *Process) Faults() []Fault {
 		}
 	}
 	return all[:min(len(all), MaxTrafficRows)]
-}
-
-// FetchFaults returns the faults of all the tunnel's Pods. Those of older releases have none.
-func FetchFaults(ctx context.Context, pods []netip.AddrPort) []Fault {
-	return allRows[Fault](ctx, pods, "/faults")
 }

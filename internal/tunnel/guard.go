@@ -20,7 +20,8 @@ type guard struct {
 	paths    Paths
 	gateways func() *discovery.GatewayStates
 	pods     *pods.Index
-	own      []netip.Addr // of this Pod
+	own      []netip.Addr   // of this Pod
+	reports  netip.AddrPort // the HTTP listener of this process, if it has one
 }
 
 // CheckAddress implements tunnel.Guard. Every published address passes it right before it is dialled, after name resolution.
@@ -39,6 +40,16 @@ func (g guard) CheckAddress(a netip.Addr, remote bool) error {
 		return nil
 	}
 	return fmt.Errorf("%s is %s: correct the published address", a, what)
+}
+
+// CheckPort implements proxy.PortGuard. The tunnel's own connection to its HTTP port on loopback would pass as a port-forward.
+func (g guard) CheckPort(at netip.AddrPort) error {
+	addr, listening := at.Addr().Unmap(), g.reports.Addr().Unmap()
+	isListenedOn := listening.IsUnspecified() || listening == addr
+	if addr.IsLoopback() && isListenedOn && at.Port() == g.reports.Port() {
+		return fmt.Errorf("%s is the tunnel's own HTTP port: correct the published address", at)
+	}
+	return nil
 }
 
 func (g guard) isVirtualIP(a netip.Addr) bool {

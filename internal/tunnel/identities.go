@@ -1,9 +1,7 @@
 package tunnel
 
 import (
-	"context"
 	"log/slog"
-	"net/netip"
 	"sync"
 	"time"
 )
@@ -63,8 +61,3 @@ func (g *identityGaps) recent() []IdentityGap {
 
 // IdentityGaps returns the gaps of the last minute, in no order.
 func (p *Process) IdentityGaps() []IdentityGap { return p.recorder.gaps.recent() }
-
-// FetchIdentityGaps returns the gaps of all the tunnel's Pods. Those of older releases have none.
-func FetchIdentityGaps(ctx context.Context, pods []netip.AddrPort) []IdentityGap {
-	return allRows[IdentityGap](ctx, pods, "/identity-gaps")
-}

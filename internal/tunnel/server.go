@@ -6,7 +6,6 @@ import (
 	"io"
 	"log/slog"
 	"net"
-	"net/http"
 	"net/netip"
 	"os"
 	"runtime/debug"
@@ -15,14 +14,11 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/prometheus/client_golang/prometheus/collectors"
-	"github.com/prometheus/client_golang/prometheus/promhttp"
 
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/discovery/answer"
-	"github.com/isthmus-dns/isthmus/gossip/limit"
 	"github.com/isthmus-dns/isthmus/gossip/replica"
 	"github.com/isthmus-dns/isthmus/gossip/trust"
-	"github.com/isthmus-dns/isthmus/internal/httpserver"
 	"github.com/isthmus-dns/isthmus/internal/lifecycle"
 	"github.com/isthmus-dns/isthmus/internal/pods"
 	"github.com/isthmus-dns/isthmus/internal/tunnel/relay"
@@ -39,7 +35,7 @@ type Options struct {
 	Proxy     relay.Proxy
 	Files     trust.Files // of the role tunnel
 	Listen    string      // for other clusters
-	HTTP      string      // for the kubelet and Prometheus
+	HTTP      string      // for the kubelet, Prometheus and watchers
 	Snapshot  string      // directory of the table's snapshot, "" for none
 	Node      string      // our name in the watcher's log
 	Grace     time.Duration
@@ -95,6 +91,7 @@ func Open(o Options) (*Server, error) {
 	s.process, err = New(Config{
 		Identity: s.identity, Source: source, Decider: s.decider, Members: s.subscriber, Port: port, Watchers: o.Watchers, Siblings: o.Siblings, Proxy: o.Proxy,
 		Handover: handover, ExtendHandover: o.Grace / 2, Grace: o.Grace, Limits: o.Limits, Pods: localPods, PodAddrs: podAddrs(), AccessLog: o.AccessLog, Logger: o.Logger, Registerer: s.metrics,
+		ReportsAt: s.http.Addr().(*net.TCPAddr).AddrPort(),
 	})
 	return s, err
 }
@@ -133,23 +130,4 @@ func (s *Server) Run(ctx context.Context) error {
 		lifecycle.Part{Name: "decisions", Run: s.decider.Run},
 		lifecycle.Part{Name: "tunnel", Run: s.process.Run, Ending: handover + s.options.Grace},
 	)
-}
-
-func (s *Server) serveHTTP(ctx context.Context) error {
-	mux := http.NewServeMux()
-	mux.Handle("GET /metrics", promhttp.HandlerFor(s.metrics, promhttp.HandlerOpts{MaxRequestsInFlight: 4}))
-	mux.HandleFunc("GET /calls", s.serveTraffic) // for watchers
-	mux.HandleFunc("GET /clients", serveRows(s.process.Clients))
-	mux.HandleFunc("GET /identity-gaps", serveRows(s.process.IdentityGaps))
-	mux.HandleFunc("GET /faults", serveRows(s.process.Faults))
-	mux.HandleFunc("GET /healthz", func(w http.ResponseWriter, _ *http.Request) { _, _ = fmt.Fprintln(w, "ok") })
-	mux.HandleFunc("GET /readyz", func(w http.ResponseWriter, _ *http.Request) {
-		if err := s.process.Ready(); err != nil {
-			http.Error(w, err.Error(), http.StatusServiceUnavailable)
-			return
-		}
-		_, _ = fmt.Fprintln(w, "ok")
-	})
-	server := &http.Server{Handler: httpserver.RestrictBrowserHosts(nil, mux), ErrorLog: slog.NewLogLogger(s.options.Logger.Handler(), slog.LevelDebug)}
-	return httpserver.Run(ctx, server, limit.NewConns(64, 0).Listener(s.http, func() {}))
 }

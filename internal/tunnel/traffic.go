@@ -2,15 +2,8 @@ package tunnel
 
 import (
 	"cmp"
-	"context"
-	"encoding/json"
 	"fmt"
-	"io"
-	"maps"
-	"net/http"
-	"net/netip"
 	"slices"
-	"sync"
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
@@ -58,13 +51,8 @@ type Requests struct {
 	Seconds      float64 `json:"seconds"` // of all together
 }
 
-const (
-	// MaxTrafficRows limits a process's report to the rows with the most connections: about 700 KB.
-	MaxTrafficRows = 5000
-	// maxTrafficBytes and trafficTimeout limit the response of another process.
-	maxTrafficBytes = 4 << 20
-	trafficTimeout  = 2 * time.Second
-)
+// MaxTrafficRows limits a process's report to the rows with the most connections: about 700 KB.
+const MaxTrafficRows = 5000
 
 // TrafficOf reads the traffic from a tunnel process's metrics. Connections within the cluster are counted once.
 func TrafficOf(metrics prometheus.Gatherer, cluster string) []Traffic {
@@ -210,96 +198,4 @@ func (t *Traffic) DescribeClosing() string {
 	}
 	return fmt.Sprintf("terminating tunnel Pods have %d open connections%s, which are reset at %s (in %s) unless they end first. Their clients must reconnect",
 		t.Closing, relayed, t.ClosesAt.Local().Format("15:04:05 MST"), max(time.Until(t.ClosesAt), 0).Round(time.Second))
-}
-
-func (s *Server) serveTraffic(w http.ResponseWriter, _ *http.Request) {
-	all := TrafficOf(s.metrics, s.identity.ID().Cluster)
-	for i := range all {
-		if at := s.closesAt.Load(); at != nil {
-			all[i].MarkClosing(*at)
-		}
-	}
-	w.Header().Set("Content-Type", "application/json")
-	_ = json.NewEncoder(w).Encode(all[:min(len(all), MaxTrafficRows)]) // fails only when the client has gone
-}
-
-// trafficClient connects to local Pods, so it uses no proxy.
-var trafficClient = &http.Client{
-	Transport:     &http.Transport{MaxIdleConnsPerHost: 1, IdleConnTimeout: time.Minute},
-	CheckRedirect: func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse },
-}
-
-// AskTraffic fetches the traffic of a local tunnel process.
-func AskTraffic(ctx context.Context, at netip.AddrPort) ([]Traffic, error) {
-	return fetchRows[Traffic](ctx, at, "/calls")
-}
-
-func fetchRows[Row any](ctx context.Context, at netip.AddrPort, path string) (all []Row, err error) {
-	ctx, cancel := context.WithTimeout(ctx, trafficTimeout)
-	defer cancel()
-	request, err := http.NewRequestWithContext(ctx, http.MethodGet, "http://"+at.String()+path, nil)
-	if err != nil {
-		return nil, err
-	}
-	response, err := trafficClient.Do(request)
-	if err != nil {
-		return nil, err
-	}
-	defer response.Body.Close()
-	if response.StatusCode != http.StatusOK {
-		return nil, fmt.Errorf("status %s", response.Status)
-	}
-	err = json.NewDecoder(io.LimitReader(response.Body, maxTrafficBytes)).Decode(&all)
-	return all, err
-}
-
-// gatherRows fetches the rows of all Pods at once. unasked has the errors of those that did not respond.
-func gatherRows[Row any](ctx context.Context, pods []netip.AddrPort, path string) (byPod map[string][]Row, unasked map[string]string) {
-	byPod, unasked = map[string][]Row{}, map[string]string{}
-	var wg sync.WaitGroup
-	var mu sync.Mutex
-	for _, at := range pods {
-		wg.Go(func() {
-			more, err := fetchRows[Row](ctx, at, path)
-			mu.Lock()
-			defer mu.Unlock()
-			if err != nil {
-				unasked[at.String()] = err.Error()
-			} else {
-				byPod[at.String()] = more
-			}
-		})
-	}
-	wg.Wait()
-	return byPod, unasked
-}
-
-// allRows returns the rows of the Pods that respond.
-func allRows[Row any](ctx context.Context, pods []netip.AddrPort, path string) []Row {
-	byPod, _ := gatherRows[Row](ctx, pods, path)
-	return slices.Concat(slices.Collect(maps.Values(byPod))...)
-}
-
-// serveRows serves what gatherRows fetches.
-func serveRows[Row any](rows func() []Row) http.HandlerFunc {
-	return func(w http.ResponseWriter, _ *http.Request) {
-		w.Header().Set("Content-Type", "application/json")
-		_ = json.NewEncoder(w).Encode(rows()) // fails only when the client has gone
-	}
-}
-
-// TrafficByPod returns the traffic of each tunnel Pod, and the errors of those that did not respond.
-func TrafficByPod(ctx context.Context, pods []netip.AddrPort) (byPod map[string][]Traffic, unasked map[string]string) {
-	return gatherRows[Traffic](ctx, pods, "/calls")
-}
-
-// ClusterTraffic sums the traffic in this process's metrics and of the tunnel's Pods. unasked has the errors of those that did not respond.
-func ClusterTraffic(ctx context.Context, metrics prometheus.Gatherer, cluster string, pods []netip.AddrPort) (sum []Traffic, unasked map[string]string) {
-	byPod, unasked := TrafficByPod(ctx, pods)
-	return Sum(slices.Concat(slices.AppendSeq([][]Traffic{TrafficOf(metrics, cluster)}, maps.Values(byPod))...)), unasked
-}
-
-// ClusterClients sums the verdicts of this process and of the tunnel's Pods. Those of older releases have none.
-func ClusterClients(ctx context.Context, own []accesslog.UsageRow, pods []netip.AddrPort) []accesslog.UsageRow {
-	return accesslog.MergeUsage(slices.Concat(own, allRows[accesslog.UsageRow](ctx, pods, "/clients")))
 }

@@ -45,10 +45,11 @@ type Config struct {
 	Members                         Members
 	// Watchers and Siblings are host:port of the local watchers and of the tunnel's replicas, which a relay connects to.
 	Watchers, Siblings []string
-	Proxy              relay.Proxy  // of a private cluster
-	Pods               *pods.Index  // of the local cluster
-	PodAddrs           []netip.Addr // of the Pod that the process runs in, if any
-	AccessLog          io.Writer    // nil: none
+	Proxy              relay.Proxy    // of a private cluster
+	Pods               *pods.Index    // of the local cluster
+	PodAddrs           []netip.Addr   // of the Pod that the process runs in, if any
+	ReportsAt          netip.AddrPort // where the process serves its reports, if it does
+	AccessLog          io.Writer      // nil: none
 	Logger             *slog.Logger
 	Registerer         prometheus.Registerer
 }
@@ -92,7 +93,7 @@ func New(c Config) (*Process, error) {
 	l := &listeners{router: r, log: lognews.Logger(c.Logger), all: map[binding]*listener{}, suspects: map[proxy.Target]suspicion{}}
 	paths := Paths{c.Source.Table, c.Identity.ID().Cluster}
 	localPods := cmp.Or(c.Pods, pods.NewIndex())
-	guard := guard{paths, c.Source.Gateways, localPods, c.PodAddrs}
+	guard := guard{paths, c.Source.Gateways, localPods, c.PodAddrs, c.ReportsAt}
 	client := &relay.Client{Identity: c.Identity, Dial: guard.relayDialer(c.Proxy)}
 	server := relay.NewServer(relay.Config{
 		Identity: c.Identity, Directory: directory{paths, c.Members}, Watcher: dialWatchers(c.Watchers), Limits: relay.DefaultLimits(), Dial: guard.dialPublished,

@@ -87,6 +87,7 @@ type Watcher struct {
 	gateways  *gateways
 	virtual   *virtualIPs
 	tunnel    *tunnel.Process      // nil if it has a process of its own, or there is none
+	reports   tunnel.ReportClient  // for the tunnel's Pods
 	endpoints *probe.Endpoints     // of ours that no kubelet checks
 	client    kubernetes.Interface // nil without an API server
 	findings  findings
@@ -134,6 +135,7 @@ func (w *Watcher) identify() error {
 	}
 	w.identity.Ledger().Configure(w.config.Revocations())
 	w.metrics.MustRegister(w.identity.Gauges()...)
+	w.reports = tunnel.NewReportClient(w.identity)
 	w.member, err = memberName(w.options.Watcher, w.config.Cluster)
 	return err
 }
@@ -164,7 +166,7 @@ func (w *Watcher) initGossip() error {
 		Cluster: c.Cluster, Network: c.Network, Locality: c.Locality, Routing: routing, VirtualIPs: c.Import.VirtualIPs, Taken: discovery.TakenUnknown,
 		RequireTunnel: c.Security.RequireTunnel, CloseDenied: c.Security.CloseDenied, AccessLog: c.Security.AccessLog,
 		KeepIdentities: c.Security.KeepIdentities, RequestRules: discovery.RulesUnknown,
-		IPFamilies: cmp.Or(c.Import.IPFamilies, w.detectClientFamilies()),
+		IPFamilies: cmp.Or(c.Import.IPFamilies, w.detectClientFamilies()), RestrictReports: c.Security.RestrictReports,
 	}
 	w.pods.SetKeepFor(c.Security.KeepIdentities)
 	w.findings = findings{view: &w.view, problems: map[string][]finding.Finding{}, notes: map[string][]finding.Finding{}}
@@ -204,7 +206,7 @@ func (w *Watcher) initRouting() (err error) {
 		return err
 	}
 	w.gateways.usage.traffic = func(ctx context.Context) []tunnel.Traffic {
-		all, _ := tunnel.ClusterTraffic(ctx, w.metrics, w.config.Cluster, w.virtual.tunnels()) // a Pod that does not respond carries none
+		all, _ := w.reports.ClusterTraffic(ctx, w.metrics, w.config.Cluster, w.virtual.tunnels()) // a Pod that does not respond carries none
 		return all
 	}
 	if w.endpoints, err = probe.NewEndpoints(checks, w.options.AllowLoopback); err != nil {

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"net"
 	"net/http"
 	"os"
 	"os/exec"
@@ -26,8 +27,23 @@ func TestSecurity(t *testing.T) {
 		west.awaitCurl(t, "http://web.demo.global", "Name: east")
 		wire.requireEncrypted(t, 7947)
 	})
+	t.Run("Reports", func(t *testing.T) { testReports(t, o) })
 	t.Run("Tenant", func(t *testing.T) { testTenant(t, o) })
 	t.Run("Revoke", func(t *testing.T) { testRevoke(t, o) })
+}
+
+// testReports: an ordinary Pod reads the tunnel's metrics but not its reports, which the watchers still get.
+func testReports(t *testing.T, o *operator) {
+	west := o.clusters[0]
+	pod := west.kubectl(t, "-n isthmus get pods -l app.kubernetes.io/name=isthmus-tunnel -o jsonpath={.items[0].status.podIP}")
+	url := "http://" + net.JoinHostPort(pod, "8080")
+	west.awaitCurl(t, url+"/metrics", "isthmus_tunnel_")
+	for _, path := range []string{"/calls", "/clients", "/faults", "/identity-gaps"} {
+		west.awaitCurl(t, "-H 'X-Forwarded-For: 127.0.0.1' "+url+path, "only watchers and port-forwards may read this report")
+	}
+	calls := o.run(t, "calls --context west")
+	require.Contains(t, calls, "web.demo")
+	require.NotContains(t, calls, "are missing")
 }
 
 // tenantService has its name, annotations and more fields of its spec filled in.

@@ -61,6 +61,10 @@ var threats = []struct{ claim, tests string }{
 		"TestClientsShareNoUpstream TestInvalidRuleMatchesNoMore TestVirtualServices",
 	},
 	{
+		"read the tunnel's reports from its Pods",
+		"TestRestrictedReportsRefusePods TestRestrictedReportsAdmitOnlyLocalWatchers TestTunnelDoesNotForwardToItsReports",
+	},
+	{
 		"open a Service or get plaintext through a typo",
 		"TestMisspeltClientsStopsExport TestInvalidGatewayIsNeverPlaintext",
 	},

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"io"
 	"net"
+	"net/http"
 	"os"
 	"syscall"
 	"testing"
@@ -57,6 +58,7 @@ func testUpgradeAndRollback(t *testing.T, released string) {
 	} {
 		if step.name == "rollback" {
 			checkNarrowRules(t, west, east, released, current)
+			west.restrictReports(current)
 		}
 		for _, role := range step.order {
 			// Both directions learn a new service while the role has both versions.
@@ -71,6 +73,7 @@ func testUpgradeAndRollback(t *testing.T, released string) {
 				west.reaches(east, when, "east-"+name)
 				east.reaches(west, when, "west-"+name)
 			}
+			step.site.awaitReports(http.StatusOK, fmt.Sprintf("after the %s of each %s", step.name, role))
 		}
 	}
 }

@@ -9,6 +9,7 @@ security:
   isolateNamespaces: true              # a namespace exports only its own names and Pods
   checkLocalClients: true              # isthmus.dev/clients always applies to local clients of the tunnel too
   closeDenied: true                    # changed rules and withdrawn exports close open connections
+  restrictReports: true                # only watchers and port-forwards read the tunnel's reports
 gossip:
   siblings: [isthmus-peers.isthmus.svc:7946]
   join: ["PEER:7946"]                  # a watcher of any remote cluster; preferably of two

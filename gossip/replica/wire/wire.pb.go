@@ -3611,6 +3611,7 @@ type Viewer struct {
 	KeepIdentitiesSeconds uint32  `protobuf:"varint,13,opt,name=keep_identities_seconds,json=keepIdentitiesSeconds,proto3" json:"keep_identities_seconds,omitempty"` // security.keepIdentities; 0: the default
 	RequestRules          string  `protobuf:"bytes,14,opt,name=request_rules,json=requestRules,proto3" json:"request_rules,omitempty"`                               // JSON of package httprule; at most 256 KiB
 	IpFamilies            uint32  `protobuf:"varint,15,opt,name=ip_families,json=ipFamilies,proto3" json:"ip_families,omitempty"`                                    // ipfamily.Clients; 0: unknown
+	RestrictReports       bool    `protobuf:"varint,16,opt,name=restrict_reports,json=restrictReports,proto3" json:"restrict_reports,omitempty"`                     // security.restrictReports
 	unknownFields         protoimpl.UnknownFields
 	sizeCache             protoimpl.SizeCache
 }
@@ -3748,6 +3749,13 @@ func (x *Viewer) GetIpFamilies() uint32 {
 		return x.IpFamilies
 	}
 	return 0
+}
+
+func (x *Viewer) GetRestrictReports() bool {
+	if x != nil {
+		return x.RestrictReports
+	}
+	return false
 }
 
 // Access is what decides which certificates and clusters are accepted.
@@ -4469,7 +4477,7 @@ const file_wire_proto_rawDesc = "" +
 	"\x05check\x18\x03 \x01(\rR\x05check\x12\x0e\n" +
 	"\x02up\x18\x04 \x01(\bR\x02up\x12\x1d\n" +
 	"\n" +
-	"rtt_micros\x18\x05 \x01(\rR\trttMicros\"\xb4\x04\n" +
+	"rtt_micros\x18\x05 \x01(\rR\trttMicros\"\xdf\x04\n" +
 	"\x06Viewer\x12\x18\n" +
 	"\acluster\x18\x01 \x01(\tR\acluster\x12\x18\n" +
 	"\anetwork\x18\x02 \x01(\tR\anetwork\x125\n" +
@@ -4489,7 +4497,8 @@ const file_wire_proto_rawDesc = "" +
 	"\x17keep_identities_seconds\x18\r \x01(\rR\x15keepIdentitiesSeconds\x12#\n" +
 	"\rrequest_rules\x18\x0e \x01(\tR\frequestRules\x12\x1f\n" +
 	"\vip_families\x18\x0f \x01(\rR\n" +
-	"ipFamilies\"V\n" +
+	"ipFamilies\x12)\n" +
+	"\x10restrict_reports\x18\x10 \x01(\bR\x0frestrictReports\"V\n" +
 	"\x06Access\x12\x18\n" +
 	"\arecords\x18\x01 \x03(\tR\arecords\x12\x18\n" +
 	"\arevoked\x18\x02 \x03(\tR\arevoked\x12\x18\n" +

@@ -52,6 +52,7 @@ const (
 	IsolateNamespaces  Key[bool]           = "security.isolateNamespaces"
 	CheckLocalClients  Key[bool]           = "security.checkLocalClients"
 	CloseDenied        Key[bool]           = "security.closeDenied"
+	RestrictReports    Key[bool]           = "security.restrictReports"
 	DefaultClients     Key[string]         = "security.defaultClients"
 	PodIdentity        Key[bool]           = "podIdentity"    // lets watchers read Pods
 	ImportServices     Key[bool]           = "importServices" // lets them write EndpointSlices

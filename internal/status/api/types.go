@@ -239,7 +239,7 @@ type Gateway struct {
 type Calls struct {
 	Calls []tunnel.Traffic `json:"calls"` // most connections first
 	More  int              `json:"more,omitempty"`
-	// Unasked are the tunnel Pods that did not respond, with the error. Their connections are not counted.
+	// Unasked are the tunnel Pods that did not respond or refused the watcher, with the error. Their connections are not counted.
 	Unasked map[string]string `json:"unasked,omitempty"`
 	// Clients are the access decisions by service and client, and MoreClients how many rows the limit has cut off.
 	Clients     []accesslog.UsageRow `json:"clients,omitempty"`

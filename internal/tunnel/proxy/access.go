@@ -42,12 +42,21 @@ type Guard interface {
 	CheckClient(netip.Addr) error
 }
 
+// PortGuard is a Guard that also refuses single ports.
+type PortGuard interface {
+	// CheckPort returns why a port must not be dialled, although CheckAddress accepts its address.
+	CheckPort(netip.AddrPort) error
+}
+
 // dialChecked is every dial of the tunnel, apart from those of Config.Relays. With a Guard, the address must not be a host name.
 func (t *Tunnel) dialChecked(ctx context.Context, dial dialFunc, network, address string, remote bool) (net.Conn, error) {
 	if t.cfg.Guard != nil {
 		at, err := netip.ParseAddrPort(address)
 		if err == nil {
 			err = t.cfg.Guard.CheckAddress(at.Addr(), remote)
+		}
+		if ports, ok := t.cfg.Guard.(PortGuard); ok && err == nil {
+			err = ports.CheckPort(at)
 		}
 		if err != nil {
 			return nil, err

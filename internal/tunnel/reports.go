@@ -1,0 +1,158 @@
+package tunnel
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"maps"
+	"net"
+	"net/http"
+	"net/netip"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/prometheus/client_golang/prometheus"
+
+	"github.com/isthmus-dns/isthmus/gossip/trust"
+	"github.com/isthmus-dns/isthmus/internal/tunnel/accesslog"
+)
+
+// maxReportBytes and reportTimeout limit the response of another process.
+const (
+	maxReportBytes = 4 << 20
+	reportTimeout  = 2 * time.Second
+)
+
+// ErrReportRefused means that a tunnel Pod restricts its reports, and that the client could not authenticate.
+var ErrReportRefused = errors.New("access refused")
+
+// ReportClient fetches the reports of the local tunnel's Pods. The zero value has no certificate, which is enough for a port-forward.
+type ReportClient struct {
+	authenticated *http.Client // nil without a certificate
+}
+
+// plainClient connects to local Pods, so it uses no proxy.
+var plainClient = &http.Client{Transport: &http.Transport{MaxIdleConnsPerHost: 1, IdleConnTimeout: time.Minute}, CheckRedirect: followNoRedirect}
+
+func followNoRedirect(*http.Request, []*http.Request) error { return http.ErrUseLastResponse }
+
+// NewReportClient returns a client that presents a watcher's certificate to the Pods that restrict their reports.
+func NewReportClient(watcher *trust.Identity) ReportClient {
+	if watcher.Plaintext() {
+		return ReportClient{}
+	}
+	config := watcher.Client(func(id trust.ID) error {
+		canRunTunnel := id.Role == trust.Tunnel || id.Role == trust.Watcher
+		if id.Cluster != watcher.ID().Cluster || !canRunTunnel {
+			return errors.New("it is not the local cluster's tunnel")
+		}
+		return nil
+	}, "")
+	return ReportClient{&http.Client{Transport: &http.Transport{TLSClientConfig: config, TLSHandshakeTimeout: reportTimeout}, CheckRedirect: followNoRedirect}}
+}
+
+// Traffic returns the traffic of one tunnel Pod.
+func (c ReportClient) Traffic(ctx context.Context, pod netip.AddrPort) ([]Traffic, error) {
+	return fetchRows[Traffic](ctx, c, pod, "/calls")
+}
+
+// TrafficByPod returns the traffic of each tunnel Pod, and the errors of those that gave none.
+func (c ReportClient) TrafficByPod(ctx context.Context, pods []netip.AddrPort) (byPod map[string][]Traffic, failed map[string]error) {
+	return gatherRows[Traffic](ctx, c, pods, "/calls")
+}
+
+// ClusterTraffic sums the traffic in this process's metrics and of the tunnel's Pods. failed is as in TrafficByPod.
+func (c ReportClient) ClusterTraffic(ctx context.Context, metrics prometheus.Gatherer, cluster string, pods []netip.AddrPort) (sum []Traffic, failed map[string]error) {
+	byPod, failed := c.TrafficByPod(ctx, pods)
+	return Sum(slices.Concat(slices.AppendSeq([][]Traffic{TrafficOf(metrics, cluster)}, maps.Values(byPod))...)), failed
+}
+
+// ClusterClients sums the verdicts of this process and of the tunnel's Pods. Those of older releases have none.
+func (c ReportClient) ClusterClients(ctx context.Context, own []accesslog.UsageRow, pods []netip.AddrPort) []accesslog.UsageRow {
+	return accesslog.MergeUsage(slices.Concat(own, allRows[accesslog.UsageRow](ctx, c, pods, "/clients")))
+}
+
+// IdentityGaps returns the gaps of all the tunnel's Pods. Those of older releases have none.
+func (c ReportClient) IdentityGaps(ctx context.Context, pods []netip.AddrPort) []IdentityGap {
+	return allRows[IdentityGap](ctx, c, pods, "/identity-gaps")
+}
+
+// Faults returns the faults of all the tunnel's Pods. Those of older releases have none.
+func (c ReportClient) Faults(ctx context.Context, pods []netip.AddrPort) []Fault {
+	return allRows[Fault](ctx, c, pods, "/faults")
+}
+
+// allRows returns the rows of the Pods that respond.
+func allRows[Row any](ctx context.Context, c ReportClient, pods []netip.AddrPort, path string) []Row {
+	byPod, _ := gatherRows[Row](ctx, c, pods, path)
+	return slices.Concat(slices.Collect(maps.Values(byPod))...)
+}
+
+// gatherRows fetches the rows of all Pods at once.
+func gatherRows[Row any](ctx context.Context, c ReportClient, pods []netip.AddrPort, path string) (byPod map[string][]Row, failed map[string]error) {
+	byPod, failed = map[string][]Row{}, map[string]error{}
+	var wg sync.WaitGroup
+	var mu sync.Mutex
+	for _, pod := range pods {
+		wg.Go(func() {
+			rows, err := fetchRows[Row](ctx, c, pod, path)
+			mu.Lock()
+			defer mu.Unlock()
+			if err != nil {
+				failed[pod.String()] = err
+			} else {
+				byPod[pod.String()] = rows
+			}
+		})
+	}
+	wg.Wait()
+	return byPod, failed
+}
+
+// fetchRows tries plain HTTP first: tunnels of older releases have no TLS on this port, and a Pod's setting can differ from the
+// watcher's during a rollout.
+func fetchRows[Row any](ctx context.Context, c ReportClient, pod netip.AddrPort, path string) (rows []Row, err error) {
+	ctx, cancel := context.WithTimeout(ctx, reportTimeout)
+	defer cancel()
+	err = getJSON(ctx, plainClient, "http://"+pod.String()+path, &rows)
+	if !errors.Is(err, ErrReportRefused) || c.authenticated == nil {
+		return rows, err
+	}
+	err = getJSON(ctx, c.authenticated, "https://"+pod.String()+path, &rows)
+	if isHandshakeFailure(err) {
+		return nil, fmt.Errorf("%w: %w", ErrReportRefused, err)
+	}
+	return rows, err
+}
+
+// isHandshakeFailure tells a certificate that either side rejects from a Pod that is slow or has just ended.
+func isHandshakeFailure(err error) bool {
+	_, rejectedHere := errors.AsType[*trust.RefusedError](err)
+	op, isNetwork := errors.AsType[*net.OpError](err)
+	rejectedThere := isNetwork && op.Op == "remote error" // how crypto/tls returns the peer's alert
+	return rejectedHere || rejectedThere || errors.Is(err, http.ErrSchemeMismatch)
+}
+
+func getJSON(ctx context.Context, client *http.Client, url string, into any) error {
+	request, err := http.NewRequestWithContext(ctx, http.MethodGet, url, nil)
+	if err != nil {
+		return err
+	}
+	response, err := client.Do(request)
+	if err != nil {
+		return err
+	}
+	defer response.Body.Close()
+	body := io.LimitReader(response.Body, maxReportBytes)
+	switch response.StatusCode {
+	case http.StatusOK:
+		return json.NewDecoder(body).Decode(into)
+	case http.StatusForbidden:
+		_, _ = io.Copy(io.Discard, body) // keeps the connection for the next request
+		return ErrReportRefused
+	}
+	return fmt.Errorf("status %s", response.Status)
+}

@@ -1,0 +1,228 @@
+package tunnel_test
+
+import (
+	"bufio"
+	"errors"
+	"fmt"
+	"io"
+	"log/slog"
+	"net"
+	"net/http"
+	"net/http/httptest"
+	"net/netip"
+	"os"
+	"path/filepath"
+	"syscall"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/isthmus-dns/isthmus/gossip/replica"
+	"github.com/isthmus-dns/isthmus/gossip/trust"
+	"github.com/isthmus-dns/isthmus/internal/ledger"
+	"github.com/isthmus-dns/isthmus/internal/pki"
+	"github.com/isthmus-dns/isthmus/internal/tunnel"
+	"github.com/isthmus-dns/isthmus/test/freeport"
+)
+
+const (
+	restrictReports = "security: {restrictReports: true}\n"
+	// The sources of requests. A Pod's address is not available here, so another one on loopback stands for it.
+	portForward, otherPod, istioSidecar = "127.0.0.1", "127.0.0.2", "127.0.0.6"
+)
+
+var reportPaths = []string{"/calls", "/clients", "/faults", "/identity-gaps"}
+
+func dialFrom(source, address string) (net.Conn, error) {
+	return (&net.Dialer{LocalAddr: &net.TCPAddr{IP: net.ParseIP(source)}}).Dial("tcp", address)
+}
+
+// statusOf returns the status of a plain request from a source address, with header lines. It is 0 if there is no response.
+func statusOf(t require.TestingT, source, address, path string, headers ...string) int {
+	conn, err := dialFrom(source, address)
+	if errors.Is(err, syscall.ECONNRESET) {
+		return 0
+	}
+	require.NoError(t, err)
+	defer conn.Close()
+	require.NoError(t, conn.SetDeadline(time.Now().Add(10*time.Second)))
+	request := "GET " + path + " HTTP/1.1\r\nHost: localhost\r\n"
+	for _, header := range headers {
+		request += header + "\r\n"
+	}
+	_, _ = io.WriteString(conn, request+"\r\n") // if it fails, so does the read
+	response, err := http.ReadResponse(bufio.NewReader(conn), nil)
+	if err != nil {
+		return 0
+	}
+	defer response.Body.Close()
+	return response.StatusCode
+}
+
+// awaitStatus waits until another Pod gets a status for a path.
+func (h *hub) awaitStatus(path string, want int) {
+	h.t.Helper()
+	require.EventuallyWithT(h.t, func(c *assert.CollectT) {
+		require.Equal(c, want, statusOf(c, otherPod, h.http, path))
+	}, time.Minute, 20*time.Millisecond, path)
+}
+
+// newRestrictedHub returns a hub whose tunnel has followed its watcher from the default to security.restrictReports.
+func newRestrictedHub(t *testing.T) *hub {
+	h := newHub(t)
+	h.awaitStatus("/clients", http.StatusOK)
+	h.restart(restrictReports)
+	h.awaitStatus("/clients", http.StatusForbidden)
+	return h
+}
+
+// asOtherPod returns an address whose connections reach the tunnel's HTTP port from another Pod's address.
+func (h *hub) asOtherPod() netip.AddrPort {
+	l, err := net.Listen("tcp", "127.0.0.1:0")
+	require.NoError(h.t, err)
+	h.t.Cleanup(func() { l.Close() })
+	go func() {
+		for {
+			client, err := l.Accept()
+			if err != nil {
+				return
+			}
+			go func() {
+				defer client.Close()
+				server, err := dialFrom(otherPod, h.http)
+				if err != nil {
+					return
+				}
+				go func() {
+					defer server.Close()
+					_, _ = io.Copy(server, client)
+				}()
+				_, _ = io.Copy(client, server)
+			}()
+		}
+	}()
+	return netip.MustParseAddrPort(l.Addr().String())
+}
+
+func TestRestrictedReportsRefusePods(t *testing.T) {
+	t.Parallel()
+	h := newRestrictedHub(t)
+	for _, path := range reportPaths {
+		require.Equal(t, http.StatusOK, statusOf(t, portForward, h.http, path), path)
+		require.Equal(t, http.StatusForbidden, statusOf(t, otherPod, h.http, path), path)
+		require.Equal(t, http.StatusForbidden, statusOf(t, istioSidecar, h.http, path), path)
+		for _, header := range []string{
+			"X-Forwarded-For: 127.0.0.1", "x-forwarded-proto: http", "X-Forwarded-For:", "Forwarded: for=127.0.0.1", "X-Real-IP: 127.0.0.1",
+			"Via: 1.1 proxy", "x-envoy-attempt-count: 1", "l5d-client-id: web",
+		} {
+			require.Equal(t, http.StatusForbidden, statusOf(t, otherPod, h.http, path, header), "%s from a Pod with %s", path, header)
+			require.Equal(t, http.StatusForbidden, statusOf(t, portForward, h.http, path, header), "%s from a local proxy with %s", path, header)
+		}
+	}
+	for _, path := range []string{"/healthz", "/readyz", "/metrics"} {
+		h.awaitStatus(path, http.StatusOK)
+	}
+
+	h.restart("") // as after a rollback
+	for _, path := range reportPaths {
+		h.awaitStatus(path, http.StatusOK)
+	}
+}
+
+func TestReportsAreRestrictedUntilSettingIsKnown(t *testing.T) {
+	t.Parallel()
+	h := newHub(t)
+	h.stop()
+	address := freeport.Addr(t)
+	s, err := tunnel.Open(tunnel.Options{
+		Watchers: []string{h.gossip}, Files: h.files("east", trust.Tunnel), Listen: freeport.Addr(t), HTTP: address, Logger: slog.New(slog.DiscardHandler),
+	})
+	require.NoError(t, err)
+	go s.Run(t.Context()) // as in newHub
+	require.Equal(t, http.StatusForbidden, statusOf(t, otherPod, address, "/clients"))
+	require.Equal(t, http.StatusOK, statusOf(t, otherPod, address, "/healthz"))
+}
+
+func TestRestrictedReportsAdmitOnlyLocalWatchers(t *testing.T) {
+	t.Parallel()
+	h := newRestrictedHub(t)
+	h.issue("west")
+	h.join("west")
+	h.awaitReply(h.clients("west"), served, "the reports need a connection")
+	pod := h.asOtherPod()
+
+	watcher := tunnel.NewReportClient(h.identity("east", trust.Watcher))
+	traffic, err := watcher.Traffic(t.Context(), pod)
+	require.NoError(t, err)
+	require.NotEmpty(t, traffic)
+	require.NotEmpty(t, watcher.ClusterClients(t.Context(), nil, []netip.AddrPort{pod}))
+
+	// This client accepts any server, so the refusal is the tunnel's.
+	read := func(id *trust.Identity) error {
+		response, err := (&http.Client{Transport: &http.Transport{TLSClientConfig: id.Client(nil, "")}}).Get("https://" + pod.String() + "/clients")
+		if err == nil {
+			response.Body.Close()
+		}
+		return err
+	}
+	require.NoError(t, read(h.identity("east", trust.Watcher)))
+	for _, id := range []*trust.Identity{h.identity("east", trust.Agent), h.identity("east", trust.Tunnel), h.identity("west", trust.Watcher)} {
+		require.ErrorContains(t, read(id), "bad certificate", id.ID())
+		_, err := tunnel.NewReportClient(id).Traffic(t.Context(), pod)
+		require.ErrorIs(t, err, tunnel.ErrReportRefused, id.ID())
+	}
+
+	h.issue("east")
+	stolen := tunnel.NewReportClient(h.identity("east", trust.Watcher))
+	serial, err := pki.SerialOf(h.pki.Cert("east", trust.Watcher), "east")
+	require.NoError(t, err)
+	h.issue("east")
+	_, err = stolen.Traffic(t.Context(), pod)
+	require.NoError(t, err)
+	record, courier, err := h.pki.Revoke(ledger.Revocation{Cluster: "east", Serial: serial})
+	require.NoError(t, err)
+	require.NoError(t, replica.Revoke(t.Context(), courier, h.gossip, record))
+	require.EventuallyWithT(t, func(c *assert.CollectT) {
+		_, err := stolen.Traffic(t.Context(), pod)
+		require.ErrorIs(c, err, tunnel.ErrReportRefused)
+	}, time.Minute, 50*time.Millisecond, "revoked")
+}
+
+// TestReportsOfOlderTunnel: its HTTP port has no TLS.
+func TestReportsOfOlderTunnel(t *testing.T) {
+	t.Parallel()
+	h := &hub{t: t, dir: t.TempDir(), pki: pki.Dir(t.TempDir())}
+	require.NoError(t, h.pki.Init("prod", false))
+	h.issue("east")
+	older := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { _, _ = io.WriteString(w, `[{"service":"db.shop"}]`) }))
+	defer older.Close()
+	got, err := tunnel.NewReportClient(h.identity("east", trust.Watcher)).Traffic(t.Context(), netip.MustParseAddrPort(older.Listener.Addr().String()))
+	require.NoError(t, err)
+	require.Equal(t, []tunnel.Traffic{{Service: "db.shop"}}, got)
+}
+
+// TestTunnelDoesNotForwardToItsReports exports the tunnel's own HTTP port on loopback, which would make a client look like a port-forward.
+func TestTunnelDoesNotForwardToItsReports(t *testing.T) {
+	t.Parallel()
+	h := newRestrictedHub(t)
+	h.issue("west")
+	h.join("west")
+	ordinary, reports := newCluster(t, "east").server, netip.MustParseAddrPort(h.http).Port()
+	require.NoError(t, os.WriteFile(filepath.Join(h.dir, "east", "orders.yaml"), fmt.Appendf(nil, twoPorts, ordinary, reports), 0o600))
+	h.service = ordinary
+	h.awaitReply(h.clients("west"), served, "both tunnels know the new ports")
+
+	h.service = reports
+	clients := h.clients("west")
+	viaWatcher, viaTunnel := clients[0], clients[1]
+	require.Equal(t, http.StatusOK, statusOf(t, otherPod, viaWatcher, "/healthz"), "another process may connect to the port")
+	require.Zero(t, statusOf(t, otherPod, viaTunnel, "/clients"))
+}
+
+const twoPorts = `apiVersion: v1
+kind: Service
+metadata: {namespace: shop, name: orders, annotations: {isthmus.dev/export: "true"}}
+spec: {clusterIP: 127.0.0.1, ports: [{name: ordinary, port: %d}, {name: reports, port: %d}]}
+`

@@ -1,0 +1,54 @@
+//go:build linux
+
+package rollout
+
+import (
+	"net/http"
+	"os"
+	"path/filepath"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/isthmus-dns/isthmus/gossip/trust"
+	"github.com/isthmus-dns/isthmus/internal/status/api"
+)
+
+// restrictReports restarts the watchers with security.restrictReports. It then restores their files, as a rollback does.
+func (s *site) restrictReports(binary string) {
+	before := map[string]string{}
+	for i := range replicas {
+		file := s.pod(trust.Watcher, i) + ".yaml"
+		text, err := os.ReadFile(filepath.Join(s.dir, file))
+		require.NoError(s.t, err)
+		before[file] = string(text)
+		s.write(file, before[file]+"security: {restrictReports: true}\n")
+		s.run(trust.Watcher, i, binary)
+	}
+	s.awaitReports(http.StatusForbidden, "with security.restrictReports")
+	for file, text := range before {
+		s.write(file, text)
+	}
+}
+
+// awaitReports waits until every watcher has the connections of all tunnel Pods, and other clients get a status from these.
+func (s *site) awaitReports(othersGet int, when string) {
+	s.t.Helper()
+	require.EventuallyWithT(s.t, func(c *assert.CollectT) {
+		for i := range replicas {
+			response, err := http.Get("http://" + s.addr(trust.Tunnel, i) + ":8080/calls")
+			require.NoError(c, err)
+			_ = response.Body.Close()
+			require.Equal(c, othersGet, response.StatusCode)
+		}
+		for i := range replicas {
+			watcher, err := api.NewClient(s.addr(trust.Watcher, i) + ":8080")
+			require.NoError(c, err)
+			calls, err := watcher.Calls(s.t.Context())
+			require.NoError(c, err)
+			require.Empty(c, calls.Unasked)
+			require.NotEmpty(c, calls.Calls)
+		}
+	}, time.Minute, 100*time.Millisecond, "reports of %s, %s", s.name, when)
+}
