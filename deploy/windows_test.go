@@ -129,6 +129,24 @@ func TestChartWithCRLF(t *testing.T) {
 	}))
 }
 
+// TestChartWithEditedManifests: Helm reads only the first object of a text, so the chart must find every separator.
+func TestChartWithEditedManifests(t *testing.T) {
+	for name, editor := range map[string]*strings.Replacer{
+		"CR":                      strings.NewReplacer("\n", "\r"),
+		"space after separator":   strings.NewReplacer("\n---\n", "\n--- \n"),
+		"comment after separator": strings.NewReplacer("\n---\n", "\n--- # next\n"),
+	} {
+		t.Run(name, func(t *testing.T) {
+			requireSameObjects(t, copyChart(t, func(name string, data []byte) []byte {
+				if name != "base/rbac.yaml" {
+					return data
+				}
+				return []byte(editor.Replace(string(data)))
+			}))
+		})
+	}
+}
+
 func TestIncompleteChartFails(t *testing.T) {
 	templates, err := filepath.Glob("templates/*.yaml")
 	require.NoError(t, err)

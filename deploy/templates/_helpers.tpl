@@ -1,7 +1,7 @@
 {{- /* The text of the chart's file "name", with LF line ends. Helm itself returns "" for a file that is missing. */ -}}
 {{- define "isthmus.readFile" -}}
 {{- $problem := printf "%s is missing or empty, so an upgrade would delete objects: use a complete copy of the chart, with its own .helmignore" .name -}}
-{{- .root.Files.Get .name | required $problem | replace "\r\n" "\n" -}}
+{{- .root.Files.Get .name | required $problem | replace "\r\n" "\n" | replace "\r" "\n" -}}
 {{- end }}
 
 {{- /* Labels of an object; "name" is the component's, or empty for what both share. */ -}}

@@ -23,7 +23,8 @@ change in them.
 {{- if $v.serviceMonitor.enabled }}{{ $files = append $files "../overlays/monitoring/servicemonitors" }}{{ end -}}
 {{- if $v.prometheusRule.enabled }}{{ $files = append $files "../overlays/monitoring/rules" }}{{ $files = append $files "../overlays/monitoring/dashboard" }}{{ end -}}
 {{- range $file := $files }}
-{{- range splitList "\n---\n" (include "isthmus.readFile" (dict "root" $ "name" (clean (printf "base/%s.yaml" $file)))) }}
+{{- $text := include "isthmus.readFile" (dict "root" $ "name" (clean (printf "base/%s.yaml" $file))) }}
+{{- range regexSplit `\n---([ \t].*)?\n` $text -1 }}
 {{- $object := fromYaml . }}
 {{- if or (ne $object.metadata.name "isthmus-tunnel-tls") (include "isthmus.tunnel" $) }}
 {{- include "isthmus.change" (dict "object" $object "root" $) }}
