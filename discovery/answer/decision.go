@@ -52,7 +52,7 @@ type Decision struct {
 	// Routes are in the order of the entry's candidates, as the verdicts of all plans.
 	Routes []Route
 	// All covers every reachable cluster; V4 and V6 cover those with an address of that family. They are the same plan
-	// if the family makes no difference. DNS answers follow Plan and Effective instead.
+	// if the family makes no difference. DNS answers follow Plan and Targets instead.
 	All, V4, V6 *locality.Plan
 
 	clients   ipfamily.Clients

@@ -2,14 +2,12 @@ package answer
 
 import (
 	"cmp"
-	"fmt"
 	"net/netip"
 	"slices"
 
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/discovery/locality"
 	"github.com/isthmus-dns/isthmus/internal/ipfamily"
-	"github.com/isthmus-dns/isthmus/internal/route"
 )
 
 // A dual-stack client merges the A and AAAA answers, and most prefer IPv6 (RFC 6724). If each family were routed by
@@ -96,6 +94,8 @@ func (d *Decision) chooseFamilies() {
 	switch {
 	case d.clients == ipfamily.Mixed:
 		// Each family has clients that depend on it.
+	case d.tunnelDecides() && d.virtual.hasAddress(!d.primaryV6):
+		secondary = primary
 	case d.lostShare(d.primaryV6) > 0 && !d.clients.HaveBoth():
 		// No client should use the secondary family. If one does after all, it may be the only way to a healthy cluster.
 	case d.lostShare(!d.primaryV6) > 0:
@@ -115,9 +115,18 @@ func (d *Decision) Plan(v6 bool) *locality.Plan {
 	return cmp.Or(ofFamily(v6, d.answer4, d.answer6), d.familyPlan(v6))
 }
 
-// Effective returns the plan that SRV, SVCB and HTTPS records carry, and that explanations show. It is All, less the
-// clusters that lack the IP family in which clients connect.
-func (d *Decision) Effective() *locality.Plan {
+// Targets returns the plan that SRV, SVCB and HTTPS records carry. Each target is one cluster with its own addresses,
+// so dual-stack clients reach all of them.
+func (d *Decision) Targets() *locality.Plan {
+	if d.clients.HaveBoth() {
+		return d.All
+	}
+	return d.effective()
+}
+
+// effective returns the plan that explanations show: All, less the clusters that lack the family in which clients
+// connect.
+func (d *Decision) effective() *locality.Plan {
 	primary := d.familyPlan(d.primaryV6)
 	if primary == d.All || primary.Empty() || d.clients == ipfamily.Mixed || d.tunnelDecides() {
 		return d.All
@@ -137,88 +146,4 @@ func (d *Decision) tunnelDecides() bool {
 		return false
 	}
 	return d.direct < 0 || !d.All.Verdicts[d.direct].In && !primary.Verdicts[d.direct].In
-}
-
-// missingFamily returns the name of the family that keeps a selected cluster from getting its share, or "".
-func (d *Decision) missingFamily(cluster int) string {
-	if !d.All.Verdicts[cluster].In || d.tunnelDecides() {
-		return ""
-	}
-	r := &d.Routes[cluster]
-	if r.Reach == locality.ByTunnel {
-		if !d.clients.HaveBoth() {
-			return "" // a virtual IP has the families of the cluster, or is on loopback
-		}
-		r = &d.virtual
-	}
-	for _, v6 := range []bool{false, true} {
-		isUsed := v6 == d.primaryV6
-		if d.clients == ipfamily.Mixed {
-			isUsed = !d.familyPlan(v6).Empty() // a service need not have both families
-		}
-		if isUsed && !r.hasAddress(v6) {
-			return ipfamily.Name(v6)
-		}
-	}
-	return ""
-}
-
-// describeFamilyGap says why a selected cluster does not get its share, and returns the remedy. Both are "" if it
-// does. Together they fit MaxLine.
-func (d *Decision) describeFamilyGap(cluster int) (text, remedy string) {
-	family := d.missingFamily(cluster)
-	switch {
-	case family == "":
-		return "", ""
-	case d.clients.HaveBoth():
-		return fmt.Sprintf("it has no usable %s address, and the selected clusters have no IP family in common, so DNS cannot keep their shares", family),
-			fmt.Sprintf("give it an %s address, or export the service through the tunnel", family)
-	}
-	return fmt.Sprintf("it has no usable %[1]s address, so %[1]s-only clients cannot reach it", family),
-		fmt.Sprintf("give it an %s address, or export the service through the tunnel. If there are no such clients, set import.ipFamilies in watcher.yaml", family)
-}
-
-// FamilyGaps finds the services whose answers cannot follow the routing decision, because a selected cluster lacks an
-// IP family. It walks over the whole table.
-func (d *Decider) FamilyGaps() (all []Gap) {
-	s := d.current()
-	if s == nil {
-		return nil
-	}
-	clients := s.clientFamilies(s.viewer)
-	var paths []route.Path
-	d.source.Table.Scan(func(e *discovery.Entry) bool {
-		if clients.HaveBoth() && len(e.Candidates) == 1 {
-			return true
-		}
-		paths = s.paths.Resolve(paths[:0], e)
-		if !mayHaveFamilyGap(clients, paths) {
-			return true
-		}
-		decision := d.Decide(e)
-		for i, c := range e.Candidates {
-			if text, _ := decision.describeFamilyGap(i); text != "" {
-				all = append(all, Gap{e.Key, c.Cluster, text})
-				break
-			}
-		}
-		return len(all) < maxGaps
-	})
-	slices.SortFunc(all, func(a, b Gap) int { return cmp.Compare(a.Service, b.Service) })
-	return all
-}
-
-// mayHaveFamilyGap is false for most services, and much cheaper than a decision.
-func mayHaveFamilyGap(clients ipfamily.Clients, paths []route.Path) bool {
-	someLack := func(v6 bool) bool {
-		return slices.ContainsFunc(paths, func(p route.Path) bool { return p.LacksFamily(v6) })
-	}
-	switch clients {
-	case ipfamily.IPv6:
-		return someLack(true)
-	case ipfamily.Mixed:
-		return len(paths) > 1 && (someLack(false) || someLack(true))
-	default:
-		return someLack(false) // otherwise all have IPv4 in common
-	}
 }

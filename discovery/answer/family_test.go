@@ -3,6 +3,7 @@ package answer_test
 import (
 	"fmt"
 	"net/netip"
+	"slices"
 	"strings"
 	"testing"
 
@@ -72,7 +73,7 @@ func TestIPFamilies(t *testing.T) {
 					explained = append(explained, c.Cluster+": "+c.Problem)
 				}
 			}
-			gaps := d.FamilyGaps()
+			gaps := slices.Concat(d.FamilyGaps())
 			if tc.gap == "" {
 				require.Empty(t, explained)
 				require.Empty(t, gaps)
@@ -111,7 +112,12 @@ func TestIPFamiliesBehindTunnel(t *testing.T) {
 		require.InDelta(t, 0.5, c.Share, 0.001, c.Cluster)
 		require.Empty(t, c.Problem, c.Cluster)
 	}
-	require.Empty(t, d.FamilyGaps())
+	require.Empty(t, slices.Concat(d.FamilyGaps()))
+
+	w.gateways.Virtual["web.shop"] = []netip.Addr{netip.MustParseAddr("10.96.0.7"), netip.MustParseAddr("fd00:96::7")}
+	decision := w.decider().Decide(w.table.Lookup("web.shop"))
+	require.False(t, decision.Plan(false).Empty(), "a dual-stack virtual IP has an A record")
+	require.False(t, decision.Plan(true).Empty(), "and an AAAA record")
 }
 
 // TestLocalIPv6ServiceBesideLoopbackTunnel: without Kubernetes, virtual IPs are IPv4. A standby behind one does not
@@ -144,4 +150,47 @@ func TestVirtualIPKeepsBothFamilies(t *testing.T) {
 	require.False(t, decision.V4.Empty())
 	first := explain(t, d, answer.Question{Name: "web.shop"}).Candidates[0]
 	require.Equal(t, "main fd00:96::7 1", fmt.Sprint(first.Cluster, " ", first.VirtualIP, " ", first.Share))
+}
+
+// TestWithheldFamilyIsExplained: an empty answer for one family is no problem, but its cause has to be visible.
+func TestWithheldFamilyIsExplained(t *testing.T) {
+	w := newWorld(t)
+	w.publish("both", "us-west/a", "192.0.2.1 2001:db8::1", service("web.shop"))
+	w.publish("four", "us-west/a", "192.0.2.2", service("web.shop"))
+	clusters := explain(t, w.decider(), answer.Question{Name: "web.shop"}).Candidates
+	require.Equal(t, "nearest available", clusters[0].Rule)
+	require.Equal(t, "nearest available; no usable IPv6 address, so no AAAA records", clusters[1].Rule)
+}
+
+// TestVirtualIPWithOneFamily: dual-stack clients need a virtual IP for the gateways' ports, and it is IPv6-only. Their
+// address queries then reach only the drained cluster, but SRV records bypass the virtual IP.
+func TestVirtualIPWithOneFamily(t *testing.T) {
+	w := newWorld(t)
+	w.viewer.IPFamilies = ipfamily.DualStack
+	healthy, drained := service("web.shop"), service("web.shop")
+	healthy.Ports[0].Port, drained.Ports[0].Port, drained.Drained = 80, 80, true
+	w.publish("central", "us-east/a", "192.0.2.2 2001:db8::2", drained)
+	w.publish("east", "us-west/a", "192.0.2.1", healthy)
+	w.gateways = &discovery.GatewayStates{Virtual: map[discovery.Key][]netip.Addr{"web.shop": {netip.MustParseAddr("fd00:96::7")}}}
+	d := w.decider()
+
+	decision := d.Decide(w.table.Lookup("web.shop"))
+	require.Equal(t, "central", selected(decision, true))
+	require.True(t, decision.Targets().Verdicts[decision.Index("east")].In)
+	misrouted, _ := d.FamilyGaps()
+	require.Equal(t, []answer.Gap{{
+		Service: "web.shop", Cluster: "east", Text: "it has no usable IPv6 address, and the virtual IP forwards only IPv6",
+	}}, misrouted)
+}
+
+// TestSharesOfDualStackVirtualIP: kube-proxy divides connections among the addresses of the family that clients prefer.
+func TestSharesOfDualStackVirtualIP(t *testing.T) {
+	w := newWorld(t)
+	w.viewer.VirtualIPs = discovery.VirtualIPsAlways
+	w.publish("central", "us-west/a", "192.0.2.2 2001:db8::2", service("web.shop"))
+	w.publish("east", "us-west/a", "192.0.2.1 192.0.2.11 192.0.2.12 2001:db8::1", service("web.shop"))
+	w.gateways = &discovery.GatewayStates{Virtual: map[discovery.Key][]netip.Addr{
+		"web.shop": {netip.MustParseAddr("10.96.0.7"), netip.MustParseAddr("fd00:96::7")},
+	}}
+	require.InDelta(t, 0.5, explain(t, w.decider(), answer.Question{Name: "web.shop"}).Candidates[0].Share, 0.001)
 }

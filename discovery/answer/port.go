@@ -100,7 +100,7 @@ func (d *Decision) hasDeadPort(cluster int) bool {
 // describeGap describes a port that is missing in a selected cluster. It returns "" if there is none or clients get a
 // virtual IP.
 func (d *Decision) describeGap(cluster int) string {
-	if !d.Effective().Verdicts[cluster].In || d.virtualIP(cluster) != nil {
+	if !d.effective().Verdicts[cluster].In || d.virtualIP(cluster) != nil {
 		return ""
 	}
 	switch p, at := d.missingPort(cluster); {

@@ -127,14 +127,15 @@ func (d *Decision) reportedFamily() (v6 bool) {
 // share returns which part of the clients a cluster really gets. Connections to a virtual IP are
 // divided by the number of addresses that clusters have there, except by a tunnel.
 func (d *Decision) share(cluster int, candidates []locality.Candidate) float64 {
-	plan := d.Effective()
+	plan := d.effective()
 	if answers := d.Plan(d.primaryV6); answers != d.familyPlan(d.primaryV6) { // it avoids dead ports
 		return answers.Verdicts[cluster].Share
 	}
 	if d.virtualIP(cluster) == nil || !plan.Verdicts[cluster].In || d.Tunnelled() || d.perRequest {
 		return plan.Verdicts[cluster].Share
 	}
-	v6 := d.reportedFamily()
+	prefersIPv6 := d.clients.HaveBoth() && d.virtual.hasAddress(true) && !d.Plan(true).Empty()
+	v6 := prefersIPv6 || d.reportedFamily()
 	var own, all, shares float64
 	for i := range d.Routes {
 		r, v := &d.Routes[i], &plan.Verdicts[i]

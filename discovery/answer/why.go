@@ -9,7 +9,6 @@ import (
 
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/discovery/locality"
-	"github.com/isthmus-dns/isthmus/internal/ipfamily"
 	"github.com/isthmus-dns/isthmus/internal/route"
 )
 
@@ -23,9 +22,6 @@ const (
 	plaintextProblem = "security.requireTunnel excludes its plaintext gateway, because another cluster exports this name through the tunnel: " +
 		"set isthmus.dev/gateway=tunnel on the Service there"
 )
-
-// familyReason explains a cluster that has no address in the family in which clients connect.
-const familyReason = "no_ip_family"
 
 const (
 	// MaxLine limits a human-readable line: a TXT string has at most 255 bytes (RFC 1035 section 3.3.14).
@@ -84,7 +80,7 @@ func (d *Decider) Why(e *discovery.Entry) []Explained {
 func (d *Decider) explain(s *state, viewer *discovery.Viewer, decision *Decision, paths []route.Path, candidates []locality.Candidate) []Explained {
 	out := make([]Explained, len(candidates))
 	for i, c := range candidates {
-		v, r := decision.Effective().Verdicts[i], &decision.Routes[i]
+		v, r := decision.effective().Verdicts[i], &decision.Routes[i]
 		lacksFamily := v.Tier == locality.TierOut && decision.All.Verdicts[i].Tier != locality.TierOut
 		if v.Tier == locality.TierOut && !lacksFamily {
 			v = decision.All.Verdicts[i] // it has the reason that applies to both families
@@ -127,12 +123,7 @@ func (d *Decider) explain(s *state, viewer *discovery.Viewer, decision *Decision
 		if text := decision.describeGap(i); text != "" && out[i].Problem == "" {
 			out[i].Problem = text + ": " + remedyUseSRV
 		}
-		if lacksFamily {
-			out[i].Reason, out[i].Rule = familyReason, "no usable "+ipfamily.Name(decision.primaryV6)+" address"
-		}
-		if text, remedy := decision.describeFamilyGap(i); text != "" {
-			out[i].Problem = text + ": " + remedy
-		}
+		decision.explainFamilies(i, lacksFamily, &out[i])
 		var tunnel []string
 		if r.Reach == locality.ByTunnel {
 			for _, hop := range paths[i].Hops {

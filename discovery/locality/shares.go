@@ -172,7 +172,7 @@ type Verdict struct {
 	// Tier is the kind of the candidate's tier. TierOut means that it is not eligible now.
 	Tier Tier
 	// Priority is the place of its tier, less than MaxPriorities. Lower ones are used first.
-	// SRV records have this priority.
+	// SRV records of standbys have this priority.
 	Priority int
 	// Weight is its weight inside its tier, 0 if it is out.
 	Weight uint64

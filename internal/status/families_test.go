@@ -10,6 +10,7 @@ import (
 
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/discovery/answer"
+	"github.com/isthmus-dns/isthmus/internal/ipfamily"
 )
 
 func TestNoCommonIPFamily(t *testing.T) {
@@ -41,4 +42,11 @@ func TestNoCommonIPFamily(t *testing.T) {
 
 	export("north", netip.MustParseAddr("2001:db8::2"), netip.MustParseAddr("192.0.2.2"))
 	require.Empty(t, check(state, (*findings).checkFamilies).Problems)
+
+	viewer = &discovery.Viewer{Cluster: "west", IPFamilies: ipfamily.IPv6}
+	table.Drop("north")
+	got := check(state, (*findings).checkFamilies)
+	require.Empty(t, got.Problems, "local clients may not need a service that none of them can reach")
+	require.Len(t, got.Notes, 1)
+	require.Contains(t, got.Notes[0].Text, "local clients get no address that they can use for shop/web in east")
 }

@@ -12,7 +12,7 @@ import (
 
 const (
 	// familiesSoon is how long changes of the table are collected before the clients' families are detected again.
-	familiesSoon = time.Second
+	familiesSoon = 100 * time.Millisecond
 	// familiesEvery is how often they are detected otherwise. A host may get its IPv6 address after the watcher has started.
 	familiesEvery = 10 * time.Second
 )
@@ -35,7 +35,11 @@ func (w *Watcher) detectClientFamilies() ipfamily.Clients {
 	}
 	source := w.config.Source.Kubernetes
 	inPod := source != nil && source.Kubeconfig == ""
-	if local := discovery.FindCluster(*w.table.Records(), w.config.Cluster); local != nil && !inPod {
+	if !inPod {
+		local := discovery.FindCluster(*w.table.Records(), w.config.Cluster)
+		if local == nil {
+			return ipfamily.Unknown // it may have CIDRs, which agents then use
+		}
 		if families := ipfamily.OfCluster(local.PodCIDRs, local.ServiceCIDRs); families != ipfamily.Unknown {
 			return families
 		}

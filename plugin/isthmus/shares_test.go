@@ -39,9 +39,14 @@ func TestTrafficFollowsWhy(t *testing.T) {
 			t.Logf("clients have %+v\n%s", table.clients, why.text)
 
 			t.Run("addresses", func(t *testing.T) { checkAddresses(t, table, s, why) })
-			t.Run("SRV", func(t *testing.T) { checkSRV(t, table, s, why, random) })
-			t.Run("HTTPS", func(t *testing.T) { checkServiceBindings(t, table, s, why, random) })
-			t.Run("policy", func(t *testing.T) { checkPolicy(t, table, why) })
+			targets := why
+			if table.clients == bothFamilies {
+				// These clients reach the target of any record, even if _why says that addresses cannot keep the shares.
+				targets = readWhy(table.withBothFamilies().serve(t))
+				t.Run("policy", func(t *testing.T) { checkPolicy(t, table, why, targets.shares) })
+			}
+			t.Run("SRV", func(t *testing.T) { checkSRV(t, table, s, targets, random) })
+			t.Run("HTTPS", func(t *testing.T) { checkServiceBindings(t, table, s, targets, random) })
 		})
 	}
 }
@@ -128,16 +133,7 @@ func checkServiceBindings(t *testing.T, table generatedTable, s *stanza, why exp
 
 // checkPolicy keeps _why from agreeing with wrong answers: unless it reports a problem, dual-stack clients get the
 // shares that they would get if all clusters had both families.
-func checkPolicy(t *testing.T, table generatedTable, why explanation) {
-	if table.clients != bothFamilies {
-		return
-	}
-	uniform := table
-	uniform.exports = slices.Clone(table.exports)
-	for i := range uniform.exports {
-		uniform.exports[i].families = bothFamilies
-	}
-	want := readWhy(uniform.serve(t)).shares
+func checkPolicy(t *testing.T, table generatedTable, why explanation, want map[string]float64) {
 	common := bothFamilies
 	for _, e := range table.exports {
 		if want[e.cluster] > 0 {
@@ -183,6 +179,8 @@ type generatedExport struct {
 	families             families
 	ready, total, weight uint32
 	drained, dead        bool
+	// hasDeadFamily gives the gateway an address of the family that it lacks, which fails its health checks.
+	hasDeadFamily bool
 }
 
 func generateTable(random *rand.Rand) generatedTable {
@@ -195,7 +193,7 @@ func generateTable(random *rand.Rand) generatedTable {
 			cluster: name, locality: []string{"us-west/a", "us-west/b", "us-east/a"}[random.IntN(3)], families: anyFamilies(),
 			total: 1 + random.Uint32N(10), weight: []uint32{1, 1, 11, 1000}[random.IntN(4)], drained: oneIn(5), dead: oneIn(5),
 		}
-		e.ready = e.total
+		e.ready, e.hasDeadFamily = e.total, !e.dead && oneIn(3)
 		if oneIn(2) {
 			e.ready = random.Uint32N(1 + e.total/2)
 		}
@@ -229,19 +227,32 @@ func (g generatedTable) serve(t *testing.T) *stanza {
 			w.publish(west, web)
 			continue
 		}
-		gateways := e.families.of(fmt.Sprint("192.0.2.", i+1), fmt.Sprint("2001:db8::", i+1))
-		w.publish(cluster(e.cluster, e.locality, gateway(443, gateways...)), web)
-		state := "up"
-		if e.dead {
-			state = "down"
+		v4, v6 := fmt.Sprint("192.0.2.", i+1), fmt.Sprint("2001:db8::", i+1)
+		usable := e.families.of(v4, v6)
+		published := usable
+		if e.hasDeadFamily {
+			published = []string{v4, v6}
 		}
-		for _, addr := range gateways {
+		w.publish(cluster(e.cluster, e.locality, gateway(443, published...)), web)
+		for _, addr := range published {
+			state := "down"
+			if !e.dead && slices.Contains(usable, addr) {
+				state = "up"
+			}
 			checks = append(checks, fmt.Sprint(e.cluster, " ", net.JoinHostPort(addr, "443"), " ", state))
 		}
 	}
 	w.check(checks...)
 	w.route(g.routing)
 	return w.serve()
+}
+
+func (g generatedTable) withBothFamilies() generatedTable {
+	g.exports = slices.Clone(g.exports)
+	for i := range g.exports {
+		g.exports[i].families = bothFamilies
+	}
+	return g
 }
 
 // canReach reports whether any cluster has a ready endpoint behind an address that a client can use.

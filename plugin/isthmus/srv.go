@@ -88,7 +88,7 @@ func (q *query) serveTargets(d *answer.Decision, cluster int, n name) (*dns.Msg,
 	}
 	plan := d.All
 	if cluster < 0 {
-		plan = d.Effective()
+		plan = d.Targets()
 	}
 	nearest := nearestSelected(plan)
 	all := make([]srvTarget, 0, 8) // on the stack
@@ -244,7 +244,7 @@ func speaksHTTPS(d *answer.Decision, cluster int, n name) (found bool) {
 			continue
 		}
 		has := len(webPort(n, &d.Routes[i], c.Service.Ports)) > 0
-		if !has && cluster < 0 && d.Effective().Verdicts[i].In {
+		if !has && cluster < 0 && d.Targets().Verdicts[i].In {
 			return false
 		}
 		found = found || has

@@ -15,7 +15,7 @@ const (
 	// servingWeight is the sum of the SRV weights at the first priority. HAProxy divides weights by 256, so it would
 	// take all small ones for equal.
 	servingWeight = math.MaxUint16
-	// maxStandbyWeight limits the sum of the SRV weights at each later priority. HAProxy ignores priorities, and gives
+	// maxStandbyWeight is what the SRV weights at each later priority are scaled down to. HAProxy ignores priorities, and gives
 	// such a target the least traffic that it can, 1/256 of that of the selected clusters. With weight 0, it could not
 	// fail over by its own health checks.
 	maxStandbyWeight = 255
@@ -64,8 +64,8 @@ func assignWeights(all []srvTarget) {
 		if t.priority != first {
 			sum = min(totals[t.priority], maxStandbyWeight)
 		}
-		// Rounding down keeps the sum within 16 bits. No weight becomes 0, which means "a very small chance of being
-		// selected" (RFC 2782).
+		// Rounding two halves up would make their sum overflow 16 bits. No weight becomes 0, which means "a very small
+		// chance of being selected" (RFC 2782).
 		t.weight = uint16(max(1, sum*t.share/totals[t.priority]+roundingError))
 	}
 }

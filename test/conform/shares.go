@@ -72,9 +72,9 @@ func least(a, b *big.Rat) *big.Rat {
 	return b
 }
 
-// forDualStack returns the routes that dual-stack clients take, and the addresses that they may get. A name resolves in
+// forDualStack returns the addresses that dual-stack clients may get. A name resolves in
 // the families that all clusters with a share have. If there is none, the clusters of one family take over.
-func forDualStack(ways []route) (taken []route, answers [][]netip.Addr) {
+func forDualStack(ways []route) (answers [][]netip.Addr) {
 	lost4, lost6 := lostShare(ways, false), lostShare(ways, true)
 	families := []bool{lost6 < lost4}
 	switch {
@@ -90,7 +90,7 @@ func forDualStack(ways []route) (taken []route, answers [][]netip.Addr) {
 			}
 		}
 	}
-	return ways, answers
+	return answers
 }
 
 // lostShare is the traffic of the clusters that have no address of a family. It is all traffic if the local cluster is

@@ -174,13 +174,8 @@ func (z *Zone) service(m *Model, key discovery.Key) {
 // names are those that a service has under its own name and under an alias.
 func (z *Zone) names(name string, key discovery.Key, ways []route) {
 	z.touch(name)
-	taken, answers := forDualStack(ways)
-	z.addresses(name, answers)
-	z.ports(name, key, taken)
-	for _, w := range ways { // the names of all ports exist
-		w.tier = out
-		z.ports(name, key, []route{w})
-	}
+	z.addresses(name, forDualStack(ways))
+	z.ports(name, key, ways)
 	z.explain("_why." + name)
 }
 

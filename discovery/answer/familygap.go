@@ -1,0 +1,155 @@
+package answer
+
+import (
+	"cmp"
+	"fmt"
+	"net/netip"
+	"slices"
+
+	"github.com/isthmus-dns/isthmus/discovery"
+	"github.com/isthmus-dns/isthmus/discovery/locality"
+	"github.com/isthmus-dns/isthmus/internal/ipfamily"
+	"github.com/isthmus-dns/isthmus/internal/route"
+)
+
+// This file explains the decisions of family.go, in `_why`, `explain` and `status`.
+
+// familyReason is that of a cluster without an address in the family in which clients connect.
+const familyReason = "no_ip_family"
+
+// explainFamilies adds to a cluster's explanation what its IP families change. isLeftOut reports that it gets no
+// address answers only because of them.
+func (d *Decision) explainFamilies(cluster int, isLeftOut bool, x *Explained) {
+	secondary := !d.primaryV6
+	isWithheld := d.Plan(secondary).Empty() && !d.familyPlan(secondary).Empty()
+	switch {
+	case isLeftOut:
+		x.Reason, x.Rule = familyReason, "no usable "+ipfamily.Name(d.primaryV6)+" address"
+		if d.clients.HaveBoth() {
+			x.Rule += ", so in SRV records only"
+		}
+	case x.State == "in" && isWithheld && d.familyPlan(secondary).Verdicts[cluster].Tier == locality.TierOut:
+		x.Rule += fmt.Sprintf("; no usable %s address, so no %s records", ipfamily.Name(secondary), ofFamily(secondary, "A", "AAAA"))
+	}
+	if text, remedy := d.describeFamilyGap(cluster); text != "" {
+		x.Problem = text + ": " + remedy
+	}
+}
+
+// missingFamily returns the family that keeps a selected cluster from getting its share.
+func (d *Decision) missingFamily(cluster int) (v6, isMissing bool) {
+	if !d.All.Verdicts[cluster].In || d.tunnelDecides() {
+		return false, false
+	}
+	r := &d.Routes[cluster]
+	if r.Reach == locality.ByTunnel {
+		if !d.clients.HaveBoth() {
+			return false, false // a virtual IP has the families of the cluster, or is on loopback
+		}
+		r = &d.virtual
+	}
+	for _, v6 := range []bool{false, true} {
+		isUsed := v6 == d.primaryV6
+		if d.clients == ipfamily.Mixed {
+			isUsed = !d.familyPlan(v6).Empty() // a service need not have both families
+		}
+		if isUsed && !r.hasAddress(v6) {
+			return v6, true
+		}
+	}
+	return false, false
+}
+
+// describeFamilyGap says why a selected cluster does not get its share, and returns the remedy. Both are "" if it
+// does. Together they fit MaxLine.
+func (d *Decision) describeFamilyGap(cluster int) (text, remedy string) {
+	v6, isMissing := d.missingFamily(cluster)
+	if !isMissing {
+		return "", ""
+	}
+	family := ipfamily.Name(v6)
+	text = "it has no usable " + family + " address"
+	remedy = "give it an " + family + " address, or export the service through the tunnel"
+	if d.Routes[cluster].Reach == locality.ByService {
+		remedy = "add " + family + " to the Service with ipFamilyPolicy"
+	}
+	switch {
+	case !d.clients.HaveBoth():
+		text += ", so " + family + "-only clients cannot reach it"
+		remedy += ". If there are no such clients, set import.ipFamilies in watcher.yaml"
+	case d.HasVirtualIP() && !d.virtual.hasAddress(!v6):
+		text += ", and the virtual IP forwards only " + family
+	default:
+		text += ", and the selected clusters have no IP family in common, so DNS cannot keep their shares"
+	}
+	return text, remedy
+}
+
+// FamilyGaps finds the services in which a selected cluster lacks the IP family in which clients connect. Those
+// clients go to other clusters if the service is misrouted, and get no address if it is unresolvable. FamilyGaps walks
+// over the whole table.
+func (d *Decider) FamilyGaps() (misrouted, unresolvable []Gap) {
+	s := d.current()
+	if s == nil {
+		return nil, nil
+	}
+	clients := s.clientFamilies(s.viewer)
+	d.source.Table.Scan(func(e *discovery.Entry) bool {
+		if !s.mayHaveFamilyGap(clients, e) {
+			return true
+		}
+		decision := d.Decide(e)
+		for i, c := range e.Candidates {
+			text, _ := decision.describeFamilyGap(i)
+			if text == "" {
+				continue
+			}
+			list := &misrouted
+			if v6, _ := decision.missingFamily(i); decision.familyPlan(v6).Empty() {
+				list = &unresolvable
+			}
+			if len(*list) < maxGaps {
+				*list = append(*list, Gap{e.Key, c.Cluster, text})
+			}
+			break
+		}
+		return len(misrouted) < maxGaps
+	})
+	byService := func(a, b Gap) int { return cmp.Compare(a.Service, b.Service) }
+	slices.SortFunc(misrouted, byService)
+	slices.SortFunc(unresolvable, byService)
+	return misrouted, unresolvable
+}
+
+// mayHaveFamilyGap is false for most services. It looks at the records, then at the paths, and makes no decision.
+func (s *state) mayHaveFamilyGap(clients ipfamily.Clients, e *discovery.Entry) bool {
+	if virtual := s.gateways.VirtualIPs(e.Key); clients.HaveBoth() && len(virtual) == 1 {
+		clients = ofFamily(virtual[0].Is6(), ipfamily.IPv4, ipfamily.IPv6)
+	}
+	hasOneFamily := clients == ipfamily.IPv4 || clients == ipfamily.IPv6
+	if !hasOneFamily && len(e.Candidates) == 1 {
+		return false
+	}
+	// A cluster that lacks one family has the other. Dual-stack clients have no gap while all clusters have IPv4.
+	v6 := clients == ipfamily.IPv6
+	if !slices.ContainsFunc(e.Candidates, func(c discovery.Candidate) bool { return s.mentionsFamily(c, !v6) }) {
+		return false
+	}
+	var few [4]route.Path
+	return slices.ContainsFunc(s.paths.Resolve(few[:0], e), func(p route.Path) bool {
+		return p.LacksFamily(v6) || clients == ipfamily.Mixed && p.LacksFamily(true)
+	})
+}
+
+// mentionsFamily reports whether an export has any address of a family, whether or not clients can use it.
+func (s *state) mentionsFamily(c discovery.Candidate, v6 bool) bool {
+	isInFamily := func(addr netip.Addr) bool { return addr.Unmap().Is6() == v6 }
+	for _, g := range s.paths.Classify(c).Gateways {
+		resolved, _ := s.gateways.Host(c.Cluster, g.Hostname)
+		if slices.ContainsFunc(g.Addresses, isInFamily) || slices.ContainsFunc(resolved, isInFamily) {
+			return true
+		}
+	}
+	return slices.ContainsFunc(c.Service.ClusterIPs, isInFamily) ||
+		slices.ContainsFunc(c.Service.Endpoints, func(e discovery.Endpoint) bool { return isInFamily(e.Addr) })
+}
