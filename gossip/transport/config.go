@@ -87,7 +87,7 @@ type Limits struct {
 	// Packets that wait for one peer: isthmus_transport_dropped_total,
 	// "queue_full". WriteTimeout is for a batch of them to leave ("lost"), and for
 	// the rest of one to follow its header ("timeout"). A process that still sends that long after another one has
-	// appeared under its name is a duplicate.
+	// appeared under its name is a duplicate, and one that gets no packet for that long sends a hello.
 	Queue        int
 	WriteTimeout time.Duration
 	IdleTimeout  time.Duration // of a connection without a packet

@@ -45,6 +45,7 @@ func TestDuplicateName(t *testing.T) {
 	sendPacket(t, original, west)
 	sendPacket(t, clone, west)
 	time.Sleep(2 * overlap)
+	sendPacket(t, clone, west)
 	require.Empty(t, west.Findings(), "the original may have ended")
 
 	sendPacket(t, original, west)
@@ -71,6 +72,7 @@ func TestDuplicateNameWithoutPackets(t *testing.T) {
 	require.NoError(t, err)
 	sendPacket(t, clone, west)
 	time.Sleep(2 * overlap)
+	sendPacket(t, clone, west)
 	_, err = dial(t, original, west.peer())
 	require.NoError(t, err)
 	require.Len(t, west.Findings(), 1)

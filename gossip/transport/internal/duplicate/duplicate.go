@@ -104,12 +104,12 @@ func (d *Detector) pruneLocked(cluster string) []activity {
 }
 
 // duplicatesIn returns the names that two of the live processes use. After a restart, the earlier process is not
-// seen again. So a name counts only if the earlier process was still seen after the later one had appeared.
+// seen again. So a name counts only if both were still seen some time after the later one had appeared.
 func duplicatesIn(live []activity, maxDelay time.Duration) map[string]sources {
 	found := map[string]sources{}
 	for i, earlier := range live {
 		for _, later := range live[i+1:] {
-			overlap := earlier.last.Sub(later.first)
+			overlap := min(earlier.last.Sub(later.first), later.last.Sub(later.first))
 			if earlier.Member == later.Member && overlap > maxDelay {
 				found[earlier.Member] = sources{earlier.source, later.source}
 			}

@@ -49,6 +49,7 @@ func TestNoFalseAlarm(t *testing.T) {
 		"restart":                     {{"w0.east", 1, "192.0.2.1", 0, 30}, {"w0.east", 2, "192.0.2.1", 31, 200}},
 		"restart at another address":  {{"w0.east", 1, "192.0.2.1", 0, 30}, {"w0.east", 2, "192.0.2.2", 31, 200}},
 		"late packets of the old one": {{"w0.east", 1, "192.0.2.1", 0, 40}, {"w0.east", 2, "192.0.2.2", 31, 200}},
+		"late packet after an outage": {{"w0.east", 1, "192.0.2.1", 0, 10}, {"w0.east", 2, "192.0.2.1", 80, 200}, {"w0.east", 1, "192.0.2.1", 81, 81}},
 		"crash loop":                  {{"w0.east", 1, "192.0.2.1", 0, 15}, {"w0.east", 2, "192.0.2.1", 16, 31}, {"w0.east", 3, "192.0.2.1", 32, 47}},
 		"dual-stack and a NAT pool":   {{"w0.east", 1, "192.0.2.1", 0, 200}, {"w0.east", 1, "2001:db8::1", 1, 200}, {"w0.east", 1, "192.0.2.2", 2, 200}},
 		"siblings behind one NAT":     {{"w0.east", 1, "192.0.2.1", 0, 200}, {"w1.east", 2, "192.0.2.1", 1, 200}},
