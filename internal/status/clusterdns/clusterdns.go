@@ -37,6 +37,9 @@ const (
 	// repairInterval is how often a zone is queried while it is reported as not resolving. `isthmus connect` takes longer
 	// to verify the forwarding that it has configured, so the finding is gone when it returns.
 	repairInterval = 2 * time.Second
+	// repairChecks is for how many failed checks that goes on, about a quarter of an hour. Where Pods use dnsConfig, the
+	// zone is never forwarded.
+	repairChecks = 15
 	// failureThreshold consecutive failures are a fault. They span half a minute, which covers a CoreDNS restart.
 	failureThreshold = 3
 	// timeout is for one name server. Those of a cluster answer within milliseconds, or not at all.
@@ -144,7 +147,8 @@ func (c *Checker) waitForNextCheck(ctx context.Context, wait time.Duration) {
 	defer cancel()
 	for backoff.Sleep(ctx, repairInterval) {
 		for _, z := range c.zones {
-			if z.fault == nil || z.fault.Code == "StaleDNSCache" { // its names resolve
+			resolves := z.fault == nil || z.fault.Code == "StaleDNSCache"
+			if resolves || z.failures > repairChecks {
 				continue
 			}
 			got, err := c.querySOA(ctx, z.name, c.servers...)

@@ -182,6 +182,16 @@ func TestRepairIsNoticedAtOnce(t *testing.T) {
 			time.Sleep(3 * time.Second)
 			require.Empty(t, c.Findings())
 		}
+
+		var queries atomic.Int32
+		cluster.now(func(m *dns.Msg) {
+			queries.Add(1)
+			m.Rcode = dns.RcodeNameError
+		})
+		time.Sleep(20 * time.Minute)
+		queries.Store(0)
+		time.Sleep(10 * time.Minute)
+		require.Less(t, queries.Load(), int32(30), "a zone that is never forwarded is queried about once a minute")
 	})
 }
 
