@@ -156,3 +156,25 @@ func TestPodIdentity(t *testing.T) {
 		})
 	}
 }
+
+// TestNewClusterWithImageOfAnother: without --image, a new cluster gets restrictReports only if that image is known to support it.
+func TestNewClusterWithImageOfAnother(t *testing.T) {
+	const image = "image: {repository: example.com/isthmus, tag: v1}\n"
+	for stored, want := range map[string]bool{image: false, image + "security: {restrictReports: true}": true} {
+		west, _ := fakeCluster(t, "west")
+		west.installed = true
+		require.NoError(t, west.restore(map[string]string{"values.yaml": stored}))
+		north, _ := fakeCluster(t, "north")
+		delete(north.values, "image")
+		var out strings.Builder
+		f := &fleet{Options: Options{Out: &out, PKI: pki.Dir(t.TempDir())}, clusters: []*cluster{north, west}}
+		require.NoError(t, f.prepare(true))
+		objects, err := north.render()
+		require.NoError(t, err)
+
+		got := watcherConfigOf(t, objects).Security
+		require.Equal(t, want, got.RestrictReports)
+		require.True(t, got.CloseDenied)
+		require.Equal(t, !want, strings.Contains(out.String(), "security.restrictReports stays off"), out.String())
+	}
+}

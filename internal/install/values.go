@@ -178,6 +178,7 @@ func (f *fleet) chooseImage(c *cluster) error {
 		for _, other := range f.clusters { // a new cluster gets what those before it have
 			if same, found := values.Image.Lookup(other.values); found {
 				values.Image.Set(c.values, same)
+				c.imageFrom = cmp.Or(other.imageFrom, other)
 				return nil
 			}
 		}
@@ -208,9 +209,19 @@ func (f *fleet) chooseSecurity(c *cluster) error {
 	for _, key := range []values.Key[bool]{values.RequireTunnel, values.IsolateNamespaces, values.CheckLocalClients, values.CloseDenied, values.RestrictReports} {
 		if key.Has(c.chosen) {
 			key.Copy(c.values, c.chosen) // `security: null` removes only the user's own
-		} else if !c.installed && !key.IsSet(c.values) {
-			choose(c, key, true)
+			continue
 		}
+		if c.installed || key.IsSet(c.values) {
+			continue
+		}
+		// A watcher refuses settings that it does not know, and the image of an installed cluster may predate this one.
+		source := c.imageFrom
+		mayBeUnknown := key == values.RestrictReports && source != nil && source.installed && !key.Has(source.values)
+		if mayBeUnknown {
+			f.report(c, "Warning: %s stays off, because the image of %s may not support it: pass --image, or set it with --values", key, source.Name)
+			continue
+		}
+		choose(c, key, true)
 	}
 	if values.RequireTunnel.Has(c.chosen) && values.ExposeMode.Get(f.Values) == tunnel {
 		choose(c, values.RequireTunnel, true)
