@@ -39,8 +39,15 @@ func testReports(t *testing.T, o *operator) {
 	url := "http://" + net.JoinHostPort(pod, "8080")
 	west.awaitCurl(t, url+"/metrics", "isthmus_tunnel_")
 	for _, path := range []string{"/calls", "/clients", "/faults", "/identity-gaps"} {
-		west.awaitCurl(t, "-H 'X-Forwarded-For: 127.0.0.1' "+url+path, "only watchers and port-forwards may read this report")
+		for _, options := range []string{"", "-H 'X-Forwarded-For: 127.0.0.1' "} {
+			west.awaitCurl(t, options+url+path, "only watchers and port-forwards may read this report")
+		}
 	}
+	forwarded, err := west.shell("", `kubectl -n isthmus port-forward deployment/isthmus-tunnel 18081:8080 >/dev/null &
+		trap "kill $!" EXIT
+		curl -sS --noproxy '*' --retry 20 --retry-delay 1 --retry-connrefused -o /dev/null -w '%{http_code}' http://127.0.0.1:18081/clients`, "")
+	require.NoError(t, err)
+	require.Equal(t, "200", forwarded, "through a port-forward")
 	calls := o.run(t, "calls --context west")
 	require.Contains(t, calls, "web.demo")
 	require.NotContains(t, calls, "are missing")
