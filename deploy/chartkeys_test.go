@@ -93,6 +93,9 @@ func TestReadmeHelmUploadsNoKeys(t *testing.T) {
 	const proxy = "helm upgrade isthmus . -n isthmus --reuse-values --set 'tunnel.extraEnv[0].name=HTTPS_PROXY,tunnel.extraEnv[0].value="
 	require.Contains(t, w.do(proxy+"http://me:secret@proxy:3128'"), "Warning: tunnel.extraEnv puts the password of HTTPS_PROXY")
 	require.NotContains(t, w.do(proxy+"http://me@proxy:3128'"), "Warning: tunnel")
+	const private = "helm upgrade isthmus . -n isthmus --reuse-values --set 'via={hub=hub.example.net:443},proxy.url="
+	require.Contains(t, w.do(private+"http://me:secret@proxy:3128'"), "Warning: proxy.url has a password")
+	require.NotContains(t, w.do(private+"http://me@proxy:3128'"), "Warning: proxy.url")
 }
 
 func TestHelmPackageHasNoKeys(t *testing.T) {

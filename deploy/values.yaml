@@ -71,7 +71,7 @@ relay: false
 # The HTTP proxy through which a private cluster reaches its relays; empty: HTTPS_PROXY in the extraEnv of watcher and tunnel.
 # If that variable has a password, set it with valueFrom.secretKeyRef.
 proxy:
-  url: "" # such as http://USER@proxy.example.net:3128; a password is refused
+  url: "" # such as http://USER@proxy.example.net:3128; a password here is moved to a Secret, with a warning
   passwordSecret: "" # a Secret with the key password
 
 # Creates ServiceImports (Multi-Cluster Services API) in all namespaces, grants the permissions for that, and

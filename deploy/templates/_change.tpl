@@ -11,7 +11,7 @@
 {{- else if eq $id "Deployment isthmus-watcher" }}
   {{- $_ := set $o.spec "replicas" $v.watcher.replicas }}
   {{- include "isthmus.changePod" (dict "workload" $o "root" $root "values" $v.watcher "secret" $v.tls.watcherSecret "part" "watcher") }}
-  {{- include "isthmus.mountProxyPassword" (dict "workload" $o "proxy" $v.proxy) }}
+  {{- include "isthmus.mountProxyPassword" (dict "workload" $o "proxy" (include "isthmus.proxy" $root | fromJson)) }}
 {{- else if eq $id "DaemonSet isthmus-agent" }}
   {{- $baseAffinity := toJson $o.spec.template.spec.affinity }}
   {{- include "isthmus.changePod" (dict "workload" $o "root" $root "values" $v.agent "secret" $v.tls.agentSecret "part" "agent") }}
@@ -27,9 +27,10 @@
     {{- $_ := set $c "args" (append $c.args (printf "--grace=%ds" (int $v.tunnel.graceSeconds))) }}
     {{- $_ := set $o.spec.template.spec "terminationGracePeriodSeconds" (add (int $v.tunnel.graceSeconds) 25) }}{{- /* the handover, and a margin */}}
   {{- end }}
-  {{- include "isthmus.mountProxyPassword" (dict "workload" $o "proxy" $v.proxy) }}
-  {{- with ($v.proxy | default dict).url }}{{ $_ := set $c "args" (append $c.args (print "--proxy=" .)) }}{{ end }}
-  {{- if ($v.proxy | default dict).passwordSecret }}{{ $_ := set $c "args" (append $c.args "--proxy-password-file=/etc/isthmus-proxy/password") }}{{ end }}
+  {{- $proxy := include "isthmus.proxy" $root | fromJson }}
+  {{- include "isthmus.mountProxyPassword" (dict "workload" $o "proxy" $proxy) }}
+  {{- with $proxy.url }}{{ $_ := set $c "args" (append $c.args (print "--proxy=" .)) }}{{ end }}
+  {{- if $proxy.passwordSecret }}{{ $_ := set $c "args" (append $c.args "--proxy-password-file=/etc/isthmus-proxy/password") }}{{ end }}
   {{- range $name, $limit := $v.tunnel.limits }}{{ $_ := set $c "args" (append $c.args (printf "--max-%s=%d" (kebabcase $name) (int $limit))) }}{{ end }}
 {{- else if eq $id "Deployment isthmus-dns-forwarder" }}
   {{- $c := first $o.spec.template.spec.containers }}
@@ -108,7 +109,7 @@
 
 {{- define "isthmus.mountProxyPassword" -}}
 {{- $spec := .workload.spec.template.spec }}{{ $c := first $spec.containers }}
-{{- with (.proxy | default dict).passwordSecret }}
+{{- with .proxy.passwordSecret }}
   {{- $_ := set $spec "volumes" (append $spec.volumes (dict "name" "proxy" "secret" (dict "secretName" . "defaultMode" 288))) }}
   {{- $_ := set $c "volumeMounts" (append $c.volumeMounts (dict "name" "proxy" "mountPath" "/etc/isthmus-proxy" "readOnly" true)) }}
 {{- end }}

@@ -92,8 +92,9 @@ present configuration has. requireTunnel would override any other `expose`, so i
 {{- range $name := list "uid" "network" "locality" "gateways" "via" "relay" "revoked" "import" "mcs" "forget" "routing" "health" -}}
 {{- with get $v $name }}{{ $_ := set $c $name . }}{{ end -}}
 {{- end -}}
-{{- with ($v.proxy | default dict).url }}{{ $_ := set $c "proxy" (dict "url" .) }}{{ end -}}
-{{- if ($v.proxy | default dict).passwordSecret }}{{ $_ := set $c "proxy" (merge (dict "passwordFile" "/etc/isthmus-proxy/password") ($c.proxy | default dict)) }}{{ end -}}
+{{- $proxy := include "isthmus.proxy" . | fromJson -}}
+{{- with $proxy.url }}{{ $_ := set $c "proxy" (dict "url" .) }}{{ end -}}
+{{- if $proxy.passwordSecret }}{{ $_ := set $c "proxy" (merge (dict "passwordFile" "/etc/isthmus-proxy/password") ($c.proxy | default dict)) }}{{ end -}}
 {{- with include "isthmus.security" . | fromYaml }}{{ $_ := set $c "security" . }}{{ end -}}
 {{- $expose := include "isthmus.expose" . -}}
 {{- if ne $expose "none" }}{{ $_ := set $c "expose" ($v.expose | default $expose) }}{{ end -}}

@@ -16,8 +16,8 @@ where one of three offsets of the PEM label is aligned. Binary files, such as ar
 The URL goes into a ConfigMap and the tunnel's arguments. Without its scheme, IPv6 address and port, a colon starts a password.
 urlParse would repeat a malformed URL in its error.
 */ -}}
-{{- $url := (.Values.proxy | default dict).url | default "" | trim -}}
+{{- $url := (include "isthmus.proxy" . | fromJson).url | default "" | trim -}}
 {{- if regexMatch ":|%3[aA]" (regexReplaceAll `^\w+://|(\[[\w:.%]+\])?(:\d*)?/*$` $url "") -}}
-  {{- fail "proxy.url must not contain a password: write http://USER@HOST:PORT, store the password under the key password in a Secret, and set proxy.passwordSecret to its name" -}}
+  {{- fail "proxy.url is malformed, and may contain a password: write http://USER@HOST:PORT, store the password under the key password in a Secret, and set proxy.passwordSecret to its name" -}}
 {{- end -}}
 {{- include "isthmus.checkWatcher" . -}}

@@ -33,6 +33,19 @@ change in them.
 {{- end }}
 {{- end }}
 {{- end }}
+{{- $proxy := include "isthmus.proxy" $ | fromJson }}
+{{- with $proxy.password }}
+---
+apiVersion: v1
+kind: Secret
+metadata:
+  name: {{ $proxy.passwordSecret }}
+  namespace: {{ $.Release.Namespace }}
+  labels:
+    {{- include "isthmus.labels" (dict "root" $) | nindent 4 }}
+data:
+  password: {{ quote . }}
+{{- end }}
 {{- range $v.extraObjects }}
 {{- $object := tpl (toYaml .) $ | fromYaml }}
 {{- $_ := merge $object.metadata (dict "namespace" $.Release.Namespace "labels" (include "isthmus.labels" (dict "root" $) | fromYaml)) }}

@@ -65,6 +65,11 @@ func (f *fleet) choosePrivate() error {
 			return err
 		}
 	}
+	for _, c := range f.clusters {
+		if err := f.moveProxyPassword(c); err != nil {
+			return err
+		}
+	}
 	for _, name := range f.Relays {
 		c, err := f.named("--relay", name)
 		if err != nil {
@@ -107,21 +112,56 @@ func (f *fleet) useProxy(text string) error {
 	}
 	c.private, c.proxy = true, map[string]any{}
 	if password, has := u.User.Password(); has {
-		name := c.proxySecretFor(password)
-		u.User, c.proxy["passwordSecret"] = url.User(u.User.Username()), name
-		secret, err := yaml.Marshal(corev1.Secret{
-			TypeMeta:   metav1.TypeMeta{APIVersion: "v1", Kind: "Secret"},
-			ObjectMeta: metav1.ObjectMeta{Name: name, Namespace: namespace}, Data: map[string][]byte{"password": []byte(password)},
-		})
+		name, err := c.storeProxyPassword(password)
 		if err != nil {
 			return err
 		}
-		c.secrets = slices.Concat(c.secrets, []byte("\n---\n"), secret)
+		u.User = url.User(u.User.Username())
+		c.proxy["passwordSecret"] = name
 	} else if had := c.passwordSecret(); had != "" && u.User != nil {
 		c.proxy["passwordSecret"] = had
 	}
 	c.proxy["url"] = u.String()
 	return nil
+}
+
+// moveProxyPassword takes a password out of the value proxy.url, because the values are stored in a ConfigMap. As in the
+// chart, proxy.passwordSecret takes precedence over it.
+func (f *fleet) moveProxyPassword(c *cluster) error {
+	u, err := relay.ParseProxyURL(values.ProxyURL.Get(c.values))
+	if err != nil {
+		return nil // it is not set: the chart has refused invalid ones
+	}
+	password, has := u.User.Password()
+	if !has {
+		return nil
+	}
+	f.report(c, "Warning: the value proxy.url has a password, which is not stored with the values: use proxy.passwordSecret, or --proxy")
+	u.User = url.User(u.User.Username())
+	values.ProxyURL.Set(c.values, u.String())
+	// Only this run's settings count: the Secret of an earlier run may hold an earlier password of this URL.
+	isOverridden := c.proxy != nil || values.ProxySecret.Get(f.Values) != ""
+	if isOverridden || password == "" {
+		return nil
+	}
+	name, err := c.storeProxyPassword(password)
+	values.ProxySecret.Set(c.values, name)
+	return err
+}
+
+// storeProxyPassword adds a Secret with the password to those that will be applied, and returns its name.
+func (c *cluster) storeProxyPassword(password string) (name string, err error) {
+	name = c.proxySecretFor(password)
+	secret, err := yaml.Marshal(corev1.Secret{
+		TypeMeta:   metav1.TypeMeta{APIVersion: "v1", Kind: "Secret"},
+		ObjectMeta: metav1.ObjectMeta{Name: name, Namespace: namespace},
+		Data:       map[string][]byte{"password": []byte(password)},
+	})
+	if err != nil {
+		return "", err
+	}
+	c.secrets = slices.Concat(c.secrets, []byte("\n---\n"), secret)
+	return name, nil
 }
 
 // proxySecretFor returns the Secret for a password. A new one must not overwrite the one that running Pods read, so two names alternate.

@@ -1,6 +1,8 @@
 package install
 
 import (
+	"encoding/base64"
+	"fmt"
 	"io"
 	"os"
 	"path/filepath"
@@ -241,6 +243,23 @@ func TestNewProxyPassword(t *testing.T) {
 		require.Equal(t, step.want, edge.passwordSecret())
 		last, inUse = edge.stored, step.password
 	}
+}
+
+// TestProxyPasswordInValues: it goes to a Secret, and not to the ConfigMap that stores the values.
+func TestProxyPasswordInValues(t *testing.T) {
+	var out strings.Builder
+	f, err := planRelays(t, Options{Out: &out}, func(f *fleet) {
+		given := map[string]any{"via": []any{"a=a.example:7947"}, "proxy": map[string]any{"url": "http://me:hunter%402@proxy.example:3128"}}
+		require.NoError(t, f.clusters[3].mergeValues(given, true))
+	})
+	require.NoError(t, err)
+	require.Contains(t, out.String(), "Warning: the value proxy.url has a password")
+
+	edge := f.clusters[3]
+	require.NotContains(t, fmt.Sprint(edge.values, out.String()), "hunter")
+	require.Equal(t, "http://me@proxy.example:3128", edge.proxyURL())
+	require.Equal(t, "isthmus-proxy", edge.passwordSecret())
+	require.Contains(t, string(edge.secrets), base64.StdEncoding.EncodeToString([]byte("hunter@2")))
 }
 
 func TestPrivateInvitation(t *testing.T) {
