@@ -3,6 +3,7 @@ package batch
 import (
 	"fmt"
 	"net"
+	"slices"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -53,6 +54,12 @@ func ask(t *testing.T, to string, count int) (lost int) {
 	return lost
 }
 
+// hasIPv6 reports whether loopback has an IPv6 address. In many containers it has none.
+func hasIPv6() bool {
+	p, err := net.ListenPacket("udp6", "[::1]:0")
+	return err == nil && p.Close() == nil
+}
+
 // TestAddresses: a connected socket takes no reply but from the address that it asked.
 func TestAddresses(t *testing.T) {
 	for _, tt := range []struct {
@@ -64,6 +71,13 @@ func TestAddresses(t *testing.T) {
 		{"udp4", ":0", []string{"127.0.0.1", "127.0.0.2"}},
 		{"udp", ":0", []string{"127.0.0.1", "127.0.0.2", "::1"}},
 	} {
+		if !hasIPv6() {
+			tt.ask = slices.DeleteFunc(tt.ask, func(ip string) bool { return ip == "::1" })
+		}
+		if len(tt.ask) == 0 {
+			t.Logf("skipping %s %s: this machine has no ::1", tt.network, tt.listen)
+			continue
+		}
 		p, err := net.ListenPacket(tt.network, tt.listen)
 		require.NoError(t, err)
 		s := serve(t, p)
