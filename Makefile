@@ -19,9 +19,10 @@ VULN     := golang.org/x/vuln/cmd/govulncheck@v1.9.0
 baseline-dir = $(BUILD)/release/$(shell sed -n '1s/commit //p' test/release/$1.txt)
 OLDEST    := $(call baseline-dir,oldest)
 PROTOCOL1 := $(call baseline-dir,protocol1)
+FORMAT3   := $(call baseline-dir,format3)
 PREVIOUS  := $(call baseline-dir,previous)
-BASELINES := $(OLDEST) $(PROTOCOL1) $(PREVIOUS)
-RELEASES  := ISTHMUS_RELEASES=$(CURDIR)/$(OLDEST):$(CURDIR)/$(PROTOCOL1):$(CURDIR)/$(PREVIOUS)
+BASELINES := $(OLDEST) $(PROTOCOL1) $(FORMAT3) $(PREVIOUS)
+RELEASES  := ISTHMUS_RELEASES=$(CURDIR)/$(OLDEST):$(CURDIR)/$(PROTOCOL1):$(CURDIR)/$(FORMAT3):$(CURDIR)/$(PREVIOUS)
 FUZZTIME ?= 30s
 SERVER_FUZZTIME ?= 5m
 DEMO_DIR ?= isthmus-demo

@@ -13,12 +13,12 @@ import (
 	testcluster "github.com/isthmus-dns/isthmus/test/cluster"
 )
 
-// TestPerRequest follows one gRPC connection in west. East runs the previous release at first, and west does in the end.
+// TestPerRequest follows one gRPC connection in west. East runs a release without routing per request at first, and west does in the end.
 func TestPerRequest(t *testing.T) {
 	s := startShop(t)
 	s.west.kubectl(t, "apply --server-side -f "+filepath.Join(os.Getenv("ISTHMUS_DEPLOY_TOOLS"), "crds", "istio.yaml"))
 	previous := *s.operator
-	previous.program = testcluster.Baseline(t, testcluster.Previous).Binary()
+	previous.program = testcluster.Baseline(t, testcluster.Format3).Binary()
 	previousImage := s.load(t, "rig.local/isthmus:previous", previous.program)
 	previous.run(t, "connect --context west --context east --image "+previousImage)
 	s.east.scaleOrders(t, 4)
