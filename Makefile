@@ -111,6 +111,7 @@ lint: | $(LINT) $(BUF) $(BASELINES) ## run linters; check formatting, the wire s
 	GOLANGCI_LINT_CACHE=$(CURDIR)/$(BUILD)/lint-cache $(LINT) run ./...
 	@out=$$($(GO) run $(GOFUMPT) -l $$(git ls-files '*.go') | grep -v '\.pb\.go$$' || true); \
 	  if [ -n "$$out" ]; then echo "gofumpt: run make fmt for:" $$out >&2; exit 1; fi
+	$(GO) run ./test/dense $(notdir $(PREVIOUS))
 	$(BUF) lint
 	@set -ex; for release in $(BASELINES); do for places in $(SCHEMAS); do for old in $$(echo $$places | tr : ' '); do \
 	  test ! -d $$release/$$old || $(BUF) breaking $${places%%:*} --against $$release/$$old; done; done; done

@@ -76,7 +76,8 @@ func newRefusedError(certs []*x509.Certificate, bundle *x509bundle.Bundle, err e
 	case claimed.IsZero():
 		r.Reason = ReasonNotSPIFFE
 	case bundle != nil && claimed.TrustDomain() != bundle.TrustDomain():
-		r.ourClusterset, r.peerClusterset = bundle.TrustDomain().Name(), claimed.TrustDomain().Name()
+		r.ourClusterset = bundle.TrustDomain().Name()
+		r.peerClusterset = claimed.TrustDomain().Name()
 	}
 	return r
 }

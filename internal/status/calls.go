@@ -21,7 +21,8 @@ func (h *handler) calls(w http.ResponseWriter, r *http.Request) {
 	var wg sync.WaitGroup
 	wg.Go(func() { out.Clients = state.clients(r.Context()) })
 	traffic, failed := state.Reports.ClusterTraffic(r.Context(), h.metrics, h.about.Cluster, state.Tunnels)
-	out.Calls, out.Unasked = traffic, errorTexts(failed)
+	out.Calls = traffic
+	out.Unasked = errorTexts(failed)
 	wg.Wait()
 	out.Suggested, out.MoreClients = accesslog.Suggest(out.Clients), max(len(out.Clients)-limit, 0)
 	out.Clients = accesslog.Limit(out.Clients, limit)

@@ -113,7 +113,8 @@ func (h *handler) sample(ctx context.Context, withClients bool) {
 	}
 	maps.DeleteFunc(next.refusing, func(_ string, err error) bool { return !errors.Is(err, tunnel.ErrReportRefused) })
 	responding := slices.DeleteFunc(slices.Clone(state.Tunnels), func(pod netip.AddrPort) bool { return failed[pod.String()] != nil })
-	next.gaps, next.faults = state.Reports.IdentityGaps(ctx, responding), state.Reports.Faults(ctx, responding)
+	next.gaps = state.Reports.IdentityGaps(ctx, responding)
+	next.faults = state.Reports.Faults(ctx, responding)
 	current := next.history.Current()
 	h.noteClients(next, current)
 	h.dropDisproved(next, current)

@@ -173,7 +173,8 @@ type writeFailure struct {
 func (f *writeFailure) record(err error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	f.err, f.at = err, time.Now()
+	f.err = err
+	f.at = time.Now()
 }
 
 // current returns the error while writes keep failing, and otherwise nil.

@@ -137,7 +137,7 @@ func checkPolicy(t *testing.T, table generatedTable, why explanation, want map[s
 	common := bothFamilies
 	for _, e := range table.exports {
 		if want[e.cluster] > 0 {
-			common = families{common.v4 && e.families.v4, common.v6 && e.families.v6}
+			common = common.commonWith(e.families)
 		}
 	}
 	require.Equal(t, common == families{}, why.reportsFamilies, "_why reports that there is no common family")
@@ -154,7 +154,11 @@ var (
 	bothFamilies = families{v4: true, v6: true}
 )
 
-func (f families) overlaps(other families) bool { return f.v4 && other.v4 || f.v6 && other.v6 }
+func (f families) overlaps(other families) bool { return f.commonWith(other) != families{} }
+
+func (f families) commonWith(other families) families {
+	return families{f.v4 && other.v4, f.v6 && other.v6}
+}
 
 // of returns those of two values that are in the families.
 func (f families) of(v4, v6 string) (list []string) {

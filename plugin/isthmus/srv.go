@@ -113,7 +113,8 @@ func (q *query) serveTargets(d *answer.Decision, cluster int, n name) (*dns.Msg,
 			}
 			// Sorting by such a number is the same as drawing by weight one after the other
 			// (Efraimidis and Spirakis, "Weighted random sampling with a reservoir").
-			p.port, p.order = route.Port(&ports[j]), random.ExpFloat64()/p.share
+			p.order = random.ExpFloat64() / p.share
+			p.port = route.Port(&ports[j])
 			// Several ports of a service may be one at the gateway, and the records of an
 			// RRset differ (RFC 2181 section 5).
 			if p.port != 0 && !slices.ContainsFunc(all[own:], func(o srvTarget) bool { return o.port == p.port }) {

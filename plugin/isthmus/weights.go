@@ -85,7 +85,8 @@ func stickTo(all []srvTarget, target string) {
 		t := &all[i]
 		t.weight = 0
 		if t.target == target {
-			t.weight, t.order = uint16(servingWeight/ports), 0
+			t.weight = uint16(servingWeight / ports)
+			t.order = 0
 		}
 	}
 }

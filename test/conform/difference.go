@@ -114,7 +114,8 @@ var Differences = []Difference{
 		// SVCB and HTTPS records that share the first priority in the plain zone get consecutive ones, drawn by weight.
 		"order of service bindings",
 		func(part string, c *Compared) bool {
-			return part == partAnswer && (c.Type == dns.TypeSVCB || c.Type == dns.TypeHTTPS) && c.ranksFirstPriority()
+			isBinding := c.Type == dns.TypeSVCB || c.Type == dns.TypeHTTPS
+			return part == partAnswer && isBinding && c.ranksFirstPriority()
 		},
 	},
 	{
