@@ -38,7 +38,7 @@ export GOFLAGS := $(shell $(GO) env GOFLAGS 2>/dev/null) -trimpath
 GOTEST := GOGC=400 $(GO) test -exec 'env -u GOGC' -vet=off
 
 .DEFAULT_GOAL := build
-.PHONY: build copy demo test race fuzz fuzz-server vet lint fmt generate baseline releases released e2e e2e-packages smoke clusters clusters-1 clusters-2 e2e-faults page screenshot rig coredns certmanager traefik mongodb postgresql recipes platforms bench bench-propagation bench-dns bench-tunnel bench-scale soak stress nightly release kube vuln clean help tools deploy-tools
+.PHONY: build copy demo test race fuzz fuzz-server vet lint fmt generate baseline releases released e2e e2e-packages smoke gameday clusters clusters-1 clusters-2 e2e-faults page screenshot rig coredns certmanager traefik mongodb postgresql recipes platforms bench bench-propagation bench-dns bench-tunnel bench-scale soak stress nightly release kube vuln clean help tools deploy-tools
 
 build: $(BIN) ## build bin/isthmus; GOFIPS140=v1.0.0 for FIPS 140-3 mode
 
@@ -268,10 +268,13 @@ clusters: copy $(if $(KUBECONFIGS),,tools rig coredns traefik postgresql recipes
 SECOND_HALF := TestConnect|TestFirstDay|TestQuickStart|TestReadme|TestSecurity|TestClientIdentity|TestTutorial|TestManagedPlatforms|TestPrivatePath
 
 clusters-1:
-	$(CLUSTERS) $(GO) test -count=1 -v -timeout 90m -skip '$(SECOND_HALF)' ./test/clusters/
+	$(CLUSTERS) $(GO) test -count=1 -v -timeout 90m -skip '$(SECOND_HALF)|TestGameDay' ./test/clusters/
 
 clusters-2:
 	$(CLUSTERS) ISTHMUS_RIG=$(RIG)-2 $(GO) test -count=1 -v -timeout 90m -run '$(SECOND_HALF)' ./test/clusters/
+
+gameday: copy tools rig coredns traefik ## measure failover for each fault and kind of name; ROW=Crash runs one row
+	$(CLUSTERS) $(GO) test -count=1 -v -timeout 40m -run '^TestGameDay$$/^$(or $(ROW),.*)$$' ./test/clusters/
 
 # The other tests have no full length: make clusters runs them.
 e2e-faults: copy $(if $(KUBECONFIGS),,tools rig coredns traefik mongodb certmanager deploy-tools releases) ## inject all faults into three clusters, at full length: 60 minutes, 5 GiB

@@ -23,14 +23,22 @@ type reply struct {
 	from       string // the server, or "error: …"
 }
 
+func (r reply) failed() bool { return strings.HasPrefix(r.from, "error") }
+
 var loadPods atomic.Int32
 
 // startLoad runs test/clusters/pod with the arguments in the namespace shop, until the test ends.
 func (f *fleet) startLoad(t *testing.T, c *cluster, args ...string) load {
 	t.Helper()
+	return f.startLoadOn(t, c, "", args...)
+}
+
+// startLoadOn is startLoad on a node, or on any for "".
+func (f *fleet) startLoadOn(t *testing.T, c *cluster, node string, args ...string) load {
+	t.Helper()
 	l := load{c, fmt.Sprint("load-", loadPods.Add(1))}
-	c.apply(t, fmt.Sprintf(`{apiVersion: v1, kind: Pod, metadata: {name: %s, namespace: shop}, spec: {terminationGracePeriodSeconds: 0,
-  containers: [{name: load, image: %q, args: ["%s"], resources: {requests: {cpu: 100m}}}]}}`, l.pod, f.images.pod, strings.Join(args, `", "`)))
+	c.apply(t, fmt.Sprintf(`{apiVersion: v1, kind: Pod, metadata: {name: %s, namespace: shop}, spec: {terminationGracePeriodSeconds: 0, nodeName: %q,
+  containers: [{name: load, image: %q, args: ["%s"], resources: {requests: {cpu: 100m}}}]}}`, l.pod, node, f.images.pod, strings.Join(args, `", "`)))
 	t.Cleanup(func() { c.kubectl(t, "-n shop delete pod "+l.pod) })
 	c.kubectl(t, "-n shop wait --for=condition=Ready pod/"+l.pod+" --timeout="+waitTimeout.String())
 	return l

@@ -18,6 +18,25 @@ func runLoad(urls []string) {
 	repeat(loadInterval, func(i int) (string, error) { return get(client, urls[i%len(urls)]) })
 }
 
+// runClients sends each URL ten requests a second on new connections, and ten on keep-alive ones. Each result begins with the
+// URL's index and the kind of connection, as in "0/new west".
+func runClients(urls []string) {
+	const interval, timeout = 100 * time.Millisecond, 2 * time.Second
+	for i, url := range urls {
+		for _, kind := range []string{"new", "keep-alive"} {
+			client := &http.Client{Timeout: timeout, Transport: &http.Transport{DisableKeepAlives: kind == "new"}}
+			go repeat(interval, func(int) (string, error) {
+				who, err := get(client, url)
+				if err != nil {
+					who = "error: " + err.Error()
+				}
+				return fmt.Sprintf("%d/%s %s", i, kind, who), nil
+			})
+		}
+	}
+	select {}
+}
+
 func repeat(interval time.Duration, request func(i int) (string, error)) {
 	for i, tick := 0, time.Tick(interval); ; i++ {
 		<-tick

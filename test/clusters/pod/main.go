@@ -5,6 +5,8 @@
 //	                  request for SERVICE.NAMESPACE.ZONE goes to SERVICE.NAMESPACE.DOMAIN
 //	ask NAME|URL...   queries the names and requests the URLs continuously, and prints the results
 //	load URL...       opens 50 connections a second, and prints each result
+//	faulty DIRECTORY  an echo server that can be told to fail
+//	clients URL...    requests each URL on new and on keep-alive connections, and prints each result
 //	grpc ADDRESS      sends 100 requests a second on one connection, and prints each result
 //	udp ADDRESS       sends a datagram, and prints the reply
 //	call CLUSTER ADDRESS SERVICE DIRECTORY
@@ -39,6 +41,10 @@ func main() {
 		log.Fatal(runProbes(args))
 	case os.Args[1] == "load" && len(args) > 0:
 		runLoad(args)
+	case os.Args[1] == "faulty" && len(args) == 1:
+		log.Fatal(serveFaulty(args[0]))
+	case os.Args[1] == "clients" && len(args) > 0:
+		runClients(args)
 	case os.Args[1] == "grpc" && len(args) == 1:
 		runGRPCLoad(args[0])
 	case os.Args[1] == "udp" && len(args) == 1:
@@ -46,7 +52,8 @@ func main() {
 			log.Fatal(err)
 		}
 	default:
-		log.Fatal("usage: pod [echo] | gateway DOMAIN | call CLUSTER ADDRESS SERVICE DIRECTORY | load URL... | grpc ADDRESS | udp ADDRESS | ask NAME|URL...")
+		log.Fatal("usage: pod [echo] | gateway DOMAIN | call CLUSTER ADDRESS SERVICE DIRECTORY | load URL... | " +
+			"faulty DIRECTORY | clients URL... | grpc ADDRESS | udp ADDRESS | ask NAME|URL...")
 	}
 }
 

@@ -1,0 +1,399 @@
+package clusters
+
+import (
+	"fmt"
+	"os/exec"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+)
+
+// The names of west's nodes. The servers run on the second, and everything else on the first, so that a fault of the
+// servers' node hits neither the clients nor their DNS.
+const (
+	clientNode = "c1-n1"
+	serverNode = "c1-n2"
+)
+
+// gameDayColumns are the ways in which a client can reach the same Pods.
+var gameDayColumns = [...]struct{ name, url string }{
+	{"standby", "http://orders.shop.svc.cluster.local."},
+	{"standby, Traefik", "http://traefik.traefik.svc.cluster.local."},
+	{"routed", "http://front.shop.svc.cluster.local."},
+	{".global", "http://plain.shop.global."},
+	{".global per request", "http://requests.shop.global."},
+}
+
+// gameDayRow is a fault in west, and what each column should make of it.
+type gameDayRow struct {
+	name string
+	// prepare, if set, runs before the measurement.
+	prepare func(*testing.T, shop)
+	// inject causes the fault, which lasts for at least window after it returns. repair ends it.
+	inject, repair func(*testing.T, shop)
+	window         time.Duration
+	measure        func([]reply, time.Time, time.Time) outcome
+	// want is by column. keepAlive replaces it for clients that keep their connections, where they differ.
+	want      [len(gameDayColumns)]expectation
+	keepAlive map[int]expectation
+}
+
+// gameDayRows are ordered so that those which move Isthmus's own Pods come last.
+var gameDayRows = []gameDayRow{
+	{
+		name: "ScaleToZero", window: 5 * time.Second, measure: measureErrors,
+		inject: func(t *testing.T, s shop) { s.west.scaleOrders(t, 0) },
+		repair: func(t *testing.T, s shop) { s.west.scaleOrders(t, 2) },
+		want:   [...]expectation{noErrors, noErrors, gap(noErrors), noErrors, gap(noErrors)},
+	},
+	{
+		name: "Rollout", window: 10 * time.Second, measure: measureErrors,
+		inject: func(t *testing.T, s shop) {
+			s.west.kubectl(t, "-n shop rollout restart deployment orders")
+			s.west.awaitRollout(t, "shop", "deployment/orders")
+		},
+		want: [...]expectation{noErrors, noErrors, gap(noErrors), noErrors, gap(noErrors)},
+	},
+	{
+		name: "Crash", window: 25 * time.Second, measure: measureErrors, inject: failServers("crash"), repair: replaceServers,
+		want: [...]expectation{within(3), within(3), within(1), within(3), within(1)},
+	},
+	{
+		name: "Reply500", window: 25 * time.Second, measure: measureErrors, inject: failServers("error"), repair: replaceServers,
+		want: [...]expectation{unsupported, unsupported, within(5), unsupported, within(5)},
+	},
+	{
+		name: "Hang", window: 25 * time.Second, measure: measureErrors, inject: failServers("hang"), repair: replaceServers,
+		want: [...]expectation{unsupported, unsupported, gap(within(5)), unsupported, gap(within(5))},
+	},
+	{
+		name: "Drain", window: 20 * time.Second, measure: measureMove,
+		inject:    func(t *testing.T, s shop) { s.run(t, "drain west") },
+		repair:    func(t *testing.T, s shop) { s.run(t, "undrain west") },
+		want:      [...]expectation{unsupported, unsupported, within(2), within(2), within(2)},
+		keepAlive: map[int]expectation{3: unsupported}, // an open connection stays where it is
+	},
+	{
+		name: "WeightZero", window: 20 * time.Second, measure: measureMove,
+		inject:    annotateExports("isthmus.dev/weight=0"),
+		repair:    annotateExports("isthmus.dev/weight-"),
+		want:      [...]expectation{unsupported, unsupported, within(2), within(2), within(2)},
+		keepAlive: map[int]expectation{3: unsupported},
+	},
+	{
+		name: "NineOfTenUnready", window: 20 * time.Second, measure: measureSpill,
+		prepare: func(t *testing.T, s shop) { s.west.scaleOrders(t, 10) },
+		inject:  func(t *testing.T, s shop) { s.setFault(t, "unready", s.serverAddresses(t)[1:]) },
+		repair: func(t *testing.T, s shop) {
+			s.west.kubectl(t, "-n shop scale deployment orders --replicas=2")
+			replaceServers(t, s)
+		},
+		want:      [...]expectation{unsupported, unsupported, spills, spills, spills},
+		keepAlive: map[int]expectation{3: unsupported},
+	},
+	{
+		name: "NineOfTenPending", window: 20 * time.Second, measure: measureSpill,
+		prepare: func(t *testing.T, s shop) {
+			s.west.scaleOrders(t, 1)
+			s.west.kubectl(t, "cordon "+serverNode)
+		},
+		inject: func(t *testing.T, s shop) { s.west.kubectl(t, "-n shop scale deployment orders --replicas=10") },
+		repair: func(t *testing.T, s shop) {
+			s.west.kubectl(t, "-n shop scale deployment orders --replicas=2")
+			s.west.kubectl(t, "uncordon "+serverNode)
+			s.west.awaitRollout(t, "shop", "deployment/orders")
+		},
+		want:      [...]expectation{unsupported, unsupported, gap(spills), gap(spills), gap(spills)},
+		keepAlive: map[int]expectation{3: unsupported},
+	},
+	{
+		name: "APIServerDownThenCrash", window: 25 * time.Second, measure: measureErrors,
+		inject: func(t *testing.T, s shop) {
+			servers := s.serverAddresses(t)
+			s.rig.mustRun(t, "stop-api", "1")
+			s.setFault(t, "crash", servers)
+		},
+		repair: func(t *testing.T, s shop) {
+			s.rig.mustRun(t, "start-api", "1")
+			replaceServers(t, s)
+		},
+		want: [...]expectation{unsupported, unsupported, within(1), unsupported, within(1)},
+	},
+	{
+		name: "NodeDies", window: 100 * time.Second, measure: measureErrors, inject: stopServerNode, repair: startServerNode,
+		want: [...]expectation{
+			within(kubernetesNotices), within(kubernetesNotices),
+			slowGap(within(15), kubernetesNotices), slowGap(within(15), kubernetesNotices), slowGap(within(15), kubernetesNotices),
+		},
+	},
+	{
+		name: "PartitionAndRestart", window: 40 * time.Second, measure: measureErrors,
+		inject: func(t *testing.T, s shop) {
+			s.rig.mustRun(t, "partition", "1", "2")
+			s.west.kubectl(t, "cordon "+serverNode)
+			s.west.kubectl(t, "-n isthmus delete pods --wait=false -l 'app.kubernetes.io/name in (isthmus-watcher, isthmus-tunnel)'")
+			s.west.kubectl(t, "-n isthmus rollout restart daemonset")
+		},
+		repair: func(t *testing.T, s shop) {
+			s.rig.mustRun(t, "heal")
+			s.awaitIsthmus(t)
+			s.west.kubectl(t, "uncordon "+serverNode)
+		},
+		want: [...]expectation{noErrors, noErrors, gap(within(5)), noErrors, gap(within(5))},
+	},
+	{
+		name: "NodeDiesWithLeaderAndTunnel", window: 100 * time.Second, measure: measureErrors,
+		prepare: moveLeaderAndTunnel, inject: stopServerNode, repair: startServerNode,
+		want: [...]expectation{
+			within(kubernetesNotices), within(kubernetesNotices),
+			slowGap(within(25), kubernetesNotices), slowGap(within(25), kubernetesNotices), slowGap(within(25), kubernetesNotices),
+		},
+	},
+}
+
+// kubernetesNotices is how many seconds Kubernetes takes to declare a node dead and its Pods unready.
+const kubernetesNotices = 55
+
+// TestGameDay injects each fault into west, and prints how long the clients there suffer from it. East stays healthy.
+func TestGameDay(t *testing.T) {
+	s := startGameDay(t)
+	var results matrix
+	defer func() { fmt.Print(results.String()) }()
+	for _, row := range gameDayRows {
+		t.Run(row.name, func(t *testing.T) {
+			measured := row.run(t, s)
+			results = append(results, measured)
+			for _, c := range measured.cells {
+				if !c.want.allows(c.got) {
+					t.Errorf("%s, %s connections: want %s, got %s. %s", c.column, c.client, c.want, c.got, c.got.example)
+				}
+			}
+		})
+	}
+}
+
+// run injects the fault under load, repairs it, and returns what each kind of client has seen.
+func (row *gameDayRow) run(t *testing.T, s shop) matrixRow {
+	if row.prepare != nil {
+		row.prepare(t, s)
+	}
+	args := []string{"clients"}
+	for _, column := range gameDayColumns {
+		args = append(args, column.url)
+	}
+	// Connections that were opened before west had recovered from the previous row would stay in east.
+	t.Run("before", func(t *testing.T) { s.startClients(t, args) })
+	clients := s.startClients(t, args)
+
+	began := time.Now()
+	row.inject(t, s)
+	time.Sleep(row.window)
+	ended := time.Now()
+	time.Sleep(clientTimeout) // so that no request of the window succeeds because of the repair
+	if row.repair != nil {
+		row.repair(t, s)
+	}
+
+	byClient := map[string][]reply{}
+	for _, r := range clients.replies(t, began) {
+		client, result, _ := strings.Cut(r.from, " ")
+		if r.sent.Before(ended) {
+			byClient[client] = append(byClient[client], reply{r.sent, r.done, result})
+		}
+	}
+	measured := matrixRow{name: row.name}
+	for i, column := range gameDayColumns {
+		for _, client := range []string{"new", "keep-alive"} {
+			replies := byClient[fmt.Sprint(i, "/", client)]
+			require.Greater(t, len(replies), int(5*row.window.Seconds()), "%s, %s: too few requests", column.name, client)
+			want, differs := row.keepAlive[i]
+			if client == "new" || !differs {
+				want = row.want[i]
+			}
+			measured.cells = append(measured.cells, cell{column.name, client, want, row.measure(replies, began, ended)})
+		}
+	}
+	return measured
+}
+
+// clientTimeout is that of `pod clients`.
+const clientTimeout = 2 * time.Second
+
+// startClients runs the clients of all columns on the first node, and waits until west serves their new connections.
+func (s shop) startClients(t *testing.T, args []string) load {
+	l := s.startLoadOn(t, s.west, clientNode, args...)
+	await(t, 2*waitTimeout, func() error {
+		since := time.Now()
+		time.Sleep(clientTimeout + time.Second)
+		replies := l.replies(t, since)
+		for _, r := range replies {
+			isStuckInEast := strings.HasSuffix(r.from, "/keep-alive east")
+			if !strings.HasSuffix(r.from, " west") && !isStuckInEast {
+				return fmt.Errorf("want west, got %v", countReplies(replies))
+			}
+		}
+		if len(countReplies(replies)) < 2*len(gameDayColumns) {
+			return fmt.Errorf("some clients get no reply: %v", countReplies(replies))
+		}
+		return nil
+	})
+	return l
+}
+
+// startGameDay connects west and east, which both run the servers.
+func startGameDay(t *testing.T) shop {
+	o := startTwo(t)
+	s := shop{o, o.clusters[0], o.clusters[1]}
+	s.west.kubectl(t, "cordon "+serverNode)
+	s.west.kubectl(t, "-n kube-system delete pods -l k8s-app=kube-dns --field-selector spec.nodeName="+serverNode+" --wait=false")
+	s.traefik(t, s.west)
+	s.connect(t, "--context west --context east", "{}")
+	s.west.kubectl(t, "uncordon "+serverNode)
+	for _, c := range s.clusters {
+		c.apply(t, replace(t, s.renderManifest(c, gameDayServers), "NODE", fmt.Sprintf("c%d-n2", c.number)))
+	}
+	s.west.apply(t, gameDayFronts)
+	for _, c := range s.clusters {
+		c.awaitRollout(t, "shop", "deployment/orders")
+	}
+	s.west.awaitEvent(t, "orders", "east on standby")
+	s.logDuration(t, "ready for the first fault")
+	return s
+}
+
+// serverAddresses returns those of the servers in west.
+func (s shop) serverAddresses(t *testing.T) (addresses []string) {
+	pods, err := s.west.pods(t.Context(), "shop", "app=orders")
+	require.NoError(t, err)
+	for _, pod := range pods {
+		addresses = append(addresses, pod.Status.PodIP)
+	}
+	return addresses
+}
+
+// setFault tells servers to fail. It connects from their node, which needs no API server.
+func (s shop) setFault(t *testing.T, mode string, addresses []string) {
+	const emptyReply = 52 // curl's exit status for a server that has exited
+	netns := s.rig.mustRun(t, "netns", "1", "2")
+	for _, address := range addresses {
+		curl := exec.CommandContext(t.Context(), "ip", "netns", "exec", netns, "curl", "-fsS", "--noproxy", "*", "-m", "5", "http://"+address+":8081/fault/"+mode)
+		out, err := curl.CombinedOutput()
+		if mode != "crash" || curl.ProcessState.ExitCode() != emptyReply {
+			require.NoError(t, err, string(out))
+		}
+	}
+}
+
+func failServers(mode string) func(*testing.T, shop) {
+	return func(t *testing.T, s shop) { s.setFault(t, mode, s.serverAddresses(t)) }
+}
+
+func replaceServers(t *testing.T, s shop) {
+	s.west.kubectl(t, "-n shop delete pods -l app=orders --now")
+	s.west.awaitRollout(t, "shop", "deployment/orders")
+}
+
+func annotateExports(annotation string) func(*testing.T, shop) {
+	return func(t *testing.T, s shop) {
+		s.west.kubectl(t, "-n shop annotate service orders plain requests "+annotation)
+	}
+}
+
+func stopServerNode(t *testing.T, s shop) { s.rig.mustRun(t, "stop-node", "1", "2") }
+
+func startServerNode(t *testing.T, s shop) {
+	s.rig.mustRun(t, "start-node", "1", "2")
+	s.west.kubectl(t, "wait --for=condition=Ready node/"+serverNode+" --timeout="+waitTimeout.String())
+	s.west.awaitRollout(t, "shop", "deployment/orders")
+	s.awaitIsthmus(t)
+}
+
+func (s shop) awaitIsthmus(t *testing.T) {
+	for _, workload := range strings.Fields(s.west.kubectl(t, "-n isthmus get deployments,daemonsets -o name")) {
+		s.west.awaitRollout(t, "isthmus", workload)
+	}
+}
+
+// moveLeaderAndTunnel puts the leading watcher and one of the two tunnel Pods on the servers' node.
+func moveLeaderAndTunnel(t *testing.T, s shop) {
+	// replaceOn replaces a Pod by one on the node that is not cordoned. An old tunnel Pod would otherwise linger for minutes.
+	replaceOn := func(cordoned, pod string) {
+		s.west.kubectl(t, "cordon "+cordoned)
+		s.west.kubectl(t, "-n isthmus delete pod --grace-period=5 "+pod)
+		s.awaitIsthmus(t)
+		s.west.kubectl(t, "uncordon "+cordoned)
+	}
+	first := map[string]string{}
+	for _, name := range []string{"isthmus-tunnel", "isthmus-watcher"} {
+		pods, err := s.west.pods(t.Context(), "isthmus", "app.kubernetes.io/name="+name)
+		require.NoError(t, err)
+		require.Len(t, pods, 2)
+		first[name] = pods[0].Name
+		replaceOn(clientNode, pods[1].Name)
+	}
+	if s.west.leader(t) == first["isthmus-watcher"] {
+		replaceOn(serverNode, first["isthmus-watcher"])
+	}
+	awaitOutput(t, serverNode, func() (string, error) {
+		return s.west.shell("", "kubectl -n isthmus get pod -o jsonpath={.spec.nodeName} "+s.west.leader(t), "")
+	})
+}
+
+// Three Services select the same Pods, so that one fault measures all columns. A terminating server outlasts the TTL
+// of its .global name.
+const gameDayServers = `
+apiVersion: v1
+kind: Namespace
+metadata: {name: shop}
+---
+apiVersion: apps/v1
+kind: Deployment
+metadata: {name: orders, namespace: shop}
+spec:
+  replicas: 2
+  selector: {matchLabels: {app: orders}}
+  template:
+    metadata: {labels: {app: orders}}
+    spec:
+      nodeSelector: {kubernetes.io/hostname: NODE}
+      containers:
+        - name: server
+          image: POD_IMAGE
+          args: [faulty, /state]
+          env: [{name: CLUSTER, value: CLUSTER_NAME}]
+          resources: {requests: {cpu: 10m}}
+          readinessProbe: {httpGet: {path: /ready, port: 8081}, periodSeconds: 1, timeoutSeconds: 10}
+          lifecycle: {preStop: {sleep: {seconds: 7}}}
+          volumeMounts: [{name: state, mountPath: /state}]
+      volumes: [{name: state, emptyDir: {}}]
+---
+apiVersion: v1
+kind: Service
+metadata: {name: orders, namespace: shop, annotations: {isthmus.dev/export: "true", isthmus.dev/import: "true"}}
+spec: {selector: {app: orders}, ports: [{name: http, port: 80, targetPort: 8080}]}
+---
+apiVersion: v1
+kind: Service
+metadata: {name: plain, namespace: shop, annotations: {isthmus.dev/export: "true"}}
+spec: {selector: {app: orders}, ports: [{name: http, port: 80, targetPort: 8080}]}
+---
+apiVersion: v1
+kind: Service
+metadata: {name: requests, namespace: shop, annotations: {isthmus.dev/export: "true", isthmus.dev/balance: request}}
+spec: {selector: {app: orders}, ports: [{name: http, port: 80, targetPort: 8080}]}
+`
+
+// front has no selector, so all its traffic passes the tunnel, which routes each request.
+const gameDayFronts = `
+apiVersion: v1
+kind: Service
+metadata: {name: front, namespace: shop, annotations: {isthmus.dev/import: requests}}
+spec: {ports: [{name: http, port: 80}]}
+---
+apiVersion: gateway.networking.k8s.io/v1
+kind: HTTPRoute
+metadata: {name: orders, namespace: shop}
+spec: {parentRefs: [{name: edge, namespace: traefik}], rules: [{backendRefs: [{name: orders, port: 80}]}]}
+`

@@ -1,0 +1,216 @@
+package clusters
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+	"testing"
+	"text/tabwriter"
+	"time"
+
+	"github.com/stretchr/testify/require"
+)
+
+// outcome is what one kind of client has seen of a fault.
+type outcome struct {
+	errors int
+	// took is the time until the client was served as it should be. never reports that it was not, when the fault ended.
+	took  time.Duration
+	never bool
+	text  string
+	// example is the first error.
+	example string
+}
+
+func (o outcome) String() string { return o.text }
+
+// settledFor is how long before the end of a fault the clients must have recovered, so that it is no coincidence.
+const settledFor = 3 * time.Second
+
+// measureErrors returns the time until requests succeed again.
+func measureErrors(replies []reply, began, ended time.Time) outcome {
+	o := measureUntil(replies, began, ended, reply.failed)
+	switch {
+	case o.never:
+		o.text = "never"
+	case o.errors == 0:
+		o.text = "no errors"
+	case o.took == 0:
+		o.text = fmt.Sprint(o.errors, " lost")
+	default:
+		o.text = fmt.Sprintf("%.1f s", o.took.Seconds())
+	}
+	return o
+}
+
+// measureMove returns the time until east serves all requests.
+func measureMove(replies []reply, began, ended time.Time) outcome {
+	o := measureUntil(replies, began, ended, func(r reply) bool { return r.from != "east" })
+	o.text = fmt.Sprintf("moves in %.1f s", o.took.Seconds())
+	if o.never {
+		o.text = "stays"
+	}
+	return o
+}
+
+// measureUntil finds the last bad reply that follows another within a second. Isolated ones are no outage: the
+// tunnel tries an ejected cluster with single requests.
+func measureUntil(replies []reply, began, ended time.Time, isBad func(reply) bool) (o outcome) {
+	var previous time.Time
+	for _, r := range slices.SortedFunc(slices.Values(replies), func(x, y reply) int { return x.sent.Compare(y.sent) }) {
+		if r.failed() {
+			if o.errors == 0 {
+				o.example = fmt.Sprintf("After %.1f s: %s", r.sent.Sub(began).Seconds(), r.from)
+			}
+			o.errors++
+		}
+		if !isBad(r) {
+			continue
+		}
+		if r.sent.Sub(previous) < time.Second {
+			o.took, o.never = r.sent.Sub(began), ended.Sub(r.sent) < settledFor
+		}
+		previous = r.sent
+	}
+	return o
+}
+
+// measureSpill returns whether east serves most requests of the last 10 s. With one of ten Pods ready, its share is 80 %.
+func measureSpill(replies []reply, _, ended time.Time) outcome {
+	last := slices.DeleteFunc(slices.Clone(replies), func(r reply) bool { return ended.Sub(r.sent) > 10*time.Second })
+	percent := 100 * countReplies(last)["east"] / max(len(last), 1)
+	return outcome{never: percent < 50, text: fmt.Sprintf("spills %d%%", percent)}
+}
+
+// expectation is the target of a cell, and what the test asserts of it.
+type expectation struct {
+	target string
+	// isGap marks a target that the product is known to miss.
+	isGap bool
+	// check is nil if nothing is asserted.
+	check func(outcome) bool
+}
+
+var (
+	noErrors = expectation{target: "no errors", check: func(o outcome) bool { return o.errors == 0 }}
+	spills   = expectation{target: "spills", check: func(o outcome) bool { return !o.never }}
+	// unsupported is a fault that the column is not meant to survive.
+	unsupported = expectation{target: "none"}
+)
+
+// busyMachine is added to each bound. Two cores run four nodes.
+const busyMachine = 10 * time.Second
+
+// within is a time to recovery. It is asserted with a quarter more, plus busyMachine.
+func within(seconds int) expectation {
+	target := time.Duration(seconds) * time.Second
+	return expectation{
+		target: fmt.Sprint(seconds, " s"),
+		check:  func(o outcome) bool { return !o.never && o.took <= target*5/4+busyMachine },
+	}
+}
+
+// gap is a target that does not hold yet.
+func gap(target expectation) expectation { return expectation{target: target.target, isGap: true} }
+
+// slowGap is a target that does not hold yet, although clients do recover. That must not get slower.
+func slowGap(target expectation, seconds int) expectation {
+	return expectation{target: target.target, isGap: true, check: within(seconds).check}
+}
+
+func (e expectation) allows(o outcome) bool { return e.check == nil || e.check(o) }
+
+func (e expectation) String() string { return e.target }
+
+// cell is the result for one column and one kind of client.
+type cell struct {
+	column, client string
+	want           expectation
+	got            outcome
+}
+
+// matrixRow has two cells for each column: new connections, then keep-alive ones.
+type matrixRow struct {
+	name  string
+	cells []cell
+}
+
+type matrix []matrixRow
+
+// String formats the matrix, followed by its known gaps.
+func (m matrix) String() string {
+	var text, gaps strings.Builder
+	w := tabwriter.NewWriter(&text, 0, 0, 2, ' ', 0)
+	fmt.Fprint(w, "\nfault\tconnections")
+	for _, column := range gameDayColumns {
+		fmt.Fprint(w, "\t", column.name)
+	}
+	for _, row := range m {
+		for _, client := range []string{"new", "keep-alive"} {
+			fmt.Fprintf(w, "\n%s\t%s", row.name, client)
+			for _, c := range row.cells {
+				if c.client == client {
+					fmt.Fprint(w, "\t", c.got, c.mark())
+				}
+			}
+		}
+		for _, c := range row.cells {
+			if c.want.isGap && c.client == "new" {
+				fmt.Fprintf(&gaps, "  %s, %s: the target is %s\n", row.name, c.column, c.want)
+			}
+		}
+	}
+	fmt.Fprintln(w)
+	_ = w.Flush() // a strings.Builder does not fail
+	return text.String() + "\n! fails the test    - not supported    * known gap:\n" + gaps.String() +
+		"  a whole cluster is lost, with its ingress: visitors from outside do not move. This is not measured\n\n"
+}
+
+func (c cell) mark() string {
+	switch {
+	case !c.want.allows(c.got):
+		return " !"
+	case c.want.isGap:
+		return " *"
+	case c.want.check == nil:
+		return " -"
+	}
+	return ""
+}
+
+// TestMeasure reads replies in which each character is a request: w and e for the clusters, x for an error. Five make a second.
+func TestMeasure(t *testing.T) {
+	healthy := strings.Repeat("e", 20)
+	for _, tc := range []struct {
+		replies string
+		measure func([]reply, time.Time, time.Time) outcome
+		want    string
+		meets   expectation
+		misses  expectation
+	}{
+		{"wwww" + healthy, measureErrors, "no errors", noErrors, expectation{}},
+		{"wwxw" + healthy, measureErrors, "1 lost", within(1), noErrors},
+		{"wxxxxx" + healthy + "x", measureErrors, "1.0 s", within(1), noErrors},
+		{strings.Repeat("x", 101) + healthy, measureErrors, "20.0 s", within(15), within(5)},
+		{strings.Repeat("xe", 20), measureErrors, "never", gap(within(5)), slowGap(within(5), 55)},
+		{"wwwwww" + healthy, measureMove, "moves in 1.0 s", within(2), expectation{}},
+		{strings.Repeat("w", 30), measureMove, "stays", unsupported, within(2)},
+		{strings.Repeat("weeee", 10), measureSpill, "spills 80%", spills, expectation{}},
+		{strings.Repeat("w", 50), measureSpill, "spills 0%", gap(spills), spills},
+	} {
+		t.Run(tc.want, func(t *testing.T) {
+			const interval = 200 * time.Millisecond
+			began, results := time.Now(), map[rune]string{'w': "west", 'e': "east", 'x': "error: refused"}
+			var replies []reply
+			for i, r := range tc.replies {
+				replies = append(replies, reply{sent: began.Add(time.Duration(i) * interval), from: results[r]})
+			}
+			got := tc.measure(replies, began, began.Add(time.Duration(len(replies))*interval))
+			require.Equal(t, tc.want, got.String())
+			require.True(t, tc.meets.allows(got))
+			if tc.misses.check != nil {
+				require.False(t, tc.misses.allows(got))
+			}
+		})
+	}
+}
