@@ -81,12 +81,6 @@ func testFaults(t *testing.T, f *fleet) {
 			}
 			all = append(all, m)
 			m.run(t, f)
-			// A busy machine loses an answer now and then, in about one run of ten, whatever
-			// the fault. A defect loses some again.
-			if m.loses() && !full() {
-				t.Logf("again, because answers were lost:\n%s", strings.Join(m.examples, "\n"))
-				m.run(t, f)
-			}
 			assert.False(t, m.loses(), "lost answers, such as:\n%s", strings.Join(m.examples, "\n"))
 		})
 	}
@@ -136,11 +130,22 @@ func (m *measurement) run(t *testing.T, f *fleet) {
 	assert.Greater(t, m.tunnel.made, 100, "the Pods hardly called")
 }
 
+// lostByChance is how many answers a short fault may lose. A busy machine drops one now and then, whatever the fault.
+// A defect that lasts 50 ms loses five on each node.
+func lostByChance() int {
+	if full() {
+		return 0
+	}
+	return 2
+}
+
 // loses reports whether more answers were lost than the fault allows, or more connections than with an ordinary
 // Service. If both lose some, the difference is subject to chance.
 func (m *measurement) loses() bool {
 	ordinary := m.ordinary.lost * m.tunnel.made / max(m.ordinary.made, 1)
-	return m.lost > int(m.lossy*float64(m.queries)) || !m.early && m.tunnel.lost-m.tunnel.excused > 2*ordinary+2
+	losesAnswers := m.lost > int(m.lossy*float64(m.queries))+lostByChance()
+	losesConnections := !m.early && m.tunnel.lost-m.tunnel.excused > 2*ordinary+2
+	return losesAnswers || losesConnections
 }
 
 // change gives the cluster's Service mark its other address.

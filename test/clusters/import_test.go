@@ -7,6 +7,7 @@ import (
 	"path/filepath"
 	"regexp"
 	"slices"
+	"strconv"
 	"strings"
 	"testing"
 	"time"
@@ -94,7 +95,7 @@ func (s shop) cycle(t *testing.T, url string, times int) {
 	l.requireNoErrors(t, began)
 }
 
-// testCrash reports the time from the last ready endpoint to the first reply from east.
+// testCrash checks the time from the last ready endpoint to the first reply from east.
 func (s shop) testCrash(t *testing.T) {
 	l := s.startLoad(t, s.west, "load", ordersURL)
 	var written, served []time.Duration
@@ -111,7 +112,10 @@ func (s shop) testCrash(t *testing.T) {
 	}
 	slices.Sort(written)
 	slices.Sort(served)
-	t.Logf("slice written after %v; first reply after %v, median %v", written, served, (served[4]+served[5])/2)
+	median := (served[4] + served[5]) / 2
+	t.Logf("slice written after %v; first reply after %v, median %v", written, served, median)
+	require.Less(t, median, 3*time.Second)
+	require.Less(t, slices.Max(served), 3*time.Second+busyMachine)
 }
 
 // crashOrders ends all servers in west. It returns when the last endpoint became unready, and when the tunnel was added.
@@ -232,7 +236,7 @@ func (s shop) testGateway(t *testing.T) {
 	l.awaitOnly(t, "east")
 	s.west.scaleOrders(t, 2)
 	l.awaitOnly(t, "west")
-	t.Log(countReplies(l.replies(t, began)))
+	l.requireNoErrors(t, began)
 
 	s.west.kubectl(t, "apply -f "+filepath.Join(deployDir, "examples", "canary.yaml"))
 	s.west.awaitEvent(t, "orders-west", "served by the local cluster")
@@ -292,12 +296,32 @@ func (s shop) testThousandServices(t *testing.T) {
 	s.west.awaitCurl(t, "http://s999.shop", "Name: east")
 	l := s.startLoad(t, s.west, args...)
 	l.awaitOnly(t, "east")
-	figures := regexp.MustCompile(`(?m)^(isthmus_kube_\w*writes_total|process_resident_memory_bytes|process_cpu_seconds_total).*`)
-	t.Log("before:", figures.FindAllString(s.watcherMetrics(t), -1))
+	before := s.watcherMetrics(t)
 	began := time.Now()
 	s.west.replaceTunnel(t)
 	l.requireNoErrors(t, began)
-	t.Log("after", time.Since(began), figures.FindAllString(s.watcherMetrics(t), -1))
+	after := s.watcherMetrics(t)
+
+	// The bounds are twice the figures in docs/performance.md. A new leader has counted fewer writes.
+	const writes, memory = `isthmus_kube_\w*writes_total`, "process_resident_memory_bytes"
+	t.Logf("%.0f writes before the rollout, and %.0f after %s; %.0f MiB", sumMetric(t, before, writes), sumMetric(t, after, writes),
+		time.Since(began), sumMetric(t, after, memory)/(1<<20))
+	require.Less(t, sumMetric(t, before, writes), 8_600.0)
+	require.Less(t, sumMetric(t, after, writes)-sumMetric(t, before, writes), 8_600.0)
+	require.Less(t, sumMetric(t, after, memory), float64(220<<20))
+}
+
+// sumMetric adds up all series of the metrics whose name matches a regular expression.
+func sumMetric(t *testing.T, exposition, name string) (sum float64) {
+	t.Helper()
+	series := regexp.MustCompile(`(?m)^`+name+`\b.* (\S+)$`).FindAllStringSubmatch(exposition, -1)
+	require.NotEmpty(t, series, name)
+	for _, match := range series {
+		value, err := strconv.ParseFloat(match[1], 64)
+		require.NoError(t, err)
+		sum += value
+	}
+	return sum
 }
 
 // replaceTunnel rolls out the tunnel, and waits until the old Pods have gone. They accept connections for up to 165 s.
