@@ -53,10 +53,13 @@ func measureMove(replies []reply, began, ended time.Time) outcome {
 	return o
 }
 
-// measureUntil finds the last bad reply that follows another within a second. Isolated ones are no outage: the
-// tunnel tries an ejected cluster with single requests.
+// outageReplies is how many bad replies within a second make an outage. Fewer are isolated: each of the two tunnel Pods
+// tries an ejected cluster with single requests.
+const outageReplies = 3
+
+// measureUntil finds the last bad reply that is part of an outage.
 func measureUntil(replies []reply, began, ended time.Time, isBad func(reply) bool) (o outcome) {
-	var previous time.Time
+	var bad []time.Time
 	for _, r := range slices.SortedFunc(slices.Values(replies), func(x, y reply) int { return x.sent.Compare(y.sent) }) {
 		if r.failed() {
 			if o.errors == 0 {
@@ -67,10 +70,11 @@ func measureUntil(replies []reply, began, ended time.Time, isBad func(reply) boo
 		if !isBad(r) {
 			continue
 		}
-		if r.sent.Sub(previous) < time.Second {
-			o.took, o.never = r.sent.Sub(began), ended.Sub(r.sent) < settledFor
+		bad = append(bad, r.sent)
+		if len(bad) >= outageReplies && r.sent.Sub(bad[len(bad)-outageReplies]) < time.Second {
+			o.took = r.sent.Sub(began)
+			o.never = ended.Sub(r.sent) < settledFor
 		}
-		previous = r.sent
 	}
 	return o
 }
@@ -94,6 +98,8 @@ type expectation struct {
 var (
 	noErrors = expectation{target: "no errors", check: func(o outcome) bool { return o.errors == 0 }}
 	spills   = expectation{target: "spills", check: func(o outcome) bool { return !o.never }}
+	// isolatedErrors is a gap in noErrors, which must not grow into an outage.
+	isolatedErrors = expectation{target: noErrors.target, isGap: true, check: func(o outcome) bool { return o.took == 0 }}
 	// unsupported is a fault that the column is not meant to survive.
 	unsupported = expectation{target: "none"}
 )
@@ -190,7 +196,9 @@ func TestMeasure(t *testing.T) {
 	}{
 		{"wwww" + healthy, measureErrors, "no errors", noErrors, expectation{}},
 		{"wwxw" + healthy, measureErrors, "1 lost", within(1), noErrors},
-		{"wxxxxx" + healthy + "x", measureErrors, "1.0 s", within(1), noErrors},
+		{"wxxxxx" + healthy + "xx", measureErrors, "1.0 s", within(1), noErrors},
+		{"xx" + healthy, measureErrors, "2 lost", isolatedErrors, noErrors},
+		{"xxx" + healthy, measureErrors, "0.4 s", within(1), isolatedErrors},
 		{strings.Repeat("x", 101) + healthy, measureErrors, "20.0 s", within(15), within(5)},
 		{strings.Repeat("xe", 20), measureErrors, "never", gap(within(5)), slowGap(within(5), 55)},
 		{"wwwwww" + healthy, measureMove, "moves in 1.0 s", within(2), expectation{}},
