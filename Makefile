@@ -13,6 +13,7 @@ BUF      := $(BUILD)/tools/buf-1.66.0/bin/buf
 HELM     := $(BUILD)/tools/helm-3.19.0/bin/helm
 # The version that is built into kubectl 1.36.
 KUSTOMIZE := $(BUILD)/tools/kustomize-5.8.1/bin/kustomize
+ACTIONLINT := $(BUILD)/tools/actionlint-1.7.12/bin/actionlint
 GOFUMPT  := mvdan.cc/gofumpt@v0.12.0
 VULN     := golang.org/x/vuln/cmd/govulncheck@v1.9.0
 # The baselines of the compatibility checks. Their sources and binaries are kept in build/release.
@@ -38,7 +39,7 @@ export GOFLAGS := $(shell $(GO) env GOFLAGS 2>/dev/null) -trimpath
 GOTEST := GOGC=400 $(GO) test -exec 'env -u GOGC' -vet=off
 
 .DEFAULT_GOAL := build
-.PHONY: build copy demo test race fuzz fuzz-server vet lint fmt generate baseline releases released e2e e2e-packages smoke gameday clusters clusters-1 clusters-2 e2e-faults page screenshot rig coredns certmanager traefik mongodb postgresql recipes platforms bench bench-propagation bench-dns bench-tunnel bench-scale soak stress nightly release kube vuln clean help tools deploy-tools
+.PHONY: build copy demo test race fuzz fuzz-server vet lint fmt generate baseline releases released e2e e2e-packages smoke gameday clusters e2e-faults page screenshot rig coredns certmanager traefik mongodb postgresql recipes platforms bench bench-propagation bench-dns bench-tunnel bench-scale soak stress nightly release publish kube vuln clean help tools deploy-tools
 
 build: $(BIN) ## build bin/isthmus; GOFIPS140=v1.0.0 for FIPS 140-3 mode
 
@@ -96,6 +97,8 @@ vet: ## type-check all code, tests included
 
 $(BUILD)/tools/lint-%/bin/golangci-lint:
 	GO=$(GO) test/tool $(@D)/.. golangci-lint github.com/golangci/golangci-lint/v2/cmd/golangci-lint@v$*
+$(BUILD)/tools/actionlint-%/bin/actionlint:
+	GO=$(GO) test/tool $(@D)/.. actionlint github.com/rhysd/actionlint/cmd/actionlint@v$*
 $(BUILD)/tools/buf-%/bin/buf:
 	GO=$(GO) test/tool $(@D)/.. buf github.com/bufbuild/buf/cmd/buf@v$*
 $(BUILD)/tools/helm-%/bin/helm:
@@ -107,11 +110,12 @@ $(BUILD)/tools/kustomize-%/bin/kustomize:
 SCHEMAS := gossip/replica/wire internal/tunnel/wire:gossip/tunnel/internal/wire internal/tunnel/relay/wire:internal/relay/wire
 
 # Each clone has its own cache: a shared one has the paths of other clones, in which nolint comments are then looked up.
-lint: | $(LINT) $(BUF) $(BASELINES) ## run linters; check formatting, the wire schema and the Go API
+lint: | $(LINT) $(BUF) $(ACTIONLINT) $(BASELINES) ## run linters; check formatting, the wire schema and the Go API
 	GOLANGCI_LINT_CACHE=$(CURDIR)/$(BUILD)/lint-cache $(LINT) run ./...
 	@out=$$($(GO) run $(GOFUMPT) -l $$(git ls-files '*.go') | grep -v '\.pb\.go$$' || true); \
 	  if [ -n "$$out" ]; then echo "gofumpt: run make fmt for:" $$out >&2; exit 1; fi
 	$(GO) run ./test/dense $(notdir $(PREVIOUS))
+	$(ACTIONLINT) .github/workflows/*.yaml
 	$(BUF) lint
 	@set -ex; for release in $(BASELINES); do for places in $(SCHEMAS); do for old in $$(echo $$places | tr : ' '); do \
 	  test ! -d $$release/$$old || $(BUF) breaking $${places%%:*} --against $$release/$$old; done; done; done
@@ -243,7 +247,7 @@ recipes: ## install MySQL, Redis and Vault for test/clusters, if micromamba is i
 CLUSTERS := ISTHMUS_BIN=$(CURDIR)/$(BUILD)/isthmus ISTHMUS_RIG=$(RIG) ISTHMUS_COREDNS=$(CURDIR)/$(BUILD)/coredns ISTHMUS_TRAEFIK=$(TRAEFIK)/bin/traefik \
   ISTHMUS_MONGODB=$(MONGODB) ISTHMUS_POSTGRESQL=$(POSTGRESQL) ISTHMUS_RECIPES=$(RECIPES) $(RELEASES) \
   ISTHMUS_CERT_MANAGER=$(CURDIR)/$(BUILD)/certmanager ISTHMUS_DEPLOY_TOOLS=$(CURDIR)/$(TOOLS) \
-  ISTHMUS_KUBECONFIGS=$(KUBECONFIGS) ISTHMUS_IMAGES="$(IMAGES)"
+  ISTHMUS_LOGS=$(CURDIR)/$(BUILD)/logs ISTHMUS_KUBECONFIGS=$(KUBECONFIGS) ISTHMUS_IMAGES="$(IMAGES)"
 
 e2e: $(if $(KUBECONFIGS),,e2e-packages platforms) clusters ## run e2e-packages, platforms and clusters
 
@@ -256,22 +260,31 @@ e2e-packages: build tools kube coredns certmanager deploy-tools page releases ##
 	$(PROGRAMS) ISTHMUS_BIN=$(CURDIR)/$(BIN) $(GOTEST) -count=1 -p 3 -timeout 40m $(E2E)
 	$(PROGRAMS) $(GOTEST) -count=1 -run ClusterDNS ./internal/watcher/
 
-smoke: copy tools rig coredns ## smoke test on two clusters: connect, export, one request through the tunnel
-	$(CLUSTERS) $(GO) test -count=1 -v -timeout 10m -run TestQuickStart ./test/clusters/
+smoke: copy tools rig coredns ## on two clusters, run the README's quick start with its failover, and crash a service
+	$(CLUSTERS) $(GO) test -count=1 -v -timeout 10m -run '^TestReadme$$' ./test/clusters/
 
-# Two isolated sets of clusters. They run in parallel if each gets two CPUs: with fewer,
+# CONTRIBUTING.md says which code each group covers. TestEveryTestHasGroup reads these lines.
+GROUP_traffic := Readme|TunnelFailover|OrdinaryNames|Recipes|ClientIdentity|Security
+GROUP_install := Tutorial|FirstDay|ManagedPlatforms
+GROUP_fleet   := Connect|FleetFromGit
+GROUP_private := PrivateClusters|PrivatePath
+GROUP_upgrade := UpgradeUnderLoad|PerRequest
+GROUP_faults  := Clusters
+CLUSTER_GROUPS := $(patsubst GROUP_%,%,$(sort $(filter GROUP_%,$(.VARIABLES))))
+SELECTED_GROUPS := $(if $(filter command line,$(origin GROUP)),$(GROUP),$(CLUSTER_GROUPS))
+
+ifneq ($(filter-out $(CLUSTER_GROUPS),$(SELECTED_GROUPS)),)
+$(error GROUP=$(GROUP): want one or more of $(CLUSTER_GROUPS))
+endif
+
+# Each group has a rig of its own. Two run in parallel if each gets two CPUs: with fewer,
 # connections are lost whenever many Pods start.
-clusters: copy $(if $(KUBECONFIGS),,tools rig coredns traefik postgresql recipes certmanager deploy-tools releases) ## run all tests on full Kubernetes clusters
-	@mkdir -p $(RIG)-2 && ln -sfn $(RIG)/build $(RIG)-2/build
-	+$(MAKE) -j$$(( $$(getconf _NPROCESSORS_ONLN) < 4 ? 1 : 2 )) --output-sync=target clusters-1 clusters-2
+clusters: copy $(if $(KUBECONFIGS),,tools rig coredns traefik postgresql recipes certmanager deploy-tools releases) ## run the tests on full Kubernetes clusters; GROUP=NAME runs one group
+	+$(MAKE) --keep-going $$([ -n '$(KUBECONFIGS)' ] || [ $$(getconf _NPROCESSORS_ONLN) -lt 4 ] || echo -j2 --output-sync=target) $(SELECTED_GROUPS:%=clusters-%)
 
-SECOND_HALF := TestConnect|TestFirstDay|TestQuickStart|TestReadme|TestSecurity|TestClientIdentity|TestTutorial|TestManagedPlatforms|TestPrivatePath
-
-clusters-1:
-	$(CLUSTERS) $(GO) test -count=1 -v -timeout 90m -skip '$(SECOND_HALF)|TestGameDay' ./test/clusters/
-
-clusters-2:
-	$(CLUSTERS) ISTHMUS_RIG=$(RIG)-2 $(GO) test -count=1 -v -timeout 90m -run '$(SECOND_HALF)' ./test/clusters/
+clusters-%:
+	@mkdir -p $(RIG)-$* && ln -sfn $(RIG)/build $(RIG)-$*/build
+	$(CLUSTERS) ISTHMUS_RIG=$(RIG)-$* $(GO) test -count=1 -v -timeout 90m -run '^Test($(GROUP_$*))$$' ./test/clusters/
 
 gameday: copy tools rig coredns traefik ## measure failover for each fault and kind of name; ROW=Crash runs one row
 	$(CLUSTERS) $(GO) test -count=1 -v -timeout 40m -run '^TestGameDay$$/^$(or $(ROW),.*)$$' ./test/clusters/
@@ -304,6 +317,15 @@ IMAGE ?= ghcr.io/isthmus-dns/isthmus
 
 release: ## make archives, image, chart, SBOM, notes and checksums of the tagged commit in dist/
 	$(GO) run ./deploy/release -image $(IMAGE)
+
+publish: TAG = $(shell git describe --tags --exact-match --match 'v*' 2>/dev/null)
+publish: | $(HELM) ## make a release of the tagged commit, sign it and upload it; needs cosign, skopeo and gh, logged in
+	@test -n '$(TAG)' || { echo "make: this commit has no version: run git tag v0.1.0" >&2; exit 2; }
+	+$(MAKE) release
+	cosign sign-blob --yes --bundle dist/SHA256SUMS.sigstore.json dist/SHA256SUMS
+	skopeo copy --all oci-archive:dist/isthmus_$(TAG)_image.tar docker://$(IMAGE):$(TAG)
+	$(HELM) push dist/isthmus-$(TAG:v%=%).tgz oci://$(dir $(IMAGE))charts
+	gh release create $(TAG) --verify-tag --notes-file dist/notes.md dist/*
 
 bench: ## benchmark the table, the replica and the answer path
 	$(GO) test -run '^$$' -bench . -benchmem ./discovery/ ./discovery/virtual/ ./gossip/replica/... ./plugin/...

@@ -91,11 +91,6 @@ func TestConnect(t *testing.T) {
 	t.Setenv(clustersEnv, "4")
 	t.Setenv(keepEnv, "")
 	f := start(t, "1.12.1", "1.10.1", "1.12.1", "1.14.7")
-	t.Cleanup(func() {
-		if t.Failed() {
-			f.logDiagnostics(t)
-		}
-	})
 	west, east, central, north := f.clusters[0], f.clusters[1], f.clusters[2], f.clusters[3]
 	f.deployDemo(t)
 	config, err := west.client.CoreV1().ConfigMaps("kube-system").Get(t.Context(), "coredns", metav1.GetOptions{})

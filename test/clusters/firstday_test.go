@@ -21,11 +21,6 @@ func TestFirstDay(t *testing.T) {
 	t.Setenv(clustersEnv, "2")
 	t.Setenv(keepEnv, "")
 	f := start(t, "1.12.1")
-	t.Cleanup(func() {
-		if t.Failed() {
-			f.logDiagnostics(t)
-		}
-	})
 	west, east := f.clusters[0], f.clusters[1]
 	o := newOperator(t, f)
 	before := map[*cluster]string{}

@@ -46,6 +46,11 @@ func start(t *testing.T, coreDNS ...string) *fleet {
 		t.Skip(reason)
 	}
 	f := &fleet{manual: readManual(t, "README.md"), settings: map[*cluster]string{}, marks: map[string]int{}, began: time.Now()}
+	t.Cleanup(func() {
+		if t.Failed() {
+			f.saveLogs(t)
+		}
+	})
 	if os.Getenv(kubeconfigsEnv) != "" {
 		f.useExisting(t)
 	} else {

@@ -46,7 +46,7 @@ var gameDayRows = []gameDayRow{
 		name: "ScaleToZero", window: 5 * time.Second, measure: measureErrors,
 		inject: func(t *testing.T, s shop) { s.west.scaleOrders(t, 0) },
 		repair: func(t *testing.T, s shop) { s.west.scaleOrders(t, 2) },
-		want:   [...]expectation{noErrors, noErrors, gap(noErrors), noErrors, gap(noErrors)},
+		want:   [...]expectation{noErrors, noErrors, noErrors, noErrors, noErrors},
 	},
 	{
 		name: "Rollout", window: 10 * time.Second, measure: measureErrors,
@@ -141,7 +141,8 @@ var gameDayRows = []gameDayRow{
 			s.awaitIsthmus(t)
 			s.west.kubectl(t, "uncordon "+serverNode)
 		},
-		want: [...]expectation{noErrors, noErrors, gap(within(5)), noErrors, gap(within(5))},
+		// kube-proxy may drop a query when it moves a UDP flow to another agent, and the resolver retries only after 5 s.
+		want: [...]expectation{noErrors, noErrors, gap(within(5)), isolatedErrors, gap(within(5))},
 	},
 	{
 		name: "NodeDiesWithLeaderAndTunnel", window: 100 * time.Second, measure: measureErrors,
@@ -251,16 +252,21 @@ func startGameDay(t *testing.T) shop {
 	s.traefik(t, s.west)
 	s.connect(t, "--context west --context east", "{}")
 	s.west.kubectl(t, "uncordon "+serverNode)
+	s.startFaultyServers(t)
+	s.west.apply(t, gameDayFronts)
+	s.logDuration(t, "ready for the first fault")
+	return s
+}
+
+// startFaultyServers runs them on the second node of each cluster, and waits until east is on standby for west.
+func (s shop) startFaultyServers(t *testing.T) {
 	for _, c := range s.clusters {
 		c.apply(t, replace(t, s.renderManifest(c, gameDayServers), "NODE", fmt.Sprintf("c%d-n2", c.number)))
 	}
-	s.west.apply(t, gameDayFronts)
 	for _, c := range s.clusters {
 		c.awaitRollout(t, "shop", "deployment/orders")
 	}
 	s.west.awaitEvent(t, "orders", "east on standby")
-	s.logDuration(t, "ready for the first fault")
-	return s
 }
 
 // serverAddresses returns those of the servers in west.

@@ -26,11 +26,6 @@ func TestFleetFromGit(t *testing.T) {
 	t.Setenv(clustersEnv, "3")
 	t.Setenv(keepEnv, "")
 	f := start(t, "1.12.1")
-	t.Cleanup(func() {
-		if t.Failed() {
-			f.logDiagnostics(t)
-		}
-	})
 	o := newOperator(t, f)
 	west, east, central := f.clusters[0], f.clusters[1], f.clusters[2]
 	for _, c := range f.clusters {

@@ -30,11 +30,6 @@ func TestMongoDB(t *testing.T) {
 	t.Setenv(clustersEnv, "3")
 	t.Setenv(keepEnv, "")
 	f := start(t, "1.12.1")
-	t.Cleanup(func() {
-		if t.Failed() {
-			f.logDiagnostics(t)
-		}
-	})
 	o := newOperator(t, f)
 	o.run(t, "connect --context west --context east --context central --image "+f.images.product)
 	f.logDuration(t, "connected")

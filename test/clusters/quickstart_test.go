@@ -3,20 +3,7 @@ package clusters
 import (
 	"os"
 	"testing"
-
-	"github.com/stretchr/testify/require"
 )
-
-// TestQuickStart follows the README on two new clusters with stock CoreDNS: connect, one annotation, and a request
-// through the tunnel. It is the one test on whole clusters that CI runs.
-func TestQuickStart(t *testing.T) {
-	o, _ := connectTwo(t)
-	west, east := o.clusters[0], o.clusters[1]
-	east.kubectl(t, "-n demo annotate service web isthmus.dev/export=true")
-	west.awaitCurl(t, "http://web.demo.global", "Name: east")
-	require.Regexp(t, `web\.demo`, o.run(t, "calls --context east"), "the request went through the tunnel")
-	o.logDuration(t, "first request")
-}
 
 // connectTwo starts west and east with a client each and the Service web in east, and connects them. It captures the packets
 // between them from the start.
@@ -36,11 +23,6 @@ func startTwo(t *testing.T) *operator {
 	t.Setenv(clustersEnv, "2")
 	t.Setenv(keepEnv, "")
 	f := start(t, "1.12.1")
-	t.Cleanup(func() {
-		if t.Failed() {
-			f.logDiagnostics(t)
-		}
-	})
 	for _, c := range f.clusters {
 		c.apply(t, f.renderManifest(c, client))
 	}

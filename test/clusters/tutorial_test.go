@@ -20,8 +20,9 @@ var tutorialStep = regexp.MustCompile("```sh\n([^`]*)```\n(?:\n```text\n([^`]*)`
 var readmeCommand = regexp.MustCompile(`(?m)^ {7}(\S.*)`)
 
 // TestReadme runs each command of the README's quick start once, from step 2 on. Step 1 needs Docker and a registry.
+// It then crashes a service. It is the one test on whole clusters that CI runs.
 func TestReadme(t *testing.T) {
-	run := startReader(t)
+	o, run := startReader(t)
 	_, steps, _ := strings.Cut(readSource(t, "README.md"), "\n2. ")
 	steps, _, _ = strings.Cut(steps, "\n## ")
 	replies := 0
@@ -32,11 +33,28 @@ func TestReadme(t *testing.T) {
 		replies += strings.Count(out, "Name: east")
 	}
 	require.Equal(t, 2, replies, "one for the .global name, and one for the ordinary name")
+	require.Contains(t, o.run(t, "calls --context east"), "echo.demo", "the requests went through the tunnel")
+	t.Run("Crash", shop{o, o.clusters[0], o.clusters[1]}.testOneCrash)
+}
+
+// testOneCrash crashes all servers in west, whose ordinary name then has to fail over.
+func (s shop) testOneCrash(t *testing.T) {
+	s.startFaultyServers(t)
+	l := s.startLoad(t, s.west, "load", ordersURL)
+	l.awaitOnly(t, "west")
+	began := time.Now()
+	failServers("crash")(t, s)
+	l.awaitOnly(t, "east")
+	ended := time.Now().Add(settledFor)
+	time.Sleep(settledFor)
+	got := measureErrors(l.replies(t, began), began, ended)
+	t.Log("errors lasted", got)
+	require.True(t, within(3).allows(got), "errors lasted %s. %s", got, got.example)
 }
 
 // TestTutorial runs the commands of docs/tutorial.md. As the tutorial says, a check is repeated if its output differs.
 func TestTutorial(t *testing.T) {
-	run := startReader(t)
+	_, run := startReader(t)
 	steps := tutorialStep.FindAllStringSubmatch(readSource(t, "docs/tutorial.md"), -1)
 	require.Greater(t, len(steps), 10)
 	for _, step := range steps {
@@ -58,7 +76,7 @@ func TestTutorial(t *testing.T) {
 }
 
 // startReader starts west and east. run executes a document's commands as written, apart from the two public images.
-func startReader(t *testing.T) (run func(script string) (string, error)) {
+func startReader(t *testing.T) (o *operator, run func(script string) (string, error)) {
 	if os.Getenv(kubeconfigsEnv) != "" {
 		t.Skip("it needs clusters of its own")
 	}
@@ -70,7 +88,7 @@ func startReader(t *testing.T) (run func(script string) (string, error)) {
 	require.NoError(t, os.MkdirAll(filepath.Join(root, filepath.Dir(example)), 0o755))
 	require.NoError(t, os.WriteFile(filepath.Join(root, example), []byte(replace(t, readSource(t, example), "traefik/whoami:v1.11.0", f.images.pod)), 0o600))
 	require.NoError(t, os.Symlink(o.program, filepath.Join(root, "isthmus")))
-	return func(script string) (string, error) {
+	return o, func(script string) (string, error) {
 		cmd := exec.CommandContext(t.Context(), "sh", "-ec", strings.ReplaceAll(script, "curlimages/curl:8.10.1", f.images.tools))
 		cmd.Dir, cmd.Env = root, o.command(t.Context()).Env
 		cmd.Env = append(cmd.Env, "IMAGE="+f.images.product, "PATH="+root+string(os.PathListSeparator)+f.clusters[0].path)
