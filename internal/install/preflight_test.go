@@ -376,3 +376,18 @@ func TestAddressHint(t *testing.T) {
 		require.Contains(t, c.addressHint(), want)
 	}
 }
+
+// TestCheckSubmitsNoProxyPassword: admission webhooks and audit logs see the objects of a dry run.
+func TestCheckSubmitsNoProxyPassword(t *testing.T) {
+	t.Parallel()
+	p := &platformTest{kubelet: startKubelet(t)}
+	check := func(given map[string]any) error {
+		return Check(t.Context(), Options{Kubeconfig: kubeconfig(t, p.Admin()), Contexts: []string{"west"}, Image: "example.com/isthmus:v1", Values: given, Out: &p.out})
+	}
+	const noPassword = "!has(object.data) || object.data.all(key, !object.data[key].contains('hunter2'))"
+	p.deny(t, "no-password", "configmaps", noPassword, func() error { return check(map[string]any{"network": "hunter2"}) })
+
+	proxy := map[string]any{"url": "http://me:hunter2@proxy.example:3128"}
+	require.NoError(t, check(map[string]any{"via": []any{"hub=hub.example:443"}, "proxy": proxy}))
+	require.Contains(t, p.out.String(), "Warning: the value proxy.url has a password")
+}

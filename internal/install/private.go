@@ -29,8 +29,9 @@ const (
 	// tunnelPort is where every relay's load balancer listens.
 	tunnelPort = "7947"
 	// proxyPort is the only port that most proxies allow.
-	proxyPort   = 443
-	proxySecret = "isthmus-proxy"
+	proxyPort         = 443
+	proxySecret       = "isthmus-proxy"
+	secondProxySecret = proxySecret + "-2"
 )
 
 // relayName returns the cluster in an entry of `via`.
@@ -139,9 +140,9 @@ func (f *fleet) moveProxyPassword(c *cluster) error {
 	f.report(c, "Warning: the value proxy.url has a password, which is not stored with the values: use proxy.passwordSecret, or --proxy")
 	u.User = url.User(u.User.Username())
 	values.ProxyURL.Set(c.values, u.String())
-	// Only this run's settings count: the Secret of an earlier run may hold an earlier password of this URL.
-	isOverridden := c.proxy != nil || values.ProxySecret.Get(f.Values) != ""
-	if isOverridden || password == "" {
+	// A Secret that connect has created holds an earlier password, which the new one replaces.
+	hasUsersSecret := !slices.Contains([]string{"", proxySecret, secondProxySecret}, c.passwordSecret())
+	if hasUsersSecret || c.proxy != nil || password == "" {
 		return nil
 	}
 	name, err := c.storeProxyPassword(password)
@@ -166,10 +167,10 @@ func (c *cluster) storeProxyPassword(password string) (name string, err error) {
 
 // proxySecretFor returns the Secret for a password. A new one must not overwrite the one that running Pods read, so two names alternate.
 func (c *cluster) proxySecretFor(password string) string {
-	const second = proxySecret + "-2"
 	inUse, same := c.previous.passwordSecret(), password == c.proxyPassword
-	if inUse == proxySecret && !same || inUse == second && same {
-		return second
+	replacesFirst, keepsSecond := inUse == proxySecret && !same, inUse == secondProxySecret && same
+	if replacesFirst || keepsSecond {
+		return secondProxySecret
 	}
 	return proxySecret
 }
@@ -342,9 +343,14 @@ func (f *fleet) isServed(ctx context.Context, private *cluster, entry, current s
 // describePath says where a private cluster connects to.
 func (s *stored) describePath() string {
 	path := strings.Join(s.via(), " and ")
-	if s.proxyURL() != "" {
-		path += ", through the proxy " + s.proxyURL()
+	u, err := relay.ParseProxyURL(s.proxyURL())
+	if err != nil {
+		return path
 	}
+	if u.User != nil {
+		u.User = url.User(u.User.Username()) // a user may have written a password into the stored values
+	}
+	path += ", through the proxy " + u.String()
 	return path
 }
 

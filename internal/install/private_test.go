@@ -17,6 +17,7 @@ import (
 	"sigs.k8s.io/yaml"
 
 	"github.com/isthmus-dns/isthmus/internal/install/kubeclient"
+	"github.com/isthmus-dns/isthmus/internal/install/values"
 	"github.com/isthmus-dns/isthmus/internal/pki"
 )
 
@@ -245,21 +246,35 @@ func TestNewProxyPassword(t *testing.T) {
 	}
 }
 
-// TestProxyPasswordInValues: it goes to a Secret, and not to the ConfigMap that stores the values.
+// TestProxyPasswordInValues: it goes to a Secret, and neither to the ConfigMap that stores the values nor to a message.
 func TestProxyPasswordInValues(t *testing.T) {
-	var out strings.Builder
-	f, err := planRelays(t, Options{Out: &out}, func(f *fleet) {
-		given := map[string]any{"via": []any{"a=a.example:7947"}, "proxy": map[string]any{"url": "http://me:hunter%402@proxy.example:3128"}}
-		require.NoError(t, f.clusters[3].mergeValues(given, true))
-	})
-	require.NoError(t, err)
-	require.Contains(t, out.String(), "Warning: the value proxy.url has a password")
+	const withPassword = `url: "http://me:hunter%402@proxy.example:3128"`
+	for name, tt := range map[string]struct{ stored, given, wantSecret string }{
+		"first run":             {"", withPassword, "isthmus-proxy"},
+		"new password":          {`url: "http://me@proxy.example:3128", passwordSecret: isthmus-proxy`, withPassword, "isthmus-proxy-2"},
+		"in the stored values":  {withPassword, "", "isthmus-proxy"},
+		"the user has a Secret": {`url: "http://me@proxy.example:3128", passwordSecret: mine`, withPassword, "mine"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			var out strings.Builder
+			f, err := planRelays(t, Options{Out: &out}, func(f *fleet) {
+				edge := f.clusters[3]
+				require.NoError(t, edge.restore(map[string]string{"values.yaml": "{via: ['a=a.example:7947'], proxy: {" + tt.stored + "}}"}))
+				given, err := values.Parse("values.yaml", []byte("proxy: {"+tt.given+"}"), "")
+				require.NoError(t, err)
+				require.NoError(t, edge.mergeValues(given, true))
+			})
+			require.NoError(t, err)
+			require.Contains(t, out.String(), "Warning: the value proxy.url has a password")
 
-	edge := f.clusters[3]
-	require.NotContains(t, fmt.Sprint(edge.values, out.String()), "hunter")
-	require.Equal(t, "http://me@proxy.example:3128", edge.proxyURL())
-	require.Equal(t, "isthmus-proxy", edge.passwordSecret())
-	require.Contains(t, string(edge.secrets), base64.StdEncoding.EncodeToString([]byte("hunter@2")))
+			edge := f.clusters[3]
+			require.NotContains(t, fmt.Sprint(edge.values, edge.previous.describePath(), out.String()), "hunter")
+			require.Equal(t, "http://me@proxy.example:3128", edge.proxyURL())
+			require.Equal(t, tt.wantSecret, edge.passwordSecret())
+			isInSecret := strings.Contains(string(edge.secrets), base64.StdEncoding.EncodeToString([]byte("hunter@2")))
+			require.Equal(t, tt.wantSecret != "mine", isInSecret)
+		})
+	}
 }
 
 func TestPrivateInvitation(t *testing.T) {
