@@ -218,7 +218,7 @@ func (f *fleet) chooseSecurity(c *cluster) error {
 		source := c.imageFrom
 		mayBeUnknown := key == values.RestrictReports && source != nil && source.installed && !key.Has(source.values)
 		if mayBeUnknown {
-			f.report(c, "Warning: %s stays off, because the image of %s may not support it: pass --image, or set it with --values", key, source.Name)
+			f.report(c, "Warning: %s stays off, because the image of %s may not support it: set it to true with --values, together with a new --image", key, source.Name)
 			continue
 		}
 		choose(c, key, true)

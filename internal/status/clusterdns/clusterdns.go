@@ -35,7 +35,7 @@ const (
 	// retryInterval is the delay after the first failure. It doubles up to checkInterval.
 	retryInterval = 10 * time.Second
 	// repairInterval is how often a zone is queried while it is reported as not resolving. `isthmus connect` takes longer
-	// to verify the forwarding that it has configured, so the finding is gone when it returns.
+	// to verify the forwarding that it has configured, so after an installation the finding is gone when it returns.
 	repairInterval = 2 * time.Second
 	// repairChecks is for how many failed checks that goes on, about a quarter of an hour. Where Pods use dnsConfig, the
 	// zone is never forwarded.
