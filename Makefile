@@ -273,7 +273,7 @@ GROUP_faults  := Clusters
 CLUSTER_GROUPS := $(patsubst GROUP_%,%,$(sort $(filter GROUP_%,$(.VARIABLES))))
 SELECTED_GROUPS := $(if $(filter command line,$(origin GROUP)),$(GROUP),$(CLUSTER_GROUPS))
 
-ifneq ($(filter-out $(CLUSTER_GROUPS),$(SELECTED_GROUPS)),)
+ifneq ($(filter-out $(CLUSTER_GROUPS),$(or $(SELECTED_GROUPS),none)),)
 $(error GROUP=$(GROUP): want one or more of $(CLUSTER_GROUPS))
 endif
 
@@ -325,7 +325,7 @@ publish: | $(HELM) ## make a release of the tagged commit, sign it and upload it
 	cosign sign-blob --yes --bundle dist/SHA256SUMS.sigstore.json dist/SHA256SUMS
 	skopeo copy --all oci-archive:dist/isthmus_$(TAG)_image.tar docker://$(IMAGE):$(TAG)
 	$(HELM) push dist/isthmus-$(TAG:v%=%).tgz oci://$(dir $(IMAGE))charts
-	gh release create $(TAG) --verify-tag --notes-file dist/notes.md dist/*
+	gh release create $(TAG) --verify-tag $(if $(findstring -,$(TAG)),--prerelease) --notes-file dist/notes.md dist/*
 
 bench: ## benchmark the table, the replica and the answer path
 	$(GO) test -run '^$$' -bench . -benchmem ./discovery/ ./discovery/virtual/ ./gossip/replica/... ./plugin/...
@@ -364,7 +364,7 @@ tools: ## install the Debian packages that tests and benchmarks need
 	command -v squid >/dev/null || missing="$$missing squid"; \
 	command -v tcpdump >/dev/null || missing="$$missing tcpdump"; \
 	command -v openssl >/dev/null || missing="$$missing openssl"; \
-	command -v chromium-headless-shell >/dev/null || missing="$$missing chromium-headless-shell"; \
+	{ command -v chromium-headless-shell || command -v google-chrome; } >/dev/null || missing="$$missing chromium-headless-shell"; \
 	if [ -n "$$missing" ]; then \
 	  if command -v apt-get >/dev/null; then apt-get update -qq && RUNLEVEL=1 apt-get install -y -qq --no-install-recommends $$missing; \
 	  else echo "make: install the equivalents of these Debian packages:$$missing" >&2; exit 2; fi; fi
