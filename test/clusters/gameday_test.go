@@ -3,6 +3,7 @@ package clusters
 import (
 	"fmt"
 	"os/exec"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -54,7 +55,7 @@ var gameDayRows = []gameDayRow{
 			s.west.kubectl(t, "-n shop rollout restart deployment orders")
 			s.west.awaitRollout(t, "shop", "deployment/orders")
 		},
-		want: [...]expectation{noErrors, noErrors, gap(noErrors), noErrors, gap(noErrors)},
+		want: [...]expectation{noErrors, noErrors, isolatedErrors, noErrors, isolatedErrors},
 	},
 	{
 		name: "Crash", window: 25 * time.Second, measure: measureErrors, inject: failServers("crash"), repair: replaceServers,
@@ -142,7 +143,7 @@ var gameDayRows = []gameDayRow{
 			s.west.kubectl(t, "uncordon "+serverNode)
 		},
 		// kube-proxy may drop a query when it moves a UDP flow to another agent, and the resolver retries only after 5 s.
-		want: [...]expectation{noErrors, noErrors, gap(within(5)), isolatedErrors, gap(within(5))},
+		want: [...]expectation{noErrors, noErrors, gap(within(5)), isolatedErrors, within(5)},
 	},
 	{
 		name: "NodeDiesWithLeaderAndTunnel", window: 100 * time.Second, measure: measureErrors,
@@ -173,6 +174,7 @@ func TestGameDay(t *testing.T) {
 			}
 		})
 	}
+	require.NotEmpty(t, results, "no row was measured: check ROW")
 }
 
 // run injects the fault under load, repairs it, and returns what each kind of client has seen.
@@ -185,7 +187,7 @@ func (row *gameDayRow) run(t *testing.T, s shop) matrixRow {
 		args = append(args, column.url)
 	}
 	// Connections that were opened before west had recovered from the previous row would stay in east.
-	t.Run("before", func(t *testing.T) { s.startClients(t, args) })
+	t.Run("before", func(t *testing.T) { s.startClients(t, args, "/keep-alive east") })
 	clients := s.startClients(t, args)
 
 	began := time.Now()
@@ -222,16 +224,17 @@ func (row *gameDayRow) run(t *testing.T, s shop) matrixRow {
 // clientTimeout is that of `pod clients`.
 const clientTimeout = 2 * time.Second
 
-// startClients runs the clients of all columns on the first node, and waits until west serves their new connections.
-func (s shop) startClients(t *testing.T, args []string) load {
+// startClients runs the clients of all columns on the first node, and waits until west serves them. It tolerates
+// replies with the given endings.
+func (s shop) startClients(t *testing.T, args []string, tolerated ...string) load {
 	l := s.startLoadOn(t, s.west, clientNode, args...)
 	await(t, 2*waitTimeout, func() error {
 		since := time.Now()
 		time.Sleep(clientTimeout + time.Second)
 		replies := l.replies(t, since)
 		for _, r := range replies {
-			isStuckInEast := strings.HasSuffix(r.from, "/keep-alive east")
-			if !strings.HasSuffix(r.from, " west") && !isStuckInEast {
+			isTolerated := slices.ContainsFunc(tolerated, func(end string) bool { return strings.HasSuffix(r.from, end) })
+			if !strings.HasSuffix(r.from, " west") && !isTolerated {
 				return fmt.Errorf("want west, got %v", countReplies(replies))
 			}
 		}

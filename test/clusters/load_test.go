@@ -39,7 +39,11 @@ func (f *fleet) startLoadOn(t *testing.T, c *cluster, node string, args ...strin
 	l := load{c, fmt.Sprint("load-", loadPods.Add(1))}
 	c.apply(t, fmt.Sprintf(`{apiVersion: v1, kind: Pod, metadata: {name: %s, namespace: shop}, spec: {terminationGracePeriodSeconds: 0, nodeName: %q,
   containers: [{name: load, image: %q, args: ["%s"], resources: {requests: {cpu: 100m}}}]}}`, l.pod, node, f.images.pod, strings.Join(args, `", "`)))
-	t.Cleanup(func() { c.kubectl(t, "-n shop delete pod "+l.pod) })
+	t.Cleanup(func() {
+		if !t.Failed() { // otherwise its log is saved with the others
+			c.kubectl(t, "-n shop delete pod "+l.pod)
+		}
+	})
 	c.kubectl(t, "-n shop wait --for=condition=Ready pod/"+l.pod+" --timeout="+waitTimeout.String())
 	return l
 }

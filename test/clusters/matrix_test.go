@@ -57,9 +57,13 @@ func measureMove(replies []reply, began, ended time.Time) outcome {
 // tries an ejected cluster with single requests.
 const outageReplies = 3
 
+// maxIsolated is how many bad replies may follow an outage. Ejections double from 10 s, so two tunnels make four trials in half a minute.
+const maxIsolated = 6
+
 // measureUntil finds the last bad reply that is part of an outage.
 func measureUntil(replies []reply, began, ended time.Time, isBad func(reply) bool) (o outcome) {
 	var bad []time.Time
+	isolated := 0 // bad replies since the outage
 	for _, r := range slices.SortedFunc(slices.Values(replies), func(x, y reply) int { return x.sent.Compare(y.sent) }) {
 		if r.failed() {
 			if o.errors == 0 {
@@ -71,11 +75,14 @@ func measureUntil(replies []reply, began, ended time.Time, isBad func(reply) boo
 			continue
 		}
 		bad = append(bad, r.sent)
+		isolated++
 		if len(bad) >= outageReplies && r.sent.Sub(bad[len(bad)-outageReplies]) < time.Second {
 			o.took = r.sent.Sub(began)
 			o.never = ended.Sub(r.sent) < settledFor
+			isolated = 0
 		}
 	}
+	o.never = o.never || isolated > maxIsolated
 	return o
 }
 
@@ -201,6 +208,7 @@ func TestMeasure(t *testing.T) {
 		{"xxx" + healthy, measureErrors, "0.4 s", within(1), isolatedErrors},
 		{strings.Repeat("x", 101) + healthy, measureErrors, "20.0 s", within(15), within(5)},
 		{strings.Repeat("xe", 20), measureErrors, "never", gap(within(5)), slowGap(within(5), 55)},
+		{strings.Repeat("xeeee", 7) + healthy, measureErrors, "never", unsupported, within(5)},
 		{"wwwwww" + healthy, measureMove, "moves in 1.0 s", within(2), expectation{}},
 		{strings.Repeat("w", 30), measureMove, "stays", unsupported, within(2)},
 		{strings.Repeat("weeee", 10), measureSpill, "spills 80%", spills, expectation{}},
