@@ -380,7 +380,7 @@ func TestAddressHint(t *testing.T) {
 // TestCheckSubmitsNoProxyPassword: admission webhooks and audit logs see the objects of a dry run.
 func TestCheckSubmitsNoProxyPassword(t *testing.T) {
 	t.Parallel()
-	p := &platformTest{kubelet: startKubelet(t)}
+	p := &platformTest{kubelet: &kubelet{Cluster: kubetest.Start(t)}}
 	check := func(given map[string]any) error {
 		return Check(t.Context(), Options{Kubeconfig: kubeconfig(t, p.Admin()), Contexts: []string{"west"}, Image: "example.com/isthmus:v1", Values: given, Out: &p.out})
 	}
