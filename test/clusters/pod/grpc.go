@@ -36,7 +36,7 @@ func runGRPCLoad(address string) {
 	if err != nil {
 		log.Fatal(err)
 	}
-	repeat(loadInterval/2, func(int) (string, error) {
+	repeat(loadInterval/2, "", func(int) (string, error) {
 		ctx, cancel := context.WithTimeout(context.Background(), attempts*queryTimeout)
 		defer cancel()
 		reply, err := testgrpc.NewTestServiceClient(conn).UnaryCall(ctx, &testgrpc.SimpleRequest{})

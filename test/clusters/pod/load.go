@@ -15,7 +15,7 @@ const loadInterval = 20 * time.Millisecond
 // end in Unix nanoseconds, and the server's cluster or the error.
 func runLoad(urls []string) {
 	client := &http.Client{Timeout: attempts * queryTimeout, Transport: &http.Transport{DisableKeepAlives: true}}
-	repeat(loadInterval, func(i int) (string, error) { return get(client, urls[i%len(urls)]) })
+	repeat(loadInterval, "", func(i int) (string, error) { return get(client, urls[i%len(urls)]) })
 }
 
 // runClients sends each URL ten requests a second on new connections, and ten on keep-alive ones. Each result begins with the
@@ -25,19 +25,14 @@ func runClients(urls []string) {
 	for i, url := range urls {
 		for _, kind := range []string{"new", "keep-alive"} {
 			client := &http.Client{Timeout: timeout, Transport: &http.Transport{DisableKeepAlives: kind == "new"}}
-			go repeat(interval, func(int) (string, error) {
-				who, err := get(client, url)
-				if err != nil {
-					who = "error: " + err.Error()
-				}
-				return fmt.Sprintf("%d/%s %s", i, kind, who), nil
-			})
+			go repeat(interval, fmt.Sprintf("%d/%s ", i, kind), func(int) (string, error) { return get(client, url) })
 		}
 	}
 	select {}
 }
 
-func repeat(interval time.Duration, request func(i int) (string, error)) {
+// repeat starts a request at each interval, and prints its result after a label.
+func repeat(interval time.Duration, label string, request func(i int) (string, error)) {
 	for i, tick := 0, time.Tick(interval); ; i++ {
 		<-tick
 		go func() {
@@ -46,7 +41,7 @@ func repeat(interval time.Duration, request func(i int) (string, error)) {
 			if err != nil {
 				who = "error: " + err.Error()
 			}
-			fmt.Println(sent.UnixNano(), time.Now().UnixNano(), who)
+			fmt.Println(sent.UnixNano(), time.Now().UnixNano(), label+who)
 		}()
 	}
 }
