@@ -123,7 +123,8 @@ func TestPlanProperties(t *testing.T) {
 			require.NotEmpty(t, explain(c, v))
 			wanted := lives(c) && need(from, c) == least
 			require.True(t, !v.In || wanted, "only the best are answered")
-			require.Equal(t, !wanted && need(from, c) != 3, v.Tier == locality.TierOut, "some ports of a gateway answer: SRV records have them")
+			servesSomePorts := need(from, c) == 3 && !c.Spare
+			require.Equal(t, !wanted && !servesSomePorts, v.Tier == locality.TierOut, "some ports of a gateway answer: SRV records have them")
 		}
 		if alive {
 			require.InDelta(t, 1, sum, 1e-9)
