@@ -4,7 +4,6 @@ import (
 	"context"
 	"fmt"
 	"log/slog"
-	"net"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -12,6 +11,7 @@ import (
 	"testing"
 	"time"
 
+	mdns "github.com/miekg/dns"
 	"github.com/stretchr/testify/require"
 	"k8s.io/client-go/kubernetes/fake"
 
@@ -45,11 +45,9 @@ func TestClusterDNS(t *testing.T) {
 					cancel()
 					_ = coredns.Wait()
 				}
+				// CoreDNS opens its TCP port before the UDP port, which the checker uses.
 				require.Eventually(t, func() bool {
-					conn, err := net.Dial("tcp", "127.0.0.1:"+port)
-					if err == nil {
-						conn.Close()
-					}
+					_, err := mdns.Exchange(new(mdns.Msg).SetQuestion("example.", mdns.TypeA), "127.0.0.1:"+port)
 					return err == nil
 				}, patience, 10*time.Millisecond)
 				return stop
@@ -61,7 +59,7 @@ func TestClusterDNS(t *testing.T) {
 				Resolv: resolv, Port: port, Zones: []string{"global"}, Client: fake.NewClientset(), Namespace: "isthmus", Logger: slog.New(slog.DiscardHandler),
 			})
 			stop := start(main + ours)
-			require.Zero(t, checker.Look(t.Context()))
+			require.Eventually(t, func() bool { return checker.Look(t.Context()) == 0 }, patience, 10*time.Millisecond, "the agent may still be loading its table")
 			stop()
 			stop = start(main)
 			defer stop()
