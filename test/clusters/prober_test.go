@@ -144,8 +144,28 @@ type connections struct {
 	excused    int // of the lost ones, those that were made when their cluster had just vanished
 }
 
-// wants are the correct answers for each name, in order. An earlier answer after a later one is wrong.
+// wants are the correct answers for each name, in order.
 type wants map[string][]string
+
+// agentSkew is how much later than another agent one may learn of a change. The cluster DNS can forward consecutive
+// queries to different agents, for example over a socket that it opened while its node's agent was away.
+const agentSkew = 500 * time.Millisecond
+
+// progress is the newest answer that a server has given for a name.
+type progress struct {
+	index   int       // in wants
+	arrived time.Time // when the prober first had it
+}
+
+// overlaps reports whether the queries of a run may still get the previous answer. Queries that are under way at the
+// same time are not answered in order.
+func (p progress) overlaps(run probe.Run) bool {
+	until := p.arrived
+	if run.Via == probe.Resolver {
+		until = until.Add(agentSkew)
+	}
+	return run.To.Before(until)
+}
 
 // tallyResults waits until all probers have reported up to end, and counts their results. Lost answers of the nodes
 // in losing are ignored.
@@ -216,7 +236,7 @@ func (s *tally) countConnections(a prober, runs []probe.Run, end, vanished time.
 }
 
 func (s *tally) add(a prober, runs []probe.Run, end time.Time, want wants) {
-	seen := map[string]int{}
+	seen := map[string]progress{}
 	for _, run := range runs {
 		if run.From.After(end) {
 			return
@@ -226,18 +246,26 @@ func (s *tally) add(a prober, runs []probe.Run, end time.Time, want wants) {
 			s.slow += run.Slow
 		}
 		key := run.Via + run.Name
-		at := slices.Index(want[run.Name][seen[key]:], run.Answer)
+		newest := seen[key]
+		ahead := slices.Index(want[run.Name][newest.index:], run.Answer)
+		isPrevious := newest.index > 0 && run.Answer == want[run.Name][newest.index-1]
+		detail := ""
 		switch {
 		case strings.HasPrefix(run.Answer, probe.Lost):
 			s.lost += run.Count
-		case at < 0:
-			s.wrong += run.Count
-		default:
-			seen[key] += at
+		case ahead == 0, isPrevious && newest.overlaps(run):
 			continue
+		case ahead > 0:
+			seen[key] = progress{newest.index + ahead, run.First}
+			continue
+		case isPrevious:
+			s.wrong += run.Count
+			detail = fmt.Sprintf(", %v after the newer answer", run.To.Sub(newest.arrived))
+		default:
+			s.wrong += run.Count
 		}
 		if len(s.examples) < 20 {
-			s.examples = append(s.examples, fmt.Sprintf("%s %s: %d × %s of %s, by the %s", run.From.Format("15:04:05.000"), a.node, run.Count, run.Answer, run.Name, run.Via))
+			s.examples = append(s.examples, fmt.Sprintf("%s %s: %d × %s of %s, by the %s%s", run.From.Format("15:04:05.000"), a.node, run.Count, run.Answer, run.Name, run.Via, detail))
 		}
 	}
 }

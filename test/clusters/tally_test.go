@@ -30,7 +30,7 @@ func TestTally(t *testing.T) {
 			var runs []probe.Run
 			for i, answer := range tt.answers {
 				at := began.Add(time.Duration(i) * time.Second)
-				runs = append(runs, probe.Run{Via: probe.Agent, Name: "x.", Answer: answer, From: at, To: at, Count: 1})
+				runs = append(runs, probe.Run{Via: probe.Agent, Name: "x.", Answer: answer, From: at, To: at, First: at, Count: 1})
 			}
 			// Results after the end are ignored.
 			late := began.Add(time.Hour)
@@ -42,6 +42,32 @@ func TestTally(t *testing.T) {
 			require.Equal(t, tt.wrong, got.wrong)
 			require.Equal(t, tt.lost, got.lost)
 			require.Len(t, got.examples, tt.wrong+tt.lost)
+		})
+	}
+}
+
+// TestTallyOfOverlappingQueries checks until when a query may get the previous answer.
+func TestTallyOfOverlappingQueries(t *testing.T) {
+	began := time.Now()
+	arrived := began.Add(time.Second)
+	for _, tt := range []struct {
+		name, via string
+		sent      time.Duration // after the newer answer arrived
+		wrong     int
+	}{
+		{"under way at the same time", probe.Agent, -time.Millisecond, 0},
+		{"the same agent goes back", probe.Agent, time.Millisecond, 1},
+		{"another agent", probe.Resolver, agentSkew / 2, 0},
+		{"another agent lags", probe.Resolver, 2 * agentSkew, 1},
+	} {
+		t.Run(tt.name, func(t *testing.T) {
+			sent := arrived.Add(tt.sent)
+			var got tally
+			got.add(prober{}, []probe.Run{
+				{Via: tt.via, Name: "x.", Answer: "new", From: began, To: began, First: arrived, Count: 1},
+				{Via: tt.via, Name: "x.", Answer: "old", From: sent, To: sent, First: sent, Count: 1},
+			}, began.Add(time.Minute), wants{"x.": {"old", "new"}})
+			require.Equal(t, tt.wrong, got.wrong)
 		})
 	}
 }

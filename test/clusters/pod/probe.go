@@ -125,7 +125,7 @@ func (l *journal) note(via, name string, sent time.Time, answer string) {
 		run = nil
 	}
 	if run == nil {
-		run = &probe.Run{Via: via, Name: name, Answer: answer, From: sent}
+		run = &probe.Run{Via: via, Name: name, Answer: answer, From: sent, First: time.Now()}
 		l.runs[key] = run
 	}
 	run.To, run.Count = sent, run.Count+1

@@ -10,6 +10,7 @@ type Run struct {
 	Answer string    `json:"answer"` // addresses in order, [NoData], another rcode, or a text that starts with [Lost]; for a URL, the responding cluster
 	From   time.Time `json:"from"`   // when the first of them was sent
 	To     time.Time `json:"to"`     // and the last
+	First  time.Time `json:"first"`  // when the first answer arrived
 	Count  int       `json:"count"`
 	Slow   int       `json:"slow,omitempty"` // of them came after more than a second
 }
