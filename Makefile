@@ -17,7 +17,7 @@ ACTIONLINT := $(BUILD)/tools/actionlint-1.7.12/bin/actionlint
 GOFUMPT  := mvdan.cc/gofumpt@v0.12.0
 VULN     := golang.org/x/vuln/cmd/govulncheck@v1.9.0
 # The baselines of the compatibility checks. Their sources and binaries are kept in build/release.
-baseline-dir = $(BUILD)/release/$(shell sed -n '1s/commit //p' test/release/$1.txt)
+baseline-dir = $(BUILD)/release/$(shell sed -n '1s/commit //p' test/repo/release/$1.txt)
 OLDEST    := $(call baseline-dir,oldest)
 PROTOCOL1 := $(call baseline-dir,protocol1)
 FORMAT3   := $(call baseline-dir,format3)
@@ -70,11 +70,11 @@ copy: build
 # Linking takes a third of the time, so packages with few short tests are left to e2e-packages.
 # Many tests wait for sockets and timers, so more run at once than there are cores, and the
 # slowest start first. GOGC avoids collections of small heaps. Vetting is left to make vet.
-test: ONLY_E2E = ./deploy/release/ $(filter-out ./test/conform/ ./test/release/,$(filter ./test/%,$(E2E)))
+test: ONLY_E2E = ./deploy/release/ $(filter-out ./test/integration/conform/ ./test/repo/release/,$(filter ./test/%,$(E2E)))
 test: PACKAGES = $(patsubst $(shell $(GO) list -m)/%,./%/,$(shell $(GO) list -e ./...))
 test: copy ## run the short tests
 	@GOGC=400 ISTHMUS_BIN=$(CURDIR)/$(BUILD)/isthmus $(GO) test -short -vet=off -p 6 -parallel 8 \
-	  ./test/process/ ./internal/watcher/ $(filter-out $(ONLY_E2E),$(PACKAGES))
+	  ./test/integration/process/ ./internal/watcher/ $(filter-out $(ONLY_E2E),$(PACKAGES))
 
 # Tests that only drive other processes are skipped. The race detector needs no parallel threads,
 # and with them Go 1.26 occasionally crashes when timers of a synctest bubble expire together.
@@ -86,25 +86,25 @@ race: ## run the tests under the race detector
 # Two packages at once. Status 255 stops xargs.
 fuzz: ## fuzz each decoder for FUZZTIME (30s); FUZZ_COVER=module compiles less, for short runs
 	@grep -r --include='*_test.go' '^func Fuzz' $(filter-out $(BUILD)/,$(wildcard */)) | grep -v 'func FuzzServer(' \
-	  | sed 's|/[^/]*:func .*||' | sort -u | GO=$(GO) xargs -P 2 -n 1 sh -c 'test/fuzz $(FUZZTIME) $$0 || exit 255'
+	  | sed 's|/[^/]*:func .*||' | sort -u | GO=$(GO) xargs -P 2 -n 1 sh -c 'test/tools/fuzz $(FUZZTIME) $$0 || exit 255'
 
 # Fuzzes the whole server over its sockets, which is slower than fuzzing a decoder.
 fuzz-server: ## fuzz a whole DNS server with raw packets for SERVER_FUZZTIME (5m)
-	GO=$(GO) test/fuzz $(SERVER_FUZZTIME) internal/agent
+	GO=$(GO) test/tools/fuzz $(SERVER_FUZZTIME) internal/agent
 
 vet: ## type-check all code, tests included
 	$(GO) vet ./...
 
 $(BUILD)/tools/lint-%/bin/golangci-lint:
-	GO=$(GO) test/tool $(@D)/.. golangci-lint github.com/golangci/golangci-lint/v2/cmd/golangci-lint@v$*
+	GO=$(GO) test/tools/tool $(@D)/.. golangci-lint github.com/golangci/golangci-lint/v2/cmd/golangci-lint@v$*
 $(BUILD)/tools/actionlint-%/bin/actionlint:
-	GO=$(GO) test/tool $(@D)/.. actionlint github.com/rhysd/actionlint/cmd/actionlint@v$*
+	GO=$(GO) test/tools/tool $(@D)/.. actionlint github.com/rhysd/actionlint/cmd/actionlint@v$*
 $(BUILD)/tools/buf-%/bin/buf:
-	GO=$(GO) test/tool $(@D)/.. buf github.com/bufbuild/buf/cmd/buf@v$*
+	GO=$(GO) test/tools/tool $(@D)/.. buf github.com/bufbuild/buf/cmd/buf@v$*
 $(BUILD)/tools/helm-%/bin/helm:
-	GO=$(GO) test/tool $(@D)/.. kubernetes-helm helm.sh/helm/v3/cmd/helm@v$*
+	GO=$(GO) test/tools/tool $(@D)/.. kubernetes-helm helm.sh/helm/v3/cmd/helm@v$*
 $(BUILD)/tools/kustomize-%/bin/kustomize:
-	GO=$(GO) test/tool $(@D)/.. kustomize sigs.k8s.io/kustomize/kustomize/v5@v$*
+	GO=$(GO) test/tools/tool $(@D)/.. kustomize sigs.k8s.io/kustomize/kustomize/v5@v$*
 
 # The directory of each wire schema, and after a colon the one that it has in older baselines.
 SCHEMAS := gossip/replica/wire internal/tunnel/wire:gossip/tunnel/internal/wire internal/tunnel/relay/wire:internal/relay/wire
@@ -114,12 +114,12 @@ lint: | $(LINT) $(BUF) $(ACTIONLINT) $(BASELINES) ## run linters; check formatti
 	GOLANGCI_LINT_CACHE=$(CURDIR)/$(BUILD)/lint-cache $(LINT) run ./...
 	@out=$$($(GO) run $(GOFUMPT) -l $$(git ls-files '*.go') | grep -v '\.pb\.go$$' || true); \
 	  if [ -n "$$out" ]; then echo "gofumpt: run make fmt for:" $$out >&2; exit 1; fi
-	$(GO) run ./test/dense $(notdir $(PREVIOUS))
+	$(GO) run ./test/tools/dense $(notdir $(PREVIOUS))
 	$(ACTIONLINT) .github/workflows/*.yaml
 	$(BUF) lint
 	@set -ex; for release in $(BASELINES); do for places in $(SCHEMAS); do for old in $$(echo $$places | tr : ' '); do \
 	  test ! -d $$release/$$old || $(BUF) breaking $${places%%:*} --against $$release/$$old; done; done; done
-	test/release/apidiff $(PROTOCOL1) $(PREVIOUS)
+	test/repo/release/apidiff $(PROTOCOL1) $(PREVIOUS)
 
 fmt: ## format the sources
 	$(GO) run $(GOFUMPT) -w $$(git ls-files '*.go' | grep -v '\.pb\.go$$')
@@ -128,7 +128,7 @@ generate: | $(BUF) ## generate the wire code, the chart's schema, and the refere
 	$(BUF) generate
 	$(GO) test -count=1 -run TestSchema ./internal/config -write
 	$(GO) test -count=1 -run TestCLIReference ./cmd/isthmus -write
-	$(GO) test -count=1 ./test/reference -write
+	$(GO) test -count=1 ./test/repo/reference -write
 
 $(BASELINES):
 	@git cat-file -e '$(@F)^{commit}' 2>/dev/null || git fetch -q --depth 1 origin $(@F) || { \
@@ -144,11 +144,11 @@ COMMIT ?= HEAD
 
 baseline: ## move the newest baseline of the compatibility checks to COMMIT (HEAD)
 	@commit=$$(git rev-parse --verify -q '$(COMMIT)^{commit}') || { echo "make: COMMIT=$(COMMIT) is not a commit of this clone" >&2; exit 2; }; \
-	  sed -i "1s/.*/commit $$commit/" test/release/previous.txt
+	  sed -i "1s/.*/commit $$commit/" test/repo/release/previous.txt
 	+$(MAKE) released
 
 released: releases
-	$(RELEASES) $(GO) test -count=1 -run TestBaselineLists ./test/release/ -write
+	$(RELEASES) $(GO) test -count=1 -run TestBaselineLists ./test/repo/release/ -write
 
 vuln: ## check for known vulnerabilities (needs the network)
 	$(GO) run $(VULN) ./...
@@ -156,16 +156,16 @@ vuln: ## check for known vulnerabilities (needs the network)
 # A real kube-apiserver and etcd. With micromamba they are installed; without it, Kubernetes is
 # compiled, which takes five minutes the first time.
 kube: ## install the API server that tests use, in build/kube
-	test/kube/install $(BUILD) kube-apiserver
+	test/tools/kube/install $(BUILD) kube-apiserver
 
 # Third-party binaries in the versions that users run. Each has its own module, which keeps
 # the main go.mod small, and takes a minute to build with an empty cache.
 coredns: ## build the CoreDNS of several versions of Kubernetes
-	@set -ex; cd test/coredns; for file in [0-9]*.mod; do \
-	  $(GO) build -modfile=$$file -ldflags '-s -w' -o ../../$(BUILD)/coredns/$${file%.mod} .; done
+	@set -ex; cd test/tools/coredns; for file in [0-9]*.mod; do \
+	  $(GO) build -modfile=$$file -ldflags '-s -w' -o $(CURDIR)/$(BUILD)/coredns/$${file%.mod} .; done
 
 certmanager: ## build cert-manager's controller
-	cd test/certmanager && $(GO) build -ldflags '-s -w' -o ../../$(BUILD)/certmanager .
+	cd test/tools/certmanager && $(GO) build -ldflags '-s -w' -o $(CURDIR)/$(BUILD)/certmanager .
 
 # The tests of deploy/ validate the manifests against these CRDs.
 CERT_MANAGER := github.com/cert-manager/cert-manager@v1.21.2
@@ -183,7 +183,7 @@ deploy-tools: | $(HELM) $(KUSTOMIZE) ## install helm and kustomize, fetch CRDs, 
 	install -m 644 "$$(dir $(ISTIO))/kubernetes/customresourcedefinitions.gen.yaml" $(TOOLS)/crds/istio.yaml
 
 # Tests that make test skips because they are slow or need other binaries.
-E2E := ./internal/install/ ./internal/install/corefile/ ./discovery/kube/ ./internal/tunnel/proxy/ ./deploy/... ./test/conform/ ./test/crash/ ./test/distance/ ./test/e2e/ ./test/kubetest/ ./test/memory/ ./test/private/ ./test/release/ ./test/reload/ ./test/resolvers/ ./test/rollout/ ./test/scale/ ./test/sim/ ./test/stock/ ./test/stress/ ./test/tunnel/
+E2E := ./internal/install/ ./internal/install/corefile/ ./discovery/kube/ ./internal/tunnel/proxy/ ./deploy/... ./test/integration/conform/ ./test/integration/crash/ ./test/integration/distance/ ./test/integration/e2e/ ./test/lib/kubetest/ ./test/integration/memory/ ./test/integration/private/ ./test/repo/release/ ./test/integration/reload/ ./test/integration/resolvers/ ./test/integration/rollout/ ./test/long/scale/ ./test/long/sim/ ./test/integration/stock/ ./test/long/stress/ ./test/long/tunnel/
 
 PROGRAMS := ISTHMUS_KUBE=$(CURDIR)/$(BUILD)/kube ISTHMUS_COREDNS=$(CURDIR)/$(BUILD)/coredns \
   ISTHMUS_CERT_MANAGER=$(CURDIR)/$(BUILD)/certmanager ISTHMUS_DEPLOY_TOOLS=$(CURDIR)/$(TOOLS) $(RELEASES)
@@ -197,19 +197,19 @@ $(AXE): | tools
 	@mv $@.new $@
 
 screenshot: $(DEMO) tools ## update the picture of the web UI in the README
-	cd test/ui && ISTHMUS_BIN=$(CURDIR)/$(DEMO) ISTHMUS_PICTURE=$(CURDIR)/docs/map.png $(GO) test -count=1 -run Screenshot .
+	cd test/integration/ui && ISTHMUS_BIN=$(CURDIR)/$(DEMO) ISTHMUS_PICTURE=$(CURDIR)/docs/map.png $(GO) test -count=1 -run Screenshot .
 
 page: $(DEMO) $(AXE) tools ## test the web UI in a real browser; ISTHMUS_SCREENSHOTS=DIR keeps pictures
-	cd test/ui && ISTHMUS_BIN=$(CURDIR)/$(DEMO) ISTHMUS_AXE=$(CURDIR)/$(AXE) $(GO) test -count=1 -v .
+	cd test/integration/ui && ISTHMUS_BIN=$(CURDIR)/$(DEMO) ISTHMUS_AXE=$(CURDIR)/$(AXE) $(GO) test -count=1 -v .
 
 # Whole clusters on one machine. Without micromamba, this compiles Kubernetes for 18 minutes
 # the first time.
 RIG := $(CURDIR)/$(BUILD)/rig
 
-rig: ## build the binaries of test/rig (Linux, root)
+rig: ## build the binaries of test/tools/rig (Linux, root)
 	@if [ "$$(uname)" != Linux ] || [ "$$(id -u)" != 0 ]; then \
 	  echo "make: no clusters without Linux and root; test/clusters is skipped" >&2; exit 0; fi; \
-	set -x; RIG_DIR=$(RIG) sh test/rig/rig build
+	set -x; RIG_DIR=$(RIG) sh test/tools/rig/rig build
 
 # An implementation of the Gateway API for these clusters.
 TRAEFIK := $(CURDIR)/$(BUILD)/traefik
@@ -253,8 +253,8 @@ e2e: $(if $(KUBECONFIGS),,e2e-packages platforms) clusters ## run e2e-packages, 
 
 # Each has its own module, because they need different versions of client-go.
 platforms: copy kube ## test against the code of AWS's controllers, and the schemas of Argo CD and Flux
-	cd test/platforms && $(PROGRAMS) ISTHMUS_BIN=$(CURDIR)/$(BUILD)/isthmus $(GOTEST) -count=1 .
-	cd test/platforms/ekspolicy && $(GOTEST) -count=1 .
+	cd test/long/platforms && $(PROGRAMS) ISTHMUS_BIN=$(CURDIR)/$(BUILD)/isthmus $(GOTEST) -count=1 .
+	cd test/long/platforms/ekspolicy && $(GOTEST) -count=1 .
 
 e2e-packages: build tools kube coredns certmanager deploy-tools page releases ## test with real API servers, mixed versions, manifests, reloads and resolvers
 	$(PROGRAMS) ISTHMUS_BIN=$(CURDIR)/$(BIN) $(GOTEST) -count=1 -p 3 -timeout 40m $(E2E)
@@ -297,18 +297,18 @@ e2e-faults: copy $(if $(KUBECONFIGS),,tools rig coredns traefik mongodb certmana
 # tables and plots to build/sim.
 soak: build kube tools ## run the property, simulation, crash, reload and Knot tests at full length
 	ISTHMUS_SCHEDULES=10000 $(GO) test -count=1 -run Laws -v -timeout 2h ./gossip/replica/
-	GOMEMLIMIT=16GiB ISTHMUS_SOAK=1 $(GO) test -count=1 -run Soak -v -timeout 6h ./test/sim/
-	ISTHMUS_SOAK=1 ISTHMUS_KUBE=$(CURDIR)/$(BUILD)/kube ISTHMUS_BIN=$(CURDIR)/$(BIN) $(GO) test -count=1 -v -timeout 2h ./test/crash/
-	ISTHMUS_SOAK=1 ISTHMUS_BIN=$(CURDIR)/$(BIN) $(GO) test -count=1 -v -timeout 1h ./test/reload/
-	ISTHMUS_SOAK=1 ISTHMUS_BIN=$(CURDIR)/$(BIN) $(GO) test -count=1 -v -run RelayFails ./test/private/
+	GOMEMLIMIT=16GiB ISTHMUS_SOAK=1 $(GO) test -count=1 -run Soak -v -timeout 6h ./test/long/sim/
+	ISTHMUS_SOAK=1 ISTHMUS_KUBE=$(CURDIR)/$(BUILD)/kube ISTHMUS_BIN=$(CURDIR)/$(BIN) $(GO) test -count=1 -v -timeout 2h ./test/integration/crash/
+	ISTHMUS_SOAK=1 ISTHMUS_BIN=$(CURDIR)/$(BIN) $(GO) test -count=1 -v -timeout 1h ./test/integration/reload/
+	ISTHMUS_SOAK=1 ISTHMUS_BIN=$(CURDIR)/$(BIN) $(GO) test -count=1 -v -run RelayFails ./test/integration/private/
 	ISTHMUS_SOAK=1 $(MAKE) page
-	ISTHMUS_SOAK=1 ISTHMUS_BIN=$(CURDIR)/$(BIN) $(GO) test -count=1 -run Differential -v -timeout 1h ./test/conform/
-	ISTHMUS_SOAK=1 ISTHMUS_KUBE=$(CURDIR)/$(BUILD)/kube ISTHMUS_BIN=$(CURDIR)/$(BIN) $(GO) test -count=1 -run ManyVirtualIPs -v ./test/e2e/
+	ISTHMUS_SOAK=1 ISTHMUS_BIN=$(CURDIR)/$(BIN) $(GO) test -count=1 -run Differential -v -timeout 1h ./test/integration/conform/
+	ISTHMUS_SOAK=1 ISTHMUS_KUBE=$(CURDIR)/$(BUILD)/kube ISTHMUS_BIN=$(CURDIR)/$(BIN) $(GO) test -count=1 -run ManyVirtualIPs -v ./test/integration/e2e/
 
 SEEDS ?= 10000
 
 stress: ## simulate the tunnel under random clients and faults for SEEDS (10000) seeds: 25 minutes
-	GOGC=400 $(GO) test -count=1 -timeout 3h ./test/stress/ -seeds $(SEEDS)
+	GOGC=400 $(GO) test -count=1 -timeout 3h ./test/long/stress/ -seeds $(SEEDS)
 
 nightly: fuzz-server soak stress ## run the tests that are too slow for CI
 
@@ -331,18 +331,18 @@ bench: ## benchmark the table, the replica and the answer path
 	$(GO) test -run '^$$' -bench . -benchmem ./discovery/ ./discovery/virtual/ ./gossip/replica/... ./plugin/...
 
 bench-propagation: build kube ## measure how long a change takes to reach a remote cluster, for each source
-	ISTHMUS_BIN=$(CURDIR)/$(BIN) $(GO) test -count=1 -run '^$$' -bench Propagation -benchtime 1x ./test/propagation/
+	ISTHMUS_BIN=$(CURDIR)/$(BIN) $(GO) test -count=1 -run '^$$' -bench Propagation -benchtime 1x ./test/long/propagation/
 	ISTHMUS_KUBE=$(CURDIR)/$(BUILD)/kube ISTHMUS_BIN=$(CURDIR)/$(BIN) $(GO) test -count=1 -p 1 -run '^$$' \
-	  -bench 'FastestChange|Latency|ThousandsAtOnce' -benchtime 1x ./discovery/manifest/ ./discovery/kube/ ./test/e2e/
+	  -bench 'FastestChange|Latency|ThousandsAtOnce' -benchtime 1x ./discovery/manifest/ ./discovery/kube/ ./test/integration/e2e/
 
 bench-dns: build tools ## compare CPU per query with CoreDNS's hosts plugin
-	ISTHMUS_BIN=$(CURDIR)/$(BIN) $(GO) test -count=1 -run '^$$' -bench DNSPerf -benchtime 1x -timeout 20m ./test/dnsperf/
+	ISTHMUS_BIN=$(CURDIR)/$(BIN) $(GO) test -count=1 -run '^$$' -bench DNSPerf -benchtime 1x -timeout 20m ./test/long/dnsperf/
 
 bench-tunnel: build tools ## compare the tunnel with HAProxy
-	ISTHMUS_BIN=$(CURDIR)/$(BIN) $(GO) test -count=1 -run '^$$' -bench 'Tunnel|Identity' -benchtime 1x -timeout 20m ./test/tunnel/
+	ISTHMUS_BIN=$(CURDIR)/$(BIN) $(GO) test -count=1 -run '^$$' -bench 'Tunnel|Identity' -benchtime 1x -timeout 20m ./test/long/tunnel/
 
 bench-scale: build kube tools ## measure memory and sync time with 100 clusters of 1,000 services, and 500 of 2,000
-	ISTHMUS_KUBE=$(CURDIR)/$(BUILD)/kube ISTHMUS_BIN=$(CURDIR)/$(BIN) $(GO) test -count=1 -run '^$$' -bench Scale -benchtime 1x -timeout 40m ./test/scale/
+	ISTHMUS_KUBE=$(CURDIR)/$(BUILD)/kube ISTHMUS_BIN=$(CURDIR)/$(BIN) $(GO) test -count=1 -run '^$$' -bench Scale -benchtime 1x -timeout 40m ./test/long/scale/
 
 # dig for manual queries, dnsperf for bench-dns, a C compiler for the race detector, a name
 # server and a proxy for comparison, stub resolvers, Prometheus for the alerts and the recipes, a browser for

@@ -15,8 +15,8 @@ import (
 	"sigs.k8s.io/yaml"
 
 	"github.com/isthmus-dns/isthmus/gossip/trust"
-	testcluster "github.com/isthmus-dns/isthmus/test/cluster"
-	"github.com/isthmus-dns/isthmus/test/kubetest"
+	testcluster "github.com/isthmus-dns/isthmus/test/lib/cluster"
+	"github.com/isthmus-dns/isthmus/test/lib/kubetest"
 )
 
 // mountedConfigs returns the files that a form's Pods mount, by name.
@@ -97,7 +97,7 @@ func TestCertManager(t *testing.T) {
 	t.Parallel()
 	controller := os.Getenv("ISTHMUS_CERT_MANAGER")
 	if controller == "" {
-		t.Skip("ISTHMUS_CERT_MANAGER names no controller: `make e2e` builds it from test/certmanager and sets the variable")
+		t.Skip("ISTHMUS_CERT_MANAGER names no controller: `make e2e` builds it from test/tools/certmanager and sets the variable")
 	}
 	for name, objects := range map[string][]*unstructured.Unstructured{
 		"overlay": kustomize(t, filepath.Join("overlays", "cert-manager")),

@@ -173,7 +173,7 @@ func standaloneManifests(t *testing.T, dirs ...string) []string {
 	var files []string
 	for _, dir := range dirs {
 		require.NoError(t, filepath.WalkDir(dir, func(path string, entry os.DirEntry, err error) error {
-			if err == nil && entry.Name() == "fleet" { // test/platforms has the schemas of Argo CD and Flux
+			if err == nil && entry.Name() == "fleet" { // test/long/platforms has the schemas of Argo CD and Flux
 				return filepath.SkipDir
 			}
 			if err == nil && !entry.IsDir() && filepath.Ext(path) == ".yaml" && entry.Name() != "watcher.yaml" && entry.Name() != "values.yaml" {

@@ -18,7 +18,7 @@ import (
 	"k8s.io/client-go/kubernetes"
 	"k8s.io/client-go/rest"
 
-	"github.com/isthmus-dns/isthmus/test/kubetest"
+	"github.com/isthmus-dns/isthmus/test/lib/kubetest"
 )
 
 // permissions returns an account's permissions in a namespace, one line per resource, like `kubectl auth can-i --list`.

@@ -13,8 +13,8 @@ import (
 	"github.com/miekg/dns"
 	"github.com/stretchr/testify/require"
 
-	"github.com/isthmus-dns/isthmus/test/freeport"
-	"github.com/isthmus-dns/isthmus/test/logbuffer"
+	"github.com/isthmus-dns/isthmus/test/lib/freeport"
+	"github.com/isthmus-dns/isthmus/test/lib/logbuffer"
 )
 
 // corefileSh runs the filter of stub/.
@@ -94,7 +94,7 @@ func TestStubScriptKeepsUserBlock(t *testing.T) {
 func TestStubsStart(t *testing.T) {
 	binDir := os.Getenv("ISTHMUS_COREDNS")
 	if binDir == "" {
-		t.Skip("ISTHMUS_COREDNS is not set to a directory with the binaries of test/coredns")
+		t.Skip("ISTHMUS_COREDNS is not set to a directory with the binaries of test/tools/coredns")
 	}
 	forms := map[string]string{"global.corefile": stub(t, "10.96.0.53")}
 	for _, file := range []string{"aks.yaml", "k3s.yaml"} {

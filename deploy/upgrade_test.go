@@ -21,8 +21,8 @@ import (
 	"k8s.io/apimachinery/pkg/runtime/schema"
 	"k8s.io/client-go/dynamic"
 
-	testcluster "github.com/isthmus-dns/isthmus/test/cluster"
-	"github.com/isthmus-dns/isthmus/test/kubetest"
+	testcluster "github.com/isthmus-dns/isthmus/test/lib/cluster"
+	"github.com/isthmus-dns/isthmus/test/lib/kubetest"
 )
 
 // releaseDeployDir returns a copy of a release's deploy directory.

@@ -16,7 +16,7 @@ import (
 	"k8s.io/apimachinery/pkg/apis/meta/v1/unstructured"
 	"sigs.k8s.io/yaml"
 
-	"github.com/isthmus-dns/isthmus/test/kubetest"
+	"github.com/isthmus-dns/isthmus/test/lib/kubetest"
 )
 
 // allFeatures are values with which the chart reads all its files.

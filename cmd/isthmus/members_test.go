@@ -9,7 +9,7 @@ import (
 	mdns "github.com/miekg/dns"
 	"github.com/stretchr/testify/require"
 
-	"github.com/isthmus-dns/isthmus/test/freeport"
+	"github.com/isthmus-dns/isthmus/test/lib/freeport"
 )
 
 // TestMembersOfALargeService: each Pod of a StatefulSet has its name and address in its own cluster,

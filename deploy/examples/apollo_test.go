@@ -13,8 +13,8 @@ import (
 	"k8s.io/apimachinery/pkg/apis/meta/v1/unstructured"
 	"sigs.k8s.io/yaml"
 
-	"github.com/isthmus-dns/isthmus/test/cluster"
-	"github.com/isthmus-dns/isthmus/test/kubetest"
+	"github.com/isthmus-dns/isthmus/test/lib/cluster"
+	"github.com/isthmus-dns/isthmus/test/lib/kubetest"
 )
 
 func TestMain(m *testing.M) { cluster.Main(m) }

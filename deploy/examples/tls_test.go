@@ -12,7 +12,7 @@ import (
 	gatewayv1 "sigs.k8s.io/gateway-api/apis/v1"
 	"sigs.k8s.io/yaml"
 
-	"github.com/isthmus-dns/isthmus/test/cluster"
+	"github.com/isthmus-dns/isthmus/test/lib/cluster"
 )
 
 // balancer is the Service of a Gateway, with the annotations that it gets.

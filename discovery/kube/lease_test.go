@@ -16,7 +16,7 @@ import (
 	"k8s.io/client-go/rest"
 
 	"github.com/isthmus-dns/isthmus/discovery/kube"
-	"github.com/isthmus-dns/isthmus/test/kubetest"
+	"github.com/isthmus-dns/isthmus/test/lib/kubetest"
 )
 
 // replica is a candidate in an election.

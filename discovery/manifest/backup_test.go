@@ -8,7 +8,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/isthmus-dns/isthmus/test/smalldisk"
+	"github.com/isthmus-dns/isthmus/test/lib/smalldisk"
 )
 
 // restarted is a source on a directory with user and order, started for the

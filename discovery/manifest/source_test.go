@@ -18,7 +18,7 @@ import (
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/discovery/kube"
 	"github.com/isthmus-dns/isthmus/discovery/manifest"
-	"github.com/isthmus-dns/isthmus/test/logbuffer"
+	"github.com/isthmus-dns/isthmus/test/lib/logbuffer"
 )
 
 // patience is for a loaded machine; what is awaited takes milliseconds.

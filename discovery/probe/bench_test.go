@@ -12,7 +12,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/isthmus-dns/isthmus/discovery"
-	"github.com/isthmus-dns/isthmus/test/freeport"
+	"github.com/isthmus-dns/isthmus/test/lib/freeport"
 )
 
 // What takes place whenever something has changed, with 500 clusters of four gateways.

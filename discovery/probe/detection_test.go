@@ -18,7 +18,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/isthmus-dns/isthmus/discovery"
-	"github.com/isthmus-dns/isthmus/test/freeport"
+	"github.com/isthmus-dns/isthmus/test/lib/freeport"
 )
 
 const ms = time.Millisecond

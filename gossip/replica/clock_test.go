@@ -14,7 +14,7 @@ import (
 	"github.com/isthmus-dns/isthmus/gossip/replica/internal/storetest"
 	"github.com/isthmus-dns/isthmus/gossip/replica/wire"
 	"github.com/isthmus-dns/isthmus/gossip/trust"
-	"github.com/isthmus-dns/isthmus/test/parttest"
+	"github.com/isthmus-dns/isthmus/test/lib/parttest"
 )
 
 // newTLSWatcher creates a watcher with real certificates, for use in a bubble or out of

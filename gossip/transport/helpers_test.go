@@ -17,7 +17,7 @@ import (
 
 	"github.com/isthmus-dns/isthmus/gossip"
 	"github.com/isthmus-dns/isthmus/gossip/trust"
-	"github.com/isthmus-dns/isthmus/test/logbuffer"
+	"github.com/isthmus-dns/isthmus/test/lib/logbuffer"
 )
 
 // patience bounds waits for real sockets.

@@ -21,8 +21,8 @@ import (
 	"github.com/miekg/dns"
 	"github.com/stretchr/testify/require"
 
-	"github.com/isthmus-dns/isthmus/test/freeport"
-	"github.com/isthmus-dns/isthmus/test/logbuffer"
+	"github.com/isthmus-dns/isthmus/test/lib/freeport"
+	"github.com/isthmus-dns/isthmus/test/lib/logbuffer"
 )
 
 // corefile writes a Corefile and returns its name.

@@ -13,9 +13,9 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/isthmus-dns/isthmus/gossip/trust"
-	"github.com/isthmus-dns/isthmus/test/cluster"
-	"github.com/isthmus-dns/isthmus/test/conform"
-	"github.com/isthmus-dns/isthmus/test/freeport"
+	"github.com/isthmus-dns/isthmus/test/lib/cluster"
+	"github.com/isthmus-dns/isthmus/test/integration/conform"
+	"github.com/isthmus-dns/isthmus/test/lib/freeport"
 )
 
 // fuzzBufsize is bufsize in our Corefiles.

@@ -15,8 +15,8 @@ import (
 	"github.com/coredns/caddy"
 	"github.com/stretchr/testify/require"
 
-	"github.com/isthmus-dns/isthmus/test/freeport"
-	"github.com/isthmus-dns/isthmus/test/logbuffer"
+	"github.com/isthmus-dns/isthmus/test/lib/freeport"
+	"github.com/isthmus-dns/isthmus/test/lib/logbuffer"
 )
 
 // TestReplacedInstanceStaysDown: a reload that came too late doesn't bring back

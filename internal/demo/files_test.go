@@ -19,7 +19,7 @@ import (
 	"github.com/isthmus-dns/isthmus/internal/agent"
 	"github.com/isthmus-dns/isthmus/internal/config"
 	"github.com/isthmus-dns/isthmus/internal/watcher"
-	"github.com/isthmus-dns/isthmus/test/logbuffer"
+	"github.com/isthmus-dns/isthmus/test/lib/logbuffer"
 )
 
 var clusters = newClusters(0)

@@ -13,7 +13,7 @@ import (
 
 	"github.com/isthmus-dns/isthmus/internal/install/kubeclient"
 	"github.com/isthmus-dns/isthmus/internal/pki"
-	"github.com/isthmus-dns/isthmus/test/kubetest"
+	"github.com/isthmus-dns/isthmus/test/lib/kubetest"
 )
 
 // TestPrune: what an earlier run has applied and this one does not have goes, and nothing else.

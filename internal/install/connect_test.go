@@ -23,7 +23,7 @@ import (
 	"github.com/isthmus-dns/isthmus/internal/install/kubeclient"
 	"github.com/isthmus-dns/isthmus/internal/install/values"
 	"github.com/isthmus-dns/isthmus/internal/pki"
-	"github.com/isthmus-dns/isthmus/test/kubetest"
+	"github.com/isthmus-dns/isthmus/test/lib/kubetest"
 )
 
 // kubeconfig writes a file with the contexts west and east.

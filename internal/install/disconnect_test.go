@@ -8,7 +8,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/isthmus-dns/isthmus/internal/pki"
-	"github.com/isthmus-dns/isthmus/test/kubetest"
+	"github.com/isthmus-dns/isthmus/test/lib/kubetest"
 )
 
 type writerFunc func(text string)

@@ -15,7 +15,7 @@ import (
 
 	"github.com/isthmus-dns/isthmus/internal/pki"
 	"github.com/isthmus-dns/isthmus/internal/status/api"
-	"github.com/isthmus-dns/isthmus/test/kubetest"
+	"github.com/isthmus-dns/isthmus/test/lib/kubetest"
 )
 
 // TestRetireLostCluster: the error of a lost cluster names the command that takes it out of the others.

@@ -13,7 +13,7 @@ import (
 	"github.com/isthmus-dns/isthmus/gossip/part"
 	"github.com/isthmus-dns/isthmus/internal/config"
 	"github.com/isthmus-dns/isthmus/internal/pki"
-	"github.com/isthmus-dns/isthmus/test/kubetest"
+	"github.com/isthmus-dns/isthmus/test/lib/kubetest"
 )
 
 // TestPartnerRules: a cluster that is connected after the invitation restricts the partner, and the user's own rules stay.

@@ -15,8 +15,8 @@ import (
 	"github.com/isthmus-dns/isthmus/internal/install/kubeclient"
 	"github.com/isthmus-dns/isthmus/internal/install/values"
 	"github.com/isthmus-dns/isthmus/internal/pki"
-	testcluster "github.com/isthmus-dns/isthmus/test/cluster"
-	"github.com/isthmus-dns/isthmus/test/kubetest"
+	testcluster "github.com/isthmus-dns/isthmus/test/lib/cluster"
+	"github.com/isthmus-dns/isthmus/test/lib/kubetest"
 )
 
 // TestStoredTunnel: the next run finds a tunnel again that only chosen.yaml names, and the user's own values stay where they are.

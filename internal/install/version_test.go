@@ -10,7 +10,7 @@ import (
 
 	"github.com/isthmus-dns/isthmus/internal/install/values"
 	"github.com/isthmus-dns/isthmus/internal/pki"
-	"github.com/isthmus-dns/isthmus/test/kubetest"
+	"github.com/isthmus-dns/isthmus/test/lib/kubetest"
 )
 
 // TestUnknownValues: what another version has stored and this one does not know is dropped, each value for itself.

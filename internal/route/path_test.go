@@ -9,7 +9,7 @@ import (
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/discovery/locality"
 	"github.com/isthmus-dns/isthmus/internal/route"
-	"github.com/isthmus-dns/isthmus/test/recorded"
+	"github.com/isthmus-dns/isthmus/test/repo/recorded"
 )
 
 // TestClassifyAgreesWithResolve: what virtual IPs and status read from the records is the path that DNS uses.

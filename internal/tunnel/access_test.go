@@ -24,7 +24,7 @@ import (
 	"github.com/isthmus-dns/isthmus/internal/tunnel"
 	"github.com/isthmus-dns/isthmus/internal/tunnel/proxy"
 	"github.com/isthmus-dns/isthmus/internal/watcher"
-	"github.com/isthmus-dns/isthmus/test/freeport"
+	"github.com/isthmus-dns/isthmus/test/lib/freeport"
 )
 
 const openService = `apiVersion: v1

@@ -26,8 +26,8 @@ import (
 	"github.com/isthmus-dns/isthmus/internal/pki"
 	"github.com/isthmus-dns/isthmus/internal/status/api"
 	"github.com/isthmus-dns/isthmus/internal/watcher"
-	"github.com/isthmus-dns/isthmus/test/freeport"
-	"github.com/isthmus-dns/isthmus/test/logbuffer"
+	"github.com/isthmus-dns/isthmus/test/lib/freeport"
+	"github.com/isthmus-dns/isthmus/test/lib/logbuffer"
 )
 
 // The same Pod addresses are used in both clusters.

@@ -24,7 +24,7 @@ import (
 	"github.com/isthmus-dns/isthmus/internal/ledger"
 	"github.com/isthmus-dns/isthmus/internal/pki"
 	"github.com/isthmus-dns/isthmus/internal/tunnel"
-	"github.com/isthmus-dns/isthmus/test/freeport"
+	"github.com/isthmus-dns/isthmus/test/lib/freeport"
 )
 
 const (

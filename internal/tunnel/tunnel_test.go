@@ -25,7 +25,7 @@ import (
 	"github.com/isthmus-dns/isthmus/gossip/trust"
 	"github.com/isthmus-dns/isthmus/internal/pods"
 	"github.com/isthmus-dns/isthmus/internal/tunnel"
-	"github.com/isthmus-dns/isthmus/test/logbuffer"
+	"github.com/isthmus-dns/isthmus/test/lib/logbuffer"
 )
 
 var (

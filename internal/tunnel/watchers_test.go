@@ -20,7 +20,7 @@ import (
 	"github.com/isthmus-dns/isthmus/internal/config"
 	"github.com/isthmus-dns/isthmus/internal/pki"
 	"github.com/isthmus-dns/isthmus/internal/watcher"
-	"github.com/isthmus-dns/isthmus/test/freeport"
+	"github.com/isthmus-dns/isthmus/test/lib/freeport"
 )
 
 const site = `clusterset: prod

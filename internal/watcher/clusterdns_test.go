@@ -17,7 +17,7 @@ import (
 
 	"github.com/isthmus-dns/isthmus/deploy"
 	"github.com/isthmus-dns/isthmus/internal/status/clusterdns"
-	"github.com/isthmus-dns/isthmus/test/freeport"
+	"github.com/isthmus-dns/isthmus/test/lib/freeport"
 )
 
 // TestClusterDNS asks an agent through the CoreDNS of Kubernetes clusters, with the block of the installation and without it.

@@ -14,7 +14,7 @@ import (
 	"github.com/isthmus-dns/isthmus/internal/finding"
 	"github.com/isthmus-dns/isthmus/internal/state"
 	"github.com/isthmus-dns/isthmus/internal/status/api"
-	"github.com/isthmus-dns/isthmus/test/smalldisk"
+	"github.com/isthmus-dns/isthmus/test/lib/smalldisk"
 )
 
 // stoppedOnSmallDisk returns a watcher that has published and was stopped, and the disk that now has its state directory.

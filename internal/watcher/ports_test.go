@@ -9,7 +9,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/isthmus-dns/isthmus/discovery/probe"
-	"github.com/isthmus-dns/isthmus/test/freeport"
+	"github.com/isthmus-dns/isthmus/test/lib/freeport"
 )
 
 // balanced is a Service with two ports behind a load balancer.

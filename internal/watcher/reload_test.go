@@ -28,8 +28,8 @@ import (
 	"github.com/isthmus-dns/isthmus/internal/config"
 	"github.com/isthmus-dns/isthmus/internal/finding"
 	"github.com/isthmus-dns/isthmus/internal/status/api"
-	"github.com/isthmus-dns/isthmus/test/freeport"
-	"github.com/isthmus-dns/isthmus/test/logbuffer"
+	"github.com/isthmus-dns/isthmus/test/lib/freeport"
+	"github.com/isthmus-dns/isthmus/test/lib/logbuffer"
 )
 
 // running is a watcher that follows its file, and an agent of it.

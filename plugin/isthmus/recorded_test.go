@@ -8,7 +8,7 @@ import (
 
 	"github.com/miekg/dns"
 
-	"github.com/isthmus-dns/isthmus/test/recorded"
+	"github.com/isthmus-dns/isthmus/test/repo/recorded"
 )
 
 func TestRecordedAnswers(t *testing.T) {

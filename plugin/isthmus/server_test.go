@@ -28,8 +28,8 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/isthmus-dns/isthmus/plugin/isthmus"
-	"github.com/isthmus-dns/isthmus/test/freeport"
-	"github.com/isthmus-dns/isthmus/test/logbuffer"
+	"github.com/isthmus-dns/isthmus/test/lib/freeport"
+	"github.com/isthmus-dns/isthmus/test/lib/logbuffer"
 )
 
 func init() {

@@ -16,7 +16,7 @@ import (
 	apierrors "k8s.io/apimachinery/pkg/api/errors"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 
-	testcluster "github.com/isthmus-dns/isthmus/test/cluster"
+	testcluster "github.com/isthmus-dns/isthmus/test/lib/cluster"
 	"github.com/isthmus-dns/isthmus/test/clusters/probe"
 )
 

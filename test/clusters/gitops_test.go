@@ -11,8 +11,8 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	testcluster "github.com/isthmus-dns/isthmus/test/cluster"
-	"github.com/isthmus-dns/isthmus/test/freeport"
+	testcluster "github.com/isthmus-dns/isthmus/test/lib/cluster"
+	"github.com/isthmus-dns/isthmus/test/lib/freeport"
 )
 
 // recipesEnv names the directory in which `make recipes` installs its servers.

@@ -14,7 +14,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	testcluster "github.com/isthmus-dns/isthmus/test/cluster"
+	testcluster "github.com/isthmus-dns/isthmus/test/lib/cluster"
 )
 
 // TestPrivateClusters connects, in one command, a reachable cluster and two that drop all new inbound connections. One of those can

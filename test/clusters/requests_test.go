@@ -10,7 +10,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	testcluster "github.com/isthmus-dns/isthmus/test/cluster"
+	testcluster "github.com/isthmus-dns/isthmus/test/lib/cluster"
 )
 
 // TestPerRequest follows one gRPC connection in west. East runs a release without routing per request at first, and west does in the end.

@@ -49,7 +49,7 @@ func skipReason() string {
 	return ""
 }
 
-// rig runs the binary of test/rig. Its value is the rig's working directory.
+// rig runs the binary of test/tools/rig. Its value is the rig's working directory.
 type rig string
 
 func theRig() rig { return rig(os.Getenv(rigEnv)) }

@@ -6,7 +6,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	testcluster "github.com/isthmus-dns/isthmus/test/cluster"
+	testcluster "github.com/isthmus-dns/isthmus/test/lib/cluster"
 )
 
 // TestUpgradeUnderLoad upgrades two clusters from each baseline with a tunnel and rolls them back, one at a time, while Pods open 40

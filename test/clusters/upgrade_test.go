@@ -9,7 +9,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	testcluster "github.com/isthmus-dns/isthmus/test/cluster"
+	testcluster "github.com/isthmus-dns/isthmus/test/lib/cluster"
 )
 
 // installOldestRelease applies the oldest release's own manifests over the installation in all clusters.

@@ -16,8 +16,8 @@ import (
 	"github.com/miekg/dns"
 	"github.com/stretchr/testify/require"
 
-	"github.com/isthmus-dns/isthmus/test/freeport"
-	"github.com/isthmus-dns/isthmus/test/logbuffer"
+	"github.com/isthmus-dns/isthmus/test/lib/freeport"
+	"github.com/isthmus-dns/isthmus/test/lib/logbuffer"
 )
 
 // TestDistributions edits Corefiles with the structure of ten distributions. Each stock CoreDNS starts with them,
@@ -25,7 +25,7 @@ import (
 func TestDistributions(t *testing.T) {
 	binDir := os.Getenv("ISTHMUS_COREDNS")
 	if binDir == "" {
-		t.Skip("ISTHMUS_COREDNS names no directory with binaries of test/coredns")
+		t.Skip("ISTHMUS_COREDNS names no directory with binaries of test/tools/coredns")
 	}
 	versions, err := os.ReadDir(binDir)
 	require.NoError(t, err)
@@ -82,7 +82,7 @@ func TestDistributions(t *testing.T) {
 func TestReload(t *testing.T) {
 	binDir := os.Getenv("ISTHMUS_COREDNS")
 	if binDir == "" {
-		t.Skip("ISTHMUS_COREDNS names no directory with binaries of test/coredns")
+		t.Skip("ISTHMUS_COREDNS names no directory with binaries of test/tools/coredns")
 	}
 	versions, err := os.ReadDir(binDir)
 	require.NoError(t, err)

@@ -24,7 +24,7 @@ import (
 
 	"github.com/isthmus-dns/isthmus/discovery/kube"
 	"github.com/isthmus-dns/isthmus/internal/finding"
-	"github.com/isthmus-dns/isthmus/test/freeport"
+	"github.com/isthmus-dns/isthmus/test/lib/freeport"
 )
 
 // The addresses of the cluster's DNS and of the agents in these tests.

@@ -18,7 +18,7 @@ import (
 
 	"github.com/isthmus-dns/isthmus/gossip/trust"
 	"github.com/isthmus-dns/isthmus/internal/tunnel/proxy"
-	"github.com/isthmus-dns/isthmus/test/logbuffer"
+	"github.com/isthmus-dns/isthmus/test/lib/logbuffer"
 )
 
 // patience bounds waits for real sockets.

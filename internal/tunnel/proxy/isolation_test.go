@@ -26,7 +26,7 @@ import (
 	"github.com/isthmus-dns/isthmus/internal/tunnel/proxy"
 )
 
-// In these tests one client, service or cluster misbehaves, and the others must not notice. test/stress mixes all of them.
+// In these tests one client, service or cluster misbehaves, and the others must not notice. test/long/stress mixes all of them.
 
 var secret = proxy.Target{Service: "secret.bank", Port: 80}
 

@@ -16,7 +16,7 @@ import (
 	"github.com/isthmus-dns/isthmus/gossip/trust"
 	"github.com/isthmus-dns/isthmus/internal/backoff"
 	"github.com/isthmus-dns/isthmus/internal/tunnel/relay/wire"
-	"github.com/isthmus-dns/isthmus/test/simnet"
+	"github.com/isthmus-dns/isthmus/test/lib/simnet"
 )
 
 // simulation is the relay hub with two replicas behind a load balancer, and the private cluster edge, on a simulated network.

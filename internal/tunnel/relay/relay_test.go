@@ -20,7 +20,7 @@ import (
 
 	"github.com/isthmus-dns/isthmus/gossip/trust"
 	"github.com/isthmus-dns/isthmus/internal/tunnel/relay/wire"
-	"github.com/isthmus-dns/isthmus/test/httpproxy"
+	"github.com/isthmus-dns/isthmus/test/lib/httpproxy"
 )
 
 // fixture is the relay hub, whose replicas are siblings. The cluster edge is private, and "gone" is not a member.

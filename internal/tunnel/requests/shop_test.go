@@ -26,7 +26,7 @@ import (
 	"github.com/isthmus-dns/isthmus/internal/pki"
 	"github.com/isthmus-dns/isthmus/internal/status/api"
 	"github.com/isthmus-dns/isthmus/internal/watcher"
-	"github.com/isthmus-dns/isthmus/test/freeport"
+	"github.com/isthmus-dns/isthmus/test/lib/freeport"
 )
 
 // The Pods of west, by service account.

@@ -21,7 +21,7 @@ import (
 	"github.com/isthmus-dns/isthmus/gossip/replica/internal/stream"
 	"github.com/isthmus-dns/isthmus/gossip/replica/wire"
 	"github.com/isthmus-dns/isthmus/gossip/trust"
-	"github.com/isthmus-dns/isthmus/test/parttest"
+	"github.com/isthmus-dns/isthmus/test/lib/parttest"
 )
 
 // subscriberWithParts creates an agent's subscriber that holds the given parts and has

@@ -14,7 +14,7 @@ import (
 	"github.com/isthmus-dns/isthmus/gossip/part"
 	"github.com/isthmus-dns/isthmus/gossip/replica/internal/store"
 	"github.com/isthmus-dns/isthmus/gossip/replica/wire"
-	"github.com/isthmus-dns/isthmus/test/parttest"
+	"github.com/isthmus-dns/isthmus/test/lib/parttest"
 )
 
 // BenchmarkHeartbeat is what one cluster's heartbeat costs a watcher: a check

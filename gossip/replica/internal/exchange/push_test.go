@@ -16,7 +16,7 @@ import (
 	"github.com/isthmus-dns/isthmus/gossip/replica/internal/store"
 	"github.com/isthmus-dns/isthmus/gossip/replica/wire"
 	"github.com/isthmus-dns/isthmus/gossip/trust"
-	"github.com/isthmus-dns/isthmus/test/parttest"
+	"github.com/isthmus-dns/isthmus/test/lib/parttest"
 )
 
 // sent returns the messages that an exchange has sent, by receiver.

@@ -24,7 +24,7 @@ import (
 	"github.com/isthmus-dns/isthmus/gossip/replica/internal/storetest"
 	"github.com/isthmus-dns/isthmus/gossip/replica/wire"
 	"github.com/isthmus-dns/isthmus/gossip/trust"
-	"github.com/isthmus-dns/isthmus/test/parttest"
+	"github.com/isthmus-dns/isthmus/test/lib/parttest"
 )
 
 // leader is a publisher of east with a store of its own, in a bubble.

@@ -18,7 +18,7 @@ import (
 	"github.com/isthmus-dns/isthmus/gossip/replica/internal/store"
 	"github.com/isthmus-dns/isthmus/gossip/replica/internal/storetest"
 	"github.com/isthmus-dns/isthmus/gossip/replica/wire"
-	"github.com/isthmus-dns/isthmus/test/parttest"
+	"github.com/isthmus-dns/isthmus/test/lib/parttest"
 )
 
 // slowPeer is a peer that answers pulls after a second.

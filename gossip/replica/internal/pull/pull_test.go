@@ -13,7 +13,7 @@ import (
 	"github.com/isthmus-dns/isthmus/gossip/replica/internal/store"
 	"github.com/isthmus-dns/isthmus/gossip/replica/internal/storetest"
 	"github.com/isthmus-dns/isthmus/gossip/replica/wire"
-	"github.com/isthmus-dns/isthmus/test/parttest"
+	"github.com/isthmus-dns/isthmus/test/lib/parttest"
 )
 
 // source answers pulls with a function, and never gives up.

@@ -10,7 +10,7 @@ import (
 	"github.com/isthmus-dns/isthmus/gossip/replica/internal/storetest"
 	"github.com/isthmus-dns/isthmus/gossip/replica/wire"
 	"github.com/isthmus-dns/isthmus/gossip/trust"
-	"github.com/isthmus-dns/isthmus/test/parttest"
+	"github.com/isthmus-dns/isthmus/test/lib/parttest"
 )
 
 // TestAcceptSkipsVerifyingDuplicates: a copy of a known message costs no signature

@@ -8,7 +8,7 @@ import (
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/gossip/replica/internal/store"
 	"github.com/isthmus-dns/isthmus/gossip/trust"
-	"github.com/isthmus-dns/isthmus/test/parttest"
+	"github.com/isthmus-dns/isthmus/test/lib/parttest"
 )
 
 // New returns the empty store of a cluster's watcher. Its refusals are appended to refused, unless that is nil.

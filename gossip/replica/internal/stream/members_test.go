@@ -15,7 +15,7 @@ import (
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/gossip/part"
 	"github.com/isthmus-dns/isthmus/gossip/replica/wire"
-	"github.com/isthmus-dns/isthmus/test/parttest"
+	"github.com/isthmus-dns/isthmus/test/lib/parttest"
 )
 
 type lists = map[discovery.Key][]discovery.Endpoint

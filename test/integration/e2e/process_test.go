@@ -1,0 +1,23 @@
+package e2e
+
+import (
+	"testing"
+
+	"github.com/isthmus-dns/isthmus/test/lib/cluster"
+)
+
+func TestMain(m *testing.M) { cluster.Main(m) }
+
+// launch starts isthmus with arguments. It ends with the test.
+func launch(t testing.TB, name, dir string, env []string, args ...string) *cluster.Process {
+	t.Helper()
+	return launchBinary(t, cluster.Binary(t), name, dir, env, args...)
+}
+
+func launchBinary(t testing.TB, program, name, dir string, env []string, args ...string) *cluster.Process {
+	t.Helper()
+	p := cluster.Program(t, dir, name, program, args...)
+	p.Env = append(p.Env, env...)
+	p.Start()
+	return p
+}

@@ -1,0 +1,228 @@
+package e2e
+
+import (
+	"fmt"
+	"maps"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/miekg/dns"
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+	corev1 "k8s.io/api/core/v1"
+	discoveryv1 "k8s.io/api/discovery/v1"
+	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+	"sigs.k8s.io/yaml"
+
+	"github.com/isthmus-dns/isthmus/test/lib/cluster"
+)
+
+// testVirtualIPs: west's clients reach central and east at the port that they know.
+func testVirtualIPs(t *testing.T, cs *clusterset) {
+	const service, name = "wallet", "wallet.shop.global."
+	west, central, east := cs.west.world(t), cs.central.world(t), cs.east.world(t)
+	central.service(service, corev1.ServiceTypeClusterIP)
+	central.endpoints(service, "10.1.0.1")
+	annotate(central, service)
+	leads := func(want string, within time.Duration) (took time.Duration) {
+		t.Helper()
+		began := time.Now()
+		require.EventuallyWithT(t, func(c *assert.CollectT) { assert.Equal(c, want, west.virtual(service)) }, within, 5*time.Millisecond)
+		return time.Since(began)
+	}
+	answered := func(want string) {
+		t.Helper()
+		require.EventuallyWithT(t, func(c *assert.CollectT) { assert.Equal(c, want, cs.west.answer(name, dns.TypeA)) }, waitTimeout, 5*time.Millisecond)
+	}
+	answered(centralGateway)
+
+	use := func(mode, affinity string) {
+		t.Helper()
+		cs.west.change(t, cs.dir, map[string]any{"import": map[string]any{"virtualIPs": mode}, "routing": map[string]any{"affinity": affinity}})
+	}
+	use("needed", "none")
+	defer use("never", "none")
+	leads("8080: 198.51.100.20:15443", waitTimeout)
+	address := west.created(service).Spec.ClusterIP
+	answered(address)
+	require.Equal(t, centralGateway, cs.west.answer("central."+name, dns.TypeA))
+	require.Equal(t, "central."+name+":15443", cs.west.answer("_http._tcp."+name, dns.TypeSRV))
+	require.Contains(t, cs.west.answer("_why."+name, dns.TypeTXT), "through virtual IP "+address)
+
+	east.service(service, corev1.ServiceTypeClusterIP)
+	east.endpoints(service, "10.3.0.1")
+	annotate(east, service)
+	leads("8080: 198.51.100.20:15443 203.0.113.30:15443", waitTimeout)
+	central.endpoints(service)
+	leads("8080: 203.0.113.30:15443", waitTimeout)
+
+	require.NoError(t, west.c.CoreV1().Services("isthmus").Delete(t.Context(), west.created(service).Name, metav1.DeleteOptions{}))
+	leads("8080: 203.0.113.30:15443", waitTimeout)
+	require.Equal(t, address, west.created(service).Spec.ClusterIP, "clients hold the old one")
+
+	before := cs.west.writes(t)
+	time.Sleep(2 * time.Second)
+	require.Equal(t, before, cs.west.writes(t), "nothing has changed")
+
+	for _, affinity := range []string{"client", "none"} {
+		use("needed", affinity)
+		want := map[string]corev1.ServiceAffinity{"client": corev1.ServiceAffinityClientIP, "none": corev1.ServiceAffinityNone}[affinity]
+		require.Eventually(t, func() bool { return west.created(service).Spec.SessionAffinity == want }, waitTimeout, 10*time.Millisecond)
+		require.Equal(t, address, west.created(service).Spec.ClusterIP)
+	}
+
+	use("always", "none")
+	own := west.service(service, corev1.ServiceTypeClusterIP).Spec.ClusterIP
+	west.endpoints(service, "10.2.0.1", "10.2.0.2")
+	annotate(west, service)
+	leads("8080: 10.2.0.1:8080 10.2.0.2:8080", waitTimeout)
+	answered(address)
+	require.Equal(t, own, cs.west.answer("west."+name, dns.TypeA))
+	west.endpoints(service, "10.2.0.2", "10.2.0.3")
+	t.Logf("copies of own Pods followed after %v", leads("8080: 10.2.0.2:8080 10.2.0.3:8080", waitTimeout))
+
+	cs.west.kube.StopAPI()
+	time.Sleep(5 * time.Second)
+	require.Equal(t, address, cs.west.answer(name, dns.TypeA))
+	central.endpoints(service, "10.1.0.1")
+	cs.west.kube.StartAPI()
+	west.endpoints(service)
+	t.Logf("after an outage it was right within %v", leads("8080: 198.51.100.20:15443 203.0.113.30:15443", time.Minute))
+
+	use("never", "none")
+	leads("", waitTimeout)
+	require.Nil(t, west.created(service))
+	for _, w := range []world{west, central, east} {
+		w.deleteService(service)
+	}
+}
+
+// TestVirtualIPsOfTheLastRelease: virtual IPs work from and to clusters that run a baseline.
+func TestVirtualIPsOfTheLastRelease(t *testing.T) {
+	oldest, protocol1, previous := cluster.Baseline(t, cluster.Oldest), cluster.Baseline(t, cluster.Protocol1), cluster.Baseline(t, cluster.Previous)
+	for name, binaries := range map[string]map[string]string{
+		"oldest imports":    {"west": oldest.Binary()},
+		"protocol1 imports": {"west": protocol1.Binary(), "east": previous.Binary()},
+		"previous imports":  {"west": previous.Binary()},
+		"both export":       {"central": oldest.Binary(), "east": protocol1.Binary()},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			cs := newClusterset(t)
+			for _, s := range cs.sites {
+				s.program = binaries[s.name]
+			}
+			cs.start(t)
+			testVirtualIPs(t, cs)
+		})
+	}
+}
+
+// TestManyVirtualIPs: 1,000 services that all other clusters have. Nothing is written while nothing
+// changes, and one change of the policy, as a dead gateway would be, takes a cluster out of all of them.
+func TestManyVirtualIPs(t *testing.T) {
+	const count = 1000
+	var more []*site
+	if os.Getenv("ISTHMUS_SOAK") != "" { // five clusters take two minutes
+		more = []*site{{name: "north", locality: "eu/a", gateway: "192.0.2.40"}, {name: "south", locality: "eu/b", gateway: "192.0.2.50"}}
+	}
+	cs := startClusterset(t, more...)
+	west := cs.west.world(t)
+	all := map[string]int{} // slices by the gateway that they point to
+	for _, s := range cs.sites[1:] {
+		makeMany(t, s, count, 1)
+		all[s.gateway] = count
+	}
+	cs.west.change(t, cs.dir, map[string]any{"import": map[string]any{"virtualIPs": "needed"}})
+	leads := func(want map[string]int) time.Duration {
+		t.Helper()
+		began := time.Now()
+		require.EventuallyWithT(t, func(c *assert.CollectT) {
+			list, err := west.c.DiscoveryV1().EndpointSlices("isthmus").List(t.Context(), metav1.ListOptions{LabelSelector: "app.kubernetes.io/managed-by=isthmus"})
+			require.NoError(c, err)
+			to := map[string]int{}
+			for _, slice := range list.Items {
+				to[slice.Endpoints[0].Addresses[0]]++
+			}
+			assert.Equal(c, want, to)
+		}, 5*time.Minute, 500*time.Millisecond) // a list of so many slices is work for the API server
+		return time.Since(began)
+	}
+	t.Logf("%d virtual IPs made in %v", count, leads(all))
+	time.Sleep(2 * time.Second)
+	before := cs.west.writes(t)
+	time.Sleep(5 * time.Second)
+	require.Equal(t, before, cs.west.writes(t), "nothing has changed")
+
+	others := map[string]any{"us-central1/*": 100}
+	if len(more) > 0 {
+		others = map[string]any{"us-central1/*": 34, "us-east1/*": 33, "eu/a": 33}
+	}
+	cs.west.change(t, cs.dir, map[string]any{"routing": map[string]any{"distribute": []any{map[string]any{"from": "*", "to": others}}}})
+	began := time.Now()
+	require.Eventually(t, func() bool { return cs.west.writes(t) >= before+count }, waitTimeout, 20*time.Millisecond)
+	t.Logf("a cluster has left %d virtual IPs after %v", count, time.Since(began))
+	delete(all, cs.sites[len(cs.sites)-1].gateway)
+	leads(all)
+}
+
+// writes returns how many created objects the site's watchers have written.
+func (s *site) writes(t *testing.T) (sum float64) {
+	t.Helper()
+	for _, w := range s.watchers {
+		sum += w.metric(t, `isthmus_kube_writes_total{result="ok"}`)
+	}
+	return sum
+}
+
+// change changes fields of the watchers' configuration while they run.
+func (s *site) change(t *testing.T, dir string, to map[string]any) {
+	t.Helper()
+	for n := range s.watchers {
+		file := filepath.Join(dir, fmt.Sprintf("%s-watcher-%d.yaml", s.name, n))
+		text, err := os.ReadFile(file)
+		require.NoError(t, err)
+		fields := map[string]any{}
+		require.NoError(t, yaml.Unmarshal(text, &fields))
+		maps.Copy(fields, to)
+		text, err = yaml.Marshal(fields)
+		require.NoError(t, err)
+		require.NoError(t, os.WriteFile(file+".new", text, 0o600))
+		require.NoError(t, os.Rename(file+".new", file))
+	}
+}
+
+// created returns the Service of a virtual IP, nil if there is none.
+func (w world) created(service string) *corev1.Service {
+	w.t.Helper()
+	list, err := w.c.CoreV1().Services("isthmus").List(w.t.Context(), metav1.ListOptions{LabelSelector: "app.kubernetes.io/managed-by=isthmus"})
+	require.NoError(w.t, err)
+	i := slices.IndexFunc(list.Items, func(svc corev1.Service) bool { return svc.Annotations["isthmus.dev/created-for"] == shop+"/"+service })
+	if i < 0 {
+		return nil
+	}
+	return &list.Items[i]
+}
+
+// virtual returns where a virtual IP leads, as "PORT: ADDRESS:PORT…"; empty if there is none.
+func (w world) virtual(service string) string {
+	w.t.Helper()
+	svc := w.created(service)
+	if svc == nil {
+		return ""
+	}
+	list, err := w.c.DiscoveryV1().EndpointSlices("isthmus").List(w.t.Context(), metav1.ListOptions{LabelSelector: discoveryv1.LabelServiceName + "=" + svc.Name})
+	require.NoError(w.t, err)
+	var all []string
+	for _, slice := range list.Items {
+		for _, e := range slice.Endpoints {
+			all = append(all, fmt.Sprintf("%s:%d", e.Addresses[0], *slice.Ports[0].Port))
+		}
+	}
+	slices.Sort(all)
+	return fmt.Sprintf("%d: %s", svc.Spec.Ports[0].Port, strings.Join(all, " "))
+}

@@ -1,0 +1,119 @@
+package stress
+
+import (
+	"bufio"
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"io"
+	"net/http"
+	"net/http/httputil"
+	"strings"
+	"time"
+
+	"github.com/isthmus-dns/isthmus/internal/httprule"
+	"github.com/isthmus-dns/isthmus/internal/tunnel/proxy"
+	"github.com/isthmus-dns/isthmus/internal/tunnel/requests"
+	"github.com/isthmus-dns/isthmus/test/lib/simnet"
+)
+
+// httpPort is the port of each service on which requests are routed. Only HTTP/1 is simulated: HTTP/2 waits for the network while it
+// holds a mutex, which would stop the simulated clock.
+const httpPort = 8080
+
+func atHTTPPort(address string) string {
+	return strings.TrimSuffix(address, "80") + fmt.Sprint(httpPort)
+}
+
+func (rules) Wants(to proxy.Target) bool                      { return to.Port == httpPort }
+func (rules) Rule(proxy.Target, *http.Request) *httprule.Rule { return &httprule.Rule{} }
+
+func (r rules) Backends(to proxy.Target, _ httprule.Destination, yield func(requests.Backend) bool) {
+	for _, peer := range r.Route(to, to.Client.Addr()) {
+		if !yield(requests.Backend{Target: to, Cluster: peer.Cluster, Peers: func() []proxy.Peer { return []proxy.Peer{peer} }}) {
+			return
+		}
+	}
+}
+
+// serveHTTP is serve for requests, whose bodies begin with the header.
+func (w *world) serveHTTP(c *simnet.Conn, s service, cluster string) {
+	defer c.Close()
+	if s.behaviour == forbidden {
+		w.violated("access", "a denied client has reached %s in %s", s.name, cluster)
+	}
+	for in := bufio.NewReader(c); ; {
+		var h header
+		r, err := http.ReadRequest(in)
+		if err != nil || binary.Read(r.Body, binary.BigEndian, &h) != nil {
+			return
+		}
+		if w.delivered(h, s); s.behaviour == slow {
+			w.pause(20 * time.Second)
+		}
+		if w.readBody(r.Body, h.ID, int(h.Request)) != nil {
+			return
+		}
+		fmt.Fprint(c, "HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n")
+		if s.behaviour == dying {
+			_ = writeBody(httputil.NewChunkedWriter(c), h.ID, int(h.Response)/2)
+			return
+		}
+		_ = writeBody(httputil.NewChunkedWriter(c), h.ID, int(h.Response))
+		fmt.Fprint(c, "0\r\n\r\n")
+	}
+}
+
+func (c *connection) post() error {
+	c.ID = c.newID()
+	fmt.Fprintf(c, "POST / HTTP/1.1\r\nHost: x\r\nContent-Length: %d\r\n\r\n", binary.Size(c.header)+int(c.Request))
+	return errors.Join(binary.Write(c, binary.BigEndian, c.header), writeBody(c, c.ID, int(c.Request)))
+}
+
+func (c *connection) exchangeHTTP() error {
+	_ = c.post() // the response says more
+	res, err := http.ReadResponse(bufio.NewReader(c), nil)
+	if err != nil {
+		return err
+	}
+	defer res.Body.Close()
+	if res.StatusCode != http.StatusOK {
+		text, _ := io.ReadAll(res.Body)
+		return fmt.Errorf("%s: %s", res.Status, text)
+	}
+	return c.readBody(res.Body, c.ID, int(c.Response))
+}
+
+// keepRequesting is a well-behaved client with one connection. Each of its requests must succeed like a new connection.
+func (c client) keepRequesting() {
+	var conn *connection
+	for c.http = true; c.now() < length+settling+3*time.Second; time.Sleep(1700 * time.Millisecond) {
+		if conn == nil {
+			conn = c.connect(700, 3000)
+			defer conn.Close()
+		}
+		began := c.now()
+		_ = conn.SetDeadline(time.Now().Add(c.bound(began)))
+		err := conn.exchangeHTTP()
+		if c.expect(err, c, began, ""); err != nil {
+			_, conn = conn.Close(), nil
+		}
+	}
+}
+
+// actHTTP is act for a client of httpPort.
+func (c *connection) actHTTP(k kind, i int) {
+	switch k {
+	case portCheck:
+		fmt.Fprint(c, "GET / HTTP/1.1\r\nUnfinished: ")
+		c.pause(time.Duration(i) * time.Second)
+	case resetting:
+		_ = c.post()
+		c.pause(time.Duration(i%5) * c.delay)
+	case flooding, stalled:
+		_ = c.post()
+		<-c.ended.Done()
+	default:
+		_ = c.exchangeHTTP()
+	}
+}

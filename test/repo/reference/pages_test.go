@@ -1,0 +1,87 @@
+package reference
+
+import (
+	"go/ast"
+	"go/parser"
+	"go/token"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strconv"
+	"strings"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+)
+
+const repoRoot = "../../.."
+
+func TestREADMEListsEveryPage(t *testing.T) {
+	_, table, found := strings.Cut(readFile(t, "README.md"), "\n## Documentation\n")
+	require.True(t, found, "README.md has no section Documentation")
+	pages, err := fs.Glob(os.DirFS(repoRoot), "docs/*.md")
+	require.NoError(t, err)
+	require.NotEmpty(t, pages)
+	for _, page := range pages {
+		require.Contains(t, table, "]("+page+")", "add the page to the table in README.md")
+	}
+}
+
+func TestHTTPAPIListsEveryRoute(t *testing.T) {
+	const pattern = `(?:GET|POST|PUT|PATCH|DELETE) /[^\s` + "`]*"
+	page := readFile(t, "docs/http-api.md")
+	watcher, tunnel, found := strings.Cut(page, "\n## Tunnel endpoints\n")
+	require.True(t, found, "docs/http-api.md has no section Tunnel endpoints")
+	route := regexp.MustCompile("^" + pattern + "$")
+	for dir, section := range map[string]string{"internal/status": watcher, "internal/tunnel": tunnel} {
+		t.Run(filepath.Base(dir), func(t *testing.T) {
+			var served []string
+			for _, file := range parseSources(t, dir) {
+				for node := range ast.Preorder(file) {
+					if s := stringValue(node); route.MatchString(s) {
+						served = append(served, strings.TrimSuffix(s, "{$}"))
+					}
+				}
+			}
+			require.NotEmpty(t, served)
+			documented := regexp.MustCompile(pattern).FindAllString(section, -1)
+			slices.Sort(documented)
+			require.ElementsMatch(t, served, slices.Compact(documented), "list A is served, list B is in docs/http-api.md")
+		})
+	}
+}
+
+func readFile(t *testing.T, name string) string {
+	t.Helper()
+	data, err := os.ReadFile(filepath.Join(repoRoot, name))
+	require.NoError(t, err)
+	return string(data)
+}
+
+// parseSources returns the Go files below dirs, except tests, by their path in the repository.
+func parseSources(t *testing.T, dirs ...string) map[string]*ast.File {
+	t.Helper()
+	files := map[string]*ast.File{}
+	for _, dir := range dirs {
+		require.NoError(t, fs.WalkDir(os.DirFS(repoRoot), dir, func(name string, _ fs.DirEntry, err error) error {
+			if err != nil || !strings.HasSuffix(name, ".go") || strings.HasSuffix(name, "_test.go") {
+				return err
+			}
+			files[name], err = parser.ParseFile(token.NewFileSet(), name, readFile(t, name), parser.SkipObjectResolution)
+			return err
+		}))
+	}
+	return files
+}
+
+// stringValue returns the value of a string literal, and "" for any other node.
+func stringValue(node ast.Node) string {
+	literal, ok := node.(*ast.BasicLit)
+	if !ok || literal.Kind != token.STRING {
+		return ""
+	}
+	s, _ := strconv.Unquote(literal.Value) // the parser has validated it
+	return s
+}

@@ -1,0 +1,322 @@
+// Package release checks compatibility with three baselines: the oldest release, the one that speaks only protocol 1 of the
+// tunnel, and a recent one. What their users have written or stored keeps working, and their binaries work with this one.
+//
+// oldest.txt, protocol1.txt and previous.txt name each baseline's commit and list its public names. [Collect]
+// makes such a list from a source tree and its binary. `make baseline` moves the last baseline.
+package release
+
+import (
+	"encoding/json"
+	"errors"
+	"fmt"
+	"go/ast"
+	"go/parser"
+	"go/token"
+	"go/types"
+	"io/fs"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"reflect"
+	"regexp"
+	"slices"
+	"strconv"
+	"strings"
+)
+
+const module = "github.com/isthmus-dns/isthmus/"
+
+// list has one line for each thing: its kind, and the text that a user would write.
+type list map[string]bool
+
+func (l list) add(kind string, words ...string) { l[kind+" "+strings.Join(words, " ")] = true }
+
+// Collect returns the sorted list of a source tree.
+func Collect(tree, program string) ([]string, error) {
+	l := list{}
+	for _, collect := range []func() error{
+		func() error { return l.commands(program, "") },
+		func() error { return l.types(tree) },
+		func() error { return l.sources(tree) },
+		func() error { return l.chart(filepath.Join(tree, "deploy")) },
+	} {
+		if err := collect(); err != nil {
+			return nil, err
+		}
+	}
+	all := make([]string, 0, len(l))
+	for line := range l {
+		all = append(all, line)
+	}
+	slices.Sort(all)
+	return all, nil
+}
+
+var (
+	helpCommand = regexp.MustCompile(`(?m)^  ([a-z]+) `)
+	helpFlag    = regexp.MustCompile(`(?:^|[ \[])(--?[a-z][a-z.-]*)\b`)
+)
+
+// commands reads the help texts of a command and those below it.
+func (l list) commands(program, command string) error {
+	out, err := exec.Command(program, append(strings.Fields(command), "--help")...).Output()
+	if err != nil {
+		return fmt.Errorf("isthmus%s --help: %w", command, err)
+	}
+	_, usage, _ := strings.Cut(string(out), "\nUsage:\n")
+	usage, flags, _ := strings.Cut(usage, "\nFlags:\n")
+	synopsis, _, _ := strings.Cut(usage, "\n")
+	for line := range strings.Lines(synopsis + "\n" + flags) {
+		line, _, _ = strings.Cut(strings.TrimLeft(line, " "), "   ") // the description
+		for _, flag := range helpFlag.FindAllStringSubmatch(line, -1) {
+			if flag[1] != "-h" && flag[1] != "--help" {
+				l.add("command", "isthmus"+command, flag[1])
+			}
+		}
+	}
+	_, below, _ := strings.Cut(usage, "\nAvailable Commands:\n")
+	names := helpCommand.FindAllStringSubmatch(below, -1)
+	if command == "" {
+		names = append(names, []string{"", "hello"}) // hidden, but connect runs it in Pods
+	}
+	for _, name := range names {
+		l.add("command", "isthmus"+command, name[1])
+		if err := l.commands(program, command+" "+name[1]); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// types reads the compiled packages: exported Go names, and the structs behind YAML and JSON.
+func (l list) types(tree string) error {
+	patterns := []string{"./cmd/...", "./deploy", "./discovery/...", "./gossip/...", "./plugin/..."}
+	if _, err := os.Stat(filepath.Join(tree, "internal")); err == nil {
+		patterns = append(patterns, "./internal/...")
+	}
+	packages, err := loadPackages(tree, patterns...)
+	if err != nil {
+		return err
+	}
+	l.goAPI(packages)
+	// Each struct is in the first of its packages that exists in the tree.
+	const config, api = "internal/config cmd/isthmus/internal/config", "internal/status/api cmd/isthmus/internal/api"
+	for _, root := range []struct{ kind, tag, in, name string }{
+		{"watcher.yaml", "yaml", config, "Config"},
+		{"/api/v1/status", "json", api, "Status"},
+		{"/api/v1/services", "json", api, "Services"},
+		{"/api/v1/gateways", "json", api, "Checks"},
+		{"/api/v1/explain", "json", "discovery/answer", "Explanation"},
+		{"/api/v1/calls", "json", api, "Calls"},
+		{"/api/v1/topology", "json", api, "Topology"},
+		{"invitation", "json", "internal/install cmd/isthmus/internal/connect", "Invitation"},
+	} {
+		places := strings.Fields(root.in)
+		i := slices.IndexFunc(places, func(in string) bool { return packages[in] != nil })
+		if i < 0 {
+			return fmt.Errorf("no package %s: name its new place in test/repo/release/collect.go", places[0])
+		}
+		if object := packages[places[i]].Scope().Lookup(root.name); object != nil { // older releases lack some
+			l.fields(root.kind, root.tag, "", object.Type())
+		}
+	}
+	return nil
+}
+
+// fields adds the tagged fields of a struct and those below them, as in import.rules[].bytes.
+func (l list) fields(kind, tag, path string, t types.Type) {
+	switch t := t.Underlying().(type) {
+	case *types.Pointer:
+		l.fields(kind, tag, path, t.Elem())
+	case *types.Slice:
+		l.fields(kind, tag, path+"[]", t.Elem())
+	case *types.Map:
+		l.fields(kind, tag, path+".*", t.Elem())
+	case *types.Struct:
+		for i := range t.NumFields() {
+			name, option, _ := strings.Cut(reflect.StructTag(t.Tag(i)).Get(tag), ",")
+			switch {
+			case option == "inline" || name == "" && t.Field(i).Embedded():
+				l.fields(kind, tag, path, t.Field(i).Type())
+			case name != "" && name != "-":
+				below := strings.TrimPrefix(path+"."+name, ".")
+				l.add(kind, below)
+				l.fields(kind, tag, below, t.Field(i).Type())
+			}
+		}
+	}
+}
+
+// literals are texts in the source that users or clusters keep.
+var literals = map[string]*regexp.Regexp{
+	"annotation":  regexp.MustCompile(`^isthmus\.dev/[a-z-]+$|"isthmus\.dev/[a-z-]+"`), // not in messages, which may name one that is gone
+	"http":        regexp.MustCompile(`^GET /\S*$`),
+	"environment": regexp.MustCompile(`\bISTHMUS_[A-Z_]+`),
+	"stored":      regexp.MustCompile(`\bisthmus-[a-z-]*[a-z]\b|^[a-z]+\.yaml$`),
+}
+
+var (
+	storedConst = regexp.MustCompile(`(File|Key|Magic)$`)
+	// kubernetesName matches the kinds, Event reasons and condition reasons in discovery/kube.
+	kubernetesName = regexp.MustCompile(`^([A-Z][a-z]+)+$`)
+	metricName     = regexp.MustCompile(`^[a-z]+(_[a-z]+)*$`)
+	// metricPrefix has the packages that name metrics by their last part.
+	metricPrefix = map[string]string{"discovery/kube": "isthmus_kube_", "plugin/isthmus": "coredns_isthmus_"}
+)
+
+// sources reads the Go files of the program.
+func (l list) sources(tree string) error {
+	for _, top := range []string{"cmd", "discovery", "gossip", "internal", "plugin"} {
+		err := filepath.WalkDir(filepath.Join(tree, top), func(path string, _ fs.DirEntry, err error) error {
+			if top == "internal" && errors.Is(err, fs.ErrNotExist) {
+				return nil
+			}
+			if err != nil || !strings.HasSuffix(path, ".go") || strings.HasSuffix(path, "_test.go") || strings.HasSuffix(path, ".pb.go") {
+				return err
+			}
+			file, err := parser.ParseFile(token.NewFileSet(), path, nil, parser.SkipObjectResolution)
+			if err != nil {
+				return err
+			}
+			in, err := filepath.Rel(tree, filepath.Dir(path))
+			in, _, _ = strings.Cut(filepath.ToSlash(in), "/internal/") // a package's names include those of its internal packages
+			lists := stringLists(file)
+			ast.Inspect(file, func(n ast.Node) bool { return l.node(in, lists, n) })
+			return err
+		})
+		if err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// stringLists returns the variables of a file that are declared as name := []string{…}, such as shared metric labels.
+func stringLists(file *ast.File) map[string][]string {
+	lists := map[string][]string{}
+	for n := range ast.Preorder(file) {
+		assign, ok := n.(*ast.AssignStmt)
+		if !ok {
+			continue
+		}
+		name, isName := assign.Lhs[0].(*ast.Ident)
+		if literal, ok := assign.Rhs[0].(*ast.CompositeLit); ok && isName {
+			for _, element := range literal.Elts {
+				if s := text(element); s != "" {
+					lists[name.Name] = append(lists[name.Name], s)
+				}
+			}
+		}
+	}
+	return lists
+}
+
+func (l list) node(in string, lists map[string][]string, n ast.Node) bool {
+	switch n := n.(type) {
+	case *ast.ImportSpec:
+		return false
+	case *ast.BasicLit:
+		for kind, pattern := range literals {
+			for _, found := range pattern.FindAllString(text(n), -1) {
+				l.add(kind, strings.Trim(found, `"`))
+			}
+		}
+		if in == "discovery/kube" && kubernetesName.MatchString(text(n)) {
+			l.add("kubernetes", text(n))
+		}
+	case *ast.ValueSpec:
+		for i, name := range n.Names {
+			if i < len(n.Values) && storedConst.MatchString(name.Name) && text(n.Values[i]) != "" {
+				l.add("stored", strconv.Quote(text(n.Values[i])))
+			}
+			if i < len(n.Values) && in == "plugin/isthmus" && name.Name == "properties" {
+				for _, property := range n.Values[i].(*ast.CompositeLit).Elts {
+					l.add("corefile", "isthmus", text(property.(*ast.KeyValueExpr).Key))
+				}
+			}
+		}
+	case *ast.CallExpr:
+		for i := 1; i < len(n.Args); i++ {
+			if text(n.Args[i-1]) == "event" && text(n.Args[i]) != "" {
+				l.add("audit", text(n.Args[i]))
+			}
+		}
+		return !l.metric(in, lists, n)
+	}
+	return true
+}
+
+// metric adds a metric and its labels if a call makes one. All forms of it have the name, then the help, which is a
+// sentence, then the labels.
+func (l list) metric(in string, lists map[string][]string, call *ast.CallExpr) bool {
+	var texts []string
+	ast.Inspect(call, func(n ast.Node) bool {
+		if _, function := n.(*ast.FuncLit); function {
+			return false
+		}
+		if lit, ok := n.(*ast.BasicLit); ok && lit.Kind == token.STRING {
+			texts = append(texts, text(lit))
+		}
+		if name, ok := n.(*ast.Ident); ok {
+			texts = append(texts, lists[name.Name]...)
+		}
+		return true
+	})
+	for i := 1; i < len(texts); i++ {
+		if help := texts[i]; metricName.MatchString(texts[i-1]) && strings.Contains(help, " ") && strings.HasSuffix(help, ".") {
+			name := texts[i-1]
+			if !strings.HasPrefix(name, "isthmus_") {
+				name = metricPrefix[in] + name
+			}
+			l.add("metric", name)
+			for _, label := range texts[i+1:] {
+				l.add("metric", name+"{"+label+"}")
+			}
+			return true
+		}
+	}
+	return false
+}
+
+// text returns the value of a string literal, "" for anything else.
+func text(e ast.Expr) string {
+	if lit, ok := e.(*ast.BasicLit); ok && lit.Kind == token.STRING {
+		s, _ := strconv.Unquote(lit.Value) // the parser has checked it
+		return s
+	}
+	return ""
+}
+
+// chart reads the schema of the chart's values.
+func (l list) chart(dir string) error {
+	type schema struct {
+		Properties map[string]json.RawMessage
+		Items      json.RawMessage
+		Enum       []any
+	}
+	text, err := os.ReadFile(filepath.Join(dir, "values.schema.json"))
+	if err != nil {
+		return err
+	}
+	var walk func(path string, text json.RawMessage) error
+	walk = func(path string, text json.RawMessage) error {
+		var s schema
+		if len(text) == 0 {
+			return nil
+		}
+		if err := json.Unmarshal(text, &s); err != nil {
+			return fmt.Errorf("values.schema.json: %s: %w", path, err)
+		}
+		for _, value := range s.Enum {
+			l.add("chart", path, "=", strconv.Quote(fmt.Sprint(value)))
+		}
+		for name, below := range s.Properties {
+			l.add("chart", strings.TrimPrefix(path+"."+name, "."))
+			if err := walk(strings.TrimPrefix(path+"."+name, "."), below); err != nil {
+				return err
+			}
+		}
+		return walk(path+"[]", s.Items)
+	}
+	return walk("", text)
+}
