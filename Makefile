@@ -156,7 +156,7 @@ vuln: ## check for known vulnerabilities (needs the network)
 # A real kube-apiserver and etcd. With micromamba they are installed; without it, Kubernetes is
 # compiled, which takes five minutes the first time.
 kube: ## install the API server that tests use, in build/kube
-	test/tools/kube/install $(BUILD) kube-apiserver
+	test/tools/kube/install $(BUILD) kube-apiserver kubectl
 
 # Third-party binaries in the versions that users run. Each has its own module, which keeps
 # the main go.mod small, and takes a minute to build with an empty cache.
@@ -363,6 +363,7 @@ tools: ## install the Debian packages that tests and benchmarks need
 	command -v promtool >/dev/null || missing="$$missing prometheus"; \
 	command -v squid >/dev/null || missing="$$missing squid"; \
 	command -v tcpdump >/dev/null || missing="$$missing tcpdump"; \
+	command -v systemd-analyze >/dev/null || missing="$$missing systemd"; \
 	command -v openssl >/dev/null || missing="$$missing openssl"; \
 	{ command -v chromium-headless-shell || command -v google-chrome; } >/dev/null || missing="$$missing chromium-headless-shell"; \
 	if [ -n "$$missing" ]; then \

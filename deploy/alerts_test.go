@@ -10,6 +10,8 @@ import (
 
 	"github.com/stretchr/testify/require"
 	"sigs.k8s.io/yaml"
+
+	"github.com/isthmus-dns/isthmus/test/lib/need"
 )
 
 // alerting maps each alert to the series that fire it, one per line, and its expected labels. A case name may follow
@@ -54,10 +56,7 @@ var alerting = map[string][2]string{
 // TestAlertsFire checks with promtool that each alert fires after 20 minutes of its fault, and none on a healthy
 // cluster.
 func TestAlertsFire(t *testing.T) {
-	promtool, err := exec.LookPath("promtool")
-	if err != nil {
-		t.Skip("no promtool: make tools")
-	}
+	promtool := need.Program(t, "promtool")
 	text, err := os.ReadFile(filepath.Join("overlays", "monitoring", "rules.yaml"))
 	require.NoError(t, err)
 	var object struct {

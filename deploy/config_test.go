@@ -17,6 +17,7 @@ import (
 	"github.com/isthmus-dns/isthmus/gossip/trust"
 	testcluster "github.com/isthmus-dns/isthmus/test/lib/cluster"
 	"github.com/isthmus-dns/isthmus/test/lib/kubetest"
+	"github.com/isthmus-dns/isthmus/test/lib/need"
 )
 
 // mountedConfigs returns the files that a form's Pods mount, by name.
@@ -42,10 +43,7 @@ var filled = strings.NewReplacer("CLUSTER", "west", "PEER", "198.51.100.1")
 
 // TestConfigurationsAreValid checks that `isthmus check` reports only the missing certificates for every form.
 func TestConfigurationsAreValid(t *testing.T) {
-	binary := os.Getenv("ISTHMUS_BIN")
-	if binary == "" {
-		t.Skip("ISTHMUS_BIN is not set: `make e2e` builds it and sets the variable")
-	}
+	binary := need.Path(t, "ISTHMUS_BIN", "build")
 	all := forms(t)
 	all["helm, watcher.yaml"] = rendered(t, "network=n1", "agent.zones={global,mesh.example,10.in-addr.arpa}", "routing.spillBelow=40%", "locality=us-west1/us-west1-a", "source.export=all",
 		"gateways[0].name=default", "gateways[0].addresses={192.0.2.10}", "gateways[0].port=15443", "gateways[0].check.type=tcp",
@@ -95,10 +93,7 @@ func identities(t *testing.T, objects []*unstructured.Unstructured) map[string]t
 // watcher and an agent start with them.
 func TestCertManager(t *testing.T) {
 	t.Parallel()
-	controller := os.Getenv("ISTHMUS_CERT_MANAGER")
-	if controller == "" {
-		t.Skip("ISTHMUS_CERT_MANAGER names no controller: `make e2e` builds it from test/tools/certmanager and sets the variable")
-	}
+	controller := need.Path(t, "ISTHMUS_CERT_MANAGER", "certmanager")
 	for name, objects := range map[string][]*unstructured.Unstructured{
 		"overlay": kustomize(t, filepath.Join("overlays", "cert-manager")),
 		"helm":    rendered(t, "tls.certManager.enabled=true", "tunnel.enabled=true", "cluster=east", "clusterset=example.org"),

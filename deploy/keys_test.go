@@ -9,6 +9,8 @@ import (
 	"testing"
 
 	"github.com/stretchr/testify/require"
+
+	"github.com/isthmus-dns/isthmus/test/lib/need"
 )
 
 // workstation is a user's machine, with a clone of the repository in the home directory.
@@ -21,13 +23,10 @@ type workstation struct {
 
 func newWorkstation(t *testing.T) *workstation {
 	t.Helper()
-	binary := os.Getenv("ISTHMUS_BIN")
-	if binary == "" {
-		t.Skip("ISTHMUS_BIN is not set: `make e2e` builds it and sets the variable")
-	}
+	binary := need.Path(t, "ISTHMUS_BIN", "build")
 	out, err := run("git", "-C", "..", "ls-files")
 	if err != nil {
-		t.Skip("not a Git clone: ", out)
+		need.Missing(t, "not a Git clone: "+out)
 	}
 	w := &workstation{t: t, home: t.TempDir(), tracked: strings.Fields(out)}
 	w.clone = filepath.Join(w.home, "isthmus")

@@ -14,6 +14,8 @@ import (
 	"github.com/stretchr/testify/require"
 	"k8s.io/apimachinery/pkg/apis/meta/v1/unstructured"
 	"sigs.k8s.io/yaml"
+
+	"github.com/isthmus-dns/isthmus/test/lib/need"
 )
 
 // installCommands returns the numbered per-cluster commands of README.md.
@@ -49,10 +51,7 @@ func TestReadmeInstallCommands(t *testing.T) {
 
 // TestReadmeOverlayCommand runs the overlay command of README.md and validates the result.
 func TestReadmeOverlayCommand(t *testing.T) {
-	binary := os.Getenv("ISTHMUS_BIN")
-	if binary == "" {
-		t.Skip("ISTHMUS_BIN is not set: `make e2e` builds it and sets the variable")
-	}
+	binary := need.Path(t, "ISTHMUS_BIN", "build")
 	all := installCommands(t)
 	dir := t.TempDir()
 	for _, subdir := range []string{"base", "components", filepath.Join("overlays", "cluster")} {
@@ -89,10 +88,7 @@ func TestReadmeOverlayCommand(t *testing.T) {
 // TestCARotationCommands runs the steps in docs/operation.md, and checks that the Secrets before and after each step
 // trust each other.
 func TestCARotationCommands(t *testing.T) {
-	binary := os.Getenv("ISTHMUS_BIN")
-	if binary == "" {
-		t.Skip("ISTHMUS_BIN is not set: `make e2e` builds it and sets the variable")
-	}
+	binary := need.Path(t, "ISTHMUS_BIN", "build")
 	text, err := os.ReadFile(filepath.Join(docs, "operation.md"))
 	require.NoError(t, err)
 	_, part, found := strings.Cut(string(text), "\n## Rotate the root CA\n")

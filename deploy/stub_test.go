@@ -15,6 +15,7 @@ import (
 
 	"github.com/isthmus-dns/isthmus/test/lib/freeport"
 	"github.com/isthmus-dns/isthmus/test/lib/logbuffer"
+	"github.com/isthmus-dns/isthmus/test/lib/need"
 )
 
 // corefileSh runs the filter of stub/.
@@ -92,10 +93,7 @@ func TestStubScriptKeepsUserBlock(t *testing.T) {
 
 // TestStubsStart checks that the CoreDNS of the oldest supported Kubernetes starts with each stub.
 func TestStubsStart(t *testing.T) {
-	binDir := os.Getenv("ISTHMUS_COREDNS")
-	if binDir == "" {
-		t.Skip("ISTHMUS_COREDNS is not set to a directory with the binaries of test/tools/coredns")
-	}
+	binDir := need.Path(t, "ISTHMUS_COREDNS", "coredns")
 	forms := map[string]string{"global.corefile": stub(t, "10.96.0.53")}
 	for _, file := range []string{"aks.yaml", "k3s.yaml"} {
 		var config struct{ Data map[string]string }

@@ -12,6 +12,7 @@ import (
 	"sigs.k8s.io/yaml"
 
 	"github.com/isthmus-dns/isthmus/test/lib/kubetest"
+	"github.com/isthmus-dns/isthmus/test/lib/need"
 )
 
 // toolsEnv names the directory with helm, kustomize and the CRDs.
@@ -20,11 +21,7 @@ const toolsEnv = "ISTHMUS_DEPLOY_TOOLS"
 // tool is the path of a file that `make deploy-tools` made.
 func tool(t *testing.T, name string) string {
 	t.Helper()
-	dir := os.Getenv(toolsEnv)
-	if dir == "" {
-		t.Skip(toolsEnv + " is not set to a directory with helm, kustomize and CRDs: `make deploy-tools` makes it, `make e2e` sets the variable")
-	}
-	return filepath.Join(dir, name)
+	return filepath.Join(need.Path(t, toolsEnv, "deploy-tools"), name)
 }
 
 // run returns a command's standard output. Its standard error is in the error.

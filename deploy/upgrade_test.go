@@ -41,16 +41,13 @@ type kubectl struct {
 
 func newKubectl(t *testing.T, c *kubetest.Cluster) kubectl {
 	t.Helper()
-	if _, err := exec.LookPath("kubectl"); err != nil {
-		t.Skip("there is no kubectl")
-	}
 	return kubectl{t, adminKubeconfig(t, c)}
 }
 
 // do runs a command with the given standard input.
 func (k kubectl) do(in string, args ...string) {
 	k.t.Helper()
-	cmd := exec.Command("kubectl", args...)
+	cmd := exec.Command(os.Getenv(kubetest.Env), append([]string{"kubectl"}, args...)...)
 	cmd.Env = append(os.Environ(), "KUBECONFIG="+k.kubeconfig, "HOME="+k.t.TempDir())
 	cmd.Stdin = strings.NewReader(in)
 	var out bytes.Buffer

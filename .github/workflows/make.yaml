@@ -27,6 +27,7 @@ jobs:
       - uses: mamba-org/setup-micromamba@v2
       - name: make ${{ inputs.targets }}
         env:
+          ISTHMUS_STRICT: "1"
           TARGETS: ${{ inputs.targets }}
         run: xargs sudo --preserve-env env "PATH=$PATH" make tools <<<"$TARGETS"
       - if: failure()

@@ -21,14 +21,14 @@ import (
 	"helm.sh/helm/v3/pkg/chart/loader"
 	"helm.sh/helm/v3/pkg/chartutil"
 	"helm.sh/helm/v3/pkg/engine"
+
+	"github.com/isthmus-dns/isthmus/test/lib/need"
 )
 
 // TestRelease makes a release of a tagged clone, for this machine only. The binary, the image and the chart must agree
 // on the version.
 func TestRelease(t *testing.T) {
-	if os.Getenv("ISTHMUS_DEPLOY_TOOLS") == "" {
-		t.Skip("this takes a minute: make e2e")
-	}
+	need.Path(t, "ISTHMUS_DEPLOY_TOOLS", "deploy-tools")
 	root, err := filepath.Abs("../..")
 	require.NoError(t, err)
 	clone := filepath.Join(t.TempDir(), "clone")

@@ -18,15 +18,14 @@ import (
 	"github.com/isthmus-dns/isthmus/deploy"
 	"github.com/isthmus-dns/isthmus/internal/status/clusterdns"
 	"github.com/isthmus-dns/isthmus/test/lib/freeport"
+	"github.com/isthmus-dns/isthmus/test/lib/need"
 )
 
 // TestClusterDNS asks an agent through the CoreDNS of Kubernetes clusters, with the block of the installation and without it.
 func TestClusterDNS(t *testing.T) {
-	programs, err := filepath.Glob(filepath.Join(os.Getenv("ISTHMUS_COREDNS"), "[0-9]*"))
+	programs, err := filepath.Glob(filepath.Join(need.Path(t, "ISTHMUS_COREDNS", "coredns"), "[0-9]*"))
 	require.NoError(t, err)
-	if os.Getenv("ISTHMUS_COREDNS") == "" || len(programs) == 0 {
-		t.Skip("ISTHMUS_COREDNS names no folder with programs of CoreDNS")
-	}
+	require.NotEmpty(t, programs)
 	agent := resolve(t, live(t, "west", ""))
 	block, err := deploy.Stub.ReadFile("stub/global.corefile")
 	require.NoError(t, err)

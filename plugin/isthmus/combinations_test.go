@@ -45,6 +45,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/isthmus-dns/isthmus/test/lib/freeport"
+	"github.com/isthmus-dns/isthmus/test/lib/need"
 )
 
 // asks is what a combination is asked.
@@ -401,9 +402,7 @@ func TestDNSSEC(t *testing.T) {
 	}
 	w.stale.Store(false)
 	t.Run("delv", func(t *testing.T) {
-		if _, err := exec.LookPath("delv"); err != nil {
-			t.Skip("needs delv")
-		}
+		need.Program(t, "delv")
 		anchor := filepath.Join(dir, "anchor")
 		require.NoError(t, os.WriteFile(anchor, []byte(fmt.Sprintf("trust-anchors { global. static-key %d %d %d \"%s\"; };\n", key.Flags, key.Protocol, key.Algorithm, key.PublicKey)), 0o600))
 		for _, tt := range []struct{ name, qtype, want string }{

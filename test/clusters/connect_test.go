@@ -16,8 +16,8 @@ import (
 	apierrors "k8s.io/apimachinery/pkg/api/errors"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 
-	testcluster "github.com/isthmus-dns/isthmus/test/lib/cluster"
 	"github.com/isthmus-dns/isthmus/test/clusters/probe"
+	testcluster "github.com/isthmus-dns/isthmus/test/lib/cluster"
 )
 
 // operator types isthmus on a machine that knows the clusters by a kubeconfig.

@@ -9,6 +9,8 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
+
+	"github.com/isthmus-dns/isthmus/test/lib/need"
 )
 
 // postgresEnv names the directory in which `make postgresql` installs PostgreSQL.
@@ -67,10 +69,7 @@ func testCloseAfter(t *testing.T, o *operator) {
 
 // testPostgreSQL: libpq tries its second host only if the first one refuses the connection.
 func testPostgreSQL(t *testing.T, o *operator) {
-	programs := os.Getenv(postgresEnv)
-	if _, err := os.Stat(programs); err != nil {
-		t.Skipf("%s names no PostgreSQL: `make postgresql` installs it if micromamba is there", postgresEnv)
-	}
+	programs := need.Path(t, postgresEnv, "postgresql")
 	west, east := o.clusters[0], o.clusters[1]
 	for _, c := range o.clusters {
 		c.apply(t, strings.ReplaceAll(o.renderManifest(c, postgres), "PROGRAMS", programs))

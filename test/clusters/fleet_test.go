@@ -13,6 +13,8 @@ import (
 	"github.com/stretchr/testify/require"
 	apierrors "k8s.io/apimachinery/pkg/api/errors"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+
+	"github.com/isthmus-dns/isthmus/test/lib/need"
 )
 
 // names of the clusters, in the rig's order.
@@ -43,7 +45,7 @@ type images struct{ product, pod, tools string }
 func start(t *testing.T, coreDNS ...string) *fleet {
 	t.Helper()
 	if reason := skipReason(); reason != "" {
-		t.Skip(reason)
+		need.Missing(t, reason)
 	}
 	f := &fleet{manual: readManual(t, "README.md"), settings: map[*cluster]string{}, marks: map[string]int{}, began: time.Now()}
 	t.Cleanup(func() {

@@ -2,12 +2,13 @@ package clusters
 
 import (
 	"errors"
-	"os"
 	"strings"
 	"testing"
 	"time"
 
 	"github.com/stretchr/testify/require"
+
+	"github.com/isthmus-dns/isthmus/test/lib/need"
 )
 
 // testGatewayAPI: with a real implementation of the Gateway API, a Pod in the first cluster reaches a ClusterIP Service
@@ -91,13 +92,10 @@ spec:
 // skipped if there is no Traefik.
 func (f *fleet) traefik(t *testing.T, c *cluster) {
 	t.Helper()
-	program := os.Getenv(traefikEnv)
-	if _, err := os.Stat(program); err != nil {
-		t.Skipf("%s names no Traefik: `make traefik` installs it if micromamba is there, `make e2e` sets the variable", traefikEnv)
-	}
 	if f.rig == "" {
 		t.Skip("other clusters are not ours to install a Gateway in")
 	}
+	program := need.Path(t, traefikEnv, "traefik")
 	module := `$(go mod download -json sigs.k8s.io/gateway-api | sed -n 's/.*"Dir": "\(.*\)".*/\1/p')`
 	c.kubectl(t, `apply --server-side -f "`+module+`/config/crd/standard"`)
 	c.kubectl(t, "wait --for=condition=Established crd --all")

@@ -13,6 +13,7 @@ import (
 
 	testcluster "github.com/isthmus-dns/isthmus/test/lib/cluster"
 	"github.com/isthmus-dns/isthmus/test/lib/freeport"
+	"github.com/isthmus-dns/isthmus/test/lib/need"
 )
 
 // recipesEnv names the directory in which `make recipes` installs its servers.
@@ -20,9 +21,10 @@ const recipesEnv = "ISTHMUS_RECIPES"
 
 // TestFleetFromGit follows docs/gitops.md: a third cluster joins two others by `helm template | kubectl apply` alone.
 func TestFleetFromGit(t *testing.T) {
-	if _, err := os.Stat(os.Getenv(recipesEnv)); err != nil || os.Getenv(kubeconfigsEnv) != "" {
-		t.Skip("it needs the rig, and the Vault that `make recipes` installs")
+	if os.Getenv(kubeconfigsEnv) != "" {
+		t.Skip("it needs clusters of its own")
 	}
+	need.Path(t, recipesEnv, "recipes")
 	t.Setenv(clustersEnv, "3")
 	t.Setenv(keepEnv, "")
 	f := start(t, "1.12.1")

@@ -10,6 +10,8 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
+
+	"github.com/isthmus-dns/isthmus/test/lib/need"
 )
 
 // mongoEnv names the directory in which `make mongodb` installs MongoDB and its Python client.
@@ -18,15 +20,13 @@ const mongoEnv = "ISTHMUS_MONGODB"
 // TestMongoDB: a replica set has a member in each of three clusters, whose Pods have no route to each other. When the cluster of
 // the primary dies, the others elect a new one, and a client with the same connection string goes on.
 func TestMongoDB(t *testing.T) {
-	programs := os.Getenv(mongoEnv)
-	switch _, err := os.Stat(programs); {
+	switch {
 	case !full():
 		t.Skip("this takes long: make e2e-faults")
-	case err != nil:
-		t.Skipf("%s names no MongoDB: `make mongodb` installs it if micromamba is there", mongoEnv)
 	case os.Getenv(kubeconfigsEnv) != "":
 		t.Skip("it must be able to break the clusters")
 	}
+	programs := need.Path(t, mongoEnv, "mongodb")
 	t.Setenv(clustersEnv, "3")
 	t.Setenv(keepEnv, "")
 	f := start(t, "1.12.1")

@@ -5,7 +5,6 @@ import (
 	"crypto/rand"
 	"fmt"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"strconv"
 	"strings"
@@ -15,14 +14,16 @@ import (
 	"github.com/stretchr/testify/require"
 
 	testcluster "github.com/isthmus-dns/isthmus/test/lib/cluster"
+	"github.com/isthmus-dns/isthmus/test/lib/need"
 )
 
 // TestPrivateClusters connects, in one command, a reachable cluster and two that drop all new inbound connections. One of those can
 // leave only through Squid, which wants a password and allows only port 443.
 func TestPrivateClusters(t *testing.T) {
-	if _, err := exec.LookPath("squid"); err != nil || os.Getenv(kubeconfigsEnv) != "" {
-		t.Skip("it needs the rig, and Debian's package squid")
+	if os.Getenv(kubeconfigsEnv) != "" {
+		t.Skip("it needs clusters of its own")
 	}
+	need.Program(t, "squid")
 	t.Setenv(clustersEnv, "3")
 	t.Setenv(keepEnv, "")
 	f := start(t, "1.12.1")
@@ -123,9 +124,7 @@ http_access deny all
 
 // testRelaySeesCiphertext captures all packets in the relay's Pods, while east sends a marker to central and gets it back.
 func testRelaySeesCiphertext(t *testing.T, relay, east *cluster) {
-	if _, err := exec.LookPath("tcpdump"); err != nil {
-		t.Skip("not installed: tcpdump")
-	}
+	need.Program(t, "tcpdump")
 	pods, err := relay.pods(t.Context(), "isthmus", "app.kubernetes.io/name=isthmus-tunnel")
 	require.NoError(t, err)
 	var captures []*testcluster.Process

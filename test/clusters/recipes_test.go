@@ -9,6 +9,8 @@ import (
 	"testing"
 
 	"github.com/stretchr/testify/require"
+
+	"github.com/isthmus-dns/isthmus/test/lib/need"
 )
 
 // recipes runs the blocks of docs/recipes.md in Pods that use this machine's programs.
@@ -18,9 +20,7 @@ type recipes struct {
 }
 
 func TestRecipes(t *testing.T) {
-	if _, err := os.Stat(os.Getenv(recipesEnv)); err != nil {
-		t.Skipf("%s names no servers: `make recipes` installs them if micromamba is there", recipesEnv)
-	}
+	need.Path(t, recipesEnv, "recipes")
 	o := startTwo(t)
 	r := recipes{o, o.clusters[0], o.clusters[1]}
 	values := filepath.Join(o.dir, "values.yaml")

@@ -18,15 +18,13 @@ import (
 
 	"github.com/isthmus-dns/isthmus/test/lib/freeport"
 	"github.com/isthmus-dns/isthmus/test/lib/logbuffer"
+	"github.com/isthmus-dns/isthmus/test/lib/need"
 )
 
 // TestDistributions edits Corefiles with the structure of ten distributions. Each stock CoreDNS starts with them,
 // and answers for the new zone and for the cluster's own. Then the block is taken out again.
 func TestDistributions(t *testing.T) {
-	binDir := os.Getenv("ISTHMUS_COREDNS")
-	if binDir == "" {
-		t.Skip("ISTHMUS_COREDNS names no directory with binaries of test/tools/coredns")
-	}
+	binDir := need.Path(t, "ISTHMUS_COREDNS", "coredns")
 	versions, err := os.ReadDir(binDir)
 	require.NoError(t, err)
 	files, err := filepath.Glob(filepath.Join("testdata", "*.corefile"))
@@ -80,10 +78,7 @@ func TestDistributions(t *testing.T) {
 // TestReload: a running CoreDNS takes the block without a restart, and logs the same checksum as a new one, by
 // which connect knows that it has.
 func TestReload(t *testing.T) {
-	binDir := os.Getenv("ISTHMUS_COREDNS")
-	if binDir == "" {
-		t.Skip("ISTHMUS_COREDNS names no directory with binaries of test/tools/coredns")
-	}
+	binDir := need.Path(t, "ISTHMUS_COREDNS", "coredns")
 	versions, err := os.ReadDir(binDir)
 	require.NoError(t, err)
 	checksum := regexp.MustCompile(`Running configuration \w+ = \w+`)

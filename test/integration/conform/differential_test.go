@@ -19,6 +19,7 @@ import (
 
 	"github.com/isthmus-dns/isthmus/test/lib/cluster"
 	"github.com/isthmus-dns/isthmus/test/lib/knot"
+	"github.com/isthmus-dns/isthmus/test/lib/need"
 )
 
 const (
@@ -29,7 +30,6 @@ const (
 
 // TestDifferential sends the same queries to our server and to Knot DNS. ISTHMUS_SEED repeats a run.
 func TestDifferential(t *testing.T) {
-	cluster.Long(t)
 	t.Parallel()
 	m, begun := NewModel(), time.Now()
 	zones := map[string]*Zone{}
@@ -39,10 +39,9 @@ func TestDifferential(t *testing.T) {
 		texts[origin] = zones[origin].Text()
 	}
 	dir := t.TempDir()
+	need.Program(t, "knotd")
 	plain := knot.Write(t, dir, texts)
-	if plain == nil {
-		t.Skip("knotd is not installed: Debian's package is called knot")
-	}
+	require.NotNil(t, plain)
 	a := serve(t, m, "")
 	cluster.Program(t, dir, "knotd", plain.Program, plain.Args...).Start()
 	require.Eventually(t, func() bool {

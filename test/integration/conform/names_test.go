@@ -10,15 +10,12 @@ import (
 	"github.com/miekg/dns"
 	"github.com/stretchr/testify/require"
 	"golang.org/x/sync/errgroup"
-
-	"github.com/isthmus-dns/isthmus/test/lib/cluster"
 )
 
 // TestInnerLabels queries all names of the zones, all their ancestors and some descendants for a type that no name
 // has. It expects NODATA if the name or a descendant exists (RFC 8020) and NXDOMAIN otherwise, with the negative TTL
 // (RFC 2308 section 5).
 func TestInnerLabels(t *testing.T) {
-	cluster.Long(t)
 	t.Parallel()
 	m := NewModel()
 	a := serve(t, m, "")

@@ -12,7 +12,6 @@ import (
 // newManifestClusters returns clusters that read directories of manifests.
 func newManifestClusters(t *testing.T, names ...string) *cluster.Set {
 	t.Helper()
-	cluster.Long(t)
 	var specs []cluster.Spec
 	for _, name := range names {
 		specs = append(specs, cluster.Spec{Name: name, Debug: true})

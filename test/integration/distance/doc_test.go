@@ -9,6 +9,7 @@ import (
 
 	"github.com/isthmus-dns/isthmus/test/lib/cluster"
 	"github.com/isthmus-dns/isthmus/test/lib/namespace"
+	"github.com/isthmus-dns/isthmus/test/lib/need"
 )
 
 // binaryEnv names the isthmus binary.
@@ -26,11 +27,8 @@ func TestMain(m *testing.M) {
 
 func needNamespace(t *testing.T) {
 	t.Helper()
-	cluster.Long(t)
-	switch {
-	case os.Getenv(binaryEnv) == "":
-		t.Skip(binaryEnv, "is not set: it names the isthmus program (make e2e)")
-	case outsideReason != "":
-		t.Skip(outsideReason)
+	need.Path(t, binaryEnv, "build")
+	if outsideReason != "" {
+		need.Missing(t, outsideReason)
 	}
 }

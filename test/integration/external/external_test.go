@@ -16,6 +16,7 @@ import (
 
 	"github.com/isthmus-dns/isthmus/test/lib/cluster"
 	"github.com/isthmus-dns/isthmus/test/lib/namespace"
+	"github.com/isthmus-dns/isthmus/test/lib/need"
 )
 
 var noNamespace string
@@ -87,11 +88,9 @@ func machine(t *testing.T, address string) net.Listener {
 // TestDocumentedCommands runs the page's commands, and expects the answers that it shows.
 func TestDocumentedCommands(t *testing.T) {
 	if noNamespace != "" {
-		t.Skip(noNamespace)
+		need.Missing(t, noNamespace)
 	}
-	if _, err := exec.LookPath("dig"); err != nil {
-		t.Skip("not installed: dig (make tools)")
-	}
+	need.Program(t, "dig")
 	root, err := filepath.Abs(filepath.Join("..", "..", ".."))
 	require.NoError(t, err)
 	text, err := os.ReadFile(filepath.Join(root, "docs", "without-kubernetes.md"))
@@ -147,9 +146,7 @@ func TestDocumentedCommands(t *testing.T) {
 
 // TestSystemdUnit checks that systemd reports no problem with the unit.
 func TestSystemdUnit(t *testing.T) {
-	if _, err := exec.LookPath("systemd-analyze"); err != nil {
-		t.Skip("not installed: systemd-analyze (Debian's systemd)")
-	}
+	need.Program(t, "systemd-analyze")
 	text, err := os.ReadFile(filepath.Join("..", "..", "..", "deploy", "systemd", "isthmus.service"))
 	require.NoError(t, err)
 	// An address that the host does not have yet gives exit code 2, like an invalid file.

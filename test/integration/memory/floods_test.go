@@ -69,7 +69,6 @@ func deployedAgent(t *testing.T) (west *cluster.Cluster, survives func()) {
 // TestFloodOfPartialMessages checks that the agent survives 4,000 clients that announce 64 KiB each, although the DNS
 // library allocates the announced length. Other clients still get answers over TCP and UDP.
 func TestFloodOfPartialMessages(t *testing.T) {
-	cluster.Long(t)
 	const clients = 4000
 	west, survives := deployedAgent(t)
 	// A complete first message makes the server wait longer for the next.
@@ -122,7 +121,6 @@ func TestFloodOfPartialMessages(t *testing.T) {
 // TestFloodOfLongQueries checks that the agent survives 500 queries of 64 KiB that wait for an upstream server,
 // although each takes a megabyte when decoded.
 func TestFloodOfLongQueries(t *testing.T) {
-	cluster.Long(t)
 	west, survives := deployedAgent(t)
 	query := new(dns.Msg)
 	query.SetQuestion("example.", dns.TypeA)
@@ -145,7 +143,6 @@ func TestFloodOfLongQueries(t *testing.T) {
 // TestFloodOfForwardedQueries checks that the agent survives 150,000 queries that wait for an upstream server, and
 // keeps answering others.
 func TestFloodOfForwardedQueries(t *testing.T) {
-	cluster.Long(t)
 	const queries, sockets = 150_000, 4
 	west, survives := deployedAgent(t)
 	query := new(dns.Msg)
@@ -185,7 +182,6 @@ func TestFloodOfForwardedQueries(t *testing.T) {
 // TestCompromisedNode lets an attacker with the agents' certificate and the addresses of a node's Pods open 6,400
 // streams. They must neither crash the watcher nor lock out a new agent.
 func TestCompromisedNode(t *testing.T) {
-	cluster.Long(t)
 	const connections, streams = 400, 16
 	deployed := cluster.DeployedWatcher(t)
 	west := cluster.Make(t, cluster.Spec{Name: "west", WatcherEnv: deployed.Env}).Clusters[0]
@@ -236,7 +232,6 @@ func (d *deaf) Read(b []byte) (int, error) {
 // TestAgentThatDoesNotRead checks that the watcher survives an attacker with the agents' certificate who requests a
 // large part 300 times and never reads it.
 func TestAgentThatDoesNotRead(t *testing.T) {
-	cluster.Long(t)
 	deployed := cluster.DeployedWatcher(t)
 	s := cluster.Make(t, cluster.Spec{Name: "west", WatcherEnv: deployed.Env})
 	west := s.Clusters[0]

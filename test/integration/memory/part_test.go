@@ -21,7 +21,6 @@ import (
 // TestHostilePart checks that remote watchers and agents survive a member that publishes far too much. They keep
 // answering, also after a restart from a snapshot of all of it.
 func TestHostilePart(t *testing.T) {
-	cluster.Long(t)
 	watcher, agent := cluster.DeployedWatcher(t), cluster.DeployedAgent(t)
 	s := cluster.Make(t,
 		cluster.Spec{Name: "west", WatcherEnv: watcher.Env, AgentEnv: agent.Env},

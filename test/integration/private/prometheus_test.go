@@ -8,7 +8,6 @@ import (
 	"net/http"
 	"net/url"
 	"os"
-	"os/exec"
 	"regexp"
 	"strconv"
 	"strings"
@@ -20,6 +19,7 @@ import (
 	"sigs.k8s.io/yaml"
 
 	"github.com/isthmus-dns/isthmus/test/lib/cluster"
+	"github.com/isthmus-dns/isthmus/test/lib/need"
 )
 
 // prometheus evaluates the shipped rules, with seconds for their minutes.
@@ -36,10 +36,7 @@ func readMonitoring(t *testing.T, file string) string {
 
 // monitor scrapes a site's watcher and its tunnel, which may be at one address, as the Prometheus Operator would.
 func (s *site) monitor(tunnel string) prometheus {
-	binary, err := exec.LookPath("prometheus")
-	if err != nil {
-		s.t.Skip("no prometheus: make tools")
-	}
+	binary := need.Program(s.t, "prometheus")
 	var jobs []any
 	for document := range strings.SplitSeq(readMonitoring(s.t, "servicemonitors.yaml"), "\n---\n") {
 		var monitor struct {

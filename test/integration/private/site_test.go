@@ -23,6 +23,7 @@ import (
 	"github.com/isthmus-dns/isthmus/gossip/trust"
 	"github.com/isthmus-dns/isthmus/test/lib/cluster"
 	"github.com/isthmus-dns/isthmus/test/lib/namespace"
+	"github.com/isthmus-dns/isthmus/test/lib/need"
 )
 
 var outsideReason string
@@ -40,9 +41,8 @@ type clusterset struct {
 }
 
 func newClusterset(t *testing.T) *clusterset {
-	cluster.Long(t)
 	if outsideReason != "" {
-		t.Skip(outsideReason)
+		need.Missing(t, outsideReason)
 	}
 	t.Parallel()
 	ca, err := trust.NewAuthority(cluster.Name)

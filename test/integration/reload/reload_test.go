@@ -161,7 +161,6 @@ const slack = 3
 // world starts two clusters and waits until west's agent knows both.
 func world(t *testing.T) (*agent, []question) {
 	t.Helper()
-	cluster.Long(t)
 	set := cluster.New(t, "west", "east")
 	west, east := set.Clusters[0], set.Clusters[1]
 	a := &agent{Cluster: west, t: t, metrics: freeport.Addr(t)}

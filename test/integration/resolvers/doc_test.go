@@ -9,6 +9,7 @@ import (
 
 	"github.com/isthmus-dns/isthmus/test/lib/cluster"
 	"github.com/isthmus-dns/isthmus/test/lib/namespace"
+	"github.com/isthmus-dns/isthmus/test/lib/need"
 )
 
 // binaryEnv names the isthmus binary.
@@ -36,15 +37,12 @@ func needNamespace(t *testing.T) {
 	t.Helper()
 	needBinary(t)
 	if outsideReason != "" {
-		t.Skip(outsideReason)
+		need.Missing(t, outsideReason)
 	}
 }
 
 // needBinary skips the test unless the binary under test is named, as `make e2e` does.
 func needBinary(t *testing.T) {
 	t.Helper()
-	cluster.Long(t)
-	if os.Getenv(binaryEnv) == "" {
-		t.Skip(binaryEnv, "is not set: it names the isthmus program (make e2e)")
-	}
+	need.Path(t, binaryEnv, "build")
 }

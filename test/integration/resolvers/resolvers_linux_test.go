@@ -7,6 +7,8 @@ import (
 	"testing"
 
 	"github.com/stretchr/testify/require"
+
+	"github.com/isthmus-dns/isthmus/test/lib/need"
 )
 
 // query is a row of the table.
@@ -79,7 +81,7 @@ func TestResolvers(t *testing.T) {
 	for _, r := range build(t, anchor) {
 		t.Run(r.name, func(t *testing.T) {
 			if missing := r.missing(); len(missing) > 0 {
-				t.Skipf("not installed: %s (make tools)", strings.Join(missing, ", "))
+				need.Missing(t, "not installed: "+strings.Join(missing, ", ")+": run `make tools`")
 			}
 			for _, q := range queries() {
 				if slices.Contains(r.kinds, q.kind) && (r.search || !q.search) && (r.name != "delv" || q.signed()) {

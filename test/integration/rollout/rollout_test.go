@@ -21,6 +21,7 @@ import (
 	"github.com/isthmus-dns/isthmus/test/lib/cluster"
 	"github.com/isthmus-dns/isthmus/test/lib/kubetest"
 	"github.com/isthmus-dns/isthmus/test/lib/namespace"
+	"github.com/isthmus-dns/isthmus/test/lib/need"
 )
 
 var noNamespace string
@@ -33,7 +34,7 @@ func TestMain(m *testing.M) {
 // TestUpgradeAndRollback passes through every pair of versions, between clusters and within one.
 func TestUpgradeAndRollback(t *testing.T) {
 	if noNamespace != "" {
-		t.Skip(noNamespace)
+		need.Missing(t, noNamespace)
 	}
 	for _, name := range []string{cluster.Protocol1, cluster.Previous} {
 		t.Run(name, func(t *testing.T) { testUpgradeAndRollback(t, cluster.Baseline(t, name).Binary()) })

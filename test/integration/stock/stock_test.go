@@ -16,9 +16,6 @@ import (
 const plugins = "errors:errors\nhosts:hosts\nforward:forward\n"
 
 func TestPluginInAStockCoreDNS(t *testing.T) {
-	if testing.Short() {
-		t.Skip("this takes half a minute: make e2e")
-	}
 	root, err := filepath.Abs("../../..")
 	require.NoError(t, err)
 	readme, err := os.ReadFile(filepath.Join(root, "plugin/isthmus/README.md"))

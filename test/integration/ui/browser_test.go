@@ -40,7 +40,7 @@ func openBrowser(t *testing.T) *browser {
 		}
 	}
 	if program == "" {
-		t.Skip("no Chromium: make tools")
+		t.Fatal("Chromium is not installed: run `make tools`")
 	}
 	options := append(chromedp.DefaultExecAllocatorOptions[:], chromedp.ExecPath(program), chromedp.NoSandbox, chromedp.WindowSize(1366, 768))
 	allocator, cancel := chromedp.NewExecAllocator(t.Context(), options...)

@@ -27,7 +27,7 @@ var demoHost, watcherHost = fmt.Sprintf("127.0.0.1:%d", 8084+shift), fmt.Sprintf
 func startDemo(t *testing.T, shift int) string {
 	t.Helper()
 	if os.Getenv("ISTHMUS_BIN") == "" {
-		t.Skip("ISTHMUS_BIN names no isthmus binary: `make page` builds it and sets the variable")
+		t.Fatal("ISTHMUS_BIN names no isthmus binary: `make page` builds it and sets the variable")
 	}
 	dir := filepath.Join(t.TempDir(), "demo")
 	cmd := exec.Command(os.Getenv("ISTHMUS_BIN"), "demo", "--dir", dir, "--shift", fmt.Sprint(shift))

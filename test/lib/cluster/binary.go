@@ -26,15 +26,6 @@ func Main(m *testing.M) {
 	os.Exit(code)
 }
 
-// Long skips a test that takes too long for `make test`, which runs with -short.
-// `make e2e` runs it.
-func Long(t testing.TB) {
-	t.Helper()
-	if testing.Short() {
-		t.Skip("takes long: make e2e")
-	}
-}
-
 // Binary returns the path of the isthmus binary: $ISTHMUS_BIN, or one that it builds.
 func Binary(t testing.TB) string {
 	t.Helper()

@@ -7,6 +7,8 @@ import (
 	"testing"
 
 	"github.com/stretchr/testify/require"
+
+	"github.com/isthmus-dns/isthmus/test/lib/need"
 )
 
 // ReleasesEnv lists the source trees of the baselines, oldest first and separated like PATH. Each has its bin/isthmus.
@@ -43,7 +45,7 @@ func Baseline(t testing.TB, name string) Release {
 	t.Helper()
 	trees := filepath.SplitList(os.Getenv(ReleasesEnv))
 	if len(trees) == 0 {
-		t.Skip(ReleasesEnv + " is not set: make e2e builds the baselines and sets it")
+		need.Missing(t, ReleasesEnv+" does not name the results of `make releases`: see test/README.md")
 	}
 	require.Len(t, trees, len(Baselines), ReleasesEnv)
 	return Release{name, trees[slices.Index(Baselines, name)]}

@@ -17,6 +17,7 @@ import (
 	"k8s.io/client-go/rest"
 
 	"github.com/isthmus-dns/isthmus/test/lib/freeport"
+	"github.com/isthmus-dns/isthmus/test/lib/need"
 )
 
 // Env names the environment variable with the path of the kube binary.
@@ -65,10 +66,7 @@ func StartAll(t testing.TB, n int) []*Cluster {
 
 func startAll(t testing.TB, n int, flags []string) []*Cluster {
 	t.Helper()
-	binary := os.Getenv(Env)
-	if binary == "" {
-		t.Skip(Env + " names no kube binary: `make e2e` builds it and sets the variable")
-	}
+	binary := need.Path(t, Env, "kube")
 	clusters := make([]*Cluster, n)
 	errs := make(chan error, n)
 	for i := range clusters {

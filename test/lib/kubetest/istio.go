@@ -8,16 +8,15 @@ import (
 
 	"github.com/stretchr/testify/require"
 	"k8s.io/apimachinery/pkg/apis/meta/v1/unstructured"
+
+	"github.com/isthmus-dns/isthmus/test/lib/need"
 )
 
 // IstioCRDs are Istio's own, of ServiceEntry and WorkloadEntry. Without them the
 // test is skipped.
 func IstioCRDs(t testing.TB) []*unstructured.Unstructured {
 	t.Helper()
-	dir := os.Getenv("ISTHMUS_DEPLOY_TOOLS")
-	if dir == "" {
-		t.Skip("ISTHMUS_DEPLOY_TOOLS is not a directory with CRDs: `make deploy-tools` makes it, `make e2e` sets the variable")
-	}
+	dir := need.Path(t, "ISTHMUS_DEPLOY_TOOLS", "deploy-tools")
 	data, err := os.ReadFile(filepath.Join(dir, "crds", "istio.yaml"))
 	require.NoError(t, err)
 	objects, err := Decode(data)

@@ -61,7 +61,6 @@ func BenchmarkScalePage(b *testing.B) {
 
 // TestSmallClusterset runs the benchmark with a few clusters to keep it working. It checks convergence, but not cost.
 func TestSmallClusterset(t *testing.T) {
-	cluster.Long(t)
 	w := newWorld(t, size{clusters: 6, services: 20, agents: 30, watchers: 2}, 600)
 	w.measure(0)
 	require.Len(t, w.report.rows, 10)

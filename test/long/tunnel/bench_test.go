@@ -21,6 +21,7 @@ import (
 
 	"github.com/isthmus-dns/isthmus/gossip/trust"
 	"github.com/isthmus-dns/isthmus/internal/tunnel/proxy"
+	"github.com/isthmus-dns/isthmus/test/lib/need"
 )
 
 var (
@@ -45,7 +46,7 @@ type row struct{ direct, tunnel, v1, haproxy float64 }
 // and HAProxy. All figures are medians over the rounds.
 func BenchmarkTunnel(b *testing.B) {
 	if outsideReason != "" {
-		b.Skip(outsideReason)
+		need.Missing(b, outsideReason)
 	}
 	distance(b)
 	command(b, "ip link set lo mtu 1500") // as between machines

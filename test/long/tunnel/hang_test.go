@@ -15,16 +15,14 @@ import (
 
 	"github.com/isthmus-dns/isthmus/gossip/trust"
 	"github.com/isthmus-dns/isthmus/internal/tunnel/proxy"
+	"github.com/isthmus-dns/isthmus/test/lib/need"
 )
 
 // TestHangingProcess: a process that hangs keeps its connections, and its system goes on to
 // acknowledge what it gets. Calls go to the next cluster all the same, and come back with it.
 func TestHangingProcess(t *testing.T) {
-	switch {
-	case testing.Short():
-		t.Skip("takes 20 s")
-	case outsideReason != "":
-		t.Skip(outsideReason)
+	if outsideReason != "" {
+		need.Missing(t, outsideReason)
 	}
 	const local = "127.0.0.1"
 	says := func(name string) netip.AddrPort {

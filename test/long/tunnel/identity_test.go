@@ -21,6 +21,7 @@ import (
 	"github.com/isthmus-dns/isthmus/internal/pods"
 	"github.com/isthmus-dns/isthmus/internal/tunnel/accesslog"
 	"github.com/isthmus-dns/isthmus/internal/tunnel/proxy"
+	"github.com/isthmus-dns/isthmus/test/lib/need"
 )
 
 // identifying gives a tunnel what `isthmus tunnel` adds to it: an index of Pods, a rule for a service account, and the access log.
@@ -71,7 +72,7 @@ func (i identifying) Decided(c accesslog.Connection) {
 // BenchmarkIdentity compares the CPU time of a short connection without identities, with a lookup among 100,000 Pods, and with the log.
 func BenchmarkIdentity(b *testing.B) {
 	if outsideReason != "" {
-		b.Skip(outsideReason)
+		need.Missing(b, outsideReason)
 	}
 	command(b, "ip addr add "+here+"/32 dev lo")
 	// The search for a port among sockets in TIME_WAIT would double the baseline.
@@ -126,7 +127,7 @@ func (a *aliveCheck) Identify(_ context.Context, _ proxy.Target, isAlive func() 
 // TestConnectionOfPreviousPod: a Pod connects and vanishes without closing, and another one gets its address.
 func TestConnectionOfPreviousPod(t *testing.T) {
 	if outsideReason != "" {
-		t.Skip(outsideReason)
+		need.Missing(t, outsideReason)
 	}
 	ca, err := trust.NewAuthority("test")
 	require.NoError(t, err)

@@ -13,12 +13,13 @@ import (
 
 	"github.com/isthmus-dns/isthmus/gossip/trust"
 	"github.com/isthmus-dns/isthmus/internal/tunnel/proxy"
+	"github.com/isthmus-dns/isthmus/test/lib/need"
 )
 
 // TestKilledProcess: clients and servers see an error, not an end, so nobody takes a part of the data for all of it.
 func TestKilledProcess(t *testing.T) {
 	if outsideReason != "" {
-		t.Skip(outsideReason)
+		need.Missing(t, outsideReason)
 	}
 	const local = "127.0.0.1"
 	for i, killed := range []string{"east", "west"} {

@@ -24,6 +24,7 @@ import (
 	"github.com/isthmus-dns/isthmus/gossip/trust"
 	"github.com/isthmus-dns/isthmus/internal/tunnel/proxy"
 	"github.com/isthmus-dns/isthmus/internal/tunnel/relay"
+	"github.com/isthmus-dns/isthmus/test/lib/need"
 )
 
 // roleVariable tells this program to be a tunnel.
@@ -195,10 +196,7 @@ func issue(tb testing.TB, a *trust.Authority, dir, cluster string) trust.Files {
 // haproxy starts HAProxy for both ends. It uses the files that tunnels has made.
 func haproxy(tb testing.TB, dir string, server netip.AddrPort, base int) way {
 	at := func(host string, n int) string { return fmt.Sprint(host, ":", base+n) }
-	program, err := exec.LookPath("haproxy")
-	if err != nil {
-		tb.Skip("not installed: haproxy (Debian's package)")
-	}
+	program := need.Program(tb, "haproxy")
 	// The same algorithms as Go's. Those of some distributions cost more, and a round trip.
 	conf := filepath.Join(dir, "openssl.cnf")
 	require.NoError(tb, os.WriteFile(conf, []byte("openssl_conf=a\n[a]\nssl_conf=b\n[b]\nsystem_default=c\n[c]\nGroups=X25519\n"), 0o600))

@@ -22,6 +22,7 @@ import (
 	"github.com/isthmus-dns/isthmus/gossip/trust"
 	"github.com/isthmus-dns/isthmus/internal/status/api"
 	"github.com/isthmus-dns/isthmus/test/lib/cluster"
+	"github.com/isthmus-dns/isthmus/test/lib/need"
 )
 
 // startSite runs a whole watcher with its tunnel, so that routing is measured too.
@@ -44,7 +45,7 @@ http: 127.0.0.1:%[5]d
 // the CPU time at the clients' end.
 func BenchmarkTunnelRequests(b *testing.B) {
 	if outsideReason != "" {
-		b.Skip(outsideReason)
+		need.Missing(b, outsideReason)
 	}
 	command(b, "ip addr replace "+here+"/32 dev lo")
 	defer command(b, "ip addr del "+here+"/32 dev lo")

@@ -17,6 +17,7 @@ import (
 
 	"github.com/isthmus-dns/isthmus/gossip/trust"
 	"github.com/isthmus-dns/isthmus/internal/tunnel/proxy"
+	"github.com/isthmus-dns/isthmus/test/lib/need"
 )
 
 // balancer leads new connections to a process, as a Service does. Open ones stay.
@@ -61,7 +62,7 @@ func (b *balancer) join(c *net.TCPConn) {
 // two requests with two seconds in between.
 func BenchmarkTunnelUpdate(b *testing.B) {
 	if outsideReason != "" {
-		b.Skip(outsideReason)
+		need.Missing(b, outsideReason)
 	}
 	distance(b)
 	a, err := trust.NewAuthority("bench")

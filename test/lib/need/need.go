@@ -1,0 +1,41 @@
+// Package need ends a test whose prerequisites this machine lacks. On a developer's machine the test is skipped. In CI
+// it fails, because nobody would notice that it no longer runs.
+package need
+
+import (
+	"os"
+	"os/exec"
+	"testing"
+)
+
+// StrictEnv is the environment variable that turns the skips into failures.
+const StrictEnv = "ISTHMUS_STRICT"
+
+// Missing ends the test. The reason says what is missing, and how to get it.
+func Missing(t testing.TB, reason string) {
+	t.Helper()
+	if os.Getenv(StrictEnv) != "" {
+		t.Fatalf("%s (%s forbids skipping the test)", reason, StrictEnv)
+	}
+	t.Skip(reason)
+}
+
+// Program returns the path of a program that `make tools` installs.
+func Program(t testing.TB, name string) string {
+	t.Helper()
+	path, err := exec.LookPath(name)
+	if err != nil {
+		Missing(t, name+" is not installed: run `make tools`")
+	}
+	return path
+}
+
+// Path returns the file or directory in an environment variable, which a target of the Makefile creates.
+func Path(t testing.TB, variable, target string) string {
+	t.Helper()
+	path := os.Getenv(variable)
+	if _, err := os.Stat(path); err != nil {
+		Missing(t, variable+" does not name the result of `make "+target+"`: see test/README.md")
+	}
+	return path
+}
