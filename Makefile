@@ -38,8 +38,17 @@ export GOFLAGS := $(shell $(GO) env GOFLAGS 2>/dev/null) -trimpath
 # The linker spends a third of its time collecting garbage. Tests that measure memory must not inherit the setting.
 GOTEST := GOGC=400 $(GO) test -exec 'env -u GOGC' -vet=off
 
+# The tiers of test/README.md. A test's directory selects its tier, and next to the product's code a build tag.
+PACKAGES = $(shell $(GO) list -e ./...)
+MODULE   = $(shell $(GO) list -m)
+UNIT_PACKAGES = $(filter-out $(addprefix $(MODULE)/test/,integration/% long/% clusters%),$(PACKAGES))
+INTEGRATION_FILES = $(shell grep -rlx --include='*_test.go' '//go:build integration' $(filter-out $(BUILD)/,$(wildcard */))) \
+  $(shell $(GO) list -f '{{range .TestGoFiles}}{{$$.Dir}}/{{.}} {{end}}{{range .XTestGoFiles}}{{$$.Dir}}/{{.}} {{end}}' ./test/integration/... ./test/long/...)
+# Only these files' tests run, and not the unit tests of their packages once more.
+INTEGRATION_TESTS = $(shell grep -hoE '^func (Test|Fuzz|Example)\w*' $(INTEGRATION_FILES) | cut -d ' ' -f 2 | sort -u | paste -sd '|')
+
 .DEFAULT_GOAL := build
-.PHONY: build copy demo test race fuzz fuzz-server vet lint fmt generate baseline releases released e2e e2e-packages smoke gameday clusters e2e-faults page screenshot rig coredns certmanager traefik mongodb postgresql recipes platforms bench bench-propagation bench-dns bench-tunnel bench-scale soak stress nightly release publish kube vuln clean help tools deploy-tools
+.PHONY: build copy demo test race fuzz fuzz-server vet lint fmt generate baseline releases released e2e integration e2e-packages smoke gameday clusters e2e-faults page screenshot rig coredns certmanager traefik mongodb postgresql recipes platforms bench bench-propagation bench-dns bench-tunnel bench-scale soak stress nightly release publish kube vuln clean help tools deploy-tools
 
 build: $(BIN) ## build bin/isthmus; GOFIPS140=v1.0.0 for FIPS 140-3 mode
 
@@ -67,14 +76,11 @@ demo: $(DEMO) ## run four clusters on loopback; stop with Ctrl-C
 copy: build
 	@mkdir -p $(BUILD); cmp -s $(BIN) $(BUILD)/isthmus || cp $(BIN) $(BUILD)/isthmus
 
-# Linking takes a third of the time, so packages with few short tests are left to e2e-packages.
-# Many tests wait for sockets and timers, so more run at once than there are cores, and the
-# slowest start first. GOGC avoids collections of small heaps. Vetting is left to make vet.
-test: ONLY_E2E = ./deploy/release/ $(filter-out ./test/integration/conform/ ./test/repo/release/,$(filter ./test/%,$(E2E)))
-test: PACKAGES = $(patsubst $(shell $(GO) list -m)/%,./%/,$(shell $(GO) list -e ./...))
-test: copy ## run the short tests
+# Many tests wait for sockets and timers, so more run at once than there are cores, and the slowest start
+# first. GOGC avoids collections of small heaps. Vetting is left to make vet. Fuzz targets run their corpora.
+test: copy ## run the unit tests and the checks of the repository
 	@GOGC=400 ISTHMUS_BIN=$(CURDIR)/$(BUILD)/isthmus $(GO) test -short -vet=off -p 6 -parallel 8 \
-	  ./test/integration/process/ ./internal/watcher/ $(filter-out $(ONLY_E2E),$(PACKAGES))
+	  ./internal/watcher/ ./internal/tunnel/... $(UNIT_PACKAGES)
 
 # Tests that only drive other processes are skipped. The race detector needs no parallel threads,
 # and with them Go 1.26 occasionally crashes when timers of a synctest bubble expire together.
@@ -93,7 +99,7 @@ fuzz-server: ## fuzz a whole DNS server with raw packets for SERVER_FUZZTIME (5m
 	GO=$(GO) test/tools/fuzz $(SERVER_FUZZTIME) internal/agent
 
 vet: ## type-check all code, tests included
-	$(GO) vet ./...
+	$(GO) vet -tags integration ./...
 
 $(BUILD)/tools/lint-%/bin/golangci-lint:
 	GO=$(GO) test/tools/tool $(@D)/.. golangci-lint github.com/golangci/golangci-lint/v2/cmd/golangci-lint@v$*
@@ -148,7 +154,7 @@ baseline: ## move the newest baseline of the compatibility checks to COMMIT (HEA
 	+$(MAKE) released
 
 released: releases
-	$(RELEASES) $(GO) test -count=1 -run TestBaselineLists ./test/repo/release/ -write
+	$(RELEASES) $(GO) test -tags integration -count=1 -run TestBaselineLists ./test/repo/release/ -write
 
 vuln: ## check for known vulnerabilities (needs the network)
 	$(GO) run $(VULN) ./...
@@ -181,9 +187,6 @@ deploy-tools: | $(HELM) $(KUSTOMIZE) ## install helm and kustomize, fetch CRDs, 
 	for kind in servicemonitors prometheusrules; do install -m 644 "$$(dir $(PROMETHEUS))/example/prometheus-operator-crd/monitoring.coreos.com_$$kind.yaml" $(TOOLS)/crds/; done; \
 	for kind in gateways httproutes; do install -m 644 "$$(dir sigs.k8s.io/gateway-api)/config/crd/standard/gateway.networking.k8s.io_$$kind.yaml" $(TOOLS)/crds/; done; \
 	install -m 644 "$$(dir $(ISTIO))/kubernetes/customresourcedefinitions.gen.yaml" $(TOOLS)/crds/istio.yaml
-
-# Tests that make test skips because they are slow or need other binaries.
-E2E := ./internal/install/ ./internal/install/corefile/ ./discovery/kube/ ./internal/tunnel/proxy/ ./deploy/... ./test/integration/conform/ ./test/integration/crash/ ./test/integration/distance/ ./test/integration/e2e/ ./test/lib/kubetest/ ./test/integration/memory/ ./test/integration/private/ ./test/repo/release/ ./test/integration/reload/ ./test/integration/resolvers/ ./test/integration/rollout/ ./test/long/scale/ ./test/long/sim/ ./test/integration/stock/ ./test/long/stress/ ./test/long/tunnel/
 
 PROGRAMS := ISTHMUS_KUBE=$(CURDIR)/$(BUILD)/kube ISTHMUS_COREDNS=$(CURDIR)/$(BUILD)/coredns \
   ISTHMUS_CERT_MANAGER=$(CURDIR)/$(BUILD)/certmanager ISTHMUS_DEPLOY_TOOLS=$(CURDIR)/$(TOOLS) $(RELEASES)
@@ -249,22 +252,21 @@ CLUSTERS := ISTHMUS_BIN=$(CURDIR)/$(BUILD)/isthmus ISTHMUS_RIG=$(RIG) ISTHMUS_CO
   ISTHMUS_CERT_MANAGER=$(CURDIR)/$(BUILD)/certmanager ISTHMUS_DEPLOY_TOOLS=$(CURDIR)/$(TOOLS) \
   ISTHMUS_LOGS=$(CURDIR)/$(BUILD)/logs ISTHMUS_KUBECONFIGS=$(KUBECONFIGS) ISTHMUS_IMAGES="$(IMAGES)"
 
-e2e: $(if $(KUBECONFIGS),,e2e-packages platforms) clusters ## run e2e-packages, platforms and clusters
+e2e: $(if $(KUBECONFIGS),,integration page platforms smoke) clusters ## run integration, page, platforms, smoke and clusters
 
 # Each has its own module, because they need different versions of client-go.
 platforms: copy kube ## test against the code of AWS's controllers, and the schemas of Argo CD and Flux
 	cd test/long/platforms && $(PROGRAMS) ISTHMUS_BIN=$(CURDIR)/$(BUILD)/isthmus $(GOTEST) -count=1 .
 	cd test/long/platforms/ekspolicy && $(GOTEST) -count=1 .
 
-e2e-packages: build tools kube coredns certmanager deploy-tools page releases ## test with real API servers, mixed versions, manifests, reloads and resolvers
-	$(PROGRAMS) ISTHMUS_BIN=$(CURDIR)/$(BIN) $(GOTEST) -count=1 -p 3 -timeout 40m $(E2E)
-	$(PROGRAMS) $(GOTEST) -count=1 -run ClusterDNS ./internal/watcher/
+integration: copy tools kube coredns certmanager deploy-tools releases ## test whole processes, with real API servers, older releases and resolvers
+	@$(PROGRAMS) ISTHMUS_BIN=$(CURDIR)/$(BUILD)/isthmus $(GOTEST) -tags integration -count=1 -p 4 -timeout 40m \
+	  -run '^($(INTEGRATION_TESTS))$$' $(sort $(dir $(abspath $(INTEGRATION_FILES))))
 
-smoke: copy tools rig coredns ## on two clusters, run the README's quick start with its failover, and crash a service
-	$(CLUSTERS) $(GO) test -count=1 -v -timeout 10m -run '^TestReadme$$' ./test/clusters/
+e2e-packages: integration page
 
-# CONTRIBUTING.md says which code each group covers. TestEveryTestHasGroup reads these lines.
-GROUP_traffic := Readme|TunnelFailover|OrdinaryNames|Recipes|ClientIdentity|Security
+# CONTRIBUTING.md says which code each group covers.
+GROUP_traffic := TunnelFailover|OrdinaryNames|Recipes|ClientIdentity|Security
 GROUP_install := Tutorial|FirstDay|ManagedPlatforms
 GROUP_fleet   := Connect|FleetFromGit
 GROUP_private := PrivateClusters|PrivatePath
@@ -272,6 +274,10 @@ GROUP_upgrade := UpgradeUnderLoad|PerRequest
 GROUP_faults  := Clusters
 CLUSTER_GROUPS := $(patsubst GROUP_%,%,$(sort $(filter GROUP_%,$(.VARIABLES))))
 SELECTED_GROUPS := $(if $(filter command line,$(origin GROUP)),$(GROUP),$(CLUSTER_GROUPS))
+
+# All tests of test/clusters that no other target runs, so that a new one is not forgotten.
+smoke: copy tools rig coredns ## on two clusters, run the README's quick start with its failover, and crash a service
+	$(CLUSTERS) $(GO) test -count=1 -v -timeout 10m -skip '^Test($(subst $() ,,$(foreach group,$(CLUSTER_GROUPS),$(GROUP_$(group))|))GameDay|MongoDB)$$' ./test/clusters/
 
 ifneq ($(filter-out $(CLUSTER_GROUPS),$(or $(SELECTED_GROUPS),none)),)
 $(error GROUP=$(GROUP): want one or more of $(CLUSTER_GROUPS))
@@ -332,7 +338,7 @@ bench: ## benchmark the table, the replica and the answer path
 
 bench-propagation: build kube ## measure how long a change takes to reach a remote cluster, for each source
 	ISTHMUS_BIN=$(CURDIR)/$(BIN) $(GO) test -count=1 -run '^$$' -bench Propagation -benchtime 1x ./test/long/propagation/
-	ISTHMUS_KUBE=$(CURDIR)/$(BUILD)/kube ISTHMUS_BIN=$(CURDIR)/$(BIN) $(GO) test -count=1 -p 1 -run '^$$' \
+	ISTHMUS_KUBE=$(CURDIR)/$(BUILD)/kube ISTHMUS_BIN=$(CURDIR)/$(BIN) $(GO) test -tags integration -count=1 -p 1 -run '^$$' \
 	  -bench 'FastestChange|Latency|ThousandsAtOnce' -benchtime 1x ./discovery/manifest/ ./discovery/kube/ ./test/integration/e2e/
 
 bench-dns: build tools ## compare CPU per query with CoreDNS's hosts plugin

@@ -1,3 +1,5 @@
+//go:build integration
+
 package deploy_test
 
 import (
@@ -17,22 +19,6 @@ import (
 
 	"github.com/isthmus-dns/isthmus/test/lib/need"
 )
-
-// installCommands returns the numbered per-cluster commands of README.md.
-func installCommands(t *testing.T) []string {
-	t.Helper()
-	text, err := os.ReadFile("README.md")
-	require.NoError(t, err)
-	_, rest, found := strings.Cut(string(text), "### In each cluster\n")
-	require.True(t, found)
-	part, _, found := strings.Cut(rest, "### Verify the installation\n")
-	require.True(t, found)
-	var all []string
-	for _, m := range regexp.MustCompile(`(?m)^\d+\. .*\n\n {7,8}(\S.*)\n`).FindAllStringSubmatch(part, -1) {
-		all = append(all, m[1])
-	}
-	return all
-}
 
 // TestReadmeInstallCommands checks that there are ten, and that the files they name exist.
 func TestReadmeInstallCommands(t *testing.T) {

@@ -2,20 +2,14 @@ package deploy_test
 
 import (
 	"encoding/json"
-	"net"
 	"os"
 	"os/exec"
 	"path/filepath"
+	"regexp"
 	"strings"
 	"testing"
-	"time"
 
-	"github.com/miekg/dns"
 	"github.com/stretchr/testify/require"
-
-	"github.com/isthmus-dns/isthmus/test/lib/freeport"
-	"github.com/isthmus-dns/isthmus/test/lib/logbuffer"
-	"github.com/isthmus-dns/isthmus/test/lib/need"
 )
 
 // corefileSh runs the filter of stub/.
@@ -88,36 +82,6 @@ func TestStubScriptKeepsUserBlock(t *testing.T) {
 	for _, old := range []string{"error show_first\n    }", "error\n    }\n    bufsize 1232"} { // of releases before
 		in := kubeadmCorefile + "\n" + strings.Replace(stub(t, "10.96.0.53"), "error\n    }", old, 1)
 		require.Equal(t, kubeadmCorefile+"\n"+stub(t, "10.96.7.7"), corefileSh(t, in, "add", "10.96.7.7"))
-	}
-}
-
-// TestStubsStart checks that the CoreDNS of the oldest supported Kubernetes starts with each stub.
-func TestStubsStart(t *testing.T) {
-	binDir := need.Path(t, "ISTHMUS_COREDNS", "coredns")
-	forms := map[string]string{"global.corefile": stub(t, "10.96.0.53")}
-	for _, file := range []string{"aks.yaml", "k3s.yaml"} {
-		var config struct{ Data map[string]string }
-		readYAML(t, filepath.Join("stub", file), &config)
-		forms[file] = config.Data["isthmus.server"]
-	}
-	for name, text := range forms {
-		t.Run(name, func(t *testing.T) {
-			address := freeport.Addr(t)
-			_, port, err := net.SplitHostPort(address)
-			require.NoError(t, err)
-			file := filepath.Join(t.TempDir(), "Corefile")
-			text = strings.Replace(text, "global:53 {", "global:"+port+" {\n    bind 127.0.0.1", 1)
-			require.NoError(t, os.WriteFile(file, []byte(text), 0o600))
-			server := exec.CommandContext(t.Context(), filepath.Join(binDir, "1.10.1"), "-conf", file)
-			var log logbuffer.Buffer
-			server.Stdout, server.Stderr = &log, &log
-			require.NoError(t, server.Start())
-			t.Cleanup(func() { _ = server.Wait() })
-			require.Eventually(t, func() bool {
-				_, err := dns.Exchange(new(dns.Msg), address)
-				return err == nil
-			}, 30*time.Second, 20*time.Millisecond, "%s\n%s", text, &log)
-		})
 	}
 }
 
@@ -213,4 +177,20 @@ func TestStubsAgree(t *testing.T) {
 		require.NoError(t, json.Unmarshal([]byte(config.Data["stubDomains"]), &domains))
 		require.Equal(t, map[string][]string{"global": {"10.96.0.53"}}, domains)
 	})
+}
+
+// installCommands returns the numbered per-cluster commands of README.md.
+func installCommands(t *testing.T) []string {
+	t.Helper()
+	text, err := os.ReadFile("README.md")
+	require.NoError(t, err)
+	_, rest, found := strings.Cut(string(text), "### In each cluster\n")
+	require.True(t, found)
+	part, _, found := strings.Cut(rest, "### Verify the installation\n")
+	require.True(t, found)
+	var all []string
+	for _, m := range regexp.MustCompile(`(?m)^\d+\. .*\n\n {7,8}(\S.*)\n`).FindAllStringSubmatch(part, -1) {
+		all = append(all, m[1])
+	}
+	return all
 }

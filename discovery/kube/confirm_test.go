@@ -1,3 +1,5 @@
+//go:build integration
+
 package kube_test
 
 import (
@@ -14,8 +16,6 @@ import (
 )
 
 var crdResource = schema.GroupVersionResource{Group: "apiextensions.k8s.io", Version: "v1", Resource: "customresourcedefinitions"}
-
-func keys(names ...discovery.Key) []discovery.Key { return names }
 
 // TestConfirm asks for services that are there, not there, and there in part.
 func TestConfirm(t *testing.T) {

@@ -1,3 +1,5 @@
+//go:build integration
+
 package kube_test
 
 import (
@@ -12,9 +14,7 @@ import (
 	corev1 "k8s.io/api/core/v1"
 	discoveryv1 "k8s.io/api/discovery/v1"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
-	"k8s.io/apimachinery/pkg/apis/meta/v1/unstructured"
 	"k8s.io/apimachinery/pkg/runtime/schema"
-	"sigs.k8s.io/yaml"
 
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/discovery/export"
@@ -60,27 +60,6 @@ func (w *world) created(namespace string) string {
 		}
 	}
 	return strings.Join(out, ", ")
-}
-
-func (w *world) get(namespace, name string) *corev1.Service {
-	w.t.Helper()
-	svc, err := w.c.CoreV1().Services(namespace).Get(w.t.Context(), name, metav1.GetOptions{})
-	require.NoError(w.t, err)
-	return svc
-}
-
-func (w *world) change(namespace, name string, change func(*corev1.Service)) {
-	w.t.Helper()
-	require.NoError(w.t, w.tryChange(namespace, name, change))
-}
-
-// tryChange returns an error if the watcher was faster, for example.
-func (w *world) tryChange(namespace, name string, change func(*corev1.Service)) error {
-	w.t.Helper()
-	svc := w.get(namespace, name)
-	change(svc)
-	_, err := w.c.CoreV1().Services(namespace).Update(w.t.Context(), svc, metav1.UpdateOptions{})
-	return err
 }
 
 func selecting(svc *corev1.Service) {
@@ -348,11 +327,4 @@ spec: {parentRefs: [{name: edge}], hostnames: [web.shop.global], rules: [{backen
 	require.NoError(t, routes.Delete(t.Context(), "users", metav1.DeleteOptions{}))
 	accept()
 	eventually(t, kind(discovery.GatewayAPI), "and gives it back")
-}
-
-func object(t *testing.T, text string) *unstructured.Unstructured {
-	t.Helper()
-	out := &unstructured.Unstructured{}
-	require.NoError(t, yaml.Unmarshal([]byte(text), &out.Object))
-	return out
 }

@@ -13,7 +13,11 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/stretchr/testify/require"
+	corev1 "k8s.io/api/core/v1"
+	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+	"k8s.io/apimachinery/pkg/apis/meta/v1/unstructured"
 	"k8s.io/client-go/rest"
+	"sigs.k8s.io/yaml"
 
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/discovery/export"
@@ -243,4 +247,80 @@ func (l *lines) has(parts ...string) bool {
 	return slices.ContainsFunc(l.text, func(line string) bool {
 		return !slices.ContainsFunc(parts, func(part string) bool { return !strings.Contains(line, part) })
 	})
+}
+
+func (w *world) get(namespace, name string) *corev1.Service {
+	w.t.Helper()
+	svc, err := w.c.CoreV1().Services(namespace).Get(w.t.Context(), name, metav1.GetOptions{})
+	require.NoError(w.t, err)
+	return svc
+}
+
+func (w *world) change(namespace, name string, change func(*corev1.Service)) {
+	w.t.Helper()
+	require.NoError(w.t, w.tryChange(namespace, name, change))
+}
+
+// tryChange returns an error if the watcher was faster, for example.
+func (w *world) tryChange(namespace, name string, change func(*corev1.Service)) error {
+	w.t.Helper()
+	svc := w.get(namespace, name)
+	change(svc)
+	_, err := w.c.CoreV1().Services(namespace).Update(w.t.Context(), svc, metav1.UpdateOptions{})
+	return err
+}
+
+func object(t *testing.T, text string) *unstructured.Unstructured {
+	t.Helper()
+	out := &unstructured.Unstructured{}
+	require.NoError(t, yaml.Unmarshal([]byte(text), &out.Object))
+	return out
+}
+
+func keys(names ...discovery.Key) []discovery.Key { return names }
+
+// lead has a source report until the returned function is called.
+func lead(t *testing.T, s *kube.Source) (stop func()) {
+	t.Helper()
+	ctx, cancel := context.WithCancel(t.Context())
+	ended := make(chan struct{})
+	go func() {
+		defer close(ended)
+		s.Report(ctx)
+	}()
+	stop = func() { cancel(); <-ended }
+	t.Cleanup(stop)
+	return stop
+}
+
+// plain is the value of a metric without labels.
+func plain(t *testing.T, registry *prometheus.Registry, name string) float64 {
+	t.Helper()
+	families, err := registry.Gather()
+	require.NoError(t, err)
+	for _, family := range families {
+		if family.GetName() == name {
+			return family.GetMetric()[0].GetGauge().GetValue()
+		}
+	}
+	t.Fatalf("no %s", name)
+	return 0
+}
+
+// gauge is the value of one series.
+func gauge(t *testing.T, registry *prometheus.Registry, name, resource string) float64 {
+	t.Helper()
+	families, err := registry.Gather()
+	require.NoError(t, err)
+	for _, family := range families {
+		for _, m := range family.GetMetric() {
+			for _, label := range m.GetLabel() {
+				if family.GetName() == name && label.GetValue() == resource {
+					return m.GetGauge().GetValue()
+				}
+			}
+		}
+	}
+	t.Fatalf("no %s of %s", name, resource)
+	return 0
 }

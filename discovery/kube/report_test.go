@@ -1,7 +1,8 @@
+//go:build integration
+
 package kube_test
 
 import (
-	"context"
 	"slices"
 	"strings"
 	"testing"
@@ -58,20 +59,6 @@ func (w *world) exportVersion(namespace, name string) string {
 	object, err := w.exports("v1beta1", namespace).Get(w.t.Context(), name, metav1.GetOptions{})
 	require.NoError(w.t, err)
 	return object.GetResourceVersion()
-}
-
-// lead has a source report until the returned function is called.
-func lead(t *testing.T, s *kube.Source) (stop func()) {
-	t.Helper()
-	ctx, cancel := context.WithCancel(t.Context())
-	ended := make(chan struct{})
-	go func() {
-		defer close(ended)
-		s.Report(ctx)
-	}()
-	stop = func() { cancel(); <-ended }
-	t.Cleanup(stop)
-	return stop
 }
 
 func TestReport(t *testing.T) {
@@ -283,36 +270,4 @@ func TestOptionalPermissions(t *testing.T) {
 	role(full.Rules)
 	eventually(t, func() bool { return v.shown("shop", "web") == "ingress 203.0.113.1:80" }, "allowed later")
 	require.Equal(t, 0.0, gauge(t, registry, "isthmus_kube_forbidden", "ingresses"))
-}
-
-// plain is the value of a metric without labels.
-func plain(t *testing.T, registry *prometheus.Registry, name string) float64 {
-	t.Helper()
-	families, err := registry.Gather()
-	require.NoError(t, err)
-	for _, family := range families {
-		if family.GetName() == name {
-			return family.GetMetric()[0].GetGauge().GetValue()
-		}
-	}
-	t.Fatalf("no %s", name)
-	return 0
-}
-
-// gauge is the value of one series.
-func gauge(t *testing.T, registry *prometheus.Registry, name, resource string) float64 {
-	t.Helper()
-	families, err := registry.Gather()
-	require.NoError(t, err)
-	for _, family := range families {
-		for _, m := range family.GetMetric() {
-			for _, label := range m.GetLabel() {
-				if family.GetName() == name && label.GetValue() == resource {
-					return m.GetGauge().GetValue()
-				}
-			}
-		}
-	}
-	t.Fatalf("no %s of %s", name, resource)
-	return 0
 }

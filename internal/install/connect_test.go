@@ -1,3 +1,5 @@
+//go:build integration
+
 package install
 
 import (
@@ -15,9 +17,6 @@ import (
 	apierrors "k8s.io/apimachinery/pkg/api/errors"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/apis/meta/v1/unstructured"
-	"k8s.io/client-go/rest"
-	"k8s.io/client-go/tools/clientcmd"
-	clientcmdapi "k8s.io/client-go/tools/clientcmd/api"
 
 	"github.com/isthmus-dns/isthmus/internal/config"
 	"github.com/isthmus-dns/isthmus/internal/install/kubeclient"
@@ -25,27 +24,6 @@ import (
 	"github.com/isthmus-dns/isthmus/internal/pki"
 	"github.com/isthmus-dns/isthmus/test/lib/kubetest"
 )
-
-// kubeconfig writes a file with the contexts west and east.
-func kubeconfig(t *testing.T, all ...*rest.Config) string {
-	t.Helper()
-	config := clientcmdapi.NewConfig()
-	for i, access := range all {
-		addContext(config, []string{"west", "east"}[i], access)
-	}
-	file := filepath.Join(t.TempDir(), "kubeconfig")
-	require.NoError(t, clientcmd.WriteToFile(*config, file))
-	return file
-}
-
-func addContext(config *clientcmdapi.Config, name string, access *rest.Config) {
-	config.Clusters[name] = &clientcmdapi.Cluster{Server: access.Host, CertificateAuthorityData: access.CAData, CertificateAuthority: access.CAFile, InsecureSkipTLSVerify: access.Insecure}
-	config.AuthInfos[name] = &clientcmdapi.AuthInfo{
-		Token: access.BearerToken, ClientCertificateData: access.CertData, ClientKeyData: access.KeyData, ClientCertificate: access.CertFile, ClientKey: access.KeyFile,
-		Impersonate: access.Impersonate.UserName, ImpersonateGroups: access.Impersonate.Groups,
-	}
-	config.Contexts[name] = &clientcmdapi.Context{Cluster: name, AuthInfo: name}
-}
 
 // TestDryRunTwoClusters: what is written for new clusters runs, and a second dry run brings them together.
 func TestDryRunTwoClusters(t *testing.T) {

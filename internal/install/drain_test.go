@@ -4,12 +4,9 @@ import (
 	"testing"
 
 	"github.com/stretchr/testify/require"
-	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/client-go/rest"
 
-	"github.com/isthmus-dns/isthmus/discovery/kube"
 	"github.com/isthmus-dns/isthmus/internal/install/kubeclient"
-	"github.com/isthmus-dns/isthmus/test/lib/kubetest"
 )
 
 func TestContextOf(t *testing.T) {
@@ -20,18 +17,4 @@ func TestContextOf(t *testing.T) {
 	_, err = kubeclient.ContextOf(file, "north")
 	require.ErrorIs(t, err, kubeclient.ErrContext)
 	require.ErrorContains(t, err, "0 contexts in the kubeconfig match north: select the cluster's context with --context")
-}
-
-func TestDrain(t *testing.T) {
-	t.Parallel()
-	c := kubetest.Start(t)
-	c.ApplyYAML("{apiVersion: v1, kind: Namespace, metadata: {name: " + namespace + "}}")
-	file := kubeconfig(t, c.Admin())
-	require.NoError(t, kubeclient.Drain(t.Context(), file, "west", kube.DrainState{Drained: true}))
-	stored, err := c.Client().CoreV1().ConfigMaps(namespace).Get(t.Context(), kube.EpochName, metav1.GetOptions{})
-	require.NoError(t, err)
-	require.Equal(t, map[string]string{"drained": "true"}, stored.Data)
-	require.ErrorIs(t, kubeclient.Drain(t.Context(), file, "north", kube.DrainState{Drained: true}), kubeclient.ErrContext)
-	c.StopAPI()
-	require.ErrorContains(t, kubeclient.Drain(t.Context(), file, "west", kube.DrainState{Drained: false}), "API server unreachable")
 }

@@ -1,3 +1,5 @@
+//go:build integration
+
 package install
 
 import (
@@ -9,7 +11,6 @@ import (
 
 	"github.com/stretchr/testify/require"
 	"k8s.io/apimachinery/pkg/apis/meta/v1/unstructured"
-	"sigs.k8s.io/yaml"
 
 	"github.com/isthmus-dns/isthmus/internal/config"
 	"github.com/isthmus-dns/isthmus/internal/install/kubeclient"
@@ -22,40 +23,6 @@ func watcherConfig(t *testing.T, manifests []byte) *config.Config {
 	objects, err := kubeclient.DecodeObjects(manifests)
 	require.NoError(t, err)
 	return watcherConfigOf(t, objects)
-}
-
-func watcherConfigOf(t *testing.T, objects []*unstructured.Unstructured) *config.Config {
-	t.Helper()
-	for _, object := range objects {
-		if text, found, _ := unstructured.NestedString(object.Object, "data", "watcher.yaml"); found {
-			c, err := config.Parse("watcher.yaml", []byte(text))
-			require.NoError(t, err)
-			return c
-		}
-	}
-	require.FailNow(t, "no watcher.yaml")
-	return nil
-}
-
-// reconnect runs connect's choices for west, with the ConfigMap of the last run (nil for a new cluster) and with --values. It
-// returns the new ConfigMap and the chart's objects.
-func reconnect(t *testing.T, out io.Writer, pkiDir pki.Dir, data map[string]string, values string) (map[string]string, []*unstructured.Unstructured) {
-	t.Helper()
-	c, _ := fakeCluster(t, "west")
-	if c.installed = data != nil; c.installed {
-		require.NoError(t, c.restore(data))
-	}
-	f := &fleet{Options: Options{Out: out, PKI: pkiDir, Image: "example.com/isthmus:v1"}, clusters: []*cluster{c}}
-	require.NoError(t, yaml.Unmarshal([]byte(values), &f.Values))
-	require.NoError(t, f.prepare(true))
-	require.NoError(t, f.exposeServices(t.Context(), c))
-	objects, err := c.render()
-	require.NoError(t, err)
-	stored, err := c.configMap()
-	require.NoError(t, err)
-	data, _, err = unstructured.NestedStringMap(stored.Object, "data")
-	require.NoError(t, err)
-	return data, objects
 }
 
 func TestSecurityDefaults(t *testing.T) {

@@ -1,3 +1,5 @@
+//go:build integration
+
 package proxy_test
 
 import (
@@ -17,9 +19,6 @@ import (
 
 // TestDeadServer: its machine drops all packets, as after a power failure. This takes the kernel's real timers, so all cases wait together.
 func TestDeadServer(t *testing.T) {
-	if isQuick() {
-		t.Skip("takes 16 s")
-	}
 	t.Parallel()
 	a := authority(t)
 	north := start(t, a, "north", server(t, says("north")))

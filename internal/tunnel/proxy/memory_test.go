@@ -283,7 +283,7 @@ func TestUpgrade(t *testing.T) {
 
 // longPause chooses a pause by protocol. Simulating the heartbeats of shared links is slow, and their longest timeout is a minute.
 func longPause(t *testing.T, protocol1, protocol2 time.Duration) time.Duration {
-	if usesProtocol1(t) && !isQuick() {
+	if usesProtocol1(t) && !isQuick(t) {
 		return protocol1
 	}
 	return protocol2

@@ -1,14 +1,10 @@
 package proxy_test
 
 import (
-	"runtime/debug"
-	"slices"
+	"strings"
 	"testing"
 )
 
-// isQuick reports whether long tests are scaled down. Under the race detector their full length takes minutes, so
-// make e2e-packages runs that without it.
-func isQuick() bool {
-	info, ok := debug.ReadBuildInfo()
-	return testing.Short() || ok && slices.Contains(info.Settings, debug.BuildSetting{Key: "-race", Value: "true"})
-}
+// isQuick reports whether a long test is scaled down. It is, except below the tests of fulllength_test.go: under the race
+// detector the full length takes minutes.
+func isQuick(t testing.TB) bool { return !strings.Contains(t.Name(), "FullLength/") }

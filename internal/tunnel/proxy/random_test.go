@@ -84,7 +84,7 @@ func (s side) play(c *net.TCPConn) (got []byte, err error) {
 // without an error means that all has arrived, and a reset never looks like an end.
 func TestRandomEnds(t *testing.T) {
 	count := 10_000
-	if isQuick() {
+	if isQuick(t) {
 		count = 1000
 	}
 	type outcome struct {

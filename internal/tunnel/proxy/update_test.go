@@ -19,7 +19,7 @@ import (
 // fails. Load balancers, here a pointer, lead to the new process from the start.
 func TestRollingUpdate(t *testing.T) {
 	updates := 5
-	if isQuick() {
+	if isQuick(t) {
 		updates = 2
 	}
 	a, serve := authority(t), server(t, says("east"))

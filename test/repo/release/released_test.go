@@ -1,7 +1,6 @@
 package release
 
 import (
-	"flag"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -12,8 +11,6 @@ import (
 
 	"github.com/isthmus-dns/isthmus/test/lib/cluster"
 )
-
-var write = flag.Bool("write", false, "rewrite the baselines' lists from their source trees")
 
 func TestMain(m *testing.M) { cluster.Main(m) }
 
@@ -64,26 +61,4 @@ func TestReleasedNames(t *testing.T) {
 func accepts(binary, command string) bool {
 	out, _ := exec.Command(binary, append(strings.Fields(command), "--help")...).CombinedOutput()
 	return !strings.Contains(string(out), "unknown ")
-}
-
-// TestBaselineLists checks that the lists are those of their commits, so that deleting a line hides nothing.
-func TestBaselineLists(t *testing.T) {
-	cluster.EachRelease(t, func(t *testing.T, r cluster.Release) {
-		file := r.Name + ".txt"
-		b := readBaseline(t, file)
-		names, err := Collect(r.Source, r.Binary())
-		require.NoError(t, err)
-		if !*write {
-			require.Equal(t, names, b.names, "%s is not the list of its commit: run make baseline", file)
-			return
-		}
-		lines := []string{b.commit}
-		for _, name := range names {
-			if reason := b.reasons[name]; reason != "" {
-				name += "  # " + reason
-			}
-			lines = append(lines, name)
-		}
-		require.NoError(t, os.WriteFile(file, []byte(strings.Join(lines, "\n")+"\n"), 0o644))
-	})
 }

@@ -1,0 +1,19 @@
+//go:build integration
+
+package proxy_test
+
+import "testing"
+
+// TestFullLength runs the tests that are otherwise scaled down.
+func TestFullLength(t *testing.T) {
+	t.Run("RandomEnds", TestRandomEnds)
+	t.Run("RollingUpdate", TestRollingUpdate)
+}
+
+// TestProtocol1FullLength does the same for protocol 1.
+func TestProtocol1FullLength(t *testing.T) {
+	t.Run("RandomEnds", TestRandomEnds)
+	t.Run("RollingUpdate", TestRollingUpdate)
+	t.Run("Idle", TestIdle)
+	t.Run("SlowReader", TestSlowReader)
+}
