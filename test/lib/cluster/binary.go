@@ -19,11 +19,10 @@ var binary struct {
 
 // Main runs the tests of a package and removes the binary that was built for them. Call it from TestMain.
 func Main(m *testing.M) {
-	code := m.Run()
+	m.Run()
 	if binary.dir != "" {
 		_ = os.RemoveAll(binary.dir)
 	}
-	os.Exit(code)
 }
 
 // Binary returns the path of the isthmus binary: $ISTHMUS_BIN, or one that it builds.

@@ -33,6 +33,7 @@ func (c *Cluster) Restore(b Backup) {
 }
 
 func (c *Cluster) restore(b Backup) error {
+	c.initial = nil
 	c.api.kill()
 	c.store.kill()
 	if err := os.RemoveAll(c.path("etcd")); err != nil {

@@ -25,8 +25,8 @@ func start(binary, log string, args ...string) (*process, error) {
 	defer out.Close()
 	cmd := exec.Command(binary, args...)
 	cmd.Stdout, cmd.Stderr = out, out
-	cmd.Env = []string{"PATH=" + os.Getenv("PATH"), "HOME=" + os.TempDir()}
-	cmd.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL} // a test that is killed runs no cleanup
+	cmd.Env = []string{"PATH=" + os.Getenv("PATH"), "HOME=" + os.TempDir(), "GOGC=300"} // fewer collections shorten the start
+	cmd.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}                  // a test that is killed runs no cleanup
 	if err := cmd.Start(); err != nil {
 		return nil, fmt.Errorf("start of %s: %w", args[0], err)
 	}
