@@ -1,3 +1,5 @@
+//go:build integration
+
 // Package examples_test runs the worked examples: their manifests in clusters
 // of real watchers and agents, asked what their documentation says.
 package examples_test
