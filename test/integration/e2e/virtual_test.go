@@ -149,7 +149,7 @@ func TestManyVirtualIPs(t *testing.T) {
 				to[slice.Endpoints[0].Addresses[0]]++
 			}
 			assert.Equal(c, want, to)
-		}, 5*time.Minute, 500*time.Millisecond) // a list of so many slices is work for the API server
+		}, 5*time.Minute, 2*time.Second) // a list of so many slices is work for the API server
 		return time.Since(began)
 	}
 	t.Logf("%d virtual IPs made in %v", count, leads(all))
@@ -164,7 +164,7 @@ func TestManyVirtualIPs(t *testing.T) {
 	}
 	cs.west.change(t, cs.dir, map[string]any{"routing": map[string]any{"distribute": []any{map[string]any{"from": "*", "to": others}}}})
 	began := time.Now()
-	require.Eventually(t, func() bool { return cs.west.writes(t) >= before+count }, waitTimeout, 20*time.Millisecond)
+	require.Eventually(t, func() bool { return cs.west.writes(t) >= before+count }, waitTimeout, 250*time.Millisecond)
 	t.Logf("a cluster has left %d virtual IPs after %v", count, time.Since(began))
 	delete(all, cs.sites[len(cs.sites)-1].gateway)
 	leads(all)

@@ -23,7 +23,7 @@ import (
 var dieWithParent = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
 
 // waitTimeout bounds waits for a process or a socket. It is long because test machines may be busy.
-const waitTimeout = 30 * time.Second
+const waitTimeout = 90 * time.Second
 
 // Process is a command that can be started several times. All its output goes to one file.
 type Process struct {
