@@ -165,13 +165,14 @@ kube: ## install the API server that tests use, in build/kube
 	test/tools/kube/install $(BUILD) kube-apiserver kubectl
 
 # Third-party binaries in the versions that users run. Each has its own module, which keeps
-# the main go.mod small, and takes a minute to build with an empty cache.
+# the main go.mod small, and takes a minute to build with an empty cache. With this repository's
+# commit stamped into them, each commit would link them again.
 coredns: ## build the CoreDNS of several versions of Kubernetes
 	@set -ex; cd test/tools/coredns; for file in [0-9]*.mod; do \
-	  $(GO) build -modfile=$$file -ldflags '-s -w' -o $(CURDIR)/$(BUILD)/coredns/$${file%.mod} .; done
+	  $(GO) build -buildvcs=false -modfile=$$file -ldflags '-s -w' -o $(CURDIR)/$(BUILD)/coredns/$${file%.mod} .; done
 
 certmanager: ## build cert-manager's controller
-	cd test/tools/certmanager && $(GO) build -ldflags '-s -w' -o $(CURDIR)/$(BUILD)/certmanager .
+	cd test/tools/certmanager && $(GO) build -buildvcs=false -ldflags '-s -w' -o $(CURDIR)/$(BUILD)/certmanager .
 
 # The tests of deploy/ validate the manifests against these CRDs.
 CERT_MANAGER := github.com/cert-manager/cert-manager@v1.21.2
@@ -260,7 +261,7 @@ platforms: copy kube ## test against the code of AWS's controllers, and the sche
 	cd test/long/platforms/ekspolicy && $(GOTEST) -count=1 .
 
 integration: copy tools kube coredns certmanager deploy-tools releases ## test whole processes, with real API servers, older releases and resolvers
-	@$(PROGRAMS) ISTHMUS_BIN=$(CURDIR)/$(BUILD)/isthmus $(GOTEST) -tags integration -count=1 -p 4 -timeout 40m \
+	@$(PROGRAMS) ISTHMUS_BIN=$(CURDIR)/$(BUILD)/isthmus $(GOTEST) -tags integration -count=1 -p 3 -timeout 40m \
 	  -run '^($(INTEGRATION_TESTS))$$' $(sort $(dir $(abspath $(INTEGRATION_FILES))))
 
 e2e-packages: integration page
