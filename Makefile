@@ -267,7 +267,8 @@ integration: copy tools kube coredns certmanager deploy-tools releases ## test w
 e2e-packages: integration page
 
 # CONTRIBUTING.md says which code each group covers.
-GROUP_traffic := TunnelFailover|OrdinaryNames|Recipes|ClientIdentity|Security
+GROUP_traffic := TunnelFailover|Recipes|ClientIdentity|Security
+GROUP_names   := OrdinaryNames
 GROUP_install := Tutorial|FirstDay|ManagedPlatforms
 GROUP_fleet   := Connect|FleetFromGit
 GROUP_private := PrivateClusters|PrivatePath

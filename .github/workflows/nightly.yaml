@@ -14,6 +14,7 @@ jobs:
       matrix:
         targets:
           - clusters GROUP=traffic
+          - clusters GROUP=names
           - clusters GROUP=install
           - clusters GROUP=fleet
           - clusters GROUP=private
