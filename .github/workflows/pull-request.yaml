@@ -1,4 +1,4 @@
-# The steps of .ci/run, on several machines at once.
+# The steps of .ci/run on several machines at once, and a short run of each fuzz target.
 name: pull request
 on:
   pull_request:
@@ -20,7 +20,8 @@ jobs:
           - vet lint
           - race
           - fuzz fuzz-server FUZZTIME=2s SERVER_FUZZTIME=20s FUZZ_COVER=module
-          - e2e-packages
+          - integration
+          - page
           - smoke
     uses: ./.github/workflows/make.yaml
     with:

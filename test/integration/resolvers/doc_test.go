@@ -41,7 +41,7 @@ func needNamespace(t *testing.T) {
 	}
 }
 
-// needBinary skips the test unless the binary under test is named, as `make e2e` does.
+// needBinary ends the test unless the binary under test is named, as `make integration` does.
 func needBinary(t *testing.T) {
 	t.Helper()
 	need.Path(t, binaryEnv, "build")

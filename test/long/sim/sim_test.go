@@ -11,7 +11,7 @@ import (
 	"github.com/isthmus-dns/isthmus/test/long/sim"
 )
 
-// shortLosses are packet loss rates in percent. `make test` runs only without loss.
+// shortLosses are packet loss rates in percent. With -short there is none.
 func shortLosses() []float64 {
 	if testing.Short() {
 		return []float64{0}
