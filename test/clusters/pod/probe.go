@@ -128,7 +128,10 @@ func (l *journal) note(via, name string, sent time.Time, answer string) {
 		run = &probe.Run{Via: via, Name: name, Answer: answer, From: sent, First: time.Now()}
 		l.runs[key] = run
 	}
-	run.To, run.Count = sent, run.Count+1
+	if sent.After(run.To) {
+		run.To = sent
+	}
+	run.Count++
 	if time.Since(sent) > slow {
 		run.Slow++
 	}
