@@ -6,6 +6,7 @@ import (
 	"encoding/json"
 	"fmt"
 	"io"
+	"maps"
 	"net/http"
 	"slices"
 	"strings"
@@ -58,40 +59,50 @@ func (s *server) takeSnapshot() (*snapshot, error) {
 	return &initial, err
 }
 
+// maxLeftovers is how many objects a reset changes at most. The API server's caches follow etcd within milliseconds, but
+// after thousands of deletions the next test could still see some.
+const maxLeftovers = 500
+
 // reset undoes all writes since the snapshot, and reports whether the server is as good as new.
 func (s *server) reset() (bool, error) {
 	if s.initial == nil {
 		return false, nil
 	}
-	current, err := s.readStore()
-	if err != nil {
-		return false, err
-	}
+	reusable := true
+	// A request of a killed process may still be under way, so only a pass that finds nothing to undo ends the reset.
+	err := poll("an empty cluster", func() (bool, error) {
+		current, err := s.readStore()
+		if err != nil {
+			return false, err
+		}
+		writes := s.initial.undo(current)
+		if len(writes) > maxLeftovers || slices.ContainsFunc(slices.Collect(maps.Keys(current)), isAdmissionRule) {
+			reusable = false
+			return true, nil
+		}
+		if len(writes) > 0 {
+			return false, s.writeStore(writes)
+		}
+		groups, err := s.groups()
+		return slices.Equal(groups, s.initial.groups), err
+	})
+	return reusable && err == nil, err
+}
+
+// undo returns the writes that turn the current contents of etcd into the snapshot.
+func (initial *snapshot) undo(current map[string][]byte) []etcdRequest {
 	var writes []etcdRequest
 	for key := range current {
-		if isAdmissionRule(key) {
-			return false, nil
-		}
-		if s.initial.values[key] == nil {
+		if initial.values[key] == nil {
 			writes = append(writes, etcdRequest{Delete: &etcdPair{Key: []byte(key)}})
 		}
 	}
-	for key, value := range s.initial.values {
+	for key, value := range initial.values {
 		if !bytes.Equal(current[key], value) {
 			writes = append(writes, etcdRequest{Put: &etcdPair{Key: []byte(key), Value: value}})
 		}
 	}
-	const maxWrites = 128 // in one transaction
-	for batch := range slices.Chunk(writes, maxWrites) {
-		if err := s.callEtcd("txn", map[string]any{"success": batch}, &struct{}{}); err != nil {
-			return false, err
-		}
-	}
-	err = poll("the removal of CRDs", func() (bool, error) {
-		groups, err := s.groups()
-		return slices.Equal(groups, s.initial.groups), err
-	})
-	return err == nil, err
+	return writes
 }
 
 func (s *server) groups() ([]string, error) {
@@ -142,6 +153,16 @@ func (s *server) readStore() (map[string][]byte, error) {
 		}
 	}
 	return values, nil
+}
+
+func (s *server) writeStore(writes []etcdRequest) error {
+	const maxWrites = 128 // in one transaction
+	for batch := range slices.Chunk(writes, maxWrites) {
+		if err := s.callEtcd("txn", map[string]any{"success": batch}, &struct{}{}); err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 func (s *server) callEtcd(method string, request, response any) error {
