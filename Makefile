@@ -42,7 +42,7 @@ GOTEST := GOGC=400 $(GO) test -exec 'env -u GOGC' -vet=off
 PACKAGES = $(shell $(GO) list -e ./...)
 MODULE   = $(shell $(GO) list -m)
 UNIT_PACKAGES = $(filter-out $(addprefix $(MODULE)/test/,integration/% long/% clusters%),$(PACKAGES))
-INTEGRATION_FILES = $(shell grep -rlx --include='*_test.go' '//go:build integration' $(filter-out $(BUILD)/,$(wildcard */))) \
+INTEGRATION_FILES = $(shell grep -rl --include='*_test.go' '^//go:build.* integration' $(filter-out $(BUILD)/,$(wildcard */))) \
   $(shell $(GO) list -f '{{range .TestGoFiles}}{{$$.Dir}}/{{.}} {{end}}{{range .XTestGoFiles}}{{$$.Dir}}/{{.}} {{end}}' ./test/integration/... ./test/long/...)
 # Only these files' tests run, and not the unit tests of their packages once more.
 INTEGRATION_TESTS = $(shell grep -hoE '^func (Test|Fuzz|Example)\w*' $(INTEGRATION_FILES) | cut -d ' ' -f 2 | sort -u | paste -sd '|')

@@ -16,7 +16,7 @@ type Deployed struct {
 	Memory int64    // its limit in bytes
 }
 
-// DeployedWatcher reads the watcher's manifest. The test must be two directories below the module root.
+// DeployedWatcher reads the watcher's manifest. The test must be three directories below the module root.
 func DeployedWatcher(t testing.TB) Deployed { return deployed(t, "watcher-deployment.yaml") }
 
 // DeployedAgent does the same for the agent.
