@@ -1,4 +1,4 @@
-# Runs make as root, because the tests create namespaces and install Debian packages.
+# Runs make, by default as root, because most tests create namespaces or install programs.
 name: make
 on:
   workflow_call:
@@ -6,6 +6,9 @@ on:
       targets:
         type: string
         required: true
+      user:
+        type: string
+        default: root
       timeout-minutes:
         type: number
         default: 60
@@ -25,11 +28,13 @@ jobs:
           go-version-file: go.mod
           cache: false # root would own the files
       - uses: mamba-org/setup-micromamba@v2
+      - run: sudo make tools
       - name: make ${{ inputs.targets }}
         env:
           ISTHMUS_STRICT: "1"
+          AS: ${{ inputs.user }}
           TARGETS: ${{ inputs.targets }}
-        run: xargs sudo --preserve-env env "PATH=$PATH" make tools <<<"$TARGETS"
+        run: xargs sudo --preserve-env --user "$AS" env "PATH=$PATH" make <<<"$TARGETS"
       - if: failure()
         uses: actions/upload-artifact@v4
         with:

@@ -10,13 +10,17 @@ concurrency:
   group: ${{ github.workflow }}-${{ github.ref }}
   cancel-in-progress: true
 jobs:
+  test:
+    uses: ./.github/workflows/make.yaml
+    with:
+      targets: test
+      user: runner
   make:
     name: ${{ matrix.targets }}
     strategy:
       fail-fast: false
       matrix:
         targets:
-          - test
           - vet lint
           - race
           - fuzz fuzz-server FUZZTIME=2s SERVER_FUZZTIME=20s FUZZ_COVER=module
