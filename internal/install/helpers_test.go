@@ -70,3 +70,14 @@ func reconnect(t *testing.T, out io.Writer, pkiDir pki.Dir, data map[string]stri
 	require.NoError(t, err)
 	return data, objects
 }
+
+// Tests spell out the paths that are stored, instead of using the keys of the package values.
+const (
+	security          = "security"
+	requireTunnel     = "requireTunnel"
+	isolateNamespaces = "isolateNamespaces"
+	checkLocalClients = "checkLocalClients"
+	closeDenied       = "closeDenied"
+	restrictReports   = "restrictReports"
+	podIdentity       = "podIdentity"
+)

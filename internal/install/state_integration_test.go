@@ -142,14 +142,3 @@ func storedIn(t *testing.T, file string) (s stored) {
 	require.NoError(t, s.read(data))
 	return s
 }
-
-// Tests spell out the paths that are stored, instead of using the keys of the package values.
-const (
-	security          = "security"
-	requireTunnel     = "requireTunnel"
-	isolateNamespaces = "isolateNamespaces"
-	checkLocalClients = "checkLocalClients"
-	closeDenied       = "closeDenied"
-	restrictReports   = "restrictReports"
-	podIdentity       = "podIdentity"
-)
