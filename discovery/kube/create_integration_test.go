@@ -64,7 +64,8 @@ func (w *desiredObjects) maker(service discovery.Key) ([]kube.Object, bool) {
 		Endpoints: []discoveryv1.Endpoint{{Addresses: []string{"192.0.2.1"}}},
 	}
 	slice.Labels = map[string]string{discoveryv1.LabelServiceName: "web-shop"}
-	if svc.Spec.SessionAffinity = corev1.ServiceAffinityNone; w.affine {
+	svc.Spec.SessionAffinity = corev1.ServiceAffinityNone
+	if w.affine {
 		svc.Spec.SessionAffinity = corev1.ServiceAffinityClientIP
 	}
 	for _, port := range w.ports {

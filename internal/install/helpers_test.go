@@ -55,7 +55,8 @@ func watcherConfigOf(t *testing.T, objects []*unstructured.Unstructured) *config
 func reconnect(t *testing.T, out io.Writer, pkiDir pki.Dir, data map[string]string, values string) (map[string]string, []*unstructured.Unstructured) {
 	t.Helper()
 	c, _ := fakeCluster(t, "west")
-	if c.installed = data != nil; c.installed {
+	c.installed = data != nil
+	if c.installed {
 		require.NoError(t, c.restore(data))
 	}
 	f := &fleet{Options: Options{Out: out, PKI: pkiDir, Image: "example.com/isthmus:v1"}, clusters: []*cluster{c}}

@@ -32,7 +32,10 @@ type platformTest struct {
 func (p *platformTest) open(t *testing.T, o Options, version string, nodes ...corev1.Node) (*fleet, *cluster) {
 	t.Helper()
 	p.out.Reset()
-	o.Kubeconfig, o.Contexts, o.Image, o.Out = kubeconfig(t, p.Admin()), []string{"west"}, "example.com/isthmus:v1", &p.out
+	o.Kubeconfig = kubeconfig(t, p.Admin())
+	o.Contexts = []string{"west"}
+	o.Image = "example.com/isthmus:v1"
+	o.Out = &p.out
 	f, err := openFleet(t.Context(), o)
 	require.NoError(t, err)
 	c := f.clusters[0]
@@ -141,7 +144,8 @@ func TestPreflightCoversTestServer(t *testing.T) {
 	installed.readOnly = false
 	require.NoError(t, installed.preflight(t.Context()), "an upgrade goes ahead")
 	failing := o
-	failing.Image, failing.PKI = "example.com/isthmus:v1", pki.Dir(t.TempDir())
+	failing.Image = "example.com/isthmus:v1"
+	failing.PKI = pki.Dir(t.TempDir())
 	namespaces := p.Client().CoreV1().Namespaces()
 	require.NoError(t, namespaces.Delete(t.Context(), kubeclient.TestNamespace, metav1.DeleteOptions{}))
 	ended, err := namespaces.Get(t.Context(), kubeclient.TestNamespace, metav1.GetOptions{})
