@@ -38,13 +38,13 @@ export GOFLAGS := $(shell $(GO) env GOFLAGS 2>/dev/null) -trimpath
 # The linker spends a third of its time collecting garbage. Tests that measure memory must not inherit the setting.
 GOTEST := GOGC=400 $(GO) test -exec 'env -u GOGC' -vet=off
 
-# The tiers of test/README.md. A test's directory selects its tier, and next to the product's code a build tag.
+# The tiers of test/README.md. A test's tier is that of its directory, unless its file has the build tag integration.
 PACKAGES = $(shell $(GO) list -e ./...)
 MODULE   = $(shell $(GO) list -m)
 UNIT_PACKAGES = $(filter-out $(addprefix $(MODULE)/test/,integration/% long/% clusters%),$(PACKAGES))
 INTEGRATION_FILES = $(shell grep -rl --include='*_test.go' '^//go:build.* integration' $(filter-out $(BUILD)/,$(wildcard */))) \
   $(shell $(GO) list -f '{{range .TestGoFiles}}{{$$.Dir}}/{{.}} {{end}}{{range .XTestGoFiles}}{{$$.Dir}}/{{.}} {{end}}' ./test/integration/... ./test/long/...)
-# Only these files' tests run, and not the unit tests of their packages once more.
+# Selecting these tests by name keeps the unit tests in the same packages from running again.
 INTEGRATION_TESTS = $(shell grep -hoE '^func (Test|Fuzz|Example)\w*' $(INTEGRATION_FILES) | cut -d ' ' -f 2 | sort -u | paste -sd '|')
 
 .DEFAULT_GOAL := build
@@ -165,8 +165,8 @@ kube: ## install the API server that tests use, in build/kube
 	test/tools/kube/install $(BUILD) kube-apiserver kubectl
 
 # Third-party binaries in the versions that users run. Each has its own module, which keeps
-# the main go.mod small, and takes a minute to build with an empty cache. With this repository's
-# commit stamped into them, each commit would link them again.
+# the main go.mod small, and takes a minute to build with an empty cache. Without -buildvcs=false,
+# every commit of this repository would link them again.
 coredns: ## build the CoreDNS of several versions of Kubernetes
 	@set -ex; cd test/tools/coredns; for file in [0-9]*.mod; do \
 	  $(GO) build -buildvcs=false -modfile=$$file -ldflags '-s -w' -o $(CURDIR)/$(BUILD)/coredns/$${file%.mod} .; done
@@ -277,9 +277,11 @@ GROUP_faults  := Clusters
 CLUSTER_GROUPS := $(patsubst GROUP_%,%,$(sort $(filter GROUP_%,$(.VARIABLES))))
 SELECTED_GROUPS := $(if $(filter command line,$(origin GROUP)),$(GROUP),$(CLUSTER_GROUPS))
 
-# All tests of test/clusters that no other target runs, so that a new one is not forgotten.
+# smoke runs all tests of test/clusters that no other target runs, so that a new test is not forgotten.
+GROUPED_TESTS := $(shell echo '$(foreach group,$(CLUSTER_GROUPS),$(GROUP_$(group)))' | tr ' ' '|')
+
 smoke: copy tools rig coredns ## on two clusters, run the README's quick start with its failover, and crash a service
-	$(CLUSTERS) $(GO) test -count=1 -v -timeout 10m -skip '^Test($(subst $() ,,$(foreach group,$(CLUSTER_GROUPS),$(GROUP_$(group))|))GameDay|MongoDB)$$' ./test/clusters/
+	$(CLUSTERS) $(GO) test -count=1 -v -timeout 10m -skip '^Test($(GROUPED_TESTS)|GameDay|MongoDB)$$' ./test/clusters/
 
 ifneq ($(filter-out $(CLUSTER_GROUPS),$(or $(SELECTED_GROUPS),none)),)
 $(error GROUP=$(GROUP): want one or more of $(CLUSTER_GROUPS))

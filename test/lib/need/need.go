@@ -1,5 +1,5 @@
 // Package need ends a test whose prerequisites this machine lacks. On a developer's machine the test is skipped. In CI
-// it fails, because nobody would notice that it no longer runs.
+// it fails, because a skipped test leaves the run green.
 package need
 
 import (
