@@ -24,10 +24,14 @@ var (
 
 // Compare records each clusterset, and compares the result with the file NAME.txt.
 func Compare(t *testing.T, name string, record func(*testing.T, *Clusterset, io.Writer)) {
+	compare(t, name, func(seed uint64, w io.Writer) { record(t, Generate(t, seed), w) })
+}
+
+func compare(t *testing.T, name string, record func(seed uint64, w io.Writer)) {
 	var got strings.Builder
 	for seed := range *seeds {
 		fmt.Fprintf(&got, "# clusterset %d\n", seed)
-		record(t, Generate(t, seed), &got)
+		record(seed, &got)
 	}
 	file := filepath.Join(*dir, name+".txt")
 	if *write {

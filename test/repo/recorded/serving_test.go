@@ -1,0 +1,133 @@
+package recorded
+
+import (
+	"context"
+	"encoding/json"
+	"fmt"
+	"io"
+	"log/slog"
+	"net"
+	"net/http"
+	"slices"
+	"sync"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/prometheus/client_golang/prometheus"
+	"github.com/stretchr/testify/require"
+
+	"github.com/isthmus-dns/isthmus/discovery/answer"
+	"github.com/isthmus-dns/isthmus/discovery/probe"
+	"github.com/isthmus-dns/isthmus/internal/status"
+	"github.com/isthmus-dns/isthmus/internal/status/api"
+	"github.com/isthmus-dns/isthmus/internal/tunnel/accesslog"
+)
+
+// TestServing records what is reported about imports, rules and ejections after the events of each scenario.
+func TestServing(t *testing.T) {
+	compare(t, "serving", func(seed uint64, w io.Writer) {
+		synctest.Test(t, func(t *testing.T) {
+			s := newSite(newScenario(seed))
+			get := s.serveAPI(t)
+			fmt.Fprintln(w, "imports:", s.importers, "per request:", s.perRequest)
+			for _, host := range s.rules {
+				fmt.Fprintln(w, "route:", host.Rules[0].Route)
+			}
+			for _, e := range s.events {
+				fmt.Fprintln(w, "event:", e.text)
+				e.apply()
+				s.settle()
+			}
+			recordStatus(w, get)
+			recordExplanation(w, get)
+		})
+	})
+}
+
+func recordStatus(w io.Writer, get getter) {
+	var got api.Status
+	get("status", &got)
+	for i, p := range slices.Concat(got.Problems, got.Notes) {
+		fmt.Fprintln(w, "problem:", i < len(got.Problems), p.Code, p.Text)
+	}
+}
+
+func recordExplanation(w io.Writer, get getter) {
+	var e answer.Explanation
+	get("explain?name="+string(orders), &e)
+	for _, c := range e.Candidates {
+		fmt.Fprintf(w, "explain: %s %s %.2f %s\n", c.Cluster, c.State, c.Share, c.Rule)
+	}
+	if e.Request != nil {
+		for _, d := range e.Request.Destinations {
+			fmt.Fprintf(w, "request: %s %s %s %.2f\n", d.Service, d.Cluster, d.State, d.Share)
+		}
+	}
+	for _, im := range e.Imports {
+		fmt.Fprintf(w, "import: %s %.2f %s\n", im.Name, im.TunnelShare, im.Text)
+	}
+}
+
+// getter decodes a response of the watcher's API.
+type getter func(path string, into any)
+
+// serveAPI runs the watcher's API for a site. Its tunnel has clients of all services.
+func (s *site) serveAPI(t *testing.T) getter {
+	metrics := prometheus.NewRegistry()
+	open := prometheus.NewGaugeVec(prometheus.GaugeOpts{Name: "isthmus_tunnel_calls"}, []string{"direction", "service", "cluster"})
+	metrics.MustRegister(open)
+	open.WithLabelValues("out", string(orders), local).Set(1)
+	state := func() status.State {
+		return status.State{
+			Table: s.source.Table, Leading: true, Ready: true, Checks: new(probe.Snapshot), Heard: s.source.Heard, Silent: func(string) time.Duration { return 0 },
+			Decider: s.decider, Viewer: s.source.Viewer(), Faults: s.ejected, Imports: s.imports.Statuses(),
+			Clients: func() []accesslog.UsageRow { return nil },
+		}
+	}
+	server := status.New(api.About{Cluster: local}, state, s.decider.Explain, metrics, slog.New(slog.DiscardHandler))
+	l := &pipeListener{conns: make(chan net.Conn), closed: make(chan struct{})}
+	var running sync.WaitGroup
+	running.Go(func() { _ = server.Serve(t.Context(), l) }) // a request would fail too
+	t.Cleanup(running.Wait)
+	client := &http.Client{Transport: &http.Transport{DialContext: l.dial, DisableKeepAlives: true}}
+	return func(path string, into any) {
+		// The sampler must not run while the test changes the facts.
+		ctx, cancel := context.WithTimeout(t.Context(), 2*time.Second)
+		defer cancel()
+		require.NoError(t, server.RunSampler(ctx))
+		response, err := client.Get("http://localhost/api/v1/" + path)
+		require.NoError(t, err)
+		defer response.Body.Close()
+		require.NoError(t, json.NewDecoder(response.Body).Decode(into))
+	}
+}
+
+// pipeListener accepts connections that work inside a bubble of testing/synctest.
+type pipeListener struct {
+	conns  chan net.Conn
+	closed chan struct{}
+	once   sync.Once
+}
+
+func (l *pipeListener) dial(context.Context, string, string) (net.Conn, error) {
+	client, server := net.Pipe()
+	l.conns <- server
+	return client, nil
+}
+
+func (l *pipeListener) Accept() (net.Conn, error) {
+	select {
+	case c := <-l.conns:
+		return c, nil
+	case <-l.closed:
+		return nil, net.ErrClosed
+	}
+}
+
+func (l *pipeListener) Close() error {
+	l.once.Do(func() { close(l.closed) })
+	return nil
+}
+
+func (*pipeListener) Addr() net.Addr { return &net.TCPAddr{} }
