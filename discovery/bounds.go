@@ -110,7 +110,7 @@ func (s *Service) Validate() error {
 			return fmt.Errorf("gateway set %.80q %w", s.GatewaySet, err)
 		}
 	}
-	return errors.Join(validAddrs(s.ClusterIPs), validGateways(s.Gateways), s.Imported.Validate())
+	return errors.Join(validAddrs(s.ClusterIPs), validGateways(s.Gateways), s.Imported.Validate(), s.Check.validate())
 }
 
 // Validate says why a cluster's record breaks the model's bounds.
@@ -260,6 +260,9 @@ func (s *Service) Trim() {
 	}
 	if s.Imported.Validate() != nil {
 		s.Imported = nil
+	}
+	if s.Check.validate() != nil {
+		s.Check = nil
 	}
 }
 

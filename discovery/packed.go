@@ -104,6 +104,9 @@ func shapeHash(s *Service) uint32 {
 	for i := range s.Gateways {
 		h = hashOf(hashOf(h, s.Gateways[i].Hostname), s.Gateways[i].Addresses...)
 	}
+	if s.Check != nil {
+		h = hashOf(h, *s.Check)
+	}
 	if s.Pods != nil {
 		for _, g := range s.Pods.Groups {
 			h = hashOf(hashOf(h, g.Ports...), g.Addrs...)

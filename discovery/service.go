@@ -89,6 +89,27 @@ type EndpointCheck struct {
 	Path     string // the HTTP request path with its query; "" means "/"
 }
 
+// ServerCheck is the health check of a TCP port that `isthmus failover check` asks for. Only the exporting cluster uses it.
+type ServerCheck struct {
+	Port   uint16 // of the service
+	Check  Check  // CheckTCP, CheckTLS or CheckHTTP
+	Secure bool   // HTTP inside TLS
+	Path   string // as in EndpointCheck
+}
+
+// maxCheckPath is the longest path of a ServerCheck.
+const maxCheckPath = 1024
+
+func (c *ServerCheck) validate() error {
+	if c == nil {
+		return nil
+	}
+	if c.Check < CheckTCP || c.Check > CheckHTTP || len(c.Path) > maxCheckPath {
+		return fmt.Errorf("health check of port %d has an unknown type, or a path of more than %d bytes", c.Port, maxCheckPath)
+	}
+	return nil
+}
+
 // Service is one cluster's record of one service.
 type Service struct {
 	Namespace, Name string // DNS labels, lower case
@@ -99,21 +120,22 @@ type Service struct {
 	Gateways        []Gateway   // the service's own gateways; they win over GatewaySet
 	Aliases         []string    // full host names without the trailing dot
 	Endpoints       []Endpoint
-	Clients         []string  // who may use it, each as CLUSTER[/NAMESPACE[/SERVICEACCOUNT]]; none: all
-	Imported        *Imported // nil if there is nothing of it
-	Pods            *Pods     // what its own tunnel dials; nil: the ClusterIP
-	ExportedAt      int64     // Unix seconds; the oldest export wins conflicts (KEP-1645)
-	Weight          uint32    // relative to other clusters, per ready endpoint; 0 means 1
-	Kind            Kind      // small fields come last to avoid padding
-	ClientAffinity  bool      // sessionAffinity: ClientIP
-	Drained         bool      // as Cluster.Drained, for this service alone
-	Tunnel          bool      // other clusters reach it through the cluster's tunnel, and in no other way
-	ProxyProtocol   bool      // the tunnel tells its server the client's address by the PROXY protocol, version 2
-	ProxyNoTLVs     bool      // that header has only addresses
-	Switching       bool      // it is moving between a gateway and the tunnel, and both work
-	CheckLocal      bool      // Clients also applies to the local clients that come through the tunnel
-	Audit           bool      // clients that Clients does not match are logged, but not refused
-	PerRequest      bool      // clients' tunnels route each request to its HTTP ports
+	Clients         []string     // who may use it, each as CLUSTER[/NAMESPACE[/SERVICEACCOUNT]]; none: all
+	Imported        *Imported    // nil if there is nothing of it
+	Pods            *Pods        // what its own tunnel dials; nil: the ClusterIP
+	Check           *ServerCheck // what its own tunnel sends to test a failover; nil: nothing
+	ExportedAt      int64        // Unix seconds; the oldest export wins conflicts (KEP-1645)
+	Weight          uint32       // relative to other clusters, per ready endpoint; 0 means 1
+	Kind            Kind         // small fields come last to avoid padding
+	ClientAffinity  bool         // sessionAffinity: ClientIP
+	Drained         bool         // as Cluster.Drained, for this service alone
+	Tunnel          bool         // other clusters reach it through the cluster's tunnel, and in no other way
+	ProxyProtocol   bool         // the tunnel tells its server the client's address by the PROXY protocol, version 2
+	ProxyNoTLVs     bool         // that header has only addresses
+	Switching       bool         // it is moving between a gateway and the tunnel, and both work
+	CheckLocal      bool         // Clients also applies to the local clients that come through the tunnel
+	Audit           bool         // clients that Clients does not match are logged, but not refused
+	PerRequest      bool         // clients' tunnels route each request to its HTTP ports
 }
 
 // Pods are the serving endpoints of a Service whose ClusterIP may route to the tunnel, because it imports. Only its own cluster uses them.

@@ -31,11 +31,46 @@ type checkSpec struct {
 	portName                string // of the Service; "" with port 0: its first TCP port
 }
 
+func (in *serviceState) checkAnnotation() (text string, set bool) {
+	text, set = in.Service.Annotations[AnnotationCheck]
+	return text, set && !strings.EqualFold(strings.TrimSpace(text), "none")
+}
+
+// readServerCheck returns the check of a Service with a selector, which runs only when a failover is tested. Others need none, because
+// their endpoints are checked all the time.
+func (in *serviceState) readServerCheck(r *report) *discovery.ServerCheck {
+	text, set := in.checkAnnotation()
+	if !set || len(in.Service.Spec.Selector) == 0 {
+		return nil
+	}
+	spec, err := parseCheck(text)
+	i := slices.IndexFunc(in.ports, func(p port) bool { return p.Protocol == discovery.TCP && in.isCheckedPort(spec, &p) })
+	switch {
+	case err == nil && i >= 0:
+		return &discovery.ServerCheck{Port: in.ports[i].Port.Port, Check: spec.Check, Secure: spec.Secure, Path: spec.Path}
+	case err == nil && spec.port != 0 && len(in.endpoints) == 0: // only they tell the number of a named target port
+		return nil
+	case err == nil:
+		err = errors.New("the Service has no such TCP port, and the tunnel reaches no other: use one of its port names")
+	}
+	r.problems.add(finding.New(finding.HealthCheckInvalid, "annotation %s is not used: %w", AnnotationCheck, err).About(AnnotationCheck))
+	return nil
+}
+
+// isCheckedPort reports whether a check names a port of the Service: by its name, its number, or the number at its endpoints.
+func (in *serviceState) isCheckedPort(spec checkSpec, p *port) bool {
+	if spec.port == 0 {
+		return spec.portName == "" || spec.portName == p.name
+	}
+	_, isTarget := in.targetPorts(&corev1.ServicePort{Name: p.name, Protocol: corev1.ProtocolTCP})[spec.port]
+	return isTarget || spec.port == p.number
+}
+
 // applyHealthChecks marks the endpoints that fail their health check as not ready. An invalid annotation never removes an endpoint: it is
 // not checked, and keeps the readiness of its slice.
 func (in *serviceState) applyHealthChecks(endpoints []endpoint, r *report) {
-	text, set := in.Service.Annotations[AnnotationCheck]
-	if !set || strings.EqualFold(strings.TrimSpace(text), "none") {
+	text, set := in.checkAnnotation()
+	if !set || len(in.Service.Spec.Selector) > 0 { // its Pods' readiness probes apply
 		return
 	}
 	origin := "annotation " + AnnotationCheck
@@ -45,8 +80,6 @@ func (in *serviceState) applyHealthChecks(endpoints []endpoint, r *report) {
 	spec, err := parseCheck(text)
 	switch {
 	case err != nil:
-	case len(in.Service.Spec.Selector) > 0:
-		err = errors.New("the Service has a selector, so its Pods' readiness probes apply: remove the annotation")
 	case in.Service.Spec.PublishNotReadyAddresses:
 		err = errors.New("publishNotReadyAddresses marks all endpoints as ready: remove one of the two")
 	case slices.ContainsFunc(endpoints, func(e endpoint) bool { return e.host != "" }):

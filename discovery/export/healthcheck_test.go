@@ -77,7 +77,6 @@ func TestCheckAnnotation(t *testing.T) {
 }
 
 func TestCheckInvalidAnnotation(t *testing.T) {
-	selector := func(svc *corev1.Service) { svc.Spec.Selector = map[string]string{"app": "user"} }
 	udp := func(svc *corev1.Service) { svc.Spec.Ports[0].Protocol = corev1.ProtocolUDP }
 	all := func(svc *corev1.Service) { svc.Spec.PublishNotReadyAddresses = true }
 	tests := []struct {
@@ -101,7 +100,6 @@ func TestCheckInvalidAnnotation(t *testing.T) {
 		{name: "fragment", text: "http/a#b", want: "escape it"},
 		{name: "percent", text: "http/100%", want: "%25"},
 		{name: "long path", text: "http/" + strings.Repeat("x", 1024), want: "1025 bytes, at most 1024"},
-		{name: "selector", text: "tcp", edit: selector, want: "readiness probes apply: remove the annotation"},
 		{name: "publishNotReadyAddresses", text: "tcp", edit: all, want: "remove one of the two"},
 	}
 	for _, test := range tests {
@@ -238,4 +236,27 @@ func FuzzCheck(f *testing.F) {
 			require.NoError(t, err)
 		}
 	})
+}
+
+// TestCheckWithSelector: readiness probes decide about Pods, and the annotation only says what a failover check sends.
+func TestCheckWithSelector(t *testing.T) {
+	build := func(text string) export.Result {
+		svc := service(annotate(export.AnnotationCheck, text))
+		svc.Spec.Selector = map[string]string{"app": "user"}
+		got, asked := checked(export.Input{Service: svc, Slices: slicesOf(vms("http", 8080, "192.0.2.1"))}, "192.0.2.1")
+		require.Empty(t, asked)
+		require.Equal(t, counts("", 1, 1), got.Service.Counts)
+		return got
+	}
+	for _, text := range []string{"http/healthz", "http:http/healthz", "http:80/healthz", "http:8080/healthz"} {
+		got := build(text)
+		require.Empty(t, got.Problems, text)
+		require.Equal(t, &discovery.ServerCheck{Port: 80, Check: discovery.CheckHTTP, Path: "/healthz"}, got.Service.Check, text)
+	}
+	for text, want := range map[string]string{"http:9090": "no such TCP port", "tls:admin": "no such TCP port", "ping": "is not tcp"} {
+		got := build(text)
+		require.Nil(t, got.Service.Check, text)
+		require.Len(t, got.Problems, 1, text)
+		require.Contains(t, got.Problems[0], want)
+	}
 }

@@ -188,8 +188,7 @@ func TestTransformsDrop(t *testing.T) {
 		"spec":{"exportedLabels":{"a":"b"},"exportedAnnotations":null},"status":{"conditions":null}}`, string(text))
 }
 
-// TestTransformsKeepTheCheck: a check is the same after the transforms, and so is the remark that a Service with a selector has
-// no use for one.
+// TestTransformsKeepTheCheck: a check is the same after the transforms, with or without a selector.
 func TestTransformsKeepTheCheck(t *testing.T) {
 	for name, selector := range map[string]map[string]string{"no selector": nil, "selector": {"app": "user"}} {
 		t.Run(name, func(t *testing.T) {
@@ -207,7 +206,8 @@ func TestTransformsKeepTheCheck(t *testing.T) {
 			}
 			want := export.Build(export.Input{Service: svc(), Slices: []*discoveryv1.EndpointSlice{fullSlice()}, Down: down})
 			require.Equal(t, selector == nil, checked > 0)
-			require.Equal(t, selector == nil, len(want.Problems) == 0)
+			require.Equal(t, selector != nil, want.Service.Check != nil)
+			require.Empty(t, want.Problems)
 			require.Equal(t, want, export.Build(export.Input{
 				Service: trim(trimService, svc()), Slices: []*discoveryv1.EndpointSlice{trim(trimSlice, fullSlice())}, Down: down,
 			}))

@@ -98,6 +98,16 @@ func check(ctx context.Context, dial DialFunc, t Target, timeout time.Duration) 
 	return r
 }
 
+// CheckConnection runs one health check on an open connection to a server, and closes that. It returns within timeout.
+func CheckConnection(ctx context.Context, conn net.Conn, c discovery.ServerCheck, timeout time.Duration) error {
+	at, _ := netip.ParseAddrPort(conn.RemoteAddr().String())
+	target := Target{Addr: at.Addr(), Port: at.Port(), Check: c.Check, Secure: c.Secure, Path: c.Path}
+	if r := check(ctx, func(context.Context, netip.AddrPort) (net.Conn, error) { return conn, nil }, target, timeout); r.problem != "" {
+		return errors.New(r.problem)
+	}
+	return nil
+}
+
 // insecureTLSConfig skips certificate verification: health checks send no secrets.
 func insecureTLSConfig(t Target) *tls.Config {
 	return &tls.Config{ServerName: t.Host, InsecureSkipVerify: true, MinVersion: tls.VersionTLS10}

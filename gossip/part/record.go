@@ -86,6 +86,9 @@ func EncodeService(s *discovery.Service) ([]byte, error) {
 			AffinitySeconds: m.AffinitySeconds, LocalTraffic: m.LocalTraffic, TrafficDistribution: m.TrafficDistribution, Labels: m.Labels, Annotations: m.Annotations,
 		}
 	}
+	if c := s.Check; c != nil {
+		w.Check = &wire.ServerCheck{Port: uint32(c.Port), Check: uint32(c.Check), Secure: c.Secure, Path: c.Path}
+	}
 	if s.Pods != nil {
 		w.Pods = &wire.ServicePods{Groups: convert(s.Pods.Groups, func(g discovery.PodGroup) *wire.PodGroup {
 			return &wire.PodGroup{Ports: convert(g.Ports, func(n uint16) uint32 { return uint32(n) }), Addrs: convert(g.Addrs, netip.Addr.AsSlice)}
@@ -188,6 +191,9 @@ func DecodeService(key discovery.Key, value []byte) (*discovery.Service, error) 
 	}
 	if len(w.DrainedCounts) > 0 {
 		s.Counts = convert(w.DrainedCounts, d.count)
+	}
+	if c := w.Check; c != nil {
+		s.Check = &discovery.ServerCheck{Port: d.port(c.Port), Check: discovery.Check(clampEnum(c.Check)), Secure: c.Secure, Path: c.Path}
 	}
 	if w.Pods != nil {
 		s.Pods = &discovery.Pods{Groups: convert(w.Pods.Groups, func(g *wire.PodGroup) discovery.PodGroup {

@@ -237,6 +237,7 @@ const (
 	fieldClientRules = 21
 	fieldAudit       = 23
 	fieldPods        = 24
+	fieldCheck       = 27
 )
 
 // footprint estimates an item's memory use, encoded and in the table, without decoding it. The encoded length is no
@@ -267,7 +268,7 @@ func footprint(it Item) int {
 			size += 80 + 4*len(value)
 		case fieldClients: // others have the same names
 			size += 16
-		case fieldClientRules:
+		case fieldClientRules, fieldCheck:
 			size += 32 + len(value)
 		case fieldEndpoints:
 			size += 64 + len(value)

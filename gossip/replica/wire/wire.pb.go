@@ -528,6 +528,7 @@ type Service struct {
 	Pods          *ServicePods `protobuf:"bytes,24,opt,name=pods,proto3" json:"pods,omitempty"`                                     // present: its own tunnel dials these, and never the ClusterIP
 	PerRequest    bool         `protobuf:"varint,25,opt,name=per_request,json=perRequest,proto3" json:"per_request,omitempty"`      // isthmus.dev/balance: request
 	ProxyNoTlvs   bool         `protobuf:"varint,26,opt,name=proxy_no_tlvs,json=proxyNoTlvs,proto3" json:"proxy_no_tlvs,omitempty"` // the header of proxy_protocol has only addresses
+	Check         *ServerCheck `protobuf:"bytes,27,opt,name=check,proto3" json:"check,omitempty"`                                   // only its own tunnel reads it
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -744,6 +745,82 @@ func (x *Service) GetProxyNoTlvs() bool {
 	return false
 }
 
+func (x *Service) GetCheck() *ServerCheck {
+	if x != nil {
+		return x.Check
+	}
+	return nil
+}
+
+// ServerCheck is a discovery.ServerCheck.
+type ServerCheck struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Port          uint32                 `protobuf:"varint,1,opt,name=port,proto3" json:"port,omitempty"`
+	Check         uint32                 `protobuf:"varint,2,opt,name=check,proto3" json:"check,omitempty"` // discovery.Check
+	Secure        bool                   `protobuf:"varint,3,opt,name=secure,proto3" json:"secure,omitempty"`
+	Path          string                 `protobuf:"bytes,4,opt,name=path,proto3" json:"path,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ServerCheck) Reset() {
+	*x = ServerCheck{}
+	mi := &file_wire_proto_msgTypes[7]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ServerCheck) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ServerCheck) ProtoMessage() {}
+
+func (x *ServerCheck) ProtoReflect() protoreflect.Message {
+	mi := &file_wire_proto_msgTypes[7]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ServerCheck.ProtoReflect.Descriptor instead.
+func (*ServerCheck) Descriptor() ([]byte, []int) {
+	return file_wire_proto_rawDescGZIP(), []int{7}
+}
+
+func (x *ServerCheck) GetPort() uint32 {
+	if x != nil {
+		return x.Port
+	}
+	return 0
+}
+
+func (x *ServerCheck) GetCheck() uint32 {
+	if x != nil {
+		return x.Check
+	}
+	return 0
+}
+
+func (x *ServerCheck) GetSecure() bool {
+	if x != nil {
+		return x.Secure
+	}
+	return false
+}
+
+func (x *ServerCheck) GetPath() string {
+	if x != nil {
+		return x.Path
+	}
+	return ""
+}
+
 // ServicePods is a discovery.Pods.
 type ServicePods struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -754,7 +831,7 @@ type ServicePods struct {
 
 func (x *ServicePods) Reset() {
 	*x = ServicePods{}
-	mi := &file_wire_proto_msgTypes[7]
+	mi := &file_wire_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -766,7 +843,7 @@ func (x *ServicePods) String() string {
 func (*ServicePods) ProtoMessage() {}
 
 func (x *ServicePods) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[7]
+	mi := &file_wire_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -779,7 +856,7 @@ func (x *ServicePods) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ServicePods.ProtoReflect.Descriptor instead.
 func (*ServicePods) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{7}
+	return file_wire_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *ServicePods) GetGroups() []*PodGroup {
@@ -799,7 +876,7 @@ type PodGroup struct {
 
 func (x *PodGroup) Reset() {
 	*x = PodGroup{}
-	mi := &file_wire_proto_msgTypes[8]
+	mi := &file_wire_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -811,7 +888,7 @@ func (x *PodGroup) String() string {
 func (*PodGroup) ProtoMessage() {}
 
 func (x *PodGroup) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[8]
+	mi := &file_wire_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -824,7 +901,7 @@ func (x *PodGroup) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PodGroup.ProtoReflect.Descriptor instead.
 func (*PodGroup) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{8}
+	return file_wire_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *PodGroup) GetPorts() []uint32 {
@@ -855,7 +932,7 @@ type Imported struct {
 
 func (x *Imported) Reset() {
 	*x = Imported{}
-	mi := &file_wire_proto_msgTypes[9]
+	mi := &file_wire_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -867,7 +944,7 @@ func (x *Imported) String() string {
 func (*Imported) ProtoMessage() {}
 
 func (x *Imported) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[9]
+	mi := &file_wire_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -880,7 +957,7 @@ func (x *Imported) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Imported.ProtoReflect.Descriptor instead.
 func (*Imported) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{9}
+	return file_wire_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *Imported) GetAffinitySeconds() uint32 {
@@ -932,7 +1009,7 @@ type Port struct {
 
 func (x *Port) Reset() {
 	*x = Port{}
-	mi := &file_wire_proto_msgTypes[10]
+	mi := &file_wire_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -944,7 +1021,7 @@ func (x *Port) String() string {
 func (*Port) ProtoMessage() {}
 
 func (x *Port) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[10]
+	mi := &file_wire_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -957,7 +1034,7 @@ func (x *Port) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Port.ProtoReflect.Descriptor instead.
 func (*Port) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{10}
+	return file_wire_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *Port) GetName() string {
@@ -1014,7 +1091,7 @@ type ZoneCount struct {
 
 func (x *ZoneCount) Reset() {
 	*x = ZoneCount{}
-	mi := &file_wire_proto_msgTypes[11]
+	mi := &file_wire_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1026,7 +1103,7 @@ func (x *ZoneCount) String() string {
 func (*ZoneCount) ProtoMessage() {}
 
 func (x *ZoneCount) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[11]
+	mi := &file_wire_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1039,7 +1116,7 @@ func (x *ZoneCount) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ZoneCount.ProtoReflect.Descriptor instead.
 func (*ZoneCount) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{11}
+	return file_wire_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *ZoneCount) GetZone() string {
@@ -1084,7 +1161,7 @@ type Endpoint struct {
 
 func (x *Endpoint) Reset() {
 	*x = Endpoint{}
-	mi := &file_wire_proto_msgTypes[12]
+	mi := &file_wire_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1096,7 +1173,7 @@ func (x *Endpoint) String() string {
 func (*Endpoint) ProtoMessage() {}
 
 func (x *Endpoint) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[12]
+	mi := &file_wire_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1109,7 +1186,7 @@ func (x *Endpoint) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Endpoint.ProtoReflect.Descriptor instead.
 func (*Endpoint) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{12}
+	return file_wire_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *Endpoint) GetAddr() []byte {
@@ -1174,7 +1251,7 @@ type Head struct {
 
 func (x *Head) Reset() {
 	*x = Head{}
-	mi := &file_wire_proto_msgTypes[13]
+	mi := &file_wire_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1186,7 +1263,7 @@ func (x *Head) String() string {
 func (*Head) ProtoMessage() {}
 
 func (x *Head) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[13]
+	mi := &file_wire_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1199,7 +1276,7 @@ func (x *Head) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Head.ProtoReflect.Descriptor instead.
 func (*Head) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{13}
+	return file_wire_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *Head) GetClusterset() string {
@@ -1298,7 +1375,7 @@ type SignedHead struct {
 
 func (x *SignedHead) Reset() {
 	*x = SignedHead{}
-	mi := &file_wire_proto_msgTypes[14]
+	mi := &file_wire_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1310,7 +1387,7 @@ func (x *SignedHead) String() string {
 func (*SignedHead) ProtoMessage() {}
 
 func (x *SignedHead) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[14]
+	mi := &file_wire_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1323,7 +1400,7 @@ func (x *SignedHead) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SignedHead.ProtoReflect.Descriptor instead.
 func (*SignedHead) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{14}
+	return file_wire_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *SignedHead) GetHead() []byte {
@@ -1366,7 +1443,7 @@ type Announcement struct {
 
 func (x *Announcement) Reset() {
 	*x = Announcement{}
-	mi := &file_wire_proto_msgTypes[15]
+	mi := &file_wire_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1378,7 +1455,7 @@ func (x *Announcement) String() string {
 func (*Announcement) ProtoMessage() {}
 
 func (x *Announcement) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[15]
+	mi := &file_wire_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1391,7 +1468,7 @@ func (x *Announcement) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Announcement.ProtoReflect.Descriptor instead.
 func (*Announcement) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{15}
+	return file_wire_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *Announcement) GetHead() *SignedHead {
@@ -1420,7 +1497,7 @@ type Delta struct {
 
 func (x *Delta) Reset() {
 	*x = Delta{}
-	mi := &file_wire_proto_msgTypes[16]
+	mi := &file_wire_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1432,7 +1509,7 @@ func (x *Delta) String() string {
 func (*Delta) ProtoMessage() {}
 
 func (x *Delta) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[16]
+	mi := &file_wire_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1445,7 +1522,7 @@ func (x *Delta) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Delta.ProtoReflect.Descriptor instead.
 func (*Delta) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{16}
+	return file_wire_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *Delta) GetChanged() []*Item {
@@ -1484,7 +1561,7 @@ type Message struct {
 
 func (x *Message) Reset() {
 	*x = Message{}
-	mi := &file_wire_proto_msgTypes[17]
+	mi := &file_wire_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1496,7 +1573,7 @@ func (x *Message) String() string {
 func (*Message) ProtoMessage() {}
 
 func (x *Message) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[17]
+	mi := &file_wire_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1509,7 +1586,7 @@ func (x *Message) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Message.ProtoReflect.Descriptor instead.
 func (*Message) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{17}
+	return file_wire_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *Message) GetBody() isMessage_Body {
@@ -1646,7 +1723,7 @@ type Reach struct {
 
 func (x *Reach) Reset() {
 	*x = Reach{}
-	mi := &file_wire_proto_msgTypes[18]
+	mi := &file_wire_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1658,7 +1735,7 @@ func (x *Reach) String() string {
 func (*Reach) ProtoMessage() {}
 
 func (x *Reach) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[18]
+	mi := &file_wire_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1671,7 +1748,7 @@ func (x *Reach) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Reach.ProtoReflect.Descriptor instead.
 func (*Reach) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{18}
+	return file_wire_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *Reach) GetReply() bool {
@@ -1701,7 +1778,7 @@ type RelayCheck struct {
 
 func (x *RelayCheck) Reset() {
 	*x = RelayCheck{}
-	mi := &file_wire_proto_msgTypes[19]
+	mi := &file_wire_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1713,7 +1790,7 @@ func (x *RelayCheck) String() string {
 func (*RelayCheck) ProtoMessage() {}
 
 func (x *RelayCheck) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[19]
+	mi := &file_wire_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1726,7 +1803,7 @@ func (x *RelayCheck) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RelayCheck.ProtoReflect.Descriptor instead.
 func (*RelayCheck) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{19}
+	return file_wire_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *RelayCheck) GetReply() bool {
@@ -1753,7 +1830,7 @@ type Records struct {
 
 func (x *Records) Reset() {
 	*x = Records{}
-	mi := &file_wire_proto_msgTypes[20]
+	mi := &file_wire_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1765,7 +1842,7 @@ func (x *Records) String() string {
 func (*Records) ProtoMessage() {}
 
 func (x *Records) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[20]
+	mi := &file_wire_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1778,7 +1855,7 @@ func (x *Records) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Records.ProtoReflect.Descriptor instead.
 func (*Records) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{20}
+	return file_wire_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *Records) GetRecords() []string {
@@ -1798,7 +1875,7 @@ type Passed struct {
 
 func (x *Passed) Reset() {
 	*x = Passed{}
-	mi := &file_wire_proto_msgTypes[21]
+	mi := &file_wire_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1810,7 +1887,7 @@ func (x *Passed) String() string {
 func (*Passed) ProtoMessage() {}
 
 func (x *Passed) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[21]
+	mi := &file_wire_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1823,7 +1900,7 @@ func (x *Passed) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Passed.ProtoReflect.Descriptor instead.
 func (*Passed) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{21}
+	return file_wire_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *Passed) GetTargets() []uint64 {
@@ -1844,7 +1921,7 @@ type Route struct {
 
 func (x *Route) Reset() {
 	*x = Route{}
-	mi := &file_wire_proto_msgTypes[22]
+	mi := &file_wire_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1856,7 +1933,7 @@ func (x *Route) String() string {
 func (*Route) ProtoMessage() {}
 
 func (x *Route) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[22]
+	mi := &file_wire_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1869,7 +1946,7 @@ func (x *Route) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Route.ProtoReflect.Descriptor instead.
 func (*Route) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{22}
+	return file_wire_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *Route) GetClusters() []string {
@@ -1899,7 +1976,7 @@ type Recent struct {
 
 func (x *Recent) Reset() {
 	*x = Recent{}
-	mi := &file_wire_proto_msgTypes[23]
+	mi := &file_wire_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1911,7 +1988,7 @@ func (x *Recent) String() string {
 func (*Recent) ProtoMessage() {}
 
 func (x *Recent) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[23]
+	mi := &file_wire_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1924,7 +2001,7 @@ func (x *Recent) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Recent.ProtoReflect.Descriptor instead.
 func (*Recent) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{23}
+	return file_wire_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *Recent) GetVersions() []uint32 {
@@ -1960,7 +2037,7 @@ type Digests struct {
 
 func (x *Digests) Reset() {
 	*x = Digests{}
-	mi := &file_wire_proto_msgTypes[24]
+	mi := &file_wire_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1972,7 +2049,7 @@ func (x *Digests) String() string {
 func (*Digests) ProtoMessage() {}
 
 func (x *Digests) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[24]
+	mi := &file_wire_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1985,7 +2062,7 @@ func (x *Digests) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Digests.ProtoReflect.Descriptor instead.
 func (*Digests) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{24}
+	return file_wire_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *Digests) GetDigests() []*Digest {
@@ -2014,7 +2091,7 @@ type Digest struct {
 
 func (x *Digest) Reset() {
 	*x = Digest{}
-	mi := &file_wire_proto_msgTypes[25]
+	mi := &file_wire_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2026,7 +2103,7 @@ func (x *Digest) String() string {
 func (*Digest) ProtoMessage() {}
 
 func (x *Digest) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[25]
+	mi := &file_wire_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2039,7 +2116,7 @@ func (x *Digest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Digest.ProtoReflect.Descriptor instead.
 func (*Digest) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{25}
+	return file_wire_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *Digest) GetCluster() string {
@@ -2078,7 +2155,7 @@ type WatchPodsRequest struct {
 
 func (x *WatchPodsRequest) Reset() {
 	*x = WatchPodsRequest{}
-	mi := &file_wire_proto_msgTypes[26]
+	mi := &file_wire_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2090,7 +2167,7 @@ func (x *WatchPodsRequest) String() string {
 func (*WatchPodsRequest) ProtoMessage() {}
 
 func (x *WatchPodsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[26]
+	mi := &file_wire_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2103,7 +2180,7 @@ func (x *WatchPodsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchPodsRequest.ProtoReflect.Descriptor instead.
 func (*WatchPodsRequest) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{26}
+	return file_wire_proto_rawDescGZIP(), []int{27}
 }
 
 type PodUpdate struct {
@@ -2118,7 +2195,7 @@ type PodUpdate struct {
 
 func (x *PodUpdate) Reset() {
 	*x = PodUpdate{}
-	mi := &file_wire_proto_msgTypes[27]
+	mi := &file_wire_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2130,7 +2207,7 @@ func (x *PodUpdate) String() string {
 func (*PodUpdate) ProtoMessage() {}
 
 func (x *PodUpdate) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[27]
+	mi := &file_wire_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2143,7 +2220,7 @@ func (x *PodUpdate) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PodUpdate.ProtoReflect.Descriptor instead.
 func (*PodUpdate) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{27}
+	return file_wire_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *PodUpdate) GetPods() []*Pod {
@@ -2184,7 +2261,7 @@ type Pod struct {
 
 func (x *Pod) Reset() {
 	*x = Pod{}
-	mi := &file_wire_proto_msgTypes[28]
+	mi := &file_wire_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2196,7 +2273,7 @@ func (x *Pod) String() string {
 func (*Pod) ProtoMessage() {}
 
 func (x *Pod) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[28]
+	mi := &file_wire_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2209,7 +2286,7 @@ func (x *Pod) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Pod.ProtoReflect.Descriptor instead.
 func (*Pod) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{28}
+	return file_wire_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *Pod) GetNamespace() string {
@@ -2286,7 +2363,7 @@ type SessionMessage struct {
 
 func (x *SessionMessage) Reset() {
 	*x = SessionMessage{}
-	mi := &file_wire_proto_msgTypes[29]
+	mi := &file_wire_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2298,7 +2375,7 @@ func (x *SessionMessage) String() string {
 func (*SessionMessage) ProtoMessage() {}
 
 func (x *SessionMessage) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[29]
+	mi := &file_wire_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2311,7 +2388,7 @@ func (x *SessionMessage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SessionMessage.ProtoReflect.Descriptor instead.
 func (*SessionMessage) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{29}
+	return file_wire_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *SessionMessage) GetBody() isSessionMessage_Body {
@@ -2434,7 +2511,7 @@ type Liveness struct {
 
 func (x *Liveness) Reset() {
 	*x = Liveness{}
-	mi := &file_wire_proto_msgTypes[30]
+	mi := &file_wire_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2446,7 +2523,7 @@ func (x *Liveness) String() string {
 func (*Liveness) ProtoMessage() {}
 
 func (x *Liveness) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[30]
+	mi := &file_wire_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2459,7 +2536,7 @@ func (x *Liveness) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Liveness.ProtoReflect.Descriptor instead.
 func (*Liveness) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{30}
+	return file_wire_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *Liveness) GetAlive() []string {
@@ -2486,7 +2563,7 @@ type AnnounceRequest struct {
 
 func (x *AnnounceRequest) Reset() {
 	*x = AnnounceRequest{}
-	mi := &file_wire_proto_msgTypes[31]
+	mi := &file_wire_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2498,7 +2575,7 @@ func (x *AnnounceRequest) String() string {
 func (*AnnounceRequest) ProtoMessage() {}
 
 func (x *AnnounceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[31]
+	mi := &file_wire_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2511,7 +2588,7 @@ func (x *AnnounceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AnnounceRequest.ProtoReflect.Descriptor instead.
 func (*AnnounceRequest) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{31}
+	return file_wire_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *AnnounceRequest) GetAnnouncement() *Announcement {
@@ -2536,7 +2613,7 @@ type AnnounceResponse struct {
 
 func (x *AnnounceResponse) Reset() {
 	*x = AnnounceResponse{}
-	mi := &file_wire_proto_msgTypes[32]
+	mi := &file_wire_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2548,7 +2625,7 @@ func (x *AnnounceResponse) String() string {
 func (*AnnounceResponse) ProtoMessage() {}
 
 func (x *AnnounceResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[32]
+	mi := &file_wire_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2561,7 +2638,7 @@ func (x *AnnounceResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AnnounceResponse.ProtoReflect.Descriptor instead.
 func (*AnnounceResponse) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{32}
+	return file_wire_proto_rawDescGZIP(), []int{33}
 }
 
 type PullRequest struct {
@@ -2576,7 +2653,7 @@ type PullRequest struct {
 
 func (x *PullRequest) Reset() {
 	*x = PullRequest{}
-	mi := &file_wire_proto_msgTypes[33]
+	mi := &file_wire_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2588,7 +2665,7 @@ func (x *PullRequest) String() string {
 func (*PullRequest) ProtoMessage() {}
 
 func (x *PullRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[33]
+	mi := &file_wire_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2601,7 +2678,7 @@ func (x *PullRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PullRequest.ProtoReflect.Descriptor instead.
 func (*PullRequest) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{33}
+	return file_wire_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *PullRequest) GetCluster() string {
@@ -2634,7 +2711,7 @@ type PullResponse struct {
 
 func (x *PullResponse) Reset() {
 	*x = PullResponse{}
-	mi := &file_wire_proto_msgTypes[34]
+	mi := &file_wire_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2646,7 +2723,7 @@ func (x *PullResponse) String() string {
 func (*PullResponse) ProtoMessage() {}
 
 func (x *PullResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[34]
+	mi := &file_wire_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2659,7 +2736,7 @@ func (x *PullResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PullResponse.ProtoReflect.Descriptor instead.
 func (*PullResponse) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{34}
+	return file_wire_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *PullResponse) GetHead() *SignedHead {
@@ -2699,7 +2776,7 @@ type HeadsRequest struct {
 
 func (x *HeadsRequest) Reset() {
 	*x = HeadsRequest{}
-	mi := &file_wire_proto_msgTypes[35]
+	mi := &file_wire_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2711,7 +2788,7 @@ func (x *HeadsRequest) String() string {
 func (*HeadsRequest) ProtoMessage() {}
 
 func (x *HeadsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[35]
+	mi := &file_wire_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2724,7 +2801,7 @@ func (x *HeadsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HeadsRequest.ProtoReflect.Descriptor instead.
 func (*HeadsRequest) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{35}
+	return file_wire_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *HeadsRequest) GetCluster() string {
@@ -2745,7 +2822,7 @@ type SubscribeRequest struct {
 
 func (x *SubscribeRequest) Reset() {
 	*x = SubscribeRequest{}
-	mi := &file_wire_proto_msgTypes[36]
+	mi := &file_wire_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2757,7 +2834,7 @@ func (x *SubscribeRequest) String() string {
 func (*SubscribeRequest) ProtoMessage() {}
 
 func (x *SubscribeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[36]
+	mi := &file_wire_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2770,7 +2847,7 @@ func (x *SubscribeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SubscribeRequest.ProtoReflect.Descriptor instead.
 func (*SubscribeRequest) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{36}
+	return file_wire_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *SubscribeRequest) GetNode() string {
@@ -2814,7 +2891,7 @@ type StreamMessage struct {
 
 func (x *StreamMessage) Reset() {
 	*x = StreamMessage{}
-	mi := &file_wire_proto_msgTypes[37]
+	mi := &file_wire_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2826,7 +2903,7 @@ func (x *StreamMessage) String() string {
 func (*StreamMessage) ProtoMessage() {}
 
 func (x *StreamMessage) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[37]
+	mi := &file_wire_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2839,7 +2916,7 @@ func (x *StreamMessage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StreamMessage.ProtoReflect.Descriptor instead.
 func (*StreamMessage) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{37}
+	return file_wire_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *StreamMessage) GetBody() isStreamMessage_Body {
@@ -3001,7 +3078,7 @@ type Batch struct {
 
 func (x *Batch) Reset() {
 	*x = Batch{}
-	mi := &file_wire_proto_msgTypes[38]
+	mi := &file_wire_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3013,7 +3090,7 @@ func (x *Batch) String() string {
 func (*Batch) ProtoMessage() {}
 
 func (x *Batch) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[38]
+	mi := &file_wire_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3026,7 +3103,7 @@ func (x *Batch) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Batch.ProtoReflect.Descriptor instead.
 func (*Batch) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{38}
+	return file_wire_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *Batch) GetAnnouncements() [][]byte {
@@ -3052,7 +3129,7 @@ type GatewayStates struct {
 
 func (x *GatewayStates) Reset() {
 	*x = GatewayStates{}
-	mi := &file_wire_proto_msgTypes[39]
+	mi := &file_wire_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3064,7 +3141,7 @@ func (x *GatewayStates) String() string {
 func (*GatewayStates) ProtoMessage() {}
 
 func (x *GatewayStates) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[39]
+	mi := &file_wire_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3077,7 +3154,7 @@ func (x *GatewayStates) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GatewayStates.ProtoReflect.Descriptor instead.
 func (*GatewayStates) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{39}
+	return file_wire_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *GatewayStates) GetWhole() bool {
@@ -3113,7 +3190,7 @@ type VirtualIPs struct {
 
 func (x *VirtualIPs) Reset() {
 	*x = VirtualIPs{}
-	mi := &file_wire_proto_msgTypes[40]
+	mi := &file_wire_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3125,7 +3202,7 @@ func (x *VirtualIPs) String() string {
 func (*VirtualIPs) ProtoMessage() {}
 
 func (x *VirtualIPs) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[40]
+	mi := &file_wire_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3138,7 +3215,7 @@ func (x *VirtualIPs) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VirtualIPs.ProtoReflect.Descriptor instead.
 func (*VirtualIPs) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{40}
+	return file_wire_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *VirtualIPs) GetWhole() bool {
@@ -3167,7 +3244,7 @@ type VirtualIP struct {
 
 func (x *VirtualIP) Reset() {
 	*x = VirtualIP{}
-	mi := &file_wire_proto_msgTypes[41]
+	mi := &file_wire_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3179,7 +3256,7 @@ func (x *VirtualIP) String() string {
 func (*VirtualIP) ProtoMessage() {}
 
 func (x *VirtualIP) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[41]
+	mi := &file_wire_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3192,7 +3269,7 @@ func (x *VirtualIP) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VirtualIP.ProtoReflect.Descriptor instead.
 func (*VirtualIP) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{41}
+	return file_wire_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *VirtualIP) GetService() string {
@@ -3227,7 +3304,7 @@ type VirtualPort struct {
 
 func (x *VirtualPort) Reset() {
 	*x = VirtualPort{}
-	mi := &file_wire_proto_msgTypes[42]
+	mi := &file_wire_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3239,7 +3316,7 @@ func (x *VirtualPort) String() string {
 func (*VirtualPort) ProtoMessage() {}
 
 func (x *VirtualPort) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[42]
+	mi := &file_wire_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3252,7 +3329,7 @@ func (x *VirtualPort) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VirtualPort.ProtoReflect.Descriptor instead.
 func (*VirtualPort) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{42}
+	return file_wire_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *VirtualPort) GetProtocol() uint32 {
@@ -3290,7 +3367,7 @@ type Members struct {
 
 func (x *Members) Reset() {
 	*x = Members{}
-	mi := &file_wire_proto_msgTypes[43]
+	mi := &file_wire_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3302,7 +3379,7 @@ func (x *Members) String() string {
 func (*Members) ProtoMessage() {}
 
 func (x *Members) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[43]
+	mi := &file_wire_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3315,7 +3392,7 @@ func (x *Members) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Members.ProtoReflect.Descriptor instead.
 func (*Members) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{43}
+	return file_wire_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *Members) GetWhole() bool {
@@ -3350,7 +3427,7 @@ type ServiceMembers struct {
 
 func (x *ServiceMembers) Reset() {
 	*x = ServiceMembers{}
-	mi := &file_wire_proto_msgTypes[44]
+	mi := &file_wire_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3362,7 +3439,7 @@ func (x *ServiceMembers) String() string {
 func (*ServiceMembers) ProtoMessage() {}
 
 func (x *ServiceMembers) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[44]
+	mi := &file_wire_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3375,7 +3452,7 @@ func (x *ServiceMembers) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ServiceMembers.ProtoReflect.Descriptor instead.
 func (*ServiceMembers) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{44}
+	return file_wire_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *ServiceMembers) GetService() string {
@@ -3410,7 +3487,7 @@ type ClusterGateways struct {
 
 func (x *ClusterGateways) Reset() {
 	*x = ClusterGateways{}
-	mi := &file_wire_proto_msgTypes[45]
+	mi := &file_wire_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3422,7 +3499,7 @@ func (x *ClusterGateways) String() string {
 func (*ClusterGateways) ProtoMessage() {}
 
 func (x *ClusterGateways) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[45]
+	mi := &file_wire_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3435,7 +3512,7 @@ func (x *ClusterGateways) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ClusterGateways.ProtoReflect.Descriptor instead.
 func (*ClusterGateways) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{45}
+	return file_wire_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *ClusterGateways) GetCluster() string {
@@ -3471,7 +3548,7 @@ type GatewayHost struct {
 
 func (x *GatewayHost) Reset() {
 	*x = GatewayHost{}
-	mi := &file_wire_proto_msgTypes[46]
+	mi := &file_wire_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3483,7 +3560,7 @@ func (x *GatewayHost) String() string {
 func (*GatewayHost) ProtoMessage() {}
 
 func (x *GatewayHost) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[46]
+	mi := &file_wire_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3496,7 +3573,7 @@ func (x *GatewayHost) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GatewayHost.ProtoReflect.Descriptor instead.
 func (*GatewayHost) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{46}
+	return file_wire_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *GatewayHost) GetName() string {
@@ -3528,7 +3605,7 @@ type GatewayState struct {
 
 func (x *GatewayState) Reset() {
 	*x = GatewayState{}
-	mi := &file_wire_proto_msgTypes[47]
+	mi := &file_wire_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3540,7 +3617,7 @@ func (x *GatewayState) String() string {
 func (*GatewayState) ProtoMessage() {}
 
 func (x *GatewayState) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[47]
+	mi := &file_wire_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3553,7 +3630,7 @@ func (x *GatewayState) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GatewayState.ProtoReflect.Descriptor instead.
 func (*GatewayState) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{47}
+	return file_wire_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *GatewayState) GetAddr() []byte {
@@ -3618,7 +3695,7 @@ type Viewer struct {
 
 func (x *Viewer) Reset() {
 	*x = Viewer{}
-	mi := &file_wire_proto_msgTypes[48]
+	mi := &file_wire_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3630,7 +3707,7 @@ func (x *Viewer) String() string {
 func (*Viewer) ProtoMessage() {}
 
 func (x *Viewer) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[48]
+	mi := &file_wire_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3643,7 +3720,7 @@ func (x *Viewer) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Viewer.ProtoReflect.Descriptor instead.
 func (*Viewer) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{48}
+	return file_wire_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *Viewer) GetCluster() string {
@@ -3771,7 +3848,7 @@ type Access struct {
 
 func (x *Access) Reset() {
 	*x = Access{}
-	mi := &file_wire_proto_msgTypes[49]
+	mi := &file_wire_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3783,7 +3860,7 @@ func (x *Access) String() string {
 func (*Access) ProtoMessage() {}
 
 func (x *Access) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[49]
+	mi := &file_wire_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3796,7 +3873,7 @@ func (x *Access) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Access.ProtoReflect.Descriptor instead.
 func (*Access) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{49}
+	return file_wire_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *Access) GetRecords() []string {
@@ -3838,7 +3915,7 @@ type Import struct {
 
 func (x *Import) Reset() {
 	*x = Import{}
-	mi := &file_wire_proto_msgTypes[50]
+	mi := &file_wire_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3850,7 +3927,7 @@ func (x *Import) String() string {
 func (*Import) ProtoMessage() {}
 
 func (x *Import) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[50]
+	mi := &file_wire_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3863,7 +3940,7 @@ func (x *Import) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Import.ProtoReflect.Descriptor instead.
 func (*Import) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{50}
+	return file_wire_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *Import) GetAllow() []string {
@@ -3917,7 +3994,7 @@ type Clusters struct {
 
 func (x *Clusters) Reset() {
 	*x = Clusters{}
-	mi := &file_wire_proto_msgTypes[51]
+	mi := &file_wire_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3929,7 +4006,7 @@ func (x *Clusters) String() string {
 func (*Clusters) ProtoMessage() {}
 
 func (x *Clusters) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[51]
+	mi := &file_wire_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3942,7 +4019,7 @@ func (x *Clusters) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Clusters.ProtoReflect.Descriptor instead.
 func (*Clusters) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{51}
+	return file_wire_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *Clusters) GetPatterns() []string {
@@ -3965,7 +4042,7 @@ type ImportRule struct {
 
 func (x *ImportRule) Reset() {
 	*x = ImportRule{}
-	mi := &file_wire_proto_msgTypes[52]
+	mi := &file_wire_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3977,7 +4054,7 @@ func (x *ImportRule) String() string {
 func (*ImportRule) ProtoMessage() {}
 
 func (x *ImportRule) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[52]
+	mi := &file_wire_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3990,7 +4067,7 @@ func (x *ImportRule) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ImportRule.ProtoReflect.Descriptor instead.
 func (*ImportRule) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{52}
+	return file_wire_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *ImportRule) GetClusters() []string {
@@ -4039,7 +4116,7 @@ type Synced struct {
 
 func (x *Synced) Reset() {
 	*x = Synced{}
-	mi := &file_wire_proto_msgTypes[53]
+	mi := &file_wire_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4051,7 +4128,7 @@ func (x *Synced) String() string {
 func (*Synced) ProtoMessage() {}
 
 func (x *Synced) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[53]
+	mi := &file_wire_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4064,7 +4141,7 @@ func (x *Synced) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Synced.ProtoReflect.Descriptor instead.
 func (*Synced) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{53}
+	return file_wire_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *Synced) GetPartial() bool {
@@ -4084,7 +4161,7 @@ type Forget struct {
 
 func (x *Forget) Reset() {
 	*x = Forget{}
-	mi := &file_wire_proto_msgTypes[54]
+	mi := &file_wire_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4096,7 +4173,7 @@ func (x *Forget) String() string {
 func (*Forget) ProtoMessage() {}
 
 func (x *Forget) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[54]
+	mi := &file_wire_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4109,7 +4186,7 @@ func (x *Forget) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Forget.ProtoReflect.Descriptor instead.
 func (*Forget) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{54}
+	return file_wire_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *Forget) GetCluster() string {
@@ -4135,7 +4212,7 @@ type SnapshotHeader struct {
 
 func (x *SnapshotHeader) Reset() {
 	*x = SnapshotHeader{}
-	mi := &file_wire_proto_msgTypes[55]
+	mi := &file_wire_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4147,7 +4224,7 @@ func (x *SnapshotHeader) String() string {
 func (*SnapshotHeader) ProtoMessage() {}
 
 func (x *SnapshotHeader) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[55]
+	mi := &file_wire_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4160,7 +4237,7 @@ func (x *SnapshotHeader) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SnapshotHeader.ProtoReflect.Descriptor instead.
 func (*SnapshotHeader) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{55}
+	return file_wire_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *SnapshotHeader) GetClusterset() string {
@@ -4241,7 +4318,7 @@ const file_wire_proto_rawDesc = "" +
 	"\x04kind\x18\x04 \x01(\rR\x04kind\x12\x12\n" +
 	"\x04zone\x18\x05 \x01(\tR\x04zone\x12\x16\n" +
 	"\x06weight\x18\x06 \x01(\rR\x06weight\x12\x14\n" +
-	"\x05check\x18\a \x01(\rR\x05check\"\xb9\a\n" +
+	"\x05check\x18\a \x01(\rR\x05check\"\xed\a\n" +
 	"\aService\x12\x1c\n" +
 	"\tnamespace\x18\x01 \x01(\tR\tnamespace\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x12\n" +
@@ -4274,7 +4351,13 @@ const file_wire_proto_rawDesc = "" +
 	"\x04pods\x18\x18 \x01(\v2\x1c.isthmus.wire.v1.ServicePodsR\x04pods\x12\x1f\n" +
 	"\vper_request\x18\x19 \x01(\bR\n" +
 	"perRequest\x12\"\n" +
-	"\rproxy_no_tlvs\x18\x1a \x01(\bR\vproxyNoTlvs\"@\n" +
+	"\rproxy_no_tlvs\x18\x1a \x01(\bR\vproxyNoTlvs\x122\n" +
+	"\x05check\x18\x1b \x01(\v2\x1c.isthmus.wire.v1.ServerCheckR\x05check\"c\n" +
+	"\vServerCheck\x12\x12\n" +
+	"\x04port\x18\x01 \x01(\rR\x04port\x12\x14\n" +
+	"\x05check\x18\x02 \x01(\rR\x05check\x12\x16\n" +
+	"\x06secure\x18\x03 \x01(\bR\x06secure\x12\x12\n" +
+	"\x04path\x18\x04 \x01(\tR\x04path\"@\n" +
 	"\vServicePods\x121\n" +
 	"\x06groups\x18\x01 \x03(\v2\x19.isthmus.wire.v1.PodGroupR\x06groups\"6\n" +
 	"\bPodGroup\x12\x14\n" +
@@ -4563,7 +4646,7 @@ func file_wire_proto_rawDescGZIP() []byte {
 	return file_wire_proto_rawDescData
 }
 
-var file_wire_proto_msgTypes = make([]protoimpl.MessageInfo, 60)
+var file_wire_proto_msgTypes = make([]protoimpl.MessageInfo, 61)
 var file_wire_proto_goTypes = []any{
 	(*Item)(nil),             // 0: isthmus.wire.v1.Item
 	(*Cluster)(nil),          // 1: isthmus.wire.v1.Cluster
@@ -4572,59 +4655,60 @@ var file_wire_proto_goTypes = []any{
 	(*GatewaySet)(nil),       // 4: isthmus.wire.v1.GatewaySet
 	(*Gateway)(nil),          // 5: isthmus.wire.v1.Gateway
 	(*Service)(nil),          // 6: isthmus.wire.v1.Service
-	(*ServicePods)(nil),      // 7: isthmus.wire.v1.ServicePods
-	(*PodGroup)(nil),         // 8: isthmus.wire.v1.PodGroup
-	(*Imported)(nil),         // 9: isthmus.wire.v1.Imported
-	(*Port)(nil),             // 10: isthmus.wire.v1.Port
-	(*ZoneCount)(nil),        // 11: isthmus.wire.v1.ZoneCount
-	(*Endpoint)(nil),         // 12: isthmus.wire.v1.Endpoint
-	(*Head)(nil),             // 13: isthmus.wire.v1.Head
-	(*SignedHead)(nil),       // 14: isthmus.wire.v1.SignedHead
-	(*Announcement)(nil),     // 15: isthmus.wire.v1.Announcement
-	(*Delta)(nil),            // 16: isthmus.wire.v1.Delta
-	(*Message)(nil),          // 17: isthmus.wire.v1.Message
-	(*Reach)(nil),            // 18: isthmus.wire.v1.Reach
-	(*RelayCheck)(nil),       // 19: isthmus.wire.v1.RelayCheck
-	(*Records)(nil),          // 20: isthmus.wire.v1.Records
-	(*Passed)(nil),           // 21: isthmus.wire.v1.Passed
-	(*Route)(nil),            // 22: isthmus.wire.v1.Route
-	(*Recent)(nil),           // 23: isthmus.wire.v1.Recent
-	(*Digests)(nil),          // 24: isthmus.wire.v1.Digests
-	(*Digest)(nil),           // 25: isthmus.wire.v1.Digest
-	(*WatchPodsRequest)(nil), // 26: isthmus.wire.v1.WatchPodsRequest
-	(*PodUpdate)(nil),        // 27: isthmus.wire.v1.PodUpdate
-	(*Pod)(nil),              // 28: isthmus.wire.v1.Pod
-	(*SessionMessage)(nil),   // 29: isthmus.wire.v1.SessionMessage
-	(*Liveness)(nil),         // 30: isthmus.wire.v1.Liveness
-	(*AnnounceRequest)(nil),  // 31: isthmus.wire.v1.AnnounceRequest
-	(*AnnounceResponse)(nil), // 32: isthmus.wire.v1.AnnounceResponse
-	(*PullRequest)(nil),      // 33: isthmus.wire.v1.PullRequest
-	(*PullResponse)(nil),     // 34: isthmus.wire.v1.PullResponse
-	(*HeadsRequest)(nil),     // 35: isthmus.wire.v1.HeadsRequest
-	(*SubscribeRequest)(nil), // 36: isthmus.wire.v1.SubscribeRequest
-	(*StreamMessage)(nil),    // 37: isthmus.wire.v1.StreamMessage
-	(*Batch)(nil),            // 38: isthmus.wire.v1.Batch
-	(*GatewayStates)(nil),    // 39: isthmus.wire.v1.GatewayStates
-	(*VirtualIPs)(nil),       // 40: isthmus.wire.v1.VirtualIPs
-	(*VirtualIP)(nil),        // 41: isthmus.wire.v1.VirtualIP
-	(*VirtualPort)(nil),      // 42: isthmus.wire.v1.VirtualPort
-	(*Members)(nil),          // 43: isthmus.wire.v1.Members
-	(*ServiceMembers)(nil),   // 44: isthmus.wire.v1.ServiceMembers
-	(*ClusterGateways)(nil),  // 45: isthmus.wire.v1.ClusterGateways
-	(*GatewayHost)(nil),      // 46: isthmus.wire.v1.GatewayHost
-	(*GatewayState)(nil),     // 47: isthmus.wire.v1.GatewayState
-	(*Viewer)(nil),           // 48: isthmus.wire.v1.Viewer
-	(*Access)(nil),           // 49: isthmus.wire.v1.Access
-	(*Import)(nil),           // 50: isthmus.wire.v1.Import
-	(*Clusters)(nil),         // 51: isthmus.wire.v1.Clusters
-	(*ImportRule)(nil),       // 52: isthmus.wire.v1.ImportRule
-	(*Synced)(nil),           // 53: isthmus.wire.v1.Synced
-	(*Forget)(nil),           // 54: isthmus.wire.v1.Forget
-	(*SnapshotHeader)(nil),   // 55: isthmus.wire.v1.SnapshotHeader
-	nil,                      // 56: isthmus.wire.v1.Imported.LabelsEntry
-	nil,                      // 57: isthmus.wire.v1.Imported.AnnotationsEntry
-	nil,                      // 58: isthmus.wire.v1.Import.OwnersEntry
-	nil,                      // 59: isthmus.wire.v1.Import.NetworksEntry
+	(*ServerCheck)(nil),      // 7: isthmus.wire.v1.ServerCheck
+	(*ServicePods)(nil),      // 8: isthmus.wire.v1.ServicePods
+	(*PodGroup)(nil),         // 9: isthmus.wire.v1.PodGroup
+	(*Imported)(nil),         // 10: isthmus.wire.v1.Imported
+	(*Port)(nil),             // 11: isthmus.wire.v1.Port
+	(*ZoneCount)(nil),        // 12: isthmus.wire.v1.ZoneCount
+	(*Endpoint)(nil),         // 13: isthmus.wire.v1.Endpoint
+	(*Head)(nil),             // 14: isthmus.wire.v1.Head
+	(*SignedHead)(nil),       // 15: isthmus.wire.v1.SignedHead
+	(*Announcement)(nil),     // 16: isthmus.wire.v1.Announcement
+	(*Delta)(nil),            // 17: isthmus.wire.v1.Delta
+	(*Message)(nil),          // 18: isthmus.wire.v1.Message
+	(*Reach)(nil),            // 19: isthmus.wire.v1.Reach
+	(*RelayCheck)(nil),       // 20: isthmus.wire.v1.RelayCheck
+	(*Records)(nil),          // 21: isthmus.wire.v1.Records
+	(*Passed)(nil),           // 22: isthmus.wire.v1.Passed
+	(*Route)(nil),            // 23: isthmus.wire.v1.Route
+	(*Recent)(nil),           // 24: isthmus.wire.v1.Recent
+	(*Digests)(nil),          // 25: isthmus.wire.v1.Digests
+	(*Digest)(nil),           // 26: isthmus.wire.v1.Digest
+	(*WatchPodsRequest)(nil), // 27: isthmus.wire.v1.WatchPodsRequest
+	(*PodUpdate)(nil),        // 28: isthmus.wire.v1.PodUpdate
+	(*Pod)(nil),              // 29: isthmus.wire.v1.Pod
+	(*SessionMessage)(nil),   // 30: isthmus.wire.v1.SessionMessage
+	(*Liveness)(nil),         // 31: isthmus.wire.v1.Liveness
+	(*AnnounceRequest)(nil),  // 32: isthmus.wire.v1.AnnounceRequest
+	(*AnnounceResponse)(nil), // 33: isthmus.wire.v1.AnnounceResponse
+	(*PullRequest)(nil),      // 34: isthmus.wire.v1.PullRequest
+	(*PullResponse)(nil),     // 35: isthmus.wire.v1.PullResponse
+	(*HeadsRequest)(nil),     // 36: isthmus.wire.v1.HeadsRequest
+	(*SubscribeRequest)(nil), // 37: isthmus.wire.v1.SubscribeRequest
+	(*StreamMessage)(nil),    // 38: isthmus.wire.v1.StreamMessage
+	(*Batch)(nil),            // 39: isthmus.wire.v1.Batch
+	(*GatewayStates)(nil),    // 40: isthmus.wire.v1.GatewayStates
+	(*VirtualIPs)(nil),       // 41: isthmus.wire.v1.VirtualIPs
+	(*VirtualIP)(nil),        // 42: isthmus.wire.v1.VirtualIP
+	(*VirtualPort)(nil),      // 43: isthmus.wire.v1.VirtualPort
+	(*Members)(nil),          // 44: isthmus.wire.v1.Members
+	(*ServiceMembers)(nil),   // 45: isthmus.wire.v1.ServiceMembers
+	(*ClusterGateways)(nil),  // 46: isthmus.wire.v1.ClusterGateways
+	(*GatewayHost)(nil),      // 47: isthmus.wire.v1.GatewayHost
+	(*GatewayState)(nil),     // 48: isthmus.wire.v1.GatewayState
+	(*Viewer)(nil),           // 49: isthmus.wire.v1.Viewer
+	(*Access)(nil),           // 50: isthmus.wire.v1.Access
+	(*Import)(nil),           // 51: isthmus.wire.v1.Import
+	(*Clusters)(nil),         // 52: isthmus.wire.v1.Clusters
+	(*ImportRule)(nil),       // 53: isthmus.wire.v1.ImportRule
+	(*Synced)(nil),           // 54: isthmus.wire.v1.Synced
+	(*Forget)(nil),           // 55: isthmus.wire.v1.Forget
+	(*SnapshotHeader)(nil),   // 56: isthmus.wire.v1.SnapshotHeader
+	nil,                      // 57: isthmus.wire.v1.Imported.LabelsEntry
+	nil,                      // 58: isthmus.wire.v1.Imported.AnnotationsEntry
+	nil,                      // 59: isthmus.wire.v1.Import.OwnersEntry
+	nil,                      // 60: isthmus.wire.v1.Import.NetworksEntry
 }
 var file_wire_proto_depIdxs = []int32{
 	3,  // 0: isthmus.wire.v1.Cluster.locality:type_name -> isthmus.wire.v1.Locality
@@ -4632,80 +4716,81 @@ var file_wire_proto_depIdxs = []int32{
 	5,  // 2: isthmus.wire.v1.Cluster.tunnel:type_name -> isthmus.wire.v1.Gateway
 	2,  // 3: isthmus.wire.v1.Cluster.via:type_name -> isthmus.wire.v1.Relay
 	5,  // 4: isthmus.wire.v1.GatewaySet.gateways:type_name -> isthmus.wire.v1.Gateway
-	10, // 5: isthmus.wire.v1.Service.ports:type_name -> isthmus.wire.v1.Port
-	11, // 6: isthmus.wire.v1.Service.counts:type_name -> isthmus.wire.v1.ZoneCount
+	11, // 5: isthmus.wire.v1.Service.ports:type_name -> isthmus.wire.v1.Port
+	12, // 6: isthmus.wire.v1.Service.counts:type_name -> isthmus.wire.v1.ZoneCount
 	5,  // 7: isthmus.wire.v1.Service.gateways:type_name -> isthmus.wire.v1.Gateway
-	12, // 8: isthmus.wire.v1.Service.endpoints:type_name -> isthmus.wire.v1.Endpoint
-	9,  // 9: isthmus.wire.v1.Service.imported:type_name -> isthmus.wire.v1.Imported
-	11, // 10: isthmus.wire.v1.Service.drained_counts:type_name -> isthmus.wire.v1.ZoneCount
-	7,  // 11: isthmus.wire.v1.Service.pods:type_name -> isthmus.wire.v1.ServicePods
-	8,  // 12: isthmus.wire.v1.ServicePods.groups:type_name -> isthmus.wire.v1.PodGroup
-	56, // 13: isthmus.wire.v1.Imported.labels:type_name -> isthmus.wire.v1.Imported.LabelsEntry
-	57, // 14: isthmus.wire.v1.Imported.annotations:type_name -> isthmus.wire.v1.Imported.AnnotationsEntry
-	14, // 15: isthmus.wire.v1.Announcement.head:type_name -> isthmus.wire.v1.SignedHead
-	16, // 16: isthmus.wire.v1.Announcement.delta:type_name -> isthmus.wire.v1.Delta
-	0,  // 17: isthmus.wire.v1.Delta.changed:type_name -> isthmus.wire.v1.Item
-	15, // 18: isthmus.wire.v1.Message.announcement:type_name -> isthmus.wire.v1.Announcement
-	24, // 19: isthmus.wire.v1.Message.digests:type_name -> isthmus.wire.v1.Digests
-	23, // 20: isthmus.wire.v1.Message.recent:type_name -> isthmus.wire.v1.Recent
-	21, // 21: isthmus.wire.v1.Message.passed:type_name -> isthmus.wire.v1.Passed
-	20, // 22: isthmus.wire.v1.Message.records:type_name -> isthmus.wire.v1.Records
-	18, // 23: isthmus.wire.v1.Message.reach:type_name -> isthmus.wire.v1.Reach
-	19, // 24: isthmus.wire.v1.Message.relay_check:type_name -> isthmus.wire.v1.RelayCheck
-	22, // 25: isthmus.wire.v1.Message.route:type_name -> isthmus.wire.v1.Route
-	25, // 26: isthmus.wire.v1.Digests.digests:type_name -> isthmus.wire.v1.Digest
-	28, // 27: isthmus.wire.v1.PodUpdate.pods:type_name -> isthmus.wire.v1.Pod
-	30, // 28: isthmus.wire.v1.SessionMessage.liveness:type_name -> isthmus.wire.v1.Liveness
-	33, // 29: isthmus.wire.v1.SessionMessage.pull:type_name -> isthmus.wire.v1.PullRequest
-	34, // 30: isthmus.wire.v1.SessionMessage.piece:type_name -> isthmus.wire.v1.PullResponse
-	15, // 31: isthmus.wire.v1.AnnounceRequest.announcement:type_name -> isthmus.wire.v1.Announcement
-	14, // 32: isthmus.wire.v1.PullResponse.head:type_name -> isthmus.wire.v1.SignedHead
-	0,  // 33: isthmus.wire.v1.PullResponse.items:type_name -> isthmus.wire.v1.Item
-	48, // 34: isthmus.wire.v1.StreamMessage.viewer:type_name -> isthmus.wire.v1.Viewer
-	15, // 35: isthmus.wire.v1.StreamMessage.announcement:type_name -> isthmus.wire.v1.Announcement
-	53, // 36: isthmus.wire.v1.StreamMessage.synced:type_name -> isthmus.wire.v1.Synced
-	54, // 37: isthmus.wire.v1.StreamMessage.forget:type_name -> isthmus.wire.v1.Forget
-	39, // 38: isthmus.wire.v1.StreamMessage.gateway_states:type_name -> isthmus.wire.v1.GatewayStates
-	24, // 39: isthmus.wire.v1.StreamMessage.heard:type_name -> isthmus.wire.v1.Digests
-	40, // 40: isthmus.wire.v1.StreamMessage.virtual_ips:type_name -> isthmus.wire.v1.VirtualIPs
-	43, // 41: isthmus.wire.v1.StreamMessage.members:type_name -> isthmus.wire.v1.Members
-	38, // 42: isthmus.wire.v1.StreamMessage.batch:type_name -> isthmus.wire.v1.Batch
-	45, // 43: isthmus.wire.v1.GatewayStates.clusters:type_name -> isthmus.wire.v1.ClusterGateways
-	41, // 44: isthmus.wire.v1.VirtualIPs.services:type_name -> isthmus.wire.v1.VirtualIP
-	42, // 45: isthmus.wire.v1.VirtualIP.ports:type_name -> isthmus.wire.v1.VirtualPort
-	44, // 46: isthmus.wire.v1.Members.services:type_name -> isthmus.wire.v1.ServiceMembers
-	12, // 47: isthmus.wire.v1.ServiceMembers.changed:type_name -> isthmus.wire.v1.Endpoint
-	47, // 48: isthmus.wire.v1.ClusterGateways.states:type_name -> isthmus.wire.v1.GatewayState
-	46, // 49: isthmus.wire.v1.ClusterGateways.hosts:type_name -> isthmus.wire.v1.GatewayHost
-	3,  // 50: isthmus.wire.v1.Viewer.locality:type_name -> isthmus.wire.v1.Locality
-	50, // 51: isthmus.wire.v1.Viewer.import:type_name -> isthmus.wire.v1.Import
-	49, // 52: isthmus.wire.v1.Viewer.access:type_name -> isthmus.wire.v1.Access
-	52, // 53: isthmus.wire.v1.Import.rules:type_name -> isthmus.wire.v1.ImportRule
-	58, // 54: isthmus.wire.v1.Import.owners:type_name -> isthmus.wire.v1.Import.OwnersEntry
-	59, // 55: isthmus.wire.v1.Import.networks:type_name -> isthmus.wire.v1.Import.NetworksEntry
-	48, // 56: isthmus.wire.v1.SnapshotHeader.viewer:type_name -> isthmus.wire.v1.Viewer
-	39, // 57: isthmus.wire.v1.SnapshotHeader.gateways:type_name -> isthmus.wire.v1.GatewayStates
-	40, // 58: isthmus.wire.v1.SnapshotHeader.virtual_ips:type_name -> isthmus.wire.v1.VirtualIPs
-	43, // 59: isthmus.wire.v1.SnapshotHeader.members:type_name -> isthmus.wire.v1.Members
-	51, // 60: isthmus.wire.v1.Import.OwnersEntry.value:type_name -> isthmus.wire.v1.Clusters
-	51, // 61: isthmus.wire.v1.Import.NetworksEntry.value:type_name -> isthmus.wire.v1.Clusters
-	33, // 62: isthmus.wire.v1.Replica.Pull:input_type -> isthmus.wire.v1.PullRequest
-	35, // 63: isthmus.wire.v1.Replica.Heads:input_type -> isthmus.wire.v1.HeadsRequest
-	36, // 64: isthmus.wire.v1.Replica.Subscribe:input_type -> isthmus.wire.v1.SubscribeRequest
-	31, // 65: isthmus.wire.v1.Replica.Announce:input_type -> isthmus.wire.v1.AnnounceRequest
-	29, // 66: isthmus.wire.v1.Sessions.Attach:input_type -> isthmus.wire.v1.SessionMessage
-	26, // 67: isthmus.wire.v1.Pods.Watch:input_type -> isthmus.wire.v1.WatchPodsRequest
-	34, // 68: isthmus.wire.v1.Replica.Pull:output_type -> isthmus.wire.v1.PullResponse
-	14, // 69: isthmus.wire.v1.Replica.Heads:output_type -> isthmus.wire.v1.SignedHead
-	37, // 70: isthmus.wire.v1.Replica.Subscribe:output_type -> isthmus.wire.v1.StreamMessage
-	32, // 71: isthmus.wire.v1.Replica.Announce:output_type -> isthmus.wire.v1.AnnounceResponse
-	29, // 72: isthmus.wire.v1.Sessions.Attach:output_type -> isthmus.wire.v1.SessionMessage
-	27, // 73: isthmus.wire.v1.Pods.Watch:output_type -> isthmus.wire.v1.PodUpdate
-	68, // [68:74] is the sub-list for method output_type
-	62, // [62:68] is the sub-list for method input_type
-	62, // [62:62] is the sub-list for extension type_name
-	62, // [62:62] is the sub-list for extension extendee
-	0,  // [0:62] is the sub-list for field type_name
+	13, // 8: isthmus.wire.v1.Service.endpoints:type_name -> isthmus.wire.v1.Endpoint
+	10, // 9: isthmus.wire.v1.Service.imported:type_name -> isthmus.wire.v1.Imported
+	12, // 10: isthmus.wire.v1.Service.drained_counts:type_name -> isthmus.wire.v1.ZoneCount
+	8,  // 11: isthmus.wire.v1.Service.pods:type_name -> isthmus.wire.v1.ServicePods
+	7,  // 12: isthmus.wire.v1.Service.check:type_name -> isthmus.wire.v1.ServerCheck
+	9,  // 13: isthmus.wire.v1.ServicePods.groups:type_name -> isthmus.wire.v1.PodGroup
+	57, // 14: isthmus.wire.v1.Imported.labels:type_name -> isthmus.wire.v1.Imported.LabelsEntry
+	58, // 15: isthmus.wire.v1.Imported.annotations:type_name -> isthmus.wire.v1.Imported.AnnotationsEntry
+	15, // 16: isthmus.wire.v1.Announcement.head:type_name -> isthmus.wire.v1.SignedHead
+	17, // 17: isthmus.wire.v1.Announcement.delta:type_name -> isthmus.wire.v1.Delta
+	0,  // 18: isthmus.wire.v1.Delta.changed:type_name -> isthmus.wire.v1.Item
+	16, // 19: isthmus.wire.v1.Message.announcement:type_name -> isthmus.wire.v1.Announcement
+	25, // 20: isthmus.wire.v1.Message.digests:type_name -> isthmus.wire.v1.Digests
+	24, // 21: isthmus.wire.v1.Message.recent:type_name -> isthmus.wire.v1.Recent
+	22, // 22: isthmus.wire.v1.Message.passed:type_name -> isthmus.wire.v1.Passed
+	21, // 23: isthmus.wire.v1.Message.records:type_name -> isthmus.wire.v1.Records
+	19, // 24: isthmus.wire.v1.Message.reach:type_name -> isthmus.wire.v1.Reach
+	20, // 25: isthmus.wire.v1.Message.relay_check:type_name -> isthmus.wire.v1.RelayCheck
+	23, // 26: isthmus.wire.v1.Message.route:type_name -> isthmus.wire.v1.Route
+	26, // 27: isthmus.wire.v1.Digests.digests:type_name -> isthmus.wire.v1.Digest
+	29, // 28: isthmus.wire.v1.PodUpdate.pods:type_name -> isthmus.wire.v1.Pod
+	31, // 29: isthmus.wire.v1.SessionMessage.liveness:type_name -> isthmus.wire.v1.Liveness
+	34, // 30: isthmus.wire.v1.SessionMessage.pull:type_name -> isthmus.wire.v1.PullRequest
+	35, // 31: isthmus.wire.v1.SessionMessage.piece:type_name -> isthmus.wire.v1.PullResponse
+	16, // 32: isthmus.wire.v1.AnnounceRequest.announcement:type_name -> isthmus.wire.v1.Announcement
+	15, // 33: isthmus.wire.v1.PullResponse.head:type_name -> isthmus.wire.v1.SignedHead
+	0,  // 34: isthmus.wire.v1.PullResponse.items:type_name -> isthmus.wire.v1.Item
+	49, // 35: isthmus.wire.v1.StreamMessage.viewer:type_name -> isthmus.wire.v1.Viewer
+	16, // 36: isthmus.wire.v1.StreamMessage.announcement:type_name -> isthmus.wire.v1.Announcement
+	54, // 37: isthmus.wire.v1.StreamMessage.synced:type_name -> isthmus.wire.v1.Synced
+	55, // 38: isthmus.wire.v1.StreamMessage.forget:type_name -> isthmus.wire.v1.Forget
+	40, // 39: isthmus.wire.v1.StreamMessage.gateway_states:type_name -> isthmus.wire.v1.GatewayStates
+	25, // 40: isthmus.wire.v1.StreamMessage.heard:type_name -> isthmus.wire.v1.Digests
+	41, // 41: isthmus.wire.v1.StreamMessage.virtual_ips:type_name -> isthmus.wire.v1.VirtualIPs
+	44, // 42: isthmus.wire.v1.StreamMessage.members:type_name -> isthmus.wire.v1.Members
+	39, // 43: isthmus.wire.v1.StreamMessage.batch:type_name -> isthmus.wire.v1.Batch
+	46, // 44: isthmus.wire.v1.GatewayStates.clusters:type_name -> isthmus.wire.v1.ClusterGateways
+	42, // 45: isthmus.wire.v1.VirtualIPs.services:type_name -> isthmus.wire.v1.VirtualIP
+	43, // 46: isthmus.wire.v1.VirtualIP.ports:type_name -> isthmus.wire.v1.VirtualPort
+	45, // 47: isthmus.wire.v1.Members.services:type_name -> isthmus.wire.v1.ServiceMembers
+	13, // 48: isthmus.wire.v1.ServiceMembers.changed:type_name -> isthmus.wire.v1.Endpoint
+	48, // 49: isthmus.wire.v1.ClusterGateways.states:type_name -> isthmus.wire.v1.GatewayState
+	47, // 50: isthmus.wire.v1.ClusterGateways.hosts:type_name -> isthmus.wire.v1.GatewayHost
+	3,  // 51: isthmus.wire.v1.Viewer.locality:type_name -> isthmus.wire.v1.Locality
+	51, // 52: isthmus.wire.v1.Viewer.import:type_name -> isthmus.wire.v1.Import
+	50, // 53: isthmus.wire.v1.Viewer.access:type_name -> isthmus.wire.v1.Access
+	53, // 54: isthmus.wire.v1.Import.rules:type_name -> isthmus.wire.v1.ImportRule
+	59, // 55: isthmus.wire.v1.Import.owners:type_name -> isthmus.wire.v1.Import.OwnersEntry
+	60, // 56: isthmus.wire.v1.Import.networks:type_name -> isthmus.wire.v1.Import.NetworksEntry
+	49, // 57: isthmus.wire.v1.SnapshotHeader.viewer:type_name -> isthmus.wire.v1.Viewer
+	40, // 58: isthmus.wire.v1.SnapshotHeader.gateways:type_name -> isthmus.wire.v1.GatewayStates
+	41, // 59: isthmus.wire.v1.SnapshotHeader.virtual_ips:type_name -> isthmus.wire.v1.VirtualIPs
+	44, // 60: isthmus.wire.v1.SnapshotHeader.members:type_name -> isthmus.wire.v1.Members
+	52, // 61: isthmus.wire.v1.Import.OwnersEntry.value:type_name -> isthmus.wire.v1.Clusters
+	52, // 62: isthmus.wire.v1.Import.NetworksEntry.value:type_name -> isthmus.wire.v1.Clusters
+	34, // 63: isthmus.wire.v1.Replica.Pull:input_type -> isthmus.wire.v1.PullRequest
+	36, // 64: isthmus.wire.v1.Replica.Heads:input_type -> isthmus.wire.v1.HeadsRequest
+	37, // 65: isthmus.wire.v1.Replica.Subscribe:input_type -> isthmus.wire.v1.SubscribeRequest
+	32, // 66: isthmus.wire.v1.Replica.Announce:input_type -> isthmus.wire.v1.AnnounceRequest
+	30, // 67: isthmus.wire.v1.Sessions.Attach:input_type -> isthmus.wire.v1.SessionMessage
+	27, // 68: isthmus.wire.v1.Pods.Watch:input_type -> isthmus.wire.v1.WatchPodsRequest
+	35, // 69: isthmus.wire.v1.Replica.Pull:output_type -> isthmus.wire.v1.PullResponse
+	15, // 70: isthmus.wire.v1.Replica.Heads:output_type -> isthmus.wire.v1.SignedHead
+	38, // 71: isthmus.wire.v1.Replica.Subscribe:output_type -> isthmus.wire.v1.StreamMessage
+	33, // 72: isthmus.wire.v1.Replica.Announce:output_type -> isthmus.wire.v1.AnnounceResponse
+	30, // 73: isthmus.wire.v1.Sessions.Attach:output_type -> isthmus.wire.v1.SessionMessage
+	28, // 74: isthmus.wire.v1.Pods.Watch:output_type -> isthmus.wire.v1.PodUpdate
+	69, // [69:75] is the sub-list for method output_type
+	63, // [63:69] is the sub-list for method input_type
+	63, // [63:63] is the sub-list for extension type_name
+	63, // [63:63] is the sub-list for extension extendee
+	0,  // [0:63] is the sub-list for field type_name
 }
 
 func init() { file_wire_proto_init() }
@@ -4713,7 +4798,7 @@ func file_wire_proto_init() {
 	if File_wire_proto != nil {
 		return
 	}
-	file_wire_proto_msgTypes[17].OneofWrappers = []any{
+	file_wire_proto_msgTypes[18].OneofWrappers = []any{
 		(*Message_Announcement)(nil),
 		(*Message_Digests)(nil),
 		(*Message_Recent)(nil),
@@ -4722,9 +4807,9 @@ func file_wire_proto_init() {
 		(*Message_Reach)(nil),
 		(*Message_RelayCheck)(nil),
 	}
-	file_wire_proto_msgTypes[24].OneofWrappers = []any{}
-	file_wire_proto_msgTypes[27].OneofWrappers = []any{}
-	file_wire_proto_msgTypes[29].OneofWrappers = []any{
+	file_wire_proto_msgTypes[25].OneofWrappers = []any{}
+	file_wire_proto_msgTypes[28].OneofWrappers = []any{}
+	file_wire_proto_msgTypes[30].OneofWrappers = []any{
 		(*SessionMessage_Member)(nil),
 		(*SessionMessage_Message)(nil),
 		(*SessionMessage_Liveness)(nil),
@@ -4732,7 +4817,7 @@ func file_wire_proto_init() {
 		(*SessionMessage_Piece)(nil),
 		(*SessionMessage_PullEnd)(nil),
 	}
-	file_wire_proto_msgTypes[37].OneofWrappers = []any{
+	file_wire_proto_msgTypes[38].OneofWrappers = []any{
 		(*StreamMessage_Viewer)(nil),
 		(*StreamMessage_Announcement)(nil),
 		(*StreamMessage_Synced)(nil),
@@ -4749,7 +4834,7 @@ func file_wire_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_wire_proto_rawDesc), len(file_wire_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   60,
+			NumMessages:   61,
 			NumExtensions: 0,
 			NumServices:   3,
 		},

@@ -86,6 +86,9 @@ func OfService(s *discovery.Service) int {
 	if s.PerRequest {
 		n += 3
 	}
+	if s.Check != nil {
+		n += 12 + OfStrings(s.Check.Path)
+	}
 	if s.Pods != nil {
 		n += 4
 		for _, g := range s.Pods.Groups {
