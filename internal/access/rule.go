@@ -201,6 +201,20 @@ func (p Policy) IsVisibleTo(cluster string) bool {
 		slices.ContainsFunc(p.Rules, func(rule string) bool { return split(rule).coversCluster(cluster) })
 }
 
+// NamedClients returns the namespaces and service accounts of a cluster that the rules name. It returns nil if they admit all its clients.
+func (p Policy) NamedClients(cluster string) (all []Client) {
+	if p.Audit || !p.NeedsIdentity(cluster) {
+		return nil
+	}
+	for _, rule := range p.Rules {
+		if c := split(rule); c.coversCluster(cluster) {
+			c.Cluster = cluster
+			all = append(all, c)
+		}
+	}
+	return all
+}
+
 // NeedsIdentity reports whether the verdict for a client in a cluster depends on its namespace or service account.
 func (p Policy) NeedsIdentity(cluster string) (needs bool) {
 	for _, rule := range p.Rules {

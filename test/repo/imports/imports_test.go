@@ -79,6 +79,7 @@ var layers = []string{
 	"internal/config internal/pki internal/status internal/tunnel gossip/tunnel plugin deploy",
 	"gossip",
 	"discovery/answer discovery/export discovery/kube discovery/manifest discovery/probe discovery/virtual internal/failover",
+	"internal/serving",
 	"internal/route internal/httprule discovery/locality",
 	"discovery internal/ledger",
 	"internal/access internal/backoff internal/dial internal/finding internal/httpserver internal/state internal/lifecycle internal/wake internal/pods " +

@@ -1,0 +1,106 @@
+package serving
+
+// Obstacle is what stands against a backend. The values are in the API.
+type Obstacle string
+
+// The obstacles of backends that still get traffic if there is no better one, from the least to the most serious.
+const (
+	None         Obstacle = ""
+	Drained      Obstacle = "drained"      // by an operator, or with weight 0
+	NotServing   Obstacle = "notServing"   // only publishNotReadyAddresses makes its endpoints ready
+	Unreachable  Obstacle = "unreachable"  // its tunnel or gateways fail their health checks
+	Refusing     Obstacle = "refusing"     // ejected: its servers accept no connection
+	Failing      Obstacle = "failing"      // ejected: its servers reply with 5xx, or not at all
+	Disconnected Obstacle = "disconnected" // the local tunnel has no link to it
+)
+
+// The obstacles that rule a backend out.
+const (
+	NotExported   Obstacle = "notExported"
+	Revoked       Obstacle = "revoked" // so its exports have left the table
+	NoPort        Obstacle = "noPort"
+	ScaledToZero  Obstacle = "scaledToZero"
+	Unready       Obstacle = "unready"
+	NoPath        Obstacle = "noPath"
+	Unresolved    Obstacle = "unresolved" // its gateway's host name has no address
+	NoLocalTunnel Obstacle = "noLocalTunnel"
+	NotImported   Obstacle = "notImported"  // the importing Service does not route to the tunnel
+	Denied        Obstacle = "denied"       // by its client rules
+	Unidentified  Obstacle = "unidentified" // its client rules need identities, and the local list of Pods has expired
+	Silent        Obstacle = "silent"       // a probe has found no server that answers
+	Lost          Obstacle = "lost"         // see Query.Without
+)
+
+// Rank orders the backends of connections and requests alike: the lowest is tried first.
+type Rank uint8
+
+// The ranks. What the tunnel has seen itself weighs more than a health check, which the watchers may fail for their own reasons.
+const (
+	RankUsable Rank = iota
+	RankDrained
+	RankNotServing
+	RankUnreachable
+	RankEjected
+	RankDisconnected
+	RankNever
+)
+
+// Rank returns when a backend with the obstacle is tried.
+func (o Obstacle) Rank() Rank {
+	switch o {
+	case None:
+		return RankUsable
+	case Drained:
+		return RankDrained
+	case NotServing:
+		return RankNotServing
+	case Unreachable:
+		return RankUnreachable
+	case Refusing, Failing:
+		return RankEjected
+	case Disconnected:
+		return RankDisconnected
+	default:
+		return RankNever
+	}
+}
+
+// Works reports whether traffic to a backend with the obstacle is expected to succeed.
+func (o Obstacle) Works() bool { return o.Rank() < RankUnreachable }
+
+// String says what the obstacle is, in words that follow the name of a cluster.
+func (o Obstacle) String() string { return wording[o].text }
+
+// Remedy says what removes the obstacle.
+func (o Obstacle) Remedy() string { return wording[o].remedy }
+
+var wording = map[Obstacle]struct{ text, remedy string }{
+	Drained:     {"it is drained", "run `isthmus undrain`, or remove isthmus.dev/weight=0 from the Service there"},
+	NotServing:  {"no Pod passes its readiness probe", "check their Pods there with `kubectl get pods`"},
+	Unreachable: {"its tunnel or gateways fail their health checks", "run `isthmus gateways` for the reason"},
+	Refusing:    {"all servers refuse connections", "check that their Pods listen on the Service's target port"},
+	Failing:     {"all servers reply with errors or not at all", "read the logs of their Pods, and see `isthmus calls`"},
+	Disconnected: {
+		"the local tunnel cannot connect to its tunnel",
+		"read the log of isthmus-tunnel, and check that firewalls and NetworkPolicies let its Pods reach TCP port 7947 there",
+	},
+	NotExported: {
+		"it exports no such service to this cluster",
+		"annotate the Service there with isthmus.dev/export=true, and check that its isthmus.dev/clients includes this cluster",
+	},
+	Revoked:       {"its certificates were revoked", "export the services from another cluster, or readmit it with `isthmus connect` or `isthmus pki issue`"},
+	NoPort:        {"its Service lacks the port", "give the port the same number in all clusters"},
+	ScaledToZero:  {"it has no Pod", "scale it up"},
+	Unready:       {"no Pod is ready", "check their Pods there with `kubectl get pods`"},
+	NoPath:        {"there is no path to it", "run `isthmus explain` for the reason"},
+	Unresolved:    {"its gateway's host name has no address", "run `isthmus gateways` for the reason"},
+	NoLocalTunnel: {"the local tunnel is down", "check the Pods of isthmus-tunnel"},
+	NotImported:   {"the importing Service does not route to the tunnel", "read the Service's Event ImportProblem"},
+	Denied:        {"its client rules deny the clients", "add them to isthmus.dev/clients on the Service there"},
+	Unidentified:  {"local clients have no identity", "check the API server"},
+	Silent: {
+		"no server answers connections",
+		"check that NetworkPolicies and firewalls there let the Pods of isthmus-tunnel reach the servers",
+	},
+	Lost: {"it would be down", ""},
+}

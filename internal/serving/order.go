@@ -1,0 +1,158 @@
+package serving
+
+import (
+	"iter"
+	"math/rand/v2"
+	"net/netip"
+	"slices"
+
+	"github.com/isthmus-dns/isthmus/discovery/locality"
+)
+
+// leg is a group of backends among which the routing policy chooses: a destination of a rule, the clusters of a connection, or its
+// local fallback. With weight 0, it gets traffic only if no other leg has a backend of the same rank.
+type leg struct {
+	exports    *Exports
+	weight     uint32
+	first, end int // in Verdict.Backends
+}
+
+// withRank appends the indexes of a leg's backends that have a rank.
+func (v *Verdict) withRank(pool []int, l leg, rank Rank) []int {
+	for i := l.first; i < l.end; i++ {
+		if v.Backends[i].Obstacle.Rank() == rank {
+			pool = append(pool, i)
+		}
+	}
+	return pool
+}
+
+// divide gives the traffic that enters the tunnel to the backends of the best rank. These are the first that InOrder yields.
+func (v *Verdict) divide(share float64) {
+	var buffer [8]int
+	for rank := range RankNever {
+		var total float64
+		found := false
+		for _, l := range v.legs {
+			if len(v.withRank(buffer[:0], l, rank)) > 0 {
+				total += float64(l.weight)
+				found = true
+			}
+		}
+		if !found {
+			continue
+		}
+		for _, l := range v.legs {
+			pool := v.withRank(buffer[:0], l, rank)
+			switch {
+			case len(pool) == 0:
+			case total == 0: // the first standby takes over
+				v.divideLeg(l, pool, share)
+				return
+			default:
+				v.divideLeg(l, pool, share*float64(l.weight)/total)
+			}
+		}
+		return
+	}
+}
+
+func (v *Verdict) divideLeg(l leg, pool []int, share float64) {
+	if len(pool) == 1 || share == 0 {
+		v.Backends[pool[0]].Share = share
+		return
+	}
+	plan := v.planOf(l, pool)
+	for _, i := range pool {
+		v.Backends[i].Share = share * plan.Verdicts[v.Backends[i].Index].Share
+	}
+}
+
+// planOf applies the routing policy to some backends of a leg, which have the same rank.
+func (v *Verdict) planOf(l leg, pool []int) *locality.Plan {
+	x, isUsable := l.exports, v.Backends[pool[0]].Obstacle == None
+	// A cluster that has lost its endpoints or its gateway stays in the plan: it makes its tier spill, as it does in DNS.
+	counts := func(i int) bool {
+		b := &v.Backends[i]
+		c := &b.Export.Candidate
+		isOut := c.Ready == 0 || !c.Reach.OK() || c.Reach.Remote() && c.Gateway == locality.GatewayDown
+		return slices.Contains(pool, i) || isUsable && isOut && b.Obstacle != NoPort && b.Obstacle != Lost
+	}
+	isWhole := isUsable && x.Plan != nil && l.end-l.first == len(x.All)
+	for i := l.first; isWhole && i < l.end; i++ {
+		isWhole = counts(i)
+	}
+	if isWhole {
+		return x.Plan
+	}
+	candidates := make([]locality.Candidate, len(x.All))
+	for i := range x.All {
+		candidates[i] = locality.Candidate{Cluster: x.All[i].Candidate.Cluster, Drained: true}
+	}
+	for i := l.first; i < l.end; i++ {
+		if b := &v.Backends[i]; counts(i) {
+			candidates[b.Index] = b.Export.Candidate
+		}
+	}
+	for _, i := range pool {
+		if b := &v.Backends[i]; b.Export.Serving == 0 { // DNS counts such endpoints only while no cluster has better ones
+			candidates[b.Index].Ready = b.Ready
+		}
+	}
+	return locality.Decide(x.Viewer, x.Policy, candidates)
+}
+
+// InOrder yields the backends that the tunnel tries for one connection or request: by rank, then by a draw among the rule's
+// destinations, and then by a draw among the clusters of each. client decides the last draw if the service has affinity.
+func (v *Verdict) InOrder(client netip.Addr) iter.Seq[*Backend] {
+	return func(yield func(*Backend) bool) {
+		var buffer [8]int
+		legs := drawLegs(v.legs)
+		for rank := range RankNever {
+			for _, l := range legs {
+				for pool := v.withRank(buffer[:0], l, rank); len(pool) > 0; {
+					n := v.draw(l, pool, client)
+					if !yield(&v.Backends[pool[n]]) {
+						return
+					}
+					pool = slices.Delete(pool, n, n+1)
+				}
+			}
+		}
+	}
+}
+
+// drawLegs returns the legs in the order to try: drawn by weight, and then the standbys.
+func drawLegs(legs []leg) []leg {
+	if len(legs) < 2 {
+		return legs
+	}
+	all, total := slices.Clone(legs), int64(0)
+	for _, l := range all {
+		total += int64(l.weight)
+	}
+	for first := 0; total > 0; first++ {
+		i := first
+		for x := rand.Int64N(total); x >= int64(all[i].weight); i++ {
+			x -= int64(all[i].weight)
+		}
+		drawn := all[i]
+		copy(all[first+1:], all[first:i])
+		all[first] = drawn
+		total -= int64(drawn.weight)
+	}
+	return all
+}
+
+// draw returns the position in the pool of the backend to try next.
+func (v *Verdict) draw(l leg, pool []int, client netip.Addr) int {
+	if len(pool) == 1 {
+		return 0
+	}
+	plan := v.planOf(l, pool)
+	picked := plan.Pick(rand.Uint64())
+	if plan.Affine() {
+		picked = plan.PickFor(locality.ClientHash(client))
+	}
+	return max(slices.IndexFunc(pool, func(i int) bool { return v.Backends[i].Index == picked }), 0)
+}

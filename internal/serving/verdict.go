@@ -1,0 +1,90 @@
+package serving
+
+import (
+	"cmp"
+	"slices"
+
+	"github.com/isthmus-dns/isthmus/internal/route"
+)
+
+// Verdict is the result of [World.Decide].
+type Verdict struct {
+	// Backends are all that the name may lead to. One cluster can have several: see Clusters.
+	Backends []Backend
+	legs     []leg
+}
+
+// Backend is a port of a service in one cluster.
+type Backend struct {
+	Target   Target
+	Cluster  string // "" if no cluster exports the target
+	Port     Port
+	Obstacle Obstacle
+	// Share is its part of the name's new connections or requests.
+	Share float64
+	Ready uint32 // endpoints
+	// Direct reports that clients reach it without the local tunnel. Otherwise Path says how the tunnel does.
+	Direct bool
+	Path   route.Kind
+	// Pinned reports that a rule has chosen the cluster, and Affine that the routing policy keeps each client in one.
+	Pinned, Affine bool
+	// Export is Exports.All[Index] of its target. It is nil for an importer's own Pods, and with NotExported.
+	Export *Export
+	Index  int
+}
+
+// Serves reports whether the backend gets traffic, and is expected to handle it.
+func (b *Backend) Serves() bool { return b.Share > 0 && b.Obstacle.Works() }
+
+// Clusters returns one backend for each service and cluster, with the sum of their shares. It is the one that has the most traffic,
+// or else the best one.
+func (v *Verdict) Clusters() []Backend {
+	var all []Backend
+	for _, b := range v.Backends {
+		i := slices.IndexFunc(all, func(o Backend) bool { return o.Target.Service == b.Target.Service && o.Cluster == b.Cluster })
+		if i < 0 {
+			all = append(all, b)
+			continue
+		}
+		sum := all[i].Share + b.Share
+		if cmp.Or(cmp.Compare(all[i].Share, b.Share), cmp.Compare(b.Obstacle.Rank(), all[i].Obstacle.Rank())) < 0 {
+			all[i] = b
+		}
+		all[i].Share = sum
+	}
+	return all
+}
+
+// ServedBy returns the clusters that serve the name, sorted. It is empty in an outage.
+func (v *Verdict) ServedBy() []string {
+	return v.clustersWhere((*Backend).Serves)
+}
+
+// Usable returns the clusters that nothing known stands against, sorted.
+func (v *Verdict) Usable() []string {
+	return v.clustersWhere(func(b *Backend) bool { return b.Obstacle == None })
+}
+
+func (v *Verdict) clustersWhere(matches func(*Backend) bool) (clusters []string) {
+	for i := range v.Backends {
+		if b := &v.Backends[i]; matches(b) {
+			clusters = append(clusters, b.Cluster)
+		}
+	}
+	slices.Sort(clusters)
+	return slices.Compact(clusters)
+}
+
+// BestRank returns the rank of the backends that are tried first, or RankNever if there are none.
+func (v *Verdict) BestRank() Rank {
+	best := RankNever
+	for i := range v.Backends {
+		best = min(best, v.Backends[i].Obstacle.Rank())
+	}
+	return best
+}
+
+// UsesTunnel reports whether any backend is reached through the local tunnel.
+func (v *Verdict) UsesTunnel() bool {
+	return slices.ContainsFunc(v.Backends, func(b Backend) bool { return !b.Direct })
+}
