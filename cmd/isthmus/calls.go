@@ -62,7 +62,7 @@ func tunnelFailures(w io.Writer, calls api.Calls, service string) {
 	if text := sum.DescribeClosing(); text != "" {
 		_, _ = fmt.Fprintf(w, "\nnote: %s\n", text)
 	}
-	listNames(w, "ejected, because connections keep failing", ejected)
+	listNames(w, "ejected, because its servers keep failing", ejected)
 }
 
 func connectionTable(w io.Writer, calls api.Calls) {

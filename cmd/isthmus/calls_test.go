@@ -17,7 +17,7 @@ func TestTunnelFailures(t *testing.T) {
 		{Service: "db.shop", From: "west", To: "east", Calls: 10, Resets: 4, Ejections: 2, Ejected: true},
 		{Service: "db.shop", From: "west", Calls: 3, Failed: 3, Dropped: 7},
 	}}
-	const rest = " connections, 3 failed, 4 reset, 2 ejections, 7 datagrams dropped; see `isthmus calls`\nejected, because connections keep failing: east for db.shop\n"
+	const rest = " connections, 3 failed, 4 reset, 2 ejections, 7 datagrams dropped; see `isthmus calls`\nejected, because its servers keep failing: east for db.shop\n"
 	for service, want := range map[string]string{"web.shop": "", "db.shop": "\ntunnel, since it started: 13" + rest, "": "\ntunnel, since it started: 113" + rest} {
 		var out strings.Builder
 		tunnelFailures(&out, calls, service)

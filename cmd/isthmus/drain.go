@@ -15,7 +15,6 @@ import (
 
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/discovery/kube"
-	"github.com/isthmus-dns/isthmus/internal/access"
 	"github.com/isthmus-dns/isthmus/internal/backoff"
 	"github.com/isthmus-dns/isthmus/internal/clusters"
 	"github.com/isthmus-dns/isthmus/internal/config"
@@ -34,8 +33,12 @@ func newDrain() *cobra.Command {
 		Use:   "drain CLUSTER",
 		Short: "Route traffic away from a cluster until undrain",
 		Long: `Route traffic away from a cluster, for example to upgrade it. Within a second, DNS answers
-in all clusters point to other clusters. Nothing in the cluster is stopped, and a service
-that runs nowhere else keeps its traffic.
+in all clusters point to other clusters. Nothing in the cluster is stopped.
+
+The command lists what does not move: services that no other cluster can serve, routes
+that name the cluster, and ordinary names, which stay on their ready Pods. It sees the
+cluster's own clients. Before you stop the cluster, run "isthmus failover check --without
+CLUSTER" in the other clusters.
 
 Open connections stay, unless you give --close-after. Then the tunnels reset those that
 another cluster can serve, so that their clients reconnect there.
@@ -148,14 +151,13 @@ func drain(ctx context.Context, out io.Writer, client *api.Client, cluster strin
 	if err != nil {
 		return err
 	}
+	var kept keptNames
 	if to.Drained {
-		services, err := client.Services(ctx, "")
+		kept, err = findKept(ctx, client, cluster)
 		if err != nil {
 			return err
 		}
-		if _, err := io.WriteString(out, failoverWarnings(services, cluster)); err != nil {
-			return err
-		}
+		kept.print(out, cluster)
 	}
 	if err := change(ctx); err != nil { // even if the state seems right: another change may be in flight
 		return err
@@ -170,12 +172,16 @@ func drain(ctx context.Context, out io.Writer, client *api.Client, cluster strin
 			return err
 		}
 	}
-	text := "%s receives traffic again\n"
-	if to.Drained {
-		text = "%[1]s is drained: its traffic is routed to other clusters. To undo this, run `isthmus undrain %[1]s`\n" +
-			"Clients in %[1]s that resolve a name only once, such as nginx, move only with import.virtualIPs: always\n"
+	if !to.Drained {
+		_, err = fmt.Fprintf(out, "%s receives traffic again\n", cluster)
+		return err
 	}
-	_, err = fmt.Fprintf(out, text, cluster)
+	except := ""
+	if len(kept) > 0 {
+		except = ", except for the names above"
+	}
+	_, err = fmt.Fprintf(out, "%[1]s is drained: new connections are routed to other clusters%[2]s. To undo this, run `isthmus undrain %[1]s`\n"+
+		"Clients in %[1]s that resolve a name only once, such as nginx, move only with import.virtualIPs: always\n", cluster, except)
 	if !to.CloseAt.IsZero() {
 		describeClosing(out, s.Clusters, to.CloseAt)
 	}
@@ -192,29 +198,4 @@ func describeClosing(out io.Writer, all []api.Cluster, at time.Time) {
 		}
 	}
 	listNames(out, "too old to close their clients' connections", old)
-}
-
-// failoverWarnings lists the services that are ready only in cluster, as far as its watcher can see. A watcher does not receive
-// exports whose isthmus.dev/clients excludes its cluster, so it cannot tell whether a restricted service runs elsewhere.
-func failoverWarnings(services []api.Service, cluster string) string {
-	isFallback := func(e api.Exported) bool { return e.Cluster != cluster && e.Ready > 0 && !e.Drained && e.Problem == "" }
-	var alone, restricted string
-	for _, s := range services {
-		i := slices.IndexFunc(s.Clusters, func(e api.Exported) bool { return e.Cluster == cluster && e.Ready > 0 })
-		switch line := "  " + s.Namespace + "/" + s.Name + "\n"; {
-		case i < 0 || slices.ContainsFunc(s.Clusters, isFallback):
-		case !access.Policy{Rules: s.Clusters[i].Clients, Audit: s.Clusters[i].Audit}.IsVisibleTo(cluster):
-			restricted += line
-		default:
-			alone += line
-		}
-	}
-	if alone != "" {
-		alone = fmt.Sprintf("warning: no other cluster can serve these services. They keep their traffic, and fail if you stop %s:\n%s", cluster, alone)
-	}
-	if restricted != "" {
-		restricted = fmt.Sprintf("note: isthmus.dev/clients may hide remote exports of these services from %[1]s. "+
-			"Run `isthmus explain` in their clients' clusters before you stop %[1]s:\n%[2]s", cluster, restricted)
-	}
-	return alone + restricted
 }

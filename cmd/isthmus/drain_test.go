@@ -5,8 +5,6 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
-
-	"github.com/isthmus-dns/isthmus/internal/status/api"
 )
 
 // TestDrain: the command says what it does, warns of services that stay, and can be repeated. Each tool shows the state.
@@ -24,13 +22,13 @@ func TestDrain(t *testing.T) {
 		code, stdout, stderr := run(t, s.dir, "drain", "west", "-c", "watcher.yaml")
 		require.Zero(t, code, stderr)
 		require.Equal(t, "warning: no other cluster can serve these services. They keep their traffic, and fail if you stop west:\n  b/a\n"+
-			"west is drained: its traffic is routed to other clusters. To undo this, run `isthmus undrain west`\n"+
+			"west is drained: new connections are routed to other clusters, except for the names above. To undo this, run `isthmus undrain west`\n"+
 			"Clients in west that resolve a name only once, such as nginx, move only with import.virtualIPs: always\n", stdout)
 	}
 	code, stdout, _ := run(t, s.dir, "status", "--addr", url)
 	require.Zero(t, code, "it is no problem")
 	require.Contains(t, stdout, "\nnote: west is drained: its traffic is routed to other clusters where possible\n")
-	require.Contains(t, stdout, "\nnote: services that run only in drained clusters still receive traffic: b/a\n")
+	require.Contains(t, stdout, "\nnote: services that only drained clusters can serve still receive traffic there: b/a\n")
 	require.Contains(t, stdout, "\nwest (drained)  ")
 	_, stdout, _ = run(t, s.dir, "explain", "a.b", "--addr", url)
 	require.Contains(t, stdout, "drained, but no alternative")
@@ -61,16 +59,4 @@ func TestDrainWithoutAPIServer(t *testing.T) {
 	require.Equal(t, 1, code)
 	require.Contains(t, stderr, "isthmus: API server unreachable: ")
 	require.Contains(t, stderr, "\nisthmus: west can't be drained without its API server. Until then, add west to import.clusters.deny in watcher.yaml of the other clusters\n")
-}
-
-// TestDrainWarningWithRestrictedClients: east does not see central's export for west, so it must not claim that there is none.
-func TestDrainWarningWithRestrictedClients(t *testing.T) {
-	warnings := func(exports ...api.Exported) string {
-		return failoverWarnings([]api.Service{{Namespace: "production", Name: "ledger", Clusters: exports}}, "east")
-	}
-	got := warnings(api.Exported{Cluster: "east", Ready: 1, Clients: []string{"west"}})
-	require.Regexp(t, `^note: isthmus.dev/clients may hide .*:\n  production/ledger\n$`, got)
-	require.Contains(t, warnings(api.Exported{Cluster: "east", Ready: 1}), "warning: no other cluster")
-	require.Contains(t, warnings(api.Exported{Cluster: "east", Ready: 1, Clients: []string{"east", "west"}}), "warning: no other cluster")
-	require.Empty(t, warnings(api.Exported{Cluster: "east", Ready: 1}, api.Exported{Cluster: "central", Ready: 1}))
 }

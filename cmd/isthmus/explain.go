@@ -1,6 +1,8 @@
 package main
 
 import (
+	"cmp"
+	"context"
 	"fmt"
 	"io"
 	"net/netip"
@@ -14,6 +16,7 @@ import (
 	"github.com/isthmus-dns/isthmus/discovery/locality"
 	"github.com/isthmus-dns/isthmus/internal/access"
 	"github.com/isthmus-dns/isthmus/internal/status/api"
+	"github.com/isthmus-dns/isthmus/internal/status/survival"
 )
 
 func newExplain() *cobra.Command {
@@ -33,7 +36,10 @@ watcher's cluster, so they are not shown for other locations.
 --as says whether a client is allowed, and by which rule. A cluster does not see the exports
 that exclude all of its clients, so run it in the exporting cluster.
 
---header, --path and --method describe a request to a service with "balance: request".`,
+--header, --path and --method describe a request to a service with "balance: request".
+
+The last table says which faults each name of the service would survive, by what is known
+without connecting to servers. "isthmus failover check" does connect.`,
 		Example: `  isthmus explain user-service.production
   isthmus explain user-service.production.global --without east
   isthmus explain ledger.production --as west/shop/api
@@ -56,13 +62,15 @@ that exclude all of its clients, so run it in the exporting cluster.
 			if err != nil {
 				return err
 			}
-			return printResult(cmd.OutOrStdout(), *format, e, func(out io.Writer) {
+			result := explanation{Explanation: e, Failover: fetchForecast(cmd.Context(), client, q, e)}
+			return printResult(cmd.OutOrStdout(), *format, result, func(out io.Writer) {
 				explanationTable(out, e)
 				explainRequest(out, e.Request, q)
 				if !e.Viewer.Elsewhere {
 					calls, _ := client.Calls(cmd.Context()) // older watchers have no tunnel
 					tunnelFailures(out, calls, e.Service)
 				}
+				faultTable(out, result.Failover)
 			})
 		})
 	}
@@ -72,12 +80,32 @@ that exclude all of its clients, so run it in the exporting cluster.
 	cmd.Flags().StringVar(&q.As, "as", "", "check the access of this client: CLUSTER[/NAMESPACE[/SERVICEACCOUNT]]")
 	cmd.Flags().StringArrayVar(&q.Without, "without", nil, "leave out this cluster, as in an outage; may be repeated")
 	cmd.Flags().StringArrayVar(&q.Headers, "header", nil, "header of the request, as NAME=VALUE; may be repeated")
+	cmd.Flags().Uint16Var(&q.Port, "port", 0, "port that the client connects to; default: the service's main one")
 	cmd.Flags().StringVar(&q.Path, "path", "", "path of the request; default: /")
 	cmd.Flags().StringVar(&q.Method, "method", "", "method of the request; default: GET")
 	for _, flag := range []string{"from", "without"} {
 		_ = cmd.RegisterFlagCompletionFunc(flag, w.complete(clusterNames)) // fails for unknown flags only
 	}
 	return cmd
+}
+
+// explanation is what the command prints.
+type explanation struct {
+	*answer.Explanation
+	Failover []survival.Name `json:"failover,omitempty"`
+}
+
+// fetchForecast returns which faults the names of a service survive. It is empty for simulations, and with older watchers.
+func fetchForecast(ctx context.Context, client *api.Client, q answer.Question, e *answer.Explanation) (names []survival.Name) {
+	if e.Viewer.Elsewhere || len(q.Without) > 0 {
+		return nil
+	}
+	query := api.FailoverQuery{Name: q.Name}
+	if cluster, _, _ := strings.Cut(q.As, "/"); cluster == e.Viewer.Cluster {
+		query.As = q.As
+	}
+	_ = client.Failover(ctx, query, func(p survival.Page) { names = p.Names }) // the name of one cluster has no forecast
+	return names
 }
 
 // explanationTable prints the same fields as the plugin's _why TXT records.
@@ -88,6 +116,9 @@ func explanationTable(w io.Writer, e *answer.Explanation) {
 	}
 	if e.Cluster != "" {
 		name += " in " + e.Cluster
+	}
+	if e.Port != 0 {
+		name += fmt.Sprint(", port ", e.Port, ",")
 	}
 	_, _ = fmt.Fprintf(w, "%s for clients in %s\n", name, formatLocation(e.Viewer))
 	if len(e.Without) > 0 {
@@ -141,9 +172,9 @@ func explainRequest(w io.Writer, r *answer.Request, q answer.Question) {
 			_, _ = fmt.Fprintf(w, " and a timeout of %gs", r.TimeoutSeconds)
 		}
 		_, _ = fmt.Fprintln(w)
-		printRow(w, "DESTINATION", "CLUSTER", "STATE", "SHARE")
+		printRow(w, "DESTINATION", "CLUSTER", "STATE", "SHARE", "OBSTACLE")
 		for _, d := range r.Destinations {
-			printRow(w, d.Service, d.Cluster, d.State, strconv.FormatFloat(d.Share*100, 'g', 3, 64)+"%")
+			printRow(w, d.Service, d.Cluster, d.State, strconv.FormatFloat(d.Share*100, 'g', 3, 64)+"%", d.Obstacle)
 		}
 	}
 }
@@ -151,15 +182,16 @@ func explainRequest(w io.Writer, r *answer.Request, q answer.Question) {
 // explainImports prints who serves the ordinary names of the importing Services.
 func explainImports(w io.Writer, all []answer.Import) {
 	if len(all) > 0 {
-		_, _ = fmt.Fprintln(w)
+		_, _ = fmt.Fprintln(w, "\nThe shares above are those of the name that Isthmus resolves. Ordinary names:")
 	}
 	for _, im := range all {
 		_, _ = fmt.Fprintf(w, "Service %s is %s", im.Name, im.Text)
-		if im.State == answer.ImportShared {
+		if im.State == answer.ImportShared && im.TunnelShare < 1 {
 			_, _ = fmt.Fprintf(w, ": the tunnel gets %.0f%% of new connections", 100*im.TunnelShare)
 		}
-		if _, _ = fmt.Fprintln(w); im.Problem != "" {
-			_, _ = fmt.Fprintf(w, "  %s\n", im.Problem)
+		_, _ = fmt.Fprintln(w)
+		if text := cmp.Or(im.Problem, im.NoStandby); text != "" {
+			_, _ = fmt.Fprintf(w, "  %s\n", text)
 		}
 	}
 }

@@ -25,9 +25,10 @@ func main() {
 
 // Exit codes that scripts can use.
 const (
-	exitOK      = 0
-	exitFailure = 1 // something went wrong while running, or check or status found a problem
-	exitUsage   = 2 // the command line or a configuration is wrong; nothing was started
+	exitOK       = 0
+	exitFailure  = 1 // something went wrong while running, or check or status found a problem
+	exitUsage    = 2 // the command line or a configuration is wrong; nothing was started
+	exitUnproven = 3 // a failover check found nothing that fails, but has warnings or could not test everything
 )
 
 // execute runs a command line and returns its exit code. It prefixes each line of an error with "isthmus: ".
@@ -40,6 +41,9 @@ func execute(ctx context.Context, args []string) int {
 	}
 	if errors.Is(err, errReported) {
 		return exitFailure
+	}
+	if errors.Is(err, errUnproven) {
+		return exitUnproven
 	}
 	for line := range strings.SplitSeq(strings.TrimSpace(err.Error()), "\n") {
 		fmt.Fprintf(os.Stderr, "isthmus: %s\n", line)
@@ -59,6 +63,9 @@ func (e *usageError) Unwrap() error { return e.err }
 
 // errReported ends the process with exit code 1 if the output has already said why.
 var errReported = errors.New("there are problems")
+
+// errUnproven is like errReported, for exit code 3.
+var errUnproven = errors.New("the failover is not proven")
 
 // usage makes an error end the process with exit code 2; nil stays nil.
 func usage(err error) error {
@@ -128,7 +135,8 @@ it on this machine without Kubernetes.`,
 	root.AddCommand(
 		newConnect(), newTest(), newDisconnect(), newInvite(), newHello(),
 		newWatch(), newDNS(), newTunnel(), newForwardDNS(), newRun(), newDemo(),
-		newCheck(), newStatus(), newList(), newGateways(), newCalls(), newExplain(), newUI(), newDrain(), newUndrain(), newRetire(), newRevoke(), newPKI(), newVersion(),
+		newCheck(), newStatus(), newList(), newGateways(), newCalls(), newExplain(), newFailover(), newUI(),
+		newDrain(), newUndrain(), newRetire(), newRevoke(), newPKI(), newVersion(),
 	)
 	return root
 }

@@ -419,7 +419,7 @@ func TestUnreachableServiceAndSeed(t *testing.T) {
 	_, stdout, _ = run(t, s.dir, "list", "--addr", url, "-n", "shop")
 	require.Equal(t, "NAMESPACE  NAME    west\nshop       lonely  1/1*\nshop       ported  1/1\n\nnot encrypted: shop/ported in west\n\n* shop/lonely in west: "+lonely+"\n", stdout)
 	_, stdout, _ = run(t, s.dir, "explain", "lonely.shop", "--addr", url)
-	require.True(t, strings.HasSuffix(stdout, "\n\nwest: "+lonely+"\n"), stdout)
+	require.Contains(t, stdout, "\n\nwest: "+lonely+"\n\nlonely.shop.global has no working standby")
 	p.stop(t)
 	require.Contains(t, p.stderr.String(), "other clusters can't reach it, it has no gateway")
 }

@@ -139,10 +139,7 @@ type inputs struct {
 }
 
 func (s *state) decide(viewer *discovery.Viewer, e *discovery.Entry, routes []Route, candidates []locality.Candidate) *Decision {
-	in := &inputs{viewer: *viewer, policy: s.policies.For(e.Key), candidates: candidates, virtualIPs: s.gateways.VirtualIPs(e.Key)}
-	if WantsAffinity(viewer, e) {
-		in.policy = in.policy.WithAffinity()
-	}
+	in := &inputs{viewer: *viewer, policy: s.policyOf(viewer, e), candidates: candidates, virtualIPs: s.gateways.VirtualIPs(e.Key)}
 	d := &Decision{Entry: e, Routes: routes, All: locality.Decide(*viewer, in.policy, candidates), clients: s.clientFamilies(viewer)}
 	d.V4 = d.planFamily(false, in)
 	d.V6 = d.planFamily(true, in)
@@ -153,6 +150,14 @@ func (s *state) decide(viewer *discovery.Viewer, e *discovery.Entry, routes []Ro
 		d.answer6 = d.avoidDeadPorts(d.answer6, in)
 	}
 	return d
+}
+
+// policyOf returns the routing policy of a service, with its own wish for affinity.
+func (s *state) policyOf(viewer *discovery.Viewer, e *discovery.Entry) locality.Policy {
+	if WantsAffinity(viewer, e) {
+		return s.policies.For(e.Key).WithAffinity()
+	}
+	return s.policies.For(e.Key)
 }
 
 // WantsAffinity reports whether the service has `sessionAffinity: ClientIP`. If clusters disagree, the local cluster

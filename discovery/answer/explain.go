@@ -11,6 +11,7 @@ import (
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/discovery/locality"
 	"github.com/isthmus-dns/isthmus/discovery/suggest"
+	"github.com/isthmus-dns/isthmus/internal/serving"
 )
 
 // Question is the input of Explain.
@@ -23,13 +24,17 @@ type Question struct {
 	From string
 	// Client is the client's address, which decides with `affinity: client`.
 	Client netip.Addr
-	// Without lists clusters to treat as drained.
+	// Without lists clusters that are assumed to be down.
 	Without []string
 	// As is a client whose access is wanted: CLUSTER[/NAMESPACE[/SERVICEACCOUNT]].
 	As string
 	// Method, Path and Headers describe an HTTP request. Each header is NAME=VALUE.
 	Method, Path string
 	Headers      []string
+	// Port is the one that the client connects to. 0 selects the main one.
+	Port uint16
+	// Observe reports what the local tunnel has seen against the clusters. It may be nil.
+	Observe serving.Observer
 }
 
 // Explanation is the answer to a Question.
@@ -38,6 +43,8 @@ type Explanation struct {
 	// Cluster and Endpoint are absent unless the name is for one cluster, or one endpoint there.
 	Cluster  string `json:"cluster,omitempty"`
 	Endpoint string `json:"endpoint,omitempty"`
+	// Port is the one that the shares are for. It is absent unless the service has several, which the tunnel routes separately.
+	Port uint16 `json:"port,omitempty"`
 
 	Viewer  Viewer   `json:"viewer"`
 	Without []string `json:"without,omitempty"`
@@ -51,7 +58,7 @@ type Explanation struct {
 	Access []Access `json:"access,omitempty"`
 	// Request is absent unless the local tunnel routes each request for this name.
 	Request *Request `json:"request,omitempty"`
-	// Problems prevent the clients' queries from reaching the agents. Only a watcher sets them.
+	// Problems concern the name as a whole, such as queries that do not reach the agents.
 	Problems []string `json:"problems,omitempty"`
 	// Imports are the local Services that import it. Only a watcher sets them.
 	Imports []Import `json:"imports,omitempty"`
@@ -68,6 +75,10 @@ type Import struct {
 	TunnelShare float64  `json:"tunnelShare"`
 	Clusters    []string `json:"clusters,omitempty"`
 	Problem     string   `json:"problem,omitempty"` // with its remedy
+	// ProblemCode is the kind of the Problem. It is stable, unlike the text.
+	ProblemCode string `json:"problemCode,omitempty"`
+	// NoStandby says why no remote cluster could take over from the local one, with the remedy.
+	NoStandby string `json:"noStandby,omitempty"`
 }
 
 // ImportState says who serves an importing Service.
@@ -174,14 +185,24 @@ func (d *Decider) Explain(q Question) (*Explanation, error) {
 			out.Client.setAffinity(decision)
 		}
 	}
-	out.Candidates = d.explain(s, &viewer, decision, paths, candidates)
+	var routed *traffic
+	if name.cluster == "" && !out.Viewer.Elsewhere {
+		if routed, err = d.trafficOf(e, q); err != nil {
+			return nil, err
+		}
+		if dispute := s.explainPortDispute(e); dispute != "" {
+			out.Problems = append(out.Problems, dispute)
+		}
+	}
+	out.Candidates = d.explain(s, &viewer, explained{decision, paths, candidates, routed})
 	if unreachable != "" {
 		out.Candidates[0].Problem = unreachable
 	}
-	if decision.perRequest && name.cluster == "" {
-		if out.Request, err = d.explainRequest(s, e.Key, q); err != nil {
-			return nil, err
-		}
+	if routed != nil {
+		out.Request = routed.request()
+	}
+	if routed != nil && routed.isForOnePort {
+		out.Port = routed.query.Port.Number
 	}
 	if q.As != "" {
 		if out.Access, err = explainAccess(e, q.As, *s.records); err != nil {

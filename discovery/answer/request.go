@@ -1,10 +1,7 @@
 package answer
 
 import (
-	"cmp"
 	"fmt"
-	"net/http"
-	"net/url"
 	"slices"
 	"strings"
 	"sync"
@@ -12,6 +9,7 @@ import (
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/discovery/locality"
 	"github.com/isthmus-dns/isthmus/internal/httprule"
+	"github.com/isthmus-dns/isthmus/internal/serving"
 )
 
 // PerRequest reports whether the local tunnel should route each request to the HTTP ports of a service. e may be nil.
@@ -24,10 +22,45 @@ func (s *state) perRequest(e *discovery.Entry) bool {
 	if e == nil || strings.Count(string(e.Key), ".") > 1 {
 		return false
 	}
-	balance := s.policies.For(e.Key).Balance()
-	return slices.ContainsFunc(e.Candidates, func(c discovery.Candidate) bool {
-		return (balance == locality.BalanceRequest || balance == "" && c.Service.PerRequest) && slices.ContainsFunc(c.Service.Ports, discovery.Port.IsHTTP)
-	})
+	return s.optsIn(e) && len(httpPorts(e)) > 0
+}
+
+// optsIn reports whether the routing policy or any cluster asks for per-request routing.
+func (s *state) optsIn(e *discovery.Entry) bool {
+	if balance := s.policies.For(e.Key).Balance(); balance != "" {
+		return balance == locality.BalanceRequest
+	}
+	return slices.ContainsFunc(e.Candidates, func(c discovery.Candidate) bool { return c.Service.PerRequest })
+}
+
+// httpPorts returns the ports for which IsHTTPPort holds.
+func httpPorts(e *discovery.Entry) (all []serving.Port) {
+	for _, c := range e.Candidates {
+		for _, p := range c.Service.Ports {
+			if port := serving.PortOf(p); p.IsHTTP() && !slices.Contains(all, port) && IsHTTPPort(e, p.Port) {
+				all = append(all, port)
+			}
+		}
+	}
+	return all
+}
+
+// explainPortDispute says why a port of a service that has opted in is routed per connection, or returns "".
+func (s *state) explainPortDispute(e *discovery.Entry) string {
+	if !s.optsIn(e) {
+		return ""
+	}
+	for _, c := range e.Candidates {
+		for _, p := range c.Service.Ports {
+			isDisputed := func(o discovery.Port) bool { return serving.PortOf(o) == serving.PortOf(p) && !o.IsHTTP() }
+			i := slices.IndexFunc(e.Candidates, func(o discovery.Candidate) bool { return slices.ContainsFunc(o.Service.Ports, isDisputed) })
+			if p.IsHTTP() && i >= 0 {
+				return fmt.Sprintf("port %d is routed per connection, because it is an HTTP port in %s but not in %s: name it http there, or set its appProtocol",
+					p.Port, c.Cluster, e.Candidates[i].Cluster)
+			}
+		}
+	}
+	return ""
 }
 
 // includesLocal reports whether the virtual IP of a service also stands for the local cluster.
@@ -66,79 +99,4 @@ func (t *tracker) decodeRules(text string) func() httprule.Set {
 		}
 		return rules
 	})
-}
-
-// Request explains the routing of one HTTP request.
-type Request struct {
-	// Rule and By name the rule that applies, and its VirtualService. They are absent if there is none.
-	Rule           string  `json:"rule,omitempty"`
-	By             string  `json:"by,omitempty"`
-	TimeoutSeconds float64 `json:"timeoutSeconds,omitempty"`
-	Retries        int     `json:"retries,omitempty"`
-	// Destinations are where it goes, unless the tunnel has ejected a cluster.
-	Destinations []RequestShare `json:"destinations"`
-}
-
-// RequestShare is a service in one cluster, and the part of such requests that it gets.
-type RequestShare struct {
-	Service string  `json:"service"`
-	Cluster string  `json:"cluster,omitempty"` // absent if none is named, and none can serve
-	State   string  `json:"state"`             // in, standby or out
-	Share   float64 `json:"share"`
-}
-
-func (d *Decider) explainRequest(s *state, service discovery.Key, q Question) (*Request, error) {
-	target, err := url.ParseRequestURI(cmp.Or(q.Path, "/"))
-	if err != nil {
-		return nil, detailedError{ErrQuestion, fmt.Sprintf("path %.255q: want one like /orders/1", q.Path)}
-	}
-	r := &http.Request{Method: strings.ToUpper(cmp.Or(q.Method, http.MethodGet)), URL: target, Header: http.Header{}}
-	for _, header := range q.Headers {
-		i := strings.IndexAny(header, "=:")
-		if i < 1 {
-			return nil, detailedError{ErrQuestion, fmt.Sprintf("header %.255q: want NAME=VALUE", header)}
-		}
-		r.Header.Add(strings.TrimSpace(header[:i]), strings.TrimSpace(header[i+1:]))
-	}
-	r.Host = cmp.Or(r.Header.Get("Host"), q.Name)
-	rule, by := d.RequestRules().Find(string(service), r)
-	out, total := &Request{Rule: rule.Name, By: by, TimeoutSeconds: rule.Timeout.Seconds(), Retries: rule.Retries.Attempts}, 0.0
-	byWeight := func(x, y httprule.Destination) int { return cmp.Compare(y.Weight, x.Weight) }
-	for _, to := range slices.SortedStableFunc(slices.Values(rule.Destinations()), byWeight) {
-		if to.Service = cmp.Or(to.Service, string(service)); to.Local {
-			to.Cluster = s.viewer.Cluster
-		}
-		if total == 0 { // a standby takes over
-			to.Weight = max(to.Weight, 1)
-		}
-		for _, share := range d.sharesOf(to, q.Without) {
-			out.Destinations, total = append(out.Destinations, share), total+share.Share
-		}
-	}
-	for i := 0; total > 0 && i < len(out.Destinations); i++ {
-		out.Destinations[i].Share /= total
-	}
-	return out, nil
-}
-
-// sharesOf divides the weight of a destination among its clusters.
-func (d *Decider) sharesOf(to httprule.Destination, without []string) (all []RequestShare) {
-	if e := d.source.Table.Lookup(discovery.Key(to.Service)); e != nil {
-		e = &discovery.Entry{Key: e.Key, Candidates: slices.DeleteFunc(slices.Clone(e.Candidates), func(c discovery.Candidate) bool {
-			return to.Cluster != "" && c.Cluster != to.Cluster || slices.Contains(without, c.Cluster)
-		})}
-		for i, v := range d.Decide(e).All.Verdicts {
-			share := RequestShare{to.Service, e.Candidates[i].Cluster, "in", v.Share * float64(to.Weight)}
-			if to.Cluster != "" && (v.Reason == locality.ReasonSpare || v.Reason.FailsChecks()) || to.Weight == 0 {
-				share.State, share.Share = "standby", 0
-			}
-			if v.In {
-				all = append(all, share)
-			}
-		}
-	}
-	if len(all) == 0 {
-		return []RequestShare{{Service: to.Service, Cluster: to.Cluster, State: "out"}}
-	}
-	return all
 }

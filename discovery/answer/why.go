@@ -10,6 +10,7 @@ import (
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/discovery/locality"
 	"github.com/isthmus-dns/isthmus/internal/route"
+	"github.com/isthmus-dns/isthmus/internal/serving"
 )
 
 // remedyUseSRV is the remedy for ports that an address query does not reveal.
@@ -74,10 +75,19 @@ func (d *Decider) Why(e *discovery.Entry) []Explained {
 	viewer := d.viewer(s)
 	paths := s.paths.Resolve(nil, e)
 	routes, candidates := s.buildRoutes(e, paths)
-	return d.explain(s, &viewer, s.decide(&viewer, e, routes, candidates), paths, candidates)
+	return d.explain(s, &viewer, explained{decision: s.decide(&viewer, e, routes, candidates), paths: paths, candidates: candidates})
 }
 
-func (d *Decider) explain(s *state, viewer *discovery.Viewer, decision *Decision, paths []route.Path, candidates []locality.Candidate) []Explained {
+// explained is a decision with what it was made from.
+type explained struct {
+	decision   *Decision
+	paths      []route.Path
+	candidates []locality.Candidate
+	traffic    *traffic // nil if the DNS answers say all
+}
+
+func (d *Decider) explain(s *state, viewer *discovery.Viewer, in explained) []Explained {
+	decision, paths, candidates := in.decision, in.paths, in.candidates
 	out := make([]Explained, len(candidates))
 	for i, c := range candidates {
 		v, r := decision.effective().Verdicts[i], &decision.Routes[i]
@@ -86,6 +96,12 @@ func (d *Decider) explain(s *state, viewer *discovery.Viewer, decision *Decision
 			v = decision.All.Verdicts[i] // it has the reason that applies to both families
 		}
 		v.Share = decision.share(i, candidates)
+		reason, rule := v.Reason.Label(), ruleOf(v, &c)
+		if in.traffic != nil {
+			tunnelReason, tunnelRule := in.traffic.correct(&v, &c)
+			reason = cmp.Or(tunnelReason, reason)
+			rule = cmp.Or(tunnelRule, rule)
+		}
 		state := "standby"
 		switch {
 		case v.In:
@@ -97,7 +113,7 @@ func (d *Decider) explain(s *state, viewer *discovery.Viewer, decision *Decision
 		out[i] = Explained{
 			Cluster: c.Cluster, Locality: c.Locality.String(), State: state, Tier: v.Tier.String(), Priority: v.Priority, Weight: v.Weight, Share: v.Share,
 			Ready: c.Ready, Total: c.Total, Way: c.Reach.String(), Gateway: gatewayState(c), RTTSeconds: c.RTT.Seconds(),
-			Heard: c.Freshness.String(), Age: d.Age(c.Cluster), Reason: v.Reason.Label(), Rule: v.Rule(),
+			Heard: c.Freshness.String(), Age: d.Age(c.Cluster), Reason: reason, Rule: rule,
 			Encrypted: c.Reach == locality.ByTunnel,
 			// Set for the local cluster too, since the owner of a service checks it from there.
 			Problem: access.String(),
@@ -146,6 +162,17 @@ func (d *Decider) explain(s *state, viewer *discovery.Viewer, decision *Decision
 		return cmp.Or(cmp.Compare(x.rank(), y.rank()), cmp.Compare(y.Share, x.Share))
 	})
 	return out
+}
+
+// ruleOf returns the text of a verdict's rule. Package locality knows neither tunnels nor Question.Without.
+func ruleOf(v locality.Verdict, c *locality.Candidate) string {
+	switch {
+	case c.Drained:
+		return serving.Lost.String()
+	case c.Reach == locality.ByTunnel && (v.Reason.FailsChecks() || v.Reason == locality.ReasonUnchecked):
+		return strings.Replace(v.Rule(), "gateway", "tunnel", 1)
+	}
+	return v.Rule()
 }
 
 // rank orders clusters by state: in, standby, out.

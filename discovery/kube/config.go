@@ -65,6 +65,10 @@ type Config struct {
 	// JoinedBy returns a remote cluster that has begun to export a local service since the watcher started, or "". It may be nil.
 	JoinedBy func(discovery.Key) string
 
+	// CanServeRemotely reports whether a remote cluster can serve the local clients of a service. While one can, the first ready Pods
+	// are published a moment late, when kube-proxy routes to them. It may be nil, and must not block.
+	CanServeRemotely func(discovery.Key) bool
+
 	// Makers return the objects to create for services, by the setting in watcher.yaml that enables them.
 	Makers map[string]Maker
 

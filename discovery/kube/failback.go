@@ -1,7 +1,6 @@
 package kube
 
 import (
-	"slices"
 	"time"
 
 	"k8s.io/client-go/tools/cache"
@@ -18,8 +17,7 @@ const (
 	failbackRecheck = 200 * time.Millisecond
 )
 
-// delayFailback counts the first ready endpoints of a ClusterIP as unready for failbackDelay, while a remote cluster has ready ones
-// and is not drained.
+// delayFailback counts the first ready endpoints of a ClusterIP as unready for failbackDelay, while a remote cluster can serve.
 func (w *controller) delayFailback(key cache.ObjectName, s *discovery.Service) {
 	if s == nil || s.Ready() == 0 || s.Kind != discovery.KindClusterIP || w.options.Folder {
 		delete(w.readySince, key)
@@ -29,7 +27,8 @@ func (w *controller) delayFailback(key cache.ObjectName, s *discovery.Service) {
 	if !known && isClosed(w.synced) {
 		since = time.Now()
 	}
-	if time.Since(since) >= failbackDelay || !w.isReadyElsewhere(s.Key()) {
+	canServeRemotely := w.source.cfg.CanServeRemotely
+	if time.Since(since) >= failbackDelay || canServeRemotely == nil || !canServeRemotely(s.Key()) {
 		w.readySince[key] = time.Time{}
 		return
 	}
@@ -38,17 +37,4 @@ func (w *controller) delayFailback(key cache.ObjectName, s *discovery.Service) {
 		s.Counts[i].Ready, s.Counts[i].NotServing = 0, 0
 	}
 	time.AfterFunc(failbackRecheck, func() { w.queue.Add(key) })
-}
-
-func (w *controller) isReadyElsewhere(service discovery.Key) (ready bool) {
-	if table := w.source.cfg.Table; table != nil && w.local != nil {
-		table.Visit([]discovery.Key{service}, func(e *discovery.Entry) bool {
-			ready = slices.ContainsFunc(e.Candidates, func(c discovery.Candidate) bool {
-				record := discovery.FindCluster(*table.Records(), c.Cluster)
-				return c.Cluster != w.local.Name && c.Service.Ready() > 0 && !c.Service.Drained && (record == nil || !record.Drained)
-			})
-			return true
-		})
-	}
-	return ready
 }

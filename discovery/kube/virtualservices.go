@@ -60,7 +60,7 @@ func (v *virtualService) convert(zones []string) {
 	spec := httprule.VirtualService{Namespace: v.Namespace, Zones: append(slices.Clip(zones), "svc.clusterset.local"), Spec: v.Spec}
 	base := httprule.Host{By: "VirtualService " + v.Namespace + "/" + v.Name}
 	if text, _ := json.Marshal(v.Spec); len(text) > maxSpec {
-		v.Converted.problems = finding.FromTexts(finding.ExportProblem, "not used: spec is larger than 64 KiB: remove some rules")
+		v.Converted.problems = finding.FromTexts(finding.RuleTooLarge, "not used: spec is larger than 64 KiB: remove some rules")
 	} else {
 		base.Rules, v.Converted.problems = spec.Rules()
 	}
@@ -99,9 +99,9 @@ func (w *controller) syncRequestRules() {
 			switch namespace, _ := discovery.Key(host.Service).Split(); {
 			case host.Service == "" || v.DeletionTimestamp != nil:
 			case namespace != v.Namespace:
-				notes = finding.FromTexts(finding.ExportProblem, "not used: rules for names of namespace "+namespace+" must be in that namespace")
+				notes = finding.FromTexts(finding.RuleUnused, "not used: rules for names of namespace "+namespace+" must be in that namespace")
 			case w.source.cfg.Requests != nil && !w.source.cfg.Requests.PerRequest(discovery.Key(host.Service)):
-				notes = finding.FromTexts(finding.ExportProblem, "not used for "+host.Service+": export it with an HTTP port and "+export.AnnotationBalance+"=request")
+				notes = finding.FromTexts(finding.RuleUnused, "not used for "+host.Service+": export it with an HTTP port and "+export.AnnotationBalance+"=request")
 			default:
 				used, problems = true, slices.Concat(problems, accepted.add(v, host), w.checkDestinations(host))
 			}
@@ -161,7 +161,7 @@ func (w *controller) checkDestinations(host httprule.Host) []finding.Finding {
 		return nil
 	}
 	slices.Sort(missing)
-	return finding.FromTexts(finding.ExportProblem, "destinations that are not exported get no requests: "+finding.JoinFirst(slices.Compact(missing))+": export them, or correct the route")
+	return finding.FromTexts(finding.RuleNoDestination, "destinations that are not exported get no requests: "+finding.JoinFirst(slices.Compact(missing))+": export them, or correct the route")
 }
 
 // resolveHost finds the service of a name. As in DNS, a service's own name comes before an alias.
@@ -188,9 +188,9 @@ func (a *acceptedRules) add(v *virtualService, host httprule.Host) []finding.Fin
 	switch owner := a.owners[name]; {
 	case owner == host.By:
 	case owner != "":
-		return finding.FromTexts(finding.ExportProblem, "not used: "+owner+" is older and for the same host")
+		return finding.FromTexts(finding.RuleConflict, "not used: "+owner+" is older and for the same host")
 	case a.bytes[v.Namespace]+size > maxNamespaceRules || a.bytes[""]+size > httprule.MaxBytes:
-		return finding.FromTexts(finding.ExportProblem, fmt.Sprintf("not used: rules may take %d KiB in a namespace and %d KiB in the cluster: remove some", maxNamespaceRules>>10, httprule.MaxBytes>>10))
+		return finding.FromTexts(finding.RuleTooLarge, fmt.Sprintf("not used: rules may take %d KiB in a namespace and %d KiB in the cluster: remove some", maxNamespaceRules>>10, httprule.MaxBytes>>10))
 	default:
 		a.hosts, a.owners[name] = append(a.hosts, host), host.By
 		a.bytes[v.Namespace] += size

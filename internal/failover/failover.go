@@ -3,7 +3,7 @@
 // Such a Service gets an EndpointSlice for each IP family, which lists the Pods of the local tunnel while it is needed. On standby the
 // slice is empty. It exists anyway, so that a missing permission shows before an outage, and the last valid annotation survives a restart.
 //
-// The inputs are the local objects, the routing decisions, and the ports of discovery/virtual. The outputs are the desired slices, which
+// The inputs are the local objects, the verdicts of package serving, and the ports of discovery/virtual. The outputs are the desired slices, which
 // discovery/kube writes, Events and a [Status] for each Service.
 package failover
 
@@ -11,7 +11,6 @@ import (
 	"cmp"
 	"fmt"
 	"reflect"
-	"slices"
 	"sync/atomic"
 	"time"
 
@@ -21,9 +20,10 @@ import (
 
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/discovery/answer"
-	"github.com/isthmus-dns/isthmus/discovery/export"
 	"github.com/isthmus-dns/isthmus/discovery/kube"
 	"github.com/isthmus-dns/isthmus/discovery/virtual"
+	"github.com/isthmus-dns/isthmus/internal/finding"
+	"github.com/isthmus-dns/isthmus/internal/serving"
 )
 
 // Setting marks the slices. The ClusterRole isthmus-import permits and owns them.
@@ -61,6 +61,8 @@ type Controller struct {
 	Cluster string
 	Table   *discovery.Table
 	Decider *answer.Decider
+	// Observe has what the tunnel has seen. It affects only what is reported, and may be nil.
+	Observe serving.Observer
 
 	importers atomic.Pointer[map[discovery.Key]*importer] // nil before the first Update
 	events    *rate.Limiter
@@ -69,43 +71,38 @@ type Controller struct {
 // importer is the state of one Service. It is immutable once Update has stored it.
 type importer struct {
 	plan        plan
-	problem     string
+	problem     finding.Finding // the zero value for none
 	hasSelector bool
 	// unknown is a value that names no export, and hint the explanation, which takes a scan of the table.
-	unknown, hint string
-	lastActive    time.Time // when its slices last had a ready endpoint
-	status        Status
-	state, fault  announcement
+	unknown      string
+	hint         finding.Finding
+	lastActive   time.Time // when its slices last had a ready endpoint
+	status       Status
+	state, fault announcement
 }
 
 // round has the inputs of one Update.
 type round struct {
 	*Controller
-	options Options
-	ips     virtual.IPs
-	tunnel  map[discoveryv1.AddressType][]discoveryv1.Endpoint
-	keys    map[discovery.Key]bool // the result
+	options   Options
+	ips       virtual.IPs
+	tunnel    map[discoveryv1.AddressType][]discoveryv1.Endpoint
+	unwritten map[discovery.Key]finding.Finding
+	keys      map[discovery.Key]bool // the result
 }
 
 // Update plans the slices of all Services, given those of the tunnel. It returns the keys for which the tunnel has to listen. One
 // goroutine calls it, at least once a second.
 func (c *Controller) Update(o Options, ips virtual.IPs, tunnel []*discoveryv1.EndpointSlice) map[discovery.Key]bool {
-	r := round{c, o, ips, tunnelEndpoints(tunnel), map[discovery.Key]bool{}}
+	r := round{Controller: c, options: o, ips: ips, tunnel: tunnelEndpoints(tunnel), unwritten: c.findUnwritten(), keys: map[discovery.Key]bool{}}
 	before, now := c.current(), map[discovery.Key]*importer{}
-	unwritten := map[discovery.Key]string{}
-	for _, outdated := range c.Source.Outdated() {
-		if outdated.Setting == Setting && outdated.Problem != "" {
-			unwritten[outdated.Service] = fmt.Sprintf("its EndpointSlice cannot be written: %.800s", cmp.Or(outdated.Remedy, outdated.Problem))
-		}
-	}
 	for _, svc := range c.Source.Importers() {
-		value, set := export.ImportValue(svc, o.Cilium)
-		if value = normalize(value); !set || value == valueFalse || svc.DeletionTimestamp != nil {
+		value, imports := valueOf(svc, o)
+		if !imports {
 			continue
 		}
 		key := discovery.MakeKey(svc.Namespace, svc.Name)
 		now[key] = r.next(svc, value, *cmp.Or(before[key], &importer{}))
-		now[key].problem = cmp.Or(now[key].problem, unwritten[key])
 		if ips.Known() {
 			c.announce(key, now[key])
 		}
@@ -146,6 +143,16 @@ func (c *Controller) current() map[discovery.Key]*importer {
 	return nil
 }
 
+func (c *Controller) findUnwritten() map[discovery.Key]finding.Finding {
+	all := map[discovery.Key]finding.Finding{}
+	for _, o := range c.Source.Outdated() {
+		if o.Setting == Setting && o.Problem != "" {
+			all[o.Service] = finding.New(finding.ImportNotWritten, "its EndpointSlice cannot be written: %.800s", cmp.Or(o.Remedy, o.Problem))
+		}
+	}
+	return all
+}
+
 // next returns the state of a Service that follows im.
 func (r *round) next(svc *corev1.Service, value string, im importer) *importer {
 	key := discovery.MakeKey(svc.Namespace, svc.Name)
@@ -153,23 +160,30 @@ func (r *round) next(svc *corev1.Service, value string, im importer) *importer {
 	if seen.tunnel > 0 || seen.listed && im.lastActive.IsZero() {
 		im.lastActive = time.Now()
 	}
-	im.plan, im.hasSelector = plan{}, len(svc.Spec.Selector) > 0
+	im.plan = plan{}
+	im.hasSelector = len(svc.Spec.Selector) > 0
+	im.problem = r.refusal(svc)
 	var chosen request
-	var clusters []string
-	if im.problem = r.refusal(svc, r.options); im.problem == "" {
+	if im.problem.Code == "" {
 		chosen = r.choose(key, value, seen, &im)
 	}
+	name := serving.Name{Target: chosen.target, Importer: &serving.Importer{
+		Key: key, Cluster: r.Cluster, HasPods: im.hasSelector || seen.total > 0,
+		Ready: uint32(seen.local), Total: uint32(seen.total), TunnelPods: uint32(seen.tunnel),
+	}}
+	ports := r.routePorts(svc, chosen)
+	for _, p := range ports {
+		name.Importer.Ports = append(name.Importer.Ports, p.ImportedPort)
+	}
 	if chosen.key != "" {
-		var problem string
-		var failsChecks bool
-		clusters, failsChecks = r.servingClusters(chosen, seen.local > 0)
-		// Failed checks do not end a failover: the tunnel's links may work, and it refuses by itself if they do not.
-		im.plan, problem = r.planSlices(svc, chosen, seen, len(clusters) > 0 || failsChecks && seen.tunnel > 0 && seen.local == 0)
-		im.plan.draining, im.problem = time.Since(im.lastActive) < drainTime, cmp.Or(im.problem, problem)
+		im.plan = r.planSlices(svc, chosen, seen, ports)
+		im.plan.draining = time.Since(im.lastActive) < drainTime
+		im.problem = cmp.Or(im.problem, r.findGap(&im.plan, ports), r.unwritten[key])
+		name.Importer.Blocked = r.findBarrier(key, &im.plan, seen)
 	} else if time.Since(im.lastActive) < removalDelay {
 		im.plan.families = svc.Spec.IPFamilies
 	}
-	im.status = r.describe(key, chosen, seen, clusters)
+	im.status = r.describe(name)
 	return &im
 }
 
@@ -185,41 +199,19 @@ func (r *round) choose(key discovery.Key, value string, seen observation, im *im
 	case !r.ips.Known():
 		return previous
 	case wanted.key != key && e == nil:
-		if namespace, _ := key.Split(); im.hint == "" || im.unknown != value {
-			im.unknown, im.hint = value, explainUnknown(r.Table, namespace, value)
+		if im.hint.Code == "" || im.unknown != value {
+			im.unknown = value
+			im.hint = explainUnknown(r.Table, key, value)
 		}
-		if im.problem = im.hint; previous.key != "" && previous != wanted {
-			im.problem += fmt.Sprintf(" (%q still applies)", previous.value)
+		im.problem = im.hint
+		if previous.key != "" && previous != wanted {
+			im.problem.Remedy += fmt.Sprintf(" (%q still applies)", previous.value)
 		}
 		return previous
 	case e != nil && len(e.Candidates) > 0 && !r.ips.IsListening(wanted.key):
-		im.problem = "no virtual IP routes it to the tunnel: enable the tunnel in both clusters, and check `isthmus status`, import.virtualIPs and import.maxVirtualIPs"
+		im.problem = problem(finding.ImportNoVirtualIP, "no virtual IP routes it to the tunnel",
+			"enable the tunnel in both clusters, and check `isthmus status`, import.virtualIPs and import.maxVirtualIPs")
 		return cmp.Or(previous, wanted)
 	}
 	return wanted
-}
-
-// servingClusters returns the healthy clusters that the tunnel prefers for a request. Drained ones count only without local Pods.
-// failsChecks says that it would try one that fails its health checks.
-func (r *round) servingClusters(q request, hasPods bool) (clusters []string, failsChecks bool) {
-	e := r.Decider.Behind(q.key)
-	if e == nil {
-		return nil, false
-	}
-	if q.key == q.service && e.Candidate(r.Cluster) != nil { // with `virtualIPs: always`
-		isLocal := func(c discovery.Candidate) bool { return c.Cluster == r.Cluster }
-		e = &discovery.Entry{Key: e.Key, Candidates: slices.DeleteFunc(slices.Clone(e.Candidates), isLocal)}
-	}
-	d := r.Decider.Decide(e)
-	for i, c := range e.Candidates {
-		drained := c.Service.Drained || r.Decider.Paths().Record(c.Cluster).Drained
-		switch v := d.All.Verdicts[i]; {
-		case !v.In || c.Service.Ready() == 0 || drained && hasPods && q.value == valueAlways:
-		case v.Reason.FailsChecks():
-			failsChecks = true
-		default:
-			clusters = append(clusters, c.Cluster)
-		}
-	}
-	return clusters, failsChecks
 }

@@ -1,6 +1,7 @@
 package failover_test
 
 import (
+	"fmt"
 	"log/slog"
 	"net/netip"
 	"slices"
@@ -9,6 +10,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/prometheus/client_golang/prometheus/testutil"
 	"github.com/stretchr/testify/require"
 	corev1 "k8s.io/api/core/v1"
 	discoveryv1 "k8s.io/api/discovery/v1"
@@ -20,6 +22,7 @@ import (
 	"github.com/isthmus-dns/isthmus/discovery/kube"
 	"github.com/isthmus-dns/isthmus/discovery/virtual"
 	"github.com/isthmus-dns/isthmus/internal/failover"
+	"github.com/isthmus-dns/isthmus/internal/serving"
 )
 
 // west is a cluster with one Service, whose objects are written at once. East exports orders.
@@ -148,6 +151,13 @@ func (w *west) setPods(addrs ...string) {
 	w.LookAtAll()
 }
 
+func (w *west) failChecks() {
+	w.checks = map[string]map[discovery.GatewayAddress]discovery.GatewayState{"east": {}}
+	for _, check := range []discovery.Check{discovery.CheckTCP, discovery.CheckTLS} {
+		w.checks["east"][discovery.GatewayAddress{AddrPort: netip.MustParseAddrPort("192.0.2.1:7947"), Check: check}] = discovery.GatewayState{Known: true}
+	}
+}
+
 const tunnel = "10.1.0.9 fd00::9"
 
 func TestFailoverAndBack(t *testing.T) {
@@ -202,7 +212,7 @@ func TestStandbyIsAnnounced(t *testing.T) {
 		w.settle()
 		w.export("east", "shop", "orders", 0)
 		w.settle()
-		require.Equal(t, []string{"Imported", "Imported"}, w.events)
+		require.Equal(t, []string{"Imported", "NoStandby"}, w.events)
 	})
 }
 
@@ -221,10 +231,7 @@ func TestFailoverOutlivesItsVirtualIP(t *testing.T) {
 func TestFailoverOutlivesFailedChecks(t *testing.T) {
 	inWest(t, "true", func(t *testing.T, w *west) {
 		require.Equal(t, tunnel, w.settle())
-		w.checks = map[string]map[discovery.GatewayAddress]discovery.GatewayState{"east": {}}
-		for _, check := range []discovery.Check{discovery.CheckTCP, discovery.CheckTLS} {
-			w.checks["east"][discovery.GatewayAddress{AddrPort: netip.MustParseAddrPort("192.0.2.1:7947"), Check: check}] = discovery.GatewayState{Known: true}
-		}
+		w.failChecks()
 		require.Equal(t, tunnel, w.settle())
 		require.Equal(t, answer.ImportUnavailable, w.Statuses()[0].State)
 		w.setPods("10.1.0.1")
@@ -335,5 +342,91 @@ func TestWatcherWithoutTableKeepsTheFailover(t *testing.T) {
 		require.Equal(t, ports, w.added[0].Ports)
 		w.setPods("10.1.0.1")
 		require.Empty(t, w.ready())
+	})
+}
+
+// TestOrderOfFailuresDoesNotMatter: with east failing its checks, the tunnel is the only chance, as it is for the .global name.
+func TestOrderOfFailuresDoesNotMatter(t *testing.T) {
+	inWest(t, "true", func(t *testing.T, w *west) {
+		w.setPods("10.1.0.1")
+		w.failChecks()
+		require.Empty(t, w.settle())
+		w.setPods()
+		require.Equal(t, tunnel, w.settle())
+	})
+}
+
+func TestStatusFollowsTheTunnel(t *testing.T) {
+	inWest(t, "true", func(t *testing.T, w *west) {
+		w.Observe = func(serving.Query, serving.Backend) serving.Obstacle { return serving.Refusing }
+		require.Equal(t, tunnel, w.settle(), "only clients can end an ejection")
+		require.Equal(t, answer.ImportUnavailable, w.Statuses()[0].State)
+	})
+}
+
+func TestPortFollowsTheServingCluster(t *testing.T) {
+	inWest(t, "true", func(t *testing.T, w *west) {
+		routesTo := func() uint16 {
+			w.settle()
+			listeners := w.ips.Ports["orders.shop"]
+			return listeners[slices.IndexFunc(listeners, func(l discovery.VirtualPort) bool { return int32(l.At) == *w.added[0].Ports[0].Port })].Port
+		}
+		w.svc.Spec.Ports[0].Name = "http"
+		w.export("north", "shop", "orders", 1, func(s *discovery.Service) { s.Ports[0].Port = 8080 })
+		require.EqualValues(t, 80, routesTo())
+		require.Equal(t, "served remotely by east, north", w.Statuses()[0].Text, "north serves the UDP port")
+		w.export("east", "shop", "orders", 0)
+		require.EqualValues(t, 8080, routesTo())
+		require.Equal(t, "served remotely by north", w.Statuses()[0].Text)
+	})
+}
+
+// TestStandbyMeansNothingKnownAgainstIt breaks the only standby in each way that a watcher can see.
+func TestStandbyMeansNothingKnownAgainstIt(t *testing.T) {
+	change := func(edit func(*discovery.Service)) func(*west) {
+		return func(w *west) { w.export("east", "shop", "orders", 1, edit) }
+	}
+	for want, defect := range map[string]func(*west){
+		"no Pod is ready":     func(w *west) { w.export("east", "shop", "orders", 0) },
+		"fail their health":   (*west).failChecks,
+		"it is drained":       change(func(s *discovery.Service) { s.Drained = true }),
+		"lacks the port":      change(func(s *discovery.Service) { s.Ports[0].Name, s.Ports[0].Port = "other", 81 }),
+		"client rules deny":   change(func(s *discovery.Service) { s.Clients = []string{"west/bank"} }),
+		"deny the clients":    change(func(s *discovery.Service) { s.Clients = []string{"west/shop/batch"} }),
+		"readiness probe":     change(func(s *discovery.Service) { s.Counts[0].NotServing = 1 }),
+		"no remote cluster e": func(w *west) { w.Table.Apply("east", discovery.Update{Whole: true}, discovery.Version{Epoch: 1}) },
+	} {
+		inWest(t, "true", func(t *testing.T, w *west) {
+			w.setPods("10.1.0.1")
+			w.settle()
+			require.Equal(t, "served by local Pods, with east on standby", w.Statuses()[0].Text)
+			requireStandbys(t, w, 1)
+			defect(w)
+			w.settle()
+			require.Equal(t, "served by local Pods, with no remote cluster on standby", w.Statuses()[0].Text, want)
+			require.Contains(t, w.Statuses()[0].NoStandby, want)
+			require.Contains(t, w.events, "NoStandby", want)
+			requireStandbys(t, w, 0)
+		})
+	}
+}
+
+func requireStandbys(t *testing.T, w *west, n int) {
+	want := fmt.Sprintf(`# HELP isthmus_import_standbys Remote clusters that could take over, for each importing Service that the local cluster serves.
+# TYPE isthmus_import_standbys gauge
+isthmus_import_standbys{name="orders.shop"} %d
+`, n)
+	require.NoError(t, testutil.CollectAndCompare(w.Controller, strings.NewReader(want), "isthmus_import_standbys"))
+}
+
+// TestStandbyForNamedClients: a Service that is for one account in all clusters has a standby, and says for whom.
+func TestStandbyForNamedClients(t *testing.T) {
+	inWest(t, "true", func(t *testing.T, w *west) {
+		w.setPods("10.1.0.1")
+		for _, cluster := range []string{"west", "east"} {
+			w.export(cluster, "shop", "orders", 1, func(s *discovery.Service) { s.Clients, s.Pods = []string{"*/web/api"}, &discovery.Pods{} })
+		}
+		w.settle()
+		require.Equal(t, "served by local Pods, with east on standby for the clients in its isthmus.dev/clients", w.Statuses()[0].Text)
 	})
 }

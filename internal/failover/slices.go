@@ -13,6 +13,8 @@ import (
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/discovery/export"
 	"github.com/isthmus-dns/isthmus/discovery/kube"
+	"github.com/isthmus-dns/isthmus/internal/finding"
+	"github.com/isthmus-dns/isthmus/internal/serving"
 )
 
 // plan has all that a Service's slices depend on, apart from its own endpoints. The zero value has no slices.
@@ -21,38 +23,52 @@ type plan struct {
 	families []corev1.IPFamily
 	ports    []discoveryv1.EndpointPort // at the tunnel
 	tunnel   map[discoveryv1.AddressType][]discoveryv1.Endpoint
-	usable   bool // the tunnel may get connections
-	draining bool // it had some within drainTime
+	listens  bool // the tunnel has listeners for the value
+	// failsOver and shares say that the tunnel gets connections while no own Pod is ready, and while one is.
+	failsOver, shares bool
+	draining          bool // it had some within drainTime
 }
 
 // observation is what the existing slices of a Service say.
 type observation struct {
 	local, tunnel int  // ready endpoints, in the family that has more
-	listed        bool // the tunnel is, in any state
+	total         int  // own endpoints that are not terminating
+	listed        bool // a slice lists the tunnel, ready or not
 	value         string
 	ports         []discoveryv1.EndpointPort
 }
 
 func observe(all []*discoveryv1.EndpointSlice) (o observation) {
-	local := map[discoveryv1.AddressType]int{}
+	local, total := map[discoveryv1.AddressType]int{}, map[discoveryv1.AddressType]int{}
 	for _, slice := range all {
-		ready := 0
-		for _, e := range slice.Endpoints {
-			if isReady(e) {
-				ready++
-			}
-		}
+		ready, present := countEndpoints(slice)
 		if !export.IsImportSlice(slice) {
 			local[slice.AddressType] += ready
+			total[slice.AddressType] += present
 			o.local = max(o.local, local[slice.AddressType])
+			o.total = max(o.total, total[slice.AddressType])
 			continue
 		}
 		o.listed = o.listed || len(slice.Endpoints) > 0
-		if o.tunnel, o.value = max(o.tunnel, ready), max(o.value, slice.Annotations[export.AnnotationImport]); ready > 0 {
+		o.tunnel = max(o.tunnel, ready)
+		o.value = max(o.value, slice.Annotations[export.AnnotationImport])
+		if ready > 0 {
 			o.ports = slice.Ports
 		}
 	}
 	return o
+}
+
+func countEndpoints(slice *discoveryv1.EndpointSlice) (ready, present int) {
+	for _, e := range slice.Endpoints {
+		if isReady(e) {
+			ready++
+		}
+		if isReady(e) || !ptr.Deref(e.Conditions.Terminating, false) {
+			present++
+		}
+	}
+	return ready, present
 }
 
 func isReady(e discoveryv1.Endpoint) bool { return ptr.Deref(e.Conditions.Ready, true) }
@@ -79,55 +95,72 @@ func endpoint(addresses []string, ready, serving bool) discoveryv1.Endpoint {
 	return discoveryv1.Endpoint{Addresses: addresses, Conditions: discoveryv1.EndpointConditions{Ready: &ready, Serving: &serving, Terminating: new(!ready)}}
 }
 
-// planSlices returns the plan for a request, and a problem if it does not cover all ports.
-func (r *round) planSlices(svc *corev1.Service, q request, seen observation, canServe bool) (p plan, problem string) {
-	p = plan{value: q.value, families: svc.Spec.IPFamilies, tunnel: r.tunnel}
+// planSlices returns the plan for a request. It depends on the present state alone, so the order of failures does not matter.
+func (r *round) planSlices(svc *corev1.Service, q request, seen observation, ports []routedPort) plan {
+	p := plan{value: q.value, families: svc.Spec.IPFamilies, tunnel: r.tunnel}
 	if !r.ips.Known() { // the tunnel keeps its listeners meanwhile
-		p.ports, p.usable = seen.ports, true
-		return p, ""
+		p.ports = seen.ports
+		p.failsOver, p.shares = true, q.value == valueAlways
+		return p
 	}
-	e := r.Decider.Behind(q.key)
-	if inUse := seen.tunnel > 0 && seen.value == q.value; e == nil || !r.ips.IsListening(q.key) && !inUse { // the listeners outlive a deleted virtual IP
-		return p, ""
+	inUse := seen.tunnel > 0 && seen.value == q.value // the listeners outlive a deleted virtual IP
+	if r.Decider.Behind(q.key) == nil || !r.ips.IsListening(q.key) && !inUse {
+		return p
 	}
-	for _, port := range svc.Spec.Ports {
-		if at := listenerFor(port, e, r.ips.Ports[q.key]); at != 0 {
-			p.ports = append(p.ports, discoveryv1.EndpointPort{Name: &port.Name, Protocol: &port.Protocol, Port: new(int32(at))})
-		} else if problem == "" {
-			problem = fmt.Sprintf("port %d/%s does not fail over: export a TCP or UDP port with the same number or name in a remote cluster", port.Port, port.Protocol)
-		}
-	}
-	for _, family := range p.families {
-		if !slices.ContainsFunc(r.tunnel[discoveryv1.AddressType(family)], isReady) {
-			problem = fmt.Sprintf("no Pod of the tunnel is ready for %s: check the Deployment isthmus-tunnel", family)
+	p.listens = true
+	best := serving.RankNever
+	for _, port := range ports {
+		if port.listener != 0 {
+			p.ports = append(p.ports, discoveryv1.EndpointPort{Name: &port.own.Name, Protocol: &port.own.Protocol, Port: new(int32(port.listener))})
+			best = min(best, port.rank)
 		}
 	}
 	// An export must list its Pods first, or connections from remote clusters could enter the tunnel again.
 	exported := r.Table.Service(r.Cluster, discovery.MakeKey(svc.Namespace, svc.Name))
-	safe := exported == nil || exported.Pods != nil || len(exported.ClusterIPs) == 0
-	// Without endpoints of its own, nothing is gained by removing the tunnel, which refuses connections while no cluster can serve.
-	p.usable = safe && (canServe || len(svc.Spec.Selector) == 0 && seen.local == 0)
-	return p, problem
+	if exported != nil && exported.Pods == nil && len(exported.ClusterIPs) > 0 {
+		return p
+	}
+	// Without a selector, nothing is gained by removing the tunnel, which refuses connections while no cluster can serve.
+	p.failsOver = best < serving.RankNever || len(svc.Spec.Selector) == 0
+	p.shares = q.value == valueAlways && best == serving.RankUsable
+	return p
 }
 
-// listenerFor returns the tunnel's port for the exported port with the same number, or else with the same name. It returns 0 for none.
-func listenerFor(port corev1.ServicePort, e *discovery.Entry, listeners []discovery.VirtualPort) uint16 {
-	numbers := []uint16{uint16(port.Port)}
-	for _, c := range e.Candidates {
-		for _, exported := range c.Service.Ports {
-			if exported.Name == port.Name {
-				numbers = append(numbers, exported.Port)
-			}
+// findGap returns the problem of a plan that does not cover all ports and IP families, or the zero value.
+func (r *round) findGap(p *plan, ports []routedPort) finding.Finding {
+	if !p.listens {
+		return finding.Finding{}
+	}
+	for _, family := range p.families {
+		if !r.hasTunnel(family) {
+			return problem(finding.ImportNoTunnel, fmt.Sprint("no Pod of the tunnel is ready for ", family), "check the Deployment isthmus-tunnel")
 		}
 	}
-	for _, number := range numbers {
-		for _, l := range listeners {
-			if l.Port == number && strings.EqualFold(l.Protocol.String(), string(port.Protocol)) {
-				return l.At
-			}
+	for _, port := range ports {
+		if port.listener == 0 {
+			return problem(finding.ImportPortUnmatched, fmt.Sprintf("port %d/%s does not fail over", port.own.Port, port.own.Protocol),
+				"export a TCP or UDP port with the same number or name in a remote cluster")
 		}
 	}
-	return 0
+	return finding.Finding{}
+}
+
+func (r *round) hasTunnel(family corev1.IPFamily) bool {
+	return slices.ContainsFunc(r.tunnel[discoveryv1.AddressType(family)], isReady)
+}
+
+// findBarrier returns why a Service's slices could not route to the tunnel, or serving.None.
+func (r *round) findBarrier(key discovery.Key, p *plan, seen observation) serving.Obstacle {
+	_, isUnwritten := r.unwritten[key]
+	switch {
+	case seen.tunnel > 0:
+		return serving.None
+	case len(p.families) > 0 && !r.hasTunnel(p.families[0]):
+		return serving.NoLocalTunnel
+	case isUnwritten || !p.listens:
+		return serving.NotImported
+	}
+	return serving.None
 }
 
 // Slices is the [kube.Maker] of Setting. It reads the Service's endpoints itself, so that a failover does not wait for Update.
@@ -137,7 +170,7 @@ func (c *Controller) Slices(service discovery.Key) (objects []kube.Object, known
 		return nil, all != nil
 	}
 	p, seen := &all[service].plan, observe(c.Source.Slices(service))
-	active := p.usable && (seen.local == 0 || p.value == valueAlways)
+	active := p.shares || p.failsOver && seen.local == 0
 	namespace, name := service.Split()
 	for _, family := range p.families {
 		slice := &discoveryv1.EndpointSlice{

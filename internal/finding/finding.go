@@ -6,6 +6,7 @@ import (
 	"cmp"
 	"errors"
 	"fmt"
+	"slices"
 	"strings"
 )
 
@@ -32,6 +33,32 @@ const (
 	NoGateway          Code = "NoGateway"          // remote clusters have no path to it
 	NoTunnel           Code = "NoTunnel"           // it needs a tunnel, and the cluster has none
 )
+
+// The codes of findings about a Service with isthmus.dev/import.
+const (
+	ImportInvalid       Code = "ImportInvalid"       // the annotation's value is malformed
+	ImportUnknown       Code = "ImportUnknown"       // it names no export
+	ImportRefused       Code = "ImportRefused"       // this kind of Service cannot import
+	ImportNeedsConsent  Code = "ImportNeedsConsent"  // it is missing in import.externalServices
+	ImportNoVirtualIP   Code = "ImportNoVirtualIP"   // the tunnel does not listen for it
+	ImportNoTunnel      Code = "ImportNoTunnel"      // no Pod of the tunnel is ready
+	ImportPortUnmatched Code = "ImportPortUnmatched" // no remote cluster exports one of its ports
+	ImportNotWritten    Code = "ImportNotWritten"    // the API server refuses its EndpointSlice
+)
+
+// The codes of findings about a VirtualService.
+const (
+	RuleInvalid       Code = "RuleInvalid"       // a part of it is malformed or not supported
+	RuleUnused        Code = "RuleUnused"        // its host has not opted in, or is in another namespace
+	RuleConflict      Code = "RuleConflict"      // an older one has the same host
+	RuleTooLarge      Code = "RuleTooLarge"      // it exceeds a size limit
+	RuleNoDestination Code = "RuleNoDestination" // a destination is not exported
+)
+
+// IsAboutRule reports whether a code is one of those about a VirtualService.
+func (c Code) IsAboutRule() bool {
+	return slices.Contains([]Code{RuleInvalid, RuleUnused, RuleConflict, RuleTooLarge, RuleNoDestination}, c)
+}
 
 // RemedyRenew is the remedy for a certificate that expires.
 const RemedyRenew = "run `isthmus connect` again if it installed this cluster. Otherwise run `isthmus pki issue`, or check why the certificate is not renewed. If the date does not change, the root CA is expiring: rotate it as in docs/operation.md"

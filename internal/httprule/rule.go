@@ -8,7 +8,6 @@ import (
 	"cmp"
 	"encoding/json"
 	"fmt"
-	"math/rand/v2"
 	"net/http"
 	"regexp"
 	"slices"
@@ -98,27 +97,6 @@ func (r *Rule) Destinations() []Destination {
 		return usualRouting
 	}
 	return r.Route
-}
-
-// Draw returns the destinations in the order to try: drawn by weight, and then the standbys.
-func (r *Rule) Draw() []Destination {
-	if len(r.Route) < 2 {
-		return r.Destinations()
-	}
-	all, total := slices.Clone(r.Route), int64(0)
-	for _, d := range all {
-		total += int64(d.Weight)
-	}
-	for first := 0; total > 0; first++ {
-		i := first
-		for x := rand.Int64N(total); x >= int64(all[i].Weight); i++ {
-			x -= int64(all[i].Weight)
-		}
-		drawn := all[i]
-		copy(all[first+1:], all[first:i])
-		all[first], total = drawn, total-int64(drawn.Weight)
-	}
-	return all
 }
 
 // MaxBytes bounds the encoded rules of a cluster, which travel in one message with its other settings.

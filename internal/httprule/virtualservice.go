@@ -100,7 +100,7 @@ type parser struct {
 }
 
 func (p *parser) problem(f field, format string, args ...any) {
-	found := finding.New(finding.ExportProblem, "%s %s (%s)", f.path, fmt.Sprintf(format, args...), p.consequence)
+	found := finding.New(finding.RuleInvalid, "%s %s (%s)", f.path, fmt.Sprintf(format, args...), p.consequence)
 	word, _ := f.value.(string)
 	p.problems = append(p.problems, found.About(finding.Word(cmp.Or(word, f.path[strings.LastIndex(f.path, ".")+1:]+":"))))
 }

@@ -31,7 +31,7 @@ func applies(set httprule.Set) bool {
 	r := httptest.NewRequest(http.MethodPost, "/orders/1?q=2", nil)
 	r.Header.Set("Plan", "gold")
 	rule, by := set.Find("web.shop", r)
-	return len(rule.Draw()) > 0 && by != ""
+	return len(rule.Destinations()) > 0 && by != ""
 }
 
 func TestMatches(t *testing.T) {

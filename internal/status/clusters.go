@@ -118,39 +118,3 @@ func (f *findings) checkVersions() {
 		f.note("OlderVersion", name, "upgrade it before you use new features elsewhere: it may refuse all changes of a cluster that uses them", "%s runs an older version", name)
 	}
 }
-
-// checkDrained reports drained clusters, and the services that run nowhere else.
-func (f *findings) checkDrained() {
-	for _, c := range f.Clusters {
-		if c.Drained {
-			f.note("ClusterDrained", c.Name, "to undo this, run `isthmus undrain "+c.Name+"`", "%s is drained: its traffic is routed to other clusters where possible", c.Name)
-		}
-	}
-	if !slices.ContainsFunc(f.Clusters, func(c api.Cluster) bool { return c.Drained }) {
-		return
-	}
-	records := *f.state.Table.Records()
-	var alone []string
-	f.state.Table.Scan(func(e *discovery.Entry) bool {
-		drained, other := false, false
-		for _, c := range e.Candidates {
-			if c.Service.Ready() > 0 {
-				cluster := discovery.FindCluster(records, c.Cluster)
-				away := c.Service.Drained || cluster != nil && cluster.Drained
-				drained, other = drained || away, other || !away
-			}
-		}
-		// Exports whose isthmus.dev/clients excludes the local cluster are not in its table, and may serve these clients.
-		local := e.Candidate(f.Cluster)
-		mayBeHidden := local != nil && !local.Policy("").IsVisibleTo(f.Cluster)
-		if drained && !other && !mayBeHidden {
-			namespace, name := e.Key.Split()
-			alone = append(alone, namespace+"/"+name)
-		}
-		return true
-	})
-	if len(alone) > 0 {
-		slices.Sort(alone)
-		f.note("OnlyInDrainedClusters", f.Cluster, "deploy them to another cluster before you stop these clusters", "services that run only in drained clusters still receive traffic: %s", finding.JoinFirst(alone))
-	}
-}

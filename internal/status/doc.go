@@ -6,11 +6,12 @@
 //	/api/v1/status     the watcher, its clusters, gossip members and problems
 //	/api/v1/services   services by name, paginated
 //	/api/v1/explain    the routing decision for a service
+//	/api/v1/failover   whether names would survive the loss of a cluster
 //	/api/v1/gateways   the health of remote clusters' gateways
 //	/api/v1/calls      connections through the tunnel
 //	/api/v1/topology   clusters and current traffic, for the map
 //	/ui/               the web UI
 //
-// The API is read-only and unauthenticated, so a watcher listens on loopback by default.
+// The API changes nothing and is unauthenticated, so a watcher listens on loopback by default.
 // Responses are expensive to compute, so concurrent requests are limited.
 package status

@@ -4,12 +4,15 @@ import (
 	"cmp"
 	"errors"
 	"fmt"
+	"maps"
 	"slices"
 	"strings"
 
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/discovery/answer"
+	"github.com/isthmus-dns/isthmus/internal/failover"
 	"github.com/isthmus-dns/isthmus/internal/finding"
+	"github.com/isthmus-dns/isthmus/internal/status/impact"
 )
 
 // maxImports bounds the importing Services that an explanation or the map lists.
@@ -17,35 +20,64 @@ const maxImports = 10
 
 // checkImporters reports the Services that cannot import, and those that their own Pods do not serve.
 func (f *findings) checkImporters() {
-	var faulty, remote, unavailable []string
+	var faulty, remote []string
 	var problem string
 	for _, im := range f.state.Imports {
-		namespace, name := discovery.Key(im.Name).Split()
-		if name = namespace + "/" + name; im.Problem != "" {
-			faulty, problem = append(faulty, name), cmp.Or(problem, name+": "+im.Problem)
+		name := pathOf(discovery.Key(im.Name))
+		if im.Problem != "" {
+			faulty = append(faulty, name)
+			problem = cmp.Or(problem, name+": "+im.Problem)
 		}
-		switch {
-		case im.State == answer.ImportRemote:
+		if im.State == answer.ImportRemote {
 			remote = append(remote, name+" (by "+finding.JoinFirst(im.Clusters)+")")
-		case im.State == answer.ImportUnavailable && im.Problem == "":
-			unavailable = append(unavailable, name)
 		}
 	}
 	if len(faulty) > 0 {
 		f.add("ImportProblem", f.Cluster, problem, "the import of %s has a problem", finding.JoinFirst(faulty))
-	}
-	if len(unavailable) > 0 {
-		f.note("ImportUnavailable", f.Cluster, "run `isthmus explain` for the reason, unless it is scaled to zero on purpose", "no cluster serves %s", finding.JoinFirst(unavailable))
 	}
 	if len(remote) > 0 {
 		f.note("ServedRemotely", f.Cluster, "a Service with a selector fails back as soon as one of its Pods is ready", "served remotely: %s", finding.JoinFirst(remote))
 	}
 }
 
+// checkStandbys reports the importing Services that could not fail over, once for each cause. It follows the checks that find those.
+func (f *findings) checkStandbys() {
+	const noCause, drained = -1, -2
+	names, remedies := map[int][]string{}, map[int]string{}
+	for _, im := range f.state.Imports {
+		if im.NoStandby == "" || im.Problem != "" {
+			continue
+		}
+		cause := noCause
+		for _, b := range im.Standby.Obstructed {
+			if b.Export != nil && b.Export.Candidate.Spare { // an operator has decided that
+				cause = drained
+				break
+			}
+			cause = max(cause, f.causeOf(impact.Obstacle{Cluster: b.Cluster, Reason: b.Obstacle}))
+		}
+		name := pathOf(discovery.Key(im.Name))
+		names[cause] = append(names[cause], name)
+		remedies[cause] = cmp.Or(remedies[cause], name+": "+im.NoStandby)
+	}
+	for _, cause := range slices.Sorted(maps.Keys(names)) {
+		add := f.add
+		if cause == drained {
+			add = f.note
+		}
+		add("NoStandby", f.Cluster, remedies[cause], "no remote cluster could take over %s", finding.JoinFirst(names[cause]))
+		if cause >= 0 {
+			f.link(len(f.all)-1, cause)
+		}
+	}
+}
+
 // explainWithImports adds the Services that import the explained one. The name of one that is not exported stands for what it imports.
 func (s *State) explainWithImports(explain Explain, q answer.Question) (*answer.Explanation, error) {
 	asked := answer.PlainName(q.Name) + "."
-	isAsked := func(im answer.Import) bool { return asked == im.Name+"." || strings.HasPrefix(asked, im.Name+".svc.") }
+	isAsked := func(im failover.Status) bool {
+		return asked == im.Name+"." || strings.HasPrefix(asked, im.Name+".svc.")
+	}
 	e, err := explain(q)
 	if i := slices.IndexFunc(s.Imports, isAsked); i >= 0 && errors.Is(err, answer.ErrUnknownService) {
 		im := s.Imports[i]
@@ -61,15 +93,15 @@ func (s *State) explainWithImports(explain Explain, q answer.Question) (*answer.
 	return e, err
 }
 
-// importsOf returns the Services that import a service or have its name. For "", it returns those that their own Pods do not serve.
+// importsOf returns the Services that import a service or have its name. For "", it returns those that need attention.
 func (s *State) importsOf(service string) (found []answer.Import) {
 	for _, im := range s.Imports {
 		matches := im.Name == service || im.Service == service
 		if service == "" {
-			matches = im.State == answer.ImportRemote || im.State == answer.ImportUnavailable
+			matches = im.State == answer.ImportRemote || im.State == answer.ImportUnavailable || im.NoStandby != ""
 		}
 		if matches && len(found) < maxImports {
-			found = append(found, im)
+			found = append(found, im.Import)
 		}
 	}
 	return found

@@ -11,6 +11,7 @@ import (
 	"github.com/isthmus-dns/isthmus/discovery/answer"
 	"github.com/isthmus-dns/isthmus/discovery/probe"
 	"github.com/isthmus-dns/isthmus/internal/finding"
+	"github.com/isthmus-dns/isthmus/internal/serving"
 	"github.com/isthmus-dns/isthmus/internal/status/impact"
 	"github.com/isthmus-dns/isthmus/internal/tunnel"
 )
@@ -18,23 +19,33 @@ import (
 // maxAffected bounds each list of services in a Status.
 const maxAffected = 100
 
-// world returns what package impact needs. A watcher that is not ready judges nothing.
-func (s *State) world() *impact.World {
-	hasTunnel := slices.ContainsFunc(*s.Table.Records(), func(c *discovery.Cluster) bool {
-		return s.Viewer != nil && c.Name == s.Viewer.Cluster && len(c.Tunnel) > 0
-	})
-	w := &impact.World{
-		Table: s.Table, Viewer: s.Viewer, Faults: map[discovery.Key][]tunnel.Fault{}, Troubled: map[string]int{}, Revoked: s.RevokedClusters,
-		NoTunnel:     hasTunnel && s.Tunnels != nil && len(s.Tunnels) == 0 && s.Clients == nil,
+// observations returns what the watcher knows about the local tunnel.
+func (s *State) observations() impact.Observations {
+	o := impact.Observations{
+		AllDenied:    s.allDenied,
 		NoIdentities: !s.Pods.Disabled && !s.Pods.Confirmed.IsZero() && time.Since(s.Pods.Confirmed) > s.KeepIdentities,
 	}
-	if s.Ready {
-		w.Decider = s.Decider
+	if s.Viewer != nil {
+		o.Cluster = s.Viewer.Cluster
 	}
-	for _, f := range slices.SortedFunc(slices.Values(s.Faults), func(a, b tunnel.Fault) int {
+	local := discovery.FindCluster(*s.Table.Records(), o.Cluster)
+	o.NoTunnel = local != nil && len(local.Tunnel) > 0 && s.Tunnels != nil && len(s.Tunnels) == 0 && s.Clients == nil
+	o.AddFaults(slices.SortedFunc(slices.Values(s.Faults), func(a, b tunnel.Fault) int {
 		return cmp.Or(cmp.Compare(a.Port, b.Port), cmp.Compare(a.Cluster, b.Cluster))
-	}) {
-		w.Faults[discovery.Key(f.Service)] = append(w.Faults[discovery.Key(f.Service)], f)
+	}))
+	return o
+}
+
+// world returns what names are judged by. A watcher that is not ready judges nothing.
+func (s *State) world() *impact.World {
+	w := &impact.World{Table: s.Table, Observed: s.observations(), Troubled: map[string]int{}, Revoked: s.RevokedClusters}
+	if s.Ready && s.Decider != nil && s.Viewer != nil {
+		w.World = serving.World{Source: s.Decider, Observe: w.Observed.Observe}
+	}
+	for _, im := range s.Imports {
+		if im.Ordinary.Importer != nil {
+			w.Importers = append(w.Importers, im.Ordinary)
+		}
 	}
 	for cluster, checks := range s.Checks.All() {
 		for _, r := range checks {
@@ -46,32 +57,50 @@ func (s *State) world() *impact.World {
 	return w
 }
 
-// obstacles has the words for each reason, and the codes of the findings that explain it, if any do.
-var obstacles = map[impact.Reason]struct {
-	text, remedy string
-	causes       []finding.Code
-}{
-	impact.NoLocalTunnel: {"the local tunnel is down", "check the Pods of isthmus-tunnel", []finding.Code{"TunnelNotReady"}},
-	impact.Unreachable: {
-		"its tunnel or gateways fail their health checks", "run `isthmus gateways` for the reason",
-		[]finding.Code{"ClusterUnreachable", "TunnelUnreachable", "RelayedPathDown", "GatewayUnreachable"},
-	},
-	impact.Revoked:      {"its certificates were revoked", "export the services from another cluster, or readmit it with `isthmus connect` or `isthmus pki issue`", nil},
-	impact.Unidentified: {"local clients have no identity", "check the API server", []finding.Code{"PodListStale"}},
-	impact.Refusing:     {"all servers refuse connections", "check that their Pods listen on the Service's target port", nil},
-	impact.Failing:      {"all servers reply with errors or not at all", "read the logs of their Pods, and see `isthmus calls`", nil},
-	impact.Unready:      {"no Pod is ready", "check their Pods there with `kubectl get pods`", nil},
-	impact.NoPath:       {"there is no path to it", "run `isthmus explain` for the reason", nil},
-	impact.Unresolved:   {"its gateway's host name has no address", "run `isthmus gateways` for the reason", []finding.Code{finding.GatewayUnresolved}},
-	impact.ScaledToZero: {"no Pod is left for its recent clients", "scale it up. If this is intended, the problem ends 15 minutes after the last client", nil},
+// obstacleCauses are the codes of the findings that explain an obstacle.
+var obstacleCauses = map[serving.Obstacle][]finding.Code{
+	serving.NoLocalTunnel: {"TunnelNotReady"},
+	serving.Unreachable:   {"ClusterUnreachable", "TunnelUnreachable", "RelayedPathDown", "GatewayUnreachable"},
+	serving.Disconnected:  {"ClusterUnreachable", "TunnelUnreachable", "RelayedPathDown"},
+	serving.Unidentified:  {"PodListStale"},
+	serving.Unresolved:    {finding.GatewayUnresolved},
+	serving.NotImported:   {"ImportProblem"},
+}
+
+// causeOf returns the index of the root finding that explains an obstacle, or -1.
+func (f *findings) causeOf(o impact.Obstacle) int {
+	isLocal := o.Reason == serving.NoLocalTunnel || o.Reason == serving.Unidentified || o.Reason == serving.NotImported
+	explains := func(c finding.Finding) bool {
+		return slices.Contains(obstacleCauses[o.Reason], c.Code) && (isLocal || c.Subject.Cluster == o.Cluster)
+	}
+	i := slices.IndexFunc(f.all, func(c finding.Finding) bool { return explains(c) && c.Severity == finding.Problem })
+	if i < 0 {
+		i = slices.IndexFunc(f.all, explains)
+	}
+	if i < 0 {
+		return -1
+	}
+	return f.rootOf(i)
+}
+
+// pathOf returns NAMESPACE/NAME.
+func pathOf(service discovery.Key) string {
+	namespace, name := service.Split()
+	return namespace + "/" + name
 }
 
 func nameOf(s impact.Service) string {
-	namespace, name := s.Name.Split()
+	name := pathOf(s.Name)
 	if s.Port != 0 {
-		return fmt.Sprintf("%s/%s:%d", namespace, name, s.Port)
+		name += fmt.Sprint(":", s.Port)
 	}
-	return namespace + "/" + name
+	switch {
+	case s.Import:
+		name += " (ordinary name)"
+	case s.Route != "":
+		name += " (" + s.Route + ")"
+	}
+	return name
 }
 
 // checkOutages reports the unavailable services, once for each cause. It follows the checks that find those.
@@ -80,12 +109,7 @@ func (f *findings) checkOutages() {
 	f.Unavailable, f.MoreUnavailable = all[:min(len(all), maxAffected)], max(len(all)-maxAffected, 0)
 	names := map[impact.Obstacle][]string{}
 	for _, s := range all {
-		isEmpty := func(o impact.Obstacle) bool { return o.Reason == impact.ScaledToZero }
-		blamed := slices.DeleteFunc(slices.Clone(s.Obstacles), isEmpty)
-		if len(blamed) == 0 {
-			blamed = s.Obstacles[:1]
-		}
-		for _, o := range blamed {
+		for _, o := range blame(s.Obstacles) {
 			names[o] = append(names[o], nameOf(s))
 		}
 	}
@@ -93,20 +117,12 @@ func (f *findings) checkOutages() {
 	for _, o := range slices.SortedFunc(maps.Keys(names), func(a, b impact.Obstacle) int {
 		return cmp.Or(cmp.Compare(a.Cluster, b.Cluster), cmp.Compare(a.Reason, b.Reason))
 	}) {
-		about := obstacles[o.Reason]
-		explains := func(c finding.Finding) bool {
-			isLocal := o.Reason == impact.NoLocalTunnel || o.Reason == impact.Unidentified
-			return slices.Contains(about.causes, c.Code) && (isLocal || c.Subject.Cluster == o.Cluster)
-		}
-		i := slices.IndexFunc(f.all, func(c finding.Finding) bool { return explains(c) && c.Severity == finding.Problem })
-		if i < 0 {
-			i = slices.IndexFunc(f.all, explains)
-		}
-		if i >= 0 {
-			byCause[f.rootOf(i)] = append(byCause[f.rootOf(i)], names[o]...)
+		if cause := f.causeOf(o); cause >= 0 {
+			byCause[cause] = append(byCause[cause], names[o]...)
 			continue
 		}
-		f.add("ServiceUnavailable", o.Cluster, about.remedy, "%s: %s, so no cluster can serve %s", o.Cluster, about.text, finding.JoinFirst(names[o]))
+		text, remedy := describeObstacle(o)
+		f.add("ServiceUnavailable", o.Cluster, remedy, "%s, so no cluster can serve %s", text, finding.JoinFirst(names[o]))
 	}
 	for _, cause := range slices.Sorted(maps.Keys(byCause)) {
 		slices.Sort(byCause[cause])
@@ -115,11 +131,34 @@ func (f *findings) checkOutages() {
 	}
 }
 
+// blame returns the obstacles to name for an outage. A cluster without Pods or without the port is rarely what needs repair.
+func blame(all []impact.Obstacle) []impact.Obstacle {
+	for _, excused := range [][]serving.Obstacle{{serving.ScaledToZero, serving.NoPort}, {serving.ScaledToZero}} {
+		blamed := slices.DeleteFunc(slices.Clone(all), func(o impact.Obstacle) bool { return slices.Contains(excused, o.Reason) })
+		if len(blamed) > 0 {
+			return blamed
+		}
+	}
+	return all[:1]
+}
+
+func describeObstacle(o impact.Obstacle) (text, remedy string) {
+	switch {
+	case o.Reason == serving.ScaledToZero:
+		return o.Cluster + ": no Pod is left for its recent clients", "scale it up. If this is intended, the problem ends 15 minutes after the last client"
+	case o.Cluster == "" && o.Reason == serving.NotExported:
+		return "the destination is not exported to this cluster", o.Reason.Remedy()
+	case o.Cluster == "":
+		return "nothing routes its clients to a server", o.Reason.Remedy()
+	}
+	return o.Cluster + ": " + o.Reason.String(), o.Reason.Remedy()
+}
+
 // checkFailovers notes the services that have failed over, and those that are off without harm. Other checks report local ones.
 func (f *findings) checkFailovers() {
 	all := f.state.impact.FailedOver
 	f.FailedOver = all[:min(len(all), maxAffected)]
-	var moved, dormant []string
+	var moved, dormant, dormantImports []string
 	imported := map[discovery.Key]bool{}
 	for _, im := range f.state.Imports {
 		imported[discovery.Key(im.Name)] = im.State == answer.ImportRemote
@@ -130,12 +169,19 @@ func (f *findings) checkFailovers() {
 		}
 	}
 	for _, s := range f.state.impact.Dormant {
-		if !slices.ContainsFunc(s.Obstacles, func(o impact.Obstacle) bool { return o.Cluster == f.Cluster }) {
+		isLocal := slices.ContainsFunc(s.Obstacles, func(o impact.Obstacle) bool { return o.Cluster == f.Cluster })
+		if s.Import {
+			dormantImports = append(dormantImports, pathOf(s.Name))
+		} else if !isLocal {
 			dormant = append(dormant, nameOf(s))
 		}
 	}
 	if len(moved) > 0 {
 		f.note("ServiceFailedOver", f.Cluster, "new connections return by themselves. `isthmus explain` has the reason", "services have failed over: %s", finding.JoinFirst(moved))
+	}
+	if len(dormantImports) > 0 {
+		f.note("ImportUnavailable", f.Cluster, "run `isthmus explain` for the reason, unless it is starting or scaled to zero on purpose",
+			"no cluster serves %s", finding.JoinFirst(dormantImports))
 	}
 	if len(dormant) > 0 {
 		f.note("ServiceDormant", f.Cluster, "run `isthmus explain` for the reason, unless they are starting or scaled to zero on purpose",
@@ -143,12 +189,12 @@ func (f *findings) checkFailovers() {
 	}
 }
 
-// explainObstacle returns why local clients cannot use an export that has ready endpoints, or "".
-func explainObstacle(all []impact.Obstacle, cluster string) string {
+// findObstacle returns why local clients cannot use an export that has ready endpoints and a path, or serving.None.
+func findObstacle(all []impact.Obstacle, cluster string) serving.Obstacle {
 	for _, o := range all {
-		if o.Cluster == cluster && slices.Contains([]impact.Reason{impact.Unreachable, impact.Refusing, impact.Failing}, o.Reason) {
-			return obstacles[o.Reason].text + ": " + obstacles[o.Reason].remedy
+		if o.Cluster == cluster && o.Reason.Rank() != serving.RankNever {
+			return o.Reason
 		}
 	}
-	return ""
+	return serving.None
 }

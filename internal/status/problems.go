@@ -54,11 +54,14 @@ var statusChecks = []func(*findings){
 	(*findings).checkIdentityGaps,
 	(*findings).checkEndpoints,
 	(*findings).checkExports,
+	(*findings).checkRules,
 	(*findings).checkCertificateRenewal,
 	(*findings).checkConfig,
 	(*findings).findCauses,
 	(*findings).checkOutages,
+	(*findings).checkStandbys,
 	(*findings).checkFailovers,
+	(*findings).checkLeftBehind,
 }
 
 // findings collects the problems and notes of a Status.

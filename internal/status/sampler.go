@@ -20,6 +20,8 @@ import (
 const (
 	// The tunnel's counters are read at idleInterval, so that a page has a history when it opens, and more often while one is open.
 	idleInterval, liveInterval = 15 * time.Second, time.Second
+	// faultInterval is how often the tunnel's Pods are asked for faults in between. While they have any, readings are live.
+	faultInterval = 2 * time.Second
 	// restFactor times the duration of a reading is the least pause after it, up to rates.Step.
 	restFactor = 100
 	// maxScanPause bounds that pause after a scan of the table, and so the age of the metric of unavailable services.
@@ -35,6 +37,8 @@ type reading struct {
 	refusing map[string]error // those of unasked that refuse this watcher
 	gaps     []tunnel.IdentityGap
 	faults   []tunnel.Fault
+	// allDenied are the services for which client rules refuse every connection.
+	allDenied map[discovery.Key]bool
 }
 
 // sampler keeps a reading up to date.
@@ -52,17 +56,28 @@ func (s *sampler) get() *reading {
 // RunSampler reads the tunnel's counters for /api/v1/topology and /api/v1/status until ctx ends.
 func (s *Server) RunSampler(ctx context.Context) error {
 	tick := time.Tick(liveInterval)
-	var last, nextScan time.Time
+	var last, lastFaults, nextScan time.Time
 	var took time.Duration
+	hasFaults := false
 	for wake.Wait(ctx, tick) {
-		live := time.Since(time.Unix(s.handler.sampler.requested.Load(), 0)) < idleInterval
-		if since := time.Since(last); since >= idleInterval || live && since >= min(restFactor*took, rates.Step) {
+		if time.Since(lastFaults) >= faultInterval {
+			lastFaults = time.Now()
+			state := s.handler.state()
+			hasFaults = len(state.Reports.Faults(ctx, state.Tunnels)) > 0
+		}
+		isWatched := time.Since(time.Unix(s.handler.sampler.requested.Load(), 0)) < idleInterval
+		latest := s.handler.sampler.latest.Load()
+		isLive := isWatched || hasFaults || len(latest.faults) > 0 || len(latest.allDenied) > 0
+		isRested := time.Since(last) >= min(restFactor*took, rates.Step)
+		if time.Since(last) >= idleInterval || isLive && isRested {
 			last = time.Now()
-			s.handler.sample(ctx, live)
+			s.handler.sample(ctx, isWatched)
 			took = time.Since(last)
 		}
+		state := s.handler.fullState()
+		s.handler.observed.Store(new(state.observations()))
 		if began := time.Now(); began.After(nextScan) {
-			s.handler.scan()
+			s.handler.scan(state)
 			nextScan = began.Add(min(restFactor*time.Since(began), maxScanPause))
 		}
 	}
@@ -70,8 +85,8 @@ func (s *Server) RunSampler(ctx context.Context) error {
 }
 
 // scan updates what the metrics and the map need from the whole table.
-func (h *handler) scan() {
-	state, plaintext := h.fullState(), map[string]bool{}
+func (h *handler) scan(state State) {
+	plaintext := map[string]bool{}
 	h.impact.Assess(state.world())
 	paths := route.Of(state.Table, h.about.Cluster)
 	for _, c := range *state.Table.Records() {
@@ -95,10 +110,34 @@ func (h *handler) noteClients(r *reading, current map[rates.Key]rates.Rates) {
 
 // dropDisproved removes the faults of clusters that serve most requests: only the clients of one tunnel Pod get errors.
 func (h *handler) dropDisproved(r *reading, current map[rates.Key]rates.Rates) {
+	reached := map[string]bool{}
+	for k, rate := range current {
+		reached[k.To] = reached[k.To] || k.From == h.about.Cluster && max(rate.Connections, rate.Requests) > 2*rate.Errors
+	}
 	r.faults = slices.DeleteFunc(r.faults, func(f tunnel.Fault) bool {
+		if f.Disconnected {
+			return reached[f.Cluster]
+		}
 		rate := current[rates.Key{Service: f.Service, From: h.about.Cluster, To: f.Cluster}]
 		return !f.Refuses && rate.Requests > 2*rate.Errors
 	})
+}
+
+// findAllDenied returns the services whose local clients are all denied now.
+func (h *handler) findAllDenied(r *reading, current map[rates.Key]rates.Rates) map[discovery.Key]bool {
+	denied, served := map[discovery.Key]bool{}, map[discovery.Key]bool{}
+	for _, t := range r.traffic {
+		rate := current[rates.Key{Service: t.Service, From: t.From, To: t.To}]
+		switch {
+		case t.From != h.about.Cluster:
+		case t.Open > 0 || rate.Connections > rate.Denied:
+			served[discovery.Key(t.Service)] = true
+		case rate.Denied > 0:
+			denied[discovery.Key(t.Service)] = true
+		}
+	}
+	maps.DeleteFunc(denied, func(service discovery.Key, _ bool) bool { return served[service] })
+	return denied
 }
 
 func (h *handler) sample(ctx context.Context, withClients bool) {
@@ -118,6 +157,7 @@ func (h *handler) sample(ctx context.Context, withClients bool) {
 	current := next.history.Current()
 	h.noteClients(next, current)
 	h.dropDisproved(next, current)
+	next.allDenied = h.findAllDenied(next, current)
 	if withClients {
 		next.clients = state.clients(ctx)
 	}

@@ -25,6 +25,7 @@ import (
 	"github.com/isthmus-dns/isthmus/discovery/answer"
 	"github.com/isthmus-dns/isthmus/gossip/limit"
 	"github.com/isthmus-dns/isthmus/internal/httpserver"
+	"github.com/isthmus-dns/isthmus/internal/serving"
 	"github.com/isthmus-dns/isthmus/internal/status/api"
 	"github.com/isthmus-dns/isthmus/internal/status/impact"
 )
@@ -47,9 +48,10 @@ type Server struct {
 
 // New returns a server for a watcher's state and metrics. state and explain are called concurrently, once per request.
 func New(about api.About, state func() State, explain Explain, metrics prometheus.Gatherer, log *slog.Logger) *Server {
-	h := &handler{about: about, state: state, explain: explain, metrics: metrics}
+	h := &handler{about: about, state: state, explain: explain, metrics: metrics, probing: make(chan struct{}, maxProbingRequests)}
 	h.sampler.latest.Store(&reading{})
 	h.plaintext.Store(&map[string]bool{})
+	h.observed.Store(&impact.Observations{})
 	mux := http.NewServeMux()
 	mux.Handle("GET /metrics", httpserver.RestrictBrowserHosts(about.Names, promhttp.HandlerFor(metrics, promhttp.HandlerOpts{
 		MaxRequestsInFlight: 4, Timeout: 10 * time.Second, // Prometheus's default scrape timeout
@@ -61,6 +63,8 @@ func New(about api.About, state func() State, explain Explain, metrics prometheu
 	routes.HandleFunc("GET /api/v1/status", h.status)
 	routes.HandleFunc("GET /api/v1/services", h.services)
 	routes.HandleFunc("GET /api/v1/explain", h.explanation)
+	routes.HandleFunc("GET /api/v1/failover", h.failover)
+	routes.Handle("POST /api/v1/failover", http.NewCrossOriginProtection().Handler(http.HandlerFunc(h.failover)))
 	routes.HandleFunc("GET /api/v1/gateways", h.gateways)
 	routes.HandleFunc("GET /api/v1/calls", h.calls)
 	routes.HandleFunc("GET /api/v1/topology", h.topology)
@@ -75,6 +79,11 @@ func New(about api.About, state func() State, explain Explain, metrics prometheu
 
 // Collector returns the metric of unavailable services, which RunSampler keeps up to date.
 func (s *Server) Collector() prometheus.Collector { return &s.handler.impact }
+
+// Observe is a serving.Observer with the reports of the local tunnel, which RunSampler keeps up to date.
+func (s *Server) Observe(q serving.Query, b serving.Backend) serving.Obstacle {
+	return s.handler.observed.Load().Observe(q, b)
+}
 
 // Serve accepts requests until ctx ends, then closes l.
 func (s *Server) Serve(ctx context.Context, l net.Listener) error {
@@ -123,8 +132,10 @@ type handler struct {
 	metrics prometheus.Gatherer
 	sampler sampler
 	impact  impact.Tracker
+	probing chan struct{} // has a slot for each request that runs probes
 	// plaintext has the remote clusters with exports that bypass the tunnel.
 	plaintext atomic.Pointer[map[string]bool]
+	observed  atomic.Pointer[impact.Observations]
 }
 
 // ready serves the readiness probe. A watcher that cannot publish, or waits for remote clusters, says so but is
@@ -153,7 +164,7 @@ func (h *handler) ready(w http.ResponseWriter, _ *http.Request) {
 func (h *handler) fullState() State {
 	state, latest := h.state(), h.sampler.latest.Load()
 	state.IdentityGaps, state.Faults = slices.Concat(state.IdentityGaps, latest.gaps), slices.Concat(state.Faults, latest.faults)
-	state.RefusingTunnels = latest.refusing
+	state.RefusingTunnels, state.traffic, state.allDenied = latest.refusing, latest.traffic, latest.allDenied
 	return state
 }
 
@@ -184,7 +195,7 @@ func (h *handler) services(w http.ResponseWriter, r *http.Request) {
 	state := h.fullState()
 	v.world, v.zone = state.world(), h.about.Zone
 	// The web UI polls, and usually nothing has changed.
-	health := crc32.ChecksumIEEE(fmt.Append(nil, v.world.Troubled, v.world.Faults)) // prints maps in order
+	health := crc32.ChecksumIEEE(fmt.Append(nil, v.world.Troubled, v.world.Observed)) // prints maps in order
 	tag := fmt.Sprintf(`"%d.%d.%d.%t.%x"`, h.about.Started.UnixNano(), state.Table.Generation(), len(state.Outdated), state.Exposes, health)
 	w.Header().Set("ETag", tag)
 	w.Header().Set("Cache-Control", "no-cache")
@@ -211,7 +222,7 @@ func parseCount(w http.ResponseWriter, query url.Values, name string, to *int) b
 	return true
 }
 
-// explanation serves /api/v1/explain. Parameters: name, from, client, as and without (repeatable).
+// explanation serves /api/v1/explain. Parameters: name, from, client, as, port and without (repeatable).
 func (h *handler) explanation(w http.ResponseWriter, r *http.Request) {
 	query := r.URL.Query()
 	question := answer.Question{Name: query.Get("name"), From: query.Get("from"), Without: query["without"], As: query.Get("as")}
@@ -223,18 +234,36 @@ func (h *handler) explanation(w http.ResponseWriter, r *http.Request) {
 			return
 		}
 	}
-	state := h.state()
+	if s := query.Get("port"); s != "" {
+		port, err := strconv.ParseUint(s, 10, 16)
+		if err != nil {
+			http.Error(w, "port: want a number from 1 to 65535", http.StatusBadRequest)
+			return
+		}
+		question.Port = uint16(port)
+	}
+	state := h.fullState()
+	observed := state.observations()
+	question.Observe = observed.Observe
 	e, err := state.explainWithImports(h.explain, question)
+	if err != nil {
+		writeError(w, err)
+		return
+	}
+	state.addLocalFindings(h.about.Cluster, e)
+	state.addLeftBehind(e)
+	writeJSON(w, e)
+}
+
+// writeError responds with one of the errors of package answer.
+func writeError(w http.ResponseWriter, err error) {
 	switch {
 	case errors.Is(err, answer.ErrUnknownService):
 		http.Error(w, err.Error(), http.StatusNotFound)
 	case errors.Is(err, answer.ErrQuestion):
 		http.Error(w, err.Error(), http.StatusBadRequest)
-	case err != nil:
-		http.Error(w, err.Error(), http.StatusServiceUnavailable)
 	default:
-		state.addLocalFindings(h.about.Cluster, e)
-		writeJSON(w, e)
+		http.Error(w, err.Error(), http.StatusServiceUnavailable)
 	}
 }
 

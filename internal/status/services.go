@@ -55,17 +55,32 @@ func (f *findings) checkManagedObjects() {
 
 // checkExports reports exported Services with any other problem.
 func (f *findings) checkExports() {
+	if text := f.describeTroubles(false); text != "" {
+		f.add(finding.ExportProblem, f.Cluster, "fix the Service. The watcher's log lists all problems", "%s", text)
+	}
+}
+
+// checkRules reports VirtualServices that are not applied as they are written.
+func (f *findings) checkRules() {
+	if text := f.describeTroubles(true); text != "" {
+		f.add("RuleProblem", f.Cluster, "fix the VirtualService. Its Events and the watcher's log list all problems", "%s", text)
+	}
+}
+
+// describeTroubles names the VirtualServices that have problems, or all other such objects, and says what is wrong with the first.
+func (f *findings) describeTroubles(ofRules bool) string {
 	troubles := f.state.Troubles
-	names := slices.DeleteFunc(slices.Sorted(maps.Keys(troubles)), func(name string) bool { return name == "" })
+	names := slices.DeleteFunc(slices.Sorted(maps.Keys(troubles)), func(name string) bool {
+		return name == "" || ofRules != slices.ContainsFunc(troubles[name], func(found finding.Finding) bool { return found.Code.IsAboutRule() })
+	})
 	if len(names) == 0 {
-		return
+		return ""
 	}
 	first := strings.Join(finding.Texts(troubles[names[0]]), "; ")
-	text := fmt.Sprintf("%s has a problem: %s", names[0], first)
 	if len(names) > 1 {
-		text = fmt.Sprintf("%s have problems, the first one is: %s", finding.JoinFirst(names), first)
+		return fmt.Sprintf("%s have problems, the first one is: %s", finding.JoinFirst(names), first)
 	}
-	f.add(finding.ExportProblem, f.Cluster, "fix the Service. The watcher's log lists all problems", "%s", text)
+	return fmt.Sprintf("%s has a problem: %s", names[0], first)
 }
 
 // checkImports reports ServiceImports and virtual IPs that could not be created.

@@ -1,6 +1,7 @@
 package status
 
 import (
+	"context"
 	"net/netip"
 	"time"
 
@@ -9,6 +10,7 @@ import (
 	"github.com/isthmus-dns/isthmus/discovery/kube"
 	"github.com/isthmus-dns/isthmus/discovery/probe"
 	"github.com/isthmus-dns/isthmus/gossip/replica"
+	"github.com/isthmus-dns/isthmus/internal/failover"
 	"github.com/isthmus-dns/isthmus/internal/finding"
 	"github.com/isthmus-dns/isthmus/internal/pods"
 	"github.com/isthmus-dns/isthmus/internal/status/api"
@@ -45,6 +47,8 @@ type State struct {
 	IdentityGaps []tunnel.IdentityGap
 	// Faults are those of that tunnel too.
 	Faults []tunnel.Fault
+	// Probe runs probes in that tunnel. It is nil without one.
+	Probe func(context.Context, []tunnel.Probe) []tunnel.ProbeResult
 	// Decider and Viewer are for local clients. Without them, no service is judged.
 	Decider *answer.Decider
 	Viewer  *discovery.Viewer
@@ -86,7 +90,7 @@ type State struct {
 	// NoVirtualIP is how many services have no virtual IP because of import.maxVirtualIPs.
 	NoVirtualIP int
 	// Imports are the Services with isthmus.dev/import, by name.
-	Imports []answer.Import
+	Imports []failover.Status
 	// NoImports reports that the watcher may not create the ServiceImports that `mcs` asks for.
 	NoImports bool
 	// VirtualIPs says which clients of this cluster are sent to virtual IPs.
@@ -105,7 +109,10 @@ type State struct {
 	// Silent returns the time since a remote cluster's last heartbeat, or since it appeared if there was none.
 	Silent func(cluster string) time.Duration
 
-	impact impact.Report // the server sets it
+	// The server sets these.
+	impact    impact.Report
+	traffic   []tunnel.Traffic
+	allDenied map[discovery.Key]bool
 }
 
 // Explain returns a routing decision as [answer.Decider] does, with its errors.

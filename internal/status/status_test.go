@@ -58,6 +58,7 @@ type fakeState struct {
 	tunnels     []netip.AddrPort
 
 	requireTunnel, networkListed bool
+	judges                       bool // it has a Decider
 }
 
 var testConfig = api.Config{Loaded: time.Unix(1_700_000_060, 0).UTC(), Restart: []string{"http"}, Routing: "default", Health: "every 5s"}
@@ -69,6 +70,10 @@ func (s *fakeState) show() State {
 		Silent: func(cluster string) time.Duration { return s.silent[cluster] }, Outdated: s.created, Troubles: map[string][]finding.Finding{}, Conflicts: s.taken, Exposes: s.exposes, MayExpose: true, NoVirtualIP: s.unreachable,
 		NoImports: s.refused, VirtualIPs: s.virtual, NoAddress: s.noAddress, NoAddressSince: s.noAddressAt, DNS: s.dns, Transport: s.transport,
 		Tunnels: s.tunnels, RequireTunnel: s.requireTunnel, NetworkListed: s.networkListed,
+	}
+	if s.judges {
+		out.Decider = s.decider()
+		out.Viewer = westViewer
 	}
 	for name, texts := range s.trouble {
 		out.Troubles[name] = finding.FromTexts(finding.ExportProblem, texts...)
@@ -91,13 +96,18 @@ func (s *fakeState) lastHeard(cluster string) (time.Time, bool) {
 	return at, ok
 }
 
+var westViewer = &discovery.Viewer{Cluster: "west", Locality: discovery.Locality{Region: "us-west1", Zone: "us-west1-a"}}
+
+func (s *fakeState) decider() *answer.Decider {
+	return answer.New(answer.Source{
+		Table: s.table, Viewer: func() *discovery.Viewer { return westViewer }, Heard: s.lastHeard,
+		Gateways: func() *discovery.GatewayStates { return nil },
+	}, slog.New(slog.DiscardHandler))
+}
+
 // Explain explains as a watcher of west does.
 func (s *fakeState) Explain(q answer.Question) (*answer.Explanation, error) {
-	view := &discovery.Viewer{Cluster: "west", Locality: discovery.Locality{Region: "us-west1", Zone: "us-west1-a"}}
-	return answer.New(answer.Source{
-		Table: s.table, Viewer: func() *discovery.Viewer { return view }, Heard: s.lastHeard,
-		Gateways: func() *discovery.GatewayStates { return nil },
-	}, slog.New(slog.DiscardHandler)).Explain(q)
+	return s.decider().Explain(q)
 }
 
 var about = api.About{Version: "v1", Clusterset: "prod", Cluster: "west", Watcher: "w-0.west", Started: time.Unix(1_700_000_000, 0).UTC(), Names: []string{"example.com"}}

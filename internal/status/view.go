@@ -13,6 +13,7 @@ import (
 	"github.com/isthmus-dns/isthmus/discovery/answer"
 	"github.com/isthmus-dns/isthmus/discovery/probe"
 	"github.com/isthmus-dns/isthmus/internal/route"
+	"github.com/isthmus-dns/isthmus/internal/serving"
 	"github.com/isthmus-dns/isthmus/internal/status/api"
 	"github.com/isthmus-dns/isthmus/internal/status/impact"
 )
@@ -190,7 +191,10 @@ func (s *State) listServices(local string, v serviceQuery) api.Services {
 		if v.world != nil {
 			obstacles := v.world.Obstacles(e)
 			for i, c := range service.Clusters {
-				service.Clusters[i].Problem = cmp.Or(c.Problem, explainObstacle(obstacles, c.Cluster))
+				if o := findObstacle(obstacles, c.Cluster); o != serving.None {
+					service.Clusters[i].Obstacle = o
+					service.Clusters[i].Problem = cmp.Or(c.Problem, o.String()+": "+o.Remedy())
+				}
 			}
 		}
 		out.Services = append(out.Services, service)

@@ -1,15 +1,19 @@
 package tunnel
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"math/rand/v2"
+	"net"
 	"net/netip"
 	"slices"
+	"time"
 
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/discovery/answer"
 	"github.com/isthmus-dns/isthmus/discovery/locality"
+	"github.com/isthmus-dns/isthmus/discovery/probe"
 	"github.com/isthmus-dns/isthmus/internal/access"
 	"github.com/isthmus-dns/isthmus/internal/tunnel/proxy"
 )
@@ -110,6 +114,20 @@ func (g gate) Servers(cluster string, to proxy.Target) (all []proxy.Server, _ er
 		return nil, errors.New("its export was just removed, or its address belongs to this machine or a metadata service")
 	}
 	return all, nil
+}
+
+// healthCheckTimeout is that of a slow readiness probe.
+const healthCheckTimeout = 3 * time.Second
+
+// HealthCheck implements proxy.CheckingGate.
+func (g gate) HealthCheck(to proxy.Target) proxy.HealthCheck {
+	s := g.Table.Service(g.Viewer().Cluster, discovery.Key(to.Service))
+	if s == nil || s.Check == nil || s.Check.Port != to.Port || to.UDP {
+		return nil
+	}
+	return func(ctx context.Context, conn net.Conn) error {
+		return probe.CheckConnection(ctx, conn, *s.Check, healthCheckTimeout)
+	}
 }
 
 func checkMember(members Members, cluster string) error {

@@ -23,6 +23,7 @@ func (s *Server) serveHTTP(ctx context.Context) error {
 	mux.Handle("GET /clients", s.restrictReport(serveRows(s.process.Clients)))
 	mux.Handle("GET /identity-gaps", s.restrictReport(serveRows(s.process.IdentityGaps)))
 	mux.Handle("GET /faults", s.restrictReport(serveRows(s.process.Faults)))
+	mux.HandleFunc("POST /probes", s.serveProbes)
 	mux.HandleFunc("GET /healthz", func(w http.ResponseWriter, _ *http.Request) { _, _ = fmt.Fprintln(w, "ok") })
 	mux.HandleFunc("GET /readyz", func(w http.ResponseWriter, _ *http.Request) {
 		if err := s.process.Ready(); err != nil {
@@ -57,6 +58,21 @@ func (s *Server) restrictReport(report http.Handler) http.Handler {
 		}
 		report.ServeHTTP(w, r)
 	})
+}
+
+// serveProbes runs probes for a local watcher. Unlike a report, that makes the tunnel dial, so it always needs the certificate.
+func (s *Server) serveProbes(w http.ResponseWriter, r *http.Request) {
+	w.Header().Set("Connection", "close") // as for reports
+	if !httpserver.UsesTLS(r) {
+		http.Error(w, "only watchers may start probes: use `isthmus failover check`", http.StatusForbidden)
+		return
+	}
+	var probes []Probe
+	if err := json.NewDecoder(http.MaxBytesReader(w, r.Body, maxReportBytes)).Decode(&probes); err != nil || len(probes) > MaxProbes {
+		http.Error(w, fmt.Sprintf("want a JSON list of at most %d probes", MaxProbes), http.StatusBadRequest)
+		return
+	}
+	serveRows(func() []ProbeResult { return s.process.Probe(r.Context(), probes) })(w, r)
 }
 
 func serveRows[Row any](rows func() []Row) http.HandlerFunc {

@@ -1,6 +1,7 @@
 package tunnel
 
 import (
+	"bytes"
 	"context"
 	"encoding/json"
 	"errors"
@@ -51,7 +52,8 @@ func NewReportClient(watcher *trust.Identity) ReportClient {
 		}
 		return nil
 	}, "")
-	return ReportClient{&http.Client{Transport: &http.Transport{TLSClientConfig: config, TLSHandshakeTimeout: reportTimeout}, CheckRedirect: followNoRedirect}}
+	transport := &http.Transport{TLSClientConfig: config, TLSHandshakeTimeout: reportTimeout, DialContext: (&net.Dialer{Timeout: reportTimeout}).DialContext}
+	return ReportClient{&http.Client{Transport: transport, CheckRedirect: followNoRedirect}}
 }
 
 // Traffic returns the traffic of one tunnel Pod.
@@ -83,6 +85,23 @@ func (c ReportClient) IdentityGaps(ctx context.Context, pods []netip.AddrPort) [
 // Faults returns the faults of all the tunnel's Pods. Those of older releases have none.
 func (c ReportClient) Faults(ctx context.Context, pods []netip.AddrPort) []Fault {
 	return allRows[Fault](ctx, c, pods, "/faults")
+}
+
+// Probe has one of the tunnel's Pods run probes. It tries the next Pod if one does not respond.
+func (c ReportClient) Probe(ctx context.Context, pods []netip.AddrPort, probes []Probe) (results []ProbeResult, err error) {
+	if c.authenticated == nil || len(pods) == 0 {
+		return nil, errors.New("this cluster has no ready tunnel")
+	}
+	body, _ := json.Marshal(probes) // none of its types can fail
+	ctx, cancel := context.WithTimeout(ctx, probesTimeout+2*reportTimeout)
+	defer cancel()
+	for _, pod := range pods {
+		err = fetchJSON(ctx, c.authenticated, "https://"+pod.String()+"/probes", body, &results)
+		if err == nil {
+			return results, nil
+		}
+	}
+	return nil, fmt.Errorf("no Pod of the tunnel runs probes, perhaps because it is older than the watcher: %w", err)
 }
 
 // allRows returns the rows of the Pods that respond.
@@ -117,11 +136,11 @@ func gatherRows[Row any](ctx context.Context, c ReportClient, pods []netip.AddrP
 func fetchRows[Row any](ctx context.Context, c ReportClient, pod netip.AddrPort, path string) (rows []Row, err error) {
 	ctx, cancel := context.WithTimeout(ctx, reportTimeout)
 	defer cancel()
-	err = getJSON(ctx, plainClient, "http://"+pod.String()+path, &rows)
+	err = fetchJSON(ctx, plainClient, "http://"+pod.String()+path, nil, &rows)
 	if !errors.Is(err, ErrReportRefused) || c.authenticated == nil {
 		return rows, err
 	}
-	err = getJSON(ctx, c.authenticated, "https://"+pod.String()+path, &rows)
+	err = fetchJSON(ctx, c.authenticated, "https://"+pod.String()+path, nil, &rows)
 	if isHandshakeFailure(err) {
 		return nil, fmt.Errorf("%w: %w", ErrReportRefused, err)
 	}
@@ -136,8 +155,13 @@ func isHandshakeFailure(err error) bool {
 	return rejectedHere || rejectedThere || errors.Is(err, http.ErrSchemeMismatch)
 }
 
-func getJSON(ctx context.Context, client *http.Client, url string, into any) error {
-	request, err := http.NewRequestWithContext(ctx, http.MethodGet, url, nil)
+// fetchJSON posts a body, or makes a GET request if that is nil.
+func fetchJSON(ctx context.Context, client *http.Client, url string, content []byte, into any) error {
+	method := http.MethodGet
+	if content != nil {
+		method = http.MethodPost
+	}
+	request, err := http.NewRequestWithContext(ctx, method, url, bytes.NewReader(content))
 	if err != nil {
 		return err
 	}

@@ -2,7 +2,6 @@ package tunnel
 
 import (
 	"cmp"
-	"iter"
 	"math/rand/v2"
 	"net"
 	"net/netip"
@@ -14,82 +13,86 @@ import (
 	"github.com/isthmus-dns/isthmus/discovery/answer"
 	"github.com/isthmus-dns/isthmus/discovery/locality"
 	"github.com/isthmus-dns/isthmus/internal/route"
+	"github.com/isthmus-dns/isthmus/internal/serving"
 	"github.com/isthmus-dns/isthmus/internal/tunnel/proxy"
+	"github.com/isthmus-dns/isthmus/internal/tunnel/requests"
 )
 
 // maxClusters limits the clusters that one connection tries, and maxAddresses the addresses of each.
 const maxClusters, maxAddresses = 8, 3
 
-// router routes each connection to the cluster that DNS would choose, followed by the failover clusters.
+// router routes connections and requests by the verdicts of package serving.
 type router struct {
 	answer.Source
 	decider *answer.Decider
+	// observe may be nil, for a tunnel that has seen no failure.
+	observe serving.Observer
 }
 
-// NewRouter returns the tunnel's router. The decider must be that of the source.
-func NewRouter(source answer.Source, decider *answer.Decider) proxy.Router {
-	return router{source, decider}
+// Router routes connections and requests.
+type Router interface {
+	proxy.Router
+	requests.Router
+}
+
+// NewRouter returns the router of a tunnel that has made some observations. The decider must be that of the source.
+func NewRouter(source answer.Source, decider *answer.Decider, observe serving.Observer) Router {
+	return router{source, decider, observe}
+}
+
+func (r router) world() serving.World { return serving.World{Source: r.decider, Observe: r.observe} }
+
+// queryOf returns the query for a connection to one of the tunnel's listeners.
+func queryOf(to proxy.Target) serving.Query {
+	target := serving.Target{Service: discovery.Key(to.Service), Cluster: to.Cluster, Member: to.Member, WithLocal: to.WithLocal}
+	return serving.Query{Name: serving.Name{Target: target}, Port: serving.Port{Number: to.Port, Protocol: protocol(to)}}
+}
+
+// targetOf is the inverse of queryOf, for a backend.
+func targetOf(b *serving.Backend) proxy.Target {
+	t := b.Target
+	return proxy.Target{
+		Service: string(t.Service), Cluster: t.Cluster, Member: t.Member, WithLocal: t.WithLocal, Port: b.Port.Number, UDP: b.Port.Protocol == discovery.UDP,
+	}
 }
 
 // Route implements proxy.Router.
 func (r router) Route(to proxy.Target, client netip.Addr) (peers []proxy.Peer) {
-	for d, i := range r.inOrder(withPort(r.decider.Behind(keyOf(to)), to), client) {
-		peers = append(peers, r.candidatePeers(d, i, to)...)
-	}
-	local := r.localFallback(to, peers)
-	if i := slices.IndexFunc(peers, func(p proxy.Peer) bool { return r.isDrained(p.Cluster, to) }); i >= 0 && local != nil && !r.isDrained(local[0].Cluster, to) {
-		return slices.Insert(peers, i, local...)
-	}
-	return append(peers, local...)
-}
-
-// inOrder yields candidates with their decisions. Each is where the client would be sent if those before did not exist.
-func (r router) inOrder(e *discovery.Entry, client netip.Addr) iter.Seq2[*answer.Decision, int] {
-	return func(yield func(*answer.Decision, int) bool) {
-		for n := 0; n < maxClusters && e != nil && len(e.Candidates) > 0; n++ {
-			d := r.decider.Decide(e)
-			if d == nil { // the clients' locality is not known yet
-				return
-			}
-			i := pickCandidate(d.All, client)
-			if i < 0 || !yield(d, i) {
-				return
-			}
-			e = &discovery.Entry{Key: e.Key, Candidates: slices.Delete(slices.Clone(e.Candidates), i, i+1)}
+	verdict, clusters := r.world().Decide(queryOf(to)), 0
+	for b := range verdict.InOrder(client) {
+		peers = append(peers, r.peersOf(b)...)
+		clusters++
+		if clusters == maxClusters {
+			break
 		}
 	}
+	return peers
 }
 
-// withPort returns the candidates that have a target's port, or nil.
-func withPort(e *discovery.Entry, to proxy.Target) *discovery.Entry {
-	if e == nil {
-		return nil
+// observeWith returns the serving.Observer of a tunnel.
+func (r router) observeWith(t func() *proxy.Tunnel) serving.Observer {
+	return func(_ serving.Query, b serving.Backend) serving.Obstacle {
+		var links func() []proxy.Peer
+		if b.Path == route.Tunnel {
+			links = func() []proxy.Peer { return tunnelPeers(r.decider.Paths(), b.Cluster) }
+		}
+		return t().Observe(targetOf(&b), b.Cluster, links)
 	}
-	if left := slices.DeleteFunc(slices.Clone(e.Candidates), func(c discovery.Candidate) bool { return findPort(c.Service, to) == nil }); len(left) < len(e.Candidates) {
-		return &discovery.Entry{Key: e.Key, Candidates: left}
-	}
-	return e
 }
 
-// selected returns the clusters that have a share of a target's new connections. DNS sends clients to the local one directly.
+// selected returns the clusters that routing prefers for a target's new connections, whether or not they are ejected. DNS sends
+// clients to the local one directly.
 func (r router) selected(to proxy.Target) (clusters []string) {
-	e := withPort(r.Table.Lookup(discovery.Key(to.Service)), to)
-	if to.Cluster != "" || e == nil || len(e.Candidates) == 0 {
+	if to.Cluster != "" {
 		return nil
 	}
-	if d := r.decider.Decide(e); d != nil {
-		for i, v := range d.All.Verdicts {
-			if v.In {
-				clusters = append(clusters, e.Candidates[i].Cluster)
-			}
+	to.WithLocal = true
+	for _, b := range (serving.World{Source: r.decider}).Decide(queryOf(to)).Backends {
+		if b.Share > 0 {
+			clusters = append(clusters, b.Cluster)
 		}
 	}
 	return clusters
-}
-
-func (r router) isDrained(cluster string, to proxy.Target) bool {
-	record, s := discovery.FindCluster(*r.Table.Records(), cluster), r.Table.Service(cluster, discovery.Key(to.Service))
-	return record != nil && record.Drained || s != nil && s.Drained
 }
 
 // Ejection implements proxy.EjectionRouter.
@@ -136,45 +139,22 @@ func (r router) isSilent(cluster string, lastSeen time.Time) bool {
 	return time.Since(lastSeen) >= outageAfter
 }
 
-// health rates a target by its best cluster. One that fails its health checks and is silent does not count.
+// health rates a target by its best backend. Ejections do not count, because only clients can end them.
 func (r router) health(to proxy.Target, lastSeen func(cluster string) time.Time) health {
-	e := r.decider.Behind(keyOf(to))
-	if e == nil {
-		return unavailable
-	}
-	d := r.decider.Decide(e)
-	if d == nil {
-		return available
-	}
 	best := unavailable
-	for i, c := range e.Candidates {
-		unreachable := d.All.Verdicts[i].Reason.FailsChecks() && r.isSilent(c.Cluster, lastSeen(c.Cluster))
+	for _, b := range (serving.World{Source: r.decider}).Decide(queryOf(to)).Backends {
+		// A listener opens before its virtual IP is published, and only that gives a path through the tunnel.
+		awaitsPath := b.Obstacle == serving.NoPath && b.Ready > 0
 		switch {
-		case unreachable || c.Service.Ready() == 0 || findPort(c.Service, to) == nil:
-		case c.Service.Serving() > 0:
+		case b.Obstacle.Rank() == serving.RankNever && !awaitsPath:
+		case b.Obstacle == serving.Unreachable && r.isSilent(b.Cluster, lastSeen(b.Cluster)):
+		case b.Export.Serving > 0:
 			return available
 		default:
 			best = notServing
 		}
 	}
-	if r.localFallback(to, nil) != nil {
-		return available
-	}
 	return best
-}
-
-// localFallback returns the local cluster if it has the service and is not among the peers. Its clients only use the tunnel for it if
-// all remote clusters have failed or were drained since their DNS query.
-func (r router) localFallback(to proxy.Target, peers []proxy.Peer) []proxy.Peer {
-	local := proxy.Peer{Cluster: r.Viewer().Cluster}
-	e := r.Table.Lookup(discovery.Key(to.Service))
-	if e == nil || to.Cluster != "" || slices.Contains(peers, local) {
-		return nil
-	}
-	if s := e.Candidate(local.Cluster); s == nil || s.Ready() == 0 || findPort(s, to) == nil {
-		return nil
-	}
-	return []proxy.Peer{local}
 }
 
 func findPort(s *discovery.Service, to proxy.Target) *discovery.Port {
@@ -185,28 +165,28 @@ func findPort(s *discovery.Service, to proxy.Target) *discovery.Port {
 	return &s.Ports[i]
 }
 
-func pickCandidate(p *locality.Plan, client netip.Addr) int {
-	if p.Affine() {
-		return p.PickFor(locality.ClientHash(client))
+// peersOf returns where a backend accepts connections: at its cluster's tunnel, or where DNS would send the client.
+func (r router) peersOf(b *serving.Backend) []proxy.Peer {
+	switch b.Path {
+	case route.Local:
+		return []proxy.Peer{{Cluster: b.Cluster}}
+	case route.Tunnel:
+		return tunnelPeers(r.decider.Paths(), b.Cluster)
+	default:
+		return r.plaintextPeers(b)
 	}
-	return p.Pick(rand.Uint64())
 }
 
-// candidatePeers returns where a cluster accepts the connection: at its tunnel, or where DNS would send the client.
-func (r router) candidatePeers(d *answer.Decision, i int, to proxy.Target) (peers []proxy.Peer) {
-	c, paths := d.Entry.Candidates[i], r.decider.Paths()
-	switch paths.Forwarding(c, d.Routes[i].Reach, to.Cluster != "") {
-	case route.Local:
-		return []proxy.Peer{{Cluster: c.Cluster}}
-	case route.Tunnel:
-		return tunnelPeers(paths, c.Cluster)
-	case route.Gateway, route.Direct:
-		if at := d.Routes[i].Port(findPort(c.Service, to)); at != 0 {
-			for _, ip := range slices.Concat(d.Routes[i].Addresses(false, rand.Uint64), d.Routes[i].Addresses(true, rand.Uint64)) {
-				peers = append(peers, proxy.Peer{Cluster: c.Cluster, Plain: true, Addr: net.JoinHostPort(ip.String(), strconv.Itoa(int(at)))})
-			}
-		}
-	case route.None:
+// plaintextPeers returns addresses of a backend's gateways or endpoints, even if they are down.
+func (r router) plaintextPeers(b *serving.Backend) (peers []proxy.Peer) {
+	only := &discovery.Entry{Key: b.Target.Service, Candidates: []discovery.Candidate{{Cluster: b.Cluster, Service: b.Export.Service}}}
+	to := &r.decider.Decide(only).Routes[0]
+	port := to.Port(findPort(b.Export.Service, targetOf(b)))
+	if port == 0 {
+		return nil
+	}
+	for _, ip := range slices.Concat(to.Addresses(false, rand.Uint64), to.Addresses(true, rand.Uint64)) {
+		peers = append(peers, proxy.Peer{Cluster: b.Cluster, Plain: true, Addr: net.JoinHostPort(ip.String(), strconv.Itoa(int(port)))})
 	}
 	return sample(peers)
 }

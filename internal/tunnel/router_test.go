@@ -33,7 +33,7 @@ func TestRouterRequireTunnel(t *testing.T) {
 			Table: table, Viewer: func() *discovery.Viewer { return viewer }, Gateways: func() *discovery.GatewayStates { return states },
 			Heard: func(string) (time.Time, bool) { return time.Now(), true },
 		}
-		return router{source, answer.New(source, slog.New(slog.DiscardHandler))}.Route(proxy.Target{Service: "web.shop", Port: port}, netip.MustParseAddr("10.0.0.1"))
+		return NewRouter(source, answer.New(source, slog.New(slog.DiscardHandler)), nil).Route(proxy.Target{Service: "web.shop", Port: port}, netip.MustParseAddr("10.0.0.1"))
 	}
 	east := proxy.Peer{Cluster: "east", Addr: "192.0.2.1:7947"}
 	require.ElementsMatch(t, []proxy.Peer{east, {Cluster: "north", Addr: "192.0.2.8:80", Plain: true}}, route(false, 80))
@@ -73,7 +73,7 @@ func TestRouterAvoidsTenantsGateway(t *testing.T) {
 					Table: table, Viewer: func() *discovery.Viewer { return viewer }, Gateways: func() *discovery.GatewayStates { return states },
 					Heard: func(string) (time.Time, bool) { return time.Now(), true },
 				}
-				return router{source, answer.New(source, slog.New(slog.DiscardHandler))}.Route(proxy.Target{Service: "web.tenant", Port: 10250}, netip.Addr{})
+				return NewRouter(source, answer.New(source, slog.New(slog.DiscardHandler)), nil).Route(proxy.Target{Service: "web.tenant", Port: 10250}, netip.Addr{})
 			}
 			require.Equal(t, tt.want, route(true))
 			require.Equal(t, plain, route(false))

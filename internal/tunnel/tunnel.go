@@ -85,11 +85,14 @@ type Process struct {
 	relay     *relay.Server
 	private   *relay.Private
 	recorder  recorder
+	prober    *prober
 }
 
 // New makes a Process. It listens for clients when it runs.
 func New(c Config) (*Process, error) {
-	r := router{c.Source, c.Decider}
+	var t *proxy.Tunnel
+	r := router{Source: c.Source, decider: c.Decider}
+	r.observe = r.observeWith(func() *proxy.Tunnel { return t })
 	l := &listeners{router: r, log: lognews.Logger(c.Logger), all: map[binding]*listener{}, suspects: map[proxy.Target]suspicion{}}
 	paths := Paths{c.Source.Table, c.Identity.ID().Cluster}
 	localPods := cmp.Or(c.Pods, pods.NewIndex())
@@ -112,7 +115,7 @@ func New(c Config) (*Process, error) {
 		return nil, err
 	}
 	l.tunnel, perRequest.Tunnel, server.Accept = t, t, t.ServeLink
-	return &Process{config: c, tunnel: t, listeners: l, requests: perRequest, recorder: rec, relay: server, private: &relay.Private{
+	return &Process{config: c, tunnel: t, listeners: l, requests: perRequest, recorder: rec, prober: newProber(r, t), relay: server, private: &relay.Private{
 		Client: client, Relays: func() []string { return paths.View().Local().Relays() }, Hops: paths.Hops, Accept: t.ServeLink,
 		Leaving: t.LeaveRelay, Logger: l.log, Registerer: c.Registerer,
 	}}, nil

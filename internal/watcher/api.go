@@ -43,6 +43,7 @@ func (w *Watcher) state() status.State {
 	}
 	if w.tunnel != nil {
 		s.Clients, s.IdentityGaps, s.Faults = w.tunnel.Clients, w.tunnel.IdentityGaps(), w.tunnel.Faults()
+		s.Probe = w.tunnel.Probe
 	}
 	s.NotSaved = w.stateFailure.current()
 	s.Decider, s.Viewer, s.RevokedClusters = w.explainer, w.replica.View(), map[string]bool{}

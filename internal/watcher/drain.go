@@ -72,7 +72,7 @@ func (w *Watcher) followDrain(ctx context.Context) error {
 	known := sync.OnceFunc(func() { close(w.drain.known) })
 	ticker := time.Tick(drainEvery)
 	read := false
-	for layout := uint64(0); ; {
+	for {
 		now, err := w.source.DrainState(ctx)
 		switch own := discovery.FindCluster(*w.table.Records(), w.config.Cluster); {
 		case ctx.Err() != nil:
@@ -95,10 +95,7 @@ func (w *Watcher) followDrain(ctx context.Context) error {
 			w.updateSettings()
 		}
 		known()
-		if current := w.table.Layout(); current != layout {
-			layout = current
-			w.publisher.HideEndpoints(w.hiddenServices())
-		}
+		w.publisher.HideEndpoints(w.hiddenServices())
 		if !wake.Wait(ctx, ticker) {
 			return nil
 		}
@@ -115,13 +112,10 @@ func (w *Watcher) hiddenServices() (services []discovery.Key) {
 	if own == nil || !old || !slices.ContainsFunc(w.table.Shapes(own.Name), drained) {
 		return nil
 	}
-	serves := func(c discovery.Candidate) bool {
-		record := discovery.FindCluster(records, c.Cluster)
-		return record != nil && !record.Drained && !c.Service.Drained && c.Service.Ready() > 0
-	}
 	w.table.Scan(func(e *discovery.Entry) bool {
-		// The local cluster is drained, so it never counts as serving.
-		if s := e.Candidate(own.Name); s != nil && (own.Drained || s.Drained) && slices.ContainsFunc(e.Candidates, serves) {
+		s := e.Candidate(own.Name)
+		isDrained := s != nil && (own.Drained || s.Drained)
+		if isDrained && w.canServeRemotely(e.Key) {
 			services = append(services, e.Key)
 		}
 		return true

@@ -2,12 +2,15 @@ package watcher
 
 import (
 	"fmt"
+	"log/slog"
+	"net/netip"
 	"testing"
 	"time"
 
 	"github.com/stretchr/testify/require"
 
 	"github.com/isthmus-dns/isthmus/discovery"
+	"github.com/isthmus-dns/isthmus/discovery/answer"
 	"github.com/isthmus-dns/isthmus/discovery/kube"
 	"github.com/isthmus-dns/isthmus/internal/config"
 )
@@ -55,6 +58,10 @@ func TestDrain(t *testing.T) {
 // TestDrainHidesEndpointsFromOldClusters: clusters of the first release see no endpoints of drained services, if another cluster serves them.
 func TestDrainHidesEndpointsFromOldClusters(t *testing.T) {
 	w := &Watcher{config: &config.Config{Cluster: "east"}, table: discovery.NewTable()}
+	viewer := &discovery.Viewer{Cluster: "east"}
+	w.explainer = answer.New(answer.Source{
+		Table: w.table, Viewer: func() *discovery.Viewer { return viewer }, Gateways: func() *discovery.GatewayStates { return nil },
+	}, slog.New(slog.DiscardHandler))
 	publish := func(c discovery.Cluster, services ...*discovery.Service) {
 		w.table.Apply(c.Name, discovery.Update{Whole: true, Cluster: &c, Services: services}, discovery.Version{Epoch: 1})
 	}
@@ -65,7 +72,10 @@ func TestDrainHidesEndpointsFromOldClusters(t *testing.T) {
 		publish(discovery.Cluster{Name: "east", Features: discovery.Features(), Drained: drained},
 			service("both", 1, false), service("only", 1, false), service("asleep", 1, false), service("own", 1, true))
 	}
-	west := discovery.Cluster{Name: "west", Features: discovery.Features()}
+	gateways := []discovery.Gateway{{Kind: discovery.GatewayStatic, Addresses: []netip.Addr{netip.MustParseAddr("192.0.2.1")}}}
+	west := discovery.Cluster{
+		Name: "west", Features: discovery.Features(), GatewaySets: []discovery.GatewaySet{{Name: discovery.DefaultGatewaySet, Gateways: gateways}},
+	}
 	others := []*discovery.Service{service("both", 1, false), service("asleep", 0, false), service("own", 1, false)}
 	own(true)
 	publish(west, others...)
@@ -78,4 +88,7 @@ func TestDrainHidesEndpointsFromOldClusters(t *testing.T) {
 	west.Drained = true
 	publish(west, others...)
 	require.Empty(t, w.hiddenServices(), "then west does not want the clients either")
+	west.Drained, west.GatewaySets = false, nil
+	publish(west, others...)
+	require.Empty(t, w.hiddenServices(), "clients cannot reach west")
 }

@@ -19,6 +19,7 @@ import (
 	"github.com/isthmus-dns/isthmus/internal/config"
 	"github.com/isthmus-dns/isthmus/internal/failover"
 	"github.com/isthmus-dns/isthmus/internal/finding"
+	"github.com/isthmus-dns/isthmus/internal/serving"
 	"github.com/isthmus-dns/isthmus/internal/state"
 	"github.com/isthmus-dns/isthmus/internal/status/clusterdns"
 )
@@ -111,12 +112,16 @@ func (w *Watcher) newKubernetes(config kube.Config) (source, error) {
 	}
 	config.Client, config.Dynamic, config.Namespace, config.Identity = clients.Kubernetes, clients.Dynamic, namespace, w.member
 	config.JoinedBy, config.Makers = w.replica.JoinedBy, w.virtual.makers()
+	config.CanServeRemotely = w.canServeRemotely
 	local, err := kube.New(config)
 	if err != nil {
 		return nil, err
 	}
 	w.client, w.virtual.namespace, w.virtual.local = clients.Kubernetes, namespace, local
-	w.virtual.imports = failover.Controller{Source: local, Cluster: w.config.Cluster, Table: w.table, Decider: w.explainer}
+	w.virtual.imports = failover.Controller{
+		Source: local, Cluster: w.config.Cluster, Table: w.table, Decider: w.explainer,
+		Observe: func(q serving.Query, b serving.Backend) serving.Obstacle { return w.api.Observe(q, b) }, // w.api is made last
+	}
 	w.metrics.MustRegister(&w.virtual.imports)
 	if c.Kubeconfig == "" { // it runs in a Pod of this cluster
 		zones := c.Zones
@@ -130,6 +135,10 @@ func (w *Watcher) newKubernetes(config kube.Config) (source, error) {
 		})
 	}
 	return local, nil
+}
+
+func (w *Watcher) canServeRemotely(service discovery.Key) bool {
+	return serving.World{Source: w.explainer}.HasAlternative(service, w.config.Cluster)
 }
 
 // connect returns access to the API server, and the namespace of the watchers.

@@ -13,6 +13,8 @@ import (
 	"time"
 
 	"github.com/isthmus-dns/isthmus/discovery/answer"
+	"github.com/isthmus-dns/isthmus/internal/backoff"
+	"github.com/isthmus-dns/isthmus/internal/status/survival"
 )
 
 // maxResponseBytes limits a response, in bytes. It fits MaxLimit services with 64 gateways each.
@@ -84,6 +86,9 @@ func (c *Client) Explain(ctx context.Context, q answer.Question) (*answer.Explan
 			query.Set(name, value)
 		}
 	}
+	if q.Port != 0 {
+		query.Set("port", strconv.Itoa(int(q.Port)))
+	}
 	if q.Client.IsValid() {
 		query.Set("client", q.Client.String())
 	}
@@ -97,10 +102,74 @@ func (c *Client) Explain(ctx context.Context, q answer.Question) (*answer.Explan
 	return e, nil
 }
 
+// FailoverQuery selects what Failover checks.
+type FailoverQuery struct {
+	Name, Namespace string // at most one of them; neither: all services
+	As              string
+	Without         []string
+	// Connect has the tunnel connect to the servers. Without it, they are not tested.
+	Connect bool
+}
+
+// ErrTooOld is wrapped by the error of a watcher that lacks an endpoint.
+var ErrTooOld = errors.New("this watcher is too old")
+
+// busyRetries is how many seconds Failover waits for other checks, for each page.
+const busyRetries = 60
+
+// Failover checks whether names would survive the loss of a cluster. It calls handle with each page.
+func (c *Client) Failover(ctx context.Context, q FailoverQuery, handle func(survival.Page)) error {
+	query, method := url.Values{"name": {q.Name}, "namespace": {q.Namespace}, "as": {q.As}, "without": q.Without}, http.MethodGet
+	if q.Connect {
+		method = http.MethodPost
+	}
+	for retries := 0; ; {
+		var page survival.Page
+		err := c.do(ctx, method, "/api/v1/failover", query, &page)
+		refusal, _ := errors.AsType[Refusal](err)
+		switch {
+		case refusal.Status == http.StatusTooManyRequests && retries < busyRetries && backoff.Sleep(ctx, time.Second):
+			retries++
+			continue
+		case refusal.Status == http.StatusMethodNotAllowed, refusal.Reason == "404 page not found":
+			return fmt.Errorf("%w for failover checks: upgrade it", ErrTooOld)
+		case err != nil:
+			return err
+		}
+		handle(page)
+		if page.Next == "" {
+			return nil
+		}
+		if page.Next <= query.Get("after") {
+			return errors.New("the watcher's pagination does not advance")
+		}
+		query.Set("after", page.Next)
+		retries = 0
+	}
+}
+
+// Refusal is a response with another status than 200.
+type Refusal struct {
+	Status int
+	Reason string // it may be empty
+}
+
+func (r Refusal) Error() string {
+	status := fmt.Sprint(r.Status, " ", http.StatusText(r.Status))
+	if r.Reason == "" {
+		return "the watcher returned " + status
+	}
+	return fmt.Sprintf("%s (the watcher returned %s)", r.Reason, status)
+}
+
 func (c *Client) get(ctx context.Context, path string, query url.Values, into any) error {
+	return c.do(ctx, http.MethodGet, path, query, into)
+}
+
+func (c *Client) do(ctx context.Context, method, path string, query url.Values, into any) error {
 	u := c.base.JoinPath(path)
 	u.RawQuery = query.Encode()
-	request, err := http.NewRequestWithContext(ctx, http.MethodGet, u.String(), nil)
+	request, err := http.NewRequestWithContext(ctx, method, u.String(), nil)
 	if err != nil {
 		return fmt.Errorf("query the watcher: %w", err)
 	}
@@ -112,10 +181,7 @@ func (c *Client) get(ctx context.Context, path string, query url.Values, into an
 	body := io.LimitReader(response.Body, maxResponseBytes)
 	if response.StatusCode != http.StatusOK {
 		text, _ := io.ReadAll(io.LimitReader(body, 256)) // best effort
-		if reason := strings.Join(strings.Fields(string(text)), " "); reason != "" {
-			return fmt.Errorf("%s (the watcher returned %s)", reason, response.Status)
-		}
-		return fmt.Errorf("the watcher returned %s", response.Status)
+		return Refusal{response.StatusCode, strings.Join(strings.Fields(string(text)), " ")}
 	}
 	if err := json.NewDecoder(body).Decode(into); err != nil {
 		return fmt.Errorf("watcher's response: %w", err)

@@ -7,6 +7,7 @@ import (
 
 	"github.com/isthmus-dns/isthmus/discovery/answer"
 	"github.com/isthmus-dns/isthmus/internal/finding"
+	"github.com/isthmus-dns/isthmus/internal/serving"
 	"github.com/isthmus-dns/isthmus/internal/status/impact"
 	"github.com/isthmus-dns/isthmus/internal/status/rates"
 	"github.com/isthmus-dns/isthmus/internal/tunnel"
@@ -66,9 +67,22 @@ type Status struct {
 	Unavailable     []impact.Service `json:"unavailable,omitempty"`
 	MoreUnavailable int              `json:"moreUnavailable,omitempty"`
 	FailedOver      []impact.Service `json:"failedOver,omitempty"`
+	// LeftBehind are the open connections to remote clusters that get no new ones. It is limited too.
+	LeftBehind []LeftBehind `json:"leftBehind,omitempty"`
 	// Summary is the most severe problem, or the number of reachable clusters.
 	Summary string `json:"summary"`
 }
+
+// LeftBehind counts the connections to a service that have stayed in a cluster after a failback or a drain.
+type LeftBehind struct {
+	Service     string `json:"service"`
+	Cluster     string `json:"cluster"`
+	Connections uint64 `json:"connections"`
+}
+
+// RemedyLeftBehind says how to move such connections.
+const RemedyLeftBehind = "restart their clients, or set closeAfter for the service under routing.services in watcher.yaml. " +
+	"Until then, the clients of a stateful service use two copies of it"
 
 // Silent returns the time since a cluster's last heartbeat, or since startup if there was none.
 func (s *Status) Silent(c *Cluster) time.Duration {
@@ -214,6 +228,8 @@ type Exported struct {
 	Encrypted *bool `json:"encrypted,omitempty"`
 	// Problem is why remote clients cannot reach the service, with the remedy; absent if they can.
 	Problem string `json:"problem,omitempty"`
+	// Obstacle is set if it fails for local clients, although it has ready endpoints and a path.
+	Obstacle serving.Obstacle `json:"obstacle,omitempty"`
 }
 
 // Port is a service port; Gateway is its port at the gateway, 0 if the
@@ -263,7 +279,8 @@ type Topology struct {
 	Busiest     []ServiceRates       `json:"busiest,omitempty"`
 	Clients     []accesslog.UsageRow `json:"clients,omitempty"` // the most recent ones
 	Unasked     map[string]string    `json:"unasked,omitempty"` // as in Calls
-	// Imports are the local Services that import the requested service, or else those that their own Pods do not serve.
+	// Imports are the local Services that import the requested service, or else those that their own Pods do not serve or that
+	// have no standby.
 	Imports []answer.Import `json:"imports,omitempty"`
 }
 

@@ -12,13 +12,15 @@ import (
 
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/discovery/answer"
+	"github.com/isthmus-dns/isthmus/internal/serving"
 	"github.com/isthmus-dns/isthmus/internal/status/impact"
 	"github.com/isthmus-dns/isthmus/internal/tunnel"
 )
 
 // worldOf has db.shop with {ready, total} endpoints by cluster. Clients are in west.
 func worldOf(exports map[string][2]uint32, faults ...tunnel.Fault) *impact.World {
-	w := &impact.World{Table: discovery.NewTable(), Viewer: &discovery.Viewer{Cluster: "west"}, Faults: map[discovery.Key][]tunnel.Fault{"db.shop": faults}}
+	viewer := &discovery.Viewer{Cluster: "west"}
+	w := &impact.World{Table: discovery.NewTable(), Observed: impact.Observations{Faults: map[discovery.Key][]tunnel.Fault{"db.shop": faults}}}
 	for i, name := range []string{"west", "east", "north"} {
 		address := []netip.Addr{netip.AddrFrom4([4]byte{192, 0, 2, byte(i + 1)})}
 		u := discovery.Update{Cluster: &discovery.Cluster{Name: name, Tunnel: []discovery.Gateway{{Kind: discovery.GatewayLoadBalancer, Addresses: address, Port: 7947}}}}
@@ -30,12 +32,27 @@ func worldOf(exports map[string][2]uint32, faults ...tunnel.Fault) *impact.World
 		}
 		w.Table.Apply(name, u, discovery.Version{Epoch: 1})
 	}
-	virtualIP := &discovery.GatewayStates{Ports: map[discovery.Key][]discovery.VirtualPort{"db.shop": {{Protocol: discovery.TCP, Port: 1}}}}
-	w.Decider = answer.New(answer.Source{
-		Table: w.Table, Viewer: func() *discovery.Viewer { return w.Viewer }, Gateways: func() *discovery.GatewayStates { return virtualIP },
+	virtualIP := &discovery.GatewayStates{
+		Virtual: map[discovery.Key][]netip.Addr{"db.shop": {netip.MustParseAddr("10.96.9.9")}},
+		Ports:   map[discovery.Key][]discovery.VirtualPort{"db.shop": {{Protocol: discovery.TCP, Port: 1}, {Protocol: discovery.TCP, Port: 2}}},
+	}
+	w.Observe = w.Observed.Observe
+	w.Source = answer.New(answer.Source{
+		Table: w.Table, Viewer: func() *discovery.Viewer { return viewer }, Gateways: func() *discovery.GatewayStates { return virtualIP },
 		Heard: func(string) (time.Time, bool) { return time.Now(), true },
 	}, slog.New(slog.DiscardHandler))
 	return w
+}
+
+func brief(all []impact.Service) (texts []string) {
+	for _, s := range all {
+		text := fmt.Sprint(s.Name, ":", s.Port)
+		for _, o := range s.Obstacles {
+			text += " " + o.Cluster + "=" + string(o.Reason)
+		}
+		texts = append(texts, fmt.Sprint(text, " ", s.ServedBy))
+	}
+	return texts
 }
 
 func TestAssess(t *testing.T) {
@@ -46,16 +63,16 @@ func TestAssess(t *testing.T) {
 	}{
 		"a standby fails":         {worldOf(exports{"west": {1, 1}, "east": {0, 1}}), "[] [] []"},
 		"a remote one has no Pod": {worldOf(exports{"east": {0, 0}, "north": {1, 1}}), "[] [] []"},
-		"the local one has none":  {worldOf(exports{"west": {0, 0}, "east": {1, 1}}), "[] [] [{db.shop 0 [{west scaledToZero}] [east]}]"},
-		"scaled to zero":          {worldOf(exports{"east": {0, 0}}), "[] [{db.shop 0 [{east scaledToZero}] []}] []"},
-		"all refuse":              {worldOf(exports{"east": {1, 1}}, tunnel.Fault{Port: 2, Refuses: true}), "[{db.shop 2 [{east refusing}] []}] [] []"},
+		"the local one has none":  {worldOf(exports{"west": {0, 0}, "east": {1, 1}}), "[] [] [db.shop:0 west=scaledToZero [east]]"},
+		"scaled to zero":          {worldOf(exports{"east": {0, 0}}), "[] [db.shop:0 east=scaledToZero []] []"},
+		"all refuse":              {worldOf(exports{"east": {1, 1}}, tunnel.Fault{Port: 2, Refuses: true}), "[db.shop:2 east=refusing []] [] []"},
 		"different ports fail": {
 			worldOf(exports{"east": {1, 1}, "north": {1, 1}}, tunnel.Fault{Port: 1, Cluster: "east"}, tunnel.Fault{Port: 2, Cluster: "north"}),
-			"[] [] [{db.shop 2 [{north failing}] [east]}]",
+			"[] [] [db.shop:1 east=failing [north]]",
 		},
 	} {
 		r := new(impact.Tracker).Assess(tt.world)
-		require.Equal(t, tt.want, fmt.Sprint(r.Unavailable, r.Dormant, r.FailedOver), name)
+		require.Equal(t, tt.want, fmt.Sprint(brief(r.Unavailable), brief(r.Dormant), brief(r.FailedOver)), name)
 	}
 }
 
@@ -78,5 +95,27 @@ func TestWhenAnOutageCounts(t *testing.T) {
 		require.True(t, alarmAfter(time.Second, 0, 0))
 		require.True(t, alarmAfter(14*time.Minute, 0, 0))
 		require.False(t, alarmAfter(time.Minute, 0, 0))
+	})
+}
+
+// TestWhenAnImportsOutageCounts: the clients of local Pods are invisible, so an ordinary name that was served has some.
+func TestWhenAnImportsOutageCounts(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var tracker impact.Tracker
+		alarmAfter := func(d time.Duration, ready, total uint32) bool {
+			time.Sleep(d)
+			w := worldOf(nil)
+			w.Importers = []serving.Name{{
+				Target:   serving.Target{Service: "db.shop"},
+				Importer: &serving.Importer{Key: "db.shop", Cluster: "west", HasPods: true, Ready: ready, Total: total},
+			}}
+			return len(tracker.Assess(w).Unavailable) > 0
+		}
+		require.False(t, alarmAfter(0, 0, 1), "its first Pod starts")
+		require.False(t, alarmAfter(time.Second, 1, 1))
+		require.True(t, alarmAfter(time.Second, 0, 0))
+		require.True(t, alarmAfter(14*time.Minute, 0, 0))
+		require.False(t, alarmAfter(2*time.Minute, 0, 0), "it is scaled to zero on purpose")
+		require.True(t, alarmAfter(0, 0, 1))
 	})
 }

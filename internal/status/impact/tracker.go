@@ -11,6 +11,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 
 	"github.com/isthmus-dns/isthmus/discovery"
+	"github.com/isthmus-dns/isthmus/internal/serving"
 )
 
 const (
@@ -35,8 +36,17 @@ type Tracker struct {
 	latest atomic.Pointer[Report]
 
 	mu    sync.Mutex
-	since map[discovery.Key]time.Time
+	since map[outage]time.Time
 	used  map[discovery.Key]use
+	// served is when each importing Service was last served. Its clients are invisible, so it is assumed to have some.
+	served map[discovery.Key]time.Time
+}
+
+// outage identifies a Service.
+type outage struct {
+	name     discovery.Key
+	isImport bool
+	route    string
 }
 
 type use struct {
@@ -54,65 +64,103 @@ func (t *Tracker) NoteClient(service discovery.Key, cluster string) {
 	t.used[service] = use{time.Now(), cmp.Or(cluster, t.used[service].cluster)}
 }
 
-// Assess scans the table.
+// assessment is the state of Assess.
+type assessment struct {
+	Report
+	used          map[discovery.Key]use
+	served        map[discovery.Key]time.Time
+	before, since map[outage]time.Time
+}
+
+// Assess scans the table and the importing Services.
 func (t *Tracker) Assess(w *World) *Report {
-	r := &Report{}
-	if w.Decider == nil || w.Viewer == nil {
-		return r
+	if w.Source == nil {
+		return &Report{}
 	}
 	t.mu.Lock()
 	maps.DeleteFunc(t.used, func(_ discovery.Key, u use) bool { return time.Since(u.at) > clientsStay })
-	used, before, since := maps.Clone(t.used), t.since, map[discovery.Key]time.Time{}
+	a := &assessment{used: maps.Clone(t.used), served: map[discovery.Key]time.Time{}, before: t.since, since: map[outage]time.Time{}}
+	maps.Copy(a.served, t.served)
 	t.mu.Unlock()
-	addOutage := func(s Service) {
-		since[s.Name] = cmp.Or(before[s.Name], time.Now())
-		if used[s.Name].at.After(since[s.Name].Add(-usedWithin)) || !mayBeIntended(s, time.Since(since[s.Name])) {
-			r.Unavailable = append(r.Unavailable, s)
-		} else {
-			r.Dormant = append(r.Dormant, s)
-		}
-	}
+
+	maps.DeleteFunc(a.served, func(_ discovery.Key, at time.Time) bool { return time.Since(at) > clientsStay })
 	w.Table.Scan(func(e *discovery.Entry) bool {
-		if _, isUsed := used[e.Key]; isUsed || w.isSuspect(e) {
-			if s := w.judge(e); len(s.Obstacles) > 0 && len(s.ServedBy) > 0 {
-				r.FailedOver = append(r.FailedOver, s)
-			} else if len(s.Obstacles) > 0 {
-				addOutage(s)
-			}
+		if _, isUsed := a.used[e.Key]; isUsed || w.isSuspect(e) {
+			a.add(w.judge(GlobalName(e.Key)), a.used[e.Key].at)
 		}
 		return true
 	})
-	for name, u := range used {
+	for _, name := range w.Importers {
+		key, affected := name.Importer.Key, w.judge(name)
+		if len(affected) == 0 {
+			a.served[key] = time.Now()
+		}
+		a.add(affected, a.served[key])
+	}
+	for name, u := range a.used {
 		if w.Revoked[u.cluster] && discovery.FindCluster(*w.Table.Records(), u.cluster) == nil && w.Table.Lookup(name) == nil {
-			addOutage(Service{Name: name, Obstacles: []Obstacle{{u.cluster, Revoked}}})
+			a.add([]Service{{Name: name, Obstacles: []Obstacle{{u.cluster, serving.Revoked}}}}, u.at)
 		}
 	}
-	for _, list := range [][]Service{r.Unavailable, r.Dormant, r.FailedOver} {
-		slices.SortFunc(list, func(a, b Service) int { return cmp.Compare(a.Name, b.Name) })
+	for _, list := range [][]Service{a.Unavailable, a.Dormant, a.FailedOver} {
+		slices.SortFunc(list, compareServices)
 	}
+
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	t.since = since
-	t.latest.Store(r)
-	return r
+	t.since, t.served = a.since, a.served
+	report := a.Report
+	t.latest.Store(&report)
+	return &report
 }
 
-// mayBeIntended reports whether an outage needs no action unless it has clients. The exporting cluster reports a missing path.
+// add sorts the affected routes of one name into the report.
+func (a *assessment) add(affected []Service, lastClient time.Time) {
+	for _, s := range affected {
+		if !isOutage(s) {
+			a.FailedOver = append(a.FailedOver, s)
+			continue
+		}
+		id := outage{s.Name, s.Import, s.Route}
+		a.since[id] = cmp.Or(a.before[id], time.Now())
+		if lastClient.After(a.since[id].Add(-usedWithin)) || !mayBeIntended(s, time.Since(a.since[id])) {
+			a.Unavailable = append(a.Unavailable, s)
+		} else {
+			a.Dormant = append(a.Dormant, s)
+		}
+	}
+}
+
+// mayBeIntended reports whether an outage needs no action unless it has clients.
 func mayBeIntended(s Service, age time.Duration) bool {
+	hasNoPods := slices.ContainsFunc(s.Obstacles, func(o Obstacle) bool { return o.Reason == serving.ScaledToZero })
 	return !slices.ContainsFunc(s.Obstacles, func(o Obstacle) bool {
-		return o.Reason != ScaledToZero && o.Reason != NoPath && o.Reason != Revoked && (o.Reason != Unready && o.Reason != Unresolved || age >= startupTime)
+		switch o.Reason {
+		case serving.ScaledToZero, serving.Revoked:
+			return false
+		case serving.NoPath, serving.NoPort, serving.NotExported:
+			// The exporting cluster reports a missing path. But an import or a rule says that local clients want the service.
+			isWanted := s.Import || s.Route != ""
+			isNowhere := hasNoPods && o.Cluster == "" // it ran only in the local cluster
+			return isWanted && !isNowhere && age >= startupTime
+		case serving.Unready, serving.Unresolved, serving.NotImported:
+			return age >= startupTime
+		default:
+			return true
+		}
 	})
 }
 
 var unavailableMetric = prometheus.NewDesc("isthmus_services_unavailable",
-	"1 for each service that no cluster can serve to local clients. The series without a name counts those beyond the first 100.", []string{"name"}, nil)
+	"1 for each service whose .global name, ordinary name or route no cluster can serve to local clients. The series without a name counts those beyond the first 100.", []string{"name"}, nil)
 
 // Describe implements prometheus.Collector.
 func (t *Tracker) Describe(to chan<- *prometheus.Desc) { to <- unavailableMetric }
 
 // Collect implements prometheus.Collector with the latest report.
 func (t *Tracker) Collect(to chan<- prometheus.Metric) {
-	all := cmp.Or(t.latest.Load(), &Report{}).Unavailable
+	all := slices.Clone(cmp.Or(t.latest.Load(), &Report{}).Unavailable)
+	all = slices.CompactFunc(all, func(a, b Service) bool { return a.Name == b.Name })
 	for _, s := range all[:min(len(all), maxSeries)] {
 		to <- prometheus.MustNewConstMetric(unavailableMetric, prometheus.GaugeValue, 1, string(s.Name))
 	}

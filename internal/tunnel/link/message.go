@@ -84,6 +84,7 @@ type Request struct {
 	Target
 	Trace                    *Trace // nil in a drain
 	LastResort, Drain, Probe bool
+	Check                    bool
 }
 
 // Response is a wire.Response.
@@ -93,6 +94,7 @@ type Response struct {
 	ServerDown bool
 	Denied     bool
 	Limited    bool
+	Checked    bool
 }
 
 // Status is the result of a Request.
@@ -107,7 +109,9 @@ const (
 
 // Frame encodes the request.
 func (r Request) Frame() []byte {
-	w := &wire.Request{Service: r.Service, Member: r.Member, Port: uint32(r.Port), Udp: r.UDP, LastResort: r.LastResort, Drain: r.Drain, Probe: r.Probe}
+	w := &wire.Request{
+		Service: r.Service, Member: r.Member, Port: uint32(r.Port), Udp: r.UDP, LastResort: r.LastResort, Drain: r.Drain, Probe: r.Probe, Check: r.Check,
+	}
 	if r.Client.IsValid() {
 		w.Client = r.Client.String()
 	}
@@ -120,7 +124,10 @@ func (r Request) Frame() []byte {
 
 // Frame encodes the response.
 func (r Response) Frame() []byte {
-	return frameOf(&wire.Response{Result: uint32(r.Status), Reason: []byte(r.Reason[:min(len(r.Reason), maxMessage/2)]), ServerDown: r.ServerDown, Denied: r.Denied, Limited: r.Limited})
+	return frameOf(&wire.Response{
+		Result: uint32(r.Status), Reason: []byte(r.Reason[:min(len(r.Reason), maxMessage/2)]),
+		ServerDown: r.ServerDown, Denied: r.Denied, Limited: r.Limited, Checked: r.Checked,
+	})
 }
 
 func frameOf(m proto.Message) []byte {
@@ -141,7 +148,7 @@ func ParseRequest(b []byte) (Request, error) {
 	if w.Service == "" || w.Port == 0 || w.Port > math.MaxUint16 {
 		return Request{}, fmt.Errorf("%w: no service or no port", ErrMessage)
 	}
-	r := Request{Target: Target{Service: w.Service, Member: w.Member, Port: uint16(w.Port), UDP: w.Udp}, LastResort: w.LastResort, Probe: w.Probe}
+	r := Request{Target: Target{Service: w.Service, Member: w.Member, Port: uint16(w.Port), UDP: w.Udp}, LastResort: w.LastResort, Probe: w.Probe, Check: w.Check}
 	r.Client, _ = netip.ParseAddrPort(w.Client) // none, or a form of a later version
 	c := access.Client{Namespace: w.Namespace, ServiceAccount: w.ServiceAccount, Pod: w.Pod, Unidentified: w.Unidentified}
 	r.Trace = &Trace{ID: cmp.Or(w.Id, rand.Uint64()), Client: c.Sanitized()}
@@ -154,7 +161,7 @@ func ParseResponse(b []byte) (Response, error) {
 	if err := proto.Unmarshal(b, &w); err != nil {
 		return Response{}, fmt.Errorf("%w: %w", ErrMessage, err)
 	}
-	return Response{Status(w.Result), string(w.Reason), w.ServerDown, w.Denied, w.Limited}, nil
+	return Response{Status(w.Result), string(w.Reason), w.ServerDown, w.Denied, w.Limited, w.Checked}, nil
 }
 
 // ReadLength reads the header of a frame.

@@ -106,16 +106,24 @@ func (s *session) awaitResponse(ctx context.Context, remote *Stream, hasAlternat
 	}
 }
 
-// Probe returns the cluster's response to a probe, or the zero value.
-func (p *Pool) Probe(ctx context.Context, r Request) Response {
-	l, err := p.acquire(ctx, time.Now())
-	if err != nil {
-		return Response{}
+// Probe returns the cluster's response to a probe. It tries another link if one drains.
+func (p *Pool) Probe(ctx context.Context, r Request) (Response, error) {
+	for range 2 * maxLinks {
+		l, err := p.acquire(ctx, time.Now())
+		if err != nil {
+			return Response{}, err
+		}
+		remote, answer, err := l.exchange(ctx, r, &Early{}, func() bool { return true })
+		if remote != nil {
+			remote.Abort()
+		}
+		if answer.Status == Draining {
+			p.drain(l)
+		}
+		p.release(l)
+		if answer.Status != Draining {
+			return answer, err
+		}
 	}
-	defer p.release(l)
-	remote, answer, _ := l.exchange(ctx, r, &Early{}, func() bool { return true })
-	if remote != nil {
-		remote.Abort()
-	}
-	return answer
+	return Response{}, ErrDown
 }

@@ -93,6 +93,20 @@ func (set *Set) IsDown(cluster string) bool {
 	return ok && p.IsDown()
 }
 
+// DownFor returns the clusters that are down, and have not been seen for some time. Those that are no longer dialled are left out.
+func (set *Set) DownFor(atLeast time.Duration) (clusters []string) {
+	for cluster, p := range set.pools.Range {
+		p.mu.Lock()
+		isSilent := min(time.Since(p.lastSeen), time.Since(p.created)) >= atLeast
+		isDialled := time.Since(p.lastUsed) < WarmTime
+		p.mu.Unlock()
+		if isSilent && isDialled && p.IsDown() {
+			clusters = append(clusters, cluster)
+		}
+	}
+	return clusters
+}
+
 // Maintain replaces the links that are gone, and forgets unused pools. Call it every Heartbeat.
 func (set *Set) Maintain() {
 	for cluster, p := range set.pools.Range {

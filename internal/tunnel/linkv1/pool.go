@@ -70,6 +70,18 @@ func (s *Pool) AllDown(peers []link.Peer) bool {
 	return !slices.ContainsFunc(peers, func(p link.Peer) bool { return !s.isDownLocked(p) })
 }
 
+// HasFailed reports whether any peer of a cluster could not be reached a moment ago.
+func (s *Pool) HasFailed(cluster string) bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for p := range s.peers {
+		if p.Cluster == cluster && s.isDownLocked(p) {
+			return true
+		}
+	}
+	return false
+}
+
 func (s *Pool) isDownLocked(p link.Peer) bool {
 	k := s.peers[p]
 	return k != nil && time.Since(k.down) < downTime

@@ -94,7 +94,7 @@ func newMetrics() *metrics {
 		}, []string{"limit"}),
 		ejections: prometheus.NewCounterVec(prometheus.CounterOpts{
 			Name: "isthmus_tunnel_ejections_total",
-			Help: "Times that a cluster was ejected for a port of a service, because its connections kept failing.",
+			Help: "Times that a cluster was ejected for a port of a service, because its servers kept failing.",
 		}, []string{"service", "cluster"}),
 		ejected: prometheus.NewGaugeVec(prometheus.GaugeOpts{
 			Name: "isthmus_tunnel_ejected_ports",

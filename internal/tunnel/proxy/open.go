@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/isthmus-dns/isthmus/internal/access"
+	"github.com/isthmus-dns/isthmus/internal/serving"
 	"github.com/isthmus-dns/isthmus/internal/tunnel/link"
 )
 
@@ -20,6 +21,7 @@ var (
 	ErrDenied      = errors.New("no rule allows this client")
 	ErrLimited     = errors.New("a limit of the tunnel is reached")
 	ErrServersDown = errors.New("no server accepts the connection")
+	ErrUnreachable = errors.New(resultUnreachable) // which says nothing about the servers
 	ErrLost        = link.ErrLost
 )
 
@@ -85,6 +87,8 @@ func (t *Tunnel) Open(ctx context.Context, to Target, c Client, early *link.Earl
 		return nil, fmt.Errorf("%w: %s", ErrDenied, a.answer.Reason)
 	case a.serversDown:
 		return nil, fmt.Errorf("%w: %s", ErrServersDown, a.answer.Reason)
+	case a.result == resultUnreachable && ctx.Err() == nil:
+		return nil, ErrUnreachable
 	}
 	return nil, cmp.Or(ctx.Err(), errors.New(s.verdict.Reason))
 }
@@ -156,7 +160,7 @@ func (o *opening) route() [][]Peer {
 	return [][]Peer{addrs}
 }
 
-// route returns the addresses of each cluster to try. Those that are ejected or down come last.
+// route returns the addresses of each cluster to try. It sorts them by what Observe returns, for the Routers that do not.
 func (t *Tunnel) route(to Target) (clusters [][]Peer) {
 	for _, peer := range t.cfg.Router.Route(to, to.Client.Addr()) {
 		if last := len(clusters) - 1; last >= 0 && clusters[last][0].Cluster == peer.Cluster && clusters[last][0].Plain == peer.Plain {
@@ -168,17 +172,28 @@ func (t *Tunnel) route(to Target) (clusters [][]Peer) {
 	if len(clusters) < 2 {
 		return clusters
 	}
-	rank := map[string]int{}
+	rank := map[string]serving.Rank{}
 	for _, addrs := range clusters {
-		switch cluster := addrs[0].Cluster; {
-		case !t.isDirect(addrs[0]) && (t.links.PoolOf(addrs).IsDown() || t.v1.AllDown(addrs)):
-			rank[cluster] = 2
-		case t.outliers.isEjected(to, cluster):
-			rank[cluster] = 1
+		var links func() []Peer
+		if !t.isDirect(addrs[0]) {
+			links = func() []Peer { return addrs }
 		}
+		rank[addrs[0].Cluster] = t.Observe(to, addrs[0].Cluster, links).Rank()
 	}
 	slices.SortStableFunc(clusters, func(a, b []Peer) int { return cmp.Compare(rank[a[0].Cluster], rank[b[0].Cluster]) })
 	return clusters
+}
+
+// Observe returns what the tunnel has seen against a cluster, for a port of a service. links returns the addresses of that cluster's
+// tunnel, and is nil if the cluster is reached without one.
+func (t *Tunnel) Observe(to Target, cluster string, links func() []Peer) serving.Obstacle {
+	if links != nil && (t.links.IsDown(cluster) || t.v1.HasFailed(cluster)) {
+		// PoolOf also tells the pool of new addresses.
+		if addrs := links(); len(addrs) == 0 || t.links.PoolOf(addrs).IsDown() || t.v1.AllDown(addrs) {
+			return serving.Disconnected
+		}
+	}
+	return t.outliers.obstacle(to, cluster)
 }
 
 // FirstChoice returns the cluster that a new connection would try first, "" if there is none.

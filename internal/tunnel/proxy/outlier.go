@@ -5,6 +5,8 @@ import (
 	"slices"
 	"sync"
 	"time"
+
+	"github.com/isthmus-dns/isthmus/internal/serving"
 )
 
 // Ejection says when a cluster is ejected for a port of a service.
@@ -65,14 +67,18 @@ func portOf(to Target) Target {
 	return Target{Service: to.Service, Member: to.Member, Cluster: to.Cluster, Port: to.Port, UDP: to.UDP, WithLocal: to.WithLocal}
 }
 
-// isEjected reports whether a connection should avoid a cluster.
-func (o *outliers) isEjected(to Target, cluster string) bool {
+// obstacle returns why a cluster is ejected, or serving.None.
+func (o *outliers) obstacle(to Target, cluster string) serving.Obstacle {
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	if h := o.ports[portOf(to)]; h != nil && h.clusters[cluster] != nil {
-		return time.Now().Before(h.clusters[cluster].until)
+	h := o.ports[portOf(to)]
+	switch {
+	case h == nil || h.clusters[cluster] == nil || !time.Now().Before(h.clusters[cluster].until):
+		return serving.None
+	case h.clusters[cluster].refuses:
+		return serving.Refusing
 	}
-	return false
+	return serving.Failing
 }
 
 // isOutage reports whether a refusal by all servers means more than one failed connection: the port has replied before, so its
@@ -151,8 +157,7 @@ type Outlier struct {
 	Refuses bool // its servers accept no connection, as opposed to failing afterwards
 }
 
-// Outliers returns those whose last failure is recent. While one cluster of a port keeps failing, so do the others that are still
-// ejected: only their trials get requests.
+// Outliers returns those whose last failure is recent, and those that are still ejected while their port has clients.
 func (t *Tunnel) Outliers(within time.Duration) (all []Outlier) {
 	t.outliers.mu.Lock()
 	defer t.outliers.mu.Unlock()
@@ -160,7 +165,10 @@ func (t *Tunnel) Outliers(within time.Duration) (all []Outlier) {
 		isRecent := func(c *outlier) bool { return c.ejection > 0 && time.Since(c.failedAt) < within }
 		fails := slices.ContainsFunc(slices.Collect(maps.Values(h.clusters)), isRecent)
 		for cluster, c := range h.clusters {
-			if isRecent(c) || fails && time.Since(c.until) < within {
+			isAvoided := time.Now().Before(c.until) && time.Since(h.lastUsed) < within
+			// While one cluster keeps failing, so do the others that were ejected: only their trials get requests.
+			awaitsTrial := fails && time.Since(c.until) < within
+			if isRecent(c) || isAvoided || awaitsTrial {
 				all = append(all, Outlier{port, cluster, c.refuses})
 			}
 		}

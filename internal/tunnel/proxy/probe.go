@@ -5,6 +5,7 @@ import (
 	"errors"
 	"slices"
 	"syscall"
+	"time"
 
 	"github.com/isthmus-dns/isthmus/internal/access"
 	"github.com/isthmus-dns/isthmus/internal/tunnel/link"
@@ -20,36 +21,65 @@ func (t *Tunnel) AreServersDown(ctx context.Context, to Target) bool {
 	r := link.Request{Target: to, Trace: &link.Trace{Client: access.Client{Cluster: t.id.Cluster}}, Probe: true}
 	clusters := t.route(to)
 	return len(clusters) > 0 && !slices.ContainsFunc(clusters, func(addrs []Peer) bool {
-		return !t.probeCluster(ctx, addrs, r).ServerDown
+		answer, _ := t.probeCluster(ctx, addrs, r)
+		return !answer.ServerDown
 	})
 }
 
-// probeCluster returns a cluster's response to a probe, or the zero value.
-func (t *Tunnel) probeCluster(ctx context.Context, addrs []Peer, r link.Request) link.Response {
+// probeTimeout is enough for a new link, the servers' timeout and a health check.
+const probeTimeout = 10 * time.Second
+
+// Probe asks one cluster to connect to a server of a TCP target, and to run its health check if its owner has set one. It carries no
+// client and no data, so it grants nothing. It is not counted, logged or held against the cluster. An error means that the cluster
+// has not answered: see [link.ErrProtocol1].
+func (t *Tunnel) Probe(ctx context.Context, to Target, addrs []Peer) (link.Response, error) {
+	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
+	defer cancel()
+	defer context.AfterFunc(t.ended, cancel)()
+	return t.probeCluster(ctx, addrs, link.Request{Target: to, Trace: &link.Trace{Client: access.Client{Cluster: t.id.Cluster}}, Probe: true, Check: true})
+}
+
+func (t *Tunnel) probeCluster(ctx context.Context, addrs []Peer, r link.Request) (link.Response, error) {
 	switch {
 	case addrs[0].Plain:
-		return probeResult(t.dialGateway(ctx, addrs, r))
+		s, err := t.dialGateway(ctx, addrs, r)
+		return finishProbe(ctx, s, err), nil
 	case t.isDirect(addrs[0]):
-		return t.probeServers(ctx, t.id.Cluster, r)
+		return t.probeServers(ctx, t.id.Cluster, r), nil
 	case !slices.Contains(t.cfg.Protocols, ProtoShared):
-		return link.Response{}
+		return link.Response{}, link.ErrProtocol1
 	}
 	return t.links.PoolOf(addrs).Probe(ctx, r)
 }
 
 // probeServers answers a cluster's probe.
 func (t *Tunnel) probeServers(ctx context.Context, cluster string, r link.Request) link.Response {
-	return probeResult(t.dialServer(ctx, cluster, r))
+	s, err := t.dialServer(ctx, cluster, r)
+	if gate, ok := t.cfg.Gate.(CheckingGate); ok && err == nil && r.Check {
+		s.check = gate.HealthCheck(r.Target)
+	}
+	return finishProbe(ctx, s, err)
 }
 
-func probeResult(s *server, err error) link.Response {
+// finishProbe returns the response for the result of a dial, and closes the connection.
+func finishProbe(ctx context.Context, s *server, err error) link.Response {
 	if err != nil {
-		return link.Response{Status: link.Refused, ServerDown: isServerDown(err)}
+		refusal := link.Response{Status: link.Refused, ServerDown: isServerDown(err), Denied: errors.As(err, new(deniedError)), Limited: errors.As(err, new(*limitError))}
+		if !errors.As(err, new(dialError)) { // local addresses are not the client's business
+			refusal.Reason = err.Error()
+		}
+		return refusal
 	}
+	defer s.release()
 	socket.Linger(s.Conn, -1)
-	_ = s.Close()
-	s.release()
-	return link.Response{Status: link.Accepted}
+	defer s.Close()
+	if s.check == nil {
+		return link.Response{Status: link.Accepted}
+	}
+	if err := s.check(ctx, s.Conn); err != nil {
+		return link.Response{Status: link.Refused, Checked: true, Reason: err.Error()}
+	}
+	return link.Response{Status: link.Accepted, Checked: true}
 }
 
 // isServerDown reports whether a direct client's connect would have failed too. After a timeout, it would still be waiting.

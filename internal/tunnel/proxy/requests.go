@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/isthmus-dns/isthmus/internal/access"
+	"github.com/isthmus-dns/isthmus/internal/serving"
 	"github.com/isthmus-dns/isthmus/internal/tunnel/account"
 	"github.com/isthmus-dns/isthmus/internal/tunnel/socket"
 )
@@ -91,13 +92,13 @@ func (t *Tunnel) Leaving() <-chan struct{} { return t.leaving.Done() }
 func (t *Tunnel) Account() *account.Account { return t.account }
 
 // Avoids reports whether a cluster should be tried last, because it is ejected for a port or its links are down.
+//
+// Deprecated: Use Observe, which also says why.
 func (t *Tunnel) Avoids(to Target, cluster string, peers func() []Peer) bool {
-	if t.links.IsDown(cluster) { // PoolOf also tells the pool of new addresses
-		if addrs := peers(); len(addrs) == 0 || !t.isDirect(addrs[0]) && t.links.PoolOf(addrs).IsDown() {
-			return true
-		}
+	if addrs := peers(); len(addrs) > 0 && t.isDirect(addrs[0]) {
+		peers = nil
 	}
-	return t.outliers.isEjected(to, cluster)
+	return t.Observe(to, cluster, peers) != serving.None
 }
 
 // Verdict is what a request has shown about its cluster.

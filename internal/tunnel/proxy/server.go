@@ -31,6 +31,7 @@ type server struct {
 	net.Conn
 	release   func()      // its slot
 	isCurrent func() bool // reports whether a flow may still go there; nil for TCP and for a gateway
+	check     HealthCheck // of a probe; it may be nil
 	audited   bool        // only audit mode has admitted its client
 	record                // empty for a gateway and a probe. The lock of Tunnel.served guards its verdict
 }

@@ -64,6 +64,15 @@ type FailoverGate interface {
 	Servers(cluster string, to Target) ([]Server, error)
 }
 
+// CheckingGate is a Gate whose services may have a health check.
+type CheckingGate interface {
+	// HealthCheck returns that of a port, or nil.
+	HealthCheck(to Target) HealthCheck
+}
+
+// HealthCheck tests a server on an open connection. The cluster that has asked gets to read the error.
+type HealthCheck func(context.Context, net.Conn) error
+
 // MemberGate is a Gate that refuses the links of some clusters.
 type MemberGate interface {
 	// Admit returns an error unless a remote cluster belongs to the clusterset. That cluster gets to read it.
@@ -204,6 +213,9 @@ func New(cfg Config) (*Tunnel, error) {
 // LastSeen returns when something last arrived on a shared link to a cluster, or zero if it has not been used lately.
 func (t *Tunnel) LastSeen(cluster string) time.Time { return t.links.LastSeen(cluster) }
 
+// Disconnected returns the clusters that the tunnel keeps dialling, and that no shared link has reached for some time.
+func (t *Tunnel) Disconnected(atLeast time.Duration) []string { return t.links.DownFor(atLeast) }
+
 // Cut closes all links with a cluster, and the connections on them. New ones are up to the Router and the Gate.
 func (t *Tunnel) Cut(cluster string) { t.CutWhere(func(c string) bool { return c == cluster }) }
 
@@ -220,7 +232,7 @@ func (t *Tunnel) reportEjection(service, cluster string, ejected bool) {
 	}
 	t.metrics.ejected.WithLabelValues(service, cluster).Inc()
 	t.metrics.ejections.WithLabelValues(service, cluster).Inc()
-	t.log.Warn("cluster ejected: its connections keep failing, so others are tried first", "service", service, "cluster", cluster)
+	t.log.Warn("cluster ejected: its servers keep failing, so others are tried first", "service", service, "cluster", cluster)
 }
 
 // Run serves remote clusters until ctx ends. Then it lets open connections finish, also those of local clients, and returns

@@ -5,7 +5,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"math"
 	"net/http"
 	"net/http/httptrace"
 	"slices"
@@ -17,6 +16,7 @@ import (
 
 	"github.com/isthmus-dns/isthmus/internal/backoff"
 	"github.com/isthmus-dns/isthmus/internal/httprule"
+	"github.com/isthmus-dns/isthmus/internal/serving"
 	"github.com/isthmus-dns/isthmus/internal/tunnel/account"
 	"github.com/isthmus-dns/isthmus/internal/tunnel/proxy"
 )
@@ -149,7 +149,7 @@ func (x *exchange) connect(ctx context.Context) (*attempt, error) {
 		case err == nil:
 			x.refused = x.refused[:len(x.refused)-1]
 			return &attempt{exchange: x, backend: b, upstream: u, judge: judge, began: time.Now()}, nil
-		case errors.Is(err, proxy.ErrDenied), errors.Is(err, proxy.ErrLimited), x.in.Context().Err() != nil:
+		case errors.Is(err, proxy.ErrDenied), errors.Is(err, proxy.ErrLimited), errors.Is(err, proxy.ErrUnreachable), x.in.Context().Err() != nil:
 			judge(proxy.NoVerdict)
 		case errors.Is(err, proxy.ErrServersDown):
 			judge(proxy.NotConnected)
@@ -162,31 +162,22 @@ func (x *exchange) connect(ctx context.Context) (*attempt, error) {
 	}
 }
 
-// choose returns the first backend that nothing speaks against, or else the least bad one.
+// choose returns the first backend that has not refused the request. A retry prefers one that it has not tried, if that works.
 func (x *exchange) choose() (best Backend, found bool) {
-	const perfect, drained, tried, avoided = 0, 1, 2, 4
-	lowest := math.MaxInt
-	for _, d := range x.rule.Draw() {
-		x.Backends(x.client.to, d, func(b Backend) bool {
-			rank := perfect
-			if b.Drained {
-				rank += drained
-			}
-			if slices.Contains(x.tried, b.place()) {
-				rank += tried
-			}
-			if b.Down || x.Tunnel.Avoids(b.Target, b.Cluster, b.Peers) {
-				rank += avoided
-			}
-			if rank < lowest && !slices.Contains(x.refused, b.place()) {
-				best, lowest, found = b, rank, true
-			}
-			return lowest != perfect
-		})
-		if lowest == perfect {
-			break
+	x.Backends(x.client.to, x.rule, func(b Backend) bool {
+		switch {
+		case slices.Contains(x.refused, b.place()):
+			return true
+		case found && best.Rank < serving.RankUnreachable && b.Rank >= serving.RankUnreachable:
+			return false
+		case !slices.Contains(x.tried, b.place()):
+			best, found = b, true
+			return false
+		case !found:
+			best, found = b, true
 		}
-	}
+		return true
+	})
 	return best, found
 }
 

@@ -20,6 +20,7 @@ import (
 	"github.com/isthmus-dns/isthmus/internal/access"
 	"github.com/isthmus-dns/isthmus/internal/backoff"
 	"github.com/isthmus-dns/isthmus/internal/httprule"
+	"github.com/isthmus-dns/isthmus/internal/serving"
 	"github.com/isthmus-dns/isthmus/internal/tunnel/account"
 	"github.com/isthmus-dns/isthmus/internal/tunnel/proxy"
 	"github.com/isthmus-dns/isthmus/internal/tunnel/socket"
@@ -44,8 +45,8 @@ type Router interface {
 	Wants(proxy.Target) bool
 	// Rule never returns nil.
 	Rule(proxy.Target, *http.Request) *httprule.Rule
-	// Backends yields the clusters of a destination, in the order to try.
-	Backends(proxy.Target, httprule.Destination, func(Backend) bool)
+	// Backends yields those of a rule in the order to try, which is by rank.
+	Backends(proxy.Target, *httprule.Rule, func(Backend) bool)
 }
 
 // Backend is a service's port in one cluster.
@@ -55,8 +56,7 @@ type Backend struct {
 	Peers   func() []proxy.Peer
 	Servers int  // over which a client's requests should spread
 	Pinned  bool // see proxy.Upstream
-	// Drained and Down backends come after those of other destinations.
-	Drained, Down bool
+	Rank    serving.Rank
 }
 
 // Tracer starts the span of an attempt, and may replace its header. end is nil for none. Its status is 0 without a response.

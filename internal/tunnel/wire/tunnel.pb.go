@@ -45,6 +45,7 @@ type Request struct {
 	ServiceAccount string `protobuf:"bytes,11,opt,name=service_account,json=serviceAccount,proto3" json:"service_account,omitempty"`
 	Pod            string `protobuf:"bytes,12,opt,name=pod,proto3" json:"pod,omitempty"`
 	Unidentified   string `protobuf:"bytes,13,opt,name=unidentified,proto3" json:"unidentified,omitempty"` // why they are absent, or else why the client has waited for them: see access.Client
+	Check          bool   `protobuf:"varint,14,opt,name=check,proto3" json:"check,omitempty"`              // with probe: also run the health check that the service's owner has set for the port, if there is one
 	unknownFields  protoimpl.UnknownFields
 	sizeCache      protoimpl.SizeCache
 }
@@ -170,6 +171,13 @@ func (x *Request) GetUnidentified() string {
 	return ""
 }
 
+func (x *Request) GetCheck() bool {
+	if x != nil {
+		return x.Check
+	}
+	return false
+}
+
 // Response answers a Request. In protocol 2, one also accepts or refuses the link, with denied if its cluster is no member.
 type Response struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -178,6 +186,7 @@ type Response struct {
 	ServerDown    bool                   `protobuf:"varint,3,opt,name=server_down,json=serverDown,proto3" json:"server_down,omitempty"` // protocol 2, with 2: the servers themselves refused, not a rule or a limit
 	Denied        bool                   `protobuf:"varint,4,opt,name=denied,proto3" json:"denied,omitempty"`                           // no rule allows this client, which says nothing about the servers. With 1: it is admitted by audit mode
 	Limited       bool                   `protobuf:"varint,5,opt,name=limited,proto3" json:"limited,omitempty"`                         // with 2: a limit was reached, which says nothing about the servers either
+	Checked       bool                   `protobuf:"varint,6,opt,name=checked,proto3" json:"checked,omitempty"`                         // the health check has run: with 1 it has passed, and with 2 it has failed
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -247,11 +256,18 @@ func (x *Response) GetLimited() bool {
 	return false
 }
 
+func (x *Response) GetChecked() bool {
+	if x != nil {
+		return x.Checked
+	}
+	return false
+}
+
 var File_tunnel_proto protoreflect.FileDescriptor
 
 const file_tunnel_proto_rawDesc = "" +
 	"\n" +
-	"\ftunnel.proto\x12\x11isthmus.tunnel.v1\"\xd3\x02\n" +
+	"\ftunnel.proto\x12\x11isthmus.tunnel.v1\"\xe9\x02\n" +
 	"\aRequest\x12\x18\n" +
 	"\aservice\x18\x01 \x01(\tR\aservice\x12\x16\n" +
 	"\x06member\x18\x02 \x01(\tR\x06member\x12\x12\n" +
@@ -267,14 +283,16 @@ const file_tunnel_proto_rawDesc = "" +
 	" \x01(\tR\tnamespace\x12'\n" +
 	"\x0fservice_account\x18\v \x01(\tR\x0eserviceAccount\x12\x10\n" +
 	"\x03pod\x18\f \x01(\tR\x03pod\x12\"\n" +
-	"\funidentified\x18\r \x01(\tR\funidentified\"\x8d\x01\n" +
+	"\funidentified\x18\r \x01(\tR\funidentified\x12\x14\n" +
+	"\x05check\x18\x0e \x01(\bR\x05check\"\xa7\x01\n" +
 	"\bResponse\x12\x16\n" +
 	"\x06result\x18\x01 \x01(\rR\x06result\x12\x16\n" +
 	"\x06reason\x18\x02 \x01(\fR\x06reason\x12\x1f\n" +
 	"\vserver_down\x18\x03 \x01(\bR\n" +
 	"serverDown\x12\x16\n" +
 	"\x06denied\x18\x04 \x01(\bR\x06denied\x12\x18\n" +
-	"\alimited\x18\x05 \x01(\bR\alimitedB5Z3github.com/isthmus-dns/isthmus/internal/tunnel/wireb\x06proto3"
+	"\alimited\x18\x05 \x01(\bR\alimited\x12\x18\n" +
+	"\achecked\x18\x06 \x01(\bR\acheckedB5Z3github.com/isthmus-dns/isthmus/internal/tunnel/wireb\x06proto3"
 
 var (
 	file_tunnel_proto_rawDescOnce sync.Once

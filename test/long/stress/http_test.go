@@ -2,12 +2,14 @@ package stress
 
 import (
 	"bufio"
+	"cmp"
 	"encoding/binary"
 	"errors"
 	"fmt"
 	"io"
 	"net/http"
 	"net/http/httputil"
+	"slices"
 	"strings"
 	"time"
 
@@ -25,15 +27,28 @@ func atHTTPPort(address string) string {
 	return strings.TrimSuffix(address, "80") + fmt.Sprint(httpPort)
 }
 
-func (rules) Wants(to proxy.Target) bool                      { return to.Port == httpPort }
-func (rules) Rule(proxy.Target, *http.Request) *httprule.Rule { return &httprule.Rule{} }
+// requestRules are a cluster's requests.Router.
+type requestRules struct {
+	rules
+	tunnel *proxy.Tunnel
+}
 
-func (r rules) Backends(to proxy.Target, _ httprule.Destination, yield func(requests.Backend) bool) {
+func (*requestRules) Wants(to proxy.Target) bool                      { return to.Port == httpPort }
+func (*requestRules) Rule(proxy.Target, *http.Request) *httprule.Rule { return &httprule.Rule{} }
+
+func (r *requestRules) Backends(to proxy.Target, _ *httprule.Rule, yield func(requests.Backend) bool) {
+	var all []requests.Backend
 	for _, peer := range r.Route(to, to.Client.Addr()) {
-		if !yield(requests.Backend{Target: to, Cluster: peer.Cluster, Peers: func() []proxy.Peer { return []proxy.Peer{peer} }}) {
-			return
+		b := requests.Backend{Target: to, Cluster: peer.Cluster, Peers: func() []proxy.Peer { return []proxy.Peer{peer} }}
+		links := b.Peers
+		if peer.Cluster == r.cluster {
+			links = nil
 		}
+		b.Rank = r.tunnel.Observe(to, peer.Cluster, links).Rank()
+		all = append(all, b)
 	}
+	slices.SortStableFunc(all, func(a, b requests.Backend) int { return cmp.Compare(a.Rank, b.Rank) })
+	slices.Values(all)(yield)
 }
 
 // serveHTTP is serve for requests, whose bodies begin with the header.

@@ -132,7 +132,8 @@ func (w *world) start(cluster string) *replica {
 	if cluster != north {
 		cfg.Port = r.host.Listen(tunnelAddr(cluster))
 	}
-	perRequest := requests.New(rules{cluster}, nil)
+	router := &requestRules{rules: rules{cluster}}
+	perRequest := requests.New(router, nil)
 	cfg.Requests = perRequest
 	var err error
 	if r.Tunnel, err = proxy.New(cfg); err != nil {
@@ -140,6 +141,7 @@ func (w *world) start(cluster string) *replica {
 	}
 	server.Accept = r.ServeLink
 	perRequest.Tunnel = r.Tunnel
+	router.tunnel = r.Tunnel
 	ended, end := context.WithCancel(context.Background())
 	w.running.Go(func() { defer end(); _ = r.Run(ctx) }) // a killed one has lost its port
 	switch cluster {

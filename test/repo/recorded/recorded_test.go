@@ -81,7 +81,7 @@ func TestTunnelPeers(t *testing.T) {
 	Compare(t, "peers", func(_ *testing.T, c *Clusterset, w io.Writer) {
 		for _, key := range c.Keys() {
 			member, only, service := answer.SplitKey(key)
-			peers := tunnel.NewRouter(c.Source, c.Decider).Route(proxy.Target{Service: string(service), Cluster: only, Member: member, Port: 80}, netip.Addr{})
+			peers := tunnel.NewRouter(c.Source, c.Decider, nil).Route(proxy.Target{Service: string(service), Cluster: only, Member: member, Port: 80}, netip.Addr{})
 			for _, cluster := range Clusters {
 				var addrs, relays []string
 				for _, p := range peers {
@@ -134,7 +134,7 @@ func serveAPI(t *testing.T, c *Clusterset) (get func(path string, into any)) {
 	require.NoError(t, err)
 	state := status.State{
 		Table: c.Table, Leading: true, Ready: true, Checks: c.Checks, Heard: c.Heard, Silent: func(string) time.Duration { return 0 },
-		Gaps: c.Decider.Gaps, VirtualIPs: c.Viewer().VirtualIPs, RequireTunnel: c.Viewer().RequireTunnel,
+		Decider: c.Decider, Viewer: c.Viewer(), Gaps: c.Decider.Gaps, VirtualIPs: c.Viewer().VirtualIPs, RequireTunnel: c.Viewer().RequireTunnel,
 	}
 	server := status.New(api.About{Cluster: Clusters[0]}, func() status.State { return state }, c.Decider.Explain, prometheus.NewRegistry(), slog.New(slog.DiscardHandler))
 	ctx, cancel := context.WithCancel(t.Context())

@@ -86,16 +86,19 @@ func (s *site) serveAPI(t *testing.T) getter {
 		}
 	}
 	server := status.New(api.About{Cluster: local}, state, s.decider.Explain, metrics, slog.New(slog.DiscardHandler))
+	s.imports.Observe = server.Observe
 	l := &pipeListener{conns: make(chan net.Conn), closed: make(chan struct{})}
 	var running sync.WaitGroup
 	running.Go(func() { _ = server.Serve(t.Context(), l) }) // a request would fail too
 	t.Cleanup(running.Wait)
-	client := &http.Client{Transport: &http.Transport{DialContext: l.dial, DisableKeepAlives: true}}
-	return func(path string, into any) {
-		// The sampler must not run while the test changes the facts.
-		ctx, cancel := context.WithTimeout(t.Context(), 2*time.Second)
+	s.sample = func() { // the sampler must not run while the test changes the facts
+		ctx, cancel := context.WithTimeout(t.Context(), 1500*time.Millisecond)
 		defer cancel()
 		require.NoError(t, server.RunSampler(ctx))
+	}
+	s.settle()
+	client := &http.Client{Transport: &http.Transport{DialContext: l.dial, DisableKeepAlives: true}}
+	return func(path string, into any) {
 		response, err := client.Get("http://localhost/api/v1/" + path)
 		require.NoError(t, err)
 		defer response.Body.Close()

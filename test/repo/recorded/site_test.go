@@ -28,6 +28,7 @@ type site struct {
 	source  answer.Source
 	decider *answer.Decider
 	imports *failover.Controller
+	sample  func() // reads the tunnel's reports; it may be nil
 
 	world  virtual.World
 	ips    virtual.IPs
@@ -75,7 +76,10 @@ func (s *site) settle() {
 	}
 	s.source.Table.SetLoaded()
 	s.LookAtAll()
-	for range 10 {
+	for i := range 10 {
+		if s.sample != nil && i%9 == 0 {
+			s.sample()
+		}
 		time.Sleep(time.Second)
 		s.world.Now = time.Now()
 		s.world.Imported = s.imports.Update(failover.Options{}, s.ips, s.world.Tunnel)

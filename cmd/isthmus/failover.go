@@ -1,0 +1,254 @@
+package main
+
+import (
+	"errors"
+	"fmt"
+	"io"
+	"net/http"
+	"slices"
+	"strconv"
+	"strings"
+
+	"github.com/spf13/cobra"
+
+	"github.com/isthmus-dns/isthmus/internal/status/api"
+	"github.com/isthmus-dns/isthmus/internal/status/survival"
+)
+
+func newFailover() *cobra.Command {
+	cmd := &cobra.Command{
+		Use:     "failover",
+		Short:   "Prove that services would survive an outage",
+		Example: `  isthmus failover check orders.shop --context west`,
+		Args:    noArgs,
+		RunE:    func(cmd *cobra.Command, _ []string) error { return cmd.Help() },
+	}
+	cmd.AddCommand(newFailoverCheck())
+	return cmd
+}
+
+func newFailoverCheck() *cobra.Command {
+	q := api.FailoverQuery{Connect: true}
+	cmd := &cobra.Command{
+		Use:   "check [NAME]",
+		Short: "Test the standbys of a service, a namespace or all services",
+		Long: `Test whether the clients in one cluster would still be served if the cluster that serves
+them failed. NAME is SERVICE.NAMESPACE for both names of a service, or its ordinary or
+.global name in full. Without NAME, all services are checked, or those of --namespace.
+
+The tunnel connects to a server of each standby, on each TCP port. It sends no data, unless
+the Service there has isthmus.dev/check. No traffic moves, and nothing is ejected. The check
+also compares ready Pods, and applies the standbys' client rules: to --as, or else to the
+service's namespace and the clients that the tunnel has seen.
+
+For one NAME, it prints which faults the name survives. With --without, it lists what the
+loss of that cluster would break.
+
+Exit codes: 0 if every name would survive, 1 if one would not or the check could not run,
+2 for an invalid argument, and 3 if none fails, but there is a warning or something could
+not be tested, such as a UDP port.`,
+		Example: `  isthmus failover check orders.shop --context west
+  isthmus failover check orders.shop --as west/frontend/web
+  isthmus failover check --namespace shop -o json
+  isthmus failover check --without east`,
+		Args: func(cmd *cobra.Command, args []string) error { return usage(cobra.MaximumNArgs(1)(cmd, args)) },
+	}
+	w, format := watcherFlags(cmd), outputFlag(cmd)
+	cmd.Flags().StringVarP(&q.Namespace, "namespace", "n", "", "check the services of this namespace, or the one that NAME is in")
+	cmd.Flags().StringVar(&q.As, "as", "", "apply the client rules to this client: CLUSTER[/NAMESPACE[/SERVICEACCOUNT]]")
+	cmd.Flags().StringArrayVar(&q.Without, "without", nil, "assume the loss of this cluster; may be repeated")
+	_ = cmd.RegisterFlagCompletionFunc("without", w.complete(clusterNames)) // fails for unknown flags only
+	cmd.ValidArgsFunction = w.complete(serviceNames)
+	cmd.RunE = func(cmd *cobra.Command, args []string) error {
+		if err := setCheckedName(&q, args); err != nil {
+			return usage(err)
+		}
+		if err := printResult(io.Discard, *format, nil, func(io.Writer) {}); err != nil { // before anything is probed
+			return err
+		}
+		report := failoverReport{Without: q.Without, Result: survival.OK, Names: []survival.Name{}}
+		err := w.withClient(cmd.Context(), func(client *api.Client) error {
+			return client.Failover(cmd.Context(), q, func(page survival.Page) { report.add(page, cmd.ErrOrStderr()) })
+		})
+		if refusal, ok := errors.AsType[api.Refusal](err); ok && (refusal.Status == http.StatusBadRequest || refusal.Status == http.StatusNotFound) {
+			return usage(errors.New(refusal.Reason))
+		}
+		if err != nil {
+			return err
+		}
+		if err := printResult(cmd.OutOrStdout(), *format, report, func(out io.Writer) { report.print(out, q.Name != "") }); err != nil {
+			return err
+		}
+		return report.exitError()
+	}
+	return cmd
+}
+
+// setCheckedName takes NAME, which needs no namespace if the flag has it.
+func setCheckedName(q *api.FailoverQuery, args []string) error {
+	if len(args) == 0 {
+		return nil
+	}
+	q.Name = strings.TrimSpace(args[0])
+	hasNamespace := strings.ContainsAny(q.Name, "./")
+	switch {
+	case q.Name == "":
+		return errors.New("failover check: NAME is empty: omit it to check all services")
+	case q.Namespace != "" && hasNamespace:
+		return fmt.Errorf("failover check: %.255q has a namespace already: omit --namespace", q.Name)
+	case q.Namespace != "":
+		q.Name += "." + q.Namespace
+		q.Namespace = ""
+	}
+	return nil
+}
+
+// failoverReport is the output of a failover check.
+type failoverReport struct {
+	Cluster string          `json:"cluster"`
+	Without []string        `json:"without,omitempty"`
+	Result  survival.Result `json:"result"` // the worst of all names
+	Names   []survival.Name `json:"names"`
+
+	services int
+}
+
+// add takes a page, and shows the progress of a check that has several.
+func (r *failoverReport) add(page survival.Page, progress io.Writer) {
+	r.Cluster = page.Cluster
+	r.Names = append(r.Names, page.Names...)
+	for _, n := range page.Names {
+		r.Result = survival.Worst(r.Result, n.Result)
+	}
+	r.services += page.Services
+	if total := r.services + page.Remaining; total > page.Services {
+		_, _ = fmt.Fprintf(progress, "checked %d of %d services\n", r.services, total)
+	}
+}
+
+func (r *failoverReport) exitError() error {
+	switch r.Result {
+	case survival.OK:
+		return nil
+	case survival.Fails:
+		return errReported
+	default:
+		return errUnproven
+	}
+}
+
+func resultText(r survival.Result) string {
+	if r == survival.NotTested {
+		return "not tested"
+	}
+	return string(r)
+}
+
+func (r *failoverReport) print(w io.Writer, isOneService bool) {
+	names := r.Names
+	if len(r.Without) > 0 && !isOneService { // the question is what would break
+		names = slices.DeleteFunc(slices.Clone(names), func(n survival.Name) bool { return n.Result == survival.OK })
+	}
+	if len(names) > 0 {
+		printRow(w, "NAME", "SERVED BY", "STANDBY", "RESULT")
+		for _, n := range names {
+			printRow(w, n.Name, strings.Join(n.ServedBy, ","), strings.Join(n.Standby, ","), resultText(n.Result))
+		}
+	}
+	if isOneService {
+		backendTable(w, names)
+		faultTable(w, names)
+	}
+	printFindings(w, names)
+	if len(names) > 0 {
+		_, _ = fmt.Fprintln(w)
+	}
+	_, _ = fmt.Fprintln(w, r.summary())
+}
+
+func (r *failoverReport) summary() string {
+	if len(r.Names) == 0 {
+		return "no cluster exports a service to " + r.Cluster
+	}
+	counts := map[survival.Result]int{}
+	for _, n := range r.Names {
+		counts[n.Result]++
+	}
+	without := ""
+	if len(r.Without) > 0 {
+		without = ", without " + strings.Join(r.Without, " and ")
+	}
+	return fmt.Sprintf("for clients in %s%s: %d ok, %d with warnings, %d not tested, %d would fail",
+		r.Cluster, without, counts[survival.OK], counts[survival.Warning], counts[survival.NotTested], counts[survival.Fails])
+}
+
+// backendTable prints what was tested for the names of one service.
+func backendTable(w io.Writer, names []survival.Name) {
+	var all []survival.Backend
+	for _, n := range names {
+		for _, b := range n.Backends {
+			b.Serves = false // which differs between the names
+			if !slices.Contains(all, b) {
+				all = append(all, b)
+			}
+		}
+	}
+	if len(all) == 0 {
+		return
+	}
+	_, _ = fmt.Fprintln(w)
+	printRow(w, "SERVICE", "CLUSTER", "PORT", "READY", "RESULT", "DETAIL")
+	for _, b := range all {
+		printRow(w, b.Service, b.Cluster, b.Port, strconv.FormatUint(uint64(b.Ready), 10), resultText(b.Result), b.Text)
+	}
+}
+
+// printFindings prints why names are not ok. Consecutive names with the same findings share them.
+func printFindings(w io.Writer, names []survival.Name) {
+	for len(names) > 0 {
+		findings := names[0].Findings
+		var group []string
+		for len(names) > 0 && slices.Equal(names[0].Findings, findings) {
+			group = append(group, names[0].Name)
+			names = names[1:]
+		}
+		if len(findings) > 0 {
+			_, _ = fmt.Fprintf(w, "\n%s:\n", strings.Join(group, ", "))
+		}
+		for _, f := range findings {
+			_, _ = fmt.Fprintf(w, "  %s: %s\n", resultText(f.Result), f.Text)
+			if f.Remedy != "" {
+				_, _ = fmt.Fprintf(w, "    %s\n", f.Remedy)
+			}
+		}
+	}
+}
+
+// faultTable prints which faults each name survives.
+func faultTable(w io.Writer, names []survival.Name) {
+	for _, n := range names {
+		if len(n.Faults) == 0 {
+			continue
+		}
+		_, _ = fmt.Fprintln(w)
+		if len(n.Standby) == 0 {
+			_, _ = fmt.Fprintf(w, "%s has no working standby, so it survives no fault of its servers.\n", n.Name)
+			continue
+		}
+		printRow(w, "FAULT", "DOES "+n.Name+" SURVIVE?")
+		for _, f := range n.Faults {
+			printRow(w, f.Fault, forecastText(f))
+		}
+	}
+}
+
+func forecastText(f survival.Fault) string {
+	answer := "no"
+	if f.Survives {
+		answer = "yes"
+	}
+	if f.Note == "" {
+		return answer
+	}
+	return answer + ": " + f.Note
+}

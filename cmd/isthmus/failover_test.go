@@ -1,0 +1,100 @@
+package main
+
+import (
+	"encoding/json"
+	"net/http"
+	"net/http/httptest"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/isthmus-dns/isthmus/discovery/answer"
+	"github.com/isthmus-dns/isthmus/internal/status/api"
+	"github.com/isthmus-dns/isthmus/internal/status/survival"
+)
+
+// TestFailoverCheckArguments runs against a watcher whose only service has no standby.
+func TestFailoverCheckArguments(t *testing.T) {
+	s := newSite(t)
+	s.write(t, "west/slice.yaml", "{apiVersion: discovery.k8s.io/v1, kind: EndpointSlice, metadata: {name: a, namespace: b, labels: {kubernetes.io/service-name: a}}, "+
+		"addressType: IPv4, ports: [{port: 80}], endpoints: [{addresses: [10.1.0.1]}]}")
+	p := s.start(t, "watch")
+	check := func(line string) (int, string) {
+		code, stdout, stderr := run(t, s.dir, strings.Fields("failover check --addr 127.0.0.1:"+s.http+" "+line)...)
+		return code, stdout + stderr
+	}
+	require.Eventually(t, func() bool {
+		_, out := check("")
+		return strings.Contains(out, "1 would fail")
+	}, 20*time.Second, 50*time.Millisecond)
+	for line, tt := range map[string]struct {
+		code int
+		want string
+	}{
+		"a.b":                   {exitFailure, "a.b.global has no working standby"},
+		"a -n b":                {exitFailure, "fails: no cluster could take over from west"},
+		"b/a -o json":           {exitFailure, `"code": "noStandby"`},
+		"--without west":        {exitFailure, "for clients in west, without west: 0 ok"},
+		"aa.b":                  {exitUsage, `did you mean "a.b"?`},
+		"a":                     {exitUsage, "want NAME.NAMESPACE"},
+		"a.b.svc.cluster.local": {exitUsage, "annotate it with isthmus.dev/import=true"},
+		"west.a.b":              {exitUsage, "names one cluster"},
+		"a.b -n b":              {exitUsage, "omit --namespace"},
+		"-n c":                  {exitUsage, `namespace "c": no cluster exports`},
+		"--without wets":        {exitUsage, `did you mean "west"?`},
+		"--as east/b":           {exitUsage, "run the check in east"},
+		"--as a:b":              {exitUsage, "write CLUSTER[/NAMESPACE[/SERVICEACCOUNT]]"},
+		"-o yaml":               {exitUsage, "want table or json"},
+	} {
+		code, out := check(line)
+		require.Equal(t, tt.code, code, "%s: %s", line, out)
+		require.Contains(t, out, tt.want, line)
+	}
+	p.stop(t)
+}
+
+// TestFailoverCheckPages: the exit code is that of the worst page, and a busy watcher is asked again.
+func TestFailoverCheckPages(t *testing.T) {
+	for last, want := range map[survival.Result]int{survival.OK: exitOK, survival.Warning: exitUnproven, survival.NotTested: exitUnproven, survival.Fails: exitFailure} {
+		isBusy := last == survival.OK
+		server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+			page := survival.Page{Services: 1, Remaining: 1, Next: "b a", Names: []survival.Name{{Name: "a.b.global", Result: survival.OK}}}
+			switch {
+			case isBusy:
+				isBusy = false
+				w.WriteHeader(http.StatusTooManyRequests)
+			case r.FormValue("after") != "":
+				page = survival.Page{Services: 1, Names: []survival.Name{{Name: "c.b.global", Result: last}}}
+			}
+			_ = json.NewEncoder(w).Encode(page)
+		}))
+		code, stdout, stderr := run(t, t.TempDir(), "failover", "check", "--addr", server.URL)
+		server.Close()
+		require.Equal(t, want, code, stdout)
+		require.Equal(t, "checked 1 of 2 services\nchecked 2 of 2 services\n", stderr)
+	}
+}
+
+// TestOlderWatcher: the check says what to do, and a drain still warns.
+func TestOlderWatcher(t *testing.T) {
+	mux := http.NewServeMux()
+	mux.HandleFunc("GET /api/v1/services", func(w http.ResponseWriter, _ *http.Request) {
+		_ = json.NewEncoder(w).Encode(api.Services{Services: []api.Service{{Namespace: "b", Name: "a", Clusters: []api.Exported{{Cluster: "west", Ready: 1}}}}})
+	})
+	mux.HandleFunc("GET /api/v1/explain", func(w http.ResponseWriter, _ *http.Request) {
+		_ = json.NewEncoder(w).Encode(answer.Explanation{Candidates: []answer.Explained{{Cluster: "west", State: "out"}}})
+	})
+	server := httptest.NewServer(mux)
+	defer server.Close()
+	code, _, stderr := run(t, t.TempDir(), "failover", "check", "--addr", server.URL)
+	require.Equal(t, exitFailure, code)
+	require.Equal(t, "isthmus: this watcher is too old for failover checks: upgrade it\n", stderr)
+
+	client, err := api.NewClient(server.URL)
+	require.NoError(t, err)
+	kept, err := findKept(t.Context(), client, "west")
+	require.NoError(t, err)
+	require.Equal(t, keptNames{survival.KeptByNoAlternative: {"b/a"}}, kept)
+}

@@ -1,0 +1,87 @@
+package main
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"slices"
+
+	"github.com/isthmus-dns/isthmus/discovery"
+	"github.com/isthmus-dns/isthmus/discovery/answer"
+	"github.com/isthmus-dns/isthmus/discovery/locality"
+	"github.com/isthmus-dns/isthmus/internal/status/api"
+	"github.com/isthmus-dns/isthmus/internal/status/survival"
+)
+
+// keptNames are the names whose traffic a drain does not move, as NAMESPACE/NAME, by what keeps them.
+type keptNames map[survival.Keeper][]string
+
+func findKept(ctx context.Context, client *api.Client, cluster string) (keptNames, error) {
+	kept := keptNames{}
+	err := client.Failover(ctx, api.FailoverQuery{Without: []string{cluster}}, func(page survival.Page) {
+		for _, n := range page.Names {
+			namespace, name := discovery.Key(n.Service).Split()
+			if path := namespace + "/" + name; n.KeptBy != "" && !slices.Contains(kept[n.KeptBy], path) {
+				kept[n.KeptBy] = append(kept[n.KeptBy], path)
+			}
+		}
+	})
+	if errors.Is(err, api.ErrTooOld) {
+		return findKeptByExplaining(ctx, client, cluster)
+	}
+	return kept, err
+}
+
+// findKeptByExplaining is findKept for older watchers, which explain one name at a time, and know nothing of rules.
+func findKeptByExplaining(ctx context.Context, client *api.Client, cluster string) (keptNames, error) {
+	services, err := client.Services(ctx, "")
+	if err != nil {
+		return nil, err
+	}
+	kept := keptNames{}
+	for _, s := range services {
+		if !slices.ContainsFunc(s.Clusters, func(e api.Exported) bool { return e.Cluster == cluster && e.Ready > 0 }) {
+			continue
+		}
+		e, err := client.Explain(ctx, answer.Question{Name: s.Name + "." + s.Namespace, Without: []string{cluster}})
+		if err != nil {
+			return nil, err
+		}
+		lastResorts := []string{locality.ReasonSpare.Label(), locality.ReasonPanic.Label(), locality.ReasonLastResort.Label()}
+		if best := e.Candidates[0]; best.State != "in" || slices.Contains(lastResorts, best.Reason) {
+			kept[survival.KeptByNoAlternative] = append(kept[survival.KeptByNoAlternative], s.Namespace+"/"+s.Name)
+		}
+		for _, im := range e.Imports {
+			if namespace, name := discovery.Key(im.Name).Split(); im.TunnelShare < 1 && im.State != answer.ImportUnavailable {
+				kept[survival.KeptByOwnPods] = append(kept[survival.KeptByOwnPods], namespace+"/"+name)
+			}
+		}
+	}
+	return kept, nil
+}
+
+// keeperHeadings are in the order of printing. Each has the cluster as its operand.
+var keeperHeadings = []struct {
+	keeper survival.Keeper
+	format string
+}{
+	{survival.KeptByNoAlternative, "warning: no other cluster can serve these services. They keep their traffic, and fail if you stop %s:"},
+	{survival.KeptByRule, "warning: a VirtualService sends requests for these services only to %s. Add their .global name to its route, with weight 0:"},
+	{survival.KeptByOwnPods, "warning: the ordinary names of these Services stay on their ready Pods in %s. To move them, scale the Pods to zero:"},
+	{
+		survival.KeptUnlessHidden,
+		"note: isthmus.dev/clients may hide remote exports of these services from %[1]s. Run `isthmus failover check --without %[1]s` in their clients' clusters:",
+	},
+}
+
+func (k keptNames) print(out io.Writer, cluster string) {
+	for _, heading := range keeperHeadings {
+		if len(k[heading.keeper]) > 0 {
+			_, _ = fmt.Fprintf(out, heading.format+"\n", cluster)
+		}
+		for _, name := range k[heading.keeper] {
+			_, _ = fmt.Fprintf(out, "  %s\n", name)
+		}
+	}
+}

@@ -1,0 +1,184 @@
+package failover
+
+import (
+	"slices"
+	"strings"
+
+	"github.com/prometheus/client_golang/prometheus"
+
+	"github.com/isthmus-dns/isthmus/discovery/answer"
+	"github.com/isthmus-dns/isthmus/internal/access"
+	"github.com/isthmus-dns/isthmus/internal/finding"
+	"github.com/isthmus-dns/isthmus/internal/serving"
+)
+
+// Status says who serves an importing Service, by its existing slices.
+type Status struct {
+	answer.Import
+	// Ordinary is its name for package serving. It has no Importer while the watcher cannot judge it.
+	Ordinary serving.Name
+	// Standby is nil unless the local cluster serves the name, and a remote one is meant to take over.
+	Standby *Standby
+}
+
+// Standby says which remote clusters could take over all ports of an importing Service.
+type Standby struct {
+	Clusters []string
+	// Obstructed are the others, each with the first obstacle that was found.
+	Obstructed []serving.Backend
+	// restricted reports that only the clients which the Service's own rules name were considered.
+	restricted bool
+}
+
+func (r *round) describe(name serving.Name) Status {
+	im, world := name.Importer, serving.World{Source: r.Decider, Observe: r.Observe}
+	s := Status{Import: answer.Import{Name: string(im.Key), Service: string(name.Service), Cluster: name.Cluster}}
+	if im.TunnelPods > 0 {
+		s.TunnelShare = float64(im.TunnelPods) / float64(im.TunnelPods+im.Ready)
+	}
+	// A refused Service without Pods, such as an ExternalName, may work in ways that are invisible here.
+	if r.ips.Known() && (name.Service != "" || im.HasPods) {
+		s.Ordinary = name
+	}
+	ports := world.Ports(name)
+	byOwnPods, viaTunnel, unserved := findServers(world, ports)
+	remote := slices.DeleteFunc(slices.Clone(viaTunnel), func(cluster string) bool { return cluster == r.Cluster })
+	s.Clusters = viaTunnel
+	switch {
+	case !byOwnPods && len(viaTunnel) == 0:
+		s.State, s.Text = answer.ImportUnavailable, "not served: it has no ready Pod, and no remote cluster serves it"
+		return s
+	case byOwnPods && len(remote) > 0:
+		s.State, s.Text = answer.ImportShared, "served by local Pods, and through the tunnel by "+finding.JoinFirst(viaTunnel)
+	case len(remote) == len(viaTunnel) && !byOwnPods:
+		s.State, s.Text = answer.ImportRemote, "served remotely by "+finding.JoinFirst(remote)
+	case len(remote) > 0:
+		s.State, s.Text = answer.ImportShared, "served through the tunnel by "+finding.JoinFirst(viaTunnel)
+	case byOwnPods:
+		s.State, s.Text = answer.ImportLocal, "served by local Pods"
+	default:
+		s.State, s.Text = answer.ImportLocal, "served by the local cluster, through the tunnel"
+	}
+	if s.State == answer.ImportLocal && name.Cluster != r.Cluster {
+		s.Standby = r.findStandby(world, name, ports)
+		s.Text += ", with " + s.Standby.String()
+		if byOwnPods {
+			s.Clusters = s.Standby.Clusters
+		}
+	}
+	if len(unserved) > 0 {
+		s.Text += ", except for port " + finding.JoinFirst(unserved)
+	}
+	return s
+}
+
+// findServers returns who serves any of the ports, and the ports that are not served.
+func findServers(world serving.World, ports []serving.Query) (byOwnPods bool, viaTunnel, unserved []string) {
+	for _, q := range ports {
+		verdict := world.Decide(q)
+		for _, b := range verdict.Backends {
+			switch {
+			case !b.Serves():
+			case b.Direct:
+				byOwnPods = true
+			case !slices.Contains(viaTunnel, b.Cluster):
+				viaTunnel = append(viaTunnel, b.Cluster)
+			}
+		}
+		if len(verdict.ServedBy()) == 0 {
+			unserved = append(unserved, q.Port.String())
+		}
+	}
+	slices.Sort(viaTunnel)
+	return byOwnPods, viaTunnel, unserved
+}
+
+// findStandby asks who would serve without the local cluster. Clients of local Pods are invisible, so it assumes those that the
+// local export's own rules name, or else all of the Service's namespace.
+func (r *round) findStandby(world serving.World, name serving.Name, ports []serving.Query) *Standby {
+	namespace, _ := name.Importer.Key.Split()
+	s, clients := &Standby{}, []access.Client{{Cluster: r.Cluster, Namespace: namespace}}
+	if own := r.Table.Service(r.Cluster, name.Service); own != nil {
+		if named := own.Policy(r.Cluster).NamedClients(r.Cluster); len(named) > 0 {
+			clients = named
+			s.restricted = true
+		}
+	}
+	for i, q := range ports {
+		if len(ports) > 1 && name.Importer.Ports[i].Metrics() { // clients don't depend on it
+			continue
+		}
+		q.Clients, q.Without = clients, []string{r.Cluster}
+		verdict := world.Decide(q)
+		s.Clusters = append(s.Clusters, verdict.Usable()...)
+		for _, b := range verdict.Clusters() {
+			if b.Obstacle != serving.None && b.Cluster != r.Cluster && !s.isObstructed(b.Cluster) {
+				s.Obstructed = append(s.Obstructed, b)
+			}
+		}
+	}
+	slices.Sort(s.Clusters)
+	s.Clusters = slices.DeleteFunc(slices.Compact(s.Clusters), s.isObstructed)
+	return s
+}
+
+func (s *Standby) isObstructed(cluster string) bool {
+	return slices.ContainsFunc(s.Obstructed, func(b serving.Backend) bool { return b.Cluster == cluster })
+}
+
+// String names the clusters, as in "east on standby".
+func (s *Standby) String() string {
+	switch {
+	case len(s.Clusters) == 0:
+		return "no remote cluster on standby"
+	case s.restricted:
+		return finding.JoinFirst(s.Clusters) + " on standby for the clients in its isthmus.dev/clients"
+	}
+	return finding.JoinFirst(s.Clusters) + " on standby"
+}
+
+// explain says why there is none, with the remedy.
+func (s *Standby) explain() string {
+	if len(s.Obstructed) == 0 || s.Obstructed[0].Cluster == "" {
+		return "no remote cluster exports it to this one, or its VirtualService routes to none: " + serving.NotExported.Remedy()
+	}
+	var reasons []string
+	for _, b := range s.Obstructed {
+		reasons = append(reasons, b.Cluster+" ("+b.Obstacle.String()+")")
+	}
+	return finding.JoinFirst(reasons) + " cannot take over: " + s.Obstructed[0].Obstacle.Remedy()
+}
+
+// Statuses returns those of all importing Services, by name.
+func (c *Controller) Statuses() (all []Status) {
+	for _, im := range c.current() {
+		if im.status.Name != "" {
+			all = append(all, im.status)
+		}
+	}
+	slices.SortFunc(all, func(x, y Status) int { return strings.Compare(x.Name, y.Name) })
+	return all
+}
+
+var (
+	stateMetric = prometheus.NewDesc("isthmus_import_state",
+		"1 for the current state of each Service that imports: local, shared, remote or unavailable.", []string{"name", "state"}, nil)
+	standbysMetric = prometheus.NewDesc("isthmus_import_standbys",
+		"Remote clusters that could take over, for each importing Service that the local cluster serves.", []string{"name"}, nil)
+)
+
+// Describe implements prometheus.Collector.
+func (c *Controller) Describe(to chan<- *prometheus.Desc) {
+	to <- stateMetric
+	to <- standbysMetric
+}
+
+// Collect implements prometheus.Collector.
+func (c *Controller) Collect(to chan<- prometheus.Metric) {
+	for _, s := range c.Statuses() {
+		to <- prometheus.MustNewConstMetric(stateMetric, prometheus.GaugeValue, 1, s.Name, string(s.State))
+		if s.Standby != nil && s.Ordinary.Importer != nil {
+			to <- prometheus.MustNewConstMetric(standbysMetric, prometheus.GaugeValue, float64(len(s.Standby.Clusters)), s.Name)
+		}
+	}
+}

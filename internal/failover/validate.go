@@ -1,0 +1,142 @@
+package failover
+
+import (
+	"cmp"
+	"fmt"
+	"path"
+	"slices"
+	"strings"
+
+	corev1 "k8s.io/api/core/v1"
+	"k8s.io/utils/ptr"
+
+	"github.com/isthmus-dns/isthmus/discovery"
+	"github.com/isthmus-dns/isthmus/discovery/export"
+	"github.com/isthmus-dns/isthmus/discovery/suggest"
+	"github.com/isthmus-dns/isthmus/internal/finding"
+	"github.com/isthmus-dns/isthmus/internal/route"
+)
+
+// problem returns a finding about the annotation.
+func problem(code finding.Code, text, remedy string) finding.Finding {
+	return finding.Finding{Code: code, Subject: finding.Subject{Word: export.AnnotationImport}, Text: text, Remedy: remedy}
+}
+
+// valueOf returns the normalized value of a Service's annotation, and whether it asks for an import.
+func valueOf(svc *corev1.Service, o Options) (value string, imports bool) {
+	value, set := export.ImportValue(svc, o.Cilium)
+	value = normalize(value)
+	return value, set && value != valueFalse && svc.DeletionTimestamp == nil
+}
+
+// Imports reports whether a Service has the annotation, with any value but "false".
+func Imports(svc *corev1.Service) bool {
+	_, imports := valueOf(svc, Options{})
+	return imports
+}
+
+// Validate returns the problem that a Controller would find with a Service, or the zero value. It is for files, where remote clusters
+// are not known: the table has only the exports of the local cluster, and an unknown name counts only if it resembles a keyword.
+func Validate(svc *corev1.Service, table *discovery.Table, cluster string) finding.Finding {
+	value, imports := valueOf(svc, Options{})
+	if !imports {
+		return finding.Finding{}
+	}
+	key := discovery.MakeKey(svc.Namespace, svc.Name)
+	q := parseRequest(key, value)
+	isUnknown := q.key != key && table.Lookup(q.target.Service) == nil
+	if q.key == "" || isUnknown && nearKeyword(value) != "" {
+		return explainUnknown(table, key, value)
+	}
+	return refusal(svc, Options{}, hasGateway(table, route.Of(table, cluster), key))
+}
+
+var (
+	keywords = []string{valueTrue, valueAlways, valueFalse}
+	synonyms = map[string]string{
+		"": valueTrue, "yes": valueTrue, "on": valueTrue, "enabled": valueTrue, "no": valueFalse, "off": valueFalse, "never": valueFalse,
+	}
+)
+
+// nearKeyword returns the keyword that a value probably stands for, or "".
+func nearKeyword(value string) string {
+	if i := slices.IndexFunc(keywords, func(keyword string) bool { return suggest.IsSlip(value, keyword) }); i >= 0 {
+		return keywords[i]
+	}
+	return synonyms[value]
+}
+
+// maxScanned bounds the search for a similar name. A table may have a million.
+const maxScanned = 10_000
+
+// explainUnknown says what is wrong with a value that names no export.
+func explainUnknown(table *discovery.Table, importer discovery.Key, value string) finding.Finding {
+	namespace, _ := importer.Split()
+	var known []string
+	scanned := 0
+	table.Scan(func(e *discovery.Entry) bool {
+		if in, name := e.Key.Split(); in == namespace {
+			known = append(known, name)
+			for _, c := range e.Candidates {
+				if c.Service.AcceptsTunnel() {
+					known = append(known, c.Cluster+"."+name)
+				}
+			}
+		}
+		scanned += len(e.Candidates)
+		return scanned < maxScanned
+	})
+	slices.Sort(known)
+	remedy := `use "true", always, SERVICE or CLUSTER.SERVICE`
+	if near := cmp.Or(synonyms[value], suggest.Nearest(value, slices.Concat(keywords, known))); near != "" {
+		remedy = fmt.Sprintf("did you mean %q?", near)
+	}
+	code := finding.ImportUnknown
+	if parseRequest(importer, value).key == "" {
+		code = finding.ImportInvalid
+	}
+	text := fmt.Sprintf("annotation %s: %.80q names nothing that is exported to this cluster through the tunnel in namespace %s", export.AnnotationImport, value, namespace)
+	return problem(code, text, remedy)
+}
+
+func (r *round) refusal(svc *corev1.Service) finding.Finding {
+	return refusal(svc, r.options, hasGateway(r.Table, r.Decider.Paths(), discovery.MakeKey(svc.Namespace, svc.Name)))
+}
+
+// refusal returns why a Service cannot import, or the zero value.
+func refusal(svc *corev1.Service, o Options, hasGateway bool) finding.Finding {
+	spec, name := &svc.Spec, svc.Namespace+"/"+svc.Name
+	isExternal := spec.Type == corev1.ServiceTypeNodePort || spec.Type == corev1.ServiceTypeLoadBalancer || len(spec.ExternalIPs) > 0
+	consents := func(pattern string) bool {
+		matches, _ := path.Match(pattern, name)
+		return matches
+	}
+	switch {
+	case spec.ClusterIP == corev1.ClusterIPNone, spec.Type == corev1.ServiceTypeExternalName:
+		return problem(finding.ImportRefused, "a headless or ExternalName Service has no ClusterIP that could route to the tunnel", "annotate a Service that has one")
+	case ptr.Deref(spec.InternalTrafficPolicy, "") == corev1.ServiceInternalTrafficPolicyLocal, spec.ExternalTrafficPolicy == corev1.ServiceExternalTrafficPolicyLocal:
+		return problem(finding.ImportRefused, "the traffic policy Local ignores the tunnel's endpoints", "set internalTrafficPolicy and externalTrafficPolicy to Cluster")
+	// GKE puts {"ingress": true} on most Services, which has no effect until an Ingress uses them.
+	case svc.Annotations["cloud.google.com/neg-status"] != "", strings.Contains(svc.Annotations["cloud.google.com/neg"], "exposed_ports"):
+		return problem(finding.ImportRefused, "its network endpoint groups (NEGs) accept only its own Pods", "annotate a second Service without NEGs")
+	case isExternal && !slices.ContainsFunc(o.ExternalServices, consents):
+		return problem(finding.ImportNeedsConsent, "its node ports, load balancer or external IPs would let clients outside the cluster reach remote clusters",
+			"ask the administrator to add "+name+" to import.externalServices in watcher.yaml")
+	case hasGateway:
+		return problem(finding.ImportRefused, "it is exported through a gateway, so connections from remote clusters could loop", "set "+export.AnnotationGateway+"=tunnel")
+	}
+	return finding.Finding{}
+}
+
+// hasGateway reports whether the local cluster exports a service through a gateway. paths is nil until the cluster is known.
+func hasGateway(table *discovery.Table, paths *route.View, service discovery.Key) bool {
+	if paths == nil {
+		return false
+	}
+	s := table.Service(paths.Local().Name, service)
+	if s == nil {
+		return false
+	}
+	class := paths.Classify(discovery.Candidate{Cluster: paths.Local().Name, Service: s})
+	return class.Entry == route.Gateway && len(class.Gateways) > 0
+}

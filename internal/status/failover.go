@@ -1,0 +1,234 @@
+package status
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"net/http"
+	"slices"
+	"strings"
+
+	"github.com/isthmus-dns/isthmus/discovery"
+	"github.com/isthmus-dns/isthmus/discovery/answer"
+	"github.com/isthmus-dns/isthmus/discovery/suggest"
+	"github.com/isthmus-dns/isthmus/internal/access"
+	"github.com/isthmus-dns/isthmus/internal/serving"
+	"github.com/isthmus-dns/isthmus/internal/status/impact"
+	"github.com/isthmus-dns/isthmus/internal/status/survival"
+	"github.com/isthmus-dns/isthmus/internal/tunnel"
+	"github.com/isthmus-dns/isthmus/internal/tunnel/accesslog"
+)
+
+const (
+	// A page of a failover check ends after maxCheckedServices, or once it has probesPerPage. That takes a second or two.
+	maxCheckedServices, probesPerPage = 500, 300
+	// maxProbingRequests leaves most of maxConcurrentRequests to others, because probes may wait for many seconds.
+	maxProbingRequests = 2
+)
+
+// failoverCheck is one request to /api/v1/failover.
+type failoverCheck struct {
+	state   State
+	world   *impact.World
+	local   string
+	zone    string
+	as      []access.Client // nil: those of each service
+	without []string
+	known   []accesslog.UsageRow
+}
+
+// failover serves /api/v1/failover. Parameters: name or namespace, as, without (repeatable) and after. Only POST connects to servers.
+func (h *handler) failover(w http.ResponseWriter, r *http.Request) {
+	connects, query := r.Method == http.MethodPost, r.URL.Query()
+	if connects {
+		select {
+		case h.probing <- struct{}{}:
+			defer func() { <-h.probing }()
+		default:
+			w.Header().Set("Retry-After", "1")
+			http.Error(w, "other failover checks are running", http.StatusTooManyRequests)
+			return
+		}
+	}
+	c := &failoverCheck{state: h.fullState(), local: h.about.Cluster, zone: h.about.Zone, without: query["without"]}
+	c.world = c.state.world()
+	if c.world.Source == nil {
+		writeError(w, answer.ErrNotLoaded)
+		return
+	}
+	services, err := c.selectNames(h.explain, query.Get("name"), query.Get("namespace"))
+	if err = errors.Join(err, c.parseClient(query.Get("as")), c.validateWithout()); err != nil {
+		writeError(w, err)
+		return
+	}
+	if c.as == nil {
+		c.known = c.state.clients(r.Context())
+	}
+	page, plans, probes := c.planPage(services, query.Get("after"))
+	results := survival.Results{Missing: "`isthmus failover check` connects to it"}
+	if connects && len(probes) > 0 {
+		results = c.state.probe(r.Context(), probes)
+	}
+	for _, plan := range plans {
+		result := plan.Judge(results)
+		if query.Get("name") != "" && len(c.without) == 0 {
+			result.Faults = plan.Forecast(&result)
+		}
+		page.Names = append(page.Names, result)
+	}
+	writeJSON(w, page)
+}
+
+// questionError is an error in a request's parameters.
+func questionError(format string, args ...any) error {
+	return fmt.Errorf("%w: %s", answer.ErrQuestion, fmt.Sprintf(format, args...))
+}
+
+func (c *failoverCheck) parseClient(text string) error {
+	if text == "" {
+		return nil
+	}
+	client, err := access.ParseClient(text)
+	switch {
+	case err != nil:
+		return questionError("as %.255q %v", text, err)
+	case client.Cluster != c.local:
+		return questionError("as %.255q: this watcher checks the clients of %s: run the check in %s", text, c.local, client.Cluster)
+	}
+	c.as = []access.Client{client}
+	return nil
+}
+
+func (c *failoverCheck) validateWithout() error {
+	var known []string
+	for _, record := range *c.state.Table.Records() {
+		known = append(known, record.Name)
+	}
+	for _, cluster := range c.without {
+		if !slices.Contains(known, cluster) {
+			return questionError("without %.63q: no such cluster: %s", cluster, suggest.Instead(cluster, known))
+		}
+	}
+	return nil
+}
+
+// selectNames returns the names to check, by the cursor of their service.
+func (c *failoverCheck) selectNames(explain Explain, name, namespace string) (map[string][]serving.Name, error) {
+	if name != "" {
+		return c.resolveName(explain, name)
+	}
+	all := map[string][]serving.Name{}
+	include := func(service discovery.Key, n serving.Name) {
+		if in, _ := service.Split(); namespace == "" || in == namespace {
+			all[pageCursor(service)] = append(all[pageCursor(service)], n)
+		}
+	}
+	for _, n := range c.world.Importers {
+		include(n.Importer.Key, n)
+	}
+	c.state.Table.Scan(func(e *discovery.Entry) bool {
+		include(e.Key, impact.GlobalName(e.Key))
+		return true
+	})
+	if len(all) == 0 && namespace != "" {
+		return nil, fmt.Errorf("namespace %.63q: %w, and none of its Services imports: `isthmus list` shows the namespaces", namespace, answer.ErrUnknownService)
+	}
+	return all, nil
+}
+
+// resolveName returns the ordinary name and the .global name of NAME.NAMESPACE, or the one that a longer name spells out.
+func (c *failoverCheck) resolveName(explain Explain, name string) (map[string][]serving.Name, error) {
+	plain := answer.PlainName(name)
+	service, suffix, _ := strings.Cut(plain+".", ".svc.")
+	isOrdinary := service != plain+"." && suffix != "clusterset.local."
+	service = strings.TrimSuffix(service, ".")
+	var names []serving.Name
+	i := slices.IndexFunc(c.world.Importers, func(n serving.Name) bool { return string(n.Importer.Key) == service })
+	if i >= 0 && (isOrdinary || service == plain) {
+		names = append(names, c.world.Importers[i])
+	}
+	e, err := explain(answer.Question{Name: name})
+	switch {
+	case isOrdinary && i < 0:
+		return nil, questionError("Service %.255q does not fail over: annotate it with isthmus.dev/import=true, and read its Events", service)
+	case isOrdinary, err != nil && len(names) > 0:
+	case err != nil:
+		return nil, err
+	case e.Cluster != "":
+		return nil, questionError("%.255q names one cluster, so it never fails over: check %s", name, e.Service)
+	default:
+		names = append(names, impact.GlobalName(discovery.Key(e.Service)))
+	}
+	return map[string][]serving.Name{"name": names}, nil
+}
+
+// planPage plans the services after a cursor, until the page is full.
+func (c *failoverCheck) planPage(services map[string][]serving.Name, after string) (page survival.Page, plans []*survival.Plan, probes []tunnel.Probe) {
+	page = survival.Page{Cluster: c.local, Names: []survival.Name{}}
+	cursors := slices.DeleteFunc(slices.Sorted(maps.Keys(services)), func(cursor string) bool { return cursor <= after })
+	planned := map[tunnel.Probe]bool{}
+	for _, cursor := range cursors {
+		if page.Services == maxCheckedServices || len(probes) >= probesPerPage {
+			page.Next = cursors[page.Services-1]
+			break
+		}
+		page.Services++
+		for _, name := range services[cursor] {
+			plan := survival.NewPlan(c.world.World, survival.Subject{
+				Name: name, Local: c.local, Zone: c.zone, Clients: c.clientsOf(name), AreClientsAssumed: c.as == nil, Without: c.without,
+			})
+			plans = append(plans, plan)
+			for _, probe := range plan.Probes() {
+				if !planned[probe] {
+					planned[probe] = true
+					probes = append(probes, probe)
+				}
+			}
+		}
+	}
+	page.Remaining = len(cursors) - page.Services
+	return page, plans, probes[:min(len(probes), tunnel.MaxProbes)]
+}
+
+// clientsOf returns the clients of --as, or else the service's namespace and the local clients that a tunnel has admitted to it.
+func (c *failoverCheck) clientsOf(name serving.Name) []access.Client {
+	if c.state.Pods.Disabled { // remote clusters learn no more about any of them
+		return []access.Client{{Cluster: c.local, Unidentified: access.Disabled}}
+	}
+	if c.as != nil {
+		return c.as
+	}
+	namespace, _ := name.Service.Split()
+	if name.Importer != nil {
+		namespace, _ = name.Importer.Key.Split()
+	}
+	all := []access.Client{{Cluster: c.local, Namespace: namespace}}
+	for _, row := range c.known {
+		client := access.Client{Cluster: row.Cluster, Namespace: row.Namespace, ServiceAccount: row.ServiceAccount}
+		isAdmitted := row.Service == string(name.Service) && row.Cluster == c.local && access.Verdict{Outcome: row.Verdict}.Admits()
+		if isAdmitted && client.Namespace != "" && !slices.Contains(all, client) {
+			all = append(all, client)
+		}
+	}
+	return all
+}
+
+// probe has the tunnel run probes: that in the watcher's process, or else one of its Pods.
+func (s *State) probe(ctx context.Context, probes []tunnel.Probe) survival.Results {
+	results := survival.Results{ByProbe: map[tunnel.Probe]tunnel.ProbeResult{}, Missing: "the service has too many ports and clusters"}
+	var all []tunnel.ProbeResult
+	var err error
+	if s.Probe != nil {
+		all = s.Probe(ctx, probes)
+	} else {
+		all, err = s.Reports.Probe(ctx, s.Tunnels, probes)
+	}
+	if err != nil {
+		results.Missing = err.Error()
+	}
+	for _, r := range all {
+		results.ByProbe[r.Probe] = r
+	}
+	return results
+}

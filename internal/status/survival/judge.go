@@ -1,0 +1,242 @@
+package survival
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+
+	"github.com/isthmus-dns/isthmus/internal/finding"
+	"github.com/isthmus-dns/isthmus/internal/serving"
+	"github.com/isthmus-dns/isthmus/internal/status/impact"
+	"github.com/isthmus-dns/isthmus/internal/tunnel"
+)
+
+// Results are those of the probes that have run.
+type Results struct {
+	ByProbe map[tunnel.Probe]tunnel.ProbeResult
+	// Missing says why the others have not.
+	Missing string
+}
+
+// judgement is the state of Judge.
+type judgement struct {
+	*Plan
+	results Results
+	out     Name
+}
+
+// Judge returns the result for the name.
+func (p *Plan) Judge(results Results) Name {
+	j := judgement{Plan: p, results: results}
+	j.out = Name{Name: string(p.Service) + "." + p.Zone, Service: string(p.Service), Result: OK, KeptBy: p.findKeeper()}
+	if p.Importer != nil {
+		j.out.Name, j.out.Service, j.out.Import = string(p.Importer.Key)+".svc", string(p.Importer.Key), true
+	}
+	for _, c := range p.Clients {
+		j.out.Clients = append(j.out.Clients, c.String())
+	}
+	isFirst := true
+	for i := range p.uses {
+		u := &p.uses[i]
+		j.out.Lost = append(j.out.Lost, u.lost...)
+		j.out.ServedBy = append(j.out.ServedBy, u.now.ServedBy()...)
+		if u.isSpared() {
+			continue
+		}
+		standby := j.judgeUse(u)
+		if isFirst {
+			j.out.Standby = standby
+		}
+		j.out.Standby = slices.DeleteFunc(j.out.Standby, func(cluster string) bool { return !slices.Contains(standby, cluster) })
+		isFirst = false
+	}
+	for _, list := range []*[]string{&j.out.Lost, &j.out.ServedBy, &j.out.Standby} {
+		slices.Sort(*list)
+		*list = slices.Compact(*list)
+	}
+	return j.out
+}
+
+// tested is a backend with its result.
+type tested struct {
+	serving.Backend
+	row Backend
+}
+
+// mayWork reports whether nothing has shown that the backend is broken.
+func (t tested) mayWork() bool { return t.row.Result != Fails }
+
+// judgeUse adds the backends and findings of one port and route. It returns the clusters that could take over.
+func (j *judgement) judgeUse(u *use) (standby []string) {
+	var all, remaining []tested
+	for _, b := range u.allowed.Clusters() {
+		if slices.Contains(j.Without, b.Cluster) || b.Cluster == "" {
+			continue
+		}
+		t := tested{b, j.test(u, b)}
+		all = append(all, t)
+		if !slices.Contains(j.out.Backends, t.row) {
+			j.out.Backends = append(j.out.Backends, t.row)
+		}
+		isLeft := func(after serving.Backend) bool { return isSame(after, b) && after.Obstacle.Works() }
+		if t.mayWork() && len(u.lost) > 0 && slices.ContainsFunc(u.after.Backends, isLeft) {
+			remaining = append(remaining, t)
+			standby = append(standby, b.Cluster)
+		}
+	}
+	for _, t := range all {
+		j.addBackendFinding(u, t, remaining)
+	}
+	switch {
+	case len(u.now.ServedBy()) == 0:
+		j.add(Finding{Result: Fails, Code: "notServed", Text: j.prefixOf(u) + "no cluster serves it now", Remedy: "run `isthmus status` for the cause"})
+	case len(remaining) > 0:
+		j.compareCapacity(u, remaining)
+	default:
+		j.add(Finding{
+			Result: Fails, Code: "noStandby", Text: j.prefixOf(u) + "no cluster could take over from " + finding.JoinFirst(u.lost),
+			Remedy: j.remedyForNoStandby(u, all),
+		})
+	}
+	return standby
+}
+
+// test returns what is known about a backend, with the result of its probe.
+func (j *judgement) test(u *use, b serving.Backend) Backend {
+	row := Backend{Service: string(b.Target.Service), Cluster: b.Cluster, Ready: b.Ready, Obstacle: b.Obstacle, Result: Fails}
+	switch {
+	case b.Port.Number != 0:
+		row.Port = b.Port.String()
+	case u.query.Port.Number != 0: // no exported port matches the importer's
+		row.Port = u.query.Port.String()
+	}
+	row.Serves = slices.ContainsFunc(u.now.Backends, func(now serving.Backend) bool { return isSame(now, b) && now.Serves() })
+	probe, impossible := probeOf(b)
+	result, hasRun := j.results.ByProbe[probe]
+	switch {
+	case b.Obstacle == serving.Denied:
+		row.Text = "its client rules deny " + j.firstDenied(b)
+	case !b.Obstacle.Works():
+		row.Text = b.Obstacle.String()
+	case b.Direct && b.Cluster == j.Local: // the kubelet tests them, and no failover path leads there
+		row.Result, row.Text = OK, "its Pods are ready"
+	case impossible != "" || !hasRun || !result.Tested:
+		row.Result, row.Text = NotTested, cmp.Or(impossible, result.Detail, j.results.Missing)
+	case result.Obstacle != serving.None:
+		row.Obstacle, row.Text = result.Obstacle, describeFailure(result)
+	case b.Obstacle != serving.None:
+		row.Result, row.Text = Warning, "a server accepts connections, but "+b.Obstacle.String()
+	case result.Checked:
+		row.Result, row.Text = OK, "a server passes its isthmus.dev/check"
+	default:
+		row.Result, row.Text = OK, "a server accepts connections"
+	}
+	return row
+}
+
+func describeFailure(r tunnel.ProbeResult) string {
+	switch {
+	case r.Checked:
+		return "its server fails its isthmus.dev/check (" + r.Detail + ")"
+	case r.Detail != "":
+		return r.Obstacle.String() + " (" + r.Detail + ")"
+	}
+	return r.Obstacle.String()
+}
+
+func (j *judgement) firstDenied(b serving.Backend) string {
+	for _, c := range j.Clients {
+		if !b.Export.Service.Policy(b.Cluster).Decide(c).Admits() {
+			return c.String()
+		}
+	}
+	return "the clients"
+}
+
+// addBackendFinding reports a backend that is not OK. That is only a warning while another one is proven to take over.
+func (j *judgement) addBackendFinding(u *use, t tested, remaining []tested) {
+	isProven := slices.ContainsFunc(remaining, func(r tested) bool { return r.row.Result != NotTested })
+	f := Finding{Result: t.row.Result, Code: string(t.row.Obstacle), Cluster: t.Cluster, Remedy: t.row.Obstacle.Remedy()}
+	f.Text = t.Cluster + ": " + t.row.Text
+	if len(j.uses) > 1 && t.row.Port != "" {
+		f.Text = t.Cluster + ", port " + t.row.Port + ": " + t.row.Text
+	}
+	hasNoPods := t.Obstacle == serving.ScaledToZero // such a cluster is no part of the service
+	switch {
+	case f.Result == OK, hasNoPods && len(remaining) > 0:
+		return
+	case f.Result == NotTested && slices.Contains(u.lost, t.Cluster):
+		return
+	case f.Result == NotTested:
+		f.Code, f.Remedy = "notTested", ""
+		if isProven {
+			f.Result = Warning
+		}
+	case f.Result == Fails && len(remaining) > 0 && !t.row.Serves:
+		f.Result = Warning
+	}
+	if t.row.Obstacle == serving.Denied {
+		f.Remedy += ", or name the real clients with --as"
+	}
+	j.add(f)
+}
+
+func (j *judgement) remedyForNoStandby(u *use, all []tested) string {
+	isOther := func(t tested) bool { return !slices.Contains(u.lost, t.Cluster) }
+	isPinned := slices.ContainsFunc(u.now.Backends, func(b serving.Backend) bool { return b.Pinned })
+	switch {
+	case slices.ContainsFunc(all, func(t tested) bool { return isOther(t) && !t.mayWork() }):
+		return "" // its own finding has it
+	case isPinned:
+		return "add the .global name to the route as a destination with weight 0"
+	case j.Target.Cluster != "":
+		return "import the service from all clusters, instead of from " + j.Target.Cluster
+	case slices.ContainsFunc(all, isOther):
+		return "the other clusters depend on it, as their relay or for the name to resolve: add a relay, or run the service in one more cluster"
+	}
+	return "run it in another cluster with isthmus.dev/export=true, and check that its isthmus.dev/clients there includes " + j.Local
+}
+
+// compareCapacity warns if the clusters that take over have fewer ready endpoints than those that are lost.
+func (j *judgement) compareCapacity(u *use, remaining []tested) {
+	takesOver := func(t tested) bool {
+		return slices.ContainsFunc(u.after.Backends, func(after serving.Backend) bool { return isSame(after, t.Backend) && after.Share > 0 })
+	}
+	if slices.ContainsFunc(remaining, takesOver) {
+		remaining = slices.DeleteFunc(slices.Clone(remaining), func(t tested) bool { return !takesOver(t) })
+	}
+	var lost, left uint32
+	var clusters []string
+	for _, b := range u.lostBackends() {
+		lost += b.Ready
+	}
+	for _, t := range remaining {
+		left += t.Ready
+		clusters = append(clusters, t.Cluster)
+	}
+	if left < lost {
+		j.add(Finding{
+			Result: Warning, Code: "capacity", Cluster: clusters[0],
+			Text:   fmt.Sprintf("fewer Pods would take over: %d in %s, for %d in %s", left, finding.JoinFirst(clusters), lost, finding.JoinFirst(u.lost)),
+			Remedy: "scale it up there, or check that its autoscaler is fast enough",
+		})
+	}
+}
+
+// prefixOf names a port or route, or returns "" if the name has no other.
+func (j *judgement) prefixOf(u *use) string {
+	switch route := impact.RouteOf(u.query); {
+	case route != "":
+		return route + ": "
+	case len(j.uses) > 1:
+		return "port " + u.query.Port.String() + ": "
+	}
+	return ""
+}
+
+func (j *judgement) add(f Finding) {
+	if !slices.Contains(j.out.Findings, f) {
+		j.out.Findings = append(j.out.Findings, f)
+		j.out.Result = Worst(j.out.Result, f.Result)
+	}
+}

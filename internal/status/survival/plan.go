@@ -1,0 +1,162 @@
+package survival
+
+import (
+	"cmp"
+	"slices"
+
+	"github.com/isthmus-dns/isthmus/discovery"
+	"github.com/isthmus-dns/isthmus/internal/access"
+	"github.com/isthmus-dns/isthmus/internal/route"
+	"github.com/isthmus-dns/isthmus/internal/serving"
+	"github.com/isthmus-dns/isthmus/internal/tunnel"
+)
+
+// Subject is a name to check.
+type Subject struct {
+	serving.Name
+	// Local is the clients' cluster, and Zone the DNS zone of .global names.
+	Local, Zone string
+	Clients     []access.Client
+	// AreClientsAssumed drops those of Clients that are denied already, because they cannot be using the name.
+	AreClientsAssumed bool
+	// Without are the clusters to lose. Without any, each port and route loses the cluster that has most of its traffic.
+	Without []string
+}
+
+// Plan is the check of one name, before its probes have run.
+type Plan struct {
+	Subject
+	world serving.World
+	uses  []use
+}
+
+// use is one port and route of a name.
+type use struct {
+	query serving.Query
+	lost  []string
+	// now is where traffic goes. allowed and after apply the client rules too, before and after the loss.
+	now, allowed, after serving.Verdict
+}
+
+// NewPlan makes the verdicts for a subject.
+func NewPlan(world serving.World, s Subject) *Plan {
+	p := &Plan{Subject: s, world: world}
+	ports := world.Ports(s.Name)
+	if s.AreClientsAssumed {
+		p.Clients = p.findActualClients(ports[0])
+	}
+	for _, port := range ports {
+		for _, q := range world.Routes(port) {
+			u := use{query: q, lost: s.Without, now: world.Decide(q)}
+			if len(u.lost) == 0 && len(u.now.ServedBy()) > 0 {
+				u.lost = []string{busiest(&u.now).Cluster}
+			}
+			q.Clients = p.Clients
+			u.allowed = world.Decide(q)
+			q.Without = u.lost
+			u.after = world.Decide(q)
+			p.uses = append(p.uses, u)
+		}
+	}
+	return p
+}
+
+// findActualClients returns the assumed clients that are served now. If there are none, it returns those that the serving cluster allows.
+func (p *Plan) findActualClients(q serving.Query) []access.Client {
+	now := p.world.Decide(q)
+	if len(now.ServedBy()) == 0 {
+		return p.Clients
+	}
+	served := slices.DeleteFunc(slices.Clone(p.Clients), func(c access.Client) bool {
+		q.Clients = []access.Client{c}
+		verdict := p.world.Decide(q)
+		return len(verdict.ServedBy()) == 0
+	})
+	if len(served) > 0 {
+		return served
+	}
+	// After a failover, the clients of an importer's Pods are denied for the first time.
+	hadOwnPods := p.Importer != nil && p.Importer.HasPods
+	isUnidentified := len(p.Clients) == 0 || p.Clients[0].Namespace == ""
+	if hadOwnPods || isUnidentified {
+		return p.Clients
+	}
+	b := busiest(&now)
+	if named := b.Export.Service.Policy(b.Cluster).NamedClients(p.Local); len(named) > 0 {
+		return named
+	}
+	return p.Clients
+}
+
+// busiest returns the serving backend with the most traffic. The verdict must have one.
+func busiest(v *serving.Verdict) serving.Backend {
+	serves := slices.DeleteFunc(v.Clusters(), func(b serving.Backend) bool { return !b.Serves() })
+	return slices.MaxFunc(serves, func(a, b serving.Backend) int { return cmp.Compare(a.Share, b.Share) })
+}
+
+// lostBackends returns those that serve now, and would be gone.
+func (u *use) lostBackends() []serving.Backend {
+	return slices.DeleteFunc(u.now.Clusters(), func(b serving.Backend) bool {
+		isLost := func(after serving.Backend) bool { return isSame(after, b) && after.Obstacle == serving.Lost }
+		return !b.Serves() || !slices.Contains(u.lost, b.Cluster) && !slices.ContainsFunc(u.after.Backends, isLost)
+	})
+}
+
+// isSpared reports whether the use is served, and the loss would not touch it.
+func (u *use) isSpared() bool { return len(u.now.ServedBy()) > 0 && len(u.lostBackends()) == 0 }
+
+func isSame(a, b serving.Backend) bool {
+	return a.Target.Service == b.Target.Service && a.Cluster == b.Cluster
+}
+
+// probeOf returns the probe that tests a backend, or why none can.
+func probeOf(b serving.Backend) (_ tunnel.Probe, impossible string) {
+	switch {
+	case b.Port.Protocol != discovery.TCP && b.Port != serving.Port{}:
+		return tunnel.Probe{}, "only TCP has a handshake that shows whether a server listens"
+	case b.Port.Number == 0:
+		return tunnel.Probe{}, "the Service has no port"
+	case b.Direct || b.Path != route.Tunnel && b.Path != route.Local:
+		return tunnel.Probe{}, "clients reach it without the tunnel, which alone can connect to servers"
+	}
+	return tunnel.Probe{Service: b.Target.Service, Cluster: b.Cluster, Port: b.Port.Number}, ""
+}
+
+// Probes returns the probes that the plan needs: one for each backend that nothing known rules out.
+func (p *Plan) Probes() (all []tunnel.Probe) {
+	for i := range p.uses {
+		u := &p.uses[i]
+		if u.isSpared() {
+			continue
+		}
+		for _, b := range u.allowed.Clusters() {
+			probe, impossible := probeOf(b)
+			isLost := slices.Contains(p.Without, b.Cluster)
+			if impossible == "" && b.Obstacle.Works() && !isLost && !slices.Contains(all, probe) {
+				all = append(all, probe)
+			}
+		}
+	}
+	return all
+}
+
+// findKeeper returns why a drain of the lost clusters would leave traffic there, or "".
+func (p *Plan) findKeeper() Keeper {
+	for i := range p.uses {
+		u := &p.uses[i]
+		for _, b := range p.world.WithDrained(u.lost...).Decide(u.query).Backends {
+			switch {
+			case b.Share == 0 || !slices.Contains(u.lost, b.Cluster):
+			case b.Export == nil:
+				return KeptByOwnPods
+			case b.Pinned:
+				return KeptByRule
+			case !b.Export.Service.Policy("").IsVisibleTo(p.Local):
+				return KeptUnlessHidden
+			default:
+				return KeptByNoAlternative
+			}
+		}
+	}
+	return ""
+}

@@ -1,0 +1,221 @@
+package survival_test
+
+import (
+	"log/slog"
+	"net/netip"
+	"strings"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/isthmus-dns/isthmus/discovery"
+	"github.com/isthmus-dns/isthmus/discovery/answer"
+	"github.com/isthmus-dns/isthmus/discovery/locality"
+	"github.com/isthmus-dns/isthmus/internal/access"
+	"github.com/isthmus-dns/isthmus/internal/httprule"
+	"github.com/isthmus-dns/isthmus/internal/serving"
+	"github.com/isthmus-dns/isthmus/internal/status/survival"
+	"github.com/isthmus-dns/isthmus/internal/tunnel"
+)
+
+// shop has orders.shop in west, east and north, with two Pods and the tunnel in each. Clients are in west.
+type shop struct {
+	clusters map[string]*discovery.Cluster
+	exports  map[string]*discovery.Service
+	viewer   discovery.Viewer
+	subject  survival.Subject
+	probes   map[string]serving.Obstacle // what each cluster's probes find
+}
+
+var addresses = map[string]string{"west": "192.0.2.1", "east": "192.0.2.2", "north": "192.0.2.3"}
+
+func newShop() *shop {
+	s := &shop{
+		clusters: map[string]*discovery.Cluster{}, exports: map[string]*discovery.Service{}, probes: map[string]serving.Obstacle{},
+		viewer: discovery.Viewer{Cluster: "west"},
+		subject: survival.Subject{
+			Name: serving.Name{Target: serving.Target{Service: "orders.shop"}, Global: true}, Local: "west", Zone: "global",
+			Clients: []access.Client{{Cluster: "west", Namespace: "shop"}}, AreClientsAssumed: true,
+		},
+	}
+	for name, address := range addresses {
+		gateway := discovery.Gateway{Kind: discovery.GatewayTunnel, Addresses: []netip.Addr{netip.MustParseAddr(address)}, Port: 7947}
+		s.clusters[name] = &discovery.Cluster{Name: name, Tunnel: []discovery.Gateway{gateway}, Features: discovery.Features()}
+		s.exports[name] = &discovery.Service{
+			Namespace: "shop", Name: "orders", Kind: discovery.KindClusterIP, Tunnel: true, ClusterIPs: []netip.Addr{netip.MustParseAddr("10.96.0.1")},
+			Ports: []discovery.Port{{Name: "http", Protocol: discovery.TCP, Port: 80}}, Counts: []discovery.ZoneCount{{Ready: 2, Total: 2}},
+		}
+	}
+	return s
+}
+
+func (s *shop) withoutNorth() *shop {
+	delete(s.exports, "north")
+	return s
+}
+
+func (s *shop) useOrdinaryName() {
+	s.subject.Global = false
+	s.subject.Importer = &serving.Importer{
+		Key: "orders.shop", Cluster: "west", HasPods: true, Ready: 2, Total: 2,
+		Ports: []serving.ImportedPort{{Port: s.exports["west"].Ports[0], Exported: 80}},
+	}
+}
+
+func (s *shop) route(rules ...httprule.Rule) {
+	s.exports["west"].PerRequest = true
+	s.viewer.RequestRules = httprule.Encode([]httprule.Host{{Service: "orders.shop", By: "VirtualService shop/orders", Rules: rules}})
+}
+
+func (s *shop) check() survival.Name {
+	table := discovery.NewTable()
+	states := &discovery.GatewayStates{
+		Virtual: map[discovery.Key][]netip.Addr{"orders.shop": {netip.MustParseAddr("10.96.9.9")}}, Ports: map[discovery.Key][]discovery.VirtualPort{},
+	}
+	for name, c := range s.clusters {
+		u := discovery.Update{Cluster: c}
+		if e := s.exports[name]; e != nil {
+			u.Services = []*discovery.Service{e}
+			for _, p := range e.Ports {
+				states.Ports["orders.shop"] = append(states.Ports["orders.shop"], discovery.VirtualPort{Protocol: p.Protocol, Port: p.Port, At: 20_000})
+			}
+		}
+		table.Apply(name, u, discovery.Version{Epoch: 1})
+	}
+	decider := answer.New(answer.Source{
+		Table: table, Viewer: func() *discovery.Viewer { return &s.viewer }, Gateways: func() *discovery.GatewayStates { return states },
+	}, slog.New(slog.DiscardHandler))
+	plan := survival.NewPlan(serving.World{Source: decider}, s.subject)
+	results := survival.Results{ByProbe: map[tunnel.Probe]tunnel.ProbeResult{}}
+	for _, probe := range plan.Probes() {
+		results.ByProbe[probe] = tunnel.ProbeResult{Probe: probe, Tested: true, Obstacle: s.probes[probe.Cluster]}
+	}
+	name := plan.Judge(results)
+	name.Faults = plan.Forecast(&name)
+	return name
+}
+
+func TestJudge(t *testing.T) {
+	udp := discovery.Port{Name: "dns", Protocol: discovery.UDP, Port: 53}
+	toWest := []httprule.Destination{{Local: true, Weight: 1}}
+	for name, tt := range map[string]struct {
+		change func(*shop)
+		want   string // the result, and the codes of its findings
+	}{
+		"healthy":                 {func(*shop) {}, "ok"},
+		"one of two standbys":     {func(s *shop) { s.probes["east"] = serving.Silent }, "warning silent"},
+		"the only standby":        {func(s *shop) { s.withoutNorth().probes["east"] = serving.Refusing }, "fails refusing noStandby"},
+		"a cluster without Pods":  {func(s *shop) { s.exports["east"].Counts = nil }, "ok"},
+		"the standby has no Pods": {func(s *shop) { s.withoutNorth().exports["east"].Counts = nil }, "fails scaledToZero noStandby"},
+		"a small standby":         {func(s *shop) { s.exports["west"].Counts = []discovery.ZoneCount{{Ready: 10, Total: 10}} }, "warning capacity"},
+		"a drained standby":       {func(s *shop) { s.withoutNorth().clusters["east"].Drained = true }, "warning drained"},
+		"another namespace":       {func(s *shop) { s.withoutNorth().exports["east"].Clients = []string{"west/bank"} }, "fails denied noStandby"},
+		"audit mode":              {func(s *shop) { s.exports["east"].Clients, s.exports["east"].Audit = []string{"west/bank"}, true }, "ok"},
+		"the standby lacks a port": {func(s *shop) {
+			west := s.withoutNorth().exports["west"]
+			west.Ports = append(west.Ports, udp)
+		}, "fails noPort noStandby"},
+		"UDP": {func(s *shop) {
+			for _, e := range s.withoutNorth().exports {
+				e.Ports = append(e.Ports, udp)
+			}
+		}, "notTested notTested"},
+		"only for named clients, in remote clusters": {func(s *shop) {
+			delete(s.exports, "west")
+			s.exports["east"].Clients, s.exports["north"].Clients = []string{"west/web/api"}, []string{"west/web"}
+		}, "ok"},
+		"a serving cluster fails its probe": {func(s *shop) {
+			delete(s.exports, "west")
+			s.probes["east"] = serving.Silent
+		}, "fails silent"},
+		"not served": {func(s *shop) {
+			for _, e := range s.withoutNorth().exports {
+				e.Counts[0].Ready = 0
+			}
+		}, "fails unready unready notServed"},
+		"a route to one cluster": {func(s *shop) { s.route(httprule.Rule{Route: toWest}) }, "fails noStandby"},
+		"a route with a standby": {func(s *shop) { s.route(httprule.Rule{Route: append(toWest, httprule.Destination{})}) }, "ok"},
+		"a second route":         {func(s *shop) { s.route(httprule.Rule{Matches: []httprule.Match{{}}, Route: toWest}) }, "fails noStandby"},
+		"without a standby":      {func(s *shop) { s.withoutNorth().subject.Without = []string{"east"} }, "ok"},
+		"without both": {func(s *shop) {
+			s.useOrdinaryName()
+			s.withoutNorth().subject.Without = []string{"west", "east"}
+		}, "fails noStandby"},
+		"without the relay": {func(s *shop) {
+			delete(s.withoutNorth().exports, "west")
+			s.clusters["north"].Relay = true
+			s.clusters["east"].Via, s.clusters["east"].Tunnel = []discovery.Relay{{Cluster: "north"}}, discovery.RelayGateways(1)
+			s.subject.Without = []string{"north"}
+		}, "fails noStandby"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			s := newShop()
+			tt.change(s)
+			result := s.check()
+			got := string(result.Result)
+			for _, f := range result.Findings {
+				got += " " + f.Code
+			}
+			require.Equal(t, tt.want, got, "%+v", result)
+		})
+	}
+}
+
+// TestKeptBy asks what a drain of west would leave there.
+func TestKeptBy(t *testing.T) {
+	for name, tt := range map[string]struct {
+		change func(*shop)
+		want   survival.Keeper
+	}{
+		"it moves":         {func(*shop) {}, ""},
+		"an ordinary name": {(*shop).useOrdinaryName, survival.KeptByOwnPods},
+		"a rule":           {func(s *shop) { s.route(httprule.Rule{Route: []httprule.Destination{{Local: true, Weight: 1}}}) }, survival.KeptByRule},
+		"east is unready":  {func(s *shop) { s.exports["east"].Counts[0].Ready = 0 }, survival.KeptByNoAlternative},
+		"east is drained":  {func(s *shop) { s.clusters["east"].Drained = true }, survival.KeptByNoAlternative},
+		"requireTunnel excludes east": {func(s *shop) {
+			s.viewer.RequireTunnel = true
+			s.exports["east"].Tunnel, s.exports["east"].Gateways = false, []discovery.Gateway{{Addresses: []netip.Addr{netip.MustParseAddr("192.0.2.9")}}}
+		}, survival.KeptByNoAlternative},
+		"exports may be hidden": {func(s *shop) {
+			delete(s.exports, "east")
+			s.exports["west"].Clients = []string{"north"}
+		}, survival.KeptUnlessHidden},
+	} {
+		t.Run(name, func(t *testing.T) {
+			s := newShop().withoutNorth()
+			s.subject.Without = []string{"west"}
+			tt.change(s)
+			require.Equal(t, tt.want, s.check().KeptBy)
+		})
+	}
+}
+
+func TestForecast(t *testing.T) {
+	for name, tt := range map[string]struct {
+		change func(*shop)
+		want   string // the faults that it survives
+	}{
+		"ordinary name":  {(*shop).useOrdinaryName, "podsGone node partition"},
+		".global":        {func(*shop) {}, "podsGone node drain mostUnready partition"},
+		"per request":    {func(s *shop) { s.route() }, "podsGone errors node apiServer drain mostUnready partition"},
+		"with a timeout": {func(s *shop) { s.route(httprule.Rule{Timeout: 1}) }, "podsGone errors hang node apiServer drain mostUnready partition"},
+		"only remote":    {func(s *shop) { delete(s.exports, "west") }, "podsGone node apiServer drain mostUnready"},
+		"no standby":     {func(s *shop) { s.withoutNorth().probes["east"] = serving.Silent }, "partition"},
+		"no spillover": {func(s *shop) {
+			s.viewer.Routing, _ = locality.Routing{Rules: locality.Rules{SpillBelow: new(uint32(0))}}.Encode()
+		}, "podsGone node drain partition"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			s := newShop()
+			tt.change(s)
+			var got []string
+			for _, f := range s.check().Faults {
+				require.True(t, f.Survives || f.Note != "", "%s has no remedy", f.Code)
+				if f.Survives {
+					got = append(got, f.Code)
+				}
+			}
+			require.Equal(t, tt.want, strings.Join(got, " "))
+		})
+	}
+}
