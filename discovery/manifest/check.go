@@ -54,6 +54,7 @@ func (f *directory) findIneffective() (problems, notes []Problem) {
 	missing := f.missingFunc()
 	withoutSlices := f.withoutSlices()
 	_, problems, notes = f.checkPods()
+	notes = append(notes, f.noteInertImports()...)
 	for _, known := range f.files {
 		notes = append(notes, known.notes...)
 		for _, o := range known.objects {
@@ -227,6 +228,7 @@ func Check(dir string, c kube.Config) (*Report, error) {
 			report.Services++
 		}
 	}
+	f.checkImports(found, *c.Settings.Cluster, report.Records)
 	ineffective, harmless := f.findIneffective()
 	report.Problems = f.locateFindings(found.problems, append(f.parseErrors(), ineffective...))
 	report.Notes = f.locateFindings(found.notes, harmless)

@@ -70,3 +70,50 @@ func TestCheckEncryptionPolicy(t *testing.T) {
 	c.Security.RequireTunnel, c.Network = true, "vpc-1"
 	require.Regexp(t, "^encrypted: all exports.*; not encrypted: traffic within network vpc-1$", encryptionPolicy(&c))
 }
+
+func TestCheckImports(t *testing.T) {
+	for manifest, want := range map[string]string{
+		`"a b!"}}, spec: {clusterIP: 10.96.0.2`:                               `"a b!" names nothing`,
+		`alawys}}, spec: {clusterIP: 10.96.0.2`:                               `did you mean "always"?`,
+		`"yes"}}, spec: {clusterIP: 10.96.0.2`:                                `did you mean "true"?`,
+		`"true"}}, spec: {clusterIP: None`:                                    "a headless or ExternalName Service",
+		`"true"}}, spec: {clusterIP: 10.96.0.2, internalTrafficPolicy: Local`: "the traffic policy Local",
+		`east.ledger}}, spec: {clusterIP: 10.96.0.2`:                          "", // a remote cluster may export it
+		`"true"}}, spec: {clusterIP: 10.96.0.2, type: NodePort`:               "", // watcher.yaml may allow it
+	} {
+		dir := t.TempDir()
+		text := "{apiVersion: v1, kind: Service, metadata: {name: a, namespace: shop, annotations: {isthmus.dev/import: " + manifest + ", ports: [{port: 80}]}}"
+		require.NoError(t, os.WriteFile(filepath.Join(dir, "a.yaml"), []byte(text), 0o600))
+		var out strings.Builder
+		err := CheckManifests(dir, &out)
+		if want == "" {
+			require.NoError(t, err, manifest)
+		} else {
+			require.ErrorContains(t, err, "a.yaml:1: Service shop/a: ", manifest)
+			require.ErrorContains(t, err, want)
+		}
+		require.Contains(t, out.String(), "isthmus.dev/import has an effect only on Kubernetes")
+	}
+}
+
+func TestCheckRuleWithoutOptIn(t *testing.T) {
+	const manifests = `{apiVersion: v1, kind: Service, metadata: {name: a, namespace: shop, annotations: {isthmus.dev/export: "true", %s}},
+  spec: {selector: {app: a}, clusterIP: 10.96.0.2, ports: [{name: %s, port: 80}]}}
+---
+{apiVersion: discovery.k8s.io/v1, kind: EndpointSlice, metadata: {name: a, namespace: shop, labels: {kubernetes.io/service-name: a}},
+  addressType: IPv4, ports: [{name: %[2]s, port: 80}], endpoints: [{addresses: [10.1.0.1]}]}
+---
+{apiVersion: networking.istio.io/v1, kind: VirtualService, metadata: {name: a, namespace: shop}, spec: {hosts: [%s.shop.global], http: [{timeout: 1s}]}}`
+	notes := func(annotation, portName, host string) string {
+		dir := t.TempDir()
+		require.NoError(t, os.WriteFile(filepath.Join(dir, "a.yaml"), fmt.Appendf(nil, manifests, annotation, portName, host), 0o600))
+		var out strings.Builder
+		_ = CheckManifests(dir, &out) // a port that is not for HTTP is an error too
+		return out.String()
+	}
+	const unused, optIn = "VirtualService shop/a: not used for a.shop", "isthmus.dev/balance: request"
+	require.Contains(t, notes("", "http", "a"), unused)
+	require.Contains(t, notes(optIn, "web", "a"), unused)
+	require.NotContains(t, notes(optIn, "http", "a"), "not used")
+	require.NotContains(t, notes("", "http", "remote"), "not used", "a remote cluster may have opted in")
+}

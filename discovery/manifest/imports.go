@@ -1,0 +1,45 @@
+package manifest
+
+import (
+	"cmp"
+	"slices"
+
+	corev1 "k8s.io/api/core/v1"
+
+	"github.com/isthmus-dns/isthmus/discovery"
+	"github.com/isthmus-dns/isthmus/discovery/export"
+	"github.com/isthmus-dns/isthmus/internal/failover"
+	"github.com/isthmus-dns/isthmus/internal/finding"
+)
+
+// checkImports adds what a watcher on Kubernetes would find with the Services that import. The records are those of the directory.
+func (f *directory) checkImports(found findings, cluster discovery.Cluster, records []*discovery.Service) {
+	cluster.Name = cmp.Or(cluster.Name, "local")
+	table := discovery.NewTable()
+	table.Apply(cluster.Name, discovery.Update{Whole: true, Cluster: &cluster, Services: records}, discovery.Version{Epoch: 1})
+	for id, o := range f.objects {
+		svc, isService := o.value.(*corev1.Service)
+		if !isService {
+			continue
+		}
+		switch problem := failover.Validate(svc, table, cluster.Name); problem.Code {
+		case "":
+		case finding.ImportNeedsConsent: // that cluster's watcher.yaml is not known here
+			found.notes[id] = append(found.notes[id], problem)
+		default:
+			found.problems[id] = append(found.problems[id], problem)
+		}
+	}
+}
+
+// noteInertImports returns one note for all Services that import, which needs kube-proxy. It is at the first of them.
+func (f *directory) noteInertImports() []Problem {
+	var all []Problem
+	for _, o := range f.objects {
+		if svc, isService := o.value.(*corev1.Service); isService && failover.Imports(svc) {
+			all = append(all, Problem{o.file, o.line, export.AnnotationImport + " has an effect only on Kubernetes, not in a watcher's manifest directory"})
+		}
+	}
+	slices.SortFunc(all, Problem.compare)
+	return all[:min(len(all), 1)]
+}
