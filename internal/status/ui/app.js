@@ -79,13 +79,19 @@ function groupProblems(status) {
   return causes;
 }
 
+// partOf says which name or route of a service is unavailable, unless that is its .global name as a whole.
+function partOf(unavailable) {
+  if (unavailable.import) return " (ordinary name)";
+  return unavailable.route ? ` (${unavailable.route})` : "";
+}
+
 // Outage is the banner for the services that no cluster can serve. Their cause is the first problem.
 function Outage({ status }) {
   if (!status?.unavailable) return null;
   const shown = status.unavailable.slice(0, maxUnavailable), more = status.unavailable.length - shown.length + (status.moreUnavailable ?? 0);
   const otherCauses = status.problems.filter((p) => p.code === "ServiceUnavailable").length - 1;
   return html`<section class="outage bad" role="alert" aria-label="Outage">
-    <b>No cluster can serve ${shown.map((s, i) => html`${i > 0 && ", "}<a href=${linkTo({ service: s.service })}>${s.service}</a>`)}${more > 0 && ` and ${more} more`}.</b>
+    <b>No cluster can serve ${shown.map((s, i) => html`${i > 0 && ", "}<a href=${linkTo({ service: s.service })}>${s.service}</a>${partOf(s)}`)}${more > 0 && ` and ${more} more`}.</b>
     ${" "}Cause: <${Message} text=${status.problems[0].text} />${otherCauses > 0 && `, and ${count(otherCauses, "other cause")}`}.
   </section>`;
 }
@@ -95,7 +101,7 @@ function View({ topology: t, resolver, trigger, unavailable, view, change }) {
   const explained = useAPI("explain", question, 500, { trigger });
   const explanation = !explained.error && explained.value?.service === view.service ? explained.value : undefined;
   const isOut = unavailable.some((s) => !view.service || s.service === view.service);
-  const routes = explanation ? routesOf(explanation, explanation.without ?? []) : [];
+  const routes = explanation ? routesOf(explanation) : [];
   // The map's edges start here, so it cannot show the routes of clients elsewhere.
   const byCluster = new Map(routes.map((r) => [r.cluster, explanation.viewer.elsewhere ? { way: "none", rule: "exports it" } : r]));
   const clusters = t.clusters.map((c) => ({ ...c, viaLocal: c.via === t.cluster, route: byCluster.get(c.name), simulated: Boolean(view.service) && view.without.includes(c.name) }));
@@ -111,7 +117,7 @@ function View({ topology: t, resolver, trigger, unavailable, view, change }) {
     <${TopologyMap} key=${view.service ?? ""} clusters=${clusters} local=${clusters.find((c) => c.name === t.cluster)} imports=${t.imports} view=${view} />
     <div class="columns">
       ${view.service ? html`
-        <${Shares} routes=${routes} error=${explained.error} problems=${explanation?.problems ?? []} clusters=${clusters} local=${t.cluster} view=${view} change=${change} />
+        <${Shares} routes=${routes} request=${explanation?.request} error=${explained.error} problems=${explanation?.problems ?? []} clusters=${clusters} local=${t.cluster} view=${view} change=${change} />
         <${Connect} name=${view.service} zone=${t.zone} resolver=${resolver} />` : html`<${Busiest} services=${t.busiest} />`}
       <${Clients} rows=${t.clients} view=${view} />
     </div>`;

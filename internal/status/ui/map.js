@@ -2,7 +2,7 @@
 // own, with its edge's label beside it: the browser lays them out, and the edges are drawn where they end up.
 import { html, useEffect, useLayoutEffect, useRef, useState } from "./vendor/htm-preact-3.1.1.js";
 import { linkTo } from "./data.js";
-import { Badge, colourOf, count, Dot, Icon, milliseconds, More, number, percent, throughput } from "./parts.js";
+import { Badge, colourOf, count, Dot, Icon, Message, milliseconds, More, number, percent, throughput } from "./parts.js";
 
 const maxExpanded = 8; // with more remote clusters, regions start collapsed
 const pageSize = 6; // regions, and clusters of one region
@@ -140,9 +140,10 @@ function Edges({ canvas }) {
 
 const importTones = { local: "good", shared: "good", remote: "warn", unavailable: "bad" };
 
-const Import = ({ name, service, state, text, problem }) => html`<p class="import">
-  <${Badge} tone=${importTones[state]}>${state}<//> Service <a href=${linkTo({ service: service ?? name })}>${name}</a> is ${text}.
-  ${problem && html` <span class="error">${problem}</span>`}</p>`;
+const Import = ({ name, service, state, text, problem, noStandby }) => html`<p class="import">
+  <${Badge} tone=${importTones[state]}>${state}<//> ${noStandby && html`<${Badge} tone="warn">no standby<//> `}
+  Service <a href=${linkTo({ service: service ?? name })}>${name}</a> is ${text}.
+  ${(problem ?? noStandby) && html` <span class="error"><${Message} text=${problem ?? noStandby} /></span>`}</p>`;
 
 export function TopologyMap({ clusters, local, imports = [], view }) {
   const canvas = useRef(), focus = useRef();

@@ -7,9 +7,17 @@ const pageSize = 10; // services, and the clusters whose ports and rules are sho
 const sharesPage = 6;
 const maxChips = 3; // clusters named in the list
 
+// troubleOf says in one word why local clients do not use an export, if they do not.
+function troubleOf(e, cluster) {
+  if (cluster?.state === "unreachable") return "unreachable";
+  if (e.obstacle === "refusing" || e.obstacle === "failing") return e.obstacle;
+  if (e.problem && e.total > 0) return "unreachable";
+  return e.drained ? "drained" : "";
+}
+
 function Chip({ export: e, cluster }) {
-  const trouble = cluster?.state === "unreachable" || e.problem ? "unreachable" : e.drained ? "drained" : "";
-  return html`<span class="chip"><${Dot} name=${e.cluster} />${e.cluster} <span class=${trouble === "unreachable" || !e.ready ? "error" : ""}>${trouble || `${e.ready}/${e.total}`}</span></span>`;
+  const trouble = troubleOf(e, cluster), isError = !e.ready || (trouble && trouble !== "drained");
+  return html`<span class="chip"><${Dot} name=${e.cluster} />${e.cluster} <span class=${isError ? "error" : ""}>${trouble || `${e.ready}/${e.total}`}</span></span>`;
 }
 
 export function ServiceList({ clusters, view, change }) {
@@ -46,9 +54,17 @@ export function ServiceList({ clusters, view, change }) {
   </nav>`;
 }
 
-// routesOf returns each cluster's share. The watcher simulates a drain, after which the last cluster keeps its traffic. A failed one cannot.
-export function routesOf(explanation, without) {
-  return explanation.candidates.map((c) => (without.includes(c.cluster) ? { ...c, share: 0, rule: "would be down" } : { ...c, share: c.state === "in" ? c.share : 0 }));
+// routesOf returns each cluster's share.
+export function routesOf(explanation) {
+  return explanation.candidates.map((c) => ({ ...c, share: c.state === "in" ? c.share : 0 }));
+}
+
+// Rule names the VirtualService that the shares follow, and the other services that it sends requests to.
+function Rule({ request, service }) {
+  if (!request?.by) return null;
+  const others = request.destinations.filter((d) => d.service !== service && d.share > 0);
+  return html`<p class="note">For <code>GET /</code>, by rule <b>${request.rule}</b> of ${request.by}.
+    ${others.map((d) => html` ${percent(d.share)} go to <a href=${linkTo({ service: d.service })}>${d.service}</a> in ${d.cluster}.`)}</p>`;
 }
 
 // Connect shows a service's name and ports, and who may use it. resolver has dig's arguments where the system's resolver lacks the zone.
@@ -78,7 +94,7 @@ export function Connect({ name, zone, resolver }) {
 }
 
 // Shares lists each cluster's share with its reason, and the switches that simulate a failure.
-export function Shares({ routes, error, problems, clusters, local, view, change }) {
+export function Shares({ routes, request, error, problems, clusters, local, view, change }) {
   const [shown, show] = useState(sharesPage);
   const [draft, setDraft] = useState(); // what is being typed, which a poll must not overwrite
   const toggle = (name) => change({ without: view.without.includes(name) ? view.without.filter((c) => c !== name) : [...view.without, name] });
@@ -93,7 +109,8 @@ export function Shares({ routes, error, problems, clusters, local, view, change 
       <datalist id="places">${places.map((place) => html`<option value=${place} />`)}</datalist>
     </div>
     ${[error, ...problems].filter(Boolean).map((text) => html`<p role="alert" class="error"><${Message} text=${text} /></p>`)}
-    ${routes.length > 0 && routes.every((r) => !r.share) && html`<p role="alert" class="error">No cluster ${view.without.length ? "would be left to" : "can"} serve these clients.</p>`}
+    <${Rule} request=${request} service=${view.service} />
+    ${routes.length > 0 && [...routes, ...(request?.destinations ?? [])].every((r) => !r.share) && html`<p role="alert" class="error">No cluster ${view.without.length ? "would be left to" : "can"} serve these clients.</p>`}
     <ul class="shares">${rows.slice(0, shown).map((r) => html`<li key=${r.cluster} style="${colourOf(r.cluster)};--share:${r.share}">
       <b><${Dot} name=${r.cluster} />${percent(r.share)} to ${r.cluster}</b>
       <label class="muted">what if it fails <input type="checkbox" role="switch" aria-label="what if it fails: ${r.cluster}"

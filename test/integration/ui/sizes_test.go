@@ -59,11 +59,16 @@ func invented(t *testing.T, size int) (host string) {
 	for i := range 10 {
 		services = append(services, object{"name": fmt.Sprint("orders-", i), "namespace": "shop", "clusters": exports[:3], "more": size - 3})
 	}
+	request := object{
+		"rule": "canary", "by": "VirtualService shop/orders",
+		"destinations": []object{{"service": "next.shop", "cluster": "prod-1", "state": "in", "share": 0.1}},
+	}
 	mux := http.NewServeMux()
 	mux.Handle("/ui/", httputil.NewSingleHostReverseProxy(&url.URL{Scheme: "http", Host: watcherHost}))
 	for path, response := range map[string]object{
 		"topology": {
 			"clusterset": "prod", "cluster": nodes[0]["name"], "zone": "global", "clusters": nodes, "total": history[59], "open": 40 * size, "history": history, "stepSeconds": 5,
+			"imports": []object{{"name": "orders-0.shop", "state": "local", "text": "served by local Pods", "noStandby": hostile}},
 			"busiest": []object{{"service": "orders-0.shop", "connections": 31, "bytes": 2e6, "errors": 1, "history": []int{20, 25, 22, 31}}},
 			"clients": []object{{
 				"direction": "out", "service": "orders-0.shop", "cluster": nodes[0]["name"], "namespace": "ads", "serviceAccount": "tracker", "verdict": "denied",
@@ -72,7 +77,7 @@ func invented(t *testing.T, size int) (host string) {
 		},
 		"status":   {"problems": []object{{"text": "the tunnel of prod-2 is unreachable: " + hostile, "remedy": "run `isthmus gateways`"}}},
 		"services": {"services": services, "next": "shop orders-9"},
-		"explain":  {"service": "orders-0.shop", "viewer": object{}, "candidates": routes},
+		"explain":  {"service": "orders-0.shop", "viewer": object{}, "candidates": routes, "request": request},
 	} {
 		mux.HandleFunc("/api/v1/"+path, func(w http.ResponseWriter, _ *http.Request) { _ = json.NewEncoder(w).Encode(response) })
 	}
@@ -88,10 +93,12 @@ func testSizes(t *testing.T) {
 			do(b, chromedp.Navigate("http://"+host+"/ui/"))
 			b.reads(hostile)
 			b.reads("1 problem")
+			b.reads("no standby")
 			require.Less(t, do(b, chromedp.Evaluate[int]("document.querySelectorAll('.node').length")), 10, "regions are collapsed")
 			b.inspect(fmt.Sprint(size, "-overview"))
 			b.click("link", "orders-0")
 			b.reads("50 % to long-name")
+			b.reads("by rule canary of VirtualService shop/orders")
 			if size > 3 {
 				b.on("button", "us-central1", "this.focus()")
 				do(b, chromedp.KeyEvent("\r"))

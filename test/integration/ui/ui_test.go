@@ -100,7 +100,8 @@ func testDemo(t *testing.T) {
 
 	b.click("switch", "503 east")
 	b.row("east", "ejected")
-	b.row("central", `[\d.]+.req.s`)
+	b.row("central", `[\d.]+.req.s.*100 %`)
+	b.reads("east failing")
 	b.inspect("demo-503")
 	b.click("switch", "503 east")
 
