@@ -20,6 +20,7 @@ import (
 // the alert's.
 var alerting = map[string][2]string{
 	"IsthmusServiceUnavailable": {`isthmus_services_unavailable{name="db.shop",pod="a"} 1x40`, "{severity: critical, name: db.shop}"},
+	"IsthmusNoStandby":          {`isthmus_import_standbys{name="db.shop",pod="a"} 0x40`, "{severity: warning}"},
 	"IsthmusTwoPublishers":      {`isthmus_replica_refused_total{reason="cloned"} 0x15 1x30`, "{severity: critical, reason: cloned}"},
 	"IsthmusRemovalsHeld":       {`isthmus_publisher_held_removals 3x40`, "{severity: warning}"},
 	"IsthmusFlooded":            {`isthmus_transport_slowed_seconds_total 0+30x40`, "{severity: warning}"},

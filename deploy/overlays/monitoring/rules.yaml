@@ -16,6 +16,13 @@ spec:
           annotations:
             summary: No cluster can serve {{ or $labels.name "further services" }}
             runbook: "`kubectl -n isthmus exec deploy/isthmus-watcher -- /isthmus status` names the cause first, and its remedy"
+        - alert: IsthmusNoStandby
+          expr: count without (name) (max without (instance, pod, node) (isthmus_import_standbys) == 0)
+          for: 5m
+          labels: {severity: warning}
+          annotations:
+            summary: Importing Services have no remote cluster on standby
+            runbook: "`isthmus status` names them and the cause. `isthmus failover check NAME` tests each standby"
         - alert: IsthmusTwoPublishers
           expr: increase(isthmus_replica_refused_total{reason=~"equivocation|cloned"}[10m]) > 0
           labels: {severity: critical}
