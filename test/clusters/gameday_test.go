@@ -8,6 +8,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 )
 
@@ -19,17 +20,20 @@ const (
 )
 
 // gameDayColumns are the ways in which a client can reach the same Pods.
-var gameDayColumns = [...]struct{ name, url string }{
-	{"standby", "http://orders.shop.svc.cluster.local."},
-	{"standby, Traefik", "http://traefik.traefik.svc.cluster.local."},
-	{"routed", "http://front.shop.svc.cluster.local."},
-	{".global", "http://plain.shop.global."},
-	{".global per request", "http://requests.shop.global."},
+// subject is the name that the commands of Isthmus report on.
+var gameDayColumns = [...]struct{ name, url, subject string }{
+	{"standby", "http://orders.shop.svc.cluster.local.", "orders.shop.svc"},
+	{"standby, Traefik", "http://traefik.traefik.svc.cluster.local.", "orders.shop.svc"},
+	{"routed", "http://front.shop.svc.cluster.local.", "front.shop.svc"},
+	{".global", "http://plain.shop.global.", "plain.shop.global"},
+	{".global per request", "http://requests.shop.global.", "requests.shop.global"},
 }
 
 // gameDayRow is a fault in west, and what each column should make of it.
 type gameDayRow struct {
 	name string
+	// forecast is the code of the fault in the output of `isthmus failover check`.
+	forecast string
 	// prepare, if set, runs before the measurement.
 	prepare func(*testing.T, shop)
 	// inject causes the fault, which lasts for at least window after it returns. repair ends it.
@@ -44,13 +48,13 @@ type gameDayRow struct {
 // gameDayRows are ordered so that those which move Isthmus's own Pods come last.
 var gameDayRows = []gameDayRow{
 	{
-		name: "ScaleToZero", window: 5 * time.Second, measure: measureErrors,
+		name: "ScaleToZero", forecast: "podsGone", window: 5 * time.Second, measure: measureErrors,
 		inject: func(t *testing.T, s shop) { s.west.scaleOrders(t, 0) },
 		repair: func(t *testing.T, s shop) { s.west.scaleOrders(t, 2) },
 		want:   [...]expectation{noErrors, noErrors, noErrors, noErrors, noErrors},
 	},
 	{
-		name: "Rollout", window: 10 * time.Second, measure: measureErrors,
+		name: "Rollout", forecast: "podsGone", window: 10 * time.Second, measure: measureErrors,
 		inject: func(t *testing.T, s shop) {
 			s.west.kubectl(t, "-n shop rollout restart deployment orders")
 			s.west.awaitRollout(t, "shop", "deployment/orders")
@@ -58,33 +62,33 @@ var gameDayRows = []gameDayRow{
 		want: [...]expectation{noErrors, noErrors, isolatedErrors, noErrors, isolatedErrors},
 	},
 	{
-		name: "Crash", window: 25 * time.Second, measure: measureErrors, inject: failServers("crash"), repair: replaceServers,
+		name: "Crash", forecast: "podsGone", window: 25 * time.Second, measure: measureErrors, inject: failServers("crash"), repair: replaceServers,
 		want: [...]expectation{within(3), within(3), within(1), within(3), within(1)},
 	},
 	{
-		name: "Reply500", window: 25 * time.Second, measure: measureErrors, inject: failServers("error"), repair: replaceServers,
+		name: "Reply500", forecast: "errors", window: 25 * time.Second, measure: measureErrors, inject: failServers("error"), repair: replaceServers,
 		want: [...]expectation{unsupported, unsupported, within(5), unsupported, within(5)},
 	},
 	{
-		name: "Hang", window: 25 * time.Second, measure: measureErrors, inject: failServers("hang"), repair: replaceServers,
+		name: "Hang", forecast: "hang", window: 25 * time.Second, measure: measureErrors, inject: failServers("hang"), repair: replaceServers,
 		want: [...]expectation{unsupported, unsupported, gap(within(5)), unsupported, gap(within(5))},
 	},
 	{
-		name: "Drain", window: 20 * time.Second, measure: measureMove,
-		inject:    func(t *testing.T, s shop) { s.run(t, "drain west") },
+		name: "Drain", forecast: "drain", window: 20 * time.Second, measure: measureMove,
+		inject:    drainWest,
 		repair:    func(t *testing.T, s shop) { s.run(t, "undrain west") },
 		want:      [...]expectation{unsupported, unsupported, within(2), within(2), within(2)},
 		keepAlive: map[int]expectation{3: unsupported}, // an open connection stays where it is
 	},
 	{
-		name: "WeightZero", window: 20 * time.Second, measure: measureMove,
+		name: "WeightZero", forecast: "drain", window: 20 * time.Second, measure: measureMove,
 		inject:    annotateExports("isthmus.dev/weight=0"),
 		repair:    annotateExports("isthmus.dev/weight-"),
 		want:      [...]expectation{unsupported, unsupported, within(2), within(2), within(2)},
 		keepAlive: map[int]expectation{3: unsupported},
 	},
 	{
-		name: "NineOfTenUnready", window: 20 * time.Second, measure: measureSpill,
+		name: "NineOfTenUnready", forecast: "mostUnready", window: 20 * time.Second, measure: measureSpill,
 		prepare: func(t *testing.T, s shop) { s.west.scaleOrders(t, 10) },
 		inject:  func(t *testing.T, s shop) { s.setFault(t, "unready", s.serverAddresses(t)[1:]) },
 		repair: func(t *testing.T, s shop) {
@@ -95,7 +99,7 @@ var gameDayRows = []gameDayRow{
 		keepAlive: map[int]expectation{3: unsupported},
 	},
 	{
-		name: "NineOfTenPending", window: 20 * time.Second, measure: measureSpill,
+		name: "NineOfTenPending", forecast: "mostPending", window: 20 * time.Second, measure: measureSpill,
 		prepare: func(t *testing.T, s shop) {
 			s.west.scaleOrders(t, 1)
 			s.west.kubectl(t, "cordon "+serverNode)
@@ -110,7 +114,7 @@ var gameDayRows = []gameDayRow{
 		keepAlive: map[int]expectation{3: unsupported},
 	},
 	{
-		name: "APIServerDownThenCrash", window: 25 * time.Second, measure: measureErrors,
+		name: "APIServerDownThenCrash", forecast: "apiServer", window: 25 * time.Second, measure: measureErrors,
 		inject: func(t *testing.T, s shop) {
 			servers := s.serverAddresses(t)
 			s.rig.mustRun(t, "stop-api", "1")
@@ -123,14 +127,14 @@ var gameDayRows = []gameDayRow{
 		want: [...]expectation{unsupported, unsupported, within(1), unsupported, within(1)},
 	},
 	{
-		name: "NodeDies", window: 100 * time.Second, measure: measureErrors, inject: stopServerNode, repair: startServerNode,
+		name: "NodeDies", forecast: "node", window: 100 * time.Second, measure: measureErrors, inject: stopServerNode, repair: startServerNode,
 		want: [...]expectation{
 			within(kubernetesNotices), within(kubernetesNotices),
 			slowGap(within(15), kubernetesNotices), slowGap(within(15), kubernetesNotices), slowGap(within(15), kubernetesNotices),
 		},
 	},
 	{
-		name: "PartitionAndRestart", window: 40 * time.Second, measure: measureErrors,
+		name: "PartitionAndRestart", forecast: "partition", window: 40 * time.Second, measure: measureErrors,
 		inject: func(t *testing.T, s shop) {
 			s.rig.mustRun(t, "partition", "1", "2")
 			s.west.kubectl(t, "cordon "+serverNode)
@@ -146,7 +150,7 @@ var gameDayRows = []gameDayRow{
 		want: [...]expectation{noErrors, noErrors, gap(within(5)), isolatedErrors, within(5)},
 	},
 	{
-		name: "NodeDiesWithLeaderAndTunnel", window: 100 * time.Second, measure: measureErrors,
+		name: "NodeDiesWithLeaderAndTunnel", forecast: "node", window: 100 * time.Second, measure: measureErrors,
 		prepare: moveLeaderAndTunnel, inject: stopServerNode, repair: startServerNode,
 		want: [...]expectation{
 			within(kubernetesNotices), within(kubernetesNotices),
@@ -189,10 +193,11 @@ func (row *gameDayRow) run(t *testing.T, s shop) matrixRow {
 	// Connections that were opened before west had recovered from the previous row would stay in east.
 	t.Run("before", func(t *testing.T) { s.startClients(t, args, "/keep-alive east") })
 	clients := s.startClients(t, args)
+	survives := s.forecast(t, row.forecast)
 
 	began := time.Now()
 	row.inject(t, s)
-	time.Sleep(row.window)
+	claims := s.collectClaims(t, row.window)
 	ended := time.Now()
 	time.Sleep(clientTimeout) // so that no request of the window succeeds because of the repair
 	if row.repair != nil {
@@ -215,7 +220,12 @@ func (row *gameDayRow) run(t *testing.T, s shop) matrixRow {
 			if client == "new" || !differs {
 				want = row.want[i]
 			}
-			measured.cells = append(measured.cells, cell{column.name, client, want, row.measure(replies, began, ended)})
+			got := row.measure(replies, began, ended)
+			measured.cells = append(measured.cells, cell{column.name, client, want, got})
+			if client == "new" {
+				checkClaims(t, claims, column.subject, replies)
+				assert.False(t, survives[column.subject] && got.never, "%s: the failover check has said that it survives this", column.name)
+			}
 		}
 	}
 	return measured

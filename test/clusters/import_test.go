@@ -50,6 +50,7 @@ func TestOrdinaryNames(t *testing.T) {
 		c.kubectl(t, "-n shop annotate service orders isthmus.dev/import=true")
 	}
 	s.west.awaitEvent(t, "orders", "east on standby")
+	t.Run("FailoverCheck", s.testFailoverCheck)
 	t.Run("Graceful", func(t *testing.T) { s.cycle(t, ordersURL, 2) })
 	t.Run("GlobalNameOfImporter", func(t *testing.T) { s.cycle(t, "http://orders.shop.global.", 1) })
 	t.Run("BothAtZero", s.testBothAtZero)
@@ -152,6 +153,7 @@ func (s shop) testBothAtZero(t *testing.T) {
 		require.NotContains(t, c.kubectl(t, "-n isthmus logs -l app.kubernetes.io/name=isthmus-tunnel --tail=-1"), "the client is a Pod of the tunnel")
 		require.NotContains(t, c.kubectl(t, "-n shop get endpointslice orders-isthmus-ipv4 -o yaml"), "ready: true")
 	}
+	s.runExpectingError(t, "status --context west", "shop/orders (ordinary name)")
 	s.east.scaleOrders(t, 2)
 	inEast.awaitOnly(t, "east")
 	inWest.awaitOnly(t, "east")
@@ -168,6 +170,7 @@ func (s shop) testBothAtZero(t *testing.T) {
 	s.west.scaleOrders(t, 2)
 	inWest.awaitOnly(t, "west")
 	s.west.awaitEvent(t, "orders", "FailedBack")
+	s.awaitStatus(t, "open connections remain in clusters that get no new ones: shop/orders (1 in east)")
 	awaitOutput(t, "2", func() (string, error) { return s.west.exec(`sh -c 'touch /tmp/back; grep -c "Name: east" /tmp/held'`) })
 }
 
@@ -294,6 +297,7 @@ func (s shop) testThousandServices(t *testing.T) {
 		return nil
 	})
 	s.west.awaitCurl(t, "http://s999.shop", "Name: east")
+	s.checkThousandServices(t)
 	l := s.startLoad(t, s.west, args...)
 	l.awaitOnly(t, "east")
 	before := s.watcherMetrics(t)
