@@ -151,14 +151,6 @@ func drain(ctx context.Context, out io.Writer, client *api.Client, cluster strin
 	if err != nil {
 		return err
 	}
-	var kept keptNames
-	if to.Drained {
-		kept, err = findKept(ctx, client, cluster)
-		if err != nil {
-			return err
-		}
-		kept.print(out, cluster)
-	}
 	if err := change(ctx); err != nil { // even if the state seems right: another change may be in flight
 		return err
 	}
@@ -176,10 +168,7 @@ func drain(ctx context.Context, out io.Writer, client *api.Client, cluster strin
 		_, err = fmt.Fprintf(out, "%s receives traffic again\n", cluster)
 		return err
 	}
-	except := ""
-	if len(kept) > 0 {
-		except = ", except for the names above"
-	}
+	except := describeKept(ctx, out, client, cluster)
 	_, err = fmt.Fprintf(out, "%[1]s is drained: new connections are routed to other clusters%[2]s. To undo this, run `isthmus undrain %[1]s`\n"+
 		"Clients in %[1]s that resolve a name only once, such as nginx, move only with import.virtualIPs: always\n", cluster, except)
 	if !to.CloseAt.IsZero() {

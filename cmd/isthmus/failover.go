@@ -235,7 +235,11 @@ func faultTable(w io.Writer, names []survival.Name) {
 			_, _ = fmt.Fprintf(w, "%s has no working standby, so it survives no fault of its servers.\n", n.Name)
 			continue
 		}
-		printRow(w, "FAULT", "DOES "+n.Name+" SURVIVE?")
+		heading := "DOES " + n.Name + " SURVIVE?"
+		if n.Result == survival.NotTested {
+			heading += " (standby not tested)"
+		}
+		printRow(w, "FAULT", heading)
 		for _, f := range n.Faults {
 			printRow(w, f.Fault, forecastText(f))
 		}

@@ -97,4 +97,9 @@ func TestOlderWatcher(t *testing.T) {
 	kept, err := findKept(t.Context(), client, "west")
 	require.NoError(t, err)
 	require.Equal(t, keptNames{survival.KeptByNoAlternative: {"b/a"}}, kept)
+
+	server.Close()
+	var out strings.Builder
+	require.Equal(t, " where possible", describeKept(t.Context(), &out, client, "west"))
+	require.Contains(t, out.String(), "warning: cannot list all that stays in west: ")
 }

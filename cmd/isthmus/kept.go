@@ -17,6 +17,21 @@ import (
 // keptNames are the names whose traffic a drain does not move, as NAMESPACE/NAME, by what keeps them.
 type keptNames map[survival.Keeper][]string
 
+// describeKept prints what a drain has not moved, and returns the clause that limits its claim. It runs after the drain, so that it
+// can neither delay nor prevent that.
+func describeKept(ctx context.Context, out io.Writer, client *api.Client, cluster string) (except string) {
+	kept, err := findKept(ctx, client, cluster)
+	kept.print(out, cluster)
+	switch {
+	case err != nil:
+		_, _ = fmt.Fprintf(out, "warning: cannot list all that stays in %[1]s: %[2]v. Run `isthmus failover check --without %[1]s`\n", cluster, err)
+		return " where possible"
+	case len(kept) > 0:
+		return ", except for the names above"
+	}
+	return ""
+}
+
 func findKept(ctx context.Context, client *api.Client, cluster string) (keptNames, error) {
 	kept := keptNames{}
 	err := client.Failover(ctx, api.FailoverQuery{Without: []string{cluster}}, func(page survival.Page) {
