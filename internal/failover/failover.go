@@ -53,6 +53,8 @@ type Source interface {
 type Options struct {
 	Cilium           bool
 	ExternalServices []string // NAMESPACE/NAME patterns
+	// NoPodIdentity reports that the watchers may not list Pods, so that client rules see only the cluster.
+	NoPodIdentity bool
 }
 
 // Controller keeps the state of all importing Services. Set its fields before the first Update.
@@ -183,7 +185,7 @@ func (r *round) next(svc *corev1.Service, value string, im importer) *importer {
 	} else if time.Since(im.lastActive) < removalDelay {
 		im.plan.families = svc.Spec.IPFamilies
 	}
-	im.status = r.describe(name)
+	im.status = r.describe(svc, name)
 	return &im
 }
 

@@ -389,7 +389,6 @@ func TestStandbyMeansNothingKnownAgainstIt(t *testing.T) {
 	for want, defect := range map[string]func(*west){
 		"no Pod is ready":     func(w *west) { w.export("east", "shop", "orders", 0) },
 		"fail their health":   (*west).failChecks,
-		"it is drained":       change(func(s *discovery.Service) { s.Drained = true }),
 		"lacks the port":      change(func(s *discovery.Service) { s.Ports[0].Name, s.Ports[0].Port = "other", 81 }),
 		"client rules deny":   change(func(s *discovery.Service) { s.Clients = []string{"west/bank"} }),
 		"deny the clients":    change(func(s *discovery.Service) { s.Clients = []string{"west/shop/batch"} }),
@@ -428,5 +427,51 @@ func TestStandbyForNamedClients(t *testing.T) {
 		}
 		w.settle()
 		require.Equal(t, "served by local Pods, with east on standby for the clients in its isthmus.dev/clients", w.Statuses()[0].Text)
+	})
+}
+
+// TestDrainedStandby: weight 0 keeps a cluster passive, and it still takes over.
+func TestDrainedStandby(t *testing.T) {
+	inWest(t, "true", func(t *testing.T, w *west) {
+		w.setPods("10.1.0.1")
+		w.export("east", "shop", "orders", 1, func(s *discovery.Service) { s.Drained = true })
+		w.settle()
+		require.Equal(t, "served by local Pods, with east (drained) on standby", w.Statuses()[0].Text)
+		requireStandbys(t, w, 1)
+		w.setPods()
+		require.Equal(t, tunnel, w.settle())
+	})
+}
+
+func TestStandbyWithoutPodIdentity(t *testing.T) {
+	inWest(t, "true", func(t *testing.T, w *west) {
+		w.setPods("10.1.0.1")
+		w.export("east", "shop", "orders", 1, func(s *discovery.Service) { s.Clients = []string{"west/shop"} })
+		w.settle()
+		requireStandbys(t, w, 1)
+		w.options.NoPodIdentity = true
+		w.settle()
+		requireStandbys(t, w, 0)
+	})
+}
+
+func TestStandbyNeedsNoMetricsPort(t *testing.T) {
+	inWest(t, "true", func(t *testing.T, w *west) {
+		w.svc.Spec.Ports = append(w.svc.Spec.Ports, corev1.ServicePort{Name: "metrics", Protocol: "TCP", Port: 9090})
+		w.settle()
+		require.Equal(t, "served remotely by east", w.Statuses()[0].Text)
+	})
+}
+
+// TestInvalidImportIsJudged: status and the failover check must see that such a name is dead.
+func TestInvalidImportIsJudged(t *testing.T) {
+	inWest(t, "east.order", func(t *testing.T, w *west) {
+		w.svc.Spec.Selector = nil
+		w.settle()
+		require.Equal(t, "ImportUnknown", w.Statuses()[0].ProblemCode)
+		require.NotNil(t, w.Statuses()[0].Ordinary.Importer)
+		w.svc.Spec.Type = corev1.ServiceTypeExternalName
+		w.settle()
+		require.Nil(t, w.Statuses()[0].Ordinary.Importer)
 	})
 }

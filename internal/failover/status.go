@@ -5,6 +5,7 @@ import (
 	"strings"
 
 	"github.com/prometheus/client_golang/prometheus"
+	corev1 "k8s.io/api/core/v1"
 
 	"github.com/isthmus-dns/isthmus/discovery/answer"
 	"github.com/isthmus-dns/isthmus/internal/access"
@@ -15,8 +16,10 @@ import (
 // Status says who serves an importing Service, by its existing slices.
 type Status struct {
 	answer.Import
-	// Ordinary is its name for package serving. It has no Importer while the watcher cannot judge it.
-	Ordinary serving.Name
+	// Ordinary is its name for package serving. It has no Importer for an ExternalName Service, which works without endpoints, and
+	// while IsPending: the watcher has not planned its virtual IPs yet.
+	Ordinary  serving.Name
+	IsPending bool
 	// Standby is nil unless the local cluster serves the name, and a remote one is meant to take over.
 	Standby *Standby
 }
@@ -24,20 +27,21 @@ type Status struct {
 // Standby says which remote clusters could take over all ports of an importing Service.
 type Standby struct {
 	Clusters []string
+	drained  []string // those of Clusters that serve only if no other can
 	// Obstructed are the others, each with the first obstacle that was found.
 	Obstructed []serving.Backend
 	// restricted reports that only the clients which the Service's own rules name were considered.
 	restricted bool
 }
 
-func (r *round) describe(name serving.Name) Status {
+func (r *round) describe(svc *corev1.Service, name serving.Name) Status {
 	im, world := name.Importer, serving.World{Source: r.Decider, Observe: r.Observe}
 	s := Status{Import: answer.Import{Name: string(im.Key), Service: string(name.Service), Cluster: name.Cluster}}
 	if im.TunnelPods > 0 {
 		s.TunnelShare = float64(im.TunnelPods) / float64(im.TunnelPods+im.Ready)
 	}
-	// A refused Service without Pods, such as an ExternalName, may work in ways that are invisible here.
-	if r.ips.Known() && (name.Service != "" || im.HasPods) {
+	s.IsPending = !r.ips.Known()
+	if !s.IsPending && svc.Spec.Type != corev1.ServiceTypeExternalName {
 		s.Ordinary = name
 	}
 	ports := world.Ports(name)
@@ -104,15 +108,21 @@ func (r *round) findStandby(world serving.World, name serving.Name, ports []serv
 			s.restricted = true
 		}
 	}
-	for i, q := range ports {
-		if len(ports) > 1 && name.Importer.Ports[i].Metrics() { // clients don't depend on it
-			continue
-		}
+	if r.options.NoPodIdentity {
+		clients = []access.Client{{Cluster: r.Cluster, Unidentified: access.Disabled}}
+	}
+	for _, q := range ports {
 		q.Clients, q.Without = clients, []string{r.Cluster}
 		verdict := world.Decide(q)
-		s.Clusters = append(s.Clusters, verdict.Usable()...)
 		for _, b := range verdict.Clusters() {
-			if b.Obstacle != serving.None && b.Cluster != r.Cluster && !s.isObstructed(b.Cluster) {
+			switch {
+			case b.Cluster == r.Cluster || s.isObstructed(b.Cluster):
+			case b.Obstacle == serving.Drained: // weight 0 is how a passive standby is written
+				s.drained = append(s.drained, b.Cluster)
+				s.Clusters = append(s.Clusters, b.Cluster)
+			case b.Obstacle == serving.None:
+				s.Clusters = append(s.Clusters, b.Cluster)
+			default:
 				s.Obstructed = append(s.Obstructed, b)
 			}
 		}
@@ -128,13 +138,19 @@ func (s *Standby) isObstructed(cluster string) bool {
 
 // String names the clusters, as in "east on standby".
 func (s *Standby) String() string {
+	names := slices.Clone(s.Clusters)
+	for i, cluster := range names {
+		if slices.Contains(s.drained, cluster) {
+			names[i] += " (drained)"
+		}
+	}
 	switch {
-	case len(s.Clusters) == 0:
+	case len(names) == 0:
 		return "no remote cluster on standby"
 	case s.restricted:
-		return finding.JoinFirst(s.Clusters) + " on standby for the clients in its isthmus.dev/clients"
+		return finding.JoinFirst(names) + " on standby for the clients in its isthmus.dev/clients"
 	}
-	return finding.JoinFirst(s.Clusters) + " on standby"
+	return finding.JoinFirst(names) + " on standby"
 }
 
 // explain says why there is none, with the remedy.
@@ -146,7 +162,11 @@ func (s *Standby) explain() string {
 	for _, b := range s.Obstructed {
 		reasons = append(reasons, b.Cluster+" ("+b.Obstacle.String()+")")
 	}
-	return finding.JoinFirst(reasons) + " cannot take over: " + s.Obstructed[0].Obstacle.Remedy()
+	remedy := s.Obstructed[0].Obstacle.Remedy()
+	if s.Obstructed[0].Obstacle == serving.Denied {
+		remedy += ". If its rules name all real clients, export the local Service with the same rules"
+	}
+	return finding.JoinFirst(reasons) + " cannot take over: " + remedy
 }
 
 // Statuses returns those of all importing Services, by name.

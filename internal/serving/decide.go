@@ -15,6 +15,15 @@ import (
 // Traffic passes two stages. First DNS or kube-proxy sends a part of it straight to servers, whatever stands against them. The rest
 // enters the tunnel, which gives it to the backends of the best rank.
 func (w World) Decide(q Query) Verdict {
+	d := w.rank(q)
+	d.divide(d.tunnelShare)
+	return d.Verdict
+}
+
+// Rank is Decide for the tunnel, which needs only the order. It omits the shares of the backends behind the tunnel.
+func (w World) Rank(q Query) Verdict { return w.rank(q).Verdict }
+
+func (w World) rank(q Query) decision {
 	d := decision{World: w, query: q}
 	x := w.Source.Exports(q.Target)
 	switch {
@@ -25,14 +34,15 @@ func (w World) Decide(q Query) Verdict {
 	default:
 		d.addTunnel(x, q.Port, 1)
 	}
-	return d.Verdict
+	return d
 }
 
 // decision is the state of Decide.
 type decision struct {
 	World
 	Verdict
-	query Query
+	query       Query
+	tunnelShare float64 // of the traffic
 }
 
 // addImporter adds the backends of an ordinary name. kube-proxy gives each endpoint the same share.
@@ -70,12 +80,14 @@ func (d *decision) addImporter(x *Exports) {
 // addGlobal adds the backends of a name that Isthmus resolves.
 func (d *decision) addGlobal(x *Exports) {
 	port, answers := d.query.Port, x.answersWithout(d.query.Without)
-	viaTunnel := x.Resolves && (port == Port{} && len(x.Listening) > 0 || slices.Contains(x.Listening, port))
+	listens := slices.ContainsFunc(x.Listening, func(p Port) bool { return port == Port{} || p == port })
+	viaTunnel := x.Resolves && listens
 	toTunnel := 0.0
 	for i := range x.All {
 		e := &x.All[i]
 		bypasses := x.BypassesTunnel && answers[i] == 1 && !slices.Contains(x.PerRequest, port)
-		if viaTunnel && !(x.IsLocal(e) && (!x.IncludesLocal || bypasses)) {
+		isDirect := x.IsLocal(e) && (!x.IncludesLocal || bypasses)
+		if viaTunnel && !isDirect {
 			toTunnel += answers[i]
 			continue
 		}
@@ -125,8 +137,11 @@ func (x *Exports) isLost(e *Export, lost []string) bool {
 // addTunnel adds the backends behind the tunnel's listener, which gets a share of the traffic.
 func (d *decision) addTunnel(x *Exports, port Port, share float64) {
 	own := Backend{Target: d.query.Target, Port: port}
+	// The listener of a service without endpoints is closed, so only the connections that are open already meet its rules.
+	isNewConnection := d.query.Global || d.query.Importer != nil
+	isRefused := x == nil || isNewConnection && !d.hasEndpoints(x, port)
 	switch {
-	case d.query.Rule != nil && x != nil && d.hasEndpoints(x, port): // otherwise the listener is closed
+	case d.query.Rule != nil && !isRefused:
 		for _, to := range d.query.Rule.Destinations() {
 			d.addDestination(x, own, to)
 		}
@@ -138,7 +153,7 @@ func (d *decision) addTunnel(x *Exports, port Port, share float64) {
 		d.addLeg(x, own, 1, func(e *Export) bool { return !x.IsLocal(e) })
 		d.addLeg(x, own, 0, x.IsLocal)
 	}
-	d.divide(share)
+	d.tunnelShare = share
 }
 
 func (d *decision) hasEndpoints(x *Exports, port Port) bool {

@@ -75,8 +75,11 @@ func (v *Verdict) planOf(l leg, pool []int) *locality.Plan {
 	counts := func(i int) bool {
 		b := &v.Backends[i]
 		c := &b.Export.Candidate
-		isOut := c.Ready == 0 || !c.Reach.OK() || c.Reach.Remote() && c.Gateway == locality.GatewayDown
-		return slices.Contains(pool, i) || isUsable && isOut && b.Obstacle != NoPort && b.Obstacle != Lost
+		isDown := c.Reach.Remote() && c.Gateway == locality.GatewayDown
+		isOut := c.Ready == 0 || !c.Reach.OK() || isDown
+		weighsOnTier := isUsable && isOut && b.Obstacle != NoPort && b.Obstacle != Lost
+		_, isInPool := slices.BinarySearch(pool, i)
+		return isInPool || weighsOnTier
 	}
 	isWhole := isUsable && x.Plan != nil && l.end-l.first == len(x.All)
 	for i := l.first; isWhole && i < l.end; i++ {

@@ -1,6 +1,7 @@
 package serving
 
 import (
+	"iter"
 	"slices"
 
 	"github.com/isthmus-dns/isthmus/discovery"
@@ -21,7 +22,9 @@ func (w World) Ports(n Name) (all []Query) {
 	switch {
 	case n.Importer != nil:
 		for _, p := range n.Importer.Ports {
-			add(PortOf(p.Port), Port{p.Exported, p.Protocol})
+			if !p.Metrics() || len(n.Importer.Ports) == 1 { // its clients do not depend on that port
+				add(PortOf(p.Port), Port{p.Exported, p.Protocol})
+			}
 		}
 	case x != nil:
 		for _, port := range x.ports() {
@@ -55,7 +58,8 @@ func (x *Exports) ports() (all []Port) {
 func (x *Exports) isOptional(p discovery.Port) bool {
 	return slices.ContainsFunc(x.All, func(e Export) bool {
 		isDirect := !x.Resolves || x.IsLocal(&e) && !x.IncludesLocal
-		return !e.HasPort(PortOf(p)) && (p.Metrics() || isDirect && e.Answers > 0)
+		getsClients := isDirect && e.Answers > 0
+		return !e.HasPort(PortOf(p)) && (p.Metrics() || getsClients)
 	})
 }
 
@@ -72,25 +76,47 @@ func (w World) defaultRule(t Target) (_ *httprule.Rule, by string) {
 	return &usualRouting, ""
 }
 
-// Routes returns a query of Ports, followed by one for each other rule that requests to its port can match.
-func (w World) Routes(q Query) []Query {
-	all := []Query{q}
-	if q.Rule == nil || q.Cluster != "" {
-		return all
-	}
-	for _, host := range w.Source.RequestRules()[string(q.Service)] {
-		for i := range host.Rules {
-			other := q
-			other.Rule, other.RuleBy = &host.Rules[i], host.By
-			if other.Rule != q.Rule {
-				all = append(all, other)
+// maxUses bounds the work for one name. A tenant can combine 128 ports with a thousand rules.
+const maxUses = 256
+
+// Uses returns the queries of Ports, followed by one for each other rule that requests to a port can match. isComplete is false if
+// there are too many.
+func (w World) Uses(n Name) (all []Query, isComplete bool) {
+	ports := w.Ports(n)
+	all = slices.Clone(ports)
+	for _, port := range ports {
+		if port.Rule == nil || n.Cluster != "" {
+			continue
+		}
+		for rule, by := range w.rulesOf(n.Service) {
+			if rule == port.Rule {
+				continue
 			}
-			if len(other.Rule.Matches) == 0 { // no request gets to the later ones
-				break
+			if len(all) >= maxUses {
+				return all, false
+			}
+			q := port
+			q.Rule, q.RuleBy = rule, by
+			all = append(all, q)
+		}
+	}
+	return all, true
+}
+
+// rulesOf yields the rules of a service that a request can get to, each with its object.
+func (w World) rulesOf(service discovery.Key) iter.Seq2[*httprule.Rule, string] {
+	return func(yield func(*httprule.Rule, string) bool) {
+		for _, host := range w.Source.RequestRules()[string(service)] {
+			for i := range host.Rules {
+				if !yield(&host.Rules[i], host.By) {
+					return
+				}
+				if len(host.Rules[i].Matches) == 0 {
+					break
+				}
 			}
 		}
 	}
-	return all
 }
 
 // HasAlternative reports whether another cluster could serve all clients of a service's .global name, with nothing against it.

@@ -73,3 +73,16 @@ func TestExplainRuleSource(t *testing.T) {
 		require.Equal(t, "down", e.Candidates[1].Rule)
 	}
 }
+
+func TestRuleProblemsBlameTheVirtualService(t *testing.T) {
+	state := State{Troubles: map[string][]finding.Finding{
+		"shop/web":                {finding.New(finding.ExportProblem, "no such port")},
+		"VirtualService shop/web": {finding.New(finding.RuleInvalid, "rewrite is not supported")},
+	}}
+	problems := check(state, (*findings).checkExports, (*findings).checkRules).Problems
+	require.Len(t, problems, 2)
+	require.Equal(t, "shop/web has a problem: no such port", problems[0].Text)
+	require.Equal(t, finding.Code("RuleProblem"), problems[1].Code)
+	require.Equal(t, "VirtualService shop/web has a problem: rewrite is not supported", problems[1].Text)
+	require.Contains(t, problems[1].Remedy, "fix the VirtualService")
+}

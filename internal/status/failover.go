@@ -13,6 +13,7 @@ import (
 	"github.com/isthmus-dns/isthmus/discovery/answer"
 	"github.com/isthmus-dns/isthmus/discovery/suggest"
 	"github.com/isthmus-dns/isthmus/internal/access"
+	"github.com/isthmus-dns/isthmus/internal/failover"
 	"github.com/isthmus-dns/isthmus/internal/serving"
 	"github.com/isthmus-dns/isthmus/internal/status/impact"
 	"github.com/isthmus-dns/isthmus/internal/status/survival"
@@ -21,8 +22,10 @@ import (
 )
 
 const (
-	// A page of a failover check ends after maxCheckedServices, or once it has probesPerPage. That takes a second or two.
+	// A page of a failover check ends after maxCheckedServices, or once it has probesPerPage, which take a second or two.
 	maxCheckedServices, probesPerPage = 500, 300
+	// backendsPerPage ends it at about 4 MB of plans.
+	backendsPerPage = 20_000
 	// maxProbingRequests leaves most of maxConcurrentRequests to others, because probes may wait for many seconds.
 	maxProbingRequests = 2
 )
@@ -53,7 +56,7 @@ func (h *handler) failover(w http.ResponseWriter, r *http.Request) {
 	}
 	c := &failoverCheck{state: h.fullState(), local: h.about.Cluster, zone: h.about.Zone, without: query["without"]}
 	c.world = c.state.world()
-	if c.world.Source == nil {
+	if c.world.Source == nil || slices.ContainsFunc(c.state.Imports, func(im failover.Status) bool { return im.IsPending }) {
 		writeError(w, answer.ErrNotLoaded)
 		return
 	}
@@ -167,9 +170,9 @@ func (c *failoverCheck) resolveName(explain Explain, name string) (map[string][]
 func (c *failoverCheck) planPage(services map[string][]serving.Name, after string) (page survival.Page, plans []*survival.Plan, probes []tunnel.Probe) {
 	page = survival.Page{Cluster: c.local, Names: []survival.Name{}}
 	cursors := slices.DeleteFunc(slices.Sorted(maps.Keys(services)), func(cursor string) bool { return cursor <= after })
-	planned := map[tunnel.Probe]bool{}
+	planned, size := map[tunnel.Probe]bool{}, 0
 	for _, cursor := range cursors {
-		if page.Services == maxCheckedServices || len(probes) >= probesPerPage {
+		if page.Services == maxCheckedServices || len(probes) >= probesPerPage || size >= backendsPerPage {
 			page.Next = cursors[page.Services-1]
 			break
 		}
@@ -177,8 +180,10 @@ func (c *failoverCheck) planPage(services map[string][]serving.Name, after strin
 		for _, name := range services[cursor] {
 			plan := survival.NewPlan(c.world.World, survival.Subject{
 				Name: name, Local: c.local, Zone: c.zone, Clients: c.clientsOf(name), AreClientsAssumed: c.as == nil, Without: c.without,
+				Problem: c.problemOf(name),
 			})
 			plans = append(plans, plan)
+			size += plan.Size()
 			for _, probe := range plan.Probes() {
 				if !planned[probe] {
 					planned[probe] = true
@@ -189,6 +194,15 @@ func (c *failoverCheck) planPage(services map[string][]serving.Name, after strin
 	}
 	page.Remaining = len(cursors) - page.Services
 	return page, plans, probes[:min(len(probes), tunnel.MaxProbes)]
+}
+
+// problemOf returns the problem of an ordinary name's Service, or "".
+func (c *failoverCheck) problemOf(name serving.Name) string {
+	if name.Importer == nil {
+		return ""
+	}
+	i, _ := slices.BinarySearchFunc(c.state.Imports, string(name.Importer.Key), func(im failover.Status, key string) int { return strings.Compare(im.Name, key) })
+	return c.state.Imports[i].Problem
 }
 
 // clientsOf returns the clients of --as, or else the service's namespace and the local clients that a tunnel has admitted to it.

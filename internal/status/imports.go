@@ -50,7 +50,7 @@ func (f *findings) checkStandbys() {
 		}
 		cause := noCause
 		for _, b := range im.Standby.Obstructed {
-			if b.Export != nil && b.Export.Candidate.Spare { // an operator has decided that
+			if b.Export != nil && b.Export.Candidate.Spare { // probably stopped for maintenance
 				cause = drained
 				break
 			}

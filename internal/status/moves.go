@@ -56,10 +56,9 @@ func (f *findings) checkDrained() {
 
 // sharesOf returns the backends that get any traffic of a name, on any port and route.
 func sharesOf(w *impact.World, name serving.Name) (all []serving.Backend) {
-	for _, port := range w.Ports(name) {
-		for _, q := range w.Routes(port) {
-			all = append(all, slices.DeleteFunc(w.Decide(q).Backends, func(b serving.Backend) bool { return b.Share == 0 })...)
-		}
+	uses, _ := w.Uses(name)
+	for _, q := range uses {
+		all = append(all, slices.DeleteFunc(w.Decide(q).Backends, func(b serving.Backend) bool { return b.Share == 0 })...)
 	}
 	return all
 }

@@ -12,6 +12,7 @@ import (
 	"net/netip"
 	"os"
 	"path/filepath"
+	"strings"
 	"syscall"
 	"testing"
 	"time"
@@ -226,3 +227,13 @@ kind: Service
 metadata: {namespace: shop, name: orders, annotations: {isthmus.dev/export: "true"}}
 spec: {clusterIP: 127.0.0.1, ports: [{name: ordinary, port: %d}, {name: reports, port: %d}]}
 `
+
+// TestProbesNeedAWatchersCertificate: unlike reports, they are closed even without security.restrictReports, and to port-forwards.
+func TestProbesNeedAWatchersCertificate(t *testing.T) {
+	h := newHub(t)
+	h.awaitStatus("/clients", http.StatusOK)
+	response, err := http.Post("http://"+h.http+"/probes", "application/json", strings.NewReader("[]"))
+	require.NoError(t, err)
+	defer response.Body.Close()
+	require.Equal(t, http.StatusForbidden, response.StatusCode)
+}

@@ -31,7 +31,7 @@ func (r router) Rule(to proxy.Target, request *http.Request) *httprule.Rule {
 func (r router) Backends(to proxy.Target, rule *httprule.Rule, yield func(requests.Backend) bool) {
 	q := queryOf(to)
 	q.Rule = rule
-	verdict := r.world().Decide(q)
+	verdict := r.world().Rank(q)
 	for b := range verdict.InOrder(to.Client.Addr()) {
 		backend := requests.Backend{
 			Target: targetOf(b), Cluster: b.Cluster, Rank: b.Obstacle.Rank(), Pinned: b.Pinned, Servers: int(b.Ready),

@@ -58,13 +58,22 @@ func targetOf(b *serving.Backend) proxy.Target {
 
 // Route implements proxy.Router.
 func (r router) Route(to proxy.Target, client netip.Addr) (peers []proxy.Peer) {
-	verdict, clusters := r.world().Decide(queryOf(to)), 0
+	verdict := r.world().Rank(queryOf(to))
+	var tried []*serving.Backend
 	for b := range verdict.InOrder(client) {
-		peers = append(peers, r.peersOf(b)...)
-		clusters++
-		if clusters == maxClusters {
+		tried = append(tried, b)
+		if len(tried) == maxClusters {
 			break
 		}
+	}
+	for i := range verdict.Backends { // the local cluster is tried however many remote ones come before it
+		b := &verdict.Backends[i]
+		if b.Path == route.Local && b.Obstacle.Rank() < serving.RankNever && !slices.Contains(tried, b) {
+			tried = append(tried, b)
+		}
+	}
+	for _, b := range tried {
+		peers = append(peers, r.peersOf(b)...)
 	}
 	return peers
 }
@@ -142,7 +151,7 @@ func (r router) isSilent(cluster string, lastSeen time.Time) bool {
 // health rates a target by its best backend. Ejections do not count, because only clients can end them.
 func (r router) health(to proxy.Target, lastSeen func(cluster string) time.Time) health {
 	best := unavailable
-	for _, b := range (serving.World{Source: r.decider}).Decide(queryOf(to)).Backends {
+	for _, b := range (serving.World{Source: r.decider}).Rank(queryOf(to)).Backends {
 		// A listener opens before its virtual IP is published, and only that gives a path through the tunnel.
 		awaitsPath := b.Obstacle == serving.NoPath && b.Ready > 0
 		switch {

@@ -1,6 +1,7 @@
 package tunnel
 
 import (
+	"fmt"
 	"log/slog"
 	"net/netip"
 	"testing"
@@ -10,7 +11,9 @@ import (
 
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/discovery/answer"
+	"github.com/isthmus-dns/isthmus/internal/httprule"
 	"github.com/isthmus-dns/isthmus/internal/tunnel/proxy"
+	"github.com/isthmus-dns/isthmus/internal/tunnel/requests"
 )
 
 // TestRouterRequireTunnel: a plaintext gateway is no fallback for a tunnelled name, not even for a port that only it has.
@@ -79,4 +82,52 @@ func TestRouterAvoidsTenantsGateway(t *testing.T) {
 			require.Equal(t, plain, route(false))
 		})
 	}
+}
+
+// routerOf returns the router of west, where each service has a virtual IP. Its exports have one Pod, which is ready unless the
+// service is called idle.
+func routerOf(rules []httprule.Host, exports map[string][]string) Router {
+	table, states := discovery.NewTable(), &discovery.GatewayStates{Ports: map[discovery.Key][]discovery.VirtualPort{}}
+	for cluster, names := range exports {
+		gateway := discovery.Gateway{Addresses: []netip.Addr{netip.MustParseAddr("192.0.2.1")}, Port: 7947}
+		u := discovery.Update{Cluster: &discovery.Cluster{Name: cluster, Tunnel: []discovery.Gateway{gateway}}}
+		for _, name := range names {
+			s := &discovery.Service{
+				Namespace: "shop", Name: name, Kind: discovery.KindClusterIP, Tunnel: true, ClusterIPs: []netip.Addr{netip.MustParseAddr("10.96.0.1")},
+				Ports: []discovery.Port{{Name: "http", Protocol: discovery.TCP, Port: 80}}, Counts: []discovery.ZoneCount{{Ready: 1, Total: 1}},
+				PerRequest: rules != nil,
+			}
+			if name == "idle" {
+				s.Counts[0].Ready = 0
+			}
+			u.Services = append(u.Services, s)
+			states.Ports[s.Key()] = []discovery.VirtualPort{{Protocol: discovery.TCP, Port: 80, At: 20000}}
+		}
+		table.Apply(cluster, u, discovery.Version{Epoch: 1})
+	}
+	viewer := &discovery.Viewer{Cluster: "west", RequestRules: httprule.Encode(rules)}
+	source := answer.Source{Table: table, Viewer: func() *discovery.Viewer { return viewer }, Gateways: func() *discovery.GatewayStates { return states }}
+	return NewRouter(source, answer.New(source, slog.New(slog.DiscardHandler)), nil)
+}
+
+func TestRouterAlwaysTriesTheLocalCluster(t *testing.T) {
+	exports := map[string][]string{"west": {"web"}}
+	for i := range 2 * maxClusters {
+		exports[fmt.Sprint("remote-", i)] = []string{"web"}
+	}
+	peers := routerOf(nil, exports).Route(proxy.Target{Service: "web.shop", Port: 80}, netip.Addr{})
+	require.Len(t, peers, maxClusters+1)
+	require.Equal(t, proxy.Peer{Cluster: "west"}, peers[maxClusters])
+}
+
+// TestRuleOutlivesItsHostsPods: an open connection keeps reaching the rule's other service.
+func TestRuleOutlivesItsHostsPods(t *testing.T) {
+	rule := httprule.Rule{Route: []httprule.Destination{{Weight: 1}, {Service: "next.shop"}}}
+	r := routerOf([]httprule.Host{{Service: "idle.shop", Rules: []httprule.Rule{rule}}}, map[string][]string{"east": {"idle", "next"}})
+	var services []string
+	r.Backends(proxy.Target{Service: "idle.shop", Port: 80}, &rule, func(b requests.Backend) bool {
+		services = append(services, b.Target.Service)
+		return true
+	})
+	require.Equal(t, []string{"next.shop"}, services)
 }

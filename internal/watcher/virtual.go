@@ -20,6 +20,7 @@ import (
 	"github.com/isthmus-dns/isthmus/gossip/replica"
 	"github.com/isthmus-dns/isthmus/internal/config"
 	"github.com/isthmus-dns/isthmus/internal/failover"
+	"github.com/isthmus-dns/isthmus/internal/pods"
 	"github.com/isthmus-dns/isthmus/internal/tunnel"
 )
 
@@ -55,6 +56,7 @@ type virtualIPs struct {
 	table     *discovery.Table
 	replica   *replica.Replica
 	decider   *answer.Decider
+	pods      *pods.Index
 	live      *atomic.Pointer[config.Config]
 	local     objects             // nil without an API server: then only the tunnel of this machine has virtual IPs, on loopback
 	imports   failover.Controller // it has no Source without an API server
@@ -111,7 +113,8 @@ func (v *virtualIPs) reconcile() {
 			world.Namespace = v.local.Namespace
 		}
 		if v.imports.Source != nil {
-			world.Imported = v.imports.Update(failover.Options{Cilium: c.Import.Cilium, ExternalServices: c.Import.ExternalServices}, before, world.Tunnel)
+			options := failover.Options{Cilium: c.Import.Cilium, ExternalServices: c.Import.ExternalServices, NoPodIdentity: v.pods.State().Disabled}
+			world.Imported = v.imports.Update(options, before, world.Tunnel)
 		}
 		now = before.Next(world)
 		ports = now.Ports

@@ -213,7 +213,7 @@ func (w *Watcher) initRouting() (err error) {
 		return err
 	}
 	w.explainer = answer.New(w.answerSource(), w.log)
-	w.virtual = &virtualIPs{table: w.table, replica: w.replica, decider: w.explainer, live: &w.live}
+	w.virtual = &virtualIPs{table: w.table, replica: w.replica, decider: w.explainer, pods: w.pods, live: &w.live}
 	return nil
 }
 

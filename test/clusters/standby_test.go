@@ -56,7 +56,7 @@ func (s shop) testFailoverCheck(t *testing.T) {
 		s.awaitCheck(t, "cart.shop", 0, passes)
 	}
 	require.NotContains(t, s.run(t, "calls --context west"), "cart.shop", "probes are no traffic")
-	s.awaitCheck(t, "orders.shop.svc", 1, "east, port 9090/tcp: all servers refuse connections", "not tested: east, port 53/udp")
+	s.awaitCheck(t, "orders.shop.svc", 3, "not tested: east, port 53/udp")
 }
 
 // awaitCheck repeats a failover check in west until it has an exit code and some output.
@@ -107,7 +107,7 @@ func (s shop) checkThousandServices(t *testing.T) {
 	require.True(t, s.query(t.Context(), "failover check --namespace shop", &report))
 	took, connected := time.Since(began), 0
 	for _, n := range report.Names {
-		if n.Import && len(n.Backends) == 1 && n.Backends[0].Result == survival.OK {
+		if n.Import && strings.HasPrefix(n.Name, "s") && len(n.Backends) == 1 && n.Backends[0].Result == survival.OK {
 			connected++
 		}
 	}

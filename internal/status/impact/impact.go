@@ -83,43 +83,39 @@ func appendObstacles(all []Obstacle, backends []serving.Backend) []Obstacle {
 // judge returns the affected routes of a name, each with its worst port.
 func (w *World) judge(name serving.Name) (affected []Service) {
 	ports := w.Ports(name)
-	var portsAffected []int // for each of affected
-	for _, port := range ports {
-		for _, q := range w.routesOf(port) {
-			s := w.judgeQuery(q)
-			i := slices.IndexFunc(affected, func(o Service) bool { return o.Route == s.Route })
-			switch {
-			case len(s.Obstacles) == 0:
-			case i < 0:
-				affected = append(affected, s)
-				portsAffected = append(portsAffected, 1)
-			case slices.Equal(s.ServedBy, affected[i].ServedBy):
-				portsAffected[i]++
-			case isOutage(s):
-				affected[i] = s
-				portsAffected[i] = 1
-			}
+	uses := ports // an importer's other routes are reported for the service that it imports
+	if name.Importer == nil {
+		uses, _ = w.Uses(name)
+	}
+	var portsAffected [][]serving.Port // for each of affected
+	for _, q := range uses {
+		s := w.judgeQuery(q)
+		i := slices.IndexFunc(affected, func(o Service) bool { return o.Route == s.Route })
+		switch {
+		case len(s.Obstacles) == 0:
+		case i < 0:
+			affected = append(affected, s)
+			portsAffected = append(portsAffected, []serving.Port{q.Port})
+		case !slices.Equal(s.ServedBy, affected[i].ServedBy) && isOutage(s):
+			affected[i] = s
+			portsAffected[i] = []serving.Port{q.Port}
+		case slices.Equal(s.ServedBy, affected[i].ServedBy) && !slices.Contains(portsAffected[i], q.Port):
+			portsAffected[i] = append(portsAffected[i], q.Port)
 		}
 	}
-	for i, n := range portsAffected {
-		if n >= len(ports) {
+	for i := range affected {
+		if len(portsAffected[i]) == len(ports) {
 			affected[i].Port = 0
 		}
 	}
 	return affected
 }
 
-// routesOf returns the routes of a port that are worth telling apart.
-func (w *World) routesOf(port serving.Query) []serving.Query {
-	if port.Rule == nil || port.Importer != nil { // its other routes are reported for the service that it imports
-		return []serving.Query{port}
-	}
-	connection := port
-	connection.Rule, connection.RuleBy = nil, ""
-	if verdict := w.Decide(connection); verdict.BestRank() == serving.RankNever { // no rule is to blame
-		return []serving.Query{connection}
-	}
-	return w.Routes(port)
+// isBeyondRules reports whether a port would have no backend even without the query's rule.
+func (w *World) isBeyondRules(q serving.Query) bool {
+	q.Rule = nil
+	verdict := w.Decide(q)
+	return verdict.BestRank() == serving.RankNever
 }
 
 func isOutage(s Service) bool { return len(s.ServedBy) == 0 }
@@ -138,6 +134,9 @@ func (w *World) judgeQuery(q serving.Query) Service {
 		s.Obstacles = appendObstacles(nil, clusters)
 		if len(s.Obstacles) == 0 { // kube-proxy or DNS does not lead to those that work
 			s.Obstacles = []Obstacle{{Reason: serving.NoPath}}
+		}
+		if s.Route != "" && w.isBeyondRules(q) {
+			s.Route = ""
 		}
 	case q.Importer == nil: // package failover reports the others
 		preferred := w.Healed().Decide(q)

@@ -119,3 +119,20 @@ func TestWhenAnImportsOutageCounts(t *testing.T) {
 		require.True(t, alarmAfter(0, 0, 1))
 	})
 }
+
+// TestDeniedClientsAreAnOutageOnlyAfterAFailover: otherwise any tenant could raise the alert by trying a forbidden service.
+func TestDeniedClientsAreAnOutageOnlyAfterAFailover(t *testing.T) {
+	for _, hasPods := range []bool{false, true} {
+		w := worldOf(map[string][2]uint32{"east": {1, 1}})
+		restricted := *w.Table.Service("east", "db.shop")
+		restricted.Clients = []string{"west/bank"}
+		w.Table.Apply("east", discovery.Update{Services: []*discovery.Service{&restricted}}, discovery.Version{Epoch: 1})
+		w.Observed.Cluster, w.Observed.AllDenied = "west", map[discovery.Key]bool{"db.shop": true}
+		port := discovery.Port{Protocol: discovery.TCP, Port: 1}
+		w.Importers = []serving.Name{{
+			Target:   serving.Target{Service: "db.shop"},
+			Importer: &serving.Importer{Key: "db.shop", Cluster: "west", HasPods: hasPods, TunnelPods: 1, Ports: []serving.ImportedPort{{Port: port, Exported: 1}}},
+		}}
+		require.Equal(t, hasPods, len(new(impact.Tracker).Assess(w).Unavailable) > 0)
+	}
+}

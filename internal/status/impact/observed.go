@@ -39,7 +39,7 @@ func (o *Observations) Observe(q serving.Query, b serving.Backend) serving.Obsta
 		return o.faultOf(b)
 	}
 	// A denied client is no outage, unless local Pods would have served it.
-	deniesImporter := q.Importer != nil && q.Importer.Ready == 0 && o.AllDenied[q.Service]
+	deniesImporter := q.Importer != nil && q.Importer.HasPods && q.Importer.Ready == 0 && o.AllDenied[q.Service]
 	policy := b.Export.Service.Policy(b.Cluster)
 	switch {
 	case o.NoTunnel:

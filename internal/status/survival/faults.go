@@ -3,6 +3,7 @@ package survival
 import (
 	"slices"
 
+	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/internal/serving"
 )
 
@@ -11,30 +12,38 @@ type traits struct {
 	hasStandby bool
 	// ownPods reports that the name is an ordinary one with Pods of its own, which get all traffic while they are ready.
 	ownPods bool
-	// inTunnel reports that the tunnel sees all traffic, and so its failures. perRequest reports that it sees the responses on some
-	// port, and hasTimeout that it limits the wait for them on all routes.
-	inTunnel, perRequest, hasTimeout bool
-	followsDrain, spills             bool
+	// inTunnel counts the uses whose connections the tunnel sees fail, and perRequest those whose responses it sees too.
+	inTunnel, perRequest int
+	// hasTimeout reports that all of perRequest limit the wait for a response, and ejects that outlier ejection is on.
+	hasTimeout, ejects   bool
+	followsDrain, spills bool
 	// isLocal reports that the clients' own cluster serves it.
 	isLocal bool
 }
 
 func (p *Plan) traits(result *Name) traits {
-	t := traits{hasStandby: len(result.Standby) > 0, ownPods: p.Importer != nil && p.Importer.HasPods, hasTimeout: true, spills: true, isLocal: true}
-	t.inTunnel = !t.ownPods
+	t := traits{hasStandby: len(result.Standby) > 0 && result.Result != Fails, hasTimeout: true, ejects: true, isLocal: true}
+	t.ownPods = p.Importer != nil && p.Importer.HasPods
 	t.followsDrain = !t.ownPods && result.KeptBy == ""
+	t.spills = !t.ownPods
+	if x := p.world.Source.Exports(p.Target); x != nil {
+		failures := x.Policy.Outliers().Failures
+		t.ejects = failures == nil || *failures > 0
+	}
 	for i := range p.uses {
 		u := &p.uses[i]
-		isDirect := func(b serving.Backend) bool { return b.Direct && b.Obstacle != serving.NoPort }
-		t.inTunnel = t.inTunnel && !slices.ContainsFunc(u.now.Backends, isDirect)
 		t.isLocal = t.isLocal && slices.Equal(u.now.ServedBy(), []string{p.Local})
-		t.spills = t.spills && !t.ownPods && p.spills(u)
+		t.spills = t.spills && p.spills(u)
+		isDirect := func(b serving.Backend) bool { return b.Direct }
+		if u.query.Port.Protocol != discovery.TCP || slices.ContainsFunc(u.now.Backends, isDirect) {
+			continue
+		}
+		t.inTunnel++
 		if rule := u.query.Rule; rule != nil {
-			t.perRequest = true
+			t.perRequest++
 			t.hasTimeout = t.hasTimeout && max(rule.Timeout, rule.Retries.PerTryTimeout) > 0
 		}
 	}
-	t.perRequest = t.perRequest && t.inTunnel
 	return t
 }
 
@@ -59,10 +68,26 @@ func (p *Plan) Forecast(result *Name) []Fault {
 		drainRemedy = "scale the Pods to zero, or let clients use the .global name"
 		spillRemedy, pendingRemedy = drainRemedy, drainRemedy
 	}
-	hangRemedy, drainLimit := routeRequests, "open connections stay, unless closeAfter is set"
-	if t.perRequest {
-		hangRemedy, drainLimit = "set a timeout in a VirtualService: without one, only some hangs eject the cluster", ""
+	errorsRemedy, hangRemedy := routeRequests, routeRequests
+	switch {
+	case t.perRequest > 0 && !t.ejects:
+		errorsRemedy = "set routing.outliers.failures above 0"
+		hangRemedy = errorsRemedy
+	case t.perRequest > 0:
+		hangRemedy = "set a timeout in a VirtualService: without one, only some hangs eject the cluster"
 	}
+	drainLimit := "open connections stay, unless closeAfter is set"
+	if t.perRequest == len(p.uses) {
+		drainLimit = ""
+	}
+	// limitTo returns the note for what only some of the uses survive.
+	limitTo := func(uses int, ports string) string {
+		if uses == len(p.uses) {
+			return ""
+		}
+		return "only on " + ports
+	}
+	seesErrors, httpOnly := t.perRequest > 0 && t.ejects, limitTo(t.perRequest, "its HTTP ports")
 	row := func(code, fault string, survives bool, limit, remedy string) Fault {
 		switch {
 		case !t.hasStandby:
@@ -74,10 +99,10 @@ func (p *Plan) Forecast(result *Name) []Fault {
 	}
 	return []Fault{
 		row("podsGone", "Pods are scaled to zero, or crash", true, "", ""),
-		row("errors", "Pods are ready, but reply 5xx", t.perRequest, "", routeRequests),
-		row("hang", "Pods are ready, but hang", t.perRequest && t.hasTimeout, "", hangRemedy),
+		row("errors", "Pods are ready, but reply 5xx", seesErrors, httpOnly, errorsRemedy),
+		row("hang", "Pods are ready, but hang", seesErrors && t.hasTimeout, httpOnly, hangRemedy),
 		row("node", "the node with all Pods dies", true, "after about 50 s, if replicas of Isthmus run on other nodes", ""),
-		row("apiServer", "the API server is down, then Pods crash", t.inTunnel, "", routeRequests),
+		row("apiServer", "the API server is down, then Pods crash", t.inTunnel > 0, limitTo(t.inTunnel, "the TCP ports that pass the tunnel"), routeRequests),
 		row("drain", "the cluster is drained, or has weight 0", t.followsDrain, drainLimit, drainRemedy),
 		row("mostUnready", "9 of 10 Pods are unready", t.spills, "", spillRemedy),
 		row("mostPending", "9 of 10 Pods are Pending", false, "", pendingRemedy),
@@ -93,7 +118,7 @@ func (p *Plan) forecastPartition(t traits) Fault {
 		f.Note = "run the service in this cluster too"
 	case p.Importer != nil && !t.ownPods:
 		f.Note = "postpone restarts while `isthmus status` reports a problem"
-	case t.inTunnel:
+	case t.inTunnel > 0:
 		f.Survives, f.Note = true, "once a tunnel Pod runs"
 	default:
 		f.Survives = true

@@ -30,10 +30,18 @@ func (p *Plan) Judge(results Results) Name {
 	j := judgement{Plan: p, results: results}
 	j.out = Name{Name: string(p.Service) + "." + p.Zone, Service: string(p.Service), Result: OK, KeptBy: p.findKeeper()}
 	if p.Importer != nil {
-		j.out.Name, j.out.Service, j.out.Import = string(p.Importer.Key)+".svc", string(p.Importer.Key), true
+		j.out.Name = string(p.Importer.Key) + ".svc"
+		j.out.Service = string(p.Importer.Key)
+		j.out.Import = true
 	}
 	for _, c := range p.Clients {
 		j.out.Clients = append(j.out.Clients, c.String())
+	}
+	if p.Problem != "" {
+		j.add(Finding{Result: Warning, Code: "importProblem", Text: p.Problem})
+	}
+	if !p.isComplete {
+		j.add(Finding{Result: NotTested, Code: "notTested", Text: fmt.Sprintf("only the first %d combinations of a port and a rule are checked", len(p.uses))})
 	}
 	isFirst := true
 	for i := range p.uses {
@@ -121,9 +129,11 @@ func (j *judgement) test(u *use, b serving.Backend) Backend {
 	case b.Direct && b.Cluster == j.Local: // the kubelet tests them, and no failover path leads there
 		row.Result, row.Text = OK, "its Pods are ready"
 	case impossible != "" || !hasRun || !result.Tested:
-		row.Result, row.Text = NotTested, cmp.Or(impossible, result.Detail, j.results.Missing)
+		row.Result = NotTested
+		row.Text = cmp.Or(impossible, result.Detail, j.results.Missing)
 	case result.Obstacle != serving.None:
-		row.Obstacle, row.Text = result.Obstacle, describeFailure(result)
+		row.Obstacle = result.Obstacle
+		row.Text = describeFailure(result)
 	case b.Obstacle != serving.None:
 		row.Result, row.Text = Warning, "a server accepts connections, but "+b.Obstacle.String()
 	case result.Checked:
@@ -172,13 +182,23 @@ func (j *judgement) addBackendFinding(u *use, t tested, remaining []tested) {
 		if isProven {
 			f.Result = Warning
 		}
-	case f.Result == Fails && len(remaining) > 0 && !t.row.Serves:
+	case f.Result == Fails && len(remaining) > 0 && !t.row.Serves && !u.wouldKeep(t):
 		f.Result = Warning
 	}
 	if t.row.Obstacle == serving.Denied {
 		f.Remedy += ", or name the real clients with --as"
 	}
 	j.add(f)
+}
+
+// takesOver reports whether a backend would get traffic after the loss, as far as the tunnel knows.
+func (u *use) takesOver(t tested) bool {
+	return slices.ContainsFunc(u.after.Backends, func(after serving.Backend) bool { return isSame(after, t.Backend) && after.Share > 0 })
+}
+
+// wouldKeep reports whether a broken backend would keep that traffic. At layer 4, any reply counts as a success.
+func (u *use) wouldKeep(t tested) bool {
+	return t.row.Obstacle == serving.Failing && u.query.Rule == nil && u.takesOver(t)
 }
 
 func (j *judgement) remedyForNoStandby(u *use, all []tested) string {
@@ -199,11 +219,8 @@ func (j *judgement) remedyForNoStandby(u *use, all []tested) string {
 
 // compareCapacity warns if the clusters that take over have fewer ready endpoints than those that are lost.
 func (j *judgement) compareCapacity(u *use, remaining []tested) {
-	takesOver := func(t tested) bool {
-		return slices.ContainsFunc(u.after.Backends, func(after serving.Backend) bool { return isSame(after, t.Backend) && after.Share > 0 })
-	}
-	if slices.ContainsFunc(remaining, takesOver) {
-		remaining = slices.DeleteFunc(slices.Clone(remaining), func(t tested) bool { return !takesOver(t) })
+	if slices.ContainsFunc(remaining, u.takesOver) {
+		remaining = slices.DeleteFunc(slices.Clone(remaining), func(t tested) bool { return !u.takesOver(t) })
 	}
 	var lost, left uint32
 	var clusters []string

@@ -21,6 +21,8 @@ type Subject struct {
 	AreClientsAssumed bool
 	// Without are the clusters to lose. Without any, each port and route loses the cluster that has most of its traffic.
 	Without []string
+	// Problem is that of an importing Service, with its remedy.
+	Problem string
 }
 
 // Plan is the check of one name, before its probes have run.
@@ -28,6 +30,8 @@ type Plan struct {
 	Subject
 	world serving.World
 	uses  []use
+	// isComplete is false if the name has too many ports and routes.
+	isComplete bool
 }
 
 // use is one port and route of a name.
@@ -41,24 +45,31 @@ type use struct {
 // NewPlan makes the verdicts for a subject.
 func NewPlan(world serving.World, s Subject) *Plan {
 	p := &Plan{Subject: s, world: world}
-	ports := world.Ports(s.Name)
+	var queries []serving.Query
+	queries, p.isComplete = world.Uses(s.Name)
 	if s.AreClientsAssumed {
-		p.Clients = p.findActualClients(ports[0])
+		p.Clients = p.findActualClients(queries[0])
 	}
-	for _, port := range ports {
-		for _, q := range world.Routes(port) {
-			u := use{query: q, lost: s.Without, now: world.Decide(q)}
-			if len(u.lost) == 0 && len(u.now.ServedBy()) > 0 {
-				u.lost = []string{busiest(&u.now).Cluster}
-			}
-			q.Clients = p.Clients
-			u.allowed = world.Decide(q)
-			q.Without = u.lost
-			u.after = world.Decide(q)
-			p.uses = append(p.uses, u)
+	for _, q := range queries {
+		u := use{query: q, lost: s.Without, now: world.Decide(q)}
+		if len(u.lost) == 0 && len(u.now.ServedBy()) > 0 {
+			u.lost = []string{busiest(&u.now).Cluster}
 		}
+		q.Clients = p.Clients
+		u.allowed = world.Decide(q)
+		q.Without = u.lost
+		u.after = world.Decide(q)
+		p.uses = append(p.uses, u)
 	}
 	return p
+}
+
+// Size returns how many backends the plan holds, which its memory is proportional to.
+func (p *Plan) Size() (n int) {
+	for i := range p.uses {
+		n += len(p.uses[i].now.Backends) + len(p.uses[i].allowed.Backends) + len(p.uses[i].after.Backends)
+	}
+	return n
 }
 
 // findActualClients returns the assumed clients that are served now. If there are none, it returns those that the serving cluster allows.
@@ -144,7 +155,9 @@ func (p *Plan) Probes() (all []tunnel.Probe) {
 func (p *Plan) findKeeper() Keeper {
 	for i := range p.uses {
 		u := &p.uses[i]
-		for _, b := range p.world.WithDrained(u.lost...).Decide(u.query).Backends {
+		q := u.query
+		q.Clients = p.Clients
+		for _, b := range p.world.WithDrained(u.lost...).Decide(q).Backends {
 			switch {
 			case b.Share == 0 || !slices.Contains(u.lost, b.Cluster):
 			case b.Export == nil:

@@ -75,7 +75,7 @@ const (
 // Finding is a reason why a name is not OK.
 type Finding struct {
 	Result Result `json:"result"`
-	// Code is stable: an obstacle such as "denied", or "noStandby", "notServed", "capacity" or "notTested".
+	// Code is stable: an obstacle such as "denied", or "noStandby", "notServed", "capacity", "importProblem" or "notTested".
 	Code    string `json:"code"`
 	Cluster string `json:"cluster,omitempty"`
 	Text    string `json:"text"`

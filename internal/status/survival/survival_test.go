@@ -3,6 +3,7 @@ package survival_test
 import (
 	"log/slog"
 	"net/netip"
+	"slices"
 	"strings"
 	"testing"
 
@@ -102,15 +103,17 @@ func TestJudge(t *testing.T) {
 		change func(*shop)
 		want   string // the result, and the codes of its findings
 	}{
-		"healthy":                 {func(*shop) {}, "ok"},
-		"one of two standbys":     {func(s *shop) { s.probes["east"] = serving.Silent }, "warning silent"},
-		"the only standby":        {func(s *shop) { s.withoutNorth().probes["east"] = serving.Refusing }, "fails refusing noStandby"},
-		"a cluster without Pods":  {func(s *shop) { s.exports["east"].Counts = nil }, "ok"},
-		"the standby has no Pods": {func(s *shop) { s.withoutNorth().exports["east"].Counts = nil }, "fails scaledToZero noStandby"},
-		"a small standby":         {func(s *shop) { s.exports["west"].Counts = []discovery.ZoneCount{{Ready: 10, Total: 10}} }, "warning capacity"},
-		"a drained standby":       {func(s *shop) { s.withoutNorth().clusters["east"].Drained = true }, "warning drained"},
-		"another namespace":       {func(s *shop) { s.withoutNorth().exports["east"].Clients = []string{"west/bank"} }, "fails denied noStandby"},
-		"audit mode":              {func(s *shop) { s.exports["east"].Clients, s.exports["east"].Audit = []string{"west/bank"}, true }, "ok"},
+		"healthy":                          {func(*shop) {}, "ok"},
+		"one of two standbys":              {func(s *shop) { s.probes["east"] = serving.Silent }, "warning silent"},
+		"the next standby fails its check": {func(s *shop) { s.probes["east"] = serving.Failing }, "fails failing"},
+		"too many routes":                  {func(s *shop) { s.route(slices.Repeat([]httprule.Rule{{Matches: []httprule.Match{{}}}}, 300)...) }, "notTested notTested"},
+		"the only standby":                 {func(s *shop) { s.withoutNorth().probes["east"] = serving.Refusing }, "fails refusing noStandby"},
+		"a cluster without Pods":           {func(s *shop) { s.exports["east"].Counts = nil }, "ok"},
+		"the standby has no Pods":          {func(s *shop) { s.withoutNorth().exports["east"].Counts = nil }, "fails scaledToZero noStandby"},
+		"a small standby":                  {func(s *shop) { s.exports["west"].Counts = []discovery.ZoneCount{{Ready: 10, Total: 10}} }, "warning capacity"},
+		"a drained standby":                {func(s *shop) { s.withoutNorth().clusters["east"].Drained = true }, "warning drained"},
+		"another namespace":                {func(s *shop) { s.withoutNorth().exports["east"].Clients = []string{"west/bank"} }, "fails denied noStandby"},
+		"audit mode":                       {func(s *shop) { s.exports["east"].Clients, s.exports["east"].Audit = []string{"west/bank"}, true }, "ok"},
 		"the standby lacks a port": {func(s *shop) {
 			west := s.withoutNorth().exports["west"]
 			west.Ports = append(west.Ports, udp)
@@ -144,7 +147,8 @@ func TestJudge(t *testing.T) {
 		"without the relay": {func(s *shop) {
 			delete(s.withoutNorth().exports, "west")
 			s.clusters["north"].Relay = true
-			s.clusters["east"].Via, s.clusters["east"].Tunnel = []discovery.Relay{{Cluster: "north"}}, discovery.RelayGateways(1)
+			s.clusters["east"].Via = []discovery.Relay{{Cluster: "north"}}
+			s.clusters["east"].Tunnel = discovery.RelayGateways(1)
 			s.subject.Without = []string{"north"}
 		}, "fails noStandby"},
 	} {
@@ -167,11 +171,12 @@ func TestKeptBy(t *testing.T) {
 		change func(*shop)
 		want   survival.Keeper
 	}{
-		"it moves":         {func(*shop) {}, ""},
-		"an ordinary name": {(*shop).useOrdinaryName, survival.KeptByOwnPods},
-		"a rule":           {func(s *shop) { s.route(httprule.Rule{Route: []httprule.Destination{{Local: true, Weight: 1}}}) }, survival.KeptByRule},
-		"east is unready":  {func(s *shop) { s.exports["east"].Counts[0].Ready = 0 }, survival.KeptByNoAlternative},
-		"east is drained":  {func(s *shop) { s.clusters["east"].Drained = true }, survival.KeptByNoAlternative},
+		"it moves":                {func(*shop) {}, ""},
+		"an ordinary name":        {(*shop).useOrdinaryName, survival.KeptByOwnPods},
+		"a rule":                  {func(s *shop) { s.route(httprule.Rule{Route: []httprule.Destination{{Local: true, Weight: 1}}}) }, survival.KeptByRule},
+		"east is unready":         {func(s *shop) { s.exports["east"].Counts[0].Ready = 0 }, survival.KeptByNoAlternative},
+		"east denies the clients": {func(s *shop) { s.exports["east"].Clients = []string{"west/bank"} }, survival.KeptByNoAlternative},
+		"east is drained":         {func(s *shop) { s.clusters["east"].Drained = true }, survival.KeptByNoAlternative},
 		"requireTunnel excludes east": {func(s *shop) {
 			s.viewer.RequireTunnel = true
 			s.exports["east"].Tunnel, s.exports["east"].Gateways = false, []discovery.Gateway{{Addresses: []netip.Addr{netip.MustParseAddr("192.0.2.9")}}}
@@ -199,8 +204,18 @@ func TestForecast(t *testing.T) {
 		".global":        {func(*shop) {}, "podsGone node drain mostUnready partition"},
 		"per request":    {func(s *shop) { s.route() }, "podsGone errors node apiServer drain mostUnready partition"},
 		"with a timeout": {func(s *shop) { s.route(httprule.Rule{Timeout: 1}) }, "podsGone errors hang node apiServer drain mostUnready partition"},
-		"only remote":    {func(s *shop) { delete(s.exports, "west") }, "podsGone node apiServer drain mostUnready"},
-		"no standby":     {func(s *shop) { s.withoutNorth().probes["east"] = serving.Silent }, "partition"},
+		"another port": {func(s *shop) {
+			s.route()
+			for _, e := range s.exports {
+				e.Ports = append(e.Ports, discovery.Port{Name: "admin", Protocol: discovery.TCP, Port: 81})
+			}
+		}, "podsGone errors node apiServer drain mostUnready partition"},
+		"no ejection": {func(s *shop) {
+			s.route()
+			s.viewer.Routing, _ = locality.Routing{Rules: locality.Rules{Outliers: &locality.Outliers{Failures: new(0)}}}.Encode()
+		}, "podsGone node apiServer drain mostUnready partition"},
+		"only remote": {func(s *shop) { delete(s.exports, "west") }, "podsGone node apiServer drain mostUnready"},
+		"no standby":  {func(s *shop) { s.withoutNorth().probes["east"] = serving.Silent }, "partition"},
 		"no spillover": {func(s *shop) {
 			s.viewer.Routing, _ = locality.Routing{Rules: locality.Rules{SpillBelow: new(uint32(0))}}.Encode()
 		}, "podsGone node drain partition"},

@@ -139,6 +139,13 @@ func (s *site) listenerAt(number uint16) proxy.Target {
 
 // enterTunnel returns the backend that is tried first. If any backend works, that one must.
 func (c clients) enterTunnel(to proxy.Target) arrival {
+	isReady := func(cluster string) bool {
+		e := c.exports[place{discovery.Key(to.Service), cluster}]
+		return e != nil && e.ready > 0 && e.port == to.Port
+	}
+	if !slices.ContainsFunc(Clusters, isReady) { // the listener is closed
+		return arrival{}
+	}
 	var order []arrival
 	try := func(service, cluster string) {
 		a := c.arriveDirectly(place{discovery.Key(service), cluster}, to.Port)

@@ -1,6 +1,7 @@
 package recorded
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"fmt"
@@ -17,6 +18,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/stretchr/testify/require"
 
+	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/discovery/answer"
 	"github.com/isthmus-dns/isthmus/discovery/probe"
 	"github.com/isthmus-dns/isthmus/internal/status"
@@ -45,6 +47,30 @@ func TestServing(t *testing.T) {
 	})
 }
 
+// TestConnectionsLeftBehind: a connection that was opened during a failover is reported after the failback, and not before.
+func TestConnectionsLeftBehind(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		own := &servers{total: 1, port: 80, portName: "http"}
+		s := newSite(&scenario{
+			exports:   map[place]*servers{{orders, local}: own, {orders, "east"}: {ready: 1, total: 1, port: 80, portName: "http"}},
+			importers: map[discovery.Key]string{orders: "true"},
+		})
+		s.connectedTo = "east"
+		get := s.serveAPI(t)
+		var during, after api.Status
+		get("status", &during)
+		require.Empty(t, during.LeftBehind)
+
+		own.ready = 1
+		s.settle()
+		get("status", &after)
+		require.Equal(t, []api.LeftBehind{{Service: "orders.shop", Cluster: "east", Connections: 1}}, after.LeftBehind)
+		var e answer.Explanation
+		get("explain?name=orders.shop", &e)
+		require.Contains(t, e.Problems[0], "closeAfter")
+	})
+}
+
 func recordStatus(w io.Writer, get getter) {
 	var got api.Status
 	get("status", &got)
@@ -56,6 +82,9 @@ func recordStatus(w io.Writer, get getter) {
 func recordExplanation(w io.Writer, get getter) {
 	var e answer.Explanation
 	get("explain?name="+string(orders), &e)
+	for _, problem := range e.Problems {
+		fmt.Fprintln(w, "explain:", problem)
+	}
 	for _, c := range e.Candidates {
 		fmt.Fprintf(w, "explain: %s %s %.2f %s\n", c.Cluster, c.State, c.Share, c.Rule)
 	}
@@ -72,12 +101,12 @@ func recordExplanation(w io.Writer, get getter) {
 // getter decodes a response of the watcher's API.
 type getter func(path string, into any)
 
-// serveAPI runs the watcher's API for a site. Its tunnel has clients of all services.
+// serveAPI runs the watcher's API for a site. Its tunnel has one open connection to orders.
 func (s *site) serveAPI(t *testing.T) getter {
 	metrics := prometheus.NewRegistry()
 	open := prometheus.NewGaugeVec(prometheus.GaugeOpts{Name: "isthmus_tunnel_calls"}, []string{"direction", "service", "cluster"})
 	metrics.MustRegister(open)
-	open.WithLabelValues("out", string(orders), local).Set(1)
+	open.WithLabelValues("out", string(orders), cmp.Or(s.connectedTo, local)).Set(1)
 	state := func() status.State {
 		return status.State{
 			Table: s.source.Table, Leading: true, Ready: true, Checks: new(probe.Snapshot), Heard: s.source.Heard, Silent: func(string) time.Duration { return 0 },

@@ -29,6 +29,8 @@ type site struct {
 	decider *answer.Decider
 	imports *failover.Controller
 	sample  func() // reads the tunnel's reports; it may be nil
+	// connectedTo is the cluster of the tunnel's open connection; "" for the local one.
+	connectedTo string
 
 	world  virtual.World
 	ips    virtual.IPs

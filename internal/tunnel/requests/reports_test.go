@@ -1,0 +1,37 @@
+package requests_test
+
+import (
+	"fmt"
+	"net/http"
+	"slices"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/isthmus-dns/isthmus/internal/serving"
+	"github.com/isthmus-dns/isthmus/internal/status/impact"
+	"github.com/isthmus-dns/isthmus/internal/tunnel"
+)
+
+// TestLostLinkIsReportedButEjectsNothing: as for connections, it says nothing about the servers.
+func TestLostLinkIsReportedButEjectsNothing(t *testing.T) {
+	t.Parallel()
+	s := newWebShop(t, func(cluster string, w http.ResponseWriter, _ *http.Request) { _, _ = fmt.Fprint(w, cluster) })
+	s.route(`{name: toEast, route: [{destination: {host: east.web.shop.global}, weight: 1}, {destination: {host: north.web.shop.global}, weight: 0}]}`)
+	c := s.client(apiPod, s.virtual, false)
+	require.Equal(t, "east", c.post("/", ""))
+	s.stop["east"]()
+	require.GreaterOrEqual(t, c.count(20, "/")["north"], 19)
+
+	require.EventuallyWithT(t, func(t *assert.CollectT) {
+		status, err := s.api.Status(s.t.Context())
+		require.NoError(t, err)
+		require.Len(t, status.FailedOver, 1)
+		require.Equal(t, []impact.Obstacle{{Cluster: "east", Reason: serving.Disconnected}}, status.FailedOver[0].Obstacles)
+	}, time.Minute, 100*time.Millisecond)
+	calls, err := s.api.Calls(t.Context())
+	require.NoError(t, err)
+	require.False(t, slices.ContainsFunc(calls.Calls, func(c tunnel.Traffic) bool { return c.Ejections > 0 }), "%+v", calls.Calls)
+}
