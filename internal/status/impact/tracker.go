@@ -121,7 +121,10 @@ func (a *assessment) add(affected []Service, lastClient time.Time) {
 			a.FailedOver = append(a.FailedOver, s)
 			continue
 		}
-		id := outage{s.Name, s.Import, s.Route}
+		id := outage{name: s.Name, isImport: s.Import}
+		if !s.Import { // an importer has one entry, whose outage continues if its cause changes
+			id.route = s.Route
+		}
 		a.since[id] = cmp.Or(a.before[id], time.Now())
 		if lastClient.After(a.since[id].Add(-usedWithin)) || !mayBeIntended(s, time.Since(a.since[id])) {
 			a.Unavailable = append(a.Unavailable, s)
