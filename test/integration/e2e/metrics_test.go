@@ -40,6 +40,9 @@ func testMetrics(t *testing.T, cs *clusterset) {
 			if name == "isthmus_pods_age_seconds" {
 				continue // no watcher here may list Pods; package pods tests it
 			}
+			if name == "isthmus_import_standbys" {
+				continue // no Service here imports; package failover tests it
+			}
 			if strings.Contains(name, "_relay_") {
 				continue // no cluster here is private; test/integration/private checks them
 			}
