@@ -70,7 +70,9 @@ not be tested, such as a UDP port.`,
 		err := w.withClient(cmd.Context(), func(client *api.Client) error {
 			return client.Failover(cmd.Context(), q, func(page survival.Page) { report.add(page, cmd.ErrOrStderr()) })
 		})
-		if refusal, ok := errors.AsType[api.Refusal](err); ok && (refusal.Status == http.StatusBadRequest || refusal.Status == http.StatusNotFound) {
+		refusal, isRefused := errors.AsType[api.Refusal](err)
+		isInvalidArgument := isRefused && (refusal.Status == http.StatusBadRequest || refusal.Status == http.StatusNotFound)
+		if isInvalidArgument {
 			return usage(errors.New(refusal.Reason))
 		}
 		if err != nil {

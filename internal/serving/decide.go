@@ -181,7 +181,7 @@ func (d *decision) addDestination(x *Exports, b Backend, to httprule.Destination
 	}
 }
 
-// addLeg adds the selected exports as backends that are like b.
+// addLeg adds a backend for each selected export, with b as the template.
 func (d *decision) addLeg(x *Exports, b Backend, weight uint32, selects func(*Export) bool) {
 	if x == nil {
 		b.Cluster, b.Obstacle = b.Target.Cluster, NotExported

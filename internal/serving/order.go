@@ -81,11 +81,11 @@ func (v *Verdict) planOf(l leg, pool []int) *locality.Plan {
 		_, isInPool := slices.BinarySearch(pool, i)
 		return isInPool || weighsOnTier
 	}
-	isWhole := isUsable && x.Plan != nil && l.end-l.first == len(x.All)
-	for i := l.first; isWhole && i < l.end; i++ {
-		isWhole = counts(i)
+	canReusePlan := isUsable && x.Plan != nil && l.end-l.first == len(x.All)
+	for i := l.first; canReusePlan && i < l.end; i++ {
+		canReusePlan = counts(i)
 	}
-	if isWhole {
+	if canReusePlan {
 		return x.Plan
 	}
 	candidates := make([]locality.Candidate, len(x.All))

@@ -21,7 +21,7 @@ import (
 	"github.com/isthmus-dns/isthmus/internal/route"
 )
 
-// World is all that verdicts depend on.
+// World holds the inputs of all verdicts.
 type World struct {
 	Source Source
 	// Observe may be nil, which leaves only the obstacles that records and health checks show.
@@ -61,7 +61,7 @@ func PortOf(p discovery.Port) Port { return Port{p.Port, p.Protocol} }
 // Name is what a client connects to. With only a Target, it is the tunnel's listener for that.
 type Name struct {
 	Target
-	// Global says that the client resolves the target's name, which may lead past the tunnel.
+	// Global says that the client resolves the target's name, whose answers may bypass the tunnel.
 	Global bool
 	// Importer is set if the client uses the ordinary name of a Service that imports the target.
 	Importer *Importer

@@ -9,7 +9,7 @@ import (
 
 // Verdict is the result of [World.Decide].
 type Verdict struct {
-	// Backends are all that the name may lead to. One cluster can have several: see Clusters.
+	// Backends are all the backends that the name may route to. One cluster can have several: see Clusters.
 	Backends []Backend
 	legs     []leg
 }

@@ -33,13 +33,13 @@ func (f *findings) checkDrained() {
 		// Exports whose isthmus.dev/clients excludes the local cluster are not in its table, and may serve these clients.
 		local := e.Candidate(f.Cluster)
 		mayBeHidden := local != nil && !local.Policy("").IsVisibleTo(f.Cluster)
-		if !mayBeHidden && slices.ContainsFunc(sharesOf(world, impact.GlobalName(e.Key)), isIn(drained)) {
+		if !mayBeHidden && slices.ContainsFunc(backendsWithTraffic(world, impact.GlobalName(e.Key)), isIn(drained)) {
 			stranded = append(stranded, pathOf(e.Key))
 		}
 		return true
 	})
 	for _, name := range world.Importers {
-		if slices.ContainsFunc(sharesOf(world, name), isIn(drained)) {
+		if slices.ContainsFunc(backendsWithTraffic(world, name), isIn(drained)) {
 			ordinary = append(ordinary, pathOf(name.Importer.Key))
 		}
 	}
@@ -54,8 +54,8 @@ func (f *findings) checkDrained() {
 	}
 }
 
-// sharesOf returns the backends that get any traffic of a name, on any port and route.
-func sharesOf(w *impact.World, name serving.Name) (all []serving.Backend) {
+// backendsWithTraffic returns the backends that get any traffic of a name, on any port and route.
+func backendsWithTraffic(w *impact.World, name serving.Name) (all []serving.Backend) {
 	uses, _ := w.Uses(name)
 	for _, q := range uses {
 		all = append(all, slices.DeleteFunc(w.Decide(q).Backends, func(b serving.Backend) bool { return b.Share == 0 })...)
@@ -83,7 +83,7 @@ func (s *State) findLeftBehind(w *impact.World, traffic []tunnel.Traffic) (all [
 	return all
 }
 
-// routesTo reports whether any name of a service leads new connections to a cluster. It is true if that is not known.
+// routesTo reports whether any name of a service routes new connections to a cluster. It is true if that is not known.
 func (s *State) routesTo(w *impact.World, service discovery.Key, cluster string) bool {
 	e := s.Table.Lookup(service)
 	if e == nil || len(answer.Members(e)) > 0 { // clients choose a member by its name
@@ -92,10 +92,10 @@ func (s *State) routesTo(w *impact.World, service discovery.Key, cluster string)
 	if only := w.Source.Exports(serving.Target{Service: service, Cluster: cluster}); only != nil && len(only.Listening) > 0 {
 		return true
 	}
-	shares := sharesOf(w, impact.GlobalName(service))
+	shares := backendsWithTraffic(w, impact.GlobalName(service))
 	for _, name := range w.Importers {
 		if name.Service == service {
-			shares = append(shares, sharesOf(w, name)...)
+			shares = append(shares, backendsWithTraffic(w, name)...)
 		}
 	}
 	return len(shares) == 0 || slices.ContainsFunc(shares, isIn([]string{cluster}))

@@ -132,7 +132,7 @@ func (w *World) judgeQuery(q serving.Query) Service {
 	switch {
 	case isOutage(s):
 		s.Obstacles = appendObstacles(nil, clusters)
-		if len(s.Obstacles) == 0 { // kube-proxy or DNS does not lead to those that work
+		if len(s.Obstacles) == 0 { // kube-proxy or DNS does not route to the backends that work
 			s.Obstacles = []Obstacle{{Reason: serving.NoPath}}
 		}
 		if s.Route != "" && w.isBeyondRules(q) {

@@ -17,7 +17,7 @@ type traits struct {
 	// hasTimeout reports that all of perRequest limit the wait for a response, and ejects that outlier ejection is on.
 	hasTimeout, ejects   bool
 	followsDrain, spills bool
-	// isLocal reports that the clients' own cluster serves it.
+	// isLocal reports that the local cluster serves the name.
 	isLocal bool
 }
 

@@ -126,7 +126,7 @@ func (j *judgement) test(u *use, b serving.Backend) Backend {
 		row.Text = "its client rules deny " + j.firstDenied(b)
 	case !b.Obstacle.Works():
 		row.Text = b.Obstacle.String()
-	case b.Direct && b.Cluster == j.Local: // the kubelet tests them, and no failover path leads there
+	case b.Direct && b.Cluster == j.Local: // the kubelet tests them, and no failover path routes to them
 		row.Result, row.Text = OK, "its Pods are ready"
 	case impossible != "" || !hasRun || !result.Tested:
 		row.Result = NotTested
