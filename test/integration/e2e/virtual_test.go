@@ -64,9 +64,7 @@ func testVirtualIPs(t *testing.T, cs *clusterset) {
 	leads("8080: 203.0.113.30:15443", waitTimeout)
 	require.Equal(t, address, west.created(service).Spec.ClusterIP, "clients hold the old one")
 
-	before := cs.west.writes(t)
-	time.Sleep(2 * time.Second)
-	require.Equal(t, before, cs.west.writes(t), "nothing has changed")
+	cs.west.requireWritesEnd(t, 2*time.Second)
 
 	for _, affinity := range []string{"client", "none"} {
 		use("needed", affinity)
@@ -153,10 +151,8 @@ func TestManyVirtualIPs(t *testing.T) {
 		return time.Since(began)
 	}
 	t.Logf("%d virtual IPs made in %v", count, leads(all))
-	time.Sleep(2 * time.Second)
+	cs.west.requireWritesEnd(t, 5*time.Second)
 	before := cs.west.writes(t)
-	time.Sleep(5 * time.Second)
-	require.Equal(t, before, cs.west.writes(t), "nothing has changed")
 
 	others := map[string]any{"us-central1/*": 100}
 	if len(more) > 0 {
@@ -177,6 +173,16 @@ func (s *site) writes(t *testing.T) (sum float64) {
 		sum += w.metric(t, `isthmus_kube_writes_total{result="ok"}`)
 	}
 	return sum
+}
+
+// requireWritesEnd fails unless the watchers stop writing, apart from the write in flight. A watcher counts a write when it has read the
+// response, which can be after the test has seen the object.
+func (s *site) requireWritesEnd(t *testing.T, quiet time.Duration) {
+	t.Helper()
+	time.Sleep(quiet)
+	before := s.writes(t)
+	time.Sleep(quiet)
+	require.Equal(t, before, s.writes(t), "nothing has changed")
 }
 
 // change changes fields of the watchers' configuration while they run.
