@@ -1,0 +1,91 @@
+package simshop
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"net/http"
+	"net/netip"
+	"slices"
+
+	"github.com/isthmus-dns/isthmus/internal/access"
+	"github.com/isthmus-dns/isthmus/internal/httprule"
+	"github.com/isthmus-dns/isthmus/internal/tunnel/proxy"
+	"github.com/isthmus-dns/isthmus/internal/tunnel/requests"
+)
+
+// router implements proxy.Router and requests.Router.
+type router struct{ shop *Shop }
+
+func (s *Shop) recordOf(cluster string) *record {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.records[cluster]
+}
+
+func (r router) Route(proxy.Target, netip.Addr) (peers []proxy.Peer) {
+	for _, cluster := range []string{East, North} {
+		if len(r.shop.recordOf(cluster).pods) > 0 {
+			peers = append(peers, proxy.Peer{Cluster: cluster, Addr: tunnelAddr(cluster)})
+		}
+	}
+	return peers
+}
+
+func (r router) Wants(proxy.Target) bool { return !r.shop.Layer4 }
+
+func (r router) Rule(proxy.Target, *http.Request) *httprule.Rule { return &r.shop.Rule }
+
+func (r router) Backends(to proxy.Target, _ *httprule.Rule, yield func(requests.Backend) bool) {
+	var all []requests.Backend
+	for _, peer := range r.Route(to, to.Client.Addr()) {
+		b := requests.Backend{Target: to, Cluster: peer.Cluster, Peers: func() []proxy.Peer { return []proxy.Peer{peer} }}
+		b.Servers = len(r.shop.recordOf(peer.Cluster).pods)
+		b.Rank = r.shop.Tunnel.Observe(to, peer.Cluster, b.Peers).Rank()
+		all = append(all, b)
+	}
+	slices.SortStableFunc(all, func(a, b requests.Backend) int { return cmp.Compare(a.Rank, b.Rank) })
+	slices.Values(all)(yield)
+}
+
+// shuffledAddrs returns the addresses of Pods in random order.
+func (s *Shop) shuffledAddrs(pods []*Pod, port uint16) (addrs []netip.AddrPort) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for _, i := range s.rng.Perm(len(pods)) {
+		addrs = append(addrs, netip.AddrPortFrom(pods[i].addr, port))
+	}
+	return addrs
+}
+
+// gate implements proxy.Gate and proxy.FailoverGate.
+type gate struct {
+	shop    *Shop
+	cluster string
+}
+
+func (g gate) Accept(string, proxy.Target) (proxy.Server, error) {
+	return proxy.Server{}, errors.ErrUnsupported
+}
+
+func (g gate) Servers(_ string, to proxy.Target) (all []proxy.Server, _ error) {
+	for _, addr := range g.shop.shuffledAddrs(g.shop.recordOf(g.cluster).pods, to.Port) {
+		if g.shop.ClusterIP {
+			addr = netip.AddrPortFrom(clusterIP, to.Port)
+		}
+		all = append(all, proxy.Server{Addr: addr})
+	}
+	if len(all) == 0 {
+		return nil, errors.New("none of its endpoints is ready")
+	}
+	return all, nil
+}
+
+// identifier knows each client as a Pod of its own.
+type identifier struct{}
+
+func (identifier) Owns(access.Client, netip.Addr) bool { return true }
+
+func (identifier) Identify(_ context.Context, to proxy.Target, _ func() bool) access.Client {
+	return access.Client{Namespace: "shop", ServiceAccount: "client", Pod: "client-" + to.Client.Addr().String()}
+}
