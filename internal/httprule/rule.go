@@ -9,7 +9,6 @@ import (
 	"encoding/json"
 	"fmt"
 	"net/http"
-	"regexp"
 	"slices"
 	"strings"
 	"time"
@@ -41,10 +40,13 @@ const (
 	FieldMethod = ":method"
 )
 
+// fieldHost is the header Host, or :authority.
+const fieldHost = "Host"
+
 // Condition requires that a field is present and matches a pattern.
 type Condition struct {
 	Field   string
-	Pattern *regexp.Regexp
+	Pattern *Pattern
 }
 
 // Destination gets a share of a rule's requests. With weight 0 it is a standby.
@@ -71,7 +73,7 @@ func (r *Retries) Covers(res *http.Response) bool {
 	return r.ServerErrors && res.StatusCode >= 500 || slices.Contains(r.Statuses, res.StatusCode) || slices.Contains(r.GRPCCodes, res.Header.Get("Grpc-Status"))
 }
 
-func (m Match) matches(r *http.Request) bool {
+func (m Match) matches(r *http.Request, steps *int) bool {
 	for _, c := range m {
 		values := r.Header[c.Field]
 		switch c.Field {
@@ -79,10 +81,10 @@ func (m Match) matches(r *http.Request) bool {
 			values = []string{r.URL.EscapedPath()}
 		case FieldMethod:
 			values = []string{r.Method}
-		case "Host":
+		case fieldHost:
 			values = []string{r.Host}
 		}
-		if len(values) == 0 || c.Pattern == nil || !c.Pattern.MatchString(strings.Join(values, ",")) {
+		if len(values) == 0 || c.Pattern == nil || !c.Pattern.matches(strings.Join(values, ","), steps) {
 			return false
 		}
 	}
@@ -132,14 +134,22 @@ func Decode(text string) (Set, error) {
 
 var noRule Rule
 
+// TooCostly is the result of Find if the request is too long for the regular expressions. Refuse it: any rule might be the right one.
+var TooCostly = &Rule{Name: "none: the request is too long for the regular expressions"}
+
 // Find returns the rule for a request to a service, and the object that has it. If there is none, that is the zero Rule and "".
 func (s Set) Find(service string, r *http.Request) (_ *Rule, by string) {
-	hosts := s[service]
+	hosts, steps := s[service], maxSteps
 	name, _, _ := strings.Cut(r.Host, ":")
 	for _, alias := range [...]string{strings.TrimSuffix(name, "."), ""} {
 		i := slices.IndexFunc(hosts, func(h Host) bool { return strings.EqualFold(h.Alias, alias) })
 		for j := 0; i >= 0 && j < len(hosts[i].Rules); j++ {
-			if rule := &hosts[i].Rules[j]; len(rule.Matches) == 0 || slices.ContainsFunc(rule.Matches, func(m Match) bool { return m.matches(r) }) {
+			rule := &hosts[i].Rules[j]
+			applies := len(rule.Matches) == 0 || slices.ContainsFunc(rule.Matches, func(m Match) bool { return m.matches(r, &steps) })
+			if steps < 0 {
+				return TooCostly, hosts[i].By
+			}
+			if applies {
 				return rule, hosts[i].By
 			}
 		}

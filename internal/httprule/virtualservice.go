@@ -7,7 +7,6 @@ import (
 	"math"
 	"net/http"
 	"regexp"
-	"regexp/syntax"
 	"slices"
 	"strconv"
 	"strings"
@@ -20,9 +19,7 @@ import (
 
 const (
 	maxAttempts = 10
-	// maxInstructions bounds the compiled regular expressions of one VirtualService. All run on each request, in a shared process.
-	maxInstructions = 2000
-	maxProblems     = 8
+	maxProblems = 8
 )
 
 // VirtualService is Istio's, as far as it is supported.
@@ -209,15 +206,26 @@ func (p *parser) match(f field) Match {
 			m = append(m, Condition{FieldMethod, p.pattern(value)})
 		case key == "headers":
 			for _, name := range p.keys(value) {
-				m = append(m, Condition{http.CanonicalHeaderKey(name), p.pattern(value.get(name))})
+				m = append(m, Condition{p.headerField(value.get(name), name), p.pattern(value.get(name))})
 			}
 		}
 	}
 	return m
 }
 
+// headerField returns the Field for a key of a match's headers.
+func (p *parser) headerField(f field, name string) string {
+	switch {
+	case name == ":authority":
+		return fieldHost
+	case strings.HasPrefix(name, ":") && name != FieldPath && name != FieldMethod:
+		p.problem(f, "is not supported: of the pseudo-headers, only :authority, :method and :path are")
+	}
+	return http.CanonicalHeaderKey(name)
+}
+
 // pattern converts a StringMatch. An empty one matches any value.
-func (p *parser) pattern(f field) *regexp.Regexp {
+func (p *parser) pattern(f field) *Pattern {
 	expr := ""
 	kinds, _ := p.object(f, "exact", "prefix", "regex").value.(map[string]any)
 	switch exact, prefix, regex := f.get("exact"), f.get("prefix"), f.get("regex"); {
@@ -232,34 +240,27 @@ func (p *parser) pattern(f field) *regexp.Regexp {
 	case len(kinds) > 0 || f.value == nil:
 		p.problem(f, "needs a value for exact, prefix or regex")
 	}
-	compiled, err := regexp.Compile(expr)
-	if err != nil {
+	if _, err := regexp.Compile(expr); err != nil {
 		p.problem(f, "is invalid: %.100v", err)
 	}
-	return compiled
+	return &Pattern{text: expr}
 }
 
 func (p *parser) regex(f field) string {
 	text := p.text(f)
-	parsed, err := syntax.Parse(text, syntax.Perl)
-	if err != nil {
-		p.problem(f, "is not RE2 syntax: %.100v", err)
-		return ""
+	if p.instructions <= maxInstructions { // beyond that, parsing is wasted
+		size, err := checkRegex(text)
+		if err != nil {
+			p.problem(f, "%v", err)
+			return ""
+		}
+		p.instructions += size
 	}
-	if p.instructions += sizeOf(parsed); p.instructions > maxInstructions {
+	if p.instructions > maxInstructions {
 		p.problem(f, "makes the regular expressions too complex: use exact or prefix")
 		return ""
 	}
-	return "^(?:" + text + ")$"
-}
-
-// sizeOf estimates the instructions of a regular expression without expanding it.
-func sizeOf(re *syntax.Regexp) int {
-	n := max(len(re.Rune)/2, 1)
-	for _, sub := range re.Sub {
-		n += sizeOf(sub) * max(re.Min, re.Max, 1)
-	}
-	return n
+	return regexPrefix + text + ")$"
 }
 
 func (p *parser) destination(f field) Destination {
