@@ -14,6 +14,7 @@ import (
 	"strings"
 	"time"
 
+	"go.opentelemetry.io/contrib/propagators/b3"
 	"go.opentelemetry.io/otel"
 	"go.opentelemetry.io/otel/attribute"
 	"go.opentelemetry.io/otel/codes"
@@ -36,7 +37,7 @@ func exporterSetting(name string) string {
 
 // FromEnvironment returns nil unless an endpoint or the exporter otlp is set. Call flush at the end.
 func FromEnvironment(ctx context.Context, log *slog.Logger) (_ requests.Tracer, flush func()) {
-	name := os.Getenv("OTEL_TRACES_EXPORTER")
+	name := strings.ToLower(os.Getenv("OTEL_TRACES_EXPORTER"))
 	if strings.EqualFold(os.Getenv("OTEL_SDK_DISABLED"), "true") || name == "none" || name == "" && exporterSetting("ENDPOINT") == "" {
 		return nil, func() {}
 	}
@@ -55,7 +56,7 @@ func FromEnvironment(ctx context.Context, log *slog.Logger) (_ requests.Tracer, 
 		options = append(options, sdktrace.WithSampler(sdktrace.ParentBased(sdktrace.NeverSample())))
 	}
 	provider := sdktrace.NewTracerProvider(options...)
-	return tracerOf(provider.Tracer("isthmus")), func() {
+	return tracerOf(provider.Tracer("isthmus"), propagatorOf(os.Getenv("OTEL_PROPAGATORS"), log)), func() {
 		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), flushTimeout)
 		defer cancel()
 		_ = provider.Shutdown(ctx)
@@ -63,7 +64,7 @@ func FromEnvironment(ctx context.Context, log *slog.Logger) (_ requests.Tracer, 
 }
 
 func newExporter(ctx context.Context, name string) (sdktrace.SpanExporter, error) {
-	switch protocol := cmp.Or(exporterSetting("PROTOCOL"), "http/protobuf"); {
+	switch protocol := cmp.Or(strings.ToLower(exporterSetting("PROTOCOL")), "http/protobuf"); {
 	case name != "" && name != "otlp":
 		return nil, fmt.Errorf("exporter %q: want otlp or none", name)
 	case protocol == "grpc":
@@ -75,16 +76,41 @@ func newExporter(ctx context.Context, name string) (sdktrace.SpanExporter, error
 	}
 }
 
-func tracerOf(tracer trace.Tracer) requests.Tracer {
-	var w3c propagation.TraceContext
+// propagatorOf returns the propagators in a value of OTEL_PROPAGATORS.
+func propagatorOf(names string, log *slog.Logger) propagation.TextMapPropagator {
+	var all []propagation.TextMapPropagator
+	for name := range strings.SplitSeq(strings.ToLower(cmp.Or(names, "tracecontext")), ",") {
+		switch strings.TrimSpace(name) {
+		case "tracecontext":
+			all = append(all, propagation.TraceContext{})
+		case "b3":
+			all = append(all, b3.New(b3.WithInjectEncoding(b3.B3SingleHeader)))
+		case "b3multi":
+			all = append(all, b3.New(b3.WithInjectEncoding(b3.B3MultipleHeader)))
+		case "baggage", "none", "": // the tunnel forwards baggage like any header
+		default:
+			log.Warn("propagator ignored: set OTEL_PROPAGATORS to tracecontext, b3, b3multi, baggage or none", "propagator", name)
+		}
+	}
+	return propagation.NewCompositeTextMapPropagator(all...)
+}
+
+// methodOf returns a method for a span. One string that is not UTF-8 would fail the export of all spans in its batch.
+func methodOf(r *http.Request) string {
+	const maxLength = 16
+	return strings.ToValidUTF8(r.Method[:min(len(r.Method), maxLength)], "?")
+}
+
+func tracerOf(tracer trace.Tracer, propagator propagation.TextMapPropagator) requests.Tracer {
 	return func(out *http.Request, service, cluster string, retries int) func(int, string, bool) {
-		method := out.Method[:min(len(out.Method), 16)]
-		ctx, span := tracer.Start(w3c.Extract(out.Context(), propagation.HeaderCarrier(out.Header)), method+" "+service, trace.WithSpanKind(trace.SpanKindClient))
+		method := methodOf(out)
+		parent := propagator.Extract(out.Context(), propagation.HeaderCarrier(out.Header))
+		ctx, span := tracer.Start(parent, method+" "+service, trace.WithSpanKind(trace.SpanKindClient))
 		if !span.IsRecording() {
 			return nil
 		}
 		out.Header = out.Header.Clone()
-		w3c.Inject(ctx, propagation.HeaderCarrier(out.Header))
+		propagator.Inject(ctx, propagation.HeaderCarrier(out.Header))
 		span.SetAttributes(attribute.String("http.request.method", method), attribute.Int("http.request.resend_count", retries),
 			attribute.String("isthmus.service", service), attribute.String("isthmus.cluster", cluster))
 		return func(status int, grpcCode string, failed bool) {
