@@ -1,0 +1,347 @@
+// Package outlier decides what to avoid after failures, for connections and requests alike.
+//
+// It counts consecutive failures, as Envoy's outlier detection does, and ends an ejection with a trial, as Linkerd's failure accrual
+// does. Both blame the server. Here the alternative is a remote cluster, so an ejection covers only what its failures have in common:
+// the same client, path or server, any combination of these, or else the whole cluster. Each such [Scope] has its own breaker.
+//
+// The package is pure: it has no clock, lock or goroutine. Package proxy keeps a [Port] for each port of each service.
+package outlier
+
+import (
+	"maps"
+	"net/netip"
+	"time"
+)
+
+// Settings say when something is ejected.
+type Settings struct {
+	Failures int           // in a row; 0: never
+	Duration time.Duration // of the first ejection
+}
+
+// Outcome is what an attempt has shown.
+type Outcome int
+
+// The outcomes.
+const (
+	// Unknown says nothing about the servers: the client was denied, for example.
+	Unknown Outcome = iota
+	Succeeded
+	// Failed is an error from a server, or a connection that it has ended without a reply.
+	Failed
+	// TimedOut is a client that has given up on a reply. The server may hang, but the client may as well have left a long poll.
+	TimedOut
+	// Refused is a connection that was not accepted, whatever its client and path: by the attempt's server, or else by all.
+	Refused
+)
+
+const (
+	// memory is how long failures are remembered.
+	memory = 2 * maxEjection
+	// timeoutWeight is the number of failures that a timeout counts for, because each makes its client wait.
+	timeoutWeight = 2
+	// maxBreakers is for one cluster, and takes about 300 KiB. Clients can invent any number of paths.
+	maxBreakers = 1024
+)
+
+// Port has the history of one port of a service. The zero value is ready for use.
+type Port struct {
+	clusters map[string]*cluster // those with a breaker
+	last     sequence
+	usedAt   time.Time
+	// lastSuccess is the scope of the last successful attempt in any cluster, if hasSucceeded is set.
+	lastSuccess  Scope
+	hasSucceeded bool
+}
+
+type cluster struct {
+	breakers    map[Scope]*breaker
+	lastSuccess sequence
+	// suspect is the last ejection that no success has contradicted, or nil.
+	suspect *suspect
+}
+
+// suspect is an ejection from all servers of a cluster. It may or may not be the cluster's fault.
+type suspect struct {
+	Report
+	scope       Scope
+	since       sequence
+	isConfirmed bool
+}
+
+// Report describes a cluster that fails for all that the port has lately been used for.
+type Report struct {
+	FailedAt, Until time.Time
+	// Refuses reports that its servers accept no connection, as opposed to failing afterwards.
+	Refuses bool
+}
+
+// Attempt is a connection or request that tries a cluster.
+type Attempt struct {
+	Scope
+	Cluster string
+	began   sequence
+}
+
+// failure is an attempt that has failed.
+type failure struct {
+	Attempt
+	outcome Outcome
+	at      time.Time
+	event   sequence
+	weight  int
+}
+
+func (p *Port) next(now time.Time) sequence {
+	p.usedAt = now
+	p.last++
+	return p.last
+}
+
+// Avoids reports whether an attempt should try a cluster last. With a server in the scope, it reports whether the attempt should
+// prefer that cluster's other servers.
+func (p *Port) Avoids(now time.Time, name string, attempt Scope) bool {
+	c := p.clusters[name]
+	if c == nil {
+		return false
+	}
+	for scope := range attempt.enclosing {
+		if b := c.breakers[scope]; b != nil && scope.Server == attempt.Server && b.avoids(now, scope, attempt) {
+			return true
+		}
+	}
+	return false
+}
+
+// Begin starts an attempt. It becomes the trial of each ejection that is due, and the other attempts stay away. Call End once.
+func (p *Port) Begin(now time.Time, name string, scope Scope) Attempt {
+	a := Attempt{Scope: scope, Cluster: name, began: p.next(now)}
+	p.claimTrials(now, a)
+	return a
+}
+
+// Reach returns the attempt with the server that it has got.
+func (p *Port) Reach(now time.Time, a Attempt, server netip.AddrPort) Attempt {
+	a.Server = server
+	p.claimTrials(now, a)
+	return a
+}
+
+func (p *Port) claimTrials(now time.Time, a Attempt) {
+	c := p.clusters[a.Cluster]
+	if c == nil {
+		return
+	}
+	for scope := range a.enclosing {
+		if b := c.breakers[scope]; b != nil && b.isEjected() && !b.avoids(now, scope, a.Scope) {
+			b.trial = a.began
+			b.trialUntil = now.Add(b.ejection)
+		}
+	}
+}
+
+// End records how an attempt has ended. It returns the widest scope that was newly ejected, if there is one.
+func (p *Port) End(now time.Time, a Attempt, outcome Outcome, settings Settings) (ejected Scope, ok bool) {
+	switch {
+	case settings.Failures == 0:
+		clear(p.clusters)
+	case outcome == Succeeded:
+		p.recordSuccess(now, a)
+	case outcome != Unknown:
+		ejected, ok = p.recordFailure(now, a, outcome, settings)
+	}
+	if outcome == Succeeded {
+		p.lastSuccess = a.Scope
+		p.hasSucceeded = true
+	}
+	for name, c := range p.clusters {
+		if name == a.Cluster {
+			c.releaseTrials(a)
+		}
+		// A narrow ejection is the cluster's fault if it covers what has last worked: the service's only client, for example.
+		if s := c.suspect; s != nil && p.hasSucceeded && s.scope.includes(p.lastSuccess) {
+			s.isConfirmed = true
+		}
+	}
+	return ejected, ok
+}
+
+// releaseTrials makes the next attempt the trial where this one has not decided it.
+func (c *cluster) releaseTrials(a Attempt) {
+	for scope := range a.enclosing {
+		if b := c.breakers[scope]; b != nil && b.trial == a.began {
+			b.trial = 0
+		}
+	}
+}
+
+// recordSuccess ends the failures in a row. It ends an ejection only if the attempt is younger: a cluster that rejects all new
+// requests may still complete its long polls.
+func (p *Port) recordSuccess(now time.Time, a Attempt) {
+	c := p.clusters[a.Cluster]
+	if c == nil {
+		return
+	}
+	c.lastSuccess = p.next(now)
+	if c.suspect != nil && c.suspect.since < a.began {
+		c.suspect = nil
+	}
+	if whole := c.breakers[Scope{}]; whole != nil && whole.isEjected() && whole.ejectedAt < a.began {
+		clear(c.breakers) // the cluster's outage explains all narrower failures
+	}
+	for scope := range a.enclosing {
+		if b := c.breakers[scope]; b != nil && (!b.isEjected() || b.ejectedAt < a.began) {
+			delete(c.breakers, scope)
+		}
+	}
+	if len(c.breakers) == 0 {
+		delete(p.clusters, a.Cluster)
+	}
+}
+
+func (p *Port) recordFailure(now time.Time, a Attempt, outcome Outcome, settings Settings) (widest Scope, ejects bool) {
+	c := p.clusterOf(a.Cluster)
+	f := failure{Attempt: a, outcome: outcome, at: now, event: p.next(now), weight: 1}
+	// A client that has exited, as in a rollout, has left all its requests at once. So timeouts say something about more than their
+	// client only when it has another one later.
+	isEvidence := true
+	switch outcome {
+	case Refused:
+		f.Scope = Scope{Server: a.Server}
+	case TimedOut:
+		f.weight = timeoutWeight
+		isEvidence = c.breakerOf(Scope{Client: a.Client}).noteTimeout(now)
+	default:
+	}
+	wasExpected := c.wasEjected(f.Attempt)
+	for scope := range f.enclosing {
+		wasEjected := c.breakers[scope] != nil && c.breakers[scope].isEjected()
+		wasPassedOver := outcome == Refused && scope != f.Scope // another server has accepted the connection
+		if wasPassedOver || !isEvidence && scope.Client != a.Client || wasExpected && !wasEjected {
+			continue
+		}
+		b := c.breakerOf(scope)
+		b.count(scope, f, settings)
+		if !b.isEjected() {
+			continue
+		}
+		if !wasEjected && (!ejects || scope.includes(widest)) {
+			widest, ejects = scope, true
+		}
+		if isEvidence {
+			p.suspectCluster(c, scope, f)
+		}
+	}
+	if ejects && !widest.Server.IsValid() {
+		c.excuseOthers(widest)
+	}
+	return widest, ejects
+}
+
+// excuseOthers restarts the count of the wider scopes whose failures a new ejection explains. Otherwise one failure of anything else
+// would eject them too.
+func (c *cluster) excuseOthers(ejected Scope) {
+	for scope := range ejected.enclosing {
+		if b := c.breakers[scope]; b != nil && !b.isEjected() && ejected.includes(b.common) {
+			b.failures = 0
+		}
+	}
+}
+
+// wasEjected reports whether an attempt has come although the cluster was ejected for it: as a trial, or because it fails everywhere.
+// That it fails again is no reason to eject more.
+func (c *cluster) wasEjected(a Attempt) bool {
+	a.Server = netip.AddrPort{}
+	for scope := range a.enclosing {
+		if b := c.breakers[scope]; b != nil && b.isEjected() && b.ejectedAt < a.began {
+			return true
+		}
+	}
+	return false
+}
+
+func (p *Port) clusterOf(name string) *cluster {
+	if p.clusters == nil {
+		p.clusters = map[string]*cluster{}
+	}
+	if p.clusters[name] == nil {
+		p.clusters[name] = &cluster{breakers: map[Scope]*breaker{}}
+	}
+	return p.clusters[name]
+}
+
+// suspectCluster notes a failure within an ejected scope, unless a success in the cluster has shown that others are served.
+func (p *Port) suspectCluster(c *cluster, scope Scope, f failure) {
+	b, isWhole := c.breakers[scope], scope == Scope{}
+	if scope.Server.IsValid() || !isWhole && c.lastSuccess > b.since {
+		return
+	}
+	// Until anything has succeeded, errors are evidence enough. Timeouts are not: the port may have only long polls.
+	isConfirmed := isWhole || !p.hasSucceeded && f.outcome != TimedOut
+	if old := c.suspect; old != nil && old.isConfirmed {
+		if !isConfirmed && !scope.includes(old.scope) {
+			return
+		}
+		isConfirmed = true
+	}
+	c.suspect = &suspect{
+		Report: Report{FailedAt: f.at, Until: b.until, Refuses: f.outcome == Refused}, scope: scope, since: b.ejectedAt, isConfirmed: isConfirmed,
+	}
+}
+
+// breakerOf returns the breaker of a scope, and makes one if necessary.
+func (c *cluster) breakerOf(scope Scope) *breaker {
+	if c.breakers[scope] == nil {
+		if len(c.breakers) >= maxBreakers {
+			c.evict()
+		}
+		c.breakers[scope] = &breaker{}
+	}
+	return c.breakers[scope]
+}
+
+// evict deletes the breaker with the fewest failures among some, and never that of the whole cluster.
+func (c *cluster) evict() {
+	const sampleSize = 8
+	var victim Scope
+	sampled := 0
+	for scope, b := range c.breakers {
+		if scope == (Scope{}) {
+			continue
+		}
+		if sampled == 0 || b.failures < c.breakers[victim].failures {
+			victim = scope
+		}
+		sampled++
+		if sampled == sampleSize {
+			break
+		}
+	}
+	delete(c.breakers, victim)
+}
+
+// Failing yields the clusters that are to be reported as ejected. Those that fail only for some clients, paths or servers are not.
+func (p *Port) Failing(yield func(string, Report) bool) {
+	for name, c := range p.clusters {
+		if c.suspect != nil && c.suspect.isConfirmed && !yield(name, c.suspect.Report) {
+			return
+		}
+	}
+}
+
+// UsedAt returns when the last attempt began or failed.
+func (p *Port) UsedAt() time.Time { return p.usedAt }
+
+// Forget drops old failures, and reports whether the whole Port can be dropped.
+func (p *Port) Forget(now time.Time) (isUnused bool) {
+	for name, c := range p.clusters {
+		maps.DeleteFunc(c.breakers, func(_ Scope, b *breaker) bool { return b.isForgotten(now) })
+		if c.suspect != nil && c.breakers[c.suspect.scope] == nil {
+			c.suspect = nil
+		}
+		if len(c.breakers) == 0 {
+			delete(p.clusters, name)
+		}
+	}
+	return len(p.clusters) == 0 && now.Sub(p.usedAt) > memory
+}
