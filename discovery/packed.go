@@ -108,6 +108,7 @@ func shapeHash(s *Service) uint32 {
 		h = hashOf(h, *s.Check)
 	}
 	if s.Pods != nil {
+		h = hashOf(h, s.Pods.BesideClusterIP)
 		for _, g := range s.Pods.Groups {
 			h = hashOf(hashOf(h, g.Ports...), g.Addrs...)
 		}

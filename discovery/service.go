@@ -138,9 +138,12 @@ type Service struct {
 	PerRequest      bool         // clients' tunnels route each request to its HTTP ports
 }
 
-// Pods are the serving endpoints of a Service whose ClusterIP may route to the tunnel, because it imports. Only its own cluster uses them.
+// Pods are the serving endpoints of a Service whose ClusterIP may route to the tunnel, because it imports, or whose servers must be told
+// apart, because it is routed per request. Only its own cluster dials them.
 type Pods struct {
 	Groups []PodGroup
+	// BesideClusterIP reports that the Service does not import, so its ClusterIP still serves if the list is outdated.
+	BesideClusterIP bool
 }
 
 // PodGroup has Pods with the same port numbers. During a rollout, a named port can have several.

@@ -256,7 +256,7 @@ func (in *serviceState) readService(r *report) *discovery.Service {
 		out.Endpoints = size.EndpointsWithin(endpointsWithIP(endpoints, in.kind), size.MaxEndpoints)
 	}
 	in.ports = in.readPorts(in.kind, r)
-	out.Pods = in.readPods()
+	out.Pods = in.readPods(out.PerRequest)
 	out.Check = in.readServerCheck(r)
 	if out.PerRequest && !slices.ContainsFunc(in.ports, port.IsHTTP) {
 		r.problem("annotation %s has no effect: give a port the name or appProtocol http, h2c or grpc", word(AnnotationBalance))

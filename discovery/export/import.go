@@ -39,9 +39,11 @@ func ImportValue(svc *corev1.Service, cilium bool) (value string, set bool) {
 	return "always", true
 }
 
-// readPods returns the Pods of a Service that imports, else nil. Like kube-proxy, it uses terminating ones if none is ready.
-func (in *serviceState) readPods() *discovery.Pods {
-	if len(in.ips) == 0 || !slices.ContainsFunc(in.allSlices, IsImportSlice) {
+// readPods returns the Pods of a Service that imports or is routed per request, else nil. Like kube-proxy, it uses terminating ones if
+// none is ready.
+func (in *serviceState) readPods(perRequest bool) *discovery.Pods {
+	imports := slices.ContainsFunc(in.allSlices, IsImportSlice)
+	if len(in.ips) == 0 || !imports && !perRequest {
 		return nil
 	}
 	groups := in.podGroups(func(c discoveryv1.EndpointConditions, a netip.Addr) bool {
@@ -53,7 +55,7 @@ func (in *serviceState) readPods() *discovery.Pods {
 			return deref(c.Serving, true) && deref(c.Terminating, false)
 		})
 	}
-	return &discovery.Pods{Groups: groups}
+	return &discovery.Pods{Groups: groups, BesideClusterIP: !imports}
 }
 
 // podGroups returns the usable endpoints of the Service's primary family, a group for each slice.

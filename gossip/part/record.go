@@ -90,7 +90,7 @@ func EncodeService(s *discovery.Service) ([]byte, error) {
 		w.Check = &wire.ServerCheck{Port: uint32(c.Port), Check: uint32(c.Check), Secure: c.Secure, Path: c.Path}
 	}
 	if s.Pods != nil {
-		w.Pods = &wire.ServicePods{Groups: convert(s.Pods.Groups, func(g discovery.PodGroup) *wire.PodGroup {
+		w.Pods = &wire.ServicePods{BesideClusterIp: s.Pods.BesideClusterIP, Groups: convert(s.Pods.Groups, func(g discovery.PodGroup) *wire.PodGroup {
 			return &wire.PodGroup{Ports: convert(g.Ports, func(n uint16) uint32 { return uint32(n) }), Addrs: convert(g.Addrs, netip.Addr.AsSlice)}
 		})}
 	}
@@ -196,7 +196,7 @@ func DecodeService(key discovery.Key, value []byte) (*discovery.Service, error) 
 		s.Check = &discovery.ServerCheck{Port: d.port(c.Port), Check: discovery.Check(clampEnum(c.Check)), Secure: c.Secure, Path: c.Path}
 	}
 	if w.Pods != nil {
-		s.Pods = &discovery.Pods{Groups: convert(w.Pods.Groups, func(g *wire.PodGroup) discovery.PodGroup {
+		s.Pods = &discovery.Pods{BesideClusterIP: w.Pods.BesideClusterIp, Groups: convert(w.Pods.Groups, func(g *wire.PodGroup) discovery.PodGroup {
 			return discovery.PodGroup{Ports: convert(g.GetPorts(), d.port), Addrs: convert(g.GetAddrs(), d.addr)}
 		})}
 	}

@@ -327,6 +327,8 @@ func TestImportWaitsUntilTheExportListsItsPods(t *testing.T) {
 	inWest(t, "true", func(t *testing.T, w *west) {
 		w.export("west", "shop", "orders", 0)
 		require.Empty(t, w.settle())
+		w.export("west", "shop", "orders", 0, func(s *discovery.Service) { s.Pods = &discovery.Pods{BesideClusterIP: true} })
+		require.Empty(t, w.settle(), "the tunnel may still dial the ClusterIP")
 		w.export("west", "shop", "orders", 0, func(s *discovery.Service) { s.Pods = &discovery.Pods{} })
 		require.Equal(t, tunnel, w.settle())
 	})

@@ -823,10 +823,11 @@ func (x *ServerCheck) GetPath() string {
 
 // ServicePods is a discovery.Pods.
 type ServicePods struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Groups        []*PodGroup            `protobuf:"bytes,1,rep,name=groups,proto3" json:"groups,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	state           protoimpl.MessageState `protogen:"open.v1"`
+	Groups          []*PodGroup            `protobuf:"bytes,1,rep,name=groups,proto3" json:"groups,omitempty"`
+	BesideClusterIp bool                   `protobuf:"varint,2,opt,name=beside_cluster_ip,json=besideClusterIp,proto3" json:"beside_cluster_ip,omitempty"`
+	unknownFields   protoimpl.UnknownFields
+	sizeCache       protoimpl.SizeCache
 }
 
 func (x *ServicePods) Reset() {
@@ -864,6 +865,13 @@ func (x *ServicePods) GetGroups() []*PodGroup {
 		return x.Groups
 	}
 	return nil
+}
+
+func (x *ServicePods) GetBesideClusterIp() bool {
+	if x != nil {
+		return x.BesideClusterIp
+	}
+	return false
 }
 
 type PodGroup struct {
@@ -4357,9 +4365,10 @@ const file_wire_proto_rawDesc = "" +
 	"\x04port\x18\x01 \x01(\rR\x04port\x12\x14\n" +
 	"\x05check\x18\x02 \x01(\rR\x05check\x12\x16\n" +
 	"\x06secure\x18\x03 \x01(\bR\x06secure\x12\x12\n" +
-	"\x04path\x18\x04 \x01(\tR\x04path\"@\n" +
+	"\x04path\x18\x04 \x01(\tR\x04path\"l\n" +
 	"\vServicePods\x121\n" +
-	"\x06groups\x18\x01 \x03(\v2\x19.isthmus.wire.v1.PodGroupR\x06groups\"6\n" +
+	"\x06groups\x18\x01 \x03(\v2\x19.isthmus.wire.v1.PodGroupR\x06groups\x12*\n" +
+	"\x11beside_cluster_ip\x18\x02 \x01(\bR\x0fbesideClusterIp\"6\n" +
 	"\bPodGroup\x12\x14\n" +
 	"\x05ports\x18\x01 \x03(\rR\x05ports\x12\x14\n" +
 	"\x05addrs\x18\x02 \x03(\fR\x05addrs\"\x95\x03\n" +

@@ -90,7 +90,7 @@ func OfService(s *discovery.Service) int {
 		n += 12 + OfStrings(s.Check.Path)
 	}
 	if s.Pods != nil {
-		n += 4
+		n += 6
 		for _, g := range s.Pods.Groups {
 			n += OfPodGroup(g)
 		}

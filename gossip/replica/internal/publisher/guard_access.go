@@ -27,7 +27,8 @@ func heldRecord(published, wanted []byte) []byte {
 		held.Clients, held.ClientRules, held.CheckLocal, held.Audit = want.Clients, want.ClientRules, want.CheckLocal, want.Audit
 	}
 	if was.Pods != nil || want.Pods != nil { // other Pods may get their addresses
-		held.Pods = &wire.ServicePods{}
+		imports := func(s *wire.Service) bool { return s.Pods != nil && !s.Pods.BesideClusterIp }
+		held.Pods = &wire.ServicePods{BesideClusterIp: !imports(was) && !imports(want)}
 	}
 	removed := func(p *wire.Port) bool {
 		return !slices.ContainsFunc(want.Ports, func(o *wire.Port) bool { return o.Port == p.Port && o.Protocol == p.Protocol })

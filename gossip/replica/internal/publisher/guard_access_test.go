@@ -83,3 +83,30 @@ func TestHeldServiceFollowsRestrictions(t *testing.T) {
 		}
 	})
 }
+
+// TestHeldServiceListsNoPods: other Pods may get their addresses. Only a Service that does not import may be dialled at its ClusterIP instead.
+func TestHeldServiceListsNoPods(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		withPods := func(addrs ...netip.Addr) []*discovery.Service {
+			all := tunnelled()
+			for i, s := range all {
+				s.Pods = &discovery.Pods{BesideClusterIP: i%2 == 0}
+				if len(addrs) == 0 {
+					s.Counts, s.Endpoints = nil, nil
+				} else {
+					s.Pods.Groups = []discovery.PodGroup{{Ports: make([]uint16, len(s.Ports)), Addrs: addrs}}
+				}
+			}
+			return all
+		}
+		g := newLeader(t, withPods(netip.MustParseAddr("10.1.0.1"))...)
+		g.lead()
+		all := withPods()
+		g.Update(discovery.Update{Services: all})
+		parttest.Pass(2 * time.Second)
+		require.Equal(t, len(all), g.held())
+		for _, s := range all[:2] {
+			require.Equal(t, s.Pods, g.table.Service("east", s.Key()).Pods)
+		}
+	})
+}
