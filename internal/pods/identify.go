@@ -163,3 +163,11 @@ func (x *Index) SameAccount(a, b netip.Addr) bool {
 	p, q := x.byAddr[a], x.byAddr[b]
 	return len(p) == 1 && len(q) == 1 && p[0].Namespace == q[0].Namespace && p[0].ServiceAccount == q[0].ServiceAccount
 }
+
+// IsForeign reports whether an address belongs to Pods of other namespaces only. That of a node belongs to none.
+func (x *Index) IsForeign(addr netip.Addr, namespace string) bool {
+	x.mu.RLock()
+	defer x.mu.RUnlock()
+	owners := x.byAddr[addr]
+	return len(owners) > 0 && !slices.ContainsFunc(owners, func(p *Pod) bool { return p.HostNetwork || p.Namespace == namespace })
+}

@@ -142,7 +142,10 @@ func (d *decision) addTunnel(x *Exports, port Port, share float64) {
 	isRefused := x == nil || isNewConnection && !d.hasEndpoints(x, port)
 	switch {
 	case d.query.Rule != nil && !isRefused:
-		for _, to := range d.query.Rule.Destinations() {
+		all := d.query.Rule.Destinations()
+		hasWeights := slices.ContainsFunc(all, func(to httprule.Destination) bool { return to.Weight > 0 })
+		for i, to := range all {
+			own.Standby = to.Weight == 0 && (hasWeights || i > 0)
 			d.addDestination(x, own, to)
 		}
 	case x == nil || x.IncludesLocal || own.Target.WithLocal || own.Target.Cluster != "":

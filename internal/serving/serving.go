@@ -18,6 +18,7 @@ import (
 	"github.com/isthmus-dns/isthmus/discovery/locality"
 	"github.com/isthmus-dns/isthmus/internal/access"
 	"github.com/isthmus-dns/isthmus/internal/httprule"
+	"github.com/isthmus-dns/isthmus/internal/outlier"
 	"github.com/isthmus-dns/isthmus/internal/route"
 )
 
@@ -97,6 +98,8 @@ type Query struct {
 	RuleBy string
 	// Clients must all be allowed by a cluster's client rules. Without any, the rules are not applied.
 	Clients []access.Client
+	// Scope is for the Observer. It selects the ejections of one client and path, beside those for all.
+	Scope outlier.Scope
 	// Without are clusters that are assumed to be down.
 	Without []string
 }

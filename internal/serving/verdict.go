@@ -28,6 +28,8 @@ type Backend struct {
 	Path   route.Kind
 	// Pinned reports that a rule has chosen the cluster, and Affine that the routing policy keeps each client in one.
 	Pinned, Affine bool
+	// Standby reports that a rule gives it no traffic while another destination of its rank remains.
+	Standby bool
 	// Export is Exports.All[Index] of its target. It is nil for an importer's own Pods, and with NotExported.
 	Export *Export
 	Index  int

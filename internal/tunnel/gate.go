@@ -15,6 +15,7 @@ import (
 	"github.com/isthmus-dns/isthmus/discovery/locality"
 	"github.com/isthmus-dns/isthmus/discovery/probe"
 	"github.com/isthmus-dns/isthmus/internal/access"
+	"github.com/isthmus-dns/isthmus/internal/pods"
 	"github.com/isthmus-dns/isthmus/internal/tunnel/proxy"
 )
 
@@ -23,6 +24,7 @@ import (
 type gate struct {
 	answer.Source
 	members Members
+	pods    *pods.Index
 }
 
 // Accept implements proxy.Gate.
@@ -102,6 +104,9 @@ func (g gate) Servers(cluster string, to proxy.Target) (all []proxy.Server, _ er
 		return nil, fmt.Errorf("it has no %s port %d", protocol(to), to.Port)
 	}
 	addrs, err := serversOf(s, to)
+	if usesPods(s, to) {
+		addrs, err = g.allowForOutdatedPods(s, to, addrs)
+	}
 	if err != nil {
 		return nil, err
 	}
@@ -114,6 +119,22 @@ func (g gate) Servers(cluster string, to proxy.Target) (all []proxy.Server, _ er
 		return nil, errors.New("its export was just removed, or its address belongs to this machine or a metadata service")
 	}
 	return all, nil
+}
+
+// podsBeforeClusterIP is how many listed Pods are tried first. A cluster has three seconds to accept, and each may take one.
+const podsBeforeClusterIP = 2
+
+// allowForOutdatedPods corrects a record's Pods, which only the leading watcher updates. It drops those whose address has gone to
+// another namespace, and adds the ClusterIP where that is safe, because kube-proxy does not depend on the watchers.
+func (g gate) allowForOutdatedPods(s *discovery.Service, to proxy.Target, addrs []netip.AddrPort) ([]netip.AddrPort, error) {
+	addrs = slices.DeleteFunc(addrs, func(a netip.AddrPort) bool { return g.pods.IsForeign(a.Addr(), s.Namespace) })
+	if s.Pods.BesideClusterIP && len(s.ClusterIPs) > 0 {
+		addrs = slices.Insert(addrs, min(len(addrs), podsBeforeClusterIP), netip.AddrPortFrom(s.ClusterIPs[0], to.Port))
+	}
+	if len(addrs) == 0 {
+		return nil, errNoEndpoint
+	}
+	return addrs, nil
 }
 
 // healthCheckTimeout is that of a slow readiness probe.
@@ -140,29 +161,39 @@ func checkMember(members Members, cluster string) error {
 	return nil
 }
 
+// usesPods reports whether a connection goes to the Pods that a record lists.
+func usesPods(s *discovery.Service, to proxy.Target) bool {
+	return s.Pods != nil && to.Member == "" && !isWithdrawn(s)
+}
+
 // serversOf returns where to connect for a port that the service has, in the order to try.
 func serversOf(s *discovery.Service, to proxy.Target) (all []netip.AddrPort, _ error) {
-	if s.Pods == nil || to.Member != "" || isWithdrawn(s) {
+	if !usesPods(s, to) {
 		addrs, err := serverAddrs(s, to.Member)
 		for _, a := range addrs {
 			all = append(all, netip.AddrPortFrom(a, to.Port))
 		}
 		return all, err
 	}
-	// The ClusterIP may route back into the tunnel.
-	if all = s.Pods.At(slices.Index(s.Ports, *findPort(s, to))); len(all) == 0 {
+	all = s.Pods.At(slices.Index(s.Ports, *findPort(s, to)))
+	if len(all) == 0 {
 		return nil, errNoEndpoint
 	}
 	rand.Shuffle(len(all), func(i, j int) { all[i], all[j] = all[j], all[i] })
 	if s.ClientAffinity {
-		draw := locality.DrawFor(locality.ClientHash(to.Client.Addr()))
-		for i, at := range all {
-			if draw.Better(locality.ClientHash(at.Addr()), 1) {
-				all[0], all[i] = at, all[0]
-			}
-		}
+		moveOwnToFront(all, to.Client.Addr())
 	}
 	return all, nil
+}
+
+// moveOwnToFront puts the server first that an affine client gets, whatever their order.
+func moveOwnToFront(servers []netip.AddrPort, client netip.Addr) {
+	draw := locality.DrawFor(locality.ClientHash(client))
+	for i, at := range servers {
+		if draw.Better(locality.ClientHash(at.Addr()), 1) {
+			servers[0], servers[i] = at, servers[0]
+		}
+	}
 }
 
 var errNoEndpoint = errors.New("none of its endpoints is ready")

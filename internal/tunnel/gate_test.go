@@ -1,14 +1,17 @@
 package tunnel
 
 import (
+	"fmt"
 	"maps"
 	"net/netip"
 	"slices"
+	"strings"
 	"testing"
 
 	"github.com/stretchr/testify/require"
 
 	"github.com/isthmus-dns/isthmus/discovery"
+	"github.com/isthmus-dns/isthmus/internal/pods"
 	"github.com/isthmus-dns/isthmus/internal/tunnel/proxy"
 )
 
@@ -35,4 +38,35 @@ func TestImporterIsDialledAtItsPods(t *testing.T) {
 	s.Pods = &discovery.Pods{}
 	_, err := serversOf(s, proxy.Target{Port: 53})
 	require.ErrorIs(t, err, errNoEndpoint, "the ClusterIP would route to the tunnel")
+}
+
+func TestOutdatedPods(t *testing.T) {
+	index := pods.NewIndex()
+	for addr, pod := range map[string]pods.Pod{
+		"10.1.0.1": {Key: pods.Key{Namespace: "shop", Name: "orders"}},
+		"10.1.0.2": {Key: pods.Key{Namespace: "bank", Name: "ledger"}},
+		"10.0.0.3": {Key: pods.Key{Namespace: "kube-system", Name: "kube-proxy"}, HostNetwork: true},
+	} {
+		pod.Addrs = []netip.Addr{netip.MustParseAddr(addr)}
+		index.Apply(pods.Change{Key: pod.Key, Pod: &pod})
+	}
+	for _, c := range []struct {
+		listed          string
+		besideClusterIP bool
+		want            string
+	}{
+		{"10.1.0.1 10.1.0.2 10.0.0.3 10.1.0.4", false, "[10.1.0.1:80 10.0.0.3:80 10.1.0.4:80]"},
+		{"10.1.0.1 10.1.0.2 10.0.0.3 10.1.0.4", true, "[10.1.0.1:80 10.0.0.3:80 10.96.0.5:80 10.1.0.4:80]"},
+		{"10.1.0.2", false, "[]"},
+		{"", true, "[10.96.0.5:80]"},
+	} {
+		s := &discovery.Service{Namespace: "shop", ClusterIPs: []netip.Addr{netip.MustParseAddr("10.96.0.5")}, Pods: &discovery.Pods{BesideClusterIP: c.besideClusterIP}}
+		var listed []netip.AddrPort
+		for addr := range strings.FieldsSeq(c.listed) {
+			listed = append(listed, netip.MustParseAddrPort(addr+":80"))
+		}
+		got, err := gate{pods: index}.allowForOutdatedPods(s, proxy.Target{Port: 80}, listed)
+		require.Equal(t, c.want, fmt.Sprint(got))
+		require.Equal(t, len(got) == 0, err != nil)
+	}
 }

@@ -2,10 +2,15 @@ package tunnel
 
 import (
 	"net/http"
+	"net/netip"
+	"slices"
 
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/discovery/answer"
 	"github.com/isthmus-dns/isthmus/internal/httprule"
+	"github.com/isthmus-dns/isthmus/internal/outlier"
+	"github.com/isthmus-dns/isthmus/internal/route"
+	"github.com/isthmus-dns/isthmus/internal/serving"
 	"github.com/isthmus-dns/isthmus/internal/tunnel/proxy"
 	"github.com/isthmus-dns/isthmus/internal/tunnel/requests"
 )
@@ -28,21 +33,53 @@ func (r router) Rule(to proxy.Target, request *http.Request) *httprule.Rule {
 }
 
 // Backends implements requests.Router.
-func (r router) Backends(to proxy.Target, rule *httprule.Rule, yield func(requests.Backend) bool) {
+func (r router) Backends(to proxy.Target, rule *httprule.Rule, scope outlier.Scope, yield func(requests.Backend) bool) {
 	q := queryOf(to)
-	q.Rule = rule
+	q.Rule, q.Scope = rule, scope
 	verdict := r.world().Rank(q)
 	for b := range verdict.InOrder(to.Client.Addr()) {
 		backend := requests.Backend{
-			Target: targetOf(b), Cluster: b.Cluster, Rank: b.Obstacle.Rank(), Pinned: b.Pinned, Servers: int(b.Ready),
-			Peers: func() []proxy.Peer { return r.peersOf(b) },
+			Target: targetOf(b), Cluster: b.Cluster, Export: &export{r, b, to.Client}, Revision: b.Export.Service, Ready: int(b.Ready),
+			Rank: b.Obstacle.Rank(), Pinned: b.Pinned, Affine: isAffine(b), Standby: b.Standby, Down: r.isDown(b),
 		}
 		backend.Target.Client = to.Client
-		if b.Affine {
-			backend.Servers = 1
-		}
 		if !yield(backend) {
 			return
 		}
 	}
+}
+
+func isAffine(b *serving.Backend) bool { return b.Affine || b.Export.Service.ClientAffinity }
+
+// isDown reports whether a backend's cluster has been unreachable for so long that connections would be refused too.
+func (r router) isDown(b *serving.Backend) bool {
+	if r.tunnel == nil || b.Obstacle.Rank() < serving.RankUnreachable {
+		return false
+	}
+	t := r.tunnel()
+	isUnreachable := b.Obstacle == serving.Unreachable || b.Obstacle == serving.Disconnected
+	return isUnreachable && (r.isSilent(b.Cluster, t.LastSeen(b.Cluster)) || slices.Contains(t.Disconnected(outageAfter), b.Cluster))
+}
+
+// export implements requests.Export.
+type export struct {
+	router  router
+	backend *serving.Backend
+	client  netip.AddrPort
+}
+
+func (e *export) Peers() []proxy.Peer { return e.router.peersOf(e.backend) }
+
+// Servers returns what the exporter's gate chooses from. Behind a ClusterIP or a gateway, servers cannot be told apart.
+func (e *export) Servers() []netip.AddrPort {
+	b, s := e.backend, e.backend.Export.Service
+	isBehindClusterIP := !usesPods(s, targetOf(b)) && len(s.ClusterIPs) > 0
+	if isBehindClusterIP || b.Path != route.Local && b.Path != route.Tunnel {
+		return nil
+	}
+	all, _ := serversOf(s, targetOf(b)) // none after an error
+	if isAffine(b) {
+		moveOwnToFront(all, e.client.Addr())
+	}
+	return all
 }

@@ -12,6 +12,7 @@ import (
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/discovery/answer"
 	"github.com/isthmus-dns/isthmus/discovery/locality"
+	"github.com/isthmus-dns/isthmus/internal/outlier"
 	"github.com/isthmus-dns/isthmus/internal/route"
 	"github.com/isthmus-dns/isthmus/internal/serving"
 	"github.com/isthmus-dns/isthmus/internal/tunnel/proxy"
@@ -27,6 +28,8 @@ type router struct {
 	decider *answer.Decider
 	// observe may be nil, for a tunnel that has seen no failure.
 	observe serving.Observer
+	// tunnel is nil then, too.
+	tunnel func() *proxy.Tunnel
 }
 
 // Router routes connections and requests.
@@ -37,7 +40,7 @@ type Router interface {
 
 // NewRouter returns the router of a tunnel that has made some observations. The decider must be that of the source.
 func NewRouter(source answer.Source, decider *answer.Decider, observe serving.Observer) Router {
-	return router{source, decider, observe}
+	return router{Source: source, decider: decider, observe: observe}
 }
 
 func (r router) world() serving.World { return serving.World{Source: r.decider, Observe: r.observe} }
@@ -45,7 +48,9 @@ func (r router) world() serving.World { return serving.World{Source: r.decider, 
 // queryOf returns the query for a connection to one of the tunnel's listeners.
 func queryOf(to proxy.Target) serving.Query {
 	target := serving.Target{Service: discovery.Key(to.Service), Cluster: to.Cluster, Member: to.Member, WithLocal: to.WithLocal}
-	return serving.Query{Name: serving.Name{Target: target}, Port: serving.Port{Number: to.Port, Protocol: protocol(to)}}
+	return serving.Query{
+		Name: serving.Name{Target: target}, Port: serving.Port{Number: to.Port, Protocol: protocol(to)}, Scope: outlier.Scope{Client: to.Client.Addr()},
+	}
 }
 
 // targetOf is the inverse of queryOf, for a backend.
@@ -80,12 +85,12 @@ func (r router) Route(to proxy.Target, client netip.Addr) (peers []proxy.Peer) {
 
 // observeWith returns the serving.Observer of a tunnel.
 func (r router) observeWith(t func() *proxy.Tunnel) serving.Observer {
-	return func(_ serving.Query, b serving.Backend) serving.Obstacle {
+	return func(q serving.Query, b serving.Backend) serving.Obstacle {
 		var links func() []proxy.Peer
 		if b.Path == route.Tunnel {
 			links = func() []proxy.Peer { return tunnelPeers(r.decider.Paths(), b.Cluster) }
 		}
-		return t().Observe(targetOf(&b), b.Cluster, links)
+		return t().Observe(targetOf(&b), b.Cluster, q.Scope, links)
 	}
 }
 

@@ -12,6 +12,7 @@ import (
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/discovery/answer"
 	"github.com/isthmus-dns/isthmus/internal/httprule"
+	"github.com/isthmus-dns/isthmus/internal/outlier"
 	"github.com/isthmus-dns/isthmus/internal/tunnel/proxy"
 	"github.com/isthmus-dns/isthmus/internal/tunnel/requests"
 )
@@ -125,7 +126,7 @@ func TestRuleOutlivesItsHostsPods(t *testing.T) {
 	rule := httprule.Rule{Route: []httprule.Destination{{Weight: 1}, {Service: "next.shop"}}}
 	r := routerOf([]httprule.Host{{Service: "idle.shop", Rules: []httprule.Rule{rule}}}, map[string][]string{"east": {"idle", "next"}})
 	var services []string
-	r.Backends(proxy.Target{Service: "idle.shop", Port: 80}, &rule, func(b requests.Backend) bool {
+	r.Backends(proxy.Target{Service: "idle.shop", Port: 80}, &rule, outlier.Scope{}, func(b requests.Backend) bool {
 		services = append(services, b.Target.Service)
 		return true
 	})

@@ -86,13 +86,17 @@ type Process struct {
 	private   *relay.Private
 	recorder  recorder
 	prober    *prober
+	series    *seriesPruner
 }
 
 // New makes a Process. It listens for clients when it runs.
 func New(c Config) (*Process, error) {
+	series := newSeriesPruner(c.Registerer)
+	c.Registerer = series
 	var t *proxy.Tunnel
 	r := router{Source: c.Source, decider: c.Decider}
-	r.observe = r.observeWith(func() *proxy.Tunnel { return t })
+	r.tunnel = func() *proxy.Tunnel { return t }
+	r.observe = r.observeWith(r.tunnel)
 	l := &listeners{router: r, log: lognews.Logger(c.Logger), all: map[binding]*listener{}, suspects: map[proxy.Target]suspicion{}}
 	paths := Paths{c.Source.Table, c.Identity.ID().Cluster}
 	localPods := cmp.Or(c.Pods, pods.NewIndex())
@@ -102,7 +106,7 @@ func New(c Config) (*Process, error) {
 		Identity: c.Identity, Directory: directory{paths, c.Members}, Watcher: dialWatchers(c.Watchers), Limits: relay.DefaultLimits(), Dial: guard.dialPublished,
 		Siblings: (&siblings{names: c.Siblings, port: c.Port.Addr()}).get, Logger: l.log, Registerer: c.Registerer,
 	})
-	g := gate{c.Source, c.Members}
+	g := gate{c.Source, c.Members, localPods}
 	gaps := &identityGaps{log: l.log, latest: map[IdentityGap]timedGap{}}
 	rec := recorder{c.Source, paths.Cluster, accesslog.New(cmp.Or(c.AccessLog, io.Discard), c.Registerer), gaps, accesslog.NewUsage(c.Registerer)}
 	perRequest := requests.New(r, c.Registerer)
@@ -115,7 +119,7 @@ func New(c Config) (*Process, error) {
 		return nil, err
 	}
 	l.tunnel, perRequest.Tunnel, server.Accept = t, t, t.ServeLink
-	return &Process{config: c, tunnel: t, listeners: l, requests: perRequest, recorder: rec, prober: newProber(r, t), relay: server, private: &relay.Private{
+	return &Process{config: c, series: series, tunnel: t, listeners: l, requests: perRequest, recorder: rec, prober: newProber(r, t), relay: server, private: &relay.Private{
 		Client: client, Relays: func() []string { return paths.View().Local().Relays() }, Hops: paths.Hops, Accept: t.ServeLink,
 		Leaving: t.LeaveRelay, Logger: l.log, Registerer: c.Registerer,
 	}}, nil
@@ -170,6 +174,10 @@ func (p *Process) Run(ctx context.Context) error {
 		if backoff.Sleep(forwarding, p.config.Handover) { // until then, a new link could pass through this process again
 			p.relay.AnnounceLeave(forwarding)
 		}
+		return nil
+	})
+	g.Go(func() error {
+		p.series.run(forwarding, func(service string) bool { return p.config.Source.Table.Lookup(discovery.Key(service)) != nil })
 		return nil
 	})
 	g.Go(func() error { p.disconnect(forwarding); return nil })

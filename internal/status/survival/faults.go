@@ -2,6 +2,7 @@ package survival
 
 import (
 	"slices"
+	"strings"
 
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/internal/serving"
@@ -68,13 +69,9 @@ func (p *Plan) Forecast(result *Name) []Fault {
 		drainRemedy = "scale the Pods to zero, or let clients use the .global name"
 		spillRemedy, pendingRemedy = drainRemedy, drainRemedy
 	}
-	errorsRemedy, hangRemedy := routeRequests, routeRequests
-	switch {
-	case t.perRequest > 0 && !t.ejects:
+	errorsRemedy := routeRequests
+	if t.perRequest > 0 {
 		errorsRemedy = "set routing.outliers.failures above 0"
-		hangRemedy = errorsRemedy
-	case t.perRequest > 0:
-		hangRemedy = "set a timeout in a VirtualService: without one, only some hangs eject the cluster"
 	}
 	drainLimit := "open connections stay, unless closeAfter is set"
 	if t.perRequest == len(p.uses) {
@@ -88,6 +85,10 @@ func (p *Plan) Forecast(result *Name) []Fault {
 		return "only on " + ports
 	}
 	seesErrors, httpOnly := t.perRequest > 0 && t.ejects, limitTo(t.perRequest, "its HTTP ports")
+	hangLimit := httpOnly
+	if !t.hasTimeout {
+		hangLimit = strings.TrimPrefix(httpOnly+", if clients have a timeout", ", ")
+	}
 	row := func(code, fault string, survives bool, limit, remedy string) Fault {
 		switch {
 		case !t.hasStandby:
@@ -100,7 +101,7 @@ func (p *Plan) Forecast(result *Name) []Fault {
 	return []Fault{
 		row("podsGone", "Pods are scaled to zero, or crash", true, "", ""),
 		row("errors", "Pods are ready, but reply 5xx", seesErrors, httpOnly, errorsRemedy),
-		row("hang", "Pods are ready, but hang", seesErrors && t.hasTimeout, httpOnly, hangRemedy),
+		row("hang", "Pods are ready, but hang", seesErrors, hangLimit, errorsRemedy),
 		row("node", "the node with all Pods dies", true, "after about 50 s, if replicas of Isthmus run on other nodes", ""),
 		row("apiServer", "the API server is down, then Pods crash", t.inTunnel > 0, limitTo(t.inTunnel, "the TCP ports that pass the tunnel"), routeRequests),
 		row("drain", "the cluster is drained, or has weight 0", t.followsDrain, drainLimit, drainRemedy),

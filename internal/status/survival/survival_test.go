@@ -202,14 +202,14 @@ func TestForecast(t *testing.T) {
 	}{
 		"ordinary name":  {(*shop).useOrdinaryName, "podsGone node partition"},
 		".global":        {func(*shop) {}, "podsGone node drain mostUnready partition"},
-		"per request":    {func(s *shop) { s.route() }, "podsGone errors node apiServer drain mostUnready partition"},
+		"per request":    {func(s *shop) { s.route() }, "podsGone errors hang node apiServer drain mostUnready partition"},
 		"with a timeout": {func(s *shop) { s.route(httprule.Rule{Timeout: 1}) }, "podsGone errors hang node apiServer drain mostUnready partition"},
 		"another port": {func(s *shop) {
 			s.route()
 			for _, e := range s.exports {
 				e.Ports = append(e.Ports, discovery.Port{Name: "admin", Protocol: discovery.TCP, Port: 81})
 			}
-		}, "podsGone errors node apiServer drain mostUnready partition"},
+		}, "podsGone errors hang node apiServer drain mostUnready partition"},
 		"no ejection": {func(s *shop) {
 			s.route()
 			s.viewer.Routing, _ = locality.Routing{Rules: locality.Rules{Outliers: &locality.Outliers{Failures: new(0)}}}.Encode()

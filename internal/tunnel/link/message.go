@@ -85,6 +85,7 @@ type Request struct {
 	Trace                    *Trace // nil in a drain
 	LastResort, Drain, Probe bool
 	Check                    bool
+	Server                   netip.AddrPort // may be zero
 }
 
 // Response is a wire.Response.
@@ -95,6 +96,7 @@ type Response struct {
 	Denied     bool
 	Limited    bool
 	Checked    bool
+	Server     netip.AddrPort // may be zero
 }
 
 // Status is the result of a Request.
@@ -111,9 +113,7 @@ const (
 func (r Request) Frame() []byte {
 	w := &wire.Request{
 		Service: r.Service, Member: r.Member, Port: uint32(r.Port), Udp: r.UDP, LastResort: r.LastResort, Drain: r.Drain, Probe: r.Probe, Check: r.Check,
-	}
-	if r.Client.IsValid() {
-		w.Client = r.Client.String()
+		Client: textOf(r.Client), Server: textOf(r.Server),
 	}
 	if r.Trace != nil {
 		c := r.Trace.Client
@@ -126,8 +126,24 @@ func (r Request) Frame() []byte {
 func (r Response) Frame() []byte {
 	return frameOf(&wire.Response{
 		Result: uint32(r.Status), Reason: []byte(r.Reason[:min(len(r.Reason), maxMessage/2)]),
-		ServerDown: r.ServerDown, Denied: r.Denied, Limited: r.Limited, Checked: r.Checked,
+		ServerDown: r.ServerDown, Denied: r.Denied, Limited: r.Limited, Checked: r.Checked, Server: textOf(r.Server),
 	})
+}
+
+func textOf(addr netip.AddrPort) string {
+	if !addr.IsValid() {
+		return ""
+	}
+	return addr.String()
+}
+
+// addrOf returns zero for no address, or for a form of a later version.
+func addrOf(text string) netip.AddrPort {
+	if text == "" { // saves the error
+		return netip.AddrPort{}
+	}
+	addr, _ := netip.ParseAddrPort(text)
+	return addr
 }
 
 func frameOf(m proto.Message) []byte {
@@ -149,7 +165,7 @@ func ParseRequest(b []byte) (Request, error) {
 		return Request{}, fmt.Errorf("%w: no service or no port", ErrMessage)
 	}
 	r := Request{Target: Target{Service: w.Service, Member: w.Member, Port: uint16(w.Port), UDP: w.Udp}, LastResort: w.LastResort, Probe: w.Probe, Check: w.Check}
-	r.Client, _ = netip.ParseAddrPort(w.Client) // none, or a form of a later version
+	r.Client, r.Server = addrOf(w.Client), addrOf(w.Server)
 	c := access.Client{Namespace: w.Namespace, ServiceAccount: w.ServiceAccount, Pod: w.Pod, Unidentified: w.Unidentified}
 	r.Trace = &Trace{ID: cmp.Or(w.Id, rand.Uint64()), Client: c.Sanitized()}
 	return r, nil
@@ -161,7 +177,7 @@ func ParseResponse(b []byte) (Response, error) {
 	if err := proto.Unmarshal(b, &w); err != nil {
 		return Response{}, fmt.Errorf("%w: %w", ErrMessage, err)
 	}
-	return Response{Status(w.Result), string(w.Reason), w.ServerDown, w.Denied, w.Limited, w.Checked}, nil
+	return Response{Status(w.Result), string(w.Reason), w.ServerDown, w.Denied, w.Limited, w.Checked, addrOf(w.Server)}, nil
 }
 
 // ReadLength reads the header of a frame.

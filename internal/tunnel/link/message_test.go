@@ -30,13 +30,16 @@ func TestWireFormat(t *testing.T) {
 	require.Equal(t, "\x00\x02\x38\x01", string(Request{Drain: true}.Frame()))
 
 	require.Equal(t, "\x00\x23"+targetBytes+"\x40\x01", string(Request{Target: target, Probe: true}.Frame()))
+	server := netip.MustParseAddrPort("10.0.0.2:80")
+	require.Equal(t, targetBytes+"\x7a\x0b10.0.0.2:80", string(Request{Target: target, Server: server}.Frame()[HeaderSize:]))
 
 	for encoded, want := range map[string]Response{
-		"\x08\x01":           {Status: Accepted},
-		"\x08\x02\x12\x02no": {Status: Refused, Reason: "no"},
-		"\x08\x02\x18\x01":   {Status: Refused, ServerDown: true},
-		"\x08\x02\x20\x01":   {Status: Refused, Denied: true},
-		"\x08\x03":           {Status: Draining},
+		"\x08\x01":                    {Status: Accepted},
+		"\x08\x02\x12\x02no":          {Status: Refused, Reason: "no"},
+		"\x08\x02\x18\x01":            {Status: Refused, ServerDown: true},
+		"\x08\x02\x20\x01":            {Status: Refused, Denied: true},
+		"\x08\x01\x3a\x0b10.0.0.2:80": {Status: Accepted, Server: server},
+		"\x08\x03":                    {Status: Draining},
 	} {
 		require.Equal(t, encoded, string(want.Frame()[HeaderSize:]))
 		got, err := ParseResponse([]byte(encoded))

@@ -53,7 +53,6 @@ func (t *Tunnel) forward(conn socket.Conn, local link.Side, to Target, from neti
 	case err != nil: // Open has logged it, and reset the client
 	case s.v1 != nil:
 		defer s.end()
-		t.outliers.record(to, s.serverCluster, acceptedV1)
 		if t.carryV1(s.v1, conn, s.to, directionOut) {
 			t.v1.Put(s.v1)
 		}

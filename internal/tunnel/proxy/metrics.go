@@ -48,8 +48,8 @@ type metrics struct {
 	refused *prometheus.CounterVec
 	links   *prometheus.GaugeVec
 
-	dropped, evicted, ejections, failures *prometheus.CounterVec
-	ejected                               *prometheus.GaugeVec
+	dropped, evicted, ejections, partialEjections, failures *prometheus.CounterVec
+	ejected                                                 *prometheus.GaugeVec
 }
 
 func newMetrics() *metrics {
@@ -96,6 +96,10 @@ func newMetrics() *metrics {
 			Name: "isthmus_tunnel_ejections_total",
 			Help: "Times that a cluster was ejected for a port of a service, because its servers kept failing.",
 		}, []string{"service", "cluster"}),
+		partialEjections: prometheus.NewCounterVec(prometheus.CounterOpts{
+			Name: "isthmus_tunnel_partial_ejections_total",
+			Help: "Times that less than a whole cluster was ejected for a port of a service. The scope is server, path or client.",
+		}, []string{"service", "cluster", "scope"}),
 		ejected: prometheus.NewGaugeVec(prometheus.GaugeOpts{
 			Name: "isthmus_tunnel_ejected_ports",
 			Help: "Ports of a service for which a cluster is ejected now.",
@@ -112,7 +116,9 @@ func (m *metrics) register(r prometheus.Registerer, buffered func() int) error {
 		Help: "Bytes of connections that wait for a receiver or a link. Beyond 720 MiB, those who hold the most have connections reset.",
 	}, func() float64 { return float64(buffered()) })
 	var errs []error
-	for _, c := range []prometheus.Collector{m.calls, m.failures, m.open, m.bytes, m.connect, m.refused, m.links, m.dropped, m.evicted, m.ejections, m.ejected, memory} {
+	for _, c := range []prometheus.Collector{
+		m.calls, m.failures, m.open, m.bytes, m.connect, m.refused, m.links, m.dropped, m.evicted, m.ejections, m.partialEjections, m.ejected, memory,
+	} {
 		errs = append(errs, r.Register(c))
 	}
 	return errors.Join(errs...)

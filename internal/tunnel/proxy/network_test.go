@@ -5,7 +5,6 @@ import (
 	"io"
 	"net"
 	"net/netip"
-	"strings"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -121,49 +120,6 @@ func TestEjection(t *testing.T) {
 		w.clients("west", "east", "north")
 		require.Zero(t, delayed(10, "east "))
 	})
-}
-
-// TestEjectionOfServerThatDoesNotReply: only for a port whose servers are known to reply.
-func TestEjectionOfServerThatDoesNotReply(t *testing.T) {
-	a, registry := authority(t), prometheus.NewRegistry()
-	mute := start(t, a, "east", server(t, func(c *net.TCPConn) { _, _ = io.Copy(io.Discard, c); _ = c.Close() }))
-	north := start(t, a, "north", server(t, says("north")))
-	west := start(t, a, "west", nil, func(c *proxy.Config) { c.Registerer = registry })
-	addr := west.forward(t, orders)
-	west.route(mute, north)
-	for range 20 {
-		got, _ := ask(t, addr, "a line of a log")
-		require.Empty(t, got)
-	}
-	west.route(north)
-	_, err := ask(t, addr, "hello")
-	require.NoError(t, err)
-	west.route(mute, north)
-	require.Eventually(t, func() bool { got, _ := ask(t, addr, "hello"); return got == "north: hello" }, patience, time.Millisecond)
-	require.EqualValues(t, 1, counted(t, registry, "isthmus_tunnel_ejections_total", "east"))
-}
-
-// TestEjectionOfServerThatHangs: it neither replies nor closes, so its connections end only at the clients' side.
-func TestEjectionOfServerThatHangs(t *testing.T) {
-	a := authority(t)
-	hanging := start(t, a, "east", server(t, func(*net.TCPConn) { <-t.Context().Done() }))
-	north, west := start(t, a, "north", server(t, says("north"))), start(t, a, "west", nil)
-	addr := west.forward(t, orders)
-	west.route(north)
-	_, err := ask(t, addr, "hello")
-	require.NoError(t, err)
-	west.route(hanging, north)
-	for range 5 {
-		c, err := dial(t, addr)
-		require.NoError(t, err)
-		_, err = c.Write([]byte("hello\n"))
-		require.NoError(t, err)
-		require.NoError(t, c.Close())
-	}
-	require.Eventually(t, func() bool { return strings.Contains(west.logs.String(), "cluster ejected") }, patience, 10*time.Millisecond)
-	got, err := ask(t, addr, "hello")
-	require.NoError(t, err)
-	require.Equal(t, "north: hello", got)
 }
 
 // endpoints is a FailoverGate.

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/isthmus-dns/isthmus/internal/access"
+	"github.com/isthmus-dns/isthmus/internal/outlier"
 	"github.com/isthmus-dns/isthmus/internal/serving"
 	"github.com/isthmus-dns/isthmus/internal/tunnel/link"
 )
@@ -64,7 +65,9 @@ func (t *Tunnel) Open(ctx context.Context, to Target, c Client, early *link.Earl
 	}
 	s.to.Trace = t.newTrace(ctx, c)
 	a := (&opening{t: t, to: s.to, early: early, upstream: c.Upstream, began: time.Now()}).connect(ctx)
-	s.path, s.hasSent, s.serverCluster, s.verdict = a.path, early.Len() > 0, a.cluster, a.verdict()
+	s.path, s.serverCluster, s.server = a.path, a.cluster, a.answer.Server
+	s.hasSent = early.Len() > 0
+	s.verdict = a.verdict()
 	t.recordDecision(&s.record)
 	if a.result == resultOK {
 		t.opened.add(s)
@@ -138,7 +141,7 @@ func (o *opening) connect(caller context.Context) attempt {
 	o.early.ChargeTo(buffer)
 	for {
 		a := o.tryAll(ctx, o.route())
-		if a.result != resultUnreachable || o.t.leaving.Err() != nil || o.upstream.hasAlternative() {
+		if a.result != resultUnreachable || o.t.leaving.Err() != nil || o.upstream != nil {
 			return a
 		}
 		select {
@@ -178,22 +181,22 @@ func (t *Tunnel) route(to Target) (clusters [][]Peer) {
 		if !t.isDirect(addrs[0]) {
 			links = func() []Peer { return addrs }
 		}
-		rank[addrs[0].Cluster] = t.Observe(to, addrs[0].Cluster, links).Rank()
+		rank[addrs[0].Cluster] = t.Observe(to, addrs[0].Cluster, outlier.Scope{Client: to.Client.Addr()}, links).Rank()
 	}
 	slices.SortStableFunc(clusters, func(a, b []Peer) int { return cmp.Compare(rank[a[0].Cluster], rank[b[0].Cluster]) })
 	return clusters
 }
 
-// Observe returns what the tunnel has seen against a cluster, for a port of a service. links returns the addresses of that cluster's
-// tunnel, and is nil if the cluster is reached without one.
-func (t *Tunnel) Observe(to Target, cluster string, links func() []Peer) serving.Obstacle {
-	if links != nil && (t.links.IsDown(cluster) || t.v1.HasFailed(cluster)) {
+// Observe returns what the tunnel has seen against a cluster, for a port of a service and the attempts in a scope. links returns the
+// addresses of that cluster's tunnel, and is nil if the cluster is reached without one.
+func (t *Tunnel) Observe(to Target, cluster string, scope outlier.Scope, links func() []Peer) serving.Obstacle {
+	if links != nil && t.IsDisconnected(cluster) {
 		// PoolOf also tells the pool of new addresses.
 		if addrs := links(); len(addrs) == 0 || t.links.PoolOf(addrs).IsDown() || t.v1.AllDown(addrs) {
 			return serving.Disconnected
 		}
 	}
-	return t.outliers.obstacle(to, cluster)
+	return t.outliers.obstacle(to, cluster, scope)
 }
 
 // FirstChoice returns the cluster that a new connection would try first, "" if there is none.
@@ -215,10 +218,14 @@ func (o *opening) tryAll(ctx context.Context, clusters [][]Peer) attempt {
 		return attempt{result: resultRefused, answer: link.Response{Reason: "no cluster can serve it"}}
 	}
 	last, serversDown, denied := attempt{result: resultUnreachable}, true, false
-	outliers := o.t.outliersFor(o.upstream)
 	for i, addrs := range clusters {
-		cluster, r := addrs[0].Cluster, link.Request{Target: o.to.Target, Trace: o.to.Trace, LastResort: i == len(clusters)-1 && !o.upstream.hasAlternative()}
-		noVerdict := outliers.attempt(r.Target, cluster)
+		cluster, r := addrs[0].Cluster, link.Request{Target: o.to.Target, Trace: o.to.Trace, LastResort: i == len(clusters)-1}
+		var judged Attempt
+		if o.upstream == nil {
+			judged = o.t.BeginAttempt(r.Target, cluster, outlier.Scope{Client: r.Client.Addr()})
+		} else {
+			r.Server, r.LastResort = o.upstream.Server, o.upstream.IsPatient
+		}
 		try := o.tryTunnel
 		if o.t.isDirect(addrs[0]) {
 			try = o.tryDirect
@@ -226,26 +233,28 @@ func (o *opening) tryAll(ctx context.Context, clusters [][]Peer) attempt {
 		a := try(ctx, addrs, r)
 		switch {
 		case a.result == resultOK:
-			outliers.record(r.Target, cluster, connected)
+			judged.accepted(a.path.v1 == nil) // protocol 1 does not report replies
 			o.t.metrics.connect.WithLabelValues(o.to.Service, cluster).Observe(time.Since(o.began).Seconds())
 			sent, _ := o.t.countersOf(directionOut, o.to, cluster)
 			sent.Add(float64(o.early.Len()))
-			a.path.noVerdict, a.path.deniedElsewhere = noVerdict, denied
+			a.path.judged = judged
+			a.path.deniedElsewhere = denied
 			return a
 		case o.early.ClientGone(), errors.Is(ctx.Err(), context.Canceled) && o.t.ended.Err() == nil: // that says nothing about the cluster
-			noVerdict()
+			judged.End(outlier.Unknown)
 			return attempt{result: resultReset}
 		case a.result == resultLost:
 			o.t.log.Warn("connection lost: its cluster vanished, and may have delivered the request", "cluster", cluster, "service", o.to.Service)
+			judged.End(outlier.Unknown)
 			return a
 		case a.answer.Denied, a.answer.Limited: // a forbidden or greedy client must not get a cluster ejected for the others, or keep it so
-			noVerdict()
+			judged.End(outlier.Unknown)
 			last, denied = a, denied || a.answer.Denied
 		case a.result == resultRefused:
-			outliers.record(r.Target, cluster, connectFailed)
+			judged.End(outlier.Refused)
 			last = a
 		default:
-			noVerdict()
+			judged.End(outlier.Unknown)
 		}
 		serversDown = serversDown && a.serversDown
 	}

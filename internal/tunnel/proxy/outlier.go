@@ -1,82 +1,162 @@
 package proxy
 
 import (
-	"maps"
+	"net/netip"
 	"slices"
 	"sync"
 	"time"
 
+	"github.com/isthmus-dns/isthmus/internal/outlier"
 	"github.com/isthmus-dns/isthmus/internal/serving"
 )
 
-// Ejection says when a cluster is ejected for a port of a service.
+// Ejection says when something is ejected for a port of a service.
 type Ejection struct {
-	Failures int           // connections in a row; 0: never
+	Failures int           // in a row; 0: never
 	Duration time.Duration // of the first ejection
 }
 
 // DefaultEjection returns Envoy's threshold, and a time that suits a cluster that is back soon.
 func DefaultEjection() Ejection { return Ejection{Failures: 5, Duration: 10 * time.Second} }
 
-const (
-	// maxEjection caps an ejection, which doubles with each failed trial.
-	maxEjection = 5 * time.Minute
-	// outlierMemory is how long the history of an unused port is kept.
-	outlierMemory = 2 * maxEjection
-)
-
-// outliers knows which clusters keep failing for which service port. An ejected cluster is only tried after the others, so
-// the last one is never lost. A nil one records nothing.
+// outliers gives package outlier its lock and its clock, and reports what it decides. An ejected cluster is only tried after the
+// others, so the last one is never lost.
 type outliers struct {
-	onChange func(service, cluster string, ejected bool) // called with the lock held
 	settings func(Target) Ejection
+	// onEject is called for each new ejection, and onChange when a cluster as a whole begins or ceases to fail. The lock is held.
+	onEject  func(service, cluster string, scope outlier.Scope)
+	onChange func(service, cluster string, isFailing bool)
 
 	mu    sync.Mutex
 	ports map[Target]*portHistory // without the client
 }
 
 type portHistory struct {
+	outlier.Port
 	// replies is set once any server has sent something. Before that, a connection without a reply says nothing: syslog has none.
-	replies  bool
-	clusters map[string]*outlier // those whose last connection failed
-	lastUsed time.Time
+	replies bool
+	failing []string // the clusters for which onChange has last said so
 }
-
-type outlier struct {
-	failures int // in a row
-	failedAt time.Time
-	refuses  bool          // the last failure was to connect
-	ejection time.Duration // zero: not ejected
-	until    time.Time
-	onTrial  bool // the ejection is over, and a connection tries the cluster
-}
-
-// outcome is what a connection has shown about a cluster.
-type outcome int
-
-const (
-	connectFailed outcome = iota
-	connected             // a server has accepted it
-	replied               // and has sent something
-	acceptedV1            // by protocol 1, which does not report replies
-	unanswered            // it ended without a reply, although one was due
-	requestFailed         // with a 5xx, or without a response
-)
 
 func portOf(to Target) Target {
-	return Target{Service: to.Service, Member: to.Member, Cluster: to.Cluster, Port: to.Port, UDP: to.UDP, WithLocal: to.WithLocal}
+	to.Client = netip.AddrPort{}
+	return to
 }
 
-// obstacle returns why a cluster is ejected, or serving.None.
-func (o *outliers) obstacle(to Target, cluster string) serving.Obstacle {
+// Attempt is a connection or request that tries a cluster. The zero value records nothing.
+type Attempt struct {
+	outliers *outliers
+	port     Target
+	attempt  outlier.Attempt
+}
+
+// BeginAttempt tells the outlier detection that a cluster is tried. Call End when the outcome is known.
+func (t *Tunnel) BeginAttempt(to Target, cluster string, scope outlier.Scope) Attempt {
+	o, port := &t.outliers, portOf(to)
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	return Attempt{o, port, o.historyOf(port).Begin(time.Now(), cluster, scope)}
+}
+
+func (o *outliers) historyOf(port Target) *portHistory {
+	h := o.ports[port]
+	if h == nil {
+		h = &portHistory{}
+		o.ports[port] = h
+	}
+	return h
+}
+
+// Reach adds the server that the attempt has got.
+func (a *Attempt) Reach(server netip.AddrPort) {
+	a.outliers.mu.Lock()
+	defer a.outliers.mu.Unlock()
+	a.attempt = a.outliers.historyOf(a.port).Reach(time.Now(), a.attempt, server)
+}
+
+// End records the outcome. A success is a reply.
+func (a *Attempt) End(outcome outlier.Outcome) {
+	a.decide(func(h *portHistory) outlier.Outcome {
+		h.replies = h.replies || outcome == outlier.Succeeded
+		return outcome
+	})
+}
+
+// accepted records that a server has accepted a connection. That is a success if no reply is due, or none can be seen.
+func (a *Attempt) accepted(seesReplies bool) {
+	isDecided := false
+	a.inspect(func(h *portHistory) { isDecided = !h.replies || !seesReplies })
+	if isDecided {
+		a.decide(func(*portHistory) outlier.Outcome { return outlier.Succeeded })
+	}
+}
+
+// unanswered records a connection that has ended without a reply.
+func (a *Attempt) unanswered(outcome outlier.Outcome) {
+	a.decide(func(h *portHistory) outlier.Outcome {
+		if !h.replies {
+			return outlier.Unknown
+		}
+		return outcome
+	})
+}
+
+func (a *Attempt) inspect(f func(*portHistory)) {
+	if o := a.outliers; o != nil {
+		o.mu.Lock()
+		defer o.mu.Unlock()
+		f(o.historyOf(a.port))
+	}
+}
+
+// decide ends the attempt with an outcome that may depend on the port's history.
+func (a *Attempt) decide(outcomeOf func(*portHistory) outlier.Outcome) {
+	o := a.outliers
+	if o == nil {
+		return
+	}
+	settings := outlier.Settings(o.settings(a.port))
+	a.inspect(func(h *portHistory) {
+		if scope, ok := h.End(time.Now(), a.attempt, outcomeOf(h), settings); ok {
+			o.onEject(a.port.Service, a.attempt.Cluster, scope)
+		}
+		o.reportChanges(a.port, h)
+	})
+}
+
+func (o *outliers) reportChanges(port Target, h *portHistory) {
+	var failing []string
+	for cluster := range h.Failing {
+		failing = append(failing, cluster)
+		if !slices.Contains(h.failing, cluster) {
+			o.onChange(port.Service, cluster, true)
+		}
+	}
+	for _, cluster := range h.failing {
+		if !slices.Contains(failing, cluster) {
+			o.onChange(port.Service, cluster, false)
+		}
+	}
+	h.failing = failing
+}
+
+// IsEjected reports whether an attempt should try a cluster last, or with a server in its scope, prefer that cluster's other servers.
+func (t *Tunnel) IsEjected(to Target, cluster string, scope outlier.Scope) bool {
+	return t.outliers.obstacle(to, cluster, scope) != serving.None
+}
+
+// obstacle returns why a cluster is ejected for an attempt, or serving.None.
+func (o *outliers) obstacle(to Target, cluster string, scope outlier.Scope) serving.Obstacle {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	h := o.ports[portOf(to)]
-	switch {
-	case h == nil || h.clusters[cluster] == nil || !time.Now().Before(h.clusters[cluster].until):
+	if h == nil || !h.Avoids(time.Now(), cluster, scope) {
 		return serving.None
-	case h.clusters[cluster].refuses:
-		return serving.Refusing
+	}
+	for name, report := range h.Failing {
+		if name == cluster && report.Refuses {
+			return serving.Refusing
+		}
 	}
 	return serving.Failing
 }
@@ -87,67 +167,7 @@ func (o *outliers) isOutage(to Target) bool {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	h := o.ports[portOf(to)]
-	return h != nil && (h.replies || slices.ContainsFunc(slices.Collect(maps.Values(h.clusters)), func(c *outlier) bool { return c.ejection > 0 }))
-}
-
-// attempt notes that a connection tries a cluster. If its ejection is over, this is the trial, and the others stay away.
-// noVerdict makes the next connection the trial, because this one has said nothing about the servers.
-func (o *outliers) attempt(to Target, cluster string) (noVerdict func()) {
-	if o == nil {
-		return func() {}
-	}
-	o.mu.Lock()
-	defer o.mu.Unlock()
-	if h := o.ports[portOf(to)]; h != nil {
-		if c := h.clusters[cluster]; c != nil && c.ejection > 0 && !time.Now().Before(c.until) {
-			until := time.Now().Add(c.ejection)
-			c.until, c.onTrial = until, true
-			return func() {
-				o.mu.Lock()
-				defer o.mu.Unlock()
-				if c.onTrial && c.until == until {
-					c.until = time.Now()
-				}
-			}
-		}
-	}
-	return func() {}
-}
-
-func (o *outliers) record(to Target, cluster string, what outcome) {
-	if o == nil {
-		return
-	}
-	settings := o.settings(to)
-	o.mu.Lock()
-	defer o.mu.Unlock()
-	h := o.ports[portOf(to)]
-	if h == nil {
-		h = &portHistory{clusters: map[string]*outlier{}}
-		o.ports[portOf(to)] = h
-	}
-	h.lastUsed, h.replies = time.Now(), h.replies || what == replied
-	c := h.clusters[cluster]
-	switch {
-	case settings.Failures == 0, what == replied, what == acceptedV1, what == connected && !h.replies:
-		if c != nil && c.ejection > 0 {
-			o.onChange(to.Service, cluster, false)
-		}
-		delete(h.clusters, cluster)
-	case what == connectFailed, what == requestFailed, what == unanswered && h.replies:
-		if c == nil {
-			c = &outlier{}
-			h.clusters[cluster] = c
-		}
-		c.failedAt, c.refuses = time.Now(), what == connectFailed
-		if c.failures++; c.failures >= settings.Failures && c.ejection == 0 {
-			c.ejection, c.until = settings.Duration, time.Now().Add(settings.Duration)
-			o.onChange(to.Service, cluster, true)
-		} else if c.onTrial {
-			c.ejection = max(c.ejection, min(2*c.ejection, maxEjection))
-			c.until, c.onTrial = time.Now().Add(c.ejection), false
-		}
-	}
+	return h != nil && (h.replies || len(h.failing) > 0)
 }
 
 // Outlier is a cluster that is ejected for a port.
@@ -162,14 +182,17 @@ func (t *Tunnel) Outliers(within time.Duration) (all []Outlier) {
 	t.outliers.mu.Lock()
 	defer t.outliers.mu.Unlock()
 	for port, h := range t.outliers.ports {
-		isRecent := func(c *outlier) bool { return c.ejection > 0 && time.Since(c.failedAt) < within }
-		fails := slices.ContainsFunc(slices.Collect(maps.Values(h.clusters)), isRecent)
-		for cluster, c := range h.clusters {
-			isAvoided := time.Now().Before(c.until) && time.Since(h.lastUsed) < within
+		anyFails := false
+		for _, r := range h.Failing {
+			anyFails = anyFails || time.Since(r.FailedAt) < within
+		}
+		for cluster, r := range h.Failing {
+			isRecent := time.Since(r.FailedAt) < within
+			isAvoided := time.Now().Before(r.Until) && time.Since(h.UsedAt()) < within
 			// While one cluster keeps failing, so do the others that were ejected: only their trials get requests.
-			awaitsTrial := fails && time.Since(c.until) < within
-			if isRecent(c) || isAvoided || awaitsTrial {
-				all = append(all, Outlier{port, cluster, c.refuses})
+			awaitsTrial := anyFails && time.Since(r.Until) < within
+			if isRecent || isAvoided || awaitsTrial {
+				all = append(all, Outlier{port, cluster, r.Refuses})
 			}
 		}
 	}
@@ -181,14 +204,9 @@ func (o *outliers) forget() {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	for port, h := range o.ports {
-		unused := time.Since(h.lastUsed) > outlierMemory
-		for cluster, c := range h.clusters {
-			if c.ejection > 0 && (unused || time.Since(c.until) > outlierMemory) {
-				o.onChange(port.Service, cluster, false)
-				delete(h.clusters, cluster)
-			}
-		}
-		if unused {
+		isUnused := h.Forget(time.Now())
+		o.reportChanges(port, h)
+		if isUnused {
 			delete(o.ports, port)
 		}
 	}

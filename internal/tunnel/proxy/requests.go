@@ -3,10 +3,10 @@ package proxy
 import (
 	"context"
 	"net"
+	"net/netip"
 	"time"
 
 	"github.com/isthmus-dns/isthmus/internal/access"
-	"github.com/isthmus-dns/isthmus/internal/serving"
 	"github.com/isthmus-dns/isthmus/internal/tunnel/account"
 	"github.com/isthmus-dns/isthmus/internal/tunnel/socket"
 )
@@ -21,21 +21,20 @@ type Requests interface {
 	Serve(conn net.Conn, to Target, client access.Client, done func())
 }
 
-// Upstream asks Open for a stream to one cluster. Its caller fails over, and tells the outlier detection: see BeginRequest.
+// Upstream asks Open for a stream to one cluster. Its caller fails over, and tells the outlier detection: see BeginAttempt.
 type Upstream struct {
-	Peers          func() []Peer
-	HasAlternative bool // so Open does not wait for a cluster that is unreachable
-	Pinned         bool // a rule has chosen the cluster, instead of the routing policy
+	Peers func() []Peer
+	// Server is tried first, unless it is zero. See Stream.Server.
+	Server netip.AddrPort
+	// HasAlternative says that the client does not fail with this stream.
+	HasAlternative bool
+	// IsPatient gives a silent link or server as long as a client would wait.
+	IsPatient bool
+	// Pinned says that a rule has chosen the cluster, instead of the routing policy.
+	Pinned bool
 }
 
 func (u *Upstream) hasAlternative() bool { return u != nil && u.HasAlternative }
-
-func (t *Tunnel) outliersFor(u *Upstream) *outliers {
-	if u != nil {
-		return nil
-	}
-	return &t.outliers
-}
 
 const (
 	// firstByteTimeout is how long a client may take to begin its first request.
@@ -91,40 +90,7 @@ func (t *Tunnel) Leaving() <-chan struct{} { return t.leaving.Done() }
 // Account returns the account that all connections are charged to.
 func (t *Tunnel) Account() *account.Account { return t.account }
 
-// Avoids reports whether a cluster should be tried last, because it is ejected for a port or its links are down.
-//
-// Deprecated: Use Observe, which also says why.
-func (t *Tunnel) Avoids(to Target, cluster string, peers func() []Peer) bool {
-	if addrs := peers(); len(addrs) > 0 && t.isDirect(addrs[0]) {
-		peers = nil
-	}
-	return t.Observe(to, cluster, peers) != serving.None
-}
-
-// Verdict is what a request has shown about its cluster.
-type Verdict int
-
-// The verdicts.
-const (
-	NoVerdict Verdict = iota
-	Succeeded
-	Failed
-	NotConnected
-)
-
-// BeginRequest tells the outlier detection that a request tries a cluster. Call end once.
-func (t *Tunnel) BeginRequest(to Target, cluster string) (end func(Verdict)) {
-	noVerdict := t.outliers.attempt(to, cluster)
-	return func(v Verdict) {
-		switch v {
-		case NoVerdict:
-			noVerdict()
-		case Succeeded:
-			t.outliers.record(to, cluster, replied)
-		case Failed:
-			t.outliers.record(to, cluster, requestFailed)
-		case NotConnected:
-			t.outliers.record(to, cluster, connectFailed)
-		}
-	}
+// IsDisconnected reports whether the links to a cluster have failed lately.
+func (t *Tunnel) IsDisconnected(cluster string) bool {
+	return t.links.IsDown(cluster) || t.v1.HasFailed(cluster)
 }

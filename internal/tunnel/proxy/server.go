@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"net"
+	"net/netip"
 	"slices"
 	"time"
 
@@ -33,12 +34,14 @@ type server struct {
 	isCurrent func() bool // reports whether a flow may still go there; nil for TCP and for a gateway
 	check     HealthCheck // of a probe; it may be nil
 	audited   bool        // only audit mode has admitted its client
-	record                // empty for a gateway and a probe. The lock of Tunnel.served guards its verdict
+	// addr is set if the request has named a server. Other requests are not told local addresses.
+	addr   netip.AddrPort
+	record // empty for a gateway and a probe. The lock of Tunnel.served guards its verdict
 }
 
 // acceptance is what the client's cluster is told.
 func (s *server) acceptance() link.Response {
-	return link.Response{Status: link.Accepted, Denied: s.audited}
+	return link.Response{Status: link.Accepted, Denied: s.audited, Server: s.addr}
 }
 
 // dialError is an error about reaching a server, as opposed to a refusal by the Gate.
@@ -94,6 +97,10 @@ func (t *Tunnel) connectServer(ctx context.Context, cluster string, r link.Reque
 	if err != nil {
 		return nil, err
 	}
+	if i := slices.IndexFunc(all, func(s Server) bool { return s.Addr == r.Server }); i > 0 {
+		all = slices.Clone(all)
+		all[0], all[i] = all[i], all[0] // the others keep their turn
+	}
 	release, err := t.acquire(directionIn, cluster, r.Target)
 	if err != nil {
 		return nil, err
@@ -104,6 +111,9 @@ func (t *Tunnel) connectServer(ctx context.Context, cluster string, r link.Reque
 				now, err := t.servers(cluster, r.Target)
 				return err == nil && slices.Contains(now, all[i])
 			}
+		}
+		if r.Server.IsValid() {
+			s.addr = all[i].Addr
 		}
 		return all[i].Addr.String()
 	})

@@ -4,11 +4,13 @@ import (
 	"errors"
 	"io"
 	"net"
+	"net/netip"
 	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
 
+	"github.com/isthmus-dns/isthmus/internal/outlier"
 	"github.com/isthmus-dns/isthmus/internal/tunnel/accesslog"
 	"github.com/isthmus-dns/isthmus/internal/tunnel/link"
 	"github.com/isthmus-dns/isthmus/internal/tunnel/linkv1"
@@ -23,6 +25,7 @@ type Stream struct {
 	record
 	path
 	upstream    *Upstream
+	server      netip.AddrPort
 	hasSent     bool // early data
 	releaseSlot func()
 }
@@ -32,7 +35,7 @@ type path struct {
 	remote    link.Side        // a stream of a shared link, or a socket
 	release   func(clean bool) // frees it
 	isCurrent func() bool      // see server
-	noVerdict func()           // see outliers.attempt
+	judged    Attempt          // zero for an Upstream
 	v1        *linkv1.Link     // instead of all that, in protocol 1
 
 	deniedElsewhere bool // see Connection
@@ -40,6 +43,9 @@ type path struct {
 
 // Cluster returns the cluster that serves the stream.
 func (s *Stream) Cluster() string { return s.serverCluster }
+
+// Server returns the server that has accepted the stream. It is zero unless Upstream.Server was set, and the cluster understands that.
+func (s *Stream) Server() netip.AddrPort { return s.server }
 
 func (s *Stream) end() {
 	s.t.opened.remove(s)
@@ -54,16 +60,19 @@ func (s *Stream) track(local link.Side) (_ *bridge, untrack func(clean bool)) {
 	t, to := s.t, &r.to.Target // each closure would keep a copy for as long as the connection is open
 	r.onReply = func() {
 		judged.Store(true)
-		t.outliersFor(s.upstream).record(*to, r.cluster, replied)
+		s.judged.End(outlier.Succeeded)
 	}
 	// A client that neither sends nor waits has only checked the port. A datagram needs no reply.
 	judge := func() {
 		switch {
 		case judged.Load():
 		case !r.remoteFirst.Load() && (to.UDP || !s.hasSent && r.chunks.Load() == 0):
-			s.noVerdict()
-		case !judged.Swap(true):
-			t.outliersFor(s.upstream).record(*to, r.cluster, unanswered)
+			s.judged.End(outlier.Unknown)
+		case judged.Swap(true):
+		case r.remoteFirst.Load():
+			s.judged.unanswered(outlier.Failed)
+		default:
+			s.judged.unanswered(outlier.TimedOut)
 		}
 	}
 	r.onLocalEnd = func(reset bool) {
@@ -71,7 +80,7 @@ func (s *Stream) track(local link.Side) (_ *bridge, untrack func(clean bool)) {
 		case judged.Load():
 		case reset && !r.remoteFirst.Load() && time.Since(r.began) < replyGrace: // the server had no chance
 			judged.Store(true)
-			s.noVerdict()
+			s.judged.End(outlier.Unknown)
 		default: // a server that hangs does not close its side either. A late reply still clears the cluster
 			time.AfterFunc(replyGrace, judge)
 		}

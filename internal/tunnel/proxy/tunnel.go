@@ -19,6 +19,7 @@ import (
 	"github.com/isthmus-dns/isthmus/gossip/trust"
 	"github.com/isthmus-dns/isthmus/internal/backoff"
 	"github.com/isthmus-dns/isthmus/internal/dial"
+	"github.com/isthmus-dns/isthmus/internal/outlier"
 	"github.com/isthmus-dns/isthmus/internal/tunnel/accesslog"
 	"github.com/isthmus-dns/isthmus/internal/tunnel/account"
 	"github.com/isthmus-dns/isthmus/internal/tunnel/link"
@@ -188,7 +189,8 @@ func New(cfg Config) (*Tunnel, error) {
 	if err := m.register(cfg.Registerer, t.account.Buffered); err != nil {
 		return nil, fmt.Errorf("tunnel metrics: %w", err)
 	}
-	t.outliers.ports, t.outliers.onChange = map[Target]*portHistory{}, t.reportEjection
+	t.outliers.ports = map[Target]*portHistory{}
+	t.outliers.onEject, t.outliers.onChange = t.reportEjection, t.reportFailing
 	t.outliers.settings = func(Target) Ejection { return DefaultEjection() }
 	if r, ok := cfg.Router.(EjectionRouter); ok {
 		t.outliers.settings = r.Ejection
@@ -225,8 +227,25 @@ func (t *Tunnel) CutWhere(match func(cluster string) bool) { t.links.CutWhere(ma
 // LeaveRelay replaces the links through a relay, because one of its replicas is shutting down. Open connections continue.
 func (t *Tunnel) LeaveRelay(relay string) { t.links.RetireRelayed(relay) }
 
-func (t *Tunnel) reportEjection(service, cluster string, ejected bool) {
-	if !ejected {
+// reportEjection counts and logs an ejection that covers less than a cluster. reportFailing does so for the whole.
+func (t *Tunnel) reportEjection(service, cluster string, scope outlier.Scope) {
+	var unit string
+	switch {
+	case scope.Server.IsValid():
+		unit = "server"
+	case scope.Path != 0:
+		unit = "path"
+	case scope.Client.IsValid():
+		unit = "client"
+	default:
+		return
+	}
+	t.metrics.partialEjections.WithLabelValues(service, cluster, unit).Inc()
+	t.log.Warn("partial ejection: one server, path or client keeps failing, so only its traffic moves", "service", service, "cluster", cluster, "scope", unit)
+}
+
+func (t *Tunnel) reportFailing(service, cluster string, isFailing bool) {
+	if !isFailing {
 		t.metrics.ejected.WithLabelValues(service, cluster).Dec()
 		return
 	}

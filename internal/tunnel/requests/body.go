@@ -9,14 +9,12 @@ import (
 	"net/http"
 	"sync"
 	"time"
-
-	"github.com/isthmus-dns/isthmus/internal/tunnel/account"
 )
 
 const (
 	// maxReplay is how much of a body is kept for a retry.
 	maxReplay = 64 << 10
-	// drainTimeout is how long an HTTP/1 client may keep sending a body after the response.
+	// drainTimeout bounds net/http's own reading of an HTTP/1 body after the response. client.discardUpload takes the rest.
 	drainTimeout = time.Second
 )
 
@@ -26,7 +24,7 @@ type body struct {
 	control *http.ResponseController
 	in      *http.Request
 	trailer http.Header // the announced names
-	buffer  *account.Buffer
+	client  *client
 
 	mu        sync.Mutex
 	data      []byte
@@ -37,15 +35,21 @@ type body struct {
 	current   *bodyReader
 	charged   int
 	finished  bool
+	onEnd     []func() // called when the client has sent everything
 }
 
-func newBody(w http.ResponseWriter, in *http.Request, buffer *account.Buffer) *body {
-	b := &body{control: http.NewResponseController(w), in: in, trailer: in.Trailer.Clone(), buffer: buffer, keep: true}
+func newBody(w http.ResponseWriter, in *http.Request, c *client) *body {
+	b := &body{control: http.NewResponseController(w), in: in, trailer: in.Trailer.Clone(), client: c, keep: true}
 	if in.ProtoMajor == 1 && in.ContentLength < 0 && b.trailer == nil {
 		b.trailer = http.Header{} // for those that were not announced
 	}
 	_ = b.control.EnableFullDuplex()
 	b.charge()
+	// net/http notices that an HTTP/1 client has gone only when its body has been read. Reading would answer Expect.
+	if in.ProtoMajor == 1 && in.Header["Expect"] == nil {
+		b.receiving = make(chan struct{})
+		go b.receive()
+	}
 	return b
 }
 
@@ -58,7 +62,7 @@ func (b *body) charge() {
 	if b.finished {
 		size = 0
 	}
-	b.buffer.Add(size - b.charged)
+	b.client.buffer.Add(size - b.charged)
 	b.charged = size
 }
 
@@ -72,6 +76,41 @@ func (b *body) receive() {
 	b.charge()
 	close(b.receiving)
 	b.receiving = nil
+	if errors.Is(err, io.EOF) {
+		for _, start := range b.onEnd {
+			start()
+		}
+	}
+}
+
+// afterEnd calls f some time after the client has sent everything, which is when Envoy starts its timeouts too.
+func (b *body) afterEnd(d time.Duration, f func()) (stop func()) {
+	if b == nil {
+		timer := time.AfterFunc(d, f)
+		return func() { timer.Stop() }
+	}
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	var timer *time.Timer
+	isStopped := false
+	start := func() {
+		if !isStopped {
+			timer = time.AfterFunc(d, f)
+		}
+	}
+	if errors.Is(b.err, io.EOF) {
+		start()
+	} else {
+		b.onEnd = append(b.onEnd, start)
+	}
+	return func() {
+		b.mu.Lock()
+		defer b.mu.Unlock()
+		isStopped = true
+		if timer != nil {
+			timer.Stop()
+		}
+	}
 }
 
 // takeBack ends the current attempt's reading if the body can be sent again, and then allowed agrees.
@@ -108,6 +147,16 @@ func (b *body) isComplete() bool {
 	return errors.Is(b.err, io.EOF)
 }
 
+// awaitsClient reports whether the server has taken all that has arrived of an incomplete body.
+func (b *body) awaitsClient() bool {
+	if b == nil {
+		return false
+	}
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	return b.receiving != nil || b.err != nil && !errors.Is(b.err, io.EOF)
+}
+
 func (b *body) isBroken() bool {
 	if b == nil {
 		return false
@@ -124,11 +173,18 @@ func (b *body) finish() {
 	b.charge()
 	receiving, ended := b.receiving, b.err != nil
 	b.mu.Unlock()
-	if b.in.ProtoMajor == 1 && !ended {
-		_ = b.control.Flush()
-		if _ = b.control.SetReadDeadline(time.Now().Add(drainTimeout)); receiving != nil {
-			<-receiving
-		}
+	if b.in.ProtoMajor != 1 {
+		return
+	}
+	b.client.releaseHeader()
+	if ended {
+		return
+	}
+	b.client.isUploading.Store(true)
+	_ = b.control.Flush()
+	_ = b.control.SetReadDeadline(time.Now().Add(drainTimeout))
+	if receiving != nil {
+		<-receiving
 	}
 }
 

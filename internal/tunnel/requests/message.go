@@ -3,7 +3,6 @@ package requests
 import (
 	"cmp"
 	"context"
-	"errors"
 	"fmt"
 	"io"
 	"maps"
@@ -11,13 +10,11 @@ import (
 	"net/textproto"
 	"net/url"
 	"slices"
-	"strconv"
 	"strings"
 	"sync"
 
 	"golang.org/x/net/http/httpguts"
 
-	"github.com/isthmus-dns/isthmus/internal/tunnel/proxy"
 	"github.com/isthmus-dns/isthmus/internal/tunnel/socket"
 )
 
@@ -27,30 +24,6 @@ import (
 const copySize = 16 << 10
 
 var copyBuffers = sync.Pool{New: func() any { return new([copySize]byte) }}
-
-// The codes of gRPC that the tunnel itself responds with.
-const (
-	grpcCancelled, grpcDeadline, grpcDenied      = "1", "4", "7"
-	grpcExhausted, grpcInternal, grpcUnavailable = "8", "13", "14"
-)
-
-// statusCancelled is nginx's for a client that has gone.
-const statusCancelled = 499
-
-func isGRPC(r *http.Request) bool {
-	return strings.HasPrefix(r.Header.Get("Content-Type"), "application/grpc")
-}
-
-// statusOf returns the HTTP status of a response. A gRPC code counts as the client's or the server's error, as in google.rpc.Code.
-func (a *attempt) statusOf() int {
-	switch a.grpcCode {
-	case "", "0":
-		return a.res.StatusCode
-	case "2", grpcDeadline, "12", grpcInternal, grpcUnavailable, "15":
-		return http.StatusInternalServerError
-	}
-	return http.StatusBadRequest
-}
 
 // sizeOf estimates the memory of a header.
 func sizeOf(h http.Header) (n int) {
@@ -92,17 +65,28 @@ func stripRequestHeader(h http.Header) {
 // outgoing returns the request for the server. Its framing is written again, so that of the client never gets there.
 func (a *attempt) outgoing(ctx context.Context) *http.Request {
 	in := a.in
-	target := url.URL{Opaque: in.RequestURI}
-	if strings.HasPrefix(in.RequestURI, "//") { // as Opaque, it would get a scheme
-		target = *in.URL
-	}
-	target.Scheme, target.Host = "http", cmp.Or(in.Host, a.client.to.Service)
-	out := (&http.Request{Method: in.Method, URL: &target, Header: in.Header, ContentLength: in.ContentLength, TransferEncoding: in.TransferEncoding}).WithContext(ctx)
+	target := a.targetOf(in.RequestURI, cmp.Or(in.Host, a.client.to.Service))
+	out := (&http.Request{Method: in.Method, URL: target, Header: in.Header, ContentLength: in.ContentLength, TransferEncoding: in.TransferEncoding}).WithContext(ctx)
 	out.ProtoMajor, out.ProtoMinor = 1, 1 // or the transport does not wait for 100 Continue
 	if a.body != nil {
 		a.body.attach(out, a.upstream.closed)
 	}
 	return out
+}
+
+// targetOf returns the URL that makes net/http send a request target unchanged.
+func (a *attempt) targetOf(raw, host string) *url.URL {
+	if !strings.HasPrefix(raw, "//") {
+		return &url.URL{Scheme: "http", Host: host, Opaque: raw}
+	}
+	// As Opaque, such a path would be taken for a host.
+	if parsed := *a.in.URL; parsed.RequestURI() == raw {
+		parsed.Scheme, parsed.Host = "http", host
+		return &parsed
+	}
+	// Only the absolute form avoids its being encoded again. net/http shortens that for HTTP/2, and the upstream does for HTTP/1.
+	a.upstream.omit.Store(new([]byte("http://" + host)))
+	return &url.URL{Scheme: "http", Host: host, Opaque: "//" + host + raw}
 }
 
 // forwardInterim passes on responses such as 103. net/http sends 100 itself, when the body is first read.
@@ -140,7 +124,7 @@ func (x *exchange) writeHeader(status int) {
 // respond passes the result of the last attempt to the client.
 func (a *attempt) respond() {
 	if a.err != nil || !isGRPC(a.in) || a.grpcCode != "" { // before the client can send its next request
-		a.reportVerdict()
+		a.reportOutcome()
 	}
 	if a.err != nil {
 		a.fail(a.err)
@@ -181,7 +165,7 @@ func (a *attempt) copyBody() error {
 		}
 		n, err := a.res.Body.Read(chunk[:])
 		if copied += int64(n); n > 0 {
-			a.reportVerdict() // a gRPC stream that delivers works, and may have its status only days later
+			a.reportOutcome() // a gRPC stream that delivers works, and may have its status only days later
 			a.upstream.hold(-n - frameOverhead)
 			if _, err := a.w.Write(chunk[:n]); err != nil {
 				return context.Canceled
@@ -239,50 +223,4 @@ func (a *attempt) switchProtocols() {
 		reset()
 	}
 	wg.Wait()
-}
-
-func classify(err error) (status int, grpcCode string) {
-	switch {
-	case errors.Is(err, proxy.ErrDenied):
-		return http.StatusForbidden, grpcDenied
-	case errors.Is(err, proxy.ErrLimited):
-		return http.StatusTooManyRequests, grpcExhausted
-	case errors.Is(err, errBody), errors.Is(err, errHeader):
-		return http.StatusBadRequest, grpcInternal
-	case errors.Is(err, errConnect):
-		return http.StatusMethodNotAllowed, grpcInternal
-	case errors.Is(err, context.Canceled):
-		return statusCancelled, grpcCancelled
-	case errors.Is(err, errTimeout), errors.Is(err, context.DeadlineExceeded):
-		return http.StatusGatewayTimeout, grpcDeadline
-	case errors.Is(err, errReset), errors.Is(err, errStale):
-		return http.StatusBadGateway, grpcUnavailable
-	}
-	return http.StatusServiceUnavailable, grpcUnavailable
-}
-
-func setGRPCStatus(h http.Header, prefix, code string, err error) {
-	h[prefix+"Grpc-Status"], h[prefix+"Grpc-Message"] = []string{code}, []string{url.PathEscape("isthmus: " + err.Error())}
-}
-
-// fail responds with the tunnel's own error.
-func (x *exchange) fail(err error) {
-	h, code := x.w.Header(), ""
-	if x.status, code = classify(err); errors.Is(err, proxy.ErrDenied) && x.client.identity.Pod == "" {
-		h.Set("Connection", "close") // the next one may be identified
-	}
-	switch {
-	case errors.Is(err, errStale): // clients know which of their requests they may repeat after that
-		_ = x.client.Close()
-	case isGRPC(x.in):
-		h.Set("Content-Type", x.in.Header.Get("Content-Type"))
-		setGRPCStatus(h, "", code, err)
-		x.writeHeader(http.StatusOK)
-	default:
-		text := fmt.Sprintf("isthmus: %s: %v\n", x.client.to.Service, err)
-		h.Set("Content-Type", "text/plain; charset=utf-8")
-		h.Set("Content-Length", strconv.Itoa(len(text)))
-		x.writeHeader(x.status)
-		_, _ = io.WriteString(x.w, text)
-	}
 }

@@ -3,342 +3,377 @@ package requests
 import (
 	"context"
 	"errors"
-	"math/rand/v2"
-	"net"
-	"net/http"
 	"net/netip"
 	"slices"
 	"sync"
-	"sync/atomic"
 	"time"
 
 	"github.com/isthmus-dns/isthmus/internal/access"
-	"github.com/isthmus-dns/isthmus/internal/tunnel/account"
+	"github.com/isthmus-dns/isthmus/internal/outlier"
 	"github.com/isthmus-dns/isthmus/internal/tunnel/proxy"
 	"github.com/isthmus-dns/isthmus/internal/wake"
 )
 
 const (
-	// maxAge is how long a connection gets new requests, plus up to half of it at random. Then new Pods get their share, and changed
-	// client rules apply.
-	maxAge = 20 * time.Second
-	// maxIdle is below the 5 s after which Node.js and Apache close an idle connection, which would race with a request.
-	maxIdle       = 4 * time.Second
-	sweepInterval = time.Second / 2
-	// maxIdleFirst replaces maxIdle for a connection's first request, which its client would not repeat. Gunicorn closes after 2 s.
-	maxIdleFirst = time.Second
-	// The exporting cluster picks a random Pod for each connection. HTTP/2 gets spreadPerServer for each, up to maxSpread, and adds
-	// one after every spreadAfter requests.
-	spreadPerServer, maxSpread, spreadAfter = 3, 12, 8
-	// deniedFor is how long a denial is remembered, so that not every request asks again.
-	deniedFor = time.Second
-	// frameOverhead allows for the frames around a piece of a body.
-	frameOverhead = 64
+	// dialPause is how long a denial is remembered, so that not every request asks again. No spare connection is dialled for as long
+	// after any failure.
+	dialPause = time.Second
+	// sweepInterval is how often idle connections are closed, and waiting requests look at their backend again.
+	sweepInterval = time.Second
 )
 
-// poolKey has all that requests must have in common to share a connection.
-type poolKey struct {
-	place
-	addr          netip.Addr
-	identity      access.Client
-	owner         *client // nil: all connections of the Pod
-	http2, pinned bool
-}
-
-// pools has the upstream connections. Its lock guards all pools, and the state of their connections.
-type pools struct {
-	mu  sync.Mutex
-	all map[poolKey]*pool
-}
-
+// pool has the upstream connections of one client connection. Clients share none: the first request of a connection, which no client
+// repeats, gets a server that has just accepted, as it does at layer 4.
 type pool struct {
-	poolKey
-	conns    []*upstream // those that may take a request. One of HTTP/1 leaves while it is in use
-	users    int         // dials, and requests with a connection
-	requests int
-	dialing  *dial // the one that HTTP/2 requests wait for
-	denial   error
-	deniedAt time.Time
-	closed   bool // its owner has gone
+	client *client
+	tunnel *proxy.Tunnel
+	// ctx ends with the client's connection. A dial outlives its request, so that short deadlines do not prevent all connections.
+	ctx    context.Context
+	cancel context.CancelFunc
 
-	abandonedAt time.Time // of the last cancellation that has counted against the cluster
+	mu      sync.Mutex
+	groups  []*group
+	latest  *group      // of the last request
+	retired []*upstream // they still carry requests
+	// idleSince is when the last request has ended.
+	idleSince time.Time
+	sweeper   *time.Timer // nil while there is no group
+	// changed is closed when a waiting request should look again. It is nil while none waits.
+	changed chan struct{}
 }
 
+// dial is a connection that is being opened.
 type dial struct {
-	done chan struct{}
-	err  error
+	// isLastResort is set if the request has no other backend. isPatient makes it wait for a cluster that does not answer.
+	isLastResort, isPatient bool
+	// owner is the request that gets the connection, or nil.
+	owner *demand
+
+	isDone   bool
+	upstream *upstream // reserved for the owner
+	err      error
 }
 
-// upstream is a stream of the tunnel, as the net.Conn of an HTTP client.
-type upstream struct {
-	*proxy.Conn
-	http   *http.ClientConn
-	pool   *pool
-	buffer *account.Buffer
-	closed chan struct{}
-	close  func()
-	used   atomic.Bool
-	users  atomic.Int64
-	held   atomic.Int64
-
-	expires, idleSince time.Time
-	retired            bool
+// lease is one stream of a connection. Release it when the attempt has ended.
+type lease struct {
+	*upstream
+	// isNew reports that the connection was opened for this attempt.
+	isNew bool
 }
 
-// get returns a connection that is reserved for one request. Call release afterwards.
-func (ps *pools) get(ctx context.Context, x *exchange, b Backend) (*upstream, error) {
-	key := poolKey{place: b.place(), addr: x.client.to.Client.Addr(), identity: x.client.identity, http2: x.in.ProtoMajor == 2, pinned: b.Pinned}
-	if x.client.private.Load() {
-		key.owner = x.client
+// alternatives tells the pool about the backends of a request. It is called without the lock.
+type alternatives interface {
+	// hasAlternative reports whether a backend remains if the current one gives no connection.
+	hasAlternative() bool
+	// isDown reports whether a backend is known to be down by now.
+	isDown(place) bool
+}
+
+// get returns a connection that is reserved for one request.
+func (p *pool) get(ctx context.Context, d *demand, others alternatives) (lease, error) {
+	if u := p.tryReserve(d); u != nil {
+		return lease{upstream: u}, nil
 	}
-	for dials := 0; ; dials++ {
-		ps.mu.Lock()
-		p := ps.poolOf(key)
-		u := p.reserve(x.first)
-		denial := p.denial
-		spread := u != nil && key.http2 && p.dialing == nil && b.Servers > 1 && p.requests%spreadAfter == 0 && len(p.conns) < min(spreadPerServer*b.Servers, maxSpread)
-		if spread {
-			ps.startDial(p, x, b, true)
+	isLastResort := !others.hasAlternative()
+	for {
+		u, awaited, changed, err := p.reserveOrDial(d, isLastResort)
+		if u != nil || err != nil {
+			return lease{upstream: u}, err
 		}
-		ps.mu.Unlock()
-		switch {
-		case u != nil:
-			return u, nil
-		case denial != nil:
-			return nil, denial
-		case dials == maxSpread: // the server closes them at once
-			return nil, errReset
-		}
-		_, hasAlternative := x.choose()
-		if !key.http2 {
-			return ps.dialOwn(ctx, key, x, b, hasAlternative)
-		}
-		ps.mu.Lock()
-		d := ps.startDial(ps.poolOf(key), x, b, hasAlternative)
-		ps.mu.Unlock()
-		if !wake.Wait(ctx, d.done) {
-			return nil, ctx.Err()
-		} else if d.err != nil {
-			return nil, d.err
-		}
-	}
-}
-
-func (ps *pools) poolOf(key poolKey) *pool {
-	if ps.all[key] == nil {
-		ps.all[key] = &pool{poolKey: key}
-		if c := key.owner; c != nil && !slices.Contains(c.ownPools, key) {
-			c.ownPools = append(c.ownPools, key)
-		}
-	}
-	return ps.all[key]
-}
-
-// reserve takes the connections of HTTP/2 in turn, and the last used one of HTTP/1.
-func (p *pool) reserve(first bool) *upstream {
-	p.requests++
-	for n, now := len(p.conns)-1, time.Now(); n >= 0; n-- {
-		i := n
-		if p.http2 {
-			i = (n + p.requests) % len(p.conns)
-		}
-		if u := p.conns[i]; u.isFresh(now) && (p.http2 || !first || now.Sub(u.idleSince) < maxIdleFirst) && u.http.Reserve() == nil {
-			if !p.http2 {
-				p.conns = slices.Delete(p.conns, i, i+1)
+		if awaited == nil {
+			if !wake.Wait(ctx, changed) {
+				return lease{}, ctx.Err()
 			}
-			p.users++
-			u.users.Add(1)
-			return u
+			continue
+		}
+		u, err = p.await(ctx, d, awaited, others)
+		if u != nil || err != nil {
+			return lease{upstream: u, isNew: true}, err
 		}
 	}
-	return nil
 }
 
-func (u *upstream) isFresh(now time.Time) bool {
-	return now.Before(u.expires) && (u.pool.http2 || now.Sub(u.idleSince) < maxIdle) && u.IsReusable()
+// tryReserve is the path of most requests.
+func (p *pool) tryReserve(d *demand) *upstream {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	u, _ := p.reserve(p.groupOf(d.Backend), d)
+	return u
 }
 
-// startDial adds an HTTP/2 connection, unless one is being opened. The caller holds the lock.
-func (ps *pools) startDial(p *pool, x *exchange, b Backend, hasAlternative bool) *dial {
-	if p.dialing != nil {
-		return p.dialing
+// reserveOrDial returns a connection, or the dial to wait for, or else a channel that is closed when a stream may be free.
+func (p *pool) reserveOrDial(d *demand, isLastResort bool) (_ *upstream, _ *dial, changed <-chan struct{}, _ error) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	g := p.groupOf(d.Backend)
+	if servers := d.Export.Servers(); len(servers) > 0 && !g.chooseServer(d, servers).IsValid() {
+		d.takesAny = true
 	}
-	d := &dial{done: make(chan struct{})}
-	p.dialing = d
+	u, why := p.reserve(g, d)
+	switch {
+	case u != nil:
+		return u, nil, nil, nil
+	case why != noConnection:
+		if why == saturated && len(g.conns) < maxConns || g.wantsMore(d) { // the server may be frozen
+			p.dialSpare(g, d)
+		}
+		return nil, nil, p.changes(), nil
+	case errors.Is(g.dialErr, proxy.ErrDenied) && time.Since(g.dialedAt) < dialPause:
+		return nil, nil, nil, g.dialErr
+	case g.dialing == nil:
+		p.startDial(g, d, &dial{owner: d, isLastResort: isLastResort, isPatient: isLastResort && !d.Down})
+	}
+	return nil, g.dialing, nil, nil
+}
+
+// await waits for a dial. Without an error, only its owner gets the connection.
+func (p *pool) await(ctx context.Context, d *demand, awaited *dial, others alternatives) (*upstream, error) {
+	var gaveUp error
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	for !awaited.isDone && gaveUp == nil {
+		changed := p.changes()
+		p.mu.Unlock()
+		if awaited.isPatient && (others.hasAlternative() || others.isDown(d.place())) {
+			gaveUp = proxy.ErrUnreachable
+		} else if !wake.Wait(ctx, changed) {
+			gaveUp = ctx.Err()
+		}
+		p.mu.Lock()
+	}
+	switch {
+	case !awaited.isDone:
+		if awaited.owner == d {
+			awaited.owner = nil
+		}
+		return nil, gaveUp
+	case awaited.owner == d:
+		return awaited.upstream, awaited.err
+	}
+	return nil, awaited.err
+}
+
+// groupOf returns the group of a backend, without the connections that should get no further request.
+func (p *pool) groupOf(b *Backend) *group {
+	i := slices.IndexFunc(p.groups, func(g *group) bool { return g.place == b.place() })
+	if i < 0 {
+		i = len(p.groups)
+		p.groups = append(p.groups, &group{place: b.place()})
+	}
+	if p.sweeper == nil {
+		p.sweeper = time.AfterFunc(sweepInterval, p.sweep)
+	}
+	g, now := p.groups[i], time.Now()
+	p.latest = g
+	g.follow(b, p.retire)
+	g.retireWhere(func(u *upstream) bool { return !u.isAlive() || g.mayRace(u, now, p.idleSince) }, p.retire)
+	return g
+}
+
+// reserve takes a stream, and dials in the background if the connection has expired, or a further one would spread the requests.
+func (p *pool) reserve(g *group, d *demand) (*upstream, availability) {
+	now := time.Now()
+	u, why := g.reserve(d, now)
+	if u == nil {
+		return nil, why
+	}
+	p.noteUse(g, u, d)
+	if g.isExpired(u, now) {
+		p.dialSpare(g, d)
+		return u, why
+	}
+	g.retireWhere(func(old *upstream) bool { return g.isExpired(old, now) }, p.retire)
+	if u.isHTTP2() && g.requests%spreadAfter == 0 && g.wantsMore(d) {
+		p.dialSpare(g, d)
+	}
+	return u, why
+}
+
+func (p *pool) noteUse(g *group, u *upstream, d *demand) {
+	g.requests++
+	if g.isAffine && len(d.tried) == 0 {
+		g.home = u.server
+	}
+}
+
+// dialSpare opens a connection that no request depends on.
+func (p *pool) dialSpare(g *group, d *demand) {
+	hasJustFailed := g.dialErr != nil && time.Since(g.dialedAt) < dialPause
+	if g.dialing == nil && !hasJustFailed {
+		p.startDial(g, d, &dial{})
+	}
+}
+
+func (p *pool) startDial(g *group, d *demand, pending *dial) {
+	g.dialing = pending
+	backend, servers := *d.Backend, d.Export.Servers()
+	wanted := g.chooseServer(d, servers)
 	go func() {
-		u, err := p.open(context.Background(), x.Tunnel, b, hasAlternative) // other requests wait for it too
-		ps.mu.Lock()
-		defer ps.mu.Unlock()
-		if p.noteDenial(err); err == nil {
-			p.conns = append(p.conns, u)
+		u, err := p.open(&backend, wanted, pending)
+		if err == nil && !slices.Contains(servers, u.server) { // the exporter's list is newer
+			u.server = netip.AddrPort{}
 		}
-		p.dialing, d.err = nil, err
-		close(d.done)
+		p.finishDial(g, backend.Revision, u, err)
 	}()
-	return d
 }
 
-// dialOwn opens an HTTP/1 connection for one request. Open may notice the end of ctx only seconds later, which no timeout waits for.
-func (ps *pools) dialOwn(ctx context.Context, key poolKey, x *exchange, b Backend, hasAlternative bool) (*upstream, error) {
-	ps.mu.Lock()
-	p := ps.poolOf(key)
-	p.users++
-	ps.mu.Unlock()
-	opened, failed := make(chan *upstream), make(chan error, 1)
-	go func() {
-		u, err := p.open(ctx, x.Tunnel, b, hasAlternative)
-		if err != nil {
-			ps.mu.Lock()
-			defer ps.mu.Unlock()
-			p.users--
-			p.noteDenial(err)
-			failed <- err
-			return
-		}
-		u.users.Add(1)
-		select {
-		case opened <- u:
-		case <-ctx.Done():
-			ps.release(u)
-		}
-	}()
-	select {
-	case u := <-opened:
-		return u, nil
-	case err := <-failed:
-		return nil, err
-	case <-ctx.Done():
-		return nil, ctx.Err()
-	}
-}
-
-// noteAbandoned reports whether a cancellation is the first of those that a client makes together.
-func (ps *pools) noteAbandoned(p *pool) (counts bool) {
-	ps.mu.Lock()
-	defer ps.mu.Unlock()
-	if counts = time.Since(p.abandonedAt) >= abandonedTogether; counts {
-		p.abandonedAt = time.Now()
-	}
-	return counts
-}
-
-func (p *pool) noteDenial(err error) {
-	if errors.Is(err, proxy.ErrDenied) {
-		p.denial, p.deniedAt = err, time.Now()
-	}
-}
-
-func (p *pool) open(ctx context.Context, t *proxy.Tunnel, b Backend, hasAlternative bool) (*upstream, error) {
-	stream, err := t.Open(ctx, b.Target, proxy.Client{
-		Identify: func(context.Context) access.Client { return p.identity },
-		Upstream: &proxy.Upstream{Peers: b.Peers, HasAlternative: hasAlternative, Pinned: b.Pinned},
+// open connects to a server, or to any if that is zero.
+func (p *pool) open(b *Backend, server netip.AddrPort, d *dial) (*upstream, error) {
+	stream, err := p.tunnel.Open(p.ctx, b.Target, proxy.Client{
+		Identify: func(context.Context) access.Client { return p.client.identity },
+		Upstream: &proxy.Upstream{Peers: b.Export.Peers, Server: server, HasAlternative: !d.isLastResort, IsPatient: d.isPatient, Pinned: b.Pinned},
 	}, nil)
 	if err != nil {
 		return nil, err
 	}
-	u := &upstream{Conn: stream.Conn(), pool: p, closed: make(chan struct{}), idleSince: time.Now(), expires: time.Now().Add(maxAge + rand.N(maxAge/2))}
-	u.close = sync.OnceFunc(func() {
-		close(u.closed)
-		u.buffer.Close()
-		_ = u.Conn.Close()
-	})
-	u.buffer = t.Account().Buffer(account.Owner{Service: p.service, Client: p.addr}, u.close)
-	if u.http, err = transports[p.http2].NewClientConn(context.WithValue(context.WithoutCancel(ctx), upstreamKey{}, u), "http", "upstream:80"); err != nil {
-		u.close()
-		return nil, errReset
+	if got := stream.Server(); got.IsValid() && got != server { // the exporter has tried that one first
+		passedOver := p.tunnel.BeginAttempt(b.Target, b.Cluster, outlier.Scope{Server: server})
+		passedOver.End(outlier.Refused)
 	}
-	return u, nil
+	u, err := newUpstream(p.client, stream, p.tunnel.Account(), b.Target.Service)
+	if err == nil {
+		u.server = stream.Server()
+	}
+	return u, err
 }
 
-type upstreamKey struct{}
-
-// transports speak HTTP/2 or HTTP/1 on the upstream in the context. Their own pools are not used, because they repeat requests.
-var transports = map[bool]*http.Transport{false: newTransport(false), true: newTransport(true)}
-
-func newTransport(http2 bool) *http.Transport {
-	t := &http.Transport{
-		DialContext: func(ctx context.Context, _, _ string) (net.Conn, error) {
-			return ctx.Value(upstreamKey{}).(*upstream), nil
-		},
-		DisableCompression: true, ExpectContinueTimeout: time.Second, MaxResponseHeaderBytes: maxHeaderBytes, Protocols: &http.Protocols{},
-		HTTP2: &http.HTTP2Config{MaxReadFrameSize: copySize, MaxReceiveBufferPerStream: serverWindow},
+func (p *pool) finishDial(g *group, revision any, u *upstream, err error) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	defer p.wakeAll()
+	d, now := g.dialing, time.Now()
+	g.dialing = nil
+	g.dialErr, g.dialedAt = err, now
+	d.isDone, d.err = true, err
+	if err != nil {
+		if errors.Is(err, proxy.ErrDenied) {
+			g.retireWhere(func(*upstream) bool { return true }, p.retire)
+		}
+		return
 	}
-	t.Protocols.SetHTTP1(!http2)
-	t.Protocols.SetUnencryptedHTTP2(http2)
-	return t
+	u.group = g
+	g.lastFailed = netip.AddrPort{}
+	if d.owner != nil && u.reserve() {
+		d.upstream = u
+		p.noteUse(g, u, d.owner)
+	} else if d.owner != nil {
+		d.err = errReset
+	}
+	if p.ctx.Err() != nil {
+		p.retire(u)
+		return
+	}
+	if g.revision != revision {
+		g.revision = nil // the next request checks this connection too
+	}
+	if len(g.conns) == maxConns {
+		oldest := g.conns[0]
+		g.retireWhere(func(other *upstream) bool { return other == oldest }, p.retire)
+	}
+	g.conns = append(g.conns, u)
 }
 
-func (ps *pools) release(u *upstream) {
-	ps.mu.Lock()
-	defer ps.mu.Unlock()
-	p, idle := u.pool, u.users.Add(-1) == 0
-	p.users--
+// release ends a lease. After a failure, further requests go to another server if there is one.
+func (p *pool) release(u *upstream, b *Backend, hasFailed bool) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	defer p.wakeAll()
+	u.users.Add(-1)
 	u.hold(0)
-	switch u.idleSince = time.Now(); {
-	case idle && (u.retired || p.closed || u.http.Err() != nil):
-		u.close()
-	case !p.http2:
-		p.conns = append(p.conns, u)
-	}
-}
-
-// retire takes connections out of the pool. Each is closed after its last request.
-func (p *pool) retire(all bool) {
-	now := time.Now()
-	p.conns = slices.DeleteFunc(p.conns, func(u *upstream) bool {
-		if u.retired = all || p.closed || !u.isFresh(now); u.retired && u.users.Load() == 0 {
+	p.idleSince = time.Now()
+	u.idleSince = p.idleSince
+	switch g := u.group; {
+	case u.isRetired:
+		if u.users.Load() == 0 {
+			p.retired = slices.DeleteFunc(p.retired, func(other *upstream) bool { return other == u })
 			u.close()
 		}
-		return u.retired
+	case !hasFailed || b.Ready < 2 || g.isAffine:
+	case u.isHTTP2(): // other requests must not wait for its replacement
+		g.lastFailed = u.server
+		u.expires = p.idleSince
+	default:
+		g.lastFailed = u.server
+		g.retireWhere(func(other *upstream) bool { return other == u }, p.retire)
+	}
+}
+
+// retire closes a connection after its last request.
+func (p *pool) retire(u *upstream) {
+	u.isRetired = true
+	if u.users.Load() == 0 {
+		u.close()
+	} else {
+		p.retired = append(p.retired, u)
+	}
+}
+
+// sweep closes idle connections, and forgets unused groups.
+func (p *pool) sweep() {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	defer p.wakeAll()
+	now := time.Now()
+	p.groups = slices.DeleteFunc(p.groups, func(g *group) bool {
+		g.retireWhere(func(u *upstream) bool {
+			isStillNeeded := g == p.latest && g.holdsAffinity(u)
+			isIdle := u.users.Load() == 0 && now.Sub(u.idleSince) >= maxIdle
+			isOld := !u.isHTTP2() || !now.Before(u.expires)
+			return !u.isAlive() || isIdle && isOld && !isStillNeeded
+		}, p.retire)
+		return len(g.conns) == 0 && g.dialing == nil && !g.home.IsValid() && now.Sub(g.dialedAt) >= dialPause
 	})
+	isBusy := slices.ContainsFunc(p.groups, func(g *group) bool { return len(g.conns) > 0 || g.dialing != nil })
+	if isBusy {
+		p.sweeper.Reset(sweepInterval)
+	} else {
+		p.sweeper = nil
+	}
 }
 
-// sweep retires the old connections, or all, and forgets unused pools.
-func (ps *pools) sweep(all bool) {
-	ps.mu.Lock()
-	defer ps.mu.Unlock()
-	for key, p := range ps.all {
-		if p.retire(all); time.Since(p.deniedAt) >= deniedFor {
-			p.denial = nil
-		}
-		if len(p.conns) == 0 && p.users == 0 && p.dialing == nil && p.denial == nil {
-			delete(ps.all, key)
+// pingServers closes the HTTP/2 connections with open streams whose servers do not respond.
+func (p *pool) pingServers() {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	all := slices.Clone(p.retired)
+	for _, g := range p.groups {
+		all = append(all, g.conns...)
+	}
+	for _, u := range all {
+		if u.users.Load() > 0 {
+			u.frames.ping()
 		}
 	}
 }
 
-// closeOwn retires the connections that only one client may use.
-func (ps *pools) closeOwn(c *client) {
-	ps.mu.Lock()
-	defer ps.mu.Unlock()
-	for _, key := range c.ownPools {
-		if p := ps.all[key]; p != nil {
-			p.closed = true
-			p.retire(true)
-		}
+// close retires all connections, because the client has gone.
+func (p *pool) close() {
+	p.cancel()
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	for _, g := range p.groups {
+		g.retireWhere(func(*upstream) bool { return true }, p.retire)
 	}
 }
 
-// hold charges the bytes that HTTP/2 has read ahead of slow clients. Not all that arrives is a body, so their windows bound the estimate.
-func (u *upstream) hold(n int) {
-	for u.pool.http2 {
-		was := u.held.Load()
-		if is := max(min(was+int64(n), u.users.Load()*serverWindow), 0); u.held.CompareAndSwap(was, is) {
-			u.buffer.Add(int(is - was))
-			return
-		}
+// changes returns the channel to wait for. The caller holds the lock.
+func (p *pool) changes() <-chan struct{} {
+	if p.changed == nil {
+		p.changed = make(chan struct{})
+	}
+	return p.changed
+}
+
+// wakeAll makes the waiting requests look again. The caller holds the lock.
+func (p *pool) wakeAll() {
+	if p.changed != nil {
+		close(p.changed)
+		p.changed = nil
 	}
 }
 
-func (u *upstream) Read(b []byte) (int, error) {
-	n, err := u.Conn.Read(b)
-	u.hold(n)
-	return n, err
+func (p *pool) notify() {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.wakeAll()
 }
-
-func (u *upstream) Close() error                   { u.close(); return nil }
-func (*upstream) LocalAddr() net.Addr              { return &net.TCPAddr{} }
-func (*upstream) RemoteAddr() net.Addr             { return &net.TCPAddr{} }
-func (*upstream) SetDeadline(time.Time) error      { return errors.ErrUnsupported }
-func (*upstream) SetReadDeadline(time.Time) error  { return errors.ErrUnsupported }
-func (*upstream) SetWriteDeadline(time.Time) error { return errors.ErrUnsupported }

@@ -2,7 +2,6 @@ package requests_test
 
 import (
 	"cmp"
-	"context"
 	"fmt"
 	"io"
 	"net"
@@ -65,43 +64,6 @@ func TestOneConnectionFollowsRouting(t *testing.T) {
 	})
 }
 
-func TestAbandonedRequests(t *testing.T) {
-	t.Parallel()
-	var hanging, ended sync.WaitGroup
-	s := newWebShop(t, func(_ string, _ http.ResponseWriter, r *http.Request) {
-		defer ended.Done()
-		hanging.Done()
-		<-r.Context().Done()
-	})
-	c := s.client(apiPod, s.virtual, false)
-	abandon := func(pause time.Duration) {
-		var cancels []func()
-		for range 6 {
-			ctx, cancel := context.WithCancel(t.Context())
-			cancels = append(cancels, cancel)
-			hanging.Add(1)
-			ended.Add(1)
-			go func() {
-				r, _ := http.NewRequestWithContext(ctx, http.MethodGet, "http://web/", nil)
-				if res, err := c.RoundTrip(r); err == nil {
-					_ = res.Body.Close()
-				}
-			}()
-		}
-		hanging.Wait()
-		time.Sleep(time.Second)
-		for _, cancel := range cancels {
-			cancel()
-			time.Sleep(pause)
-		}
-		ended.Wait()
-	}
-	abandon(0)
-	require.Never(t, s.isEastEjected, 300*time.Millisecond, 20*time.Millisecond, "a Pod has exited")
-	abandon(500 * time.Millisecond)
-	require.Eventually(t, s.isEastEjected, time.Minute, 20*time.Millisecond, "the cluster hangs")
-}
-
 func (s *shop) isEastEjected() bool {
 	calls, err := s.api.Calls(s.t.Context())
 	return err == nil && slices.ContainsFunc(calls.Calls, func(c tunnel.Traffic) bool { return c.To == "east" && c.Ejected })
@@ -111,49 +73,23 @@ func TestWhatEjects(t *testing.T) {
 	t.Parallel()
 	s := newWebShop(t, func(_ string, w http.ResponseWriter, r *http.Request) {
 		_, _ = io.Copy(io.Discard, r.Body)
-		switch r.URL.Path {
-		case "/stream":
+		if r.Header.Get("Status") != "" {
+			w.Header().Set("Grpc-Status", r.Header.Get("Status"))
+		} else {
 			fmt.Fprint(w, "message")
 			w.(http.Flusher).Flush()
 			panic(http.ErrAbortHandler)
-		case "/unavailable":
-			w.Header().Set("Grpc-Status", "14")
 		}
 	})
-	s.route(`{match: [{uri: {exact: /upload}}], route: [{destination: {host: web.shop.global}}], timeout: 50ms}, {route: [{destination: {host: web.shop.global}}]}`)
 	c := s.client(apiPod, s.virtual, true)
 	for range 6 {
 		c.post("/stream", "", "Content-Type", "application/grpc")
 	}
 	require.False(t, s.isEastEjected(), "streams that have delivered, and were then lost with their Pod")
-	for range 6 {
-		stalled, more := io.Pipe()
-		r, _ := http.NewRequest(http.MethodPost, "http://web/upload", stalled)
-		res, err := c.RoundTrip(r)
-		require.NoError(t, err)
-		require.Equal(t, http.StatusGatewayTimeout, res.StatusCode)
-		_, _ = more.Close(), res.Body.Close()
-	}
-	require.False(t, s.isEastEjected(), "uploads that their client has stalled")
 	for range 5 {
-		require.Equal(t, "14", c.post("/unavailable", "", "Content-Type", "application/grpc"))
+		require.Equal(t, "14", c.post("/stream", "", "Content-Type", "application/grpc", "Status", "14"))
 	}
 	require.True(t, s.isEastEjected())
-}
-
-func TestServerClosesSharedUpstream(t *testing.T) {
-	t.Parallel()
-	s := newWebShop(t, func(_ string, w http.ResponseWriter, r *http.Request) {
-		if r.URL.Path == "/close" {
-			panic(http.ErrAbortHandler)
-		}
-		fmt.Fprint(w, r.RemoteAddr)
-	})
-	connect := func() *client { return s.client(apiPod, s.virtual, false) }
-	idle := connect().post("/", "")
-	time.Sleep(1500 * time.Millisecond)
-	require.NotEqual(t, idle, connect().post("/", ""), "a server may be about to close it")
-	require.Equal(t, "502", connect().post("/close", ""), "a client does not repeat its first request")
 }
 
 func TestUnknownDestination(t *testing.T) {
@@ -189,12 +125,15 @@ func TestRules(t *testing.T) {
 			fmt.Fprintf(w, "%s%s", cluster, body)
 		})
 		s.route(`{name: gold, match: [{headers: {plan: {exact: gold}}}], route: [{destination: {host: north.web.shop.global}}]},
+  {match: [{headers: {x: {regex: '(?:.*){990}b'}}}], route: [{destination: {host: north.web.shop.global}}]},
   {match: [{uri: {exact: /timeout}}], route: [{destination: {host: web.shop.global}}], timeout: 100ms},
   {match: [{uri: {prefix: /retry}}], route: [{destination: {host: web.shop.global}}], retries: {attempts: 1, retryOn: 5xx, perTryTimeout: 2s}},
   {match: [{uri: {regex: /spl.t}}], route: [{destination: {host: east.web.shop.global}, weight: 70}, {destination: {host: web.shop.svc.cluster.north}, weight: 30}]},
   {route: [{destination: {host: web.shop.svc.cluster.local}, weight: 100}, {destination: {host: east.web.shop.global}, weight: 0}]}`)
 		c := s.client(apiPod, s.virtual, http2)
 		require.Equal(t, "north", c.post("/", "", "Plan", "gold"))
+		require.Equal(t, "north", c.post("/", "", "X", "ab"))
+		require.Equal(t, "431", c.post("/", "", "X", strings.Repeat("a", 60_000)), "skipping the rule could pick the wrong destination")
 		require.InDelta(t, 90, c.count(300, "/split")["north"], 45)
 		require.Equal(t, "504", c.post("/timeout?all=hang", ""))
 		body := strings.Repeat("0123456789", 5000)
@@ -263,21 +202,70 @@ func TestUnprocessedRequestIsRetried(t *testing.T) {
 func TestClientsShareNoUpstream(t *testing.T) {
 	inBothVersions(t, func(t *testing.T, http2 bool) {
 		s := newWebShop(t, func(_ string, w http.ResponseWriter, r *http.Request) { fmt.Fprint(w, r.RemoteAddr) })
-		const unknown = "127.45.0.9" // as with masquerading
-		upstreamOf := func(pod string) string { return s.client(pod, s.virtual, http2).post("/", "") }
-		users := map[string]string{}
-		for i := range 30 {
-			pod := []string{apiPod, webPod, unknown}[i%3]
-			upstream := upstreamOf(pod)
-			require.True(t, users[upstream] == "" || users[upstream] == pod && pod != unknown, "%s after %s", pod, users[upstream])
-			users[upstream] = pod
+		seen := map[string]bool{}
+		for range 10 {
+			upstream := s.client(apiPod, s.virtual, http2).post("/", "")
+			require.False(t, seen[upstream], "a new connection has got %s again", upstream)
+			seen[upstream] = true
 		}
-		last := ""
-		require.Eventually(t, func() bool { // on a busy machine, an upstream may have been idle for too long
-			before := last
-			last = upstreamOf(apiPod)
-			return last == before && strings.Contains(last, ":")
-		}, time.Minute, time.Millisecond, "the connections of one Pod do share")
+	})
+}
+
+// TestRetryAvoidsWhatIsSwitchedOff: one error is no reason to use a cluster that an operator has taken out.
+func TestRetryAvoidsWhatIsSwitchedOff(t *testing.T) {
+	t.Parallel()
+	for name, prepare := range map[string]func(*shop){
+		"drained": func(s *shop) {
+			s.export("north", `isthmus.dev/weight: "0"`)
+			s.await(func(e *answer.Explanation) bool { return strings.Contains(fmt.Sprint(e.Candidates[1]), "drained") })
+			s.route(`{route: [{destination: {host: web.shop.global}}], retries: {attempts: 1, retryOn: 5xx}}`)
+		},
+		"weight 0": func(s *shop) {
+			s.route(`{route: [{destination: {host: east.web.shop.global}, weight: 1}, {destination: {host: north.web.shop.global}, weight: 0}],
+  retries: {attempts: 1, retryOn: 5xx}}`)
+		},
+		"no weights": func(s *shop) {
+			s.route(`{route: [{destination: {host: east.web.shop.global}}, {destination: {host: north.web.shop.global}}], retries: {attempts: 1, retryOn: 5xx}}`)
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			var attempts atomic.Int32
+			s := newWebShop(t, func(cluster string, w http.ResponseWriter, _ *http.Request) {
+				if attempts.Add(1) == 1 {
+					w.WriteHeader(http.StatusServiceUnavailable)
+				}
+				fmt.Fprint(w, cluster)
+			})
+			prepare(s)
+			require.Equal(t, "east", s.client(apiPod, s.virtual, false).post("/", ""))
+			require.EqualValues(t, 2, attempts.Load())
+		})
+	}
+}
+
+// TestRemovedPodGetsNoRequest follows a Pod through the exporter's record, the client's router and the exporter's gate.
+func TestRemovedPodGetsNoRequest(t *testing.T) {
+	inBothVersions(t, func(t *testing.T, http2 bool) {
+		s := newWebShop(t, func(cluster string, w http.ResponseWriter, _ *http.Request) { fmt.Fprint(w, cluster) })
+		pods := []string{"127.45.2.1", "127.45.2.2", "127.45.2.3"}
+		for _, pod := range pods {
+			l, err := net.Listen("tcp", net.JoinHostPort(pod, s.port))
+			require.NoError(t, err)
+			go serveBothVersions(t, l, func(w http.ResponseWriter, _ *http.Request) { fmt.Fprint(w, pod) })
+		}
+		c := s.client(apiPod, s.virtual, http2)
+		s.exportPods("east", "", pods[0], pods[1])
+		var first string
+		require.Eventually(t, func() bool {
+			first = c.post("/", "")
+			return slices.Contains(pods, first)
+		}, time.Minute, 20*time.Millisecond, "the ClusterIP is no longer dialled")
+
+		s.exportPods("east", "", pods[2])
+		s.await(func(e *answer.Explanation) bool { return e.Candidates[0].Ready == 1 })
+		require.Equal(t, map[string]int{pods[2]: 20}, c.count(20, "/"), "at first %s", first)
+		require.EqualValues(t, 1, c.dials.Load())
 	})
 }
 

@@ -3,7 +3,8 @@
 // net/http parses the request. A Router says where it may go, and it leaves on an ordinary stream of the tunnel, in the client's
 // version of HTTP. So the exporting cluster authorizes it as any connection, and needs to know nothing of this package.
 //
-// A request passes server.go, exchange.go (attempts and retries), pool.go (upstream connections) and message.go (copying).
+// A request passes server.go, exchange.go (backends and retries), pool.go and group.go (a connection to a server), attempt.go (sending,
+// and judging the result) and message.go (copying). client.go and upstream.go have the two connections, and frames.go their keepalive.
 package requests
 
 import (
@@ -11,6 +12,7 @@ import (
 	"log/slog"
 	"net"
 	"net/http"
+	"net/netip"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -20,6 +22,7 @@ import (
 	"github.com/isthmus-dns/isthmus/internal/access"
 	"github.com/isthmus-dns/isthmus/internal/backoff"
 	"github.com/isthmus-dns/isthmus/internal/httprule"
+	"github.com/isthmus-dns/isthmus/internal/outlier"
 	"github.com/isthmus-dns/isthmus/internal/serving"
 	"github.com/isthmus-dns/isthmus/internal/tunnel/account"
 	"github.com/isthmus-dns/isthmus/internal/tunnel/proxy"
@@ -45,18 +48,31 @@ type Router interface {
 	Wants(proxy.Target) bool
 	// Rule never returns nil.
 	Rule(proxy.Target, *http.Request) *httprule.Rule
-	// Backends yields those of a rule in the order to try, which is by rank.
-	Backends(proxy.Target, *httprule.Rule, func(Backend) bool)
+	// Backends yields those of a rule in the order to try, which is by rank. The scope selects the ejections that apply.
+	Backends(proxy.Target, *httprule.Rule, outlier.Scope, func(Backend) bool)
 }
 
 // Backend is a service's port in one cluster.
 type Backend struct {
 	Target  proxy.Target
 	Cluster string
-	Peers   func() []proxy.Peer
-	Servers int  // over which a client's requests should spread
-	Pinned  bool // see proxy.Upstream
-	Rank    serving.Rank
+	Export  Export
+	// Revision is comparable, and changes with the export's record.
+	Revision any
+	Ready    int // servers
+	Rank     serving.Rank
+	// Pinned, Affine and Standby are as in serving.Backend.
+	Pinned, Affine, Standby bool
+	// Down reports that its cluster has been unreachable for so long that no request waits for it.
+	Down bool
+}
+
+// Export has the addresses of a Backend. Its methods must not wait.
+type Export interface {
+	// Peers returns where its cluster accepts connections.
+	Peers() []proxy.Peer
+	// Servers returns its ready servers in random order, or none if its record does not list them. The first is an affine client's own.
+	Servers() []netip.AddrPort
 }
 
 // Tracer starts the span of an attempt, and may replace its header. end is nil for none. Its status is 0 without a response.
@@ -70,16 +86,19 @@ type Server struct {
 
 	metrics  *metrics
 	budgets  budgets
-	pools    pools
 	incoming *listener
 	leaving  atomic.Bool
+	// stopped ends with the tunnel.
+	stopped context.Context
+	stop    context.CancelFunc
 }
 
 // New makes a Server. metrics may be nil.
 func New(r Router, metrics prometheus.Registerer) *Server {
 	s := &Server{Router: r, metrics: newMetrics(metrics), incoming: &listener{conns: make(chan net.Conn)}}
 	s.incoming.closed, s.incoming.close = context.WithCancel(context.Background())
-	s.budgets.spent, s.pools.all = map[string]int{}, map[poolKey]*pool{}
+	s.stopped, s.stop = context.WithCancel(context.Background())
+	s.budgets.spent = map[string]int{}
 	return s
 }
 
@@ -100,12 +119,7 @@ func (s *Server) Run(ctx, ended context.Context, handover time.Duration) {
 	var wg sync.WaitGroup
 	defer wg.Wait()
 	wg.Go(func() { _ = server.Serve(s.incoming) })
-	wg.Go(func() {
-		for backoff.Sleep(ended, sweepInterval) {
-			s.pools.sweep(s.incoming.closed.Err() != nil)
-		}
-		s.pools.sweep(true)
-	})
+	context.AfterFunc(ended, s.stop)
 	select {
 	case <-ctx.Done():
 	case <-ended.Done():
@@ -121,58 +135,15 @@ func (s *Server) Run(ctx, ended context.Context, handover time.Duration) {
 // Serve implements proxy.Requests.
 func (s *Server) Serve(conn net.Conn, to proxy.Target, identity access.Client, done func()) {
 	ballast()
-	c := &client{Conn: conn, to: to, identity: identity}
+	c := &client{Conn: conn, to: to, identity: identity, ended: s.stopped, done: done}
 	c.buffer = s.Tunnel.Account().Buffer(account.Owner{Service: to.Service, Client: to.Client.Addr()}, func() { socket.Reset(conn) })
-	c.private.Store(identity.Pod == "")
-	c.done = sync.OnceFunc(func() {
-		s.pools.closeOwn(c)
-		c.buffer.Close()
-		done()
-	})
+	c.pool = &pool{client: c, tunnel: s.Tunnel}
+	c.pool.ctx, c.pool.cancel = context.WithCancel(context.Background())
 	select {
 	case s.incoming.conns <- c:
 	case <-s.incoming.closed.Done():
 		_ = c.Close()
 	}
-}
-
-type clientKey struct{}
-
-// client is the connection of a local client.
-type client struct {
-	net.Conn
-	to       proxy.Target
-	identity access.Client
-	buffer   *account.Buffer
-	done     func()
-	// private keeps its upstream connections from others. Clients without an identity may share an address.
-	private  atomic.Bool
-	ownPools []poolKey    // guarded by the lock of pools
-	unparsed atomic.Int64 // bytes since the last request, which may be an unfinished header
-
-	used atomic.Bool // it has sent a request
-}
-
-func (c *client) Read(b []byte) (int, error) {
-	n, err := c.Conn.Read(b)
-	if c.unparsed.Load() < maxHeaderBytes {
-		c.unparsed.Add(int64(n))
-		c.buffer.Add(n)
-	}
-	return n, err
-}
-
-func (c *client) CloseWrite() error {
-	if half, ok := c.Conn.(interface{ CloseWrite() error }); ok {
-		return half.CloseWrite()
-	}
-	return c.Close()
-}
-
-func (c *client) Close() error {
-	defer c.done()
-	socket.Linger(c.Conn, -1)
-	return c.Conn.Close()
 }
 
 // listener passes the connections of all ports to one http.Server.

@@ -100,12 +100,16 @@ func newShop(t *testing.T, serve func(cluster string, l net.Listener)) *shop {
 // newWebShop is newShop with HTTP/1 and h2c servers.
 func newWebShop(t *testing.T, handle func(cluster string, w http.ResponseWriter, r *http.Request)) *shop {
 	return newShop(t, func(cluster string, l net.Listener) {
-		server := &http.Server{DisableGeneralOptionsHandler: true, Protocols: &http.Protocols{}, Handler: http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) { handle(cluster, w, r) })}
-		server.Protocols.SetHTTP1(true)
-		server.Protocols.SetUnencryptedHTTP2(true)
-		context.AfterFunc(t.Context(), func() { _ = server.Close() })
-		_ = server.Serve(l)
+		serveBothVersions(t, l, func(w http.ResponseWriter, r *http.Request) { handle(cluster, w, r) })
 	})
+}
+
+func serveBothVersions(t *testing.T, l net.Listener, handle http.HandlerFunc) {
+	server := &http.Server{DisableGeneralOptionsHandler: true, Protocols: &http.Protocols{}, Handler: handle}
+	server.Protocols.SetHTTP1(true)
+	server.Protocols.SetUnencryptedHTTP2(true)
+	context.AfterFunc(t.Context(), func() { _ = server.Close() })
+	_ = server.Serve(l)
 }
 
 func (s *shop) serverOf(cluster string) string { return net.JoinHostPort(serverIPs[cluster], s.port) }
@@ -126,7 +130,12 @@ func (s *shop) write(file, format string, args ...any) {
 	require.NoError(s.t, atomicfile.Write(filepath.Join(s.dir, file), fmt.Appendf(nil, format, args...), 0o600))
 }
 
+// export exports the cluster's server, which is both its ClusterIP and its only Pod.
 func (s *shop) export(cluster, annotations string) {
+	s.exportPods(cluster, annotations, serverIPs[cluster])
+}
+
+func (s *shop) exportPods(cluster, annotations string, pods ...string) {
 	s.write(cluster+"/web.yaml", `apiVersion: v1
 kind: Service
 metadata: {namespace: shop, name: web, annotations: {isthmus.dev/export: "true", isthmus.dev/balance: request, %s}}
@@ -137,8 +146,8 @@ kind: EndpointSlice
 metadata: {namespace: shop, name: web, labels: {kubernetes.io/service-name: web}}
 addressType: IPv4
 ports: [{name: http, port: %[3]s}]
-endpoints: [{addresses: [%[2]s]}]
-`, annotations, serverIPs[cluster], s.port)
+endpoints: [{addresses: [%[4]s]}]
+`, annotations, serverIPs[cluster], s.port, strings.Join(pods, "]}, {addresses: ["))
 }
 
 // route applies the rules of a VirtualService in west. The last one must match all requests.

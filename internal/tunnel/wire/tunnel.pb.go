@@ -46,8 +46,10 @@ type Request struct {
 	Pod            string `protobuf:"bytes,12,opt,name=pod,proto3" json:"pod,omitempty"`
 	Unidentified   string `protobuf:"bytes,13,opt,name=unidentified,proto3" json:"unidentified,omitempty"` // why they are absent, or else why the client has waited for them: see access.Client
 	Check          bool   `protobuf:"varint,14,opt,name=check,proto3" json:"check,omitempty"`              // with probe: also run the health check that the service's owner has set for the port, if there is one
-	unknownFields  protoimpl.UnknownFields
-	sizeCache      protoimpl.SizeCache
+	// Address and port of the server to try first, from the service's record. It is ignored unless the service has that server now.
+	Server        string `protobuf:"bytes,15,opt,name=server,proto3" json:"server,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Request) Reset() {
@@ -178,6 +180,13 @@ func (x *Request) GetCheck() bool {
 	return false
 }
 
+func (x *Request) GetServer() string {
+	if x != nil {
+		return x.Server
+	}
+	return ""
+}
+
 // Response answers a Request. In protocol 2, one also accepts or refuses the link, with denied if its cluster is no member.
 type Response struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -187,6 +196,7 @@ type Response struct {
 	Denied        bool                   `protobuf:"varint,4,opt,name=denied,proto3" json:"denied,omitempty"`                           // no rule allows this client, which says nothing about the servers. With 1: it is admitted by audit mode
 	Limited       bool                   `protobuf:"varint,5,opt,name=limited,proto3" json:"limited,omitempty"`                         // with 2: a limit was reached, which says nothing about the servers either
 	Checked       bool                   `protobuf:"varint,6,opt,name=checked,proto3" json:"checked,omitempty"`                         // the health check has run: with 1 it has passed, and with 2 it has failed
+	Server        string                 `protobuf:"bytes,7,opt,name=server,proto3" json:"server,omitempty"`                            // with 1, if the request has named a server: the one that has accepted
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -263,11 +273,18 @@ func (x *Response) GetChecked() bool {
 	return false
 }
 
+func (x *Response) GetServer() string {
+	if x != nil {
+		return x.Server
+	}
+	return ""
+}
+
 var File_tunnel_proto protoreflect.FileDescriptor
 
 const file_tunnel_proto_rawDesc = "" +
 	"\n" +
-	"\ftunnel.proto\x12\x11isthmus.tunnel.v1\"\xe9\x02\n" +
+	"\ftunnel.proto\x12\x11isthmus.tunnel.v1\"\x81\x03\n" +
 	"\aRequest\x12\x18\n" +
 	"\aservice\x18\x01 \x01(\tR\aservice\x12\x16\n" +
 	"\x06member\x18\x02 \x01(\tR\x06member\x12\x12\n" +
@@ -284,7 +301,8 @@ const file_tunnel_proto_rawDesc = "" +
 	"\x0fservice_account\x18\v \x01(\tR\x0eserviceAccount\x12\x10\n" +
 	"\x03pod\x18\f \x01(\tR\x03pod\x12\"\n" +
 	"\funidentified\x18\r \x01(\tR\funidentified\x12\x14\n" +
-	"\x05check\x18\x0e \x01(\bR\x05check\"\xa7\x01\n" +
+	"\x05check\x18\x0e \x01(\bR\x05check\x12\x16\n" +
+	"\x06server\x18\x0f \x01(\tR\x06server\"\xbf\x01\n" +
 	"\bResponse\x12\x16\n" +
 	"\x06result\x18\x01 \x01(\rR\x06result\x12\x16\n" +
 	"\x06reason\x18\x02 \x01(\fR\x06reason\x12\x1f\n" +
@@ -292,7 +310,8 @@ const file_tunnel_proto_rawDesc = "" +
 	"serverDown\x12\x16\n" +
 	"\x06denied\x18\x04 \x01(\bR\x06denied\x12\x18\n" +
 	"\alimited\x18\x05 \x01(\bR\alimited\x12\x18\n" +
-	"\achecked\x18\x06 \x01(\bR\acheckedB5Z3github.com/isthmus-dns/isthmus/internal/tunnel/wireb\x06proto3"
+	"\achecked\x18\x06 \x01(\bR\achecked\x12\x16\n" +
+	"\x06server\x18\a \x01(\tR\x06serverB5Z3github.com/isthmus-dns/isthmus/internal/tunnel/wireb\x06proto3"
 
 var (
 	file_tunnel_proto_rawDescOnce sync.Once

@@ -119,11 +119,12 @@ func (c *Client) Do(r Request) Result {
 	return result
 }
 
-// Count sends a request n times, and counts the results by Result.Cluster.
+// Count sends a request n times, a millisecond apart, and counts the results by Result.Cluster.
 func (c *Client) Count(n int, r Request) map[string]int {
 	counts := map[string]int{}
 	for range n {
 		counts[c.Do(r).Cluster()]++
+		time.Sleep(time.Millisecond)
 	}
 	return counts
 }

@@ -105,6 +105,9 @@ func (p *Pod) SetFault(f Fault) { p.fault.Store(int32(f)) }
 // Freeze stops the process, as SIGSTOP does.
 func (p *Pod) Freeze() { p.host.Freeze(true) }
 
+// DropConnections makes attempts to connect to the Pod time out.
+func (p *Pod) DropConnections() { p.shop.dropped.Store(p.addr, true) }
+
 // Leave removes the Pod from the endpoints. It keeps serving.
 func (p *Pod) Leave() { p.shop.setReady(p, false) }
 

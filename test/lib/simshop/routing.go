@@ -10,6 +10,7 @@ import (
 
 	"github.com/isthmus-dns/isthmus/internal/access"
 	"github.com/isthmus-dns/isthmus/internal/httprule"
+	"github.com/isthmus-dns/isthmus/internal/outlier"
 	"github.com/isthmus-dns/isthmus/internal/tunnel/proxy"
 	"github.com/isthmus-dns/isthmus/internal/tunnel/requests"
 )
@@ -32,20 +33,45 @@ func (r router) Route(proxy.Target, netip.Addr) (peers []proxy.Peer) {
 	return peers
 }
 
+func (r router) Ejection(proxy.Target) proxy.Ejection {
+	e := proxy.DefaultEjection()
+	e.Duration = cmp.Or(r.shop.Ejection, e.Duration)
+	return e
+}
+
 func (r router) Wants(proxy.Target) bool { return !r.shop.Layer4 }
 
 func (r router) Rule(proxy.Target, *http.Request) *httprule.Rule { return &r.shop.Rule }
 
-func (r router) Backends(to proxy.Target, _ *httprule.Rule, yield func(requests.Backend) bool) {
+func (r router) Backends(to proxy.Target, _ *httprule.Rule, scope outlier.Scope, yield func(requests.Backend) bool) {
 	var all []requests.Backend
 	for _, peer := range r.Route(to, to.Client.Addr()) {
-		b := requests.Backend{Target: to, Cluster: peer.Cluster, Peers: func() []proxy.Peer { return []proxy.Peer{peer} }}
-		b.Servers = len(r.shop.recordOf(peer.Cluster).pods)
-		b.Rank = r.shop.Tunnel.Observe(to, peer.Cluster, b.Peers).Rank()
-		all = append(all, b)
+		e := export{r.shop, r.shop.recordOf(peer.Cluster), peer, to}
+		all = append(all, requests.Backend{
+			Target: to, Cluster: peer.Cluster, Export: e, Revision: e.record, Ready: len(e.record.pods), Affine: r.shop.Affine,
+			Rank: r.shop.Tunnel.Observe(to, peer.Cluster, scope, e.Peers).Rank(),
+			Down: slices.Contains(r.shop.Tunnel.Disconnected(DownAfter), peer.Cluster),
+		})
 	}
 	slices.SortStableFunc(all, func(a, b requests.Backend) int { return cmp.Compare(a.Rank, b.Rank) })
 	slices.Values(all)(yield)
+}
+
+// export implements requests.Export.
+type export struct {
+	shop   *Shop
+	record *record
+	peer   proxy.Peer
+	to     proxy.Target
+}
+
+func (e export) Peers() []proxy.Peer { return []proxy.Peer{e.peer} }
+
+func (e export) Servers() []netip.AddrPort {
+	if e.shop.ClusterIP {
+		return nil
+	}
+	return e.shop.shuffledAddrs(e.record.pods, e.to.Port)
 }
 
 // shuffledAddrs returns the addresses of Pods in random order.

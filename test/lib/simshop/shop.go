@@ -28,6 +28,7 @@ import (
 
 	"github.com/isthmus-dns/isthmus/gossip/trust"
 	"github.com/isthmus-dns/isthmus/internal/httprule"
+	"github.com/isthmus-dns/isthmus/internal/outlier"
 	"github.com/isthmus-dns/isthmus/internal/tunnel/proxy"
 	"github.com/isthmus-dns/isthmus/internal/tunnel/requests"
 	"github.com/isthmus-dns/isthmus/test/lib/simnet"
@@ -47,6 +48,8 @@ const (
 	httpPort, grpcPort = 80, 90
 	// GossipDelay is how long west takes to learn of changed endpoints.
 	GossipDelay = 300 * time.Millisecond
+	// DownAfter is when an unreachable cluster counts as down.
+	DownAfter = 10 * time.Second
 )
 
 // Config describes a Shop.
@@ -60,6 +63,8 @@ type Config struct {
 	ClusterIP bool
 	// Affine keeps each client on one server.
 	Affine bool
+	// Ejection is the length of the first one. Zero takes the default.
+	Ejection time.Duration
 	// Rule applies to all requests. Only its timeouts and retries count.
 	Rule httprule.Rule
 }
@@ -76,6 +81,7 @@ type Shop struct {
 	ctx     context.Context
 	running sync.WaitGroup
 	lastID  atomic.Uint64
+	dropped sync.Map // the addresses of Pods that get no SYN
 
 	mu         sync.Mutex
 	rng        *rand.Rand
@@ -136,7 +142,11 @@ func (s *Shop) startTunnel(cluster string, id *trust.Identity) {
 		Identity: id, Router: r, Gate: gate{s, cluster}, Identifier: identifier{}, Port: host.Listen(tunnelAddr(cluster)),
 		Logger: slog.New(slog.DiscardHandler),
 		Dial: func(ctx context.Context, _, address string) (net.Conn, error) {
-			return host.Dial(ctx, s.translate(cluster, netip.MustParseAddrPort(address)).String())
+			to := s.translate(cluster, netip.MustParseAddrPort(address))
+			if _, isDropped := s.dropped.Load(to.Addr()); isDropped {
+				<-ctx.Done()
+			}
+			return host.Dial(ctx, to.String())
 		},
 	}
 	var perRequest *requests.Server
@@ -203,6 +213,11 @@ func (s *Shop) setReady(p *Pod, isReady bool) {
 // Cut partitions a cluster from west, or ends that.
 func (s *Shop) Cut(cluster string, isCut bool) {
 	s.Network.Change(West, cluster, func(p *simnet.Path) { p.Cut = isCut })
+}
+
+// IsEjectedForAll reports whether new clients of the HTTP port avoid a cluster.
+func (s *Shop) IsEjectedForAll(cluster string) bool {
+	return s.Tunnel.IsEjected(proxy.Target{Service: service, Port: httpPort}, cluster, outlier.Scope{})
 }
 
 // Deliveries returns how many servers have begun to process a request.

@@ -21,7 +21,6 @@ const (
 
 // TestDifferential plays each seed's scenario at layer 4 and per request, with real HTTP/1, HTTP/2 and gRPC clients and servers.
 func TestDifferential(t *testing.T) {
-	t.Skip("routing per request violates the invariants: see seeds 0, 83 and 96")
 	for seed := *first; seed < *first+*seeds; seed++ {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
 			t.Parallel()

@@ -9,18 +9,20 @@ import (
 	"io"
 	"net/http"
 	"net/http/httputil"
+	"net/netip"
 	"slices"
 	"strings"
 	"time"
 
 	"github.com/isthmus-dns/isthmus/internal/httprule"
+	"github.com/isthmus-dns/isthmus/internal/outlier"
 	"github.com/isthmus-dns/isthmus/internal/tunnel/proxy"
 	"github.com/isthmus-dns/isthmus/internal/tunnel/requests"
 	"github.com/isthmus-dns/isthmus/test/lib/simnet"
 )
 
-// httpPort is the port of each service on which requests are routed. Only HTTP/1 is simulated: HTTP/2 waits for the network while it
-// holds a mutex, which would stop the simulated clock.
+// httpPort is the port of each service on which requests are routed. These clients fill all buffers, so they use HTTP/1: HTTP/2 holds a
+// mutex while it waits for the network, which would stop the simulated clock. TestDifferential has HTTP/2 and gRPC.
 const httpPort = 8080
 
 func atHTTPPort(address string) string {
@@ -36,20 +38,26 @@ type requestRules struct {
 func (*requestRules) Wants(to proxy.Target) bool                      { return to.Port == httpPort }
 func (*requestRules) Rule(proxy.Target, *http.Request) *httprule.Rule { return &httprule.Rule{} }
 
-func (r *requestRules) Backends(to proxy.Target, _ *httprule.Rule, yield func(requests.Backend) bool) {
+func (r *requestRules) Backends(to proxy.Target, _ *httprule.Rule, scope outlier.Scope, yield func(requests.Backend) bool) {
 	var all []requests.Backend
 	for _, peer := range r.Route(to, to.Client.Addr()) {
-		b := requests.Backend{Target: to, Cluster: peer.Cluster, Peers: func() []proxy.Peer { return []proxy.Peer{peer} }}
-		links := b.Peers
+		b := requests.Backend{Target: to, Cluster: peer.Cluster, Export: export{peer}, Ready: 1}
+		links := b.Export.Peers
 		if peer.Cluster == r.cluster {
 			links = nil
 		}
-		b.Rank = r.tunnel.Observe(to, peer.Cluster, links).Rank()
+		b.Rank = r.tunnel.Observe(to, peer.Cluster, scope, links).Rank()
 		all = append(all, b)
 	}
 	slices.SortStableFunc(all, func(a, b requests.Backend) int { return cmp.Compare(a.Rank, b.Rank) })
 	slices.Values(all)(yield)
 }
+
+// export implements requests.Export.
+type export struct{ peer proxy.Peer }
+
+func (e export) Peers() []proxy.Peer     { return []proxy.Peer{e.peer} }
+func (export) Servers() []netip.AddrPort { return nil }
 
 // serveHTTP is serve for requests, whose bodies begin with the header.
 func (w *world) serveHTTP(c *simnet.Conn, s service, cluster string) {

@@ -117,10 +117,10 @@ func newActor(r *rand.Rand) actor {
 		a.request.Upload = 150_000
 		a.pause += 500 * time.Millisecond
 	case bursts:
-		a.request = simshop.Request{Wait: 50 * time.Millisecond, Timeout: 5 * time.Second}
+		a.request = simshop.Request{Wait: 50 * time.Millisecond, Timeout: 2 * time.Second}
 		a.protocol = pick(r, simshop.HTTP2, simshop.GRPC, simshop.GRPC)
-		a.workers = 60
-		a.pause = 11 * time.Second
+		a.workers = 50
+		a.pause = 4500 * time.Millisecond
 	case abandonedPolls:
 		a.request = simshop.Request{Path: "/shop/watch", Wait: time.Minute, Timeout: 1500 * time.Millisecond}
 	case brokenURL:

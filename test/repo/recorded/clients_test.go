@@ -12,6 +12,7 @@ import (
 
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/discovery/answer"
+	"github.com/isthmus-dns/isthmus/internal/outlier"
 	"github.com/isthmus-dns/isthmus/internal/serving"
 	"github.com/isthmus-dns/isthmus/internal/tunnel"
 	"github.com/isthmus-dns/isthmus/internal/tunnel/proxy"
@@ -154,7 +155,7 @@ func (c clients) enterTunnel(to proxy.Target) arrival {
 	}
 	if c.router.Wants(to) {
 		rule := c.router.Rule(to, &http.Request{Method: http.MethodGet, URL: &url.URL{Path: "/"}})
-		c.router.Backends(to, rule, func(b requests.Backend) bool {
+		c.router.Backends(to, rule, outlier.Scope{}, func(b requests.Backend) bool {
 			try(b.Target.Service, b.Cluster)
 			return true
 		})

@@ -1,0 +1,147 @@
+package requests
+
+import (
+	"context"
+	"io"
+	"net"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"golang.org/x/net/http2"
+
+	"github.com/isthmus-dns/isthmus/internal/access"
+	"github.com/isthmus-dns/isthmus/internal/tunnel/account"
+	"github.com/isthmus-dns/isthmus/internal/tunnel/proxy"
+	"github.com/isthmus-dns/isthmus/internal/tunnel/socket"
+)
+
+// lingerTime and lingerPause bound how long a client may keep sending after an early response, in all and without progress.
+// They are nginx's defaults.
+const lingerTime, lingerPause = 30 * time.Second, 5 * time.Second
+
+type clientKey struct{}
+
+// client is the connection of a local client.
+type client struct {
+	net.Conn
+	to       proxy.Target
+	identity access.Client
+	buffer   *account.Buffer
+	pool     *pool
+	ended    context.Context // with the tunnel
+	done     func()
+	closing  sync.Once
+
+	// preface counts the bytes that have matched HTTP/2's. It is -1 for HTTP/1. Only Read uses it.
+	preface int
+	// frames is set once the client has turned out to speak HTTP/2.
+	frames atomic.Pointer[frameWatcher]
+	// unparsed counts the bytes that may belong to an unfinished header, which net/http buffers.
+	unparsed atomic.Int64
+	// isUploading is set if the client has got a response before it has sent its whole HTTP/1 request.
+	isUploading atomic.Bool
+}
+
+func (c *client) Read(b []byte) (int, error) {
+	n, err := c.Conn.Read(b)
+	rest := c.skipPreface(b[:n])
+	if frames := c.frames.Load(); frames != nil {
+		frames.received(rest)
+	} else {
+		c.chargeHeader(n)
+	}
+	return n, err
+}
+
+// skipPreface detects HTTP/2, and returns the bytes that follow its preface.
+func (c *client) skipPreface(b []byte) []byte {
+	if c.preface < 0 || c.preface == len(http2.ClientPreface) {
+		return b
+	}
+	want := http2.ClientPreface[c.preface:]
+	n := min(len(b), len(want))
+	if string(b[:n]) != want[:n] {
+		c.preface = -1
+		return b
+	}
+	c.preface += n
+	if n == len(want) {
+		c.frames.Store(&frameWatcher{conn: c.Conn, onFrame: c.noteFrame, onKeepalive: c.pool.pingServers, onSilence: func() { socket.Reset(c.Conn) }})
+	}
+	return b[n:]
+}
+
+func (c *client) noteFrame(f http2.FrameHeader) {
+	if f.Type == http2.FrameHeaders || f.Type == http2.FrameContinuation {
+		c.chargeHeader(int(f.Length))
+	}
+}
+
+func (c *client) chargeHeader(n int) {
+	if c.unparsed.Load() < maxHeaderBytes {
+		c.unparsed.Add(int64(n))
+		c.buffer.Add(n)
+	}
+}
+
+// releaseHeader ends the charge for the bytes so far, which have turned out to be a whole header or a body.
+func (c *client) releaseHeader() { c.buffer.Add(-int(c.unparsed.Swap(0))) }
+
+func (c *client) Write(b []byte) (int, error) {
+	if frames := c.frames.Load(); frames != nil {
+		return frames.write(b)
+	}
+	return c.Conn.Write(b)
+}
+
+// ping closes an HTTP/2 connection unless the client responds.
+func (c *client) ping() {
+	if frames := c.frames.Load(); frames != nil {
+		frames.ping()
+	}
+}
+
+func (c *client) CloseWrite() error {
+	if half, ok := c.Conn.(interface{ CloseWrite() error }); ok {
+		return half.CloseWrite()
+	}
+	return c.Conn.Close()
+}
+
+// Close does not wait, because http.Server calls it with its lock held.
+func (c *client) Close() error {
+	c.closing.Do(func() {
+		c.pool.close()
+		if !c.isUploading.Load() {
+			c.closeSocket()
+			return
+		}
+		go func() {
+			c.discardUpload()
+			c.closeSocket()
+		}()
+	})
+	return nil
+}
+
+// discardUpload reads what the client still sends. Closing with unread bytes is a reset, and many clients look at the response only
+// when they have sent everything.
+func (c *client) discardUpload() {
+	stop := context.AfterFunc(c.ended, func() { _ = c.Conn.Close() })
+	defer stop()
+	_ = c.CloseWrite() // a failure shows when reading
+	for end := time.Now().Add(lingerTime); time.Now().Before(end); {
+		_ = c.SetReadDeadline(time.Now().Add(lingerPause))
+		if _, err := io.CopyN(io.Discard, c.Conn, copySize); err != nil {
+			return
+		}
+	}
+}
+
+func (c *client) closeSocket() {
+	socket.Linger(c.Conn, -1)
+	_ = c.Conn.Close()
+	c.buffer.Close()
+	c.done()
+}
