@@ -20,13 +20,13 @@ const (
 )
 
 // gameDayColumns are the ways in which a client can reach the same Pods.
-// subject is the name that the commands of Isthmus report on.
+// subject is the name that the commands of Isthmus report on. Where requests are routed, clients repeat none of them.
 var gameDayColumns = [...]struct{ name, url, subject string }{
 	{"standby", "http://orders.shop.svc.cluster.local.", "orders.shop.svc"},
 	{"standby, Traefik", "http://traefik.traefik.svc.cluster.local.", "orders.shop.svc"},
-	{"routed", "http://front.shop.svc.cluster.local.", "front.shop.svc"},
+	{"routed", "POST:http://front.shop.svc.cluster.local.", "front.shop.svc"},
 	{".global", "http://plain.shop.global.", "plain.shop.global"},
-	{".global per request", "http://requests.shop.global.", "requests.shop.global"},
+	{".global per request", "POST:http://requests.shop.global.", "requests.shop.global"},
 }
 
 // gameDayRow is a fault in west, and what each column should make of it.
@@ -59,7 +59,7 @@ var gameDayRows = []gameDayRow{
 			s.west.kubectl(t, "-n shop rollout restart deployment orders")
 			s.west.awaitRollout(t, "shop", "deployment/orders")
 		},
-		want: [...]expectation{noErrors, noErrors, isolatedErrors, noErrors, isolatedErrors},
+		want: [...]expectation{noErrors, noErrors, noErrors, noErrors, noErrors},
 	},
 	{
 		name: "Crash", forecast: "podsGone", window: 25 * time.Second, measure: measureErrors, inject: failServers("crash"), repair: replaceServers,
@@ -71,7 +71,7 @@ var gameDayRows = []gameDayRow{
 	},
 	{
 		name: "Hang", forecast: "hang", window: 25 * time.Second, measure: measureErrors, inject: failServers("hang"), repair: replaceServers,
-		want: [...]expectation{unsupported, unsupported, gap(within(5)), unsupported, gap(within(5))},
+		want: [...]expectation{unsupported, unsupported, within(5), unsupported, within(5)},
 	},
 	{
 		name: "Drain", forecast: "drain", window: 20 * time.Second, measure: measureMove,

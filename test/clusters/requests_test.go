@@ -14,6 +14,7 @@ import (
 )
 
 // TestPerRequest follows one gRPC connection in west. East runs a release without routing per request at first, and west does in the end.
+// In between, east is upgraded twice, and replaces its servers each time.
 func TestPerRequest(t *testing.T) {
 	s := startShop(t)
 	s.west.kubectl(t, "apply --server-side -f "+filepath.Join(os.Getenv("ISTHMUS_DEPLOY_TOOLS"), "crds", "istio.yaml"))
@@ -53,7 +54,14 @@ func TestPerRequest(t *testing.T) {
 
 	s.run(t, "drain west")
 	l.awaitOnly(t, "east/")
+	// This release routes requests, but does not tell its servers apart.
+	recent := *s.operator
+	recent.program = testcluster.Baseline(t, testcluster.Previous).Binary()
+	recent.run(t, "connect --context east --image "+s.load(t, "rig.local/isthmus:recent", recent.program))
+	s.east.rollOrders(t)
 	s.connect(t, "--context east", "{}")
+	s.east.kubectl(t, "-n shop annotate service orders isthmus.dev/balance=request")
+	s.east.rollOrders(t)
 	s.east.replaceTunnel(t)
 	s.west.replaceTunnel(t)
 	s.run(t, "undrain west")
@@ -74,4 +82,9 @@ func TestPerRequest(t *testing.T) {
 		s.west.awaitCurl(t, "http://orders.shop", "Name: west")
 		s.west.awaitCurl(t, "http://orders.shop.global", "Name: west")
 	})
+}
+
+func (c *cluster) rollOrders(t *testing.T) {
+	c.kubectl(t, "-n shop rollout restart deployment orders")
+	c.awaitRollout(t, "shop", "deployment/orders")
 }

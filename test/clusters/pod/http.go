@@ -49,8 +49,16 @@ func (l *journal) requestLoop(to string) {
 }
 
 // get returns the name in the answer.
+// With the prefix "POST:", it sends a POST instead, which net/http does not repeat.
 func get(client *http.Client, to string) (string, error) {
-	r, err := client.Get(to)
+	send := client.Get
+	to, isPost := strings.CutPrefix(to, "POST:")
+	if isPost {
+		send = func(url string) (*http.Response, error) {
+			return client.Post(url, "text/plain", strings.NewReader("order"))
+		}
+	}
+	r, err := send(to)
 	if err != nil {
 		return "", err
 	}

@@ -89,8 +89,8 @@ func BenchmarkTunnel(b *testing.B) {
 			before := w.cpu(b)
 			bytes, took := download(b, w.near, *turn)
 			return []float64{bytes * 8 / 1e9 / took.Seconds(), (w.cpu(b) - before).Seconds() / bytes * 1e9}
-		}, figure{"throughput of one connection", "%.2f Gbit/s", "HAProxy, 0.9 × protocol 1", func(r row) bool { return r.tunnel >= max(r.haproxy, 0.9*r.v1) }},
-			figure{"CPU time for a GB, both ends", "%.2f s", "the same", func(r row) bool { return r.tunnel <= min(r.haproxy, r.v1/0.9) }})
+		}, figure{"throughput of one connection", "%.2f Gbit/s", "1.1 × HAProxy", func(r row) bool { return r.tunnel >= 1.1*r.haproxy }},
+			figure{"CPU time for a GB, both ends", "%.2f s", "0.9 × HAProxy", func(r row) bool { return r.tunnel <= 0.9*r.haproxy }})
 		measure(min(*rounds, 3), func(w way) []float64 {
 			defer time.Sleep(10 * roundTrip) // until the path is empty
 			bytes, took := download(b, w.far, 5**turn)

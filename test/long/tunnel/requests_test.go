@@ -75,7 +75,7 @@ func BenchmarkTunnelRequests(b *testing.B) {
 		table := tabwriter.NewWriter(os.Stdout, 0, 8, 2, ' ', 0)
 		fmt.Fprint(table, "\n\ttunnel alone\tper request\tHAProxy + tunnel\ttarget\t\n")
 		missed := map[bool]string{true: "MISSED"}
-		for version, factor := range []float64{1.25, 3} {
+		for version, factor := range []float64{1, 2.5} {
 			var cpu, latency [3][]float64
 			for range *rounds {
 				for i, w := range []way{
