@@ -46,20 +46,23 @@ func (in *serviceState) readPods(perRequest bool) *discovery.Pods {
 	if len(in.ips) == 0 || !imports && !perRequest {
 		return nil
 	}
-	groups := in.podGroups(func(c discoveryv1.EndpointConditions, a netip.Addr) bool {
+	groups, isCut := in.podGroups(func(c discoveryv1.EndpointConditions, a netip.Addr) bool {
 		i, found := slices.BinarySearchFunc(in.endpoints, a, func(e endpoint, a netip.Addr) int { return e.Addr.Compare(a) })
 		return found && in.endpoints[i].Ready && deref(c.Ready, true) // in.endpoints has the results of health checks
 	})
 	if len(groups) == 0 {
-		groups = in.podGroups(func(c discoveryv1.EndpointConditions, _ netip.Addr) bool {
+		groups, isCut = in.podGroups(func(c discoveryv1.EndpointConditions, _ netip.Addr) bool {
 			return deref(c.Serving, true) && deref(c.Terminating, false)
 		})
+	}
+	if !imports && (isCut || len(groups) == 0) { // the ClusterIP reaches all of them
+		return nil
 	}
 	return &discovery.Pods{Groups: groups, BesideClusterIP: !imports}
 }
 
-// podGroups returns the usable endpoints of the Service's primary family, a group for each slice.
-func (in *serviceState) podGroups(usable func(discoveryv1.EndpointConditions, netip.Addr) bool) (groups []discovery.PodGroup) {
+// podGroups returns the usable endpoints of the Service's primary family, a group for each slice. isCut reports that some did not fit.
+func (in *serviceState) podGroups(usable func(discoveryv1.EndpointConditions, netip.Addr) bool) (groups []discovery.PodGroup, isCut bool) {
 	free := maxPodBytes
 	for _, slice := range sortedSlices(in.Slices) {
 		g := discovery.PodGroup{Ports: make([]uint16, len(in.ports))}
@@ -78,12 +81,13 @@ func (in *serviceState) podGroups(usable func(discoveryv1.EndpointConditions, ne
 		slices.SortFunc(g.Addrs, netip.Addr.Compare)
 		for len(g.Addrs) > 0 && size.OfPodGroup(g) > free {
 			g.Addrs = g.Addrs[:len(g.Addrs)/2]
+			isCut = true
 		}
 		if len(g.Addrs) > 0 {
 			groups, free = append(groups, g), free-size.OfPodGroup(g)
 		}
 	}
-	return groups
+	return groups, isCut
 }
 
 func sortedSlices(all []*discoveryv1.EndpointSlice) []*discoveryv1.EndpointSlice {

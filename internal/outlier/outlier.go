@@ -38,6 +38,8 @@ const (
 const (
 	// memory is how long failures are remembered.
 	memory = 2 * maxEjection
+	// successMemory is how long a quiet port remembers what has last worked.
+	successMemory = 24 * time.Hour
 	// timeoutWeight is the number of failures that a timeout counts for, because each makes its client wait.
 	timeoutWeight = 2
 	// maxBreakers is for one cluster, and takes about 300 KiB. Clients can invent any number of paths.
@@ -49,14 +51,14 @@ type Port struct {
 	clusters map[string]*cluster // those with a breaker
 	last     sequence
 	usedAt   time.Time
-	// lastSuccess is the scope of the last successful attempt in any cluster, if hasSucceeded is set.
-	lastSuccess  Scope
-	hasSucceeded bool
+	// lastSuccess is in any cluster. It is zero before the first.
+	lastSuccess Attempt
 }
 
 type cluster struct {
 	breakers    map[Scope]*breaker
 	lastSuccess sequence
+	timeouts    timeouts // since then
 	// suspect is the last ejection that no success has contradicted, or nil.
 	suspect *suspect
 }
@@ -67,6 +69,14 @@ type suspect struct {
 	scope       Scope
 	since       sequence
 	isConfirmed bool
+	// mayBePolls is set for timeouts that are not known to be for several paths.
+	mayBePolls bool
+}
+
+// isConfirmedBy reports whether the port's last success shows that the cluster is at fault: the ejection covers what has last worked,
+// such as the service's only client. Long polls are sometimes answered and sometimes not, so they must have worked elsewhere since.
+func (s *suspect) isConfirmedBy(success Attempt) bool {
+	return success.began > 0 && s.scope.includes(success.Scope) && (!s.mayBePolls || success.began > s.since)
 }
 
 // Report describes a cluster that fails for all that the port has lately been used for.
@@ -81,15 +91,6 @@ type Attempt struct {
 	Scope
 	Cluster string
 	began   sequence
-}
-
-// failure is an attempt that has failed.
-type failure struct {
-	Attempt
-	outcome Outcome
-	at      time.Time
-	event   sequence
-	weight  int
 }
 
 func (p *Port) next(now time.Time) sequence {
@@ -151,15 +152,13 @@ func (p *Port) End(now time.Time, a Attempt, outcome Outcome, settings Settings)
 		ejected, ok = p.recordFailure(now, a, outcome, settings)
 	}
 	if outcome == Succeeded {
-		p.lastSuccess = a.Scope
-		p.hasSucceeded = true
+		p.lastSuccess = a
 	}
 	for name, c := range p.clusters {
 		if name == a.Cluster {
 			c.releaseTrials(a)
 		}
-		// A narrow ejection is the cluster's fault if it covers what has last worked: the service's only client, for example.
-		if s := c.suspect; s != nil && p.hasSucceeded && s.scope.includes(p.lastSuccess) {
+		if s := c.suspect; s != nil && s.isConfirmedBy(p.lastSuccess) {
 			s.isConfirmed = true
 		}
 	}
@@ -183,6 +182,7 @@ func (p *Port) recordSuccess(now time.Time, a Attempt) {
 		return
 	}
 	c.lastSuccess = p.next(now)
+	c.timeouts = timeouts{}
 	if c.suspect != nil && c.suspect.since < a.began {
 		c.suspect = nil
 	}
@@ -197,127 +197,6 @@ func (p *Port) recordSuccess(now time.Time, a Attempt) {
 	if len(c.breakers) == 0 {
 		delete(p.clusters, a.Cluster)
 	}
-}
-
-func (p *Port) recordFailure(now time.Time, a Attempt, outcome Outcome, settings Settings) (widest Scope, ejects bool) {
-	c := p.clusterOf(a.Cluster)
-	f := failure{Attempt: a, outcome: outcome, at: now, event: p.next(now), weight: 1}
-	// A client that has exited, as in a rollout, has left all its requests at once. So timeouts say something about more than their
-	// client only when it has another one later.
-	isEvidence := true
-	switch outcome {
-	case Refused:
-		f.Scope = Scope{Server: a.Server}
-	case TimedOut:
-		f.weight = timeoutWeight
-		isEvidence = c.breakerOf(Scope{Client: a.Client}).noteTimeout(now)
-	default:
-	}
-	wasExpected := c.wasEjected(f.Attempt)
-	for scope := range f.enclosing {
-		wasEjected := c.breakers[scope] != nil && c.breakers[scope].isEjected()
-		wasPassedOver := outcome == Refused && scope != f.Scope // another server has accepted the connection
-		if wasPassedOver || !isEvidence && scope.Client != a.Client || wasExpected && !wasEjected {
-			continue
-		}
-		b := c.breakerOf(scope)
-		b.count(scope, f, settings)
-		if !b.isEjected() {
-			continue
-		}
-		if !wasEjected && (!ejects || scope.includes(widest)) {
-			widest, ejects = scope, true
-		}
-		if isEvidence {
-			p.suspectCluster(c, scope, f)
-		}
-	}
-	if ejects && !widest.Server.IsValid() {
-		c.excuseOthers(widest)
-	}
-	return widest, ejects
-}
-
-// excuseOthers restarts the count of the wider scopes whose failures a new ejection explains. Otherwise one failure of anything else
-// would eject them too.
-func (c *cluster) excuseOthers(ejected Scope) {
-	for scope := range ejected.enclosing {
-		if b := c.breakers[scope]; b != nil && !b.isEjected() && ejected.includes(b.common) {
-			b.failures = 0
-		}
-	}
-}
-
-// wasEjected reports whether an attempt has come although the cluster was ejected for it: as a trial, or because it fails everywhere.
-// That it fails again is no reason to eject more.
-func (c *cluster) wasEjected(a Attempt) bool {
-	a.Server = netip.AddrPort{}
-	for scope := range a.enclosing {
-		if b := c.breakers[scope]; b != nil && b.isEjected() && b.ejectedAt < a.began {
-			return true
-		}
-	}
-	return false
-}
-
-func (p *Port) clusterOf(name string) *cluster {
-	if p.clusters == nil {
-		p.clusters = map[string]*cluster{}
-	}
-	if p.clusters[name] == nil {
-		p.clusters[name] = &cluster{breakers: map[Scope]*breaker{}}
-	}
-	return p.clusters[name]
-}
-
-// suspectCluster notes a failure within an ejected scope, unless a success in the cluster has shown that others are served.
-func (p *Port) suspectCluster(c *cluster, scope Scope, f failure) {
-	b, isWhole := c.breakers[scope], scope == Scope{}
-	if scope.Server.IsValid() || !isWhole && c.lastSuccess > b.since {
-		return
-	}
-	// Until anything has succeeded, errors are evidence enough. Timeouts are not: the port may have only long polls.
-	isConfirmed := isWhole || !p.hasSucceeded && f.outcome != TimedOut
-	if old := c.suspect; old != nil && old.isConfirmed {
-		if !isConfirmed && !scope.includes(old.scope) {
-			return
-		}
-		isConfirmed = true
-	}
-	c.suspect = &suspect{
-		Report: Report{FailedAt: f.at, Until: b.until, Refuses: f.outcome == Refused}, scope: scope, since: b.ejectedAt, isConfirmed: isConfirmed,
-	}
-}
-
-// breakerOf returns the breaker of a scope, and makes one if necessary.
-func (c *cluster) breakerOf(scope Scope) *breaker {
-	if c.breakers[scope] == nil {
-		if len(c.breakers) >= maxBreakers {
-			c.evict()
-		}
-		c.breakers[scope] = &breaker{}
-	}
-	return c.breakers[scope]
-}
-
-// evict deletes the breaker with the fewest failures among some, and never that of the whole cluster.
-func (c *cluster) evict() {
-	const sampleSize = 8
-	var victim Scope
-	sampled := 0
-	for scope, b := range c.breakers {
-		if scope == (Scope{}) {
-			continue
-		}
-		if sampled == 0 || b.failures < c.breakers[victim].failures {
-			victim = scope
-		}
-		sampled++
-		if sampled == sampleSize {
-			break
-		}
-	}
-	delete(c.breakers, victim)
 }
 
 // Failing yields the clusters that are to be reported as ejected. Those that fail only for some clients, paths or servers are not.
@@ -343,5 +222,5 @@ func (p *Port) Forget(now time.Time) (isUnused bool) {
 			delete(p.clusters, name)
 		}
 	}
-	return len(p.clusters) == 0 && now.Sub(p.usedAt) > memory
+	return len(p.clusters) == 0 && now.Sub(p.usedAt) > successMemory
 }

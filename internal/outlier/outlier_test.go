@@ -173,21 +173,49 @@ func TestTwoBrokenClientsInTurn(t *testing.T) {
 func TestTimeouts(t *testing.T) {
 	p := newPort()
 	p.try(1, scope(1, 1, 0), outlier.Succeeded)
-	for client := 1; client <= 10; client++ {
-		p.try(2, scope(client, client, 0), outlier.TimedOut)
+	var polls []outlier.Attempt
+	for i := range 20 {
+		polls = append(polls, p.begin(scope(1+i/2, 1+i, 0)))
+	}
+	for ofClient := range slices.Chunk(polls, 2) {
+		p.end(ofClient[0], outlier.TimedOut)
+		p.end(ofClient[1], outlier.TimedOut)
 		p.wait(time.Second)
 	}
 	require.False(t, p.avoids(scope(99, 99, 0)), "each client may have exited")
 	require.Empty(t, p.failing())
 
 	p = newPort()
+	for client := 1; client <= 5; client++ {
+		p.try(1, scope(client, client, 0), outlier.TimedOut)
+	}
+	require.True(t, p.avoids(scope(99, 99, 0)), "short-lived clients, one after another")
+}
+
+func TestAbandonedPollsBesideBrokenServer(t *testing.T) {
+	p := newPort()
 	for range 2 {
-		for client := 1; client <= 3; client++ {
-			p.try(1, scope(client, client, 0), outlier.TimedOut)
-		}
+		p.try(1, scope(1, 1, 1), outlier.TimedOut)
+		p.try(2, scope(2, 2, 2), outlier.Failed)
 		p.wait(time.Second)
 	}
-	require.True(t, p.avoids(scope(99, 99, 0)), "they are still there")
+	require.False(t, p.avoids(scope(3, 3, 0)))
+}
+
+// TestBurstExcusesOthers: most of its requests fail after their ejection.
+func TestBurstExcusesOthers(t *testing.T) {
+	for _, server := range []int{0, 1} {
+		p := newPort()
+		var burst []outlier.Attempt
+		for range 20 {
+			burst = append(burst, p.begin(scope(1, 1, server)))
+		}
+		for _, a := range burst {
+			p.end(a, outlier.Failed)
+		}
+		p.try(1, scope(2, 2, 2), outlier.Failed)
+		require.False(t, p.avoids(scope(3, 3, 0)))
+	}
 }
 
 func TestWhatIsReported(t *testing.T) {
@@ -198,7 +226,7 @@ func TestWhatIsReported(t *testing.T) {
 		want       []string
 	}{
 		"errors of what used to work":      {&own, outlier.Failed, []string{east}},
-		"timeouts of what used to work":    {&own, outlier.TimedOut, []string{east}},
+		"timeouts of what used to work":    {&own, outlier.TimedOut, nil},
 		"errors while something else did":  {&other, outlier.Failed, nil},
 		"errors, and nothing has worked":   {nil, outlier.Failed, []string{east}},
 		"timeouts, and nothing has worked": {nil, outlier.TimedOut, nil},
@@ -247,6 +275,9 @@ func TestMemoryIsBounded(t *testing.T) {
 
 	require.False(t, p.Forget(p.now))
 	p.wait(11 * time.Minute)
+	require.False(t, p.Forget(p.now))
+	require.Less(t, heap()-before, 100<<10)
+	p.wait(24 * time.Hour)
 	require.True(t, p.Forget(p.now))
 }
 

@@ -38,6 +38,12 @@ func (s Scope) commonWith(other Scope) Scope {
 
 func (s Scope) includes(other Scope) bool { return s.commonWith(other) == s }
 
+// isExcusedBy reports whether s has clients or paths beyond an ejected scope. Failures within that say nothing new about them.
+func (s Scope) isExcusedBy(ejected Scope) bool {
+	s.Server, ejected.Server = netip.AddrPort{}, netip.AddrPort{}
+	return !ejected.includes(s)
+}
+
 // enclosing yields the scopes that include s, each once: s itself, and s without any combination of its fields.
 func (s Scope) enclosing(yield func(Scope) bool) {
 	for _, client := range []netip.Addr{s.Client, {}} {

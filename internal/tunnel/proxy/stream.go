@@ -199,6 +199,12 @@ func (c *Conn) IsReusable() bool {
 	return c.r.done.Err() == nil && (!shared || stream.IsReusable())
 }
 
+// IsLinkLost reports whether the stream has ended with its link.
+func (c *Conn) IsLinkLost() bool {
+	stream, shared := c.r.remote.(*link.Stream)
+	return shared && stream.IsLinkLost()
+}
+
 // CloseWrite ends the direction to the server.
 func (c *Conn) CloseWrite() error {
 	c.writing.Lock()

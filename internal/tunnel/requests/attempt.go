@@ -81,7 +81,7 @@ func (a *attempt) send(ctx context.Context) {
 	a.reach(a.upstream.server)
 	a.ctx, a.cancel = context.WithCancelCause(ctx)
 	if limit := a.rule.Retries.PerTryTimeout; limit > 0 {
-		stop := a.body.afterEnd(limit, func() { a.cancel(errTimeout) })
+		stop := a.body.afterStall(limit, func() { a.cancel(errTimeout) })
 		defer stop()
 	}
 	out := a.outgoing(httptrace.WithClientTrace(a.ctx, &httptrace.ClientTrace{Got1xxResponse: a.forwardInterim, WroteHeaders: a.noteSent}))
@@ -186,6 +186,8 @@ func (a *attempt) hasReachedDeadline() bool {
 // judge says what the attempt has shown about its server so far.
 func (a *attempt) judge() outlier.Outcome {
 	switch {
+	case a.err != nil && (a.upstream.IsLinkLost() || a.Tunnel.IsDisconnected(a.backend.Cluster)):
+		return outlier.Unknown
 	case errors.Is(a.err, context.Canceled), errors.Is(a.err, context.DeadlineExceeded):
 		hasWaited := a.res == nil && time.Since(a.began) >= timedOutAfter || a.hasReachedDeadline()
 		if hasWaited && !a.body.awaitsClient() {

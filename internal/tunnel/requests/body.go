@@ -7,6 +7,7 @@ import (
 	"maps"
 	"net"
 	"net/http"
+	"slices"
 	"sync"
 	"time"
 )
@@ -35,7 +36,7 @@ type body struct {
 	current   *bodyReader
 	charged   int
 	finished  bool
-	onEnd     []func() // called when the client has sent everything
+	timers    []*stallTimer
 }
 
 func newBody(w http.ResponseWriter, in *http.Request, c *client) *body {
@@ -47,8 +48,7 @@ func newBody(w http.ResponseWriter, in *http.Request, c *client) *body {
 	b.charge()
 	// net/http notices that an HTTP/1 client has gone only when its body has been read. Reading would answer Expect.
 	if in.ProtoMajor == 1 && in.Header["Expect"] == nil {
-		b.receiving = make(chan struct{})
-		go b.receive()
+		b.startReceiving()
 	}
 	return b
 }
@@ -76,40 +76,43 @@ func (b *body) receive() {
 	b.charge()
 	close(b.receiving)
 	b.receiving = nil
-	if errors.Is(err, io.EOF) {
-		for _, start := range b.onEnd {
-			start()
-		}
+	for _, t := range b.timers {
+		t.Reset(t.limit)
 	}
 }
 
-// afterEnd calls f some time after the client has sent everything, which is when Envoy starts its timeouts too.
-func (b *body) afterEnd(d time.Duration, f func()) (stop func()) {
+// startReceiving reads the next piece from the client, in the background.
+func (b *body) startReceiving() {
+	for _, t := range b.timers {
+		t.Stop()
+	}
+	b.receiving = make(chan struct{})
+	go b.receive()
+}
+
+// stallTimer runs only while the tunnel is not waiting for the client, and starts again with each piece of the body.
+type stallTimer struct {
+	*time.Timer
+	limit time.Duration
+}
+
+// afterStall calls f when the server has been waited for too long: since the end of the body, as in Envoy, or to take more of it.
+func (b *body) afterStall(limit time.Duration, f func()) (stop func()) {
+	t := &stallTimer{time.AfterFunc(limit, f), limit}
 	if b == nil {
-		timer := time.AfterFunc(d, f)
-		return func() { timer.Stop() }
+		return func() { t.Stop() }
 	}
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	var timer *time.Timer
-	isStopped := false
-	start := func() {
-		if !isStopped {
-			timer = time.AfterFunc(d, f)
-		}
-	}
-	if errors.Is(b.err, io.EOF) {
-		start()
-	} else {
-		b.onEnd = append(b.onEnd, start)
+	b.timers = append(b.timers, t)
+	if b.receiving != nil {
+		t.Stop()
 	}
 	return func() {
 		b.mu.Lock()
 		defer b.mu.Unlock()
-		isStopped = true
-		if timer != nil {
-			timer.Stop()
-		}
+		b.timers = slices.DeleteFunc(b.timers, func(other *stallTimer) bool { return other == t })
+		t.Stop()
 	}
 }
 
@@ -135,15 +138,6 @@ func (b *body) commit() (complete bool) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	b.keep = false
-	return errors.Is(b.err, io.EOF)
-}
-
-func (b *body) isComplete() bool {
-	if b == nil {
-		return true
-	}
-	b.mu.Lock()
-	defer b.mu.Unlock()
 	return errors.Is(b.err, io.EOF)
 }
 
@@ -244,8 +238,7 @@ func (r *bodyReader) take(p []byte) (n int, more <-chan struct{}, _ error) {
 		r.data, r.dropped = r.data[:0], r.offset
 	}
 	if r.receiving == nil {
-		r.receiving = make(chan struct{})
-		go r.receive()
+		r.startReceiving()
 	}
 	return 0, r.receiving, nil
 }

@@ -41,6 +41,8 @@ type client struct {
 	unparsed atomic.Int64
 	// isUploading is set if the client has got a response before it has sent its whole HTTP/1 request.
 	isUploading atomic.Bool
+	// isUpgraded is set when it no longer speaks HTTP.
+	isUpgraded atomic.Bool
 }
 
 func (c *client) Read(b []byte) (int, error) {
@@ -48,7 +50,7 @@ func (c *client) Read(b []byte) (int, error) {
 	rest := c.skipPreface(b[:n])
 	if frames := c.frames.Load(); frames != nil {
 		frames.received(rest)
-	} else {
+	} else if !c.isUpgraded.Load() {
 		c.chargeHeader(n)
 	}
 	return n, err
@@ -98,7 +100,7 @@ func (c *client) Write(b []byte) (int, error) {
 // ping closes an HTTP/2 connection unless the client responds.
 func (c *client) ping() {
 	if frames := c.frames.Load(); frames != nil {
-		frames.ping()
+		frames.ping(pingTimeout)
 	}
 }
 

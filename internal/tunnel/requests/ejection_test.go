@@ -9,6 +9,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"github.com/isthmus-dns/isthmus/test/lib/simshop"
@@ -83,14 +84,18 @@ func TestLongPollsDoNotEndEjection(t *testing.T) {
 func TestOthersKeepTheirCluster(t *testing.T) {
 	for name, misbehave := range map[string]func(*simshop.Shop, simshop.Protocol){
 		"Pods exit during long polls": func(s *simshop.Shop, protocol simshop.Protocol) {
+			var all sync.WaitGroup
 			for i := range 10 {
 				c := s.NewClient(protocol)
-				time.AfterFunc(2*time.Second, c.Host.Kill)
-				atOnce(c, 6, simshop.Request{Path: fmt.Sprint("/poll/", i), Wait: time.Hour})
+				time.AfterFunc(time.Duration(2+i)*time.Second, c.Host.Kill)
+				all.Go(func() { atOnce(c, 6, simshop.Request{Path: fmt.Sprint("/poll/", i), Wait: time.Hour}) })
 			}
+			all.Wait()
 		},
 		"a client gives up each poll": func(s *simshop.Shop, protocol simshop.Protocol) {
-			s.NewClient(protocol).Count(30, simshop.Request{Path: simshop.PollPath, Wait: time.Hour, Timeout: 1500 * time.Millisecond})
+			c := s.NewClient(protocol)
+			c.Do(simshop.Request{Path: simshop.PollPath})
+			c.Count(30, simshop.Request{Path: simshop.PollPath, Wait: time.Hour, Timeout: 1500 * time.Millisecond})
 		},
 		"one URL fails for all": func(s *simshop.Shop, protocol simshop.Protocol) {
 			for range 5 {
@@ -124,10 +129,14 @@ func TestAbandonedPollsAtLayer4(t *testing.T) {
 		other := s.NewClient(protocol)
 		require.Equal(t, "east", other.Do(simshop.Request{}).Cluster())
 		poll := simshop.Request{Wait: time.Hour, Timeout: 1500 * time.Millisecond}
-		for range 10 {
-			s.NewClient(protocol).Do(poll)
+		for range 5 {
+			go s.NewClient(protocol).Do(poll)
+			time.Sleep(300 * time.Millisecond)
 		}
-		s.NewClient(protocol).Count(30, poll)
+		time.Sleep(5 * time.Second)
+		c := s.NewClient(protocol)
+		require.Equal(t, "east", c.Do(simshop.Request{}).Cluster())
+		c.Count(30, poll)
 		require.Empty(t, reported(s))
 		require.Equal(t, "east", other.Do(simshop.Request{}).Cluster())
 	}, simshop.Reconnecting)
@@ -168,4 +177,22 @@ func TestOnePodIsEjected(t *testing.T) {
 			})
 		})
 	}
+}
+
+func TestLostLinkEjectsNothing(t *testing.T) {
+	forProtocols(t, func(t *testing.T, protocol simshop.Protocol) {
+		s, _ := simulate(t, simshop.Config{}, 1, simshop.Server{})
+		for _, loseLink := range []func(){func() { s.Tunnel.Cut(simshop.East) }, func() { s.Cut(simshop.East, true) }} {
+			time.AfterFunc(time.Second, loseLink)
+			var all sync.WaitGroup
+			for i := range 6 {
+				all.Go(func() {
+					assert.Error(t, s.NewClient(protocol).Do(simshop.Request{Path: fmt.Sprint("/a/", i), Wait: time.Hour}).Err)
+				})
+			}
+			all.Wait()
+			time.Sleep(time.Second)
+			require.Empty(t, reported(s))
+		}
+	})
 }

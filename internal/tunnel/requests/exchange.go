@@ -76,7 +76,7 @@ func (s *Server) serveRequest(w http.ResponseWriter, in *http.Request) {
 		var cancel context.CancelCauseFunc
 		ctx, cancel = context.WithCancelCause(ctx)
 		defer cancel(nil)
-		stop := x.body.afterEnd(x.rule.Timeout, func() { cancel(errTimeout) })
+		stop := x.body.afterStall(x.rule.Timeout, func() { cancel(errTimeout) })
 		defer stop()
 	}
 	s.budgets.earn(c.to.Service)
@@ -118,11 +118,6 @@ func (x *exchange) run(ctx context.Context) {
 // connect returns an attempt with a connection to the best backend that gives one. While clusters are unreachable, but not known to
 // be down, it keeps trying, as a connection does.
 func (x *exchange) connect(ctx context.Context) (*attempt, error) {
-	if x.rule.Timeout > 0 && !x.body.isComplete() { // the rest is not read meanwhile, so the timeout could not start
-		var cancel context.CancelFunc
-		ctx, cancel = context.WithTimeoutCause(ctx, x.rule.Timeout, errTimeout)
-		defer cancel()
-	}
 	for began := time.Now(); ; {
 		a, mayRecover, err := x.tryBackends(ctx)
 		if err == nil {
@@ -141,6 +136,7 @@ func (x *exchange) connect(ctx context.Context) (*attempt, error) {
 // tryBackends tries each backend once. mayRecover reports that none has responded, and that one is worth waiting for.
 func (x *exchange) tryBackends(ctx context.Context) (_ *attempt, mayRecover bool, last error) {
 	hasResponded := false
+	var previous *attempt
 	for {
 		b, found := x.choose()
 		if !found {
@@ -150,18 +146,28 @@ func (x *exchange) tryBackends(ctx context.Context) (_ *attempt, mayRecover bool
 		x.refused = append(x.refused, b.place())
 		a := &attempt{exchange: x, backend: b, began: time.Now(), outlier: x.Tunnel.BeginAttempt(b.Target, b.Cluster, x.scope)}
 		a.demand = demand{Backend: &a.backend, tried: x.tried, ejections: a}
+		if previous != nil && previous.backend.place() == b.place() { // it keeps waiting for the same
+			a.began = previous.began
+		}
+		previous = a
 		var err error
 		a.upstream, err = x.client.pool.get(ctx, &a.demand, x)
-		if err == nil {
+		if err == nil || errors.Is(err, errRerouted) {
 			x.refused = x.refused[:len(x.refused)-1]
+		}
+		if err == nil {
 			return a, false, nil
+		}
+		if errors.Is(err, errRerouted) {
+			a.outlier.End(outlier.Unknown)
+			continue
 		}
 		err = a.failConnect(ctx, err)
 		if ctx.Err() != nil {
 			return nil, false, err
 		}
 		isUnreachable := errors.Is(err, proxy.ErrUnreachable)
-		mayRecover = mayRecover || isUnreachable && !x.isDown(b.place())
+		mayRecover = mayRecover || isUnreachable && !isDown(x, b.place())
 		hasResponded = hasResponded || !isUnreachable
 		if last == nil || !errors.Is(err, proxy.ErrDenied) { // a client that any cluster allows should try again
 			last = err
@@ -188,27 +194,27 @@ func (x *exchange) choose() (best Backend, found bool) {
 	return best, found
 }
 
-// hasAlternative implements alternatives.
+// hasAlternative implements routing.
 func (x *exchange) hasAlternative() bool {
 	b, found := x.choose()
 	return found && !b.Down
 }
 
-// isDown implements alternatives.
-func (x *exchange) isDown(at place) bool {
-	isDown := true // unless routing still has it
+// lookUp implements routing.
+func (x *exchange) lookUp(at place) (current Backend, found bool) {
 	x.Backends(x.client.to, x.rule, x.scope, func(b Backend) bool {
-		if b.place() == at {
-			isDown = b.Down
-		}
-		return b.place() != at
+		current, found = b, b.place() == at
+		return !found
 	})
-	return isDown
+	return current, found
 }
 
 // isEjected implements ejections.
 func (a *attempt) isEjected(server netip.AddrPort) bool {
-	scope := a.scope
-	scope.Server = server
-	return a.Tunnel.IsEjected(a.backend.Target, a.backend.Cluster, scope)
+	return a.Tunnel.IsEjected(a.backend.Target, a.backend.Cluster, outlier.Scope{Client: a.scope.Client, Path: a.scope.Path, Server: server})
+}
+
+// isEjectedForAllPaths implements ejections.
+func (a *attempt) isEjectedForAllPaths(server netip.AddrPort) bool {
+	return a.Tunnel.IsEjected(a.backend.Target, a.backend.Cluster, outlier.Scope{Client: a.scope.Client, Server: server})
 }

@@ -17,8 +17,8 @@ import (
 const (
 	// keepaliveAfter tells a keepalive from the pings with which gRPC measures bandwidth, and which follow data.
 	keepaliveAfter = 5 * time.Second
-	// pingTimeout is gRPC's default.
-	pingTimeout = 20 * time.Second
+	// pingTimeout is gRPC's default. ownPingTimeout is for a ping that neither end has asked for.
+	pingTimeout, ownPingTimeout = 20 * time.Second, time.Minute
 
 	frameHeaderSize = 9
 )
@@ -103,13 +103,13 @@ func (w *frameWatcher) write(b []byte) (int, error) {
 	return n, err
 }
 
-// ping calls onSilence unless something arrives within pingTimeout. It does not wait.
-func (w *frameWatcher) ping() {
+// ping calls onSilence unless something arrives in time. It does not wait.
+func (w *frameWatcher) ping(timeout time.Duration) {
 	sent := new(time.Now())
 	if !w.unanswered.CompareAndSwap(nil, sent) {
 		return
 	}
-	time.AfterFunc(pingTimeout, func() {
+	time.AfterFunc(timeout, func() {
 		if w.unanswered.Load() == sent {
 			w.onSilence()
 		}

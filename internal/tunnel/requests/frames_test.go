@@ -29,7 +29,7 @@ func FuzzPingIsInsertedBetweenFrames(f *testing.F) {
 			writes := slices.Collect(slices.Chunk(sent.Bytes(), max(int(writeSize), 1)))
 			for i, b := range writes {
 				if i == int(pingAt)%len(writes) {
-					w.ping()
+					w.ping(pingTimeout)
 					synctest.Wait()
 				}
 				_, err := w.write(b)

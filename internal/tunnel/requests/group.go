@@ -35,6 +35,12 @@ type group struct {
 	isAffine bool
 	// home is the server that an affine client stays with. lastFailed is the one whose connection is being replaced after a failure.
 	home, lastFailed netip.AddrPort
+	// anchor takes the place of home if servers cannot be told apart. It is never replaced, as at layer 4.
+	anchor *upstream
+	// keepsExpired is set while the pool has too many retired connections to replace another.
+	keepsExpired bool
+	// freed wakes one request that waits for a stream.
+	freed chan struct{}
 
 	dialing *dial
 	// dialErr is the result of the last dial, for dialPause.
@@ -45,6 +51,7 @@ type group struct {
 // ejections knows which servers are ejected for a request.
 type ejections interface {
 	isEjected(server netip.AddrPort) bool
+	isEjectedForAllPaths(server netip.AddrPort) bool
 }
 
 // demand is an attempt's request for a connection.
@@ -68,6 +75,9 @@ func (d *demand) avoidsServer(server netip.AddrPort) bool {
 
 // suits reports whether a request may use a connection.
 func (g *group) suits(u *upstream, d *demand) bool {
+	if g.isAnchored(d) {
+		return u == g.anchor
+	}
 	if !u.server.IsValid() { // another connection has a chance of getting another server
 		return d.Ready < 2 || !slices.Contains(d.tried, u)
 	}
@@ -78,8 +88,28 @@ func (g *group) suits(u *upstream, d *demand) bool {
 	return !d.avoidsServer(u.server)
 }
 
-// holdsAffinity reports whether a connection is all that ties an affine client to its server. Then it stays, as it would at layer 4.
-func (g *group) holdsAffinity(u *upstream) bool { return g.isAffine && !u.server.IsValid() }
+// holdsAffinity reports whether a connection is all that ties an affine client to its server.
+func (g *group) holdsAffinity(u *upstream) bool { return g.isAffine && u == g.anchor }
+
+// isAnchored reports whether a request must use the anchor.
+func (g *group) isAnchored(d *demand) bool {
+	return g.isAffine && g.anchor != nil && !g.anchor.isRetired && !slices.Contains(d.tried, g.anchor)
+}
+
+// noteUse counts a request. An affine client stays with its server, unless only a retry or one path has led it there.
+func (g *group) noteUse(u *upstream, d *demand) {
+	g.requests++
+	if !g.isAffine || len(d.tried) > 0 {
+		return
+	}
+	if !u.server.IsValid() {
+		g.anchor = u
+	}
+	isDetour := g.home.IsValid() && u.server != g.home && d.isEjected(g.home) && !d.isEjectedForAllPaths(g.home)
+	if !isDetour {
+		g.home = u.server
+	}
+}
 
 // follow retires the connections to servers that have left the backend's record. If they cannot be told apart, any may have.
 func (g *group) follow(b *Backend, retire func(*upstream)) {
@@ -119,7 +149,7 @@ func (g *group) mayRace(u *upstream, now, clientIdleSince time.Time) bool {
 }
 
 func (g *group) isExpired(u *upstream, now time.Time) bool {
-	return !now.Before(u.expires) && !g.holdsAffinity(u)
+	return !now.Before(u.expires) && !g.holdsAffinity(u) && !g.keepsExpired
 }
 
 // availability says why no connection could be reserved.

@@ -205,6 +205,8 @@ func (a *attempt) switchProtocols() {
 		return
 	}
 	defer func() { _ = a.client.Close() }()
+	a.client.isUpgraded.Store(true)
+	a.client.releaseHeader()
 	_, _ = fmt.Fprintf(client, "HTTP/1.1 %s\r\n", a.res.Status) // a failure shows when copying
 	_ = a.res.Header.Write(client)
 	_, _ = client.WriteString("\r\n")

@@ -20,6 +20,8 @@ const (
 	dialPause = time.Second
 	// sweepInterval is how often idle connections are closed, and waiting requests look at their backend again.
 	sweepInterval = time.Second
+	// maxRetired is when connections are no longer replaced. Each that a long stream keeps open counts against the service's limit.
+	maxRetired = maxConns
 )
 
 // pool has the upstream connections of one client connection. Clients share none: the first request of a connection, which no client
@@ -37,8 +39,8 @@ type pool struct {
 	retired []*upstream // they still carry requests
 	// idleSince is when the last request has ended.
 	idleSince time.Time
-	sweeper   *time.Timer // nil while there is no group
-	// changed is closed when a waiting request should look again. It is nil while none waits.
+	sweeper   *time.Timer // nil while there is no connection
+	// changed is closed when all waiting requests should look again. It is nil while none waits.
 	changed chan struct{}
 }
 
@@ -61,36 +63,53 @@ type lease struct {
 	isNew bool
 }
 
-// alternatives tells the pool about the backends of a request. It is called without the lock.
-type alternatives interface {
+// routing tells the pool about the backends of a request as they are now. It is called without the lock.
+type routing interface {
 	// hasAlternative reports whether a backend remains if the current one gives no connection.
 	hasAlternative() bool
-	// isDown reports whether a backend is known to be down by now.
-	isDown(place) bool
+	// lookUp returns the backend at a place, if routing still has it.
+	lookUp(place) (Backend, bool)
 }
 
+// errRerouted makes a request choose its backend again, because that has changed while it was waiting.
+var errRerouted = errors.New("the backend has changed")
+
 // get returns a connection that is reserved for one request.
-func (p *pool) get(ctx context.Context, d *demand, others alternatives) (lease, error) {
+func (p *pool) get(ctx context.Context, d *demand, r routing) (lease, error) {
 	if u := p.tryReserve(d); u != nil {
 		return lease{upstream: u}, nil
 	}
-	isLastResort := !others.hasAlternative()
+	isLastResort := !r.hasAlternative()
 	for {
-		u, awaited, changed, err := p.reserveOrDial(d, isLastResort)
+		u, next, err := p.reserveOrDial(d, isLastResort)
 		if u != nil || err != nil {
 			return lease{upstream: u}, err
 		}
-		if awaited == nil {
-			if !wake.Wait(ctx, changed) {
+		if next.dial != nil {
+			u, err = p.await(ctx, d, next.dial, r)
+			if u != nil || err != nil {
+				return lease{upstream: u, isNew: true}, err
+			}
+		} else {
+			select {
+			case <-next.freed:
+			case <-next.changed:
+			case <-ctx.Done():
 				return lease{}, ctx.Err()
 			}
-			continue
 		}
-		u, err = p.await(ctx, d, awaited, others)
-		if u != nil || err != nil {
-			return lease{upstream: u, isNew: true}, err
+		if now, found := r.lookUp(d.place()); !found || now.Revision != d.Revision || now.Rank > d.Rank {
+			wake.Notify(next.freed) // for the next in line
+			return lease{}, errRerouted
 		}
 	}
+}
+
+// pending is what a request waits for: a dial, or else a stream of an open connection.
+type pending struct {
+	dial    *dial
+	freed   chan struct{}
+	changed <-chan struct{}
 }
 
 // tryReserve is the path of most requests.
@@ -101,40 +120,43 @@ func (p *pool) tryReserve(d *demand) *upstream {
 	return u
 }
 
-// reserveOrDial returns a connection, or the dial to wait for, or else a channel that is closed when a stream may be free.
-func (p *pool) reserveOrDial(d *demand, isLastResort bool) (_ *upstream, _ *dial, changed <-chan struct{}, _ error) {
+// reserveOrDial returns a connection, or what to wait for.
+func (p *pool) reserveOrDial(d *demand, isLastResort bool) (*upstream, pending, error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	g := p.groupOf(d.Backend)
-	if servers := d.Export.Servers(); len(servers) > 0 && !g.chooseServer(d, servers).IsValid() {
-		d.takesAny = true
-	}
 	u, why := p.reserve(g, d)
+	if u == nil && why == noConnection {
+		servers := d.Export.Servers()
+		d.takesAny = d.takesAny || len(servers) > 0 && !g.chooseServer(d, servers).IsValid()
+		u, why = p.reserve(g, d)
+	}
 	switch {
 	case u != nil:
-		return u, nil, nil, nil
+		return u, pending{}, nil
 	case why != noConnection:
-		if why == saturated && len(g.conns) < maxConns || g.wantsMore(d) { // the server may be frozen
+		hasRoom := len(g.conns) < maxConns && !g.isAnchored(d)
+		if why == saturated && hasRoom || g.wantsMore(d) { // the server may be frozen
 			p.dialSpare(g, d)
 		}
-		return nil, nil, p.changes(), nil
+		return nil, pending{freed: g.freed, changed: p.changes()}, nil
 	case errors.Is(g.dialErr, proxy.ErrDenied) && time.Since(g.dialedAt) < dialPause:
-		return nil, nil, nil, g.dialErr
+		return nil, pending{}, g.dialErr
 	case g.dialing == nil:
 		p.startDial(g, d, &dial{owner: d, isLastResort: isLastResort, isPatient: isLastResort && !d.Down})
 	}
-	return nil, g.dialing, nil, nil
+	return nil, pending{dial: g.dialing}, nil
 }
 
 // await waits for a dial. Without an error, only its owner gets the connection.
-func (p *pool) await(ctx context.Context, d *demand, awaited *dial, others alternatives) (*upstream, error) {
+func (p *pool) await(ctx context.Context, d *demand, awaited *dial, r routing) (*upstream, error) {
 	var gaveUp error
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	for !awaited.isDone && gaveUp == nil {
 		changed := p.changes()
 		p.mu.Unlock()
-		if awaited.isPatient && (others.hasAlternative() || others.isDown(d.place())) {
+		if awaited.isPatient && (r.hasAlternative() || isDown(r, d.place())) {
 			gaveUp = proxy.ErrUnreachable
 		} else if !wake.Wait(ctx, changed) {
 			gaveUp = ctx.Err()
@@ -153,18 +175,25 @@ func (p *pool) await(ctx context.Context, d *demand, awaited *dial, others alter
 	return nil, awaited.err
 }
 
+// isDown reports whether a backend is known to be down by now, or is gone.
+func isDown(r routing, at place) bool {
+	b, found := r.lookUp(at)
+	return !found || b.Down
+}
+
 // groupOf returns the group of a backend, without the connections that should get no further request.
 func (p *pool) groupOf(b *Backend) *group {
 	i := slices.IndexFunc(p.groups, func(g *group) bool { return g.place == b.place() })
 	if i < 0 {
 		i = len(p.groups)
-		p.groups = append(p.groups, &group{place: b.place()})
+		p.groups = append(p.groups, &group{place: b.place(), freed: make(chan struct{}, 1)})
 	}
 	if p.sweeper == nil {
 		p.sweeper = time.AfterFunc(sweepInterval, p.sweep)
 	}
 	g, now := p.groups[i], time.Now()
 	p.latest = g
+	g.keepsExpired = len(p.retired) >= maxRetired
 	g.follow(b, p.retire)
 	g.retireWhere(func(u *upstream) bool { return !u.isAlive() || g.mayRace(u, now, p.idleSince) }, p.retire)
 	return g
@@ -177,7 +206,7 @@ func (p *pool) reserve(g *group, d *demand) (*upstream, availability) {
 	if u == nil {
 		return nil, why
 	}
-	p.noteUse(g, u, d)
+	g.noteUse(u, d)
 	if g.isExpired(u, now) {
 		p.dialSpare(g, d)
 		return u, why
@@ -189,13 +218,6 @@ func (p *pool) reserve(g *group, d *demand) (*upstream, availability) {
 	return u, why
 }
 
-func (p *pool) noteUse(g *group, u *upstream, d *demand) {
-	g.requests++
-	if g.isAffine && len(d.tried) == 0 {
-		g.home = u.server
-	}
-}
-
 // dialSpare opens a connection that no request depends on.
 func (p *pool) dialSpare(g *group, d *demand) {
 	hasJustFailed := g.dialErr != nil && time.Since(g.dialedAt) < dialPause
@@ -204,12 +226,12 @@ func (p *pool) dialSpare(g *group, d *demand) {
 	}
 }
 
-func (p *pool) startDial(g *group, d *demand, pending *dial) {
-	g.dialing = pending
+func (p *pool) startDial(g *group, d *demand, started *dial) {
+	g.dialing = started
 	backend, servers := *d.Backend, d.Export.Servers()
 	wanted := g.chooseServer(d, servers)
 	go func() {
-		u, err := p.open(&backend, wanted, pending)
+		u, err := p.open(&backend, wanted, started)
 		if err == nil && !slices.Contains(servers, u.server) { // the exporter's list is newer
 			u.server = netip.AddrPort{}
 		}
@@ -255,7 +277,7 @@ func (p *pool) finishDial(g *group, revision any, u *upstream, err error) {
 	g.lastFailed = netip.AddrPort{}
 	if d.owner != nil && u.reserve() {
 		d.upstream = u
-		p.noteUse(g, u, d.owner)
+		g.noteUse(u, d.owner)
 	} else if d.owner != nil {
 		d.err = errReset
 	}
@@ -277,7 +299,7 @@ func (p *pool) finishDial(g *group, revision any, u *upstream, err error) {
 func (p *pool) release(u *upstream, b *Backend, hasFailed bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	defer p.wakeAll()
+	defer wake.Notify(u.group.freed)
 	u.users.Add(-1)
 	u.hold(0)
 	p.idleSince = time.Now()
@@ -308,7 +330,7 @@ func (p *pool) retire(u *upstream) {
 	}
 }
 
-// sweep closes idle connections, and forgets unused groups.
+// sweep closes idle connections, pings silent ones, and forgets unused groups.
 func (p *pool) sweep() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -323,7 +345,11 @@ func (p *pool) sweep() {
 		}, p.retire)
 		return len(g.conns) == 0 && g.dialing == nil && !g.home.IsValid() && now.Sub(g.dialedAt) >= dialPause
 	})
-	isBusy := slices.ContainsFunc(p.groups, func(g *group) bool { return len(g.conns) > 0 || g.dialing != nil })
+	isBusy := slices.ContainsFunc(p.groups, func(g *group) bool { return g.dialing != nil })
+	for u := range p.all {
+		u.pingIfSilent(now)
+		isBusy = true
+	}
 	if isBusy {
 		p.sweeper.Reset(sweepInterval)
 	} else {
@@ -335,15 +361,18 @@ func (p *pool) sweep() {
 func (p *pool) pingServers() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	all := slices.Clone(p.retired)
+	for u := range p.all {
+		u.forwardPing()
+	}
+}
+
+// all yields the open connections. The caller holds the lock.
+func (p *pool) all(yield func(*upstream) bool) {
+	conns := slices.Clone(p.retired)
 	for _, g := range p.groups {
-		all = append(all, g.conns...)
+		conns = append(conns, g.conns...)
 	}
-	for _, u := range all {
-		if u.users.Load() > 0 {
-			u.frames.ping()
-		}
-	}
+	slices.Values(conns)(yield)
 }
 
 // close retires all connections, because the client has gone.

@@ -11,6 +11,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/isthmus-dns/isthmus/internal/httprule"
+	"github.com/isthmus-dns/isthmus/internal/tunnel"
 	"github.com/isthmus-dns/isthmus/test/lib/simshop"
 )
 
@@ -186,4 +187,67 @@ func TestServerClosesIdleConnection(t *testing.T) {
 			require.Equal(t, "east", c.Do(simshop.Request{}).Cluster(), "after %s", time.Since(ejected))
 		}
 	})
+}
+
+// TestWaitingRequestsFollowEndpoints has a burst that waits for streams while the only Pod is replaced.
+func TestWaitingRequestsFollowEndpoints(t *testing.T) {
+	t.Parallel()
+	for _, clusterIP := range []bool{false, true} {
+		synctest.Test(t, func(t *testing.T) {
+			limited := simshop.Server{MaxStreams: 2}
+			s, pods := simulate(t, simshop.Config{ClusterIP: clusterIP}, 1, limited)
+			time.AfterFunc(2*time.Second, func() {
+				s.AddPod(simshop.East, limited)
+				pods[0].Leave()
+			})
+			time.AfterFunc(5*time.Second, pods[0].Kill)
+			c := s.NewClient(simshop.GRPC)
+			time.AfterFunc(3*time.Second, func() { atOnce(c, 100, simshop.Request{Wait: time.Second}) })
+			require.Equal(t, map[string]int{"east": 300}, atOnce(c, 300, simshop.Request{Wait: time.Second}))
+			require.LessOrEqual(t, trafficOf(s).Calls, uint64(30))
+		})
+	}
+}
+
+func trafficOf(s *simshop.Shop) (sum tunnel.Traffic) {
+	for _, row := range tunnel.TrafficOf(s.Metrics, simshop.West) {
+		sum.Add(row)
+	}
+	return sum
+}
+
+func TestAffinitySurvivesBrokenURL(t *testing.T) {
+	retries := httprule.Rule{Retries: httprule.Retries{Attempts: 2, ServerErrors: true, GRPCCodes: []string{"13"}}}
+	for name, config := range map[string]simshop.Config{
+		"listed Pods":          {Affine: true},
+		"listed Pods, retries": {Affine: true, Rule: retries},
+		"ClusterIP, retries":   {Affine: true, ClusterIP: true, Rule: retries},
+	} {
+		t.Run(name, func(t *testing.T) {
+			forProtocols(t, func(t *testing.T, protocol simshop.Protocol) {
+				s, _ := simulate(t, config, 4, simshop.Server{})
+				c := s.NewClient(protocol)
+				first := c.Do(simshop.Request{})
+				require.NoError(t, first.Err)
+				for range 12 {
+					require.Error(t, c.Do(simshop.Request{Path: "/shop/broken", Status: 500}).Err)
+					require.Equal(t, first.Pod, c.Do(simshop.Request{}).Pod)
+				}
+			}, simshop.HTTP2, simshop.GRPC)
+		})
+	}
+}
+
+// TestLongStreamsDoNotPileUpConnections: each error replaces a connection, which a long stream then keeps open.
+func TestLongStreamsDoNotPileUpConnections(t *testing.T) {
+	forProtocols(t, func(t *testing.T, protocol simshop.Protocol) {
+		s, _ := simulate(t, simshop.Config{}, 3, simshop.Server{})
+		c := s.NewClient(protocol)
+		for range 200 {
+			go c.Do(simshop.Request{Wait: time.Hour, Timeout: time.Hour})
+			c.Do(simshop.Request{Status: 500})
+			c.Count(3, simshop.Request{})
+		}
+		require.LessOrEqual(t, trafficOf(s).Open, uint64(25))
+	}, simshop.GRPC)
 }

@@ -65,6 +65,11 @@ func TestKeepalive(t *testing.T) {
 			s, _ := simulate(t, simshop.Config{}, 1, permitsPings)
 			require.NoError(t, s.NewClient(simshop.GRPC, pingEvery10s).Do(simshop.Request{Wait: 10 * time.Minute, Timeout: time.Hour}).Err)
 		},
+		"rare pings of the client do not follow the tunnel's": func(t *testing.T) {
+			s, _ := simulate(t, simshop.Config{}, 1, simshop.Server{})
+			c := s.NewClient(simshop.GRPC, grpc.WithKeepaliveParams(keepalive.ClientParameters{Time: 6 * time.Minute}))
+			require.NoError(t, c.Do(simshop.Request{Wait: 40 * time.Minute, Timeout: time.Hour}).Err)
+		},
 		"no pings for those that measure bandwidth": func(t *testing.T) {
 			s, _ := simulate(t, simshop.Config{}, 2, simshop.Server{})
 			c, result := s.NewClient(simshop.GRPC), make(chan simshop.Result, 1)
@@ -122,6 +127,38 @@ func TestTimeoutCoversConnecting(t *testing.T) {
 		r := s.NewClient(protocol).Do(simshop.Request{})
 		require.ErrorContains(t, r.Err, "timeout of its VirtualService")
 		require.Equal(t, time.Second, r.Took)
+	})
+}
+
+func TestTimeoutCoversUnreadUpload(t *testing.T) {
+	forProtocols(t, func(t *testing.T, protocol simshop.Protocol) {
+		s, pods := simulate(t, simshop.Config{Rule: httprule.Rule{Timeout: time.Second}}, 1, simshop.Server{})
+		pods[0].Freeze()
+		r := s.NewClient(protocol).Do(simshop.Request{Upload: 5 << 20})
+		require.ErrorContains(t, r.Err, "timeout of its VirtualService")
+		require.Less(t, r.Took, 2*time.Second)
+	}, simshop.HTTP1, simshop.HTTP2, simshop.GRPC)
+}
+
+func TestUpgradedConnectionIsNotCharged(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		upgrade := func(l net.Listener) {
+			for c, err := l.Accept(); err == nil; c, err = l.Accept() {
+				_, _ = http.ReadRequest(bufio.NewReader(c))
+				_, _ = io.WriteString(c, "HTTP/1.1 101 Switching Protocols\r\nConnection: Upgrade\r\nUpgrade: websocket\r\n\r\n")
+				_, _ = io.Copy(io.Discard, c)
+			}
+		}
+		s, _ := simulate(t, simshop.Config{}, 1, simshop.Server{ServeHTTP: upgrade})
+		c, err := s.NewClient(simshop.HTTP1).Dial(t.Context())
+		require.NoError(t, err)
+		fmt.Fprint(c, "GET / HTTP/1.1\r\nHost: web\r\nConnection: Upgrade\r\nUpgrade: websocket\r\n\r\n")
+		time.Sleep(time.Second)
+		_, err = c.Write(make([]byte, 100_000))
+		require.NoError(t, err)
+		time.Sleep(time.Second)
+		require.Less(t, s.Tunnel.Account().Buffered(), 2000)
 	})
 }
 

@@ -24,8 +24,8 @@ const (
 	maxAge = 20 * time.Second
 	// frameOverhead allows for the frames around a piece of a body.
 	frameOverhead = 64
-	// silentPingAfter is for the streams of a client that is too busy to send keepalives. gRPC servers permit a ping every 5 minutes.
-	silentPingAfter, silentPingTimeout = 330 * time.Second, time.Minute
+	// minPingInterval is what gRPC servers permit by default, with a margin.
+	minPingInterval = 330 * time.Second
 )
 
 // upstream is a stream of the tunnel, as the net.Conn of an HTTP client.
@@ -59,6 +59,9 @@ type upstream struct {
 	// The pool's lock guards these.
 	expires, idleSince time.Time
 	isRetired          bool
+	// silentSince is when received was first seen at the value lastReceived, and ownPingAt when pingIfSilent has last pinged.
+	silentSince, ownPingAt time.Time
+	lastReceived           int64
 }
 
 // newUpstream speaks the client's version of HTTP on a stream.
@@ -98,9 +101,7 @@ func newTransport(isHTTP2 bool) *http.Transport {
 			return ctx.Value(upstreamKey{}).(*upstream), nil
 		},
 		DisableCompression: true, ExpectContinueTimeout: time.Second, MaxResponseHeaderBytes: maxHeaderBytes, Protocols: &http.Protocols{},
-		HTTP2: &http.HTTP2Config{
-			MaxReadFrameSize: copySize, MaxReceiveBufferPerStream: serverWindow, SendPingTimeout: silentPingAfter, PingTimeout: silentPingTimeout,
-		},
+		HTTP2: &http.HTTP2Config{MaxReadFrameSize: copySize, MaxReceiveBufferPerStream: serverWindow},
 	}
 	t.Protocols.SetHTTP1(!isHTTP2)
 	t.Protocols.SetUnencryptedHTTP2(isHTTP2)
@@ -115,6 +116,24 @@ func (u *upstream) passKeepalive(c *client) func() {
 		if u.users.Load() > 0 {
 			c.ping()
 		}
+	}
+}
+
+// forwardPing passes a client's keepalive on. Soon after a ping of the tunnel's own, the server would count it as one too many.
+func (u *upstream) forwardPing() {
+	if u.users.Load() > 0 && time.Since(u.ownPingAt) >= minPingInterval {
+		u.frames.ping(pingTimeout)
+	}
+}
+
+// pingIfSilent is for the streams of a client whose other streams keep it from sending keepalives.
+func (u *upstream) pingIfSilent(now time.Time) {
+	if received := u.received.Load(); received != u.lastReceived || u.silentSince.IsZero() {
+		u.lastReceived, u.silentSince = received, now
+	}
+	if u.isHTTP2() && u.users.Load() > 0 && now.Sub(u.silentSince) >= minPingInterval {
+		u.ownPingAt = now
+		u.frames.ping(ownPingTimeout)
 	}
 }
 

@@ -26,9 +26,10 @@ func heldRecord(published, wanted []byte) []byte {
 	if wanted != nil {
 		held.Clients, held.ClientRules, held.CheckLocal, held.Audit = want.Clients, want.ClientRules, want.CheckLocal, want.Audit
 	}
-	if was.Pods != nil || want.Pods != nil { // other Pods may get their addresses
-		imports := func(s *wire.Service) bool { return s.Pods != nil && !s.Pods.BesideClusterIp }
-		held.Pods = &wire.ServicePods{BesideClusterIp: !imports(was) && !imports(want)}
+	held.Pods = nil // other Pods may get their addresses
+	imports := func(s *wire.Service) bool { return s.Pods != nil && !s.Pods.BesideClusterIp }
+	if imports(was) || imports(want) { // so its ClusterIP must not be dialled either
+		held.Pods = &wire.ServicePods{}
 	}
 	removed := func(p *wire.Port) bool {
 		return !slices.ContainsFunc(want.Ports, func(o *wire.Port) bool { return o.Port == p.Port && o.Protocol == p.Protocol })

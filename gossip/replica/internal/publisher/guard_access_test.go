@@ -105,8 +105,7 @@ func TestHeldServiceListsNoPods(t *testing.T) {
 		g.Update(discovery.Update{Services: all})
 		parttest.Pass(2 * time.Second)
 		require.Equal(t, len(all), g.held())
-		for _, s := range all[:2] {
-			require.Equal(t, s.Pods, g.table.Service("east", s.Key()).Pods)
-		}
+		require.Nil(t, g.table.Service("east", all[0].Key()).Pods)
+		require.Equal(t, &discovery.Pods{}, g.table.Service("east", all[1].Key()).Pods)
 	})
 }
