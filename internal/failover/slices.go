@@ -117,8 +117,8 @@ func (r *round) planSlices(svc *corev1.Service, q request, seen observation, por
 	}
 	// An export must list its Pods first, or connections from remote clusters could enter the tunnel again.
 	exported := r.Table.Service(r.Cluster, discovery.MakeKey(svc.Namespace, svc.Name))
-	dialsClusterIP := exported != nil && len(exported.ClusterIPs) > 0 && (exported.Pods == nil || exported.Pods.BesideClusterIP)
-	if dialsClusterIP {
+	hasClusterIP := exported != nil && len(exported.ClusterIPs) > 0
+	if hasClusterIP && (exported.Pods == nil || exported.Pods.BesideClusterIP) {
 		return p
 	}
 	// Without a selector, nothing is gained by removing the tunnel, which refuses connections while no cluster can serve.

@@ -35,7 +35,8 @@ func (p *Port) recordFailure(now time.Time, a Attempt, outcome Outcome, settings
 		wasEjected := slices.Contains(known, scope)
 		wasPassedOver := outcome == Refused && scope != f.Scope // another server has accepted the connection
 		isExcused := !wasEjected && slices.ContainsFunc(known, scope.isExcusedBy)
-		if wasPassedOver || isExcused || !isShared && scope.Client != a.Client {
+		countsForScope := isShared || scope.Client == a.Client
+		if wasPassedOver || isExcused || !countsForScope {
 			continue
 		}
 		b := c.breakerOf(scope)

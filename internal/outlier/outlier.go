@@ -76,7 +76,10 @@ type suspect struct {
 // isConfirmedBy reports whether the port's last success shows that the cluster is at fault: the ejection covers what has last worked,
 // such as the service's only client. Long polls are sometimes answered and sometimes not, so they must have worked elsewhere since.
 func (s *suspect) isConfirmedBy(success Attempt) bool {
-	return success.began > 0 && s.scope.includes(success.Scope) && (!s.mayBePolls || success.began > s.since)
+	if s.mayBePolls && success.began < s.since {
+		return false
+	}
+	return success.began > 0 && s.scope.includes(success.Scope)
 }
 
 // Report describes a cluster that fails for all that the port has lately been used for.

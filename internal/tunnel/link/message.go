@@ -165,7 +165,8 @@ func ParseRequest(b []byte) (Request, error) {
 		return Request{}, fmt.Errorf("%w: no service or no port", ErrMessage)
 	}
 	r := Request{Target: Target{Service: w.Service, Member: w.Member, Port: uint16(w.Port), UDP: w.Udp}, LastResort: w.LastResort, Probe: w.Probe, Check: w.Check}
-	r.Client, r.Server = addrOf(w.Client), addrOf(w.Server)
+	r.Client = addrOf(w.Client)
+	r.Server = addrOf(w.Server)
 	c := access.Client{Namespace: w.Namespace, ServiceAccount: w.ServiceAccount, Pod: w.Pod, Unidentified: w.Unidentified}
 	r.Trace = &Trace{ID: cmp.Or(w.Id, rand.Uint64()), Client: c.Sanitized()}
 	return r, nil

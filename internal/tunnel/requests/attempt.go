@@ -69,9 +69,9 @@ func (a *attempt) failConnect(ctx context.Context, err error) error {
 	return err
 }
 
-// reach tells the outlier detection which server the outcome is about. A cluster's only server stands for the cluster.
+// reach tells the outlier detection which server the outcome is about. One without an alternative stands for its cluster.
 func (a *attempt) reach(server netip.AddrPort) {
-	if server.IsValid() && a.backend.Ready > 1 {
+	if server.IsValid() && a.backend.Ready > 1 && !a.demand.takesAny {
 		a.outlier.Reach(server)
 	}
 }

@@ -196,3 +196,27 @@ func TestLostLinkEjectsNothing(t *testing.T) {
 		}
 	})
 }
+
+// TestLastAcceptingServerFails: its errors are those of the cluster, because there is no other server to move to.
+func TestLastAcceptingServerFails(t *testing.T) {
+	forProtocols(t, func(t *testing.T, protocol simshop.Protocol) {
+		s, pods := simulate(t, simshop.Config{}, 2, simshop.Server{})
+		pods[0].Kill()
+		pods[1].SetFault(simshop.Errors)
+		require.LessOrEqual(t, s.NewClient(protocol).Count(50, simshop.Request{})["error"], 15)
+	})
+}
+
+// TestTrialWaitsForStream: a trial sees its cluster as ejected, which must not make it route again and again.
+func TestTrialWaitsForStream(t *testing.T) {
+	forProtocols(t, func(t *testing.T, protocol simshop.Protocol) {
+		s, pods := simulate(t, simshop.Config{Affine: true, ClusterIP: true}, 1, simshop.Server{MaxStreams: 1})
+		c := s.NewClient(protocol)
+		pods[0].SetFault(simshop.Errors)
+		require.Equal(t, map[string]int{"error": 5}, c.Count(5, simshop.Request{}))
+		pods[0].SetFault(simshop.Healthy)
+		go c.Do(simshop.Request{Path: simshop.PollPath, Wait: 15 * time.Second})
+		time.Sleep(11 * time.Second)
+		require.Equal(t, "east", c.Do(simshop.Request{}).Cluster())
+	}, simshop.GRPC)
+}

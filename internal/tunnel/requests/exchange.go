@@ -96,7 +96,8 @@ func (x *exchange) run(ctx context.Context) {
 		isAsked := !isSafe && asked > 0 && a.isCoveredByRule()
 		// A request that no server has processed adds no load, so it needs no budget. One GOAWAY can return hundreds.
 		isAffordable := func() bool { return isSafe || x.budgets.spend(x.client.to.Service) }
-		if !isSafe && !isAsked || ctx.Err() != nil || !x.body.takeBack(isAffordable) {
+		wantsRetry := isSafe || isAsked
+		if !wantsRetry || ctx.Err() != nil || !x.body.takeBack(isAffordable) {
 			defer a.end()
 			a.respond()
 			return

@@ -96,7 +96,7 @@ func (g *group) isAnchored(d *demand) bool {
 	return g.isAffine && g.anchor != nil && !g.anchor.isRetired && !slices.Contains(d.tried, g.anchor)
 }
 
-// noteUse counts a request. An affine client stays with its server, unless only a retry or one path has led it there.
+// noteUse counts a request. An affine client stays with its server, unless only a retry or one path has taken it elsewhere.
 func (g *group) noteUse(u *upstream, d *demand) {
 	g.requests++
 	if !g.isAffine || len(d.tried) > 0 {
@@ -171,9 +171,11 @@ func (g *group) reserve(d *demand, now time.Time) (_ *upstream, why availability
 			case u.reserve():
 				return u, why
 			case u.awaitsSettings():
-				why, d.blockedAt = max(why, settling), u.server
+				why = max(why, settling)
+				d.blockedAt = u.server
 			case u.isHTTP2() && u.users.Load() > 0:
-				why, d.blockedAt = saturated, u.server
+				why = saturated
+				d.blockedAt = u.server
 			}
 		}
 	}

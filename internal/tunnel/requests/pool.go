@@ -3,13 +3,10 @@ package requests
 import (
 	"context"
 	"errors"
-	"net/netip"
 	"slices"
 	"sync"
 	"time"
 
-	"github.com/isthmus-dns/isthmus/internal/access"
-	"github.com/isthmus-dns/isthmus/internal/outlier"
 	"github.com/isthmus-dns/isthmus/internal/tunnel/proxy"
 	"github.com/isthmus-dns/isthmus/internal/wake"
 )
@@ -42,18 +39,6 @@ type pool struct {
 	sweeper   *time.Timer // nil while there is no connection
 	// changed is closed when all waiting requests should look again. It is nil while none waits.
 	changed chan struct{}
-}
-
-// dial is a connection that is being opened.
-type dial struct {
-	// isLastResort is set if the request has no other backend. isPatient makes it wait for a cluster that does not answer.
-	isLastResort, isPatient bool
-	// owner is the request that gets the connection, or nil.
-	owner *demand
-
-	isDone   bool
-	upstream *upstream // reserved for the owner
-	err      error
 }
 
 // lease is one stream of a connection. Release it when the attempt has ended.
@@ -98,8 +83,12 @@ func (p *pool) get(ctx context.Context, d *demand, r routing) (lease, error) {
 				return lease{}, ctx.Err()
 			}
 		}
-		if now, found := r.lookUp(d.place()); !found || now.Revision != d.Revision || now.Rank > d.Rank {
-			wake.Notify(next.freed) // for the next in line
+		current, found := r.lookUp(d.place())
+		if !found || current.Revision != d.Revision {
+			wake.Notify(next.freed) // the next in line should know too
+			return lease{}, errRerouted
+		}
+		if current.Rank > d.Rank {
 			return lease{}, errRerouted
 		}
 	}
@@ -135,8 +124,8 @@ func (p *pool) reserveOrDial(d *demand, isLastResort bool) (*upstream, pending, 
 	case u != nil:
 		return u, pending{}, nil
 	case why != noConnection:
-		hasRoom := len(g.conns) < maxConns && !g.isAnchored(d)
-		if why == saturated && hasRoom || g.wantsMore(d) { // the server may be frozen
+		needsStreams := why == saturated && len(g.conns) < maxConns && !g.isAnchored(d)
+		if needsStreams || g.wantsMore(d) { // a server that sends no SETTINGS may be frozen
 			p.dialSpare(g, d)
 		}
 		return nil, pending{freed: g.freed, changed: p.changes()}, nil
@@ -146,39 +135,6 @@ func (p *pool) reserveOrDial(d *demand, isLastResort bool) (*upstream, pending, 
 		p.startDial(g, d, &dial{owner: d, isLastResort: isLastResort, isPatient: isLastResort && !d.Down})
 	}
 	return nil, pending{dial: g.dialing}, nil
-}
-
-// await waits for a dial. Without an error, only its owner gets the connection.
-func (p *pool) await(ctx context.Context, d *demand, awaited *dial, r routing) (*upstream, error) {
-	var gaveUp error
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	for !awaited.isDone && gaveUp == nil {
-		changed := p.changes()
-		p.mu.Unlock()
-		if awaited.isPatient && (r.hasAlternative() || isDown(r, d.place())) {
-			gaveUp = proxy.ErrUnreachable
-		} else if !wake.Wait(ctx, changed) {
-			gaveUp = ctx.Err()
-		}
-		p.mu.Lock()
-	}
-	switch {
-	case !awaited.isDone:
-		if awaited.owner == d {
-			awaited.owner = nil
-		}
-		return nil, gaveUp
-	case awaited.owner == d:
-		return awaited.upstream, awaited.err
-	}
-	return nil, awaited.err
-}
-
-// isDown reports whether a backend is known to be down by now, or is gone.
-func isDown(r routing, at place) bool {
-	b, found := r.lookUp(at)
-	return !found || b.Down
 }
 
 // groupOf returns the group of a backend, without the connections that should get no further request.
@@ -216,83 +172,6 @@ func (p *pool) reserve(g *group, d *demand) (*upstream, availability) {
 		p.dialSpare(g, d)
 	}
 	return u, why
-}
-
-// dialSpare opens a connection that no request depends on.
-func (p *pool) dialSpare(g *group, d *demand) {
-	hasJustFailed := g.dialErr != nil && time.Since(g.dialedAt) < dialPause
-	if g.dialing == nil && !hasJustFailed {
-		p.startDial(g, d, &dial{})
-	}
-}
-
-func (p *pool) startDial(g *group, d *demand, started *dial) {
-	g.dialing = started
-	backend, servers := *d.Backend, d.Export.Servers()
-	wanted := g.chooseServer(d, servers)
-	go func() {
-		u, err := p.open(&backend, wanted, started)
-		if err == nil && !slices.Contains(servers, u.server) { // the exporter's list is newer
-			u.server = netip.AddrPort{}
-		}
-		p.finishDial(g, backend.Revision, u, err)
-	}()
-}
-
-// open connects to a server, or to any if that is zero.
-func (p *pool) open(b *Backend, server netip.AddrPort, d *dial) (*upstream, error) {
-	stream, err := p.tunnel.Open(p.ctx, b.Target, proxy.Client{
-		Identify: func(context.Context) access.Client { return p.client.identity },
-		Upstream: &proxy.Upstream{Peers: b.Export.Peers, Server: server, HasAlternative: !d.isLastResort, IsPatient: d.isPatient, Pinned: b.Pinned},
-	}, nil)
-	if err != nil {
-		return nil, err
-	}
-	if got := stream.Server(); got.IsValid() && got != server { // the exporter has tried that one first
-		passedOver := p.tunnel.BeginAttempt(b.Target, b.Cluster, outlier.Scope{Server: server})
-		passedOver.End(outlier.Refused)
-	}
-	u, err := newUpstream(p.client, stream, p.tunnel.Account(), b.Target.Service)
-	if err == nil {
-		u.server = stream.Server()
-	}
-	return u, err
-}
-
-func (p *pool) finishDial(g *group, revision any, u *upstream, err error) {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	defer p.wakeAll()
-	d, now := g.dialing, time.Now()
-	g.dialing = nil
-	g.dialErr, g.dialedAt = err, now
-	d.isDone, d.err = true, err
-	if err != nil {
-		if errors.Is(err, proxy.ErrDenied) {
-			g.retireWhere(func(*upstream) bool { return true }, p.retire)
-		}
-		return
-	}
-	u.group = g
-	g.lastFailed = netip.AddrPort{}
-	if d.owner != nil && u.reserve() {
-		d.upstream = u
-		g.noteUse(u, d.owner)
-	} else if d.owner != nil {
-		d.err = errReset
-	}
-	if p.ctx.Err() != nil {
-		p.retire(u)
-		return
-	}
-	if g.revision != revision {
-		g.revision = nil // the next request checks this connection too
-	}
-	if len(g.conns) == maxConns {
-		oldest := g.conns[0]
-		g.retireWhere(func(other *upstream) bool { return other == oldest }, p.retire)
-	}
-	g.conns = append(g.conns, u)
 }
 
 // release ends a lease. After a failure, further requests go to another server if there is one.
@@ -339,9 +218,9 @@ func (p *pool) sweep() {
 	p.groups = slices.DeleteFunc(p.groups, func(g *group) bool {
 		g.retireWhere(func(u *upstream) bool {
 			isStillNeeded := g == p.latest && g.holdsAffinity(u)
-			isIdle := u.users.Load() == 0 && now.Sub(u.idleSince) >= maxIdle
 			isOld := !u.isHTTP2() || !now.Before(u.expires)
-			return !u.isAlive() || isIdle && isOld && !isStillNeeded
+			isUnused := u.users.Load() == 0 && now.Sub(u.idleSince) >= maxIdle && isOld && !isStillNeeded
+			return isUnused || !u.isAlive()
 		}, p.retire)
 		return len(g.conns) == 0 && g.dialing == nil && !g.home.IsValid() && now.Sub(g.dialedAt) >= dialPause
 	})

@@ -3,8 +3,9 @@
 // net/http parses the request. A Router says where it may go, and it leaves on an ordinary stream of the tunnel, in the client's
 // version of HTTP. So the exporting cluster authorizes it as any connection, and needs to know nothing of this package.
 //
-// A request passes server.go, exchange.go (backends and retries), pool.go and group.go (a connection to a server), attempt.go (sending,
-// and judging the result) and message.go (copying). client.go and upstream.go have the two connections, and frames.go their keepalive.
+// A request passes server.go, exchange.go (backends and retries), pool.go, group.go and dial.go (a connection to a server), attempt.go
+// (sending, and judging the result) and message.go (copying). client.go and upstream.go have the two connections, and frames.go their
+// keepalive.
 package requests
 
 import (
