@@ -4,9 +4,11 @@ import (
 	"encoding/json"
 	"fmt"
 	"io"
+	"net"
 	"net/http"
 	"net/http/httptest"
 	"net/netip"
+	"strings"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -94,4 +96,27 @@ func TestCallsLimitIsSharedByClusters(t *testing.T) {
 	require.NoError(t, json.Unmarshal(w.Body.Bytes(), &got))
 	require.Equal(t, rows[:2], got.Clients[8:])
 	require.Equal(t, 92, got.MoreClients)
+}
+
+func TestSilentTunnelPodIsReported(t *testing.T) {
+	t.Parallel()
+	healthy := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { _, _ = io.WriteString(w, "[]") }))
+	defer healthy.Close()
+	silent, err := net.Listen("tcp", "127.0.0.1:0")
+	require.NoError(t, err)
+	defer silent.Close()
+	state := newFakeState()
+	state.tunnels = []netip.AddrPort{netip.MustParseAddrPort(healthy.Listener.Addr().String()), netip.MustParseAddrPort(silent.Addr().String())}
+	h := newServer(state).handler
+	isReported := func() bool {
+		w := httptest.NewRecorder()
+		h.status(w, nil)
+		return strings.Contains(w.Body.String(), "TunnelPodUnreachable")
+	}
+	h.sample(t.Context(), false)
+	require.False(t, isReported(), "it may be busy")
+	h.sample(t.Context(), false)
+	require.True(t, isReported())
+	state.tunnels = state.tunnels[:1]
+	require.False(t, isReported(), "Kubernetes has noticed")
 }

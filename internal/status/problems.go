@@ -48,6 +48,7 @@ var statusChecks = []func(*findings){
 	(*findings).checkMissingGateways,
 	(*findings).checkTunnels,
 	(*findings).checkTunnelReports,
+	(*findings).checkSilentTunnels,
 	(*findings).checkPlaintext,
 	(*findings).checkIsolation,
 	(*findings).checkClientRules,

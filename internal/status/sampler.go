@@ -7,6 +7,7 @@ import (
 	"net/netip"
 	"slices"
 	"sync/atomic"
+	"syscall"
 	"time"
 
 	"github.com/isthmus-dns/isthmus/discovery"
@@ -35,6 +36,7 @@ type reading struct {
 	clients  []accesslog.UsageRow // only while a page is open
 	unasked  map[string]string
 	refusing map[string]error // those of unasked that refuse this watcher
+	silent   []netip.AddrPort // see silentPods
 	gaps     []tunnel.IdentityGap
 	faults   []tunnel.Fault
 	// allDenied are the services for which client rules refuse every connection.
@@ -140,6 +142,17 @@ func (h *handler) findAllDenied(r *reading, current map[rates.Key]rates.Rates) m
 	return denied
 }
 
+// silentPods returns the ready tunnel Pods that seem to have died with their node. A busy Pod can miss one reading, so it takes two,
+// unless the others report faults: their failover must not look complete.
+func silentPods(pods []netip.AddrPort, failed map[string]error, failedBefore map[string]string, hasFaults bool) []netip.AddrPort {
+	return slices.DeleteFunc(slices.Clone(pods), func(pod netip.AddrPort) bool {
+		err := failed[pod.String()]
+		isSilent := errors.Is(err, context.DeadlineExceeded) || errors.Is(err, syscall.EHOSTUNREACH)
+		isCertain := hasFaults || failedBefore[pod.String()] != ""
+		return !isSilent || !isCertain
+	})
+}
+
 func (h *handler) sample(ctx context.Context, withClients bool) {
 	state, at := h.state(), time.Now()
 	byProcess, failed := state.Reports.TrafficByPod(ctx, state.Tunnels)
@@ -154,6 +167,9 @@ func (h *handler) sample(ctx context.Context, withClients bool) {
 	responding := slices.DeleteFunc(slices.Clone(state.Tunnels), func(pod netip.AddrPort) bool { return failed[pod.String()] != nil })
 	next.gaps = state.Reports.IdentityGaps(ctx, responding)
 	next.faults = state.Reports.Faults(ctx, responding)
+	if len(responding) > 0 { // or it is this watcher that is cut off
+		next.silent = silentPods(state.Tunnels, failed, h.sampler.latest.Load().unasked, len(next.faults) > 0)
+	}
 	current := next.history.Current()
 	h.noteClients(next, current)
 	h.dropDisproved(next, current)

@@ -41,6 +41,7 @@ type State struct {
 	// Reports fetches the reports of Tunnels. The server adds RefusingTunnels: the errors of those that refuse it, by address.
 	Reports         tunnel.ReportClient
 	RefusingTunnels map[string]error
+	silentTunnels   []netip.AddrPort
 	// Clients returns the access decisions of a tunnel in the watcher's process. It is nil without one.
 	Clients func() []accesslog.UsageRow
 	// IdentityGaps are those of that tunnel. The server adds those of Tunnels.

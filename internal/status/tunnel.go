@@ -85,6 +85,20 @@ func (f *findings) checkTunnelReports() {
 		"this watcher can't read the reports of the tunnel Pods %s, so their connections and faults are not shown (%w)", finding.JoinFirst(pods), f.state.RefusingTunnels[pods[0]])
 }
 
+// checkSilentTunnels reports tunnel Pods that Kubernetes still sends connections to, although they do not respond.
+func (f *findings) checkSilentTunnels() {
+	var pods []string
+	for _, pod := range f.state.silentTunnels {
+		if slices.Contains(f.state.Tunnels, pod) {
+			pods = append(pods, pod.Addr().String())
+		}
+	}
+	if len(pods) > 0 {
+		f.add("TunnelPodUnreachable", f.Cluster, "check their nodes with `kubectl -n isthmus get pods -o wide`. Kubernetes takes about 50 s to notice a dead one",
+			"the tunnel Pods %s are ready but do not respond, so their share of new connections may fail", finding.JoinFirst(pods))
+	}
+}
+
 // checkRemoteTunnels reports remote clusters that cannot use the local tunnel. Older releases only see a missing gateway.
 func (f *findings) checkRemoteTunnels(local *discovery.Cluster, records []*discovery.Cluster) {
 	var names []string
