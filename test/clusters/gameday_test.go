@@ -130,7 +130,7 @@ var gameDayRows = []gameDayRow{
 		name: "NodeDies", forecast: "node", window: 100 * time.Second, measure: measureErrors, inject: stopServerNode, repair: startServerNode,
 		want: [...]expectation{
 			within(kubernetesNotices), within(kubernetesNotices),
-			slowGap(within(15), kubernetesNotices), slowGap(within(15), kubernetesNotices), slowGap(within(15), kubernetesNotices),
+			within(15), slowGap(within(15), kubernetesNotices), within(15),
 		},
 	},
 	{
