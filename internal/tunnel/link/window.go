@@ -16,8 +16,6 @@ const (
 	// pathRate, in bytes per second, bounds a window to twice what 5 Gbit/s keep in flight. Growing it for the delay in queues
 	// only gives a stalled reader more to hold.
 	pathRate = 1250e6
-	// minUsefulWindow is for short paths, where both ends wait for their CPUs. Half of it costs a tenth of the throughput.
-	minUsefulWindow = 1 << 20
 	// unclaimedCost is charged to a link for each stream that no connection has claimed: its goroutine and its state.
 	unclaimedCost = 8 << 10
 	// segmentCost is what the multiplexer needs to keep a frame, beside its bytes.
@@ -83,7 +81,7 @@ func (s *Stream) noteRead(n int) error {
 // grant sends the credit for what was read. It doubles a window that was used up within a few round trips.
 func (s *Stream) grant() {
 	link, credit := s.session, s.read
-	useful := max(time.Duration(link.minRTT.Load()).Seconds()*pathRate, minUsefulWindow)
+	useful := max(time.Duration(link.minRTT.Load()).Seconds()*pathRate, 2*initialWindow) // the initial one costs a tenth of the throughput
 	if link.now()-s.grantedAt < 4*link.roundTrip() && 2*float64(s.size) <= min(useful, maxWindow) && s.buffer != link.buffer &&
 		link.set.Account.Take(account.Windows, s.buffer.Owner, int(s.size)) == account.Granted {
 		credit, s.size = credit+s.size, 2*s.size
