@@ -49,8 +49,7 @@ func (a *attempt) failConnect(ctx context.Context, err error) error {
 	switch {
 	case ctx.Err() != nil:
 		err = context.Cause(ctx)
-		hasWaited := time.Since(a.began) >= timedOutAfter || a.hasReachedDeadline()
-		if errors.Is(err, context.Canceled) && hasWaited {
+		if errors.Is(err, context.Canceled) && a.hasWaitedInVain() {
 			err = context.DeadlineExceeded
 		}
 		// A lost link says nothing about the servers.
@@ -69,7 +68,7 @@ func (a *attempt) failConnect(ctx context.Context, err error) error {
 	return err
 }
 
-// reach tells the outlier detection which server the outcome is about. One without an alternative stands for its cluster.
+// reach tells the outlier detection which server the outcome is about. A server without an alternative stands for its cluster.
 func (a *attempt) reach(server netip.AddrPort) {
 	if server.IsValid() && a.backend.Ready > 1 && !a.demand.takesAny {
 		a.outlier.Reach(server)
@@ -183,14 +182,19 @@ func (a *attempt) hasReachedDeadline() bool {
 	return timeout > 0 && time.Since(a.began) >= timeout-timeout/5
 }
 
+// hasWaitedInVain reports whether a client that gives up now has timed out.
+func (a *attempt) hasWaitedInVain() bool {
+	isUnanswered := a.res == nil && time.Since(a.began) >= timedOutAfter
+	return isUnanswered || a.hasReachedDeadline()
+}
+
 // judge says what the attempt has shown about its server so far.
 func (a *attempt) judge() outlier.Outcome {
 	switch {
 	case a.err != nil && (a.upstream.IsLinkLost() || a.Tunnel.IsDisconnected(a.backend.Cluster)):
 		return outlier.Unknown
 	case errors.Is(a.err, context.Canceled), errors.Is(a.err, context.DeadlineExceeded):
-		hasWaited := a.res == nil && time.Since(a.began) >= timedOutAfter || a.hasReachedDeadline()
-		if hasWaited && !a.body.awaitsClient() {
+		if a.hasWaitedInVain() && !a.body.awaitsClient() {
 			return outlier.TimedOut
 		}
 		return outlier.Unknown
