@@ -7,7 +7,7 @@ metadata:
     app.kubernetes.io/name: isthmus-watcher
     app.kubernetes.io/part-of: isthmus
 spec:
-  # The leader publishes, the standby takes over within 10 s, and both serve agents. They share the address of
+  # The leader publishes, the standby takes over within 14 s, and both serve agents. They share the address of
   # isthmus-gossip, and forward connections that are meant for each other (gossip.siblings). One replica is
   # enough if brief outages are acceptable: agents serve their last known records.
   replicas: 2

@@ -24,7 +24,7 @@ import (
 	"github.com/isthmus-dns/isthmus/internal/tunnel/relay"
 )
 
-// handover exceeds the time until clients are routed to another Pod. The leading watcher does that, and is replaced within 10 s if it
+// handover exceeds the time until clients are routed to another Pod. The leading watcher does that, and is replaced within 14 s if it
 // is killed.
 const handover = 15 * time.Second
 

@@ -3,6 +3,7 @@ package lease
 
 import (
 	"context"
+	"errors"
 	"log/slog"
 	"math/rand/v2"
 	"sync/atomic"
@@ -16,34 +17,62 @@ import (
 	"k8s.io/utils/ptr"
 
 	"github.com/isthmus-dns/isthmus/internal/backoff"
+	"github.com/isthmus-dns/isthmus/discovery/kube/internal/apiserver"
 )
 
 // Name is that of the Lease.
 const Name = "isthmus-watcher"
 
-// A killed leader is replaced within 10 s. The other watchers read the Lease every 1 to 2.2 retry periods. So they see its last renewal up
-// to 1.65 s late, wait 6 s by their own clock, and read it again up to 1.65 s later: 9.3 s at worst. A leader that can't renew for 4 s
-// steps down, 2 s before another replica can take over. Renewing costs 1.3 small writes per second and cluster.
+// A killed leader is replaced within 14 s: the other watchers read the Lease every 1 to 2.2 retry periods, so they see its last renewal
+// up to 1.65 s late, and then wait for leaseDuration by their own clock. Renewing costs 1.3 small writes per second and cluster.
 const (
-	leaseDuration = 6 * time.Second // whole seconds: that is what a Lease holds
-	renewDeadline = 4 * time.Second
+	leaseDuration = 12 * time.Second // whole seconds: that is what a Lease holds
+	// renewDeadline is that of Kubernetes' own controllers. A leader steps down 2 s before another replica can take over.
+	renewDeadline = 10 * time.Second
 	retryPeriod   = 750 * time.Millisecond
-	// requestTimeout leaves time for a second renewal after a request that hangs.
+	// requestTimeout is the highest latency at which a leader stays: the deadline spans the last renewal and the next one.
 	requestTimeout = renewDeadline / 2
+	// releaseTimeout is how long an unreachable API server may delay the exit.
+	releaseTimeout = 4 * time.Second
 )
 
 // Candidate is one replica in the election.
 type Candidate struct {
-	Identity  string
+	Identity string
+	// IsDead reports whether the node of another replica is known to be dead. Its Lease then lasts half as long. It may be nil.
+	IsDead    func(identity string) bool
 	Log       *slog.Logger
 	Leader    prometheus.Gauge // 1 during a term
 	FirstTerm atomic.Bool      // no watcher has led before the current term
 
 	api        leases
 	until      atomic.Pointer[time.Time] // how long this replica holds the Lease; nil if it does not
-	observed   *coordinationv1.Lease     // as it was read or written last
-	created    bool                      // the last attempt to acquire it found none
-	observedAt time.Time                 // when it was first seen with this content
+	outage     atomic.Pointer[Outage]
+	observed   *coordinationv1.Lease // as it was read or written last
+	created    bool                  // the last attempt to acquire it found none
+	observedAt time.Time             // when it was first seen with this content
+}
+
+// Outage says that no request has reached a working API server for some time. It is immutable.
+type Outage struct {
+	Since time.Time
+	Err   error // of the last request
+}
+
+// Outage returns nil if the last request has reached the API server. Every replica sends one every few seconds, with a timeout.
+func (c *Candidate) Outage() *Outage { return c.outage.Load() }
+
+// recordResult updates the Outage with the result of a request.
+func (c *Candidate) recordResult(began time.Time, err error) {
+	switch before := c.outage.Load(); {
+	case errors.Is(err, context.Canceled):
+	case !apiserver.IsUnreachable(err):
+		c.outage.Store(nil)
+	case before != nil:
+		c.outage.Store(&Outage{before.Since, err})
+	default:
+		c.outage.Store(&Outage{began, err})
+	}
 }
 
 // Run competes for the Lease until ctx ends, and calls lead for each term.
@@ -64,8 +93,28 @@ func (c *Candidate) Run(ctx context.Context, api leases, lead func(ctx context.C
 			c.Leader.Set(0)
 		}
 		// The pause also gives others their turn after a lead that returned.
-		backoff.Sleep(ctx, retryPeriod+rand.N(retryPeriod*6/5))
+		pause := retryPeriod + rand.N(retryPeriod*6/5)
+		if left := c.timeLeft(); left > 0 {
+			pause = min(pause, left)
+		}
+		backoff.Sleep(ctx, pause)
 	}
+}
+
+// timeLeft returns how long the last observed Lease still belongs to another replica.
+func (c *Candidate) timeLeft() time.Duration {
+	if c.observed == nil {
+		return 0
+	}
+	holder := ptr.Deref(c.observed.Spec.HolderIdentity, "")
+	if holder == "" || holder == c.Identity {
+		return 0
+	}
+	lasts := time.Duration(ptr.Deref(c.observed.Spec.LeaseDurationSeconds, 0)) * time.Second
+	if c.IsDead != nil && c.IsDead(holder) {
+		lasts /= 2
+	}
+	return lasts - time.Since(c.observedAt)
 }
 
 // Holds reports whether this replica holds the Lease, by its own clock.
@@ -83,9 +132,11 @@ type leases interface {
 
 // tryAcquire acquires the Lease if it is free, expired or already this replica's, and reports whether this replica holds it.
 func (c *Candidate) tryAcquire(ctx context.Context) (bool, error) {
+	began := time.Now()
 	reading, cancel := context.WithTimeout(ctx, requestTimeout)
 	now, err := c.api.Get(reading, Name, metav1.GetOptions{})
 	cancel()
+	c.recordResult(began, err)
 	switch c.created = apierrors.IsNotFound(err); {
 	case c.created:
 		now = &coordinationv1.Lease{ObjectMeta: metav1.ObjectMeta{Name: Name}}
@@ -96,10 +147,8 @@ func (c *Candidate) tryAcquire(ctx context.Context) (bool, error) {
 		c.observedAt = time.Now()
 	}
 	c.observed = now
-	if holder := ptr.Deref(now.Spec.HolderIdentity, ""); holder != "" && holder != c.Identity {
-		if lasts := time.Duration(ptr.Deref(now.Spec.LeaseDurationSeconds, 0)) * time.Second; time.Since(c.observedAt) < lasts {
-			return false, nil
-		}
+	if c.timeLeft() > 0 {
+		return false, nil
 	}
 	return c.write(ctx, c.Identity)
 }
@@ -121,6 +170,7 @@ func (c *Candidate) write(ctx context.Context, holder string) (bool, error) {
 	} else {
 		next, err = c.api.Update(ctx, next, metav1.UpdateOptions{})
 	}
+	c.recordResult(began, err)
 	if apierrors.IsConflict(err) || apierrors.IsAlreadyExists(err) || apierrors.IsNotFound(err) {
 		return false, nil
 	}
@@ -158,23 +208,30 @@ func (c *Candidate) lead(ctx context.Context, lead func(ctx context.Context)) {
 func (c *Candidate) renew(ctx context.Context) bool {
 	ctx, cancel := context.WithDeadline(ctx, c.observedAt.Add(renewDeadline))
 	defer cancel()
-	for backoff.Sleep(ctx, retryPeriod) {
+	// The period counts from the start of a request, so that a slow one is followed by the next at once.
+	for began := c.observedAt; backoff.Sleep(ctx, retryPeriod-time.Since(began)); {
+		began = time.Now()
 		held, err := c.write(ctx, c.Identity)
-		if held {
-			return true
+		if !held && err == nil { // the Lease has changed: another writer has labelled or taken it, or a response was lost
+			held, err = c.tryAcquire(ctx)
 		}
-		if err == nil { // another writer has changed the Lease, perhaps only its labels
-			if held, err = c.tryAcquire(ctx); held || err == nil {
-				return held
-			}
+		if err == nil {
+			return held
 		}
+		if errors.Is(ctx.Err(), context.DeadlineExceeded) {
+			c.Log.Warn("Lease not renewed in time, so this watcher stops leading", "lease", Name, "deadline", renewDeadline.String(), "error", err)
+		}
+		if ctx.Err() != nil {
+			return false
+		}
+		c.Log.Warn("Lease not renewed, retrying", "lease", Name, "error", err)
 	}
 	return false
 }
 
 // release gives the Lease up, if it is still this replica's. A request that was cut short may have changed it.
 func (c *Candidate) release(ctx context.Context) {
-	ctx, cancel := context.WithTimeout(ctx, renewDeadline)
+	ctx, cancel := context.WithTimeout(ctx, releaseTimeout)
 	defer cancel()
 	for range 3 {
 		now, err := c.api.Get(ctx, Name, metav1.GetOptions{})
