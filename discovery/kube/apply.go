@@ -42,30 +42,48 @@ func (c *reconciler) setOwnerReference(ctx context.Context, setting string, cont
 // The address of a deleted Service becomes free a moment after it is gone.
 const addressAttempts, addressRetryDelay = 5, 200 * time.Millisecond
 
-// apply makes one change in the API server. A dry run changes nothing.
-func (c *reconciler) apply(ctx context.Context, w *write, dryRun []string) error {
+// apply makes one change in the API server, and reports whether the object has changed. A dry run only says so.
+func (c *reconciler) apply(ctx context.Context, w *write, dryRun []string) (changed bool, _ error) {
 	objects, err := w.mirror.ResourceClient(ctx, w.namespace)
 	if err != nil {
-		return err
+		return false, err
 	}
-	var made *unstructured.Unstructured
+	var made *unstructured.Unstructured // nil if it is deleted
 	switch w.verb {
 	case "create":
 		if err := c.setOwnerReference(ctx, w.setting, w.content); err != nil {
-			return err
+			return false, err
 		}
 		made, err = createObject(ctx, objects, w, dryRun)
 	case "patch":
 		made, err = c.patchOrDelete(ctx, objects, w, dryRun)
 	case "patch status":
-		made, err = objects.Patch(ctx, w.existing.GetName(), types.MergePatchType, w.patch, metav1.PatchOptions{FieldManager: managed.Component, DryRun: dryRun}, "status")
-		return c.recordAcceptedDiff(w.id+"/status", w.status, made, err)
+		made, err = patchObject(ctx, objects, w, dryRun, "status")
 	case "delete":
 		c.acceptedDiffs.Delete(w.id)
 		c.acceptedDiffs.Delete(w.id + "/status")
-		return c.remove(ctx, objects, w.existing, dryRun)
+		err = c.remove(ctx, objects, w.existing, dryRun)
 	}
-	return c.recordAcceptedDiff(w.id, w.content.Object, made, err)
+	switch {
+	case err != nil:
+		return false, err
+	case made == nil:
+		return true, nil
+	case w.verb == "patch status":
+		c.recordAcceptedDiff(w.id+"/status", w.status, made)
+	default:
+		c.recordAcceptedDiff(w.id, w.content.Object, made)
+	}
+	return w.existing == nil || made.GetResourceVersion() != w.existing.GetResourceVersion(), nil
+}
+
+// patchObject sends a patch, which is a difference from the cached object. So the API server must refuse it for any other version.
+func patchObject(ctx context.Context, objects dynamic.ResourceInterface, w *write, dryRun []string, subresource ...string) (*unstructured.Unstructured, error) {
+	patch, err := managed.ForVersion(w.patch, w.existing.GetResourceVersion())
+	if err != nil {
+		return nil, err
+	}
+	return objects.Patch(ctx, w.existing.GetName(), types.MergePatchType, patch, metav1.PatchOptions{FieldManager: managed.Component, DryRun: dryRun}, subresource...)
 }
 
 // createObject creates an object, and fails if the name is taken. Clients may have cached a Service's previous cluster IPs, so it requests them
@@ -96,7 +114,7 @@ func (c *reconciler) patchOrDelete(ctx context.Context, objects dynamic.Resource
 			return nil, c.remove(ctx, objects, w.existing, dryRun) // or its Pods would stay in Kubernetes' EndpointSlices permanently
 		}
 	}
-	made, err := objects.Patch(ctx, w.existing.GetName(), types.MergePatchType, w.patch, metav1.PatchOptions{FieldManager: managed.Component, DryRun: dryRun})
+	made, err := patchObject(ctx, objects, w, dryRun)
 	if !apierrors.IsInvalid(err) {
 		return made, err
 	}
@@ -146,14 +164,10 @@ func (c *reconciler) pendingPatch(service discovery.Key, id string, obj any, wan
 }
 
 // recordAcceptedDiff remembers how the result of a write differs from the desired object.
-func (c *reconciler) recordAcceptedDiff(id string, want map[string]any, made *unstructured.Unstructured, err error) error {
-	if err != nil || made == nil {
-		return err
-	}
+func (c *reconciler) recordAcceptedDiff(id string, want map[string]any, made *unstructured.Unstructured) {
 	if patch := managed.Patch(made, want); patch != nil {
 		c.acceptedDiffs.Store(id, acceptedDiff{string(patch), time.Now().Add(acceptedDiffTTL)})
 	} else {
 		c.acceptedDiffs.Delete(id)
 	}
-	return nil
 }

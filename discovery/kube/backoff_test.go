@@ -152,21 +152,25 @@ func TestWriteBackoff(t *testing.T) {
 			func(name string) error {
 				return apierrors.NewForbidden(services, name, errors.New("exceeded quota: ports, requested: services.nodeports=1"))
 			},
-			10, 70, 15 * time.Second, "exceeded quota: ports",
+			100 + 12, 70, 15 * time.Second, "exceeded quota: ports",
 		},
 		"a missing permission": {
 			func(name string) error {
 				return apierrors.NewForbidden(services, name, errors.New(`User "isthmus-watcher" cannot create resource "services"`))
 			},
-			10, 70, 15 * time.Second, "cannot create",
+			100 + 12, 70, 15 * time.Second, "cannot create",
 		},
-		"the API server is away": {func(string) error { return errors.New("connection refused") }, 90, 620, 3 * time.Second, "connection refused"},
+		"etcd has no leader": {
+			func(string) error { return apierrors.NewInternalError(errors.New("etcdserver: request timed out")) },
+			100 + 65, 620, 3 * time.Second, "etcdserver",
+		},
+		"the API server is away": {func(string) error { return errors.New("connection refused") }, 100 + 65, 620, 3 * time.Second, "connection refused"},
 	} {
 		t.Run(what, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				c := createObject(t, 100, test.err)
 				pass(time.Minute)
-				require.LessOrEqual(t, c.requests(), test.at+16) // as many write at the same time
+				require.LessOrEqual(t, c.requests(), test.at) // each new write is tried once
 				pass(10 * time.Minute)
 				c.requests()
 				pass(10 * time.Minute)

@@ -5,20 +5,24 @@ import (
 	"context"
 	"fmt"
 	"log/slog"
+	"maps"
 	"slices"
 	"sync"
 	"time"
 
 	corev1 "k8s.io/api/core/v1"
+	discoveryv1 "k8s.io/api/discovery/v1"
 	apierrors "k8s.io/apimachinery/pkg/api/errors"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/apis/meta/v1/unstructured"
 	"k8s.io/apimachinery/pkg/runtime"
 	"k8s.io/client-go/tools/cache"
 	"k8s.io/client-go/util/workqueue"
+	"k8s.io/utils/ptr"
 	mcsv1beta1 "sigs.k8s.io/mcs-api/pkg/apis/v1beta1"
 
 	"github.com/isthmus-dns/isthmus/discovery"
+	"github.com/isthmus-dns/isthmus/discovery/kube/internal/fairqueue"
 	"github.com/isthmus-dns/isthmus/discovery/kube/internal/managed"
 	"github.com/isthmus-dns/isthmus/discovery/kube/internal/mirror"
 	"github.com/isthmus-dns/isthmus/discovery/lognews"
@@ -37,6 +41,9 @@ const (
 	leaderGracePeriod = 10 * time.Second
 	// revertedThreshold is the backoff after five repairs in a row, which means that another controller is reverting them.
 	revertedThreshold = 3 * time.Second
+	// changeTimeout ends a patch or deletion whose response is lost. Repeating it is safe, because it has a precondition. A creation
+	// takes several requests, and createTimeout is the longest that an admission webhook may take.
+	changeTimeout, createTimeout = 10 * time.Second, 30 * time.Second
 )
 
 // Object is an object to create, with its apiVersion and kind.
@@ -56,6 +63,7 @@ type reconciler struct {
 	log           *slog.Logger
 	queue         workqueue.TypedDelayingInterface[discovery.Key]
 	backoff       *writeBackoff
+	unseen        unseenWrites
 	acceptedDiffs sync.Map // object ID → acceptedDiff
 	// services signals that a created Service was added, changed or deleted.
 	services discovery.Signal
@@ -66,10 +74,20 @@ type reconciler struct {
 
 func newReconciler(s *Source) *reconciler {
 	return &reconciler{
-		source: s, log: lognews.Logger(s.log), outdated: map[discovery.Key]Outdated{}, backoff: &writeBackoff{attempts: map[discovery.Key]attempt{}, refusals: map[writeClass]refusal{}},
-		queue: workqueue.NewTypedDelayingQueue[discovery.Key](),
+		source: s, log: lognews.Logger(s.log), outdated: map[discovery.Key]Outdated{}, backoff: newWriteBackoff(),
+		queue: fairqueue.New(s.hasLostEndpoints),
 	}
 }
+
+// hasLostEndpoints reports whether a local Service is without a ready endpoint, so that a write for it may start a failover.
+func (s *Source) hasLostEndpoints(service discovery.Key) bool {
+	all := s.Slices(service)
+	return len(all) > 0 && !slices.ContainsFunc(all, func(slice *discoveryv1.EndpointSlice) bool {
+		return slices.ContainsFunc(slice.Endpoints, isReady)
+	})
+}
+
+func isReady(e discoveryv1.Endpoint) bool { return ptr.Deref(e.Conditions.Ready, true) }
 
 // LookAt enqueues a service, so that its created objects are reconciled. It doesn't wait.
 func (s *Source) LookAt(service discovery.Key) { s.reconciler.queue.Add(service) }
@@ -124,6 +142,7 @@ type write struct {
 	repair    bool   // another writer has changed the object
 	err       error  // why it can't be written
 
+	key      string                     // "NAMESPACE/NAME"
 	id       string                     // "KIND NAMESPACE/NAME"
 	mirror   *mirror.Mirror             // has the objects of that kind
 	existing metav1.Object              // nil if there is none
@@ -136,29 +155,14 @@ type write struct {
 // reconcile updates the objects of one service if this replica leads. A standby records that they are out of date, and if that persists,
 // finds the cause with a dry run.
 func (c *reconciler) reconcile(ctx context.Context, service discovery.Key) {
-	var removed, writes []write
-	none := true
-	for setting, maker := range c.source.cfg.Makers {
-		wanted, known := maker(service)
-		none = none && known && len(wanted) == 0
-		switch {
-		case !known:
-		case len(wanted) == 0:
-			removed = append(removed, c.planWrites(setting, service, nil)...)
-		default:
-			for _, w := range c.planWrites(setting, service, wanted) {
-				if w.verb == "delete" && w.kind == "Service" {
-					removed = append(removed, w)
-				} else {
-					writes = append(writes, w)
-				}
-			}
-		}
+	if c.unseen.has(service) {
+		c.queue.AddAfter(service, requeueDelay) // the watch event requeues it sooner
+		return
 	}
-	writes = append(removed, writes...) // another setting may want the same addresses
+	writes, wantsNothing := c.plan(service)
 	if len(writes) == 0 {
 		c.setOutdated(service, nil)
-		if none {
+		if wantsNothing {
 			c.backoff.forget(service)
 		}
 		return
@@ -171,60 +175,90 @@ func (c *reconciler) reconcile(ctx context.Context, service discovery.Key) {
 		}
 		dryRun = []string{metav1.DryRunAll}
 	}
-	wait, pause := c.backoff.next(service, writes, dryRun != nil)
+	attempt, wait := c.backoff.begin(service, writes, dryRun != nil)
 	if wait > 0 {
-		if i := slices.IndexFunc(writes, func(w write) bool { return w.repair }); i >= 0 && pause >= revertedThreshold && dryRun == nil {
+		if i := slices.IndexFunc(writes, func(w write) bool { return w.repair }); i >= 0 && attempt.backoff >= revertedThreshold && dryRun == nil {
 			c.recordFailure(service, writes[i].setting, errReverted)
 		}
 		c.queue.AddAfter(service, wait)
 		return
 	}
-	var first error
-	var setting string
-	var held time.Duration
-	for _, w := range writes {
-		if again, err := c.write(ctx, &w, dryRun); err != nil && first == nil {
-			first, setting, held = err, w.setting, again
-		}
-	}
-	switch {
-	case ctx.Err() != nil:
-		return
-	case first == nil: // watch events requeue it sooner if anything changed
-		c.queue.AddAfter(service, requeueDelay)
-		return
-	case held > 0:
-		c.backoff.forget(service) // its own backoff starts when the common cause is fixed
-	}
-	if !apierrors.IsAlreadyExists(first) { // else a watch event will soon show its owner
-		c.recordFailure(service, setting, first)
-	}
-	c.queue.AddAfter(service, held)
+	c.queue.AddAfter(service, c.writeAll(ctx, service, writes, attempt.isRetry, dryRun))
 }
 
-// write makes one change, unless the API server has just refused such a change. It returns how soon to try again.
-func (c *reconciler) write(ctx context.Context, w *write, dryRun []string) (retryAfter time.Duration, err error) {
-	if w.err != nil {
-		return 0, w.err
+// plan returns the writes for a service, in their order. wantsNothing reports that no setting wants an object for it.
+func (c *reconciler) plan(service discovery.Key) (_ []write, wantsNothing bool) {
+	var removed, writes []write
+	wantsNothing = true
+	for _, setting := range slices.Sorted(maps.Keys(c.source.cfg.Makers)) { // a retry is recognized by its order too
+		wanted, known := c.source.cfg.Makers[setting](service)
+		wantsNothing = wantsNothing && known && len(wanted) == 0
+		if !known {
+			continue
+		}
+		for _, w := range c.planWrites(setting, service, wanted) {
+			if len(wanted) == 0 || w.verb == "delete" && w.kind == "Service" {
+				removed = append(removed, w)
+			} else {
+				writes = append(writes, w)
+			}
+		}
 	}
-	if retryAfter, err = c.backoff.checkBlocked(w.writeClass); err != nil {
-		return retryAfter, err
+	return append(removed, writes...), wantsNothing // another setting may want the same addresses
+}
+
+// writeAll makes the writes for a service, and reports the first failure. It returns how soon to reconcile the service again.
+func (c *reconciler) writeAll(ctx context.Context, service discovery.Key, writes []write, isRetry bool, dryRun []string) time.Duration {
+	var first error
+	var setting string
+	var retryAfter time.Duration
+	for _, w := range writes {
+		var pause time.Duration
+		err := w.err
+		if err == nil && isRetry {
+			pause, err = c.backoff.checkClass(w.writeClass)
+		}
+		if err == nil {
+			err = c.write(ctx, service, &w, dryRun)
+			pause = c.backoff.recordResult(w.writeClass, err)
+		}
+		if err != nil && first == nil {
+			first, setting, retryAfter = err, w.setting, pause
+		}
 	}
-	err = c.apply(ctx, w, dryRun)
+	if first == nil || ctx.Err() != nil {
+		return requeueDelay // watch events requeue it sooner if anything changed
+	}
+	if retryAfter > 0 {
+		c.backoff.restart(service)
+	}
+	c.recordFailure(service, setting, first)
+	return retryAfter
+}
+
+// write makes one change. If the object has changed meanwhile, that is no error: the watch delivers it, and it is planned again.
+func (c *reconciler) write(ctx context.Context, service discovery.Key, w *write, dryRun []string) error {
+	timeout := changeTimeout
+	if w.verb == "create" {
+		timeout = createTimeout
+	}
+	ctx, cancel := context.WithTimeout(ctx, timeout)
+	defer cancel()
+	changed, err := c.apply(ctx, w, dryRun)
+	result := "ok"
+	switch {
+	case apierrors.IsConflict(err), apierrors.IsAlreadyExists(err):
+		result, changed, err = "conflict", true, nil
+	case err != nil:
+		result, changed = "error", false
+	}
 	if dryRun == nil {
-		result := "ok"
-		if err != nil {
-			result = "error"
-		}
 		c.source.metrics.writes.WithLabelValues(result).Inc()
-	}
-	retryAfter, released := c.backoff.recordResult(w.writeClass, err)
-	if released {
-		for _, o := range c.source.Outdated() {
-			c.queue.Add(o.Service)
+		if changed {
+			c.unseen.add(service, w)
 		}
 	}
-	return retryAfter, err
+	return err
 }
 
 // planWrites returns what has to be written for a setting.
@@ -233,7 +267,8 @@ func (c *reconciler) planWrites(setting string, service discovery.Key, wanted []
 	for _, o := range wanted {
 		content, hash, err := managed.WithMarks(o, setting, service)
 		name := cache.NewObjectName(o.GetNamespace(), o.GetName()).String()
-		w := write{writeClass: writeClass{setting: setting, kind: content.GetKind(), namespace: o.GetNamespace()}, id: content.GetKind() + " " + name, desired: o, content: content}
+		w := write{writeClass: writeClass{setting: setting, kind: content.GetKind(), namespace: o.GetNamespace()}, desired: o, content: content}
+		w.key, w.id = name, w.kind+" "+name
 		w.signature, w.mirror = w.id+" "+hash, c.source.controller.kinds.mirrorFor(w.kind)
 		if err != nil || w.mirror == nil {
 			w.err = cmp.Or(err, fmt.Errorf("kind %q is not known", w.kind))
@@ -253,6 +288,7 @@ func (c *reconciler) planWrites(setting string, service discovery.Key, wanted []
 		if w.patch = c.pendingPatch(service, w.id, obj, content.Object); w.patch != nil {
 			w.verb, w.repair = "patch", w.existing.GetAnnotations()[managed.MarkContent] == hash
 			out = append(out, w)
+			continue // the status follows, because the patch changes the resource version
 		}
 		if in, ok := obj.(*mcsv1beta1.ServiceImport); ok {
 			w.verb, w.repair, w.status = "patch status", false, managed.ImportStatus(in, o.(*mcsv1beta1.ServiceImport))
@@ -264,9 +300,10 @@ func (c *reconciler) planWrites(setting string, service discovery.Key, wanted []
 	}
 	for _, m := range c.source.controller.kinds.all {
 		for _, o := range listByIndex[metav1.Object](m, byMark, setting+" "+string(service)) {
-			id := m.Name + " " + cache.NewObjectName(o.GetNamespace(), o.GetName()).String()
+			key := cache.NewObjectName(o.GetNamespace(), o.GetName()).String()
+			id := m.Name + " " + key
 			if !kept[id] && o.GetDeletionTimestamp() == nil {
-				out = append(out, write{writeClass: writeClass{setting, "delete", m.Name, o.GetNamespace()}, signature: id, id: id, mirror: m, existing: o})
+				out = append(out, write{writeClass: writeClass{setting, "delete", m.Name, o.GetNamespace()}, signature: id, key: key, id: id, mirror: m, existing: o})
 			}
 		}
 	}

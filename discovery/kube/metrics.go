@@ -43,7 +43,7 @@ func newMetrics(registerer prometheus.Registerer) (*metrics, error) {
 		leader:         gauge("leader", "1 while this replica holds the Lease and publishes."),
 		epochConflicts: prometheus.NewCounter(counter("epoch_conflicts_total", "Attempts to store an epoch that conflicted with another writer.")),
 		writes: prometheus.NewCounterVec(
-			counter("writes_total", "Objects created, updated and deleted for services, by result (ok, error)."), []string{"result"}),
+			counter("writes_total", "Objects created, updated and deleted for services, by result (ok, error, or conflict if the object had just changed)."), []string{"result"}),
 	}
 	if registerer == nil {
 		return m, nil

@@ -210,7 +210,7 @@ func (s *Source) SelectsPods(service discovery.Key) bool {
 
 // Each object is trimmed to the fields that discovery/export reads before it is cached. In a cluster of 100,000 Pods the rest would take
 // most of the watcher's memory: managedFields alone are half of a small object. The trimmed object is also used to detect changes, so it
-// has no resourceVersion and no heartbeat times.
+// has no heartbeat times, and a resourceVersion only if Isthmus has created it.
 
 // trimTransform makes a transform that changes objects in place. It may see an object twice.
 func trimTransform[T any](trim func(*T)) cache.TransformFunc {
@@ -243,7 +243,7 @@ func convertTransform[T any, P interface {
 			Labels: u.GetLabels(), Annotations: u.GetAnnotations(),
 		}
 		if managed.HasMark(m.Annotations) {
-			m.ManagedFields = u.GetManagedFields()
+			m.ManagedFields, m.ResourceVersion = u.GetManagedFields(), u.GetResourceVersion()
 		}
 		trimMeta(m)
 		if _, chosen := any(out).(*export.WorkloadEntry); chosen { // by labels of any name
@@ -258,13 +258,13 @@ func convertTransform[T any, P interface {
 
 // trimMeta drops all but the name, the UID, the timestamps, and the relevant labels and annotations.
 func trimMeta(m *metav1.ObjectMeta) {
-	labels, annotations, fields := m.Labels, m.Annotations, m.ManagedFields
+	labels, annotations, fields, version := m.Labels, m.Annotations, m.ManagedFields, m.ResourceVersion
 	*m = metav1.ObjectMeta{
 		Namespace: m.Namespace, Name: m.Name, UID: m.UID, CreationTimestamp: m.CreationTimestamp, DeletionTimestamp: m.DeletionTimestamp,
 		Labels: relevantKeys(m.Labels), Annotations: relevantKeys(m.Annotations),
 	}
 	if managed.HasMark(annotations) {
-		m.Labels, m.Annotations = labels, annotations
+		m.Labels, m.Annotations, m.ResourceVersion = labels, annotations, version
 		m.ManagedFields = slices.DeleteFunc(fields, func(by metav1.ManagedFieldsEntry) bool { return by.Manager != managed.Component })
 	}
 }

@@ -276,6 +276,7 @@ func (s shop) testControlPlaneDown(t *testing.T) {
 
 // testThousandServices replaces the tunnel while it serves 1,000 Services, each of which imports another export.
 func (s shop) testThousandServices(t *testing.T) {
+	atStart := s.watcherMetrics(t)
 	args := []string{"load"}
 	for i := range 1000 {
 		svc := &corev1.Service{
@@ -301,6 +302,8 @@ func (s shop) testThousandServices(t *testing.T) {
 	l := s.startLoad(t, s.west, args...)
 	l.awaitOnly(t, "east")
 	before := s.watcherMetrics(t)
+	failedWrites := regexp.MustCompile(`(?m)^isthmus_kube_writes_total\{result="(error|conflict)"\}.*`)
+	require.Equal(t, failedWrites.FindAllString(atStart, -1), failedWrites.FindAllString(before, -1), "the imports have caused failed writes")
 	began := time.Now()
 	s.west.replaceTunnel(t)
 	l.requireNoErrors(t, began)

@@ -152,6 +152,20 @@ func Patch(obj any, want map[string]any) []byte {
 	return patch
 }
 
+// ForVersion returns a patch that the API server applies only to one resource version of its object.
+func ForVersion(patch []byte, resourceVersion string) ([]byte, error) {
+	var fields map[string]any
+	decoder := json.NewDecoder(bytes.NewReader(patch))
+	decoder.UseNumber()
+	if err := decoder.Decode(&fields); err != nil {
+		return nil, err
+	}
+	if err := unstructured.SetNestedField(fields, resourceVersion, "metadata", "resourceVersion"); err != nil {
+		return nil, err
+	}
+	return json.Marshal(fields)
+}
+
 // mergeFields returns the fields that an object should have. Fields that are not in want belong to the API server, to users or to other
 // controllers, and are kept. If desiredChanged is true, lists are replaced, because their items may have fields of the previous desired
 // state.
