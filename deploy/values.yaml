@@ -54,7 +54,8 @@ tunnel:
   nodeCIDRs: []
   priorityClassName: system-cluster-critical
   nodeSelector: {kubernetes.io/os: linux}
-  tolerations: []
+  tolerations: [] # besides those of 20 s for a node that is not ready or unreachable
+  topologySpreadConstraints: [] # empty: each revision over nodes, and over zones if possible
   affinity: {}
   podLabels: {}
   podAnnotations: {}
@@ -146,7 +147,8 @@ watcher:
   goMemLimit: 460MiB
   priorityClassName: system-cluster-critical
   nodeSelector: {kubernetes.io/os: linux}
-  tolerations: []
+  tolerations: [] # besides those of 20 s for a node that is not ready or unreachable
+  topologySpreadConstraints: [] # empty: each revision over nodes, and over zones if possible
   affinity: {}
   podLabels: {}
   podAnnotations: {}

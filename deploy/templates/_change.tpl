@@ -85,9 +85,19 @@
 {{- $_ := set $m "labels" (merge $m.labels ($values.podLabels | default dict)) }}
 {{- with $values.podAnnotations }}{{ $_ := set $m "annotations" (merge (deepCopy .) ($m.annotations | default dict)) }}{{ end }}
 {{- with $values.annotations }}{{ $_ := set $.workload.metadata "annotations" . }}{{ end }}
+{{- $baseTolerations := $spec.tolerations }}
 {{- range $name := list "priorityClassName" "nodeSelector" "affinity" "tolerations" "dnsPolicy" "dnsConfig" }}
   {{- $_ := unset $spec $name }}{{ with get $values $name }}{{ $_ := set $spec $name . }}{{ end }}
 {{- end }}
+{{- /* The short tolerations stay, unless the values have one for the same taint, or for all. */}}
+{{- range $base := $baseTolerations }}
+  {{- $stays := hasKey $base "tolerationSeconds" }}
+  {{- range $values.tolerations }}
+    {{- if and (has (.key | default "") (list "" $base.key)) (has (.effect | default "") (list "" $base.effect)) }}{{ $stays = false }}{{ end }}
+  {{- end }}
+  {{- if $stays }}{{ $_ := set $spec "tolerations" (append ($spec.tolerations | default list) $base) }}{{ end }}
+{{- end }}
+{{- with $values.topologySpreadConstraints }}{{ $_ := set $spec "topologySpreadConstraints" . }}{{ end }}
 {{- if include "isthmus.openShift" .root }}{{ range $name := list "runAsUser" "runAsGroup" "fsGroup" }}{{ $_ := unset $spec.securityContext $name }}{{ end }}{{ end }}
 {{- with $v.imagePullSecrets }}{{ $_ := set $spec "imagePullSecrets" . }}{{ end }}
 {{- $c := first $spec.containers }}
