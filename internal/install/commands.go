@@ -5,7 +5,6 @@ import (
 	"encoding/json"
 	"fmt"
 
-	"github.com/isthmus-dns/isthmus/internal/install/kubeclient"
 	"github.com/isthmus-dns/isthmus/internal/status/api"
 )
 
@@ -18,7 +17,7 @@ var (
 
 // status returns the status of one of the cluster's watchers.
 func (c *cluster) status(ctx context.Context) (api.Status, error) {
-	pod, err := c.PickPod(ctx, namespace, kubeclient.WatcherLabel)
+	pod, err := c.PickWatcher(ctx)
 	if err != nil {
 		return api.Status{}, fmt.Errorf("its watcher does not respond: %w", err)
 	}

@@ -171,7 +171,11 @@ func (f *fleet) retireFromOthers(ctx context.Context, c *cluster) error {
 			command = append(command, "--watcher", address)
 		}
 	}
-	_, err = c.Exec(ctx, namespace, kubeclient.WatcherLabel, command...)
+	pod, err := c.PickWatcher(ctx)
+	if err != nil {
+		return err
+	}
+	_, err = c.ExecIn(ctx, namespace, pod, command...)
 	return err
 }
 

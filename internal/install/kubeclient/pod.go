@@ -8,12 +8,14 @@ import (
 	"fmt"
 	"io"
 	"net/http"
+	"net/url"
 	"slices"
 	"strings"
 	"time"
 
 	"github.com/go-logr/logr"
 	corev1 "k8s.io/api/core/v1"
+	apierrors "k8s.io/apimachinery/pkg/api/errors"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/client-go/kubernetes/scheme"
 	"k8s.io/client-go/tools/portforward"
@@ -30,24 +32,95 @@ const (
 	WatcherLabel = "app.kubernetes.io/name=isthmus-watcher"
 )
 
-// PickPod returns a running Pod with the labels. It prefers ready Pods, because a crashing Pod's phase is also Running, and among
-// watchers the leader, whose status is the most complete.
+// PickPod returns the first of rankPods.
 func (c *Cluster) PickPod(ctx context.Context, namespace, labels string) (name string, err error) {
-	pods, err := c.Client.CoreV1().Pods(namespace).List(ctx, metav1.ListOptions{LabelSelector: labels, FieldSelector: "status.phase=Running"})
+	names, err := c.rankPods(ctx, namespace, labels)
 	if err != nil {
 		return "", err
 	}
+	return names[0], nil
+}
+
+// rankPods returns the running Pods with the labels, at least one. Ready Pods come first, because a crashing Pod's phase is also
+// Running, and among watchers the leader, whose status is the most complete.
+func (c *Cluster) rankPods(ctx context.Context, namespace, labels string) (names []string, err error) {
+	pods, err := c.Client.CoreV1().Pods(namespace).List(ctx, metav1.ListOptions{LabelSelector: labels, FieldSelector: "status.phase=Running"})
+	if err != nil {
+		return nil, err
+	}
 	if len(pods.Items) == 0 {
-		return "", fmt.Errorf("no running Pod with %s in the namespace %s of %s", labels, namespace, c.Name)
+		return nil, fmt.Errorf("no running Pod with %s in the namespace %s of %s", labels, namespace, c.Name)
 	}
 	leader := ""
 	if lease, err := c.Client.CoordinationV1().Leases(namespace).Get(ctx, "isthmus-watcher", metav1.GetOptions{}); err == nil && lease.Spec.HolderIdentity != nil {
 		leader, _, _ = strings.Cut(*lease.Spec.HolderIdentity, ".") // POD.CLUSTER
 	}
-	if i := slices.IndexFunc(pods.Items, func(pod corev1.Pod) bool { return pod.Name == leader && PodReady(pod) }); i >= 0 {
-		return leader, nil
+	var unready []string
+	for _, pod := range pods.Items {
+		switch {
+		case !PodReady(pod):
+			unready = append(unready, pod.Name)
+		case pod.Name == leader:
+			names = slices.Insert(names, 0, pod.Name)
+		default:
+			names = append(names, pod.Name)
+		}
 	}
-	return pods.Items[max(0, slices.IndexFunc(pods.Items, PodReady))].Name, nil
+	return append(names, unready...), nil
+}
+
+// headStart is how long a watcher has to respond before the next one is tried too.
+const headStart = 2 * time.Second
+
+// PickWatcher is PickPod for a watcher that responds. One on a dead node stays ready for a while. If none responds it returns the
+// first, so that the caller's request has the error.
+func (c *Cluster) PickWatcher(ctx context.Context) (name string, err error) {
+	names, err := c.rankPods(ctx, Namespace, WatcherLabel)
+	if err != nil {
+		return "", err
+	}
+	if len(names) == 1 {
+		return names[0], nil
+	}
+	ctx, cancel := context.WithTimeout(ctx, RequestTimeout)
+	defer cancel()
+	results := make(chan string, len(names)) // the name, or "" after a failure
+	for started, ended := 0, 0; ended < len(names); {
+		if started < len(names) {
+			go func(name string) {
+				if c.checkHealth(ctx, name) != nil {
+					name = ""
+				}
+				results <- name
+			}(names[started])
+			started++
+		}
+		select {
+		case name := <-results:
+			if name != "" {
+				return name, nil
+			}
+			ended++
+		case <-time.After(headStart):
+		}
+	}
+	return names[0], nil
+}
+
+// checkHealth returns nil if a watcher responds to HTTP.
+func (c *Cluster) checkHealth(ctx context.Context, pod string) error {
+	return c.ForwardPod(ctx, pod, HTTPPort, func(address string) error {
+		request, err := http.NewRequestWithContext(ctx, http.MethodGet, "http://"+address+"/healthz", nil)
+		if err != nil {
+			return err
+		}
+		request.Close = true
+		response, err := http.DefaultClient.Do(request)
+		if err != nil {
+			return err
+		}
+		return response.Body.Close()
+	})
 }
 
 // PodReady reports whether a Pod is ready and not being deleted.
@@ -92,7 +165,7 @@ func (c *Cluster) ExecIn(ctx context.Context, namespace, pod string, command ...
 
 // ForwardPort calls f with a local address that is forwarded to a port of one of the cluster's watchers.
 func (c *Cluster) ForwardPort(ctx context.Context, port int, f func(address string) error) error {
-	pod, err := c.PickPod(ctx, Namespace, WatcherLabel)
+	pod, err := c.PickWatcher(ctx)
 	if err != nil {
 		return err
 	}
@@ -101,8 +174,8 @@ func (c *Cluster) ForwardPort(ctx context.Context, port int, f func(address stri
 
 // ForwardPod is ForwardPort for any Pod in the namespace of Isthmus.
 func (c *Cluster) ForwardPod(ctx context.Context, pod string, port int, f func(address string) error) error {
-	url := c.Client.CoreV1().RESTClient().Post().Namespace(Namespace).Resource("pods").Name(pod).SubResource("portforward").URL()
-	socket, err := portforward.NewSPDYOverWebsocketDialerForStreamingWithLogger(logr.Discard(), url, c.config)
+	target := c.Client.CoreV1().RESTClient().Post().Namespace(Namespace).Resource("pods").Name(pod).SubResource("portforward").URL()
+	socket, err := portforward.NewSPDYOverWebsocketDialerForStreamingWithLogger(logr.Discard(), target, c.config)
 	if err != nil {
 		return err
 	}
@@ -110,7 +183,7 @@ func (c *Cluster) ForwardPod(ctx context.Context, pod string, port int, f func(a
 	if err != nil {
 		return err
 	}
-	spdyDialer := spdy.NewDialerForStreaming(upgrader, &http.Client{Transport: transport}, http.MethodPost, url)
+	spdyDialer := spdy.NewDialerForStreaming(upgrader, &http.Client{Transport: transport}, http.MethodPost, target)
 	ctx, cancel := context.WithCancel(withoutKlog(ctx)) // stops the port-forward
 	defer cancel()
 	ready, ended := make(chan struct{}), make(chan error, 1)
@@ -124,6 +197,8 @@ func (c *Cluster) ForwardPod(ctx context.Context, pod string, port int, f func(a
 	case <-ready:
 	case err := <-ended:
 		return fmt.Errorf("port-forward to %s in %s: %w", pod, c.Name, err)
+	case <-ctx.Done():
+		return fmt.Errorf("port-forward to %s in %s: %w", pod, c.Name, ctx.Err())
 	case <-time.After(RequestTimeout):
 		return fmt.Errorf("port-forward to %s in %s: timed out after %s", pod, c.Name, RequestTimeout)
 	}
@@ -163,6 +238,9 @@ func forwardTo(ctx context.Context, kubeconfig, context string, port int, f func
 		failed = f(address)
 		return nil
 	})
+	if errors.As(err, new(*url.Error)) && ctx.Err() == nil || apierrors.IsServiceUnavailable(err) {
+		return fmt.Errorf("%w. Remote clusters still know its state: run `isthmus status` with the --context of one", AddRemedy(err))
+	}
 	return cmp.Or(AddRemedy(err), failed)
 }
 
