@@ -24,14 +24,8 @@ func (s *Server) serveHTTP(ctx context.Context) error {
 	mux.Handle("GET /identity-gaps", s.restrictReport(serveRows(s.process.IdentityGaps)))
 	mux.Handle("GET /faults", s.restrictReport(serveRows(s.process.Faults)))
 	mux.HandleFunc("POST /probes", s.serveProbes)
-	mux.HandleFunc("GET /healthz", func(w http.ResponseWriter, _ *http.Request) { _, _ = fmt.Fprintln(w, "ok") })
-	mux.HandleFunc("GET /readyz", func(w http.ResponseWriter, _ *http.Request) {
-		if err := s.process.Ready(); err != nil {
-			http.Error(w, err.Error(), http.StatusServiceUnavailable)
-			return
-		}
-		_, _ = fmt.Fprintln(w, "ok")
-	})
+	mux.HandleFunc("GET /healthz", s.serveHealth)
+	mux.HandleFunc("GET /readyz", s.serveReady)
 	server := &http.Server{Handler: httpserver.RestrictBrowserHosts(nil, mux), ErrorLog: slog.NewLogLogger(s.options.Logger.Handler(), slog.LevelDebug)}
 	listener := limit.NewConns(64, 0).Listener(s.http, func() {})
 	return httpserver.Run(ctx, server, httpserver.AllowTLS(server, listener, s.identity.Server(s.checkLocalWatcher)))

@@ -53,6 +53,8 @@ type Server struct {
 	metrics    *prometheus.Registry
 	process    *Process
 	http       net.Listener
+	siblings   *siblings
+	wasReady   atomic.Bool
 	closesAt   atomic.Pointer[time.Time] // when open connections are reset; nil until the shutdown begins
 }
 
@@ -86,6 +88,7 @@ func Open(o Options) (*Server, error) {
 		_ = port.Close()
 		return nil, fmt.Errorf("--http: %w; stop the process that uses the port, or choose another", err)
 	}
+	s.siblings = &siblings{names: o.Siblings, port: port.Addr()}
 	s.metrics.MustRegister(collectors.NewGoCollector(), collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}), localPods)
 	s.metrics.MustRegister(s.identity.Gauges()...)
 	s.process, err = New(Config{

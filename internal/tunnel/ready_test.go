@@ -1,0 +1,63 @@
+package tunnel_test
+
+import (
+	"context"
+	"fmt"
+	"io"
+	"log/slog"
+	"net"
+	"net/http"
+	"net/netip"
+	"os"
+	"path/filepath"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/isthmus-dns/isthmus/gossip/trust"
+	"github.com/isthmus-dns/isthmus/internal/tunnel"
+	"github.com/isthmus-dns/isthmus/test/lib/freeport"
+)
+
+// TestTunnelWithPartialTable restarts a watcher while the remote cluster is unreachable, and then rolls out the tunnel.
+func TestTunnelWithPartialTable(t *testing.T) {
+	if testing.Short() {
+		t.Skip("a watcher waits 15 s for remote clusters")
+	}
+	t.Parallel()
+	h := newHub(t)
+	h.awaitStatus("/readyz", http.StatusOK)
+	h.stop()
+	require.NoError(t, os.WriteFile(filepath.Join(h.dir, "state-east", "clusters"), []byte("west\n"), 0o600))
+	h.restart("import: {virtualIPs: never}\n") // so they are known without the remote records, as on Kubernetes
+
+	// Replicas have the same ports at different addresses.
+	_, port, _ := net.SplitHostPort(h.http)
+	start := func(host, sibling string) string {
+		address := net.JoinHostPort(host, port)
+		s, err := tunnel.Open(tunnel.Options{
+			Watchers: []string{h.gossip}, Siblings: []string{net.JoinHostPort(sibling, "7947")}, Files: h.files("east", trust.Tunnel),
+			Listen: freeport.Addr(t), HTTP: address, Logger: slog.New(slog.DiscardHandler),
+		})
+		require.NoError(t, err)
+		ctx, cancel := context.WithCancel(context.Background())
+		go s.Run(ctx) // as in newHub
+		t.Cleanup(cancel)
+		return address
+	}
+	await := func(address, want string) {
+		require.EventuallyWithT(t, func(c *assert.CollectT) {
+			response, err := http.Get("http://" + address + "/readyz")
+			require.NoError(c, err)
+			defer response.Body.Close()
+			text, _ := io.ReadAll(response.Body)
+			require.Contains(c, fmt.Sprint(response.StatusCode, " ", string(text)), want)
+		}, time.Minute, 50*time.Millisecond)
+	}
+	old := netip.MustParseAddrPort(h.http).Addr().String()
+	await(start("127.0.0.11", old), "503 the watchers lack the records of remote clusters, which the tunnel Pod "+old)
+	await(start("127.0.0.12", "127.0.0.11"), "200 ok")
+	await(start("127.0.0.13", "127.0.0.14"), "200 ok")
+}
