@@ -83,7 +83,7 @@ var layers = []string{
 	"internal/route internal/httprule discovery/locality",
 	"discovery internal/ledger",
 	"internal/access internal/backoff internal/dial internal/finding internal/httpserver internal/state internal/lifecycle internal/wake internal/pods " +
-		"internal/ipfamily internal/outlier discovery/atomicfile discovery/lognews discovery/suggest gossip/limit",
+		"internal/ipfamily internal/nodeprobe internal/outlier discovery/atomicfile discovery/lognews discovery/suggest gossip/limit",
 }
 
 func layerOf(t *testing.T, name string) int {
