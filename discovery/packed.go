@@ -113,7 +113,7 @@ func shapeHash(s *Service) uint32 {
 			h = hashOf(hashOf(h, g.Ports...), g.Addrs...)
 		}
 	}
-	return hashOf(hashOf(hashOf(h, s.Kind), s.GatewaySet), s.Tunnel, s.ClientAffinity, s.Drained, s.ProxyProtocol, s.ProxyNoTLVs, s.Switching, s.CheckLocal, s.Audit, s.PerRequest, s.Imported == nil, s.Pods == nil)
+	return hashOf(hashOf(hashOf(h, s.Kind), s.GatewaySet), s.Tunnel, s.ClientAffinity, s.Drained, s.ProxyProtocol, s.ProxyNoTLVs, s.Switching, s.CheckLocal, s.Audit, s.PerRequest, s.OwnPods, s.Imported == nil, s.Pods == nil)
 }
 
 // pack packs a service. Release it when the table no longer has it.

@@ -136,6 +136,7 @@ type Service struct {
 	CheckLocal      bool         // Clients also applies to the local clients that come through the tunnel
 	Audit           bool         // clients that Clients does not match are logged, but not refused
 	PerRequest      bool         // clients' tunnels route each request to its HTTP ports
+	OwnPods         bool         // it is headless with a selector, so its Endpoints are Pods of its namespace
 }
 
 // Pods are the serving endpoints of a Service whose ClusterIP may route to the tunnel, because it imports, or whose servers must be told

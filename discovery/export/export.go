@@ -230,6 +230,7 @@ func (in *serviceState) readService(r *report) *discovery.Service {
 		Name:           svc.Name,
 		Kind:           in.kind,
 		ClientAffinity: svc.Spec.SessionAffinity == corev1.ServiceAffinityClientIP,
+		OwnPods:        in.kind == discovery.KindHeadless && len(svc.Spec.Selector) > 0 && !in.Opts.Folder,
 	}
 	at := svc.CreationTimestamp.Time // Kubernetes does not record when an annotation was added
 	if in.Export != nil && !in.Export.CreatedAt.IsZero() {

@@ -69,8 +69,8 @@ func newClusterset(t *testing.T) *clusterset {
 	}
 }
 
-// start runs a watcher, "w0.west" for instance, until the test ends or stop is called.
-func (s *clusterset) start(name string) *watcher {
+// start runs a watcher, "w0.west" for instance, until the test ends or stop is called. prepare gets it before it runs.
+func (s *clusterset) start(name string, prepare ...func(*watcher)) *watcher {
 	_, cluster, _ := strings.Cut(name, ".")
 	if s.identities[cluster] == nil {
 		identity, err := trust.Insecure(trust.ID{Clusterset: "test", Cluster: cluster, Role: trust.Watcher})
@@ -91,6 +91,9 @@ func (s *clusterset) start(name string) *watcher {
 	})
 	require.NoError(s.t, err)
 	w.publisher = w.NewPublisher()
+	for _, f := range prepare {
+		f(w)
+	}
 	s.mu.Lock()
 	s.watchers[name] = w
 	s.mu.Unlock()

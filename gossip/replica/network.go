@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"net"
+	"slices"
 	"time"
 	"unsafe"
 
@@ -82,7 +83,7 @@ func (r *Replica) RelayFailures() (failures []Failure) {
 // relayGracePeriod is how long a relay may take to restart a watcher while another relay works.
 const relayGracePeriod = 30 * time.Second
 
-// Findings returns what [Replica.RelayFailures] and [Replica.Behind] report.
+// Findings returns what [Replica.RelayFailures] and [Replica.Behind] report, and what the archive lacks.
 func (r *Replica) Findings() (all []finding.Finding) {
 	failures, heldBy := r.RelayFailures(), r.HeldBy()
 	for _, failure := range failures {
@@ -100,7 +101,7 @@ func (r *Replica) Findings() (all []finding.Finding) {
 			Subject: finding.Subject{Object: failure.Cluster}, Remedy: "allow outbound TCP to the relay's address, and check `via` and `proxy`. " + effect,
 		})
 	}
-	return append(all, r.exchange.Findings()...)
+	return slices.Concat(all, r.exchange.Findings(), r.archive.findings())
 }
 
 // Unreachable returns nil unless the last remote watchers that were asked could not connect to the local cluster.

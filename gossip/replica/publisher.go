@@ -2,6 +2,7 @@ package replica
 
 import (
 	"context"
+	"time"
 
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/gossip/replica/internal/publisher"
@@ -24,6 +25,12 @@ func (p *Publisher) ConfirmWith(c Confirmer) { p.publisher.ConfirmWith(c) }
 
 // BeginWith sets a function that runs at the start of each term, before anything is published. Call it before Lead.
 func (p *Publisher) BeginWith(f func()) { p.publisher.BeginWith(f) }
+
+// ReportOutagesOf sets a function that returns for how long the API server has been unreachable, or 0. Remote watchers get its result
+// with each heartbeat: see [Replica.APIDownFor]. Call it before Run.
+func (p *Publisher) ReportOutagesOf(downFor func() time.Duration) {
+	p.publisher.ReportOutagesOf(downFor)
+}
 
 // Update takes a source's update without blocking. An invalid service is logged and left out.
 func (p *Publisher) Update(u discovery.Update) { p.publisher.Update(u) }

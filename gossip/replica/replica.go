@@ -87,6 +87,7 @@ type Replica struct {
 	name     *publisher.Name                     // ours, unless another cluster has it
 	joined   *xsync.MapOf[discovery.Key, string] // names of ours: the last cluster that joined them
 	memory   Memory                              // nil: none
+	archive  archiveState
 	startup  startupState
 	access   accessState
 }
@@ -218,6 +219,14 @@ func (r *Replica) Behind() map[string]string { return finding.Causes(r.exchange.
 // Heard returns when a cluster's last heartbeat or version was announced, by the local monotonic clock, and false
 // before the first. Pulls do not count, because their data may be old.
 func (r *Replica) Heard(cluster string) (time.Time, bool) { return r.store.Heard(cluster) }
+
+// APIDownFor returns for how long a cluster's API server had been unreachable at its last heartbeat, or 0.
+func (r *Replica) APIDownFor(cluster string) time.Duration {
+	if h := r.store.Head(cluster); h != nil {
+		return time.Duration(h.ApiDownSeconds) * time.Second
+	}
+	return 0
+}
 
 // Retired reports whether a cluster was retired and has not come back.
 func (r *Replica) Retired(cluster string) bool { return r.store.Retired(cluster) }

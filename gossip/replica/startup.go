@@ -39,8 +39,8 @@ const (
 	firstClusterTimeout = 15 * time.Second
 	// pollInterval is how often the known clusters are compared with the table.
 	pollInterval = time.Second
-	// storageTimeout bounds one access to the memory.
-	storageTimeout = 5 * time.Second
+	// storageTimeout bounds one access to the memory or the archive: up to three requests to a slow API server.
+	storageTimeout = 10 * time.Second
 )
 
 // Memory persists the names of the known remote clusters, so that a starting watcher can tell which are missing from
@@ -88,6 +88,7 @@ func (r *Replica) WaitToPublish(ctx context.Context) {
 
 // runStartup goes through all phases, and then keeps the memory equal to the table until ctx ends.
 func (r *Replica) runStartup(ctx context.Context) {
+	began := time.Now()
 	answered := r.copyTable(ctx)
 	r.waitForRelays(ctx)
 	if ctx.Err() != nil {
@@ -99,7 +100,7 @@ func (r *Replica) runStartup(ctx context.Context) {
 		r.exchange.Puller.CaughtUp(parts)
 		cancel()
 	}
-	r.waitForCompleteTable(ctx)
+	r.waitForCompleteTable(ctx, began.Add(initialCopyTimeout))
 	r.persistKnownClusters(ctx)
 }
 
@@ -142,12 +143,19 @@ func (r *Replica) HeldBy() string {
 	return ptr.Deref(r.startup.heldBy.Load(), "")
 }
 
-// waitForCompleteTable waits until the table is complete or ctx ends. If that takes long, agents get what there is.
-func (r *Replica) waitForCompleteTable(ctx context.Context) {
+// waitForCompleteTable waits until the table is complete or ctx ends. If that takes long, agents get what there is. From
+// restoreAt, missing clusters are taken from the archive, which is older than what a peer has.
+func (r *Replica) waitForCompleteTable(ctx context.Context, restoreAt time.Time) {
 	r.metrics.incomplete.Set(1)
 	began := time.Now()
 	tick := time.Tick(pollInterval)
-	for !r.isComplete(ctx) {
+	for isRestored := false; !r.isComplete(ctx); {
+		if !isRestored && len(r.Waiting()) > 0 && !time.Now().Before(restoreAt) {
+			isRestored = r.restoreArchive(ctx, r.Waiting())
+			if isRestored {
+				continue
+			}
+		}
 		if !r.startup.hasReached(phaseServing) && time.Since(began) >= firstClusterTimeout {
 			r.waitForRelays(ctx) // siblings may have joined late
 			r.enterPhase(phaseServing)
@@ -186,13 +194,20 @@ func (r *Replica) isComplete(ctx context.Context) bool {
 		case !r.store.Accepts(cluster):
 		case h == nil:
 			missing = append(missing, cluster)
-		case !h.Retired: // others pass that on when the cluster is long gone
+		case !h.Retired && r.isReached(cluster): // others pass a retirement on when the cluster is long gone
 			r.startup.markReached()
 		}
 	}
 	r.startup.missing.Store(&missing)
 	reached := r.startup.firstReachedAt.Load()
 	return len(missing) == 0 || reached != nil && time.Since(*reached) >= initialPullTimeout
+}
+
+// isReached reports whether a cluster in the table is reachable. Without a heartbeat, its part may come from the archive, also
+// through a sibling.
+func (r *Replica) isReached(cluster string) bool {
+	_, isHeard := r.store.Heard(cluster)
+	return isHeard || r.archive.Archive == nil
 }
 
 // markReached notes that one of the known clusters was reached.

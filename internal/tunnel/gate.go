@@ -104,7 +104,7 @@ func (g gate) Servers(cluster string, to proxy.Target) (all []proxy.Server, _ er
 		return nil, fmt.Errorf("it has no %s port %d", protocol(to), to.Port)
 	}
 	addrs, err := serversOf(s, to)
-	if usesPods(s, to) {
+	if usesPods(s, to) || s.OwnPods && err == nil {
 		addrs, err = g.allowForOutdatedPods(s, to, addrs)
 	}
 	if err != nil {
@@ -128,7 +128,7 @@ const podsBeforeClusterIP = 2
 // another namespace, and adds the ClusterIP where that is safe, because kube-proxy does not depend on the watchers.
 func (g gate) allowForOutdatedPods(s *discovery.Service, to proxy.Target, addrs []netip.AddrPort) ([]netip.AddrPort, error) {
 	addrs = slices.DeleteFunc(addrs, func(a netip.AddrPort) bool { return g.pods.IsForeign(a.Addr(), s.Namespace) })
-	if s.Pods.BesideClusterIP && len(s.ClusterIPs) > 0 {
+	if usesPods(s, to) && s.Pods.BesideClusterIP && len(s.ClusterIPs) > 0 {
 		addrs = slices.Insert(addrs, min(len(addrs), podsBeforeClusterIP), netip.AddrPortFrom(s.ClusterIPs[0], to.Port))
 	}
 	if len(addrs) == 0 {

@@ -11,6 +11,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/isthmus-dns/isthmus/discovery"
+	"github.com/isthmus-dns/isthmus/discovery/answer"
 	"github.com/isthmus-dns/isthmus/internal/pods"
 	"github.com/isthmus-dns/isthmus/internal/tunnel/proxy"
 )
@@ -68,5 +69,28 @@ func TestOutdatedPods(t *testing.T) {
 		got, err := gate{pods: index}.allowForOutdatedPods(s, proxy.Target{Port: 80}, listed)
 		require.Equal(t, c.want, fmt.Sprint(got))
 		require.Equal(t, len(got) == 0, err != nil)
+	}
+}
+
+type allMembers struct{}
+
+func (allMembers) IsMember(string) bool { return true }
+func (allMembers) Retired(string) bool  { return false }
+
+func TestOutdatedHeadlessMember(t *testing.T) {
+	reused := netip.MustParseAddr("10.1.0.2")
+	index, key := pods.NewIndex(), pods.Key{Namespace: "bank", Name: "ledger"}
+	index.Apply(pods.Change{Key: key, Pod: &pods.Pod{Key: key, Addrs: []netip.Addr{reused}}})
+	for _, hasSelector := range []bool{true, false} {
+		table := discovery.NewTable()
+		table.Apply("east", discovery.Update{Cluster: &discovery.Cluster{Name: "east"}, Services: []*discovery.Service{{
+			Namespace: "shop", Name: "db", Kind: discovery.KindHeadless, Tunnel: true, OwnPods: hasSelector,
+			Ports: []discovery.Port{{Protocol: discovery.TCP, Port: 80}}, Endpoints: []discovery.Endpoint{{Addr: reused, Hostname: "db-0", Ready: true}},
+		}}}, discovery.Version{Epoch: 1})
+		g := gate{answer.Source{Table: table, Viewer: func() *discovery.Viewer { return &discovery.Viewer{Cluster: "east"} }}, allMembers{}, index}
+		for _, member := range []string{"", "db-0"} {
+			servers, _ := g.Servers("west", proxy.Target{Service: "db.shop", Member: member, Port: 80})
+			require.Equal(t, hasSelector, len(servers) == 0, "an endpoint that its owner has written may be anywhere")
+		}
 	}
 }

@@ -529,6 +529,7 @@ type Service struct {
 	PerRequest    bool         `protobuf:"varint,25,opt,name=per_request,json=perRequest,proto3" json:"per_request,omitempty"`      // isthmus.dev/balance: request
 	ProxyNoTlvs   bool         `protobuf:"varint,26,opt,name=proxy_no_tlvs,json=proxyNoTlvs,proto3" json:"proxy_no_tlvs,omitempty"` // the header of proxy_protocol has only addresses
 	Check         *ServerCheck `protobuf:"bytes,27,opt,name=check,proto3" json:"check,omitempty"`                                   // only its own tunnel reads it
+	OwnPods       bool         `protobuf:"varint,28,opt,name=own_pods,json=ownPods,proto3" json:"own_pods,omitempty"`               // a selector has found its endpoints, so they are Pods of its namespace. Only its own tunnel reads it
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -750,6 +751,13 @@ func (x *Service) GetCheck() *ServerCheck {
 		return x.Check
 	}
 	return nil
+}
+
+func (x *Service) GetOwnPods() bool {
+	if x != nil {
+		return x.OwnPods
+	}
+	return false
 }
 
 // ServerCheck is a discovery.ServerCheck.
@@ -1252,9 +1260,11 @@ type Head struct {
 	Published int64 `protobuf:"varint,11,opt,name=published,proto3" json:"published,omitempty"`
 	// How the root is made of the items. 0: SHA-256 over 256 buckets. Who does not know the
 	// value says so, and keeps the part that it has.
-	Layout        uint32 `protobuf:"varint,12,opt,name=layout,proto3" json:"layout,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Layout uint32 `protobuf:"varint,12,opt,name=layout,proto3" json:"layout,omitempty"`
+	// In a heartbeat: for how long the publisher has not reached its API server, so the part may be outdated. 0: it does.
+	ApiDownSeconds uint32 `protobuf:"varint,13,opt,name=api_down_seconds,json=apiDownSeconds,proto3" json:"api_down_seconds,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 func (x *Head) Reset() {
@@ -1367,6 +1377,13 @@ func (x *Head) GetPublished() int64 {
 func (x *Head) GetLayout() uint32 {
 	if x != nil {
 		return x.Layout
+	}
+	return 0
+}
+
+func (x *Head) GetApiDownSeconds() uint32 {
+	if x != nil {
+		return x.ApiDownSeconds
 	}
 	return 0
 }
@@ -4326,7 +4343,7 @@ const file_wire_proto_rawDesc = "" +
 	"\x04kind\x18\x04 \x01(\rR\x04kind\x12\x12\n" +
 	"\x04zone\x18\x05 \x01(\tR\x04zone\x12\x16\n" +
 	"\x06weight\x18\x06 \x01(\rR\x06weight\x12\x14\n" +
-	"\x05check\x18\a \x01(\rR\x05check\"\xed\a\n" +
+	"\x05check\x18\a \x01(\rR\x05check\"\x88\b\n" +
 	"\aService\x12\x1c\n" +
 	"\tnamespace\x18\x01 \x01(\tR\tnamespace\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x12\n" +
@@ -4360,7 +4377,8 @@ const file_wire_proto_rawDesc = "" +
 	"\vper_request\x18\x19 \x01(\bR\n" +
 	"perRequest\x12\"\n" +
 	"\rproxy_no_tlvs\x18\x1a \x01(\bR\vproxyNoTlvs\x122\n" +
-	"\x05check\x18\x1b \x01(\v2\x1c.isthmus.wire.v1.ServerCheckR\x05check\"c\n" +
+	"\x05check\x18\x1b \x01(\v2\x1c.isthmus.wire.v1.ServerCheckR\x05check\x12\x19\n" +
+	"\bown_pods\x18\x1c \x01(\bR\aownPods\"c\n" +
 	"\vServerCheck\x12\x12\n" +
 	"\x04port\x18\x01 \x01(\rR\x04port\x12\x14\n" +
 	"\x05check\x18\x02 \x01(\rR\x05check\x12\x16\n" +
@@ -4404,7 +4422,7 @@ const file_wire_proto_rawDesc = "" +
 	"\x04zone\x18\x03 \x01(\tR\x04zone\x12\x14\n" +
 	"\x05ready\x18\x04 \x01(\bR\x05ready\x12\x1f\n" +
 	"\vnot_serving\x18\x05 \x01(\bR\n" +
-	"notServing\"\xa8\x02\n" +
+	"notServing\"\xd2\x02\n" +
 	"\x04Head\x12\x1e\n" +
 	"\n" +
 	"clusterset\x18\x01 \x01(\tR\n" +
@@ -4420,7 +4438,8 @@ const file_wire_proto_rawDesc = "" +
 	"\x05bytes\x18\n" +
 	" \x01(\x04R\x05bytes\x12\x1c\n" +
 	"\tpublished\x18\v \x01(\x03R\tpublished\x12\x16\n" +
-	"\x06layout\x18\f \x01(\rR\x06layout\"k\n" +
+	"\x06layout\x18\f \x01(\rR\x06layout\x12(\n" +
+	"\x10api_down_seconds\x18\r \x01(\rR\x0eapiDownSeconds\"k\n" +
 	"\n" +
 	"SignedHead\x12\x12\n" +
 	"\x04head\x18\x01 \x01(\fR\x04head\x12\x15\n" +

@@ -83,6 +83,9 @@ func OfService(s *discovery.Service) int {
 	if s.ProxyNoTLVs {
 		n += 3
 	}
+	if s.OwnPods {
+		n += 3
+	}
 	if s.PerRequest {
 		n += 3
 	}

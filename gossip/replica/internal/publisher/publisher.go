@@ -45,11 +45,12 @@ type Config struct {
 type Publisher struct {
 	config        Config
 	cluster       string
-	confirmer     Confirmer     // nil: time alone confirms
-	onTermStart   func()        // may be nil
-	wake          chan struct{} // capacity 1
-	epoch         atomic.Uint64 // that we published under last, 0 if we never did
-	overQuota     bool          // the default import quota is exceeded, and that was logged; owned by Lead
+	confirmer     Confirmer            // nil: time alone confirms
+	onTermStart   func()               // may be nil
+	apiDownFor    func() time.Duration // may be nil
+	wake          chan struct{}        // capacity 1
+	epoch         atomic.Uint64        // that we published under last, 0 if we never did
+	overQuota     bool                 // the default import quota is exceeded, and that was logged; owned by Lead
 	publishes     atomic.Bool
 	lastAnnounced atomic.Pointer[time.Time] // when we last announced something; nil: never
 	recentChanges []change                  // Lead's; see delta
@@ -87,6 +88,9 @@ func (p *Publisher) ConfirmWith(c Confirmer) { p.confirmer = c }
 // last version of any earlier leader, and f can Update from it what this watcher's source does not know. Call it before
 // Lead.
 func (p *Publisher) BeginWith(f func()) { p.onTermStart = f }
+
+// ReportOutagesOf sets a function that says for how long the source has been unreachable. Heartbeats carry its result. Call it before Run.
+func (p *Publisher) ReportOutagesOf(downFor func() time.Duration) { p.apiDownFor = downFor }
 
 // Update takes what a source emits. It does not wait for anything. A service that breaks the model's bounds is left out
 // and logged; the others go on.
@@ -307,6 +311,9 @@ func (p *Publisher) sendHeartbeat() error {
 	}
 	w := proto.CloneOf(have.Head)
 	w.Heartbeat++
+	if p.apiDownFor != nil {
+		w.ApiDownSeconds = uint32(p.apiDownFor().Seconds())
+	}
 	h, err := part.Sign(p.config.Store.Identity, w)
 	if err != nil {
 		return err
