@@ -143,12 +143,16 @@ func trueFirst(x, y bool) int {
 
 // countZones counts endpoints per zone, ordered by zone. A Pod of a dual-stack Service has an endpoint per address family; counted
 // twice it would draw twice the traffic of another cluster's, so the family that shows more counts. If all endpoints are
-// terminating, there is a single count of 0/0, so that a scale-down to zero differs from endpoints that have vanished.
-func countZones(endpoints []endpoint, terminating bool) []discovery.ZoneCount {
-	if len(endpoints) == 0 && terminating {
+// terminating, there is a single count of 0/0, so that a scale-down to zero differs from endpoints that have vanished. Unschedulable
+// Pods have no zone.
+func countZones(endpoints []endpoint, unschedulable int, terminating bool) []discovery.ZoneCount {
+	if len(endpoints)+unschedulable == 0 && terminating {
 		return []discovery.ZoneCount{{}}
 	}
 	zones := map[string][2]discovery.ZoneCount{} // for IPv4 and IPv6
+	if unschedulable > 0 {
+		zones[""] = [2]discovery.ZoneCount{{Total: uint32(unschedulable)}, {Total: uint32(unschedulable)}}
+	}
 	for _, e := range endpoints {
 		zone, family := zones[e.Zone], 0
 		if e.Addr.Is6() {

@@ -62,11 +62,16 @@ type Config struct {
 	// Pods is filled with the cluster's Pods, if they may be listed. It may be nil.
 	Pods *pods.Index
 
+	// ProbeNodes counts the endpoints on a node that does not reply as unready, and marks Isthmus's own Pods there. The process must
+	// run in the cluster.
+	ProbeNodes bool
+
 	// JoinedBy returns a remote cluster that has begun to export a local service since the watcher started, or "". It may be nil.
 	JoinedBy func(discovery.Key) string
 
 	// CanServeRemotely reports whether a remote cluster can serve the local clients of a service. While one can, the first ready Pods
-	// are published a moment late, when kube-proxy routes to them. It may be nil, and must not block.
+	// are published a moment late, when kube-proxy routes to them, and the last ones may be withdrawn with their
+	// node. It may be nil, and must not block.
 	CanServeRemotely func(discovery.Key) bool
 
 	// Makers return the objects to create for services, by the setting in watcher.yaml that enables them.

@@ -81,7 +81,7 @@ func newReconciler(s *Source) *reconciler {
 
 // hasLostEndpoints reports whether a local Service is without a ready endpoint, so that a write for it may start a failover.
 func (s *Source) hasLostEndpoints(service discovery.Key) bool {
-	all := s.Slices(service)
+	all := s.ServingSlices(service)
 	return len(all) > 0 && !slices.ContainsFunc(all, func(slice *discoveryv1.EndpointSlice) bool {
 		return slices.ContainsFunc(slice.Endpoints, isReady)
 	})

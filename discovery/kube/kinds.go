@@ -24,14 +24,15 @@ const mcsGroup = "multicluster.x-k8s.io"
 
 // The names of the indexes.
 const (
-	byService = "service"    // slices by "namespace/name" of their Service
-	usesNodes = "uses-nodes" // Services whose record depends on nodes, all under usesNodes
-	mayImport = "may-import" // Services with an annotation that can make them import, all under mayImport
-	byBackend = "backend"    // Ingresses and routes by "namespace/name" of their backend Services
-	byParent  = "parent"     // routes and ListenerSets by "namespace/name" of their Gateways and ListenerSets
-	byHost    = "host"       // routes by host name
-	byAddress = "address"    // load balancers by address
-	byMark    = "mark"       // created objects by "SETTING SERVICE"
+	byService   = "service"      // slices by "namespace/name" of their Service
+	usesNodes   = "uses-nodes"   // Services whose record depends on nodes, all under usesNodes
+	mayImport   = "may-import"   // Services with an annotation that can make them import, all under mayImport
+	listsTunnel = "lists-tunnel" // slices of importing Services that have ports, all under listsTunnel
+	byBackend   = "backend"      // Ingresses and routes by "namespace/name" of their backend Services
+	byParent    = "parent"       // routes and ListenerSets by "namespace/name" of their Gateways and ListenerSets
+	byHost      = "host"         // routes by host name
+	byAddress   = "address"      // load balancers by address
+	byMark      = "mark"         // created objects by "SETTING SERVICE"
 )
 
 // clusterItem is the queue item for the local cluster's record. No object has an empty name.
@@ -49,6 +50,7 @@ type kinds struct {
 	groups, rules                              *mirror.Mirror // WorkloadGroups and DestinationRules
 	virtualServices                            *mirror.Mirror
 	pods                                       *mirror.Mirror // nil with an API server, which may have 100,000
+	unscheduled                                *mirror.Mirror // Pods without a node; nil without an API server
 	namespaces                                 *mirror.Mirror // nil without an API server
 	routes                                     []*mirror.Mirror
 }
@@ -86,12 +88,18 @@ func (s *Source) newKinds(enqueue func(cache.ObjectName)) *kinds {
 				return []string{usesNodes}
 			}
 			return nil
-		}), byAddress: typedIndex(balancerAddresses), mayImport: typedIndex(indexImport)},
+		}), byAddress: typedIndex(balancerAddresses), mayImport: typedIndex(indexImport), cache.NamespaceIndex: cache.MetaNamespaceIndexFunc},
 	})
 	k.slices = add(mirror.Kind{
-		Name: "EndpointSlice", Group: discoveryv1.GroupName, Resource: "endpointslices", Required: true, Trim: trimTransform(trimSlice), Changed: typedHandler(k.sliceChanged),
+		Name: "EndpointSlice", Group: discoveryv1.GroupName, Resource: "endpointslices", Required: true, Trim: trimTransform(sliceTrimmer(s.cfg.Namespace)),
+		Changed: typedHandler(k.sliceChanged),
 		Indexers: cache.Indexers{byService: typedIndex(func(slice *discoveryv1.EndpointSlice) []string {
 			return []string{cache.NewObjectName(export.Owner(slice)).String()}
+		}), listsTunnel: typedIndex(func(slice *discoveryv1.EndpointSlice) []string {
+			if export.IsImportSlice(slice) && len(slice.Ports) > 0 {
+				return []string{listsTunnel}
+			}
+			return nil
 		})},
 	})
 	k.nodes = add(mirror.Kind{Name: "Node", Resource: "nodes", Required: true, Trim: trimTransform(trimNode), Changed: typedHandler(k.nodeChanged)})
@@ -118,6 +126,7 @@ func (s *Source) newKinds(enqueue func(cache.ObjectName)) *kinds {
 		})},
 	})
 	k.addIstio(add)
+	k.addUnscheduledPods(add)
 	for _, r := range routeKinds {
 		k.routes = append(k.routes, add(mirror.Kind{
 			Name: r.name, Group: export.GatewayGroup, Resource: r.resource, Versions: r.versions,
@@ -131,12 +140,13 @@ func (s *Source) newKinds(enqueue func(cache.ObjectName)) *kinds {
 	}
 	if s.cfg.Feed == nil || s.cfg.MCS != nil {
 		wanted := func() bool { return s.settings().MCS }
-		k.namespaces = add(mirror.Kind{Name: "Namespace", Resource: "namespaces", Enabled: wanted, Remedy: permissionRemedy(mcsSetting), Trim: trimTransform(func(n *corev1.Namespace) {
+		const without = "ServiceImports are not created"
+		k.namespaces = add(mirror.Kind{Name: "Namespace", Resource: "namespaces", Enabled: wanted, Without: without, Remedy: permissionRemedy(mcsSetting), Trim: trimTransform(func(n *corev1.Namespace) {
 			trimMeta(&n.ObjectMeta)
 			n.Spec, n.Status = corev1.NamespaceSpec{}, corev1.NamespaceStatus{}
 		}), Changed: func(any) {}})
 		add(mirror.Kind{
-			Name: "ServiceImport", Group: mcsGroup, Resource: "serviceimports", Versions: []string{"v1beta1"}, Enabled: wanted, Remedy: permissionRemedy(mcsSetting),
+			Name: "ServiceImport", Group: mcsGroup, Resource: "serviceimports", Versions: []string{"v1beta1"}, Enabled: wanted, Without: without, Remedy: permissionRemedy(mcsSetting),
 			Trim: convertTransform(func(i *mcsv1beta1.ServiceImport) {
 				if !managed.HasMark(i.Annotations) {
 					i.Spec = mcsv1beta1.ServiceImportSpec{}

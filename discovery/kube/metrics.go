@@ -16,6 +16,7 @@ type metrics struct {
 	leader         prometheus.Gauge
 	epochConflicts prometheus.Counter
 	writes         *prometheus.CounterVec
+	nodes          *prometheus.GaugeVec
 }
 
 func newMetrics(registerer prometheus.Registerer) (*metrics, error) {
@@ -44,11 +45,15 @@ func newMetrics(registerer prometheus.Registerer) (*metrics, error) {
 		epochConflicts: prometheus.NewCounter(counter("epoch_conflicts_total", "Attempts to store an epoch that conflicted with another writer.")),
 		writes: prometheus.NewCounterVec(
 			counter("writes_total", "Objects created, updated and deleted for services, by result (ok, error, or conflict if the object had just changed)."), []string{"result"}),
+		nodes: prometheus.NewGaugeVec(prometheus.GaugeOpts{
+			Namespace: "isthmus", Subsystem: "kube", Name: "nodes",
+			Help: "Nodes with an agent, by state: alive, dead, or unprobed if the watcher cannot reach both its agent and its kubelet's port.",
+		}, []string{"state"}),
 	}
 	if registerer == nil {
 		return m, nil
 	}
-	for _, c := range []prometheus.Collector{m.synced, m.services, m.problems, m.setProblems, m.updates, m.watchErrors, m.forbidden, m.conflicts, m.reports, m.leader, m.epochConflicts, m.writes} {
+	for _, c := range []prometheus.Collector{m.synced, m.services, m.problems, m.setProblems, m.updates, m.watchErrors, m.forbidden, m.conflicts, m.reports, m.leader, m.epochConflicts, m.writes, m.nodes} {
 		if err := registerer.Register(c); err != nil {
 			return nil, err
 		}

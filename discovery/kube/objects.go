@@ -73,6 +73,7 @@ func (k *kinds) exportInput(key cache.ObjectName) export.Input {
 		Balancers:   k.balancers,
 		NodeNames:   k.nodes.ListKeys,
 	}
+	in.Unschedulable = k.countUnschedulable(in.Service)
 	return in
 }
 
@@ -201,6 +202,11 @@ func (s *Source) Slices(service discovery.Key) []*discoveryv1.EndpointSlice {
 	return listByIndex[*discoveryv1.EndpointSlice](s.controller.kinds.slices, byService, cache.NewObjectName(service.Split()).String())
 }
 
+// ImportSlices returns the slices of importing Services that list ports of the tunnel. They must not be changed.
+func (s *Source) ImportSlices() []*discoveryv1.EndpointSlice {
+	return listByIndex[*discoveryv1.EndpointSlice](s.controller.kinds.slices, listsTunnel, listsTunnel)
+}
+
 // SelectsPods reports whether a local Service has endpoints in a slice that no watcher has written.
 func (s *Source) SelectsPods(service discovery.Key) bool {
 	return slices.ContainsFunc(s.Slices(service), func(slice *discoveryv1.EndpointSlice) bool {
@@ -288,19 +294,26 @@ func trimService(svc *corev1.Service) {
 	svc.Status = corev1.ServiceStatus{LoadBalancer: svc.Status.LoadBalancer}
 }
 
-func trimSlice(slice *discoveryv1.EndpointSlice) {
-	trimMeta(&slice.ObjectMeta)
-	for i, p := range slice.Ports {
-		slice.Ports[i] = discoveryv1.EndpointPort{Name: p.Name, Protocol: p.Protocol, Port: p.Port}
-	}
-	for i := range slice.Endpoints {
-		e := &slice.Endpoints[i]
-		*e = discoveryv1.Endpoint{
-			Addresses:  e.Addresses[:min(len(e.Addresses), 1)],
-			Conditions: e.Conditions,
-			Hostname:   e.Hostname,
-			NodeName:   e.NodeName,
-			Zone:       e.Zone,
+// sliceTrimmer returns how slices are trimmed. Those of Isthmus's own Services keep the names of their Pods.
+func sliceTrimmer(watcherNamespace string) func(*discoveryv1.EndpointSlice) {
+	return func(slice *discoveryv1.EndpointSlice) {
+		trimMeta(&slice.ObjectMeta)
+		for i, p := range slice.Ports {
+			slice.Ports[i] = discoveryv1.EndpointPort{Name: p.Name, Protocol: p.Protocol, Port: p.Port}
+		}
+		namespace, service := export.Owner(slice)
+		isOwn := namespace == watcherNamespace && slices.Contains(ownServices, service)
+		for i, e := range slice.Endpoints {
+			slice.Endpoints[i] = discoveryv1.Endpoint{
+				Addresses:  e.Addresses[:min(len(e.Addresses), 1)],
+				Conditions: e.Conditions,
+				Hostname:   e.Hostname,
+				NodeName:   e.NodeName,
+				Zone:       e.Zone,
+			}
+			if isOwn && e.TargetRef != nil {
+				slice.Endpoints[i].TargetRef = &corev1.ObjectReference{Name: e.TargetRef.Name, UID: e.TargetRef.UID}
+			}
 		}
 	}
 }
@@ -309,8 +322,12 @@ func trimNode(node *corev1.Node) {
 	region, zone := node.Labels[corev1.LabelTopologyRegion], node.Labels[corev1.LabelTopologyZone]
 	trimMeta(&node.ObjectMeta)
 	node.Labels = map[string]string{corev1.LabelTopologyRegion: region, corev1.LabelTopologyZone: zone}
-	node.Spec = corev1.NodeSpec{Unschedulable: node.Spec.Unschedulable, PodCIDRs: node.Spec.PodCIDRs}
-	status := corev1.NodeStatus{Addresses: node.Status.Addresses}
+	var taints []corev1.Taint
+	if slices.ContainsFunc(node.Spec.Taints, func(t corev1.Taint) bool { return t.Effect != corev1.TaintEffectPreferNoSchedule }) {
+		taints = []corev1.Taint{{Effect: corev1.TaintEffectNoSchedule}}
+	}
+	node.Spec = corev1.NodeSpec{Unschedulable: node.Spec.Unschedulable, PodCIDRs: node.Spec.PodCIDRs, Taints: taints}
+	status := corev1.NodeStatus{Addresses: node.Status.Addresses, DaemonEndpoints: node.Status.DaemonEndpoints}
 	for _, c := range node.Status.Conditions {
 		if c.Type == corev1.NodeReady {
 			status.Conditions = []corev1.NodeCondition{{Type: c.Type, Status: c.Status}}

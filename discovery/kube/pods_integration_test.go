@@ -87,3 +87,48 @@ func TestPodIdentities(t *testing.T) {
 	}})
 	is("10.244.0.1", "unknown")
 }
+
+func TestUnschedulablePodsCount(t *testing.T) {
+	t.Parallel()
+	c := startCluster(t)
+	c.ApplyYAML(podReader + `---
+{apiVersion: v1, kind: Service, metadata: {namespace: default, name: web, annotations: {isthmus.dev/export: "true"}}, spec: {selector: {app: web}, ports: [{port: 80}]}}`)
+	v := follow(t, newSource(t, watcher(c), func(cfg *kube.Config) { cfg.Pods = podindex.NewIndex() }))
+	api := c.Client().CoreV1().Pods("default")
+	create := func(name, app, reason string) {
+		pod, err := api.Create(t.Context(), &corev1.Pod{
+			ObjectMeta: metav1.ObjectMeta{Name: name, Labels: map[string]string{"app": app}},
+			Spec:       corev1.PodSpec{ServiceAccountName: "api", Containers: []corev1.Container{{Name: "app", Image: "app"}}},
+		}, metav1.CreateOptions{})
+		require.NoError(t, err)
+		pod.Status.Conditions = []corev1.PodCondition{{Type: corev1.PodScheduled, Status: corev1.ConditionFalse, Reason: reason}}
+		_, err = api.UpdateStatus(t.Context(), pod, metav1.UpdateOptions{})
+		require.NoError(t, err)
+	}
+	counts := func(want string) {
+		t.Helper()
+		eventually(t, func() bool { return v.counts("default", "web") == want }, want)
+	}
+	create("other", "db", corev1.PodReasonUnschedulable)
+	create("gated", "web", corev1.PodReasonSchedulingGated)
+	create("first", "web", corev1.PodReasonUnschedulable)
+	create("second", "web", corev1.PodReasonUnschedulable)
+	counts("0/2")
+	require.NoError(t, api.Bind(t.Context(), &corev1.Binding{ObjectMeta: metav1.ObjectMeta{Name: "first"}, Target: corev1.ObjectReference{Name: "n1"}}, metav1.CreateOptions{}))
+	counts("0/1")
+	require.NoError(t, api.Delete(t.Context(), "second", metav1.DeleteOptions{}))
+	counts("0/0")
+}
+
+func TestArchive(t *testing.T) {
+	t.Parallel()
+	source := newSource(t, watcher(startCluster(t)))
+	for _, want := range []map[string][]byte{nil, {"east": {0, 1}, "north": {2}}, {"east": make([]byte, 900<<10)}} {
+		if want != nil {
+			require.NoError(t, source.SaveParts(t.Context(), want))
+		}
+		got, err := source.LoadParts(t.Context())
+		require.NoError(t, err)
+		require.Equal(t, want, got)
+	}
+}

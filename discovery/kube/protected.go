@@ -12,9 +12,6 @@ import (
 	"github.com/isthmus-dns/isthmus/discovery/export"
 )
 
-// tunnelPodsService selects the Pods of the tunnel, in the watcher's namespace.
-const tunnelPodsService = "isthmus-tunnel"
-
 // holder describes the owner of an address, for messages.
 type holder string
 

@@ -139,6 +139,7 @@ func isExportKey(key cache.ObjectName) bool {
 func (w *controller) syncService(key cache.ObjectName, u *discovery.Update) {
 	service := discovery.MakeKey(key.Namespace, key.Name)
 	in := w.kinds.exportInput(key)
+	in.Slices = w.source.nodes.withdrawEndpoints(service, in.Slices)
 	in.Cluster, in.Opts = w.local, w.optionsFor(key.Namespace)
 	if e := getObject[serviceExport](w.kinds.exports, key.String()); e != nil && in.Export != nil {
 		in.Export.Metadata = e.ObjectMeta

@@ -48,6 +48,7 @@ type Source struct {
 	metrics    *metrics
 	controller *controller
 	reconciler *reconciler
+	nodes      *deadNodes
 	cluster    *mirror.Cluster
 	candidate  *lease.Candidate
 }
@@ -76,6 +77,8 @@ func New(cfg Config) (*Source, error) {
 	s.cfg, s.cluster = cfg, &mirror.Cluster{
 		Client: cfg.Client, Dynamic: cfg.Dynamic, Namespace: cfg.Namespace, DiscoverEvery: cfg.DiscoverEvery, Log: cfg.Logger, Forbidden: m.forbidden, WatchErrors: m.watchErrors,
 	}
+	s.nodes = newDeadNodes(s)
+	s.candidate.IsDead = s.nodes.hasWatcher
 	s.reconciler = newReconciler(s)
 	s.controller = newController(s)
 	return s, nil
@@ -109,6 +112,9 @@ func (s *Source) Run(ctx context.Context, emit func(discovery.Update)) error {
 	}
 	if !w.startAndSync(ctx, &wg) {
 		return nil
+	}
+	if s.cfg.ProbeNodes {
+		wg.Go(func() { s.nodes.run(ctx) })
 	}
 	w.emit = emit
 	w.queue.Add(clusterItem)
@@ -220,6 +226,7 @@ func (s *Source) Confirm(ctx context.Context, gone, emptied []discovery.Key) err
 	cfg.Settings = Settings{Cluster: &discovery.Cluster{}}
 	cfg.Logger, cfg.Registerer, cfg.Checks, cfg.Listener, cfg.Table, cfg.Makers, cfg.Pods = nil, nil, nil, nil, nil, nil, nil
 	cfg.Cluster, cfg.Gateways, cfg.Expose, cfg.MCS, cfg.Problems, cfg.Requests = nil, nil, nil, nil, nil, nil
+	cfg.ProbeNodes = false
 	second, err := New(cfg)
 	if err != nil {
 		return err
@@ -267,3 +274,11 @@ func (s *Source) Elect(ctx context.Context, lead func(ctx context.Context)) erro
 // Holds reports whether this process holds the Lease, by its own clock and without asking the API server. If the process was
 // stopped for longer than the Lease lasts, it is false at once, even before lead's ctx has ended.
 func (s *Source) Holds() bool { return s.candidate.Holds() }
+
+// APIOutage returns since when the API server has been unreachable and why, or a nil error. It is known only while Elect runs.
+func (s *Source) APIOutage() (since time.Time, _ error) {
+	if outage := s.candidate.Outage(); outage != nil {
+		return outage.Since, outage.Err
+	}
+	return time.Time{}, nil
+}

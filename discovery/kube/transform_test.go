@@ -110,7 +110,7 @@ func TestTransformsKeepTheRecord(t *testing.T) {
 				want := build(fullService(kind), fullSlice(), fullNode())
 				require.NotNil(t, want.Service)
 				require.NotEmpty(t, want.Service.Endpoints)
-				got := build(trim(trimService, fullService(kind)), trim(trimSlice, fullSlice()), trim(trimNode, fullNode()))
+				got := build(trim(trimService, fullService(kind)), trim(sliceTrimmer("isthmus"), fullSlice()), trim(trimNode, fullNode()))
 				require.Equal(t, want, got)
 			})
 		}
@@ -128,7 +128,7 @@ func TestTransformsKeepTheRecord(t *testing.T) {
 		}
 		want := export.Build(export.Input{Service: headless(), Slices: []*discoveryv1.EndpointSlice{elsewhere()}})
 		require.EqualValues(t, 8080, want.Service.Ports[0].Port)
-		require.Equal(t, want, export.Build(export.Input{Service: trim(trimService, headless()), Slices: []*discoveryv1.EndpointSlice{trim(trimSlice, elsewhere())}}))
+		require.Equal(t, want, export.Build(export.Input{Service: trim(trimService, headless()), Slices: []*discoveryv1.EndpointSlice{trim(sliceTrimmer("isthmus"), elsewhere())}}))
 	})
 	t.Run("being deleted", func(t *testing.T) {
 		svc := fullService(corev1.ServiceTypeLoadBalancer)
@@ -146,7 +146,7 @@ func TestTransformsKeepTheRecord(t *testing.T) {
 // TestTransformsDrop names what must not fill the watcher's memory.
 func TestTransformsDrop(t *testing.T) {
 	svc := trim(trimService, fullService(corev1.ServiceTypeNodePort))
-	slice := trim(trimSlice, fullSlice())
+	slice := trim(sliceTrimmer("isthmus"), fullSlice())
 	node := trim(trimNode, fullNode())
 	for _, obj := range []metav1.Object{svc, slice, node} {
 		require.Nil(t, obj.GetManagedFields())
@@ -161,13 +161,13 @@ func TestTransformsDrop(t *testing.T) {
 	require.Nil(t, trim(trimIngress, &networkingv1.Ingress{ObjectMeta: metav1.ObjectMeta{Labels: map[string]string{"app": "web"}}}).Labels)
 	copied := fullSlice()
 	copied.Labels[mcsv1beta1.LabelSourceCluster] = "east"
-	require.Equal(t, map[string]string{discoveryv1.LabelServiceName: "user", mcsv1beta1.LabelSourceCluster: "east"}, trim(trimSlice, copied).Labels, "another cluster's endpoints")
+	require.Equal(t, map[string]string{discoveryv1.LabelServiceName: "user", mcsv1beta1.LabelSourceCluster: "east"}, trim(sliceTrimmer("isthmus"), copied).Labels, "another cluster's endpoints")
 	require.Nil(t, slice.Ports[0].AppProtocol)
 	require.Nil(t, slice.Endpoints[0].TargetRef)
 	require.Nil(t, slice.Endpoints[0].Hints)
 	require.Len(t, slice.Endpoints[0].Addresses, 1)
 	require.Nil(t, node.Status.Images)
-	require.Nil(t, node.Spec.Taints)
+	require.Equal(t, []corev1.Taint{{Effect: corev1.TaintEffectNoSchedule}}, node.Spec.Taints, "only that it has one")
 	require.Equal(t, []string{"10.1.0.0/24"}, node.Spec.PodCIDRs)
 	require.Equal(t, []corev1.NodeCondition{{Type: corev1.NodeReady, Status: corev1.ConditionTrue}}, node.Status.Conditions)
 
@@ -209,7 +209,7 @@ func TestTransformsKeepTheCheck(t *testing.T) {
 			require.Equal(t, selector != nil, want.Service.Check != nil)
 			require.Empty(t, want.Problems)
 			require.Equal(t, want, export.Build(export.Input{
-				Service: trim(trimService, svc()), Slices: []*discoveryv1.EndpointSlice{trim(trimSlice, fullSlice())}, Down: down,
+				Service: trim(trimService, svc()), Slices: []*discoveryv1.EndpointSlice{trim(sliceTrimmer("isthmus"), fullSlice())}, Down: down,
 			}))
 		})
 	}

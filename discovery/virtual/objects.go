@@ -155,7 +155,10 @@ func (p *Plan) tunnelSlice(svc *corev1.Service, of *discoveryv1.EndpointSlice, n
 		delete(slice.Labels, mcsv1beta1.LabelServiceName)
 		delete(slice.Labels, mcsv1beta1.LabelSourceCluster)
 	}
-	slice.Endpoints = of.Endpoints
+	slice.Endpoints = slices.Clone(of.Endpoints)
+	for i := range slice.Endpoints {
+		slice.Endpoints[i].TargetRef = nil // it may be in another namespace
+	}
 	for _, at := range p.tunnelPorts {
 		if number := numbers[at]; number != 0 {
 			slice.Ports = append(slice.Ports, p.slicePort(at, int32(number)))

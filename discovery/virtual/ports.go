@@ -11,6 +11,7 @@ import (
 	discoveryv1 "k8s.io/api/discovery/v1"
 
 	"github.com/isthmus-dns/isthmus/discovery"
+	"github.com/isthmus-dns/isthmus/discovery/answer"
 	"github.com/isthmus-dns/isthmus/discovery/export"
 )
 
@@ -112,10 +113,38 @@ type claims struct {
 	trusted   map[owner]uint16 // in the watcher's namespace
 	untrusted map[owner]uint16 // in tenants' namespaces
 	claimants map[uint16]int   // how many untrusted claims there are to a number
+	// listedIn has the namespace whose import slices send clients to a number, or "" if there are several.
+	listedIn map[uint16]string
 }
 
-func (found *inventory) claims() claims {
-	c := claims{map[owner]uint16{}, map[owner]uint16{}, map[uint16]int{}}
+// isListedElsewhere reports whether a number would bring an owner the clients of another namespace.
+func (c claims) isListedElsewhere(o owner, n uint16) bool {
+	_, _, service := answer.SplitKey(o.service)
+	namespace, _ := service.Split()
+	in, isListed := c.listedIn[n]
+	return isListed && in != namespace
+}
+
+// readListed returns claims.listedIn.
+func readListed(all []*discoveryv1.EndpointSlice) map[uint16]string {
+	listedIn := map[uint16]string{}
+	for _, slice := range all {
+		for _, o := range slice.Ports {
+			if o.Port == nil || *o.Port < firstNumber || *o.Port > lastNumber {
+				continue
+			}
+			if in, isListed := listedIn[uint16(*o.Port)]; isListed && in != slice.Namespace {
+				listedIn[uint16(*o.Port)] = ""
+			} else {
+				listedIn[uint16(*o.Port)] = slice.Namespace
+			}
+		}
+	}
+	return listedIn
+}
+
+func (found *inventory) claims(listed []*discoveryv1.EndpointSlice) claims {
+	c := claims{map[owner]uint16{}, map[owner]uint16{}, map[uint16]int{}, readListed(listed)}
 	for service, numbers := range found.reserved {
 		for at, n := range numbers {
 			c.trusted[owner{service, at}] = n
@@ -163,8 +192,11 @@ func (a portAssignment) allocate(vips map[discovery.Key]vip) (map[discovery.Key]
 		if len(leased) >= allNumbers-1 {
 			return 0 // until some have rested
 		}
-		crowded := len(leased)+len(a.claims.claimants) >= allNumbers-1 // forged Services must not use up the range
-		return firstFree(o, func(n uint16) bool { return leased.available(o, n) && (crowded || a.claims.claimants[n] == 0) })
+		crowded := len(leased)+len(a.claims.claimants)+len(a.claims.listedIn) >= allNumbers-1 // forged objects must not use up the range
+		return firstFree(o, func(n uint16) bool {
+			isClaimed := a.claims.claimants[n] > 0 || a.claims.isListedElsewhere(o, n)
+			return leased.available(o, n) && (crowded || !isClaimed)
+		})
 	})...)
 }
 
@@ -206,7 +238,7 @@ func (c claims) sources(previous map[owner]uint16, leased leases) []numberSource
 			n := c.untrusted[o]
 			l, isLeased := leased[n] // this watcher may have given it to a port whose Service has another one
 			swapped := isLeased && c.trusted[l.owner] == 0 && previous[l.owner] == n && c.untrusted[l.owner] != 0
-			return only(n, c.claimants[n] == 1 && (leased.available(o, n) || swapped))
+			return only(n, c.claimants[n] == 1 && !c.isListedElsewhere(o, n) && (leased.available(o, n) || swapped))
 		},
 		func(o owner) uint16 { return previous[o] },
 	}

@@ -39,6 +39,8 @@ type World struct {
 	Existing map[discovery.Key]Existing
 	// Reserved are the existing objects of [IPs.Reservation]: the slices of [Reservations] in the watcher's namespace.
 	Reserved []*discoveryv1.EndpointSlice
+	// Listed are the slices of importing Services. One that can't be written may list a port of the tunnel long after its export has gone.
+	Listed []*discoveryv1.EndpointSlice
 	// Namespace returns a local namespace, or nil. The function is nil unless ServiceImports are enabled (mcs).
 	Namespace func(name string) *corev1.Namespace
 	// Tunnel are the EndpointSlices of the local tunnel, if there is one.
@@ -99,7 +101,7 @@ func (p IPs) Next(w World) IPs {
 	next.objects, next.Refused = found.all, w.namespacesRefused()
 	next.history = p.history.record(&w, found)
 	next.Usable = next.history.usable(&w, found)
-	ports := portAssignment{now: w.Now, loopback: w.Loopback, claims: found.claims(), previous: p.Ports, leases: p.leases}
+	ports := portAssignment{now: w.Now, loopback: w.Loopback, claims: found.claims(w.Listed), previous: p.Ports, leases: p.leases}
 	if !w.complete() {
 		if p.vips == nil && !w.Loopback {
 			next.Ports, next.leases = ports.adopt()

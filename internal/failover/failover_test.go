@@ -2,6 +2,7 @@ package failover_test
 
 import (
 	"fmt"
+	"hash/fnv"
 	"log/slog"
 	"net/netip"
 	"slices"
@@ -15,6 +16,7 @@ import (
 	corev1 "k8s.io/api/core/v1"
 	discoveryv1 "k8s.io/api/discovery/v1"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+	"k8s.io/apimachinery/pkg/util/intstr"
 
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/discovery/answer"
@@ -117,6 +119,7 @@ func throughGateway(s *discovery.Service) { s.Tunnel, s.Gateways = false, slices
 // step is one pass of the watcher.
 func (w *west) step() {
 	time.Sleep(time.Second / 2)
+	w.world.Listed = w.added
 	w.world.Now, w.world.Imported = time.Now(), w.Update(w.options, w.ips, w.world.Tunnel)
 	if w.ips = w.ips.Next(w.world); w.ips.Known() {
 		w.world.Gateways, w.world.Existing = &discovery.GatewayStates{Clusters: w.checks, Virtual: w.ips.Usable, Ports: w.ips.Ports}, map[discovery.Key]virtual.Existing{}
@@ -345,6 +348,70 @@ func TestWatcherWithoutTableKeepsTheFailover(t *testing.T) {
 		w.setPods("10.1.0.1")
 		require.Empty(t, w.ready())
 	})
+}
+
+// TestLocalPodsNeedNoRemoteRecords: all of Isthmus restarts in a partition, and a Service without a selector imports a local one.
+func TestLocalPodsNeedNoRemoteRecords(t *testing.T) {
+	inWest(t, "orders", func(t *testing.T, w *west) {
+		w.svc.Name, w.svc.Spec.Selector = "front", nil
+		w.export("west", "shop", "orders", 1)
+		require.Equal(t, tunnel, w.settle())
+		key, stored := answer.ClusterKey(answer.AllClusters, "orders.shop"), virtual.Existing{Addresses: []string{"10.96.1.1"}}
+		for _, p := range w.ips.Ports[key] {
+			stored.Ports = append(stored.Ports, corev1.ServicePort{
+				Protocol: corev1.Protocol(strings.ToUpper(p.Protocol.String())), Port: int32(p.Port), TargetPort: intstr.FromInt32(int32(p.At)),
+			})
+		}
+		pods := w.world.Tunnel
+		w.restart()
+		w.world.Existing[key] = stored
+		w.export("west", "shop", "orders", 1)
+		w.world.Tunnel = []*discoveryv1.EndpointSlice{sliceOf("IPv4")}
+		require.Empty(t, w.settle())
+		w.world.Tunnel = pods
+		require.Equal(t, tunnel, w.settle())
+		require.False(t, w.ips.Known())
+	})
+}
+
+// unwritable is a namespace in which an admission policy refuses the watcher's writes.
+type unwritable struct{ *west }
+
+func (unwritable) LookAt(discovery.Key) {}
+func (unwritable) LookAtAll()           {}
+
+// TestListedPortIsNotReused: a slice keeps its port after the export has gone. Another namespace tries to get that port.
+func TestListedPortIsNotReused(t *testing.T) {
+	firstChoice := func(key string) uint32 {
+		h := fnv.New32a()
+		fmt.Fprint(h, key, "/80-tcp")
+		return h.Sum32() % 40_000
+	}
+	name := "s"
+	for i := 0; firstChoice(name+".other") != firstChoice("orders.shop"); i++ {
+		name = fmt.Sprint("s", i)
+	}
+	for how, isForged := range map[string]bool{"by its name": false, "by a forged virtual IP": true} {
+		t.Run(how, func(t *testing.T) {
+			inWest(t, "true", func(t *testing.T, w *west) {
+				require.Equal(t, tunnel, w.settle())
+				listed, thief := *w.added[0].Ports[0].Port, discovery.MakeKey("other", name)
+				w.Source = unwritable{w}
+				w.Table.Apply("east", discovery.Update{Removed: []discovery.Key{"orders.shop"}}, discovery.Version{Epoch: 1})
+				w.settle()
+				time.Sleep(11 * time.Minute)
+				w.export("east", "other", name, 1)
+				if isForged {
+					w.world.Existing[thief] = virtual.Existing{Standard: true, Ports: []corev1.ServicePort{{Protocol: "TCP", Port: 80, TargetPort: intstr.FromInt32(listed)}}}
+				}
+				w.settle()
+				require.Len(t, w.ips.Ports[thief], 2)
+				for _, p := range w.ips.Ports[thief] {
+					require.NotEqualValues(t, listed, p.At)
+				}
+			})
+		})
+	}
 }
 
 // TestOrderOfFailuresDoesNotMatter: with east failing its checks, the tunnel is the only chance, as it is for the .global name.

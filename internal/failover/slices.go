@@ -98,7 +98,7 @@ func endpoint(addresses []string, ready, serving bool) discoveryv1.Endpoint {
 // planSlices returns the plan for a request. It depends on the present state alone, so the order of failures does not matter.
 func (r *round) planSlices(svc *corev1.Service, q request, seen observation, ports []routedPort) plan {
 	p := plan{value: q.value, families: svc.Spec.IPFamilies, tunnel: r.tunnel}
-	if !r.ips.Known() { // the tunnel keeps its listeners meanwhile
+	if !r.ips.Known() && seen.ports != nil { // the records that it routes to may be missing, and the tunnel keeps its listeners meanwhile
 		p.ports = seen.ports
 		p.failsOver, p.shares = true, q.value == valueAlways
 		return p

@@ -63,7 +63,9 @@ type Kind struct {
 	// Required kinds decide which services are exported. Nothing is published before they are listed, because services would be removed in
 	// all clusters. Other kinds only provide gateways.
 	Required bool
-	Enabled  func() bool // reports whether the kind is read by now; nil: always
+	Enabled  func() bool     // reports whether the kind is read by now; nil: always
+	Without  string          // what follows if an enabled kind may not be listed
+	Selector fields.Selector // of the objects of a built-in kind that are read; nil: all
 	Trim     cache.TransformFunc
 	Indexers cache.Indexers
 	Remedy   string        // how to get the permission to list it
@@ -171,7 +173,11 @@ func (m *Mirror) client(ctx context.Context) (*cache.ListWatch, error) {
 			WatchFuncWithContext: objects.Watch,
 		}, nil
 	}
-	return cache.NewListWatchFromClient(builtin, m.Resource, metav1.NamespaceAll, fields.Everything()), nil
+	selector := m.Selector
+	if selector == nil {
+		selector = fields.Everything()
+	}
+	return cache.NewListWatchFromClient(builtin, m.Resource, metav1.NamespaceAll, selector), nil
 }
 
 // servedVersion returns the preferred version that the API server has of a CRD's kind.
@@ -209,7 +215,7 @@ func (m *Mirror) recordResult(ctx context.Context, err error) {
 	case forbidden && m.refused == 0: // an API server that starts forbids everything for a moment
 		m.refused++
 	case forbidden && m.Enabled != nil:
-		m.logOnChange(slog.LevelWarn, "listing this kind is forbidden, so ServiceImports are not created: "+m.Remedy, err)
+		m.logOnChange(slog.LevelWarn, "listing this kind is forbidden, so "+m.Without+": "+m.Remedy, err)
 		m.refused++
 		m.markSynced()
 	case forbidden:

@@ -1,0 +1,162 @@
+package kube
+
+import (
+	"context"
+	"encoding/json"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"golang.org/x/sync/errgroup"
+	corev1 "k8s.io/api/core/v1"
+	discoveryv1 "k8s.io/api/discovery/v1"
+	apierrors "k8s.io/apimachinery/pkg/api/errors"
+	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+	"k8s.io/apimachinery/pkg/types"
+	"k8s.io/utils/ptr"
+
+	"github.com/isthmus-dns/isthmus/discovery"
+	"github.com/isthmus-dns/isthmus/discovery/kube/internal/managed"
+	"github.com/isthmus-dns/isthmus/discovery/lognews"
+	"github.com/isthmus-dns/isthmus/internal/nodeprobe"
+	"github.com/isthmus-dns/isthmus/internal/wake"
+)
+
+// The leader marks Isthmus's Pods on a dead node as not ready, as Kubernetes does 40 s later. That removes them from all Services, also
+// from those that remote clusters and virtual IPs use. It leaves nothing to undo: after a false alarm, the kubelet restores its own
+// status within 10 s.
+
+// The Services that select Isthmus's Pods, in the watcher's namespace.
+const (
+	tunnelPodsService = "isthmus-tunnel"
+	watcherService    = "isthmus-watcher"
+	agentService      = "isthmus-dns"
+)
+
+// ownServices are ordered by the harm of a dead Pod.
+var ownServices = []string{tunnelPodsService, watcherService, agentService}
+
+const (
+	// markInterval is how soon the leader acts on a dead node, and a new leader too.
+	markInterval = 250 * time.Millisecond
+	// parallelMarks take 3 s for the agents of a zone of 1,600 nodes, where the API server responds in 15 ms.
+	parallelMarks = 8
+)
+
+func (s *Source) ownSlices(service string) []*discoveryv1.EndpointSlice {
+	return s.Slices(discovery.MakeKey(s.cfg.Namespace, service))
+}
+
+// ownPods returns the endpoints of one of ownServices, one for each Pod.
+func (s *Source) ownPods(service string) (all []discoveryv1.Endpoint) {
+	seen := map[string]bool{}
+	for _, slice := range s.ownSlices(service) {
+		for _, e := range slice.Endpoints {
+			if e.TargetRef != nil && e.NodeName != nil && !seen[e.TargetRef.Name] {
+				seen[e.TargetRef.Name] = true
+				all = append(all, e)
+			}
+		}
+	}
+	return all
+}
+
+// hasWatcher reports whether the watcher with an identity, POD.CLUSTER, is on a dead node.
+func (d *deadNodes) hasWatcher(identity string) bool {
+	pod, _, _ := strings.Cut(identity, ".")
+	return slices.ContainsFunc(d.source.ownPods(watcherService), func(e discoveryv1.Endpoint) bool { return e.TargetRef.Name == pod && d.holds(e) })
+}
+
+// isReachedByAPIServer reads one byte of the log of a node's agent, which the API server gets from the kubelet.
+func (d *deadNodes) isReachedByAPIServer(ctx context.Context, node nodeprobe.Node) bool {
+	return slices.ContainsFunc(d.source.ownPods(agentService), func(e discoveryv1.Endpoint) bool {
+		if *e.NodeName != node.Name {
+			return false
+		}
+		log := d.source.cfg.Client.CoreV1().RESTClient().Get().Namespace(d.source.cfg.Namespace).Resource("pods").Name(e.TargetRef.Name).SubResource("log")
+		return log.Param("limitBytes", "1").Do(ctx).Error() == nil
+	})
+}
+
+// markOwnPods marks the Pods on dead nodes while this replica leads, until ctx ends. With a single writer, two watchers that have lost
+// each other cannot withdraw both tunnels.
+func (d *deadNodes) markOwnPods(ctx context.Context) {
+	log := lognews.Logger(d.source.log)
+	for tick := time.Tick(markInterval); wake.Wait(ctx, tick); {
+		pods := d.podsToMark()
+		var marking errgroup.Group
+		marking.SetLimit(parallelMarks)
+		for _, pod := range pods {
+			marking.Go(func() error { return d.markUnready(ctx, pod) })
+		}
+		err := marking.Wait()
+		d.podError.Store(&err)
+		if err != nil && ctx.Err() == nil {
+			log.Warn("Pod on a dead node not marked as unready, retrying", "error", err)
+		}
+		if len(pods) > 0 {
+			wake.Wait(ctx, time.After(deadNodeRecheck)) // until the slices show it
+		}
+	}
+}
+
+// podsToMark returns the ready Pods on dead nodes, except the last ones of their kind.
+func (d *deadNodes) podsToMark() (all []discoveryv1.Endpoint) {
+	if len(d.current()) == 0 || !d.source.Holds() {
+		return nil
+	}
+	for _, service := range ownServices {
+		ready := slices.DeleteFunc(d.source.ownPods(service), func(e discoveryv1.Endpoint) bool { return !isReady(e) })
+		lost := slices.DeleteFunc(slices.Clone(ready), func(e discoveryv1.Endpoint) bool { return !d.holds(e) })
+		if len(lost) < len(ready) {
+			all = append(all, lost...)
+		}
+	}
+	return all
+}
+
+func (d *deadNodes) markUnready(ctx context.Context, e discoveryv1.Endpoint) error {
+	if !d.holds(e) || !d.source.Holds() { // earlier patches may have taken long
+		return nil
+	}
+	ctx, cancel := context.WithTimeout(ctx, changeTimeout)
+	defer cancel()
+	patch, _ := json.Marshal(map[string]any{ // these types can't fail
+		"metadata": map[string]any{"uid": e.TargetRef.UID},
+		"status": map[string]any{"conditions": []corev1.PodCondition{{
+			Type: corev1.PodReady, Status: corev1.ConditionFalse, LastTransitionTime: metav1.Now(),
+			Reason: "NodeUnreachable", Message: "Node " + *e.NodeName + " does not reply to the watcher " + d.source.cfg.Identity,
+		}}},
+	})
+	pods := d.source.cfg.Dynamic.Resource(corev1.SchemeGroupVersion.WithResource("pods")).Namespace(d.source.cfg.Namespace)
+	_, err := pods.Patch(ctx, e.TargetRef.Name, types.StrategicMergePatchType, patch, metav1.PatchOptions{FieldManager: managed.Component}, "status")
+	if err != nil && !apierrors.IsNotFound(err) {
+		return fmt.Errorf("status of Pod %s: %w", e.TargetRef.Name, err)
+	}
+	return nil
+}
+
+// findSharedNodes returns NodeHealth.SharedNodes.
+func (s *Source) findSharedNodes() map[string]string {
+	shared := map[string]string{}
+	for _, service := range []string{watcherService, tunnelPodsService} {
+		replicas := slices.DeleteFunc(s.ownPods(service), func(e discoveryv1.Endpoint) bool { return ptr.Deref(e.Conditions.Terminating, false) })
+		if len(replicas) < 2 {
+			continue
+		}
+		node := *replicas[0].NodeName
+		isElsewhere := func(e discoveryv1.Endpoint) bool { return *e.NodeName != node }
+		isOnAvailableNode := func(agent discoveryv1.Endpoint) bool { return isElsewhere(agent) && s.isAvailable(*agent.NodeName) }
+		if !slices.ContainsFunc(replicas, isElsewhere) && slices.ContainsFunc(s.ownPods(agentService), isOnAvailableNode) {
+			shared[service] = node
+		}
+	}
+	return shared
+}
+
+// isAvailable reports whether a node takes Pods without tolerations.
+func (s *Source) isAvailable(name string) bool {
+	node := s.controller.kinds.node(name)
+	return node != nil && isNodeReady(node) && !node.Spec.Unschedulable && len(node.Spec.Taints) == 0 && !s.nodes.current()[name]
+}
