@@ -3,6 +3,7 @@
 package deploy_test
 
 import (
+	"fmt"
 	"maps"
 	"path/filepath"
 	"regexp"
@@ -14,6 +15,7 @@ import (
 	"k8s.io/apimachinery/pkg/apis/meta/v1/unstructured"
 	"k8s.io/apimachinery/pkg/labels"
 	"k8s.io/apimachinery/pkg/runtime"
+	"k8s.io/utils/ptr"
 	"sigs.k8s.io/yaml"
 )
 
@@ -143,6 +145,36 @@ func TestChartTunnelGraceAndLimits(t *testing.T) {
 		}
 	}
 	t.Fatal("no Deployment isthmus-tunnel")
+}
+
+func TestChartTolerations(t *testing.T) {
+	const notReady, unreachable = "node.kubernetes.io/not-ready 20", "node.kubernetes.io/unreachable 20"
+	for values, want := range map[string][]string{
+		"watcher.replicas=2":                     {notReady, unreachable},
+		"watcher.tolerations[0].key=infra":       {"infra 0", notReady, unreachable},
+		"watcher.tolerations[0].operator=Exists": {" 0"},
+		"watcher.tolerations[0].operator=Exists,watcher.tolerations[0].effect=NoSchedule":                      {" 0", notReady, unreachable},
+		"watcher.tolerations[0].key=node.kubernetes.io/not-ready,watcher.tolerations[0].tolerationSeconds=600": {"node.kubernetes.io/not-ready 600", unreachable},
+	} {
+		var got []string
+		for _, object := range rendered(t, values) {
+			if object.GetKind() == "Deployment" && object.GetName() == "isthmus-watcher" {
+				for _, toleration := range pod(t, object).Spec.Tolerations {
+					got = append(got, fmt.Sprint(toleration.Key, " ", ptr.Deref(toleration.TolerationSeconds, 0)))
+				}
+			}
+		}
+		require.Equal(t, want, got, values)
+	}
+}
+
+func TestChartTurnsNodeProbesOff(t *testing.T) {
+	byDefault, err := helm(t)
+	require.NoError(t, err)
+	require.NotContains(t, byDefault, "probeNodes", "an older watcher would refuse it")
+	off, err := helm(t, "source.probeNodes=false")
+	require.NoError(t, err)
+	require.Contains(t, off, "probeNodes: false")
 }
 
 // TestGossipServiceTargetPorts checks that each named port of the shared Service selects only watchers or only tunnels.

@@ -39,9 +39,9 @@ spec:
         - protocol: TCP
           port: 8080
   egress:
-    # The API server, remote watchers and health checks of remote gateways, at any address and port. There is
-    # no 0.0.0.0/0 ipBlock: some network plugins match it only outside the cluster, which excludes the API
-    # server.
+    # The API server, kubelets, remote watchers and health checks of remote gateways, at any address and port.
+    # There is no 0.0.0.0/0 ipBlock: some network plugins match it only outside the cluster, which excludes the
+    # API server.
     - ports:
         - protocol: TCP
     # DNS. Here and below, policies match the DNS Pod's port, not the Service's. If that is not 53 (OpenShift:

@@ -99,6 +99,18 @@ rules:
     resources: [configmaps]
     resourceNames: [isthmus-epoch]
     verbs: [get, update]
+  - apiGroups: [""]
+    resources: [configmaps]
+    resourceNames: [isthmus-records]
+    verbs: [get, update]
+  # Dead nodes (source.probeNodes in watcher.yaml). If an agent's log can be read, its node is alive. Otherwise
+  # the Pods of Isthmus there are marked as not ready.
+  - apiGroups: [""]
+    resources: [pods/log]
+    verbs: [get]
+  - apiGroups: [""]
+    resources: [pods/status]
+    verbs: [patch]
   # Virtual IPs (import.virtualIPs in watcher.yaml).
   - apiGroups: [""]
     resources: [services]

@@ -107,6 +107,7 @@ present configuration has. requireTunnel would override any other `expose`, so i
 {{- $source := dict "kubernetes" $kubernetes -}}
 {{- if ne $v.source.export "declared" }}{{ $_ := set $source "export" $v.source.export }}{{ end -}}
 {{- with $v.source.nodes }}{{ $_ := set $source "nodes" . }}{{ end -}}
+{{- if eq (toString $v.source.probeNodes) "false" }}{{ $_ := set $source "probeNodes" false }}{{ end -}}
 {{- $_ := set $c "source" $source -}}
 {{- $gossip := dict "listen" "0.0.0.0:7946" "siblings" (list (printf "isthmus-peers.%s.svc:7946" .Release.Namespace)) -}}
 {{- range $name := list "advertise" "join" }}{{ with get $v.gossip $name }}{{ $_ := set $gossip $name . }}{{ end }}{{ end -}}

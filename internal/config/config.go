@@ -88,7 +88,7 @@ const maxForget = 365 * 24 * time.Hour
 
 func defaults() *Config {
 	return &Config{
-		Source: Source{Export: ExportDeclared},
+		Source: Source{Export: ExportDeclared, ProbeNodes: true},
 		Expose: Expose{Type: ExposeNone},
 		Gossip: Gossip{Listen: "0.0.0.0:7946"},
 		Import: Import{MaxVirtualIPs: 1000},

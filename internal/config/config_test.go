@@ -54,7 +54,7 @@ func TestParseAllFields(t *testing.T) {
 		Locality: discovery.Locality{Region: "us-west1", Zone: "us-west1-a"},
 		Source: Source{
 			Kubernetes: &KubernetesSource{Kubeconfig: "conf/kube.conf", Context: "west", Namespace: "isthmus", Zones: []string{"global", "mesh.example"}},
-			Export:     ExportAll,
+			Export:     ExportAll, ProbeNodes: true,
 		},
 		Gateways: []Gateway{
 			{
@@ -85,7 +85,7 @@ func TestDefaults(t *testing.T) {
 	got.file, got.lines = "", nil
 	require.Equal(t, &Config{
 		Clusterset: "prod", Cluster: "west", Insecure: true,
-		Source: Source{Manifests: &ManifestSource{Dir: "west"}, Export: ExportDeclared}, Expose: Expose{Type: ExposeNone},
+		Source: Source{Manifests: &ManifestSource{Dir: "west"}, Export: ExportDeclared, ProbeNodes: true}, Expose: Expose{Type: ExposeNone},
 		Gossip: Gossip{Listen: "0.0.0.0:7946"}, Import: Import{MaxVirtualIPs: 1000}, Forget: 24 * time.Hour, Health: probe.DefaultHealth(),
 		State: "/var/lib/isthmus", HTTP: "127.0.0.1:8080",
 	}, got)

@@ -26,6 +26,8 @@ type Source struct {
 	// export.AddressesExternal, export.AddressesInternal, or "" for external
 	// ones where a node has any, else internal ones.
 	Nodes string `yaml:"nodes"`
+	// ProbeNodes notices a dead node before Kubernetes does. It applies to a watcher that runs in its cluster.
+	ProbeNodes bool `yaml:"probeNodes"`
 }
 
 // Export selects the services that are published.

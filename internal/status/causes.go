@@ -34,6 +34,7 @@ var explanations = []explanation{
 		},
 	},
 	{[]finding.Code{"APIServerUnreachable"}, []finding.Code{"PodListStale", "NoPublisher", "NotPublishing", "ObjectsOutdated"}, sameCluster},
+	{[]finding.Code{"NodeUnreachable"}, []finding.Code{"TunnelPodUnreachable"}, sameCluster},
 	{[]finding.Code{"PodListStale"}, []finding.Code{"ClientIdentityStale"}, sameCluster},
 }
 

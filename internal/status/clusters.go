@@ -31,7 +31,7 @@ func (f *findings) checkHeartbeats() {
 		case refused:
 			found.Text, found.Cause, remedy = found.Text+", because "+refusal.Text, refusal, refusal.Remedy
 		case slices.ContainsFunc(f.Members, func(m api.Member) bool { return m.Cluster == c.Name }) && !f.failsAllChecks(c.Name):
-			remedy = "its watchers are connected but publish nothing: run `isthmus status` in that cluster"
+			remedy = "its watchers are connected but publish nothing: check its API server, and run `isthmus status` in that cluster"
 		case len(f.localRelays()) > 0: // its heartbeats come through them
 			remedy = "run `isthmus status` there, and in this cluster's relay " + strings.Join(f.localRelays(), " or ")
 		case len(c.Via) > 0:
@@ -46,6 +46,23 @@ func (f *findings) checkHeartbeats() {
 	if !published && f.Ready && f.Problem == "" {
 		f.add("NoPublisher", f.Cluster, "check the watchers' logs; on Kubernetes, start with the holder of the Lease isthmus-watcher",
 			"no watcher publishes the services of %s", f.Cluster)
+	}
+}
+
+// checkRemoteAPIServers reports the remote clusters that cannot do so themselves: commands reach a watcher through its API server.
+func (f *findings) checkRemoteAPIServers() {
+	for _, c := range f.Clusters {
+		if c.Name == f.Cluster || f.state.APIDownFor == nil || f.isUnreachable(c.Name) {
+			continue
+		}
+		if down := f.state.APIDownFor(c.Name); down > 0 {
+			add := f.add
+			if c.Drained { // probably under maintenance
+				add = f.note
+			}
+			add("RemoteAPIServerUnreachable", c.Name, "repair its control plane. Until then, only connections through a tunnel leave its failed Pods",
+				"the API server of %s has been unreachable for %s, so its records may be outdated", c.Name, down)
+		}
 	}
 }
 

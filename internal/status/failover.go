@@ -180,7 +180,7 @@ func (c *failoverCheck) planPage(services map[string][]serving.Name, after strin
 		for _, name := range services[cursor] {
 			plan := survival.NewPlan(c.world.World, survival.Subject{
 				Name: name, Local: c.local, Zone: c.zone, Clients: c.clientsOf(name), AreClientsAssumed: c.as == nil, Without: c.without,
-				Problem: c.problemOf(name),
+				Problem: c.problemOf(name), Cluster: c.state.preparation(),
 			})
 			plans = append(plans, plan)
 			size += plan.Size()

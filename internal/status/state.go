@@ -75,6 +75,10 @@ type State struct {
 	// Revoked lists the revocations, and OwnRevoked says which of them covers this watcher's certificate.
 	Revoked    []string
 	OwnRevoked error
+	// Nodes says what is known about dead nodes.
+	Nodes kube.NodeHealth
+	// APIDownFor returns how long a remote cluster has said that its API server is unreachable, or 0. It may be nil.
+	APIDownFor func(cluster string) time.Duration
 	// Outdated are the services whose managed objects differ from the desired state.
 	Outdated []kube.Outdated
 	// Troubles are the problems of local exports by namespace/name, except missing gateways. The key "" has those of

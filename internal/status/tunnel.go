@@ -94,7 +94,7 @@ func (f *findings) checkSilentTunnels() {
 		}
 	}
 	if len(pods) > 0 {
-		f.add("TunnelPodUnreachable", f.Cluster, "check their nodes with `kubectl -n isthmus get pods -o wide`. Kubernetes takes about 50 s to notice a dead one",
+		f.add("TunnelPodUnreachable", f.Cluster, "check their nodes with `kubectl -n isthmus get pods -o wide`, and their NetworkPolicies",
 			"the tunnel Pods %s are ready but do not respond, so their share of new connections may fail", finding.JoinFirst(pods))
 	}
 }

@@ -45,11 +45,12 @@ func (w *Watcher) state() status.State {
 		s.Clients, s.IdentityGaps, s.Faults = w.tunnel.Clients, w.tunnel.IdentityGaps(), w.tunnel.Faults()
 		s.Probe = w.tunnel.Probe
 	}
+	s.Nodes, s.APIDownFor = w.source.NodeHealth(), w.replica.APIDownFor
 	s.NotSaved = w.stateFailure.current()
 	s.Decider, s.Viewer, s.RevokedClusters = w.explainer, w.replica.View(), map[string]bool{}
 	// Siblings are seeds, too, and come and go.
 	s.Seeds = slices.DeleteFunc(s.Seeds, func(f finding.Finding) bool { return !slices.Contains(c.Gossip.Join, f.Subject.Object) })
-	if a := cmp.Or(w.apiOutage.Load(), w.addressStatus.Load()); a != nil {
+	if a := cmp.Or(w.apiOutage(), w.addressStatus.Load()); a != nil {
 		s.NoAddress, s.NoAddressSince = a.err, a.since
 	}
 	accepted := c.Import.Accepted()

@@ -13,7 +13,6 @@ import (
 	"github.com/isthmus-dns/isthmus/discovery/kube"
 	"github.com/isthmus-dns/isthmus/gossip"
 	"github.com/isthmus-dns/isthmus/gossip/replica"
-	"github.com/isthmus-dns/isthmus/internal/backoff"
 	"github.com/isthmus-dns/isthmus/internal/config"
 )
 
@@ -94,24 +93,28 @@ func (w *Watcher) findAddress(ctx context.Context) (string, error) {
 	return address, err
 }
 
-// apiCheckInterval is longer than the source takes to confirm the list of Pods.
-const apiCheckInterval = 5 * time.Second
+// apiOutageAfter is how long requests must fail to make an outage. It exceeds the timeout of one.
+const apiOutageAfter = 6 * time.Second
 
-// watchAPIServer finds out whether the API server is why the list of Pods is not confirmed. findAddress would notice it only later,
-// and does not run in a private cluster or with gossip.advertise.
-func (w *Watcher) watchAPIServer(ctx context.Context) error {
-	for backoff.Sleep(ctx, apiCheckInterval) {
-		var outage *addressStatus
-		if list := w.pods.State(); w.client != nil && !list.Disabled && !list.Confirmed.IsZero() && time.Since(list.Confirmed) > apiCheckInterval {
-			request, cancel := context.WithTimeout(ctx, apiCheckInterval)
-			if _, err := kube.GossipAddress(request, w.client, w.virtual.namespace, os.Getenv("NODE_NAME")); errors.As(err, new(*url.Error)) {
-				outage = &addressStatus{err: err, since: list.Confirmed}
-			}
-			cancel()
-		}
-		w.apiOutage.Store(outage)
+// apiOutage returns nil unless the API server has been unreachable for some time. findAddress would notice that only later, and does
+// not run in a private cluster or with gossip.advertise.
+func (w *Watcher) apiOutage() *addressStatus {
+	since, err := w.source.APIOutage()
+	if err == nil || time.Since(since) < apiOutageAfter {
+		return nil
 	}
-	return nil
+	if !errors.As(err, new(*url.Error)) { // such as a load balancer's 503
+		err = &url.Error{Op: "Get", URL: kube.LeaseName, Err: err}
+	}
+	return &addressStatus{err: err, since: since}
+}
+
+// apiDownFor returns the duration of the apiOutage, or 0.
+func (w *Watcher) apiDownFor() time.Duration {
+	if outage := w.apiOutage(); outage != nil {
+		return time.Since(outage.since)
+	}
+	return 0
 }
 
 // seeds returns the addresses to join. Siblings are among them: watchers that share one

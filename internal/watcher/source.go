@@ -10,6 +10,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"time"
 
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/discovery/export"
@@ -37,6 +38,9 @@ type source interface {
 	DrainState(ctx context.Context) (kube.DrainState, error)
 	// Outdated returns the services whose created objects differ from the desired state.
 	Outdated() []kube.Outdated
+	// APIOutage returns since when the API server has been unreachable and why, or a nil error.
+	APIOutage() (since time.Time, _ error)
+	NodeHealth() kube.NodeHealth
 	replica.Epochs
 	replica.Memory
 	replica.AccessStore
@@ -113,10 +117,12 @@ func (w *Watcher) newKubernetes(config kube.Config) (source, error) {
 	config.Client, config.Dynamic, config.Namespace, config.Identity = clients.Kubernetes, clients.Dynamic, namespace, w.member
 	config.JoinedBy, config.Makers = w.replica.JoinedBy, w.virtual.makers()
 	config.CanServeRemotely = w.canServeRemotely
+	config.ProbeNodes = w.config.Source.ProbeNodes && c.Kubeconfig == "" // from outside, the agents can't be reached
 	local, err := kube.New(config)
 	if err != nil {
 		return nil, err
 	}
+	w.replica.ArchiveIn(local)
 	w.client, w.virtual.namespace, w.virtual.local = clients.Kubernetes, namespace, local
 	w.virtual.imports = failover.Controller{
 		Source: local, Cluster: w.config.Cluster, Table: w.table, Decider: w.explainer,
@@ -176,6 +182,12 @@ func (standalone) Report(context.Context) {}
 
 // Outdated implements source. Nothing is created without an API server.
 func (standalone) Outdated() []kube.Outdated { return nil }
+
+// APIOutage implements source.
+func (standalone) APIOutage() (time.Time, error) { return time.Time{}, nil }
+
+// NodeHealth implements source.
+func (standalone) NodeHealth() kube.NodeHealth { return kube.NodeHealth{} }
 
 func (w *Watcher) newStandalone(c kube.Config) (source, error) {
 	var objects reader

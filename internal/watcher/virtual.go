@@ -46,6 +46,8 @@ type objects interface {
 	Namespace(name string) *corev1.Namespace
 	Service(service discovery.Key) *corev1.Service
 	Slices(service discovery.Key) []*discoveryv1.EndpointSlice
+	ServingSlices(service discovery.Key) []*discoveryv1.EndpointSlice
+	ImportSlices() []*discoveryv1.EndpointSlice
 	SelectsPods(service discovery.Key) bool
 }
 
@@ -109,6 +111,7 @@ func (v *virtualIPs) reconcile() {
 			world.TunnelSelector = svc.Spec.Selector
 		}
 		world.Reserved = v.local.Slices(discovery.MakeKey(v.namespace, virtual.Reservations))
+		world.Listed = v.local.ImportSlices()
 		if c.MCS {
 			world.Namespace = v.local.Namespace
 		}
@@ -201,7 +204,7 @@ func (v *virtualIPs) makers() map[string]kube.Maker {
 	maker := func(standard bool) kube.Maker {
 		return func(service discovery.Key) (wanted []kube.Object, known bool) {
 			ips := v.last()
-			all, known := ips.Objects(service, standard, v.namespace, v.local.Slices(service))
+			all, known := ips.Objects(service, standard, v.namespace, v.local.ServingSlices(service))
 			if reservation := ips.Reservation(service, v.namespace); reservation != nil && !standard {
 				all = append(all, reservation)
 			}

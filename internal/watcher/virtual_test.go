@@ -77,8 +77,10 @@ func (c *createdServices) Namespace(string) *corev1.Namespace { return nil }
 
 func (c *createdServices) Service(discovery.Key) *corev1.Service { return nil }
 
-func (c *createdServices) Slices(discovery.Key) []*discoveryv1.EndpointSlice { return nil }
-func (c *createdServices) SelectsPods(discovery.Key) bool                    { return false }
+func (c *createdServices) Slices(discovery.Key) []*discoveryv1.EndpointSlice        { return nil }
+func (c *createdServices) ServingSlices(discovery.Key) []*discoveryv1.EndpointSlice { return nil }
+func (c *createdServices) ImportSlices() []*discoveryv1.EndpointSlice               { return nil }
+func (c *createdServices) SelectsPods(discovery.Key) bool                           { return false }
 
 // delete deletes a Service as somebody else would.
 func (c *createdServices) delete(service discovery.Key) {

@@ -97,9 +97,8 @@ type Watcher struct {
 	drain         drain
 	conflicts     atomic.Pointer[[]discovery.Conflict] // addresses of other clusters that are something else here
 	addressStatus atomic.Pointer[addressStatus]
-	apiOutage     atomic.Pointer[addressStatus] // see watchAPIServer
-	stateFailure  writeFailure                  // of the state directory
-	absent        firstSeen                     // other clusters that are connected and have published nothing
+	stateFailure  writeFailure // of the state directory
+	absent        firstSeen    // other clusters that are connected and have published nothing
 }
 
 // New reads all files and binds all ports of a watcher, so that errors show before anything runs. Close it if it is not run.
@@ -269,6 +268,7 @@ func (w *Watcher) initSource() (err error) {
 	w.replica.RememberIn(w.source)
 	w.publisher.ConfirmWith(w.source)
 	w.publisher.BeginWith(w.source.Inherit)
+	w.publisher.ReportOutagesOf(w.apiDownFor)
 	return nil
 }
 
@@ -309,7 +309,6 @@ func (w *Watcher) Run(ctx context.Context) error {
 		lifecycle.Part{Name: "shared checks", Run: w.shareChecks},
 		lifecycle.Part{Name: "virtual IPs", Run: w.virtual.run},
 		lifecycle.Part{Name: "tunnel", Run: w.tunnel.Run, Ending: tunnelGrace},
-		lifecycle.Part{Name: "API server", Run: w.watchAPIServer},
 		lifecycle.Part{Name: "overlaps", Run: w.watchOverlaps},
 		lifecycle.Part{Name: "taken addresses", Run: w.findConflicts},
 		lifecycle.Part{Name: "IP families", Run: w.followClientFamilies},
@@ -342,6 +341,7 @@ func (w *Watcher) lead(ctx context.Context) error {
 		ctx, cancel := context.WithCancel(ctx)
 		defer cancel()
 		reporting.Go(func() { w.source.Report(ctx) })
+		reporting.Go(func() { w.replica.KeepArchive(ctx) })
 		if err := w.publisher.Lead(ctx, w.source); err != nil {
 			w.log.Error("publishing ended", "error", err)
 		}

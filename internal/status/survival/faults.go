@@ -63,11 +63,18 @@ func (p *Plan) Forecast(result *Name) []Fault {
 	routeRequests := "set isthmus.dev/balance=request on a Service with an HTTP port"
 	drainRemedy := "add the .global name to the VirtualService's route, with weight 0"
 	spillRemedy := "set routing.spillBelow above 10, and name no cluster in a VirtualService"
-	pendingRemedy := "Pending Pods do not count: run `isthmus drain`"
 	if t.ownPods {
 		routeRequests = "let clients use the .global name, with isthmus.dev/balance=request"
 		drainRemedy = "scale the Pods to zero, or let clients use the .global name"
-		spillRemedy, pendingRemedy = drainRemedy, drainRemedy
+		spillRemedy = drainRemedy
+	}
+	pendingRemedy := spillRemedy
+	if t.spills {
+		pendingRemedy = "set the chart value podIdentity, so that watchers can count them"
+	}
+	nodeLimit := "within 15 s, or 25 s if the leading watcher dies too"
+	if t.ownPods || !p.Cluster.ProbesNodes {
+		nodeLimit = "after about 50 s, when Kubernetes notices"
 	}
 	errorsRemedy := routeRequests
 	if t.perRequest > 0 {
@@ -102,11 +109,11 @@ func (p *Plan) Forecast(result *Name) []Fault {
 		row("podsGone", "Pods are scaled to zero, or crash", true, "", ""),
 		row("errors", "Pods are ready, but reply 5xx", seesErrors, httpOnly, errorsRemedy),
 		row("hang", "Pods are ready, but hang", seesErrors, hangLimit, errorsRemedy),
-		row("node", "the node with all Pods dies", true, "after about 50 s, if replicas of Isthmus run on other nodes", ""),
+		row("node", "the node with all Pods dies", !p.Cluster.SharesNode, nodeLimit, "spread the replicas of Isthmus over nodes: see `isthmus status`"),
 		row("apiServer", "the API server is down, then Pods crash", t.inTunnel > 0, limitTo(t.inTunnel, "the TCP ports that pass the tunnel"), routeRequests),
 		row("drain", "the cluster is drained, or has weight 0", t.followsDrain, drainLimit, drainRemedy),
 		row("mostUnready", "9 of 10 Pods are unready", t.spills, "", spillRemedy),
-		row("mostPending", "9 of 10 Pods are Pending", false, "", pendingRemedy),
+		row("mostPending", "9 of 10 Pods are Pending", t.spills && p.Cluster.ListsPods, "", pendingRemedy),
 		p.forecastPartition(t),
 		{"ingress", "the cluster is lost with its ingress", false, "visitors from outside need a global load balancer or DNS failover"},
 	}
@@ -117,9 +124,7 @@ func (p *Plan) forecastPartition(t traits) Fault {
 	switch {
 	case !t.isLocal:
 		f.Note = "run the service in this cluster too"
-	case p.Importer != nil && !t.ownPods:
-		f.Note = "postpone restarts while `isthmus status` reports a problem"
-	case t.inTunnel > 0:
+	case t.inTunnel > 0 || p.Importer != nil && !t.ownPods:
 		f.Survives, f.Note = true, "once a tunnel Pod runs"
 	default:
 		f.Survives = true

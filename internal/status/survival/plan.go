@@ -23,6 +23,16 @@ type Subject struct {
 	Without []string
 	// Problem is that of an importing Service, with its remedy.
 	Problem string
+	Cluster Preparation
+}
+
+// Preparation is what the local cluster can notice, whatever the name.
+type Preparation struct {
+	// ProbesNodes reports that watchers notice the death of any node with an agent, and SharesNode that all watchers or all tunnel
+	// Pods would die with one.
+	ProbesNodes, SharesNode bool
+	// ListsPods reports that unschedulable Pods are counted.
+	ListsPods bool
 }
 
 // Plan is the check of one name, before its probes have run.

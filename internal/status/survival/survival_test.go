@@ -195,6 +195,19 @@ func TestKeptBy(t *testing.T) {
 	}
 }
 
+func TestForecastOfDeadNode(t *testing.T) {
+	note := func(s *shop) string {
+		faults := s.check().Faults
+		return faults[slices.IndexFunc(faults, func(f survival.Fault) bool { return f.Code == "node" })].Note
+	}
+	s := newShop()
+	require.Contains(t, note(s), "about 50 s")
+	s.subject.Cluster.ProbesNodes = true
+	require.Contains(t, note(s), "within 15 s")
+	s.useOrdinaryName()
+	require.Contains(t, note(s), "about 50 s")
+}
+
 func TestForecast(t *testing.T) {
 	for name, tt := range map[string]struct {
 		change func(*shop)
@@ -214,8 +227,10 @@ func TestForecast(t *testing.T) {
 			s.route()
 			s.viewer.Routing, _ = locality.Routing{Rules: locality.Rules{Outliers: &locality.Outliers{Failures: new(0)}}}.Encode()
 		}, "podsGone node apiServer drain mostUnready partition"},
-		"only remote": {func(s *shop) { delete(s.exports, "west") }, "podsGone node apiServer drain mostUnready"},
-		"no standby":  {func(s *shop) { s.withoutNorth().probes["east"] = serving.Silent }, "partition"},
+		"Pods are listed":       {func(s *shop) { s.subject.Cluster.ListsPods = true }, "podsGone node drain mostUnready mostPending partition"},
+		"replicas share a node": {func(s *shop) { s.subject.Cluster.SharesNode = true }, "podsGone drain mostUnready partition"},
+		"only remote":           {func(s *shop) { delete(s.exports, "west") }, "podsGone node apiServer drain mostUnready"},
+		"no standby":            {func(s *shop) { s.withoutNorth().probes["east"] = serving.Silent }, "partition"},
 		"no spillover": {func(s *shop) {
 			s.viewer.Routing, _ = locality.Routing{Rules: locality.Rules{SpillBelow: new(uint32(0))}}.Encode()
 		}, "podsGone node drain partition"},
