@@ -269,6 +269,7 @@ e2e-packages: integration page
 # CONTRIBUTING.md says which code each group covers.
 GROUP_traffic := TunnelFailover|Recipes|ClientIdentity|Security
 GROUP_names   := OrdinaryNames
+GROUP_nodes   := NodesAndControlPlane
 GROUP_install := Tutorial|FirstDay|ManagedPlatforms
 GROUP_fleet   := Connect|FleetFromGit
 GROUP_private := PrivateClusters|PrivatePath

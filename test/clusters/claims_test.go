@@ -25,8 +25,6 @@ import (
 type claim struct {
 	command, subject string
 	at               time.Time
-	// losesTunnelPod is set if status has also said that the connections of a dead tunnel Pod fail.
-	losesTunnelPod bool
 }
 
 const (
@@ -69,7 +67,6 @@ func (s shop) collectClaims(t *testing.T, window time.Duration) (all []claim) {
 		all = append(all, claim{command: command, subject: subject, at: time.Now()})
 	}
 	for tick := time.Tick(claimInterval); wake.Wait(ctx, tick); {
-		first := len(all)
 		for _, service := range []string{"orders.shop", "plain.shop", "requests.shop"} {
 			var e answer.Explanation
 			s.query(ctx, "explain "+service, &e)
@@ -87,9 +84,6 @@ func (s shop) collectClaims(t *testing.T, window time.Duration) (all []claim) {
 		for _, moved := range status.FailedOver {
 			add("status", string(moved.Name)+".global")
 		}
-		for i := first; i < len(all); i++ {
-			all[i].losesTunnelPod = slices.ContainsFunc(status.Problems, func(p api.Problem) bool { return p.Code == "TunnelPodUnreachable" })
-		}
 	}
 	counts := map[string]int{}
 	for _, c := range all {
@@ -99,8 +93,7 @@ func (s shop) collectClaims(t *testing.T, window time.Duration) (all []claim) {
 	return all
 }
 
-// checkClaims requires that east has served most requests to a name after each claim, or most of those that one of the two
-// tunnel Pods has got.
+// checkClaims requires that east has served most requests to a name after each claim.
 func checkClaims(t *testing.T, claims []claim, subject string, replies []reply) {
 	for _, c := range claims {
 		after := countReplies(slices.DeleteFunc(slices.Clone(replies), func(r reply) bool { return r.sent.Before(c.at) || r.sent.After(c.at.Add(claimWindow)) }))
@@ -109,12 +102,8 @@ func checkClaims(t *testing.T, claims []claim, subject string, replies []reply) 
 			total += n
 		}
 		const enough = 10 // a claim at the end of the fault has fewer
-		least := total / 2
-		if c.losesTunnelPod {
-			least /= 2
-		}
 		if c.subject == subject && total >= enough {
-			assert.Greater(t, after["east"], least, "%s has said that east serves %s at %s, but its clients saw %v", c.command, subject, c.at.Format(time.TimeOnly), after)
+			assert.Greater(t, after["east"], total/2, "%s has said that east serves %s at %s, but its clients saw %v", c.command, subject, c.at.Format(time.TimeOnly), after)
 		}
 	}
 }

@@ -110,7 +110,7 @@ var gameDayRows = []gameDayRow{
 			s.west.kubectl(t, "uncordon "+serverNode)
 			s.west.awaitRollout(t, "shop", "deployment/orders")
 		},
-		want:      [...]expectation{unsupported, unsupported, gap(spills), gap(spills), gap(spills)},
+		want:      [...]expectation{unsupported, unsupported, spills, spills, spills},
 		keepAlive: map[int]expectation{3: unsupported},
 	},
 	{
@@ -127,10 +127,10 @@ var gameDayRows = []gameDayRow{
 		want: [...]expectation{unsupported, unsupported, within(1), unsupported, within(1)},
 	},
 	{
-		name: "NodeDies", forecast: "node", window: 100 * time.Second, measure: measureErrors, inject: stopServerNode, repair: startServerNode,
+		name: "NodeDies", forecast: "node", window: 70 * time.Second, measure: measureErrors, inject: stopServerNode, repair: startServerNode,
 		want: [...]expectation{
 			within(kubernetesNotices), within(kubernetesNotices),
-			within(15), slowGap(within(15), kubernetesNotices), within(15),
+			within(15), within(15), within(15),
 		},
 	},
 	{
@@ -147,14 +147,14 @@ var gameDayRows = []gameDayRow{
 			s.west.kubectl(t, "uncordon "+serverNode)
 		},
 		// kube-proxy may drop a query when it moves a UDP flow to another agent, and the resolver retries only after 5 s.
-		want: [...]expectation{noErrors, noErrors, gap(within(5)), isolatedErrors, within(5)},
+		want: [...]expectation{noErrors, noErrors, within(5), isolatedErrors, within(5)},
 	},
 	{
-		name: "NodeDiesWithLeaderAndTunnel", forecast: "node", window: 100 * time.Second, measure: measureErrors,
+		name: "NodeDiesWithLeaderAndTunnel", forecast: "node", window: 70 * time.Second, measure: measureErrors,
 		prepare: moveLeaderAndTunnel, inject: stopServerNode, repair: startServerNode,
 		want: [...]expectation{
 			within(kubernetesNotices), within(kubernetesNotices),
-			slowGap(within(25), kubernetesNotices), slowGap(within(25), kubernetesNotices), slowGap(within(25), kubernetesNotices),
+			within(25), within(25), within(25),
 		},
 	},
 }

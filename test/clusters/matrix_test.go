@@ -123,14 +123,6 @@ func within(seconds int) expectation {
 	}
 }
 
-// gap is a target that does not hold yet.
-func gap(target expectation) expectation { return expectation{target: target.target, isGap: true} }
-
-// slowGap is a target that does not hold yet, although clients do recover. That must not get slower.
-func slowGap(target expectation, seconds int) expectation {
-	return expectation{target: target.target, isGap: true, check: within(seconds).check}
-}
-
 func (e expectation) allows(o outcome) bool { return e.check == nil || e.check(o) }
 
 func (e expectation) String() string { return e.target }
@@ -207,12 +199,12 @@ func TestMeasure(t *testing.T) {
 		{"xx" + healthy, measureErrors, "2 lost", isolatedErrors, noErrors},
 		{"xxx" + healthy, measureErrors, "0.4 s", within(1), isolatedErrors},
 		{strings.Repeat("x", 101) + healthy, measureErrors, "20.0 s", within(15), within(5)},
-		{strings.Repeat("xe", 20), measureErrors, "never", gap(within(5)), slowGap(within(5), 55)},
+		{strings.Repeat("xe", 20), measureErrors, "never", unsupported, within(55)},
 		{strings.Repeat("xeeee", 7) + healthy, measureErrors, "never", unsupported, within(5)},
 		{"wwwwww" + healthy, measureMove, "moves in 1.0 s", within(2), expectation{}},
 		{strings.Repeat("w", 30), measureMove, "stays", unsupported, within(2)},
 		{strings.Repeat("weeee", 10), measureSpill, "spills 80%", spills, expectation{}},
-		{strings.Repeat("w", 50), measureSpill, "spills 0%", gap(spills), spills},
+		{strings.Repeat("w", 50), measureSpill, "spills 0%", unsupported, spills},
 	} {
 		t.Run(tc.want, func(t *testing.T) {
 			const interval = 200 * time.Millisecond

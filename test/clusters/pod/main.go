@@ -6,6 +6,7 @@
 //	ask NAME|URL...   queries the names and requests the URLs continuously, and prints the results
 //	load URL...       opens 50 connections a second, and prints each result
 //	faulty DIRECTORY  an echo server that can be told to fail
+//	delay ADDRESS     a TCP proxy that can be told to add latency
 //	clients URL...    requests each URL on new and on keep-alive connections, and prints each result
 //	grpc ADDRESS      sends 100 requests a second on one connection, and prints each result
 //	udp ADDRESS       sends a datagram, and prints the reply
@@ -43,6 +44,8 @@ func main() {
 		runLoad(args)
 	case os.Args[1] == "faulty" && len(args) == 1:
 		log.Fatal(serveFaulty(args[0]))
+	case os.Args[1] == "delay" && len(args) == 1:
+		log.Fatal(serveDelay(args[0]))
 	case os.Args[1] == "clients" && len(args) > 0:
 		runClients(args)
 	case os.Args[1] == "grpc" && len(args) == 1:
@@ -53,7 +56,7 @@ func main() {
 		}
 	default:
 		log.Fatal("usage: pod [echo] | gateway DOMAIN | call CLUSTER ADDRESS SERVICE DIRECTORY | load URL... | " +
-			"faulty DIRECTORY | clients URL... | grpc ADDRESS | udp ADDRESS | ask NAME|URL...")
+			"faulty DIRECTORY | delay ADDRESS | clients URL... | grpc ADDRESS | udp ADDRESS | ask NAME|URL...")
 	}
 }
 
