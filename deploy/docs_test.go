@@ -77,7 +77,7 @@ func statusSources(t *testing.T) (parsed []*ast.File) {
 	files, err := filepath.Glob("../internal/status/*.go")
 	require.NoError(t, err)
 	files = append(files, "../internal/status/clusterdns/clusterdns.go", "../discovery/probe/snapshot.go", "../gossip/join.go",
-		"../gossip/replica/network.go", "../gossip/replica/internal/exchange/pulls.go", "../gossip/transport/internal/duplicate/duplicate.go")
+		"../gossip/replica/archive.go", "../gossip/replica/network.go", "../gossip/replica/internal/exchange/pulls.go", "../gossip/transport/internal/duplicate/duplicate.go")
 	for _, name := range files {
 		if !strings.HasSuffix(name, "_test.go") {
 			file, err := parser.ParseFile(token.NewFileSet(), name, nil, 0)

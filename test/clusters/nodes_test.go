@@ -221,9 +221,16 @@ func (s shop) testSlowAPIServer(t *testing.T) {
 	began := time.Now()
 	s.setFault(t, "crash", s.serverAddresses(t))
 	clients.awaitOnly(t, "east")
-	replies := clients.replies(t, began)
-	t.Log("the ordinary name has failed over after", measureErrors(replies, began, time.Now()))
-	require.True(t, within(10).allows(measureErrors(replies, began, time.Now())))
+	var replies []reply
+	for _, r := range clients.replies(t, began) {
+		if result, isNew := strings.CutPrefix(r.from, "0/new "); isNew {
+			replies = append(replies, reply{r.sent, r.done, result})
+		}
+	}
+	got := measureErrors(replies, began, time.Now().Add(settledFor))
+	t.Log("the ordinary name has failed over after", got)
+	require.NotZero(t, got.errors, "the proxy has had no effect")
+	require.True(t, within(10).allows(got))
 	require.Equal(t, before, term())
 	require.NotContains(t, s.watcherLogs(t, slowed), "stops leading")
 }
