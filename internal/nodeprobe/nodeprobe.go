@@ -30,8 +30,6 @@ const (
 	interval = 2 * time.Second
 	timeout  = time.Second // of a query, and of one connection attempt
 	attempts = 5           // outlasts a few lost packets
-	// lostAfter is when a node has missed a query, with a margin for the time that a round takes.
-	lostAfter = interval + timeout + 500*time.Millisecond
 	// agentlessInterval is how often a node is checked whose agent is down, because the kubelet logs each connection.
 	agentlessInterval = 10 * time.Second
 	// unprovenInterval is how often a kubelet is tried that has never replied, and how long that may be without a report.
@@ -101,11 +99,13 @@ type target struct {
 	unprovenSince time.Time
 	agentSeen     time.Time
 	lastSeen      time.Time // the agent or the kubelet
+	isLost        bool      // its kubelet has missed an attempt, and there was no sign of life since
 	isChecking    bool      // a goroutine connects to its kubelet
 	nextCheck     time.Time
 }
 
-func (t *target) isLost() bool { return t.phase != unproven && time.Since(t.lastSeen) > lostAfter }
+// isSuspect reports whether a verdict on the node is under way.
+func (t *target) isSuspect() bool { return t.phase == alive && t.isLost }
 
 // New returns a Prober that does nothing before Run.
 func New(c Config) *Prober {
@@ -228,7 +228,7 @@ func (p *Prober) recordAgent(agent netip.AddrPort) {
 	if t == nil {
 		return
 	}
-	t.agentSeen = time.Now()
+	t.agentSeen, t.isLost = time.Now(), false
 	if t.phase != unproven {
 		t.nextCheck = time.Time{}
 		p.markAlive(t)
@@ -241,18 +241,22 @@ func (p *Prober) markAlive(t *target) {
 		p.config.Log.Info("node replies again", "node", t.Name)
 		wake.Notify(p.changed)
 	}
-	t.phase, t.lastSeen = alive, time.Now()
+	t.phase, t.lastSeen, t.isLost = alive, time.Now(), false
 }
 
 // planChecks returns the checks of kubelets that follow from a round of queries.
 func (p *Prober) planChecks(roundBegan time.Time) (checks []func(context.Context)) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	first := 0
+	first, hasSuspect := 0, false
+	for _, t := range p.nodes {
+		hasSuspect = hasSuspect || t.isSuspect()
+	}
 	for _, t := range p.nodes {
 		node, hasReplied := t.Node, !t.agentSeen.Before(roundBegan)
+		isDue := !time.Now().Before(t.nextCheck) || hasSuspect && t.phase == alive // a verdict depends on the other nodes
 		switch {
-		case t.isChecking || time.Now().Before(t.nextCheck):
+		case t.isChecking || !isDue:
 		case t.phase == unproven && hasReplied && first < firstChecksPerRound:
 			first++
 			t.isChecking = true
@@ -283,6 +287,9 @@ func (p *Prober) confirm(ctx context.Context, t *target, node Node) {
 	began := time.Now()
 	replies, isWitnessed := p.kubeletReplies(ctx, node), false
 	if !replies {
+		p.mu.Lock()
+		t.isLost = t.lastSeen.Before(began)
+		p.mu.Unlock()
 		replies, isWitnessed = p.retryKubelet(ctx, node)
 	}
 	p.mu.Lock()
@@ -294,11 +301,10 @@ func (p *Prober) confirm(ctx context.Context, t *target, node Node) {
 		p.markAlive(t)
 		t.nextCheck = time.Now().Add(agentlessInterval)
 	case isWitnessed:
-		p.distrust(t, "the API server reaches "+node.Name)
-	case t.phase == dead:
+		p.distrust("the API server reaches "+node.Name, t.phase == dead)
 	case p.hasLostMost():
-		p.distrust(t, "most nodes do not reply")
-	default:
+		p.distrust("most nodes do not reply", true)
+	case t.phase != dead:
 		t.phase = dead
 		p.config.Log.Warn("node does not reply, so its endpoints count as unready", "node", node.Name)
 		wake.Notify(p.changed)
@@ -335,13 +341,13 @@ func (p *Prober) kubeletReplies(ctx context.Context, node Node) bool {
 	return false
 }
 
-// hasLostMost reports whether more than half of the ready nodes are lost. The caller holds the lock.
+// hasLostMost reports whether more than half of the ready nodes that have ever replied are lost. The caller holds the lock.
 func (p *Prober) hasLostMost() bool {
 	lost, all := 0, 0
 	for _, t := range p.nodes {
-		if t.Ready && t.phase != unproven {
+		if t.Ready && !t.lastSeen.IsZero() {
 			all++
-			if t.isLost() {
+			if t.isLost {
 				lost++
 			}
 		}
@@ -349,18 +355,20 @@ func (p *Prober) hasLostMost() bool {
 	return 2*lost > all
 }
 
-// distrust stops judging a node and all other suspects until they reply again, because this process may be cut off. The caller
-// holds the lock.
-func (p *Prober) distrust(suspect *target, reason string) {
+// distrust stops judging the suspects until they reply again, because this process may be cut off. withDead also takes back the verdicts
+// that Kubernetes has not confirmed. The caller holds the lock.
+func (p *Prober) distrust(reason string, withDead bool) {
 	count := 0
 	for _, t := range p.nodes {
-		if t == suspect || t.phase == alive && t.isLost() {
+		if t.isSuspect() || withDead && t.phase == dead && t.Ready {
 			count++
 			t.phase, t.unprovenSince = unproven, time.Now()
 		}
 	}
-	p.config.Log.Warn("this watcher seems to be cut off from nodes, and leaves them to Kubernetes", "nodes", count, "reason", reason)
-	wake.Notify(p.changed)
+	if count > 0 {
+		p.config.Log.Warn("this watcher seems to be cut off from nodes, and leaves them to Kubernetes", "nodes", count, "reason", reason)
+		wake.Notify(p.changed)
+	}
 }
 
 // sockets is the real Network.

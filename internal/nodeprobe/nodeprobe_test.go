@@ -141,13 +141,37 @@ func TestNoFalseAlarm(t *testing.T) {
 	}
 }
 
-func TestNodeDiesWhileItsAgentIsDown(t *testing.T) {
+// TestAllAgentsAreDown: the kubelets are checked rarely then, and at different times.
+func TestAllAgentsAreDown(t *testing.T) {
+	for offset := time.Duration(0); offset < 12*time.Second; offset += time.Second {
+		for _, lost := range [][]int{{1}, {0, 1, 2}} {
+			synctest.Test(t, func(t *testing.T) {
+				c := run(t, 3)
+				for i := range 3 {
+					c.Set(simnodes.AgentDown, i)
+					time.Sleep(4 * time.Second)
+				}
+				time.Sleep(time.Minute + offset + time.Millisecond)
+				c.Set(simnodes.Dead, lost...)
+				if len(lost) == 1 {
+					require.LessOrEqual(t, c.awaitDead("n1"), 17100*time.Millisecond)
+					return
+				}
+				time.Sleep(time.Minute)
+				require.False(t, c.everDead.Load(), "this watcher is cut off")
+			})
+		}
+	}
+}
+
+func TestWatcherIsCutOffGradually(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		c := run(t, 2)
-		c.Set(simnodes.AgentDown, 1)
-		time.Sleep(time.Minute)
-		c.Set(simnodes.Dead, 1)
-		require.LessOrEqual(t, c.awaitDead("n1"), 17*time.Second)
+		c := run(t, 5)
+		for i, want := range [][]string{{"n0"}, {"n0", "n1"}, nil, nil} {
+			c.Set(simnodes.Dead, i)
+			time.Sleep(10 * time.Second)
+			require.Equal(t, want, c.Result().Dead, "%d of 5 are lost", i+1)
+		}
 	})
 }
 
@@ -170,9 +194,10 @@ func TestNodesDieOneAfterAnother(t *testing.T) {
 // TestFalseAlarmEnds: the API server could not help at first.
 func TestFalseAlarmEnds(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		c := run(t, 2)
-		c.Set(simnodes.Dead, 1)
-		c.awaitDead("n1")
+		c := run(t, 300)
+		c.Set(simnodes.Dead, numbers(0, 100)...)
+		time.Sleep(20 * time.Second)
+		require.Len(t, c.Result().Dead, 100)
 		c.apiReachesNodes.Store(true)
 		require.LessOrEqual(t, c.awaitDead(), 10*time.Second)
 	})
