@@ -23,13 +23,16 @@ import (
 )
 
 // The archive lets the remote records outlive all watchers of a cluster, if these restart while no remote cluster is reachable. Each
-// part is stored as it is pulled: length-delimited PullResponses, compressed with gzip. Its signature is verified when it is restored.
+// part is stored as it is pulled: length-delimited PullResponses, compressed with gzip, whose header has the time. Its signature is
+// verified when it is restored.
 
 const (
 	// maxArchiveBytes is below the 1 MiB of a ConfigMap, and leaves room for the names of 1,000 clusters.
 	maxArchiveBytes = 900 << 10
-	// archiveInterval bounds the writes to 30 KiB a second. Restored records are at most so much older than the lost ones.
+	// archiveInterval bounds the writes to 30 KiB a second.
 	archiveInterval = 30 * time.Second
+	// archiveRefresh is how often an unchanged archive is written, so that one which no watcher has kept shows its age.
+	archiveRefresh = time.Hour
 	// maxCompression bounds what a stored part expands to. Records shrink to a tenth or a twentieth.
 	maxCompression = 100
 	// maxArchiveFrame is that of a pull, with a margin.
@@ -79,7 +82,7 @@ func (r *Replica) KeepArchive(ctx context.Context) {
 			continue
 		}
 		heads, versions := r.headsToArchive()
-		if saved != nil && maps.Equal(saved, versions) {
+		if saved != nil && maps.Equal(saved, versions) && time.Since(next) < archiveRefresh {
 			continue
 		}
 		next = time.Now().Add(archiveInterval)
@@ -146,6 +149,7 @@ func (r *Replica) encodeParts(heads []*part.Head) (parts map[string][]byte, omit
 func encodePart(h *part.Head, p *part.Part) []byte {
 	var out bytes.Buffer
 	compressor := gzip.NewWriter(&out)
+	compressor.ModTime = time.Now()
 	err := p.Send(h, nil, func(m *wire.PullResponse) error {
 		_, err := protodelim.MarshalTo(compressor, m)
 		return err
@@ -183,6 +187,9 @@ func (r *Replica) restorePart(cluster string, encoded []byte) error {
 	decompressor, err := gzip.NewReader(bytes.NewReader(encoded))
 	if err != nil {
 		return err
+	}
+	if time.Since(decompressor.ModTime) > r.config.Forget+archiveRefresh {
+		return fmt.Errorf("they were stored at %s, and have expired", decompressor.ModTime.UTC().Format(time.RFC3339))
 	}
 	frames := bufio.NewReader(io.LimitReader(decompressor, maxArchiveBytes*maxCompression))
 	h, p, err := r.store.Receive(part.Empty, func() (*wire.PullResponse, error) {

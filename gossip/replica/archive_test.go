@@ -14,6 +14,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/isthmus-dns/isthmus/discovery"
+	"github.com/isthmus-dns/isthmus/gossip/replica"
 	"github.com/isthmus-dns/isthmus/internal/finding"
 )
 
@@ -25,12 +26,13 @@ type storage struct {
 	parts    map[string][]byte
 	writes   int
 	err      error // of SaveParts
+	readErr  error // of Known
 }
 
 func (s *storage) Known(context.Context) ([]string, error) {
 	s.lock.Lock()
 	defer s.lock.Unlock()
-	return s.clusters, nil
+	return s.clusters, s.readErr
 }
 
 func (s *storage) Remember(_ context.Context, clusters []string) error {
@@ -129,7 +131,10 @@ func TestArchiveIsNotRestored(t *testing.T) {
 				}
 				stored.edit(func() { tt.edit(stored) })
 				west := s.startLeader("w1.west", stored)
-				time.Sleep(5 * time.Minute)
+				for _, err := range []error{nil, errors.New("timeout"), nil} {
+					stored.edit(func() { stored.readErr = err })
+					time.Sleep(time.Minute)
+				}
 				require.True(t, west.Ready())
 				require.Equal(t, -1, west.ready("east", "orders"))
 				require.Equal(t, 1, west.ready("north", "orders"))
@@ -137,6 +142,44 @@ func TestArchiveIsNotRestored(t *testing.T) {
 			})
 		})
 	}
+}
+
+func TestArchiveExpires(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s, stored := newClusterset(t), &storage{}
+		east, west := s.startLeader("w0.east", &storage{}, exported("orders", 1)), s.startLeader("w0.west", stored)
+		time.Sleep(90 * time.Minute)
+		east.stop()
+		for i, step := range []struct {
+			pause time.Duration
+			want  int
+		}{{replica.DefaultForget, 1}, {replica.DefaultForget + 2*time.Hour, -1}} {
+			west.stop()
+			time.Sleep(step.pause)
+			west = s.startLeader(fmt.Sprint("w", i+1, ".west"), stored)
+			time.Sleep(time.Minute)
+			require.Equal(t, step.want, west.ready("east", "orders"), step.pause)
+		}
+	})
+}
+
+func TestArchiveWaitsForTheLocalPart(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s, stored := newClusterset(t), &storage{}
+		east, west := s.startLeader("w0.east", &storage{}, exported("orders", 1)), s.startLeader("w0.west", stored)
+		time.Sleep(time.Minute)
+		east.stop()
+		west.stop()
+		standby := s.start("w1.west", func(w *watcher) {
+			w.RememberIn(stored)
+			w.ArchiveIn(stored)
+		})
+		time.Sleep(time.Minute)
+		require.Equal(t, -1, standby.ready("east", "orders"))
+		s.startLeader("w2.west", stored)
+		time.Sleep(10 * time.Second)
+		require.Equal(t, 1, standby.ready("east", "orders"))
+	})
 }
 
 func TestArchiveReportsWhatItLacks(t *testing.T) {

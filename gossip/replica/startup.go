@@ -150,7 +150,8 @@ func (r *Replica) waitForCompleteTable(ctx context.Context, restoreAt time.Time)
 	began := time.Now()
 	tick := time.Tick(pollInterval)
 	for isRestored := false; !r.isComplete(ctx); {
-		if !isRestored && len(r.Waiting()) > 0 && !time.Now().Before(restoreAt) {
+		// Before the local part is there, remote clusters would seem to serve everything.
+		if !isRestored && len(r.Waiting()) > 0 && r.name.Holds() && !time.Now().Before(restoreAt) {
 			isRestored = r.restoreArchive(ctx, r.Waiting())
 			if isRestored {
 				continue
@@ -186,7 +187,7 @@ func (r *Replica) isComplete(ctx context.Context) bool {
 	}
 	known, err := r.loadKnownClusters(ctx)
 	if err != nil {
-		return len(r.remoteClusters()) > 0 // a peer has sent its clusters
+		return slices.ContainsFunc(r.remoteClusters(), r.isReached) // a peer has sent its clusters
 	}
 	var missing []string
 	for _, cluster := range known {
