@@ -125,18 +125,31 @@ func (c claims) isListedElsewhere(o owner, n uint16) bool {
 	return isListed && in != namespace
 }
 
-// readListed returns claims.listedIn.
+// readListed returns claims.listedIn. Tenants can forge slices, so it leaves out the namespaces with the most numbers if there are
+// more than the tunnel can have.
 func readListed(all []*discoveryv1.EndpointSlice) map[uint16]string {
-	listedIn := map[uint16]string{}
+	byNamespace := map[string]map[uint16]bool{}
 	for _, slice := range all {
+		if byNamespace[slice.Namespace] == nil {
+			byNamespace[slice.Namespace] = map[uint16]bool{}
+		}
 		for _, o := range slice.Ports {
-			if o.Port == nil || *o.Port < firstNumber || *o.Port > lastNumber {
-				continue
+			if o.Port != nil && *o.Port >= firstNumber && *o.Port <= lastNumber {
+				byNamespace[slice.Namespace][uint16(*o.Port)] = true
 			}
-			if in, isListed := listedIn[uint16(*o.Port)]; isListed && in != slice.Namespace {
-				listedIn[uint16(*o.Port)] = ""
+		}
+	}
+	fewestFirst := func(x, y string) int { return cmp.Or(len(byNamespace[x])-len(byNamespace[y]), strings.Compare(x, y)) }
+	listedIn := map[uint16]string{}
+	for _, namespace := range slices.SortedFunc(maps.Keys(byNamespace), fewestFirst) {
+		if len(listedIn)+len(byNamespace[namespace]) > discovery.MaxVirtualPorts {
+			break
+		}
+		for n := range byNamespace[namespace] {
+			if _, isListed := listedIn[n]; isListed {
+				listedIn[n] = ""
 			} else {
-				listedIn[uint16(*o.Port)] = slice.Namespace
+				listedIn[n] = namespace
 			}
 		}
 	}
@@ -189,13 +202,13 @@ func (a portAssignment) allocate(vips map[discovery.Key]vip) (map[discovery.Key]
 		return a.assign(owners, leased, func(o owner) uint16 { return previous[o] }, func(o owner) uint16 { return o.port.number })
 	}
 	return a.assign(owners, leased, append(a.claims.sources(previous, leased), func(o owner) uint16 {
-		if len(leased) >= allNumbers-1 {
+		taken := len(leased) + len(a.claims.listedIn) // at most
+		if taken >= allNumbers-1 {
 			return 0 // until some have rested
 		}
-		crowded := len(leased)+len(a.claims.claimants)+len(a.claims.listedIn) >= allNumbers-1 // forged objects must not use up the range
+		crowded := taken+len(a.claims.claimants) >= allNumbers-1 // forged Services must not use up the range
 		return firstFree(o, func(n uint16) bool {
-			isClaimed := a.claims.claimants[n] > 0 || a.claims.isListedElsewhere(o, n)
-			return leased.available(o, n) && (crowded || !isClaimed)
+			return leased.available(o, n) && !a.claims.isListedElsewhere(o, n) && (crowded || a.claims.claimants[n] == 0)
 		})
 	})...)
 }

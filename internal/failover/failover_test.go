@@ -36,6 +36,7 @@ type west struct {
 	svc     *corev1.Service
 	own     *discoveryv1.EndpointSlice
 	added   []*discoveryv1.EndpointSlice
+	forged  []*discoveryv1.EndpointSlice // import slices in other namespaces
 	events  []string
 	checks  map[string]map[discovery.GatewayAddress]discovery.GatewayState
 }
@@ -119,7 +120,7 @@ func throughGateway(s *discovery.Service) { s.Tunnel, s.Gateways = false, slices
 // step is one pass of the watcher.
 func (w *west) step() {
 	time.Sleep(time.Second / 2)
-	w.world.Listed = w.added
+	w.world.Listed = slices.Concat(w.added, w.forged)
 	w.world.Now, w.world.Imported = time.Now(), w.Update(w.options, w.ips, w.world.Tunnel)
 	if w.ips = w.ips.Next(w.world); w.ips.Known() {
 		w.world.Gateways, w.world.Existing = &discovery.GatewayStates{Clusters: w.checks, Virtual: w.ips.Usable, Ports: w.ips.Ports}, map[discovery.Key]virtual.Existing{}
@@ -365,6 +366,10 @@ func TestLocalPodsNeedNoRemoteRecords(t *testing.T) {
 		pods := w.world.Tunnel
 		w.restart()
 		w.world.Existing[key] = stored
+		leaving := sliceOf("IPv4", "10.1.0.9")
+		leaving.Endpoints[0].Conditions = discoveryv1.EndpointConditions{Ready: new(false), Serving: new(true), Terminating: new(true)}
+		w.world.Tunnel = []*discoveryv1.EndpointSlice{leaving}
+		require.Equal(t, "10.1.0.9", w.settle(), "the old tunnel serves, and the new watcher has no records yet")
 		w.export("west", "shop", "orders", 1)
 		w.world.Tunnel = []*discoveryv1.EndpointSlice{sliceOf("IPv4")}
 		require.Empty(t, w.settle())
@@ -391,7 +396,7 @@ func TestListedPortIsNotReused(t *testing.T) {
 	for i := 0; firstChoice(name+".other") != firstChoice("orders.shop"); i++ {
 		name = fmt.Sprint("s", i)
 	}
-	for how, isForged := range map[string]bool{"by its name": false, "by a forged virtual IP": true} {
+	for _, how := range []string{"by its name", "by a forged virtual IP", "by listing all ports"} {
 		t.Run(how, func(t *testing.T) {
 			inWest(t, "true", func(t *testing.T, w *west) {
 				require.Equal(t, tunnel, w.settle())
@@ -401,7 +406,13 @@ func TestListedPortIsNotReused(t *testing.T) {
 				w.settle()
 				time.Sleep(11 * time.Minute)
 				w.export("east", "other", name, 1)
-				if isForged {
+				switch how {
+				case "by listing all ports":
+					w.forged = []*discoveryv1.EndpointSlice{{ObjectMeta: metav1.ObjectMeta{Namespace: "other"}}}
+					for port := int32(20_000); port < 60_000; port++ {
+						w.forged[0].Ports = append(w.forged[0].Ports, discoveryv1.EndpointPort{Port: new(port)})
+					}
+				case "by a forged virtual IP":
 					w.world.Existing[thief] = virtual.Existing{Standard: true, Ports: []corev1.ServicePort{{Protocol: "TCP", Port: 80, TargetPort: intstr.FromInt32(listed)}}}
 				}
 				w.settle()

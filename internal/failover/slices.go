@@ -52,7 +52,7 @@ func observe(all []*discoveryv1.EndpointSlice) (o observation) {
 		o.listed = o.listed || len(slice.Endpoints) > 0
 		o.tunnel = max(o.tunnel, ready)
 		o.value = max(o.value, slice.Annotations[export.AnnotationImport])
-		if ready > 0 {
+		if slices.ContainsFunc(slice.Endpoints, isServing) { // also a tunnel Pod that is terminating
 			o.ports = slice.Ports
 		}
 	}
@@ -72,6 +72,8 @@ func countEndpoints(slice *discoveryv1.EndpointSlice) (ready, present int) {
 }
 
 func isReady(e discoveryv1.Endpoint) bool { return ptr.Deref(e.Conditions.Ready, true) }
+
+func isServing(e discoveryv1.Endpoint) bool { return ptr.Deref(e.Conditions.Serving, isReady(e)) }
 
 // tunnelEndpoints returns the tunnel's Pods that are ready or terminating. Each change is a write for every active Service, so the
 // result omits what makes no difference. Without a targetRef, Istio's ambient mode uses the endpoints too.
