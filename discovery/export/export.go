@@ -86,8 +86,9 @@ type Input struct {
 	Export  *Export                        // nil: none
 	Nodes   func(name string) *corev1.Node // nil result: unknown node; nil func: no nodes known
 
-	// Unschedulable is how many Pods that the Service selects fit on no node. They are in no slice, and count as unready endpoints.
-	Unschedulable int
+	// Unschedulable counts the Pods that a Service selects and that fit on no node. They are in no slice, and count as unready
+	// endpoints. Nil: none are known.
+	Unschedulable func(*corev1.Service) int
 
 	// Ingresses and Routes are those that may point to the Service, in any order. Unrelated ones are ignored. Ingresses must have been
 	// truncated by BoundIngress.
@@ -255,7 +256,7 @@ func (in *serviceState) readService(r *report) *discovery.Service {
 	out.ClusterIPs = in.ips
 	endpoints, terminating := in.readEndpoints(r)
 	in.applyHealthChecks(endpoints, r)
-	in.endpoints, out.Counts = endpoints, countZones(endpoints, in.Unschedulable, terminating)
+	in.endpoints, out.Counts = endpoints, countZones(endpoints, lookup(in.Unschedulable, svc), terminating)
 	if in.kind != discovery.KindClusterIP || in.Opts.SharesNetwork && in.portsMatchTargets() {
 		out.Endpoints = size.EndpointsWithin(endpointsWithIP(endpoints, in.kind), size.MaxEndpoints)
 	}

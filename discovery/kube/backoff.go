@@ -2,6 +2,7 @@ package kube
 
 import (
 	"errors"
+	"maps"
 	"slices"
 	"strings"
 	"sync"
@@ -129,9 +130,10 @@ func (p *writeBackoff) recordResult(class writeClass, err error) (retryAfter tim
 		delete(p.failures, class)
 		return 0
 	}
+	maps.DeleteFunc(p.failures, func(_ writeClass, f classFailure) bool { return time.Since(f.nextProbe) > createTimeout }) // no write waits for it
 	longest = max(longest, longest*time.Duration(len(p.failures))/classesPerRetry)
-	f := p.failures[class]
-	if time.Since(f.nextProbe) > maxBackoff { // none, or one that no write has needed since
+	f, wasFailing := p.failures[class]
+	if !wasFailing {
 		f.since = time.Now()
 	}
 	pause := min(max(time.Since(f.since), initialBackoff), longest) // so it doubles

@@ -33,8 +33,9 @@ import (
 // did not create are never changed.
 
 const (
-	// createWorkers write at the same time: 1,000 objects take 2 s where the API server answers in 15 ms.
-	createWorkers = 16
+	// workersPerNamespace write at the same time: 1,000 objects take 2 s where the API server answers in 15 ms. The rest of
+	// createWorkers is left for others while the writes of a namespace hang, for example in an admission webhook.
+	createWorkers, workersPerNamespace = 20, 16
 	// requeueDelay is how soon a service is reconciled again after its objects were found out of date.
 	requeueDelay = 2 * time.Second
 	// leaderGracePeriod is how long the leader may take before standby replicas use a dry run to find out why it can't write.
@@ -75,7 +76,7 @@ type reconciler struct {
 func newReconciler(s *Source) *reconciler {
 	return &reconciler{
 		source: s, log: lognews.Logger(s.log), outdated: map[discovery.Key]Outdated{}, backoff: newWriteBackoff(),
-		queue: fairqueue.New(s.hasLostEndpoints),
+		queue: fairqueue.New(workersPerNamespace, s.hasLostEndpoints),
 	}
 }
 

@@ -40,9 +40,12 @@ type deadNodes struct {
 type withdrawal int
 
 const (
-	// kept: they are its last ones, and no remote cluster can serve.
-	kept withdrawal = iota
-	withdrawn
+	// leftToOthers: they are withdrawn, and it has endpoints on other nodes.
+	leftToOthers withdrawal = iota
+	// leftToRemote: they are its last ones, and withdrawn because a remote cluster can serve.
+	leftToRemote
+	// kept: no remote cluster can serve.
+	kept
 	// reinstated is kept, until the node's verdict changes. Otherwise two clusters could withdraw and reinstate in step.
 	reinstated
 )
@@ -85,8 +88,10 @@ func (d *deadNodes) apply(r nodeprobe.Result) {
 		d.source.metrics.nodes.WithLabelValues(state).Set(float64(n))
 	}
 	queue := d.source.controller.queue
-	d.withdrawals.Range(func(service, _ any) bool {
-		queue.Add(cache.NewObjectName(service.(discovery.Key).Split()))
+	d.withdrawals.Range(func(service, state any) bool {
+		if state == leftToRemote || state == kept {
+			queue.Add(cache.NewObjectName(service.(discovery.Key).Split()))
+		}
 		return true
 	})
 	before, now := d.current(), map[string]bool{}
@@ -157,9 +162,11 @@ func (d *deadNodes) withdrawEndpoints(service discovery.Key, all []*discoveryv1.
 	switch {
 	case lost == 0:
 		d.withdrawals.Delete(service)
-	case left > 0 || before != reinstated && canServeRemotely != nil && canServeRemotely(service):
-		d.withdrawals.Store(service, withdrawn)
-	case before == withdrawn || before == reinstated:
+	case left > 0:
+		d.withdrawals.Store(service, leftToOthers)
+	case before != reinstated && canServeRemotely != nil && canServeRemotely(service):
+		d.withdrawals.Store(service, leftToRemote)
+	case before == leftToRemote || before == reinstated:
 		d.withdrawals.Store(service, reinstated)
 	default:
 		d.withdrawals.Store(service, kept)
@@ -179,6 +186,7 @@ func (d *deadNodes) countReady(all []*discoveryv1.EndpointSlice) (lost, left int
 		for _, e := range slice.Endpoints {
 			switch {
 			case export.IsImportSlice(slice) || !isReady(e):
+			case !ptr.Deref(e.Conditions.Serving, true): // it is ready only because of publishNotReadyAddresses
 			case d.holds(e):
 				lost++
 			default:
@@ -191,7 +199,7 @@ func (d *deadNodes) countReady(all []*discoveryv1.EndpointSlice) (lost, left int
 
 // applyWithdrawal returns slices in which withdrawn endpoints are as Kubernetes will have them when it notices.
 func (d *deadNodes) applyWithdrawal(service discovery.Key, all []*discoveryv1.EndpointSlice) []*discoveryv1.EndpointSlice {
-	if state, _ := d.withdrawals.Load(service); state != withdrawn {
+	if state, _ := d.withdrawals.Load(service); state != leftToOthers && state != leftToRemote {
 		return all
 	}
 	out := make([]*discoveryv1.EndpointSlice, len(all))

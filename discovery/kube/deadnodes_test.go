@@ -154,6 +154,18 @@ func TestLastServingClusterIsNotWithdrawn(t *testing.T) {
 	})
 }
 
+func TestLastServingEndpointIsNotWithdrawn(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		published := pods("n1", "n2")
+		published.Endpoints[1].Conditions.Serving = new(false) // as with publishNotReadyAddresses
+		p := startProbing(t, false, published)
+		p.hasStandby.Store(false)
+		p.Set(simnodes.Dead, 1)
+		pass(untilNoticed)
+		require.True(t, *p.source.ServingSlices("web.shop")[0].Endpoints[0].Conditions.Ready)
+	})
+}
+
 func TestOwnPodsOnDeadNodeAreMarked(t *testing.T) {
 	for name, tt := range map[string]struct {
 		leads   bool

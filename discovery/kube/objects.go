@@ -60,20 +60,20 @@ func (k *kinds) mirrorFor(kind string) *mirror.Mirror {
 // exportInput returns what the objects say about a Service.
 func (k *kinds) exportInput(key cache.ObjectName) export.Input {
 	in := export.Input{
-		Service:     getObject[corev1.Service](k.services, key.String()),
-		Slices:      listByIndex[*discoveryv1.EndpointSlice](k.slices, byService, key.String()),
-		Export:      getObject[serviceExport](k.exports, key.String()).export(),
-		Nodes:       k.node,
-		Ingresses:   listByIndex[*networkingv1.Ingress](k.ingresses, byBackend, key.String()),
-		Gateway:     finder[export.Gateway](k.gateways),
-		ListenerSet: finder[export.Gateway](k.listenerSets),
-		Second:      getObject[corev1.Service](k.services, cache.NewObjectName(key.Namespace, export.CreatedName(key.Name)).String()),
-		Routes:      k.routesBy(byBackend, key.String()),
-		RoutesFor:   func(host string) []*export.Route { return k.routesBy(byHost, host) },
-		Balancers:   k.balancers,
-		NodeNames:   k.nodes.ListKeys,
+		Service:       getObject[corev1.Service](k.services, key.String()),
+		Slices:        listByIndex[*discoveryv1.EndpointSlice](k.slices, byService, key.String()),
+		Export:        getObject[serviceExport](k.exports, key.String()).export(),
+		Nodes:         k.node,
+		Ingresses:     listByIndex[*networkingv1.Ingress](k.ingresses, byBackend, key.String()),
+		Gateway:       finder[export.Gateway](k.gateways),
+		ListenerSet:   finder[export.Gateway](k.listenerSets),
+		Second:        getObject[corev1.Service](k.services, cache.NewObjectName(key.Namespace, export.CreatedName(key.Name)).String()),
+		Routes:        k.routesBy(byBackend, key.String()),
+		RoutesFor:     func(host string) []*export.Route { return k.routesBy(byHost, host) },
+		Balancers:     k.balancers,
+		NodeNames:     k.nodes.ListKeys,
+		Unschedulable: k.countUnschedulable,
 	}
-	in.Unschedulable = k.countUnschedulable(in.Service)
 	return in
 }
 

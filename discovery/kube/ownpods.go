@@ -40,8 +40,9 @@ var ownServices = []string{tunnelPodsService, watcherService, agentService}
 const (
 	// markInterval is how soon the leader acts on a dead node, and a new leader too.
 	markInterval = 250 * time.Millisecond
-	// parallelMarks take 3 s for the agents of a zone of 1,600 nodes, where the API server responds in 15 ms.
-	parallelMarks = 8
+	// marksPerPass are sent together, once a second. So the agents of a whole zone neither use up the rate limit that failovers
+	// need, nor delay a tunnel Pod.
+	marksPerPass = 32
 )
 
 func (s *Source) ownSlices(service string) []*discoveryv1.EndpointSlice {
@@ -86,8 +87,7 @@ func (d *deadNodes) markOwnPods(ctx context.Context) {
 	for tick := time.Tick(markInterval); wake.Wait(ctx, tick); {
 		pods := d.podsToMark()
 		var marking errgroup.Group
-		marking.SetLimit(parallelMarks)
-		for _, pod := range pods {
+		for _, pod := range pods[:min(len(pods), marksPerPass)] {
 			marking.Go(func() error { return d.markUnready(ctx, pod) })
 		}
 		err := marking.Wait()
@@ -117,9 +117,6 @@ func (d *deadNodes) podsToMark() (all []discoveryv1.Endpoint) {
 }
 
 func (d *deadNodes) markUnready(ctx context.Context, e discoveryv1.Endpoint) error {
-	if !d.holds(e) || !d.source.Holds() { // earlier patches may have taken long
-		return nil
-	}
 	ctx, cancel := context.WithTimeout(ctx, changeTimeout)
 	defer cancel()
 	patch, _ := json.Marshal(map[string]any{ // these types can't fail

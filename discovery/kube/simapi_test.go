@@ -28,7 +28,9 @@ import (
 type apiFaults struct {
 	latency, watchLag time.Duration // at most; each is at least half of that
 	// loss is the share of writes that fail. Half of them are applied, and a tenth get no response at all.
-	loss float64
+	loss    float64
+	isDown  bool   // all writes are refused at once
+	hangsIn string // a namespace whose writes get no response
 }
 
 // simulatedAPI stores EndpointSlices with resource versions and preconditions, and delivers their changes to a store in order. Leases
@@ -146,7 +148,14 @@ func (a *simulatedAPI) RoundTrip(r *http.Request) (*http.Response, error) {
 	a.mu.Lock()
 	oneWay := a.upTo(a.faults.latency) / 2
 	fails, isApplied, hangs := a.random.Float64() < a.faults.loss, a.random.IntN(2) == 0, a.random.IntN(10) == 0
+	faults := a.faults
 	a.mu.Unlock()
+	if faults.isDown {
+		return respond(http.StatusServiceUnavailable, "text/plain", nil), nil
+	}
+	if strings.Contains(r.URL.Path, "/namespaces/"+faults.hangsIn+"/") {
+		fails, isApplied, hangs = true, false, true
+	}
 	time.Sleep(oneWay)
 	code, result := http.StatusGatewayTimeout, []byte(nil)
 	if !fails || isApplied {

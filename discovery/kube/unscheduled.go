@@ -18,6 +18,9 @@ import (
 // unschedulableIn indexes the unschedulable Pods by namespace.
 const unschedulableIn = "unschedulable-in"
 
+// maxPodLabels bounds the memory of a Pod, which could have a megabyte of them. One with more is not counted.
+const maxPodLabels = 100
+
 // addUnscheduledPods mirrors the Pods without a node, once it is clear that the watcher may list Pods.
 func (k *kinds) addUnscheduledPods(add func(mirror.Kind) *mirror.Mirror) {
 	index := k.source.cfg.Pods
@@ -47,7 +50,7 @@ func isUnschedulable(pod *corev1.Pod) bool {
 
 func trimUnscheduledPod(pod *corev1.Pod) {
 	trimmed := corev1.Pod{ObjectMeta: metav1.ObjectMeta{Namespace: pod.Namespace, Name: pod.Name}}
-	if isUnschedulable(pod) {
+	if isUnschedulable(pod) && len(pod.Labels) <= maxPodLabels {
 		trimmed.Labels = pod.Labels
 		trimmed.Status.Conditions = []corev1.PodCondition{{Type: corev1.PodScheduled, Reason: corev1.PodReasonUnschedulable}}
 	}
@@ -69,9 +72,9 @@ func (k *kinds) unscheduledPodChanged(pod *corev1.Pod) {
 	}
 }
 
-// countUnschedulable returns how many unschedulable Pods a Service selects. svc may be nil.
+// countUnschedulable returns how many unschedulable Pods a Service selects.
 func (k *kinds) countUnschedulable(svc *corev1.Service) (n int) {
-	if k.unscheduled == nil || svc == nil {
+	if k.unscheduled == nil {
 		return 0
 	}
 	for _, pod := range listByIndex[*corev1.Pod](k.unscheduled, unschedulableIn, svc.Namespace) {

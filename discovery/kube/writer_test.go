@@ -211,3 +211,32 @@ func TestWriterIsFair(t *testing.T) {
 		require.Greater(t, w.await(flapping...), time.Second)
 	})
 }
+
+func TestWriterOutlastsHangingNamespace(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		w := startWriter(t, 0, apiFaults{latency: 20 * time.Millisecond, hangsIn: "other"})
+		w.want(active, servicesIn("other", 100)...)
+		pass(time.Second)
+		w.want(active, "orders.shop")
+		require.Less(t, w.await("orders.shop"), 50*time.Millisecond)
+	})
+}
+
+// TestWriterForgetsOldFailures: 1,000 namespaces whose writes failed long ago do not slow down a retry.
+func TestWriterForgetsOldFailures(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		w := startWriter(t, 0, apiFaults{isDown: true})
+		var gone []discovery.Key
+		for i := range 1000 {
+			gone = append(gone, servicesIn(fmt.Sprint("preview", i), 1)...)
+		}
+		w.want(active, gone...)
+		pass(20 * time.Second)
+		w.want(absent, gone...)
+		pass(5 * time.Minute)
+		w.want(active, "orders.shop")
+		pass(20 * time.Second)
+		w.api.setFaults(apiFaults{})
+		require.Less(t, w.await("orders.shop"), 1500*time.Millisecond)
+	})
+}

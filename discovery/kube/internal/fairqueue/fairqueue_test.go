@@ -21,7 +21,7 @@ func TestOrder(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			urgent := map[discovery.Key]bool{}
-			queue := fairqueue.New(func(service discovery.Key) bool { return urgent[service] })
+			queue := fairqueue.New(1, func(service discovery.Key) bool { return urgent[service] })
 			defer queue.ShutDown()
 			for _, word := range strings.Fields(tt.add) {
 				service, isUrgent := strings.CutPrefix(word, "!")
@@ -37,4 +37,20 @@ func TestOrder(t *testing.T) {
 			require.Equal(t, tt.want, strings.Join(got, " "))
 		})
 	}
+}
+
+func TestNamespaceLeavesWorkersToOthers(t *testing.T) {
+	queue := fairqueue.New(2, func(service discovery.Key) bool { return service != "1.b" })
+	defer queue.ShutDown()
+	for _, service := range []discovery.Key{"1.a", "2.a", "3.a", "1.b"} {
+		queue.Add(service)
+	}
+	for _, want := range []discovery.Key{"1.a", "2.a", "1.b"} {
+		got, _ := queue.Get()
+		require.Equal(t, want, got)
+	}
+	require.Zero(t, queue.Len())
+	queue.Done("2.a")
+	got, _ := queue.Get()
+	require.EqualValues(t, "3.a", got)
 }

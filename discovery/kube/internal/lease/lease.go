@@ -16,8 +16,8 @@ import (
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/utils/ptr"
 
-	"github.com/isthmus-dns/isthmus/internal/backoff"
 	"github.com/isthmus-dns/isthmus/discovery/kube/internal/apiserver"
+	"github.com/isthmus-dns/isthmus/internal/backoff"
 )
 
 // Name is that of the Lease.
@@ -27,7 +27,8 @@ const Name = "isthmus-watcher"
 // up to 1.65 s late, and then wait for leaseDuration by their own clock. Renewing costs 1.3 small writes per second and cluster.
 const (
 	leaseDuration = 12 * time.Second // whole seconds: that is what a Lease holds
-	// renewDeadline is that of Kubernetes' own controllers. A leader steps down 2 s before another replica can take over.
+	// renewDeadline is that of Kubernetes' own controllers. A leader steps down 2 s before another replica can take over, unless
+	// that one has found its node dead.
 	renewDeadline = 10 * time.Second
 	retryPeriod   = 750 * time.Millisecond
 	// requestTimeout is the highest latency at which a leader stays: the deadline spans the last renewal and the next one.
