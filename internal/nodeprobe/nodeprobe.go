@@ -154,7 +154,7 @@ func (p *Prober) Run(ctx context.Context) error {
 	}
 	var running sync.WaitGroup
 	defer running.Wait()
-	defer conn.Close()
+	defer func() { _ = conn.Close() }()
 	running.Go(func() { p.receive(conn) })
 	for ctx.Err() == nil {
 		began := time.Now()
