@@ -256,7 +256,8 @@ func (in *serviceState) readService(r *report) *discovery.Service {
 	out.ClusterIPs = in.ips
 	endpoints, terminating := in.readEndpoints(r)
 	in.applyHealthChecks(endpoints, r)
-	in.endpoints, out.Counts = endpoints, countZones(endpoints, lookup(in.Unschedulable, svc), terminating)
+	in.endpoints = endpoints
+	out.Counts = countZones(endpoints, lookup(in.Unschedulable, svc), terminating)
 	if in.kind != discovery.KindClusterIP || in.Opts.SharesNetwork && in.portsMatchTargets() {
 		out.Endpoints = size.EndpointsWithin(endpointsWithIP(endpoints, in.kind), size.MaxEndpoints)
 	}

@@ -133,7 +133,10 @@ func (d *deadNodes) targets() (all []nodeprobe.Node) {
 }
 
 func (d *deadNodes) mayProbe(addr netip.Addr) bool {
-	return addr.IsValid() && (discovery.Fit(addr) || addr.IsLoopback() && d.source.cfg.Options.AllowLoopback)
+	if addr.IsLoopback() {
+		return d.source.cfg.Options.AllowLoopback
+	}
+	return addr.IsValid() && discovery.Fit(addr)
 }
 
 // kubeletOf returns the address of a node's kubelet, or the zero value.
@@ -207,7 +210,8 @@ func (d *deadNodes) applyWithdrawal(service discovery.Key, all []*discoveryv1.En
 		out[i] = slice.DeepCopy()
 		for j, e := range slice.Endpoints {
 			if d.holds(e) {
-				out[i].Endpoints[j].Conditions.Ready, out[i].Endpoints[j].Conditions.Serving = new(false), new(false)
+				out[i].Endpoints[j].Conditions.Ready = new(false)
+				out[i].Endpoints[j].Conditions.Serving = new(false)
 			}
 		}
 	}

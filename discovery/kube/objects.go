@@ -249,7 +249,8 @@ func convertTransform[T any, P interface {
 			Labels: u.GetLabels(), Annotations: u.GetAnnotations(),
 		}
 		if managed.HasMark(m.Annotations) {
-			m.ManagedFields, m.ResourceVersion = u.GetManagedFields(), u.GetResourceVersion()
+			m.ManagedFields = u.GetManagedFields()
+			m.ResourceVersion = u.GetResourceVersion()
 		}
 		trimMeta(m)
 		if _, chosen := any(out).(*export.WorkloadEntry); chosen { // by labels of any name

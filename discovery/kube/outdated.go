@@ -48,7 +48,8 @@ func (c *reconciler) setOutdated(service discovery.Key, now *Outdated) time.Dura
 		delete(c.outdated, service)
 		return 0
 	}
-	now.Service, now.Since = service, time.Now()
+	now.Service = service
+	now.Since = time.Now()
 	if before, known := c.outdated[service]; known {
 		now.Since = before.Since
 		if now.Problem == "" && now.Setting == before.Setting {

@@ -208,7 +208,8 @@ func (a portAssignment) allocate(vips map[discovery.Key]vip) (map[discovery.Key]
 		}
 		crowded := taken+len(a.claims.claimants) >= allNumbers-1 // forged Services must not use up the range
 		return firstFree(o, func(n uint16) bool {
-			return leased.available(o, n) && !a.claims.isListedElsewhere(o, n) && (crowded || a.claims.claimants[n] == 0)
+			isClaimed := !crowded && a.claims.claimants[n] > 0
+			return leased.available(o, n) && !a.claims.isListedElsewhere(o, n) && !isClaimed
 		})
 	})...)
 }
@@ -251,7 +252,8 @@ func (c claims) sources(previous map[owner]uint16, leased leases) []numberSource
 			n := c.untrusted[o]
 			l, isLeased := leased[n] // this watcher may have given it to a port whose Service has another one
 			swapped := isLeased && c.trusted[l.owner] == 0 && previous[l.owner] == n && c.untrusted[l.owner] != 0
-			return only(n, c.claimants[n] == 1 && !c.isListedElsewhere(o, n) && (leased.available(o, n) || swapped))
+			isUndisputed := c.claimants[n] == 1 && !c.isListedElsewhere(o, n)
+			return only(n, isUndisputed && (leased.available(o, n) || swapped))
 		},
 		func(o owner) uint16 { return previous[o] },
 	}

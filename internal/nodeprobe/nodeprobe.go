@@ -175,7 +175,8 @@ func (p *Prober) setNodes(all []Node) (agents []netip.AddrPort) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	before := p.nodes
-	p.nodes, p.byAgent = make(map[string]*target, len(all)), make(map[netip.AddrPort]*target, len(all))
+	p.nodes = make(map[string]*target, len(all))
+	p.byAgent = make(map[netip.AddrPort]*target, len(all))
 	for _, node := range all {
 		t := before[node.Name]
 		if t == nil || t.Kubelet != node.Kubelet { // another machine may have taken the name
@@ -228,7 +229,8 @@ func (p *Prober) recordAgent(agent netip.AddrPort) {
 	if t == nil {
 		return
 	}
-	t.agentSeen, t.isLost = time.Now(), false
+	t.agentSeen = time.Now()
+	t.isLost = false
 	if t.phase != unproven {
 		t.nextCheck = time.Time{}
 		p.markAlive(t)
@@ -241,7 +243,9 @@ func (p *Prober) markAlive(t *target) {
 		p.config.Log.Info("node replies again", "node", t.Name)
 		wake.Notify(p.changed)
 	}
-	t.phase, t.lastSeen, t.isLost = alive, time.Now(), false
+	t.phase = alive
+	t.lastSeen = time.Now()
+	t.isLost = false
 }
 
 // planChecks returns the checks of kubelets that follow from a round of queries.
@@ -360,9 +364,11 @@ func (p *Prober) hasLostMost() bool {
 func (p *Prober) distrust(reason string, withDead bool) {
 	count := 0
 	for _, t := range p.nodes {
-		if t.isSuspect() || withDead && t.phase == dead && t.Ready {
+		isUnconfirmed := t.phase == dead && t.Ready
+		if t.isSuspect() || withDead && isUnconfirmed {
 			count++
-			t.phase, t.unprovenSince = unproven, time.Now()
+			t.phase = unproven
+			t.unprovenSince = time.Now()
 		}
 	}
 	if count > 0 {

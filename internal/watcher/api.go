@@ -45,7 +45,8 @@ func (w *Watcher) state() status.State {
 		s.Clients, s.IdentityGaps, s.Faults = w.tunnel.Clients, w.tunnel.IdentityGaps(), w.tunnel.Faults()
 		s.Probe = w.tunnel.Probe
 	}
-	s.Nodes, s.APIDownFor = w.source.NodeHealth(), w.replica.APIDownFor
+	s.Nodes = w.source.NodeHealth()
+	s.APIDownFor = w.replica.APIDownFor
 	s.NotSaved = w.stateFailure.current()
 	s.Decider, s.Viewer, s.RevokedClusters = w.explainer, w.replica.View(), map[string]bool{}
 	// Siblings are seeds, too, and come and go.
