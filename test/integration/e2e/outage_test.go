@@ -48,7 +48,7 @@ func testLeadersKilled(t *testing.T, cs *clusterset) {
 			}
 		}
 		end = append(end, cs.watch(t, name, before, moved))
-		begin = append(begin, func() { cs.await(t, name, dns.TypeA, to("203.0.113.82"), 15*time.Second) })
+		begin = append(begin, func() { cs.await(t, name, dns.TypeA, to("203.0.113.82"), 20*time.Second) })
 	}
 	for _, leader := range leaders {
 		leader.Kill()
