@@ -74,7 +74,10 @@ func (c *reconciler) apply(ctx context.Context, w *write, dryRun []string) (chan
 	default:
 		c.recordAcceptedDiff(w.id, w.content.Object, made)
 	}
-	return w.existing == nil || made.GetResourceVersion() != w.existing.GetResourceVersion(), nil
+	// A webhook may undo a whole patch. The object then keeps its version, and no event follows.
+	version := made.GetResourceVersion()
+	isUnchanged := w.existing != nil && version != "" && version == w.existing.GetResourceVersion()
+	return !isUnchanged, nil
 }
 
 // patchObject sends a patch, which is a difference from the cached object. So the API server must refuse it for any other version.

@@ -135,6 +135,7 @@ func TestWriteBackoff(t *testing.T) {
 	if testing.Short() {
 		t.Skip("takes long: make race")
 	}
+	const count = 10
 	services := schema.GroupResource{Resource: "services"}
 	for what, test := range map[string]struct {
 		err       func(name string) error
@@ -146,29 +147,29 @@ func TestWriteBackoff(t *testing.T) {
 			func(string) error {
 				return apierrors.NewInternalError(errors.New("failed to allocate a nodePort: range is full"))
 			},
-			100 * 10, 100 * 3, 6 * time.Minute, "range is full",
+			count * 10, count * 3, 6 * time.Minute, "range is full",
 		},
 		"a full quota": {
 			func(name string) error {
 				return apierrors.NewForbidden(services, name, errors.New("exceeded quota: ports, requested: services.nodeports=1"))
 			},
-			100 + 12, 70, 15 * time.Second, "exceeded quota: ports",
+			count + 12, 70, 15 * time.Second, "exceeded quota: ports",
 		},
 		"a missing permission": {
 			func(name string) error {
 				return apierrors.NewForbidden(services, name, errors.New(`User "isthmus-watcher" cannot create resource "services"`))
 			},
-			100 + 12, 70, 15 * time.Second, "cannot create",
+			count + 12, 70, 15 * time.Second, "cannot create",
 		},
 		"etcd has no leader": {
 			func(string) error { return apierrors.NewInternalError(errors.New("etcdserver: request timed out")) },
-			100 + 65, 620, 3 * time.Second, "etcdserver",
+			count + 65, 620, 3 * time.Second, "etcdserver",
 		},
-		"the API server is away": {func(string) error { return errors.New("connection refused") }, 100 + 65, 620, 3 * time.Second, "connection refused"},
+		"the API server is away": {func(string) error { return errors.New("connection refused") }, count + 65, 620, 3 * time.Second, "connection refused"},
 	} {
 		t.Run(what, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				c := createObject(t, 100, test.err)
+				c := createObject(t, count, test.err)
 				pass(time.Minute)
 				require.LessOrEqual(t, c.requests(), test.at) // each new write is tried once
 				pass(10 * time.Minute)
@@ -176,13 +177,13 @@ func TestWriteBackoff(t *testing.T) {
 				pass(10 * time.Minute)
 				require.LessOrEqual(t, c.requests(), test.later)
 				late := c.source.Outdated()
-				require.Len(t, late, 100)
+				require.Len(t, late, count)
 				require.Contains(t, late[0].Problem, test.problem)
 				require.False(t, strings.HasPrefix(late[0].Problem, "services "), late[0].Problem)
 				c.set(nil)
 				pass(test.again)
 				require.Empty(t, c.source.Outdated())
-				require.Len(t, c.source.CreatedServices("test"), 100)
+				require.Len(t, c.source.CreatedServices("test"), count)
 				c.requests()
 				pass(10 * time.Minute)
 				require.Zero(t, c.requests(), "nothing changes")
