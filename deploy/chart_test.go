@@ -7,6 +7,7 @@ import (
 	"maps"
 	"path/filepath"
 	"regexp"
+	"slices"
 	"strings"
 	"testing"
 
@@ -169,10 +170,10 @@ func TestChartTolerations(t *testing.T) {
 }
 
 func TestChartTurnsNodeProbesOff(t *testing.T) {
-	byDefault, err := helm(t)
+	byDefault, err := helm(t, cluster...)
 	require.NoError(t, err)
 	require.NotContains(t, byDefault, "probeNodes", "an older watcher would refuse it")
-	off, err := helm(t, "source.probeNodes=false")
+	off, err := helm(t, append(slices.Clip(cluster), "source.probeNodes=false")...)
 	require.NoError(t, err)
 	require.Contains(t, off, "probeNodes: false")
 }
