@@ -313,8 +313,8 @@ func (s shop) testThousandServices(t *testing.T) {
 	const writes, memory = `isthmus_kube_\w*writes_total`, "process_resident_memory_bytes"
 	t.Logf("%.0f writes before the rollout, and %.0f after %s; %.0f MiB", sumMetric(t, before, writes), sumMetric(t, after, writes),
 		time.Since(began), sumMetric(t, after, memory)/(1<<20))
-	require.Less(t, sumMetric(t, before, writes), 8_600.0)
-	require.Less(t, sumMetric(t, after, writes)-sumMetric(t, before, writes), 8_600.0)
+	require.Less(t, sumMetric(t, before, writes), 7_800.0)
+	require.Less(t, sumMetric(t, after, writes)-sumMetric(t, before, writes), 7_800.0)
 	require.Less(t, sumMetric(t, after, memory), float64(220<<20))
 }
 
