@@ -25,7 +25,7 @@ import (
 
 // The leader marks Isthmus's Pods on a dead node as not ready, as Kubernetes does 40 s later. That removes them from all Services, also
 // from those that remote clusters and virtual IPs use. It leaves nothing to undo: after a false alarm, the kubelet restores its own
-// status within 10 s.
+// status after about 10 s.
 
 // The Services that select Isthmus's Pods, in the watcher's namespace.
 const (
