@@ -40,13 +40,14 @@ type deadNodes struct {
 type withdrawal int
 
 const (
-	// leftToOthers: they are withdrawn, and it has endpoints on other nodes.
+	// leftToOthers withdraws those endpoints, because the service has others on live nodes.
 	leftToOthers withdrawal = iota
-	// leftToRemote: they are its last ones, and withdrawn because a remote cluster can serve.
+	// leftToRemote withdraws the service's last endpoints, because a remote cluster can serve.
 	leftToRemote
-	// kept: no remote cluster can serve.
+	// kept keeps the service's last endpoints, because no remote cluster can serve.
 	kept
-	// reinstated is kept, until the node's verdict changes. Otherwise two clusters could withdraw and reinstate in step.
+	// reinstated keeps endpoints that had been left to a remote cluster, until the node's verdict changes. Otherwise two clusters
+	// could withdraw and reinstate theirs in step.
 	reinstated
 )
 
@@ -58,8 +59,10 @@ func newDeadNodes(s *Source) *deadNodes {
 
 func (d *deadNodes) current() map[string]bool { return ptr.Deref(d.names.Load(), nil) }
 
-// holds reports whether an endpoint is on a dead node.
-func (d *deadNodes) holds(e discoveryv1.Endpoint) bool { return d.current()[ptr.Deref(e.NodeName, "")] }
+// isOnDeadNode reports whether an endpoint is on a dead node.
+func (d *deadNodes) isOnDeadNode(e discoveryv1.Endpoint) bool {
+	return d.current()[ptr.Deref(e.NodeName, "")]
+}
 
 // run probes until ctx ends.
 func (d *deadNodes) run(ctx context.Context) {
@@ -143,7 +146,8 @@ func (d *deadNodes) mayProbe(addr netip.Addr) bool {
 func (d *deadNodes) kubeletOf(node *corev1.Node) netip.AddrPort {
 	for _, kind := range []corev1.NodeAddressType{corev1.NodeInternalIP, corev1.NodeExternalIP} {
 		for _, at := range node.Status.Addresses {
-			if addr, _ := netip.ParseAddr(at.Address); at.Type == kind && d.mayProbe(addr) {
+			addr, _ := netip.ParseAddr(at.Address) // mayProbe refuses the zero value
+			if at.Type == kind && d.mayProbe(addr) {
 				return netip.AddrPortFrom(addr, uint16(node.Status.DaemonEndpoints.KubeletEndpoint.Port))
 			}
 		}
@@ -190,7 +194,7 @@ func (d *deadNodes) countReady(all []*discoveryv1.EndpointSlice) (lost, left int
 			switch {
 			case export.IsImportSlice(slice) || !isReady(e):
 			case !ptr.Deref(e.Conditions.Serving, true): // it is ready only because of publishNotReadyAddresses
-			case d.holds(e):
+			case d.isOnDeadNode(e):
 				lost++
 			default:
 				left++
@@ -209,7 +213,7 @@ func (d *deadNodes) applyWithdrawal(service discovery.Key, all []*discoveryv1.En
 	for i, slice := range all {
 		out[i] = slice.DeepCopy()
 		for j, e := range slice.Endpoints {
-			if d.holds(e) {
+			if d.isOnDeadNode(e) {
 				out[i].Endpoints[j].Conditions.Ready = new(false)
 				out[i].Endpoints[j].Conditions.Serving = new(false)
 			}

@@ -66,7 +66,7 @@ func (s *Source) ownPods(service string) (all []discoveryv1.Endpoint) {
 // hasWatcher reports whether the watcher with an identity, POD.CLUSTER, is on a dead node.
 func (d *deadNodes) hasWatcher(identity string) bool {
 	pod, _, _ := strings.Cut(identity, ".")
-	return slices.ContainsFunc(d.source.ownPods(watcherService), func(e discoveryv1.Endpoint) bool { return e.TargetRef.Name == pod && d.holds(e) })
+	return slices.ContainsFunc(d.source.ownPods(watcherService), func(e discoveryv1.Endpoint) bool { return e.TargetRef.Name == pod && d.isOnDeadNode(e) })
 }
 
 // isReachedByAPIServer reads one byte of the log of a node's agent, which the API server gets from the kubelet.
@@ -108,7 +108,7 @@ func (d *deadNodes) podsToMark() (all []discoveryv1.Endpoint) {
 	}
 	for _, service := range ownServices {
 		ready := slices.DeleteFunc(d.source.ownPods(service), func(e discoveryv1.Endpoint) bool { return !isReady(e) })
-		lost := slices.DeleteFunc(slices.Clone(ready), func(e discoveryv1.Endpoint) bool { return !d.holds(e) })
+		lost := slices.DeleteFunc(slices.Clone(ready), func(e discoveryv1.Endpoint) bool { return !d.isOnDeadNode(e) })
 		if len(lost) < len(ready) {
 			all = append(all, lost...)
 		}

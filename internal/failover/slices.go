@@ -100,7 +100,8 @@ func endpoint(addresses []string, ready, serving bool) discoveryv1.Endpoint {
 // planSlices returns the plan for a request. It depends on the present state alone, so the order of failures does not matter.
 func (r *round) planSlices(svc *corev1.Service, q request, seen observation, ports []routedPort) plan {
 	p := plan{value: q.value, families: svc.Spec.IPFamilies, tunnel: r.tunnel}
-	if !r.ips.Known() && seen.ports != nil { // the records that it routes to may be missing, and the tunnel keeps its listeners meanwhile
+	// A slice that is in use keeps its ports while remote records may be missing. The tunnel keeps its listeners too.
+	if !r.ips.Known() && seen.ports != nil {
 		p.ports = seen.ports
 		p.failsOver, p.shares = true, q.value == valueAlways
 		return p

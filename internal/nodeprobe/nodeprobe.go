@@ -310,7 +310,7 @@ func (p *Prober) confirm(ctx context.Context, t *target, node Node) {
 		p.distrust("most nodes do not reply", true)
 	case t.phase != dead:
 		t.phase = dead
-		p.config.Log.Warn("node does not reply, so its endpoints count as unready", "node", node.Name)
+		p.config.Log.Warn("node does not reply, so its endpoints count as unready where others can serve", "node", node.Name)
 		wake.Notify(p.changed)
 	}
 }
