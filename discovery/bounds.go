@@ -77,6 +77,9 @@ func (s *Service) Validate() error {
 	if s.Weight > MaxWeight {
 		return fmt.Errorf("weight %d is above %d", s.Weight, MaxWeight)
 	}
+	if err := s.FailoverSettings().validate(); err != nil {
+		return err
+	}
 	for _, p := range s.Ports {
 		if err := p.validate(); err != nil {
 			return err

@@ -51,9 +51,12 @@ const Relayed = "relay"
 // Identifying is the feature of versions that know rules for namespaces and service accounts.
 const Identifying = "identity"
 
+// Prioritizing is the feature of versions that follow [Failover].
+const Prioritizing = "priority"
+
 // Features returns what this version understands.
 func Features() []string {
-	return []string{Tolerant, Drainable, Revocable, Closable, Relayed, Identifying}
+	return []string{Tolerant, Drainable, Revocable, Closable, Relayed, Identifying, Prioritizing}
 }
 
 // Knows reports whether the cluster's watchers support a feature. Check it before using a new feature with that

@@ -107,6 +107,9 @@ func shapeHash(s *Service) uint32 {
 	if s.Check != nil {
 		h = hashOf(h, *s.Check)
 	}
+	if s.Failover != nil {
+		h = hashOf(h, *s.Failover)
+	}
 	if s.Pods != nil {
 		h = hashOf(h, s.Pods.BesideClusterIP)
 		for _, g := range s.Pods.Groups {

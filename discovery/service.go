@@ -124,6 +124,7 @@ type Service struct {
 	Imported        *Imported    // nil if there is nothing of it
 	Pods            *Pods        // what its own tunnel dials; nil: the ClusterIP
 	Check           *ServerCheck // what its own tunnel sends to test a failover; nil: nothing
+	Failover        *Failover    // nil: the defaults
 	ExportedAt      int64        // Unix seconds; the oldest export wins conflicts (KEP-1645)
 	Weight          uint32       // relative to other clusters, per ready endpoint; 0 means 1
 	Kind            Kind         // small fields come last to avoid padding

@@ -151,6 +151,7 @@ func (s *state) candidateOf(export discovery.Candidate, reach locality.Reach, ho
 	out := locality.Candidate{
 		Cluster: c.Name, Locality: c.Locality, Ready: service.Ready(), Total: service.Total(), Weight: service.Weight, Reach: reach,
 		Freshness: s.liveness.states[c.Name], Spare: c.Drained || service.Drained,
+		Priority: service.FailoverSettings().Priority, Holds: service.HoldsClients(),
 	}
 	for _, h := range hops {
 		out.Gateway = max(out.Gateway, h.Health) // they are equally healthy, or never checked

@@ -1,6 +1,7 @@
 package answer
 
 import (
+	"cmp"
 	"log/slog"
 	"maps"
 	"net/netip"
@@ -167,6 +168,20 @@ func (t *tracker) Policy(service discovery.Key) locality.Policy {
 		return s.policies.For(service)
 	}
 	return locality.Policy{}
+}
+
+// CloseAfter returns how long the connections to a service stay open in a cluster that routing no longer selects, or 0 for no limit.
+// Unless the policy says, it is the shortest time that any of its exports asks for.
+func (t *tracker) CloseAfter(service discovery.Key) time.Duration {
+	var shortest time.Duration
+	if e := t.source.Table.Lookup(service); e != nil {
+		for _, c := range e.Candidates {
+			if after := c.Service.FailoverSettings().CloseAfter; after > 0 {
+				shortest = min(cmp.Or(shortest, after), after)
+			}
+		}
+	}
+	return t.Policy(service).WithCloseAfter(shortest).CloseAfter()
 }
 
 // Fit reports whether clients may be sent to an address of another cluster.

@@ -151,6 +151,10 @@ func (t *traffic) correct(v *locality.Verdict, c *locality.Candidate) (reason, r
 		v.Tier = locality.TierOther
 	}
 	switch {
+	case v.In && b.Obstacle == serving.Awaited:
+		return string(serving.Awaited), b.Obstacle.String()
+	case v.In && b.Holds && b.Obstacle != serving.None:
+		return string(serving.Awaited), "its failover delay keeps the clients: " + b.Obstacle.String()
 	case v.In && b.Obstacle.Rank() == serving.RankEjected:
 		return reasonEjected, "ejected, but no alternative: " + b.Obstacle.String()
 	case v.In && b.Pinned:

@@ -169,6 +169,8 @@ func ruleOf(v locality.Verdict, c *locality.Candidate) string {
 	switch {
 	case c.Drained:
 		return serving.Lost.String()
+	case c.Holds && c.Ready == 0 && v.In:
+		return serving.Awaited.String()
 	case c.Reach == locality.ByTunnel && (v.Reason.FailsChecks() || v.Reason == locality.ReasonUnchecked):
 		return strings.Replace(v.Rule(), "gateway", "tunnel", 1)
 	}

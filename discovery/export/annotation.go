@@ -30,6 +30,13 @@ const (
 	// AnnotationWeight: up to discovery.MaxWeight, relative to the other clusters that export the Service. With 0, it gets traffic only if
 	// no other cluster can serve.
 	AnnotationWeight = "isthmus.dev/weight"
+	// AnnotationPriority: up to discovery.MaxPriority. All clients go to the clusters with the lowest number that can serve. The default
+	// is 0.
+	AnnotationPriority = "isthmus.dev/priority"
+	// AnnotationFailoverDelay: how long clients wait for this cluster after its last ready Pod has gone, such as "1m".
+	AnnotationFailoverDelay = "isthmus.dev/failover-delay"
+	// AnnotationCloseAfter: how long connections stay open to a cluster that routing no longer selects, such as "5s".
+	AnnotationCloseAfter = "isthmus.dev/close-after"
 	// AnnotationBalance: "request" routes each HTTP or gRPC request, instead of each "connection".
 	AnnotationBalance = "isthmus.dev/balance"
 	// AnnotationAliases: host names, comma separated.
@@ -57,6 +64,9 @@ var annotations = []struct {
 	{AnnotationCheck, nil},
 	{AnnotationImport, nil},
 	{AnnotationBalance, readBalance},
+	{AnnotationPriority, readPriority},
+	{AnnotationFailoverDelay, readFailoverDelay},
+	{AnnotationCloseAfter, readCloseAfter},
 }
 
 // Reads reports whether this package uses a label or annotation of that name on Services, EndpointSlices, routes or ServiceEntries. Sources

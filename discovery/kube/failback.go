@@ -28,7 +28,9 @@ func (w *controller) delayFailback(key cache.ObjectName, s *discovery.Service) {
 		since = time.Now()
 	}
 	canServeRemotely := w.source.cfg.CanServeRemotely
-	if time.Since(since) >= failbackDelay || canServeRemotely == nil || !canServeRemotely(s.Key()) {
+	published := w.published(s.Key())
+	isAwaited := published != nil && published.IsAwaited() // so no client has left
+	if time.Since(since) >= failbackDelay || isAwaited || canServeRemotely == nil || !canServeRemotely(s.Key()) {
 		w.readySince[key] = time.Time{}
 		return
 	}
@@ -36,5 +38,25 @@ func (w *controller) delayFailback(key cache.ObjectName, s *discovery.Service) {
 	for i := range s.Counts {
 		s.Counts[i].Ready, s.Counts[i].NotServing = 0, 0
 	}
-	time.AfterFunc(failbackRecheck, func() { w.queue.Add(key) })
+	w.queue.AddAfter(key, failbackRecheck)
+}
+
+// delayFailover makes clients wait for a service that has lost its last serving endpoint, if its owner has set a delay. The published
+// record has the end of the delay, so a new leader does not start it again.
+func (w *controller) delayFailover(key cache.ObjectName, s *discovery.Service) {
+	if s == nil || s.FailoverSettings().Delay == 0 || s.Serving() > 0 {
+		return
+	}
+	published := w.published(s.Key())
+	if published == nil || published.Serving() == 0 && !published.IsAwaited() {
+		return
+	}
+	until := time.Now().Add(s.Failover.Delay + time.Second).Unix() // rounded up
+	if published.IsAwaited() {
+		until = min(until, published.Failover.WaitUntil)
+	}
+	if left := time.Until(time.Unix(until, 0)); left > 0 {
+		s.Failover.WaitUntil = until
+		w.queue.AddAfter(key, left)
+	}
 }

@@ -10,6 +10,7 @@ import (
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 
 	"github.com/isthmus-dns/isthmus/discovery"
+	"github.com/isthmus-dns/isthmus/discovery/export"
 	"github.com/isthmus-dns/isthmus/discovery/kube"
 )
 
@@ -36,5 +37,37 @@ func TestFailbackWaitsForKubeProxy(t *testing.T) {
 		eastCanServe.Store(true)
 		f.put(selectedAt("10.1.0.6"))
 		require.Equal(t, 1, readyAfter(0))
+	})
+}
+
+func TestFailoverDelay(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		svc, pod, table := selectingWeb(), selectedAt("10.1.0.5"), discovery.NewTable()
+		svc.Annotations[export.AnnotationFailoverDelay] = "30s"
+		configure := func(c *kube.Config) {
+			c.Table = table
+			c.CanServeRemotely = func(discovery.Key) bool { return true }
+		}
+		f := feed(t, []metav1.Object{svc}, configure)
+		holdsAfter := func(d time.Duration) bool { pass(d); return f.get("shop", "web").HoldsClients() }
+		require.False(t, holdsAfter(0), "it has never served")
+		f.put(pod)
+		require.True(t, holdsAfter(4*time.Second))
+
+		f.drop(pod)
+		require.True(t, holdsAfter(29*time.Second))
+		f.put(pod)
+		require.EqualValues(t, 1, f.get("shop", "web").Ready(), "no client has left, so none has to wait for a failback")
+
+		f.drop(pod)
+		require.True(t, holdsAfter(20*time.Second))
+		f = feed(t, []metav1.Object{svc}, configure)
+		require.True(t, holdsAfter(9*time.Second))
+		require.False(t, holdsAfter(2*time.Second), "a new leader does not start the delay again")
+
+		f.put(pod)
+		pass(time.Second)
+		f.drop(pod)
+		require.False(t, holdsAfter(0), "a Pod that was ready for a moment takes no clients back")
 	})
 }

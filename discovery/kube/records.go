@@ -33,7 +33,7 @@ type controller struct {
 	kinds  *kinds
 	// queue holds the names of changed objects, each once. It is bounded by the number of Services and of names that slices and exports
 	// claim. It has no rate limit, because building a record can't fail and is never retried.
-	queue  *workqueue.Typed[cache.ObjectName]
+	queue  workqueue.TypedDelayingInterface[cache.ObjectName]
 	synced chan struct{} // closed when the first update is out
 
 	mu             sync.Mutex // guards the rest; held while an update is built and emitted
@@ -61,7 +61,7 @@ type controller struct {
 
 func newController(s *Source) *controller {
 	w := &controller{
-		source: s, queue: workqueue.NewTyped[cache.ObjectName](), synced: make(chan struct{}), options: s.cfg.Options,
+		source: s, queue: workqueue.NewTypedDelayingQueue[cache.ObjectName](), synced: make(chan struct{}), options: s.cfg.Options,
 		exported: map[cache.ObjectName]bool{}, loggedProblems: map[cache.ObjectName]string{}, loggedNotes: map[cache.ObjectName]string{}, heldUntil: map[cache.ObjectName]time.Time{},
 		statuses: map[cache.ObjectName]report.Status{}, claims: map[cache.ObjectName][]cache.ObjectName{}, switches: map[cache.ObjectName]pathSwitch{},
 		readySince: map[cache.ObjectName]time.Time{},
@@ -172,6 +172,7 @@ func (w *controller) syncService(key cache.ObjectName, u *discovery.Update) {
 	}
 	w.switchPath(key, &result)
 	w.delayFailback(key, result.Service)
+	w.delayFailover(key, result.Service)
 	if checker != nil {
 		checker.Check(service, checks)
 	}

@@ -9,6 +9,7 @@
 //	policy.go     the rules that apply to one service
 //	tiers.go      how near a cluster is
 //	decision.go   which clusters are eligible
+//	priority.go   which of those are active, and which on standby
 //	shares.go     each cluster's share, and the reason
 //	pick.go       one cluster for one answer
 //	freshness.go  which clusters have stopped sending heartbeats
@@ -74,6 +75,19 @@ type Candidate struct {
 	// Spare reports that an operator has drained the candidate: it gets traffic only if no other candidate is
 	// available.
 	Spare bool
+	// Priority comes before the tiers: only the candidates with the lowest number that can serve get traffic.
+	Priority uint32
+	// Holds reports that its owner has delayed the failover. It counts as fully ready, even without a ready endpoint.
+	Holds bool
+}
+
+// endpoints returns the numbers of endpoints that the decision goes by.
+func (c *Candidate) endpoints() (ready, total uint64) {
+	if c.Holds {
+		ready = uint64(max(c.Ready, 1))
+		return ready, ready
+	}
+	return uint64(c.Ready), uint64(max(c.Total, c.Ready))
 }
 
 // Reach is how a viewer reaches a candidate, or why it can't.
@@ -121,6 +135,7 @@ type decision struct {
 	verdicts    []Verdict
 	placements  []placement // of the candidates
 	admit       admission   // the level of the eligible candidates
+	priority    uint32      // and their priority number
 	groups      []group     // tiers, or two for each pattern if distributed
 	distributed bool
 }
@@ -179,7 +194,7 @@ func (c *Candidate) unusableReason() Reason {
 	switch {
 	case c.Drained:
 		return ReasonDrained
-	case c.Ready == 0:
+	case c.Ready == 0 && !c.Holds:
 		return ReasonNoReady
 	case !c.Reach.OK():
 		return cmp.Or(unreachableReasons[c.Reach], ReasonNoAddress)
@@ -210,5 +225,5 @@ func (c *Candidate) admission(silent bool) admission {
 
 // admits reports whether a candidate is eligible.
 func (d *decision) admits(i int) bool {
-	return d.placements[i].admission == d.admit && d.admit != never
+	return d.placements[i].admission == d.admit && d.admit != never && !d.isOutranked(i)
 }

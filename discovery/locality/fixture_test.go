@@ -15,7 +15,7 @@ import (
 
 // read makes a candidate of a line:
 //
-//	NAME LOCALITY READY/TOTAL [up|down|silent|frozen|drained|endpoint|REACH|rtt=TIME|band=N|weight=N]...
+//	NAME LOCALITY READY/TOTAL [up|down|silent|frozen|drained|spare|unchecked|partly|endpoint|REACH|rtt=TIME|band=N|weight=N|priority=N|holds]...
 //
 // The viewer's cluster is reached by service, others by gateway.
 func read(t testing.TB, line string) locality.Candidate {
@@ -42,6 +42,18 @@ func read(t testing.TB, line string) locality.Candidate {
 			c.Freshness = locality.Frozen
 		case "drained":
 			c.Drained = true
+		case "spare":
+			c.Spare = true
+		case "unchecked":
+			c.Gateway = locality.GatewayUnchecked
+		case "partly":
+			c.Gateway = locality.GatewayPartly
+		case "holds":
+			c.Holds = true
+		case "priority":
+			n, err := strconv.ParseUint(value, 10, 32)
+			require.NoError(t, err)
+			c.Priority = uint32(n)
 		case "endpoint":
 			c.Reach = locality.ByEndpoint
 		case "no-gateway":

@@ -84,6 +84,12 @@ func (p Policy) WithAffinity() Policy {
 	return p
 }
 
+// WithCloseAfter returns the policy for a Service with isthmus.dev/close-after. An explicit `closeAfter` takes precedence.
+func (p Policy) WithCloseAfter(d time.Duration) Policy {
+	p.rules.CloseAfter = cmp.Or(p.rules.CloseAfter, &d)
+	return p
+}
+
 // Outliers returns the settings of outlier ejection.
 func (p Policy) Outliers() Outliers {
 	if p.rules.Outliers == nil {

@@ -71,6 +71,9 @@ func (r Reason) Label() string { return reasons[min(r, Reasons-1)].label }
 // Rule returns the text of the rule that decided, for _why and explain.
 func (v Verdict) Rule() string {
 	rule := v.Reason.String()
+	if v.outranked {
+		rule = "a cluster with a lower priority number is available"
+	}
 	if v.Detail != "" {
 		rule += " (" + v.Detail + ")"
 	}

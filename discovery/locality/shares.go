@@ -29,9 +29,12 @@ type group struct {
 
 // assignShares divides the answers among groups.
 func (d *decision) assignShares() {
+	d.priority = d.activePriority()
 	d.admit = never
-	for _, at := range d.placements {
-		d.admit = min(d.admit, at.admission)
+	for i, at := range d.placements {
+		if !d.isOutranked(i) {
+			d.admit = min(d.admit, at.admission)
+		}
 	}
 	if len(d.portions) > 0 {
 		d.buildGroups(2*len(d.portions), func(at *placement) int {
@@ -57,14 +60,16 @@ func (d *decision) buildGroups(n int, of func(*placement) int) {
 	for i := range d.candidates {
 		at := &d.placements[i]
 		at.group = of(at)
-		// An unchecked or drained candidate does not lower its tier's health.
-		if at.group < 0 || d.candidates[i].Drained || !d.admits(i) && (at.admission == unchecked || at.admission == drained) {
+		// A candidate that is left out on purpose, or is not checked yet, does not lower its tier's health.
+		isPassedOver := !d.admits(i) && (at.admission == unchecked || at.admission == drained)
+		if at.group < 0 || d.candidates[i].Drained || isPassedOver || d.candidates[i].Priority != d.priority {
 			continue
 		}
 		g := &d.groups[at.group]
 		g.total += d.candidates[i].reachableEndpoints()
 		if d.admits(i) {
-			g.healthy += uint64(d.candidates[i].Ready)
+			ready, _ := d.candidates[i].endpoints()
+			g.healthy += ready
 			g.weight += d.weight(i)
 		}
 	}
@@ -74,17 +79,19 @@ func (d *decision) buildGroups(n int, of func(*placement) int) {
 // is down or its host name is not resolved yet, or if there is no address because none is ready.
 // A tier that counted others would lose a part of its clients forever.
 func (c *Candidate) reachableEndpoints() uint64 {
-	if c.Reach == NoGateway || c.Reach == NoHost || c.Reach == Refused || c.Reach == NoAddress && c.Ready > 0 {
+	ready, total := c.endpoints()
+	if c.Reach == NoGateway || c.Reach == NoHost || c.Reach == Refused || c.Reach == NoAddress && ready > 0 {
 		return 0
 	}
-	return uint64(max(c.Total, c.Ready))
+	return total
 }
 
 // weight returns a candidate's weight inside its group: the sum of the weights of its ready
 // endpoints. The last limit keeps the sum of all candidates within 64 bits.
 func (d *decision) weight(i int) uint64 {
 	c := &d.candidates[i]
-	w := uint64(c.Ready) * uint64(min(max(c.Weight, 1), discovery.MaxWeight))
+	ready, _ := c.endpoints()
+	w := ready * uint64(min(max(c.Weight, 1), discovery.MaxWeight))
 	return min(w, math.MaxInt64/uint64(len(d.candidates)))
 }
 
@@ -190,7 +197,8 @@ type Verdict struct {
 	Reason Reason
 	Detail string
 
-	frozen bool // stale, but in its own tier
+	frozen    bool // stale, but in its own tier
+	outranked bool // on standby because of its priority number
 }
 
 // setVerdicts makes the verdicts from the loads of the groups, and the ranges for Pick.
@@ -198,9 +206,13 @@ func (p *Plan) setVerdicts(d *decision) {
 	nearest := slices.IndexFunc(d.groups, func(g group) bool { return g.load > 0 })
 	for i := range p.Verdicts {
 		at := &d.placements[i]
-		servesSomePorts := at.admission == partlyUp && !d.candidates[i].Spare // SRV records point to the ports that are up
+		if d.isOutranked(i) && at.admission <= d.admit {
+			d.setOutranked(i)
+			continue
+		}
+		servesSomePorts := at.admission == partlyUp && !d.candidates[i].Spare && d.candidates[i].Priority == d.priority // SRV records point to the ports that are up
 		if !d.admits(i) && !servesSomePorts {
-			p.Verdicts[i] = Verdict{Tier: TierOut, Band: p.Verdicts[i].Band, Reason: cmp.Or(at.unusable, outReasons[at.admission])}
+			p.Verdicts[i] = Verdict{Tier: TierOut, Band: p.Verdicts[i].Band, Reason: d.outReason(i)}
 			continue
 		}
 		d.setVerdict(i, nearest)
@@ -214,6 +226,15 @@ func (p *Plan) setVerdicts(d *decision) {
 			cmp.Compare(d.candidates[a].Cluster, d.candidates[b].Cluster))
 	})
 	p.assignRanges(d)
+}
+
+// outReason returns why a candidate is out.
+func (d *decision) outReason(i int) Reason {
+	at := &d.placements[i]
+	if at.admission == partlyUp && !d.candidates[i].Spare { // another priority is active, so SRV records must not point to it
+		return ReasonDown
+	}
+	return cmp.Or(at.unusable, outReasons[at.admission])
 }
 
 // outReasons has why a usable candidate is out, by its eligibility level.

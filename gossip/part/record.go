@@ -8,6 +8,7 @@ import (
 	"net/netip"
 	"slices"
 	"strings"
+	"time"
 	"unique"
 
 	"google.golang.org/protobuf/proto"
@@ -89,6 +90,11 @@ func EncodeService(s *discovery.Service) ([]byte, error) {
 	}
 	if c := s.Check; c != nil {
 		w.Check = &wire.ServerCheck{Port: uint32(c.Port), Check: uint32(c.Check), Secure: c.Secure, Path: c.Path}
+	}
+	if f := s.Failover; f != nil {
+		w.Failover = &wire.Failover{
+			Priority: f.Priority, DelaySeconds: uint32(f.Delay / time.Second), WaitUntil: f.WaitUntil, CloseAfterSeconds: uint32(f.CloseAfter / time.Second),
+		}
 	}
 	if s.Pods != nil {
 		w.Pods = &wire.ServicePods{BesideClusterIp: s.Pods.BesideClusterIP, Groups: convert(s.Pods.Groups, func(g discovery.PodGroup) *wire.PodGroup {
@@ -196,6 +202,12 @@ func DecodeService(key discovery.Key, value []byte) (*discovery.Service, error) 
 	}
 	if c := w.Check; c != nil {
 		s.Check = &discovery.ServerCheck{Port: d.port(c.Port), Check: discovery.Check(clampEnum(c.Check)), Secure: c.Secure, Path: c.Path}
+	}
+	if f := w.Failover; f != nil {
+		s.Failover = &discovery.Failover{
+			Priority: f.Priority, Delay: time.Duration(f.DelaySeconds) * time.Second, WaitUntil: f.WaitUntil,
+			CloseAfter: time.Duration(f.CloseAfterSeconds) * time.Second,
+		}
 	}
 	if w.Pods != nil {
 		s.Pods = &discovery.Pods{BesideClusterIP: w.Pods.BesideClusterIp, Groups: convert(w.Pods.Groups, func(g *wire.PodGroup) discovery.PodGroup {

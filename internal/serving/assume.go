@@ -38,6 +38,7 @@ func (w World) WithEndpoints(cluster string, ready, total uint32) World {
 func (e *Export) setEndpoints(ready, total uint32) {
 	e.Ready, e.Serving, e.Total = ready, ready, total
 	e.Candidate.Ready, e.Candidate.Total = ready, total
+	e.Candidate.Holds = ready > 0 && e.Service.FailoverSettings().Delay > 0
 }
 
 func (w World) assuming(change func(*Exports, *Export)) World {

@@ -148,7 +148,7 @@ func (d *decision) addTunnel(x *Exports, port Port, share float64) {
 			own.Standby = to.Weight == 0 && (hasWeights || i > 0)
 			d.addDestination(x, own, to)
 		}
-	case x == nil || x.IncludesLocal || own.Target.WithLocal || own.Target.Cluster != "":
+	case x == nil || x.IncludesLocal || x.HasPriorities() || own.Target.WithLocal || own.Target.Cluster != "":
 		d.addLeg(x, own, 1, func(*Export) bool { return true })
 	default:
 		// DNS sends clients to the local cluster directly. It gets the connections of those that resolved the name before the
@@ -215,7 +215,8 @@ func (d *decision) backendOf(x *Exports, i int, b Backend) Backend {
 		b.Obstacle = barrier
 		return b
 	}
-	if d.Observe == nil {
+	b.Holds = e.Candidate.Holds && (b.Obstacle == None || b.Obstacle == Awaited)
+	if d.Observe == nil || b.Obstacle == Awaited {
 		return b
 	}
 	switch seen := d.Observe(d.query, b); {
@@ -233,11 +234,14 @@ func (d *decision) recordedObstacle(x *Exports, b *Backend) Obstacle {
 	// An export without a ready endpoint may have no address for that reason alone.
 	lacksPath := !c.Reach.OK() && (c.Reach != locality.NoAddress || e.Ready > 0)
 	isDown := c.Reach.Remote() && c.Gateway == locality.GatewayDown
+	isAwaited := c.Holds && e.Serving == 0 && !c.Spare
 	switch {
 	case x.isLost(e, d.query.Without):
 		return Lost
 	case !e.HasPort(b.Port):
 		return NoPort
+	case isAwaited && c.Reach.OK() && !isDown && (b.Direct || d.mayForward(b)):
+		return Awaited
 	case e.Total == 0:
 		return ScaledToZero
 	case c.Reach == locality.Unresolved || c.Reach == locality.NoHost:

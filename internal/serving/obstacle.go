@@ -11,6 +11,7 @@ const (
 	Unreachable  Obstacle = "unreachable"  // its tunnel or gateways fail their health checks
 	Refusing     Obstacle = "refusing"     // ejected: its servers accept no connection
 	Failing      Obstacle = "failing"      // ejected: its servers reply with 5xx, or not at all
+	Awaited      Obstacle = "awaited"      // it has no ready endpoint, and its failover delay is running
 	Disconnected Obstacle = "disconnected" // the local tunnel has no link to it
 )
 
@@ -56,7 +57,7 @@ func (o Obstacle) Rank() Rank {
 		return RankNotServing
 	case Unreachable:
 		return RankUnreachable
-	case Refusing, Failing:
+	case Refusing, Failing, Awaited:
 		return RankEjected
 	case Disconnected:
 		return RankDisconnected
@@ -80,6 +81,7 @@ var wording = map[Obstacle]struct{ text, remedy string }{
 	Unreachable: {"its tunnel or gateways fail their health checks", "run `isthmus gateways` for the reason"},
 	Refusing:    {"all servers refuse connections", "check that their Pods listen on the Service's target port"},
 	Failing:     {"all servers reply with errors or not at all", "read the logs of their Pods, and see `isthmus calls`"},
+	Awaited:     {"no Pod is ready, and its clients wait for isthmus.dev/failover-delay", "repair its Pods, or move the clients now with isthmus.dev/weight=0 there"},
 	Disconnected: {
 		"the local tunnel cannot connect to its tunnel",
 		"read the log of isthmus-tunnel, and check that firewalls and NetworkPolicies let its Pods reach TCP port 7947 there",

@@ -20,7 +20,7 @@ type leg struct {
 // withRank appends the indexes of a leg's backends that have a rank.
 func (v *Verdict) withRank(pool []int, l leg, rank Rank) []int {
 	for i := l.first; i < l.end; i++ {
-		if v.Backends[i].Obstacle.Rank() == rank {
+		if v.Backends[i].Rank() == rank {
 			pool = append(pool, i)
 		}
 	}
@@ -70,7 +70,7 @@ func (v *Verdict) divideLeg(l leg, pool []int, share float64) {
 
 // planOf applies the routing policy to some backends of a leg, which have the same rank.
 func (v *Verdict) planOf(l leg, pool []int) *locality.Plan {
-	x, isUsable := l.exports, v.Backends[pool[0]].Obstacle == None
+	x, isUsable := l.exports, v.Backends[pool[0]].Rank() == RankUsable
 	// A cluster that has lost its endpoints or its gateway stays in the plan: it makes its tier spill, as it does in DNS.
 	counts := func(i int) bool {
 		b := &v.Backends[i]
@@ -106,7 +106,8 @@ func (v *Verdict) planOf(l leg, pool []int) *locality.Plan {
 }
 
 // InOrder yields the backends that the tunnel tries for one connection or request: by rank, then by a draw among the rule's
-// destinations, and then by a draw among the clusters of each. client decides the last draw if the service has affinity.
+// destinations, and then by a draw among the clusters of each. client decides the last draw if the service has affinity. No backend
+// follows one that holds its clients.
 func (v *Verdict) InOrder(client netip.Addr) iter.Seq[*Backend] {
 	return func(yield func(*Backend) bool) {
 		var buffer [8]int
@@ -115,7 +116,7 @@ func (v *Verdict) InOrder(client netip.Addr) iter.Seq[*Backend] {
 			for _, l := range legs {
 				for pool := v.withRank(buffer[:0], l, rank); len(pool) > 0; {
 					n := v.draw(l, pool, client)
-					if !yield(&v.Backends[pool[n]]) {
+					if b := &v.Backends[pool[n]]; !yield(b) || b.Holds {
 						return
 					}
 					pool = slices.Delete(pool, n, n+1)

@@ -142,6 +142,11 @@ type Export struct {
 // IsLocal reports whether an export is the local cluster's.
 func (x *Exports) IsLocal(e *Export) bool { return e.Candidate.Cluster == x.Viewer.Cluster }
 
+// HasPriorities reports whether the owners have given the clusters different priorities.
+func (x *Exports) HasPriorities() bool {
+	return slices.ContainsFunc(x.All, func(e Export) bool { return e.Candidate.Priority != x.All[0].Candidate.Priority })
+}
+
 // HasPort reports whether the export has a port.
 func (e *Export) HasPort(port Port) bool {
 	return port == Port{} || slices.ContainsFunc(e.Service.Ports, func(p discovery.Port) bool { return PortOf(p) == port })

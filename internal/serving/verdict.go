@@ -30,9 +30,19 @@ type Backend struct {
 	Pinned, Affine bool
 	// Standby reports that a rule gives it no traffic while another destination of its rank remains.
 	Standby bool
+	// Holds reports that its failover delay keeps clients from other backends, whatever the tunnel has seen.
+	Holds bool
 	// Export is Exports.All[Index] of its target. It is nil for an importer's own Pods, and with NotExported.
 	Export *Export
 	Index  int
+}
+
+// Rank returns when the backend is tried.
+func (b *Backend) Rank() Rank {
+	if b.Holds {
+		return RankUsable
+	}
+	return b.Obstacle.Rank()
 }
 
 // Serves reports whether the backend gets traffic, and is expected to handle it.
@@ -81,7 +91,7 @@ func (v *Verdict) clustersWhere(matches func(*Backend) bool) (clusters []string)
 func (v *Verdict) BestRank() Rank {
 	best := RankNever
 	for i := range v.Backends {
-		best = min(best, v.Backends[i].Obstacle.Rank())
+		best = min(best, v.Backends[i].Rank())
 	}
 	return best
 }

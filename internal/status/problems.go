@@ -43,6 +43,7 @@ var statusChecks = []func(*findings){
 	(*findings).checkDrained,
 	(*findings).checkAddressConflicts,
 	(*findings).checkVersions,
+	(*findings).checkPriorities,
 	(*findings).checkManagedObjects,
 	(*findings).checkImports,
 	(*findings).checkImporters,

@@ -61,7 +61,7 @@ func (p *Process) leaveUnselected(before map[destination]standing) map[destinati
 }
 
 func (r router) standingOf(d destination) standing {
-	closeAfter := r.decider.Policy(discovery.Key(d.port.Service)).CloseAfter()
+	closeAfter := r.decider.CloseAfter(discovery.Key(d.port.Service))
 	if closeAfter == 0 {
 		return standing{}
 	}

@@ -40,7 +40,7 @@ func (r router) Backends(to proxy.Target, rule *httprule.Rule, scope outlier.Sco
 	for b := range verdict.InOrder(to.Client.Addr()) {
 		backend := requests.Backend{
 			Target: targetOf(b), Cluster: b.Cluster, Export: &export{r, b, to.Client}, Revision: b.Export.Service, Ready: int(b.Ready),
-			Rank: b.Obstacle.Rank(), Pinned: b.Pinned, Affine: isAffine(b), Standby: b.Standby, Down: r.isDown(b),
+			Rank: b.Rank(), Pinned: b.Pinned, Affine: isAffine(b), Standby: b.Standby, Down: r.isDown(b),
 		}
 		backend.Target.Client = to.Client
 		if !yield(backend) {
@@ -53,7 +53,7 @@ func isAffine(b *serving.Backend) bool { return b.Affine || b.Export.Service.Cli
 
 // isDown reports whether a backend's cluster has been unreachable for so long that connections would be refused too.
 func (r router) isDown(b *serving.Backend) bool {
-	if r.tunnel == nil || b.Obstacle.Rank() < serving.RankUnreachable {
+	if r.tunnel == nil || b.Rank() < serving.RankUnreachable {
 		return false
 	}
 	t := r.tunnel()

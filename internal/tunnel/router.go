@@ -71,7 +71,8 @@ func (r router) Route(to proxy.Target, client netip.Addr) (peers []proxy.Peer) {
 			break
 		}
 	}
-	for i := range verdict.Backends { // the local cluster is tried however many remote ones come before it
+	isHeld := len(tried) > 0 && tried[len(tried)-1].Holds
+	for i := 0; i < len(verdict.Backends) && !isHeld; i++ { // the local cluster is tried however many remote ones come before it
 		b := &verdict.Backends[i]
 		if b.Path == route.Local && b.Obstacle.Rank() < serving.RankNever && !slices.Contains(tried, b) {
 			tried = append(tried, b)

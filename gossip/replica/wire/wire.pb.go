@@ -530,6 +530,7 @@ type Service struct {
 	ProxyNoTlvs   bool         `protobuf:"varint,26,opt,name=proxy_no_tlvs,json=proxyNoTlvs,proto3" json:"proxy_no_tlvs,omitempty"` // the header of proxy_protocol has only addresses
 	Check         *ServerCheck `protobuf:"bytes,27,opt,name=check,proto3" json:"check,omitempty"`                                   // only its own tunnel reads it
 	OwnPods       bool         `protobuf:"varint,28,opt,name=own_pods,json=ownPods,proto3" json:"own_pods,omitempty"`               // a selector has found its endpoints, so they are Pods of its namespace. Only its own tunnel reads it
+	Failover      *Failover    `protobuf:"bytes,29,opt,name=failover,proto3" json:"failover,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -760,6 +761,82 @@ func (x *Service) GetOwnPods() bool {
 	return false
 }
 
+func (x *Service) GetFailover() *Failover {
+	if x != nil {
+		return x.Failover
+	}
+	return nil
+}
+
+// Failover is a discovery.Failover.
+type Failover struct {
+	state             protoimpl.MessageState `protogen:"open.v1"`
+	Priority          uint32                 `protobuf:"varint,1,opt,name=priority,proto3" json:"priority,omitempty"`
+	DelaySeconds      uint32                 `protobuf:"varint,2,opt,name=delay_seconds,json=delaySeconds,proto3" json:"delay_seconds,omitempty"`
+	WaitUntil         int64                  `protobuf:"varint,3,opt,name=wait_until,json=waitUntil,proto3" json:"wait_until,omitempty"` // Unix seconds
+	CloseAfterSeconds uint32                 `protobuf:"varint,4,opt,name=close_after_seconds,json=closeAfterSeconds,proto3" json:"close_after_seconds,omitempty"`
+	unknownFields     protoimpl.UnknownFields
+	sizeCache         protoimpl.SizeCache
+}
+
+func (x *Failover) Reset() {
+	*x = Failover{}
+	mi := &file_wire_proto_msgTypes[7]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Failover) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Failover) ProtoMessage() {}
+
+func (x *Failover) ProtoReflect() protoreflect.Message {
+	mi := &file_wire_proto_msgTypes[7]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Failover.ProtoReflect.Descriptor instead.
+func (*Failover) Descriptor() ([]byte, []int) {
+	return file_wire_proto_rawDescGZIP(), []int{7}
+}
+
+func (x *Failover) GetPriority() uint32 {
+	if x != nil {
+		return x.Priority
+	}
+	return 0
+}
+
+func (x *Failover) GetDelaySeconds() uint32 {
+	if x != nil {
+		return x.DelaySeconds
+	}
+	return 0
+}
+
+func (x *Failover) GetWaitUntil() int64 {
+	if x != nil {
+		return x.WaitUntil
+	}
+	return 0
+}
+
+func (x *Failover) GetCloseAfterSeconds() uint32 {
+	if x != nil {
+		return x.CloseAfterSeconds
+	}
+	return 0
+}
+
 // ServerCheck is a discovery.ServerCheck.
 type ServerCheck struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -773,7 +850,7 @@ type ServerCheck struct {
 
 func (x *ServerCheck) Reset() {
 	*x = ServerCheck{}
-	mi := &file_wire_proto_msgTypes[7]
+	mi := &file_wire_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -785,7 +862,7 @@ func (x *ServerCheck) String() string {
 func (*ServerCheck) ProtoMessage() {}
 
 func (x *ServerCheck) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[7]
+	mi := &file_wire_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -798,7 +875,7 @@ func (x *ServerCheck) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ServerCheck.ProtoReflect.Descriptor instead.
 func (*ServerCheck) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{7}
+	return file_wire_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *ServerCheck) GetPort() uint32 {
@@ -840,7 +917,7 @@ type ServicePods struct {
 
 func (x *ServicePods) Reset() {
 	*x = ServicePods{}
-	mi := &file_wire_proto_msgTypes[8]
+	mi := &file_wire_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -852,7 +929,7 @@ func (x *ServicePods) String() string {
 func (*ServicePods) ProtoMessage() {}
 
 func (x *ServicePods) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[8]
+	mi := &file_wire_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -865,7 +942,7 @@ func (x *ServicePods) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ServicePods.ProtoReflect.Descriptor instead.
 func (*ServicePods) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{8}
+	return file_wire_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *ServicePods) GetGroups() []*PodGroup {
@@ -892,7 +969,7 @@ type PodGroup struct {
 
 func (x *PodGroup) Reset() {
 	*x = PodGroup{}
-	mi := &file_wire_proto_msgTypes[9]
+	mi := &file_wire_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -904,7 +981,7 @@ func (x *PodGroup) String() string {
 func (*PodGroup) ProtoMessage() {}
 
 func (x *PodGroup) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[9]
+	mi := &file_wire_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -917,7 +994,7 @@ func (x *PodGroup) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PodGroup.ProtoReflect.Descriptor instead.
 func (*PodGroup) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{9}
+	return file_wire_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *PodGroup) GetPorts() []uint32 {
@@ -948,7 +1025,7 @@ type Imported struct {
 
 func (x *Imported) Reset() {
 	*x = Imported{}
-	mi := &file_wire_proto_msgTypes[10]
+	mi := &file_wire_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -960,7 +1037,7 @@ func (x *Imported) String() string {
 func (*Imported) ProtoMessage() {}
 
 func (x *Imported) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[10]
+	mi := &file_wire_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -973,7 +1050,7 @@ func (x *Imported) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Imported.ProtoReflect.Descriptor instead.
 func (*Imported) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{10}
+	return file_wire_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *Imported) GetAffinitySeconds() uint32 {
@@ -1025,7 +1102,7 @@ type Port struct {
 
 func (x *Port) Reset() {
 	*x = Port{}
-	mi := &file_wire_proto_msgTypes[11]
+	mi := &file_wire_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1037,7 +1114,7 @@ func (x *Port) String() string {
 func (*Port) ProtoMessage() {}
 
 func (x *Port) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[11]
+	mi := &file_wire_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1050,7 +1127,7 @@ func (x *Port) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Port.ProtoReflect.Descriptor instead.
 func (*Port) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{11}
+	return file_wire_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *Port) GetName() string {
@@ -1107,7 +1184,7 @@ type ZoneCount struct {
 
 func (x *ZoneCount) Reset() {
 	*x = ZoneCount{}
-	mi := &file_wire_proto_msgTypes[12]
+	mi := &file_wire_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1119,7 +1196,7 @@ func (x *ZoneCount) String() string {
 func (*ZoneCount) ProtoMessage() {}
 
 func (x *ZoneCount) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[12]
+	mi := &file_wire_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1132,7 +1209,7 @@ func (x *ZoneCount) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ZoneCount.ProtoReflect.Descriptor instead.
 func (*ZoneCount) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{12}
+	return file_wire_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *ZoneCount) GetZone() string {
@@ -1177,7 +1254,7 @@ type Endpoint struct {
 
 func (x *Endpoint) Reset() {
 	*x = Endpoint{}
-	mi := &file_wire_proto_msgTypes[13]
+	mi := &file_wire_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1189,7 +1266,7 @@ func (x *Endpoint) String() string {
 func (*Endpoint) ProtoMessage() {}
 
 func (x *Endpoint) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[13]
+	mi := &file_wire_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1202,7 +1279,7 @@ func (x *Endpoint) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Endpoint.ProtoReflect.Descriptor instead.
 func (*Endpoint) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{13}
+	return file_wire_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *Endpoint) GetAddr() []byte {
@@ -1269,7 +1346,7 @@ type Head struct {
 
 func (x *Head) Reset() {
 	*x = Head{}
-	mi := &file_wire_proto_msgTypes[14]
+	mi := &file_wire_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1281,7 +1358,7 @@ func (x *Head) String() string {
 func (*Head) ProtoMessage() {}
 
 func (x *Head) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[14]
+	mi := &file_wire_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1294,7 +1371,7 @@ func (x *Head) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Head.ProtoReflect.Descriptor instead.
 func (*Head) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{14}
+	return file_wire_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *Head) GetClusterset() string {
@@ -1400,7 +1477,7 @@ type SignedHead struct {
 
 func (x *SignedHead) Reset() {
 	*x = SignedHead{}
-	mi := &file_wire_proto_msgTypes[15]
+	mi := &file_wire_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1412,7 +1489,7 @@ func (x *SignedHead) String() string {
 func (*SignedHead) ProtoMessage() {}
 
 func (x *SignedHead) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[15]
+	mi := &file_wire_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1425,7 +1502,7 @@ func (x *SignedHead) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SignedHead.ProtoReflect.Descriptor instead.
 func (*SignedHead) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{15}
+	return file_wire_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *SignedHead) GetHead() []byte {
@@ -1468,7 +1545,7 @@ type Announcement struct {
 
 func (x *Announcement) Reset() {
 	*x = Announcement{}
-	mi := &file_wire_proto_msgTypes[16]
+	mi := &file_wire_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1480,7 +1557,7 @@ func (x *Announcement) String() string {
 func (*Announcement) ProtoMessage() {}
 
 func (x *Announcement) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[16]
+	mi := &file_wire_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1493,7 +1570,7 @@ func (x *Announcement) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Announcement.ProtoReflect.Descriptor instead.
 func (*Announcement) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{16}
+	return file_wire_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *Announcement) GetHead() *SignedHead {
@@ -1522,7 +1599,7 @@ type Delta struct {
 
 func (x *Delta) Reset() {
 	*x = Delta{}
-	mi := &file_wire_proto_msgTypes[17]
+	mi := &file_wire_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1534,7 +1611,7 @@ func (x *Delta) String() string {
 func (*Delta) ProtoMessage() {}
 
 func (x *Delta) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[17]
+	mi := &file_wire_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1547,7 +1624,7 @@ func (x *Delta) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Delta.ProtoReflect.Descriptor instead.
 func (*Delta) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{17}
+	return file_wire_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *Delta) GetChanged() []*Item {
@@ -1586,7 +1663,7 @@ type Message struct {
 
 func (x *Message) Reset() {
 	*x = Message{}
-	mi := &file_wire_proto_msgTypes[18]
+	mi := &file_wire_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1598,7 +1675,7 @@ func (x *Message) String() string {
 func (*Message) ProtoMessage() {}
 
 func (x *Message) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[18]
+	mi := &file_wire_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1611,7 +1688,7 @@ func (x *Message) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Message.ProtoReflect.Descriptor instead.
 func (*Message) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{18}
+	return file_wire_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *Message) GetBody() isMessage_Body {
@@ -1748,7 +1825,7 @@ type Reach struct {
 
 func (x *Reach) Reset() {
 	*x = Reach{}
-	mi := &file_wire_proto_msgTypes[19]
+	mi := &file_wire_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1760,7 +1837,7 @@ func (x *Reach) String() string {
 func (*Reach) ProtoMessage() {}
 
 func (x *Reach) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[19]
+	mi := &file_wire_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1773,7 +1850,7 @@ func (x *Reach) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Reach.ProtoReflect.Descriptor instead.
 func (*Reach) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{19}
+	return file_wire_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *Reach) GetReply() bool {
@@ -1803,7 +1880,7 @@ type RelayCheck struct {
 
 func (x *RelayCheck) Reset() {
 	*x = RelayCheck{}
-	mi := &file_wire_proto_msgTypes[20]
+	mi := &file_wire_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1815,7 +1892,7 @@ func (x *RelayCheck) String() string {
 func (*RelayCheck) ProtoMessage() {}
 
 func (x *RelayCheck) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[20]
+	mi := &file_wire_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1828,7 +1905,7 @@ func (x *RelayCheck) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RelayCheck.ProtoReflect.Descriptor instead.
 func (*RelayCheck) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{20}
+	return file_wire_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *RelayCheck) GetReply() bool {
@@ -1855,7 +1932,7 @@ type Records struct {
 
 func (x *Records) Reset() {
 	*x = Records{}
-	mi := &file_wire_proto_msgTypes[21]
+	mi := &file_wire_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1867,7 +1944,7 @@ func (x *Records) String() string {
 func (*Records) ProtoMessage() {}
 
 func (x *Records) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[21]
+	mi := &file_wire_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1880,7 +1957,7 @@ func (x *Records) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Records.ProtoReflect.Descriptor instead.
 func (*Records) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{21}
+	return file_wire_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *Records) GetRecords() []string {
@@ -1900,7 +1977,7 @@ type Passed struct {
 
 func (x *Passed) Reset() {
 	*x = Passed{}
-	mi := &file_wire_proto_msgTypes[22]
+	mi := &file_wire_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1912,7 +1989,7 @@ func (x *Passed) String() string {
 func (*Passed) ProtoMessage() {}
 
 func (x *Passed) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[22]
+	mi := &file_wire_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1925,7 +2002,7 @@ func (x *Passed) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Passed.ProtoReflect.Descriptor instead.
 func (*Passed) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{22}
+	return file_wire_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *Passed) GetTargets() []uint64 {
@@ -1946,7 +2023,7 @@ type Route struct {
 
 func (x *Route) Reset() {
 	*x = Route{}
-	mi := &file_wire_proto_msgTypes[23]
+	mi := &file_wire_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1958,7 +2035,7 @@ func (x *Route) String() string {
 func (*Route) ProtoMessage() {}
 
 func (x *Route) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[23]
+	mi := &file_wire_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1971,7 +2048,7 @@ func (x *Route) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Route.ProtoReflect.Descriptor instead.
 func (*Route) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{23}
+	return file_wire_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *Route) GetClusters() []string {
@@ -2001,7 +2078,7 @@ type Recent struct {
 
 func (x *Recent) Reset() {
 	*x = Recent{}
-	mi := &file_wire_proto_msgTypes[24]
+	mi := &file_wire_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2013,7 +2090,7 @@ func (x *Recent) String() string {
 func (*Recent) ProtoMessage() {}
 
 func (x *Recent) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[24]
+	mi := &file_wire_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2026,7 +2103,7 @@ func (x *Recent) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Recent.ProtoReflect.Descriptor instead.
 func (*Recent) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{24}
+	return file_wire_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *Recent) GetVersions() []uint32 {
@@ -2062,7 +2139,7 @@ type Digests struct {
 
 func (x *Digests) Reset() {
 	*x = Digests{}
-	mi := &file_wire_proto_msgTypes[25]
+	mi := &file_wire_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2074,7 +2151,7 @@ func (x *Digests) String() string {
 func (*Digests) ProtoMessage() {}
 
 func (x *Digests) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[25]
+	mi := &file_wire_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2087,7 +2164,7 @@ func (x *Digests) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Digests.ProtoReflect.Descriptor instead.
 func (*Digests) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{25}
+	return file_wire_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *Digests) GetDigests() []*Digest {
@@ -2116,7 +2193,7 @@ type Digest struct {
 
 func (x *Digest) Reset() {
 	*x = Digest{}
-	mi := &file_wire_proto_msgTypes[26]
+	mi := &file_wire_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2128,7 +2205,7 @@ func (x *Digest) String() string {
 func (*Digest) ProtoMessage() {}
 
 func (x *Digest) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[26]
+	mi := &file_wire_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2141,7 +2218,7 @@ func (x *Digest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Digest.ProtoReflect.Descriptor instead.
 func (*Digest) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{26}
+	return file_wire_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *Digest) GetCluster() string {
@@ -2180,7 +2257,7 @@ type WatchPodsRequest struct {
 
 func (x *WatchPodsRequest) Reset() {
 	*x = WatchPodsRequest{}
-	mi := &file_wire_proto_msgTypes[27]
+	mi := &file_wire_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2192,7 +2269,7 @@ func (x *WatchPodsRequest) String() string {
 func (*WatchPodsRequest) ProtoMessage() {}
 
 func (x *WatchPodsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[27]
+	mi := &file_wire_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2205,7 +2282,7 @@ func (x *WatchPodsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchPodsRequest.ProtoReflect.Descriptor instead.
 func (*WatchPodsRequest) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{27}
+	return file_wire_proto_rawDescGZIP(), []int{28}
 }
 
 type PodUpdate struct {
@@ -2220,7 +2297,7 @@ type PodUpdate struct {
 
 func (x *PodUpdate) Reset() {
 	*x = PodUpdate{}
-	mi := &file_wire_proto_msgTypes[28]
+	mi := &file_wire_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2232,7 +2309,7 @@ func (x *PodUpdate) String() string {
 func (*PodUpdate) ProtoMessage() {}
 
 func (x *PodUpdate) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[28]
+	mi := &file_wire_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2245,7 +2322,7 @@ func (x *PodUpdate) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PodUpdate.ProtoReflect.Descriptor instead.
 func (*PodUpdate) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{28}
+	return file_wire_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *PodUpdate) GetPods() []*Pod {
@@ -2286,7 +2363,7 @@ type Pod struct {
 
 func (x *Pod) Reset() {
 	*x = Pod{}
-	mi := &file_wire_proto_msgTypes[29]
+	mi := &file_wire_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2298,7 +2375,7 @@ func (x *Pod) String() string {
 func (*Pod) ProtoMessage() {}
 
 func (x *Pod) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[29]
+	mi := &file_wire_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2311,7 +2388,7 @@ func (x *Pod) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Pod.ProtoReflect.Descriptor instead.
 func (*Pod) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{29}
+	return file_wire_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *Pod) GetNamespace() string {
@@ -2388,7 +2465,7 @@ type SessionMessage struct {
 
 func (x *SessionMessage) Reset() {
 	*x = SessionMessage{}
-	mi := &file_wire_proto_msgTypes[30]
+	mi := &file_wire_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2400,7 +2477,7 @@ func (x *SessionMessage) String() string {
 func (*SessionMessage) ProtoMessage() {}
 
 func (x *SessionMessage) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[30]
+	mi := &file_wire_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2413,7 +2490,7 @@ func (x *SessionMessage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SessionMessage.ProtoReflect.Descriptor instead.
 func (*SessionMessage) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{30}
+	return file_wire_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *SessionMessage) GetBody() isSessionMessage_Body {
@@ -2536,7 +2613,7 @@ type Liveness struct {
 
 func (x *Liveness) Reset() {
 	*x = Liveness{}
-	mi := &file_wire_proto_msgTypes[31]
+	mi := &file_wire_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2548,7 +2625,7 @@ func (x *Liveness) String() string {
 func (*Liveness) ProtoMessage() {}
 
 func (x *Liveness) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[31]
+	mi := &file_wire_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2561,7 +2638,7 @@ func (x *Liveness) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Liveness.ProtoReflect.Descriptor instead.
 func (*Liveness) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{31}
+	return file_wire_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *Liveness) GetAlive() []string {
@@ -2588,7 +2665,7 @@ type AnnounceRequest struct {
 
 func (x *AnnounceRequest) Reset() {
 	*x = AnnounceRequest{}
-	mi := &file_wire_proto_msgTypes[32]
+	mi := &file_wire_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2600,7 +2677,7 @@ func (x *AnnounceRequest) String() string {
 func (*AnnounceRequest) ProtoMessage() {}
 
 func (x *AnnounceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[32]
+	mi := &file_wire_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2613,7 +2690,7 @@ func (x *AnnounceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AnnounceRequest.ProtoReflect.Descriptor instead.
 func (*AnnounceRequest) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{32}
+	return file_wire_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *AnnounceRequest) GetAnnouncement() *Announcement {
@@ -2638,7 +2715,7 @@ type AnnounceResponse struct {
 
 func (x *AnnounceResponse) Reset() {
 	*x = AnnounceResponse{}
-	mi := &file_wire_proto_msgTypes[33]
+	mi := &file_wire_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2650,7 +2727,7 @@ func (x *AnnounceResponse) String() string {
 func (*AnnounceResponse) ProtoMessage() {}
 
 func (x *AnnounceResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[33]
+	mi := &file_wire_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2663,7 +2740,7 @@ func (x *AnnounceResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AnnounceResponse.ProtoReflect.Descriptor instead.
 func (*AnnounceResponse) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{33}
+	return file_wire_proto_rawDescGZIP(), []int{34}
 }
 
 type PullRequest struct {
@@ -2678,7 +2755,7 @@ type PullRequest struct {
 
 func (x *PullRequest) Reset() {
 	*x = PullRequest{}
-	mi := &file_wire_proto_msgTypes[34]
+	mi := &file_wire_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2690,7 +2767,7 @@ func (x *PullRequest) String() string {
 func (*PullRequest) ProtoMessage() {}
 
 func (x *PullRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[34]
+	mi := &file_wire_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2703,7 +2780,7 @@ func (x *PullRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PullRequest.ProtoReflect.Descriptor instead.
 func (*PullRequest) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{34}
+	return file_wire_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *PullRequest) GetCluster() string {
@@ -2736,7 +2813,7 @@ type PullResponse struct {
 
 func (x *PullResponse) Reset() {
 	*x = PullResponse{}
-	mi := &file_wire_proto_msgTypes[35]
+	mi := &file_wire_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2748,7 +2825,7 @@ func (x *PullResponse) String() string {
 func (*PullResponse) ProtoMessage() {}
 
 func (x *PullResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[35]
+	mi := &file_wire_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2761,7 +2838,7 @@ func (x *PullResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PullResponse.ProtoReflect.Descriptor instead.
 func (*PullResponse) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{35}
+	return file_wire_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *PullResponse) GetHead() *SignedHead {
@@ -2801,7 +2878,7 @@ type HeadsRequest struct {
 
 func (x *HeadsRequest) Reset() {
 	*x = HeadsRequest{}
-	mi := &file_wire_proto_msgTypes[36]
+	mi := &file_wire_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2813,7 +2890,7 @@ func (x *HeadsRequest) String() string {
 func (*HeadsRequest) ProtoMessage() {}
 
 func (x *HeadsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[36]
+	mi := &file_wire_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2826,7 +2903,7 @@ func (x *HeadsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HeadsRequest.ProtoReflect.Descriptor instead.
 func (*HeadsRequest) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{36}
+	return file_wire_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *HeadsRequest) GetCluster() string {
@@ -2847,7 +2924,7 @@ type SubscribeRequest struct {
 
 func (x *SubscribeRequest) Reset() {
 	*x = SubscribeRequest{}
-	mi := &file_wire_proto_msgTypes[37]
+	mi := &file_wire_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2859,7 +2936,7 @@ func (x *SubscribeRequest) String() string {
 func (*SubscribeRequest) ProtoMessage() {}
 
 func (x *SubscribeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[37]
+	mi := &file_wire_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2872,7 +2949,7 @@ func (x *SubscribeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SubscribeRequest.ProtoReflect.Descriptor instead.
 func (*SubscribeRequest) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{37}
+	return file_wire_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *SubscribeRequest) GetNode() string {
@@ -2916,7 +2993,7 @@ type StreamMessage struct {
 
 func (x *StreamMessage) Reset() {
 	*x = StreamMessage{}
-	mi := &file_wire_proto_msgTypes[38]
+	mi := &file_wire_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2928,7 +3005,7 @@ func (x *StreamMessage) String() string {
 func (*StreamMessage) ProtoMessage() {}
 
 func (x *StreamMessage) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[38]
+	mi := &file_wire_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2941,7 +3018,7 @@ func (x *StreamMessage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StreamMessage.ProtoReflect.Descriptor instead.
 func (*StreamMessage) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{38}
+	return file_wire_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *StreamMessage) GetBody() isStreamMessage_Body {
@@ -3103,7 +3180,7 @@ type Batch struct {
 
 func (x *Batch) Reset() {
 	*x = Batch{}
-	mi := &file_wire_proto_msgTypes[39]
+	mi := &file_wire_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3115,7 +3192,7 @@ func (x *Batch) String() string {
 func (*Batch) ProtoMessage() {}
 
 func (x *Batch) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[39]
+	mi := &file_wire_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3128,7 +3205,7 @@ func (x *Batch) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Batch.ProtoReflect.Descriptor instead.
 func (*Batch) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{39}
+	return file_wire_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *Batch) GetAnnouncements() [][]byte {
@@ -3154,7 +3231,7 @@ type GatewayStates struct {
 
 func (x *GatewayStates) Reset() {
 	*x = GatewayStates{}
-	mi := &file_wire_proto_msgTypes[40]
+	mi := &file_wire_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3166,7 +3243,7 @@ func (x *GatewayStates) String() string {
 func (*GatewayStates) ProtoMessage() {}
 
 func (x *GatewayStates) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[40]
+	mi := &file_wire_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3179,7 +3256,7 @@ func (x *GatewayStates) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GatewayStates.ProtoReflect.Descriptor instead.
 func (*GatewayStates) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{40}
+	return file_wire_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *GatewayStates) GetWhole() bool {
@@ -3215,7 +3292,7 @@ type VirtualIPs struct {
 
 func (x *VirtualIPs) Reset() {
 	*x = VirtualIPs{}
-	mi := &file_wire_proto_msgTypes[41]
+	mi := &file_wire_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3227,7 +3304,7 @@ func (x *VirtualIPs) String() string {
 func (*VirtualIPs) ProtoMessage() {}
 
 func (x *VirtualIPs) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[41]
+	mi := &file_wire_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3240,7 +3317,7 @@ func (x *VirtualIPs) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VirtualIPs.ProtoReflect.Descriptor instead.
 func (*VirtualIPs) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{41}
+	return file_wire_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *VirtualIPs) GetWhole() bool {
@@ -3269,7 +3346,7 @@ type VirtualIP struct {
 
 func (x *VirtualIP) Reset() {
 	*x = VirtualIP{}
-	mi := &file_wire_proto_msgTypes[42]
+	mi := &file_wire_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3281,7 +3358,7 @@ func (x *VirtualIP) String() string {
 func (*VirtualIP) ProtoMessage() {}
 
 func (x *VirtualIP) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[42]
+	mi := &file_wire_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3294,7 +3371,7 @@ func (x *VirtualIP) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VirtualIP.ProtoReflect.Descriptor instead.
 func (*VirtualIP) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{42}
+	return file_wire_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *VirtualIP) GetService() string {
@@ -3329,7 +3406,7 @@ type VirtualPort struct {
 
 func (x *VirtualPort) Reset() {
 	*x = VirtualPort{}
-	mi := &file_wire_proto_msgTypes[43]
+	mi := &file_wire_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3341,7 +3418,7 @@ func (x *VirtualPort) String() string {
 func (*VirtualPort) ProtoMessage() {}
 
 func (x *VirtualPort) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[43]
+	mi := &file_wire_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3354,7 +3431,7 @@ func (x *VirtualPort) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VirtualPort.ProtoReflect.Descriptor instead.
 func (*VirtualPort) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{43}
+	return file_wire_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *VirtualPort) GetProtocol() uint32 {
@@ -3392,7 +3469,7 @@ type Members struct {
 
 func (x *Members) Reset() {
 	*x = Members{}
-	mi := &file_wire_proto_msgTypes[44]
+	mi := &file_wire_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3404,7 +3481,7 @@ func (x *Members) String() string {
 func (*Members) ProtoMessage() {}
 
 func (x *Members) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[44]
+	mi := &file_wire_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3417,7 +3494,7 @@ func (x *Members) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Members.ProtoReflect.Descriptor instead.
 func (*Members) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{44}
+	return file_wire_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *Members) GetWhole() bool {
@@ -3452,7 +3529,7 @@ type ServiceMembers struct {
 
 func (x *ServiceMembers) Reset() {
 	*x = ServiceMembers{}
-	mi := &file_wire_proto_msgTypes[45]
+	mi := &file_wire_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3464,7 +3541,7 @@ func (x *ServiceMembers) String() string {
 func (*ServiceMembers) ProtoMessage() {}
 
 func (x *ServiceMembers) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[45]
+	mi := &file_wire_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3477,7 +3554,7 @@ func (x *ServiceMembers) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ServiceMembers.ProtoReflect.Descriptor instead.
 func (*ServiceMembers) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{45}
+	return file_wire_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *ServiceMembers) GetService() string {
@@ -3512,7 +3589,7 @@ type ClusterGateways struct {
 
 func (x *ClusterGateways) Reset() {
 	*x = ClusterGateways{}
-	mi := &file_wire_proto_msgTypes[46]
+	mi := &file_wire_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3524,7 +3601,7 @@ func (x *ClusterGateways) String() string {
 func (*ClusterGateways) ProtoMessage() {}
 
 func (x *ClusterGateways) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[46]
+	mi := &file_wire_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3537,7 +3614,7 @@ func (x *ClusterGateways) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ClusterGateways.ProtoReflect.Descriptor instead.
 func (*ClusterGateways) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{46}
+	return file_wire_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *ClusterGateways) GetCluster() string {
@@ -3573,7 +3650,7 @@ type GatewayHost struct {
 
 func (x *GatewayHost) Reset() {
 	*x = GatewayHost{}
-	mi := &file_wire_proto_msgTypes[47]
+	mi := &file_wire_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3585,7 +3662,7 @@ func (x *GatewayHost) String() string {
 func (*GatewayHost) ProtoMessage() {}
 
 func (x *GatewayHost) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[47]
+	mi := &file_wire_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3598,7 +3675,7 @@ func (x *GatewayHost) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GatewayHost.ProtoReflect.Descriptor instead.
 func (*GatewayHost) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{47}
+	return file_wire_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *GatewayHost) GetName() string {
@@ -3630,7 +3707,7 @@ type GatewayState struct {
 
 func (x *GatewayState) Reset() {
 	*x = GatewayState{}
-	mi := &file_wire_proto_msgTypes[48]
+	mi := &file_wire_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3642,7 +3719,7 @@ func (x *GatewayState) String() string {
 func (*GatewayState) ProtoMessage() {}
 
 func (x *GatewayState) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[48]
+	mi := &file_wire_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3655,7 +3732,7 @@ func (x *GatewayState) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GatewayState.ProtoReflect.Descriptor instead.
 func (*GatewayState) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{48}
+	return file_wire_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *GatewayState) GetAddr() []byte {
@@ -3720,7 +3797,7 @@ type Viewer struct {
 
 func (x *Viewer) Reset() {
 	*x = Viewer{}
-	mi := &file_wire_proto_msgTypes[49]
+	mi := &file_wire_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3732,7 +3809,7 @@ func (x *Viewer) String() string {
 func (*Viewer) ProtoMessage() {}
 
 func (x *Viewer) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[49]
+	mi := &file_wire_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3745,7 +3822,7 @@ func (x *Viewer) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Viewer.ProtoReflect.Descriptor instead.
 func (*Viewer) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{49}
+	return file_wire_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *Viewer) GetCluster() string {
@@ -3873,7 +3950,7 @@ type Access struct {
 
 func (x *Access) Reset() {
 	*x = Access{}
-	mi := &file_wire_proto_msgTypes[50]
+	mi := &file_wire_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3885,7 +3962,7 @@ func (x *Access) String() string {
 func (*Access) ProtoMessage() {}
 
 func (x *Access) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[50]
+	mi := &file_wire_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3898,7 +3975,7 @@ func (x *Access) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Access.ProtoReflect.Descriptor instead.
 func (*Access) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{50}
+	return file_wire_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *Access) GetRecords() []string {
@@ -3940,7 +4017,7 @@ type Import struct {
 
 func (x *Import) Reset() {
 	*x = Import{}
-	mi := &file_wire_proto_msgTypes[51]
+	mi := &file_wire_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3952,7 +4029,7 @@ func (x *Import) String() string {
 func (*Import) ProtoMessage() {}
 
 func (x *Import) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[51]
+	mi := &file_wire_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3965,7 +4042,7 @@ func (x *Import) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Import.ProtoReflect.Descriptor instead.
 func (*Import) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{51}
+	return file_wire_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *Import) GetAllow() []string {
@@ -4019,7 +4096,7 @@ type Clusters struct {
 
 func (x *Clusters) Reset() {
 	*x = Clusters{}
-	mi := &file_wire_proto_msgTypes[52]
+	mi := &file_wire_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4031,7 +4108,7 @@ func (x *Clusters) String() string {
 func (*Clusters) ProtoMessage() {}
 
 func (x *Clusters) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[52]
+	mi := &file_wire_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4044,7 +4121,7 @@ func (x *Clusters) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Clusters.ProtoReflect.Descriptor instead.
 func (*Clusters) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{52}
+	return file_wire_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *Clusters) GetPatterns() []string {
@@ -4067,7 +4144,7 @@ type ImportRule struct {
 
 func (x *ImportRule) Reset() {
 	*x = ImportRule{}
-	mi := &file_wire_proto_msgTypes[53]
+	mi := &file_wire_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4079,7 +4156,7 @@ func (x *ImportRule) String() string {
 func (*ImportRule) ProtoMessage() {}
 
 func (x *ImportRule) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[53]
+	mi := &file_wire_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4092,7 +4169,7 @@ func (x *ImportRule) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ImportRule.ProtoReflect.Descriptor instead.
 func (*ImportRule) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{53}
+	return file_wire_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *ImportRule) GetClusters() []string {
@@ -4141,7 +4218,7 @@ type Synced struct {
 
 func (x *Synced) Reset() {
 	*x = Synced{}
-	mi := &file_wire_proto_msgTypes[54]
+	mi := &file_wire_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4153,7 +4230,7 @@ func (x *Synced) String() string {
 func (*Synced) ProtoMessage() {}
 
 func (x *Synced) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[54]
+	mi := &file_wire_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4166,7 +4243,7 @@ func (x *Synced) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Synced.ProtoReflect.Descriptor instead.
 func (*Synced) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{54}
+	return file_wire_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *Synced) GetPartial() bool {
@@ -4186,7 +4263,7 @@ type Forget struct {
 
 func (x *Forget) Reset() {
 	*x = Forget{}
-	mi := &file_wire_proto_msgTypes[55]
+	mi := &file_wire_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4198,7 +4275,7 @@ func (x *Forget) String() string {
 func (*Forget) ProtoMessage() {}
 
 func (x *Forget) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[55]
+	mi := &file_wire_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4211,7 +4288,7 @@ func (x *Forget) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Forget.ProtoReflect.Descriptor instead.
 func (*Forget) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{55}
+	return file_wire_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *Forget) GetCluster() string {
@@ -4237,7 +4314,7 @@ type SnapshotHeader struct {
 
 func (x *SnapshotHeader) Reset() {
 	*x = SnapshotHeader{}
-	mi := &file_wire_proto_msgTypes[56]
+	mi := &file_wire_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4249,7 +4326,7 @@ func (x *SnapshotHeader) String() string {
 func (*SnapshotHeader) ProtoMessage() {}
 
 func (x *SnapshotHeader) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[56]
+	mi := &file_wire_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4262,7 +4339,7 @@ func (x *SnapshotHeader) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SnapshotHeader.ProtoReflect.Descriptor instead.
 func (*SnapshotHeader) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{56}
+	return file_wire_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *SnapshotHeader) GetClusterset() string {
@@ -4343,7 +4420,7 @@ const file_wire_proto_rawDesc = "" +
 	"\x04kind\x18\x04 \x01(\rR\x04kind\x12\x12\n" +
 	"\x04zone\x18\x05 \x01(\tR\x04zone\x12\x16\n" +
 	"\x06weight\x18\x06 \x01(\rR\x06weight\x12\x14\n" +
-	"\x05check\x18\a \x01(\rR\x05check\"\x88\b\n" +
+	"\x05check\x18\a \x01(\rR\x05check\"\xbf\b\n" +
 	"\aService\x12\x1c\n" +
 	"\tnamespace\x18\x01 \x01(\tR\tnamespace\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x12\n" +
@@ -4378,7 +4455,14 @@ const file_wire_proto_rawDesc = "" +
 	"perRequest\x12\"\n" +
 	"\rproxy_no_tlvs\x18\x1a \x01(\bR\vproxyNoTlvs\x122\n" +
 	"\x05check\x18\x1b \x01(\v2\x1c.isthmus.wire.v1.ServerCheckR\x05check\x12\x19\n" +
-	"\bown_pods\x18\x1c \x01(\bR\aownPods\"c\n" +
+	"\bown_pods\x18\x1c \x01(\bR\aownPods\x125\n" +
+	"\bfailover\x18\x1d \x01(\v2\x19.isthmus.wire.v1.FailoverR\bfailover\"\x9a\x01\n" +
+	"\bFailover\x12\x1a\n" +
+	"\bpriority\x18\x01 \x01(\rR\bpriority\x12#\n" +
+	"\rdelay_seconds\x18\x02 \x01(\rR\fdelaySeconds\x12\x1d\n" +
+	"\n" +
+	"wait_until\x18\x03 \x01(\x03R\twaitUntil\x12.\n" +
+	"\x13close_after_seconds\x18\x04 \x01(\rR\x11closeAfterSeconds\"c\n" +
 	"\vServerCheck\x12\x12\n" +
 	"\x04port\x18\x01 \x01(\rR\x04port\x12\x14\n" +
 	"\x05check\x18\x02 \x01(\rR\x05check\x12\x16\n" +
@@ -4674,7 +4758,7 @@ func file_wire_proto_rawDescGZIP() []byte {
 	return file_wire_proto_rawDescData
 }
 
-var file_wire_proto_msgTypes = make([]protoimpl.MessageInfo, 61)
+var file_wire_proto_msgTypes = make([]protoimpl.MessageInfo, 62)
 var file_wire_proto_goTypes = []any{
 	(*Item)(nil),             // 0: isthmus.wire.v1.Item
 	(*Cluster)(nil),          // 1: isthmus.wire.v1.Cluster
@@ -4683,60 +4767,61 @@ var file_wire_proto_goTypes = []any{
 	(*GatewaySet)(nil),       // 4: isthmus.wire.v1.GatewaySet
 	(*Gateway)(nil),          // 5: isthmus.wire.v1.Gateway
 	(*Service)(nil),          // 6: isthmus.wire.v1.Service
-	(*ServerCheck)(nil),      // 7: isthmus.wire.v1.ServerCheck
-	(*ServicePods)(nil),      // 8: isthmus.wire.v1.ServicePods
-	(*PodGroup)(nil),         // 9: isthmus.wire.v1.PodGroup
-	(*Imported)(nil),         // 10: isthmus.wire.v1.Imported
-	(*Port)(nil),             // 11: isthmus.wire.v1.Port
-	(*ZoneCount)(nil),        // 12: isthmus.wire.v1.ZoneCount
-	(*Endpoint)(nil),         // 13: isthmus.wire.v1.Endpoint
-	(*Head)(nil),             // 14: isthmus.wire.v1.Head
-	(*SignedHead)(nil),       // 15: isthmus.wire.v1.SignedHead
-	(*Announcement)(nil),     // 16: isthmus.wire.v1.Announcement
-	(*Delta)(nil),            // 17: isthmus.wire.v1.Delta
-	(*Message)(nil),          // 18: isthmus.wire.v1.Message
-	(*Reach)(nil),            // 19: isthmus.wire.v1.Reach
-	(*RelayCheck)(nil),       // 20: isthmus.wire.v1.RelayCheck
-	(*Records)(nil),          // 21: isthmus.wire.v1.Records
-	(*Passed)(nil),           // 22: isthmus.wire.v1.Passed
-	(*Route)(nil),            // 23: isthmus.wire.v1.Route
-	(*Recent)(nil),           // 24: isthmus.wire.v1.Recent
-	(*Digests)(nil),          // 25: isthmus.wire.v1.Digests
-	(*Digest)(nil),           // 26: isthmus.wire.v1.Digest
-	(*WatchPodsRequest)(nil), // 27: isthmus.wire.v1.WatchPodsRequest
-	(*PodUpdate)(nil),        // 28: isthmus.wire.v1.PodUpdate
-	(*Pod)(nil),              // 29: isthmus.wire.v1.Pod
-	(*SessionMessage)(nil),   // 30: isthmus.wire.v1.SessionMessage
-	(*Liveness)(nil),         // 31: isthmus.wire.v1.Liveness
-	(*AnnounceRequest)(nil),  // 32: isthmus.wire.v1.AnnounceRequest
-	(*AnnounceResponse)(nil), // 33: isthmus.wire.v1.AnnounceResponse
-	(*PullRequest)(nil),      // 34: isthmus.wire.v1.PullRequest
-	(*PullResponse)(nil),     // 35: isthmus.wire.v1.PullResponse
-	(*HeadsRequest)(nil),     // 36: isthmus.wire.v1.HeadsRequest
-	(*SubscribeRequest)(nil), // 37: isthmus.wire.v1.SubscribeRequest
-	(*StreamMessage)(nil),    // 38: isthmus.wire.v1.StreamMessage
-	(*Batch)(nil),            // 39: isthmus.wire.v1.Batch
-	(*GatewayStates)(nil),    // 40: isthmus.wire.v1.GatewayStates
-	(*VirtualIPs)(nil),       // 41: isthmus.wire.v1.VirtualIPs
-	(*VirtualIP)(nil),        // 42: isthmus.wire.v1.VirtualIP
-	(*VirtualPort)(nil),      // 43: isthmus.wire.v1.VirtualPort
-	(*Members)(nil),          // 44: isthmus.wire.v1.Members
-	(*ServiceMembers)(nil),   // 45: isthmus.wire.v1.ServiceMembers
-	(*ClusterGateways)(nil),  // 46: isthmus.wire.v1.ClusterGateways
-	(*GatewayHost)(nil),      // 47: isthmus.wire.v1.GatewayHost
-	(*GatewayState)(nil),     // 48: isthmus.wire.v1.GatewayState
-	(*Viewer)(nil),           // 49: isthmus.wire.v1.Viewer
-	(*Access)(nil),           // 50: isthmus.wire.v1.Access
-	(*Import)(nil),           // 51: isthmus.wire.v1.Import
-	(*Clusters)(nil),         // 52: isthmus.wire.v1.Clusters
-	(*ImportRule)(nil),       // 53: isthmus.wire.v1.ImportRule
-	(*Synced)(nil),           // 54: isthmus.wire.v1.Synced
-	(*Forget)(nil),           // 55: isthmus.wire.v1.Forget
-	(*SnapshotHeader)(nil),   // 56: isthmus.wire.v1.SnapshotHeader
-	nil,                      // 57: isthmus.wire.v1.Imported.LabelsEntry
-	nil,                      // 58: isthmus.wire.v1.Imported.AnnotationsEntry
-	nil,                      // 59: isthmus.wire.v1.Import.OwnersEntry
-	nil,                      // 60: isthmus.wire.v1.Import.NetworksEntry
+	(*Failover)(nil),         // 7: isthmus.wire.v1.Failover
+	(*ServerCheck)(nil),      // 8: isthmus.wire.v1.ServerCheck
+	(*ServicePods)(nil),      // 9: isthmus.wire.v1.ServicePods
+	(*PodGroup)(nil),         // 10: isthmus.wire.v1.PodGroup
+	(*Imported)(nil),         // 11: isthmus.wire.v1.Imported
+	(*Port)(nil),             // 12: isthmus.wire.v1.Port
+	(*ZoneCount)(nil),        // 13: isthmus.wire.v1.ZoneCount
+	(*Endpoint)(nil),         // 14: isthmus.wire.v1.Endpoint
+	(*Head)(nil),             // 15: isthmus.wire.v1.Head
+	(*SignedHead)(nil),       // 16: isthmus.wire.v1.SignedHead
+	(*Announcement)(nil),     // 17: isthmus.wire.v1.Announcement
+	(*Delta)(nil),            // 18: isthmus.wire.v1.Delta
+	(*Message)(nil),          // 19: isthmus.wire.v1.Message
+	(*Reach)(nil),            // 20: isthmus.wire.v1.Reach
+	(*RelayCheck)(nil),       // 21: isthmus.wire.v1.RelayCheck
+	(*Records)(nil),          // 22: isthmus.wire.v1.Records
+	(*Passed)(nil),           // 23: isthmus.wire.v1.Passed
+	(*Route)(nil),            // 24: isthmus.wire.v1.Route
+	(*Recent)(nil),           // 25: isthmus.wire.v1.Recent
+	(*Digests)(nil),          // 26: isthmus.wire.v1.Digests
+	(*Digest)(nil),           // 27: isthmus.wire.v1.Digest
+	(*WatchPodsRequest)(nil), // 28: isthmus.wire.v1.WatchPodsRequest
+	(*PodUpdate)(nil),        // 29: isthmus.wire.v1.PodUpdate
+	(*Pod)(nil),              // 30: isthmus.wire.v1.Pod
+	(*SessionMessage)(nil),   // 31: isthmus.wire.v1.SessionMessage
+	(*Liveness)(nil),         // 32: isthmus.wire.v1.Liveness
+	(*AnnounceRequest)(nil),  // 33: isthmus.wire.v1.AnnounceRequest
+	(*AnnounceResponse)(nil), // 34: isthmus.wire.v1.AnnounceResponse
+	(*PullRequest)(nil),      // 35: isthmus.wire.v1.PullRequest
+	(*PullResponse)(nil),     // 36: isthmus.wire.v1.PullResponse
+	(*HeadsRequest)(nil),     // 37: isthmus.wire.v1.HeadsRequest
+	(*SubscribeRequest)(nil), // 38: isthmus.wire.v1.SubscribeRequest
+	(*StreamMessage)(nil),    // 39: isthmus.wire.v1.StreamMessage
+	(*Batch)(nil),            // 40: isthmus.wire.v1.Batch
+	(*GatewayStates)(nil),    // 41: isthmus.wire.v1.GatewayStates
+	(*VirtualIPs)(nil),       // 42: isthmus.wire.v1.VirtualIPs
+	(*VirtualIP)(nil),        // 43: isthmus.wire.v1.VirtualIP
+	(*VirtualPort)(nil),      // 44: isthmus.wire.v1.VirtualPort
+	(*Members)(nil),          // 45: isthmus.wire.v1.Members
+	(*ServiceMembers)(nil),   // 46: isthmus.wire.v1.ServiceMembers
+	(*ClusterGateways)(nil),  // 47: isthmus.wire.v1.ClusterGateways
+	(*GatewayHost)(nil),      // 48: isthmus.wire.v1.GatewayHost
+	(*GatewayState)(nil),     // 49: isthmus.wire.v1.GatewayState
+	(*Viewer)(nil),           // 50: isthmus.wire.v1.Viewer
+	(*Access)(nil),           // 51: isthmus.wire.v1.Access
+	(*Import)(nil),           // 52: isthmus.wire.v1.Import
+	(*Clusters)(nil),         // 53: isthmus.wire.v1.Clusters
+	(*ImportRule)(nil),       // 54: isthmus.wire.v1.ImportRule
+	(*Synced)(nil),           // 55: isthmus.wire.v1.Synced
+	(*Forget)(nil),           // 56: isthmus.wire.v1.Forget
+	(*SnapshotHeader)(nil),   // 57: isthmus.wire.v1.SnapshotHeader
+	nil,                      // 58: isthmus.wire.v1.Imported.LabelsEntry
+	nil,                      // 59: isthmus.wire.v1.Imported.AnnotationsEntry
+	nil,                      // 60: isthmus.wire.v1.Import.OwnersEntry
+	nil,                      // 61: isthmus.wire.v1.Import.NetworksEntry
 }
 var file_wire_proto_depIdxs = []int32{
 	3,  // 0: isthmus.wire.v1.Cluster.locality:type_name -> isthmus.wire.v1.Locality
@@ -4744,81 +4829,82 @@ var file_wire_proto_depIdxs = []int32{
 	5,  // 2: isthmus.wire.v1.Cluster.tunnel:type_name -> isthmus.wire.v1.Gateway
 	2,  // 3: isthmus.wire.v1.Cluster.via:type_name -> isthmus.wire.v1.Relay
 	5,  // 4: isthmus.wire.v1.GatewaySet.gateways:type_name -> isthmus.wire.v1.Gateway
-	11, // 5: isthmus.wire.v1.Service.ports:type_name -> isthmus.wire.v1.Port
-	12, // 6: isthmus.wire.v1.Service.counts:type_name -> isthmus.wire.v1.ZoneCount
+	12, // 5: isthmus.wire.v1.Service.ports:type_name -> isthmus.wire.v1.Port
+	13, // 6: isthmus.wire.v1.Service.counts:type_name -> isthmus.wire.v1.ZoneCount
 	5,  // 7: isthmus.wire.v1.Service.gateways:type_name -> isthmus.wire.v1.Gateway
-	13, // 8: isthmus.wire.v1.Service.endpoints:type_name -> isthmus.wire.v1.Endpoint
-	10, // 9: isthmus.wire.v1.Service.imported:type_name -> isthmus.wire.v1.Imported
-	12, // 10: isthmus.wire.v1.Service.drained_counts:type_name -> isthmus.wire.v1.ZoneCount
-	8,  // 11: isthmus.wire.v1.Service.pods:type_name -> isthmus.wire.v1.ServicePods
-	7,  // 12: isthmus.wire.v1.Service.check:type_name -> isthmus.wire.v1.ServerCheck
-	9,  // 13: isthmus.wire.v1.ServicePods.groups:type_name -> isthmus.wire.v1.PodGroup
-	57, // 14: isthmus.wire.v1.Imported.labels:type_name -> isthmus.wire.v1.Imported.LabelsEntry
-	58, // 15: isthmus.wire.v1.Imported.annotations:type_name -> isthmus.wire.v1.Imported.AnnotationsEntry
-	15, // 16: isthmus.wire.v1.Announcement.head:type_name -> isthmus.wire.v1.SignedHead
-	17, // 17: isthmus.wire.v1.Announcement.delta:type_name -> isthmus.wire.v1.Delta
-	0,  // 18: isthmus.wire.v1.Delta.changed:type_name -> isthmus.wire.v1.Item
-	16, // 19: isthmus.wire.v1.Message.announcement:type_name -> isthmus.wire.v1.Announcement
-	25, // 20: isthmus.wire.v1.Message.digests:type_name -> isthmus.wire.v1.Digests
-	24, // 21: isthmus.wire.v1.Message.recent:type_name -> isthmus.wire.v1.Recent
-	22, // 22: isthmus.wire.v1.Message.passed:type_name -> isthmus.wire.v1.Passed
-	21, // 23: isthmus.wire.v1.Message.records:type_name -> isthmus.wire.v1.Records
-	19, // 24: isthmus.wire.v1.Message.reach:type_name -> isthmus.wire.v1.Reach
-	20, // 25: isthmus.wire.v1.Message.relay_check:type_name -> isthmus.wire.v1.RelayCheck
-	23, // 26: isthmus.wire.v1.Message.route:type_name -> isthmus.wire.v1.Route
-	26, // 27: isthmus.wire.v1.Digests.digests:type_name -> isthmus.wire.v1.Digest
-	29, // 28: isthmus.wire.v1.PodUpdate.pods:type_name -> isthmus.wire.v1.Pod
-	31, // 29: isthmus.wire.v1.SessionMessage.liveness:type_name -> isthmus.wire.v1.Liveness
-	34, // 30: isthmus.wire.v1.SessionMessage.pull:type_name -> isthmus.wire.v1.PullRequest
-	35, // 31: isthmus.wire.v1.SessionMessage.piece:type_name -> isthmus.wire.v1.PullResponse
-	16, // 32: isthmus.wire.v1.AnnounceRequest.announcement:type_name -> isthmus.wire.v1.Announcement
-	15, // 33: isthmus.wire.v1.PullResponse.head:type_name -> isthmus.wire.v1.SignedHead
-	0,  // 34: isthmus.wire.v1.PullResponse.items:type_name -> isthmus.wire.v1.Item
-	49, // 35: isthmus.wire.v1.StreamMessage.viewer:type_name -> isthmus.wire.v1.Viewer
-	16, // 36: isthmus.wire.v1.StreamMessage.announcement:type_name -> isthmus.wire.v1.Announcement
-	54, // 37: isthmus.wire.v1.StreamMessage.synced:type_name -> isthmus.wire.v1.Synced
-	55, // 38: isthmus.wire.v1.StreamMessage.forget:type_name -> isthmus.wire.v1.Forget
-	40, // 39: isthmus.wire.v1.StreamMessage.gateway_states:type_name -> isthmus.wire.v1.GatewayStates
-	25, // 40: isthmus.wire.v1.StreamMessage.heard:type_name -> isthmus.wire.v1.Digests
-	41, // 41: isthmus.wire.v1.StreamMessage.virtual_ips:type_name -> isthmus.wire.v1.VirtualIPs
-	44, // 42: isthmus.wire.v1.StreamMessage.members:type_name -> isthmus.wire.v1.Members
-	39, // 43: isthmus.wire.v1.StreamMessage.batch:type_name -> isthmus.wire.v1.Batch
-	46, // 44: isthmus.wire.v1.GatewayStates.clusters:type_name -> isthmus.wire.v1.ClusterGateways
-	42, // 45: isthmus.wire.v1.VirtualIPs.services:type_name -> isthmus.wire.v1.VirtualIP
-	43, // 46: isthmus.wire.v1.VirtualIP.ports:type_name -> isthmus.wire.v1.VirtualPort
-	45, // 47: isthmus.wire.v1.Members.services:type_name -> isthmus.wire.v1.ServiceMembers
-	13, // 48: isthmus.wire.v1.ServiceMembers.changed:type_name -> isthmus.wire.v1.Endpoint
-	48, // 49: isthmus.wire.v1.ClusterGateways.states:type_name -> isthmus.wire.v1.GatewayState
-	47, // 50: isthmus.wire.v1.ClusterGateways.hosts:type_name -> isthmus.wire.v1.GatewayHost
-	3,  // 51: isthmus.wire.v1.Viewer.locality:type_name -> isthmus.wire.v1.Locality
-	51, // 52: isthmus.wire.v1.Viewer.import:type_name -> isthmus.wire.v1.Import
-	50, // 53: isthmus.wire.v1.Viewer.access:type_name -> isthmus.wire.v1.Access
-	53, // 54: isthmus.wire.v1.Import.rules:type_name -> isthmus.wire.v1.ImportRule
-	59, // 55: isthmus.wire.v1.Import.owners:type_name -> isthmus.wire.v1.Import.OwnersEntry
-	60, // 56: isthmus.wire.v1.Import.networks:type_name -> isthmus.wire.v1.Import.NetworksEntry
-	49, // 57: isthmus.wire.v1.SnapshotHeader.viewer:type_name -> isthmus.wire.v1.Viewer
-	40, // 58: isthmus.wire.v1.SnapshotHeader.gateways:type_name -> isthmus.wire.v1.GatewayStates
-	41, // 59: isthmus.wire.v1.SnapshotHeader.virtual_ips:type_name -> isthmus.wire.v1.VirtualIPs
-	44, // 60: isthmus.wire.v1.SnapshotHeader.members:type_name -> isthmus.wire.v1.Members
-	52, // 61: isthmus.wire.v1.Import.OwnersEntry.value:type_name -> isthmus.wire.v1.Clusters
-	52, // 62: isthmus.wire.v1.Import.NetworksEntry.value:type_name -> isthmus.wire.v1.Clusters
-	34, // 63: isthmus.wire.v1.Replica.Pull:input_type -> isthmus.wire.v1.PullRequest
-	36, // 64: isthmus.wire.v1.Replica.Heads:input_type -> isthmus.wire.v1.HeadsRequest
-	37, // 65: isthmus.wire.v1.Replica.Subscribe:input_type -> isthmus.wire.v1.SubscribeRequest
-	32, // 66: isthmus.wire.v1.Replica.Announce:input_type -> isthmus.wire.v1.AnnounceRequest
-	30, // 67: isthmus.wire.v1.Sessions.Attach:input_type -> isthmus.wire.v1.SessionMessage
-	27, // 68: isthmus.wire.v1.Pods.Watch:input_type -> isthmus.wire.v1.WatchPodsRequest
-	35, // 69: isthmus.wire.v1.Replica.Pull:output_type -> isthmus.wire.v1.PullResponse
-	15, // 70: isthmus.wire.v1.Replica.Heads:output_type -> isthmus.wire.v1.SignedHead
-	38, // 71: isthmus.wire.v1.Replica.Subscribe:output_type -> isthmus.wire.v1.StreamMessage
-	33, // 72: isthmus.wire.v1.Replica.Announce:output_type -> isthmus.wire.v1.AnnounceResponse
-	30, // 73: isthmus.wire.v1.Sessions.Attach:output_type -> isthmus.wire.v1.SessionMessage
-	28, // 74: isthmus.wire.v1.Pods.Watch:output_type -> isthmus.wire.v1.PodUpdate
-	69, // [69:75] is the sub-list for method output_type
-	63, // [63:69] is the sub-list for method input_type
-	63, // [63:63] is the sub-list for extension type_name
-	63, // [63:63] is the sub-list for extension extendee
-	0,  // [0:63] is the sub-list for field type_name
+	14, // 8: isthmus.wire.v1.Service.endpoints:type_name -> isthmus.wire.v1.Endpoint
+	11, // 9: isthmus.wire.v1.Service.imported:type_name -> isthmus.wire.v1.Imported
+	13, // 10: isthmus.wire.v1.Service.drained_counts:type_name -> isthmus.wire.v1.ZoneCount
+	9,  // 11: isthmus.wire.v1.Service.pods:type_name -> isthmus.wire.v1.ServicePods
+	8,  // 12: isthmus.wire.v1.Service.check:type_name -> isthmus.wire.v1.ServerCheck
+	7,  // 13: isthmus.wire.v1.Service.failover:type_name -> isthmus.wire.v1.Failover
+	10, // 14: isthmus.wire.v1.ServicePods.groups:type_name -> isthmus.wire.v1.PodGroup
+	58, // 15: isthmus.wire.v1.Imported.labels:type_name -> isthmus.wire.v1.Imported.LabelsEntry
+	59, // 16: isthmus.wire.v1.Imported.annotations:type_name -> isthmus.wire.v1.Imported.AnnotationsEntry
+	16, // 17: isthmus.wire.v1.Announcement.head:type_name -> isthmus.wire.v1.SignedHead
+	18, // 18: isthmus.wire.v1.Announcement.delta:type_name -> isthmus.wire.v1.Delta
+	0,  // 19: isthmus.wire.v1.Delta.changed:type_name -> isthmus.wire.v1.Item
+	17, // 20: isthmus.wire.v1.Message.announcement:type_name -> isthmus.wire.v1.Announcement
+	26, // 21: isthmus.wire.v1.Message.digests:type_name -> isthmus.wire.v1.Digests
+	25, // 22: isthmus.wire.v1.Message.recent:type_name -> isthmus.wire.v1.Recent
+	23, // 23: isthmus.wire.v1.Message.passed:type_name -> isthmus.wire.v1.Passed
+	22, // 24: isthmus.wire.v1.Message.records:type_name -> isthmus.wire.v1.Records
+	20, // 25: isthmus.wire.v1.Message.reach:type_name -> isthmus.wire.v1.Reach
+	21, // 26: isthmus.wire.v1.Message.relay_check:type_name -> isthmus.wire.v1.RelayCheck
+	24, // 27: isthmus.wire.v1.Message.route:type_name -> isthmus.wire.v1.Route
+	27, // 28: isthmus.wire.v1.Digests.digests:type_name -> isthmus.wire.v1.Digest
+	30, // 29: isthmus.wire.v1.PodUpdate.pods:type_name -> isthmus.wire.v1.Pod
+	32, // 30: isthmus.wire.v1.SessionMessage.liveness:type_name -> isthmus.wire.v1.Liveness
+	35, // 31: isthmus.wire.v1.SessionMessage.pull:type_name -> isthmus.wire.v1.PullRequest
+	36, // 32: isthmus.wire.v1.SessionMessage.piece:type_name -> isthmus.wire.v1.PullResponse
+	17, // 33: isthmus.wire.v1.AnnounceRequest.announcement:type_name -> isthmus.wire.v1.Announcement
+	16, // 34: isthmus.wire.v1.PullResponse.head:type_name -> isthmus.wire.v1.SignedHead
+	0,  // 35: isthmus.wire.v1.PullResponse.items:type_name -> isthmus.wire.v1.Item
+	50, // 36: isthmus.wire.v1.StreamMessage.viewer:type_name -> isthmus.wire.v1.Viewer
+	17, // 37: isthmus.wire.v1.StreamMessage.announcement:type_name -> isthmus.wire.v1.Announcement
+	55, // 38: isthmus.wire.v1.StreamMessage.synced:type_name -> isthmus.wire.v1.Synced
+	56, // 39: isthmus.wire.v1.StreamMessage.forget:type_name -> isthmus.wire.v1.Forget
+	41, // 40: isthmus.wire.v1.StreamMessage.gateway_states:type_name -> isthmus.wire.v1.GatewayStates
+	26, // 41: isthmus.wire.v1.StreamMessage.heard:type_name -> isthmus.wire.v1.Digests
+	42, // 42: isthmus.wire.v1.StreamMessage.virtual_ips:type_name -> isthmus.wire.v1.VirtualIPs
+	45, // 43: isthmus.wire.v1.StreamMessage.members:type_name -> isthmus.wire.v1.Members
+	40, // 44: isthmus.wire.v1.StreamMessage.batch:type_name -> isthmus.wire.v1.Batch
+	47, // 45: isthmus.wire.v1.GatewayStates.clusters:type_name -> isthmus.wire.v1.ClusterGateways
+	43, // 46: isthmus.wire.v1.VirtualIPs.services:type_name -> isthmus.wire.v1.VirtualIP
+	44, // 47: isthmus.wire.v1.VirtualIP.ports:type_name -> isthmus.wire.v1.VirtualPort
+	46, // 48: isthmus.wire.v1.Members.services:type_name -> isthmus.wire.v1.ServiceMembers
+	14, // 49: isthmus.wire.v1.ServiceMembers.changed:type_name -> isthmus.wire.v1.Endpoint
+	49, // 50: isthmus.wire.v1.ClusterGateways.states:type_name -> isthmus.wire.v1.GatewayState
+	48, // 51: isthmus.wire.v1.ClusterGateways.hosts:type_name -> isthmus.wire.v1.GatewayHost
+	3,  // 52: isthmus.wire.v1.Viewer.locality:type_name -> isthmus.wire.v1.Locality
+	52, // 53: isthmus.wire.v1.Viewer.import:type_name -> isthmus.wire.v1.Import
+	51, // 54: isthmus.wire.v1.Viewer.access:type_name -> isthmus.wire.v1.Access
+	54, // 55: isthmus.wire.v1.Import.rules:type_name -> isthmus.wire.v1.ImportRule
+	60, // 56: isthmus.wire.v1.Import.owners:type_name -> isthmus.wire.v1.Import.OwnersEntry
+	61, // 57: isthmus.wire.v1.Import.networks:type_name -> isthmus.wire.v1.Import.NetworksEntry
+	50, // 58: isthmus.wire.v1.SnapshotHeader.viewer:type_name -> isthmus.wire.v1.Viewer
+	41, // 59: isthmus.wire.v1.SnapshotHeader.gateways:type_name -> isthmus.wire.v1.GatewayStates
+	42, // 60: isthmus.wire.v1.SnapshotHeader.virtual_ips:type_name -> isthmus.wire.v1.VirtualIPs
+	45, // 61: isthmus.wire.v1.SnapshotHeader.members:type_name -> isthmus.wire.v1.Members
+	53, // 62: isthmus.wire.v1.Import.OwnersEntry.value:type_name -> isthmus.wire.v1.Clusters
+	53, // 63: isthmus.wire.v1.Import.NetworksEntry.value:type_name -> isthmus.wire.v1.Clusters
+	35, // 64: isthmus.wire.v1.Replica.Pull:input_type -> isthmus.wire.v1.PullRequest
+	37, // 65: isthmus.wire.v1.Replica.Heads:input_type -> isthmus.wire.v1.HeadsRequest
+	38, // 66: isthmus.wire.v1.Replica.Subscribe:input_type -> isthmus.wire.v1.SubscribeRequest
+	33, // 67: isthmus.wire.v1.Replica.Announce:input_type -> isthmus.wire.v1.AnnounceRequest
+	31, // 68: isthmus.wire.v1.Sessions.Attach:input_type -> isthmus.wire.v1.SessionMessage
+	28, // 69: isthmus.wire.v1.Pods.Watch:input_type -> isthmus.wire.v1.WatchPodsRequest
+	36, // 70: isthmus.wire.v1.Replica.Pull:output_type -> isthmus.wire.v1.PullResponse
+	16, // 71: isthmus.wire.v1.Replica.Heads:output_type -> isthmus.wire.v1.SignedHead
+	39, // 72: isthmus.wire.v1.Replica.Subscribe:output_type -> isthmus.wire.v1.StreamMessage
+	34, // 73: isthmus.wire.v1.Replica.Announce:output_type -> isthmus.wire.v1.AnnounceResponse
+	31, // 74: isthmus.wire.v1.Sessions.Attach:output_type -> isthmus.wire.v1.SessionMessage
+	29, // 75: isthmus.wire.v1.Pods.Watch:output_type -> isthmus.wire.v1.PodUpdate
+	70, // [70:76] is the sub-list for method output_type
+	64, // [64:70] is the sub-list for method input_type
+	64, // [64:64] is the sub-list for extension type_name
+	64, // [64:64] is the sub-list for extension extendee
+	0,  // [0:64] is the sub-list for field type_name
 }
 
 func init() { file_wire_proto_init() }
@@ -4826,7 +4912,7 @@ func file_wire_proto_init() {
 	if File_wire_proto != nil {
 		return
 	}
-	file_wire_proto_msgTypes[18].OneofWrappers = []any{
+	file_wire_proto_msgTypes[19].OneofWrappers = []any{
 		(*Message_Announcement)(nil),
 		(*Message_Digests)(nil),
 		(*Message_Recent)(nil),
@@ -4835,9 +4921,9 @@ func file_wire_proto_init() {
 		(*Message_Reach)(nil),
 		(*Message_RelayCheck)(nil),
 	}
-	file_wire_proto_msgTypes[25].OneofWrappers = []any{}
-	file_wire_proto_msgTypes[28].OneofWrappers = []any{}
-	file_wire_proto_msgTypes[30].OneofWrappers = []any{
+	file_wire_proto_msgTypes[26].OneofWrappers = []any{}
+	file_wire_proto_msgTypes[29].OneofWrappers = []any{}
+	file_wire_proto_msgTypes[31].OneofWrappers = []any{
 		(*SessionMessage_Member)(nil),
 		(*SessionMessage_Message)(nil),
 		(*SessionMessage_Liveness)(nil),
@@ -4845,7 +4931,7 @@ func file_wire_proto_init() {
 		(*SessionMessage_Piece)(nil),
 		(*SessionMessage_PullEnd)(nil),
 	}
-	file_wire_proto_msgTypes[38].OneofWrappers = []any{
+	file_wire_proto_msgTypes[39].OneofWrappers = []any{
 		(*StreamMessage_Viewer)(nil),
 		(*StreamMessage_Announcement)(nil),
 		(*StreamMessage_Synced)(nil),
@@ -4862,7 +4948,7 @@ func file_wire_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_wire_proto_rawDesc), len(file_wire_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   61,
+			NumMessages:   62,
 			NumExtensions: 0,
 			NumServices:   3,
 		},

@@ -18,6 +18,9 @@ type traits struct {
 	// hasTimeout reports that all of perRequest limit the wait for a response, and ejects that outlier ejection is on.
 	hasTimeout, ejects   bool
 	followsDrain, spills bool
+	// hasDelay reports that a serving cluster has a failover delay, so that only watchers move its clients.
+	hasDelay      bool
+	hasPriorities bool
 	// isLocal reports that the local cluster serves the name.
 	isLocal bool
 }
@@ -30,11 +33,13 @@ func (p *Plan) traits(result *Name) traits {
 	if x := p.world.Source.Exports(p.Target); x != nil {
 		failures := x.Policy.Outliers().Failures
 		t.ejects = failures == nil || *failures > 0
+		t.hasPriorities = x.HasPriorities()
 	}
 	for i := range p.uses {
 		u := &p.uses[i]
 		t.isLocal = t.isLocal && slices.Equal(u.now.ServedBy(), []string{p.Local})
 		t.spills = t.spills && p.spills(u)
+		t.hasDelay = t.hasDelay || p.hasDelay(u)
 		isDirect := func(b serving.Backend) bool { return b.Direct }
 		if u.query.Port.Protocol != discovery.TCP || slices.ContainsFunc(u.now.Backends, isDirect) {
 			continue
@@ -57,28 +62,57 @@ func (p *Plan) spills(u *use) bool {
 	return slices.ContainsFunc(verdict.ServedBy(), func(cluster string) bool { return cluster != u.lost[0] })
 }
 
+// hasDelay reports whether a cluster that serves a use has a failover delay.
+func (p *Plan) hasDelay(u *use) bool {
+	x := p.world.Source.Exports(p.Target)
+	return x != nil && slices.ContainsFunc(x.All, func(e serving.Export) bool {
+		return e.Service.FailoverSettings().Delay > 0 && slices.Contains(u.lost, e.Candidate.Cluster)
+	})
+}
+
+// remedies say what would make a name survive each kind of fault.
+type remedies struct{ errors, apiServer, drain, spill, pending string }
+
+func (t traits) remedies() remedies {
+	const routeRequests = "set isthmus.dev/balance=request on a Service with an HTTP port"
+	r := remedies{
+		errors: routeRequests, apiServer: routeRequests,
+		drain: "add the .global name to the VirtualService's route, with weight 0",
+		spill: "set routing.spillBelow above 10, and name no cluster in a VirtualService",
+	}
+	if t.perRequest > 0 {
+		r.errors = "set routing.outliers.failures above 0"
+	}
+	if t.hasPriorities {
+		r.spill = "traffic never spills to another isthmus.dev/priority: give the clusters the same number"
+	}
+	if t.hasDelay {
+		const removeDelay = "isthmus.dev/failover-delay keeps the clients until no Pod is ready: remove it"
+		r = remedies{errors: removeDelay, apiServer: removeDelay, drain: r.drain, spill: removeDelay}
+	}
+	if t.ownPods {
+		const useGlobal = "let clients use the .global name, with isthmus.dev/balance=request"
+		const scale = "scale the Pods to zero, or let clients use the .global name"
+		r = remedies{errors: useGlobal, apiServer: useGlobal, drain: scale, spill: scale}
+	}
+	r.pending = r.spill
+	if t.spills {
+		r.pending = "set the chart value podIdentity, so that watchers can count them"
+	}
+	return r
+}
+
 // Forecast returns which faults the name survives, given the result of Judge.
 func (p *Plan) Forecast(result *Name) []Fault {
 	t := p.traits(result)
-	routeRequests := "set isthmus.dev/balance=request on a Service with an HTTP port"
-	drainRemedy := "add the .global name to the VirtualService's route, with weight 0"
-	spillRemedy := "set routing.spillBelow above 10, and name no cluster in a VirtualService"
-	if t.ownPods {
-		routeRequests = "let clients use the .global name, with isthmus.dev/balance=request"
-		drainRemedy = "scale the Pods to zero, or let clients use the .global name"
-		spillRemedy = drainRemedy
-	}
-	pendingRemedy := spillRemedy
-	if t.spills {
-		pendingRemedy = "set the chart value podIdentity, so that watchers can count them"
-	}
-	nodeLimit := "within 15 s, or 25 s if the leading watcher dies too"
+	remedy := t.remedies()
+	goneLimit, nodeLimit := "", "within 15 s, or 25 s if the leading watcher dies too"
 	if t.ownPods || !p.Cluster.ProbesNodes {
 		nodeLimit = "after about 50 s, when Kubernetes notices"
 	}
-	errorsRemedy := routeRequests
-	if t.perRequest > 0 {
-		errorsRemedy = "set routing.outliers.failures above 0"
+	if t.hasDelay {
+		goneLimit = "after its isthmus.dev/failover-delay"
+		nodeLimit += ", plus that delay"
 	}
 	drainLimit := "open connections stay, unless closeAfter is set"
 	if t.perRequest == len(p.uses) {
@@ -91,7 +125,9 @@ func (p *Plan) Forecast(result *Name) []Fault {
 		}
 		return "only on " + ports
 	}
-	seesErrors, httpOnly := t.perRequest > 0 && t.ejects, limitTo(t.perRequest, "its HTTP ports")
+	seesRefusals := t.inTunnel > 0 && !t.hasDelay
+	seesErrors := t.perRequest > 0 && t.ejects && !t.hasDelay
+	httpOnly := limitTo(t.perRequest, "its HTTP ports")
 	hangLimit := httpOnly
 	if !t.hasTimeout {
 		hangLimit = strings.TrimPrefix(httpOnly+", if clients have a timeout", ", ")
@@ -106,14 +142,14 @@ func (p *Plan) Forecast(result *Name) []Fault {
 		return Fault{code, fault, true, limit}
 	}
 	return []Fault{
-		row("podsGone", "Pods are scaled to zero, or crash", true, "", ""),
-		row("errors", "Pods are ready, but reply 5xx", seesErrors, httpOnly, errorsRemedy),
-		row("hang", "Pods are ready, but hang", seesErrors, hangLimit, errorsRemedy),
+		row("podsGone", "Pods are scaled to zero, or crash", true, goneLimit, ""),
+		row("errors", "Pods are ready, but reply 5xx", seesErrors, httpOnly, remedy.errors),
+		row("hang", "Pods are ready, but hang", seesErrors, hangLimit, remedy.errors),
 		row("node", "the node with all Pods dies", !p.Cluster.SharesNode, nodeLimit, "spread the replicas of Isthmus over nodes: see `isthmus status`"),
-		row("apiServer", "the API server is down, then Pods crash", t.inTunnel > 0, limitTo(t.inTunnel, "the TCP ports that pass the tunnel"), routeRequests),
-		row("drain", "the cluster is drained, or has weight 0", t.followsDrain, drainLimit, drainRemedy),
-		row("mostUnready", "9 of 10 Pods are unready", t.spills, "", spillRemedy),
-		row("mostPending", "9 of 10 Pods are Pending", t.spills && p.Cluster.ListsPods, "", pendingRemedy),
+		row("apiServer", "the API server is down, then Pods crash", seesRefusals, limitTo(t.inTunnel, "the TCP ports that pass the tunnel"), remedy.apiServer),
+		row("drain", "the cluster is drained, or has weight 0", t.followsDrain, drainLimit, remedy.drain),
+		row("mostUnready", "9 of 10 Pods are unready", t.spills, "", remedy.spill),
+		row("mostPending", "9 of 10 Pods are Pending", t.spills && p.Cluster.ListsPods, "", remedy.pending),
 		p.forecastPartition(t),
 		{"ingress", "the cluster is lost with its ingress", false, "visitors from outside need a global load balancer or DNS failover"},
 	}

@@ -1,11 +1,13 @@
 package survival_test
 
 import (
+	"fmt"
 	"log/slog"
 	"net/netip"
 	"slices"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
 
@@ -248,4 +250,30 @@ func TestForecast(t *testing.T) {
 			require.Equal(t, tt.want, strings.Join(got, " "))
 		})
 	}
+}
+
+func TestForecastOfStatefulService(t *testing.T) {
+	s := newShop().withoutNorth()
+	s.exports["west"].PerRequest = true
+	notes := func() map[string]string {
+		all := map[string]string{}
+		for _, f := range s.check().Faults {
+			all[f.Code] = fmt.Sprint(f.Survives, " ", f.Note)
+		}
+		return all
+	}
+	s.exports["east"].Failover = &discovery.Failover{Priority: 1}
+	require.Contains(t, notes()["mostUnready"], "false traffic never spills")
+	require.Equal(t, "true ", notes()["errors"])
+
+	s.exports["west"].Failover = &discovery.Failover{Delay: time.Minute}
+	require.Equal(t, "true after its isthmus.dev/failover-delay", notes()["podsGone"])
+	for _, code := range []string{"errors", "hang", "apiServer", "mostUnready"} {
+		require.Contains(t, notes()[code], "false isthmus.dev/failover-delay", code)
+	}
+	require.Equal(t, "true ", notes()["drain"])
+
+	s.exports["west"].Counts = nil
+	s.exports["west"].Failover.WaitUntil = 1
+	require.Equal(t, survival.Fails, s.check().Result, "its clients are not served while they wait")
 }

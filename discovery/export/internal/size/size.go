@@ -89,6 +89,9 @@ func OfService(s *discovery.Service) int {
 	if s.PerRequest {
 		n += 3
 	}
+	if s.Failover != nil {
+		n += 25 // also with WaitUntil, which is set later
+	}
 	if s.Check != nil {
 		n += 12 + OfStrings(s.Check.Path)
 	}

@@ -1,0 +1,52 @@
+package discovery
+
+import (
+	"fmt"
+	"time"
+)
+
+const (
+	// MaxPriority is the highest priority number of an export.
+	MaxPriority = 1000
+	// MaxFailoverTime limits Failover.Delay and Failover.CloseAfter, as it does closeAfter in watcher.yaml.
+	MaxFailoverTime = 24 * time.Hour
+)
+
+// Failover is what the owner of a Service says about when its clients change clusters. The zero value has the defaults.
+type Failover struct {
+	// Priority ranks the clusters before locality does. Only those with the lowest number that can serve get traffic.
+	Priority uint32
+	// Delay is how long clients wait for this cluster after its last ready endpoint has gone. With one, tunnels leave the cluster only
+	// when its record or its health checks say so, so that all clients move together.
+	Delay time.Duration
+	// WaitUntil is when a running Delay ends, in Unix seconds. The exporting cluster then clears it, so readers need no clock.
+	WaitUntil int64
+	// CloseAfter is how long connections stay open to a cluster that routing no longer selects. 0: no limit.
+	CloseAfter time.Duration
+}
+
+// FailoverSettings returns the value of s.Failover.
+func (s *Service) FailoverSettings() Failover {
+	if s.Failover == nil {
+		return Failover{}
+	}
+	return *s.Failover
+}
+
+// IsAwaited reports whether the export has no ready endpoint, and its clients wait for one instead of failing over.
+func (s *Service) IsAwaited() bool { return s.Failover != nil && s.Failover.WaitUntil != 0 }
+
+// HoldsClients reports whether the export's failover delay keeps its clients from other clusters at present.
+func (s *Service) HoldsClients() bool {
+	return s.IsAwaited() || s.FailoverSettings().Delay > 0 && s.Serving() > 0
+}
+
+func (f Failover) validate() error {
+	if f.Priority > MaxPriority {
+		return fmt.Errorf("priority %d is above %d", f.Priority, MaxPriority)
+	}
+	if min(f.Delay, f.CloseAfter) < 0 || max(f.Delay, f.CloseAfter) > MaxFailoverTime {
+		return fmt.Errorf("failover delay %s or closeAfter %s is not between 0 and %s", f.Delay, f.CloseAfter, MaxFailoverTime)
+	}
+	return nil
+}
