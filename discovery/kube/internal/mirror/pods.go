@@ -17,6 +17,7 @@ import (
 	"k8s.io/apimachinery/pkg/fields"
 	apiwatch "k8s.io/apimachinery/pkg/watch"
 	"k8s.io/client-go/tools/cache"
+	"k8s.io/utils/ptr"
 
 	"github.com/isthmus-dns/isthmus/discovery/kube/internal/apiserver"
 	"github.com/isthmus-dns/isthmus/internal/backoff"
@@ -42,7 +43,7 @@ func podChange(pod *corev1.Pod) pods.Change {
 	p := pods.Pod{
 		Key: pods.Key{Namespace: pod.Namespace, Name: pod.Name}, Node: pod.Spec.NodeName, HostNetwork: pod.Spec.HostNetwork,
 		ServiceAccount: cmp.Or(pod.Spec.ServiceAccountName, pod.Spec.DeprecatedServiceAccount, "default"),
-		MayEnd:         pod.DeletionTimestamp != nil || cmp.Or(pod.Spec.RestartPolicy, corev1.RestartPolicyAlways) != corev1.RestartPolicyAlways,
+		MayEnd:         pod.DeletionTimestamp != nil || mayEnd(pod),
 	}
 	if hasFinished(pod) {
 		return pods.Change{Key: p.Key}
@@ -56,14 +57,34 @@ func podChange(pod *corev1.Pod) pods.Change {
 	return pods.Change{Key: interned.Key, Pod: interned}
 }
 
+// restartPolicyOf returns that of a container, which overrides its Pod's (KEP-5307).
+func restartPolicyOf(pod *corev1.Pod, c corev1.Container) corev1.RestartPolicy {
+	return cmp.Or(corev1.RestartPolicy(ptr.Deref(c.RestartPolicy, "")), pod.Spec.RestartPolicy, corev1.RestartPolicyAlways)
+}
+
+// mayEnd reports whether a Pod can finish by itself, because none of its containers always restarts.
+func mayEnd(pod *corev1.Pod) bool {
+	if len(pod.Spec.Containers) == 0 { // a manifest may omit them
+		return restartPolicyOf(pod, corev1.Container{}) != corev1.RestartPolicyAlways
+	}
+	return !slices.ContainsFunc(pod.Spec.Containers, func(c corev1.Container) bool { return restartPolicyOf(pod, c) == corev1.RestartPolicyAlways })
+}
+
 // hasFinished reports whether a Pod has no process left. The kubelet reports the containers' end before it releases the address, and
 // the phase only afterwards.
 func hasFinished(pod *corev1.Pod) bool {
 	s := &pod.Status
+	if s.Phase == corev1.PodSucceeded || s.Phase == corev1.PodFailed {
+		return true
+	}
+	mayRestart := func(c corev1.Container) bool {
+		return restartPolicyOf(pod, c) != corev1.RestartPolicyNever || len(c.RestartPolicyRules) > 0
+	}
+	if !mayEnd(pod) || slices.ContainsFunc(pod.Spec.Containers, mayRestart) || len(s.ContainerStatuses) == 0 {
+		return false
+	}
 	mayRun := func(c corev1.ContainerStatus) bool { return c.State.Terminated == nil }
-	return s.Phase == corev1.PodSucceeded || s.Phase == corev1.PodFailed ||
-		pod.Spec.RestartPolicy == corev1.RestartPolicyNever && len(s.ContainerStatuses) > 0 &&
-			!slices.ContainsFunc(s.ContainerStatuses, mayRun) && !slices.ContainsFunc(s.InitContainerStatuses, mayRun)
+	return !slices.ContainsFunc(s.ContainerStatuses, mayRun) && !slices.ContainsFunc(s.InitContainerStatuses, mayRun)
 }
 
 // FollowPods keeps the index equal to the API server's Pods until ctx ends.
