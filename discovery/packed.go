@@ -111,7 +111,7 @@ func shapeHash(s *Service) uint32 {
 		h = hashOf(h, *s.Failover)
 	}
 	if s.Pods != nil {
-		h = hashOf(h, s.Pods.BesideClusterIP)
+		h = hashOf(hashOf(h, s.Pods.BesideClusterIP), s.Pods.BackendIP)
 		for _, g := range s.Pods.Groups {
 			h = hashOf(hashOf(h, g.Ports...), g.Addrs...)
 		}

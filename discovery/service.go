@@ -146,6 +146,8 @@ type Pods struct {
 	Groups []PodGroup
 	// BesideClusterIP reports that the Service does not import, so its ClusterIP still serves if the list is outdated.
 	BesideClusterIP bool
+	// BackendIP does so for a routed Service: it is the ClusterIP of its backend. It may be invalid.
+	BackendIP netip.Addr
 }
 
 // PodGroup has Pods with the same port numbers. During a rollout, a named port can have several.

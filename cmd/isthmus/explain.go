@@ -193,6 +193,9 @@ func explainImports(w io.Writer, all []answer.Import) {
 		if text := cmp.Or(im.Problem, im.NoStandby); text != "" {
 			_, _ = fmt.Fprintf(w, "  %s\n", text)
 		}
+		for _, warning := range im.Warnings {
+			_, _ = fmt.Fprintf(w, "  warning: %s: %s\n", warning.Text, warning.Remedy)
+		}
 	}
 }
 

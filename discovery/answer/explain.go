@@ -79,6 +79,17 @@ type Import struct {
 	ProblemCode string `json:"problemCode,omitempty"`
 	// NoStandby says why no remote cluster could take over from the local one, with the remedy.
 	NoStandby string `json:"noStandby,omitempty"`
+	// Routed reports that it has isthmus.dev/backend, or the selector key isthmus.dev/routed.
+	Routed bool `json:"routed,omitempty"`
+	// Warnings are about other software that may break it, or keep it from failing over.
+	Warnings []ImportWarning `json:"warnings,omitempty"`
+}
+
+// ImportWarning is a finding of the preflight. Its Code is stable.
+type ImportWarning struct {
+	Code   string `json:"code"`
+	Text   string `json:"text"`
+	Remedy string `json:"remedy"`
 }
 
 // ImportState says who serves an importing Service.

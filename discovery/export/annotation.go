@@ -10,6 +10,7 @@ import (
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/discovery/locality"
 	"github.com/isthmus-dns/isthmus/discovery/suggest"
+	"github.com/isthmus-dns/isthmus/internal/routed"
 )
 
 // The annotations of a Service.
@@ -63,6 +64,7 @@ var annotations = []struct {
 	{AnnotationAliases, readAliases},
 	{AnnotationCheck, nil},
 	{AnnotationImport, nil},
+	{routed.Annotation, nil},
 	{AnnotationBalance, readBalance},
 	{AnnotationPriority, readPriority},
 	{AnnotationFailoverDelay, readFailoverDelay},
@@ -75,7 +77,7 @@ func Reads(name string) bool {
 	owns := func(prefix string) bool { return strings.HasPrefix(name, prefix) }
 	return owns(annotationPrefix) || owns("service.cilium.io/") || owns("io.cilium/") || owns("cloud.google.com/neg") ||
 		name == discoveryv1.LabelServiceName || name == AnnotationHealthChecks || slices.Contains(remoteMarkers, name) ||
-		name == discoveryv1.LabelManagedBy || intendedKey(name) != ""
+		name == discoveryv1.LabelManagedBy || name == labelEndpointsManager || intendedKey(name) != ""
 }
 
 func readWeight(text string, out *discovery.Service, r *report) {

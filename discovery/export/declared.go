@@ -8,6 +8,7 @@ import (
 	corev1 "k8s.io/api/core/v1"
 
 	"github.com/isthmus-dns/isthmus/discovery"
+	"github.com/isthmus-dns/isthmus/internal/routed"
 )
 
 // Why a Service is not exported.
@@ -40,7 +41,8 @@ func Intended(reason string) bool {
 func (in *serviceState) notExportedReason(r *report) string {
 	svc := in.Service
 	global, shared := readCilium(svc, r)
-	declared := in.Export != nil || !isMirrored(svc) && (global && shared || in.Opts.All && !isKubernetes(svc) && !isExternalName(svc))
+	isRequested := in.Export != nil || routed.IsRequested(svc)
+	declared := isRequested || !isMirrored(svc) && (global && shared || in.Opts.All && !isKubernetes(svc) && !isExternalName(svc))
 	if text, set := svc.Annotations[AnnotationExport]; set {
 		yes, err := strconv.ParseBool(strings.TrimSpace(text))
 		switch {
@@ -56,7 +58,7 @@ func (in *serviceState) notExportedReason(r *report) string {
 		default:
 			declared = true
 		}
-	} else if global && !shared && in.Export == nil {
+	} else if global && !shared && !isRequested {
 		return ReasonNotShared // also of `export: all`
 	}
 	switch {
@@ -76,7 +78,7 @@ func (in *serviceState) notExportedReason(r *report) string {
 	case in.allowsNoClients(r):
 		return ReasonNoClients
 	}
-	if _, ours := svc.Annotations[AnnotationExport]; !ours && in.Export == nil && !in.Opts.All {
+	if _, ours := svc.Annotations[AnnotationExport]; !ours && !isRequested && !in.Opts.All {
 		r.note("exported because Cilium shares it; Isthmus ignores clustermesh.cilium.io/global on its Namespace: set %s: \"false\" to keep it local", word(AnnotationExport))
 	}
 	return ""

@@ -86,6 +86,9 @@ type Input struct {
 	Export  *Export                        // nil: none
 	Nodes   func(name string) *corev1.Node // nil result: unknown node; nil func: no nodes known
 
+	// BackendIP is the ClusterIP of a routed Service's backend, whose slices are among Slices. It may be invalid.
+	BackendIP netip.Addr
+
 	// Unschedulable counts the Pods that a Service selects and that fit on no node. They are in no slice, and count as unready
 	// endpoints. Nil: none are known.
 	Unschedulable func(*corev1.Service) int

@@ -2,15 +2,18 @@ package export
 
 import (
 	"cmp"
+	"fmt"
 	"net/netip"
 	"slices"
 	"strings"
 
 	corev1 "k8s.io/api/core/v1"
 	discoveryv1 "k8s.io/api/discovery/v1"
+	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/discovery/export/internal/size"
+	"github.com/isthmus-dns/isthmus/internal/routed"
 )
 
 // A Service that imports has EndpointSlices that may point to the local tunnel: see internal/failover. They are no local endpoints,
@@ -28,6 +31,25 @@ func IsImportSlice(s *discoveryv1.EndpointSlice) bool {
 	return s.Labels[discoveryv1.LabelManagedBy] == ImportManager
 }
 
+// labelEndpointsManager is on the Endpoints that Kubernetes 1.33 and later derives from a selector, and on the slices that mirror them.
+const labelEndpointsManager = "endpoints.kubernetes.io/managed-by"
+
+// IsFromSelector reports whether Kubernetes has derived a slice from a selector, which the Service may have lost since.
+func IsFromSelector(s *discoveryv1.EndpointSlice) bool {
+	return s.Labels[discoveryv1.LabelManagedBy] == sliceController || s.Labels[labelEndpointsManager] == "endpoint-controller"
+}
+
+// annotationCopyOf marks an import slice that lists the Pods of a routed Service instead of the tunnel. Its value names the backend's slice.
+const annotationCopyOf = annotationPrefix + "copy-of"
+
+// MarkBackendCopy marks an import slice as the copy of a backend's slice.
+func MarkBackendCopy(s *discoveryv1.EndpointSlice, original string) {
+	metav1.SetMetaDataAnnotation(&s.ObjectMeta, annotationCopyOf, original)
+}
+
+// IsBackendCopy reports whether an import slice has the mark of MarkBackendCopy.
+func IsBackendCopy(s *discoveryv1.EndpointSlice) bool { return s.Annotations[annotationCopyOf] != "" }
+
 // ImportValue returns the value of AnnotationImport. If there is none and cilium is set, it returns what Cilium's annotations imply.
 func ImportValue(svc *corev1.Service, cilium bool) (value string, set bool) {
 	if value, set = svc.Annotations[AnnotationImport]; set || !cilium || isMirrored(svc) || !ciliumFlag(svc, &report{}, AnnotationCiliumGlobal, false) {
@@ -42,7 +64,7 @@ func ImportValue(svc *corev1.Service, cilium bool) (value string, set bool) {
 // readPods returns the Pods of a Service that imports or is routed per request, else nil. Like kube-proxy, it uses terminating ones if
 // none is ready.
 func (in *serviceState) readPods(perRequest bool) *discovery.Pods {
-	imports := slices.ContainsFunc(in.allSlices, IsImportSlice)
+	imports := slices.ContainsFunc(in.allSlices, IsImportSlice) || routed.IsRequested(in.Service)
 	if len(in.ips) == 0 || !imports && !perRequest {
 		return nil
 	}
@@ -58,12 +80,17 @@ func (in *serviceState) readPods(perRequest bool) *discovery.Pods {
 	if !imports && (isCut || len(groups) == 0) { // the ClusterIP reaches all of them
 		return nil
 	}
-	return &discovery.Pods{Groups: groups, BesideClusterIP: !imports}
+	return &discovery.Pods{Groups: groups, BesideClusterIP: !imports, BackendIP: in.BackendIP}
 }
 
 // podGroups returns the usable endpoints of the Service's primary family, a group for each slice. isCut reports that some did not fit.
 func (in *serviceState) podGroups(usable func(discoveryv1.EndpointConditions, netip.Addr) bool) (groups []discovery.PodGroup, isCut bool) {
 	free := maxPodBytes
+	type podAt struct {
+		addr  netip.Addr
+		ports string
+	}
+	listed := map[podAt]bool{} // while a Service is converted, its backend has the same Pods
 	for _, slice := range sortedSlices(in.Slices) {
 		g := discovery.PodGroup{Ports: make([]uint16, len(in.ports))}
 		for i, p := range in.ports {
@@ -73,8 +100,14 @@ func (in *serviceState) podGroups(usable func(discoveryv1.EndpointConditions, ne
 				}
 			}
 		}
+		ports := fmt.Sprint(g.Ports)
 		for _, e := range slice.Endpoints {
-			if a, err := netip.ParseAddr(cmp.Or(e.Addresses...)); err == nil && a.Is4() == in.ips[0].Is4() && usable(e.Conditions, a) {
+			a, err := netip.ParseAddr(cmp.Or(e.Addresses...))
+			if err != nil || a.Is4() != in.ips[0].Is4() {
+				continue
+			}
+			if pod := (podAt{a, ports}); !listed[pod] && usable(e.Conditions, a) {
+				listed[pod] = true
 				g.Addrs = append(g.Addrs, a)
 			}
 		}

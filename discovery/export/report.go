@@ -10,6 +10,7 @@ import (
 
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/internal/finding"
+	"github.com/isthmus-dns/isthmus/internal/routed"
 )
 
 // report collects the findings for the owner of a Service.
@@ -72,7 +73,7 @@ func Declared(in *Input, r *Result) bool {
 	if r.Service == nil && Intended(r.Reason) {
 		return len(r.Problems) > 0 // a misspelt annotation
 	}
-	return ours || ciliums != ""
+	return ours || ciliums != "" || routed.IsRequested(in.Service)
 }
 
 // Findings returns the notes, and the warnings for the owner of an object: why it is not exported, its problems, and, if it is

@@ -222,9 +222,10 @@ func (d *deadNodes) applyWithdrawal(service discovery.Key, all []*discoveryv1.En
 	return out
 }
 
-// ServingSlices is Slices with the endpoints that are withdrawn because of a dead node marked as not ready.
+// ServingSlices is Slices with those of a routed Service's backend. Endpoints that are withdrawn because of a dead node are marked as not
+// ready.
 func (s *Source) ServingSlices(service discovery.Key) []*discoveryv1.EndpointSlice {
-	return s.nodes.applyWithdrawal(service, s.Slices(service))
+	return slices.Concat(s.nodes.applyWithdrawal(service, s.Slices(service)), s.Backend(service).Slices)
 }
 
 // NodeHealth says how well the cluster is prepared for a dead node.

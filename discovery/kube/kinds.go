@@ -17,6 +17,7 @@ import (
 	"github.com/isthmus-dns/isthmus/discovery/export"
 	"github.com/isthmus-dns/isthmus/discovery/kube/internal/managed"
 	"github.com/isthmus-dns/isthmus/discovery/kube/internal/mirror"
+	"github.com/isthmus-dns/isthmus/internal/routed"
 )
 
 // mcsGroup is the API group of ServiceExport and ServiceImport.
@@ -28,7 +29,7 @@ const (
 	usesNodes   = "uses-nodes"   // Services whose record depends on nodes, all under usesNodes
 	mayImport   = "may-import"   // Services with an annotation that can make them import, all under mayImport
 	listsTunnel = "lists-tunnel" // slices of importing Services that have ports, all under listsTunnel
-	byBackend   = "backend"      // Ingresses and routes by "namespace/name" of their backend Services
+	byBackend   = "backend"      // Ingresses, routes and routed Services by "namespace/name" of their backend Services
 	byParent    = "parent"       // routes and ListenerSets by "namespace/name" of their Gateways and ListenerSets
 	byHost      = "host"         // routes by host name
 	byAddress   = "address"      // load balancers by address
@@ -88,7 +89,7 @@ func (s *Source) newKinds(enqueue func(cache.ObjectName)) *kinds {
 				return []string{usesNodes}
 			}
 			return nil
-		}), byAddress: typedIndex(balancerAddresses), mayImport: typedIndex(indexImport), cache.NamespaceIndex: cache.MetaNamespaceIndexFunc},
+		}), byAddress: typedIndex(balancerAddresses), mayImport: typedIndex(indexImport), byBackend: typedIndex(indexBackends), cache.NamespaceIndex: cache.MetaNamespaceIndexFunc},
 	})
 	k.slices = add(mirror.Kind{
 		Name: "EndpointSlice", Group: discoveryv1.GroupName, Resource: "endpointslices", Required: true, Trim: trimTransform(sliceTrimmer(s.cfg.Namespace)),
@@ -96,7 +97,7 @@ func (s *Source) newKinds(enqueue func(cache.ObjectName)) *kinds {
 		Indexers: cache.Indexers{byService: typedIndex(func(slice *discoveryv1.EndpointSlice) []string {
 			return []string{cache.NewObjectName(export.Owner(slice)).String()}
 		}), listsTunnel: typedIndex(func(slice *discoveryv1.EndpointSlice) []string {
-			if export.IsImportSlice(slice) && len(slice.Ports) > 0 {
+			if export.IsImportSlice(slice) && !export.IsBackendCopy(slice) && len(slice.Ports) > 0 {
 				return []string{listsTunnel}
 			}
 			return nil
@@ -184,7 +185,8 @@ func typedIndex[T any](values func(T) []string) cache.IndexFunc {
 }
 
 func indexImport(svc *corev1.Service) []string {
-	if _, set := export.ImportValue(svc, true); set && !managed.HasMark(svc.Annotations) {
+	_, hasValue := export.ImportValue(svc, true)
+	if (hasValue || routed.IsRequested(svc)) && !managed.HasMark(svc.Annotations) {
 		return []string{mayImport}
 	}
 	return nil

@@ -13,12 +13,15 @@ import (
 	"k8s.io/apimachinery/pkg/apis/meta/v1/unstructured"
 	"k8s.io/apimachinery/pkg/runtime"
 	"k8s.io/apimachinery/pkg/util/intstr"
+	"k8s.io/apimachinery/pkg/util/validation"
 	"k8s.io/client-go/tools/cache"
+	"k8s.io/utils/ptr"
 
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/discovery/export"
 	"github.com/isthmus-dns/isthmus/discovery/kube/internal/managed"
 	"github.com/isthmus-dns/isthmus/discovery/kube/internal/mirror"
+	"github.com/isthmus-dns/isthmus/internal/failover/preflight"
 )
 
 // getObject returns the object of that key, nil if there is none.
@@ -192,7 +195,7 @@ func (s *Source) Service(service discovery.Key) *corev1.Service {
 	return getObject[corev1.Service](s.controller.kinds.services, cache.NewObjectName(service.Split()).String())
 }
 
-// Importers returns the Services that have isthmus.dev/import, or are global for Cilium. They must not be changed.
+// Importers returns the Services that have isthmus.dev/import, are routed, or are global for Cilium. They must not be changed.
 func (s *Source) Importers() []*corev1.Service {
 	return listByIndex[*corev1.Service](s.controller.kinds.services, mayImport, mayImport)
 }
@@ -200,6 +203,18 @@ func (s *Source) Importers() []*corev1.Service {
 // Slices returns the EndpointSlices of a Service. They must not be changed.
 func (s *Source) Slices(service discovery.Key) []*discoveryv1.EndpointSlice {
 	return listByIndex[*discoveryv1.EndpointSlice](s.controller.kinds.slices, byService, cache.NewObjectName(service.Split()).String())
+}
+
+// Ingresses returns those that route to a Service. They must not be changed.
+func (s *Source) Ingresses(service discovery.Key) []*networkingv1.Ingress {
+	all := listByIndex[*networkingv1.Ingress](s.controller.kinds.ingresses, byBackend, cache.NewObjectName(service.Split()).String())
+	slices.SortFunc(all, func(a, b *networkingv1.Ingress) int { return strings.Compare(a.Name, b.Name) })
+	return all
+}
+
+// Platform returns what the nodes say about the data plane.
+func (s *Source) Platform() preflight.Platform {
+	return ptr.Deref(s.controller.platform.Load(), preflight.Platform{})
 }
 
 // ImportSlices returns the slices of importing Services that list ports of the tunnel. They must not be changed.
@@ -290,8 +305,26 @@ func relevantKeys(all map[string]string) map[string]string {
 	return out
 }
 
+// trimMetaForPreflight is trimMeta, but keeps what the preflight of imports reads.
+func trimMetaForPreflight(m *metav1.ObjectMeta) {
+	annotations, owners := m.Annotations, m.OwnerReferences
+	trimMeta(m)
+	for name, value := range annotations {
+		if preflight.Reads(name) {
+			metav1.SetMetaDataAnnotation(m, name, value[:min(len(value), validation.DNS1123SubdomainMaxLength)])
+		}
+	}
+	if i := slices.IndexFunc(owners, preflight.ReadsOwner); i >= 0 {
+		m.OwnerReferences = []metav1.OwnerReference{owners[i]}
+	}
+}
+
 func trimService(svc *corev1.Service) {
-	trimMeta(&svc.ObjectMeta)
+	if len(indexImport(svc)) > 0 {
+		trimMetaForPreflight(&svc.ObjectMeta)
+	} else {
+		trimMeta(&svc.ObjectMeta)
+	}
 	svc.Status = corev1.ServiceStatus{LoadBalancer: svc.Status.LoadBalancer}
 }
 
@@ -321,8 +354,15 @@ func sliceTrimmer(watcherNamespace string) func(*discoveryv1.EndpointSlice) {
 
 func trimNode(node *corev1.Node) {
 	region, zone := node.Labels[corev1.LabelTopologyRegion], node.Labels[corev1.LabelTopologyZone]
+	platform := preflight.PlatformOf([]*corev1.Node{node})
 	trimMeta(&node.ObjectMeta)
 	node.Labels = map[string]string{corev1.LabelTopologyRegion: region, corev1.LabelTopologyZone: zone}
+	if platform.WindowsNode != "" {
+		node.Labels[corev1.LabelOSStable] = string(corev1.Windows)
+	}
+	if platform.OVNNode != "" {
+		metav1.SetMetaDataAnnotation(&node.ObjectMeta, preflight.AnnotationOVN, "")
+	}
 	var taints []corev1.Taint
 	if slices.ContainsFunc(node.Spec.Taints, func(t corev1.Taint) bool { return t.Effect != corev1.TaintEffectPreferNoSchedule }) {
 		taints = []corev1.Taint{{Effect: corev1.TaintEffectNoSchedule}}
@@ -338,7 +378,7 @@ func trimNode(node *corev1.Node) {
 }
 
 func trimIngress(ing *networkingv1.Ingress) {
-	trimMeta(&ing.ObjectMeta)
+	trimMetaForPreflight(&ing.ObjectMeta)
 	export.BoundIngress(ing)
 	for i := range ing.Spec.TLS {
 		ing.Spec.TLS[i].SecretName = ""

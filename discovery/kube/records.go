@@ -8,6 +8,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	corev1 "k8s.io/api/core/v1"
@@ -20,6 +21,7 @@ import (
 	"github.com/isthmus-dns/isthmus/discovery/export"
 	"github.com/isthmus-dns/isthmus/discovery/kube/internal/report"
 	"github.com/isthmus-dns/isthmus/discovery/kube/kubernetes"
+	"github.com/isthmus-dns/isthmus/internal/failover/preflight"
 	"github.com/isthmus-dns/isthmus/internal/finding"
 )
 
@@ -55,8 +57,10 @@ type controller struct {
 	routing        []export.RoutingRule                    // as last passed to the listener
 	rules          ruleState
 
-	desired sync.Map // what `expose` wants for services: discovery.Key → *desiredObjects
-	retired sync.Map // until when the created gateways of tunnelled services stay: discovery.Key → time.Time
+	platform atomic.Pointer[preflight.Platform]
+	backends sync.Map // of routed Services: discovery.Key → routed.Backend
+	desired  sync.Map // what `expose` wants for services: discovery.Key → *desiredObjects
+	retired  sync.Map // until when the created gateways of tunnelled services stay: discovery.Key → time.Time
 }
 
 func newController(s *Source) *controller {
@@ -123,7 +127,7 @@ func (w *controller) buildRecords(batch []cache.ObjectName, u *discovery.Update)
 	if slices.Contains(batch, rulesItem) {
 		w.syncRequestRules()
 	}
-	for _, key := range batch {
+	for _, key := range w.kinds.withRoutedServices(batch) {
 		if isExportKey(key) {
 			w.syncService(key, u)
 		}
@@ -139,6 +143,7 @@ func isExportKey(key cache.ObjectName) bool {
 func (w *controller) syncService(key cache.ObjectName, u *discovery.Update) {
 	service := discovery.MakeKey(key.Namespace, key.Name)
 	in := w.kinds.exportInput(key)
+	w.useBackend(key, &in)
 	in.Slices = w.source.nodes.withdrawEndpoints(service, in.Slices)
 	in.Cluster, in.Opts = w.local, w.optionsFor(key.Namespace)
 	if e := getObject[serviceExport](w.kinds.exports, key.String()); e != nil && in.Export != nil {
@@ -196,6 +201,7 @@ func (w *controller) syncService(key cache.ObjectName, u *discovery.Update) {
 func (w *controller) buildClusterRecord() *discovery.Cluster {
 	nodes := filterByType[*corev1.Node](w.kinds.nodes.List())
 	w.syncNetworks(nodes)
+	w.platform.Store(new(preflight.PlatformOf(nodes)))
 	cfg, set := &w.source.cfg, w.source.settings()
 	w.syncExpose(set.Expose)
 	record := set.record(nodes, w.uid)

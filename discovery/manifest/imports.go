@@ -10,6 +10,7 @@ import (
 	"github.com/isthmus-dns/isthmus/discovery/export"
 	"github.com/isthmus-dns/isthmus/internal/failover"
 	"github.com/isthmus-dns/isthmus/internal/finding"
+	"github.com/isthmus-dns/isthmus/internal/routed"
 )
 
 // checkImports adds what a watcher on Kubernetes would find with the Services that import. The records are those of the directory.
@@ -22,7 +23,7 @@ func (f *directory) checkImports(found findings, cluster discovery.Cluster, reco
 		if !isService {
 			continue
 		}
-		switch problem := failover.Validate(svc, table, cluster.Name); problem.Code {
+		switch problem := cmp.Or(failover.Validate(svc, table, cluster.Name), f.checkBackend(svc)); problem.Code {
 		case "":
 		case finding.ImportNeedsConsent: // that cluster's watcher.yaml is not known here
 			found.notes[id] = append(found.notes[id], problem)
@@ -30,6 +31,21 @@ func (f *directory) checkImports(found findings, cluster discovery.Cluster, reco
 			found.problems[id] = append(found.problems[id], problem)
 		}
 	}
+}
+
+// checkBackend returns what is wrong with the backend of a routed Service, or the zero value.
+func (f *directory) checkBackend(svc *corev1.Service) finding.Finding {
+	names := routed.BackendNames(svc)
+	if len(names) == 0 {
+		return finding.Finding{}
+	}
+	var backend *corev1.Service
+	for _, o := range f.objects {
+		if other, isService := o.value.(*corev1.Service); isService && other.Namespace == svc.Namespace && other.Name == names[0] {
+			backend = other
+		}
+	}
+	return routed.Check(svc, names[0], backend)
 }
 
 // noteInertImports returns one note for all Services that import, which needs kube-proxy. It is at the first of them.

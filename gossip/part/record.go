@@ -100,6 +100,7 @@ func EncodeService(s *discovery.Service) ([]byte, error) {
 		w.Pods = &wire.ServicePods{BesideClusterIp: s.Pods.BesideClusterIP, Groups: convert(s.Pods.Groups, func(g discovery.PodGroup) *wire.PodGroup {
 			return &wire.PodGroup{Ports: convert(g.Ports, func(n uint16) uint32 { return uint32(n) }), Addrs: convert(g.Addrs, netip.Addr.AsSlice)}
 		})}
+		w.Pods.BackendIp = s.Pods.BackendIP.AsSlice()
 	}
 	for _, p := range s.Ports {
 		w.Ports = append(w.Ports, &wire.Port{
@@ -213,6 +214,9 @@ func DecodeService(key discovery.Key, value []byte) (*discovery.Service, error) 
 		s.Pods = &discovery.Pods{BesideClusterIP: w.Pods.BesideClusterIp, Groups: convert(w.Pods.Groups, func(g *wire.PodGroup) discovery.PodGroup {
 			return discovery.PodGroup{Ports: convert(g.GetPorts(), d.port), Addrs: convert(g.GetAddrs(), d.addr)}
 		})}
+		if len(w.Pods.BackendIp) > 0 {
+			s.Pods.BackendIP = d.addr(w.Pods.BackendIp)
+		}
 	}
 	if m := w.Imported; m != nil {
 		s.Imported = &discovery.Imported{

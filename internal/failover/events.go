@@ -1,6 +1,8 @@
 package failover
 
 import (
+	"strconv"
+	"strings"
 	"time"
 
 	"golang.org/x/time/rate"
@@ -8,11 +10,14 @@ import (
 
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/discovery/answer"
+	"github.com/isthmus-dns/isthmus/internal/finding"
 )
 
 const (
 	// stateSettles hides the moment between the last Pod and the tunnel from Events.
 	stateSettles = time.Second
+	// routingSettles lets proxies see the tunnel, before the Event tells users of Git to remove the Pods.
+	routingSettles = 3 * time.Second
 	// faultSettles is longer than a new virtual IP takes.
 	faultSettles = 4 * time.Second
 )
@@ -64,9 +69,11 @@ func (c *Controller) announce(key discovery.Key, im *importer) {
 	case !settled, isNewAndFaulty && state != answer.ImportRemote:
 	case state == answer.ImportUnavailable:
 		emit(&im.state, corev1.EventTypeWarning, "ImportUnavailable", im.status.Text)
+	case state == answer.ImportRemote && im.status.Routed:
+		emit(&im.state, corev1.EventTypeNormal, "FailedOver", im.status.Text)
 	case state == answer.ImportRemote && im.hasSelector:
 		emit(&im.state, corev1.EventTypeNormal, "FailedOver", "no local Pod is ready: "+im.status.Text)
-	case was == answer.ImportRemote && im.hasSelector:
+	case was == answer.ImportRemote && (im.hasSelector || im.status.Routed):
 		emit(&im.state, corev1.EventTypeNormal, "FailedBack", im.status.Text)
 	case lacksStandby && im.status.NoStandby == "": // a rollout in the standby may end in a moment
 	case lacksStandby:
@@ -74,7 +81,7 @@ func (c *Controller) announce(key discovery.Key, im *importer) {
 	default:
 		emit(&im.state, corev1.EventTypeNormal, "Imported", im.status.Text)
 	}
-	switch settled := im.fault.settle(im.problem.Error(), faultSettles); {
+	switch settled := im.fault.settle(im.problem.Error(), settleTimeOf(im.problem)); {
 	case !settled:
 	case im.problem.Code != "":
 		im.status.Problem = im.problem.Error()
@@ -83,4 +90,29 @@ func (c *Controller) announce(key discovery.Key, im *importer) {
 	default: // an outdated warning must not be the last Event
 		emit(&im.fault, corev1.EventTypeNormal, "Imported", im.status.Text)
 	}
+	listsTunnel := im.status.Routed && im.status.TunnelShare > 0 && im.plan.value == valueRouted
+	if im.routing.settle(strconv.FormatBool(listsTunnel), routingSettles) && listsTunnel {
+		emit(&im.routing, corev1.EventTypeNormal, "Routed", "the tunnel is an endpoint, and connects to the Pods of its backend")
+	} else if !listsTunnel {
+		im.routing.announced = ""
+	}
+	var warnings []string
+	for _, w := range im.warnings {
+		warnings = append(warnings, w.Text+": "+w.Remedy)
+	}
+	switch settled := im.warning.settle(strings.Join(warnings, "; "), faultSettles); {
+	case len(warnings) == 0:
+		im.warning.announced = ""
+	case settled:
+		im.status.Warnings = im.warnings
+		emit(&im.warning, corev1.EventTypeWarning, "ImportWarning", im.warning.value)
+	}
+}
+
+// settleTimeOf is short for stale endpoints, which do not go away by themselves.
+func settleTimeOf(problem finding.Finding) time.Duration {
+	if problem.Code == finding.ImportStaleEndpoints {
+		return stateSettles
+	}
+	return faultSettles
 }

@@ -3,6 +3,8 @@
 // Such a Service gets an EndpointSlice for each IP family, which lists the Pods of the local tunnel while it is needed. On standby the
 // slice is empty. It exists anyway, so that a missing permission shows before an outage, and the last valid annotation survives a restart.
 //
+// A routed Service (see package routed) lists the tunnel all the time, and the tunnel also connects to the local Pods.
+//
 // The inputs are the local objects, the verdicts of package serving, and the ports of discovery/virtual. The outputs are the desired slices, which
 // discovery/kube writes, Events and a [Status] for each Service.
 package failover
@@ -17,12 +19,15 @@ import (
 	"golang.org/x/time/rate"
 	corev1 "k8s.io/api/core/v1"
 	discoveryv1 "k8s.io/api/discovery/v1"
+	networkingv1 "k8s.io/api/networking/v1"
 
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/discovery/answer"
 	"github.com/isthmus-dns/isthmus/discovery/kube"
 	"github.com/isthmus-dns/isthmus/discovery/virtual"
+	"github.com/isthmus-dns/isthmus/internal/failover/preflight"
 	"github.com/isthmus-dns/isthmus/internal/finding"
+	"github.com/isthmus-dns/isthmus/internal/routed"
 	"github.com/isthmus-dns/isthmus/internal/serving"
 )
 
@@ -43,6 +48,9 @@ const (
 type Source interface {
 	Importers() []*corev1.Service
 	Slices(service discovery.Key) []*discoveryv1.EndpointSlice
+	Backend(service discovery.Key) routed.Backend
+	Ingresses(service discovery.Key) []*networkingv1.Ingress
+	Platform() preflight.Platform
 	LookAt(service discovery.Key)
 	LookAtAll()
 	Outdated() []kube.Outdated
@@ -74,13 +82,14 @@ type Controller struct {
 type importer struct {
 	plan        plan
 	problem     finding.Finding // the zero value for none
-	hasSelector bool
+	hasSelector bool            // that selects Pods
+	warnings    []answer.ImportWarning
 	// unknown is a value that names no export, and hint the explanation, which takes a scan of the table.
-	unknown      string
-	hint         finding.Finding
-	lastActive   time.Time // when its slices last had a ready endpoint
-	status       Status
-	state, fault announcement
+	unknown                        string
+	hint                           finding.Finding
+	lastActive                     time.Time // when its slices last had a ready endpoint
+	status                         Status
+	state, fault, routing, warning announcement
 }
 
 // round has the inputs of one Update.
@@ -88,6 +97,7 @@ type round struct {
 	*Controller
 	options   Options
 	ips       virtual.IPs
+	cluster   *preflight.Cluster
 	tunnel    map[discoveryv1.AddressType][]discoveryv1.Endpoint
 	unwritten map[discovery.Key]finding.Finding
 	keys      map[discovery.Key]bool // the result
@@ -96,7 +106,10 @@ type round struct {
 // Update plans the slices of all Services, given those of the tunnel. It returns the keys for which the tunnel has to listen. One
 // goroutine calls it, at least once a second.
 func (c *Controller) Update(o Options, ips virtual.IPs, tunnel []*discoveryv1.EndpointSlice) map[discovery.Key]bool {
-	r := round{Controller: c, options: o, ips: ips, tunnel: tunnelEndpoints(tunnel), unwritten: c.findUnwritten(), keys: map[discovery.Key]bool{}}
+	r := round{
+		Controller: c, options: o, ips: ips, cluster: &preflight.Cluster{Platform: c.Source.Platform()},
+		tunnel: tunnelEndpoints(tunnel), unwritten: c.findUnwritten(), keys: map[discovery.Key]bool{},
+	}
 	before, now := c.current(), map[discovery.Key]*importer{}
 	for _, svc := range c.Source.Importers() {
 		value, imports := valueOf(svc, o)
@@ -158,35 +171,58 @@ func (c *Controller) findUnwritten() map[discovery.Key]finding.Finding {
 // next returns the state of a Service that follows im.
 func (r *round) next(svc *corev1.Service, value string, im importer) *importer {
 	key := discovery.MakeKey(svc.Namespace, svc.Name)
-	seen := observe(r.Source.Slices(key))
+	existing := r.Source.Slices(key)
+	seen := observe(existing)
 	if seen.tunnel > 0 || seen.listed && im.lastActive.IsZero() {
 		im.lastActive = time.Now()
 	}
 	im.plan = plan{}
-	im.hasSelector = len(svc.Spec.Selector) > 0
+	im.hasSelector = len(svc.Spec.Selector) > 0 && !routed.HasKey(svc)
 	im.problem = r.refusal(svc)
 	var chosen request
-	if im.problem.Code == "" {
+	switch {
+	case im.problem.Code != "":
+	case value == valueRouted:
+		chosen = r.chooseRouted(svc, seen, &im)
+	default:
 		chosen = r.choose(key, value, seen, &im)
 	}
-	name := serving.Name{Target: chosen.target, Importer: &serving.Importer{
-		Key: key, Cluster: r.Cluster, HasPods: im.hasSelector || seen.total > 0,
-		Ready: uint32(seen.local), Total: uint32(seen.total), TunnelPods: uint32(seen.tunnel),
-	}}
 	ports := r.routePorts(svc, chosen)
-	for _, p := range ports {
-		name.Importer.Ports = append(name.Importer.Ports, p.ImportedPort)
-	}
+	blocked := serving.None
 	if chosen.key != "" {
 		im.plan = r.planSlices(svc, chosen, seen, ports)
-		im.plan.draining = time.Since(im.lastActive) < drainTime
+		// OVN-Kubernetes may take the port of a terminating tunnel for the Pods.
+		im.plan.draining = time.Since(im.lastActive) < drainTime && r.cluster.OVNNode == ""
 		im.problem = cmp.Or(im.problem, r.findGap(&im.plan, ports), r.unwritten[key])
-		name.Importer.Blocked = r.findBarrier(key, &im.plan, seen)
-	} else if time.Since(im.lastActive) < removalDelay {
+		blocked = r.findBarrier(key, &im.plan, seen)
+	} else if time.Since(im.lastActive) < removalDelay || routed.IsComplete(svc) {
 		im.plan.families = svc.Spec.IPFamilies
 	}
+	im.plan.needsEndpoints = routed.IsComplete(svc)
+	im.problem = cmp.Or(findStaleEndpoints(svc, existing), im.problem)
+	im.warnings = r.findWarnings(svc)
+
+	name := serving.Name{Target: chosen.target, Importer: r.describeEndpoints(key, &im, seen, ports)}
+	name.Importer.Blocked = blocked
 	im.status = r.describe(svc, name)
 	return &im
+}
+
+// describeEndpoints returns a Service as package serving sees it.
+func (r *round) describeEndpoints(key discovery.Key, im *importer, seen observation, ports []routedPort) *serving.Importer {
+	out := &serving.Importer{Key: key, Cluster: r.Cluster, Ready: uint32(seen.local), Total: uint32(seen.total), TunnelPods: uint32(seen.tunnel)}
+	usesCopies := im.plan.needsEndpoints && seen.tunnel == 0
+	if usesCopies {
+		out.Ready += uint32(seen.copied)
+		out.Total += uint32(seen.copied)
+	}
+	out.HasPods = im.hasSelector || out.Total > 0
+	for _, p := range ports {
+		if isCopied := im.plan.needsEndpoints && p.listener == 0; usesCopies || !isCopied {
+			out.Ports = append(out.Ports, p.ImportedPort)
+		}
+	}
+	return out
 }
 
 // choose returns the request to follow. The previous one stays while the value is invalid, or the tunnel does not listen for it yet.

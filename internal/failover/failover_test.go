@@ -15,6 +15,7 @@ import (
 	"github.com/stretchr/testify/require"
 	corev1 "k8s.io/api/core/v1"
 	discoveryv1 "k8s.io/api/discovery/v1"
+	networkingv1 "k8s.io/api/networking/v1"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/util/intstr"
 
@@ -24,26 +25,33 @@ import (
 	"github.com/isthmus-dns/isthmus/discovery/kube"
 	"github.com/isthmus-dns/isthmus/discovery/virtual"
 	"github.com/isthmus-dns/isthmus/internal/failover"
+	"github.com/isthmus-dns/isthmus/internal/failover/preflight"
+	"github.com/isthmus-dns/isthmus/internal/routed"
 	"github.com/isthmus-dns/isthmus/internal/serving"
 )
 
 // west is a cluster with one Service, whose objects are written at once. East exports orders.
 type west struct {
 	*failover.Controller
-	world   virtual.World
-	ips     virtual.IPs
-	options failover.Options
-	svc     *corev1.Service
-	own     *discoveryv1.EndpointSlice
-	added   []*discoveryv1.EndpointSlice
-	forged  []*discoveryv1.EndpointSlice // import slices in other namespaces
-	events  []string
-	checks  map[string]map[discovery.GatewayAddress]discovery.GatewayState
+	world    virtual.World
+	ips      virtual.IPs
+	options  failover.Options
+	svc      *corev1.Service
+	own      *discoveryv1.EndpointSlice
+	added    []*discoveryv1.EndpointSlice
+	forged   []*discoveryv1.EndpointSlice // import slices in other namespaces
+	backend  routed.Backend
+	platform preflight.Platform
+	events   []string
+	checks   map[string]map[discovery.GatewayAddress]discovery.GatewayState
 }
 
-func (w *west) Importers() []*corev1.Service { return []*corev1.Service{w.svc} }
-func (w *west) Outdated() []kube.Outdated    { return nil }
-func (w *west) LookAtAll()                   { w.LookAt(discovery.MakeKey("shop", w.svc.Name)) }
+func (w *west) Importers() []*corev1.Service                    { return []*corev1.Service{w.svc} }
+func (w *west) Backend(discovery.Key) routed.Backend            { return w.backend }
+func (w *west) Ingresses(discovery.Key) []*networkingv1.Ingress { return nil }
+func (w *west) Platform() preflight.Platform                    { return w.platform }
+func (w *west) Outdated() []kube.Outdated                       { return nil }
+func (w *west) LookAtAll()                                      { w.LookAt(discovery.MakeKey("shop", w.svc.Name)) }
 
 func (w *west) Slices(discovery.Key) []*discoveryv1.EndpointSlice {
 	return append(slices.Clip(w.added), w.own)
@@ -142,7 +150,8 @@ func (w *west) ready() string {
 	var all []string
 	for _, s := range w.added {
 		for _, e := range s.Endpoints {
-			if *e.Conditions.Ready || *e.Conditions.Serving {
+			isLastResort := *e.Conditions.Serving && len(w.own.Endpoints) == 0 // as in kube-proxy
+			if *e.Conditions.Ready || isLastResort {
 				all = append(all, e.Addresses...)
 			}
 		}
@@ -184,7 +193,8 @@ func TestFailoverAndBack(t *testing.T) {
 
 		w.setPods("10.1.0.1")
 		require.Empty(t, w.settle())
-		require.True(t, *w.added[0].Endpoints[0].Conditions.Terminating)
+		draining := discoveryv1.EndpointConditions{Ready: new(false), Serving: new(true), Terminating: new(true)}
+		require.Equal(t, draining, w.added[0].Endpoints[0].Conditions, "older Cilium resets the connections to one that is not serving")
 		time.Sleep(5 * time.Minute)
 		w.step()
 		require.Empty(t, w.added[0].Endpoints)

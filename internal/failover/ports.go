@@ -25,7 +25,7 @@ var protocols = map[corev1.Protocol]discovery.Protocol{
 // number, so if clusters differ, the one with the best backend wins.
 func (r *round) routePorts(svc *corev1.Service, q request) []routedPort {
 	query := serving.Query{Name: serving.Name{Target: q.target}}
-	if q.target.Service == discovery.MakeKey(svc.Namespace, svc.Name) {
+	if q.target.Service == discovery.MakeKey(svc.Namespace, svc.Name) && q.value != valueRouted {
 		query.Without = []string{r.Cluster}
 	}
 	all := make([]routedPort, len(svc.Spec.Ports))
@@ -33,7 +33,11 @@ func (r *round) routePorts(svc *corev1.Service, q request) []routedPort {
 		own := &svc.Spec.Ports[i]
 		p := routedPort{own: own, rank: serving.RankNever}
 		p.Port = discovery.Port{Name: own.Name, Protocol: protocols[own.Protocol], Port: uint16(own.Port)}
-		for _, number := range exportedNumbers(p.Port, r.Decider.Behind(q.key)) {
+		numbers := exportedNumbers(p.Port, r.Decider.Behind(q.key))
+		if q.value == valueRouted { // its local Pods serve only this number
+			numbers = slices.DeleteFunc(numbers, func(n uint16) bool { return n != p.Port.Port })
+		}
+		for _, number := range numbers {
 			query.Port = serving.Port{Number: number, Protocol: p.Protocol}
 			verdict := serving.World{Source: r.Decider}.Decide(query)
 			if p.Exported == 0 || verdict.BestRank() < p.rank {

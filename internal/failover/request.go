@@ -17,6 +17,9 @@ const (
 	valueAlways = "always"
 )
 
+// valueRouted stands for isthmus.dev/backend, also in the slices. No user can write it, because normalize returns lower case.
+const valueRouted = "Routed"
+
 // request is a parsed value of the annotation. The zero value is none.
 type request struct {
 	value  string
@@ -38,6 +41,9 @@ func parseRequest(importer discovery.Key, value string) request {
 	namespace, own := importer.Split()
 	if value == valueTrue || value == valueAlways || value == own {
 		return request{value: value, target: serving.Target{Service: importer}, key: importer}
+	}
+	if value == valueRouted {
+		return request{value, serving.Target{Service: importer, WithLocal: true}, answer.ClusterKey(answer.AllClusters, importer)}
 	}
 	cluster, name, pinned := strings.Cut(value, ".")
 	if !pinned {

@@ -14,6 +14,7 @@ import (
 	"github.com/isthmus-dns/isthmus/discovery/export"
 	"github.com/isthmus-dns/isthmus/discovery/kube"
 	"github.com/isthmus-dns/isthmus/internal/finding"
+	"github.com/isthmus-dns/isthmus/internal/routed"
 	"github.com/isthmus-dns/isthmus/internal/serving"
 )
 
@@ -27,11 +28,14 @@ type plan struct {
 	// failsOver and shares say that the tunnel gets connections while no own Pod is ready, and while one is.
 	failsOver, shares bool
 	draining          bool // it had some within drainTime
+	// needsEndpoints reports that the Service is routed and selects no Pods, so that the backend's stand in for the tunnel.
+	needsEndpoints bool
 }
 
 // observation is what the existing slices of a Service say.
 type observation struct {
 	local, tunnel int  // ready endpoints, in the family that has more
+	copied        int  // ready endpoints in the copies of a backend's slices
 	total         int  // own endpoints that are not terminating
 	listed        bool // a slice lists the tunnel, ready or not
 	value         string
@@ -39,7 +43,7 @@ type observation struct {
 }
 
 func observe(all []*discoveryv1.EndpointSlice) (o observation) {
-	local, total := map[discoveryv1.AddressType]int{}, map[discoveryv1.AddressType]int{}
+	local, total, copied := map[discoveryv1.AddressType]int{}, map[discoveryv1.AddressType]int{}, map[discoveryv1.AddressType]int{}
 	for _, slice := range all {
 		ready, present := countEndpoints(slice)
 		if !export.IsImportSlice(slice) {
@@ -47,6 +51,11 @@ func observe(all []*discoveryv1.EndpointSlice) (o observation) {
 			total[slice.AddressType] += present
 			o.local = max(o.local, local[slice.AddressType])
 			o.total = max(o.total, total[slice.AddressType])
+			continue
+		}
+		if export.IsBackendCopy(slice) {
+			copied[slice.AddressType] += ready
+			o.copied = max(o.copied, copied[slice.AddressType])
 			continue
 		}
 		o.listed = o.listed || len(slice.Endpoints) > 0
@@ -103,7 +112,7 @@ func (r *round) planSlices(svc *corev1.Service, q request, seen observation, por
 	// A slice that is in use keeps its ports while remote records may be missing. The tunnel keeps its listeners too.
 	if !r.ips.Known() && seen.ports != nil {
 		p.ports = seen.ports
-		p.failsOver, p.shares = true, q.value == valueAlways
+		p.failsOver, p.shares = true, q.value == valueAlways || q.value == valueRouted
 		return p
 	}
 	inUse := seen.tunnel > 0 && seen.value == q.value // the listeners outlive a deleted virtual IP
@@ -125,8 +134,15 @@ func (r *round) planSlices(svc *corev1.Service, q request, seen observation, por
 		return p
 	}
 	// Without a selector, nothing is gained by removing the tunnel, which refuses connections while no cluster can serve.
-	p.failsOver = best < serving.RankNever || len(svc.Spec.Selector) == 0
-	p.shares = q.value == valueAlways && best == serving.RankUsable
+	hasPods := len(svc.Spec.Selector) > 0 && !routed.HasKey(svc)
+	isDelayed := exported != nil && exported.HoldsClients() && q.value != valueRouted // which leaves the delay to the tunnel
+	canServe := best < serving.RankNever
+	p.failsOver = !hasPods || canServe && !isDelayed
+	if q.value == valueRouted {
+		p.shares = canServe
+	} else {
+		p.shares = q.value == valueAlways && best == serving.RankUsable
+	}
 	return p
 }
 
@@ -173,26 +189,63 @@ func (c *Controller) Slices(service discovery.Key) (objects []kube.Object, known
 	if all[service] == nil {
 		return nil, all != nil
 	}
-	p, seen := &all[service].plan, observe(c.Source.Slices(service))
-	active := p.shares || p.failsOver && seen.local == 0
-	namespace, name := service.Split()
-	for _, family := range p.families {
-		slice := &discoveryv1.EndpointSlice{
-			TypeMeta: metav1.TypeMeta{APIVersion: "discovery.k8s.io/v1", Kind: "EndpointSlice"},
-			ObjectMeta: metav1.ObjectMeta{
-				Namespace: namespace, Name: name + "-isthmus-" + strings.ToLower(string(family)), // ingress-nginx finds slices by this prefix
-				Labels:      map[string]string{discoveryv1.LabelServiceName: name, discoveryv1.LabelManagedBy: export.ImportManager},
-				Annotations: map[string]string{export.AnnotationImport: p.value},
-			},
-			AddressType: discoveryv1.AddressType(family),
-		}
-		if len(p.ports) > 0 && (active || p.draining) {
-			slice.Ports, slice.Endpoints = p.ports, slices.Clone(p.tunnel[slice.AddressType])
-			for i := 0; !active && i < len(slice.Endpoints); i++ {
-				slice.Endpoints[i] = endpoint(slice.Endpoints[i].Addresses, false, false)
-			}
-		}
+	p, existing := &all[service].plan, c.Source.Slices(service)
+	wanted := p.tunnelSlices(service, observe(existing))
+	if p.needsEndpoints {
+		wanted = withBackendCopies(wanted, existing, c.Source.Backend(service).Slices)
+	}
+	for _, slice := range wanted {
 		objects = append(objects, slice)
 	}
 	return objects, true
+}
+
+// tunnelSlices returns a slice for each IP family.
+func (p *plan) tunnelSlices(service discovery.Key, seen observation) (all []*discoveryv1.EndpointSlice) {
+	isActive := p.shares || p.failsOver && seen.local == 0
+	for _, family := range p.families {
+		slice := newSlice(service, discoveryv1.AddressType(family))
+		slice.Annotations = map[string]string{export.AnnotationImport: p.value}
+		all = append(all, slice)
+		if len(p.ports) == 0 || !isActive && !p.draining {
+			continue
+		}
+		slice.Ports = p.ports
+		for _, e := range p.tunnel[slice.AddressType] {
+			if !isActive { // Cilium before 1.18 drops an endpoint that is not serving, with its connections. Proxies prefer ready ones anyway
+				e = endpoint(e.Addresses, false, p.failsOver && isServing(e))
+			}
+			slice.Endpoints = append(slice.Endpoints, e)
+		}
+	}
+	return all
+}
+
+// newSlice returns an empty import slice.
+func newSlice(service discovery.Key, family discoveryv1.AddressType) *discoveryv1.EndpointSlice {
+	namespace, name := service.Split()
+	return &discoveryv1.EndpointSlice{
+		TypeMeta: metav1.TypeMeta{APIVersion: "discovery.k8s.io/v1", Kind: "EndpointSlice"},
+		ObjectMeta: metav1.ObjectMeta{
+			Namespace: namespace, Name: name + "-isthmus-" + strings.ToLower(string(family)), // ingress-nginx finds slices by this prefix
+			Labels: map[string]string{discoveryv1.LabelServiceName: name, discoveryv1.LabelManagedBy: export.ImportManager},
+		},
+		AddressType: family,
+	}
+}
+
+// RoutesThroughTunnel reports whether the slices of a routed Service list the tunnel in each of its IP families, for each port that the
+// tunnel can carry. Only then may its own Pods be removed.
+func RoutesThroughTunnel(svc *corev1.Service, all []*discoveryv1.EndpointSlice) bool {
+	for _, family := range svc.Spec.IPFamilies {
+		i := slices.IndexFunc(all, func(s *discoveryv1.EndpointSlice) bool {
+			return export.IsImportSlice(s) && s.Annotations[export.AnnotationImport] == valueRouted && string(s.AddressType) == string(family)
+		})
+		for _, p := range svc.Spec.Ports {
+			if i < 0 || p.Protocol != corev1.ProtocolSCTP && !servesPort(all[i], discoveryv1.EndpointPort{Name: &p.Name}) {
+				return false
+			}
+		}
+	}
+	return true
 }

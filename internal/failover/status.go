@@ -10,6 +10,7 @@ import (
 	"github.com/isthmus-dns/isthmus/discovery/answer"
 	"github.com/isthmus-dns/isthmus/internal/access"
 	"github.com/isthmus-dns/isthmus/internal/finding"
+	"github.com/isthmus-dns/isthmus/internal/routed"
 	"github.com/isthmus-dns/isthmus/internal/serving"
 )
 
@@ -36,7 +37,7 @@ type Standby struct {
 
 func (r *round) describe(svc *corev1.Service, name serving.Name) Status {
 	im, world := name.Importer, serving.World{Source: r.Decider, Observe: r.Observe}
-	s := Status{Import: answer.Import{Name: string(im.Key), Service: string(name.Service), Cluster: name.Cluster}}
+	s := Status{Import: answer.Import{Name: string(im.Key), Service: string(name.Service), Cluster: name.Cluster, Routed: routed.IsRequested(svc)}}
 	if im.TunnelPods > 0 {
 		s.TunnelShare = float64(im.TunnelPods) / float64(im.TunnelPods+im.Ready)
 	}

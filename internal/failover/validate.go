@@ -5,16 +5,16 @@ import (
 	"fmt"
 	"path"
 	"slices"
-	"strings"
 
 	corev1 "k8s.io/api/core/v1"
-	"k8s.io/utils/ptr"
 
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/discovery/export"
 	"github.com/isthmus-dns/isthmus/discovery/suggest"
+	"github.com/isthmus-dns/isthmus/internal/failover/preflight"
 	"github.com/isthmus-dns/isthmus/internal/finding"
 	"github.com/isthmus-dns/isthmus/internal/route"
+	"github.com/isthmus-dns/isthmus/internal/routed"
 )
 
 // problem returns a finding about the annotation.
@@ -24,12 +24,15 @@ func problem(code finding.Code, text, remedy string) finding.Finding {
 
 // valueOf returns the normalized value of a Service's annotation, and whether it asks for an import.
 func valueOf(svc *corev1.Service, o Options) (value string, imports bool) {
+	if routed.IsRequested(svc) { // also while a finalizer holds it, because its clients depend on the slices
+		return valueRouted, true
+	}
 	value, set := export.ImportValue(svc, o.Cilium)
 	value = normalize(value)
 	return value, set && value != valueFalse && svc.DeletionTimestamp == nil
 }
 
-// Imports reports whether a Service has the annotation, with any value but "false".
+// Imports reports whether a Service is routed, or has the annotation with any value but "false".
 func Imports(svc *corev1.Service) bool {
 	_, imports := valueOf(svc, Options{})
 	return imports
@@ -44,7 +47,7 @@ func Validate(svc *corev1.Service, table *discovery.Table, cluster string) findi
 	}
 	key := discovery.MakeKey(svc.Namespace, svc.Name)
 	q := parseRequest(key, value)
-	isUnknown := q.key != key && table.Lookup(q.target.Service) == nil
+	isUnknown := q.key != key && value != valueRouted && table.Lookup(q.target.Service) == nil
 	if q.key == "" || isUnknown && nearKeyword(value) != "" {
 		return explainUnknown(table, key, value)
 	}
@@ -105,21 +108,15 @@ func (r *round) refusal(svc *corev1.Service) finding.Finding {
 
 // refusal returns why a Service cannot import, or the zero value.
 func refusal(svc *corev1.Service, o Options, hasGateway bool) finding.Finding {
-	spec, name := &svc.Spec, svc.Namespace+"/"+svc.Name
-	isExternal := spec.Type == corev1.ServiceTypeNodePort || spec.Type == corev1.ServiceTypeLoadBalancer || len(spec.ExternalIPs) > 0
+	name := svc.Namespace + "/" + svc.Name
 	consents := func(pattern string) bool {
 		matches, _ := path.Match(pattern, name)
 		return matches
 	}
-	switch {
-	case spec.ClusterIP == corev1.ClusterIPNone, spec.Type == corev1.ServiceTypeExternalName:
-		return problem(finding.ImportRefused, "a headless or ExternalName Service has no ClusterIP that could route to the tunnel", "annotate a Service that has one")
-	case ptr.Deref(spec.InternalTrafficPolicy, "") == corev1.ServiceInternalTrafficPolicyLocal, spec.ExternalTrafficPolicy == corev1.ServiceExternalTrafficPolicyLocal:
-		return problem(finding.ImportRefused, "the traffic policy Local ignores the tunnel's endpoints", "set internalTrafficPolicy and externalTrafficPolicy to Cluster")
-	// GKE puts {"ingress": true} on most Services, which has no effect until an Ingress uses them.
-	case svc.Annotations["cloud.google.com/neg-status"] != "", strings.Contains(svc.Annotations["cloud.google.com/neg"], "exposed_ports"):
-		return problem(finding.ImportRefused, "its network endpoint groups (NEGs) accept only its own Pods", "annotate a second Service without NEGs")
-	case isExternal && !slices.ContainsFunc(o.ExternalServices, consents):
+	switch unsupported := preflight.Unsupported(svc); {
+	case unsupported.Code != "":
+		return unsupported
+	case preflight.IsExternal(svc) && !slices.ContainsFunc(o.ExternalServices, consents):
 		return problem(finding.ImportNeedsConsent, "its node ports, load balancer or external IPs would let clients outside the cluster reach remote clusters",
 			"ask the administrator to add "+name+" to import.externalServices in watcher.yaml")
 	case hasGateway:

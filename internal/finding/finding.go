@@ -37,14 +37,16 @@ const (
 
 // The codes of findings about a Service with isthmus.dev/import.
 const (
-	ImportInvalid       Code = "ImportInvalid"       // the annotation's value is malformed
-	ImportUnknown       Code = "ImportUnknown"       // it names no export
-	ImportRefused       Code = "ImportRefused"       // this kind of Service cannot import
-	ImportNeedsConsent  Code = "ImportNeedsConsent"  // it is missing in import.externalServices
-	ImportNoVirtualIP   Code = "ImportNoVirtualIP"   // the tunnel does not listen for it
-	ImportNoTunnel      Code = "ImportNoTunnel"      // no Pod of the tunnel is ready
-	ImportPortUnmatched Code = "ImportPortUnmatched" // no remote cluster exports one of its ports
-	ImportNotWritten    Code = "ImportNotWritten"    // the API server refuses its EndpointSlice
+	ImportInvalid        Code = "ImportInvalid"        // the annotation's value is malformed
+	ImportUnknown        Code = "ImportUnknown"        // it names no export
+	ImportRefused        Code = "ImportRefused"        // this kind of Service cannot import
+	ImportNeedsConsent   Code = "ImportNeedsConsent"   // it is missing in import.externalServices
+	ImportNoVirtualIP    Code = "ImportNoVirtualIP"    // the tunnel does not listen for it
+	ImportNoTunnel       Code = "ImportNoTunnel"       // no Pod of the tunnel is ready
+	ImportPortUnmatched  Code = "ImportPortUnmatched"  // no remote cluster exports one of its ports
+	ImportBackend        Code = "ImportBackend"        // the backend of a routed Service is missing, or does not match it
+	ImportStaleEndpoints Code = "ImportStaleEndpoints" // Kubernetes has kept the endpoints of a selector that was removed
+	ImportNotWritten     Code = "ImportNotWritten"     // the API server refuses its EndpointSlice
 )
 
 // The codes of findings about a VirtualService.

@@ -171,3 +171,11 @@ func (x *Index) IsForeign(addr netip.Addr, namespace string) bool {
 	owners := x.byAddr[addr]
 	return len(owners) > 0 && !slices.ContainsFunc(owners, func(p *Pod) bool { return p.HostNetwork || p.Namespace == namespace })
 }
+
+// IsInNamespace reports whether an address belongs to one Pod alone, which is in the namespace and not about to end.
+func (x *Index) IsInNamespace(addr netip.Addr, namespace string) bool {
+	x.mu.RLock()
+	defer x.mu.RUnlock()
+	owners := x.byAddr[addr]
+	return len(owners) == 1 && owners[0].Namespace == namespace && !owners[0].HostNetwork && !owners[0].MayEnd
+}

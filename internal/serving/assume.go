@@ -6,7 +6,7 @@ import (
 	"github.com/isthmus-dns/isthmus/discovery/locality"
 )
 
-// This file asks what would happen: each method returns a World in which the exports have changed.
+// This file asks what would happen: each method returns a World in which the exports have changed, or a changed name.
 
 // Healed returns a World in which no cluster has failed. Drains and the policy still apply.
 func (w World) Healed() World {
@@ -64,4 +64,16 @@ func (a assumed) Exports(t Target) *Exports {
 		a.change(&x, &x.All[i])
 	}
 	return &x
+}
+
+// AsRouted returns the name of an importing Service as it would be if the tunnel were its only endpoint, and served its own Pods too.
+func (im Importer) AsRouted() Name {
+	routed := Importer{Key: im.Key, Cluster: im.Cluster, TunnelPods: 1, Ports: slices.Clone(im.Ports)}
+	if im.Blocked == NoLocalTunnel {
+		routed.Blocked = NoLocalTunnel
+	}
+	for i := range routed.Ports {
+		routed.Ports[i].Exported = routed.Ports[i].Port.Port
+	}
+	return Name{Target: Target{Service: im.Key, WithLocal: true}, Importer: &routed}
 }

@@ -14,6 +14,7 @@ import (
 	"github.com/isthmus-dns/isthmus/discovery/suggest"
 	"github.com/isthmus-dns/isthmus/internal/access"
 	"github.com/isthmus-dns/isthmus/internal/failover"
+	"github.com/isthmus-dns/isthmus/internal/finding"
 	"github.com/isthmus-dns/isthmus/internal/serving"
 	"github.com/isthmus-dns/isthmus/internal/status/impact"
 	"github.com/isthmus-dns/isthmus/internal/status/survival"
@@ -39,9 +40,11 @@ type failoverCheck struct {
 	as      []access.Client // nil: those of each service
 	without []string
 	known   []accesslog.UsageRow
+	// assumesRouted checks ordinary names as if they were routed.
+	assumesRouted bool
 }
 
-// failover serves /api/v1/failover. Parameters: name or namespace, as, without (repeatable) and after. Only POST connects to servers.
+// failover serves /api/v1/failover. Parameters: name or namespace, as, without (repeatable), routed and after. Only POST connects to servers.
 func (h *handler) failover(w http.ResponseWriter, r *http.Request) {
 	connects, query := r.Method == http.MethodPost, r.URL.Query()
 	if connects {
@@ -54,7 +57,7 @@ func (h *handler) failover(w http.ResponseWriter, r *http.Request) {
 			return
 		}
 	}
-	c := &failoverCheck{state: h.fullState(), local: h.about.Cluster, zone: h.about.Zone, without: query["without"]}
+	c := &failoverCheck{state: h.fullState(), local: h.about.Cluster, zone: h.about.Zone, without: query["without"], assumesRouted: query.Get("routed") == "true"}
 	c.world = c.state.world()
 	if c.world.Source == nil || slices.ContainsFunc(c.state.Imports, func(im failover.Status) bool { return im.IsPending }) {
 		writeError(w, answer.ErrNotLoaded)
@@ -168,7 +171,7 @@ func (c *failoverCheck) resolveName(explain Explain, name string) (map[string][]
 
 // planPage plans the services after a cursor, until the page is full.
 func (c *failoverCheck) planPage(services map[string][]serving.Name, after string) (page survival.Page, plans []*survival.Plan, probes []tunnel.Probe) {
-	page = survival.Page{Cluster: c.local, Names: []survival.Name{}}
+	page = survival.Page{Cluster: c.local, Names: []survival.Name{}, Routed: c.assumesRouted}
 	cursors := slices.DeleteFunc(slices.Sorted(maps.Keys(services)), func(cursor string) bool { return cursor <= after })
 	planned, size := map[tunnel.Probe]bool{}, 0
 	for _, cursor := range cursors {
@@ -178,10 +181,7 @@ func (c *failoverCheck) planPage(services map[string][]serving.Name, after strin
 		}
 		page.Services++
 		for _, name := range services[cursor] {
-			plan := survival.NewPlan(c.world.World, survival.Subject{
-				Name: name, Local: c.local, Zone: c.zone, Clients: c.clientsOf(name), AreClientsAssumed: c.as == nil, Without: c.without,
-				Problem: c.problemOf(name), Cluster: c.state.preparation(),
-			})
+			plan := survival.NewPlan(c.world.World, c.subjectOf(name))
 			plans = append(plans, plan)
 			size += plan.Size()
 			for _, probe := range plan.Probes() {
@@ -196,13 +196,34 @@ func (c *failoverCheck) planPage(services map[string][]serving.Name, after strin
 	return page, plans, probes[:min(len(probes), tunnel.MaxProbes)]
 }
 
-// problemOf returns the problem of an ordinary name's Service, or "".
-func (c *failoverCheck) problemOf(name serving.Name) string {
-	if name.Importer == nil {
-		return ""
+// subjectOf returns what is checked for a name.
+func (c *failoverCheck) subjectOf(name serving.Name) survival.Subject {
+	s := survival.Subject{
+		Name: name, Local: c.local, Zone: c.zone, Clients: c.clientsOf(name), AreClientsAssumed: c.as == nil, Without: c.without,
+		Cluster: c.state.preparation(),
 	}
-	i, _ := slices.BinarySearchFunc(c.state.Imports, string(name.Importer.Key), func(im failover.Status, key string) int { return strings.Compare(im.Name, key) })
-	return c.state.Imports[i].Problem
+	if name.Importer == nil {
+		return s
+	}
+	key := name.Importer.Key
+	i, _ := slices.BinarySearchFunc(c.state.Imports, string(key), func(im failover.Status, key string) int { return strings.Compare(im.Name, key) })
+	s.Problem = c.state.Imports[i].Problem
+	if len(c.without) == 0 { // which asks only what that loss would break
+		for _, w := range c.state.Imports[i].Warnings {
+			s.Warnings = append(s.Warnings, survival.Finding{Result: survival.Warning, Code: w.Code, Text: w.Text, Remedy: w.Remedy})
+		}
+	}
+	if !c.assumesRouted {
+		return s
+	}
+	s.Name = name.Importer.AsRouted()
+	if own := c.state.Table.Service(c.local, key); own != nil && own.Policy(c.local).NamedClients(c.local) != nil {
+		s.Warnings = append(s.Warnings, survival.Finding{
+			Result: survival.Warning, Code: survival.CodeLocalRules, Remedy: "check that they name all of them, also ingress controllers",
+			Text: "its client rules will apply to local clients too: " + finding.JoinFirst(own.Clients),
+		})
+	}
+	return s
 }
 
 // clientsOf returns the clients of --as, or else the service's namespace and the local clients that a tunnel has admitted to it.

@@ -20,13 +20,17 @@ const maxImports = 10
 
 // checkImporters reports the Services that cannot import, and those that their own Pods do not serve.
 func (f *findings) checkImporters() {
-	var faulty, remote []string
-	var problem string
+	var faulty, warned, remote []string
+	var problem, warning string
 	for _, im := range f.state.Imports {
 		name := pathOf(discovery.Key(im.Name))
 		if im.Problem != "" {
 			faulty = append(faulty, name)
 			problem = cmp.Or(problem, name+": "+im.Problem)
+		}
+		if len(im.Warnings) > 0 {
+			warned = append(warned, name)
+			warning = cmp.Or(warning, name+": "+im.Warnings[0].Text+": "+im.Warnings[0].Remedy)
 		}
 		if im.State == answer.ImportRemote {
 			remote = append(remote, name+" (by "+finding.JoinFirst(im.Clusters)+")")
@@ -35,8 +39,11 @@ func (f *findings) checkImporters() {
 	if len(faulty) > 0 {
 		f.add("ImportProblem", f.Cluster, problem, "the import of %s has a problem", finding.JoinFirst(faulty))
 	}
+	if len(warned) > 0 {
+		f.note("ImportWarning", f.Cluster, warning, "the import of %s has a warning", finding.JoinFirst(warned))
+	}
 	if len(remote) > 0 {
-		f.note("ServedRemotely", f.Cluster, "a Service with a selector fails back as soon as one of its Pods is ready", "served remotely: %s", finding.JoinFirst(remote))
+		f.note("ServedRemotely", f.Cluster, "a standby fails back as soon as one of its Pods is ready. For a routed Service, `isthmus explain` has the reason", "served remotely: %s", finding.JoinFirst(remote))
 	}
 }
 

@@ -128,13 +128,24 @@ const podsBeforeClusterIP = 2
 // another namespace, and adds the ClusterIP where that is safe, because kube-proxy does not depend on the watchers.
 func (g gate) allowForOutdatedPods(s *discovery.Service, to proxy.Target, addrs []netip.AddrPort) ([]netip.AddrPort, error) {
 	addrs = slices.DeleteFunc(addrs, func(a netip.AddrPort) bool { return g.pods.IsForeign(a.Addr(), s.Namespace) })
-	if usesPods(s, to) && s.Pods.BesideClusterIP && len(s.ClusterIPs) > 0 {
-		addrs = slices.Insert(addrs, min(len(addrs), podsBeforeClusterIP), netip.AddrPortFrom(s.ClusterIPs[0], to.Port))
+	if ip := safeClusterIP(s); usesPods(s, to) && ip.IsValid() {
+		addrs = slices.Insert(addrs, min(len(addrs), podsBeforeClusterIP), netip.AddrPortFrom(ip, to.Port))
 	}
 	if len(addrs) == 0 {
 		return nil, errNoEndpoint
 	}
 	return addrs, nil
+}
+
+// safeClusterIP returns one that reaches the Pods which a record lists, and never the tunnel. It is invalid if there is none.
+func safeClusterIP(s *discovery.Service) netip.Addr {
+	switch {
+	case s.Pods == nil:
+		return netip.Addr{}
+	case s.Pods.BesideClusterIP && len(s.ClusterIPs) > 0:
+		return s.ClusterIPs[0]
+	}
+	return s.Pods.BackendIP
 }
 
 // healthCheckTimeout is that of a slow readiness probe.

@@ -911,6 +911,7 @@ type ServicePods struct {
 	state           protoimpl.MessageState `protogen:"open.v1"`
 	Groups          []*PodGroup            `protobuf:"bytes,1,rep,name=groups,proto3" json:"groups,omitempty"`
 	BesideClusterIp bool                   `protobuf:"varint,2,opt,name=beside_cluster_ip,json=besideClusterIp,proto3" json:"beside_cluster_ip,omitempty"`
+	BackendIp       []byte                 `protobuf:"bytes,3,opt,name=backend_ip,json=backendIp,proto3" json:"backend_ip,omitempty"`
 	unknownFields   protoimpl.UnknownFields
 	sizeCache       protoimpl.SizeCache
 }
@@ -957,6 +958,13 @@ func (x *ServicePods) GetBesideClusterIp() bool {
 		return x.BesideClusterIp
 	}
 	return false
+}
+
+func (x *ServicePods) GetBackendIp() []byte {
+	if x != nil {
+		return x.BackendIp
+	}
+	return nil
 }
 
 type PodGroup struct {
@@ -4467,10 +4475,12 @@ const file_wire_proto_rawDesc = "" +
 	"\x04port\x18\x01 \x01(\rR\x04port\x12\x14\n" +
 	"\x05check\x18\x02 \x01(\rR\x05check\x12\x16\n" +
 	"\x06secure\x18\x03 \x01(\bR\x06secure\x12\x12\n" +
-	"\x04path\x18\x04 \x01(\tR\x04path\"l\n" +
+	"\x04path\x18\x04 \x01(\tR\x04path\"\x8b\x01\n" +
 	"\vServicePods\x121\n" +
 	"\x06groups\x18\x01 \x03(\v2\x19.isthmus.wire.v1.PodGroupR\x06groups\x12*\n" +
-	"\x11beside_cluster_ip\x18\x02 \x01(\bR\x0fbesideClusterIp\"6\n" +
+	"\x11beside_cluster_ip\x18\x02 \x01(\bR\x0fbesideClusterIp\x12\x1d\n" +
+	"\n" +
+	"backend_ip\x18\x03 \x01(\fR\tbackendIp\"6\n" +
 	"\bPodGroup\x12\x14\n" +
 	"\x05ports\x18\x01 \x03(\rR\x05ports\x12\x14\n" +
 	"\x05addrs\x18\x02 \x03(\fR\x05addrs\"\x95\x03\n" +

@@ -109,6 +109,8 @@ type FailoverQuery struct {
 	Without         []string
 	// Connect has the tunnel connect to the servers. Without it, they are not tested.
 	Connect bool
+	// Routed checks ordinary names as if their Services were routed.
+	Routed bool
 }
 
 // ErrTooOld is wrapped by the error of a watcher that lacks an endpoint.
@@ -122,6 +124,9 @@ func (c *Client) Failover(ctx context.Context, q FailoverQuery, handle func(surv
 	query, method := url.Values{"name": {q.Name}, "namespace": {q.Namespace}, "as": {q.As}, "without": q.Without}, http.MethodGet
 	if q.Connect {
 		method = http.MethodPost
+	}
+	if q.Routed {
+		query.Set("routed", "true")
 	}
 	for retries := 0; ; {
 		var page survival.Page

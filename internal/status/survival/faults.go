@@ -91,9 +91,8 @@ func (t traits) remedies() remedies {
 		r = remedies{errors: removeDelay, apiServer: removeDelay, drain: r.drain, spill: removeDelay}
 	}
 	if t.ownPods {
-		const useGlobal = "let clients use the .global name, with isthmus.dev/balance=request"
-		const scale = "scale the Pods to zero, or let clients use the .global name"
-		r = remedies{errors: useGlobal, apiServer: useGlobal, drain: scale, spill: scale}
+		const route = "run `isthmus failover enable --routed`"
+		r = remedies{errors: route, apiServer: route, drain: route, spill: route}
 	}
 	r.pending = r.spill
 	if t.spills {

@@ -40,6 +40,9 @@ func (p *Plan) Judge(results Results) Name {
 	if p.Problem != "" {
 		j.add(Finding{Result: Warning, Code: "importProblem", Text: p.Problem})
 	}
+	for _, f := range p.Warnings {
+		j.add(f)
+	}
 	if !p.isComplete {
 		j.add(Finding{Result: NotTested, Code: "notTested", Text: fmt.Sprintf("only the first %d combinations of a port and a rule are checked", len(p.uses))})
 	}

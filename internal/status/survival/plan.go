@@ -23,7 +23,9 @@ type Subject struct {
 	Without []string
 	// Problem is that of an importing Service, with its remedy.
 	Problem string
-	Cluster Preparation
+	// Warnings are its other findings.
+	Warnings []Finding
+	Cluster  Preparation
 }
 
 // Preparation is what the local cluster can notice, whatever the name.

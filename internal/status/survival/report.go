@@ -36,6 +36,8 @@ type Page struct {
 	Remaining int `json:"remaining"`
 	// Next continues after this page, as the parameter "after"; empty on the last one.
 	Next string `json:"next,omitempty"`
+	// Routed confirms the parameter "routed", which older watchers ignore.
+	Routed bool `json:"routed,omitempty"`
 }
 
 // Name is the result for one name.
@@ -72,10 +74,14 @@ const (
 	KeptUnlessHidden Keeper = "unlessHidden"
 )
 
+// CodeLocalRules is the code of the warning that routing a Service would apply its client rules to local clients.
+const CodeLocalRules = "localRules"
+
 // Finding is a reason why a name is not OK.
 type Finding struct {
 	Result Result `json:"result"`
-	// Code is stable: an obstacle such as "denied", or "noStandby", "notServed", "capacity", "importProblem" or "notTested".
+	// Code is stable: an obstacle such as "denied", or "noStandby", "notServed", "capacity", "importProblem", "notTested",
+	// or one of the preflight.
 	Code    string `json:"code"`
 	Cluster string `json:"cluster,omitempty"`
 	Text    string `json:"text"`

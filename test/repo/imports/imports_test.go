@@ -75,12 +75,12 @@ func readSourceDirs() error {
 var layers = []string{
 	"test",
 	"cmd",
-	"internal/watcher internal/agent internal/install internal/clusters internal/demo",
+	"internal/watcher internal/agent internal/install internal/clusters internal/convert internal/demo",
 	"internal/config internal/pki internal/status internal/tunnel gossip/tunnel plugin deploy",
 	"gossip",
 	"discovery/answer discovery/export discovery/kube discovery/manifest discovery/probe discovery/virtual internal/failover",
 	"internal/serving",
-	"internal/route internal/httprule discovery/locality",
+	"internal/route internal/routed internal/httprule discovery/locality",
 	"discovery internal/ledger",
 	"internal/access internal/backoff internal/dial internal/finding internal/httpserver internal/state internal/lifecycle internal/wake internal/pods " +
 		"internal/ipfamily internal/nodeprobe internal/outlier discovery/atomicfile discovery/lognews discovery/suggest gossip/limit",

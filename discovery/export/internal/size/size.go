@@ -97,6 +97,9 @@ func OfService(s *discovery.Service) int {
 	}
 	if s.Pods != nil {
 		n += 6
+		if s.Pods.BackendIP.IsValid() {
+			n += 18
+		}
 		for _, g := range s.Pods.Groups {
 			n += OfPodGroup(g)
 		}

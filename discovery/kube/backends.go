@@ -1,0 +1,107 @@
+package kube
+
+import (
+	"maps"
+	"net/netip"
+	"reflect"
+	"slices"
+	"strings"
+	"time"
+
+	corev1 "k8s.io/api/core/v1"
+	discoveryv1 "k8s.io/api/discovery/v1"
+	"k8s.io/client-go/tools/cache"
+
+	"github.com/isthmus-dns/isthmus/discovery"
+	"github.com/isthmus-dns/isthmus/discovery/export"
+	"github.com/isthmus-dns/isthmus/discovery/kube/internal/managed"
+	"github.com/isthmus-dns/isthmus/internal/routed"
+)
+
+// The Pods of a routed Service are in the slices of another Service, its backend. Records and created objects take them from there.
+
+// heldRecheck is how soon a Pod that has gone is dropped from a Service without a working backend.
+const heldRecheck = time.Second
+
+// indexBackends is the index function of byBackend for Services.
+func indexBackends(svc *corev1.Service) (keys []string) {
+	for _, name := range routed.BackendNames(svc) {
+		keys = append(keys, cache.NewObjectName(svc.Namespace, name).String())
+	}
+	return keys
+}
+
+// withRoutedServices adds to a batch the Services whose backends are in it.
+func (k *kinds) withRoutedServices(batch []cache.ObjectName) []cache.ObjectName {
+	missing := map[cache.ObjectName]bool{}
+	for _, key := range batch {
+		for _, svc := range listByIndex[*corev1.Service](k.services, byBackend, key.String()) {
+			missing[cache.NewObjectName(svc.Namespace, svc.Name)] = true
+		}
+	}
+	for _, key := range batch {
+		delete(missing, key)
+	}
+	return slices.AppendSeq(batch, maps.Keys(missing))
+}
+
+// useBackend gives the input of a routed Service the Pods of its backend. The Service's own Pods stay until the selector key removes them.
+func (w *controller) useBackend(key cache.ObjectName, in *export.Input) {
+	service := discovery.MakeKey(key.Namespace, key.Name)
+	if in.Service == nil || !routed.IsRequested(in.Service) {
+		if _, had := w.backends.LoadAndDelete(service); had {
+			w.source.LookAt(service)
+		}
+		return
+	}
+	backend := routed.Resolve(in.Service, namespaceView{w, key.Namespace}, w.published(service))
+	in.Service = backend.Service
+	in.Slices = append(in.Slices, backend.Slices...)
+	in.BackendIP = backend.ClusterIP
+	if before, _ := w.backends.Swap(service, backend); !reflect.DeepEqual(before, backend) {
+		w.source.LookAt(service)
+	}
+	if backend.IsHeld {
+		w.queue.AddAfter(key, heldRecheck)
+	}
+}
+
+// Backend returns that of a routed Service, or the zero value. Its endpoints on dead nodes are marked as in ServingSlices.
+func (s *Source) Backend(service discovery.Key) routed.Backend {
+	stored, _ := s.controller.backends.Load(service)
+	backend, _ := stored.(routed.Backend)
+	backend.Slices = s.nodes.applyWithdrawal(service, backend.Slices)
+	return backend
+}
+
+// namespaceView implements routed.Namespace.
+type namespaceView struct {
+	*controller
+	namespace string
+}
+
+func (n namespaceView) Service(name string) *corev1.Service {
+	return getObject[corev1.Service](n.kinds.services, cache.NewObjectName(n.namespace, name).String())
+}
+
+func (n namespaceView) Slices(service string) (own []*discoveryv1.EndpointSlice, imports bool) {
+	all := listByIndex[*discoveryv1.EndpointSlice](n.kinds.slices, byService, cache.NewObjectName(n.namespace, service).String())
+	count := len(all)
+	own = slices.DeleteFunc(all, func(slice *discoveryv1.EndpointSlice) bool {
+		return export.IsImportSlice(slice) || managed.HasMark(slice.Annotations)
+	})
+	slices.SortFunc(own, func(a, b *discoveryv1.EndpointSlice) int { return strings.Compare(a.Name, b.Name) })
+	svc := n.Service(service)
+	isVirtualIP := svc != nil && managed.HasMark(svc.Annotations)
+	return own, len(own) < count || isVirtualIP
+}
+
+// HasPod is true for all addresses until the Pods have been listed, so that a starting watcher drops none.
+func (n namespaceView) HasPod(addr netip.Addr) bool {
+	index := n.source.cfg.Pods
+	if index == nil {
+		return false
+	}
+	state := index.State()
+	return !state.Disabled && (state.Confirmed.IsZero() || index.IsInNamespace(addr, n.namespace))
+}

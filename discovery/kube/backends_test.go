@@ -1,0 +1,81 @@
+package kube_test
+
+import (
+	"fmt"
+	"net/netip"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/require"
+	corev1 "k8s.io/api/core/v1"
+	discoveryv1 "k8s.io/api/discovery/v1"
+	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+
+	"github.com/isthmus-dns/isthmus/discovery/kube"
+	podindex "github.com/isthmus-dns/isthmus/internal/pods"
+	"github.com/isthmus-dns/isthmus/internal/routed"
+)
+
+// routedWeb returns the Service web after both steps, without any other annotation, and its backend.
+func routedWeb() (svc, backend *corev1.Service) {
+	svc, backend = selectingWeb(), selectingWeb()
+	svc.Annotations = map[string]string{routed.Annotation: "web-pods"}
+	svc.Spec.Selector[routed.SelectorKey] = "web-pods"
+	backend.Name, backend.Annotations = "web-pods", nil
+	backend.Spec.ClusterIP, backend.Spec.ClusterIPs = "10.96.0.8", nil
+	return svc, backend
+}
+
+func backendPodAt(address string) *discoveryv1.EndpointSlice {
+	slice := selectedAt(address)
+	slice.Name, slice.Labels[discoveryv1.LabelServiceName] = "web-pods-1", "web-pods"
+	return slice
+}
+
+func (f *fed) podsOfWeb() string {
+	s := f.get("shop", "web")
+	return fmt.Sprint(s.Ready(), s.Pods.At(0), " ", s.Pods.BackendIP)
+}
+
+func TestRoutedServiceExportsItsBackendsPods(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		svc, backend := routedWeb()
+		own := selectedAt("10.1.0.5")
+		f := feed(t, []metav1.Object{svc, backend, own, backendPodAt("10.1.0.5")}, isolating)
+		require.Equal(t, "1 [10.1.0.5:80] 10.96.0.8", f.podsOfWeb(), "in the first step, both Services have the Pod")
+		require.False(t, f.get("shop", "web").Pods.BesideClusterIP)
+		require.Nil(t, f.get("shop", "web-pods"))
+
+		f.drop(own)
+		f.put(backendPodAt("10.1.0.6"))
+		require.Equal(t, "1 [10.1.0.6:80] 10.96.0.8", f.podsOfWeb())
+		require.Equal(t, "10.1.0.6", f.source.ServingSlices("web.shop")[0].Endpoints[0].Addresses[0], "for its virtual IP")
+
+		f.put(backendPodAt("169.254.169.254"))
+		require.Nil(t, f.get("shop", "web"), "a backend's endpoints are checked like its own")
+	})
+}
+
+// TestHeldPodMustExist: a tenant deletes the backend and the Pod, and waits for a Pod of another namespace to get the address.
+func TestHeldPodMustExist(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		svc, backend := routedWeb()
+		slice, index := backendPodAt("10.1.0.5"), podindex.NewIndex()
+		pod := &corev1.Pod{ObjectMeta: metav1.ObjectMeta{Namespace: "shop", Name: "web-0"}, Status: corev1.PodStatus{PodIP: "10.1.0.5"}}
+		f := feed(t, []metav1.Object{svc, backend, slice, pod}, withTable, isolating, func(c *kube.Config) { c.Pods = index })
+		f.drop(backend)
+		f.drop(slice)
+		pass(time.Hour)
+		require.Equal(t, "1 [10.1.0.5:80] invalid IP", f.podsOfWeb())
+		require.Contains(t, f.source.Backend("web.shop").Problem.Text, "does not exist")
+
+		f.drop(pod)
+		other := pod.DeepCopy()
+		other.Namespace = "bank"
+		f.put(other)
+		require.True(t, index.Has(netip.MustParseAddr("10.1.0.5")))
+		pass(time.Second)
+		require.Equal(t, "0 [] invalid IP", f.podsOfWeb())
+	})
+}

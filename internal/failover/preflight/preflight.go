@@ -1,0 +1,177 @@
+// Package preflight finds what would break, or would not fail over, if a Service were put on standby or routed.
+//
+// Most of it is other software that ignores the EndpointSlices of Isthmus, or that owns the Service. `isthmus failover enable` and
+// `failover check` supply all objects, and the watcher supplies the few that it reads anyway. The package is pure.
+package preflight
+
+import (
+	"fmt"
+	"slices"
+
+	corev1 "k8s.io/api/core/v1"
+	networkingv1 "k8s.io/api/networking/v1"
+	"k8s.io/apimachinery/pkg/apis/meta/v1/unstructured"
+	"k8s.io/apimachinery/pkg/labels"
+
+	"github.com/isthmus-dns/isthmus/internal/finding"
+	"github.com/isthmus-dns/isthmus/internal/routed"
+)
+
+// Level is how an ordinary name fails over.
+type Level int
+
+// The levels.
+const (
+	// Standby adds the tunnel while no local Pod is ready.
+	Standby Level = iota
+	// Routed sends all traffic through the tunnel.
+	Routed
+)
+
+// LevelOf returns the level that an importing Service has.
+func LevelOf(svc *corev1.Service) Level {
+	if routed.IsRequested(svc) {
+		return Routed
+	}
+	return Standby
+}
+
+// Subject is a Service at a level, with the objects around it. Those that are not known are left out.
+type Subject struct {
+	Service *corev1.Service
+	Level   Level
+	// Backend is that of a Service which is routed already.
+	Backend *corev1.Service
+	// IsChangedByCommand reports that `isthmus failover enable` changes the Service, or has done so, instead of its owner's manifests.
+	IsChangedByCommand bool
+
+	// Pods and Ingresses are those of its namespace, or at least the ones that concern it.
+	Pods      []*corev1.Pod
+	Ingresses []*networkingv1.Ingress
+	Cluster   *Cluster
+}
+
+// Cluster has the objects that may concern any Service.
+type Cluster struct {
+	Platform
+	// Namespace is that of Isthmus. NamespaceLabels has the labels of each namespace.
+	Namespace       string
+	NamespaceLabels map[string]map[string]string
+	IngressClasses  []*networkingv1.IngressClass
+	NetworkPolicies []*networkingv1.NetworkPolicy
+	HostNetworkPods []*corev1.Pod
+	// Others has the objects of OtherKinds, by kind. A kind that the cluster does not serve has no entry.
+	Others map[string][]*unstructured.Unstructured
+}
+
+// Platform is what the nodes say about the data plane.
+type Platform struct {
+	// OVNNode and WindowsNode name one such node, if there is any.
+	OVNNode, WindowsNode string
+}
+
+// AnnotationOVN is on each node of a cluster that runs OVN-Kubernetes.
+const AnnotationOVN = "k8s.ovn.org/node-subnets"
+
+// PlatformOf reads the nodes.
+func PlatformOf(nodes []*corev1.Node) (p Platform) {
+	first := func(known, name string) string {
+		if known == "" {
+			return name
+		}
+		return min(known, name)
+	}
+	for _, node := range nodes {
+		if _, has := node.Annotations[AnnotationOVN]; has {
+			p.OVNNode = first(p.OVNNode, node.Name)
+		}
+		if node.Labels[corev1.LabelOSStable] == string(corev1.Windows) {
+			p.WindowsNode = first(p.WindowsNode, node.Name)
+		}
+	}
+	return p
+}
+
+// checks are the rows of the table in docs/failover-reference.md.
+var checks = []func(*report){
+	(*report).checkService,
+	(*report).checkOVN,
+	(*report).checkWindows,
+	(*report).checkIngressNginx,
+	(*report).checkFlagger,
+	(*report).checkOutsideClients,
+	(*report).checkAWSTargets,
+	(*report).checkAPIServerClients,
+	(*report).checkClusterDNS,
+	(*report).checkArgoRollouts,
+	(*report).checkMesh,
+	(*report).checkIngressPolicies,
+	(*report).checkEgressPolicies,
+	(*report).checkHostNetworkClients,
+	(*report).checkServiceMonitors,
+	(*report).checkOwner,
+	(*report).checkState,
+	(*report).checkSettings,
+}
+
+// Check returns the findings for a subject. Those with the severity Problem are reasons to refuse, and the others are warnings.
+func Check(s Subject) []finding.Finding {
+	r := newReport(s)
+	for _, check := range checks {
+		check(r)
+	}
+	return r.findings
+}
+
+// selector returns that of the Service's Pods.
+func (s *Subject) selector() map[string]string {
+	if s.Backend != nil {
+		return s.Backend.Spec.Selector
+	}
+	return routed.OwnSelector(s.Service)
+}
+
+func (s *Subject) selects(pod *corev1.Pod) bool {
+	selector := s.selector()
+	return len(selector) > 0 && labels.ValidatedSetSelector(selector).Matches(labels.Set(pod.Labels))
+}
+
+// podLabels returns those of the Service's Pods. Without any Pod, the selector stands in for them.
+func (r *report) podLabels() (all []labels.Set) {
+	for _, pod := range r.pods {
+		all = append(all, pod.Labels)
+	}
+	if len(all) == 0 && len(r.selector()) > 0 {
+		all = append(all, r.selector())
+	}
+	return all
+}
+
+// report is the state of Check.
+type report struct {
+	Subject
+	pods     []*corev1.Pod // that the Service selects
+	findings []finding.Finding
+}
+
+func newReport(s Subject) *report {
+	return &report{Subject: s, pods: slices.DeleteFunc(slices.Clone(s.Pods), func(pod *corev1.Pod) bool { return !s.selects(pod) })}
+}
+
+// remedyStandby is for what only the level routed would break.
+const remedyStandby = "use the level standby, which leaves the Pods in the Service"
+
+// refuse adds a reason to refuse. Only the first finding with a code counts, because one object is enough to show the cause.
+func (r *report) refuse(code finding.Code, remedy, format string, args ...any) {
+	r.add(finding.Finding{Code: code, Severity: finding.Problem, Text: fmt.Sprintf(format, args...), Remedy: remedy})
+}
+
+func (r *report) warn(code finding.Code, remedy, format string, args ...any) {
+	r.add(finding.Finding{Code: code, Severity: finding.Note, Text: fmt.Sprintf(format, args...), Remedy: remedy})
+}
+
+func (r *report) add(f finding.Finding) {
+	if !slices.ContainsFunc(r.findings, func(o finding.Finding) bool { return o.Code == f.Code }) {
+		r.findings = append(r.findings, f)
+	}
+}
