@@ -180,13 +180,20 @@ ISTIO        := istio.io/api@v1.31.1
 PROMETHEUS   := github.com/prometheus-operator/prometheus-operator@v0.85.0
 TOOLS        := $(BUILD)/deploy
 
+# The tests of the preflight use these CRDs, as MODULE:FILE.
+OTHER_CRDS := github.com/argoproj/argo-rollouts@v1.8.3:manifests/crds/rollout-crd.yaml \
+  github.com/cilium/cilium@v1.20.5:pkg/k8s/apis/cilium.io/client/crds/v2/ciliumnetworkpolicies.yaml \
+  github.com/fluxcd/flagger@v1.36.1:artifacts/flagger/crd.yaml \
+  sigs.k8s.io/aws-load-balancer-controller/v3@v3.7.1:config/crd/bases/elbv2.k8s.aws_targetgroupbindings.yaml
+
 deploy-tools: | $(HELM) $(KUSTOMIZE) ## install helm and kustomize, fetch CRDs, for the tests of deploy/
-	@mkdir -p $(TOOLS)/crds
+	@mkdir -p $(TOOLS)/crds $(TOOLS)/other-crds
 	ln -sf $(abspath $(HELM) $(KUSTOMIZE)) $(TOOLS)/
 	@dir() { $(GO) mod download -json $$1 | sed -n 's/.*"Dir": "\(.*\)".*/\1/p'; }; set -e; \
 	for kind in issuers clusterissuers certificates certificaterequests; do install -m 644 "$$(dir $(CERT_MANAGER))/deploy/crds/cert-manager.io_$$kind.yaml" $(TOOLS)/crds/; done; \
 	for kind in servicemonitors prometheusrules; do install -m 644 "$$(dir $(PROMETHEUS))/example/prometheus-operator-crd/monitoring.coreos.com_$$kind.yaml" $(TOOLS)/crds/; done; \
 	for kind in gateways httproutes; do install -m 644 "$$(dir sigs.k8s.io/gateway-api)/config/crd/standard/gateway.networking.k8s.io_$$kind.yaml" $(TOOLS)/crds/; done; \
+	for crd in $(OTHER_CRDS); do install -m 644 "$$(dir $${crd%:*})/$${crd#*:}" $(TOOLS)/other-crds/; done; \
 	install -m 644 "$$(dir $(ISTIO))/kubernetes/customresourcedefinitions.gen.yaml" $(TOOLS)/crds/istio.yaml
 
 PROGRAMS := ISTHMUS_KUBE=$(CURDIR)/$(BUILD)/kube ISTHMUS_COREDNS=$(CURDIR)/$(BUILD)/coredns \
@@ -269,6 +276,7 @@ e2e-packages: integration page
 # CONTRIBUTING.md says which code each group covers.
 GROUP_traffic := TunnelFailover|Recipes|ClientIdentity|Security
 GROUP_names   := OrdinaryNames
+GROUP_routed  := RoutedServices
 GROUP_nodes   := NodesAndControlPlane
 GROUP_install := Tutorial|FirstDay|ManagedPlatforms
 GROUP_fleet   := Connect|FleetFromGit

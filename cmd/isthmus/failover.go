@@ -1,6 +1,7 @@
 package main
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"io"
@@ -11,19 +12,22 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/isthmus-dns/isthmus/discovery"
+	"github.com/isthmus-dns/isthmus/internal/clusters"
 	"github.com/isthmus-dns/isthmus/internal/status/api"
 	"github.com/isthmus-dns/isthmus/internal/status/survival"
 )
 
 func newFailover() *cobra.Command {
 	cmd := &cobra.Command{
-		Use:     "failover",
-		Short:   "Prove that services would survive an outage",
-		Example: `  isthmus failover check orders.shop --context west`,
-		Args:    noArgs,
-		RunE:    func(cmd *cobra.Command, _ []string) error { return cmd.Help() },
+		Use:   "failover",
+		Short: "Let ordinary names fail over, and prove that services would survive an outage",
+		Example: `  isthmus failover enable orders.shop --context west
+  isthmus failover check orders.shop --context west`,
+		Args: noArgs,
+		RunE: func(cmd *cobra.Command, _ []string) error { return cmd.Help() },
 	}
-	cmd.AddCommand(newFailoverCheck())
+	cmd.AddCommand(newFailoverCheck(), newFailoverEnable(), newFailoverDisable(), newUninstallCheck())
 	return cmd
 }
 
@@ -42,7 +46,8 @@ also compares ready Pods, and applies the standbys' client rules: to --as, or el
 service's namespace and the clients that the tunnel has seen.
 
 For one NAME, it prints which faults the name survives. With --without, it lists what the
-loss of that cluster would break.
+loss of that cluster would break. With --context, it also runs the preflight of
+"isthmus failover enable" for each ordinary name, and reports its findings as warnings.
 
 Exit codes: 0 if every name would survive, 1 if one would not or the check could not run,
 2 for an invalid argument, and 3 if none fails, but there is a warning or something could
@@ -66,10 +71,10 @@ not be tested, such as a UDP port.`,
 		if err := printResult(io.Discard, *format, nil, func(io.Writer) {}); err != nil { // before anything is probed
 			return err
 		}
-		report := failoverReport{Without: q.Without, Result: survival.OK, Names: []survival.Name{}}
-		err := w.withClient(cmd.Context(), func(client *api.Client) error {
-			return client.Failover(cmd.Context(), q, func(page survival.Page) { report.add(page, cmd.ErrOrStderr()) })
-		})
+		report, err := runFailoverCheck(cmd.Context(), w, q, cmd.ErrOrStderr())
+		if err == nil && w.context != "" && len(q.Without) == 0 {
+			report.addPreflight(cmd.Context(), w, cmd.ErrOrStderr())
+		}
 		refusal, isRefused := errors.AsType[api.Refusal](err)
 		isInvalidArgument := isRefused && (refusal.Status == http.StatusBadRequest || refusal.Status == http.StatusNotFound)
 		if isInvalidArgument {
@@ -84,6 +89,13 @@ not be tested, such as a UDP port.`,
 		return report.exitError()
 	}
 	return cmd
+}
+
+func runFailoverCheck(ctx context.Context, w *watcherTarget, q api.FailoverQuery, progress io.Writer) (*failoverReport, error) {
+	report := &failoverReport{Without: q.Without, Result: survival.OK, Names: []survival.Name{}}
+	return report, w.withClient(ctx, func(client *api.Client) error {
+		return client.Failover(ctx, q, func(page survival.Page) { report.add(page, progress) })
+	})
 }
 
 // setCheckedName takes NAME, which needs no namespace if the flag has it.
@@ -125,6 +137,32 @@ func (r *failoverReport) add(page survival.Page, progress io.Writer) {
 	r.services += page.Services
 	if total := r.services + page.Remaining; total > page.Services {
 		_, _ = fmt.Fprintf(progress, "checked %d of %d services\n", r.services, total)
+	}
+}
+
+// addPreflight adds what the cluster's objects say about the ordinary names, beyond the few that the watcher reads.
+func (r *failoverReport) addPreflight(ctx context.Context, w *watcherTarget, progress io.Writer) {
+	o := clusters.Conversion{Kubeconfig: w.kubeconfig, Context: w.context, Out: progress}
+	for _, n := range r.Names {
+		if n.Import {
+			o.Services = append(o.Services, discovery.Key(n.Service))
+		}
+	}
+	found, err := clusters.Preflight(ctx, o)
+	if err != nil {
+		_, _ = fmt.Fprintf(progress, "warning: the preflight could not run: %v\n", err)
+		return
+	}
+	for i := range r.Names {
+		n := &r.Names[i]
+		for _, f := range found[discovery.Key(n.Service)] {
+			isKnown := slices.ContainsFunc(n.Findings, func(known survival.Finding) bool { return strings.HasPrefix(known.Text, f.Text) })
+			if n.Import && !isKnown {
+				n.Findings = append(n.Findings, survival.Finding{Result: survival.Warning, Code: string(f.Code), Text: f.Text, Remedy: f.Remedy})
+				n.Result = survival.Worst(n.Result, survival.Warning)
+			}
+		}
+		r.Result = survival.Worst(r.Result, n.Result)
 	}
 }
 

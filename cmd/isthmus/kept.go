@@ -83,7 +83,7 @@ var keeperHeadings = []struct {
 }{
 	{survival.KeptByNoAlternative, "warning: no other cluster can serve these services. They keep their traffic, and fail if you stop %s:"},
 	{survival.KeptByRule, "warning: a VirtualService sends requests for these services only to %s. Add their .global name to its route, with weight 0:"},
-	{survival.KeptByOwnPods, "warning: the ordinary names of these Services stay on their ready Pods in %s. To move them, scale the Pods to zero:"},
+	{survival.KeptByOwnPods, "warning: the ordinary names of these Services stay on their ready Pods in %s. To move them, run `isthmus failover enable --routed`, or scale the Pods to zero:"},
 	{
 		survival.KeptUnlessHidden,
 		"note: isthmus.dev/clients may hide remote exports of these services from %[1]s. Run `isthmus failover check --without %[1]s` in their clients' clusters:",

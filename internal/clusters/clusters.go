@@ -1,10 +1,11 @@
 //go:build !demo
 
-// Package clusters is what commands use of internal/install. That takes a tenth of the first build, and `make demo` has no clusters
+// Package clusters is what commands use of internal/install and internal/convert. That takes a tenth of the first build, and `make demo` has no clusters
 // to connect, so there the build tag demo leaves it out.
 package clusters
 
 import (
+	"github.com/isthmus-dns/isthmus/internal/convert"
 	"github.com/isthmus-dns/isthmus/internal/install"
 	"github.com/isthmus-dns/isthmus/internal/install/dnsforward"
 	"github.com/isthmus-dns/isthmus/internal/install/kubeclient"
@@ -14,6 +15,9 @@ import (
 
 // Options are those of connect.
 type Options = install.Options
+
+// Conversion has the options of `failover enable` and `disable`.
+type Conversion = convert.Options
 
 // ForwarderOptions are those of forward-dns.
 type ForwarderOptions = dnsforward.Options
@@ -41,4 +45,14 @@ var (
 	Test           = install.Test
 	ToGossip       = kubeclient.ToGossip
 	Through        = kubeclient.Through
+)
+
+// These are the functions for ordinary names.
+var (
+	Disable         = convert.Disable
+	DisableFile     = convert.DisableFile
+	Enable          = convert.Enable
+	EnableFile      = convert.EnableFile
+	Preflight       = convert.Preflight
+	RefuseUninstall = kubeclient.RefuseUninstall
 )

@@ -9,8 +9,10 @@ import (
 	"log/slog"
 	"time"
 
+	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/discovery/kube"
 	"github.com/isthmus-dns/isthmus/gossip/trust"
+	"github.com/isthmus-dns/isthmus/internal/finding"
 	"github.com/isthmus-dns/isthmus/internal/pki"
 )
 
@@ -71,3 +73,24 @@ func Retire(context.Context, Options, string, bool, func(trust.Files, string) er
 func Forget(pki.Dir, string) error { return nil }
 
 func ToGossip(context.Context, string, string, func(address string) error) error { return ErrContext }
+
+// Conversion has the options of `failover enable` and `disable`.
+type Conversion struct {
+	Kubeconfig, Context, Backend string
+
+	AllRouted, Routed, Force, DryRun bool
+
+	Services []discovery.Key
+	Out      io.Writer
+}
+
+func Enable(context.Context, Conversion) error  { return ErrContext }
+func Disable(context.Context, Conversion) error { return ErrContext }
+func RefuseUninstall(context.Context) error     { return ErrContext }
+
+func EnableFile(context.Context, Conversion, []byte) ([]byte, error)  { return nil, ErrContext }
+func DisableFile(context.Context, Conversion, []byte) ([]byte, error) { return nil, ErrContext }
+
+func Preflight(context.Context, Conversion) (map[discovery.Key][]finding.Finding, error) {
+	return nil, ErrContext
+}

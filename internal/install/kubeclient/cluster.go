@@ -161,8 +161,8 @@ func ContextOf(kubeconfig, name string) (string, error) {
 	return found[0], nil
 }
 
-// clusterOf returns the cluster of a context.
-func clusterOf(kubeconfig, context string) (c *Cluster, err error) {
+// Open returns the cluster of a context.
+func Open(kubeconfig, context string) (c *Cluster, err error) {
 	file, err := LoadKubeconfig(kubeconfig)
 	if err == nil {
 		c, err = New(file, context)
@@ -175,7 +175,7 @@ func clusterOf(kubeconfig, context string) (c *Cluster, err error) {
 
 // Drain sets or clears the drained flag that the watchers of a context's cluster read.
 func Drain(ctx context.Context, kubeconfig, context string, to kube.DrainState) error {
-	c, err := clusterOf(kubeconfig, context)
+	c, err := Open(kubeconfig, context)
 	if err != nil {
 		return err
 	}

@@ -229,7 +229,7 @@ func ToGossip(ctx context.Context, kubeconfig, context string, f func(address st
 }
 
 func forwardTo(ctx context.Context, kubeconfig, context string, port int, f func(address string) error) error {
-	c, err := clusterOf(kubeconfig, context)
+	c, err := Open(kubeconfig, context)
 	if err != nil {
 		return err
 	}

@@ -1,0 +1,212 @@
+package convert
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"slices"
+	"sync"
+	"time"
+
+	"golang.org/x/sync/errgroup"
+	corev1 "k8s.io/api/core/v1"
+	discoveryv1 "k8s.io/api/discovery/v1"
+	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+	"k8s.io/apimachinery/pkg/labels"
+
+	"github.com/isthmus-dns/isthmus/discovery/export"
+	"github.com/isthmus-dns/isthmus/internal/backoff"
+	"github.com/isthmus-dns/isthmus/internal/finding"
+	"github.com/isthmus-dns/isthmus/internal/install/kubeclient"
+	"github.com/isthmus-dns/isthmus/internal/routed"
+)
+
+const (
+	// parallelConversions is how many Services are disabled at once. Each takes about 5 s, most of it waiting.
+	parallelConversions = 20
+	// watcherDelay is how long a watcher gets to withdraw the tunnel, before the command does.
+	watcherDelay = 2 * time.Second
+)
+
+// Disable ends the failover of Services. It needs neither a watcher nor the tunnel.
+func Disable(ctx context.Context, o Options) error {
+	cluster, err := kubeclient.Open(o.Kubeconfig, o.Context)
+	if err != nil {
+		return err
+	}
+	if o.AllRouted {
+		if o.Services, err = cluster.RoutedServices(ctx); err != nil {
+			return kubeclient.AddRemedy(err)
+		}
+		if len(o.Services) == 0 {
+			_, err = fmt.Fprintln(o.Out, "No Service is routed.")
+			return err
+		}
+	}
+	o.Out = &lockedWriter{to: o.Out}
+	failures := make([]error, len(o.Services))
+	var running errgroup.Group
+	running.SetLimit(parallelConversions)
+	for i, service := range o.Services {
+		running.Go(func() error {
+			c, err := newConversion(ctx, o, cluster, service)
+			if err == nil {
+				err = c.disable(ctx)
+			}
+			failures[i] = describeError(service, err)
+			return nil // the others go on
+		})
+	}
+	return errors.Join(running.Wait(), errors.Join(failures...))
+}
+
+type lockedWriter struct {
+	mu sync.Mutex
+	to io.Writer
+}
+
+func (w *lockedWriter) Write(p []byte) (int, error) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	return w.to.Write(p)
+}
+
+func (c *conversion) disable(ctx context.Context) error {
+	backend, err := c.findBackend(ctx)
+	if err != nil {
+		return err
+	}
+	hasPods, err := c.checkPods(ctx, backend)
+	if err != nil {
+		return err
+	}
+	wasRouted := routed.IsRequested(c.svc)
+	if _, err := c.apply(ctx, "adding its Pods beside the tunnel", restorePods(backend)); err != nil {
+		return err
+	}
+	if wasRouted && hasPods {
+		err := c.awaitEndpoints(ctx, c.svc.Name, "Kubernetes has added the Pods", func(e endpoints) bool { return hasReady(e.own) })
+		if err = errors.Join(err, c.awaitProxies(ctx)); err != nil {
+			return err
+		}
+	}
+	if _, err := c.apply(ctx, "removing the tunnel", removeImport); err != nil {
+		return err
+	}
+	if err := errors.Join(c.removeSlices(ctx), c.removeBackend(ctx, backend)); err != nil {
+		return err
+	}
+	c.progress("its ordinary name does not fail over. Its other annotations stay, because remote clusters may depend on its export")
+	return nil
+}
+
+// findBackend returns the Service that selects the Pods, or nil. After an interruption, only its default name may be left to find it by.
+func (c *conversion) findBackend(ctx context.Context) (*corev1.Service, error) {
+	names := routed.BackendNames(c.svc)
+	if len(names) == 0 {
+		names = []string{defaultBackendName(c.svc)}
+	}
+	for _, name := range names {
+		if backend, err := c.findService(ctx, name); err != nil || backend != nil && name != c.svc.Name {
+			return backend, err
+		}
+	}
+	return nil, nil
+}
+
+// checkPods reports whether the Service is known to have ready Pods afterwards. It refuses to end a failover that clients depend on.
+func (c *conversion) checkPods(ctx context.Context, backend *corev1.Service) (hasPods bool, _ error) {
+	now, err := c.readEndpoints(ctx, c.svc.Name)
+	if err != nil {
+		return false, err
+	}
+	restored := after(c.svc, restorePods(backend))
+	hasPods = hasReady(now.own)
+	if routed.IsComplete(c.svc) {
+		if hasPods, err = c.selectsReadyPod(ctx, restored); err != nil {
+			return false, err
+		}
+	}
+	var findings []finding.Finding
+	switch {
+	case routed.IsComplete(restored):
+		findings = append(findings, finding.Finding{Text: "it would have no selector, and so no endpoints", Remedy: "add the selector of its Pods"})
+	case !hasPods && hasReady(now.imported):
+		findings = append(findings, finding.Finding{Text: "it has no ready Pod, so clients that remote clusters serve now would fail", Remedy: "start its Pods"})
+	}
+	if priority := c.svc.Annotations[export.AnnotationPriority]; routed.IsRequested(c.svc) && priority != "" && priority != "0" {
+		findings = append(findings, finding.Finding{Severity: finding.Note, Text: "its clients will use the local Pods, whatever " + export.AnnotationPriority + " says"})
+	}
+	return hasPods, judge(findings, c.Force, c.progress)
+}
+
+func (c *conversion) selectsReadyPod(ctx context.Context, svc *corev1.Service) (bool, error) {
+	if len(svc.Spec.Selector) == 0 {
+		return false, nil
+	}
+	pods, err := c.cluster.Client.CoreV1().Pods(svc.Namespace).List(ctx, metav1.ListOptions{LabelSelector: labels.Set(svc.Spec.Selector).String()})
+	if err != nil {
+		return false, err
+	}
+	return slices.ContainsFunc(pods.Items, kubeclient.PodReady), nil
+}
+
+// removeSlices deletes the slices that list the tunnel, unless a watcher empties them.
+func (c *conversion) removeSlices(ctx context.Context) error {
+	for began := time.Now(); !c.DryRun; {
+		e, err := c.readEndpoints(ctx, c.svc.Name)
+		if err != nil || !slices.ContainsFunc(e.imported, func(s *discoveryv1.EndpointSlice) bool { return len(s.Endpoints) > 0 }) {
+			return err
+		}
+		if time.Since(began) > watcherDelay {
+			return c.deleteSlices(ctx, e.imported)
+		}
+		if !backoff.Sleep(ctx, watcherDelay/10) {
+			return ctx.Err()
+		}
+	}
+	return nil
+}
+
+func (c *conversion) deleteSlices(ctx context.Context, all []*discoveryv1.EndpointSlice) error {
+	for _, slice := range all {
+		c.progress.Report("deleting the EndpointSlice %s, because no watcher has done so", slice.Name)
+		err := c.cluster.Client.DiscoveryV1().EndpointSlices(slice.Namespace).Delete(ctx, slice.Name, metav1.DeleteOptions{})
+		if kubeclient.IgnoreNotFound(err) != nil {
+			return fmt.Errorf("the tunnel still gets some of its connections: %w", err)
+		}
+	}
+	return nil
+}
+
+// removeBackend deletes a backend that Enable has created, unless another Service uses it. The backend may be nil.
+func (c *conversion) removeBackend(ctx context.Context, backend *corev1.Service) error {
+	if backend == nil || !isCreatedByCommand(backend) {
+		return nil
+	}
+	services := c.cluster.Client.CoreV1().Services(backend.Namespace)
+	all, err := services.List(ctx, metav1.ListOptions{})
+	if err != nil {
+		return err
+	}
+	usesBackend := func(svc corev1.Service) bool {
+		return svc.Name != c.svc.Name && slices.Contains(routed.BackendNames(&svc), backend.Name)
+	}
+	if slices.ContainsFunc(all.Items, usesBackend) {
+		return nil
+	}
+	c.progress.Report("deleting the Service %s", backend.Name)
+	if c.DryRun {
+		return nil
+	}
+	return kubeclient.IgnoreNotFound(services.Delete(ctx, backend.Name, metav1.DeleteOptions{Preconditions: &metav1.Preconditions{UID: &backend.UID}}))
+}
+
+// isCreatedByCommand reports whether a backend is as Enable has left it. One that anything else has written to may have another use.
+func isCreatedByCommand(backend *corev1.Service) bool {
+	isOthers := func(f metav1.ManagedFieldsEntry) bool { return f.Manager != fieldManager }
+	_, imports := backend.Annotations[export.AnnotationImport]
+	isOnlyOurs := isChangedByCommand(backend) && !slices.ContainsFunc(backend.ManagedFields, isOthers)
+	return isOnlyOurs && !imports && isFalse(backend.Annotations[export.AnnotationExport])
+}

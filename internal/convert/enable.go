@@ -1,0 +1,167 @@
+package convert
+
+import (
+	"context"
+	"fmt"
+	"slices"
+
+	corev1 "k8s.io/api/core/v1"
+	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+	"k8s.io/apimachinery/pkg/fields"
+
+	"github.com/isthmus-dns/isthmus/internal/failover"
+	"github.com/isthmus-dns/isthmus/internal/failover/preflight"
+	"github.com/isthmus-dns/isthmus/internal/install/kubeclient"
+	"github.com/isthmus-dns/isthmus/internal/routed"
+)
+
+// Enable puts a Service on standby, or routes it.
+func Enable(ctx context.Context, o Options) error {
+	cluster, err := kubeclient.Open(o.Kubeconfig, o.Context)
+	if err != nil {
+		return err
+	}
+	c, err := newConversion(ctx, o, cluster, o.Services[0])
+	if err == nil {
+		err = c.enable(ctx)
+	}
+	return describeError(o.Services[0], err)
+}
+
+func (c *conversion) enable(ctx context.Context) error {
+	if err := validateLevel(c.svc, c.Routed); err != nil {
+		return err
+	}
+	var backend *corev1.Service
+	var err error
+	if c.Routed {
+		if backend, err = c.chooseBackend(ctx); err != nil {
+			return err
+		}
+	}
+	subject, err := c.runPreflight(ctx, backend)
+	if err != nil {
+		return err
+	}
+	if _, err := c.apply(ctx, "putting it on standby, which moves no traffic", addStandby); err != nil {
+		return err
+	}
+	if c.Routed {
+		return c.route(ctx, backend, preflight.RestrictingPolicy(subject))
+	}
+	return c.awaitWatcher(ctx, "the watcher has added its EndpointSlice", func(e endpoints) bool { return len(e.imported) > 0 })
+}
+
+// chooseBackend returns the existing backend, or else the one to create, which has no UID.
+func (c *conversion) chooseBackend(ctx context.Context) (*corev1.Service, error) {
+	name, err := backendName(c.svc, c.Backend)
+	if err != nil {
+		return nil, err
+	}
+	backend, err := c.findService(ctx, name)
+	if err != nil {
+		return nil, err
+	}
+	return completeBackend(c.svc, name, backend)
+}
+
+// completeBackend validates the Service that has a backend's name. If that is nil, it returns a new one.
+func completeBackend(svc *corev1.Service, name string, backend *corev1.Service) (*corev1.Service, error) {
+	if backend == nil && len(routed.OwnSelector(svc)) > 0 {
+		backend = newBackend(svc, name)
+	}
+	problem := routed.Check(after(svc, addTunnel(name), removePods(name)), name, backend)
+	switch {
+	case problem.Code == "":
+		return backend, nil
+	case routed.IsRequested(svc):
+		return nil, problem
+	}
+	return nil, fmt.Errorf("%w, or choose another name with --backend", problem)
+}
+
+// runPreflight prints the findings, and returns an error if one is a reason to refuse.
+func (c *conversion) runPreflight(ctx context.Context, backend *corev1.Service) (preflight.Subject, error) {
+	r := newReader(c.cluster)
+	subject, err := r.subjectOf(ctx, c.svc)
+	if err != nil {
+		return subject, err
+	}
+	subject.IsChangedByCommand = true
+	if c.Routed {
+		subject.Level = preflight.Routed
+	}
+	if backend != nil && backend.UID != "" {
+		subject.Backend = backend
+	}
+	r.reportSkipped(c.progress)
+	return subject, judge(preflight.Check(subject), c.Force, c.progress)
+}
+
+// route converts a Service that is on standby. policy names a NetworkPolicy that restricts the clients of its Pods, if there is one.
+func (c *conversion) route(ctx context.Context, backend *corev1.Service, policy string) error {
+	if !routed.IsComplete(c.svc) && !c.DryRun {
+		if err := judge(c.testTunnel(ctx, policy), c.Force, c.progress); err != nil {
+			return fmt.Errorf("%w. Its Pods still get its traffic", err)
+		}
+	}
+	if err := c.createBackend(ctx, backend); err != nil {
+		return err
+	}
+	if _, err := c.apply(ctx, "adding the tunnel beside its Pods", addTunnel(backend.Name)); err != nil {
+		return err
+	}
+	err := c.awaitWatcher(ctx, "the tunnel is an endpoint", func(e endpoints) bool { return failover.RoutesThroughTunnel(c.svc, e.imported) })
+	if err == nil && !routed.IsComplete(c.svc) {
+		err = c.awaitProxies(ctx)
+	}
+	if err != nil {
+		return err
+	}
+	if _, err := c.apply(ctx, "removing its Pods, which the tunnel now connects to", removePods(backend.Name)); err != nil {
+		return err
+	}
+	if err := c.awaitEndpoints(ctx, c.svc.Name, "Kubernetes has removed the Pods", func(e endpoints) bool { return !hasReady(e.own) }); err != nil {
+		return err
+	}
+	c.progress.Report(price, backend.Name)
+	return nil
+}
+
+// price is printed where the user decides.
+const price = `it is routed. What that costs:
+  its local traffic depends on the tunnel, whose Pods carry 12,000 connections each by default, and reset them 5 minutes into a shutdown
+  servers see the tunnel's address, and topology hints have no effect
+  kubectl port-forward needs the backend: service/%s`
+
+// createBackend creates it unless it exists, and waits until it has the Pods.
+func (c *conversion) createBackend(ctx context.Context, backend *corev1.Service) error {
+	if backend.UID == "" {
+		c.progress.Report("creating the Service %s, which selects its Pods", backend.Name)
+	}
+	if backend.UID == "" && !c.DryRun {
+		if _, err := c.cluster.Client.CoreV1().Services(backend.Namespace).Create(ctx, backend, metav1.CreateOptions{FieldManager: fieldManager}); err != nil {
+			return err
+		}
+	}
+	before, err := c.readEndpoints(ctx, c.svc.Name)
+	if err != nil || !hasReady(before.own) {
+		return err
+	}
+	return c.awaitEndpoints(ctx, backend.Name, backend.Name+" has a ready Pod", func(e endpoints) bool { return hasReady(e.own) })
+}
+
+// awaitWatcher is awaitEndpoints for what the watcher writes. If it does not, the error has its reason.
+func (c *conversion) awaitWatcher(ctx context.Context, what string, isMet func(endpoints) bool) error {
+	err := c.awaitEndpoints(ctx, c.svc.Name, what, isMet)
+	if err == nil || ctx.Err() != nil {
+		return err
+	}
+	selector := fields.Set{"involvedObject.uid": string(c.svc.UID), "reason": "ImportProblem"}.String()
+	events, listErr := c.cluster.Client.CoreV1().Events(c.svc.Namespace).List(ctx, metav1.ListOptions{FieldSelector: selector})
+	if listErr != nil || len(events.Items) == 0 {
+		return fmt.Errorf("%w: check `isthmus status`, upgrade Isthmus if it is older than this command, and run the command again", err)
+	}
+	last := slices.MaxFunc(events.Items, func(a, b corev1.Event) int { return a.LastTimestamp.Compare(b.LastTimestamp.Time) })
+	return fmt.Errorf("%w: %q. Then run the command again", err, last.Message)
+}
