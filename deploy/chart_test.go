@@ -12,6 +12,7 @@ import (
 	"testing"
 
 	"github.com/stretchr/testify/require"
+	autoscalingv2 "k8s.io/api/autoscaling/v2"
 	corev1 "k8s.io/api/core/v1"
 	"k8s.io/apimachinery/pkg/apis/meta/v1/unstructured"
 	"k8s.io/apimachinery/pkg/labels"
@@ -146,6 +147,24 @@ func TestChartTunnelGraceAndLimits(t *testing.T) {
 		}
 	}
 	t.Fatal("no Deployment isthmus-tunnel")
+}
+
+func TestChartAutoscaler(t *testing.T) {
+	kinds := map[string]*unstructured.Unstructured{}
+	for _, object := range rendered(t, "tunnel.enabled=true", "tunnel.replicas=3", "tunnel.autoscaling.enabled=true", "tunnel.autoscaling.cpu=2") {
+		if object.GetName() == "isthmus-tunnel" {
+			kinds[object.GetKind()] = object
+		}
+	}
+	require.NotContains(t, kinds["Deployment"].Object["spec"], "replicas", "an upgrade must not scale it down")
+	var autoscaler autoscalingv2.HorizontalPodAutoscaler
+	require.NoError(t, runtime.DefaultUnstructuredConverter.FromUnstructuredWithValidation(kinds["HorizontalPodAutoscaler"].Object, &autoscaler, true))
+	require.EqualValues(t, 3, *autoscaler.Spec.MinReplicas)
+	require.Equal(t, "2", autoscaler.Spec.Metrics[0].Resource.Target.AverageValue.String())
+	require.EqualValues(t, 3600, *autoscaler.Spec.Behavior.ScaleDown.StabilizationWindowSeconds)
+
+	out, err := helm(t, append(slices.Clone(cluster), "tunnel.enabled=true", "tunnel.autoscaling.enabled=true", "tunnel.autoscaling.maxReplicas=1")...)
+	require.ErrorContains(t, err, "want tunnel.replicas from 1 to maxReplicas", out)
 }
 
 func TestChartTolerations(t *testing.T) {

@@ -123,6 +123,7 @@ func TestHelmLifecycle(t *testing.T) {
 	require.NoError(t, err)
 	require.EqualValues(t, 3, *deployment.Spec.Replicas)
 	require.ElementsMatch(t, installed, labelledObjects(t, c))
-	do("uninstall", "isthmus")
+	require.Contains(t, do("get", "hooks", "isthmus"), "uninstall-check")
+	do("uninstall", "isthmus", "--no-hooks") // no kubelet runs it here: see TestRoutedServices
 	require.Equal(t, []string{"Namespace /isthmus"}, labelledObjects(t, c), "which was there before")
 }

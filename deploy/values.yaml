@@ -43,6 +43,9 @@ tunnel:
   # host:port for remote clusters; empty: the port `tunnel` of the Service isthmus-gossip.
   advertise: ""
   replicas: 2
+  # Adds replicas up to maxReplicas while each uses more than cpu. It needs the metrics server. It removes one only
+  # after an hour of low load, because that resets the connections which are still open after graceSeconds.
+  autoscaling: {enabled: false, maxReplicas: 10, cpu: 500m}
   resources:
     requests: {cpu: 100m, memory: 128Mi}
     limits: {memory: 2Gi} # no CPU limit: throttling would add latency

@@ -20,6 +20,7 @@
   {{- if and $gke (eq (toJson $v.agent.affinity) $baseAffinity) }}{{ $_ := unset $o.spec.template.spec "affinity" }}{{ end }}
 {{- else if eq $id "Deployment isthmus-tunnel" }}
   {{- $_ := set $o.spec "replicas" $v.tunnel.replicas }}
+  {{- if ($v.tunnel.autoscaling | default dict).enabled }}{{ $_ := unset $o.spec "replicas" }}{{ end }}{{- /* or each upgrade would scale it down */}}
   {{- include "isthmus.changePod" (dict "workload" $o "root" $root "values" $v.tunnel "secret" $v.tls.tunnelSecret) }}
   {{- $c := first $o.spec.template.spec.containers }}
   {{- $_ := set $c "args" (toJson $c.args | replace ".isthmus.svc:" (printf ".%s.svc:" $namespace) | fromJsonArray) }}
@@ -32,6 +33,16 @@
   {{- with $proxy.url }}{{ $_ := set $c "args" (append $c.args (print "--proxy=" .)) }}{{ end }}
   {{- if $proxy.passwordSecret }}{{ $_ := set $c "args" (append $c.args "--proxy-password-file=/etc/isthmus-proxy/password") }}{{ end }}
   {{- range $name, $limit := $v.tunnel.limits }}{{ $_ := set $c "args" (append $c.args (printf "--max-%s=%d" (kebabcase $name) (int $limit))) }}{{ end }}
+{{- else if eq $o.kind "HorizontalPodAutoscaler" }}
+  {{- with $v.tunnel.autoscaling.maxReplicas }}{{ $_ := set $o.spec "maxReplicas" . }}{{ end }}
+  {{- with $v.tunnel.autoscaling.cpu }}{{ $_ := set (first $o.spec.metrics).resource.target "averageValue" . }}{{ end }}
+  {{- $_ := set $o.spec "minReplicas" $v.tunnel.replicas }}
+  {{- if or (lt (int $o.spec.minReplicas) 1) (lt (int $o.spec.maxReplicas) (int $o.spec.minReplicas)) }}
+    {{- fail "tunnel.autoscaling: want tunnel.replicas from 1 to maxReplicas" }}
+  {{- end }}
+{{- else if eq $id "Job isthmus-refuse-while-routed" }}
+  {{- $c := first $o.spec.template.spec.containers }}
+  {{- include "isthmus.changePod" (dict "workload" $o "root" $root "values" (set (pick $v.watcher "nodeSelector" "tolerations" "podAnnotations") "resources" $c.resources)) }}
 {{- else if eq $id "Deployment isthmus-dns-forwarder" }}
   {{- $c := first $o.spec.template.spec.containers }}
   {{- include "isthmus.changePod" (dict "workload" $o "root" $root "values" (set (pick $v.watcher "nodeSelector" "tolerations") "resources" $c.resources)) }}

@@ -57,6 +57,18 @@ role that was applied by other means is not the release's: Helm would refuse to 
 {{- end -}}
 {{- end }}
 
+{{- /* Fails if an upgrade would delete the release's ClusterRole isthmus-import, and with it the endpoints of routed Services. */ -}}
+{{- define "isthmus.refuseWhileRouted" -}}
+{{- $role := lookup "rbac.authorization.k8s.io/v1" "ClusterRole" "" "isthmus-import" -}}
+{{- if eq (dig "metadata" "annotations" "meta.helm.sh/release-name" "" $role) .Release.Name -}}
+  {{- range (lookup "v1" "Service" "" "").items -}}
+    {{- if or (hasKey (.spec.selector | default dict) "isthmus.dev/routed") (hasKey (.metadata.annotations | default dict) "isthmus.dev/backend") -}}
+      {{- fail (printf "importServices: false would leave routed Services without endpoints (%s.%s): convert them back first with `isthmus failover disable --all-routed --context CONTEXT`" .metadata.name .metadata.namespace) -}}
+    {{- end -}}
+  {{- end -}}
+{{- end -}}
+{{- end }}
+
 {{- /* The path to exported Services without a gateway: "none", "tunnel", or something that the watcher creates. */ -}}
 {{- define "isthmus.expose" -}}
 {{- if .Values.expose }}{{ toString .Values.expose }}{{ else }}{{ ternary "tunnel" "none" (eq (include "isthmus.tunnel" .) "true") }}{{ end -}}

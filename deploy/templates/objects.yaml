@@ -14,6 +14,16 @@ change in them.
 {{- range $component, $value := dict "pod-identity" $v.podIdentity "import" $v.importServices }}
   {{- if include "isthmus.grants" (dict "root" $ "role" (print "isthmus-" $component) "value" $value) }}{{ $files = append $files (printf "../components/%s/rbac" $component) }}{{ end }}
 {{- end -}}
+{{- if has "../components/import/rbac" $files }}
+  {{- /* Only Helm runs hooks, and only it can look objects up. `helm template` would leave a Job that cannot be applied twice. */}}
+  {{- if lookup "v1" "Namespace" "" "kube-system" }}
+    {{- $files = append $files "../components/import/uninstall-hook" }}
+    {{- if $v.networkPolicy.enabled }}{{ $files = append $files "../components/import/uninstall-network-policy" }}{{ end }}
+  {{- end }}
+{{- else }}
+  {{- include "isthmus.refuseWhileRouted" $ }}
+{{- end -}}
+{{- if and (include "isthmus.tunnel" $) ($v.tunnel.autoscaling | default dict).enabled }}{{ $files = append $files "../components/tunnel/autoscaler" }}{{ end -}}
 {{- if $v.mcs }}{{ $files = append $files "../components/mcs/rbac" }}{{ end -}}
 {{- if ($v.dnsForwarding | default dict).enabled }}
   {{- $files = concat $files (list "../components/dns-forwarder/rbac" "../components/dns-forwarder/forwarder") }}

@@ -30,6 +30,15 @@ func Disconnect(ctx context.Context, o Options) error {
 	if err != nil {
 		return err
 	}
+	err = f.inParallel(func(ctx context.Context, c *cluster) error {
+		if !c.installed { // an interrupted run must be able to finish
+			return nil
+		}
+		return c.RefuseWhileRouted(ctx, "uninstalling")
+	})(ctx)
+	if err != nil {
+		return err
+	}
 	all, err := readMembers(f.PKI)
 	if err != nil {
 		return err

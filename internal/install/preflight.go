@@ -53,7 +53,7 @@ func (f *fleet) preflight(ctx context.Context) error {
 	for i, c := range f.clusters {
 		checks.Go(func() {
 			f.report(c, "%s %s, nodes: %s", c.Platform(), c.Version, cmp.Or(strings.Join(c.Architectures(), " and "), "none"))
-			for _, check := range []func(context.Context, *cluster) error{f.checkNodes, f.checkCRDs, f.adaptBalancer, f.chooseDNS, f.checkAdmission} {
+			for _, check := range []func(context.Context, *cluster) error{f.checkNodes, f.checkRouted, f.checkCRDs, f.adaptBalancer, f.chooseDNS, f.checkAdmission} {
 				if err := check(ctx, c); err != nil {
 					problems[i] = append(problems[i], &clusterError{c, kubeclient.AddRemedy(err)})
 				}
@@ -74,6 +74,19 @@ func (f *fleet) checkNodes(_ context.Context, c *cluster) error {
 	}
 	if len(c.Nodes) > 0 && !c.AnyNode(func(n corev1.Node) bool { return !kubeclient.IsServerless(n) }) {
 		return errors.New("all nodes are Fargate or virtual nodes, which can't run the agents' DaemonSet: add a node group with one Linux node or more")
+	}
+	return nil
+}
+
+// checkRouted refuses the changes after which nothing would write the EndpointSlices of routed Services.
+func (f *fleet) checkRouted(ctx context.Context, c *cluster) error {
+	switch {
+	case !c.installed:
+		return nil
+	case f.Downgrade:
+		return c.RefuseWhileRouted(ctx, "a rollback")
+	case values.ImportServices.Get(c.previous.values) && !values.ImportServices.Get(c.values):
+		return c.RefuseWhileRouted(ctx, "importServices: false")
 	}
 	return nil
 }
