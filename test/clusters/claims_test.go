@@ -67,7 +67,7 @@ func (s shop) collectClaims(t *testing.T, window time.Duration) (all []claim) {
 		all = append(all, claim{command: command, subject: subject, at: time.Now()})
 	}
 	for tick := time.Tick(claimInterval); wake.Wait(ctx, tick); {
-		for _, service := range []string{"orders.shop", "plain.shop", "requests.shop"} {
+		for _, service := range []string{"orders.shop", "front.shop", "plain.shop", "requests.shop"} {
 			var e answer.Explanation
 			s.query(ctx, "explain "+service, &e)
 			if len(e.Candidates) > 0 && e.Candidates[0].Cluster == "east" && e.Candidates[0].Share > 0.5 {
@@ -111,6 +111,6 @@ func checkClaims(t *testing.T, claims []claim, subject string, replies []reply) 
 // drainWest also requires that the command names the one Service that will not move.
 func drainWest(t *testing.T, s shop) {
 	out := s.run(t, "drain west")
-	require.Contains(t, out, "stay on their ready Pods in west. To move them, scale the Pods to zero:\n  shop/orders\nwest is drained")
+	require.Contains(t, out, "stay on their ready Pods in west. To move them, run `isthmus failover enable --routed`, or scale the Pods to zero:\n  shop/orders\nwest is drained")
 	require.Equal(t, 1, strings.Count(out, "warning"), out)
 }

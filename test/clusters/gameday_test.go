@@ -25,6 +25,7 @@ var gameDayColumns = [...]struct{ name, url, subject string }{
 	{"standby", "http://orders.shop.svc.cluster.local.", "orders.shop.svc"},
 	{"standby, Traefik", "http://traefik.traefik.svc.cluster.local.", "orders.shop.svc"},
 	{"routed", "POST:http://front.shop.svc.cluster.local.", "front.shop.svc"},
+	{"routed, Traefik", "POST:http://traefik.traefik.svc.cluster.local./front", "front.shop.svc"},
 	{".global", "http://plain.shop.global.", "plain.shop.global"},
 	{".global per request", "POST:http://requests.shop.global.", "requests.shop.global"},
 }
@@ -51,7 +52,7 @@ var gameDayRows = []gameDayRow{
 		name: "ScaleToZero", forecast: "podsGone", window: 5 * time.Second, measure: measureErrors,
 		inject: func(t *testing.T, s shop) { s.west.scaleOrders(t, 0) },
 		repair: func(t *testing.T, s shop) { s.west.scaleOrders(t, 2) },
-		want:   [...]expectation{noErrors, noErrors, noErrors, noErrors, noErrors},
+		want:   [...]expectation{noErrors, noErrors, noErrors, noErrors, noErrors, noErrors},
 	},
 	{
 		name: "Rollout", forecast: "podsGone", window: 10 * time.Second, measure: measureErrors,
@@ -59,33 +60,33 @@ var gameDayRows = []gameDayRow{
 			s.west.kubectl(t, "-n shop rollout restart deployment orders")
 			s.west.awaitRollout(t, "shop", "deployment/orders")
 		},
-		want: [...]expectation{noErrors, noErrors, noErrors, noErrors, noErrors},
+		want: [...]expectation{noErrors, noErrors, noErrors, noErrors, noErrors, noErrors},
 	},
 	{
 		name: "Crash", forecast: "podsGone", window: 25 * time.Second, measure: measureErrors, inject: failServers("crash"), repair: replaceServers,
-		want: [...]expectation{within(3), within(3), within(1), within(3), within(1)},
+		want: [...]expectation{within(3), within(3), within(1), within(1), within(3), within(1)},
 	},
 	{
 		name: "Reply500", forecast: "errors", window: 25 * time.Second, measure: measureErrors, inject: failServers("error"), repair: replaceServers,
-		want: [...]expectation{unsupported, unsupported, within(5), unsupported, within(5)},
+		want: [...]expectation{unsupported, unsupported, within(5), within(5), unsupported, within(5)},
 	},
 	{
 		name: "Hang", forecast: "hang", window: 25 * time.Second, measure: measureErrors, inject: failServers("hang"), repair: replaceServers,
-		want: [...]expectation{unsupported, unsupported, within(5), unsupported, within(5)},
+		want: [...]expectation{unsupported, unsupported, within(5), within(5), unsupported, within(5)},
 	},
 	{
 		name: "Drain", forecast: "drain", window: 20 * time.Second, measure: measureMove,
 		inject:    drainWest,
 		repair:    func(t *testing.T, s shop) { s.run(t, "undrain west") },
-		want:      [...]expectation{unsupported, unsupported, within(2), within(2), within(2)},
-		keepAlive: map[int]expectation{3: unsupported}, // an open connection stays where it is
+		want:      [...]expectation{unsupported, unsupported, within(2), within(2), within(2), within(2)},
+		keepAlive: map[int]expectation{4: unsupported}, // an open connection stays where it is
 	},
 	{
 		name: "WeightZero", forecast: "drain", window: 20 * time.Second, measure: measureMove,
 		inject:    annotateExports("isthmus.dev/weight=0"),
 		repair:    annotateExports("isthmus.dev/weight-"),
-		want:      [...]expectation{unsupported, unsupported, within(2), within(2), within(2)},
-		keepAlive: map[int]expectation{3: unsupported},
+		want:      [...]expectation{unsupported, unsupported, within(2), within(2), within(2), within(2)},
+		keepAlive: map[int]expectation{4: unsupported},
 	},
 	{
 		name: "NineOfTenUnready", forecast: "mostUnready", window: 20 * time.Second, measure: measureSpill,
@@ -95,8 +96,8 @@ var gameDayRows = []gameDayRow{
 			s.west.kubectl(t, "-n shop scale deployment orders --replicas=2")
 			replaceServers(t, s)
 		},
-		want:      [...]expectation{unsupported, unsupported, spills, spills, spills},
-		keepAlive: map[int]expectation{3: unsupported},
+		want:      [...]expectation{unsupported, unsupported, spills, spills, spills, spills},
+		keepAlive: map[int]expectation{4: unsupported},
 	},
 	{
 		name: "NineOfTenPending", forecast: "mostPending", window: 20 * time.Second, measure: measureSpill,
@@ -110,8 +111,8 @@ var gameDayRows = []gameDayRow{
 			s.west.kubectl(t, "uncordon "+serverNode)
 			s.west.awaitRollout(t, "shop", "deployment/orders")
 		},
-		want:      [...]expectation{unsupported, unsupported, spills, spills, spills},
-		keepAlive: map[int]expectation{3: unsupported},
+		want:      [...]expectation{unsupported, unsupported, spills, spills, spills, spills},
+		keepAlive: map[int]expectation{4: unsupported},
 	},
 	{
 		name: "APIServerDownThenCrash", forecast: "apiServer", window: 25 * time.Second, measure: measureErrors,
@@ -124,13 +125,13 @@ var gameDayRows = []gameDayRow{
 			s.rig.mustRun(t, "start-api", "1")
 			replaceServers(t, s)
 		},
-		want: [...]expectation{unsupported, unsupported, within(1), unsupported, within(1)},
+		want: [...]expectation{unsupported, unsupported, within(1), within(1), unsupported, within(1)},
 	},
 	{
 		name: "NodeDies", forecast: "node", window: 70 * time.Second, measure: measureErrors, inject: stopServerNode, repair: startServerNode,
 		want: [...]expectation{
 			within(kubernetesNotices), within(kubernetesNotices),
-			within(15), within(15), within(15),
+			within(15), within(15), within(15), within(15),
 		},
 	},
 	{
@@ -147,14 +148,14 @@ var gameDayRows = []gameDayRow{
 			s.west.kubectl(t, "uncordon "+serverNode)
 		},
 		// kube-proxy may drop a query when it moves a UDP flow to another agent, and the resolver retries only after 5 s.
-		want: [...]expectation{noErrors, noErrors, within(5), isolatedErrors, within(5)},
+		want: [...]expectation{noErrors, noErrors, within(5), within(5), isolatedErrors, within(5)},
 	},
 	{
 		name: "NodeDiesWithLeaderAndTunnel", forecast: "node", window: 70 * time.Second, measure: measureErrors,
 		prepare: moveLeaderAndTunnel, inject: stopServerNode, repair: startServerNode,
 		want: [...]expectation{
 			within(kubernetesNotices), within(kubernetesNotices),
-			within(25), within(25), within(25),
+			within(25), within(25), within(25), within(25),
 		},
 	},
 }
@@ -266,7 +267,11 @@ func startGameDay(t *testing.T) shop {
 	s.connect(t, "--context west --context east", "{}")
 	s.west.kubectl(t, "uncordon "+serverNode)
 	s.startFaultyServers(t)
-	s.west.apply(t, gameDayFronts)
+	for _, c := range s.clusters {
+		c.apply(t, gameDayFront)
+		s.run(t, "failover enable front.shop --routed --context "+c.name)
+	}
+	s.west.apply(t, gameDayRoute)
 	s.logDuration(t, "ready for the first fault")
 	return s
 }
@@ -316,7 +321,7 @@ func replaceServers(t *testing.T, s shop) {
 
 func annotateExports(annotation string) func(*testing.T, shop) {
 	return func(t *testing.T, s shop) {
-		s.west.kubectl(t, "-n shop annotate service orders plain requests "+annotation)
+		s.west.kubectl(t, "-n shop annotate service orders front plain requests "+annotation)
 	}
 }
 
@@ -404,15 +409,21 @@ metadata: {name: requests, namespace: shop, annotations: {isthmus.dev/export: "t
 spec: {selector: {app: orders}, ports: [{name: http, port: 80, targetPort: 8080}]}
 `
 
-// front has no selector, so all its traffic passes the tunnel, which routes each request.
-const gameDayFronts = `
+// front selects the same Pods, and is then routed.
+const gameDayFront = `
 apiVersion: v1
 kind: Service
-metadata: {name: front, namespace: shop, annotations: {isthmus.dev/import: requests}}
-spec: {ports: [{name: http, port: 80}]}
----
+metadata: {name: front, namespace: shop}
+spec: {selector: {app: orders}, ports: [{name: http, port: 80, targetPort: 8080}]}
+`
+
+const gameDayRoute = `
 apiVersion: gateway.networking.k8s.io/v1
 kind: HTTPRoute
 metadata: {name: orders, namespace: shop}
-spec: {parentRefs: [{name: edge, namespace: traefik}], rules: [{backendRefs: [{name: orders, port: 80}]}]}
+spec:
+  parentRefs: [{name: edge, namespace: traefik}]
+  rules:
+    - backendRefs: [{name: orders, port: 80}]
+    - {matches: [{path: {value: /front}}], backendRefs: [{name: front, port: 80}]}
 `

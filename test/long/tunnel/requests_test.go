@@ -41,6 +41,31 @@ http: 127.0.0.1:%[5]d
 	return start(b, dir, name, []string{"GOGC=33"}, cluster.Binary(b), "watch", "-c", name+".yaml")
 }
 
+// startHTTPProxy runs HAProxy in HTTP mode.
+func startHTTPProxy(b *testing.B, dir, name, sections string) process {
+	const defaults = "global\n nbthread 1\n maxconn 4000\ndefaults\n mode http\n timeout connect 5s\n timeout client 1h\n timeout server 1h\n"
+	require.NoError(b, os.WriteFile(filepath.Join(dir, name), []byte(defaults+sections), 0o600))
+	return start(b, dir, name, nil, "haproxy", "-db", "-f", name)
+}
+
+// startWebServer listens on the ports 7820 and 7821.
+func startWebServer(b *testing.B, dir string) {
+	startHTTPProxy(b, dir, "server", fmt.Sprintf("frontend web\n bind %s:7820-7821\n http-request return status 200 content-type text/plain string hello\n", here))
+}
+
+// awaitVirtualIP returns that of web.shop in west.
+func awaitVirtualIP(b *testing.B) (virtual string) {
+	watcher, err := api.NewClient("127.0.0.1:7802")
+	require.NoError(b, err)
+	require.Eventually(b, func() bool {
+		if e, err := watcher.Explain(b.Context(), answer.Question{Name: "web.shop"}); err == nil && e.Candidates[0].State == "in" {
+			virtual = e.Candidates[0].VirtualIP
+		}
+		return virtual != ""
+	}, time.Minute, 100*time.Millisecond)
+	return virtual
+}
+
 // BenchmarkTunnelRequests compares `balance: request` with the tunnel alone, and with HAProxy in HTTP mode in front of it. It counts
 // the CPU time at the clients' end.
 func BenchmarkTunnelRequests(b *testing.B) {
@@ -52,23 +77,11 @@ func BenchmarkTunnelRequests(b *testing.B) {
 	ca, err := trust.NewAuthority("bench")
 	require.NoError(b, err)
 	dir := b.TempDir()
-	runHAProxy := func(name, text string) process {
-		require.NoError(b, os.WriteFile(filepath.Join(dir, name), []byte("global\n nbthread 1\n maxconn 4000\ndefaults\n mode http\n timeout connect 5s\n timeout client 1h\n timeout server 1h\n"+text), 0o600))
-		return start(b, dir, name, nil, "haproxy", "-db", "-f", name)
-	}
-	runHAProxy("server", fmt.Sprintf("frontend web\n bind %s:7820-7821\n http-request return status 200 content-type text/plain string hello\n", here))
+	startWebServer(b, dir)
 	startSite(b, ca, dir, "east", 7810, "services: [{name: web.shop, ports: [{name: http, port: 7820}, {name: tcp, port: 7821}], addresses: ["+here+"]}]")
 	west := startSite(b, ca, dir, "west", 7800, "services: []\nrouting: {balance: request}")
-	watcher, err := api.NewClient("127.0.0.1:7802")
-	require.NoError(b, err)
-	var virtual string
-	require.Eventually(b, func() bool {
-		if e, err := watcher.Explain(b.Context(), answer.Question{Name: "web.shop"}); err == nil && e.Candidates[0].State == "in" {
-			virtual = e.Candidates[0].VirtualIP
-		}
-		return virtual != ""
-	}, time.Minute, 100*time.Millisecond)
-	peer := runHAProxy("peer", fmt.Sprintf("listen h1\n bind 127.0.0.1:7831\n server s %s:7821\nlisten h2\n bind 127.0.0.1:7832\n server s %[1]s:7821 proto h2\n", virtual))
+	virtual := awaitVirtualIP(b)
+	peer := startHTTPProxy(b, dir, "peer", fmt.Sprintf("listen h1\n bind 127.0.0.1:7831\n server s %s:7821\nlisten h2\n bind 127.0.0.1:7832\n server s %[1]s:7821 proto h2\n", virtual))
 	time.Sleep(2 * time.Second) // until both listen
 
 	for b.Loop() {
