@@ -93,8 +93,9 @@ command again on its own output for the second.`,
 	f := addConversionFlags(cmd)
 	cmd.Flags().BoolVar(&f.AllRouted, "all-routed", false, "disable all routed Services of the cluster, as before uninstalling Isthmus")
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
+		selectsServices := len(args) > 0 || f.file != "" || f.namespace != ""
 		switch {
-		case f.AllRouted && (len(args) > 0 || f.file != "" || f.namespace != ""):
+		case f.AllRouted && selectsServices:
 			return usage(errors.New("failover disable: --all-routed is for a whole cluster: omit NAME, --namespace and --filename"))
 		case !f.AllRouted && len(args) == 0, f.file != "" && len(args) > 1:
 			return usage(errors.New("failover disable: want the name of a Service, such as orders.shop, and only one with --filename"))

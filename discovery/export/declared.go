@@ -42,7 +42,9 @@ func (in *serviceState) notExportedReason(r *report) string {
 	svc := in.Service
 	global, shared := readCilium(svc, r)
 	isRequested := in.Export != nil || routed.IsRequested(svc)
-	declared := isRequested || !isMirrored(svc) && (global && shared || in.Opts.All && !isKubernetes(svc) && !isExternalName(svc))
+	isAmongAll := in.Opts.All && !isKubernetes(svc) && !isExternalName(svc)
+	isImplied := global && shared || isAmongAll
+	declared := isRequested || isImplied && !isMirrored(svc)
 	if text, set := svc.Annotations[AnnotationExport]; set {
 		yes, err := strconv.ParseBool(strings.TrimSpace(text))
 		switch {

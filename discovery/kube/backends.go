@@ -55,6 +55,9 @@ func (w *controller) useBackend(key cache.ObjectName, in *export.Input) {
 		return
 	}
 	backend := routed.Resolve(in.Service, namespaceView{w, key.Namespace}, w.published(service))
+	if len(in.Service.Spec.Selector) == 0 { // the backend's selector must not vouch for the slices that an earlier one has left
+		in.Slices = withoutManager(in.Slices)
+	}
 	in.Service = backend.Service
 	in.Slices = append(in.Slices, backend.Slices...)
 	in.BackendIP = backend.ClusterIP
@@ -64,6 +67,18 @@ func (w *controller) useBackend(key cache.ObjectName, in *export.Input) {
 	if backend.IsHeld {
 		w.queue.AddAfter(key, heldRecheck)
 	}
+}
+
+// withoutManager returns slices that do not claim to be derived from a selector.
+func withoutManager(all []*discoveryv1.EndpointSlice) (out []*discoveryv1.EndpointSlice) {
+	for _, slice := range all {
+		if export.IsFromSelector(slice) {
+			slice = slice.DeepCopy()
+			delete(slice.Labels, discoveryv1.LabelManagedBy)
+		}
+		out = append(out, slice)
+	}
+	return out
 }
 
 // Backend returns that of a routed Service, or the zero value. Its endpoints on dead nodes are marked as in ServingSlices.

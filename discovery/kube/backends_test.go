@@ -10,16 +10,20 @@ import (
 	"github.com/stretchr/testify/require"
 	corev1 "k8s.io/api/core/v1"
 	discoveryv1 "k8s.io/api/discovery/v1"
+	networkingv1 "k8s.io/api/networking/v1"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 
 	"github.com/isthmus-dns/isthmus/discovery/kube"
+	"github.com/isthmus-dns/isthmus/internal/failover/preflight"
+	"github.com/isthmus-dns/isthmus/internal/finding"
 	podindex "github.com/isthmus-dns/isthmus/internal/pods"
 	"github.com/isthmus-dns/isthmus/internal/routed"
 )
 
 // routedWeb returns the Service web after both steps, without any other annotation, and its backend.
 func routedWeb() (svc, backend *corev1.Service) {
-	svc, backend = selectingWeb(), selectingWeb()
+	svc = selectingWeb()
+	backend = selectingWeb()
 	svc.Annotations = map[string]string{routed.Annotation: "web-pods"}
 	svc.Spec.Selector[routed.SelectorKey] = "web-pods"
 	backend.Name, backend.Annotations = "web-pods", nil
@@ -77,5 +81,46 @@ func TestHeldPodMustExist(t *testing.T) {
 		require.True(t, index.Has(netip.MustParseAddr("10.1.0.5")))
 		pass(time.Second)
 		require.Equal(t, "0 [] invalid IP", f.podsOfWeb())
+	})
+}
+
+// TestBackendDoesNotVouchForStaleEndpoints: Kubernetes keeps those of a removed selector, and another namespace may get their addresses.
+func TestBackendDoesNotVouchForStaleEndpoints(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		svc, backend := routedWeb()
+		svc.Spec.Selector = nil
+		stale := selectedAt("10.1.0.77")
+		f := feed(t, []metav1.Object{svc, backend, stale, backendPodAt("10.1.0.5")}, isolating)
+		require.Nil(t, f.get("shop", "web"))
+		f.drop(stale)
+		require.Equal(t, "1 [10.1.0.5:80] 10.96.0.8", f.podsOfWeb())
+	})
+}
+
+// TestPreflightSeesTrimmedObjects: the watcher drops most of each object, but not what users of Git depend on.
+func TestPreflightSeesTrimmedObjects(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		svc, _ := routedWeb()
+		delete(svc.Spec.Selector, routed.SelectorKey)
+		svc.Spec.Ports = append(svc.Spec.Ports, corev1.ServicePort{Port: 81})
+		svc.Annotations["argo-rollouts.argoproj.io/managed-by-rollouts"] = "web"
+		svc.OwnerReferences = []metav1.OwnerReference{{APIVersion: "flagger.app/v1beta1", Kind: "Canary", Name: "web"}}
+		ingress := &networkingv1.Ingress{
+			ObjectMeta: metav1.ObjectMeta{Namespace: "shop", Name: "web", Annotations: map[string]string{
+				"kubernetes.io/ingress.class": "nginx", "alb.ingress.kubernetes.io/target-type": "ip",
+			}},
+			Spec: networkingv1.IngressSpec{DefaultBackend: &networkingv1.IngressBackend{Service: &networkingv1.IngressServiceBackend{Name: "web"}}},
+		}
+		n := node("a", "198.51.100.1")
+		n.Labels = map[string]string{corev1.LabelOSStable: "windows"}
+		n.Annotations = map[string]string{preflight.AnnotationOVN: "{}"}
+		f := feed(t, []metav1.Object{svc, ingress, n})
+		var codes []finding.Code
+		for _, found := range preflight.Check(preflight.Subject{
+			Service: f.source.Importers()[0], Level: preflight.Routed, Ingresses: f.source.Ingresses("web.shop"), Cluster: &preflight.Cluster{Platform: f.source.Platform()},
+		}) {
+			codes = append(codes, found.Code)
+		}
+		require.Equal(t, []finding.Code{"OVNKubernetes", "Windows", "IngressNginx", "Flagger", "AWSIPTargets", "ArgoRollouts"}, codes)
 	})
 }

@@ -80,7 +80,8 @@ func (d *decision) buildGroups(n int, of func(*placement) int) {
 // A tier that counted others would lose a part of its clients forever.
 func (c *Candidate) reachableEndpoints() uint64 {
 	ready, total := c.endpoints()
-	if c.Reach == NoGateway || c.Reach == NoHost || c.Reach == Refused || c.Reach == NoAddress && ready > 0 {
+	lacksAddress := c.Reach == NoAddress && ready > 0
+	if c.Reach == NoGateway || c.Reach == NoHost || c.Reach == Refused || lacksAddress {
 		return 0
 	}
 	return total

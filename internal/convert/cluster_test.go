@@ -12,6 +12,7 @@ import (
 	"testing"
 
 	"github.com/stretchr/testify/require"
+	corev1 "k8s.io/api/core/v1"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/client-go/rest"
 	"k8s.io/client-go/tools/clientcmd"
@@ -300,4 +301,40 @@ func TestDisableWithoutWatcher(t *testing.T) {
 	require.Empty(t, left.Items)
 	_, err = s.Client().CoreV1().Services("shop").Get(t.Context(), "green", metav1.GetOptions{})
 	require.NoError(t, err, "the command has not created it")
+}
+
+func TestDisableKeepsBackendInUse(t *testing.T) {
+	t.Parallel()
+	s := startAPIServer(t)
+	s.addShop("shop", shop{metadata: "annotations: {isthmus.dev/backend: orders-pods}"})
+	backend := &corev1.Service{
+		ObjectMeta: metav1.ObjectMeta{Name: "orders-pods", Annotations: map[string]string{"isthmus.dev/export": "false"}},
+		Spec:       corev1.ServiceSpec{Selector: map[string]string{"app": "orders"}, Ports: []corev1.ServicePort{{Port: 80}}},
+	}
+	_, err := s.Client().CoreV1().Services("shop").Create(t.Context(), backend, metav1.CreateOptions{FieldManager: "isthmus-failover"})
+	require.NoError(t, err)
+	s.apply("shop", strings.Replace(fmt.Sprintf(ingress, "", "public"), "name: orders", "name: orders-pods", 1))
+	var out bytes.Buffer
+	require.NoError(t, convert.Disable(t.Context(), s.options("orders.shop", &out)))
+	require.Contains(t, out.String(), "the Service orders-pods stays, because Ingress web uses it")
+
+	require.NoError(t, s.Client().NetworkingV1().Ingresses("shop").Delete(t.Context(), "web", metav1.DeleteOptions{}))
+	require.NoError(t, convert.Disable(t.Context(), s.options("orders.shop", &out)))
+	require.Contains(t, out.String(), "deleting the Service orders-pods")
+}
+
+// TestFileDoesNotOverwriteLiveService: the backend's default name belongs to another application.
+func TestFileDoesNotOverwriteLiveService(t *testing.T) {
+	t.Parallel()
+	s := startAPIServer(t)
+	s.addShop("shop", shop{objects: []string{`{apiVersion: v1, kind: Service, metadata: {name: orders-pods}, spec: {selector: {app: other}, ports: [{port: 80}]}}`}})
+	var out bytes.Buffer
+	o := s.options("orders.shop", &out)
+	o.Routed = true
+	_, err := convert.EnableFile(t.Context(), o, []byte(plain))
+	require.ErrorContains(t, err, "choose another name with --backend")
+
+	_, err = convert.EnableFile(t.Context(), o, []byte(strings.Replace(plain, "  labels:", "  annotations: {isthmus.dev/backend: lost}\n  labels:", 1)))
+	require.NoError(t, err)
+	require.Contains(t, out.String(), "warning: its backend lost was not found")
 }

@@ -54,18 +54,20 @@ const (
 type conversion struct {
 	Options
 	cluster  *kubeclient.Cluster
+	reader   *reader
 	progress kubeclient.Progress
 	svc      *corev1.Service // as last read or written
 }
 
-func newConversion(ctx context.Context, o Options, c *kubeclient.Cluster, service discovery.Key) (*conversion, error) {
+func newConversion(ctx context.Context, o Options, r *reader, service discovery.Key) (*conversion, error) {
+	c := r.Cluster
 	namespace, name := service.Split()
 	svc, err := c.Client.CoreV1().Services(namespace).Get(ctx, name, metav1.GetOptions{})
 	if apierrors.IsNotFound(err) {
 		return nil, fmt.Errorf("no such Service: `kubectl --context %s -n %s get services` lists them", c.Context, namespace)
 	}
 	progress := func(line string) { _, _ = fmt.Fprintf(o.Out, "%s/%s: %s\n", namespace, name, line) }
-	return &conversion{o, c, progress, svc}, err
+	return &conversion{o, c, r, progress, svc}, err
 }
 
 // describeError names the Service, and adds the remedy of an API server's error. The error may be nil.

@@ -46,11 +46,12 @@ func Disable(ctx context.Context, o Options) error {
 	}
 	o.Out = &lockedWriter{to: o.Out}
 	failures := make([]error, len(o.Services))
+	objects := newReader(cluster)
 	var running errgroup.Group
 	running.SetLimit(parallelConversions)
 	for i, service := range o.Services {
 		running.Go(func() error {
-			c, err := newConversion(ctx, o, cluster, service)
+			c, err := newConversion(ctx, o, objects, service)
 			if err == nil {
 				err = c.disable(ctx)
 			}
@@ -180,22 +181,20 @@ func (c *conversion) deleteSlices(ctx context.Context, all []*discoveryv1.Endpoi
 	return nil
 }
 
-// removeBackend deletes a backend that Enable has created, unless another Service uses it. The backend may be nil.
+// removeBackend deletes a backend that Enable has created, unless another object is known to use it. The backend may be nil.
 func (c *conversion) removeBackend(ctx context.Context, backend *corev1.Service) error {
 	if backend == nil || !isCreatedByCommand(backend) {
 		return nil
 	}
-	services := c.cluster.Client.CoreV1().Services(backend.Namespace)
-	all, err := services.List(ctx, metav1.ListOptions{})
+	user, err := c.reader.findUser(ctx, backend, c.svc)
 	if err != nil {
 		return err
 	}
-	usesBackend := func(svc corev1.Service) bool {
-		return svc.Name != c.svc.Name && slices.Contains(routed.BackendNames(&svc), backend.Name)
-	}
-	if slices.ContainsFunc(all.Items, usesBackend) {
+	if user != "" {
+		c.progress.Report("the Service %s stays, because %s uses it", backend.Name, user)
 		return nil
 	}
+	services := c.cluster.Client.CoreV1().Services(backend.Namespace)
 	c.progress.Report("deleting the Service %s", backend.Name)
 	if c.DryRun {
 		return nil

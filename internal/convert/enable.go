@@ -21,7 +21,7 @@ func Enable(ctx context.Context, o Options) error {
 	if err != nil {
 		return err
 	}
-	c, err := newConversion(ctx, o, cluster, o.Services[0])
+	c, err := newConversion(ctx, o, newReader(cluster), o.Services[0])
 	if err == nil {
 		err = c.enable(ctx)
 	}
@@ -82,8 +82,7 @@ func completeBackend(svc *corev1.Service, name string, backend *corev1.Service) 
 
 // runPreflight prints the findings, and returns an error if one is a reason to refuse.
 func (c *conversion) runPreflight(ctx context.Context, backend *corev1.Service) (preflight.Subject, error) {
-	r := newReader(c.cluster)
-	subject, err := r.subjectOf(ctx, c.svc)
+	subject, err := c.reader.subjectOf(ctx, c.svc)
 	if err != nil {
 		return subject, err
 	}
@@ -94,7 +93,7 @@ func (c *conversion) runPreflight(ctx context.Context, backend *corev1.Service) 
 	if backend != nil && backend.UID != "" {
 		subject.Backend = backend
 	}
-	r.reportSkipped(c.progress)
+	c.reader.reportSkipped(c.progress)
 	return subject, judge(preflight.Check(subject), c.Force, c.progress)
 }
 

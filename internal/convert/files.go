@@ -1,6 +1,7 @@
 package convert
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -20,6 +21,8 @@ type fileConversion struct {
 	file     *manifests
 	service  *object
 	progress kubeclient.Progress
+	// live has the objects of the Service's namespace. It is empty without a context.
+	live *namespaceObjects
 }
 
 func newFileConversion(o Options, text []byte) (*fileConversion, error) {
@@ -33,7 +36,7 @@ func newFileConversion(o Options, text []byte) (*fileConversion, error) {
 		return nil, file.explainMissing(name)
 	}
 	progress := func(line string) { _, _ = fmt.Fprintf(o.Out, "%s: %s\n", name, line) }
-	return &fileConversion{o, file, service, progress}, nil
+	return &fileConversion{o, file, service, progress, &namespaceObjects{}}, nil
 }
 
 // EnableFile returns manifests in which a Service is on standby, or one step closer to being routed.
@@ -57,17 +60,20 @@ func EnableFile(ctx context.Context, o Options, text []byte) ([]byte, error) {
 	if err != nil {
 		return nil, err
 	}
-	backend, err := completeBackend(svc, name, existing)
+	backend, err := completeBackend(svc, name, cmp.Or(existing, c.live.service(name)))
 	if err != nil {
 		return nil, err
 	}
 	if routed.IsRequested(svc) {
+		if existing == nil && backend.UID == "" {
+			c.progress.Report("warning: its backend %s was not found. Without it, this step leaves the Service without Pods", name)
+		}
 		defer c.progress.Report(price, name)
 		return c.apply("step 2 of 2. Apply it when step 1 has been applied, and the Service has the Event Routed", addTunnel(name), removePods(name))
 	}
 	if existing == nil {
 		c.progress.Report("adding the Service %s, which selects its Pods", name)
-		if err := c.file.insertAfter(c.service, backend); err != nil {
+		if err := c.file.insertAfter(c.service, newBackend(svc, name)); err != nil {
 			return nil, err
 		}
 	}
@@ -145,6 +151,7 @@ func (c *fileConversion) runPreflight(ctx context.Context) error {
 		if subject, err = r.subjectOf(ctx, svc); err != nil {
 			return kubeclient.AddRemedy(err)
 		}
+		c.live = r.namespaces[svc.Namespace]
 		r.reportSkipped(c.progress)
 	}
 	if c.Routed {

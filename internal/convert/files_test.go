@@ -151,6 +151,15 @@ func TestFormsOfManifests(t *testing.T) {
 	}
 }
 
+func TestValuesStay(t *testing.T) {
+	text := strings.Replace(plain, "  labels:", "  annotations:\n    note: >\n      one\n        indented\n      two\n  labels:", 1)
+	text = strings.Replace(text, "  selector:\n", "  selector:\n    release: 2024-01-01\n", 1)
+	want, got := servicesIn(t, text)["orders"], servicesIn(t, next(t, convert.EnableFile, text))
+	require.Equal(t, want.Annotations["note"], got["orders"].Annotations["note"])
+	require.Equal(t, want.Spec.Selector, got["orders"].Spec.Selector)
+	require.Equal(t, want.Spec.Selector, got["orders-pods"].Spec.Selector)
+}
+
 func TestInvalidManifests(t *testing.T) {
 	for want, text := range map[string]string{
 		"has no Service":                     "kind: ConfigMap\n",

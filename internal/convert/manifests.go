@@ -81,6 +81,7 @@ func (m *manifests) read(d *document) error {
 	if err := decoder.Decode(&yaml.Node{}); !errors.Is(err, io.EOF) { // writing the first would lose it
 		return errors.New("another object follows it: put a line with only --- between them")
 	}
+	keepValues(d.root)
 	nodes := d.root.Content
 	if kind := child(nodes[0], "kind"); kind != nil && strings.HasSuffix(kind.Value, "List") && child(nodes[0], "items") != nil {
 		nodes = child(nodes[0], "items").Content
@@ -97,6 +98,20 @@ func (m *manifests) read(d *document) error {
 		m.services = append(m.services, &object{svc, d, node})
 	}
 	return nil
+}
+
+// keepValues changes the scalars whose value would not survive decoding and encoding: Kubernetes reads a date as a string, and the
+// encoder adds lines to folded text.
+func keepValues(node *yaml.Node) {
+	if node.Tag == "!!timestamp" {
+		node.Tag = "!!str"
+	}
+	if node.Style == yaml.FoldedStyle {
+		node.Style = yaml.LiteralStyle
+	}
+	for _, element := range node.Content {
+		keepValues(element)
+	}
 }
 
 func decodeService(node *yaml.Node) (*corev1.Service, error) {
@@ -247,8 +262,9 @@ var errMerged = errors.New("it comes from a merge key (<<)")
 // setField sets or removes the field at a path, with the mappings on the way.
 func setField(node *yaml.Node, path []string, value any) error {
 	key, next := path[0], child(node, path[0])
+	needsExisting := value == nil || len(path) > 1
 	switch {
-	case next == nil && indexOf(node, "<<") >= 0 && (value == nil || len(path) > 1):
+	case next == nil && indexOf(node, "<<") >= 0 && needsExisting:
 		return errMerged
 	case next == nil:
 		next = &yaml.Node{}

@@ -7,6 +7,7 @@ import (
 	"io"
 	"slices"
 	"strings"
+	"sync"
 
 	corev1 "k8s.io/api/core/v1"
 	networkingv1 "k8s.io/api/networking/v1"
@@ -68,9 +69,10 @@ func Preflight(ctx context.Context, o Options) (map[discovery.Key][]finding.Find
 	return all, nil
 }
 
-// reader reads the objects of a cluster, and keeps them.
+// reader reads the objects of a cluster, and keeps them. Only findUser may be called concurrently.
 type reader struct {
 	*kubeclient.Cluster
+	mu         sync.Mutex
 	cluster    *preflight.Cluster
 	namespaces map[string]*namespaceObjects
 	skipped    []string // kinds that the user may not list
@@ -111,6 +113,22 @@ func (r *reader) subjectOf(ctx context.Context, svc *corev1.Service) (preflight.
 	return s, nil
 }
 
+// findUser returns an object beside the routed Service that depends on its backend, or "".
+func (r *reader) findUser(ctx context.Context, backend, svc *corev1.Service) (string, error) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	subject, err := r.subjectOf(ctx, backend)
+	if err != nil {
+		return "", err
+	}
+	for _, other := range r.namespaces[backend.Namespace].services {
+		if other.Name != svc.Name && slices.Contains(routed.BackendNames(other), backend.Name) {
+			return "Service " + other.Name, nil
+		}
+	}
+	return preflight.FindUser(subject), nil
+}
+
 func (r *reader) reportSkipped(progress kubeclient.Progress) {
 	if len(r.skipped) > 0 {
 		slices.Sort(r.skipped)
@@ -130,7 +148,9 @@ func (r *reader) readNamespace(ctx context.Context, namespace string) (*namespac
 		listInto(ctx, r, listing{kind: schema.GroupKind{Kind: "Pod"}, namespace: namespace}, &in.pods),
 		listInto(ctx, r, listing{kind: schema.GroupKind{Group: groupNetworking, Kind: "Ingress"}, namespace: namespace}, &in.ingresses),
 	)
-	r.namespaces[namespace] = in
+	if err == nil {
+		r.namespaces[namespace] = in
+	}
 	return in, err
 }
 

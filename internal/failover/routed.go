@@ -29,14 +29,13 @@ func (r *round) findRoutingRefusal(svc *corev1.Service) finding.Finding {
 		return problem(finding.ImportRefused, "it has both "+routed.Annotation+" and "+export.AnnotationImport+"=false", "remove one of them")
 	case exported == nil && r.ips.Known():
 		return problem(finding.ImportRefused, "it is not exported, so the tunnel does not know its Pods", "read its other Events, and remove "+export.AnnotationExport+"=false")
-	case exported != nil && !admitsLocalClients(exported.Policy(r.Cluster)):
+	case exported == nil, exported.Policy(r.Cluster).Decide(access.Client{Cluster: r.Cluster}).Admits():
+	case !exported.Policy(r.Cluster).NeedsIdentity(r.Cluster):
 		return problem(finding.ImportRefused, "its client rules would deny all local clients", "add "+r.Cluster+" or some of its namespaces to "+export.AnnotationClients)
+	case r.options.NoPodIdentity:
+		return problem(finding.ImportRefused, "its client rules name namespaces, and local clients have no identity", "set the chart value podIdentity")
 	}
 	return finding.Finding{}
-}
-
-func admitsLocalClients(p access.Policy) bool {
-	return p.Decide(access.Client{Cluster: p.Cluster}).Admits() || p.NeedsIdentity(p.Cluster)
 }
 
 // chooseRouted is choose for a Service for which routed.IsRequested holds.

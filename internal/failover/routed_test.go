@@ -118,6 +118,10 @@ func TestNothingEmptiesRoutedService(t *testing.T) {
 		"local clients are denied": {func(w *west) {
 			w.exportLocally(func(s *discovery.Service) { s.Clients, s.CheckLocal = []string{"east"}, true })
 		}, backendPods, "deny all local clients"},
+		"local clients have no identity": {func(w *west) {
+			w.options.NoPodIdentity = true
+			w.exportLocally(func(s *discovery.Service) { s.Clients, s.CheckLocal = []string{"*/shop"}, true })
+		}, backendPods, "podIdentity"},
 		"no remote cluster": {withdraw("east"), tunnel, ""},
 		"no annotation":     {func(w *west) { w.svc.Annotations = nil }, tunnel, ""},
 		"a finalizer":       {func(w *west) { w.svc.DeletionTimestamp = new(w.svc.CreationTimestamp) }, tunnel, ""},
@@ -200,8 +204,15 @@ func TestStandbyWaitsForFailoverDelay(t *testing.T) {
 		require.Empty(t, w.ready(), "before its record has changed")
 		publish(0, discovery.Failover{Delay: time.Minute, WaitUntil: 1})
 		require.Empty(t, w.settle())
+		require.Contains(t, w.Statuses()[0].Text, "failover-delay")
 		publish(0, delay)
 		require.Equal(t, tunnel, w.settle())
+
+		w.export("west", "shop", "orders", 0, func(s *discovery.Service) {
+			s.Pods, s.Failover = &discovery.Pods{}, &discovery.Failover{Delay: time.Hour, WaitUntil: 1}
+			s.Drained = true
+		})
+		require.Equal(t, tunnel, w.settle(), "a drain ends the delay")
 	})
 }
 

@@ -135,7 +135,7 @@ func (r *round) planSlices(svc *corev1.Service, q request, seen observation, por
 	}
 	// Without a selector, nothing is gained by removing the tunnel, which refuses connections while no cluster can serve.
 	hasPods := len(svc.Spec.Selector) > 0 && !routed.HasKey(svc)
-	isDelayed := exported != nil && exported.HoldsClients() && q.value != valueRouted // which leaves the delay to the tunnel
+	isDelayed := r.holdsClients(exported) && q.value != valueRouted // which leaves the delay to the tunnel
 	canServe := best < serving.RankNever
 	p.failsOver = !hasPods || canServe && !isDelayed
 	if q.value == valueRouted {
@@ -144,6 +144,15 @@ func (r *round) planSlices(svc *corev1.Service, q request, seen observation, por
 		p.shares = q.value == valueAlways && best == serving.RankUsable
 	}
 	return p
+}
+
+// holdsClients reports whether the failover delay of a local export applies. A drain ends it. The export may be nil.
+func (r *round) holdsClients(exported *discovery.Service) bool {
+	local := discovery.FindCluster(*r.Table.Records(), r.Cluster)
+	if exported == nil || local == nil {
+		return false
+	}
+	return exported.HoldsClients() && !exported.Drained && !local.Drained
 }
 
 // findGap returns the problem of a plan that does not cover all ports and IP families, or the zero value.

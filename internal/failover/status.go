@@ -7,6 +7,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 	corev1 "k8s.io/api/core/v1"
 
+	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/discovery/answer"
 	"github.com/isthmus-dns/isthmus/internal/access"
 	"github.com/isthmus-dns/isthmus/internal/finding"
@@ -52,6 +53,9 @@ func (r *round) describe(svc *corev1.Service, name serving.Name) Status {
 	switch {
 	case !byOwnPods && len(viaTunnel) == 0:
 		s.State, s.Text = answer.ImportUnavailable, "not served: it has no ready Pod, and no remote cluster serves it"
+		if r.isAwaited(name.Service) {
+			s.Text = "not served: " + serving.Awaited.String()
+		}
 		return s
 	case byOwnPods && len(remote) > 0:
 		s.State, s.Text = answer.ImportShared, "served by local Pods, and through the tunnel by "+finding.JoinFirst(viaTunnel)
@@ -75,6 +79,12 @@ func (r *round) describe(svc *corev1.Service, name serving.Name) Status {
 		s.Text += ", except for port " + finding.JoinFirst(unserved)
 	}
 	return s
+}
+
+// isAwaited reports whether the failover delay of a service is running in any cluster.
+func (r *round) isAwaited(service discovery.Key) bool {
+	e := r.Table.Lookup(service)
+	return e != nil && slices.ContainsFunc(e.Candidates, func(c discovery.Candidate) bool { return c.Service.IsAwaited() })
 }
 
 // findServers returns who serves any of the ports, and the ports that are not served.

@@ -55,6 +55,9 @@ func Resolve(svc *corev1.Service, in Namespace, published *discovery.Service) Ba
 		}
 		own, imports := in.Slices(name)
 		b.Problem = cmp.Or(b.Problem, findMismatch(svc, backend, imports))
+		if b.Problem.Code != "" && !IsComplete(svc) { // its own Pods still serve, and these may be another application's
+			break
+		}
 		b.Service = selecting(svc, backend)
 		if len(own) == 0 && len(backend.Spec.Selector) > 0 { // Kubernetes is just creating or deleting them
 			return b.hold(svc, in, published)
@@ -62,7 +65,8 @@ func Resolve(svc *corev1.Service, in Namespace, published *discovery.Service) Ba
 		for _, slice := range own {
 			b.Slices = append(b.Slices, renamePorts(slice, svc, backend, published))
 		}
-		if !imports {
+		lacksPort := func(p corev1.ServicePort) bool { return MatchingPort(backend, p) == nil }
+		if !imports && !slices.ContainsFunc(svc.Spec.Ports, lacksPort) {
 			b.ClusterIP, _ = netip.ParseAddr(backend.Spec.ClusterIP) // a headless one has none
 		}
 		return b
@@ -87,7 +91,7 @@ func selecting(svc, backend *corev1.Service) *corev1.Service {
 	return &out
 }
 
-// renamePorts returns a slice of the backend with the ports of the routed Service. One that the backend has lost keeps its last number.
+// renamePorts returns a slice of the backend with the ports of the routed Service.
 func renamePorts(slice *discoveryv1.EndpointSlice, svc, backend *corev1.Service, published *discovery.Service) *discoveryv1.EndpointSlice {
 	out := *slice
 	out.Ports = nil
@@ -95,14 +99,30 @@ func renamePorts(slice *discoveryv1.EndpointSlice, svc, backend *corev1.Service,
 		var number int32
 		if to := MatchingPort(backend, p); to != nil {
 			number = numberIn(slice, to.Name)
-		} else if groups := publishedGroups(published); len(groups) > 0 {
-			number = publishedNumber(published, groups[0], p)
+		} else {
+			number = unmatchedNumber(p, slice, backend, published)
 		}
 		if number != 0 {
 			out.Ports = append(out.Ports, endpointPort(p, number))
 		}
 	}
 	return &out
+}
+
+// unmatchedNumber returns where a slice's Pods serve a port that only one of the two Services has got or lost, or 0. The Service's own
+// targetPort says that, as it would without a backend. Only the name of one needs the backend or the last record.
+func unmatchedNumber(p corev1.ServicePort, slice *discoveryv1.EndpointSlice, backend *corev1.Service, published *discovery.Service) int32 {
+	for _, other := range backend.Spec.Ports {
+		if TargetOf(other) == TargetOf(p) && protocolOf(other) == protocolOf(p) {
+			return numberIn(slice, other.Name)
+		}
+	}
+	own, groups := TargetOf(p).IntVal, publishedGroups(published)
+	isExplicit := own != 0 && own != p.Port
+	if isExplicit || len(groups) == 0 {
+		return own
+	}
+	return cmp.Or(publishedNumber(published, groups[0], p), own)
 }
 
 // numberIn returns that of a slice's port, or 0.

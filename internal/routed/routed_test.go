@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"net/netip"
 	"slices"
+	"strings"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -80,10 +81,18 @@ func TestResolve(t *testing.T) {
 		"a backend that imports": {func(s *shop) { s.imports = true }, current, "only its own Pods are used"},
 		"ExternalName":           {func(s *shop) { s.backend.Spec.Type = corev1.ServiceTypeExternalName }, held, "ExternalName"},
 		"another family":         {func(s *shop) { s.backend.Spec.IPFamilies[0] = corev1.IPv6Protocol }, held, "has no IPv4 endpoints"},
-		"another port":           {func(s *shop) { s.backend.Spec.Ports[0].Port = 81 }, "http 10.1.0.2:7070", "has no port 80/TCP"},
+		"another port":           {func(s *shop) { s.backend.Spec.Ports[0].Port = 81 }, current, "has no port 80/TCP"},
 		"another protocol":       {func(s *shop) { s.backend.Spec.Ports[0].Protocol = corev1.ProtocolUDP }, "http 10.1.0.2:7070", "has no port 80/TCP"},
-		"an edited targetPort":   {func(s *shop) { s.orders.Spec.Ports[0].TargetPort = intstr.FromInt32(9090) }, current, "targetPort of port 80 has no effect"},
-		"an edited selector":     {func(s *shop) { s.orders.Spec.Selector["app"] = "green" }, current, "selector's app has no effect"},
+		"a renumbered port":      {func(s *shop) { s.orders.Spec.Ports[0].Port = 8000 }, current, "has no port 8000/TCP"},
+		"a new port": {func(s *shop) {
+			s.orders.Spec.Ports[0] = corev1.ServicePort{Name: "admin", Port: 81, TargetPort: intstr.FromInt32(8081)}
+		}, "admin 10.1.0.2:8081", "has no port 81/TCP"},
+		"another application in step 1": {func(s *shop) {
+			s.backend.Spec.Selector["app"] = "cart"
+			delete(s.orders.Spec.Selector, routed.SelectorKey)
+		}, "", "selects other Pods"},
+		"an edited targetPort": {func(s *shop) { s.orders.Spec.Ports[0].TargetPort = intstr.FromInt32(9090) }, current, "targetPort of port 80 has no effect"},
+		"an edited selector":   {func(s *shop) { s.orders.Spec.Selector["app"] = "green" }, current, "selector's app has no effect"},
 		"missing in step 1": {func(s *shop) {
 			s.backend = nil
 			delete(s.orders.Spec.Selector, routed.SelectorKey)
@@ -103,7 +112,8 @@ func TestResolve(t *testing.T) {
 			require.Contains(t, b.Problem.Text, tt.problem)
 			require.Equal(t, tt.problem == "", b.Problem.Remedy == "")
 			require.True(t, routed.IsRequested(b.Service))
-			require.Equal(t, tt.pods != held && tt.pods != "" && !s.imports, b.ClusterIP.IsValid())
+			hasAllPorts := tt.pods == current && !strings.Contains(tt.problem, "has no port")
+			require.Equal(t, hasAllPorts && !s.imports, b.ClusterIP.IsValid())
 		})
 	}
 }

@@ -235,12 +235,13 @@ func (d *decision) recordedObstacle(x *Exports, b *Backend) Obstacle {
 	lacksPath := !c.Reach.OK() && (c.Reach != locality.NoAddress || e.Ready > 0)
 	isDown := c.Reach.Remote() && c.Gateway == locality.GatewayDown
 	isAwaited := c.Holds && e.Serving == 0 && !c.Spare
+	isForwarded := b.Direct || d.mayForward(b)
 	switch {
 	case x.isLost(e, d.query.Without):
 		return Lost
 	case !e.HasPort(b.Port):
 		return NoPort
-	case isAwaited && c.Reach.OK() && !isDown && (b.Direct || d.mayForward(b)):
+	case isAwaited && c.Reach.OK() && !isDown && isForwarded:
 		return Awaited
 	case e.Total == 0:
 		return ScaledToZero
@@ -250,7 +251,7 @@ func (d *decision) recordedObstacle(x *Exports, b *Backend) Obstacle {
 		return NoPath
 	case e.Ready == 0:
 		return Unready
-	case !b.Direct && !d.mayForward(b):
+	case !isForwarded:
 		return NoPath
 	case isDown || slices.Contains(e.DownPorts, b.Port):
 		return Unreachable

@@ -70,6 +70,13 @@ func TestOutdatedPods(t *testing.T) {
 		require.Equal(t, c.want, fmt.Sprint(got))
 		require.Equal(t, len(got) == 0, err != nil)
 	}
+
+	routed := &discovery.Service{
+		Namespace: "shop", ClusterIPs: []netip.Addr{netip.MustParseAddr("10.96.0.5")}, Pods: &discovery.Pods{BackendIP: netip.MustParseAddr("10.96.0.6")},
+	}
+	got, err := gate{pods: index}.allowForOutdatedPods(routed, proxy.Target{Port: 80}, nil)
+	require.NoError(t, err)
+	require.Equal(t, "[10.96.0.6:80]", fmt.Sprint(got), "its own ClusterIP routes back to the tunnel")
 }
 
 type allMembers struct{}

@@ -37,7 +37,7 @@ func (s shop) testRedis(t *testing.T) {
 	for _, restart := range []string{"delete pod redis-0", "exec redis-0 -- redis-cli shutdown nosave || true"} {
 		s.west.kubectl(t, "-n shop "+restart)
 		s.awaitRedisClients(t, s.west)
-		require.Empty(t, s.east.kubectl(t, "-n shop exec redis-0 -- redis-cli keys '*'"), "no client has written to the standby after: %s", restart)
+		require.Equal(t, "0\n", s.east.kubectl(t, "-n shop exec redis-0 -- redis-cli dbsize"), "no client has written to the standby after: %s", restart)
 	}
 
 	s.west.kubectl(t, "-n shop annotate --overwrite service redis isthmus.dev/failover-delay=10s")

@@ -107,18 +107,32 @@ var apiServerReferences = []struct {
 	{kindCRD, []string{"spec", "conversion", "webhook", "clientConfig", "service"}},
 }
 
-func (r *report) checkAPIServerClients() {
-	if r.Level != Routed {
-		return
-	}
+// findAPIServerClient returns the object that makes the API server call the Service, or "".
+func (r *report) findAPIServerClient() string {
 	for _, at := range apiServerReferences {
 		for _, o := range r.Cluster.Others[at.kind] {
 			if slices.ContainsFunc(valuesAt(o.Object, at.path...), r.isReference) {
-				r.refuse("Webhook", "point that object to a second Service",
-					"%s %s makes the API server call it, which may ignore the tunnel, and could then block the replacement of its Pods", at.kind, o.GetName())
+				return at.kind + " " + o.GetName()
 			}
 		}
 	}
+	return ""
+}
+
+func (r *report) checkAPIServerClients() {
+	if object := r.findAPIServerClient(); object != "" && r.Level == Routed {
+		r.refuse("Webhook", "point that object to a second Service",
+			"%s makes the API server call it, which may ignore the tunnel, and could then block the replacement of its Pods", object)
+	}
+}
+
+// FindUser returns a webhook, an Ingress or a load balancer that depends on a subject's Service, or "".
+func FindUser(s Subject) string {
+	r := newReport(s)
+	if all := r.ingresses(); len(all) > 0 {
+		return "Ingress " + all[0].Name
+	}
+	return cmp.Or(r.findAPIServerClient(), r.findIPTargets())
 }
 
 // rolloutReferences are the fields of a Rollout's strategy that name a Service.
