@@ -164,7 +164,8 @@ func TestChartAutoscaler(t *testing.T) {
 	require.EqualValues(t, 3600, *autoscaler.Spec.Behavior.ScaleDown.StabilizationWindowSeconds)
 
 	out, err := helm(t, append(slices.Clone(cluster), "tunnel.enabled=true", "tunnel.autoscaling.enabled=true", "tunnel.autoscaling.maxReplicas=1")...)
-	require.ErrorContains(t, err, "want tunnel.replicas from 1 to maxReplicas", out)
+	require.Error(t, err)
+	require.Contains(t, out, "want tunnel.replicas from 1 to maxReplicas")
 }
 
 func TestChartTolerations(t *testing.T) {

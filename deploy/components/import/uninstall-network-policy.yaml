@@ -7,6 +7,10 @@ metadata:
   labels:
     app.kubernetes.io/name: isthmus-refuse-while-routed
     app.kubernetes.io/part-of: isthmus
+  annotations:
+    helm.sh/hook: pre-delete
+    helm.sh/hook-weight: "-1" # before the Job
+    helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
 spec:
   podSelector:
     matchLabels:
