@@ -14,7 +14,6 @@ import (
 	"github.com/stretchr/testify/require"
 	corev1 "k8s.io/api/core/v1"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
-	"k8s.io/client-go/rest"
 	"k8s.io/client-go/tools/clientcmd"
 
 	"github.com/isthmus-dns/isthmus/discovery"
@@ -39,12 +38,17 @@ func startAPIServer(t *testing.T) apiServer {
 	s.ApplyYAML(`
 {apiVersion: v1, kind: Node, metadata: {name: n1, labels: {kubernetes.io/os: linux}}}`)
 	s.apply("kube-system", `{apiVersion: v1, kind: ServiceAccount, metadata: {name: default}}`, hostNetworkPod)
-	s.kubeconfig = s.writeKubeconfig(s.Admin())
+	s.logIn("admin", "cluster-admin", "ClusterRoleBinding")
 	return s
 }
 
-func (s apiServer) writeKubeconfig(access *rest.Config) string {
-	return s.WriteKubeconfig(filepath.Join(s.t.TempDir(), "kubeconfig"), access)
+// logIn makes the commands run as a new ServiceAccount. A RoleBinding gives it the role in the namespace shop.
+func (s *apiServer) logIn(account, role, binding string) {
+	s.apply("default", fmt.Sprintf(`{apiVersion: v1, kind: ServiceAccount, metadata: {name: %s}}`, account))
+	s.apply("shop", fmt.Sprintf(`{apiVersion: rbac.authorization.k8s.io/v1, kind: %[3]s, metadata: {name: %[1]s-of-tests},
+  roleRef: {apiGroup: rbac.authorization.k8s.io, kind: ClusterRole, name: %[2]q}, subjects: [{kind: ServiceAccount, name: %[1]s, namespace: default}]}`,
+		account, role, binding))
+	s.kubeconfig = s.WriteKubeconfig(filepath.Join(s.t.TempDir(), "kubeconfig"), s.Token("default", account))
 }
 
 // apply writes objects into a namespace, and replaces NS by its name.
@@ -63,7 +67,7 @@ func (s apiServer) apply(namespace string, objects ...string) {
 }
 
 var clusterKinds = []string{
-	"APIService", "CustomResourceDefinition", "IngressClass", "MutatingWebhookConfiguration", "Namespace", "Node", "ValidatingWebhookConfiguration",
+	"APIService", "ClusterRoleBinding", "CustomResourceDefinition", "IngressClass", "MutatingWebhookConfiguration", "Namespace", "Node", "ValidatingWebhookConfiguration",
 }
 
 // addShop adds a namespace with the Service orders and its Pod. The arguments are further fields of their metadata and specs.
@@ -128,7 +132,7 @@ const (
 	webhook = `{apiVersion: admissionregistration.k8s.io/v1, kind: %s, metadata: {name: NS}, webhooks: [{name: a.example.com, sideEffects: None,
   admissionReviewVersions: [v1], clientConfig: {service: {namespace: NS, name: orders}}}]}`
 	policy   = `{apiVersion: networking.k8s.io/v1, kind: NetworkPolicy, metadata: {name: %s}, spec: {podSelector: {%s}, %s}}`
-	canary   = `{apiVersion: flagger.app/v1beta1, kind: Canary, metadata: {name: shop}, spec: {targetRef: {apiVersion: apps/v1, kind: Deployment, name: orders}, analysis: {}, service: {port: 80, %s}}}`
+	canary   = `{apiVersion: flagger.app/v1beta1, kind: Canary, metadata: {name: shop}, spec: {targetRef: {apiVersion: apps/v1, kind: Deployment, name: orders}, analysis: {interval: 1m, threshold: 1, iterations: 1}, service: {port: 80, %s}}}`
 	twoPorts = "{name: http, port: 80, targetPort: 8080}, {name: admin, port: 81, targetPort: 8081}"
 	owner    = "ownerReferences: [{apiVersion: %s, kind: %s, name: shop, uid: 00000000-0000-0000-0000-000000000001, controller: true}]"
 	same     = "(the same)"
@@ -260,12 +264,8 @@ func TestPreflightOfPlatforms(t *testing.T) {
 func TestPreflightOfTenant(t *testing.T) {
 	t.Parallel()
 	s := startAPIServer(t)
-	s.addShop("shop", shop{objects: []string{
-		fmt.Sprintf(policy, "deny", "", "policyTypes: [Ingress]"),
-		`{apiVersion: rbac.authorization.k8s.io/v1, kind: RoleBinding, metadata: {name: tenant},
-  roleRef: {apiGroup: rbac.authorization.k8s.io, kind: ClusterRole, name: "system:aggregate-to-view"}, subjects: [{kind: User, name: tenant}]}`,
-	}})
-	s.kubeconfig = s.writeKubeconfig(s.User("tenant"))
+	s.addShop("shop", shop{objects: []string{fmt.Sprintf(policy, "deny", "", "policyTypes: [Ingress]")}})
+	s.logIn("tenant", "system:aggregate-to-view", "RoleBinding")
 	got := s.preflight("orders.shop", true)
 	require.Contains(t, got, "warning: the preflight is incomplete, because you may not list all objects of these kinds: APIService,")
 	require.Contains(t, got, "refused: NetworkPolicy deny selects its Pods")

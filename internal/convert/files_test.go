@@ -96,7 +96,7 @@ spec:
   selector:
     app: orders
 `
-	rest = "---\n{{ not YAML: Service\n"
+	notYAML = "---\n{{ not YAML: Service\n"
 )
 
 func TestTwoStepsThereAndBack(t *testing.T) {
@@ -107,15 +107,15 @@ func TestTwoStepsThereAndBack(t *testing.T) {
 	withTunnel := annotated("isthmus.dev/backend: orders-pods", balance, exported, `isthmus.dev/import: "true"`)
 	withoutPods := strings.Replace(withTunnel, "  ports:\n", "    isthmus.dev/routed: orders-pods\n  ports:\n", 1)
 
-	first := next(t, convert.EnableFile, before+plain+rest)
-	require.Equal(t, before+withTunnel+backend+rest, first)
+	first := next(t, convert.EnableFile, before+plain+notYAML)
+	require.Equal(t, before+withTunnel+backend+notYAML, first)
 	second := next(t, convert.EnableFile, first)
-	require.Equal(t, before+withoutPods+backend+rest, second)
+	require.Equal(t, before+withoutPods+backend+notYAML, second)
 	require.Equal(t, second, next(t, convert.EnableFile, second))
 
 	require.Equal(t, first, next(t, convert.DisableFile, second))
 	last := next(t, convert.DisableFile, first)
-	require.Equal(t, before+annotated(balance, exported)+backend+rest, last)
+	require.Equal(t, before+annotated(balance, exported)+backend+notYAML, last)
 	require.Equal(t, last, next(t, convert.DisableFile, last))
 }
 

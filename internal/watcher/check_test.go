@@ -96,6 +96,21 @@ func TestCheckImports(t *testing.T) {
 	}
 }
 
+func TestCheckRoutedService(t *testing.T) {
+	const manifests = `{apiVersion: v1, kind: Service, metadata: {name: a, namespace: shop, annotations: {isthmus.dev/backend: a-pods}},
+  spec: {selector: {app: a, isthmus.dev/routed: a-pods}, ports: [{port: 80}]}}
+---
+{apiVersion: v1, kind: Service, metadata: {name: %s, namespace: shop}, spec: {selector: {app: a}, ports: [{port: %d}]}}`
+	check := func(backend string, port int) string {
+		dir := t.TempDir()
+		require.NoError(t, os.WriteFile(filepath.Join(dir, "a.yaml"), fmt.Appendf(nil, manifests, backend, port), 0o600))
+		return fmt.Sprint(CheckManifests(dir, io.Discard))
+	}
+	require.NotContains(t, check("a-pods", 80), "backend")
+	require.Contains(t, check("b-pods", 80), "a.yaml:1: Service shop/a: its backend a-pods does not exist")
+	require.Contains(t, check("a-pods", 81), "its backend a-pods has no port 80/TCP")
+}
+
 func TestCheckRuleWithoutOptIn(t *testing.T) {
 	const manifests = `{apiVersion: v1, kind: Service, metadata: {name: a, namespace: shop, annotations: {isthmus.dev/export: "true", %s}},
   spec: {selector: {app: a}, clusterIP: 10.96.0.2, ports: [{name: %s, port: 80}]}}

@@ -45,6 +45,10 @@ var threats = []struct{ claim, tests string }{
 		"TestIdentify TestPodThatWaitsForAnAddress TestConnectionOfPreviousPod",
 	},
 	{
+		"reach another namespace through the backend of a routed Service",
+		"TestHeldPodMustExist TestBackendDoesNotVouchForStaleEndpoints TestRoutedServices",
+	},
+	{
 		"import another namespace's service, or one that excludes the client",
 		"TestImportStaysInItsNamespace TestOrdinaryNames",
 	},

@@ -10,6 +10,7 @@ import (
 
 	corev1 "k8s.io/api/core/v1"
 	discoveryv1 "k8s.io/api/discovery/v1"
+	networkingv1 "k8s.io/api/networking/v1"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 
 	"github.com/isthmus-dns/isthmus/discovery"
@@ -18,7 +19,9 @@ import (
 	"github.com/isthmus-dns/isthmus/discovery/kube"
 	"github.com/isthmus-dns/isthmus/discovery/virtual"
 	"github.com/isthmus-dns/isthmus/internal/failover"
+	"github.com/isthmus-dns/isthmus/internal/failover/preflight"
 	"github.com/isthmus-dns/isthmus/internal/httprule"
+	"github.com/isthmus-dns/isthmus/internal/routed"
 )
 
 // site is the local cluster of a scenario: the real decider, virtual IPs and import controller, and a Kubernetes that
@@ -190,7 +193,10 @@ func (s *site) LookAtAll() {
 }
 
 // Outdated implements failover.Source.
-func (*site) Outdated() []kube.Outdated { return nil }
+func (s *site) Backend(discovery.Key) routed.Backend            { return routed.Backend{} }
+func (s *site) Ingresses(discovery.Key) []*networkingv1.Ingress { return nil }
+func (s *site) Platform() preflight.Platform                    { return preflight.Platform{} }
+func (*site) Outdated() []kube.Outdated                         { return nil }
 
 // Event implements failover.Source.
 func (*site) Event(discovery.Key, string, string, string) (leads bool) { return true }
