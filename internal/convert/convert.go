@@ -82,19 +82,19 @@ func describeError(service discovery.Key, err error) error {
 	return fmt.Errorf("%s/%s: %w", namespace, name, kubeclient.AddRemedy(err))
 }
 
-// apply shows a step and applies it. It reports whether there was anything to change.
-func (c *conversion) apply(ctx context.Context, purpose string, s step) (changed bool, _ error) {
+// apply shows a step and applies it, unless there is nothing to change.
+func (c *conversion) apply(ctx context.Context, purpose string, s step) error {
 	edits := diff(c.svc, after(c.svc, s))
 	if len(edits) == 0 {
-		return false, nil
+		return nil
 	}
 	c.progress(describeEdits(purpose, edits))
 	if c.DryRun {
 		c.svc = after(c.svc, s)
-		return true, nil
+		return nil
 	}
 	services := c.cluster.Client.CoreV1().Services(c.svc.Namespace)
-	return true, retry.RetryOnConflict(retry.DefaultBackoff, func() error {
+	return retry.RetryOnConflict(retry.DefaultBackoff, func() error {
 		current, err := services.Get(ctx, c.svc.Name, metav1.GetOptions{})
 		if err != nil {
 			return err

@@ -83,7 +83,7 @@ func (c *conversion) disable(ctx context.Context) error {
 		return err
 	}
 	wasRouted := routed.IsRequested(c.svc)
-	if _, err := c.apply(ctx, "adding its Pods beside the tunnel", restorePods(backend)); err != nil {
+	if err := c.apply(ctx, "adding its Pods beside the tunnel", restorePods(backend)); err != nil {
 		return err
 	}
 	if wasRouted && hasPods {
@@ -92,7 +92,7 @@ func (c *conversion) disable(ctx context.Context) error {
 			return err
 		}
 	}
-	if _, err := c.apply(ctx, "removing the tunnel", removeImport); err != nil {
+	if err := c.apply(ctx, "removing the tunnel", removeImport); err != nil {
 		return err
 	}
 	if err := errors.Join(c.removeSlices(ctx), c.removeBackend(ctx, backend)); err != nil {

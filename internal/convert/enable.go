@@ -43,7 +43,7 @@ func (c *conversion) enable(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	if _, err := c.apply(ctx, "putting it on standby, which moves no traffic", addStandby); err != nil {
+	if err := c.apply(ctx, "putting it on standby, which moves no traffic", addStandby); err != nil {
 		return err
 	}
 	if c.Routed {
@@ -107,7 +107,7 @@ func (c *conversion) route(ctx context.Context, backend *corev1.Service, policy 
 	if err := c.createBackend(ctx, backend); err != nil {
 		return err
 	}
-	if _, err := c.apply(ctx, "adding the tunnel beside its Pods", addTunnel(backend.Name)); err != nil {
+	if err := c.apply(ctx, "adding the tunnel beside its Pods", addTunnel(backend.Name)); err != nil {
 		return err
 	}
 	err := c.awaitWatcher(ctx, "the tunnel is an endpoint", func(e endpoints) bool { return failover.RoutesThroughTunnel(c.svc, e.imported) })
@@ -117,7 +117,7 @@ func (c *conversion) route(ctx context.Context, backend *corev1.Service, policy 
 	if err != nil {
 		return err
 	}
-	if _, err := c.apply(ctx, "removing its Pods, which the tunnel now connects to", removePods(backend.Name)); err != nil {
+	if err := c.apply(ctx, "removing its Pods, which the tunnel now connects to", removePods(backend.Name)); err != nil {
 		return err
 	}
 	if err := c.awaitEndpoints(ctx, c.svc.Name, "Kubernetes has removed the Pods", func(e endpoints) bool { return !hasReady(e.own) }); err != nil {
