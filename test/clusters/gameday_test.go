@@ -52,8 +52,8 @@ var gameDayRows = []gameDayRow{
 		name: "ScaleToZero", forecast: "podsGone", window: 5 * time.Second, measure: measureErrors,
 		inject: func(t *testing.T, s shop) { s.west.scaleOrders(t, 0) },
 		repair: func(t *testing.T, s shop) { s.west.scaleOrders(t, 2) },
-		// Traefik and the watcher react to the same change. If Traefik is first, it has no server until it reloads, 2 s later.
-		want: [...]expectation{noErrors, within(3), noErrors, noErrors, noErrors, noErrors},
+		// A standby behind Traefik misses this target if Traefik sees the change before the watcher has added the tunnel.
+		want: [...]expectation{noErrors, noErrors, noErrors, noErrors, noErrors, noErrors},
 	},
 	{
 		name: "Rollout", forecast: "podsGone", window: 10 * time.Second, measure: measureErrors,
