@@ -115,9 +115,6 @@ func after(svc *corev1.Service, steps ...step) *corev1.Service {
 
 // validateLevel returns why a Service cannot get the level that is asked for.
 func validateLevel(svc *corev1.Service, isRouted bool) error {
-	value, imports := svc.Annotations[export.AnnotationImport]
-	_, err := strconv.ParseBool(strings.TrimSpace(value))
-	importsAnother := imports && err != nil && !slices.Contains([]string{"always", svc.Name}, strings.TrimSpace(value))
 	switch {
 	case !isRouted && routed.IsRequested(svc):
 		return errors.New("it is routed already: add --routed, or run `isthmus failover disable` first")
@@ -127,10 +124,19 @@ func validateLevel(svc *corev1.Service, isRouted bool) error {
 		return errors.New("it has no selector, so there are no Pods to route to: omit --routed, which sends all its traffic through the tunnel too")
 	case isFalse(svc.Annotations[export.AnnotationExport]):
 		return fmt.Errorf("a routed Service must be exported: remove %s=false, and restrict its clients with %s", export.AnnotationExport, export.AnnotationClients)
-	case importsAnother:
-		return fmt.Errorf("it imports %.80q, and a routed Service imports itself: remove %s", value, export.AnnotationImport)
+	case importsAnother(svc):
+		return fmt.Errorf("it imports %.80q, and a routed Service imports itself: remove %s", svc.Annotations[export.AnnotationImport], export.AnnotationImport)
 	}
 	return nil
+}
+
+// importsAnother reports whether a Service's import annotation names another service.
+func importsAnother(svc *corev1.Service) bool {
+	value, isSet := svc.Annotations[export.AnnotationImport]
+	value = strings.TrimSpace(value)
+	_, err := strconv.ParseBool(value)
+	isKeyword := err == nil || value == "always"
+	return isSet && !isKeyword && value != svc.Name
 }
 
 // backendSuffix ends the default name of a backend.
@@ -190,7 +196,7 @@ func newBackend(svc *corev1.Service, name string) *corev1.Service {
 
 // edit is one difference between two versions of a Service.
 type edit struct {
-	// path leads to a string in a map, or to the targetPort of the port with an index.
+	// path points to an annotation, a key of the selector, or the targetPort of a port.
 	path []string
 	// value is a string or an intstr.IntOrString. Nil removes the field.
 	value any
