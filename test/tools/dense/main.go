@@ -31,26 +31,47 @@ func main() {
 	if err != nil {
 		log.Fatal("git diff: ", err)
 	}
+
 	changed, failed := changedLines(string(diff)), false
 	for _, name := range slices.Sorted(maps.Keys(changed)) {
-		files := token.NewFileSet()
-		file, err := parser.ParseFile(files, name, nil, parser.ParseComments|parser.SkipObjectResolution)
+		source, err := os.ReadFile(name)
 		if err != nil {
 			log.Fatal(err)
 		}
-		if ast.IsGenerated(file) {
-			continue
+		messages, err := checkFile(name, source, changed[name])
+		if err != nil {
+			log.Fatal(err)
 		}
-		for _, f := range findDenseForms(file) {
-			if at := files.Position(f.node.Pos()); changed[name][at.Line] {
-				fmt.Printf("%s: %s\n", at, f.remedy)
-				failed = true
-			}
+		for _, message := range messages {
+			fmt.Println(message)
+			failed = true
 		}
 	}
 	if failed {
 		os.Exit(1)
 	}
+}
+
+// checkFile returns a message for each finding in the changed lines of a file.
+func checkFile(name string, source []byte, changed map[int]bool) (messages []string, _ error) {
+	files := token.NewFileSet()
+	file, err := parser.ParseFile(files, name, source, parser.ParseComments|parser.SkipObjectResolution)
+	if err != nil || ast.IsGenerated(file) {
+		return nil, err
+	}
+
+	for _, f := range findDenseForms(file) {
+		if at := files.Position(f.node.Pos()); changed[at.Line] {
+			messages = append(messages, fmt.Sprintf("%s: %s", at, f.remedy))
+		}
+	}
+	for _, line := range findLongLines(source) {
+		if changed[line] {
+			const format = "%s:%d: the line is wider than %d columns: wrap it, or put its string on a line of its own"
+			messages = append(messages, fmt.Sprintf(format, name, line, maxColumns))
+		}
+	}
+	return messages, nil
 }
 
 // changedLines returns the numbers of the added lines in a diff without context, by file.
