@@ -18,12 +18,10 @@ GOFUMPT  := mvdan.cc/gofumpt@v0.12.0
 VULN     := golang.org/x/vuln/cmd/govulncheck@v1.9.0
 # The baselines of the compatibility checks. Their sources and binaries are kept in build/release.
 baseline-dir = $(BUILD)/release/$(shell sed -n '1s/commit //p' test/repo/release/$1.txt)
-OLDEST    := $(call baseline-dir,oldest)
+BASELINES := $(foreach name,oldest protocol1 format3 format4 previous,$(call baseline-dir,$(name)))
 PROTOCOL1 := $(call baseline-dir,protocol1)
-FORMAT3   := $(call baseline-dir,format3)
 PREVIOUS  := $(call baseline-dir,previous)
-BASELINES := $(OLDEST) $(PROTOCOL1) $(FORMAT3) $(PREVIOUS)
-RELEASES  := ISTHMUS_RELEASES=$(CURDIR)/$(OLDEST):$(CURDIR)/$(PROTOCOL1):$(CURDIR)/$(FORMAT3):$(CURDIR)/$(PREVIOUS)
+RELEASES  := ISTHMUS_RELEASES=$(subst $() ,:,$(abspath $(BASELINES)))
 FUZZTIME ?= 30s
 SERVER_FUZZTIME ?= 5m
 DEMO_DIR ?= isthmus-demo
@@ -130,11 +128,12 @@ lint: | $(LINT) $(BUF) $(ACTIONLINT) $(BASELINES) ## run linters; check formatti
 fmt: ## format the sources
 	$(GO) run $(GOFUMPT) -w $$(git ls-files '*.go' | grep -v '\.pb\.go$$')
 
-generate: | $(BUF) ## generate the wire code, the chart's schema, and the references of the CLI and the metrics
+generate: | $(BUF) ## generate the wire code, the chart's schema, the references, and the list of new public names
 	$(BUF) generate
 	$(GO) test -count=1 -run TestSchema ./internal/config -write
 	$(GO) test -count=1 -run TestCLIReference ./cmd/isthmus -write
 	$(GO) test -count=1 ./test/repo/reference -write
+	$(GO) test -count=1 -run TestReleasedNames ./test/repo/release -write
 
 $(BASELINES):
 	@git cat-file -e '$(@F)^{commit}' 2>/dev/null || git fetch -q --depth 1 origin $(@F) || { \
@@ -154,7 +153,8 @@ baseline: ## move the newest baseline of the compatibility checks to COMMIT (HEA
 	+$(MAKE) released
 
 released: releases
-	$(RELEASES) $(GO) test -tags integration -count=1 -run TestBaselineLists ./test/repo/release/ -write
+	$(RELEASES) $(GO) test -tags integration -count=1 -run TestBaselineLists ./test/repo/release -write
+	$(GO) test -count=1 -run TestReleasedNames ./test/repo/release -write
 
 vuln: ## check for known vulnerabilities (needs the network)
 	$(GO) run $(VULN) ./...

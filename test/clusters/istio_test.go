@@ -70,7 +70,7 @@ func TestSubsets(t *testing.T) {
 		}
 	}
 	previous := *s.operator
-	previous.program = testcluster.Baseline(t, testcluster.Previous).Binary()
+	previous.program = testcluster.Baseline(t, testcluster.Format4).Binary()
 	previous.run(t, "connect --context west --context east --image "+s.load(t, "rig.local/isthmus:previous", previous.program))
 	s.connect(t, "--context west", shortGrace)
 	for _, c := range s.clusters {

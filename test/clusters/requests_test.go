@@ -56,7 +56,7 @@ func TestPerRequest(t *testing.T) {
 	l.awaitOnly(t, "east/")
 	// This release routes requests, but does not tell its servers apart.
 	recent := *s.operator
-	recent.program = testcluster.Baseline(t, testcluster.Previous).Binary()
+	recent.program = testcluster.Baseline(t, testcluster.Format4).Binary()
 	recent.run(t, "connect --context east --image "+s.load(t, "rig.local/isthmus:recent", recent.program))
 	s.east.rollOrders(t)
 	s.connect(t, "--context east", "{}")

@@ -9,10 +9,10 @@ import (
 	testcluster "github.com/isthmus-dns/isthmus/test/lib/cluster"
 )
 
-// TestUpgradeUnderLoad upgrades two clusters from each baseline with a tunnel and rolls them back, one at a time, while Pods open 40
+// TestUpgradeUnderLoad upgrades two clusters from baselines with a tunnel and rolls them back, one at a time, while Pods open 40
 // connections a second through the tunnel.
 func TestUpgradeUnderLoad(t *testing.T) {
-	for _, name := range []string{testcluster.Protocol1, testcluster.Previous} {
+	for _, name := range []string{testcluster.Protocol1, testcluster.Format4, testcluster.Previous} {
 		t.Run(name, func(t *testing.T) { testUpgradeUnderLoad(t, testcluster.Baseline(t, name)) })
 	}
 }

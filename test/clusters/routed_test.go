@@ -25,11 +25,11 @@ const (
 	shortGrace = "tunnel: {graceSeconds: 10}"
 )
 
-// TestRoutedServices follows docs/routed-services.md and docs/stateful-services.md. East begins with the previous release.
+// TestRoutedServices follows docs/routed-services.md and docs/stateful-services.md. East begins with a release that lacks them.
 func TestRoutedServices(t *testing.T) {
 	s := startShop(t)
 	previous := *s.operator
-	previous.program = testcluster.Baseline(t, testcluster.Previous).Binary()
+	previous.program = testcluster.Baseline(t, testcluster.Format4).Binary()
 	previous.run(t, "connect --context west --context east --image "+s.load(t, "rig.local/isthmus:previous", previous.program))
 	out, err := s.command(t.Context(), strings.Fields(enableRouted)...).CombinedOutput()
 	require.Error(t, err)

@@ -36,7 +36,7 @@ func TestUpgradeAndRollback(t *testing.T) {
 	if noNamespace != "" {
 		need.Missing(t, noNamespace)
 	}
-	for _, name := range []string{cluster.Protocol1, cluster.Previous} {
+	for _, name := range []string{cluster.Protocol1, cluster.Format4, cluster.Previous} {
 		t.Run(name, func(t *testing.T) { testUpgradeAndRollback(t, cluster.Baseline(t, name).Binary()) })
 	}
 }

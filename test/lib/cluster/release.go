@@ -19,11 +19,12 @@ const (
 	Oldest    = "oldest"    // before the tunnel
 	Protocol1 = "protocol1" // its tunnel speaks only protocol 1. It lacks revocation, relays and client identity
 	Format3   = "format3"   // the last one that stored format 3. It lacks isthmus.dev/import and routing per request
+	Format4   = "format4"   // the last one that stored format 4. It lacks routed Services, subsets and published hosts
 	Previous  = "previous"  // a recent one, which `make baseline` moves
 )
 
 // Baselines are the names of all baselines, oldest first.
-var Baselines = []string{Oldest, Protocol1, Format3, Previous}
+var Baselines = []string{Oldest, Protocol1, Format3, Format4, Previous}
 
 // Release is a baseline that this source tree must stay compatible with.
 type Release struct {
@@ -38,7 +39,7 @@ func (r Release) Binary() string { return filepath.Join(r.Source, "bin", "isthmu
 func (r Release) HasTunnel() bool { return r.Name != Oldest }
 
 // IsStrict reports whether a new installation of the release has the strict security settings and Pod identity.
-func (r Release) IsStrict() bool { return r.Name == Format3 || r.Name == Previous }
+func (r Release) IsStrict() bool { return r.Name != Oldest && r.Name != Protocol1 }
 
 // Baseline returns a baseline by name. It skips the test if they were not built.
 func Baseline(t testing.TB, name string) Release {

@@ -78,10 +78,11 @@ func queryFromAllNetworks(tb testing.TB, s *server, hosts int) (standby int) {
 	return standby
 }
 
-// BenchmarkWithoutPublish compares the idle watcher and agent of a cluster that publishes nothing with those of the newest baseline.
+// BenchmarkWithoutPublish compares the idle watcher and agent of a cluster that publishes nothing with those of a release
+// that cannot publish.
 func BenchmarkWithoutPublish(b *testing.B) {
 	var processes []*cluster.Process
-	for _, binary := range []string{cluster.Baseline(b, cluster.Previous).Binary(), cluster.Binary(b)} {
+	for _, binary := range []string{cluster.Baseline(b, cluster.Format4).Binary(), cluster.Binary(b)} {
 		s := cluster.New(b, "east")
 		c := s.Clusters[0]
 		writeManifests(b, c.Dir+"/manifests")

@@ -17,7 +17,7 @@ import (
 // TestOlderClusterRelaysHosts has a hub of an older release. The host records of west and east have no other path.
 func TestOlderClusterRelaysHosts(t *testing.T) {
 	t.Parallel()
-	for _, baseline := range []string{cluster.Format3, cluster.Previous} {
+	for _, baseline := range []string{cluster.Format3, cluster.Format4} {
 		t.Run(baseline, func(t *testing.T) { relayHosts(t, cluster.Baseline(t, baseline)) })
 	}
 }
@@ -58,13 +58,13 @@ func relayHosts(t *testing.T, older cluster.Release) {
 	require.NotContains(t, hub.watcher.Log(), `"level":"ERROR"`)
 }
 
-// TestWithoutPublish compares a cluster that lists no zone with one that runs the newest baseline.
+// TestWithoutPublish compares a cluster that lists no zone with one whose release cannot publish.
 func TestWithoutPublish(t *testing.T) {
 	fullLength(t)
 	t.Parallel()
 	in := newInternet(t)
 	current, older := in.west, in.east
-	older.binary = cluster.Baseline(t, cluster.Previous).Binary()
+	older.binary = cluster.Baseline(t, cluster.Format4).Binary()
 	in.publish(manyHosts()...)
 	for _, s := range []*site{current, older} {
 		s.publishes = false

@@ -1,8 +1,9 @@
-// Package release checks compatibility with three baselines: the oldest release, the one that speaks only protocol 1 of the
-// tunnel, and a recent one. What their users have written or stored keeps working, and their binaries work with this one.
+// Package release checks compatibility with the baselines, which are selected earlier releases. What their users have written or
+// stored keeps working, and their binaries work with this one.
 //
-// oldest.txt, protocol1.txt and previous.txt name each baseline's commit and list its public names. [Collect]
-// makes such a list from a source tree and its binary. `make baseline` moves the last baseline.
+// Each baseline has a file, such as previous.txt, that names its commit and lists its public names. [Collect] makes such a list from
+// a source tree and its binary. added.txt lists the names that no baseline has. `make generate` extends it, and `make baseline` moves
+// the newest baseline.
 package release
 
 import (
@@ -109,14 +110,16 @@ func (l list) types(tree string) error {
 		{"/api/v1/explain", "json", "discovery/answer", "Explanation"},
 		{"/api/v1/calls", "json", api, "Calls"},
 		{"/api/v1/topology", "json", api, "Topology"},
+		{"/api/v1/hosts", "json", api, "Hosts"},
+		{"/api/v1/failover", "json", "internal/status/survival", "Page"},
 		{"invitation", "json", "internal/install cmd/isthmus/internal/connect", "Invitation"},
 	} {
 		places := strings.Fields(root.in)
 		i := slices.IndexFunc(places, func(in string) bool { return packages[in] != nil })
 		if i < 0 {
-			return fmt.Errorf("no package %s: name its new place in test/repo/release/collect.go", places[0])
+			continue // older releases lack some. If it has moved instead, TestReleasedNames misses its fields
 		}
-		if object := packages[places[i]].Scope().Lookup(root.name); object != nil { // older releases lack some
+		if object := packages[places[i]].Scope().Lookup(root.name); object != nil {
 			l.fields(root.kind, root.tag, "", object.Type())
 		}
 	}
@@ -150,7 +153,7 @@ func (l list) fields(kind, tag, path string, t types.Type) {
 // literals are texts in the source that users or clusters keep.
 var literals = map[string]*regexp.Regexp{
 	"annotation":  regexp.MustCompile(`^isthmus\.dev/[a-z-]+$|"isthmus\.dev/[a-z-]+"`), // not in messages, which may name one that is gone
-	"http":        regexp.MustCompile(`^GET /\S*$`),
+	"http":        regexp.MustCompile(`^(GET|POST) /\S*$`),
 	"environment": regexp.MustCompile(`\bISTHMUS_[A-Z_]+`),
 	"stored":      regexp.MustCompile(`\bisthmus-[a-z-]*[a-z]\b|^[a-z]+\.yaml$`),
 }
