@@ -7,6 +7,7 @@ linters:
     - bodyclose
     - copyloopvar
     - errorlint
+    - forbidigo
     - gocritic
     - misspell
     - revive
@@ -28,6 +29,10 @@ linters:
         - fmt.Fprint
         - fmt.Fprintf
         - fmt.Fprintln
+    forbidigo:
+      forbid:
+        - pattern: ^(require|assert)\.Eventually
+          msg: use test/lib/wait, which prints its last observation
     revive:
       rules:
         - name: exported
@@ -43,3 +48,6 @@ linters:
     rules:
       - path: _test\.go
         linters: [errcheck, revive, unparam, bodyclose]
+      # These measure times, with polling intervals of their own.
+      - path: ^test/(long|clusters)/
+        linters: [forbidigo]

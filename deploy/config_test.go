@@ -20,6 +20,7 @@ import (
 	testcluster "github.com/isthmus-dns/isthmus/test/lib/cluster"
 	"github.com/isthmus-dns/isthmus/test/lib/kubetest"
 	"github.com/isthmus-dns/isthmus/test/lib/need"
+	"github.com/isthmus-dns/isthmus/test/lib/wait"
 )
 
 // mountedConfigs returns the files that a form's Pods mount, by name.
@@ -166,12 +167,12 @@ subjects: [{kind: ServiceAccount, name: cert-manager, namespace: isthmus}]`)
 // awaitSecret waits until cert-manager has written a Secret.
 func awaitSecret(t *testing.T, s *kubetest.Cluster, name string) (data map[string][]byte) {
 	t.Helper()
-	require.Eventually(t, func() bool {
+	wait.Within(t, 2*time.Minute, func(try wait.Try) {
 		secret, err := s.Client().CoreV1().Secrets("isthmus").Get(t.Context(), name, metav1.GetOptions{})
 		if err == nil {
 			data = secret.Data
 		}
-		return len(data["tls.crt"]) > 0
-	}, 2*time.Minute, 100*time.Millisecond, name)
+		require.NotEmpty(try, data["tls.crt"])
+	}, name)
 	return data
 }

@@ -15,6 +15,7 @@ import (
 	"k8s.io/apimachinery/pkg/util/intstr"
 
 	"github.com/isthmus-dns/isthmus/test/lib/kubetest"
+	"github.com/isthmus-dns/isthmus/test/lib/wait"
 )
 
 // limitedPriorityClasses is how GKE confines the system priority classes.
@@ -46,7 +47,7 @@ func TestCriticalPodsQuota(t *testing.T) {
 	}
 	require.ErrorContains(t, create(), "insufficient quota to match these scopes")
 	c.Apply("base/critical-pods.yaml")
-	require.Eventually(t, func() bool { return create() == nil }, served, tick)
+	wait.Within(t, served, func(try wait.Try) { require.NoError(try, create()) })
 }
 
 // TestFleetValues: with the shared values, `helm template` renders what `helm install` installs.

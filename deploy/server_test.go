@@ -21,6 +21,7 @@ import (
 	"k8s.io/client-go/restmapper"
 
 	"github.com/isthmus-dns/isthmus/test/lib/kubetest"
+	"github.com/isthmus-dns/isthmus/test/lib/wait"
 )
 
 // used are the CRDs of others whose kinds some form has, or some example.
@@ -112,19 +113,15 @@ func newServer(t *testing.T) *server {
 	s.ApplyYAML("{apiVersion: v1, kind: ServiceAccount, metadata: {name: isthmus-tunnel, namespace: isthmus}}")
 	known, err := discovery.NewDiscoveryClientForConfig(config)
 	require.NoError(t, err)
-	require.Eventually(t, func() bool {
+	wait.Within(t, served, func(try wait.Try) {
 		groups, err := restmapper.GetAPIGroupResources(known)
-		if err != nil {
-			return false
-		}
+		require.NoError(try, err)
 		s.mapper = restmapper.NewDiscoveryRESTMapper(groups)
 		for _, kind := range kinds {
-			if _, err := s.mapper.RESTMapping(kind); err != nil {
-				return false
-			}
+			_, err := s.mapper.RESTMapping(kind)
+			require.NoError(try, err)
 		}
-		return true
-	}, served, tick, "CRDs are not served")
+	}, "CRDs are not served")
 	return s
 }
 

@@ -17,6 +17,7 @@ import (
 	"github.com/isthmus-dns/isthmus/test/lib/freeport"
 	"github.com/isthmus-dns/isthmus/test/lib/logbuffer"
 	"github.com/isthmus-dns/isthmus/test/lib/need"
+	"github.com/isthmus-dns/isthmus/test/lib/wait"
 )
 
 // TestStubsStart checks that the CoreDNS of the oldest supported Kubernetes starts with each stub.
@@ -41,10 +42,10 @@ func TestStubsStart(t *testing.T) {
 			server.Stdout, server.Stderr = &log, &log
 			require.NoError(t, server.Start())
 			t.Cleanup(func() { _ = server.Wait() })
-			require.Eventually(t, func() bool {
+			wait.Within(t, 30*time.Second, func(try wait.Try) {
 				_, err := dns.Exchange(new(dns.Msg), address)
-				return err == nil
-			}, 30*time.Second, 20*time.Millisecond, "%s\n%s", text, &log)
+				require.NoError(try, err)
+			}, "%s\n%s", text, &log)
 		})
 	}
 }

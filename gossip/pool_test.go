@@ -13,6 +13,8 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/stretchr/testify/require"
+
+	"github.com/isthmus-dns/isthmus/test/lib/wait"
 )
 
 const firstAddr = "10.0.0.1:7946"
@@ -46,9 +48,11 @@ func TestMembersFindOneAnother(t *testing.T) {
 		nodes := clusters(t, net, 5)
 		defer func() { stopAll(nodes) }()
 		// Gossip is random, so one of many runs takes longer.
-		require.Eventually(t, func() bool {
-			return !slices.ContainsFunc(nodes, func(n *node) bool { return len(n.names()) < len(nodes) })
-		}, time.Minute, settle)
+		wait.For(t, func(try wait.Try) {
+			for _, n := range nodes {
+				require.Len(try, n.names(), len(nodes))
+			}
+		})
 		for _, n := range nodes {
 			require.Equal(t, []string{"w0.c1", "w0.c2", "w0.c3", "w0.c4", "w0.c5"}, n.names())
 			n.mu.Lock()

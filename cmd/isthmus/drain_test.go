@@ -2,9 +2,10 @@ package main
 
 import (
 	"testing"
-	"time"
 
 	"github.com/stretchr/testify/require"
+
+	"github.com/isthmus-dns/isthmus/test/lib/wait"
 )
 
 // TestDrain: the command says what it does, warns of services that stay, and can be repeated. Each tool shows the state.
@@ -14,10 +15,10 @@ func TestDrain(t *testing.T) {
 		"addressType: IPv4, ports: [{port: 80}], endpoints: [{addresses: [10.1.0.1]}]}")
 	p := s.start(t, "watch")
 	url := "http://127.0.0.1:" + s.http
-	require.Eventually(t, func() bool {
+	wait.For(t, func(try wait.Try) {
 		code, _, _ := run(t, s.dir, "status", "--addr", url)
-		return code == 0
-	}, 20*time.Second, 50*time.Millisecond)
+		require.Zero(try, code)
+	})
 	for range 2 {
 		code, stdout, stderr := run(t, s.dir, "drain", "west", "-c", "watcher.yaml")
 		require.Zero(t, code, stderr)

@@ -6,13 +6,13 @@ import (
 	"net/http/httptest"
 	"strings"
 	"testing"
-	"time"
 
 	"github.com/stretchr/testify/require"
 
 	"github.com/isthmus-dns/isthmus/discovery/answer"
 	"github.com/isthmus-dns/isthmus/internal/status/api"
 	"github.com/isthmus-dns/isthmus/internal/status/survival"
+	"github.com/isthmus-dns/isthmus/test/lib/wait"
 )
 
 // TestFailoverCheckArguments runs against a watcher whose only service has no standby.
@@ -25,10 +25,10 @@ func TestFailoverCheckArguments(t *testing.T) {
 		code, stdout, stderr := run(t, s.dir, strings.Fields("failover check --addr 127.0.0.1:"+s.http+" "+line)...)
 		return code, stdout + stderr
 	}
-	require.Eventually(t, func() bool {
+	wait.For(t, func(try wait.Try) {
 		_, out := check("")
-		return strings.Contains(out, "1 would fail")
-	}, 20*time.Second, 50*time.Millisecond)
+		require.Contains(try, out, "1 would fail")
+	})
 	for line, tt := range map[string]struct {
 		code int
 		want string

@@ -5,10 +5,10 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
-	"time"
 
-	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
+
+	"github.com/isthmus-dns/isthmus/test/lib/wait"
 )
 
 // TestPublishedHost runs the commands against the demo, whose name servers and ingresses are on loopback.
@@ -21,13 +21,13 @@ func TestPublishedHost(t *testing.T) {
 	demo := s.start(t, "demo", "--shift", "240", "--dir", "demo")
 	expect := func(line string, wantCode int, want ...string) {
 		t.Helper()
-		require.EventuallyWithT(t, func(c *assert.CollectT) {
+		wait.For(t, func(try wait.Try) {
 			code, stdout, stderr := run(t, s.dir, strings.Fields(line+" --addr 127.0.0.1:8321")...)
-			require.Equal(c, wantCode, code, stdout+stderr)
+			require.Equal(try, wantCode, code, stdout+stderr)
 			for _, text := range want {
-				require.Contains(c, strings.Join(strings.Fields(stdout+stderr), " "), text)
+				require.Contains(try, strings.Join(strings.Fields(stdout+stderr), " "), text)
 			}
-		}, 30*time.Second, 100*time.Millisecond, line)
+		}, line)
 	}
 	expect("list", exitOK, "production ledger", host+" production ok east central -")
 	expect("list --hosts -o json", exitOK, `"servedBy": [ "east" ]`)

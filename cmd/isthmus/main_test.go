@@ -22,6 +22,7 @@ import (
 
 	"github.com/isthmus-dns/isthmus/gossip/replica"
 	"github.com/isthmus-dns/isthmus/test/lib/freeport"
+	"github.com/isthmus-dns/isthmus/test/lib/wait"
 )
 
 // asProgram makes the test binary the program: what it prints and how it exits
@@ -303,18 +304,17 @@ isthmus: watcher.yaml:16: health.timeout: 9s: want more than 0 and at most the i
 // waitForReloads waits until the watcher has read its configuration so many times.
 func (s site) waitForReloads(t *testing.T, least float64) {
 	t.Helper()
-	require.Eventually(t, func() bool {
+	wait.For(t, func(try wait.Try) {
 		response, err := http.Get("http://127.0.0.1:" + s.http + "/metrics")
-		if err != nil {
-			return false
-		}
+		require.NoError(try, err)
 		defer response.Body.Close()
 		text, err := io.ReadAll(response.Body)
 		_, after, _ := strings.Cut(string(text), "\nisthmus_config_reloads_total{outcome=\"ok\"} ")
 		value, _, _ := strings.Cut(after, "\n")
 		times, _ := strconv.ParseFloat(value, 64)
-		return err == nil && times >= least
-	}, 20*time.Second, 50*time.Millisecond)
+		require.NoError(try, err)
+		require.GreaterOrEqual(try, times, least)
+	})
 }
 
 // process is the program while it lives.
@@ -358,14 +358,12 @@ func TestWatchLifecycle(t *testing.T) {
 	s := newSite(t)
 	p := s.start(t, "watch", "--log-level", "debug")
 	url := "http://127.0.0.1:" + s.http
-	require.Eventually(t, func() bool {
+	wait.For(t, func(try wait.Try) {
 		response, err := http.Get(url + "/readyz")
-		if err != nil {
-			return false
-		}
+		require.NoError(try, err)
 		defer response.Body.Close()
-		return response.StatusCode == http.StatusOK
-	}, 20*time.Second, 50*time.Millisecond)
+		require.Equal(try, http.StatusOK, response.StatusCode)
+	})
 
 	code, stdout, stderr := run(t, s.dir, "status", "--addr", url)
 	require.Zero(t, code, stderr)
@@ -418,10 +416,12 @@ func TestUnreachableServiceAndSeed(t *testing.T) {
 	p := s.start(t, "watch")
 	url := "http://127.0.0.1:" + s.http
 	var stdout string
-	require.Eventually(t, func() bool {
+	wait.For(t, func(try wait.Try) {
 		code, stdout, _ = run(t, s.dir, "status", "--addr", url)
-		return strings.Contains(stdout, "lonely") && strings.Contains(stdout, "seed 127.0.0.1") && strings.Contains(stdout, "ready: true")
-	}, 30*time.Second, 100*time.Millisecond)
+		require.Contains(try, stdout, "lonely")
+		require.Contains(try, stdout, "seed 127.0.0.1")
+		require.Contains(try, stdout, "ready: true")
+	})
 	require.Equal(t, 1, code)
 	require.Regexp(t, `^seed 127\.0\.0\.1:\d+ is unreachable \(.*refused\), and 1 more problem\n  if this address is obsolete, `, stdout)
 	require.Contains(t, stdout, "\n1 service of west has no gateway, remote clusters can't reach shop/lonely\n  "+remedy+"\n")
@@ -460,12 +460,13 @@ endpoints: [{addresses: [10.1.0.1], conditions: {ready: true}}]
 	query := new(mdns.Msg)
 	query.SetQuestion("a.b.global.", mdns.TypeA)
 	var answer *mdns.Msg
-	require.Eventually(t, func() bool {
+	wait.For(t, func(try wait.Try) {
 		client := mdns.Client{Net: "tcp", Timeout: time.Second}
 		var err error
 		answer, _, err = client.Exchange(query, "127.0.0.1:"+port)
-		return err == nil && len(answer.Answer) == 1
-	}, 20*time.Second, 50*time.Millisecond)
+		require.NoError(try, err)
+		require.Len(try, answer.Answer, 1)
+	})
 	require.Equal(t, "10.0.0.1", answer.Answer[0].(*mdns.A).A.String())
 	response, err := http.Get("http://" + metrics + "/metrics")
 	require.NoError(t, err)
@@ -489,18 +490,19 @@ func TestSignals(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			s := newSite(t)
 			p := s.startWithStdin(t, text, args...)
-			answered := func() bool {
+			answered := func(try wait.Try) {
 				client := mdns.Client{Net: "tcp", Timeout: time.Second}
 				answer, _, err := client.Exchange(new(mdns.Msg).SetQuestion("a.example.", mdns.TypeA), "127.0.0.1:"+port)
-				return err == nil && len(answer.Answer) == 1
+				require.NoError(try, err)
+				require.Len(try, answer.Answer, 1)
 			}
-			require.Eventually(t, answered, 20*time.Second, 50*time.Millisecond)
+			wait.For(t, answered)
 			if name == "run" {
 				s.waitForReloads(t, 1) // at the start
 			}
 			for _, signal := range []syscall.Signal{syscall.SIGHUP, syscall.SIGUSR1, syscall.SIGHUP} {
 				require.NoError(t, p.cmd.Process.Signal(signal))
-				require.Eventually(t, answered, 5*time.Second, 50*time.Millisecond, "%v", signal)
+				wait.For(t, answered, "%v", signal)
 			}
 			if name == "run" { // SIGHUP asks the watcher in it
 				s.waitForReloads(t, 2)

@@ -10,6 +10,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/isthmus-dns/isthmus/test/lib/freeport"
+	"github.com/isthmus-dns/isthmus/test/lib/wait"
 )
 
 // TestMembersOfALargeService: each Pod of a StatefulSet has its name and address in its own cluster,
@@ -55,7 +56,7 @@ endpoints:
 				}
 				return reply.Answer[0].(*mdns.A).A.String()
 			}
-			require.Eventually(t, func() bool { return answer(0) == "10.1.0.1" }, 20*time.Second, 50*time.Millisecond)
+			wait.For(t, func(try wait.Try) { require.Equal(try, "10.1.0.1", answer(0)) })
 			for i := range pods {
 				require.Equal(t, fmt.Sprintf("10.1.%d.%d", i/250, i%250+1), answer(i))
 			}

@@ -13,6 +13,7 @@ import (
 
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/discovery/export"
+	"github.com/isthmus-dns/isthmus/test/lib/wait"
 )
 
 // checks stands for the endpoint prober.
@@ -67,23 +68,28 @@ func (c *checks) test(t *testing.T, w *world, v *view, ns string) {
 	annotations := map[string]string{export.AnnotationExport: "true", export.AnnotationCheck: "tcp:80"}
 	w.service(ns, "db", corev1.ServiceTypeClusterIP, func(svc *corev1.Service) { svc.Annotations = annotations })
 	w.slice(ns, "db-1", "db", "192.0.2.1", "192.0.2.2")
-	eventually(t, func() bool { return c.of(service) == "192.0.2.1:80 192.0.2.2:80" }, "both are to be checked")
+	eventually(t, func(try wait.Try) { require.Equal(try, "192.0.2.1:80 192.0.2.2:80", c.of(service)) }, "both are to be checked")
 	w.slice(ns, "db-1", "db", "192.0.2.1", "192.0.2.3")
-	eventually(t, func() bool { return c.of(service) == "192.0.2.1:80 192.0.2.3:80" }, "another machine, as many as before")
+	eventually(t, func(try wait.Try) {
+		require.Equal(try, "192.0.2.1:80 192.0.2.3:80", c.of(service))
+	}, "another machine, as many as before")
 
 	c.mu.Lock()
 	c.dead[netip.MustParseAddr("192.0.2.3")] = true
 	look := c.look
 	c.mu.Unlock()
 	look(service)
-	eventually(t, func() bool { return v.counts(ns, "db") == "1/2" }, "one is down")
+	eventually(t, func(try wait.Try) { require.Equal(try, "1/2", v.counts(ns, "db")) }, "one is down")
 
 	w.annotate(ns, "db", map[string]string{export.AnnotationExport: "true"})
-	eventually(t, func() bool { return c.of(service) == "" && v.counts(ns, "db") == "2/2" }, "without the annotation")
+	eventually(t, func(try wait.Try) {
+		require.Empty(try, c.of(service))
+		require.Equal(try, "2/2", v.counts(ns, "db"))
+	}, "without the annotation")
 	w.annotate(ns, "db", annotations)
-	eventually(t, func() bool { return v.counts(ns, "db") == "1/2" }, "with it again")
+	eventually(t, func(try wait.Try) { require.Equal(try, "1/2", v.counts(ns, "db")) }, "with it again")
 	w.changeService(ns, "db", func(svc *corev1.Service) { svc.Spec.Selector = map[string]string{"app": "db"} })
-	eventually(t, func() bool { return c.of(service) == "" }, "its Pods decide")
+	eventually(t, func(try wait.Try) { require.Empty(try, c.of(service)) }, "its Pods decide")
 }
 
 func (w *world) changeService(namespace, name string, change func(*corev1.Service)) {

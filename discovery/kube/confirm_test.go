@@ -13,6 +13,7 @@ import (
 	"k8s.io/apimachinery/pkg/runtime/schema"
 
 	"github.com/isthmus-dns/isthmus/discovery"
+	"github.com/isthmus-dns/isthmus/test/lib/wait"
 )
 
 var crdResource = schema.GroupVersionResource{Group: "apiextensions.k8s.io", Version: "v1", Resource: "customresourcedefinitions"}
@@ -70,7 +71,9 @@ func TestPermissionsLost(t *testing.T) {
 	c.StopAPI() // which ends all watches
 	c.StartAPI()
 	for _, resource := range []string{"services", "serviceexports"} {
-		eventually(t, func() bool { return log.has("listing this kind is forbidden", resource) }, resource+" are asked for in vain")
+		eventually(t, func(try wait.Try) {
+			require.True(try, log.has("listing this kind is forbidden", resource), log)
+		}, resource+" are asked for in vain")
 	}
 	ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 	defer cancel()

@@ -5,7 +5,6 @@ package kube_test
 import (
 	"context"
 	"path/filepath"
-	"reflect"
 	"slices"
 	"strings"
 	"sync"
@@ -22,6 +21,7 @@ import (
 
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/discovery/kube"
+	"github.com/isthmus-dns/isthmus/test/lib/wait"
 )
 
 // desiredObjects is what a test wants to exist for shop/web.
@@ -94,7 +94,7 @@ func TestCreate(t *testing.T) {
 	})
 	source.LookAt("web.shop")
 	follow(t, source).synced(t)
-	eventually(t, func() bool { return len(source.Outdated()) == 1 }, "a replica that doesn't lead knows what is missing")
+	eventually(t, func(try wait.Try) { require.Len(try, source.Outdated(), 1) }, "a replica that doesn't lead knows what is missing")
 	require.Empty(t, source.Outdated()[0].Problem)
 	ctx, resign := context.WithCancel(t.Context())
 	led := make(chan error, 1)
@@ -104,7 +104,11 @@ func TestCreate(t *testing.T) {
 		require.NoError(t, <-led)
 	})
 
-	eventually(t, func() bool { o := source.Outdated(); return len(o) == 1 && o[0].Problem != "" }, "the user's Service is in the way")
+	eventually(t, func(try wait.Try) {
+		o := source.Outdated()
+		require.Len(try, o, 1)
+		require.NotEmpty(try, o[0].Problem)
+	}, "the user's Service is in the way")
 	require.Contains(t, source.Outdated()[0].Problem, "was not created by Isthmus")
 	still, err := services.Get(t.Context(), "web-shop", metav1.GetOptions{})
 	require.NoError(t, err)
@@ -118,15 +122,21 @@ func TestCreate(t *testing.T) {
 		}
 		return svc.Spec.Ports[0].Port
 	}
-	uptodate := func() bool { return len(source.Outdated()) == 0 }
-	eventually(t, func() bool { return port() == 80 && uptodate() }, "created when the name is free")
+	uptodate := func(try wait.Try) { require.Empty(try, source.Outdated()) }
+	eventually(t, func(try wait.Try) {
+		require.EqualValues(try, 80, port())
+		uptodate(try)
+	}, "created when the name is free")
 	created, err := services.Get(t.Context(), "web-shop", metav1.GetOptions{})
 	require.NoError(t, err)
 	require.Equal(t, "isthmus", created.Labels["app.kubernetes.io/managed-by"])
 
 	wish.set([]int32{81}, false)
 	source.LookAt("web.shop")
-	eventually(t, func() bool { return port() == 81 && uptodate() }, "changed")
+	eventually(t, func(try wait.Try) {
+		require.EqualValues(try, 81, port())
+		uptodate(try)
+	}, "changed")
 	changed, err := services.Get(t.Context(), "web-shop", metav1.GetOptions{})
 	require.NoError(t, err)
 	require.Equal(t, created.Spec.ClusterIP, changed.Spec.ClusterIP)
@@ -134,16 +144,22 @@ func TestCreate(t *testing.T) {
 	for _, affine := range []bool{true, false} {
 		wish.keep(affine)
 		source.LookAt("web.shop")
-		eventually(t, func() bool {
+		eventually(t, func(try wait.Try) {
 			changed, err = services.Get(t.Context(), "web-shop", metav1.GetOptions{})
-			return err == nil && (changed.Spec.SessionAffinity == corev1.ServiceAffinityClientIP) == affine && uptodate()
+			require.NoError(try, err)
+			require.Equal(try, affine, (changed.Spec.SessionAffinity == corev1.ServiceAffinityClientIP))
+			uptodate(try)
 		}, "session affinity")
 		require.Equal(t, created.UID, changed.UID)
 	}
 
 	wish.set([]int32{70000}, false)
 	source.LookAt("web.shop")
-	eventually(t, func() bool { o := source.Outdated(); return len(o) == 1 && o[0].Problem != "" }, "the API server refuses it")
+	eventually(t, func(try wait.Try) {
+		o := source.Outdated()
+		require.Len(try, o, 1)
+		require.NotEmpty(try, o[0].Problem)
+	}, "the API server refuses it")
 	for range 10 {
 		require.EqualValues(t, 81, port(), "what exists is better than nothing")
 		time.Sleep(50 * time.Millisecond)
@@ -154,7 +170,10 @@ func TestCreate(t *testing.T) {
 
 	address := func() string {
 		require.NoError(t, services.Delete(t.Context(), "web-shop", metav1.DeleteOptions{}))
-		eventually(t, func() bool { return port() == 81 && uptodate() }, "made again after a user has deleted it")
+		eventually(t, func(try wait.Try) {
+			require.EqualValues(try, 81, port())
+			uptodate(try)
+		}, "made again after a user has deleted it")
 		svc, err := services.Get(t.Context(), "web-shop", metav1.GetOptions{})
 		require.NoError(t, err)
 		return svc.Spec.ClusterIP
@@ -170,13 +189,14 @@ func TestCreate(t *testing.T) {
 
 	quiet := func() {
 		t.Helper()
-		eventually(t, func() bool { // the last write may be counted late
+		eventually(t, func(try wait.Try) {
+			// the last write may be counted late
 			before := writes(t, registry)
 			for range 100 {
 				source.LookAt("web.shop")
 				time.Sleep(time.Millisecond)
 			}
-			return writes(t, registry) == before
+			require.Equal(try, before, writes(t, registry))
 		}, "no writes without a change")
 	}
 	quiet()
@@ -202,7 +222,10 @@ func TestCreate(t *testing.T) {
 		number++ // the same repair becomes slower each time
 		wish.set([]int32{number}, false)
 		source.LookAt("web.shop")
-		eventually(t, func() bool { return port() == number && uptodate() }, "another port")
+		eventually(t, func(try wait.Try) {
+			require.Equal(try, number, port())
+			uptodate(try)
+		}, "another port")
 		svc, err := services.Get(t.Context(), "web-shop", metav1.GetOptions{})
 		require.NoError(t, err)
 		slice, err := client.DiscoveryV1().EndpointSlices(namespace).Get(t.Context(), "web-shop", metav1.GetOptions{})
@@ -216,13 +239,17 @@ func TestCreate(t *testing.T) {
 		require.NoError(t, err, what)
 		_, err = client.DiscoveryV1().EndpointSlices(namespace).Update(t.Context(), slice, metav1.UpdateOptions{})
 		require.NoError(t, err, what)
-		eventually(t, func() bool {
+		eventually(t, func(try wait.Try) {
 			svc, err := services.Get(t.Context(), "web-shop", metav1.GetOptions{})
 			require.NoError(t, err)
 			slice, err := client.DiscoveryV1().EndpointSlices(namespace).Get(t.Context(), "web-shop", metav1.GetOptions{})
 			require.NoError(t, err)
-			return reflect.DeepEqual(want.Spec, svc.Spec) && reflect.DeepEqual(want.Annotations, svc.Annotations) && reflect.DeepEqual(want.Labels, svc.Labels) &&
-				reflect.DeepEqual(wantSlice.Endpoints, slice.Endpoints) && reflect.DeepEqual(wantSlice.Labels, slice.Labels) && uptodate()
+			require.Equal(try, want.Spec, svc.Spec)
+			require.Equal(try, want.Annotations, svc.Annotations)
+			require.Equal(try, want.Labels, svc.Labels)
+			require.Equal(try, wantSlice.Endpoints, slice.Endpoints)
+			require.Equal(try, wantSlice.Labels, slice.Labels)
+			uptodate(try)
 		}, what+": repaired, and what is the user's stays")
 	}
 	svc, err := services.Get(t.Context(), "web-shop", metav1.GetOptions{})
@@ -230,9 +257,11 @@ func TestCreate(t *testing.T) {
 	svc.Spec.Selector = map[string]string{"app": "web"}
 	_, err = services.Update(t.Context(), svc, metav1.UpdateOptions{})
 	require.NoError(t, err)
-	eventually(t, func() bool {
+	eventually(t, func(try wait.Try) {
 		svc, err := services.Get(t.Context(), "web-shop", metav1.GetOptions{})
-		return err == nil && svc.Spec.Selector == nil && uptodate()
+		require.NoError(try, err)
+		require.Nil(try, svc.Spec.Selector)
+		uptodate(try)
 	}, "a new one, as Kubernetes leaves the EndpointSlices of the old one alone")
 	quiet()
 
@@ -242,10 +271,14 @@ func TestCreate(t *testing.T) {
 	require.Equal(t, number, port(), "what is not known changes nothing")
 	wish.set(nil, false)
 	source.LookAt("web.shop")
-	eventually(t, func() bool { return port() == 0 && uptodate() }, "removed")
-	eventually(t, func() bool {
+	eventually(t, func(try wait.Try) {
+		require.Zero(try, port())
+		uptodate(try)
+	}, "removed")
+	eventually(t, func(try wait.Try) {
 		slices, err := client.DiscoveryV1().EndpointSlices(namespace).List(t.Context(), metav1.ListOptions{})
-		return err == nil && len(slices.Items) == 0
+		require.NoError(try, err)
+		require.Empty(try, slices.Items)
 	}, "its slice removed")
 	problems, err := testutil.GatherAndLint(registry)
 	require.NoError(t, err)
@@ -292,13 +325,16 @@ func TestCreateWithoutPermissions(t *testing.T) {
 		resign()
 		require.NoError(t, <-led)
 	})
-	eventually(t, func() bool {
+	eventually(t, func(try wait.Try) {
 		o := source.Outdated()
-		return len(o) == 1 && strings.Contains(o[0].Remedy, "kubectl apply -f deploy/base/rbac.yaml")
+		require.Len(try, o, 1)
+		require.Contains(try, o[0].Remedy, "kubectl apply -f deploy/base/rbac.yaml")
 	}, "the permissions are missing")
 	require.Nil(t, source.CreatedServices("import.virtualIPs")["web.shop"])
 	c.Apply(filepath.Join(deploy, "base", "rbac.yaml"))
-	eventually(t, func() bool { return source.CreatedServices("import.virtualIPs")["web.shop"] != nil }, "created with the permissions")
+	eventually(t, func(try wait.Try) {
+		require.NotNil(try, source.CreatedServices("import.virtualIPs")["web.shop"])
+	}, "created with the permissions")
 }
 
 // TestStandbyReportsWriteFailure: any replica may be asked why something is missing. It finds out without a change.
@@ -320,9 +356,10 @@ func TestStandbyReportsWriteFailure(t *testing.T) {
 	})
 	source.LookAt("web.shop")
 	follow(t, source).synced(t)
-	eventually(t, func() bool {
+	eventually(t, func(try wait.Try) {
 		o := source.Outdated()
-		return len(o) == 1 && strings.HasPrefix(o[0].Problem, "exceeded quota: none")
+		require.Len(try, o, 1)
+		require.True(try, strings.HasPrefix(o[0].Problem, "exceeded quota: none"), o[0].Problem)
 	}, "the quota is full")
 	require.Zero(t, writes(t, registry))
 	slices, err := c.Client().DiscoveryV1().EndpointSlices(namespace).List(t.Context(), metav1.ListOptions{})
@@ -341,7 +378,10 @@ func TestCreateAndCopies(t *testing.T) {
 	source := newSource(t, watcher(c), func(cfg *kube.Config) { cfg.Makers = map[string]kube.Maker{"test": wish.maker} })
 	source.LookAt("web.shop")
 	exposing(t, source)
-	eventually(t, func() bool { return source.CreatedServices("test")["web.shop"] != nil && len(source.Outdated()) == 0 }, "created")
+	eventually(t, func(try wait.Try) {
+		require.NotNil(try, source.CreatedServices("test")["web.shop"])
+		require.Empty(try, source.Outdated())
+	}, "created")
 
 	created, err := client.CoreV1().Services(namespace).Get(t.Context(), "web-shop", metav1.GetOptions{})
 	require.NoError(t, err)
@@ -358,7 +398,7 @@ func TestCreateAndCopies(t *testing.T) {
 	}
 	wish.set(nil, false)
 	source.LookAt("web.shop")
-	eventually(t, func() bool { return source.CreatedServices("test")["web.shop"] == nil }, "removed")
+	eventually(t, func(try wait.Try) { require.Nil(try, source.CreatedServices("test")["web.shop"]) }, "removed")
 	for at, name := range map[string]string{namespace: "mine", "default": "web-shop"} {
 		_, err := client.CoreV1().Services(at).Get(t.Context(), name, metav1.GetOptions{})
 		require.NoError(t, err)

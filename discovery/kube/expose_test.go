@@ -6,7 +6,6 @@ import (
 	"context"
 	"fmt"
 	"path/filepath"
-	"reflect"
 	"strings"
 	"testing"
 
@@ -19,6 +18,7 @@ import (
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/discovery/export"
 	"github.com/isthmus-dns/isthmus/discovery/kube"
+	"github.com/isthmus-dns/isthmus/test/lib/wait"
 )
 
 var exposeRole = filepath.Join(deploy, "components", "expose", "rbac.yaml")
@@ -80,10 +80,14 @@ func TestExpose(t *testing.T) {
 	v := exposing(t, s)
 
 	const command = "`kubectl apply -k deploy/components/expose`"
-	eventually(t, func() bool { o := s.Outdated(); return len(o) == 1 && strings.Contains(o[0].Remedy, command) }, "the permissions are missing")
-	eventually(t, func() bool { return strings.Contains(w.eventText("shop", "web"), command) }, "the owner is notified")
+	eventually(t, func(try wait.Try) {
+		o := s.Outdated()
+		require.Len(try, o, 1)
+		require.Contains(try, o[0].Remedy, command)
+	}, "the permissions are missing")
+	eventually(t, func(try wait.Try) { require.Contains(try, w.eventText("shop", "web"), command) }, "the owner is notified")
 	c.Apply(exposeRole)
-	uptodate := func() bool { return len(s.Outdated()) == 0 }
+	uptodate := func(try wait.Try) { require.Empty(try, s.Outdated()) }
 	gateway := func() string {
 		record := v.get("shop", "web")
 		if record == nil || len(record.Gateways) == 0 {
@@ -92,83 +96,111 @@ func TestExpose(t *testing.T) {
 		return fmt.Sprint(record.Gateways[0].Kind, " ", record.Gateways[0].Addresses[0], ":", record.Ports[0].Gateway)
 	}
 	second := func() *corev1.Service { return w.get("shop", "web-isthmus") }
-	eventually(t, func() bool { return w.created("shop") == "Service web-isthmus" && uptodate() }, "created")
+	eventually(t, func(try wait.Try) {
+		require.Equal(try, "Service web-isthmus", w.created("shop"))
+		uptodate(try)
+	}, "created")
 	port := second().Spec.Ports[0].NodePort
-	eventually(t, func() bool { return gateway() == fmt.Sprintf("nodeport 192.0.2.1:%d", port) }, "and published")
-	eventually(t, func() bool {
-		return strings.Contains(w.eventText("shop", "web"), fmt.Sprintf("reachable from other clusters; its gateways listen on port %d instead of 8080", port))
+	eventually(t, func(try wait.Try) { require.Equal(try, fmt.Sprintf("nodeport 192.0.2.1:%d", port), gateway()) }, "and published")
+	eventually(t, func(try wait.Try) {
+		want := fmt.Sprintf("reachable from other clusters; its gateways listen on port %d instead of 8080", port)
+		require.Contains(try, w.eventText("shop", "web"), want)
 	}, "the owner is notified")
 	role, err := w.c.RbacV1().ClusterRoles().Get(t.Context(), "isthmus-expose", metav1.GetOptions{})
 	require.NoError(t, err)
 	require.Equal(t, role.UID, second().OwnerReferences[0].UID)
 
 	w.change("shop", "web", func(svc *corev1.Service) { svc.Spec.Selector = map[string]string{"app": "web"} })
-	eventually(t, func() bool { return len(second().Spec.Selector) == 1 }, "the selector is the same, without what was taken away")
+	eventually(t, func(try wait.Try) {
+		require.Len(try, second().Spec.Selector, 1)
+	}, "the selector is the same, without what was taken away")
 	require.Equal(t, port, second().Spec.Ports[0].NodePort)
 	w.node("node-2", "zone-1", "192.0.2.2")
 	w.slice("shop", "web-1", "web", "10.1.0.2@node-2")
-	eventually(t, func() bool { return gateway() == fmt.Sprintf("nodeport 192.0.2.2:%d", port) }, "the Pod moves")
+	eventually(t, func(try wait.Try) { require.Equal(try, fmt.Sprintf("nodeport 192.0.2.2:%d", port), gateway()) }, "the Pod moves")
 
 	s.Set(exposingBy(export.Expose{Type: corev1.ServiceTypeLoadBalancer, Class: "example.com/lb", Annotations: map[string]string{"example.com/internal": "true"}}))
-	eventually(t, func() bool { return second().Spec.Type == corev1.ServiceTypeLoadBalancer }, "another setting")
+	eventually(t, func(try wait.Try) { require.Equal(try, corev1.ServiceTypeLoadBalancer, second().Spec.Type) }, "another setting")
 	require.Equal(t, "true", second().Annotations["example.com/internal"])
 	w.loadBalancer(second(), corev1.LoadBalancerIngress{IP: "203.0.113.7"})
-	eventually(t, func() bool { return gateway() == "loadbalancer 203.0.113.7:8080" }, "its address")
+	eventually(t, func(try wait.Try) { require.Equal(try, "loadbalancer 203.0.113.7:8080", gateway()) }, "its address")
 	s.Set(exposingBy(export.Expose{Type: corev1.ServiceTypeNodePort}))
-	eventually(t, func() bool {
-		return strings.HasPrefix(gateway(), "nodeport ") && second().Spec.Type == corev1.ServiceTypeNodePort && uptodate()
+	eventually(t, func(try wait.Try) {
+		require.True(try, strings.HasPrefix(gateway(), "nodeport "), gateway())
+		require.Equal(try, corev1.ServiceTypeNodePort, second().Spec.Type)
+		uptodate(try)
 	}, "and back")
 
 	s.Set(exposingBy(export.Expose{
 		Type: corev1.ServiceTypeLoadBalancer, SourceRanges: []string{"192.0.2.0/24"}, NoNodePorts: true, Annotations: map[string]string{"example.com/internal": "true"},
 	}))
-	eventually(t, func() bool {
+	eventually(t, func(try wait.Try) {
 		svc := second()
-		return len(svc.Spec.LoadBalancerSourceRanges) == 1 && !*svc.Spec.AllocateLoadBalancerNodePorts && svc.Annotations["example.com/internal"] != "" && uptodate()
+		require.Len(try, svc.Spec.LoadBalancerSourceRanges, 1)
+		require.False(try, *svc.Spec.AllocateLoadBalancerNodePorts)
+		require.NotEmpty(try, svc.Annotations["example.com/internal"])
+		uptodate(try)
 	}, "closed to most")
 	w.change("shop", "web-isthmus", func(svc *corev1.Service) {
 		delete(svc.Annotations, "example.com/internal")
 		svc.Annotations["example.com/team"] = "shop"
 		svc.Spec.LoadBalancerSourceRanges = nil
 	})
-	eventually(t, func() bool {
+	eventually(t, func(try wait.Try) {
 		svc := second()
-		return len(svc.Spec.LoadBalancerSourceRanges) == 1 && svc.Annotations["example.com/internal"] != "" && uptodate()
+		require.Len(try, svc.Spec.LoadBalancerSourceRanges, 1)
+		require.NotEmpty(try, svc.Annotations["example.com/internal"])
+		uptodate(try)
 	}, "a user has opened it to the world")
 	s.Set(exposingBy(export.Expose{Type: corev1.ServiceTypeLoadBalancer}))
-	eventually(t, func() bool {
+	eventually(t, func(try wait.Try) {
 		svc := second()
-		return len(svc.Spec.LoadBalancerSourceRanges) == 0 && *svc.Spec.AllocateLoadBalancerNodePorts && svc.Annotations["example.com/internal"] == "" && uptodate()
+		require.Empty(try, svc.Spec.LoadBalancerSourceRanges)
+		require.True(try, *svc.Spec.AllocateLoadBalancerNodePorts)
+		require.Empty(try, svc.Annotations["example.com/internal"])
+		uptodate(try)
 	}, "what Isthmus has set goes when it is not wanted any more")
 	require.Equal(t, "shop", second().Annotations["example.com/team"])
-	eventually(t, func() bool { // the class can only be set together with the type, and the watcher repairs that
+	eventually(t, func(try wait.Try) {
+		// the class can only be set together with the type, and the watcher repairs that
 		_ = w.tryChange("shop", "web-isthmus", func(svc *corev1.Service) { svc.Spec.Type = corev1.ServiceTypeClusterIP })
-		return nil == w.tryChange("shop", "web-isthmus", func(svc *corev1.Service) {
+		require.Equal(try, w.tryChange("shop", "web-isthmus", func(svc *corev1.Service) {
 			svc.Spec.Type, svc.Spec.LoadBalancerClass = corev1.ServiceTypeLoadBalancer, new("service.k8s.aws/nlb")
 			svc.Spec.LoadBalancerSourceRanges = []string{"203.0.113.0/24"}
-		})
+		}), nil)
 	}, "a webhook of AWS")
 	uid := second().UID
 	w.change("shop", "web", func(svc *corev1.Service) { svc.Spec.Selector = map[string]string{"app": "web", "track": "stable"} })
-	eventually(t, func() bool { return len(second().Spec.Selector) == 2 && uptodate() }, "changed")
+	eventually(t, func(try wait.Try) {
+		require.Len(try, second().Spec.Selector, 2)
+		uptodate(try)
+	}, "changed")
 	require.Equal(t, uid, second().UID, "a webhook of AWS sets the class: the load balancer and its host name stay")
 	require.Len(t, second().Spec.LoadBalancerSourceRanges, 1, "a user has closed it to the world")
 	s.Set(exposingBy(export.Expose{Type: corev1.ServiceTypeNodePort}))
-	eventually(t, func() bool {
+	eventually(t, func(try wait.Try) {
 		made, err := w.c.CoreV1().Services("shop").Get(t.Context(), "web-isthmus", metav1.GetOptions{})
-		return err == nil && made.Spec.Type == corev1.ServiceTypeNodePort && uptodate()
+		require.NoError(try, err)
+		require.Equal(try, corev1.ServiceTypeNodePort, made.Spec.Type)
+		uptodate(try)
 	}, "node ports again")
-	eventually(t, func() bool {
-		return strings.Contains(w.eventText("shop", "web"), "which Isthmus had not set: 203.0.113.0/24")
+	eventually(t, func(try wait.Try) {
+		require.Contains(try, w.eventText("shop", "web"), "which Isthmus had not set: 203.0.113.0/24")
 	}, "the owner is notified that the ranges have gone")
 	uid = second().UID
 	w.change("shop", "web", func(svc *corev1.Service) { svc.Spec.Selector = nil })
-	eventually(t, func() bool {
+	eventually(t, func(try wait.Try) {
 		made, err := w.c.CoreV1().Services("shop").Get(t.Context(), "web-isthmus", metav1.GetOptions{})
-		return err == nil && made.UID != uid && len(made.Spec.Selector) == 0 && uptodate()
+		require.NoError(try, err)
+		require.NotEqual(try, uid, made.UID)
+		require.Empty(try, made.Spec.Selector)
+		uptodate(try)
 	}, "a new one without a selector, as Kubernetes leaves the EndpointSlices of the old one alone")
 	w.change("shop", "web", func(svc *corev1.Service) { svc.Spec.Selector = map[string]string{"app": "web"} })
-	eventually(t, func() bool { return w.created("shop") == "Service web-isthmus" && uptodate() }, "and back")
+	eventually(t, func(try wait.Try) {
+		require.Equal(try, "Service web-isthmus", w.created("shop"))
+		uptodate(try)
+	}, "and back")
 
 	w.namespace("small")
 	quota := &corev1.ResourceQuota{ObjectMeta: metav1.ObjectMeta{Name: "ports"}}
@@ -179,7 +211,9 @@ func TestExpose(t *testing.T) {
 	_, err = w.c.CoreV1().ResourceQuotas("small").UpdateStatus(t.Context(), quota, metav1.UpdateOptions{})
 	require.NoError(t, err)
 	w.service("small", "web", corev1.ServiceTypeClusterIP, selecting)
-	eventually(t, func() bool { return strings.Contains(w.eventText("small", "web"), "exceeded quota") }, "the owner is notified of the quota")
+	eventually(t, func(try wait.Try) {
+		require.Contains(try, w.eventText("small", "web"), "exceeded quota")
+	}, "the owner is notified of the quota")
 	require.NotContains(t, w.eventText("small", "web"), command, "it is no matter of permissions")
 	w.deleteService("small", "web")
 	eventually(t, uptodate, "nothing is wanted")
@@ -187,18 +221,19 @@ func TestExpose(t *testing.T) {
 	w.service("shop", "user-isthmus", corev1.ServiceTypeClusterIP, undeclared)
 	users := w.get("shop", "user-isthmus")
 	w.service("shop", "user", corev1.ServiceTypeClusterIP, selecting)
-	eventually(t, func() bool {
+	eventually(t, func(try wait.Try) {
 		o := s.Outdated()
-		return len(o) == 1 && strings.Contains(o[0].Problem, "was not created by Isthmus")
+		require.Len(try, o, 1)
+		require.Contains(try, o[0].Problem, "was not created by Isthmus")
 	}, "the name is taken")
 
 	w.service("shop", "vms", corev1.ServiceTypeClusterIP)
 	w.slice("shop", "vms-1", "vms", "198.51.100.20")
-	eventually(t, func() bool { return len(v.gateways("shop", "vms")) == 2 }, "on all nodes, as the endpoint is on none")
+	eventually(t, func(try wait.Try) { require.Len(try, v.gateways("shop", "vms"), 2) }, "on all nodes, as the endpoint is on none")
 	var copied *discoveryv1.EndpointSlice
-	eventually(t, func() bool {
+	eventually(t, func(try wait.Try) {
 		copied, err = w.c.DiscoveryV1().EndpointSlices("shop").Get(t.Context(), "vms-1-isthmus", metav1.GetOptions{})
-		return err == nil
+		require.NoError(try, err)
 	}, "a copy of its slice")
 	require.Equal(t, "vms-isthmus", copied.Labels[discoveryv1.LabelServiceName])
 	require.Equal(t, []string{"198.51.100.20"}, copied.Endpoints[0].Addresses)
@@ -210,23 +245,31 @@ func TestExpose(t *testing.T) {
 		slice.Endpoints = []discoveryv1.Endpoint{{Addresses: []string{"198.51.100.20"}}, {Addresses: []string{"198.51.100.21"}, Conditions: second}}
 		_, err = slices.Update(t.Context(), slice, metav1.UpdateOptions{})
 		require.NoError(t, err)
-		eventually(t, func() bool {
+		eventually(t, func(try wait.Try) {
 			copied, err = slices.Get(t.Context(), "vms-1-isthmus", metav1.GetOptions{})
-			return err == nil && reflect.DeepEqual(slice.Endpoints, copied.Endpoints)
+			require.NoError(try, err)
+			require.Equal(try, slice.Endpoints, copied.Endpoints)
 		}, "the copy follows an endpoint that goes down and recovers")
 	}
 	w.service("shop", "headless", corev1.ServiceTypeClusterIP, selecting, func(svc *corev1.Service) { svc.Spec.ClusterIP = corev1.ClusterIPNone })
 	w.service("shop", "bare", corev1.ServiceTypeClusterIP, func(svc *corev1.Service) { svc.Spec.ClusterIP = corev1.ClusterIPNone })
-	eventually(t, func() bool { return len(v.gateways("shop", "headless"))+len(v.gateways("shop", "bare")) == 4 }, "headless ones")
+	eventually(t, func(try wait.Try) {
+		require.Equal(try, 4, len(v.gateways("shop", "headless"))+len(v.gateways("shop", "bare")))
+	}, "headless ones")
 
 	all := w.created("shop")
 	require.Equal(t, "Service bare-isthmus, Service headless-isthmus, Service vms-isthmus, Service web-isthmus, EndpointSlice vms-1-isthmus", all)
 	w.annotate("shop", "web", nil)
 	w.deleteService("shop", "vms")
 	w.change("shop", "bare", func(svc *corev1.Service) { svc.Annotations[export.AnnotationGateway] = "192.0.2.9" })
-	eventually(t, func() bool { return w.created("shop") == "Service headless-isthmus" }, "what is not exported, not there, or has a gateway")
+	eventually(t, func(try wait.Try) {
+		require.Equal(try, "Service headless-isthmus", w.created("shop"))
+	}, "what is not exported, not there, or has a gateway")
 	s.Set(exposingBy(export.Expose{}))
-	eventually(t, func() bool { return w.created("shop") == "" && uptodate() }, "the setting is off")
+	eventually(t, func(try wait.Try) {
+		require.Empty(try, w.created("shop"))
+		uptodate(try)
+	}, "the setting is off")
 	require.Equal(t, users.ResourceVersion, w.get("shop", "user-isthmus").ResourceVersion, "the user's Service has changed")
 }
 
@@ -262,10 +305,12 @@ func TestExposeByRoute(t *testing.T) {
 		cfg.Settings = exposingBy(export.Expose{Type: corev1.ServiceTypeNodePort, Gateway: at})
 	})
 	v := exposing(t, s)
-	kind := func(want discovery.GatewayKind) func() bool {
-		return func() bool {
+	kind := func(want discovery.GatewayKind) func(wait.Try) {
+		return func(try wait.Try) {
 			got := v.gateways("shop", "web")
-			return len(got) > 0 && got[0].Kind == want && len(s.Outdated()) == 0
+			require.NotEmpty(try, got)
+			require.Equal(try, want, got[0].Kind)
+			require.Empty(try, s.Outdated())
 		}
 	}
 	eventually(t, kind(discovery.GatewayNodePort), "there is no Gateway")
@@ -296,11 +341,9 @@ status: {addresses: [{type: IPAddress, value: 203.0.113.1}], ` + programmed + `}
 `)
 	accept := func() {
 		t.Helper()
-		eventually(t, func() bool {
+		eventually(t, func(try wait.Try) {
 			route, err := routes.Get(t.Context(), "web-isthmus", metav1.GetOptions{})
-			if err != nil {
-				return false
-			}
+			require.NoError(try, err)
 			route.Object["status"] = object(t, `
 status:
   parents:
@@ -309,12 +352,12 @@ status:
     conditions: [{type: Accepted, status: "True", reason: Accepted, message: "", lastTransitionTime: "2026-01-01T00:00:00Z"}]
 `).Object["status"]
 			_, err = routes.UpdateStatus(t.Context(), route, metav1.UpdateOptions{})
-			return err == nil
+			require.NoError(try, err)
 		}, "a route")
 	}
 	accept()
 	eventually(t, kind(discovery.GatewayAPI), "the Gateway takes the route")
-	eventually(t, func() bool { return w.created("shop") == "HTTPRoute web-isthmus" }, "and the node port goes")
+	eventually(t, func(try wait.Try) { require.Equal(try, "HTTPRoute web-isthmus", w.created("shop")) }, "and the node port goes")
 
 	write(`
 apiVersion: gateway.networking.k8s.io/v1
@@ -323,7 +366,9 @@ metadata: {name: users}
 spec: {parentRefs: [{name: edge}], hostnames: [web.shop.global], rules: [{backendRefs: [{name: other, port: 80}]}]}
 `)
 	eventually(t, kind(discovery.GatewayNodePort), "a user takes the name")
-	eventually(t, func() bool { return w.created("shop") == "Service web-isthmus" }, "of two routes, any could get the traffic")
+	eventually(t, func(try wait.Try) {
+		require.Equal(try, "Service web-isthmus", w.created("shop"))
+	}, "of two routes, any could get the traffic")
 	require.NoError(t, routes.Delete(t.Context(), "users", metav1.DeleteOptions{}))
 	accept()
 	eventually(t, kind(discovery.GatewayAPI), "and gives it back")

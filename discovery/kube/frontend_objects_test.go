@@ -16,6 +16,7 @@ import (
 	"sigs.k8s.io/yaml"
 
 	"github.com/isthmus-dns/isthmus/discovery"
+	"github.com/isthmus-dns/isthmus/test/lib/wait"
 )
 
 // resources are the kinds that tests write as YAML.
@@ -50,7 +51,7 @@ func (w *world) put(kind, namespace, name, text string) {
 	status, hasStatus := object.Object["status"]
 	var written *unstructured.Unstructured
 	var err error
-	eventually(w.t, func() bool {
+	eventually(w.t, func(try wait.Try) {
 		var old *unstructured.Unstructured
 		if old, err = resource.Get(w.t.Context(), name, metav1.GetOptions{}); err == nil {
 			object.SetResourceVersion(old.GetResourceVersion())
@@ -58,7 +59,7 @@ func (w *world) put(kind, namespace, name, text string) {
 		} else {
 			written, err = resource.Create(w.t.Context(), object, metav1.CreateOptions{})
 		}
-		return err == nil || !apierrors.IsNotFound(err)
+		require.True(try, err == nil || !apierrors.IsNotFound(err))
 	}, kind+" is not served")
 	require.NoError(w.t, err)
 	if hasStatus {

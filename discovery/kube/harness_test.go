@@ -23,6 +23,7 @@ import (
 	"github.com/isthmus-dns/isthmus/discovery/export"
 	"github.com/isthmus-dns/isthmus/discovery/kube"
 	"github.com/isthmus-dns/isthmus/test/lib/kubetest"
+	"github.com/isthmus-dns/isthmus/test/lib/wait"
 )
 
 // optionalSyncTimeout is for a machine that other tests share; what is tested takes
@@ -214,12 +215,13 @@ func (v *view) count() int {
 // synced waits for the first update.
 func (v *view) synced(t testing.TB) {
 	t.Helper()
-	eventually(t, func() bool { return v.count() > 0 }, "no first update")
+	eventually(t, func(try wait.Try) { require.Positive(try, v.count()) }, "no first update")
 }
 
-func eventually(t testing.TB, done func() bool, msg string) {
+// eventually waits for a change that the source must make without the help of its slow timers.
+func eventually(t testing.TB, check func(wait.Try), msg string) {
 	t.Helper()
-	require.Eventually(t, done, optionalSyncTimeout, 5*time.Millisecond, msg)
+	wait.Within(t, optionalSyncTimeout, check, msg)
 }
 
 // lines collects what a source logs.
@@ -238,6 +240,12 @@ func (l *lines) Write(p []byte) (int, error) {
 	defer l.mu.Unlock()
 	l.text = append(l.text, string(p))
 	return len(p), nil
+}
+
+func (l *lines) String() string {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return strings.Join(l.text, "")
 }
 
 // has tells whether one line holds all the parts.

@@ -10,6 +10,8 @@ import (
 	corev1 "k8s.io/api/core/v1"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/types"
+
+	"github.com/isthmus-dns/isthmus/test/lib/wait"
 )
 
 func TestHostEvents(t *testing.T) {
@@ -23,9 +25,13 @@ func TestHostEvents(t *testing.T) {
 	s := newSource(t, watcher(c), withZone)
 	follow(t, s).synced(t)
 	lead(t, s)
-	eventually(t, func() bool { return strings.Join(w.eventsOn("shop", "web"), " ") == "PublishProblem" }, "a new leader reports the refusal")
+	eventually(t, func(try wait.Try) {
+		require.Equal(try, "PublishProblem", strings.Join(w.eventsOn("shop", "web"), " "))
+	}, "a new leader reports the refusal")
 	patch := `{"metadata": {"annotations": {"isthmus.dev/publish": "shop.example.com", "isthmus.dev/publish-addresses": "198.51.100.1"}}}`
 	_, err := w.c.CoreV1().Services("shop").Patch(t.Context(), "web", types.MergePatchType, []byte(patch), metav1.PatchOptions{})
 	require.NoError(t, err)
-	eventually(t, func() bool { return strings.Join(w.eventsOn("shop", "web"), " ") == "PublishProblem Published" }, "and its end")
+	eventually(t, func(try wait.Try) {
+		require.Equal(try, "PublishProblem Published", strings.Join(w.eventsOn("shop", "web"), " "))
+	}, "and its end")
 }

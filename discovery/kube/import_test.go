@@ -20,6 +20,7 @@ import (
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/discovery/kube"
 	"github.com/isthmus-dns/isthmus/test/lib/kubetest"
+	"github.com/isthmus-dns/isthmus/test/lib/wait"
 )
 
 // imported is the ServiceImport of shop/web.
@@ -74,19 +75,20 @@ func TestServiceImport(t *testing.T) {
 		exposing(t, s)
 		return func() {
 			t.Helper()
-			eventually(t, func() bool {
+			eventually(t, func(try wait.Try) {
 				before := writes(t, registry)
 				for range 100 {
 					s.LookAt("web.shop")
 					time.Sleep(2 * time.Millisecond)
 				}
-				return writes(t, registry) == before && len(s.Outdated()) == 0
+				require.Equal(try, before, writes(t, registry))
+				require.Empty(try, s.Outdated())
 			}, "no writes without a change")
 		}
 	}
 	t.Run("old CRD", func(t *testing.T) {
 		quiet := start(t)
-		eventually(t, func() bool { return len(read().Status.Clusters) == 2 }, "created")
+		eventually(t, func(try wait.Try) { require.Len(try, read().Status.Clusters, 2) }, "created")
 		require.Empty(t, read().Status.EndpointSliceObjects)
 		quiet()
 	})
@@ -101,15 +103,18 @@ func TestServiceImport(t *testing.T) {
 		_, err = objects.UpdateStatus(t.Context(), &unstructured.Unstructured{Object: fields}, metav1.UpdateOptions{})
 		require.NoError(t, err)
 	}
-	published := func() bool {
+	published := func(try wait.Try) {
 		status := read().Status
-		return status.EndpointSliceObjects == mcsv1beta1.EndpointSliceObjectsPresent && len(status.Clusters) == 2 && meta.IsStatusConditionTrue(status.Conditions, "Ready")
+		require.Equal(try, mcsv1beta1.EndpointSliceObjectsPresent, status.EndpointSliceObjects)
+		require.Len(try, status.Clusters, 2)
+		require.True(try, meta.IsStatusConditionTrue(status.Conditions, "Ready"))
 	}
-	eventually(t, func() bool { // the API server learns the new CRD a moment later
+	eventually(t, func(try wait.Try) {
+		// the API server learns the new CRD a moment later
 		write(func(in *mcsv1beta1.ServiceImport) {
 			meta.SetStatusCondition(&in.Status.Conditions, metav1.Condition{Type: "Checked", Status: "True", Reason: "Done"})
 		})
-		return len(read().Status.Conditions) == 1
+		require.Len(try, read().Status.Conditions, 1)
 	}, "another owner's condition")
 	quiet := start(t)
 	eventually(t, published, "the CRD knows more")

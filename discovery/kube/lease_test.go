@@ -19,6 +19,7 @@ import (
 
 	"github.com/isthmus-dns/isthmus/discovery/kube"
 	"github.com/isthmus-dns/isthmus/test/lib/kubetest"
+	"github.com/isthmus-dns/isthmus/test/lib/wait"
 )
 
 // replica is a candidate in an election.
@@ -92,7 +93,9 @@ func TestElection(t *testing.T) {
 		await(t, a.ended, "end of a's term")
 		// lead has not returned: the Lease must outlast its own duration.
 		renewed := renewTime(t, c)
-		eventually(t, func() bool { return renewTime(t, c).Sub(renewed) > 2*time.Second }, "the Lease is renewed while lead winds up")
+		eventually(t, func(try wait.Try) {
+			require.Greater(try, renewTime(t, c).Sub(renewed), 2*time.Second)
+		}, "the Lease is renewed while lead winds up")
 		require.Equal(t, "a", holder(t, c))
 		require.Empty(t, b.leads)
 		released := time.Now()
@@ -123,9 +126,9 @@ func TestElection(t *testing.T) {
 		a.letGo()
 		await(t, a.leads, "leader")
 		hang.Store(true)
-		eventually(t, func() bool { return !hang.Load() }, "a renewal hangs")
+		eventually(t, func(try wait.Try) { require.False(try, hang.Load()) }, "a renewal hangs")
 		renewed := renewTime(t, c)
-		eventually(t, func() bool { return renewTime(t, c).After(renewed) }, "the Lease is renewed")
+		eventually(t, func(try wait.Try) { require.True(try, renewTime(t, c).After(renewed)) }, "the Lease is renewed")
 		require.Empty(t, a.ended)
 	})
 
@@ -152,11 +155,12 @@ func TestElection(t *testing.T) {
 		_, err := leases.Patch(t.Context(), kube.LeaseName, types.MergePatchType, []byte(`{"metadata":{"labels":{"team":"dns"}}}`), metav1.PatchOptions{})
 		require.NoError(t, err)
 		renewed := renewTime(t, c)
-		eventually(t, func() bool { return renewTime(t, c).After(renewed) }, "the Lease is renewed")
+		eventually(t, func(try wait.Try) { require.True(try, renewTime(t, c).After(renewed)) }, "the Lease is renewed")
 		require.NoError(t, leases.Delete(t.Context(), kube.LeaseName, metav1.DeleteOptions{}))
-		eventually(t, func() bool {
+		eventually(t, func(try wait.Try) {
 			lease, err := leases.Get(t.Context(), kube.LeaseName, metav1.GetOptions{})
-			return err == nil && *lease.Spec.HolderIdentity == "steady"
+			require.NoError(try, err)
+			require.Equal(try, "steady", *lease.Spec.HolderIdentity)
 		}, "the Lease is there again")
 		require.Empty(t, a.ended)
 	})

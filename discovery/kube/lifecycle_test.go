@@ -18,6 +18,7 @@ import (
 	"github.com/isthmus-dns/isthmus/discovery/export"
 	"github.com/isthmus-dns/isthmus/discovery/kube"
 	"github.com/isthmus-dns/isthmus/test/lib/kubetest"
+	"github.com/isthmus-dns/isthmus/test/lib/wait"
 )
 
 // gatewayCRDs are the files of the Gateway API's standard channel, as its module
@@ -124,7 +125,7 @@ func (s *shared) run(t *testing.T, ns string, steps []step) {
 		st.do(r)
 		what := fmt.Sprintf("step %d, %s", i+1, st.what)
 		if st.says != "" {
-			eventually(t, func() bool { return s.log.has(ns, st.says) }, what+": the log has "+st.says)
+			eventually(t, func(try wait.Try) { require.True(try, s.log.has(ns, st.says), s.log) }, what+": the log has "+st.says)
 		}
 		got := func() string {
 			if st.set != "" {
@@ -132,7 +133,7 @@ func (s *shared) run(t *testing.T, ns string, steps []step) {
 			}
 			return s.v.portless(ns)
 		}
-		eventually(t, func() bool { return got() == st.want }, what+": want "+st.want)
+		eventually(t, func(try wait.Try) { require.Equal(try, st.want, got()) }, what+": want "+st.want)
 	}
 }
 
@@ -460,17 +461,17 @@ func TestGatewayAPIInstalledLater(t *testing.T) {
 	c.Apply(crds...)
 	w.put("Gateway", "shop", "edge", gateway(true, "203.0.113.1"))
 	w.put("HTTPRoute", "shop", "web", route("name: edge", "name: web", true))
-	eventually(t, func() bool { return v.shown("shop", "web") == "gateway 203.0.113.1:80" }, "CRDs installed later")
+	eventually(t, func(try wait.Try) { require.Equal(try, "gateway 203.0.113.1:80", v.shown("shop", "web")) }, "CRDs installed later")
 
 	require.NoError(t, w.d.Resource(crdResource).Delete(t.Context(), "httproutes.gateway.networking.k8s.io", metav1.DeleteOptions{}))
-	eventually(t, func() bool { return v.shown("shop", "web") == "" }, "what came from a CRD goes with it")
+	eventually(t, func(try wait.Try) { require.Empty(try, v.shown("shop", "web")) }, "what came from a CRD goes with it")
 
-	eventually(t, func() bool {
+	eventually(t, func(try wait.Try) {
 		_, err := w.d.Resource(crdResource).Get(t.Context(), "httproutes.gateway.networking.k8s.io", metav1.GetOptions{})
-		return err != nil
+		require.Error(try, err)
 	}, "CRD gone")
 	c.Apply(crds...)
 	w.put("HTTPRoute", "shop", "web", route("name: edge", "name: web", true))
-	eventually(t, func() bool { return v.shown("shop", "web") == "gateway 203.0.113.1:80" }, "CRD back")
+	eventually(t, func(try wait.Try) { require.Equal(try, "gateway 203.0.113.1:80", v.shown("shop", "web")) }, "CRD back")
 	require.Empty(t, v.everRemoved())
 }

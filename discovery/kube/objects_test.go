@@ -16,6 +16,7 @@ import (
 
 	"github.com/isthmus-dns/isthmus/discovery/export"
 	"github.com/isthmus-dns/isthmus/test/lib/kubetest"
+	"github.com/isthmus-dns/isthmus/test/lib/wait"
 )
 
 // world writes a cluster's objects as an administrator and its controllers
@@ -150,16 +151,17 @@ func (w *world) export(version, namespace, name string) {
 		"metadata": map[string]any{"name": name},
 	}}
 	var last error
-	eventually(w.t, func() bool {
+	eventually(w.t, func(try wait.Try) {
 		_, last = w.exports(version, namespace).Create(w.t.Context(), object, metav1.CreateOptions{})
-		return last == nil
+		require.NoError(try, last)
 	}, "ServiceExport can't be created")
 }
 
 func (w *world) unexport(version, namespace, name string) {
 	w.t.Helper()
-	eventually(w.t, func() bool { // its version may not be served yet
-		return w.exports(version, namespace).Delete(w.t.Context(), name, metav1.DeleteOptions{}) == nil
+	eventually(w.t, func(try wait.Try) {
+		// its version may not be served yet
+		require.NoError(try, w.exports(version, namespace).Delete(w.t.Context(), name, metav1.DeleteOptions{}))
 	}, "ServiceExport can't be deleted")
 }
 

@@ -3,7 +3,6 @@
 package kube_test
 
 import (
-	"slices"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -11,6 +10,7 @@ import (
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 
 	"github.com/isthmus-dns/isthmus/discovery"
+	"github.com/isthmus-dns/isthmus/test/lib/wait"
 )
 
 // TestAPIServerUnreachable restarts the API server under a running source.
@@ -30,12 +30,12 @@ func TestAPIServerUnreachable(t *testing.T) {
 	before := v.count()
 
 	c.StopAPI()
-	eventually(t, func() bool { return log.has("API server unreachable") }, "the source notices")
+	eventually(t, func(try wait.Try) { require.True(try, log.has("API server unreachable"), log) }, "the source notices")
 	require.Equal(t, before, v.count(), "nothing is said while nothing is known")
 
 	c.StartAPI()
 	w.slice("shop", "user-1", "user", addresses(3)...)
-	eventually(t, func() bool { return v.counts("shop", "user") == "3/3" }, "changes are seen again")
+	eventually(t, func(try wait.Try) { require.Equal(try, "3/3", v.counts("shop", "user")) }, "changes are seen again")
 	require.Equal(t, []discovery.Key{"cart.shop", "user.shop"}, v.keys())
 	require.Empty(t, v.everRemoved())
 }
@@ -54,7 +54,10 @@ func TestStartsBeforeAPIServer(t *testing.T) {
 	c.StopAPI()
 	log := &lines{}
 	v := follow(t, newSource(t, watcher(c), log.to))
-	eventually(t, func() bool { return log.has("cluster UID not read") && log.has("API server unreachable") }, "the source tries")
+	eventually(t, func(try wait.Try) {
+		require.True(try, log.has("cluster UID not read"), log)
+		require.True(try, log.has("API server unreachable"), log)
+	}, "the source tries")
 	require.Zero(t, v.count())
 	c.StartAPI()
 	v.synced(t)
@@ -84,12 +87,16 @@ func TestEtcdRestored(t *testing.T) {
 	}
 	w.service("shop", "new", corev1.ServiceTypeClusterIP)
 	require.NoError(t, c.Client().CoreV1().Services("shop").Delete(t.Context(), "old", metav1.DeleteOptions{}))
-	eventually(t, func() bool { return slices.Equal(v.keys(), []discovery.Key{"cart.shop", "late.shop", "new.shop"}) }, "the source follows")
+	eventually(t, func(try wait.Try) {
+		require.Equal(try, []discovery.Key{"cart.shop", "late.shop", "new.shop"}, v.keys())
+	}, "the source follows")
 
 	c.Restore(backup)
-	eventually(t, func() bool { return slices.Equal(v.keys(), []discovery.Key{"cart.shop", "old.shop"}) }, "the backup is the truth")
+	eventually(t, func(try wait.Try) {
+		require.Equal(try, []discovery.Key{"cart.shop", "old.shop"}, v.keys())
+	}, "the backup is the truth")
 	w.service("shop", "after", corev1.ServiceTypeClusterIP)
 	w.slice("shop", "after-1", "after", addresses(3)...)
-	eventually(t, func() bool { return v.counts("shop", "after") == "3/3" }, "changes are seen again")
+	eventually(t, func(try wait.Try) { require.Equal(try, "3/3", v.counts("shop", "after")) }, "changes are seen again")
 	require.Equal(t, []discovery.Key{"after.shop", "cart.shop", "old.shop"}, v.keys())
 }

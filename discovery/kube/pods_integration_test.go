@@ -13,6 +13,7 @@ import (
 
 	"github.com/isthmus-dns/isthmus/discovery/kube"
 	podindex "github.com/isthmus-dns/isthmus/internal/pods"
+	"github.com/isthmus-dns/isthmus/test/lib/wait"
 )
 
 const podReader = `{apiVersion: v1, kind: ServiceAccount, metadata: {namespace: default, name: api}}
@@ -36,9 +37,9 @@ func TestPodIdentities(t *testing.T) {
 	follow(t, newSource(t, watcher(c), func(cfg *kube.Config) { cfg.Pods = index }))
 	is := func(addr, want string) {
 		t.Helper()
-		eventually(t, func() bool {
+		eventually(t, func(try wait.Try) {
 			got := index.Identify(t.Context(), podindex.Query{Addr: netip.MustParseAddr(addr)})
-			return cmp.Or(got.Unidentified, got.Namespace+"/"+got.ServiceAccount+"/"+got.Pod) == want
+			require.Equal(try, want, cmp.Or(got.Unidentified, got.Namespace+"/"+got.ServiceAccount+"/"+got.Pod))
 		}, addr+" is "+want)
 	}
 	api := c.Client().CoreV1().Pods("default")
@@ -107,7 +108,7 @@ func TestUnschedulablePodsCount(t *testing.T) {
 	}
 	counts := func(want string) {
 		t.Helper()
-		eventually(t, func() bool { return v.counts("default", "web") == want }, want)
+		eventually(t, func(try wait.Try) { require.Equal(try, want, v.counts("default", "web")) }, want)
 	}
 	create("other", "db", corev1.PodReasonUnschedulable)
 	create("gated", "web", corev1.PodReasonSchedulingGated)

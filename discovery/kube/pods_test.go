@@ -22,6 +22,7 @@ import (
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/discovery/kube"
 	podindex "github.com/isthmus-dns/isthmus/internal/pods"
+	"github.com/isthmus-dns/isthmus/test/lib/wait"
 )
 
 // TestPodsOfFailingAPIServer: neither an open watch nor a response that needs no storage makes the list current.
@@ -46,9 +47,11 @@ func TestPodsOfFailingAPIServer(t *testing.T) {
 			t.Cleanup(server.Close)
 			index := podindex.NewIndex()
 			follow(t, newSource(t, &rest.Config{Host: server.URL}, func(cfg *kube.Config) { cfg.Pods = index }))
-			eventually(t, func() bool { return !index.State().Confirmed.IsZero() }, "listed")
+			eventually(t, func(try wait.Try) { require.False(try, index.State().Confirmed.IsZero()) }, "listed")
 			fails.Store(true)
-			eventually(t, func() bool { return time.Since(index.State().Confirmed) > 2*time.Second }, "no longer confirmed")
+			eventually(t, func(try wait.Try) {
+				require.Greater(try, time.Since(index.State().Confirmed), 2*time.Second)
+			}, "no longer confirmed")
 		})
 	}
 }
@@ -96,7 +99,7 @@ func BenchmarkPodMemory(b *testing.B) {
 		source := newSource(b, &rest.Config{Host: server.URL}, func(cfg *kube.Config) { cfg.Pods, cfg.Logger = index, slog.New(slog.DiscardHandler) })
 		ctx, cancel := context.WithCancel(b.Context())
 		go func() { _ = source.Run(ctx, func(discovery.Update) {}) }()
-		require.Eventually(b, func() bool { return !index.State().Confirmed.IsZero() }, 5*time.Minute, 100*time.Millisecond)
+		wait.For(b, func(try wait.Try) { require.False(try, index.State().Confirmed.IsZero()) })
 		trimmed := heap()
 		var whole []*corev1.PodList
 		for first := 0; first < count; first += pageSize {

@@ -6,10 +6,8 @@ import (
 	"slices"
 	"strings"
 	"testing"
-	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
-	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 	corev1 "k8s.io/api/core/v1"
 	rbacv1 "k8s.io/api/rbac/v1"
@@ -21,6 +19,7 @@ import (
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/discovery/export"
 	"github.com/isthmus-dns/isthmus/discovery/kube"
+	"github.com/isthmus-dns/isthmus/test/lib/wait"
 )
 
 // conditions are those of a ServiceExport as "Type=Status/Reason".
@@ -90,16 +89,16 @@ func TestReport(t *testing.T) {
 	good := map[string]string{"Valid": "True/Valid", "Ready": "True/Exported", "Conflict": "False/NoConflicts"}
 	says := func(name string, want map[string]string, events ...string) {
 		t.Helper()
-		eventually(t, func() bool {
+		eventually(t, func(try wait.Try) {
 			got := w.conditions("shop", name)
 			for kind, value := range want {
-				if got[kind] != value {
-					return false
-				}
+				require.Equal(try, value, got[kind])
 			}
-			return len(got) == len(want)
+			require.Len(try, got, len(want))
 		}, name+" has its conditions")
-		eventually(t, func() bool { return strings.Join(w.eventsOn("shop", name), " ") == strings.Join(events, " ") }, name+" has its Events")
+		eventually(t, func(try wait.Try) {
+			require.Equal(try, strings.Join(events, " "), strings.Join(w.eventsOn("shop", name), " "))
+		}, name+" has its Events")
 	}
 	says("before", good) // it was exported already: no new Event
 
@@ -122,38 +121,45 @@ func TestReport(t *testing.T) {
 	pending := map[string]string{"Valid": "True/Valid", "Ready": "False/Pending", "Conflict": "False/NoConflicts"}
 	says("lonely", pending, "NoGateway")
 	require.Contains(t, w.rawConditions("shop", "lonely")[1].Message, "other clusters can't reach it, it has no gateway: let Kubernetes make one")
-	eventually(t, func() bool { return log.has("Service has a problem", "lonely", "other clusters can't reach it") }, "the log says so")
-	eventually(t, func() bool { return plain(t, registry, "isthmus_kube_problem_services") == 3 }, "it counts, as do none and outside")
+	eventually(t, func(try wait.Try) {
+		require.True(try, log.has("Service has a problem", "lonely", "other clusters can't reach it"), log)
+	}, "the log says so")
+	eventually(t, func(try wait.Try) {
+		require.Equal(try, 3.0, plain(t, registry, "isthmus_kube_problem_services"))
+	}, "it counts, as do none and outside")
 	// What was told before counts once more.
 	for i := range 2 {
 		w.annotate("shop", "lonely", map[string]string{export.AnnotationGateway: "192.0.2.2"})
-		eventually(t, func() bool {
-			return len(w.eventsOn("shop", "lonely")) == 2*i+2 && w.conditions("shop", "lonely")["Ready"] == "True/Exported"
+		eventually(t, func(try wait.Try) {
+			require.Len(try, w.eventsOn("shop", "lonely"), 2*i+2)
+			require.Equal(try, "True/Exported", w.conditions("shop", "lonely")["Ready"])
 		}, "it has a gateway now")
 		if i == 0 {
 			w.annotate("shop", "lonely", map[string]string{})
-			eventually(t, func() bool { return len(w.eventsOn("shop", "lonely")) == 3 }, "and lost it")
+			eventually(t, func(try wait.Try) { require.Len(try, w.eventsOn("shop", "lonely"), 3) }, "and lost it")
 		}
 	}
 	require.ElementsMatch(t, []string{"NoGateway", "Exported", "NoGateway", "Exported"}, w.eventsOn("shop", "lonely"))
 
 	w.slice("shop", "annotated-1", "annotated", "10.1.0.2")
 	w.service("shop", "annotated", corev1.ServiceTypeClusterIP) // without a ServiceExport
-	eventually(t, func() bool { return strings.Join(w.eventsOn("shop", "annotated"), " ") == "NoGateway" }, "no gateway")
+	eventually(t, func(try wait.Try) {
+		require.Equal(try, "NoGateway", strings.Join(w.eventsOn("shop", "annotated"), " "))
+	}, "no gateway")
 
 	w.service("shop", "ported", corev1.ServiceTypeClusterIP, func(svc *corev1.Service) {
 		svc.Annotations = map[string]string{export.AnnotationExport: "true", export.AnnotationGateway: "192.0.2.1:15443"}
 	})
-	require.EventuallyWithT(t, func(t *assert.CollectT) {
+	wait.Within(t, optionalSyncTimeout, func(try wait.Try) {
 		const want = "Normal Exported: reachable from other clusters; its gateways listen on port 15443 instead of 8080; not encrypted by Isthmus"
-		require.Equal(t, want, w.eventText("shop", "ported"))
-	}, optionalSyncTimeout, 5*time.Millisecond)
+		require.Equal(try, want, w.eventText("shop", "ported"))
+	})
 
 	w.service("shop", "misspelt", corev1.ServiceTypeClusterIP, func(svc *corev1.Service) {
 		svc.Annotations = map[string]string{"isthmus.dev/exports": "true"}
 	})
-	eventually(t, func() bool {
-		return log.has("misspelt", "annotation isthmus.dev/exports is unknown: did you mean isthmus.dev/export?")
+	eventually(t, func(try wait.Try) {
+		require.True(try, log.has("misspelt", "annotation isthmus.dev/exports is unknown: did you mean isthmus.dev/export?"), log)
 	}, "a misspelt annotation")
 
 	table.Apply("east", discovery.Update{Services: []*discovery.Service{{
@@ -161,15 +167,17 @@ func TestReport(t *testing.T) {
 	}}}, discovery.Version{})
 	w.service("shop", "clash", corev1.ServiceTypeClusterIP, reachable)
 	w.export("v1beta1", "shop", "clash")
-	eventually(t, func() bool { return w.conditions("shop", "clash")["Conflict"] == "True/PortConflict" }, "conflict")
-	eventually(t, func() bool { return len(w.eventsOn("shop", "clash")) == 2 }, "an Event of it")
+	eventually(t, func(try wait.Try) {
+		require.Equal(try, "True/PortConflict", w.conditions("shop", "clash")["Conflict"])
+	}, "conflict")
+	eventually(t, func(try wait.Try) { require.Len(try, w.eventsOn("shop", "clash"), 2) }, "an Event of it")
 
 	// A sentinel that has been written shows that rounds before it are over.
 	sentinel := func(name string) {
 		t.Helper()
 		w.service("shop", name, corev1.ServiceTypeClusterIP, reachable)
 		w.export("v1beta1", "shop", name)
-		eventually(t, func() bool { return len(w.conditions("shop", name)) == 3 }, "sentinel "+name)
+		eventually(t, func(try wait.Try) { require.Len(try, w.conditions("shop", name), 3) }, "sentinel "+name)
 	}
 	require.Empty(t, w.eventsOn("shop", "unnamed"), "of all that `export: all` exports nothing is said")
 	t.Run("a second leader writes no condition again, and no Event of what is well", func(t *testing.T) {
@@ -197,7 +205,9 @@ func TestReport(t *testing.T) {
 		_, err = w.exports("v1beta1", "shop").UpdateStatus(t.Context(), object, metav1.UpdateOptions{})
 		require.NoError(t, err)
 		w.annotate("shop", "good", nil)
-		eventually(t, func() bool { return w.conditions("shop", "good")["Ready"] == "False/Pending" }, "ours changed")
+		eventually(t, func(try wait.Try) {
+			require.Equal(try, "False/Pending", w.conditions("shop", "good")["Ready"])
+		}, "ours changed")
 		require.Equal(t, "True/Theirs", w.conditions("shop", "good")["example.com/Theirs"])
 	})
 
@@ -264,13 +274,17 @@ func TestOptionalPermissions(t *testing.T) {
 	v.synced(t)
 	require.NotNil(t, v.get("shop", "web"), "what declares is known")
 	require.Empty(t, v.shown("shop", "web"))
-	eventually(t, func() bool { return log.has("listing this kind is forbidden", "ingresses.networking.k8s.io") }, "it says so")
+	eventually(t, func(try wait.Try) {
+		require.True(try, log.has("listing this kind is forbidden", "ingresses.networking.k8s.io"), log)
+	}, "it says so")
 	require.Equal(t, 1.0, gauge(t, registry, "isthmus_kube_forbidden", "ingresses"))
 	require.Equal(t, 0.0, gauge(t, registry, "isthmus_kube_forbidden", "serviceexports"))
 	lead(t, s)
-	eventually(t, func() bool { return log.has("Events or conditions not written") }, "and what it can't write")
+	eventually(t, func(try wait.Try) {
+		require.True(try, log.has("Events or conditions not written"), log)
+	}, "and what it can't write")
 
 	role(full.Rules)
-	eventually(t, func() bool { return v.shown("shop", "web") == "ingress 203.0.113.1:80" }, "allowed later")
+	eventually(t, func(try wait.Try) { require.Equal(try, "ingress 203.0.113.1:80", v.shown("shop", "web")) }, "allowed later")
 	require.Equal(t, 0.0, gauge(t, registry, "isthmus_kube_forbidden", "ingresses"))
 }

@@ -17,6 +17,7 @@ import (
 	"github.com/isthmus-dns/isthmus/discovery/answer"
 	"github.com/isthmus-dns/isthmus/discovery/kube"
 	"github.com/isthmus-dns/isthmus/discovery/virtual"
+	"github.com/isthmus-dns/isthmus/test/lib/wait"
 )
 
 // TestReservation: with the shipped permissions, an API server stores a reservation, and a new watcher reads the numbers from it.
@@ -52,10 +53,13 @@ func TestReservation(t *testing.T) {
 	}
 	s.LookAt("web.shop")
 	exposing(t, s)
-	eventually(t, func() bool { return len(reserved()) == 1 && len(s.Outdated()) == 0 }, "created")
+	eventually(t, func(try wait.Try) {
+		require.Len(try, reserved(), 1)
+		require.Empty(try, s.Outdated())
+	}, "created")
 	restarted := virtual.IPs{}.Next(virtual.World{Table: discovery.NewTable(), Viewer: viewer, Reserved: reserved()})
 	require.Equal(t, ips.Ports, restarted.Ports)
 	gone.Store(true)
 	s.LookAt("web.shop")
-	eventually(t, func() bool { return len(reserved()) == 0 }, "removed")
+	eventually(t, func(try wait.Try) { require.Empty(try, reserved()) }, "removed")
 }

@@ -23,6 +23,7 @@ import (
 	"github.com/isthmus-dns/isthmus/discovery/export"
 	"github.com/isthmus-dns/isthmus/discovery/kube"
 	"github.com/isthmus-dns/isthmus/test/lib/kubetest"
+	"github.com/isthmus-dns/isthmus/test/lib/wait"
 )
 
 const istio = "networking.istio.io"
@@ -161,24 +162,28 @@ func TestServiceEntryLifecycle(t *testing.T) {
 	} {
 		row.do(w)
 		what := fmt.Sprintf("step %d, %s", i+1, row.what)
-		eventually(t, func() bool { return v.shownOutside("production", "billing") == row.want }, what+": want "+row.want)
+		eventually(t, func(try wait.Try) {
+			require.Equal(try, row.want, v.shownOutside("production", "billing"))
+		}, what+": want "+row.want)
 		if row.says != "" {
-			eventually(t, func() bool { return log.has("ServiceEntry has a problem", row.says) }, what+": the log has "+row.says)
+			eventually(t, func(try wait.Try) {
+				require.True(try, log.has("ServiceEntry has a problem", row.says), log)
+			}, what+": the log has "+row.says)
 		}
 	}
 	require.Equal(t, "us-west1-a", v.get("production", "billing").Endpoints[0].Zone)
-	eventually(t, func() bool {
-		return strings.Contains(w.eventsAbout("shop", "thief"), "NotExported: not exported: a ServiceEntry may only")
+	eventually(t, func(try wait.Try) {
+		require.Contains(try, w.eventsAbout("shop", "thief"), "NotExported: not exported: a ServiceEntry may only")
 	}, "the thief is told")
-	eventually(t, func() bool {
-		return strings.Contains(w.eventsAbout("production", "twin"), "NoGateway: other clusters can't reach it")
+	eventually(t, func(try wait.Try) {
+		require.Contains(try, w.eventsAbout("production", "twin"), "NoGateway: other clusters can't reach it")
 	}, "the heir is told")
 
 	crdResources := w.d.Resource(crdResource)
 	for _, crd := range crds {
 		require.NoError(t, crdResources.Delete(t.Context(), crd.GetName(), metav1.DeleteOptions{}))
 	}
-	eventually(t, func() bool { return v.shownOutside("production", "billing") == "absent" }, "it goes with the CRD")
+	eventually(t, func(try wait.Try) { require.Equal(try, "absent", v.shownOutside("production", "billing")) }, "it goes with the CRD")
 	require.Empty(t, v.keys())
 }
 
@@ -247,7 +252,9 @@ func TestServiceEntriesForbidden(t *testing.T) {
 	role.Rules = all
 	_, err = roles.Update(t.Context(), role, metav1.UpdateOptions{})
 	require.NoError(t, err)
-	eventually(t, func() bool { return v.shownOutside("production", "billing") == "+192.0.2.20:8080" }, "with the permission")
+	eventually(t, func(try wait.Try) {
+		require.Equal(try, "+192.0.2.20:8080", v.shownOutside("production", "billing"))
+	}, "with the permission")
 }
 
 // forbiddenKinds are those that the metric names.

@@ -5,7 +5,6 @@ package kube_test
 import (
 	"fmt"
 	"os"
-	"strings"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -15,6 +14,7 @@ import (
 	"k8s.io/apimachinery/pkg/runtime/schema"
 
 	"github.com/isthmus-dns/isthmus/test/lib/kubetest"
+	"github.com/isthmus-dns/isthmus/test/lib/wait"
 )
 
 // servedOnly is the CRD with one of its versions served.
@@ -51,25 +51,26 @@ func TestServiceExportCRD(t *testing.T) {
 
 	c.ApplyObjects(servedOnly(t, "v1alpha1")...)
 	w.export("v1alpha1", "shop", "cart")
-	eventually(t, func() bool { return v.get("shop", "cart") != nil }, "CRD installed later")
+	eventually(t, func(try wait.Try) { require.NotNil(try, v.get("shop", "cart")) }, "CRD installed later")
 
 	c.ApplyObjects(servedOnly(t, "v1beta1")...)
 	require.Empty(t, v.everRemoved(), "a change of version takes nothing away")
 	w.unexport("v1beta1", "shop", "cart")
-	eventually(t, func() bool { return v.get("shop", "cart") == nil }, "the new version is what counts")
+	eventually(t, func(try wait.Try) { require.Nil(try, v.get("shop", "cart")) }, "the new version is what counts")
 	w.export("v1beta1", "shop", "cart")
-	eventually(t, func() bool { return v.get("shop", "cart") != nil }, "exported again")
+	eventually(t, func(try wait.Try) { require.NotNil(try, v.get("shop", "cart")) }, "exported again")
 
 	crds := w.d.Resource(schema.GroupVersionResource{Group: "apiextensions.k8s.io", Version: "v1", Resource: "customresourcedefinitions"})
 	require.NoError(t, crds.Delete(t.Context(), "serviceexports.multicluster.x-k8s.io", metav1.DeleteOptions{}))
-	eventually(t, func() bool { return v.get("shop", "cart") == nil }, "exports go with their CRD")
+	eventually(t, func(try wait.Try) { require.Nil(try, v.get("shop", "cart")) }, "exports go with their CRD")
 	require.NotNil(t, v.get("shop", "plain"))
 
-	eventually(t, func() bool {
+	eventually(t, func(try wait.Try) {
 		_, err := crds.Get(t.Context(), "serviceexports.multicluster.x-k8s.io", metav1.GetOptions{})
-		return err != nil && strings.Contains(err.Error(), "not found")
+		require.Error(try, err)
+		require.Contains(try, err.Error(), "not found")
 	}, "CRD gone")
 	c.Apply(crd)
 	w.export("v1beta1", "shop", "cart")
-	eventually(t, func() bool { return v.get("shop", "cart") != nil }, "CRD back")
+	eventually(t, func(try wait.Try) { require.NotNil(try, v.get("shop", "cart")) }, "CRD back")
 }

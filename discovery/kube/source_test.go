@@ -16,6 +16,7 @@ import (
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/discovery/export"
 	"github.com/isthmus-dns/isthmus/discovery/kube"
+	"github.com/isthmus-dns/isthmus/test/lib/wait"
 )
 
 // TestSource follows one cluster as the watcher's account, with namespaces of
@@ -68,45 +69,49 @@ func testAnnotation(t *testing.T, w *world, v *view, ns string) {
 	w.service(ns, "user", corev1.ServiceTypeClusterIP, undeclared)
 	w.slice(ns, "user-1", "user", addresses(3)...)
 	w.annotate(ns, "user", map[string]string{export.AnnotationExport: "true", export.AnnotationWeight: "7"})
-	eventually(t, func() bool { return v.counts(ns, "user") == "3/3" }, "exported")
+	eventually(t, func(try wait.Try) { require.Equal(try, "3/3", v.counts(ns, "user")) }, "exported")
 	require.Equal(t, uint32(7), v.get(ns, "user").Weight)
 
 	w.slice(ns, "user-1", "user")
-	eventually(t, func() bool { return v.counts(ns, "user") == "0/0" }, "scaled to zero: exported, with nothing ready")
+	eventually(t, func(try wait.Try) {
+		require.Equal(try, "0/0", v.counts(ns, "user"))
+	}, "scaled to zero: exported, with nothing ready")
 	w.slice(ns, "user-1", "user", "10.1.0.1", "-10.1.0.2")
-	eventually(t, func() bool { return v.counts(ns, "user") == "1/2" }, "one of two ready")
+	eventually(t, func(try wait.Try) { require.Equal(try, "1/2", v.counts(ns, "user")) }, "one of two ready")
 
 	w.annotate(ns, "user", nil)
-	eventually(t, func() bool { return v.get(ns, "user") == nil }, "not exported any more")
+	eventually(t, func(try wait.Try) { require.Nil(try, v.get(ns, "user")) }, "not exported any more")
 	w.annotate(ns, "user", map[string]string{export.AnnotationExport: "true"})
-	eventually(t, func() bool { return v.get(ns, "user") != nil }, "exported again")
+	eventually(t, func(try wait.Try) { require.NotNil(try, v.get(ns, "user")) }, "exported again")
 	w.deleteService(ns, "user")
-	eventually(t, func() bool { return v.get(ns, "user") == nil }, "deleted")
+	eventually(t, func(try wait.Try) { require.Nil(try, v.get(ns, "user")) }, "deleted")
 }
 
 func testServiceExport(t *testing.T, w *world, v *view, ns string) {
 	for _, version := range []string{"v1beta1", "v1alpha1"} {
 		w.export(version, ns, "pay") // before its Service: no error, no record
 		w.service(ns, "pay", corev1.ServiceTypeClusterIP, undeclared)
-		eventually(t, func() bool { return v.get(ns, "pay") != nil }, "exported by "+version)
+		eventually(t, func(try wait.Try) { require.NotNil(try, v.get(ns, "pay")) }, "exported by "+version)
 		object, err := w.exports(version, ns).Get(t.Context(), "pay", metav1.GetOptions{})
 		require.NoError(t, err)
 		require.Equal(t, object.GetCreationTimestamp().Unix(), v.get(ns, "pay").ExportedAt)
 		w.unexport(version, ns, "pay")
-		eventually(t, func() bool { return v.get(ns, "pay") == nil }, "unexported by "+version)
+		eventually(t, func(try wait.Try) { require.Nil(try, v.get(ns, "pay")) }, "unexported by "+version)
 		w.deleteService(ns, "pay")
 	}
 
 	w.service(ns, "held", corev1.ServiceTypeClusterIP, undeclared)
 	w.export("v1beta1", ns, "held")
-	eventually(t, func() bool { return v.get(ns, "held") != nil }, "exported")
+	eventually(t, func(try wait.Try) { require.NotNil(try, v.get(ns, "held")) }, "exported")
 	object, err := w.exports("v1beta1", ns).Get(t.Context(), "held", metav1.GetOptions{})
 	require.NoError(t, err)
 	object.SetFinalizers([]string{"example.com/other-controller"})
 	_, err = w.exports("v1beta1", ns).Update(t.Context(), object, metav1.UpdateOptions{})
 	require.NoError(t, err)
 	w.unexport("v1beta1", ns, "held")
-	eventually(t, func() bool { return v.get(ns, "held") == nil }, "unexported although another controller holds the object")
+	eventually(t, func(try wait.Try) {
+		require.Nil(try, v.get(ns, "held"))
+	}, "unexported although another controller holds the object")
 }
 
 func testSlices(t *testing.T, w *world, v *view, ns string) {
@@ -114,8 +119,11 @@ func testSlices(t *testing.T, w *world, v *view, ns string) {
 	w.service(ns, "b", corev1.ServiceTypeClusterIP)
 	w.slice(ns, "one", "a", "10.2.0.1")
 	w.slice(ns, "two", "a", "10.2.0.2", "10.2.0.3")
-	counts := func(a, b string) func() bool {
-		return func() bool { return v.counts(ns, "a") == a && v.counts(ns, "b") == b }
+	counts := func(a, b string) func(wait.Try) {
+		return func(try wait.Try) {
+			require.Equal(try, a, v.counts(ns, "a"))
+			require.Equal(try, b, v.counts(ns, "b"))
+		}
 	}
 	eventually(t, counts("3/3", "0/0"), "both slices count")
 	w.slice(ns, "two", "b", "10.2.0.2", "10.2.0.3")
@@ -126,17 +134,18 @@ func testSlices(t *testing.T, w *world, v *view, ns string) {
 
 func testLoadBalancer(t *testing.T, w *world, v *view, ns string) {
 	svc := w.service(ns, "edge", corev1.ServiceTypeLoadBalancer)
-	eventually(t, func() bool { return v.get(ns, "edge") != nil }, "exported without an address")
+	eventually(t, func(try wait.Try) { require.NotNil(try, v.get(ns, "edge")) }, "exported without an address")
 	require.Empty(t, v.get(ns, "edge").Gateways)
 	w.loadBalancer(svc, corev1.LoadBalancerIngress{IP: "203.0.113.9"})
-	eventually(t, func() bool { return len(v.gateways(ns, "edge")) == 1 }, "address given")
+	eventually(t, func(try wait.Try) { require.Len(try, v.gateways(ns, "edge"), 1) }, "address given")
 	g := v.gateways(ns, "edge")[0]
 	require.Equal(t, discovery.GatewayLoadBalancer, g.Kind)
 	require.Equal(t, []netip.Addr{netip.MustParseAddr("203.0.113.9")}, g.Addresses)
 	w.loadBalancer(svc, corev1.LoadBalancerIngress{Hostname: "lb.example.net"})
-	eventually(t, func() bool {
+	eventually(t, func(try wait.Try) {
 		g := v.gateways(ns, "edge")
-		return len(g) == 1 && g[0].Hostname == "lb.example.net"
+		require.Len(try, g, 1)
+		require.Equal(try, "lb.example.net", g[0].Hostname)
 	}, "name instead of an address")
 
 	// A cloud controller holds the Service until it has taken the load balancer
@@ -147,25 +156,27 @@ func testLoadBalancer(t *testing.T, w *world, v *view, ns string) {
 	_, err = w.c.CoreV1().Services(ns).Update(t.Context(), svc, metav1.UpdateOptions{})
 	require.NoError(t, err)
 	w.deleteService(ns, "edge")
-	eventually(t, func() bool { return v.get(ns, "edge") == nil }, "gone before its load balancer is")
+	eventually(t, func(try wait.Try) { require.Nil(try, v.get(ns, "edge")) }, "gone before its load balancer is")
 }
 
 func testNodePort(t *testing.T, w *world, v *view) {
 	const ns = "nodeport"
 	w.node("node-a", "us-west1-a", "198.51.100.1")
 	w.node("node-b", "us-west1-a", "198.51.100.2")
-	eventually(t, func() bool { return v.record().Locality == discovery.Locality{Region: "us-west1", Zone: "us-west1-a"} }, "locality from nodes")
+	eventually(t, func(try wait.Try) {
+		require.Equal(try, discovery.Locality{Region: "us-west1", Zone: "us-west1-a"}, v.record().Locality)
+	}, "locality from nodes")
 	svc := w.service(ns, "apollo", corev1.ServiceTypeNodePort)
 	w.slice(ns, "apollo-1", "apollo", "10.3.0.1@node-a", "10.3.0.2@node-b")
-	gateways := func(want ...string) func() bool {
-		return func() bool {
+	gateways := func(want ...string) func(wait.Try) {
+		return func(try wait.Try) {
 			var got []string
 			for _, g := range v.gateways(ns, "apollo") {
 				for _, a := range g.Addresses {
 					got = append(got, a.String())
 				}
 			}
-			return slices.Equal(got, want)
+			require.Equal(try, want, got)
 		}
 	}
 	eventually(t, gateways("198.51.100.1", "198.51.100.2"), "nodes with endpoints")
@@ -176,7 +187,9 @@ func testNodePort(t *testing.T, w *world, v *view) {
 	w.changeNode("node-a", func(n *corev1.Node) { n.Spec.Unschedulable = false })
 	eventually(t, gateways("198.51.100.1", "198.51.100.2"), "an uncordoned node is one again")
 	w.changeNode("node-b", func(n *corev1.Node) { n.Labels[corev1.LabelTopologyZone] = "us-west1-b" })
-	eventually(t, func() bool { return v.record().Locality == discovery.Locality{Region: "us-west1"} }, "a cluster in two zones is in none")
+	eventually(t, func(try wait.Try) {
+		require.Equal(try, discovery.Locality{Region: "us-west1"}, v.record().Locality)
+	}, "a cluster in two zones is in none")
 	require.NoError(t, w.c.CoreV1().Nodes().Delete(t.Context(), "node-a", metav1.DeleteOptions{}))
 	eventually(t, gateways("198.51.100.2"), "a deleted node is no gateway")
 }
@@ -206,7 +219,7 @@ func growSlice(t testing.TB, w *world, v *view, ns string) (took []time.Duration
 		w.slice(ns, "fast-1", "fast", addresses(n+1)...)
 		began := time.Now()
 		want := fmt.Sprintf("%d/%[1]d", n+1)
-		require.Eventually(t, func() bool { return v.counts(ns, "fast") == want }, optionalSyncTimeout, time.Millisecond)
+		wait.Within(t, optionalSyncTimeout, func(try wait.Try) { require.Equal(try, want, v.counts(ns, "fast")) })
 		took = append(took, time.Since(began))
 	}
 	return took

@@ -17,6 +17,7 @@ import (
 	"github.com/isthmus-dns/isthmus/discovery/answer"
 	"github.com/isthmus-dns/isthmus/discovery/kube"
 	"github.com/isthmus-dns/isthmus/discovery/virtual"
+	"github.com/isthmus-dns/isthmus/test/lib/wait"
 )
 
 // TestVirtualIPsOfMembers: an API server takes the objects of virtual IPs that route to the tunnel, also those of members, and keeps
@@ -60,7 +61,10 @@ func TestVirtualIPsOfMembers(t *testing.T) {
 		s.LookAt(service)
 	}
 	exposing(t, s)
-	eventually(t, func() bool { return len(s.CreatedServices(setting)) == 2 && len(s.Outdated()) == 0 }, "created")
+	eventually(t, func(try wait.Try) {
+		require.Len(try, s.CreatedServices(setting), 2)
+		require.Empty(try, s.Outdated())
+	}, "created")
 	for service, ports := range ips.Ports {
 		svc := s.CreatedServices(setting)[service]
 		require.NotNil(t, svc, service)
@@ -71,7 +75,7 @@ func TestVirtualIPsOfMembers(t *testing.T) {
 			})
 		}
 	}
-	eventually(t, func() bool {
+	eventually(t, func(try wait.Try) {
 		before := writes(t, registry)
 		for range 100 {
 			for service := range ips.Ports {
@@ -79,6 +83,6 @@ func TestVirtualIPsOfMembers(t *testing.T) {
 			}
 			time.Sleep(time.Millisecond)
 		}
-		return writes(t, registry) == before
+		require.Equal(try, before, writes(t, registry))
 	}, "no writes without a change")
 }

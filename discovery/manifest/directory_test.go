@@ -8,6 +8,8 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
+
+	"github.com/isthmus-dns/isthmus/test/lib/wait"
 )
 
 // configMap writes files as kubelet's AtomicWriter does: a dated folder, a
@@ -223,7 +225,7 @@ func fastestChange(t testing.TB) time.Duration {
 		before := r.count()
 		began := time.Now()
 		write(t, dir, "slice.yaml", sliceYAML("user", i+1))
-		require.Eventually(t, func() bool { return r.count() > before }, patience, 200*time.Microsecond)
+		wait.For(t, func(try wait.Try) { require.Greater(try, r.count(), before) })
 		fastest = min(fastest, time.Since(began))
 	}
 	return fastest

@@ -4,11 +4,11 @@ import (
 	"os"
 	"strings"
 	"testing"
-	"time"
 
 	"github.com/stretchr/testify/require"
 
 	"github.com/isthmus-dns/isthmus/discovery"
+	"github.com/isthmus-dns/isthmus/test/lib/wait"
 )
 
 // TestFrontendsAndServiceEntries: what routes to a Service in a directory is what routes to
@@ -35,7 +35,7 @@ spec:
       http: {paths: [{path: /, pathType: Prefix, backend: {service: {name: web, port: {number: 80}}}}]}
 status: {loadBalancer: {ingress: [{ip: 203.0.113.1}]}}
 `))
-	require.Eventually(t, func() bool { return gateway("web.production") == "203.0.113.1" }, patience, time.Millisecond)
+	wait.For(t, func(try wait.Try) { require.Equal(try, "203.0.113.1", gateway("web.production")) })
 	write(t, dir, "shop.yaml", docs(serviceYAML("shop"), sliceYAML("shop", 1), `apiVersion: gateway.networking.k8s.io/v1
 kind: Gateway
 metadata: {name: edge, namespace: production}
@@ -53,7 +53,7 @@ spec:
 status:
   parents: [{parentRef: {name: edge}, conditions: [{type: Accepted, status: "True"}]}]
 `))
-	require.Eventually(t, func() bool { return gateway("shop.production") == "203.0.113.2" }, patience, time.Millisecond)
+	wait.For(t, func(try wait.Try) { require.Equal(try, "203.0.113.2", gateway("shop.production")) })
 	write(t, dir, "billing.yaml", `apiVersion: networking.istio.io/v1
 kind: ServiceEntry
 metadata: {name: billing, namespace: production, annotations: {isthmus.dev/export: "true"}}

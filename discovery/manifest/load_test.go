@@ -5,12 +5,12 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
-	"time"
 
 	"github.com/stretchr/testify/require"
 
 	"github.com/isthmus-dns/isthmus/discovery/kube"
 	"github.com/isthmus-dns/isthmus/discovery/manifest"
+	"github.com/isthmus-dns/isthmus/test/lib/wait"
 )
 
 func write(t testing.TB, dir, name, text string) {
@@ -245,10 +245,10 @@ func TestSourceLogsLostSlices(t *testing.T) {
 	write(t, dir, "user.yaml", serviceYAML("user"))
 	r.untilLogged("other clusters can't reach it, it has no gateway")
 	problems := func() float64 { return r.gauge("isthmus_kube_problem_services") }
-	require.Eventually(t, func() bool { return problems() == 2 }, patience, time.Millisecond)
+	wait.For(t, func(try wait.Try) { require.Equal(try, 2.0, problems()) })
 	write(t, dir, "user.yaml", strings.Replace(serviceYAML("user"), "spec:", "    isthmus.dev/gateway: 192.0.2.1\nspec:", 1))
 	r.untilLogged("Service no longer has a problem")
-	require.Eventually(t, func() bool { return problems() == 1 }, patience, time.Millisecond, "the misspelt one is left")
+	wait.For(t, func(try wait.Try) { require.Equal(try, 1.0, problems()) }, "the misspelt one is left")
 }
 
 func TestUnquotedClientRule(t *testing.T) {

@@ -19,6 +19,7 @@ import (
 	"github.com/isthmus-dns/isthmus/discovery/kube"
 	"github.com/isthmus-dns/isthmus/discovery/manifest"
 	"github.com/isthmus-dns/isthmus/test/lib/logbuffer"
+	"github.com/isthmus-dns/isthmus/test/lib/wait"
 )
 
 // patience is for a loaded machine; what is awaited takes milliseconds.
@@ -97,17 +98,16 @@ func startWithBackup(t testing.TB, dir, keep string) *running {
 // until waits for the part to hold exactly these services.
 func (r *running) until(want ...string) {
 	r.t.Helper()
-	var got []string
-	require.Eventually(r.t, func() bool {
-		updates, services := r.snapshot()
-		got = services
-		return len(updates) > 0 && slices.Equal(got, want)
-	}, patience, time.Millisecond, "want %v", want)
+	wait.For(r.t, func(try wait.Try) {
+		updates, got := r.snapshot()
+		require.NotEmpty(try, updates)
+		require.Equal(try, want, got)
+	})
 }
 
 func (r *running) untilLogged(text string) {
 	r.t.Helper()
-	require.Eventually(r.t, func() bool { return strings.Contains(r.log.String(), text) }, patience, time.Millisecond, "want the log to say %q", text)
+	wait.For(r.t, func(try wait.Try) { require.Contains(try, r.log.String(), text) }, "want the log to say %q", text)
 }
 
 // count is how many updates came so far.
@@ -235,7 +235,7 @@ func TestInvalidObjectKeepsLastValidState(t *testing.T) {
 	r.until("order.production=0", "third.production=0", "user.production=2")
 	require.NoError(t, os.Remove(filepath.Join(dir, "all.yaml")))
 	r.until("order.production=0")
-	require.Eventually(t, func() bool { return r.broken() == 0 }, patience, time.Millisecond)
+	wait.For(t, func(try wait.Try) { require.Zero(try, r.broken()) })
 }
 
 func TestNodeChangeRebuildsNodePortServices(t *testing.T) {
@@ -248,12 +248,14 @@ func TestNodeChangeRebuildsNodePortServices(t *testing.T) {
 	r.until("plain.production=1", "port.production=1")
 
 	write(t, dir, "nodes.yaml", docs(nodeYAML("node-1", "192.0.2.7", "west-a"), nodeYAML("node-2", "192.0.2.8", "west-b")))
-	require.Eventually(t, func() bool {
+	wait.For(t, func(try wait.Try) {
 		r.mu.Lock()
 		defer r.mu.Unlock()
 		gateways := r.services["port.production"].Gateways
-		return len(gateways) > 0 && gateways[0].Addresses[0].String() == "192.0.2.7" && r.cluster.Locality.String() == "west"
-	}, patience, time.Millisecond, "the cluster spans zones now")
+		require.NotEmpty(try, gateways)
+		require.Equal(try, "192.0.2.7", gateways[0].Addresses[0].String())
+		require.Equal(try, "west", r.cluster.Locality.String())
+	}, "the cluster spans zones now")
 	updates, _ := r.snapshot()
 	for _, u := range updates[1:] {
 		for _, s := range u.Services {

@@ -21,6 +21,7 @@ import (
 
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/test/lib/freeport"
+	"github.com/isthmus-dns/isthmus/test/lib/wait"
 )
 
 // once makes one check of a server on loopback. One that is to time out does
@@ -228,8 +229,10 @@ func TestCheckLeaks(t *testing.T) {
 		}
 	}
 	wg.Wait()
-	require.Eventually(t, func() bool { return runtime.NumGoroutine() <= goroutines+1 && /* this one */ openFiles(t) <= files }, time.Minute, 10*time.Millisecond,
-		"goroutines and files come down to %d and %d", goroutines, files)
+	wait.For(t, func(try wait.Try) {
+		require.LessOrEqual(try, runtime.NumGoroutine(), goroutines)
+		require.LessOrEqual(try, openFiles(t), files)
+	}, "goroutines and files come down to %d and %d", goroutines, files)
 }
 
 func openFiles(t *testing.T) int {

@@ -19,6 +19,7 @@ import (
 
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/test/lib/freeport"
+	"github.com/isthmus-dns/isthmus/test/lib/wait"
 )
 
 const ms = time.Millisecond
@@ -144,17 +145,17 @@ func TestFailureDetectionTime(t *testing.T) {
 			target := tc.gateway.target
 			target.Cluster, target.Addr, target.Port = "east", tc.gateway.at.Addr(), tc.gateway.at.Port()
 			p.SetTargets([]Target{target})
-			is := func(want Status) func() bool {
-				return func() bool { return p.Snapshot().State(target).Status == want }
+			is := func(want Status) func(wait.Try) {
+				return func(try wait.Try) { require.Equal(try, want, p.Snapshot().State(target).Status) }
 			}
-			require.Eventually(t, is(Up), time.Minute, ms)
+			wait.For(t, is(Up))
 			died := time.Now()
 			tc.gateway.kill()
-			require.Eventually(t, is(Down), time.Minute, ms)
+			wait.For(t, is(Down))
 			t.Logf("down after %s of %s", time.Since(died).Round(ms), 3*health.Interval+grace)
-			require.Eventually(t, func() bool { return p.Snapshot().State(target).Error == tc.detail }, time.Minute, ms)
+			wait.For(t, func(try wait.Try) { require.Equal(try, tc.detail, p.Snapshot().State(target).Error) })
 			tc.gateway.raise()
-			require.Eventually(t, is(Up), time.Minute, ms)
+			wait.For(t, is(Up))
 			require.Positive(t, p.Snapshot().State(target).RTT)
 		})
 	}
@@ -189,7 +190,7 @@ func TestConcurrentUse(t *testing.T) {
 		})
 	}
 	target := Target{Cluster: "east", Addr: at.Addr(), Port: at.Port(), Host: "lb.example"}
-	require.Eventually(t, func() bool { return p.Snapshot().State(target).Status == Up }, time.Minute, ms)
+	wait.For(t, func(try wait.Try) { require.Equal(try, Up, p.Snapshot().State(target).Status) })
 	cancel()
 	wg.Wait()
 }

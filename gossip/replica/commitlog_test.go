@@ -10,6 +10,7 @@ import (
 
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/gossip/trust"
+	"github.com/isthmus-dns/isthmus/test/lib/wait"
 )
 
 // logLines is a log in memory.
@@ -57,11 +58,11 @@ func TestCommitsAreLogged(t *testing.T) {
 			follow(t, s)
 			west.publisher.Update(whole("west", service("user", 1)))
 			stop := west.lead(t, &counter{})
-			eventually(t, "first", func() bool { return ready(s.Table(), "user", "west") == 1 })
+			eventually(t, "first", func(try wait.Try) { require.Equal(try, 1, ready(s.Table(), "user", "west")) })
 			west.publisher.Update(discovery.Update{Services: []*discovery.Service{service("user", 0)}})
-			eventually(t, "changed", func() bool { return ready(s.Table(), "user", "west") == 0 })
+			eventually(t, "changed", func(try wait.Try) { require.Zero(try, ready(s.Table(), "user", "west")) })
 			west.publisher.Update(whole("west"))
-			eventually(t, "removed", func() bool { return ready(s.Table(), "user", "west") == -1 })
+			eventually(t, "removed", func(try wait.Try) { require.Equal(try, -1, ready(s.Table(), "user", "west")) })
 			stop()
 			lines := log.with("part committed", "cluster=west", "uid=uid-west")
 			if level > slog.LevelDebug {
@@ -93,16 +94,16 @@ func TestRetirementIsLogged(t *testing.T) {
 	})
 	require.NoError(t, err)
 	follow(t, s)
-	eventually(t, "the agent has it", func() bool { return ready(s.Table(), "user", "east") == 3 })
+	eventually(t, "the agent has it", func(try wait.Try) { require.Equal(try, 3, ready(s.Table(), "user", "east")) })
 
 	m := retirement(p, west)
 	_, err = m.Do(within(t))
 	require.NoError(t, err)
-	eventually(t, "retired", func() bool {
-		return len(log.with("level=WARN", "cluster was retired", "cluster=east", "uid=uid-east")) == 1
+	eventually(t, "retired", func(try wait.Try) {
+		require.Len(try, log.with("level=WARN", "cluster was retired", "cluster=east", "uid=uid-east"), 1)
 	})
 	m.Undo = true
 	_, err = m.Do(within(t))
 	require.NoError(t, err)
-	eventually(t, "let back", func() bool { return len(log.with("cluster is not retired any more", "cluster=east")) == 1 })
+	eventually(t, "let back", func(try wait.Try) { require.Len(try, log.with("cluster is not retired any more", "cluster=east"), 1) })
 }

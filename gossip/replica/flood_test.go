@@ -16,6 +16,7 @@ import (
 	"github.com/isthmus-dns/isthmus/gossip/replica/internal/store"
 	"github.com/isthmus-dns/isthmus/gossip/replica/wire"
 	"github.com/isthmus-dns/isthmus/gossip/trust"
+	"github.com/isthmus-dns/isthmus/test/lib/wait"
 )
 
 // million is a flood: five times what a part may have at most.
@@ -99,8 +100,9 @@ func TestFloodByPull(t *testing.T) {
 			good := records(t, service("shop", 2))
 			h, _ := from(t, identity, &wire.Head{Uid: "u", Epoch: 1, Seq: 1}, good)
 			adoptPart(t, west.Replica, h, good)
-			eventually(t, "all is well", func() bool {
-				return ready(west.config.Table, "user", "east") == 3 && ready(west.config.Table, "shop", "evil") == 2
+			eventually(t, "all is well", func(try wait.Try) {
+				require.Equal(try, 3, ready(west.config.Table, "user", "east"))
+				require.Equal(try, 2, ready(west.config.Table, "shop", "evil"))
 			})
 
 			flood, err := part.Sign(identity, &wire.Head{Clusterset: "test", Cluster: "evil", Uid: "u", Epoch: 1, Seq: 2, Root: make([]byte, 32), Items: tt.items})
@@ -111,12 +113,12 @@ func TestFloodByPull(t *testing.T) {
 			for range 5 {
 				west.HandleMessage("x0.evil", encode(&wire.Announcement{Head: flood.Signed}))
 			}
-			eventually(t, "refused", func() bool { return west.refusals(tt.reason) >= counted+1 })
-			eventually(t, "given up", func() bool { return west.exchange.Puller.Wanted() == 0 })
+			eventually(t, "refused", func(try wait.Try) { require.GreaterOrEqual(try, west.refusals(tt.reason), counted+1) })
+			eventually(t, "given up", func(try wait.Try) { require.Zero(try, west.exchange.Puller.Wanted()) })
 			require.Less(t, heap()-before, int64(maxGrowth))
 			require.Equal(t, 2, ready(west.config.Table, "shop", "evil"), "its last good part stays")
 			east.publisher.Update(whole("east", service("user", 1)))
-			eventually(t, "others go on", func() bool { return ready(west.config.Table, "user", "east") == 1 })
+			eventually(t, "others go on", func(try wait.Try) { require.Equal(try, 1, ready(west.config.Table, "user", "east")) })
 			require.Less(t, int(f.sent.Load()), tt.most)
 		})
 	}

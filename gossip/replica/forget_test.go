@@ -18,6 +18,7 @@ import (
 	"github.com/isthmus-dns/isthmus/gossip/replica/internal/store"
 	"github.com/isthmus-dns/isthmus/gossip/replica/wire"
 	"github.com/isthmus-dns/isthmus/gossip/trust"
+	"github.com/isthmus-dns/isthmus/test/lib/wait"
 )
 
 // soon is when clusters are forgotten here: a day takes 8,640 signatures each.
@@ -252,17 +253,20 @@ func TestAgentForgetsToo(t *testing.T) {
 		o := n.start(t, p, name+"-0."+name, name)
 		o.publisher.Update(whole(name, service("user", 3)))
 		o.lead(t, &counter{})
-		eventually(t, name, func() bool { return ready(west.config.Table, "user", name) == 3 })
+		eventually(t, name, func(try wait.Try) { require.Equal(try, 3, ready(west.config.Table, "user", name)) })
 	}
 	dir, identity := t.TempDir(), p.Identity("west", trust.Agent)
 	s, stop := follower(t, identity, dir, west.peer.Addr)
-	eventually(t, "all", func() bool { return ready(s.Table(), "user", "east") == 3 && !s.Stale() })
+	eventually(t, "all", func(try wait.Try) {
+		require.Equal(try, 3, ready(s.Table(), "user", "east"))
+		require.False(try, s.Stale())
+	})
 	stop()
 	require.True(t, west.store.Forget("east", time.Now()))
 	s = restored(t, identity, dir, west.peer.Addr)
 	require.Equal(t, 3, ready(s.Table(), "user", "east"), "from disk")
 	follow(t, s)
-	eventually(t, "told", func() bool { return ready(s.Table(), "user", "east") == -1 })
+	eventually(t, "told", func(try wait.Try) { require.Equal(try, -1, ready(s.Table(), "user", "east")) })
 }
 
 // TestRemovedCADropsItsParts: a part that depends on a removed CA is dropped after a grace period, because its cluster

@@ -4,7 +4,6 @@ import (
 	"fmt"
 	"maps"
 	"net/netip"
-	"slices"
 	"testing"
 	"time"
 
@@ -12,6 +11,7 @@ import (
 
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/gossip/trust"
+	"github.com/isthmus-dns/isthmus/test/lib/wait"
 )
 
 func gatewayAt(addr string) discovery.GatewayAddress {
@@ -45,14 +45,16 @@ func TestGatewaysReachAllAgents(t *testing.T) {
 	var agents []*Subscriber
 	for _, w := range watchers {
 		s, _ := follower(t, identity, "", w.peer.Addr)
-		eventually(t, "current", func() bool { return !s.Stale() })
+		eventually(t, "current", func(try wait.Try) { require.False(try, s.Stale()) })
 		require.Nil(t, s.Gateways(), "nobody has checked yet")
 		agents = append(agents, s)
 	}
-	is := func(s *Subscriber, up bool) func() bool {
-		return func() bool {
+	is := func(s *Subscriber, up bool) func(wait.Try) {
+		return func(try wait.Try) {
 			state := s.Gateways().State("south", gatewayAt("192.0.2.1:443"))
-			return state.Known && state.Up == up && state.RTT == 40*time.Millisecond
+			require.True(try, state.Known)
+			require.Equal(try, up, state.Up)
+			require.Equal(try, 40*time.Millisecond, state.RTT)
 		}
 	}
 	watchers[0].SetGateways(gatewayOf("south", true), true)
@@ -66,7 +68,7 @@ func TestGatewaysReachAllAgents(t *testing.T) {
 	require.Same(t, held, agents[0].Gateways(), "nothing has changed")
 	require.Nil(t, agents[1].Gateways(), "of another watcher")
 	watchers[0].SetGateways(discovery.NewGatewayStates(nil, nil), false)
-	eventually(t, "nothing", func() bool { return agents[0].Gateways().Len() == 0 })
+	eventually(t, "nothing", func(try wait.Try) { require.Zero(try, agents[0].Gateways().Len()) })
 }
 
 // TestNewWatcherWithoutDNS: the DNS fails while a new watcher starts. Agents keep the
@@ -88,29 +90,35 @@ func TestNewWatcherWithoutDNS(t *testing.T) {
 	dir := t.TempDir()
 	identity := p.Identity("west", trust.Agent)
 	s, stop := follower(t, identity, dir, west.peer.Addr)
-	has := func(name string, want []netip.Addr) func() bool {
-		return func() bool {
+	has := func(name string, want []netip.Addr) func(wait.Try) {
+		return func(try wait.Try) {
 			addrs, _ := s.Gateways().Host("south", name)
-			return slices.Equal(want, addrs)
+			require.Equal(try, want, addrs)
 		}
 	}
-	eventually(t, "resolved", func() bool { return !s.Stale() && has("a.example", before)() })
+	eventually(t, "resolved", func(try wait.Try) {
+		require.False(try, s.Stale())
+		has("a.example", before)(try)
+	})
 	stop()
 	west.stop()
 
 	west = start("w1.west")
 	west.SetGateways(gatewayOf("south", true), false)
 	s, stop = follower(t, identity, dir, west.peer.Addr)
-	eventually(t, "told", func() bool { return !s.Stale() && s.Gateways().Len() == 1 })
-	require.True(t, has("a.example", before)())
+	eventually(t, "told", func(try wait.Try) {
+		require.False(try, s.Stale())
+		require.Equal(try, 1, s.Gateways().Len())
+	})
+	has("a.example", before)(t)
 	west.SetGateways(resolved(discovery.GatewayHosts{"a.example": after}), false)
 	eventually(t, "resolved again", has("a.example", after))
-	require.True(t, has("b.example", before)())
+	has("b.example", before)(t)
 	stop()
 
 	s, _ = follower(t, identity, dir, "127.0.0.1:1")
-	require.True(t, has("a.example", after)())
-	require.True(t, has("b.example", before)())
+	has("a.example", after)(t)
+	has("b.example", before)(t)
 }
 
 // TestManyHostNames: clusters with as many host names as package probe resolves don't take the gateways of others away.
@@ -134,12 +142,13 @@ func TestManyHostNames(t *testing.T) {
 	dir := t.TempDir()
 	identity := p.Identity("west", trust.Agent)
 	s, stop := follower(t, identity, dir, west.peer.Addr)
-	eventually(t, "current", func() bool { return !s.Stale() })
+	eventually(t, "current", func(try wait.Try) { require.False(try, s.Stale()) })
 	states := gatewayOf("south", true).Clusters
 	west.SetGateways(discovery.NewGatewayStates(states, hosts), false)
-	all := func(s *Subscriber) func() bool {
-		return func() bool {
-			return s.Gateways() != nil && maps.EqualFunc(s.Gateways().Hosts, hosts, discovery.GatewayHosts.Equal)
+	all := func(s *Subscriber) func(wait.Try) {
+		return func(try wait.Try) {
+			require.NotNil(try, s.Gateways())
+			require.True(try, maps.EqualFunc(s.Gateways().Hosts, hosts, discovery.GatewayHosts.Equal))
 		}
 	}
 	eventually(t, "told", all(s))
@@ -149,7 +158,7 @@ func TestManyHostNames(t *testing.T) {
 	stop()
 	west.stop()
 	s, _ = follower(t, identity, dir, west.peer.Addr)
-	require.True(t, all(s)(), "from disk")
+	all(s)(t) // from disk
 }
 
 // TestHostNamesSurviveRestarts: an agent that starts while no watcher is there knows
@@ -164,7 +173,10 @@ func TestHostNamesSurviveRestarts(t *testing.T) {
 	dir := t.TempDir()
 	identity := p.Identity("west", trust.Agent)
 	s, stop := follower(t, identity, dir, west.peer.Addr)
-	eventually(t, "current", func() bool { return !s.Stale() && s.Gateways().Len() == 1 })
+	eventually(t, "current", func(try wait.Try) {
+		require.False(try, s.Stale())
+		require.Equal(try, 1, s.Gateways().Len())
+	})
 	stop()
 	west.stop()
 

@@ -27,6 +27,7 @@ import (
 	"github.com/isthmus-dns/isthmus/gossip/trust"
 	"github.com/isthmus-dns/isthmus/internal/pods"
 	"github.com/isthmus-dns/isthmus/test/lib/parttest"
+	"github.com/isthmus-dns/isthmus/test/lib/wait"
 )
 
 // network is a gossip layer in memory: a send is a call in a goroutine.
@@ -175,8 +176,10 @@ func (w testWriter) Write(b []byte) (int, error) {
 	return io.Discard.Write(b)
 }
 
-func eventually(t testing.TB, what string, ok func() bool) {
-	require.Eventually(t, ok, 10*time.Second, 2*time.Millisecond, what)
+// eventually waits for less time than a watcher does for absent clusters, so that timer cannot make a check pass.
+func eventually(t testing.TB, what string, check func(wait.Try)) {
+	t.Helper()
+	wait.Within(t, 10*time.Second, check, what)
 }
 
 // Short names for what most tests need.

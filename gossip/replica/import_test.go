@@ -11,6 +11,7 @@ import (
 	"github.com/isthmus-dns/isthmus/gossip/part"
 	"github.com/isthmus-dns/isthmus/gossip/replica/wire"
 	"github.com/isthmus-dns/isthmus/gossip/trust"
+	"github.com/isthmus-dns/isthmus/test/lib/wait"
 )
 
 // watcherWithRules creates a watcher of west with rules.
@@ -117,16 +118,24 @@ func TestAgentsApplyTheirWatchersRules(t *testing.T) {
 	south := n.start(t, p, "s0.south", "south")
 	south.publisher.Update(whole("south", service("user", 2)))
 	south.lead(t, &counter{})
-	eventually(t, "west", func() bool {
-		return ready(west.config.Table, "user", "east") == 3 && ready(west.config.Table, "user", "south") == 2
+	eventually(t, "west", func(try wait.Try) {
+		require.Equal(try, 3, ready(west.config.Table, "user", "east"))
+		require.Equal(try, 2, ready(west.config.Table, "user", "south"))
 	})
 
 	dir, identity := t.TempDir(), p.Identity("west", trust.Agent)
 	s, stop := follower(t, identity, dir, west.peer.Addr)
 	vault := func() bool { return s.Table().Lookup("vault.secret") != nil }
-	eventually(t, "all", func() bool { return vault() && ready(s.Table(), "user", "south") == 2 && !s.Stale() })
+	eventually(t, "all", func(try wait.Try) {
+		require.True(try, vault())
+		require.Equal(try, 2, ready(s.Table(), "user", "south"))
+		require.False(try, s.Stale())
+	})
 	require.NoError(t, west.SetImport(part.Import{Deny: []string{"south"}, Rules: []part.ImportRule{{Clusters: []string{"*"}, Namespaces: []string{"production"}}}}))
-	eventually(t, "less", func() bool { return !vault() && ready(s.Table(), "user", "south") == -1 })
+	eventually(t, "less", func(try wait.Try) {
+		require.False(try, vault())
+		require.Equal(try, -1, ready(s.Table(), "user", "south"))
+	})
 	require.Equal(t, 3, ready(s.Table(), "user", "east"))
 	stop()
 	west.stop()

@@ -14,6 +14,7 @@ import (
 	"github.com/isthmus-dns/isthmus/gossip/replica/wire"
 	"github.com/isthmus-dns/isthmus/gossip/trust"
 	"github.com/isthmus-dns/isthmus/internal/pods"
+	"github.com/isthmus-dns/isthmus/test/lib/wait"
 )
 
 func TestOnlyLocalTunnelsGetPods(t *testing.T) {
@@ -59,12 +60,12 @@ func TestTunnelFollowsPods(t *testing.T) {
 	s, err := NewSubscriber(SubscriberConfig{Watchers: []string{west.peer.Addr}, Identity: p.Identity("west", trust.Tunnel), Table: discovery.NewTable(), Pods: copied})
 	require.NoError(t, err)
 	follow(t, s)
-	eventually(t, "the list", func() bool { return !copied.State().Confirmed.IsZero() })
+	eventually(t, "the list", func(try wait.Try) { require.False(try, copied.State().Confirmed.IsZero()) })
 	require.Equal(t, contents(source), contents(copied))
 	require.GreaterOrEqual(t, time.Since(copied.State().Confirmed), 59*time.Second, "a heartbeat does not make an old list current")
 
 	west.SetView(discovery.Viewer{Cluster: "west", KeepIdentities: time.Hour})
-	eventually(t, "the setting", func() bool { return copied.KeepFor() == time.Hour })
+	eventually(t, "the setting", func(try wait.Try) { require.Equal(try, time.Hour, copied.KeepFor()) })
 
 	burst := []pods.Change{{Key: pod(7).Key}}
 	for i := range 10_000 { // more than a stream's queue holds
@@ -72,11 +73,11 @@ func TestTunnelFollowsPods(t *testing.T) {
 	}
 	source.Apply(burst...)
 	source.SetState(pods.State{Confirmed: time.Now().Add(-30 * time.Second)})
-	eventually(t, "the changes", func() bool { return len(contents(copied)) == 12_499 })
+	eventually(t, "the changes", func(try wait.Try) { require.Len(try, contents(copied), 12_499) })
 	require.Equal(t, contents(source), contents(copied))
 
 	west.stop()
-	eventually(t, "the watcher is gone", s.Stale)
+	eventually(t, "the watcher is gone", func(try wait.Try) { require.True(try, s.Stale()) })
 	require.Equal(t, "api-1", copied.Identify(t.Context(), pods.Query{Addr: pod(1).Pod.Addrs[0]}).Pod)
 	require.Equal(t, "stale", copied.Identify(t.Context(), pods.Query{Addr: pod(2).Pod.Addrs[0]}).Unidentified)
 }
@@ -90,5 +91,5 @@ func TestTunnelLeavesWatcherWithoutPods(t *testing.T) {
 	})
 	require.NoError(t, err)
 	follow(t, s)
-	eventually(t, "the second watcher's list", func() bool { return !copied.State().Confirmed.IsZero() })
+	eventually(t, "the second watcher's list", func(try wait.Try) { require.False(try, copied.State().Confirmed.IsZero()) })
 }

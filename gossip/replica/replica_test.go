@@ -11,6 +11,7 @@ import (
 	"github.com/isthmus-dns/isthmus/gossip/replica/internal/store"
 	"github.com/isthmus-dns/isthmus/gossip/replica/wire"
 	"github.com/isthmus-dns/isthmus/gossip/trust"
+	"github.com/isthmus-dns/isthmus/test/lib/wait"
 )
 
 func TestChangesReachOtherClusters(t *testing.T) {
@@ -20,18 +21,21 @@ func TestChangesReachOtherClusters(t *testing.T) {
 	east.publisher.Update(whole("east", service("user", 3)))
 	east.lead(t, &counter{})
 	table := west.config.Table
-	eventually(t, "first publication", func() bool { return ready(table, "user", "east") == 3 })
+	eventually(t, "first publication", func(try wait.Try) { require.Equal(try, 3, ready(table, "user", "east")) })
 
 	east.publisher.Update(discovery.Update{Services: []*discovery.Service{service("user", 0), service("pay", 1)}})
-	eventually(t, "a change", func() bool { return ready(table, "user", "east") == 0 && ready(table, "pay", "east") == 1 })
+	eventually(t, "a change", func(try wait.Try) {
+		require.Zero(try, ready(table, "user", "east"))
+		require.Equal(try, 1, ready(table, "pay", "east"))
+	})
 
 	east.publisher.Update(discovery.Update{Removed: []discovery.Key{"user.production"}})
-	eventually(t, "a removal", func() bool { return ready(table, "user", "east") == -1 })
+	eventually(t, "a removal", func(try wait.Try) { require.Equal(try, -1, ready(table, "user", "east")) })
 	require.Equal(t, 1, ready(table, "pay", "east"))
 
 	west.publisher.Update(whole("west", service("pay", 2)))
 	west.lead(t, &counter{})
-	eventually(t, "the other way", func() bool { return ready(east.config.Table, "pay", "west") == 2 })
+	eventually(t, "the other way", func(try wait.Try) { require.Equal(try, 2, ready(east.config.Table, "pay", "west")) })
 	require.Equal(t, 1, ready(east.config.Table, "pay", "east"))
 }
 
@@ -48,12 +52,13 @@ func TestLostMessagesAreRepairedByPull(t *testing.T) {
 	n.mu.Unlock()
 	east.publisher.Update(whole("east", services...))
 	east.lead(t, &counter{})
-	eventually(t, "own table", func() bool { return ready(east.config.Table, name(499), "east") == 1 })
+	eventually(t, "own table", func(try wait.Try) { require.Equal(try, 1, ready(east.config.Table, name(499), "east")) })
 	require.Empty(t, west.config.Table.Clusters())
 
-	eventually(t, "pull", func() bool {
+	eventually(t, "pull", func(try wait.Try) {
 		exchangeParts(west, east) // digests only: the pull brings the records
-		return west.store.Head("east") != nil && ready(west.config.Table, name(499), "east") == 1
+		require.NotNil(try, west.store.Head("east"))
+		require.Equal(try, 1, ready(west.config.Table, name(499), "east"))
 	})
 	_, a := east.store.Get("east")
 	_, b := west.store.Get("east")
@@ -67,14 +72,17 @@ func TestPullFromAThirdCluster(t *testing.T) {
 	central := n.start(t, p, "c0.central", "central")
 	east.publisher.Update(whole("east", service("user", 3)))
 	east.lead(t, &counter{})
-	eventually(t, "central", func() bool { return ready(central.config.Table, "user", "east") == 3 })
+	eventually(t, "central", func(try wait.Try) { require.Equal(try, 3, ready(central.config.Table, "user", "east")) })
 	east.stop()
 	n.mu.Lock()
 	delete(n.nodes, "e0.east")
 	n.mu.Unlock()
 
 	west := n.start(t, p, "w0.west", "west")
-	eventually(t, "east's part from central", func() bool { exchangeParts(west, central); return ready(west.config.Table, "user", "east") == 3 })
+	eventually(t, "east's part from central", func(try wait.Try) {
+		exchangeParts(west, central)
+		require.Equal(try, 3, ready(west.config.Table, "user", "east"))
+	})
 }
 
 func TestEpochOutranksAnEarlierLeader(t *testing.T) {
@@ -86,17 +94,19 @@ func TestEpochOutranksAnEarlierLeader(t *testing.T) {
 	a.publisher.Update(whole("east", service("user", 1)))
 	b.publisher.Update(whole("east", service("user", 2)))
 	stopA := a.lead(t, epochs)
-	eventually(t, "a leads", func() bool { return ready(west.config.Table, "user", "east") == 1 })
+	eventually(t, "a leads", func(try wait.Try) { require.Equal(try, 1, ready(west.config.Table, "user", "east")) })
 	late, _ := a.store.Get("east")
 	stopA()
 	b.lead(t, epochs)
-	eventually(t, "b leads", func() bool { return ready(west.config.Table, "user", "east") == 2 })
+	eventually(t, "b leads", func(try wait.Try) { require.Equal(try, 2, ready(west.config.Table, "user", "east")) })
 
 	replay, err := proto.Marshal(&wire.Message{Body: &wire.Message_Announcement{Announcement: &wire.Announcement{Head: late.Signed}}})
 	require.NoError(t, err)
 	west.HandleMessage("", replay)
 	require.Equal(t, 2, ready(west.config.Table, "user", "east"))
-	eventually(t, "the follower holds the part too", func() bool { return ready(a.config.Table, "user", "east") == 2 })
+	eventually(t, "the follower holds the part too", func(try wait.Try) {
+		require.Equal(try, 2, ready(a.config.Table, "user", "east"))
+	})
 }
 
 func TestForgedHeadsAreRefused(t *testing.T) {
@@ -133,26 +143,26 @@ func TestDuplicateClusterName(t *testing.T) {
 			east := n.start(t, p, "e0.east", "east")
 			first.publisher.Update(whole("west", service("user", 1)))
 			first.lead(t, &counter{})
-			eventually(t, "west is known", func() bool { return ready(east.config.Table, "user", "west") == 1 })
+			eventually(t, "west is known", func(try wait.Try) { require.Equal(try, 1, ready(east.config.Table, "user", "west")) })
 
 			second := n.startExpecting(t, p, "x0.west", "west")
 			claim := whole("west", service("user", 2))
 			claim.Cluster.UID = "uid-other"
 			if order == "hears before it claims" {
-				eventually(t, "it took the name for its own", func() bool {
+				eventually(t, "it took the name for its own", func(try wait.Try) {
 					exchangeParts(second, east)
 					h, _ := second.store.Get("west")
-					return h != nil
+					require.NotNil(try, h)
 				})
 			}
 			second.publisher.Update(claim)
 			second.lead(t, &counter{})
 			var err error
-			eventually(t, "the second gives way", func() bool {
+			eventually(t, "the second gives way", func(try wait.Try) {
 				exchangeParts(second, east)
 				exchangeParts(first, second)
 				err = second.publisher.Problem()
-				return err != nil
+				require.Error(try, err)
 			})
 			require.ErrorIs(t, err, store.ErrCloned)
 			require.ErrorContains(t, err, `uid "uid-west"`)

@@ -14,6 +14,7 @@ import (
 	"github.com/isthmus-dns/isthmus/gossip/replica/internal/store"
 	"github.com/isthmus-dns/isthmus/gossip/replica/wire"
 	"github.com/isthmus-dns/isthmus/gossip/trust"
+	"github.com/isthmus-dns/isthmus/test/lib/wait"
 )
 
 // retirement of east by a certificate that was issued for it again.
@@ -36,10 +37,13 @@ func TestRetiredClusterIsGoneForAll(t *testing.T) {
 	east.publisher.Update(whole("east", service("user", 3), service("pay", 1)))
 	epochs := &counter{}
 	east.lead(t, epochs)
-	eventually(t, "west has it", func() bool { return ready(west.config.Table, "user", "east") == 3 })
+	eventually(t, "west has it", func(try wait.Try) { require.Equal(try, 3, ready(west.config.Table, "user", "east")) })
 	before, content := west.store.Get("east")
 	s, _ := follower(t, p.Identity("west", trust.Agent), "", west.peer.Addr)
-	eventually(t, "so has an agent", func() bool { return ready(s.Table(), "user", "east") == 3 && !s.Stale() })
+	eventually(t, "so has an agent", func(try wait.Try) {
+		require.Equal(try, 3, ready(s.Table(), "user", "east"))
+		require.False(try, s.Stale())
+	})
 
 	looked, err := retirement(p, west).Look(within(t))
 	require.NoError(t, err)
@@ -49,17 +53,22 @@ func TestRetiredClusterIsGoneForAll(t *testing.T) {
 	require.Equal(t, Retired{UID: "uid-east", Epoch: before.Epoch + store.RetireStep, Services: 2}, *done)
 	require.Equal(t, -1, ready(west.config.Table, "user", "east"), "at once")
 	require.Len(t, west.config.Table.Clusters(), 1)
-	eventually(t, "the agent", func() bool { return ready(s.Table(), "user", "east") == -1 && len(s.Table().Clusters()) == 1 })
-	eventually(t, "both say so", func() bool { return west.Retired("east") && s.Retired("east") })
+	eventually(t, "the agent", func(try wait.Try) {
+		require.Equal(try, -1, ready(s.Table(), "user", "east"))
+		require.Len(try, s.Table().Clusters(), 1)
+	})
+	eventually(t, "both say so", func(try wait.Try) {
+		require.True(try, west.Retired("east"))
+		require.True(try, s.Retired("east"))
+	})
 	require.False(t, west.Retired("west") || s.Retired("west") || s.Retired("unknown"))
 
 	var ended error
-	eventually(t, "its own watcher stops", func() bool {
+	eventually(t, "its own watcher stops", func(try wait.Try) {
 		select {
 		case ended = <-east.ended:
-			return true
 		default:
-			return false
+			try.Errorf("it still runs")
 		}
 	})
 	require.ErrorIs(t, ended, ErrRetired)
@@ -87,7 +96,10 @@ func TestRetiredClusterIsGoneForAll(t *testing.T) {
 	away := n.start(t, p, "c0.central", "central")
 	adoptPart(t, away.Replica, before, content)
 	require.Equal(t, 3, ready(away.config.Table, "user", "east"))
-	eventually(t, "by pull", func() bool { exchangeParts(away, west); return ready(away.config.Table, "user", "east") == -1 })
+	eventually(t, "by pull", func(try wait.Try) {
+		exchangeParts(away, west)
+		require.Equal(try, -1, ready(away.config.Table, "user", "east"))
+	})
 }
 
 // TestRetireUndo: not by a restart, but by a head that
@@ -99,7 +111,7 @@ func TestRetireUndo(t *testing.T) {
 	epochs := &counter{}
 	east.publisher.Update(whole("east", service("user", 3)))
 	east.lead(t, epochs)
-	eventually(t, "west has it", func() bool { return ready(west.config.Table, "user", "east") == 3 })
+	eventually(t, "west has it", func(try wait.Try) { require.Equal(try, 3, ready(west.config.Table, "user", "east")) })
 	_, err := retirement(p, west).Do(within(t))
 	require.NoError(t, err)
 	east.stop()
@@ -111,13 +123,12 @@ func TestRetireUndo(t *testing.T) {
 	again.publisher.Update(whole("east", service("user", 2)))
 	again.lead(t, epochs)
 	var ended error
-	eventually(t, "a restart does not bring it back", func() bool {
+	eventually(t, "a restart does not bring it back", func(try wait.Try) {
 		exchangeParts(again, west)
 		select {
 		case ended = <-again.ended:
-			return true
 		default:
-			return false
+			try.Errorf("it still runs")
 		}
 	})
 	require.ErrorIs(t, ended, ErrRetired)
@@ -136,7 +147,10 @@ func TestRetireUndo(t *testing.T) {
 	back.publisher.Update(whole("east", service("user", 1)))
 	exchangeParts(back, west)
 	back.lead(t, epochs)
-	eventually(t, "it is back", func() bool { exchangeParts(back, west); return ready(west.config.Table, "user", "east") == 1 })
+	eventually(t, "it is back", func(try wait.Try) {
+		exchangeParts(back, west)
+		require.Equal(try, 1, ready(west.config.Table, "user", "east"))
+	})
 }
 
 // TestRebuiltClusterTakesTheName: a cluster with another uid, that knows
@@ -160,17 +174,18 @@ func TestRebuiltClusterTakesTheName(t *testing.T) {
 
 			east := n.start(t, p, "e0.east", "east")
 			if hears == "before it publishes" {
-				eventually(t, "hears", func() bool { exchangeParts(east, west); return east.store.Head("east") != nil })
+				eventually(t, "hears", func(try wait.Try) { exchangeParts(east, west); require.NotNil(try, east.store.Head("east")) })
 				require.False(t, east.Ready(), "that is not its own part")
 			}
 			update := whole("east", service("user", 1))
 			update.Cluster.UID = "uid-rebuilt"
 			east.publisher.Update(update)
 			east.lead(t, &counter{})
-			eventually(t, "accepted", func() bool {
+			eventually(t, "accepted", func(try wait.Try) {
 				exchangeParts(east, west)
 				// The head is set after the table.
-				return ready(west.config.Table, "user", "east") == 1 && west.store.Head("east").Uid == "uid-rebuilt"
+				require.Equal(try, 1, ready(west.config.Table, "user", "east"))
+				require.Equal(try, "uid-rebuilt", west.store.Head("east").Uid)
 			})
 			require.Empty(t, east.ended)
 			require.Equal(t, 1, ready(east.config.Table, "user", "east"))
@@ -178,9 +193,9 @@ func TestRebuiltClusterTakesTheName(t *testing.T) {
 			require.ErrorIs(t, err, store.ErrCloned)
 			require.Equal(t, 1, ready(west.config.Table, "user", "east"))
 
-			eventually(t, "accepted by one that has missed the retirement", func() bool {
+			eventually(t, "accepted by one that has missed the retirement", func(try wait.Try) {
 				exchangeParts(central, west)
-				return ready(central.config.Table, "user", "east") == 1
+				require.Equal(try, 1, ready(central.config.Table, "user", "east"))
 			})
 		})
 	}

@@ -15,6 +15,7 @@ import (
 
 	"github.com/isthmus-dns/isthmus/gossip/trust"
 	"github.com/isthmus-dns/isthmus/internal/finding"
+	"github.com/isthmus-dns/isthmus/test/lib/wait"
 )
 
 // rollout has the relays hub and hub2, and the watchers of the private cluster edge, which form a pool of their own.
@@ -52,11 +53,11 @@ func (r *rollout) start(name string, via []string, allows func(relay string) boo
 func (r *rollout) lead(n *node) {
 	n.publisher.Update(whole("edge"))
 	n.lead(r.t, &r.epochs)
-	require.Eventually(r.t, n.Ready, 30*time.Second, 10*time.Millisecond)
+	wait.For(r.t, func(try wait.Try) { require.True(try, n.Ready()) })
 }
 
 func (r *rollout) requireHeld(n *node) {
-	eventually(r.t, "it is held", func() bool { return n.HeldBy() == "old.edge" })
+	eventually(r.t, "it is held", func(try wait.Try) { require.Equal(try, "old.edge", n.HeldBy()) })
 	ctx, cancel := context.WithTimeout(r.t.Context(), 3*pollInterval)
 	defer cancel()
 	n.WaitToPublish(ctx)
@@ -87,20 +88,22 @@ func TestRolloutOfPrivateCluster(t *testing.T) {
 			r := newRollout(t)
 			old := r.start("old", tt.oldVia, only(tt.oldReaches...))
 			r.lead(old)
-			eventually(t, "it is attached", func() bool { return len(old.RelayFailures()) == len(tt.oldVia)-len(tt.oldReaches) })
+			eventually(t, "it is attached", func(try wait.Try) {
+				require.Len(try, old.RelayFailures(), len(tt.oldVia)-len(tt.oldReaches))
+			})
 			next := r.start("new", tt.newVia, only(tt.newReaches...))
 			if tt.held {
 				r.requireHeld(next)
-				eventually(t, "it says why", func() bool {
-					return slices.ContainsFunc(next.Findings(), func(f finding.Finding) bool {
+				eventually(t, "it says why", func(try wait.Try) {
+					require.True(try, slices.ContainsFunc(next.Findings(), func(f finding.Finding) bool {
 						return f.Code == finding.RelayUnreachable && f.Severity == finding.Problem && strings.HasSuffix(f.Remedy, "does not replace old.edge")
-					})
+					}))
 				})
 				r.edge.mu.Lock()
 				delete(r.edge.nodes, "old.edge")
 				r.edge.mu.Unlock()
 			}
-			eventually(t, "it is ready", next.Ready)
+			eventually(t, "it is ready", func(try wait.Try) { require.True(try, next.Ready()) })
 		})
 	}
 }
@@ -111,7 +114,7 @@ func TestAllWatchersStartWithoutRelay(t *testing.T) {
 	all := []*node{r.start("a", via, only("hub")), r.start("b", via, only("hub2")), r.start("c", via, only())}
 	r.lead(all[2])
 	for _, n := range all {
-		eventually(t, "it is ready", n.Ready)
+		eventually(t, "it is ready", func(try wait.Try) { require.True(try, n.Ready()) })
 	}
 }
 
@@ -126,7 +129,7 @@ func TestRolloutFromEarlierRelease(t *testing.T) {
 	next := r.start("new", via, func(string) bool { return open.Load() })
 	r.requireHeld(next)
 	open.Store(true)
-	require.Eventually(t, next.Ready, 30*time.Second, 10*time.Millisecond)
+	wait.For(t, func(try wait.Try) { require.True(try, next.Ready()) })
 }
 
 // TestRolloutWaitsForSiblingsReply: the new watcher reaches one of two relays before it knows that the old one reaches both.
@@ -134,7 +137,7 @@ func TestRolloutWaitsForSiblingsReply(t *testing.T) {
 	r, via := newRollout(t), []string{"hub", "hub2"}
 	old := r.start("old", via, only(via...))
 	r.lead(old)
-	eventually(t, "it is attached", func() bool { return len(old.RelayFailures()) == 0 })
+	eventually(t, "it is attached", func(try wait.Try) { require.Empty(try, old.RelayFailures()) })
 	cut := func(is bool) {
 		r.edge.mu.Lock()
 		defer r.edge.mu.Unlock()
@@ -164,5 +167,5 @@ func TestSlowDialToRelay(t *testing.T) {
 		<-time.After(6 * time.Second) // the watchers have real sockets
 		return true
 	})
-	require.Eventually(t, func() bool { return len(n.RelayFailures()) == 0 }, 30*time.Second, 10*time.Millisecond)
+	wait.For(t, func(try wait.Try) { require.Empty(try, n.RelayFailures()) })
 }

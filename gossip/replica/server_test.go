@@ -21,6 +21,7 @@ import (
 	"github.com/isthmus-dns/isthmus/gossip/replica/internal/rpc"
 	"github.com/isthmus-dns/isthmus/gossip/replica/wire"
 	"github.com/isthmus-dns/isthmus/gossip/trust"
+	"github.com/isthmus-dns/isthmus/test/lib/wait"
 )
 
 // connected dials a watcher for the length of a test.
@@ -96,9 +97,10 @@ func TestSlowPullTimesOut(t *testing.T) {
 		}
 	}
 	conn := connected(t, r.config.Identity, Peer{Addr: l.Addr().String()})
-	eventually(t, "a pull", func() bool {
+	eventually(t, "a pull", func(try wait.Try) {
 		_, got, err := pull.From(t.Context(), conn, r.store, pull.Attempt{Cluster: "east"}, part.Empty)
-		return err == nil && got.Items == o.Content.Items
+		require.NoError(try, err)
+		require.Equal(try, o.Content.Items, got.Items)
 	})
 }
 

@@ -20,6 +20,7 @@ import (
 	"github.com/isthmus-dns/isthmus/gossip/replica/internal/pull"
 	"github.com/isthmus-dns/isthmus/gossip/replica/internal/rpc"
 	"github.com/isthmus-dns/isthmus/gossip/trust"
+	"github.com/isthmus-dns/isthmus/test/lib/wait"
 )
 
 // follower runs a subscriber until stop is called.
@@ -61,16 +62,19 @@ func TestAgentFollowsAndRestartsFromDisk(t *testing.T) {
 	require.Never(t, s.Table().Loaded, 100*time.Millisecond, 10*time.Millisecond, "the watcher's own part is not there yet")
 	west.publisher.Update(whole("west", service("orders", 1)))
 	west.lead(t, &counter{})
-	eventually(t, "loaded", func() bool { return s.Table().Loaded() && !s.Stale() })
+	eventually(t, "loaded", func(try wait.Try) {
+		require.True(try, s.Table().Loaded())
+		require.False(try, s.Stale())
+	})
 	require.Equal(t, "west", s.View().Cluster)
 	require.Equal(t, "r-west", s.View().Locality.Region)
-	eventually(t, "east's part", func() bool { return ready(s.Table(), "user", "east") == 3 })
+	eventually(t, "east's part", func(try wait.Try) { require.Equal(try, 3, ready(s.Table(), "user", "east")) })
 
 	east.publisher.Update(discovery.Update{Services: []*discovery.Service{service("user", 1)}})
-	eventually(t, "a change", func() bool { return ready(s.Table(), "user", "east") == 1 })
+	eventually(t, "a change", func(try wait.Try) { require.Equal(try, 1, ready(s.Table(), "user", "east")) })
 
 	west.stop()
-	eventually(t, "stale", s.Stale)
+	eventually(t, "stale", func(try wait.Try) { require.True(try, s.Stale()) })
 	require.Equal(t, 1, ready(s.Table(), "user", "east"), "answers stay without a watcher")
 
 	stop()
@@ -89,7 +93,10 @@ func TestDamagedSnapshotIsNotFatal(t *testing.T) {
 	dir := t.TempDir()
 	identity := p.Identity("west", trust.Agent)
 	s, stop := follower(t, identity, dir, west.peer.Addr)
-	eventually(t, "loaded", func() bool { return ready(s.Table(), "user", "west") == 3 && !s.Stale() })
+	eventually(t, "loaded", func(try wait.Try) {
+		require.Equal(try, 3, ready(s.Table(), "user", "west"))
+		require.False(try, s.Stale())
+	})
 	stop()
 	path := filepath.Join(dir, "table.isthmus")
 	good, err := os.ReadFile(path)
@@ -138,7 +145,10 @@ func TestAgentFollowsItsWatcherToAnotherCluster(t *testing.T) {
 	dir := t.TempDir()
 	identity := p.Identity("west", trust.Agent)
 	s, stop := follower(t, identity, dir, west.peer.Addr)
-	eventually(t, "east's part", func() bool { return ready(s.Table(), "user", "east") == 3 && !s.Stale() })
+	eventually(t, "east's part", func(try wait.Try) {
+		require.Equal(try, 3, ready(s.Table(), "user", "east"))
+		require.False(try, s.Stale())
+	})
 	stop()
 	east.stop()
 	west.stop()
@@ -152,17 +162,17 @@ func TestAgentFollowsItsWatcherToAnotherCluster(t *testing.T) {
 	update.Cluster.UID = "uid-rebuilt"
 	rebuilt.publisher.Update(update)
 	rebuilt.lead(t, &counter{})
-	eventually(t, "west has the new east", func() bool { return ready(west.config.Table, "pay", "east") == 1 })
+	eventually(t, "west has the new east", func(try wait.Try) { require.Equal(try, 1, ready(west.config.Table, "pay", "east")) })
 	s, _ = follower(t, identity, dir, west.peer.Addr)
 	if ready(s.Table(), "user", "east") != 3 { // from disk, unless the watcher was faster
 		require.Equal(t, 1, ready(s.Table(), "pay", "east"))
 	}
-	eventually(t, "the new east", func() bool { return ready(s.Table(), "pay", "east") == 1 })
+	eventually(t, "the new east", func(try wait.Try) { require.Equal(try, 1, ready(s.Table(), "pay", "east")) })
 	require.Equal(t, -1, ready(s.Table(), "user", "east"))
-	eventually(t, "current", func() bool { return !s.Stale() })
+	eventually(t, "current", func(try wait.Try) { require.False(try, s.Stale()) })
 
 	rebuilt.publisher.Update(discovery.Update{Services: []*discovery.Service{service("pay", 2)}})
-	eventually(t, "its changes", func() bool { return ready(s.Table(), "pay", "east") == 2 })
+	eventually(t, "its changes", func(try wait.Try) { require.Equal(try, 2, ready(s.Table(), "pay", "east")) })
 }
 
 // TestAgentsNeedNoPulls: agents get a change as it is, also if it is too large for a
@@ -179,8 +189,10 @@ func TestAgentsNeedNoPulls(t *testing.T) {
 	agents := map[string]*Subscriber{}
 	for _, w := range []*node{leader, sibling, other} {
 		s, _ := follower(t, p.Identity(w.peer.Cluster, trust.Agent), "", w.peer.Addr)
-		eventually(t, "current", func() bool {
-			return !s.Stale() && ready(s.Table(), "orders", "west") == 1 && ready(s.Table(), "user", "east") == 1
+		eventually(t, "current", func(try wait.Try) {
+			require.False(try, s.Stale())
+			require.Equal(try, 1, ready(s.Table(), "orders", "west"))
+			require.Equal(try, 1, ready(s.Table(), "user", "east"))
 		})
 		agents[w.peer.Name] = s
 	}
@@ -195,7 +207,7 @@ func TestAgentsNeedNoPulls(t *testing.T) {
 		}
 		leader.publisher.Update(discovery.Update{Services: services})
 		for name, s := range agents {
-			eventually(t, name, func() bool { return ready(s.Table(), "s199", "west") == round+1 })
+			eventually(t, name, func(try wait.Try) { require.Equal(try, round+1, ready(s.Table(), "s199", "west")) })
 		}
 	}
 	for name, s := range agents {
@@ -215,16 +227,19 @@ func TestHeard(t *testing.T) {
 	epochs := &counter{}
 	east.publisher.Update(whole("east", service("user", 3)))
 	silence := east.lead(t, epochs)
-	eventually(t, "east's part in west", func() bool { return ready(west.config.Table, "user", "east") == 3 })
+	eventually(t, "east's part in west", func(try wait.Try) { require.Equal(try, 3, ready(west.config.Table, "user", "east")) })
 	for _, n := range []*node{east, west} {
-		eventually(t, "its own publication", func() bool { _, heard := n.Heard(n.peer.Cluster); return heard })
+		eventually(t, "its own publication", func(try wait.Try) { _, heard := n.Heard(n.peer.Cluster); require.True(try, heard) })
 	}
 	silence()
 
 	dir := t.TempDir()
 	identity := p.Identity("west", trust.Agent)
 	s, stop := follower(t, identity, dir, west.peer.Addr)
-	eventually(t, "in step", func() bool { return !s.Stale() && ready(s.Table(), "user", "east") == 3 })
+	eventually(t, "in step", func(try wait.Try) {
+		require.False(try, s.Stale())
+		require.Equal(try, 3, ready(s.Table(), "user", "east"))
+	})
 	_, heard := s.Heard("nobody")
 	require.False(t, heard)
 
@@ -233,10 +248,15 @@ func TestHeard(t *testing.T) {
 	east.lead(t, epochs)
 	for name, of := range map[string]func(string) (time.Time, bool){"agent": s.Heard, "its watcher": west.Heard} {
 		var at time.Time
-		eventually(t, name+" hears of east", func() (ok bool) { at, ok = of("east"); return ok && !at.Before(before) })
+		eventually(t, name+" hears of east", func(try wait.Try) {
+			var ok bool
+			at, ok = of("east")
+			require.True(try, ok)
+			require.False(try, at.Before(before))
+		})
 		require.False(t, at.After(time.Now()))
 	}
-	eventually(t, "the change", func() bool { return ready(s.Table(), "user", "east") == 1 })
+	eventually(t, "the change", func(try wait.Try) { require.Equal(try, 1, ready(s.Table(), "user", "east")) })
 
 	stop() // and save
 	west.stop()
@@ -256,7 +276,10 @@ func TestEpochThatOnlyAgentsRemember(t *testing.T) {
 	before.lead(t, &counter{})
 	identity, dir := p.Identity("west", trust.Agent), t.TempDir()
 	s, stop := follower(t, identity, dir, before.peer.Addr)
-	eventually(t, "the agent is current", func() bool { return s.Table().Loaded() && !s.Stale() })
+	eventually(t, "the agent is current", func(try wait.Try) {
+		require.True(try, s.Table().Loaded())
+		require.False(try, s.Stale())
+	})
 	stop()
 	before.stop()
 	n.mu.Lock()
@@ -266,11 +289,14 @@ func TestEpochThatOnlyAgentsRemember(t *testing.T) {
 	after := n.start(t, p, "w0.west", "west")
 	after.publisher.Update(whole("west", service("user", 1)))
 	after.lead(t, &counter{})
-	eventually(t, "it leads", func() bool { return ready(after.config.Table, "user", "west") == 1 })
+	eventually(t, "it leads", func(try wait.Try) { require.Equal(try, 1, ready(after.config.Table, "user", "west")) })
 	s = restored(t, identity, dir, after.peer.Addr)
 	require.Equal(t, 3, ready(s.Table(), "user", "west"), "from disk")
 	follow(t, s)
-	eventually(t, "the agent hears of it", func() bool { return ready(s.Table(), "user", "west") == 1 && !s.Stale() })
+	eventually(t, "the agent hears of it", func(try wait.Try) {
+		require.Equal(try, 1, ready(s.Table(), "user", "west"))
+		require.False(try, s.Stale())
+	})
 }
 
 type lists = map[discovery.Key][]discovery.Endpoint
@@ -318,12 +344,12 @@ func TestMembersReachAgents(t *testing.T) {
 		}
 		return nil
 	}
-	has := func(want []discovery.Endpoint) func() bool {
-		return func() bool { return slices.Equal(want, endpoints(s.Table())) }
+	has := func(want []discovery.Endpoint) func(wait.Try) {
+		return func(try wait.Try) { require.Equal(try, endpoints(s.Table()), want) }
 	}
 	eventually(t, "all of them", has(all))
 	require.Equal(t, all, endpoints(west.config.Table), "the watcher explains the same")
-	eventually(t, "another cluster", func() bool { return slices.Equal(all[:100], endpoints(east.config.Table)) })
+	eventually(t, "another cluster", func(try wait.Try) { require.Equal(try, endpoints(east.config.Table), all[:100]) })
 	held := endpoints(s.Table())
 	all = slices.Delete(slices.Clone(all), 1500, 1501)
 	all[2000].Ready = false
@@ -334,12 +360,12 @@ func TestMembersReachAgents(t *testing.T) {
 	west.stop()
 
 	s, stop = follower(t, identity, dir, "127.0.0.1:1")
-	require.True(t, has(all)(), "from the copy on disk")
+	has(all)(t) // from the copy on disk
 	stop()
 	west = start("w1.west")
 	s, _ = follower(t, identity, dir, west.peer.Addr)
-	eventually(t, "current", func() bool { return !s.Stale() })
-	require.True(t, has(all)())
+	eventually(t, "current", func(try wait.Try) { require.False(try, s.Stale()) })
+	has(all)(t)
 	west.publisher.Update(statefulSet(all[:200]))
 	eventually(t, "less", has(all[:200]))
 	west.publisher.Update(statefulSet(all[:50]))
@@ -364,10 +390,15 @@ func TestVirtualIPsReachAgents(t *testing.T) {
 	orders, users := []netip.Addr{netip.MustParseAddr("10.96.0.7"), netip.MustParseAddr("fd00::7")}, []netip.Addr{netip.MustParseAddr("10.96.0.8")}
 	dir, identity := t.TempDir(), p.Identity("west", trust.Agent)
 	s, stop := follower(t, identity, dir, west.peer.Addr)
-	has := func(want virtualIPs) func() bool {
-		return func() bool { g := s.Gateways(); return g != nil && g.Virtual != nil && sameVirtual(want, g.Virtual) }
+	has := func(want virtualIPs) func(wait.Try) {
+		return func(try wait.Try) {
+			g := s.Gateways()
+			require.NotNil(try, g)
+			require.NotNil(try, g.Virtual)
+			require.True(try, sameVirtual(want, g.Virtual))
+		}
 	}
-	eventually(t, "current", func() bool { return !s.Stale() })
+	eventually(t, "current", func(try wait.Try) { require.False(try, s.Stale()) })
 	west.SetVirtualIPs(virtualIPs{"orders.shop": orders})
 	eventually(t, "told", has(virtualIPs{"orders.shop": orders}))
 	west.SetGateways(gatewayOf("south", true), false)
@@ -385,12 +416,15 @@ func TestVirtualIPsReachAgents(t *testing.T) {
 	west = start("w1.west")
 	west.SetGateways(gatewayOf("south", true), false)
 	s, stop = follower(t, identity, dir, west.peer.Addr)
-	require.True(t, has(virtualIPs{"users.shop": users})(), "from the copy on disk")
-	eventually(t, "told of gateways", func() bool { return !s.Stale() && s.Gateways().Len() == 1 })
-	require.True(t, has(virtualIPs{"users.shop": users})(), "the new watcher does not know")
+	has(virtualIPs{"users.shop": users})(t) // from the copy on disk
+	eventually(t, "told of gateways", func(try wait.Try) {
+		require.False(try, s.Stale())
+		require.Equal(try, 1, s.Gateways().Len())
+	})
+	has(virtualIPs{"users.shop": users})(t) // the new watcher does not know
 	west.SetVirtualIPs(virtualIPs{})
 	eventually(t, "there are none", has(virtualIPs{}))
 	stop()
 	s, _ = follower(t, identity, dir, "127.0.0.1:1")
-	require.True(t, has(virtualIPs{})())
+	has(virtualIPs{})(t)
 }

@@ -17,6 +17,7 @@ import (
 	"github.com/isthmus-dns/isthmus/gossip/replica/internal/stream"
 	"github.com/isthmus-dns/isthmus/gossip/replica/wire"
 	"github.com/isthmus-dns/isthmus/gossip/trust"
+	"github.com/isthmus-dns/isthmus/test/lib/wait"
 )
 
 // TestLargeItemsOfLaterVersionsCostOnlyThemselves: the other services change, and the items are relayed.
@@ -126,21 +127,24 @@ func TestAgentThatCantReadItsWatcherIsNotReady(t *testing.T) {
 			addr := other.start(t, watcher)
 			dir := t.TempDir()
 			s, stop := follower(t, p.Identity("west", trust.Agent), dir, addr)
-			eventually(t, "two attempts", func() bool {
+			eventually(t, "two attempts", func(try wait.Try) {
 				tally := s.Tally()
-				return tally.Refused["malformed"]+tally.Refused["root"] >= 2
+				require.GreaterOrEqual(try, tally.Refused["malformed"]+tally.Refused["root"], uint64(2))
 			})
 			require.False(t, s.Table().Loaded())
 			require.True(t, s.Stale())
 			stop()
 
 			s, stop = follower(t, p.Identity("west", trust.Agent), dir, good.peer.Addr, addr)
-			eventually(t, "the watcher that it can read", func() bool { return !s.Stale() && ready(s.Table(), "user", "west") == 3 })
+			eventually(t, "the watcher that it can read", func(try wait.Try) {
+				require.False(try, s.Stale())
+				require.Equal(try, 3, ready(s.Table(), "user", "west"))
+			})
 			stop()
 			s, _ = follower(t, p.Identity("west", trust.Agent), dir, addr)
-			eventually(t, "another attempt", func() bool {
+			eventually(t, "another attempt", func(try wait.Try) {
 				tally := s.Tally()
-				return tally.Refused["malformed"]+tally.Refused["root"] >= 2
+				require.GreaterOrEqual(try, tally.Refused["malformed"]+tally.Refused["root"], uint64(2))
 			})
 			require.True(t, s.Table().Loaded(), "it goes on with its last table")
 			require.Equal(t, 3, ready(s.Table(), "user", "west"))
@@ -157,7 +161,7 @@ func TestClusterThatCantBeReadIsMissing(t *testing.T) {
 	other := &otherVersionWatcher{heads: []*wire.SignedHead{h.Signed, {Head: []byte("a later form")}}}
 	require.NoError(t, part.Empty.Send(h, nil, func(m *wire.PullResponse) error { other.part = m; return nil }))
 	s, _ := follower(t, p.Identity("west", trust.Agent), "", other.start(t, watcher))
-	eventually(t, "something to answer from", s.Table().Loaded)
+	eventually(t, "something to answer from", func(try wait.Try) { require.True(try, s.Table().Loaded()) })
 	require.False(t, s.Table().Complete())
 }
 

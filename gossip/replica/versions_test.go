@@ -13,6 +13,7 @@ import (
 	"github.com/isthmus-dns/isthmus/gossip/replica/internal/store"
 	"github.com/isthmus-dns/isthmus/gossip/replica/wire"
 	"github.com/isthmus-dns/isthmus/gossip/trust"
+	"github.com/isthmus-dns/isthmus/test/lib/wait"
 )
 
 // later is a cluster's watcher of a version to come: it writes fields that this
@@ -144,23 +145,28 @@ func TestLaterVersionPassesThroughPullsStreamsAndDisks(t *testing.T) {
 	l.requireIn(first.store, "by message")
 
 	central := n.start(t, p, "c0.central", "central")
-	holds := func(s *store.Store) func() bool { return func() bool { h, _ := s.Get("east"); return h != nil } }
-	eventually(t, "central pulls from west", func() bool { exchangeParts(central, first); return holds(central.store)() })
+	holds := func(s *store.Store) func(wait.Try) {
+		return func(try wait.Try) { h, _ := s.Get("east"); require.NotNil(try, h) }
+	}
+	eventually(t, "central pulls from west", func(try wait.Try) { exchangeParts(central, first); holds(central.store)(try) })
 	l.requireIn(central.store, "by pull")
 	onward := n.start(t, p, "o0.onward", "onward")
-	eventually(t, "onward pulls from central", func() bool { exchangeParts(onward, central); return holds(onward.store)() })
+	eventually(t, "onward pulls from central", func(try wait.Try) { exchangeParts(onward, central); holds(onward.store)(try) })
 	l.requireIn(onward.store, "by a second pull")
 
 	dir := t.TempDir()
 	onward.publisher.Update(whole("onward"))
 	onward.lead(t, &counter{})
 	s, stop := follower(t, p.Identity("onward", trust.Agent), dir, onward.peer.Addr)
-	eventually(t, "the agent is current", func() bool { return s.Table().Loaded() && !s.Stale() })
+	eventually(t, "the agent is current", func(try wait.Try) {
+		require.True(try, s.Table().Loaded())
+		require.False(try, s.Stale())
+	})
 	l.requireShown(s.Table(), "by an agent's pull")
 	newer := newLater(t, p.Identity("east", trust.Watcher), &wire.Head{Epoch: 3, Seq: 1})
 	onward.HandleMessage("", newer.message)
-	eventually(t, "the stream brings the next", func() bool {
-		return slices.ContainsFunc(s.Table().Clusters(), func(c discovery.ClusterState) bool { return c.Version.Epoch == 3 })
+	eventually(t, "the stream brings the next", func(try wait.Try) {
+		require.True(try, slices.ContainsFunc(s.Table().Clusters(), func(c discovery.ClusterState) bool { return c.Version.Epoch == 3 }))
 	})
 	newer.requireShown(s.Table(), "by stream")
 	stop()

@@ -13,6 +13,7 @@ import (
 
 	"github.com/isthmus-dns/isthmus/gossip"
 	"github.com/isthmus-dns/isthmus/gossip/trust"
+	"github.com/isthmus-dns/isthmus/test/lib/wait"
 )
 
 // dialPacketConn is a packet connection of a peer that then does as it likes.
@@ -44,7 +45,7 @@ func TestPacketsOfImpossibleLength(t *testing.T) {
 			_, err := conn.Write(binary.BigEndian.AppendUint32(nil, head))
 			require.NoError(t, err)
 			requireClosed(t, conn)
-			require.Eventually(t, func() bool { return east.refusals(t, refusedPacket) == before+1 }, patience, time.Millisecond)
+			wait.For(t, func(try wait.Try) { require.Equal(try, before+1, east.refusals(t, refusedPacket)) })
 		})
 	}
 }
@@ -99,7 +100,7 @@ func TestHalfOpenLimitDropsTheOldest(t *testing.T) {
 	c, err := dial(t, west, east.peer())
 	require.NoError(t, err)
 	require.NoError(t, c.Close())
-	require.Eventually(t, func() bool { return east.refusals(t, refusedHalfOpen) == 1 }, patience, time.Millisecond)
+	wait.For(t, func(try wait.Try) { require.Equal(try, 1.0, east.refusals(t, refusedHalfOpen)) })
 	closed := 0
 	for _, l := range lingering {
 		require.NoError(t, l.SetReadDeadline(time.Now().Add(100*time.Millisecond)))
@@ -118,13 +119,13 @@ func TestConnectionLimit(t *testing.T) {
 		require.NoError(t, err)
 		defer conn.Close()
 	}
-	require.Eventually(t, func() bool {
+	wait.For(t, func(try wait.Try) {
 		conn, err := net.Dial("tcp", east.Addr().String())
 		require.NoError(t, err)
 		defer conn.Close()
 		requireClosed(t, conn)
-		return east.refusals(t, refusedLimit) > 0
-	}, patience, time.Millisecond)
+		require.Positive(try, east.refusals(t, refusedLimit))
+	})
 }
 
 func TestPacketConnectionsPerPeer(t *testing.T) {
@@ -154,9 +155,7 @@ func TestIdleConnectionsClose(t *testing.T) {
 	_, err := west.WritePacket([]byte("x"), east.peer())
 	require.NoError(t, err)
 	require.Equal(t, "x", receive(t, east))
-	require.Eventually(t, func() bool {
-		return value(t, east.metrics.conns.WithLabelValues("packets")) == 0
-	}, patience, time.Millisecond)
+	wait.For(t, func(try wait.Try) { require.Zero(try, value(t, east.metrics.conns.WithLabelValues("packets"))) })
 }
 
 func TestRunEndsWhatIsOpen(t *testing.T) {
@@ -203,9 +202,9 @@ func TestRedialBackoff(t *testing.T) {
 	}()
 	_, err = west.WritePacket([]byte("x"), gossip.Peer{Name: "w0.east", Addr: l.Addr().String()})
 	require.NoError(t, err)
-	require.Eventually(t, func() bool { return accepted.Load() >= 2 }, patience, time.Millisecond, "it is tried again")
+	wait.For(t, func(try wait.Try) { require.GreaterOrEqual(try, accepted.Load(), int32(2)) }, "it is tried again")
 	require.Never(t, func() bool { return accepted.Load() > 8 }, 2*time.Second, 10*time.Millisecond)
-	require.Eventually(t, func() bool {
-		return value(t, west.metrics.conns.WithLabelValues("packets")) == 0
-	}, patience, time.Millisecond, "no closed connection is kept")
+	wait.For(t, func(try wait.Try) {
+		require.Zero(try, value(t, west.metrics.conns.WithLabelValues("packets")))
+	}, "no closed connection is kept")
 }

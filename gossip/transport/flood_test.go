@@ -14,6 +14,7 @@ import (
 
 	"github.com/isthmus-dns/isthmus/gossip"
 	"github.com/isthmus-dns/isthmus/gossip/trust"
+	"github.com/isthmus-dns/isthmus/test/lib/wait"
 )
 
 // drain takes what a transport delivers, as a pool would.
@@ -120,7 +121,7 @@ func TestSharesOfOneCluster(t *testing.T) {
 		own.tls(t, east.Addr(), protoGRPC)
 	}
 	grpc := func() float64 { return value(t, east.metrics.conns.WithLabelValues("grpc")) }
-	require.Eventually(t, func() bool { return grpc() == 8 }, patience, time.Millisecond)
+	wait.For(t, func(try wait.Try) { require.Equal(try, 8.0, grpc()) })
 	own.tls(t, east.Addr(), protoGRPC)
 	east.refusedFor(t, refusedShare, 5)
 
@@ -132,7 +133,7 @@ func TestSharesOfOneCluster(t *testing.T) {
 	}
 	require.Zero(t, grpc())
 	evil.tls(t, east.Addr(), protoGRPC)
-	require.Eventually(t, func() bool { return grpc() == 1 }, patience, time.Millisecond)
+	wait.For(t, func(try wait.Try) { require.Equal(try, 1.0, grpc()) })
 }
 
 // TestIncompletePackets: an incomplete packet is not delivered, and a peer that stalls within one is disconnected.
@@ -151,9 +152,9 @@ func TestIncompletePackets(t *testing.T) {
 	require.NoError(t, err)
 	requireClosed(t, slow)
 	east.refusedFor(t, refusedTimeout, 1)
-	require.Eventually(t, func() bool {
-		return value(t, east.metrics.conns.WithLabelValues(kindPackets.String())) == 0
-	}, patience, time.Millisecond)
+	wait.For(t, func(try wait.Try) {
+		require.Zero(try, value(t, east.metrics.conns.WithLabelValues(kindPackets.String())))
+	})
 	require.Empty(t, east.Packets())
 }
 
@@ -230,7 +231,7 @@ func TestGRPCLimitPerNode(t *testing.T) {
 	}
 	east.refusedFor(t, refusedShare, 20)
 	hostile{id: id, from: "127.0.1.1"}.tls(t, east.Addr(), protoGRPC)
-	require.Eventually(t, func() bool { return value(t, east.metrics.conns.WithLabelValues("grpc")) == 11 }, patience, time.Millisecond)
+	wait.For(t, func(try wait.Try) { require.Equal(try, 11.0, value(t, east.metrics.conns.WithLabelValues("grpc"))) })
 }
 
 // TestAgentsThatDoNotRead: the kernel keeps little of what was sent to them.
@@ -292,13 +293,13 @@ func TestTenThousandHalfOpen(t *testing.T) {
 	for _, c := range held {
 		hangUp(c)
 	}
-	require.Eventually(t, func() bool {
+	wait.For(t, func(try wait.Try) {
 		sum := 0.0
 		for _, reason := range []string{refusedHalfOpen, refusedTimeout, refusedTLS, refusedLimit, refusedRate} {
 			sum += east.refusals(t, reason)
 		}
-		return sum == all
-	}, patience, time.Millisecond, "each of them is counted")
+		require.Equal(try, float64(all), sum)
+	}, "each of them is counted")
 	require.Greater(t, east.refusals(t, refusedHalfOpen), 0.5*(all-open), "most had to make room")
 	t.Logf("heap and stacks: %d KiB before, %d KiB at most", before>>10, most>>10)
 	require.Less(t, most, before+32<<20)
@@ -311,6 +312,14 @@ func heap() uint64 {
 	return m.HeapAlloc + m.StackInuse
 }
 
+// flood queues a packet many times, and lets the link's writer run in between.
+func (r *running) flood(packet []byte, to gossip.Peer) {
+	for range 200 {
+		_, _ = r.WritePacket(packet, to) // drops are counted
+		runtime.Gosched()
+	}
+}
+
 // TestPeerThatNeverReads: what it opens ends by itself, and who writes to it
 // drops and counts.
 func TestPeerThatNeverReads(t *testing.T) {
@@ -320,13 +329,14 @@ func TestPeerThatNeverReads(t *testing.T) {
 	require.Equal(t, codeOK, a.code)
 	packet := make([]byte, gossip.MaxPacket)
 	drops := func(reason string) float64 { return value(t, east.metrics.dropped.WithLabelValues(reason)) }
-	require.Eventually(t, func() bool {
-		_, _ = east.WritePacket(packet, gossip.Peer{Name: "w0.west", Addr: "127.0.0.1:1"})
-		return drops(droppedQueue) > 0 && drops(droppedLost) > 0
-	}, patience, 100*time.Microsecond)
-	require.Eventually(t, func() bool {
-		return value(t, east.metrics.conns.WithLabelValues(kindPackets.String())) == 0
-	}, patience, time.Millisecond)
+	wait.For(t, func(try wait.Try) {
+		east.flood(packet, gossip.Peer{Name: "w0.west", Addr: "127.0.0.1:1"})
+		require.Positive(try, drops(droppedQueue))
+		require.Positive(try, drops(droppedLost))
+	})
+	wait.For(t, func(try wait.Try) {
+		require.Zero(try, value(t, east.metrics.conns.WithLabelValues(kindPackets.String())))
+	})
 }
 
 // TestLinkLimitPerCluster: a link outlives its connections, and a certificate is valid for any number of names. A
@@ -343,15 +353,15 @@ func TestLinkLimitPerCluster(t *testing.T) {
 		c, a := evil.hello(t, east.Addr(), kindPackets, fmt.Sprintf("w%d.west", i))
 		require.Equal(t, codeOK, a.code, a.reason)
 		want := min(i+1, maxLinks)
-		require.Eventually(t, func() bool { return links() == want }, patience, time.Millisecond)
+		wait.For(t, func(try wait.Try) { require.Equal(try, want, links()) })
 		require.NoError(t, c.NetConn().Close())
-		require.Eventually(t, func() bool { return value(t, east.metrics.conns.WithLabelValues("packets")) == 0 }, patience, time.Millisecond)
+		wait.For(t, func(try wait.Try) { require.Zero(try, value(t, east.metrics.conns.WithLabelValues("packets"))) })
 	}
 	east.refusedFor(t, refusedLimit, 10)
 	honest := hostile{id: identity(t, prod, "north", trust.Watcher)}
 	_, a := honest.hello(t, east.Addr(), kindPackets, "w0.north")
 	require.Equal(t, codeOK, a.code, a.reason)
-	require.Eventually(t, func() bool { return links() == maxLinks+1 }, patience, time.Millisecond)
+	wait.For(t, func(try wait.Try) { require.Equal(try, maxLinks+1, links()) })
 }
 
 // TestLinksToFakeMembersAreRemoved: any member may tell us of others that don't exist.
@@ -366,7 +376,7 @@ func TestLinksToFakeMembersAreRemoved(t *testing.T) {
 	l.mu.Lock()
 	l.lastQueued = l.lastQueued.Add(-redialWindow) // as if that time had passed
 	l.mu.Unlock()
-	require.Eventually(t, func() bool { return east.linksOf.Sum() == 0 }, 5*time.Second, time.Millisecond)
+	wait.Within(t, 5*time.Second, func(try wait.Try) { require.Zero(try, east.linksOf.Sum()) })
 }
 
 // TestRemovedLinksFreeSlots: the count of a cluster's links goes with them.
@@ -375,9 +385,10 @@ func TestRemovedLinksFreeSlots(t *testing.T) {
 	west := hostile{id: identity(t, prod, "west", trust.Watcher)}
 	c, _ := west.hello(t, east.Addr(), kindPackets, "w0.west")
 	require.NoError(t, c.NetConn().Close())
-	require.Eventually(t, func() bool {
+	wait.For(t, func(try wait.Try) {
 		east.mu.Lock()
 		defer east.mu.Unlock()
-		return len(east.links) == 0 && east.linksOf.Sum() == 0
-	}, patience, time.Millisecond)
+		require.Zero(try, len(east.links))
+		require.Zero(try, east.linksOf.Sum())
+	})
 }

@@ -9,6 +9,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/isthmus-dns/isthmus/gossip/trust"
+	"github.com/isthmus-dns/isthmus/test/lib/wait"
 )
 
 // hostile is a client that speaks the protocol as it likes, from an address of
@@ -54,7 +55,7 @@ func (h hostile) hello(t testing.TB, to net.Addr, k kind, name string) (*tls.Con
 // refusedFor waits until a reason's counter has reached a value.
 func (r *running) refusedFor(t testing.TB, reason string, atLeast float64) {
 	t.Helper()
-	require.Eventually(t, func() bool { return r.refusals(t, reason) >= atLeast }, patience, time.Millisecond, reason)
+	wait.For(t, func(try wait.Try) { require.GreaterOrEqual(try, r.refusals(t, reason), atLeast) }, reason)
 }
 
 // east is a victim, and the authority of its clusterset.

@@ -13,6 +13,7 @@ import (
 
 	"github.com/isthmus-dns/isthmus/gossip"
 	"github.com/isthmus-dns/isthmus/gossip/trust"
+	"github.com/isthmus-dns/isthmus/test/lib/wait"
 )
 
 // counter reads one series of a registry, 0 if it is not there.
@@ -81,7 +82,7 @@ func TestHostilePackets(t *testing.T) {
 			had := refused(c.reason)
 			_, err := conn.Write(appendPacket(nil, c.packet))
 			require.NoError(t, err)
-			require.Eventually(t, func() bool { return refused(c.reason) == had+1 }, patience, time.Millisecond)
+			wait.For(t, func(try wait.Try) { require.Equal(try, had+1, refused(c.reason)) })
 		})
 	}
 	require.Less(t, systemMemory(), before+64<<20, "what came was not inflated")
@@ -135,7 +136,7 @@ func TestHostileStreams(t *testing.T) {
 			require.NoError(t, conn.SetReadDeadline(time.Now().Add(patience)))
 			_, err := io.Copy(io.Discard, conn) // memberlist may answer with an error
 			require.NotErrorIs(t, err, os.ErrDeadlineExceeded)
-			require.Eventually(t, func() bool { return refused("stream") == had+1 }, patience, time.Millisecond)
+			wait.For(t, func(try wait.Try) { require.Equal(try, had+1, refused("stream")) })
 		})
 	}
 	require.Less(t, systemMemory(), before+64<<20, "nothing was allocated because a message says so")

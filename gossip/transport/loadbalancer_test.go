@@ -13,6 +13,7 @@ import (
 
 	"github.com/isthmus-dns/isthmus/gossip/trust"
 	"github.com/isthmus-dns/isthmus/test/lib/freeport"
+	"github.com/isthmus-dns/isthmus/test/lib/wait"
 )
 
 // relay gives each connection to the next backend, as a load balancer does.
@@ -81,8 +82,7 @@ func TestPoolsBehindOneAddressEach(t *testing.T) {
 	}
 	slices.Sort(want)
 	for _, m := range all {
-		require.Eventually(t, func() bool { return slices.Equal(m.names(), want) }, patience, time.Millisecond,
-			"%s knows %v", m.cfg.Name, m.names())
+		wait.For(t, func(try wait.Try) { require.Equal(try, want, m.names()) }, "%s knows %v", m.cfg.Name, m.names())
 	}
 	// Each message gets to the member that it is for. The first ones may open
 	// connections and be lost with them.
@@ -91,19 +91,19 @@ func TestPoolsBehindOneAddressEach(t *testing.T) {
 			if from == to {
 				continue
 			}
-			require.Eventually(t, func() bool {
+			wait.For(t, func(try wait.Try) {
 				require.NoError(t, from.Send(to.cfg.Name, []byte(from.cfg.Name)))
 				for {
 					select {
 					case got := <-to.messages:
 						if got == from.cfg.Name {
-							return true
+							return
 						}
 					case <-time.After(time.Second):
-						return false
+						require.Fail(try, "the message has not arrived")
 					}
 				}
-			}, patience, time.Millisecond, "%s to %s", from.cfg.Name, to.cfg.Name)
+			}, "%s to %s", from.cfg.Name, to.cfg.Name)
 		}
 	}
 	handedOn := 0.0

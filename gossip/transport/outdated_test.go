@@ -11,6 +11,7 @@ import (
 	"github.com/isthmus-dns/isthmus/gossip"
 	"github.com/isthmus-dns/isthmus/gossip/trust"
 	"github.com/isthmus-dns/isthmus/internal/finding"
+	"github.com/isthmus-dns/isthmus/test/lib/wait"
 )
 
 // TestOutdatedCertificates: a cluster with an expired certificate is reported, whichever side connects. A certificate
@@ -30,7 +31,7 @@ func TestOutdatedCertificates(t *testing.T) {
 		require.Error(t, err)
 	}
 	why := "its certificate expired on " + east.cfg.Identity.NotAfter().UTC().Format(time.DateOnly)
-	require.Eventually(t, func() bool { return len(west.Refused()) == 2 }, patience, time.Millisecond)
+	wait.For(t, func(try wait.Try) { require.Len(try, west.Refused(), 2) })
 	require.Equal(t, map[string]string{"east": why, "north": why}, west.Refused())
 	for _, f := range west.Findings() {
 		require.Equal(t, "this cluster refuses its watchers: "+why, f.Text)

@@ -5,7 +5,6 @@ import (
 	"fmt"
 	"log/slog"
 	"slices"
-	"strings"
 	"sync"
 	"testing"
 	"time"
@@ -14,6 +13,7 @@ import (
 
 	"github.com/isthmus-dns/isthmus/gossip"
 	"github.com/isthmus-dns/isthmus/gossip/trust"
+	"github.com/isthmus-dns/isthmus/test/lib/wait"
 )
 
 // echo is a Handler that hands messages to a test.
@@ -86,9 +86,11 @@ func TestPoolOverTLS(t *testing.T) {
 	east := startMember(t, config("east"), seed)
 	all := []*member{west, central, east}
 	want := []string{"w0.central", "w0.east", "w0.west"}
-	require.Eventually(t, func() bool {
-		return !slices.ContainsFunc(all, func(m *member) bool { return !slices.Equal(m.names(), want) })
-	}, patience, time.Millisecond)
+	wait.For(t, func(try wait.Try) {
+		for _, m := range all {
+			require.Equal(try, want, m.names())
+		}
+	})
 
 	// A message to an open connection waits for no tick of memberlist's.
 	warm := func(i int) time.Duration {
@@ -112,24 +114,22 @@ func TestPoolOverTLS(t *testing.T) {
 	t.Log("median", took[50], "the worst", took[len(took)-1])
 
 	east.stop()
-	require.Eventually(t, func() bool {
-		return slices.Equal(west.names(), []string{"w0.central", "w0.west"})
-	}, patience, time.Millisecond)
+	wait.For(t, func(try wait.Try) { require.Equal(try, []string{"w0.central", "w0.west"}, west.names()) })
 	require.NotContains(t, west.logs.String(), `msg="connection refused"`)
 
 	// It comes back under its name, from another port.
 	again := startMember(t, config("east"), seed)
-	require.Eventually(t, func() bool {
-		return slices.Equal(again.names(), want) && slices.Equal(west.names(), want) && slices.Equal(central.names(), want)
-	}, patience, time.Millisecond)
+	wait.For(t, func(try wait.Try) {
+		require.Equal(try, want, again.names())
+		require.Equal(try, want, west.names())
+		require.Equal(try, want, central.names())
+	})
 }
 
 func TestPoolReportsJoinError(t *testing.T) {
 	prod, other := newAuthority(t, "prod"), newAuthority(t, "prod")
 	west := startMember(t, Config{Name: "w0.west", Identity: identity(t, prod, "west", trust.Watcher)})
 	east := startMember(t, Config{Name: "w0.east", Identity: identity(t, other, "east", trust.Watcher)}, west.Addr().String())
-	require.Eventually(t, func() bool {
-		return strings.Contains(east.logs.String(), "does not chain to a trusted root")
-	}, patience, time.Millisecond)
+	wait.For(t, func(try wait.Try) { require.Contains(try, east.logs.String(), "does not chain to a trusted root") })
 	require.Equal(t, []string{"w0.east"}, east.names())
 }

@@ -9,6 +9,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/isthmus-dns/isthmus/gossip/trust"
+	"github.com/isthmus-dns/isthmus/test/lib/wait"
 )
 
 // rotating is a member whose certificate files are exchanged while it runs.
@@ -46,19 +47,19 @@ func TestCARotationUnderTraffic(t *testing.T) {
 			// A packet that was under way on a connection that was cut is lost;
 			// gossip expects no more of packets.
 			text := fmt.Sprintf("%s %d", step, i)
-			require.Eventually(t, func() bool {
+			wait.For(t, func(try wait.Try) {
 				_ = way[0].Send("w0."+way[1].id.Cluster, []byte(text))
 				for {
 					select {
 					case got := <-way[1].messages:
 						if got == text {
-							return true
+							return
 						}
 					default:
-						return false
+						require.Fail(try, "the message has not arrived")
 					}
 				}
-			}, patience, 5*time.Millisecond, text)
+			}, text)
 		}
 		require.Len(t, west.names(), 2, step)
 		require.Len(t, east.names(), 2, step)

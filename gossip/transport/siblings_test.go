@@ -18,6 +18,7 @@ import (
 	"github.com/isthmus-dns/isthmus/gossip"
 	"github.com/isthmus-dns/isthmus/gossip/trust"
 	"github.com/isthmus-dns/isthmus/test/lib/freeport"
+	"github.com/isthmus-dns/isthmus/test/lib/wait"
 )
 
 // names is a Resolver: a name is at 127.0.0.1, or not there.
@@ -81,24 +82,24 @@ func TestSiblingsComeAndGo(t *testing.T) {
 	}
 	// It starts, and is found on demand.
 	dns.set("two", true)
-	require.Eventually(t, func() bool { return meets("w2.east") }, patience, 50*time.Millisecond)
+	wait.For(t, func(try wait.Try) { require.True(try, meets("w2.east")) })
 	require.Equal(t, 2.0, value(t, w0.metrics.siblings))
 	// A DNS outage removes no sibling.
 	dns.fail(true)
 	require.False(t, meets("w9.east"))
-	require.Eventually(t, func() bool { return meets("w1.east") }, patience, 50*time.Millisecond)
+	wait.For(t, func(try wait.Try) { require.True(try, meets("w1.east")) })
 	dns.fail(false)
 	// One that has gone from DNS goes here.
 	dns.set("one", false)
-	require.Eventually(t, func() bool {
+	wait.For(t, func(try wait.Try) {
 		meets("w9.east") // makes it look
-		return w0.Sibling("w1.east") == ""
-	}, patience, 50*time.Millisecond)
+		require.Empty(try, w0.Sibling("w1.east"))
+	})
 	// Another one gets the address of one that was.
 	addr := w2.Addr().String()
 	w2.stop()
 	start(t, Config{Name: "w3.east", Listen: addr, Identity: w1.cfg.Identity})
-	require.Eventually(t, func() bool { return meets("w3.east") }, patience, 50*time.Millisecond)
+	wait.For(t, func(try wait.Try) { require.True(try, meets("w3.east")) })
 	require.Empty(t, w0.Sibling("w2.east"))
 	require.Equal(t, addr, w0.Sibling("w3.east"))
 }
@@ -156,9 +157,7 @@ func TestSiblingsAreOfOurCluster(t *testing.T) {
 		Name: "w0.east", Listen: own, Identity: identity(t, prod, "east", trust.Watcher),
 		Siblings: []string{own, west.Addr().String(), stranger.Addr().String(), mute.Addr().String(), down},
 	})
-	require.Eventually(t, func() bool {
-		return strings.Count(w0.logs.String(), "sibling not reached") == 4
-	}, patience, time.Millisecond)
+	wait.For(t, func(try wait.Try) { require.Equal(try, 4, strings.Count(w0.logs.String(), "sibling not reached")) })
 	require.Zero(t, value(t, w0.metrics.siblings))
 	for _, want := range []string{"which is of another cluster", "does not chain to a trusted root", "connection refused"} {
 		require.Contains(t, w0.logs.String(), want)
@@ -192,8 +191,8 @@ func TestSiblingAddressesAreBounded(t *testing.T) {
 		Name: "w0.east", Identity: identity(t, newAuthority(t, "prod"), "east", trust.Watcher),
 		Siblings: []string{"one:1"}, Resolver: manyAddrsResolver{},
 	})
-	require.Eventually(t, func() bool {
-		return value(t, w0.metrics.dials.WithLabelValues(kindIdentify.String(), "error")) > 0
-	}, patience, time.Millisecond)
+	wait.For(t, func(try wait.Try) {
+		require.Positive(try, value(t, w0.metrics.dials.WithLabelValues(kindIdentify.String(), "error")))
+	})
 	require.Len(t, w0.siblings.resolve(t.Context()), maxSiblings)
 }

@@ -14,6 +14,7 @@ import (
 	"github.com/isthmus-dns/isthmus/gossip"
 	"github.com/isthmus-dns/isthmus/gossip/trust"
 	"github.com/isthmus-dns/isthmus/test/lib/freeport"
+	"github.com/isthmus-dns/isthmus/test/lib/wait"
 )
 
 // watchers starts n watchers of cluster east that know of each other, w0 first.
@@ -36,7 +37,7 @@ func watchers(t testing.TB, prod *trust.Authority, n int, limits Limits) []*runn
 // knows waits until a watcher knows where a sibling is.
 func (r *running) knows(t testing.TB, sibling string) {
 	t.Helper()
-	require.Eventually(t, func() bool { return r.Sibling(sibling) != "" }, patience, time.Millisecond, "%s", r.logs)
+	wait.For(t, func(try wait.Try) { require.NotEmpty(try, r.Sibling(sibling)) }, "%s", r.logs)
 }
 
 func (r *running) splices(t testing.TB, result string) float64 {
@@ -119,9 +120,7 @@ func TestOneAddressForSeveralWatchers(t *testing.T) {
 	east[0].stop()
 	require.Empty(t, east[0].open)
 	require.Zero(t, east[0].Transport.slots.Sum())
-	require.Eventually(t, func() bool {
-		return value(t, east[1].metrics.conns.WithLabelValues("packets")) == 0
-	}, patience, time.Millisecond)
+	wait.For(t, func(try wait.Try) { require.Zero(try, value(t, east[1].metrics.conns.WithLabelValues("packets"))) })
 }
 
 // TestSiblingsDialEachOtherDirectly: their advertised address may be a load
@@ -148,10 +147,11 @@ func TestSiblingsDialEachOtherDirectly(t *testing.T) {
 		}
 	}()
 	again := start(t, Config{Name: "w1.east", Identity: east[1].cfg.Identity})
-	require.Eventually(t, func() bool {
+	wait.For(t, func(try wait.Try) {
 		c, err := dial(t, east[0], again.peer())
-		return err == nil && c.Close() == nil
-	}, patience, 10*time.Millisecond)
+		require.NoError(try, err)
+		require.NoError(try, c.Close())
+	})
 }
 
 func TestSpliceFailureKeepsConnection(t *testing.T) {
@@ -165,7 +165,7 @@ func TestSpliceFailureKeepsConnection(t *testing.T) {
 		_, err := dial(t, west, to(east[0], "w7.east"))
 		require.ErrorContains(t, err, "refused by w0.east: this is w0.east, not w7.east (no sibling of that name is known)")
 		require.Equal(t, 1.0, east[0].splices(t, spliceUnknown))
-		require.Eventually(t, func() bool { return east[0].refusals(t, refusedMember) == 1 }, patience, time.Millisecond)
+		wait.For(t, func(try wait.Try) { require.Equal(try, 1.0, east[0].refusals(t, refusedMember)) })
 	})
 	t.Run("without siblings", func(t *testing.T) {
 		east := start(t, Config{Name: "w0.east", Identity: identity(t, prod, "east", trust.Watcher)})
@@ -215,7 +215,7 @@ func TestSiblingThatHangs(t *testing.T) {
 	east.setSibling("w1.east", mute.Addr().String())
 	client := spliced(t, east, clientHello(t, "w1.east.prod", ProtoGossip))
 	requireClosed(t, client)
-	require.Eventually(t, func() bool { return east.inUse() == 0 }, patience, time.Millisecond)
+	wait.For(t, func(try wait.Try) { require.Zero(try, east.inUse()) })
 }
 
 // spliced opens a connection and sends its first bytes.
@@ -285,9 +285,10 @@ func TestSpliceForwards(t *testing.T) {
 	got, err = io.ReadAll(client)
 	require.NoError(t, err)
 	require.Equal(t, "the other direction goes on", string(got))
-	require.Eventually(t, func() bool {
-		return east.inUse() == 0 && value(t, east.metrics.conns.WithLabelValues("splice")) == 0
-	}, patience, time.Millisecond)
+	wait.For(t, func(try wait.Try) {
+		require.Zero(try, east.inUse())
+		require.Zero(try, value(t, east.metrics.conns.WithLabelValues("splice")))
+	})
 }
 
 func TestSpliceInPlainText(t *testing.T) {

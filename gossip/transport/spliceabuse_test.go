@@ -12,6 +12,7 @@ import (
 
 	"github.com/isthmus-dns/isthmus/gossip"
 	"github.com/isthmus-dns/isthmus/gossip/trust"
+	"github.com/isthmus-dns/isthmus/test/lib/wait"
 )
 
 func TestSpliceLimits(t *testing.T) {
@@ -39,10 +40,11 @@ func TestSpliceLimits(t *testing.T) {
 			// When one ends, its slot is free.
 			require.NoError(t, open[0].Close())
 			require.NoError(t, (<-east[1].Streams()).Close())
-			require.Eventually(t, func() bool {
+			wait.For(t, func(try wait.Try) {
 				c, err := dial(t, west, to)
-				return err == nil && c.Close() == nil
-			}, patience, time.Millisecond)
+				require.NoError(try, err)
+				require.NoError(try, c.Close())
+			})
 		})
 	}
 }
@@ -71,7 +73,7 @@ func TestSpliceFlood(t *testing.T) {
 		require.NoError(t, err)
 		siblings = append(siblings, c)
 	}
-	require.Eventually(t, func() bool { return east.splices(t, spliceLimit) == many-bound }, patience, time.Millisecond)
+	wait.For(t, func(try wait.Try) { require.Equal(try, float64(many-bound), east.splices(t, spliceLimit)) })
 	require.Equal(t, float64(bound), value(t, east.metrics.conns.WithLabelValues("splice")))
 	for i, c := range clients {
 		if i%2 == 0 {
@@ -82,9 +84,10 @@ func TestSpliceFlood(t *testing.T) {
 	for _, c := range siblings {
 		require.NoError(t, c.Close())
 	}
-	require.Eventually(t, func() bool {
-		return east.inUse() == 0 && runtime.NumGoroutine() <= before+1 // this one
-	}, patience, 10*time.Millisecond)
+	wait.For(t, func(try wait.Try) {
+		require.Zero(try, east.inUse())
+		require.LessOrEqual(try, runtime.NumGoroutine(), before)
+	})
 	require.Equal(t, float64(bound), east.splices(t, spliceOK))
 }
 
@@ -129,8 +132,9 @@ func TestHostilePreambles(t *testing.T) {
 		require.NotErrorIs(t, err, os.ErrDeadlineExceeded, name)
 	}
 	require.Zero(t, east[0].splices(t, spliceOK))
-	require.Eventually(t, func() bool {
-		return value(t, east[0].metrics.conns.WithLabelValues("splice")) == 0 && east[0].inUse() == 0
-	}, patience, time.Millisecond)
+	wait.For(t, func(try wait.Try) {
+		require.Zero(try, value(t, east[0].metrics.conns.WithLabelValues("splice")))
+		require.Zero(try, east[0].inUse())
+	})
 	require.Less(t, value(t, east[0].metrics.bytesIn), float64(600<<10), "no more is read than is needed")
 }

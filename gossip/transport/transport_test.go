@@ -14,6 +14,7 @@ import (
 
 	"github.com/isthmus-dns/isthmus/gossip"
 	"github.com/isthmus-dns/isthmus/gossip/trust"
+	"github.com/isthmus-dns/isthmus/test/lib/wait"
 )
 
 func TestPacketsBothWaysOnOneConnection(t *testing.T) {
@@ -133,7 +134,7 @@ func TestDialRefused(t *testing.T) {
 			for _, want := range c.want {
 				require.ErrorContains(t, err, want)
 			}
-			require.Eventually(t, func() bool { return east.refusals(t, c.reason) == before+1 }, patience, time.Millisecond)
+			wait.For(t, func(try wait.Try) { require.Equal(try, before+1, east.refusals(t, c.reason)) })
 		})
 	}
 	// The server's log names the issuer it was shown and those it trusts.
@@ -187,7 +188,7 @@ func TestHelloRefused(t *testing.T) {
 			require.Equal(t, "w0.east", a.name)
 			require.Contains(t, a.reason, c.want)
 			requireClosed(t, conn)
-			require.Eventually(t, func() bool { return east.refusals(t, c.reason) == before+1 }, patience, time.Millisecond)
+			wait.For(t, func(try wait.Try) { require.Equal(try, before+1, east.refusals(t, c.reason)) })
 		})
 	}
 }
@@ -198,9 +199,7 @@ func TestNoCertificate(t *testing.T) {
 	require.NoError(t, err) // TLS 1.3: the server looks later
 	defer conn.Close()
 	requireClosed(t, conn)
-	require.Eventually(t, func() bool {
-		return east.refusals(t, string(trust.ReasonNoCertificate)) == 1
-	}, patience, time.Millisecond)
+	wait.For(t, func(try wait.Try) { require.Equal(try, 1.0, east.refusals(t, string(trust.ReasonNoCertificate))) })
 }
 
 func TestNoProtocol(t *testing.T) {
@@ -210,7 +209,7 @@ func TestNoProtocol(t *testing.T) {
 	require.NoError(t, err)
 	defer conn.Close()
 	requireClosed(t, conn)
-	require.Eventually(t, func() bool { return east.refusals(t, refusedProtocol) == 1 }, patience, time.Millisecond)
+	wait.For(t, func(try wait.Try) { require.Equal(try, 1.0, east.refusals(t, refusedProtocol)) })
 }
 
 func TestDialSelf(t *testing.T) {
@@ -243,9 +242,7 @@ func TestPeerRestarts(t *testing.T) {
 	cfg.Listen = peer.Addr
 	east = start(t, cfg)
 	// The connection is reopened without a write, because the peer was in use a moment ago.
-	require.Eventually(t, func() bool {
-		return value(t, east.metrics.conns.WithLabelValues("packets")) == 1
-	}, patience, time.Millisecond)
+	wait.For(t, func(try wait.Try) { require.Equal(try, 1.0, value(t, east.metrics.conns.WithLabelValues("packets"))) })
 	_, err = west.WritePacket([]byte("after"), peer)
 	require.NoError(t, err)
 	require.Equal(t, "after", receive(t, east))
@@ -256,10 +253,10 @@ func TestUnreachablePeerNeverBlocks(t *testing.T) {
 	begun := time.Now()
 	nobody := gossip.Peer{Name: "w0.nowhere", Addr: "127.0.0.1:1"}
 	drops := func() float64 { return value(t, west.metrics.dropped.WithLabelValues(droppedUnreachable)) }
-	require.Eventually(t, func() bool {
+	wait.For(t, func(try wait.Try) {
 		_, _ = west.WritePacket([]byte("x"), nobody)
-		return drops() >= 10
-	}, patience, time.Millisecond)
+		require.GreaterOrEqual(try, drops(), 10.0)
+	})
 	require.Less(t, time.Since(begun), patience)
 	require.Equal(t, 1, strings.Count(west.logs.String(), "peer not reached"))
 }
@@ -269,10 +266,11 @@ func TestPeerThatDoesNotReadFillsItsQueueOnly(t *testing.T) {
 	west, east := pair(t, limits)
 	packet := make([]byte, gossip.MaxPacket)
 	drops := func(reason string) float64 { return value(t, west.metrics.dropped.WithLabelValues(reason)) }
-	require.Eventually(t, func() bool {
-		_, _ = west.WritePacket(packet, east.peer()) // nobody takes east's packets
-		return drops(droppedQueue) > 0 && drops(droppedLost) > 0
-	}, patience, 100*time.Microsecond)
+	wait.For(t, func(try wait.Try) {
+		west.flood(packet, east.peer()) // nobody takes east's packets
+		require.Positive(try, drops(droppedQueue))
+		require.Positive(try, drops(droppedLost))
+	})
 }
 
 func TestBusyPort(t *testing.T) {
@@ -329,7 +327,7 @@ func TestInsecure(t *testing.T) {
 	_, err = io.WriteString(stranger, "GET / HTTP/1.1\r\n\r\n")
 	require.NoError(t, err)
 	requireClosed(t, stranger)
-	require.Eventually(t, func() bool { return east.refusals(t, refusedProtocol) == 1 }, patience, time.Millisecond)
+	wait.For(t, func(try wait.Try) { require.Equal(try, 1.0, east.refusals(t, refusedProtocol)) })
 }
 
 func TestGRPCConnections(t *testing.T) {

@@ -23,6 +23,7 @@ import (
 
 	"github.com/isthmus-dns/isthmus/test/lib/freeport"
 	"github.com/isthmus-dns/isthmus/test/lib/logbuffer"
+	"github.com/isthmus-dns/isthmus/test/lib/wait"
 )
 
 // corefile writes a Corefile and returns its name.
@@ -137,7 +138,7 @@ func TestConnectionsAreBounded(t *testing.T) {
 	require.Equal(t, "192.0.2.1", address(t, "tcp", port, "a.example."))
 	require.NoError(t, os.WriteFile(file, []byte(with("192.0.2.2")), 0o600))
 	reload <- syscall.SIGUSR1
-	require.Eventually(t, func() bool { return address(t, "udp", port, "a.example.") == "192.0.2.2" }, 5*time.Second, 10*time.Millisecond)
+	wait.For(t, func(try wait.Try) { require.Equal(try, "192.0.2.2", address(t, "udp", port, "a.example.")) })
 	oldest := idle()
 	for range maxConnections {
 		idle()
@@ -149,15 +150,14 @@ func TestConnectionsAreBounded(t *testing.T) {
 		require.Error(t, err)
 		require.NotErrorIs(t, err, os.ErrDeadlineExceeded, "closed by the server")
 	}
-	require.Eventually(t, func() bool {
+	wait.For(t, func(try wait.Try) {
 		page, err := http.Get("http://" + metrics + "/metrics")
-		if err != nil {
-			return false
-		}
+		require.NoError(try, err)
 		defer page.Body.Close()
 		text, err := io.ReadAll(page.Body)
-		return err == nil && regexp.MustCompile(`(?m)^isthmus_dns_connections_evicted_total [1-9]`).Match(text)
-	}, 5*time.Second, 10*time.Millisecond, "it is counted")
+		require.NoError(try, err)
+		require.True(try, regexp.MustCompile(`(?m)^isthmus_dns_connections_evicted_total [1-9]`).Match(text))
+	}, "it is counted")
 }
 
 func TestReloadKeepsTheOldOneWhenTheNewIsBroken(t *testing.T) {
@@ -169,13 +169,13 @@ func TestReloadKeepsTheOldOneWhenTheNewIsBroken(t *testing.T) {
 
 	require.NoError(t, os.WriteFile(file, []byte(hosts(port, "192.0.2.2")), 0o600))
 	reload <- syscall.SIGUSR1
-	require.Eventually(t, func() bool { return address(t, "udp", port, "a.example.") == "192.0.2.2" }, 5*time.Second, 10*time.Millisecond)
+	wait.For(t, func(try wait.Try) { require.Equal(try, "192.0.2.2", address(t, "udp", port, "a.example.")) })
 
 	require.NoError(t, os.WriteFile(file, []byte(".:"+port+" {\n  hosst\n}\n"), 0o600))
 	reload <- syscall.SIGUSR1
-	require.Eventually(t, func() bool {
-		return strings.Contains(out.String(), `Corefile:2: unknown plugin "hosst": did you mean "hosts"?`)
-	}, 5*time.Second, 10*time.Millisecond)
+	wait.For(t, func(try wait.Try) {
+		require.Contains(try, out.String(), `Corefile:2: unknown plugin "hosst": did you mean "hosts"?`)
+	})
 	require.Equal(t, "192.0.2.2", address(t, "udp", port, "a.example."))
 	require.Equal(t, "192.0.2.2", address(t, "tcp", port, "a.example."))
 	require.NoError(t, stop())
@@ -201,7 +201,7 @@ func TestNoQueryIsLostInAReload(t *testing.T) {
 	}()
 	for i := range 5 {
 		reload <- syscall.SIGUSR1
-		require.Eventually(t, func() bool { return strings.Count(out.String(), "Reloading complete") == i+1 }, 10*time.Second, 5*time.Millisecond)
+		wait.For(t, func(try wait.Try) { require.Equal(try, i+1, strings.Count(out.String(), "Reloading complete")) })
 	}
 	cancel()
 	require.NoError(t, <-failed)
@@ -297,7 +297,7 @@ func TestReloadAtOnce(t *testing.T) {
 		require.NoError(t, os.Rename(next, file)) // atomic
 		reload <- syscall.SIGUSR1                 // taken when the one before is done
 	}
-	require.Eventually(t, func() bool { return strings.Count(out.String(), "Reloading complete") == times }, 30*time.Second, 5*time.Millisecond, "%s", out)
+	wait.For(t, func(try wait.Try) { require.Equal(try, times, strings.Count(out.String(), "Reloading complete")) }, "%s", out)
 	for range 100 {
 		require.Equal(t, fmt.Sprintf("192.0.2.%d", times+1), address(t, "udp", port, "a.example."))
 		require.Equal(t, fmt.Sprintf("192.0.2.%d", times+1), address(t, "tcp", port, "a.example."))
@@ -336,10 +336,10 @@ func TestConcurrentReloads(t *testing.T) {
 	}
 	// A new instance answers before the old one has ended, which comes with the
 	// line that is waited for here.
-	require.Eventually(t, func() bool {
+	wait.For(t, func(try wait.Try) {
 		lines := out.String()
-		return strings.Count(lines, "Reloading complete")+strings.Count(lines, "Reload: ") == ends
-	}, 10*time.Second, time.Millisecond, "%s", out)
+		require.Equal(try, ends, strings.Count(lines, "Reloading complete")+strings.Count(lines, "Reload: "))
+	}, "%s", out)
 	newest := func(network string) bool {
 		return address(t, network, port, "a.example.") == fmt.Sprintf("192.0.2.%d", times+1)
 	}

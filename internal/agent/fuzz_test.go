@@ -7,7 +7,6 @@ import (
 	"slices"
 	"strings"
 	"testing"
-	"time"
 
 	"github.com/miekg/dns"
 	"github.com/stretchr/testify/require"
@@ -16,6 +15,7 @@ import (
 	"github.com/isthmus-dns/isthmus/test/integration/conform"
 	"github.com/isthmus-dns/isthmus/test/lib/cluster"
 	"github.com/isthmus-dns/isthmus/test/lib/freeport"
+	"github.com/isthmus-dns/isthmus/test/lib/wait"
 )
 
 // fuzzBufsize is bufsize in our Corefiles.
@@ -80,10 +80,11 @@ func serveModel(tb testing.TB) (addr string) {
 	start(tb, Options{File: corefile(tb, fmt.Sprintf(fuzzCorefile, port, dir, watcher, fuzzBufsize))})
 	for _, c := range m.Clusters {
 		name := c.Record.Name + "." + string(c.Services[len(c.Services)-1].Key()) + ".global."
-		require.Eventually(tb, func() bool {
+		wait.For(tb, func(try wait.Try) {
 			r, err := query("udp", port, name)
-			return err == nil && r.Rcode == dns.RcodeSuccess
-		}, time.Minute, 10*time.Millisecond, name)
+			require.NoError(try, err)
+			require.Equal(try, dns.RcodeSuccess, r.Rcode)
+		}, name)
 	}
 	return "127.0.0.1:" + port
 }

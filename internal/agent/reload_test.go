@@ -6,17 +6,16 @@ import (
 	"os"
 	"slices"
 	"strconv"
-	"strings"
 	"sync"
 	"syscall"
 	"testing"
-	"time"
 
 	"github.com/coredns/caddy"
 	"github.com/stretchr/testify/require"
 
 	"github.com/isthmus-dns/isthmus/test/lib/freeport"
 	"github.com/isthmus-dns/isthmus/test/lib/logbuffer"
+	"github.com/isthmus-dns/isthmus/test/lib/wait"
 )
 
 // TestReplacedInstanceStaysDown: a reload that came too late doesn't bring back
@@ -33,9 +32,9 @@ func TestReplacedInstanceStaysDown(t *testing.T) {
 	}
 	require.NoError(t, os.Rename(corefile(t, hosts(port, "192.0.2.2")), file))
 	reload <- syscall.SIGUSR1
-	require.Eventually(t, func() bool { return processServer().current.Load() != old }, 30*time.Second, time.Millisecond)
+	wait.For(t, func(try wait.Try) { require.NotSame(try, old, processServer().current.Load()) })
 	sockets := []string{health, ready, metrics}
-	require.Eventually(t, func() bool { return !slices.ContainsFunc(sockets, listening) }, 30*time.Second, time.Millisecond)
+	wait.For(t, func(try wait.Try) { require.False(try, slices.ContainsFunc(sockets, listening)) })
 	input, err := caddy.LoadCaddyfile(serverType)
 	require.NoError(t, err)
 	for range 2 {
@@ -109,7 +108,7 @@ func TestStopAmongReloads(t *testing.T) {
 			}
 		})
 		first := processServer().current.Load()
-		require.Eventually(t, func() bool { return processServer().current.Load() != first }, 30*time.Second, time.Millisecond)
+		wait.For(t, func(try wait.Try) { require.NotSame(try, first, processServer().current.Load()) })
 		require.NoError(t, stop())
 		close(stopped)
 		reloads.Wait()
@@ -137,5 +136,5 @@ func TestReloadWakesBlockedServers(t *testing.T) {
 		_, _ = query("tcp", port, "a.example.")
 	})
 	reload <- syscall.SIGUSR1
-	require.Eventually(t, func() bool { return strings.Contains(out.String(), "Reloading complete") }, 20*time.Second, 10*time.Millisecond)
+	wait.For(t, func(try wait.Try) { require.Contains(try, out.String(), "Reloading complete") })
 }

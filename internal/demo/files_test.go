@@ -20,6 +20,7 @@ import (
 	"github.com/isthmus-dns/isthmus/internal/config"
 	"github.com/isthmus-dns/isthmus/internal/watcher"
 	"github.com/isthmus-dns/isthmus/test/lib/logbuffer"
+	"github.com/isthmus-dns/isthmus/test/lib/wait"
 )
 
 var clusters = newClusters(0)
@@ -162,7 +163,7 @@ func runUntilReady(t *testing.T, dir string, shift int) string {
 	var out logbuffer.Buffer
 	ended := make(chan error, 1)
 	go func() { ended <- Run(ctx, Options{Dir: dir, Out: &out, Shift: shift}) }()
-	require.Eventually(t, func() bool { return strings.Contains(out.String(), "Ready after") }, time.Minute, 10*time.Millisecond)
+	wait.For(t, func(try wait.Try) { require.Contains(try, out.String(), "Ready after") })
 	cancel()
 	require.NoError(t, <-ended)
 	return out.String()

@@ -8,13 +8,12 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
-	"time"
 
-	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"github.com/isthmus-dns/isthmus/internal/status/api"
 	"github.com/isthmus-dns/isthmus/test/lib/logbuffer"
+	"github.com/isthmus-dns/isthmus/test/lib/wait"
 )
 
 func TestHostMovesWhenPrimaryIsSwitchedOff(t *testing.T) {
@@ -27,23 +26,23 @@ func TestHostMovesWhenPrimaryIsSwitchedOff(t *testing.T) {
 		cancel()
 		require.NoError(t, <-ended)
 	}()
-	require.Eventually(t, func() bool { return strings.Contains(out.String(), "Ready after") }, time.Minute, 10*time.Millisecond)
+	wait.For(t, func(try wait.Try) { require.Contains(try, out.String(), "Ready after") })
 	require.Contains(t, out.String(), "dig @127.221.0.53 -p 1273 +noall +answer shop.apps.example.com\n")
 	requireAnswer := func(want string) {
-		require.EventuallyWithT(t, func(t *assert.CollectT) {
+		wait.For(t, func(try wait.Try) {
 			for _, server := range []string{"127.221.0.53:1273", "127.222.0.53:1273"} {
-				require.Equal(t, want, lookUp(ctx, server, "shop.apps.example.com.").String(), server)
+				require.Equal(try, want, lookUp(ctx, server, "shop.apps.example.com.").String(), server)
 			}
-		}, 30*time.Second, 50*time.Millisecond)
+		})
 	}
 	requireAnswer("127.223.0.80")
 	west, err := api.NewClient("127.0.0.1:8301")
 	require.NoError(t, err)
-	require.EventuallyWithT(t, func(t *assert.CollectT) {
+	wait.For(t, func(try wait.Try) {
 		status, err := west.Status(ctx)
-		require.NoError(t, err)
-		require.Empty(t, status.Problems)
-	}, 30*time.Second, 50*time.Millisecond)
+		require.NoError(try, err)
+		require.Empty(try, status.Problems)
+	})
 
 	response, err := http.PostForm("http://127.0.0.1:8304/switch", url.Values{"cluster": {"east"}, "what": {"cluster"}, "on": {"false"}})
 	require.NoError(t, err)

@@ -9,7 +9,6 @@ import (
 	"net/netip"
 	"strings"
 	"testing"
-	"time"
 
 	"github.com/stretchr/testify/require"
 	corev1 "k8s.io/api/core/v1"
@@ -21,6 +20,7 @@ import (
 	"github.com/isthmus-dns/isthmus/internal/install/values"
 	"github.com/isthmus-dns/isthmus/internal/pki"
 	"github.com/isthmus-dns/isthmus/test/lib/kubetest"
+	"github.com/isthmus-dns/isthmus/test/lib/wait"
 )
 
 // platformTest is a real API server with CoreDNS, whose version and nodes a test can replace.
@@ -60,7 +60,7 @@ apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingAdmissionPolicyBinding
 metadata: {name: %[1]s}
 spec: {policyName: %[1]s, validationActions: [Deny]}`, name, resources, allowed))
-	require.Eventually(t, func() bool { return strings.Contains(fmt.Sprint(check()), name) }, time.Minute, 200*time.Millisecond)
+	wait.For(t, func(try wait.Try) { require.Contains(try, fmt.Sprint(check()), name) })
 }
 
 func TestPreflight(t *testing.T) {

@@ -14,7 +14,6 @@ import (
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
-	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"github.com/isthmus-dns/isthmus/discovery"
@@ -23,6 +22,7 @@ import (
 	"github.com/isthmus-dns/isthmus/internal/publish/steer"
 	"github.com/isthmus-dns/isthmus/internal/status/api"
 	"github.com/isthmus-dns/isthmus/internal/status/survival"
+	"github.com/isthmus-dns/isthmus/test/lib/wait"
 )
 
 // The addresses of ingresses. Checks of the first reach a local server with a certificate for example.com.
@@ -79,7 +79,7 @@ func serveHosts(t *testing.T, change func(*published)) *api.Client {
 	ended := make(chan error, 1)
 	go func() { ended <- steerer.Run(t.Context()) }()
 	t.Cleanup(func() { require.NoError(t, <-ended) })
-	require.Eventually(t, func() bool { return steerer.State() != nil }, time.Minute, 10*time.Millisecond)
+	wait.For(t, func(try wait.Try) { require.NotNil(try, steerer.State()) })
 	return serveState(t, func() State {
 		s := state.show()
 		s.Hosts = steerer.State()
@@ -146,24 +146,24 @@ func TestHostProblems(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			client := serveHosts(t, tt.change)
-			require.EventuallyWithT(t, func(c *assert.CollectT) {
+			wait.For(t, func(try wait.Try) {
 				status, err := client.Status(t.Context())
-				require.NoError(c, err)
+				require.NoError(try, err)
 				if tt.message == "" {
-					require.Empty(c, messages(status))
+					require.Empty(try, messages(status))
 				} else {
-					require.Len(c, messages(status), 1)
-					require.Regexp(c, "^"+tt.message, messages(status)[0])
+					require.Len(try, messages(status), 1)
+					require.Regexp(try, "^"+tt.message, messages(status)[0])
 				}
 				page, err := client.Host(t.Context(), "Shop.example.com.")
-				require.NoError(c, err)
-				require.Equal(c, tt.state, page.Hosts[0].State)
+				require.NoError(try, err)
+				require.Equal(try, tt.state, page.Hosts[0].State)
 				result := survival.OK
 				for _, f := range page.Hosts[0].Findings {
 					result = survival.Worst(result, f.Result)
 				}
-				require.Equal(c, tt.check, result)
-			}, 30*time.Second, 50*time.Millisecond)
+				require.Equal(try, tt.check, result)
+			})
 		})
 	}
 }
@@ -173,14 +173,14 @@ func TestHostSharesByLocality(t *testing.T) {
 		p.east.Priority, p.east.Weight = 0, 3
 		p.config.Localities = []publish.Place{{Locality: "us-west1", CIDRs: []string{"198.51.100.0/24"}}}
 	})
-	require.EventuallyWithT(t, func(c *assert.CollectT) {
+	wait.For(t, func(try wait.Try) {
 		page, err := client.Host(t.Context(), "shop.example.com")
-		require.NoError(c, err)
-		require.Equal(c, api.HostCluster{
+		require.NoError(try, err)
+		require.Equal(try, api.HostCluster{
 			Cluster: "west", Object: "Ingress web", State: "in", Share: 0.25, Shares: map[string]float64{"us-west1": 1}, Weight: 1,
 			Addresses: liveIngress, Check: "https:443", Health: "up", Certificate: "valid",
 		}, page.Hosts[0].Clusters[1])
-	}, 30*time.Second, 50*time.Millisecond)
+	})
 }
 
 func TestNameThatIsNoHost(t *testing.T) {
@@ -228,13 +228,13 @@ func TestManyHosts(t *testing.T) {
 	all, err = client.Hosts(t.Context(), "ads")
 	require.NoError(t, err)
 	require.Empty(t, all)
-	require.EventuallyWithT(t, func(c *assert.CollectT) {
+	wait.For(t, func(try wait.Try) {
 		status, err := client.Status(t.Context())
-		require.NoError(c, err)
-		require.Equal(c, count, status.Hosts)
-		require.Regexp(c, `note HostCheckShared: east has too many hosts .* and \d+ more`, fmt.Sprint(messages(status)))
-		require.Less(c, len(fmt.Sprint(messages(status))), 1000)
-	}, time.Minute, 200*time.Millisecond)
+		require.NoError(try, err)
+		require.Equal(try, count, status.Hosts)
+		require.Regexp(try, `note HostCheckShared: east has too many hosts .* and \d+ more`, fmt.Sprint(messages(status)))
+		require.Less(try, len(fmt.Sprint(messages(status))), 1000)
+	})
 }
 
 func TestStaticRecordsAreParsedOnce(t *testing.T) {

@@ -9,7 +9,6 @@ import (
 	"net/netip"
 	"os"
 	"path/filepath"
-	"strings"
 	"sync"
 	"syscall"
 	"testing"
@@ -25,6 +24,7 @@ import (
 	"github.com/isthmus-dns/isthmus/internal/tunnel/proxy"
 	"github.com/isthmus-dns/isthmus/internal/watcher"
 	"github.com/isthmus-dns/isthmus/test/lib/freeport"
+	"github.com/isthmus-dns/isthmus/test/lib/wait"
 )
 
 const openService = `apiVersion: v1
@@ -134,7 +134,7 @@ func (h *hub) clients(cluster string) (addrs []string) {
 func (h *hub) awaitReply(clients []string, want, why string) {
 	h.t.Helper()
 	for _, addr := range clients {
-		require.Eventually(h.t, func() bool { return dialAndRead(h.t, addr) == want }, time.Minute, 50*time.Millisecond, why)
+		wait.For(h.t, func(try wait.Try) { require.Equal(try, want, dialAndRead(h.t, addr)) }, why)
 	}
 }
 
@@ -161,7 +161,7 @@ func TestOnlyMembersAreServed(t *testing.T) {
 	h.refuses(h.clients("stranger"), "it has a certificate, but never joined")
 
 	retirement := replica.Retirement{Identity: h.identity("partner", trust.Watcher), Watcher: h.gossip}
-	require.Eventually(t, func() bool { _, err := retirement.Do(t.Context()); return err == nil }, time.Minute, 50*time.Millisecond)
+	wait.For(t, func(try wait.Try) { _, err := retirement.Do(t.Context()); require.NoError(try, err) })
 	h.awaitReply(partner, "", "retired")
 	stopPartner()
 	h.awaitStored("retired ")
@@ -175,10 +175,10 @@ func TestOnlyMembersAreServed(t *testing.T) {
 
 func (h *hub) awaitStored(text string) {
 	h.t.Helper()
-	require.Eventually(h.t, func() bool {
+	wait.For(h.t, func(try wait.Try) {
 		stored, _ := os.ReadFile(filepath.Join(h.dir, "state-east", "access"))
-		return strings.Contains(string(stored), text)
-	}, time.Minute, 50*time.Millisecond)
+		require.Contains(try, string(stored), text)
+	})
 }
 
 func TestRevokedClusterIsCutOff(t *testing.T) {

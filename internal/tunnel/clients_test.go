@@ -28,6 +28,7 @@ import (
 	"github.com/isthmus-dns/isthmus/internal/watcher"
 	"github.com/isthmus-dns/isthmus/test/lib/freeport"
 	"github.com/isthmus-dns/isthmus/test/lib/logbuffer"
+	"github.com/isthmus-dns/isthmus/test/lib/wait"
 )
 
 // The same Pod addresses are used in both clusters.
@@ -132,14 +133,12 @@ func (p *sites) annotate(annotations string) {
 
 // address returns the virtual IP and port of a name in west.
 func (p *sites) address(name string) (addr string) {
-	require.Eventually(p.t, func() bool {
+	wait.For(p.t, func(try wait.Try) {
 		e, err := p.api["west"].Explain(p.t.Context(), answer.Question{Name: name})
-		if err != nil || e.Candidates[0].VirtualIP == "" {
-			return false
-		}
+		require.NoError(try, err)
+		require.NotEmpty(try, e.Candidates[0].VirtualIP)
 		addr = net.JoinHostPort(e.Candidates[0].VirtualIP, fmt.Sprint(p.port))
-		return true
-	}, time.Minute, 20*time.Millisecond)
+	})
 	return addr
 }
 
@@ -177,15 +176,15 @@ type logLine struct {
 // logged waits for the first line of a cluster's access log about a client's address.
 func (p *sites) logged(cluster, from, protocol string) (found logLine) {
 	p.t.Helper()
-	require.Eventually(p.t, func() bool {
+	wait.For(p.t, func(try wait.Try) {
 		for text := range strings.Lines(p.logs[cluster].String()) {
 			found = logLine{}
 			if json.Unmarshal([]byte(text), &found) == nil && strings.HasPrefix(found.Address, from+":") && found.Protocol == protocol {
-				return true
+				return
 			}
 		}
-		return false
-	}, time.Minute, 10*time.Millisecond, "%s has no line about %s", cluster, from)
+		require.Fail(try, p.logs[cluster].String())
+	}, "%s has no line about %s", cluster, from)
 	return found
 }
 
@@ -310,7 +309,7 @@ func TestChangedRulesCloseConnections(t *testing.T) {
 			p.annotate("isthmus.dev/clients: west/shop/api")
 			require.Equal(t, "closed", p.logged("east", webPod, "udp").Verdict)
 			if !closes {
-				require.Eventually(t, func() bool { return !echoes(p.dial("tcp", webPod, db)) }, time.Minute, 50*time.Millisecond)
+				wait.For(t, func(try wait.Try) { require.False(try, echoes(p.dial("tcp", webPod, db))) })
 				require.Never(t, func() bool { return !echoes(removed, nil) }, 2500*time.Millisecond, 500*time.Millisecond)
 				return
 			}

@@ -6,7 +6,6 @@ import (
 	"net"
 	"net/netip"
 	"os"
-	"strings"
 	"syscall"
 	"testing"
 	"time"
@@ -17,6 +16,7 @@ import (
 	"github.com/isthmus-dns/isthmus/discovery/locality"
 	"github.com/isthmus-dns/isthmus/gossip/trust"
 	"github.com/isthmus-dns/isthmus/internal/tunnel"
+	"github.com/isthmus-dns/isthmus/test/lib/wait"
 )
 
 // pair is a client cluster and a server cluster with one table.
@@ -72,7 +72,7 @@ func refuses(address string) bool {
 
 func awaitRefusal(t *testing.T, address string, refused bool) {
 	t.Helper()
-	require.Eventually(t, func() bool { return refuses(address) == refused }, 10*time.Second, 5*time.Millisecond)
+	wait.For(t, func(try wait.Try) { require.Equal(try, refused, refuses(address)) })
 }
 
 // TestStoppedServerRefuses: the table still says that it is ready.
@@ -100,7 +100,7 @@ func TestNotServingMemberIsProbed(t *testing.T) {
 	starting, crashed := p.east.virtualIP(t, p.ports, "db-0.east.db.shop"), p.east.virtualIP(t, p.ports, "db-1.east.db.shop")
 	p.export(discovery.Endpoint{Addr: loopback, Hostname: "db-0", Ready: true, NotServing: true}, discovery.Endpoint{Addr: loopback.Next(), Hostname: "db-1", Ready: true, NotServing: true})
 	p.start(t)
-	require.Eventually(t, func() bool { return strings.Contains(p.west.log.String(), "refusing connections") }, 10*time.Second, time.Millisecond)
+	wait.For(t, func(try wait.Try) { require.Contains(try, p.west.log.String(), "refusing connections") })
 	require.Empty(t, tunnel.TrafficOf(p.east.counts, "east"), "probes are no connections")
 	require.True(t, refuses(crashed))
 	require.Equal(t, "hello east", dialAndRead(t, starting))
@@ -183,7 +183,7 @@ func TestListenBeforePublishing(t *testing.T) {
 	require.Equal(t, map[discovery.Key]uint16{"db-0.east.db.shop": p.east.server}, west.Listen(addrs, planned))
 	require.False(t, refuses(service))
 	require.NoError(t, other.Close())
-	require.Eventually(t, func() bool { return len(west.Listen(addrs, planned)) == 0 }, 10*time.Second, 50*time.Millisecond)
+	wait.For(t, func(try wait.Try) { require.Empty(try, west.Listen(addrs, planned)) })
 }
 
 // TestClusterNameNeverFailsOver: the local cluster serves the same port at another address.

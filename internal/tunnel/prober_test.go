@@ -16,7 +16,6 @@ import (
 	"testing"
 	"time"
 
-	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"github.com/isthmus-dns/isthmus/internal/config"
@@ -25,6 +24,7 @@ import (
 	"github.com/isthmus-dns/isthmus/internal/status/survival"
 	"github.com/isthmus-dns/isthmus/internal/watcher"
 	"github.com/isthmus-dns/isthmus/test/lib/freeport"
+	"github.com/isthmus-dns/isthmus/test/lib/wait"
 )
 
 const probedService = `apiVersion: v1
@@ -126,13 +126,13 @@ func TestFailoverCheck(t *testing.T) {
 		return results
 	}
 
-	require.EventuallyWithT(t, func(t *assert.CollectT) {
-		results := check(t, false)
-		require.Len(t, results, len(ports))
+	wait.For(t, func(try wait.Try) {
+		results := check(try, false)
+		require.Len(try, results, len(ports))
 		for _, result := range results {
-			require.Equal(t, "notTested: `isthmus failover check` connects to it", result)
+			require.Equal(try, "notTested: `isthmus failover check` connects to it", result)
 		}
-	}, time.Minute, 50*time.Millisecond)
+	})
 	require.Empty(t, plain.received(), "a GET request starts no probe")
 
 	began := time.Now()
@@ -145,7 +145,7 @@ func TestFailoverCheck(t *testing.T) {
 		}, check(t, true))
 	}
 	allowed := 1 + int(time.Since(began)/(3*time.Second))
-	require.Eventually(t, func() bool { return len(plain.received()) > 0 }, time.Minute, time.Millisecond)
+	wait.For(t, func(try wait.Try) { require.NotEmpty(try, plain.received()) })
 	require.LessOrEqual(t, len(plain.received()), allowed, "repeated checks share a probe")
 	require.Empty(t, plain.received()[0], "only the Service in east can ask for data")
 	require.Equal(t, "GET /healthz HTTP/1.1", healthy.received()[0])

@@ -11,14 +11,13 @@ import (
 	"os"
 	"path/filepath"
 	"testing"
-	"time"
 
-	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"github.com/isthmus-dns/isthmus/gossip/trust"
 	"github.com/isthmus-dns/isthmus/internal/tunnel"
 	"github.com/isthmus-dns/isthmus/test/lib/freeport"
+	"github.com/isthmus-dns/isthmus/test/lib/wait"
 )
 
 // TestTunnelWithPartialTable restarts a watcher while the remote cluster is unreachable, and then rolls out the tunnel.
@@ -48,13 +47,13 @@ func TestTunnelWithPartialTable(t *testing.T) {
 		return address
 	}
 	await := func(address, want string) {
-		require.EventuallyWithT(t, func(c *assert.CollectT) {
+		wait.For(t, func(try wait.Try) {
 			response, err := http.Get("http://" + address + "/readyz")
-			require.NoError(c, err)
+			require.NoError(try, err)
 			defer response.Body.Close()
 			text, _ := io.ReadAll(response.Body)
-			require.Contains(c, fmt.Sprint(response.StatusCode, " ", string(text)), want)
-		}, time.Minute, 50*time.Millisecond)
+			require.Contains(try, fmt.Sprint(response.StatusCode, " ", string(text)), want)
+		})
 	}
 	old := netip.MustParseAddrPort(h.http).Addr().String()
 	await(start("127.0.0.11", old), "503 the watchers lack the records of remote clusters, which the tunnel Pod "+old)

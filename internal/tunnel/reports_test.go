@@ -17,7 +17,6 @@ import (
 	"testing"
 	"time"
 
-	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"github.com/isthmus-dns/isthmus/gossip/replica"
@@ -26,6 +25,7 @@ import (
 	"github.com/isthmus-dns/isthmus/internal/pki"
 	"github.com/isthmus-dns/isthmus/internal/tunnel"
 	"github.com/isthmus-dns/isthmus/test/lib/freeport"
+	"github.com/isthmus-dns/isthmus/test/lib/wait"
 )
 
 const (
@@ -65,9 +65,7 @@ func statusOf(t require.TestingT, source, address, path string, headers ...strin
 // awaitStatus waits until another Pod gets a status for a path.
 func (h *hub) awaitStatus(path string, want int) {
 	h.t.Helper()
-	require.EventuallyWithT(h.t, func(c *assert.CollectT) {
-		require.Equal(c, want, statusOf(c, otherPod, h.http, path))
-	}, time.Minute, 20*time.Millisecond, path)
+	wait.For(h.t, func(try wait.Try) { require.Equal(try, want, statusOf(try, otherPod, h.http, path)) }, path)
 }
 
 // newRestrictedHub returns a hub whose tunnel has followed its watcher from the default to security.restrictReports.
@@ -185,10 +183,10 @@ func TestRestrictedReportsAdmitOnlyLocalWatchers(t *testing.T) {
 	record, courier, err := h.pki.Revoke(ledger.Revocation{Cluster: "east", Serial: serial})
 	require.NoError(t, err)
 	require.NoError(t, replica.Revoke(t.Context(), courier, h.gossip, record))
-	require.EventuallyWithT(t, func(c *assert.CollectT) {
+	wait.For(t, func(try wait.Try) {
 		_, err := stolen.Traffic(t.Context(), pod)
-		require.ErrorIs(c, err, tunnel.ErrReportRefused)
-	}, time.Minute, 50*time.Millisecond, "revoked")
+		require.ErrorIs(try, err, tunnel.ErrReportRefused)
+	}, "revoked")
 }
 
 // TestReportsOfOlderTunnel: its HTTP port has no TLS.

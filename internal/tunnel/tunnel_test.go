@@ -26,6 +26,7 @@ import (
 	"github.com/isthmus-dns/isthmus/internal/pods"
 	"github.com/isthmus-dns/isthmus/internal/tunnel"
 	"github.com/isthmus-dns/isthmus/test/lib/logbuffer"
+	"github.com/isthmus-dns/isthmus/test/lib/wait"
 )
 
 var (
@@ -142,14 +143,14 @@ func (c *cluster) start(t *testing.T, a *trust.Authority, table *discovery.Table
 		cancel()
 		require.NoError(t, <-ended)
 	})
-	require.Eventually(t, func() bool { return p.Ready() == nil }, 10*time.Second, time.Millisecond)
+	wait.For(t, func(try wait.Try) { require.NoError(try, p.Ready()) })
 	return p
 }
 
 // awaitOpen waits until n connections are open. The client's cluster counts one when the server's has accepted it.
 func (c *cluster) awaitOpen(t *testing.T, n uint64) {
 	t.Helper()
-	require.Eventually(t, func() bool { return tunnel.OpenConnections(tunnel.TrafficOf(c.counts, c.name)) == n }, 10*time.Second, time.Millisecond)
+	wait.For(t, func(try wait.Try) { require.Equal(try, n, tunnel.OpenConnections(tunnel.TrafficOf(c.counts, c.name))) })
 }
 
 // dialAndRead returns what a client gets, "" if its connection is reset.
@@ -216,15 +217,15 @@ func TestCalls(t *testing.T) {
 	require.ErrorIs(t, err, syscall.ECONNREFUSED)
 	// Both ends report the traffic. A connection within a cluster, or to one without a tunnel, is counted once.
 	requireTraffic := func(c *cluster, want ...tunnel.Traffic) {
-		require.EventuallyWithT(t, func(t *assert.CollectT) {
+		wait.For(t, func(try wait.Try) {
 			got := tunnel.TrafficOf(c.counts, c.name)
 			for i := range got {
-				assert.Equal(t, got[i].Failed == 0 && got[i].From == c.name, got[i].ConnectSeconds > 0)
-				assert.Equal(t, got[i].Failed == 0, got[i].Bytes >= uint64(len("hello old")))
+				assert.Equal(try, got[i].Failed == 0 && got[i].From == c.name, got[i].ConnectSeconds > 0)
+				assert.Equal(try, got[i].Failed == 0, got[i].Bytes >= uint64(len("hello old")))
 				got[i].ConnectSeconds, got[i].Bytes = 0, 0
 			}
-			assert.Subset(t, got, want)
-		}, 10*time.Second, 10*time.Millisecond)
+			assert.Subset(try, got, want)
+		})
 	}
 	requireTraffic(
 		west,
@@ -273,10 +274,10 @@ func testRetiredCluster(t *testing.T, terminating bool) {
 
 	if terminating {
 		east.stop()
-		require.Eventually(t, func() bool {
+		wait.For(t, func(try wait.Try) {
 			c, err := net.Dial("tcp", east.port.Addr().String())
-			return err != nil || c.Close() != nil
-		}, 10*time.Second, time.Millisecond, "the port closes")
+			require.True(try, err != nil || c.Close() != nil)
+		}, "the port closes")
 	}
 	east.alone.Store(true)
 	require.NoError(t, open.SetReadDeadline(time.Now().Add(10*time.Second)))
@@ -388,7 +389,9 @@ func TestPublishedVirtualIPIsNotDialled(t *testing.T) {
 			require.NoError(t, err)
 			defer conn.Close()
 		}
-		require.Eventually(t, func() bool { return strings.Count(west.log.String(), "is a local virtual IP") > i }, 10*time.Second, time.Millisecond)
+		wait.For(t, func(try wait.Try) {
+			require.Greater(try, strings.Count(west.log.String(), "is a local virtual IP"), i)
+		})
 	}
 	require.Empty(t, tunnel.TrafficOf(east.counts, "east"))
 }

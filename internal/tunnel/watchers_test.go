@@ -21,6 +21,7 @@ import (
 	"github.com/isthmus-dns/isthmus/internal/pki"
 	"github.com/isthmus-dns/isthmus/internal/watcher"
 	"github.com/isthmus-dns/isthmus/test/lib/freeport"
+	"github.com/isthmus-dns/isthmus/test/lib/wait"
 )
 
 const site = `clusterset: prod
@@ -99,16 +100,14 @@ func TestWithoutKubernetes(t *testing.T) {
 	})
 
 	var address string
-	require.Eventually(t, func() bool {
+	wait.For(t, func(try wait.Try) {
 		q := new(mdns.Msg)
 		q.SetQuestion("orders.shop.global.", mdns.TypeA)
 		r, err := mdns.Exchange(q, "127.0.0.1:"+port)
-		if err != nil || len(r.Answer) == 0 {
-			return false
-		}
+		require.NoError(try, err)
+		require.NotEmpty(try, r.Answer)
 		address = net.JoinHostPort(r.Answer[0].(*mdns.A).A.String(), fmt.Sprint(east.server))
-		return true
-	}, 30*time.Second, 50*time.Millisecond)
+	})
 	require.Regexp(t, `^127\.(6[4-9]|[7-9]\d|1[01]\d|12[0-7])\.`, address)
 	conn, err := net.Dial("tcp", address)
 	require.NoError(t, err)

@@ -11,7 +11,6 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
-	"time"
 
 	mdns "github.com/miekg/dns"
 	"github.com/stretchr/testify/require"
@@ -21,6 +20,7 @@ import (
 	"github.com/isthmus-dns/isthmus/internal/status/clusterdns"
 	"github.com/isthmus-dns/isthmus/test/lib/freeport"
 	"github.com/isthmus-dns/isthmus/test/lib/need"
+	"github.com/isthmus-dns/isthmus/test/lib/wait"
 )
 
 // TestClusterDNS asks an agent through the CoreDNS of Kubernetes clusters, with the block of the installation and without it.
@@ -47,10 +47,10 @@ func TestClusterDNS(t *testing.T) {
 					_ = coredns.Wait()
 				}
 				// CoreDNS opens its TCP port before the UDP port, which the checker uses.
-				require.Eventually(t, func() bool {
+				wait.For(t, func(try wait.Try) {
 					_, err := mdns.Exchange(new(mdns.Msg).SetQuestion("example.", mdns.TypeA), "127.0.0.1:"+port)
-					return err == nil
-				}, patience, 10*time.Millisecond)
+					require.NoError(try, err)
+				})
 				return stop
 			}
 			// What a cluster forwards to, which does not know the zone.
@@ -60,7 +60,9 @@ func TestClusterDNS(t *testing.T) {
 				Resolv: resolv, Port: port, Zones: []string{"global"}, Client: fake.NewClientset(), Namespace: "isthmus", Logger: slog.New(slog.DiscardHandler),
 			})
 			stop := start(main + ours)
-			require.Eventually(t, func() bool { return checker.Look(t.Context()) == 0 }, patience, 10*time.Millisecond, "the agent may still be loading its table")
+			wait.For(t, func(try wait.Try) {
+				require.Zero(try, checker.Look(t.Context()))
+			}, "the agent may still be loading its table")
 			stop()
 			stop = start(main)
 			defer stop()

@@ -16,6 +16,7 @@ import (
 
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/internal/config"
+	"github.com/isthmus-dns/isthmus/test/lib/wait"
 )
 
 const nodeManifest = `apiVersion: v1
@@ -60,13 +61,13 @@ func TestGatewayAddressConflict(t *testing.T) {
 		}
 		return ""
 	}
-	west.until("the conflict is known", func() bool { return problem() == gateway+" node n1: db.vms of east" })
-	west.until("the agent knows it, too", func() bool { return west.agent.View().Taken == gateway+":0" })
-	require.Eventually(t, func() bool { return dns.address("db.vms.global.") == "" }, patience, 20*time.Millisecond)
+	west.until("the conflict is known", func(try wait.Try) { require.Equal(try, gateway+" node n1: db.vms of east", problem()) })
+	west.until("the agent knows it, too", func(try wait.Try) { require.Equal(try, gateway+":0", west.agent.View().Taken) })
+	wait.For(t, func(try wait.Try) { require.Empty(try, dns.address("db.vms.global.")) })
 	west.logged("remote gateway addresses are in use locally", "first="+gateway+":0", `here="node n1"`, "there=east")
 
 	west.manifest("node.yaml", fmt.Sprintf(nodeManifest, "10.9.9.8"))
-	require.Eventually(t, func() bool { return dns.address("db.vms.global.") == gateway }, patience, 20*time.Millisecond)
+	wait.For(t, func(try wait.Try) { require.Equal(try, gateway, dns.address("db.vms.global.")) })
 	require.Empty(t, problem())
 }
 

@@ -15,6 +15,7 @@ import (
 	"github.com/isthmus-dns/isthmus/internal/state"
 	"github.com/isthmus-dns/isthmus/internal/status/api"
 	"github.com/isthmus-dns/isthmus/test/lib/smalldisk"
+	"github.com/isthmus-dns/isthmus/test/lib/wait"
 )
 
 // stoppedOnSmallDisk returns a watcher that has published and was stopped, and the disk that now has its state directory.
@@ -52,7 +53,7 @@ func TestRestartsOnFullDisk(t *testing.T) {
 		r.start()
 		want := strconv.Itoa(last + restart)
 		r.logged("msg=publishing", "epoch="+want)
-		r.until("it publishes", r.publisher.Publishes)
+		r.until("it publishes", func(try wait.Try) { require.True(try, r.publisher.Publishes()) })
 		r.stop()
 		stored, err := os.ReadFile(filepath.Join(disk, "epoch"))
 		require.NoError(t, err)
@@ -67,13 +68,13 @@ func TestEpochNotStored(t *testing.T) {
 	require.NoError(t, os.WriteFile(filepath.Join(disk, "epoch"), []byte("7\n"), 0o600))
 	free := smalldisk.Fill(t, disk)
 	r.start()
-	r.until("status reports it", func() bool { return r.problem("NotPublishing") != "" })
+	r.until("status reports it", func(try wait.Try) { require.NotEmpty(try, r.problem("NotPublishing")) })
 	require.Equal(t, "nothing is published: epoch: write "+disk+"/epoch.tmp: no space left on device; free space or inodes on the file system of "+disk,
 		r.problem("NotPublishing"))
 	require.Empty(t, r.problem("StateNotSaved"), "one message for one error")
 	require.False(t, r.publisher.Publishes())
 	free()
-	r.until("it publishes", r.publisher.Publishes)
+	r.until("it publishes", func(try wait.Try) { require.True(try, r.publisher.Publishes()) })
 }
 
 // TestStateNotSaved: a watcher that publishes reports what it cannot store, until it can.
@@ -84,17 +85,17 @@ func TestStateNotSaved(t *testing.T) {
 	west.write(west.base + west.gossiping(east.gossip))
 	free := smalldisk.Fill(t, disk)
 	west.start()
-	west.until("status reports it", func() bool {
-		return strings.Contains(west.problem("StateNotSaved"), "no space left on device; free space")
+	west.until("status reports it", func(try wait.Try) {
+		require.Contains(try, west.problem("StateNotSaved"), "no space left on device; free space")
 	})
-	east.until("east has the part of west", func() bool { return east.knows("west") != nil })
+	east.until("east has the part of west", func(try wait.Try) { require.NotNil(try, east.knows("west")) })
 
 	free()
-	west.until("the known clusters are saved", func() bool {
+	west.until("the known clusters are saved", func(try wait.Try) {
 		known, _ := os.ReadFile(filepath.Join(disk, "clusters"))
-		return string(known) == "east\n"
+		require.Equal(try, "east\n", string(known))
 	})
-	west.until("the problem ends", func() bool { return west.problem("StateNotSaved") == "" })
+	west.until("the problem ends", func(try wait.Try) { require.Empty(try, west.problem("StateNotSaved")) })
 }
 
 func TestReadOnlyDisk(t *testing.T) {

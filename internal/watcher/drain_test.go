@@ -13,6 +13,7 @@ import (
 	"github.com/isthmus-dns/isthmus/discovery/answer"
 	"github.com/isthmus-dns/isthmus/discovery/kube"
 	"github.com/isthmus-dns/isthmus/internal/config"
+	"github.com/isthmus-dns/isthmus/test/lib/wait"
 )
 
 // TestDrain: clients in another cluster are sent elsewhere while a cluster is drained, or stay if there is nothing else. A
@@ -49,7 +50,9 @@ func TestDrain(t *testing.T) {
 	before := west.table.Clusters()[0].Version
 	dns.take()
 	east.start()
-	west.until("the new watcher has published", func() bool { return before.Less(west.table.Clusters()[0].Version) })
+	west.until("the new watcher has published", func(try wait.Try) {
+		require.True(try, before.Less(west.table.Clusters()[0].Version))
+	})
 	dns.until("north=100")
 	require.Equal(t, []string{"north=100"}, dns.take())
 	require.True(t, west.knows("east").Drained)

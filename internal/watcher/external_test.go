@@ -20,6 +20,7 @@ import (
 
 	"github.com/isthmus-dns/isthmus/internal/agent"
 	"github.com/isthmus-dns/isthmus/test/lib/freeport"
+	"github.com/isthmus-dns/isthmus/test/lib/wait"
 )
 
 // machine is a VM on loopback: a process that accepts connections.
@@ -150,10 +151,10 @@ func (r *resolver) take() []string {
 func (r *resolver) until(want string) time.Duration {
 	r.t.Helper()
 	began, got := time.Now(), ""
-	require.Eventually(r.t, func() bool {
+	wait.For(r.t, func(try wait.Try) {
 		got = r.weights()
-		return got == want
-	}, patience, 10*time.Millisecond, "want %s", want)
+		require.Equal(try, want, got)
+	}, "want %s", want)
 	return time.Since(began).Round(time.Millisecond)
 }
 
@@ -204,7 +205,10 @@ func TestVirtualMachineDiesAndReturns(t *testing.T) {
 	east.stop()
 	east.start()
 	up := func(state string) float64 { return east.checked(t)[state] }
-	east.until("the new watcher has checked all", func() bool { return up("up") == 2 && up("down") == 1 })
+	east.until("the new watcher has checked all", func(try wait.Try) {
+		require.Equal(try, 2.0, up("up"))
+		require.Equal(try, 1.0, up("down"))
+	})
 	asking()
 	names.weights()
 	require.Equal(t, []string{"central=60 east=40"}, names.take(), "and nothing else in between")

@@ -7,14 +7,15 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/isthmus-dns/isthmus/internal/ipfamily"
+	"github.com/isthmus-dns/isthmus/test/lib/wait"
 )
 
 // TestClientFamilies: agents get the families of the host, unless the cluster has CIDRs or watcher.yaml names them.
 func TestClientFamilies(t *testing.T) {
 	t.Parallel()
 	r := live(t, "west", "")
-	agentHas := func(want ipfamily.Clients) func() bool {
-		return func() bool { return r.agent.View().IPFamilies == want }
+	agentHas := func(want ipfamily.Clients) func(wait.Try) {
+		return func(try wait.Try) { require.Equal(try, want, r.agent.View().IPFamilies) }
 	}
 	addrs, err := net.InterfaceAddrs()
 	require.NoError(t, err)

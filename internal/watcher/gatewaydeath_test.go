@@ -26,6 +26,7 @@ import (
 	"github.com/isthmus-dns/isthmus/gossip/replica"
 	"github.com/isthmus-dns/isthmus/gossip/trust"
 	"github.com/isthmus-dns/isthmus/test/lib/freeport"
+	"github.com/isthmus-dns/isthmus/test/lib/wait"
 )
 
 // testPool is a gossip pool in memory.
@@ -328,7 +329,7 @@ const generous = 20 * time.Second
 func until(t *testing.T, began time.Time, agents []*replica.Subscriber, e *entrance, state string) time.Duration {
 	t.Helper()
 	for _, s := range agents {
-		require.Eventually(t, func() bool { return e.state(s.Gateways()) == state }, generous, 5*time.Millisecond, state)
+		wait.For(t, func(try wait.Try) { require.Equal(try, state, e.state(s.Gateways())) }, state)
 	}
 	return time.Since(began)
 }
@@ -337,7 +338,7 @@ func until(t *testing.T, began time.Time, agents []*replica.Subscriber, e *entra
 // may be replaced by what another watcher says.
 func checked(t *testing.T, s *replica.Subscriber) {
 	t.Helper()
-	require.Eventually(t, func() bool { return !s.Gateways().Preliminary }, generous, 5*time.Millisecond)
+	wait.For(t, func(try wait.Try) { require.False(try, s.Gateways().Preliminary) })
 }
 
 // TestGatewayDiesAndReturns: what breaks is told to every agent of the cluster,
@@ -397,7 +398,7 @@ func TestGatewayDiesAndReturns(t *testing.T) {
 		w.stop()
 	}
 	// Doors have a loop each until the test ends.
-	require.Eventually(t, func() bool { return runtime.NumGoroutine() <= idle+len(all)+2 }, generous, 10*time.Millisecond, "goroutines stay")
+	wait.For(t, func(try wait.Try) { require.LessOrEqual(try, runtime.NumGoroutine(), idle+len(all)+1) }, "goroutines stay")
 }
 
 // someCertificate is one that no client trusts: a check doesn't ask whose it is.
@@ -473,10 +474,10 @@ func TestWatcherDies(t *testing.T) {
 	checked(t, s)
 
 	second := pool.join(t, "w1", "west", addrs[1])
-	require.Eventually(t, second.Ready, generous, 5*time.Millisecond)
+	wait.For(t, func(try wait.Try) { require.True(try, second.Ready()) })
 	o := watchOver(t, s, down)
 	first.stop()
-	require.Eventually(t, func() bool { return !s.Stale() }, generous, 5*time.Millisecond)
+	wait.For(t, func(try wait.Try) { require.False(try, s.Stale()) })
 	began := time.Now()
 	good.shut()
 	took := until(t, began, agent, up, "down")
@@ -505,19 +506,19 @@ func TestOnlyWatcherRestarts(t *testing.T) {
 	o := watchOver(t, s, down)
 	west.stop()
 	stepDown()
-	require.Eventually(t, s.Stale, generous, 5*time.Millisecond)
+	wait.For(t, func(try wait.Try) { require.True(try, s.Stale()) })
 
 	west = pool.join(t, "w0", "west", addr)
 	west.publisher.Update(onLoopback("west"))
 	west.lead(t, store)
-	require.Eventually(t, func() bool { return !s.Stale() }, generous, 5*time.Millisecond)
+	wait.For(t, func(try wait.Try) { require.False(try, s.Stale()) })
 	held := s.Gateways()
-	require.Eventually(t, func() bool {
-		return west.Gateways().State("east", discovery.GatewayAddress{AddrPort: down.addr, Check: discovery.CheckTCP}).Known
-	}, generous, 5*time.Millisecond)
+	wait.For(t, func(try wait.Try) {
+		require.True(try, west.Gateways().State("east", discovery.GatewayAddress{AddrPort: down.addr, Check: discovery.CheckTCP}).Known)
+	})
 	door.open()
 	until(t, time.Now(), []*replica.Subscriber{s}, down, "up")
-	require.Eventually(t, func() bool { return o.saw("up") }, generous, time.Millisecond)
+	wait.For(t, func(try wait.Try) { require.True(try, o.saw("up")) })
 	o.stop()
 	require.Equal(t, map[string]bool{"down": true, "up": true}, o.seen, "and never unknown")
 	require.NotSame(t, held, s.Gateways())

@@ -15,6 +15,7 @@ import (
 
 	"github.com/isthmus-dns/isthmus/internal/config"
 	"github.com/isthmus-dns/isthmus/test/lib/freeport"
+	"github.com/isthmus-dns/isthmus/test/lib/wait"
 )
 
 // patience bounds waits for real sockets on a busy machine.
@@ -48,7 +49,9 @@ http: %s
 	return w, stop
 }
 
-func met(w *Watcher) func() bool { return func() bool { return len(w.pool.Members()) == 2 } }
+func met(w *Watcher) func(wait.Try) {
+	return func(try wait.Try) { require.Len(try, w.pool.Members(), 2) }
+}
 
 // TestAWatcherFindsItsPeersWithoutSeeds: a watcher whose seeds are down is
 // started again, and comes back into the pool by what its state folder holds.
@@ -57,11 +60,11 @@ func TestAWatcherFindsItsPeersWithoutSeeds(t *testing.T) {
 	eastGossip, westGossip, dir := freeport.Addr(t), freeport.Addr(t), t.TempDir()
 	east, _ := start(t, "east", t.TempDir(), eastGossip)
 	west, stop := start(t, "west", dir, westGossip, eastGossip)
-	require.Eventually(t, met(west), patience, 10*time.Millisecond)
+	wait.For(t, met(west))
 	stop()
-	require.Eventually(t, func() bool { return !met(east)() }, patience, 10*time.Millisecond)
+	wait.For(t, func(try wait.Try) { require.Len(try, east.pool.Members(), 1) })
 
 	again, _ := start(t, "west", dir, westGossip, freeport.Addr(t))
-	require.Eventually(t, met(again), patience, 10*time.Millisecond)
-	require.Eventually(t, met(east), patience, 10*time.Millisecond)
+	wait.For(t, met(again))
+	wait.For(t, met(east))
 }

@@ -10,6 +10,7 @@ import (
 
 	"github.com/isthmus-dns/isthmus/discovery/probe"
 	"github.com/isthmus-dns/isthmus/test/lib/freeport"
+	"github.com/isthmus-dns/isthmus/test/lib/wait"
 )
 
 // balanced is a Service with two ports behind a load balancer.
@@ -71,7 +72,7 @@ func TestClientsGoWhereTheirPortAnswers(t *testing.T) {
 	}
 	until("central.app", "127.7.1.2")
 	until("new", "127.7.1.3")
-	west.until("all ports were checked", func() bool {
+	west.until("all ports were checked", func(try wait.Try) {
 		known := 0
 		for _, cluster := range []string{"east", "central"} {
 			for _, r := range west.gateways.prober.Snapshot().Cluster(cluster) {
@@ -80,7 +81,7 @@ func TestClientsGoWhereTheirPortAnswers(t *testing.T) {
 				}
 			}
 		}
-		return known == 8
+		require.Equal(try, 8, known)
 	})
 	for name, want := range map[string]string{"app": "127.7.1.1", "second": "127.7.1.3"} {
 		inRow := 0 // the agent gets the results a moment later

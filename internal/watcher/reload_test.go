@@ -30,6 +30,7 @@ import (
 	"github.com/isthmus-dns/isthmus/internal/status/api"
 	"github.com/isthmus-dns/isthmus/test/lib/freeport"
 	"github.com/isthmus-dns/isthmus/test/lib/logbuffer"
+	"github.com/isthmus-dns/isthmus/test/lib/wait"
 )
 
 // running is a watcher that follows its file, and an agent of it.
@@ -66,8 +67,11 @@ func liveWith(t *testing.T, cluster, text string, o Options) *running {
 	r.agent, err = replica.NewSubscriber(replica.SubscriberConfig{Watchers: []string{r.gossip}, Identity: own, Table: discovery.NewTable()})
 	require.NoError(t, err)
 	r.begin(r.agent.Run)
-	r.until("the agent is in step", func() bool { return !r.agent.Stale() && r.agent.View() != nil })
-	r.until("the file was read", func() bool { return value(t, r.reloads.total.WithLabelValues("ok")) == 1 })
+	r.until("the agent is in step", func(try wait.Try) {
+		require.False(try, r.agent.Stale())
+		require.NotNil(try, r.agent.View())
+	})
+	r.until("the file was read", func(try wait.Try) { require.Equal(try, 1.0, value(t, r.reloads.total.WithLabelValues("ok"))) })
 	r.log.Take()
 	return r
 }
@@ -106,23 +110,20 @@ func (r *running) write(text string) {
 	require.NoError(r.t, os.Rename(r.file+".new", r.file))
 }
 
-func (r *running) until(what string, ok func() bool) {
+func (r *running) until(what string, check func(wait.Try)) {
 	r.t.Helper()
-	require.Eventually(r.t, ok, patience, 5*time.Millisecond, what)
+	wait.For(r.t, check, what)
 }
 
 // logged waits for lines of the log that hold all texts.
 func (r *running) logged(texts ...string) string {
 	r.t.Helper()
 	all := ""
-	r.until(fmt.Sprint("the log has ", texts), func() bool {
+	r.until(fmt.Sprint("the log has ", texts), func(try wait.Try) {
 		all += r.log.Take()
 		for _, text := range texts {
-			if !strings.Contains(all, text) {
-				return false
-			}
+			require.Contains(try, all, text)
 		}
-		return true
 	})
 	return all
 }
@@ -162,7 +163,7 @@ func TestReloadOfRouting(t *testing.T) {
 	require.Equal(t, "order latency", r.status().Routing)
 
 	r.write(r.base + r.gossiping() + "routing:\n  affinity: client\n  services: [{match: shop/*, failover: []}]\n")
-	r.until("the agent has it", func() bool { return r.routing().Affinity == locality.AffinityClient })
+	r.until("the agent has it", func(try wait.Try) { require.Equal(try, locality.AffinityClient, r.routing().Affinity) })
 	require.Empty(t, r.routing().Order)
 	require.Equal(t, []locality.Failover{}, r.routing().Services[0].Failover, "none, where nil would be those of all")
 	r.logged(`msg="configuration reloaded"`, "changed=routing")
@@ -179,7 +180,7 @@ func TestReloadOfRouting(t *testing.T) {
 	require.Equal(t, "affinity client, services (1)", r.status().Routing)
 
 	r.write(r.base + r.gossiping())
-	r.until("the agent has the default", func() bool { return r.agent.View().Routing == "" })
+	r.until("the agent has the default", func(try wait.Try) { require.Empty(try, r.agent.View().Routing) })
 	r.logged("changed=routing")
 	require.Equal(t, 1.0, value(t, r.reloads.successful))
 	require.Empty(t, r.status().Errors)
@@ -193,7 +194,7 @@ func TestReloadLiveFields(t *testing.T) {
 	r := live(t, "west", "gateways: [{addresses: [192.0.2.1]}]\nlocality: a\n")
 	east := live(t, "east", "")
 	own := func() *discovery.Cluster { return r.knows("west") }
-	r.until("the own part is there", func() bool { return own() != nil })
+	r.until("the own part is there", func(try wait.Try) { require.NotNil(try, own()) })
 	require.Equal(t, "192.0.2.1", own().GatewaySets[0].Gateways[0].Addresses[0].String())
 	require.Len(t, r.pool.Members(), 1)
 	require.Equal(t, probe.DefaultHealth(), r.gateways.prober.Health())
@@ -205,14 +206,14 @@ func TestReloadLiveFields(t *testing.T) {
 		"configuration needs a restart", `fields="network, forget, http"`)
 	require.Equal(t, 7*time.Second, r.gateways.prober.Health().Interval)
 	require.Equal(t, 7*time.Second, r.endpoints.Health().Interval)
-	r.until("agents have the gateway", func() bool {
-		return own().GatewaySets[0].Gateways[0].Addresses[0] == netip.MustParseAddr("192.0.2.2")
+	r.until("agents have the gateway", func(try wait.Try) {
+		require.Equal(try, netip.MustParseAddr("192.0.2.2"), own().GatewaySets[0].Gateways[0].Addresses[0])
 	})
 	require.Equal(t, "b", own().Locality.Region)
 	require.Empty(t, own().Network)
-	r.until("agents see from there", func() bool { return r.agent.View().Locality.Region == "b" })
+	r.until("agents see from there", func(try wait.Try) { require.Equal(try, "b", r.agent.View().Locality.Region) })
 	r.until("east was joined", met(r.Watcher))
-	r.until("east is known", func() bool { return r.knows("east") != nil })
+	r.until("east is known", func(try wait.Try) { require.NotNil(try, r.knows("east")) })
 	require.Equal(t, []string{"network", "forget", "http"}, r.status().Restart)
 	require.Equal(t, 3.0, value(t, r.reloads.restart))
 	require.Equal(t, "every 7s, timeout 2s, down after 3, up after 2", r.status().Health)
@@ -221,7 +222,7 @@ func TestReloadLiveFields(t *testing.T) {
 	// rules work at once.
 	r.write(r.base + "locality: b\ngateways: [{addresses: [192.0.2.2]}]\nhealth: {interval: 7s}\n" +
 		"import: {clusters: {deny: [east]}}\n" + r.gossiping(east.gossip))
-	r.until("east is denied", func() bool { return r.knows("east") == nil })
+	r.until("east is denied", func(try wait.Try) { require.Nil(try, r.knows("east")) })
 	r.logged("changed=import")
 	require.Empty(t, r.status().Restart)
 	require.Zero(t, value(t, r.reloads.restart))
@@ -233,7 +234,7 @@ func TestReloadNeverLosesTheRecord(t *testing.T) {
 	t.Parallel()
 	r := live(t, "west", "gateways: [{addresses: [192.0.2.1]}]\n")
 	own := func() *discovery.Cluster { return r.knows("west") }
-	r.until("the own part is there", func() bool { return own() != nil })
+	r.until("the own part is there", func(try wait.Try) { require.NotNil(try, own()) })
 	var many strings.Builder
 	many.WriteString("routing: {order: latency}\ngateways:\n")
 	for range discovery.MaxGateways {
@@ -268,7 +269,7 @@ func TestReloadOfAMissingFile(t *testing.T) {
 	r.logged("watcher.yaml: cannot be read: no such file or directory")
 	require.Equal(t, locality.OrderLatency, r.routing().Order)
 	r.write(r.base + r.gossiping() + "routing: {affinity: client}\n")
-	r.until("the agent has it", func() bool { return r.routing().Affinity == locality.AffinityClient })
+	r.until("the agent has it", func(try wait.Try) { require.Equal(try, locality.AffinityClient, r.routing().Affinity) })
 }
 
 // TestReloadOnSIGHUP says that it was done though nothing has changed.
@@ -308,11 +309,11 @@ func TestExportProblemsInStatus(t *testing.T) {
 			"\n---\n{apiVersion: discovery.k8s.io/v1, kind: EndpointSlice, metadata: {name: a, namespace: shop, labels: {kubernetes.io/service-name: a}}, addressType: IPv4, ports: [{port: 80}], endpoints: [{addresses: [10.1.0.1]}]}"
 		require.NoError(t, os.WriteFile(filepath.Join(filepath.Dir(r.file), "manifests", "a.yaml"), []byte(text), 0o600))
 	}
-	has := func(want map[string][]string) func() bool {
-		return func() bool {
-			return maps.EqualFunc(want, r.state().Troubles, func(texts []string, reasons []finding.Finding) bool {
+	has := func(want map[string][]string) func(wait.Try) {
+		return func(try wait.Try) {
+			require.True(try, maps.EqualFunc(want, r.state().Troubles, func(texts []string, reasons []finding.Finding) bool {
 				return slices.EqualFunc(texts, reasons, func(text string, reason finding.Finding) bool { return text == reason.Error() })
-			})
+			}))
 		}
 	}
 	const edge, export = "gateway set default: Service infra/edge: does not exist", `isthmus.dev/export: "true"`
@@ -323,9 +324,10 @@ func TestExportProblemsInStatus(t *testing.T) {
 	r.write(r.base + r.gossiping())
 	r.until("all is well", has(nil))
 	write("isthmus.dev/export: true") // without quotes
-	r.until("a manifest is broken", func() bool {
+	r.until("a manifest is broken", func(try wait.Try) {
 		reasons := r.state().Troubles["a manifest"]
-		return len(reasons) > 0 && strings.HasPrefix(reasons[0].Text, "a.yaml:1: ")
+		require.NotEmpty(try, reasons)
+		require.True(try, strings.HasPrefix(reasons[0].Text, "a.yaml:1: "), reasons[0].Text)
 	})
 	write(export)
 	r.until("it is mended", has(nil))

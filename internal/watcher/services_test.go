@@ -1,13 +1,13 @@
 package watcher
 
 import (
-	"slices"
 	"strings"
 	"testing"
 
 	"github.com/stretchr/testify/require"
 
 	"github.com/isthmus-dns/isthmus/discovery"
+	"github.com/isthmus-dns/isthmus/test/lib/wait"
 )
 
 // TestServicesWithoutKubernetes: the list in watcher.yaml is what agents know, also when it
@@ -15,7 +15,7 @@ import (
 func TestServicesWithoutKubernetes(t *testing.T) {
 	t.Parallel()
 	r := live(t, "west", "")
-	r.until("the own part is there", func() bool { return r.knows("west") != nil })
+	r.until("the own part is there", func(try wait.Try) { require.NotNil(try, r.knows("west")) })
 	uid := r.knows("west").UID
 	r.stop()
 	r.base = strings.Replace(r.base, "source: {manifests: {dir: manifests}}\n", "", 1)
@@ -30,7 +30,7 @@ func TestServicesWithoutKubernetes(t *testing.T) {
 	}
 	has := func(name discovery.Key, want ...string) {
 		t.Helper()
-		r.until(string(name), func() bool { return slices.Equal(want, endpoints(name)) })
+		r.until(string(name), func(try wait.Try) { require.Equal(try, want, endpoints(name)) })
 	}
 	const billing, names = "{name: billing.shop, port: 9000, addresses: [192.0.2.20, 192.0.2.21]}", "{name: names.infra, port: 53, addresses: [192.0.2.22]}"
 	list(billing)
@@ -56,5 +56,5 @@ func TestListedServicesAreNoTenants(t *testing.T) {
 	r.base = strings.Replace(r.base, "source: {manifests: {dir: manifests}}\n", "", 1)
 	r.write(r.base + r.gossiping() + "security: {isolateNamespaces: true}\nservices: [{name: billing.shop, port: 9000, addresses: [192.0.2.20]}]\n")
 	r.start()
-	r.until("the service is published", func() bool { return r.agent.Table().Lookup("billing.shop") != nil })
+	r.until("the service is published", func(try wait.Try) { require.NotNil(try, r.agent.Table().Lookup("billing.shop")) })
 }

@@ -46,6 +46,7 @@ import (
 
 	"github.com/isthmus-dns/isthmus/test/lib/freeport"
 	"github.com/isthmus-dns/isthmus/test/lib/need"
+	"github.com/isthmus-dns/isthmus/test/lib/wait"
 )
 
 // asks is what a combination is asked.
@@ -333,11 +334,12 @@ func TestMetadataInALog(t *testing.T) {
 			before := len(j.String())
 			tt.ask(t, port)
 			var got string
-			require.Eventually(t, func() bool {
+			wait.For(t, func(try wait.Try) {
 				_, line, ok := strings.Cut(j.String()[before:], "[INFO] ")
 				_, got, _ = strings.Cut(strings.TrimSpace(line), tt.qtype+" ")
-				return ok && strings.HasSuffix(got, "]")
-			}, 5*time.Second, time.Millisecond)
+				require.True(try, ok)
+				require.True(try, strings.HasSuffix(got, "]"), got)
+			})
 			require.Contains(t, tt.want, got)
 		})
 	}

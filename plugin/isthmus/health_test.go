@@ -19,6 +19,7 @@ import (
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/discovery/locality"
 	"github.com/isthmus-dns/isthmus/internal/ipfamily"
+	"github.com/isthmus-dns/isthmus/test/lib/wait"
 )
 
 // TestDownAddressesAreOmitted: addresses that are down leave the answers while their cluster
@@ -290,8 +291,8 @@ func TestOldStatesAreReleased(t *testing.T) {
 	old := weak.Make(w.Gateways())
 	w.check("east 192.0.2.2:443 down")
 	require.Equal(t, "192.0.2.9", s.answer("other.shop.global A"))
-	require.Eventually(t, func() bool {
+	wait.For(t, func(try wait.Try) {
 		runtime.GC()
-		return old.Value() == nil
-	}, 10*time.Second, time.Millisecond)
+		require.Nil(try, old.Value())
+	})
 }

@@ -4,13 +4,13 @@ import (
 	"fmt"
 	"strings"
 	"testing"
-	"time"
 
 	"github.com/coredns/coredns/plugin/test"
 	"github.com/miekg/dns"
 	"github.com/stretchr/testify/require"
 
 	"github.com/isthmus-dns/isthmus/discovery"
+	"github.com/isthmus-dns/isthmus/test/lib/wait"
 )
 
 func TestNames(t *testing.T) {
@@ -320,7 +320,7 @@ func TestTableNotLoaded(t *testing.T) {
 
 	w.publish(cluster("west", west, gateway(1, "192.0.2.1")), service("b.a", 1, 1, "10.1.0.1"), service("down.a", 0, 1, "10.1.0.2"))
 	w.table.SetPartial()
-	require.Eventually(t, s.handler.Ready, 10*time.Second, time.Millisecond)
+	wait.For(t, func(try wait.Try) { require.True(try, s.handler.Ready()) })
 	denied("SERVFAIL", "SERVFAIL")
 	require.Equal(t, "10.1.0.1", s.answer("b.a.global. A"))
 	require.Equal(t, "NODATA", s.answer("b.a.global. AAAA"))

@@ -8,7 +8,6 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
-	"time"
 
 	_ "github.com/coredns/coredns/plugin/geoip"
 	_ "github.com/coredns/coredns/plugin/metadata"
@@ -20,6 +19,7 @@ import (
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/internal/publish"
 	"github.com/isthmus-dns/isthmus/plugin/isthmus"
+	"github.com/isthmus-dns/isthmus/test/lib/wait"
 )
 
 func TestPublished(t *testing.T) {
@@ -58,7 +58,7 @@ func TestPublished(t *testing.T) {
 		m.IsEdns0().Option = options
 		return exchange(t, "udp", server, m)
 	}
-	require.Eventually(t, func() bool { return len(query("udp.shop.example.", dns.TypeA).Answer) > 0 }, 10*time.Second, 10*time.Millisecond)
+	wait.For(t, func(try wait.Try) { require.NotEmpty(try, query("udp.shop.example.", dns.TypeA).Answer) })
 	inCambridge := &dns.EDNS0_SUBNET{Code: dns.EDNS0SUBNET, Family: 1, SourceNetmask: 32, Address: net.ParseIP("81.2.69.142")}
 	for range 20 {
 		require.Contains(t, query("udp.shop.example.", dns.TypeA).Answer[0].String(), "192.0.2.1")

@@ -30,6 +30,7 @@ import (
 	"github.com/isthmus-dns/isthmus/plugin/isthmus"
 	"github.com/isthmus-dns/isthmus/test/lib/freeport"
 	"github.com/isthmus-dns/isthmus/test/lib/logbuffer"
+	"github.com/isthmus-dns/isthmus/test/lib/wait"
 )
 
 func init() {
@@ -158,7 +159,7 @@ func TestReload(t *testing.T) {
 	answered := func() {
 		t.Helper()
 		seen := queries.Load()
-		require.Eventually(t, func() bool { return queries.Load() > seen+20 }, 10*time.Second, time.Millisecond)
+		wait.For(t, func(try wait.Try) { require.Greater(try, queries.Load(), seen+20) })
 	}
 	answered() // a reload while the first accept is still starting can hang in CoreDNS
 	for _, more := range []string{"", " ttl 7\n", "", " ttl 8\n fallthrough\n"} {
@@ -181,13 +182,13 @@ func TestReload(t *testing.T) {
 		require.Error(t, err)
 		answered()
 	}
-	require.Eventually(t, func() bool { return opened.Running.Load() == 1 }, 10*time.Second, time.Millisecond, "the links of the reload that failed end")
+	wait.For(t, func(try wait.Try) { require.EqualValues(try, 1, opened.Running.Load()) }, "the links of the reload that failed end")
 	require.Len(t, opened.Configs(), 3)
 	next, err := i.Load().Restart(corefile(strings.ReplaceAll(body(""), "watcher a", "watcher d")))
 	require.NoError(t, err)
 	i.Store(next)
 	answered()
-	require.Eventually(t, func() bool { return opened.Running.Load() == 1 }, 10*time.Second, time.Millisecond, "the first link is unused")
+	wait.For(t, func(try wait.Try) { require.EqualValues(try, 1, opened.Running.Load()) }, "the first link is unused")
 
 	late := demo(t)
 	view, watcher := late.view.Swap(nil), isthmus.Watcher(late)
@@ -213,7 +214,7 @@ func TestLameDuck(t *testing.T) {
 		require.EqualValues(t, 1, running)
 	})
 	_, opened := start(t, demo(t), "global:0 {\n zones\n bind 127.0.0.1\n isthmus {\n watcher a\n insecure\n }\n}\n")
-	require.Eventually(t, func() bool { return opened.Running.Load() == 1 }, 10*time.Second, time.Millisecond)
+	wait.For(t, func(try wait.Try) { require.EqualValues(try, 1, opened.Running.Load()) })
 	lameDuck = func() {
 		time.Sleep(10 * time.Millisecond) // a link that was told to stop has done so
 		running = opened.Running.Load()

@@ -21,6 +21,7 @@ import (
 	"github.com/isthmus-dns/isthmus/test/lib/freeport"
 	"github.com/isthmus-dns/isthmus/test/lib/logbuffer"
 	"github.com/isthmus-dns/isthmus/test/lib/need"
+	"github.com/isthmus-dns/isthmus/test/lib/wait"
 )
 
 // TestDistributions edits Corefiles with the structure of ten distributions. Each stock CoreDNS starts with them,
@@ -70,7 +71,9 @@ func TestDistributions(t *testing.T) {
 						}
 						return reply.Answer[0].(*dns.A).A.String()
 					}
-					require.Eventually(t, func() bool { return got() == want }, 30*time.Second, 20*time.Millisecond, "%s\n%s\n%s", got(), place(corefile), log)
+					wait.Within(t, 30*time.Second, func(try wait.Try) {
+						require.Equal(try, want, got())
+					}, "%s\n%s\n%s", got(), place(corefile), log)
 				}
 			})
 		}
@@ -92,11 +95,11 @@ func TestReload(t *testing.T) {
 			require.NoError(t, os.WriteFile(file, []byte(text), 0o600))
 			sums := func(log *logbuffer.Buffer) []string { return checksum.FindAllString(log.String(), -1) }
 			running := start(t, filepath.Join(binDir, version.Name()), file)
-			require.Eventually(t, func() bool { return len(sums(running)) == 1 }, 30*time.Second, 20*time.Millisecond)
+			wait.Within(t, 30*time.Second, func(try wait.Try) { require.Len(try, sums(running), 1) })
 			require.NoError(t, os.WriteFile(file, []byte(withStub(t, text)), 0o600))
-			require.Eventually(t, func() bool { return len(sums(running)) == 2 }, 30*time.Second, 20*time.Millisecond)
+			wait.Within(t, 30*time.Second, func(try wait.Try) { require.Len(try, sums(running), 2) })
 			fresh := start(t, filepath.Join(binDir, version.Name()), file) // CoreDNS shares its ports
-			require.Eventually(t, func() bool { return len(sums(fresh)) == 1 }, 30*time.Second, 20*time.Millisecond)
+			wait.Within(t, 30*time.Second, func(try wait.Try) { require.Len(try, sums(fresh), 1) })
 			require.Equal(t, sums(running)[1], sums(fresh)[0])
 		})
 	}

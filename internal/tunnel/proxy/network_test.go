@@ -16,6 +16,7 @@ import (
 
 	"github.com/isthmus-dns/isthmus/internal/access"
 	"github.com/isthmus-dns/isthmus/internal/tunnel/proxy"
+	"github.com/isthmus-dns/isthmus/test/lib/wait"
 )
 
 // These tests are about behaving as a direct connection would.
@@ -176,7 +177,9 @@ func TestHalfClosedConnectionEndsWithItsPeer(t *testing.T) {
 	defer (<-ended).Close()
 	require.NoError(t, c.SetLinger(0)) // the reset that a keepalive gets after a minute
 	require.NoError(t, c.Close())
-	require.Eventually(t, func() bool { return counted(t, registry, "isthmus_tunnel_calls_total", "reset") == 1 }, patience, 10*time.Millisecond)
+	wait.For(t, func(try wait.Try) {
+		require.Equal(try, 1.0, counted(t, registry, "isthmus_tunnel_calls_total", "reset"))
+	})
 }
 
 // TestResponseBeforeReset: a server refuses an upload, and closes without reading it.
@@ -345,9 +348,9 @@ func TestFlowFollowsItsServer(t *testing.T) {
 		n, _ := c.Read(b)
 		return string(b[:n])
 	}
-	require.Eventually(t, func() bool { return reply() == "old" }, patience, 10*time.Millisecond)
+	wait.For(t, func(try wait.Try) { require.Equal(try, "old", reply()) })
 	gate.set(udpServer(t, "new"))
-	require.Eventually(t, func() bool { return reply() == "new" }, patience, 50*time.Millisecond)
+	wait.For(t, func(try wait.Try) { require.Equal(try, "new", reply()) })
 }
 
 // TestFlowsHaveTheirOwnBudget: a resolver's ports displace neither connections nor another client's flow.

@@ -23,6 +23,7 @@ import (
 	"github.com/isthmus-dns/isthmus/gossip/trust"
 	"github.com/isthmus-dns/isthmus/internal/tunnel/proxy"
 	"github.com/isthmus-dns/isthmus/test/lib/freeport"
+	"github.com/isthmus-dns/isthmus/test/lib/wait"
 )
 
 // nothing is a gate with a server that does not run.
@@ -85,9 +86,9 @@ func TestBytes(t *testing.T) {
 	require.NoError(t, err)
 	for cluster, ways := range map[string][2]string{"west": {"sent", "received"}, "east": {"received", "sent"}} {
 		for i, want := range []int{len("hello"), len(got)} {
-			require.Eventually(t, func() bool {
-				return counted(t, registries[cluster], "isthmus_tunnel_bytes_total", ways[i]) == float64(want)
-			}, patience, time.Millisecond, "%s %s", cluster, ways[i])
+			wait.For(t, func(try wait.Try) {
+				require.Equal(try, float64(want), counted(t, registries[cluster], "isthmus_tunnel_bytes_total", ways[i]))
+			}, "%s %s", cluster, ways[i])
 		}
 	}
 }
@@ -152,7 +153,7 @@ func TestStrangers(t *testing.T) {
 			require.Error(t, err)
 			require.Empty(t, got)
 			require.Contains(t, west.logs.String(), "cluster refuses our certificate")
-			require.Eventually(t, func() bool { return strings.Contains(east.logs.String(), tc.log) }, patience, time.Millisecond)
+			wait.For(t, func(try wait.Try) { require.Contains(try, east.logs.String(), tc.log) })
 		})
 	}
 }
@@ -412,7 +413,9 @@ func TestNoise(t *testing.T) {
 			_, _ = c.Write([]byte(tc.bytes))
 			_, err = io.Copy(io.Discard, c) // to its end
 			require.NotErrorIs(t, err, os.ErrDeadlineExceeded)
-			require.Eventually(t, func() bool { return counted(t, registry, "isthmus_tunnel_refused_total", tc.reason) > before }, patience, time.Millisecond)
+			wait.For(t, func(try wait.Try) {
+				require.Greater(try, counted(t, registry, "isthmus_tunnel_refused_total", tc.reason), before)
+			})
 		})
 	}
 	for range 20 { // links that are never used, of one cluster
@@ -423,8 +426,12 @@ func TestNoise(t *testing.T) {
 	got, err := ask(t, west.forward(t, orders), "hello")
 	require.NoError(t, err)
 	require.Equal(t, "east: hello", got)
-	require.Eventually(t, func() bool { return counted(t, registry, "isthmus_tunnel_refused_total", "limit") == 12 }, patience, time.Millisecond)
-	require.Eventually(t, func() bool { return counted(t, registry, "isthmus_tunnel_calls_total", "orders.shop") == 1 }, patience, time.Millisecond)
+	wait.For(t, func(try wait.Try) {
+		require.Equal(try, 12.0, counted(t, registry, "isthmus_tunnel_refused_total", "limit"))
+	})
+	wait.For(t, func(try wait.Try) {
+		require.Equal(try, 1.0, counted(t, registry, "isthmus_tunnel_calls_total", "orders.shop"))
+	})
 }
 
 // TestHealthCheck: a client that wants to know no more than whether TLS is spoken here is nothing to tell of.

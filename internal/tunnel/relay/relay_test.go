@@ -21,6 +21,7 @@ import (
 	"github.com/isthmus-dns/isthmus/gossip/trust"
 	"github.com/isthmus-dns/isthmus/internal/tunnel/relay/wire"
 	"github.com/isthmus-dns/isthmus/test/lib/httpproxy"
+	"github.com/isthmus-dns/isthmus/test/lib/wait"
 )
 
 // fixture is the relay hub, whose replicas are siblings. The cluster edge is private, and "gone" is not a member.
@@ -130,7 +131,7 @@ func (f *fixture) attach(at, answerAt int) {
 			}()
 		},
 	}).Run(f.t.Context())
-	require.Eventually(f.t, func() bool { return len(f.servers[at].attached("edge")) > 0 }, time.Minute, time.Millisecond)
+	wait.For(f.t, func(try wait.Try) { require.NotEmpty(try, f.servers[at].attached("edge")) })
 }
 
 func requireEcho(t *testing.T, conn net.Conn) {
@@ -168,7 +169,7 @@ func TestReplicas(t *testing.T) {
 			require.EqualError(t, err, "hub: the tunnel of other is not attached, or does not answer")
 		}
 		for i, s := range f.servers { // only the attachment stays
-			require.Eventually(t, func() bool { return s.clusters.Sum() == max(1-i, 0) }, time.Minute, time.Millisecond)
+			wait.For(t, func(try wait.Try) { require.Equal(try, max(1-i, 0), s.clusters.Sum()) })
 		}
 	}
 }
@@ -180,7 +181,7 @@ func TestLeaveKeepsConnections(t *testing.T) {
 	require.NoError(t, err)
 	defer conn.Close()
 	f.servers[0].Leave()
-	require.Eventually(t, func() bool { return len(f.servers[0].attached("edge")) == 0 }, time.Minute, time.Millisecond)
+	wait.For(t, func(try wait.Try) { require.Empty(try, f.servers[0].attached("edge")) })
 	requireEcho(t, conn)
 }
 
@@ -190,7 +191,7 @@ func TestAnnounceLeave(t *testing.T) {
 		Client: f.client("edge"), Logger: discard, Relays: func() []string { return []string{"hub"} }, Hops: func(string) []Hop { return f.replicas[1:] },
 		Leaving: func(relay string) { left <- relay },
 	}).Run(t.Context())
-	require.Eventually(t, func() bool { return len(f.servers[1].attached("edge")) > 0 }, time.Minute, time.Millisecond)
+	wait.For(t, func(try wait.Try) { require.NotEmpty(try, f.servers[1].attached("edge")) })
 
 	_, err := f.client("cloud").request(t.Context(), f.replicas[1], &wire.Request{Caller: "hub", Operation: &wire.Request_Leave{Leave: true}})
 	require.EqualError(t, err, "hub: only replicas of the relay may announce a shutdown")
@@ -198,7 +199,7 @@ func TestAnnounceLeave(t *testing.T) {
 
 	f.servers[0].Leave()
 	f.servers[0].AnnounceLeave(t.Context())
-	require.Eventually(t, func() bool { return len(left) > 0 }, time.Minute, time.Millisecond)
+	wait.For(t, func(try wait.Try) { require.NotEmpty(try, left) })
 	require.Equal(t, "hub", <-left)
 }
 

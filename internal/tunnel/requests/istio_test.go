@@ -20,6 +20,7 @@ import (
 	"github.com/isthmus-dns/isthmus/discovery/answer"
 	"github.com/isthmus-dns/isthmus/internal/status/api"
 	"github.com/isthmus-dns/isthmus/internal/status/survival"
+	"github.com/isthmus-dns/isthmus/test/lib/wait"
 )
 
 // mesh is a shop whose Service is routed in all clusters. Each has a Pod of v1 and one of v2, which reply with names such as east/v2.
@@ -116,9 +117,9 @@ func (m *mesh) replies(n int, header ...string) map[string]int {
 // awaitReplies waits until the requests with a header get all of some replies, and no other.
 func (m *mesh) awaitReplies(header []string, want ...string) {
 	m.t.Helper()
-	require.EventuallyWithT(m.t, func(c *assert.CollectT) {
-		require.ElementsMatch(c, want, slices.Collect(maps.Keys(m.replies(60, header...))))
-	}, time.Minute, 20*time.Millisecond)
+	wait.For(m.t, func(try wait.Try) {
+		require.ElementsMatch(try, want, slices.Collect(maps.Keys(m.replies(60, header...))))
+	})
 }
 
 // awaitApplied waits until west applies some objects as they are written, and has no others for the service.
@@ -131,11 +132,11 @@ func (m *mesh) awaitApplied(n int) {
 
 func (m *mesh) awaitProblem(want string) {
 	m.t.Helper()
-	require.EventuallyWithT(m.t, func(c *assert.CollectT) {
+	wait.For(m.t, func(try wait.Try) {
 		status, err := m.api.Status(m.t.Context())
-		require.NoError(c, err)
-		require.Regexp(c, want, fmt.Sprint(status.Problems))
-	}, time.Minute, 100*time.Millisecond)
+		require.NoError(try, err)
+		require.Regexp(try, want, fmt.Sprint(status.Problems))
+	})
 }
 
 // shareOf returns a cluster's part of 1,000 requests.
@@ -197,16 +198,16 @@ func TestFailoverCheckConnectsToTheSubset(t *testing.T) {
 	text, err := os.ReadFile(m.dir + "/east/web.yaml")
 	require.NoError(t, err)
 	m.write("east/web.yaml", "%s", strings.Replace(string(text), podIP("east", "v2"), "127.45.19.2", 1)) // nothing listens there
-	require.EventuallyWithT(t, func(c *assert.CollectT) {
+	wait.For(t, func(try wait.Try) {
 		results := map[string]string{}
-		require.NoError(c, m.api.Failover(t.Context(), api.FailoverQuery{Name: "web.shop", Connect: true}, func(p survival.Page) {
+		require.NoError(try, m.api.Failover(t.Context(), api.FailoverQuery{Name: "web.shop", Connect: true}, func(p survival.Page) {
 			for _, b := range p.Names[0].Backends {
 				results[b.Cluster+"/"+b.Subset] = fmt.Sprint(b.Result, " ", string(b.Obstacle))
 			}
 		}))
-		require.Equal(c, "ok ", results["east/v1"])
-		require.Equal(c, "fails refusing", results["east/v2"])
-	}, time.Minute, 200*time.Millisecond)
+		require.Equal(try, "ok ", results["east/v1"])
+		require.Equal(try, "fails refusing", results["east/v2"])
+	})
 }
 
 func TestOrdinaryDestinationFallsBack(t *testing.T) {
@@ -290,10 +291,10 @@ func TestExampleDistribute(t *testing.T) {
 func TestExampleMachine(t *testing.T) {
 	m := newMesh(t)
 	m.applyExample("A virtual machine", "east")
-	require.EventuallyWithT(t, func(c *assert.CollectT) {
+	wait.For(t, func(try wait.Try) {
 		e, err := m.api.Explain(t.Context(), answer.Question{Name: "billing.shop.global"})
-		require.NoError(c, err)
-		require.NotEmpty(c, e.Candidates[0].VirtualIP)
-		require.Equal(c, "machine", m.shop.client(apiPod, net.JoinHostPort(e.Candidates[0].VirtualIP, m.port), false).post("/", ""))
-	}, time.Minute, 50*time.Millisecond)
+		require.NoError(try, err)
+		require.NotEmpty(try, e.Candidates[0].VirtualIP)
+		require.Equal(try, "machine", m.shop.client(apiPod, net.JoinHostPort(e.Candidates[0].VirtualIP, m.port), false).post("/", ""))
+	})
 }

@@ -5,14 +5,13 @@ import (
 	"net/http"
 	"slices"
 	"testing"
-	"time"
 
-	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"github.com/isthmus-dns/isthmus/internal/serving"
 	"github.com/isthmus-dns/isthmus/internal/status/impact"
 	"github.com/isthmus-dns/isthmus/internal/tunnel"
+	"github.com/isthmus-dns/isthmus/test/lib/wait"
 )
 
 // TestLostLinkIsReportedButEjectsNothing: as for connections, it says nothing about the servers.
@@ -25,12 +24,12 @@ func TestLostLinkIsReportedButEjectsNothing(t *testing.T) {
 	s.stop["east"]()
 	require.GreaterOrEqual(t, c.count(20, "/")["north"], 19)
 
-	require.EventuallyWithT(t, func(t *assert.CollectT) {
+	wait.For(t, func(try wait.Try) {
 		status, err := s.api.Status(s.t.Context())
-		require.NoError(t, err)
-		require.Len(t, status.FailedOver, 1)
-		require.Equal(t, []impact.Obstacle{{Cluster: "east", Reason: serving.Disconnected}}, status.FailedOver[0].Obstacles)
-	}, time.Minute, 100*time.Millisecond)
+		require.NoError(try, err)
+		require.Len(try, status.FailedOver, 1)
+		require.Equal(try, []impact.Obstacle{{Cluster: "east", Reason: serving.Disconnected}}, status.FailedOver[0].Obstacles)
+	})
 	calls, err := s.api.Calls(t.Context())
 	require.NoError(t, err)
 	require.False(t, slices.ContainsFunc(calls.Calls, func(c tunnel.Traffic) bool { return c.Ejections > 0 }), "%+v", calls.Calls)

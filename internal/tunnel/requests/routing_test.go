@@ -14,7 +14,6 @@ import (
 	"testing"
 	"time"
 
-	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 	collector "go.opentelemetry.io/proto/otlp/collector/trace/v1"
 	"golang.org/x/net/http2"
@@ -22,6 +21,7 @@ import (
 
 	"github.com/isthmus-dns/isthmus/discovery/answer"
 	"github.com/isthmus-dns/isthmus/internal/tunnel"
+	"github.com/isthmus-dns/isthmus/test/lib/wait"
 )
 
 func TestOneConnectionFollowsRouting(t *testing.T) {
@@ -36,7 +36,7 @@ func TestOneConnectionFollowsRouting(t *testing.T) {
 		c := s.client(apiPod, s.virtual, http2)
 		reaches := func(cluster string) {
 			t.Helper()
-			require.Eventually(t, func() bool { return c.post("/", "") == cluster }, time.Minute, 20*time.Millisecond)
+			wait.For(t, func(try wait.Try) { require.Equal(try, cluster, c.post("/", "")) })
 		}
 		broken.Store("east", true)
 		require.Equal(t, map[string]int{"503": 4}, c.count(4, "/"))
@@ -97,15 +97,15 @@ func TestUnknownDestination(t *testing.T) {
 	s := newWebShop(t, func(string, http.ResponseWriter, *http.Request) {})
 	s.route(`{route: [{destination: {host: web-v2}, weight: 1}, {destination: {host: eats.web.shop.global}, weight: 1},
   {destination: {host: web.shop.global, port: {number: 1}}, weight: 1}, {destination: {host: east.web.shop.global}, weight: 1}]}`)
-	require.EventuallyWithT(t, func(c *assert.CollectT) {
+	wait.For(t, func(try wait.Try) {
 		status, err := s.api.Status(t.Context())
-		require.NoError(c, err)
+		require.NoError(try, err)
 		text := fmt.Sprint(status.Problems)
 		for _, want := range []string{"web-v2.shop", "web.shop in eats", "port 1 of web.shop"} {
-			require.Contains(c, text, want)
+			require.Contains(try, text, want)
 		}
-		require.NotContains(c, text, "in east")
-	}, time.Minute, 100*time.Millisecond)
+		require.NotContains(try, text, "in east")
+	})
 }
 
 func TestRules(t *testing.T) {
@@ -257,10 +257,10 @@ func TestRemovedPodGetsNoRequest(t *testing.T) {
 		c := s.client(apiPod, s.virtual, http2)
 		s.exportPods("east", "", pods[0], pods[1])
 		var first string
-		require.Eventually(t, func() bool {
+		wait.For(t, func(try wait.Try) {
 			first = c.post("/", "")
-			return slices.Contains(pods, first)
-		}, time.Minute, 20*time.Millisecond, "the ClusterIP is no longer dialled")
+			require.Contains(try, pods, first)
+		}, "the ClusterIP is no longer dialled")
 
 		s.exportPods("east", "", pods[2])
 		s.await(func(e *answer.Explanation) bool { return e.Candidates[0].Ready == 1 })
@@ -275,10 +275,12 @@ func TestDeniedClient(t *testing.T) {
 	for _, cluster := range []string{"east", "north"} {
 		s.export(cluster, "isthmus.dev/clients: west/shop/api")
 	}
-	require.Eventually(t, func() bool {
+	wait.For(t, func(try wait.Try) {
 		e, err := s.api.Explain(t.Context(), answer.Question{Name: "web.shop", As: "west/shop/web"})
-		return err == nil && e.Access[0].Verdict == "denied" && e.Access[1].Verdict == "denied"
-	}, time.Minute, 20*time.Millisecond)
+		require.NoError(try, err)
+		require.Equal(try, "denied", e.Access[0].Verdict)
+		require.Equal(try, "denied", e.Access[1].Verdict)
+	})
 	for _, http2 := range []bool{false, true} {
 		require.Equal(t, "east", s.client(apiPod, s.virtual, http2).post("/", ""))
 		require.Equal(t, map[string]int{"403": 10}, s.client(webPod, s.virtual, http2).count(10, "/"))
@@ -317,7 +319,7 @@ func TestSpanForEachAttempt(t *testing.T) {
 	require.Empty(t, c.post("/", ""))
 	require.Equal(t, parent+"0", c.post("/", "", "Traceparent", parent+"0"))
 	received := c.post("/", "", "Traceparent", parent+"1")
-	require.Eventually(t, func() bool { return len(spans) == 2 }, time.Minute, 10*time.Millisecond)
+	wait.For(t, func(try wait.Try) { require.Len(try, spans, 2) })
 	require.Contains(t, <-spans, "east 2222222222222222")
 	require.Equal(t, "north 2222222222222222 "+received, <-spans)
 }

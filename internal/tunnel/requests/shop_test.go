@@ -27,6 +27,7 @@ import (
 	"github.com/isthmus-dns/isthmus/internal/status/api"
 	"github.com/isthmus-dns/isthmus/internal/watcher"
 	"github.com/isthmus-dns/isthmus/test/lib/freeport"
+	"github.com/isthmus-dns/isthmus/test/lib/wait"
 )
 
 // The Pods of west, by service account.
@@ -91,10 +92,11 @@ func newShop(t *testing.T, serve func(cluster string, l net.Listener)) *shop {
 		s.virtual = net.JoinHostPort(e.Candidates[0].VirtualIP, s.port)
 		return e.Request != nil && len(e.Candidates) == 2 && e.Candidates[0].Cluster == "east" && e.Candidates[1].State == "standby" && e.Candidates[1].RTTSeconds > 0
 	})
-	require.Eventually(t, func() bool {
+	wait.For(t, func(try wait.Try) {
 		c, err := net.Dial("tcp", s.virtual)
-		return err == nil && c.Close() == nil
-	}, time.Minute, 20*time.Millisecond)
+		require.NoError(try, err)
+		require.NoError(try, c.Close())
+	})
 	return s
 }
 
@@ -159,10 +161,11 @@ func (s *shop) route(rules string) {
 
 func (s *shop) await(done func(*answer.Explanation) bool) {
 	s.t.Helper()
-	require.Eventually(s.t, func() bool {
+	wait.For(s.t, func(try wait.Try) {
 		e, err := s.api.Explain(s.t.Context(), answer.Question{Name: "web.shop"})
-		return err == nil && done(e)
-	}, time.Minute, 20*time.Millisecond)
+		require.NoError(try, err)
+		require.True(try, done(e))
+	})
 }
 
 // client is a Pod with one connection.

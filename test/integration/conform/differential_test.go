@@ -20,6 +20,7 @@ import (
 	"github.com/isthmus-dns/isthmus/test/lib/cluster"
 	"github.com/isthmus-dns/isthmus/test/lib/knot"
 	"github.com/isthmus-dns/isthmus/test/lib/need"
+	"github.com/isthmus-dns/isthmus/test/lib/wait"
 )
 
 const (
@@ -44,10 +45,11 @@ func TestDifferential(t *testing.T) {
 	require.NotNil(t, plain)
 	a := serve(t, m, "")
 	cluster.Program(t, dir, "knotd", plain.Program, plain.Args...).Start()
-	require.Eventually(t, func() bool {
+	wait.Within(t, waitTimeout, func(try wait.Try) {
 		r, err := sendQuery("udp", plain.Addr, new(dns.Msg).SetQuestion(origins[1], dns.TypeSOA))
-		return err == nil && r.Rcode == dns.RcodeSuccess
-	}, waitTimeout, 20*time.Millisecond, "knotd answers")
+		require.NoError(try, err)
+		require.Equal(try, dns.RcodeSuccess, r.Rcode)
+	}, "knotd answers")
 
 	n, seed := uint64(fewQueries), uint64(time.Now().UnixNano())
 	if os.Getenv("ISTHMUS_SOAK") != "" {

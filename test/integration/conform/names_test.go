@@ -5,11 +5,12 @@ import (
 	"strings"
 	"sync/atomic"
 	"testing"
-	"time"
 
 	"github.com/miekg/dns"
 	"github.com/stretchr/testify/require"
 	"golang.org/x/sync/errgroup"
+
+	"github.com/isthmus-dns/isthmus/test/lib/wait"
 )
 
 // TestInnerLabels queries all names of the zones, all their ancestors and some descendants for a type that no name
@@ -92,10 +93,10 @@ func TestBeforeTheFirstTable(t *testing.T) {
 		}
 		return r.Rcode, nil
 	}
-	require.Eventually(t, func() bool {
+	wait.Within(t, waitTimeout, func(try wait.Try) {
 		_, err := rcode("tcp", own, dns.TypeA)
-		return err == nil
-	}, waitTimeout, 10*time.Millisecond, "the agent listens")
+		require.NoError(try, err)
+	}, "the agent listens")
 	for _, network := range []string{"udp", "tcp"} {
 		for name, qtype := range map[string]uint16{
 			own: dns.TypeA, "user.shop.global.": dns.TypeA, "nobody.nowhere.global.": dns.TypeAAAA, "global.": dns.TypeSOA,
@@ -109,12 +110,12 @@ func TestBeforeTheFirstTable(t *testing.T) {
 	require.False(t, a.AgentReady())
 
 	m.Watch(t, a.set.Authority, a.Gossip)
-	require.Eventually(t, func() bool {
+	wait.Within(t, 3*waitTimeout, func(try wait.Try) {
 		ready := a.AgentReady()
 		got, err := rcode("udp", own, dns.TypeA)
 		require.NoError(t, err)
 		require.True(t, got == dns.RcodeSuccess || got == dns.RcodeServerFailure && !ready, "%s while ready is %t", dns.RcodeToString[got], ready)
-		return ready
-	}, 3*waitTimeout, time.Millisecond, "the agent is ready")
+		require.True(try, ready)
+	}, "the agent is ready")
 	a.Answers(own, "A", "10.4.4.114")
 }

@@ -5,12 +5,12 @@ import (
 	"net"
 	"os"
 	"testing"
-	"time"
 
 	"github.com/miekg/dns"
 	"github.com/stretchr/testify/require"
 
 	"github.com/isthmus-dns/isthmus/test/lib/cluster"
+	"github.com/isthmus-dns/isthmus/test/lib/wait"
 )
 
 func TestMain(m *testing.M) { cluster.Main(m) }
@@ -61,10 +61,11 @@ func (a agent) watch(t testing.TB, m *Model) {
 	for _, c := range m.Clusters {
 		// A part is there as a whole or not at all.
 		name := c.Record.Name + "." + string(c.Services[0].Key()) + ".global."
-		require.Eventually(t, func() bool {
+		wait.Within(t, 3*waitTimeout, func(try wait.Try) {
 			r, err := sendQuery("udp", a.DNS, new(dns.Msg).SetQuestion(name, dns.TypeTXT))
-			return err == nil && r.Rcode == dns.RcodeSuccess
-		}, 3*waitTimeout, 20*time.Millisecond, name)
+			require.NoError(try, err)
+			require.Equal(try, dns.RcodeSuccess, r.Rcode)
+		}, name)
 	}
 }
 

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/isthmus-dns/isthmus/test/lib/cluster"
+	"github.com/isthmus-dns/isthmus/test/lib/wait"
 )
 
 func TestMain(m *testing.M) { cluster.Main(m) }
@@ -30,12 +31,7 @@ const (
 	pause = 10 * time.Millisecond
 )
 
-// eventually polls on this goroutine, so the condition may fail the test.
-func eventually(t *testing.T, what string, ok func() bool) {
+func eventually(t *testing.T, what string, check func(wait.Try)) {
 	t.Helper()
-	for deadline := time.Now().Add(waitTimeout); !ok(); time.Sleep(pause) {
-		if time.Now().After(deadline) {
-			t.Fatalf("not within %v: %s", waitTimeout, what)
-		}
-	}
+	wait.Within(t, waitTimeout, check, what)
 }

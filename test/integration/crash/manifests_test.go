@@ -7,6 +7,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/isthmus-dns/isthmus/test/lib/cluster"
+	"github.com/isthmus-dns/isthmus/test/lib/wait"
 )
 
 // newManifestClusters returns clusters that read directories of manifests.
@@ -54,7 +55,7 @@ func TestOnlyWatcherKilled(t *testing.T) {
 		time.Sleep(sc.between(0, 300*time.Millisecond))
 		p.Start()
 		sc.load.burst(false)
-		eventually(t, "the watcher publishes again", func() bool { return isLeader(east.Watchers[0]) })
+		eventually(t, "the watcher publishes again", func(try wait.Try) { require.True(try, isLeader(east.Watchers[0])) })
 	}
 	sc.checkHistory()
 	require.Greater(t, east.Epoch(), uint64(kills/2), "most lives have taken an epoch")

@@ -19,6 +19,7 @@ import (
 	"github.com/isthmus-dns/isthmus/gossip/trust"
 	"github.com/isthmus-dns/isthmus/test/lib/cluster"
 	"github.com/isthmus-dns/isthmus/test/lib/history"
+	"github.com/isthmus-dns/isthmus/test/lib/wait"
 )
 
 // seedEnv repeats a run's random choices. Processes still take their own time.
@@ -54,7 +55,7 @@ func newScenario(t *testing.T, s *cluster.Set, name string, to source) *scenario
 		require.NoError(t, sc.load.step())
 	}
 	for _, c := range s.Clusters {
-		eventually(t, "all clusters know the first services", func() bool { return sc.agent(c) == 0 })
+		eventually(t, "all clusters know the first services", func(try wait.Try) { require.Zero(try, sc.agent(c)) })
 	}
 	sc.away = observe(t, s, sc.load)
 	sc.load.run()

@@ -10,6 +10,7 @@ import (
 	"github.com/isthmus-dns/isthmus/test/lib/cluster"
 	"github.com/isthmus-dns/isthmus/test/lib/history"
 	"github.com/isthmus-dns/isthmus/test/lib/kubetest"
+	"github.com/isthmus-dns/isthmus/test/lib/wait"
 )
 
 // elected returns west and central with manifest directories, and east with an API server and two watchers that
@@ -37,13 +38,13 @@ func elected(t *testing.T) (*scenario, *kubetest.Cluster) {
 func (sc *scenario) leader() (leader, other *cluster.Watcher) {
 	sc.Helper()
 	w := sc.set.Clusters[2].Watchers
-	eventually(sc.T, "one watcher of east publishes", func() bool {
+	eventually(sc.T, "one watcher of east publishes", func(try wait.Try) {
 		a, b := isLeader(w[0]), isLeader(w[1])
 		leader, other = w[0], w[1]
 		if b {
 			leader, other = w[1], w[0]
 		}
-		return a != b
+		require.NotEqual(try, b, a)
 	})
 	return leader, other
 }
@@ -78,7 +79,7 @@ func TestLeaderKilled(t *testing.T) {
 		}
 		if n%5 == 4 {
 			sc.load.burst(false)
-			eventually(t, "the other watcher takes over", func() bool { return isLeader(other) })
+			eventually(t, "the other watcher takes over", func(try wait.Try) { require.True(try, isLeader(other)) })
 			sc.load.burst(true)
 			time.Sleep(sc.between(0, 200*time.Millisecond))
 		}
@@ -98,7 +99,7 @@ func TestLeaderStopped(t *testing.T) {
 		sc.load.burst(true)
 		time.Sleep(sc.between(0, 500*time.Millisecond))
 		leader.Stop()
-		eventually(t, "the other watcher takes over", func() bool { return isLeader(other) })
+		eventually(t, "the other watcher takes over", func(try wait.Try) { require.True(try, isLeader(other)) })
 		time.Sleep(sc.between(0, 200*time.Millisecond))
 		leader.Start()
 		sc.load.burst(false)
@@ -133,7 +134,7 @@ func TestLeaderFrozen(t *testing.T) {
 		time.Sleep(sc.between(0, 500*time.Millisecond))
 		leader.Freeze()
 		from := size(t, other.Process)
-		eventually(t, "the other watcher takes over", func() bool { return isLeader(other) })
+		eventually(t, "the other watcher takes over", func(try wait.Try) { require.True(try, isLeader(other)) })
 		sc.logged(other.Process, from, `"msg":"publishing"`)
 		if n%2 == 0 {
 			began := time.Now()
@@ -144,7 +145,7 @@ func TestLeaderFrozen(t *testing.T) {
 		leader.Thaw()
 		time.Sleep(sc.between(500*time.Millisecond, 1500*time.Millisecond)) // more load to be wrong under
 		sc.load.burst(false)
-		eventually(t, "the old leader follows", func() bool { return !isLeader(leader) })
+		eventually(t, "the old leader follows", func(try wait.Try) { require.False(try, isLeader(leader)) })
 	}
 	sc.checkHistory()
 }
@@ -153,8 +154,9 @@ func TestLeaderFrozen(t *testing.T) {
 func (sc *scenario) followed(w *cluster.Watcher) {
 	sc.Helper()
 	for _, c := range sc.set.Clusters[:2] {
-		eventually(sc.T, "watchers of other clusters follow", func() bool {
-			return epochAt(c.Watchers[0], "east") >= epochAt(w, "east") && epochAt(w, "east") > 0
+		eventually(sc.T, "watchers of other clusters follow", func(try wait.Try) {
+			require.GreaterOrEqual(try, epochAt(c.Watchers[0], "east"), epochAt(w, "east"))
+			require.Positive(try, epochAt(w, "east"))
 		})
 	}
 }
@@ -180,7 +182,7 @@ func TestOldBackup(t *testing.T) {
 		case 1:
 			leader, other := sc.leader()
 			leader.Kill()
-			eventually(sc.T, "the other watcher takes over", func() bool { return isLeader(other) })
+			eventually(sc.T, "the other watcher takes over", func(try wait.Try) { require.True(try, isLeader(other)) })
 			leader.Start()
 		case 2:
 			for _, w := range watchers {
@@ -212,7 +214,7 @@ func (sc *scenario) outrun() {
 		require.NoError(sc, sc.load.step())
 	}
 	for _, c := range sc.set.Clusters {
-		eventually(sc.T, "all have seen the last change", func() bool { return sc.agent(c) == 0 })
+		eventually(sc.T, "all have seen the last change", func(try wait.Try) { require.Zero(try, sc.agent(c)) })
 	}
 }
 

@@ -9,6 +9,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/isthmus-dns/isthmus/test/lib/history"
+	"github.com/isthmus-dns/isthmus/test/lib/wait"
 )
 
 // TestStateDeleted deletes what processes keep on disk. A manifest source keeps the cluster's UID there: without it
@@ -36,14 +37,14 @@ func TestStateDeleted(t *testing.T) {
 		east.Watcher.Stop()
 		require.NoError(t, os.WriteFile(uidFile, uid, 0o600)) // as the line says
 		east.Watcher.Start()
-		eventually(t, "the watcher publishes again", func() bool { return isLeader(east.Watchers[0]) })
+		eventually(t, "the watcher publishes again", func(try wait.Try) { require.True(try, isLeader(east.Watchers[0])) })
 		sc.logged(east.Watcher, from, `"msg":"publishing"`)
 		require.Greater(t, east.Epoch(), epoch, "it goes on above what the others hold")
 
 		copied := filepath.Join(west.Snapshot(), "table.isthmus")
-		eventually(t, "the agent has a copy on disk", func() bool {
+		eventually(t, "the agent has a copy on disk", func(try wait.Try) {
 			_, err := os.Stat(copied)
-			return err == nil
+			require.NoError(try, err)
 		})
 		west.Agent.Kill()
 		if n%2 == 0 {
@@ -53,7 +54,7 @@ func TestStateDeleted(t *testing.T) {
 		}
 		west.Agent.Start()
 		sc.load.burst(false)
-		eventually(t, "the agent is ready", west.AgentReady)
+		eventually(t, "the agent is ready", func(try wait.Try) { require.True(try, west.AgentReady()) })
 	}
 	sc.checkHistory()
 }

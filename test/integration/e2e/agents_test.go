@@ -8,7 +8,6 @@ import (
 	"slices"
 	"sync"
 	"testing"
-	"time"
 
 	dto "github.com/prometheus/client_model/go"
 	"github.com/prometheus/common/expfmt"
@@ -19,6 +18,7 @@ import (
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/gossip/replica"
 	"github.com/isthmus-dns/isthmus/gossip/trust"
+	"github.com/isthmus-dns/isthmus/test/lib/wait"
 )
 
 // testAgentsAndAPI checks that the API server gets as many lists and watches with 50 agents as with two, while
@@ -37,9 +37,9 @@ func testAgentsAndAPI(t *testing.T, cs *clusterset) {
 			w.endpoints(name, fmt.Sprintf("10.1.1.%d", changes))
 			w.annotate(name, "true")
 			key := discovery.MakeKey(shop, name)
-			require.Eventually(t, func() bool {
-				return !slices.ContainsFunc(tables, func(table *discovery.Table) bool { return table.Lookup(key) == nil })
-			}, waitTimeout, 10*time.Millisecond, "%s in the tables of %d agents", name, agents)
+			wait.Within(t, waitTimeout, func(try wait.Try) {
+				require.False(try, slices.ContainsFunc(tables, func(table *discovery.Table) bool { return table.Lookup(key) == nil }))
+			}, "%s in the tables of %d agents", name, agents)
 		}
 		stop()
 		after := cs.east.reads(t)

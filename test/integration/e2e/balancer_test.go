@@ -17,6 +17,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/isthmus-dns/isthmus/test/lib/freeport"
+	"github.com/isthmus-dns/isthmus/test/lib/wait"
 )
 
 // balancer is a TCP load balancer: it forwards each connection to the next backend that accepts it.
@@ -90,7 +91,9 @@ func testOneAddress(t *testing.T, cs *clusterset) {
 	handedOn := 0.0
 	for _, s := range cs.sites {
 		for _, w := range s.watchers {
-			require.Eventually(t, func() bool { return w.metric(t, `isthmus_transport_siblings`) == 1 }, waitTimeout, 50*time.Millisecond, w.Name)
+			wait.Within(t, waitTimeout, func(try wait.Try) {
+				require.Equal(try, 1.0, w.metric(t, `isthmus_transport_siblings`))
+			}, w.Name)
 			wrong := w.metric(t, `isthmus_transport_refused_total{reason="member"}`)
 			early := w.metric(t, `isthmus_transport_splices_total{result="unknown"}`) +
 				w.metric(t, `isthmus_transport_splices_total{result="unreachable"}`)
@@ -115,8 +118,7 @@ func (cs *clusterset) meet(t *testing.T) {
 	slices.Sort(want)
 	for _, s := range cs.sites {
 		for _, w := range s.watchers {
-			require.Eventually(t, func() bool { return slices.Equal(want, w.members()) }, time.Minute, 50*time.Millisecond,
-				"members of %s", w.Name)
+			wait.For(t, func(try wait.Try) { require.Equal(try, w.members(), want) }, "members of %s", w.Name)
 		}
 	}
 }

@@ -17,6 +17,7 @@ import (
 	"github.com/isthmus-dns/isthmus/test/lib/cluster"
 	"github.com/isthmus-dns/isthmus/test/lib/freeport"
 	"github.com/isthmus-dns/isthmus/test/lib/kubetest"
+	"github.com/isthmus-dns/isthmus/test/lib/wait"
 )
 
 // site is one cluster: its API server and its processes.
@@ -168,10 +169,11 @@ func (cs *clusterset) known(t *testing.T) {
 	t.Helper()
 	began := time.Now()
 	for _, s := range cs.sites {
-		require.Eventually(t, func() bool {
+		wait.Within(t, waitTimeout, func(try wait.Try) {
 			r, err := s.query("_clusters.global.", dns.TypeTXT)
-			return err == nil && len(r.Answer) == len(cs.sites) // one TXT record each
-		}, waitTimeout, 20*time.Millisecond, "agent of %s", s.name)
+			require.NoError(try, err)
+			require.Len(try, r.Answer, len(cs.sites)) // one TXT record each
+		}, "agent of %s", s.name)
 	}
 	t.Logf("all agents know all clusters %v after the last process started", time.Since(began))
 }

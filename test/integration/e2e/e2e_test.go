@@ -9,6 +9,8 @@ import (
 	"github.com/miekg/dns"
 	"github.com/stretchr/testify/require"
 	corev1 "k8s.io/api/core/v1"
+
+	"github.com/isthmus-dns/isthmus/test/lib/wait"
 )
 
 // TestThreeClusters starts one clusterset for all its subtests, each of which has its own services. The slow ones run
@@ -196,7 +198,7 @@ func testShare(t *testing.T, cs *clusterset) {
 	east.endpoints(service, "10.3.1.1")
 	annotate(east, service)
 	const both = "central.payment.shop.global.:15443 east.payment.shop.global.:15443"
-	require.Eventually(t, func() bool { return cs.west.answer(name, dns.TypeSRV) == both }, waitTimeout, 10*time.Millisecond)
+	wait.Within(t, waitTimeout, func(try wait.Try) { require.Equal(try, both, cs.west.answer(name, dns.TypeSRV)) })
 
 	const queries = 2000
 	got := map[string]int{}

@@ -19,6 +19,8 @@ import (
 	"k8s.io/apimachinery/pkg/runtime"
 	"k8s.io/apimachinery/pkg/runtime/schema"
 	mcsv1beta1 "sigs.k8s.io/mcs-api/pkg/apis/v1beta1"
+
+	"github.com/isthmus-dns/isthmus/test/lib/wait"
 )
 
 // testMCS follows the ServiceImports of a service through its life.
@@ -34,7 +36,9 @@ func testMCS(t *testing.T, cs *clusterset) {
 	for _, s := range []*site{cs.west, cs.central} {
 		s.change(t, cs.dir, map[string]any{"import": map[string]any{"virtualIPs": "needed"}})
 	}
-	require.Eventually(t, func() bool { return west.created(service) != nil }, time.Minute, 10*time.Millisecond, "the CRD of ServiceExports is looked for every 30 s")
+	wait.For(t, func(try wait.Try) {
+		require.NotNil(try, west.created(service))
+	}, "the CRD of ServiceExports is looked for every 30 s")
 	address := west.created(service).Spec.ClusterIP
 
 	for _, s := range []*site{cs.west, cs.central} {
@@ -43,7 +47,7 @@ func testMCS(t *testing.T, cs *clusterset) {
 	}
 	sees := func(w world, want string) {
 		t.Helper()
-		require.EventuallyWithT(t, func(c *assert.CollectT) { assert.Equal(c, want, show(w.imported(service))) }, waitTimeout, 5*time.Millisecond)
+		wait.Within(t, waitTimeout, func(try wait.Try) { assert.Equal(try, want, show(w.imported(service))) })
 	}
 	for _, w := range []world{west, central} {
 		sees(w, "ClusterSetIP http:8080/TCP/http ClientIP PreferClose [IPv4] of central, shop isthmus")
@@ -53,8 +57,8 @@ func testMCS(t *testing.T, cs *clusterset) {
 		require.Equal(t, mcsv1beta1.EndpointSliceObjectsPresent, in.Status.EndpointSliceObjects)
 	}
 	require.Equal(t, []string{address}, west.imported(service).Spec.IPs, "clients hold the address that the service had")
-	require.Eventually(t, func() bool { return west.created(service) == nil }, waitTimeout, 10*time.Millisecond, "it has moved")
-	require.Eventually(t, func() bool { return cs.west.answer(service+".shop.global.", dns.TypeA) == address }, waitTimeout, 10*time.Millisecond)
+	wait.Within(t, waitTimeout, func(try wait.Try) { require.Nil(try, west.created(service)) }, "it has moved")
+	wait.Within(t, waitTimeout, func(try wait.Try) { require.Equal(try, address, cs.west.answer(service+".shop.global.", dns.TypeA)) })
 	require.Equal(t, "http 198.51.100.20:15443", west.slices(service, "central"))
 	require.Equal(t, "http 10.1.0.1:8080", central.slices(service, "central"))
 
@@ -75,10 +79,11 @@ func testMCS(t *testing.T, cs *clusterset) {
 	for _, w := range []world{west, central} {
 		sees(w, "ClusterSetIP http:8080/TCP/http admin:9090/TCP ClientIP PreferClose [IPv4] of central west, shop isthmus")
 	}
-	require.Eventually(t, func() bool {
-		return west.slices(service, "central") == "http 198.51.100.20:15443" && west.slices(service, "west") == "admin 10.2.0.1:8080"
-	}, waitTimeout, 10*time.Millisecond)
-	require.Eventually(t, func() bool { return central.conflict(service) == "PortConflict" }, 20*time.Second, 100*time.Millisecond)
+	wait.Within(t, waitTimeout, func(try wait.Try) {
+		require.Equal(try, "http 198.51.100.20:15443", west.slices(service, "central"))
+		require.Equal(try, "admin 10.2.0.1:8080", west.slices(service, "west"))
+	})
+	wait.Within(t, 20*time.Second, func(try wait.Try) { require.Equal(try, "PortConflict", central.conflict(service)) })
 
 	central.undeclare(service)
 	for _, w := range []world{west, central} {
@@ -87,7 +92,7 @@ func testMCS(t *testing.T, cs *clusterset) {
 	unannotate(west, service)
 	for _, w := range []world{west, central} {
 		sees(w, "")
-		require.Eventually(t, func() bool { return w.slices(service, "west") == "" }, waitTimeout, 10*time.Millisecond)
+		wait.Within(t, waitTimeout, func(try wait.Try) { require.Empty(try, w.slices(service, "west")) })
 	}
 
 	central.declare(service)

@@ -15,6 +15,7 @@ import (
 
 	"github.com/isthmus-dns/isthmus/test/lib/freeport"
 	"github.com/isthmus-dns/isthmus/test/lib/kubetest"
+	"github.com/isthmus-dns/isthmus/test/lib/wait"
 )
 
 // testLeadersKilled: of each cluster's two watchers, the one that publishes
@@ -65,7 +66,7 @@ func testLeadersKilled(t *testing.T, cs *clusterset) {
 	// Back again, they follow.
 	for i, leader := range leaders {
 		leader.Start()
-		require.Eventually(t, leader.ready, waitTimeout, 20*time.Millisecond)
+		wait.Within(t, waitTimeout, func(try wait.Try) { require.True(try, leader.ready()) })
 		require.False(t, leader.isLeader())
 		require.True(t, others[i].isLeader())
 	}
@@ -75,14 +76,12 @@ func testLeadersKilled(t *testing.T, cs *clusterset) {
 // leader waits until one of the site's two watchers publishes.
 func (s *site) leader(t *testing.T) (leader, other *watcher) {
 	t.Helper()
-	require.Eventually(t, func() bool {
+	wait.Within(t, waitTimeout, func(try wait.Try) {
 		i := slices.IndexFunc(s.watchers[:], (*watcher).isLeader)
-		if i < 0 {
-			return false
-		}
+		require.GreaterOrEqual(try, i, 0)
 		leader, other = s.watchers[i], s.watchers[1-i]
-		return !other.isLeader()
-	}, waitTimeout, 20*time.Millisecond, "one watcher of %s publishes", s.name)
+		require.False(try, other.isLeader())
+	}, "one watcher of %s publishes", s.name)
 	return leader, other
 }
 
@@ -105,11 +104,11 @@ func testAPIServerDown(t *testing.T, cs *clusterset) {
 	away := time.After(outage)
 	cs.west.kube.StopAPI()
 	w := cs.west.watchers[0]
-	require.Eventually(t, func() bool { return w.status() == status{Ready: true} }, waitTimeout, 50*time.Millisecond, "no Lease, no publisher")
+	wait.Within(t, waitTimeout, func(try wait.Try) { require.Equal(try, status{Ready: true}, w.status()) }, "no Lease, no publisher")
 	// It learns the local cluster's part from the remote clusters.
 	w.Stop()
 	w.Start()
-	require.Eventually(t, w.ready, waitTimeout, 50*time.Millisecond)
+	wait.Within(t, waitTimeout, func(try wait.Try) { require.True(try, w.ready()) })
 	<-away
 	cs.west.kube.StartAPI()
 	back := time.Now()
@@ -156,7 +155,10 @@ func testMissingRBAC(t *testing.T, cs *clusterset) {
 	require.False(t, lone.ready())
 
 	admin.ApplyObjects(objects...)
-	require.Eventually(t, func() bool { return lone.isLeader() && lone.ready() }, 2*waitTimeout, 50*time.Millisecond, "it publishes")
+	wait.Within(t, 2*waitTimeout, func(try wait.Try) {
+		require.True(try, lone.isLeader())
+		require.True(try, lone.ready())
+	}, "it publishes")
 	lone.Stop()
 }
 

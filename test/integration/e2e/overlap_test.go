@@ -6,13 +6,13 @@ import (
 	"regexp"
 	"strings"
 	"testing"
-	"time"
 
 	"github.com/stretchr/testify/require"
 	corev1 "k8s.io/api/core/v1"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 
 	"github.com/isthmus-dns/isthmus/test/lib/freeport"
+	"github.com/isthmus-dns/isthmus/test/lib/wait"
 )
 
 // testOverlap lets two clusters claim one network with overlapping Pod CIDRs. Both watchers report it until one changes its network.
@@ -41,17 +41,25 @@ func testOverlap(t *testing.T, cs *clusterset) {
 	start(cs.east, "far", "10.244.7.0/24", far, near)
 
 	for w, other := range map[*watcher]string{near: "far (10.244.7.0/24)", far: "near (10.244.0.0/16)"} {
-		require.Eventually(t, func() bool {
-			return strings.HasSuffix(w.overlaps(), " uses the same addresses in network vpc-1 as "+other) && w.overlapMetric() == "1"
-		}, 2*waitTimeout, 50*time.Millisecond, "%s: %s", w.Name, w.overlaps())
+		wait.Within(t, 2*waitTimeout, func(try wait.Try) {
+			require.True(try, strings.HasSuffix(w.overlaps(), " uses the same addresses in network vpc-1 as "+other), w.overlaps())
+			require.Equal(try, "1", w.overlapMetric())
+		}, "%s: %s", w.Name, w.overlaps())
 		w.Logged("clusters of one network use the same addresses, names may resolve to wrong Pods", `"network":"vpc-1"`, other)
 	}
 
 	far.Stop()
 	configure(cs.east, "far", "vpc-2", far, near)
 	far.Start()
-	require.Eventually(t, func() bool { return near.overlaps() == "" && near.overlapMetric() == "0" }, 2*waitTimeout, 50*time.Millisecond, "%s", near.overlaps())
-	require.Eventually(t, func() bool { return far.ready() && far.overlaps() == "" && far.overlapMetric() == "0" }, waitTimeout, 50*time.Millisecond)
+	wait.Within(t, 2*waitTimeout, func(try wait.Try) {
+		require.Empty(try, near.overlaps())
+		require.Equal(try, "0", near.overlapMetric())
+	}, "%s", near.overlaps())
+	wait.Within(t, waitTimeout, func(try wait.Try) {
+		require.True(try, far.ready())
+		require.Empty(try, far.overlaps())
+		require.Equal(try, "0", far.overlapMetric())
+	})
 	for _, w := range []*watcher{near, far} {
 		w.Stop()
 	}

@@ -10,7 +10,8 @@ import (
 
 	"github.com/miekg/dns"
 	"github.com/stretchr/testify/assert"
-	"github.com/stretchr/testify/require"
+
+	"github.com/isthmus-dns/isthmus/test/lib/wait"
 )
 
 // waitTimeout allows for a shared machine. The awaited conditions take tens of milliseconds.
@@ -81,11 +82,11 @@ type answers [3]string
 func (cs *clusterset) await(t testing.TB, name string, qtype uint16, want answers, within ...time.Duration) {
 	t.Helper()
 	limit := append(within, waitTimeout)[0]
-	require.EventuallyWithT(t, func(c *assert.CollectT) {
+	wait.Within(t, limit, func(try wait.Try) {
 		for i, s := range cs.sites {
-			assert.Equal(c, want[i], s.answer(name, qtype), "%s of %s, queried in %s", dns.TypeToString[qtype], name, s.name)
+			assert.Equal(try, want[i], s.answer(name, qtype), "%s of %s, queried in %s", dns.TypeToString[qtype], name, s.name)
 		}
-	}, limit, 10*time.Millisecond)
+	})
 }
 
 // witness queries an agent for a name's addresses continuously, and records unexpected answers.

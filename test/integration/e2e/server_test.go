@@ -6,13 +6,13 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
-	"time"
 
 	"github.com/miekg/dns"
 	"github.com/stretchr/testify/require"
 	corev1 "k8s.io/api/core/v1"
 
 	"github.com/isthmus-dns/isthmus/test/lib/freeport"
+	"github.com/isthmus-dns/isthmus/test/lib/wait"
 )
 
 // dnsAccount has the permissions that Kubernetes gives CoreDNS.
@@ -77,11 +77,14 @@ func testOnlyServer(t *testing.T, cs *clusterset) {
 		{"nobody.shop.svc.cluster.local.", dns.TypeA, nxdomain},
 		{"nobody.shop.global.", dns.TypeA, nxdomain},
 	} {
-		require.Eventually(t, func() bool { return s.answer(q.name, q.qtype) == q.answer }, waitTimeout, 10*time.Millisecond, "%s: %s", q.name, s.answer(q.name, q.qtype))
+		wait.Within(t, waitTimeout, func(try wait.Try) {
+			require.Equal(try, q.answer, s.answer(q.name, q.qtype))
+		}, "%s: %s", q.name, s.answer(q.name, q.qtype))
 	}
 	w.deleteService("both")
-	require.Eventually(t, func() bool {
-		return s.answer("both.shop.svc.cluster.local.", dns.TypeA) == nxdomain && s.answer("both.shop.global.", dns.TypeA) == nxdomain
-	}, waitTimeout, 10*time.Millisecond)
+	wait.Within(t, waitTimeout, func(try wait.Try) {
+		require.Equal(try, nxdomain, s.answer("both.shop.svc.cluster.local.", dns.TypeA))
+		require.Equal(try, nxdomain, s.answer("both.shop.global.", dns.TypeA))
+	})
 	server.Stop()
 }

@@ -20,6 +20,7 @@ import (
 	"github.com/isthmus-dns/isthmus/discovery/export"
 	"github.com/isthmus-dns/isthmus/test/lib/freeport"
 	"github.com/isthmus-dns/isthmus/test/lib/kubetest"
+	"github.com/isthmus-dns/isthmus/test/lib/wait"
 )
 
 // The size of the burst and its limits, which assume an idle machine.
@@ -56,12 +57,14 @@ func publishThousands(t testing.TB) time.Duration {
 		"tls":    tlsFiles("west", "watcher"), "state": filepath.Join(dir, "state"), "http": web,
 	})
 	p := launch(t, "west-watcher", dir, []string{"POD_NAME=watcher-0", "POD_NAMESPACE=isthmus"}, "watch", "-c", file)
-	require.Eventually(t, func() bool { return code(web, "/readyz") == http.StatusOK }, waitTimeout, 20*time.Millisecond, "watcher is ready")
+	wait.Within(t, waitTimeout, func(try wait.Try) { require.Equal(try, http.StatusOK, code(web, "/readyz")) }, "watcher is ready")
 
 	began := time.Now()
 	makeMany(t, s, manyServices, manyPods)
 	made := time.Now()
-	require.Eventually(t, func() bool { return published(web) == manyServices*manyPods }, waitTimeout, 20*time.Millisecond, "all endpoints are published")
+	wait.Within(t, waitTimeout, func(try wait.Try) {
+		require.EqualValues(try, manyServices*manyPods, published(web))
+	}, "all endpoints are published")
 	took, peak := time.Since(made), peakBytes(t, p.PID())
 	t.Logf("%d services, %d endpoints made in %v; published %v after the last; watcher's peak %d MiB",
 		manyServices, manyServices*manyPods, made.Sub(began).Round(time.Millisecond), took.Round(time.Millisecond), peak>>20)

@@ -19,6 +19,7 @@ import (
 	"sigs.k8s.io/yaml"
 
 	"github.com/isthmus-dns/isthmus/test/lib/cluster"
+	"github.com/isthmus-dns/isthmus/test/lib/wait"
 )
 
 // testVirtualIPs: west's clients reach central and east at the port that they know.
@@ -31,12 +32,12 @@ func testVirtualIPs(t *testing.T, cs *clusterset) {
 	leads := func(want string, within time.Duration) (took time.Duration) {
 		t.Helper()
 		began := time.Now()
-		require.EventuallyWithT(t, func(c *assert.CollectT) { assert.Equal(c, want, west.virtual(service)) }, within, 5*time.Millisecond)
+		wait.Within(t, within, func(try wait.Try) { assert.Equal(try, want, west.virtual(service)) })
 		return time.Since(began)
 	}
 	answered := func(want string) {
 		t.Helper()
-		require.EventuallyWithT(t, func(c *assert.CollectT) { assert.Equal(c, want, cs.west.answer(name, dns.TypeA)) }, waitTimeout, 5*time.Millisecond)
+		wait.Within(t, waitTimeout, func(try wait.Try) { assert.Equal(try, want, cs.west.answer(name, dns.TypeA)) })
 	}
 	answered(centralGateway)
 
@@ -69,7 +70,7 @@ func testVirtualIPs(t *testing.T, cs *clusterset) {
 	for _, affinity := range []string{"client", "none"} {
 		use("needed", affinity)
 		want := map[string]corev1.ServiceAffinity{"client": corev1.ServiceAffinityClientIP, "none": corev1.ServiceAffinityNone}[affinity]
-		require.Eventually(t, func() bool { return west.created(service).Spec.SessionAffinity == want }, waitTimeout, 10*time.Millisecond)
+		wait.Within(t, waitTimeout, func(try wait.Try) { require.Equal(try, want, west.created(service).Spec.SessionAffinity) })
 		require.Equal(t, address, west.created(service).Spec.ClusterIP)
 	}
 
@@ -139,15 +140,15 @@ func TestManyVirtualIPs(t *testing.T) {
 	leads := func(want map[string]int) time.Duration {
 		t.Helper()
 		began := time.Now()
-		require.EventuallyWithT(t, func(c *assert.CollectT) {
+		wait.Within(t, 5*time.Minute, func(try wait.Try) {
 			list, err := west.c.DiscoveryV1().EndpointSlices("isthmus").List(t.Context(), metav1.ListOptions{LabelSelector: "app.kubernetes.io/managed-by=isthmus"})
-			require.NoError(c, err)
+			require.NoError(try, err)
 			to := map[string]int{}
 			for _, slice := range list.Items {
 				to[slice.Endpoints[0].Addresses[0]]++
 			}
-			assert.Equal(c, want, to)
-		}, 5*time.Minute, 2*time.Second) // a list of so many slices is work for the API server
+			assert.Equal(try, want, to)
+		})
 		return time.Since(began)
 	}
 	t.Logf("%d virtual IPs made in %v", count, leads(all))
@@ -160,7 +161,7 @@ func TestManyVirtualIPs(t *testing.T) {
 	}
 	cs.west.change(t, cs.dir, map[string]any{"routing": map[string]any{"distribute": []any{map[string]any{"from": "*", "to": others}}}})
 	began := time.Now()
-	require.Eventually(t, func() bool { return cs.west.writes(t) >= before+count }, waitTimeout, 250*time.Millisecond)
+	wait.Within(t, waitTimeout, func(try wait.Try) { require.GreaterOrEqual(try, cs.west.writes(t), before+count) })
 	t.Logf("a cluster has left %d virtual IPs after %v", count, time.Since(began))
 	delete(all, cs.sites[len(cs.sites)-1].gateway)
 	leads(all)

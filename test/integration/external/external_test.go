@@ -17,6 +17,7 @@ import (
 	"github.com/isthmus-dns/isthmus/test/lib/cluster"
 	"github.com/isthmus-dns/isthmus/test/lib/namespace"
 	"github.com/isthmus-dns/isthmus/test/lib/need"
+	"github.com/isthmus-dns/isthmus/test/lib/wait"
 )
 
 var noNamespace string
@@ -130,10 +131,10 @@ func TestDocumentedCommands(t *testing.T) {
 	answers := func(site, want string) {
 		t.Helper()
 		var out []byte
-		require.Eventually(t, func() bool {
+		wait.Within(t, 30*time.Second, func(try wait.Try) {
 			out, _ = exec.Command("ip", append([]string{"netns", "exec", site}, strings.Fields(shown[1])...)...).CombinedOutput()
-			return string(out) == want
-		}, 30*time.Second, 50*time.Millisecond, "%s answers %s", site, out)
+			require.Equal(try, want, string(out))
+		}, "%s answers %s", site, out)
 	}
 	for site := range hosts {
 		answers(site, shown[2]+"\n"+shown[3]+"\n")

@@ -26,6 +26,7 @@ import (
 	"github.com/isthmus-dns/isthmus/gossip/trust"
 	"github.com/isthmus-dns/isthmus/test/lib/cluster"
 	"github.com/isthmus-dns/isthmus/test/lib/freeport"
+	"github.com/isthmus-dns/isthmus/test/lib/wait"
 )
 
 // deployedAgent starts a cluster whose agent has the Corefile and the memory of
@@ -111,10 +112,11 @@ func TestFloodOfPartialMessages(t *testing.T) {
 	query := new(dns.Msg)
 	query.SetQuestion("user.shop.global.", dns.TypeA)
 	client := dns.Client{Net: "tcp", Timeout: time.Second}
-	require.Eventually(t, func() bool {
+	wait.For(t, func(try wait.Try) {
 		a, _, err := client.Exchange(query, west.DNS)
-		return err == nil && len(a.Answer) == 1
-	}, waitTimeout, pause, "no answer by TCP")
+		require.NoError(try, err)
+		require.Len(try, a.Answer, 1)
+	}, "no answer by TCP")
 	survives()
 }
 
@@ -188,7 +190,7 @@ func TestCompromisedNode(t *testing.T) {
 	west.Export(user)
 	west.Watcher.Start()
 	peak := confine(t, west.Watcher, deployed.Memory)
-	require.Eventually(t, west.WatcherReady, waitTimeout, pause)
+	wait.For(t, func(try wait.Try) { require.True(try, west.WatcherReady()) })
 	secured := grpc.WithTransportCredentials(credentials.NewTLS(west.IdentityOf(trust.Agent).Client(nil, west.Name, "h2")))
 	var flood sync.WaitGroup
 	for i := range connections {

@@ -16,6 +16,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/isthmus-dns/isthmus/test/lib/cluster"
+	"github.com/isthmus-dns/isthmus/test/lib/wait"
 )
 
 func TestMain(m *testing.M) {
@@ -50,7 +51,7 @@ func confine(t *testing.T, p *cluster.Process, limit int64) (peak func() int64) 
 			p.Kill()
 		}
 		// The kernel may need a moment to see that the last process has ended.
-		require.Eventually(t, func() bool { return os.Remove(dir) == nil }, waitTimeout, pause)
+		wait.For(t, func(try wait.Try) { require.NoError(try, os.Remove(dir)) })
 	})
 	if err := os.WriteFile(filepath.Join(dir, limitFile), fmt.Append(nil, limit), 0); err != nil {
 		t.Skip("this system limits no memory: ", err)

@@ -16,13 +16,13 @@ import (
 	"testing"
 	"time"
 
-	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"github.com/isthmus-dns/isthmus/internal/backoff"
 	"github.com/isthmus-dns/isthmus/test/lib/cluster"
 	"github.com/isthmus-dns/isthmus/test/lib/httpproxy"
 	"github.com/isthmus-dns/isthmus/test/lib/kubetest"
+	"github.com/isthmus-dns/isthmus/test/lib/wait"
 )
 
 // outagePatience allows for heartbeats, a proxy's backoff and the rules' windows, on a busy machine.
@@ -95,11 +95,11 @@ func newScene(t *testing.T) *scene {
 // reports waits until the output of `isthmus status` begins with a match of a regular expression.
 func (s *site) reports(code int, want string) {
 	s.t.Helper()
-	require.EventuallyWithT(s.t, func(c *assert.CollectT) {
+	wait.Within(s.t, outagePatience, func(try wait.Try) {
 		got := cluster.Run(s.t, patience, "status", "--addr", s.ip+":8080")
-		require.Regexp(c, "^"+want, got.Stdout)
-		require.Equal(c, code, got.Code)
-	}, outagePatience, time.Second, "status in %s", s.name)
+		require.Regexp(try, "^"+want, got.Stdout)
+		require.Equal(try, code, got.Code)
+	}, "status in %s", s.name)
 }
 
 func shell(t *testing.T, format string, args ...any) {
@@ -182,7 +182,7 @@ func TestOutages(t *testing.T) {
 			p := s.west.monitor(s.tunnelMetrics)
 			requireClean := func() {
 				if s.webMore == "" { // without kube-proxy, virtual IPs lead nowhere
-					require.Eventually(t, func() bool { return s.request() == http.StatusOK }, outagePatience, 200*time.Millisecond)
+					wait.Within(t, outagePatience, func(try wait.Try) { require.Equal(try, http.StatusOK, s.request()) })
 				}
 				s.west.reports(0, `\d clusters, all reachable`)
 				p.await(firing, false)
@@ -207,11 +207,11 @@ func TestOutages(t *testing.T) {
 
 // awaitSampledClient waits until the watcher's rates have a connection.
 func (s *site) awaitSampledClient() {
-	require.EventuallyWithT(s.t, func(c *assert.CollectT) {
+	wait.Within(s.t, patience, func(try wait.Try) {
 		out, err := exec.Command("curl", "-s", "http://"+s.ip+":8080/api/v1/topology").Output()
-		require.NoError(c, err)
-		require.Contains(c, string(out), `"service":"web.demo","connections"`)
-	}, patience, 500*time.Millisecond)
+		require.NoError(try, err)
+		require.Contains(try, string(out), `"service":"web.demo","connections"`)
+	})
 }
 
 const kubernetesYAML = `clusterset: %[1]s

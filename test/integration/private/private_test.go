@@ -11,11 +11,11 @@ import (
 	"testing"
 	"time"
 
-	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"github.com/isthmus-dns/isthmus/test/lib/cluster"
 	"github.com/isthmus-dns/isthmus/test/lib/httpproxy"
+	"github.com/isthmus-dns/isthmus/test/lib/wait"
 )
 
 // TestAllDirections has a relay, another reachable cluster, a private one that knows only a seed, and one behind a proxy.
@@ -120,7 +120,7 @@ func TestRevocationAtRelay(t *testing.T) {
 	time.Sleep(time.Second) // a revocation covers the certificates of earlier seconds
 	result := cluster.Run(t, patience, "revoke", "edge", "--pki", hub.dir, "--watcher", hub.ip+":7946")
 	require.Zero(t, result.Code, result.Stderr)
-	require.Eventually(t, func() bool { _, err := ask(conn); return err != nil }, patience, 100*time.Millisecond)
+	wait.Within(t, patience, func(try wait.Try) { _, err := ask(conn); require.Error(try, err) })
 	hub.Logged("relayed connection cut", "edge")
 	shop.Logged("certificates revoked", "edge")
 	edge.prints("relay hub is unreachable", "status")
@@ -137,10 +137,10 @@ func TestRetirePrivateCluster(t *testing.T) {
 	allReach(edge, shop)
 	result := cluster.Run(t, patience, "retire", "edge", "--force", "-c", edge.dir+"/watcher.yaml", "--watcher", edge.ip+":7946")
 	require.Zero(t, result.Code, result.Stderr)
-	require.EventuallyWithT(t, func(c *assert.CollectT) {
+	wait.Within(t, patience, func(try wait.Try) {
 		_, err := shop.resolve("edge")
-		require.ErrorContains(c, err, "NXDOMAIN")
-	}, patience, 100*time.Millisecond)
+		require.ErrorContains(try, err, "NXDOMAIN")
+	})
 }
 
 func TestStatusNamesTheCause(t *testing.T) {

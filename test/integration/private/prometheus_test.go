@@ -12,14 +12,13 @@ import (
 	"strconv"
 	"strings"
 	"testing"
-	"time"
 
-	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 	"sigs.k8s.io/yaml"
 
 	"github.com/isthmus-dns/isthmus/test/lib/cluster"
 	"github.com/isthmus-dns/isthmus/test/lib/need"
+	"github.com/isthmus-dns/isthmus/test/lib/wait"
 )
 
 // prometheus evaluates the shipped rules, with seconds for their minutes.
@@ -99,10 +98,10 @@ func (p prometheus) query(t require.TestingT, expr string) (all []map[string]str
 // await waits until a query has a result, or has none.
 func (p prometheus) await(expr string, want bool) {
 	p.t.Helper()
-	require.EventuallyWithT(p.t, func(c *assert.CollectT) {
-		got := p.query(c, expr)
-		require.Equal(c, want, len(got) > 0, "%v", got)
-	}, outagePatience, 500*time.Millisecond, expr)
+	wait.Within(p.t, outagePatience, func(try wait.Try) {
+		got := p.query(try, expr)
+		require.Equal(try, want, len(got) > 0, "%v", got)
+	}, expr)
 }
 
 // checkDashboard runs each query. None may name a Service of Isthmus as the affected one.

@@ -17,13 +17,13 @@ import (
 	"time"
 
 	"github.com/miekg/dns"
-	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"github.com/isthmus-dns/isthmus/gossip/trust"
 	"github.com/isthmus-dns/isthmus/test/lib/cluster"
 	"github.com/isthmus-dns/isthmus/test/lib/namespace"
 	"github.com/isthmus-dns/isthmus/test/lib/need"
+	"github.com/isthmus-dns/isthmus/test/lib/wait"
 )
 
 var outsideReason string
@@ -196,11 +196,11 @@ const patience = 40 * time.Second
 // reaches waits until a service resolves to a site.
 func (s *site) reaches(network, service string, to *site) {
 	s.t.Helper()
-	require.EventuallyWithT(s.t, func(c *assert.CollectT) {
+	wait.Within(s.t, patience, func(try wait.Try) {
 		got, err := s.call(network, service)
-		require.NoError(c, err)
-		require.Equal(c, to.name, got)
-	}, patience, 100*time.Millisecond, "%s from %s over %s", service, s.name, network)
+		require.NoError(try, err)
+		require.Equal(try, to.name, got)
+	}, "%s from %s over %s", service, s.name, network)
 }
 
 func allReach(all ...*site) {
@@ -216,9 +216,9 @@ func allReach(all ...*site) {
 // prints waits until a command against the site's watcher prints a match of a regular expression.
 func (s *site) prints(want string, command ...string) {
 	s.t.Helper()
-	require.EventuallyWithT(s.t, func(c *assert.CollectT) {
-		require.Regexp(c, want, cluster.Run(s.t, patience, append(command, "--addr", s.ip+":8080")...).Stdout)
-	}, patience, 500*time.Millisecond, "%v in %s", command, s.name)
+	wait.Within(s.t, patience, func(try wait.Try) {
+		require.Regexp(try, want, cluster.Run(s.t, patience, append(command, "--addr", s.ip+":8080")...).Stdout)
+	}, "%v in %s", command, s.name)
 }
 
 func (cs *clusterset) writeCAKey(dir string) {

@@ -8,6 +8,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/isthmus-dns/isthmus/test/lib/cluster"
+	"github.com/isthmus-dns/isthmus/test/lib/wait"
 )
 
 // TestAgentWithoutWatcher checks that an agent needs its watcher only for updates.
@@ -57,7 +58,7 @@ func TestAgentWithoutWatcher(t *testing.T) {
 		west.Answers(question.Name, question.Type, east.Gateway)
 		loop.Goes(10)
 		loop.Stop()
-		require.Eventually(t, west.AgentReady, waitTimeout, pause)
+		wait.Within(t, waitTimeout, func(try wait.Try) { require.True(try, west.AgentReady()) })
 		requireFresh(t, west, question)
 		loop = west.Loop(expected(s)...)
 		loop.Goes(2 * len(expected(s)))
@@ -81,10 +82,11 @@ func requireFromDisk(t *testing.T, s *cluster.Set, q cluster.Query) {
 
 func westIsStale(t *testing.T, west *cluster.Cluster) {
 	t.Helper()
-	require.Eventually(t, func() bool {
+	wait.Within(t, waitTimeout, func(try wait.Try) {
 		a, err := west.Ask(cluster.Query{Name: "stock.shop.global.", Type: "A"})
-		return err == nil && a.Stale
-	}, waitTimeout, pause)
+		require.NoError(try, err)
+		require.True(try, a.Stale)
+	})
 }
 
 // requireStale requires Extended DNS Error 3 if the query has EDNS, and no OPT record otherwise (RFC 6891 section 7).

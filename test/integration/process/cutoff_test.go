@@ -9,6 +9,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/isthmus-dns/isthmus/test/lib/cluster"
+	"github.com/isthmus-dns/isthmus/test/lib/wait"
 )
 
 // TestAllReplacedWhileCutOff: west loses its watcher and its agent with all
@@ -20,10 +21,11 @@ func TestAllReplacedWhileCutOff(t *testing.T) {
 	west, east := s.Clusters[0], s.Clusters[1]
 	stock := cluster.Query{Name: "stock.shop.global.", Type: "A"}
 	known := filepath.Join(west.State(), "clusters")
-	require.Eventually(t, func() bool {
+	wait.Within(t, waitTimeout, func(try wait.Try) {
 		text, err := os.ReadFile(known)
-		return err == nil && string(text) == "east\n"
-	}, waitTimeout, pause, "west remembers east")
+		require.NoError(try, err)
+		require.Equal(try, "east\n", string(text))
+	}, "west remembers east")
 
 	s.Step("cut off", func(t *testing.T) {
 		east.Watcher.Freeze()

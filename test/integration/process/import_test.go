@@ -8,6 +8,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/isthmus-dns/isthmus/test/lib/cluster"
+	"github.com/isthmus-dns/isthmus/test/lib/wait"
 )
 
 // TestImport checks that agents resolve only what their watcher's configuration imports, and that remote clusters are unaffected.
@@ -54,7 +55,7 @@ func TestOwners(t *testing.T) {
 	const joined = "isthmus_replica_joined_names_total"
 	west.Watcher.Stop()
 	west.Watcher.Start()
-	require.Eventually(t, west.WatcherReady, waitTimeout, pause)
+	wait.Within(t, waitTimeout, func(try wait.Try) { require.True(try, west.WatcherReady()) })
 	west.Reaches(3, "isthmus_table_clusters")
 	require.Zero(t, west.Metric(joined), "exports that existed at startup are not counted")
 	evil.Export(eastOnly)

@@ -20,6 +20,7 @@ import (
 	"github.com/isthmus-dns/isthmus/gossip/transport"
 	"github.com/isthmus-dns/isthmus/gossip/trust"
 	"github.com/isthmus-dns/isthmus/test/lib/cluster"
+	"github.com/isthmus-dns/isthmus/test/lib/wait"
 )
 
 var errTimeout = os.ErrDeadlineExceeded
@@ -114,7 +115,7 @@ func join(t *testing.T, as *cluster.Cluster, through ...*cluster.Cluster) *gossi
 		require.NoError(t, <-ended)
 		require.NoError(t, <-ended)
 	})
-	require.Eventually(t, func() bool { return len(pool.Members()) == 1+len(through) }, waitTimeout, pause)
+	wait.Within(t, waitTimeout, func(try wait.Try) { require.Len(try, pool.Members(), 1+len(through)) })
 	return pool
 }
 

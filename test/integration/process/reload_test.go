@@ -6,6 +6,8 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
+
+	"github.com/isthmus-dns/isthmus/test/lib/wait"
 )
 
 // TestReload checks that changes to watcher.yaml show in local and remote answers without a restart, and that an
@@ -31,9 +33,9 @@ func TestReload(t *testing.T) {
 			place(t, west.ConfigFile(), "routing:")+` routing: unknown field \"ordr\": did you mean \"order\"?`)
 		loop.Goes(2 * len(expected(s)))
 		back()
-		require.Eventually(t, func() bool {
-			return west.Metric("isthmus_config_last_reload_successful") == 1
-		}, waitTimeout, pause)
+		wait.Within(t, waitTimeout, func(try wait.Try) {
+			require.Equal(try, 1.0, west.Metric("isthmus_config_last_reload_successful"))
+		})
 		loop.Stop()
 	})
 	s.Step("import", func(t *testing.T) {

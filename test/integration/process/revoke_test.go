@@ -11,6 +11,7 @@ import (
 
 	"github.com/isthmus-dns/isthmus/gossip/trust"
 	"github.com/isthmus-dns/isthmus/test/lib/cluster"
+	"github.com/isthmus-dns/isthmus/test/lib/wait"
 )
 
 // caDirectory writes a clusterset's CA as `isthmus pki init` does.
@@ -105,8 +106,8 @@ func TestExpiredInvitationGrantsNothing(t *testing.T) {
 	west.Sees(south)
 	west.Watcher.Logged("cluster/late/watcher refused", "its invitation expired unused")
 	west.Answers("late.marker.cluster-test.global.", "A", "NXDOMAIN")
-	require.Eventually(t, func() bool {
+	wait.For(t, func(try wait.Try) {
 		stored, _ := os.ReadFile(filepath.Join(west.State(), "access"))
-		return strings.Count(string(stored), "\ninvited ") == 1
-	}, time.Minute, 50*time.Millisecond, "the invitation that was used is remembered")
+		require.Equal(try, 1, strings.Count(string(stored), "\ninvited "))
+	}, "the invitation that was used is remembered")
 }

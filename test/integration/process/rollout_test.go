@@ -2,13 +2,13 @@ package process
 
 import (
 	"fmt"
-	"strings"
 	"testing"
 	"time"
 
 	"github.com/stretchr/testify/require"
 
 	"github.com/isthmus-dns/isthmus/test/lib/cluster"
+	"github.com/isthmus-dns/isthmus/test/lib/wait"
 )
 
 // TestRollouts: clients stay in their cluster while Pods are replaced, scaled
@@ -35,10 +35,11 @@ func TestRollouts(t *testing.T) {
 	// share waits until west's agent knows the endpoints, and counts answers.
 	share := func(t *testing.T, known string) float64 {
 		t.Helper()
-		require.Eventually(t, func() bool {
+		wait.Within(t, waitTimeout, func(try wait.Try) {
 			a, err := west.Ask(cluster.Query{Name: "_why." + name, Type: "TXT"})
-			return err == nil && strings.Contains(a.String(), " ready="+known+" ")
-		}, waitTimeout, pause)
+			require.NoError(try, err)
+			require.Contains(try, a.String(), " ready="+known+" ")
+		})
 		const queries = 500
 		own := 0
 		for range queries {
@@ -70,7 +71,7 @@ func TestRollouts(t *testing.T) {
 	s.Step("only when none is ready", func(t *testing.T) {
 		back := west.Rewrite("gossip:", "routing: {services: [{match: shop/web, spillBelow: 0%}]}\ngossip:")
 		defer back()
-		require.Eventually(t, func() bool { return share(t, "1/4") == 1 }, waitTimeout, pause)
+		wait.Within(t, waitTimeout, func(try wait.Try) { require.Equal(try, 1.0, share(t, "1/4")) })
 	})
 	s.Step("scale to zero", func(t *testing.T) {
 		west.Export(web(0, 0, 1))

@@ -3,13 +3,12 @@ package process
 import (
 	"os"
 	"path/filepath"
-	"strings"
 	"testing"
-	"time"
 
 	"github.com/stretchr/testify/require"
 
 	"github.com/isthmus-dns/isthmus/test/lib/cluster"
+	"github.com/isthmus-dns/isthmus/test/lib/wait"
 )
 
 // TestWatcherRestarts: whatever becomes of east's watcher, west answers all
@@ -90,7 +89,7 @@ func TestRebuiltWhileCutOff(t *testing.T) {
 	east.Reaches(1, "isthmus_watcher_leading")
 
 	west.Watcher.Thaw()
-	require.Eventually(t, func() bool { return east.Metric("isthmus_watcher_leading") == 0 }, waitTimeout, pause)
+	wait.Within(t, waitTimeout, func(try wait.Try) { require.Zero(try, east.Metric("isthmus_watcher_leading")) })
 	r := cluster.Run(t, waitTimeout, "status", "--addr", "http://"+east.HTTP)
 	require.Contains(t, r.Stdout, "if that cluster is permanently gone, run `isthmus retire east -c "+east.ConfigFile()+"`")
 	r = cluster.Run(t, waitTimeout, "retire", "east", "-c", east.ConfigFile(), "--yes")
@@ -110,7 +109,7 @@ func TestDamagedEpochFile(t *testing.T) {
 	require.NoError(t, os.WriteFile(file, []byte("damaged"), 0o600))
 	east.Watcher.Start()
 	east.Watcher.Logged("nothing is published", file)
-	require.Eventually(t, east.WatcherReady, waitTimeout, pause, "it has its part from west")
+	wait.Within(t, waitTimeout, func(try wait.Try) { require.True(try, east.WatcherReady()) }, "it has its part from west")
 	require.Zero(t, east.Metric("isthmus_watcher_leading"))
 	r := cluster.Run(t, waitTimeout, "status", "--addr", "http://"+east.HTTP, "-o", "json")
 	require.Contains(t, r.Stdout, file+": is no number; remove it")
@@ -129,10 +128,10 @@ func TestNeverPublished(t *testing.T) {
 	require.NoError(t, os.WriteFile(filepath.Join(east.State(), "epoch"), []byte("damaged"), 0o600))
 	west.Watcher.Start()
 	east.Watcher.Start()
-	require.Eventually(t, func() bool {
+	wait.Within(t, waitTimeout, func(try wait.Try) {
 		r := cluster.Run(t, waitTimeout, "status", "--addr", "http://"+west.HTTP)
-		return strings.Contains(r.Stdout, "\nnote: watchers of east are connected, but have published nothing yet\n")
-	}, waitTimeout, 200*time.Millisecond)
+		require.Contains(try, r.Stdout, "\nnote: watchers of east are connected, but have published nothing yet\n")
+	})
 }
 
 // TestStateLost deletes the state directory, in which a manifest source keeps the cluster's UID. The watcher then

@@ -18,6 +18,7 @@ import (
 
 	"github.com/isthmus-dns/isthmus/test/lib/cluster"
 	"github.com/isthmus-dns/isthmus/test/lib/freeport"
+	"github.com/isthmus-dns/isthmus/test/lib/wait"
 )
 
 // waitTimeout bounds waits. No passing test waits that long.
@@ -76,7 +77,7 @@ func (a *agent) reloads() int { return strings.Count(a.Agent.Log(), "Reloading c
 
 func (a *agent) awaitReloads(n int) {
 	a.t.Helper()
-	require.Eventually(a.t, func() bool { return a.reloads() >= n }, waitTimeout, time.Millisecond)
+	wait.Within(a.t, waitTimeout, func(try wait.Try) { require.GreaterOrEqual(try, a.reloads(), n) })
 }
 
 // ttl queries the TTL that the active Corefile sets.
@@ -125,7 +126,7 @@ func TestReload(t *testing.T) {
 		require.NoError(t, syscall.Kill(a.Agent.PID(), syscall.SIGUSR1))
 		a.awaitReloads(i + 1)
 		seen := l.answered.Load() // the new instance is at work, not only the one before
-		require.Eventually(t, func() bool { return l.answered.Load() >= seen+between }, waitTimeout, time.Millisecond)
+		wait.Within(t, waitTimeout, func(try wait.Try) { require.GreaterOrEqual(try, l.answered.Load(), seen+between) })
 	}
 	signalled := time.Since(begun)
 	// The reload plugin may have been quicker to see a change than the signal.
@@ -133,7 +134,7 @@ func TestReload(t *testing.T) {
 	for i := range byPlugin {
 		ttl := 10 + i
 		a.write(ttl)
-		require.Eventually(t, func() bool { return a.ttl() == uint32(ttl) }, waitTimeout, 10*time.Millisecond)
+		wait.Within(t, waitTimeout, func(try wait.Try) { require.Equal(try, uint32(ttl), a.ttl()) })
 	}
 	a.awaitReloads(done + byPlugin)
 	took := time.Since(begun)
@@ -143,10 +144,11 @@ func TestReload(t *testing.T) {
 		bySignal, signalled.Round(time.Millisecond), byPlugin, took.Round(time.Millisecond),
 		udp, float64(udp)/took.Seconds(), l.held.Load(), l.tcp.Load(), l.closed.Load())
 	var after resources
-	require.Eventually(t, func() bool {
+	wait.Within(t, waitTimeout, func(try wait.Try) {
 		after = a.resources()
-		return after.goroutines <= before.goroutines+slack && after.descriptors <= before.descriptors+slack
-	}, waitTimeout, 100*time.Millisecond, "%+v before, and after", before)
+		require.LessOrEqual(try, after.goroutines, before.goroutines+slack)
+		require.LessOrEqual(try, after.descriptors, before.descriptors+slack)
+	}, "%+v before, and after", before)
 	t.Logf("before %+v, after %+v", before, after)
 	a.Agent.Stop()
 }
@@ -170,7 +172,7 @@ func world(t *testing.T) (*agent, []question) {
 	east.Export(cluster.Service{Namespace: "shop", Name: "far", Ready: 1})
 	west.Answers("own.shop.global", "A", west.ClusterIP("own"))
 	west.Answers("far.shop.global", "A", east.Gateway)
-	require.Eventually(t, func() bool { return a.resources().goroutines > 0 }, waitTimeout, 10*time.Millisecond)
+	wait.Within(t, waitTimeout, func(try wait.Try) { require.Positive(try, a.resources().goroutines) })
 	return a, []question{
 		{"own.shop.global.", dns.TypeA, []string{west.ClusterIP("own")}},
 		{"far.shop.global.", dns.TypeA, []string{east.Gateway}},

@@ -14,6 +14,7 @@ import (
 
 	"github.com/isthmus-dns/isthmus/test/lib/cluster"
 	"github.com/isthmus-dns/isthmus/test/lib/freeport"
+	"github.com/isthmus-dns/isthmus/test/lib/wait"
 )
 
 const (
@@ -79,10 +80,10 @@ func TestThroughACache(t *testing.T) {
 	cache := startCache(t, west)
 	late := cluster.Service{Namespace: "shop", Name: "late", Ready: 1}
 	const name = "late.shop.global."
-	require.Eventually(t, func() bool {
+	wait.Within(t, propagation, func(try wait.Try) {
 		_, err := look(cache, name)
-		return err == nil
-	}, propagation, 10*time.Millisecond, "the cache answers")
+		require.NoError(try, err)
+	}, "the cache answers")
 	for _, step := range []struct {
 		name   string
 		exists bool
@@ -101,10 +102,11 @@ func change(t *testing.T, west *cluster.Cluster, cache, name string, exists bool
 	kept := freshlyKept(t, cache, name, !exists)
 	do()
 	began := time.Now()
-	require.Eventually(t, func() bool {
+	wait.Within(t, propagation, func(try wait.Try) {
 		now, err := look(west.DNS, name)
-		return err == nil && now.exists == exists
-	}, propagation, 5*time.Millisecond, "the agent knows")
+		require.NoError(try, err)
+		require.Equal(try, exists, now.exists)
+	}, "the agent knows")
 	known := time.Now()
 	// From here on the agent serves no old answer. The cache may serve its entry until the TTL expires, but must not renew it.
 	left, queries := kept.ttl, 0
@@ -129,10 +131,12 @@ func change(t *testing.T, west *cluster.Cluster, cache, name string, exists bool
 
 // freshlyKept waits until the cache has just refreshed the current answer, so that the full TTL remains.
 func freshlyKept(t *testing.T, cache, name string, exists bool) (kept state) {
-	require.Eventually(t, func() bool {
+	wait.Within(t, 2*ttl*time.Second+propagation, func(try wait.Try) {
 		var err error
 		kept, err = look(cache, name)
-		return err == nil && kept.exists == exists && kept.ttl == ttl
-	}, 2*ttl*time.Second+propagation, 20*time.Millisecond, "the cache refreshes")
+		require.NoError(try, err)
+		require.Equal(try, exists, kept.exists)
+		require.EqualValues(try, ttl, kept.ttl)
+	}, "the cache refreshes")
 	return kept
 }

@@ -9,12 +9,12 @@ import (
 	"testing"
 	"time"
 
-	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/types"
 
 	"github.com/isthmus-dns/isthmus/gossip/trust"
+	"github.com/isthmus-dns/isthmus/test/lib/wait"
 )
 
 // The addresses of two Pods in west.
@@ -28,14 +28,14 @@ func checkNarrowRules(t *testing.T, west, east *site, released, current string) 
 	rules := map[string]string{"narrow": `"west/shop/api"`, "mixed": `"north, */shop/api"`}
 	ports := map[string]int{}
 	awaitAdmitted := func() {
-		require.EventuallyWithT(t, func(c *assert.CollectT) {
+		wait.For(t, func(try wait.Try) {
 			for name := range rules {
-				ports[name] = west.targetPorts(c, west.resolve(c, 0, name))["TCP"]
+				ports[name] = west.targetPorts(try, west.resolve(try, 0, name))["TCP"]
 				for i := range replicas {
-					require.True(c, west.admits(allowedPod, i, ports[name]), name)
+					require.True(try, west.admits(allowedPod, i, ports[name]), name)
 				}
 			}
-		}, time.Minute, 100*time.Millisecond)
+		})
 	}
 	for name, clients := range rules {
 		east.export(name, clients, false)

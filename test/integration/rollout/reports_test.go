@@ -6,13 +6,12 @@ import (
 	"net/http"
 	"os"
 	"path/filepath"
-	"time"
 
-	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"github.com/isthmus-dns/isthmus/gossip/trust"
 	"github.com/isthmus-dns/isthmus/internal/status/api"
+	"github.com/isthmus-dns/isthmus/test/lib/wait"
 )
 
 // restrictReports restarts the watchers with security.restrictReports. It then restores their files, as a rollback does.
@@ -35,20 +34,20 @@ func (s *site) restrictReports(binary string) {
 // awaitReports waits until every watcher has the connections of all tunnel Pods, and other clients get a status from these.
 func (s *site) awaitReports(othersGet int, when string) {
 	s.t.Helper()
-	require.EventuallyWithT(s.t, func(c *assert.CollectT) {
+	wait.For(s.t, func(try wait.Try) {
 		for i := range replicas {
 			response, err := http.Get("http://" + s.addr(trust.Tunnel, i) + ":8080/calls")
-			require.NoError(c, err)
+			require.NoError(try, err)
 			_ = response.Body.Close()
-			require.Equal(c, othersGet, response.StatusCode)
+			require.Equal(try, othersGet, response.StatusCode)
 		}
 		for i := range replicas {
 			watcher, err := api.NewClient(s.addr(trust.Watcher, i) + ":8080")
-			require.NoError(c, err)
+			require.NoError(try, err)
 			calls, err := watcher.Calls(s.t.Context())
-			require.NoError(c, err)
-			require.Empty(c, calls.Unasked)
-			require.NotEmpty(c, calls.Calls)
+			require.NoError(try, err)
+			require.Empty(try, calls.Unasked)
+			require.NotEmpty(try, calls.Calls)
 		}
-	}, time.Minute, 100*time.Millisecond, "reports of %s, %s", s.name, when)
+	}, "reports of %s, %s", s.name, when)
 }

@@ -13,7 +13,6 @@ import (
 	"time"
 
 	"github.com/miekg/dns"
-	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 
@@ -22,6 +21,7 @@ import (
 	"github.com/isthmus-dns/isthmus/test/lib/kubetest"
 	"github.com/isthmus-dns/isthmus/test/lib/namespace"
 	"github.com/isthmus-dns/isthmus/test/lib/need"
+	"github.com/isthmus-dns/isthmus/test/lib/wait"
 )
 
 var noNamespace string
@@ -111,21 +111,21 @@ func start(t *testing.T, binary string) (west, east *site) {
 func (s *site) reaches(remote *site, when string, names ...string) {
 	s.t.Helper()
 	names = append(names, remote.name+"-web", fmt.Sprintf("member-0.%[1]s.%[1]s-db", remote.name))
-	require.EventuallyWithT(s.t, func(c *assert.CollectT) {
+	wait.For(s.t, func(try wait.Try) {
 		for i := range replicas {
 			for _, name := range names {
-				ports := s.targetPorts(c, s.resolve(c, i, name))
-				reply, client := exchange(c, "tcp", s.addr(trust.Tunnel, i), ports["TCP"])
-				require.Equal(c, remote.name+" ping "+client, reply, name)
-				reply, _ = exchange(c, "udp", s.addr(trust.Tunnel, i), ports["UDP"])
-				require.Equal(c, remote.name+" ping", reply, name)
+				ports := s.targetPorts(try, s.resolve(try, i, name))
+				reply, client := exchange(try, "tcp", s.addr(trust.Tunnel, i), ports["TCP"])
+				require.Equal(try, remote.name+" ping "+client, reply, name)
+				reply, _ = exchange(try, "udp", s.addr(trust.Tunnel, i), ports["UDP"])
+				require.Equal(try, remote.name+" ping", reply, name)
 			}
-			require.Equal(c, "NXDOMAIN", s.resolve(c, i, remote.name+"-secret"), "it is for another cluster")
+			require.Equal(try, "NXDOMAIN", s.resolve(try, i, remote.name+"-secret"), "it is for another cluster")
 		}
-	}, time.Minute, 100*time.Millisecond, "from %s to %s, %s", s.name, remote.name, when)
+	}, "from %s to %s, %s", s.name, remote.name, when)
 }
 
-func (s *site) resolve(c *assert.CollectT, agent int, name string) string {
+func (s *site) resolve(c wait.Try, agent int, name string) string {
 	conn, err := dns.Dial("udp", s.addr(trust.Agent, agent)+":53")
 	require.NoError(c, err)
 	defer conn.Close()
@@ -135,7 +135,7 @@ func (s *site) resolve(c *assert.CollectT, agent int, name string) string {
 }
 
 // targetPorts returns where kube-proxy would send the traffic of a virtual IP, by protocol.
-func (s *site) targetPorts(c *assert.CollectT, virtualIP string) map[string]int {
+func (s *site) targetPorts(c wait.Try, virtualIP string) map[string]int {
 	require.NotNil(c, net.ParseIP(virtualIP), "the answer is %s", virtualIP)
 	list, err := s.kube.Client().CoreV1().Services("isthmus").List(s.t.Context(), metav1.ListOptions{FieldSelector: "spec.clusterIP=" + virtualIP})
 	require.NoError(c, err)
@@ -148,7 +148,7 @@ func (s *site) targetPorts(c *assert.CollectT, virtualIP string) map[string]int 
 }
 
 // exchange sends a request, and returns the reply and the client's address.
-func exchange(c *assert.CollectT, network, host string, port int) (reply, client string) {
+func exchange(c wait.Try, network, host string, port int) (reply, client string) {
 	conn, err := net.Dial(network, net.JoinHostPort(host, fmt.Sprint(port)))
 	require.NoError(c, err)
 	defer conn.Close()

@@ -11,10 +11,8 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
-	"time"
 
 	"github.com/pires/go-proxyproto"
-	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 	corev1 "k8s.io/api/core/v1"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
@@ -22,6 +20,7 @@ import (
 	"github.com/isthmus-dns/isthmus/gossip/trust"
 	"github.com/isthmus-dns/isthmus/test/lib/cluster"
 	"github.com/isthmus-dns/isthmus/test/lib/kubetest"
+	"github.com/isthmus-dns/isthmus/test/lib/wait"
 )
 
 // replicas is the number of watchers, agents and tunnels of a cluster.
@@ -110,11 +109,11 @@ func (s *site) run(role trust.Role, i int, binary string) {
 	if role != trust.Tunnel {
 		// Its peers serve without it, so nothing else waits for it. Until it listens, SIGTERM would kill it.
 		addr := s.addr(role, i) + map[trust.Role]string{trust.Watcher: ":8080", trust.Agent: ":53"}[role]
-		require.EventuallyWithT(s.t, func(c *assert.CollectT) {
+		wait.For(s.t, func(try wait.Try) {
 			conn, err := net.Dial("tcp", addr)
-			require.NoError(c, err)
+			require.NoError(try, err)
 			_ = conn.Close()
-		}, time.Minute, 20*time.Millisecond, "%s does not listen", name)
+		}, "%s does not listen", name)
 	}
 }
 

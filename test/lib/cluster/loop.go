@@ -11,6 +11,8 @@ import (
 
 	"github.com/miekg/dns"
 	"github.com/stretchr/testify/require"
+
+	"github.com/isthmus-dns/isthmus/test/lib/wait"
 )
 
 // loopPause is the time between two queries of a [Loop].
@@ -152,7 +154,7 @@ func (l *Loop) Stale() int {
 func (l *Loop) Goes(n int) {
 	l.c.t.Helper()
 	want := l.Asked() + n
-	require.True(l.c.t, eventually(func() bool { return l.Asked() >= want }), "the query loop is stalled")
+	wait.Within(l.c.t, waitTimeout, func(try wait.Try) { require.GreaterOrEqual(try, l.Asked(), want) }, "the query loop is stalled")
 }
 
 // Stop ends the loop and returns the number of answers. The test fails if one was lost

@@ -17,6 +17,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/isthmus-dns/isthmus/test/lib/history"
+	"github.com/isthmus-dns/isthmus/test/lib/wait"
 )
 
 // dieWithParent makes the kernel kill a child when this process exits. A test that panics or is killed runs no cleanup.
@@ -156,15 +157,15 @@ func (p *Process) Log() string {
 func (p *Process) Logged(texts ...string) string {
 	p.t.Helper()
 	var found string
-	require.Eventually(p.t, func() bool {
+	wait.Within(p.t, waitTimeout, func(try wait.Try) {
 		for line := range strings.Lines(p.Log()) {
 			if containsAll(line, texts) {
 				found = line
-				return true
+				return
 			}
 		}
-		return false
-	}, waitTimeout, 20*time.Millisecond, "%s logs no line with %q", p.Name, texts)
+		try.FailNow() // a failed test prints the log
+	}, "%s logs no line with %q", p.Name, texts)
 	return found
 }
 

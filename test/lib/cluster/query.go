@@ -2,7 +2,6 @@ package cluster
 
 import (
 	"context"
-	"fmt"
 	"net/http"
 	"os"
 	"slices"
@@ -15,6 +14,8 @@ import (
 	"github.com/prometheus/common/expfmt"
 	"github.com/prometheus/common/model"
 	"github.com/stretchr/testify/require"
+
+	"github.com/isthmus-dns/isthmus/test/lib/wait"
 )
 
 // Answer is a reply of a DNS server.
@@ -95,16 +96,11 @@ func read(r *dns.Msg) Answer {
 // answers, in [Answer.String]'s form.
 func (c *Cluster) Answers(name, rrtype string, want ...string) {
 	c.t.Helper()
-	var last string
-	if !eventually(func() bool {
+	wait.Within(c.t, waitTimeout, func(try wait.Try) {
 		a, err := c.Ask(Query{Name: name, Type: rrtype})
-		if last = a.String(); err != nil {
-			last = err.Error()
-		}
-		return err == nil && slices.Contains(want, last)
-	}) {
-		require.FailNow(c.t, fmt.Sprintf("%s answers %s %s with %s", c.Label, name, rrtype, last), "want %q", want)
-	}
+		require.NoError(try, err)
+		require.Contains(try, want, a.String())
+	}, "the answer of %s to %s %s", c.Label, name, rrtype)
 }
 
 // AgentReady reports whether the agent's ready plugin reports readiness.
@@ -156,8 +152,9 @@ func carries(m *dto.Metric, labels []string) bool {
 // Reaches waits until a metric has at least the given value.
 func (c *Cluster) Reaches(least float64, name string, labels ...string) {
 	c.t.Helper()
-	require.True(c.t, eventually(func() bool { return c.Metric(name, labels...) >= least }),
-		"%s of %s %v stays below %v", name, c.Label, labels, least)
+	wait.Within(c.t, waitTimeout, func(try wait.Try) {
+		require.GreaterOrEqual(try, c.Metric(name, labels...), least)
+	}, "%s of %s %v", name, c.Label, labels)
 }
 
 // Epoch returns the epoch in the watcher's state directory.
@@ -179,23 +176,11 @@ func get(ctx context.Context, url string) (*http.Response, error) {
 	return client.Do(req)
 }
 
-// eventually waits until ok returns true. It calls ok on the test's goroutine, which
-// testify's Eventually does not, so ok may fail the test.
-func eventually(ok func() bool) bool {
-	for deadline := time.Now().Add(waitTimeout); ; time.Sleep(10 * time.Millisecond) {
-		if ok() {
-			return true
-		}
-		if time.Now().After(deadline) {
-			return false
-		}
-	}
-}
-
 // Members waits until the watcher counts n members in the gossip pool, including
 // itself. A member that was killed is counted for some seconds more.
 func (c *Cluster) Members(n int) {
 	c.t.Helper()
-	require.True(c.t, eventually(func() bool { return c.Metric("isthmus_gossip_members") == float64(n) }),
-		"%s does not see %d members", c.Label, n)
+	wait.Within(c.t, waitTimeout, func(try wait.Try) {
+		require.Equal(try, float64(n), c.Metric("isthmus_gossip_members"))
+	}, "the members of %s", c.Label)
 }

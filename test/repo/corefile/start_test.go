@@ -8,13 +8,13 @@ import (
 	"regexp"
 	"strings"
 	"testing"
-	"time"
 
 	"github.com/miekg/dns"
 	"github.com/stretchr/testify/require"
 
 	"github.com/isthmus-dns/isthmus/test/lib/cluster"
 	"github.com/isthmus-dns/isthmus/test/lib/freeport"
+	"github.com/isthmus-dns/isthmus/test/lib/wait"
 )
 
 // TestEveryCorefile checks that each Corefile starts, answers over UDP and shuts down cleanly.
@@ -29,11 +29,11 @@ func TestEveryCorefile(t *testing.T) {
 			require.NoError(t, os.WriteFile(c.Corefile(), []byte(text), 0o600))
 			before := len(c.Agent.Log())
 			c.Agent.Start()
-			require.Eventually(t, func() bool {
+			wait.For(t, func(try wait.Try) {
 				// No question: the server answers by itself and forwards nothing.
 				_, err := dns.Exchange(new(dns.Msg), server)
-				return err == nil || !c.Agent.Running()
-			}, 30*time.Second, 10*time.Millisecond, "%s", text)
+				require.True(try, err == nil || !c.Agent.Running())
+			}, "%s", text)
 			require.True(t, c.Agent.Running(), "%s\n%s", text, c.Agent.Log()[before:])
 			c.Agent.Stop()
 			log := c.Agent.Log()[before:]
