@@ -6,7 +6,6 @@ import (
 	"encoding/json"
 	"fmt"
 	"io"
-	"log/slog"
 	"net"
 	"net/netip"
 	"os"
@@ -21,14 +20,10 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/isthmus-dns/isthmus/discovery/answer"
-	"github.com/isthmus-dns/isthmus/discovery/atomicfile"
-	"github.com/isthmus-dns/isthmus/internal/config"
-	"github.com/isthmus-dns/isthmus/internal/pki"
 	"github.com/isthmus-dns/isthmus/internal/status/api"
-	"github.com/isthmus-dns/isthmus/internal/watcher"
 	"github.com/isthmus-dns/isthmus/test/lib/freeport"
-	"github.com/isthmus-dns/isthmus/test/lib/logbuffer"
 	"github.com/isthmus-dns/isthmus/test/lib/wait"
+	"github.com/isthmus-dns/isthmus/test/lib/watchertest"
 )
 
 // The same Pod addresses are used in both clusters.
@@ -63,42 +58,31 @@ endpoints: [{addresses: [127.0.0.1], hostname: db-0}]
 
 // sites are the clusters west and east with their tunnels. east exports db.shop, which echoes.
 type sites struct {
-	t        *testing.T
-	dir      string
-	port     uint16
-	logs     map[string]*logbuffer.Buffer
-	api      map[string]*api.Client
-	messages map[string]*logbuffer.Buffer // the process log, as opposed to the access log
+	t          *testing.T
+	port       uint16
+	west, east *watchertest.Cluster
 }
 
-func newSites(t *testing.T, annotations, eastSecurity string) *sites {
-	p := &sites{t: t, dir: t.TempDir(), logs: map[string]*logbuffer.Buffer{}, api: map[string]*api.Client{}, messages: map[string]*logbuffer.Buffer{}}
+// newSites starts them. westPods are manifests of further Pods.
+func newSites(t *testing.T, annotations, eastSecurity string, westPods ...string) *sites {
+	clusterset := watchertest.New(t)
+	p := &sites{t: t, east: clusterset.Add("east"), west: clusterset.Add("west")}
 	p.serveEcho()
-	certificates := pki.Dir(filepath.Join(p.dir, "pki"))
-	require.NoError(t, certificates.Init("prod", false))
-	gossip := map[string]string{"west": freeport.Addr(t), "east": freeport.Addr(t)}
-	for name, other := range map[string]string{"west": "east", "east": "west"} {
-		_, err := certificates.Issue(name, time.Hour)
-		require.NoError(t, err)
-		require.NoError(t, os.Mkdir(filepath.Join(p.dir, name), 0o755))
-		p.write(name+"/pods.yaml", fmt.Sprintf(strings.Repeat(podManifest, 4), "shop", "api-0", "api", false, apiPod, "shop", "web-0", "web", false, webPod,
-			"ads", "api-0", "api", false, adsPod, "shop", "agent-0", "api", true, hostPod))
-		http := freeport.Addr(t)
-		text := fmt.Sprintf(site, name, freeport.Addr(t), gossip[name], gossip[other], http)
-		if name == "east" {
-			p.annotate(annotations)
-			text += "security: {" + eastSecurity + "}\n"
-		}
-		p.write(name+".yaml", text)
-		c, err := config.Load(filepath.Join(p.dir, name+".yaml"))
-		require.NoError(t, err)
-		p.logs[name], p.messages[name] = &logbuffer.Buffer{}, &logbuffer.Buffer{}
-		w, err := watcher.New(c, watcher.Options{Logger: slog.New(slog.NewTextHandler(p.messages[name], nil)), AccessLog: p.logs[name], Watcher: "w", AllowLoopback: true})
-		require.NoError(t, err)
-		background(t, w.Run)
-		p.api[name], err = api.NewClient(http)
-		require.NoError(t, err)
+	p.annotate(annotations)
+	p.east.Settings = "security: {" + eastSecurity + "}\n"
+
+	for _, c := range []*watchertest.Cluster{p.west, p.east} {
+		c.Write("pods.yaml", strings.Repeat(podManifest, 4),
+			"shop", "api-0", "api", false, apiPod,
+			"shop", "web-0", "web", false, webPod,
+			"ads", "api-0", "api", false, adsPod,
+			"shop", "agent-0", "api", true, hostPod)
 	}
+	for i, pod := range westPods {
+		p.west.Write(fmt.Sprintf("pod-%d.yaml", i), "%s", pod)
+	}
+
+	watchertest.Start(p.east, p.west)
 	return p
 }
 
@@ -123,18 +107,14 @@ func (p *sites) serveEcho() {
 	}()
 }
 
-func (p *sites) write(file, text string) {
-	require.NoError(p.t, atomicfile.Write(filepath.Join(p.dir, file), []byte(text), 0o600))
-}
-
 func (p *sites) annotate(annotations string) {
-	p.write("east/db.yaml", fmt.Sprintf(databaseManifest, p.port, annotations))
+	p.east.Write("db.yaml", databaseManifest, p.port, annotations)
 }
 
 // address returns the virtual IP and port of a name in west.
 func (p *sites) address(name string) (addr string) {
 	wait.For(p.t, func(try wait.Try) {
-		e, err := p.api["west"].Explain(p.t.Context(), answer.Question{Name: name})
+		e, err := p.west.API.Explain(p.t.Context(), answer.Question{Name: name})
 		require.NoError(try, err)
 		require.NotEmpty(try, e.Candidates[0].VirtualIP)
 		addr = net.JoinHostPort(e.Candidates[0].VirtualIP, fmt.Sprint(p.port))
@@ -173,18 +153,22 @@ type logLine struct {
 	BytesSent, BytesReceived                                                            int
 }
 
-// logged waits for the first line of a cluster's access log about a client's address.
-func (p *sites) logged(cluster, from, protocol string) (found logLine) {
+// logged waits for the line of a cluster's access log about the first connection from an address to end.
+func (p *sites) logged(c *watchertest.Cluster, from, protocol string) (found logLine) {
 	p.t.Helper()
 	wait.For(p.t, func(try wait.Try) {
-		for text := range strings.Lines(p.logs[cluster].String()) {
+		log := c.AccessLog.String()
+		for text := range strings.Lines(log) {
+			if strings.Contains(text, `"state":"open"`) { // any connection that lasts a few seconds gets such a line
+				continue
+			}
 			found = logLine{}
 			if json.Unmarshal([]byte(text), &found) == nil && strings.HasPrefix(found.Address, from+":") && found.Protocol == protocol {
 				return
 			}
 		}
-		require.Fail(try, p.logs[cluster].String())
-	}, "%s has no line about %s", cluster, from)
+		require.Fail(try, log)
+	}, "%s has no line about %s", c.Name, from)
 	return found
 }
 
@@ -196,7 +180,7 @@ func TestClientsByServiceAccount(t *testing.T) {
 	c, err := p.dial("tcp", apiPod, member)
 	require.True(t, echoes(c, err))
 	c.Close()
-	out, in := p.logged("west", apiPod, "tcp"), p.logged("east", apiPod, "tcp")
+	out, in := p.logged(p.west, apiPod, "tcp"), p.logged(p.east, apiPod, "tcp")
 	want := logLine{
 		ID: out.ID, Direction: "in", ClientCluster: "west", Namespace: "shop", ServiceAccount: "api", Pod: "api-0", Address: c.LocalAddr().String(),
 		Service: "db.shop", Member: "db-0", Protocol: "tcp", ServerCluster: "east", Verdict: "allowed", Reason: "rule west/shop/api", BytesSent: 5, BytesReceived: 5,
@@ -213,27 +197,29 @@ func TestClientsByServiceAccount(t *testing.T) {
 		udp, err := p.dial("udp", from, db)
 		require.NoError(t, err)
 		_, _ = io.WriteString(udp, "ping\n")
-		for _, l := range []logLine{p.logged("west", from, "tcp"), p.logged("east", from, "tcp"), p.logged("west", from, "udp"), p.logged("east", from, "udp")} {
+		for _, l := range []logLine{
+			p.logged(p.west, from, "tcp"), p.logged(p.east, from, "tcp"), p.logged(p.west, from, "udp"), p.logged(p.east, from, "udp"),
+		} {
 			require.Equal(t, "denied "+who, strings.Join([]string{l.Verdict, l.Namespace, l.ServiceAccount, l.Pod, l.Unidentified}, " "))
 		}
 	}
 	require.True(t, echoes(p.dial("udp", apiPod, db)))
-	for _, cluster := range []string{"west", "east"} {
+	for _, cluster := range []*watchertest.Cluster{p.west, p.east} {
 		require.Equal(t, []string{"note ClientUnidentified: refused for lack of an identity (node): clients of db.shop in west"}, p.identityFindings(cluster))
-		require.Equal(t, 1, strings.Count(p.messages[cluster].String(), "client refused for lack of an identity"))
+		require.Equal(t, 1, strings.Count(cluster.Log.String(), "client refused for lack of an identity"))
 	}
 
-	calls, err := p.api["west"].Calls(t.Context())
+	calls, err := p.west.API.Calls(t.Context())
 	require.NoError(t, err)
 	for _, row := range calls.Calls {
 		require.Zero(t, row.Ejections, "forbidden clients must not affect the others")
 	}
-	calls, err = p.api["east"].Calls(t.Context())
+	calls, err = p.east.API.Calls(t.Context())
 	require.NoError(t, err)
 	require.Equal(t, map[string][]string{"db.shop": {"west/shop/api"}}, calls.Suggested)
 	require.Len(t, calls.Clients, 4)
 	for as, want := range map[string]string{"west/shop/api": "allowed: rule west/shop/api", "west/shop/web": "denied: no rule matches west/shop/web"} {
-		e, err := p.api["east"].Explain(t.Context(), answer.Question{Name: "db.shop", As: as})
+		e, err := p.east.API.Explain(t.Context(), answer.Question{Name: "db.shop", As: as})
 		require.NoError(t, err)
 		require.Contains(t, e.Access[0].Verdict+": "+e.Access[0].Reason, want)
 	}
@@ -247,14 +233,14 @@ func TestNewPodWaitsForItsIdentity(t *testing.T) {
 	defer wg.Wait()
 	wg.Go(func() {
 		time.Sleep(200 * time.Millisecond) // after the tunnel's first lookup
-		p.write("west/new.yaml", fmt.Sprintf(podManifest, "shop", "new-0", "default", false, newAddress))
+		p.west.Write("new.yaml", podManifest, "shop", "new-0", "default", false, newAddress)
 	})
 	require.True(t, echoes(c, err))
 }
 
 // identityFindings returns what a cluster's status says about the identity of clients.
-func (p *sites) identityFindings(cluster string) (all []string) {
-	s, err := p.api[cluster].Status(p.t.Context())
+func (p *sites) identityFindings(cluster *watchertest.Cluster) (all []string) {
+	s, err := cluster.API.Status(p.t.Context())
 	require.NoError(p.t, err)
 	for severity, list := range map[string][]api.Problem{"problem": s.Problems, "note": s.Notes} {
 		for _, f := range list {
@@ -268,29 +254,29 @@ func (p *sites) identityFindings(cluster string) (all []string) {
 
 func TestWaitIsReportedInBothClusters(t *testing.T) {
 	t.Parallel()
-	p := newSites(t, "isthmus.dev/clients: west/shop", "auditClients: all")
-	p.write("west/job.yaml", `{apiVersion: v1, kind: Pod, metadata: {namespace: ads, name: slow}, spec: {containers: [{name: app, image: app}]}}
----
-{apiVersion: v1, kind: Pod, metadata: {namespace: shop, name: job}, spec: {restartPolicy: Never, containers: [{name: app, image: app}]}, status: {podIP: `+newAddress+`}}`)
+	p := newSites(t, "isthmus.dev/clients: west/shop", "auditClients: all",
+		`{apiVersion: v1, kind: Pod, metadata: {namespace: ads, name: slow}, spec: {containers: [{name: app, image: app}]}}`,
+		`{apiVersion: v1, kind: Pod, metadata: {namespace: shop, name: job},
+  spec: {restartPolicy: Never, containers: [{name: app, image: app}]}, status: {podIP: `+newAddress+`}}`)
 	c, err := p.dial("tcp", newAddress, p.address("db.shop"))
 	require.True(t, echoes(c, err))
 	c.Close()
-	for cluster, why := range map[string]string{"west": "while Pod ads/slow starts on their node", "east": "(ambiguous)"} {
+	for cluster, why := range map[*watchertest.Cluster]string{p.west: "while Pod ads/slow starts on their node", p.east: "(ambiguous)"} {
 		l := p.logged(cluster, newAddress, "tcp")
 		require.Equal(t, []string{"allowed", "job", "", "ambiguous"}, []string{l.Verdict, l.Pod, l.Unidentified, l.WaitedFor})
 		require.Equal(t, []string{"note ClientIdentityDelayed: waiting for their identity " + why + ": clients of db.shop in west"}, p.identityFindings(cluster))
-		require.Contains(t, p.messages[cluster].String(), "client waited for its identity")
+		require.Contains(t, cluster.Log.String(), "client waited for its identity")
 	}
-	require.Contains(t, p.messages["west"].String(), "startingPod=ads/slow")
+	require.Contains(t, p.west.Log.String(), "startingPod=ads/slow")
 }
 
 func TestFlowEndsWhenItsAddressIsReused(t *testing.T) {
 	t.Parallel()
 	p := newSites(t, "isthmus.dev/clients: west/shop", "")
 	require.True(t, echoes(p.dial("udp", apiPod, p.address("db.shop"))))
-	p.write("west/pods.yaml", fmt.Sprintf(podManifest, "ads", "other-0", "api", false, apiPod))
-	require.Equal(t, "api-0", p.logged("west", apiPod, "udp").Pod)
-	require.NotContains(t, p.logs["west"].String(), "other-0")
+	p.west.Write("pods.yaml", podManifest, "ads", "other-0", "api", false, apiPod)
+	require.Equal(t, "api-0", p.logged(p.west, apiPod, "udp").Pod)
+	require.NotContains(t, p.west.AccessLog.String(), "other-0")
 }
 
 func TestChangedRulesCloseConnections(t *testing.T) {
@@ -307,7 +293,7 @@ func TestChangedRulesCloseConnections(t *testing.T) {
 			require.True(t, echoes(p.dial("udp", webPod, db)))
 
 			p.annotate("isthmus.dev/clients: west/shop/api")
-			require.Equal(t, "closed", p.logged("east", webPod, "udp").Verdict)
+			require.Equal(t, "closed", p.logged(p.east, webPod, "udp").Verdict)
 			if !closes {
 				wait.For(t, func(try wait.Try) { require.False(try, echoes(p.dial("tcp", webPod, db))) })
 				require.Never(t, func() bool { return !echoes(removed, nil) }, 2500*time.Millisecond, 500*time.Millisecond)
@@ -315,13 +301,13 @@ func TestChangedRulesCloseConnections(t *testing.T) {
 			}
 			_, err = io.ReadAll(removed)
 			require.ErrorIs(t, err, syscall.ECONNRESET)
-			require.Equal(t, "closed", p.logged("east", webPod, "tcp").Verdict)
+			require.Equal(t, "closed", p.logged(p.east, webPod, "tcp").Verdict)
 			require.True(t, echoes(stays, nil))
 
-			require.NoError(t, os.Remove(filepath.Join(p.dir, "east", "db.yaml")))
+			require.NoError(t, os.Remove(filepath.Join(p.east.Manifests, "db.yaml")))
 			_, err = io.ReadAll(stays)
 			require.ErrorIs(t, err, syscall.ECONNRESET)
-			require.Equal(t, "the export was withdrawn", p.logged("east", apiPod, "tcp").Reason)
+			require.Equal(t, "the export was withdrawn", p.logged(p.east, apiPod, "tcp").Reason)
 		})
 	}
 }
@@ -334,8 +320,8 @@ func TestAuditModeAndProxyHeader(t *testing.T) {
 	header, err := proxyproto.Read(bufio.NewReader(c))
 	require.NoError(t, err)
 	c.Close()
-	in := p.logged("east", adsPod, "tcp")
-	require.Equal(t, "audited audited", in.Verdict+" "+p.logged("west", adsPod, "tcp").Verdict)
+	in := p.logged(p.east, adsPod, "tcp")
+	require.Equal(t, "audited audited", in.Verdict+" "+p.logged(p.west, adsPod, "tcp").Verdict)
 	tlvs, err := header.TLVs()
 	require.NoError(t, err)
 	got := map[proxyproto.PP2Type]string{}

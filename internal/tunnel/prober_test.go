@@ -5,11 +5,8 @@ import (
 	"context"
 	"fmt"
 	"io"
-	"log/slog"
 	"net"
 	"net/http"
-	"os"
-	"path/filepath"
 	"slices"
 	"strings"
 	"sync"
@@ -18,13 +15,11 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/isthmus-dns/isthmus/internal/config"
-	"github.com/isthmus-dns/isthmus/internal/pki"
 	"github.com/isthmus-dns/isthmus/internal/status/api"
 	"github.com/isthmus-dns/isthmus/internal/status/survival"
-	"github.com/isthmus-dns/isthmus/internal/watcher"
 	"github.com/isthmus-dns/isthmus/test/lib/freeport"
 	"github.com/isthmus-dns/isthmus/test/lib/wait"
+	"github.com/isthmus-dns/isthmus/test/lib/watchertest"
 )
 
 const probedService = `apiVersion: v1
@@ -79,43 +74,20 @@ func (s *recordingServer) received() []string {
 	return slices.Clone(s.lines)
 }
 
-// startPair runs the watchers of west and east with their tunnels, and returns the address of west's API.
-func startPair(t *testing.T, manifests map[string]string) string {
-	dir := t.TempDir()
-	certificates := pki.Dir(filepath.Join(dir, "pki"))
-	require.NoError(t, certificates.Init("prod", false))
-	gossip := map[string]string{"west": freeport.Addr(t), "east": freeport.Addr(t)}
-	status := map[string]string{"west": freeport.Addr(t), "east": freeport.Addr(t)}
-	for name, other := range map[string]string{"west": "east", "east": "west"} {
-		_, err := certificates.Issue(name, time.Hour)
-		require.NoError(t, err)
-		require.NoError(t, os.Mkdir(filepath.Join(dir, name), 0o755))
-		require.NoError(t, os.WriteFile(filepath.Join(dir, name, "all.yaml"), []byte(manifests[name]), 0o600))
-		file := filepath.Join(dir, name+".yaml")
-		require.NoError(t, os.WriteFile(file, fmt.Appendf(nil, site, name, freeport.Addr(t), gossip[name], gossip[other], status[name]), 0o600))
-		c, err := config.Load(file)
-		require.NoError(t, err)
-		w, err := watcher.New(c, watcher.Options{Logger: slog.New(slog.DiscardHandler), Watcher: "w", AllowLoopback: true})
-		require.NoError(t, err)
-		background(t, w.Run)
-	}
-	return status["west"]
-}
-
 // TestFailoverCheck: west serves four services, and probes their standbys in east through both tunnels.
 func TestFailoverCheck(t *testing.T) {
 	t.Parallel()
 	plain, healthy, sick := startRecordingServer(t, http.StatusOK), startRecordingServer(t, http.StatusOK), startRecordingServer(t, http.StatusServiceUnavailable)
 	ports := map[string]string{"plain": plain.port, "healthy": healthy.port, "sick": sick.port, "closed": freeport.Port(t)}
 	inEast := map[string]string{"healthy": "isthmus.dev/check: http/healthz", "sick": "isthmus.dev/check: http"}
-	manifests := map[string]string{}
+	clusterset := watchertest.New(t)
+	east, west := clusterset.Add("east"), clusterset.Add("west")
 	for name, port := range ports {
-		manifests["west"] += fmt.Sprintf(probedService, name, port, "isthmus.dev/check: http/chosen-by-the-caller")
-		manifests["east"] += fmt.Sprintf(probedService, name, port, inEast[name])
+		west.Write(name+".yaml", probedService, name, port, "isthmus.dev/check: http/chosen-by-the-caller")
+		east.Write(name+".yaml", probedService, name, port, inEast[name])
 	}
-	address := startPair(t, manifests)
-	client, err := api.NewClient(address)
-	require.NoError(t, err)
+	watchertest.Start(east, west)
+	client := west.API
 	check := func(t require.TestingT, connect bool) map[string]string {
 		results := map[string]string{}
 		require.NoError(t, client.Failover(context.Background(), api.FailoverQuery{Namespace: "shop", Connect: connect}, func(page survival.Page) {
@@ -155,7 +127,7 @@ func TestFailoverCheck(t *testing.T) {
 	require.Empty(t, calls.Calls, "probes are no traffic, and eject nothing")
 	require.Empty(t, calls.Clients)
 
-	fromWebSite, err := http.NewRequest(http.MethodPost, "http://"+address+"/api/v1/failover", nil)
+	fromWebSite, err := http.NewRequest(http.MethodPost, "http://"+west.HTTP+"/api/v1/failover", nil)
 	require.NoError(t, err)
 	fromWebSite.Header.Set("Sec-Fetch-Site", "cross-site")
 	response, err := http.DefaultClient.Do(fromWebSite)

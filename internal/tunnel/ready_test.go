@@ -1,10 +1,8 @@
 package tunnel_test
 
 import (
-	"context"
 	"fmt"
 	"io"
-	"log/slog"
 	"net"
 	"net/http"
 	"net/netip"
@@ -14,9 +12,6 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/isthmus-dns/isthmus/gossip/trust"
-	"github.com/isthmus-dns/isthmus/internal/tunnel"
-	"github.com/isthmus-dns/isthmus/test/lib/freeport"
 	"github.com/isthmus-dns/isthmus/test/lib/wait"
 )
 
@@ -28,22 +23,15 @@ func TestTunnelWithPartialTable(t *testing.T) {
 	t.Parallel()
 	h := newHub(t)
 	h.awaitStatus("/readyz", http.StatusOK)
-	h.stop()
-	require.NoError(t, os.WriteFile(filepath.Join(h.dir, "state-east", "clusters"), []byte("west\n"), 0o600))
+	h.east.Stop()
+	require.NoError(t, os.WriteFile(filepath.Join(h.east.State, "clusters"), []byte("west\n"), 0o600))
 	h.restart("import: {virtualIPs: never}\n") // so they are known without the remote records, as on Kubernetes
 
 	// Replicas have the same ports at different addresses.
 	_, port, _ := net.SplitHostPort(h.http)
 	start := func(host, sibling string) string {
 		address := net.JoinHostPort(host, port)
-		s, err := tunnel.Open(tunnel.Options{
-			Watchers: []string{h.gossip}, Siblings: []string{net.JoinHostPort(sibling, "7947")}, Files: h.files("east", trust.Tunnel),
-			Listen: freeport.Addr(t), HTTP: address, Logger: slog.New(slog.DiscardHandler),
-		})
-		require.NoError(t, err)
-		ctx, cancel := context.WithCancel(context.Background())
-		go s.Run(ctx) // as in newHub
-		t.Cleanup(cancel)
+		h.startTunnel(address, net.JoinHostPort(sibling, "7947"))
 		return address
 	}
 	await := func(address, want string) {

@@ -3,15 +3,11 @@ package tunnel_test
 import (
 	"bufio"
 	"errors"
-	"fmt"
 	"io"
-	"log/slog"
 	"net"
 	"net/http"
 	"net/http/httptest"
 	"net/netip"
-	"os"
-	"path/filepath"
 	"strings"
 	"syscall"
 	"testing"
@@ -26,6 +22,7 @@ import (
 	"github.com/isthmus-dns/isthmus/internal/tunnel"
 	"github.com/isthmus-dns/isthmus/test/lib/freeport"
 	"github.com/isthmus-dns/isthmus/test/lib/wait"
+	"github.com/isthmus-dns/isthmus/test/lib/watchertest"
 )
 
 const (
@@ -48,7 +45,7 @@ func statusOf(t require.TestingT, source, address, path string, headers ...strin
 	}
 	require.NoError(t, err)
 	defer conn.Close()
-	require.NoError(t, conn.SetDeadline(time.Now().Add(10*time.Second)))
+	require.NoError(t, conn.SetDeadline(time.Now().Add(wait.Timeout)))
 	request := "GET " + path + " HTTP/1.1\r\nHost: localhost\r\n"
 	for _, header := range headers {
 		request += header + "\r\n"
@@ -133,13 +130,9 @@ func TestRestrictedReportsRefusePods(t *testing.T) {
 func TestReportsAreRestrictedUntilSettingIsKnown(t *testing.T) {
 	t.Parallel()
 	h := newHub(t)
-	h.stop()
+	h.east.Stop()
 	address := freeport.Addr(t)
-	s, err := tunnel.Open(tunnel.Options{
-		Watchers: []string{h.gossip}, Files: h.files("east", trust.Tunnel), Listen: freeport.Addr(t), HTTP: address, Logger: slog.New(slog.DiscardHandler),
-	})
-	require.NoError(t, err)
-	go s.Run(t.Context()) // as in newHub
+	h.startTunnel(address)
 	require.Equal(t, http.StatusForbidden, statusOf(t, otherPod, address, "/clients"))
 	require.Equal(t, http.StatusOK, statusOf(t, otherPod, address, "/healthz"))
 }
@@ -147,12 +140,11 @@ func TestReportsAreRestrictedUntilSettingIsKnown(t *testing.T) {
 func TestRestrictedReportsAdmitOnlyLocalWatchers(t *testing.T) {
 	t.Parallel()
 	h := newRestrictedHub(t)
-	h.issue("west")
-	h.join("west")
-	h.awaitReply(h.clients("west"), served, "the reports need a connection")
+	west := h.join("west")
+	h.awaitReply(h.clients(west), served, "the reports need a connection")
 	pod := h.asOtherPod()
 
-	watcher := tunnel.NewReportClient(h.identity("east", trust.Watcher))
+	watcher := tunnel.NewReportClient(h.east.Identity(trust.Watcher))
 	traffic, err := watcher.Traffic(t.Context(), pod)
 	require.NoError(t, err)
 	require.NotEmpty(t, traffic)
@@ -166,23 +158,23 @@ func TestRestrictedReportsAdmitOnlyLocalWatchers(t *testing.T) {
 		}
 		return err
 	}
-	require.NoError(t, read(h.identity("east", trust.Watcher)))
-	for _, id := range []*trust.Identity{h.identity("east", trust.Agent), h.identity("east", trust.Tunnel), h.identity("west", trust.Watcher)} {
+	require.NoError(t, read(h.east.Identity(trust.Watcher)))
+	for _, id := range []*trust.Identity{h.east.Identity(trust.Agent), h.east.Identity(trust.Tunnel), west.Identity(trust.Watcher)} {
 		require.ErrorContains(t, read(id), "bad certificate", id.ID())
 		_, err := tunnel.NewReportClient(id).Traffic(t.Context(), pod)
 		require.ErrorIs(t, err, tunnel.ErrReportRefused, id.ID())
 	}
 
-	h.issue("east")
-	stolen := tunnel.NewReportClient(h.identity("east", trust.Watcher))
-	serial, err := pki.SerialOf(h.pki.Cert("east", trust.Watcher), "east")
+	h.east.Issue()
+	stolen := tunnel.NewReportClient(h.east.Identity(trust.Watcher))
+	serial, err := pki.SerialOf(h.PKI.Cert("east", trust.Watcher), "east")
 	require.NoError(t, err)
-	h.issue("east")
+	h.east.Issue()
 	_, err = stolen.Traffic(t.Context(), pod)
 	require.NoError(t, err)
-	record, courier, err := h.pki.Revoke(ledger.Revocation{Cluster: "east", Serial: serial})
+	record, courier, err := h.PKI.Revoke(ledger.Revocation{Cluster: "east", Serial: serial})
 	require.NoError(t, err)
-	require.NoError(t, replica.Revoke(t.Context(), courier, h.gossip, record))
+	require.NoError(t, replica.Revoke(t.Context(), courier, h.east.Gossip, record))
 	wait.For(t, func(try wait.Try) {
 		_, err := stolen.Traffic(t.Context(), pod)
 		require.ErrorIs(try, err, tunnel.ErrReportRefused)
@@ -192,12 +184,11 @@ func TestRestrictedReportsAdmitOnlyLocalWatchers(t *testing.T) {
 // TestReportsOfOlderTunnel: its HTTP port has no TLS.
 func TestReportsOfOlderTunnel(t *testing.T) {
 	t.Parallel()
-	h := &hub{t: t, dir: t.TempDir(), pki: pki.Dir(t.TempDir())}
-	require.NoError(t, h.pki.Init("prod", false))
-	h.issue("east")
+	east := watchertest.New(t).Add("east")
 	older := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { _, _ = io.WriteString(w, `[{"service":"db.shop"}]`) }))
 	defer older.Close()
-	got, err := tunnel.NewReportClient(h.identity("east", trust.Watcher)).Traffic(t.Context(), netip.MustParseAddrPort(older.Listener.Addr().String()))
+	pod := netip.MustParseAddrPort(older.Listener.Addr().String())
+	got, err := tunnel.NewReportClient(east.Identity(trust.Watcher)).Traffic(t.Context(), pod)
 	require.NoError(t, err)
 	require.Equal(t, []tunnel.Traffic{{Service: "db.shop"}}, got)
 }
@@ -206,15 +197,14 @@ func TestReportsOfOlderTunnel(t *testing.T) {
 func TestTunnelDoesNotForwardToItsReports(t *testing.T) {
 	t.Parallel()
 	h := newRestrictedHub(t)
-	h.issue("west")
-	h.join("west")
+	west := h.join("west")
 	ordinary, reports := newCluster(t, "east").server, netip.MustParseAddrPort(h.http).Port()
-	require.NoError(t, os.WriteFile(filepath.Join(h.dir, "east", "orders.yaml"), fmt.Appendf(nil, twoPorts, ordinary, reports), 0o600))
+	h.east.Write("orders.yaml", twoPorts, ordinary, reports)
 	h.service = ordinary
-	h.awaitReply(h.clients("west"), served, "both tunnels know the new ports")
+	h.awaitReply(h.clients(west), served, "both tunnels know the new ports")
 
 	h.service = reports
-	clients := h.clients("west")
+	clients := h.clients(west)
 	viaWatcher, viaTunnel := clients[0], clients[1]
 	require.Equal(t, http.StatusOK, statusOf(t, otherPod, viaWatcher, "/healthz"), "another process may connect to the port")
 	require.Zero(t, statusOf(t, otherPod, viaTunnel, "/clients"))

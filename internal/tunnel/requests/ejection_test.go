@@ -50,6 +50,22 @@ func TestOnlyClientFailsOver(t *testing.T) {
 	}
 }
 
+func TestClientReturnsAfterEjection(t *testing.T) {
+	forProtocols(t, func(t *testing.T, protocol simshop.Protocol) {
+		s, pods := simulate(t, simshop.Config{Ejection: 4 * time.Second}, 1, simshop.Server{})
+		c := s.NewClient(protocol)
+		pods[0].SetFault(simshop.Errors)
+		require.Equal(t, map[string]int{"error": 5}, c.Count(5, simshop.Request{}))
+		pods[0].SetFault(simshop.Healthy)
+
+		time.Sleep(s.Ejection - 100*time.Millisecond)
+		require.Equal(t, "north", c.Do(simshop.Request{}).Cluster())
+		time.Sleep(100 * time.Millisecond)
+		require.Equal(t, map[string]int{"east": 10}, c.Count(10, simshop.Request{}))
+		require.Empty(t, reported(s))
+	})
+}
+
 func TestVeryShortGRPCDeadline(t *testing.T) {
 	forProtocols(t, func(t *testing.T, protocol simshop.Protocol) {
 		s, pods := simulate(t, simshop.Config{}, 1, simshop.Server{})

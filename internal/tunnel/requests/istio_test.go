@@ -114,19 +114,30 @@ func (m *mesh) replies(n int, header ...string) map[string]int {
 	return counts
 }
 
-// awaitReplies waits until the requests with a header get all of some replies, and no other.
+// awaitReplies waits until 60 requests with a header get all of some replies, and no other. A try ends at its first other reply, so
+// that the requests do not starve the watchers.
 func (m *mesh) awaitReplies(header []string, want ...string) {
 	m.t.Helper()
 	wait.For(m.t, func(try wait.Try) {
-		require.ElementsMatch(try, want, slices.Collect(maps.Keys(m.replies(60, header...))))
+		got := map[string]bool{}
+		for range 60 {
+			reply := m.post("/", "", header...)
+			require.Contains(try, want, reply)
+			got[reply] = true
+		}
+		require.ElementsMatch(try, want, slices.Collect(maps.Keys(got)))
 	})
 }
 
 // awaitApplied waits until west applies some objects as they are written, and has no others for the service.
 func (m *mesh) awaitApplied(n int) {
 	m.t.Helper()
-	m.await(func(e *answer.Explanation) bool {
-		return len(e.Objects) == n && !slices.ContainsFunc(e.Objects, func(o answer.RoutingObject) bool { return o.State != "applied" })
+	wait.For(m.t, func(try wait.Try) {
+		objects := m.explain(try).Objects
+		require.Len(try, objects, n)
+		for _, o := range objects {
+			require.EqualValues(try, "applied", o.State, o)
+		}
 	})
 }
 
@@ -186,8 +197,8 @@ func TestSubsetFollowsLabels(t *testing.T) {
 	m.label("west", "v2", "v1")
 	m.awaitReplies(nil, "west/v1", "west/v2")
 	m.awaitReplies(tester, "north/v2")
-	m.await(func(e *answer.Explanation) bool {
-		return strings.Contains(fmt.Sprint(e.Objects), "cannot take over: subset v1 in east, subset v2 in east")
+	wait.For(t, func(try wait.Try) {
+		require.Contains(try, fmt.Sprint(m.explain(try).Objects), "cannot take over: subset v1 in east, subset v2 in east")
 	})
 }
 
@@ -195,7 +206,7 @@ func TestFailoverCheckConnectsToTheSubset(t *testing.T) {
 	m := newMesh(t)
 	m.applyExample("Route by version", "west", "east", "north")
 	m.write("east/pod-v2.yaml", "{apiVersion: v1, kind: Pod, metadata: {namespace: shop, name: v2, labels: {version: v2}}, status: {podIP: 127.45.19.2}}")
-	text, err := os.ReadFile(m.dir + "/east/web.yaml")
+	text, err := os.ReadFile(m.clusters["east"].Manifests + "/web.yaml")
 	require.NoError(t, err)
 	m.write("east/web.yaml", "%s", strings.Replace(string(text), podIP("east", "v2"), "127.45.19.2", 1)) // nothing listens there
 	wait.For(t, func(try wait.Try) {

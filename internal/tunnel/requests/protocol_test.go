@@ -120,6 +120,19 @@ func TestTimeoutsStartAfterUpload(t *testing.T) {
 	}
 }
 
+func TestTimedOutTryIsRepeatedInTheStandby(t *testing.T) {
+	forProtocols(t, func(t *testing.T, protocol simshop.Protocol) {
+		retries := httprule.Retries{Attempts: 1, PerTryTimeout: 2 * time.Second, NoResponse: true}
+		s, pods := simulate(t, simshop.Config{Rule: httprule.Rule{Retries: retries}}, 1, simshop.Server{})
+		pods[0].SetFault(simshop.Hangs)
+
+		r := s.NewClient(protocol).Do(simshop.Request{Upload: 50_000})
+		require.Equal(t, "north", r.Cluster(), r.Err)
+		require.Equal(t, 2, s.Deliveries(r))
+		require.InDelta(t, 2.2, r.Took.Seconds(), 0.2)
+	})
+}
+
 func TestTimeoutCoversConnecting(t *testing.T) {
 	forProtocols(t, func(t *testing.T, protocol simshop.Protocol) {
 		s, pods := simulate(t, simshop.Config{Rule: httprule.Rule{Timeout: time.Second}}, 1, simshop.Server{})

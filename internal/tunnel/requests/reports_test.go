@@ -21,7 +21,7 @@ func TestLostLinkIsReportedButEjectsNothing(t *testing.T) {
 	s.route(`{name: toEast, route: [{destination: {host: east.web.shop.global}, weight: 1}, {destination: {host: north.web.shop.global}, weight: 0}]}`)
 	c := s.client(apiPod, s.virtual, false)
 	require.Equal(t, "east", c.post("/", ""))
-	s.stop["east"]()
+	s.clusters["east"].Stop()
 	require.GreaterOrEqual(t, c.count(20, "/")["north"], 19)
 
 	wait.For(t, func(try wait.Try) {

@@ -9,10 +9,8 @@ import (
 	"net/http/httptest"
 	"slices"
 	"strings"
-	"sync"
 	"sync/atomic"
 	"testing"
-	"time"
 
 	"github.com/stretchr/testify/require"
 	collector "go.opentelemetry.io/proto/otlp/collector/trace/v1"
@@ -26,41 +24,42 @@ import (
 
 func TestOneConnectionFollowsRouting(t *testing.T) {
 	inBothVersions(t, func(t *testing.T, http2 bool) {
-		var broken sync.Map
-		s := newWebShop(t, func(cluster string, w http.ResponseWriter, _ *http.Request) {
-			if _, is := broken.Load(cluster); is {
-				w.WriteHeader(http.StatusServiceUnavailable)
-			}
-			fmt.Fprint(w, cluster)
-		})
+		s := newWebShop(t, func(cluster string, w http.ResponseWriter, _ *http.Request) { fmt.Fprint(w, cluster) })
 		c := s.client(apiPod, s.virtual, http2)
 		reaches := func(cluster string) {
 			t.Helper()
 			wait.For(t, func(try wait.Try) { require.Equal(try, cluster, c.post("/", "")) })
 		}
-		broken.Store("east", true)
-		require.Equal(t, map[string]int{"503": 4}, c.count(4, "/"))
-		began := time.Now()
-		require.Equal(t, "503", c.post("/", ""))
-		later := c.count(3, "/")
-		trials := later["503"] // a busy machine may outlast the ejection
-		require.LessOrEqual(t, trials, int(time.Since(began)/ejection))
-		require.Equal(t, 3-trials, later["north"])
-		calls, err := s.api.Calls(t.Context())
-		require.NoError(t, err)
-		east := calls.Calls[slices.IndexFunc(calls.Calls, func(c tunnel.Traffic) bool { return c.To == "east" })]
-		require.True(t, east.Ejected)
-		require.EqualValues(t, 5+trials, east.Requests.ServerErrors)
-		broken.Clear()
 		reaches("east")
-
 		s.export("west", "")
 		reaches("west")
 		s.export("west", `isthmus.dev/weight: "0"`)
 		reaches("east")
-		s.stop["east"]()
+
+		s.clusters["east"].Stop()
 		require.Equal(t, map[string]int{"north": 10}, c.count(10, "/"))
 		require.EqualValues(t, 1, c.dials.Load())
+	})
+}
+
+func TestOneConnectionLeavesEjectedCluster(t *testing.T) {
+	inBothVersions(t, func(t *testing.T, http2 bool) {
+		s := newWebShop(t, func(cluster string, w http.ResponseWriter, _ *http.Request) {
+			if cluster == "east" {
+				w.WriteHeader(http.StatusServiceUnavailable)
+			}
+			fmt.Fprint(w, cluster)
+		})
+		c := s.client(apiPod, s.virtual, http2)
+		require.Equal(t, map[string]int{"503": 5}, c.count(5, "/"))
+		require.Equal(t, map[string]int{"north": 3}, c.count(3, "/"))
+		require.EqualValues(t, 1, c.dials.Load())
+
+		calls, err := s.api.Calls(t.Context())
+		require.NoError(t, err)
+		east := calls.Calls[slices.IndexFunc(calls.Calls, func(c tunnel.Traffic) bool { return c.To == "east" })]
+		require.True(t, east.Ejected)
+		require.EqualValues(t, 5, east.Requests.ServerErrors)
 	})
 }
 
@@ -127,7 +126,8 @@ func TestRules(t *testing.T) {
 		s.route(`{name: gold, match: [{headers: {plan: {exact: gold}}}], route: [{destination: {host: north.web.shop.global}}]},
   {match: [{headers: {x: {regex: '(?:.*){990}b'}}}], route: [{destination: {host: north.web.shop.global}}]},
   {match: [{uri: {exact: /timeout}}], route: [{destination: {host: web.shop.global}}], timeout: 100ms},
-  {match: [{uri: {prefix: /retry}}], route: [{destination: {host: web.shop.global}}], retries: {attempts: 1, retryOn: 5xx, perTryTimeout: 2s}},
+  {match: [{uri: {prefix: /retry}}], route: [{destination: {host: web.shop.global}}], retries: {attempts: 1, retryOn: 5xx}},
+  {match: [{uri: {exact: /try}}], route: [{destination: {host: web.shop.global}}], retries: {attempts: 1, perTryTimeout: 100ms}},
   {match: [{uri: {regex: /spl.t}}], route: [{destination: {host: east.web.shop.global}, weight: 70}, {destination: {host: web.shop.svc.cluster.north}, weight: 30}]},
   {route: [{destination: {host: web.shop.svc.cluster.local}, weight: 100}, {destination: {host: east.web.shop.global}, weight: 0}]}`)
 		c := s.client(apiPod, s.virtual, http2)
@@ -135,9 +135,8 @@ func TestRules(t *testing.T) {
 		require.Equal(t, "north", c.post("/", "", "X", "ab"))
 		require.Equal(t, "431", c.post("/", "", "X", strings.Repeat("a", 60_000)), "skipping the rule could pick the wrong destination")
 		require.InDelta(t, 90, c.count(300, "/split")["north"], 45)
-		require.Equal(t, "504", c.post("/timeout?all=hang", ""))
 		body := strings.Repeat("0123456789", 5000)
-		for _, fault := range []string{"fail", "reset", "hang"} {
+		for _, fault := range []string{"fail", "reset"} {
 			require.Equal(t, "east", c.post("/", ""), "the standby")
 			require.Equal(t, "north"+body, c.post("/retry?east="+fault, body), fault)
 		}
@@ -155,6 +154,10 @@ func TestRules(t *testing.T) {
 		require.Equal(t, &answer.Request{
 			Rule: "gold", By: "VirtualService shop/web", Destinations: []answer.RequestShare{{Service: "web.shop", Cluster: "north", State: "in", Share: 1}},
 		}, e.Request)
+
+		// These come last, because a server may count such an attempt after its timeout.
+		require.Equal(t, "504", c.post("/timeout?all=hang", ""))
+		require.Equal(t, "504", c.post("/try?all=hang", ""))
 	})
 }
 
@@ -217,7 +220,7 @@ func TestRetryAvoidsWhatIsSwitchedOff(t *testing.T) {
 	for name, prepare := range map[string]func(*shop){
 		"drained": func(s *shop) {
 			s.export("north", `isthmus.dev/weight: "0"`)
-			s.await(func(e *answer.Explanation) bool { return strings.Contains(fmt.Sprint(e.Candidates[1]), "drained") })
+			wait.For(s.t, func(try wait.Try) { require.Contains(try, fmt.Sprint(s.explain(try).Candidates[1]), "drained") })
 			s.route(`{route: [{destination: {host: web.shop.global}}], retries: {attempts: 1, retryOn: 5xx}}`)
 		},
 		"weight 0": func(s *shop) {
@@ -263,7 +266,7 @@ func TestRemovedPodGetsNoRequest(t *testing.T) {
 		}, "the ClusterIP is no longer dialled")
 
 		s.exportPods("east", "", pods[2])
-		s.await(func(e *answer.Explanation) bool { return e.Candidates[0].Ready == 1 })
+		wait.For(t, func(try wait.Try) { require.EqualValues(try, 1, s.explain(try).Candidates[0].Ready) })
 		require.Equal(t, map[string]int{pods[2]: 20}, c.count(20, "/"), "at first %s", first)
 		require.EqualValues(t, 1, c.dials.Load())
 	})

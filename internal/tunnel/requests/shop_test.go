@@ -3,31 +3,22 @@ package requests_test
 import (
 	"cmp"
 	"context"
-	"errors"
 	"fmt"
 	"io"
-	"log/slog"
 	"net"
 	"net/http"
-	"os"
-	"path/filepath"
 	"slices"
 	"strings"
-	"sync"
 	"sync/atomic"
 	"testing"
-	"time"
 
 	"github.com/stretchr/testify/require"
 
 	"github.com/isthmus-dns/isthmus/discovery/answer"
-	"github.com/isthmus-dns/isthmus/discovery/atomicfile"
-	"github.com/isthmus-dns/isthmus/internal/config"
-	"github.com/isthmus-dns/isthmus/internal/pki"
 	"github.com/isthmus-dns/isthmus/internal/status/api"
-	"github.com/isthmus-dns/isthmus/internal/watcher"
 	"github.com/isthmus-dns/isthmus/test/lib/freeport"
 	"github.com/isthmus-dns/isthmus/test/lib/wait"
+	"github.com/isthmus-dns/isthmus/test/lib/watchertest"
 )
 
 // The Pods of west, by service account.
@@ -35,62 +26,53 @@ const apiPod, webPod = "127.45.0.1", "127.45.0.2"
 
 // shop is three clusters with their tunnels. Clients are in west, which prefers east to north.
 type shop struct {
-	t       *testing.T
-	dir     string
-	port    string
-	api     *api.Client // of west
-	stop    map[string]func()
-	virtual string // the address of web.shop in west
+	t        *testing.T
+	port     string
+	clusters map[string]*watchertest.Cluster
+	api      *api.Client // of west
+	virtual  string      // the address of web.shop in west
 }
 
 var serverIPs = map[string]string{"west": "127.45.1.1", "east": "127.45.1.2", "north": "127.45.1.3"}
 
-const ejection = 2 * time.Second
+// routing has ejections that outlast a test. Their end is tested on the simulated clock.
+const routing = "routing: {failover: [{from: west, to: [east, north]}], outliers: {ejection: 5m}}\n"
 
-// watcherYAML has few health checks. Each is a TLS handshake, and those of all parallel shops share the cores with the requests.
-const watcherYAML = `clusterset: prod
-cluster: %[1]s
-locality: %[1]s
-source: {manifests: {dir: %[1]s}}
-expose: tunnel
-routing: {failover: [{from: west, to: [east, north]}], outliers: {ejection: %[6]s}}
-health: {interval: 2s, timeout: 1s, unhealthy: 50}
-tunnel: {listen: %[2]s}
-gossip: {listen: %[3]s, advertise: %[3]s, join: [%[4]s]}
-tls: {cert: pki/%[1]s-watcher.crt, key: pki/%[1]s-watcher.key, ca: pki/ca.crt}
-state: state-%[1]s
-http: %[5]s
-`
+const clientPod = `{apiVersion: v1, kind: Pod, metadata: {namespace: shop, name: %s},
+  spec: {serviceAccountName: %[1]s}, status: {podIP: %s}}`
 
 // newShop exports web.shop from east and north. serve runs the server of a cluster.
 func newShop(t *testing.T, serve func(cluster string, l net.Listener)) *shop {
-	s := &shop{t: t, dir: t.TempDir(), stop: map[string]func(){}}
-	_, s.port, _ = net.SplitHostPort(freeport.Addr(t))
-	certificates, seed := pki.Dir(filepath.Join(s.dir, "pki")), ""
-	require.NoError(t, certificates.Init("prod", false))
+	s := &shop{t: t, port: freeport.Port(t), clusters: map[string]*watchertest.Cluster{}}
+	clusterset := watchertest.New(t)
 	for _, name := range []string{"east", "north", "west"} {
-		_, err := certificates.Issue(name, time.Hour)
-		require.NoError(t, errors.Join(err, os.Mkdir(filepath.Join(s.dir, name), 0o755)))
 		l, err := net.Listen("tcp", s.serverOf(name))
 		require.NoError(t, err)
 		t.Cleanup(func() { _ = l.Close() })
 		go serve(name, l)
-		for account, ip := range map[string]string{"api": apiPod, "web": webPod} {
-			s.write(name+"/pod-"+account+".yaml", "{apiVersion: v1, kind: Pod, metadata: {namespace: shop, name: %s}, spec: {serviceAccountName: %[1]s}, status: {podIP: %s}}", account, ip)
-		}
-		if name != "west" {
-			s.export(name, "")
-		}
-		gossip, status := freeport.Addr(t), freeport.Addr(t)
-		s.write(name+".yaml", watcherYAML, name, freeport.Addr(t), gossip, seed, status, ejection)
-		seed = cmp.Or(seed, gossip)
-		s.start(name)
-		s.api, err = api.NewClient(status)
-		require.NoError(t, err)
+
+		c := clusterset.Add(name)
+		c.Settings = routing
+		c.Write("pod-api.yaml", clientPod, "api", apiPod)
+		c.Write("pod-web.yaml", clientPod, "web", webPod)
+		s.clusters[name] = c
 	}
-	s.await(func(e *answer.Explanation) bool {
-		s.virtual = net.JoinHostPort(e.Candidates[0].VirtualIP, s.port)
-		return e.Request != nil && len(e.Candidates) == 2 && e.Candidates[0].Cluster == "east" && e.Candidates[1].State == "standby" && e.Candidates[1].RTTSeconds > 0
+	s.export("east", "")
+	s.export("north", "")
+	s.api = s.clusters["west"].API
+	watchertest.Start(s.clusters["east"], s.clusters["north"], s.clusters["west"])
+
+	wait.For(t, func(try wait.Try) {
+		e := s.explain(try)
+		require.NotNil(try, e.Request)
+		require.Len(try, e.Candidates, 2)
+		east, north := e.Candidates[0], e.Candidates[1]
+		require.Equal(try, "east", east.Cluster)
+		require.NotEmpty(try, east.VirtualIP)
+		require.Equal(try, "standby", north.State)
+		require.Positive(try, east.RTTSeconds, "its gateway has passed a check")
+		require.Positive(try, north.RTTSeconds, "its gateway has passed a check")
+		s.virtual = net.JoinHostPort(east.VirtualIP, s.port)
 	})
 	wait.For(t, func(try wait.Try) {
 		c, err := net.Dial("tcp", s.virtual)
@@ -117,20 +99,10 @@ func serveBothVersions(t *testing.T, l net.Listener, handle http.HandlerFunc) {
 
 func (s *shop) serverOf(cluster string) string { return net.JoinHostPort(serverIPs[cluster], s.port) }
 
-func (s *shop) start(name string) {
-	c, err := config.Load(filepath.Join(s.dir, name+".yaml"))
-	require.NoError(s.t, err)
-	w, err := watcher.New(c, watcher.Options{Logger: slog.New(slog.DiscardHandler), Watcher: "w", AllowLoopback: true})
-	require.NoError(s.t, err)
-	ctx, cancel := context.WithCancel(s.t.Context())
-	var running sync.WaitGroup
-	running.Go(func() { _ = w.Run(ctx) })
-	s.stop[name] = func() { cancel(); running.Wait() }
-	s.t.Cleanup(s.stop[name])
-}
-
-func (s *shop) write(file, format string, args ...any) {
-	require.NoError(s.t, atomicfile.Write(filepath.Join(s.dir, file), fmt.Appendf(nil, format, args...), 0o600))
+// write replaces a manifest, such as west/web.yaml.
+func (s *shop) write(path, format string, args ...any) {
+	cluster, file, _ := strings.Cut(path, "/")
+	s.clusters[cluster].Write(file, format, args...)
 }
 
 // export exports the cluster's server, which is both its ClusterIP and its only Pod.
@@ -156,16 +128,14 @@ endpoints: [{addresses: [%[4]s]}]
 // route applies the rules of a VirtualService in west. The last one must match all requests.
 func (s *shop) route(rules string) {
 	s.write("west/rules.yaml", "apiVersion: networking.istio.io/v1\nkind: VirtualService\nmetadata: {namespace: shop, name: web}\nspec: {hosts: [web.shop.global], http: [%s]}", rules)
-	s.await(func(e *answer.Explanation) bool { return e.Request.By != "" })
+	wait.For(s.t, func(try wait.Try) { require.NotEmpty(try, s.explain(try).Request.By) })
 }
 
-func (s *shop) await(done func(*answer.Explanation) bool) {
-	s.t.Helper()
-	wait.For(s.t, func(try wait.Try) {
-		e, err := s.api.Explain(s.t.Context(), answer.Question{Name: "web.shop"})
-		require.NoError(try, err)
-		require.True(try, done(e))
-	})
+// explain returns how west routes web.shop.
+func (s *shop) explain(t require.TestingT) *answer.Explanation {
+	e, err := s.api.Explain(s.t.Context(), answer.Question{Name: "web.shop"})
+	require.NoError(t, err)
+	return e
 }
 
 // client is a Pod with one connection.
