@@ -126,6 +126,12 @@ func (f *fleet) awaitBalancer(ctx context.Context, c *cluster, given, expected b
 	return c.applyChart(ctx, "Service")
 }
 
+// isFromControlPlane reports whether a Service can get an Event without any load balancer controller. The API server's
+// ipallocator-repair-controller warns about a new Service whenever its cache of addresses lags behind.
+func isFromControlPlane(e corev1.Event) bool {
+	return strings.HasPrefix(e.Reason, "FailedToUpdateEndpoint") || strings.HasSuffix(e.ReportingController, "allocator-repair-controller")
+}
+
 // balancerActivity describes what a controller last did for the load balancer of a Service, "" if nothing. A warning that
 // keeps repeating is an error, unless it precedes since: the Service may have been corrected.
 func (c *cluster) balancerActivity(ctx context.Context, name string, annotations values.Key[map[string]any], since time.Time) (string, error) {
@@ -139,9 +145,7 @@ func (c *cluster) balancerActivity(ctx context.Context, name string, annotations
 	if err != nil {
 		return "", err
 	}
-	relevant := slices.DeleteFunc(events.Items, func(e corev1.Event) bool { // not from a load balancer controller
-		return strings.HasPrefix(e.Reason, "FailedToUpdateEndpoint")
-	})
+	relevant := slices.DeleteFunc(events.Items, isFromControlPlane)
 	if len(relevant) > 0 {
 		last := slices.MaxFunc(relevant, func(a, b corev1.Event) int { return a.LastTimestamp.Compare(b.LastTimestamp.Time) })
 		if last.Type == corev1.EventTypeWarning && last.Count >= balancerFailures && last.LastTimestamp.After(since) {

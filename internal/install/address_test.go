@@ -116,6 +116,8 @@ func TestFindAddressLoadBalancer(t *testing.T) {
 	}
 	unrelated := began.DeepCopy()
 	unrelated.Reason = "FailedToUpdateEndpointSlices"
+	repaired := began.DeepCopy()
+	repaired.Reason, repaired.ReportingController = "ClusterIPNotAllocated", "ipallocator-repair-controller"
 	user := func(kind string) map[string]any {
 		return map[string]any{"gossipService": map[string]any{"type": kind}}
 	}
@@ -138,6 +140,10 @@ func TestFindAddressLoadBalancer(t *testing.T) {
 		{name: "the user wants node ports in a cloud", cloud: "gce://p/z/n", given: user("NodePort"), types: []string{"NodePort"}},
 		{name: "a cloud without a controller", cloud: "openstack:///1", types: []string{"LoadBalancer", "NodePort"}, chosen: "NodePort"},
 		{name: "an Event of something else", there: []runtime.Object{unrelated}, types: []string{"LoadBalancer", "NodePort"}, chosen: "NodePort"},
+		{
+			name: "an Event of the API server", there: []runtime.Object{repaired},
+			types: []string{"LoadBalancer", "NodePort"}, chosen: "NodePort",
+		},
 		{name: "nothing gives them", types: []string{"LoadBalancer", "NodePort"}, chosen: "NodePort"},
 		{
 			name: "nothing gave them, and nothing does", last: map[string]string{"values.yaml": "gossipService: {type: NodePort}", "chosen.yaml": "gossipService: {type: NodePort}"},
