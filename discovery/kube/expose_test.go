@@ -276,13 +276,9 @@ func TestExpose(t *testing.T) {
 // eventText is what our Events about a Service say.
 func (w *world) eventText(namespace, name string) string {
 	w.t.Helper()
-	list, err := w.c.CoreV1().Events(namespace).List(w.t.Context(), metav1.ListOptions{})
-	require.NoError(w.t, err)
 	var out []string
-	for _, e := range list.Items {
-		if e.InvolvedObject.Name == name {
-			out = append(out, e.Type+" "+e.Reason+": "+e.Message)
-		}
+	for _, e := range w.serviceEvents(namespace, name) {
+		out = append(out, e.Type+" "+e.Reason+": "+e.Message)
 	}
 	return strings.Join(out, "\n")
 }

@@ -43,15 +43,19 @@ func (w *world) rawConditions(namespace, name string) []metav1.Condition {
 	return e.Status.Conditions
 }
 
+// serviceEvents returns the watcher's Events about a Service. A busy API server adds ClusterIPNotAllocated to some new Services.
+func (w *world) serviceEvents(namespace, name string) []corev1.Event {
+	selector := "source=isthmus-watcher,involvedObject.kind=Service,involvedObject.name=" + name
+	list, err := w.c.CoreV1().Events(namespace).List(w.t.Context(), metav1.ListOptions{FieldSelector: selector})
+	require.NoError(w.t, err)
+	return list.Items
+}
+
 // eventsOn are the reasons of our Events about a Service, each as often as it was told.
 func (w *world) eventsOn(namespace, name string) []string {
-	list, err := w.c.CoreV1().Events(namespace).List(w.t.Context(), metav1.ListOptions{})
-	require.NoError(w.t, err)
 	var out []string
-	for _, e := range list.Items {
-		if e.InvolvedObject.Kind == "Service" && e.InvolvedObject.Name == name && e.Source.Component == "isthmus-watcher" {
-			out = append(out, slices.Repeat([]string{e.Reason}, int(max(e.Count, 1)))...)
-		}
+	for _, e := range w.serviceEvents(namespace, name) {
+		out = append(out, slices.Repeat([]string{e.Reason}, int(max(e.Count, 1)))...)
 	}
 	return out
 }
@@ -147,6 +151,8 @@ func TestReport(t *testing.T) {
 		require.Equal(try, "NoGateway", strings.Join(w.eventsOn("shop", "annotated"), " "))
 	}, "no gateway")
 
+	c.ApplyYAML(`{apiVersion: v1, kind: Event, metadata: {namespace: shop, name: from-the-api-server}, type: Warning,
+  reason: ClusterIPNotAllocated, involvedObject: {kind: Service, namespace: shop, name: ported}}`)
 	w.service("shop", "ported", corev1.ServiceTypeClusterIP, func(svc *corev1.Service) {
 		svc.Annotations = map[string]string{export.AnnotationExport: "true", export.AnnotationGateway: "192.0.2.1:15443"}
 	})
