@@ -102,14 +102,14 @@ func (h *hub) clients(c *watchertest.Cluster) (addrs []string) {
 func (h *hub) awaitReply(clients []string, want, why string) {
 	h.t.Helper()
 	for _, addr := range clients {
-		wait.For(h.t, func(try wait.Try) { require.Equal(try, want, dialAndRead(h.t, addr)) }, why)
+		wait.For(h.t, func(try wait.Try) { require.Equal(try, want, realNetwork.dialAndRead(h.t, addr)) }, why)
 	}
 }
 
 func (h *hub) refuses(clients []string, why string) {
 	h.t.Helper()
 	for _, addr := range clients {
-		require.Empty(h.t, dialAndRead(h.t, addr), why)
+		require.Empty(h.t, realNetwork.dialAndRead(h.t, addr), why)
 	}
 }
 

@@ -38,6 +38,8 @@ type listeners struct {
 	log    *slog.Logger // lognews.Logger
 	ready  atomic.Bool  // every desired port has been tried
 
+	listenTCP func(network, address string) (net.Listener, error)
+
 	mu                 sync.Mutex
 	published, planned map[binding]bool // those that DNS answers with, and those of Process.Listen
 	all                map[binding]*listener
@@ -241,6 +243,6 @@ func (l *listeners) listen(b binding) (socket io.Closer, forward func(), err err
 		c, err := net.ListenPacket("udp", b.addr)
 		return c, func() { l.tunnel.ForwardUDP(c, b.target) }, err
 	}
-	c, err := net.Listen("tcp", b.addr)
+	c, err := l.listenTCP("tcp", b.addr)
 	return c, func() { l.tunnel.Forward(c, b.target) }, err
 }

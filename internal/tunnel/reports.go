@@ -2,6 +2,7 @@ package tunnel
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -32,7 +33,8 @@ var ErrReportRefused = errors.New("access refused")
 
 // ReportClient fetches the reports of the local tunnel's Pods. The zero value has no certificate, which is enough for a port-forward.
 type ReportClient struct {
-	authenticated *http.Client // nil without a certificate
+	authenticated *http.Client  // nil without a certificate
+	timeout       time.Duration // of a report; zero: reportTimeout
 }
 
 // plainClient connects to local Pods, so it uses no proxy.
@@ -42,6 +44,10 @@ func followNoRedirect(*http.Request, []*http.Request) error { return http.ErrUse
 
 // NewReportClient returns a client that presents a watcher's certificate to the Pods that restrict their reports.
 func NewReportClient(watcher *trust.Identity) ReportClient {
+	return newReportClient(watcher, reportTimeout)
+}
+
+func newReportClient(watcher *trust.Identity, timeout time.Duration) ReportClient {
 	if watcher.Plaintext() {
 		return ReportClient{}
 	}
@@ -52,8 +58,9 @@ func NewReportClient(watcher *trust.Identity) ReportClient {
 		}
 		return nil
 	}, "")
-	transport := &http.Transport{TLSClientConfig: config, TLSHandshakeTimeout: reportTimeout, DialContext: (&net.Dialer{Timeout: reportTimeout}).DialContext}
-	return ReportClient{&http.Client{Transport: transport, CheckRedirect: followNoRedirect}}
+	dialer := &net.Dialer{Timeout: timeout}
+	transport := &http.Transport{TLSClientConfig: config, TLSHandshakeTimeout: timeout, DialContext: dialer.DialContext}
+	return ReportClient{&http.Client{Transport: transport, CheckRedirect: followNoRedirect}, timeout}
 }
 
 // Traffic returns the traffic of one tunnel Pod.
@@ -134,7 +141,7 @@ func gatherRows[Row any](ctx context.Context, c ReportClient, pods []netip.AddrP
 // fetchRows tries plain HTTP first: tunnels of older releases have no TLS on this port, and a Pod's setting can differ from the
 // watcher's during a rollout.
 func fetchRows[Row any](ctx context.Context, c ReportClient, pod netip.AddrPort, path string) (rows []Row, err error) {
-	ctx, cancel := context.WithTimeout(ctx, reportTimeout)
+	ctx, cancel := context.WithTimeout(ctx, cmp.Or(c.timeout, reportTimeout))
 	defer cancel()
 	err = fetchJSON(ctx, plainClient, "http://"+pod.String()+path, nil, &rows)
 	if !errors.Is(err, ErrReportRefused) || c.authenticated == nil {

@@ -2,6 +2,7 @@ package tunnel_test
 
 import (
 	"bufio"
+	"context"
 	"errors"
 	"io"
 	"net"
@@ -144,7 +145,7 @@ func TestRestrictedReportsAdmitOnlyLocalWatchers(t *testing.T) {
 	h.awaitReply(h.clients(west), served, "the reports need a connection")
 	pod := h.asOtherPod()
 
-	watcher := tunnel.NewReportClient(h.east.Identity(trust.Watcher))
+	watcher := tunnel.NewPatientReportClient(h.east.Identity(trust.Watcher))
 	traffic, err := watcher.Traffic(t.Context(), pod)
 	require.NoError(t, err)
 	require.NotEmpty(t, traffic)
@@ -161,12 +162,12 @@ func TestRestrictedReportsAdmitOnlyLocalWatchers(t *testing.T) {
 	require.NoError(t, read(h.east.Identity(trust.Watcher)))
 	for _, id := range []*trust.Identity{h.east.Identity(trust.Agent), h.east.Identity(trust.Tunnel), west.Identity(trust.Watcher)} {
 		require.ErrorContains(t, read(id), "bad certificate", id.ID())
-		_, err := tunnel.NewReportClient(id).Traffic(t.Context(), pod)
+		_, err := tunnel.NewPatientReportClient(id).Traffic(t.Context(), pod)
 		require.ErrorIs(t, err, tunnel.ErrReportRefused, id.ID())
 	}
 
 	h.east.Issue()
-	stolen := tunnel.NewReportClient(h.east.Identity(trust.Watcher))
+	stolen := tunnel.NewPatientReportClient(h.east.Identity(trust.Watcher))
 	serial, err := pki.SerialOf(h.PKI.Cert("east", trust.Watcher), "east")
 	require.NoError(t, err)
 	h.east.Issue()
@@ -181,6 +182,18 @@ func TestRestrictedReportsAdmitOnlyLocalWatchers(t *testing.T) {
 	}, "revoked")
 }
 
+func TestReportOfFrozenPodTimesOut(t *testing.T) {
+	t.Parallel()
+	frozen, err := net.Listen("tcp", "127.0.0.1:0")
+	require.NoError(t, err)
+	defer frozen.Close()
+
+	client := tunnel.NewReportClient(watchertest.New(t).Add("east").Identity(trust.Watcher))
+	_, err = client.Traffic(t.Context(), netip.MustParseAddrPort(frozen.Addr().String()))
+	require.ErrorIs(t, err, context.DeadlineExceeded)
+	require.NotErrorIs(t, err, tunnel.ErrReportRefused)
+}
+
 // TestReportsOfOlderTunnel: its HTTP port has no TLS.
 func TestReportsOfOlderTunnel(t *testing.T) {
 	t.Parallel()
@@ -188,7 +201,7 @@ func TestReportsOfOlderTunnel(t *testing.T) {
 	older := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { _, _ = io.WriteString(w, `[{"service":"db.shop"}]`) }))
 	defer older.Close()
 	pod := netip.MustParseAddrPort(older.Listener.Addr().String())
-	got, err := tunnel.NewReportClient(east.Identity(trust.Watcher)).Traffic(t.Context(), pod)
+	got, err := tunnel.NewPatientReportClient(east.Identity(trust.Watcher)).Traffic(t.Context(), pod)
 	require.NoError(t, err)
 	require.Equal(t, []tunnel.Traffic{{Service: "db.shop"}}, got)
 }

@@ -52,6 +52,9 @@ type Config struct {
 	AccessLog          io.Writer      // nil: none
 	Logger             *slog.Logger
 	Registerer         prometheus.Registerer
+	// Dial is as in proxy.Config, and Listen opens the TCP ports of virtual IPs. Nil is the system's network.
+	Dial   func(ctx context.Context, network, address string) (net.Conn, error)
+	Listen func(network, address string) (net.Listener, error)
 }
 
 // Limits are those that users can set, for each direction. Zero takes the default.
@@ -98,6 +101,10 @@ func New(c Config) (*Process, error) {
 	r.tunnel = func() *proxy.Tunnel { return t }
 	r.observe = r.observeWith(r.tunnel)
 	l := &listeners{router: r, log: lognews.Logger(c.Logger), all: map[binding]*listener{}, suspects: map[proxy.Target]suspicion{}}
+	l.listenTCP = net.Listen
+	if c.Listen != nil {
+		l.listenTCP = c.Listen
+	}
 	paths := Paths{c.Source.Table, c.Identity.ID().Cluster}
 	localPods := cmp.Or(c.Pods, pods.NewIndex())
 	guard := guard{paths, c.Source.Gateways, localPods, c.PodAddrs, c.ReportsAt}
@@ -112,7 +119,7 @@ func New(c Config) (*Process, error) {
 	perRequest := requests.New(r, c.Registerer)
 	t, err := proxy.New(proxy.Config{
 		Identifier: identifier{c.Source, paths.Cluster, localPods, gaps}, Authorizer: g, Recorder: rec, Guard: guard, Requests: perRequest,
-		Identity: c.Identity, Router: r, Gate: g, Limits: c.Limits.expand(), ServersDown: l.suspect,
+		Identity: c.Identity, Router: r, Gate: g, Limits: c.Limits.expand(), ServersDown: l.suspect, Dial: c.Dial,
 		Port: c.Port, Relays: relays{server, paths, client}, Handover: c.Handover, ExtendHandover: c.ExtendHandover, Grace: c.Grace, Logger: c.Logger, Registerer: c.Registerer,
 	})
 	if err != nil {

@@ -37,6 +37,7 @@ var (
 // cluster is a cluster with one server, which says the cluster's name.
 type cluster struct {
 	name     string
+	network  network
 	port     net.Listener // its tunnel's
 	server   uint16       // the service's port
 	record   *discovery.Cluster
@@ -57,14 +58,16 @@ func (c *cluster) Retired(name string) bool  { return name != c.name && c.alone.
 
 func listenerPort(l net.Listener) uint16 { return uint16(l.Addr().(*net.TCPAddr).Port) }
 
-func newCluster(t *testing.T, name string) *cluster {
+func newCluster(t *testing.T, name string) *cluster { return newClusterOn(t, realNetwork, name) }
+
+func newClusterOn(t *testing.T, n network, name string) *cluster {
 	listen := func() net.Listener {
-		l, err := net.Listen("tcp", "127.0.0.1:0")
+		l, err := n.listen("tcp", "127.0.0.1:0")
 		require.NoError(t, err)
 		t.Cleanup(func() { l.Close() })
 		return l
 	}
-	server, c := listen(), &cluster{name: name, port: listen(), counts: prometheus.NewRegistry()}
+	server, c := listen(), &cluster{name: name, network: n, port: listen(), counts: prometheus.NewRegistry()}
 	c.server = listenerPort(server)
 	at := func(port uint16) []discovery.Gateway {
 		return []discovery.Gateway{{Addresses: []netip.Addr{loopback}, Port: port, Kind: discovery.GatewayStatic}}
@@ -101,7 +104,7 @@ func (c *cluster) service(name string) *discovery.Service {
 
 // virtualIP returns an address where clients of another cluster reach a service.
 func (c *cluster) virtualIP(t *testing.T, ports map[discovery.Key][]discovery.VirtualPort, key discovery.Key) string {
-	l, err := net.Listen("tcp", netip.AddrPortFrom(virtual, 0).String())
+	l, err := c.network.listen("tcp", netip.AddrPortFrom(virtual, 0).String())
 	require.NoError(t, err)
 	require.NoError(t, l.Close())
 	ports[key] = []discovery.VirtualPort{{Protocol: discovery.TCP, Port: c.server, At: listenerPort(l)}}
@@ -132,7 +135,7 @@ func (c *cluster) start(t *testing.T, a *trust.Authority, table *discovery.Table
 	log := slog.New(slog.NewTextHandler(io.MultiWriter(t.Output(), &c.log), nil))
 	p, err := tunnel.New(tunnel.Config{
 		Identity: identity, Source: source, Decider: answer.New(source, log), Port: c.port, Logger: log, Registerer: c.counts,
-		Members: c, Grace: c.grace, Pods: c.pods, PodAddrs: c.podAddrs,
+		Members: c, Grace: c.grace, Pods: c.pods, PodAddrs: c.podAddrs, Dial: c.network.dial, Listen: c.network.listen,
 	})
 	require.NoError(t, err)
 	ctx, cancel := context.WithCancel(context.Background())
@@ -151,26 +154,6 @@ func (c *cluster) start(t *testing.T, a *trust.Authority, table *discovery.Table
 func (c *cluster) awaitOpen(t *testing.T, n uint64) {
 	t.Helper()
 	wait.For(t, func(try wait.Try) { require.Equal(try, n, tunnel.OpenConnections(tunnel.TrafficOf(c.counts, c.name))) })
-}
-
-// dialAndRead returns what a client gets, "" if its connection is reset.
-func dialAndRead(t *testing.T, address string) string {
-	t.Helper()
-	return dialAndReadFrom(t, nil, address)
-}
-
-func dialAndReadFrom(t *testing.T, from net.Addr, address string) string {
-	t.Helper()
-	conn, err := (&net.Dialer{LocalAddr: from}).Dial("tcp", address)
-	if errors.Is(err, syscall.ECONNRESET) {
-		return ""
-	}
-	require.NoError(t, err)
-	defer conn.Close()
-	_, _ = conn.Write([]byte("hello")) // fails after a reset, as the next line does
-	_ = conn.(*net.TCPConn).CloseWrite()
-	got, _ := io.ReadAll(conn)
-	return string(got)
 }
 
 // TestCalls: clients in west connect to Services of east, at the port of the Service.
@@ -211,7 +194,7 @@ func TestCalls(t *testing.T) {
 	east.start(t, a, table, nil)
 	west.start(t, a, table, ports)
 	for _, tt := range tests {
-		t.Run(tt.name, func(t *testing.T) { require.Equal(t, tt.want, dialAndRead(t, tt.at)) })
+		t.Run(tt.name, func(t *testing.T) { require.Equal(t, tt.want, realNetwork.dialAndRead(t, tt.at)) })
 	}
 	_, err = net.Dial("tcp", gone)
 	require.ErrorIs(t, err, syscall.ECONNREFUSED)
@@ -265,7 +248,7 @@ func testRetiredCluster(t *testing.T, terminating bool) {
 	table.SetLoaded()
 	east.start(t, a, table, nil)
 	west.start(t, a, table, ports)
-	require.Equal(t, "hello east", dialAndRead(t, orders))
+	require.Equal(t, "hello east", realNetwork.dialAndRead(t, orders))
 	west.awaitOpen(t, 0) // or that connection could pass for the next one
 	open, err := net.Dial("tcp", orders)
 	require.NoError(t, err)
@@ -284,7 +267,7 @@ func testRetiredCluster(t *testing.T, terminating bool) {
 	_, err = open.Read(make([]byte, 1))
 	require.ErrorIs(t, err, syscall.ECONNRESET)
 	if !terminating {
-		require.Empty(t, dialAndRead(t, orders))
+		require.Empty(t, realNetwork.dialAndRead(t, orders))
 	}
 }
 
@@ -321,7 +304,7 @@ func TestConnectionsWaitForLocalCluster(t *testing.T) {
 	west.start(t, a, known, ports)
 	publish(theirs)
 	require.False(t, <-early)
-	require.Equal(t, "hello east", dialAndRead(t, orders))
+	require.Equal(t, "hello east", realNetwork.dialAndRead(t, orders))
 }
 
 // TestClaimedAddresses: clients are served although another cluster of the same network says that their addresses are its own.
@@ -340,7 +323,7 @@ func TestClaimedAddresses(t *testing.T) {
 	table.SetLoaded()
 	east.start(t, a, table, nil)
 	west.start(t, a, table, ports)
-	require.Equal(t, "hello east", dialAndRead(t, orders))
+	require.Equal(t, "hello east", realNetwork.dialAndRead(t, orders))
 }
 
 // TestOwnPodsAreRefused connects from the tunnel's own Pod, from another replica, and from an application.
@@ -361,7 +344,7 @@ func TestOwnPodsAreRefused(t *testing.T) {
 	east.start(t, a, table, nil)
 	west.start(t, a, table, ports)
 	for from, want := range map[string]string{"127.0.9.1": "", "127.0.9.2": "", "127.0.9.3": "hello east"} {
-		require.Equal(t, want, dialAndReadFrom(t, &net.TCPAddr{IP: net.ParseIP(from)}, orders), from)
+		require.Equal(t, want, realNetworkFrom(&net.TCPAddr{IP: net.ParseIP(from)}).dialAndRead(t, orders), from)
 	}
 	require.Contains(t, west.log.String(), "the client is a Pod of the tunnel")
 }
