@@ -4,7 +4,6 @@ import (
 	"fmt"
 	"strings"
 	"testing"
-	"time"
 
 	mdns "github.com/miekg/dns"
 	"github.com/stretchr/testify/require"
@@ -48,7 +47,7 @@ endpoints:
 			}
 			p := s.start(t, "run", "-c", "watcher.yaml", "--conf", "Corefile", "--quiet")
 			answer := func(i int) string {
-				client := mdns.Client{Net: "tcp", Timeout: time.Second}
+				client := mdns.Client{Net: "tcp", Timeout: wait.Timeout}
 				question := new(mdns.Msg).SetQuestion(fmt.Sprintf("%s-%d.west.cassandra.data.global.", host, i), mdns.TypeA)
 				reply, _, err := client.Exchange(question, "127.0.0.1:"+port)
 				if err != nil || len(reply.Answer) != 1 {

@@ -63,7 +63,7 @@ func start(t testing.TB, o Options) (stop func() error) {
 func query(network, port, name string) (*dns.Msg, error) {
 	query := new(dns.Msg)
 	query.SetQuestion(name, dns.TypeA)
-	client := dns.Client{Net: network, Timeout: 2 * time.Second}
+	client := dns.Client{Net: network, Timeout: wait.Timeout}
 	answer, _, err := client.Exchange(query, net.JoinHostPort("127.0.0.1", port))
 	return answer, err
 }
@@ -228,7 +228,7 @@ func TestCorefileErrors(t *testing.T) {
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			file := corefile(t, tt.text)
-			ctx, cancel := context.WithTimeout(t.Context(), 5*time.Second)
+			ctx, cancel := context.WithTimeout(t.Context(), wait.Timeout)
 			defer cancel()
 			err := Run(ctx, Options{File: file, Output: new(logbuffer.Buffer)})
 			var corefileErr *CorefileError

@@ -29,7 +29,7 @@ status: {addresses: [{type: InternalIP, address: %s}]}
 func (r *resolver) address(name string) string {
 	query := new(mdns.Msg)
 	query.SetQuestion(name, mdns.TypeA)
-	client := mdns.Client{Timeout: 2 * time.Second}
+	client := mdns.Client{Timeout: wait.Timeout}
 	answer, _, err := client.Exchange(query, r.addr)
 	if err != nil {
 		return err.Error()

@@ -119,7 +119,7 @@ func resolve(t *testing.T, of *running) *resolver {
 func (r *resolver) weights() string {
 	query := new(mdns.Msg)
 	query.SetQuestion("db.vms.global.", mdns.TypeSRV)
-	client := mdns.Client{Timeout: 2 * time.Second}
+	client := mdns.Client{Timeout: wait.Timeout}
 	answer, _, err := client.Exchange(query, r.addr)
 	if err != nil {
 		return "" // UDP may get lost

@@ -95,7 +95,7 @@ func (a asks) ask(t *testing.T, port string) *dns.Msg {
 	if a.to != "" {
 		to = a.to
 	}
-	c := &dns.Client{Timeout: 5 * time.Second, Dialer: &net.Dialer{LocalAddr: &net.UDPAddr{IP: from}}}
+	c := &dns.Client{Timeout: wait.Timeout, Dialer: &net.Dialer{LocalAddr: &net.UDPAddr{IP: from}}}
 	if a.tcp {
 		c.Net, c.Dialer.LocalAddr = "tcp", &net.TCPAddr{IP: from}
 	}
@@ -507,7 +507,7 @@ func TestTSIG(t *testing.T) {
 	for _, name := range []string{own, nowhere, own} {
 		m := query(name + " A")
 		m.SetTsig("key.example.", dns.HmacSHA256, 300, time.Now().Unix())
-		c := &dns.Client{Timeout: 5 * time.Second, TsigSecret: map[string]string{"key.example.": secret}}
+		c := &dns.Client{Timeout: wait.Timeout, TsigSecret: map[string]string{"key.example.": secret}}
 		got, _, err := c.Exchange(m, net.JoinHostPort("127.0.0.1", port)) // checks the answer's signature
 		require.NoError(t, err)
 		require.NotNil(t, got.IsTsig())

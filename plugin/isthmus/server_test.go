@@ -80,7 +80,7 @@ func start(t *testing.T, w *world, body string) (*atomic.Pointer[caddy.Instance]
 
 func exchange(t *testing.T, network, addr string, m *dns.Msg) *dns.Msg {
 	t.Helper()
-	c := &dns.Client{Net: network, Timeout: 5 * time.Second}
+	c := &dns.Client{Net: network, Timeout: wait.Timeout}
 	got, _, err := c.Exchange(m, addr)
 	require.NoError(t, err)
 	return got
@@ -142,7 +142,7 @@ func TestReload(t *testing.T) {
 	var g errgroup.Group
 	for range 4 {
 		g.Go(func() error {
-			c := &dns.Client{Timeout: 5 * time.Second}
+			c := &dns.Client{Timeout: wait.Timeout}
 			for !stop.Load() {
 				m, _, err := c.Exchange(query("user-service.production.global. A"), net.JoinHostPort("127.0.0.1", port))
 				if err != nil {

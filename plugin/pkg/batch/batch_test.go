@@ -13,6 +13,8 @@ import (
 
 	"github.com/miekg/dns"
 	"github.com/stretchr/testify/require"
+
+	"github.com/isthmus-dns/isthmus/test/lib/wait"
 )
 
 // serve starts a DNS server that answers with the client's address. Odd names are quick, even ones take a while.
@@ -36,23 +38,23 @@ func serve(t *testing.T, p net.PacketConn) *dns.Server {
 
 func quick(r *dns.Msg) bool { return strings.ContainsAny(r.Question[0].Name[:1], "13579") }
 
-// ask sends queries one after the other, and returns how many were not answered.
+// ask sends queries one after the other, until one is lost.
 func ask(t *testing.T, to string, count int) (lost int) {
 	conn, err := net.Dial("udp", to)
 	if err != nil {
 		return count
 	}
 	defer conn.Close()
-	client := &dns.Client{Timeout: time.Second}
+	client := &dns.Client{Timeout: wait.Timeout}
 	for i := range count {
 		q := new(dns.Msg)
 		q.SetQuestion(fmt.Sprintf("%d.example.", i%10), dns.TypeTXT)
 		r, _, err := client.ExchangeWithConn(q, &dns.Conn{Conn: conn})
 		if err != nil || r.Answer[0].(*dns.TXT).Txt[0] != conn.LocalAddr().String() {
-			lost++
+			return 1
 		}
 	}
-	return lost
+	return 0
 }
 
 // hasIPv6 reports whether loopback has an IPv6 address. In many containers it has none.
@@ -150,7 +152,7 @@ func TestInlineQueriesFirst(t *testing.T) {
 	}
 	_, _, err = p.ReadFrom(make([]byte, 512))
 	require.NoError(t, err)
-	require.NoError(t, client.SetReadDeadline(time.Now().Add(time.Second)))
+	require.NoError(t, client.SetReadDeadline(time.Now().Add(wait.Timeout)))
 	m, err := client.ReadMsg()
 	require.NoError(t, err)
 	require.Equal(t, "1.example.", m.Question[0].Name)
