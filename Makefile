@@ -1,21 +1,12 @@
 # make            builds bin/isthmus
 # make demo       runs four clusters on loopback
-# make test       runs the short tests
-# make help       lists all targets
+# make test       runs the unit tests
+# make help       lists the targets
 
 GO       ?= go
 BIN      := bin/isthmus
 BUILD    := build
 DEMO     := $(BUILD)/demo
-# Tool versions are pinned here, outside go.mod.
-LINT     := $(BUILD)/tools/lint-2.12.2/bin/golangci-lint
-BUF      := $(BUILD)/tools/buf-1.66.0/bin/buf
-HELM     := $(BUILD)/tools/helm-3.19.0/bin/helm
-# The version that is built into kubectl 1.36.
-KUSTOMIZE := $(BUILD)/tools/kustomize-5.8.1/bin/kustomize
-ACTIONLINT := $(BUILD)/tools/actionlint-1.7.12/bin/actionlint
-GOFUMPT  := mvdan.cc/gofumpt@v0.12.0
-VULN     := golang.org/x/vuln/cmd/govulncheck@v1.9.0
 # The baselines of the compatibility checks. Their sources and binaries are kept in build/release.
 baseline-dir = $(BUILD)/release/$(shell sed -n '1s/commit //p' test/repo/release/$1.txt)
 BASELINES := $(foreach name,oldest protocol1 format3 format4 previous,$(call baseline-dir,$(name)))
@@ -33,8 +24,9 @@ export CGO_ENABLED := 0
 export GOFIPS140 ?= off
 export GOFLAGS := $(shell $(GO) env GOFLAGS 2>/dev/null) -trimpath
 
-# The linker spends a third of its time collecting garbage. Tests that measure memory must not inherit the setting.
-GOTEST := GOGC=400 $(GO) test -exec 'env -u GOGC' -vet=off
+# With the default GOGC, the linker, Helm and the tests spend a third of their time collecting garbage. Processes whose memory
+# is measured have their own environment. Vetting is left to make vet.
+GOTEST := GOGC=400 $(GO) test -vet=off
 
 # The tiers of test/README.md. A test's tier is that of its directory, unless its file has the build tag integration.
 PACKAGES = $(shell $(GO) list -e ./...)
@@ -46,7 +38,13 @@ INTEGRATION_FILES = $(shell grep -rl --include='*_test.go' '^//go:build.* integr
 INTEGRATION_TESTS = $(shell grep -hoE '^func (Test|Fuzz|Example)\w*' $(INTEGRATION_FILES) | cut -d ' ' -f 2 | sort -u | paste -sd '|')
 
 .DEFAULT_GOAL := build
-.PHONY: build copy demo test race fuzz fuzz-server vet lint fmt generate baseline releases released e2e integration e2e-packages smoke gameday published clusters e2e-faults page screenshot rig coredns certmanager traefik mongodb postgresql recipes platforms bench bench-propagation bench-dns bench-published bench-tunnel bench-scale soak stress nightly release publish kube vuln clean help tools deploy-tools
+.PHONY: build demo test help clean copy vet lint fmt generate screenshot race integration page smoke e2e-packages \
+  clusters cluster-groups gameday published platforms e2e e2e-faults fuzz fuzz-server soak stress nightly vuln \
+  bench bench-propagation bench-dns bench-published bench-tunnel bench-scale prerelease release publish baseline releases released
+
+include test/tools/programs.mk
+
+##@ Get started
 
 build: $(BIN) ## build bin/isthmus; GOFIPS140=v1.0.0 for FIPS 140-3 mode
 
@@ -75,47 +73,27 @@ copy: build
 	@mkdir -p $(BUILD); cmp -s $(BIN) $(BUILD)/isthmus || cp $(BIN) $(BUILD)/isthmus
 
 # Many tests wait for sockets and timers, so more run at once than there are cores, and the slowest start
-# first. GOGC avoids collections of small heaps. Vetting is left to make vet. Fuzz targets run their corpora.
+# first. Fuzz targets run their corpora.
 test: copy ## run the unit tests and the checks of the repository
-	@GOGC=400 ISTHMUS_BIN=$(CURDIR)/$(BUILD)/isthmus $(GO) test -short -vet=off -p 6 -parallel 8 \
-	  ./internal/watcher/ ./internal/tunnel/... $(UNIT_PACKAGES)
+	@ISTHMUS_BIN=$(CURDIR)/$(BUILD)/isthmus $(GOTEST) -p 6 -parallel 8 ./internal/watcher/ ./internal/tunnel/... $(UNIT_PACKAGES)
 
-# Tests that only drive other processes are skipped. The race detector needs no parallel threads,
-# and with them Go 1.26 occasionally crashes when timers of a synctest bubble expire together.
-# By default the detector also delays each exit by a second. The slowest packages start first.
-race: ## run the tests under the race detector
-	CGO_ENABLED=1 GORACE=atexit_sleep_ms=0 $(GOTEST) -race -cpu 1 -p 4 -parallel 4 \
-	  $$($(GO) list ./internal/tunnel/proxy ./gossip/... ./... | grep -Ev "^$$($(GO) list -m)/(deploy|test)(/|$$)")
+clean: ## remove build output
+	rm -rf bin $(BUILD)
 
-# Two packages at once. Status 255 stops xargs.
-fuzz: ## fuzz each decoder for FUZZTIME (30s); FUZZ_COVER=module compiles less, for short runs
-	@grep -r --include='*_test.go' '^func Fuzz' $(filter-out $(BUILD)/,$(wildcard */)) | grep -v 'func FuzzServer(' \
-	  | sed 's|/[^/]*:func .*||' | sort -u | GO=$(GO) xargs -P 2 -n 1 sh -c 'test/tools/fuzz $(FUZZTIME) $$0 || exit 255'
+help: ## list the targets
+	@sed -n -e 's/^##@ \(.*\)/\n\1/p' -e 's/^\([a-z0-9-]*\):.*## \(.*\)/  \1\t\2/p' Makefile | sed 1d | expand -t 22
 
-# Fuzzes the whole server over its sockets, which is slower than fuzzing a decoder.
-fuzz-server: ## fuzz a whole DNS server with raw packets for SERVER_FUZZTIME (5m)
-	GO=$(GO) test/tools/fuzz $(SERVER_FUZZTIME) internal/agent
+##@ Before a commit
 
 vet: ## type-check all code, tests included
 	$(GO) vet -tags integration ./...
-
-$(BUILD)/tools/lint-%/bin/golangci-lint:
-	GO=$(GO) test/tools/tool $(@D)/.. golangci-lint github.com/golangci/golangci-lint/v2/cmd/golangci-lint@v$*
-$(BUILD)/tools/actionlint-%/bin/actionlint:
-	GO=$(GO) test/tools/tool $(@D)/.. actionlint github.com/rhysd/actionlint/cmd/actionlint@v$*
-$(BUILD)/tools/buf-%/bin/buf:
-	GO=$(GO) test/tools/tool $(@D)/.. buf github.com/bufbuild/buf/cmd/buf@v$*
-$(BUILD)/tools/helm-%/bin/helm:
-	GO=$(GO) test/tools/tool $(@D)/.. kubernetes-helm helm.sh/helm/v3/cmd/helm@v$*
-$(BUILD)/tools/kustomize-%/bin/kustomize:
-	GO=$(GO) test/tools/tool $(@D)/.. kustomize sigs.k8s.io/kustomize/kustomize/v5@v$*
 
 # The directory of each wire schema, and after a colon the one that it has in older baselines.
 SCHEMAS := gossip/replica/wire internal/tunnel/wire:gossip/tunnel/internal/wire internal/tunnel/relay/wire:internal/relay/wire
 
 # Each clone has its own cache: a shared one has the paths of other clones, in which nolint comments are then looked up.
 lint: | $(LINT) $(BUF) $(ACTIONLINT) $(BASELINES) ## run linters; check formatting, the wire schema and the Go API
-	GOLANGCI_LINT_CACHE=$(CURDIR)/$(BUILD)/lint-cache $(LINT) run ./...
+	GOGC=400 GOMEMLIMIT=6GiB GOLANGCI_LINT_CACHE=$(CURDIR)/$(BUILD)/lint-cache $(LINT) run ./...
 	@out=$$($(GO) run $(GOFUMPT) -l $$(git ls-files '*.go') | grep -v '\.pb\.go$$' || true); \
 	  if [ -n "$$out" ]; then echo "gofumpt: run make fmt for:" $$out >&2; exit 1; fi
 	$(GO) run ./test/tools/dense $(notdir $(PREVIOUS))
@@ -135,6 +113,21 @@ generate: | $(BUF) ## generate the wire code, the chart's schema, the references
 	$(GO) test -count=1 ./test/repo/reference -write
 	$(GO) test -count=1 -run TestReleasedNames ./test/repo/release -write
 
+screenshot: $(DEMO) tools ## update the picture of the web UI in the README
+	cd test/integration/ui && ISTHMUS_BIN=$(CURDIR)/$(DEMO) ISTHMUS_PICTURE=$(CURDIR)/docs/map.png $(GO) test -count=1 -run Screenshot .
+
+##@ Further tests that CI runs
+
+# The product's packages whose code or tests have a goroutine, a channel, a lock or an atomic. The slowest start first.
+CONCURRENT_PACKAGES = ./internal/tunnel/proxy/ ./internal/tunnel/requests/ ./internal/watcher/ $(sort $(dir $(shell grep -rlE \
+  --include='*.go' '(^|[{;])\s*go \w|\bchan\b|<-|["/]sync["/]|AfterFunc|\.Go\b' ./cmd ./discovery ./gossip ./internal ./plugin)))
+RACE_LENGTH := -short
+
+# The race detector needs no parallel threads, and with them Go 1.26 occasionally crashes when timers of a synctest
+# bubble expire together. By default it also delays each exit by a second.
+race: ## run the unit tests of concurrent code under the race detector, without the long ones
+	@CGO_ENABLED=1 GORACE=atexit_sleep_ms=0 $(GOTEST) $(RACE_LENGTH) -race -cpu 1 -p 4 -parallel 4 $(CONCURRENT_PACKAGES)
+
 $(BASELINES):
 	@git cat-file -e '$(@F)^{commit}' 2>/dev/null || git fetch -q --depth 1 origin $(@F) || { \
 	  echo "make: the baseline, commit $(@F), is not in this clone: run git fetch --unshallow" >&2; exit 2; }
@@ -145,114 +138,8 @@ $(BUILD)/release/%/bin/isthmus: | $(BUILD)/release/%
 
 releases: $(BASELINES:%=%/bin/isthmus)
 
-COMMIT ?= HEAD
-
-baseline: ## move the newest baseline of the compatibility checks to COMMIT (HEAD)
-	@commit=$$(git rev-parse --verify -q '$(COMMIT)^{commit}') || { echo "make: COMMIT=$(COMMIT) is not a commit of this clone" >&2; exit 2; }; \
-	  sed -i "1s/.*/commit $$commit/" test/repo/release/previous.txt
-	+$(MAKE) released
-
-released: releases
-	$(RELEASES) $(GO) test -tags integration -count=1 -run TestBaselineLists ./test/repo/release -write
-	$(GO) test -count=1 -run TestReleasedNames ./test/repo/release -write
-
-vuln: ## check for known vulnerabilities (needs the network)
-	$(GO) run $(VULN) ./...
-
-# A real kube-apiserver and etcd. With micromamba they are installed; without it, Kubernetes is
-# compiled, which takes five minutes the first time.
-kube: ## install the API server that tests use, in build/kube
-	test/tools/kube/install $(BUILD) kube-apiserver kubectl
-
-# Third-party binaries in the versions that users run. Each has its own module, which keeps
-# the main go.mod small, and takes a minute to build with an empty cache. Without -buildvcs=false,
-# every commit of this repository would link them again.
-coredns: ## build the CoreDNS of several versions of Kubernetes
-	@set -ex; cd test/tools/coredns; for file in [0-9]*.mod; do \
-	  $(GO) build -buildvcs=false -modfile=$$file -ldflags '-s -w' -o $(CURDIR)/$(BUILD)/coredns/$${file%.mod} .; done
-
-certmanager: ## build cert-manager's controller
-	cd test/tools/certmanager && $(GO) build -buildvcs=false -ldflags '-s -w' -o $(CURDIR)/$(BUILD)/certmanager .
-
-# The tests of deploy/ validate the manifests against these CRDs.
-CERT_MANAGER := github.com/cert-manager/cert-manager@v1.21.2
-ISTIO        := istio.io/api@v1.31.1
-PROMETHEUS   := github.com/prometheus-operator/prometheus-operator@v0.85.0
-TOOLS        := $(BUILD)/deploy
-
-# The tests of the preflight use these CRDs, as MODULE:FILE.
-OTHER_CRDS := github.com/argoproj/argo-rollouts@v1.8.3:manifests/crds/rollout-crd.yaml \
-  github.com/cilium/cilium@v1.20.5:pkg/k8s/apis/cilium.io/client/crds/v2/ciliumnetworkpolicies.yaml \
-  github.com/fluxcd/flagger@v1.36.1:artifacts/flagger/crd.yaml \
-  sigs.k8s.io/aws-load-balancer-controller/v3@v3.7.1:config/crd/bases/elbv2.k8s.aws_targetgroupbindings.yaml
-
-deploy-tools: | $(HELM) $(KUSTOMIZE) ## install helm and kustomize, fetch CRDs, for the tests of deploy/
-	@mkdir -p $(TOOLS)/crds $(TOOLS)/other-crds
-	ln -sf $(abspath $(HELM) $(KUSTOMIZE)) $(TOOLS)/
-	@dir() { $(GO) mod download -json $$1 | sed -n 's/.*"Dir": "\(.*\)".*/\1/p'; }; set -e; \
-	for kind in issuers clusterissuers certificates certificaterequests; do install -m 644 "$$(dir $(CERT_MANAGER))/deploy/crds/cert-manager.io_$$kind.yaml" $(TOOLS)/crds/; done; \
-	for kind in servicemonitors prometheusrules; do install -m 644 "$$(dir $(PROMETHEUS))/example/prometheus-operator-crd/monitoring.coreos.com_$$kind.yaml" $(TOOLS)/crds/; done; \
-	for kind in gateways httproutes; do install -m 644 "$$(dir sigs.k8s.io/gateway-api)/config/crd/standard/gateway.networking.k8s.io_$$kind.yaml" $(TOOLS)/crds/; done; \
-	for crd in $(OTHER_CRDS); do install -m 644 "$$(dir $${crd%:*})/$${crd#*:}" $(TOOLS)/other-crds/; done; \
-	install -m 644 "$$(dir $(ISTIO))/kubernetes/customresourcedefinitions.gen.yaml" $(TOOLS)/crds/istio.yaml
-
 PROGRAMS := ISTHMUS_KUBE=$(CURDIR)/$(BUILD)/kube ISTHMUS_COREDNS=$(CURDIR)/$(BUILD)/coredns \
   ISTHMUS_CERT_MANAGER=$(CURDIR)/$(BUILD)/certmanager ISTHMUS_DEPLOY_TOOLS=$(CURDIR)/$(TOOLS) $(RELEASES)
-
-# Axe checks the accessibility of the web UI.
-AXE := $(BUILD)/axe.min.js
-
-$(AXE): | tools
-	@mkdir -p $(BUILD)
-	cd $(BUILD) && tar -xzOf "$$(npm pack --silent axe-core@4.10.3)" package/axe.min.js >$(@F).new
-	@mv $@.new $@
-
-screenshot: $(DEMO) tools ## update the picture of the web UI in the README
-	cd test/integration/ui && ISTHMUS_BIN=$(CURDIR)/$(DEMO) ISTHMUS_PICTURE=$(CURDIR)/docs/map.png $(GO) test -count=1 -run Screenshot .
-
-page: $(DEMO) $(AXE) tools ## test the web UI in a real browser; ISTHMUS_SCREENSHOTS=DIR keeps pictures
-	cd test/integration/ui && ISTHMUS_BIN=$(CURDIR)/$(DEMO) ISTHMUS_AXE=$(CURDIR)/$(AXE) $(GO) test -count=1 -v .
-
-# Whole clusters on one machine. Without micromamba, this compiles Kubernetes for 18 minutes
-# the first time.
-RIG := $(CURDIR)/$(BUILD)/rig
-
-rig: ## build the binaries of test/tools/rig (Linux, root)
-	@if [ "$$(uname)" != Linux ] || [ "$$(id -u)" != 0 ]; then \
-	  echo "make: no clusters without Linux and root; test/clusters is skipped" >&2; exit 0; fi; \
-	set -x; RIG_DIR=$(RIG) sh test/tools/rig/rig build
-
-# An implementation of the Gateway API for these clusters.
-TRAEFIK := $(CURDIR)/$(BUILD)/traefik
-
-traefik: ## install Traefik for test/clusters, if micromamba is installed
-	@if ! command -v micromamba >/dev/null; then \
-	  echo "make: no Traefik without micromamba (https://mamba.readthedocs.io); its tests are skipped" >&2; exit 0; fi; \
-	test -x $(TRAEFIK)/bin/traefik || { set -x; micromamba create -y -q -p $(TRAEFIK) -c conda-forge traefik=3.7; }
-
-# A database whose replica set spans these clusters.
-MONGODB := $(CURDIR)/$(BUILD)/mongodb
-
-mongodb: ## install MongoDB and a client for test/clusters, if micromamba is installed
-	@if ! command -v micromamba >/dev/null; then \
-	  echo "make: no MongoDB without micromamba (https://mamba.readthedocs.io); its test is skipped" >&2; exit 0; fi; \
-	test -x $(MONGODB)/bin/mongod || { set -x; micromamba create -y -q -p $(MONGODB) -c conda-forge mongodb=8.3 pymongo=4; }
-
-# Its client fails over between two hosts.
-POSTGRESQL := $(CURDIR)/$(BUILD)/postgresql
-
-postgresql: ## install PostgreSQL for test/clusters, if micromamba is installed
-	@if ! command -v micromamba >/dev/null; then \
-	  echo "make: no PostgreSQL without micromamba (https://mamba.readthedocs.io); its test is skipped" >&2; exit 0; fi; \
-	test -x $(POSTGRESQL)/bin/postgres || { set -x; micromamba create -y -q -p $(POSTGRESQL) -c conda-forge postgresql=18; }
-
-# The servers of docs/recipes.md, and Vault for docs/gitops.md.
-RECIPES := $(CURDIR)/$(BUILD)/recipes
-
-recipes: ## install MySQL, Redis and Vault for test/clusters, if micromamba is installed
-	@if ! command -v micromamba >/dev/null; then \
-	  echo "make: no MySQL, Redis and Vault without micromamba (https://mamba.readthedocs.io); their tests are skipped" >&2; exit 0; fi; \
-	test -x $(RECIPES)/bin/vault || { set -x; micromamba create -y -q -p $(RECIPES) -c conda-forge mysql-server=9.6 mysql-client=9.6 redis-server=8.8 vault=1.21; }
 
 # KUBECONFIGS=a:b tests existing clusters, and needs IMAGES. See test/clusters/README.md.
 CLUSTERS := ISTHMUS_BIN=$(CURDIR)/$(BUILD)/isthmus ISTHMUS_RIG=$(RIG) ISTHMUS_COREDNS=$(CURDIR)/$(BUILD)/coredns ISTHMUS_TRAEFIK=$(TRAEFIK)/bin/traefik \
@@ -260,12 +147,8 @@ CLUSTERS := ISTHMUS_BIN=$(CURDIR)/$(BUILD)/isthmus ISTHMUS_RIG=$(RIG) ISTHMUS_CO
   ISTHMUS_CERT_MANAGER=$(CURDIR)/$(BUILD)/certmanager ISTHMUS_DEPLOY_TOOLS=$(CURDIR)/$(TOOLS) \
   ISTHMUS_LOGS=$(CURDIR)/$(BUILD)/logs ISTHMUS_KUBECONFIGS=$(KUBECONFIGS) ISTHMUS_IMAGES="$(IMAGES)"
 
-e2e: $(if $(KUBECONFIGS),,integration page platforms smoke) clusters ## run integration, page, platforms, smoke and clusters
-
-# Each has its own module, because they need different versions of client-go.
-platforms: copy kube ## test against the code of AWS's controllers, and the schemas of Argo CD and Flux
-	cd test/long/platforms && $(PROGRAMS) ISTHMUS_BIN=$(CURDIR)/$(BUILD)/isthmus $(GOTEST) -count=1 .
-	cd test/long/platforms/ekspolicy && $(GOTEST) -count=1 .
+page: $(DEMO) $(AXE) tools ## test the web UI in a real browser; ISTHMUS_SCREENSHOTS=DIR keeps pictures
+	cd test/integration/ui && ISTHMUS_BIN=$(CURDIR)/$(DEMO) ISTHMUS_AXE=$(CURDIR)/$(AXE) $(GO) test -count=1 -v .
 
 integration: copy tools kube coredns certmanager deploy-tools releases ## test whole processes, with real API servers, older releases and resolvers
 	@$(PROGRAMS) ISTHMUS_BIN=$(CURDIR)/$(BUILD)/isthmus $(GOTEST) -tags integration -count=1 -p 3 -timeout 40m \
@@ -293,6 +176,8 @@ GROUPED_TESTS := $(shell echo '$(foreach group,$(CLUSTER_GROUPS),$(GROUP_$(group
 smoke: copy tools rig coredns ## on two clusters, run the README's quick start with its failover, and crash a service
 	$(CLUSTERS) $(GO) test -count=1 -v -timeout 10m -skip '^Test($(GROUPED_TESTS)|GameDay|MongoDB)$$' ./test/clusters/
 
+##@ Long tests, for changes to what they cover
+
 ifneq ($(filter-out $(CLUSTER_GROUPS),$(or $(SELECTED_GROUPS),none)),)
 $(error GROUP=$(GROUP): want one or more of $(CLUSTER_GROUPS))
 endif
@@ -301,6 +186,9 @@ endif
 # connections are lost whenever many Pods start.
 clusters: copy $(if $(KUBECONFIGS),,tools rig coredns traefik postgresql recipes certmanager deploy-tools releases) ## run the tests on full Kubernetes clusters; GROUP=NAME runs one group
 	+$(MAKE) --keep-going $$([ -n '$(KUBECONFIGS)' ] || [ $$(getconf _NPROCESSORS_ONLN) -lt 4 ] || echo -j2 --output-sync=target) $(SELECTED_GROUPS:%=clusters-%)
+
+cluster-groups: ## list the groups, which the nightly workflow reads
+	@echo $(CLUSTER_GROUPS)
 
 clusters-%:
 	@mkdir -p $(RIG)-$* && ln -sfn $(RIG)/build $(RIG)-$*/build
@@ -311,6 +199,13 @@ gameday: copy tools rig coredns traefik ## measure failover for each fault and k
 
 published: copy tools releases ## test published host names through Unbound and BIND, with outages, Zonemaster and Pebble: 3 minutes
 	ISTHMUS_SOAK=1 $(RELEASES) ISTHMUS_BIN=$(CURDIR)/$(BUILD)/isthmus $(GO) test -count=1 -v -timeout 15m ./test/long/published/
+
+e2e: $(if $(KUBECONFIGS),,integration page platforms smoke) clusters ## run integration, page, platforms, smoke and clusters
+
+# Each has its own module, because they need different versions of client-go.
+platforms: copy kube ## test against the code of AWS's controllers, and the schemas of Argo CD and Flux
+	cd test/long/platforms && $(PROGRAMS) ISTHMUS_BIN=$(CURDIR)/$(BUILD)/isthmus $(GOTEST) -count=1 .
+	cd test/long/platforms/ekspolicy && $(GOTEST) -count=1 .
 
 # The other tests have no full length: make clusters runs them.
 e2e-faults: copy $(if $(KUBECONFIGS),,tools rig coredns traefik mongodb certmanager deploy-tools releases) ## inject all faults into three clusters, at full length: 60 minutes, 5 GiB
@@ -326,29 +221,25 @@ soak: build kube tools ## run the property, simulation, crash, reload and Knot t
 	ISTHMUS_SOAK=1 ISTHMUS_BIN=$(CURDIR)/$(BIN) $(GO) test -count=1 -v -run RelayFails ./test/integration/private/
 	ISTHMUS_SOAK=1 $(MAKE) page
 	ISTHMUS_SOAK=1 ISTHMUS_BIN=$(CURDIR)/$(BIN) $(GO) test -count=1 -run Differential -v -timeout 1h ./test/integration/conform/
-	ISTHMUS_SOAK=1 ISTHMUS_KUBE=$(CURDIR)/$(BUILD)/kube ISTHMUS_BIN=$(CURDIR)/$(BIN) $(GO) test -count=1 -run ManyVirtualIPs -v ./test/integration/e2e/
+	ISTHMUS_SOAK=1 ISTHMUS_FULL_SIZE=1 ISTHMUS_KUBE=$(CURDIR)/$(BUILD)/kube ISTHMUS_BIN=$(CURDIR)/$(BIN) $(GO) test -count=1 -run ManyVirtualIPs -v ./test/integration/e2e/
 
 SEEDS ?= 10000
 
 stress: ## simulate the tunnel under random clients and faults for SEEDS (10000) seeds: 25 minutes
 	GOGC=400 $(GO) test -count=1 -timeout 3h ./test/long/stress/ -seeds $(SEEDS)
 
+# Two packages at once. Status 255 stops xargs.
+fuzz: ## fuzz each decoder for FUZZTIME (30s); FUZZ_COVER=module compiles less, for short runs
+	@grep -r --include='*_test.go' '^func Fuzz' $(filter-out $(BUILD)/,$(wildcard */)) | grep -v 'func FuzzServer(' \
+	  | sed 's|/[^/]*:func .*||' | sort -u | GO=$(GO) xargs -P 2 -n 1 sh -c 'test/tools/fuzz $(FUZZTIME) $$0 || exit 255'
+
+# Fuzzes the whole server over its sockets, which is slower than fuzzing a decoder.
+fuzz-server: ## fuzz a whole DNS server with raw packets for SERVER_FUZZTIME (5m)
+	GO=$(GO) test/tools/fuzz $(SERVER_FUZZTIME) internal/agent
+
 nightly: fuzz-server soak stress published ## run the tests that are too slow for CI
 
-# Where the image will be pushed. The binary and the chart default to it.
-IMAGE ?= ghcr.io/isthmus-dns/isthmus
-
-release: ## make archives, image, chart, SBOM, notes and checksums of the tagged commit in dist/
-	$(GO) run ./deploy/release -image $(IMAGE)
-
-publish: TAG = $(shell git describe --tags --exact-match --match 'v*' 2>/dev/null)
-publish: | $(HELM) ## make a release of the tagged commit, sign it and upload it; needs cosign, skopeo and gh, logged in
-	@test -n '$(TAG)' || { echo "make: this commit has no version: run git tag v0.1.0" >&2; exit 2; }
-	+$(MAKE) release
-	cosign sign-blob --yes --bundle dist/SHA256SUMS.sigstore.json dist/SHA256SUMS
-	skopeo copy --all oci-archive:dist/isthmus_$(TAG)_image.tar docker://$(IMAGE):$(TAG)
-	$(HELM) push dist/isthmus-$(TAG:v%=%).tgz oci://$(dir $(IMAGE))charts
-	gh release create $(TAG) --verify-tag $(if $(findstring -,$(TAG)),--prerelease) --notes-file dist/notes.md dist/*
+##@ Benchmarks
 
 bench: ## benchmark the table, the replica and the answer path
 	$(GO) test -run '^$$' -bench . -benchmem ./discovery/ ./discovery/virtual/ ./gossip/replica/... ./plugin/...
@@ -370,40 +261,37 @@ bench-tunnel: build tools ## compare the tunnel with HAProxy
 bench-scale: build kube tools ## measure memory and sync time with 100 clusters of 1,000 services, and 500 of 2,000
 	ISTHMUS_KUBE=$(CURDIR)/$(BUILD)/kube ISTHMUS_BIN=$(CURDIR)/$(BIN) $(GO) test -count=1 -run '^$$' -bench Scale -benchtime 1x -timeout 40m ./test/long/scale/
 
-# dig for manual queries, dnsperf for bench-dns, a C compiler for the race detector, a name
-# server and a proxy for comparison, stub resolvers, Prometheus for the alerts and the recipes, a browser for
-# the web UI, and a proxy and a packet capture for private clusters, and resolvers, a zone checker and a CA for published hosts.
-# Installing them must not start any service.
-tools: ## install the Debian packages that tests and benchmarks need
-	@missing=; command -v dig >/dev/null || missing="$$missing bind9-dnsutils"; \
-	command -v dnsperf >/dev/null || missing="$$missing dnsperf"; \
-	command -v gcc >/dev/null || missing="$$missing gcc libc6-dev"; \
-	command -v knotd >/dev/null || missing="$$missing knot"; \
-	command -v unbound >/dev/null || missing="$$missing unbound"; \
-	command -v named >/dev/null || missing="$$missing bind9"; \
-	command -v gdnsd >/dev/null || missing="$$missing gdnsd"; \
-	command -v zonemaster-cli >/dev/null || missing="$$missing zonemaster-cli"; \
-	command -v pebble >/dev/null || missing="$$missing pebble"; \
-	command -v haproxy >/dev/null || missing="$$missing haproxy"; \
-	command -v kdig >/dev/null || missing="$$missing knot-dnsutils"; \
-	command -v musl-gcc >/dev/null || missing="$$missing musl-tools"; \
-	command -v node >/dev/null || missing="$$missing nodejs"; \
-	command -v npm >/dev/null || missing="$$missing npm"; \
-	command -v ip >/dev/null || missing="$$missing iproute2"; \
-	command -v nft >/dev/null || missing="$$missing nftables"; \
-	command -v curl >/dev/null || missing="$$missing curl ca-certificates"; \
-	command -v promtool >/dev/null || missing="$$missing prometheus"; \
-	command -v squid >/dev/null || missing="$$missing squid"; \
-	command -v tcpdump >/dev/null || missing="$$missing tcpdump"; \
-	command -v systemd-analyze >/dev/null || missing="$$missing systemd"; \
-	command -v openssl >/dev/null || missing="$$missing openssl"; \
-	{ command -v chromium-headless-shell || command -v google-chrome; } >/dev/null || missing="$$missing chromium-headless-shell"; \
-	if [ -n "$$missing" ]; then \
-	  if command -v apt-get >/dev/null; then apt-get update -qq && RUNLEVEL=1 apt-get install -y -qq --no-install-recommends $$missing; \
-	  else echo "make: install the equivalents of these Debian packages:$$missing" >&2; exit 2; fi; fi
+##@ Release
 
-clean: ## remove build output
-	rm -rf bin $(BUILD)
+prerelease: ## run race and integration with the long tests and full sizes that CI leaves out
+	+$(MAKE) race RACE_LENGTH=
+	+ISTHMUS_FULL_SIZE=1 $(MAKE) integration
 
-help: ## list the targets
-	@sed -n 's/^\([a-z0-9-]*\):.*## \(.*\)/  \1\t\2/p' $(MAKEFILE_LIST) | expand -t 22
+vuln: ## check for known vulnerabilities (needs the network)
+	$(GO) run $(VULN) ./...
+
+# Where the image will be pushed. The binary and the chart default to it.
+IMAGE ?= ghcr.io/isthmus-dns/isthmus
+
+release: ## make archives, image, chart, SBOM, notes and checksums of the tagged commit in dist/
+	$(GO) run ./deploy/release -image $(IMAGE)
+
+publish: TAG = $(shell git describe --tags --exact-match --match 'v*' 2>/dev/null)
+publish: | $(HELM) ## make a release of the tagged commit, sign it and upload it; needs cosign, skopeo and gh, logged in
+	@test -n '$(TAG)' || { echo "make: this commit has no version: run git tag v0.1.0" >&2; exit 2; }
+	+$(MAKE) release
+	cosign sign-blob --yes --bundle dist/SHA256SUMS.sigstore.json dist/SHA256SUMS
+	skopeo copy --all oci-archive:dist/isthmus_$(TAG)_image.tar docker://$(IMAGE):$(TAG)
+	$(HELM) push dist/isthmus-$(TAG:v%=%).tgz oci://$(dir $(IMAGE))charts
+	gh release create $(TAG) --verify-tag $(if $(findstring -,$(TAG)),--prerelease) --notes-file dist/notes.md dist/*
+
+COMMIT ?= HEAD
+
+baseline: ## move the newest baseline of the compatibility checks to COMMIT (HEAD)
+	@commit=$$(git rev-parse --verify -q '$(COMMIT)^{commit}') || { echo "make: COMMIT=$(COMMIT) is not a commit of this clone" >&2; exit 2; }; \
+	  sed -i "1s/.*/commit $$commit/" test/repo/release/previous.txt
+	+$(MAKE) released
+
+released: releases
+	$(RELEASES) $(GO) test -tags integration -count=1 -run TestBaselineLists ./test/repo/release -write
+	$(GO) test -count=1 -run TestReleasedNames ./test/repo/release -write

@@ -7,19 +7,35 @@ on:
 permissions:
   contents: read
 jobs:
+  groups:
+    runs-on: ubuntu-24.04
+    outputs:
+      names: ${{ steps.list.outputs.names }}
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+      - id: list
+        shell: bash # with pipefail
+        run: make --silent cluster-groups | jq --raw-input --raw-output '"names=\(split(" "))"' >>"$GITHUB_OUTPUT"
+  clusters:
+    name: clusters GROUP=${{ matrix.group }}
+    needs: groups
+    strategy:
+      fail-fast: false
+      matrix:
+        group: ${{ fromJSON(needs.groups.outputs.names) }}
+    uses: ./.github/workflows/make.yaml
+    with:
+      targets: clusters GROUP=${{ matrix.group }}
+      timeout-minutes: 150
   make:
     name: ${{ matrix.targets }}
     strategy:
       fail-fast: false
       matrix:
         targets:
-          - clusters GROUP=traffic
-          - clusters GROUP=names
-          - clusters GROUP=install
-          - clusters GROUP=fleet
-          - clusters GROUP=private
-          - clusters GROUP=upgrade
-          - clusters GROUP=faults
+          - prerelease
           - gameday
           - published
           - e2e-faults

@@ -9,7 +9,8 @@ jobs:
   test:
     uses: ./.github/workflows/make.yaml
     with:
-      targets: test
+      targets: test prerelease
+      timeout-minutes: 90
   publish:
     needs: test
     runs-on: ubuntu-24.04

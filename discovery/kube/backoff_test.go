@@ -133,7 +133,7 @@ func (c *creating) set(refuse func(name string) error) {
 // TestWriteBackoff become rare, and go on soon after what several have in common is fixed.
 func TestWriteBackoff(t *testing.T) {
 	if testing.Short() {
-		t.Skip("takes long: make race")
+		t.Skip("too slow for the race detector")
 	}
 	const count = 10
 	services := schema.GroupResource{Resource: "services"}

@@ -159,7 +159,7 @@ func (l *lines) count(part string) int {
 // each kind that matters.
 func TestOutage(t *testing.T) {
 	if testing.Short() {
-		t.Skip("takes long: make race")
+		t.Skip("too slow for the race detector")
 	}
 	for _, away := range []time.Duration{time.Second, 20 * time.Second, time.Hour} {
 		t.Run(away.String(), func(t *testing.T) {
@@ -260,7 +260,7 @@ func TestMirrorListForbidden(t *testing.T) {
 // that declare exports.
 func TestMirrorListFails(t *testing.T) {
 	if testing.Short() {
-		t.Skip("takes long: make race")
+		t.Skip("too slow for the race detector")
 	}
 	for resource, goesOn := range map[string]bool{"gateways": true, "serviceexports": false} {
 		t.Run(resource, func(t *testing.T) {

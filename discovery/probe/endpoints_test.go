@@ -118,7 +118,7 @@ func TestSettle(t *testing.T) {
 // TestManyEndpoints: beyond the limit each service gets an equal part.
 func TestManyEndpoints(t *testing.T) {
 	if testing.Short() {
-		t.Skip("takes long: make race")
+		t.Skip("too slow for the race detector")
 	}
 	bubble(t, func(t *testing.T) {
 		n := newNetwork()

@@ -157,7 +157,7 @@ func TestDeadBalancerStaysOut(t *testing.T) {
 // three zones, than addresses that are checked. None of them is answered when it dies.
 func TestManyBalancers(t *testing.T) {
 	if testing.Short() {
-		t.Skip("takes long: make race")
+		t.Skip("too slow for the race detector")
 	}
 	bubble(t, func(t *testing.T) {
 		const count, zones = 200, 3

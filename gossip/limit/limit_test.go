@@ -107,8 +107,8 @@ func TestConnsEvictsSlowConnections(t *testing.T) {
 // TestClientsThatDoNotRead: they lose their connection, and the system has kept little
 // for them until then.
 func TestClientsThatDoNotRead(t *testing.T) {
-	if testing.Short() || runtime.GOOS != "linux" {
-		t.Skip("takes 5 s, and wants TCP_USER_TIMEOUT")
+	if runtime.GOOS != "linux" {
+		t.Skip("needs TCP_USER_TIMEOUT")
 	}
 	t.Parallel()
 	l, err := net.Listen("tcp", "127.0.0.1:0")

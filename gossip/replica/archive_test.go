@@ -183,6 +183,9 @@ func TestArchiveWaitsForTheLocalPart(t *testing.T) {
 }
 
 func TestArchiveReportsWhatItLacks(t *testing.T) {
+	if testing.Short() {
+		t.Skip("too slow for the race detector")
+	}
 	synctest.Test(t, func(t *testing.T) {
 		random, large := rand.New(rand.NewPCG(1, 1)), make([]*discovery.Service, 2000)
 		for i := range large {

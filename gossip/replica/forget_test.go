@@ -117,7 +117,7 @@ func TestUnreachableClusterIsForgotten(t *testing.T) {
 
 func TestPartitionedClusterForgetsNothing(t *testing.T) {
 	if testing.Short() {
-		t.Skip("takes long: make race")
+		t.Skip("too slow for the race detector")
 	}
 	for _, tt := range []struct {
 		name    string

@@ -190,7 +190,7 @@ func requireLoopbackNet(t *testing.T) {
 // together, and all of them get in.
 func TestAgentsThatReconnectAtOnce(t *testing.T) {
 	if testing.Short() {
-		t.Skip("takes long: make race")
+		t.Skip("too slow for the race detector")
 	}
 	requireLoopbackNet(t)
 	const agents = 1500
@@ -255,7 +255,7 @@ func TestAgentsThatDoNotRead(t *testing.T) {
 // all the while.
 func TestTenThousandHalfOpen(t *testing.T) {
 	if testing.Short() {
-		t.Skip("takes long: make race")
+		t.Skip("too slow for the race detector")
 	}
 	requireLoopbackNet(t)
 	const all, batch, sources = 10_000, 500, 100

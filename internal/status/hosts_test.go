@@ -214,6 +214,9 @@ func TestSearchHosts(t *testing.T) {
 }
 
 func TestManyHosts(t *testing.T) {
+	if testing.Short() {
+		t.Skip("too slow for the race detector")
+	}
 	const count = 10_000
 	client := serveHosts(t, func(p *published) {
 		for i := range count - 1 {

@@ -17,9 +17,6 @@ import (
 
 // TestTunnelWithPartialTable restarts a watcher while the remote cluster is unreachable, and then rolls out the tunnel.
 func TestTunnelWithPartialTable(t *testing.T) {
-	if testing.Short() {
-		t.Skip("a watcher waits 15 s for remote clusters")
-	}
 	t.Parallel()
 	h := newHub(t)
 	h.awaitStatus("/readyz", http.StatusOK)

@@ -15,7 +15,7 @@ import (
 // address, and gets clients of the service's own name. No answer is larger than BIND or a client takes.
 func TestThousandsOfMembers(t *testing.T) {
 	if testing.Short() {
-		t.Skip("takes long: make race")
+		t.Skip("too slow for the race detector")
 	}
 	const pods = 3000
 	w := newWorld(t)

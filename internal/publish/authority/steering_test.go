@@ -328,6 +328,9 @@ func TestWeightsAndLocality(t *testing.T) {
 }
 
 func TestMoreHostsThanChecks(t *testing.T) {
+	if testing.Short() {
+		t.Skip("too slow for the race detector")
+	}
 	inWorld(t, func(w *world) {
 		name := func(i int) string { return fmt.Sprint("h", i, ".", zone) }
 		const last = discovery.MaxCheckedOf

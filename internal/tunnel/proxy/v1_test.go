@@ -14,9 +14,6 @@ func usesProtocol1(t testing.TB) bool { return strings.HasPrefix(t.Name(), "Test
 
 // TestProtocol1 repeats the tests that hold for both protocols.
 func TestProtocol1(t *testing.T) {
-	if testing.Short() {
-		t.Skip("make race runs it")
-	}
 	for name, test := range map[string]func(*testing.T){
 		"Order": TestOrder, "Bytes": TestBytes, "Strangers": TestStrangers, "Roots": TestRoots, "Cut": TestCut, "Limits": TestLimits,
 		"UDP": TestUDP, "ClientAddress": TestClientAddress, "GoneClient": TestGoneClient, "LateReset": TestLateReset, "Stalled": TestStalled,

@@ -8,10 +8,14 @@ import (
 	"time"
 
 	"github.com/isthmus-dns/isthmus/test/lib/cluster"
+	"github.com/isthmus-dns/isthmus/test/lib/kubetest"
 	"github.com/isthmus-dns/isthmus/test/lib/wait"
 )
 
-func TestMain(m *testing.M) { cluster.Main(m) }
+func TestMain(m *testing.M) {
+	defer kubetest.Share()()
+	cluster.Main(m)
+}
 
 // soakEnv selects the full-length tests, which take most of an hour.
 const soakEnv = "ISTHMUS_SOAK"

@@ -20,6 +20,7 @@ import (
 	"github.com/isthmus-dns/isthmus/discovery/export"
 	"github.com/isthmus-dns/isthmus/test/lib/freeport"
 	"github.com/isthmus-dns/isthmus/test/lib/kubetest"
+	"github.com/isthmus-dns/isthmus/test/lib/need"
 	"github.com/isthmus-dns/isthmus/test/lib/wait"
 )
 
@@ -31,18 +32,24 @@ const (
 	manyBytes    = 300 << 20
 )
 
-func TestThousandsOfServicesAtOnce(t *testing.T) { publishThousands(t) }
+func TestThousandsOfServicesAtOnce(t *testing.T) {
+	services := manyServices / 10
+	if need.FullSize() {
+		services = manyServices
+	}
+	publishAtOnce(t, services)
+}
 
 func BenchmarkThousandsAtOnce(b *testing.B) {
-	took := publishThousands(b)
+	took := publishAtOnce(b, manyServices)
 	b.ReportMetric(float64(took), "ns/op")
 	require.Less(b, took, manyTime)
 }
 
-// publishThousands makes 2,000 Services with 20,000 endpoints as fast as the API
+// publishAtOnce makes Services with their endpoints as fast as the API
 // server takes them, and checks the watcher's memory. It returns how long after
 // the last of them all are published.
-func publishThousands(t testing.TB) time.Duration {
+func publishAtOnce(t testing.TB, services int) time.Duration {
 	s := &site{name: "west", gateway: westGateway, kube: kubetest.Start(t)}
 	s.kube.Apply(base("namespace.yaml"), base("rbac.yaml"), filepath.Join(deploy, "crds", "serviceexport.yaml"))
 	s.world(t).namespace(shop)
@@ -60,14 +67,14 @@ func publishThousands(t testing.TB) time.Duration {
 	wait.Within(t, waitTimeout, func(try wait.Try) { require.Equal(try, http.StatusOK, code(web, "/readyz")) }, "watcher is ready")
 
 	began := time.Now()
-	makeMany(t, s, manyServices, manyPods)
+	makeMany(t, s, services, manyPods)
 	made := time.Now()
 	wait.Within(t, waitTimeout, func(try wait.Try) {
-		require.EqualValues(try, manyServices*manyPods, published(web))
+		require.EqualValues(try, services*manyPods, published(web))
 	}, "all endpoints are published")
 	took, peak := time.Since(made), peakBytes(t, p.PID())
 	t.Logf("%d services, %d endpoints made in %v; published %v after the last; watcher's peak %d MiB",
-		manyServices, manyServices*manyPods, made.Sub(began).Round(time.Millisecond), took.Round(time.Millisecond), peak>>20)
+		services, services*manyPods, made.Sub(began).Round(time.Millisecond), took.Round(time.Millisecond), peak>>20)
 	require.Less(t, peak, int64(manyBytes))
 	return took
 }

@@ -19,6 +19,7 @@ import (
 	"sigs.k8s.io/yaml"
 
 	"github.com/isthmus-dns/isthmus/test/lib/cluster"
+	"github.com/isthmus-dns/isthmus/test/lib/need"
 	"github.com/isthmus-dns/isthmus/test/lib/wait"
 )
 
@@ -121,10 +122,13 @@ func TestVirtualIPsOfTheLastRelease(t *testing.T) {
 	}
 }
 
-// TestManyVirtualIPs: 1,000 services that all other clusters have. Nothing is written while nothing
+// TestManyVirtualIPs: many services that all other clusters have. Nothing is written while nothing
 // changes, and one change of the policy, as a dead gateway would be, takes a cluster out of all of them.
 func TestManyVirtualIPs(t *testing.T) {
-	const count = 1000
+	count := 100
+	if need.FullSize() {
+		count = 1000
+	}
 	var more []*site
 	if os.Getenv("ISTHMUS_SOAK") != "" { // five clusters take two minutes
 		more = []*site{{name: "north", locality: "eu/a", gateway: "192.0.2.40"}, {name: "south", locality: "eu/b", gateway: "192.0.2.50"}}
@@ -161,7 +165,7 @@ func TestManyVirtualIPs(t *testing.T) {
 	}
 	cs.west.change(t, cs.dir, map[string]any{"routing": map[string]any{"distribute": []any{map[string]any{"from": "*", "to": others}}}})
 	began := time.Now()
-	wait.Within(t, waitTimeout, func(try wait.Try) { require.GreaterOrEqual(try, cs.west.writes(t), before+count) })
+	wait.Within(t, waitTimeout, func(try wait.Try) { require.GreaterOrEqual(try, cs.west.writes(t), before+float64(count)) })
 	t.Logf("a cluster has left %d virtual IPs after %v", count, time.Since(began))
 	delete(all, cs.sites[len(cs.sites)-1].gateway)
 	leads(all)

@@ -28,6 +28,7 @@ var noNamespace string
 
 func TestMain(m *testing.M) {
 	noNamespace = namespace.Enter()
+	defer kubetest.Share()()
 	cluster.Main(m)
 }
 

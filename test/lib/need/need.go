@@ -39,3 +39,6 @@ func Path(t testing.TB, variable, target string) string {
 	}
 	return path
 }
+
+// FullSize reports whether tests of scale run at their full size, as in `make prerelease`. CI runs smaller forms.
+func FullSize() bool { return os.Getenv("ISTHMUS_FULL_SIZE") != "" }

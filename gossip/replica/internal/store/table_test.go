@@ -32,7 +32,7 @@ const applyBatchSize = 1000
 // happens between two of them, the table shows what is held in the end.
 func TestLargePartConcurrentWithOthers(t *testing.T) {
 	if testing.Short() {
-		t.Skip("takes long: make race")
+		t.Skip("too slow for the race detector")
 	}
 	const services = 4*applyBatchSize + 7
 	many := func(ready uint32, n int) (list []*discovery.Service) {
@@ -377,7 +377,7 @@ func TestFullTable(t *testing.T) {
 // above it. Services that are alike take much less, and are counted so.
 func TestFootprint(t *testing.T) {
 	if testing.Short() {
-		t.Skip("takes long: make race")
+		t.Skip("too slow for the race detector")
 	}
 	const services = 1000
 	addr := netip.MustParseAddr("192.0.2.1")
