@@ -17,6 +17,9 @@ import (
 // gatewayScanInterval is how often run scans the table for added or removed gateways.
 const gatewayScanInterval = time.Second
 
+// suspendedAfter is a gap between two scans that shows that the process has not been running.
+const suspendedAfter = gatewayScanInterval + maxPause + time.Second
+
 // agents sends the results to this watcher's agents. The replica does.
 type agents interface {
 	SetGateways(states *discovery.GatewayStates, preliminary bool)
@@ -58,11 +61,17 @@ func (g *gateways) run(ctx context.Context) error {
 		layout   uint64    // of the table that the targets are made from
 		walked   time.Time // when they were made; zero before
 		complete time.Time // when the checks of a complete table began; zero before
+		lastPass time.Time
 		sent     *probe.Snapshot
 		final    bool // whether sent was not preliminary
 	)
 	return reconcileOnChange(ctx, 0, gatewayScanInterval, func() {
 		now, ready := time.Now(), g.agents.Ready()
+		if gap := now.Sub(lastPass); gap >= suspendedAfter && !complete.IsZero() {
+			complete = complete.Add(gap) // a suspended process has checked nothing
+		}
+		lastPass = now
+
 		// While remote clusters are missing from the table, agents keep using another watcher's results.
 		if complete.IsZero() && ready && (g.table.Complete() || now.Sub(began) >= replica.GatewaysStay) {
 			complete = now

@@ -9,6 +9,7 @@ import (
 	"net/netip"
 	"os"
 	"sync"
+	"sync/atomic"
 	"syscall"
 	"testing"
 	"testing/synctest"
@@ -26,6 +27,7 @@ import (
 type board struct {
 	mu          sync.Mutex
 	ready       bool
+	stall       atomic.Int64 // how long the next call of Ready takes
 	states      *discovery.GatewayStates
 	preliminary bool
 }
@@ -37,6 +39,7 @@ func (b *board) SetGateways(states *discovery.GatewayStates, preliminary bool) {
 }
 
 func (b *board) Ready() bool {
+	time.Sleep(time.Duration(b.stall.Swap(0)))
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	return b.ready
@@ -193,6 +196,28 @@ func TestPreliminaryUntilAllIsKnown(t *testing.T) {
 		require.Equal(t, "down", b.told("192.0.2.2"), "both at once")
 		h := probe.DefaultHealth()
 		require.Less(t, time.Since(began), h.Interval*time.Duration(h.Unhealthy)+time.Second)
+	})
+}
+
+// TestPreliminaryAcrossSuspension: final results without a verdict would make agents forget that a gateway is down.
+func TestPreliminaryAcrossSuspension(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		b := newBench(t, "", nil)
+		noVerdict := func(context.Context, netip.AddrPort) (net.Conn, error) { return nil, probe.ErrImpossible }
+		var err error
+		b.gateways, err = newGateways("west", b.table, b.board, probe.Config{Logger: b.log, Dial: noVerdict})
+		require.NoError(t, err)
+		b.live()
+		time.Sleep(time.Second)
+
+		b.board.stall.Store(int64(time.Minute))
+		time.Sleep(time.Minute + 5*time.Second)
+		_, final := b.board.now()
+		require.False(t, final)
+
+		time.Sleep(b.prober.Health().FirstVerdict())
+		_, final = b.board.now()
+		require.True(t, final, "it does not wait forever")
 	})
 }
 
