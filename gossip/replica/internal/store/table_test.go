@@ -6,6 +6,7 @@ import (
 	"math"
 	"net/netip"
 	"runtime"
+	"runtime/metrics"
 	"slices"
 	"strings"
 	"sync"
@@ -23,6 +24,7 @@ import (
 	"github.com/isthmus-dns/isthmus/gossip/replica/wire"
 	"github.com/isthmus-dns/isthmus/gossip/trust"
 	"github.com/isthmus-dns/isthmus/test/lib/parttest"
+	"github.com/isthmus-dns/isthmus/test/lib/wait"
 )
 
 // applyBatchSize is how many services the table takes in one step.
@@ -450,9 +452,9 @@ func TestFootprint(t *testing.T) {
 			o := parttest.Owns(t, "east", &wire.Head{Epoch: 1, Seq: 1}, list...)
 			r := withMemory(t, math.MaxInt)
 			r.SetImport(&part.Import{Rules: []part.ImportRule{{Clusters: []string{"*"}, Bytes: math.MaxInt}}})
-			before := heap()
+			before := heap(t)
 			adoptPart(t, r, o.Head, part.Empty.With(part.Diff(part.Empty, o.Content))) // a copy
-			got := float64(heap() - before)
+			got := float64(heap(t) - before)
 			estimate := float64(o.Content.Memory - o.Content.Saved - r.Table.Saved("east"))
 			require.Equal(t, services, r.Table.Clusters()[0].Services)
 			t.Logf("estimate %.0f, really %.0f: %.2f times", estimate/services, got/services, estimate/got)
@@ -465,9 +467,14 @@ func TestFootprint(t *testing.T) {
 }
 
 // heap is what is in use after a collection.
-func heap() int64 {
+func heap(t *testing.T) int64 {
 	runtime.GC()
-	runtime.GC() // what finalizers have let go of
+	wait.For(t, func(try wait.Try) { // package unique drops unused strings in cleanups, which run in the background
+		cleanups := []metrics.Sample{{Name: "/gc/cleanups/queued:cleanups"}, {Name: "/gc/cleanups/executed:cleanups"}}
+		metrics.Read(cleanups)
+		require.Equal(try, cleanups[0].Value.Uint64(), cleanups[1].Value.Uint64())
+	})
+	runtime.GC() // what cleanups have let go of
 	var m runtime.MemStats
 	runtime.ReadMemStats(&m)
 	return int64(m.HeapAlloc)
