@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"net"
 	"net/netip"
+	"os"
 	"slices"
 	"time"
 
@@ -176,7 +177,7 @@ func (t *Tunnel) raceServers(ctx context.Context, n int, r link.Request, remote 
 	if r.UDP {
 		network = "udp"
 	}
-	ctx, cancel := context.WithTimeout(ctx, timeout)
+	ctx, cancel := dial.WithTimeout(ctx, timeout)
 	defer cancel()
 	s, err := dial.Race(ctx, n, serverStagger, func(ctx context.Context, i int) (s *server, err error) {
 		s = &server{}
@@ -188,6 +189,8 @@ func (t *Tunnel) raceServers(ctx context.Context, n int, r link.Request, remote 
 		return nil, errFiles
 	case isOutOfPorts(err):
 		return nil, &limitError{refusedPorts, "the tunnel has no free port for this server: add tunnel replicas"}
+	case errors.Is(err, context.Canceled) && errors.Is(context.Cause(ctx), context.DeadlineExceeded):
+		return nil, dialError{os.ErrDeadlineExceeded}
 	case err != nil:
 		return nil, dialError{err}
 	}

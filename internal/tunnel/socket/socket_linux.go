@@ -47,7 +47,9 @@ func AnswersKeepalive(c Conn) bool {
 	time.Sleep(2 * clockTick) // so that the reply is measurably later
 	_ = tcp.SetKeepAliveConfig(net.KeepAliveConfig{Enable: true, Idle: idle, Interval: idle})
 	defer func() { _ = tcp.SetKeepAliveConfig(net.KeepAliveConfig{Enable: true}) }()
-	for ; time.Since(began) < timeout; time.Sleep(clockTick) {
+
+	// Ticks are counted instead of wall time, because a suspended process has not looked.
+	for range timeout / clockTick {
 		elapsed := time.Since(began)
 		info, _ := tcpInfo(tcp)
 		if info == nil || info.State == tcpClose {
@@ -56,6 +58,7 @@ func AnswersKeepalive(c Conn) bool {
 		if time.Duration(min(info.Last_ack_recv, info.Last_data_recv))*time.Millisecond+clockTick < elapsed {
 			return true
 		}
+		time.Sleep(clockTick)
 	}
 	return false
 }
