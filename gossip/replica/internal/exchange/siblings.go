@@ -18,7 +18,7 @@ import (
 const siblingRelayTTL = 30 * time.Second
 
 // siblingReplyTime is how long a sibling may take to reply: five requests, a second apart. Older versions never do.
-const siblingReplyTime = 4500 * time.Millisecond
+const siblingReplyTime, siblingRequestInterval = 4500 * time.Millisecond, time.Second
 
 // siblingRelays are the replies to RelayCheck.
 type siblingRelays struct {
@@ -29,7 +29,8 @@ type siblingRelays struct {
 type siblingReply struct {
 	relays  []string
 	at      time.Time
-	pending bool // there is no reply yet, and at is when it was first requested
+	pending bool          // there is no reply yet, and at is when it was last requested
+	awaited time.Duration // while it is pending
 }
 
 // BetterSibling returns a sibling that reaches a relay that this watcher does not, while one of its own is unreachable. Otherwise it
@@ -53,9 +54,13 @@ func (x *Exchange) BetterSibling() (member string) {
 		reply, asked := x.siblings.replies[sibling.Name]
 		if !asked {
 			reply = siblingReply{at: time.Now(), pending: true}
+		}
+		if reply.pending {
+			reply.awaited += min(time.Since(reply.at), siblingRequestInterval) // for the rest, this process was suspended
+			reply.at = time.Now()
 			x.siblings.replies[sibling.Name] = reply
 		}
-		mayBeBetter := reply.pending && (presumeBetter || time.Since(reply.at) < siblingReplyTime)
+		mayBeBetter := reply.pending && (presumeBetter || reply.awaited < siblingReplyTime)
 		if mayBeBetter || slices.ContainsFunc(reply.relays, func(relay string) bool { return !slices.Contains(attached, relay) }) {
 			member = max(member, sibling.Name) // the same one each time
 		}
