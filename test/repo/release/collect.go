@@ -40,6 +40,7 @@ func Collect(tree, program string) ([]string, error) {
 		func() error { return l.types(tree) },
 		func() error { return l.sources(tree) },
 		func() error { return l.chart(filepath.Join(tree, "deploy")) },
+		func() error { return l.alerts(filepath.Join(tree, "deploy")) },
 	} {
 		if err := collect(); err != nil {
 			return nil, err
@@ -100,6 +101,8 @@ func (l list) types(tree string) error {
 		return err
 	}
 	l.goAPI(packages)
+	l.values("code", packages["internal/finding"], "Code")
+	l.values("result", packages["internal/status/survival"], "Result")
 	// Each struct is in the first of its packages that exists in the tree.
 	const config, api = "internal/config cmd/isthmus/internal/config", "internal/status/api cmd/isthmus/internal/api"
 	for _, root := range []struct{ kind, tag, in, name string }{
@@ -227,6 +230,8 @@ func (l list) node(in string, lists map[string][]string, n ast.Node) bool {
 		if in == "discovery/kube" && kubernetesName.MatchString(text(n)) {
 			l.add("kubernetes", text(n))
 		}
+	case *ast.TypeSpec:
+		l.output(in, n)
 	case *ast.ValueSpec:
 		for i, name := range n.Names {
 			if i < len(n.Values) && storedConst.MatchString(name.Name) && text(n.Values[i]) != "" {
