@@ -263,7 +263,7 @@ bench-scale: build kube tools ## measure memory and sync time with 100 clusters 
 
 ##@ Release
 
-prerelease: ## run race and integration with the long tests and full sizes that CI leaves out
+prerelease: tools ## run race and integration with the long tests and full sizes that CI leaves out
 	+$(MAKE) race RACE_LENGTH=
 	+ISTHMUS_FULL_SIZE=1 $(MAKE) integration
 
