@@ -99,7 +99,7 @@ func BenchmarkPodMemory(b *testing.B) {
 		source := newSource(b, &rest.Config{Host: server.URL}, func(cfg *kube.Config) { cfg.Pods, cfg.Logger = index, slog.New(slog.DiscardHandler) })
 		ctx, cancel := context.WithCancel(b.Context())
 		go func() { _ = source.Run(ctx, func(discovery.Update) {}) }()
-		wait.For(b, func(try wait.Try) { require.False(try, index.State().Confirmed.IsZero()) })
+		wait.Within(b, 5*time.Minute, func(try wait.Try) { require.False(try, index.State().Confirmed.IsZero()) })
 		trimmed := heap()
 		var whole []*corev1.PodList
 		for first := 0; first < count; first += pageSize {

@@ -53,7 +53,7 @@ func (r *rollout) start(name string, via []string, allows func(relay string) boo
 func (r *rollout) lead(n *node) {
 	n.publisher.Update(whole("edge"))
 	n.lead(r.t, &r.epochs)
-	wait.For(r.t, func(try wait.Try) { require.True(try, n.Ready()) })
+	wait.Within(r.t, initialPullTimeout, func(try wait.Try) { require.True(try, n.Ready()) })
 }
 
 func (r *rollout) requireHeld(n *node) {
@@ -129,7 +129,7 @@ func TestRolloutFromEarlierRelease(t *testing.T) {
 	next := r.start("new", via, func(string) bool { return open.Load() })
 	r.requireHeld(next)
 	open.Store(true)
-	wait.For(t, func(try wait.Try) { require.True(try, next.Ready()) })
+	wait.Within(t, initialPullTimeout, func(try wait.Try) { require.True(try, next.Ready()) })
 }
 
 // TestRolloutWaitsForSiblingsReply: the new watcher reaches one of two relays before it knows that the old one reaches both.
@@ -167,5 +167,5 @@ func TestSlowDialToRelay(t *testing.T) {
 		<-time.After(6 * time.Second) // the watchers have real sockets
 		return true
 	})
-	wait.For(t, func(try wait.Try) { require.Empty(try, n.RelayFailures()) })
+	wait.Within(t, initialPullTimeout, func(try wait.Try) { require.Empty(try, n.RelayFailures()) })
 }

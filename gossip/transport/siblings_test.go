@@ -7,7 +7,6 @@ import (
 	"net"
 	"net/netip"
 	"strconv"
-	"strings"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -157,11 +156,18 @@ func TestSiblingsAreOfOurCluster(t *testing.T) {
 		Name: "w0.east", Listen: own, Identity: identity(t, prod, "east", trust.Watcher),
 		Siblings: []string{own, west.Addr().String(), stranger.Addr().String(), mute.Addr().String(), down},
 	})
-	wait.For(t, func(try wait.Try) { require.Equal(try, 4, strings.Count(w0.logs.String(), "sibling not reached")) })
-	require.Zero(t, value(t, w0.metrics.siblings))
-	for _, want := range []string{"which is of another cluster", "does not chain to a trusted root", "connection refused"} {
-		require.Contains(t, w0.logs.String(), want)
+	for addr, reason := range map[string]string{
+		west.Addr().String():     "which is of another cluster",
+		stranger.Addr().String(): "does not chain to a trusted root",
+		mute.Addr().String():     "(deadline exceeded|timeout)",
+		down:                     "connection refused",
+	} {
+		wait.For(t, func(try wait.Try) {
+			require.Regexp(try, `sibling not reached" addr=`+addr+" .*"+reason, w0.logs.String())
+		})
 	}
+	require.Zero(t, value(t, w0.metrics.siblings))
+	require.NotContains(t, w0.logs.String(), gossip.ErrSelf.Error())
 	require.Zero(t, w0.refusals(t, refusedMember), "we are no stranger to ourselves")
 }
 

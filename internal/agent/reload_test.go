@@ -32,7 +32,7 @@ func TestReplacedInstanceStaysDown(t *testing.T) {
 	}
 	require.NoError(t, os.Rename(corefile(t, hosts(port, "192.0.2.2")), file))
 	reload <- syscall.SIGUSR1
-	wait.For(t, func(try wait.Try) { require.NotSame(try, old, processServer().current.Load()) })
+	wait.For(t, func(try wait.Try) { require.True(try, old != processServer().current.Load(), "it is replaced") })
 	sockets := []string{health, ready, metrics}
 	wait.For(t, func(try wait.Try) { require.False(try, slices.ContainsFunc(sockets, listening)) })
 	input, err := caddy.LoadCaddyfile(serverType)
@@ -108,7 +108,7 @@ func TestStopAmongReloads(t *testing.T) {
 			}
 		})
 		first := processServer().current.Load()
-		wait.For(t, func(try wait.Try) { require.NotSame(try, first, processServer().current.Load()) })
+		wait.For(t, func(try wait.Try) { require.True(try, first != processServer().current.Load(), "it is replaced") })
 		require.NoError(t, stop())
 		close(stopped)
 		reloads.Wait()

@@ -275,6 +275,8 @@ func TestFlowEndsWhenItsAddressIsReused(t *testing.T) {
 	p := newSites(t, "isthmus.dev/clients: west/shop", "")
 	require.True(t, echoes(p.dial("udp", apiPod, p.address("db.shop"))))
 	p.west.Write("pods.yaml", podManifest, "ads", "other-0", "api", false, apiPod)
+	const beforeIdleTimeout = 20 * time.Second
+	wait.Within(t, beforeIdleTimeout, func(try wait.Try) { require.Contains(try, p.west.AccessLog.String(), `"protocol":"udp"`) })
 	require.Equal(t, "api-0", p.logged(p.west, apiPod, "udp").Pod)
 	require.NotContains(t, p.west.AccessLog.String(), "other-0")
 }

@@ -49,7 +49,7 @@ func NewReportClient(watcher *trust.Identity) ReportClient {
 
 func newReportClient(watcher *trust.Identity, timeout time.Duration) ReportClient {
 	if watcher.Plaintext() {
-		return ReportClient{}
+		return ReportClient{timeout: timeout}
 	}
 	config := watcher.Client(func(id trust.ID) error {
 		canRunTunnel := id.Role == trust.Tunnel || id.Role == trust.Watcher

@@ -189,7 +189,10 @@ func TestReportOfFrozenPodTimesOut(t *testing.T) {
 	defer frozen.Close()
 
 	client := tunnel.NewReportClient(watchertest.New(t).Add("east").Identity(trust.Watcher))
-	_, err = client.Traffic(t.Context(), netip.MustParseAddrPort(frozen.Addr().String()))
+	ctx, cancel := context.WithTimeout(t.Context(), wait.Timeout)
+	defer cancel()
+	_, err = client.Traffic(ctx, netip.MustParseAddrPort(frozen.Addr().String()))
+	require.NoError(t, ctx.Err(), "the client has a timeout of its own")
 	require.ErrorIs(t, err, context.DeadlineExceeded)
 	require.NotErrorIs(t, err, tunnel.ErrReportRefused)
 }

@@ -257,7 +257,7 @@ func testRetiredCluster(t *testing.T, terminating bool) {
 
 	if terminating {
 		east.stop()
-		wait.For(t, func(try wait.Try) {
+		wait.Within(t, east.grace/2, func(try wait.Try) {
 			c, err := net.Dial("tcp", east.port.Addr().String())
 			require.True(try, err != nil || c.Close() != nil)
 		}, "the port closes")

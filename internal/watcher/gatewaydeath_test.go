@@ -329,7 +329,7 @@ const generous = 20 * time.Second
 func until(t *testing.T, began time.Time, agents []*replica.Subscriber, e *entrance, state string) time.Duration {
 	t.Helper()
 	for _, s := range agents {
-		wait.For(t, func(try wait.Try) { require.Equal(try, state, e.state(s.Gateways())) }, state)
+		wait.Within(t, generous, func(try wait.Try) { require.Equal(try, state, e.state(s.Gateways())) }, state)
 	}
 	return time.Since(began)
 }
@@ -338,7 +338,7 @@ func until(t *testing.T, began time.Time, agents []*replica.Subscriber, e *entra
 // may be replaced by what another watcher says.
 func checked(t *testing.T, s *replica.Subscriber) {
 	t.Helper()
-	wait.For(t, func(try wait.Try) { require.False(try, s.Gateways().Preliminary) })
+	wait.Within(t, generous, func(try wait.Try) { require.False(try, s.Gateways().Preliminary) })
 }
 
 // TestGatewayDiesAndReturns: what breaks is told to every agent of the cluster,
@@ -398,7 +398,9 @@ func TestGatewayDiesAndReturns(t *testing.T) {
 		w.stop()
 	}
 	// Doors have a loop each until the test ends.
-	wait.For(t, func(try wait.Try) { require.LessOrEqual(try, runtime.NumGoroutine(), idle+len(all)+1) }, "goroutines stay")
+	wait.Within(t, generous, func(try wait.Try) {
+		require.LessOrEqual(try, runtime.NumGoroutine(), idle+len(all)+1)
+	}, "goroutines stay")
 }
 
 // someCertificate is one that no client trusts: a check doesn't ask whose it is.
@@ -474,10 +476,10 @@ func TestWatcherDies(t *testing.T) {
 	checked(t, s)
 
 	second := pool.join(t, "w1", "west", addrs[1])
-	wait.For(t, func(try wait.Try) { require.True(try, second.Ready()) })
+	wait.Within(t, generous, func(try wait.Try) { require.True(try, second.Ready()) })
 	o := watchOver(t, s, down)
 	first.stop()
-	wait.For(t, func(try wait.Try) { require.False(try, s.Stale()) })
+	wait.Within(t, generous, func(try wait.Try) { require.False(try, s.Stale()) })
 	began := time.Now()
 	good.shut()
 	took := until(t, began, agent, up, "down")
@@ -506,19 +508,19 @@ func TestOnlyWatcherRestarts(t *testing.T) {
 	o := watchOver(t, s, down)
 	west.stop()
 	stepDown()
-	wait.For(t, func(try wait.Try) { require.True(try, s.Stale()) })
+	wait.Within(t, generous, func(try wait.Try) { require.True(try, s.Stale()) })
 
 	west = pool.join(t, "w0", "west", addr)
 	west.publisher.Update(onLoopback("west"))
 	west.lead(t, store)
-	wait.For(t, func(try wait.Try) { require.False(try, s.Stale()) })
+	wait.Within(t, generous, func(try wait.Try) { require.False(try, s.Stale()) })
 	held := s.Gateways()
-	wait.For(t, func(try wait.Try) {
+	wait.Within(t, generous, func(try wait.Try) {
 		require.True(try, west.Gateways().State("east", discovery.GatewayAddress{AddrPort: down.addr, Check: discovery.CheckTCP}).Known)
 	})
 	door.open()
 	until(t, time.Now(), []*replica.Subscriber{s}, down, "up")
-	wait.For(t, func(try wait.Try) { require.True(try, o.saw("up")) })
+	wait.Within(t, generous, func(try wait.Try) { require.True(try, o.saw("up")) })
 	o.stop()
 	require.Equal(t, map[string]bool{"down": true, "up": true}, o.seen, "and never unknown")
 	require.NotSame(t, held, s.Gateways())

@@ -58,12 +58,13 @@ func met(w *Watcher) func(wait.Try) {
 func TestAWatcherFindsItsPeersWithoutSeeds(t *testing.T) {
 	t.Parallel()
 	eastGossip, westGossip, dir := freeport.Addr(t), freeport.Addr(t), t.TempDir()
-	east, _ := start(t, "east", t.TempDir(), eastGossip)
+	_, stopEast := start(t, "east", t.TempDir(), eastGossip)
 	west, stop := start(t, "west", dir, westGossip, eastGossip)
 	wait.For(t, met(west))
 	stop()
-	wait.For(t, func(try wait.Try) { require.Len(try, east.pool.Members(), 1) })
+	stopEast()
 
+	east, _ := start(t, "east", t.TempDir(), eastGossip) // it does not remember west
 	again, _ := start(t, "west", dir, westGossip, freeport.Addr(t))
 	wait.For(t, met(again))
 	wait.For(t, met(east))

@@ -35,9 +35,6 @@ func TestConnectionsShareLinks(t *testing.T) {
 
 // TestOldLinksDoNotPileUp: links are replaced by age, although long connections hold the old ones.
 func TestOldLinksDoNotPileUp(t *testing.T) {
-	if testing.Short() {
-		t.Skip("too slow for the race detector")
-	}
 	synctest.Test(t, func(t *testing.T) {
 		w := newWorld(t, "west", "east")
 		connect := w.clients("west", "east")

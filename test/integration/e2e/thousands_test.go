@@ -30,6 +30,7 @@ const (
 	manyPods     = 10 // of each
 	manyTime     = 10 * time.Second
 	manyBytes    = 300 << 20
+	idleBytes    = 100 << 20 // the part of manyBytes that a smaller burst needs too
 )
 
 func TestThousandsOfServicesAtOnce(t *testing.T) {
@@ -75,7 +76,7 @@ func publishAtOnce(t testing.TB, services int) time.Duration {
 	took, peak := time.Since(made), peakBytes(t, p.PID())
 	t.Logf("%d services, %d endpoints made in %v; published %v after the last; watcher's peak %d MiB",
 		services, services*manyPods, made.Sub(began).Round(time.Millisecond), took.Round(time.Millisecond), peak>>20)
-	require.Less(t, peak, int64(manyBytes))
+	require.Less(t, peak, int64(idleBytes+(manyBytes-idleBytes)/manyServices*services))
 	return took
 }
 

@@ -106,7 +106,7 @@ func TestVirtualIPsOfTheLastRelease(t *testing.T) {
 	oldest, protocol1, previous := cluster.Baseline(t, cluster.Oldest), cluster.Baseline(t, cluster.Protocol1), cluster.Baseline(t, cluster.Previous)
 	for name, binaries := range map[string]map[string]string{
 		"oldest imports":    {"west": oldest.Binary()},
-		"protocol1 imports": {"west": protocol1.Binary(), "east": previous.Binary()},
+		"protocol1 imports": {"west": protocol1.Binary(), "east": cluster.Baseline(t, cluster.Format4).Binary()},
 		"previous imports":  {"west": previous.Binary()},
 		"both export":       {"central": oldest.Binary(), "east": protocol1.Binary()},
 	} {

@@ -172,9 +172,14 @@ func TestReleaseWithoutRelays(t *testing.T) {
 	lost.prints("old cannot relay at .*upgrade it", "status")
 }
 
-// TestPreviousRelease runs the previous release as the relay, as the private cluster, and as a cluster that they reach.
+// TestPreviousRelease runs recent baselines as the relay, as the private cluster, and as a cluster that they reach.
 func TestPreviousRelease(t *testing.T) {
-	released := cluster.Baseline(t, cluster.Previous).Binary()
+	for _, name := range []string{cluster.Format4, cluster.Previous} {
+		t.Run(name, func(t *testing.T) { testRelease(t, cluster.Baseline(t, name).Binary()) })
+	}
+}
+
+func testRelease(t *testing.T, released string) {
 	for _, old := range []string{"hub", "edge", "cloud"} {
 		t.Run(old, func(t *testing.T) {
 			cs := newClusterset(t)

@@ -19,7 +19,7 @@ const Timeout = time.Minute
 
 // The pause between tries is a tenth of the time waited, or as long as the last try took, within these bounds. So short waits end
 // promptly, and long or costly ones leave the processor to the code under test.
-const minPause, maxPause = time.Millisecond, time.Second
+const minPause, maxPause = 200 * time.Microsecond, time.Second
 
 // Try takes the place of t in the assertions of a check.
 type Try = require.TestingT

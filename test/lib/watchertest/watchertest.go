@@ -113,6 +113,7 @@ func Start(clusters ...*Cluster) {
 }
 
 func (c *Cluster) requireReady(try wait.Try, peers []*Cluster) {
+	require.Empty(c.t, c.ended, "the watcher of %s has ended", c.Name)
 	status, err := c.API.Status(c.t.Context())
 	require.NoError(try, err)
 	require.True(try, status.Ready, "it waits for %v", status.Waiting)

@@ -33,9 +33,6 @@ const applyBatchSize = 1000
 // TestLargePartConcurrentWithOthers: a large part comes into the table in steps. Whatever
 // happens between two of them, the table shows what is held in the end.
 func TestLargePartConcurrentWithOthers(t *testing.T) {
-	if testing.Short() {
-		t.Skip("too slow for the race detector")
-	}
 	const services = 4*applyBatchSize + 7
 	many := func(ready uint32, n int) (list []*discovery.Service) {
 		for i := range n {
