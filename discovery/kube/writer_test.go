@@ -191,6 +191,9 @@ func TestWriterLostResponse(t *testing.T) {
 
 // TestWriterIsFair: 2,000 Services of one tenant change all the time, which takes more writes than the client's rate limit allows.
 func TestWriterIsFair(t *testing.T) {
+	if testing.Short() {
+		t.Skip("too slow for the race detector")
+	}
 	synctest.Test(t, func(t *testing.T) {
 		w := startWriter(t, 0, apiFaults{latency: 20 * time.Millisecond, watchLag: 20 * time.Millisecond})
 		flapping := servicesIn("other", 2000)

@@ -110,6 +110,9 @@ func loadBalancerService(class *string) *corev1.Service {
 
 // TestFindAddressLoadBalancer: a load balancer has as long as it needs, where one can come.
 func TestFindAddressLoadBalancer(t *testing.T) {
+	if testing.Short() {
+		t.Skip("too slow for the race detector")
+	}
 	began := &corev1.Event{
 		ObjectMeta: metav1.ObjectMeta{Name: "e", Namespace: namespace}, Message: "Ensuring load balancer",
 		InvolvedObject: corev1.ObjectReference{Kind: "Service", Name: "isthmus-gossip"},

@@ -13,6 +13,9 @@ import (
 
 // TestPartnerRules: a cluster that is connected after the invitation restricts the partner, and the user's own rules stay.
 func TestPartnerRules(t *testing.T) {
+	if testing.Short() {
+		t.Skip("too slow for the race detector")
+	}
 	pkiDir := pki.Dir(t.TempDir())
 	data, _ := reconnect(t, io.Discard, pkiDir, nil, "")
 	restrict := func(namespaces ...string) {

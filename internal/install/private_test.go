@@ -59,6 +59,9 @@ func startFrom(t *testing.T, c *cluster, from stored) {
 }
 
 func TestPrivateFlagErrors(t *testing.T) {
+	if testing.Short() {
+		t.Skip("too slow for the race detector")
+	}
 	for want, o := range map[string]Options{
 		`--private: "egde" is not among the clusters`: {Private: []string{"egde"}},
 		"--proxy: want CLUSTER=URL":                   {Proxies: []string{"http://u:se=cret@proxy.example"}},
@@ -73,6 +76,9 @@ func TestPrivateFlagErrors(t *testing.T) {
 }
 
 func TestFlagErrorsHidePasswords(t *testing.T) {
+	if testing.Short() {
+		t.Skip("too slow for the race detector")
+	}
 	for _, o := range []Options{
 		{Proxies: []string{"me:hunter2=@proxy.example"}},
 		{Proxies: []string{"edge=http://me:hunter2#a@proxy.example"}},
@@ -119,6 +125,9 @@ func TestProxyPasswordGoesToSecret(t *testing.T) {
 
 // TestNewProxyPassword: the running Pods keep theirs until a new watcher has verified it.
 func TestNewProxyPassword(t *testing.T) {
+	if testing.Short() {
+		t.Skip("too slow for the race detector")
+	}
 	last, inUse := newStored(), ""
 	for _, step := range []struct{ password, want string }{
 		{"one", "isthmus-proxy"}, {"one", "isthmus-proxy"}, {"two", "isthmus-proxy-2"}, {"two", "isthmus-proxy-2"}, {"one", "isthmus-proxy"},
@@ -139,6 +148,9 @@ func TestNewProxyPassword(t *testing.T) {
 
 // TestProxyPasswordInValues: it goes to a Secret, and neither to the ConfigMap that stores the values nor to a message.
 func TestProxyPasswordInValues(t *testing.T) {
+	if testing.Short() {
+		t.Skip("too slow for the race detector")
+	}
 	const withPassword = `url: "http://me:hunter%402@proxy.example:3128"`
 	for name, tt := range map[string]struct{ stored, given, wantSecret string }{
 		"first run":             {"", withPassword, "isthmus-proxy"},

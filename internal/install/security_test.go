@@ -29,6 +29,9 @@ func TestSecurityWithoutTunnelCertificate(t *testing.T) {
 }
 
 func TestPodIdentity(t *testing.T) {
+	if testing.Short() {
+		t.Skip("too slow for the race detector")
+	}
 	existing := map[string]string{"values.yaml": "expose: tunnel", "chosen.yaml": "expose: tunnel"}
 	edited := map[string]string{"values.yaml": "podIdentity: false", "chosen.yaml": "podIdentity: true"}
 	for name, tt := range map[string]struct {

@@ -204,6 +204,9 @@ func TestFalseAlarmEnds(t *testing.T) {
 }
 
 func TestFiveThousandNodes(t *testing.T) {
+	if testing.Short() {
+		t.Skip("too slow for the race detector")
+	}
 	synctest.Test(t, func(t *testing.T) {
 		c := run(t, 5000)
 		_, connects := c.TakeCounts()

@@ -30,6 +30,9 @@ const (
 // TestTrafficFollowsWhy reads the answers for generated tables as real clients do, and compares where their traffic
 // goes with the shares in _why.
 func TestTrafficFollowsWhy(t *testing.T) {
+	if testing.Short() {
+		t.Skip("too slow for the race detector")
+	}
 	for seed := range uint64(generatedTables) {
 		t.Run(fmt.Sprint("seed ", seed), func(t *testing.T) {
 			random := rand.New(rand.NewPCG(seed, 0))

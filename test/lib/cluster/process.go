@@ -209,7 +209,7 @@ func Run(t testing.TB, limit time.Duration, args ...string) Result {
 	var stdout, stderr bytes.Buffer
 	cmd := exec.CommandContext(ctx, binary, args...)
 	cmd.Stdout, cmd.Stderr = &stdout, &stderr
-	cmd.Env = environment("test-0")
+	cmd.Env = append(environment("test-0"), "GOGC=400") // a short command otherwise spends half its time collecting garbage
 	cmd.SysProcAttr = dieWithParent
 	err := cmd.Run()
 	require.NoError(t, ctx.Err(), "isthmus %v goes on\n%s%s", args, &stdout, &stderr)
