@@ -101,8 +101,9 @@ func (l list) types(tree string) error {
 		return err
 	}
 	l.goAPI(packages)
-	l.values("code", packages["internal/finding"], "Code")
-	l.values("result", packages["internal/status/survival"], "Result")
+	for _, p := range packages {
+		l.values(p)
+	}
 	// Each struct is in the first of its packages that exists in the tree.
 	const config, api = "internal/config cmd/isthmus/internal/config", "internal/status/api cmd/isthmus/internal/api"
 	for _, root := range []struct{ kind, tag, in, name string }{
@@ -229,6 +230,9 @@ func (l list) node(in string, lists map[string][]string, n ast.Node) bool {
 		}
 		if in == "discovery/kube" && kubernetesName.MatchString(text(n)) {
 			l.add("kubernetes", text(n))
+		}
+		if strings.HasPrefix(in, "internal/status") && statusCode.MatchString(text(n)) {
+			l.add("code", text(n))
 		}
 	case *ast.TypeSpec:
 		l.output(in, n)

@@ -39,14 +39,22 @@ func (l list) output(in string, declared *ast.TypeSpec) {
 	}
 }
 
-// values adds the constants of a string type. The package is nil in releases that lack it.
-func (l list) values(kind string, in *types.Package, typeName string) {
-	if in == nil {
-		return
-	}
+// statusCode matches the codes that internal/status writes as literals, such as ClusterUnreachable.
+var statusCode = regexp.MustCompile(`^([A-Z]+[a-z]+)+[A-Z]+[a-z]*$`)
+
+// values adds a package's constants that are values in reports: the codes of status, and the enumerations of the failover check.
+func (l list) values(in *types.Package) {
 	for _, name := range in.Scope().Names() {
-		if c, ok := in.Scope().Lookup(name).(*types.Const); ok && c.Type().String() == in.Path()+"."+typeName {
-			l.add(kind, constant.StringVal(c.Val()))
+		c, isConst := in.Scope().Lookup(name).(*types.Const)
+		if !isConst || c.Val().Kind() != constant.String || constant.StringVal(c.Val()) == "" {
+			continue
+		}
+
+		switch kind := strings.TrimPrefix(c.Type().String(), module); {
+		case kind == "internal/finding.Code":
+			l.add("code", constant.StringVal(c.Val()))
+		case strings.HasPrefix(kind, "internal/status/survival."):
+			l.add("failover", constant.StringVal(c.Val()))
 		}
 	}
 }
