@@ -5,8 +5,9 @@ import (
 	"time"
 )
 
-// WithTimeout is like context.WithTimeout, but one suspension of this process uses up at most half of the time. Otherwise a peer
-// whose reply has long arrived would be blamed. After the timeout, context.Cause returns context.DeadlineExceeded.
+// WithTimeout is like context.WithTimeout, but its second half begins only when this process has seen the first one end. So a peer
+// that replies promptly is not blamed for a suspension of this process.
+// After the timeout, context.Cause returns context.DeadlineExceeded.
 func WithTimeout(ctx context.Context, timeout time.Duration) (context.Context, context.CancelFunc) {
 	ctx, cancel := context.WithCancelCause(ctx)
 	firstHalf := time.AfterFunc(timeout/2, func() {

@@ -68,7 +68,7 @@ func (g *gateways) run(ctx context.Context) error {
 	return reconcileOnChange(ctx, 0, gatewayScanInterval, func() {
 		now, ready := time.Now(), g.agents.Ready()
 		if gap := now.Sub(lastPass); gap >= suspendedAfter && !complete.IsZero() {
-			complete = complete.Add(gap) // a suspended process has checked nothing
+			complete = complete.Add(gap - gatewayScanInterval) // a suspended process has checked nothing
 		}
 		lastPass = now
 

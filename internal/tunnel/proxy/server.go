@@ -190,12 +190,20 @@ func (t *Tunnel) raceServers(ctx context.Context, n int, r link.Request, remote 
 	case isOutOfPorts(err):
 		return nil, &limitError{refusedPorts, "the tunnel has no free port for this server: add tunnel replicas"}
 	case errors.Is(err, context.Canceled) && errors.Is(context.Cause(ctx), context.DeadlineExceeded):
-		return nil, dialError{os.ErrDeadlineExceeded}
+		return nil, dialError{asTimeout(err)}
 	case err != nil:
 		return nil, dialError{err}
 	}
 	socket.Watch(s.Conn)
 	return s, nil
+}
+
+// asTimeout turns the error of a cancelled dial into that of one that has timed out. It keeps the address, for the logs.
+func asTimeout(err error) error {
+	if op, ok := errors.AsType[*net.OpError](err); ok {
+		return &net.OpError{Op: op.Op, Net: op.Net, Addr: op.Addr, Err: os.ErrDeadlineExceeded}
+	}
+	return os.ErrDeadlineExceeded
 }
 
 // refuseRequest counts and logs why a request got no server, and returns what its cluster is told.
