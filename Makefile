@@ -94,7 +94,7 @@ SCHEMAS := gossip/replica/wire internal/tunnel/wire:gossip/tunnel/internal/wire 
 # Each clone has its own cache: a shared one has the paths of other clones, in which nolint comments are then looked up.
 # The linter yields to tests that run beside it.
 lint: | $(LINT) $(BUF) $(ACTIONLINT) $(BASELINES) ## run linters; check formatting, the wire schema and the Go API
-	GOGC=400 GOMEMLIMIT=6GiB GOLANGCI_LINT_CACHE=$(CURDIR)/$(BUILD)/lint-cache nice -n 19 $(LINT) run ./...
+	GOGC=400 GOMEMLIMIT=6GiB GOLANGCI_LINT_CACHE=$(CURDIR)/$(BUILD)/lint-cache nice -n 19 $(LINT) run --allow-parallel-runners ./...
 	@out=$$($(GO) run $(GOFUMPT) -l $$(git ls-files '*.go') | grep -v '\.pb\.go$$' || true); \
 	  if [ -n "$$out" ]; then echo "gofumpt: run make fmt for:" $$out >&2; exit 1; fi
 	$(GO) run ./test/tools/dense $(notdir $(PREVIOUS))

@@ -267,7 +267,7 @@ func TestPeerThatDoesNotReadFillsItsQueueOnly(t *testing.T) {
 	packet := make([]byte, gossip.MaxPacket)
 	drops := func(reason string) float64 { return value(t, west.metrics.dropped.WithLabelValues(reason)) }
 	wait.For(t, func(try wait.Try) {
-		west.flood(packet, east.peer()) // nobody takes east's packets
+		west.flood(packet, east.peer()) // east does not read its packets
 		require.Positive(try, drops(droppedQueue))
 		require.Positive(try, drops(droppedLost))
 	})

@@ -24,16 +24,16 @@ $(BUILD)/tools/helm-%/bin/helm:
 $(BUILD)/tools/kustomize-%/bin/kustomize:
 	GO=$(GO) test/tools/tool $(@D)/.. kustomize sigs.k8s.io/kustomize/kustomize/v5@v$*
 
+# Install the API server that tests use, in build/kube.
 # A real kube-apiserver and etcd. With micromamba they are installed; without it, Kubernetes is
 # compiled, which takes five minutes the first time.
-# Install the API server that tests use, in build/kube.
 kube:
 	test/tools/kube/install $(BUILD) kube-apiserver kubectl
 
+# Build the CoreDNS of several versions of Kubernetes.
 # Third-party binaries in the versions that users run. Each has its own module, which keeps
 # the main go.mod small, and takes a minute to build with an empty cache. Without -buildvcs=false,
 # every commit of this repository would link them again.
-# Build the CoreDNS of several versions of Kubernetes.
 coredns:
 	@set -ex; cd test/tools/coredns; for file in [0-9]*.mod; do \
 	  $(GO) build -buildvcs=false -modfile=$$file -ldflags '-s -w' -o $(CURDIR)/$(BUILD)/coredns/$${file%.mod} .; done
@@ -86,7 +86,6 @@ rig:
 # An implementation of the Gateway API for these clusters.
 TRAEFIK := $(CURDIR)/$(BUILD)/traefik
 
-# Install Traefik for test/clusters, if micromamba is installed.
 traefik:
 	@if ! command -v micromamba >/dev/null; then \
 	  echo "make: no Traefik without micromamba (https://mamba.readthedocs.io); its tests are skipped" >&2; exit 0; fi; \
@@ -95,7 +94,6 @@ traefik:
 # A database whose replica set spans these clusters.
 MONGODB := $(CURDIR)/$(BUILD)/mongodb
 
-# Install MongoDB and a client for test/clusters, if micromamba is installed.
 mongodb:
 	@if ! command -v micromamba >/dev/null; then \
 	  echo "make: no MongoDB without micromamba (https://mamba.readthedocs.io); its test is skipped" >&2; exit 0; fi; \
@@ -104,7 +102,6 @@ mongodb:
 # Its client fails over between two hosts.
 POSTGRESQL := $(CURDIR)/$(BUILD)/postgresql
 
-# Install PostgreSQL for test/clusters, if micromamba is installed.
 postgresql:
 	@if ! command -v micromamba >/dev/null; then \
 	  echo "make: no PostgreSQL without micromamba (https://mamba.readthedocs.io); its test is skipped" >&2; exit 0; fi; \
@@ -113,17 +110,16 @@ postgresql:
 # The servers of docs/recipes.md, and Vault for docs/gitops.md.
 RECIPES := $(CURDIR)/$(BUILD)/recipes
 
-# Install MySQL, Redis and Vault for test/clusters, if micromamba is installed.
 recipes:
 	@if ! command -v micromamba >/dev/null; then \
 	  echo "make: no MySQL, Redis and Vault without micromamba (https://mamba.readthedocs.io); their tests are skipped" >&2; exit 0; fi; \
 	test -x $(RECIPES)/bin/vault || { set -x; micromamba create -y -q -p $(RECIPES) -c conda-forge mysql-server=9.6 mysql-client=9.6 redis-server=8.8 vault=1.21; }
 
+# Install the Debian packages that tests and benchmarks need.
 # dig for manual queries, dnsperf for bench-dns, a C compiler for the race detector, a name
 # server and a proxy for comparison, stub resolvers, Prometheus for the alerts and the recipes, a browser for
 # the web UI, and a proxy and a packet capture for private clusters, and resolvers, a zone checker and a CA for published hosts.
 # Installing them must not start any service.
-# Install the Debian packages that tests and benchmarks need.
 tools:
 	@missing=; command -v dig >/dev/null || missing="$$missing bind9-dnsutils"; \
 	command -v dnsperf >/dev/null || missing="$$missing dnsperf"; \

@@ -51,7 +51,7 @@ func TestDemoAnswersAsShown(t *testing.T) {
 	var output logbuffer.Buffer
 	demo := exec.CommandContext(t.Context(), "sh", "-c", "exec "+findOnFirstScreen(t, `(?m)^    (make demo.*)$`)[0])
 	demo.Dir = root
-	demo.Env = append(os.Environ(), "DEMO_DIR="+filepath.Join(t.TempDir(), "demo"))
+	demo.Env = append(os.Environ(), "DEMO_DIR="+filepath.Join(t.TempDir(), "demo"), "MAKEFLAGS=") // CI buffers the output of make
 	demo.Stdout, demo.Stderr = &output, &output
 	demo.SysProcAttr = &syscall.SysProcAttr{Setpgid: true, Pdeathsig: syscall.SIGTERM}
 	demo.Cancel = func() error { return syscall.Kill(-demo.Process.Pid, syscall.SIGINT) } // as Ctrl-C does
