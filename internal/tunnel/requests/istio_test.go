@@ -249,8 +249,16 @@ func TestOnlyGatewayErrorsEject(t *testing.T) {
 	require.Equal(t, 5, m.replies(30)["503"])
 }
 
+// newExampleMesh is for examples that differ from the other tests only in their rules, and so add nothing for the race detector.
+func newExampleMesh(t *testing.T) *mesh {
+	if testing.Short() {
+		t.Skip("too slow for the race detector")
+	}
+	return newMesh(t)
+}
+
 func TestExampleSplit(t *testing.T) {
-	m := newMesh(t)
+	m := newExampleMesh(t)
 	m.applyExample("Split between clusters", "west")
 	m.awaitApplied(2)
 	m.awaitReplies(nil, "east/v1", "east/v2", "north/v1", "north/v2")
@@ -260,7 +268,7 @@ func TestExampleSplit(t *testing.T) {
 }
 
 func TestExampleRegionHeader(t *testing.T) {
-	m := newMesh(t)
+	m := newExampleMesh(t)
 	m.applyExample("Route by a region header", "west")
 	m.awaitApplied(2)
 	m.awaitReplies([]string{"X-Region", "east"}, "east/v1", "east/v2")
@@ -271,7 +279,7 @@ func TestExampleRegionHeader(t *testing.T) {
 }
 
 func TestExampleStandby(t *testing.T) {
-	m := newMesh(t)
+	m := newExampleMesh(t)
 	m.applyExample("A primary with a standby", "west")
 	m.awaitApplied(1)
 	m.awaitReplies(nil, "north/v1", "north/v2")
@@ -280,7 +288,7 @@ func TestExampleStandby(t *testing.T) {
 }
 
 func TestExampleAlias(t *testing.T) {
-	m := newMesh(t)
+	m := newExampleMesh(t)
 	m.applyExample("An alias", "west")
 	m.awaitApplied(1)
 	m.awaitReplies([]string{"Host", "web.example.com"}, "east/v1", "east/v2")
