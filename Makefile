@@ -91,10 +91,9 @@ vet: ## type-check all code, tests included
 # The directory of each wire schema, and after a colon the one that it has in older baselines.
 SCHEMAS := gossip/replica/wire internal/tunnel/wire:gossip/tunnel/internal/wire internal/tunnel/relay/wire:internal/relay/wire
 
-# Each clone has its own cache: a shared one has the paths of other clones, in which nolint comments are then looked up.
 # The linter yields to tests that run beside it.
 lint: | $(LINT) $(BUF) $(ACTIONLINT) $(BASELINES) ## run linters; check formatting, the wire schema and the Go API
-	GOGC=400 GOMEMLIMIT=6GiB GOLANGCI_LINT_CACHE=$(CURDIR)/$(BUILD)/lint-cache nice -n 19 $(LINT) run --allow-parallel-runners ./...
+	GOGC=400 GOMEMLIMIT=6GiB nice -n 19 test/tools/lint $(LINT)
 	@out=$$($(GO) run $(GOFUMPT) -l $$(git ls-files '*.go') | grep -v '\.pb\.go$$' || true); \
 	  if [ -n "$$out" ]; then echo "gofumpt: run make fmt for:" $$out >&2; exit 1; fi
 	$(GO) run ./test/tools/dense $(notdir $(PREVIOUS))
