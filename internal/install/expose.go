@@ -1,9 +1,7 @@
 package install
 
 import (
-	"bytes"
 	"context"
-	"errors"
 	"fmt"
 	"maps"
 	"net"
@@ -113,34 +111,6 @@ func (f *fleet) chooseExpose(ctx context.Context, c *cluster) (any, error) {
 		return "none", nil // until a remote cluster's source ranges are known
 	}
 	return values.Expose.Get(balancer), nil
-}
-
-// tunnel is the value of expose by which only clusters of the clusterset reach exported Services.
-const tunnel = "tunnel"
-
-// chooseTunnel enables the tunnel, which Pods also need to reach tunnelled services in remote clusters. It needs a certificate, which
-// invitations of earlier releases lack.
-func (c *cluster) chooseTunnel() error {
-	relayed := c.private || c.isRelay()
-	if enabled, given := values.TunnelEnabled.Lookup(c.values); given {
-		if relayed && !enabled {
-			return &clusterError{c, errors.New("private clusters and relays need the tunnel: set tunnel: {enabled: true} in --values")}
-		}
-		return nil
-	}
-	certified := c.hasTunnelCert || bytes.Contains(c.secrets, []byte("name: isthmus-tunnel-tls"))
-	wanted := relayed || c.exposesByTunnel() || !values.Expose.IsSet(c.values) && c.previous.exposesByTunnel()
-	if wanted && !certified {
-		return &clusterError{c, errors.New("the tunnel needs a certificate: request a new invitation, or set --pki to the root CA's directory")}
-	}
-	choose(c, values.TunnelEnabled, wanted || certified && c.tunnelReachable())
-	return nil
-}
-
-// tunnelReachable reports whether the values allow remote clusters to reach a tunnel.
-func (c *cluster) tunnelReachable() bool {
-	policy, advertise := values.TrafficPolicy.Get(c.values), values.TunnelAdvertise.Get(c.values)
-	return policy != string(corev1.ServiceExternalTrafficPolicyLocal) && (c.serviceType() != string(corev1.ServiceTypeClusterIP) || advertise != "")
 }
 
 // prefersTunnel reports whether a cluster's exported Services default to the tunnel. A cluster that has used gateways keeps them. One

@@ -279,26 +279,3 @@ func (s *stored) restoreSecurity() {
 		_ = unstructured.SetNestedField(s.values, value, string(values.Security), name) // if security is no mapping, the chart's schema says so
 	}
 }
-
-// permissions are the values that grant the watchers an optional ClusterRole.
-var permissions = []struct {
-	values.Key[bool]
-	purpose string
-}{
-	{values.PodIdentity, "list and watch Pods, to identify clients"},
-	{values.ImportServices, "write EndpointSlices, for isthmus.dev/import"},
-}
-
-// choosePermissions grants those that the user has not withheld. Unlike the strict settings, they refuse no client, so existing
-// clusters get them too.
-func (f *fleet) choosePermissions(c *cluster) {
-	for _, p := range permissions {
-		if p.IsSet(c.values) {
-			continue
-		}
-		p.Set(c.values, true)
-		if !p.Get(c.previous.values) {
-			f.report(c, "watchers get permission to %s. To withhold it, set %s: false in --values", p.purpose, p.Key)
-		}
-	}
-}
