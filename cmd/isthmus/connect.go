@@ -61,12 +61,14 @@ func newConnect() *cobra.Command {
 		o.Released = released + ":" + moduleVersion()
 	}
 	var invitation, values, expose, dryRun string
+	var noTunnel bool
 	cmd := &cobra.Command{
 		Use:   "connect",
 		Short: "Install Isthmus in clusters and verify their connectivity",
 		Long: `Install Isthmus in clusters and verify that they reach each other. It needs cluster-admin
 permissions. Run it again to upgrade, to repair, to add clusters or to renew certificates.`,
 		Example: `  isthmus connect --context west --context east --image registry.example.com/isthmus:v0.1.0
+  isthmus connect --context west --context east --no-tunnel
   isthmus connect --context west --context east --dry-run ~/manifests`,
 		Args: func(cmd *cobra.Command, args []string) error {
 			// In kubectl and Helm --dry-run takes no argument, so here it often swallows the next flag.
@@ -82,6 +84,9 @@ permissions. Run it again to upgrade, to repair, to add clusters or to renew cer
 			}
 			if o.DNS != "" && o.DNS != "forward" && o.DNS != "pods" {
 				return usage(fmt.Errorf("--dns: unknown value %.80q: use forward or pods", o.DNS))
+			}
+			if cmd.Flags().Changed("no-tunnel") {
+				o.NoTunnel = &noTunnel
 			}
 			if invitation != "" {
 				if o.Invitation, err = clusters.ReadInvitation(invitation); err != nil {
@@ -107,6 +112,8 @@ permissions. Run it again to upgrade, to repair, to add clusters or to renew cer
 	cmd.Flags().StringVar(&o.Zone, "zone", "", "DNS zone of the clusterset, such as global.example.com; default: that of the connected clusters, or global")
 	cmd.Flags().StringVar(&o.Image, "image", "", "Isthmus image that the clusters can pull; default: "+cmp.Or(o.Released, "the matching image in release binaries, none in this build"))
 	cmd.Flags().StringVar(&expose, "expose", "", "how to expose exported Services without a gateway: tunnel, none, nodePort or loadBalancer; default: tunnel for new clusters, unchanged for others")
+	cmd.Flags().BoolVar(&noTunnel, "no-tunnel", false,
+		"install only DNS and gateways: traffic is plaintext, and client rules are not enforced; later runs keep that until --no-tunnel=false")
 	cmd.Flags().StringVarP(&values, "values", "f", "", "file with Helm chart values (see deploy/values.yaml)")
 	cmd.Flags().StringVar(&invitation, "invitation", "", "file from \"isthmus invite\", to join a clusterset that another team administers")
 	cmd.Flags().BoolVar(&o.Internal, "internal", false, "give new load balancers a private address, for clusters in joined networks")

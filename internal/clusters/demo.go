@@ -30,6 +30,7 @@ type Options struct {
 	Invitation any
 	Downgrade  bool
 	Internal   bool
+	NoTunnel   *bool
 	DryRun     bool
 	Out        io.Writer
 }

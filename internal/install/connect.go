@@ -45,6 +45,7 @@ type Options struct {
 	Private    []string       // clusters that accept no connections
 	Relays     []string       // clusters that relay for them; none: connect chooses
 	Proxies    []string       // CLUSTER=URL
+	NoTunnel   *bool          // install only DNS and gateways, or with false add the tunnel; nil: as before
 	DryRun     bool           // Disconnect only prints its warnings
 	Out        io.Writer
 }
@@ -92,6 +93,7 @@ func Connect(ctx context.Context, o Options) error {
 		}
 		return err
 	}
+	f.warnOfPlaintext()
 	_, err = fmt.Fprintf(o.Out, `
 Connected in %.0f s: %s. Export a service in one of them, and reach it from any Pod in the others:
 
@@ -100,6 +102,24 @@ Connected in %.0f s: %s. Export a service in one of them, and reach it from any 
 `, time.Since(f.start).Seconds(), strings.Join(f.names(), ", "), f.clusters[0].Context, f.clusters[0].zone())
 	return err
 }
+
+// warnOfPlaintext repeats at the end, where it is read, what the clusters without a tunnel lack.
+func (f *fleet) warnOfPlaintext() {
+	var names []string
+	for _, c := range f.clusters {
+		if !c.hasTunnel() {
+			names = append(names, c.Name)
+		}
+	}
+	if len(names) > 0 {
+		fmt.Fprintf(f.Out, plaintextWarning, strings.Join(names, ", "))
+	}
+}
+
+const plaintextWarning = `
+Warning: no tunnel in %s. Traffic to and from there is plaintext, and client rules (isthmus.dev/clients) are not enforced.
+To add the tunnel, see docs/gateways.md#add-the-tunnel.
+`
 
 // prepare computes the values and issues the certificates. It changes nothing in the clusters. With redetect, values that the previous
 // run detected are detected again.
@@ -123,6 +143,9 @@ func (f *fleet) prepare(redetect bool) error {
 		return err
 	}
 	for _, c := range f.clusters {
+		if err := f.applyNoTunnel(c); err != nil {
+			return &clusterError{c, err}
+		}
 		if err := c.chooseTunnel(); err != nil {
 			return err
 		}

@@ -7,7 +7,6 @@ import (
 	"strings"
 	"time"
 
-	corev1 "k8s.io/api/core/v1"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 
 	"github.com/isthmus-dns/isthmus/discovery/locality"
@@ -125,11 +124,8 @@ func (f *fleet) probeOthers(ctx context.Context, from *cluster, limit time.Durat
 			continue
 		}
 		if to.exposesByTunnel() && !from.hasTunnel() {
-			missing := "tunnel.enabled"
-			if from.serviceType() == string(corev1.ServiceTypeClusterIP) { // remote clusters can't reach it
-				missing += " and tunnel.advertise"
-			}
-			f.report(from, "skipping the test of %s, whose exported Services require a tunnel. %s has none (set %s in --values)", to.Name, from.Name, missing)
+			f.report(from, "skipping the test of %s, whose exported Services require a tunnel. %s has none (%s)",
+				to.Name, from.Name, from.tunnelRemedy())
 			continue
 		}
 		probe := func(ctx context.Context) (string, error) {

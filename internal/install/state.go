@@ -22,6 +22,7 @@ type stored struct {
 	cliVersion string            // the version of isthmus that connected the cluster; "" for release 335541a
 	address    string            // of the cluster's watchers, for other clusters
 	peers      map[string]member // remote clusters by name
+	noTunnel   bool              // it was connected with --no-tunnel, which clusters that join it inherit
 }
 
 func newStored() stored {
@@ -61,6 +62,7 @@ func (s *stored) read(data map[string]string) error {
 		}
 		p.Delete(s.chosen)
 	}
+	s.noTunnel = data["noTunnel"] == "true" && !s.hasTunnel() // the user may have edited the values
 	s.restoreSecurity()
 	s.stripPartners()
 	return errors.Join(problems...)
@@ -105,6 +107,9 @@ func (s *stored) configMap() (*unstructured.Unstructured, error) {
 		p.Delete(all)
 	}
 	data := map[string]any{"address": s.address, "version": s.cliVersion}
+	if s.noTunnel {
+		data["noTunnel"] = "true"
+	}
 	for name, part := range map[string]any{"values.yaml": all, "chosen.yaml": choices, "peers.yaml": addresses, "callers.yaml": callers} {
 		text, err := yaml.Marshal(part)
 		if err != nil {

@@ -3,6 +3,8 @@ package install
 import (
 	"bytes"
 	"errors"
+	"fmt"
+	"slices"
 
 	corev1 "k8s.io/api/core/v1"
 
@@ -11,6 +13,93 @@ import (
 
 // tunnel is the value of expose by which only clusters of the clusterset reach exported Services.
 const tunnel = "tunnel"
+
+// applyNoTunnel applies --no-tunnel, or what an earlier run has stored of it. It precedes chooseTunnel.
+func (f *fleet) applyNoTunnel(c *cluster) error {
+	enabled, decided := values.TunnelEnabled.Lookup(c.values)
+	switch {
+	case f.NoTunnel == nil && c.installed:
+		c.noTunnel = c.noTunnel && decided && !enabled // --values may have overridden it
+	case f.NoTunnel == nil:
+		c.noTunnel = !decided && f.hasOnlyGateways()
+	case *f.NoTunnel:
+		if c.previous.hasTunnel() || c.previous.exposesByTunnel() {
+			return errTunnelInstalled
+		}
+		c.noTunnel = true
+		f.revokePermissions(c)
+	default:
+		return f.addTunnel(c)
+	}
+	if !c.noTunnel {
+		return nil
+	}
+
+	if feature := c.tunnelFeature(); feature != "" {
+		if f.NoTunnel != nil {
+			return fmt.Errorf("%s needs the tunnel: omit that, or --no-tunnel", feature)
+		}
+		return fmt.Errorf("%s needs the tunnel, which an earlier --no-tunnel has left out: add --no-tunnel=false to install it", feature)
+	}
+
+	// As the user's own value, it also keeps older versions of connect from installing a tunnel.
+	values.TunnelEnabled.Delete(c.chosen)
+	values.TunnelEnabled.Set(c.values, false)
+	return nil
+}
+
+var errTunnelInstalled = errors.New("has a tunnel, and --no-tunnel would cut its connections and end its client rules: omit --no-tunnel, " +
+	"or run `isthmus disconnect` first. To move exported Services to gateways, use --expose")
+
+// hasOnlyGateways reports whether a new cluster joins clusters that were all connected with --no-tunnel.
+func (f *fleet) hasOnlyGateways() bool {
+	installed := slices.DeleteFunc(slices.Clone(f.clusters), func(c *cluster) bool { return !c.installed })
+	return len(installed) > 0 && !slices.ContainsFunc(installed, func(c *cluster) bool { return !c.previous.noTunnel })
+}
+
+// tunnelFeature names a setting of the cluster that does not work without the tunnel, or returns "".
+func (c *cluster) tunnelFeature() string {
+	switch {
+	case c.private:
+		return "a private cluster"
+	case c.isRelay():
+		return "a relay"
+	case c.exposesByTunnel():
+		return "expose: tunnel"
+	case c.hasTunnel():
+		return "tunnel.enabled: true"
+	}
+	return ""
+}
+
+// addTunnel applies --no-tunnel=false.
+func (f *fleet) addTunnel(c *cluster) error {
+	enabled, given := values.TunnelEnabled.Lookup(f.Values)
+	if given && !enabled {
+		return errors.New("--no-tunnel=false contradicts tunnel.enabled: false in --values: remove one of them")
+	}
+	if !c.private && !c.tunnelReachable() {
+		return errors.New("remote clusters could not reach a tunnel: remove gossipService.externalTrafficPolicy: Local, " +
+			"or set tunnel.advertise for a gossipService of the type ClusterIP")
+	}
+
+	c.noTunnel = false
+	if c.hasTunnel() {
+		return nil
+	}
+	if !c.hasTunnelCertificate() {
+		return errNoTunnelCertificate
+	}
+	values.TunnelEnabled.Delete(c.values) // so that chooseTunnel decides, as for a new cluster
+	return nil
+}
+
+var errNoTunnelCertificate = errors.New("the tunnel needs a certificate: request a new invitation, or set --pki to the root CA's directory")
+
+// hasTunnelCertificate reports whether the cluster has a certificate for a tunnel, or gets one from this command.
+func (c *cluster) hasTunnelCertificate() bool {
+	return c.hasTunnelCert || bytes.Contains(c.secrets, []byte("name: isthmus-tunnel-tls"))
+}
 
 // chooseTunnel enables the tunnel, which Pods also need to reach tunnelled services in remote clusters. It needs a certificate, which
 // invitations of earlier releases lack.
@@ -22,10 +111,10 @@ func (c *cluster) chooseTunnel() error {
 		}
 		return nil
 	}
-	certified := c.hasTunnelCert || bytes.Contains(c.secrets, []byte("name: isthmus-tunnel-tls"))
+	certified := c.hasTunnelCertificate()
 	wanted := relayed || c.exposesByTunnel() || !values.Expose.IsSet(c.values) && c.previous.exposesByTunnel()
 	if wanted && !certified {
-		return &clusterError{c, errors.New("the tunnel needs a certificate: request a new invitation, or set --pki to the root CA's directory")}
+		return &clusterError{c, errNoTunnelCertificate}
 	}
 	choose(c, values.TunnelEnabled, wanted || certified && c.tunnelReachable())
 	return nil
@@ -37,7 +126,18 @@ func (c *cluster) tunnelReachable() bool {
 	return policy != string(corev1.ServiceExternalTrafficPolicyLocal) && (c.serviceType() != string(corev1.ServiceTypeClusterIP) || advertise != "")
 }
 
-// permissions are the values that grant the watchers an optional ClusterRole.
+// tunnelRemedy says how a cluster without a tunnel gets one.
+func (c *cluster) tunnelRemedy() string {
+	switch {
+	case c.serviceType() == string(corev1.ServiceTypeClusterIP): // remote clusters can't reach it
+		return "set tunnel.enabled and tunnel.advertise in --values"
+	case c.noTunnel:
+		return "add it with --no-tunnel=false"
+	}
+	return "set tunnel.enabled in --values"
+}
+
+// permissions are the values that grant the watchers an optional ClusterRole. Only features of the tunnel need them.
 var permissions = []struct {
 	values.Key[bool]
 	purpose string
@@ -47,8 +147,12 @@ var permissions = []struct {
 }
 
 // choosePermissions grants those that the user has not withheld. Unlike the strict settings, they refuse no client, so existing
-// clusters get them too.
+// clusters get them too. Without a tunnel they stay undecided, so that they come with a tunnel that is added later.
 func (f *fleet) choosePermissions(c *cluster) {
+	if !c.hasTunnel() {
+		return
+	}
+
 	for _, p := range permissions {
 		if p.IsSet(c.values) {
 			continue
@@ -56,6 +160,16 @@ func (f *fleet) choosePermissions(c *cluster) {
 		p.Set(c.values, true)
 		if !p.Get(c.previous.values) {
 			f.report(c, "watchers get permission to %s. To withhold it, set %s: false in --values", p.purpose, p.Key)
+		}
+	}
+}
+
+// revokePermissions takes back what earlier runs have granted, unless this one grants it with --values.
+func (f *fleet) revokePermissions(c *cluster) {
+	for _, p := range permissions {
+		if p.Get(c.values) && !p.Has(f.Values) {
+			p.Delete(c.values)
+			f.report(c, "watchers lose the permission to %s, which only the tunnel needs", p.purpose)
 		}
 	}
 }

@@ -252,7 +252,7 @@ func (f *fleet) finalizeExpose(c *cluster) {
 	if c.hasTunnel() {
 		f.report(c, "traffic through gateways, node ports and load balancers is not encrypted: security.requireTunnel is off")
 	} else {
-		f.report(c, "has no tunnel, so traffic to and from it is not encrypted")
+		f.report(c, "has no tunnel, so traffic to and from it is not encrypted, and client rules are not enforced")
 	}
 }
 
