@@ -181,6 +181,9 @@ func guide(ctx context.Context, o Options, clusters []*cluster) error {
 	} else {
 		names = append(names, "ledger.production.global.")
 	}
+	if err == nil && len(conf.Routing.Services) == 0 {
+		fmt.Fprintf(o.Out, "%s has no weight rule, so the shares differ from the README's. Remove it to start over.\n", o.Dir)
+	}
 	private := ""
 	for _, c := range clusters {
 		if c.private {
@@ -231,7 +234,8 @@ In west, a service that runs in west, in the other two, and in east only:
   dig @127.0.0.1 -p %[5]d +noall +answer payment-service.production.global
   dig @127.0.0.1 -p %[5]d +noall +answer apollo-configservice.apollo.global
   dig @127.0.0.1 -p %[5]d +noall +answer _http._tcp.payment-service.production.global SRV
-Why this answer:
+The payment service's gateways get 80%% and 20%% of west's answers, and _why says why:
+  yes payment-service.production.global | head -n 500 | dig @127.0.0.1 -p %[5]d +short -f - | sort | uniq -c
   dig @127.0.0.1 -p %[5]d +short _why.payment-service.production.global TXT
 Connect to a plaintext gateway (each server responds with its cluster's name):
   curl http://$(dig @127.0.0.1 -p %[5]d +short payment-service.production.global):8080

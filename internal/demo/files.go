@@ -98,8 +98,15 @@ tls: {cert: pki/%[2]s-watcher.crt, key: pki/%[2]s-watcher.key, ca: pki/ca.crt}
 state: state/%[2]s
 health: {interval: 500ms, timeout: 500ms, unhealthy: 2}
 http: 127.0.0.1:%[5]d
-`, clusterset, c.name, network, c.tunnel, c.http) + publishYAML
+`, clusterset, c.name, network, c.tunnel, c.http) + publishYAML + routingYAML
 }
+
+// routingYAML has the weights that the README shows. Clients in the other regions use the nearest cluster.
+const routingYAML = `routing:
+  services:
+    - match: production/payment-service
+      distribute: [{from: "us-west1/*", to: {"us-east1/*": 80, "us-central1/*": 20}}]
+`
 
 // corefileBlock is one cluster's agent. Names of files are relative to the
 // working directory, which is the demo's directory.

@@ -18,6 +18,7 @@ import (
 	"github.com/isthmus-dns/isthmus/test/lib/logbuffer"
 	"github.com/isthmus-dns/isthmus/test/lib/namespace"
 	"github.com/isthmus-dns/isthmus/test/lib/need"
+	"github.com/isthmus-dns/isthmus/test/lib/uniq"
 )
 
 var (
@@ -39,6 +40,12 @@ func findOnFirstScreen(t *testing.T, pattern string) []string {
 	match := regexp.MustCompile(pattern).FindStringSubmatch(screen)
 	require.NotNil(t, match, pattern)
 	return match[1:]
+}
+
+// run returns all that a command line prints.
+func run(line string) string {
+	out, _ := exec.Command("sh", "-c", line).CombinedOutput() // the output has the error
+	return string(out)
 }
 
 func TestDemoAnswersAsShown(t *testing.T) {
@@ -64,21 +71,26 @@ func TestDemoAnswersAsShown(t *testing.T) {
 	}()
 	t.Cleanup(func() { <-exited })
 
-	shown := findOnFirstScreen(t, `(?m)^    \$ (dig .*)\n    (.*\n)`)
 	const coldBuild = 8 * time.Minute
-	for timeout := time.After(coldBuild); ; {
-		got, _ := exec.Command("sh", "-c", shown[0]).CombinedOutput() // it fails until the demo listens
-		if string(got) == shown[1] {
-			break
-		}
+	for timeout := time.After(coldBuild); !strings.Contains(output.String(), "Ready after"); {
 		select {
 		case <-exited:
 			t.Fatalf("the demo has exited:\n%s", output.String())
 		case <-timeout:
-			t.Fatalf("want %q, got %q. The demo's output:\n%s", shown[1], got, output.String())
-		case <-time.After(time.Second):
+			t.Fatalf("the demo is not ready:\n%s", output.String())
+		case <-time.After(100 * time.Millisecond):
 		}
 	}
+
+	const command, counts = `    \$ (.*)\n`, `((?: +\d+ \S+\n)+)`
+	split := findOnFirstScreen(t, command+counts)
+	require.Len(t, uniq.Counts(split[1]), 2)
+	uniq.Await(t, split[1], func() string { return run(split[0]) })
+
+	switched := findOnFirstScreen(t, command+command+counts)
+	require.Empty(t, run(switched[0]))
+	require.Len(t, uniq.Counts(switched[2]), 1)
+	uniq.Await(t, switched[2], func() string { return run(switched[1]) })
 
 	page, err := exec.Command("curl", "-fsSL", "--noproxy", "*", findOnFirstScreen(t, `Open <(http://.*?)>`)[0]).CombinedOutput()
 	require.NoError(t, err, "%s", page)

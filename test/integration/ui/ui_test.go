@@ -119,11 +119,11 @@ func testDemo(t *testing.T) {
 	b.row("east", traffic+".*50 %")
 
 	b.click("link", "payment-service")
-	b.row("east", "plaintext.*traffic is not visible here.*75 %")
+	b.row("east", "plaintext.*traffic is not visible here.*80 %")
 	b.click("switch", "gateway east")
 	b.row("east", " 0 % degraded")
 	b.click("switch", "gateway east")
-	b.row("east", "75 %")
+	b.row("east", "80 %")
 	b.requireQuiet(demoHost)
 
 	do(b, chromedp.Navigate("http://"+demoHost+"/central/ui/"))
@@ -141,7 +141,7 @@ func testWatcher(t *testing.T, dir string) {
 	b := openBrowser(t)
 	do(b, chromedp.Navigate("http://"+watcherHost+"/ui/#"+service)) // the form of older releases
 	b.reads("4 clusters, all reachable")
-	b.reads("75 % to east")
+	b.reads("80 % to east")
 	b.reads("curl http://payment-service.production.global:8080")
 	require.NotContains(t, b.text(), "Demo")
 
@@ -151,7 +151,7 @@ func testWatcher(t *testing.T, dir string) {
 	require.NoError(t, os.WriteFile(manifest, []byte(strings.ReplaceAll(string(text), "ready: true", "ready: false")), 0o600))
 	t.Logf("a changed manifest is visible after %v", b.reads("100 % to central"))
 	require.NoError(t, os.WriteFile(manifest, text, 0o600))
-	b.reads("75 % to east")
+	b.reads("80 % to east")
 
 	b.on("switch", "what if it fails: east", "this.focus()")
 	do(b, chromedp.KeyEvent(" "))
