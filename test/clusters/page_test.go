@@ -15,7 +15,7 @@ var stepBlocks = regexp.MustCompile("(?ms)^```sh\n(.*?)^```\n(?:\n```text\n(.*?)
 
 // checkCommand matches a command that only looks at the clusters or sends requests, so that a reader may repeat it.
 var checkCommand = regexp.MustCompile(
-	`^(isthmus (status|list|explain|calls|failover check)|kubectl( --context \S+| -n \S+)* (get|describe|events|exec curl --))\s`)
+	`^(isthmus (status|list|explain|calls|failover check)|kubectl( --context \S+| -n \S+)* (get|describe|events|exec (curl|dnsutils) --))\s`)
 
 // varyingColumn matches the first column of `kubectl events`, as in "2m5s" or "4s (x2 over 31s)", the elapsed time of `isthmus test`, and the
 // indented count of `uniq -c`.

@@ -155,7 +155,11 @@ func startReader(t *testing.T) (o *operator, run func(script string) (string, er
 	require.NoError(t, os.WriteFile(filepath.Join(root, example), []byte(replace(t, readSource(t, example), "traefik/whoami:v1.11.0", f.images.pod)), 0o600))
 	require.NoError(t, os.CopyFS(filepath.Join(root, "deploy", "crds"), os.DirFS(filepath.Join(deployDir, "crds"))))
 	require.NoError(t, os.Symlink(o.program, filepath.Join(root, "isthmus")))
-	images := strings.NewReplacer("curlimages/curl:8.10.1", f.images.tools, "hashicorp/http-echo:1.0.0", f.images.pod)
+	images := strings.NewReplacer(
+		"curlimages/curl:8.10.1", f.images.tools,
+		"registry.k8s.io/e2e-test-images/agnhost:2.39", f.images.tools,
+		"hashicorp/http-echo:1.0.0", f.images.pod,
+	)
 	return o, func(script string) (string, error) {
 		cmd := exec.CommandContext(t.Context(), "sh", "-ec", images.Replace(script))
 		cmd.Dir, cmd.Env = root, o.command(t.Context()).Env

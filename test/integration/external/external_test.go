@@ -1,4 +1,4 @@
-// Package external follows docs/without-kubernetes.md: two sites without
+// Package external follows docs/without-kubernetes.md, and the part of docs/gateways.md for one's own CoreDNS: two sites without
 // Kubernetes, each on a host of its own. The hosts are network namespaces.
 package external
 
@@ -36,7 +36,7 @@ ip link add lan type bridge
 ip link set lan up
 ip addr add 192.0.2.20/24 dev lan
 ip addr add 192.0.2.21/24 dev lan
-ip route add 198.51.100.0/24 dev lan
+ip addr add 198.51.100.20/24 dev lan
 host() {
   ip netns add $1
   ip link add eth0 netns $1 type veth peer name $1
@@ -49,6 +49,16 @@ host() {
 host west 192.0.2.10
 host east 198.51.100.10
 `
+
+// createNetwork creates the hosts, and removes them after the test.
+func createNetwork(t *testing.T) {
+	t.Helper()
+	if noNamespace != "" {
+		need.Missing(t, noNamespace)
+	}
+	shell(t, t.TempDir(), network)
+	t.Cleanup(func() { shell(t, os.TempDir(), "for link in west east lan; do ip link delete $link; done; ip netns delete west; ip netns delete east") })
+}
 
 // copying puts files that are copied to a host into a directory named after the host.
 const copying = `
@@ -88,9 +98,7 @@ func machine(t *testing.T, address string) net.Listener {
 
 // TestDocumentedCommands runs the page's commands, and expects the answers that it shows.
 func TestDocumentedCommands(t *testing.T) {
-	if noNamespace != "" {
-		need.Missing(t, noNamespace)
-	}
+	createNetwork(t)
 	need.Program(t, "dig")
 	root, err := filepath.Abs(filepath.Join("..", "..", ".."))
 	require.NoError(t, err)
@@ -101,7 +109,6 @@ func TestDocumentedCommands(t *testing.T) {
 	require.NoError(t, os.Mkdir(filepath.Join(dir, "bin"), 0o700))
 	require.NoError(t, os.Symlink(cluster.Binary(t), filepath.Join(dir, "bin", "isthmus")))
 	require.NoError(t, os.Symlink(filepath.Join(root, "deploy"), filepath.Join(dir, "deploy")))
-	shell(t, dir, network)
 
 	commands := strings.Join(regexp.MustCompile(`(?m)^    ((?:bin/isthmus|ssh|scp) .*)$`).FindAllString(page, -1), "\n")
 	shell(t, dir, copying+commands)
