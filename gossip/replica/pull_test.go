@@ -51,8 +51,9 @@ func TestReplicationThroughThirdCluster(t *testing.T) {
 func TestOneWayConnectivity(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := newClusterset(t)
-		east, west := s.start("w0.east"), s.start("w0.west")
-		west.alone.Store(true)
+		west := s.start("w0.west")
+		west.alone.Store(true) // before there is a peer to connect to
+		east := s.start("w0.east")
 		east.publisher.Update(exports("east", many(200, 1)...))
 		east.lead(&epochs{})
 		later(10 * time.Second)
