@@ -72,9 +72,14 @@ func (s *liveness) next(source *Source, local string, now time.Time) *liveness {
 	if s.cutOff && !cutOff {
 		next.reconnected = now
 	}
+
+	soon := judgeAhead(ages)
 	for i, state := range states {
-		// After a reconnection the heartbeats of some clusters come later than others'.
-		if state == locality.Silent && s.states[names[i]] == locality.Frozen && now.Sub(next.reconnected) < locality.SilentAfter {
+		was := s.states[names[i]]
+		// A partition ends the heartbeats of some clusters earlier than others', and a reconnection brings some back later.
+		mayBeFirst := was != locality.Silent && soon[i] == locality.Frozen
+		mayBeLast := was == locality.Frozen && now.Sub(next.reconnected) < locality.SilentAfter
+		if state == locality.Silent && (mayBeFirst || mayBeLast) {
 			state = locality.Frozen
 		}
 		if state != locality.Fresh {
@@ -82,6 +87,20 @@ func (s *liveness) next(source *Source, local string, now time.Time) *liveness {
 		}
 	}
 	return next
+}
+
+// heartbeatSpread is how much the last heartbeats before a partition can differ in age: clusters send them every 10 s, and a
+// watcher reports them to its agents every 5 s.
+const heartbeatSpread = 15 * time.Second
+
+// judgeAhead returns the freshness that clusters will have after heartbeatSpread, unless a heartbeat arrives.
+func judgeAhead(ages []time.Duration) []locality.Freshness {
+	later := make([]time.Duration, len(ages))
+	for i, age := range ages {
+		later[i] = age + heartbeatSpread
+	}
+	states, _ := locality.Judge(later)
+	return states
 }
 
 // Silent returns the time since a cluster's last heartbeat or, if it never sent one, since it appeared in the table.

@@ -1,0 +1,64 @@
+package answer_test
+
+import (
+	"context"
+	"log/slog"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/isthmus-dns/isthmus/discovery"
+	"github.com/isthmus-dns/isthmus/discovery/answer"
+	"github.com/isthmus-dns/isthmus/discovery/locality"
+)
+
+// gap is the time without heartbeats, in seconds since the start.
+type gap struct{ from, until int }
+
+// TestPartitionDemotesNoCluster: the last heartbeats before a partition differ in age, so they expire one after the other. That
+// must not move clients, and must not delay or undo the demotion of a cluster that has failed alone.
+func TestPartitionDemotesNoCluster(t *testing.T) {
+	const forever = 1000
+	for name, tt := range map[string]struct {
+		primary, standby gap
+		demotedAt        int // the primary, until the end; 0: never
+	}{
+		"heartbeats 5 s apart":           {gap{1, forever}, gap{6, forever}, 0},
+		"heartbeats 15 s apart":          {gap{1, forever}, gap{16, forever}, 0},
+		"the standby's is the older one": {gap{11, forever}, gap{1, forever}, 0},
+		"the primary fails alone":        {gap{1, forever}, gap{}, 31},
+		"the standby was only late":      {gap{1, forever}, gap{15, 35}, 35},
+		"the standby is late afterwards": {gap{1, forever}, gap{50, 75}, 31},
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				w, start := newWorld(t, "west us-west/a 0/1", "primary us-west/b 1/1", "standby us-east/a 1/1"), time.Now()
+				gaps := map[string]gap{"primary": tt.primary, "standby": tt.standby}
+				heard := func(cluster string) (time.Time, bool) {
+					g, now := gaps[cluster], int(time.Since(start)/time.Second)
+					if now >= g.from && now < g.until {
+						return start.Add(time.Duration(g.from) * time.Second), true
+					}
+					return time.Now().Add(-10 * time.Second), true // the next one is due
+				}
+				d := answer.New(answer.Source{
+					Table: w.table, Heard: heard,
+					Viewer: func() *discovery.Viewer { return w.viewer }, Gateways: func() *discovery.GatewayStates { return nil },
+				}, slog.New(slog.DiscardHandler))
+				ctx, cancel := context.WithCancel(t.Context())
+				defer cancel()
+				go func() { _ = d.Run(ctx) }()
+
+				for second := 1; second <= 90; second++ {
+					time.Sleep(time.Second)
+					synctest.Wait()
+					want := tt.demotedAt > 0 && second >= tt.demotedAt
+					require.Equal(t, want, d.Freshness("primary") == locality.Silent, "primary after %d s", second)
+					require.NotEqual(t, locality.Silent, d.Freshness("standby"), "standby after %d s", second)
+				}
+			})
+		})
+	}
+}
