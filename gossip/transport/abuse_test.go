@@ -97,7 +97,7 @@ func TestHalfOpenLimitDropsTheOldest(t *testing.T) {
 		lingering = append(lingering, conn)
 	}
 	// An honest peer gets in, at the cost of one that lingers.
-	c, err := dial(t, west, east.peer())
+	c, err := dialStream(t, west, east.peer())
 	require.NoError(t, err)
 	require.NoError(t, c.Close())
 	wait.For(t, func(try wait.Try) { require.Equal(try, 1.0, east.refusals(t, refusedHalfOpen)) })

@@ -25,7 +25,7 @@ func startWestAndTwoEasts(t *testing.T) (west, first, second *running) {
 func sendPacketAndDial(t *testing.T, from, to *running) {
 	t.Helper()
 	sendPacket(t, from, to)
-	c, err := dial(t, from, to.peer())
+	c, err := dialStream(t, from, to.peer())
 	require.NoError(t, err)
 	require.NoError(t, c.Close())
 	require.NoError(t, (<-to.Streams()).Close())
@@ -68,12 +68,12 @@ func TestDuplicateName(t *testing.T) {
 func TestDuplicateNameWithoutPackets(t *testing.T) {
 	t.Parallel()
 	west, original, clone := startWestAndTwoEasts(t)
-	_, err := dial(t, original, west.peer())
+	_, err := dialStream(t, original, west.peer())
 	require.NoError(t, err)
 	sendPacket(t, clone, west)
 	time.Sleep(2 * overlap)
 	sendPacket(t, clone, west)
-	_, err = dial(t, original, west.peer())
+	_, err = dialStream(t, original, west.peer())
 	require.NoError(t, err)
 	require.Len(t, west.Findings(), 1)
 	require.Len(t, original.Findings(), 1)

@@ -95,7 +95,7 @@ func TestStreamFlood(t *testing.T) {
 			}
 			require.GreaterOrEqual(t, in, 5)
 			central := start(t, Config{Name: "w0.central", Identity: identity(t, prod, "central", trust.Watcher)})
-			s, err := dial(t, central, east.peer())
+			s, err := dialStream(t, central, east.peer())
 			require.NoError(t, err)
 			require.NoError(t, s.Close())
 		})
@@ -171,7 +171,7 @@ func TestConnectionRatePerAddress(t *testing.T) {
 	}
 	east.refusedFor(t, refusedRate, 100)
 	west := start(t, Config{Name: "w0.west", Identity: identity(t, prod, "west", trust.Watcher)})
-	c, err := dial(t, west, east.peer())
+	c, err := dialStream(t, west, east.peer())
 	require.NoError(t, err)
 	require.NoError(t, c.Close())
 }
@@ -280,7 +280,7 @@ func TestTenThousandHalfOpen(t *testing.T) {
 			held = append(held, conn)
 		}
 		if i%(4*batch) == 0 {
-			s, err := dial(t, west, east.peer())
+			s, err := dialStream(t, west, east.peer())
 			require.NoError(t, err, "after %d", i)
 			require.NoError(t, s.Close())
 		}

@@ -153,7 +153,7 @@ func requireClosed(t testing.TB, c net.Conn) {
 	require.NotErrorIs(t, err, os.ErrDeadlineExceeded)
 }
 
-func dial(t testing.TB, from *running, to gossip.Peer) (net.Conn, error) {
+func dialStream(t testing.TB, from *running, to gossip.Peer) (net.Conn, error) {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(context.Background(), patience)
 	defer cancel()

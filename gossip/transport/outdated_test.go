@@ -27,7 +27,7 @@ func TestOutdatedCertificates(t *testing.T) {
 	west := start(t, Config{Name: "w0.west", Identity: identity(t, prod, "west", trust.Watcher)})
 	require.Empty(t, west.Refused())
 	for _, dials := range [][2]*running{{west, east}, {north, west}, {west, south}} {
-		_, err := dial(t, dials[0], dials[1].peer())
+		_, err := dialStream(t, dials[0], dials[1].peer())
 		require.Error(t, err)
 	}
 	why := "its certificate expired on " + east.cfg.Identity.NotAfter().UTC().Format(time.DateOnly)
@@ -65,7 +65,7 @@ func TestDialErrorCodes(t *testing.T) {
 		"the peer refuses": {south, gossip.Peer{Addr: west.peer().Addr}, finding.CertificateRefused},
 		"another cluster":  {west, gossip.Peer{Name: "w0.north", Addr: east.peer().Addr}, ""},
 	} {
-		_, err := dial(t, tt.from, tt.to)
+		_, err := dialStream(t, tt.from, tt.to)
 		require.Error(t, err, name)
 		require.Equal(t, tt.want, finding.CodeOf(err), name)
 		require.EqualError(t, err, describePeer(tt.to)+": "+errors.Unwrap(err).Error(), name)

@@ -76,7 +76,7 @@ func TestSiblingsComeAndGo(t *testing.T) {
 
 	west := start(t, Config{Name: "w0.west", Identity: identity(t, prod, "west", trust.Watcher)})
 	meets := func(name string) bool {
-		c, err := dial(t, west, gossip.Peer{Name: name, Addr: w0.Addr().String()})
+		c, err := dialStream(t, west, gossip.Peer{Name: name, Addr: w0.Addr().String()})
 		return err == nil && c.Close() == nil
 	}
 	// It starts, and is found on demand.

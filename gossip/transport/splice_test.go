@@ -82,7 +82,7 @@ func TestOneAddressForSeveralWatchers(t *testing.T) {
 		require.Zero(t, value(t, east[0].metrics.conns.WithLabelValues("packets")))
 	})
 	t.Run("stream", func(t *testing.T) {
-		here, err := dial(t, west, wanted)
+		here, err := dialStream(t, west, wanted)
 		require.NoError(t, err)
 		there := <-east[1].Streams()
 		// More than any buffer on the way, in both directions at once.
@@ -148,7 +148,7 @@ func TestSiblingsDialEachOtherDirectly(t *testing.T) {
 	}()
 	again := start(t, Config{Name: "w1.east", Identity: east[1].cfg.Identity})
 	wait.For(t, func(try wait.Try) {
-		c, err := dial(t, east[0], again.peer())
+		c, err := dialStream(t, east[0], again.peer())
 		require.NoError(try, err)
 		require.NoError(try, c.Close())
 	})
@@ -162,21 +162,21 @@ func TestSpliceFailureKeepsConnection(t *testing.T) {
 
 	t.Run("unknown", func(t *testing.T) {
 		east := watchers(t, prod, 2, limits)
-		_, err := dial(t, west, to(east[0], "w7.east"))
+		_, err := dialStream(t, west, to(east[0], "w7.east"))
 		require.ErrorContains(t, err, "refused by w0.east: this is w0.east, not w7.east (no sibling of that name is known)")
 		require.Equal(t, 1.0, east[0].splices(t, spliceUnknown))
 		wait.For(t, func(try wait.Try) { require.Equal(try, 1.0, east[0].refusals(t, refusedMember)) })
 	})
 	t.Run("without siblings", func(t *testing.T) {
 		east := start(t, Config{Name: "w0.east", Identity: identity(t, prod, "east", trust.Watcher)})
-		_, err := dial(t, west, to(east, "w1.east"))
+		_, err := dialStream(t, west, to(east, "w1.east"))
 		require.ErrorContains(t, err, "this is w0.east, not w1.east")
 	})
 	t.Run("down", func(t *testing.T) {
 		east := startWithoutDiscovery(t, prod, "w0.east", limits)
 		down := freeport.Addr(t)
 		east.setSibling("w1.east", down)
-		_, err := dial(t, west, to(east, "w1.east"))
+		_, err := dialStream(t, west, to(east, "w1.east"))
 		require.ErrorContains(t, err, "this is w0.east, not w1.east (sibling at "+down+": ")
 		require.ErrorContains(t, err, "refused")
 		require.Equal(t, 1.0, east.splices(t, spliceFailed))
@@ -187,7 +187,7 @@ func TestSpliceFailureKeepsConnection(t *testing.T) {
 		// Each thinks that the third is at the other's.
 		east[0].setSibling("w2.east", east[1].Addr().String())
 		east[1].setSibling("w2.east", east[0].Addr().String())
-		_, err := dial(t, west, to(east[0], "w2.east"))
+		_, err := dialStream(t, west, to(east[0], "w2.east"))
 		require.ErrorContains(t, err, "refused by w1.east: this is w1.east, not w2.east (a sibling has already forwarded the connection)")
 		require.Equal(t, 1.0, east[0].splices(t, spliceOK))
 		require.Equal(t, 1.0, east[1].splices(t, spliceAgain))
@@ -309,6 +309,6 @@ func TestSpliceInPlainText(t *testing.T) {
 	require.NoError(t, err)
 	require.Equal(t, "hello", receive(t, east[1]))
 	require.Equal(t, 1.0, east[0].splices(t, spliceOK))
-	_, err = dial(t, west, gossip.Peer{Name: "w7.east", Addr: addrs[0]})
+	_, err = dialStream(t, west, gossip.Peer{Name: "w7.east", Addr: addrs[0]})
 	require.ErrorContains(t, err, "this is w0.east, not w7.east (no sibling of that name is known)")
 }

@@ -29,19 +29,19 @@ func TestSpliceLimits(t *testing.T) {
 			to := gossip.Peer{Name: "w1.east", Addr: east[0].Addr().String()}
 			var open []net.Conn
 			for range 2 {
-				c, err := dial(t, west, to)
+				c, err := dialStream(t, west, to)
 				require.NoError(t, err)
 				defer c.Close()
 				open = append(open, c)
 			}
-			_, err := dial(t, west, to)
+			_, err := dialStream(t, west, to)
 			require.ErrorContains(t, err, "refused by w0.east: this is w0.east, not w1.east (too many forwarded connections)")
 			require.Equal(t, 1.0, east[0].splices(t, spliceLimit))
 			// When one ends, its slot is free.
 			require.NoError(t, open[0].Close())
 			require.NoError(t, (<-east[1].Streams()).Close())
 			wait.For(t, func(try wait.Try) {
-				c, err := dial(t, west, to)
+				c, err := dialStream(t, west, to)
 				require.NoError(try, err)
 				require.NoError(try, c.Close())
 			})

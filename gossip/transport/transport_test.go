@@ -51,7 +51,7 @@ func TestLargestPacket(t *testing.T) {
 func TestStreams(t *testing.T) {
 	west, east := pair(t, Limits{})
 	for _, to := range []gossip.Peer{east.peer(), {Addr: east.Addr().String()}} {
-		here, err := dial(t, west, to)
+		here, err := dialStream(t, west, to)
 		require.NoError(t, err)
 		there := <-east.Streams()
 		_, err = here.Write([]byte("question"))
@@ -71,14 +71,14 @@ func TestStreams(t *testing.T) {
 func TestStreamLimits(t *testing.T) {
 	west, east := pair(t, Limits{StreamsPerCluster: 2})
 	for range 2 {
-		c, err := dial(t, west, east.peer())
+		c, err := dialStream(t, west, east.peer())
 		require.NoError(t, err)
 		defer c.Close()
 	}
-	_, err := dial(t, west, east.peer())
+	_, err := dialStream(t, west, east.peer())
 	require.ErrorContains(t, err, "refused by w0.east: too many streams")
 	require.NoError(t, (<-east.Streams()).Close())
-	c, err := dial(t, west, east.peer())
+	c, err := dialStream(t, west, east.peer())
 	require.NoError(t, err)
 	require.NoError(t, c.Close())
 }
@@ -129,7 +129,7 @@ func TestDialRefused(t *testing.T) {
 		t.Run(c.name, func(t *testing.T) {
 			before := east.refusals(t, c.reason)
 			west := start(t, c.dialer)
-			_, err := dial(t, west, gossip.Peer{Name: c.to, Addr: east.Addr().String()})
+			_, err := dialStream(t, west, gossip.Peer{Name: c.to, Addr: east.Addr().String()})
 			require.Error(t, err)
 			for _, want := range c.want {
 				require.ErrorContains(t, err, want)
@@ -214,7 +214,7 @@ func TestNoProtocol(t *testing.T) {
 
 func TestDialSelf(t *testing.T) {
 	west, _ := pair(t, Limits{})
-	_, err := dial(t, west, gossip.Peer{Addr: west.Addr().String()})
+	_, err := dialStream(t, west, gossip.Peer{Addr: west.Addr().String()})
 	require.ErrorIs(t, err, gossip.ErrSelf)
 }
 

@@ -48,7 +48,7 @@ func TestPeerWithoutOurProtocol(t *testing.T) {
 					}(c)
 				}
 			}()
-			_, err = dial(t, west, gossip.Peer{Name: "w0.east", Addr: l.Addr().String()})
+			_, err = dialStream(t, west, gossip.Peer{Name: "w0.east", Addr: l.Addr().String()})
 			require.ErrorContains(t, err, tt.want)
 		})
 	}
