@@ -21,7 +21,7 @@ type adapter struct {
 	*Pool
 	packetsUntil context.Context // ends after we have left the pool
 	streamsUntil context.Context // ends earlier, so that a stuck push/pull does not delay leaving
-	advertise    netip.AddrPort
+	own          *ownAddrs
 	limits       map[byte]*limit.Rate[string]
 
 	packets chan *memberlist.Packet
@@ -35,7 +35,7 @@ const packetBuffer = 64
 
 // FinalAdvertiseAddr returns the address that was resolved when Run started.
 func (a *adapter) FinalAdvertiseAddr(string, int) (net.IP, int, error) {
-	return a.advertise.Addr().AsSlice(), int(a.advertise.Port()), nil
+	return a.own.advertised.Addr().AsSlice(), int(a.own.advertised.Port()), nil
 }
 
 // WriteToAddress sends a packet to the member's address in the roster, so that a requester cannot redirect replies.
@@ -170,8 +170,8 @@ func newLimits() map[byte]*limit.Rate[string] {
 }
 
 const (
-	// maxMeta bounds a member's metadata. This version sends none, but a later one
-	// may. memberlist panics above 512 bytes.
+	// maxMeta bounds a member's metadata, which has its further addresses. Do not raise it: all released versions refuse a member
+	// that has more.
 	maxMeta = 64
 
 	// protocol is memberlist's protocol version that all members speak. 2 is its
@@ -183,6 +183,16 @@ const (
 	delegateProtocol = 1
 )
 
+// metadata gives memberlist this member's further addresses, and nothing else: memberlist would send each message a dozen times,
+// and up to 200 ms later.
+type metadata struct{ own *ownAddrs }
+
+func (m metadata) NodeMeta(int) []byte           { return *m.own.meta.Load() }
+func (metadata) NotifyMsg([]byte)                {}
+func (metadata) GetBroadcasts(int, int) [][]byte { return nil }
+func (metadata) LocalState(bool) []byte          { return nil }
+func (metadata) MergeRemoteState([]byte, bool)   {}
+
 // delegate receives membership events. memberlist usually calls it with its lock held, so it must not call memberlist.
 type delegate struct {
 	*Pool
@@ -193,6 +203,7 @@ type delegate struct {
 func (d *delegate) NotifyJoin(n *memberlist.Node) {
 	d.cfg.Logger.Info("member joined", "member", n.Name, "addr", nodeAddr(n).String())
 	d.roster.join(n.Name, nodeAddr(n))
+	d.NotifyUpdate(n)
 	wake.Notify(d.changed)
 }
 
@@ -206,8 +217,10 @@ func (d *delegate) NotifyLeave(n *memberlist.Node) {
 	wake.Notify(d.changed)
 }
 
-// NotifyUpdate ignores metadata changes.
-func (d *delegate) NotifyUpdate(*memberlist.Node) {}
+// NotifyUpdate notes a member's further addresses.
+func (d *delegate) NotifyUpdate(n *memberlist.Node) {
+	d.roster.setOthers(n.Name, decodeMeta(nodeAddr(n), n.Meta))
+}
 
 // NotifyAlive refuses invalid members. Connections are authenticated, but the member lists that they carry are not.
 func (d *delegate) NotifyAlive(n *memberlist.Node) error {

@@ -17,7 +17,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 
 	"github.com/isthmus-dns/isthmus/discovery/lognews"
-	"github.com/isthmus-dns/isthmus/internal/backoff"
+	"github.com/isthmus-dns/isthmus/internal/dial"
 )
 
 const (
@@ -35,11 +35,6 @@ const (
 	// deadTime is how long a dead member still receives gossip, so that it can refute its death, and how long until its
 	// name can be reused at another address.
 	deadTime = 30 * time.Second
-
-	// The advertised address is resolved every addressCheckInterval, and counts as changed after addressMissThreshold
-	// misses in a row. DNS returns only a varying subset of a large cloud load balancer's addresses.
-	addressCheckInterval = 30 * time.Second
-	addressMissThreshold = 10
 )
 
 // ErrUnknownMember is returned by Send.
@@ -48,8 +43,8 @@ var ErrUnknownMember = errors.New("no such member")
 // Config configures a Pool. Name, Transport, Handler, and Advertise or FindAddress are required.
 type Config struct {
 	Name string // "<watcher>.<cluster>", unique in the clusterset
-	// Advertise is the host:port at which peers reach this member. It is resolved every 30 s, and the member rejoins if
-	// it changes.
+	// Advertise is the host:port at which peers reach this member. It is resolved every 30 s, and peers learn its
+	// addresses.
 	Advertise string
 	// FindAddress returns the host:port if Advertise is empty. It is called as often, too.
 	FindAddress func(context.Context) (string, error)
@@ -58,6 +53,8 @@ type Config struct {
 	LocalOnly bool
 	Transport Transport
 	Handler   Handler
+	// Addresses gets all addresses of the members, for the Transport. It may be nil.
+	Addresses *dial.Book
 	Memory    *Memory  // members that an earlier process knew; nil: none
 	Resolver  Resolver // nil: net.DefaultResolver
 	Logger    *slog.Logger
@@ -119,6 +116,7 @@ func New(cfg Config) (*Pool, error) {
 	seeds, _ := newSeeds(cfg.Join) // Validate has checked them
 	p.seeds.Store(&seeds)
 	p.roster.restore(cfg.Memory.peers)
+	cfg.Addresses.Follow(p.roster.addresses)
 	var err error
 	if p.metrics, err = newMetrics(cfg.Registerer, p.Members); err != nil {
 		return nil, fmt.Errorf("gossip metrics: %w", err)
@@ -148,11 +146,11 @@ func (p *Pool) Run(ctx context.Context) error {
 		return errors.New("gossip pool: Run was called before")
 	}
 	for ctx.Err() == nil {
-		advertise, public, ok := p.resolveAdvertise(ctx)
-		if !ok {
+		own := p.resolveAdvertise(ctx)
+		if own == nil {
 			break
 		}
-		if err := p.runWithAddress(ctx, advertise, public); err != nil {
+		if err := p.runWithAddress(ctx, own); err != nil {
 			return err
 		}
 	}
@@ -161,19 +159,19 @@ func (p *Pool) Run(ctx context.Context) error {
 
 // runWithAddress participates under one address, and leaves when it changes: peers refuse a new address for a member
 // that they consider alive.
-func (p *Pool) runWithAddress(ctx context.Context, advertise netip.AddrPort, public bool) error {
+func (p *Pool) runWithAddress(ctx context.Context, own *ownAddrs) error {
 	ctx, cancelAll := context.WithCancel(ctx)
 	defer cancelAll()
 	// Packets must flow until the leave message is sent.
 	untilLeft, cancel := context.WithCancel(context.WithoutCancel(ctx))
 	defer cancel()
 	a := &adapter{
-		Pool: p, packetsUntil: untilLeft, streamsUntil: ctx, advertise: advertise, limits: newLimits(),
+		Pool: p, packetsUntil: untilLeft, streamsUntil: ctx, own: own, limits: newLimits(),
 		packets: make(chan *memberlist.Packet, packetBuffer), streams: make(chan net.Conn),
 	}
 	p.roster.markAllLost()
-	if public {
-		p.cfg.Memory.publicAddr = advertise
+	if own.public {
+		p.cfg.Memory.publicAddr = own.advertised
 	}
 	var err error
 	if p.list, err = memberlist.Create(p.memberlistConfig(a)); err != nil {
@@ -185,7 +183,7 @@ func (p *Pool) runWithAddress(ctx context.Context, advertise netip.AddrPort, pub
 	all.Go(a.receiveStreams)
 	all.Go(func() { p.deliver(untilLeft) })
 	all.Go(func() { p.cfg.Memory.persist(ctx, p.roster) })
-	all.Go(func() { p.waitForAddressChange(ctx, advertise, public); cancelAll() })
+	all.Go(func() { p.followAddresses(ctx, own); cancelAll() })
 
 	p.keepJoined(ctx)
 
@@ -197,8 +195,7 @@ func (p *Pool) runWithAddress(ctx context.Context, advertise netip.AddrPort, pub
 }
 
 // memberlistConfig suits watchers of clusters that lie up to 300 ms apart. A dead
-// member is noticed within about 15 s. It has no Delegate, because memberlist would send
-// each message a dozen times, and up to 200 ms later.
+// member is noticed within about 15 s. Its Delegate supplies only metadata.
 func (p *Pool) memberlistConfig(a *adapter) *memberlist.Config {
 	c, d := memberlist.DefaultWANConfig(), &delegate{Pool: p, until: a.packetsUntil}
 	c.Name = p.cfg.Name
@@ -206,6 +203,7 @@ func (p *Pool) memberlistConfig(a *adapter) *memberlist.Config {
 	c.ProtocolVersion = protocol
 	c.DelegateProtocolVersion, c.DelegateProtocolMin, c.DelegateProtocolMax = delegateProtocol, delegateProtocol, delegateProtocol
 	c.Events, c.Alive = d, d
+	c.Delegate = metadata{a.own}
 	c.Logger = slog.NewLogLogger(p.cfg.Logger.Handler(), slog.LevelDebug) // any peer can cause lines
 	c.GossipInterval = 200 * time.Millisecond                             // it is idle if nothing is queued
 	c.GossipNodes = 3
@@ -224,92 +222,4 @@ func (p *Pool) memberlistConfig(a *adapter) *memberlist.Config {
 	c.EnableCompression = false
 	c.DNSConfigPath = "" // it is given addresses only
 	return c
-}
-
-// resolveAdvertise resolves the advertised host, and prefers IPv4. It retries, because DNS and load balancers may start
-// later. Until a public address exists, it returns a fallback address if there is one.
-func (p *Pool) resolveAdvertise(ctx context.Context) (addr netip.AddrPort, public, ok bool) {
-	for failures := 0; ; failures++ {
-		address, addrs, err := p.lookupAdvertise(ctx)
-		if err == nil {
-			addr = slices.MinFunc(addrs, netip.AddrPort.Compare) // IPv4 sorts before IPv6
-			p.log.Info("gossip started", "advertise", addr.String())
-			return addr, true, true
-		}
-		p.log.Warn("no address to advertise yet: remote clusters cannot reach this watcher", "address", address, "error", err)
-		if addr, ok = p.fallbackAddress(ctx); ok {
-			p.log.Info("gossip started without a public address", "advertise", addr.String())
-			return addr, false, true
-		}
-		if !backoff.Sleep(ctx, jitter(backoff.Delay(firstRetry, rejoinInterval, failures))) {
-			return addr, false, false
-		}
-	}
-}
-
-// fallbackAddress returns the last public address, or else the seed address that points to this member. The latter
-// suffices within the local cluster. Remote watchers reply over connections that we open.
-func (p *Pool) fallbackAddress(ctx context.Context) (own netip.AddrPort, ok bool) {
-	if own = p.cfg.Memory.publicAddr; own.IsValid() {
-		return own, true
-	}
-	ctx, cancel := context.WithTimeout(ctx, resolveTimeout)
-	defer cancel()
-	var all sync.WaitGroup
-	found := make(chan netip.AddrPort, 1)
-	for _, s := range *p.seeds.Load() {
-		all.Go(func() {
-			addrs, _ := p.resolve(ctx, s.hostport)
-			for _, addr := range addrs {
-				conn, err := p.cfg.Transport.Dial(ctx, Peer{Addr: addr.String()})
-				if err == nil {
-					_ = conn.Close() // another member
-				} else if errors.Is(err, ErrSelf) {
-					trySend(found, addr)
-					cancel()
-				}
-			}
-		})
-	}
-	all.Wait()
-	close(found)
-	own, ok = <-found
-	return own, ok
-}
-
-// lookupAdvertise returns the advertised host:port and its addresses.
-func (p *Pool) lookupAdvertise(ctx context.Context) (address string, addrs []netip.AddrPort, err error) {
-	if address = p.cfg.Advertise; address == "" {
-		finding, cancel := context.WithTimeout(ctx, resolveTimeout)
-		defer cancel()
-		address, err = p.cfg.FindAddress(finding)
-	}
-	if err == nil {
-		addrs, err = p.resolve(ctx, address)
-	}
-	return address, addrs, err
-}
-
-// waitForAddressChange returns when the advertised name no longer resolves to our address, for example because the load
-// balancer was replaced. It returns sooner if the current address is a fallback.
-func (p *Pool) waitForAddressChange(ctx context.Context, advertise netip.AddrPort, public bool) {
-	for missing := 0; missing < addressMissThreshold; {
-		wait := addressCheckInterval
-		if !public {
-			wait = rejoinInterval
-		}
-		if !backoff.Sleep(ctx, jitter(wait)) {
-			return
-		}
-		switch address, addrs, err := p.lookupAdvertise(ctx); {
-		case err != nil: // it may still be right
-		case slices.Contains(addrs, advertise):
-			missing, public = 0, true
-		default:
-			if missing++; missing == addressMissThreshold || !public {
-				p.log.Warn("this watcher's address has changed", "address", address, "before", advertise.String())
-				return
-			}
-		}
-	}
 }

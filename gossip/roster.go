@@ -8,6 +8,8 @@ import (
 	"sync"
 	"sync/atomic"
 	"time"
+
+	"github.com/isthmus-dns/isthmus/internal/dial"
 )
 
 const (
@@ -52,7 +54,8 @@ type roster struct {
 	changed  bool // since known was called
 	live     map[string]netip.AddrPort
 	lost     map[string]lostMember
-	lastSeen map[string]time.Time // when a member sent a packet; the Transport has checked its name
+	others   map[string][]netip.AddrPort // the further addresses of live and lost members
+	lastSeen map[string]time.Time        // when a member sent a packet; the Transport has checked its name
 }
 
 // lostMember is a member that memberlist has declared dead.
@@ -63,7 +66,10 @@ type lostMember struct {
 }
 
 func newRoster(self string) *roster {
-	return &roster{self: self, live: map[string]netip.AddrPort{}, lost: map[string]lostMember{}, lastSeen: map[string]time.Time{}}
+	return &roster{
+		self: self, live: map[string]netip.AddrPort{}, lost: map[string]lostMember{},
+		others: map[string][]netip.AddrPort{}, lastSeen: map[string]time.Time{},
+	}
 }
 
 // join notes that a member is alive.
@@ -73,6 +79,15 @@ func (r *roster) join(name string, addr netip.AddrPort) {
 	delete(r.lost, name)
 	r.live[name] = addr
 	r.changedLocked()
+}
+
+// setOthers replaces the further addresses of a live member.
+func (r *roster) setOthers(name string, addrs []netip.AddrPort) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if _, ok := r.live[name]; ok {
+		r.others[name] = addrs
+	}
 }
 
 // markAllLost marks all other members as lost, because a new memberlist knows none of them.
@@ -128,8 +143,15 @@ func (r *roster) addLostLocked(name string, m lostMember) {
 		}
 	}
 	if n > maxPerCluster {
-		delete(r.lost, oldest)
+		r.forgetLocked(oldest)
 	}
+}
+
+// forgetLocked removes a lost member.
+func (r *roster) forgetLocked(name string) {
+	delete(r.lost, name)
+	delete(r.others, name)
+	r.changedLocked()
 }
 
 // admit reports whether a member may be learned from gossip. A member that sends us packets is always admitted, so fake
@@ -192,6 +214,27 @@ func (r *roster) addr(name string) (netip.AddrPort, bool) {
 	return m.addr, ok
 }
 
+// addresses returns all addresses of a member, alive or lost.
+func (r *roster) addresses(name string) (m dial.Member) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	advertised, alive := r.live[name]
+	if !alive {
+		lost, known := r.lost[name]
+		if !known {
+			return m
+		}
+		advertised = lost.addr
+		m.Gone = !lost.revived && time.Since(lost.since) >= deadRetention
+	}
+
+	m.Addrs = []string{advertised.String()}
+	for _, addr := range r.others[name] {
+		m.Addrs = append(m.Addrs, addr.String())
+	}
+	return m
+}
+
 // liveAddrs returns the addresses of all live members.
 func (r *roster) liveAddrs() map[netip.AddrPort]bool {
 	r.mu.Lock()
@@ -211,8 +254,9 @@ func (r *roster) liveAddrsLocked() map[netip.AddrPort]bool {
 func (r *roster) lostAt(addrs []netip.AddrPort) string {
 	r.mu.Lock()
 	defer r.mu.Unlock()
+	isListed := func(addr netip.AddrPort) bool { return slices.Contains(addrs, addr) }
 	for name, m := range r.lost {
-		if slices.Contains(addrs, m.addr) {
+		if isListed(m.addr) || slices.ContainsFunc(r.others[name], isListed) {
 			return ClusterOf(name)
 		}
 	}
@@ -237,8 +281,7 @@ func (r *roster) sampleLost(n int) []Peer {
 		p, cluster := Peer{Name: name, Addr: m.addr.String()}, ClusterOf(name)
 		switch {
 		case !m.revived && time.Since(m.since) > lostRetention:
-			delete(r.lost, name)
-			r.changedLocked()
+			r.forgetLocked(name)
 		case !m.revived && taken[m.addr]:
 		case tried[cluster]:
 			more = append(more, p)

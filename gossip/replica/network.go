@@ -54,6 +54,14 @@ func (d Dialer) forRPC() rpc.Dialer {
 	return func(ctx context.Context, to rpc.Peer) (net.Conn, error) { return d(ctx, Peer(to)) }
 }
 
+// peerDialer returns how other watchers are dialed.
+func (c *Config) peerDialer() rpc.Dialer {
+	if c.Dial != nil {
+		return c.Dial.forRPC()
+	}
+	return rpc.NewDialer(c.Identity, c.Addresses)
+}
+
 // Sessions returns the watchers of relays that this one is attached to or, at a relay, those of private clusters that are attached
 // to it. They have no address.
 func (r *Replica) Sessions() (peers []Peer) {

@@ -27,6 +27,7 @@ import (
 	"github.com/isthmus-dns/isthmus/gossip/replica/internal/stream"
 	"github.com/isthmus-dns/isthmus/gossip/replica/wire"
 	"github.com/isthmus-dns/isthmus/gossip/trust"
+	"github.com/isthmus-dns/isthmus/internal/dial"
 	"github.com/isthmus-dns/isthmus/internal/finding"
 	"github.com/isthmus-dns/isthmus/internal/pods"
 )
@@ -60,6 +61,8 @@ type Config struct {
 	Passed func(targets []uint64)
 	// Dial connects to a peer and does the TLS handshake. Nil: TCP, and the identity's TLS.
 	Dial Dialer
+	// Addresses has the further addresses of peers, which are tried unless Dial is set. It may be nil.
+	Addresses *dial.Book
 	// Relay lets the watchers of private clusters attach to this one.
 	Relay bool
 	// Via are the relays of a private cluster, whose Network has only the local watchers. DialRelay connects to any watcher of
@@ -116,7 +119,7 @@ func New(c Config) (*Replica, error) {
 	r.store.SetImport(&c.Import)
 	r.name = &publisher.Name{Store: r.store, File: c.File, UIDLost: c.UIDLost}
 	r.exchange = exchange.New(exchange.Config{
-		Store: r.store, Dial: c.Dial.forRPC(), Registerer: c.Registerer, Refused: r.recordPeerRefusal, Passed: c.Passed,
+		Store: r.store, Dial: c.peerDialer(), Registerer: c.Registerer, Refused: r.recordPeerRefusal, Passed: c.Passed,
 		Member: c.Member, Relay: c.Relay, Via: c.Via, DialRelay: c.DialRelay, TunnelProblem: c.TunnelProblem, Ready: r.Ready,
 	})
 	r.stream = stream.New(stream.Config{

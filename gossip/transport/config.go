@@ -10,6 +10,7 @@ import (
 
 	"github.com/isthmus-dns/isthmus/gossip"
 	"github.com/isthmus-dns/isthmus/gossip/trust"
+	"github.com/isthmus-dns/isthmus/internal/dial"
 )
 
 // Config configures a Transport. Listen, Name and Identity are required.
@@ -22,8 +23,10 @@ type Config struct {
 	// address.
 	Siblings []string
 	Resolver gossip.Resolver // for Siblings; nil: net.DefaultResolver
-	Limits   Limits          // the zero value takes DefaultLimits
-	Logger   *slog.Logger
+	// Addresses has the further addresses of members. If it is nil, only the advertised one is dialed.
+	Addresses *dial.Book
+	Limits    Limits // the zero value takes DefaultLimits
+	Logger    *slog.Logger
 	// Registerer registers the isthmus_transport_* metrics. It may be nil.
 	Registerer prometheus.Registerer
 }

@@ -12,23 +12,27 @@ import (
 
 	"github.com/isthmus-dns/isthmus/gossip"
 	"github.com/isthmus-dns/isthmus/gossip/trust"
+	"github.com/isthmus-dns/isthmus/internal/dial"
 	"github.com/isthmus-dns/isthmus/internal/finding"
 )
 
-// dial opens a connection of a kind, until ctx ends: TCP, TLS, hello. Errors name
+// dialed is an authenticated connection. Closing it closes the socket at once.
+type dialed struct {
+	*conn
+	secured net.Conn
+}
+
+// dial opens a connection of a kind to any address of a peer, until ctx ends. Errors name
 // the peer. To close the connection, close the *conn.
 func (t *Transport) dial(ctx context.Context, to gossip.Peer, k kind) (*conn, net.Conn, error) {
 	sibling, direct := t.siblings.addr(to.Name)
 	if direct {
 		to.Addr = sibling.String()
 	}
-	var secured net.Conn
-	c, err := t.connect(ctx, to.Addr)
-	if err == nil {
-		secured, _, err = t.clientHandshake(ctx, c, to, k)
-	} else {
-		err = fmt.Errorf("%s: %w", describePeer(to), err)
-	}
+
+	d, err := dial.Watcher(ctx, t.cfg.Addresses, to.Name, to.Addr, func(ctx context.Context, addr string) (dialed, error) {
+		return t.dialAddr(ctx, gossip.Peer{Name: to.Name, Addr: addr}, k)
+	})
 	t.countDial(k, err)
 	if err != nil {
 		if direct && !errors.Is(ctx.Err(), context.Canceled) {
@@ -39,9 +43,27 @@ func (t *Transport) dial(ctx context.Context, to gossip.Peer, k kind) (*conn, ne
 		}
 		return nil, nil, err
 	}
-	c.markEstablished(k.String())
-	t.authenticated(c, secured)
-	return c, secured, nil
+
+	d.markEstablished(k.String())
+	t.authenticated(d.conn, d.secured)
+	return d.conn, d.secured, nil
+}
+
+// dialAddr connects to one address: TCP, TLS, hello.
+func (t *Transport) dialAddr(ctx context.Context, to gossip.Peer, k kind) (dialed, error) {
+	c, err := t.connect(ctx, to.Addr)
+	if err != nil {
+		return dialed{}, fmt.Errorf("%s: %w", describePeer(to), err)
+	}
+	secured, name, err := t.clientHandshake(ctx, c, to, k)
+	if err != nil {
+		return dialed{}, err
+	}
+
+	if to.Name == "" && gossip.ClusterOf(name) != t.id.Cluster {
+		t.cfg.Addresses.AddSeed(name, to.Addr)
+	}
+	return dialed{c, secured}, nil
 }
 
 func (t *Transport) countDial(k kind, err error) {

@@ -1,15 +1,20 @@
 package transport
 
 import (
+	"cmp"
 	"context"
 	"errors"
+	"maps"
 	"math/rand/v2"
 	"net"
 	"slices"
 	"sync"
+	"syscall"
 	"time"
 
 	"github.com/isthmus-dns/isthmus/gossip"
+	"github.com/isthmus-dns/isthmus/gossip/limit"
+	"github.com/isthmus-dns/isthmus/internal/finding"
 	"github.com/isthmus-dns/isthmus/internal/wake"
 )
 
@@ -47,6 +52,7 @@ type link struct {
 	lastQueued time.Time // when a packet was last put
 	lastClosed time.Time // when a connection last ended
 	down       bool      // the last dial failed
+	dialErr    error     // why, until there is a connection again
 }
 
 // withLink finds or creates a peer's link, and calls f while the link cannot be removed.
@@ -98,6 +104,10 @@ func (l *link) enqueue(b []byte, addr string) bool {
 // add creates a connection the one to write to. If there are too many, the oldest
 // has to go.
 func (l *link) add(c *packetConn) {
+	if tcp, ok := c.base.Conn.(*net.TCPConn); ok {
+		limit.SetUserTimeout(tcp, packetUserTimeout)
+	}
+
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.conns = append(l.conns, c)
@@ -106,18 +116,32 @@ func (l *link) add(c *packetConn) {
 		_ = l.conns[0].base.Conn.Close() // its reader ends and does the rest
 		l.conns = slices.Delete(l.conns, 0, 1)
 	}
-	l.down = false
+	l.down, l.dialErr = false, nil
 	l.signal()
 }
 
-// remove closes a connection and forgets it.
-func (l *link) remove(c *packetConn) {
+// remove closes a connection that has ended with an error, and forgets it. If its path is lost, the older connections go with it:
+// they are idle, so each would take as long again to show whether it works. A dial is quicker.
+func (l *link) remove(c *packetConn, cause error) {
+	closing := []*packetConn{c}
 	l.mu.Lock()
-	l.conns = slices.DeleteFunc(l.conns, func(o *packetConn) bool { return o == c })
+	if i := slices.Index(l.conns, c); i > 0 && isPathLost(cause) {
+		closing = append(closing, l.conns[:i]...)
+	}
+	l.conns = slices.DeleteFunc(l.conns, func(o *packetConn) bool { return slices.Contains(closing, o) })
 	l.lastClosed = time.Now()
 	l.mu.Unlock()
-	_ = c.base.Close()
+
+	for _, o := range closing {
+		_ = o.base.Close()
+	}
 	l.signal()
+}
+
+// isPathLost reports whether the kernel has given up on a connection. It returns ETIMEDOUT, or the last ICMP error if there was one.
+func isPathLost(err error) bool {
+	var errno syscall.Errno
+	return errors.As(err, &errno) && errno != syscall.ECONNRESET && errno != syscall.EPIPE
 }
 
 // run is the only writer of the peer's connections, and dials if there is none. It
@@ -197,7 +221,7 @@ func (l *link) dial(ctx context.Context, addr string) error {
 	c := &packetConn{Conn: secured, base: base}
 	l.add(c) // before its reader, which removes it when it ends
 	if !l.t.spawn(func() { l.read(ctx, c) }) {
-		l.remove(c)
+		l.remove(c, errNotRunning)
 		return errNotRunning
 	}
 	return nil
@@ -207,12 +231,40 @@ func (l *link) dial(ctx context.Context, addr string) error {
 func (l *link) dialFailed(err error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	l.down = true
+	l.down, l.dialErr = true, err
 	l.t.log.Info("peer not reached", "peer", l.name, "error", err)
 	for len(l.queue) > 0 {
 		<-l.queue
 		l.t.metrics.dropped.WithLabelValues(droppedUnreachable).Inc()
 	}
+}
+
+// unreachableFindings returns the remote clusters to which no connection is open, and none can be opened.
+func (t *Transport) unreachableFindings() (all []finding.Finding) {
+	t.mu.Lock()
+	links := maps.Clone(t.links)
+	t.mu.Unlock()
+
+	connected, failed := map[string]bool{t.id.Cluster: true}, map[string]error{}
+	for _, name := range slices.Sorted(maps.Keys(links)) { // so that the same watcher stands for its cluster each time
+		l, cluster := links[name], gossip.ClusterOf(name)
+		l.mu.Lock()
+		connected[cluster] = connected[cluster] || len(l.conns) > 0
+		failed[cluster] = cmp.Or(failed[cluster], l.dialErr)
+		l.mu.Unlock()
+	}
+
+	for cluster, err := range failed {
+		if err == nil || connected[cluster] {
+			continue
+		}
+		f := finding.New(finding.ClusterUnreachable, "this cluster cannot connect to its watchers (%w)", err)
+		f.Subject.Cluster = cluster
+		f.Remedy = "allow TCP connections to one of its addresses, and check its load balancer. " +
+			"If the addresses are wrong, correct gossip.advertise in " + cluster
+		all = append(all, f)
+	}
+	return all
 }
 
 // batches are buffers for packets that leave together. Links don't keep their own,
@@ -236,7 +288,7 @@ func (l *link) write(c *packetConn, b []byte) {
 	if err != nil {
 		l.t.metrics.dropped.WithLabelValues(droppedLost).Add(float64(packets))
 		l.t.log.Debug("packets lost", "peer", l.name, "packets", packets, "error", err)
-		l.remove(c)
+		l.remove(c, err)
 		return
 	}
 	l.t.metrics.sent.Add(float64(packets))

@@ -64,7 +64,7 @@ func appendPacket(b, packet []byte) []byte {
 // read delivers a connection's packets until it ends.
 func (l *link) read(ctx context.Context, c *packetConn) {
 	err := l.deliver(ctx, c)
-	l.remove(c)
+	l.remove(c, err)
 	switch {
 	case errors.Is(err, errPacket):
 		l.t.refuse(c.RemoteAddr(), refusedPacket, fmt.Errorf("%s: %w", l.name, err))

@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"log/slog"
 	"net"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"syscall"
@@ -146,9 +147,9 @@ func (t *Transport) Packets() <-chan gossip.Packet { return t.packets }
 // Streams delivers streams from all peers.
 func (t *Transport) Streams() <-chan net.Conn { return t.streams }
 
-// Findings returns the clusters of [Transport.Refused], and the member names that two live processes use.
+// Findings returns the clusters of [Transport.Refused], those that cannot be dialed, and the member names that two live processes use.
 func (t *Transport) Findings() []finding.Finding {
-	return append(t.refusedCertFindings(), t.duplicates.Findings()...)
+	return slices.Concat(t.refusedCertFindings(), t.unreachableFindings(), t.duplicates.Findings())
 }
 
 // Run serves until ctx ends, and returns when everything of it has ended but

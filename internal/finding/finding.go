@@ -15,6 +15,7 @@ type Code string
 // The codes that one package produces and another one reads. All others are literals where they are produced.
 const (
 	CertificateRefused Code = "CertificateRefused" // one side of a handshake refuses the other's certificate
+	ClusterUnreachable Code = "ClusterUnreachable" // a remote cluster sends no heartbeats, or its watchers cannot be dialed
 	DuplicateMember    Code = "DuplicateMember"    // two live processes use one member name
 	ConnectTimeout     Code = "ConnectTimeout"     // a health check's SYN gets no answer
 	HandshakeTimeout   Code = "HandshakeTimeout"   // it connects, and its TLS handshake hangs

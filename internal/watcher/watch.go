@@ -31,6 +31,7 @@ import (
 	"github.com/isthmus-dns/isthmus/gossip/transport"
 	"github.com/isthmus-dns/isthmus/gossip/trust"
 	"github.com/isthmus-dns/isthmus/internal/config"
+	"github.com/isthmus-dns/isthmus/internal/dial"
 	"github.com/isthmus-dns/isthmus/internal/finding"
 	"github.com/isthmus-dns/isthmus/internal/lifecycle"
 	"github.com/isthmus-dns/isthmus/internal/pods"
@@ -76,6 +77,7 @@ type Watcher struct {
 	metrics   *prometheus.Registry
 	identity  *trust.Identity
 	transport *transport.Transport
+	addresses dial.Book // of remote watchers
 	replica   *replica.Replica
 	pool      *gossip.Pool
 	publisher *replica.Publisher
@@ -145,7 +147,7 @@ func (w *Watcher) identify() error {
 func (w *Watcher) listen() (err error) {
 	w.transport, err = transport.Listen(transport.Config{
 		Listen: w.config.Gossip.Listen, Name: w.member, Identity: w.identity, Siblings: w.config.Gossip.Siblings,
-		Logger: w.log, Registerer: w.metrics,
+		Addresses: &w.addresses, Logger: w.log, Registerer: w.metrics,
 	})
 	if err != nil {
 		return w.config.Problem("gossip.listen", "%v", err)
@@ -180,6 +182,7 @@ func (w *Watcher) initGossip() error {
 		ExpectPeers: len(seeds)+memory.Len()+len(c.Via) > 0, Import: c.Import.Accepted(), Forget: c.Forget, UIDLost: uidLost(c), File: c.File(),
 		Passed: func(targets []uint64) { w.gateways.prober.Trust(targets) },
 		Relay:  c.Relay, Via: c.Record().Relays(), DialRelay: w.dialRelay, TunnelProblem: w.tunnelProblem, Pods: w.pods,
+		Addresses: &w.addresses,
 	})
 	if err != nil {
 		return err
@@ -189,7 +192,7 @@ func (w *Watcher) initGossip() error {
 	w.registerFlag("isthmus_watcher_leading", "1 while this watcher publishes its cluster's part. The sum over a cluster's watchers should be 1.", w.publisher.Publishes)
 	w.pool, err = gossip.New(gossip.Config{
 		Name: w.member, Advertise: c.Gossip.Advertise, FindAddress: findAddress, Join: seeds, LocalOnly: w.isPrivate(),
-		Transport: w.transport, Handler: w.replica, Memory: memory, Logger: w.log, Registerer: w.metrics,
+		Transport: w.transport, Handler: w.replica, Addresses: &w.addresses, Memory: memory, Logger: w.log, Registerer: w.metrics,
 	})
 	if err != nil {
 		return c.Problem("gossip", "%v", err)

@@ -4,6 +4,7 @@
 package watchertest
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"log/slog"
@@ -35,7 +36,7 @@ source: {manifests: {dir: manifests}}
 expose: tunnel
 health: {interval: 2s, timeout: 1s, unhealthy: 50}
 tunnel: {listen: %[2]s}
-gossip: {listen: %[3]s, advertise: %[3]s, join: [%[4]s]}
+gossip: {listen: %[3]s, advertise: %[6]s, join: [%[4]s]}
 tls: {cert: ../pki/%[1]s-watcher.crt, key: ../pki/%[1]s-watcher.key, ca: ../pki/ca.crt}
 state: state
 http: %[5]s
@@ -64,6 +65,7 @@ type Cluster struct {
 	// Settings are further lines of watcher.yaml, for the next start.
 	Settings             string
 	Gossip, Tunnel, HTTP string // addresses
+	Advertise            string // "": Gossip
 	Manifests, State     string // directories
 	API                  *api.Client
 	Log, AccessLog       logbuffer.Buffer
@@ -125,7 +127,7 @@ func (c *Cluster) requireReady(try wait.Try, peers []*Cluster) {
 
 // Launch runs the watcher without waiting, for one that the others will not accept.
 func (c *Cluster) Launch() {
-	text := fmt.Sprintf(watcherYAML, c.Name, c.Tunnel, c.Gossip, c.seed, c.HTTP) + c.Settings
+	text := fmt.Sprintf(watcherYAML, c.Name, c.Tunnel, c.Gossip, c.seed, c.HTTP, cmp.Or(c.Advertise, c.Gossip)) + c.Settings
 	require.NoError(c.t, os.WriteFile(c.file, []byte(text), 0o600))
 	settings, err := config.Load(c.file)
 	require.NoError(c.t, err)

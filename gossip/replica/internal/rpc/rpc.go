@@ -25,6 +25,7 @@ import (
 
 	"github.com/isthmus-dns/isthmus/gossip/replica/wire"
 	"github.com/isthmus-dns/isthmus/gossip/trust"
+	"github.com/isthmus-dns/isthmus/internal/dial"
 )
 
 // ALPN is the protocol that tells gRPC from gossip on a watcher's one port.
@@ -50,7 +51,7 @@ type Dialer func(ctx context.Context, to Peer) (net.Conn, error)
 // Without a cluster, any watcher that answers will do. Without a Dialer, it uses TCP and the identity's TLS.
 func Dial(identity *trust.Identity, to Peer, d Dialer, more ...grpc.DialOption) (*grpc.ClientConn, error) {
 	if d == nil {
-		d = func(ctx context.Context, to Peer) (net.Conn, error) { return connect(ctx, identity, to) }
+		d = NewDialer(identity, nil)
 	}
 	options := []grpc.DialOption{
 		grpc.WithContextDialer(func(ctx context.Context, _ string) (net.Conn, error) { return d(ctx, to) }),
@@ -79,11 +80,20 @@ func DialSession(identity *trust.Identity, to Peer, d Dialer) (*grpc.ClientConn,
 	return Dial(identity, to, d, grpc.WithStaticStreamWindowSize(staticWindow), grpc.WithStaticConnWindowSize(4*staticWindow))
 }
 
+// NewDialer returns a Dialer that uses TCP and the identity's TLS, and tries all addresses of a watcher in the book, which may be nil.
+func NewDialer(identity *trust.Identity, book *dial.Book) Dialer {
+	return func(ctx context.Context, to Peer) (net.Conn, error) {
+		ctx, cancel := context.WithTimeout(ctx, dialTimeout)
+		defer cancel()
+		return dial.Watcher(ctx, book, to.Name, to.Addr, func(ctx context.Context, addr string) (net.Conn, error) {
+			return connect(ctx, identity, Peer{Name: to.Name, Cluster: to.Cluster, Addr: addr})
+		})
+	}
+}
+
 // connect dials and, unless the identity is plaintext, performs the TLS handshake. The SNI names the target watcher or
 // cluster.
 func connect(ctx context.Context, identity *trust.Identity, to Peer) (net.Conn, error) {
-	ctx, cancel := context.WithTimeout(ctx, dialTimeout)
-	defer cancel()
 	raw, err := (&net.Dialer{}).DialContext(ctx, "tcp", to.Addr)
 	if err != nil || identity.Plaintext() {
 		return raw, err
