@@ -27,12 +27,17 @@ func (f *findings) checkHeartbeats() {
 		if !f.isUnreachable(c.Name) {
 			continue
 		}
-		found := finding.New("ClusterUnreachable", "%s has been unreachable for %s", c.Name, age.Truncate(time.Second))
+		found := finding.New(finding.ClusterUnreachable, "%s has been unreachable for %s", c.Name, age.Truncate(time.Second))
 		remedy := "check that its watchers are running and that TCP port 7946 is open between the clusters. To remove it permanently, run `isthmus retire " + c.Name + " --context CONTEXT`"
-		switch refusal, refused := findAbout(withCode(f.state.Transport, finding.CertificateRefused), c.Name); {
+		refusal, refused := findAbout(withCode(f.state.Transport, finding.CertificateRefused), c.Name)
+		dialing, dialFails := f.dialFailure(c.Name)
+		seemsAlive := slices.ContainsFunc(f.Members, func(m api.Member) bool { return m.Cluster == c.Name }) && !f.failsAllChecks(c.Name)
+		switch {
 		case refused:
 			found.Text, found.Cause, remedy = found.Text+", because "+refusal.Text, refusal, refusal.Remedy
-		case slices.ContainsFunc(f.Members, func(m api.Member) bool { return m.Cluster == c.Name }) && !f.failsAllChecks(c.Name):
+		case seemsAlive && dialFails:
+			found.Text, found.Cause, remedy = found.Text+", because "+dialing.Text, dialing, dialing.Remedy
+		case seemsAlive:
 			remedy = "its watchers are connected but publish nothing: check its API server, and run `isthmus status` in that cluster"
 		case len(f.localRelays()) > 0: // its heartbeats come through them
 			remedy = "run `isthmus status` there, and in this cluster's relay " + strings.Join(f.localRelays(), " or ")
@@ -49,6 +54,12 @@ func (f *findings) checkHeartbeats() {
 		f.add("NoPublisher", f.Cluster, "check the watchers' logs; on Kubernetes, start with the holder of the Lease isthmus-watcher",
 			"no watcher publishes the services of %s", f.Cluster)
 	}
+}
+
+// dialFailure returns why no connection to a cluster's watchers exists. They can be members without one: a seed or a third cluster
+// may list them.
+func (f *findings) dialFailure(cluster string) (finding.Finding, bool) {
+	return findAbout(withCode(f.state.Transport, finding.ClusterUnreachable), cluster)
 }
 
 // checkRemoteAPIServers reports the remote clusters that cannot do so themselves: commands reach a watcher through its API server.
@@ -102,6 +113,10 @@ func (f *findings) checkAbsentClusters() {
 		add := f.add
 		if time.Since(f.state.Absent[cluster]) < absentGracePeriod {
 			add = f.note
+		}
+		if dialing, fails := f.dialFailure(cluster); fails {
+			add("ClusterAbsent", cluster, dialing.Remedy, "the services of %s are missing, because %s", cluster, dialing.Text)
+			continue
 		}
 		add("ClusterAbsent", cluster, "if this lasts longer than a minute, run `isthmus status` in "+cluster,
 			"watchers of %s are connected, but have published nothing yet", cluster)
