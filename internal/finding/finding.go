@@ -63,6 +63,8 @@ const (
 	RuleTooLarge       Code = "RuleTooLarge"       // it exceeds a size limit
 	RuleNoDestination  Code = "RuleNoDestination"  // a destination is not exported
 	RuleNoSubset       Code = "RuleNoSubset"       // a cluster does not offer a subset
+	RuleUnmatched      Code = "RuleUnmatched"      // a locality in it matches no cluster; also for `routing` in watcher.yaml
+	RuleNeedsTunnel    Code = "RuleNeedsTunnel"    // only a tunnel applies it, and clients pass none; also for `routing`
 )
 
 // The codes of findings about published hosts.

@@ -81,7 +81,7 @@ var layers = []string{
 	"discovery/answer discovery/export discovery/kube discovery/manifest discovery/probe discovery/virtual internal/failover internal/istio " +
 		"internal/publish",
 	"internal/serving",
-	"internal/route internal/routed internal/httprule discovery/locality",
+	"internal/route internal/routed internal/httprule internal/rulecheck discovery/locality",
 	"discovery internal/ledger",
 	"internal/access internal/backoff internal/dial internal/finding internal/httpserver internal/state internal/lifecycle internal/wake internal/pods " +
 		"internal/ipfamily internal/nodeprobe internal/outlier discovery/atomicfile discovery/lognews discovery/suggest gossip/limit",
