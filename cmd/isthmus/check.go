@@ -22,7 +22,8 @@ func newCheck() *cobra.Command {
 		Short: "Validate watcher.yaml, a Corefile, manifests or a cluster",
 		Long: `Validate a watcher's configuration and the files that it refers to, a Corefile, or a
 directory of manifests, without starting anything or opening a port. Each error is one
-line, and the exit code is 1 if there is any.
+line, and the exit code is 1 if there is any. Warnings do not affect it: they are about
+routing rules that will have no effect, and about a cache that defeats the weights.
 
 For manifests, it reports what a watcher would log, which files it read or skipped, and
 which exports are encrypted. With -c it also reports services that have no gateway.
@@ -68,6 +69,7 @@ cluster: its platform, DNS, admission rules, CRDs and node architectures.`,
 // check validates each input that is given, and prints "ok" for the valid ones.
 func check(out io.Writer, file, corefile, manifests string) error {
 	var problems []error
+	var zones []string // of watcher.yaml
 	for _, c := range []struct {
 		name  string
 		check func() error
@@ -77,10 +79,16 @@ func check(out io.Writer, file, corefile, manifests string) error {
 			if err != nil {
 				return err
 			}
+			if k := c.Source.Kubernetes; k != nil {
+				zones = k.Zones
+			}
 			return watcher.Check(c, out)
 		}},
 		{corefile, func() error {
 			log.SetOutput(io.Discard) // plugins log as if they were started
+			for _, warning := range agent.Warnings(corefile, zones) {
+				_, _ = fmt.Fprintln(out, warning)
+			}
 			return agent.Check(corefile)
 		}},
 		{manifests, func() error { return watcher.CheckManifests(manifests, out) }},
