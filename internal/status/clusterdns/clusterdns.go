@@ -61,6 +61,8 @@ type Config struct {
 	Watcher, Node string
 	Logger        *slog.Logger
 	Registerer    prometheus.Registerer // nil: the metric goes nowhere
+	// HasPercentages reports whether a distribute rule splits the answers for local clients. Nil: none does.
+	HasPercentages func() bool
 }
 
 // Checker queries the cluster DNS while Run runs. A nil Checker does nothing.
@@ -147,7 +149,7 @@ func (c *Checker) waitForNextCheck(ctx context.Context, wait time.Duration) {
 	defer cancel()
 	for backoff.Sleep(ctx, repairInterval) {
 		for _, z := range c.zones {
-			resolves := z.fault == nil || z.fault.Code == "StaleDNSCache"
+			resolves := z.fault == nil || z.fault.Code == "StaleDNSCache" || z.fault.Code == "DNSAnswersCached"
 			if resolves || z.failures > repairChecks {
 				continue
 			}
@@ -185,7 +187,7 @@ func (c *Checker) Look(ctx context.Context) (wrong int) {
 	return wrong
 }
 
-// check queries one zone. It returns nil if the agents respond.
+// check queries one zone. It returns nil if the agents respond, and no cache gets in the way.
 func (c *Checker) check(ctx context.Context, zone string) *finding.Finding {
 	const forward = "(deploy/README.md, \"Configure DNS forwarding\")"
 	got, err := c.querySOA(ctx, zone, c.servers...)
@@ -199,7 +201,7 @@ func (c *Checker) check(ctx context.Context, zone string) *finding.Finding {
 	// CoreDNS writes another time into the SOA record of a zone that it answers for itself.
 	if got.soa != nil && (zone == MCSZone || !isStale(got.soa, time.Now())) {
 		c.recordForwarded(ctx, zone)
-		return nil
+		return c.checkCache(ctx, zone)
 	}
 	address := c.agentAddress(ctx)
 	var direct answer

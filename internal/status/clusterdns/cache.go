@@ -1,0 +1,73 @@
+package clusterdns
+
+import (
+	"context"
+	"fmt"
+	"net"
+	"time"
+
+	"github.com/miekg/dns"
+
+	"github.com/isthmus-dns/isthmus/internal/backoff"
+	"github.com/isthmus-dns/isthmus/internal/finding"
+)
+
+const (
+	// cacheProbeInterval is longer than a second, the unit of TTLs and serial numbers.
+	cacheProbeInterval = 1100 * time.Millisecond
+	// cacheProbes is 3, because a cached record may expire between the first two queries.
+	cacheProbes = 3
+)
+
+// checkCache reports a cache that defeats the percentages of a distribute rule. Without such a rule it reports none, because the
+// cache of some platforms cannot be turned off.
+func (c *Checker) checkCache(ctx context.Context, zone string) *finding.Finding {
+	if c.cfg.HasPercentages == nil || zone == MCSZone || !c.cfg.HasPercentages() || !c.isCached(ctx, zone) {
+		return nil
+	}
+
+	return &finding.Finding{
+		Code: "DNSAnswersCached", Severity: finding.Note,
+		Text: fmt.Sprintf("the cluster DNS caches names in %s%s, so all clients get the same cluster until the TTL ends, "+
+			"instead of the percentages of `distribute`", zone, c.onNode()),
+		Remedy: fmt.Sprintf("remove `cache` from the block that forwards %s, or add `disable success %[1]s` to it. "+
+			"Where the platform allows neither, the percentages hold only on average", zone),
+	}
+}
+
+// isCached reports whether the cluster DNS repeats an SOA record with a lower TTL. Agents always send the full TTL, and the current time
+// as the serial number. All queries use one socket, so that kube-proxy sends them to one server.
+func (c *Checker) isCached(ctx context.Context, zone string) bool {
+	if len(c.servers) == 0 {
+		return false
+	}
+
+	client := dns.Client{Timeout: timeout}
+	conn, err := client.DialContext(ctx, net.JoinHostPort(c.servers[0], c.cfg.Port))
+	if err != nil {
+		return false
+	}
+	defer conn.Close()
+
+	var last *dns.SOA
+	for i := range cacheProbes {
+		if i > 0 && !backoff.Sleep(ctx, cacheProbeInterval) {
+			return false
+		}
+
+		reply, _, err := client.ExchangeWithConnContext(ctx, new(dns.Msg).SetQuestion(dns.CanonicalName(zone), dns.TypeSOA), conn)
+		if err != nil || len(reply.Answer) == 0 {
+			return false
+		}
+		soa, ok := reply.Answer[0].(*dns.SOA)
+		if !ok {
+			return false
+		}
+
+		if last != nil && soa.Serial == last.Serial && soa.Hdr.Ttl < last.Hdr.Ttl {
+			return true
+		}
+		last = soa
+	}
+	return false
+}
