@@ -18,6 +18,7 @@ import (
 	"github.com/isthmus-dns/isthmus/internal/finding"
 	"github.com/isthmus-dns/isthmus/internal/istio"
 	"github.com/isthmus-dns/isthmus/internal/routed"
+	"github.com/isthmus-dns/isthmus/internal/rulecheck"
 	"github.com/isthmus-dns/isthmus/internal/wake"
 )
 
@@ -81,6 +82,7 @@ func (s *Source) RuleUses() []*istio.Use {
 func (s *Source) CheckRules(cluster string, table *discovery.Table, perRequest func(discovery.Key) bool) []*istio.Use {
 	world := s.controller.ruleWorld()
 	world.Cluster, world.Table, world.PerRequest, world.IsOffline = cluster, table, perRequest, true
+	world.Site = rulecheck.Offline(s.controller.local)
 	return new(istio.Judge).Decide(s.controller.ruleObjects(), world).Uses
 }
 
@@ -118,6 +120,9 @@ func (w *controller) ruleWorld() istio.World {
 	}
 	if cfg.Requests != nil {
 		world.PerRequest = cfg.Requests.PerRequest
+	}
+	if watcher, ok := cfg.Requests.(interface{ Site() rulecheck.Site }); ok {
+		world.Site = watcher.Site()
 	}
 	if w.local != nil {
 		world.Cluster = w.local.Name

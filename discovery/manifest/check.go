@@ -137,6 +137,7 @@ type Report struct {
 	Exported int
 	Pods     int                  // that identify clients
 	Records  []*discovery.Service // of those that are exported
+	Cluster  *discovery.Cluster   // its record, with the locality of the Nodes; nil without a name in the settings
 	Others   []string             // files and directories that are not read; directories end with a slash
 }
 
@@ -232,6 +233,7 @@ func Check(dir string, c kube.Config) (*Report, error) {
 	if err := source.Run(ctx, func(u discovery.Update) {
 		if cancel(); u.Whole {
 			report.Exported, report.Records = len(u.Services), u.Services
+			report.Cluster = u.Cluster
 		}
 	}); err != nil {
 		return nil, err

@@ -209,7 +209,7 @@ func (j *judgement) applyDestinationRules(all []*DestinationRule) []export.Routi
 		switch {
 		case r.policy == nil:
 		case !isActive:
-			u.block(partPolicy, r.host.service, notRouted(newNaming(r.Namespace, j.Zones), r.host.service))
+			u.block(partPolicy, r.host.service, j.notRouted(newNaming(r.Namespace, j.Zones), r.host.service))
 		default:
 			policies = append(policies, policy{r, u})
 		}
@@ -263,6 +263,15 @@ type definition struct {
 func (j *judgement) judgeSubsets(d definition) {
 	isReached := j.PerRequest(d.service) || j.isDestination[d.service]
 	d.use.omitAll(d.omitted, d.mayAlarm && isReached)
+	if j.Site.LacksTunnel { // remote clients also reach a subset only through it
+		why, _ := j.Site.TunnelBypass()
+		if !d.mayAlarm { // a real Istio may own it
+			why.Code = finding.RuleNotRouted
+		}
+		d.use.block(partSubsets, "", why)
+		return
+	}
+
 	isExportedHere := j.Table.Service(j.Cluster, d.service) != nil
 	lacksLabels := j.LacksPods && isExportedHere && slices.ContainsFunc(d.subsets, export.SubsetSelector.NeedsPodLabels)
 	if !isReached {

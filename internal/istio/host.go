@@ -165,9 +165,12 @@ func wrongNamespace(namespace string) finding.Finding {
 	return note(finding.RuleWrongNamespace, "rules for names of namespace "+namespace+" must be in that namespace", "move it there")
 }
 
-func notRouted(n naming, service discovery.Key) finding.Finding {
-	return note(finding.RuleNotRouted, "its host is an ordinary name, and the Service is not routed",
-		fmt.Sprintf("run `isthmus failover enable %s --routed`, or use %s as the host and in the clients", service, n.globalName(service)))
+func (j *judgement) notRouted(n naming, service discovery.Key) finding.Finding {
+	remedy := fmt.Sprintf("use %s as the host and in the clients", n.globalName(service))
+	if _, isBypassed := j.Site.TunnelBypass(); !isBypassed {
+		remedy = fmt.Sprintf("run `isthmus failover enable %s --routed`, or %s", service, remedy)
+	}
+	return note(finding.RuleNotRouted, "its host is an ordinary name, and the Service is not routed", remedy)
 }
 
 const remedyOptIn = "export it with an HTTP port and " + export.AnnotationBalance + "=request"

@@ -15,6 +15,7 @@ import (
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/discovery/export"
 	"github.com/isthmus-dns/isthmus/discovery/locality"
+	"github.com/isthmus-dns/isthmus/internal/rulecheck"
 )
 
 // Objects are those of one cluster, in any order.
@@ -38,6 +39,8 @@ type World struct {
 	LacksPods bool
 	// IsOffline reports that the table has only the local cluster, so that a remote one may have opted in.
 	IsOffline bool
+	// Site changes only the uses. The rules are passed on regardless, so that they apply as soon as they can.
+	Site rulecheck.Site
 }
 
 // Result is what the objects amount to.

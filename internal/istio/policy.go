@@ -12,12 +12,16 @@ import (
 	"github.com/isthmus-dns/isthmus/discovery/export"
 	"github.com/isthmus-dns/isthmus/discovery/locality"
 	"github.com/isthmus-dns/isthmus/internal/finding"
+	"github.com/isthmus-dns/isthmus/internal/rulecheck"
 )
 
 // This file combines the traffic policies of DestinationRules with `routing` in watcher.yaml, which wins setting by setting.
 
 // maxRouting is the length of the longest policy that agents accept, in bytes.
 const maxRouting = 64 << 10
+
+// The settings of a traffic policy that apply independently.
+const partLocality, partOutliers = "localityLbSetting", "outlierDetection"
 
 // policy is a DestinationRule whose traffic policy could apply.
 type policy struct {
@@ -46,7 +50,7 @@ func (j *judgement) applyPolicies(all []policy) []export.RoutingRule {
 	admitted := kept[:fit]
 	slices.SortFunc(admitted, func(x, y policy) int { return byPrecedence(x.DestinationRule, y.DestinationRule) })
 	for _, p := range admitted {
-		j.noteOverrides(p)
+		j.judgeSettings(p.use, j.noteOverrides(p))
 	}
 	return routingRules(admitted)
 }
@@ -72,25 +76,47 @@ func routingRules(all []policy) (rules []export.RoutingRule) {
 	return rules
 }
 
-// noteOverrides reports the settings of a policy that watcher.yaml replaces.
-func (j *judgement) noteOverrides(p policy) {
-	remains := true
+// noteOverrides reports the settings of a policy that watcher.yaml replaces, and returns those that remain for at least some services.
+func (j *judgement) noteOverrides(p policy) locality.Rules {
+	remaining := p.policy.Rules
 	for _, o := range j.Routing.Services {
 		match := intersect(o.Match, p.policy.Match)
 		if match == "" {
 			continue
 		}
-		_, lost, hasRest := combine(o.Rules, p.policy.Rules)
+		_, lost, _ := combine(o.Rules, p.policy.Rules)
 		if len(lost) > 0 {
 			why := note(finding.RuleOverridden, "the entry "+o.Match+" of routing.services in watcher.yaml takes precedence", "remove the setting there")
 			p.use.block(strings.Join(lost, " and "), "", why)
 		}
 		if match == p.policy.Match { // later entries never match
-			remains = hasRest
+			if slices.Contains(lost, partLocality) {
+				remaining.Distribute, remaining.Failover = nil, nil
+			}
+			if slices.Contains(lost, partOutliers) {
+				remaining.Outliers = nil
+			}
 			break
 		}
 	}
-	p.use.applies = p.use.applies || remains
+	return remaining
+}
+
+// judgeSettings reports the settings of a policy that can have no effect in this cluster.
+func (j *judgement) judgeSettings(u *Use, settings locality.Rules) {
+	gaps, isInert := j.Site.Localities(settings)
+	for _, gap := range gaps {
+		u.block(partLocality+"."+gap.Field, "", gap.Finding)
+	}
+	hasLocalities := settings.Distribute != nil || settings.Failover != nil
+	u.applies = u.applies || hasLocalities && !isInert
+
+	why, isBypassed := j.Site.TunnelBypass()
+	if isBypassed && rulecheck.Ejects(settings) {
+		u.block(partOutliers, "", why)
+	} else if settings.Outliers != nil {
+		u.applies = true
+	}
 }
 
 // intersect returns the pattern for the services that an entry of watcher.yaml and a rule have in common, or "". A rule is for one
@@ -120,7 +146,7 @@ func combine(entry, rule locality.Rules) (_ locality.Rules, lost []string, hasRe
 	switch {
 	case rule.Distribute == nil && rule.Failover == nil:
 	case entry.Distribute != nil || entry.Failover != nil || entry.Order != "":
-		lost = append(lost, "localityLbSetting")
+		lost = append(lost, partLocality)
 	default:
 		entry.Distribute, entry.Failover = rule.Distribute, rule.Failover
 		hasRest = true
@@ -128,7 +154,7 @@ func combine(entry, rule locality.Rules) (_ locality.Rules, lost []string, hasRe
 	switch {
 	case rule.Outliers == nil:
 	case entry.Outliers != nil:
-		lost = append(lost, "outlierDetection")
+		lost = append(lost, partOutliers)
 	default:
 		entry.Outliers = rule.Outliers
 		hasRest = true

@@ -55,8 +55,9 @@ func (j *judgement) applyVirtualServices(all []*VirtualService, last *encodedRul
 		last.hosts = hosts
 		last.text, last.fit = httprule.Fit(hosts)
 	}
+	_, isBypassed := j.Site.TunnelBypass()
 	for _, b := range admitted[:last.fit] {
-		b.use.applies = b.use.applies || len(b.rules.Rules) > 0
+		b.use.applies = b.use.applies || len(b.rules.Rules) > 0 && !isBypassed
 		j.checkDestinations(&b)
 	}
 	for _, b := range slices.Concat(admitted[last.fit:], refused) {
@@ -97,6 +98,12 @@ func (j *judgement) bind(v *VirtualService) (all []binding) {
 		service, why := j.refuseHost(names, &b)
 		mayOptInRemotely := why.Code == finding.RuleUnused && j.IsOffline && !b.isOrdinary()
 		mayAlarm = mayAlarm || why.Code == "" || mayOptInRemotely
+
+		bypass, isBypassed := j.Site.TunnelBypass()
+		if isBypassed && service != "" && why.Code != finding.RuleWrongNamespace {
+			u.block(h.part(), "", bypass)
+		}
+
 		if why.Code != "" {
 			u.block(h.part(), service, why)
 			continue
@@ -132,7 +139,7 @@ func (j *judgement) refuseHost(names naming, b *binding) (discovery.Key, finding
 	case namespace != b.Namespace:
 		return service, wrongNamespace(namespace)
 	case form == formOrdinary && !j.IsRouted(service):
-		return service, notRouted(names, service)
+		return service, j.notRouted(names, service)
 	case !j.PerRequest(service):
 		return service, note(finding.RuleUnused, "it is not routed per request", remedyOptIn)
 	}

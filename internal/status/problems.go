@@ -61,6 +61,7 @@ var statusChecks = []func(*findings){
 	(*findings).checkEndpoints,
 	(*findings).checkExports,
 	(*findings).checkRules,
+	(*findings).checkIdleRules,
 	(*findings).checkPublishedObjects,
 	(*findings).checkCertificateRenewal,
 	(*findings).checkConfig,

@@ -232,6 +232,7 @@ func (s *State) addLocalFindings(local string, e *answer.Explanation) {
 		for _, fault := range s.DNS {
 			e.Problems = append(e.Problems, fault.Error())
 		}
+		s.addIdleRules(e)
 		s.addRoutingObjects(e)
 		if s.RoutedBy != nil {
 			by = s.RoutedBy(discovery.Key(e.Service))

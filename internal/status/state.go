@@ -8,6 +8,7 @@ import (
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/discovery/answer"
 	"github.com/isthmus-dns/isthmus/discovery/kube"
+	"github.com/isthmus-dns/isthmus/discovery/locality"
 	"github.com/isthmus-dns/isthmus/discovery/probe"
 	"github.com/isthmus-dns/isthmus/gossip/replica"
 	"github.com/isthmus-dns/isthmus/internal/failover"
@@ -15,6 +16,7 @@ import (
 	"github.com/isthmus-dns/isthmus/internal/istio"
 	"github.com/isthmus-dns/isthmus/internal/pods"
 	"github.com/isthmus-dns/isthmus/internal/publish/steer"
+	"github.com/isthmus-dns/isthmus/internal/rulecheck"
 	"github.com/isthmus-dns/isthmus/internal/status/api"
 	"github.com/isthmus-dns/isthmus/internal/status/impact"
 	"github.com/isthmus-dns/isthmus/internal/tunnel"
@@ -94,6 +96,9 @@ type State struct {
 	RoutedBy func(discovery.Key) string
 	// RuleUses say how far each routing object applies.
 	RuleUses []*istio.Use
+	// Routing is that of watcher.yaml, and Site decides which of its rules can have an effect.
+	Routing locality.Routing
+	Site    rulecheck.Site
 	// Gaps finds ports that clients miss in some clusters. It walks over the whole table. Nil finds none.
 	Gaps func() []answer.Gap
 	// NoVirtualIP is how many services have no virtual IP because of import.maxVirtualIPs.

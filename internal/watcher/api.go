@@ -69,6 +69,10 @@ func (w *Watcher) state() status.State {
 		s.Members = append(s.Members, api.Member{Name: m.Name, Cluster: m.Cluster, Address: m.Addr, Self: m.Self})
 	}
 	s.Absent = w.absent.update(absent)
+	s.Site, s.Routing = w.site(), c.Routing
+	if len(absent) > 0 { // a rule may be for one of them
+		s.Site.Table = nil
+	}
 	s.OwnRevoked = w.identity.Ledger().CheckOwn(c.Cluster)
 	for _, r := range w.identity.Ledger().Revocations() {
 		s.Revoked, s.RevokedClusters[r.Cluster] = append(s.Revoked, r.String()), true

@@ -1,6 +1,7 @@
 package watcher
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"io"
@@ -36,8 +37,9 @@ func Check(c *config.Config, out io.Writer) error {
 			problems = append(problems, c.Problem("proxy.passwordFile", "%v; write the proxy's password to it", err))
 		}
 	}
+	record := c.Record()
 	if m := c.Source.Manifests; m != nil {
-		found, err := checkManifestDir(out, m.Dir, kube.Config{
+		published, found, err := checkManifestDir(out, m.Dir, kube.Config{
 			Options: exportOptions(c, true),
 			Settings: kube.Settings{
 				Gateways: c.Entries(), Expose: new(c.Expose.Wanted()),
@@ -48,9 +50,12 @@ func Check(c *config.Config, out io.Writer) error {
 			err = c.Problem("source.manifests.dir", "%v", err)
 		}
 		problems = append(problems, found, err)
+		record = cmp.Or(published, record)
 	} else if errors.Join(problems...) == nil {
 		fmt.Fprintln(out, encryptionPolicy(c))
 	}
+	warnOfIdleRules(out, c, record)
+
 	// Without a kubeconfig, the watcher uses its Pod's account, which is not here.
 	if k := c.Source.Kubernetes; k != nil && k.Kubeconfig != "" {
 		if _, err := kube.Connect(k.Kubeconfig, k.Context); err != nil {
@@ -62,19 +67,19 @@ func Check(c *config.Config, out io.Writer) error {
 
 // CheckManifests validates a directory of manifests as [Check] does, without knowing the cluster's gateways.
 func CheckManifests(dir string, out io.Writer) error {
-	found, err := checkManifestDir(out, dir, kube.Config{Options: export.Options{AllowLoopback: true}})
+	_, found, err := checkManifestDir(out, dir, kube.Config{Options: export.Options{AllowLoopback: true}})
 	if err != nil {
 		return fmt.Errorf("%w; name a directory of manifests", err)
 	}
 	return found
 }
 
-// checkManifestDir returns the problems that a watcher would log for a directory, one per line. err means that the directory
-// cannot be read. Callers allow loopback addresses, which the demo's manifests use.
-func checkManifestDir(out io.Writer, dir string, c kube.Config) (found, err error) {
+// checkManifestDir returns the cluster's record, if it has one, and the problems that a watcher would log for a directory, one per
+// line. err means that the directory cannot be read. Callers allow loopback addresses, which the demo's manifests use.
+func checkManifestDir(out io.Writer, dir string, c kube.Config) (_ *discovery.Cluster, found, err error) {
 	report, err := manifest.Check(dir, c)
 	if err != nil {
-		return nil, err
+		return nil, nil, err
 	}
 	for _, p := range slices.Concat(report.Notes, report.Rules) {
 		p.File = filepath.Join(dir, p.File)
@@ -87,10 +92,10 @@ func checkManifestDir(out io.Writer, dir string, c kube.Config) (found, err erro
 		problems = append(problems, errors.New(p.String()))
 	}
 	if len(problems) > 0 {
-		return errors.Join(problems...), nil
+		return report.Cluster, errors.Join(problems...), nil
 	}
 	listEncryption(out, dir, c.Settings.Cluster, report.Records)
-	return nil, nil
+	return report.Cluster, nil, nil
 }
 
 // encryptionPolicy says which exports a configuration encrypts.

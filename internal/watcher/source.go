@@ -140,7 +140,7 @@ func (w *Watcher) newKubernetes(config kube.Config) (source, error) {
 		w.dns = clusterdns.New(clusterdns.Config{
 			Zones: zones, Client: clients.Kubernetes, Namespace: namespace, Watcher: w.member, Node: os.Getenv("NODE_NAME"),
 			MCS:    func() bool { return w.live.Load().MCS },
-			Logger: w.log, Registerer: w.metrics,
+			Logger: w.log, Registerer: w.metrics, HasPercentages: w.hasPercentages,
 		})
 	}
 	return local, nil

@@ -1,0 +1,71 @@
+package watcher
+
+import (
+	"fmt"
+	"io"
+
+	"github.com/isthmus-dns/isthmus/discovery"
+	"github.com/isthmus-dns/isthmus/discovery/locality"
+	"github.com/isthmus-dns/isthmus/internal/config"
+	"github.com/isthmus-dns/isthmus/internal/rulecheck"
+)
+
+// site returns what decides whether routing rules can have an effect. It knows nothing until the cluster has published its record.
+func (w *Watcher) site() rulecheck.Site {
+	c, records := w.live.Load(), *w.table.Records()
+	local := discovery.FindCluster(records, c.Cluster)
+	if local == nil {
+		return rulecheck.Site{}
+	}
+
+	s := rulecheck.Site{
+		Local:           local,
+		HasKubernetes:   c.Source.Kubernetes != nil,
+		LacksTunnel:     len(local.Tunnel) == 0 && !w.virtual.hasTunnelService(), // its load balancer may be pending
+		LacksVirtualIPs: c.Import.VirtualIPs == discovery.VirtualIPsNever,
+	}
+
+	// A watcher without seeds has a complete table at once, although the remote clusters have yet to connect.
+	if w.table.Complete() && len(records) > 1 {
+		s.Table = w.table
+	}
+	return s
+}
+
+// hasTunnelService reports whether a tunnel is installed in Kubernetes.
+func (v *virtualIPs) hasTunnelService() bool {
+	return v.local != nil && v.local.Service(discovery.MakeKey(v.namespace, tunnelService)) != nil
+}
+
+// Site tells the source what routing objects are judged by.
+func (r requestRouting) Site() rulecheck.Site { return r.site() }
+
+// hasPercentages reports whether a distribute rule splits the answers for local clients.
+func (w *Watcher) hasPercentages() bool {
+	viewer := w.replica.View()
+	if viewer == nil {
+		return false
+	}
+
+	routing, _ := locality.DecodeRouting(viewer.Routing) // this watcher has encoded it
+	return rulecheck.Splits(routing, viewer.Locality)
+}
+
+// warnOfIdleRules prints the settings of `routing` that will have no effect, as far as the files show that. record is the cluster's.
+func warnOfIdleRules(out io.Writer, c *config.Config, record *discovery.Cluster) {
+	site := rulecheck.Offline(record)
+	site.LacksVirtualIPs = c.Import.VirtualIPs == discovery.VirtualIPsNever
+
+	// Only the API server knows the tunnel and the labels of the nodes.
+	if c.Source.Kubernetes != nil {
+		site.HasKubernetes = true
+		site.LacksTunnel = false
+		if record.Locality == (discovery.Locality{}) {
+			site.Local = nil
+		}
+	}
+
+	for _, found := range site.Routing(c.Routing) {
+		fmt.Fprintln(out, c.Problem(found.Subject.Object, "warning: %v", found))
+	}
+}
