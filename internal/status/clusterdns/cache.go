@@ -19,20 +19,27 @@ const (
 	cacheProbes = 3
 )
 
-// checkCache reports a cache that defeats the percentages of a distribute rule. Without such a rule it reports none, because the
-// cache of some platforms cannot be turned off.
-func (c *Checker) checkCache(ctx context.Context, zone string) *finding.Finding {
-	if c.cfg.HasPercentages == nil || zone == MCSZone || !c.cfg.HasPercentages() || !c.isCached(ctx, zone) {
-		return nil
-	}
+// findCaches records the zones whose cache defeats the percentages of a distribute rule. Without such a rule it looks for none, because
+// the cache of some platforms cannot be turned off.
+func (c *Checker) findCaches(ctx context.Context) {
+	hasPercentages := c.cfg.HasPercentages != nil && c.cfg.HasPercentages()
 
-	return &finding.Finding{
-		Code: "DNSAnswersCached", Severity: finding.Note,
-		Text: fmt.Sprintf("the cluster DNS caches names in %s%s, so all clients get the same cluster until the TTL ends, "+
-			"instead of the percentages of `distribute`", zone, c.onNode()),
-		Remedy: fmt.Sprintf("remove `cache` from the block that forwards %s, or add `disable success %[1]s` to it. "+
-			"Where the platform allows neither, the percentages hold only on average", zone),
+	var found []finding.Finding
+	for _, z := range c.zones {
+		isForwarded := z.failures == 0 && z.name != MCSZone
+		if !hasPercentages || !isForwarded || !c.isCached(ctx, z.name) {
+			continue
+		}
+
+		found = append(found, finding.Finding{
+			Code: "DNSAnswersCached", Severity: finding.Note,
+			Text: fmt.Sprintf("the cluster DNS caches names in %s%s, so all clients get the same cluster until the TTL ends, "+
+				"instead of the percentages of `distribute`", z.name, c.onNode()),
+			Remedy: fmt.Sprintf("remove `cache` from the block that forwards %s, or name %[1]s in its `disable success` line. "+
+				"Where the platform allows neither, the percentages hold only on average", z.name),
+		})
 	}
+	c.caches.Store(&found)
 }
 
 // isCached reports whether the cluster DNS repeats an SOA record with a lower TTL. Agents always send the full TTL, and the current time

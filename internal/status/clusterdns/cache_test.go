@@ -35,9 +35,7 @@ func TestCacheDefeatsPercentages(t *testing.T) {
 			Logger: slog.New(slog.DiscardHandler), HasPercentages: func() bool { return hasPercentages },
 		})
 		look := func() []finding.Finding {
-			for range failureThreshold {
-				c.Look(t.Context())
-			}
+			c.Look(t.Context())
 			return c.Findings()
 		}
 		require.Empty(t, look(), "no rule suffers")
@@ -46,7 +44,10 @@ func TestCacheDefeatsPercentages(t *testing.T) {
 		got := look()
 		require.Len(t, got, 1)
 		require.Equal(t, finding.Note, got[0].Severity)
-		require.Contains(t, got[0].Remedy, "`disable success global`")
+		require.Contains(t, got[0].Remedy, "name global in its `disable success` line")
+
+		cluster.now(rcode(dns.RcodeServerFailure))
+		require.Empty(t, look(), "a cache does not turn a single failure into a problem")
 
 		cluster.now(agents)
 		require.Empty(t, look(), "agents whose clocks differ may send the same serial number")

@@ -72,6 +72,7 @@ type Checker struct {
 	zones     []*zone
 	forwarded map[string]bool // zones that were ever forwarded to the agents; only Run uses it
 	faults    atomic.Pointer[[]finding.Finding]
+	caches    atomic.Pointer[[]finding.Finding] // notes, which do not count as failures of their zones
 }
 
 // zone is what is known of a zone. Only Run uses it.
@@ -98,6 +99,7 @@ func New(c Config) *Checker {
 		checker.zones = append(checker.zones, &zone{name: MCSZone, unused: func() bool { return !c.MCS() }})
 	}
 	checker.faults.Store(new([]finding.Finding))
+	checker.caches.Store(new([]finding.Finding))
 	if c.Registerer != nil {
 		c.Registerer.MustRegister(prometheus.NewGaugeFunc(prometheus.GaugeOpts{
 			Name: "isthmus_cluster_dns_faults",
@@ -121,7 +123,7 @@ func (c *Checker) Findings() []finding.Finding {
 	if c == nil {
 		return nil
 	}
-	return *c.faults.Load()
+	return slices.Concat(*c.faults.Load(), *c.caches.Load())
 }
 
 // Run checks periodically until ctx ends.
@@ -149,7 +151,7 @@ func (c *Checker) waitForNextCheck(ctx context.Context, wait time.Duration) {
 	defer cancel()
 	for backoff.Sleep(ctx, repairInterval) {
 		for _, z := range c.zones {
-			resolves := z.fault == nil || z.fault.Code == "StaleDNSCache" || z.fault.Code == "DNSAnswersCached"
+			resolves := z.fault == nil || z.fault.Code == "StaleDNSCache"
 			if resolves || z.failures > repairChecks {
 				continue
 			}
@@ -184,10 +186,12 @@ func (c *Checker) Look(ctx context.Context) (wrong int) {
 		wrong = max(wrong, z.failures)
 	}
 	c.faults.Store(&faults)
+
+	c.findCaches(ctx) // last, because it takes seconds
 	return wrong
 }
 
-// check queries one zone. It returns nil if the agents respond, and no cache gets in the way.
+// check queries one zone. It returns nil if the agents respond.
 func (c *Checker) check(ctx context.Context, zone string) *finding.Finding {
 	const forward = "(deploy/README.md, \"Configure DNS forwarding\")"
 	got, err := c.querySOA(ctx, zone, c.servers...)
@@ -201,7 +205,7 @@ func (c *Checker) check(ctx context.Context, zone string) *finding.Finding {
 	// CoreDNS writes another time into the SOA record of a zone that it answers for itself.
 	if got.soa != nil && (zone == MCSZone || !isStale(got.soa, time.Now())) {
 		c.recordForwarded(ctx, zone)
-		return c.checkCache(ctx, zone)
+		return nil
 	}
 	address := c.agentAddress(ctx)
 	var direct answer
