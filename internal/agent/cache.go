@@ -43,7 +43,8 @@ func Warnings(file string, zones []string) (all []string) {
 		isHarmless := func(zone string) bool { return answered.Matches(zone) != "" || !c.keeps(zone) }
 		if cached := slices.DeleteFunc(forwardedZones(b, zones), isHarmless); len(cached) > 0 {
 			at := b.Tokens["cache"][0]
-			all = append(all, fmt.Sprintf("%s:%d: %s", cmp.Or(at.File, file), at.Line, c.describe(cached))) // only imported tokens have a file
+			source := cmp.Or(at.File, file) // only imported tokens have a file
+			all = append(all, fmt.Sprintf("%s:%d: %s", source, at.Line, c.describe(cached)))
 		}
 	}
 	return all

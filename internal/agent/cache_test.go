@@ -16,7 +16,8 @@ func TestCacheWarnings(t *testing.T) {
 
 	for name, test := range map[string]struct{ text, cache, want, fixed string }{
 		"Istio's block": {
-			"global:53 {\n errors\n CACHE\n" + forward + "}", "cache 30", "Corefile:3: warning: .* in global .*add `disable success global`", disabled,
+			"global:53 {\n errors\n CACHE\n" + forward + "}", "cache 30",
+			"Corefile:3: warning: .* in global .*add `disable success global`", disabled,
 		},
 		"in the main block": {
 			".:53 {\n k8s_external a.test\n CACHE\n forward global 10.96.0.53\n forward . /etc/resolv.conf\n}",
@@ -24,13 +25,19 @@ func TestCacheWarnings(t *testing.T) {
 			"cache 30 {\n disable success cluster.local global\n }",
 		},
 		"two zones": {
-			"Global. clusterset.local {\n CACHE\n" + forward + "}", disabled, "in clusterset.local .*`disable success global clusterset.local`",
+			"Global. clusterset.local {\n CACHE\n" + forward + "}", disabled,
+			"in clusterset.local .*`disable success global clusterset.local`",
 			"cache {\n disable success global clusterset.local\n }",
 		},
-		"a namespace": {"shop.global {\n CACHE\n" + forward + "}", "cache", "`disable success shop.global`", "cache {\n disable success\n }"},
-		"a snippet":   {"(common) {\n CACHE\n}\nglobal {\n import common\n" + forward + "}", "cache 5 shop.global", "Corefile:2: ", disabled},
+		"a namespace": {
+			"shop.global {\n CACHE\n" + forward + "}", "cache", "`disable success shop.global`", "cache {\n disable success\n }",
+		},
+		"a snippet": {
+			"(common) {\n CACHE\n}\nglobal {\n import common\n" + forward + "}", "cache 5 shop.global", "Corefile:2: ", disabled,
+		},
 		"a later line": {
-			"global {\n CACHE\n" + forward + "}", "cache {\n disable success global\n disable success a.test\n }", "a.test global`", disabled,
+			"global {\n CACHE\n" + forward + "}", "cache {\n disable success global\n disable success a.test\n }", "a.test global`",
+			disabled,
 		},
 		"a zone of watcher.yaml": {"mesh.test {\n CACHE\n grpc . 10.96.0.53\n}", "cache", "in mesh.test ", ""},
 		"a zone of another block": {

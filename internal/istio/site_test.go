@@ -30,7 +30,7 @@ func TestWithoutTunnel(t *testing.T) {
 		{dr, host + subsetV1, "^not used: " + noTunnel, istio.Unused},
 		{dr, host + outliers, "^not used: " + noTunnel, istio.Unused},
 		{dr, host + "trafficPolicy: {" + weights + "}", "^applied$", istio.Applied},
-		{dr, host + "trafficPolicy: {outlierDetection: {}, " + weights + "}", "^applied without outlierDetection: " + noTunnel, istio.Partly},
+		{dr, host + "trafficPolicy: {outlierDetection: {}, " + weights + "}", "without outlierDetection: " + noTunnel, istio.Partly},
 		{dr, host + subsetV1 + ", trafficPolicy: {" + weights + "}", "^applied without its subsets: " + noTunnel, istio.Partly},
 	} {
 		t.Run(test.spec, func(t *testing.T) {

@@ -255,7 +255,7 @@ func (s Site) remedyTarget(l list, i int, p pattern) string {
 		return didYouMean(l.write(discovery.Locality(p.Pattern)))
 	}
 	slices.Sort(regions)
-	return "correct or remove it, unless a cluster will join there. The regions are " + finding.JoinFirst(regions) + ": see `isthmus status`"
+	return "correct or remove it, unless a cluster will join there. The regions are " + finding.JoinFirst(regions)
 }
 
 // correct returns the edit that would make a pattern match a cluster that it resembles, or "".

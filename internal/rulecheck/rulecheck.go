@@ -168,7 +168,7 @@ func checkMatch(match string, earlier []locality.Override, exported []string) (_
 	for i, other := range earlier {
 		// Only a wildcard matches a wildcard, so the earlier entry then has all services of this one.
 		if matches(other.Match, match) {
-			text := fmt.Sprintf("not used: %s (%s) comes first, and a service follows only the first entry that matches", entryPath(i), other.Match)
+			text := fmt.Sprintf("not used: %s (%s) comes first, and only the first match applies", entryPath(i), other.Match)
 			return note(finding.RuleUnmatched, text, "move this entry before that one"), true
 		}
 	}

@@ -70,8 +70,10 @@ func TestRemedies(t *testing.T) {
 			"west= east=us-east1", eightyWest, "^routing.distribute.0..from: west has no locality.*set `locality: REGION` in watcher.yaml$",
 			[2]string{"west=", "west=us-west1"},
 		},
-		"no locality, offline":  {"west=", eightyWest, "west has no locality", [2]string{"west=", "west=us-west1"}},
-		"no locality, failover": {"west=", failoverOut, "^routing.failover.0..from: west has no locality", [2]string{"west=", "west=us-west1"}},
+		"no locality, offline": {"west=", eightyWest, "west has no locality", [2]string{"west=", "west=us-west1"}},
+		"no locality, failover": {
+			"west=", failoverOut, "^routing.failover.0..from: west has no locality", [2]string{"west=", "west=us-west1"},
+		},
 		"no locality, one service": {
 			"west=", "services: [{match: shop/web, " + eightyWest + "}]", "^routing.services.0..distribute.0..from: west has no locality",
 			[2]string{"west=", "west=us-west1"},
@@ -82,29 +84,41 @@ func TestRemedies(t *testing.T) {
 		},
 		"no locality, a default rule": {
 			"west= east=us-east1", `distribute: [{from: "*", to: {"*": 100}}, {from: us-west1, to: {us-east1: 100}}]`,
-			`^routing.distribute.1..from: "us-west1" does not match west \(no locality\).*set .locality`, [2]string{"west=", "west=us-west1"},
+			`^routing.distribute.1..from: "us-west1" does not match west \(no locality\).*set .locality`,
+			[2]string{"west=", "west=us-west1"},
 		},
 		"no remote locality": {
-			"west=us-west1 east=", eightyWest, `^routing.distribute.0..to: no cluster is in "us-east1/\*".*east has no locality: .* its watcher.yaml`,
+			"west=us-west1 east=", eightyWest,
+			`^routing.distribute.0..to: no cluster is in "us-east1/\*".*east has no locality: .* its watcher.yaml`,
 			[2]string{"east=", "east=us-east1"},
 		},
-		"misspelt target": {fleet, split("us-west1", "us-west1", "us-esat1/*"), `did you mean "us-east1/\*"`, [2]string{"esat", "east"}},
-		"wrong number":    {fleet, split("us-west1", "us-west1", "us-east4/*"), `did you mean "us-east1/\*"`, [2]string{"east4", "east1"}},
-		"misspelt local target": {
-			"west=us-west1", split("us-west1", "us-west-1", "us-east1"), `does not match west.*did you mean "us-west1/\*"`, [2]string{"t-1", "t1"},
+		"misspelt target": {
+			fleet, split("us-west1", "us-west1", "us-esat1/*"), `did you mean "us-east1/\*"`, [2]string{"esat", "east"},
 		},
-		"misspelt source": {"west=us-west1", split("US-west1", "us-west1", "us-east1"), `from: .*did you mean "us-west1/\*"`, [2]string{"US", "us"}},
+		"wrong number": {
+			fleet, split("us-west1", "us-west1", "us-east4/*"), `did you mean "us-east1/\*"`, [2]string{"east4", "east1"},
+		},
+		"misspelt local target": {
+			"west=us-west1", split("us-west1", "us-west-1", "us-east1"), `does not match west.*did you mean "us-west1/\*"`,
+			[2]string{"t-1", "t1"},
+		},
+		"misspelt source": {
+			"west=us-west1", split("US-west1", "us-west1", "us-east1"), `from: .*did you mean "us-west1/\*"`, [2]string{"US", "us"},
+		},
 		"misspelt failover": {
-			fleet, "failover: [{from: us-west1, to: [useast1]}]", `failover skips it: did you mean "us-east1"`, [2]string{"useast", "us-east"},
+			fleet, "failover: [{from: us-west1, to: [useast1]}]", `failover skips it: did you mean "us-east1"`,
+			[2]string{"useast", "us-east"},
 		},
 		"misspelt zone": {
-			zonedFleet, split("us-west1", "us-west1", "us-east1/us-east1b"), `did you mean "us-east1/us-east1-b/\*"`, [2]string{"1b", "1-b"},
+			zonedFleet, split("us-west1", "us-west1", "us-east1/us-east1b"), `did you mean "us-east1/us-east1-b/\*"`,
+			[2]string{"1b", "1-b"},
 		},
 		"cluster as target": {
 			fleet, split("us-west1", "us-west1", "east/*"), `east is a cluster: write "us-east1/\*"`, [2]string{`"east/`, `"us-east1/`},
 		},
 		"cluster as source": {
-			"west=us-west1", split("west", "us-west1", "us-east1"), `west is a cluster: write "us-west1/\*"`, [2]string{`"west"`, "us-west1/*"},
+			"west=us-west1", split("west", "us-west1", "us-east1"), `west is a cluster: write "us-west1/\*"`,
+			[2]string{`"west"`, "us-west1/*"},
 		},
 		"cluster without locality as target": {
 			"west=us-west1 east=", split("*", "us-west1", "east"), "the cluster east has none: set", [2]string{"east=", "east=east"},
@@ -117,16 +131,20 @@ func TestRemedies(t *testing.T) {
 			fleet, split("us-west1/a/*", "us-west1", "us-east1"), `west has no zone.*write "us-west1/\*"`, [2]string{"/a/", "/"},
 		},
 		"unknown target": {
-			fleet, split("us-west1", "us-west1", "asia"), "correct or remove it.*The regions are us-east1, us-west1", [2]string{"asia", "us-east1"},
+			fleet, split("us-west1", "us-west1", "asia"), "correct or remove it.*The regions are us-east1, us-west1",
+			[2]string{"asia", "us-east1"},
 		},
 		"unknown source": {
 			fleet, split("oregon", "us-west1", "us-east1"), `no .from. of distribute matches any cluster.*write "us-west1/\*"`,
 			[2]string{"oregon", "us-west1/*"},
 		},
-		"misspelt service": {fleet, "services: [{match: shop/wbe}]", `^routing.services.0..match: .*did you mean "shop/web"`, [2]string{"wbe", "web"}},
+		"misspelt service": {
+			fleet, "services: [{match: shop/wbe}]", `^routing.services.0..match: .*did you mean "shop/web"`, [2]string{"wbe", "web"},
+		},
 		"reversed service": {fleet, "services: [{match: web/shop}]", `did you mean "shop/web"`, [2]string{"web/shop", "shop/web"}},
 		"shadowed entry": {
-			"west=", "services: [{match: shop/*}, {match: shop/w*}]", `^routing.services.1..match: not used: routing.services.0. \(shop/\*\) comes first`,
+			"west=", "services: [{match: shop/*}, {match: shop/w*}]",
+			`^routing.services.1..match: not used: routing.services.0. \(shop/\*\) comes first`,
 			[2]string{"shop/*}, {match: shop/w*", "shop/w*}, {match: shop/*"},
 		},
 	} {

@@ -69,7 +69,8 @@ func (w *Watcher) state() status.State {
 		s.Members = append(s.Members, api.Member{Name: m.Name, Cluster: m.Cluster, Address: m.Addr, Self: m.Self})
 	}
 	s.Absent = w.absent.update(absent)
-	s.Site, s.Routing = w.site(), c.Routing
+	s.Routing = c.Routing
+	s.Site = w.site()
 	if len(absent) > 0 { // a rule may be for one of them
 		s.Site.Table = nil
 	}

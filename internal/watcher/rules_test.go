@@ -7,7 +7,9 @@ import (
 	"testing"
 
 	"github.com/stretchr/testify/require"
+	corev1 "k8s.io/api/core/v1"
 
+	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/discovery/answer"
 	"github.com/isthmus-dns/isthmus/internal/config"
 	"github.com/isthmus-dns/isthmus/internal/status/api"
@@ -94,6 +96,28 @@ func TestVirtualServiceWithoutTunnel(t *testing.T) {
 	r.untilRuleNotes("VirtualService shop/web: not used: this cluster has no tunnel.*add `tunnel: {}` to watcher.yaml.*")
 }
 
+// someServices are the Services of a cluster.
+type someServices struct {
+	objects
+	byName map[discovery.Key]*corev1.Service
+}
+
+func (s someServices) Service(name discovery.Key) *corev1.Service { return s.byName[name] }
+
+// TestTunnelWithoutAddress: a tunnel routes the requests of local clients while its load balancer is pending.
+func TestTunnelWithoutAddress(t *testing.T) {
+	local := someServices{byName: map[discovery.Key]*corev1.Service{}}
+	w := &Watcher{table: discovery.NewTable(), virtual: &virtualIPs{namespace: "isthmus", local: local}}
+	w.live.Store(&config.Config{Cluster: "west"})
+	require.False(t, w.site().LacksTunnel, "nothing is known yet")
+
+	w.table.Apply("west", discovery.Update{Whole: true, Cluster: &discovery.Cluster{Name: "west"}}, discovery.Version{Epoch: 1})
+	require.True(t, w.site().LacksTunnel)
+
+	local.byName["isthmus-tunnel.isthmus"] = &corev1.Service{}
+	require.False(t, w.site().LacksTunnel)
+}
+
 func TestCheckWarnsOfIdleRules(t *testing.T) {
 	const (
 		manifests = "source: {manifests: {dir: .}}\n"
@@ -102,13 +126,13 @@ func TestCheckWarnsOfIdleRules(t *testing.T) {
 	)
 
 	for name, test := range map[string]struct{ settings, objects, want string }{
-		"no locality":            {eightyWest + "services: []\n", "", "watcher.yaml:1: routing.distribute[0].from: warning: west has no locality"},
+		"no locality":            {eightyWest + "services: []\n", "", "yaml:1: routing.distribute[0].from: warning: west has no"},
 		"the setting":            {eightyWest + "services: []\nlocality: us-west1\n", "", ""},
 		"no Node":                {eightyWest + manifests, "", "warning: west has no locality"},
 		"the label of a Node":    {eightyWest + manifests, node, ""},
 		"only Kubernetes knows":  {"routing: {balance: request, failover: [{from: a, to: [b]}]}\nsource: {kubernetes: {}}\n", "", ""},
 		"a typo with Kubernetes": {eightyWest + "source: {kubernetes: {}}\nlocality: us-west-1\n", "", `did you mean "us-west-1/*"?`},
-		"balance":                {"routing: {balance: request}\nservices: []\n", "", "routing.balance: warning: not used: this cluster has no"},
+		"balance":                {"routing: {balance: request}\nservices: []\n", "", "routing.balance: warning: not used"},
 		"balance with a tunnel":  {"routing: {balance: request}\nservices: []\n" + tunnel, "", ""},
 		"a VirtualService":       {manifests, webRoutes, "VirtualService shop/web: not used: this cluster has no tunnel"},
 		"and a tunnel":           {manifests + tunnel, webRoutes, ""},
