@@ -115,6 +115,7 @@ func statusSources(t *testing.T) (parsed []*ast.File) {
 	require.NoError(t, err)
 	files = append(files, "../internal/status/clusterdns/clusterdns.go", "../discovery/probe/snapshot.go", "../gossip/join.go",
 		"../gossip/replica/archive.go", "../gossip/replica/network.go", "../gossip/replica/internal/exchange/pulls.go", "../gossip/transport/internal/duplicate/duplicate.go")
+	files = append(files, "../internal/status/clusterdns/cache.go", "../internal/rulecheck/rulecheck.go")
 	for _, name := range files {
 		if !strings.HasSuffix(name, "_test.go") {
 			file, err := parser.ParseFile(token.NewFileSet(), name, nil, 0)
@@ -130,7 +131,7 @@ func findingArguments(call *ast.CallExpr) (code, text ast.Node) {
 	switch types.ExprString(call.Fun) {
 	case "f.add", "f.note", "add": // a code, a cluster, a remedy and the text
 		return call.Args[0], call.Args[3]
-	case "finding.New":
+	case "finding.New", "note":
 		return call.Args[0], call.Args[1]
 	}
 	return nil, nil

@@ -98,14 +98,14 @@ func (s Site) Service(configured, merged locality.Routing, service discovery.Key
 
 // checkRules returns the findings about the settings at one path.
 func (s Site) checkRules(at string, r locality.Rules) (all []finding.Finding) {
-	add := func(field string, why finding.Finding) {
+	report := func(field string, why finding.Finding) {
 		why.Subject.Object = at + "." + field
 		all = append(all, why)
 	}
 
 	gaps, _ := s.Localities(r)
 	for _, gap := range gaps {
-		add(gap.Field, gap.Finding)
+		report(gap.Field, gap.Finding)
 	}
 
 	why, isBypassed := s.TunnelBypass()
@@ -114,13 +114,13 @@ func (s Site) checkRules(at string, r locality.Rules) (all []finding.Finding) {
 	}
 	why.Text = "not used: " + why.Text
 	if r.Balance == locality.BalanceRequest {
-		add("balance", why)
+		report("balance", why)
 	}
 	if Ejects(r) {
-		add("outliers", why)
+		report("outliers", why)
 	}
 	if r.CloseAfter != nil && *r.CloseAfter > 0 {
-		add("closeAfter", why)
+		report("closeAfter", why)
 	}
 	return all
 }
