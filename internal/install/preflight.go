@@ -34,7 +34,7 @@ func Check(ctx context.Context, o Options) error {
 	for _, c := range f.clusters {
 		c.private = len(c.via()) > 0
 		c.hasTunnelCert = true // connect would issue it
-		if err := errors.Join(f.moveProxyPassword(c), c.chooseTunnel(), f.chooseSecurity(c)); err != nil {
+		if err := errors.Join(f.moveProxyPassword(c), f.applyNoTunnel(c), c.chooseTunnel(), f.chooseSecurity(c)); err != nil {
 			return err
 		}
 		f.choosePermissions(c)

@@ -16,18 +16,19 @@ const tunnel = "tunnel"
 
 // applyNoTunnel applies --no-tunnel, or what an earlier run has stored of it. It precedes chooseTunnel.
 func (f *fleet) applyNoTunnel(c *cluster) error {
-	enabled, decided := values.TunnelEnabled.Lookup(c.values)
 	switch {
 	case f.NoTunnel == nil && c.installed:
-		c.noTunnel = c.noTunnel && decided && !enabled // --values may have overridden it
+		c.noTunnel = c.noTunnel && !c.hasTunnel() // --values may have overridden it
 	case f.NoTunnel == nil:
-		c.noTunnel = !decided && f.hasOnlyGateways()
+		c.noTunnel = !values.TunnelEnabled.IsSet(c.values) && f.hasOnlyGateways()
 	case *f.NoTunnel:
 		if c.previous.hasTunnel() || c.previous.exposesByTunnel() {
 			return errTunnelInstalled
 		}
+		if !c.noTunnel {
+			f.revokePermissions(c)
+		}
 		c.noTunnel = true
-		f.revokePermissions(c)
 	default:
 		return f.addTunnel(c)
 	}
@@ -137,19 +138,19 @@ func (c *cluster) tunnelRemedy() string {
 	return "set tunnel.enabled in --values"
 }
 
-// permissions are the values that grant the watchers an optional ClusterRole. Only features of the tunnel need them.
+// permissions are the values that grant the watchers an optional ClusterRole.
 var permissions = []struct {
 	values.Key[bool]
-	purpose string
+	role, purpose string
 }{
-	{values.PodIdentity, "list and watch Pods, to identify clients"},
-	{values.ImportServices, "write EndpointSlices, for isthmus.dev/import"},
+	{values.PodIdentity, "isthmus-pod-identity", "list and watch Pods, to identify clients"},
+	{values.ImportServices, "isthmus-import", "write EndpointSlices, for isthmus.dev/import"},
 }
 
 // choosePermissions grants those that the user has not withheld. Unlike the strict settings, they refuse no client, so existing
-// clusters get them too. Without a tunnel they stay undecided, so that they come with a tunnel that is added later.
+// clusters get them too. With --no-tunnel they stay undecided, so that they come with a tunnel that is added later.
 func (f *fleet) choosePermissions(c *cluster) {
-	if !c.hasTunnel() {
+	if c.noTunnel {
 		return
 	}
 
@@ -167,9 +168,15 @@ func (f *fleet) choosePermissions(c *cluster) {
 // revokePermissions takes back what earlier runs have granted, unless this one grants it with --values.
 func (f *fleet) revokePermissions(c *cluster) {
 	for _, p := range permissions {
-		if p.Get(c.values) && !p.Has(f.Values) {
-			p.Delete(c.values)
-			f.report(c, "watchers lose the permission to %s, which only the tunnel needs", p.purpose)
+		if !p.Get(c.values) || p.Has(f.Values) {
+			continue
+		}
+
+		p.Delete(c.values)
+		if f.readOnly { // kubectl apply deletes nothing
+			f.report(c, "to revoke the permission to %s, delete the ClusterRole %s and its binding", p.purpose, p.role)
+		} else {
+			f.report(c, "watchers lose the permission to %s. To keep it, set %s: true in --values", p.purpose, p.Key)
 		}
 	}
 }

@@ -90,6 +90,18 @@ func TestNoTunnel(t *testing.T) {
 		"earlier grants stay":      {before: gateways, runs: []connectRun{plain}, want: all[1:]},
 		"earlier grants are taken": {before: gateways, runs: []connectRun{without, plain}},
 		"installed":                {runs: []connectRun{plain, without}, refusal: "has a tunnel"},
+		"granted by the user": {
+			runs: []connectRun{{noTunnel: new(true), values: "podIdentity: true"}, without},
+			want: all[2:],
+		},
+		"added for a relay": {
+			runs: []connectRun{without, {noTunnel: new(false), values: "relay: true"}},
+			want: all,
+		},
+		"a relay by values": {
+			runs:    []connectRun{without, {values: "relay: true"}},
+			refusal: "add --no-tunnel=false",
+		},
 		"with expose": {
 			runs:    []connectRun{{noTunnel: new(true), values: "expose: tunnel"}},
 			refusal: "expose: tunnel needs the tunnel: omit that",

@@ -37,6 +37,9 @@ func (f *fleet) chooseValues(redetect bool) error {
 		if err := f.checkVersion(c); err != nil {
 			return &clusterError{c, err}
 		}
+		if c.noTunnel {
+			values.TunnelEnabled.Delete(c.values) // applyNoTunnel sets it again, or says why it can't
+		}
 		if err := c.mergeValues(f.Values, redetect); err != nil {
 			return &clusterError{c, err}
 		}
