@@ -19,7 +19,7 @@ var keepAlive = net.KeepAliveConfig{Enable: true, Idle: 15 * time.Second, Interv
 const userTimeout = 20 * time.Second
 
 // packetUserTimeout replaces userTimeout for packets, which wait meanwhile although another address may work. It allows three
-// retransmissions at a round trip of 300 ms, and a false alarm costs only a handshake.
+// retransmissions at a round trip of 300 ms, and a false alarm costs a handshake and the packets in flight, which anti-entropy repairs.
 const packetUserTimeout = 4 * time.Second
 
 // conn is a TCP connection that the Transport counts, and closes on shutdown.
