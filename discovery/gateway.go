@@ -167,6 +167,8 @@ const NotReached = "other clusters can't reach it"
 const RemedyExpose = "let Kubernetes make one (expose in watcher.yaml), or "
 
 // RemedyTunnel says how a cluster gets a tunnel.
+//
+// Deprecated: it does not hold after `isthmus connect --no-tunnel`. Read [Access.Remedy].
 const RemedyTunnel = "repeat `isthmus connect`, which installs one. Without Kubernetes, write `tunnel` into watcher.yaml"
 
 // Access is how clients in other clusters reach a service. The zero value means
@@ -197,7 +199,7 @@ func (c *Cluster) AccessTo(s *Service) Access {
 		return Access{} // clusters on the network reach its endpoints, or will when there are any
 	}
 	if s.Tunnel && len(gateways) == 0 {
-		return Access{Code: finding.NoTunnel, Problem: NotReached + ", the cluster has no tunnel", Remedy: RemedyTunnel}
+		return Access{Code: finding.NoTunnel, Problem: NotReached + ", the cluster has no tunnel", Remedy: finding.RemedyTunnel}
 	}
 	if len(gateways) == 0 {
 		return Access{Code: finding.NoGateway, Problem: NotReached + ", it has no gateway", Remedy: RemedyExpose + s.GatewayRemedy()}

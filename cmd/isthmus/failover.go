@@ -42,10 +42,11 @@ func newFailoverCheck() *cobra.Command {
 them failed. NAME is SERVICE.NAMESPACE for both names of a service, or its ordinary or
 .global name in full. Without NAME, all services are checked, or those of --namespace.
 
-The tunnel connects to a server of each standby, on each TCP port. It sends no data, unless
+A standby behind a gateway is tested by the watcher's last health check of that gateway.
+Behind a tunnel, the tunnel connects to a server on each TCP port. It sends no data, unless
 the Service there has isthmus.dev/check. No traffic moves, and nothing is ejected. The check
-also compares ready Pods, and applies the standbys' client rules: to --as, or else to the
-service's namespace and the clients that the tunnel has seen.
+also compares ready Pods, and applies the client rules of standbys behind a tunnel: to --as,
+or else to the service's namespace and the clients that the tunnel has seen.
 
 For one NAME, it prints which faults the name survives. With --without, it lists what the
 loss of that cluster would break. With --context, it also runs the preflight of
@@ -220,10 +221,11 @@ func (r *failoverReport) print(w io.Writer, isOneService bool) {
 	if len(names) > 0 {
 		printRow(w, "NAME", "SERVED BY", "STANDBY", "RESULT")
 		for _, n := range names {
-			printRow(w, n.Name, strings.Join(n.ServedBy, ","), strings.Join(n.Standby, ","), resultText(n.Result))
+			printRow(w, n.Name, strings.Join(n.ServedBy, ","), strings.Join(idleStandbys(n), ","), resultText(n.Result))
 		}
 	}
 	if isOneService {
+		noteServingStandbys(w, names)
 		backendTable(w, names)
 		faultTable(w, names)
 	}
@@ -232,6 +234,21 @@ func (r *failoverReport) print(w io.Writer, isOneService bool) {
 		_, _ = fmt.Fprintln(w)
 	}
 	_, _ = fmt.Fprintln(w, r.summary())
+}
+
+// idleStandbys returns the clusters that could take over a name, except those that serve it already.
+func idleStandbys(n survival.Name) []string {
+	return slices.DeleteFunc(slices.Clone(n.Standby), func(cluster string) bool { return slices.Contains(n.ServedBy, cluster) })
+}
+
+// noteServingStandbys says who would take over the names that have no idle standby.
+func noteServingStandbys(w io.Writer, names []survival.Name) {
+	for _, n := range names {
+		if n.Result != survival.Fails && len(n.Standby) > 0 && len(idleStandbys(n)) == 0 {
+			_, _ = fmt.Fprintf(w, "\n%s needs no standby: another cluster that serves it would take over from %s.\n",
+				n.Name, strings.Join(n.Lost, " or "))
+		}
+	}
 }
 
 func (r *failoverReport) summary() string {

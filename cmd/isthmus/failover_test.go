@@ -39,7 +39,7 @@ func TestFailoverCheckArguments(t *testing.T) {
 		"--without west":        {exitFailure, "for clients in west, without west: 0 ok"},
 		"aa.b":                  {exitUsage, `did you mean "a.b"?`},
 		"a":                     {exitUsage, "want NAME.NAMESPACE"},
-		"a.b.svc.cluster.local": {exitUsage, "annotate it with isthmus.dev/import=true"},
+		"a.b.svc.cluster.local": {exitUsage, "ordinary names fail over only in Kubernetes: use the .global name"},
 		"west.a.b":              {exitUsage, "names one cluster"},
 		"a.b -n b":              {exitUsage, "omit --namespace"},
 		"-n c":                  {exitUsage, `namespace "c": no cluster exports`},
@@ -75,6 +75,18 @@ func TestFailoverCheckPages(t *testing.T) {
 		require.Equal(t, want, code, stdout)
 		require.Equal(t, "checked 1 of 2 services\nchecked 2 of 2 services\n", stderr)
 	}
+}
+
+func TestServingClusterIsNoStandby(t *testing.T) {
+	report := failoverReport{Names: []survival.Name{
+		{Name: "a.b.global", Result: survival.OK, ServedBy: []string{"east", "west"}, Lost: []string{"west"}, Standby: []string{"east"}},
+		{Name: "c.b.global", Result: survival.OK, ServedBy: []string{"east", "west"}, Standby: []string{"east", "north"}},
+	}}
+	var out strings.Builder
+	report.print(&out, true)
+	require.Regexp(t, `a.b.global\s+east,west\s+-\s+ok\nc.b.global\s+east,west\s+north\s+ok\n`, out.String())
+	require.Contains(t, out.String(), "a.b.global needs no standby: another cluster that serves it would take over from west.")
+	require.NotContains(t, out.String(), "c.b.global needs")
 }
 
 // TestOlderWatcher: the check says what to do, and a drain still warns.

@@ -6,6 +6,7 @@ import (
 	"strings"
 
 	"github.com/isthmus-dns/isthmus/discovery"
+	"github.com/isthmus-dns/isthmus/internal/finding"
 )
 
 // Some services are reachable only through the tunnel. Their names resolve to a virtual IP in the local cluster, which
@@ -167,7 +168,8 @@ func (s *state) noTunnelProblem(viewer *discovery.Viewer, key discovery.Key) str
 	case viewer.VirtualIPs == discovery.VirtualIPsNever:
 		return needs + "and clients need a virtual IP for that: remove `import.virtualIPs: never` from watcher.yaml"
 	case len(s.paths.Local().Tunnel) == 0:
-		return needs + "and no virtual IP of " + viewer.Cluster + " routes to it: if there is no tunnel in " + viewer.Cluster + ", " + discovery.RemedyTunnel
+		return needs + "and no virtual IP of " + viewer.Cluster + " routes to it: if there is no tunnel in " + viewer.Cluster + ", " +
+			finding.RemedyTunnel
 	case len(key) > MaxMemberKey:
 		return needs + fmt.Sprintf("and a virtual IP needs a shorter name: HOST.CLUSTER.NAME.NAMESPACE may have %d characters", MaxMemberKey)
 	}

@@ -11,6 +11,7 @@ import (
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/discovery/answer"
 	"github.com/isthmus-dns/isthmus/discovery/locality"
+	"github.com/isthmus-dns/isthmus/internal/finding"
 )
 
 // tunnel publishes a cluster whose services only its tunnel routes to.
@@ -51,7 +52,7 @@ func TestTunnel(t *testing.T) {
 		return fmt.Sprintf("%s way=%s gateway=%s reason=%s %v again=%t problem=%q", c.State, c.Way, c.Gateway, c.Reason, a.To(0, false).V4, a.Unresolved(-1), c.Problem)
 	}
 	require.Equal(t, `out way=none gateway=- reason=no_tunnel [] again=false problem="reachable only through the tunnel, and no virtual IP of west routes to it: `+
-		`if there is no tunnel in west, `+discovery.RemedyTunnel+`"`, show())
+		`if there is no tunnel in west, `+finding.RemedyTunnel+`"`, show())
 	w.tunnel("west", "192.0.2.3")
 	require.Contains(t, show(), "it has no virtual IP in west yet: if this persists, raise import.maxVirtualIPs")
 	w.lead("", "web.shop")

@@ -230,29 +230,6 @@ func formatLine(c locality.Candidate, v locality.Verdict, r *Route, tunnel []str
 	}
 }
 
-// GatewaysUp returns how many of a cluster's gateways are up, formatted by FormatUp. Local gateways are unknown,
-// because only remote clusters check them.
-func (d *Decider) GatewaysUp(c *discovery.Cluster) string {
-	total, up, unknown := 0, 0, 0
-	s := d.current()
-	for _, set := range c.GatewaySets {
-		for i := range set.Gateways {
-			total++
-			var hops []route.Hop
-			if s != nil {
-				hops = s.paths.GatewayHops(c, &set.Gateways[i])
-			}
-			switch {
-			case slices.ContainsFunc(hops, func(h route.Hop) bool { return h.Health == locality.GatewayUp }):
-				up++
-			case len(hops) == 0 || slices.ContainsFunc(hops, func(h route.Hop) bool { return h.Health != locality.GatewayDown }):
-				unknown++
-			}
-		}
-	}
-	return FormatUp(up, unknown, total)
-}
-
 // FormatUp returns how many gateways are up: "2/3", "1/3,unknown=1" if one state is unknown, or
 // "unknown/3" if all are.
 func FormatUp(up, unknown, total int) string {

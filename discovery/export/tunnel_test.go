@@ -10,6 +10,7 @@ import (
 
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/discovery/export"
+	"github.com/isthmus-dns/isthmus/internal/finding"
 )
 
 // TestTunnel: `expose: tunnel` has the cluster's tunnel route to what has no gateway. An annotation does so for one Service.
@@ -54,7 +55,7 @@ func TestTunnel(t *testing.T) {
 
 			in.Cluster = &discovery.Cluster{Name: "east"}
 			if got = export.Build(in); test.tunnel {
-				require.Equal(t, "other clusters can't reach it, the cluster has no tunnel: "+discovery.RemedyTunnel, got.Access.String())
+				require.Equal(t, "other clusters can't reach it, the cluster has no tunnel: "+finding.RemedyTunnel, got.Access.String())
 			}
 		})
 	}

@@ -82,7 +82,7 @@ func (f *findings) checkClientRules() {
 	switch confirmed := f.state.Pods.Confirmed; {
 	case len(needed) == 0:
 	case f.state.Pods.Disabled:
-		f.add("PodIdentityDisabled", f.Cluster, "let the watchers list Pods: run `isthmus connect`, or set the chart value podIdentity. Without Kubernetes, add Pod manifests, or allow the whole cluster",
+		f.add("PodIdentityDisabled", f.Cluster, f.installation().IdentifyClients(),
 			"%s does not identify its Pods, so none of them can use %s", f.Cluster, finding.JoinFirst(needed))
 	case !confirmed.IsZero() && time.Since(confirmed) > min(f.state.KeepIdentities, staleListAfter):
 		f.add("PodListStale", f.Cluster, "check the API server", "the list of Pods is %s old. New Pods cannot use %s, and after %s (security.keepIdentities) none can",
@@ -92,7 +92,8 @@ func (f *findings) checkClientRules() {
 		f.note("PodIdentityUnsupported", names[0], "upgrade them", "too old to identify Pods, so rules for namespaces allow none of their clients: %s", finding.JoinFirst(names))
 	}
 	if len(audited) > 0 {
-		f.note("AuditMode", f.Cluster, "see who would be refused with `isthmus calls`, then remove security.auditClients", "audit mode, client rules are not enforced: %s", finding.JoinFirst(audited))
+		remedy := f.installation().WithTunnel("see who would be refused with `isthmus calls`, then remove security.auditClients")
+		f.note("AuditMode", f.Cluster, remedy, "audit mode, client rules are not enforced: %s", finding.JoinFirst(audited))
 	}
 }
 

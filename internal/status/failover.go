@@ -6,17 +6,20 @@ import (
 	"fmt"
 	"maps"
 	"net/http"
+	"net/netip"
 	"slices"
 	"strings"
 
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/discovery/answer"
+	"github.com/isthmus-dns/isthmus/discovery/probe"
 	"github.com/isthmus-dns/isthmus/discovery/suggest"
 	"github.com/isthmus-dns/isthmus/internal/access"
 	"github.com/isthmus-dns/isthmus/internal/failover"
 	"github.com/isthmus-dns/isthmus/internal/finding"
 	"github.com/isthmus-dns/isthmus/internal/serving"
 	"github.com/isthmus-dns/isthmus/internal/status/impact"
+	"github.com/isthmus-dns/isthmus/internal/status/installation"
 	"github.com/isthmus-dns/isthmus/internal/status/survival"
 	"github.com/isthmus-dns/isthmus/internal/tunnel"
 	"github.com/isthmus-dns/isthmus/internal/tunnel/accesslog"
@@ -42,6 +45,9 @@ type failoverCheck struct {
 	known   []accesslog.UsageRow
 	// assumesRouted checks ordinary names as if they were routed.
 	assumesRouted bool
+	installation  installation.Installation
+	// gateways has the health checks of the remote clusters that have been looked at.
+	gateways map[string]map[netip.AddrPort][]probe.Result
 }
 
 // failover serves /api/v1/failover. Parameters: name or namespace, as, without (repeatable), routed and after. Only POST connects to servers.
@@ -59,6 +65,8 @@ func (h *handler) failover(w http.ResponseWriter, r *http.Request) {
 	}
 	c := &failoverCheck{state: h.fullState(), local: h.about.Cluster, zone: h.about.Zone, without: query["without"], assumesRouted: query.Get("routed") == "true"}
 	c.world = c.state.world()
+	c.installation = c.state.installation(c.local)
+	c.gateways = map[string]map[netip.AddrPort][]probe.Result{}
 	if c.world.Source == nil || slices.ContainsFunc(c.state.Imports, func(im failover.Status) bool { return im.IsPending }) {
 		writeError(w, answer.ErrNotLoaded)
 		return
@@ -155,7 +163,10 @@ func (c *failoverCheck) resolveName(explain Explain, name string) (map[string][]
 		names = append(names, c.world.Importers[i])
 	}
 	e, err := explain(answer.Question{Name: name})
+	refusal, remedy := c.installation.RefuseImports()
 	switch {
+	case isOrdinary && i < 0 && refusal != "":
+		return nil, questionError("Service %.255q does not fail over, because %s: %s", service, refusal, remedy)
 	case isOrdinary && i < 0:
 		return nil, questionError("Service %.255q does not fail over: annotate it with isthmus.dev/import=true, and read its Events", service)
 	case isOrdinary, err != nil && len(names) > 0:
@@ -200,14 +211,19 @@ func (c *failoverCheck) planPage(services map[string][]serving.Name, after strin
 func (c *failoverCheck) subjectOf(name serving.Name) survival.Subject {
 	s := survival.Subject{
 		Name: name, Local: c.local, Zone: c.zone, Clients: c.clientsOf(name), AreClientsAssumed: c.as == nil, Without: c.without,
-		Cluster: c.state.preparation(),
+		Installation: c.installation, Servers: installation.Servers{HasSelector: true},
+		Health: survival.Health{Paths: c.state.Decider.Paths(), Gateway: c.checksAt},
+	}
+	if own := c.state.Table.Service(c.local, name.Service); own != nil && c.state.Servers != nil {
+		s.Servers, s.Health.Servers = c.state.Servers(name.Service)
+		s.Servers.HasHostNames = own.Kind == discovery.KindExternal && len(own.Endpoints) == 0 && len(own.Gateways) > 0
 	}
 	if name.Importer == nil {
 		return s
 	}
 	key := name.Importer.Key
 	i, _ := slices.BinarySearchFunc(c.state.Imports, string(key), func(im failover.Status, key string) int { return strings.Compare(im.Name, key) })
-	s.Problem = c.state.Imports[i].Problem
+	s.Problem = importProblem(c.installation, c.state.Imports[i])
 	if len(c.without) == 0 { // which asks only what that loss would break
 		for _, w := range c.state.Imports[i].Warnings {
 			s.Warnings = append(s.Warnings, survival.Finding{Result: survival.Warning, Code: w.Code, Text: w.Text, Remedy: w.Remedy})
@@ -224,6 +240,18 @@ func (c *failoverCheck) subjectOf(name serving.Name) survival.Subject {
 		})
 	}
 	return s
+}
+
+// checksAt returns the health checks of one address of a remote cluster.
+func (c *failoverCheck) checksAt(cluster string, at netip.AddrPort) []probe.Result {
+	if c.gateways[cluster] == nil {
+		c.gateways[cluster] = map[netip.AddrPort][]probe.Result{}
+		for _, r := range c.state.Checks.Cluster(cluster) {
+			key := netip.AddrPortFrom(r.Target.Addr.Unmap(), r.Target.Port)
+			c.gateways[cluster][key] = append(c.gateways[cluster][key], r)
+		}
+	}
+	return c.gateways[cluster][at]
 }
 
 // clientsOf returns the clients of --as, or else the service's namespace and the local clients that a tunnel has admitted to it.

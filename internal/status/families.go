@@ -11,8 +11,9 @@ func (f *findings) checkFamilies() {
 	if f.state.Decider == nil {
 		return
 	}
-	const remedy = "give these Services or their gateways an address of the missing family, or export them through the tunnel. " +
-		"If local clients have other IP families than the watcher has detected, set import.ipFamilies in watcher.yaml"
+	remedy := "give these Services or their gateways an address of the missing family, or " +
+		f.installation().WithTunnel("export them through the tunnel") +
+		". If local clients have other IP families than the watcher has detected, set import.ipFamilies in watcher.yaml"
 	misrouted, unresolvable := f.state.Decider.FamilyGaps()
 	if len(misrouted) > 0 {
 		f.add("IPFamilyMissing", f.Cluster, remedy, "DNS cannot follow the routing decision for %s", listFamilyGaps(misrouted))

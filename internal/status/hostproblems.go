@@ -166,7 +166,7 @@ func (f *findings) checkPublishedObjects() {
 	if names, first := describePublished(f.state.Troubles); len(names) == 1 {
 		f.add(finding.NotPublished, f.Cluster, "fix the object, or `publish` in all clusters", "%s has a problem: %s", names[0], first)
 	} else if len(names) > 1 {
-		f.add(finding.NotPublished, f.Cluster, "fix the objects, or `publish` in all clusters. Their Events and the watcher's log list all problems",
+		f.add(finding.NotPublished, f.Cluster, "fix the objects, or `publish` in all clusters. The watcher's log lists all problems",
 			"%s have problems, the first one is: %s", finding.JoinFirst(names), first)
 	}
 	if names, first := describePublished(f.state.Notes); len(names) > 0 {

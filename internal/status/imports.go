@@ -13,6 +13,7 @@ import (
 	"github.com/isthmus-dns/isthmus/internal/failover"
 	"github.com/isthmus-dns/isthmus/internal/finding"
 	"github.com/isthmus-dns/isthmus/internal/status/impact"
+	"github.com/isthmus-dns/isthmus/internal/status/installation"
 )
 
 // maxImports bounds the importing Services that an explanation or the map lists.
@@ -26,7 +27,7 @@ func (f *findings) checkImporters() {
 		name := pathOf(discovery.Key(im.Name))
 		if im.Problem != "" {
 			faulty = append(faulty, name)
-			problem = cmp.Or(problem, name+": "+im.Problem)
+			problem = cmp.Or(problem, name+": "+importProblem(f.installation(), im))
 		}
 		if len(im.Warnings) > 0 {
 			warned = append(warned, name)
@@ -45,6 +46,14 @@ func (f *findings) checkImporters() {
 	if len(remote) > 0 {
 		f.note("ServedRemotely", f.Cluster, "a standby fails back as soon as one of its Pods is ready. For a routed Service, `isthmus explain` has the reason", "served remotely: %s", finding.JoinFirst(remote))
 	}
+}
+
+// importProblem returns that of an importing Service, with its remedy. Without a tunnel, no other remedy would help.
+func importProblem(local installation.Installation, im failover.Status) string {
+	if text, remedy := local.RefuseImports(); text != "" && im.Problem != "" {
+		return text + ": " + remedy
+	}
+	return im.Problem
 }
 
 // checkStandbys reports the importing Services that could not fail over, once for each cause. It follows the checks that find those.

@@ -5,7 +5,6 @@ import (
 	"slices"
 
 	"github.com/isthmus-dns/isthmus/internal/finding"
-	"github.com/isthmus-dns/isthmus/internal/status/survival"
 )
 
 // checkDeadNodes reports the nodes whose death Kubernetes has not noticed yet.
@@ -32,13 +31,5 @@ func (f *findings) checkNodeReadiness() {
 	if len(nodes.Unprobed) > 0 {
 		f.note("NodesNotProbed", f.Cluster, "let the watchers reach the agents on UDP port 53 and the kubelets on TCP port 10250, or set source.probeNodes to false",
 			"only Kubernetes would notice the death of these nodes, after about 50 s: %s", finding.JoinFirst(nodes.Unprobed))
-	}
-}
-
-// preparation returns what `isthmus failover check` needs to know about the local cluster.
-func (s *State) preparation() survival.Preparation {
-	return survival.Preparation{
-		ProbesNodes: s.Nodes.Probed > 1 && len(s.Nodes.Unprobed) == 0, SharesNode: len(s.Nodes.SharedNodes) > 0,
-		ListsPods: s.Tunnels != nil && !s.Pods.Disabled,
 	}
 }

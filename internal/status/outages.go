@@ -13,6 +13,7 @@ import (
 	"github.com/isthmus-dns/isthmus/internal/finding"
 	"github.com/isthmus-dns/isthmus/internal/serving"
 	"github.com/isthmus-dns/isthmus/internal/status/impact"
+	"github.com/isthmus-dns/isthmus/internal/status/installation"
 	"github.com/isthmus-dns/isthmus/internal/tunnel"
 )
 
@@ -121,7 +122,7 @@ func (f *findings) checkOutages() {
 			byCause[cause] = append(byCause[cause], names[o]...)
 			continue
 		}
-		text, remedy := describeObstacle(o)
+		text, remedy := describeObstacle(f.installation(), o)
 		f.add("ServiceUnavailable", o.Cluster, remedy, "%s, so no cluster can serve %s", text, finding.JoinFirst(names[o]))
 	}
 	for _, cause := range slices.Sorted(maps.Keys(byCause)) {
@@ -142,16 +143,17 @@ func blame(all []impact.Obstacle) []impact.Obstacle {
 	return all[:1]
 }
 
-func describeObstacle(o impact.Obstacle) (text, remedy string) {
+func describeObstacle(local installation.Installation, o impact.Obstacle) (text, remedy string) {
+	text, remedy = local.Describe(o.Reason)
 	switch {
 	case o.Reason == serving.ScaledToZero:
 		return o.Cluster + ": no Pod is left for its recent clients", "scale it up. If this is intended, the problem ends 15 minutes after the last client"
 	case o.Cluster == "" && o.Reason == serving.NotExported:
-		return "the destination is not exported to this cluster", o.Reason.Remedy()
+		return "the destination is not exported to this cluster", remedy
 	case o.Cluster == "":
-		return "nothing routes its clients to a server", o.Reason.Remedy()
+		return "nothing routes its clients to a server", remedy
 	}
-	return o.Cluster + ": " + o.Reason.String(), o.Reason.Remedy()
+	return o.Cluster + ": " + text, remedy
 }
 
 // checkFailovers notes the services that have failed over, and those that are off without harm. Other checks report local ones.

@@ -30,7 +30,7 @@ func (f *findings) checkPlaintext() {
 	})
 	slices.Sort(exports)
 	slices.Sort(mixed)
-	const set = "set security.requireTunnel: true in watcher.yaml, or in the values of `isthmus connect` or the chart. "
+	set := f.installation().WithTunnel(f.installation().Set("security.requireTunnel: true")) + ". "
 	strict := f.state.RequireTunnel
 	if !strict && len(exports) > 0 {
 		f.note("PlaintextExport", f.Cluster, set+"Then all exports use the tunnel, unless isthmus.dev/gateway names another gateway",

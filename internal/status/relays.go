@@ -36,8 +36,8 @@ func (f *findings) checkReachable() {
 		if slices.ContainsFunc(f.Clusters, func(c api.Cluster) bool { return c.Name == f.Cluster && c.Services > 0 }) {
 			add = f.add
 		}
-		add("InboundBlocked", f.Cluster, "open that port to remote clusters. If this cluster cannot accept connections, run `isthmus connect --private "+f.Cluster+
-			"` with a cluster that can, or set `via`: see docs/private-clusters.md",
+		add("InboundBlocked", f.Cluster, "open that port to remote clusters. If this cluster cannot accept connections, "+
+			f.installation().MakePrivate(f.Cluster)+": see docs/private-clusters.md",
 			"remote clusters can't connect to %s, so its exports are unreachable: %s reports that %s", f.Cluster, u.Cluster, u.Text)
 	}
 }

@@ -64,7 +64,7 @@ func (f *findings) checkExports() {
 // checkRules reports VirtualServices and DestinationRules that are not applied as they are written.
 func (f *findings) checkRules() {
 	if text := f.describeTroubles(true); text != "" {
-		f.add("RuleProblem", f.Cluster, "fix the VirtualService or DestinationRule. Its Events and `isthmus explain` list all problems", "%s", text)
+		f.add("RuleProblem", f.Cluster, "fix the VirtualService or DestinationRule. `isthmus explain` lists all problems", "%s", text)
 	}
 }
 
@@ -124,8 +124,11 @@ func (f *findings) checkPorts() {
 			"clients can't reach all ports of %s", finding.JoinFirst(remote))
 	}
 	if len(local) > 0 {
-		f.note("PortsMissing", f.Cluster, "add them here if clients in "+f.Cluster+" need them. They can also look up SRV records, or get a virtual IP for all clusters (`import.virtualIPs: always` in watcher.yaml)",
-			"remote clusters have more ports of %s", finding.JoinFirst(local))
+		remedy := "add them here if clients in " + f.Cluster + " need them. They can also look up SRV records"
+		if f.installation().HasKubernetes() {
+			remedy += ", or get a virtual IP for all clusters (`import.virtualIPs: always` in watcher.yaml)"
+		}
+		f.note("PortsMissing", f.Cluster, remedy, "remote clusters have more ports of %s", finding.JoinFirst(local))
 	}
 }
 
@@ -144,7 +147,7 @@ func (f *findings) checkMissingGateways() {
 		if s := e.Candidate(f.Cluster); s != nil {
 			access, name := record.AccessTo(s), s.Namespace+"/"+s.Name
 			if access.Problem != "" && !s.Tunnel && !waiting[s.Key()] && len(withCode(f.state.Troubles[name], finding.NoEndpoint)) == 0 { // else checkTunnels or checkExports reports it
-				remedies[name] = f.state.gatewayRemedy(s, access)
+				remedies[name] = f.state.gatewayRemedy(f.Cluster, s, access)
 			}
 		}
 		return true
@@ -194,10 +197,10 @@ func (s *State) explainNoEndpoints(local string, cluster *discovery.Cluster, ser
 }
 
 // gatewayRemedy says how to give a local service a gateway.
-func (s *State) gatewayRemedy(service *discovery.Service, access discovery.Access) string {
+func (s *State) gatewayRemedy(local string, service *discovery.Service, access discovery.Access) string {
 	switch {
 	case access.Code == finding.NoTunnel:
-		return access.Remedy
+		return s.installation(local).AddTunnel()
 	case s.Exposes:
 		return remedyEvents(service.Key())
 	case s.MayExpose:
@@ -221,7 +224,7 @@ func (s *State) explainUnreachable(local string, cluster *discovery.Cluster, ser
 			return access.Problem + ": " + o.Problem
 		}
 	}
-	return access.Problem + ": " + s.gatewayRemedy(service, access)
+	return access.Problem + ": " + s.gatewayRemedy(local, service, access)
 }
 
 // addLocalFindings adds what only the watcher knows to an explanation: why local services are unreachable, and why local
@@ -247,6 +250,8 @@ func (s *State) addLocalFindings(local string, e *answer.Explanation) {
 		if cluster, service := discovery.FindCluster(*s.Table.Records(), c.Cluster), entry.Candidate(c.Cluster); cluster != nil && service != nil {
 			c.Problem = cmp.Or(s.explainUnreachable(local, cluster, service), c.Problem)
 		}
+		// Package answer names the steps for all kinds of installation, because agents do not know theirs.
+		c.Problem = strings.Replace(c.Problem, finding.RemedyTunnel, s.installation(local).AddTunnel(), 1)
 		if by != "" && c.State != "out" {
 			c.Rule += "; " + by
 		}

@@ -339,7 +339,7 @@ func TestGatewayWithoutPort(t *testing.T) {
 			require.Equal(t, 1, got.Clusters[0].Checked.Up)
 			continue
 		}
-		require.Equal(t, &api.Checked{Down: 1}, got.Clusters[0].Checked)
+		require.Equal(t, &api.Checked{Down: 1, Unknown: 1}, got.Clusters[0].Checked, "lb.example is a service's own")
 		require.Contains(t, got.Problems, api.Problem{
 			Code: "GatewayUnreachable", Cluster: "east", Text: "gateways of east are unreachable: 192.0.2.4:30080 (1 of 1 addresses)",
 			Remedy: "check the gateway and the firewall. Traffic fails over to other clusters where possible",

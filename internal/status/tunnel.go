@@ -55,10 +55,12 @@ func (f *findings) checkTunnels() {
 	})
 	slices.Sort(ours)
 	slices.Sort(theirs)
+	addTunnel := f.installation().AddTunnel()
 	switch {
 	case f.state.NoAddress != nil: // the tunnel has no address either; checkAddress reports it
 	case len(ours) > 0:
-		f.add(finding.NoTunnel, f.Cluster, discovery.RemedyTunnel, "%s has no tunnel, so remote clusters can't reach %s", f.Cluster, finding.JoinFirst(ours))
+		f.add(finding.NoTunnel, f.Cluster, addTunnel,
+			"%s has no tunnel, so remote clusters can't reach %s", f.Cluster, finding.JoinFirst(ours))
 	case usesTunnel:
 		f.checkRemoteTunnels(local, records)
 	}
@@ -67,7 +69,8 @@ func (f *findings) checkTunnels() {
 	case never:
 		f.add("VirtualIPsDisabled", f.Cluster, "set `import: {virtualIPs: needed}` in watcher.yaml", "without virtual IPs, clients of %s can't reach %s", f.Cluster, finding.JoinFirst(theirs))
 	case f.state.NoAddress == nil:
-		f.add("NoTunnelForClients", f.Cluster, discovery.RemedyTunnel, "%s has no tunnel, so its clients can't reach %s", f.Cluster, finding.JoinFirst(theirs))
+		f.add("NoTunnelForClients", f.Cluster, addTunnel,
+			"%s has no tunnel, so its clients can't reach %s", f.Cluster, finding.JoinFirst(theirs))
 	}
 	for _, client := range slices.Sorted(maps.Keys(unknownClients)) {
 		f.note("UnknownClientCluster", f.Cluster, "correct the annotation isthmus.dev/clients, unless that cluster will join later",
@@ -108,6 +111,7 @@ func (f *findings) checkRemoteTunnels(local *discovery.Cluster, records []*disco
 		}
 	}
 	if len(names) > 0 {
-		f.note("NoRemoteTunnel", f.Cluster, "upgrade them, and "+discovery.RemedyTunnel, "clusters without a tunnel can't reach the tunnel-only services of %s: %s", f.Cluster, finding.JoinFirst(names))
+		f.note("NoRemoteTunnel", f.Cluster, "upgrade them, and "+f.installation().AddTunnel(),
+			"clusters without a tunnel can't reach the tunnel-only services of %s: %s", f.Cluster, finding.JoinFirst(names))
 	}
 }

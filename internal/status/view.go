@@ -31,15 +31,16 @@ func buildStatus(about api.About, state State) api.Status {
 		s.Problem = state.Problem.Error()
 	}
 	for _, c := range state.Table.Clusters() {
+		gateways := route.GatewaysOf(state.Table, c.Cluster)
 		var checked *api.Checked
 		if c.Cluster.Name != about.Cluster {
-			checked = summarizeHealth(state.Checks, c.Cluster)
+			checked = summarizeHealth(state.Checks.Cluster(c.Cluster.Name), gateways)
 		}
 		s.Clusters = append(s.Clusters, api.Cluster{
 			Name: c.Cluster.Name, UID: c.Cluster.UID, Network: c.Cluster.Network, Locality: c.Cluster.Locality.String(),
 			Version: c.Cluster.Version, Features: c.Cluster.Features, Drained: c.Cluster.Drained, CloseAt: closeTime(c.Cluster),
 			Epoch: c.Version.Epoch, Seq: c.Version.Seq, AgeSeconds: ageSeconds(state, c.Cluster.Name), DelaySeconds: state.Delays[c.Cluster.Name].Seconds(),
-			Services: c.Services, Gateways: countGateways(c.Cluster), Checked: checked,
+			Services: c.Services, Gateways: len(gateways), Checked: checked,
 			Via: c.Cluster.Relays(), Relay: c.Cluster.Relay, Path: state.pathTo(about.Cluster, c.Cluster.Name),
 		})
 	}
@@ -56,34 +57,25 @@ func ageSeconds(state State, cluster string) *int64 {
 	return new(int64(time.Since(at) / time.Second))
 }
 
-func countGateways(c *discovery.Cluster) (n int) {
-	for _, set := range c.GatewaySets {
-		n += len(set.Gateways)
-	}
-	return n
-}
-
 // summarizeHealth counts a cluster's gateways by health. It returns nil if there are none.
-func summarizeHealth(checks *probe.Snapshot, c *discovery.Cluster) *api.Checked {
-	if countGateways(c) == 0 {
+func summarizeHealth(checks []probe.Result, gateways []discovery.Gateway) *api.Checked {
+	if len(gateways) == 0 {
 		return nil
 	}
+
 	var sum api.Checked
 	var nearest time.Duration
-	for _, set := range c.GatewaySets {
-		for i := range set.Gateways {
-			g := &set.Gateways[i]
-			switch s := gatewayState(checks, c.Name, g); s.Status {
-			case probe.Up:
-				sum.Up++
-				if rtt := s.RTT; rtt > 0 && (nearest == 0 || rtt < nearest) {
-					nearest = rtt
-				}
-			case probe.Down:
-				sum.Down++
-			default:
-				sum.Unknown++
+	for i := range gateways {
+		switch s := gatewayState(checks, &gateways[i]); s.Status {
+		case probe.Up:
+			sum.Up++
+			if rtt := s.RTT; rtt > 0 && (nearest == 0 || rtt < nearest) {
+				nearest = rtt
 			}
+		case probe.Down:
+			sum.Down++
+		default:
+			sum.Unknown++
 		}
 	}
 	sum.RTTSeconds = nearest.Seconds()
@@ -91,10 +83,13 @@ func summarizeHealth(checks *probe.Snapshot, c *discovery.Cluster) *api.Checked 
 }
 
 // gatewayState returns a gateway's health. A gateway without a port listens on the services' ports, and is up if any of them is.
-func gatewayState(checks *probe.Snapshot, cluster string, g *discovery.Gateway) probe.State {
+func gatewayState(checks []probe.Result, g *discovery.Gateway) probe.State {
 	var out probe.State
-	for _, r := range checks.Cluster(cluster) {
-		if g.Port != 0 && r.Target.Port != g.Port || r.Target.Host != g.Hostname || g.Hostname == "" && !slices.Contains(g.Addresses, r.Target.Addr) {
+	for i := range checks {
+		r := &checks[i]
+		isAtPort := g.Port == 0 || r.Target.Port == g.Port
+		isAtAddress := r.Target.Host == g.Hostname && (g.Hostname != "" || slices.Contains(g.Addresses, r.Target.Addr))
+		if !isAtPort || !isAtAddress {
 			continue
 		}
 		nearer := r.Status == probe.Up && (out.Status != probe.Up || r.RTT < out.RTT)
@@ -193,7 +188,8 @@ func (s *State) listServices(local string, v serviceQuery) api.Services {
 			for i, c := range service.Clusters {
 				if o := findObstacle(obstacles, c.Cluster); o != serving.None {
 					service.Clusters[i].Obstacle = o
-					service.Clusters[i].Problem = cmp.Or(c.Problem, o.String()+": "+o.Remedy())
+					text, remedy := s.installation(local).Describe(o)
+					service.Clusters[i].Problem = cmp.Or(c.Problem, text+": "+remedy)
 				}
 			}
 		}

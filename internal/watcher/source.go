@@ -12,6 +12,8 @@ import (
 	"sync"
 	"time"
 
+	corev1 "k8s.io/api/core/v1"
+
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/discovery/export"
 	"github.com/isthmus-dns/isthmus/discovery/kube"
@@ -54,6 +56,8 @@ type reader interface {
 	Set(kube.Settings)
 	// Holders returns what has the addresses of the cluster's nodes and load balancers, nil until that is known.
 	Holders() map[netip.Addr]string
+	// Service returns nil if there is none. It must not be changed.
+	Service(discovery.Key) *corev1.Service
 	// Inherit takes over what this cluster published last, when a term begins.
 	Inherit()
 	// RuleUses says how far each routing object applies.

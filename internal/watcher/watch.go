@@ -57,6 +57,8 @@ type Options struct {
 	// Reload makes the watcher read its configuration again, even if the file has not
 	// changed. It may be nil.
 	Reload <-chan os.Signal
+
+	dial probe.DialFunc // replaces the network for health checks in tests
 }
 
 // IsConfig reports whether Run ended because of an error in watcher.yaml. Some errors show
@@ -205,7 +207,7 @@ func (w *Watcher) initGossip() error {
 // virtual IPs.
 func (w *Watcher) initRouting() (err error) {
 	w.relayChecks = relay.NewChecker(w.relayClient())
-	checks := probe.Config{Health: w.config.Health, Relayed: w.checkRelayed, Logger: w.log, Registerer: w.metrics}
+	checks := probe.Config{Health: w.config.Health, Relayed: w.checkRelayed, Dial: w.options.dial, Logger: w.log, Registerer: w.metrics}
 	if w.gateways, err = newGateways(w.config.Cluster, w.table, w.replica, checks); err != nil {
 		return err
 	}

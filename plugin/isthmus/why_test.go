@@ -53,7 +53,7 @@ func TestWhy(t *testing.T) {
 				`central locality=us-central/a network=- version=1.2 age=1m0s services=1 gateways=0/1`,
 				`east locality=us-east/b network=- version=1.3 age=0s services=1 gateways=1/1`,
 				`north locality=us-east/b network=- version=1.4 age=0s services=1 gateways=unknown/1`,
-				`south locality=- network=- version=1.6 age=3s services=2 gateways=unknown/0`,
+				`south locality=- network=- version=1.6 age=3s services=2 gateways=unknown/2`,
 				`west locality=us-west/a network=- version=1.5 age=0s services=2 gateways=unknown/0`,
 			},
 		} {
@@ -89,6 +89,23 @@ func TestGatewayWithoutPort(t *testing.T) {
 		w.publish(cluster("east", "", gateway(0, "192.0.2.1")))
 		w.checkWhole("east", "192.0.2.1", state == "up")
 		require.True(t, strings.HasSuffix(w.serve().texts("_clusters.global")[0], want))
+	}
+}
+
+// TestGatewaysOfServices: _clusters counts them as they come, and once if services share one.
+func TestGatewaysOfServices(t *testing.T) {
+	w := newWorld(t)
+	w.checkWhole("east", "192.0.2.1", true)
+	s := w.serve()
+	var services []*discovery.Service
+	for i, tt := range []struct{ address, want string }{{"192.0.2.1", "1/1"}, {"192.0.2.1", "1/1"}, {"192.0.2.2", "1/2,unknown=1"}} {
+		web := service(fmt.Sprintf("web%d.shop", i), 1, 1)
+		web.Gateways = []discovery.Gateway{gateway(0, tt.address)}
+		web.Ports[0].Gateway = uint16(30080 + i)
+		services = append(services, web)
+		w.publish(cluster("east", ""), services...)
+		line := s.texts("_clusters.global")[0]
+		require.True(t, strings.HasSuffix(line, " gateways="+tt.want), line)
 	}
 }
 

@@ -153,7 +153,7 @@ type Cluster struct {
 	// come since this watcher started.
 	DelaySeconds float64 `json:"delaySeconds,omitempty"`
 	Services     int     `json:"services"`
-	Gateways     int     `json:"gateways"` // in all its sets
+	Gateways     int     `json:"gateways"` // in its sets, and of its services
 	// Checked has the health of these gateways. It is absent for the local cluster and for one without gateways.
 	Checked *Checked `json:"checked,omitempty"`
 }
@@ -164,7 +164,7 @@ type Path struct {
 	RTTSeconds float64 `json:"rttSeconds,omitempty"`
 }
 
-// Checked counts the gateways of a cluster's sets.
+// Checked counts the gateways of a cluster by health.
 type Checked struct {
 	Up      int `json:"up"`
 	Down    int `json:"down"`

@@ -6,6 +6,7 @@ import (
 
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/internal/serving"
+	"github.com/isthmus-dns/isthmus/internal/status/installation"
 )
 
 // traits are what decides which faults a name survives. `make gameday` compares the forecast with real clusters.
@@ -23,12 +24,20 @@ type traits struct {
 	// hasDelay reports that a serving cluster has a failover delay, so that only watchers move its clients.
 	hasDelay      bool
 	hasPriorities bool
-	// isLocal reports that the local cluster serves the name.
+	// isLocal reports that the fault is one of local servers.
 	isLocal bool
+	// monitor notices the death of the local servers, if they get traffic. Remote clusters are presumed to have kubelets.
+	monitor installation.Monitor
+	// hasPods reports that the servers are known to be Pods, or presumed to because the local ones would be.
+	hasPods bool
+	// checksHTTP reports that a health check sends HTTP requests to the servers. That of a gateway may never get to them.
+	checksHTTP bool
+	// isBehindGateway reports that the watcher checks only a gateway in front of remote servers.
+	isBehindGateway bool
 }
 
 func (p *Plan) traits(result *Name) traits {
-	t := traits{hasStandby: len(result.Standby) > 0 && result.Result != Fails, hasTimeout: true, ejects: true, isLocal: true}
+	t := traits{hasStandby: len(result.Standby) > 0 && result.Result != Fails, hasTimeout: true, ejects: true}
 	t.ownPods = p.Importer != nil && p.Importer.HasPods
 	t.followsDrain = !t.ownPods && result.KeptBy == ""
 	t.spills = !t.ownPods
@@ -40,7 +49,6 @@ func (p *Plan) traits(result *Name) traits {
 	}
 	for i := range p.uses {
 		u := &p.uses[i]
-		t.isLocal = t.isLocal && slices.Equal(u.now.ServedBy(), []string{p.Local})
 		t.spills = t.spills && p.spills(u)
 		t.hasDelay = t.hasDelay || p.hasDelay(u)
 		isDirect := func(b serving.Backend) bool { return b.Direct }
@@ -53,7 +61,36 @@ func (p *Plan) traits(result *Name) traits {
 			t.hasTimeout = t.hasTimeout && max(rule.Timeout, rule.Retries.PerTryTimeout) > 0
 		}
 	}
+	p.addMonitor(&t)
 	return t
+}
+
+// addMonitor adds what would notice a fault of the servers that are assumed to fail.
+func (p *Plan) addMonitor(t *traits) {
+	t.hasPods = p.Installation.HasKubernetes()
+	t.checksHTTP = true
+	for i := range p.uses {
+		for _, b := range p.uses[i].lostBackends() {
+			isHTTP := false
+			switch {
+			case b.Cluster == p.Local && b.Export != nil:
+				t.isLocal = true
+				t.hasPods = p.Installation.MonitorOf(p.Servers) == installation.Kubelet
+				isHTTP = p.Servers.Check == discovery.CheckHTTP
+			case bypassesTunnels(b):
+				check, _ := bestCheck(p.gatewayChecks(b))
+				t.isBehindGateway = t.isBehindGateway || !isEndpoint(b, check.Target.Addr)
+			}
+			t.checksHTTP = t.checksHTTP && isHTTP
+		}
+		// With weights, local servers that nothing checks keep their share even if it is the smaller one.
+		servesLocally := slices.ContainsFunc(p.uses[i].now.Backends, func(b serving.Backend) bool {
+			return b.Cluster == p.Local && b.Export != nil && b.Serves()
+		})
+		if servesLocally {
+			t.monitor = p.Installation.MonitorOf(p.Servers)
+		}
+	}
 }
 
 // spills reports whether traffic would leave a cluster that is left with one ready Pod of ten.
@@ -61,8 +98,16 @@ func (p *Plan) spills(u *use) bool {
 	if len(u.lost) == 0 {
 		return false
 	}
-	verdict := p.world.WithEndpoints(u.lost[0], 1, 10).Decide(u.query)
-	return slices.ContainsFunc(verdict.ServedBy(), func(cluster string) bool { return cluster != u.lost[0] })
+	// With weights, other clusters serve in any case.
+	shareElsewhere := func(ready uint32) (share float64) {
+		for _, b := range p.world.WithEndpoints(u.lost[0], ready, 10).Decide(u.query).Backends {
+			if b.Cluster != u.lost[0] && b.Serves() {
+				share += b.Share
+			}
+		}
+		return share
+	}
+	return shareElsewhere(1) > shareElsewhere(10)
 }
 
 // hasDelay reports whether a cluster that serves a use has a failover delay.
@@ -73,70 +118,10 @@ func (p *Plan) hasDelay(u *use) bool {
 	})
 }
 
-// remedies say what would make a name survive each kind of fault.
-type remedies struct{ errors, apiServer, drain, spill, pending string }
-
-func (t traits) remedies() remedies {
-	const routeRequests = "set isthmus.dev/balance=request on a Service with an HTTP port"
-	r := remedies{
-		errors: routeRequests, apiServer: routeRequests,
-		drain: "add the .global name to the VirtualService's route, with weight 0",
-		spill: "set routing.spillBelow above 10, and name no cluster in a VirtualService",
-	}
-	if t.perRequest > 0 {
-		r.errors = "set routing.outliers.failures above 0"
-	}
-	if t.perRequest > 0 && t.toleratesErrors {
-		r.errors = "set consecutive5xxErrors above 0 in the DestinationRule"
-	}
-	if t.hasPriorities {
-		r.spill = "traffic never spills to another isthmus.dev/priority: give the clusters the same number"
-	}
-	if t.hasDelay {
-		const removeDelay = "isthmus.dev/failover-delay keeps the clients until no Pod is ready: remove it"
-		r = remedies{errors: removeDelay, apiServer: removeDelay, drain: r.drain, spill: removeDelay}
-	}
-	if t.ownPods {
-		const route = "run `isthmus failover enable --routed`"
-		r = remedies{errors: route, apiServer: route, drain: route, spill: route}
-	}
-	r.pending = r.spill
-	if t.spills {
-		r.pending = "set the chart value podIdentity, so that watchers can count them"
-	}
-	return r
-}
-
-// Forecast returns which faults the name survives, given the result of Judge.
+// Forecast returns which faults the name survives, given the result of Judge. It omits those that its servers cannot have.
 func (p *Plan) Forecast(result *Name) []Fault {
 	t := p.traits(result)
-	remedy := t.remedies()
-	goneLimit, nodeLimit := "", "within 15 s, or 25 s if the leading watcher dies too"
-	if t.ownPods || !p.Cluster.ProbesNodes {
-		nodeLimit = "after about 50 s, when Kubernetes notices"
-	}
-	if t.hasDelay {
-		goneLimit = "after its isthmus.dev/failover-delay"
-		nodeLimit += ", plus that delay"
-	}
-	drainLimit := "open connections stay, unless closeAfter is set"
-	if t.perRequest == len(p.uses) {
-		drainLimit = ""
-	}
-	// limitTo returns the note for what only some of the uses survive.
-	limitTo := func(uses int, ports string) string {
-		if uses == len(p.uses) {
-			return ""
-		}
-		return "only on " + ports
-	}
-	seesRefusals := t.inTunnel > 0 && !t.hasDelay
-	seesErrors := t.perRequest > 0 && t.ejects && !t.hasDelay
-	httpOnly := limitTo(t.perRequest, "its HTTP ports")
-	hangLimit := httpOnly
-	if !t.hasTimeout {
-		hangLimit = strings.TrimPrefix(httpOnly+", if clients have a timeout", ", ")
-	}
+	remedy := p.remedies(t, result.KeptBy)
 	row := func(code, fault string, survives bool, limit, remedy string) Fault {
 		switch {
 		case !t.hasStandby:
@@ -146,29 +131,127 @@ func (p *Plan) Forecast(result *Name) []Fault {
 		}
 		return Fault{code, fault, true, limit}
 	}
-	return []Fault{
-		row("podsGone", "Pods are scaled to zero, or crash", true, goneLimit, ""),
-		row("errors", "Pods are ready, but reply 5xx", seesErrors && !t.toleratesErrors, httpOnly, remedy.errors),
-		row("hang", "Pods are ready, but hang", seesErrors, hangLimit, remedy.errors),
-		row("node", "the node with all Pods dies", !p.Cluster.SharesNode, nodeLimit, "spread the replicas of Isthmus over nodes: see `isthmus status`"),
-		row("apiServer", "the API server is down, then Pods crash", seesRefusals, limitTo(t.inTunnel, "the TCP ports that pass the tunnel"), remedy.apiServer),
-		row("drain", "the cluster is drained, or has weight 0", t.followsDrain, drainLimit, remedy.drain),
-		row("mostUnready", "9 of 10 Pods are unready", t.spills, "", remedy.spill),
-		row("mostPending", "9 of 10 Pods are Pending", t.spills && p.Cluster.ListsPods, "", remedy.pending),
-		p.forecastPartition(t),
-		{"ingress", "the cluster is lost with its ingress", false, "visitors from outside need a host with isthmus.dev/publish, or a global load balancer"},
+	servers, gone, node := "Pods", "Pods are scaled to zero, or crash", "the node with all Pods dies"
+	if !t.hasPods {
+		servers, gone, node = "servers", "servers stop, or crash", "the machine with all servers dies"
 	}
+
+	isMonitored := t.monitor != installation.Unmonitored
+	seesRefusals := t.inTunnel > 0 && !t.hasDelay
+	seesCrash := isMonitored || seesRefusals
+	seesErrors := t.perRequest > 0 && t.ejects && !t.hasDelay
+	limits := p.limits(t, seesErrors)
+	nodeRemedy := remedy.crash
+	if seesCrash {
+		nodeRemedy = "spread the replicas of Isthmus over nodes: see `isthmus status`"
+	}
+	all := []Fault{
+		row("podsGone", gone, seesCrash, limits.gone, remedy.crash),
+		row("errors", servers+" are ready, but reply 5xx", seesErrors && !t.toleratesErrors || t.checksHTTP, limits.errors, remedy.errors),
+		row("hang", servers+" are ready, but hang", seesErrors || t.checksHTTP, limits.hang, remedy.errors),
+		row("node", node, seesCrash && !(t.hasPods && p.Installation.SharesNode), limits.node, nodeRemedy),
+		row("apiServer", "the API server is down, then Pods crash", seesRefusals, limits.inTunnel, remedy.apiServer),
+		row("drain", "the cluster is drained, or has weight 0", t.followsDrain, limits.drain, remedy.drain),
+		row("mostUnready", "9 of 10 "+servers+" are unready", t.spills && isMonitored, "", remedy.spill),
+		row("mostPending", "9 of 10 Pods are Pending", t.spills && p.Installation.ListsPods, "", remedy.pending),
+		p.forecastPartition(t),
+		{"ingress", "the cluster is lost with its ingress", false, p.Installation.Publish()},
+	}
+	return slices.DeleteFunc(all, func(f Fault) bool { return !t.hasPods && (f.Code == "apiServer" || f.Code == "mostPending") })
 }
 
+// limits are the notes for the faults that a name survives.
+type limits struct{ gone, errors, hang, node, inTunnel, drain string }
+
+func (p *Plan) limits(t traits, seesErrors bool) limits {
+	// limitTo returns the note for what only some of the uses survive.
+	limitTo := func(uses int, ports string) string {
+		if uses == len(p.uses) {
+			return ""
+		}
+		return "only on " + ports
+	}
+	l := limits{errors: limitTo(t.perRequest, "its HTTP ports"), inTunnel: limitTo(t.inTunnel, "the TCP ports that pass the tunnel")}
+
+	l.hang = l.errors
+	if !t.hasTimeout {
+		l.hang = strings.TrimPrefix(l.errors+", if clients have a timeout", ", ")
+	}
+	if t.checksHTTP && !seesErrors {
+		l.errors = "if the checked path does too"
+		l.hang = l.errors
+	}
+
+	switch {
+	case t.monitor == installation.Unmonitored:
+		l.gone = l.inTunnel
+	case !t.hasPods && t.isBehindGateway:
+		l.gone = "if that cluster checks its servers, or its gateway fails with them"
+	}
+	if t.hasDelay {
+		l.gone = "after its isthmus.dev/failover-delay"
+	}
+	switch {
+	case !t.hasPods:
+		l.node = l.gone
+	case t.ownPods || !p.Installation.ProbesNodes:
+		l.node = "after about 50 s, when Kubernetes notices"
+	default:
+		l.node = "within 15 s, or 25 s if the leading watcher dies too"
+	}
+	if t.hasDelay && t.hasPods {
+		l.node += ", plus that delay"
+	}
+
+	switch {
+	case t.perRequest == len(p.uses):
+	case p.Installation.HasTunnel:
+		l.drain = "open connections stay, unless closeAfter is set"
+	default:
+		l.drain = "open connections stay"
+	}
+	return l
+}
+
+// forecastPartition says whether the local cluster would serve the name by itself.
 func (p *Plan) forecastPartition(t traits) Fault {
 	f := Fault{Code: "partition", Fault: "a partition, and all of Isthmus restarts"}
-	switch {
-	case !t.isLocal:
-		f.Note = "run the service in this cluster too"
-	case t.inTunnel > 0 || p.Importer != nil && !t.ownPods:
-		f.Survives, f.Note = true, "once a tunnel Pod runs"
-	default:
-		f.Survives = true
+	for i := range p.uses {
+		f.Note = p.findLocalGap(&p.uses[i])
+		if f.Note != "" {
+			return f
+		}
+	}
+
+	f.Survives = true
+	needsTunnel := t.inTunnel > 0 || p.Importer != nil && !t.ownPods
+	if needsTunnel && p.Installation.HasKubernetes() {
+		f.Note = "once a tunnel Pod runs"
 	}
 	return f
+}
+
+// findLocalGap returns why a use would not be served without remote clusters, with the remedy, or "".
+func (p *Plan) findLocalGap(u *use) string {
+	q := u.query
+	for _, b := range u.now.Clusters() {
+		if b.Cluster != p.Local {
+			q.Without = append(q.Without, b.Cluster)
+		}
+	}
+	alone := p.world.Decide(q)
+	if slices.Contains(alone.ServedBy(), p.Local) {
+		return ""
+	}
+
+	for _, b := range alone.Clusters() {
+		if b.Cluster == p.Local && !b.Obstacle.Works() {
+			text, remedy := p.Installation.Describe(b.Obstacle)
+			return p.Local + ": " + text + ": " + remedy
+		}
+	}
+	if p.runsLocally() {
+		return "its route leaves out " + p.Local + ": `isthmus explain` has the rule"
+	}
+	return "run the service in this cluster too"
 }

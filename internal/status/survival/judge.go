@@ -8,6 +8,7 @@ import (
 	"github.com/isthmus-dns/isthmus/internal/finding"
 	"github.com/isthmus-dns/isthmus/internal/serving"
 	"github.com/isthmus-dns/isthmus/internal/status/impact"
+	"github.com/isthmus-dns/isthmus/internal/status/installation"
 	"github.com/isthmus-dns/isthmus/internal/tunnel"
 )
 
@@ -125,7 +126,7 @@ func (j *judgement) judgeUse(u *use) (standby []string) {
 
 // test returns what is known about a backend, with the result of its probe.
 func (j *judgement) test(u *use, b serving.Backend) Backend {
-	row := Backend{Service: string(b.Target.Service), Subset: b.Subset, Cluster: b.Cluster, Ready: b.Ready, Obstacle: b.Obstacle, Result: Fails}
+	row := Backend{Service: string(b.Target.Service), Subset: b.Subset, Cluster: b.Cluster, Ready: b.Ready}
 	switch {
 	case b.Port.Number != 0:
 		row.Port = b.Port.String()
@@ -133,29 +134,46 @@ func (j *judgement) test(u *use, b serving.Backend) Backend {
 		row.Port = u.query.Port.String()
 	}
 	row.Serves = slices.ContainsFunc(u.now.Backends, func(now serving.Backend) bool { return now.IsSame(b) && now.Serves() })
+
+	o := j.findOutcome(b)
+	row.Result, row.Text = o.result, o.text
+	row.Obstacle = cmp.Or(o.obstacle, b.Obstacle)
+	return row
+}
+
+// findOutcome chooses the test that fits the path to a backend.
+func (j *judgement) findOutcome(b serving.Backend) outcome {
+	obstacle, _ := j.Installation.Describe(b.Obstacle)
+	isBehindGateway := b.Cluster != j.Local && bypassesTunnels(b)
+	switch {
+	case b.Obstacle == serving.Denied:
+		return outcome{result: Fails, text: "its client rules deny " + j.firstDenied(b)}
+	case b.Obstacle == serving.Unreachable && isBehindGateway:
+		if o := j.testGateways(b); o.result == Fails { // it has the reason
+			return o
+		}
+		return outcome{result: Fails, text: obstacle}
+	case !b.Obstacle.Works():
+		return outcome{result: Fails, text: obstacle}
+	case b.Direct && b.Cluster == j.Local:
+		return j.testLocalServers(b)
+	case isBehindGateway:
+		return j.testGateways(b)
+	}
+
 	probe, impossible := probeOf(b)
 	result, hasRun := j.results.ByProbe[probe]
 	switch {
-	case b.Obstacle == serving.Denied:
-		row.Text = "its client rules deny " + j.firstDenied(b)
-	case !b.Obstacle.Works():
-		row.Text = b.Obstacle.String()
-	case b.Direct && b.Cluster == j.Local: // the kubelet tests them, and no failover path routes to them
-		row.Result, row.Text = OK, "its Pods are ready"
 	case impossible != "" || !hasRun || !result.Tested:
-		row.Result = NotTested
-		row.Text = cmp.Or(impossible, result.Detail, j.results.Missing)
+		return outcome{result: NotTested, text: cmp.Or(impossible, result.Detail, j.results.Missing)}
 	case result.Obstacle != serving.None:
-		row.Obstacle = result.Obstacle
-		row.Text = describeFailure(result)
+		return outcome{Fails, result.Obstacle, describeFailure(result)}
 	case b.Obstacle != serving.None:
-		row.Result, row.Text = Warning, "a server accepts connections, but "+b.Obstacle.String()
+		return outcome{result: Warning, text: "a server accepts connections, but " + obstacle}
 	case result.Checked:
-		row.Result, row.Text = OK, "a server passes its isthmus.dev/check"
-	default:
-		row.Result, row.Text = OK, "a server accepts connections"
+		return outcome{result: OK, text: "a server passes its isthmus.dev/check"}
 	}
-	return row
+	return outcome{result: OK, text: "a server accepts connections"}
 }
 
 func describeFailure(r tunnel.ProbeResult) string {
@@ -180,7 +198,8 @@ func (j *judgement) firstDenied(b serving.Backend) string {
 // addBackendFinding reports a backend that is not OK. That is only a warning while another one is proven to take over.
 func (j *judgement) addBackendFinding(u *use, t tested, remaining []tested) {
 	isProven := slices.ContainsFunc(remaining, func(r tested) bool { return r.row.Result != NotTested })
-	f := Finding{Result: t.row.Result, Code: string(t.row.Obstacle), Cluster: t.Cluster, Remedy: t.row.Obstacle.Remedy()}
+	f := Finding{Result: t.row.Result, Code: string(t.row.Obstacle), Cluster: t.Cluster}
+	_, f.Remedy = j.Installation.Describe(t.row.Obstacle)
 	f.Text = t.Cluster
 	if t.Subset != "" {
 		f.Text += ", subset " + t.Subset
@@ -197,6 +216,9 @@ func (j *judgement) addBackendFinding(u *use, t tested, remaining []tested) {
 		return
 	case f.Result == NotTested:
 		f.Code, f.Remedy = "notTested", ""
+		if t.Direct && t.Cluster == j.Local && j.Installation.MonitorOf(j.Servers) == installation.Unmonitored {
+			f.Remedy = j.Installation.AddCheck(j.Servers, "tcp")
+		}
 		if isProven {
 			f.Result = Warning
 		}
@@ -232,7 +254,7 @@ func (j *judgement) remedyForNoStandby(u *use, all []tested) string {
 	case slices.ContainsFunc(all, isOther):
 		return "the other clusters depend on it, as their relay or for the name to resolve: add a relay, or run the service in one more cluster"
 	}
-	return "run it in another cluster with isthmus.dev/export=true, and check that its isthmus.dev/clients there includes " + j.Local
+	return j.Installation.AddStandby(j.Local)
 }
 
 // compareCapacity warns if the clusters that take over have fewer ready endpoints than those that are lost.
@@ -250,18 +272,20 @@ func (j *judgement) compareCapacity(u *use, remaining []tested) {
 		clusters = append(clusters, t.Cluster)
 	}
 	if left < lost {
-		j.add(Finding{
-			Result: Warning, Code: "capacity", Cluster: clusters[0],
-			Text:   fmt.Sprintf("fewer Pods would take over: %d in %s, for %d in %s", left, finding.JoinFirst(clusters), lost, finding.JoinFirst(u.lost)),
-			Remedy: "scale it up there, or check that its autoscaler is fast enough",
-		})
+		what, remedy := "Pods", "scale it up there, or check that its autoscaler is fast enough"
+		if !j.Installation.HasKubernetes() {
+			what, remedy = "servers", "add servers there, unless these can take the load"
+		}
+		counts := fmt.Sprintf("%d in %s, for %d in %s", left, finding.JoinFirst(clusters), lost, finding.JoinFirst(u.lost))
+		text := "fewer " + what + " would take over: " + counts
+		j.add(Finding{Result: Warning, Code: "capacity", Cluster: clusters[0], Text: text, Remedy: remedy})
 	}
 }
 
 // prefixOf names a port or route, or returns "" if the name has no other.
 func (j *judgement) prefixOf(u *use) string {
 	switch route := impact.RouteOf(u.query); {
-	case route != "":
+	case route != "" && u.now.UsesTunnel(): // without which no rule applies
 		return route + ": "
 	case len(j.uses) > 1:
 		return "port " + u.query.Port.String() + ": "

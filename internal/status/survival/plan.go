@@ -8,6 +8,7 @@ import (
 	"github.com/isthmus-dns/isthmus/internal/access"
 	"github.com/isthmus-dns/isthmus/internal/route"
 	"github.com/isthmus-dns/isthmus/internal/serving"
+	"github.com/isthmus-dns/isthmus/internal/status/installation"
 	"github.com/isthmus-dns/isthmus/internal/tunnel"
 )
 
@@ -25,16 +26,10 @@ type Subject struct {
 	Problem string
 	// Warnings are its other findings.
 	Warnings []Finding
-	Cluster  Preparation
-}
-
-// Preparation is what the local cluster can notice, whatever the name.
-type Preparation struct {
-	// ProbesNodes reports that watchers notice the death of any node with an agent, and SharesNode that all watchers or all tunnel
-	// Pods would die with one.
-	ProbesNodes, SharesNode bool
-	// ListsPods reports that unschedulable Pods are counted.
-	ListsPods bool
+	// Installation is the local one, and Servers are those of the service in it.
+	Installation installation.Installation
+	Servers      installation.Servers
+	Health       Health
 }
 
 // Plan is the check of one name, before its probes have run.
@@ -128,15 +123,21 @@ func (u *use) lostBackends() []serving.Backend {
 // isSpared reports whether the use is served, and the loss would not touch it.
 func (u *use) isSpared() bool { return len(u.now.ServedBy()) > 0 && len(u.lostBackends()) == 0 }
 
+// Why a backend cannot be tested.
+const (
+	onlyTCP = "only TCP has a handshake that shows whether a server listens"
+	noPort  = "the Service has no port"
+)
+
 // probeOf returns the probe that tests a backend, or why none can.
 func probeOf(b serving.Backend) (_ tunnel.Probe, impossible string) {
 	switch {
 	case b.Port.Protocol != discovery.TCP && b.Port != serving.Port{}:
-		return tunnel.Probe{}, "only TCP has a handshake that shows whether a server listens"
+		return tunnel.Probe{}, onlyTCP
 	case b.Port.Number == 0:
-		return tunnel.Probe{}, "the Service has no port"
+		return tunnel.Probe{}, noPort
 	case b.Direct || b.Path != route.Tunnel && b.Path != route.Local:
-		return tunnel.Probe{}, "clients reach it without the tunnel, which alone can connect to servers"
+		return tunnel.Probe{}, "the local tunnel has no listener for it yet"
 	}
 	return tunnel.Probe{Service: b.Target.Service, Subset: b.Target.Subset, Cluster: b.Cluster, Port: b.Port.Number}, ""
 }

@@ -1,7 +1,8 @@
 // Package survival answers whether a name would survive the loss of the cluster that serves it: `isthmus failover check`.
 //
 // A [Plan] has the verdicts of package serving for each port and route of a name, now and after that loss. Its caller has the tunnel
-// run the plan's probes, and the plan then judges their results. The package does no I/O.
+// run the plan's probes, and the plan then judges their results, and those of the watcher's health checks. Forecasts and remedies
+// follow the [installation.Installation]. The package does no I/O.
 package survival
 
 import (
@@ -51,7 +52,7 @@ type Name struct {
 	Lost     []string `json:"lost,omitempty"`
 	ServedBy []string `json:"servedBy,omitempty"`
 	// Standby are the clusters that could take over all its ports and routes. If no single one could, but each port and route has
-	// one, it has all of these.
+	// one, it has all of these. With weights, they may be in ServedBy too.
 	Standby []string `json:"standby,omitempty"`
 	// Clients are those that the client rules were checked for.
 	Clients  []string  `json:"clients,omitempty"`

@@ -14,9 +14,11 @@ import (
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/discovery/answer"
 	"github.com/isthmus-dns/isthmus/discovery/locality"
+	"github.com/isthmus-dns/isthmus/discovery/probe"
 	"github.com/isthmus-dns/isthmus/internal/access"
 	"github.com/isthmus-dns/isthmus/internal/httprule"
 	"github.com/isthmus-dns/isthmus/internal/serving"
+	"github.com/isthmus-dns/isthmus/internal/status/installation"
 	"github.com/isthmus-dns/isthmus/internal/status/survival"
 	"github.com/isthmus-dns/isthmus/internal/tunnel"
 )
@@ -28,6 +30,8 @@ type shop struct {
 	viewer   discovery.Viewer
 	subject  survival.Subject
 	probes   map[string]serving.Obstacle // what each cluster's probes find
+	// gateways are the results of the watcher's health checks, by cluster. The default is a pass.
+	gateways map[string]probe.State
 }
 
 var addresses = map[string]string{"west": "192.0.2.1", "east": "192.0.2.2", "north": "192.0.2.3"}
@@ -39,6 +43,7 @@ func newShop() *shop {
 		subject: survival.Subject{
 			Name: serving.Name{Target: serving.Target{Service: "orders.shop"}, Global: true}, Local: "west", Zone: "global",
 			Clients: []access.Client{{Cluster: "west", Namespace: "shop"}}, AreClientsAssumed: true,
+			Installation: installation.Installation{HasTunnel: true}, Servers: installation.Servers{HasSelector: true},
 		},
 	}
 	for name, address := range addresses {
@@ -75,11 +80,17 @@ func (s *shop) check() survival.Name {
 	states := &discovery.GatewayStates{
 		Virtual: map[discovery.Key][]netip.Addr{"orders.shop": {netip.MustParseAddr("10.96.9.9")}}, Ports: map[discovery.Key][]discovery.VirtualPort{},
 	}
+	if !s.subject.Installation.HasTunnel {
+		states.Virtual = nil
+	}
 	for name, c := range s.clusters {
 		u := discovery.Update{Cluster: c}
 		if e := s.exports[name]; e != nil {
 			u.Services = []*discovery.Service{e}
 			for _, p := range e.Ports {
+				if !s.subject.Installation.HasTunnel {
+					break
+				}
 				states.Ports["orders.shop"] = append(states.Ports["orders.shop"], discovery.VirtualPort{Protocol: p.Protocol, Port: p.Port, At: 20_000})
 			}
 		}
@@ -88,6 +99,14 @@ func (s *shop) check() survival.Name {
 	decider := answer.New(answer.Source{
 		Table: table, Viewer: func() *discovery.Viewer { return &s.viewer }, Gateways: func() *discovery.GatewayStates { return states },
 	}, slog.New(slog.DiscardHandler))
+	s.subject.Health = survival.Health{Paths: decider.Paths(), Gateway: func(cluster string, at netip.AddrPort) []probe.Result {
+		target := probe.Target{Cluster: cluster, Addr: at.Addr(), Port: at.Port(), Check: discovery.CheckTCP}
+		state, isSet := s.gateways[cluster]
+		if !isSet {
+			state.Status = probe.Up
+		}
+		return []probe.Result{{Target: target, State: state}}
+	}}
 	plan := survival.NewPlan(serving.World{Source: decider}, s.subject)
 	results := survival.Results{ByProbe: map[tunnel.Probe]tunnel.ProbeResult{}}
 	for _, probe := range plan.Probes() {
@@ -125,6 +144,12 @@ func TestJudge(t *testing.T) {
 				e.Ports = append(e.Ports, udp)
 			}
 		}, "notTested notTested"},
+		"a tunnel beside a shared network": {func(s *shop) {
+			s.withoutNorth().useOrdinaryName()
+			s.viewer.Network, s.clusters["east"].Network = "one", "one"
+			s.exports["east"].Endpoints = []discovery.Endpoint{{Addr: netip.MustParseAddr("10.2.0.1"), Ready: true}}
+			s.probes["east"] = serving.Silent
+		}, "fails silent noStandby"},
 		"only for named clients, in remote clusters": {func(s *shop) {
 			delete(s.exports, "west")
 			s.exports["east"].Clients, s.exports["north"].Clients = []string{"west/web/api"}, []string{"west/web"}
@@ -205,7 +230,7 @@ func TestForecastOfDeadNode(t *testing.T) {
 	}
 	s := newShop()
 	require.Contains(t, note(s), "about 50 s")
-	s.subject.Cluster.ProbesNodes = true
+	s.subject.Installation.ProbesNodes = true
 	require.Contains(t, note(s), "within 15 s")
 	s.useOrdinaryName()
 	require.Contains(t, note(s), "about 50 s")
@@ -230,8 +255,10 @@ func TestForecast(t *testing.T) {
 			s.route()
 			s.viewer.Routing, _ = locality.Routing{Rules: locality.Rules{Outliers: &locality.Outliers{Failures: new(0)}}}.Encode()
 		}, "podsGone node apiServer drain mostUnready partition"},
-		"Pods are listed":       {func(s *shop) { s.subject.Cluster.ListsPods = true }, "podsGone node drain mostUnready mostPending partition"},
-		"replicas share a node": {func(s *shop) { s.subject.Cluster.SharesNode = true }, "podsGone drain mostUnready partition"},
+		"Pods are listed": {
+			func(s *shop) { s.subject.Installation.ListsPods = true }, "podsGone node drain mostUnready mostPending partition",
+		},
+		"replicas share a node": {func(s *shop) { s.subject.Installation.SharesNode = true }, "podsGone drain mostUnready partition"},
 		"only remote":           {func(s *shop) { delete(s.exports, "west") }, "podsGone node apiServer drain mostUnready"},
 		"no standby":            {func(s *shop) { s.withoutNorth().probes["east"] = serving.Silent }, "partition"},
 		"no spillover": {func(s *shop) {

@@ -1,0 +1,167 @@
+package survival
+
+import (
+	"cmp"
+	"fmt"
+	"net/netip"
+	"slices"
+
+	"github.com/isthmus-dns/isthmus/discovery"
+	"github.com/isthmus-dns/isthmus/discovery/locality"
+	"github.com/isthmus-dns/isthmus/discovery/probe"
+	"github.com/isthmus-dns/isthmus/internal/route"
+	"github.com/isthmus-dns/isthmus/internal/serving"
+	"github.com/isthmus-dns/isthmus/internal/status/installation"
+)
+
+// This file tests the backends that the tunnel cannot probe, by the health checks that the watcher runs anyway. DNS follows the same
+// checks, and a failover check thus makes the watcher dial nothing that it would not.
+
+// Health has the results of the watcher's own checks. The zero value has none.
+type Health struct {
+	Paths *route.View
+	// Gateway returns those of one address of a remote cluster.
+	Gateway func(cluster string, at netip.AddrPort) []probe.Result
+	// Servers are those of the service's local endpoints.
+	Servers []probe.Result
+}
+
+// outcome is what a test has shown about a backend.
+type outcome struct {
+	result   Result
+	obstacle serving.Obstacle
+	text     string
+}
+
+// proofs say what a passed check shows, and no more.
+var proofs = map[discovery.Check]string{
+	discovery.CheckTCP:  "accepts TCP connections",
+	discovery.CheckTLS:  "completes a TLS handshake",
+	discovery.CheckHTTP: "passes an HTTP check",
+}
+
+// bypassesTunnels reports whether a remote backend is reached at its gateways or its endpoints.
+func bypassesTunnels(b serving.Backend) bool {
+	if b.Export == nil || !b.Direct && b.Path == route.Tunnel { // the local tunnel prefers that to a shared network
+		return false
+	}
+	return b.Export.Candidate.Reach == locality.ByGateway || b.Export.Candidate.Reach == locality.ByEndpoint
+}
+
+// testLocalServers tests a local backend that clients reach without the tunnel.
+func (p *Plan) testLocalServers(b serving.Backend) outcome {
+	monitor := p.Installation.MonitorOf(p.Servers)
+	if b.Export == nil || monitor == installation.Kubelet { // no failover path routes to them
+		return outcome{result: OK, text: "its Pods are ready"}
+	}
+
+	switch r, isKnown := bestCheck(p.Health.Servers); {
+	case monitor == installation.Unmonitored:
+		return outcome{result: NotTested, text: "no health check runs on its servers"}
+	case !isKnown:
+		return outcome{result: NotTested, text: serving.Unchecked.String()}
+	case r.Error != "":
+		return outcome{Fails, serving.Unready, "its servers fail their health check (" + r.Error + ")"}
+	default:
+		return outcome{result: OK, text: "a server " + proofs[r.Target.Check]}
+	}
+}
+
+// testGateways tests a remote backend that bypassesTunnels.
+func (p *Plan) testGateways(b serving.Backend) outcome {
+	port := portOf(b)
+	isDirect := b.Export.Candidate.Reach == locality.ByEndpoint
+	checks := p.gatewayChecks(b)
+	r, isKnown := bestCheck(checks)
+	switch {
+	case port == nil:
+		return outcome{result: NotTested, text: noPort}
+	case port.NoGateway && !isDirect:
+		return outcome{Fails, serving.NoPath, "its gateway does not forward the port"}
+	case port.Protocol != discovery.TCP:
+		return outcome{result: NotTested, text: onlyTCP}
+	case len(checks) == 0 && isDirect:
+		return outcome{result: NotTested, text: "clients connect straight to its endpoints, which the watcher does not check"}
+	case len(checks) == 0:
+		return outcome{result: NotTested, text: "the watcher runs no health check on this port of its gateway"}
+	case !isKnown:
+		return outcome{result: NotTested, text: "its health check has no result (" + cmp.Or(r.Error, "the first one is running") + ")"}
+	}
+
+	at := netip.AddrPortFrom(r.Target.Addr, r.Target.Port)
+	subject, limit := "its gateway", ", which does not prove that a server replies"
+	if isEndpoint(b, r.Target.Addr) {
+		subject, limit = "its server", ""
+	}
+	passed := fmt.Sprintf("%s %s %s", subject, at, proofs[r.Target.Check])
+	x := p.world.Source.Exports(b.Target)
+	isPortTranslated := !b.Direct || x != nil && x.Resolves // by the tunnel, or by a virtual IP
+	switch {
+	case r.Error != "" || r.Status == probe.Down:
+		reason := cmp.Or(r.Error, "too few have passed in a row")
+		return outcome{Fails, serving.Unreachable, fmt.Sprintf("%s %s fails its health check (%s)", subject, at, reason)}
+	case b.Obstacle != serving.None:
+		text, _ := p.Installation.Describe(b.Obstacle)
+		return outcome{Warning, b.Obstacle, passed + ", but " + text}
+	case at.Port() != port.Port && !isPortTranslated:
+		return outcome{Warning, serving.NoPort, passed + ", but only clients that read SRV records find that port"}
+	}
+	return outcome{result: OK, text: passed + limit}
+}
+
+// gatewayChecks returns the health checks of the addresses and the port that the clients of a remote backend connect to.
+func (p *Plan) gatewayChecks(b serving.Backend) (all []probe.Result) {
+	port := portOf(b)
+	if port == nil || p.Health.Paths == nil {
+		return nil
+	}
+
+	service := b.Export.Service
+	entry := &discovery.Entry{Key: service.Key(), Candidates: []discovery.Candidate{{Cluster: b.Cluster, Service: service}}}
+	path := p.Health.Paths.Resolve(nil, entry)[0]
+	for _, hop := range path.Hops {
+		if path.Reach == locality.ByEndpoint && !slices.Contains(path.Addrs, hop.Addr) { // clients do not use that gateway
+			continue
+		}
+		at := netip.AddrPortFrom(hop.Addr.Unmap(), hop.Gateway.PortFor(port))
+		wanted := hop.Gateway.PortChecks(nil, service)
+		for _, r := range p.Health.Gateway(b.Cluster, at) {
+			// Another service may have another check at the same address.
+			isSame := func(c discovery.PortCheck) bool {
+				return c.Port == at.Port() && cmp.Or(c.Check, discovery.CheckTCP) == r.Target.Check
+			}
+			if r.Target.Host == hop.Gateway.Hostname && slices.ContainsFunc(wanted, isSame) {
+				all = append(all, r)
+			}
+		}
+	}
+	return all
+}
+
+// bestCheck returns one that has passed, or else one that has failed. A single failure counts, although DNS waits for several.
+func bestCheck(all []probe.Result) (best probe.Result, isKnown bool) {
+	for _, r := range all {
+		switch {
+		case r.Status == probe.Up && r.Error == "":
+			return r, true
+		case !isKnown:
+			best = r
+			isKnown = !r.Impossible() && (r.Error != "" || r.Status == probe.Down)
+		}
+	}
+	return best, isKnown
+}
+
+// portOf returns the port of a backend's record, or nil if it has none.
+func portOf(b serving.Backend) *discovery.Port {
+	ports := b.Export.Service.Ports
+	if i := slices.IndexFunc(ports, func(p discovery.Port) bool { return serving.PortOf(p) == b.Port }); i >= 0 {
+		return &ports[i]
+	}
+	return nil
+}
+
+// isEndpoint reports whether a gateway's address is that of a server, as for machines outside Kubernetes.
+func isEndpoint(b serving.Backend, addr netip.Addr) bool {
+	return slices.ContainsFunc(b.Export.Service.Endpoints, func(e discovery.Endpoint) bool { return e.Addr.Unmap() == addr.Unmap() })
+}
