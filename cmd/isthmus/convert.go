@@ -48,9 +48,10 @@ Run it in each cluster that has the Service. There are two levels:
             and an API outage. Local traffic then depends on the tunnel and has its limits,
             servers see its address, and topology hints have no effect.
 
-A preflight refuses what would break. The command then shows each change, applies it in an
-order that loses no connection, and ends with a failover check, whose result does not change
-the exit code. After an interruption, run it again.
+Both need the tunnel. A preflight refuses what cannot succeed, also with --force, and what
+would break. The command then shows each change, applies it in an order that loses no
+connection, and ends with a failover check, whose result does not change the exit code.
+After an interruption, run it again.
 
 With -f, it prints the changed manifests instead. --routed takes two commits: run the command
 again on its own output for the second.`,

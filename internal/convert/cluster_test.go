@@ -14,12 +14,14 @@ import (
 	"github.com/stretchr/testify/require"
 	corev1 "k8s.io/api/core/v1"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+	"k8s.io/apimachinery/pkg/types"
 	"k8s.io/client-go/tools/clientcmd"
 
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/internal/convert"
 	"github.com/isthmus-dns/isthmus/test/lib/kubetest"
 	"github.com/isthmus-dns/isthmus/test/lib/need"
+	"github.com/isthmus-dns/isthmus/test/lib/wait"
 )
 
 // apiServer is a real one, without controllers or a watcher.
@@ -29,8 +31,39 @@ type apiServer struct {
 	kubeconfig string
 }
 
-// startAPIServer has the tunnel's NetworkPolicy, and what any cluster has: a node, and a Pod of the platform on the host network.
+// startAPIServer has the objects of Isthmus with a ready tunnel, and what any cluster has: a node, and a Pod of the platform on the
+// host network.
 func startAPIServer(t *testing.T) apiServer {
+	s := startWithoutIsthmus(t)
+	s.installWatcher()
+	s.configure(`{security: {requireTunnel: true}, import: {externalServices: ["*/*"]}}`)
+	s.installTunnel()
+	s.setTunnelReady()
+	s.allowImports()
+	return s
+}
+
+func (s apiServer) installWatcher() {
+	s.Apply("../../deploy/base/rbac.yaml", "../../deploy/base/watcher-deployment.yaml")
+}
+
+func (s apiServer) installTunnel() { s.Apply("../../deploy/components/tunnel/tunnel.yaml") }
+
+func (s apiServer) allowImports() { s.Apply("../../deploy/components/import/rbac.yaml") }
+
+func (s apiServer) configure(text string) {
+	const configMap = `{apiVersion: v1, kind: ConfigMap, metadata: {name: isthmus-watcher-config}, data: {watcher.yaml: %q}}`
+	s.apply("isthmus", fmt.Sprintf(configMap, text))
+}
+
+func (s apiServer) setTunnelReady() {
+	patch := []byte(`{"status": {"replicas": 1, "readyReplicas": 1}}`)
+	deployments := s.Client().AppsV1().Deployments("isthmus")
+	_, err := deployments.Patch(s.t.Context(), "isthmus-tunnel", types.MergePatchType, patch, metav1.PatchOptions{}, "status")
+	require.NoError(s.t, err)
+}
+
+func startWithoutIsthmus(t *testing.T) apiServer {
 	s := apiServer{Cluster: kubetest.Start(t), t: t}
 	deploy := filepath.Join("..", "..", "deploy")
 	s.Apply(filepath.Join(deploy, "base", "namespace.yaml"), filepath.Join(deploy, "base", "network-policies.yaml"))
@@ -266,9 +299,116 @@ func TestPreflightOfTenant(t *testing.T) {
 	s := startAPIServer(t)
 	s.addShop("shop", shop{objects: []string{fmt.Sprintf(policy, "deny", "", "policyTypes: [Ingress]")}})
 	s.logIn("tenant", "system:aggregate-to-view", "RoleBinding")
+	s.requireRefusal("you may not patch services in the namespace shop\n  ask for that permission", true)
+	s.requireRefusal("you may not create services in the namespace shop", true)
+
+	s.apply("shop", `{apiVersion: rbac.authorization.k8s.io/v1, kind: RoleBinding, metadata: {name: edit},
+  roleRef: {apiGroup: rbac.authorization.k8s.io, kind: ClusterRole, name: "system:aggregate-to-edit"},
+  subjects: [{kind: ServiceAccount, name: tenant, namespace: default}]}`)
+	wait.For(t, func(try wait.Try) { // until the API server has seen the binding
+		o := s.options("orders.shop", &bytes.Buffer{})
+		o.DryRun = true
+		require.NoError(try, convert.Enable(t.Context(), o))
+	})
 	got := s.preflight("orders.shop", true)
 	require.Contains(t, got, "warning: the preflight is incomplete, because you may not list all objects of these kinds: APIService,")
 	require.Contains(t, got, "refused: NetworkPolicy deny selects its Pods")
+}
+
+// requireRefusal checks that the command refuses orders.shop for a reason, with and without --dry-run, and changes nothing.
+func (s apiServer) requireRefusal(reason string, isRouted bool) {
+	s.t.Helper()
+	services := s.Client().CoreV1().Services("shop")
+	before, err := services.List(s.t.Context(), metav1.ListOptions{})
+	require.NoError(s.t, err)
+
+	for _, isDryRun := range []bool{true, false} {
+		var out bytes.Buffer
+		o := s.options("orders.shop", &out)
+		o.Routed, o.DryRun = isRouted, isDryRun
+		err = convert.Enable(s.t.Context(), o)
+		require.ErrorContains(s.t, err, "refused for the reasons above")
+		require.Contains(s.t, out.String(), "refused: "+reason)
+	}
+
+	now, err := services.List(s.t.Context(), metav1.ListOptions{})
+	require.NoError(s.t, err)
+	require.Equal(s.t, before.Items, now.Items)
+}
+
+// TestEnableRefusesWhatCannotSucceed applies each remedy in turn, until nothing is refused.
+func TestEnableRefusesWhatCannotSucceed(t *testing.T) {
+	t.Parallel()
+	s := startWithoutIsthmus(t)
+	s.addShop("shop", shop{})
+	s.apply("isthmus", fmt.Sprintf(policy, "nodes", "", "ingress: [{from: [{ipBlock: {cidr: 10.0.0.0/16}}]}]"))
+	configure := func(text string) func() { return func() { s.configure(text) } }
+	change := func(to shop) func() { return func() { s.addShop("shop", to) } }
+	const loop = "it would be exported through a gateway, so connections from remote clusters could loop\n  set isthmus.dev/gateway=tunnel"
+
+	for _, step := range []struct {
+		cause         func()
+		reason        string
+		remedy        func()
+		isOverridable bool
+		isOnlyRouted  bool
+	}{
+		{reason: "Isthmus is not installed in this cluster", remedy: s.installWatcher, isOverridable: true},
+		{
+			reason: "ordinary names fail over through the tunnel, which is not installed\n  run `isthmus connect --no-tunnel=false`",
+			remedy: s.installTunnel,
+		},
+		{reason: "imports are off", remedy: s.allowImports},
+		{reason: "no Pod of the tunnel is ready", remedy: s.setTunnelReady, isOverridable: true, isOnlyRouted: true},
+		{cause: configure("import: {virtualIPs: never}"), reason: "the tunnel listens for no service", remedy: configure("import: {}")},
+		{cause: configure("gateways: [{addresses: [192.0.2.1]}]"), reason: loop, remedy: configure("gateways: [{name: other}]")},
+		{cause: configure("expose: {type: loadBalancer}"), reason: loop, remedy: configure("expose: tunnel")},
+		{cause: change(shop{metadata: "annotations: {isthmus.dev/gateway: 192.0.2.1}"}), reason: loop, remedy: change(shop{})},
+		{cause: change(shop{spec: "type: NodePort"}), reason: "its node ports", remedy: configure("import: {externalServices: [shop/*]}")},
+		{reason: loop, remedy: change(shop{spec: "type: NodePort", metadata: "annotations: {isthmus.dev/gateway: tunnel}"})},
+	} {
+		if step.cause != nil {
+			step.cause()
+		}
+		s.requireRefusal(step.reason, true)
+		if !step.isOnlyRouted {
+			s.requireRefusal(step.reason, false)
+		}
+
+		var out bytes.Buffer
+		o := s.options("orders.shop", &out)
+		o.Routed, o.DryRun, o.Force = true, true, true
+		require.Equal(t, step.isOverridable, convert.Enable(t.Context(), o) == nil, out.String())
+
+		step.remedy()
+		require.NotContains(t, s.dryRun(), step.reason)
+	}
+	s.requirePreflight("orders.shop", "", "")
+}
+
+// dryRun returns what --routed --dry-run prints for orders.shop.
+func (s apiServer) dryRun() string {
+	var out bytes.Buffer
+	o := s.options("orders.shop", &out)
+	o.Routed, o.DryRun = true, true
+	_ = convert.Enable(s.t.Context(), o) // it may refuse for the next reason
+	return out.String()
+}
+
+func TestFileNeedsTunnel(t *testing.T) {
+	t.Parallel()
+	s := startWithoutIsthmus(t)
+	s.installWatcher()
+	s.addShop("shop", shop{})
+	var out bytes.Buffer
+	o := s.options("orders.shop", &out)
+	_, err := convert.EnableFile(t.Context(), o, []byte(plain))
+	require.ErrorContains(t, err, "--force")
+	require.Contains(t, out.String(), "refused: ordinary names fail over through the tunnel, which is not installed")
+
+	o.Force = true
+	_, err = convert.EnableFile(t.Context(), o, []byte(plain))
+	require.NoError(t, err, "the same commit may add the tunnel")
 }
 
 // TestDisableWithoutWatcher has a backend that was edited since, and slices that only the command can remove.

@@ -57,6 +57,8 @@ type conversion struct {
 	reader   *reader
 	progress kubeclient.Progress
 	svc      *corev1.Service // as last read or written
+	// installed is nil until the preflight has read it, and if the user may not.
+	installed *installed
 }
 
 func newConversion(ctx context.Context, o Options, r *reader, service discovery.Key) (*conversion, error) {
@@ -67,7 +69,7 @@ func newConversion(ctx context.Context, o Options, r *reader, service discovery.
 		return nil, fmt.Errorf("no such Service: `kubectl --context %s -n %s get services` lists them", c.Context, namespace)
 	}
 	progress := func(line string) { _, _ = fmt.Fprintf(o.Out, "%s/%s: %s\n", namespace, name, line) }
-	return &conversion{o, c, r, progress, svc}, err
+	return &conversion{Options: o, cluster: c, reader: r, progress: progress, svc: svc}, err
 }
 
 // describeError names the Service, and adds the remedy of an API server's error. The error may be nil.

@@ -46,10 +46,15 @@ func (c *conversion) enable(ctx context.Context) error {
 	if err := c.apply(ctx, "putting it on standby, which moves no traffic", addStandby); err != nil {
 		return err
 	}
-	if c.Routed {
-		return c.route(ctx, backend, preflight.RestrictingPolicy(subject))
+
+	// If the preflight could not read the installation, only this slice shows that the watcher does its part.
+	if !c.Routed || c.installed == nil {
+		err = c.awaitWatcher(ctx, "the watcher has added its EndpointSlice", func(e endpoints) bool { return len(e.imported) > 0 })
 	}
-	return c.awaitWatcher(ctx, "the watcher has added its EndpointSlice", func(e endpoints) bool { return len(e.imported) > 0 })
+	if err != nil || !c.Routed {
+		return err
+	}
+	return c.route(ctx, backend, preflight.RestrictingPolicy(subject))
 }
 
 // chooseBackend returns the existing backend, or else the one to create, which has no UID.
@@ -82,6 +87,11 @@ func completeBackend(svc *corev1.Service, name string, backend *corev1.Service) 
 
 // runPreflight prints the findings, and returns an error if one is a reason to refuse.
 func (c *conversion) runPreflight(ctx context.Context, backend *corev1.Service) (preflight.Subject, error) {
+	doubtful, err := c.checkRequirements(ctx, backend)
+	if err != nil {
+		return preflight.Subject{}, err
+	}
+
 	subject, err := c.reader.subjectOf(ctx, c.svc)
 	if err != nil {
 		return subject, err
@@ -94,7 +104,7 @@ func (c *conversion) runPreflight(ctx context.Context, backend *corev1.Service) 
 		subject.Backend = backend
 	}
 	c.reader.reportSkipped(c.progress)
-	return subject, judge(preflight.Check(subject), c.Force, c.progress)
+	return subject, judge(append(doubtful, preflight.Check(subject)...), c.Force, c.progress)
 }
 
 // route converts a Service that is on standby. policy names a NetworkPolicy that restricts the clients of its Pods, if there is one.

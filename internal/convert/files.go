@@ -5,10 +5,12 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 
 	corev1 "k8s.io/api/core/v1"
 
 	"github.com/isthmus-dns/isthmus/internal/failover/preflight"
+	"github.com/isthmus-dns/isthmus/internal/finding"
 	"github.com/isthmus-dns/isthmus/internal/install/kubeclient"
 	"github.com/isthmus-dns/isthmus/internal/routed"
 )
@@ -137,6 +139,7 @@ func (c *fileConversion) runPreflight(ctx context.Context) error {
 		svc.Namespace = namespace
 	}
 	subject := preflight.Subject{Service: svc, Cluster: &preflight.Cluster{Namespace: kubeclient.Namespace}}
+	var obstacles []finding.Finding // --force overrides all, because the same commit may change the installation
 	switch {
 	case c.Context == "":
 		c.progress("warning: without --context, the preflight sees only the Service")
@@ -151,11 +154,18 @@ func (c *fileConversion) runPreflight(ctx context.Context) error {
 		if subject, err = r.subjectOf(ctx, svc); err != nil {
 			return kubeclient.AddRemedy(err)
 		}
+		in, err := r.readInstalled(ctx)
+		if err != nil {
+			return kubeclient.AddRemedy(err)
+		}
+		if in != nil {
+			obstacles = slices.Concat(in.findObstacles(svc, c.Routed))
+		}
 		c.live = r.namespaces[svc.Namespace]
 		r.reportSkipped(c.progress)
 	}
 	if c.Routed {
 		subject.Level = preflight.Routed
 	}
-	return judge(preflight.Check(subject), c.Force, c.progress)
+	return judge(append(obstacles, preflight.Check(subject)...), c.Force, c.progress)
 }
