@@ -19,8 +19,8 @@ import (
 	"github.com/isthmus-dns/isthmus/discovery/export"
 	"github.com/isthmus-dns/isthmus/internal/failover/preflight"
 	"github.com/isthmus-dns/isthmus/internal/finding"
+	"github.com/isthmus-dns/isthmus/internal/installation"
 	"github.com/isthmus-dns/isthmus/internal/routed"
-	"github.com/isthmus-dns/isthmus/internal/status/installation"
 )
 
 // This file finds out, before anything is changed, whether the watcher would do its part. It reads the installation's objects instead of

@@ -7,6 +7,7 @@ import (
 
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/internal/finding"
+	"github.com/isthmus-dns/isthmus/internal/installation"
 	"github.com/isthmus-dns/isthmus/internal/istio"
 	"github.com/isthmus-dns/isthmus/internal/rulecheck"
 )
@@ -35,14 +36,14 @@ func TestWithoutTunnel(t *testing.T) {
 	} {
 		t.Run(test.spec, func(t *testing.T) {
 			c := newCluster(t)
-			c.Site = rulecheck.Site{HasKubernetes: true, LacksTunnel: true}
+			c.Site = rulecheck.Site{Installation: &installation.Installation{Source: installation.Kubernetes}}
 			c.add(test.object, test.spec)
 			require.Regexp(t, test.want, c.says(test.object))
 			require.Equal(t, test.state, c.use(test.object).State)
 			require.Empty(t, c.use(test.object).WithSeverity(finding.Problem))
 			without := c.decide()
 
-			c.Site.LacksTunnel = false
+			c.Site.Installation = &installation.Installation{HasTunnel: true}
 			require.Equal(t, "applied", c.says(test.object))
 			require.Equal(t, without.RequestRules, c.decide().RequestRules)
 			require.Equal(t, without.Routing, c.decide().Routing)
@@ -53,7 +54,7 @@ func TestWithoutTunnel(t *testing.T) {
 // TestOrdinaryHostWithoutTunnel: `failover enable` would fail, so it is no remedy.
 func TestOrdinaryHostWithoutTunnel(t *testing.T) {
 	c := newCluster(t)
-	c.Site.LacksTunnel = true
+	c.Site.Installation = &installation.Installation{}
 	c.add("DestinationRule shop/a", "host: plain, trafficPolicy: {"+distribute("us-west/*", "us-east/*")+"}")
 	require.Regexp(t, "is not routed: use plain.shop.global as the host", c.says("DestinationRule shop/a"))
 }

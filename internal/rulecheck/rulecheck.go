@@ -15,6 +15,7 @@ import (
 	"github.com/isthmus-dns/isthmus/discovery/locality"
 	"github.com/isthmus-dns/isthmus/discovery/suggest"
 	"github.com/isthmus-dns/isthmus/internal/finding"
+	"github.com/isthmus-dns/isthmus/internal/installation"
 )
 
 // Site is what is known about the cluster whose clients follow the rules. What is unknown causes no finding, so the zero value has none.
@@ -24,27 +25,28 @@ type Site struct {
 	// Table has all clusters and their services. It is nil offline, and while some may be missing.
 	Table *discovery.Table
 
-	HasKubernetes bool
-	LacksTunnel   bool
+	// Installation says whether there is a tunnel, and words the remedies. It is nil while that is unknown.
+	Installation *installation.Installation
 	// LacksVirtualIPs reports `import.virtualIPs: never`, with which no client reaches the local tunnel.
 	LacksVirtualIPs bool
 }
 
 // Offline returns the site of a cluster without Kubernetes that is known only by its record, which may be nil.
 func Offline(local *discovery.Cluster) Site {
-	return Site{Local: local, LacksTunnel: local != nil && len(local.Tunnel) == 0}
+	if local == nil {
+		return Site{}
+	}
+	return Site{Local: local, Installation: &installation.Installation{Source: installation.Manifests, HasTunnel: len(local.Tunnel) > 0}}
 }
+
+// LacksTunnel reports whether the cluster is known to have no tunnel.
+func (s Site) LacksTunnel() bool { return s.Installation != nil && !s.Installation.HasTunnel }
 
 // TunnelBypass returns why local clients never pass a tunnel, and whether that is so.
 func (s Site) TunnelBypass() (_ finding.Finding, isBypassed bool) {
-	const noTunnel = "this cluster has no tunnel, and DNS alone cannot apply that"
-
 	switch {
-	case s.LacksTunnel && s.HasKubernetes:
-		return note(finding.RuleNeedsTunnel, noTunnel,
-			"add one with `isthmus connect --no-tunnel=false`, or with Helm set the chart value tunnel.enabled=true"), true
-	case s.LacksTunnel:
-		return note(finding.RuleNeedsTunnel, noTunnel, "add `tunnel: {}` to watcher.yaml, which needs `tls`, and restart the watcher"), true
+	case s.LacksTunnel():
+		return note(finding.RuleNeedsTunnel, "this cluster has no tunnel, and DNS alone cannot apply that", s.Installation.AddTunnel()), true
 	case s.LacksVirtualIPs:
 		return note(finding.RuleNeedsTunnel, "clients reach the tunnel only through a virtual IP, and DNS alone cannot apply that",
 			"remove `import.virtualIPs: never` from watcher.yaml"), true

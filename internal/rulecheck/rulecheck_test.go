@@ -11,6 +11,7 @@ import (
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/discovery/locality"
 	"github.com/isthmus-dns/isthmus/internal/finding"
+	"github.com/isthmus-dns/isthmus/internal/installation"
 	"github.com/isthmus-dns/isthmus/internal/rulecheck"
 )
 
@@ -188,15 +189,15 @@ func TestHarmlessRules(t *testing.T) {
 
 func TestKubernetesRemedy(t *testing.T) {
 	s := site(t, "west=")
-	s.HasKubernetes = true
+	s.Installation = &installation.Installation{Source: installation.Kubernetes}
 	require.Contains(t, s.Routing(routing(t, eightyWest))[0].Remedy, "label its nodes with topology.kubernetes.io/region")
 }
 
 func TestSettingsOfTheTunnel(t *testing.T) {
 	rules := routing(t, "balance: request, outliers: {ejection: 5s}, services: [{match: shop/web, closeAfter: 5s}]")
 	for remedy, s := range map[string]rulecheck.Site{
-		"`tunnel: {}`":              {LacksTunnel: true},
-		"--no-tunnel=false":         {LacksTunnel: true, HasKubernetes: true},
+		"`tunnel: {}`":              {Installation: &installation.Installation{Source: installation.List}},
+		"--no-tunnel=false":         {Installation: &installation.Installation{Source: installation.Kubernetes}},
 		"remove `import.virtualIPs": {LacksVirtualIPs: true},
 	} {
 		var fields []string
@@ -208,7 +209,8 @@ func TestSettingsOfTheTunnel(t *testing.T) {
 	}
 
 	require.Empty(t, rulecheck.Site{}.Routing(rules))
-	require.Empty(t, rulecheck.Site{LacksTunnel: true}.Routing(routing(t, "balance: connection, outliers: {failures: 0}, closeAfter: 0s")))
+	withoutTunnel := rulecheck.Site{Installation: &installation.Installation{}}
+	require.Empty(t, withoutTunnel.Routing(routing(t, "balance: connection, outliers: {failures: 0}, closeAfter: 0s")))
 }
 
 // TestService: a service has only the findings about the settings that it follows.

@@ -17,9 +17,9 @@ import (
 	"github.com/isthmus-dns/isthmus/internal/access"
 	"github.com/isthmus-dns/isthmus/internal/failover"
 	"github.com/isthmus-dns/isthmus/internal/finding"
+	"github.com/isthmus-dns/isthmus/internal/installation"
 	"github.com/isthmus-dns/isthmus/internal/serving"
 	"github.com/isthmus-dns/isthmus/internal/status/impact"
-	"github.com/isthmus-dns/isthmus/internal/status/installation"
 	"github.com/isthmus-dns/isthmus/internal/status/survival"
 	"github.com/isthmus-dns/isthmus/internal/tunnel"
 	"github.com/isthmus-dns/isthmus/internal/tunnel/accesslog"
@@ -65,7 +65,7 @@ func (h *handler) failover(w http.ResponseWriter, r *http.Request) {
 	}
 	c := &failoverCheck{state: h.fullState(), local: h.about.Cluster, zone: h.about.Zone, without: query["without"], assumesRouted: query.Get("routed") == "true"}
 	c.world = c.state.world()
-	c.installation = c.state.installation(c.local)
+	c.installation = c.state.installation()
 	c.gateways = map[string]map[netip.AddrPort][]probe.Result{}
 	if c.world.Source == nil || slices.ContainsFunc(c.state.Imports, func(im failover.Status) bool { return im.IsPending }) {
 		writeError(w, answer.ErrNotLoaded)

@@ -11,11 +11,11 @@ import (
 	"github.com/isthmus-dns/isthmus/discovery/answer"
 	"github.com/isthmus-dns/isthmus/internal/failover"
 	"github.com/isthmus-dns/isthmus/internal/finding"
+	"github.com/isthmus-dns/isthmus/internal/installation"
 	"github.com/isthmus-dns/isthmus/internal/pods"
 	"github.com/isthmus-dns/isthmus/internal/serving"
 	"github.com/isthmus-dns/isthmus/internal/status/api"
 	"github.com/isthmus-dns/isthmus/internal/status/impact"
-	"github.com/isthmus-dns/isthmus/internal/status/installation"
 )
 
 // TestRemediesFitInstallation: west has no tunnel, and east exports a service through its own.
@@ -50,7 +50,7 @@ func TestRemediesFitInstallation(t *testing.T) {
 	require.Contains(t, got["ServiceUnavailable"], "kubectl")
 
 	for _, source := range []installation.Source{installation.Manifests, installation.List} {
-		got := remedies(State{Source: source, Insecure: true})
+		got := remedies(State{Installed: installation.Installation{Source: source, IsInsecure: true}})
 		require.Len(t, got, 4)
 		require.Equal(t, "add `tunnel: {}` to each watcher.yaml, with `tls` instead of `insecure`", got["NoTunnelForClients"])
 		require.NotRegexp(t, "kubectl|chart|isthmus connect|virtualIPs: always", fmt.Sprint(got))

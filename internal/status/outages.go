@@ -11,9 +11,9 @@ import (
 	"github.com/isthmus-dns/isthmus/discovery/answer"
 	"github.com/isthmus-dns/isthmus/discovery/probe"
 	"github.com/isthmus-dns/isthmus/internal/finding"
+	"github.com/isthmus-dns/isthmus/internal/installation"
 	"github.com/isthmus-dns/isthmus/internal/serving"
 	"github.com/isthmus-dns/isthmus/internal/status/impact"
-	"github.com/isthmus-dns/isthmus/internal/status/installation"
 	"github.com/isthmus-dns/isthmus/internal/tunnel"
 )
 

@@ -147,7 +147,7 @@ func (f *findings) checkMissingGateways() {
 		if s := e.Candidate(f.Cluster); s != nil {
 			access, name := record.AccessTo(s), s.Namespace+"/"+s.Name
 			if access.Problem != "" && !s.Tunnel && !waiting[s.Key()] && len(withCode(f.state.Troubles[name], finding.NoEndpoint)) == 0 { // else checkTunnels or checkExports reports it
-				remedies[name] = f.state.gatewayRemedy(f.Cluster, s, access)
+				remedies[name] = f.state.gatewayRemedy(s, access)
 			}
 		}
 		return true
@@ -197,10 +197,10 @@ func (s *State) explainNoEndpoints(local string, cluster *discovery.Cluster, ser
 }
 
 // gatewayRemedy says how to give a local service a gateway.
-func (s *State) gatewayRemedy(local string, service *discovery.Service, access discovery.Access) string {
+func (s *State) gatewayRemedy(service *discovery.Service, access discovery.Access) string {
 	switch {
 	case access.Code == finding.NoTunnel:
-		return s.installation(local).AddTunnel()
+		return s.installation().AddTunnel()
 	case s.Exposes:
 		return remedyEvents(service.Key())
 	case s.MayExpose:
@@ -224,7 +224,7 @@ func (s *State) explainUnreachable(local string, cluster *discovery.Cluster, ser
 			return access.Problem + ": " + o.Problem
 		}
 	}
-	return access.Problem + ": " + s.gatewayRemedy(local, service, access)
+	return access.Problem + ": " + s.gatewayRemedy(service, access)
 }
 
 // addLocalFindings adds what only the watcher knows to an explanation: why local services are unreachable, and why local
@@ -251,7 +251,7 @@ func (s *State) addLocalFindings(local string, e *answer.Explanation) {
 			c.Problem = cmp.Or(s.explainUnreachable(local, cluster, service), c.Problem)
 		}
 		// Package answer names the steps for all kinds of installation, because agents do not know theirs.
-		c.Problem = strings.Replace(c.Problem, finding.RemedyTunnel, s.installation(local).AddTunnel(), 1)
+		c.Problem = strings.Replace(c.Problem, finding.RemedyTunnel, s.installation().AddTunnel(), 1)
 		if by != "" && c.State != "out" {
 			c.Rule += "; " + by
 		}

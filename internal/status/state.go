@@ -13,13 +13,13 @@ import (
 	"github.com/isthmus-dns/isthmus/gossip/replica"
 	"github.com/isthmus-dns/isthmus/internal/failover"
 	"github.com/isthmus-dns/isthmus/internal/finding"
+	"github.com/isthmus-dns/isthmus/internal/installation"
 	"github.com/isthmus-dns/isthmus/internal/istio"
 	"github.com/isthmus-dns/isthmus/internal/pods"
 	"github.com/isthmus-dns/isthmus/internal/publish/steer"
 	"github.com/isthmus-dns/isthmus/internal/rulecheck"
 	"github.com/isthmus-dns/isthmus/internal/status/api"
 	"github.com/isthmus-dns/isthmus/internal/status/impact"
-	"github.com/isthmus-dns/isthmus/internal/status/installation"
 	"github.com/isthmus-dns/isthmus/internal/tunnel"
 	"github.com/isthmus-dns/isthmus/internal/tunnel/accesslog"
 )
@@ -116,9 +116,8 @@ type State struct {
 	RequireTunnel bool
 	// NetworkListed reports that import.networks names the clusters that may claim the local cluster's network.
 	NetworkListed bool
-	// Source is where the local services come from, and Insecure reports that there are no certificates. Reports read installation.
-	Source   installation.Source
-	Insecure bool
+	// Installed is what the watcher knows of the installation. Reports read the method installation, which completes it.
+	Installed installation.Installation
 	// Servers returns what the Service of a local service says about them, and their health checks. Nil means that all are Pods.
 	Servers func(discovery.Key) (installation.Servers, []probe.Result)
 	// Exposes reports that gateways are created for Services that have none, and MayExpose that they could be.
@@ -138,22 +137,16 @@ type State struct {
 }
 
 // installation returns what the local cluster can do.
-func (s *State) installation(local string) installation.Installation {
-	hasTunnel := s.Probe != nil || len(s.Tunnels) > 0
-	if !hasTunnel && s.Table != nil { // it may have no ready Pod
-		record := discovery.FindCluster(*s.Table.Records(), local)
-		hasTunnel = record != nil && len(record.Tunnel) > 0
-	}
-
-	return installation.Installation{
-		Source: s.Source, HasTunnel: hasTunnel, IsInsecure: s.Insecure,
-		ProbesNodes: s.Nodes.Probed > 1 && len(s.Nodes.Unprobed) == 0, SharesNode: len(s.Nodes.SharedNodes) > 0,
-		ListsPods: s.Tunnels != nil && !s.Pods.Disabled,
-	}
+func (s *State) installation() installation.Installation {
+	i := s.Installed
+	i.ProbesNodes = s.Nodes.Probed > 1 && len(s.Nodes.Unprobed) == 0
+	i.SharesNode = len(s.Nodes.SharedNodes) > 0
+	i.ListsPods = s.Tunnels != nil && !s.Pods.Disabled
+	return i
 }
 
 // installation returns what the local cluster can do.
-func (f *findings) installation() installation.Installation { return f.state.installation(f.Cluster) }
+func (f *findings) installation() installation.Installation { return f.state.installation() }
 
 // Explain returns a routing decision as [answer.Decider] does, with its errors.
 type Explain func(answer.Question) (*answer.Explanation, error)

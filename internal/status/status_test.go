@@ -71,6 +71,8 @@ func (s *fakeState) show() State {
 		NoImports: s.refused, VirtualIPs: s.virtual, NoAddress: s.noAddress, NoAddressSince: s.noAddressAt, DNS: s.dns, Transport: s.transport,
 		Tunnels: s.tunnels, RequireTunnel: s.requireTunnel, NetworkListed: s.networkListed,
 	}
+	west := discovery.FindCluster(*s.table.Records(), "west")
+	out.Installed.HasTunnel = len(s.tunnels) > 0 || west != nil && len(west.Tunnel) > 0
 	if s.judges {
 		out.Decider = s.decider()
 		out.Viewer = westViewer

@@ -9,8 +9,8 @@ import (
 
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/discovery/answer"
+	"github.com/isthmus-dns/isthmus/internal/installation"
 	"github.com/isthmus-dns/isthmus/internal/status/api"
-	"github.com/isthmus-dns/isthmus/internal/status/installation"
 )
 
 // TestTunnels: what is behind a tunnel needs one in both clusters, and a virtual IP.

@@ -188,7 +188,7 @@ func (s *State) listServices(local string, v serviceQuery) api.Services {
 			for i, c := range service.Clusters {
 				if o := findObstacle(obstacles, c.Cluster); o != serving.None {
 					service.Clusters[i].Obstacle = o
-					text, remedy := s.installation(local).Describe(o)
+					text, remedy := s.installation().Describe(o)
 					service.Clusters[i].Problem = cmp.Or(c.Problem, text+": "+remedy)
 				}
 			}

@@ -16,15 +16,12 @@ import (
 	"github.com/isthmus-dns/isthmus/discovery/export"
 	"github.com/isthmus-dns/isthmus/discovery/kube"
 	"github.com/isthmus-dns/isthmus/discovery/locality"
-	"github.com/isthmus-dns/isthmus/discovery/probe"
 	"github.com/isthmus-dns/isthmus/gossip"
 	"github.com/isthmus-dns/isthmus/internal/config"
 	"github.com/isthmus-dns/isthmus/internal/failover"
 	"github.com/isthmus-dns/isthmus/internal/finding"
-	"github.com/isthmus-dns/isthmus/internal/routed"
 	"github.com/isthmus-dns/isthmus/internal/status"
 	"github.com/isthmus-dns/isthmus/internal/status/api"
-	"github.com/isthmus-dns/isthmus/internal/status/installation"
 )
 
 // state returns what the watcher's HTTP server shows.
@@ -48,8 +45,7 @@ func (w *Watcher) state() status.State {
 		s.Clients, s.IdentityGaps, s.Faults = w.tunnel.Clients, w.tunnel.IdentityGaps(), w.tunnel.Faults()
 		s.Probe = w.tunnel.Probe
 	}
-	s.Source = sourceKind(w.config)
-	s.Insecure = w.config.Insecure
+	s.Installed = w.installation()
 	s.Servers = w.describeServers
 	s.Hosts = w.hosts.State()
 	s.Nodes = w.source.NodeHealth()
@@ -88,31 +84,6 @@ func (w *Watcher) state() status.State {
 		s.Certificate = &api.Certificate{NotAfter: w.identity.NotAfter().UTC(), RenewBy: w.identity.RenewBy().UTC()}
 	}
 	return s
-}
-
-func sourceKind(c *config.Config) installation.Source {
-	switch {
-	case c.Source.Kubernetes != nil:
-		return installation.Kubernetes
-	case c.Source.Manifests != nil:
-		return installation.Manifests
-	}
-	return installation.List
-}
-
-// describeServers implements status.State.Servers.
-func (w *Watcher) describeServers(service discovery.Key) (s installation.Servers, checks []probe.Result) {
-	if svc := w.source.Service(service); svc != nil { // a ServiceEntry has none
-		check, isSet := svc.Annotations[export.AnnotationCheck]
-		s.AsksForCheck = isSet && !strings.EqualFold(strings.TrimSpace(check), "none")
-		s.HasSelector = len(svc.Spec.Selector) > 0 || routed.IsRequested(svc)
-	}
-
-	checks = w.endpoints.Snapshot().Cluster(string(service))
-	if len(checks) > 0 {
-		s.Check = checks[0].Target.Check
-	}
-	return s, checks
 }
 
 // firstSeen tracks when each name first appeared in a list. It is updated on each state request; the kubelet probes every 5 s.

@@ -20,8 +20,7 @@ func (w *Watcher) site() rulecheck.Site {
 
 	s := rulecheck.Site{
 		Local:           local,
-		HasKubernetes:   c.Source.Kubernetes != nil,
-		LacksTunnel:     len(local.Tunnel) == 0 && !w.virtual.hasTunnelService(), // its load balancer may be pending
+		Installation:    new(w.installation()),
 		LacksVirtualIPs: c.Import.VirtualIPs == discovery.VirtualIPsNever,
 	}
 
@@ -30,11 +29,6 @@ func (w *Watcher) site() rulecheck.Site {
 		s.Table = w.table
 	}
 	return s
-}
-
-// hasTunnelService reports whether a tunnel is installed in Kubernetes.
-func (v *virtualIPs) hasTunnelService() bool {
-	return v.local != nil && v.local.Service(discovery.MakeKey(v.namespace, tunnelService)) != nil
 }
 
 // Site tells the source what routing objects are judged by.
@@ -53,16 +47,14 @@ func (w *Watcher) hasPercentages() bool {
 
 // warnOfIdleRules prints the settings of `routing` that will have no effect, as far as the files show that. record is the cluster's.
 func warnOfIdleRules(out io.Writer, c *config.Config, record *discovery.Cluster) {
-	site := rulecheck.Offline(record)
-	site.LacksVirtualIPs = c.Import.VirtualIPs == discovery.VirtualIPsNever
+	site := rulecheck.Site{Local: record, LacksVirtualIPs: c.Import.VirtualIPs == discovery.VirtualIPsNever}
 
 	// Only the API server knows the tunnel and the labels of the nodes.
-	if c.Source.Kubernetes != nil {
-		site.HasKubernetes = true
-		site.LacksTunnel = false
-		if record.Locality == (discovery.Locality{}) {
-			site.Local = nil
-		}
+	switch {
+	case c.Source.Kubernetes == nil:
+		site.Installation = new(configuredInstallation(c))
+	case record.Locality == discovery.Locality{}:
+		site.Local = nil
 	}
 
 	for _, found := range site.Routing(c.Routing) {

@@ -93,7 +93,7 @@ func TestVirtualServiceWithoutTunnel(t *testing.T) {
 	t.Parallel()
 	r := live(t, "west", "")
 	r.manifest("web.yaml", webPerRequest+webRoutes)
-	r.untilRuleNotes("VirtualService shop/web: not used: this cluster has no tunnel.*add `tunnel: {}` to watcher.yaml.*")
+	r.untilRuleNotes("VirtualService shop/web: not used: this cluster has no tunnel.*add `tunnel: {}` to each watcher.yaml.*")
 }
 
 // someServices are the Services of a cluster.
@@ -109,13 +109,13 @@ func TestTunnelWithoutAddress(t *testing.T) {
 	local := someServices{byName: map[discovery.Key]*corev1.Service{}}
 	w := &Watcher{table: discovery.NewTable(), virtual: &virtualIPs{namespace: "isthmus", local: local}}
 	w.live.Store(&config.Config{Cluster: "west"})
-	require.False(t, w.site().LacksTunnel, "nothing is known yet")
+	require.False(t, w.site().LacksTunnel(), "nothing is known yet")
 
 	w.table.Apply("west", discovery.Update{Whole: true, Cluster: &discovery.Cluster{Name: "west"}}, discovery.Version{Epoch: 1})
-	require.True(t, w.site().LacksTunnel)
+	require.True(t, w.site().LacksTunnel())
 
 	local.byName["isthmus-tunnel.isthmus"] = &corev1.Service{}
-	require.False(t, w.site().LacksTunnel)
+	require.False(t, w.site().LacksTunnel())
 }
 
 func TestCheckWarnsOfIdleRules(t *testing.T) {

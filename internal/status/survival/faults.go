@@ -5,8 +5,8 @@ import (
 	"strings"
 
 	"github.com/isthmus-dns/isthmus/discovery"
+	"github.com/isthmus-dns/isthmus/internal/installation"
 	"github.com/isthmus-dns/isthmus/internal/serving"
-	"github.com/isthmus-dns/isthmus/internal/status/installation"
 )
 
 // traits are what decides which faults a name survives. `make gameday` compares the forecast with real clusters.

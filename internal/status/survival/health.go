@@ -9,9 +9,9 @@ import (
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/discovery/locality"
 	"github.com/isthmus-dns/isthmus/discovery/probe"
+	"github.com/isthmus-dns/isthmus/internal/installation"
 	"github.com/isthmus-dns/isthmus/internal/route"
 	"github.com/isthmus-dns/isthmus/internal/serving"
-	"github.com/isthmus-dns/isthmus/internal/status/installation"
 )
 
 // This file tests the backends that the tunnel cannot probe, by the health checks that the watcher runs anyway. DNS follows the same

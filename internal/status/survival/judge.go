@@ -6,9 +6,9 @@ import (
 	"slices"
 
 	"github.com/isthmus-dns/isthmus/internal/finding"
+	"github.com/isthmus-dns/isthmus/internal/installation"
 	"github.com/isthmus-dns/isthmus/internal/serving"
 	"github.com/isthmus-dns/isthmus/internal/status/impact"
-	"github.com/isthmus-dns/isthmus/internal/status/installation"
 	"github.com/isthmus-dns/isthmus/internal/tunnel"
 )
 

@@ -6,9 +6,9 @@ import (
 
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/internal/access"
+	"github.com/isthmus-dns/isthmus/internal/installation"
 	"github.com/isthmus-dns/isthmus/internal/route"
 	"github.com/isthmus-dns/isthmus/internal/serving"
-	"github.com/isthmus-dns/isthmus/internal/status/installation"
 	"github.com/isthmus-dns/isthmus/internal/tunnel"
 )
 

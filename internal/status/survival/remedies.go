@@ -6,8 +6,8 @@ import (
 
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/discovery/locality"
+	"github.com/isthmus-dns/isthmus/internal/installation"
 	"github.com/isthmus-dns/isthmus/internal/serving"
-	"github.com/isthmus-dns/isthmus/internal/status/installation"
 )
 
 // remedies say what would make a name survive each kind of fault.

@@ -17,8 +17,8 @@ import (
 	"github.com/isthmus-dns/isthmus/discovery/probe"
 	"github.com/isthmus-dns/isthmus/internal/access"
 	"github.com/isthmus-dns/isthmus/internal/httprule"
+	"github.com/isthmus-dns/isthmus/internal/installation"
 	"github.com/isthmus-dns/isthmus/internal/serving"
-	"github.com/isthmus-dns/isthmus/internal/status/installation"
 	"github.com/isthmus-dns/isthmus/internal/status/survival"
 	"github.com/isthmus-dns/isthmus/internal/tunnel"
 )

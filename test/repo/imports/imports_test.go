@@ -79,9 +79,9 @@ var layers = []string{
 	"internal/config internal/pki internal/status internal/tunnel gossip/tunnel plugin deploy",
 	"gossip",
 	"discovery/answer discovery/export discovery/kube discovery/manifest discovery/probe discovery/virtual internal/failover internal/istio " +
-		"internal/publish",
+		"internal/publish internal/installation internal/rulecheck",
 	"internal/serving",
-	"internal/route internal/routed internal/httprule internal/rulecheck discovery/locality",
+	"internal/route internal/routed internal/httprule discovery/locality",
 	"discovery internal/ledger",
 	"internal/access internal/backoff internal/dial internal/finding internal/httpserver internal/state internal/lifecycle internal/wake internal/pods " +
 		"internal/ipfamily internal/nodeprobe internal/outlier discovery/atomicfile discovery/lognews discovery/suggest gossip/limit",

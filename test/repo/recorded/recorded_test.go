@@ -18,8 +18,10 @@ import (
 	corev1 "k8s.io/api/core/v1"
 	discoveryv1 "k8s.io/api/discovery/v1"
 
+	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/discovery/answer"
 	"github.com/isthmus-dns/isthmus/discovery/probe"
+	"github.com/isthmus-dns/isthmus/internal/installation"
 	"github.com/isthmus-dns/isthmus/internal/status"
 	"github.com/isthmus-dns/isthmus/internal/status/api"
 	"github.com/isthmus-dns/isthmus/internal/tunnel"
@@ -136,6 +138,7 @@ func serveAPI(t *testing.T, c *Clusterset) (get func(path string, into any)) {
 		Table: c.Table, Leading: true, Ready: true, Checks: c.Checks, Heard: c.Heard, Silent: func(string) time.Duration { return 0 },
 		Decider: c.Decider, Viewer: c.Viewer(), Gaps: c.Decider.Gaps, VirtualIPs: c.Viewer().VirtualIPs, RequireTunnel: c.Viewer().RequireTunnel,
 	}
+	state.Installed = installedIn(c.Table, Clusters[0])
 	server := status.New(api.About{Cluster: Clusters[0]}, func() status.State { return state }, c.Decider.Explain, prometheus.NewRegistry(), slog.New(slog.DiscardHandler))
 	ctx, cancel := context.WithCancel(t.Context())
 	t.Cleanup(cancel)
@@ -146,4 +149,10 @@ func serveAPI(t *testing.T, c *Clusterset) (get func(path string, into any)) {
 		defer response.Body.Close()
 		require.NoError(t, json.NewDecoder(response.Body).Decode(into))
 	}
+}
+
+// installedIn returns an installation on Kubernetes, which has a tunnel if the cluster's record says so.
+func installedIn(table *discovery.Table, cluster string) installation.Installation {
+	record := discovery.FindCluster(*table.Records(), cluster)
+	return installation.Installation{HasTunnel: record != nil && len(record.Tunnel) > 0}
 }

@@ -111,7 +111,7 @@ func (s *site) serveAPI(t *testing.T) getter {
 		return status.State{
 			Table: s.source.Table, Leading: true, Ready: true, Checks: new(probe.Snapshot), Heard: s.source.Heard, Silent: func(string) time.Duration { return 0 },
 			Decider: s.decider, Viewer: s.source.Viewer(), Faults: s.ejected, Imports: s.imports.Statuses(),
-			Clients: func() []accesslog.UsageRow { return nil },
+			Clients: func() []accesslog.UsageRow { return nil }, Installed: installedIn(s.source.Table, local),
 		}
 	}
 	server := status.New(api.About{Cluster: local}, state, s.decider.Explain, metrics, slog.New(slog.DiscardHandler))

@@ -1,0 +1,55 @@
+package watcher
+
+import (
+	"strings"
+
+	"github.com/isthmus-dns/isthmus/discovery"
+	"github.com/isthmus-dns/isthmus/discovery/export"
+	"github.com/isthmus-dns/isthmus/discovery/probe"
+	"github.com/isthmus-dns/isthmus/internal/config"
+	"github.com/isthmus-dns/isthmus/internal/installation"
+	"github.com/isthmus-dns/isthmus/internal/routed"
+)
+
+// configuredInstallation returns what watcher.yaml says about the installation. On Kubernetes, it does not show the tunnel.
+func configuredInstallation(c *config.Config) installation.Installation {
+	i := installation.Installation{Source: installation.List, HasTunnel: c.Tunnel.Listen != "", IsInsecure: c.Insecure}
+	switch {
+	case c.Source.Kubernetes != nil:
+		i.Source = installation.Kubernetes
+	case c.Source.Manifests != nil:
+		i.Source = installation.Manifests
+	}
+	return i
+}
+
+// installation returns what is installed in the local cluster. A tunnel counts even without a ready Pod or an address.
+func (w *Watcher) installation() installation.Installation {
+	c := w.live.Load()
+	record := discovery.FindCluster(*w.table.Records(), c.Cluster)
+	isAdvertised := record != nil && len(record.Tunnel) > 0
+
+	i := configuredInstallation(c)
+	i.HasTunnel = i.HasTunnel || isAdvertised || w.virtual.hasTunnelService()
+	return i
+}
+
+// hasTunnelService reports whether a tunnel is installed in Kubernetes.
+func (v *virtualIPs) hasTunnelService() bool {
+	return v.local != nil && v.local.Service(discovery.MakeKey(v.namespace, tunnelService)) != nil
+}
+
+// describeServers implements status.State.Servers.
+func (w *Watcher) describeServers(service discovery.Key) (s installation.Servers, checks []probe.Result) {
+	if svc := w.source.Service(service); svc != nil { // a ServiceEntry has none
+		check, isSet := svc.Annotations[export.AnnotationCheck]
+		s.AsksForCheck = isSet && !strings.EqualFold(strings.TrimSpace(check), "none")
+		s.HasSelector = len(svc.Spec.Selector) > 0 || routed.IsRequested(svc)
+	}
+
+	checks = w.endpoints.Snapshot().Cluster(string(service))
+	if len(checks) > 0 {
+		s.Check = checks[0].Target.Check
+	}
+	return s, checks
+}
