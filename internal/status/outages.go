@@ -55,6 +55,9 @@ func (s *State) world() *impact.World {
 			}
 		}
 	}
+	for cluster, hosts := range s.Checks.Unresolved {
+		w.Troubled[cluster] += len(hosts)
+	}
 	return w
 }
 

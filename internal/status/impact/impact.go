@@ -10,6 +10,8 @@ import (
 	"slices"
 
 	"github.com/isthmus-dns/isthmus/discovery"
+	"github.com/isthmus-dns/isthmus/discovery/locality"
+	"github.com/isthmus-dns/isthmus/internal/route"
 	"github.com/isthmus-dns/isthmus/internal/serving"
 )
 
@@ -37,11 +39,12 @@ type World struct {
 	Table         *discovery.Table
 	Importers     []serving.Name
 	Observed      Observations
-	Troubled      map[string]int  // failed health checks, by cluster
+	Troubled      map[string]int  // failed health checks and lookups, by cluster
 	Revoked       map[string]bool // clusters with a revocation
 }
 
-// isSuspect is false for most services, and is much cheaper than judging them.
+// isSuspect is false for most services, and is much cheaper than judging them. It must be true for each one that a Report would list:
+// see TestShortcutNeverChangesAReport.
 func (w *World) isSuspect(e *discovery.Entry) bool {
 	o := &w.Observed
 	isTroubled := func(c discovery.Candidate) bool {
@@ -49,7 +52,29 @@ func (w *World) isSuspect(e *discovery.Entry) bool {
 		return w.Troubled[c.Cluster] > 0 || o.Disconnected[c.Cluster] || c.Service.Ready() == 0 || needsIdentities
 	}
 	hasRules := len(w.Source.RequestRules()[string(e.Key)]) > 0
-	return o.NoTunnel || len(o.Faults[e.Key]) > 0 || hasRules || slices.ContainsFunc(e.Candidates, isTroubled)
+	return o.NoTunnel || len(o.Faults[e.Key]) > 0 || hasRules || slices.ContainsFunc(e.Candidates, isTroubled) || w.isUnresolved(e)
+}
+
+// isUnresolved reports whether the gateways of an export have only host names without an address. Troubled does not tell: a lookup
+// that never ends, or never starts because of a limit, has not failed.
+func (w *World) isUnresolved(e *discovery.Entry) bool {
+	paths := w.Source.Paths()
+	usesHostNames := func(c discovery.Candidate) bool {
+		return slices.ContainsFunc(paths.Classify(c).Gateways, func(g discovery.Gateway) bool { return g.Hostname != "" })
+	}
+	if paths == nil || !slices.ContainsFunc(e.Candidates, usesHostNames) {
+		return false
+	}
+
+	return slices.ContainsFunc(paths.Resolve(nil, e), func(p route.Path) bool {
+		return p.Reach == locality.Unresolved || p.Reach == locality.NoHost
+	})
+}
+
+// isByConfiguration reports whether nothing has failed: the clusters merely offer no path or lack a port, and no rule depends on them.
+func isByConfiguration(s Service) bool {
+	hasFailed := func(o Obstacle) bool { return o.Reason != serving.NoPath && o.Reason != serving.NoPort }
+	return s.Route == "" && !slices.ContainsFunc(s.Obstacles, hasFailed)
 }
 
 // GlobalName returns the name that Isthmus resolves for a service.

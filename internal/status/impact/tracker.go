@@ -85,8 +85,12 @@ func (t *Tracker) Assess(w *World) *Report {
 
 	maps.DeleteFunc(a.served, func(_ discovery.Key, at time.Time) bool { return time.Since(at) > clientsStay })
 	w.Table.Scan(func(e *discovery.Entry) bool {
-		if _, isUsed := a.used[e.Key]; isUsed || w.isSuspect(e) {
-			a.add(w.judge(GlobalName(e.Key)), a.used[e.Key].at)
+		lastUse, isUsed := a.used[e.Key]
+		switch {
+		case isUsed:
+			a.add(w.judge(GlobalName(e.Key)), lastUse.at)
+		case w.isSuspect(e): // other checks report missing paths and ports
+			a.add(slices.DeleteFunc(w.judge(GlobalName(e.Key)), isByConfiguration), time.Time{})
 		}
 		return true
 	})
