@@ -1,6 +1,7 @@
 package kube
 
 import (
+	"slices"
 	"strings"
 
 	corev1 "k8s.io/api/core/v1"
@@ -144,6 +145,11 @@ func (k *kinds) entry(at export.Object) *export.ServiceEntry {
 	return getObject[export.ServiceEntry](k.entries, at.String())
 }
 
+// reportedEntry is what the last sync of a ServiceEntry has found.
+type reportedEntry struct {
+	claim cache.ObjectName // its claimKey
+}
+
 // syncEntries returns the record built from a ServiceEntry with the service's name, or nil, and reports the status of all that claim the name.
 // taken reports that a Service has it.
 func (w *controller) syncEntries(key cache.ObjectName, taken bool, down func(discovery.EndpointCheck) bool) *export.Result {
@@ -165,12 +171,16 @@ func (w *controller) syncEntries(key cache.ObjectName, taken bool, down func(dis
 			exported = &e.Result
 		}
 		w.claims[key] = append(w.claims[key], entryKey(e.Entry))
+		w.entries[entryKey(e.Entry)] = reportedEntry{claim: key}
 		w.reportEntry(entryKey(e.Entry), &e.Result)
 	}
-	for _, gone := range before {
-		at, _ := parseEntryName(gone)
-		if e := w.kinds.entry(at); e == nil || !e.Declared() { // else it is reported under another key
-			w.reportEntry(gone, &export.Result{Reason: export.ReasonNotDeclared})
+
+	// One that has moved to another name may never be reported there, for example if it is deleted first.
+	for _, entry := range before {
+		hasLeft := !slices.Contains(w.claims[key], entry)
+		if hasLeft && w.entries[entry].claim == key {
+			delete(w.entries, entry)
+			w.reportEntry(entry, &export.Result{Reason: export.ReasonNotDeclared})
 		}
 	}
 	return exported

@@ -55,6 +55,7 @@ type controller struct {
 	reports        workqueue.TypedDelayingInterface[cache.ObjectName]
 	events         kubernetes.Recorder                     // while this replica reports
 	claims         map[cache.ObjectName][]cache.ObjectName // the ServiceEntries that claimed each service's name at its last sync
+	entries        map[cache.ObjectName]reportedEntry      // by entryKey
 	rules          ruleState
 	hosts          hostState
 
@@ -71,7 +72,7 @@ func newController(s *Source) *controller {
 		source: s, queue: workqueue.NewTypedDelayingQueue[cache.ObjectName](), synced: make(chan struct{}), options: s.cfg.Options,
 		exported: map[cache.ObjectName]bool{}, loggedProblems: map[cache.ObjectName]string{}, loggedNotes: map[cache.ObjectName]string{}, heldUntil: map[cache.ObjectName]time.Time{},
 		statuses: map[cache.ObjectName]report.Status{}, claims: map[cache.ObjectName][]cache.ObjectName{}, switches: map[cache.ObjectName]pathSwitch{},
-		readySince: map[cache.ObjectName]time.Time{},
+		readySince: map[cache.ObjectName]time.Time{}, entries: map[cache.ObjectName]reportedEntry{},
 	}
 	w.options.TrustedNamespaces = append(slices.Clone(w.options.TrustedNamespaces), s.cfg.Namespace)
 	w.kinds = s.newKinds(w.queue.Add)
@@ -131,7 +132,11 @@ func (w *controller) buildRecords(batch []cache.ObjectName, u *discovery.Update)
 		w.syncAddresses()
 	}
 	for _, key := range w.kinds.withRoutedServices(batch) {
-		if isExportKey(key) {
+		_, isEntry := parseEntryName(key)
+		switch {
+		case isEntry: // it claims no name, and its findings and status have this key too
+			w.syncEntries(key, false, nil)
+		case isExportKey(key):
 			w.syncService(key, u)
 		}
 	}
