@@ -142,7 +142,8 @@ type Service struct {
 }
 
 // Pods are the serving endpoints of a Service whose ClusterIP may route to the tunnel, because it imports, or whose servers must be told
-// apart, because it is routed per request. Only the exporting cluster dials them.
+// apart, because it is routed per request. An external service has them if a port has another number at its endpoints. Only the
+// exporting cluster dials them.
 type Pods struct {
 	Groups []PodGroup
 	// BesideClusterIP reports that the Service does not import, so its ClusterIP still serves if the list is outdated.

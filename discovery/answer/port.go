@@ -7,6 +7,7 @@ import (
 
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/discovery/locality"
+	"github.com/isthmus-dns/isthmus/internal/route"
 )
 
 // Some of a gateway's ports may be down, because of a firewall or a dead backend. An address query names no port, so
@@ -46,8 +47,8 @@ func servedElsewhere(e *discovery.Entry, routes []Route, candidates []locality.C
 }
 
 // missingPort returns a port that a cluster lacks, and another cluster that serves it, or nil. It ignores metrics
-// ports, and the local cluster if the virtual IP does not route there.
-func (d *Decision) missingPort(cluster int) (port *discovery.Port, at string) {
+// ports, and the local cluster if the virtual IP does not route there. Only clients with a virtual IP can miss a translated port.
+func (d *Decision) missingPort(cluster int, withVirtualIP bool) (port *discovery.Port, at string) {
 	has := func(i int, p *discovery.Port) bool {
 		return slices.ContainsFunc(d.Entry.Candidates[i].Service.Ports, func(o discovery.Port) bool {
 			return o.Protocol == p.Protocol && o.Port == p.Port && d.Routes[i].Port(&o) != 0
@@ -57,8 +58,11 @@ func (d *Decision) missingPort(cluster int) (port *discovery.Port, at string) {
 		if i == cluster || i == d.direct || !d.Routes[i].Reach.OK() || c.Service.Ready() == 0 {
 			continue
 		}
+		translated := route.TranslatedPorts(c.Service)
 		for j := range c.Service.Ports {
-			if p := &c.Service.Ports[j]; !p.Metrics() && d.Routes[i].Port(p) != 0 && !has(cluster, p) {
+			p := &c.Service.Ports[j]
+			isExpected := !p.Metrics() && (withVirtualIP || translated[*p] == 0)
+			if isExpected && d.Routes[i].Port(p) != 0 && !has(cluster, p) {
 				return p, c.Cluster
 			}
 		}
@@ -103,7 +107,7 @@ func (d *Decision) describeGap(cluster int) string {
 	if !d.effective().Verdicts[cluster].In || d.virtualIP(cluster) != nil {
 		return ""
 	}
-	switch p, at := d.missingPort(cluster); {
+	switch p, at := d.missingPort(cluster, false); {
 	case p == nil:
 		return ""
 	case slices.ContainsFunc(d.Entry.Candidates[cluster].Service.Ports, func(o discovery.Port) bool { return o.Protocol == p.Protocol && o.Port == p.Port }):

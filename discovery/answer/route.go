@@ -1,6 +1,7 @@
 package answer
 
 import (
+	"cmp"
 	"math/bits"
 	"net"
 	"net/netip"
@@ -22,6 +23,8 @@ type Route struct {
 	port   uint16       // the gateways' own, 0 if they name none
 	closed []uint16     // gateway ports that are down while others are up
 	sets   []addressSet // of gateways that do not all have the same weight, else nil
+	// targets are the ports that have another number at the endpoints of a local service.
+	targets map[discovery.Port]uint16
 	// plaintext reports that the cluster has gateways, and that clients may not use them.
 	plaintext bool
 }
@@ -105,7 +108,7 @@ func (r *Route) Port(p *discovery.Port) uint16 {
 func (r *Route) mappedPort(p *discovery.Port) uint16 {
 	switch {
 	case r.Reach != locality.ByGateway:
-		return p.Port
+		return cmp.Or(r.targets[*p], p.Port)
 	case p.NoGateway:
 		return 0
 	}
@@ -116,7 +119,9 @@ func (r *Route) mappedPort(p *discovery.Port) uint16 {
 func routeOf(p *route.Path) Route {
 	switch p.Reach {
 	case locality.ByService, locality.ByEndpoint:
-		return NewRoute(p.Reach, p.Addrs)
+		r := NewRoute(p.Reach, p.Addrs)
+		r.targets = p.Targets
+		return r
 	case locality.ByGateway:
 		return gatewayRoute(p.Hops, p.Closed)
 	default:

@@ -76,7 +76,7 @@ func (d *Decision) portsDiffer(plan *locality.Plan) bool {
 				return true
 			}
 		}
-		if missed, _ := d.missingPort(i); missed != nil {
+		if missed, _ := d.missingPort(i, true); missed != nil {
 			return true
 		}
 	}

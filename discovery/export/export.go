@@ -218,6 +218,7 @@ func build(in *serviceState, r *report) Result {
 		return r.addTo(Result{Reason: reason})
 	}
 	in.addSubsets(out, r)
+	in.translatePorts(out, r)
 	access := in.describeAccess(out, &found)
 	if len(out.Gateways) > 0 || out.GatewaySet != "" || out.Tunnel || in.Cluster != nil && access.Problem == "" {
 		r.notes.add(r.skipped...) // clients have another path

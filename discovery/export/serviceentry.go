@@ -77,6 +77,7 @@ type entryBuilder struct {
 	opts      *Options
 	service   *corev1.Service
 	endpoints []endpoint
+	mappings  []portMapping
 	refused   string // why it is not exported
 	checkedBy string // the origin of the health check; "": an annotation
 }
@@ -142,6 +143,10 @@ func (e *entryBuilder) convert(in *EntryInput) (refused string) {
 		}
 		number := cmp.Or(int32(used[i]), int32(p.TargetPort))
 		e.service.Spec.Ports = append(e.service.Spec.Ports, corev1.ServicePort{Name: p.Name, Protocol: protocol, Port: number})
+
+		if p.Number != int64(number) {
+			e.mappings = append(e.mappings, portMapping{number: p.Number, index: i})
+		}
 	}
 	return ""
 }

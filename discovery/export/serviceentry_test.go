@@ -13,6 +13,7 @@ import (
 
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/discovery/export"
+	paths "github.com/isthmus-dns/isthmus/internal/route"
 )
 
 // entryBuilder is production/billing of that spec, which claims
@@ -49,14 +50,16 @@ func buildEntry(o export.Options, workloads []*export.WorkloadEntry, e *export.S
 }
 
 // formatEntry is a record in one line: ports, counts by zone, endpoints and
-// gateways, of which those that aren't ready have a minus sign.
+// gateways, of which those that aren't ready have a minus sign. TestTranslatedPorts covers the ports that are added.
 func formatEntry(s *discovery.Service) string {
 	if s == nil {
 		return ""
 	}
 	var out []string
 	for _, p := range s.Ports {
-		out = append(out, fmt.Sprintf("%s/%v:%d", p.Name, p.Protocol, p.Port))
+		if paths.TranslatedPorts(s)[p] == 0 {
+			out = append(out, fmt.Sprintf("%s/%v:%d", p.Name, p.Protocol, p.Port))
+		}
 	}
 	for _, c := range s.Counts {
 		out = append(out, fmt.Sprintf("%s=%d/%d", c.Zone, c.Ready, c.Total))
@@ -419,7 +422,7 @@ func TestHugeServiceEntry(t *testing.T) {
 	require.NotNil(t, got.Service, got.Problems)
 	require.EqualValues(t, 1024, got.Service.Total())
 	require.Len(t, got.Service.Endpoints, discovery.MaxEndpoints)
-	require.Len(t, got.Service.Ports, 32)
+	require.Len(t, got.Service.Ports, 32+1, "and the translated port 80")
 	for _, problem := range []string{"only the first 32 ports", "only the first 1024 endpoints"} {
 		require.Contains(t, strings.Join(got.Problems, "; "), problem)
 	}

@@ -13,6 +13,7 @@ import (
 	"github.com/isthmus-dns/isthmus/discovery/export"
 	"github.com/isthmus-dns/isthmus/discovery/kube/internal/mirror"
 	"github.com/isthmus-dns/isthmus/discovery/kube/internal/report"
+	"github.com/isthmus-dns/isthmus/internal/finding"
 	"github.com/isthmus-dns/isthmus/internal/istio"
 )
 
@@ -148,6 +149,7 @@ func (k *kinds) entry(at export.Object) *export.ServiceEntry {
 // reportedEntry is what the last sync of a ServiceEntry has found.
 type reportedEntry struct {
 	claim cache.ObjectName // its claimKey
+	notes []finding.Finding
 }
 
 // syncEntries returns the record built from a ServiceEntry with the service's name, or nil, and reports the status of all that claim the name.
@@ -171,7 +173,8 @@ func (w *controller) syncEntries(key cache.ObjectName, taken bool, down func(dis
 			exported = &e.Result
 		}
 		w.claims[key] = append(w.claims[key], entryKey(e.Entry))
-		w.entries[entryKey(e.Entry)] = reportedEntry{claim: key}
+		_, notes := e.Findings(true)
+		w.entries[entryKey(e.Entry)] = reportedEntry{claim: key, notes: notes}
 		w.reportEntry(entryKey(e.Entry), &e.Result)
 	}
 

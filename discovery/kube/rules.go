@@ -93,6 +93,7 @@ func (w *controller) ruleObjects() istio.Objects {
 	}
 	for _, e := range filterByType[*export.ServiceEntry](w.kinds.entries.List()) {
 		entry := istio.ServiceEntry{ServiceEntry: e, Refusal: export.ReasonOptedOut, Problems: w.loggedProblems[entryKey(e)]}
+		entry.Notes = w.entries[entryKey(e)].notes
 		if status, has := w.statuses[entryKey(e)]; has {
 			entry.Refusal = status.Reason
 		}

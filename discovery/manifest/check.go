@@ -197,7 +197,8 @@ func (f findings) Found(about kube.Finding) {
 	}
 	id := objectID{about.Kind, about.Object.Namespace, about.Object.Name}
 	isReplaced := func(old finding.Finding) bool { return (old.Code == finding.NotPublished) == about.IsAboutHosts }
-	byObject[id] = append(slices.DeleteFunc(byObject[id], isReplaced), slices.Clone(about.Typed)...)
+	isInRules := func(found finding.Finding) bool { return found.Code == finding.PortMapped }
+	byObject[id] = append(slices.DeleteFunc(byObject[id], isReplaced), slices.DeleteFunc(slices.Clone(about.Typed), isInRules)...)
 }
 
 func (findings) Routing([]export.RoutingRule) {}

@@ -33,6 +33,7 @@ const (
 	NoEndpoint         Code = "NoEndpoint"         // it has no endpoints
 	NoGateway          Code = "NoGateway"          // remote clusters have no path to it
 	NoTunnel           Code = "NoTunnel"           // it needs a tunnel, and the cluster has none
+	PortMapped         Code = "PortMapped"         // the endpoints of a ServiceEntry listen on another port, which some clients must use
 )
 
 // The codes of findings about a Service with isthmus.dev/import.

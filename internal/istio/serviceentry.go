@@ -14,6 +14,8 @@ type ServiceEntry struct {
 	*export.ServiceEntry
 	// Refusal is why it is not exported, if it has the annotation. Problems are those of one that is.
 	Refusal, Problems string
+	// Notes are those of its export.
+	Notes []finding.Finding
 }
 
 // ReadServiceEntry adds to a converted object what its Use needs from the spec: its hosts, and the fields that are not used.
@@ -30,11 +32,6 @@ func ReadServiceEntry(e *export.ServiceEntry, spec any) {
 	p.exportTo(f)
 	for _, endpoint := range f.get("endpoints").items() {
 		p.object(endpoint, "address", "ports", "labels", "locality", "weight")
-	}
-	for i, port := range e.Spec.Ports {
-		if port.TargetPort != 0 && port.TargetPort != port.Number {
-			p.problem(field{path: fmt.Sprintf("spec.ports[%d].number", i)}, "is not used: connect to the targetPort, or make the two the same")
-		}
 	}
 	for _, o := range p.summary() {
 		e.Unused = append(e.Unused, o.Error())
@@ -70,6 +67,11 @@ func (j *judgement) judgeServiceEntry(e ServiceEntry) {
 	u.applies = true
 	if e.Problems != "" {
 		u.omit("some settings", note(finding.ExportProblem, e.Problems, ""))
+	}
+	for _, found := range e.Notes {
+		if found.Code == finding.PortMapped {
+			u.omit("a port mapping for some clients", found)
+		}
 	}
 	for _, text := range e.Unused {
 		u.omit(partField, note(finding.RuleUnsupported, text, ""))

@@ -79,6 +79,8 @@ type Path struct {
 	Reach locality.Reach
 	// Addrs are those of a local Service, or of the endpoints on a shared network.
 	Addrs []netip.Addr
+	// Targets are the ports that have another number at Addrs: see TranslatedPorts.
+	Targets map[discovery.Port]uint16
 	// Hops are the usable addresses of the gateways or the tunnel. A direct path has them too: its endpoints are not measured, and
 	// are as far away.
 	Hops []Hop
@@ -132,7 +134,7 @@ func (v *View) resolve(key discovery.Key, export discovery.Candidate, tunnelOnly
 		if s.Kind == discovery.KindClusterIP && len(s.ClusterIPs) > 0 {
 			return Path{Reach: locality.ByService, Addrs: s.ClusterIPs}
 		}
-		return Path{Reach: locality.ByService, Addrs: s.ServingEndpoints()}
+		return Path{Reach: locality.ByService, Addrs: s.ServingEndpoints(), Targets: TranslatedPorts(s)}
 	}
 	if v.IsHidden(export) {
 		return Path{Reach: locality.NoAddress}

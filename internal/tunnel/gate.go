@@ -105,7 +105,8 @@ func (g gate) Servers(cluster string, to proxy.Target) (all []proxy.Server, _ er
 	}
 	addrs, err := serversOf(s, to)
 	hasListedPods := err == nil && (s.OwnPods || to.Subset != "")
-	if usesPods(s, to) || hasListedPods {
+	listsMachines := s.Kind == discovery.KindExternal // only to translate their ports
+	if usesPods(s, to) && !listsMachines || hasListedPods {
 		addrs, err = g.allowForOutdatedPods(s, to, addrs)
 	}
 	if err != nil {
