@@ -137,7 +137,7 @@ func (s *Source) Tell(f Finding) {
 
 // Finding has the problems or the notes that are logged about an object.
 type Finding struct {
-	Kind     string            // Service, ServiceEntry, DestinationRule or VirtualService; "" for the gateway sets; manifest for manifest files
+	Kind     string            // of the object, such as Service or ServiceEntry; "" for the gateway sets; manifest for manifest files
 	Object   export.Object     // empty for the last two
 	Harmless bool              // these are notes, and no problems
 	Texts    []string          // none: the previous ones are resolved

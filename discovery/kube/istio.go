@@ -44,7 +44,10 @@ func (k *kinds) addIstio(add func(mirror.Kind) *mirror.Mirror) {
 			return nil
 		})},
 	})
-	k.workloads = addKind(mirror.Kind{Name: "WorkloadEntry", Resource: "workloadentries", Trim: convertTransform[export.WorkloadEntry](nil), Indexers: inNamespace, Changed: typedHandler(k.workloadChanged)})
+	k.workloads = addKind(mirror.Kind{
+		Name: "WorkloadEntry", Resource: "workloadentries", Trim: convertTransform[export.WorkloadEntry](nil), Indexers: inNamespace,
+		Changed: typedHandler(k.workloadEntryChanged),
+	})
 	if k.source.cfg.Feed != nil {
 		k.pods = add(mirror.Kind{Name: "Pod", Trim: podWorkload, Indexers: inNamespace, Changed: typedHandler(k.workloadChanged)})
 	}

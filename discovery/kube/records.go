@@ -59,6 +59,8 @@ type controller struct {
 	rules          ruleState
 	hosts          hostState
 
+	unusedWorkloads map[string][]istio.UnusedWorkload // by namespace; see listUnusedWorkloads
+
 	labelReaders labelReaders
 	ruleUses     atomic.Pointer[[]*istio.Use]
 	platform     atomic.Pointer[preflight.Platform]
@@ -73,6 +75,7 @@ func newController(s *Source) *controller {
 		exported: map[cache.ObjectName]bool{}, loggedProblems: map[cache.ObjectName]string{}, loggedNotes: map[cache.ObjectName]string{}, heldUntil: map[cache.ObjectName]time.Time{},
 		statuses: map[cache.ObjectName]report.Status{}, claims: map[cache.ObjectName][]cache.ObjectName{}, switches: map[cache.ObjectName]pathSwitch{},
 		readySince: map[cache.ObjectName]time.Time{}, entries: map[cache.ObjectName]reportedEntry{},
+		unusedWorkloads: map[string][]istio.UnusedWorkload{},
 	}
 	w.options.TrustedNamespaces = append(slices.Clone(w.options.TrustedNamespaces), s.cfg.Namespace)
 	w.kinds = s.newKinds(w.queue.Add)
@@ -132,6 +135,8 @@ func (w *controller) buildRecords(batch []cache.ObjectName, u *discovery.Update)
 		w.syncAddresses()
 	}
 	for _, key := range w.kinds.withRoutedServices(batch) {
+		delete(w.unusedWorkloads, key.Namespace)
+
 		_, isEntry := parseEntryName(key)
 		switch {
 		case isEntry: // it claims no name, and its findings and status have this key too

@@ -90,6 +90,7 @@ func (w *controller) ruleObjects() istio.Objects {
 	all := istio.Objects{
 		VirtualServices:  filterByType[*istio.VirtualService](w.kinds.virtualServices.List()),
 		DestinationRules: filterByType[*istio.DestinationRule](w.kinds.rules.List()),
+		UnusedWorkloads:  w.listUnusedWorkloads(),
 	}
 	for _, e := range filterByType[*export.ServiceEntry](w.kinds.entries.List()) {
 		entry := istio.ServiceEntry{ServiceEntry: e, Refusal: export.ReasonOptedOut, Problems: w.loggedProblems[entryKey(e)]}
@@ -152,7 +153,8 @@ func (w *controller) syncRules() {
 	if w.rules.resync != nil {
 		w.rules.resync.Stop()
 	}
-	if len(now.Uses) > 0 {
+	hasWorkloads := len(w.unusedWorkloads) > 0 // a Service may begin to select one
+	if len(now.Uses) > 0 || hasWorkloads {
 		w.rules.resync = time.AfterFunc(rulesResync, func() { w.queue.Add(rulesItem) })
 	}
 }
@@ -218,8 +220,11 @@ func (w *controller) reportRules(uses []*istio.Use) {
 
 func (w *controller) logRuleFindings(u *istio.Use, problems, notes []finding.Finding) {
 	asProblems, asNotes := virtualServiceProblems, virtualServiceNotes
-	if u.Kind == ruleProblems.kind {
+	switch u.Kind {
+	case ruleProblems.kind:
 		asProblems, asNotes = ruleProblems, ruleNotes
+	case workloadNotes.kind: // it has no problems
+		asNotes = workloadNotes
 	}
 	key := cache.NewObjectName(u.Namespace, rulesItem.Name+u.Kind+":"+u.Name)
 	w.logFindings(asProblems, key, u.Name, problems)

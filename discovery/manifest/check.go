@@ -185,7 +185,7 @@ type findings struct {
 }
 
 func (f findings) Found(about kube.Finding) {
-	if about.Kind == "VirtualService" || about.Kind == "DestinationRule" { // judgeRules knows more
+	if slices.Contains([]string{"VirtualService", "DestinationRule", "WorkloadEntry"}, about.Kind) { // judgeRules knows more
 		return
 	}
 	if about.IsAboutHosts && !f.knowsZones {

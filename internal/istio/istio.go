@@ -23,6 +23,7 @@ type Objects struct {
 	VirtualServices  []*VirtualService
 	DestinationRules []*DestinationRule
 	ServiceEntries   []ServiceEntry
+	UnusedWorkloads  []UnusedWorkload
 	Routes           []*export.Route // of the Gateway API
 }
 
@@ -78,6 +79,9 @@ func (judge *Judge) Decide(objects Objects, world World) Result {
 	}
 	for _, e := range objects.ServiceEntries {
 		j.judgeServiceEntry(e)
+	}
+	for _, w := range objects.UnusedWorkloads {
+		j.judgeWorkload(w)
 	}
 	for _, r := range objects.Routes {
 		j.judgeRoute(r)

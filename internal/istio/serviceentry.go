@@ -1,6 +1,7 @@
 package istio
 
 import (
+	"cmp"
 	"fmt"
 	"slices"
 
@@ -51,9 +52,16 @@ func (j *judgement) judgeServiceEntry(e ServiceEntry) {
 		hosts = append(hosts, h)
 		isOurs = j.noteHost(u, h) || isOurs
 	}
+	service, missing := j.missingAliases(hosts, e.Namespace)
 	switch {
 	case !e.Declared() && !isOurs:
 		u.block("its hosts", "", note(finding.RuleUnknownHost, "Isthmus neither resolves nor restricts external hosts", "remove it, unless Istio needs it"))
+		return
+	case !e.Declared() && len(missing) > 0:
+		text := fmt.Sprintf("it is not exported, and these hosts do not resolve to %s: %s", service, finding.JoinFirst(missing))
+		remedy := fmt.Sprintf("add them to %s of the Service %s where that is exported. If its endpoints are machines, give it that "+
+			"annotation and %s=true instead", export.AnnotationAliases, service, export.AnnotationExport)
+		u.block("its endpoints", "", note(finding.RuleUnknownHost, text, remedy))
 		return
 	case !e.Declared():
 		u.block("its endpoints", "", note(finding.RuleUnused, "it is not exported", fmt.Sprintf(
@@ -86,4 +94,29 @@ func (j *judgement) judgeServiceEntry(e ServiceEntry) {
 	if len(others) > 0 {
 		u.omit("some hosts", note(finding.RuleUnknownHost, "these do not resolve to it: "+finding.JoinFirst(others), "add them to "+export.AnnotationAliases))
 	}
+}
+
+// missingAliases returns the service that the hosts of a ServiceEntry name, and those of them that resolve only once they are its aliases.
+func (j *judgement) missingAliases(hosts []host, namespace string) (service discovery.Key, missing []string) {
+	var known, unknown discovery.Key // the first of each
+	for _, h := range hosts {
+		if j.isKnown(h.service) {
+			known = cmp.Or(known, h.service)
+		} else if h.form == formGlobal { // a remote cluster may export it
+			unknown = cmp.Or(unknown, h.service)
+		}
+		known = cmp.Or(known, j.aliasOf(h, namespace))
+	}
+	service = cmp.Or(known, unknown)
+	if service == "" {
+		return "", nil
+	}
+
+	for _, h := range hosts {
+		resolves := h.service == service || j.isKnown(h.service) || j.aliasOf(h, namespace) != ""
+		if !resolves && discovery.ValidHostname(h.text) == nil {
+			missing = append(missing, fmt.Sprintf("%q", h.text))
+		}
+	}
+	return service, missing
 }

@@ -58,6 +58,7 @@ var statusChecks = []func(*findings){
 	(*findings).checkIsolation,
 	(*findings).checkClientRules,
 	(*findings).checkIdentityGaps,
+	(*findings).checkEntries,
 	(*findings).checkEndpoints,
 	(*findings).checkExports,
 	(*findings).checkRules,
