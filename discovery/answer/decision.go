@@ -23,8 +23,6 @@ import (
 type Decider struct {
 	*tracker
 	locality discovery.Locality // of the clients; empty means the local cluster's
-
-	gatewayCounts gatewayCounts
 }
 
 // New returns a Decider for clients in the source's cluster. It detects missing heartbeats only while Run is running.

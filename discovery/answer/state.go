@@ -62,6 +62,8 @@ type tracker struct {
 	routing  string                          // the policy that was read last; guarded by mu
 	policies *locality.Policies              // the last good one; guarded by mu
 	deciders map[discovery.Locality]*Decider // guarded by mu
+
+	gatewayCounts gatewayCounts
 }
 
 // current returns the current state, or nil until the clients' location is known.
