@@ -73,7 +73,10 @@ func (t *Tunnel) Open(ctx context.Context, to Target, c Client, early *link.Earl
 		t.opened.add(s)
 		return s, nil
 	}
-	defer s.end()
+
+	// A client may connect again as soon as it is refused, and must then find its slot free.
+	s.releaseSlot()
+	defer t.recordEnd(&s.record)
 	if !c.Upstream.hasAlternative() {
 		t.metrics.countUnserved(to.Service, a.result, a.answer.Denied)
 	}

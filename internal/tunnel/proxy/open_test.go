@@ -55,6 +55,22 @@ func TestOpen(t *testing.T) {
 	require.ErrorContains(t, err, "not exported")
 }
 
+func TestRefusedClientFindsItsSlotFree(t *testing.T) {
+	a := authority(t)
+	east := start(t, a, "east", nil)
+	west := start(t, a, "west", nil, func(c *proxy.Config) {
+		c.Limits = proxy.DefaultLimits()
+		c.Limits.CallsPerService = 1
+	})
+	west.route(east)
+
+	var again error
+	retry := func() { _, again = west.Open(t.Context(), orders, proxy.Client{}, nil) }
+	_, err := west.Open(t.Context(), orders, proxy.Client{Refuse: retry}, nil)
+	require.ErrorContains(t, err, "not exported")
+	require.ErrorContains(t, again, "not exported")
+}
+
 // TestOpenNeverDeliversTwice: when a cluster vanishes before its response, only a stream without early data fails over.
 func TestOpenNeverDeliversTwice(t *testing.T) {
 	for early, want := range map[string]error{"POST /pay": proxy.ErrLost, "": nil} {
