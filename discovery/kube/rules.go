@@ -82,7 +82,7 @@ func (s *Source) RuleUses() []*istio.Use {
 func (s *Source) CheckRules(cluster string, table *discovery.Table, perRequest func(discovery.Key) bool) []*istio.Use {
 	world := s.controller.ruleWorld()
 	world.Cluster, world.Table, world.PerRequest, world.IsOffline = cluster, table, perRequest, true
-	world.Site = rulecheck.Offline(s.controller.local)
+	world.Site.Local = s.controller.local
 	return new(istio.Judge).Decide(s.controller.ruleObjects(), world).Uses
 }
 

@@ -31,14 +31,6 @@ type Site struct {
 	LacksVirtualIPs bool
 }
 
-// Offline returns the site of a cluster without Kubernetes that is known only by its record, which may be nil.
-func Offline(local *discovery.Cluster) Site {
-	if local == nil {
-		return Site{}
-	}
-	return Site{Local: local, Installation: &installation.Installation{Source: installation.Manifests, HasTunnel: len(local.Tunnel) > 0}}
-}
-
 // LacksTunnel reports whether the cluster is known to have no tunnel.
 func (s Site) LacksTunnel() bool { return s.Installation != nil && !s.Installation.HasTunnel }
 

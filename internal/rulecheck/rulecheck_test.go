@@ -184,7 +184,7 @@ func TestHarmlessRules(t *testing.T) {
 		})
 	}
 
-	require.Empty(t, rulecheck.Offline(nil).Routing(routing(t, eightyWest+", balance: request")), "nothing is known")
+	require.Empty(t, rulecheck.Site{}.Routing(routing(t, eightyWest+", balance: request")), "nothing is known")
 }
 
 func TestKubernetesRemedy(t *testing.T) {

@@ -40,7 +40,8 @@ func Check(c *config.Config, out io.Writer) error {
 	record := c.Record()
 	if m := c.Source.Manifests; m != nil {
 		published, found, err := checkManifestDir(out, m.Dir, kube.Config{
-			Options: exportOptions(c, true),
+			Options:  exportOptions(c, true),
+			Requests: offlineRouting{c},
 			Settings: kube.Settings{
 				Gateways: c.Entries(), Expose: new(c.Expose.Wanted()),
 				Cluster: c.Record(), Routing: c.Routing, Publish: &c.Publish,

@@ -45,16 +45,27 @@ func (w *Watcher) hasPercentages() bool {
 	return rulecheck.Splits(routing, viewer.Locality)
 }
 
+// offlineRouting is requestRouting for a watcher.yaml that is only checked.
+type offlineRouting struct{ config *config.Config }
+
+func (offlineRouting) PerRequest(discovery.Key) bool { return true } // package manifest decides that from the files
+func (offlineRouting) SetRequestRules(string)        {}
+
+// Site returns what the file says about the cluster. On Kubernetes, only the API server knows the tunnel.
+func (r offlineRouting) Site() rulecheck.Site {
+	site := rulecheck.Site{LacksVirtualIPs: r.config.Import.VirtualIPs == discovery.VirtualIPsNever}
+	if r.config.Source.Kubernetes == nil {
+		site.Installation = new(configuredInstallation(r.config))
+	}
+	return site
+}
+
 // warnOfIdleRules prints the settings of `routing` that will have no effect, as far as the files show that. record is the cluster's.
 func warnOfIdleRules(out io.Writer, c *config.Config, record *discovery.Cluster) {
-	site := rulecheck.Site{Local: record, LacksVirtualIPs: c.Import.VirtualIPs == discovery.VirtualIPsNever}
-
-	// Only the API server knows the tunnel and the labels of the nodes.
-	switch {
-	case c.Source.Kubernetes == nil:
-		site.Installation = new(configuredInstallation(c))
-	case record.Locality == discovery.Locality{}:
-		site.Local = nil
+	site := offlineRouting{c}.Site()
+	mayUseNodeLabels := c.Source.Kubernetes != nil && record.Locality == discovery.Locality{}
+	if !mayUseNodeLabels {
+		site.Local = record
 	}
 
 	for _, found := range site.Routing(c.Routing) {

@@ -135,6 +135,7 @@ func TestCheckWarnsOfIdleRules(t *testing.T) {
 		"balance":                {"routing: {balance: request}\nservices: []\n", "", "routing.balance: warning: not used"},
 		"balance with a tunnel":  {"routing: {balance: request}\nservices: []\n" + tunnel, "", ""},
 		"a VirtualService":       {manifests, webRoutes, "VirtualService shop/web: not used: this cluster has no tunnel"},
+		"without certificates":   {manifests, webRoutes, "with `tls` instead of `insecure`"},
 		"and a tunnel":           {manifests + tunnel, webRoutes, ""},
 	} {
 		t.Run(name, func(t *testing.T) {
