@@ -57,7 +57,9 @@ func createNetwork(t *testing.T) {
 		need.Missing(t, noNamespace)
 	}
 	shell(t, t.TempDir(), network)
-	t.Cleanup(func() { shell(t, os.TempDir(), "for link in west east lan; do ip link delete $link; done; ip netns delete west; ip netns delete east") })
+	t.Cleanup(func() {
+		shell(t, os.TempDir(), "for link in west east lan; do ip link delete $link; done; ip netns delete west; ip netns delete east")
+	})
 }
 
 // copying puts files that are copied to a host into a directory named after the host.

@@ -14,7 +14,7 @@ func TestDemoBuild(t *testing.T) {
 	require.NoError(t, err, string(out))
 	for dep := range strings.Lines(string(out)) {
 		for _, long := range []string{"k8s.io/client-go/kubernetes", "helm.sh/helm", "github.com/aws/aws-sdk-go-v2", module + "/internal/install"} {
-			require.False(t, strings.HasPrefix(dep, long), "the demo needs %s", dep)
+			require.False(t, strings.HasPrefix(strings.TrimSpace(dep)+"/", long+"/"), "the demo needs %s", dep)
 		}
 	}
 	// -export compiles without linking, and the result is cached. make page links it.
