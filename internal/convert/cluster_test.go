@@ -299,20 +299,64 @@ func TestPreflightOfTenant(t *testing.T) {
 	s := startAPIServer(t)
 	s.addShop("shop", shop{objects: []string{fmt.Sprintf(policy, "deny", "", "policyTypes: [Ingress]")}})
 	s.logIn("tenant", "system:aggregate-to-view", "RoleBinding")
-	s.requireRefusal("you may not patch services in the namespace shop\n  ask for that permission", true)
-	s.requireRefusal("you may not create services in the namespace shop", true)
+	wait.For(t, func(try wait.Try) { // until the API server has seen the binding
+		require.Contains(try, s.dryRun(), "NetworkPolicy deny")
+	})
+	var out bytes.Buffer
+	o := s.options("orders.shop", &out)
+	o.Routed, o.Force = true, true
+	require.ErrorContains(t, convert.Enable(t.Context(), o), "nothing was changed")
+	require.Contains(t, out.String(), "refused: you may not patch services in the namespace shop\n  ask for that permission")
+	require.Contains(t, out.String(), "refused: you may not create services in the namespace shop")
 
 	s.apply("shop", `{apiVersion: rbac.authorization.k8s.io/v1, kind: RoleBinding, metadata: {name: edit},
   roleRef: {apiGroup: rbac.authorization.k8s.io, kind: ClusterRole, name: "system:aggregate-to-edit"},
   subjects: [{kind: ServiceAccount, name: tenant, namespace: default}]}`)
 	wait.For(t, func(try wait.Try) { // until the API server has seen the binding
-		o := s.options("orders.shop", &bytes.Buffer{})
-		o.DryRun = true
-		require.NoError(try, convert.Enable(t.Context(), o))
+		require.NotContains(try, s.dryRun(), "in the namespace shop")
 	})
 	got := s.preflight("orders.shop", true)
 	require.Contains(t, got, "warning: the preflight is incomplete, because you may not list all objects of these kinds: APIService,")
 	require.Contains(t, got, "refused: NetworkPolicy deny selects its Pods")
+}
+
+// TestEnableAsReader: a command that changes nothing needs no permission to write.
+func TestEnableAsReader(t *testing.T) {
+	t.Parallel()
+	s := startAPIServer(t)
+	s.addShop("shop", shop{})
+	s.logIn("reader", "system:aggregate-to-view", "RoleBinding")
+	enable := func(isRouted, isDryRun bool) (string, error) {
+		var out bytes.Buffer
+		o := s.options("orders.shop", &out)
+		o.Routed, o.DryRun = isRouted, isDryRun
+		err := convert.Enable(t.Context(), o)
+		return out.String(), err
+	}
+	wait.For(t, func(try wait.Try) { // until the API server has seen the binding
+		require.Contains(try, s.dryRun(), "you may not patch")
+	})
+
+	t.Run("a dry run", func(t *testing.T) {
+		out, err := enable(true, true)
+		require.NoError(t, err, out)
+		require.Contains(t, out, "warning: you may not patch services")
+		require.Contains(t, out, "warning: you may not create services")
+		require.Contains(t, out, "removing its Pods")
+	})
+
+	t.Run("on standby already", func(t *testing.T) {
+		s.addShop("shop", shop{metadata: `annotations: {isthmus.dev/export: "true", isthmus.dev/import: "true"}`, objects: []string{
+			`{apiVersion: discovery.k8s.io/v1, kind: EndpointSlice, addressType: IPv4, endpoints: [], metadata: {name: orders-isthmus-ipv4,
+  labels: {kubernetes.io/service-name: orders, endpointslice.kubernetes.io/managed-by: import.isthmus.dev}}}`,
+		}})
+		out, err := enable(false, false)
+		require.NoError(t, err, out)
+
+		out, err = enable(true, false)
+		require.Error(t, err)
+		require.Contains(t, out, "refused: you may not patch services")
+	})
 }
 
 // requireRefusal checks that the command refuses orders.shop for a reason, with and without --dry-run, and changes nothing.

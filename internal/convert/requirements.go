@@ -195,16 +195,25 @@ func (c *watcherConfig) exportsThroughGateway(svc *corev1.Service) bool {
 	return hasGateway && !c.Security.RequireTunnel
 }
 
-// findMissingPermissions returns what the user may not do, of all that the command will.
+// findMissingPermissions returns what the user may not do, of all that the command will. A dry run gets them as notes.
 func (c *conversion) findMissingPermissions(ctx context.Context, backend *corev1.Service) (all []finding.Finding, _ error) {
-	needed := []authorizationv1.ResourceAttributes{
-		{Verb: "patch", Resource: "services", Name: c.svc.Name},
-		{Verb: "list", Group: "discovery.k8s.io", Resource: "endpointslices"},
+	wanted := after(c.svc, addStandby)
+	if backend != nil {
+		wanted = after(wanted, addTunnel(backend.Name), removePods(backend.Name))
+	}
+
+	needed := []authorizationv1.ResourceAttributes{{Verb: "list", Group: "discovery.k8s.io", Resource: "endpointslices"}}
+	if len(diff(c.svc, wanted)) > 0 {
+		needed = append(needed, authorizationv1.ResourceAttributes{Verb: "patch", Resource: "services", Name: c.svc.Name})
 	}
 	if backend != nil && backend.UID == "" {
 		needed = append(needed, authorizationv1.ResourceAttributes{Verb: "create", Resource: "services"})
 	}
 
+	severity := finding.Problem
+	if c.DryRun {
+		severity = finding.Note
+	}
 	for _, action := range needed {
 		action.Namespace = c.svc.Namespace
 		review := &authorizationv1.SelfSubjectAccessReview{Spec: authorizationv1.SelfSubjectAccessReviewSpec{ResourceAttributes: &action}}
@@ -216,7 +225,7 @@ func (c *conversion) findMissingPermissions(ctx context.Context, backend *corev1
 			return nil, err
 		case !review.Status.Allowed:
 			text := fmt.Sprintf("you may not %s %s in the namespace %s", action.Verb, action.Resource, action.Namespace)
-			all = append(all, finding.Finding{Text: text, Remedy: "ask for that permission"})
+			all = append(all, finding.Finding{Severity: severity, Text: text, Remedy: "ask for that permission"})
 		}
 	}
 	return all, nil
