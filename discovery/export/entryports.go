@@ -53,7 +53,6 @@ func (in *serviceState) translatePort(out *discovery.Service, m portMapping) (ob
 	isTaken := func(p discovery.Port) bool {
 		return p.Name == added.Name || p.Port == added.Port && p.Protocol == added.Protocol
 	}
-	hasOtherWeight := func(g discovery.Gateway) bool { return max(g.Weight, 1) != max(out.Gateways[0].Weight, 1) }
 	switch {
 	case m.number < 1 || m.number > 65535:
 		return "it is not a port number"
@@ -63,8 +62,6 @@ func (in *serviceState) translatePort(out *discovery.Service, m portMapping) (ob
 		return "its name is too long"
 	case in.Opts.SharesNetwork: // older agents there would put it into SRV records
 		return "clusters on the same network connect to the endpoints directly"
-	case slices.ContainsFunc(out.Gateways, hasOtherWeight):
-		return "a virtual IP would ignore the weights of the endpoints"
 	}
 
 	if !out.Tunnel {
@@ -72,7 +69,13 @@ func (in *serviceState) translatePort(out *discovery.Service, m portMapping) (ob
 		if len(gatewayPorts) > 1 {
 			return "its gateways listen on different ports"
 		}
-		added.Gateway = cmp.Or(append(gatewayPorts, target.Port)...)
+
+		// The added port must not be what gives the service a virtual IP: that ignores weights, and works only in Kubernetes.
+		needsVirtualIP := len(gatewayPorts) == 1 && gatewayPorts[0] != target.Port
+		if !needsVirtualIP {
+			return "the service uses neither the tunnel nor a gateway on another port"
+		}
+		added.Gateway = gatewayPorts[0]
 	}
 
 	extended := withPort(out, added, m.index)

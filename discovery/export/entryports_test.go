@@ -19,6 +19,7 @@ func TestTranslatedPorts(t *testing.T) {
 		mapped  = "endpoints: [{address: 192.0.2.20, ports: {http: 8080}}]"
 		at8080  = "[192.0.2.20:8080]"
 		works   = "port 80 works only through the tunnel or a virtual IP"
+		direct  = "port 80 is not translated, because the service uses neither the tunnel nor a gateway on another port"
 	)
 	tunnel := export.Options{Expose: export.Expose{Tunnel: true}}
 
@@ -44,11 +45,21 @@ func TestTranslatedPorts(t *testing.T) {
 			want: []string{"http 8080 0 " + at8080, "http-80 80 0 " + at8080}, note: works,
 		},
 		"endpoints are the gateways": {
-			spec: outside + http80 + mapped, want: []string{"http 8080 0 " + at8080, "http-80 80 8080 " + at8080}, note: works,
+			spec: outside + http80 + mapped, want: []string{"http 8080 0"}, note: direct,
+		},
+		"outside the mesh, through the tunnel": {
+			spec: outside + http80 + mapped, opts: export.Options{Expose: tunnel.Expose, RequireTunnel: true},
+			want: []string{"http 8080 0 " + at8080, "http-80 80 0 " + at8080}, note: works,
 		},
 		"host name": {
 			spec: "resolution: DNS\n" + http8080 + "endpoints: [{address: db.example.com}]",
-			want: []string{"http 8080 0 []", "http-80 80 8080 []"}, note: works,
+			want: []string{"http 8080 0"}, note: direct,
+		},
+		"gateway without a port": {
+			spec: internal + http80 + mapped, gateway: "203.0.113.1", want: []string{"http 8080 0"}, note: direct,
+		},
+		"gateway with the endpoints' port": {
+			spec: internal + http80 + mapped, gateway: "203.0.113.1:8080", want: []string{"http 8080 0"}, note: direct,
 		},
 		"gateway with a port": {
 			spec: internal + http80 + mapped, gateway: "203.0.113.1:15443",
@@ -73,7 +84,7 @@ func TestTranslatedPorts(t *testing.T) {
 		},
 		"weights": {
 			spec: outside + http8080 + "endpoints: [{address: 192.0.2.20, weight: 3}, {address: 192.0.2.21}]",
-			want: []string{"http 8080 0"}, note: "ignore the weights",
+			want: []string{"http 8080 0"}, note: direct,
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -121,6 +132,7 @@ func TestTranslatedPortHasTheSameServers(t *testing.T) {
 	s := export.BuildEntries(export.EntryInput{
 		Entries:   []*export.ServiceEntry{entryBuilder(t, internal+http8080+chosen)},
 		Workloads: func() []*export.WorkloadEntry { return workloads },
+		Opts:      export.Options{Expose: export.Expose{Tunnel: true}},
 		Subsets:   []export.SubsetSelector{{Name: "v1", Labels: map[string]string{"version": "v1"}}},
 	})[0].Service
 

@@ -422,7 +422,7 @@ func TestHugeServiceEntry(t *testing.T) {
 	require.NotNil(t, got.Service, got.Problems)
 	require.EqualValues(t, 1024, got.Service.Total())
 	require.Len(t, got.Service.Endpoints, discovery.MaxEndpoints)
-	require.Len(t, got.Service.Ports, 32+1, "and the translated port 80")
+	require.Len(t, got.Service.Ports, 32)
 	for _, problem := range []string{"only the first 32 ports", "only the first 1024 endpoints"} {
 		require.Contains(t, strings.Join(got.Problems, "; "), problem)
 	}
