@@ -115,7 +115,7 @@ func withPort(s *discovery.Service, added discovery.Port, index int) *discovery.
 
 	out := *s
 	out.Ports = append(slices.Clip(s.Ports), added)
-	// It does not import, so the tunnel may dial its Endpoints while the publisher withholds the list.
+	// It does not import, so the publisher keeps the list while it holds the record. Endpoints lack the targets of translated ports.
 	out.Pods = &discovery.Pods{Groups: extend(pods.Groups), BesideClusterIP: true}
 	out.Subsets = slices.Clone(s.Subsets)
 	for i := range out.Subsets {

@@ -26,7 +26,11 @@ func heldRecord(published, wanted []byte) []byte {
 	if wanted != nil {
 		held.Clients, held.ClientRules, held.CheckLocal, held.Audit = want.Clients, want.ClientRules, want.CheckLocal, want.Audit
 	}
-	held.Pods, held.Subsets = nil, nil // other Pods may get their addresses
+	held.Subsets = nil
+	listsMachines := discovery.Kind(was.Kind) == discovery.KindExternal // its Endpoints, with the targets of translated ports
+	if !listsMachines {
+		held.Pods = nil // other Pods may get their addresses
+	}
 	imports := func(s *wire.Service) bool { return s.Pods != nil && !s.Pods.BesideClusterIp }
 	if imports(was) || imports(want) { // so its ClusterIP must not be dialled either
 		held.Pods = &wire.ServicePods{}

@@ -109,3 +109,34 @@ func TestHeldServiceListsNoPods(t *testing.T) {
 		require.Equal(t, &discovery.Pods{}, g.table.Service("east", all[1].Key()).Pods)
 	})
 }
+
+// TestHeldServiceKeepsTranslatedPorts: without its list of machines, the tunnel would dial their port 80, which was never exported.
+func TestHeldServiceKeepsTranslatedPorts(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		machine := netip.MustParseAddr("192.0.2.20")
+		entries := func(machines ...netip.Addr) []*discovery.Service {
+			all := tunnelled()
+			for _, s := range all {
+				s.Kind, s.ClusterIPs, s.Endpoints = discovery.KindExternal, nil, []discovery.Endpoint{{Addr: machine, Ready: true}}
+				s.Ports = []discovery.Port{{Protocol: discovery.TCP, Port: 8080}, {Protocol: discovery.TCP, Port: 80}}
+				s.Pods = &discovery.Pods{BesideClusterIP: true}
+				s.Pods.Groups = []discovery.PodGroup{{Ports: []uint16{8080, 8080}, Addrs: machines}}
+				if len(machines) == 0 {
+					s.Counts, s.Endpoints = nil, nil
+				}
+			}
+			return all
+		}
+		g := newLeader(t, entries(machine)...)
+		g.lead()
+
+		all := entries()
+		g.Update(discovery.Update{Services: all})
+		parttest.Pass(2 * time.Second)
+		require.Equal(t, len(all), g.held())
+
+		held := g.table.Service("east", all[0].Key())
+		require.NotNil(t, held.Pods)
+		require.Equal(t, []netip.AddrPort{netip.AddrPortFrom(machine, 8080)}, held.Pods.At(1))
+	})
+}
