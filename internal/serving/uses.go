@@ -6,6 +6,7 @@ import (
 
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/internal/httprule"
+	"github.com/isthmus-dns/isthmus/internal/route"
 )
 
 // Ports returns a query for each port of a name. Where the tunnel routes requests, it is for one that has no special method, path
@@ -44,8 +45,11 @@ func (x *Exports) ports() (all []Port) {
 		if hasPods && x.All[i].Total == 0 { // a cluster without Pods is no part of the service
 			continue
 		}
+
+		translated := route.TranslatedPorts(x.All[i].Service)
 		for _, p := range x.All[i].Service.Ports {
-			if port := PortOf(p); !slices.Contains(all, port) && !x.isOptional(p) {
+			port, isExtra := PortOf(p), p.Metrics() || translated[p] != 0
+			if !slices.Contains(all, port) && !x.isOptional(port, isExtra) {
 				all = append(all, port)
 			}
 		}
@@ -53,13 +57,13 @@ func (x *Exports) ports() (all []Port) {
 	return all
 }
 
-// isOptional reports whether a port that only some clusters have is none of the name: it is for metrics, or DNS sends clients
-// straight to a cluster without it. Status reports the second case as a difference between the clusters.
-func (x *Exports) isOptional(p discovery.Port) bool {
+// isOptional reports whether a port that only some clusters have is none of the name: it is an extra (for metrics, or
+// translated), or DNS sends clients straight to a cluster without it. Status reports the second case as a difference between the clusters.
+func (x *Exports) isOptional(port Port, isExtra bool) bool {
 	return slices.ContainsFunc(x.All, func(e Export) bool {
 		isDirect := !x.Resolves || x.IsLocal(&e) && !x.IncludesLocal
 		getsClients := isDirect && e.Answers > 0
-		return !e.HasPort(PortOf(p)) && (p.Metrics() || getsClients)
+		return !e.HasPort(port) && (isExtra || getsClients)
 	})
 }
 
