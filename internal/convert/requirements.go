@@ -52,7 +52,7 @@ type watcherConfig struct {
 	}
 	Security struct{ RequireTunnel bool }
 	Gateways []gatewayEntry
-	Expose   any // its type, or a map with that
+	Expose   any // a type, or a map with the key loadBalancer or gateway
 }
 
 type gatewayEntry struct{ Name string }
@@ -187,10 +187,8 @@ func (c *watcherConfig) exportsThroughGateway(svc *corev1.Service) bool {
 	}
 	hasOwn := svc.Spec.Type == corev1.ServiceTypeLoadBalancer || svc.Spec.Type == corev1.ServiceTypeNodePort
 	expose, _ := c.Expose.(string)
-	if fields, isMap := c.Expose.(map[string]any); isMap {
-		expose, _ = fields["type"].(string)
-	}
-	isCreated := !slices.Contains([]string{"", "none", "tunnel"}, expose)
+	_, isMap := c.Expose.(map[string]any)
+	isCreated := isMap || !slices.Contains([]string{"", "none", "tunnel"}, expose)
 	hasGateway := hasOwn || isCreated || slices.ContainsFunc(c.Gateways, isDefault)
 	return hasGateway && !c.Security.RequireTunnel
 }
