@@ -424,12 +424,30 @@ func TestEnableRefusesWhatCannotSucceed(t *testing.T) {
 		var out bytes.Buffer
 		o := s.options("orders.shop", &out)
 		o.Routed, o.DryRun, o.Force = true, true, true
-		require.Equal(t, step.isOverridable, convert.Enable(t.Context(), o) == nil, out.String())
+		require.Equal(t, step.isOverridable || step.reason == loop, convert.Enable(t.Context(), o) == nil, out.String())
 
 		step.remedy()
 		require.NotContains(t, s.dryRun(), step.reason)
 	}
 	s.requirePreflight("orders.shop", "", "")
+}
+
+// TestForceOverridesPredictedGateway has Services that the watcher accepts, although they seem to have a gateway.
+func TestForceOverridesPredictedGateway(t *testing.T) {
+	t.Parallel()
+	s := startAPIServer(t)
+	s.configure("{expose: tunnel, gateways: [{addresses: [192.0.2.1]}]}")
+	s.addShop("shop", shop{metadata: `annotations: {isthmus.dev/gateway: "tunnel,"}`})
+	s.apply("shop", `{apiVersion: v1, kind: Service, metadata: {name: db, annotations: {isthmus.dev/export: "true"}},
+  spec: {ports: [{port: 5432}]}}`)
+
+	for _, service := range []discovery.Key{"orders.shop", "db.shop"} {
+		var out bytes.Buffer
+		o := s.options(service, &out)
+		o.DryRun, o.Force = true, true
+		require.NoError(t, convert.Enable(t.Context(), o), out.String())
+		require.Contains(t, out.String(), "putting it on standby")
+	}
 }
 
 // dryRun returns what --routed --dry-run prints for orders.shop.

@@ -138,10 +138,17 @@ func (in *installed) findObstacles(svc *corev1.Service, isRouted bool) (certain,
 			Remedy: fmt.Sprintf("check `kubectl -n %s get pods -l app.kubernetes.io/name=%s`", in.namespace, tunnelName),
 		})
 	}
-	if in.config != nil {
-		certain = append(certain, in.config.findObstacles(svc)...)
+	if in.config == nil {
+		return certain, doubtful
 	}
-	return certain, doubtful
+
+	if in.config.exportsThroughGateway(after(svc, addStandby)) {
+		doubtful = append(doubtful, finding.Finding{
+			Text:   "it would be exported through a gateway, so connections from remote clusters could loop",
+			Remedy: "set " + export.AnnotationGateway + "=tunnel",
+		})
+	}
+	return append(certain, in.config.findObstacles(svc)...), doubtful
 }
 
 func (c *watcherConfig) findObstacles(svc *corev1.Service) (all []finding.Finding) {
@@ -162,17 +169,10 @@ func (c *watcherConfig) findObstacles(svc *corev1.Service) (all []finding.Findin
 			Remedy: "ask the administrator to add " + name + " to import.externalServices in watcher.yaml",
 		})
 	}
-
-	if c.exportsThroughGateway(after(svc, addStandby)) {
-		all = append(all, finding.Finding{
-			Text:   "it would be exported through a gateway, so connections from remote clusters could loop",
-			Remedy: "set " + export.AnnotationGateway + "=tunnel",
-		})
-	}
 	return all
 }
 
-// exportsThroughGateway reports whether a Service and the configuration show that. An Ingress or a route may be a gateway too.
+// exportsThroughGateway predicts the watcher's decision from a Service and the configuration. It can be wrong either way.
 func (c *watcherConfig) exportsThroughGateway(svc *corev1.Service) bool {
 	value, isSet := svc.Annotations[export.AnnotationExport]
 	if isFalse(value) || !isSet && !routed.IsRequested(svc) {
