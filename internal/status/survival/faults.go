@@ -122,7 +122,12 @@ func (p *Plan) hasDelay(u *use) bool {
 func (p *Plan) Forecast(result *Name) []Fault {
 	t := p.traits(result)
 	remedy := p.remedies(t, result.KeptBy)
+	needsSRV := slices.ContainsFunc(result.Findings, func(f Finding) bool { return f.Code == codeGatewayPort && f.Result == NotTested })
 	row := func(code, fault string, survives bool, limit, remedy string) Fault {
+		if needsSRV && code != "partition" { // in which the local cluster serves
+			limit = strings.TrimSuffix("only for clients that read SRV records; "+limit, "; ")
+		}
+
 		switch {
 		case !t.hasStandby:
 			return Fault{code, fault, false, "it needs a working standby"}

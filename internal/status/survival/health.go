@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"net/netip"
 	"slices"
+	"strings"
 
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/discovery/locality"
@@ -31,7 +32,12 @@ type outcome struct {
 	result   Result
 	obstacle serving.Obstacle
 	text     string
+	// code and remedy are those of a finding that no obstacle describes.
+	code, remedy string
 }
+
+// codeGatewayPort is the code of the finding that only clients that read SRV records reach a backend.
+const codeGatewayPort = "gatewayPort"
 
 // proofs say what a passed check shows, and no more.
 var proofs = map[discovery.Check]string{
@@ -61,7 +67,7 @@ func (p *Plan) testLocalServers(b serving.Backend) outcome {
 	case !isKnown:
 		return outcome{result: NotTested, text: serving.Unchecked.String()}
 	case r.Error != "":
-		return outcome{Fails, serving.Unready, "its servers fail their health check (" + r.Error + ")"}
+		return outcome{result: Fails, obstacle: serving.Unready, text: "its servers fail their health check (" + r.Error + ")"}
 	default:
 		return outcome{result: OK, text: "a server " + proofs[r.Target.Check]}
 	}
@@ -77,7 +83,7 @@ func (p *Plan) testGateways(b serving.Backend) outcome {
 	case port == nil:
 		return outcome{result: NotTested, text: noPort}
 	case port.NoGateway && !isDirect:
-		return outcome{Fails, serving.NoPath, "its gateway does not forward the port"}
+		return outcome{result: Fails, obstacle: serving.NoPath, text: "its gateway does not forward the port"}
 	case port.Protocol != discovery.TCP:
 		return outcome{result: NotTested, text: onlyTCP}
 	case len(checks) == 0 && isDirect:
@@ -94,19 +100,39 @@ func (p *Plan) testGateways(b serving.Backend) outcome {
 		subject, limit = "its server", ""
 	}
 	passed := fmt.Sprintf("%s %s %s", subject, at, proofs[r.Target.Check])
+	if r.Error != "" || r.Status == probe.Down {
+		reason := cmp.Or(r.Error, "too few have passed in a row")
+		text := fmt.Sprintf("%s %s fails its health check (%s)", subject, at, reason)
+		return outcome{result: Fails, obstacle: serving.Unreachable, text: text}
+	}
+
+	var code string
+	var flaws, remedies []string
+	if b.Obstacle != serving.None {
+		text, remedy := p.Installation.Describe(b.Obstacle)
+		flaws = append(flaws, text)
+		remedies = append(remedies, remedy)
+	}
 	x := p.world.Source.Exports(b.Target)
 	isPortTranslated := !b.Direct || x != nil && x.Resolves // by the tunnel, or by a virtual IP
-	switch {
-	case r.Error != "" || r.Status == probe.Down:
-		reason := cmp.Or(r.Error, "too few have passed in a row")
-		return outcome{Fails, serving.Unreachable, fmt.Sprintf("%s %s fails its health check (%s)", subject, at, reason)}
-	case b.Obstacle != serving.None:
-		text, _ := p.Installation.Describe(b.Obstacle)
-		return outcome{Warning, b.Obstacle, passed + ", but " + text}
-	case at.Port() != port.Port && !isPortTranslated:
-		return outcome{Warning, serving.NoPort, passed + ", but only clients that read SRV records find that port"}
+	if at.Port() != port.Port && !isPortTranslated {
+		code = codeGatewayPort
+		flaws = append(flaws, "only clients that read SRV records find that port")
+		remedies = append(remedies, p.remedyForGatewayPort(port.Port))
 	}
-	return outcome{result: OK, text: passed + limit}
+
+	if len(flaws) == 0 {
+		return outcome{result: OK, text: passed + limit}
+	}
+	text := passed + ", but " + strings.Join(flaws, ", and ")
+	return outcome{result: Warning, text: text, code: code, remedy: strings.Join(remedies, "; ")}
+}
+
+// remedyForGatewayPort says how clients that connect to the service's own port reach a gateway that listens on another.
+func (p *Plan) remedyForGatewayPort(port uint16) string {
+	const format = "unless all clients read SRV records, give it a gateway that listens on port %d, " +
+		"or let the name have a virtual IP here (see import.virtualIPs and `isthmus status`), or %s"
+	return fmt.Sprintf(format, port, p.Installation.WithTunnel(p.Installation.ExportThroughTunnel()))
 }
 
 // gatewayChecks returns the health checks of the addresses and the port that the clients of a remote backend connect to.

@@ -162,7 +162,7 @@ func TestJudgeGateway(t *testing.T) {
 		"not checked yet":  {checked(probe.State{}), survival.NotTested, "the first one is running"},
 		"no route":         {checked(probe.State{Error: "not possible from here", Cause: finding.NoRoute}), survival.NotTested, "not possible"},
 		"drained":          {func(s *shop) { s.clusters["east"].Drained = true }, survival.Warning, "but it is drained"},
-		"a node port":      {func(s *shop) { s.exports["east"].Ports[0].Gateway = 30080 }, survival.Warning, "clients that read SRV records"},
+		"a node port":      {func(s *shop) { s.exports["east"].Ports[0].Gateway = 30080 }, survival.NotTested, "read SRV records"},
 		"not forwarded":    {func(s *shop) { s.exports["east"].Ports[0].NoGateway = true }, survival.Fails, "does not forward the port"},
 		"another's check":  {func(s *shop) { s.exports["east"].Gateways[0].Check = discovery.CheckTLS }, survival.NotTested, "no health check"},
 		"an unchecked local standby": {
@@ -179,6 +179,42 @@ func TestJudgeGateway(t *testing.T) {
 			got := s.check()
 			require.Equal(t, tt.result, got.Result, "%+v", got)
 			require.True(t, slices.ContainsFunc(got.Backends, func(b survival.Backend) bool { return strings.Contains(b.Text, tt.text) }), got)
+		})
+	}
+}
+
+// TestGatewayOnAnotherPort: east is behind a node port, which no virtual IP translates.
+func TestGatewayOnAnotherPort(t *testing.T) {
+	addNorth := func(s *shop) {
+		north := *newShopWithoutTunnel().exports["east"]
+		north.Gateways[0].Addresses = []netip.Addr{netip.MustParseAddr(addresses["north"])}
+		s.exports["north"], s.clusters["north"].Tunnel = &north, nil
+		s.clusters["north"].Locality.Region = "west" // so it takes over first
+	}
+	for name, tt := range map[string]struct {
+		change   func(*shop)
+		want     survival.Result
+		isProven bool
+	}{
+		"the only standby":   {func(*shop) {}, survival.NotTested, false},
+		"drained too":        {func(s *shop) { s.clusters["east"].Drained = true }, survival.NotTested, false},
+		"after a proven one": {addNorth, survival.Warning, true},
+		"after an unknown one": {func(s *shop) {
+			addNorth(s)
+			s.gateways = map[string]probe.State{"north": {}}
+		}, survival.NotTested, false},
+	} {
+		t.Run(name, func(t *testing.T) {
+			s := newShopWithoutTunnel()
+			s.exports["east"].Ports[0].Gateway = 30080
+			tt.change(s)
+			got := s.check()
+
+			require.Equal(t, tt.want, got.Result, "%+v", got)
+			i := slices.IndexFunc(got.Findings, func(f survival.Finding) bool { return f.Cluster == "east" })
+			require.Contains(t, got.Findings[i].Remedy, "give it a gateway that listens on port 80")
+			require.NotContains(t, got.Findings[i].Remedy, "the same number")
+			require.Equal(t, !tt.isProven, strings.Contains(got.Faults[0].Note, "SRV records"), got.Faults[0])
 		})
 	}
 }

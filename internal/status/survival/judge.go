@@ -84,10 +84,15 @@ func combineStandbys(byUse [][]string) []string {
 type tested struct {
 	serving.Backend
 	row Backend
+	// code and remedy replace those of the row's obstacle.
+	code, remedy string
 }
 
 // mayWork reports whether nothing has shown that the backend is broken.
 func (t tested) mayWork() bool { return t.row.Result != Fails }
+
+// isProven reports whether a test has shown that clients reach a backend that mayWork, on the service's own port.
+func (t tested) isProven() bool { return t.row.Result != NotTested && t.code != codeGatewayPort }
 
 // judgeUse adds the backends and findings of one port and route. It returns the clusters that could take over.
 func (j *judgement) judgeUse(u *use) (standby []string) {
@@ -96,7 +101,7 @@ func (j *judgement) judgeUse(u *use) (standby []string) {
 		if slices.Contains(j.Without, b.Cluster) || b.Cluster == "" {
 			continue
 		}
-		t := tested{b, j.test(u, b)}
+		t := j.test(u, b)
 		all = append(all, t)
 		if !slices.Contains(j.out.Backends, t.row) {
 			j.out.Backends = append(j.out.Backends, t.row)
@@ -125,7 +130,7 @@ func (j *judgement) judgeUse(u *use) (standby []string) {
 }
 
 // test returns what is known about a backend, with the result of its probe.
-func (j *judgement) test(u *use, b serving.Backend) Backend {
+func (j *judgement) test(u *use, b serving.Backend) tested {
 	row := Backend{Service: string(b.Target.Service), Subset: b.Subset, Cluster: b.Cluster, Ready: b.Ready}
 	switch {
 	case b.Port.Number != 0:
@@ -138,7 +143,7 @@ func (j *judgement) test(u *use, b serving.Backend) Backend {
 	o := j.findOutcome(b)
 	row.Result, row.Text = o.result, o.text
 	row.Obstacle = cmp.Or(o.obstacle, b.Obstacle)
-	return row
+	return tested{b, row, o.code, o.remedy}
 }
 
 // findOutcome chooses the test that fits the path to a backend.
@@ -167,7 +172,7 @@ func (j *judgement) findOutcome(b serving.Backend) outcome {
 	case impossible != "" || !hasRun || !result.Tested:
 		return outcome{result: NotTested, text: cmp.Or(impossible, result.Detail, j.results.Missing)}
 	case result.Obstacle != serving.None:
-		return outcome{Fails, result.Obstacle, describeFailure(result)}
+		return outcome{result: Fails, obstacle: result.Obstacle, text: describeFailure(result)}
 	case b.Obstacle != serving.None:
 		return outcome{result: Warning, text: "a server accepts connections, but " + obstacle}
 	case result.Checked:
@@ -197,9 +202,10 @@ func (j *judgement) firstDenied(b serving.Backend) string {
 
 // addBackendFinding reports a backend that is not OK. That is only a warning while another one is proven to take over.
 func (j *judgement) addBackendFinding(u *use, t tested, remaining []tested) {
-	isProven := slices.ContainsFunc(remaining, func(r tested) bool { return r.row.Result != NotTested })
-	f := Finding{Result: t.row.Result, Code: string(t.row.Obstacle), Cluster: t.Cluster}
-	_, f.Remedy = j.Installation.Describe(t.row.Obstacle)
+	isProven := slices.ContainsFunc(remaining, tested.isProven)
+	f := Finding{Result: t.row.Result, Code: cmp.Or(t.code, string(t.row.Obstacle)), Cluster: t.Cluster}
+	_, remedy := j.Installation.Describe(t.row.Obstacle)
+	f.Remedy = cmp.Or(t.remedy, remedy)
 	f.Text = t.Cluster
 	if t.Subset != "" {
 		f.Text += ", subset " + t.Subset
@@ -208,6 +214,7 @@ func (j *judgement) addBackendFinding(u *use, t tested, remaining []tested) {
 		f.Text += ", port " + t.row.Port
 	}
 	f.Text += ": " + t.row.Text
+	isReliedOn := !isProven || u.takesOver(t)
 	hasNoPods := t.Obstacle == serving.ScaledToZero // such a cluster is no part of the service
 	switch {
 	case f.Result == OK, hasNoPods && len(remaining) > 0:
@@ -222,6 +229,8 @@ func (j *judgement) addBackendFinding(u *use, t tested, remaining []tested) {
 		if isProven {
 			f.Result = Warning
 		}
+	case t.code == codeGatewayPort && isReliedOn && !slices.Contains(u.lost, t.Cluster):
+		f.Result = NotTested
 	case f.Result == Fails && len(remaining) > 0 && !t.row.Serves && !u.wouldKeep(t):
 		f.Result = Warning
 	}
