@@ -10,6 +10,7 @@ import (
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/discovery/locality"
 	"github.com/isthmus-dns/isthmus/discovery/probe"
+	"github.com/isthmus-dns/isthmus/internal/finding"
 	"github.com/isthmus-dns/isthmus/internal/installation"
 	"github.com/isthmus-dns/isthmus/internal/route"
 	"github.com/isthmus-dns/isthmus/internal/serving"
@@ -36,8 +37,11 @@ type outcome struct {
 	code, remedy string
 }
 
-// codeGatewayPort is the code of the finding that only clients that read SRV records reach a backend.
-const codeGatewayPort = "gatewayPort"
+// The codes of findings about gateways that pass their health check.
+const (
+	codeGatewayPort    = "gatewayPort"    // only clients that read SRV records reach it
+	codeGatewayAddress = "gatewayAddress" // another of its addresses fails, and stays in the answers
+)
 
 // proofs say what a passed check shows, and no more.
 var proofs = map[discovery.Check]string{
@@ -113,6 +117,11 @@ func (p *Plan) testGateways(b serving.Backend) outcome {
 		flaws = append(flaws, text)
 		remedies = append(remedies, remedy)
 	}
+	if failed := failedAddresses(checks); len(failed) > 0 {
+		code = codeGatewayAddress
+		flaws = append(flaws, "clients also get "+finding.JoinFirst(failed)+", where the health check fails")
+		remedies = append(remedies, "run `isthmus gateways` for the reason, and repair the port there or remove the address")
+	}
 	x := p.world.Source.Exports(b.Target)
 	isPortTranslated := !b.Direct || x != nil && x.Resolves // by the tunnel, or by a virtual IP
 	if at.Port() != port.Port && !isPortTranslated {
@@ -164,7 +173,7 @@ func (p *Plan) gatewayChecks(b serving.Backend) (all []probe.Result) {
 	return all
 }
 
-// bestCheck returns one that has passed, or else one that has failed. A single failure counts, although DNS waits for several.
+// bestCheck returns one that has passed, or else one that has failed.
 func bestCheck(all []probe.Result) (best probe.Result, isKnown bool) {
 	for _, r := range all {
 		switch {
@@ -172,10 +181,26 @@ func bestCheck(all []probe.Result) (best probe.Result, isKnown bool) {
 			return r, true
 		case !isKnown:
 			best = r
-			isKnown = !r.Impossible() && (r.Error != "" || r.Status == probe.Down)
+			isKnown = hasFailed(r)
 		}
 	}
 	return best, isKnown
+}
+
+// hasFailed counts a single failure, although DNS waits for several.
+func hasFailed(r probe.Result) bool {
+	return !r.Impossible() && (r.Error != "" || r.Status == probe.Down)
+}
+
+// failedAddresses returns the addresses and ports of the checks that have failed.
+func failedAddresses(checks []probe.Result) (all []string) {
+	for _, r := range checks {
+		if hasFailed(r) {
+			all = append(all, netip.AddrPortFrom(r.Target.Addr, r.Target.Port).String())
+		}
+	}
+	slices.Sort(all)
+	return slices.Compact(all)
 }
 
 // portOf returns the port of a backend's record, or nil if it has none.

@@ -218,3 +218,33 @@ func TestGatewayOnAnotherPort(t *testing.T) {
 		})
 	}
 }
+
+// TestOneOfSeveralAddressesFails: both addresses are in the answers, so some clients would connect to the broken one.
+func TestOneOfSeveralAddressesFails(t *testing.T) {
+	for name, tt := range map[string]struct {
+		address string
+		state   probe.State
+		want    survival.Result
+	}{
+		"the first":       {"192.0.2.2:80", probe.State{Status: probe.Down, Error: "connect: refused"}, survival.Warning},
+		"the second":      {"192.0.2.9:80", probe.State{Status: probe.Down, Error: "connect: refused"}, survival.Warning},
+		"one failure":     {"192.0.2.9:80", probe.State{Status: probe.Up, Error: "connect: timed out"}, survival.Warning},
+		"not checked yet": {"192.0.2.9:80", probe.State{}, survival.OK},
+		"no route":        {"192.0.2.9:80", probe.State{Error: "not possible from here", Cause: finding.NoRoute}, survival.OK},
+	} {
+		t.Run(name, func(t *testing.T) {
+			s := newShopWithoutTunnel()
+			gateway := &s.exports["east"].Gateways[0]
+			gateway.Addresses = append(gateway.Addresses, netip.MustParseAddr("192.0.2.9"))
+			s.gateways = map[string]probe.State{tt.address: tt.state}
+			got := s.check()
+
+			require.Equal(t, tt.want, got.Result, "%+v", got)
+			require.Equal(t, []string{"east"}, got.Standby)
+			if tt.want == survival.Warning {
+				require.Contains(t, got.Findings[0].Text, "but clients also get "+tt.address+", where the health check fails")
+				require.Contains(t, got.Findings[0].Remedy, "isthmus gateways")
+			}
+		})
+	}
+}

@@ -30,7 +30,7 @@ type shop struct {
 	viewer   discovery.Viewer
 	subject  survival.Subject
 	probes   map[string]serving.Obstacle // what each cluster's probes find
-	// gateways are the results of the watcher's health checks, by cluster. The default is a pass.
+	// gateways are the results of the watcher's health checks, by ADDRESS:PORT or by cluster. The default is a pass.
 	gateways map[string]probe.State
 }
 
@@ -101,7 +101,10 @@ func (s *shop) check() survival.Name {
 	}, slog.New(slog.DiscardHandler))
 	s.subject.Health = survival.Health{Paths: decider.Paths(), Gateway: func(cluster string, at netip.AddrPort) []probe.Result {
 		target := probe.Target{Cluster: cluster, Addr: at.Addr(), Port: at.Port(), Check: discovery.CheckTCP}
-		state, isSet := s.gateways[cluster]
+		state, isSet := s.gateways[at.String()]
+		if !isSet {
+			state, isSet = s.gateways[cluster]
+		}
 		if !isSet {
 			state.Status = probe.Up
 		}
