@@ -267,6 +267,38 @@ SVCB   east.node.web.global.               NODATA
 `)
 }
 
+// The translated port of a ServiceEntry is no second port that a client would have to choose from.
+func TestSVCBIgnoresTranslatedPorts(t *testing.T) {
+	entry := func(key string) *discovery.Service {
+		s := service(key, 1, 1)
+		s.Kind, s.Ports = discovery.KindExternal, []discovery.Port{tcp("http", 8080, 0), tcp("http-80", 80, 0)}
+		s.Endpoints = []discovery.Endpoint{{Addr: netip.MustParseAddr("192.0.2.20"), Ready: true}}
+		s.Pods = &discovery.Pods{Groups: []discovery.PodGroup{{Ports: []uint16{8080, 8080}, Addrs: addresses("192.0.2.20")}}}
+		return s
+	}
+	two := entry("two.shop")
+	two.Ports = append(two.Ports, tcp("admin", 81, 0))
+	two.Pods.Groups[0].Ports = []uint16{8080, 8080, 81}
+
+	w := demo(t)
+	w.publish(cluster("west", west), entry("local.shop"), two)
+	w.publish(cluster("east", east, gateway(15443, "192.0.2.3")), entry("remote.shop"))
+	w.serveZones("global").dig(`
+SVCB   local.shop.global.                  1 west.local.shop.global. port="8080" ipv4hint="192.0.2.20"
+SVCB   remote.shop.global.                 4 east.remote.shop.global. port="15443" ipv4hint="192.0.2.3"
+SVCB   _http-80._tcp.local.shop.global.    1 west.local.shop.global. port="8080" ipv4hint="192.0.2.20"
+SVCB   two.shop.global.                    NODATA
+`)
+
+	w = behindTunnel(t)
+	tunnelled := entry("vms.shop")
+	tunnelled.Tunnel = true
+	w.publish(discovery.FindCluster(*w.table.Records(), "east"), tunnelled)
+	s := w.serveZones("global")
+	w.lead(map[discovery.Key]string{"vms.shop": "10.96.0.7"})
+	s.requireAnswers(map[string]string{"vms.shop.global SVCB": `1 vms.shop.global. port="8080" ipv4hint="10.96.0.7"`}, "behind the tunnel")
+}
+
 // Before the host name of the only gateway is resolved, clients must ask again.
 func TestUnresolvedGateways(t *testing.T) {
 	w := newWorld(t)

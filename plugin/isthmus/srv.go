@@ -11,6 +11,7 @@ import (
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/discovery/answer"
 	"github.com/isthmus-dns/isthmus/discovery/locality"
+	"github.com/isthmus-dns/isthmus/internal/route"
 )
 
 const (
@@ -106,7 +107,7 @@ func (q *query) serveTargets(d *answer.Decision, cluster int, n name) (*dns.Msg,
 		if len(p.target) > maxName || route.Reach == locality.ByTunnel { // the virtual IP also routes to other clusters
 			continue
 		}
-		ports := q.queriedPorts(n, route, c.Service.Ports)
+		ports := q.queriedPorts(n, route, c.Service.Ports, d.Entry.Candidates[i:i+1])
 		for j := range ports {
 			if q.qtype != dns.TypeHTTPS && !n.matches(ports[j]) {
 				continue
@@ -175,7 +176,7 @@ func (q *query) serveCommonPorts(d *answer.Decision, n name) (*dns.Msg, result) 
 		target = string(d.Entry.Key) + "." + labelSvc + "." + q.zone.origin
 	}
 	var list []srvTarget
-	for _, p := range q.queriedPorts(n, route, d.Entry.Ports()) {
+	for _, p := range q.queriedPorts(n, route, d.Entry.Ports(), d.Entry.Candidates) {
 		if q.qtype != dns.TypeHTTPS && !n.matches(p) {
 			continue
 		}
@@ -203,13 +204,26 @@ func (q *query) targetNames(e *discovery.Entry) []string {
 	return names
 }
 
-// queriedPorts lists the ports of a service that a question may mean.
-func (q *query) queriedPorts(n name, route *answer.Route, ports []discovery.Port) []discovery.Port {
+// queriedPorts lists the ports of some exports that a question may mean.
+func (q *query) queriedPorts(n name, route *answer.Route, ports []discovery.Port, exports []discovery.Candidate) []discovery.Port {
 	switch {
 	case q.qtype == dns.TypeHTTPS:
 		return webPort(n, route, ports)
 	case q.qtype == dns.TypeSVCB && n.port == "" && len(ports) != 1:
-		return nil // SVCB records are alternatives, so the client has to say which port it means
+		return onlyPort(ports, exports) // SVCB records are alternatives, so of several the client has to say which it means
+	}
+	return ports
+}
+
+// onlyPort returns the one port that is not translated, or none if there are several.
+func onlyPort(ports []discovery.Port, exports []discovery.Candidate) []discovery.Port {
+	ports = slices.Clone(ports)
+	for _, c := range exports {
+		translated := route.TranslatedPorts(c.Service)
+		ports = slices.DeleteFunc(ports, func(p discovery.Port) bool { return translated[p] != 0 })
+	}
+	if len(ports) != 1 {
+		return nil
 	}
 	return ports
 }
