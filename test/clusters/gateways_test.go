@@ -48,7 +48,9 @@ func TestGatewayGuide(t *testing.T) {
 	t.Run("EnableChangesNothing", func(t *testing.T) {
 		const services = "-n demo get services -o yaml"
 		before := west.kubectl(t, services)
-		o.runExpectingError(t, "failover enable echo.demo --routed --context west", "--no-tunnel=false")
+		out, err := run("isthmus failover enable echo.demo --routed --context west")
+		require.Error(t, err)
+		require.Contains(t, out, "--no-tunnel=false")
 		require.Equal(t, before, west.kubectl(t, services))
 	})
 	// The page's fault refuses connections. One that drops them takes longer to notice.
@@ -59,7 +61,7 @@ func TestGatewayGuide(t *testing.T) {
 		took := time.Since(began)
 		t.Logf("the gateway left the answers after %.1f s", took.Seconds())
 		require.Less(t, took, 15*time.Second)
-		o.runExpectingError(t, "failover check echo.demo --context west")
+		o.runExpectingError(t, "failover check echo.demo --context west", "fails its health check")
 
 		o.rig.mustRun(t, "heal")
 		require.Eventually(t, func() bool { return count()[gateway] > 0 }, waitTimeout, time.Second)
