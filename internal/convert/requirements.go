@@ -154,7 +154,8 @@ func (in *installed) findObstacles(svc *corev1.Service, isRouted bool) (certain,
 func (c *watcherConfig) findObstacles(svc *corev1.Service) (all []finding.Finding) {
 	if c.Import.VirtualIPs == "never" {
 		all = append(all, finding.Finding{
-			Text: "the tunnel listens for no service, because virtual IPs are off", Remedy: "remove `import.virtualIPs: never` from watcher.yaml",
+			Text:   "the tunnel listens for no service, because virtual IPs are off",
+			Remedy: "remove `import.virtualIPs: never` from watcher.yaml",
 		})
 	}
 

@@ -113,7 +113,8 @@ func (c *cluster) chooseTunnel() error {
 		return nil
 	}
 	certified := c.hasTunnelCertificate()
-	wanted := relayed || c.exposesByTunnel() || !values.Expose.IsSet(c.values) && c.previous.exposesByTunnel()
+	keepsExposing := !values.Expose.IsSet(c.values) && c.previous.exposesByTunnel()
+	wanted := relayed || c.exposesByTunnel() || keepsExposing
 	if wanted && !certified {
 		return &clusterError{c, errNoTunnelCertificate}
 	}
@@ -124,7 +125,8 @@ func (c *cluster) chooseTunnel() error {
 // tunnelReachable reports whether the values allow remote clusters to reach a tunnel.
 func (c *cluster) tunnelReachable() bool {
 	policy, advertise := values.TrafficPolicy.Get(c.values), values.TunnelAdvertise.Get(c.values)
-	return policy != string(corev1.ServiceExternalTrafficPolicyLocal) && (c.serviceType() != string(corev1.ServiceTypeClusterIP) || advertise != "")
+	hasAddress := c.serviceType() != string(corev1.ServiceTypeClusterIP) || advertise != ""
+	return hasAddress && policy != string(corev1.ServiceExternalTrafficPolicyLocal)
 }
 
 // tunnelRemedy says how a cluster without a tunnel gets one.

@@ -137,7 +137,8 @@ func TestNoTunnel(t *testing.T) {
 			require.ElementsMatch(t, tt.want, tunnelObjects(t, f.clusters[0]))
 
 			f.warnOfPlaintext()
-			warned := strings.Contains(f.Out.(*strings.Builder).String(), "plaintext, and client rules (isthmus.dev/clients) are not enforced")
+			out := f.Out.(*strings.Builder).String()
+			warned := strings.Contains(out, "plaintext, and client rules (isthmus.dev/clients) are not enforced")
 			require.Equal(t, !slices.Contains(tt.want, "isthmus-tunnel"), warned)
 		})
 	}

@@ -38,7 +38,8 @@ func (s Site) LacksTunnel() bool { return s.Installation != nil && !s.Installati
 func (s Site) TunnelBypass() (_ finding.Finding, isBypassed bool) {
 	switch {
 	case s.LacksTunnel():
-		return note(finding.RuleNeedsTunnel, "this cluster has no tunnel, and DNS alone cannot apply that", s.Installation.AddTunnel()), true
+		return note(finding.RuleNeedsTunnel, "this cluster has no tunnel, and DNS alone cannot apply that",
+			s.Installation.AddTunnel()), true
 	case s.LacksVirtualIPs:
 		return note(finding.RuleNeedsTunnel, "clients reach the tunnel only through a virtual IP, and DNS alone cannot apply that",
 			"remove `import.virtualIPs: never` from watcher.yaml"), true

@@ -32,7 +32,8 @@ func TestRemediesFitInstallation(t *testing.T) {
 	remedies := func(state State) map[finding.Code]string {
 		state.Table, state.Pods = table, pods.State{Disabled: true}
 		state.Gaps = func() []answer.Gap { return []answer.Gap{{Service: "web.shop", Cluster: "west"}} }
-		state.impact.Unavailable = []impact.Service{{Name: "db.shop", Obstacles: []impact.Obstacle{{Cluster: "west", Reason: serving.Unready}}}}
+		unready := []impact.Obstacle{{Cluster: "west", Reason: serving.Unready}}
+		state.impact.Unavailable = []impact.Service{{Name: "db.shop", Obstacles: unready}}
 		s := api.Status{About: api.About{Cluster: "west"}}
 		runChecks(&s, state, (*findings).checkTunnels, (*findings).checkClientRules, (*findings).checkPorts, (*findings).checkImporters,
 			(*findings).checkOutages)

@@ -142,7 +142,8 @@ func startSites(t *testing.T, s setup) *twoSites {
 			_, err := ca.Issue(cluster, time.Hour)
 			require.NoError(t, err)
 			config += fmt.Sprintf("tunnel: {listen: %s}\n", freeport.Addr(t))
-			config += fmt.Sprintf("tls: {cert: %q, key: %q, ca: %q}\n", ca.Cert(cluster, trust.Watcher), ca.Key(cluster, trust.Watcher), ca.CA())
+			config += fmt.Sprintf("tls: {cert: %q, key: %q, ca: %q}\n",
+				ca.Cert(cluster, trust.Watcher), ca.Key(cluster, trust.Watcher), ca.CA())
 		} else {
 			config += "insecure: true\n"
 		}
@@ -271,7 +272,8 @@ func TestFailoverCheckWithoutTunnel(t *testing.T) {
 			setup{isList: true, config: "network: one\n"}, survival.OK, "its server 198.51.100.2:PORT accepts TCP connections",
 		},
 		"an HTTP check": {
-			setup{hasNoGateway: true, config: fmt.Sprintf(defaultSet, "http")}, survival.OK, "its gateway 203.0.113.2:PORT passes an HTTP check",
+			setup{hasNoGateway: true, config: fmt.Sprintf(defaultSet, "http")},
+			survival.OK, "its gateway 203.0.113.2:PORT passes an HTTP check",
 		},
 		"no check": {
 			setup{hasNoGateway: true, config: fmt.Sprintf(defaultSet, "none")}, survival.NotTested, "the watcher runs no health check",

@@ -24,7 +24,8 @@ func newShopWithoutTunnel() *shop {
 		s.clusters[name].Tunnel = nil
 		s.clusters[name].Locality.Region = name
 		e.Tunnel = false
-		e.Gateways = []discovery.Gateway{{Kind: discovery.GatewayLoadBalancer, Addresses: []netip.Addr{netip.MustParseAddr(addresses[name])}}}
+		address := netip.MustParseAddr(addresses[name])
+		e.Gateways = []discovery.Gateway{{Kind: discovery.GatewayLoadBalancer, Addresses: []netip.Addr{address}}}
 	}
 	s.viewer.Locality.Region = "west"
 	return s
@@ -78,10 +79,14 @@ func TestForecastsInKubernetes(t *testing.T) {
 		"80/20":                 {func(s *shop) { s.distribute(80, 20) }, perRequest, "this cluster too"},
 		"20/80":                 {func(s *shop) { s.distribute(20, 80) }, perRequest, "this cluster too"},
 		"the annotation is set": {func(s *shop) { s.exports["east"].PerRequest = true }, perRequest, "balance=request"},
-		"balance: connection":   {func(s *shop) { s.setRouting(locality.Rules{Balance: locality.BalanceConnection}) }, perRequest, "balance=request"},
-		"an unnamed port":       {func(s *shop) { s.exports["east"].Ports[0].Name = "" }, perRequest, "closeAfter"},
-		"no virtual IPs":        {func(s *shop) { s.viewer.VirtualIPs = discovery.VirtualIPsNever }, perRequest, "closeAfter"},
-		"no selector":           {func(s *shop) { s.subject.Servers.HasSelector = false }, "podsGone errors hang node mostUnready", "Pod|tunnel"},
+		"balance: connection": {
+			func(s *shop) { s.setRouting(locality.Rules{Balance: locality.BalanceConnection}) }, perRequest, "balance=request",
+		},
+		"an unnamed port": {func(s *shop) { s.exports["east"].Ports[0].Name = "" }, perRequest, "closeAfter"},
+		"no virtual IPs":  {func(s *shop) { s.viewer.VirtualIPs = discovery.VirtualIPsNever }, perRequest, "closeAfter"},
+		"no selector": {
+			func(s *shop) { s.subject.Servers.HasSelector = false }, "podsGone errors hang node mostUnready", "Pod|tunnel",
+		},
 		"no spillover": {
 			func(s *shop) {
 				s.subject.Installation.ListsPods = true
@@ -160,11 +165,15 @@ func TestJudgeGateway(t *testing.T) {
 		"one check failed": {checked(probe.State{Status: probe.Up, Error: "connect: timed out"}), survival.Fails, "(connect: timed out)"},
 		"recovering":       {checked(probe.State{Status: probe.Down}), survival.Fails, "too few have passed"},
 		"not checked yet":  {checked(probe.State{}), survival.NotTested, "the first one is running"},
-		"no route":         {checked(probe.State{Error: "not possible from here", Cause: finding.NoRoute}), survival.NotTested, "not possible"},
-		"drained":          {func(s *shop) { s.clusters["east"].Drained = true }, survival.Warning, "but it is drained"},
-		"a node port":      {func(s *shop) { s.exports["east"].Ports[0].Gateway = 30080 }, survival.NotTested, "read SRV records"},
-		"not forwarded":    {func(s *shop) { s.exports["east"].Ports[0].NoGateway = true }, survival.Fails, "does not forward the port"},
-		"another's check":  {func(s *shop) { s.exports["east"].Gateways[0].Check = discovery.CheckTLS }, survival.NotTested, "no health check"},
+		"no route": {
+			checked(probe.State{Error: "not possible from here", Cause: finding.NoRoute}), survival.NotTested, "not possible",
+		},
+		"drained":       {func(s *shop) { s.clusters["east"].Drained = true }, survival.Warning, "but it is drained"},
+		"a node port":   {func(s *shop) { s.exports["east"].Ports[0].Gateway = 30080 }, survival.NotTested, "read SRV records"},
+		"not forwarded": {func(s *shop) { s.exports["east"].Ports[0].NoGateway = true }, survival.Fails, "does not forward the port"},
+		"another's check": {
+			func(s *shop) { s.exports["east"].Gateways[0].Check = discovery.CheckTLS }, survival.NotTested, "no health check",
+		},
 		"an unchecked local standby": {
 			func(s *shop) {
 				s.distribute(20, 80)
@@ -178,7 +187,8 @@ func TestJudgeGateway(t *testing.T) {
 			tt.change(s)
 			got := s.check()
 			require.Equal(t, tt.result, got.Result, "%+v", got)
-			require.True(t, slices.ContainsFunc(got.Backends, func(b survival.Backend) bool { return strings.Contains(b.Text, tt.text) }), got)
+			hasText := func(b survival.Backend) bool { return strings.Contains(b.Text, tt.text) }
+			require.True(t, slices.ContainsFunc(got.Backends, hasText), got)
 		})
 	}
 }

@@ -49,8 +49,11 @@ func TestOwnCoreDNS(t *testing.T) {
 		return string(out)
 	}
 	uniq.Await(t, shown, func() string { return inWest(counting) })
-	require.Regexp(t, `Address: (192\.0\.2|198\.51\.100)\.20`, inWest(regexp.MustCompile("`(nslookup .*?)`").FindStringSubmatch(section)[1]))
-	require.Regexp(t, `"east: in .* share=20%`, inWest(regexp.MustCompile("`(dig .*?)`").FindStringSubmatch(section)[1]))
+	inline := func(program string) string {
+		return regexp.MustCompile("`(" + program + " .*?)`").FindStringSubmatch(section)[1]
+	}
+	require.Regexp(t, `Address: (192\.0\.2|198\.51\.100)\.20`, inWest(inline("nslookup")))
+	require.Regexp(t, `"east: in .* share=20%`, inWest(inline("dig")))
 
 	eastBalancer.Close()
 	uniq.Await(t, "500 192.0.2.20\n", func() string { return inWest(counting) })
