@@ -7,6 +7,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"regexp"
 	"strings"
 	"syscall"
 	"testing"
@@ -67,7 +68,7 @@ func (b *browser) row(cluster, pattern string) time.Duration {
 	b.t.Helper()
 	began := time.Now()
 	text := fmt.Sprintf(`document.querySelector("[data-cluster=%s]")?.parentNode.innerText.replace(/\s+/g, " ") ?? ""`, cluster)
-	for !do(b, chromedp.Evaluate[bool](fmt.Sprintf("/%s/.test(%s)", pattern, text))) {
+	for !do(b, chromedp.Evaluate[bool](fmt.Sprintf("new RegExp(%q).test(%s)", pattern, text))) {
 		require.Less(b.t, time.Since(began), waitTimeout, "%s does not match %s in:\n%s", cluster, pattern, b.text())
 		time.Sleep(10 * time.Millisecond)
 	}
@@ -163,7 +164,7 @@ func testWatcher(t *testing.T, dir string) {
 		Candidates []struct{ Cluster, Rule string }
 	}
 	require.NoError(t, json.Unmarshal(out, &explained))
-	b.row(explained.Candidates[0].Cluster, "100 % "+explained.Candidates[0].Rule)
+	b.row(explained.Candidates[0].Cluster, "100 % "+regexp.QuoteMeta(explained.Candidates[0].Rule))
 	b.inspect("what-if")
 
 	b.on("combobox", "Clients in", "this.focus()")
