@@ -43,8 +43,7 @@ func TestConfigMapSwap(t *testing.T) {
 	r.until("order.production=1", "user.production=1")
 	configMap(t, dir, "2", map[string]string{"user.yaml": docs(serviceYAML("user"), sliceYAML("user", 2)), "order.yaml": same})
 	r.until("order.production=1", "user.production=2")
-	require.Equal(t, 2, r.count())
-	require.Len(t, r.last().Services, 1, "the unchanged file says nothing")
+	require.Equal(t, []string{"user.production=2"}, r.changes(), "the unchanged file says nothing")
 }
 
 // TestLargeDirectory: it is read less often, but no change is missed, with an event or without.
@@ -129,7 +128,7 @@ func TestDirectorySymlinkSwap(t *testing.T) {
 	require.NoError(t, os.Symlink("v2", dir+".tmp"))
 	require.NoError(t, os.Rename(dir+".tmp", dir))
 	r.until("user.production=2")
-	require.Equal(t, 2, r.count())
+	require.Equal(t, []string{"user.production=2"}, r.changes())
 }
 
 func TestFileWriteMethods(t *testing.T) {

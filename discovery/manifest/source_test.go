@@ -116,6 +116,21 @@ func (r *running) count() int {
 	return len(updates)
 }
 
+// changes lists what the updates after the first one say, without repeats. A changed object enqueues its service for its old and for
+// its new version, so the source may emit the record twice, in one update or in two. The publisher drops the second.
+func (r *running) changes() (all []string) {
+	updates, _ := r.snapshot()
+	for _, u := range updates[1:] {
+		require.False(r.t, u.Whole)
+		require.Nil(r.t, u.Cluster)
+		require.Empty(r.t, u.Removed)
+		for _, s := range u.Services {
+			all = append(all, fmt.Sprintf("%s=%d", s.Key(), s.Ready()))
+		}
+	}
+	return slices.Compact(all)
+}
+
 func (r *running) last() discovery.Update {
 	updates, _ := r.snapshot()
 	return updates[len(updates)-1]
