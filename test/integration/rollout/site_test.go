@@ -63,6 +63,7 @@ func (s *site) install(ca *trust.Authority, peer *site) {
 		ip(t, "addr add %s dev lo", watcher)
 		ip(t, "addr add %s dev lo", agent)
 		ip(t, "netns add %s", pod)
+		keepEphemeralPortsLow(t, pod)
 		ip(t, "link add %s up type veth peer name eth0 netns %s", pod, pod)
 		t.Cleanup(func() { ip(t, "link delete %s", pod) })
 		ip(t, "route add %s dev %s src 10.0.0.1", podIP, pod)
@@ -82,6 +83,13 @@ func (s *site) install(ca *trust.Authority, peer *site) {
 
 func (s *site) write(file, text string) {
 	require.NoError(s.t, os.WriteFile(filepath.Join(s.dir, file), []byte(text), 0o600))
+}
+
+// keepEphemeralPortsLow sets the sysctl of the tunnel's Deployment. Otherwise an outgoing connection can take the port of a later listener.
+func keepEphemeralPortsLow(t *testing.T, pod string) {
+	const script = "echo 1024 19999 >/proc/sys/net/ipv4/ip_local_port_range"
+	out, err := exec.Command("ip", "netns", "exec", pod, "sh", "-c", script).CombinedOutput()
+	require.NoError(t, err, "%s", out)
 }
 
 // run replaces one process with a binary. It keeps the files that its predecessor has written.
