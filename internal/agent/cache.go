@@ -72,7 +72,7 @@ func stanzaZones(b caddyfile.ServerBlock) []string {
 }
 
 // forwardedZones returns the service zones, or parts of them, that a block forwards by name. Forwarding of all names does not count: it
-// usually leads to the Internet.
+// usually goes to the Internet.
 func forwardedZones(b caddyfile.ServerBlock, zones []string) (all []string) {
 	var sources []string
 	for _, directive := range []string{"forward", "grpc"} {

@@ -31,7 +31,7 @@ type Member struct {
 // gossip pool supplies the addresses that members announce. The transport adds the seeds at which a cluster has answered, which are
 // the only further addresses of a watcher of an older version.
 //
-// An address is only a hint: whoever dials it must authenticate the peer. The zero value is empty, and a nil Book stays so.
+// An address is only a hint: the dialer must authenticate the peer. The zero value is empty, and a nil Book stays so.
 type Book struct {
 	mu       sync.Mutex
 	members  func(name string) Member
