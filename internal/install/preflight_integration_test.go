@@ -329,6 +329,25 @@ func TestCheckChangesNothing(t *testing.T) {
 	require.NoError(t, f.preflight(t.Context()), "connect tries its own namespace")
 }
 
+// TestCheckRemembersNoTunnel checks that it judges the installation that a later connect would make.
+func TestCheckRemembersNoTunnel(t *testing.T) {
+	t.Parallel()
+	o := Options{
+		Kubeconfig: kubeconfig(t, kubetest.Start(t).Admin()), Contexts: []string{"west"},
+		PKI: pki.Dir(t.TempDir()), Image: "example.com/isthmus:v1", NoTunnel: new(true), Out: io.Discard,
+	}
+	f, err := openFleet(t.Context(), o)
+	require.NoError(t, err)
+	require.NoError(t, f.prepare(true))
+	require.NoError(t, f.clusters[0].applyChart(t.Context(), "Namespace"))
+	require.NoError(t, f.clusters[0].saveState(t.Context()))
+
+	o.NoTunnel = nil
+	require.NoError(t, Check(t.Context(), o))
+	o.Values = map[string]any{"relay": true}
+	require.ErrorContains(t, Check(t.Context(), o), "add --no-tunnel=false")
+}
+
 // TestCheckSubmitsNoProxyPassword: admission webhooks and audit logs see the objects of a dry run.
 func TestCheckSubmitsNoProxyPassword(t *testing.T) {
 	t.Parallel()

@@ -161,3 +161,17 @@ func TestNewClusterInheritsNoTunnel(t *testing.T) {
 		require.Equal(t, wantTunnel, f.clusters[1].hasTunnel())
 	}
 }
+
+// TestDryRunNamesRolesToDelete covers users who apply the manifests themselves: nothing prunes for them.
+func TestDryRunNamesRolesToDelete(t *testing.T) {
+	var out strings.Builder
+	f := &fleet{Options: Options{Out: &out}}
+	f.readOnly = true
+	c, _ := fakeCluster(t, "west")
+	c.values = map[string]any{"podIdentity": true}
+	f.clusters = []*cluster{c}
+
+	f.revokePermissions(c)
+	require.Contains(t, out.String(), "delete the ClusterRole isthmus-pod-identity and its binding")
+	require.NotContains(t, out.String(), "isthmus-import")
+}
