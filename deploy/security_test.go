@@ -14,15 +14,21 @@ import (
 	"github.com/isthmus-dns/isthmus/test/lib/kubetest"
 )
 
+// applyChart runs `helm install` or `helm upgrade`, which is the first argument, with the required values.
+func applyChart(t *testing.T, kubeconfig string, args ...string) {
+	t.Helper()
+	args = append(args, "isthmus", chart, unvalidated, "--set", "clusterset=prod,cluster=west", "--namespace", "isthmus")
+	out, err := run(tool(t, "helm"), append(args, "--kubeconfig", kubeconfig)...)
+	require.NoError(t, err, out)
+}
+
 // TestHelmSecurity checks that a new installation is strict, and that upgrades keep that until the values change it.
 func TestHelmSecurity(t *testing.T) {
 	c := kubetest.Start(t)
 	access := adminKubeconfig(t, c)
 	security := func(verb string, args ...string) map[string]any {
 		t.Helper()
-		args = append([]string{verb, "isthmus", chart, "--set", "clusterset=prod,cluster=west", "--namespace", "isthmus", "--kubeconfig", access}, args...)
-		out, err := run(tool(t, "helm"), args...)
-		require.NoError(t, err, out)
+		applyChart(t, access, append([]string{verb}, args...)...)
 		watchers, err := c.Client().AppsV1().Deployments("isthmus").Get(t.Context(), "isthmus-watcher", metav1.GetOptions{})
 		require.NoError(t, err)
 		read, err := c.Client().CoreV1().ConfigMaps("isthmus").Get(t.Context(), watchers.Spec.Template.Spec.Volumes[0].ConfigMap.Name, metav1.GetOptions{})
@@ -58,9 +64,8 @@ func TestHelmImportServices(t *testing.T) {
 	c := kubetest.Start(t)
 	access := adminKubeconfig(t, c)
 	for i, step := range []string{"install --create-namespace", "upgrade", "upgrade --set importServices=false", "upgrade"} {
-		out, err := run(tool(t, "helm"), append(strings.Fields(step), "isthmus", chart, "--set", "clusterset=prod,cluster=west", "--namespace", "isthmus", "--kubeconfig", access)...)
-		require.NoError(t, err, out)
-		_, err = c.Client().RbacV1().ClusterRoles().Get(t.Context(), "isthmus-import", metav1.GetOptions{})
+		applyChart(t, access, strings.Fields(step)...)
+		_, err := c.Client().RbacV1().ClusterRoles().Get(t.Context(), "isthmus-import", metav1.GetOptions{})
 		require.Equal(t, i < 2, err == nil, "%s: %v", step, err)
 	}
 }
@@ -72,9 +77,7 @@ func TestHelmPodIdentity(t *testing.T) {
 	access := adminKubeconfig(t, c)
 	granted := func(verb string, args ...string) bool {
 		t.Helper()
-		args = append([]string{verb, "isthmus", chart, "--set", "clusterset=prod,cluster=west", "--namespace", "isthmus", "--kubeconfig", access}, args...)
-		out, err := run(tool(t, "helm"), args...)
-		require.NoError(t, err, out)
+		applyChart(t, access, append([]string{verb}, args...)...)
 		return grantsPods(t, c)
 	}
 	require.True(t, granted("install", "--create-namespace"))

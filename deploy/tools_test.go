@@ -55,6 +55,10 @@ func kustomize(t *testing.T, dir string) []*unstructured.Unstructured {
 // chart is this directory.
 const chart = "."
 
+// unvalidated halves the time of a Helm installation or upgrade. It is for tests of which values an upgrade keeps: others validate the
+// same objects.
+const unvalidated = "--disable-openapi-validation"
+
 // helm renders the chart with values, as --set takes them.
 func helm(t *testing.T, values ...string) (string, error) {
 	t.Helper()

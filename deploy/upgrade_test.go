@@ -231,7 +231,7 @@ func testHelmKeepsOldConfigurations(t *testing.T, r testcluster.Release) {
 		return watchers, agents
 	}
 	const values = "clusterset=prod,cluster=west"
-	helm("install", "isthmus", releaseDeployDir(t, r), "--create-namespace", "--set", values)
+	helm("install", "isthmus", releaseDeployDir(t, r), unvalidated, "--create-namespace", "--set", values)
 	watchers, agents := running()
 	watcherYAML, corefile := reads(watchers.Spec.Template), reads(agents.Spec.Template)
 
@@ -246,7 +246,8 @@ func testHelmKeepsOldConfigurations(t *testing.T, r testcluster.Release) {
 	require.NoError(t, err)
 
 	helm("upgrade", "isthmus", chart, "--reuse-values", "--dry-run=server") // with the old chart's defaults, which lack new values
-	upgrade := []string{"upgrade", "isthmus", chart, "--set", values + ",routing.order=latency,agent.zones={global,example.com}"}
+	const changed = values + ",routing.order=latency,agent.zones={global,example.com}"
+	upgrade := []string{"upgrade", "isthmus", chart, unvalidated, "--set", changed}
 	for range 2 { // the second one after a failure, perhaps
 		helm(upgrade...)
 		watchers, agents = running()
@@ -266,7 +267,7 @@ func testHelmKeepsOldConfigurations(t *testing.T, r testcluster.Release) {
 	_, err = configs.Get(t.Context(), watcherYAML.Name, metav1.GetOptions{})
 	require.True(t, apierrors.IsNotFound(err), "no revision reads it any more")
 
-	helm("upgrade", "isthmus", chart, "--reuse-values", "--set", "podIdentity=true")
+	helm("upgrade", "isthmus", chart, unvalidated, "--reuse-values", "--set", "podIdentity=true")
 	require.True(t, grantsPods(t, c))
 
 	helm("rollback", "isthmus", "1")
