@@ -26,10 +26,21 @@ kind: ServiceAccount
 metadata: {name: reader, namespace: shop}
 `
 
-func TestAuthentication(t *testing.T) {
-	t.Parallel()
-	c := kubetest.Start(t)
+// TestCluster runs all its checks on the same two servers, which take seconds to start.
+func TestCluster(t *testing.T) {
+	clusters := kubetest.StartAll(t, 2)
+	c := clusters[0]
 	c.ApplyYAML(account)
+
+	_, err := clusters[1].Client().CoreV1().Namespaces().Get(t.Context(), "shop", metav1.GetOptions{})
+	require.True(t, apierrors.IsNotFound(err), "the clusters are isolated: %v", err)
+	checkAuthentication(t, c)
+	checkApplyWaitsForCRD(c)
+	checkRestartKeepsData(t, c)
+	checkBackupAndRestore(t, c)
+}
+
+func checkAuthentication(t *testing.T, c *kubetest.Cluster) {
 	for name, config := range map[string]func() (*kubernetes.Clientset, error){
 		"certificate": func() (*kubernetes.Clientset, error) {
 			return kubernetes.NewForConfig(c.ServiceAccount("shop", "reader"))
@@ -50,10 +61,7 @@ func TestAuthentication(t *testing.T) {
 	}
 }
 
-func TestAPIServerRestartKeepsData(t *testing.T) {
-	t.Parallel()
-	c := kubetest.Start(t)
-	c.ApplyYAML(account)
+func checkRestartKeepsData(t *testing.T, c *kubetest.Cluster) {
 	c.StopAPI()
 	_, err := c.Client().CoreV1().Namespaces().Get(t.Context(), "shop", metav1.GetOptions{})
 	require.Error(t, err)
@@ -62,13 +70,10 @@ func TestAPIServerRestartKeepsData(t *testing.T) {
 	require.NoError(t, err)
 }
 
-// TestBackupAndRestore checks that a restore brings back exactly the backup's objects, and keeps the API server's
+// checkBackupAndRestore checks that a restore brings back exactly the backup's objects, and keeps the API server's
 // address and credentials.
-func TestBackupAndRestore(t *testing.T) {
-	t.Parallel()
-	c := kubetest.Start(t)
+func checkBackupAndRestore(t *testing.T, c *kubetest.Cluster) {
 	namespaces := c.Client().CoreV1().Namespaces()
-	c.ApplyYAML(account)
 	old, err := namespaces.Get(t.Context(), "shop", metav1.GetOptions{})
 	require.NoError(t, err)
 	b := c.Backup()
@@ -81,17 +86,7 @@ func TestBackupAndRestore(t *testing.T) {
 	require.True(t, apierrors.IsNotFound(err), "%v", err)
 }
 
-func TestClustersAreIsolated(t *testing.T) {
-	t.Parallel()
-	clusters := kubetest.StartAll(t, 2)
-	clusters[0].ApplyYAML(account)
-	_, err := clusters[1].Client().CoreV1().Namespaces().Get(t.Context(), "shop", metav1.GetOptions{})
-	require.True(t, apierrors.IsNotFound(err), "%v", err)
-}
-
-func TestApplyWaitsForCRD(t *testing.T) {
-	t.Parallel()
-	c := kubetest.Start(t)
+func checkApplyWaitsForCRD(c *kubetest.Cluster) {
 	c.Apply(filepath.Join("..", "..", "..", "deploy", "crds", "serviceexport.yaml"))
 	for _, version := range []string{"v1alpha1", "v1beta1"} {
 		c.ApplyYAML(`
