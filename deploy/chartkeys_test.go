@@ -20,6 +20,7 @@ import (
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 
 	"github.com/isthmus-dns/isthmus/test/lib/kubetest"
+	"github.com/isthmus-dns/isthmus/test/lib/need"
 )
 
 // keysIn returns the names of the key files under the home directory whose key occurs in text.
@@ -71,7 +72,6 @@ func TestReadmeHelmUploadsNoKeys(t *testing.T) {
 	w.env = append(w.env, "KUBECONFIG="+newKubectl(t, c).kubeconfig)
 	steps := installCommands(t) // 2 and 3 wait for a load balancer
 	install := documented(t, "README.md", "kubectl -n isthmus set selector|helm install")
-	check := documented(t, filepath.Join("..", "SECURITY.md"), "kubectl -n isthmus get secrets")
 	requireOnlyLocalKeys := func() {
 		t.Helper()
 		text, err := json.Marshal(listObjects(t, c, metav1.ListOptions{}))
@@ -84,13 +84,18 @@ func TestReadmeHelmUploadsNoKeys(t *testing.T) {
 
 	w.do(keysInChartDir, "helm upgrade isthmus . -n isthmus")
 	requireOnlyLocalKeys()
-	require.Empty(t, w.do(check...))
 
-	// The check in SECURITY.md finds a release of a chart without these protections, also after the next upgrade.
-	w.do("mv .helmignore templates/checks.yaml templates/NOTES.txt ~; echo /crds >.helmignore; helm upgrade isthmus . -n isthmus",
-		"mv ~/.helmignore .; mv ~/checks.yaml ~/NOTES.txt templates; helm upgrade isthmus . -n isthmus")
-	require.Contains(t, w.do(check...), "revision 3: pki/ca.key\n")
-	require.Contains(t, w.do(check...), "revision 3: partner.yaml\n")
+	if need.FullSize() { // jq takes seconds to decode each revision
+		check := documented(t, filepath.Join("..", "SECURITY.md"), "kubectl -n isthmus get secrets")
+		require.Empty(t, w.do(check...))
+
+		// The check finds a release of a chart without these protections, also after the next upgrade.
+		w.do("mv .helmignore templates/checks.yaml templates/NOTES.txt ~; echo /crds >.helmignore; helm upgrade isthmus . -n isthmus",
+			"mv ~/.helmignore .; mv ~/checks.yaml ~/NOTES.txt templates; helm upgrade isthmus . -n isthmus")
+		found := w.do(check...)
+		require.Contains(t, found, "revision 3: pki/ca.key\n")
+		require.Contains(t, found, "revision 3: partner.yaml\n")
+	}
 
 	const proxy = "helm upgrade isthmus . -n isthmus --reuse-values --set 'tunnel.extraEnv[0].name=HTTPS_PROXY,tunnel.extraEnv[0].value="
 	require.Contains(t, w.do(proxy+"http://me:secret@proxy:3128'"), "Warning: tunnel.extraEnv puts the password of HTTPS_PROXY")

@@ -16,6 +16,7 @@ import (
 	"runtime"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/google/go-containerregistry/pkg/v1/layout"
 	"github.com/google/go-containerregistry/pkg/v1/mutate"
@@ -27,9 +28,38 @@ import (
 	"github.com/isthmus-dns/isthmus/test/lib/need"
 )
 
+const image = "registry.example/isthmus:v0.9.8"
+
+// TestPackaging is the small form of TestRelease: it packs a short file in place of the binary.
+func TestPackaging(t *testing.T) {
+	root, err := filepath.Abs("../..")
+	require.NoError(t, err)
+	t.Chdir(t.TempDir())
+	for _, name := range []string{"LICENSE", "deploy"} {
+		require.NoError(t, os.Symlink(filepath.Join(root, name), name))
+	}
+	require.NoError(t, os.WriteFile("program", []byte("the program"), 0o600))
+	require.NoError(t, os.WriteFile("licenses", []byte("its licenses"), 0o600))
+	require.NoError(t, os.Mkdir(distDir, 0o755))
+
+	r := release{image: "registry.example/isthmus", version: "v0.9.8", commit: "0123abcd", time: time.Now(), licenses: "licenses"}
+	require.NoError(t, r.writeArchive("dist/isthmus.tar.gz", "program"))
+	require.NoError(t, r.writeImage([]binary{{"linux", runtime.GOARCH, "program"}}, t.TempDir()))
+	require.NoError(t, r.writeChart())
+	require.NoError(t, r.writeChecksums())
+
+	archived := files(t, "dist/isthmus.tar.gz")
+	require.Equal(t, "the program", string(archived["isthmus"]))
+	require.Equal(t, "its licenses", string(archived["LICENSES"]))
+	requireChart(t)
+	requireImage(t, archived)
+	requireChecksums(t)
+}
+
 // TestRelease makes a release of a tagged clone, for this machine only. The binary, the image and the chart must agree
 // on the version.
 func TestRelease(t *testing.T) {
+	need.Prerelease(t)
 	need.Path(t, "ISTHMUS_DEPLOY_TOOLS", "deploy-tools")
 	root, err := filepath.Abs("../..")
 	require.NoError(t, err)
@@ -47,7 +77,6 @@ func TestRelease(t *testing.T) {
 	r := release{image: "registry.example/isthmus"}
 	require.NoError(t, r.buildAll([]string{runtime.GOOS + "/" + runtime.GOARCH}))
 
-	const image = "registry.example/isthmus:v0.9.8"
 	archived := files(t, "dist/isthmus_v0.9.8_"+runtime.GOOS+"_"+runtime.GOARCH+".tar.gz")
 	program := archived["isthmus"]
 	for _, part := range []string{"Go 1.", "github.com/hashicorp/memberlist v", "Mozilla Public License"} {
@@ -61,6 +90,23 @@ func TestRelease(t *testing.T) {
 	require.NoError(t, err)
 	require.Contains(t, string(help), image)
 
+	requireChart(t)
+	if runtime.GOOS == "linux" {
+		requireImage(t, archived)
+	}
+	requireChecksums(t)
+
+	sbom, err := os.ReadFile("dist/isthmus_v0.9.8.cdx.json")
+	require.NoError(t, err)
+	require.Contains(t, string(sbom), "MPL-2.0")
+
+	require.NoError(t, os.WriteFile("README.md", nil, 0o600))
+	require.ErrorContains(t, r.buildAll([]string{runtime.GOOS + "/" + runtime.GOARCH}), "all changes are committed")
+}
+
+// requireChart checks that the chart in dist uses the released image, and that its links work outside the repository.
+func requireChart(t *testing.T) {
+	t.Helper()
 	chart, err := loader.Load("dist/isthmus-0.9.8.tgz")
 	require.NoError(t, err)
 	for _, file := range chart.Files {
@@ -78,38 +124,40 @@ func TestRelease(t *testing.T) {
 		text.WriteString(object)
 	}
 	require.Equal(t, 2, strings.Count(text.String(), "image: "+image), "in the watchers and the agents")
+}
 
-	if runtime.GOOS == "linux" {
-		for name, content := range files(t, "dist/isthmus_v0.9.8_image.tar") {
-			require.NoError(t, os.MkdirAll(filepath.Join("image", filepath.Dir(name)), 0o755))
-			require.NoError(t, os.WriteFile(filepath.Join("image", name), content, 0o600))
-		}
-		all, err := layout.ImageIndexFromPath("image")
-		require.NoError(t, err)
-		manifest, err := all.IndexManifest()
-		require.NoError(t, err)
-		index, err := all.ImageIndex(manifest.Manifests[0].Digest)
-		require.NoError(t, err)
-		manifest, err = index.IndexManifest()
-		require.NoError(t, err)
-		require.Equal(t, runtime.GOARCH, manifest.Manifests[0].Platform.Architecture)
-		one, err := index.Image(manifest.Manifests[0].Digest)
-		require.NoError(t, err)
-		content := untar(t, mutate.Extract(one))
-		require.True(t, bytes.Equal(program, content["isthmus"]), "another program")
-		require.NotEmpty(t, content[caBundle[1:]])
-		require.Equal(t, archived["LICENSES"], content["LICENSES"])
-		config, err := one.ConfigFile()
-		require.NoError(t, err)
-		require.Equal(t, "v0.9.8", config.Config.Labels["org.opencontainers.image.version"])
-		require.Equal(t, repoURL, config.Config.Labels["org.opencontainers.image.source"])
-		require.Greater(t, config.Created.Year(), 2000)
+// requireImage checks that the image in dist has the files of the archive.
+func requireImage(t *testing.T, archived map[string][]byte) {
+	t.Helper()
+	for name, content := range files(t, "dist/isthmus_v0.9.8_image.tar") {
+		require.NoError(t, os.MkdirAll(filepath.Join("image", filepath.Dir(name)), 0o755))
+		require.NoError(t, os.WriteFile(filepath.Join("image", name), content, 0o600))
 	}
-
-	sbom, err := os.ReadFile("dist/isthmus_v0.9.8.cdx.json")
+	all, err := layout.ImageIndexFromPath("image")
 	require.NoError(t, err)
-	require.Contains(t, string(sbom), "MPL-2.0")
+	manifest, err := all.IndexManifest()
+	require.NoError(t, err)
+	index, err := all.ImageIndex(manifest.Manifests[0].Digest)
+	require.NoError(t, err)
+	manifest, err = index.IndexManifest()
+	require.NoError(t, err)
+	require.Equal(t, runtime.GOARCH, manifest.Manifests[0].Platform.Architecture)
+	one, err := index.Image(manifest.Manifests[0].Digest)
+	require.NoError(t, err)
+	content := untar(t, mutate.Extract(one))
+	require.True(t, bytes.Equal(archived["isthmus"], content["isthmus"]), "another program")
+	require.NotEmpty(t, content[caBundle[1:]])
+	require.Equal(t, archived["LICENSES"], content["LICENSES"])
+	config, err := one.ConfigFile()
+	require.NoError(t, err)
+	require.Equal(t, "v0.9.8", config.Config.Labels["org.opencontainers.image.version"])
+	require.Equal(t, repoURL, config.Config.Labels["org.opencontainers.image.source"])
+	require.Greater(t, config.Created.Year(), 2000)
+}
 
+// requireChecksums checks that SHA256SUMS covers all other files in dist.
+func requireChecksums(t *testing.T) {
+	t.Helper()
 	sums, err := os.ReadFile("dist/SHA256SUMS")
 	require.NoError(t, err)
 	listed := 0
@@ -124,9 +172,6 @@ func TestRelease(t *testing.T) {
 	there, err := os.ReadDir("dist")
 	require.NoError(t, err)
 	require.Len(t, there, listed+1)
-
-	require.NoError(t, os.WriteFile("README.md", nil, 0o600))
-	require.ErrorContains(t, r.buildAll([]string{runtime.GOOS + "/" + runtime.GOARCH}), "all changes are committed")
 }
 
 // files returns what is in an archive.

@@ -8,22 +8,16 @@ import (
 	"github.com/isthmus-dns/isthmus/test/lib/need"
 )
 
-func skipUnlessFullSize(t *testing.T) {
-	if !need.FullSize() {
-		t.Skip("make prerelease runs it")
-	}
-}
-
 // TestFullLength runs the tests that are otherwise scaled down.
 func TestFullLength(t *testing.T) {
-	skipUnlessFullSize(t)
+	need.Prerelease(t)
 	t.Run("RandomEnds", TestRandomEnds)
 	t.Run("RollingUpdate", TestRollingUpdate)
 }
 
 // TestProtocol1FullLength does the same for protocol 1.
 func TestProtocol1FullLength(t *testing.T) {
-	skipUnlessFullSize(t)
+	need.Prerelease(t)
 	t.Run("RandomEnds", TestRandomEnds)
 	t.Run("RollingUpdate", TestRollingUpdate)
 	t.Run("Idle", TestIdle)

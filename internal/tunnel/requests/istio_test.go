@@ -296,7 +296,7 @@ func TestExampleAlias(t *testing.T) {
 }
 
 func TestExampleDistribute(t *testing.T) {
-	m := newMesh(t)
+	m := newExampleMesh(t)
 	m.applyExample("Distribute with outlier detection", "west")
 	m.awaitApplied(1)
 	m.awaitReplies(nil, "east/v1", "east/v2", "north/v1", "north/v2")

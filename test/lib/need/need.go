@@ -42,3 +42,11 @@ func Path(t testing.TB, variable, target string) string {
 
 // FullSize reports whether tests of scale run at their full size, as in `make prerelease`. CI runs smaller forms.
 func FullSize() bool { return os.Getenv("ISTHMUS_FULL_SIZE") != "" }
+
+// Prerelease skips a test of scale or packaging, except in `make prerelease`. CI must have a smaller form of it.
+func Prerelease(t testing.TB) {
+	t.Helper()
+	if !FullSize() {
+		t.Skip("make prerelease runs it")
+	}
+}
