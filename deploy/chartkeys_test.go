@@ -86,7 +86,7 @@ func TestReadmeHelmUploadsNoKeys(t *testing.T) {
 	requireOnlyLocalKeys()
 
 	if need.FullSize() { // jq takes seconds to decode each revision
-		check := documented(t, filepath.Join("..", "SECURITY.md"), "kubectl -n isthmus get secrets")
+		check := keySearch(t)
 		require.Empty(t, w.do(check...))
 
 		// The check finds a release of a chart without these protections, also after the next upgrade.
@@ -103,6 +103,23 @@ func TestReadmeHelmUploadsNoKeys(t *testing.T) {
 	const private = "helm upgrade isthmus . -n isthmus --reuse-values --set 'via={hub=hub.example.net:443},proxy.url="
 	require.Contains(t, w.do(private+"http://me:secret@proxy:3128'"), "Warning: proxy.url has a password")
 	require.NotContains(t, w.do(private+"http://me@proxy:3128'"), "Warning: proxy.url")
+}
+
+// keySearch returns the command in SECURITY.md that finds keys in Helm's Secrets.
+func keySearch(t *testing.T) []string {
+	t.Helper()
+	return documented(t, filepath.Join("..", "SECURITY.md"), "kubectl -n isthmus get secrets")
+}
+
+// TestKeySearchFindsOnlyKeys uses a chart of three files. At full size, TestReadmeHelmUploadsNoKeys searches the real one.
+func TestKeySearchFindsOnlyKeys(t *testing.T) {
+	t.Parallel()
+	tool(t, "helm")
+	w := newWorkstation(t)
+	w.env = append(w.env, "KUBECONFIG="+newKubectl(t, kubetest.Start(t)).kubeconfig)
+	w.do("mkdir ~/small; cp Chart.yaml ~/small; isthmus pki init --clusterset prod --dir ~/small/pki",
+		"helm install isthmus ~/small -n isthmus --create-namespace "+unvalidated)
+	require.Equal(t, "revision 1: pki/ca.key\n", w.do(keySearch(t)...))
 }
 
 func TestHelmPackageHasNoKeys(t *testing.T) {

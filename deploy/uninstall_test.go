@@ -106,7 +106,7 @@ func TestHelmLifecycle(t *testing.T) {
 		"gossipService.type=ClusterIP,gossip.advertise=lb.example.net:7946":     false,
 		"gossipService.externalTrafficPolicy=Local,gossipService.type=NodePort": false,
 	} {
-		out := do(append(slices.Clone(install), "--dry-run=server", unvalidated, "--set", service)...)
+		out := do(append(slices.Clone(install), "--dry-run=server", "--set", service)...)
 		require.Equal(t, want, strings.Contains(out, "name: isthmus-tunnel\n"), service)
 	}
 	do(install...)

@@ -247,9 +247,9 @@ func testHelmKeepsOldConfigurations(t *testing.T, r testcluster.Release) {
 
 	helm("upgrade", "isthmus", chart, "--reuse-values", "--dry-run=server") // with the old chart's defaults, which lack new values
 	const changed = values + ",routing.order=latency,agent.zones={global,example.com}"
-	upgrade := []string{"upgrade", "isthmus", chart, unvalidated, "--set", changed}
-	for range 2 { // the second one after a failure, perhaps
-		helm(upgrade...)
+	upgrade := []string{"upgrade", "isthmus", chart, "--set", changed}
+	for _, validation := range []string{unvalidated + "=false", unvalidated} { // the second one after a failure, perhaps
+		helm(append(upgrade, validation)...)
 		watchers, agents = running()
 		require.Contains(t, reads(watchers.Spec.Template).Data["watcher.yaml"], "latency")
 		require.Equal(t, r.HasTunnel(), strings.Contains(reads(watchers.Spec.Template).Data["watcher.yaml"], "tunnel"), "an upgrade neither adds nor removes the tunnel")
@@ -263,11 +263,11 @@ func testHelmKeepsOldConfigurations(t *testing.T, r testcluster.Release) {
 	}
 
 	require.NoError(t, apps.ReplicaSets("isthmus").Delete(t.Context(), "old", metav1.DeleteOptions{}))
-	helm(upgrade...)
+	helm(append(upgrade, unvalidated)...)
 	_, err = configs.Get(t.Context(), watcherYAML.Name, metav1.GetOptions{})
 	require.True(t, apierrors.IsNotFound(err), "no revision reads it any more")
 
-	helm("upgrade", "isthmus", chart, unvalidated, "--reuse-values", "--set", "podIdentity=true")
+	helm("upgrade", "isthmus", chart, "--reuse-values", "--set", "podIdentity=true")
 	require.True(t, grantsPods(t, c))
 
 	helm("rollback", "isthmus", "1")

@@ -34,15 +34,19 @@ const image = "registry.example/isthmus:v0.9.8"
 func TestPackaging(t *testing.T) {
 	root, err := filepath.Abs("../..")
 	require.NoError(t, err)
+	licenses := filepath.Join(t.TempDir(), "licenses")
+	t.Chdir(root)
+	require.NoError(t, writeLicenses(licenses, []binary{{file: need.Path(t, "ISTHMUS_BIN", "build")}}))
+
 	t.Chdir(t.TempDir())
 	for _, name := range []string{"LICENSE", "deploy"} {
 		require.NoError(t, os.Symlink(filepath.Join(root, name), name))
 	}
 	require.NoError(t, os.WriteFile("program", []byte("the program"), 0o600))
-	require.NoError(t, os.WriteFile("licenses", []byte("its licenses"), 0o600))
+	require.NoError(t, os.WriteFile("CHANGELOG.md", []byte("# Changes\n\n## v0.9.8\n\nNew.\n\n## v0.9.7\n\nOld.\n"), 0o600))
 	require.NoError(t, os.Mkdir(distDir, 0o755))
 
-	r := release{image: "registry.example/isthmus", version: "v0.9.8", commit: "0123abcd", time: time.Now(), licenses: "licenses"}
+	r := release{image: "registry.example/isthmus", version: "v0.9.8", commit: "0123abcd", time: time.Now(), licenses: licenses}
 	require.NoError(t, r.writeArchive("dist/isthmus.tar.gz", "program"))
 	require.NoError(t, r.writeImage([]binary{{"linux", runtime.GOARCH, "program"}}, t.TempDir()))
 	require.NoError(t, r.writeChart())
@@ -50,10 +54,14 @@ func TestPackaging(t *testing.T) {
 
 	archived := files(t, "dist/isthmus.tar.gz")
 	require.Equal(t, "the program", string(archived["isthmus"]))
-	require.Equal(t, "its licenses", string(archived["LICENSES"]))
+	requireLicenses(t, archived)
 	requireChart(t)
 	requireImage(t, archived)
 	requireChecksums(t)
+
+	notes, err := r.notes()
+	require.NoError(t, err)
+	require.Equal(t, "New.\n", notes)
 }
 
 // TestRelease makes a release of a tagged clone, for this machine only. The binary, the image and the chart must agree
@@ -79,9 +87,7 @@ func TestRelease(t *testing.T) {
 
 	archived := files(t, "dist/isthmus_v0.9.8_"+runtime.GOOS+"_"+runtime.GOARCH+".tar.gz")
 	program := archived["isthmus"]
-	for _, part := range []string{"Go 1.", "github.com/hashicorp/memberlist v", "Mozilla Public License"} {
-		require.Contains(t, string(archived["LICENSES"]), part)
-	}
+	requireLicenses(t, archived)
 	require.NoError(t, os.WriteFile("isthmus", program, 0o700))
 	version, err := exec.Command("./isthmus", "version").Output()
 	require.NoError(t, err)
@@ -102,6 +108,13 @@ func TestRelease(t *testing.T) {
 
 	require.NoError(t, os.WriteFile("README.md", nil, 0o600))
 	require.ErrorContains(t, r.buildAll([]string{runtime.GOOS + "/" + runtime.GOARCH}), "all changes are committed")
+}
+
+func requireLicenses(t *testing.T, archived map[string][]byte) {
+	t.Helper()
+	for _, part := range []string{"Go 1.", "github.com/hashicorp/memberlist v", "Mozilla Public License"} {
+		require.Contains(t, string(archived["LICENSES"]), part)
+	}
 }
 
 // requireChart checks that the chart in dist uses the released image, and that its links work outside the repository.

@@ -52,17 +52,17 @@ func TestHostilePart(t *testing.T) {
 		}
 	}
 	address := discovery.Gateway{Addresses: []netip.Addr{netip.MustParseAddr("198.51.100.1")}, Kind: discovery.GatewayStatic, Check: discovery.CheckNone}
-	forAgent, forWatcher := 1_900, 3_700
+	forAgent := 1_900
 	if need.FullSize() {
-		forAgent, forWatcher = 19_000, 37_000
+		forAgent = 19_000 // as many as it takes
 	}
 	for _, part := range []struct { // in growing numbers: a publisher holds the loss of many services
 		name          string
 		services      int
 		metric, label string // of the watcher: rises when it has the part, or refuses it
 	}{
-		{"as large as an agent takes", forAgent, "isthmus_replica_pulls_total", "applied"},
-		{"as large as a watcher takes", forWatcher, "isthmus_replica_pulls_total", "applied"},
+		{"within an agent's limit", forAgent, "isthmus_replica_pulls_total", "applied"},
+		{"as large as a watcher takes", 37_000, "isthmus_replica_pulls_total", "applied"},
 		{"larger than anybody takes", 42_000, "isthmus_replica_refused_total", "limit"},
 	} {
 		s.Step(part.name, func(t *testing.T) {
