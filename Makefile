@@ -124,9 +124,9 @@ CONCURRENT_PACKAGES = ./internal/tunnel/proxy/ ./internal/tunnel/requests/ ./int
 RACE_LENGTH := -short
 
 # The race detector needs no parallel threads, and with them Go 1.26 occasionally crashes when timers of a synctest
-# bubble expire together. By default it also delays each exit by a second.
+# bubble expire together. By default it also delays each exit by a second. The linker takes less processor time with one thread.
 race: ## run the unit tests of concurrent code under the race detector, without the long ones
-	@CGO_ENABLED=1 GORACE=atexit_sleep_ms=0 $(GOTEST) $(RACE_LENGTH) -race -cpu 1 -p 4 -parallel 4 $(CONCURRENT_PACKAGES)
+	@CGO_ENABLED=1 GOMAXPROCS=1 GORACE=atexit_sleep_ms=0 $(GOTEST) $(RACE_LENGTH) -race -cpu 1 -p 4 -parallel 4 $(CONCURRENT_PACKAGES)
 
 $(BASELINES):
 	@git cat-file -e '$(@F)^{commit}' 2>/dev/null || git fetch -q --depth 1 origin $(@F) || { \
@@ -219,7 +219,7 @@ soak: build kube tools ## run the property, simulation, crash, reload and Knot t
 	ISTHMUS_SOAK=1 ISTHMUS_KUBE=$(CURDIR)/$(BUILD)/kube ISTHMUS_BIN=$(CURDIR)/$(BIN) $(GO) test -count=1 -v -timeout 2h ./test/integration/crash/
 	ISTHMUS_SOAK=1 ISTHMUS_BIN=$(CURDIR)/$(BIN) $(GO) test -count=1 -v -timeout 1h ./test/integration/reload/
 	ISTHMUS_SOAK=1 ISTHMUS_BIN=$(CURDIR)/$(BIN) $(GO) test -count=1 -v -run RelayFails ./test/integration/private/
-	ISTHMUS_SOAK=1 $(MAKE) page
+	ISTHMUS_SOAK=1 ISTHMUS_FULL_SIZE=1 $(MAKE) page
 	ISTHMUS_SOAK=1 ISTHMUS_BIN=$(CURDIR)/$(BIN) $(GO) test -count=1 -run Differential -v -timeout 1h ./test/integration/conform/
 	ISTHMUS_SOAK=1 ISTHMUS_FULL_SIZE=1 ISTHMUS_KUBE=$(CURDIR)/$(BUILD)/kube ISTHMUS_BIN=$(CURDIR)/$(BIN) $(GO) test -count=1 -run ManyVirtualIPs -v ./test/integration/e2e/
 
@@ -263,9 +263,9 @@ bench-scale: build kube tools ## measure memory and sync time with 100 clusters 
 
 ##@ Release
 
-prerelease: tools ## run race and integration with the long tests and full sizes that CI leaves out
+prerelease: tools ## run race, integration and page with the long tests and full sizes that CI leaves out
 	+$(MAKE) race RACE_LENGTH=
-	+ISTHMUS_FULL_SIZE=1 $(MAKE) integration
+	+ISTHMUS_FULL_SIZE=1 $(MAKE) integration page
 
 vuln: ## check for known vulnerabilities (needs the network)
 	$(GO) run $(VULN) ./...

@@ -27,6 +27,7 @@ func tool(t *testing.T, name string) string {
 // run returns a command's standard output. Its standard error is in the error.
 func run(name string, args ...string) (string, error) {
 	cmd := exec.Command(name, args...)
+	cmd.Env = append(os.Environ(), "GOMAXPROCS=1") // Helm and kustomize need less processor time with one thread
 	var out, complaints bytes.Buffer
 	cmd.Stdout, cmd.Stderr = &out, &complaints
 	err := cmd.Run()

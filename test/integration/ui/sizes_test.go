@@ -8,6 +8,7 @@ import (
 	"net/http/httptest"
 	"net/http/httputil"
 	"net/url"
+	"os"
 	"strings"
 	"testing"
 	"time"
@@ -87,7 +88,11 @@ func invented(t *testing.T, size int) (host string) {
 }
 
 func testSizes(t *testing.T) {
-	for _, size := range []int{3, 30, 500} {
+	sizes := []int{3, 30}
+	if os.Getenv("ISTHMUS_FULL_SIZE") != "" {
+		sizes = append(sizes, 500)
+	}
+	for _, size := range sizes {
 		t.Run(fmt.Sprint(size), func(t *testing.T) {
 			host, b := invented(t, size), openBrowser(t)
 			do(b, chromedp.Navigate("http://"+host+"/ui/"))
