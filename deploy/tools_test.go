@@ -56,7 +56,7 @@ func kustomize(t *testing.T, dir string) []*unstructured.Unstructured {
 // chart is this directory.
 const chart = "."
 
-// unvalidated halves the time of a Helm installation or upgrade. It is for tests of which values an upgrade keeps: others validate the
+// unvalidated saves a third of a Helm installation or upgrade. It is for tests of which values an upgrade keeps: others validate the
 // same objects.
 const unvalidated = "--disable-openapi-validation"
 
