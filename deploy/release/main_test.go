@@ -42,7 +42,7 @@ func TestPackaging(t *testing.T) {
 	for _, name := range []string{"LICENSE", "deploy"} {
 		require.NoError(t, os.Symlink(filepath.Join(root, name), name))
 	}
-	require.NoError(t, os.WriteFile("program", []byte("the program"), 0o600))
+	require.NoError(t, os.WriteFile("program", []byte("the binary"), 0o600))
 	require.NoError(t, os.WriteFile("CHANGELOG.md", []byte("# Changes\n\n## v0.9.8\n\nNew.\n\n## v0.9.7\n\nOld.\n"), 0o600))
 	require.NoError(t, os.Mkdir(distDir, 0o755))
 
@@ -53,7 +53,7 @@ func TestPackaging(t *testing.T) {
 	require.NoError(t, r.writeChecksums())
 
 	archived := files(t, "dist/isthmus.tar.gz")
-	require.Equal(t, "the program", string(archived["isthmus"]))
+	require.Equal(t, "the binary", string(archived["isthmus"]))
 	requireLicenses(t, archived)
 	requireChart(t)
 	requireImage(t, archived)
