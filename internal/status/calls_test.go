@@ -9,6 +9,7 @@ import (
 	"net/http/httptest"
 	"net/netip"
 	"strings"
+	"sync/atomic"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -119,4 +120,30 @@ func TestSilentTunnelPodIsReported(t *testing.T) {
 	require.True(t, isReported())
 	state.tunnels = state.tunnels[:1]
 	require.False(t, isReported(), "Kubernetes has noticed")
+}
+
+func TestOutdatedTunnelPodIsReported(t *testing.T) {
+	var age atomic.Int64
+	pod := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if r.URL.Path != "/healthz" {
+			w.WriteHeader(http.StatusForbidden) // as with an expired certificate
+			return
+		}
+		w.Header().Set("Isthmus-Table-Age", fmt.Sprint(age.Load()))
+	}))
+	defer pod.Close()
+	state := newFakeState()
+	state.tunnels = []netip.AddrPort{netip.MustParseAddrPort(pod.Listener.Addr().String())}
+	h := newServer(state).handler
+	statusAt := func(seconds int64) string {
+		age.Store(seconds)
+		h.sample(t.Context(), false)
+		w := httptest.NewRecorder()
+		h.status(w, nil)
+		return w.Body.String()
+	}
+
+	require.NotContains(t, statusAt(25), "TunnelTableOutdated", "a new leader may be starting")
+	require.Contains(t, statusAt(90), "the tunnel Pods 127.0.0.1 have had no update for 1m30s")
+	require.NotContains(t, statusAt(3), "TunnelTableOutdated")
 }

@@ -35,6 +35,13 @@ var explanations = []explanation{
 	},
 	{[]finding.Code{"APIServerUnreachable"}, []finding.Code{"PodListStale", "NoPublisher", "NotPublishing", "ObjectsOutdated"}, sameCluster},
 	{[]finding.Code{"NodeUnreachable"}, []finding.Code{"TunnelPodUnreachable"}, sameCluster},
+	{
+		[]finding.Code{"CertificateExpired", "CertificateRevoked", "NotPublishing", "NoPublisher"},
+		[]finding.Code{"TunnelTableOutdated"},
+		func(f *findings, cause, effect *finding.Finding) bool {
+			return isProblem(f, cause, effect) && sameCluster(f, cause, effect)
+		},
+	},
 	{[]finding.Code{"PodListStale"}, []finding.Code{"ClientIdentityStale"}, sameCluster},
 }
 

@@ -52,6 +52,7 @@ var statusChecks = []func(*findings){
 	(*findings).checkTunnels,
 	(*findings).checkTunnelReports,
 	(*findings).checkSilentTunnels,
+	(*findings).checkOutdatedTunnels,
 	(*findings).checkNodeReadiness,
 	func(f *findings) { f.collect(withCode(f.state.Replica, finding.RecordsNotArchived)...) },
 	(*findings).checkPlaintext,

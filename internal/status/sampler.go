@@ -37,8 +37,10 @@ type reading struct {
 	unasked  map[string]string
 	refusing map[string]error // those of unasked that refuse this watcher
 	silent   []netip.AddrPort // see silentPods
-	gaps     []tunnel.IdentityGap
-	faults   []tunnel.Fault
+	// tableAges says for how long each tunnel Pod has had no update from the leading watcher.
+	tableAges map[netip.AddrPort]time.Duration
+	gaps      []tunnel.IdentityGap
+	faults    []tunnel.Fault
 	// allDenied are the services for which client rules refuse every connection.
 	allDenied map[discovery.Key]bool
 }
@@ -69,7 +71,7 @@ func (s *Server) RunSampler(ctx context.Context) error {
 		}
 		isWatched := time.Since(time.Unix(s.handler.sampler.requested.Load(), 0)) < idleInterval
 		latest := s.handler.sampler.latest.Load()
-		isLive := isWatched || hasFaults || len(latest.faults) > 0 || len(latest.allDenied) > 0
+		isLive := isWatched || hasFaults || len(latest.faults) > 0 || len(latest.allDenied) > 0 || len(findOutdated(latest.tableAges)) > 0
 		isRested := time.Since(last) >= min(restFactor*took, rates.Step)
 		if time.Since(last) >= idleInterval || isLive && isRested {
 			last = time.Now()
@@ -167,7 +169,8 @@ func (h *handler) sample(ctx context.Context, withClients bool) {
 	responding := slices.DeleteFunc(slices.Clone(state.Tunnels), func(pod netip.AddrPort) bool { return failed[pod.String()] != nil })
 	next.gaps = state.Reports.IdentityGaps(ctx, responding)
 	next.faults = state.Reports.Faults(ctx, responding)
-	if len(responding) > 0 { // or it is this watcher that is cut off
+	next.tableAges = tunnel.TableAges(ctx, state.Tunnels) // also of Pods that refuse this watcher
+	if len(responding) > 0 {                              // or it is this watcher that is cut off
 		next.silent = silentPods(state.Tunnels, failed, h.sampler.latest.Load().unasked, len(next.faults) > 0)
 	}
 	current := next.history.Current()

@@ -167,6 +167,7 @@ func (h *handler) fullState() State {
 	state.IdentityGaps, state.Faults = slices.Concat(state.IdentityGaps, latest.gaps), slices.Concat(state.Faults, latest.faults)
 	state.RefusingTunnels, state.traffic, state.allDenied = latest.refusing, latest.traffic, latest.allDenied
 	state.silentTunnels = latest.silent
+	state.tableAges = latest.tableAges
 	return state
 }
 

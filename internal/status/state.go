@@ -47,6 +47,7 @@ type State struct {
 	Reports         tunnel.ReportClient
 	RefusingTunnels map[string]error
 	silentTunnels   []netip.AddrPort
+	tableAges       map[netip.AddrPort]time.Duration
 	// Clients returns the access decisions of a tunnel in the watcher's process. It is nil without one.
 	Clients func() []accesslog.UsageRow
 	// IdentityGaps are those of that tunnel. The server adds those of Tunnels.

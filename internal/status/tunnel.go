@@ -3,9 +3,12 @@ package status
 import (
 	"cmp"
 	"maps"
+	"net/netip"
 	"slices"
+	"time"
 
 	"github.com/isthmus-dns/isthmus/discovery"
+	"github.com/isthmus-dns/isthmus/discovery/locality"
 	"github.com/isthmus-dns/isthmus/internal/access"
 	"github.com/isthmus-dns/isthmus/internal/finding"
 	"github.com/isthmus-dns/isthmus/internal/route"
@@ -100,6 +103,38 @@ func (f *findings) checkSilentTunnels() {
 		f.add("TunnelPodUnreachable", f.Cluster, "check their nodes with `kubectl -n isthmus get pods -o wide`, and their NetworkPolicies",
 			"the tunnel Pods %s are ready but do not respond, so their share of new connections may fail", finding.JoinFirst(pods))
 	}
+}
+
+// findOutdated returns the tunnel Pods whose tables have missed several heartbeats, in order.
+func findOutdated(ages map[netip.AddrPort]time.Duration) (pods []netip.AddrPort) {
+	for pod, age := range ages {
+		if age >= locality.SilentAfter {
+			pods = append(pods, pod)
+		}
+	}
+	slices.SortFunc(pods, netip.AddrPort.Compare)
+	return pods
+}
+
+// checkOutdatedTunnels reports tunnel Pods that get no updates from the leading watcher.
+func (f *findings) checkOutdatedTunnels() {
+	var pods []string
+	var oldest time.Duration
+	for _, pod := range findOutdated(f.state.tableAges) {
+		if slices.Contains(f.state.Tunnels, pod) {
+			pods = append(pods, pod.Addr().String())
+			oldest = max(oldest, f.state.tableAges[pod])
+		}
+	}
+	if len(pods) == 0 {
+		return
+	}
+
+	const remedy = "read their logs, and check their certificates, the cluster's DNS, and that they can reach the Service isthmus-watcher. " +
+		"Do not restart them: a new Pod needs a watcher"
+	f.add("TunnelTableOutdated", f.Cluster, remedy,
+		"the tunnel Pods %s have had no update for %s. Routed Services reach their local Pods through kube-proxy, "+
+			"but subsets find no new Pods, and client rules deny Pods that cannot be identified", finding.JoinFirst(pods), oldest)
 }
 
 // checkRemoteTunnels reports remote clusters that cannot use the local tunnel. Older releases only see a missing gateway.

@@ -25,6 +25,8 @@ type gate struct {
 	answer.Source
 	members Members
 	pods    *pods.Index
+	// isOutdated reports that the local records may lack changes. It may be nil.
+	isOutdated func() bool
 }
 
 // Accept implements proxy.Gate.
@@ -120,18 +122,29 @@ func (g gate) Servers(cluster string, to proxy.Target) (all []proxy.Server, _ er
 	if len(all) == 0 {
 		return nil, errors.New("its export was just removed, or its address belongs to this machine or a metadata service")
 	}
+
+	all[0].Overrides = usesPods(s, to) && all[0].Addr.Addr() == safeClusterIP(s)
 	return all, nil
 }
 
-// podsBeforeClusterIP is how many listed Pods are tried first. A cluster has three seconds to accept, and each may take one.
-const podsBeforeClusterIP = 2
+// podsBeforeClusterIP returns how many listed Pods are tried first. The others stay behind the ClusterIP, because without the API
+// server that is outdated too.
+func (g gate) podsBeforeClusterIP(s *discovery.Service) int {
+	switch {
+	case g.isOutdated == nil || !g.isOutdated():
+		return 2 // a cluster has three seconds to accept, and each may take one
+	case s.ClientAffinity:
+		return 1 // the client's own, because kube-proxy sees only the tunnel's address
+	}
+	return 0
+}
 
 // allowForOutdatedPods corrects a record's Pods, which only the leading watcher updates. It drops those whose address has gone to
 // another namespace, and adds the ClusterIP where that is safe, because kube-proxy does not depend on the watchers.
 func (g gate) allowForOutdatedPods(s *discovery.Service, to proxy.Target, addrs []netip.AddrPort) ([]netip.AddrPort, error) {
 	addrs = slices.DeleteFunc(addrs, func(a netip.AddrPort) bool { return g.pods.IsForeign(a.Addr(), s.Namespace) })
 	if ip := safeClusterIP(s); usesPods(s, to) && ip.IsValid() {
-		addrs = slices.Insert(addrs, min(len(addrs), podsBeforeClusterIP), netip.AddrPortFrom(ip, to.Port))
+		addrs = slices.Insert(addrs, min(len(addrs), g.podsBeforeClusterIP(s)), netip.AddrPortFrom(ip, to.Port))
 	}
 	if len(addrs) == 0 {
 		return nil, errNoEndpoint

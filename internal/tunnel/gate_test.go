@@ -84,6 +84,51 @@ type allMembers struct{}
 func (allMembers) IsMember(string) bool { return true }
 func (allMembers) Retired(string) bool  { return false }
 
+func eastGate(table *discovery.Table, index *pods.Index) gate {
+	viewer := func() *discovery.Viewer { return &discovery.Viewer{Cluster: "east"} }
+	return gate{Source: answer.Source{Table: table, Viewer: viewer}, members: allMembers{}, pods: index}
+}
+
+func TestOrderOfServersInOutdatedTable(t *testing.T) {
+	const backend = "10.96.0.6:80"
+	group := []discovery.PodGroup{{Ports: []uint16{8080}}}
+	for _, addr := range []string{"10.1.0.1", "10.1.0.2", "10.1.0.3"} {
+		group[0].Addrs = append(group[0].Addrs, netip.MustParseAddr(addr))
+	}
+	for name, tt := range map[string]struct {
+		isCurrent, isAffine, lacksBackend bool
+		subset                            string
+		want                              int // the index of the backend's ClusterIP
+	}{
+		"current":    {isCurrent: true, want: 2},
+		"outdated":   {want: 0},
+		"affinity":   {isAffine: true, want: 1},
+		"subset":     {subset: "v2", want: -1},
+		"no backend": {lacksBackend: true, want: -1},
+	} {
+		t.Run(name, func(t *testing.T) {
+			s := &discovery.Service{
+				Namespace: "shop", Name: "web", Kind: discovery.KindClusterIP, Tunnel: true, ClientAffinity: tt.isAffine,
+				ClusterIPs: []netip.Addr{netip.MustParseAddr("10.96.0.5")}, Ports: []discovery.Port{{Protocol: discovery.TCP, Port: 80}},
+				Pods: &discovery.Pods{Groups: group}, Subsets: []discovery.Subset{{Name: "v2", Groups: group}},
+			}
+			if !tt.lacksBackend {
+				s.Pods.BackendIP = netip.MustParseAddrPort(backend).Addr()
+			}
+			table, update := discovery.NewTable(), discovery.Update{Cluster: &discovery.Cluster{Name: "east"}, Services: []*discovery.Service{s}}
+			table.Apply("east", update, discovery.Version{Epoch: 1})
+			g := eastGate(table, pods.NewIndex())
+			g.isOutdated = func() bool { return !tt.isCurrent }
+
+			servers, err := g.Servers("east", proxy.Target{Service: "web.shop", Subset: tt.subset, Port: 80})
+			require.NoError(t, err)
+			require.Equal(t, tt.want, slices.IndexFunc(servers, func(s proxy.Server) bool { return s.Addr.String() == backend }))
+			require.Equal(t, tt.want == 0, servers[0].Overrides)
+			require.Len(t, slices.DeleteFunc(servers, func(s proxy.Server) bool { return s.Addr.Port() != 8080 }), 3, "only listed Pods remain")
+		})
+	}
+}
+
 func TestOutdatedHeadlessMember(t *testing.T) {
 	reused := netip.MustParseAddr("10.1.0.2")
 	index, key := pods.NewIndex(), pods.Key{Namespace: "bank", Name: "ledger"}
@@ -94,7 +139,7 @@ func TestOutdatedHeadlessMember(t *testing.T) {
 			Namespace: "shop", Name: "db", Kind: discovery.KindHeadless, Tunnel: true, OwnPods: hasSelector,
 			Ports: []discovery.Port{{Protocol: discovery.TCP, Port: 80}}, Endpoints: []discovery.Endpoint{{Addr: reused, Hostname: "db-0", Ready: true}},
 		}}}, discovery.Version{Epoch: 1})
-		g := gate{answer.Source{Table: table, Viewer: func() *discovery.Viewer { return &discovery.Viewer{Cluster: "east"} }}, allMembers{}, index}
+		g := eastGate(table, index)
 		for _, member := range []string{"", "db-0"} {
 			servers, _ := g.Servers("west", proxy.Target{Service: "db.shop", Member: member, Port: 80})
 			require.Equal(t, hasSelector, len(servers) == 0, "an endpoint that its owner has written may be anywhere")
@@ -114,7 +159,7 @@ func TestSubsetHasOnlyItsOwnServers(t *testing.T) {
 	}}}, discovery.Version{Epoch: 1})
 	index, key := pods.NewIndex(), pods.Key{Namespace: "bank", Name: "ledger"}
 	index.Apply(pods.Change{Key: key, Pod: &pods.Pod{Key: key, Addrs: []netip.Addr{netip.MustParseAddr("10.1.0.3")}}})
-	g := gate{answer.Source{Table: table, Viewer: func() *discovery.Viewer { return &discovery.Viewer{Cluster: "east"} }}, allMembers{}, index}
+	g := eastGate(table, index)
 
 	servers, err := g.Servers("west", proxy.Target{Service: "web.shop", Subset: "v2", Port: 80})
 	require.NoError(t, err)

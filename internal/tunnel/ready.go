@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"net"
 	"net/http"
+	"strconv"
 	"time"
 )
 
@@ -25,6 +26,7 @@ func (s *Server) serveHealth(w http.ResponseWriter, _ *http.Request) {
 	if !s.subscriber.Table().Complete() {
 		w.Header().Set(partialHeader, "true")
 	}
+	w.Header().Set(ageHeader, strconv.Itoa(int(s.freshness.age().Seconds())))
 	_, _ = fmt.Fprintln(w, "ok")
 }
 
@@ -78,14 +80,6 @@ func (s *Server) findCompleteSibling(ctx context.Context) string {
 }
 
 func hasCompleteTable(ctx context.Context, address string) bool {
-	request, err := http.NewRequestWithContext(ctx, http.MethodGet, "http://"+address+"/healthz", nil)
-	if err != nil {
-		return false
-	}
-	response, err := siblingClient.RoundTrip(request)
-	if err != nil {
-		return false
-	}
-	defer response.Body.Close()
-	return response.StatusCode == http.StatusOK && response.Header.Get(partialHeader) == ""
+	health := fetchHealth(ctx, address)
+	return health != nil && health.Get(partialHeader) == ""
 }

@@ -54,6 +54,7 @@ type Server struct {
 	process    *Process
 	http       net.Listener
 	siblings   *siblings
+	freshness  *freshness
 	wasReady   atomic.Bool
 	closesAt   atomic.Pointer[time.Time] // when open connections are reset; nil until the shutdown begins
 }
@@ -80,6 +81,7 @@ func Open(o Options) (*Server, error) {
 	}
 	source := answer.Source{Table: s.subscriber.Table(), Viewer: s.subscriber.View, Gateways: s.subscriber.Gateways, Heard: s.subscriber.Heard}
 	s.decider = answer.New(source, o.Logger)
+	s.freshness = &freshness{stream: s.subscriber, cluster: s.identity.ID().Cluster, started: time.Now(), log: o.Logger}
 	port, err := net.Listen("tcp", o.Listen)
 	if err != nil {
 		return nil, fmt.Errorf("--listen: %w; stop the process that uses the port, or choose another", err)
@@ -94,7 +96,7 @@ func Open(o Options) (*Server, error) {
 	s.process, err = New(Config{
 		Identity: s.identity, Source: source, Decider: s.decider, Members: s.subscriber, Port: port, Watchers: o.Watchers, Siblings: o.Siblings, Proxy: o.Proxy,
 		Handover: handover, ExtendHandover: o.Grace / 2, Grace: o.Grace, Limits: o.Limits, Pods: localPods, PodAddrs: podAddrs(), AccessLog: o.AccessLog, Logger: o.Logger, Registerer: s.metrics,
-		ReportsAt: s.http.Addr().(*net.TCPAddr).AddrPort(),
+		ReportsAt: s.http.Addr().(*net.TCPAddr).AddrPort(), IsOutdated: s.freshness.isOutdated,
 	})
 	return s, err
 }
@@ -130,6 +132,7 @@ func (s *Server) Run(ctx context.Context) error {
 		lifecycle.Part{Name: "http", Run: s.serveHTTP},
 		lifecycle.Part{Name: "certificates", Run: func(ctx context.Context) error { return s.identity.Run(ctx, log) }},
 		lifecycle.Part{Name: "stream from watchers", Run: s.subscriber.Run},
+		lifecycle.Part{Name: "freshness", Run: s.freshness.logChanges},
 		lifecycle.Part{Name: "decisions", Run: s.decider.Run},
 		lifecycle.Part{Name: "tunnel", Run: s.process.Run, Ending: handover + s.options.Grace},
 	)

@@ -43,6 +43,8 @@ type Config struct {
 	Handover, ExtendHandover, Grace time.Duration
 	Limits                          Limits
 	Members                         Members
+	// IsOutdated reports that the local cluster's records may lack changes. Nil: they never do.
+	IsOutdated func() bool
 	// Watchers and Siblings are host:port of the local watchers and of the tunnel's replicas, which a relay connects to.
 	Watchers, Siblings []string
 	Proxy              relay.Proxy    // of a private cluster
@@ -113,7 +115,7 @@ func New(c Config) (*Process, error) {
 		Identity: c.Identity, Directory: directory{paths, c.Members}, Watcher: dialWatchers(c.Watchers), Limits: relay.DefaultLimits(), Dial: guard.dialPublished,
 		Siblings: (&siblings{names: c.Siblings, port: c.Port.Addr()}).get, Logger: l.log, Registerer: c.Registerer,
 	})
-	g := gate{c.Source, c.Members, localPods}
+	g := gate{Source: c.Source, members: c.Members, pods: localPods, isOutdated: c.IsOutdated}
 	gaps := &identityGaps{log: l.log, latest: map[IdentityGap]timedGap{}}
 	rec := recorder{c.Source, paths.Cluster, accesslog.New(cmp.Or(c.AccessLog, io.Discard), c.Registerer), gaps, accesslog.NewUsage(c.Registerer)}
 	perRequest := requests.New(r, c.Registerer)

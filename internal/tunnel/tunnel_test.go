@@ -50,7 +50,8 @@ type cluster struct {
 	grace    time.Duration
 	pods     *pods.Index
 	podAddrs []netip.Addr
-	stop     func() // as SIGTERM does
+	stop     func()      // as SIGTERM does
+	outdated atomic.Bool // no watcher updates its records
 }
 
 func (c *cluster) IsMember(name string) bool { return !c.Retired(name) }
@@ -136,6 +137,7 @@ func (c *cluster) start(t *testing.T, a *trust.Authority, table *discovery.Table
 	p, err := tunnel.New(tunnel.Config{
 		Identity: identity, Source: source, Decider: answer.New(source, log), Port: c.port, Logger: log, Registerer: c.counts,
 		Members: c, Grace: c.grace, Pods: c.pods, PodAddrs: c.podAddrs, Dial: c.network.dial, Listen: c.network.listen,
+		IsOutdated: c.outdated.Load,
 	})
 	require.NoError(t, err)
 	ctx, cancel := context.WithCancel(context.Background())

@@ -98,6 +98,9 @@ func (t *Tunnel) connectServer(ctx context.Context, cluster string, r link.Reque
 	if err != nil {
 		return nil, err
 	}
+	if all[0].Overrides {
+		r.Server = netip.AddrPort{}
+	}
 	if i := slices.IndexFunc(all, func(s Server) bool { return s.Addr == r.Server }); i > 0 {
 		all = slices.Clone(all)
 		all[0], all[i] = all[i], all[0] // the others keep their turn

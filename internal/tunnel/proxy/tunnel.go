@@ -87,6 +87,8 @@ type Server struct {
 	WantsClient bool
 	// NoTLVs omits the identity. nginx before 1.23.3 refuses a header of more than 107 bytes.
 	NoTLVs bool
+	// Overrides keeps the first server ahead of one that the client's tunnel has named, from records that are outdated.
+	Overrides bool
 }
 
 // Config is what a Tunnel needs. Identity, Router and Gate are required.
