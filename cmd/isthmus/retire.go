@@ -26,6 +26,13 @@ import (
 // retireTimeout limits the time for one watcher. A few round trips are needed.
 const retireTimeout = 30 * time.Second
 
+// aliveWarning says what stops if a running cluster is retired.
+const aliveWarning = `warning: %[1]s is alive: it has sent a heartbeat in the last 30 s. If you retire it:
+  * remote clusters stop using its services, and their open connections to it are reset
+  * its clients lose all remote services and .global names, and its Services no longer fail over
+To move its traffic, run "isthmus drain %[1]s" instead. To remove Isthmus from it, run "isthmus disconnect".
+`
+
 // retireOptions is the command line of retire.
 type retireOptions struct {
 	cluster  string
@@ -38,6 +45,7 @@ type retireOptions struct {
 	undo     bool
 	yes      bool // skip the confirmation
 	force    bool // skip it even if the name was retired before
+	warnings io.Writer
 }
 
 func newRetire() *cobra.Command {
@@ -55,15 +63,17 @@ Otherwise, give the certificate of the retiring cluster's watcher, with -c or wi
 --key and --ca, and the gossip address of any watcher. If the certificate is lost, issue a
 new one with "isthmus pki issue --cluster CLUSTER".
 
-Running watchers of the retired cluster exit with an error. After --undo, they publish
-again when they start. The cluster's key is enough to undo a retirement, so use
-"isthmus revoke" if you no longer trust it.`,
+If the cluster still runs, it loses all remote services and its failover. Its own Pods
+keep serving its routed Services. Its watchers exit with an error once no Service is
+routed there, and publish again after --undo. The cluster's key is enough to undo a
+retirement, so use "isthmus revoke" if you no longer trust it.`,
 		Example: `  isthmus retire west --context east
   isthmus retire west --watcher east.example.net:7946 \
       --cert pki/west-watcher.crt --key pki/west-watcher.key --ca pki/ca.crt`,
 		Args: oneCluster,
 		RunE: func(cmd *cobra.Command, args []string) error {
 			r.cluster, r.from.Out = args[0], cmd.OutOrStdout()
+			r.warnings = cmd.ErrOrStderr()
 			if r.context != "" {
 				return r.runViaContext(cmd.Context(), cmd.InOrStdin())
 			}
@@ -118,6 +128,9 @@ func (r *retireOptions) run(ctx context.Context, in io.Reader, out io.Writer) er
 		}
 		if found.Already {
 			return r.printState(out, "%s is %s already (epoch %d)\n", found.Epoch)
+		}
+		if found.Alive && !r.undo {
+			_, _ = fmt.Fprintf(r.warnings, aliveWarning, r.cluster) // scripts may have closed it
 		}
 		if err := r.confirm(in, out, found); err != nil {
 			return usage(err)

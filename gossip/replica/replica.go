@@ -27,6 +27,7 @@ import (
 	"github.com/isthmus-dns/isthmus/gossip/replica/internal/stream"
 	"github.com/isthmus-dns/isthmus/gossip/replica/wire"
 	"github.com/isthmus-dns/isthmus/gossip/trust"
+	"github.com/isthmus-dns/isthmus/internal/backoff"
 	"github.com/isthmus-dns/isthmus/internal/dial"
 	"github.com/isthmus-dns/isthmus/internal/finding"
 	"github.com/isthmus-dns/isthmus/internal/pods"
@@ -71,6 +72,8 @@ type Config struct {
 	DialRelay func(ctx context.Context, cluster string) (net.Conn, error)
 	// TunnelProblem returns why a remote cluster's tunnel fails all its health checks, or "". Setting it enables Unreachable.
 	TunnelProblem func(cluster string) string
+	// IsNeeded may be nil. While it reports true, Run continues after the local cluster's retirement, and nothing is published.
+	IsNeeded func() bool
 	// Pods are streamed to the local cluster's tunnels. Nil: clients are not identified.
 	Pods       *pods.Index
 	Logger     *slog.Logger
@@ -132,7 +135,8 @@ func New(c Config) (*Replica, error) {
 	return r, nil
 }
 
-// Run copies the table from peers and keeps it in sync until ctx ends or the local cluster is retired.
+// Run copies the table from peers and keeps it in sync until ctx ends or the local cluster is retired: see
+// Config.IsNeeded.
 func (r *Replica) Run(ctx context.Context) error {
 	defer r.exchange.Close()
 	g, ctx := errgroup.WithContext(ctx)
@@ -142,17 +146,31 @@ func (r *Replica) Run(ctx context.Context) error {
 	g.Go(func() error { r.runSweeper(ctx); return nil })
 	g.Go(func() error { r.runAccessSync(ctx); return nil })
 	g.Go(func() error { r.enforceRevocations(ctx); return nil })
-	g.Go(func() (retired error) {
-		r.waitUntil(ctx, func() bool {
-			retired = r.name.Retired()
-			return retired != nil && r.startup.hasReached(phasePublishing)
-		})
-		if retired != nil && (r.config.Relay || len(r.config.Via) > 0) {
-			time.Sleep(retirementLinger)
-		}
-		return retired
-	})
+	g.Go(func() error { return r.awaitRetirement(ctx) })
 	return g.Wait()
+}
+
+// awaitRetirement returns an error when the local cluster is retired and no longer needs its watchers, and nil when ctx ends.
+func (r *Replica) awaitRetirement(ctx context.Context) error {
+	var retired error
+	isRetired := func() bool {
+		retired = r.name.Retired()
+		return retired != nil && r.startup.hasReached(phasePublishing)
+	}
+	for r.waitUntil(ctx, isRetired) {
+		if r.config.IsNeeded == nil || !r.config.IsNeeded() {
+			if r.config.Relay || len(r.config.Via) > 0 {
+				time.Sleep(retirementLinger)
+			}
+			return retired
+		}
+
+		r.dedupLog.Warn("the local cluster was retired: this watcher runs only until no Service is routed")
+		if !backoff.Sleep(ctx, pollInterval) {
+			break
+		}
+	}
+	return nil
 }
 
 // Serve serves peers and agents until ctx ends, and then closes l. Connections from l must have completed their TLS

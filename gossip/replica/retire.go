@@ -8,6 +8,7 @@ import (
 
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/metadata"
 	"google.golang.org/grpc/status"
 
 	"github.com/isthmus-dns/isthmus/gossip/part"
@@ -38,6 +39,7 @@ type Retired struct {
 	Services int    // that the cluster published last
 	Already  bool   // there was nothing to do
 	Reused   bool   // the name was retired before, and a cluster has it again
+	Alive    bool   // Look has found that it sends heartbeats; an older watcher does not say
 }
 
 // Look returns the watcher's state of the identity's cluster without changing it.
@@ -52,12 +54,15 @@ func (m Retirement) run(ctx context.Context, apply bool) (*Retired, error) {
 		return nil, err
 	}
 	defer func() { _ = conn.Close() }()
-	before, err := m.fetchHead(ctx, conn)
+	var header metadata.MD
+	before, err := m.fetchHead(ctx, conn, &header)
 	if err != nil {
 		return nil, err
 	}
 	if !apply || before.Retired != m.Undo {
-		return m.report(before), nil
+		found := m.report(before)
+		found.Alive = !before.Retired && len(header.Get(rpc.AliveHeader)) > 0
+		return found, nil
 	}
 	next, err := m.signNextHead(before)
 	if err != nil {
@@ -67,7 +72,7 @@ func (m Retirement) run(ctx context.Context, apply bool) (*Retired, error) {
 	if _, err := wire.NewReplicaClient(conn).Announce(ctx, a); err != nil {
 		return nil, fmt.Errorf("announcement to %s: %w", m.Watcher, rpc.PlainError(err))
 	}
-	after, err := m.fetchHead(ctx, conn)
+	after, err := m.fetchHead(ctx, conn, &header)
 	if err != nil {
 		return nil, err
 	}
@@ -106,8 +111,8 @@ func (m Retirement) report(h *part.Head) *Retired {
 	}
 }
 
-// fetchHead pulls the cluster's head, and none of its records.
-func (m Retirement) fetchHead(ctx context.Context, conn grpc.ClientConnInterface) (*part.Head, error) {
+// fetchHead pulls the cluster's head, and none of its records. It fills in the header of the response.
+func (m Retirement) fetchHead(ctx context.Context, conn grpc.ClientConnInterface, header *metadata.MD) (*part.Head, error) {
 	id := m.Identity.ID()
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel() // which ends the stream
@@ -122,6 +127,7 @@ func (m Retirement) fetchHead(ctx context.Context, conn grpc.ClientConnInterface
 	if err != nil {
 		return nil, fmt.Errorf("watcher %s: %w", m.Watcher, rpc.PlainError(err))
 	}
+	*header, _ = stream.Header() // it has arrived before the head
 	w, err := part.ReadHead(first)
 	if err != nil {
 		return nil, err

@@ -2,6 +2,7 @@ package replica
 
 import (
 	"context"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -47,7 +48,7 @@ func TestRetiredClusterIsGoneForAll(t *testing.T) {
 
 	looked, err := retirement(p, west).Look(within(t))
 	require.NoError(t, err)
-	require.Equal(t, Retired{UID: "uid-east", Epoch: before.Epoch, Services: 2}, *looked)
+	require.Equal(t, Retired{UID: "uid-east", Epoch: before.Epoch, Services: 2, Alive: true}, *looked)
 	done, err := retirement(p, west).Do(within(t))
 	require.NoError(t, err)
 	require.Equal(t, Retired{UID: "uid-east", Epoch: before.Epoch + store.RetireStep, Services: 2}, *done)
@@ -151,6 +152,86 @@ func TestRetireUndo(t *testing.T) {
 		exchangeParts(back, west)
 		require.Equal(try, 1, ready(west.config.Table, "user", "east"))
 	})
+}
+
+func TestClusterWithoutHeartbeatIsNotAlive(t *testing.T) {
+	p, n := newPKI(t), &network{}
+	west := n.start(t, p, "w0.west", "west")
+	east := owns(t, "east", &wire.Head{Uid: "u", Epoch: 1, Seq: 1}, service("user", 3))
+	east.Head, _ = from(t, p.Identity("east", trust.Watcher), east.Head.Head, east.Content)
+	adoptPart(t, west.Replica, east.Head, east.Content)
+
+	looked, err := retirement(p, west).Look(within(t))
+	require.NoError(t, err)
+	require.Equal(t, Retired{UID: "u", Epoch: 1}, *looked)
+}
+
+// TestRetiredClusterServesItself retires a cluster that has routed Services, and lets it return or gives its name to another.
+func TestRetiredClusterServesItself(t *testing.T) {
+	t.Parallel()
+	for _, then := range []string{"undo", "rebuild"} {
+		t.Run(then, func(t *testing.T) {
+			t.Parallel()
+			var isNeeded atomic.Bool
+			isNeeded.Store(true)
+			p, n := newPKI(t), &network{configure: func(c *Config) { c.IsNeeded = isNeeded.Load }}
+			west, east := n.start(t, p, "w0.west", "west"), n.start(t, p, "e0.east", "east")
+			east.publisher.Update(whole("east", service("user", 3)))
+			east.lead(t, &counter{})
+			tunnel, err := NewSubscriber(SubscriberConfig{
+				Watchers: []string{east.peer.Addr}, Identity: p.Identity("east", trust.Tunnel), Table: discovery.NewTable(), KeepLocal: true,
+			})
+			require.NoError(t, err)
+			follow(t, tunnel)
+			awaitUser := func(want int, tables ...*discovery.Table) {
+				t.Helper()
+				eventually(t, "the record of user", func(try wait.Try) {
+					exchangeParts(east, west)
+					for _, table := range tables {
+						require.Equal(try, want, ready(table, "user", "east"))
+					}
+				})
+			}
+			awaitUser(3, west.config.Table, tunnel.Table())
+
+			retired, err := retirement(p, west).Do(within(t))
+			require.NoError(t, err)
+			eventually(t, "the tunnel knows", func(try wait.Try) { require.True(try, tunnel.Retired("east")) })
+			require.Equal(t, 3, ready(tunnel.Table(), "user", "east"))
+
+			east.publisher.Update(whole("east", service("user", 2)))
+			eventually(t, "the change is refused", func(try wait.Try) { require.ErrorIs(try, east.publisher.Problem(), ErrRetired) })
+			exchangeParts(west, east)
+			require.Equal(t, discovery.Version{Epoch: retired.Epoch, Seq: 1}, west.store.Head("east").Version())
+			require.Empty(t, east.ended)
+
+			if then == "undo" {
+				m := retirement(p, west)
+				m.Undo = true
+				_, err = m.Do(within(t))
+				require.NoError(t, err)
+				eventually(t, "the tunnel knows", func(try wait.Try) { require.False(try, tunnel.Retired("east")) })
+				require.Positive(t, ready(tunnel.Table(), "user", "east"), "the undo has no records either")
+				awaitUser(2, west.config.Table, tunnel.Table())
+				require.Empty(t, east.ended)
+				return
+			}
+
+			rebuilt, update := n.startExpecting(t, p, "e1.east", "east"), whole("east", service("user", 1))
+			update.Cluster.UID = "uid-rebuilt"
+			rebuilt.publisher.Update(update)
+			exchangeParts(rebuilt, west)
+			rebuilt.lead(t, &counter{})
+			awaitUser(1, west.config.Table, rebuilt.config.Table)
+			exchangeParts(rebuilt, east)
+			require.NoError(t, rebuilt.publisher.Problem())
+			require.Equal(t, 3, ready(tunnel.Table(), "user", "east"), "the Pods of the rebuilt cluster are not local")
+
+			isNeeded.Store(false)
+			eventually(t, "the old watcher ends", func(try wait.Try) { require.NotEmpty(try, east.ended) })
+			require.ErrorIs(t, <-east.ended, ErrRetired)
+		})
+	}
 }
 
 // TestRebuiltClusterTakesTheName: a cluster with another uid, that knows

@@ -25,6 +25,9 @@ type SubscriberConfig struct {
 	Dial        Dialer           // gets a Peer without a name; nil: TCP, and the identity's TLS
 	Pods        *pods.Index      // gets the local cluster's Pods, which needs a tunnel's identity; nil: none
 	Logger      *slog.Logger
+
+	// KeepLocal keeps the local cluster's last records in the table after its retirement, so that local clients are still served.
+	KeepLocal bool
 }
 
 // Subscriber keeps an agent's table equal to its watcher's. It verifies all signatures itself.
@@ -37,7 +40,7 @@ type Subscriber struct {
 func NewSubscriber(c SubscriberConfig) (*Subscriber, error) {
 	a, err := agent.New(agent.Config{
 		Watchers: c.Watchers, Identity: c.Identity, Table: c.Table, SnapshotDir: c.SnapshotDir, Node: c.Node,
-		Limits: c.Limits, Dial: c.Dial.forRPC(), Pods: c.Pods, Logger: c.Logger,
+		Limits: c.Limits, Dial: c.Dial.forRPC(), Pods: c.Pods, Logger: c.Logger, KeepLocal: c.KeepLocal,
 	})
 	if err != nil {
 		return nil, err

@@ -13,6 +13,7 @@ import (
 	"cmp"
 	"fmt"
 	"reflect"
+	"slices"
 	"sync/atomic"
 	"time"
 
@@ -63,6 +64,8 @@ type Options struct {
 	ExternalServices []string // NAMESPACE/NAME patterns
 	// NoPodIdentity reports that the watchers may not list Pods, so that client rules see only the cluster.
 	NoPodIdentity bool
+	// IsRetired reports that the local cluster was retired. Its records are gone, and remote clusters refuse it.
+	IsRetired bool
 }
 
 // Controller keeps the state of all importing Services. Set its fields before the first Update.
@@ -149,6 +152,11 @@ func (c *Controller) Update(o Options, ips virtual.IPs, tunnel []*discoveryv1.En
 		}
 	}
 	return r.keys
+}
+
+// HasRouted reports whether any Service is routed, so that its endpoints depend on a watcher.
+func (c *Controller) HasRouted() bool {
+	return c.Source != nil && slices.ContainsFunc(c.Source.Importers(), routed.IsRequested)
 }
 
 func (c *Controller) current() map[discovery.Key]*importer {

@@ -78,7 +78,9 @@ func TestRoutingInTwoSteps(t *testing.T) {
 		w.setPods("10.1.0.1")
 		w.settle()
 		require.False(t, failover.RoutesThroughTunnel(w.svc, w.added))
+		require.False(t, w.HasRouted())
 		w.addBackend()
+		require.True(t, w.HasRouted())
 		require.Equal(t, tunnel, w.settle(), "beside the Pod")
 		require.True(t, failover.RoutesThroughTunnel(w.svc, w.added))
 		require.Contains(t, w.events, "Routed")
@@ -111,6 +113,7 @@ func TestNothingEmptiesRoutedService(t *testing.T) {
 		"NEGs":             {func(w *west) { w.svc.Annotations["cloud.google.com/neg-status"] = "{}" }, backendPods, "NEGs"},
 		"a gateway":        {func(w *west) { w.exportLocally(throughGateway) }, backendPods, "could loop"},
 		"not exported":     {withdraw("west"), backendPods, "it is not exported"},
+		"retired":          {func(w *west) { w.options.IsRetired = true }, backendPods, "retire west --undo"},
 		"import: false":    {func(w *west) { w.svc.Annotations[export.AnnotationImport] = "false" }, backendPods, "remove one of them"},
 		"no tunnel Pod":    {func(w *west) { w.world.Tunnel = []*discoveryv1.EndpointSlice{sliceOf("IPv4")} }, backendPods, "no Pod of the tunnel"},
 		"no IPv6 tunnel":   {func(w *west) { w.world.Tunnel = w.world.Tunnel[:1] }, "fd00::1 10.1.0.9", "ready for IPv6"},
@@ -139,6 +142,7 @@ func TestNothingEmptiesRoutedService(t *testing.T) {
 				require.Equal(t, answer.ImportLocal, status.State)
 
 				w.svc, w.world.Tunnel = healthy, pods
+				w.options.IsRetired = false
 				w.exportLocally()
 				require.Equal(t, tunnel, w.settleWithoutGap(t))
 			})

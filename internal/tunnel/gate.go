@@ -1,6 +1,7 @@
 package tunnel
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -48,8 +49,10 @@ func (g gate) export(cluster string, to proxy.Target) (*discovery.Service, error
 		return nil, errors.New("this tunnel has just started and does not know its cluster yet")
 	}
 	s, local := g.Table.Service(viewer.Cluster, discovery.Key(to.Service)), cluster == viewer.Cluster
-	if err := checkMember(g.members, cluster); err != nil && (!local || g.members.Retired(cluster)) {
-		return nil, err
+	if !local { // local clients do not depend on the clusterset
+		if err := cmp.Or(checkMember(g.members, cluster), checkNotRetired(g.members, viewer.Cluster)); err != nil {
+			return nil, err
+		}
 	}
 	switch {
 	case s == nil:
@@ -178,11 +181,18 @@ func (g gate) HealthCheck(to proxy.Target) proxy.HealthCheck {
 }
 
 func checkMember(members Members, cluster string) error {
-	switch {
-	case members.Retired(cluster):
-		return fmt.Errorf("cluster %s was retired: run `isthmus retire %s --undo` to let it rejoin", cluster, cluster)
-	case !members.IsMember(cluster):
+	if err := checkNotRetired(members, cluster); err != nil {
+		return err
+	}
+	if !members.IsMember(cluster) {
 		return fmt.Errorf("cluster %s has not joined the clusterset here: check with `isthmus status` that its watchers reach ours", cluster)
+	}
+	return nil
+}
+
+func checkNotRetired(members Members, cluster string) error {
+	if members.Retired(cluster) {
+		return fmt.Errorf("cluster %s was retired: run `isthmus retire %s --undo` to let it rejoin", cluster, cluster)
 	}
 	return nil
 }

@@ -129,6 +129,27 @@ func TestOrderOfServersInOutdatedTable(t *testing.T) {
 	}
 }
 
+// retired is a clusterset in which one cluster was retired.
+type retired string
+
+func (r retired) IsMember(cluster string) bool { return !r.Retired(cluster) }
+func (r retired) Retired(cluster string) bool  { return cluster == string(r) }
+
+func TestRetiredClusterServesOnlyLocalClients(t *testing.T) {
+	table := discovery.NewTable()
+	table.Apply("east", discovery.Update{Cluster: &discovery.Cluster{Name: "east"}, Services: []*discovery.Service{{
+		Namespace: "shop", Name: "web", Kind: discovery.KindClusterIP, Tunnel: true,
+		ClusterIPs: []netip.Addr{netip.MustParseAddr("10.96.0.5")}, Ports: []discovery.Port{{Protocol: discovery.TCP, Port: 80}},
+	}}}, discovery.Version{Epoch: 1})
+	g, web := eastGate(table, pods.NewIndex()), proxy.Target{Service: "web.shop", Port: 80}
+	g.members = retired("east")
+
+	_, err := g.Servers("east", web)
+	require.NoError(t, err)
+	_, err = g.Servers("west", web)
+	require.ErrorContains(t, err, "cluster east was retired")
+}
+
 func TestOutdatedHeadlessMember(t *testing.T) {
 	reused := netip.MustParseAddr("10.1.0.2")
 	index, key := pods.NewIndex(), pods.Key{Namespace: "bank", Name: "ledger"}

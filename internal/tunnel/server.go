@@ -72,6 +72,7 @@ func Open(o Options) (*Server, error) {
 	localPods := pods.NewIndex()
 	s.subscriber, err = replica.NewSubscriber(replica.SubscriberConfig{
 		Watchers: o.Watchers, Identity: s.identity, Table: discovery.NewTable(), SnapshotDir: o.Snapshot, Node: o.Node, Pods: localPods, Logger: o.Logger,
+		KeepLocal: true,
 	})
 	if err != nil {
 		return nil, err

@@ -65,7 +65,8 @@ func (w *Watcher) state() status.State {
 	}
 	slices.SortFunc(members, func(a, b gossip.Member) int { return strings.Compare(a.Name, b.Name) })
 	for _, m := range members {
-		if m.Cluster != c.Cluster && accepted.Accepts(m.Cluster) && discovery.FindCluster(*w.table.Records(), m.Cluster) == nil {
+		isExpected := m.Cluster != c.Cluster && accepted.Accepts(m.Cluster) && !w.replica.Retired(m.Cluster)
+		if isExpected && discovery.FindCluster(*w.table.Records(), m.Cluster) == nil {
 			absent = append(absent, m.Cluster)
 		}
 		s.Members = append(s.Members, api.Member{Name: m.Name, Cluster: m.Cluster, Address: m.Addr, Self: m.Self})

@@ -116,7 +116,10 @@ func (v *virtualIPs) reconcile() {
 			world.Namespace = v.local.Namespace
 		}
 		if v.imports.Source != nil {
-			options := failover.Options{Cilium: c.Import.Cilium, ExternalServices: c.Import.ExternalServices, NoPodIdentity: v.pods.State().Disabled}
+			options := failover.Options{
+				Cilium: c.Import.Cilium, ExternalServices: c.Import.ExternalServices, NoPodIdentity: v.pods.State().Disabled,
+				IsRetired: v.replica.Retired(c.Cluster),
+			}
 			world.Imported = v.imports.Update(options, before, world.Tunnel)
 		}
 		now = before.Next(world)

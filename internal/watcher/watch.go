@@ -184,7 +184,7 @@ func (w *Watcher) initGossip() error {
 		ExpectPeers: len(seeds)+memory.Len()+len(c.Via) > 0, Import: c.Import.Accepted(), Forget: c.Forget, UIDLost: uidLost(c), File: c.File(),
 		Passed: func(targets []uint64) { w.gateways.prober.Trust(targets) },
 		Relay:  c.Relay, Via: c.Record().Relays(), DialRelay: w.dialRelay, TunnelProblem: w.tunnelProblem, Pods: w.pods,
-		Addresses: &w.addresses,
+		Addresses: &w.addresses, IsNeeded: func() bool { return w.virtual.imports.HasRouted() },
 	})
 	if err != nil {
 		return err

@@ -61,6 +61,7 @@ func TestRetire(t *testing.T) {
 	s.Step("retire", func(t *testing.T) {
 		r := retire(east, "--yes")
 		require.Zero(t, r.Code, r.Stderr)
+		require.Contains(t, r.Stderr, "warning: east is alive")
 		require.Contains(t, r.Stdout, "east is retired")
 		for _, c := range []*cluster.Cluster{west, south} {
 			c.Answers("stock.shop.global.", "A", "NXDOMAIN")

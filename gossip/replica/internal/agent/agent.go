@@ -44,6 +44,8 @@ type Config struct {
 	Dial   rpc.Dialer
 	Pods   *pods.Index // gets the local cluster's Pods; nil: they are not requested
 	Logger *slog.Logger
+
+	KeepLocal bool // as in store.Config
 }
 
 // Subscriber keeps an agent's table in sync with its watcher's. It verifies all signatures, so a watcher can withhold
@@ -75,7 +77,10 @@ func New(c Config) (*Subscriber, error) {
 	c.Logger = cmp.Or(c.Logger, slog.New(slog.DiscardHandler))
 	s := &Subscriber{config: c, log: c.Logger, dedupLog: lognews.Logger(c.Logger)}
 	s.tally = &tally{count: Tally{Refused: map[string]uint64{}, Pulls: map[string]uint64{}}, clusters: map[string]error{}}
-	s.store = store.New(store.Config{Identity: c.Identity, Limits: c.Limits, Table: c.Table, Log: s.log, FollowsWatcher: true, Refused: s.recordRefusal})
+	s.store = store.New(store.Config{
+		Identity: c.Identity, Limits: c.Limits, Table: c.Table, Log: s.log,
+		FollowsWatcher: true, KeepLocal: c.KeepLocal, Refused: s.recordRefusal,
+	})
 	s.forget.Store(int64(store.DefaultForget))
 	s.puller = pull.New(s.store, watcherSource{s})
 	return s, nil

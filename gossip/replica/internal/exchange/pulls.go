@@ -10,9 +10,11 @@ import (
 
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/metadata"
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/proto"
 
+	"github.com/isthmus-dns/isthmus/discovery/locality"
 	"github.com/isthmus-dns/isthmus/gossip/part"
 	"github.com/isthmus-dns/isthmus/gossip/replica/internal/pull"
 	"github.com/isthmus-dns/isthmus/gossip/replica/internal/rpc"
@@ -281,6 +283,9 @@ func (x *Exchange) Heads(req *wire.HeadsRequest, stream grpc.ServerStreamingServ
 			return notFound(req.Cluster)
 		}
 		heads = []*part.Head{h}
+		if at, isHeard := x.Store.Heard(req.Cluster); isHeard && time.Since(at) < locality.SilentAfter {
+			_ = stream.SetHeader(metadata.Pairs(rpc.AliveHeader, "true")) // it fails only after a message
+		}
 	}
 	for _, h := range heads {
 		if err := stream.Send(h.Signed); err != nil {

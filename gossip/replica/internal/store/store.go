@@ -30,6 +30,8 @@ type Config struct {
 	Log      *slog.Logger
 	// FollowsWatcher is set for agents. Where two clusters claim one name, an agent takes the one that its watcher has.
 	FollowsWatcher bool
+	// KeepLocal keeps the local cluster's last records in the table while its part is empty, as a retirement and its undo leave it.
+	KeepLocal bool
 	// Refused is called for data that is refused or omitted from the table.
 	Refused func(cluster string, err error)
 	// Joined is called with names that other clusters already export. It may be nil.

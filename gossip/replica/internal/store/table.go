@@ -57,6 +57,9 @@ const applyBatchSize = 1000
 
 // applyToTable changes the table to what the rules accept of a locked cluster's part.
 func (s *Store) applyToTable(c *cluster, h *part.Head, to *part.Part) {
+	if s.KeepLocal && s.isLocal(h.Cluster) && h.Items == 0 {
+		return
+	}
 	if h.Retired {
 		s.removeFromTable(c, h.Cluster)
 		return
