@@ -3,6 +3,7 @@ package replica
 import (
 	"fmt"
 	"net/netip"
+	"slices"
 	"testing"
 	"time"
 
@@ -31,6 +32,39 @@ func TestOnlyLocalTunnelsGetPods(t *testing.T) {
 		_, err = stream.Recv()
 		require.Equal(t, want, status.Code(err), who.ID())
 	}
+}
+
+func TestTunnelLearnsWhetherItIsListed(t *testing.T) {
+	listed, other, unknown := netip.MustParseAddr("fd00::9"), netip.MustParseAddr("10.1.0.9"), netip.MustParseAddr("10.1.0.10")
+	p, n := newPKI(t), &network{configure: func(c *Config) {
+		c.IsListed = func(addrs []netip.Addr) (bool, bool) {
+			return slices.Contains(addrs, listed), !slices.Contains(addrs, unknown)
+		}
+	}}
+	west := n.start(t, p, "w0.west", "west")
+	west.publisher.Update(whole("west"))
+	west.lead(t, &counter{})
+	subscribe := func(role trust.Role) *Subscriber {
+		s := restored(t, p.Identity("west", role), "", west.peer.Addr)
+		_, err := s.IsListed(t.Context(), nil)
+		require.ErrorContains(t, err, "no watcher")
+		follow(t, s)
+		eventually(t, "connected", func(try wait.Try) { require.False(try, s.Stale()) })
+		return s
+	}
+
+	tunnel := subscribe(trust.Tunnel)
+	for want, addrs := range map[bool][]netip.Addr{true: {other, listed}, false: {other}} {
+		got, err := tunnel.IsListed(t.Context(), addrs)
+		require.NoError(t, err)
+		require.Equal(t, want, got)
+	}
+	_, err := tunnel.IsListed(t.Context(), []netip.Addr{unknown})
+	require.ErrorContains(t, err, "not listed the EndpointSlices yet")
+	_, err = tunnel.IsListed(t.Context(), slices.Repeat([]netip.Addr{other}, 100))
+	require.ErrorContains(t, err, "more than 16 addresses")
+	_, err = subscribe(trust.Agent).IsListed(t.Context(), []netip.Addr{listed})
+	require.ErrorContains(t, err, "may not read")
 }
 
 func TestTunnelFollowsPods(t *testing.T) {

@@ -74,6 +74,8 @@ type Config struct {
 	TunnelProblem func(cluster string) string
 	// IsNeeded may be nil. While it reports true, Run continues after the local cluster's retirement, and nothing is published.
 	IsNeeded func() bool
+	// IsListed reports whether an EndpointSlice sends clients to one of a tunnel Pod's addresses, if that is known yet. Nil: none does.
+	IsListed func(addrs []netip.Addr) (listed, known bool)
 	// Pods are streamed to the local cluster's tunnels. Nil: clients are not identified.
 	Pods       *pods.Index
 	Logger     *slog.Logger
@@ -176,7 +178,8 @@ func (r *Replica) awaitRetirement(ctx context.Context) error {
 // Serve serves peers and agents until ctx ends, and then closes l. Connections from l must have completed their TLS
 // handshake.
 func (r *Replica) Serve(ctx context.Context, l net.Listener) error {
-	calls := rpcServer{Exchange: r.exchange, Service: r.stream, Server: &podstream.Server{Identity: r.config.Identity, Index: r.config.Pods}}
+	forTunnels := &podstream.Server{Identity: r.config.Identity, Index: r.config.Pods, IsListed: r.config.IsListed}
+	calls := rpcServer{Exchange: r.exchange, Service: r.stream, Server: forTunnels}
 	return rpc.Serve(ctx, l, r.config.Identity, calls, rpc.PullTimeout)
 }
 

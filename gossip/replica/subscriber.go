@@ -3,6 +3,7 @@ package replica
 import (
 	"context"
 	"log/slog"
+	"net/netip"
 	"time"
 
 	"github.com/isthmus-dns/isthmus/discovery"
@@ -77,6 +78,11 @@ func (s *Subscriber) Retired(cluster string) bool { return s.agent.Retired(clust
 
 // IsMember reports whether a cluster has joined the clusterset and is not retired. A valid certificate alone makes no member.
 func (s *Subscriber) IsMember(cluster string) bool { return s.agent.IsMember(cluster) }
+
+// IsListed queries the watcher whether an EndpointSlice sends clients to one of a tunnel Pod's addresses. It needs a tunnel's identity.
+func (s *Subscriber) IsListed(ctx context.Context, addrs []netip.Addr) (bool, error) {
+	return s.agent.IsListed(ctx, addrs)
+}
 
 // Tally returns a copy of the subscriber's counters.
 func (s *Subscriber) Tally() Tally { return Tally(s.agent.Tally()) }

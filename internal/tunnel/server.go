@@ -24,10 +24,6 @@ import (
 	"github.com/isthmus-dns/isthmus/internal/tunnel/relay"
 )
 
-// handover exceeds the time until clients are routed to another Pod. The leading watcher does that, and is replaced within 14 s if it
-// is killed.
-const handover = 15 * time.Second
-
 // Options are those of the command line.
 type Options struct {
 	Watchers  []string // host:port
@@ -94,10 +90,12 @@ func Open(o Options) (*Server, error) {
 	s.siblings = &siblings{names: o.Siblings, port: port.Addr()}
 	s.metrics.MustRegister(collectors.NewGoCollector(), collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}), localPods)
 	s.metrics.MustRegister(s.identity.Gauges()...)
+	own := listing{addrs: podAddrs(), cluster: s.identity.ID().Cluster, table: s.subscriber.Table(), query: s.subscriber.IsListed}
 	s.process, err = New(Config{
-		Identity: s.identity, Source: source, Decider: s.decider, Members: s.subscriber, Port: port, Watchers: o.Watchers, Siblings: o.Siblings, Proxy: o.Proxy,
-		Handover: handover, ExtendHandover: o.Grace / 2, Grace: o.Grace, Limits: o.Limits, Pods: localPods, PodAddrs: podAddrs(), AccessLog: o.AccessLog, Logger: o.Logger, Registerer: s.metrics,
-		ReportsAt: s.http.Addr().(*net.TCPAddr).AddrPort(), IsOutdated: s.freshness.isOutdated,
+		Identity: s.identity, Source: source, Decider: s.decider, Members: s.subscriber, Port: port, IsOutdated: s.freshness.isOutdated,
+		Watchers: o.Watchers, Siblings: o.Siblings, Proxy: o.Proxy, Limits: o.Limits, Pods: localPods, PodAddrs: own.addrs,
+		Handover: handover, ExtendHandover: maxHandoverExtension(o.Grace), Grace: o.Grace, IsListed: own.isListed,
+		AccessLog: o.AccessLog, Logger: o.Logger, Registerer: s.metrics, ReportsAt: s.http.Addr().(*net.TCPAddr).AddrPort(),
 	})
 	return s, err
 }

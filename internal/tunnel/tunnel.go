@@ -43,6 +43,8 @@ type Config struct {
 	Handover, ExtendHandover, Grace time.Duration
 	Limits                          Limits
 	Members                         Members
+	// IsListed is as in proxy.Config.
+	IsListed func() bool
 	// IsOutdated reports that the local cluster's records may lack changes. Nil: they never do.
 	IsOutdated func() bool
 	// Watchers and Siblings are host:port of the local watchers and of the tunnel's replicas, which a relay connects to.
@@ -123,6 +125,7 @@ func New(c Config) (*Process, error) {
 		Identifier: identifier{c.Source, paths.Cluster, localPods, gaps}, Authorizer: g, Recorder: rec, Guard: guard, Requests: perRequest,
 		Identity: c.Identity, Router: r, Gate: g, Limits: c.Limits.expand(), ServersDown: l.suspect, Dial: c.Dial,
 		Port: c.Port, Relays: relays{server, paths, client}, Handover: c.Handover, ExtendHandover: c.ExtendHandover, Grace: c.Grace, Logger: c.Logger, Registerer: c.Registerer,
+		IsListed: c.IsListed,
 	})
 	if err != nil {
 		return nil, err

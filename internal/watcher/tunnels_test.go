@@ -6,7 +6,9 @@ import (
 	"testing"
 
 	"github.com/stretchr/testify/require"
+	corev1 "k8s.io/api/core/v1"
 	discoveryv1 "k8s.io/api/discovery/v1"
+	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 
 	"github.com/isthmus-dns/isthmus/discovery"
 )
@@ -48,4 +50,46 @@ func TestPodsOfTheTunnel(t *testing.T) {
 	require.Equal(t, []netip.AddrPort{netip.MustParseAddrPort("10.0.0.1:8080"), netip.MustParseAddrPort("10.0.0.2:8080")}, v.tunnels())
 	v.local = sliced{slices: []*discoveryv1.EndpointSlice{slice("10.0.0.1", "10.0.0.2"), slice("fd00::1", "fd00::2")}}
 	require.Len(t, v.tunnels(), 2)
+}
+
+// listing is a cluster with an importing Service, and a virtual IP for each setting.
+type listing struct {
+	objects
+	isSynced bool
+	ready    map[string]string // the ready endpoint of each of the three; all list 10.0.0.9 as terminating
+}
+
+func (l listing) slicesOf(name string) []*discoveryv1.EndpointSlice {
+	return []*discoveryv1.EndpointSlice{{Endpoints: []discoveryv1.Endpoint{
+		{Addresses: []string{"10.0.0.9"}, Conditions: discoveryv1.EndpointConditions{Ready: new(false)}},
+		{Addresses: []string{l.ready[name]}},
+	}}}
+}
+
+func (l listing) ImportSlices() []*discoveryv1.EndpointSlice { return l.slicesOf("import") }
+
+func (l listing) Slices(service discovery.Key) []*discoveryv1.EndpointSlice {
+	_, name := service.Split()
+	return l.slicesOf(name)
+}
+
+func (l listing) CreatedServices(setting string) map[discovery.Key]*corev1.Service {
+	if !l.isSynced {
+		return nil
+	}
+	name := map[string]string{virtualSetting: "virtual", mcsSetting: "standard"}[setting]
+	return map[discovery.Key]*corev1.Service{"orders.shop": {ObjectMeta: metav1.ObjectMeta{Namespace: "isthmus", Name: name}}}
+}
+
+func TestTunnelPodIsListed(t *testing.T) {
+	v := &virtualIPs{local: listing{}}
+	_, known := v.isListed(nil)
+	require.False(t, known)
+
+	v.local = listing{isSynced: true, ready: map[string]string{"import": "10.0.0.1", "virtual": "10.0.0.2", "standard": "fd00::3"}}
+	for addr, want := range map[string]bool{"10.0.0.1": true, "10.0.0.2": true, "fd00::3": true, "10.0.0.9": false, "10.0.0.4": false} {
+		listed, known := v.isListed([]netip.Addr{netip.MustParseAddr(addr)})
+		require.True(t, known)
+		require.Equal(t, want, listed, addr)
+	}
 }

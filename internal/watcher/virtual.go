@@ -197,6 +197,34 @@ func (v *virtualIPs) tunnels() []netip.AddrPort {
 	return all
 }
 
+// isListed reports whether a tunnel Pod is a ready endpoint of an importing Service or a virtual IP.
+func (v *virtualIPs) isListed(addrs []netip.Addr) (listed, known bool) {
+	if v.local == nil {
+		return false, true
+	}
+
+	all := v.local.ImportSlices()
+	for _, setting := range []string{virtualSetting, mcsSetting} {
+		created := v.local.CreatedServices(setting)
+		if created == nil {
+			return false, false
+		}
+		for _, svc := range created {
+			all = append(all, v.local.Slices(discovery.MakeKey(svc.Namespace, svc.Name))...)
+		}
+	}
+
+	isPodsAddress := func(text string) bool {
+		addr, _ := netip.ParseAddr(text) // the zero value is no Pod's
+		return slices.Contains(addrs, addr)
+	}
+	return slices.ContainsFunc(all, func(slice *discoveryv1.EndpointSlice) bool {
+		return slices.ContainsFunc(slice.Endpoints, func(e discoveryv1.Endpoint) bool {
+			return ptr.Deref(e.Conditions.Ready, true) && slices.ContainsFunc(e.Addresses, isPodsAddress)
+		})
+	}), true
+}
+
 // last returns what was decided last.
 func (v *virtualIPs) last() virtual.IPs {
 	return ptr.Deref(v.now.Load(), virtual.IPs{})

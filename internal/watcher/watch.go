@@ -12,6 +12,7 @@ import (
 	"io"
 	"log/slog"
 	"net"
+	"net/netip"
 	"os"
 	"strings"
 	"sync"
@@ -185,6 +186,7 @@ func (w *Watcher) initGossip() error {
 		Passed: func(targets []uint64) { w.gateways.prober.Trust(targets) },
 		Relay:  c.Relay, Via: c.Record().Relays(), DialRelay: w.dialRelay, TunnelProblem: w.tunnelProblem, Pods: w.pods,
 		Addresses: &w.addresses, IsNeeded: func() bool { return w.virtual.imports.HasRouted() },
+		IsListed: func(addrs []netip.Addr) (listed, known bool) { return w.virtual.isListed(addrs) },
 	})
 	if err != nil {
 		return err

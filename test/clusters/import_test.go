@@ -331,12 +331,12 @@ func sumMetric(t *testing.T, exposition, name string) (sum float64) {
 	return sum
 }
 
-// replaceTunnel rolls out the tunnel, and waits until the old Pods have gone. They accept connections for up to 165 s.
+// replaceTunnel rolls out the tunnel, and waits until the old Pods have gone. They accept connections for up to 285 s.
 func (c *cluster) replaceTunnel(t *testing.T) {
 	old := strings.Fields(c.kubectl(t, "-n isthmus get pods -l app.kubernetes.io/name=isthmus-tunnel -o name"))
 	c.kubectl(t, "-n isthmus rollout restart deployment isthmus-tunnel")
 	c.awaitRollout(t, "isthmus", "deployment/isthmus-tunnel")
-	c.kubectl(t, "-n isthmus wait --for=delete --timeout=200s "+strings.Join(old, " "))
+	c.kubectl(t, "-n isthmus wait --for=delete --timeout=320s "+strings.Join(old, " "))
 }
 
 // testPermission removes the ClusterRole, as disconnect, a rollback and `importServices: false` do.

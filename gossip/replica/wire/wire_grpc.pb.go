@@ -378,7 +378,8 @@ var Sessions_ServiceDesc = grpc.ServiceDesc{
 }
 
 const (
-	Pods_Watch_FullMethodName = "/isthmus.wire.v1.Pods/Watch"
+	Pods_Watch_FullMethodName  = "/isthmus.wire.v1.Pods/Watch"
+	Pods_Listed_FullMethodName = "/isthmus.wire.v1.Pods/Listed"
 )
 
 // PodsClient is the client API for Pods service.
@@ -389,6 +390,8 @@ const (
 type PodsClient interface {
 	// Watch returns all Pods, and then their changes. A message comes at least every second.
 	Watch(ctx context.Context, in *WatchPodsRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[PodUpdate], error)
+	// Listed says whether an EndpointSlice still sends clients to a tunnel Pod. UNAVAILABLE means that the watcher does not know.
+	Listed(ctx context.Context, in *ListedRequest, opts ...grpc.CallOption) (*ListedResponse, error)
 }
 
 type podsClient struct {
@@ -418,6 +421,16 @@ func (c *podsClient) Watch(ctx context.Context, in *WatchPodsRequest, opts ...gr
 // This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
 type Pods_WatchClient = grpc.ServerStreamingClient[PodUpdate]
 
+func (c *podsClient) Listed(ctx context.Context, in *ListedRequest, opts ...grpc.CallOption) (*ListedResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(ListedResponse)
+	err := c.cc.Invoke(ctx, Pods_Listed_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 // PodsServer is the server API for Pods service.
 // All implementations must embed UnimplementedPodsServer
 // for forward compatibility.
@@ -426,6 +439,8 @@ type Pods_WatchClient = grpc.ServerStreamingClient[PodUpdate]
 type PodsServer interface {
 	// Watch returns all Pods, and then their changes. A message comes at least every second.
 	Watch(*WatchPodsRequest, grpc.ServerStreamingServer[PodUpdate]) error
+	// Listed says whether an EndpointSlice still sends clients to a tunnel Pod. UNAVAILABLE means that the watcher does not know.
+	Listed(context.Context, *ListedRequest) (*ListedResponse, error)
 	mustEmbedUnimplementedPodsServer()
 }
 
@@ -438,6 +453,9 @@ type UnimplementedPodsServer struct{}
 
 func (UnimplementedPodsServer) Watch(*WatchPodsRequest, grpc.ServerStreamingServer[PodUpdate]) error {
 	return status.Error(codes.Unimplemented, "method Watch not implemented")
+}
+func (UnimplementedPodsServer) Listed(context.Context, *ListedRequest) (*ListedResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method Listed not implemented")
 }
 func (UnimplementedPodsServer) mustEmbedUnimplementedPodsServer() {}
 func (UnimplementedPodsServer) testEmbeddedByValue()              {}
@@ -471,13 +489,36 @@ func _Pods_Watch_Handler(srv interface{}, stream grpc.ServerStream) error {
 // This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
 type Pods_WatchServer = grpc.ServerStreamingServer[PodUpdate]
 
+func _Pods_Listed_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(ListedRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(PodsServer).Listed(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Pods_Listed_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(PodsServer).Listed(ctx, req.(*ListedRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 // Pods_ServiceDesc is the grpc.ServiceDesc for Pods service.
 // It's only intended for direct use with grpc.RegisterService,
 // and not to be introspected or modified (even as a copy)
 var Pods_ServiceDesc = grpc.ServiceDesc{
 	ServiceName: "isthmus.wire.v1.Pods",
 	HandlerType: (*PodsServer)(nil),
-	Methods:     []grpc.MethodDesc{},
+	Methods: []grpc.MethodDesc{
+		{
+			MethodName: "Listed",
+			Handler:    _Pods_Listed_Handler,
+		},
+	},
 	Streams: []grpc.StreamDesc{
 		{
 			StreamName:    "Watch",

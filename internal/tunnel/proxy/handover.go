@@ -2,28 +2,32 @@ package proxy
 
 import "time"
 
-// A terminating tunnel cannot see whether an EndpointSlice or a node's rules still list it. It infers that from its clients.
-
 const (
-	// handoverPerListener allows a busy API server to update the EndpointSlices that point to a listener.
-	handoverPerListener = 60 * time.Millisecond
-	// handoverQuiet is the least time for which no client must have come.
-	handoverQuiet = 5 * time.Second
+	// handoverSettle is how long a node may take to apply the last change of an EndpointSlice. One that takes longer shows by
+	// the clients that it still sends.
+	handoverSettle = 10 * time.Second
+	// handoverPoll is how often Config.IsListed is called.
+	handoverPoll = time.Second
 )
 
 func (t *Tunnel) noteClient() { t.lastClient.Store(time.Now().Unix()) }
 
-// extendHandover waits until no EndpointSlice should list this process any more, and returns how long that took. The last slices get
-// few connections, so the silence must be as long as the others have taken to move.
-func (t *Tunnel) extendHandover() time.Duration {
-	began := time.Now()
-	signalled, expected := began.Add(-t.cfg.Handover), time.Duration(t.listeners.Load())*handoverPerListener
-	for time.Since(began) < t.cfg.ExtendHandover {
-		last := time.Unix(t.lastClient.Load(), 0)
-		if time.Since(signalled) >= expected && time.Since(last) >= max(handoverQuiet, expected, last.Sub(signalled)) {
+// awaitHandover waits until clients are no longer sent to this process. It returns by how much that has exceeded Config.Handover.
+func (t *Tunnel) awaitHandover() time.Duration {
+	earliest := time.Now().Add(t.cfg.Handover)
+	latest := earliest.Add(t.cfg.ExtendHandover)
+
+	var lastListed time.Time
+	for time.Now().Before(latest) {
+		if t.cfg.IsListed != nil && t.cfg.IsListed() {
+			lastListed = time.Now()
+		}
+		lastClient := time.Unix(t.lastClient.Load(), 0)
+		isInUse := min(time.Since(lastListed), time.Since(lastClient)) < handoverSettle
+		if !isInUse && !time.Now().Before(earliest) {
 			break
 		}
-		time.Sleep(100 * time.Millisecond)
+		time.Sleep(min(handoverPoll, time.Until(latest)))
 	}
-	return time.Since(began)
+	return time.Since(earliest)
 }

@@ -8,31 +8,30 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-func TestExtendHandover(t *testing.T) {
+func TestAwaitHandover(t *testing.T) {
 	const s = time.Second
-	for name, tt := range map[string]struct {
-		listeners int64
-		gaps      []time.Duration // between clients, from the signal on
-		want      time.Duration   // from the signal
+	for name, tt := range map[string]struct { // all times are from the signal
+		listedUntil time.Duration
+		clients     []time.Duration
+		want        time.Duration
 	}{
-		"few services":                  {listeners: 10, gaps: []time.Duration{2 * s}, want: 15 * s},
-		"many services without clients": {listeners: 1000, want: 60 * s},
-		"a straggler among many":        {listeners: 1000, gaps: []time.Duration{50 * s, 20 * s}, want: 140 * s},
-		"many slices for one listener":  {listeners: 1, gaps: []time.Duration{14 * s, 4 * s, 12 * s}, want: 60 * s},
-		"clients keep coming":           {listeners: 1, gaps: []time.Duration{14 * s, 10 * s, 20 * s, 40 * s, 80 * s}, want: 165 * s},
+		"few services":              {listedUntil: 2 * s, clients: []time.Duration{2 * s}, want: 15 * s},
+		"many services, no clients": {listedUntil: 205 * s, want: 215 * s},
+		"a node is late":            {listedUntil: 20 * s, clients: []time.Duration{28 * s, 35 * s}, want: 45 * s},
+		"listed to the end":         {listedUntil: time.Hour, want: 285 * s},
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				tunnel := &Tunnel{cfg: Config{Handover: 15 * s, ExtendHandover: 150 * s}}
-				tunnel.listeners.Store(tt.listeners)
-				go func() {
-					for _, gap := range tt.gaps {
-						time.Sleep(gap)
-						tunnel.noteClient()
-					}
-				}()
-				time.Sleep(tunnel.cfg.Handover)
-				require.Equal(t, tt.want, tunnel.cfg.Handover+tunnel.extendHandover())
+				signalled := time.Now()
+				isListed := func() bool { return time.Since(signalled) <= tt.listedUntil }
+				tunnel := &Tunnel{cfg: Config{Handover: 15 * s, ExtendHandover: 270 * s, IsListed: isListed}}
+				for _, at := range tt.clients {
+					time.AfterFunc(at, tunnel.noteClient)
+				}
+
+				extension := tunnel.awaitHandover()
+				require.Equal(t, tt.want, time.Since(signalled))
+				require.Equal(t, tt.want-tunnel.cfg.Handover, extension)
 			})
 		})
 	}

@@ -146,9 +146,7 @@ func (t *Tunnel) acquire(direction, cluster string, to Target) (release func(), 
 // countListener counts a listener's file until done is called.
 func (t *Tunnel) countListener() (done func()) {
 	t.account.Force(account.Files, account.Owner{}, 1)
-	t.listeners.Add(1)
 	return func() {
-		t.listeners.Add(-1)
 		t.account.Return(account.Files, account.Owner{}, 1)
 	}
 }

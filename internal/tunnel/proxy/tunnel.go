@@ -117,8 +117,10 @@ type Config struct {
 	Handover, Grace time.Duration
 	// ExtendHandover is how much of Grace may be added to Handover, while local clients may still be routed here.
 	ExtendHandover time.Duration
-	Limits         Limits       // the zero value takes DefaultLimits
-	Logger         *slog.Logger // nil: no log
+	// IsListed reports whether they may. It can take some seconds. Nil: only their connections show it.
+	IsListed func() bool
+	Limits   Limits       // the zero value takes DefaultLimits
+	Logger   *slog.Logger // nil: no log
 	// Registerer gets the metrics isthmus_tunnel_*; nil: none.
 	Registerer prometheus.Registerer
 }
@@ -148,9 +150,9 @@ type Tunnel struct {
 	leave, end     context.CancelFunc
 	drainLinks     context.CancelFunc
 
-	handedOver            atomic.Int64 // connections of Config.Requests
-	listeners, lastClient atomic.Int64 // for local clients, and when the last one came, in Unix seconds
-	active                atomic.Int64 // listeners, and the connections and streams that they have accepted
+	handedOver atomic.Int64 // connections of Config.Requests
+	lastClient atomic.Int64 // when the last local client came, in Unix seconds
+	active     atomic.Int64 // listeners, and the connections and streams that they have accepted
 
 	mu sync.Mutex
 	wg sync.WaitGroup
@@ -269,8 +271,7 @@ func (t *Tunnel) Run(ctx context.Context) error {
 	grace := t.cfg.Grace
 	select {
 	case <-ctx.Done():
-		time.Sleep(t.cfg.Handover)
-		grace -= t.extendHandover()
+		grace -= t.awaitHandover()
 	case err = <-failed:
 	}
 	t.leave()

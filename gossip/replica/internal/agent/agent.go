@@ -10,6 +10,7 @@ import (
 	"errors"
 	"log/slog"
 	"math/rand/v2"
+	"net/netip"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -116,6 +117,15 @@ func (s *Subscriber) IsMember(cluster string) bool {
 // Resolved host names and virtual IPs are kept, also in the snapshot, because DNS answers need them. The pointer
 // changes only with the content.
 func (s *Subscriber) Gateways() *discovery.GatewayStates { return s.gateways.Load() }
+
+// IsListed queries the connected watcher whether an EndpointSlice sends clients to one of a tunnel Pod's addresses.
+func (s *Subscriber) IsListed(ctx context.Context, addrs []netip.Addr) (bool, error) {
+	conn := s.conn.Load()
+	if conn == nil {
+		return false, errors.New("no watcher is connected")
+	}
+	return podstream.QueryListed(ctx, conn, addrs)
+}
 
 // Run streams from one watcher after another until ctx ends.
 func (s *Subscriber) Run(ctx context.Context) error {

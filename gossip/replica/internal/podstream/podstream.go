@@ -1,4 +1,4 @@
-// Package podstream copies a watcher's Pods to the tunnels of its cluster.
+// Package podstream copies a watcher's Pods to the tunnels of its cluster, and tells a tunnel whether its own Pod still gets clients.
 //
 // Its input and output are a pods.Index. It does not know where the Pods come from, or what they are used for.
 package podstream
@@ -40,6 +40,8 @@ type Server struct {
 	wire.UnimplementedPodsServer
 	Identity *trust.Identity
 	Index    *pods.Index
+	// IsListed is as in replica.Config, and may be nil.
+	IsListed func(addrs []netip.Addr) (listed, known bool)
 	streams  atomic.Int32
 }
 
