@@ -195,7 +195,7 @@ clusters-%:
 	$(CLUSTERS) ISTHMUS_RIG=$(RIG)-$* $(GO) test -count=1 -v -timeout 90m -run '^Test($(GROUP_$*))$$' ./test/clusters/
 
 gameday: copy tools rig coredns traefik ## measure failover for each fault and kind of name; ROW=Crash runs one row
-	$(CLUSTERS) $(GO) test -count=1 -v -timeout 40m -run '^TestGameDay$$/^$(or $(ROW),.*)$$' ./test/clusters/
+	$(CLUSTERS) $(GO) test -count=1 -v -timeout 60m -run '^TestGameDay$$/^$(or $(ROW),.*)$$' ./test/clusters/
 
 published: copy tools releases ## test published host names through Unbound and BIND, with outages, Zonemaster and Pebble: 3 minutes
 	ISTHMUS_SOAK=1 $(RELEASES) ISTHMUS_BIN=$(CURDIR)/$(BUILD)/isthmus $(GO) test -count=1 -v -timeout 15m ./test/long/published/

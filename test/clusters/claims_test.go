@@ -40,7 +40,7 @@ func (s shop) query(ctx context.Context, line string, into any) bool {
 	return json.Unmarshal(out, into) == nil
 }
 
-// forecast returns which names survive a fault, according to the failover check.
+// forecast waits for the standby, and returns which names survive a fault according to the failover check. The code may be empty.
 func (s shop) forecast(t *testing.T, code string) map[string]bool {
 	survives := map[string]bool{}
 	for _, column := range gameDayColumns {
@@ -51,6 +51,9 @@ func (s shop) forecast(t *testing.T, code string) map[string]bool {
 			}
 			return nil
 		})
+		if code == "" {
+			continue
+		}
 		i := slices.IndexFunc(report.Names[0].Faults, func(f survival.Fault) bool { return f.Code == code })
 		require.GreaterOrEqual(t, i, 0, code)
 		survives[column.subject] = report.Names[0].Faults[i].Survives

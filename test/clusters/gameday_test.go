@@ -30,11 +30,21 @@ var gameDayColumns = [...]struct{ name, url, subject string }{
 	{".global per request", "POST:http://requests.shop.global.", "requests.shop.global"},
 }
 
+// controlURL is a Service for the same Pods that Isthmus does not know. Its clients come after those of the columns.
+const controlURL = "POST:http://control.shop.svc.cluster.local."
+
+// clientKinds are the labels of `pod clients`.
+var clientKinds = []string{"new", "keep-alive"}
+
 // gameDayRow is a fault in west, and what each column should make of it.
 type gameDayRow struct {
 	name string
-	// forecast is the code of the fault in the output of `isthmus failover check`.
+	// forecast is the code of the fault in the output of `isthmus failover check`. Faults of Isthmus itself have none.
 	forecast string
+	// status, if set, is a part of what `isthmus status` must say during the fault.
+	status string
+	// usesClusterIPs keeps the clients of ordinary names independent of DNS.
+	usesClusterIPs bool
 	// prepare, if set, runs before the measurement.
 	prepare func(*testing.T, shop)
 	// inject causes the fault, which lasts for at least window after it returns. repair ends it.
@@ -57,11 +67,8 @@ var gameDayRows = []gameDayRow{
 	},
 	{
 		name: "Rollout", forecast: "podsGone", window: 10 * time.Second, measure: measureErrors,
-		inject: func(t *testing.T, s shop) {
-			s.west.kubectl(t, "-n shop rollout restart deployment orders")
-			s.west.awaitRollout(t, "shop", "deployment/orders")
-		},
-		want: [...]expectation{noErrors, noErrors, noErrors, noErrors, noErrors, noErrors},
+		inject: rollOutServers,
+		want:   [...]expectation{noErrors, noErrors, noErrors, noErrors, noErrors, noErrors},
 	},
 	{
 		name: "Crash", forecast: "podsGone", window: 25 * time.Second, measure: measureErrors, inject: failServers("crash"), repair: replaceServers,
@@ -170,7 +177,7 @@ func TestGameDay(t *testing.T) {
 	var results matrix
 	var visitors []string
 	defer func() { fmt.Print(results.String(), strings.Join(visitors, "\n"), "\n\n") }()
-	for _, row := range gameDayRows {
+	for _, row := range slices.Concat(gameDayRows, ownFaultRows) {
 		t.Run(row.name, func(t *testing.T) {
 			measured := row.run(t, s)
 			results = append(results, measured)
@@ -190,10 +197,7 @@ func (row *gameDayRow) run(t *testing.T, s shop) matrixRow {
 	if row.prepare != nil {
 		row.prepare(t, s)
 	}
-	args := []string{"clients"}
-	for _, column := range gameDayColumns {
-		args = append(args, column.url)
-	}
+	args := append([]string{"clients"}, row.urls(t, s)...)
 	// Connections that were opened before west had recovered from the previous row would stay in east.
 	t.Run("before", func(t *testing.T) { s.startClients(t, args, "/keep-alive east") })
 	clients := s.startClients(t, args)
@@ -201,7 +205,15 @@ func (row *gameDayRow) run(t *testing.T, s shop) matrixRow {
 
 	began := time.Now()
 	row.inject(t, s)
-	claims := s.collectClaims(t, row.window)
+	var claims []claim
+	if row.forecast != "" {
+		claims = s.collectClaims(t, row.window)
+	} else {
+		time.Sleep(row.window)
+	}
+	if row.status != "" {
+		s.awaitStatus(t, row.status)
+	}
 	ended := time.Now()
 	time.Sleep(clientTimeout) // so that no request of the window succeeds because of the repair
 	if row.repair != nil {
@@ -215,24 +227,46 @@ func (row *gameDayRow) run(t *testing.T, s shop) matrixRow {
 			byClient[client] = append(byClient[client], reply{r.sent, r.done, result})
 		}
 	}
+	repliesOf := func(column int, client string) []reply {
+		replies := byClient[fmt.Sprint(column, "/", client)]
+		require.Greater(t, len(replies), int(5*row.window.Seconds()), "column %d, %s: too few requests", column, client)
+		return replies
+	}
+
 	measured := matrixRow{name: row.name}
-	for i, column := range gameDayColumns {
-		for _, client := range []string{"new", "keep-alive"} {
-			replies := byClient[fmt.Sprint(i, "/", client)]
-			require.Greater(t, len(replies), int(5*row.window.Seconds()), "%s, %s: too few requests", column.name, client)
+	for _, client := range clientKinds {
+		control := row.measure(repliesOf(len(gameDayColumns), client), began, ended)
+		for i, column := range gameDayColumns {
 			want, differs := row.keepAlive[i]
 			if client == "new" || !differs {
 				want = row.want[i]
 			}
-			got := row.measure(replies, began, ended)
+			got := row.measure(repliesOf(i, client), began, ended)
+			got.controlErrors = control.errors
 			measured.cells = append(measured.cells, cell{column.name, client, want, got})
 			if client == "new" {
-				checkClaims(t, claims, column.subject, replies)
+				checkClaims(t, claims, column.subject, repliesOf(i, client))
 				assert.False(t, survives[column.subject] && got.never, "%s: the failover check has said that it survives this", column.name)
 			}
 		}
+		measured.cells = append(measured.cells, cell{"control", client, unsupported, control})
 	}
 	return measured
+}
+
+// urls returns those of the columns and of the control.
+func (row *gameDayRow) urls(t *testing.T, s shop) (all []string) {
+	for _, column := range gameDayColumns {
+		all = append(all, column.url)
+	}
+	all = append(all, controlURL)
+
+	if row.usesClusterIPs {
+		for i, url := range all {
+			all[i] = s.withClusterIP(t, url)
+		}
+	}
+	return all
 }
 
 // clientTimeout is that of `pod clients`.
@@ -252,7 +286,7 @@ func (s shop) startClients(t *testing.T, args []string, tolerated ...string) loa
 				return fmt.Errorf("want west, got %v", countReplies(replies))
 			}
 		}
-		if len(countReplies(replies)) < 2*len(gameDayColumns) {
+		if len(countReplies(replies)) < len(clientKinds)*(len(gameDayColumns)+1) {
 			return fmt.Errorf("some clients get no reply: %v", countReplies(replies))
 		}
 		return nil
@@ -317,6 +351,11 @@ func failServers(mode string) func(*testing.T, shop) {
 	return func(t *testing.T, s shop) { s.setFault(t, mode, s.serverAddresses(t)) }
 }
 
+func rollOutServers(t *testing.T, s shop) {
+	s.west.kubectl(t, "-n shop rollout restart deployment orders")
+	s.west.awaitRollout(t, "shop", "deployment/orders")
+}
+
 func replaceServers(t *testing.T, s shop) {
 	s.west.kubectl(t, "-n shop delete pods -l app=orders --now")
 	s.west.awaitRollout(t, "shop", "deployment/orders")
@@ -368,7 +407,7 @@ func moveLeaderAndTunnel(t *testing.T, s shop) {
 	})
 }
 
-// Three Services select the same Pods, so that one fault measures all columns. A terminating server outlasts the TTL
+// Four Services select the same Pods, so that one fault measures all columns. A terminating server outlasts the TTL
 // of its .global name.
 const gameDayServers = `
 apiVersion: v1
@@ -399,6 +438,11 @@ spec:
 apiVersion: v1
 kind: Service
 metadata: {name: orders, namespace: shop, annotations: {isthmus.dev/export: "true", isthmus.dev/import: "true"}}
+spec: {selector: {app: orders}, ports: [{name: http, port: 80, targetPort: 8080}]}
+---
+apiVersion: v1
+kind: Service
+metadata: {name: control, namespace: shop}
 spec: {selector: {app: orders}, ports: [{name: http, port: 80, targetPort: 8080}]}
 ---
 apiVersion: v1

@@ -14,6 +14,8 @@ import (
 // outcome is what one kind of client has seen of a fault.
 type outcome struct {
 	errors int
+	// controlErrors are those of the same kind of client at a plain Service.
+	controlErrors int
 	// took is the time until the client was served as it should be. never reports that it was not, when the fault ended.
 	took  time.Duration
 	never bool
@@ -103,8 +105,9 @@ type expectation struct {
 }
 
 var (
-	noErrors = expectation{target: "no errors", check: func(o outcome) bool { return o.errors == 0 }}
-	spills   = expectation{target: "spills", check: func(o outcome) bool { return !o.never }}
+	noErrors    = expectation{target: "no errors", check: func(o outcome) bool { return o.errors == 0 }}
+	spills      = expectation{target: "spills", check: func(o outcome) bool { return !o.never }}
+	likeControl = expectation{target: "no more errors than the control", check: func(o outcome) bool { return o.errors <= o.controlErrors }}
 	// isolatedErrors is a gap in noErrors, which must not grow into an outage.
 	isolatedErrors = expectation{target: noErrors.target, isGap: true, check: func(o outcome) bool { return o.took == 0 }}
 	// unsupported is a fault that the column is not meant to survive.
@@ -134,7 +137,7 @@ type cell struct {
 	got            outcome
 }
 
-// matrixRow has two cells for each column: new connections, then keep-alive ones.
+// matrixRow has a cell for each column and the control: for new connections, and then for keep-alive ones.
 type matrixRow struct {
 	name  string
 	cells []cell
@@ -150,8 +153,9 @@ func (m matrix) String() string {
 	for _, column := range gameDayColumns {
 		fmt.Fprint(w, "\t", column.name)
 	}
+	fmt.Fprint(w, "\tcontrol")
 	for _, row := range m {
-		for _, client := range []string{"new", "keep-alive"} {
+		for _, client := range clientKinds {
 			fmt.Fprintf(w, "\n%s\t%s", row.name, client)
 			for _, c := range row.cells {
 				if c.client == client {
@@ -194,6 +198,7 @@ func TestMeasure(t *testing.T) {
 	}{
 		{"wwww" + healthy, measureErrors, "no errors", noErrors, expectation{}},
 		{"wwxw" + healthy, measureErrors, "1 lost", within(1), noErrors},
+		{"wxxw" + healthy, measureErrors, "2 lost", within(1), likeControl},
 		{"wxxxxx" + healthy + "xx", measureErrors, "1.0 s", within(1), noErrors},
 		{"xx" + healthy, measureErrors, "2 lost", isolatedErrors, noErrors},
 		{"xxx" + healthy, measureErrors, "0.4 s", within(1), isolatedErrors},
