@@ -3,6 +3,7 @@
 package deploy_test
 
 import (
+	"maps"
 	"strings"
 	"testing"
 
@@ -37,15 +38,20 @@ func TestHelmSecurity(t *testing.T) {
 		require.NoError(t, yaml.Unmarshal([]byte(read.Data["watcher.yaml"]), &config))
 		return config.Security
 	}
-	strict := map[string]any{"requireTunnel": true, "isolateNamespaces": true, "checkLocalClients": true, "closeDenied": true, "restrictReports": true}
-	isolated := map[string]any{"isolateNamespaces": true, "checkLocalClients": true, "closeDenied": true, "restrictReports": true}
+	isolated := map[string]any{
+		"isolateNamespaces": true, "checkLocalClients": true, "closeDenied": true, "restrictReports": true, "restrictWatcherReports": true,
+	}
+	strict := maps.Clone(isolated)
+	strict["requireTunnel"] = true
 	require.Equal(t, strict, security("install", "--create-namespace"))
 	require.Equal(t, strict, security("upgrade"))
 	require.Equal(t, strict, security("upgrade", "--reuse-values"))
 	require.Equal(t, isolated, security("upgrade", "--set", "expose=nodePort"))
 	require.Equal(t, isolated, security("upgrade"), "an upgrade changes no route")
 	tunnelOnly := map[string]any{"requireTunnel": true}
-	require.Equal(t, tunnelOnly, security("upgrade", "--set", "security.requireTunnel=true,security.isolateNamespaces=false,security.checkLocalClients=false,security.closeDenied=false,security.restrictReports=false"))
+	require.Equal(t, tunnelOnly, security("upgrade", "--set",
+		"security.requireTunnel=true,security.isolateNamespaces=false,security.checkLocalClients=false,security.closeDenied=false",
+		"--set", "security.restrictReports=false,security.restrictWatcherReports=false"))
 	require.Equal(t, tunnelOnly, security("upgrade", "--reset-values"), "one strict setting does not bring the others")
 	require.Equal(t, map[string]any{"requireTunnel": true, "defaultClients": "none", "auditClients": "default", "accessLog": "refused"},
 		security("upgrade", "--set", "security.defaultClients=none,security.auditClients=default,security.accessLog=refused"))

@@ -108,6 +108,7 @@ gossip:
 #                            # clients that come through the tunnel
 #   closeDenied: true        # changed rules and withdrawn exports close open connections
 #   restrictReports: true    # only watchers and port-forwards read the tunnel's reports
+#   restrictWatcherReports: true  # only port-forwards read the client list from a watcher
 # Other settings, with their defaults:
 #   trustedNamespaces: []    # exempt from isolateNamespaces
 #   defaultClients: all      # the clients of an export without isthmus.dev/clients: all,

@@ -87,9 +87,9 @@ present configuration has. requireTunnel would override any other `expose`, so i
     {{- with ($text | fromYaml).security }}{{ $security = . }}{{ end -}}
   {{- end }}{{ end -}}
 {{- else if lookup "v1" "Namespace" "" "kube-system" -}}
-  {{- $security = dict "requireTunnel" true "isolateNamespaces" true "checkLocalClients" true "closeDenied" true "restrictReports" true -}}
+  {{- $security = dict "requireTunnel" true "isolateNamespaces" true "checkLocalClients" true "closeDenied" true "restrictReports" true "restrictWatcherReports" true -}}
 {{- end -}}
-{{- $security = pick $security "requireTunnel" "isolateNamespaces" "checkLocalClients" "closeDenied" "restrictReports" -}}
+{{- $security = pick $security "requireTunnel" "isolateNamespaces" "checkLocalClients" "closeDenied" "restrictReports" "restrictWatcherReports" -}}
 {{- if not (and (include "isthmus.tunnel" .) (eq (include "isthmus.expose" .) "tunnel")) }}{{ $_ := unset $security "requireTunnel" }}{{ end -}}
 {{- range $name, $value := .Values.security | default dict -}}
   {{- if $value }}{{ $_ := set $security $name $value }}{{ else }}{{ $_ := unset $security $name }}{{ end -}}

@@ -27,6 +27,8 @@ type Security struct {
 	CloseDenied bool `yaml:"closeDenied"`
 	// RestrictReports lets only watchers and port-forwards read the reports on the tunnel's HTTP port.
 	RestrictReports bool `yaml:"restrictReports"`
+	// RestrictWatcherReports lets only port-forwards read the watcher's reports about clients, and run its failover checks.
+	RestrictWatcherReports bool `yaml:"restrictWatcherReports"`
 	// AccessLog is which connections the tunnel logs.
 	AccessLog string `yaml:"accessLog"`
 	// KeepIdentities is how long Pods stay identified without the API server or the watchers. Zero takes the default.

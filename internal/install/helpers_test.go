@@ -80,5 +80,6 @@ const (
 	checkLocalClients = "checkLocalClients"
 	closeDenied       = "closeDenied"
 	restrictReports   = "restrictReports"
+	restrictWatcher   = "restrictWatcherReports"
 	podIdentity       = "podIdentity"
 )

@@ -23,7 +23,9 @@ func watcherConfig(t *testing.T, manifests []byte) *config.Config {
 }
 
 func TestSecurityDefaults(t *testing.T) {
-	isolated := config.Security{IsolateNamespaces: true, CheckLocalClients: true, CloseDenied: true, RestrictReports: true}
+	isolated := config.Security{
+		IsolateNamespaces: true, CheckLocalClients: true, CloseDenied: true, RestrictReports: true, RestrictWatcherReports: true,
+	}
 	strict := isolated
 	strict.RequireTunnel = true
 	trusting, lenient := strict, strict
@@ -32,6 +34,13 @@ func TestSecurityDefaults(t *testing.T) {
 	partlyStrict := map[string]string{"values.yaml": "expose: tunnel", "chosen.yaml": "{expose: tunnel, security: {requireTunnel: true, isolateNamespaces: true}}"}
 	openReports := strict
 	openReports.RestrictReports = false
+	openWatcher, bothOpen := strict, openReports
+	openWatcher.RestrictWatcherReports, bothOpen.RestrictWatcherReports = false, false
+	beforeRestrictWatcher := map[string]string{
+		"values.yaml": "expose: tunnel",
+		"chosen.yaml": "{expose: tunnel, security: {requireTunnel: true, isolateNamespaces: true, checkLocalClients: true, " +
+			"closeDenied: true, restrictReports: true}}",
+	}
 	beforeRestrictReports := map[string]string{
 		"values.yaml": "expose: tunnel",
 		"chosen.yaml": "{expose: tunnel, security: {requireTunnel: true, isolateNamespaces: true, checkLocalClients: true, closeDenied: true}}",
@@ -53,8 +62,10 @@ func TestSecurityDefaults(t *testing.T) {
 		"trusted namespace":      {nil, []string{"", "security: {trustedNamespaces: [infra]}"}, trusting},
 		"keeps connections":      {nil, []string{"", "security: {closeDenied: false}"}, lenient},
 		"opens reports":          {nil, []string{"", "security: {restrictReports: false}"}, openReports},
-		"existing, open reports": {beforeRestrictReports, []string{""}, openReports},
-		"existing, closes them":  {beforeRestrictReports, []string{"security: {restrictReports: true}"}, strict},
+		"existing, open reports": {beforeRestrictReports, []string{""}, bothOpen},
+		"existing, closes them":  {beforeRestrictReports, []string{"security: {restrictReports: true}"}, openWatcher},
+		"existing, open watcher": {beforeRestrictWatcher, []string{""}, openWatcher},
+		"existing, closes it":    {beforeRestrictWatcher, []string{"security: {restrictWatcherReports: true}"}, strict},
 		"existing, with choices": {partlyStrict, []string{""}, config.Security{RequireTunnel: true, IsolateNamespaces: true}},
 		"existing":               {existing, []string{""}, config.Security{}},
 		"existing, gives expose": {existing, []string{"expose: tunnel"}, config.Security{}},

@@ -20,7 +20,10 @@ func TestSecurityWithoutTunnelCertificate(t *testing.T) {
 	require.NoError(t, c.chooseTunnel())
 	require.NoError(t, f.chooseSecurity(c))
 	require.NoError(t, f.exposeServices(t.Context(), c))
-	require.Equal(t, map[string]any{requireTunnel: false, isolateNamespaces: true, checkLocalClients: true, closeDenied: true, restrictReports: true}, c.values[security])
+	require.Equal(t, map[string]any{
+		requireTunnel: false, isolateNamespaces: true, checkLocalClients: true, closeDenied: true,
+		restrictReports: true, restrictWatcher: true,
+	}, c.values[security])
 	require.Contains(t, out.String(), "has no tunnel, so traffic to and from it is not encrypted")
 
 	given := map[string]any{security: map[string]any{requireTunnel: true}}
@@ -63,10 +66,14 @@ func TestPodIdentity(t *testing.T) {
 	}
 }
 
-// TestNewClusterWithImageOfAnother: without --image, a new cluster gets restrictReports only if that image is known to support it.
+// TestNewClusterWithImageOfAnother: without --image, a new cluster gets the newer settings only if that image is known to support them.
 func TestNewClusterWithImageOfAnother(t *testing.T) {
 	const image = "image: {repository: example.com/isthmus, tag: v1}\n"
-	for stored, want := range map[string]bool{image: false, image + "security: {restrictReports: true}": true} {
+	for stored, want := range map[string]struct{ tunnel, watcher bool }{
+		image: {false, false},
+		image + "security: {restrictReports: true}":                               {true, false},
+		image + "security: {restrictReports: true, restrictWatcherReports: true}": {true, true},
+	} {
 		west, _ := fakeCluster(t, "west")
 		west.installed = true
 		require.NoError(t, west.restore(map[string]string{"values.yaml": stored}))
@@ -79,8 +86,10 @@ func TestNewClusterWithImageOfAnother(t *testing.T) {
 		require.NoError(t, err)
 
 		got := watcherConfigOf(t, objects).Security
-		require.Equal(t, want, got.RestrictReports)
+		require.Equal(t, want.tunnel, got.RestrictReports)
+		require.Equal(t, want.watcher, got.RestrictWatcherReports)
 		require.True(t, got.CloseDenied)
-		require.Equal(t, !want, strings.Contains(out.String(), "security.restrictReports stays off"), out.String())
+		require.Equal(t, !want.tunnel, strings.Contains(out.String(), "security.restrictReports stays off"), out.String())
+		require.Equal(t, !want.watcher, strings.Contains(out.String(), "security.restrictWatcherReports stays off"), out.String())
 	}
 }

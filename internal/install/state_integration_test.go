@@ -78,7 +78,10 @@ func testRollback(t *testing.T, r testcluster.Release) {
 		return string(out), err
 	}
 	west.set("nodePort", "expose") // as in clusters that had gateways before
-	require.Equal(t, map[string]any{requireTunnel: true, isolateNamespaces: true, checkLocalClients: true, closeDenied: true, restrictReports: true}, west.values[security])
+	require.Equal(t, map[string]any{
+		requireTunnel: true, isolateNamespaces: true, checkLocalClients: true, closeDenied: true,
+		restrictReports: true, restrictWatcher: true,
+	}, west.values[security])
 	west.chosen[partnersKey] = map[string]any{"partner": []any{"shop"}}
 	require.NoError(t, west.saveState(t.Context()))
 	out, err := back()

@@ -210,7 +210,9 @@ func (f *fleet) checkImage(c *cluster) error {
 // chooseSecurity gives a new cluster the strict settings that the user has not given. It precedes the first write, after which
 // an interrupted run finds the cluster installed.
 func (f *fleet) chooseSecurity(c *cluster) error {
-	for _, key := range []values.Key[bool]{values.RequireTunnel, values.IsolateNamespaces, values.CheckLocalClients, values.CloseDenied, values.RestrictReports} {
+	older := []values.Key[bool]{values.RequireTunnel, values.IsolateNamespaces, values.CheckLocalClients, values.CloseDenied}
+	newer := []values.Key[bool]{values.RestrictReports, values.RestrictWatcher}
+	for _, key := range slices.Concat(older, newer) {
 		if key.Has(c.chosen) {
 			key.Copy(c.values, c.chosen) // `security: null` removes only the user's own
 			continue
@@ -220,7 +222,7 @@ func (f *fleet) chooseSecurity(c *cluster) error {
 		}
 		// A watcher refuses settings that it does not know, and the image of an installed cluster may predate this one.
 		source := c.imageFrom
-		mayBeUnknown := key == values.RestrictReports && source != nil && source.installed && !key.Has(source.values)
+		mayBeUnknown := slices.Contains(newer, key) && source != nil && source.installed && !key.Has(source.values)
 		if mayBeUnknown {
 			f.report(c, "Warning: %s stays off, because the image of %s may not support it: set it to true with --values, together with a new --image", key, source.Name)
 			continue

@@ -14,6 +14,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/isthmus-dns/isthmus/internal/access"
 	"github.com/isthmus-dns/isthmus/internal/status/api"
 	"github.com/isthmus-dns/isthmus/internal/tunnel"
 	"github.com/isthmus-dns/isthmus/internal/tunnel/accesslog"
@@ -80,6 +81,65 @@ func TestRefusedWatcherIsReported(t *testing.T) {
 	calls, err := serve(t, state).Calls(t.Context())
 	require.NoError(t, err)
 	require.Equal(t, "access refused", calls.Unasked[address])
+}
+
+// TestRestrictedReportsHideClients looks for a client's namespace in the responses of all routes.
+func TestRestrictedReportsHideClients(t *testing.T) {
+	key := accesslog.UsageKey{Direction: accesslog.Out, Service: "user.production", Cluster: "west", Namespace: "payroll"}
+	key.Verdict = access.Allowed
+	fake := newFakeState()
+	fake.judges = true
+	server := newServer(fake)
+	gaps := []tunnel.IdentityGap{{Cluster: "west", Cause: access.Ambiguous, Service: key.Service, Starting: "payroll/job-1"}}
+	server.handler.state = func() State {
+		state := fake.show()
+		state.Clients = func() []accesslog.UsageRow { return []accesslog.UsageRow{{UsageKey: key, Connections: 1}} }
+		state.IdentityGaps = gaps
+		return state
+	}
+	server.handler.sample(t.Context(), true)
+	request := func(route, from, header string) *httptest.ResponseRecorder {
+		method, path, _ := strings.Cut(route, " ")
+		r, w := httptest.NewRequest(method, "http://localhost"+path, nil), httptest.NewRecorder()
+		r.RemoteAddr = from
+		r.Header.Set(header, "127.0.0.1")
+		server.http.Handler.ServeHTTP(w, r)
+		return w
+	}
+	const pod, portForward, sidecar = "10.1.2.3:4000", "127.0.0.1:4000", "127.0.0.6:4000"
+	routes := map[string]struct {
+		namesClients bool
+		forPods      int
+	}{
+		"GET /api/v1/calls":                        {true, http.StatusForbidden},
+		"GET /api/v1/failover":                     {true, http.StatusForbidden},
+		"POST /api/v1/failover":                    {true, http.StatusForbidden},
+		"GET /api/v1/topology":                     {true, http.StatusOK},
+		"GET /api/v1/status":                       {true, http.StatusOK},
+		"GET /api/v1/explain?name=user.production": {false, http.StatusOK},
+		"GET /api/v1/services":                     {false, http.StatusOK},
+		"GET /api/v1/gateways":                     {false, http.StatusOK},
+		"GET /api/v1/hosts":                        {false, http.StatusOK},
+		"GET /metrics":                             {false, http.StatusOK},
+		"GET /readyz":                              {false, http.StatusOK},
+		"GET /ui/":                                 {false, http.StatusOK},
+	}
+	for route, want := range routes {
+		got := request(route, pod, "Accept").Body.String()
+		require.Equal(t, want.namesClients, strings.Contains(got, "payroll"), "%s without the setting: %s", route, got)
+	}
+
+	server.RestrictReports()
+	for route, want := range routes {
+		for from, header := range map[string]string{pod: "Accept", sidecar: "Accept", portForward: "X-Forwarded-For"} {
+			got := request(route, from, header)
+			require.Equal(t, want.forPods, got.Code, "%s from %s", route, from)
+			require.NotContains(t, got.Body.String(), "payroll", "%s from %s", route, from)
+		}
+		got := request(route, portForward, "Accept").Body.String()
+		require.Equal(t, want.namesClients, strings.Contains(got, "payroll"), "%s through a port-forward: %s", route, got)
+	}
+	require.Contains(t, request("GET /api/v1/topology", pod, "Accept").Body.String(), `"clientsHidden":true`)
 }
 
 func TestCallsLimitIsSharedByClusters(t *testing.T) {

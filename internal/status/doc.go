@@ -13,5 +13,6 @@
 //	/ui/               the web UI
 //
 // The API changes nothing and is unauthenticated, so a watcher listens on loopback by default.
+// With security.restrictWatcherReports, only port-forwards learn who the clients are.
 // Responses are expensive to compute, so concurrent requests are limited.
 package status

@@ -64,10 +64,10 @@ func New(about api.About, state func() State, explain Explain, metrics prometheu
 	routes.HandleFunc("GET /api/v1/services", h.services)
 	routes.HandleFunc("GET /api/v1/hosts", h.hosts)
 	routes.HandleFunc("GET /api/v1/explain", h.explanation)
-	routes.HandleFunc("GET /api/v1/failover", h.failover)
-	routes.Handle("POST /api/v1/failover", http.NewCrossOriginProtection().Handler(http.HandlerFunc(h.failover)))
+	routes.Handle("GET /api/v1/failover", h.restrictReport(h.failover))
+	routes.Handle("POST /api/v1/failover", http.NewCrossOriginProtection().Handler(h.restrictReport(h.failover)))
 	routes.HandleFunc("GET /api/v1/gateways", h.gateways)
-	routes.HandleFunc("GET /api/v1/calls", h.calls)
+	routes.Handle("GET /api/v1/calls", h.restrictReport(h.calls))
 	routes.HandleFunc("GET /api/v1/topology", h.topology)
 	routes.Handle("GET /ui/", http.StripPrefix("/ui/", UI()))
 	routes.Handle("GET /{$}", http.RedirectHandler("/ui/", http.StatusFound))
@@ -77,6 +77,9 @@ func New(about api.About, state func() State, explain Explain, metrics prometheu
 		ErrorLog: slog.NewLogLogger(log.Handler(), slog.LevelDebug),
 	}}
 }
+
+// RestrictReports turns on security.restrictWatcherReports. It must precede Serve.
+func (s *Server) RestrictReports() { s.handler.isRestricted = true }
 
 // Collector returns the metric of unavailable services, which RunSampler keeps up to date.
 func (s *Server) Collector() prometheus.Collector { return &s.handler.impact }
@@ -134,9 +137,29 @@ type handler struct {
 	sampler sampler
 	impact  impact.Tracker
 	probing chan struct{} // has a slot for each request that runs probes
+	// isRestricted is security.restrictWatcherReports.
+	isRestricted bool
 	// plaintext has the remote clusters with exports that bypass the tunnel.
 	plaintext atomic.Pointer[map[string]bool]
 	observed  atomic.Pointer[impact.Observations]
+}
+
+// hidesClients reports whether a response must not name the namespaces, service accounts or Pods that the tunnel has seen.
+func (h *handler) hidesClients(r *http.Request) bool {
+	return h.isRestricted && !httpserver.IsPortForward(r)
+}
+
+// restrictReport refuses a report that is about clients. A failover check is one: its result depends on those that have connected.
+func (h *handler) restrictReport(report http.HandlerFunc) http.Handler {
+	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if h.hidesClients(r) {
+			const refusal = "only port-forwards may read this report (security.restrictWatcherReports): " +
+				"run the command with --context, or in the watcher's Pod or machine with --addr 127.0.0.1:PORT"
+			http.Error(w, refusal, http.StatusForbidden)
+			return
+		}
+		report(w, r)
+	})
 }
 
 // ready serves the readiness probe. A watcher that cannot publish, or waits for remote clusters, says so but is
@@ -171,8 +194,14 @@ func (h *handler) fullState() State {
 	return state
 }
 
-func (h *handler) status(w http.ResponseWriter, _ *http.Request) {
+func (h *handler) status(w http.ResponseWriter, r *http.Request) {
 	state := h.fullState()
+	if h.hidesClients(r) {
+		for i := range state.IdentityGaps { // fullState has copied them
+			state.IdentityGaps[i].Starting = ""
+		}
+	}
+
 	state.impact = *h.impact.Assess(state.world())
 	writeJSON(w, buildStatus(h.about, state))
 }

@@ -39,9 +39,14 @@ func (h *handler) topology(w http.ResponseWriter, r *http.Request) {
 	addTraffic(&t, latest, ofService, func(k rates.Key) bool {
 		return ofService(k.Service) && (cluster == "" || k.From == cluster || k.To == cluster)
 	})
-	t.Clients = recentClients(latest.clients, func(c accesslog.UsageRow) bool {
-		return ofService(c.Service) && (cluster == "" || c.Cluster == cluster || slices.Contains(c.Servers, cluster))
-	})
+
+	t.ClientsHidden = h.hidesClients(r)
+	if !t.ClientsHidden {
+		t.Clients = recentClients(latest.clients, func(c accesslog.UsageRow) bool {
+			isOfCluster := cluster == "" || c.Cluster == cluster || slices.Contains(c.Servers, cluster)
+			return ofService(c.Service) && isOfCluster
+		})
+	}
 	writeJSON(w, t)
 }
 

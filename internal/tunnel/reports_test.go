@@ -226,6 +226,29 @@ func TestTunnelDoesNotForwardToItsReports(t *testing.T) {
 	require.Zero(t, statusOf(t, otherPod, viaTunnel, "/clients"))
 }
 
+// TestWatcherRestrictsItsReports also exports the watcher's HTTP port through the tunnel in its own process.
+func TestWatcherRestrictsItsReports(t *testing.T) {
+	t.Parallel()
+	h := newHub(t)
+	require.Equal(t, http.StatusOK, statusOf(t, otherPod, h.east.HTTP, "/api/v1/calls"), "as after an upgrade")
+
+	h.restart("security: {restrictWatcherReports: true}\n")
+	require.Equal(t, http.StatusForbidden, statusOf(t, otherPod, h.east.HTTP, "/api/v1/calls"))
+	require.Equal(t, http.StatusOK, statusOf(t, portForward, h.east.HTTP, "/api/v1/calls"))
+
+	west := h.join("west")
+	ordinary, reports := newCluster(t, "east").server, netip.MustParseAddrPort(h.east.HTTP).Port()
+	h.east.Write("orders.yaml", twoPorts, ordinary, reports)
+	h.service = ordinary
+	h.awaitReply(h.clients(west), served, "both tunnels know the new ports")
+
+	h.service = reports
+	clients := h.clients(west)
+	viaWatcher, viaTunnel := clients[0], clients[1]
+	require.Equal(t, http.StatusOK, statusOf(t, otherPod, viaTunnel, "/healthz"), "another process may connect to the port")
+	require.Zero(t, statusOf(t, otherPod, viaWatcher, "/api/v1/calls"))
+}
+
 const twoPorts = `apiVersion: v1
 kind: Service
 metadata: {namespace: shop, name: orders, annotations: {isthmus.dev/export: "true"}}

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"fmt"
 	"net"
+	"net/netip"
 	"os"
 	"slices"
 	"strings"
@@ -133,7 +134,21 @@ func (w *Watcher) newAPI() *status.Server {
 	if k := w.config.Source.Kubernetes; k != nil && len(k.Zones) > 0 {
 		about.Zone = k.Zones[0]
 	}
-	return status.New(about, w.state, w.explainer.Explain, w.metrics, w.log)
+
+	server := status.New(about, w.state, w.explainer.Explain, w.metrics, w.log)
+	if w.config.Security.RestrictWatcherReports {
+		server.RestrictReports()
+	}
+	return server
+}
+
+// restrictedAPI returns the address of the HTTP API if its reports are restricted. A tunnel in this process must not connect to it,
+// because its clients would pass as port-forwards.
+func (w *Watcher) restrictedAPI() netip.AddrPort {
+	if !w.config.Security.RestrictWatcherReports {
+		return netip.AddrPort{}
+	}
+	return w.http.Addr().(*net.TCPAddr).AddrPort()
 }
 
 // briefRouting says in a line how a routing policy differs from the default.

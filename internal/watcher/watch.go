@@ -255,7 +255,7 @@ func (w *Watcher) initTunnel() error {
 	w.tunnel, err = tunnel.New(tunnel.Config{
 		Identity: w.identity, Source: w.answerSource(), Decider: w.explainer, Members: w.replica, Port: port, Grace: tunnelGrace,
 		Watchers: []string{dialable(w.transport.Addr().String())}, Proxy: w.config.Proxy, Pods: w.pods, AccessLog: w.options.AccessLog,
-		Limits: tunnel.Limits(w.config.Tunnel.Limits), Logger: w.log, Registerer: w.metrics,
+		Limits: tunnel.Limits(w.config.Tunnel.Limits), ReportsAt: w.restrictedAPI(), Logger: w.log, Registerer: w.metrics,
 	})
 	w.virtual.tunnel = w.tunnel
 	return err

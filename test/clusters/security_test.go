@@ -43,6 +43,8 @@ func testReports(t *testing.T, o *operator) {
 			west.awaitCurl(t, options+url+path, "only watchers and port-forwards may read this report")
 		}
 	}
+	watcher := west.kubectl(t, "-n isthmus get pod "+west.leader(t)+" -o jsonpath={.status.podIP}")
+	west.awaitCurl(t, "http://"+net.JoinHostPort(watcher, "8080")+"/api/v1/calls", "only port-forwards may read this report")
 	forwarded, err := west.shell("", `kubectl -n isthmus port-forward deployment/isthmus-tunnel 18081:8080 >/dev/null &
 		trap "kill $!" EXIT
 		curl -sS --noproxy '*' --retry 20 --retry-delay 1 --retry-connrefused -o /dev/null -w '%{http_code}' http://127.0.0.1:18081/clients`, "")

@@ -53,6 +53,7 @@ const (
 	CheckLocalClients  Key[bool]           = "security.checkLocalClients"
 	CloseDenied        Key[bool]           = "security.closeDenied"
 	RestrictReports    Key[bool]           = "security.restrictReports"
+	RestrictWatcher    Key[bool]           = "security.restrictWatcherReports"
 	DefaultClients     Key[string]         = "security.defaultClients"
 	PodIdentity        Key[bool]           = "podIdentity"    // lets watchers read Pods
 	ImportServices     Key[bool]           = "importServices" // lets them write EndpointSlices

@@ -281,6 +281,8 @@ type Topology struct {
 	Busiest     []ServiceRates       `json:"busiest,omitempty"`
 	Clients     []accesslog.UsageRow `json:"clients,omitempty"` // the most recent ones
 	Unasked     map[string]string    `json:"unasked,omitempty"` // as in Calls
+	// ClientsHidden reports that Clients is empty because only port-forwards may read it.
+	ClientsHidden bool `json:"clientsHidden,omitempty"`
 	// Imports are the local Services that import the requested service, or else those that their own Pods do not serve or that
 	// have no standby.
 	Imports []answer.Import `json:"imports,omitempty"`

@@ -120,7 +120,7 @@ function View({ topology: t, resolver, trigger, unavailable, hasHosts, view, cha
       ${view.service ? html`
         <${Shares} routes=${routes} request=${explanation?.request} error=${explained.error} problems=${explanation?.problems ?? []} clusters=${clusters} local=${t.cluster} view=${view} change=${change} />
         <${Connect} name=${view.service} zone=${t.zone} resolver=${resolver} />` : html`<${Busiest} services=${t.busiest} />`}
-      <${Clients} rows=${t.clients} view=${view} />
+      <${Clients} rows=${t.clients} isHidden=${t.clientsHidden} view=${view} />
       ${hasHosts && !view.service && !view.cluster && html`<${Hosts} search=${view.q} trigger=${trigger} />`}
     </div>`;
 }

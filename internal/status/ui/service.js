@@ -131,10 +131,11 @@ const unidentified = {
 };
 
 // Clients lists who has connected, or was refused.
-export function Clients({ rows = [], view }) {
+export function Clients({ rows = [], isHidden, view }) {
   return html`<section class="card" aria-labelledby="clients">
     <h2 id="clients">Recent clients</h2>
-    ${rows.length === 0 && html`<p class="muted">${view.cluster ? "None has lately used the tunnel to or from this cluster." : "None has used the tunnel since it started."}</p>`}
+    ${isHidden && html`<p class="muted">Only port-forwards may read this list. Open the page with <code>isthmus ui --context CONTEXT</code>.</p>`}
+    ${!isHidden && rows.length === 0 && html`<p class="muted">${view.cluster ? "None has lately used the tunnel to or from this cluster." : "None has used the tunnel since it started."}</p>`}
     <ul class="clients">${rows.map((c) => html`<li>
       <span><${Dot} name=${c.cluster} /><b>${[c.cluster, c.namespace, c.serviceAccount].filter(Boolean).join("/")}</b>
         ${!c.namespace && html` <span class="muted">(unidentified: ${unidentified[c.unidentified] ?? c.unidentified})</span>`}

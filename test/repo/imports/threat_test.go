@@ -69,6 +69,10 @@ var threats = []struct{ claim, tests string }{
 		"TestRestrictedReportsRefusePods TestRestrictedReportsAdmitOnlyLocalWatchers TestTunnelDoesNotForwardToItsReports",
 	},
 	{
+		"read the client list from a watcher, or run its failover checks",
+		"TestRestrictedReportsHideClients TestWatcherRestrictsItsReports",
+	},
+	{
 		"open a Service or get plaintext through a typo",
 		"TestMisspeltClientsStopsExport TestInvalidGatewayIsNeverPlaintext",
 	},
