@@ -142,6 +142,7 @@ present configuration has. requireTunnel would override any other `expose`, so i
         lameduck 20s
     }
     prometheus :9153
+    pprof 127.0.0.1:6053
     isthmus {{ join " " .Values.agent.zones }} {
         watcher isthmus-watcher.{{ .Release.Namespace }}.svc:7946
         tls /etc/isthmus-tls/tls.crt /etc/isthmus-tls/tls.key /etc/isthmus-tls/ca.crt

@@ -10,6 +10,7 @@
 //	/api/v1/gateways   the health of remote clusters' gateways
 //	/api/v1/calls      connections through the tunnel
 //	/api/v1/topology   clusters and current traffic, for the map
+//	/debug/pprof/      goroutine and heap profiles, for port-forwards
 //	/ui/               the web UI
 //
 // The API changes nothing and is unauthenticated, so a watcher listens on loopback by default.

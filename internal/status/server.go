@@ -69,6 +69,7 @@ func New(about api.About, state func() State, explain Explain, metrics prometheu
 	routes.HandleFunc("GET /api/v1/gateways", h.gateways)
 	routes.Handle("GET /api/v1/calls", h.restrictReport(h.calls))
 	routes.HandleFunc("GET /api/v1/topology", h.topology)
+	routes.HandleFunc("GET /debug/pprof/{name}", httpserver.ServeProfile)
 	routes.Handle("GET /ui/", http.StripPrefix("/ui/", UI()))
 	routes.Handle("GET /{$}", http.RedirectHandler("/ui/", http.StatusFound))
 	mux.Handle("/", httpserver.RestrictHosts(about.Names, reportTiming(routes)))

@@ -24,6 +24,7 @@ func (s *Server) serveHTTP(ctx context.Context) error {
 	mux.Handle("GET /identity-gaps", s.restrictReport(serveRows(s.process.IdentityGaps)))
 	mux.Handle("GET /faults", s.restrictReport(serveRows(s.process.Faults)))
 	mux.HandleFunc("POST /probes", s.serveProbes)
+	mux.HandleFunc("GET /debug/pprof/{name}", httpserver.ServeProfile)
 	mux.HandleFunc("GET /healthz", s.serveHealth)
 	mux.HandleFunc("GET /readyz", s.serveReady)
 	server := &http.Server{Handler: httpserver.RestrictBrowserHosts(nil, mux), ErrorLog: slog.NewLogLogger(s.options.Logger.Handler(), slog.LevelDebug)}

@@ -249,6 +249,21 @@ func TestWatcherRestrictsItsReports(t *testing.T) {
 	require.Zero(t, statusOf(t, otherPod, viaWatcher, "/api/v1/calls"))
 }
 
+// TestProfilesNeedAPortForward: no setting opens them.
+func TestProfilesNeedAPortForward(t *testing.T) {
+	t.Parallel()
+	h := newHub(t)
+	for _, address := range []string{h.east.HTTP, h.http} {
+		for _, path := range []string{"/debug/pprof/goroutine?debug=1", "/debug/pprof/heap"} {
+			require.Equal(t, http.StatusOK, statusOf(t, portForward, address, path))
+			require.Equal(t, http.StatusForbidden, statusOf(t, otherPod, address, path))
+			require.Equal(t, http.StatusForbidden, statusOf(t, istioSidecar, address, path))
+			require.Equal(t, http.StatusForbidden, statusOf(t, portForward, address, path, "X-Forwarded-For: 10.1.2.3"))
+		}
+		require.Equal(t, http.StatusNotFound, statusOf(t, portForward, address, "/debug/pprof/cmdline"))
+	}
+}
+
 const twoPorts = `apiVersion: v1
 kind: Service
 metadata: {namespace: shop, name: orders, annotations: {isthmus.dev/export: "true"}}

@@ -55,6 +55,7 @@ func writeCorefile(t *testing.T, dir, cluster, watchers string) (file, address s
 		"health :8080":                      "health " + freeport.Addr(t),
 		"lameduck 20s":                      "lameduck 1ms", // there is no kubelet whose Pods need it
 		"prometheus :9153":                  "prometheus " + freeport.Addr(t),
+		"pprof 127.0.0.1:6053":              "pprof " + freeport.Addr(t),
 		" isthmus-watcher.isthmus.svc:7946": watchers,
 		"/etc/isthmus-tls/tls.crt":          filepath.Join(dir, tls["cert"]),
 		"/etc/isthmus-tls/tls.key":          filepath.Join(dir, tls["key"]),

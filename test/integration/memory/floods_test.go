@@ -49,7 +49,7 @@ func deployedAgent(t *testing.T) (west *cluster.Cluster, survives func()) {
 	port := west.DNS[strings.LastIndexByte(west.DNS, ':'):]
 	corefile := strings.NewReplacer(
 		".:53 {", "."+port+" {\n    bind 127.0.0.1",
-		":8181", west.Ready, ":8080", freeport.Addr(t), ":9153", freeport.Addr(t),
+		":8181", west.Ready, ":8080", freeport.Addr(t), ":9153", freeport.Addr(t), "127.0.0.1:6053", freeport.Addr(t),
 		"isthmus-watcher.isthmus.svc:7946", west.Gossip,
 		"/etc/isthmus-tls/tls", west.Dir+"/agent", "/etc/isthmus-tls/ca", west.Dir+"/ca",
 		"/var/lib/isthmus", t.TempDir(),
