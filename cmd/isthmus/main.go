@@ -136,7 +136,7 @@ it on this machine without Kubernetes.`,
 		newConnect(), newTest(), newDisconnect(), newInvite(), newHello(),
 		newWatch(), newDNS(), newTunnel(), newForwardDNS(), newRun(), newDemo(),
 		newCheck(), newStatus(), newList(), newGateways(), newCalls(), newExplain(), newFailover(), newUI(),
-		newDrain(), newUndrain(), newRetire(), newRevoke(), newPKI(), newVersion(),
+		newDrain(), newUndrain(), newRetire(), newRevoke(), newPKI(), newBugReport(), newVersion(),
 	)
 	return root
 }

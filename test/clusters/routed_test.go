@@ -34,9 +34,10 @@ func TestRoutedServices(t *testing.T) {
 	out, err := s.command(t.Context(), strings.Fields(enableRouted)...).CombinedOutput()
 	require.Error(t, err)
 	require.Contains(t, string(out), "refused: the watcher is too old")
-	s.connect(t, "--context west", shortGrace)
+	s.connect(t, "--context west", shortGrace+"\nsecurity: {restrictWatcherReports: true}")
 
 	t.Run("Enable", s.testEnable)
+	t.Run("BugReport", s.testBugReport)
 	t.Run("OlderRemoteCluster", s.testOlderRemoteCluster)
 	t.Run("Rollouts", s.testRoutedRollouts)
 	t.Run("Edits", s.testHarmlessEdits)

@@ -174,7 +174,12 @@ func (c *Cluster) ForwardPort(ctx context.Context, port int, f func(address stri
 
 // ForwardPod is ForwardPort for any Pod in the namespace of Isthmus.
 func (c *Cluster) ForwardPod(ctx context.Context, pod string, port int, f func(address string) error) error {
-	target := c.Client.CoreV1().RESTClient().Post().Namespace(Namespace).Resource("pods").Name(pod).SubResource("portforward").URL()
+	return c.ForwardPodIn(ctx, Namespace, pod, port, f)
+}
+
+// ForwardPodIn is ForwardPod for any namespace.
+func (c *Cluster) ForwardPodIn(ctx context.Context, namespace, pod string, port int, f func(address string) error) error {
+	target := c.Client.CoreV1().RESTClient().Post().Namespace(namespace).Resource("pods").Name(pod).SubResource("portforward").URL()
 	socket, err := portforward.NewSPDYOverWebsocketDialerForStreamingWithLogger(logr.Discard(), target, c.config)
 	if err != nil {
 		return err

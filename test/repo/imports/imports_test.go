@@ -75,7 +75,7 @@ func readSourceDirs() error {
 var layers = []string{
 	"test",
 	"cmd",
-	"internal/watcher internal/agent internal/install internal/clusters internal/convert internal/demo",
+	"internal/watcher internal/agent internal/install internal/clusters internal/convert internal/demo internal/bugreport",
 	"internal/config internal/pki internal/status internal/tunnel gossip/tunnel plugin deploy",
 	"gossip",
 	"discovery/answer discovery/export discovery/kube discovery/manifest discovery/probe discovery/virtual internal/failover internal/istio " +
