@@ -47,7 +47,7 @@ type Condition struct {
 	Pattern *Pattern
 }
 
-// Destination gets a share of a rule's requests. With weight 0 it is a standby.
+// Destination gets a share of a rule's requests. With weight 0 it is a standby: package istio omits those that are none.
 type Destination struct {
 	Service string `json:"service,omitempty"` // "": the requested one
 	// Cluster and Region limit it to some clusters. The usual routing chooses among those.
@@ -117,6 +117,11 @@ func (r *Rule) Destinations() []Destination {
 
 // Set has the rules of all services. It is immutable, and may be nil.
 type Set map[string][]Host
+
+// HasRules reports whether any name of a service has a rule.
+func (s Set) HasRules(service string) bool {
+	return slices.ContainsFunc(s[service], func(h Host) bool { return len(h.Rules) > 0 })
+}
 
 var noRule Rule
 

@@ -24,6 +24,11 @@ func (r router) Wants(to proxy.Target) bool {
 	return to.Member == "" && r.decider.PerRequest(e) && answer.IsHTTPPort(e, to.Port)
 }
 
+// HasRules implements requests.Router.
+func (r router) HasRules(to proxy.Target) bool {
+	return to.Cluster == "" && r.decider.RequestRules().HasRules(to.Service)
+}
+
 // Rule implements requests.Router. A cluster's own name has no rules.
 func (r router) Rule(to proxy.Target, request *http.Request) *httprule.Rule {
 	if to.Cluster != "" {

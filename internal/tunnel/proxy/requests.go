@@ -21,6 +21,12 @@ type Requests interface {
 	Serve(conn net.Conn, to Target, client access.Client, done func())
 }
 
+// RequestRules is an optional interface of Requests. Without it, every port counts as having rules.
+type RequestRules interface {
+	// HasRules reports whether rules apply to a port's requests. It must not wait.
+	HasRules(Target) bool
+}
+
 // Upstream asks Open for a stream to one cluster. Its caller fails over, and tells the outlier detection: see BeginAttempt.
 type Upstream struct {
 	Peers func() []Peer
@@ -36,12 +42,9 @@ type Upstream struct {
 
 func (u *Upstream) hasAlternative() bool { return u != nil && u.HasAlternative }
 
-const (
-	// firstByteTimeout is how long a client may take to begin its first request.
-	firstByteTimeout = time.Minute
-	// tlsHandshake is the first byte of TLS. Ports called grpc often have it.
-	tlsHandshake = 0x16
-)
+// firstLineTimeout is how long a client may take to begin its first request. It is disconnected then: forwarding it would let an
+// idle HTTP connection escape its routing.
+const firstLineTimeout = time.Minute
 
 // handOver gives a client's connection to Config.Requests. It returns false if it is to be forwarded, or refused, as usual.
 func (t *Tunnel) handOver(conn net.Conn, to Target) bool {
@@ -50,19 +53,19 @@ func (t *Tunnel) handOver(conn net.Conn, to Target) bool {
 	if err != nil {
 		return false
 	}
-	_ = conn.SetReadDeadline(time.Now().Add(firstByteTimeout))
-	stop := context.AfterFunc(t.leaving, func() { _ = conn.SetReadDeadline(time.Now().Add(time.Second)) })
-	first, err := socket.Peek(conn)
-	stop()
-	_ = conn.SetReadDeadline(time.Time{})
+
+	first, err := t.peekFirstLine(conn)
 	if err != nil {
 		socket.Linger(conn, -1)
 		_ = conn.Close()
-	}
-	if err != nil || first == tlsHandshake {
 		release()
-		return err != nil
+		return true
 	}
+	if !t.isForRequests(to, first) {
+		release()
+		return false
+	}
+
 	var client access.Client
 	if t.cfg.Identifier != nil {
 		client = t.cfg.Identifier.Identify(t.ended, to, func() bool { return socket.AnswersKeepalive(conn) })
@@ -75,6 +78,31 @@ func (t *Tunnel) handOver(conn net.Conn, to Target) bool {
 		t.active.Add(-1)
 	})
 	return true
+}
+
+// peekFirstLine waits until a client's bytes show whether it speaks HTTP.
+func (t *Tunnel) peekFirstLine(conn net.Conn) ([]byte, error) {
+	_ = conn.SetReadDeadline(time.Now().Add(firstLineTimeout))
+	defer func() { _ = conn.SetReadDeadline(time.Time{}) }()
+	stop := context.AfterFunc(t.leaving, func() { _ = conn.SetReadDeadline(time.Now().Add(time.Second)) })
+	defer stop()
+
+	return socket.Peek(conn, maxSniffed, func(first []byte) bool { return sniff(first) != protocolUnknown })
+}
+
+// isForRequests reports whether a connection is routed per request, by its first bytes. A port's name does not prove its protocol.
+func (t *Tunnel) isForRequests(to Target, first []byte) bool {
+	if first == nil { // it is no socket, and cannot be peeked at
+		return true
+	}
+	protocol := sniff(first)
+	if protocol == protocolHTTP || protocol == protocolTLS {
+		return protocol == protocolHTTP
+	}
+
+	// A server may accept more than net/http does, so a client could escape the rules with an odd first request.
+	rules, ok := t.cfg.Requests.(RequestRules)
+	return !ok || rules.HasRules(to)
 }
 
 // awaitLastRequests keeps the links usable after Leaving, until Config.Requests has told its clients to reconnect.

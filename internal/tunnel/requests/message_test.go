@@ -115,7 +115,6 @@ func TestMalformedRequests(t *testing.T) {
 	})
 	const post = "POST / HTTP/1.1\nHost: web\n"
 	for text, status := range map[string]string{
-		"this is not HTTP\n\n": "400",
 		post + "Transfer-Encoding: chunked\nTrailer: a b\n\n0\n\n": "400",
 		post + "Host: other\n\n":                                   "400",
 		post + "Content-Length: 1\nContent-Length: 2\n\nab":        "400",

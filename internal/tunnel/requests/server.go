@@ -48,6 +48,7 @@ var ballast = sync.OnceValue(func() []byte { return make([]byte, 48<<20) })
 // Router decides where requests go. It must not wait.
 type Router interface {
 	Wants(proxy.Target) bool
+	HasRules(proxy.Target) bool
 	// Rule never returns nil.
 	Rule(proxy.Target, *http.Request) *httprule.Rule
 	// Backends yields those of a rule in the order to try, which is by rank. The scope selects the ejections that apply.
@@ -82,7 +83,7 @@ type Export interface {
 // Tracer starts the span of an attempt, and may replace its header. end is nil for none. Its status is 0 without a response.
 type Tracer func(out *http.Request, service, cluster string, retries int) (end func(status int, grpcCode string, failed bool))
 
-// Server implements proxy.Requests. Set Tunnel before Run.
+// Server implements proxy.Requests and proxy.RequestRules. Set Tunnel before Run.
 type Server struct {
 	Router
 	Tunnel *proxy.Tunnel

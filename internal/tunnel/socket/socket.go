@@ -59,24 +59,31 @@ func Linger(c Conn, sec int) {
 	}
 }
 
-// Peek waits for the first byte of a TCP connection, and leaves it there. It returns 0 for other connections.
-func Peek(c Conn) (byte, error) {
+// Peek waits until isEnough accepts the first bytes of a TCP connection, and leaves them there. It returns fewer if the peer sends no
+// more, and at most limit. It returns nil for other connections.
+func Peek(c Conn, limit int, isEnough func([]byte) bool) ([]byte, error) {
 	tcp, ok := c.(*net.TCPConn)
 	if !ok {
-		return 0, nil
+		return nil, nil
 	}
 	raw, err := tcp.SyscallConn()
 	if err != nil {
-		return 0, err
+		return nil, err
 	}
-	first, n := [1]byte{}, 0
+
+	first, n := make([]byte, limit), 0
 	err = raw.Read(func(fd uintptr) bool {
+		isLast := hasPeerClosed(fd) // before the bytes are looked at, so that none can follow them
+
 		var failure error
-		n, _, failure = syscall.Recvfrom(int(fd), first[:], syscall.MSG_PEEK)
-		return !errors.Is(failure, syscall.EAGAIN)
+		n, _, failure = syscall.Recvfrom(int(fd), first, syscall.MSG_PEEK)
+		if n < 1 {
+			return !errors.Is(failure, syscall.EAGAIN)
+		}
+		return isLast || n == limit || isEnough(first[:n])
 	})
 	if err == nil && n < 1 {
 		err = io.EOF
 	}
-	return first[0], err
+	return first[:max(n, 0)], err
 }

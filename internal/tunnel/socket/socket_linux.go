@@ -7,8 +7,14 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// tcpClose is TCP_CLOSE of Linux's net/tcp_states.h.
-const tcpClose = 7
+// tcpClose and tcpCloseWait are TCP_CLOSE and TCP_CLOSE_WAIT of Linux's net/tcp_states.h.
+const tcpClose, tcpCloseWait = 7, 8
+
+// hasPeerClosed reports whether the peer sends no more. A read shows that only after the bytes that are still unread.
+func hasPeerClosed(fd uintptr) bool {
+	info, err := unix.GetsockoptTCPInfo(int(fd), unix.IPPROTO_TCP, unix.TCP_INFO)
+	return err == nil && (info.State == tcpClose || info.State == tcpCloseWait)
+}
 
 // Aborted reports whether a connection that can still be written to, and at whose end a
 // read has arrived, was reset. The system reports a reset once only: if that was to a

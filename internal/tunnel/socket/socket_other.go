@@ -10,6 +10,9 @@ import (
 // Aborted cannot tell a reset from an end on this system.
 func Aborted(Conn) bool { return false }
 
+// hasPeerClosed cannot ask the kernel on this system.
+func hasPeerClosed(uintptr) bool { return false }
+
 // limitUnsent can only bound the bytes in flight too, so it never goes below socketBuffer.
 func limitUnsent(c *net.TCPConn, bytes int) { _ = c.SetWriteBuffer(max(bytes, socketBuffer)) }
 

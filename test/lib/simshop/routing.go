@@ -42,6 +42,8 @@ func (r router) Ejection(proxy.Target) proxy.Ejection {
 
 func (r router) Wants(proxy.Target) bool { return !r.shop.Layer4 }
 
+func (router) HasRules(proxy.Target) bool { return true }
+
 func (r router) Rule(proxy.Target, *http.Request) *httprule.Rule { return &r.shop.Rule }
 
 func (r router) Backends(to proxy.Target, _ *httprule.Rule, scope outlier.Scope, yield func(requests.Backend) bool) {

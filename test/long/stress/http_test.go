@@ -37,6 +37,7 @@ type requestRules struct {
 }
 
 func (*requestRules) Wants(to proxy.Target) bool                      { return to.Port == httpPort }
+func (*requestRules) HasRules(proxy.Target) bool                      { return false }
 func (*requestRules) Rule(proxy.Target, *http.Request) *httprule.Rule { return &httprule.Rule{} }
 
 func (r *requestRules) Backends(to proxy.Target, _ *httprule.Rule, scope outlier.Scope, yield func(requests.Backend) bool) {

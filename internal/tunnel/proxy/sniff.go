@@ -1,0 +1,68 @@
+package proxy
+
+import (
+	"bufio"
+	"bytes"
+	"net/http"
+	"strings"
+)
+
+// protocol is what the first bytes of a client say about it.
+type protocol int
+
+const (
+	// protocolUnknown needs more bytes.
+	protocolUnknown protocol = iota
+	protocolHTTP
+	protocolTLS
+	protocolOther
+)
+
+const (
+	// maxSniffed is enough for most request lines. Each client that has not sent one yet takes this much memory.
+	maxSniffed = 1 << 10
+	// maxMethod is longer than all methods that IANA lists.
+	maxMethod = 24
+	// tlsHandshake is the first byte of TLS. Ports called grpc often have it.
+	tlsHandshake = 0x16
+)
+
+// sniff tells HTTP from other protocols, by at least one byte. There is no timeout, so it decides at the first byte that a request
+// line cannot have: clients such as PostgreSQL's, or Redis's with "GET key", send little and then wait for the server.
+func sniff(first []byte) protocol {
+	if first[0] == tlsHandshake {
+		return protocolTLS
+	}
+
+	line, _, isComplete := bytes.Cut(first, []byte("\n"))
+	line = bytes.TrimSuffix(line, []byte("\r"))
+	method, rest, _ := bytes.Cut(line, []byte(" "))
+	switch {
+	case !mayBeMethod(method), bytes.ContainsFunc(rest, isControl):
+		return protocolOther
+	case isComplete && isRequestLine(line):
+		return protocolHTTP
+	case isComplete:
+		return protocolOther
+	case len(first) < maxSniffed:
+		return protocolUnknown
+	case bytes.HasPrefix(rest, []byte("/")): // a long URL
+		return protocolHTTP
+	}
+	return protocolOther
+}
+
+// mayBeMethod is stricter than RFC 9110, which allows any token. Commands such as ZooKeeper's "ruok" come without a line end.
+func mayBeMethod(word []byte) bool {
+	const letters = "ABCDEFGHIJKLMNOPQRSTUVWXYZ-_"
+	return len(word) > 0 && len(word) <= maxMethod && len(bytes.Trim(word, letters)) == 0
+}
+
+func isControl(r rune) bool { return r < ' ' }
+
+// isRequestLine reports whether net/http accepts a line. That includes the beginning of HTTP/2's preface, but not a path such as /50%.
+func isRequestLine(line []byte) bool {
+	head := string(line) + "\r\n\r\n"
+	_, err := http.ReadRequest(bufio.NewReaderSize(strings.NewReader(head), len(head)))
+	return err == nil
+}
