@@ -3,6 +3,7 @@ package istio
 import (
 	"cmp"
 	"fmt"
+	"maps"
 	"reflect"
 	"slices"
 
@@ -163,8 +164,49 @@ func (j *judgement) resolveRules(b *binding) []httprule.Rule {
 				d.Service = ""
 			}
 		}
+		rules[i].Route = j.withoutUnreleased(rules[i].Route, b.service())
 	}
 	return rules
+}
+
+// withoutUnreleased omits the destinations of weight 0, which get no request in Istio: they are versions that are not released yet,
+// or were rolled back. One stays as a standby if it has the service and version of an active destination, in other clusters.
+func (j *judgement) withoutUnreleased(route []httprule.Destination, requested discovery.Key) []httprule.Destination {
+	active := slices.DeleteFunc(slices.Clone(route), func(d httprule.Destination) bool { return d.Weight == 0 })
+	if len(active) == 0 { // without weights, the first gets all requests
+		active = route[:min(len(route), 1)]
+	}
+
+	return slices.DeleteFunc(slices.Clone(route), func(d httprule.Destination) bool {
+		isStandbyOf := func(other httprule.Destination) bool {
+			isElsewhere := d.Cluster != other.Cluster || d.Region != other.Region || d.Local != other.Local
+			service := cmp.Or(discovery.Key(d.Service), requested)
+			return isElsewhere && d.Service == other.Service && j.isSameVersion(service, d.Subset, other.Subset)
+		}
+		return d.Weight == 0 && !slices.Contains(active, d) && !slices.ContainsFunc(active, isStandbyOf)
+	})
+}
+
+// isSameVersion reports whether two subsets of a service select the same Pods, apart from their clusters. "" stands for all Pods.
+func (j *judgement) isSameVersion(service discovery.Key, x, y string) bool {
+	if x == y {
+		return true
+	}
+	ofX, knowsX := j.versionLabels(service, x)
+	ofY, knowsY := j.versionLabels(service, y)
+	return knowsX && knowsY && maps.Equal(ofX, ofY)
+}
+
+// versionLabels returns the labels of a subset that do not select clusters, and whether the local cluster defines it.
+func (j *judgement) versionLabels(service discovery.Key, subset string) (_ map[string]string, isKnown bool) {
+	i := slices.IndexFunc(j.subsets[service], func(s export.SubsetSelector) bool { return s.Name == subset })
+	if i < 0 {
+		return nil, subset == ""
+	}
+	labels := maps.Clone(j.subsets[service][i].Labels)
+	delete(labels, export.LabelCluster)
+	delete(labels, corev1.LabelTopologyRegion)
+	return labels, true
 }
 
 // placeSubset limits a destination to the clusters that the local definition of its subset selects. A subset of whole clusters then

@@ -21,7 +21,7 @@ func (p *Plan) remedies(t traits, keeper Keeper) remedies {
 		spill: "set routing.spillBelow above 10",
 	}
 	if keeper == KeptByRule {
-		r.drain = "add the .global name to the VirtualService's route, with weight 0"
+		r.drain = "add the .global name to the VirtualService's route, with weight 0 and the same subset, if any"
 		r.spill += ", and name no cluster in a VirtualService"
 	}
 	if t.hasPriorities {

@@ -190,6 +190,23 @@ func TestSubsetFailsOverToItself(t *testing.T) {
 	m.awaitReplies(nil, "west/v1")
 }
 
+func TestErrorsDoNotReleaseSubsetOfWeightZero(t *testing.T) {
+	m := newExampleMesh(t)
+	m.apply(`{apiVersion: networking.istio.io/v1, kind: DestinationRule, metadata: {namespace: shop, name: web},
+  spec: {host: web, subsets: [{name: v1, labels: {version: v1}}, {name: v2, labels: {version: v2}}]}}
+---
+{apiVersion: networking.istio.io/v1, kind: VirtualService, metadata: {namespace: shop, name: web}, spec: {hosts: [web],
+  http: [{route: [{destination: {host: web, subset: v1}, weight: 100}, {destination: {host: web, subset: v2}, weight: 0}]}]}}`,
+		"west", "east", "north")
+	m.awaitApplied(2)
+	m.awaitReplies(nil, "west/v1")
+
+	for cluster := range serverIPs {
+		m.statuses.Store(cluster+"/v1", http.StatusInternalServerError)
+	}
+	require.Equal(t, map[string]int{"500": 100}, m.replies(100))
+}
+
 func TestSubsetFollowsLabels(t *testing.T) {
 	m := newMesh(t)
 	m.applyExample("Route by version", "west", "north")

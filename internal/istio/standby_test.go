@@ -1,0 +1,47 @@
+package istio_test
+
+import (
+	"fmt"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+)
+
+func TestDestinationOfWeightZero(t *testing.T) {
+	const subsets = `host: web, subsets: [{name: v1, labels: {version: v1}}, {name: v2, labels: {version: v2}},
+  {name: east, labels: {topology.istio.io/cluster: east}}, {name: us-west, labels: {topology.kubernetes.io/region: us-west}},
+  {name: v1-east, labels: {version: v1, topology.istio.io/cluster: east}},
+  {name: v2-east, labels: {version: v2, topology.istio.io/cluster: east}}]`
+	for name, tt := range map[string]struct {
+		active, idle string
+		isStandby    bool
+	}{
+		"another version":                  {"web, subset: v1", "web, subset: v2", false},
+		"another version in a cluster":     {"west.web.shop.global, subset: v1", "web, subset: v2-east", false},
+		"all versions":                     {"west.web.shop.global, subset: v1", "web.shop.global", false},
+		"one of all versions":              {"west.web.shop.global", "web, subset: v2", false},
+		"a subset that is not defined":     {"west.web.shop.global", "web, subset: v3", false},
+		"another service, as with Flagger": {"web", "plain", false},
+		"another service in a cluster":     {"web", "east.plain.shop.global", false},
+		"another port":                     {"web", "web, port: {number: 81}", false},
+		"another cluster":                  {"west.web.shop.global", "east.web.shop.global", true},
+		"any cluster":                      {"east.web.shop.global", "web.shop.global", true},
+		"subsets of whole clusters":        {"web, subset: us-west", "web, subset: east", true},
+		"the same subset elsewhere":        {"west.web.shop.global, subset: v1", "web, subset: v1", true},
+		"the same labels elsewhere":        {"west.web.shop.global, subset: v1", "web, subset: v1-east", true},
+	} {
+		t.Run(name, func(t *testing.T) {
+			for _, weight := range []int{100, 0} { // without weights, the first is active
+				c := newCluster(t)
+				c.add("DestinationRule shop/web", subsets)
+				c.add("VirtualService shop/web", fmt.Sprintf(
+					"hosts: [web], http: [{route: [{destination: {host: %s}, weight: %d}, {destination: {host: %s}}]}]",
+					tt.active, weight, tt.idle))
+
+				route := c.rules()["web.shop"][0].Rules[0].Route
+				require.EqualValues(t, weight, route[0].Weight)
+				require.Equal(t, tt.isStandby, len(route) == 2, route)
+			}
+		})
+	}
+}
