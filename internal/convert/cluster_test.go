@@ -105,7 +105,7 @@ var clusterKinds = []string{
 
 // addShop adds a namespace with the Service orders and its Pod. The arguments are further fields of their metadata and specs.
 func (s apiServer) addShop(namespace string, shop shop) {
-	ports := cmp.Or(shop.ports, "{name: http, port: 80, targetPort: 8080}")
+	ports := cmp.Or(shop.ports, "{name: https, port: 80, targetPort: 8080}")
 	s.apply(namespace,
 		`{apiVersion: v1, kind: Namespace, metadata: {name: NS}}`,
 		`{apiVersion: v1, kind: ServiceAccount, metadata: {name: default}}`,
@@ -166,7 +166,7 @@ const (
   admissionReviewVersions: [v1], clientConfig: {service: {namespace: NS, name: orders}}}]}`
 	policy   = `{apiVersion: networking.k8s.io/v1, kind: NetworkPolicy, metadata: {name: %s}, spec: {podSelector: {%s}, %s}}`
 	canary   = `{apiVersion: flagger.app/v1beta1, kind: Canary, metadata: {name: shop}, spec: {targetRef: {apiVersion: apps/v1, kind: Deployment, name: orders}, analysis: {interval: 1m, threshold: 1, iterations: 1}, service: {port: 80, %s}}}`
-	twoPorts = "{name: http, port: 80, targetPort: 8080}, {name: admin, port: 81, targetPort: 8081}"
+	twoPorts = "{name: https, port: 80, targetPort: 8080}, {name: https-admin, port: 81, targetPort: 8081}"
 	owner    = "ownerReferences: [{apiVersion: %s, kind: %s, name: shop, uid: 00000000-0000-0000-0000-000000000001, controller: true}]"
 	same     = "(the same)"
 )
@@ -249,6 +249,8 @@ func TestPreflightRows(t *testing.T) {
 		"set":      {shop{podMetadata: fmt.Sprintf(owner, "apps/v1", "StatefulSet")}, "warning: its Pods look stateful, because they belong to StatefulSet shop", same},
 		"volume":   {shop{podSpec: "volumes: [{name: v, persistentVolumeClaim: {claimName: data}}]"}, "warning: its Pods look stateful, because they write to", same},
 		"delay":    {shop: shop{metadata: "annotations: {isthmus.dev/failover-delay: 30s}", ports: "{port: 6379}"}},
+		"unnamed":  {shop{ports: "{port: 80}"}, "", "warning: port 80 is not named http or grpc"},
+		"unready":  {shop{ports: "{name: http, port: 80}"}, "", "warning: omitting isthmus.dev/balance"},
 		"priority": {shop{metadata: `annotations: {isthmus.dev/priority: "1"}`}, "warning: its ordinary name stays on its ready Pods", ""},
 	} {
 		s.addShop(namespace, row.shop)

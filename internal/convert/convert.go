@@ -59,6 +59,8 @@ type conversion struct {
 	svc      *corev1.Service // as last read or written
 	// installed is nil until the preflight has read it, and if the user may not.
 	installed *installed
+	// created is the backend, once this run has created it.
+	created *corev1.Service
 }
 
 func newConversion(ctx context.Context, o Options, r *reader, service discovery.Key) (*conversion, error) {
@@ -84,15 +86,15 @@ func describeError(service discovery.Key, err error) error {
 	return fmt.Errorf("%s/%s: %w", namespace, name, kubeclient.AddRemedy(err))
 }
 
-// apply shows a step and applies it, unless there is nothing to change.
-func (c *conversion) apply(ctx context.Context, purpose string, s step) error {
-	edits := diff(c.svc, after(c.svc, s))
+// apply shows steps and applies them at once, unless there is nothing to change.
+func (c *conversion) apply(ctx context.Context, purpose string, steps ...step) error {
+	edits := diff(c.svc, after(c.svc, steps...))
 	if len(edits) == 0 {
 		return nil
 	}
 	c.progress(describeEdits(purpose, edits))
 	if c.DryRun {
-		c.svc = after(c.svc, s)
+		c.svc = after(c.svc, steps...)
 		return nil
 	}
 	services := c.cluster.Client.CoreV1().Services(c.svc.Namespace)
@@ -101,7 +103,7 @@ func (c *conversion) apply(ctx context.Context, purpose string, s step) error {
 		if err != nil {
 			return err
 		}
-		patch, err := patchOf(current, after(current, s))
+		patch, err := patchOf(current, after(current, steps...))
 		if err != nil {
 			return err
 		}

@@ -194,6 +194,10 @@ func (c *conversion) removeBackend(ctx context.Context, backend *corev1.Service)
 		c.progress.Report("the Service %s stays, because %s uses it", backend.Name, user)
 		return nil
 	}
+	return c.deleteBackend(ctx, backend)
+}
+
+func (c *conversion) deleteBackend(ctx context.Context, backend *corev1.Service) error {
 	services := c.cluster.Client.CoreV1().Services(backend.Namespace)
 	c.progress.Report("deleting the Service %s", backend.Name)
 	if c.DryRun {

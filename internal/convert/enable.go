@@ -28,6 +28,14 @@ func Enable(ctx context.Context, o Options) error {
 	return describeError(o.Services[0], err)
 }
 
+// plan is what the preflight has found out for the steps.
+type plan struct {
+	backend *corev1.Service // nil for the level standby
+	// policy names a NetworkPolicy that restricts the clients of its Pods, if there is one.
+	policy     string
+	speaksHTTP bool
+}
+
 func (c *conversion) enable(ctx context.Context) error {
 	if err := validateLevel(c.svc, c.Routed); err != nil {
 		return err
@@ -39,11 +47,34 @@ func (c *conversion) enable(ctx context.Context) error {
 			return err
 		}
 	}
-	subject, err := c.runPreflight(ctx, backend)
+
+	p, err := c.runPreflight(ctx, backend)
 	if err != nil {
 		return err
 	}
-	if err := c.apply(ctx, "putting it on standby, which moves no traffic", addStandby); err != nil {
+	return c.changeOrUndo(ctx, p)
+}
+
+// changeOrUndo leaves the Service as it was if a step fails. After an interruption, and once its Pods are removed, the next run
+// continues instead.
+func (c *conversion) changeOrUndo(ctx context.Context, p plan) error {
+	original := c.svc
+	err := c.change(ctx, p)
+	if err == nil || ctx.Err() != nil || c.DryRun {
+		return err
+	}
+
+	undoErr := c.undo(ctx, original)
+	if undoErr != nil {
+		return fmt.Errorf("%w. The changes above were not undone (%s): `isthmus failover disable` ends its failover",
+			err, undoErr.Error())
+	}
+	return err
+}
+
+func (c *conversion) change(ctx context.Context, p plan) error {
+	err := c.apply(ctx, "putting it on standby, which moves no traffic", addStandby)
+	if err != nil {
 		return err
 	}
 
@@ -54,7 +85,24 @@ func (c *conversion) enable(ctx context.Context) error {
 	if err != nil || !c.Routed {
 		return err
 	}
-	return c.route(ctx, backend, preflight.RestrictingPolicy(subject))
+	return c.route(ctx, p)
+}
+
+// undo removes the annotations and the backend that this run has added.
+func (c *conversion) undo(ctx context.Context, original *corev1.Service) error {
+	hasAddedTunnel := routed.IsRequested(c.svc) && !routed.IsRequested(original)
+	err := c.apply(ctx, "undoing the changes, because the command has failed", restoreAnnotations(original))
+	if err != nil || routed.IsRequested(c.svc) { // then it needs its backend
+		return err
+	}
+
+	if hasAddedTunnel && !failover.Imports(original) {
+		err = c.removeSlices(ctx)
+	}
+	if err != nil || c.created == nil {
+		return err
+	}
+	return c.deleteBackend(ctx, c.created)
 }
 
 // chooseBackend returns the existing backend, or else the one to create, which has no UID.
@@ -86,15 +134,15 @@ func completeBackend(svc *corev1.Service, name string, backend *corev1.Service) 
 }
 
 // runPreflight prints the findings, and returns an error if one is a reason to refuse.
-func (c *conversion) runPreflight(ctx context.Context, backend *corev1.Service) (preflight.Subject, error) {
+func (c *conversion) runPreflight(ctx context.Context, backend *corev1.Service) (plan, error) {
 	doubtful, err := c.checkRequirements(ctx, backend)
 	if err != nil {
-		return preflight.Subject{}, err
+		return plan{}, err
 	}
 
 	subject, err := c.reader.subjectOf(ctx, c.svc)
 	if err != nil {
-		return subject, err
+		return plan{}, err
 	}
 	subject.IsChangedByCommand = true
 	if c.Routed {
@@ -104,20 +152,24 @@ func (c *conversion) runPreflight(ctx context.Context, backend *corev1.Service) 
 		subject.Backend = backend
 	}
 	c.reader.reportSkipped(c.progress)
-	return subject, judge(append(doubtful, preflight.Check(subject)...), c.Force, c.progress)
+
+	p := plan{backend: backend, policy: preflight.RestrictingPolicy(subject)}
+	p.speaksHTTP, err = review{c.Options, c.progress, subject, c.installed, c.cluster.ForwardPodIn}.run(ctx, doubtful)
+	return p, err
 }
 
-// route converts a Service that is on standby. policy names a NetworkPolicy that restricts the clients of its Pods, if there is one.
-func (c *conversion) route(ctx context.Context, backend *corev1.Service, policy string) error {
+// route converts a Service that is on standby.
+func (c *conversion) route(ctx context.Context, p plan) error {
+	backend := p.backend
 	if !routed.IsComplete(c.svc) && !c.DryRun {
-		if err := judge(c.testTunnel(ctx, policy), c.Force, c.progress); err != nil {
+		if err := judge(c.testTunnel(ctx, p.policy), c.Force, c.progress); err != nil {
 			return fmt.Errorf("%w. Its Pods still get its traffic", err)
 		}
 	}
 	if err := c.createBackend(ctx, backend); err != nil {
 		return err
 	}
-	if err := c.apply(ctx, "adding the tunnel beside its Pods", addTunnel(backend.Name)); err != nil {
+	if err := c.apply(ctx, "adding the tunnel beside its Pods", addTunnel(backend.Name), addBalance(p.speaksHTTP)); err != nil {
 		return err
 	}
 	err := c.awaitWatcher(ctx, "the tunnel is an endpoint", func(e endpoints) bool { return failover.RoutesThroughTunnel(c.svc, e.imported) })
@@ -149,9 +201,12 @@ func (c *conversion) createBackend(ctx context.Context, backend *corev1.Service)
 		c.progress.Report("creating the Service %s, which selects its Pods", backend.Name)
 	}
 	if backend.UID == "" && !c.DryRun {
-		if _, err := c.cluster.Client.CoreV1().Services(backend.Namespace).Create(ctx, backend, metav1.CreateOptions{FieldManager: fieldManager}); err != nil {
+		services := c.cluster.Client.CoreV1().Services(backend.Namespace)
+		created, err := services.Create(ctx, backend, metav1.CreateOptions{FieldManager: fieldManager})
+		if err != nil {
 			return err
 		}
+		c.created = created
 	}
 	before, err := c.readEndpoints(ctx, c.svc.Name)
 	if err != nil || !hasReady(before.own) {

@@ -25,6 +25,8 @@ type fileConversion struct {
 	progress kubeclient.Progress
 	// live has the objects of the Service's namespace. It is empty without a context.
 	live *namespaceObjects
+	// speaksHTTP is the result of the preflight's test of its ports.
+	speaksHTTP bool
 }
 
 func newFileConversion(o Options, text []byte) (*fileConversion, error) {
@@ -38,7 +40,7 @@ func newFileConversion(o Options, text []byte) (*fileConversion, error) {
 		return nil, file.explainMissing(name)
 	}
 	progress := func(line string) { _, _ = fmt.Fprintf(o.Out, "%s: %s\n", name, line) }
-	return &fileConversion{o, file, service, progress, &namespaceObjects{}}, nil
+	return &fileConversion{Options: o, file: file, service: service, progress: progress, live: &namespaceObjects{}}, nil
 }
 
 // EnableFile returns manifests in which a Service is on standby, or one step closer to being routed.
@@ -79,7 +81,8 @@ func EnableFile(ctx context.Context, o Options, text []byte) ([]byte, error) {
 			return nil, err
 		}
 	}
-	return c.apply("step 1 of 2 adds the tunnel beside its Pods. Commit it, and run this command on the result for step 2", addStandby, addTunnel(name))
+	return c.apply("step 1 of 2 adds the tunnel beside its Pods. Commit it, and run this command on the result for step 2",
+		addStandby, addTunnel(name), addBalance(c.speaksHTTP))
 }
 
 // DisableFile returns manifests in which a Service is one step closer to having no failover.
@@ -139,6 +142,8 @@ func (c *fileConversion) runPreflight(ctx context.Context) error {
 		svc.Namespace = namespace
 	}
 	subject := preflight.Subject{Service: svc, Cluster: &preflight.Cluster{Namespace: kubeclient.Namespace}}
+	var in *installed
+	var forward forwarder
 	var obstacles []finding.Finding // --force overrides all, because the same commit may change the installation
 	switch {
 	case c.Context == "":
@@ -154,7 +159,7 @@ func (c *fileConversion) runPreflight(ctx context.Context) error {
 		if subject, err = r.subjectOf(ctx, svc); err != nil {
 			return kubeclient.AddRemedy(err)
 		}
-		in, err := r.readInstalled(ctx)
+		in, err = r.readInstalled(ctx)
 		if err != nil {
 			return kubeclient.AddRemedy(err)
 		}
@@ -162,10 +167,14 @@ func (c *fileConversion) runPreflight(ctx context.Context) error {
 			obstacles = slices.Concat(in.findObstacles(svc, c.Routed))
 		}
 		c.live = r.namespaces[svc.Namespace]
+		forward = cluster.ForwardPodIn
 		r.reportSkipped(c.progress)
 	}
 	if c.Routed {
 		subject.Level = preflight.Routed
 	}
-	return judge(append(obstacles, preflight.Check(subject)...), c.Force, c.progress)
+
+	var err error
+	c.speaksHTTP, err = review{c.Options, c.progress, subject, in, forward}.run(ctx, obstacles)
+	return err
 }

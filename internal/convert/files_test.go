@@ -103,8 +103,8 @@ func TestTwoStepsThereAndBack(t *testing.T) {
 	annotated := func(lines ...string) string {
 		return strings.Replace(plain, "spec:\n", "  annotations:\n    "+strings.Join(lines, "\n    ")+"\nspec:\n", 1)
 	}
-	const balance, exported = "isthmus.dev/balance: request", `isthmus.dev/export: "true"`
-	withTunnel := annotated("isthmus.dev/backend: orders-pods", balance, exported, `isthmus.dev/import: "true"`)
+	const exported = `isthmus.dev/export: "true"`
+	withTunnel := annotated("isthmus.dev/backend: orders-pods", exported, `isthmus.dev/import: "true"`)
 	withoutPods := strings.Replace(withTunnel, "  ports:\n", "    isthmus.dev/routed: orders-pods\n  ports:\n", 1)
 
 	first := next(t, convert.EnableFile, before+plain+notYAML)
@@ -115,8 +115,33 @@ func TestTwoStepsThereAndBack(t *testing.T) {
 
 	require.Equal(t, first, next(t, convert.DisableFile, second))
 	last := next(t, convert.DisableFile, first)
-	require.Equal(t, before+annotated(balance, exported)+backend+notYAML, last)
+	require.Equal(t, before+annotated(exported)+backend+notYAML, last)
 	require.Equal(t, last, next(t, convert.DisableFile, last))
+}
+
+func TestFileWarnsOfWhatStaysUncovered(t *testing.T) {
+	const marked = "    helm.sh/chart: shop-1\n    "
+	for name, tt := range map[string]struct{ old, new, want string }{
+		"untested port": {"", "", "does not fail over. Port 80 was not tested for HTTP: that needs --context"},
+		"unnamed port":  {"name: http", "protocol: TCP", "warning: port 80 is not named http or grpc"},
+		"other name":    {"name: http", "name: web", "warning: port 80 is not named http or grpc"},
+		"NodePort":      {"ClusterIP", "NodePort", "warning: it has node ports"},
+		"LoadBalancer":  {"ClusterIP", "LoadBalancer", "import.externalServices"},
+		"Linkerd":       {"    helm.sh/chart: shop-1", marked + `mirror.linkerd.io/exported: "true"`, "warning: Linkerd exports it"},
+		"federated":     {"    helm.sh/chart: shop-1", marked + "mirror.linkerd.io/federated: member", "warning: Linkerd exports it"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			var out strings.Builder
+			o := convert.Options{Services: []discovery.Key{discovery.MakeKey("", "orders")}, Routed: true, Out: &out}
+			text, err := convert.EnableFile(t.Context(), o, []byte(strings.Replace(plain, tt.old, tt.new, 1)))
+			require.NoError(t, err)
+			require.Contains(t, out.String(), tt.want)
+
+			services := servicesIn(t, string(text))
+			require.NotContains(t, services["orders"].Annotations, "isthmus.dev/balance")
+			require.Equal(t, map[string]string{"app": "orders"}, services["orders-pods"].Labels)
+		})
+	}
 }
 
 var forms = map[string]string{

@@ -43,17 +43,37 @@ func addStandby(svc *corev1.Service) {
 	}
 }
 
-// addTunnel lists the tunnel beside the Pods. Only routing per request sees that ready Pods reply with errors.
+// addTunnel lists the tunnel beside the Pods.
 func addTunnel(backend string) step {
+	return func(svc *corev1.Service) { annotate(svc, routed.Annotation, backend) }
+}
+
+// addBalance turns on routing per request, which alone sees that ready Pods reply with errors. It keeps the owner's choice.
+func addBalance(speaksHTTP bool) step {
 	return func(svc *corev1.Service) {
-		_, hasBalance := svc.Annotations[export.AnnotationBalance]
-		if !routed.IsRequested(svc) && !hasBalance && slices.ContainsFunc(svc.Spec.Ports, isHTTP) {
+		if _, isSet := svc.Annotations[export.AnnotationBalance]; speaksHTTP && !isSet {
 			annotate(svc, export.AnnotationBalance, "request")
 		}
-		annotate(svc, routed.Annotation, backend)
 	}
 }
 
+// restoreAnnotations undoes the three steps above. It leaves a Service alone that depends on the tunnel.
+func restoreAnnotations(original *corev1.Service) step {
+	return func(svc *corev1.Service) {
+		if routed.IsComplete(svc) {
+			return
+		}
+		for _, key := range []string{export.AnnotationExport, export.AnnotationImport, export.AnnotationBalance, routed.Annotation} {
+			if value, wasSet := original.Annotations[key]; wasSet {
+				annotate(svc, key, value)
+			} else {
+				delete(svc.Annotations, key)
+			}
+		}
+	}
+}
+
+// isHTTP reports whether a port's name or appProtocol says HTTP or gRPC.
 func isHTTP(p corev1.ServicePort) bool {
 	port := discovery.Port{Name: p.Name, AppProtocol: ptr.Deref(p.AppProtocol, "")}
 	if p.Protocol == "" || p.Protocol == corev1.ProtocolTCP {
@@ -166,6 +186,12 @@ var trackingLabels = []string{
 	"kustomize.toolkit.fluxcd.io/",
 }
 
+// linkerdLabels begins the labels that make Linkerd export a Service.
+const linkerdLabels = "mirror.linkerd.io/"
+
+// exportLabels begin the labels by which meshes export a Service. On the backend, they would export its Pods under a second name.
+var exportLabels = []string{linkerdLabels, "istio.io/global"}
+
 // newBackend returns the Service that selects the Pods of a routed one. It keeps the labels and annotations by which Prometheus finds them.
 func newBackend(svc *corev1.Service, name string) *corev1.Service {
 	backend := &corev1.Service{
@@ -177,7 +203,8 @@ func newBackend(svc *corev1.Service, name string) *corev1.Service {
 		},
 	}
 	maps.DeleteFunc(backend.Labels, func(label, _ string) bool {
-		return slices.ContainsFunc(trackingLabels, func(prefix string) bool { return strings.HasPrefix(label, prefix) })
+		hasPrefix := func(prefix string) bool { return strings.HasPrefix(label, prefix) }
+		return slices.ContainsFunc(trackingLabels, hasPrefix) || slices.ContainsFunc(exportLabels, hasPrefix)
 	})
 	if slices.ContainsFunc(svc.ManagedFields, func(f metav1.ManagedFieldsEntry) bool { return strings.Contains(f.Manager, "argocd") }) {
 		delete(backend.Labels, "app.kubernetes.io/instance") // by which Argo CD before version 3 tracks objects

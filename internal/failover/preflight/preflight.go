@@ -136,6 +136,11 @@ func (s *Subject) selects(pod *corev1.Pod) bool {
 	return len(selector) > 0 && labels.ValidatedSetSelector(selector).Matches(labels.Set(pod.Labels))
 }
 
+// SelectedPods returns the Service's Pods.
+func (s *Subject) SelectedPods() []*corev1.Pod {
+	return slices.DeleteFunc(slices.Clone(s.Pods), func(pod *corev1.Pod) bool { return !s.selects(pod) })
+}
+
 // podLabels returns those of the Service's Pods. Without any Pod, the selector stands in for them.
 func (r *report) podLabels() (all []labels.Set) {
 	for _, pod := range r.pods {
@@ -155,7 +160,7 @@ type report struct {
 }
 
 func newReport(s Subject) *report {
-	return &report{Subject: s, pods: slices.DeleteFunc(slices.Clone(s.Pods), func(pod *corev1.Pod) bool { return !s.selects(pod) })}
+	return &report{Subject: s, pods: s.SelectedPods()}
 }
 
 // remedyStandby is for what only the level routed would break.

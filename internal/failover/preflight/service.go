@@ -122,6 +122,11 @@ var databasePorts = map[int32]string{
 	9042: "Cassandra", 9092: "Kafka", 9200: "Elasticsearch", 11211: "memcached", 26257: "CockroachDB", 27017: "MongoDB",
 }
 
+// IsDatabasePort reports whether a port has the default number of a server that keeps data.
+func IsDatabasePort(p corev1.ServicePort) bool {
+	return databasePorts[p.Port] != "" || databasePorts[p.TargetPort.IntVal] != ""
+}
+
 // findState returns why the Pods seem to keep data, or "".
 func (r *report) findState() string {
 	for _, p := range r.Service.Spec.Ports {
