@@ -17,6 +17,7 @@ import (
 	"github.com/isthmus-dns/isthmus/discovery/answer"
 	"github.com/isthmus-dns/isthmus/internal/clusters"
 	"github.com/isthmus-dns/isthmus/internal/status/api"
+	"github.com/isthmus-dns/isthmus/internal/status/survival"
 )
 
 // conversionFlags are those of `failover enable` and `disable`.
@@ -51,7 +52,10 @@ Run it in each cluster that has the Service. There are two levels:
 Both need the tunnel. A preflight refuses what cannot succeed, also with --force, and what
 would break. The command then shows each change, applies it in an order that loses no
 connection, and ends with a failover check, whose result does not change the exit code.
-After an interruption, run it again.
+If a step fails, it undoes its changes. After an interruption, run it again.
+
+--routed turns on routing per request if each port that is named http or grpc answers a
+harmless test request, through a port-forward to one Pod. That needs --context, also with -f.
 
 With -f, it prints the changed manifests instead. --routed takes two commits: run the command
 again on its own output for the second.`,
@@ -71,7 +75,7 @@ again on its own output for the second.`,
 		case f.Backend != "" && discovery.ValidLabel(f.Backend) != nil:
 			return usage(fmt.Errorf("--backend %.80q %w", f.Backend, discovery.ValidLabel(f.Backend)))
 		}
-		return f.run(cmd, args, converter{clusters.Enable, clusters.EnableFile, ".svc"})
+		return f.run(cmd, args, converter{clusters.Enable, clusters.EnableFile, true})
 	}
 	return cmd
 }
@@ -101,7 +105,7 @@ command again on its own output for the second.`,
 		case !f.AllRouted && len(args) == 0, f.file != "" && len(args) > 1:
 			return usage(errors.New("failover disable: want the name of a Service, such as orders.shop, and only one with --filename"))
 		}
-		return f.run(cmd, args, converter{clusters.Disable, clusters.DisableFile, ""})
+		return f.run(cmd, args, converter{clusters.Disable, clusters.DisableFile, false})
 	}
 	return cmd
 }
@@ -120,8 +124,8 @@ func newUninstallCheck() *cobra.Command {
 type converter struct {
 	inCluster func(context.Context, clusters.Conversion) error
 	inFile    func(context.Context, clusters.Conversion, []byte) ([]byte, error)
-	// checkedSuffix selects the names of the Service that the closing check is for.
-	checkedSuffix string
+	// enables reports that the ordinary name fails over afterwards.
+	enables bool
 }
 
 func (f *conversionFlags) run(cmd *cobra.Command, names []string, convert converter) error {
@@ -149,7 +153,7 @@ func (f *conversionFlags) run(cmd *cobra.Command, names []string, convert conver
 	case f.DryRun:
 		_, err = fmt.Fprintln(f.Out, "Dry run: nothing was changed.")
 	case len(f.Services) == 1:
-		f.endWithCheck(cmd, string(f.Services[0])+convert.checkedSuffix)
+		f.endWithCheck(cmd, convert.enables)
 	}
 	return err
 }
@@ -199,15 +203,20 @@ func (f *conversionFlags) printFile(cmd *cobra.Command, convert converter) error
 	return err
 }
 
-// endWithCheck prints the failover check of a name. The change is complete without it, for example in the first of two clusters.
-func (f *conversionFlags) endWithCheck(cmd *cobra.Command, name string) {
+// endWithCheck prints the failover check of the Service. The change is complete without it, for example in the first of two clusters.
+func (f *conversionFlags) endWithCheck(cmd *cobra.Command, isEnabled bool) {
 	ctx, cancel := context.WithTimeout(cmd.Context(), closingCheckTimeout)
 	defer cancel()
 	_, _ = fmt.Fprintln(f.Out)
+
+	name := string(f.Services[0])
+	if isEnabled {
+		name += ".svc"
+	}
 	w := &watcherTarget{context: f.Context, kubeconfig: f.Kubeconfig}
 	var report *failoverReport
 	err := w.withClient(ctx, func(client *api.Client) (err error) {
-		report, err = runFailoverCheck(ctx, client, api.FailoverQuery{Name: name, Connect: true}, io.Discard)
+		report, err = f.checkNewState(ctx, client, name, isEnabled)
 		return err
 	})
 	if err == nil {
@@ -216,6 +225,15 @@ func (f *conversionFlags) endWithCheck(cmd *cobra.Command, name string) {
 	if err != nil {
 		_, _ = fmt.Fprintf(f.Out, "The change is complete, but `isthmus failover check %s --context %s` could not run: %v\n", name, f.Context, err)
 	}
+}
+
+// checkNewState checks a name at the level that it has just got, which the watcher may take some seconds to notice.
+func (f *conversionFlags) checkNewState(ctx context.Context, client *api.Client, name string, isEnabled bool) (*failoverReport, error) {
+	report, err := runFailoverCheck(ctx, client, api.FailoverQuery{Name: name, Connect: true, Routed: f.Routed}, io.Discard)
+	if !isEnabled {
+		report.Names = slices.DeleteFunc(report.Names, func(n survival.Name) bool { return n.Import })
+	}
+	return report, err
 }
 
 // closingCheckTimeout is enough for probes that time out, and does not hold up an emergency exit for long.

@@ -77,6 +77,27 @@ func TestFailoverCheckPages(t *testing.T) {
 	}
 }
 
+// TestClosingCheckHasTheNewState has a watcher that still sees the Service on standby.
+func TestClosingCheckHasTheNewState(t *testing.T) {
+	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		ordinary := survival.Name{Name: "a.b.svc", Import: true, Faults: []survival.Fault{{Survives: r.FormValue("routed") == "true"}}}
+		_ = json.NewEncoder(w).Encode(survival.Page{Names: []survival.Name{ordinary, {Name: "a.b.global"}}})
+	}))
+	defer server.Close()
+	client, err := api.NewClient(server.URL)
+	require.NoError(t, err)
+
+	var f conversionFlags
+	disabled, err := f.checkNewState(t.Context(), client, "a.b", false)
+	require.NoError(t, err)
+	require.Equal(t, []survival.Name{{Name: "a.b.global"}}, disabled.Names)
+
+	f.Routed = true
+	routed, err := f.checkNewState(t.Context(), client, "a.b.svc", true)
+	require.NoError(t, err)
+	require.True(t, routed.Names[0].Faults[0].Survives)
+}
+
 func TestServingClusterIsNoStandby(t *testing.T) {
 	report := failoverReport{Names: []survival.Name{
 		{Name: "a.b.global", Result: survival.OK, ServedBy: []string{"east", "west"}, Lost: []string{"west"}, Standby: []string{"east"}},

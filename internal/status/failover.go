@@ -233,6 +233,9 @@ func (c *failoverCheck) subjectOf(name serving.Name) survival.Subject {
 		return s
 	}
 	s.Name = name.Importer.AsRouted()
+	if c.state.Imports[i].Routed { // its client rules apply already
+		return s
+	}
 	if own := c.state.Table.Service(c.local, key); own != nil && own.Policy(c.local).NamedClients(c.local) != nil {
 		s.Warnings = append(s.Warnings, survival.Finding{
 			Result: survival.Warning, Code: survival.CodeLocalRules, Remedy: "check that they name all of them, also ingress controllers",
