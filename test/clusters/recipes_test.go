@@ -31,6 +31,7 @@ func TestRecipes(t *testing.T) {
 	t.Run("etcd", r.testEtcd)
 	t.Run("RedisSentinel", r.testRedisSentinel)
 	t.Run("Prometheus", r.testPrometheus)
+	t.Run("DatabasesOnHTTPPorts", r.testDatabasesOnHTTPPorts)
 	t.Run("Gateway", r.testGateway)
 }
 
