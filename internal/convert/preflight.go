@@ -156,7 +156,7 @@ func (r *reader) readNamespace(ctx context.Context, namespace string) (*namespac
 
 // readCluster reads all namespaces, or else the one that the user has asked about.
 func (r *reader) readCluster(ctx context.Context, namespace string) (*preflight.Cluster, error) {
-	c := &preflight.Cluster{Namespace: kubeclient.Namespace, NamespaceLabels: map[string]map[string]string{}, Others: map[string][]*unstructured.Unstructured{}}
+	c := &preflight.Cluster{NamespaceLabels: map[string]map[string]string{}, Others: map[string][]*unstructured.Unstructured{}}
 	var nodes []*corev1.Node
 	var namespaces []*corev1.Namespace
 	err := errors.Join(
@@ -167,6 +167,9 @@ func (r *reader) readCluster(ctx context.Context, namespace string) (*preflight.
 		listInto(ctx, r, listing{kind: schema.GroupKind{Group: groupNetworking, Kind: "NetworkPolicy"}, fallback: namespace}, &c.NetworkPolicies),
 	)
 	if err != nil {
+		return nil, err
+	}
+	if c.Namespace, err = r.FindNamespace(ctx); err != nil {
 		return nil, err
 	}
 	c.Platform = preflight.PlatformOf(nodes)

@@ -360,7 +360,11 @@ func (e *Editor) dnsConfigMap(ctx context.Context) (*corev1.ConfigMap, error) {
 
 // PodFields returns the fields of a Pod's spec that make it query the agents, as YAML.
 func PodFields(ctx context.Context, c *kubeclient.Cluster, podNamespace string) (string, error) {
-	service, err := c.Client.CoreV1().Services(kubeclient.Namespace).Get(ctx, "isthmus-dns", metav1.GetOptions{})
+	namespace, err := c.FindNamespace(ctx)
+	if err != nil {
+		return "", err
+	}
+	service, err := c.Client.CoreV1().Services(namespace).Get(ctx, "isthmus-dns", metav1.GetOptions{})
 	if err != nil {
 		return "", err
 	}

@@ -35,7 +35,7 @@ import (
 )
 
 const (
-	// Namespace is where all of Isthmus is installed.
+	// Namespace is where connect and kustomize install Isthmus. Helm can use another: see [Cluster.FindNamespace].
 	Namespace = "isthmus"
 	// TestNamespace holds the connectivity test's objects, and is deleted afterwards.
 	TestNamespace = "isthmus-test"
@@ -179,7 +179,30 @@ func Drain(ctx context.Context, kubeconfig, context string, to kube.DrainState) 
 	if err != nil {
 		return err
 	}
-	return AddRemedy(kube.SetDrainState(ctx, c.Client, Namespace, to))
+	namespace, err := c.FindNamespace(ctx)
+	if err != nil {
+		return AddRemedy(err)
+	}
+	return AddRemedy(kube.SetDrainState(ctx, c.Client, namespace, to))
+}
+
+// FindNamespace returns the namespace of the watchers, which their ClusterRoleBinding names. Without that binding, or for a user who may
+// only forward ports, it is [Namespace].
+func (c *Cluster) FindNamespace(ctx context.Context) (string, error) {
+	binding, err := c.Client.RbacV1().ClusterRoleBindings().Get(ctx, "isthmus-watcher", metav1.GetOptions{})
+	switch {
+	case apierrors.IsNotFound(err), apierrors.IsForbidden(err):
+		return Namespace, nil
+	case err != nil:
+		return "", err
+	}
+
+	for _, subject := range binding.Subjects {
+		if subject.Namespace != "" { // users and groups have none
+			return subject.Namespace, nil
+		}
+	}
+	return Namespace, nil
 }
 
 // NamespaceDeleted returns a condition that waits while a namespace is terminating. Objects applied to it would be lost.

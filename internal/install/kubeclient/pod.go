@@ -75,7 +75,11 @@ const headStart = 2 * time.Second
 // PickWatcher is PickPod for a watcher that responds. One on a dead node stays ready for a while. If none responds it returns the
 // first, so that the caller's request has the error.
 func (c *Cluster) PickWatcher(ctx context.Context) (name string, err error) {
-	names, err := c.rankPods(ctx, Namespace, WatcherLabel)
+	namespace, err := c.FindNamespace(ctx)
+	if err != nil {
+		return "", err
+	}
+	names, err := c.rankPods(ctx, namespace, WatcherLabel)
 	if err != nil {
 		return "", err
 	}
@@ -174,7 +178,11 @@ func (c *Cluster) ForwardPort(ctx context.Context, port int, f func(address stri
 
 // ForwardPod is ForwardPort for any Pod in the namespace of Isthmus.
 func (c *Cluster) ForwardPod(ctx context.Context, pod string, port int, f func(address string) error) error {
-	return c.ForwardPodIn(ctx, Namespace, pod, port, f)
+	namespace, err := c.FindNamespace(ctx)
+	if err != nil {
+		return err
+	}
+	return c.ForwardPodIn(ctx, namespace, pod, port, f)
 }
 
 // ForwardPodIn is ForwardPod for any namespace.
