@@ -168,6 +168,9 @@ func TestHelmInstallsNameServers(t *testing.T) {
 	require.Contains(t, notes, "\n\n    apps.example.com. NS ns-west.example.com.\n    apps.example.com. NS ns-east.example.com.\n\n")
 	require.Contains(t, notes, "from the parent zones before you uninstall")
 	require.NotContains(t, notes, "k3s")
+	require.Contains(t, notes, "will time out (README.md of the chart")
+	require.Contains(t, notes, "\n\n    helm uninstall isthmus -n edge && kubectl -n edge delete services")
+	require.NotContains(t, notes, "delete namespace", "other software may share it")
 
 	deployment, err := c.Client().AppsV1().Deployments("edge").Get(t.Context(), "isthmus-nameserver", metav1.GetOptions{})
 	require.NoError(t, err)

@@ -73,7 +73,7 @@ subjects: [{kind: ServiceAccount, name: admin, namespace: default}]
 }
 
 // TestHelmLifecycle checks that a release adopts the Services that README.md creates first, routes to the tunnel,
-// upgrades, and uninstalls completely.
+// upgrades after a refused uninstallation, and uninstalls completely.
 func TestHelmLifecycle(t *testing.T) {
 	t.Parallel()
 	binary, err := filepath.Abs(tool(t, "helm"))
@@ -87,15 +87,19 @@ func TestHelmLifecycle(t *testing.T) {
 	require.NotNil(t, line)
 	kubectl.do("", strings.Fields(string(line[1]))...)
 	home := t.TempDir()
-	do := func(args ...string) string {
-		t.Helper()
+	try := func(args ...string) (string, error) {
 		cmd := exec.Command(binary, append(args, "-n", "isthmus")...)
 		cmd.Env = append(os.Environ(), "KUBECONFIG="+kubectl.kubeconfig, "HOME="+home)
 		out, err := cmd.CombinedOutput()
-		require.NoError(t, err, "%s", out)
-		return string(out)
+		return string(out), err
 	}
-	var values []string
+	do := func(args ...string) string {
+		t.Helper()
+		out, err := try(args...)
+		require.NoError(t, err, out)
+		return out
+	}
+	values := []string{"--set", "dnsForwarding.enabled=true"}
 	for _, value := range cluster {
 		values = append(values, "--set", value)
 	}
@@ -109,13 +113,24 @@ func TestHelmLifecycle(t *testing.T) {
 		out := do(append(slices.Clone(install), "--dry-run=server", "--set", service)...)
 		require.Equal(t, want, strings.Contains(out, "name: isthmus-tunnel\n"), service)
 	}
-	do(install...)
+	notes := do(install...)
 	installed := labelledObjects(t, c)
 	require.Contains(t, installed, "DaemonSet isthmus/isthmus-agent")
 	require.Contains(t, installed, "Deployment isthmus/isthmus-tunnel", "new installations have one")
-	do(append([]string{"upgrade", "isthmus", chart, "--set", "watcher.replicas=3"}, values...)...)
 	client, err := kubernetes.NewForConfig(c.Admin())
 	require.NoError(t, err)
+
+	// No kubelet runs the hook, so it times out. Helm leaves the release as it does after a refusal.
+	out, err := try("uninstall", "isthmus", "--timeout=1s")
+	require.Error(t, err, out)
+	upgrade := append([]string{"upgrade", "isthmus", chart, "--set", "watcher.replicas=3"}, values...)
+	out, _ = try(upgrade...)
+	require.Contains(t, out, "has no deployed releases")
+	repair := takeRepairCommand(t, client)
+	require.Contains(t, notes, "\n    "+repair+"\n")
+	do(strings.Fields(repair)[1:]...)
+	notes = do(upgrade...)
+
 	service, err := client.CoreV1().Services("isthmus").Get(t.Context(), "isthmus-gossip", metav1.GetOptions{})
 	require.NoError(t, err)
 	require.Equal(t, map[string]string{"app.kubernetes.io/part-of": "isthmus"}, service.Spec.Selector, "or the tunnel's port has no endpoints")
@@ -123,7 +138,33 @@ func TestHelmLifecycle(t *testing.T) {
 	require.NoError(t, err)
 	require.EqualValues(t, 3, *deployment.Spec.Replicas)
 	require.ElementsMatch(t, installed, labelledObjects(t, c))
-	require.Contains(t, do("get", "hooks", "isthmus"), "uninstall-check")
-	do("uninstall", "isthmus", "--no-hooks") // no kubelet runs it here: see TestRoutedServices
+	hooks := do("get", "hooks", "isthmus")
+	require.Contains(t, hooks, "uninstall-check")
+	require.Contains(t, hooks, "helm rollback isthmus 3 -n isthmus")
+
+	// The notes and README.md have the same patch, which TestHelmInstallation runs with a real CoreDNS.
+	patch := regexp.MustCompile(`(?s)\n    kubectl (-n isthmus patch [^\n]* -p) '([^\n]*)'\n.*helm uninstall`).FindStringSubmatch(notes)
+	require.NotNil(t, patch, notes)
+	require.Contains(t, string(text), "kubectl "+patch[1]+" '"+patch[2]+"'\n")
+	kubectl.do("", append(strings.Fields(patch[1]), patch[2])...)
+	forwarder, err := client.AppsV1().Deployments("isthmus").Get(t.Context(), "isthmus-dns-forwarder", metav1.GetOptions{})
+	require.NoError(t, err)
+	require.Subset(t, forwarder.Spec.Template.Spec.Containers[0].Args, []string{"forward-dns", "--zone=global", "--remove"})
+
+	do("uninstall", "isthmus", "--no-hooks")
 	require.Equal(t, []string{"Namespace /isthmus"}, labelledObjects(t, c), "which was there before")
+}
+
+// takeRepairCommand returns the command that the hook's Job prints with a refusal. It deletes the Job, as the Job's TTL would.
+func takeRepairCommand(t *testing.T, client kubernetes.Interface) string {
+	t.Helper()
+	jobs := client.BatchV1().Jobs("isthmus")
+	job, err := jobs.Get(t.Context(), "isthmus-refuse-while-routed", metav1.GetOptions{})
+	require.NoError(t, err)
+	require.NoError(t, jobs.Delete(t.Context(), job.Name, metav1.DeleteOptions{PropagationPolicy: new(metav1.DeletePropagationBackground)}))
+
+	env := job.Spec.Template.Spec.Containers[0].Env
+	require.Len(t, env, 1)
+	require.Equal(t, "ISTHMUS_HELM_ROLLBACK", env[0].Name)
+	return env[0].Value
 }

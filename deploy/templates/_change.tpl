@@ -50,6 +50,8 @@
 {{- else if eq $id "Job isthmus-refuse-while-routed" }}
   {{- $c := first $o.spec.template.spec.containers }}
   {{- include "isthmus.changePod" (dict "workload" $o "root" $root "values" (set (pick $v.watcher "nodeSelector" "tolerations" "podAnnotations") "resources" $c.resources)) }}
+  {{- $rollback := printf "helm rollback %s %d -n %s" $root.Release.Name $root.Release.Revision $namespace }}
+  {{- $_ := set $c "env" (list (dict "name" "ISTHMUS_HELM_ROLLBACK" "value" $rollback)) }}
 {{- else if eq $id "Deployment isthmus-dns-forwarder" }}
   {{- $c := first $o.spec.template.spec.containers }}
   {{- include "isthmus.changePod" (dict "workload" $o "root" $root "values" (set (pick $v.watcher "nodeSelector" "tolerations") "resources" $c.resources)) }}

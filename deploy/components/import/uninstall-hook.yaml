@@ -1,5 +1,6 @@
 # Only for Helm: `helm uninstall` fails while Services are routed, because their EndpointSlices would be deleted
-# with the ClusterRole isthmus-import. Helm's error has only the name of the Job, and its log has the remedy.
+# with the ClusterRole isthmus-import. Helm's error has only the name of the Job, and its log has the remedy,
+# and the command that repairs the release, which _change.tpl passes in the environment.
 apiVersion: batch/v1
 kind: Job
 metadata:

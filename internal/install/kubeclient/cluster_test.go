@@ -4,6 +4,7 @@ import (
 	"testing"
 
 	"github.com/stretchr/testify/require"
+	"k8s.io/client-go/rest"
 )
 
 func TestClusterName(t *testing.T) {
@@ -21,4 +22,16 @@ func TestClusterName(t *testing.T) {
 	} {
 		require.Equal(t, want, clusterName(context), context)
 	}
+}
+
+// TestRefuseUninstall uses an error other than routed Services, because each one blocks the release.
+func TestRefuseUninstall(t *testing.T) {
+	t.Setenv("KUBERNETES_SERVICE_HOST", "")
+	t.Setenv("ISTHMUS_HELM_ROLLBACK", "helm rollback mesh 7 -n edge")
+	err := RefuseUninstall(t.Context())
+	require.ErrorIs(t, err, rest.ErrNotInCluster)
+	require.ErrorContains(t, err, "repair it with `helm rollback mesh 7 -n edge`")
+
+	t.Setenv("ISTHMUS_HELM_ROLLBACK", "") // as in older charts
+	require.Equal(t, rest.ErrNotInCluster, RefuseUninstall(t.Context()))
 }

@@ -3,6 +3,7 @@ package kubeclient
 import (
 	"context"
 	"fmt"
+	"os"
 
 	corev1 "k8s.io/api/core/v1"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
@@ -43,8 +44,22 @@ func (c *Cluster) RefuseWhileRouted(ctx context.Context, action string) error {
 		action, finding.JoinFirst(names), c.Context)
 }
 
-// RefuseUninstall is RefuseWhileRouted for the chart's hook, which runs in a Pod.
+// rollbackEnv has the `helm rollback` to the release's current revision. It is no flag, because the chart may run an older image.
+const rollbackEnv = "ISTHMUS_HELM_ROLLBACK"
+
+// RefuseUninstall is RefuseWhileRouted for the chart's hook, which runs in a Pod. Helm stores the status uninstalling before it runs the
+// hook, and keeps it after any error, so each error says how to repair the release.
 func RefuseUninstall(ctx context.Context) error {
+	err := refuseInCluster(ctx)
+	rollback := os.Getenv(rollbackEnv)
+	if err == nil || rollback == "" {
+		return err
+	}
+	return fmt.Errorf("%w\nNothing was deleted, but Helm now refuses to upgrade the release. To keep Isthmus, repair it with `%s`",
+		err, rollback)
+}
+
+func refuseInCluster(ctx context.Context) error {
 	c := &Cluster{Context: "CONTEXT"}
 	config, err := rest.InClusterConfig()
 	if err == nil {
