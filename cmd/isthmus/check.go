@@ -29,7 +29,9 @@ For manifests, it reports what a watcher would log, which files it read or skipp
 which exports are encrypted. With -c it also reports services that have no gateway.
 
 With --context, it runs the preflight checks of "isthmus connect" without changing the
-cluster: its platform, DNS, admission rules, CRDs and node architectures.`,
+cluster: its platform, DNS, admission rules, CRDs and node architectures. If Helm,
+kustomize or Git manages the installation, give its complete chart values with --values
+to check them too.`,
 		Example: `  isthmus check -c watcher.yaml --conf Corefile
   isthmus check --manifests ./manifests
   isthmus check --context west --values values.yaml`,

@@ -155,15 +155,20 @@ func newTest() *cobra.Command {
 func newDisconnect() *cobra.Command {
 	o := clusters.Options{Version: moduleVersion()}
 	cmd := &cobra.Command{
-		Use:     "disconnect",
-		Short:   "Uninstall Isthmus from clusters and withdraw their services",
+		Use:   "disconnect",
+		Short: "Uninstall Isthmus from clusters and withdraw their services",
+		Long: `Uninstall Isthmus from clusters and withdraw their services.
+
+If Helm, kustomize, Argo CD or Flux has installed it in one of the clusters, nothing is
+changed. The command prints the steps for that tool, and exits with 1.`,
 		Example: `  isthmus disconnect --context east`,
 		Args:    noArgs,
 		RunE:    func(cmd *cobra.Command, _ []string) error { return clusters.Disconnect(cmd.Context(), o) },
 	}
 	clusterFlags(cmd, &o)
 	pkiFlag(cmd, (*string)(&o.PKI))
-	cmd.Flags().BoolVar(&o.DryRun, "dry-run", false, "only print the warnings about private clusters and delegated zones")
+	cmd.Flags().BoolVar(&o.DryRun, "dry-run", false,
+		"only print the warnings about private clusters and delegated zones, and the steps for another tool")
 	return cmd
 }
 

@@ -56,8 +56,7 @@ func newRetire() *cobra.Command {
 		Long: `Remove a cluster from the clusterset permanently. Its names stop resolving in all clusters,
 and its signed records are no longer accepted. A rebuilt cluster may reuse the name.
 
-For clusters that "isthmus connect" installed, give the context of any other cluster. The
-CA in --pki issues the certificate that is needed.
+Give the context of any other cluster. The CA in --pki issues the certificate that is needed.
 
 Otherwise, give the certificate of the retiring cluster's watcher, with -c or with --cert,
 --key and --ca, and the gossip address of any watcher. If the certificate is lost, issue a

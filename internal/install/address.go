@@ -232,6 +232,9 @@ const balancerWarmUp = 10 * time.Minute
 // adaptBalancer annotates a new Service isthmus-gossip for its cloud. An existing load balancer stays as it is, because another scheme
 // would replace it and its address.
 func (f *fleet) adaptBalancer(ctx context.Context, c *cluster) error {
+	if c.foreign != nil { // its tool adapts nothing
+		return nil
+	}
 	if kind := c.serviceType(); c.private || kind != "" && kind != loadBalancer {
 		return nil
 	}

@@ -48,10 +48,7 @@ func (f *fleet) checkAdmission(ctx context.Context, c *cluster) error {
 	if err != nil {
 		return err
 	}
-	own, err := f.try(ctx, c, namespace, objects)
-	if err == nil {
-		err = f.dropWildcardToleration(ctx, c, &own)
-	}
+	own, err := f.tryInstallation(ctx, c, objects)
 	if err != nil {
 		return err
 	}
@@ -66,11 +63,25 @@ func (f *fleet) checkAdmission(ctx context.Context, c *cluster) error {
 	if err != nil {
 		return err
 	}
-	if len(test.rejected) > 0 && c.installed { // the test must not block an upgrade
+	if len(test.rejected) > 0 && c.hasIsthmus() { // the test must not block an upgrade
 		f.report(c, "Warning: unless %s is exempt, the connectivity test will fail: %v", test.namespace, test.rejected[0].err)
 		test.rejected = nil
 	}
 	return c.describeRejections(own, test)
+}
+
+// tryInstallation dry-runs the objects of the installation.
+func (f *fleet) tryInstallation(ctx context.Context, c *cluster, objects []*unstructured.Unstructured) (trial, error) {
+	if c.foreign != nil && len(f.Values) == 0 { // the cluster has admitted its objects, which may differ from the chart's defaults
+		return trial{}, nil
+	}
+
+	t, err := f.try(ctx, c, c.ownNamespace(), objects)
+	if err != nil || c.foreign != nil { // its tool adapts nothing
+		return t, err
+	}
+	err = f.dropWildcardToleration(ctx, c, &t)
+	return t, err
 }
 
 func watcherImage(objects []*unstructured.Unstructured) string {
@@ -144,12 +155,13 @@ func (c *cluster) describeRejections(trials ...trial) error {
 	if len(lines) == 0 {
 		return nil
 	}
-	remedy := fmt.Sprintf("allow them in the namespaces %s and %s, or adapt those in %[1]s with --values", namespace, kubeclient.TestNamespace)
+	own, test := c.ownNamespace(), kubeclient.TestNamespace
+	remedy := fmt.Sprintf("allow them in the namespaces %s and %s, or adapt those in %[1]s with --values", own, test)
 	if c.Platform() == kubeclient.AKS {
 		// The help of --excluded-ns speaks of adding namespaces, but those that it omits lose their exemption.
 		remedy = fmt.Sprintf("exempt Isthmus from Deployment Safeguards. The update replaces the list of exemptions, so first read excludedNamespaces with "+
 			"`az aks safeguards show --resource-group GROUP --name CLUSTER`, and repeat them all as EXISTING in "+
-			"`az aks safeguards update --resource-group GROUP --name CLUSTER --excluded-ns EXISTING %s %s`", namespace, kubeclient.TestNamespace)
+			"`az aks safeguards update --resource-group GROUP --name CLUSTER --excluded-ns EXISTING %s %s`", own, test)
 	}
 	return errors.New(strings.Join(append(lines, strings.Join(append([]string{remedy}, notes...), ". ")), "\n"))
 }
@@ -223,6 +235,9 @@ func (c *cluster) objectsToAdmit(ctx context.Context) ([]*unstructured.Unstructu
 	objects, err := planned.render()
 	if err != nil {
 		return nil, err
+	}
+	if c.foreign != nil { // it has no state, and gets its certificates elsewhere
+		return objects, nil
 	}
 	state, err := c.configMap()
 	if err != nil {

@@ -41,7 +41,8 @@ func (c *cluster) render() ([]*unstructured.Unstructured, error) {
 	capabilities.KubeVersion = *version
 	capabilities.KubeVersion.Version = c.Version // with the platform's suffix, as in `helm install`
 	capabilities.APIVersions = append(capabilities.APIVersions, c.APIs...)
-	all, err := chartutil.ToRenderValues(chart, c.withPartners(), chartutil.ReleaseOptions{Name: "isthmus", Namespace: namespace, IsInstall: true}, capabilities)
+	release := chartutil.ReleaseOptions{Name: "isthmus", Namespace: c.ownNamespace(), IsInstall: true}
+	all, err := chartutil.ToRenderValues(chart, c.withPartners(), release, capabilities)
 	if err != nil {
 		return nil, err
 	}

@@ -26,6 +26,7 @@ type cluster struct {
 	uid           string    // of the namespace kube-system; identifies the cluster
 	warmsUpUntil  time.Time // while its new load balancer may not forward yet
 	installed     bool      // by connect, possibly incompletely
+	foreign       *foreign  // the installation, if another tool has made it
 	caPEM         []byte    // the root CAs that its watchers trust
 	expired       bool      // its certificates have expired
 	hasTunnelCert bool      // its tunnel has a certificate
@@ -106,16 +107,7 @@ func (f *fleet) inspect(ctx context.Context, c *cluster) error {
 	}
 	stored, err := c.Client.CoreV1().ConfigMaps(namespace).Get(ctx, stateConfigMap, metav1.GetOptions{})
 	if apierrors.IsNotFound(err) {
-		in := namespace
-		binding, err := c.Client.RbacV1().ClusterRoleBindings().Get(ctx, "isthmus-watcher", metav1.GetOptions{})
-		if err == nil && len(binding.Subjects) > 0 {
-			in = binding.Subjects[0].Namespace // Helm may have used another one
-		}
-		_, err = c.Client.AppsV1().Deployments(in).Get(ctx, "isthmus-watcher", metav1.GetOptions{})
-		if err == nil {
-			return fmt.Errorf("found an installation by kustomize or Helm: keep using that tool, or delete the namespace %s first", in)
-		}
-		return kubeclient.IgnoreNotFound(err)
+		return c.inspectForeign(ctx)
 	}
 	if err != nil {
 		return err
@@ -142,6 +134,17 @@ func (f *fleet) inspect(ctx context.Context, c *cluster) error {
 	_, err = c.Client.CoreV1().Secrets(namespace).Get(ctx, "isthmus-tunnel-tls", metav1.GetOptions{})
 	c.hasTunnelCert = err == nil
 	return kubeclient.IgnoreNotFound(err)
+}
+
+// hasIsthmus reports whether any tool has installed Isthmus.
+func (c *cluster) hasIsthmus() bool { return c.installed || c.foreign != nil }
+
+// ownNamespace returns the namespace in which Isthmus is installed, or would be.
+func (c *cluster) ownNamespace() string {
+	if c.foreign != nil {
+		return c.foreign.namespace
+	}
+	return namespace
 }
 
 // progress returns where lines about a cluster go.

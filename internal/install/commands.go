@@ -26,7 +26,7 @@ func (c *cluster) status(ctx context.Context) (api.Status, error) {
 
 func (c *cluster) podStatus(ctx context.Context, pod string) (s api.Status, err error) {
 	// The command exits with 1 if it finds problems, but its output is still valid.
-	out, err := c.ExecIn(ctx, namespace, pod, statusCommand...)
+	out, err := c.ExecIn(ctx, c.ownNamespace(), pod, statusCommand...)
 	if json.Unmarshal(out, &s) != nil {
 		return s, fmt.Errorf("its watcher does not respond: %w", err)
 	}

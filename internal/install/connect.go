@@ -3,7 +3,7 @@
 // clusters only through their API servers.
 //
 // The state that the next run needs is stored in the cluster itself (state.go). Every step is idempotent, so an interrupted command
-// resumes when it is run again.
+// resumes when it is run again. An installation by Helm or kustomize is read from its objects, and never changed (foreign.go).
 package install
 
 import (
@@ -63,6 +63,9 @@ type fleet struct {
 func Connect(ctx context.Context, o Options) error {
 	f, err := openFleet(ctx, o)
 	if err != nil {
+		return err
+	}
+	if err := f.refuseForeign(); err != nil {
 		return err
 	}
 	if err := f.prepare(true); err != nil {
@@ -163,6 +166,9 @@ func DryRun(ctx context.Context, o Options, dir string) error {
 	if err != nil {
 		return err
 	}
+	if err := f.refuseForeign(); err != nil { // applying the manifests would overwrite it
+		return err
+	}
 	f.readOnly = true
 	if err := f.prepare(false); err != nil {
 		return err
@@ -240,12 +246,16 @@ func Test(ctx context.Context, o Options) error {
 		return errors.New("the test needs at least two clusters: add another --context")
 	}
 	for _, c := range f.clusters {
-		if !c.installed {
-			return fmt.Errorf("%s: Isthmus is not installed, or was not installed by `isthmus connect`", c.Name)
+		if !c.hasIsthmus() {
+			return &clusterError{c, errNotInstalled}
 		}
 	}
-	return runSteps(ctx, f.inParallel(f.chooseDNS), f.inParallel(f.awaitPeers), f.testConnectivity(testTimeout))
+
+	err = runSteps(ctx, f.inParallel(f.chooseDNS), f.inParallel(f.awaitPeers), f.testConnectivity(testTimeout))
+	return f.addForeignHint(err)
 }
+
+var errNotInstalled = errors.New("no installation of Isthmus found: check --context")
 
 // names returns the names of the clusters.
 func (f *fleet) names() []string {

@@ -288,8 +288,7 @@ func TestDryRun(t *testing.T) {
 
 	// Helm's release may be in another namespace. Two would take the ClusterRoleBinding from each other.
 	require.NoError(t, c.Client().CoreV1().ConfigMaps("isthmus").Delete(t.Context(), stateConfigMap, metav1.DeleteOptions{}))
-	_, err = openFleet(t.Context(), o)
-	require.ErrorContains(t, err, "delete the namespace isthmus first")
+	require.ErrorContains(t, Connect(t.Context(), o), "connect would overwrite what helm template has installed in the namespace isthmus")
 	bindings := c.Client().RbacV1().ClusterRoleBindings()
 	binding, err := bindings.Get(t.Context(), "isthmus-watcher", metav1.GetOptions{})
 	require.NoError(t, err)
@@ -301,8 +300,7 @@ func TestDryRun(t *testing.T) {
 	watchers.ObjectMeta = metav1.ObjectMeta{Name: watchers.Name, Namespace: "default"}
 	_, err = c.Client().AppsV1().Deployments("default").Create(t.Context(), watchers, metav1.CreateOptions{})
 	require.NoError(t, err)
-	_, err = openFleet(t.Context(), o)
-	require.ErrorContains(t, err, "delete the namespace default first")
+	require.ErrorContains(t, Connect(t.Context(), o), "has installed in the namespace default")
 
 	o.Kubeconfig = kubeconfig(t, c.ServiceAccount("isthmus", "isthmus-agent"))
 	require.ErrorContains(t, Connect(t.Context(), o), "use an account with cluster-admin permissions")

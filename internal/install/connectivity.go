@@ -111,7 +111,9 @@ func (f *fleet) testConnectivity(limit time.Duration) func(context.Context) erro
 }
 
 func (f *fleet) site(c *cluster) *verify.Site {
-	return &verify.Site{Cluster: &c.Cluster, Progress: f.progress(c), Values: c.values, NeedsDNSConfig: c.needsDNSConfig()}
+	return &verify.Site{
+		Cluster: &c.Cluster, Progress: f.progress(c), Namespace: c.ownNamespace(), Values: c.values, NeedsDNSConfig: c.needsDNSConfig(),
+	}
 }
 
 func (f *fleet) probeOthers(ctx context.Context, from *cluster, limit time.Duration) error {

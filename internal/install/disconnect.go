@@ -24,7 +24,8 @@ import (
 )
 
 // Disconnect uninstalls Isthmus from the clusters, and removes their services from the remaining ones. It first warns of
-// private clusters that lose their last relay, and of zones that are delegated to the clusters.
+// private clusters that lose their last relay, and of zones that are delegated to the clusters. If another tool has installed one of
+// them, it changes nothing, and prints the steps for that tool.
 func Disconnect(ctx context.Context, o Options) error {
 	f, err := openFleet(ctx, o)
 	if err != nil {
@@ -45,12 +46,15 @@ func Disconnect(ctx context.Context, o Options) error {
 	}
 	var left []string
 	for _, c := range f.clusters {
-		if c.installed || all[c.Name].Context == c.Context { // not one that only has the same name
+		if c.hasIsthmus() || all[c.Name].Context == c.Context { // not one that only has the same name
 			left = append(left, c.Name)
 		}
 	}
 	cutsOff := f.warnOfLastRelays(f.privateClusters(ctx, all), all, left)
 	isDelegated := f.warnOfDelegations(ctx)
+	if slices.ContainsFunc(f.clusters, func(c *cluster) bool { return c.foreign != nil }) {
+		return f.printUninstallSteps()
+	}
 	if o.DryRun {
 		_, err := fmt.Fprintf(f.Out, "Dry run: Isthmus would be uninstalled from %s.\n", strings.Join(f.names(), ", "))
 		return err
@@ -200,8 +204,8 @@ func Retire(ctx context.Context, o Options, name string, undo bool, do func(file
 	switch {
 	case c.Name == name:
 		return fmt.Errorf("the context %s points to %s itself: use another cluster's context, or run `isthmus disconnect`", c.Context, name)
-	case !c.installed:
-		return fmt.Errorf("%s: Isthmus is not installed, or was not installed by `isthmus connect`", c.Name)
+	case !c.hasIsthmus():
+		return &clusterError{c, errNotInstalled}
 	}
 	if _, err := os.Stat(o.PKI.CAKey()); err != nil {
 		return fmt.Errorf("the root CA's key is required: %w: set --pki to its directory", err)
@@ -222,6 +226,10 @@ func Retire(ctx context.Context, o Options, name string, undo bool, do func(file
 	}
 	if err != nil || failed != nil || undo {
 		return cmp.Or(failed, kubeclient.AddRemedy(err))
+	}
+	if c.foreign != nil {
+		fmt.Fprintf(f.Out, "If gossip.join in %s or another cluster has the address of %s, remove it with %s\n",
+			c.Name, name, c.foreign.tool())
 	}
 	return f.removeMembers(ctx, []string{name})
 }

@@ -92,10 +92,10 @@ func (c *cluster) hasServiceLB() bool {
 
 // warnOfDifferentPublish reports clusters whose name servers would disagree. It is no error, because a change may be rolled out in turn.
 func (f *fleet) warnOfDifferentPublish() {
-	first := f.clusters[0]
-	for _, c := range f.clusters[1:] {
-		if fmt.Sprint(values.Publish.Get(c.values)) != fmt.Sprint(values.Publish.Get(first.values)) {
-			f.report(c, "Warning: publish differs from that of %s: give all clusters the same with --values", first.Name)
+	known := slices.DeleteFunc(slices.Clone(f.clusters), func(c *cluster) bool { return c.foreign != nil })
+	for _, c := range known {
+		if fmt.Sprint(values.Publish.Get(c.values)) != fmt.Sprint(values.Publish.Get(known[0].values)) {
+			f.report(c, "Warning: publish differs from that of %s: give all clusters the same with --values", known[0].Name)
 		}
 	}
 }
@@ -120,7 +120,7 @@ func (f *fleet) awaitNameServers(ctx context.Context, c *cluster) error {
 }
 
 func (c *cluster) readNameServerAddresses(ctx context.Context) error {
-	service, err := c.Client.CoreV1().Services(namespace).Get(ctx, nameServerService, metav1.GetOptions{})
+	service, err := c.Client.CoreV1().Services(c.ownNamespace()).Get(ctx, nameServerService, metav1.GetOptions{})
 	if err != nil {
 		return err
 	}

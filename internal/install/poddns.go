@@ -71,7 +71,8 @@ func (f *fleet) setUpDNS(ctx context.Context, c *cluster) error {
 }
 
 func (f *fleet) dns(c *cluster) *dnsforward.Editor {
-	return &dnsforward.Editor{Cluster: &c.Cluster, Progress: f.progress(c), Namespace: namespace, Zones: values.ForwardedZones(c.values)}
+	zones := values.ForwardedZones(c.values)
+	return &dnsforward.Editor{Cluster: &c.Cluster, Progress: f.progress(c), Namespace: c.ownNamespace(), Zones: zones}
 }
 
 // forwarderName is the name of the chart's objects for dnsForwarding.

@@ -25,8 +25,13 @@ func Check(ctx context.Context, o Options) error {
 		return err
 	}
 	f.readOnly = true
-	if f.Image == "" && !slices.ContainsFunc(f.clusters, func(c *cluster) bool { return c.installed }) {
+	if f.Image == "" && !slices.ContainsFunc(f.clusters, (*cluster).hasIsthmus) {
 		f.Image = cmp.Or(f.Released, "registry.example.com/isthmus:unknown")
+	}
+	for _, c := range f.clusters {
+		if c.foreign != nil {
+			c.values = basicValues(c.values)
+		}
 	}
 	if err := f.chooseValues(true); err != nil {
 		return err
@@ -37,7 +42,9 @@ func Check(ctx context.Context, o Options) error {
 		if err := errors.Join(f.moveProxyPassword(c), f.applyNoTunnel(c), c.chooseTunnel(), f.chooseSecurity(c)); err != nil {
 			return err
 		}
-		f.choosePermissions(c)
+		if c.foreign == nil {
+			f.choosePermissions(c)
+		}
 	}
 	if err := f.preflight(ctx); err != nil {
 		return err
@@ -82,12 +89,15 @@ func (f *fleet) checkNodes(_ context.Context, c *cluster) error {
 
 // checkRouted refuses the changes after which nothing would write the EndpointSlices of routed Services.
 func (f *fleet) checkRouted(ctx context.Context, c *cluster) error {
+	imports, given := values.ImportServices.Lookup(c.values)
 	switch {
+	case c.foreign != nil && given && !imports:
+		return c.RefuseWhileRouted(ctx, "importServices: false")
 	case !c.installed:
 		return nil
-	case f.Downgrade:
+	case f.Downgrade && !f.readOnly: // check sets Downgrade only to accept any version
 		return c.RefuseWhileRouted(ctx, "a rollback")
-	case values.ImportServices.Get(c.previous.values) && !values.ImportServices.Get(c.values):
+	case values.ImportServices.Get(c.previous.values) && !imports:
 		return c.RefuseWhileRouted(ctx, "importServices: false")
 	}
 	return nil

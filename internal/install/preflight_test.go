@@ -66,3 +66,16 @@ func TestAddressHint(t *testing.T) {
 		require.Contains(t, c.addressHint(), want)
 	}
 }
+
+func TestCheckIsNoRollback(t *testing.T) {
+	routed := &corev1.Service{ObjectMeta: metav1.ObjectMeta{
+		Name: "orders", Namespace: "shop", Annotations: map[string]string{"isthmus.dev/backend": "orders-pods"},
+	}}
+	c, _ := fakeCluster(t, "west", routed)
+	c.installed = true
+	f := &fleet{Options: Options{Downgrade: true}}
+	require.ErrorContains(t, f.checkRouted(t.Context(), c), "a rollback would leave routed Services without endpoints")
+
+	f.readOnly = true
+	require.NoError(t, f.checkRouted(t.Context(), c))
+}

@@ -118,7 +118,7 @@ var urlPassword = regexp.MustCompile(`^(\w+://)?[^:/]*:([^/]|/[^/]).*@`)
 
 // chooseZones gives new clusters the zones of the installed ones. A name must resolve in all clusters alike.
 func (f *fleet) chooseZones() error {
-	first := f.clusters[max(0, slices.IndexFunc(f.clusters, func(c *cluster) bool { return c.installed }))]
+	first := f.clusters[max(0, slices.IndexFunc(f.clusters, (*cluster).hasIsthmus))]
 	shared, given := values.AgentZones.Lookup(first.values)
 	for _, c := range f.clusters {
 		if _, found := values.AgentZones.Lookup(c.values); !found && given {

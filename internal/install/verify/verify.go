@@ -3,6 +3,7 @@
 package verify
 
 import (
+	"cmp"
 	"context"
 	"encoding/base64"
 	"encoding/json"
@@ -11,6 +12,7 @@ import (
 	"net"
 	"net/http"
 	"net/netip"
+	"os"
 	"slices"
 	"strings"
 	"time"
@@ -31,6 +33,7 @@ import (
 type Site struct {
 	*kubeclient.Cluster
 	kubeclient.Progress
+	Namespace      string         // of its installation
 	Values         map[string]any // of its installation
 	NeedsDNSConfig bool           // its Pods must name the agents
 }
@@ -69,6 +72,7 @@ spec:
         - name: hello
           image: IMAGE
           args: [hello, --name, CLUSTER]
+          env: [{name: AGENTS_NAMESPACE, value: "OWN_NAMESPACE"}] # not a flag, which older images would refuse
           readinessProbe: {httpGet: {path: /, port: 8080}, periodSeconds: 1}
           livenessProbe: {httpGet: {path: /, port: 8080}, timeoutSeconds: 10}
           resources: {requests: {cpu: 10m, memory: 16Mi}, limits: {memory: 128Mi}} # the server and a client
@@ -84,7 +88,7 @@ func (s *Site) testHost(service string) string {
 
 // StartServer deploys the test server and waits until it is available. clients are the clusters under test.
 func (s *Site) StartServer(ctx context.Context, clients []string) error {
-	watchers, err := s.Client.AppsV1().Deployments(kubeclient.Namespace).Get(ctx, "isthmus-watcher", metav1.GetOptions{})
+	watchers, err := s.Client.AppsV1().Deployments(s.Namespace).Get(ctx, "isthmus-watcher", metav1.GetOptions{})
 	if err != nil {
 		return err
 	}
@@ -111,7 +115,7 @@ func (s *Site) StartServer(ctx context.Context, clients []string) error {
 // PlannedObjects returns the test server's objects as far as they are known before Isthmus is installed. podFields is YAML for the
 // Pod's spec.
 func (s *Site) PlannedObjects(image string, clients []string, podFields string) ([]*unstructured.Unstructured, error) {
-	manifests := strings.NewReplacer("IMAGE", image, "CLUSTER", s.Name).Replace(testManifests)
+	manifests := strings.NewReplacer("IMAGE", image, "CLUSTER", s.Name, "OWN_NAMESPACE", s.Namespace).Replace(testManifests)
 	objects, err := kubeclient.DecodeObjects([]byte(manifests + "      " + strings.ReplaceAll(podFields, "\n", "\n      ")))
 	if err != nil {
 		return nil, err
@@ -136,7 +140,7 @@ func (s *Site) ServerObjects(ctx context.Context, image string, clients []string
 	}
 	for _, pull := range values.ImagePullSecrets.Get(s.Values) {
 		name, _, _ := unstructured.NestedString(pull.(map[string]any), "name") // the chart's schema refuses others
-		secret, err := s.Client.CoreV1().Secrets(kubeclient.Namespace).Get(ctx, name, metav1.GetOptions{})
+		secret, err := s.Client.CoreV1().Secrets(s.Namespace).Get(ctx, name, metav1.GetOptions{})
 		if err != nil {
 			return nil, err
 		}
@@ -333,8 +337,9 @@ func Call(ctx context.Context, host string) (r Reply) {
 	var err error
 	if r.Addresses, err = net.DefaultResolver.LookupHost(ctx, host+"."); err != nil {
 		r.Problem = err.Error()
+		address := "isthmus-dns." + cmp.Or(os.Getenv("AGENTS_NAMESPACE"), kubeclient.Namespace) + ".svc:53"
 		agents := &net.Resolver{PreferGo: true, Dial: func(ctx context.Context, network, _ string) (net.Conn, error) {
-			return (&net.Dialer{Timeout: 2 * time.Second}).DialContext(ctx, network, "isthmus-dns.isthmus.svc:53")
+			return (&net.Dialer{Timeout: 2 * time.Second}).DialContext(ctx, network, address)
 		}}
 		if _, err := agents.LookupHost(ctx, host+"."); err != nil {
 			r.Agents = err.Error()

@@ -1,0 +1,142 @@
+package install
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"regexp"
+	"strings"
+
+	"github.com/isthmus-dns/isthmus/internal/install/values"
+)
+
+// The steps in this file are also in deploy/README.md, and those for Helm in deploy/templates/NOTES.txt.
+
+// manualStep is an instruction to the administrator, and its commands.
+type manualStep struct {
+	text     string
+	commands []string
+}
+
+func newStep(text string, commands ...string) manualStep { return manualStep{text, commands} }
+
+// printUninstallSteps prints how to uninstall the foreign installations. Unless this is a dry run, it returns an error, so that a script
+// does not go on as if Isthmus were gone.
+func (f *fleet) printUninstallSteps() error {
+	var others []string
+	for _, c := range f.clusters {
+		if c.foreign == nil {
+			others = append(others, "--context "+shellQuote(c.Context))
+			continue
+		}
+
+		fmt.Fprintf(f.Out, "Isthmus in %s is managed with %s. Uninstall it in this order:\n\n", c.Name, c.foreign.tool())
+		for i, step := range c.uninstallSteps() {
+			fmt.Fprintf(f.Out, "%d. %s\n", i+1, step.text)
+			for _, command := range step.commands {
+				fmt.Fprintf(f.Out, "       %s\n", command)
+			}
+		}
+		fmt.Fprintln(f.Out)
+	}
+	if len(others) > 0 {
+		fmt.Fprintf(f.Out, "For the remaining clusters, run `isthmus disconnect %s`.\n", strings.Join(others, " "))
+	}
+
+	if f.DryRun {
+		return nil
+	}
+	return errors.New("nothing was changed, because disconnect removes only what connect has installed: follow the steps above")
+}
+
+// uninstallSteps returns the steps in an order that keeps the cluster's Services and its DNS working.
+func (c *cluster) uninstallSteps() []manualStep {
+	steps := []manualStep{
+		newStep("Convert routed Services back, or they lose all endpoints. If Git has their manifests, convert those with -f first.",
+			"isthmus failover disable --all-routed --context "+shellQuote(c.Context)),
+		newStep("If the dnsConfig of Pods names the agents, remove it and their dnsPolicy, or they will resolve no name."),
+	}
+
+	switch i := c.foreign; {
+	case i.fluxRelease.Name != "": // it keeps running, and uninstalls the release
+	case i.fluxKustomization.Name != "":
+		steps = append(steps, newStep("Suspend Flux, which would revert the next steps. Remove Isthmus from Git before you resume it.",
+			fmt.Sprintf("flux --context %s -n %s suspend kustomization %s",
+				shellQuote(c.Context), i.fluxKustomization.Namespace, i.fluxKustomization.Name)))
+	case i.argoApplication != "":
+		steps = append(steps, newStep("Delete the Argo CD application "+i.argoApplication+", which would revert the next steps, "+
+			"but keep its objects: with --cascade=false, or preserveResourcesOnDeletion in its ApplicationSet."))
+	}
+
+	// Unless watcher.yaml was read, c.Name comes from the context, and could be the name of another cluster.
+	name := cmp.Or(values.Cluster.Get(c.values), "CLUSTER")
+	steps = append(steps, c.restoreDNSStep())
+	steps = append(steps, c.deleteSteps(name)...)
+	return append(steps, newStep("Retire the cluster, or the others keep its services for 24 hours. OTHER is the context of one of them.",
+		"isthmus retire "+shellQuote(name)+" --context OTHER"))
+}
+
+// removeForwardingPatch makes the forwarder remove the zones. Unlike dnsForwarding.remove, it needs neither the chart nor the values.
+const removeForwardingPatch = `[{"op": "add", "path": "/spec/template/spec/containers/0/args/-", "value": "--remove"}]`
+
+func (c *cluster) restoreDNSStep() manualStep {
+	zones := strings.Join(values.ForwardedZones(c.values), " and ")
+	remove := "Remove the forwarding of " + zones + " from the cluster DNS, or those queries will time out"
+	inOwn := c.kubectl() + " -n " + c.foreign.namespace
+	awaitForwarder := inOwn + " rollout status deployment " + forwarderName + " --timeout=5m"
+
+	switch i := c.foreign; {
+	case i.isClusterDNS:
+		return newStep("Start CoreDNS again, or the cluster will have no DNS.",
+			c.kubectl()+" -n kube-system scale deployment coredns --replicas=2",
+			c.kubectl()+" -n kube-system rollout status deployment coredns --timeout=5m")
+	case !i.hasForwarder:
+		return newStep(remove + ` (deploy/README.md, "Remove DNS forwarding").`)
+	case i.fluxRelease.Name != "":
+		return newStep(remove+": set dnsForwarding.remove to true for this cluster alone. After Flux has applied that, run:",
+			awaitForwarder)
+	}
+	return newStep(remove+".", inOwn+" patch deployment "+forwarderName+" --type json -p '"+removeForwardingPatch+"'", awaitForwarder)
+}
+
+func (c *cluster) deleteSteps(name string) []manualStep {
+	i := c.foreign
+	var objects manualStep
+	switch {
+	case i.fluxRelease.Name != "":
+		objects = newStep("Remove the HelmRelease " + i.fluxRelease.String() + " from Git, and wait until Flux has uninstalled it.")
+	case i.release != "":
+		objects = newStep("Uninstall the release.",
+			fmt.Sprintf("helm uninstall %s -n %s --kube-context %s", i.release, i.namespace, shellQuote(c.Context)))
+	case i.fromChart:
+		objects = newStep("Delete the objects. CHART and VALUES are those that you have installed.",
+			fmt.Sprintf("helm template isthmus CHART -n %s -f VALUES --set cluster=%s | %s delete --ignore-not-found -f -",
+				i.namespace, shellQuote(name), c.kubectl()))
+	default:
+		return []manualStep{newStep("Delete the objects and their namespace. OVERLAY is the directory that you have applied.",
+			c.kubectl()+" delete -k OVERLAY")}
+	}
+
+	if i.namespace == namespace {
+		return []manualStep{objects, newStep("If that has succeeded, delete the namespace, which holds the state and the certificates.",
+			c.kubectl()+" delete --ignore-not-found namespace "+namespace)}
+	}
+
+	// Other software may share any other namespace.
+	remove := c.kubectl() + " -n " + i.namespace + " delete "
+	return []manualStep{objects, newStep("If that has succeeded, delete the virtual IPs and the state, and then your Secrets for Isthmus.",
+		remove+"services,endpointslices -l app.kubernetes.io/managed-by=isthmus",
+		remove+"--ignore-not-found lease/isthmus-watcher configmap/isthmus-epoch")}
+}
+
+func (c *cluster) kubectl() string { return "kubectl --context " + shellQuote(c.Context) }
+
+// plainWord matches what a shell takes literally.
+var plainWord = regexp.MustCompile(`^[\w@:/.,+=-]+$`)
+
+func shellQuote(word string) string {
+	if plainWord.MatchString(word) {
+		return word
+	}
+	return "'" + strings.ReplaceAll(word, "'", `'\''`) + "'"
+}
