@@ -35,6 +35,9 @@ func TestHelpIsComplete(t *testing.T) {
 			require.NotEmpty(t, cmd.Short)
 			require.Contains(t, cmd.Example, cmd.CommandPath(), "example")
 			require.True(t, cmd.HasFlags() || !cmd.DisableFlagParsing, "register the flags with newCoreDNSFlags")
+			if cmd.Hidden {
+				require.Nil(t, cmd.Flags().Lookup("context"), "test/clusters finds the commands with --context in docs/cli.md")
+			}
 			for _, f := range collect(cmd.Flags().VisitAll) {
 				require.NotEmpty(t, f.Usage, "--%s", f.Name)
 				require.NotContains(t, f.Usage, "`", "--%s: the help would print the quoted text as the flag's type", f.Name)

@@ -311,10 +311,15 @@ func (s shop) testHelmUninstall(t *testing.T) {
 	_, err := helm("install --create-namespace " + release)
 	require.NoError(t, err)
 	s.east.kubectl(t, "-n shop annotate service orders isthmus.dev/backend=orders-pods")
+	var refusal string
 	for _, args := range []string{"upgrade " + release + " --set importServices=false", "uninstall isthmus"} {
+		refusal, err = helm(args)
+		require.Error(t, err, refusal)
+		require.Contains(t, refusal, "isthmus failover disable --all-routed", args)
+	}
+	for _, args := range []string{strings.TrimPrefix(findRepairCommand(t, refusal), "helm "), "upgrade " + release} {
 		out, err := helm(args)
-		require.Error(t, err, out)
-		require.Contains(t, out+err.Error(), "isthmus failover disable --all-routed", args)
+		require.NoError(t, err, out)
 	}
 	s.east.kubectl(t, "get clusterrole isthmus-import")
 	s.run(t, "failover disable --all-routed --context east")
