@@ -16,8 +16,6 @@ import (
 	"sync"
 	"time"
 
-	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
-
 	"github.com/isthmus-dns/isthmus/internal/bugreport/redact"
 	"github.com/isthmus-dns/isthmus/internal/install/kubeclient"
 )
@@ -110,15 +108,6 @@ func printSummary(out io.Writer, file string, missing []string) {
 	}
 	fmt.Fprintf(out, "Wrote %s. It has no Secrets or values of environment variables,\n", file)
 	fmt.Fprintln(out, "but it names your clusters, Services, clients and addresses: read it before you share it.")
-}
-
-// findNamespace returns the namespace of the watchers' service account, because Helm installs into any.
-func (r *report) findNamespace(ctx context.Context) string {
-	binding, err := r.cluster.Client.RbacV1().ClusterRoleBindings().Get(ctx, "isthmus-watcher", metav1.GetOptions{})
-	if err != nil || len(binding.Subjects) == 0 { // the lists report what is wrong
-		return kubeclient.Namespace
-	}
-	return cmp.Or(binding.Subjects[0].Namespace, kubeclient.Namespace)
 }
 
 // addVersions adds those of the CLI and the API server. The lists of Pods and nodes, and the watchers' status, have the others.

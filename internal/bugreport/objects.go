@@ -2,6 +2,7 @@ package bugreport
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"fmt"
 	"slices"
@@ -20,6 +21,7 @@ import (
 	"github.com/isthmus-dns/isthmus/discovery/export"
 	"github.com/isthmus-dns/isthmus/discovery/kube"
 	"github.com/isthmus-dns/isthmus/internal/bugreport/redact"
+	"github.com/isthmus-dns/isthmus/internal/install/kubeclient"
 	"github.com/isthmus-dns/isthmus/internal/routed"
 )
 
@@ -66,7 +68,8 @@ type listing struct {
 func (r *report) addObjects(ctx context.Context, cliVersion string) {
 	ctx, cancel := context.WithTimeout(ctx, objectsTimeout)
 	defer cancel()
-	r.namespace = r.findNamespace(ctx)
+	namespace, _ := r.cluster.FindNamespace(ctx) // the lists report what is wrong
+	r.namespace = cmp.Or(namespace, kubeclient.Namespace)
 
 	independent := slices.Concat(r.installationListings(), clusterListings())
 	ordered := serviceListings()

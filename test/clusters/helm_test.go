@@ -42,6 +42,7 @@ var contextCommands = []contextCommand{
 	{"check --context west --values DIR/values.yaml", `west: ok`, shop.requireSuccess},
 	{"connect --context west --image example.com/isthmus:v2", `what Helm has installed in the namespace edge`, shop.requireRefusal},
 	{"disconnect --context west", `helm uninstall mesh -n edge`, shop.requireRefusal},
+	{"bug-report --context west --output DIR/report.tar.gz", `report\.tar\.gz`, shop.requireSuccess},
 	{"revoke partner --context west", `Revoked: `, shop.requireSuccess},
 	{"retire east --context west --yes", `east is retired`, shop.requireSuccess},
 }
