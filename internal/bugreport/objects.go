@@ -47,6 +47,7 @@ var installedResources = []string{
 	"configmaps.v1.", services, "serviceaccounts.v1.", "resourcequotas.v1.", "deployments.v1.apps", "daemonsets.v1.apps",
 	"replicasets.v1.apps", "jobs.v1.batch", "horizontalpodautoscalers.v2.autoscaling", "poddisruptionbudgets.v1.policy",
 	"roles" + rbac, "rolebindings" + rbac, "certificates.v1.cert-manager.io",
+	"servicemonitors.v1.monitoring.coreos.com", "prometheusrules.v1.monitoring.coreos.com",
 }
 
 // listing is one request for objects, and the file that they become.
@@ -110,7 +111,8 @@ func (r *report) installationListings() []*listing {
 		{file: "installation/pods.txt", resource: pods, namespace: own, labels: others, line: r.sample.offer},
 		{file: "installation/agents.txt", resource: pods, namespace: own, labels: agents, line: r.sample.offer},
 		{file: "installation/state.yaml", resource: "configmaps.v1.", namespace: own, fields: "metadata.name=" + kube.EpochName},
-		{file: "installation/events.yaml", resource: events, namespace: own},
+		{file: "installation/warnings.yaml", resource: events, namespace: own, fields: "type=Warning"}, // the others could crowd them out
+		{file: "installation/events.yaml", resource: events, namespace: own, fields: "type!=Warning"},
 		{file: "installation/endpointslices.yaml", resource: endpointSlices, namespace: own},
 		{file: "installation/leases.yaml", resource: "leases.v1.coordination.k8s.io", namespace: own},
 		{file: "installation/networkpolicies.yaml", resource: "networkpolicies.v1.networking.k8s.io", namespace: own},
@@ -130,8 +132,13 @@ func (r *report) installationListings() []*listing {
 	return append(all,
 		&listing{file: "kube-system/pods.txt", resource: pods, namespace: system, labels: componentSelector(), line: r.sample.offer},
 		&listing{file: "kube-system/deployments.yaml", resource: "deployments.v1.apps", namespace: system, labels: installedLabel},
+		&listing{file: "kube-system/warnings.yaml", resource: events, namespace: system, fields: "type=Warning", keep: isAboutOwnPod},
 		&listing{file: "kube-system/configmaps.yaml", resource: "configmaps.v1.", namespace: system, labels: installedLabel},
 	)
+}
+
+func isAboutOwnPod(event *unstructured.Unstructured) bool {
+	return strings.HasPrefix(event.GetName(), "isthmus-")
 }
 
 // clusterListings are the nodes, and the objects of Isthmus in all namespaces.

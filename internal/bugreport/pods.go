@@ -134,7 +134,7 @@ func (r *report) addLog(ctx context.Context, p pod, file string, previous bool) 
 	options := &corev1.PodLogOptions{
 		Container: p.component.container, Previous: previous, Timestamps: true, TailLines: new(int64(maxLogLines)),
 	}
-	log, err := r.cluster.Client.CoreV1().Pods(p.Namespace).GetLogs(p.Name, options).Stream(ctx)
+	log, err := r.cluster.StreamLog(ctx, p.Namespace, p.Name, options)
 	if err != nil {
 		r.archive.noteMissing(file, err)
 		return

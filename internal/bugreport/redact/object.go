@@ -24,8 +24,11 @@ const minPassword, minValue = 4, 8
 // maxAnnotation is longer than settings are, and shorter than a tool's copy of an object.
 const maxAnnotation = 256
 
-// secretWords end the names of fields, flags and variables that hold a credential.
-const secretWords = `password|passwd|passphrase|token|secret|credentials?|authorization|(?:api|access|private)[-_]?key`
+// secretWords end the names of fields, flags and variables that hold a credential. In prose, only credentialWords are followed by one.
+const (
+	credentialWords = `password|passwd|passphrase|token|(?:api|access|private|secret)[-_]?key`
+	secretWords     = credentialWords + `|secret|credentials?|authorization`
+)
 
 var (
 	secretName = regexp.MustCompile(`(?i)(` + secretWords + `)$`)
@@ -99,7 +102,11 @@ func (r *Redactor) redactFields(fields map[string]any) {
 
 func (r *Redactor) redactField(name string, value any) any {
 	switch name {
-	case "env", "extraEnv", "httpHeaders":
+	case "env":
+		if _, isLabel := value.(string); !isLabel {
+			return r.redactVariables(value)
+		}
+	case "extraEnv", "httpHeaders":
 		return r.redactVariables(value)
 	case "extraObjects": // they may be Secrets, or templates of them
 		return Mark

@@ -44,6 +44,9 @@ func TestObject(t *testing.T) {
 		"invalid YAML":        {configMap("values.yaml", "extraEnv: [{value: 4711"), "invalid YAML"},
 		"unknown file":        {configMap("PIN", "4711"), "PIN"},
 		"binary file":         {`{kind: ConfigMap, binaryData: {east: "4711"}}`, "east"},
+		"Corefile with tabs":  {configMap("Corefile", "secret\ta.\t4711\nerrors"), "errors"},
+		"YAML in a string":    {`{metadata: {annotations: {proxy.istio.io/config: "API_TOKEN: 4711"}}}`, "API_TOKEN"},
+		"flags in a script":   {`{command: [sh, -c, "a --db-password 4711 --secret-key=4711 --verbose"]}`, "--verbose"},
 		"Corefile":            {configMap("Corefile", ". {\n  tsig {\n    secret a. 4711\n  }\n  errors\n}"), "errors"},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -66,6 +69,8 @@ image: example.com:5000/isthmus:v1@sha256:0123
 imageID: docker-pullable://example.com/isthmus@sha256:0123
 secret:
   secretName: isthmus-watcher-tls
+selector:
+  env: prod
 url: http://proxy:3128
 `
 	require.Equal(t, object, redacted(t, &Redactor{}, object))
@@ -74,6 +79,7 @@ url: http://proxy:3128
 func TestText(t *testing.T) {
 	r := &Redactor{}
 	redacted(t, r, `env: [{name: HTTPS_PROXY, value: "http://me:open%20sesame@proxy"}, {name: A, value: 'long "value"'},
+  {name: USE_TOKEN, value: "true"}, {name: B_TOKEN, value: "8080"}, {name: HTTP_PROXY, value: "http://k3y-as-user:@proxy"},
   {name: GOGC, value: "25"}, {name: OTEL_SERVICE_NAME, value: isthmus-tunnel}]`)
 	const begin, end = "-----BEGIN EC PRIVATE KEY-----", "-----END EC PRIVATE KEY-----"
 	for text, want := range map[string]string{
@@ -87,6 +93,8 @@ func TestText(t *testing.T) {
 		"isthmus-tunnel has 25 links":               "isthmus-tunnel has 25 links",
 		begin + "\nMHcC\n" + end + "\nnext":         "REDACTED\nnext",
 		`{"a":"` + begin + `\nMHcC","b":"next"}`:    `{"a":"REDACTED","b":"next"}`,
+		`{"ready":true,"port":8080}`:                `{"ready":true,"port":8080}`,
+		"rejects the password of k3y-as-user":       "rejects the password of REDACTED",
 		"tls.key: LS0tLS1CRUdJTiBFQyBQUklW":         "tls.key: REDACTED",
 	} {
 		require.Equal(t, want, r.Text(text))

@@ -24,9 +24,12 @@ var (
 	bareUser     = regexp.MustCompile(`(^|[\s"'=])[\w.%@-]+:[^\s"/](?:[^\s"\\]|\\.)*@(sha256:)?`)
 	secretFlag   = regexp.MustCompile(`(?i)((?:` + secretWords + `)=(?:\\?")?)(?:(?:basic|bearer) )?[^\s"\\&]+`)
 	secretField  = regexp.MustCompile(`(?i)((?:` + secretWords + `)\\?": ?\\?")[^"\\]+`)
+	secretInText = regexp.MustCompile(`(?i)((?:` + credentialWords + `): +|--[\w-]*(?:` + secretWords + `) +)[^\s"\\]+`)
 	secretHeader = regexp.MustCompile(`(?i)(authorization: *(?:basic|bearer) +)[^\s"\\]+`)
 	// secretDirective matches the lines of a Corefile with which plugins such as tsig take a key.
-	secretDirective = regexp.MustCompile(`^(\s*(?:secret|credentials|aws_access_key|token) +)[^\s:=].*`)
+	secretDirective = regexp.MustCompile(`^(\s*(?:secret|credentials|aws_access_key|token)[ \t]+)[^\s:=].*`)
+	// ordinaryValue matches values that reports and logs are full of.
+	ordinaryValue = regexp.MustCompile(`(?i)^(true|false|null|\d{1,7})$`)
 )
 
 // hints are in each line that one of the patterns for secretWords matches. Regular expressions alone would take minutes for large logs.
@@ -60,7 +63,7 @@ func dropPatterns(text string) string {
 		}
 		lower := strings.ToLower(line)
 		if slices.ContainsFunc(hints, func(hint string) bool { return strings.Contains(lower, hint) }) {
-			for _, pattern := range []*regexp.Regexp{secretFlag, secretField, secretHeader, secretDirective} {
+			for _, pattern := range []*regexp.Regexp{secretFlag, secretField, secretInText, secretHeader, secretDirective} {
 				line = pattern.ReplaceAllString(line, "${1}"+Mark)
 			}
 		}
@@ -102,7 +105,8 @@ func (r *Redactor) rememberVariable(name, value string) {
 
 // rememberPassword takes the USER:PASSWORD of a URL.
 func (r *Redactor) rememberPassword(user string) {
-	_, password, _ := strings.Cut(user, ":")
+	name, password, _ := strings.Cut(user, ":")
+	r.remember(name, minValue) // it may be an API key
 	r.remember(password, minPassword)
 
 	decoded, err := url.PathUnescape(user)
@@ -115,7 +119,7 @@ func (r *Redactor) rememberPassword(user string) {
 }
 
 func (r *Redactor) remember(value string, minLength int) {
-	if len(value) < minLength || ownName.MatchString(value) || strings.Contains(Mark, value) {
+	if len(value) < minLength || ownName.MatchString(value) || ordinaryValue.MatchString(value) || strings.Contains(Mark, value) {
 		return
 	}
 	quoted := strconv.Quote(value) // as logs have it

@@ -18,6 +18,7 @@ import (
 	apierrors "k8s.io/apimachinery/pkg/api/errors"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/client-go/kubernetes/scheme"
+	corev1client "k8s.io/client-go/kubernetes/typed/core/v1"
 	"k8s.io/client-go/tools/portforward"
 	"k8s.io/client-go/tools/remotecommand"
 	"k8s.io/client-go/transport/spdy"
@@ -165,6 +166,15 @@ func (c *Cluster) ExecIn(ctx context.Context, namespace, pod string, command ...
 		err = errors.New(text)
 	}
 	return out.Bytes(), err
+}
+
+// StreamLog reads a container's log until ctx ends. RequestTimeout would cut off the newest lines on a slow link.
+func (c *Cluster) StreamLog(ctx context.Context, namespace, pod string, options *corev1.PodLogOptions) (io.ReadCloser, error) {
+	client, err := corev1client.NewForConfig(c.config)
+	if err != nil {
+		return nil, err
+	}
+	return client.Pods(namespace).GetLogs(pod, options).Stream(ctx)
 }
 
 // ForwardPort calls f with a local address that is forwarded to a port of one of the cluster's watchers.
