@@ -29,7 +29,7 @@ const retireTimeout = 30 * time.Second
 // aliveWarning says what stops if a running cluster is retired.
 const aliveWarning = `warning: %[1]s is alive: it has sent a heartbeat in the last 30 s. If you retire it:
   * remote clusters stop using its services, and their open connections to it are reset
-  * its clients lose all remote services and .global names, and its Services no longer fail over
+  * its clients lose the remote services behind the tunnel, and its Services no longer fail over
 To move its traffic, run "isthmus drain %[1]s" instead. To remove Isthmus from it, run "isthmus disconnect".
 `
 

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"maps"
 	"math/rand/v2"
+	"net"
 	"sync"
 	"testing"
 	"testing/synctest"
@@ -229,5 +230,27 @@ func TestHeartbeatsReportAPIOutage(t *testing.T) {
 		require.InDelta(t, 25, west.APIDownFor("east").Seconds(), 6)
 		time.Sleep(time.Until(until) + 11*time.Second)
 		require.Zero(t, west.APIDownFor("east"))
+	})
+}
+
+// TestAgentsMissLeaderWithoutAPIServer: its heartbeats say that the cluster is alive, but not that its records are current.
+func TestAgentsMissLeaderWithoutAPIServer(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s, outage := newClusterset(t), time.Now().Add(time.Minute)
+		east := s.start("w0.east", func(w *watcher) {
+			w.publisher.ReportOutagesOf(func() time.Duration { return max(time.Since(outage), 0) })
+		})
+		east.publisher.Update(exports("east"))
+		east.lead(&epochs{})
+		tunnel, err := replica.NewSubscriber(replica.SubscriberConfig{
+			Watchers: []string{"w0.east"}, Identity: s.identities["east"], Table: discovery.NewTable(),
+			Dial: func(ctx context.Context, to replica.Peer) (net.Conn, error) { return s.connect(ctx, to.Addr) },
+		})
+		require.NoError(t, err)
+		go func() { _ = tunnel.Run(t.Context()) }()
+
+		time.Sleep(time.Until(outage) + time.Minute)
+		lastSeen, _ := tunnel.Heard("east")
+		require.WithinDuration(t, outage, lastSeen, 15*time.Second)
 	})
 }

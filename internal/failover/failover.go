@@ -64,7 +64,8 @@ type Options struct {
 	ExternalServices []string // NAMESPACE/NAME patterns
 	// NoPodIdentity reports that the watchers may not list Pods, so that client rules see only the cluster.
 	NoPodIdentity bool
-	// IsRetired reports that the local cluster was retired. Its records are gone, and remote clusters refuse it.
+	// IsRetired reports that the local cluster was retired. Its records are gone, and remote clusters refuse it. Its tunnel Pods still
+	// have the last ones, so routed Services keep them as endpoints for as long as they run.
 	IsRetired bool
 }
 
@@ -109,6 +110,9 @@ type round struct {
 // Update plans the slices of all Services, given those of the tunnel. It returns the keys for which the tunnel has to listen. One
 // goroutine calls it, at least once a second.
 func (c *Controller) Update(o Options, ips virtual.IPs, tunnel []*discoveryv1.EndpointSlice) map[discovery.Key]bool {
+	if o.IsRetired {
+		ips = virtual.IPs{} // as for a watcher without a table, the slices in use keep their ports
+	}
 	r := round{
 		Controller: c, options: o, ips: ips, cluster: &preflight.Cluster{Platform: c.Source.Platform()},
 		tunnel: tunnelEndpoints(tunnel), unwritten: c.findUnwritten(), keys: map[discovery.Key]bool{},

@@ -113,7 +113,6 @@ func TestNothingEmptiesRoutedService(t *testing.T) {
 		"NEGs":             {func(w *west) { w.svc.Annotations["cloud.google.com/neg-status"] = "{}" }, backendPods, "NEGs"},
 		"a gateway":        {func(w *west) { w.exportLocally(throughGateway) }, backendPods, "could loop"},
 		"not exported":     {withdraw("west"), backendPods, "it is not exported"},
-		"retired":          {func(w *west) { w.options.IsRetired = true }, backendPods, "retire west --undo"},
 		"import: false":    {func(w *west) { w.svc.Annotations[export.AnnotationImport] = "false" }, backendPods, "remove one of them"},
 		"no tunnel Pod":    {func(w *west) { w.world.Tunnel = []*discoveryv1.EndpointSlice{sliceOf("IPv4")} }, backendPods, "no Pod of the tunnel"},
 		"no IPv6 tunnel":   {func(w *west) { w.world.Tunnel = w.world.Tunnel[:1] }, "fd00::1 10.1.0.9", "ready for IPv6"},
@@ -142,7 +141,6 @@ func TestNothingEmptiesRoutedService(t *testing.T) {
 				require.Equal(t, answer.ImportLocal, status.State)
 
 				w.svc, w.world.Tunnel = healthy, pods
-				w.options.IsRetired = false
 				w.exportLocally()
 				require.Equal(t, tunnel, w.settleWithoutGap(t))
 			})
@@ -173,6 +171,29 @@ func TestPortWithoutListenerIsCopied(t *testing.T) {
 		require.Equal(t, []discoveryv1.EndpointPort{w.backend.Slices[0].Ports[2]}, w.added[0].Ports)
 		require.Equal(t, answer.ImportLocal, w.Statuses()[0].State)
 		require.Contains(t, w.Statuses()[0].Problem, "port 9/SCTP does not fail over")
+	})
+}
+
+// TestRetiredClusterKeepsItsTunnel: only the tunnel applies client rules and subsets, so the Pods replace it only when it has gone.
+func TestRetiredClusterKeepsItsTunnel(t *testing.T) {
+	inRoutedWest(t, func(t *testing.T, w *west) {
+		before := w.added
+		w.Table.Apply("west", discovery.Update{Removed: []discovery.Key{"orders.shop"}}, discovery.Version{Epoch: 1})
+		w.options.IsRetired = true
+		require.Equal(t, tunnel, w.settleWithoutGap(t))
+		require.Equal(t, before, w.added)
+
+		w.world.Tunnel = []*discoveryv1.EndpointSlice{sliceOf("IPv4")}
+		require.Equal(t, backendPods, w.settleWithoutGap(t))
+	})
+}
+
+func TestRetiredClusterImportsNothing(t *testing.T) {
+	inWest(t, "always", func(t *testing.T, w *west) {
+		require.Equal(t, tunnel, w.settle())
+		w.options.IsRetired = true
+		require.Empty(t, w.settle())
+		require.Contains(t, w.Statuses()[0].Problem, "retire west --undo")
 	})
 }
 

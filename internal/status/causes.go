@@ -36,7 +36,7 @@ var explanations = []explanation{
 	{[]finding.Code{"APIServerUnreachable"}, []finding.Code{"PodListStale", "NoPublisher", "NotPublishing", "ObjectsOutdated"}, sameCluster},
 	{[]finding.Code{"NodeUnreachable"}, []finding.Code{"TunnelPodUnreachable"}, sameCluster},
 	{
-		[]finding.Code{"CertificateExpired", "CertificateRevoked", "NotPublishing", "NoPublisher"},
+		[]finding.Code{"CertificateExpired", "CertificateRevoked", "APIServerUnreachable", "NotPublishing", "NoPublisher"},
 		[]finding.Code{"TunnelTableOutdated"},
 		func(f *findings, cause, effect *finding.Finding) bool {
 			return isProblem(f, cause, effect) && sameCluster(f, cause, effect)

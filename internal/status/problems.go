@@ -11,6 +11,7 @@ import (
 	"unicode"
 
 	"github.com/isthmus-dns/isthmus/discovery"
+	"github.com/isthmus-dns/isthmus/gossip/replica"
 	"github.com/isthmus-dns/isthmus/internal/finding"
 	"github.com/isthmus-dns/isthmus/internal/status/api"
 )
@@ -190,7 +191,11 @@ func (f *findings) checkAddress() {
 
 // checkPublishing reports why this watcher does not publish, or has an incomplete table.
 func (f *findings) checkPublishing() {
-	if f.Problem != "" {
+	switch {
+	case errors.Is(f.state.Problem, replica.ErrRetired):
+		remedy := "run `isthmus retire " + f.Cluster + " --undo` with the context of another cluster, or `isthmus failover disable --all-routed` here"
+		f.add("NotPublishing", f.Cluster, remedy, "%s was retired, so only its own Pods serve its routed Services", f.Cluster)
+	case f.Problem != "":
 		f.add("NotPublishing", f.Cluster, "fix this error. Until then, remote clusters serve the last known records of "+f.Cluster, "nothing is published: %s", f.Problem)
 	}
 	if len(f.Waiting) > 0 {

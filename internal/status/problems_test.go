@@ -2,6 +2,7 @@ package status
 
 import (
 	"errors"
+	"fmt"
 	"net/netip"
 	"net/url"
 	"testing"
@@ -13,6 +14,7 @@ import (
 	"github.com/isthmus-dns/isthmus/discovery/answer"
 	"github.com/isthmus-dns/isthmus/discovery/kube"
 	"github.com/isthmus-dns/isthmus/gossip"
+	"github.com/isthmus-dns/isthmus/gossip/replica"
 	"github.com/isthmus-dns/isthmus/internal/finding"
 	"github.com/isthmus-dns/isthmus/internal/ledger"
 )
@@ -176,4 +178,13 @@ func TestExplainWithoutDNS(t *testing.T) {
 		require.NoError(t, err)
 		require.Equal(t, want, e.Problems, from)
 	}
+}
+
+func TestRetiredClusterIsReported(t *testing.T) {
+	state := newFakeState()
+	state.problem = fmt.Errorf("cluster west: %w", replica.ErrRetired)
+	s, err := serve(t, state).Status(t.Context())
+	require.NoError(t, err)
+	require.Equal(t, "west was retired, so only its own Pods serve its routed Services", s.Problems[0].Text)
+	require.Contains(t, s.Problems[0].Remedy, "isthmus retire west --undo")
 }

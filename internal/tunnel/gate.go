@@ -1,7 +1,6 @@
 package tunnel
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -28,6 +27,8 @@ type gate struct {
 	pods    *pods.Index
 	// isOutdated reports that the local records may lack changes. It may be nil.
 	isOutdated func() bool
+	// isAffine reports that the local routing policy keeps the clients of a service with their server. It may be nil.
+	isAffine func(discovery.Key) bool
 }
 
 // Accept implements proxy.Gate.
@@ -40,7 +41,15 @@ func (g gate) Accept(cluster string, to proxy.Target) (proxy.Server, error) {
 }
 
 // Admit implements proxy.MemberGate.
-func (g gate) Admit(cluster string) error { return checkMember(g.members, cluster) }
+func (g gate) Admit(cluster string) error {
+	if err := checkMember(g.members, cluster); err != nil {
+		return err
+	}
+	if viewer := g.Viewer(); viewer != nil {
+		return checkNotRetired(g.members, viewer.Cluster)
+	}
+	return nil
+}
 
 // export returns the local export that a member cluster asks for.
 func (g gate) export(cluster string, to proxy.Target) (*discovery.Service, error) {
@@ -50,7 +59,7 @@ func (g gate) export(cluster string, to proxy.Target) (*discovery.Service, error
 	}
 	s, local := g.Table.Service(viewer.Cluster, discovery.Key(to.Service)), cluster == viewer.Cluster
 	if !local { // local clients do not depend on the clusterset
-		if err := cmp.Or(checkMember(g.members, cluster), checkNotRetired(g.members, viewer.Cluster)); err != nil {
+		if err := g.Admit(cluster); err != nil {
 			return nil, err
 		}
 	}
@@ -136,7 +145,7 @@ func (g gate) podsBeforeClusterIP(s *discovery.Service) int {
 	switch {
 	case g.isOutdated == nil || !g.isOutdated():
 		return 2 // a cluster has three seconds to accept, and each may take one
-	case s.ClientAffinity:
+	case s.ClientAffinity, g.isAffine != nil && g.isAffine(s.Key()):
 		return 1 // the client's own, because kube-proxy sees only the tunnel's address
 	}
 	return 0

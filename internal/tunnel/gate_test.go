@@ -96,15 +96,16 @@ func TestOrderOfServersInOutdatedTable(t *testing.T) {
 		group[0].Addrs = append(group[0].Addrs, netip.MustParseAddr(addr))
 	}
 	for name, tt := range map[string]struct {
-		isCurrent, isAffine, lacksBackend bool
-		subset                            string
-		want                              int // the index of the backend's ClusterIP
+		isCurrent, isAffine, hasAffinePolicy, lacksBackend bool
+		subset                                             string
+		want                                               int // the index of the backend's ClusterIP
 	}{
-		"current":    {isCurrent: true, want: 2},
-		"outdated":   {want: 0},
-		"affinity":   {isAffine: true, want: 1},
-		"subset":     {subset: "v2", want: -1},
-		"no backend": {lacksBackend: true, want: -1},
+		"current":       {isCurrent: true, want: 2},
+		"outdated":      {want: 0},
+		"affinity":      {isAffine: true, want: 1},
+		"affine policy": {hasAffinePolicy: true, want: 1},
+		"subset":        {subset: "v2", want: -1},
+		"no backend":    {lacksBackend: true, want: -1},
 	} {
 		t.Run(name, func(t *testing.T) {
 			s := &discovery.Service{
@@ -119,6 +120,7 @@ func TestOrderOfServersInOutdatedTable(t *testing.T) {
 			table.Apply("east", update, discovery.Version{Epoch: 1})
 			g := eastGate(table, pods.NewIndex())
 			g.isOutdated = func() bool { return !tt.isCurrent }
+			g.isAffine = func(discovery.Key) bool { return tt.hasAffinePolicy }
 
 			servers, err := g.Servers("east", proxy.Target{Service: "web.shop", Subset: tt.subset, Port: 80})
 			require.NoError(t, err)
@@ -148,6 +150,8 @@ func TestRetiredClusterServesOnlyLocalClients(t *testing.T) {
 	require.NoError(t, err)
 	_, err = g.Servers("west", web)
 	require.ErrorContains(t, err, "cluster east was retired")
+	require.ErrorContains(t, g.Admit("west"), "cluster east was retired")
+	require.ErrorContains(t, directory{Paths{table, "east"}, g.members}.Relays(), "cluster east was retired")
 }
 
 func TestOutdatedHeadlessMember(t *testing.T) {

@@ -24,6 +24,7 @@ type listing struct {
 	addrs   []netip.Addr // none outside Kubernetes
 	cluster string
 	table   *discovery.Table
+	retired func(cluster string) bool
 	query   func(context.Context, []netip.Addr) (bool, error)
 }
 
@@ -39,7 +40,8 @@ func (l listing) isListed() bool {
 	if listed, err := l.query(ctx, l.addrs); err == nil {
 		return listed
 	}
-	return slices.ContainsFunc(l.table.Shapes(l.cluster), isRouted)
+	isFrozen := l.retired(l.cluster) // its records still have Services that were converted back
+	return !isFrozen && slices.ContainsFunc(l.table.Shapes(l.cluster), isRouted)
 }
 
 func isRouted(s discovery.Shape) bool {

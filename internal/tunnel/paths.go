@@ -33,6 +33,9 @@ type directory struct {
 }
 
 func (d directory) Relays() error {
+	if err := checkNotRetired(d.members, d.Cluster); err != nil { // the table keeps its last record
+		return err
+	}
 	if !d.View().Local().Relay {
 		return fmt.Errorf("%s is not a relay: set `relay: true` there", d.Cluster)
 	}

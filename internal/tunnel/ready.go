@@ -2,11 +2,14 @@ package tunnel
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"net"
 	"net/http"
 	"strconv"
 	"time"
+
+	"github.com/isthmus-dns/isthmus/discovery"
 )
 
 // A tunnel whose table lacks remote clusters refuses their services. It stays unready while a sibling has them, so that a rollout
@@ -43,6 +46,9 @@ func (s *Server) checkReady(ctx context.Context) error {
 	if err := s.process.Ready(); err != nil || s.wasReady.Load() {
 		return err
 	}
+	if s.lostLocalRecords() {
+		return errors.New("the local cluster was retired before this process got its records")
+	}
 	if !s.subscriber.Table().Complete() {
 		if sibling := s.findCompleteSibling(ctx); sibling != "" {
 			return fmt.Errorf("the watchers lack the records of remote clusters, which the tunnel Pod %s still has: run `isthmus status`", sibling)
@@ -53,6 +59,12 @@ func (s *Server) checkReady(ctx context.Context) error {
 	}
 	s.wasReady.Store(true)
 	return nil
+}
+
+// lostLocalRecords reports whether the process has started from a snapshot that was written after the local cluster's retirement.
+func (s *Server) lostLocalRecords() bool {
+	local := s.identity.ID().Cluster
+	return s.subscriber.Retired(local) && discovery.FindCluster(*s.subscriber.Table().Records(), local) == nil
 }
 
 // findCompleteSibling returns the address of a ready sibling whose table has all clusters, or "".

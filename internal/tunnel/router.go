@@ -121,6 +121,12 @@ func (r router) Ejection(to proxy.Target) proxy.Ejection {
 	return e
 }
 
+// isAffine reports whether the routing policy has client affinity for a service.
+func (r router) isAffine(service discovery.Key) bool {
+	exports := r.decider.Exports(serving.Target{Service: service, WithLocal: true})
+	return exports != nil && exports.Affine
+}
+
 // keyOf returns the key of a target's virtual IP.
 func keyOf(to proxy.Target) discovery.Key {
 	switch {

@@ -90,7 +90,10 @@ func Open(o Options) (*Server, error) {
 	s.siblings = &siblings{names: o.Siblings, port: port.Addr()}
 	s.metrics.MustRegister(collectors.NewGoCollector(), collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}), localPods)
 	s.metrics.MustRegister(s.identity.Gauges()...)
-	own := listing{addrs: podAddrs(), cluster: s.identity.ID().Cluster, table: s.subscriber.Table(), query: s.subscriber.IsListed}
+	own := listing{
+		addrs: podAddrs(), cluster: s.identity.ID().Cluster, table: s.subscriber.Table(),
+		retired: s.subscriber.Retired, query: s.subscriber.IsListed,
+	}
 	s.process, err = New(Config{
 		Identity: s.identity, Source: source, Decider: s.decider, Members: s.subscriber, Port: port, IsOutdated: s.freshness.isOutdated,
 		Watchers: o.Watchers, Siblings: o.Siblings, Proxy: o.Proxy, Limits: o.Limits, Pods: localPods, PodAddrs: own.addrs,

@@ -117,7 +117,7 @@ func New(c Config) (*Process, error) {
 		Identity: c.Identity, Directory: directory{paths, c.Members}, Watcher: dialWatchers(c.Watchers), Limits: relay.DefaultLimits(), Dial: guard.dialPublished,
 		Siblings: (&siblings{names: c.Siblings, port: c.Port.Addr()}).get, Logger: l.log, Registerer: c.Registerer,
 	})
-	g := gate{Source: c.Source, members: c.Members, pods: localPods, isOutdated: c.IsOutdated}
+	g := gate{Source: c.Source, members: c.Members, pods: localPods, isOutdated: c.IsOutdated, isAffine: r.isAffine}
 	gaps := &identityGaps{log: l.log, latest: map[IdentityGap]timedGap{}}
 	rec := recorder{c.Source, paths.Cluster, accesslog.New(cmp.Or(c.AccessLog, io.Discard), c.Registerer), gaps, accesslog.NewUsage(c.Registerer)}
 	perRequest := requests.New(r, c.Registerer)
@@ -131,8 +131,14 @@ func New(c Config) (*Process, error) {
 		return nil, err
 	}
 	l.tunnel, perRequest.Tunnel, server.Accept = t, t, t.ServeLink
+	localRelays := func() []string {
+		if c.Members.Retired(paths.Cluster) { // or a relay would send it the links of a rebuilt cluster of the same name
+			return nil
+		}
+		return paths.View().Local().Relays()
+	}
 	return &Process{config: c, series: series, tunnel: t, listeners: l, requests: perRequest, recorder: rec, prober: newProber(r, t), relay: server, private: &relay.Private{
-		Client: client, Relays: func() []string { return paths.View().Local().Relays() }, Hops: paths.Hops, Accept: t.ServeLink,
+		Client: client, Relays: localRelays, Hops: paths.Hops, Accept: t.ServeLink,
 		Leaving: t.LeaveRelay, Logger: l.log, Registerer: c.Registerer,
 	}}, nil
 }

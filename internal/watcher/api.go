@@ -18,6 +18,7 @@ import (
 	"github.com/isthmus-dns/isthmus/discovery/kube"
 	"github.com/isthmus-dns/isthmus/discovery/locality"
 	"github.com/isthmus-dns/isthmus/gossip"
+	"github.com/isthmus-dns/isthmus/gossip/replica"
 	"github.com/isthmus-dns/isthmus/internal/config"
 	"github.com/isthmus-dns/isthmus/internal/failover"
 	"github.com/isthmus-dns/isthmus/internal/finding"
@@ -30,7 +31,7 @@ func (w *Watcher) state() status.State {
 	c, last := w.live.Load(), w.reloads.last()
 	problems, notes := w.findings.current()
 	s := status.State{
-		Table: w.table, Leading: w.publisher.Publishes(), Problem: w.publisher.Problem(),
+		Table: w.table, Leading: w.publisher.Publishes(), Problem: w.publishingProblem(),
 		Ready: w.replica.Ready(), HeldBy: w.replica.HeldBy(), Waiting: w.replica.Waiting(), Heard: w.replica.Heard, Silent: w.explainer.Silent, Delays: w.replica.Delays(),
 		Checks: w.gateways.prober.Snapshot(), Seeds: w.pool.Findings(), Replica: w.replica.Findings(),
 		Outdated: w.outdated(), Troubles: problems, Notes: notes, Conflicts: *w.conflicts.Load(), RoutedBy: w.view.ruleSource, RuleUses: w.source.RuleUses(), Gaps: w.explainer.Gaps, NoVirtualIP: w.virtual.last().Missing, NoImports: w.virtual.last().Refused, VirtualIPs: c.Import.VirtualIPs, Exposes: c.Expose.Type != config.ExposeNone, MayExpose: w.client != nil,
@@ -86,6 +87,14 @@ func (w *Watcher) state() status.State {
 		s.Certificate = &api.Certificate{NotAfter: w.identity.NotAfter().UTC(), RenewBy: w.identity.RenewBy().UTC()}
 	}
 	return s
+}
+
+// publishingProblem returns why nothing is published. After a retirement, standby watchers report that too.
+func (w *Watcher) publishingProblem() error {
+	if err := w.publisher.Problem(); err != nil || !w.replica.Retired(w.config.Cluster) {
+		return err
+	}
+	return fmt.Errorf("cluster %s was retired: %w", w.config.Cluster, replica.ErrRetired)
 }
 
 // firstSeen tracks when each name first appeared in a list. It is updated on each state request; the kubelet probes every 5 s.

@@ -65,8 +65,9 @@ type virtualIPs struct {
 	tunnel    *tunnel.Process     // nil if it is not in this process
 
 	// Changed by run only.
-	now   atomic.Pointer[virtual.IPs]
-	taken atomic.Pointer[map[discovery.Key]uint16] // withheld, because another process listens on that port
+	isRetired bool
+	now       atomic.Pointer[virtual.IPs]
+	taken     atomic.Pointer[map[discovery.Key]uint16] // withheld, because another process listens on that port
 }
 
 func (v *virtualIPs) run(ctx context.Context) error {
@@ -115,12 +116,18 @@ func (v *virtualIPs) reconcile() {
 		if c.MCS {
 			world.Namespace = v.local.Namespace
 		}
+		// An undo brings no records either, so the retirement lasts until the leader has published again.
+		hasRecords := discovery.FindCluster(*v.table.Records(), c.Cluster) != nil
+		v.isRetired = !hasRecords && (v.isRetired || v.replica.Retired(c.Cluster))
 		if v.imports.Source != nil {
 			options := failover.Options{
 				Cilium: c.Import.Cilium, ExternalServices: c.Import.ExternalServices, NoPodIdentity: v.pods.State().Disabled,
-				IsRetired: v.replica.Retired(c.Cluster),
+				IsRetired: v.isRetired,
 			}
 			world.Imported = v.imports.Update(options, before, world.Tunnel)
+		}
+		if v.isRetired {
+			return // the tunnel keeps its listeners
 		}
 		now = before.Next(world)
 		ports = now.Ports

@@ -40,13 +40,16 @@ func (s *Server) Listed(ctx context.Context, request *wire.ListedRequest) (*wire
 	return &wire.ListedResponse{Listed: listed}, nil
 }
 
-// QueryListed calls the RPC.
+// QueryListed calls the RPC. An older watcher cannot say when it has rewritten the slices, so with one the Pod counts as listed.
 func QueryListed(ctx context.Context, conn grpc.ClientConnInterface, addrs []netip.Addr) (bool, error) {
 	request := &wire.ListedRequest{}
 	for _, addr := range addrs {
 		request.Addrs = append(request.Addrs, addr.AsSlice())
 	}
 	response, err := wire.NewPodsClient(conn).Listed(ctx, request)
+	if status.Code(err) == codes.Unimplemented {
+		return true, nil
+	}
 	if err != nil {
 		return false, rpc.PlainError(err)
 	}

@@ -227,7 +227,9 @@ func (s *Service) Run(ctx context.Context) error {
 		now := time.Now()
 		heard := &wire.Digests{}
 		for _, h := range s.Store.Heads() {
-			if at, ok := s.Store.Heard(h.Cluster); ok && !at.Before(last) {
+			// A local leader without its API server sends heartbeats only for remote clusters: its records may be outdated.
+			isBlind := h.Cluster == s.cluster && h.ApiDownSeconds > 0
+			if at, ok := s.Store.Heard(h.Cluster); ok && !at.Before(last) && !isBlind {
 				heard.Digests = append(heard.Digests, store.DigestOf(h))
 			}
 		}
