@@ -16,6 +16,7 @@ import (
 
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/discovery/export"
+	"github.com/isthmus-dns/isthmus/discovery/kube/internal/mirror"
 	"github.com/isthmus-dns/isthmus/internal/nodeprobe"
 )
 
@@ -122,7 +123,7 @@ func (d *deadNodes) targets() (all []nodeprobe.Node) {
 			return ptr.Deref(p.Protocol, "") == corev1.ProtocolUDP && p.Port != nil
 		})
 		for _, e := range slice.Endpoints {
-			if addr := endpointAddr(e); i >= 0 && e.NodeName != nil && d.mayProbe(addr) {
+			if addr := mirror.EndpointAddr(e); i >= 0 && e.NodeName != nil && d.mayProbe(addr) {
 				agents[*e.NodeName] = append(agents[*e.NodeName], netip.AddrPortFrom(addr, uint16(*slice.Ports[i].Port)))
 			}
 		}
@@ -192,7 +193,7 @@ func (d *deadNodes) countReady(all []*discoveryv1.EndpointSlice) (lost, left int
 	for _, slice := range all {
 		for _, e := range slice.Endpoints {
 			switch {
-			case export.IsImportSlice(slice) || !isReady(e):
+			case export.IsImportSlice(slice) || !mirror.IsReady(e):
 			case !ptr.Deref(e.Conditions.Serving, true): // it is ready only because of publishNotReadyAddresses
 			case d.isOnDeadNode(e):
 				lost++

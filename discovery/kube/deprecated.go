@@ -5,6 +5,7 @@ import (
 
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/discovery/export"
+	"github.com/isthmus-dns/isthmus/discovery/kube/internal/managed"
 )
 
 // Importers may still use the deprecated fields of Config. This file converts them to Settings and a Listener.
@@ -41,7 +42,7 @@ func (problemsListener) Routing([]export.RoutingRule) {}
 //
 // Deprecated: use [Source.CreatedServices].
 func (s *Source) CreatedService(setting string, service discovery.Key) *corev1.Service {
-	for _, svc := range listByIndex[*corev1.Service](s.controller.kinds.services, byMark, setting+" "+string(service)) {
+	for _, svc := range listByIndex[*corev1.Service](s.controller.kinds.services, managed.ByMark, setting+" "+string(service)) {
 		return svc
 	}
 	return nil

@@ -212,15 +212,6 @@ func retirement(s *discovery.Service) time.Duration {
 	return retireTime
 }
 
-// exposeSetting creates gateways for exported Services that have none. discovery/export says which.
-const exposeSetting = "expose"
-
-// mcsSetting creates ServiceImports. As with exposeSetting, a ClusterRole has its name.
-const mcsSetting = "mcs"
-
-// importSetting adds EndpointSlices to Services that import. A ClusterRole has its name, too.
-const importSetting = "import"
-
 // linger is how long a node port or load balancer stays after its Service has got another gateway. Remote clients use the old one for the
 // DNS TTL, 5 s.
 const linger = 10 * time.Second
@@ -280,7 +271,7 @@ func (w *controller) applyExpose(service discovery.Key, result *export.Result) {
 	if len(result.Create) == 0 {
 		return
 	}
-	if why := w.source.reconciler.failureMessage(exposeSetting, service); why != "" && len(result.Service.Gateways) == 0 {
+	if why := w.source.writer.FailureMessage(managed.Expose, service); why != "" && len(result.Service.Gateways) == 0 {
 		result.Access = discovery.Access{Code: finding.NoGateway, Problem: discovery.NotReached + ", its gateway could not be created", Remedy: why}
 	}
 }

@@ -174,7 +174,7 @@ func (w *controller) syncEntrance(item cache.ObjectName, names map[string]bool) 
 			delete(h.claims, record.Name)
 		}
 	}
-	found, _, _ := w.kinds.mirrorFor(kind).GetByKey(item.Namespace + "/" + name)
+	found, _, _ := mirror.Find(w.kinds.all, kind).GetByKey(item.Namespace + "/" + name)
 	object, exists := found.(metav1.Object)
 	if !exists || !export.WantsHosts(object) {
 		delete(h.entrances, item)

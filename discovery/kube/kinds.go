@@ -33,7 +33,6 @@ const (
 	byParent    = "parent"       // routes and ListenerSets by "namespace/name" of their Gateways and ListenerSets
 	byHost      = "host"         // routes by host name
 	byAddress   = "address"      // load balancers by address
-	byMark      = "mark"         // created objects by "SETTING SERVICE"
 )
 
 // clusterItem is the queue item for the local cluster's record. No object has an empty name.
@@ -71,12 +70,12 @@ var routeKinds = []struct {
 func (s *Source) newKinds(enqueue func(cache.ObjectName)) *kinds {
 	k := &kinds{source: s, enqueue: enqueue}
 	add := func(kind mirror.Kind) *mirror.Mirror {
-		changed, indexers := kind.Changed, cache.Indexers{byMark: indexByMark, wantsHosts: typedIndex(indexWantsHosts)}
+		changed, indexers := kind.Changed, cache.Indexers{managed.ByMark: managed.IndexByMark, wantsHosts: typedIndex(indexWantsHosts)}
 		maps.Copy(indexers, kind.Indexers)
-		kind.Indexers, kind.Remedy = indexers, cmp.Or(kind.Remedy, permissionRemedy(""))
+		kind.Indexers, kind.Remedy = indexers, cmp.Or(kind.Remedy, managed.PermissionRemedy(""))
 		kind.Changed = func(obj any) {
 			changed(obj)
-			s.reconciler.enqueueOwner(obj)
+			s.enqueueOwner(obj)
 		}
 		m := mirror.New(s.cluster, kind)
 		k.all = append(k.all, m)
@@ -142,12 +141,12 @@ func (s *Source) newKinds(enqueue func(cache.ObjectName)) *kinds {
 	if s.cfg.Feed == nil || s.cfg.MCS != nil {
 		wanted := func() bool { return s.settings().MCS }
 		const without = "ServiceImports are not created"
-		k.namespaces = add(mirror.Kind{Name: "Namespace", Resource: "namespaces", Enabled: wanted, Without: without, Remedy: permissionRemedy(mcsSetting), Trim: trimTransform(func(n *corev1.Namespace) {
+		k.namespaces = add(mirror.Kind{Name: "Namespace", Resource: "namespaces", Enabled: wanted, Without: without, Remedy: managed.PermissionRemedy(managed.MCS), Trim: trimTransform(func(n *corev1.Namespace) {
 			trimMeta(&n.ObjectMeta)
 			n.Spec, n.Status = corev1.NamespaceSpec{}, corev1.NamespaceStatus{}
 		}), Changed: func(any) {}})
 		add(mirror.Kind{
-			Name: "ServiceImport", Group: mcsGroup, Resource: "serviceimports", Versions: []string{"v1beta1"}, Enabled: wanted, Without: without, Remedy: permissionRemedy(mcsSetting),
+			Name: "ServiceImport", Group: mcsGroup, Resource: "serviceimports", Versions: []string{"v1beta1"}, Enabled: wanted, Without: without, Remedy: managed.PermissionRemedy(managed.MCS),
 			Trim: convertTransform(func(i *mcsv1beta1.ServiceImport) {
 				if !managed.HasMark(i.Annotations) {
 					i.Spec = mcsv1beta1.ServiceImportSpec{}
@@ -156,14 +155,6 @@ func (s *Source) newKinds(enqueue func(cache.ObjectName)) *kinds {
 		})
 	}
 	return k
-}
-
-// indexByMark is the index function of byMark.
-func indexByMark(obj any) ([]string, error) {
-	if service, setting := managed.CreatedFor(obj); service != "" {
-		return []string{setting + " " + string(service)}, nil
-	}
-	return nil, nil
 }
 
 // typedHandler returns a handler that calls f for objects of type T.
@@ -328,8 +319,8 @@ func (k *kinds) exposeGateway() export.Object {
 // enqueueExposed enqueues the Services for which something was created.
 func (k *kinds) enqueueExposed() {
 	for _, m := range k.all {
-		for _, mark := range m.ListIndexFuncValues(byMark) {
-			if service, ours := strings.CutPrefix(mark, exposeSetting+" "); ours {
+		for _, mark := range m.ListIndexFuncValues(managed.ByMark) {
+			if service, ours := strings.CutPrefix(mark, managed.Expose+" "); ours {
 				k.enqueue(cache.NewObjectName(discovery.Key(service).Split()))
 			}
 		}

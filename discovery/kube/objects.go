@@ -38,27 +38,10 @@ func finder[T any](m *mirror.Mirror) func(export.Object) *T {
 
 // listByIndex returns the objects under a value of an index.
 func listByIndex[T any](m *mirror.Mirror, index, value string) []T {
-	objs, _ := m.ByIndex(index, value) // only an index that doesn't exist is an error
-	return filterByType[T](objs)
+	return mirror.ListByIndex[T](m, index, value)
 }
 
-func filterByType[T any](objs []any) []T {
-	out := make([]T, 0, len(objs))
-	for _, obj := range objs {
-		if t, ok := obj.(T); ok {
-			out = append(out, t)
-		}
-	}
-	return out
-}
-
-// mirrorFor returns the mirror of a kind, nil if the source doesn't read it.
-func (k *kinds) mirrorFor(kind string) *mirror.Mirror {
-	if i := slices.IndexFunc(k.all, func(m *mirror.Mirror) bool { return m.Name == kind }); i >= 0 {
-		return k.all[i]
-	}
-	return nil
-}
+func filterByType[T any](objs []any) []T { return mirror.FilterByType[T](objs) }
 
 // exportInput returns what the objects say about a Service.
 func (k *kinds) exportInput(key cache.ObjectName) export.Input {
@@ -168,9 +151,9 @@ func (s *Source) CreatedServices(setting string) map[discovery.Key]*corev1.Servi
 		return nil
 	}
 	created := map[discovery.Key]*corev1.Service{}
-	for _, mark := range s.controller.kinds.services.ListIndexFuncValues(byMark) {
+	for _, mark := range s.controller.kinds.services.ListIndexFuncValues(managed.ByMark) {
 		if service, ours := strings.CutPrefix(mark, setting+" "); ours {
-			for _, svc := range listByIndex[*corev1.Service](s.controller.kinds.services, byMark, mark) {
+			for _, svc := range listByIndex[*corev1.Service](s.controller.kinds.services, managed.ByMark, mark) {
 				created[discovery.Key(service)] = svc
 			}
 		}
@@ -180,7 +163,7 @@ func (s *Source) CreatedServices(setting string) map[discovery.Key]*corev1.Servi
 
 // CreatedChanged returns a channel that is closed when a created Service is added, changed or deleted, and after the initial sync. Take it
 // before you call [Source.CreatedServices], so that you miss no change.
-func (s *Source) CreatedChanged() <-chan struct{} { return s.reconciler.services.Changed() }
+func (s *Source) CreatedChanged() <-chan struct{} { return s.createdServices.Changed() }
 
 // Namespace returns a namespace, nil if there is none. Namespaces are only known with Settings.MCS.
 func (s *Source) Namespace(name string) *corev1.Namespace {

@@ -18,6 +18,7 @@ import (
 
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/discovery/kube/internal/managed"
+	"github.com/isthmus-dns/isthmus/discovery/kube/internal/mirror"
 	"github.com/isthmus-dns/isthmus/discovery/lognews"
 	"github.com/isthmus-dns/isthmus/internal/nodeprobe"
 	"github.com/isthmus-dns/isthmus/internal/wake"
@@ -43,6 +44,8 @@ const (
 	// marksPerPass are sent together, once a second. So the agents of a whole zone neither use up the rate limit that failovers
 	// need, nor delay a tunnel Pod.
 	marksPerPass = 32
+	// markTimeout ends a patch whose response is lost.
+	markTimeout = 10 * time.Second
 )
 
 func (s *Source) ownSlices(service string) []*discoveryv1.EndpointSlice {
@@ -107,7 +110,7 @@ func (d *deadNodes) podsToMark() (all []discoveryv1.Endpoint) {
 		return nil
 	}
 	for _, service := range ownServices {
-		ready := slices.DeleteFunc(d.source.ownPods(service), func(e discoveryv1.Endpoint) bool { return !isReady(e) })
+		ready := slices.DeleteFunc(d.source.ownPods(service), func(e discoveryv1.Endpoint) bool { return !mirror.IsReady(e) })
 		lost := slices.DeleteFunc(slices.Clone(ready), func(e discoveryv1.Endpoint) bool { return !d.isOnDeadNode(e) })
 		if len(lost) < len(ready) {
 			all = append(all, lost...)
@@ -117,7 +120,7 @@ func (d *deadNodes) podsToMark() (all []discoveryv1.Endpoint) {
 }
 
 func (d *deadNodes) markUnready(ctx context.Context, e discoveryv1.Endpoint) error {
-	ctx, cancel := context.WithTimeout(ctx, changeTimeout)
+	ctx, cancel := context.WithTimeout(ctx, markTimeout)
 	defer cancel()
 	patch, _ := json.Marshal(map[string]any{ // these types can't fail
 		"metadata": map[string]any{"uid": e.TargetRef.UID},

@@ -10,6 +10,7 @@ import (
 	"k8s.io/client-go/tools/cache"
 
 	"github.com/isthmus-dns/isthmus/discovery/export"
+	"github.com/isthmus-dns/isthmus/discovery/kube/internal/mirror"
 )
 
 // holder describes the owner of an address, for messages.
@@ -80,7 +81,7 @@ func (w *controller) readAddresses() addressBook {
 	pods, inside := 0, 0
 	for _, slice := range listByIndex[*discoveryv1.EndpointSlice](w.kinds.slices, byService, w.tunnelPods().String()) {
 		for _, e := range slice.Endpoints {
-			a := endpointAddr(e)
+			a := mirror.EndpointAddr(e)
 			if !a.IsValid() {
 				continue
 			}
@@ -92,14 +93,6 @@ func (w *controller) readAddresses() addressBook {
 	}
 	book.podCIDRsUsed = pods > 0 && inside == pods
 	return book
-}
-
-// endpointAddr returns the address of an endpoint, the zero value if it has none.
-func endpointAddr(e discoveryv1.Endpoint) (a netip.Addr) {
-	if len(e.Addresses) > 0 {
-		a, _ = netip.ParseAddr(e.Addresses[0])
-	}
-	return a.Unmap()
 }
 
 // syncAddresses updates the address book and enqueues the affected services: an endpoint may have been written before the tunnel or a
@@ -116,7 +109,10 @@ func (w *controller) syncAddresses() {
 	if before.holders == nil || maps.Equal(before.holders, now.holders) { // the first batch has all services
 		return
 	}
-	changed := func(e discoveryv1.Endpoint) bool { a := endpointAddr(e); return before.holders[a] != now.holders[a] }
+	changed := func(e discoveryv1.Endpoint) bool {
+		a := mirror.EndpointAddr(e)
+		return before.holders[a] != now.holders[a]
+	}
 	for _, slice := range filterByType[*discoveryv1.EndpointSlice](w.kinds.slices.List()) {
 		if namespace, name := export.Owner(slice); name != "" && slices.ContainsFunc(slice.Endpoints, changed) {
 			w.queue.Add(cache.NewObjectName(namespace, name))

@@ -122,7 +122,7 @@ func (w *controller) processBatch(batch []cache.ObjectName, whole bool) {
 	if whole {
 		w.source.metrics.synced.Set(1)
 		close(w.synced)
-		w.source.reconciler.services.Notify()
+		w.source.createdServices.Notify()
 	}
 }
 

@@ -263,7 +263,7 @@ func (r *reporter) recordResult(what string, err error) {
 	}
 	r.warnOnce.Do(func() {
 		r.source.log.Warn("Events or conditions not written. If forbidden, allow the ClusterRole isthmus-watcher to patch "+
-			"serviceexports/status, and create and patch events: "+permissionRemedy(""), slog.String("what", what), slog.Any("error", err))
+			"serviceexports/status, and create and patch events: "+managed.PermissionRemedy(""), slog.String("what", what), slog.Any("error", err))
 	})
 }
 

@@ -25,7 +25,9 @@ import (
 
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/discovery/kube/internal/lease"
+	"github.com/isthmus-dns/isthmus/discovery/kube/internal/managed"
 	"github.com/isthmus-dns/isthmus/discovery/kube/internal/mirror"
+	"github.com/isthmus-dns/isthmus/discovery/kube/internal/writer"
 	"github.com/isthmus-dns/isthmus/discovery/lognews"
 	"github.com/isthmus-dns/isthmus/internal/backoff"
 	"github.com/isthmus-dns/isthmus/internal/wake"
@@ -47,10 +49,13 @@ type Source struct {
 	log        *slog.Logger
 	metrics    *metrics
 	controller *controller
-	reconciler *reconciler
+	writer     *writer.Writer
 	nodes      *deadNodes
 	cluster    *mirror.Cluster
 	candidate  *lease.Candidate
+
+	// createdServices signals that a created Service was added, changed or deleted.
+	createdServices discovery.Signal
 }
 
 // New returns a Source. It starts nothing and sends no request.
@@ -70,7 +75,7 @@ func New(cfg Config) (*Source, error) {
 	}
 	s.current.Store(&cfg.Settings)
 	if cfg.Feed == nil && (cfg.Settings.Expose != nil || cfg.Expose != nil) { // else there is no API server to create anything in
-		makers := map[string]Maker{exposeSetting: s.exposeObjects}
+		makers := map[string]Maker{managed.Expose: s.exposeObjects}
 		maps.Copy(makers, cfg.Makers)
 		cfg.Makers = makers
 	}
@@ -79,8 +84,8 @@ func New(cfg Config) (*Source, error) {
 	}
 	s.nodes = newDeadNodes(s)
 	s.candidate.IsDead = s.nodes.hasWatcher
-	s.reconciler = newReconciler(s)
 	s.controller = newController(s)
+	s.writer = s.newWriter()
 	return s, nil
 }
 
@@ -105,11 +110,8 @@ func (s *Source) Run(ctx context.Context, emit func(discovery.Update)) error {
 	wg.Go(func() {
 		<-ctx.Done()
 		w.queue.ShutDown()
-		s.reconciler.queue.ShutDown()
 	})
-	if len(s.cfg.Makers) > 0 {
-		wg.Go(func() { s.reconciler.run(ctx) })
-	}
+	wg.Go(func() { s.writer.Run(ctx) })
 	if !w.startAndSync(ctx, &wg) {
 		return nil
 	}

@@ -1,4 +1,9 @@
-package kube
+// Package writer reconciles the objects that Isthmus creates: gateways for exported Services, virtual IPs for remote services,
+// ServiceImports and EndpointSlices. It gets the desired objects from its caller, and does not know what they are for.
+//
+// All watchers of a cluster compare, so that each can report what is out of date, but only the leader writes. Objects that Isthmus
+// did not create are never changed.
+package writer
 
 import (
 	"cmp"
@@ -10,27 +15,24 @@ import (
 	"sync"
 	"time"
 
-	corev1 "k8s.io/api/core/v1"
-	discoveryv1 "k8s.io/api/discovery/v1"
+	"github.com/prometheus/client_golang/prometheus"
 	apierrors "k8s.io/apimachinery/pkg/api/errors"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/apis/meta/v1/unstructured"
 	"k8s.io/apimachinery/pkg/runtime"
+	"k8s.io/client-go/dynamic"
 	"k8s.io/client-go/tools/cache"
 	"k8s.io/client-go/util/workqueue"
-	"k8s.io/utils/ptr"
 	mcsv1beta1 "sigs.k8s.io/mcs-api/pkg/apis/v1beta1"
 
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/discovery/kube/internal/fairqueue"
 	"github.com/isthmus-dns/isthmus/discovery/kube/internal/managed"
 	"github.com/isthmus-dns/isthmus/discovery/kube/internal/mirror"
+	"github.com/isthmus-dns/isthmus/discovery/kube/internal/report"
 	"github.com/isthmus-dns/isthmus/discovery/lognews"
+	"github.com/isthmus-dns/isthmus/internal/wake"
 )
-
-// Some settings make Isthmus create objects: gateways for exported Services, and virtual IPs for remote services. This file reconciles
-// them. All watchers of a cluster compare, so that each can report what is out of date, but only the leader writes. Objects that Isthmus
-// did not create are never changed.
 
 const (
 	// workersPerNamespace write at the same time: 1,000 objects take 2 s where the API server answers in 15 ms. The rest of
@@ -53,86 +55,90 @@ type Object interface {
 	metav1.Object
 }
 
-// Maker returns the desired objects of a setting for a service. known is false while they can't be determined: then existing ones stay. It
-// is called concurrently, whenever an object that was created for the service, or an EndpointSlice of the Service with that name, changes.
-// spec.clusterIPs of a Service are only a preference: its previous addresses.
-type Maker func(service discovery.Key) (objects []Object, known bool)
+// Config is what a Writer needs. Its functions are called concurrently.
+type Config struct {
+	// Makers return the desired objects of a service, by setting. While known is false, the existing ones stay.
+	Makers map[string]func(service discovery.Key) (objects []Object, known bool)
+	// Mirrors have the existing objects. Each has the index managed.ByMark.
+	Mirrors []*mirror.Mirror
+	// Synced is closed when Makers and Mirrors know the cluster.
+	Synced <-chan struct{}
 
-// reconciler keeps the created objects in the desired state.
-type reconciler struct {
-	source        *Source
+	Dynamic   dynamic.Interface // nil without an API server
+	Namespace string            // the watcher's
+
+	// Leads reports whether this replica may write.
+	Leads func() bool
+	// IsUrgent reports whether a service goes before others.
+	IsUrgent func(discovery.Key) bool
+	// Failed is called when the result of FailureMessage may have changed.
+	Failed func(discovery.Key)
+	// Event writes an Event about a service.
+	Event func(discovery.Key, report.Event)
+
+	Log    *slog.Logger
+	Writes *prometheus.CounterVec // by result
+}
+
+// Writer keeps the created objects in the desired state.
+type Writer struct {
+	config        Config
 	log           *slog.Logger
 	queue         workqueue.TypedDelayingInterface[discovery.Key]
 	backoff       *writeBackoff
 	unseen        unseenWrites
 	acceptedDiffs sync.Map // object ID → acceptedDiff
-	// services signals that a created Service was added, changed or deleted.
-	services discovery.Signal
 
 	mu       sync.Mutex
 	outdated map[discovery.Key]Outdated // guarded by mu
 }
 
-func newReconciler(s *Source) *reconciler {
-	return &reconciler{
-		source: s, log: lognews.Logger(s.log), outdated: map[discovery.Key]Outdated{}, backoff: newWriteBackoff(),
-		queue: fairqueue.New(workersPerNamespace, s.hasLostEndpoints),
+// New returns a Writer that writes nothing before Run.
+func New(c Config) *Writer {
+	return &Writer{
+		config: c, log: lognews.Logger(c.Log), outdated: map[discovery.Key]Outdated{}, backoff: newWriteBackoff(),
+		queue: fairqueue.New(workersPerNamespace, c.IsUrgent),
 	}
 }
 
-// hasLostEndpoints reports whether a local Service is without a ready endpoint, so that a write for it may start a failover.
-func (s *Source) hasLostEndpoints(service discovery.Key) bool {
-	all := s.ServingSlices(service)
-	return len(all) > 0 && !slices.ContainsFunc(all, func(slice *discoveryv1.EndpointSlice) bool {
-		return slices.ContainsFunc(slice.Endpoints, isReady)
-	})
-}
+// Enqueue has the objects of a service reconciled. It doesn't wait.
+func (c *Writer) Enqueue(service discovery.Key) { c.queue.Add(service) }
 
-func isReady(e discoveryv1.Endpoint) bool { return ptr.Deref(e.Conditions.Ready, true) }
-
-// LookAt enqueues a service, so that its created objects are reconciled. It doesn't wait.
-func (s *Source) LookAt(service discovery.Key) { s.reconciler.queue.Add(service) }
-
-// LookAtAll enqueues all services that have created objects.
-func (s *Source) LookAtAll() {
-	for _, m := range s.controller.kinds.all {
+// EnqueueAll enqueues all services that have created objects.
+func (c *Writer) EnqueueAll() {
+	for _, m := range c.config.Mirrors {
 		for _, obj := range m.List() {
-			s.reconciler.enqueueOwner(obj)
+			if service, _ := managed.CreatedFor(obj); service != "" {
+				c.queue.Add(service)
+			}
 		}
 	}
 }
 
-// run reconciles until ctx ends. It starts after the initial sync.
-func (c *reconciler) run(ctx context.Context) {
-	if !waitFor(ctx, c.source.controller.synced) {
-		return
-	}
-	c.source.LookAtAll()
+// Run reconciles from the initial sync until ctx ends.
+func (c *Writer) Run(ctx context.Context) {
 	var workers sync.WaitGroup
 	defer workers.Wait()
-	for range createWorkers {
-		workers.Go(func() {
-			for {
-				service, down := c.queue.Get()
-				if down {
-					return
-				}
-				c.reconcile(ctx, service)
-				c.queue.Done(service)
-			}
-		})
+	defer c.queue.ShutDown()
+
+	if len(c.config.Makers) > 0 && wake.Wait(ctx, c.config.Synced) {
+		c.EnqueueAll()
+		for range createWorkers {
+			workers.Go(func() { c.work(ctx) })
+		}
 	}
+	<-ctx.Done()
 }
 
-// enqueueOwner enqueues the service that an object was created for, if any.
-func (c *reconciler) enqueueOwner(obj any) {
-	service, _ := managed.CreatedFor(obj)
-	if service == "" {
-		return
-	}
-	c.queue.Add(service)
-	if _, ok := obj.(*corev1.Service); ok {
-		c.services.Notify()
+// work reconciles services until the queue is shut down.
+func (c *Writer) work(ctx context.Context) {
+	for {
+		service, down := c.queue.Get()
+		if down {
+			return
+		}
+		c.reconcile(ctx, service)
+		c.queue.Done(service)
 	}
 }
 
@@ -155,7 +161,7 @@ type write struct {
 
 // reconcile updates the objects of one service if this replica leads. A standby records that they are out of date, and if that persists,
 // finds the cause with a dry run.
-func (c *reconciler) reconcile(ctx context.Context, service discovery.Key) {
+func (c *Writer) reconcile(ctx context.Context, service discovery.Key) {
 	if c.unseen.has(service) {
 		c.queue.AddAfter(service, requeueDelay) // the watch event requeues it sooner
 		return
@@ -169,9 +175,9 @@ func (c *reconciler) reconcile(ctx context.Context, service discovery.Key) {
 		return
 	}
 	late, dryRun := c.setOutdated(service, &Outdated{Setting: writes[0].setting}), []string(nil)
-	if !c.source.Holds() {
+	if !c.config.Leads() {
 		c.queue.AddAfter(service, requeueDelay) // until the leader has written, or this replica leads
-		if late < leaderGracePeriod || c.source.cfg.Dynamic == nil {
+		if late < leaderGracePeriod || c.config.Dynamic == nil {
 			return
 		}
 		dryRun = []string{metav1.DryRunAll}
@@ -188,11 +194,11 @@ func (c *reconciler) reconcile(ctx context.Context, service discovery.Key) {
 }
 
 // plan returns the writes for a service, in their order. wantsNothing reports that no setting wants an object for it.
-func (c *reconciler) plan(service discovery.Key) (_ []write, wantsNothing bool) {
+func (c *Writer) plan(service discovery.Key) (_ []write, wantsNothing bool) {
 	var removed, writes []write
 	wantsNothing = true
-	for _, setting := range slices.Sorted(maps.Keys(c.source.cfg.Makers)) { // a retry is recognized by its order too
-		wanted, known := c.source.cfg.Makers[setting](service)
+	for _, setting := range slices.Sorted(maps.Keys(c.config.Makers)) { // a retry is recognized by its order too
+		wanted, known := c.config.Makers[setting](service)
 		wantsNothing = wantsNothing && known && len(wanted) == 0
 		if !known {
 			continue
@@ -209,7 +215,7 @@ func (c *reconciler) plan(service discovery.Key) (_ []write, wantsNothing bool) 
 }
 
 // writeAll makes the writes for a service, and reports the first failure. It returns how soon to reconcile the service again.
-func (c *reconciler) writeAll(ctx context.Context, service discovery.Key, writes []write, isRetry bool, dryRun []string) time.Duration {
+func (c *Writer) writeAll(ctx context.Context, service discovery.Key, writes []write, isRetry bool, dryRun []string) time.Duration {
 	var first error
 	var setting string
 	var retryAfter time.Duration
@@ -238,7 +244,7 @@ func (c *reconciler) writeAll(ctx context.Context, service discovery.Key, writes
 }
 
 // write makes one change. If the object has changed meanwhile, that is no error: the watch delivers it, and it is planned again.
-func (c *reconciler) write(ctx context.Context, service discovery.Key, w *write, dryRun []string) error {
+func (c *Writer) write(ctx context.Context, service discovery.Key, w *write, dryRun []string) error {
 	timeout := changeTimeout
 	if w.verb == "create" {
 		timeout = createTimeout
@@ -254,7 +260,7 @@ func (c *reconciler) write(ctx context.Context, service discovery.Key, w *write,
 		result, changed = "error", false
 	}
 	if dryRun == nil {
-		c.source.metrics.writes.WithLabelValues(result).Inc()
+		c.config.Writes.WithLabelValues(result).Inc()
 		if changed {
 			c.unseen.add(service, w)
 		}
@@ -263,14 +269,14 @@ func (c *reconciler) write(ctx context.Context, service discovery.Key, w *write,
 }
 
 // planWrites returns what has to be written for a setting.
-func (c *reconciler) planWrites(setting string, service discovery.Key, wanted []Object) (out []write) {
+func (c *Writer) planWrites(setting string, service discovery.Key, wanted []Object) (out []write) {
 	kept := map[string]bool{}
 	for _, o := range wanted {
 		content, hash, err := managed.WithMarks(o, setting, service)
 		name := cache.NewObjectName(o.GetNamespace(), o.GetName()).String()
 		w := write{writeClass: writeClass{setting: setting, kind: content.GetKind(), namespace: o.GetNamespace()}, desired: o, content: content}
 		w.key, w.id = name, w.kind+" "+name
-		w.signature, w.mirror = w.id+" "+hash, c.source.controller.kinds.mirrorFor(w.kind)
+		w.signature, w.mirror = w.id+" "+hash, mirror.Find(c.config.Mirrors, w.kind)
 		if err != nil || w.mirror == nil {
 			w.err = cmp.Or(err, fmt.Errorf("kind %q is not known", w.kind))
 			out = append(out, w)
@@ -279,28 +285,31 @@ func (c *reconciler) planWrites(setting string, service discovery.Key, wanted []
 		kept[w.id] = true
 		obj, exists, _ := w.mirror.GetByKey(name) // its error is always nil
 		if forService, bySetting := managed.CreatedFor(obj); forService != service || bySetting != setting {
-			if w.verb = "create"; exists {
+			w.verb = "create"
+			if exists {
 				w.err = fmt.Errorf("%s %s exists and was not created by Isthmus: rename or delete it", w.kind, name)
 			}
 			out = append(out, w)
 			continue
 		}
 		w.existing = obj.(metav1.Object)
-		if w.patch = c.pendingPatch(service, w.id, obj, content.Object); w.patch != nil {
+		w.patch = c.pendingPatch(service, w.id, obj, content.Object)
+		if w.patch != nil {
 			w.verb, w.repair = "patch", w.existing.GetAnnotations()[managed.MarkContent] == hash
 			out = append(out, w)
 			continue // the status follows, because the patch changes the resource version
 		}
 		if in, ok := obj.(*mcsv1beta1.ServiceImport); ok {
 			w.verb, w.repair, w.status = "patch status", false, managed.ImportStatus(in, o.(*mcsv1beta1.ServiceImport))
-			if w.patch = c.pendingPatch(service, w.id+"/status", obj, w.status); w.patch != nil {
+			w.patch = c.pendingPatch(service, w.id+"/status", obj, w.status)
+			if w.patch != nil {
 				w.signature = w.id + " " + string(w.patch)
 				out = append(out, w)
 			}
 		}
 	}
-	for _, m := range c.source.controller.kinds.all {
-		for _, o := range listByIndex[metav1.Object](m, byMark, setting+" "+string(service)) {
+	for _, m := range c.config.Mirrors {
+		for _, o := range mirror.ListByIndex[metav1.Object](m, managed.ByMark, setting+" "+string(service)) {
 			key := cache.NewObjectName(o.GetNamespace(), o.GetName()).String()
 			id := m.Name + " " + key
 			if !kept[id] && o.GetDeletionTimestamp() == nil {

@@ -1,4 +1,4 @@
-package kube
+package writer
 
 import (
 	"cmp"
@@ -9,9 +9,9 @@ import (
 
 	corev1 "k8s.io/api/core/v1"
 	apierrors "k8s.io/apimachinery/pkg/api/errors"
-	"k8s.io/client-go/tools/cache"
 
 	"github.com/isthmus-dns/isthmus/discovery"
+	"github.com/isthmus-dns/isthmus/discovery/kube/internal/managed"
 )
 
 // Outdated is a service whose created objects are not in the desired state.
@@ -26,8 +26,7 @@ type Outdated struct {
 }
 
 // Outdated returns the services whose created objects are not in the desired state, oldest first.
-func (s *Source) Outdated() []Outdated {
-	c := s.reconciler
+func (c *Writer) Outdated() []Outdated {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	var out []Outdated
@@ -41,7 +40,7 @@ func (s *Source) Outdated() []Outdated {
 }
 
 // setOutdated records that a service is out of date, and returns for how long it has been. Nil marks it up to date.
-func (c *reconciler) setOutdated(service discovery.Key, now *Outdated) time.Duration {
+func (c *Writer) setOutdated(service discovery.Key, now *Outdated) time.Duration {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if now == nil {
@@ -61,16 +60,16 @@ func (c *reconciler) setOutdated(service discovery.Key, now *Outdated) time.Dura
 }
 
 // recordFailure records and logs why the objects of a service were not written, and requeues the service so that its owner gets an Event.
-func (c *reconciler) recordFailure(service discovery.Key, setting string, err error) {
+func (c *Writer) recordFailure(service discovery.Key, setting string, err error) {
 	c.log.Warn("objects of a service not written, retrying", "service", string(service), "setting", setting, "error", err)
 	c.setOutdated(service, &Outdated{
 		Setting: setting, Problem: errorMessage(err), Remedy: remedyFor(setting, err), terminating: apierrors.HasStatusCause(err, corev1.NamespaceTerminatingCause),
 	})
-	c.source.controller.queue.Add(cache.NewObjectName(service.Split()))
+	c.config.Failed(service)
 }
 
-// failureMessage returns the remedy, or else the error, of the last failed write of a setting's objects for a service.
-func (c *reconciler) failureMessage(setting string, service discovery.Key) string {
+// FailureMessage returns the remedy, or else the error, of the last failed write of a setting's objects for a service.
+func (c *Writer) FailureMessage(setting string, service discovery.Key) string {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	o := c.outdated[service]
@@ -100,19 +99,7 @@ func remedyFor(setting string, err error) string {
 	if !apierrors.IsForbidden(err) || !strings.Contains(err.Error(), "forbidden: User ") { // quotas and policies forbid, too
 		return ""
 	}
-	return "the watcher lacks the RBAC permission: " + permissionRemedy(setting)
-}
-
-// permissionRemedy returns how to grant the watcher the permissions for a setting; "" means those that it always needs. Only a kustomize installation
-// has the files.
-func permissionRemedy(setting string) string {
-	if setting == importSetting {
-		return "`importServices: true` in the values of `isthmus connect` or of the chart grants it; with kustomize, `kubectl apply -k deploy/components/import`"
-	}
-	if setting == exposeSetting || setting == mcsSetting {
-		return "`" + setting + "` in the values of `isthmus connect` or of the chart grants it; with kustomize, `kubectl apply -k deploy/components/" + setting + "`"
-	}
-	return "rerun `isthmus connect` or upgrade the chart; with kustomize, `kubectl apply -f deploy/base/rbac.yaml`"
+	return "the watcher lacks the RBAC permission: " + managed.PermissionRemedy(setting)
 }
 
 // importCRD is the newest one that discovery/virtual knows.

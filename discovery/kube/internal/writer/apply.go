@@ -1,4 +1,4 @@
-package kube
+package writer
 
 import (
 	"context"
@@ -14,7 +14,6 @@ import (
 	"k8s.io/apimachinery/pkg/runtime/schema"
 	"k8s.io/apimachinery/pkg/types"
 	"k8s.io/client-go/dynamic"
-	"k8s.io/client-go/tools/cache"
 
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/discovery/kube/internal/managed"
@@ -26,12 +25,12 @@ var clusterRoles = schema.GroupVersionResource{Group: "rbac.authorization.k8s.io
 
 // setOwnerReference makes the ClusterRole that permits creating an object in a user's namespace its owner, so that Kubernetes garbage-collects the object
 // when Isthmus is uninstalled. The role's UID changes when it is recreated, so it is read each time.
-func (c *reconciler) setOwnerReference(ctx context.Context, setting string, content *unstructured.Unstructured) error {
-	if content.GetNamespace() == c.source.cfg.Namespace {
+func (c *Writer) setOwnerReference(ctx context.Context, setting string, content *unstructured.Unstructured) error {
+	if content.GetNamespace() == c.config.Namespace {
 		return nil
 	}
 	// The other client's rate limit would delay the renewal of the Lease.
-	role, err := c.source.cfg.Dynamic.Resource(clusterRoles).Get(ctx, "isthmus-"+setting, metav1.GetOptions{})
+	role, err := c.config.Dynamic.Resource(clusterRoles).Get(ctx, "isthmus-"+setting, metav1.GetOptions{})
 	if err != nil {
 		return err
 	}
@@ -43,7 +42,7 @@ func (c *reconciler) setOwnerReference(ctx context.Context, setting string, cont
 const addressAttempts, addressRetryDelay = 5, 200 * time.Millisecond
 
 // apply makes one change in the API server, and reports whether the object has changed. A dry run only says so.
-func (c *reconciler) apply(ctx context.Context, w *write, dryRun []string) (changed bool, _ error) {
+func (c *Writer) apply(ctx context.Context, w *write, dryRun []string) (changed bool, _ error) {
 	objects, err := w.mirror.ResourceClient(ctx, w.namespace)
 	if err != nil {
 		return false, err
@@ -111,7 +110,7 @@ func createObject(ctx context.Context, objects dynamic.ResourceInterface, w *wri
 }
 
 // patchOrDelete patches an object. If a field is immutable it deletes the object, which is then recreated.
-func (c *reconciler) patchOrDelete(ctx context.Context, objects dynamic.ResourceInterface, w *write, dryRun []string) (*unstructured.Unstructured, error) {
+func (c *Writer) patchOrDelete(ctx context.Context, objects dynamic.ResourceInterface, w *write, dryRun []string) (*unstructured.Unstructured, error) {
 	if svc, ok := w.existing.(*corev1.Service); ok && len(svc.Spec.Selector) > 0 {
 		if selector, _, _ := unstructured.NestedFieldNoCopy(w.content.Object, "spec", "selector"); selector == nil {
 			return nil, c.remove(ctx, objects, w.existing, dryRun) // or its Pods would stay in Kubernetes' EndpointSlices permanently
@@ -130,14 +129,14 @@ func (c *reconciler) patchOrDelete(ctx context.Context, objects dynamic.Resource
 }
 
 // remove deletes an object, unless another one has its name by now.
-func (c *reconciler) remove(ctx context.Context, objects dynamic.ResourceInterface, o metav1.Object, dryRun []string) error {
+func (c *Writer) remove(ctx context.Context, objects dynamic.ResourceInterface, o metav1.Object, dryRun []string) error {
 	err := objects.Delete(ctx, o.GetName(), metav1.DeleteOptions{Preconditions: &metav1.Preconditions{UID: new(o.GetUID())}, DryRun: dryRun})
 	if apierrors.IsNotFound(err) {
 		return nil
 	}
 	if svc, ok := o.(*corev1.Service); ok && err == nil && dryRun == nil && len(svc.Spec.LoadBalancerSourceRanges) > 0 && !managed.OwnsField(svc, "loadBalancerSourceRanges") {
 		service, _ := managed.CreatedFor(svc)
-		c.source.controller.emitEvent(cache.NewObjectName(service.Split()), report.Event{Type: corev1.EventTypeWarning, Reason: "SourceRangesRemoved", Message: fmt.Sprintf(
+		c.config.Event(service, report.Event{Type: corev1.EventTypeWarning, Reason: "SourceRangesRemoved", Message: fmt.Sprintf(
 			"Service %s was removed, and with it its loadBalancerSourceRanges, which Isthmus had not set: %s. If it is recreated, it accepts all clients "+
 				"unless `expose` in watcher.yaml has sourceRanges", svc.Name, strings.Join(svc.Spec.LoadBalancerSourceRanges, ", "))})
 	}
@@ -155,7 +154,7 @@ const acceptedDiffTTL = time.Hour
 
 // pendingPatch returns the patch that brings an object up to date. It is nil if the object is in the desired state, or differs only by an
 // acceptedDiff.
-func (c *reconciler) pendingPatch(service discovery.Key, id string, obj any, want map[string]any) []byte {
+func (c *Writer) pendingPatch(service discovery.Key, id string, obj any, want map[string]any) []byte {
 	patch := managed.Patch(obj, want)
 	found, _ := c.acceptedDiffs.Load(id)
 	made, _ := found.(acceptedDiff)
@@ -167,7 +166,7 @@ func (c *reconciler) pendingPatch(service discovery.Key, id string, obj any, wan
 }
 
 // recordAcceptedDiff remembers how the result of a write differs from the desired object.
-func (c *reconciler) recordAcceptedDiff(id string, want map[string]any, made *unstructured.Unstructured) {
+func (c *Writer) recordAcceptedDiff(id string, want map[string]any, made *unstructured.Unstructured) {
 	if patch := managed.Patch(made, want); patch != nil {
 		c.acceptedDiffs.Store(id, acceptedDiff{string(patch), time.Now().Add(acceptedDiffTTL)})
 	} else {

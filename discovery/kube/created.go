@@ -1,0 +1,73 @@
+package kube
+
+import (
+	"slices"
+
+	corev1 "k8s.io/api/core/v1"
+	discoveryv1 "k8s.io/api/discovery/v1"
+	"k8s.io/client-go/tools/cache"
+
+	"github.com/isthmus-dns/isthmus/discovery"
+	"github.com/isthmus-dns/isthmus/discovery/kube/internal/managed"
+	"github.com/isthmus-dns/isthmus/discovery/kube/internal/mirror"
+	"github.com/isthmus-dns/isthmus/discovery/kube/internal/report"
+	"github.com/isthmus-dns/isthmus/discovery/kube/internal/writer"
+)
+
+// Some settings make Isthmus create objects. This file connects package writer, which reconciles them.
+
+// Object is an object to create, with its apiVersion and kind. It is a runtime.Object and a metav1.Object.
+type Object = writer.Object
+
+// Maker returns the desired objects of a setting for a service. known is false while they can't be determined: then existing ones stay. It
+// is called concurrently, whenever an object that was created for the service, or an EndpointSlice of the Service with that name, changes.
+// spec.clusterIPs of a Service are only a preference: its previous addresses.
+type Maker func(service discovery.Key) (objects []Object, known bool)
+
+// Outdated is a service whose created objects are not in the desired state. See [writer.Outdated] for its fields.
+type Outdated = writer.Outdated
+
+func (s *Source) newWriter() *writer.Writer {
+	makers := map[string]func(discovery.Key) ([]Object, bool){}
+	for setting, maker := range s.cfg.Makers {
+		makers[setting] = maker
+	}
+
+	w := s.controller
+	return writer.New(writer.Config{
+		Makers: makers, Mirrors: w.kinds.all, Synced: w.synced, Dynamic: s.cfg.Dynamic, Namespace: s.cfg.Namespace,
+		Leads: s.Holds, IsUrgent: s.hasLostEndpoints, Log: s.log, Writes: s.metrics.writes,
+		Failed: func(service discovery.Key) { w.queue.Add(cache.NewObjectName(service.Split())) },
+		Event:  func(service discovery.Key, e report.Event) { s.Event(service, e.Type, e.Reason, e.Message) },
+	})
+}
+
+// hasLostEndpoints reports whether a local Service is without a ready endpoint, so that a write for it may start a failover.
+func (s *Source) hasLostEndpoints(service discovery.Key) bool {
+	all := s.ServingSlices(service)
+	return len(all) > 0 && !slices.ContainsFunc(all, func(slice *discoveryv1.EndpointSlice) bool {
+		return slices.ContainsFunc(slice.Endpoints, mirror.IsReady)
+	})
+}
+
+// LookAt enqueues a service, so that its created objects are reconciled. It doesn't wait.
+func (s *Source) LookAt(service discovery.Key) { s.writer.Enqueue(service) }
+
+// LookAtAll enqueues all services that have created objects.
+func (s *Source) LookAtAll() { s.writer.EnqueueAll() }
+
+// Outdated returns the services whose created objects are not in the desired state, oldest first.
+func (s *Source) Outdated() []Outdated { return s.writer.Outdated() }
+
+// enqueueOwner enqueues the service that an object was created for, if any.
+func (s *Source) enqueueOwner(obj any) {
+	service, _ := managed.CreatedFor(obj)
+	if service == "" {
+		return
+	}
+
+	s.writer.Enqueue(service)
+	if _, ok := obj.(*corev1.Service); ok {
+		s.createdServices.Notify()
+	}
+}
