@@ -85,7 +85,7 @@ func withoutManager(all []*discoveryv1.EndpointSlice) (out []*discoveryv1.Endpoi
 func (s *Source) Backend(service discovery.Key) routed.Backend {
 	stored, _ := s.controller.backends.Load(service)
 	backend, _ := stored.(routed.Backend)
-	backend.Slices = s.nodes.applyWithdrawal(service, backend.Slices)
+	backend.Slices = s.nodes.ApplyWithdrawal(service, backend.Slices)
 	return backend
 }
 

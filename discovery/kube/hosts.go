@@ -221,7 +221,7 @@ func (w *controller) clusterName() string {
 func (w *controller) backendOfHost(at export.Object) (*corev1.Service, []*discoveryv1.EndpointSlice) {
 	service := discovery.MakeKey(at.Namespace, at.Name)
 	all := slices.Concat(w.source.Slices(service), w.source.Backend(service).Slices)
-	return w.source.Service(service), w.source.nodes.applyWithdrawal(service, all)
+	return w.source.Service(service), w.source.nodes.ApplyWithdrawal(service, all)
 }
 
 // resolveHost returns the local record of a name, or nil. published are the records of all clusters.

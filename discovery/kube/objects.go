@@ -21,6 +21,7 @@ import (
 	"github.com/isthmus-dns/isthmus/discovery/export"
 	"github.com/isthmus-dns/isthmus/discovery/kube/internal/managed"
 	"github.com/isthmus-dns/isthmus/discovery/kube/internal/mirror"
+	"github.com/isthmus-dns/isthmus/discovery/kube/internal/nodes"
 	"github.com/isthmus-dns/isthmus/internal/failover/preflight"
 )
 
@@ -319,7 +320,7 @@ func sliceTrimmer(watcherNamespace string) func(*discoveryv1.EndpointSlice) {
 			slice.Ports[i] = discoveryv1.EndpointPort{Name: p.Name, Protocol: p.Protocol, Port: p.Port}
 		}
 		namespace, service := export.Owner(slice)
-		isOwn := namespace == watcherNamespace && slices.Contains(ownServices, service)
+		isOwn := namespace == watcherNamespace && nodes.IsOwnService(service)
 		for i, e := range slice.Endpoints {
 			slice.Endpoints[i] = discoveryv1.Endpoint{
 				Addresses:  e.Addresses[:min(len(e.Addresses), 1)],

@@ -11,6 +11,7 @@ import (
 
 	"github.com/isthmus-dns/isthmus/discovery/export"
 	"github.com/isthmus-dns/isthmus/discovery/kube/internal/mirror"
+	"github.com/isthmus-dns/isthmus/discovery/kube/internal/nodes"
 )
 
 // holder describes the owner of an address, for messages.
@@ -34,7 +35,7 @@ type addressBook struct {
 }
 
 func (w *controller) tunnelPods() cache.ObjectName {
-	return cache.NewObjectName(w.source.cfg.Namespace, tunnelPodsService)
+	return cache.NewObjectName(w.source.cfg.Namespace, nodes.TunnelService)
 }
 
 // protected implements export.Options.Protected.

@@ -161,7 +161,7 @@ func (w *controller) syncService(key cache.ObjectName, u *discovery.Update) {
 	in := w.kinds.exportInput(key)
 	w.useBackend(key, &in)
 	w.useSubsets(key, &in)
-	in.Slices = w.source.nodes.withdrawEndpoints(service, in.Slices)
+	in.Slices = w.source.nodes.WithdrawEndpoints(service, in.Slices)
 	in.Cluster, in.Opts = w.local, w.optionsFor(key.Namespace)
 	if e := getObject[serviceExport](w.kinds.exports, key.String()); e != nil && in.Export != nil {
 		in.Export.Metadata = e.ObjectMeta

@@ -27,6 +27,7 @@ import (
 	"github.com/isthmus-dns/isthmus/discovery/kube/internal/lease"
 	"github.com/isthmus-dns/isthmus/discovery/kube/internal/managed"
 	"github.com/isthmus-dns/isthmus/discovery/kube/internal/mirror"
+	"github.com/isthmus-dns/isthmus/discovery/kube/internal/nodes"
 	"github.com/isthmus-dns/isthmus/discovery/kube/internal/writer"
 	"github.com/isthmus-dns/isthmus/discovery/lognews"
 	"github.com/isthmus-dns/isthmus/internal/backoff"
@@ -50,7 +51,7 @@ type Source struct {
 	metrics    *metrics
 	controller *controller
 	writer     *writer.Writer
-	nodes      *deadNodes
+	nodes      *nodes.Tracker
 	cluster    *mirror.Cluster
 	candidate  *lease.Candidate
 
@@ -82,10 +83,10 @@ func New(cfg Config) (*Source, error) {
 	s.cfg, s.cluster = cfg, &mirror.Cluster{
 		Client: cfg.Client, Dynamic: cfg.Dynamic, Namespace: cfg.Namespace, DiscoverEvery: cfg.DiscoverEvery, Log: cfg.Logger, Forbidden: m.forbidden, WatchErrors: m.watchErrors,
 	}
-	s.nodes = newDeadNodes(s)
-	s.candidate.IsDead = s.nodes.hasWatcher
 	s.controller = newController(s)
 	s.writer = s.newWriter()
+	s.nodes = s.newNodeTracker(nil)
+	s.candidate.IsDead = s.nodes.HasWatcher
 	return s, nil
 }
 
@@ -116,7 +117,7 @@ func (s *Source) Run(ctx context.Context, emit func(discovery.Update)) error {
 		return nil
 	}
 	if s.cfg.ProbeNodes {
-		wg.Go(func() { s.nodes.run(ctx) })
+		wg.Go(func() { s.nodes.Run(ctx) })
 	}
 	w.emit = emit
 	w.queue.Add(clusterItem)

@@ -1,7 +1,13 @@
-package kube
+// Package nodes applies what internal/nodeprobe finds. Endpoints on a dead node count as unready in records and virtual IPs. Users'
+// objects are not changed: ownpods.go changes only those of Isthmus.
+//
+// Every watcher probes the nodes, so that a new leader knows the dead ones at once. The package reads Nodes and EndpointSlices through
+// its caller, and does not know records.
+package nodes
 
 import (
 	"context"
+	"log/slog"
 	"maps"
 	"net/netip"
 	"slices"
@@ -9,26 +15,52 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/prometheus/client_golang/prometheus"
 	corev1 "k8s.io/api/core/v1"
 	discoveryv1 "k8s.io/api/discovery/v1"
-	"k8s.io/client-go/tools/cache"
+	"k8s.io/client-go/dynamic"
 	"k8s.io/utils/ptr"
 
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/discovery/export"
 	"github.com/isthmus-dns/isthmus/discovery/kube/internal/mirror"
+	"github.com/isthmus-dns/isthmus/discovery/kube/kubernetes"
 	"github.com/isthmus-dns/isthmus/internal/nodeprobe"
 )
-
-// Every watcher probes the nodes, so that a new leader knows the dead ones at once. Their endpoints count as unready in records and
-// virtual IPs. Users' objects are not changed: ownpods.go changes only those of Isthmus.
 
 // deadNodeRecheck is how soon a remote cluster's loss brings back the last local endpoints, and a failed withdrawal is repeated.
 const deadNodeRecheck = time.Second
 
-// deadNodes applies what a prober finds.
-type deadNodes struct {
-	source *Source
+// Config is what a Tracker needs. Its functions are called concurrently.
+type Config struct {
+	// Client and Dynamic are needed only by Run.
+	Client  kubernetes.Interface
+	Dynamic dynamic.Interface
+	// Namespace and Identity are the watcher's.
+	Namespace, Identity string
+	AllowLoopback       bool
+
+	// Node returns nil if there is none.
+	Node func(name string) *corev1.Node
+	// Slices returns the EndpointSlices of a Service, and AllSlices those of the cluster.
+	Slices    func(discovery.Key) []*discoveryv1.EndpointSlice
+	AllSlices func() []*discoveryv1.EndpointSlice
+	// CanServeRemotely reports whether a remote cluster can serve the local clients of a service. It may be nil.
+	CanServeRemotely func(discovery.Key) bool
+	// Leads reports whether this replica may write.
+	Leads func() bool
+
+	// EnqueueRecord has the record of a service rebuilt, and EnqueueObjects its created objects reconciled.
+	EnqueueRecord, EnqueueObjects func(discovery.Key)
+
+	Network nodeprobe.Network // nil for the real one
+	Log     *slog.Logger
+	Count   *prometheus.GaugeVec // of nodes, by state
+}
+
+// Tracker applies what a prober finds. Until it runs, no node is dead.
+type Tracker struct {
+	config Config
 	prober *nodeprobe.Prober
 	names  atomic.Pointer[map[string]bool]
 	// withdrawals has the services with ready endpoints on dead nodes: discovery.Key → withdrawal. The controller writes it.
@@ -52,26 +84,27 @@ const (
 	reinstated
 )
 
-func newDeadNodes(s *Source) *deadNodes {
-	d := &deadNodes{source: s}
-	d.prober = nodeprobe.New(nodeprobe.Config{Nodes: d.targets, Witness: d.isReachedByAPIServer, Log: s.log})
+// New returns a Tracker that probes nothing before Run.
+func New(c Config) *Tracker {
+	d := &Tracker{config: c}
+	d.prober = nodeprobe.New(nodeprobe.Config{Nodes: d.targets, Witness: d.isReachedByAPIServer, Network: c.Network, Log: c.Log})
 	return d
 }
 
-func (d *deadNodes) current() map[string]bool { return ptr.Deref(d.names.Load(), nil) }
+func (d *Tracker) current() map[string]bool { return ptr.Deref(d.names.Load(), nil) }
 
 // isOnDeadNode reports whether an endpoint is on a dead node.
-func (d *deadNodes) isOnDeadNode(e discoveryv1.Endpoint) bool {
+func (d *Tracker) isOnDeadNode(e discoveryv1.Endpoint) bool {
 	return d.current()[ptr.Deref(e.NodeName, "")]
 }
 
-// run probes until ctx ends.
-func (d *deadNodes) run(ctx context.Context) {
+// Run probes until ctx ends.
+func (d *Tracker) Run(ctx context.Context) {
 	var running sync.WaitGroup
 	defer running.Wait()
 	running.Go(func() {
 		if err := d.prober.Run(ctx); err != nil {
-			d.source.log.Error("nodes are not probed", "error", err)
+			d.config.Log.Error("nodes are not probed", "error", err)
 		}
 	})
 	running.Go(func() { d.markOwnPods(ctx) })
@@ -87,14 +120,13 @@ func (d *deadNodes) run(ctx context.Context) {
 }
 
 // apply stores a result, and enqueues the services that it may affect.
-func (d *deadNodes) apply(r nodeprobe.Result) {
+func (d *Tracker) apply(r nodeprobe.Result) {
 	for state, n := range map[string]int{"alive": r.Probed - len(r.Dead), "dead": len(r.Dead), "unprobed": len(r.Unprobed)} {
-		d.source.metrics.nodes.WithLabelValues(state).Set(float64(n))
+		d.config.Count.WithLabelValues(state).Set(float64(n))
 	}
-	queue := d.source.controller.queue
 	d.withdrawals.Range(func(service, state any) bool {
 		if state == leftToRemote || state == kept {
-			queue.Add(cache.NewObjectName(service.(discovery.Key).Split()))
+			d.config.EnqueueRecord(service.(discovery.Key))
 		}
 		return true
 	})
@@ -107,18 +139,18 @@ func (d *deadNodes) apply(r nodeprobe.Result) {
 	}
 	d.names.Store(&now)
 	hasChanged := func(e discoveryv1.Endpoint) bool { return e.NodeName != nil && before[*e.NodeName] != now[*e.NodeName] }
-	for _, slice := range filterByType[*discoveryv1.EndpointSlice](d.source.controller.kinds.slices.List()) {
+	for _, slice := range d.config.AllSlices() {
 		if namespace, name := export.Owner(slice); name != "" && slices.ContainsFunc(slice.Endpoints, hasChanged) {
-			queue.Add(cache.NewObjectName(namespace, name))
-			d.source.LookAt(discovery.MakeKey(namespace, name))
+			d.config.EnqueueRecord(discovery.MakeKey(namespace, name))
+			d.config.EnqueueObjects(discovery.MakeKey(namespace, name))
 		}
 	}
 }
 
 // targets returns the nodes that have an agent.
-func (d *deadNodes) targets() (all []nodeprobe.Node) {
+func (d *Tracker) targets() (all []nodeprobe.Node) {
 	agents := map[string][]netip.AddrPort{}
-	for _, slice := range d.source.ownSlices(agentService) {
+	for _, slice := range d.ownSlices(agentService) {
 		i := slices.IndexFunc(slice.Ports, func(p discoveryv1.EndpointPort) bool {
 			return ptr.Deref(p.Protocol, "") == corev1.ProtocolUDP && p.Port != nil
 		})
@@ -129,22 +161,22 @@ func (d *deadNodes) targets() (all []nodeprobe.Node) {
 		}
 	}
 	for name, addrs := range agents {
-		if node := d.source.controller.kinds.node(name); node != nil {
+		if node := d.config.Node(name); node != nil {
 			all = append(all, nodeprobe.Node{Name: name, Agents: addrs, Kubelet: d.kubeletOf(node), Ready: isNodeReady(node)})
 		}
 	}
 	return all
 }
 
-func (d *deadNodes) mayProbe(addr netip.Addr) bool {
+func (d *Tracker) mayProbe(addr netip.Addr) bool {
 	if addr.IsLoopback() {
-		return d.source.cfg.Options.AllowLoopback
+		return d.config.AllowLoopback
 	}
 	return addr.IsValid() && discovery.Fit(addr)
 }
 
 // kubeletOf returns the address of a node's kubelet, or the zero value.
-func (d *deadNodes) kubeletOf(node *corev1.Node) netip.AddrPort {
+func (d *Tracker) kubeletOf(node *corev1.Node) netip.AddrPort {
 	for _, kind := range []corev1.NodeAddressType{corev1.NodeInternalIP, corev1.NodeExternalIP} {
 		for _, at := range node.Status.Addresses {
 			addr, _ := netip.ParseAddr(at.Address) // mayProbe refuses the zero value
@@ -162,11 +194,11 @@ func isNodeReady(node *corev1.Node) bool {
 	})
 }
 
-// withdrawEndpoints decides whether a service's endpoints on dead nodes count, and returns the slices to build its record from.
-func (d *deadNodes) withdrawEndpoints(service discovery.Key, all []*discoveryv1.EndpointSlice) []*discoveryv1.EndpointSlice {
+// WithdrawEndpoints decides whether a service's endpoints on dead nodes count, and returns the slices to build its record from.
+func (d *Tracker) WithdrawEndpoints(service discovery.Key, all []*discoveryv1.EndpointSlice) []*discoveryv1.EndpointSlice {
 	before, _ := d.withdrawals.Load(service)
 	lost, left := d.countReady(all)
-	canServeRemotely := d.source.cfg.CanServeRemotely
+	canServeRemotely := d.config.CanServeRemotely
 	switch {
 	case lost == 0:
 		d.withdrawals.Delete(service)
@@ -180,13 +212,13 @@ func (d *deadNodes) withdrawEndpoints(service discovery.Key, all []*discoveryv1.
 		d.withdrawals.Store(service, kept)
 	}
 	if now, _ := d.withdrawals.Load(service); now != before {
-		d.source.LookAt(service)
+		d.config.EnqueueObjects(service)
 	}
-	return d.applyWithdrawal(service, all)
+	return d.ApplyWithdrawal(service, all)
 }
 
 // countReady counts the ready endpoints on dead nodes, and on others. It counts none while no node is dead.
-func (d *deadNodes) countReady(all []*discoveryv1.EndpointSlice) (lost, left int) {
+func (d *Tracker) countReady(all []*discoveryv1.EndpointSlice) (lost, left int) {
 	if len(d.current()) == 0 {
 		return 0, 0
 	}
@@ -205,8 +237,8 @@ func (d *deadNodes) countReady(all []*discoveryv1.EndpointSlice) (lost, left int
 	return lost, left
 }
 
-// applyWithdrawal returns slices in which withdrawn endpoints are as Kubernetes will have them when it notices.
-func (d *deadNodes) applyWithdrawal(service discovery.Key, all []*discoveryv1.EndpointSlice) []*discoveryv1.EndpointSlice {
+// ApplyWithdrawal returns slices in which withdrawn endpoints are as Kubernetes will have them when it notices.
+func (d *Tracker) ApplyWithdrawal(service discovery.Key, all []*discoveryv1.EndpointSlice) []*discoveryv1.EndpointSlice {
 	if state, _ := d.withdrawals.Load(service); state != leftToOthers && state != leftToRemote {
 		return all
 	}
@@ -223,32 +255,22 @@ func (d *deadNodes) applyWithdrawal(service discovery.Key, all []*discoveryv1.En
 	return out
 }
 
-// ServingSlices is Slices with those of a routed Service's backend. Endpoints that are withdrawn because of a dead node are marked as not
-// ready.
-func (s *Source) ServingSlices(service discovery.Key) []*discoveryv1.EndpointSlice {
-	return slices.Concat(s.nodes.applyWithdrawal(service, s.Slices(service)), s.Backend(service).Slices)
-}
-
-// NodeHealth says how well the cluster is prepared for a dead node.
-type NodeHealth struct {
-	// Probed counts the nodes whose death would be noticed before Kubernetes does. Unprobed are others that have an agent.
-	Probed   int
-	Unprobed []string
-	// Dead are the nodes that do not reply, although Kubernetes reports them as ready.
-	Dead []string
-	// PodError is why Isthmus's Pods on them stay ready, or nil.
-	PodError error
-	// SharedNodes has the Deployments of Isthmus whose replicas are all on one node, although others are available.
+// Health is kube.NodeHealth, which documents the fields.
+type Health struct {
+	Probed      int
+	Unprobed    []string
+	Dead        []string
+	PodError    error
 	SharedNodes map[string]string
 }
 
-// NodeHealth returns the current state.
-func (s *Source) NodeHealth() NodeHealth {
-	r := s.nodes.prober.Result()
-	return NodeHealth{
-		Probed: r.Probed, Unprobed: r.Unprobed, PodError: ptr.Deref(s.nodes.podError.Load(), nil), SharedNodes: s.findSharedNodes(),
+// Health returns the current state.
+func (d *Tracker) Health() Health {
+	r := d.prober.Result()
+	return Health{
+		Probed: r.Probed, Unprobed: r.Unprobed, PodError: ptr.Deref(d.podError.Load(), nil), SharedNodes: d.findSharedNodes(),
 		Dead: slices.DeleteFunc(r.Dead, func(name string) bool {
-			node := s.controller.kinds.node(name)
+			node := d.config.Node(name)
 			return node == nil || !isNodeReady(node)
 		}),
 	}

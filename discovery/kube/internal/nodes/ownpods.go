@@ -1,4 +1,4 @@
-package kube
+package nodes
 
 import (
 	"context"
@@ -30,13 +30,16 @@ import (
 
 // The Services that select Isthmus's Pods, in the watcher's namespace.
 const (
-	tunnelPodsService = "isthmus-tunnel"
-	watcherService    = "isthmus-watcher"
-	agentService      = "isthmus-dns"
+	TunnelService  = "isthmus-tunnel"
+	watcherService = "isthmus-watcher"
+	agentService   = "isthmus-dns"
 )
 
 // ownServices are ordered by the harm of a dead Pod.
-var ownServices = []string{tunnelPodsService, watcherService, agentService}
+var ownServices = []string{TunnelService, watcherService, agentService}
+
+// IsOwnService reports whether a Service in the watcher's namespace selects Pods of Isthmus. Its endpoints need their TargetRef.
+func IsOwnService(name string) bool { return slices.Contains(ownServices, name) }
 
 const (
 	// markInterval is how soon the leader acts on a dead node, and a new leader too.
@@ -48,14 +51,14 @@ const (
 	markTimeout = 10 * time.Second
 )
 
-func (s *Source) ownSlices(service string) []*discoveryv1.EndpointSlice {
-	return s.Slices(discovery.MakeKey(s.cfg.Namespace, service))
+func (d *Tracker) ownSlices(service string) []*discoveryv1.EndpointSlice {
+	return d.config.Slices(discovery.MakeKey(d.config.Namespace, service))
 }
 
 // ownPods returns the endpoints of one of ownServices, one for each Pod.
-func (s *Source) ownPods(service string) (all []discoveryv1.Endpoint) {
+func (d *Tracker) ownPods(service string) (all []discoveryv1.Endpoint) {
 	seen := map[string]bool{}
-	for _, slice := range s.ownSlices(service) {
+	for _, slice := range d.ownSlices(service) {
 		for _, e := range slice.Endpoints {
 			if e.TargetRef != nil && e.NodeName != nil && !seen[e.TargetRef.Name] {
 				seen[e.TargetRef.Name] = true
@@ -66,27 +69,28 @@ func (s *Source) ownPods(service string) (all []discoveryv1.Endpoint) {
 	return all
 }
 
-// hasWatcher reports whether the watcher with an identity, POD.CLUSTER, is on a dead node.
-func (d *deadNodes) hasWatcher(identity string) bool {
+// HasWatcher reports whether the watcher with an identity, POD.CLUSTER, is on a dead node.
+func (d *Tracker) HasWatcher(identity string) bool {
 	pod, _, _ := strings.Cut(identity, ".")
-	return slices.ContainsFunc(d.source.ownPods(watcherService), func(e discoveryv1.Endpoint) bool { return e.TargetRef.Name == pod && d.isOnDeadNode(e) })
+	isLost := func(e discoveryv1.Endpoint) bool { return e.TargetRef.Name == pod && d.isOnDeadNode(e) }
+	return slices.ContainsFunc(d.ownPods(watcherService), isLost)
 }
 
 // isReachedByAPIServer reads one byte of the log of a node's agent, which the API server gets from the kubelet.
-func (d *deadNodes) isReachedByAPIServer(ctx context.Context, node nodeprobe.Node) bool {
-	return slices.ContainsFunc(d.source.ownPods(agentService), func(e discoveryv1.Endpoint) bool {
+func (d *Tracker) isReachedByAPIServer(ctx context.Context, node nodeprobe.Node) bool {
+	return slices.ContainsFunc(d.ownPods(agentService), func(e discoveryv1.Endpoint) bool {
 		if *e.NodeName != node.Name {
 			return false
 		}
-		log := d.source.cfg.Client.CoreV1().RESTClient().Get().Namespace(d.source.cfg.Namespace).Resource("pods").Name(e.TargetRef.Name).SubResource("log")
+		log := d.config.Client.CoreV1().RESTClient().Get().Namespace(d.config.Namespace).Resource("pods").Name(e.TargetRef.Name).SubResource("log")
 		return log.Param("limitBytes", "1").Do(ctx).Error() == nil
 	})
 }
 
 // markOwnPods marks the Pods on dead nodes while this replica leads, until ctx ends. With a single writer, two watchers that have lost
 // each other cannot withdraw both tunnels.
-func (d *deadNodes) markOwnPods(ctx context.Context) {
-	log := lognews.Logger(d.source.log)
+func (d *Tracker) markOwnPods(ctx context.Context) {
+	log := lognews.Logger(d.config.Log)
 	for tick := time.Tick(markInterval); wake.Wait(ctx, tick); {
 		pods := d.podsToMark()
 		var marking errgroup.Group
@@ -105,12 +109,12 @@ func (d *deadNodes) markOwnPods(ctx context.Context) {
 }
 
 // podsToMark returns the ready Pods on dead nodes, except the last ones of their kind.
-func (d *deadNodes) podsToMark() (all []discoveryv1.Endpoint) {
-	if len(d.current()) == 0 || !d.source.Holds() {
+func (d *Tracker) podsToMark() (all []discoveryv1.Endpoint) {
+	if len(d.current()) == 0 || !d.config.Leads() {
 		return nil
 	}
 	for _, service := range ownServices {
-		ready := slices.DeleteFunc(d.source.ownPods(service), func(e discoveryv1.Endpoint) bool { return !mirror.IsReady(e) })
+		ready := slices.DeleteFunc(d.ownPods(service), func(e discoveryv1.Endpoint) bool { return !mirror.IsReady(e) })
 		lost := slices.DeleteFunc(slices.Clone(ready), func(e discoveryv1.Endpoint) bool { return !d.isOnDeadNode(e) })
 		if len(lost) < len(ready) {
 			all = append(all, lost...)
@@ -119,17 +123,17 @@ func (d *deadNodes) podsToMark() (all []discoveryv1.Endpoint) {
 	return all
 }
 
-func (d *deadNodes) markUnready(ctx context.Context, e discoveryv1.Endpoint) error {
+func (d *Tracker) markUnready(ctx context.Context, e discoveryv1.Endpoint) error {
 	ctx, cancel := context.WithTimeout(ctx, markTimeout)
 	defer cancel()
 	patch, _ := json.Marshal(map[string]any{ // these types can't fail
 		"metadata": map[string]any{"uid": e.TargetRef.UID},
 		"status": map[string]any{"conditions": []corev1.PodCondition{{
 			Type: corev1.PodReady, Status: corev1.ConditionFalse, LastTransitionTime: metav1.Now(),
-			Reason: "NodeUnreachable", Message: "Node " + *e.NodeName + " does not reply to the watcher " + d.source.cfg.Identity,
+			Reason: "NodeUnreachable", Message: "Node " + *e.NodeName + " does not reply to the watcher " + d.config.Identity,
 		}}},
 	})
-	pods := d.source.cfg.Dynamic.Resource(corev1.SchemeGroupVersion.WithResource("pods")).Namespace(d.source.cfg.Namespace)
+	pods := d.config.Dynamic.Resource(corev1.SchemeGroupVersion.WithResource("pods")).Namespace(d.config.Namespace)
 	_, err := pods.Patch(ctx, e.TargetRef.Name, types.StrategicMergePatchType, patch, metav1.PatchOptions{FieldManager: managed.Component}, "status")
 	if err != nil && !apierrors.IsNotFound(err) {
 		return fmt.Errorf("status of Pod %s: %w", e.TargetRef.Name, err)
@@ -137,18 +141,18 @@ func (d *deadNodes) markUnready(ctx context.Context, e discoveryv1.Endpoint) err
 	return nil
 }
 
-// findSharedNodes returns NodeHealth.SharedNodes.
-func (s *Source) findSharedNodes() map[string]string {
+// findSharedNodes returns Health.SharedNodes.
+func (d *Tracker) findSharedNodes() map[string]string {
 	shared := map[string]string{}
-	for _, service := range []string{watcherService, tunnelPodsService} {
-		replicas := slices.DeleteFunc(s.ownPods(service), func(e discoveryv1.Endpoint) bool { return ptr.Deref(e.Conditions.Terminating, false) })
+	for _, service := range []string{watcherService, TunnelService} {
+		replicas := slices.DeleteFunc(d.ownPods(service), func(e discoveryv1.Endpoint) bool { return ptr.Deref(e.Conditions.Terminating, false) })
 		if len(replicas) < 2 {
 			continue
 		}
 		node := *replicas[0].NodeName
 		isElsewhere := func(e discoveryv1.Endpoint) bool { return *e.NodeName != node }
-		isOnAvailableNode := func(agent discoveryv1.Endpoint) bool { return isElsewhere(agent) && s.isAvailable(*agent.NodeName) }
-		if !slices.ContainsFunc(replicas, isElsewhere) && slices.ContainsFunc(s.ownPods(agentService), isOnAvailableNode) {
+		isOnAvailableNode := func(agent discoveryv1.Endpoint) bool { return isElsewhere(agent) && d.isAvailable(*agent.NodeName) }
+		if !slices.ContainsFunc(replicas, isElsewhere) && slices.ContainsFunc(d.ownPods(agentService), isOnAvailableNode) {
 			shared[service] = node
 		}
 	}
@@ -156,7 +160,7 @@ func (s *Source) findSharedNodes() map[string]string {
 }
 
 // isAvailable reports whether a node takes Pods without tolerations.
-func (s *Source) isAvailable(name string) bool {
-	node := s.controller.kinds.node(name)
-	return node != nil && isNodeReady(node) && !node.Spec.Unschedulable && len(node.Spec.Taints) == 0 && !s.nodes.current()[name]
+func (d *Tracker) isAvailable(name string) bool {
+	node := d.config.Node(name)
+	return node != nil && isNodeReady(node) && !node.Spec.Unschedulable && len(node.Spec.Taints) == 0 && !d.current()[name]
 }
