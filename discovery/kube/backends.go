@@ -32,11 +32,14 @@ func indexBackends(svc *corev1.Service) (keys []string) {
 }
 
 // withRoutedServices adds to a batch the Services whose backends are in it.
-func (k *kinds) withRoutedServices(batch []cache.ObjectName) []cache.ObjectName {
-	missing := map[cache.ObjectName]bool{}
+func (k *kinds) withRoutedServices(batch []item) []item {
+	missing := map[item]bool{}
 	for _, key := range batch {
-		for _, svc := range listByIndex[*corev1.Service](k.services, byBackend, key.String()) {
-			missing[cache.NewObjectName(svc.Namespace, svc.Name)] = true
+		if key.kind != kindService {
+			continue
+		}
+		for _, svc := range listByIndex[*corev1.Service](k.services, byBackend, key.name.String()) {
+			missing[serviceItem(cache.MetaObjectToName(svc))] = true
 		}
 	}
 	for _, key := range batch {
@@ -65,7 +68,7 @@ func (w *controller) useBackend(key cache.ObjectName, in *export.Input) {
 		w.source.LookAt(service)
 	}
 	if backend.IsHeld {
-		w.queue.AddAfter(key, heldRecheck)
+		w.queue.AddAfter(serviceItem(key), heldRecheck)
 	}
 }
 

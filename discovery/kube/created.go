@@ -5,7 +5,6 @@ import (
 
 	corev1 "k8s.io/api/core/v1"
 	discoveryv1 "k8s.io/api/discovery/v1"
-	"k8s.io/client-go/tools/cache"
 
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/discovery/kube/internal/managed"
@@ -37,7 +36,7 @@ func (s *Source) newWriter() *writer.Writer {
 	return writer.New(writer.Config{
 		Makers: makers, Mirrors: w.kinds.all, Synced: w.synced, Dynamic: s.cfg.Dynamic, Namespace: s.cfg.Namespace,
 		Leads: s.Holds, IsUrgent: s.hasLostEndpoints, Log: s.log, Writes: s.metrics.writes,
-		Failed: func(service discovery.Key) { w.queue.Add(cache.NewObjectName(service.Split())) },
+		Failed: w.enqueueRecord,
 		Event:  func(service discovery.Key, e report.Event) { s.Event(service, e.Type, e.Reason, e.Message) },
 	})
 }

@@ -38,7 +38,7 @@ func (w *controller) delayFailback(key cache.ObjectName, s *discovery.Service) {
 	for i := range s.Counts {
 		s.Counts[i].Ready, s.Counts[i].NotServing = 0, 0
 	}
-	w.queue.AddAfter(key, failbackRecheck)
+	w.queue.AddAfter(serviceItem(key), failbackRecheck)
 }
 
 // delayFailover makes clients wait for a service that has lost its last serving endpoint, if its owner has set a delay. The published
@@ -57,6 +57,6 @@ func (w *controller) delayFailover(key cache.ObjectName, s *discovery.Service) {
 	}
 	if left := time.Until(time.Unix(until, 0)); left > 0 {
 		s.Failover.WaitUntil = until
-		w.queue.AddAfter(key, left)
+		w.queue.AddAfter(serviceItem(key), left)
 	}
 }

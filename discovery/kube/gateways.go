@@ -2,7 +2,6 @@ package kube
 
 import (
 	"log/slog"
-	"maps"
 	"reflect"
 	"slices"
 	"time"
@@ -22,7 +21,7 @@ const holdDown = time.Minute
 
 // shouldHold reports whether to keep the published gateways, because the current ones rank lower and holdDown has not passed. name is the Service
 // or the set that has the gateways. When the time is over, wake is enqueued.
-func (w *controller) shouldHold(name, wake cache.ObjectName, published, now []discovery.Gateway) bool {
+func (w *controller) shouldHold(name cache.ObjectName, wake item, published, now []discovery.Gateway) bool {
 	if had := gatewayRank(published); had == rankStatic || gatewayRank(now) >= had {
 		delete(w.heldUntil, name)
 		return false
@@ -58,7 +57,7 @@ func gatewayRank(gateways []discovery.Gateway) int {
 
 // holdService gives a Service that waits for an address the gateways, and the ports there, that were published last.
 func (w *controller) holdService(key cache.ObjectName, s *discovery.Service) {
-	if published := w.published(s.Key()); published != nil && w.shouldHold(key, key, published.Gateways, s.Gateways) {
+	if published := w.published(s.Key()); published != nil && w.shouldHold(key, serviceItem(key), published.Gateways, s.Gateways) {
 		copyGateways(s, published)
 	}
 }
@@ -115,7 +114,10 @@ func (w *controller) holdSets(cluster string, sets []discovery.GatewaySet) {
 func (s *Source) Inherit() {
 	w := s.controller
 	w.mu.Lock()
-	batch := append(slices.Collect(maps.Keys(w.exported)), clusterItem, hostsItem)
+	batch := []item{clusterItem, hostsItem}
+	for key := range w.exported {
+		batch = append(batch, serviceItem(key))
+	}
 	clear(w.switches) // remote clusters have seen nothing of them
 	w.retired.Range(func(service, _ any) bool {
 		w.retired.Store(service, w.startRetirement(service.(discovery.Key), w.published(service.(discovery.Key))))
@@ -164,7 +166,7 @@ func (w *controller) switchPath(key cache.ObjectName, result *export.Result) {
 		}
 		move = pathSwitch{s.Tunnel, time.Now()}
 		for _, wait := range []time.Duration{prepareTime, prepareTime + settleTime} {
-			time.AfterFunc(wait, func() { w.queue.Add(key) })
+			time.AfterFunc(wait, func() { w.queue.Add(serviceItem(key)) })
 		}
 	}
 	elapsed := time.Since(move.began)

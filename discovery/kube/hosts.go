@@ -30,9 +30,6 @@ const (
 	hostsResync = 5 * time.Second
 )
 
-// hostsItem is the queue item for the owners of all names. An object's item is hostsItem.Name + "KIND:NAME", in its namespace.
-var hostsItem = cache.ObjectName{Name: "hosts:"}
-
 func indexWantsHosts(object metav1.Object) []string {
 	if export.WantsHosts(object) {
 		return []string{wantsHosts}
@@ -40,8 +37,8 @@ func indexWantsHosts(object metav1.Object) []string {
 	return nil
 }
 
-func hostItem(kind string, object metav1.Object) cache.ObjectName {
-	return cache.NewObjectName(object.GetNamespace(), hostsItem.Name+kind+":"+object.GetName())
+func hostItem(kind string, object metav1.Object) item {
+	return item{kind: kindEntrance, name: cache.MetaObjectToName(object), objectKind: kind}
 }
 
 // entranceChanged enqueues an object that publishes hosts, or did so.
@@ -52,7 +49,7 @@ func (k *kinds) entranceChanged(kind string, object metav1.Object) {
 }
 
 // entrances returns the items of the objects that want hosts, among those under a value of an index.
-func (k *kinds) entrances(index, value string) (items []cache.ObjectName) {
+func (k *kinds) entrances(index, value string) (items []item) {
 	for _, m := range slices.Concat([]*mirror.Mirror{k.services, k.ingresses}, k.routes) {
 		for _, object := range listByIndex[metav1.Object](m, index, value) {
 			if export.WantsHosts(object) {
@@ -67,7 +64,7 @@ func (k *kinds) entrances(index, value string) (items []cache.ObjectName) {
 type hostState struct {
 	config    *publish.Config
 	table     *discovery.Hosts // when all names were last resolved
-	entrances map[cache.ObjectName]*entrance
+	entrances map[item]*entrance
 	claims    map[string][]*entrance     // by name
 	records   map[string]*discovery.Host // by name, as they were emitted
 }
@@ -75,7 +72,7 @@ type hostState struct {
 // entrance is an object that asks for hosts.
 type entrance struct {
 	export.HostResult
-	item     cache.ObjectName
+	item     item
 	ref      corev1.ObjectReference
 	created  time.Time
 	outcomes map[string]finding.Finding // by name, where resolveHost has something to say
@@ -88,7 +85,7 @@ func (e *entrance) host(name string) *discovery.Host {
 }
 
 // syncHosts builds the records that depend on a batch, and adds those that have changed to the update.
-func (w *controller) syncHosts(batch []cache.ObjectName, u *discovery.Update) {
+func (w *controller) syncHosts(batch []item, u *discovery.Update) {
 	h, config := &w.hosts, w.source.settings().Publish
 	items := w.changedEntrances(batch, !reflect.DeepEqual(config, h.config))
 	h.config = config
@@ -97,14 +94,14 @@ func (w *controller) syncHosts(batch []cache.ObjectName, u *discovery.Update) {
 		return
 	}
 	if h.entrances == nil {
-		h.entrances = map[cache.ObjectName]*entrance{}
+		h.entrances = map[item]*entrance{}
 		h.claims = map[string][]*entrance{}
 		h.records = map[string]*discovery.Host{}
 	}
-	names, toReport := map[string]bool{}, map[cache.ObjectName]bool{}
-	for item := range items {
-		w.syncEntrance(item, names)
-		toReport[item] = true
+	names, toReport := map[string]bool{}, map[item]bool{}
+	for key := range items {
+		w.syncEntrance(key, names)
+		toReport[key] = true
 	}
 	table := &discovery.Hosts{}
 	if w.source.cfg.Table != nil {
@@ -123,12 +120,12 @@ func (w *controller) syncHosts(batch []cache.ObjectName, u *discovery.Update) {
 		}
 	}
 	if isResync && w.events != nil {
-		for item, e := range h.entrances {
-			toReport[item] = toReport[item] || e.event == ""
+		for key, e := range h.entrances {
+			toReport[key] = toReport[key] || e.event == ""
 		}
 	}
-	for item, isDue := range toReport {
-		if e := h.entrances[item]; isDue && e != nil {
+	for key, isDue := range toReport {
+		if e := h.entrances[key]; isDue && e != nil {
 			w.reportEntrance(e)
 		}
 	}
@@ -136,18 +133,18 @@ func (w *controller) syncHosts(batch []cache.ObjectName, u *discovery.Update) {
 }
 
 // changedEntrances returns the items of the objects whose hosts depend on a batch.
-func (w *controller) changedEntrances(batch []cache.ObjectName, isAll bool) map[cache.ObjectName]bool {
-	var all []cache.ObjectName
+func (w *controller) changedEntrances(batch []item, isAll bool) map[item]bool {
+	var all []item
 	if isAll {
 		all = w.kinds.entrances(wantsHosts, wantsHosts)
 	}
 	for _, key := range w.kinds.withRoutedServices(batch) {
 		switch {
-		case key != hostsItem && strings.HasPrefix(key.Name, hostsItem.Name):
+		case key.kind == kindEntrance:
 			all = append(all, key)
-		case isExportKey(key) && len(w.hosts.entrances) > 0:
-			all = append(all, w.kinds.entrances(byBackend, key.String())...)
-			if svc := getObject[corev1.Service](w.kinds.services, key.String()); svc != nil && export.WantsHosts(svc) {
+		case key.kind == kindService && len(w.hosts.entrances) > 0:
+			all = append(all, w.kinds.entrances(byBackend, key.name.String())...)
+			if svc := getObject[corev1.Service](w.kinds.services, key.name.String()); svc != nil && export.WantsHosts(svc) {
 				all = append(all, hostItem("Service", svc))
 			}
 		}
@@ -155,18 +152,18 @@ func (w *controller) changedEntrances(batch []cache.ObjectName, isAll bool) map[
 	if len(all) == 0 {
 		return nil
 	}
-	items := map[cache.ObjectName]bool{}
-	for _, item := range all {
-		items[item] = true
+	items := map[item]bool{}
+	for _, key := range all {
+		items[key] = true
 	}
 	return items
 }
 
 // syncEntrance reads one object again. It adds the names that it had and has.
-func (w *controller) syncEntrance(item cache.ObjectName, names map[string]bool) {
+func (w *controller) syncEntrance(key item, names map[string]bool) {
 	h := &w.hosts
-	kind, name, _ := strings.Cut(strings.TrimPrefix(item.Name, hostsItem.Name), ":")
-	before := cmp.Or(h.entrances[item], &entrance{})
+	kind, name := key.objectKind, key.name.Name
+	before := cmp.Or(h.entrances[key], &entrance{})
 	for _, record := range before.Hosts {
 		names[record.Name] = true
 		h.claims[record.Name] = slices.DeleteFunc(h.claims[record.Name], func(e *entrance) bool { return e == before })
@@ -174,16 +171,16 @@ func (w *controller) syncEntrance(item cache.ObjectName, names map[string]bool) 
 			delete(h.claims, record.Name)
 		}
 	}
-	found, _, _ := mirror.Find(w.kinds.all, kind).GetByKey(item.Namespace + "/" + name)
+	found, _, _ := mirror.Find(w.kinds.all, kind).GetByKey(key.name.String())
 	object, exists := found.(metav1.Object)
 	if !exists || !export.WantsHosts(object) {
-		delete(h.entrances, item)
-		w.logHostFindings(item, kind, name, nil, nil)
+		delete(h.entrances, key)
+		w.logHostFindings(key, kind, name, nil, nil)
 		return
 	}
 	e := &entrance{
-		item: item, created: object.GetCreationTimestamp().Time, outcomes: map[string]finding.Finding{},
-		ref: corev1.ObjectReference{APIVersion: apiVersionOf(kind), Kind: kind, Namespace: item.Namespace, Name: name, UID: object.GetUID()},
+		item: key, created: object.GetCreationTimestamp().Time, outcomes: map[string]finding.Finding{},
+		ref: corev1.ObjectReference{APIVersion: apiVersionOf(kind), Kind: kind, Namespace: key.name.Namespace, Name: name, UID: object.GetUID()},
 		HostResult: export.BuildHosts(export.HostInput{
 			Object: object, Backend: w.backendOfHost, Balancers: w.kinds.balancers,
 			Gateway: finder[export.Gateway](w.kinds.gateways), ListenerSet: finder[export.Gateway](w.kinds.listenerSets),
@@ -193,7 +190,7 @@ func (w *controller) syncEntrance(item cache.ObjectName, names map[string]bool) 
 	if before.ref.UID == e.ref.UID {
 		e.event = before.event
 	}
-	h.entrances[item] = e
+	h.entrances[key] = e
 	for _, record := range e.Hosts {
 		names[record.Name] = true
 		h.claims[record.Name] = append(h.claims[record.Name], e)
@@ -237,13 +234,13 @@ func (w *controller) resolveHost(name string, published []discovery.HostExport) 
 		published = append([]discovery.HostExport{{Cluster: cluster, Host: last}}, published...)
 	}
 	published = slices.DeleteFunc(slices.Clone(published), func(p discovery.HostExport) bool {
-		return p.Cluster == cluster && !slices.ContainsFunc(claims, func(e *entrance) bool { return e.item.Namespace == p.Namespace })
+		return p.Cluster == cluster && !slices.ContainsFunc(claims, func(e *entrance) bool { return e.item.name.Namespace == p.Namespace })
 	})
-	owner := cmp.Or(w.hosts.config.Owner(published), &discovery.Host{Namespace: claims[0].item.Namespace, Since: time.Now().Unix()})
+	owner := cmp.Or(w.hosts.config.Owner(published), &discovery.Host{Namespace: claims[0].item.name.Namespace, Since: time.Now().Unix()})
 	var own []*entrance
 	for _, e := range claims {
 		delete(e.outcomes, name)
-		if e.item.Namespace == owner.Namespace {
+		if e.item.name.Namespace == owner.Namespace {
 			own = append(own, e)
 			continue
 		}
@@ -334,7 +331,7 @@ func (w *controller) reportEntrance(e *entrance) {
 	}
 }
 
-func (w *controller) logHostFindings(item cache.ObjectName, kind, name string, problems, notes []finding.Finding) {
-	w.logFindings(logMessages{kind, "published object has a problem", "published object no longer has a problem", false}, item, name, problems)
-	w.logFindings(logMessages{kind, "note about a published object", "note about a published object no longer applies", true}, item, name, notes)
+func (w *controller) logHostFindings(key item, kind, name string, problems, notes []finding.Finding) {
+	w.logFindings(logMessages{kind, "published object has a problem", "published object no longer has a problem", false}, key, name, problems)
+	w.logFindings(logMessages{kind, "note about a published object", "note about a published object no longer applies", true}, key, name, notes)
 }

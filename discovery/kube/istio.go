@@ -2,7 +2,6 @@ package kube
 
 import (
 	"slices"
-	"strings"
 
 	corev1 "k8s.io/api/core/v1"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
@@ -19,7 +18,7 @@ import (
 
 // The indexes of ServiceEntries.
 const (
-	byClaim             = "claim"    // by "namespace/name" of the service that they are exported as, or by entryKey
+	byClaim             = "claim"    // by claimItem
 	bySelectorNamespace = "choosing" // by namespace, those with a workloadSelector
 )
 
@@ -34,7 +33,7 @@ func (k *kinds) addIstio(add func(mirror.Kind) *mirror.Mirror) {
 		Name: "ServiceEntry", Resource: "serviceentries", Trim: entryTransform(o), Changed: typedHandler(k.entryChanged),
 		Indexers: cache.Indexers{byClaim: typedIndex(func(e *export.ServiceEntry) []string {
 			if e.Declared() {
-				return []string{claimKey(e, o).String()}
+				return []string{claimItem(e, o).String()}
 			}
 			return nil
 		}), bySelectorNamespace: typedIndex(func(e *export.ServiceEntry) []string {
@@ -101,32 +100,22 @@ func (k *kinds) workloadsIn(namespace string) []*export.WorkloadEntry {
 	return all
 }
 
-// claimKey returns the service that a ServiceEntry is exported as. One that can't be exported gets its own key, so that its problems are
+// claimItem returns the service that a ServiceEntry is exported as. One that can't be exported gets its own item, so that its problems are
 // reported.
-func claimKey(e *export.ServiceEntry, o *export.Options) cache.ObjectName {
+func claimItem(e *export.ServiceEntry, o *export.Options) item {
 	if at, ok := e.Claim(o); ok {
-		return cache.NewObjectName(at.Namespace, at.Name)
+		return serviceItem(cache.NewObjectName(at.Namespace, at.Name))
 	}
-	return entryKey(e)
+	return entryItem(e)
 }
 
-// entryPrefix begins the name of keys for ServiceEntries themselves. No object's name
-// has a colon.
-const entryPrefix = "serviceentry:"
-
-func entryKey(e *export.ServiceEntry) cache.ObjectName {
-	return cache.NewObjectName(e.Namespace, entryPrefix+e.Name)
-}
-
-// parseEntryName returns the name of the ServiceEntry that a key is about.
-func parseEntryName(key cache.ObjectName) (at export.Object, ok bool) {
-	name, ok := strings.CutPrefix(key.Name, entryPrefix)
-	return export.Object{Namespace: key.Namespace, Name: name}, ok
+func entryItem(e *export.ServiceEntry) item {
+	return item{kind: kindEntry, name: cache.MetaObjectToName(e)}
 }
 
 func (k *kinds) entryChanged(e *export.ServiceEntry) {
 	if e.Declared() {
-		k.enqueue(claimKey(e, &k.source.cfg.Options))
+		k.enqueue(claimItem(e, &k.source.cfg.Options))
 	}
 	k.enqueue(rulesItem)
 }
@@ -144,41 +133,41 @@ func (k *kinds) enqueueSelecting(namespace string, selects func(*export.ServiceE
 	}
 }
 
-// entry returns a ServiceEntry, nil if there is none.
-func (k *kinds) entry(at export.Object) *export.ServiceEntry {
-	return getObject[export.ServiceEntry](k.entries, at.String())
-}
-
 // reportedEntry is what the last sync of a ServiceEntry has found.
 type reportedEntry struct {
-	claim cache.ObjectName // its claimKey
+	claim item // its claimItem
 	notes []finding.Finding
 }
 
 // syncEntries returns the record built from a ServiceEntry with the service's name, or nil, and reports the status of all that claim the name.
 // taken reports that a Service has it.
-func (w *controller) syncEntries(key cache.ObjectName, taken bool, down func(discovery.EndpointCheck) bool) *export.Result {
+func (w *controller) syncEntries(key item, taken bool, down func(discovery.EndpointCheck) bool) *export.Result {
 	entries := listByIndex[*export.ServiceEntry](w.kinds.entries, byClaim, key.String())
 	if len(entries)+len(w.claims[key]) == 0 { // as of most Services
 		return nil
 	}
+	var subsets []export.SubsetSelector
+	if key.kind == kindService {
+		subsets = w.kinds.subsetsOf(key.name.String())
+	}
+
 	var exported *export.Result
 	before := w.claims[key]
 	delete(w.claims, key)
 	for _, e := range export.BuildEntries(export.EntryInput{
-		Entries: entries, Taken: taken, Down: down, Subsets: w.kinds.subsetsOf(key.String()), Cluster: w.local, Opts: w.optionsFor(key.Namespace),
-		Workloads: func() []*export.WorkloadEntry { return w.kinds.workloadsIn(key.Namespace) },
+		Entries: entries, Taken: taken, Down: down, Subsets: subsets, Cluster: w.local, Opts: w.optionsFor(key.name.Namespace),
+		Workloads: func() []*export.WorkloadEntry { return w.kinds.workloadsIn(key.name.Namespace) },
 		Groups: func() []*export.WorkloadGroup {
-			return listByIndex[*export.WorkloadGroup](w.kinds.groups, cache.NamespaceIndex, key.Namespace)
+			return listByIndex[*export.WorkloadGroup](w.kinds.groups, cache.NamespaceIndex, key.name.Namespace)
 		},
 	}) {
 		if e.Service != nil {
 			exported = &e.Result
 		}
-		w.claims[key] = append(w.claims[key], entryKey(e.Entry))
+		w.claims[key] = append(w.claims[key], entryItem(e.Entry))
 		_, notes := e.Findings(true)
-		w.entries[entryKey(e.Entry)] = reportedEntry{claim: key, notes: notes}
-		w.reportEntry(entryKey(e.Entry), &e.Result)
+		w.entries[entryItem(e.Entry)] = reportedEntry{claim: key, notes: notes}
+		w.reportEntry(entryItem(e.Entry), &e.Result)
 	}
 
 	// One that has moved to another name may never be reported there, for example if it is deleted first.
@@ -193,14 +182,13 @@ func (w *controller) syncEntries(key cache.ObjectName, taken bool, down func(dis
 }
 
 // reportEntry records and logs the status of a ServiceEntry.
-func (w *controller) reportEntry(key cache.ObjectName, result *export.Result) {
-	at, _ := parseEntryName(key)
+func (w *controller) reportEntry(key item, result *export.Result) {
 	v := report.NewStatus(result, w.options.SharesNetwork)
 	warnings, notes := result.Findings(true)
 	if export.Intended(result.Reason) {
 		v, warnings, notes = nil, nil, nil
 	}
 	w.setStatus(key, v)
-	w.logFindings(entryProblems, key, at.Name, warnings)
-	w.logFindings(entryNotes, key, at.Name, notes)
+	w.logFindings(entryProblems, key, key.name.Name, warnings)
+	w.logFindings(entryNotes, key, key.name.Name, notes)
 }

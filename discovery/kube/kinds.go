@@ -35,13 +35,10 @@ const (
 	byAddress   = "address"      // load balancers by address
 )
 
-// clusterItem is the queue item for the local cluster's record. No object has an empty name.
-var clusterItem = cache.ObjectName{}
-
 // kinds mirrors all objects that the source reads, and enqueues the Services that depend on those that change.
 type kinds struct {
 	source  *Source
-	enqueue func(cache.ObjectName)
+	enqueue func(item)
 	all     []*mirror.Mirror
 
 	services, slices, nodes                    *mirror.Mirror
@@ -67,7 +64,7 @@ var routeKinds = []struct {
 	{"UDPRoute", "udproutes", []string{"v1", "v1alpha2"}},
 }
 
-func (s *Source) newKinds(enqueue func(cache.ObjectName)) *kinds {
+func (s *Source) newKinds(enqueue func(item)) *kinds {
 	k := &kinds{source: s, enqueue: enqueue}
 	add := func(kind mirror.Kind) *mirror.Mirror {
 		changed, indexers := kind.Changed, cache.Indexers{managed.ByMark: managed.IndexByMark, wantsHosts: typedIndex(indexWantsHosts)}
@@ -105,7 +102,7 @@ func (s *Source) newKinds(enqueue func(cache.ObjectName)) *kinds {
 	k.nodes = add(mirror.Kind{Name: "Node", Resource: "nodes", Required: true, Trim: trimTransform(trimNode), Changed: typedHandler(k.nodeChanged)})
 	k.exports = add(mirror.Kind{
 		Name: "ServiceExport", Group: mcsGroup, Resource: "serviceexports", Versions: []string{"v1beta1", "v1alpha1"}, Required: true,
-		Trim: convertTransform[serviceExport](nil), Changed: typedHandler(func(e *serviceExport) { enqueue(cache.NewObjectName(e.Namespace, e.Name)) }),
+		Trim: convertTransform[serviceExport](nil), Changed: typedHandler(func(e *serviceExport) { enqueue(serviceItem(cache.MetaObjectToName(e))) }),
 	})
 	k.ingresses = add(mirror.Kind{
 		Name: "Ingress", Group: networkingv1.GroupName, Resource: "ingresses", Trim: trimTransform(trimIngress), Changed: typedHandler(k.ingressChanged),
@@ -212,7 +209,7 @@ func (k *kinds) serviceChanged(svc *corev1.Service) {
 		k.enqueue(clusterItem) // it has their ClusterIPs
 	}
 	k.enqueueService(svc.Namespace, svc.Name)
-	k.enqueue(exportedBy(svc))
+	k.enqueue(serviceItem(exportedBy(svc)))
 	k.entranceChanged("Service", svc)
 	k.balancerChanged(svc)
 }
@@ -249,7 +246,7 @@ func (k *kinds) sliceChanged(slice *discoveryv1.EndpointSlice) {
 }
 
 func (k *kinds) enqueueService(namespace, name string) {
-	k.enqueue(cache.NewObjectName(namespace, name))
+	k.enqueue(serviceItem(cache.NewObjectName(namespace, name)))
 	k.enqueueGatewaySets(export.FromService, namespace, name)
 }
 
@@ -270,13 +267,13 @@ func (k *kinds) enqueueGatewaySets(from export.From, namespace, name string) {
 func (k *kinds) nodeChanged(*corev1.Node) {
 	k.enqueue(clusterItem)
 	for _, svc := range listByIndex[*corev1.Service](k.services, usesNodes, usesNodes) {
-		k.enqueue(exportedBy(svc))
+		k.enqueue(serviceItem(exportedBy(svc)))
 	}
 }
 
 func (k *kinds) ingressChanged(ing *networkingv1.Ingress) {
 	for _, name := range export.IngressBackends(ing) {
-		k.enqueue(cache.NewObjectName(ing.Namespace, name))
+		k.enqueue(serviceItem(cache.NewObjectName(ing.Namespace, name)))
 	}
 	k.entranceChanged("Ingress", ing)
 	k.enqueueGatewaySets(export.FromIngress, ing.Namespace, ing.Name)
@@ -304,7 +301,7 @@ func (k *kinds) routeChanged(route *export.Route) {
 	k.enqueue(rulesItem)
 	k.entranceChanged(route.Kind, route)
 	for _, at := range route.Backends() {
-		k.enqueue(cache.NewObjectName(at.Namespace, at.Name))
+		k.enqueue(serviceItem(cache.NewObjectName(at.Namespace, at.Name)))
 	}
 	if ours, _ := managed.CreatedFor(route); ours == "" && k.exposeGateway() != (export.Object{}) {
 		k.enqueueExposed() // it may have taken or given up one of their host names
@@ -321,7 +318,7 @@ func (k *kinds) enqueueExposed() {
 	for _, m := range k.all {
 		for _, mark := range m.ListIndexFuncValues(managed.ByMark) {
 			if service, ours := strings.CutPrefix(mark, managed.Expose+" "); ours {
-				k.enqueue(cache.NewObjectName(discovery.Key(service).Split()))
+				k.enqueue(serviceItem(cache.NewObjectName(discovery.Key(service).Split())))
 			}
 		}
 	}

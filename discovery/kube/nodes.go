@@ -4,7 +4,6 @@ import (
 	"slices"
 
 	discoveryv1 "k8s.io/api/discovery/v1"
-	"k8s.io/client-go/tools/cache"
 
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/discovery/kube/internal/nodes"
@@ -21,7 +20,7 @@ func (s *Source) newNodeTracker(network nodeprobe.Network) *nodes.Tracker {
 		AllSlices: func() []*discoveryv1.EndpointSlice {
 			return filterByType[*discoveryv1.EndpointSlice](w.kinds.slices.List())
 		},
-		EnqueueRecord: func(service discovery.Key) { w.queue.Add(cache.NewObjectName(service.Split())) }, EnqueueObjects: s.LookAt,
+		EnqueueRecord: w.enqueueRecord, EnqueueObjects: s.LookAt,
 		Network: network, Log: s.log, Count: s.metrics.nodes,
 	})
 }

@@ -116,7 +116,7 @@ func (w *controller) syncAddresses() {
 	}
 	for _, slice := range filterByType[*discoveryv1.EndpointSlice](w.kinds.slices.List()) {
 		if namespace, name := export.Owner(slice); name != "" && slices.ContainsFunc(slice.Endpoints, changed) {
-			w.queue.Add(cache.NewObjectName(namespace, name))
+			w.queue.Add(serviceItem(cache.NewObjectName(namespace, name)))
 		}
 	}
 	for _, e := range filterByType[*export.ServiceEntry](w.kinds.entries.List()) {

@@ -6,7 +6,6 @@ import (
 	"net/netip"
 	"reflect"
 	"slices"
-	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -30,13 +29,13 @@ import (
 // and 2,000 Services that change together (a node goes) make 8 updates.
 const maxBatch = 256
 
-// controller builds the records of a Source. Object changes enqueue names, and one worker processes them.
+// controller builds the records of a Source. Object changes enqueue items, and one worker processes them.
 type controller struct {
 	source *Source
 	kinds  *kinds
-	// queue holds the names of changed objects, each once. It is bounded by the number of Services and of names that slices and exports
+	// queue holds the items of changed objects, each once. It is bounded by the number of Services and of names that slices and exports
 	// claim. It has no rate limit, because building a record can't fail and is never retried.
-	queue  workqueue.TypedDelayingInterface[cache.ObjectName]
+	queue  workqueue.TypedDelayingInterface[item]
 	synced chan struct{} // closed when the first update is out
 
 	mu             sync.Mutex // guards the rest; held while an update is built and emitted
@@ -45,17 +44,17 @@ type controller struct {
 	local          *discovery.Cluster // the local cluster's record as it was last built
 	options        export.Options     // with the local Pod and Service CIDRs
 	addresses      addressBook
-	exported       map[cache.ObjectName]bool          // the exported Services
-	loggedProblems map[cache.ObjectName]string        // the problems that were last logged of an object
-	loggedNotes    map[cache.ObjectName]string        // and the notes
-	heldUntil      map[cache.ObjectName]time.Time     // until when gateways are held, by Service or gateway set
-	switches       map[cache.ObjectName]pathSwitch    // see switchPath
-	readySince     map[cache.ObjectName]time.Time     // see delayFailback
-	statuses       map[cache.ObjectName]report.Status // of declared Services
-	reports        workqueue.TypedDelayingInterface[cache.ObjectName]
-	events         kubernetes.Recorder                     // while this replica reports
-	claims         map[cache.ObjectName][]cache.ObjectName // the ServiceEntries that claimed each service's name at its last sync
-	entries        map[cache.ObjectName]reportedEntry      // by entryKey
+	exported       map[cache.ObjectName]bool       // the exported Services
+	loggedProblems map[item]string                 // the problems that were last logged of an object
+	loggedNotes    map[item]string                 // and the notes
+	heldUntil      map[cache.ObjectName]time.Time  // until when gateways are held, by Service or gateway set
+	switches       map[cache.ObjectName]pathSwitch // see switchPath
+	readySince     map[cache.ObjectName]time.Time  // see delayFailback
+	statuses       map[item]report.Status          // of declared Services
+	reports        workqueue.TypedDelayingInterface[item]
+	events         kubernetes.Recorder    // while this replica reports
+	claims         map[item][]item        // the ServiceEntries that claimed each service's name at its last sync
+	entries        map[item]reportedEntry // by entryItem
 	rules          ruleState
 	hosts          hostState
 
@@ -71,10 +70,10 @@ type controller struct {
 
 func newController(s *Source) *controller {
 	w := &controller{
-		source: s, queue: workqueue.NewTypedDelayingQueue[cache.ObjectName](), synced: make(chan struct{}), options: s.cfg.Options,
-		exported: map[cache.ObjectName]bool{}, loggedProblems: map[cache.ObjectName]string{}, loggedNotes: map[cache.ObjectName]string{}, heldUntil: map[cache.ObjectName]time.Time{},
-		statuses: map[cache.ObjectName]report.Status{}, claims: map[cache.ObjectName][]cache.ObjectName{}, switches: map[cache.ObjectName]pathSwitch{},
-		readySince: map[cache.ObjectName]time.Time{}, entries: map[cache.ObjectName]reportedEntry{},
+		source: s, queue: workqueue.NewTypedDelayingQueue[item](), synced: make(chan struct{}), options: s.cfg.Options,
+		exported: map[cache.ObjectName]bool{}, loggedProblems: map[item]string{}, loggedNotes: map[item]string{}, heldUntil: map[cache.ObjectName]time.Time{},
+		statuses: map[item]report.Status{}, claims: map[item][]item{}, switches: map[cache.ObjectName]pathSwitch{},
+		readySince: map[cache.ObjectName]time.Time{}, entries: map[item]reportedEntry{},
 		unusedWorkloads: map[string][]istio.UnusedWorkload{},
 	}
 	w.options.TrustedNamespaces = append(slices.Clone(w.options.TrustedNamespaces), s.cfg.Namespace)
@@ -86,8 +85,8 @@ func newController(s *Source) *controller {
 }
 
 // nextBatch waits for one change and adds those that are already queued, up to limit. It returns nothing when the queue is shut down.
-func (w *controller) nextBatch(limit int) []cache.ObjectName {
-	var batch []cache.ObjectName
+func (w *controller) nextBatch(limit int) []item {
+	var batch []item
 	// Only this goroutine takes keys out, so what is there stays there.
 	for len(batch) == 0 || w.queue.Len() > 0 && len(batch) < limit {
 		key, down := w.queue.Get()
@@ -101,7 +100,7 @@ func (w *controller) nextBatch(limit int) []cache.ObjectName {
 }
 
 // processBatch makes the records of a batch and emits those that have changed.
-func (w *controller) processBatch(batch []cache.ObjectName, whole bool) {
+func (w *controller) processBatch(batch []item, whole bool) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	u := discovery.Update{Whole: whole}
@@ -110,7 +109,7 @@ func (w *controller) processBatch(batch []cache.ObjectName, whole bool) {
 	w.source.metrics.services.Set(float64(len(w.exported)))
 	problems := 0
 	for key := range w.loggedProblems {
-		if isExportKey(key) {
+		if key.kind == kindService || key.kind == kindEntry {
 			problems++
 		}
 	}
@@ -127,31 +126,27 @@ func (w *controller) processBatch(batch []cache.ObjectName, whole bool) {
 }
 
 // buildRecords makes the records of a batch and adds them to the update.
-func (w *controller) buildRecords(batch []cache.ObjectName, u *discovery.Update) {
+func (w *controller) buildRecords(batch []item, u *discovery.Update) {
 	if slices.Contains(batch, clusterItem) { // first, as other records depend on it
 		u.Cluster = w.buildClusterRecord()
 	}
-	if slices.Contains(batch, clusterItem) || slices.Contains(batch, w.tunnelPods()) {
+	if slices.Contains(batch, clusterItem) || slices.Contains(batch, serviceItem(w.tunnelPods())) {
 		w.syncAddresses()
 	}
 	for _, key := range w.kinds.withRoutedServices(batch) {
-		delete(w.unusedWorkloads, key.Namespace)
+		delete(w.unusedWorkloads, key.name.Namespace)
 
-		_, isEntry := parseEntryName(key)
-		switch {
-		case isEntry: // it claims no name, and its findings and status have this key too
+		switch key.kind {
+		case kindEntry: // it claims no name
 			w.syncEntries(key, false, nil)
-		case isExportKey(key):
-			w.syncService(key, u)
+		case kindService:
+			w.syncService(key.name, u)
+		default:
 		}
 	}
 	if slices.Contains(batch, rulesItem) { // last, as it reports the exports of ServiceEntries
 		w.syncRules()
 	}
-}
-
-func isExportKey(key cache.ObjectName) bool {
-	return key != clusterItem && !strings.HasPrefix(key.Name, rulesItem.Name) && !strings.HasPrefix(key.Name, hostsItem.Name)
 }
 
 // syncService builds the record of one Service and adds it, or its removal, to the update. A ServiceEntry's record is used if no Service has the
@@ -182,14 +177,14 @@ func (w *controller) syncService(key cache.ObjectName, u *discovery.Update) {
 	w.retireGateways(service, &in, result.Service)
 	w.applyExpose(service, &result)
 	warnings, notes := result.Findings(export.Declared(&in, &result))
-	w.logFindings(serviceProblems, key, key.Name, warnings)
-	w.logFindings(serviceNotes, key, key.Name, notes)
+	w.logFindings(serviceProblems, serviceItem(key), key.Name, warnings)
+	w.logFindings(serviceNotes, serviceItem(key), key.Name, notes)
 	var status *report.Status // with `export: all`, most owners did not request the export and get no Events
 	if export.Declared(&in, &result) {
 		status = report.NewStatus(&result, w.options.SharesNetwork)
 	}
-	w.setStatus(key, status)
-	if entry := w.syncEntries(key, result.Service != nil, in.Down); entry != nil {
+	w.setStatus(serviceItem(key), status)
+	if entry := w.syncEntries(serviceItem(key), result.Service != nil, in.Down); entry != nil {
 		result = *entry
 	}
 	w.switchPath(key, &result)
@@ -289,8 +284,8 @@ func (w *controller) syncNetworks(nodes []*corev1.Node) {
 	}
 	w.options.PodCIDRs, w.options.ServiceCIDRs = pods, services
 	w.enqueueExported()
-	for item := range w.hosts.entrances {
-		w.queue.Add(item)
+	for key := range w.hosts.entrances {
+		w.queue.Add(key)
 	}
 	w.source.log.Debug("local networks", slog.Any("pods", pods), slog.Any("services", services))
 }
@@ -327,10 +322,10 @@ func (w *controller) clusterIPs() []netip.Prefix {
 // enqueueExported enqueues everything that is exported, or was refused.
 func (w *controller) enqueueExported() {
 	for key := range w.exported {
-		w.queue.Add(key)
+		w.queue.Add(serviceItem(key))
 	}
 	for key := range w.loggedProblems {
-		if getObject[corev1.Service](w.kinds.services, key.String()) != nil {
+		if key.kind == kindService && getObject[corev1.Service](w.kinds.services, key.name.String()) != nil {
 			w.queue.Add(key)
 		}
 	}

@@ -46,7 +46,7 @@ const (
 )
 
 // setStatus stores the export status of a Service, nil for none. The leader reports it.
-func (w *controller) setStatus(key cache.ObjectName, now *report.Status) {
+func (w *controller) setStatus(key item, now *report.Status) {
 	_, had := w.statuses[key]
 	if now != nil {
 		w.statuses[key] = *now
@@ -63,7 +63,7 @@ type reporter struct {
 	source    *Source
 	events    kubernetes.Recorder
 	limit     *rate.Limiter
-	reported  map[cache.ObjectName]reported
+	reported  map[item]reported
 	forbidden time.Time // when conditions were forbidden last
 	warnOnce  sync.Once
 }
@@ -84,13 +84,13 @@ func (s *Source) Report(ctx context.Context) {
 		return
 	}
 	ctx = klog.NewContext(ctx, logr.Discard()) // recordResult logs what matters, once
-	r := &reporter{source: s, limit: rate.NewLimiter(reportRate, reportBurst), reported: map[cache.ObjectName]reported{}}
+	r := &reporter{source: s, limit: rate.NewLimiter(reportRate, reportBurst), reported: map[item]reported{}}
 	events, stop := kubernetes.Record(ctx, s.cfg.Client, corev1.EventSource{Component: managed.Component, Host: s.cfg.Identity},
 		func(err error) { r.recordResult("Events", err) })
 	defer stop()
 	r.events = events
 
-	queue := workqueue.NewTypedDelayingQueue[cache.ObjectName]()
+	queue := workqueue.NewTypedDelayingQueue[item]()
 	defer context.AfterFunc(ctx, queue.ShutDown)()
 	w.mu.Lock()
 	w.reports, w.events = queue, r.events
@@ -125,14 +125,14 @@ func (s *Source) Report(ctx context.Context) {
 
 // report writes the changed Events and conditions of a Service. It returns false if the Service is no longer declared and need not be
 // requeued.
-func (r *reporter) report(ctx context.Context, key cache.ObjectName) bool {
+func (r *reporter) report(ctx context.Context, key item) bool {
 	w := r.source.controller
 	w.mu.Lock()
 	v, declared := w.statuses[key]
 	local := w.local
 	w.mu.Unlock()
 	var reason, message, joined string
-	if name := discovery.MakeKey(key.Namespace, key.Name); v.Exported {
+	if name := discovery.MakeKey(key.name.Namespace, key.name.Name); v.Exported && key.kind == kindService {
 		if table := r.source.cfg.Table; table != nil && local != nil {
 			table.Visit([]discovery.Key{name}, func(e *discovery.Entry) bool {
 				reason, message = export.Conflict(local.Name, e.Candidates)
@@ -188,14 +188,14 @@ func (r *reporter) report(ctx context.Context, key cache.ObjectName) bool {
 }
 
 // objectRef returns the object that a status is about, or nil if it does not exist.
-func (w *controller) objectRef(key cache.ObjectName) *corev1.ObjectReference {
-	if at, ok := parseEntryName(key); ok {
-		if e := w.kinds.entry(at); e != nil {
+func (w *controller) objectRef(key item) *corev1.ObjectReference {
+	if key.kind == kindEntry {
+		if e := getObject[export.ServiceEntry](w.kinds.entries, key.name.String()); e != nil {
 			return &corev1.ObjectReference{APIVersion: export.IstioGroup + "/v1", Kind: "ServiceEntry", Namespace: e.Namespace, Name: e.Name, UID: e.UID}
 		}
 		return nil
 	}
-	if svc := getObject[corev1.Service](w.kinds.services, key.String()); svc != nil {
+	if svc := getObject[corev1.Service](w.kinds.services, key.name.String()); svc != nil {
 		return &corev1.ObjectReference{APIVersion: "v1", Kind: "Service", Namespace: svc.Namespace, Name: svc.Name, UID: svc.UID}
 	}
 	return nil
@@ -203,23 +203,20 @@ func (w *controller) objectRef(key cache.ObjectName) *corev1.ObjectReference {
 
 // Event writes an Event about a Service. It returns false if this replica does not lead.
 func (s *Source) Event(service discovery.Key, eventType, reason, message string) bool {
-	return s.controller.emitEvent(cache.NewObjectName(service.Split()), report.Event{Type: eventType, Reason: reason, Message: message})
-}
-
-// emitEvent writes an Event about a service at once, if this replica leads.
-func (w *controller) emitEvent(key cache.ObjectName, n report.Event) (leads bool) {
+	w := s.controller
 	w.mu.Lock()
 	events := w.events
 	w.mu.Unlock()
-	if ref := w.objectRef(key); events != nil && ref != nil {
-		events.Event(ref, n.Type, n.Reason, n.Message)
+	if ref := w.objectRef(serviceItem(cache.NewObjectName(service.Split()))); events != nil && ref != nil {
+		events.Event(ref, eventType, reason, message)
 	}
 	return events != nil
 }
 
 // staleConditions returns the ServiceExport of a Service and the conditions to write, none if it has them.
-func (w *controller) staleConditions(key cache.ObjectName, want []metav1.Condition) (e *serviceExport, out []metav1.Condition) {
-	if e = getObject[serviceExport](w.kinds.exports, key.String()); e.export() == nil {
+func (w *controller) staleConditions(key item, want []metav1.Condition) (e *serviceExport, out []metav1.Condition) {
+	e = getObject[serviceExport](w.kinds.exports, key.name.String())
+	if key.kind != kindService || e.export() == nil {
 		return nil, nil
 	}
 	all, changed := slices.Clone(e.Status.Conditions), false
@@ -286,7 +283,7 @@ var (
 )
 
 // logFindings logs the findings about an object and passes them to the listener, once until they change.
-func (w *controller) logFindings(messages logMessages, key cache.ObjectName, name string, found []finding.Finding) {
+func (w *controller) logFindings(messages logMessages, key item, name string, found []finding.Finding) {
 	texts := finding.Texts(found)
 	logged, level, attribute := w.loggedProblems, slog.LevelWarn, "problem"
 	if messages.harmless {
@@ -297,12 +294,12 @@ func (w *controller) logFindings(messages logMessages, key cache.ObjectName, nam
 		return
 	}
 	w.source.Tell(Finding{
-		Kind: messages.kind, Object: export.Object{Namespace: key.Namespace, Name: name}, Harmless: messages.harmless, Texts: texts, Typed: found,
-		IsAboutHosts: strings.HasPrefix(key.Name, hostsItem.Name),
+		Kind: messages.kind, Object: export.Object{Namespace: key.name.Namespace, Name: name}, Harmless: messages.harmless, Texts: texts, Typed: found,
+		IsAboutHosts: key.kind == kindEntrance,
 	})
 	var attrs []any
 	if name != "" {
-		attrs = []any{slog.String("namespace", key.Namespace), slog.String("name", name)}
+		attrs = []any{slog.String("namespace", key.name.Namespace), slog.String("name", name)}
 	}
 	if text == "" {
 		delete(logged, key)

@@ -31,9 +31,6 @@ const (
 	maxRuleEvent = 1024
 )
 
-// rulesItem is the queue item for all routing objects. No object's name has a colon.
-var rulesItem = cache.ObjectName{Name: "rules:"}
-
 // RequestRouting receives the rules of VirtualServices. Its methods must not block.
 type RequestRouting interface {
 	// PerRequest reports whether a service has opted in.
@@ -93,9 +90,9 @@ func (w *controller) ruleObjects() istio.Objects {
 		UnusedWorkloads:  w.listUnusedWorkloads(),
 	}
 	for _, e := range filterByType[*export.ServiceEntry](w.kinds.entries.List()) {
-		entry := istio.ServiceEntry{ServiceEntry: e, Refusal: export.ReasonOptedOut, Problems: w.loggedProblems[entryKey(e)]}
-		entry.Notes = w.entries[entryKey(e)].notes
-		if status, has := w.statuses[entryKey(e)]; has {
+		entry := istio.ServiceEntry{ServiceEntry: e, Refusal: export.ReasonOptedOut, Problems: w.loggedProblems[entryItem(e)]}
+		entry.Notes = w.entries[entryItem(e)].notes
+		if status, has := w.statuses[entryItem(e)]; has {
 			entry.Refusal = status.Reason
 		}
 		all.ServiceEntries = append(all.ServiceEntries, entry)
@@ -226,7 +223,7 @@ func (w *controller) logRuleFindings(u *istio.Use, problems, notes []finding.Fin
 	case workloadNotes.kind: // it has no problems
 		asNotes = workloadNotes
 	}
-	key := cache.NewObjectName(u.Namespace, rulesItem.Name+u.Kind+":"+u.Name)
+	key := item{kind: kindRule, name: cache.NewObjectName(u.Namespace, u.Name), objectKind: u.Kind}
 	w.logFindings(asProblems, key, u.Name, problems)
 	w.logFindings(asNotes, key, u.Name, notes)
 }

@@ -21,7 +21,6 @@ import (
 	"time"
 
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
-	"k8s.io/client-go/tools/cache"
 
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/discovery/kube/internal/lease"
@@ -164,13 +163,13 @@ func (w *controller) startAndSync(ctx context.Context, wg *sync.WaitGroup) bool 
 }
 
 // startHealthChecks starts the endpoint checks and waits for their first results. Until then, the cluster's published records stay unchanged.
-func (w *controller) startHealthChecks(ctx context.Context, wg *sync.WaitGroup, all []cache.ObjectName) {
+func (w *controller) startHealthChecks(ctx context.Context, wg *sync.WaitGroup, all []item) {
 	w.buildRecords(all, &discovery.Update{}) // to know what is to be checked
 	clear(w.exported)
 	w.local = nil
 	checks := w.source.cfg.Checks
 	wg.Go(func() {
-		if err := checks.Run(ctx, func(service discovery.Key) { w.queue.Add(cache.NewObjectName(service.Split())) }); err != nil {
+		if err := checks.Run(ctx, w.enqueueRecord); err != nil {
 			w.source.log.Error("endpoint health checks stopped", slog.Any("error", err))
 		}
 	})

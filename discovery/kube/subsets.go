@@ -28,7 +28,7 @@ func indexSubsets(r *istio.DestinationRule) []string {
 
 func (k *kinds) destinationRuleChanged(r *istio.DestinationRule) {
 	if service := r.SubsetsFor(); service != "" {
-		k.enqueue(cache.NewObjectName(service.Split()))
+		k.enqueue(serviceItem(cache.NewObjectName(service.Split())))
 	}
 	k.enqueue(rulesItem)
 }
@@ -107,6 +107,6 @@ func (r *labelReaders) of(addr netip.Addr) []cache.ObjectName {
 // podChanged enqueues the Services whose subsets depend on the Pod at an address.
 func (w *controller) podChanged(addr netip.Addr) {
 	for _, key := range w.labelReaders.of(addr) {
-		w.queue.Add(key)
+		w.queue.Add(serviceItem(key))
 	}
 }

@@ -67,7 +67,7 @@ func (k *kinds) unscheduledPodChanged(pod *corev1.Pod) {
 	}
 	for _, svc := range listByIndex[*corev1.Service](k.services, cache.NamespaceIndex, pod.Namespace) {
 		if selects(svc, pod) {
-			k.enqueue(cache.NewObjectName(svc.Namespace, svc.Name))
+			k.enqueue(serviceItem(cache.NewObjectName(svc.Namespace, svc.Name)))
 		}
 	}
 }

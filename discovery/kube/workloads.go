@@ -24,7 +24,7 @@ var workloadNotes = logMessages{"WorkloadEntry", "note about a WorkloadEntry", "
 // workloadEntryChanged enqueues the ServiceEntries that select a WorkloadEntry, and has its namespace examined again.
 func (k *kinds) workloadEntryChanged(w *export.WorkloadEntry) {
 	k.workloadChanged(w)
-	k.enqueue(cache.NewObjectName(w.Namespace, rulesItem.Name))
+	k.enqueue(item{kind: kindWorkloads, name: cache.ObjectName{Namespace: w.Namespace}})
 	k.enqueue(rulesItem)
 }
 
