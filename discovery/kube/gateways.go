@@ -110,7 +110,8 @@ func (w *controller) holdSets(cluster string, sets []discovery.GatewaySet) {
 }
 
 // Inherit rebuilds all records and emits them before it returns. Call it at the start of a term, before publishing: only then are the last
-// published records known, so that gateways that have since lost their address are held.
+// published records known, so that gateways that have since lost their address are held, and the records of unlisted
+// kinds are kept.
 func (s *Source) Inherit() {
 	w := s.controller
 	w.mu.Lock()
@@ -118,6 +119,7 @@ func (s *Source) Inherit() {
 	for key := range w.exported {
 		batch = append(batch, serviceItem(key))
 	}
+	batch = append(batch, w.keepUnlisted()...)
 	clear(w.switches) // remote clusters have seen nothing of them
 	w.retired.Range(func(service, _ any) bool {
 		w.retired.Store(service, w.startRetirement(service.(discovery.Key), w.published(service.(discovery.Key))))

@@ -89,7 +89,7 @@ func (w *controller) syncHosts(batch []item, u *discovery.Update) {
 	h, config := &w.hosts, w.source.settings().Publish
 	items := w.changedEntrances(batch, !reflect.DeepEqual(config, h.config))
 	h.config = config
-	isResync := slices.Contains(batch, hostsItem) && len(h.entrances) > 0
+	isResync := slices.Contains(batch, hostsItem) && len(h.entrances)+len(w.kept.hosts)+len(h.records) > 0
 	if len(items) == 0 && !isResync {
 		return
 	}
@@ -113,8 +113,18 @@ func (w *controller) syncHosts(batch []item, u *discovery.Update) {
 			names[name] = true
 		}
 	}
+	if isResync {
+		for name := range w.kept.hosts {
+			names[name] = true
+		}
+		for name := range h.records {
+			if len(h.claims[name]) == 0 { // it was kept in an earlier term
+				names[name] = true
+			}
+		}
+	}
 	for name := range names {
-		w.emitHost(name, w.resolveHost(name, (*table)[name]), u)
+		w.emitHost(name, cmp.Or(w.keptHost(name), w.resolveHost(name, (*table)[name])), u)
 		for _, e := range h.claims[name] {
 			toReport[e.item] = true
 		}

@@ -57,6 +57,7 @@ type controller struct {
 	entries        map[item]reportedEntry // by entryItem
 	rules          ruleState
 	hosts          hostState
+	kept           keptRecords
 
 	unusedWorkloads map[string][]istio.UnusedWorkload // by namespace; see listUnusedWorkloads
 
@@ -192,6 +193,9 @@ func (w *controller) syncService(key cache.ObjectName, u *discovery.Update) {
 	w.delayFailover(key, result.Service)
 	if checker != nil {
 		checker.Check(service, checks)
+	}
+	if kept := w.keptService(key); kept != nil {
+		result = export.Result{Service: kept}
 	}
 	switch {
 	case result.Service != nil:

@@ -9,6 +9,7 @@ import (
 	"reflect"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/go-logr/logr"
@@ -83,6 +84,8 @@ type Mirror struct {
 	cluster    *Cluster
 	Synced     chan struct{} // closed when the objects are listed, or when it is clear that they can't be
 	markSynced func()        // closes Synced
+	wasListed  atomic.Bool
+	isMissing  atomic.Bool // the last request did not find the kind
 
 	// The Reflector's goroutine owns the rest.
 	problem      string // why the last request failed, as it was logged; "" for none
@@ -197,6 +200,8 @@ func (m *Mirror) servedVersion(ctx context.Context) (string, error) {
 
 // recordResult records and logs the result of a request. If a retry would be refused too, it sleeps for up to DiscoverEvery.
 func (m *Mirror) recordResult(ctx context.Context, err error) {
+	m.isMissing.Store(apierrors.IsNotFound(err))
+
 	forbidden := apierrors.IsForbidden(err) || apierrors.IsUnauthorized(err)
 	switch {
 	case err == nil:
@@ -321,9 +326,17 @@ func (m *Mirror) Replace(objs []any, _ string) error {
 			}
 		}
 	}
+	m.wasListed.Store(true)
 	m.markSynced()
 	return nil
 }
+
+// WasListed reports whether the API server has ever said which objects exist, or for some minutes that the kind does not. Until then,
+// an empty mirror means nothing.
+func (m *Mirror) WasListed() bool { return m.wasListed.Load() }
+
+// IsInstalled is false if the API server did not know the kind at the last request.
+func (m *Mirror) IsInstalled() bool { return !m.isMissing.Load() }
 
 // Transformer implements [cache.TransformingStore]: long lists are trimmed while they arrive.
 func (m *Mirror) Transformer() cache.TransformFunc { return m.Trim }
