@@ -107,6 +107,7 @@ type view struct {
 	removed  []discovery.Key // ever
 	cluster  *discovery.Cluster
 	services map[discovery.Key]*discovery.Service
+	hosts    map[discovery.HostKey]bool
 	table    *discovery.Table // that the source reads; nil: it has none
 }
 
@@ -116,7 +117,7 @@ func follow(t testing.TB, source *kube.Source) *view { return publish(t, source,
 // publish does so, and puts it into a table as a publisher does.
 func publish(t testing.TB, source *kube.Source, table *discovery.Table) *view {
 	t.Helper()
-	v := &view{services: map[discovery.Key]*discovery.Service{}, table: table}
+	v := &view{services: map[discovery.Key]*discovery.Service{}, hosts: map[discovery.HostKey]bool{}, table: table}
 	ctx, cancel := context.WithCancel(context.Background())
 	ended := make(chan error, 1)
 	go func() { ended <- source.Run(ctx, v.apply) }()
@@ -151,10 +152,26 @@ func (v *view) apply(u discovery.Update) {
 		}
 		delete(v.services, key)
 	}
+	for _, h := range u.Hosts {
+		v.hosts[h.Key()] = true
+	}
+	for _, key := range u.RemovedHosts {
+		delete(v.hosts, key)
+	}
 	v.removed = append(v.removed, u.Removed...)
 	if v.table != nil {
 		v.table.Apply("west", u, discovery.Version{})
 	}
+}
+
+func (v *view) hostNames() (names []string) {
+	v.mu.Lock()
+	defer v.mu.Unlock()
+	for key := range v.hosts {
+		names = append(names, key.Name)
+	}
+	slices.Sort(names)
+	return names
 }
 
 // get is the record of one service, nil if it is not exported.

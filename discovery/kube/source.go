@@ -10,12 +10,10 @@ package kube
 import (
 	"cmp"
 	"context"
-	"errors"
 	"fmt"
 	"log/slog"
 	"maps"
 	"math"
-	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -219,46 +217,6 @@ func isClosed(done <-chan struct{}) bool {
 	default:
 		return false
 	}
-}
-
-var errStillPresent = errors.New("still present in the source")
-
-// Confirm lists the cluster again, bypassing the caches. It returns nil if none of the services in gone is exported, and none of those in
-// emptied has an endpoint.
-func (s *Source) Confirm(ctx context.Context, gone, emptied []discovery.Key) error {
-	cfg := s.cfg
-	cfg.Settings = Settings{Cluster: &discovery.Cluster{}}
-	cfg.Logger, cfg.Registerer, cfg.Checks, cfg.Listener, cfg.Table, cfg.Makers, cfg.Pods = nil, nil, nil, nil, nil, nil, nil
-	cfg.Cluster, cfg.Gateways, cfg.Expose, cfg.MCS, cfg.Problems, cfg.Requests = nil, nil, nil, nil, nil, nil
-	cfg.ProbeNodes = false
-	second, err := New(cfg)
-	if err != nil {
-		return err
-	}
-	if ctx.Err() != nil {
-		return ctx.Err() // Run may be quicker than the end of its context
-	}
-	ctx, cancel := context.WithCancel(ctx)
-	defer cancel()
-	var endpoints map[discovery.Key]int
-	err = second.Run(ctx, func(u discovery.Update) {
-		if u.Whole {
-			endpoints = map[discovery.Key]int{}
-			for _, service := range u.Services {
-				endpoints[service.Key()] = len(service.Counts)
-			}
-			cancel()
-		}
-	})
-	if endpoints == nil {
-		return fmt.Errorf("relisting the cluster: %w", errors.Join(err, ctx.Err()))
-	}
-	present := slices.DeleteFunc(slices.Clone(gone), func(key discovery.Key) bool { _, exported := endpoints[key]; return !exported })
-	present = append(present, slices.DeleteFunc(slices.Clone(emptied), func(key discovery.Key) bool { return endpoints[key] == 0 })...)
-	if len(present) > 0 {
-		return fmt.Errorf("%d services, including %s: %w", len(present), slices.Min(present), errStillPresent)
-	}
-	return nil
 }
 
 // LeaseName is the Lease that a cluster's watchers compete for.

@@ -11,6 +11,7 @@ import (
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/discovery/kube"
 	"github.com/isthmus-dns/isthmus/discovery/manifest"
+	"github.com/isthmus-dns/isthmus/internal/publish"
 )
 
 // TestConfirm: only what the files say now counts. What can't be read may say anything of the services that it names.
@@ -48,4 +49,27 @@ func TestConfirm(t *testing.T) {
 
 	require.NoError(t, os.RemoveAll(dir))
 	require.Error(t, source.Confirm(t.Context(), user, nil), "a directory that is lost says nothing")
+}
+
+func TestConfirmHosts(t *testing.T) {
+	const ingress = `{apiVersion: networking.k8s.io/v1, kind: Ingress,
+  metadata: {namespace: shop, name: web, annotations: {isthmus.dev/publish: "true"}},
+  spec: {rules: [{host: shop.example.com}]}, status: {loadBalancer: {ingress: [{ip: 203.0.113.1}]}}}`
+	dir, settings := t.TempDir(), kube.Settings{Cluster: &discovery.Cluster{Name: "west"}}
+	source, err := manifest.New(dir, t.TempDir(), kube.Config{Settings: settings})
+	require.NoError(t, err)
+	gone := []discovery.HostKey{{Namespace: "shop", Name: "shop.example.com"}}
+	write(t, dir, "web.yaml", ingress)
+	require.NoError(t, source.ConfirmHosts(t.Context(), gone), "no zone is listed")
+
+	rule := publish.Rule{Match: "*.example.com", Namespaces: []string{"shop"}}
+	settings.Publish = &publish.Config{Zones: []publish.Zone{{Name: "example.com", Hosts: []publish.Rule{rule}}}}
+	source.Set(settings)
+	require.ErrorContains(t, source.ConfirmHosts(t.Context(), gone), "1 hosts, including shop.example.com")
+
+	write(t, dir, "web.yaml", ingress+"[")
+	require.ErrorContains(t, source.ConfirmHosts(t.Context(), gone), "shop.example.com may be in an invalid manifest")
+
+	require.NoError(t, os.Remove(filepath.Join(dir, "web.yaml")))
+	require.NoError(t, source.ConfirmHosts(t.Context(), gone))
 }

@@ -12,6 +12,8 @@ import (
 	"log/slog"
 	"os"
 	"slices"
+	"strings"
+	"sync/atomic"
 
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/discovery/kube"
@@ -22,8 +24,9 @@ import (
 // Source is a [kube.Source] of the objects in a directory. Methods that need an API server must not be called.
 type Source struct {
 	*kube.Source
-	dir    string
-	config kube.Config
+	dir      string
+	config   kube.Config
+	settings atomic.Pointer[kube.Settings] // nil while they are those of config
 }
 
 // New checks that the directory is readable. It starts nothing. backupDir keeps the last valid version of each manifest across restarts; ""
@@ -51,24 +54,57 @@ func New(dir, backupDir string, c kube.Config) (*Source, error) {
 	return &Source{Source: source, dir: dir, config: c}, nil
 }
 
+// Set replaces the settings. It doesn't wait.
+func (s *Source) Set(now kube.Settings) {
+	s.settings.Store(&now)
+	s.Source.Set(now)
+}
+
 // Confirm rereads the directory. It returns nil if none of the services in gone is exported there, and none of those in emptied has an
 // endpoint. It returns an error if unparsable text contains the name of one, because that text may define it.
 func (s *Source) Confirm(ctx context.Context, gone, emptied []discovery.Key) error {
-	f := newDirectory(s.dir)
-	if _, err := f.read(false); err != nil {
-		return err
-	}
-	unparsed := f.unparsedWords()
+	var names []string
 	for _, key := range slices.Concat(gone, emptied) {
-		if _, name := key.Split(); unparsed[name] != nil {
-			return fmt.Errorf("%s may be in an invalid manifest: %s", key, unparsed[name].errs[0])
-		}
+		names = append(names, string(key))
 	}
-	c := s.config
-	c.Feed, c.Registerer = f.feedOnce, nil
-	second, err := kube.New(c)
+	second, err := s.reread(names)
 	if err != nil {
 		return err
 	}
 	return second.Confirm(ctx, gone, emptied)
+}
+
+// ConfirmHosts is Confirm for hosts.
+func (s *Source) ConfirmHosts(ctx context.Context, gone []discovery.HostKey) error {
+	var names []string
+	for _, key := range gone {
+		names = append(names, strings.TrimPrefix(key.Name, "*."))
+	}
+	second, err := s.reread(names)
+	if err != nil {
+		return err
+	}
+	return second.ConfirmHosts(ctx, gone)
+}
+
+// reread returns a source with the present content of the directory. It fails if unparsable text has the first label of a name.
+func (s *Source) reread(names []string) (*kube.Source, error) {
+	f := newDirectory(s.dir)
+	if _, err := f.read(false); err != nil {
+		return nil, err
+	}
+
+	unparsed := f.unparsedWords()
+	for _, name := range names {
+		if label, _, _ := strings.Cut(name, "."); unparsed[label] != nil {
+			return nil, fmt.Errorf("%s may be in an invalid manifest: %s", name, unparsed[label].errs[0])
+		}
+	}
+
+	c := s.config
+	c.Feed, c.Registerer = f.feedOnce, nil
+	if now := s.settings.Load(); now != nil {
+		c.Settings = *now
+	}
+	return kube.New(c)
 }

@@ -52,7 +52,7 @@ func newBucket(items []Item) *bucket {
 	for _, it := range items {
 		b.bytes += uint32(len(it.Key) + len(it.Value))
 		b.memory += footprint(it)
-		if _, isHost := parseHostKey(it.Key); isHost {
+		if _, isHost := ParseHostKey(it.Key); isHost {
 			b.hosts++
 		}
 	}

@@ -15,8 +15,8 @@ import (
 // HostKey returns the key of a host's record. Releases that know no hosts relay such items unread.
 func HostKey(k discovery.HostKey) string { return "h/" + k.Namespace + "/" + k.Name }
 
-// parseHostKey is the inverse of HostKey. ok is false for other records.
-func parseHostKey(key string) (k discovery.HostKey, ok bool) {
+// ParseHostKey is the inverse of HostKey. ok is false for other records.
+func ParseHostKey(key string) (k discovery.HostKey, ok bool) {
 	rest, ok := strings.CutPrefix(key, "h/")
 	if ok {
 		k.Namespace, k.Name, ok = strings.Cut(rest, "/")

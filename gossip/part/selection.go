@@ -87,7 +87,7 @@ func (im *Import) Select(cluster string, p *Part, memory int) *Selection {
 	for _, c := range candidates {
 		size, takes := len(c.Key)+len(c.Value), footprint(c.Item)
 		places := &services
-		if _, isHost := parseHostKey(c.Key); isHost {
+		if _, isHost := ParseHostKey(c.Key); isHost {
 			places = &hosts
 		}
 		if *places > 0 && size <= bytes && takes <= memory {
@@ -105,7 +105,7 @@ func (im *Import) Select(cluster string, p *Part, memory int) *Selection {
 
 // namespaceOf returns the namespace of a service or a host. ok is false for other records.
 func namespaceOf(key string) (namespace string, ok bool) {
-	if host, isHost := parseHostKey(key); isHost {
+	if host, isHost := ParseHostKey(key); isHost {
 		return host.Namespace, true
 	}
 	namespace, _, ok = splitServiceKey(key)
@@ -163,7 +163,7 @@ func (s *Selection) Since(old *Selection, leftOut func(key string, why error)) (
 func addRemoval(u *discovery.Update, key string) {
 	if service, ok := ParseServiceKey(key); ok {
 		u.Removed = append(u.Removed, service)
-	} else if host, ok := parseHostKey(key); ok {
+	} else if host, ok := ParseHostKey(key); ok {
 		u.RemovedHosts = append(u.RemovedHosts, host)
 	}
 }
@@ -171,7 +171,7 @@ func addRemoval(u *discovery.Update, key string) {
 // decode adds an accepted record to an update.
 func (s *Selection) decode(it Item, u *discovery.Update, leftOut func(key string, why error)) (err error) {
 	key, isService := ParseServiceKey(it.Key)
-	hostKey, isHost := parseHostKey(it.Key)
+	hostKey, isHost := ParseHostKey(it.Key)
 	isKnownKind := isService || isHost || it.Key == ClusterKey
 	switch {
 	case len(it.Value) > MaxRecord && isKnownKind:
@@ -276,7 +276,7 @@ func footprint(it Item) int {
 	if it.Key == ClusterKey {
 		return 12 * size // mostly gateways
 	}
-	if _, isHost := parseHostKey(it.Key); isHost {
+	if _, isHost := ParseHostKey(it.Key); isHost {
 		return 400 + 5*size // an address has 6 bytes in the record, and 24 in the table
 	}
 	if _, _, ok := splitServiceKey(it.Key); !ok {

@@ -34,7 +34,7 @@ func newMetrics(r prometheus.Registerer, table *discovery.Table) *metrics {
 			Name: "isthmus_replica_published_total", Help: "Versions published for the local cluster.",
 		}),
 		held: gauge("isthmus_publisher_held_removals",
-			"Services that stay published after most disappeared at once, until the source confirms their removal."),
+			"Services and hosts that stay published after most disappeared at once, until the source confirms their removal."),
 		frozen: gauge("isthmus_replica_frozen",
 			"1 while the local cluster seems partitioned, because most remote clusters became unreachable together, and none is forgotten."),
 		incomplete: gauge("isthmus_replica_incomplete",

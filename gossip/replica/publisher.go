@@ -20,7 +20,8 @@ func (r *Replica) NewPublisher() *Publisher {
 	})}
 }
 
-// ConfirmWith sets the source that confirms the removal of most services at once. Call it before Lead.
+// ConfirmWith sets the source that confirms the removal of most services at once. It confirms that of hosts too if it has the method
+// ConfirmHosts(context.Context, []discovery.HostKey) error. Call it before Lead.
 func (p *Publisher) ConfirmWith(c Confirmer) { p.publisher.ConfirmWith(c) }
 
 // BeginWith sets a function that runs at the start of each term, before anything is published. Call it before Lead.

@@ -63,6 +63,8 @@ type reader interface {
 	// RuleUses says how far each routing object applies.
 	RuleUses() []*istio.Use
 	replica.Confirmer
+	// ConfirmHosts is Confirm for hosts. The publisher finds it by type assertion.
+	ConfirmHosts(ctx context.Context, gone []discovery.HostKey) error
 }
 
 // settings returns the source's current settings.

@@ -17,10 +17,16 @@ type Confirmer interface {
 	Confirm(ctx context.Context, gone, emptied []discovery.Key) error
 }
 
+// HostConfirmer is implemented by a [Confirmer] whose source has hosts.
+type HostConfirmer interface {
+	// ConfirmHosts is like Confirm. It returns nil if no host in gone is published.
+	ConfirmHosts(ctx context.Context, gone []discovery.HostKey) error
+}
+
 const (
-	// minGuardedServices is the number of services from which the guard applies. With fewer, users may well delete half
+	// minGuarded is the number of records of a kind from which its guard applies. With fewer, users may well delete half
 	// of them by hand.
-	minGuardedServices = 20
+	minGuarded = 20
 	// guardTime is the minimum hold. By then an API server that was restored empty is noticed, and a checkout of a
 	// manifest directory has finished. Losses within that time add up, because a source may report one event in many
 	// updates.
@@ -31,151 +37,252 @@ const (
 	confirmTimeout = time.Minute
 )
 
-// guard holds back the loss of most services until the source confirms it. A service is lost if it is removed, or if it
-// had a ready endpoint and now has none at all, not even a terminating one: an API server that loses its data drops all
-// endpoints a moment before their services. Pods that fail or are scaled down stay endpoints for a while, so they never
-// wait. The guard keeps names, never access: see heldRecord. All fields belong to Publisher.mu.
-type guard struct {
-	before    *part.Part // what was published 30 to 60 s ago
-	recent    *part.Part // what was published at turned
-	rotatedAt time.Time  // when recent was taken
-	heldSince time.Time  // when the hold began; zero without one
+// recordKind is a kind of record that has a guard. Its log messages are written in full, so that a search finds them.
+type recordKind struct {
+	count                              func(*part.Part) int
+	has                                func(key string) bool
+	held, back, unconfirmed, confirmed string
 }
 
-// resetGuard replaces the guard, which ends its hold.
-func (p *Publisher) resetGuard(g guard) {
+var (
+	serviceKind = &recordKind{
+		count:       (*part.Part).Services,
+		has:         func(key string) bool { _, ok := part.ParseServiceKey(key); return ok },
+		held:        "most services seem to be gone, their removal is held until the source confirms it",
+		back:        "services that seemed to be gone are back",
+		unconfirmed: "removal of most services is not confirmed, they stay",
+		confirmed:   "removal of services is confirmed",
+	}
+	hostKind = &recordKind{
+		count:       countHosts,
+		has:         func(key string) bool { _, ok := part.ParseHostKey(key); return ok },
+		held:        "most hosts or services seem to be gone, the removal of hosts is held until the source confirms it",
+		back:        "hosts that seemed to be gone are back",
+		unconfirmed: "removal of hosts is not confirmed, they stay",
+		confirmed:   "removal of hosts is confirmed",
+	}
+)
+
+// countHosts returns the number of hosts in a part that this version has published.
+func countHosts(p *part.Part) int {
+	n := p.Items - p.Services()
+	if _, ok := p.Get(part.ClusterKey); ok {
+		n--
+	}
+	return n
+}
+
+// guard holds back the loss of most records of one kind until the source confirms it. A record is lost if the source removes it. So
+// is a service that had a ready endpoint and now has none at all, not even a terminating one: an API server that loses its data drops
+// all endpoints a moment before their services. Pods that fail or are scaled down stay endpoints for a while, so they never
+// wait. Neither does what the budget omits, because the source still has it.
+//
+// The guard keeps names, never access: see heldRecord. All fields but kind belong to Publisher.mu.
+type guard struct {
+	kind      *recordKind
+	before    *part.Part // what was published 30 to 60 s ago
+	recent    *part.Part // what was published at rotatedAt
+	rotatedAt time.Time
+	heldSince time.Time // when the hold began; zero without one
+	held      int       // records
+}
+
+func (g *guard) isHolding() bool { return !g.heldSince.IsZero() }
+
+// restart ends a hold, and counts losses from a part on. With nil, that is what is published at the next version.
+func (g *guard) restart(from *part.Part) {
+	g.before, g.recent = from, from
+	g.heldSince = time.Time{}
+	g.held = 0
+	g.rotatedAt = time.Time{}
+	if from != nil {
+		g.rotatedAt = time.Now()
+	}
+}
+
+// rotate keeps g.before between one and two guardTimes old.
+func (g *guard) rotate(have *part.Part) {
+	switch age := time.Since(g.rotatedAt); {
+	case age >= 2*guardTime:
+		g.restart(have)
+	case age >= guardTime:
+		g.before, g.recent = g.recent, have
+		g.rotatedAt = time.Now()
+	}
+}
+
+// resetGuards ends all holds.
+func (p *Publisher) resetGuards() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.guard = g
+	p.serviceGuard.restart(nil)
+	p.hostGuard.restart(nil)
 	p.config.Held.Set(0)
 }
 
-// holdLocked reports whether services that are lost must stay published. The others go on. A hold ends when the source
-// has confirmed it, or when all services are back.
-func (p *Publisher) holdLocked(have *part.Part, keys map[string]bool, now time.Time) bool {
-	g := &p.guard
-	if g.heldSince.IsZero() {
-		switch age := now.Sub(g.rotatedAt); {
-		case age >= 2*guardTime:
-			g.before, g.recent, g.rotatedAt = have, have, now
-		case age >= guardTime:
-			g.before, g.recent, g.rotatedAt = g.recent, have, now
-		}
-		if !p.losesLocked(have, keys) {
-			return false
-		}
-		gone, emptied := p.lostLocked(g.before)
-		lost, of := len(gone)+len(emptied), g.before.Services()
-		if of < minGuardedServices || 2*lost <= of {
-			return false
-		}
-		g.heldSince = now
-		p.config.Store.Log.Warn("most services seem to be gone, their removal is held until the source confirms it",
-			"lost", lost, "of", of, "at_least", guardTime.String())
-	}
-	gone, emptied := p.lostLocked(have)
-	held := len(gone) + len(emptied)
-	p.config.Held.Set(float64(held))
-	if held == 0 {
-		g.heldSince = time.Time{}
-		p.config.Store.Log.Info("services that seemed to be gone are back")
-	}
-	return held > 0
+// updateGuardsLocked begins and ends holds before the named keys are published. A source that has lost its services is not believed
+// about a few hosts either. The reverse does not hold, because one Ingress may have most of a cluster's hosts.
+func (p *Publisher) updateGuardsLocked(have *part.Part, keys map[string]bool) {
+	p.updateGuardLocked(&p.serviceGuard, have, keys, false)
+	p.updateGuardLocked(&p.hostGuard, have, keys, p.serviceGuard.isHolding())
+	p.config.Held.Set(float64(p.serviceGuard.held + p.hostGuard.held))
 }
 
-// losesLocked reports whether a service would be lost if the named keys were published.
-func (p *Publisher) losesLocked(have *part.Part, keys map[string]bool) bool {
+// updateGuardLocked decides whether the lost records of a kind must stay published. The others go on. A hold ends when the source
+// has confirmed it, or when all records are back.
+func (p *Publisher) updateGuardLocked(g *guard, have *part.Part, keys map[string]bool, holdsAnyLoss bool) {
+	if !g.isHolding() {
+		g.rotate(have)
+		if !p.losesLocked(g.kind, have, keys) {
+			return
+		}
+
+		lost, of := len(p.lostLocked(g.kind, g.before)), g.kind.count(g.before)
+		losesMost := of >= minGuarded && 2*lost > of
+		isDoubted := holdsAnyLoss && lost > 0 // g.before lacks what was confirmed
+		if !losesMost && !isDoubted {
+			return
+		}
+		g.heldSince = time.Now()
+		p.config.Store.Log.Warn(g.kind.held, "lost", lost, "of", of, "at_least", guardTime.String())
+	}
+
+	g.held = len(p.lostLocked(g.kind, have))
+	if g.held == 0 {
+		g.heldSince = time.Time{}
+		p.config.Store.Log.Info(g.kind.back)
+	}
+}
+
+// heldLocked returns what a guard publishes instead of a published record, or nil if none holds it.
+func (p *Publisher) heldLocked(key string, published []byte) []byte {
+	switch {
+	case p.hostGuard.isHolding() && p.isLostLocked(hostKind, key, published):
+		return published
+	case p.serviceGuard.isHolding() && p.isLostLocked(serviceKind, key, published):
+		return heldRecord(published, p.desired[key].value)
+	}
+	return nil
+}
+
+// losesLocked reports whether a record of a kind would be lost if the named keys were published.
+func (p *Publisher) losesLocked(kind *recordKind, have *part.Part, keys map[string]bool) bool {
 	for key := range keys {
-		if record, published := have.Get(key); published && p.isLostLocked(key, record) {
+		if !kind.has(key) {
+			continue
+		}
+		if record, published := have.Get(key); published && p.isLostLocked(kind, key, record) {
 			return true
 		}
 	}
 	return false
 }
 
-// lostLocked returns the services of a part that the source no longer has, and those that no longer have endpoints.
-func (p *Publisher) lostLocked(of *part.Part) (gone, emptied []discovery.Key) {
+// lostLocked returns the keys of a part's lost records of a kind.
+func (p *Publisher) lostLocked(kind *recordKind, of *part.Part) (keys []string) {
 	for it := range of.All() {
-		if !p.isLostLocked(it.Key, it.Value) {
-			continue
-		}
-		k, _ := part.ParseServiceKey(it.Key)
-		if _, wanted := p.desired[it.Key]; wanted {
-			emptied = append(emptied, k)
-		} else {
-			gone = append(gone, k)
+		if p.isLostLocked(kind, it.Key, it.Value) {
+			keys = append(keys, it.Key)
 		}
 	}
-	return gone, emptied
+	return keys
 }
 
-// isLostLocked reports whether the source no longer has a published service, or none of its endpoints.
-func (p *Publisher) isLostLocked(key string, record []byte) bool {
-	k, isService := part.ParseServiceKey(key)
+// isLostLocked reports whether a published record is of a kind, and the source no longer has it, or none of its endpoints.
+func (p *Publisher) isLostLocked(kind *recordKind, key string, record []byte) bool {
 	want, wanted := p.desired[key]
 	switch {
-	case !isService:
+	case !kind.has(key):
 		return false
 	case !wanted:
 		return true
 	case !want.empty:
 		return false
 	}
+	k, _ := part.ParseServiceKey(key) // only a service can be empty
 	s, err := part.DecodeService(k, record)
 	return err == nil && s.Ready() > 0
 }
 
-// confirmHeld has the source confirm held removals, until ctx ends.
-func (p *Publisher) confirmHeld(ctx context.Context) {
+// loss is what the source has to confirm.
+type loss struct {
+	keys          []string // of all the rest
+	gone, emptied []discovery.Key
+	hosts         []discovery.HostKey
+}
+
+// confirmHeld has the source confirm the removals that a guard holds, until ctx ends.
+func (p *Publisher) confirmHeld(ctx context.Context, g *guard) {
 	tick := time.Tick(time.Second)
 	log := lognews.Logger(p.config.Store.Log)
 	for lastAttempt := (time.Time{}); wake.Wait(ctx, tick); {
-		gone, emptied := p.dueForConfirmation()
-		if len(gone)+len(emptied) == 0 || time.Since(lastAttempt) < confirmRetryInterval {
+		lost := p.dueForConfirmation(g)
+		if len(lost.keys) == 0 || time.Since(lastAttempt) < confirmRetryInterval {
 			continue
 		}
-		err := p.confirm(ctx, gone, emptied)
+
+		err := p.confirm(ctx, lost)
 		lastAttempt = time.Now()
 		switch {
 		case ctx.Err() != nil:
 		case err == nil:
-			p.release(append(gone, emptied...))
+			p.release(g, lost.keys)
 		default:
-			log.Warn("removal of most services is not confirmed, they stay", "held", len(gone)+len(emptied), "error", err)
+			log.Warn(g.kind.unconfirmed, "held", len(lost.keys), "error", err)
 		}
 	}
 }
 
-func (p *Publisher) confirm(ctx context.Context, gone, emptied []discovery.Key) error {
-	if p.confirmer == nil {
-		return nil
-	}
+// confirm asks the source about a loss of one kind. Where it cannot be asked, time alone confirms.
+func (p *Publisher) confirm(ctx context.Context, lost loss) error {
 	ctx, cancel := context.WithTimeout(ctx, confirmTimeout)
 	defer cancel()
-	return p.confirmer.Confirm(ctx, gone, emptied)
+
+	ofHosts, knowsHosts := p.confirmer.(HostConfirmer)
+	switch {
+	case len(lost.hosts) > 0 && knowsHosts:
+		return ofHosts.ConfirmHosts(ctx, lost.hosts)
+	case len(lost.hosts) == 0 && p.confirmer != nil:
+		return p.confirmer.Confirm(ctx, lost.gone, lost.emptied)
+	}
+	return nil
 }
 
-// dueForConfirmation returns the held services once guardTime has passed.
-func (p *Publisher) dueForConfirmation() (gone, emptied []discovery.Key) {
+// dueForConfirmation returns what a guard holds, once guardTime has passed.
+func (p *Publisher) dueForConfirmation(g *guard) (lost loss) {
 	_, have := p.config.Store.Get(p.cluster)
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if p.guard.heldSince.IsZero() || time.Since(p.guard.heldSince) < guardTime {
-		return nil, nil
+	if !g.isHolding() || time.Since(g.heldSince) < guardTime {
+		return loss{}
 	}
-	return p.lostLocked(have)
+
+	lost.keys = p.lostLocked(g.kind, have)
+	for _, key := range lost.keys {
+		host, isHost := part.ParseHostKey(key)
+		service, _ := part.ParseServiceKey(key)
+		_, isWanted := p.desired[key]
+		switch {
+		case isHost:
+			lost.hosts = append(lost.hosts, host)
+		case isWanted:
+			lost.emptied = append(lost.emptied, service)
+		default:
+			lost.gone = append(lost.gone, service)
+		}
+	}
+	return lost
 }
 
 // release ends a hold. What was confirmed no longer counts as lost. What was lost since the question is judged with the
 // next version, like everything else.
-func (p *Publisher) release(confirmed []discovery.Key) {
-	keys := make([]string, 0, len(confirmed))
-	for _, k := range confirmed {
-		keys = append(keys, part.ServiceKey(k))
-	}
+func (p *Publisher) release(g *guard, confirmed []string) {
 	_, have := p.config.Store.Get(p.cluster)
-	p.config.Store.Log.Info("removal of services is confirmed", "removed", len(keys))
-	rest := have.With(nil, keys)
-	p.resetGuard(guard{before: rest, recent: rest, rotatedAt: time.Now()})
+	p.config.Store.Log.Info(g.kind.confirmed, "removed", len(confirmed))
+	rest := have.With(nil, confirmed)
+
+	p.mu.Lock()
+	g.restart(rest)
+	p.mu.Unlock()
 	p.markAllPending()
 }

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"net/netip"
 	"slices"
 	"sync"
 	"testing"
@@ -23,6 +24,7 @@ type fakeConfirmer struct {
 	err     error
 	gone    []discovery.Key // of the last question
 	emptied []discovery.Key
+	hosts   []discovery.HostKey
 	asked   int
 }
 
@@ -32,6 +34,33 @@ func (a *fakeConfirmer) Confirm(_ context.Context, gone, emptied []discovery.Key
 	a.asked++
 	a.gone, a.emptied = gone, emptied
 	return a.err
+}
+
+func (a *fakeConfirmer) ConfirmHosts(_ context.Context, gone []discovery.HostKey) error {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	a.hosts = gone
+	return a.err
+}
+
+// hostsIn returns hosts of a namespace, the oldest first.
+func hostsIn(namespace string, n int) (out []*discovery.Host) {
+	for i := range n {
+		name := fmt.Sprintf("h%d.%s.example.com", i, namespace)
+		out = append(out, &discovery.Host{
+			Namespace: namespace, Name: name, ServerName: name, Object: "Ingress web", Weight: 1, Since: int64(i + 1),
+			Addresses: []netip.Addr{netip.MustParseAddr("203.0.113.1")}, Check: discovery.ServerCheck{Port: 80, Check: discovery.CheckHTTP},
+		})
+	}
+	return out
+}
+
+func (l *leader) removeHosts(hosts []*discovery.Host) {
+	var u discovery.Update
+	for _, h := range hosts {
+		u.RemovedHosts = append(u.RemovedHosts, h.Key())
+	}
+	l.Update(u)
 }
 
 func numbered(from, to int) (out []*discovery.Service) {
@@ -286,6 +315,41 @@ func TestEndpointsThatVanishOneByOne(t *testing.T) {
 				require.Equal(t, 40, g.held())
 				require.Equal(t, 0, parttest.Ready(g.table, "s49", "east"))
 				require.Equal(t, 1, parttest.Ready(g.table, "s50", "east"))
+			})
+		})
+	}
+}
+
+func TestGuardHoldsHosts(t *testing.T) {
+	for name, tt := range map[string]struct{ hosts, hostsGone, servicesGone, wantHosts, wantServices int }{
+		"the source is empty":            {30, 30, 30, 30, 30},
+		"few hosts go with all services": {3, 3, 30, 3, 30},
+		"most hosts, and one service":    {30, 16, 1, 30, 29},
+		"half of the hosts":              {30, 15, 0, 15, 30},
+		"all of few hosts":               {19, 19, 0, 0, 30},
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				g, hosts := newLeader(t, numbered(0, 30)...), hostsIn("shop", tt.hosts)
+				g.Update(discovery.Update{Hosts: hosts})
+				g.lead()
+				g.source.setResult(errors.New("no answer"))
+
+				emptied := parttest.Whole("east", numbered(tt.servicesGone, 30)...)
+				emptied.Hosts = hosts[tt.hostsGone:]
+				g.Update(emptied)
+				parttest.Pass(5 * time.Minute)
+				require.Len(t, *g.table.Hosts(), tt.wantHosts)
+				require.Equal(t, tt.wantServices, g.published())
+				heldHosts := tt.wantHosts - len(emptied.Hosts)
+				require.Equal(t, heldHosts+tt.wantServices-len(emptied.Services), g.held())
+
+				g.source.setResult(nil)
+				parttest.Pass(confirmRetryInterval + time.Second)
+				require.Len(t, g.source.hosts, heldHosts)
+				require.Len(t, *g.table.Hosts(), len(emptied.Hosts))
+				require.Equal(t, len(emptied.Services), g.published())
+				require.Zero(t, g.held())
 			})
 		})
 	}

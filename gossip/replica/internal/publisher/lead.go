@@ -109,13 +109,14 @@ func (p *Publisher) runTerm(ctx context.Context, epochs Epochs) error {
 		return err
 	}
 	p.config.Store.Log.Info("publishing", "cluster", p.cluster, "epoch", epoch)
-	p.resetGuard(guard{}) // another watcher may have published meanwhile, and what is lost is judged by what is published
+	defer p.resetGuards() // another watcher may publish next, and what is lost is judged by what is published
 	if p.onTermStart != nil {
 		p.onTermStart()
 	}
 	holding, stop := context.WithCancel(ctx)
 	var holds sync.WaitGroup
-	holds.Go(func() { p.confirmHeld(holding) })
+	holds.Go(func() { p.confirmHeld(holding, &p.serviceGuard) })
+	holds.Go(func() { p.confirmHeld(holding, &p.hostGuard) })
 	defer holds.Wait()
 	defer stop()
 	p.markAllPending()

@@ -31,7 +31,7 @@ type Config struct {
 	Store     *store.Store
 	Name      *Name
 	Published prometheus.Counter // versions
-	Held      prometheus.Gauge   // services that stay until the source confirms that they are gone
+	Held      prometheus.Gauge   // records that stay until the source confirms that they are gone
 	// Announce sends an update to the other watchers.
 	Announce func(*wire.Announcement)
 	// Members receives the endpoints that do not fit into records.
@@ -61,8 +61,9 @@ type Publisher struct {
 	urgent  bool              // something pending must not wait
 	desired map[string]record // by item key
 	pending map[string]bool   // keys that may differ from what is published
-	guard   guard             // against losing most services at once
 	hidden  map[string]bool   // services whose endpoints clusters of the first release must not see, by item key
+
+	serviceGuard, hostGuard guard // against losing most records at once
 }
 
 // record is an encoded record and what decides how soon it must go out.
@@ -77,10 +78,11 @@ func New(c Config) *Publisher {
 	return &Publisher{
 		config: c, cluster: c.Store.Cluster(), wake: make(chan struct{}, 1),
 		desired: map[string]record{}, pending: map[string]bool{},
+		serviceGuard: guard{kind: serviceKind}, hostGuard: guard{kind: hostKind},
 	}
 }
 
-// ConfirmWith sets who confirms that most services are gone at once. Without a Confirmer, such a removal only waits.
+// ConfirmWith sets who confirms that most records are gone at once. Without a Confirmer, such a removal only waits.
 // Call it before Lead.
 func (p *Publisher) ConfirmWith(c Confirmer) { p.confirmer = c }
 
@@ -222,11 +224,11 @@ func (p *Publisher) changes(have *part.Part) (changed []part.Item, removed []str
 	defer p.mu.Unlock()
 	keys := p.pending
 	p.pending, p.urgent = map[string]bool{}, false
-	hold := p.holdLocked(have, keys, time.Now())
+	p.updateGuardsLocked(have, keys)
 	for key := range keys {
 		was, published := have.Get(key)
-		if hold && published && p.isLostLocked(key, was) {
-			if held := heldRecord(was, p.desired[key].value); held != nil {
+		if published {
+			if held := p.heldLocked(key, was); held != nil {
 				if !bytes.Equal(was, held) {
 					changed = append(changed, part.Item{Key: key, Value: held})
 				}
