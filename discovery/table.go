@@ -322,6 +322,8 @@ type Update struct {
 	// Hosts and RemovedHosts are like Services and Removed.
 	Hosts        []*Host
 	RemovedHosts []HostKey
+	// Routed are those of Services whose local clients pass through the tunnel. A publisher never omits them.
+	Routed []Key
 }
 
 // Version says how new a part is. Versions of one cluster are ordered by Epoch

@@ -107,6 +107,7 @@ type view struct {
 	removed  []discovery.Key // ever
 	cluster  *discovery.Cluster
 	services map[discovery.Key]*discovery.Service
+	routed   []discovery.Key // in the last update
 	hosts    map[discovery.HostKey]bool
 	table    *discovery.Table // that the source reads; nil: it has none
 }
@@ -140,6 +141,7 @@ func (v *view) apply(u discovery.Update) {
 		panic("the first update, and no other, is whole")
 	}
 	v.updates++
+	v.routed = u.Routed
 	if u.Cluster != nil {
 		v.cluster = u.Cluster
 	}

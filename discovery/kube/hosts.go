@@ -17,6 +17,7 @@ import (
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/discovery/export"
 	"github.com/isthmus-dns/isthmus/discovery/kube/internal/mirror"
+	"github.com/isthmus-dns/isthmus/discovery/kube/internal/report"
 	"github.com/isthmus-dns/isthmus/internal/finding"
 	"github.com/isthmus-dns/isthmus/internal/publish"
 )
@@ -64,6 +65,7 @@ func (k *kinds) entrances(index, value string) (items []item) {
 type hostState struct {
 	config    *publish.Config
 	table     *discovery.Hosts // when all names were last resolved
+	omitted   *omissions       // when all objects were last reported
 	entrances map[item]*entrance
 	claims    map[string][]*entrance     // by name
 	records   map[string]*discovery.Host // by name, as they were emitted
@@ -130,9 +132,11 @@ func (w *controller) syncHosts(batch []item, u *discovery.Update) {
 		}
 	}
 	if isResync && w.events != nil {
+		omitted := w.omitted.Load()
 		for key, e := range h.entrances {
-			toReport[key] = toReport[key] || e.event == ""
+			toReport[key] = toReport[key] || e.event == "" || omitted != h.omitted
 		}
+		h.omitted = omitted
 	}
 	for key, isDue := range toReport {
 		if e := h.entrances[key]; isDue && e != nil {
@@ -327,7 +331,10 @@ func (w *controller) reportEntrance(e *entrance) {
 		return
 	}
 	eventType, reason, texts := corev1.EventTypeWarning, "PublishProblem", finding.Texts(slices.Concat(problems, notes))
-	if len(problems) == 0 {
+	if omitted := w.omittedHosts(e); len(omitted) > 0 {
+		reason = report.Omitted
+		texts = slices.Insert(texts, 0, report.OmittedHosts(omitted))
+	} else if len(problems) == 0 {
 		var names []string
 		for _, record := range e.Hosts {
 			names = append(names, record.Name)

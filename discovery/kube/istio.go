@@ -184,6 +184,7 @@ func (w *controller) syncEntries(key item, taken bool, down func(discovery.Endpo
 // reportEntry records and logs the status of a ServiceEntry.
 func (w *controller) reportEntry(key item, result *export.Result) {
 	v := report.NewStatus(result, w.options.SharesNetwork)
+	v.IsOmitted = w.isOmitted(result.Service)
 	warnings, notes := result.Findings(true)
 	if export.Intended(result.Reason) {
 		v, warnings, notes = nil, nil, nil

@@ -62,6 +62,7 @@ type controller struct {
 	unusedWorkloads map[string][]istio.UnusedWorkload // by namespace; see listUnusedWorkloads
 
 	labelReaders labelReaders
+	omitted      atomic.Pointer[omissions] // never nil
 	ruleUses     atomic.Pointer[[]*istio.Use]
 	platform     atomic.Pointer[preflight.Platform]
 	backends     sync.Map // of routed Services: discovery.Key → routed.Backend
@@ -78,6 +79,7 @@ func newController(s *Source) *controller {
 		unusedWorkloads: map[string][]istio.UnusedWorkload{},
 	}
 	w.options.TrustedNamespaces = append(slices.Clone(w.options.TrustedNamespaces), s.cfg.Namespace)
+	w.omitted.Store(&omissions{})
 	w.kinds = s.newKinds(w.queue.Add)
 	if s.cfg.Pods != nil {
 		s.cfg.Pods.OnChange(w.podChanged)
@@ -180,9 +182,10 @@ func (w *controller) syncService(key cache.ObjectName, u *discovery.Update) {
 	warnings, notes := result.Findings(export.Declared(&in, &result))
 	w.logFindings(serviceProblems, serviceItem(key), key.Name, warnings)
 	w.logFindings(serviceNotes, serviceItem(key), key.Name, notes)
-	var status *report.Status // with `export: all`, most owners did not request the export and get no Events
-	if export.Declared(&in, &result) {
+	var status *report.Status // with `export: all`, most owners did not request the export and get no Events unless it is omitted
+	if isOmitted := w.isOmitted(result.Service); isOmitted || export.Declared(&in, &result) {
 		status = report.NewStatus(&result, w.options.SharesNetwork)
+		status.IsOmitted = isOmitted
 	}
 	w.setStatus(serviceItem(key), status)
 	if entry := w.syncEntries(serviceItem(key), result.Service != nil, in.Down); entry != nil {
@@ -201,6 +204,9 @@ func (w *controller) syncService(key cache.ObjectName, u *discovery.Update) {
 	case result.Service != nil:
 		w.exported[key] = true
 		u.Services = append(u.Services, result.Service)
+		if _, isRouted := w.backends.Load(service); isRouted {
+			u.Routed = append(u.Routed, service)
+		}
 		if result.Members != nil {
 			if u.Members == nil {
 				u.Members = map[discovery.Key][]discovery.Endpoint{}

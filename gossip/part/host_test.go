@@ -73,3 +73,17 @@ func FuzzHostRecord(f *testing.F) {
 		}
 	})
 }
+
+func TestOlderHostsDoNotDisplaceServices(t *testing.T) {
+	host, _ := hostItem(t, "shop", "shop.example.com", 1)
+	p := parttest.Records(t, parttest.Service("web", 1)).With([]part.Item{host}, nil)
+	rules := &part.Import{Rules: []part.ImportRule{{Clusters: []string{"*"}, Bytes: p.Bytes - 1}}}
+	for name, s := range map[string]*part.Selection{
+		"bytes":  rules.Select("east", p, math.MaxInt),
+		"memory": new(part.Import).Select("east", p, p.Memory-1),
+	} {
+		u := s.Since(part.Everything("east", part.Empty), ignore)
+		require.Len(t, u.Services, 1, name)
+		require.Empty(t, u.Hosts, name)
+	}
+}

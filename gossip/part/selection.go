@@ -42,7 +42,7 @@ var errClients = errors.New("service is for other clusters")
 // whole: its root covers all of it, and others may accept more.
 //
 // Where a quota does not suffice for all services, those that were exported first are
-// accepted, then those whose keys sort first. So every watcher and agent accepts the
+// accepted, then those whose keys sort first, and hosts get the rest. So every watcher and agent accepts the
 // same ones, and a new service never replaces one that is in use. Refusing the whole
 // part would leave a cluster with one service too many on endpoints that are gone.
 type Selection struct {
@@ -69,6 +69,7 @@ func (im *Import) Select(cluster string, p *Part, memory int) *Selection {
 	}
 	type candidate struct {
 		Item
+		class int // hosts have 1, and get what services leave
 		since int64
 	}
 	var candidates []candidate
@@ -79,10 +80,16 @@ func (im *Import) Select(cluster string, p *Part, memory int) *Selection {
 		case !s.mayUse(clientsOf(it.Value)):
 			only[it.Key] = true // it takes nothing of the quotas
 		default:
-			candidates = append(candidates, candidate{it, exportedAt(it.Value)})
+			c := candidate{Item: it, since: exportedAt(it.Value)}
+			if _, isHost := ParseHostKey(it.Key); isHost {
+				c.class = 1
+			}
+			candidates = append(candidates, c)
 		}
 	}
-	slices.SortFunc(candidates, func(a, b candidate) int { return cmp.Or(cmp.Compare(a.since, b.since), byKey(a.Item, b.Item)) })
+	slices.SortFunc(candidates, func(a, b candidate) int {
+		return cmp.Or(cmp.Compare(a.class, b.class), cmp.Compare(a.since, b.since), byKey(a.Item, b.Item))
+	})
 	others := len(only)
 	for _, c := range candidates {
 		size, takes := len(c.Key)+len(c.Value), footprint(c.Item)
@@ -265,6 +272,9 @@ const (
 	fieldCheck       = 27
 	fieldSubsets     = 30
 )
+
+// Memory estimates what the item adds to [Part.Memory].
+func (it Item) Memory() int { return footprint(it) }
 
 // footprint estimates an item's memory use, encoded and in the table, without decoding it. The encoded length is no
 // guide: a small gateway takes ten times its length in the table, and an alias thirty times.

@@ -91,7 +91,7 @@ func (r *Replica) RelayFailures() (failures []Failure) {
 // relayGracePeriod is how long a relay may take to restart a watcher while another relay works.
 const relayGracePeriod = 30 * time.Second
 
-// Findings returns what [Replica.RelayFailures] and [Replica.Behind] report, and what the archive lacks.
+// Findings returns what [Replica.RelayFailures] and [Replica.Behind] report, what the publisher omits, and what the archive lacks.
 func (r *Replica) Findings() (all []finding.Finding) {
 	failures, heldBy := r.RelayFailures(), r.HeldBy()
 	for _, failure := range failures {
@@ -108,6 +108,9 @@ func (r *Replica) Findings() (all []finding.Finding) {
 			Code: finding.RelayUnreachable, Severity: severity, Text: fmt.Sprintf("relay %s is unreachable: %s", failure.Cluster, failure.Text),
 			Subject: finding.Subject{Object: failure.Cluster}, Remedy: "allow outbound TCP to the relay's address, and check `via` and `proxy`. " + effect,
 		})
+	}
+	if omitted := r.omitted.Load(); omitted != nil {
+		all = append(all, *omitted...)
 	}
 	return slices.Concat(all, r.exchange.Findings(), r.archive.findings())
 }

@@ -6,6 +6,7 @@ import (
 
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/gossip/replica/internal/publisher"
+	"github.com/isthmus-dns/isthmus/internal/finding"
 )
 
 // Publisher turns a source's updates into signed versions of the local cluster's part. Every watcher has one, and only
@@ -17,6 +18,7 @@ func (r *Replica) NewPublisher() *Publisher {
 	return &Publisher{publisher.New(publisher.Config{
 		Store: r.store, Name: r.name, Published: r.metrics.published, Held: r.metrics.held,
 		Announce: r.exchange.Push, Members: r.stream.SetMembers, WaitCopied: r.WaitToPublish,
+		Omitted: func(found []finding.Finding) { r.omitted.Store(&found) },
 	})}
 }
 
@@ -31,6 +33,11 @@ func (p *Publisher) BeginWith(f func()) { p.publisher.BeginWith(f) }
 // with each heartbeat: see [Replica.APIDownFor]. Call it before Run.
 func (p *Publisher) ReportOutagesOf(downFor func() time.Duration) {
 	p.publisher.ReportOutagesOf(downFor)
+}
+
+// ReportOmissionsTo sets a function that gets all records that exceed the cluster's budget, whenever they change. Call it before Run.
+func (p *Publisher) ReportOmissionsTo(f func(services []discovery.Key, hosts []discovery.HostKey)) {
+	p.publisher.ReportOmissionsTo(f)
 }
 
 // Update takes a source's update without blocking. An invalid service is logged and left out.

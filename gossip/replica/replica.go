@@ -10,6 +10,7 @@ import (
 	"net/netip"
 	"slices"
 	"strings"
+	"sync/atomic"
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
@@ -98,6 +99,7 @@ type Replica struct {
 	archive  archiveState
 	startup  startupState
 	access   accessState
+	omitted  atomic.Pointer[[]finding.Finding] // about the publisher's budget; nil: none
 }
 
 // New creates a replica that holds nothing yet and does nothing before Run.

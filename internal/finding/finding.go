@@ -25,6 +25,7 @@ const (
 	RelayUnreachable   Code = "RelayUnreachable"   // a private cluster's watcher has no session with a relay
 	SyncFailed         Code = "SyncFailed"         // a cluster sends heartbeats, but its services cannot be fetched
 	RecordsNotArchived Code = "RecordsNotArchived" // the records of a remote cluster would not survive a restart of all watchers
+	RecordsOmitted     Code = "RecordsOmitted"     // the local cluster has more records than its budget allows
 	NotExported        Code = "NotExported"        // the export of an object is refused
 	ExportProblem      Code = "ExportProblem"      // any finding about an exported object that has no code of its own
 	HealthCheckInvalid Code = "HealthCheckInvalid" // its endpoints cannot be checked

@@ -56,6 +56,7 @@ var statusChecks = []func(*findings){
 	(*findings).checkOutdatedTunnels,
 	(*findings).checkNodeReadiness,
 	func(f *findings) { f.collect(withCode(f.state.Replica, finding.RecordsNotArchived)...) },
+	func(f *findings) { f.collect(withCode(f.state.Replica, finding.RecordsOmitted)...) },
 	(*findings).checkPlaintext,
 	(*findings).checkIsolation,
 	(*findings).checkClientRules,

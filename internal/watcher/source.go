@@ -60,6 +60,8 @@ type reader interface {
 	Service(discovery.Key) *corev1.Service
 	// Inherit takes over what this cluster published last, when a term begins.
 	Inherit()
+	// SetOmitted takes the records that the publisher omits, to tell their owners.
+	SetOmitted(services []discovery.Key, hosts []discovery.HostKey)
 	// RuleUses says how far each routing object applies.
 	RuleUses() []*istio.Use
 	replica.Confirmer

@@ -21,6 +21,20 @@ type Status struct {
 	Notes    string // the same for what is harmless
 	Access   discovery.Access
 	security string // whether the path is encrypted
+	// IsOmitted reports that it has a record, but the publisher leaves that out.
+	IsOmitted bool
+}
+
+// Omitted is the reason of Events about records that exceed the publisher's budget.
+const Omitted = "Omitted"
+
+const omittedService = "clients of its global name are not sent to this cluster, which exceeds its budget for records: " +
+	"export fewer or smaller Services in this namespace. For an administrator, `isthmus status` has more"
+
+// OmittedHosts returns the message for an object with omitted hosts. It ends with their names, which may be cut off.
+func OmittedHosts(names []string) string {
+	return "visitors are not sent to this cluster, which exceeds its budget for records: publish fewer hosts in this namespace. " +
+		"For an administrator, `isthmus status` has more. Omitted: " + finding.JoinFirst(names)
 }
 
 // NewStatus summarizes a result. With sharesNetwork, some remote clusters connect to endpoints directly.
@@ -67,6 +81,8 @@ func Events(v *Status, conflict, joined string) []Event {
 	switch {
 	case !v.Exported:
 		out[0] = Event{corev1.EventTypeWarning, "NotExported", "not exported: " + v.Reason}
+	case v.IsOmitted:
+		out[0] = Event{corev1.EventTypeWarning, Omitted, omittedService}
 	case v.Access.Code == finding.NoEndpoint:
 		out[0] = Event{corev1.EventTypeWarning, "NoEndpoint", v.Access.String()}
 	case v.Access.Problem != "":
@@ -111,6 +127,8 @@ func Conditions(v *Status, conflict, message string) []metav1.Condition {
 			valid.Reason = "NotExported"
 		}
 		ready.Status, ready.Reason, ready.Message = metav1.ConditionFalse, "Failed", v.Reason
+	case v.IsOmitted:
+		ready.Status, ready.Reason, ready.Message = metav1.ConditionFalse, "Pending", omittedService
 	case v.Access.Problem != "":
 		ready.Status, ready.Reason = metav1.ConditionFalse, "Pending"
 	}

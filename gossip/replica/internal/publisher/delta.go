@@ -25,12 +25,13 @@ type change struct {
 // delta returns how a version differs from the one before it, and from those shortly before that.
 func (p *Publisher) delta(to *part.Part, keys []string) *wire.Delta {
 	d, named, budget := &wire.Delta{}, map[string]bool{}, part.MaxBytes
+	get := lookupIn(to, len(keys))
 	add := func(keys []string) (fits bool) {
 		for _, key := range keys {
 			if named[key] {
 				continue
 			}
-			value, exists := to.Get(key)
+			value, exists := get(key)
 			if budget -= len(key) + len(value); budget < 0 {
 				return false
 			}

@@ -167,11 +167,12 @@ func (p *Publisher) heldLocked(key string, published []byte) []byte {
 
 // losesLocked reports whether a record of a kind would be lost if the named keys were published.
 func (p *Publisher) losesLocked(kind *recordKind, have *part.Part, keys map[string]bool) bool {
+	get := lookupIn(have, len(keys))
 	for key := range keys {
 		if !kind.has(key) {
 			continue
 		}
-		if record, published := have.Get(key); published && p.isLostLocked(kind, key, record) {
+		if record, published := get(key); published && p.isLostLocked(kind, key, record) {
 			return true
 		}
 	}

@@ -110,6 +110,7 @@ func (p *Publisher) runTerm(ctx context.Context, epochs Epochs) error {
 	}
 	p.config.Store.Log.Info("publishing", "cluster", p.cluster, "epoch", epoch)
 	defer p.resetGuards() // another watcher may publish next, and what is lost is judged by what is published
+	p.resetPlan()
 	if p.onTermStart != nil {
 		p.onTermStart()
 	}
@@ -127,6 +128,7 @@ func (p *Publisher) runTerm(ctx context.Context, epochs Epochs) error {
 	p.problem.Store(nil)
 	p.publishes.Store(true)
 	defer p.publishes.Store(false)
+	wake.Notify(p.planned)
 	return p.publishChanges(ctx, epochs, epoch)
 }
 

@@ -20,9 +20,11 @@ import (
 
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/gossip/part"
+	"github.com/isthmus-dns/isthmus/gossip/replica/internal/budget"
 	"github.com/isthmus-dns/isthmus/gossip/replica/internal/store"
 	"github.com/isthmus-dns/isthmus/gossip/replica/wire"
 	"github.com/isthmus-dns/isthmus/internal/backoff"
+	"github.com/isthmus-dns/isthmus/internal/finding"
 	"github.com/isthmus-dns/isthmus/internal/wake"
 )
 
@@ -36,6 +38,8 @@ type Config struct {
 	Announce func(*wire.Announcement)
 	// Members receives the endpoints that do not fit into records.
 	Members func(*discovery.Update)
+	// Omitted receives the findings about the budget when they change.
+	Omitted func([]finding.Finding)
 	// WaitCopied waits until the local cluster's part has been copied from peers, or ctx ends.
 	WaitCopied func(ctx context.Context)
 }
@@ -45,12 +49,15 @@ type Config struct {
 type Publisher struct {
 	config        Config
 	cluster       string
-	confirmer     Confirmer            // nil: time alone confirms
-	onTermStart   func()               // may be nil
-	apiDownFor    func() time.Duration // may be nil
-	wake          chan struct{}        // capacity 1
-	epoch         atomic.Uint64        // that we published under last, 0 if we never did
-	overQuota     bool                 // the default import quota is exceeded, and that was logged; owned by Lead
+	confirmer     Confirmer                                  // nil: time alone confirms
+	onTermStart   func()                                     // may be nil
+	apiDownFor    func() time.Duration                       // may be nil
+	onOmissions   func([]discovery.Key, []discovery.HostKey) // may be nil
+	budget        budget.Budget
+	wake          chan struct{} // capacity 1
+	planned       chan struct{} // capacity 1
+	epoch         atomic.Uint64 // that we published under last, 0 if we never did
+	overQuota     bool          // the default import quota is exceeded, and that was logged; owned by Lead
 	publishes     atomic.Bool
 	lastAnnounced atomic.Pointer[time.Time] // when we last announced something; nil: never
 	recentChanges []change                  // Lead's; see delta
@@ -63,20 +70,23 @@ type Publisher struct {
 	pending map[string]bool   // keys that may differ from what is published
 	hidden  map[string]bool   // services whose endpoints clusters of the first release must not see, by item key
 
+	plan                    plan  // of this term
 	serviceGuard, hostGuard guard // against losing most records at once
 }
 
-// record is an encoded record and what decides how soon it must go out.
+// record is an encoded record and what decides whether and how soon it goes out.
 type record struct {
-	value []byte
-	live  bool // has a ready endpoint, or is a cluster, and is not drained
-	empty bool // is a service without any endpoint
+	value  []byte
+	live   bool  // has a ready endpoint, or is a cluster, and is not drained
+	empty  bool  // is a service without any endpoint
+	routed bool  // is a routed Service
+	since  int64 // when it was first exported or published, in Unix seconds
 }
 
 // New creates a publisher that does nothing before Lead.
 func New(c Config) *Publisher {
 	return &Publisher{
-		config: c, cluster: c.Store.Cluster(), wake: make(chan struct{}, 1),
+		config: c, cluster: c.Store.Cluster(), budget: c.Store.Budget(), wake: make(chan struct{}, 1), planned: make(chan struct{}, 1),
 		desired: map[string]record{}, pending: map[string]bool{},
 		serviceGuard: guard{kind: serviceKind}, hostGuard: guard{kind: hostKind},
 	}
@@ -106,11 +116,15 @@ func (p *Publisher) Update(u discovery.Update) {
 		p.setLocked(part.ClusterKey, record{value: value, live: !u.Cluster.Drained}, cmp.Or(u.Cluster.Validate(), err))
 	}
 	keep := map[string]bool{part.ClusterKey: true}
+	routed := map[discovery.Key]bool{}
+	for _, key := range u.Routed {
+		routed[key] = true
+	}
 	for _, s := range u.Services {
 		key := part.ServiceKey(s.Key())
 		keep[key] = true
 		value, err := part.EncodeService(s)
-		r := record{value: value, live: s.Ready() > 0 && !s.Drained, empty: len(s.Counts) == 0}
+		r := record{value: value, live: s.Ready() > 0 && !s.Drained, empty: len(s.Counts) == 0, routed: routed[s.Key()], since: s.ExportedAt}
 		p.setLocked(key, r, cmp.Or(s.Validate(), err))
 	}
 	for _, key := range u.Removed {
@@ -120,7 +134,7 @@ func (p *Publisher) Update(u discovery.Update) {
 		key := part.HostKey(h.Key())
 		keep[key] = true
 		value, err := part.EncodeHost(h)
-		p.setLocked(key, record{value: value, live: h.Unready == "" && h.Weight > 0}, cmp.Or(h.Validate(), err))
+		p.setLocked(key, record{value: value, live: h.Unready == "" && h.Weight > 0, since: h.Since}, cmp.Or(h.Validate(), err))
 	}
 	for _, key := range u.RemovedHosts {
 		p.removeLocked(part.HostKey(key))
@@ -137,12 +151,8 @@ func (p *Publisher) Update(u discovery.Update) {
 }
 
 func (p *Publisher) setLocked(key string, r record, err error) {
-	switch {
-	case err != nil:
-	case len(r.value) > part.MaxRecord:
+	if err == nil && len(r.value) > part.MaxRecord {
 		err = fmt.Errorf("record of %d bytes: %w", len(r.value), part.ErrTooLarge)
-	case p.desired[key].value == nil && len(p.desired) >= part.MaxItems:
-		err = part.ErrTooLarge
 	}
 	if err != nil {
 		p.config.Store.Log.Error("service not published", "key", key, "error", err)
@@ -218,40 +228,93 @@ func (p *Publisher) publishPending(epoch uint64) error {
 	return p.publish(&wire.Head{Epoch: h.Epoch, Seq: h.Seq + 1, Heartbeat: h.Heartbeat})
 }
 
-// changes takes the pending keys, and returns how they differ from what is published. It leaves out what must not go out yet.
-func (p *Publisher) changes(have *part.Part) (changed []part.Item, removed []string) {
+// changes takes the pending keys, and returns how they differ from what is published. It leaves out what must not go out yet, and
+// what exceeds the budget.
+func (p *Publisher) changes(have *part.Part) difference {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	keys := p.pending
 	p.pending, p.urgent = map[string]bool{}, false
+
 	p.updateGuardsLocked(have, keys)
+	d := p.diffLocked(have, keys)
+	if p.needsPlanLocked(d, len(keys) > 0) {
+		p.replanLocked(have, keys)
+		d = p.diffLocked(have, keys)
+	}
+	return d
+}
+
+// difference is how the next version differs from the published one.
+type difference struct {
+	changed []part.Item
+	removed []string
+	adds    bool         // one of changed is not published yet
+	usage   budget.Usage // of the next version
+}
+
+// diffLocked compares some keys with what is published.
+func (p *Publisher) diffLocked(have *part.Part, keys map[string]bool) difference {
+	d := difference{usage: budget.Usage{Items: have.Items, Bytes: have.Bytes, Hosts: countHosts(have), Memory: have.Memory}}
+	get := lookupIn(have, len(keys))
 	for key := range keys {
-		was, published := have.Get(key)
-		if published {
-			if held := p.heldLocked(key, was); held != nil {
-				if !bytes.Equal(was, held) {
-					changed = append(changed, part.Item{Key: key, Value: held})
-				}
-				continue
-			}
-		}
-		if _, wanted := p.desired[key]; !wanted {
-			if published {
-				removed = append(removed, key)
-			}
+		was, published := get(key)
+		value, wanted := p.wantedLocked(key, was, published)
+		wanted = wanted && !p.plan.omitted[key]
+		if wanted == published && bytes.Equal(was, value) {
 			continue
 		}
-		if value := p.valueLocked(key); !published || !bytes.Equal(was, value) {
-			changed = append(changed, part.Item{Key: key, Value: value})
+
+		if published {
+			d.usage = d.usage.Minus(budget.Of(part.Item{Key: key, Value: was}))
+		}
+		if wanted {
+			it := part.Item{Key: key, Value: value}
+			d.changed = append(d.changed, it)
+			d.usage = d.usage.Plus(budget.Of(it))
+			d.adds = d.adds || !published
+		} else if published {
+			d.removed = append(d.removed, key)
 		}
 	}
-	return changed, removed
+	return d
+}
+
+// lookupIn returns p.Get, or an equivalent that is faster for that many keys: Get unpacks one of 256 buckets each time.
+func lookupIn(p *part.Part, keys int) func(key string) (value []byte, ok bool) {
+	const many = 1024
+	if keys < many {
+		return p.Get
+	}
+
+	values := make(map[string][]byte, p.Items)
+	for it := range p.All() {
+		values[it.Key] = it.Value
+	}
+	return func(key string) ([]byte, bool) {
+		value, ok := values[key]
+		return value, ok
+	}
+}
+
+// wantedLocked returns the record that a key has if the budget allows it. was is the published one.
+func (p *Publisher) wantedLocked(key string, was []byte, published bool) (value []byte, wanted bool) {
+	if published {
+		if held := p.heldLocked(key, was); held != nil {
+			return held, true
+		}
+	}
+	if _, wanted := p.desired[key]; !wanted {
+		return nil, false
+	}
+	return p.valueLocked(key), true
 }
 
 // publish makes and spreads the next version, if anything did change. A new epoch is announced even without a change.
 func (p *Publisher) publish(w *wire.Head) error {
 	_, have := p.config.Store.Get(p.cluster)
-	changed, removed := p.changes(have)
+	d := p.changes(have)
+	changed, removed := d.changed, d.removed
 	if len(changed) == 0 && len(removed) == 0 && w.Seq > 1 {
 		return nil
 	}
@@ -299,7 +362,12 @@ func (p *Publisher) warnOverQuota(next *part.Part) {
 
 // Run sends a heartbeat 10 s after the last announcement if this watcher published last, even if it is no longer the
 // leader: no Lease can be renewed while the API server is down, and remote clusters must not consider this one dead.
+// It also reports what the budget omits.
 func (p *Publisher) Run(ctx context.Context) error {
+	var reporting sync.WaitGroup
+	defer reporting.Wait()
+	reporting.Go(func() { p.reportOmissions(ctx) })
+
 	wait := heartbeatInterval
 	for backoff.Sleep(ctx, wait) {
 		wait = heartbeatInterval

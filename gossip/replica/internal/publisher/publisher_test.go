@@ -24,15 +24,17 @@ import (
 	"github.com/isthmus-dns/isthmus/gossip/replica/internal/storetest"
 	"github.com/isthmus-dns/isthmus/gossip/replica/wire"
 	"github.com/isthmus-dns/isthmus/gossip/trust"
+	"github.com/isthmus-dns/isthmus/internal/finding"
 	"github.com/isthmus-dns/isthmus/test/lib/parttest"
 )
 
 // leader is a publisher of east with a store of its own, in a bubble.
 type leader struct {
 	*Publisher
-	t      *testing.T
-	table  *discovery.Table
-	source fakeConfirmer
+	t        *testing.T
+	table    *discovery.Table
+	source   fakeConfirmer
+	findings atomic.Pointer[[]finding.Finding]
 
 	mu   sync.Mutex
 	log  strings.Builder
@@ -41,15 +43,21 @@ type leader struct {
 
 // newLeader creates a publisher whose source has some services.
 func newLeader(t *testing.T, services ...*discovery.Service) *leader {
+	return newLeaderWith(t, 1<<30, services...)
+}
+
+// newLeaderWith is newLeader for a watcher with so many bytes of memory.
+func newLeaderWith(t *testing.T, memory int, services ...*discovery.Service) *leader {
 	l := &leader{t: t, table: discovery.NewTable()}
 	identity, log, name := parttest.Identity(t, "east", trust.Watcher), slog.New(slog.NewTextHandler(l, nil)), &Name{}
 	name.Store = store.New(store.Config{
-		Identity: identity, Limits: part.LimitsFor(1 << 30), Table: l.table, Log: log, Refused: func(string, error) {},
+		Identity: identity, Limits: part.LimitsFor(memory), Table: l.table, Log: log, Refused: func(string, error) {},
 		Committed: func(c store.Commit) { name.Committed(c.Head) },
 	})
 	l.Publisher = New(Config{
 		Store: name.Store, Name: name, Announce: l.announce, Members: func(*discovery.Update) {}, WaitCopied: func(context.Context) {},
 		Published: prometheus.NewCounter(prometheus.CounterOpts{}), Held: prometheus.NewGauge(prometheus.GaugeOpts{}),
+		Omitted: func(found []finding.Finding) { l.findings.Store(&found) },
 	})
 	l.ConfirmWith(&l.source)
 	l.Update(parttest.Whole("east", services...))

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/isthmus-dns/isthmus/gossip/part"
+	"github.com/isthmus-dns/isthmus/gossip/replica/internal/budget"
 )
 
 const (
@@ -67,9 +68,16 @@ func (s *Store) Select(cluster string, p *part.Part) (chosen *part.Selection, ta
 		return part.Everything(cluster, p), p.Memory
 	}
 	// The cluster is expected to save as much as before. Otherwise others could take what it needs for its next change.
-	budget := s.Limits.Memory - int(s.memoryUsed.Load()) + s.stateOf(cluster).memory
-	budget = max(min(budget, s.Limits.Memory/largestShare), s.Limits.Memory/smallestShare)
-	return s.Import().Select(cluster, p, budget), max(min(p.Memory, budget), p.Bytes)
+	share := s.Limits.Memory - int(s.memoryUsed.Load()) + s.stateOf(cluster).memory
+	share = max(min(share, s.Limits.Memory/largestShare), s.Limits.Memory/smallestShare)
+	return s.Import().Select(cluster, p, share), max(min(p.Memory, share), p.Bytes)
+}
+
+// Budget returns that of the local cluster's part. The memory of its receivers is unknown, so it assumes the proportion in the chart:
+// agents and name servers have half as much as this watcher, which is as much as its table has.
+func (s *Store) Budget() budget.Budget {
+	receiver := part.LimitsFor(s.Limits.Memory)
+	return budget.New(receiver, receiver.Memory/largestShare)
 }
 
 // memoryWithoutLimit is assumed where nothing limits the process's memory.
