@@ -2,6 +2,7 @@ package kube_test
 
 import (
 	"context"
+	"encoding/json"
 	"fmt"
 	"io"
 	"net/http"
@@ -10,6 +11,7 @@ import (
 	"strings"
 	"sync"
 	"sync/atomic"
+	"syscall"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -19,18 +21,20 @@ import (
 	discoveryv1 "k8s.io/api/discovery/v1"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/client-go/rest"
+	"k8s.io/utils/ptr"
 
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/discovery/kube"
 	"github.com/isthmus-dns/isthmus/test/lib/simnodes"
 )
 
-// probing is a source that probes the nodes n0, n1 and n2. Its API server reaches no kubelet.
+// probing is a source that probes the nodes n0, n1 and n2. Its API server reaches no kubelet, unless logResponse is set.
 type probing struct {
 	*fed
 	simnodes.Network
-	hasStandby atomic.Bool
-	forbids    atomic.Bool
+	hasStandby  atomic.Bool
+	forbids     atomic.Bool
+	logResponse atomic.Pointer[metav1.Status]
 
 	mu     sync.Mutex
 	marked []string // the Pods whose status was patched
@@ -89,6 +93,8 @@ func startProbing(t *testing.T, leads bool, objects ...metav1.Object) *probing {
 
 func (p *probing) RoundTrip(r *http.Request) (*http.Response, error) {
 	switch {
+	case path.Base(r.URL.Path) == "log":
+		return p.serveLog(r)
 	case r.Method == http.MethodGet:
 		return respond(http.StatusNotFound, "text/plain", nil), nil
 	case strings.Contains(r.URL.Path, "/leases"):
@@ -101,6 +107,23 @@ func (p *probing) RoundTrip(r *http.Request) (*http.Response, error) {
 	defer p.mu.Unlock()
 	p.marked = append(p.marked, path.Base(path.Dir(r.URL.Path)))
 	return respond(http.StatusOK, "application/json", []byte(`{"apiVersion": "v1", "kind": "Pod"}`)), nil
+}
+
+// serveLog responds for an agent with an injected container.
+func (p *probing) serveLog(r *http.Request) (*http.Response, error) {
+	status := ptr.Deref(p.logResponse.Load(), metav1.Status{Code: http.StatusInternalServerError, Message: "connect: no route to host"})
+	if r.URL.Query().Get("container") != "agent" {
+		status = metav1.Status{Code: http.StatusBadRequest, Message: "a container name must be specified"}
+	}
+	switch status.Code {
+	case 0:
+		return nil, syscall.ECONNREFUSED
+	case http.StatusOK:
+		return respond(http.StatusOK, "text/plain", []byte("l")), nil
+	}
+	status.APIVersion, status.Kind, status.Status = "v1", "Status", metav1.StatusFailure
+	body, err := json.Marshal(status)
+	return respond(int(status.Code), "application/json", body), err
 }
 
 func (p *probing) markedPods() []string {
@@ -188,6 +211,40 @@ func TestOwnPodsOnDeadNodeAreMarked(t *testing.T) {
 				p.forbids.Store(true)
 				pass(2 * time.Second)
 				require.Equal(t, tt.leads, p.source.NodeHealth().PodError != nil)
+			})
+		})
+	}
+}
+
+func TestWitness(t *testing.T) {
+	for name, tt := range map[string]struct {
+		code            int32 // 0: the API server is down
+		message         string
+		isDead, isNoted bool
+	}{
+		"it reaches the node":      {code: 200},
+		"it reaches no node":       {500, "dial tcp: i/o timeout", true, true},
+		"forbidden":                {403, "no permission", false, true},
+		"the Pod is gone":          {404, "not found", false, true},
+		"the kubelet's CA differs": {500, "x509: certificate signed by unknown authority", false, true},
+		"it is down":               {0, "connection refused", false, true},
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				p := startProbing(t, false, pods("n1", "n2"))
+				p.logResponse.Store(&metav1.Status{Code: tt.code, Message: tt.message})
+				p.Set(simnodes.Dead, 1)
+				pass(time.Minute)
+				health := p.source.NodeHealth()
+				require.Equal(t, tt.isDead, len(health.Dead) > 0)
+				require.Equal(t, tt.isNoted, health.WitnessError != nil)
+				if tt.isNoted {
+					require.ErrorContains(t, health.WitnessError, tt.message)
+				}
+
+				p.logResponse.Store(&metav1.Status{Code: http.StatusOK})
+				pass(20 * time.Second)
+				require.NoError(t, p.source.NodeHealth().WitnessError)
 			})
 		})
 	}

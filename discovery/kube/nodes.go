@@ -42,6 +42,8 @@ type NodeHealth struct {
 	PodError error
 	// SharedNodes has the Deployments of Isthmus whose replicas are all on one node, although others are available.
 	SharedNodes map[string]string
+	// WitnessError is why the log of an agent on a live node cannot be read, which every verdict is checked by, or nil.
+	WitnessError error
 }
 
 // NodeHealth returns the current state.

@@ -45,6 +45,9 @@ const (
 // query is a DNS header without a question. An agent replies FORMERR before any plugin runs, whatever its zones are.
 var query = make([]byte, 12)
 
+// ErrUnreached means that the witness has tried a node, and got no reply.
+var ErrUnreached = errors.New("no reply from the node")
+
 // Node is a node to probe.
 type Node struct {
 	Name    string
@@ -58,8 +61,9 @@ type Node struct {
 type Config struct {
 	// Nodes is called for each round.
 	Nodes func() []Node
-	// Witness reports whether a node is alive, by a path that does not depend on this process's network. It returns when ctx ends.
-	Witness func(ctx context.Context, node Node) bool
+	// Witness returns nil if a node is alive, by a path that does not depend on this process's network, and [ErrUnreached] if that path
+	// ends at the node. Any other error says nothing about the node, and prevents a verdict. It returns when ctx ends.
+	Witness func(ctx context.Context, node Node) error
 	// Network is nil for the real one.
 	Network Network
 	Log     *slog.Logger
@@ -81,6 +85,8 @@ type Prober struct {
 	mu      sync.Mutex
 	nodes   map[string]*target
 	byAgent map[netip.AddrPort]*target
+	// isWitnessBroken reports that its last result said nothing about the node. It stands in for the calls that witnessRate prevents.
+	isWitnessBroken bool
 }
 
 // phase is what is known about a node.
@@ -289,25 +295,30 @@ func (p *Prober) prove(ctx context.Context, t *target, node Node) {
 // confirm decides whether a node is dead whose agent has not replied.
 func (p *Prober) confirm(ctx context.Context, t *target, node Node) {
 	began := time.Now()
-	replies, isWitnessed := p.kubeletReplies(ctx, node), false
+	replies, witness := p.kubeletReplies(ctx, node), notAsked
 	if !replies {
 		p.mu.Lock()
 		t.isLost = t.lastSeen.Before(began)
 		p.mu.Unlock()
-		replies, isWitnessed = p.retryKubelet(ctx, node)
+		replies, witness = p.retryKubelet(ctx, node)
 	}
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	t.isChecking = false
+	if witness == notAsked && node.Ready && p.isWitnessBroken {
+		witness = broken
+	}
+
 	switch {
 	case ctx.Err() != nil, t.phase == unproven, t.lastSeen.After(began):
 	case replies:
 		p.markAlive(t)
 		t.nextCheck = time.Now().Add(agentlessInterval)
-	case isWitnessed:
+	case witness == reached:
 		p.distrust("the API server reaches "+node.Name, t.phase == dead)
 	case p.hasLostMost():
 		p.distrust("most nodes do not reply", true)
+	case witness == broken: // the next round tries again
 	case t.phase != dead:
 		t.phase = dead
 		p.config.Log.Warn("node does not reply, so its endpoints count as unready where others can serve", "node", node.Name)
@@ -315,23 +326,77 @@ func (p *Prober) confirm(ctx context.Context, t *target, node Node) {
 	}
 }
 
+// testimony is what the witness has said about a node.
+type testimony int
+
+const (
+	notAsked testimony = iota
+	reached
+	unreached
+	broken // the witness has failed for another reason than the node
+)
+
 // retryKubelet makes the remaining attempts, and asks the witness meanwhile. It returns as soon as that succeeds, so before any verdict
 // on other nodes that were lost at the same time.
-func (p *Prober) retryKubelet(ctx context.Context, node Node) (replies, isWitnessed bool) {
+func (p *Prober) retryKubelet(ctx context.Context, node Node) (replies bool, _ testimony) {
 	ctx, cancel := context.WithCancel(ctx)
-	witnessed := make(chan bool, 1)
+	witnessed := make(chan testimony, 1)
 	go func() {
-		isAlive := node.Ready && p.witnesses.Allow() && p.config.Witness(ctx, node)
-		if isAlive {
+		said := p.askWitness(ctx, node)
+		if said == reached {
 			cancel()
 		}
-		witnessed <- isAlive
+		witnessed <- said
 	}()
 	for i := 1; i < attempts && !replies; i++ {
 		replies = p.kubeletReplies(ctx, node)
 	}
 	cancel()
 	return replies, <-witnessed
+}
+
+func (p *Prober) askWitness(ctx context.Context, node Node) testimony {
+	if !node.Ready || !p.witnesses.Allow() {
+		return notAsked
+	}
+
+	said := broken
+	if err := p.config.Witness(ctx, node); err == nil {
+		said = reached
+	} else if errors.Is(err, ErrUnreached) {
+		said = unreached
+	}
+
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.isWitnessBroken = said == broken
+	return said
+}
+
+// TestWitness asks the witness about any live node, and returns its error. isTested is false if no node was alive all the while.
+func (p *Prober) TestWitness(ctx context.Context) (isTested bool, _ error) {
+	isLive := func(t *target) bool { return t.phase == alive && t.Ready && !t.isLost }
+	var chosen *target
+	var node Node
+	p.mu.Lock()
+	for _, t := range p.nodes {
+		if isLive(t) {
+			chosen, node = t, t.Node
+			break
+		}
+	}
+	p.mu.Unlock()
+	if chosen == nil {
+		return false, nil
+	}
+
+	ctx, cancel := context.WithTimeout(ctx, attempts*timeout) // about as long as it has for a verdict
+	defer cancel()
+	err := p.config.Witness(ctx, node)
+
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return isLive(chosen), err
 }
 
 // kubeletReplies makes one attempt. A failure takes the whole timeout, even if a router reports it sooner.

@@ -2,6 +2,7 @@ package nodeprobe_test
 
 import (
 	"context"
+	"errors"
 	"log/slog"
 	"slices"
 	"sync"
@@ -24,6 +25,7 @@ type cluster struct {
 	simnodes.Network
 	// apiReachesNodes says whether the witness succeeds, which takes 3 s.
 	apiReachesNodes atomic.Bool
+	apiForbids      atomic.Bool
 	witnessCalls    atomic.Int32
 	notReady        sync.Map // by name
 	everDead        atomic.Bool
@@ -46,9 +48,15 @@ func run(t *testing.T, size int, faults ...simnodes.Fault) *cluster {
 			}
 			return all
 		},
-		Witness: func(ctx context.Context, _ nodeprobe.Node) bool {
+		Witness: func(ctx context.Context, _ nodeprobe.Node) error {
 			c.witnessCalls.Add(1)
-			return backoff.Sleep(ctx, 3*time.Second) && c.apiReachesNodes.Load()
+			if c.apiForbids.Load() {
+				return errors.New("forbidden")
+			}
+			if backoff.Sleep(ctx, 3*time.Second) && c.apiReachesNodes.Load() {
+				return nil
+			}
+			return nodeprobe.ErrUnreached
 		},
 	})
 	var running sync.WaitGroup
@@ -137,6 +145,23 @@ func TestNoFalseAlarm(t *testing.T) {
 				time.Sleep(40 * time.Second)
 				require.Equal(t, nodeprobe.Result{Probed: tt.size}, c.Result(), "all are probed again")
 			})
+		})
+	}
+}
+
+// TestBrokenWitnessPreventsVerdicts: also on more nodes than it may be asked about.
+func TestBrokenWitnessPreventsVerdicts(t *testing.T) {
+	for _, lost := range []int{1, 40} {
+		synctest.Test(t, func(t *testing.T) {
+			c := run(t, 100)
+			c.apiForbids.Store(true)
+			c.Set(simnodes.Dead, numbers(0, lost)...)
+			time.Sleep(30 * time.Second)
+			require.False(t, c.everDead.Load())
+
+			c.apiForbids.Store(false)
+			time.Sleep(20 * time.Second)
+			require.Len(t, c.Result().Dead, lost)
 		})
 	}
 }

@@ -1,10 +1,13 @@
 package status
 
 import (
+	"errors"
 	"maps"
 	"slices"
 
+	"github.com/isthmus-dns/isthmus/discovery/kube"
 	"github.com/isthmus-dns/isthmus/internal/finding"
+	"github.com/isthmus-dns/isthmus/internal/nodeprobe"
 )
 
 // checkDeadNodes reports the nodes whose death Kubernetes has not noticed yet.
@@ -28,8 +31,21 @@ func (f *findings) checkNodeReadiness() {
 		f.note("ReplicasShareNode", f.Cluster, "spread them with `kubectl -n isthmus rollout restart deployment "+deployment+"`",
 			"all replicas of %s run on the node %s, so its loss would stop failovers for more than a minute", deployment, nodes.SharedNodes[deployment])
 	}
+	if isWitnessRefused(nodes) {
+		f.note("NodeWitnessFailing", f.Cluster, "if the watcher lacks the permission for pods/log, rerun `isthmus connect`, upgrade the chart, "+
+			"or apply deploy/base/rbac.yaml. Otherwise, make `kubectl -n isthmus logs daemonset/isthmus-agent -c agent` work",
+			"only Kubernetes would notice a dead node, after about 50 s, because the API server cannot confirm it: %w", nodes.WitnessError)
+	} else if nodes.WitnessError != nil {
+		f.note("NodeWitnessFailing", f.Cluster, "let the API server reach the kubelets on TCP port 10250, or set source.probeNodes to false",
+			"a broken network between nodes would count as a dead node, because the API server does not reach a live one: %w", nodes.WitnessError)
+	}
 	if len(nodes.Unprobed) > 0 {
 		f.note("NodesNotProbed", f.Cluster, "let the watchers reach the agents on UDP port 53 and the kubelets on TCP port 10250, or set source.probeNodes to false",
 			"only Kubernetes would notice the death of these nodes, after about 50 s: %s", finding.JoinFirst(nodes.Unprobed))
 	}
+}
+
+// isWitnessRefused reports whether no node can be found dead, because the API server does not try to reach it.
+func isWitnessRefused(nodes kube.NodeHealth) bool {
+	return nodes.WitnessError != nil && !errors.Is(nodes.WitnessError, nodeprobe.ErrUnreached)
 }

@@ -9,6 +9,7 @@ import (
 
 	"github.com/isthmus-dns/isthmus/discovery/kube"
 	"github.com/isthmus-dns/isthmus/internal/finding"
+	"github.com/isthmus-dns/isthmus/internal/nodeprobe"
 	"github.com/isthmus-dns/isthmus/internal/status/api"
 )
 
@@ -29,6 +30,8 @@ func TestNodeFindings(t *testing.T) {
 		"dead, without the permission": {
 			nodes: kube.NodeHealth{Dead: []string{"n1"}, PodError: errors.New("forbidden")}, problems: []finding.Code{"NodeUnreachable", "PodsNotWithdrawn"},
 		},
+		"witness refused":   {nodes: kube.NodeHealth{WitnessError: errors.New("forbidden")}, notes: []finding.Code{"NodeWitnessFailing"}},
+		"witness cut off":   {nodes: kube.NodeHealth{WitnessError: nodeprobe.ErrUnreached}, notes: []finding.Code{"NodeWitnessFailing"}},
 		"behind a firewall": {nodes: kube.NodeHealth{Unprobed: []string{"n1"}}, notes: []finding.Code{"NodesNotProbed"}},
 		"shared":            {nodes: kube.NodeHealth{SharedNodes: map[string]string{"isthmus-tunnel": "n1"}}, notes: []finding.Code{"ReplicasShareNode"}},
 	} {
@@ -42,6 +45,21 @@ func TestNodeFindings(t *testing.T) {
 			}
 		})
 	}
+}
+
+func TestRefusedWitnessChangesTheForecast(t *testing.T) {
+	for err, want := range map[error]bool{nil: true, nodeprobe.ErrUnreached: true, errors.New("forbidden"): false} {
+		state := State{Nodes: kube.NodeHealth{Probed: 3, WitnessError: err}}
+		require.Equal(t, want, state.installation().ProbesNodes, err)
+	}
+}
+
+func TestOmittedRecordsAreNoted(t *testing.T) {
+	state := newFakeState().show()
+	state.Replica = []finding.Finding{{Code: finding.RecordsOmitted, Severity: finding.Note, Text: "omitted"}}
+	var s api.Status
+	runChecks(&s, state, statusChecks...)
+	require.Contains(t, codesOf(s.Notes), finding.RecordsOmitted)
 }
 
 func TestRemoteAPIServer(t *testing.T) {

@@ -140,7 +140,7 @@ type State struct {
 // installation returns what the local cluster can do.
 func (s *State) installation() installation.Installation {
 	i := s.Installed
-	i.ProbesNodes = s.Nodes.Probed > 1 && len(s.Nodes.Unprobed) == 0
+	i.ProbesNodes = s.Nodes.Probed > 1 && len(s.Nodes.Unprobed) == 0 && !isWitnessRefused(s.Nodes)
 	i.SharesNode = len(s.Nodes.SharedNodes) > 0
 	i.ListsPods = s.Tunnels != nil && !s.Pods.Disabled
 	return i

@@ -67,6 +67,8 @@ type Tracker struct {
 	withdrawals sync.Map
 	// podError is why Isthmus's Pods on dead nodes were not marked in the last attempt.
 	podError atomic.Pointer[error]
+	// witnessError is why the witness fails for live nodes.
+	witnessError atomic.Pointer[error]
 }
 
 // withdrawal says whether a service's endpoints on dead nodes count.
@@ -87,7 +89,7 @@ const (
 // New returns a Tracker that probes nothing before Run.
 func New(c Config) *Tracker {
 	d := &Tracker{config: c}
-	d.prober = nodeprobe.New(nodeprobe.Config{Nodes: d.targets, Witness: d.isReachedByAPIServer, Network: c.Network, Log: c.Log})
+	d.prober = nodeprobe.New(nodeprobe.Config{Nodes: d.targets, Witness: d.askAPIServer, Network: c.Network, Log: c.Log})
 	return d
 }
 
@@ -108,6 +110,7 @@ func (d *Tracker) Run(ctx context.Context) {
 		}
 	})
 	running.Go(func() { d.markOwnPods(ctx) })
+	running.Go(func() { d.testWitness(ctx) })
 	for tick := time.Tick(deadNodeRecheck); ; {
 		select {
 		case <-ctx.Done():
@@ -257,11 +260,12 @@ func (d *Tracker) ApplyWithdrawal(service discovery.Key, all []*discoveryv1.Endp
 
 // Health is kube.NodeHealth, which documents the fields.
 type Health struct {
-	Probed      int
-	Unprobed    []string
-	Dead        []string
-	PodError    error
-	SharedNodes map[string]string
+	Probed       int
+	Unprobed     []string
+	Dead         []string
+	PodError     error
+	SharedNodes  map[string]string
+	WitnessError error
 }
 
 // Health returns the current state.
@@ -269,6 +273,7 @@ func (d *Tracker) Health() Health {
 	r := d.prober.Result()
 	return Health{
 		Probed: r.Probed, Unprobed: r.Unprobed, PodError: ptr.Deref(d.podError.Load(), nil), SharedNodes: d.findSharedNodes(),
+		WitnessError: ptr.Deref(d.witnessError.Load(), nil),
 		Dead: slices.DeleteFunc(r.Dead, func(name string) bool {
 			node := d.config.Node(name)
 			return node == nil || !isNodeReady(node)

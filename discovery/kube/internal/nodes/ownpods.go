@@ -20,7 +20,6 @@ import (
 	"github.com/isthmus-dns/isthmus/discovery/kube/internal/managed"
 	"github.com/isthmus-dns/isthmus/discovery/kube/internal/mirror"
 	"github.com/isthmus-dns/isthmus/discovery/lognews"
-	"github.com/isthmus-dns/isthmus/internal/nodeprobe"
 	"github.com/isthmus-dns/isthmus/internal/wake"
 )
 
@@ -74,17 +73,6 @@ func (d *Tracker) HasWatcher(identity string) bool {
 	pod, _, _ := strings.Cut(identity, ".")
 	isLost := func(e discoveryv1.Endpoint) bool { return e.TargetRef.Name == pod && d.isOnDeadNode(e) }
 	return slices.ContainsFunc(d.ownPods(watcherService), isLost)
-}
-
-// isReachedByAPIServer reads one byte of the log of a node's agent, which the API server gets from the kubelet.
-func (d *Tracker) isReachedByAPIServer(ctx context.Context, node nodeprobe.Node) bool {
-	return slices.ContainsFunc(d.ownPods(agentService), func(e discoveryv1.Endpoint) bool {
-		if *e.NodeName != node.Name {
-			return false
-		}
-		log := d.config.Client.CoreV1().RESTClient().Get().Namespace(d.config.Namespace).Resource("pods").Name(e.TargetRef.Name).SubResource("log")
-		return log.Param("limitBytes", "1").Do(ctx).Error() == nil
-	})
 }
 
 // markOwnPods marks the Pods on dead nodes while this replica leads, until ctx ends. With a single writer, two watchers that have lost
