@@ -194,7 +194,9 @@ func (w *controller) syncEntrance(key item, names map[string]bool) {
 	}
 	e := &entrance{
 		item: key, created: object.GetCreationTimestamp().Time, outcomes: map[string]finding.Finding{},
-		ref: corev1.ObjectReference{APIVersion: apiVersionOf(kind), Kind: kind, Namespace: key.name.Namespace, Name: name, UID: object.GetUID()},
+		ref: corev1.ObjectReference{
+			APIVersion: apiVersionOf(kind), Kind: kind, Namespace: key.name.Namespace, Name: name, UID: object.GetUID(),
+		},
 		HostResult: export.BuildHosts(export.HostInput{
 			Object: object, Backend: w.backendOfHost, Balancers: w.kinds.balancers,
 			Gateway: finder[export.Gateway](w.kinds.gateways), ListenerSet: finder[export.Gateway](w.kinds.listenerSets),
@@ -349,6 +351,8 @@ func (w *controller) reportEntrance(e *entrance) {
 }
 
 func (w *controller) logHostFindings(key item, kind, name string, problems, notes []finding.Finding) {
-	w.logFindings(logMessages{kind, "published object has a problem", "published object no longer has a problem", false}, key, name, problems)
-	w.logFindings(logMessages{kind, "note about a published object", "note about a published object no longer applies", true}, key, name, notes)
+	asProblems := logMessages{kind, "published object has a problem", "published object no longer has a problem", false}
+	asNotes := logMessages{kind, "note about a published object", "note about a published object no longer applies", true}
+	w.logFindings(asProblems, key, name, problems)
+	w.logFindings(asNotes, key, name, notes)
 }

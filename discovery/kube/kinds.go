@@ -69,7 +69,8 @@ func (s *Source) newKinds(enqueue func(item)) *kinds {
 	add := func(kind mirror.Kind) *mirror.Mirror {
 		changed, indexers := kind.Changed, cache.Indexers{managed.ByMark: managed.IndexByMark, wantsHosts: typedIndex(indexWantsHosts)}
 		maps.Copy(indexers, kind.Indexers)
-		kind.Indexers, kind.Remedy = indexers, cmp.Or(kind.Remedy, managed.PermissionRemedy(""))
+		kind.Indexers = indexers
+		kind.Remedy = cmp.Or(kind.Remedy, managed.PermissionRemedy(""))
 		kind.Changed = func(obj any) {
 			changed(obj)
 			s.enqueueOwner(obj)
@@ -102,7 +103,8 @@ func (s *Source) newKinds(enqueue func(item)) *kinds {
 	k.nodes = add(mirror.Kind{Name: "Node", Resource: "nodes", Required: true, Trim: trimTransform(trimNode), Changed: typedHandler(k.nodeChanged)})
 	k.exports = add(mirror.Kind{
 		Name: "ServiceExport", Group: mcsGroup, Resource: "serviceexports", Versions: []string{"v1beta1", "v1alpha1"}, Required: true,
-		Trim: convertTransform[serviceExport](nil), Changed: typedHandler(func(e *serviceExport) { enqueue(serviceItem(cache.MetaObjectToName(e))) }),
+		Trim:    convertTransform[serviceExport](nil),
+		Changed: typedHandler(func(e *serviceExport) { enqueue(serviceItem(cache.MetaObjectToName(e))) }),
 	})
 	k.ingresses = add(mirror.Kind{
 		Name: "Ingress", Group: networkingv1.GroupName, Resource: "ingresses", Trim: trimTransform(trimIngress), Changed: typedHandler(k.ingressChanged),
@@ -138,12 +140,17 @@ func (s *Source) newKinds(enqueue func(item)) *kinds {
 	if s.cfg.Feed == nil || s.cfg.MCS != nil {
 		wanted := func() bool { return s.settings().MCS }
 		const without = "ServiceImports are not created"
-		k.namespaces = add(mirror.Kind{Name: "Namespace", Resource: "namespaces", Enabled: wanted, Without: without, Remedy: managed.PermissionRemedy(managed.MCS), Trim: trimTransform(func(n *corev1.Namespace) {
-			trimMeta(&n.ObjectMeta)
-			n.Spec, n.Status = corev1.NamespaceSpec{}, corev1.NamespaceStatus{}
-		}), Changed: func(any) {}})
+		remedy := managed.PermissionRemedy(managed.MCS)
+		k.namespaces = add(mirror.Kind{
+			Name: "Namespace", Resource: "namespaces", Enabled: wanted, Without: without, Remedy: remedy,
+			Trim: trimTransform(func(n *corev1.Namespace) {
+				trimMeta(&n.ObjectMeta)
+				n.Spec, n.Status = corev1.NamespaceSpec{}, corev1.NamespaceStatus{}
+			}), Changed: func(any) {},
+		})
 		add(mirror.Kind{
-			Name: "ServiceImport", Group: mcsGroup, Resource: "serviceimports", Versions: []string{"v1beta1"}, Enabled: wanted, Without: without, Remedy: managed.PermissionRemedy(managed.MCS),
+			Name: "ServiceImport", Group: mcsGroup, Resource: "serviceimports", Versions: []string{"v1beta1"},
+			Enabled: wanted, Without: without, Remedy: remedy,
 			Trim: convertTransform(func(i *mcsv1beta1.ServiceImport) {
 				if !managed.HasMark(i.Annotations) {
 					i.Spec = mcsv1beta1.ServiceImportSpec{}

@@ -73,8 +73,9 @@ type controller struct {
 func newController(s *Source) *controller {
 	w := &controller{
 		source: s, queue: workqueue.NewTypedDelayingQueue[item](), synced: make(chan struct{}), options: s.cfg.Options,
-		exported: map[cache.ObjectName]bool{}, loggedProblems: map[item]string{}, loggedNotes: map[item]string{}, heldUntil: map[cache.ObjectName]time.Time{},
-		statuses: map[item]report.Status{}, claims: map[item][]item{}, switches: map[cache.ObjectName]pathSwitch{},
+		exported: map[cache.ObjectName]bool{}, loggedProblems: map[item]string{}, loggedNotes: map[item]string{},
+		heldUntil: map[cache.ObjectName]time.Time{},
+		statuses:  map[item]report.Status{}, claims: map[item][]item{}, switches: map[cache.ObjectName]pathSwitch{},
 		readySince: map[cache.ObjectName]time.Time{}, entries: map[item]reportedEntry{},
 		unusedWorkloads: map[string][]istio.UnusedWorkload{},
 	}

@@ -260,7 +260,8 @@ func (r *reporter) recordResult(what string, err error) {
 	}
 	r.warnOnce.Do(func() {
 		r.source.log.Warn("Events or conditions not written. If forbidden, allow the ClusterRole isthmus-watcher to patch "+
-			"serviceexports/status, and create and patch events: "+managed.PermissionRemedy(""), slog.String("what", what), slog.Any("error", err))
+			"serviceexports/status, and create and patch events: "+managed.PermissionRemedy(""),
+			slog.String("what", what), slog.Any("error", err))
 	})
 }
 
@@ -294,8 +295,8 @@ func (w *controller) logFindings(messages logMessages, key item, name string, fo
 		return
 	}
 	w.source.Tell(Finding{
-		Kind: messages.kind, Object: export.Object{Namespace: key.name.Namespace, Name: name}, Harmless: messages.harmless, Texts: texts, Typed: found,
-		IsAboutHosts: key.kind == kindEntrance,
+		Kind: messages.kind, Object: export.Object{Namespace: key.name.Namespace, Name: name}, Harmless: messages.harmless,
+		Texts: texts, Typed: found, IsAboutHosts: key.kind == kindEntrance,
 	})
 	var attrs []any
 	if name != "" {

@@ -65,7 +65,8 @@ func TestUnlistedKindKeepsItsRecords(t *testing.T) {
 				wantServices, wantHosts := keys(), []string(nil)
 				if tt.hostKind == "" {
 					counts := []discovery.ZoneCount{{Ready: 7, Total: 7}}
-					before.Services = append(before.Services, &discovery.Service{Namespace: "shop", Name: "vm", Kind: discovery.KindExternal, Counts: counts})
+					vm := &discovery.Service{Namespace: "shop", Name: "vm", Kind: discovery.KindExternal, Counts: counts}
+					before.Services = append(before.Services, vm)
 					wantServices = keys("vm.shop")
 				} else {
 					before.Hosts = append(before.Hosts, &discovery.Host{Namespace: "shop", Name: shopHost, Object: tt.hostKind + " web"})

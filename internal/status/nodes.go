@@ -32,12 +32,15 @@ func (f *findings) checkNodeReadiness() {
 			"all replicas of %s run on the node %s, so its loss would stop failovers for more than a minute", deployment, nodes.SharedNodes[deployment])
 	}
 	if isWitnessRefused(nodes) {
-		f.note("NodeWitnessFailing", f.Cluster, "if the watcher lacks the permission for pods/log, rerun `isthmus connect`, upgrade the chart, "+
-			"or apply deploy/base/rbac.yaml. Otherwise, make `kubectl -n isthmus logs daemonset/isthmus-agent -c agent` work",
+		f.note("NodeWitnessFailing", f.Cluster,
+			"if the watcher lacks the permission for pods/log, rerun `isthmus connect`, upgrade the chart, "+
+				"or apply deploy/base/rbac.yaml. Otherwise, make `kubectl -n isthmus logs daemonset/isthmus-agent -c agent` work",
 			"only Kubernetes would notice a dead node, after about 50 s, because the API server cannot confirm it: %w", nodes.WitnessError)
 	} else if nodes.WitnessError != nil {
-		f.note("NodeWitnessFailing", f.Cluster, "let the API server reach the kubelets on TCP port 10250, or set source.probeNodes to false",
-			"a broken network between nodes would count as a dead node, because the API server does not reach a live one: %w", nodes.WitnessError)
+		f.note("NodeWitnessFailing", f.Cluster,
+			"let the API server reach the kubelets on TCP port 10250, or set source.probeNodes to false",
+			"a broken network between nodes would count as a dead node, because the API server does not reach a live one: %w",
+			nodes.WitnessError)
 	}
 	if len(nodes.Unprobed) > 0 {
 		f.note("NodesNotProbed", f.Cluster, "let the watchers reach the agents on UDP port 53 and the kubelets on TCP port 10250, or set source.probeNodes to false",

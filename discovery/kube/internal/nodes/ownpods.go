@@ -133,7 +133,8 @@ func (d *Tracker) markUnready(ctx context.Context, e discoveryv1.Endpoint) error
 func (d *Tracker) findSharedNodes() map[string]string {
 	shared := map[string]string{}
 	for _, service := range []string{watcherService, TunnelService} {
-		replicas := slices.DeleteFunc(d.ownPods(service), func(e discoveryv1.Endpoint) bool { return ptr.Deref(e.Conditions.Terminating, false) })
+		isTerminating := func(e discoveryv1.Endpoint) bool { return ptr.Deref(e.Conditions.Terminating, false) }
+		replicas := slices.DeleteFunc(d.ownPods(service), isTerminating)
 		if len(replicas) < 2 {
 			continue
 		}

@@ -33,8 +33,8 @@ func (d *Tracker) askAPIServer(ctx context.Context, node nodeprobe.Node) error {
 			continue
 		}
 
-		log := d.config.Client.CoreV1().RESTClient().Get().Namespace(d.config.Namespace).Resource("pods").Name(e.TargetRef.Name).SubResource("log")
-		err := log.Param("container", agentContainer).Param("limitBytes", "1").Do(ctx).Error()
+		pod := d.config.Client.CoreV1().RESTClient().Get().Namespace(d.config.Namespace).Resource("pods").Name(e.TargetRef.Name)
+		err := pod.SubResource("log").Param("container", agentContainer).Param("limitBytes", "1").Do(ctx).Error()
 		switch {
 		case err == nil:
 			return nil

@@ -110,7 +110,9 @@ func createObject(ctx context.Context, objects dynamic.ResourceInterface, w *wri
 }
 
 // patchOrDelete patches an object. If a field is immutable it deletes the object, which is then recreated.
-func (c *Writer) patchOrDelete(ctx context.Context, objects dynamic.ResourceInterface, w *write, dryRun []string) (*unstructured.Unstructured, error) {
+func (c *Writer) patchOrDelete(
+	ctx context.Context, objects dynamic.ResourceInterface, w *write, dryRun []string,
+) (*unstructured.Unstructured, error) {
 	if svc, ok := w.existing.(*corev1.Service); ok && len(svc.Spec.Selector) > 0 {
 		if selector, _, _ := unstructured.NestedFieldNoCopy(w.content.Object, "spec", "selector"); selector == nil {
 			return nil, c.remove(ctx, objects, w.existing, dryRun) // or its Pods would stay in Kubernetes' EndpointSlices permanently

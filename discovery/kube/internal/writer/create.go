@@ -276,7 +276,8 @@ func (c *Writer) planWrites(setting string, service discovery.Key, wanted []Obje
 		name := cache.NewObjectName(o.GetNamespace(), o.GetName()).String()
 		w := write{writeClass: writeClass{setting: setting, kind: content.GetKind(), namespace: o.GetNamespace()}, desired: o, content: content}
 		w.key, w.id = name, w.kind+" "+name
-		w.signature, w.mirror = w.id+" "+hash, mirror.Find(c.config.Mirrors, w.kind)
+		w.signature = w.id + " " + hash
+		w.mirror = mirror.Find(c.config.Mirrors, w.kind)
 		if err != nil || w.mirror == nil {
 			w.err = cmp.Or(err, fmt.Errorf("kind %q is not known", w.kind))
 			out = append(out, w)

@@ -208,5 +208,7 @@ func (n plan) namespaces() []string {
 	for key := range n.omitted {
 		counts[namespaceOf(key)]++
 	}
-	return slices.SortedFunc(maps.Keys(counts), func(x, y string) int { return cmp.Or(cmp.Compare(counts[y], counts[x]), cmp.Compare(x, y)) })
+	return slices.SortedFunc(maps.Keys(counts), func(x, y string) int {
+		return cmp.Or(cmp.Compare(counts[y], counts[x]), cmp.Compare(x, y))
+	})
 }

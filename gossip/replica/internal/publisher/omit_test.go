@@ -42,7 +42,8 @@ func largeHosts(namespace string, n int) []*discovery.Host {
 func servicesIn(namespace string, n, endpoints int) []*discovery.Service {
 	all := numbered(0, n)
 	for i, s := range all {
-		s.Namespace, s.ExportedAt = namespace, int64(i+1)
+		s.Namespace = namespace
+		s.ExportedAt = int64(i + 1)
 		for j := range endpoints {
 			s.Endpoints = append(s.Endpoints, discovery.Endpoint{Addr: netip.AddrFrom4([4]byte{10, 1, 0, byte(j + 1)}), Ready: true})
 		}

@@ -124,7 +124,9 @@ func (p *Publisher) Update(u discovery.Update) {
 		key := part.ServiceKey(s.Key())
 		keep[key] = true
 		value, err := part.EncodeService(s)
-		r := record{value: value, live: s.Ready() > 0 && !s.Drained, empty: len(s.Counts) == 0, routed: routed[s.Key()], since: s.ExportedAt}
+		r := record{
+			value: value, live: s.Ready() > 0 && !s.Drained, empty: len(s.Counts) == 0, routed: routed[s.Key()], since: s.ExportedAt,
+		}
 		p.setLocked(key, r, cmp.Or(s.Validate(), err))
 	}
 	for _, key := range u.Removed {
