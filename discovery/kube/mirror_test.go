@@ -37,7 +37,7 @@ type apiServer struct {
 	broken  chan struct{} // closed to end all watches
 	lists   int
 
-	hasAllCRDs bool // also HTTPRoutes, ServiceEntries and WorkloadEntries
+	hasAllCRDs bool // also HTTPRoutes, ListenerSets, ServiceEntries and WorkloadEntries
 }
 
 // client-go pauses between error messages, by a global clock that does not know bubbles.
@@ -87,14 +87,16 @@ func (a *apiServer) RoundTrip(r *http.Request) (*http.Response, error) {
 	resource, query := path[len(path)-1], r.URL.Query()
 	kinds := map[string]string{"services": "Service", "serviceexports": "ServiceExport", "gateways": "Gateway", "ingresses": "Ingress", "nodes": "Node", "endpointslices": "EndpointSlice"}
 	if a.hasAllCRDs {
-		maps.Copy(kinds, map[string]string{"httproutes": "HTTPRoute", "serviceentries": "ServiceEntry", "workloadentries": "WorkloadEntry"})
+		maps.Copy(kinds, map[string]string{
+			"httproutes": "HTTPRoute", "listenersets": "ListenerSet", "serviceentries": "ServiceEntry", "workloadentries": "WorkloadEntry",
+		})
 	}
 	code := a.answer[resource]
 	switch {
 	case a.hasAllCRDs && r.URL.Path == "/apis/networking.istio.io/v1":
 		return text(http.StatusOK, `{"kind":"APIResourceList","resources":[{"name":"serviceentries"},{"name":"workloadentries"}]}`)
 	case a.hasAllCRDs && r.URL.Path == "/apis/gateway.networking.k8s.io/v1":
-		return text(http.StatusOK, `{"kind":"APIResourceList","resources":[{"name":"gateways"},{"name":"httproutes"}]}`)
+		return text(http.StatusOK, `{"kind":"APIResourceList","resources":[{"name":"gateways"},{"name":"httproutes"},{"name":"listenersets"}]}`)
 	case resource == "kube-system":
 		return text(http.StatusOK, `{"kind":"Namespace","apiVersion":"v1","metadata":{"name":"kube-system","uid":"u"}}`)
 	case r.URL.Path == "/apis/multicluster.x-k8s.io/v1beta1" && a.answer["serviceexports"] != http.StatusNotFound:

@@ -88,15 +88,24 @@ func (w *controller) isEntryUnlisted(key cache.ObjectName) bool {
 	return w.isUnlisted(w.kinds.workloads) && slices.ContainsFunc(entries, selectsWorkloads)
 }
 
-// isHostUnlisted reports whether the object of a host is unlisted, or the Gateway of its route.
+// isHostUnlisted reports whether the object of a host is unlisted, or a parent of its route.
 func (w *controller) isHostUnlisted(h *discovery.Host) bool {
 	kind, name, _ := strings.Cut(h.Object, " ")
 	m := mirror.Find(w.kinds.all, kind)
 	if w.isUnlisted(m) {
 		return true
 	}
-	route := w.hosts.entrances[item{kind: kindEntrance, name: cache.NewObjectName(h.Namespace, name), objectKind: kind}]
-	return route != nil && slices.Contains(w.kinds.routes, m) && w.isUnlisted(w.kinds.gateways)
+	if !slices.Contains(w.kinds.routes, m) {
+		return false
+	}
+
+	route := getObject[export.Route](m, cache.NewObjectName(h.Namespace, name).String())
+	if route == nil || !export.WantsHosts(route) {
+		return false
+	}
+	isListenerSet := func(ref export.ParentRef) bool { return ref.In(route.Namespace).Kind == w.kinds.listenerSets.Name }
+	lacksSet := w.isUnlisted(w.kinds.listenerSets) && slices.ContainsFunc(route.Spec.ParentRefs, isListenerSet)
+	return lacksSet || w.isUnlisted(w.kinds.gateways)
 }
 
 // keptService returns the record that stands in for a ServiceEntry, or nil.

@@ -29,7 +29,8 @@ func (a *apiServer) follow(t *testing.T) *fed {
 }
 
 func TestUnlistedKindKeepsItsRecords(t *testing.T) {
-	const route = `{"kind":"HTTPRoute","apiVersion":"gateway.networking.k8s.io/v1","spec":{"hostnames":["shop.example.com"]},
+	const route = `{"kind":"HTTPRoute","apiVersion":"gateway.networking.k8s.io/v1",
+		"spec":{"hostnames":["shop.example.com"],"parentRefs":[{"kind":"ListenerSet","name":"edge"}]},
 		"metadata":{"namespace":"shop","name":"web","annotations":{"isthmus.dev/publish":"true"}}}`
 	const entry = `{"kind":"ServiceEntry","apiVersion":"networking.istio.io/v1","spec":{"hosts":["vm.shop.global"],"resolution":"STATIC",
 		"workloadSelector":{"labels":{"app":"vm"}},"ports":[{"number":80,"name":"http"}]},
@@ -44,6 +45,7 @@ func TestUnlistedKindKeepsItsRecords(t *testing.T) {
 		{"ingresses", http.StatusInternalServerError, "Ingress", nil},
 		{"httproutes", http.StatusForbidden, "HTTPRoute", nil},
 		{"gateways", http.StatusForbidden, "HTTPRoute", map[string]string{"httproutes": route}},
+		{"listenersets", http.StatusForbidden, "HTTPRoute", map[string]string{"httproutes": route}},
 		{"serviceentries", http.StatusForbidden, "", nil},
 		{"workloadentries", http.StatusForbidden, "", map[string]string{"serviceentries": entry}},
 	} {
