@@ -96,7 +96,8 @@ func (a *apiServer) RoundTrip(r *http.Request) (*http.Response, error) {
 	case a.hasAllCRDs && r.URL.Path == "/apis/networking.istio.io/v1":
 		return text(http.StatusOK, `{"kind":"APIResourceList","resources":[{"name":"serviceentries"},{"name":"workloadentries"}]}`)
 	case a.hasAllCRDs && r.URL.Path == "/apis/gateway.networking.k8s.io/v1":
-		return text(http.StatusOK, `{"kind":"APIResourceList","resources":[{"name":"gateways"},{"name":"httproutes"},{"name":"listenersets"}]}`)
+		return text(http.StatusOK,
+			`{"kind":"APIResourceList","resources":[{"name":"gateways"},{"name":"httproutes"},{"name":"listenersets"}]}`)
 	case resource == "kube-system":
 		return text(http.StatusOK, `{"kind":"Namespace","apiVersion":"v1","metadata":{"name":"kube-system","uid":"u"}}`)
 	case r.URL.Path == "/apis/multicluster.x-k8s.io/v1beta1" && a.answer["serviceexports"] != http.StatusNotFound:

@@ -26,7 +26,7 @@ type Source struct {
 	*kube.Source
 	dir      string
 	config   kube.Config
-	settings atomic.Pointer[kube.Settings] // nil while they are those of config
+	settings *atomic.Pointer[kube.Settings] // holds nil while they are those of config
 }
 
 // New checks that the directory is readable. It starts nothing. backupDir keeps the last valid version of each manifest across restarts; ""
@@ -51,11 +51,11 @@ func New(dir, backupDir string, c kube.Config) (*Source, error) {
 	f.report = func(problems []string) {
 		source.Tell(kube.Finding{Kind: "manifest", Texts: problems, Typed: finding.FromTexts(finding.ExportProblem, problems...)})
 	}
-	return &Source{Source: source, dir: dir, config: c}, nil
+	return &Source{Source: source, dir: dir, config: c, settings: new(atomic.Pointer[kube.Settings])}, nil
 }
 
-// Set replaces the settings. It doesn't wait.
-func (s *Source) Set(now kube.Settings) {
+// Set replaces the settings. It doesn't wait. Its receiver is a value, as that of the method that it overrides is.
+func (s Source) Set(now kube.Settings) {
 	s.settings.Store(&now)
 	s.Source.Set(now)
 }
