@@ -14,6 +14,7 @@ import (
 	"net/netip"
 	"os"
 	"slices"
+	"strconv"
 	"strings"
 	"time"
 
@@ -41,7 +42,8 @@ type Site struct {
 // testPodLabel selects the test Pod, which is both server and client.
 const testPodLabel = "app=hello"
 
-// testManifests are a server that responds with its cluster's name, and its exported Service.
+// testManifests are a server that responds with its cluster's name, and its exported Service. Each word in capitals stands for a
+// whole string.
 const testManifests = `
 apiVersion: v1
 kind: Namespace
@@ -50,7 +52,7 @@ metadata: {name: isthmus-test, labels: {app.kubernetes.io/part-of: isthmus}}
 apiVersion: v1
 kind: Service
 metadata:
-  name: hello-CLUSTER
+  name: SERVICE
   namespace: isthmus-test
   labels: {app.kubernetes.io/name: hello, app.kubernetes.io/part-of: isthmus}
   annotations: {isthmus.dev/export: "true"}
@@ -72,7 +74,7 @@ spec:
         - name: hello
           image: IMAGE
           args: [hello, --name, CLUSTER]
-          env: [{name: AGENTS_NAMESPACE, value: "OWN_NAMESPACE"}] # not a flag, which older images would refuse
+          env: [{name: AGENTS_NAMESPACE, value: OWN_NAMESPACE}] # not a flag, which older images would refuse
           readinessProbe: {httpGet: {path: /, port: 8080}, periodSeconds: 1}
           livenessProbe: {httpGet: {path: /, port: 8080}, timeoutSeconds: 10}
           resources: {requests: {cpu: 10m, memory: 16Mi}, limits: {memory: 128Mi}} # the server and a client
@@ -115,7 +117,14 @@ func (s *Site) StartServer(ctx context.Context, clients []string) error {
 // PlannedObjects returns the test server's objects as far as they are known before Isthmus is installed. podFields is YAML for the
 // Pod's spec.
 func (s *Site) PlannedObjects(image string, clients []string, podFields string) ([]*unstructured.Unstructured, error) {
-	manifests := strings.NewReplacer("IMAGE", image, "CLUSTER", s.Name, "OWN_NAMESPACE", s.Namespace).Replace(testManifests)
+	// The values come from the cluster. Unquoted, they could add objects, which would be applied with the user's permissions.
+	manifests := strings.NewReplacer(
+		"IMAGE", strconv.Quote(image),
+		"SERVICE", strconv.Quote("hello-"+s.Name),
+		"CLUSTER", strconv.Quote(s.Name),
+		"OWN_NAMESPACE", strconv.Quote(s.Namespace),
+	).Replace(testManifests)
+
 	objects, err := kubeclient.DecodeObjects([]byte(manifests + "      " + strings.ReplaceAll(podFields, "\n", "\n      ")))
 	if err != nil {
 		return nil, err

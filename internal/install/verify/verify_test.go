@@ -17,6 +17,7 @@ import (
 	"github.com/stretchr/testify/require"
 	corev1 "k8s.io/api/core/v1"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+	"k8s.io/apimachinery/pkg/apis/meta/v1/unstructured"
 	"k8s.io/client-go/kubernetes/fake"
 
 	"github.com/isthmus-dns/isthmus/internal/install/kubeclient"
@@ -123,5 +124,22 @@ func TestTestServices(t *testing.T) {
 			}
 			require.Equal(t, tt.want, got)
 		})
+	}
+}
+
+func TestPlannedObjectsQuoteValues(t *testing.T) {
+	for _, text := range []string{"123", "no", `a", b: [\`, "CLUSTER", "a\n---\nkind: ConfigMap\n"} {
+		s := &Site{Cluster: &kubeclient.Cluster{Name: text}, Namespace: text}
+		objects, err := s.PlannedObjects(text, nil, "")
+		require.NoError(t, err, text)
+		require.Len(t, objects, 3, text)
+		require.Equal(t, "hello-"+text, objects[1].GetName())
+
+		containers, _, err := unstructured.NestedSlice(objects[2].Object, "spec", "template", "spec", "containers")
+		require.NoError(t, err)
+		server := containers[0].(map[string]any)
+		require.Equal(t, text, server["image"])
+		require.Equal(t, []any{"hello", "--name", text}, server["args"])
+		require.Equal(t, []any{map[string]any{"name": "AGENTS_NAMESPACE", "value": text}}, server["env"])
 	}
 }
