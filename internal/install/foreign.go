@@ -159,7 +159,7 @@ func (c *cluster) readWatcherConfig(text string) {
 	if zones := values.Key[[]string]("source.kubernetes.zones").Get(fields); len(zones) > 0 {
 		values.AgentZones.Set(c.values, zones)
 	}
-	c.Name = cmp.Or(values.Cluster.Get(c.values), c.Name)
+	c.Name = nameOr(values.Cluster.Get(c.values), c.Name)
 }
 
 // basicValues returns the values of a foreign installation to which check adds --values. The others are incomplete, so the chart could
@@ -182,7 +182,7 @@ func (f *fleet) refuseForeign() error {
 		err := fmt.Errorf("connect would overwrite what %[1]s has installed in the namespace %[2]s: omit this context, "+
 			"and upgrade the cluster with %[1]s. Other clusters can join it with gossip.join in --values. "+
 			"To uninstall it, follow the steps that `isthmus disconnect --context %[3]s` prints",
-			c.foreign.tool(), c.foreign.namespace, c.Context)
+			c.foreign.tool(), c.foreign.namespace, shellQuote(c.Context))
 		problems = append(problems, &clusterError{c, err})
 	}
 	return errors.Join(problems...)

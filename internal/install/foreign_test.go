@@ -85,6 +85,7 @@ func TestUninstallSteps(t *testing.T) {
 		chart     = "helm.sh/chart: isthmus-0.1.0"
 		forwarder = "isthmus/isthmus-dns-forwarder"
 		patch     = `-n isthmus patch deployment isthmus-dns-forwarder --type json -p '[{"op": "add"`
+		shared    = "never from a file that other clusters share"
 		template  = "helm template isthmus CHART -n isthmus -f VALUES --set cluster=west | kubectl --context admin delete"
 	)
 	for name, tt := range map[string]struct {
@@ -99,8 +100,16 @@ func TestUninstallSteps(t *testing.T) {
 		},
 		"Helm in a shared namespace": {
 			release + "namespace: kube-system", "kube-system/isthmus-dns-forwarder",
-			[]string{"-n kube-system patch", "helm uninstall mesh -n kube-system", "-n kube-system delete services"},
-			"namespace",
+			[]string{
+				"subchart", "Helm deletes the namespace kube-system", "-n kube-system patch", "helm uninstall mesh -n kube-system",
+				"-n kube-system delete services",
+			},
+			"namespace kube-system\n",
+		},
+		"helm template in a shared namespace": {
+			"namespace: edge, labels: {" + chart + "}", "",
+			[]string{"subchart", "--set cluster=west,namespace.create=false | kubectl"},
+			"namespace edge",
 		},
 		"helm template": {
 			"namespace: isthmus, labels: {app.kubernetes.io/instance: other, " + chart + "}", forwarder,
@@ -121,7 +130,7 @@ func TestUninstallSteps(t *testing.T) {
 			`namespace: isthmus, annotations: {argocd.argoproj.io/tracking-id: "isthmus-west:apps/Deployment:a/b"}, ` +
 				"labels: {" + chart + "}",
 			forwarder,
-			[]string{"with Argo CD.", "application isthmus-west,", patch, template},
+			[]string{"with Argo CD.", "application isthmus-west,", "remove the cluster from the ApplicationSet", patch, template},
 			"helm uninstall",
 		},
 		"Argo CD 2": {
@@ -132,13 +141,13 @@ func TestUninstallSteps(t *testing.T) {
 		},
 		"Flux Kustomization": {
 			"namespace: isthmus, labels: {kustomize.toolkit.fluxcd.io/name: infra, kustomize.toolkit.fluxcd.io/namespace: flux}", forwarder,
-			[]string{"with Flux.", "flux --context admin -n flux suspend kustomization infra", patch, "delete -k"},
+			[]string{"with Flux.", shared, "flux --context admin -n flux suspend kustomization infra", patch, "delete -k"},
 			"helm",
 		},
 		"Flux HelmRelease": {
 			"namespace: isthmus, " + release + "labels: {helm.toolkit.fluxcd.io/name: dns, helm.toolkit.fluxcd.io/namespace: flux}",
 			forwarder,
-			[]string{"with Flux.", "dnsForwarding.remove", "HelmRelease flux/dns", "namespace isthmus"},
+			[]string{"with Flux.", "dnsForwarding.remove", "HelmRelease flux/dns", shared, "namespace isthmus"},
 			"helm uninstall",
 		},
 	} {
@@ -172,6 +181,20 @@ func TestUninstallStepsWithoutConfig(t *testing.T) {
 		require.Contains(t, out.String(), "isthmus retire CLUSTER --context OTHER")
 		require.Contains(t, out.String(), `--all-routed --context 'Jo'\''s cluster'`)
 		require.Contains(t, out.String(), "run `isthmus disconnect --context east`")
+	}
+}
+
+func TestUninstallStepsWithFreeText(t *testing.T) {
+	for _, text := range []string{`"a; marker"`, `"$(marker)"`, `"--marker"`, `"a\n       marker"`} {
+		var out strings.Builder
+		c := foreignCluster(t,
+			"namespace: isthmus, annotations: {meta.helm.sh/release-name: "+text+", argocd.argoproj.io/tracking-id: "+text+"}",
+			"{cluster: "+text+", source: {kubernetes: {zones: ["+text+"]}}}")
+		f := &fleet{Options: Options{Out: &out, DryRun: true}, clusters: []*cluster{c}}
+
+		require.NoError(t, f.printUninstallSteps())
+		require.Contains(t, out.String(), "helm uninstall RELEASE -n isthmus")
+		require.NotContains(t, out.String(), "marker")
 	}
 }
 
