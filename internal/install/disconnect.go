@@ -24,14 +24,21 @@ import (
 )
 
 // Disconnect uninstalls Isthmus from the clusters, and removes their services from the remaining ones. It first warns of
-// private clusters that lose their last relay, and of zones that are delegated to the clusters. If another tool has installed one of
+// private clusters that lose their last relay, and of zones that are delegated to the clusters. If another tool manages one of
 // them, it changes nothing, and prints the steps for that tool.
 func Disconnect(ctx context.Context, o Options) error {
 	f, err := openFleet(ctx, o)
 	if err != nil {
 		return err
 	}
-	err = f.inParallel(func(ctx context.Context, c *cluster) error {
+	return f.disconnect(ctx)
+}
+
+func (f *fleet) disconnect(ctx context.Context) error {
+	err := f.inParallel(func(ctx context.Context, c *cluster) error {
+		if err := c.inspectTakeover(ctx); err != nil {
+			return err
+		}
 		if !c.installed { // an interrupted run must be able to finish
 			return nil
 		}
@@ -55,7 +62,7 @@ func Disconnect(ctx context.Context, o Options) error {
 	if slices.ContainsFunc(f.clusters, func(c *cluster) bool { return c.foreign != nil }) {
 		return f.printUninstallSteps()
 	}
-	if o.DryRun {
+	if f.DryRun {
 		_, err := fmt.Fprintf(f.Out, "Dry run: Isthmus would be uninstalled from %s.\n", strings.Join(f.names(), ", "))
 		return err
 	}

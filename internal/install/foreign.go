@@ -37,28 +37,33 @@ type foreign struct {
 	isClusterDNS bool // as in overlays/main-dns
 }
 
-// newForeign tells the tools by the marks that they leave on the watchers' Deployment.
-func newForeign(watchers *appsv1.Deployment) *foreign {
-	labels := watchers.Labels
+// newForeign tells the tools by the marks that they leave on an object, usually the watchers' Deployment.
+func newForeign(object *metav1.ObjectMeta) *foreign {
+	labels := object.Labels
 	fluxObject := func(group string) types.NamespacedName {
 		return types.NamespacedName{Namespace: labels[group+"/namespace"], Name: labels[group+"/name"]}
 	}
 
 	// Before version 3, Argo CD tracks objects by a label that other tools set too.
-	application, _, _ := strings.Cut(watchers.Annotations["argocd.argoproj.io/tracking-id"], ":")
+	application, _, _ := strings.Cut(object.Annotations["argocd.argoproj.io/tracking-id"], ":")
 	isArgo := func(f metav1.ManagedFieldsEntry) bool { return strings.HasPrefix(f.Manager, "argocd") }
-	if slices.ContainsFunc(watchers.ManagedFields, isArgo) {
+	if slices.ContainsFunc(object.ManagedFields, isArgo) {
 		application = cmp.Or(application, labels["argocd.argoproj.io/instance"], labels["app.kubernetes.io/instance"])
 	}
 
 	return &foreign{
-		namespace:         watchers.Namespace,
-		release:           watchers.Annotations["meta.helm.sh/release-name"],
+		namespace:         object.Namespace,
+		release:           object.Annotations["meta.helm.sh/release-name"],
 		fromChart:         labels["helm.sh/chart"] != "",
 		argoApplication:   application,
 		fluxRelease:       fluxObject("helm.toolkit.fluxcd.io"),
 		fluxKustomization: fluxObject("kustomize.toolkit.fluxcd.io"),
 	}
+}
+
+// isManaged reports whether Helm, Argo CD or Flux owns the objects. The chart's labels don't tell, because connect renders them too.
+func (i *foreign) isManaged() bool {
+	return i.release != "" || i.argoApplication != "" || i.fluxRelease.Name != "" || i.fluxKustomization.Name != ""
 }
 
 // tool returns the name of the tool with which the administrator changes the installation.
@@ -94,7 +99,7 @@ func (c *cluster) inspectForeign(ctx context.Context) error {
 		return nil
 	}
 
-	c.foreign = newForeign(deployments[watcherName])
+	c.foreign = newForeign(&deployments[watcherName].ObjectMeta)
 	c.foreign.hasForwarder = deployments[forwarderName] != nil
 	values.TunnelEnabled.Set(c.values, deployments["isthmus-tunnel"] != nil)
 	values.NameServerEnabled.Set(c.values, deployments[nameServerService] != nil)
@@ -109,6 +114,36 @@ func (c *cluster) inspectForeign(ctx context.Context) error {
 	}
 
 	return c.readWatcherPod(ctx, &deployments[watcherName].Spec.Template.Spec)
+}
+
+// inspectTakeover makes an installation foreign if another tool manages it although it has the state of connect. That tool applies the
+// output of `connect --dry-run`, or has adopted the objects.
+func (c *cluster) inspectTakeover(ctx context.Context) error {
+	if !c.installed {
+		return nil
+	}
+	in, err := c.FindNamespace(ctx)
+	if err != nil {
+		return err
+	}
+	watchers, err := c.Client.AppsV1().Deployments(in).Get(ctx, watcherName, metav1.GetOptions{})
+	if err != nil || !newForeign(&watchers.ObjectMeta).isManaged() {
+		return kubeclient.IgnoreNotFound(err)
+	}
+
+	state, err := c.Client.CoreV1().ConfigMaps(namespace).Get(ctx, stateConfigMap, metav1.GetOptions{})
+	if err != nil {
+		return err
+	}
+	if err := c.inspectForeign(ctx); err != nil || c.foreign == nil {
+		return err
+	}
+
+	c.installed = false
+	if newForeign(&state.ObjectMeta).isManaged() { // the chart has no such object, so the tool applies the kustomization of a dry run
+		c.foreign.fromChart = false
+	}
+	return nil
 }
 
 // readWatcherPod reads the image, the configuration and the root CAs of the watchers. Their ConfigMap and Secret may be missing, because

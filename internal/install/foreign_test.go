@@ -15,6 +15,7 @@ import (
 	"sigs.k8s.io/yaml"
 
 	"github.com/isthmus-dns/isthmus/internal/install/values"
+	"github.com/isthmus-dns/isthmus/internal/pki"
 )
 
 // foreignCluster inspects a cluster whose watchers have this metadata and watcher.yaml. The others are Deployments, as NAMESPACE/NAME.
@@ -195,6 +196,38 @@ func TestUninstallStepsWithFreeText(t *testing.T) {
 		require.NoError(t, f.printUninstallSteps())
 		require.Contains(t, out.String(), "helm uninstall RELEASE -n isthmus")
 		require.NotContains(t, out.String(), "marker")
+	}
+}
+
+// TestDisconnectAfterTakeover: the state of connect does not show who manages the objects now.
+func TestDisconnectAfterTakeover(t *testing.T) {
+	const (
+		chart = "helm.sh/chart: isthmus-0.1.0, app.kubernetes.io/managed-by: Helm" // connect renders these too
+		argo  = `annotations: {argocd.argoproj.io/tracking-id: "dns:apps/Deployment:a/b"}`
+		flux  = "kustomize.toolkit.fluxcd.io/name: infra"
+	)
+	for name, tt := range map[string]struct{ watchers, state, want string }{
+		"connect":                {"labels: {" + chart + "}", "", "Isthmus would be uninstalled"},
+		"adopted by Helm":        {"labels: {" + chart + "}, annotations: {meta.helm.sh/release-name: mesh}", "", "helm uninstall mesh"},
+		"adopted by Argo CD":     {"labels: {" + chart + "}, " + argo, "", "helm template isthmus"},
+		"a dry run with Argo CD": {"labels: {" + chart + "}, " + argo, argo, "delete -k"},
+		"a dry run with Flux":    {"labels: {" + chart + ", " + flux + "}", "labels: {" + flux + "}", "delete -k"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			client := foreignCluster(t, "namespace: isthmus, "+tt.watchers, "cluster: west").Client
+			state := &corev1.ConfigMap{}
+			require.NoError(t, yaml.Unmarshal([]byte("metadata: {name: "+stateConfigMap+", "+tt.state+"}"), state))
+			_, err := client.CoreV1().ConfigMaps(namespace).Create(t.Context(), state, metav1.CreateOptions{})
+			require.NoError(t, err)
+			c, _ := fakeCluster(t, "west")
+			c.Client = client
+			c.installed = true
+
+			var out strings.Builder
+			f := &fleet{Options: Options{Out: &out, PKI: pki.Dir(t.TempDir()), DryRun: true}, clusters: []*cluster{c}}
+			require.NoError(t, f.disconnect(t.Context()))
+			require.Contains(t, out.String(), tt.want)
+		})
 	}
 }
 
