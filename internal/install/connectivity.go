@@ -92,6 +92,10 @@ func (f *fleet) peersLimit() (limit time.Duration, reason string) {
 // testConnectivity returns a step in which a Pod in each cluster sends a request to a service in each other cluster.
 func (f *fleet) testConnectivity(limit time.Duration) func(context.Context) error {
 	return func(ctx context.Context) error {
+		if err := f.refuseEmptyTest(); err != nil {
+			return err
+		}
+
 		defer f.deleteTestServers(ctx)
 		start := func(ctx context.Context, c *cluster) error { return f.site(c).StartServer(ctx, f.names()) }
 		if err := f.inParallel(start)(ctx); err != nil {
@@ -121,13 +125,8 @@ func (f *fleet) probeOthers(ctx context.Context, from *cluster, limit time.Durat
 		if to == from {
 			continue
 		}
-		if values.ExposeMode.Get(to.values) == "none" {
-			f.report(from, "skipping the test of %s, where exported Services get no gateway (--expose)", to.Name)
-			continue
-		}
-		if to.exposesByTunnel() && !from.hasTunnel() {
-			f.report(from, "skipping the test of %s, whose exported Services require a tunnel. %s has none (%s)",
-				to.Name, from.Name, from.tunnelRemedy())
+		if reason := skipReason(from, to); reason != "" {
+			f.report(from, "skipping the test of %s", reason)
 			continue
 		}
 		probe := func(ctx context.Context) (string, error) {
@@ -139,6 +138,43 @@ func (f *fleet) probeOthers(ctx context.Context, from *cluster, limit time.Durat
 		f.report(from, "a Pod reached http://%s in %s", f.site(to).Host(), to.Name)
 	}
 	return nil
+}
+
+// skipReason returns the name of a cluster and why the other can't reach its test server, or "" if it can.
+func skipReason(from, to *cluster) string {
+	switch {
+	case to.foreign != nil && to.foreign.hasDefaultGateways:
+		return ""
+	case values.ExposeMode.Get(to.values) == "none":
+		return to.Name + ", where exported Services get no gateway (--expose)"
+	case to.exposesByTunnel() && !from.hasTunnel():
+		return fmt.Sprintf("%s, whose exported Services require a tunnel. %s has none (%s)", to.Name, from.Name, from.tunnelRemedy())
+	}
+	return ""
+}
+
+// refuseEmptyTest returns an error if no request would be sent, and an installation is foreign. Its settings are only inferred, so
+// a skipped test may not be what the user has chosen.
+func (f *fleet) refuseEmptyTest() error {
+	if !slices.ContainsFunc(f.clusters, func(c *cluster) bool { return c.foreign != nil }) {
+		return nil
+	}
+
+	var reasons []string
+	for _, from := range f.clusters {
+		for _, to := range f.clusters {
+			if to == from {
+				continue
+			}
+			reason := skipReason(from, to)
+			if reason == "" {
+				return nil
+			}
+			reasons = append(reasons, from.Name+" can't test "+reason)
+		}
+	}
+	return fmt.Errorf("no request was sent: give exported Services a gateway with --expose, or request one of your own services\n%s",
+		strings.Join(reasons, "\n"))
 }
 
 // deleteTestServers deletes the test namespaces, even after an interruption.

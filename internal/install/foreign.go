@@ -15,6 +15,7 @@ import (
 	"k8s.io/apimachinery/pkg/types"
 	"sigs.k8s.io/yaml"
 
+	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/internal/config"
 	"github.com/isthmus-dns/isthmus/internal/install/kubeclient"
 	"github.com/isthmus-dns/isthmus/internal/install/values"
@@ -33,8 +34,9 @@ type foreign struct {
 	fluxRelease       types.NamespacedName
 	fluxKustomization types.NamespacedName
 
-	hasForwarder bool
-	isClusterDNS bool // as in overlays/main-dns
+	hasForwarder       bool
+	hasDefaultGateways bool // exported Services use them instead of `expose`, as in overlays/istio
+	isClusterDNS       bool // as in overlays/main-dns
 }
 
 // newForeign tells the tools by the marks that they leave on an object, usually the watchers' Deployment.
@@ -191,10 +193,22 @@ func (c *cluster) readWatcherConfig(text string) {
 			key.Copy(c.values, fields)
 		}
 	}
+	if values.RequireTunnel.Get(fields) { // it overrides `expose` and the default gateways
+		values.ExposeMode.Set(c.values, config.ExposeTunnel)
+	} else {
+		c.foreign.hasDefaultGateways = slices.ContainsFunc(values.Key[[]any]("gateways").Get(fields), isDefaultGateway)
+	}
+
 	if zones := values.Key[[]string]("source.kubernetes.zones").Get(fields); len(zones) > 0 {
 		values.AgentZones.Set(c.values, zones)
 	}
 	c.Name = nameOr(values.Cluster.Get(c.values), c.Name)
+}
+
+func isDefaultGateway(entry any) bool {
+	fields, isMapping := entry.(map[string]any)
+	name := values.Key[string]("name").Get(fields)
+	return isMapping && (name == "" || name == discovery.DefaultGatewaySet)
 }
 
 // basicValues returns the values of a foreign installation to which check adds --values. The others are incomplete, so the chart could

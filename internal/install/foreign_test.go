@@ -231,6 +231,34 @@ func TestDisconnectAfterTakeover(t *testing.T) {
 	}
 }
 
+func TestForeignSkippedTests(t *testing.T) {
+	const tunnelPods = "isthmus/isthmus-tunnel"
+	for config, isTested := range map[string]bool{
+		"":                                 false,
+		"gateways: [{name: other}, 7]":     false,
+		"gateways: [{name: default}]":      true,
+		"gateways: [{port: 443}]":          true,
+		"security: {requireTunnel: true}":  true,
+		"security: {requireTunnel: false}": false,
+
+		"expose: none, security: {requireTunnel: true}": true,
+	} {
+		west := foreignCluster(t, "namespace: isthmus", "{cluster: west, "+config+"}", tunnelPods)
+		east := foreignCluster(t, "namespace: isthmus", "cluster: east", tunnelPods)
+		f := &fleet{clusters: []*cluster{west, east}}
+
+		require.Equal(t, isTested, skipReason(east, west) == "", config)
+		if isTested {
+			require.NoError(t, f.refuseEmptyTest(), config)
+		} else {
+			require.ErrorContains(t, f.testConnectivity(0)(t.Context()), "no request was sent", config)
+		}
+
+		west.foreign, east.foreign = nil, nil
+		require.NoError(t, f.refuseEmptyTest(), "connect --expose none must succeed")
+	}
+}
+
 func TestForeignHint(t *testing.T) {
 	f := &fleet{clusters: []*cluster{foreignCluster(t, "namespace: isthmus", "cluster: west")}}
 	require.NoError(t, f.addForeignHint(nil))
