@@ -36,6 +36,7 @@ func TestNotesWarnOfOtherDeletions(t *testing.T) {
 			notes := texts[own.ChartFullPath()+"/templates/NOTES.txt"]
 			require.Equal(t, tt.createsNamespace, strings.Contains(notes, "deletes the namespace edge"), notes)
 			require.Equal(t, tt.isSubchart, strings.Contains(notes, "Isthmus is a subchart"), notes)
+			require.Contains(t, notes, "or the last revision in `helm history`")
 		})
 	}
 }

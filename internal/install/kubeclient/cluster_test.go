@@ -30,7 +30,7 @@ func TestRefuseUninstall(t *testing.T) {
 	t.Setenv("ISTHMUS_HELM_ROLLBACK", "helm rollback mesh 7 -n edge")
 	err := RefuseUninstall(t.Context())
 	require.ErrorIs(t, err, rest.ErrNotInCluster)
-	require.ErrorContains(t, err, "repair it with `helm rollback mesh 7 -n edge`")
+	require.ErrorContains(t, err, "repair it with `helm rollback mesh 7 -n edge`, or the last revision in `helm history`")
 
 	t.Setenv("ISTHMUS_HELM_ROLLBACK", "") // as in older charts
 	require.Equal(t, rest.ErrNotInCluster, RefuseUninstall(t.Context()))

@@ -44,7 +44,8 @@ func (c *Cluster) RefuseWhileRouted(ctx context.Context, action string) error {
 		action, finding.JoinFirst(names), c.Context)
 }
 
-// rollbackEnv has the `helm rollback` to the release's current revision. It is no flag, because the chart may run an older image.
+// rollbackEnv has the `helm rollback` to the revision that rendered the hook, which Helm may have pruned after a rollback. It is no flag,
+// because the chart may run an older image.
 const rollbackEnv = "ISTHMUS_HELM_ROLLBACK"
 
 // RefuseUninstall is RefuseWhileRouted for the chart's hook, which runs in a Pod. Helm stores the status uninstalling before it runs the
@@ -55,8 +56,8 @@ func RefuseUninstall(ctx context.Context) error {
 	if err == nil || rollback == "" {
 		return err
 	}
-	return fmt.Errorf("%w\nNothing was deleted, but Helm now refuses to upgrade the release. To keep Isthmus, repair it with `%s`",
-		err, rollback)
+	return fmt.Errorf("%w\nNothing was deleted, but Helm now refuses to upgrade the release. To keep Isthmus, repair it with `%s`, "+
+		"or the last revision in `helm history`", err, rollback)
 }
 
 func refuseInCluster(ctx context.Context) error {
