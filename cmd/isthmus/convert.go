@@ -61,7 +61,7 @@ With -f, it prints the changed manifests instead. --routed takes two commits: ru
 again on its own output for the second.`,
 		Example: `  isthmus failover enable orders.shop --context west
   isthmus failover enable orders.shop --routed --context west
-  isthmus failover enable orders.shop --routed -f orders.yaml >step1.yaml`,
+  isthmus failover enable orders.shop --routed --context west -f orders.yaml >step1.yaml`,
 	}
 	f := addConversionFlags(cmd)
 	cmd.Flags().BoolVar(&f.Routed, "routed", false, "send all its traffic through the tunnel")

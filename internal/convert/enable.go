@@ -2,6 +2,7 @@ package convert
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"slices"
 
@@ -88,16 +89,29 @@ func (c *conversion) change(ctx context.Context, p plan) error {
 	return c.route(ctx, p)
 }
 
-// undo removes the annotations and the backend that this run has added.
+// undo removes the annotations that this run has added, and its backend unless that may be in use.
 func (c *conversion) undo(ctx context.Context, original *corev1.Service) error {
+	// A patch may have been applied although its reply was lost.
+	current, err := c.cluster.Client.CoreV1().Services(c.svc.Namespace).Get(ctx, c.svc.Name, metav1.GetOptions{})
+	if err != nil {
+		return err
+	}
+	c.svc = current
+
 	hasAddedTunnel := routed.IsRequested(c.svc) && !routed.IsRequested(original)
-	err := c.apply(ctx, "undoing the changes, because the command has failed", restoreAnnotations(original))
+	err = c.apply(ctx, "undoing the changes, because the command has failed", restoreAnnotations(original))
 	if err != nil || routed.IsRequested(c.svc) { // then it needs its backend
 		return err
 	}
 
-	if hasAddedTunnel && !failover.Imports(original) {
-		err = c.removeSlices(ctx)
+	switch {
+	case hasAddedTunnel && failover.Imports(original): // it keeps its slices, which list the tunnel until a watcher acts
+		if c.created != nil {
+			c.progress.Report("the Service %s stays, because the tunnel may still use it", c.created.Name)
+		}
+		return nil
+	case hasAddedTunnel:
+		err = errors.Join(c.removeSlices(ctx), c.awaitProxies(ctx))
 	}
 	if err != nil || c.created == nil {
 		return err
@@ -154,7 +168,7 @@ func (c *conversion) runPreflight(ctx context.Context, backend *corev1.Service) 
 	c.reader.reportSkipped(c.progress)
 
 	p := plan{backend: backend, policy: preflight.RestrictingPolicy(subject)}
-	p.speaksHTTP, err = review{c.Options, c.progress, subject, c.installed, c.cluster.ForwardPodIn}.run(ctx, doubtful)
+	p.speaksHTTP, err = review{c.Options, c.progress, subject, c.installed, c.cluster}.run(ctx, doubtful)
 	return p, err
 }
 

@@ -167,7 +167,7 @@ func (c *fileConversion) runPreflight(ctx context.Context) error {
 			obstacles = slices.Concat(in.findObstacles(svc, c.Routed))
 		}
 		c.live = r.namespaces[svc.Namespace]
-		forward = cluster.ForwardPodIn
+		forward = cluster
 		r.reportSkipped(c.progress)
 	}
 	if c.Routed {

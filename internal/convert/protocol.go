@@ -19,8 +19,11 @@ import (
 // This file tests whether a port speaks HTTP. Its name does not prove that: `helm create` names every port http. The test uses a
 // port-forward to a Pod, so it works before anything is changed, and with every version of the watcher.
 
-// forwarder calls f with a local address that leads to a Pod's port.
-type forwarder func(ctx context.Context, namespace, pod string, port int, f func(address string) error) error
+// forwarder calls f with a local address that leads to a port of a Pod, or of a watcher.
+type forwarder interface {
+	ForwardPodIn(ctx context.Context, namespace, pod string, port int, f func(address string) error) error
+	ForwardPort(ctx context.Context, port int, f func(address string) error) error
+}
 
 const (
 	// optionsRequest is about no resource (RFC 9110, section 9.3.7). HTTP/1.0 needs no Host, which Redis would log as an attack.
@@ -43,10 +46,17 @@ type portTest struct {
 
 // testPort tests one ready Pod.
 func (r review) testPort(ctx context.Context, p corev1.ServicePort) portTest {
-	if r.forward == nil {
+	if r.cluster == nil {
 		return portTest{reason: "that needs --context"}
 	}
-	pod, number := findServer(r.subject.SelectedPods(), routed.TargetOf(p))
+
+	target := routed.TargetOf(p)
+	if backend := r.subject.Backend; backend != nil {
+		if to := routed.MatchingPort(backend, p); to != nil {
+			target = routed.TargetOf(*to)
+		}
+	}
+	pod, number := findServer(r.subject.SelectedPods(), target)
 	if pod == nil {
 		return portTest{reason: "no ready Pod with that port was found"}
 	}
@@ -54,7 +64,7 @@ func (r review) testPort(ctx context.Context, p corev1.ServicePort) portTest {
 	r.progress.Report("testing whether port %d speaks HTTP", p.Port)
 	result, err := testProtocol(func(request string, timeout time.Duration) (reply []byte, _ error) {
 		// A port-forward ends with its first broken connection.
-		err := r.forward(ctx, pod.Namespace, pod.Name, number, func(address string) (err error) {
+		err := r.cluster.ForwardPodIn(ctx, pod.Namespace, pod.Name, number, func(address string) (err error) {
 			reply, err = exchange(ctx, address, request, timeout)
 			return err
 		})

@@ -51,6 +51,7 @@ type watcherConfig struct {
 		ExternalServices []string
 	}
 	Security struct{ RequireTunnel bool }
+	Routing  routingConfig
 	Gateways []gatewayEntry
 	Expose   any // a type, or a map with the key loadBalancer or gateway
 }

@@ -24,7 +24,7 @@ type review struct {
 	progress  kubeclient.Progress
 	subject   preflight.Subject
 	installed *installed // nil if it was not read
-	forward   forwarder  // nil without a cluster
+	cluster   forwarder  // nil without one
 }
 
 // run prints the findings, after some that the caller has. It reports whether the Service should be routed per request, and returns
@@ -82,35 +82,40 @@ const (
 func (r review) checkPorts(ctx context.Context) (speaksHTTP bool, all []finding.Finding) {
 	svc := r.subject.Service
 	declared := slices.DeleteFunc(slices.Clone(svc.Spec.Ports), func(p corev1.ServicePort) bool { return !isHTTP(p) })
-	balance, hasBalance := svc.Annotations[export.AnnotationBalance]
-	isPerRequest := strings.EqualFold(strings.TrimSpace(balance), "request")
+	_, hasBalance := svc.Annotations[export.AnnotationBalance]
 	switch {
-	case hasBalance && !isPerRequest: // the owner has chosen
+	case len(declared) == 0 && hasBalance && !asksForRequests(svc): // the owner has chosen
 		return false, nil
 	case len(declared) == 0:
 		return false, warnOfUndeclared(svc)
-	case routed.IsRequested(svc) && !hasBalance: // an earlier run has tested them
-		r.progress.Report("without %s, %s", balanceRequest, uncovered)
-		return false, nil
-	case routed.IsRequested(svc):
-		return false, nil
 	}
 
+	speaksHTTP = true
 	for _, p := range declared {
 		result := r.testPort(ctx, p)
-		switch {
-		case result.isHTTP:
-		case !isPerRequest:
-			all = append(all, result.explainOmission(p))
-		case result.speaksFirst:
-			text := fmt.Sprintf("it has %s, so the clients of port %d would hang: %s", balanceRequest, p.Port, result.reason)
-			all = append(all, finding.Finding{Text: text, Remedy: "set `appProtocol: tcp` on that port"})
+		if result.isHTTP {
+			continue
 		}
+		speaksHTTP = false
+
+		risks := r.findHang(ctx, p, result)
+		if len(risks) == 0 && !hasBalance {
+			risks = append(risks, result.explainOmission(p))
+		}
+		all = append(all, risks...)
 	}
-	if others := undeclaredPorts(svc); len(all) == 0 && others != "" {
+
+	others := undeclaredPorts(svc)
+	switch {
+	case !speaksHTTP, hasBalance && !asksForRequests(svc):
+		return false, all
+	case routed.IsRequested(svc) && !hasBalance: // its owner may have removed the annotation
+		r.progress.Report("without %s, %s", balanceRequest, uncovered)
+		return false, nil
+	case others != "":
 		r.progress.Report("on port %s, which is not named http or grpc, %s", others, uncovered)
 	}
-	return len(all) == 0, all
+	return true, nil
 }
 
 // explainOmission says why a Service is not routed per request.
