@@ -170,7 +170,7 @@ func (j *judgement) resolveRules(b *binding) []httprule.Rule {
 }
 
 // withoutUnreleased omits the destinations of weight 0, which get no request in Istio: they are versions that are not released yet,
-// or were rolled back. One stays as a standby if it has the service and version of an active destination, in other clusters.
+// or were rolled back. One stays as a standby if it has the service and version of an active destination, in another location.
 func (j *judgement) withoutUnreleased(route []httprule.Destination, requested discovery.Key) []httprule.Destination {
 	active := slices.DeleteFunc(slices.Clone(route), func(d httprule.Destination) bool { return d.Weight == 0 })
 	if len(active) == 0 { // without weights, the first gets all requests
@@ -179,34 +179,43 @@ func (j *judgement) withoutUnreleased(route []httprule.Destination, requested di
 
 	return slices.DeleteFunc(slices.Clone(route), func(d httprule.Destination) bool {
 		isStandbyOf := func(other httprule.Destination) bool {
-			isElsewhere := d.Cluster != other.Cluster || d.Region != other.Region || d.Local != other.Local
 			service := cmp.Or(discovery.Key(d.Service), requested)
-			return isElsewhere && d.Service == other.Service && j.isSameVersion(service, d.Subset, other.Subset)
+			x, y := j.splitSubset(service, d.Subset), j.splitSubset(service, other.Subset)
+			hasSameLabels := x.isKnown && y.isKnown && maps.Equal(x.version, y.version)
+			isSameVersion := d.Subset == other.Subset || hasSameLabels
+			isElsewhere := d.Cluster != other.Cluster || d.Region != other.Region || d.Local != other.Local ||
+				!maps.Equal(x.location, y.location)
+			return d.Service == other.Service && isSameVersion && isElsewhere
 		}
 		return d.Weight == 0 && !slices.Contains(active, d) && !slices.ContainsFunc(active, isStandbyOf)
 	})
 }
 
-// isSameVersion reports whether two subsets of a service select the same Pods, apart from their clusters. "" stands for all Pods.
-func (j *judgement) isSameVersion(service discovery.Key, x, y string) bool {
-	if x == y {
-		return true
-	}
-	ofX, knowsX := j.versionLabels(service, x)
-	ofY, knowsY := j.versionLabels(service, y)
-	return knowsX && knowsY && maps.Equal(ofX, ofY)
+// subsetLabels are the labels of a subset, by what they select.
+type subsetLabels struct {
+	version  map[string]string
+	location map[string]string // without the cluster and the region, which placeSubset copies to the destination
+	isKnown  bool              // the local cluster defines the subset
 }
 
-// versionLabels returns the labels of a subset that do not select clusters, and whether the local cluster defines it.
-func (j *judgement) versionLabels(service discovery.Key, subset string) (_ map[string]string, isKnown bool) {
+// splitSubset returns the labels of a subset. "" stands for all Pods.
+func (j *judgement) splitSubset(service discovery.Key, subset string) subsetLabels {
 	i := slices.IndexFunc(j.subsets[service], func(s export.SubsetSelector) bool { return s.Name == subset })
 	if i < 0 {
-		return nil, subset == ""
+		return subsetLabels{isKnown: subset == ""}
 	}
-	labels := maps.Clone(j.subsets[service][i].Labels)
-	delete(labels, export.LabelCluster)
-	delete(labels, corev1.LabelTopologyRegion)
-	return labels, true
+
+	labels := subsetLabels{version: map[string]string{}, location: map[string]string{}, isKnown: true}
+	for key, value := range j.subsets[service][i].Labels {
+		switch key {
+		case export.LabelCluster, corev1.LabelTopologyRegion:
+		case export.LabelNetwork, export.LabelSubzone, corev1.LabelTopologyZone, corev1.LabelHostname:
+			labels.location[key] = value
+		default:
+			labels.version[key] = value
+		}
+	}
+	return labels
 }
 
 // placeSubset limits a destination to the clusters that the local definition of its subset selects. A subset of whole clusters then
