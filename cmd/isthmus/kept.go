@@ -84,7 +84,8 @@ var keeperHeadings = []struct {
 	{survival.KeptByNoAlternative, "warning: no other cluster can serve these services. They keep their traffic, and fail if you stop %s:"},
 	{
 		survival.KeptByRule,
-		"warning: a VirtualService sends requests for these services only to %s. Add their .global name to its route, with weight 0 and the same subset, if any:",
+		"warning: a VirtualService sends requests for these services only to %s. Add their .global name to its route, " +
+			survival.AsStandby + ":",
 	},
 	{survival.KeptByOwnPods, "warning: the ordinary names of these Services stay on their ready Pods in %s. To move them, run `isthmus failover enable --routed`, or scale the Pods to zero:"},
 	{

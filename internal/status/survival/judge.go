@@ -257,7 +257,7 @@ func (j *judgement) remedyForNoStandby(u *use, all []tested) string {
 	case slices.ContainsFunc(all, func(t tested) bool { return isOther(t) && !t.mayWork() }):
 		return "" // its own finding has it
 	case isPinned:
-		return "add the .global name to the route as a destination with weight 0"
+		return "add the .global name to the VirtualService's route, " + AsStandby
 	case j.Target.Cluster != "":
 		return "import the service from all clusters, instead of from " + j.Target.Cluster
 	case slices.ContainsFunc(all, isOther):

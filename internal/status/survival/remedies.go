@@ -10,6 +10,9 @@ import (
 	"github.com/isthmus-dns/isthmus/internal/serving"
 )
 
+// AsStandby says how a destination of a VirtualService becomes a standby. Its subset must not select the cluster again.
+const AsStandby = "with weight 0, for the same version but no cluster"
+
 // remedies say what would make a name survive each kind of fault.
 type remedies struct{ crash, errors, apiServer, drain, spill, pending string }
 
@@ -21,7 +24,7 @@ func (p *Plan) remedies(t traits, keeper Keeper) remedies {
 		spill: "set routing.spillBelow above 10",
 	}
 	if keeper == KeptByRule {
-		r.drain = "add the .global name to the VirtualService's route, with weight 0 and the same subset, if any"
+		r.drain = "add the .global name to the VirtualService's route, " + AsStandby
 		r.spill += ", and name no cluster in a VirtualService"
 	}
 	if t.hasPriorities {
@@ -75,12 +78,13 @@ func (p *Plan) stepsToTunnel(perRequest bool) string {
 		steps = append(steps, p.Installation.ExportThroughTunnel())
 	}
 	if perRequest {
+		const ifHTTP = "if its ports speak HTTP, " // a server that speaks first would not be reached
 		switch balance := x.Policy.Balance(); {
 		case balance == locality.BalanceRequest:
 		case balance != "": // it overrides the annotation
-			steps = append(steps, "change `balance` to request in watcher.yaml")
+			steps = append(steps, ifHTTP+"change `balance` to request in watcher.yaml")
 		case !hasAny(func(e serving.Export) bool { return e.Service.PerRequest }):
-			steps = append(steps, p.Installation.RouteRequests())
+			steps = append(steps, ifHTTP+p.Installation.RouteRequests())
 		}
 		if !hasHTTPPort(x) {
 			steps = append(steps, "name a port that speaks HTTP `http` in each cluster")

@@ -317,3 +317,20 @@ func TestRoutesWithDifferentStandbys(t *testing.T) {
 	require.Equal(t, []string{"east", "west"}, got.Standby)
 	require.True(t, got.Faults[0].Survives, got.Faults[0])
 }
+
+// TestRemedyForErrorsNamesItsCondition: a port named http may have a server that speaks first, which routing per request cuts off.
+func TestRemedyForErrorsNamesItsCondition(t *testing.T) {
+	for _, balance := range []locality.Balance{"", locality.BalanceConnection} {
+		s := newShop()
+		s.setRouting(locality.Rules{Balance: balance})
+		faults := s.check().Faults
+		i := slices.IndexFunc(faults, func(f survival.Fault) bool { return f.Code == "errors" })
+		require.Regexp(t, "^if its ports speak HTTP, .*balance", faults[i].Note)
+	}
+}
+
+func TestRemedyForRuleThatNamesCluster(t *testing.T) {
+	s := newShop()
+	s.route(httprule.Rule{Route: []httprule.Destination{{Cluster: "east", Weight: 1}}})
+	require.Contains(t, fmt.Sprint(s.check().Findings), "with weight 0, for the same version but no cluster")
+}
