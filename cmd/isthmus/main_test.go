@@ -125,7 +125,7 @@ func TestCommandLines(t *testing.T) {
 		{"connect --dry-run --context=west", 2, "isthmus: --dry-run needs a directory"},
 		{"dns -conf missing -p 1053", 2, "isthmus: missing: "},
 		{"version -o yaml", 2, `isthmus: -o "yaml": want table or json`},
-		{"nonsense", 2, `isthmus: unknown command "nonsense" for "isthmus": want one of calls, `},
+		{"nonsense", 2, `isthmus: unknown command "nonsense" for "isthmus": want one of bug-report, calls, `},
 		{"stauts", 2, `isthmus: unknown command "stauts" for "isthmus": did you mean "status"?`},
 		{"watch --nonsense", 2, "isthmus: unknown flag: --nonsense"},
 		{"watch --log-level loud", 2, `isthmus: invalid argument "loud" for "--log-level" flag: want debug, info, warn or error`},

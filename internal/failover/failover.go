@@ -196,6 +196,7 @@ func (r *round) next(svc *corev1.Service, value string, im importer) *importer {
 	case im.problem.Code != "":
 	case value == valueRouted:
 		chosen = r.chooseRouted(svc, seen, &im)
+	case r.options.IsRetired: // remote clusters refuse its connections
 	default:
 		chosen = r.choose(key, value, seen, &im)
 	}
@@ -217,6 +218,9 @@ func (r *round) next(svc *corev1.Service, value string, im importer) *importer {
 	name := serving.Name{Target: chosen.target, Importer: r.describeEndpoints(key, &im, seen, ports)}
 	name.Importer.Blocked = blocked
 	im.status = r.describe(svc, name)
+	if r.options.IsRetired { // the table no longer has what the tunnel routes by
+		im.status = Status{}
+	}
 	return &im
 }
 

@@ -182,6 +182,7 @@ func TestRetiredClusterKeepsItsTunnel(t *testing.T) {
 		w.options.IsRetired = true
 		require.Equal(t, tunnel, w.settleWithoutGap(t))
 		require.Equal(t, before, w.added)
+		require.Empty(t, w.Statuses(), "by the table, east would serve it")
 
 		w.world.Tunnel = []*discoveryv1.EndpointSlice{sliceOf("IPv4")}
 		require.Equal(t, backendPods, w.settleWithoutGap(t))
@@ -193,7 +194,6 @@ func TestRetiredClusterImportsNothing(t *testing.T) {
 		require.Equal(t, tunnel, w.settle())
 		w.options.IsRetired = true
 		require.Empty(t, w.settle())
-		require.Contains(t, w.Statuses()[0].Problem, "retire west --undo")
 	})
 }
 

@@ -103,10 +103,6 @@ func explainUnknown(table *discovery.Table, importer discovery.Key, value string
 }
 
 func (r *round) refusal(svc *corev1.Service) finding.Finding {
-	if r.options.IsRetired && !routed.IsRequested(svc) {
-		return problem(finding.ImportRefused, "the local cluster was retired, so only its own Pods serve it",
-			"run `isthmus failover disable`, or `isthmus retire "+r.Cluster+" --undo`")
-	}
 	return refusal(svc, r.options, hasGateway(r.Table, r.Decider.Paths(), discovery.MakeKey(svc.Namespace, svc.Name)))
 }
 
