@@ -131,7 +131,9 @@ func statusSources(t *testing.T) (parsed []*ast.File) {
 func findingArguments(call *ast.CallExpr) (code, text ast.Node) {
 	switch types.ExprString(call.Fun) {
 	case "f.add", "f.note", "add": // a code, a cluster, a remedy and the text
-		return call.Args[0], call.Args[3]
+		if len(call.Args) > 3 { // or it is another function of that name
+			return call.Args[0], call.Args[3]
+		}
 	case "finding.New", "note":
 		return call.Args[0], call.Args[1]
 	}

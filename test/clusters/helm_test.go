@@ -167,7 +167,8 @@ func (s shop) requireSuccess(t *testing.T, line, want string) {
 // requireRefusal also checks that the workloads and the cluster DNS of west are unchanged.
 func (s shop) requireRefusal(t *testing.T, line, want string) {
 	state := func() string {
-		return s.west.corefile(t) + s.west.kubectl(t, "get deployments,daemonsets -A -o jsonpath={..metadata.generation}")
+		const generations = " get deployments,daemonsets -o jsonpath={..metadata.generation}" // the namespace of `test` may still be ending
+		return s.west.corefile(t) + s.west.kubectl(t, "-n edge"+generations) + s.west.kubectl(t, "-n kube-system"+generations)
 	}
 	before := state()
 
