@@ -24,6 +24,7 @@ type bucket struct {
 	digest       digest    // zero if there are no items
 	items, bytes uint32
 	hosts        uint32 // of the items
+	hostMemory   uint32 // of memory
 	memory       int
 }
 
@@ -54,6 +55,7 @@ func newBucket(items []Item) *bucket {
 		b.memory += footprint(it)
 		if _, isHost := ParseHostKey(it.Key); isHost {
 			b.hosts++
+			b.hostMemory += uint32(footprint(it))
 		}
 	}
 	text := append(make([]byte, 0, len(bucketDomain)+int(b.bytes+4*b.items)), bucketDomain...)

@@ -74,16 +74,30 @@ func FuzzHostRecord(f *testing.F) {
 	})
 }
 
-func TestOlderHostsDoNotDisplaceServices(t *testing.T) {
-	host, _ := hostItem(t, "shop", "shop.example.com", 1)
-	p := parttest.Records(t, parttest.Service("web", 1)).With([]part.Item{host}, nil)
-	rules := &part.Import{Rules: []part.ImportRule{{Clusters: []string{"*"}, Bytes: p.Bytes - 1}}}
-	for name, s := range map[string]*part.Selection{
-		"bytes":  rules.Select("east", p, math.MaxInt),
-		"memory": new(part.Import).Select("east", p, p.Memory-1),
+func TestHostsAndServicesDoNotDisplaceEachOther(t *testing.T) {
+	var services []*discovery.Service
+	var hosts []part.Item
+	for i := range 40 {
+		services = append(services, parttest.Service(fmt.Sprint("s", i), 1))
+		host, _ := hostItem(t, "shop", fmt.Sprint("h", i, ".example.com"), 1)
+		hosts = append(hosts, host)
+	}
+	alone := parttest.Records(t, services...)
+	rules := &part.Import{Rules: []part.ImportRule{{Clusters: []string{"*"}, Bytes: alone.Bytes / 2}}}
+
+	for name, choose := range map[string]func(*part.Part) *part.Selection{
+		"bytes":  func(p *part.Part) *part.Selection { return rules.Select("east", p, math.MaxInt) },
+		"memory": func(p *part.Part) *part.Selection { return new(part.Import).Select("east", p, alone.Memory/2) },
 	} {
-		u := s.Since(part.Everything("east", part.Empty), ignore)
-		require.Len(t, u.Services, 1, name)
-		require.Empty(t, u.Hosts, name)
+		none := part.Everything("east", part.Empty)
+		want := choose(alone).Since(none, ignore).Services
+		require.Less(t, len(want), len(services), name)
+
+		both := choose(alone.With(hosts, nil))
+		u := both.Since(none, ignore)
+		require.Equal(t, want, u.Services, name)
+		require.GreaterOrEqual(t, len(u.Hosts), 3, name)
+		require.Less(t, len(u.Hosts), len(hosts), name)
+		require.Greater(t, both.Memory, choose(alone).Memory, "the hosts count towards the table")
 	}
 }

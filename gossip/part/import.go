@@ -39,7 +39,7 @@ type ImportRule struct {
 	Clusters   []string `yaml:"clusters"`                  // patterns of cluster names
 	Namespaces []string `yaml:"namespaces"`                // patterns of namespaces; empty: all
 	Services   int      `yaml:"services"`                  // at most so many; 0: DefaultServices
-	Bytes      int      `yaml:"bytes" written:"size"`      // at most so many of keys and records; 0: DefaultBytes
+	Bytes      int      `yaml:"bytes" written:"size"`      // at most so many of services, and of hosts; 0: DefaultBytes
 	NoAliases  bool     `yaml:"aliases" written:"negated"` // the services' alias hosts are left out
 }
 

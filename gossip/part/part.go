@@ -155,6 +155,14 @@ func (p *Part) hosts() (n int) {
 	return n
 }
 
+// HostMemory returns how much of [Part.Memory] the hosts take.
+func (p *Part) HostMemory() (n int) {
+	for _, b := range p.buckets {
+		n += int(b.hostMemory)
+	}
+	return n
+}
+
 // Diff returns the changes between two parts.
 func Diff(from, to *Part) (changed []Item, removed []string) {
 	for n, b := range to.buckets {

@@ -20,6 +20,9 @@ const (
 	DefaultBytes    = 8 << 20 // of keys and records
 )
 
+// hostReserve is the part of a cluster's memory that its hosts get even if its services leave less: 1/4, for about 10,000 by default.
+const hostReserve = 4
+
 // Omission is an error about something that import rules leave out.
 type Omission string
 
@@ -42,11 +45,14 @@ var errClients = errors.New("service is for other clusters")
 // whole: its root covers all of it, and others may accept more.
 //
 // Where a quota does not suffice for all services, those that were exported first are
-// accepted, then those whose keys sort first, and hosts get the rest. So every watcher and agent accepts the
+// accepted, then those whose keys sort first. So every watcher and agent accepts the
 // same ones, and a new service never replaces one that is in use. Refusing the whole
 // part would leave a cluster with one service too many on endpoints that are gone.
+//
+// Hosts have their own quotas, so that neither kind displaces the other. Of the memory, they get what services leave, or a reserve.
 type Selection struct {
 	LeftOut int // services beyond the quotas
+	Memory  int // that the accepted records take at most; set by Select
 
 	part        *Part
 	cluster     string
@@ -59,55 +65,65 @@ type Selection struct {
 func Everything(cluster string, p *Part) *Selection { return &Selection{part: p, cluster: cluster} }
 
 // Select applies the rules to another cluster's part. The part may take so many bytes
-// of memory. This costs little as long as the part is within the quotas.
+// of memory, besides the reserve for its hosts. This costs little as long as the part is within the quotas.
 func (im *Import) Select(cluster string, p *Part, memory int) *Selection {
 	s := &Selection{part: p, cluster: cluster, rules: im, rule: im.rule(cluster)}
 	services, bytes := cmp.Or(s.rule.Services, DefaultServices), cmp.Or(s.rule.Bytes, DefaultBytes)
-	hosts := discovery.MaxHosts
-	if p.Items-p.hosts() <= services && p.hosts() <= hosts && p.Bytes <= bytes && p.Memory <= memory {
+	reserve := min(p.HostMemory(), memory/hostReserve)
+	s.Memory = p.Memory
+	if p.Memory > memory {
+		s.Memory = min(p.Memory, memory+reserve)
+	}
+	if p.Items-p.hosts() <= services && p.hosts() <= discovery.MaxHosts && p.Bytes <= bytes && p.Memory <= memory {
 		return s
 	}
-	type candidate struct {
-		Item
-		class int // hosts have 1, and get what services leave
-		since int64
-	}
-	var candidates []candidate
+
+	var ofServices, ofHosts []candidate
 	only := map[string]bool{}
 	for it := range p.All() {
-		switch _, ok := namespaceOf(it.Key); {
+		_, isHost := ParseHostKey(it.Key)
+		_, ok := namespaceOf(it.Key)
+		switch {
 		case !ok || s.refusal(it.Key) != nil:
 		case !s.mayUse(clientsOf(it.Value)):
 			only[it.Key] = true // it takes nothing of the quotas
+		case isHost:
+			ofHosts = append(ofHosts, candidate{it, exportedAt(it.Value)})
 		default:
-			c := candidate{Item: it, since: exportedAt(it.Value)}
-			if _, isHost := ParseHostKey(it.Key); isHost {
-				c.class = 1
-			}
-			candidates = append(candidates, c)
+			ofServices = append(ofServices, candidate{it, exportedAt(it.Value)})
 		}
 	}
-	slices.SortFunc(candidates, func(a, b candidate) int {
-		return cmp.Or(cmp.Compare(a.class, b.class), cmp.Compare(a.since, b.since), byKey(a.Item, b.Item))
-	})
-	others := len(only)
-	for _, c := range candidates {
-		size, takes := len(c.Key)+len(c.Value), footprint(c.Item)
-		places := &services
-		if _, isHost := ParseHostKey(c.Key); isHost {
-			places = &hosts
-		}
-		if *places > 0 && size <= bytes && takes <= memory {
-			only[c.Key] = true
-			*places--
-			bytes -= size
-			memory -= takes
-		}
-	}
-	if s.LeftOut = len(candidates) + others - len(only); s.LeftOut > 0 {
+
+	all := len(ofServices) + len(ofHosts) + len(only)
+	left := quota{services, bytes, memory}.fill(ofServices, only)
+	quota{discovery.MaxHosts, bytes, max(left.memory, reserve)}.fill(ofHosts, only)
+	s.LeftOut = all - len(only)
+	if s.LeftOut > 0 {
 		s.withinQuota = only
 	}
 	return s
+}
+
+// candidate is a record that counts towards a quota.
+type candidate struct {
+	Item
+	since int64
+}
+
+// quota is what the records of one kind may take.
+type quota struct{ items, bytes, memory int }
+
+// fill adds the oldest candidates that fit to accepted, and returns what they leave.
+func (q quota) fill(candidates []candidate, accepted map[string]bool) quota {
+	slices.SortFunc(candidates, func(a, b candidate) int { return cmp.Or(cmp.Compare(a.since, b.since), byKey(a.Item, b.Item)) })
+	for _, c := range candidates {
+		size, takes := len(c.Key)+len(c.Value), footprint(c.Item)
+		if q.items > 0 && size <= q.bytes && takes <= q.memory {
+			accepted[c.Key] = true
+			q = quota{q.items - 1, q.bytes - size, q.memory - takes}
+		}
+	}
+	return q
 }
 
 // namespaceOf returns the namespace of a service or a host. ok is false for other records.

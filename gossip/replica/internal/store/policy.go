@@ -70,7 +70,8 @@ func (s *Store) Select(cluster string, p *part.Part) (chosen *part.Selection, ta
 	// The cluster is expected to save as much as before. Otherwise others could take what it needs for its next change.
 	share := s.Limits.Memory - int(s.memoryUsed.Load()) + s.stateOf(cluster).memory
 	share = max(min(share, s.Limits.Memory/largestShare), s.Limits.Memory/smallestShare)
-	return s.Import().Select(cluster, p, share), max(min(p.Memory, share), p.Bytes)
+	chosen = s.Import().Select(cluster, p, share)
+	return chosen, max(chosen.Memory, p.Bytes)
 }
 
 // Budget returns that of the local cluster's part. The memory of its receivers is unknown, so it assumes the proportion in the chart:
