@@ -123,7 +123,11 @@ func (p *probing) serveLog(r *http.Request) (*http.Response, error) {
 	}
 	status.APIVersion, status.Kind, status.Status = "v1", "Status", metav1.StatusFailure
 	body, err := json.Marshal(status)
-	return respond(int(status.Code), "application/json", body), err
+	response := respond(int(status.Code), "application/json", body)
+	if status.Code == http.StatusTooManyRequests {
+		response.Header.Set("Retry-After", "5")
+	}
+	return response, err
 }
 
 func (p *probing) markedPods() []string {
@@ -225,6 +229,7 @@ func TestWitness(t *testing.T) {
 		"it reaches the node":      {code: 200},
 		"it reaches no node":       {500, "dial tcp: i/o timeout", true, true},
 		"forbidden":                {403, "no permission", false, true},
+		"it throttles":             {429, "too many requests", false, true},
 		"the Pod is gone":          {404, "not found", false, true},
 		"the kubelet's CA differs": {500, "x509: certificate signed by unknown authority", false, true},
 		"it is down":               {0, "connection refused", false, true},

@@ -34,6 +34,7 @@ func (d *Tracker) askAPIServer(ctx context.Context, node nodeprobe.Node) error {
 		}
 
 		pod := d.config.Client.CoreV1().RESTClient().Get().Namespace(d.config.Namespace).Resource("pods").Name(e.TargetRef.Name)
+		pod = pod.MaxRetries(0) // or an API server that throttles would cause a timeout, which counts against the node
 		err := pod.SubResource("log").Param("container", agentContainer).Param("limitBytes", "1").Do(ctx).Error()
 		switch {
 		case err == nil:
