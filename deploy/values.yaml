@@ -179,7 +179,8 @@ watcher:
   # time.
   replicas: 2
   # podIdentity takes up to 1 MiB per 1,000 Pods. Above 10,000 Pods, add that to the request. The limit allows for
-  # 100,000: above that, raise it and goMemLimit too.
+  # 100,000: above that, raise it and goMemLimit too. First give the agents, name servers, tunnels and watchers of all
+  # clusters at least half of the new goMemLimit, or they may refuse this cluster's records ("Limits" in docs/operation.md).
   resources:
     requests: {cpu: 50m, memory: 64Mi}
     limits: {memory: 512Mi} # no CPU limit: throttling would delay updates

@@ -15,6 +15,7 @@ import (
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/discovery/export"
 	"github.com/isthmus-dns/isthmus/discovery/kube/internal/managed"
+	"github.com/isthmus-dns/isthmus/internal/failover/preflight"
 	"github.com/isthmus-dns/isthmus/internal/routed"
 )
 
@@ -49,15 +50,17 @@ func (k *kinds) withRoutedServices(batch []item) []item {
 }
 
 // useBackend gives the input of a routed Service the Pods of its backend. The Service's own Pods stay until the selector key removes them.
-func (w *controller) useBackend(key cache.ObjectName, in *export.Input) {
+// It reports whether local clients depend on the Service's record.
+func (w *controller) useBackend(key cache.ObjectName, in *export.Input) (isRouted bool) {
 	service := discovery.MakeKey(key.Namespace, key.Name)
 	if in.Service == nil || !routed.IsRequested(in.Service) {
 		if _, had := w.backends.LoadAndDelete(service); had {
 			w.source.LookAt(service)
 		}
-		return
+		return false
 	}
 	backend := routed.Resolve(in.Service, namespaceView{w, key.Namespace}, w.published(service))
+	isRouted = canBeRouted(in.Service, backend)
 	if len(in.Service.Spec.Selector) == 0 { // the backend's selector must not vouch for the slices that an earlier one has left
 		in.Slices = withoutManager(in.Slices)
 	}
@@ -70,6 +73,17 @@ func (w *controller) useBackend(key cache.ObjectName, in *export.Input) {
 	if backend.IsHeld {
 		w.queue.AddAfter(serviceItem(key), heldRecheck)
 	}
+	return isRouted
+}
+
+// canBeRouted reports whether a Service that asks for it may pass through the tunnel. One that selects no Pods itself does so even without
+// a backend, because remote clusters can still serve it.
+func canBeRouted(svc *corev1.Service, backend routed.Backend) bool {
+	optsOut := strings.EqualFold(strings.TrimSpace(svc.Annotations[export.AnnotationImport]), "false")
+	if optsOut || preflight.Unsupported(svc).Code != "" {
+		return false
+	}
+	return routed.IsComplete(svc) || backend.Problem.Code == ""
 }
 
 // withoutManager returns slices that do not claim to be derived from a selector.

@@ -5,12 +5,17 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"time"
 
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/discovery/kube/internal/mirror"
 )
 
 // Before the publisher withdraws most records of a kind, it has a second source read the cluster.
+
+// relistOptionalWait is how long the second source waits for optional kinds. The publisher gives a confirmation one minute, and a broken
+// kind that is not needed must not use that up.
+const relistOptionalWait = 20 * time.Second
 
 var errStillPresent = errors.New("still present in the source")
 
@@ -75,6 +80,7 @@ func relist(ctx context.Context, cfg Config, needed []*mirror.Mirror) (*discover
 	if err != nil {
 		return nil, err
 	}
+	second.optionalWait = relistOptionalWait
 	if ctx.Err() != nil {
 		return nil, ctx.Err() // Run may be quicker than the end of its context
 	}

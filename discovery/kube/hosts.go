@@ -126,7 +126,7 @@ func (w *controller) syncHosts(batch []item, u *discovery.Update) {
 		}
 	}
 	for name := range names {
-		w.emitHost(name, cmp.Or(w.keptHost(name), w.resolveHost(name, (*table)[name])), u)
+		w.emitHost(name, w.keptOr(name, w.resolveHost(name, (*table)[name])), u)
 		for _, e := range h.claims[name] {
 			toReport[e.item] = true
 		}
@@ -333,9 +333,9 @@ func (w *controller) reportEntrance(e *entrance) {
 		return
 	}
 	eventType, reason, texts := corev1.EventTypeWarning, "PublishProblem", finding.Texts(slices.Concat(problems, notes))
-	if omitted := w.omittedHosts(e); len(omitted) > 0 {
+	if omitted, areDisplaced := w.omittedHosts(e); len(omitted) > 0 {
 		reason = report.Omitted
-		texts = slices.Insert(texts, 0, report.OmittedHosts(omitted))
+		texts = slices.Insert(texts, 0, report.OmittedHosts(omitted, areDisplaced))
 	} else if len(problems) == 0 {
 		var names []string
 		for _, record := range e.Hosts {

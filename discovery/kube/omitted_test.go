@@ -6,10 +6,12 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
+	corev1 "k8s.io/api/core/v1"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/discovery/kube"
+	"github.com/isthmus-dns/isthmus/internal/routed"
 )
 
 func TestOmittedObjectsGetEvents(t *testing.T) {
@@ -26,22 +28,28 @@ func TestOmittedObjectsGetEvents(t *testing.T) {
 		pass(time.Minute)
 		require.Zero(t, server.tried("Omitted"))
 
-		f.source.SetOmitted(keys("s0.shop", "plain.shop", "vm.shop"), []discovery.HostKey{{Namespace: "shop", Name: shopHost}})
+		services, hosts := keys("s0.shop", "plain.shop", "vm.shop"), []discovery.HostKey{{Namespace: "shop", Name: shopHost}}
+		f.source.SetOmitted(services, hosts, nil)
 		pass(time.Minute)
 		for _, name := range []string{"s0", "plain", "vms", "front"} {
 			require.Equal(t, 1, server.tried("Omitted "+name+"."), name)
 		}
 		require.Equal(t, 4, server.tried("Omitted"))
 
+		f.source.SetOmitted(services, hosts, hosts)
+		pass(time.Minute)
+		require.Equal(t, 2, server.tried("Omitted front."), "the cause has changed")
+
 		about := func(name string) int {
 			return server.tried("Exported "+name+".") + server.tried("Published "+name+".") + server.tried("PublishProblem "+name+".") +
 				server.tried("again "+name+".")
 		}
 		service, ingress := about("s0"), about("front")
-		f.source.SetOmitted(nil, nil)
+		f.source.SetOmitted(nil, nil, nil)
 		pass(20 * time.Second)
 		require.Equal(t, service+1, about("s0"), "the warning is superseded")
 		require.Equal(t, ingress+1, about("front"))
+		require.Equal(t, 1, about("plain"), "also if its owner did not ask for the export")
 	})
 }
 
@@ -53,4 +61,34 @@ func TestUpdateNamesRoutedServices(t *testing.T) {
 		f.put(web("203.0.113.1"))
 		require.Empty(t, f.routed)
 	})
+}
+
+func TestOnlyServicesThatDependOnTheirRecordAreRouted(t *testing.T) {
+	firstStep := func(svc *corev1.Service) { delete(svc.Spec.Selector, routed.SelectorKey) }
+	headless := func(svc *corev1.Service) { svc.Spec.ClusterIP, svc.Spec.ClusterIPs = "None", nil }
+	optOut := func(svc *corev1.Service) { svc.Annotations["isthmus.dev/import"] = "False" }
+	for name, tt := range map[string]struct {
+		change               func(*corev1.Service)
+		hasBackend, isRouted bool
+	}{
+		"the first step":                   {firstStep, true, true},
+		"the first step without a backend": {firstStep, false, false},
+		"its backend is gone":              {func(*corev1.Service) {}, false, true},
+		"headless":                         {headless, true, false},
+		"it opts out":                      {optOut, true, false},
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				svc, backend := routedWeb()
+				tt.change(svc)
+				objects := []metav1.Object{svc, backendPodAt("10.1.0.5")}
+				if tt.hasBackend {
+					objects = append(objects, backend)
+				}
+				f := feed(t, objects)
+				require.NotNil(t, f.get("shop", "web"))
+				require.Equal(t, tt.isRouted, len(f.routed) > 0)
+			})
+		})
+	}
 }

@@ -158,7 +158,7 @@ func (w *controller) buildRecords(batch []item, u *discovery.Update) {
 func (w *controller) syncService(key cache.ObjectName, u *discovery.Update) {
 	service := discovery.MakeKey(key.Namespace, key.Name)
 	in := w.kinds.exportInput(key)
-	w.useBackend(key, &in)
+	isRouted := w.useBackend(key, &in)
 	w.useSubsets(key, &in)
 	in.Slices = w.source.nodes.WithdrawEndpoints(service, in.Slices)
 	in.Cluster, in.Opts = w.local, w.optionsFor(key.Namespace)
@@ -205,7 +205,7 @@ func (w *controller) syncService(key cache.ObjectName, u *discovery.Update) {
 	case result.Service != nil:
 		w.exported[key] = true
 		u.Services = append(u.Services, result.Service)
-		if _, isRouted := w.backends.Load(service); isRouted {
+		if isRouted {
 			u.Routed = append(u.Routed, service)
 		}
 		if result.Members != nil {

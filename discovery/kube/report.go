@@ -129,7 +129,7 @@ func (r *reporter) report(ctx context.Context, key item) bool {
 	w := r.source.controller
 	w.mu.Lock()
 	v, declared := w.statuses[key]
-	local := w.local
+	local, isExported := w.local, key.kind == kindService && w.exported[key.name]
 	w.mu.Unlock()
 	var reason, message, joined string
 	if name := discovery.MakeKey(key.name.Namespace, key.name.Name); v.Exported && key.kind == kindService {
@@ -150,6 +150,10 @@ func (r *reporter) report(ctx context.Context, key item) bool {
 	}
 	if !declared {
 		delete(r.reported, key)
+		wasOmitted := len(before.events) > 0 && before.events[0].Reason == report.Omitted
+		if wasOmitted && isExported {
+			r.reportReadmission(ctx, key)
+		}
 		return false
 	}
 	ref, newEvents := w.objectRef(key), []report.Event(nil)
@@ -185,6 +189,15 @@ func (r *reporter) report(ctx context.Context, key item) bool {
 	}
 	r.reported[key] = now
 	return true
+}
+
+// reportReadmission supersedes the Event Omitted of a Service that only `export: all` exports.
+func (r *reporter) reportReadmission(ctx context.Context, key item) {
+	ref, event := r.source.controller.objectRef(key), report.ReadmittedEvent()
+	if ref == nil || r.limit.Wait(ctx) != nil {
+		return
+	}
+	r.events.Event(ref, event.Type, event.Reason, event.Message)
 }
 
 // objectRef returns the object that a status is about, or nil if it does not exist.

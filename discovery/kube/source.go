@@ -52,6 +52,9 @@ type Source struct {
 	cluster    *mirror.Cluster
 	candidate  *lease.Candidate
 
+	// optionalWait is how long the first update waits for optional kinds.
+	optionalWait time.Duration
+
 	// createdServices signals that a created Service was added, changed or deleted.
 	createdServices discovery.Signal
 }
@@ -68,6 +71,7 @@ func New(cfg Config) (*Source, error) {
 		return nil, fmt.Errorf("kubernetes source: %w", err)
 	}
 	s := &Source{log: cfg.Logger, metrics: m, candidate: &lease.Candidate{Identity: cfg.Identity, Log: lognews.Logger(cfg.Logger), Leader: m.leader}}
+	s.optionalWait = optionalSyncTimeout
 	if cfg.Listener == nil && cfg.Problems != nil {
 		cfg.Listener = problemsListener(cfg.Problems)
 	}
@@ -194,7 +198,7 @@ func (w *controller) waitForSync(ctx context.Context) bool {
 			return false
 		}
 	}
-	within, cancel := context.WithTimeout(ctx, optionalSyncTimeout)
+	within, cancel := context.WithTimeout(ctx, w.source.optionalWait)
 	defer cancel()
 	for _, m := range w.kinds.all {
 		if !waitFor(within, m.Synced) && ctx.Err() == nil {

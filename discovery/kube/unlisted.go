@@ -119,12 +119,18 @@ func (w *controller) keptService(key cache.ObjectName) *discovery.Service {
 	return kept
 }
 
-// keptHost returns the record that stands in for an object with a host, or nil.
-func (w *controller) keptHost(name string) *discovery.Host {
+// keptOr returns the record that stands in for an unlisted object with a host, or else the resolved one, which may be nil. Another object
+// of the same namespace wins if it has an address, because it may have replaced the unlisted one.
+func (w *controller) keptOr(name string, resolved *discovery.Host) *discovery.Host {
 	kept := w.kept.hosts[name]
 	if kept == nil || !w.isHostUnlisted(kept) {
 		delete(w.kept.hosts, name)
-		return nil
+		return resolved
+	}
+
+	isReplaced := resolved != nil && resolved.Namespace == kept.Namespace && resolved.Object != kept.Object && !resolved.IsHeld
+	if isReplaced {
+		return resolved
 	}
 	return kept
 }

@@ -1,6 +1,7 @@
 package kube_test
 
 import (
+	"context"
 	"fmt"
 	"net/http"
 	"testing"
@@ -106,4 +107,46 @@ func TestConfirmHosts(t *testing.T) {
 		a.change(func() { clear(a.answer); clear(a.objects) })
 		require.NoError(t, f.source.ConfirmHosts(t.Context(), gone))
 	})
+}
+
+func TestConfirmationDoesNotWaitForOtherKinds(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		a := newAPIServer()
+		a.hasAllCRDs = true
+		a.answer["serviceentries"] = http.StatusInternalServerError
+		f, gone := a.follow(t), []discovery.HostKey{{Namespace: "shop", Name: shopHost}}
+
+		ctx, cancel := context.WithTimeout(t.Context(), time.Minute) // as the publisher does
+		defer cancel()
+		require.NoError(t, f.source.ConfirmHosts(ctx, gone))
+		require.NoError(t, f.source.Confirm(ctx, keys("web.shop"), nil))
+
+		a.change(func() { a.answer["ingresses"] = http.StatusInternalServerError })
+		require.ErrorContains(t, f.source.ConfirmHosts(t.Context(), gone), "ingresses.networking.k8s.io cannot be listed")
+	})
+}
+
+func TestListedObjectReplacesKeptHost(t *testing.T) {
+	for namespace, want := range map[string]string{"shop": "Ingress web", "other": "HTTPRoute web"} {
+		t.Run(namespace, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				a := newAPIServer()
+				a.hasAllCRDs = true
+				a.answer["httproutes"] = http.StatusForbidden
+				a.objects["ingresses"] = publishedIngress
+				f := a.follow(t)
+
+				kept := &discovery.Host{Namespace: namespace, Name: shopHost, Object: "HTTPRoute web"}
+				f.table.Apply("west", discovery.Update{Whole: true, Hosts: []*discovery.Host{kept}}, discovery.Version{})
+				f.source.Inherit()
+				pass(time.Minute)
+
+				var objects []string
+				for _, e := range (*f.table.Hosts())[shopHost] {
+					objects = append(objects, e.Object)
+				}
+				require.Equal(t, []string{want}, objects)
+			})
+		})
+	}
 }

@@ -35,8 +35,9 @@ func (p *Publisher) ReportOutagesOf(downFor func() time.Duration) {
 	p.publisher.ReportOutagesOf(downFor)
 }
 
-// ReportOmissionsTo sets a function that gets all records that exceed the cluster's budget, whenever they change. Call it before Run.
-func (p *Publisher) ReportOmissionsTo(f func(services []discovery.Key, hosts []discovery.HostKey)) {
+// ReportOmissionsTo sets a function that gets all records that exceed the cluster's budget, whenever they change. displaced are
+// those of the hosts whose space services have taken. Call it before Run.
+func (p *Publisher) ReportOmissionsTo(f func(services []discovery.Key, hosts, displaced []discovery.HostKey)) {
 	p.publisher.ReportOmissionsTo(f)
 }
 

@@ -61,7 +61,7 @@ type reader interface {
 	// Inherit takes over what this cluster published last, when a term begins.
 	Inherit()
 	// SetOmitted takes the records that the publisher omits, to tell their owners.
-	SetOmitted(services []discovery.Key, hosts []discovery.HostKey)
+	SetOmitted(services []discovery.Key, hosts, displaced []discovery.HostKey)
 	// RuleUses says how far each routing object applies.
 	RuleUses() []*istio.Use
 	replica.Confirmer

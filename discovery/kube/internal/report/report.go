@@ -32,9 +32,17 @@ const omittedService = "clients of its global name are not sent to this cluster,
 	"export fewer or smaller Services in this namespace. For an administrator, `isthmus status` has more"
 
 // OmittedHosts returns the message for an object with omitted hosts. It ends with their names, which may be cut off.
-func OmittedHosts(names []string) string {
-	return "visitors are not sent to this cluster, which exceeds its budget for records: publish fewer hosts in this namespace. " +
-		"For an administrator, `isthmus status` has more. Omitted: " + finding.JoinFirst(names)
+func OmittedHosts(names []string, areDisplaced bool) string {
+	cause := "which exceeds its budget for records: publish fewer hosts in this namespace. For an administrator, `isthmus status` has more"
+	if areDisplaced {
+		cause = "because exported Services fill its budget for records: ask an administrator, to whom `isthmus status` names their namespace"
+	}
+	return "visitors are not sent to this cluster, " + cause + ". Omitted: " + finding.JoinFirst(names)
+}
+
+// ReadmittedEvent returns the Event that supersedes Omitted for a Service that gets no others.
+func ReadmittedEvent() Event {
+	return Event{corev1.EventTypeNormal, "Exported", "it fits the cluster's budget for records again"}
 }
 
 // NewStatus summarizes a result. With sharesNetwork, some remote clusters connect to endpoints directly.

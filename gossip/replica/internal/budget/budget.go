@@ -6,6 +6,7 @@ package budget
 
 import (
 	"cmp"
+	"maps"
 	"math"
 	"slices"
 
@@ -20,8 +21,9 @@ const headroom = 16
 // Usage is what records take, as their receivers count it.
 type Usage struct {
 	Items, Bytes int // of a larger part, a receiver refuses all updates
-	// Of a part with more, a receiver only leaves out some. So these limit only hosts, which must not take the place of services there.
-	Hosts, Memory int
+	// Of a part with more hosts, a receiver leaves out the newest of any namespace. The memory of services does not count, or those of one
+	// namespace would take all hosts from the local name servers too.
+	Hosts, HostMemory int
 }
 
 // ceiling is what not even the local cluster accepts more than.
@@ -29,21 +31,22 @@ var ceiling = Usage{Items: part.MaxItems, Bytes: part.MaxBytes}
 
 // Of returns what one item takes.
 func Of(it part.Item) Usage {
-	u := Usage{Items: 1, Bytes: len(it.Key) + len(it.Value), Memory: it.Memory()}
+	u := Usage{Items: 1, Bytes: len(it.Key) + len(it.Value)}
 	if _, isHost := part.ParseHostKey(it.Key); isHost {
 		u.Hosts = 1
+		u.HostMemory = it.Memory()
 	}
 	return u
 }
 
 // Plus returns the sum of two usages.
 func (u Usage) Plus(o Usage) Usage {
-	return Usage{u.Items + o.Items, u.Bytes + o.Bytes, u.Hosts + o.Hosts, u.Memory + o.Memory}
+	return Usage{u.Items + o.Items, u.Bytes + o.Bytes, u.Hosts + o.Hosts, u.HostMemory + o.HostMemory}
 }
 
 // Minus returns the difference of two usages.
 func (u Usage) Minus(o Usage) Usage {
-	return Usage{u.Items - o.Items, u.Bytes - o.Bytes, u.Hosts - o.Hosts, u.Memory - o.Memory}
+	return Usage{u.Items - o.Items, u.Bytes - o.Bytes, u.Hosts - o.Hosts, u.HostMemory - o.HostMemory}
 }
 
 // shareOf returns the largest fraction that u takes of any part of a limit.
@@ -51,7 +54,7 @@ func (u Usage) shareOf(limit Usage) float64 {
 	fraction := func(used, of int) float64 { return float64(used) / float64(max(of, 1)) }
 	share := max(fraction(u.Items, limit.Items), fraction(u.Bytes, limit.Bytes))
 	if u.Hosts > 0 {
-		share = max(share, fraction(u.Hosts, limit.Hosts), fraction(u.Memory, limit.Memory))
+		share = max(share, fraction(u.Hosts, limit.Hosts), fraction(u.HostMemory, limit.HostMemory))
 	}
 	return share
 }
@@ -65,15 +68,20 @@ type Budget struct {
 	claim Usage // up to which others are added even if published ones have to go
 }
 
-// New returns the budget for receivers with some limits, which give the part so many bytes of memory.
+// New returns the budget for receivers with some limits, which give the part's hosts up to so many bytes of memory.
 func New(receiver part.Limits, memory int) Budget {
 	less := func(n int) int { return n - n/headroom }
 	limit := Usage{receiver.Items, receiver.PartBytes, discovery.MaxHosts, memory}
 	return Budget{
 		limit: limit,
-		entry: Usage{limit.Items, less(limit.Bytes), limit.Hosts, less(limit.Memory)}, // counts do not change with endpoints
-		claim: Usage{less(limit.Items), less(limit.Bytes), less(limit.Hosts), less(limit.Memory)},
+		entry: Usage{limit.Items, less(limit.Bytes), limit.Hosts, less(limit.HostMemory)}, // counts do not change with endpoints
+		claim: Usage{less(limit.Items), less(limit.Bytes), less(limit.Hosts), less(limit.HostMemory)},
 	}
+}
+
+// Lifted returns the budget of a part that remote clusters refuse whatever is omitted. Only the local cluster's limits remain.
+func (b Budget) Lifted() Budget {
+	return New(part.Limits{Items: ceiling.Items, PartBytes: ceiling.Bytes}, b.limit.HostMemory)
 }
 
 // Keeps reports whether published records with that usage may all stay.
@@ -95,11 +103,20 @@ type Record struct {
 	share float64 // that its namespace takes, up to and including this record
 }
 
-// Plan returns the keys of the records to omit, and what the others take. That exceeds the budget only if the vital ones do.
+// Plan is what a budget omits. It is immutable.
+type Plan struct {
+	Omitted    map[string]bool // by key
+	Displaced  map[string]bool // the omitted hosts that would fit without the services
+	Largest    string          // the namespace whose services take the most, if hosts are displaced
+	IsExceeded bool            // by the vital records alone
+}
+
+// Plan chooses the records to omit.
 //
 // Vital records come first, then services, and hosts get the rest. Within each class, namespaces get equal shares, and what one
-// leaves goes to the others (max-min fairness).
-func (b Budget) Plan(all []Record) (omitted map[string]bool, used Usage) {
+// leaves goes to the others (max-min fairness). If the vital records alone exceed the budget, omitting others gains nothing,
+// so it is lifted.
+func (b Budget) Plan(all []Record) Plan {
 	var vital, services, hosts []Record
 	for _, r := range all {
 		switch {
@@ -112,10 +129,39 @@ func (b Budget) Plan(all []Record) (omitted map[string]bool, used Usage) {
 		}
 	}
 
-	omitted = map[string]bool{}
-	used = Budget{ceiling, ceiling, ceiling}.admit(vital, used, omitted)
-	used = b.admit(services, used, omitted)
-	return omitted, b.admit(hosts, used, omitted)
+	plan := Plan{Omitted: map[string]bool{}}
+	used := Budget{ceiling, ceiling, ceiling}.admit(vital, Usage{}, plan.Omitted)
+	plan.IsExceeded = !b.Keeps(used)
+	if plan.IsExceeded {
+		b = b.Lifted()
+	}
+	used = b.admit(services, used, plan.Omitted)
+
+	omittedHosts := map[string]bool{}
+	b.admit(hosts, used, omittedHosts)
+	maps.Copy(plan.Omitted, omittedHosts)
+	if len(omittedHosts) == 0 {
+		return plan
+	}
+
+	anyway := map[string]bool{}
+	b.admit(hosts, Usage{}, anyway)
+	maps.DeleteFunc(omittedHosts, func(key string, _ bool) bool { return anyway[key] })
+	if len(omittedHosts) > 0 {
+		plan.Displaced = omittedHosts
+		plan.Largest = b.largestNamespace(slices.Concat(vital, services))
+	}
+	return plan
+}
+
+// largestNamespace returns the one whose records ask for the most. There must be a record.
+func (b Budget) largestNamespace(records []Record) string {
+	taken := map[string]Usage{}
+	for _, r := range records {
+		taken[r.Namespace] = taken[r.Namespace].Plus(r.Usage)
+	}
+	byShare := func(x, y string) int { return cmp.Compare(taken[x].shareOf(b.limit), taken[y].shareOf(b.limit)) }
+	return slices.MaxFunc(slices.Sorted(maps.Keys(taken)), byShare)
 }
 
 // admit returns used with the records that fit beside it, and adds the others to omitted.

@@ -31,7 +31,6 @@ func heldRecord(published, wanted []byte) []byte {
 	if !listsMachines {
 		held.Pods = nil // other Pods may get their addresses
 	}
-	imports := func(s *wire.Service) bool { return s.Pods != nil && !s.Pods.BesideClusterIp }
 	if imports(was) || imports(want) { // so its ClusterIP must not be dialled either
 		held.Pods = &wire.ServicePods{}
 	}
@@ -49,6 +48,22 @@ func heldRecord(published, wanted []byte) []byte {
 		return nil
 	}
 	return value
+}
+
+// imports reports whether a service's ClusterIP may route to the tunnel.
+func imports(s *wire.Service) bool { return s.Pods != nil && !s.Pods.BesideClusterIp }
+
+// standingOf returns what the budget needs of a held record that the source no longer has. The record does not say whether its Service
+// was routed, so any that imports counts as that.
+func standingOf(key string, published []byte) record {
+	host, service := &wire.Host{}, &wire.Service{}
+	switch {
+	case hostKind.has(key) && proto.Unmarshal(published, host) == nil:
+		return record{since: host.Since}
+	case serviceKind.has(key) && proto.Unmarshal(published, service) == nil:
+		return record{since: service.ExportedAt, routed: imports(service)}
+	}
+	return record{}
 }
 
 // closeTunnel changes a record so that its name still resolves in all clusters, but the tunnel refuses connections to it. It uses

@@ -22,20 +22,22 @@ const (
 	// planInterval is how soon omitted records get space that has become free. A plan sorts all records, so the leader does not make one
 	// for each change of an endpoint.
 	planInterval = time.Second
+	// planIntervalPerRecord lengthens that for large parts. A plan takes 3 µs per record, so 3% of all changes arrive during one and wait.
+	planIntervalPerRecord = 100 * time.Microsecond
 	// standbyPlanInterval is how often a standby finds out what the leader omits, so that `isthmus status` may ask either.
 	standbyPlanInterval = 10 * time.Second
 )
 
 // plan is what the budget omits.
 type plan struct {
-	omitted    map[string]bool // by item key; immutable
-	isExceeded bool            // by the routed Services alone
-	madeAt     time.Time
-	isOutdated bool // records have changed since, and the leader will wake up for that
+	budget.Plan
+	dueAt      time.Time // from when a change of the records leads to the next plan
+	isOutdated bool      // records have changed since, and the leader will wake up for that
 }
 
-// ReportOmissionsTo sets a function that gets all omitted records whenever they change. Call it before Run.
-func (p *Publisher) ReportOmissionsTo(f func(services []discovery.Key, hosts []discovery.HostKey)) {
+// ReportOmissionsTo sets a function that gets all omitted records whenever they change. displaced are those of the hosts whose
+// space services have taken. Call it before Run.
+func (p *Publisher) ReportOmissionsTo(f func(services []discovery.Key, hosts, displaced []discovery.HostKey)) {
 	p.onOmissions = f
 }
 
@@ -46,37 +48,46 @@ func (p *Publisher) resetPlan() {
 	p.plan = plan{}
 }
 
-// needsPlanLocked reports whether the next version needs a new plan. If only a later one does, it sees to that.
-func (p *Publisher) needsPlanLocked(next difference, hasChanges bool) bool {
-	addsTooMuch := next.adds && !p.budget.Admits(next.usage)
-	if addsTooMuch || !p.budget.Keeps(next.usage) {
-		return true
+// fitsLocked reports whether the next version can go out without a new plan.
+func (p *Publisher) fitsLocked(next difference) bool {
+	b := p.budget
+	if p.plan.IsExceeded {
+		b = b.Lifted()
 	}
+	addsTooMuch := next.adds && !b.Admits(next.usage)
+	return b.Keeps(next.usage) && !addsTooMuch && !next.omitsRouted
+}
 
-	isInEffect := len(p.plan.omitted) > 0 || p.plan.isExceeded
-	mayDiffer := hasChanges || p.plan.isOutdated
-	if !isInEffect || !mayDiffer {
-		return false
-	}
-
-	left := planInterval - time.Since(p.plan.madeAt)
-	if left > 0 && !p.plan.isOutdated {
+// outdatePlanLocked notes that records have changed, which may have made space for omitted ones.
+func (p *Publisher) outdatePlanLocked() {
+	isInEffect := len(p.plan.Omitted) > 0 || p.plan.IsExceeded
+	if isInEffect && !p.plan.isOutdated {
 		p.plan.isOutdated = true
-		time.AfterFunc(left, func() { wake.Notify(p.wake) })
+		time.AfterFunc(time.Until(p.plan.dueAt), func() { wake.Notify(p.wake) })
 	}
-	return left <= 0
+}
+
+// refreshPlan replaces an outdated plan when that is due. Call it after publishing, so that a failover does not wait for it.
+func (p *Publisher) refreshPlan() {
+	_, have := p.config.Store.Get(p.cluster)
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if p.plan.isOutdated && !time.Now().Before(p.plan.dueAt) {
+		p.replanLocked(have, p.pending)
+		wake.Notify(p.wake)
+	}
 }
 
 // replanLocked replaces the plan, and adds the keys that it treats differently.
 func (p *Publisher) replanLocked(have *part.Part, keys map[string]bool) {
-	before := p.plan.omitted
+	before := p.plan.Omitted
 	p.plan = p.makePlanLocked(have)
 	for key := range before {
-		if !p.plan.omitted[key] {
+		if !p.plan.Omitted[key] {
 			keys[key] = true
 		}
 	}
-	for key := range p.plan.omitted {
+	for key := range p.plan.Omitted {
 		if !before[key] {
 			keys[key] = true
 		}
@@ -89,12 +100,18 @@ func (p *Publisher) makePlanLocked(have *part.Part) plan {
 	all := make([]budget.Record, 0, len(p.desired))
 	add := func(key string, was []byte, published bool) {
 		value, wanted := p.wantedLocked(key, was, published)
-		if wanted {
-			all = append(all, budget.Record{
-				Key: key, Namespace: namespaceOf(key), Usage: budget.Of(part.Item{Key: key, Value: value}),
-				Since: p.desired[key].since, IsVital: key == part.ClusterKey || p.desired[key].routed, IsPublished: published,
-			})
+		if !wanted {
+			return
 		}
+
+		r, isDesired := p.desired[key]
+		if !isDesired {
+			r = standingOf(key, was)
+		}
+		all = append(all, budget.Record{
+			Key: key, Namespace: namespaceOf(key), Usage: budget.Of(part.Item{Key: key, Value: value}),
+			Since: r.since, IsVital: key == part.ClusterKey || r.routed, IsPublished: published,
+		})
 	}
 
 	published := make(map[string]bool, have.Items)
@@ -108,8 +125,8 @@ func (p *Publisher) makePlanLocked(have *part.Part) plan {
 		}
 	}
 
-	omitted, used := p.budget.Plan(all)
-	return plan{omitted: omitted, isExceeded: !p.budget.Keeps(used), madeAt: time.Now()}
+	pause := max(planInterval, time.Duration(len(all))*planIntervalPerRecord)
+	return plan{Plan: p.budget.Plan(all), dueAt: time.Now().Add(pause)}
 }
 
 func namespaceOf(key string) string {
@@ -152,7 +169,8 @@ func (p *Publisher) reportOmissions(ctx context.Context) {
 		}
 
 		now := p.currentPlan()
-		if now.isExceeded == reported.isExceeded && maps.Equal(now.omitted, reported.omitted) {
+		isSameCause := now.IsExceeded == reported.IsExceeded && now.Largest == reported.Largest
+		if isSameCause && maps.Equal(now.Omitted, reported.Omitted) && maps.Equal(now.Displaced, reported.Displaced) {
 			continue
 		}
 		found := now.findings()
@@ -170,15 +188,18 @@ func (p *Publisher) reportOmissions(ctx context.Context) {
 	}
 }
 
-func (n plan) omittedRecords() (services []discovery.Key, hosts []discovery.HostKey) {
-	for key := range n.omitted {
+func (n plan) omittedRecords() (services []discovery.Key, hosts, displaced []discovery.HostKey) {
+	for key := range n.Omitted {
 		if host, isHost := part.ParseHostKey(key); isHost {
 			hosts = append(hosts, host)
+			if n.Displaced[key] {
+				displaced = append(displaced, host)
+			}
 		} else if service, isService := part.ParseServiceKey(key); isService {
 			services = append(services, service)
 		}
 	}
-	return services, hosts
+	return services, hosts, displaced
 }
 
 // findings returns the lines of `isthmus status`. They are notes, because the cluster replicates, and the owners get Events.
@@ -189,15 +210,20 @@ func (n plan) findings() (all []finding.Finding) {
 		all = append(all, finding.Finding{Code: finding.RecordsOmitted, Severity: finding.Note, Text: text, Remedy: remedy})
 	}
 
-	if n.isExceeded {
+	if n.IsExceeded {
 		add("the routed Services alone exceed the budget for records, so remote clusters may refuse all updates of this one",
 			"run `isthmus failover disable` for some, or "+raise)
 	}
-	if len(n.omitted) > 0 {
-		services, hosts := n.omittedRecords()
+	if len(n.Omitted) > 0 {
+		services, hosts, displaced := n.omittedRecords()
 		text := fmt.Sprintf("clients are not sent to this cluster for %d services and %d hosts that exceed its budget for records, in %s",
 			len(services), len(hosts), finding.JoinFirst(n.namespaces()))
-		add(text, fmt.Sprintf("export or publish less there. Unless the cluster has %d hosts, you can also %s", discovery.MaxHosts, raise))
+		remedy := "export or publish less there"
+		if len(displaced) > 0 {
+			text += fmt.Sprintf(". Services take the space of %d of these hosts", len(displaced))
+			remedy = "export fewer or smaller Services in " + n.Largest + ", which has the most"
+		}
+		add(text, fmt.Sprintf("%s. Unless the cluster has %d hosts, you can also %s", remedy, discovery.MaxHosts, raise))
 	}
 	return all
 }
@@ -205,7 +231,7 @@ func (n plan) findings() (all []finding.Finding) {
 // namespaces returns those with omitted records, the one with the most first.
 func (n plan) namespaces() []string {
 	counts := map[string]int{}
-	for key := range n.omitted {
+	for key := range n.Omitted {
 		counts[namespaceOf(key)]++
 	}
 	return slices.SortedFunc(maps.Keys(counts), func(x, y string) int {

@@ -51,15 +51,13 @@ func servicesIn(namespace string, n, endpoints int) []*discovery.Service {
 	return all
 }
 
-// counts returns how many records each namespace has in the part. It fails unless an agent accepts all of it.
+// counts returns how many records each namespace has in the part. It fails if an agent refuses it, or has no memory for its hosts.
 func (l *leader) counts(memory int) map[string]int {
 	l.t.Helper()
 	head, content := l.config.Store.Get("east")
 	agent := part.LimitsFor(memory / 2)
 	require.NoError(l.t, agent.Allow(head.Head, false))
-	if countHosts(content) > 0 {
-		require.Zero(l.t, new(part.Import).Select("east", content, agent.Memory/4).LeftOut)
-	}
+	require.LessOrEqual(l.t, content.HostMemory(), agent.Memory/4)
 
 	counts := map[string]int{}
 	for it := range content.All() {
@@ -120,13 +118,13 @@ func TestLargeInstallationsFit(t *testing.T) {
 	for name, tt := range map[string]struct{ memory, services, endpoints, hosts int }{
 		"2,000 services of 1 KB and 10,000 hosts":     {chartMemory, 2000, 100, 10_000},
 		"the default quotas":                          {chartMemory, part.DefaultServices, 0, discovery.MaxHosts},
-		"a large clusterset, and beyond the defaults": {900 << 20, 60_000, 0, 0},
+		"a large clusterset, and beyond the defaults": {900 << 20, 60_000, 0, discovery.MaxHosts},
 	} {
 		t.Run(name, func(t *testing.T) {
 			l := newLeaderWith(t, tt.memory, servicesIn("shop", tt.services, tt.endpoints)...)
 			l.Update(discovery.Update{Hosts: hostsIn("shop", tt.hosts)})
 			require.Len(t, l.desired, 1+tt.services+tt.hosts)
-			require.Zero(t, len(l.currentPlan().omitted), "one namespace may have it all")
+			require.Zero(t, len(l.currentPlan().Omitted), "one namespace may have it all")
 		})
 	}
 }
@@ -146,6 +144,18 @@ func TestReceiversHaveHalfTheWatchersMemory(t *testing.T) {
 	for _, manifest := range []string{"base/agent-daemonset.yaml", "components/publish/nameserver.yaml", "components/tunnel/tunnel.yaml"} {
 		require.GreaterOrEqual(t, memoryIn(manifest), chartMemory/2, manifest)
 	}
+
+	manual, err := os.ReadFile("../../../../docs/operation.md")
+	require.NoError(t, err)
+	raised := map[string]int{}
+	for _, found := range regexp.MustCompile(`(\w+): \{.*goMemLimit: (\d+)MiB`).FindAllStringSubmatch(string(manual), -1) {
+		raised[found[1]], err = strconv.Atoi(found[2])
+		require.NoError(t, err)
+	}
+	require.Contains(t, raised, "watcher")
+	for _, receiver := range []string{"agent", "nameServer"} {
+		require.GreaterOrEqual(t, raised[receiver], raised["watcher"]/2, "%s in the example for large clustersets", receiver)
+	}
 }
 
 func TestOrderOfOmission(t *testing.T) {
@@ -155,8 +165,8 @@ func TestOrderOfOmission(t *testing.T) {
 		l.lead()
 		hosts := l.counts(littleMemory)["hosts"]
 
-		l.apply(discovery.Update{Services: servicesIn("a", 40, 200)})
-		require.Equal(t, 40, l.counts(littleMemory)["a"])
+		l.apply(discovery.Update{Services: servicesIn("a", 50, 200)})
+		require.Equal(t, 50, l.counts(littleMemory)["a"])
 		require.Less(t, l.counts(littleMemory)["hosts"], hosts, "hosts make way for services")
 
 		l.apply(discovery.Update{Services: servicesIn("b", 100, 200)})
@@ -240,9 +250,10 @@ func TestOmissionsAreReported(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				l := newLeaderWith(t, littleMemory)
-				var omitted atomic.Int64
-				l.ReportOmissionsTo(func(services []discovery.Key, hosts []discovery.HostKey) {
+				var omitted, byServices atomic.Int64
+				l.ReportOmissionsTo(func(services []discovery.Key, hosts, displaced []discovery.HostKey) {
 					omitted.Store(int64(len(services) + len(hosts)))
+					byServices.Store(int64(len(displaced)))
 				})
 				go func() { _ = l.Run(t.Context()) }()
 				if leads {
@@ -259,15 +270,100 @@ func TestOmissionsAreReported(t *testing.T) {
 				require.Len(t, found, 1)
 				require.Equal(t, finding.RecordsOmitted, found[0].Code)
 				require.Contains(t, found[0].Text, "89 services and 2 hosts that exceed its budget for records, in flood, shop")
+				require.Contains(t, found[0].Text, "Services take the space of 2 of these hosts")
+				require.Contains(t, found[0].Remedy, "smaller Services in flood,")
 				require.EqualValues(t, 91, omitted.Load())
+				require.EqualValues(t, 2, byServices.Load())
 
 				found = report(discovery.Update{Services: flood, Routed: keysOf(flood)})
 				require.Contains(t, found[0].Text, "the routed Services alone exceed")
-				require.EqualValues(t, 2, omitted.Load())
+				require.Zero(t, omitted.Load(), "that would gain nothing")
 
 				require.Empty(t, report(discovery.Update{Removed: keysOf(flood)}))
 				require.Zero(t, omitted.Load())
+
+				found = report(discovery.Update{Hosts: largeHosts("flood", 60)})
+				require.Contains(t, found[0].Remedy, "publish less there")
+				require.Positive(t, omitted.Load())
+				require.Zero(t, byServices.Load())
 			})
 		})
 	}
+}
+
+func TestMemoryOfServicesDoesNotCountAgainstHosts(t *testing.T) {
+	for name, flood := range map[string][]*discovery.Service{"large": servicesIn("flood", 30, 250), "many": servicesIn("flood", 450, 0)} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				l := newLeaderWith(t, littleMemory)
+				l.Update(discovery.Update{Hosts: hostsIn("shop", 10)})
+				l.lead()
+				l.apply(discovery.Update{Services: flood, Hosts: hostsIn("later", 10)})
+				require.Equal(t, map[string]int{"flood": len(flood), "shop": 10, "later": 10}, l.counts(littleMemory))
+			})
+		})
+	}
+}
+
+func TestRoutedServicesBeyondTheBudgetDisplaceNothing(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		l := newLeaderWith(t, littleMemory, servicesIn("shop", 5, 1)...)
+		l.Update(discovery.Update{Hosts: hostsIn("shop", 5)})
+		l.lead()
+		before := l.keys()
+
+		flood := servicesIn("flood", 70, 200)
+		l.apply(discovery.Update{Services: flood, Routed: keysOf(flood)})
+		require.Subset(t, l.keys(), before)
+		require.Len(t, l.keys(), len(before)+len(flood))
+
+		l.apply(discovery.Update{Services: flood})
+		require.Equal(t, 10, l.counts(littleMemory)["shop"], "the budget applies again")
+	})
+}
+
+func TestChangeThatFitsDoesNotWaitForAPlan(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		l := newLeaderWith(t, littleMemory, append(servicesIn("flood", 600, 0), parttest.Service("web", 1))...)
+		var announcedUnder atomic.Pointer[plan]
+		l.config.Announce = func(*wire.Announcement) { announcedUnder.Store(&plan{dueAt: l.plan.dueAt}) }
+		l.lead()
+		before := l.currentPlan().dueAt
+
+		l.apply(discovery.Update{Services: []*discovery.Service{parttest.Service("web", 2)}})
+		require.Equal(t, 2, l.ready("web"))
+		require.Equal(t, before, announcedUnder.Load().dueAt)
+		require.NotEqual(t, before, l.currentPlan().dueAt, "the plan follows")
+	})
+}
+
+func TestHeldRecordsKeepTheirRank(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		old := servicesIn("a", 50, 200)
+		routed := old[len(old)-1]
+		routed.Pods = &discovery.Pods{}
+		l := newLeaderWith(t, littleMemory)
+		l.Update(discovery.Update{Services: old, Routed: []discovery.Key{routed.Key()}})
+		l.lead()
+		l.source.setResult(errors.New("no answer"))
+		l.apply(discovery.Update{Removed: keysOf(old)})
+
+		l.apply(discovery.Update{Services: servicesIn("b", 100, 200)})
+		require.Less(t, l.counts(littleMemory)["a"], len(old))
+		require.NotNil(t, l.table.Service("east", routed.Key()))
+		require.NotNil(t, l.table.Service("east", "s9.a"), "it is old, although its key sorts last")
+	})
+}
+
+func TestOmittedServiceIsPublishedOnceItIsRouted(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		flood := servicesIn("flood", 600, 0)
+		l, newest := newLeaderWith(t, littleMemory, flood...), flood[599:]
+		l.leadWith(&counter{})
+		require.Nil(t, l.table.Service("east", newest[0].Key()))
+
+		l.Update(discovery.Update{Services: newest, Routed: keysOf(newest)})
+		parttest.Pass(planInterval / 2)
+		require.NotNil(t, l.table.Service("east", newest[0].Key()))
+	})
 }

@@ -49,10 +49,10 @@ type Config struct {
 type Publisher struct {
 	config        Config
 	cluster       string
-	confirmer     Confirmer                                  // nil: time alone confirms
-	onTermStart   func()                                     // may be nil
-	apiDownFor    func() time.Duration                       // may be nil
-	onOmissions   func([]discovery.Key, []discovery.HostKey) // may be nil
+	confirmer     Confirmer                                                            // nil: time alone confirms
+	onTermStart   func()                                                               // may be nil
+	apiDownFor    func() time.Duration                                                 // may be nil
+	onOmissions   func(services []discovery.Key, hosts, displaced []discovery.HostKey) // may be nil
 	budget        budget.Budget
 	wake          chan struct{} // capacity 1
 	planned       chan struct{} // capacity 1
@@ -227,7 +227,11 @@ func (p *Publisher) publishPending(epoch uint64) error {
 	if err != nil {
 		return err
 	}
-	return p.publish(&wire.Head{Epoch: h.Epoch, Seq: h.Seq + 1, Heartbeat: h.Heartbeat})
+	if err := p.publish(&wire.Head{Epoch: h.Epoch, Seq: h.Seq + 1, Heartbeat: h.Heartbeat}); err != nil {
+		return err
+	}
+	p.refreshPlan()
+	return nil
 }
 
 // changes takes the pending keys, and returns how they differ from what is published. It leaves out what must not go out yet, and
@@ -240,9 +244,12 @@ func (p *Publisher) changes(have *part.Part) difference {
 
 	p.updateGuardsLocked(have, keys)
 	d := p.diffLocked(have, keys)
-	if p.needsPlanLocked(d, len(keys) > 0) {
+	if !p.fitsLocked(d) {
 		p.replanLocked(have, keys)
-		d = p.diffLocked(have, keys)
+		return p.diffLocked(have, keys)
+	}
+	if len(keys) > 0 {
+		p.outdatePlanLocked()
 	}
 	return d
 }
@@ -253,16 +260,19 @@ type difference struct {
 	removed []string
 	adds    bool         // one of changed is not published yet
 	usage   budget.Usage // of the next version
+
+	omitsRouted bool // an omitted Service has been routed since the plan
 }
 
 // diffLocked compares some keys with what is published.
 func (p *Publisher) diffLocked(have *part.Part, keys map[string]bool) difference {
-	d := difference{usage: budget.Usage{Items: have.Items, Bytes: have.Bytes, Hosts: countHosts(have), Memory: have.Memory}}
+	d := difference{usage: budget.Usage{Items: have.Items, Bytes: have.Bytes, Hosts: countHosts(have), HostMemory: have.HostMemory()}}
 	get := lookupIn(have, len(keys))
 	for key := range keys {
 		was, published := get(key)
 		value, wanted := p.wantedLocked(key, was, published)
-		wanted = wanted && !p.plan.omitted[key]
+		wanted = wanted && !p.plan.Omitted[key]
+		d.omitsRouted = d.omitsRouted || p.plan.Omitted[key] && p.desired[key].routed
 		if wanted == published && bytes.Equal(was, value) {
 			continue
 		}
