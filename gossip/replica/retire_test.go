@@ -179,7 +179,8 @@ func TestRetiredClusterServesItself(t *testing.T) {
 			east.publisher.Update(whole("east", service("user", 3)))
 			east.lead(t, &counter{})
 			tunnel, err := NewSubscriber(SubscriberConfig{
-				Watchers: []string{east.peer.Addr}, Identity: p.Identity("east", trust.Tunnel), Table: discovery.NewTable(), KeepLocal: true,
+				Watchers: []string{east.peer.Addr}, Identity: p.Identity("east", trust.Tunnel), Table: discovery.NewTable(),
+				KeepLocal: true,
 			})
 			require.NoError(t, err)
 			follow(t, tunnel)

@@ -19,7 +19,7 @@ import (
 // This file tests whether a port speaks HTTP. Its name does not prove that: `helm create` names every port http. The test uses a
 // port-forward to a Pod, so it works before anything is changed, and with every version of the watcher.
 
-// forwarder calls f with a local address that leads to a port of a Pod, or of a watcher.
+// forwarder calls f with a local address that forwards to a port of a Pod, or of a watcher.
 type forwarder interface {
 	ForwardPodIn(ctx context.Context, namespace, pod string, port int, f func(address string) error) error
 	ForwardPort(ctx context.Context, port int, f func(address string) error) error

@@ -194,7 +194,8 @@ func (f *findings) checkAddress() {
 func (f *findings) checkPublishing() {
 	switch {
 	case errors.Is(f.state.Problem, replica.ErrRetired):
-		remedy := "run `isthmus retire " + f.Cluster + " --undo` with the context of another cluster, or `isthmus failover disable --all-routed` here"
+		remedy := "run `isthmus retire " + f.Cluster + " --undo` with the context of another cluster, " +
+			"or `isthmus failover disable --all-routed` here"
 		f.add("NotPublishing", f.Cluster, remedy, "%s was retired, so only its own Pods serve its routed Services", f.Cluster)
 	case f.Problem != "":
 		f.add("NotPublishing", f.Cluster, "fix this error. Until then, remote clusters serve the last known records of "+f.Cluster, "nothing is published: %s", f.Problem)

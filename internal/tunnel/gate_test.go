@@ -116,7 +116,8 @@ func TestOrderOfServersInOutdatedTable(t *testing.T) {
 			if !tt.lacksBackend {
 				s.Pods.BackendIP = netip.MustParseAddrPort(backend).Addr()
 			}
-			table, update := discovery.NewTable(), discovery.Update{Cluster: &discovery.Cluster{Name: "east"}, Services: []*discovery.Service{s}}
+			table := discovery.NewTable()
+			update := discovery.Update{Cluster: &discovery.Cluster{Name: "east"}, Services: []*discovery.Service{s}}
 			table.Apply("east", update, discovery.Version{Epoch: 1})
 			g := eastGate(table, pods.NewIndex())
 			g.isOutdated = func() bool { return !tt.isCurrent }
@@ -126,7 +127,8 @@ func TestOrderOfServersInOutdatedTable(t *testing.T) {
 			require.NoError(t, err)
 			require.Equal(t, tt.want, slices.IndexFunc(servers, func(s proxy.Server) bool { return s.Addr.String() == backend }))
 			require.Equal(t, tt.want == 0, servers[0].Overrides)
-			require.Len(t, slices.DeleteFunc(servers, func(s proxy.Server) bool { return s.Addr.Port() != 8080 }), 3, "only listed Pods remain")
+			listed := slices.DeleteFunc(servers, func(s proxy.Server) bool { return s.Addr.Port() != 8080 })
+			require.Len(t, listed, 3, "the Pods stay as the fallback")
 		})
 	}
 }

@@ -31,7 +31,7 @@ const (
 // plan is what the budget omits.
 type plan struct {
 	budget.Plan
-	dueAt      time.Time // from when a change of the records leads to the next plan
+	dueAt      time.Time // from when a change of the records causes the next plan
 	isOutdated bool      // records have changed since, and the leader will wake up for that
 }
 
