@@ -49,7 +49,8 @@ func (s *sample) insert(p pod) {
 		s.offered = map[*component]int{}
 	}
 
-	all := append(s.selected[p.component], p)
+	all := s.selected[p.component]
+	all = append(all, p)
 	slices.SortStableFunc(all, func(a, b pod) int {
 		return cmp.Or(cmp.Compare(a.health(), b.health()), cmp.Compare(b.container().RestartCount, a.container().RestartCount))
 	})
