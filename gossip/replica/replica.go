@@ -74,6 +74,7 @@ type Config struct {
 	// TunnelProblem returns why a remote cluster's tunnel fails all its health checks, or "". Setting it enables Unreachable.
 	TunnelProblem func(cluster string) string
 	// IsNeeded may be nil. While it reports true, Run continues after the local cluster's retirement, and nothing is published.
+	// With it, the table keeps the last local records, so that no reader finds them gone before Retired says why.
 	IsNeeded func() bool
 	// IsListed reports whether an EndpointSlice sends clients to one of a tunnel Pod's addresses, if that is known yet. Nil: none does.
 	IsListed func(addrs []netip.Addr) (listed, known bool)
@@ -122,6 +123,7 @@ func New(c Config) (*Replica, error) {
 	r.access.seen = map[string]time.Time{}
 	r.store = store.New(store.Config{
 		Identity: c.Identity, Limits: c.Limits, Table: c.Table, Log: r.log, Refused: r.recordRefusal, Joined: r.recordJoinedNames, Committed: r.onCommit,
+		KeepLocal: c.IsNeeded != nil,
 	})
 	r.store.SetImport(&c.Import)
 	r.name = &publisher.Name{Store: r.store, File: c.File, UIDLost: c.UIDLost}

@@ -199,6 +199,7 @@ func TestRetiredClusterServesItself(t *testing.T) {
 			require.NoError(t, err)
 			eventually(t, "the tunnel knows", func(try wait.Try) { require.True(try, tunnel.Retired("east")) })
 			require.Equal(t, 3, ready(tunnel.Table(), "user", "east"))
+			require.Equal(t, 3, ready(east.config.Table, "user", "east"), "or the watcher could withdraw the tunnel's listeners")
 
 			east.publisher.Update(whole("east", service("user", 2)))
 			eventually(t, "the change is refused", func(try wait.Try) { require.ErrorIs(try, east.publisher.Problem(), ErrRetired) })

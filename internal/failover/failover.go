@@ -64,8 +64,8 @@ type Options struct {
 	ExternalServices []string // NAMESPACE/NAME patterns
 	// NoPodIdentity reports that the watchers may not list Pods, so that client rules see only the cluster.
 	NoPodIdentity bool
-	// IsRetired reports that the local cluster was retired. Its records are gone, and remote clusters refuse it. Its tunnel Pods still
-	// have the last ones, so routed Services keep them as endpoints for as long as they run.
+	// IsRetired reports that the local cluster was retired. It publishes nothing, and remote clusters refuse it. Its tunnel Pods
+	// still have the last records, so routed Services keep them as endpoints for as long as they run.
 	IsRetired bool
 }
 
@@ -218,7 +218,7 @@ func (r *round) next(svc *corev1.Service, value string, im importer) *importer {
 	name := serving.Name{Target: chosen.target, Importer: r.describeEndpoints(key, &im, seen, ports)}
 	name.Importer.Blocked = blocked
 	im.status = r.describe(svc, name)
-	if r.options.IsRetired { // the table no longer has what the tunnel routes by
+	if r.options.IsRetired { // the table does not show that remote clusters refuse it
 		im.status = Status{}
 	}
 	return &im

@@ -116,9 +116,9 @@ func (v *virtualIPs) reconcile() {
 		if c.MCS {
 			world.Namespace = v.local.Namespace
 		}
-		// An undo brings no records either, so the retirement lasts until the leader has published again.
+		// A watcher that has started after the retirement has no local records until the leader publishes again after an undo.
 		hasRecords := discovery.FindCluster(*v.table.Records(), c.Cluster) != nil
-		v.isRetired = !hasRecords && (v.isRetired || v.replica.Retired(c.Cluster))
+		v.isRetired = v.replica.Retired(c.Cluster) || v.isRetired && !hasRecords
 		if v.imports.Source != nil {
 			options := failover.Options{
 				Cilium: c.Import.Cilium, ExternalServices: c.Import.ExternalServices, NoPodIdentity: v.pods.State().Disabled,

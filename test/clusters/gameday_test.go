@@ -399,12 +399,18 @@ func moveLeaderAndTunnel(t *testing.T, s shop) {
 		first[name] = pods[0].Name
 		replaceOn(clientNode, pods[1].Name)
 	}
+
+	// The replacement of a leader stays Pending until the other watcher has taken over, or it could win the election.
+	s.west.kubectl(t, "cordon "+clientNode+" "+serverNode)
 	if s.west.leader(t) == first["isthmus-watcher"] {
-		replaceOn(serverNode, first["isthmus-watcher"])
+		s.west.kubectl(t, "-n isthmus delete pod --grace-period=5 "+first["isthmus-watcher"])
 	}
 	awaitOutput(t, serverNode, func() (string, error) {
 		return s.west.shell("", "kubectl -n isthmus get pod -o jsonpath={.spec.nodeName} "+s.west.leader(t), "")
 	})
+	s.west.kubectl(t, "uncordon "+clientNode)
+	s.awaitIsthmus(t)
+	s.west.kubectl(t, "uncordon "+serverNode)
 }
 
 // Four Services select the same Pods, so that one fault measures all columns. A terminating server outlasts the TTL
