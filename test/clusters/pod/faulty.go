@@ -1,13 +1,20 @@
 package main
 
 import (
+	"context"
 	"errors"
 	"log"
 	"net/http"
 	"os"
+	"os/signal"
 	"path/filepath"
 	"sync/atomic"
+	"syscall"
+	"time"
 )
+
+// drainTime lets each client of the game day send several requests.
+const drainTime = 500 * time.Millisecond
 
 // serveFaulty is an echo server on port 8080 that can be told to fail. Port 8081 has the readiness probe, /ready, and
 // /fault/MODE, which takes effect until the Pod is replaced:
@@ -36,7 +43,18 @@ func serveFaulty(stateDir string) error {
 	})
 	go func() { log.Fatal(http.ListenAndServe(":8081", control)) }()
 
+	// Like a usual server, it closes its connections before it ends. Otherwise any keep-alive client loses requests by chance.
+	terminating, stop := signal.NotifyContext(context.Background(), syscall.SIGTERM)
+	defer stop()
+	context.AfterFunc(terminating, func() {
+		time.Sleep(drainTime)
+		os.Exit(0)
+	})
+
 	return http.ListenAndServe(":8080", http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if terminating.Err() != nil {
+			w.Header().Set("Connection", "close")
+		}
 		switch mode.Load() {
 		case "error":
 			http.Error(w, "bad release", http.StatusInternalServerError)
