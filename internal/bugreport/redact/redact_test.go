@@ -103,6 +103,7 @@ func TestText(t *testing.T) {
 
 func FuzzTextKeepsJSONValid(f *testing.F) {
 	f.Add(`http://u:p"\@proxy token="a\" -----BEGIN PRIVATE KEY-----` + "\n")
+	f.Add("token=")
 	f.Fuzz(func(t *testing.T, value string) {
 		line, err := json.Marshal(map[string]string{"msg": value})
 		require.NoError(t, err)

@@ -3,6 +3,7 @@ package redact
 import (
 	"cmp"
 	"encoding/base64"
+	"encoding/json"
 	"maps"
 	"net/url"
 	"regexp"
@@ -58,18 +59,29 @@ func dropPatterns(text string) string {
 
 	var out strings.Builder
 	for line := range strings.Lines(text) {
-		if strings.Contains(line, "@") {
-			line = dropUser(bareUser, dropUser(urlUser, line))
-		}
-		lower := strings.ToLower(line)
-		if slices.ContainsFunc(hints, func(hint string) bool { return strings.Contains(lower, hint) }) {
-			for _, pattern := range []*regexp.Regexp{secretFlag, secretField, secretInText, secretHeader, secretDirective} {
-				line = pattern.ReplaceAllString(line, "${1}"+Mark)
-			}
-		}
-		out.WriteString(line)
+		out.WriteString(dropFromLine(line))
 	}
 	return out.String()
+}
+
+func dropFromLine(line string) string {
+	redacted := line
+	if strings.Contains(line, "@") {
+		redacted = dropUser(bareUser, dropUser(urlUser, line))
+	}
+	lower := strings.ToLower(redacted)
+	if slices.ContainsFunc(hints, func(hint string) bool { return strings.Contains(lower, hint) }) {
+		for _, pattern := range []*regexp.Regexp{secretFlag, secretField, secretInText, secretHeader, secretDirective} {
+			redacted = pattern.ReplaceAllString(redacted, "${1}"+Mark)
+		}
+	}
+
+	// A pattern can take the quote that ends a JSON string for the start of a value.
+	breaksJSON := redacted != line && json.Valid([]byte(line)) && !json.Valid([]byte(redacted))
+	if breaksJSON {
+		return strconv.Quote(Mark) + "\n"
+	}
+	return redacted
 }
 
 // dropUser replaces what a pattern matches between its first group and an @, unless that is an image with its digest.
