@@ -151,6 +151,7 @@ spec:
             - --providers.kubernetesgateway.statusaddress.service.namespace=traefik
             - --providers.kubernetesgateway.statusaddress.service.name=traefik
           ports: [{name: web, containerPort: 8000}]
+          resources: {requests: {cpu: 100m}} # otherwise it stalls for seconds while other Pods start
           readinessProbe: {httpGet: {path: /ping, port: 8080}, periodSeconds: 1}
           volumeMounts: [{name: program, mountPath: /traefik, readOnly: true}]
       volumes: [{name: program, hostPath: {path: TRAEFIK, type: File}}]
