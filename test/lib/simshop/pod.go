@@ -22,7 +22,6 @@ import (
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/types/known/wrapperspb"
 
-	"github.com/isthmus-dns/isthmus/internal/backoff"
 	"github.com/isthmus-dns/isthmus/test/lib/simnet"
 )
 
@@ -65,6 +64,10 @@ type Pod struct {
 	grpc     *grpc.Server
 	fault    atomic.Int32
 	inFlight atomic.Int32
+
+	// The shop's lock guards these.
+	condition Condition
+	busyUntil time.Time
 }
 
 // AddPod starts a ready Pod. West learns of it after GossipDelay.
@@ -144,8 +147,8 @@ func (p *Pod) process(ctx context.Context, path string, params url.Values) int {
 	case fault == Errors && path != PollPath:
 		return http.StatusServiceUnavailable
 	}
-	if !backoff.Sleep(ctx, wait) {
-		return http.StatusGatewayTimeout
+	if got := p.work(ctx, path, wait); got != http.StatusOK {
+		return got
 	}
 	return cmp.Or(wanted, http.StatusOK)
 }

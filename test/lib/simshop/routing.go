@@ -17,7 +17,10 @@ import (
 )
 
 // router implements proxy.Router and requests.Router.
-type router struct{ shop *Shop }
+type router struct {
+	shop   *Shop
+	tunnel *proxy.Tunnel
+}
 
 func (s *Shop) recordOf(cluster string) *record {
 	s.mu.Lock()
@@ -25,8 +28,8 @@ func (s *Shop) recordOf(cluster string) *record {
 	return s.records[cluster]
 }
 
-func (r router) Route(proxy.Target, netip.Addr) (peers []proxy.Peer) {
-	for _, cluster := range []string{East, North} {
+func (r *router) Route(proxy.Target, netip.Addr) (peers []proxy.Peer) {
+	for _, cluster := range clusters {
 		if len(r.shop.recordOf(cluster).pods) > 0 {
 			peers = append(peers, proxy.Peer{Cluster: cluster, Addr: tunnelAddr(cluster)})
 		}
@@ -34,26 +37,33 @@ func (r router) Route(proxy.Target, netip.Addr) (peers []proxy.Peer) {
 	return peers
 }
 
-func (r router) Ejection(proxy.Target) proxy.Ejection {
+func (r *router) Ejection(proxy.Target) proxy.Ejection {
 	e := proxy.DefaultEjection()
 	e.Duration = cmp.Or(r.shop.Ejection, e.Duration)
+	if r.shop.NoOutliers {
+		e.Failures = 0
+	}
 	return e
 }
 
-func (r router) Wants(proxy.Target) bool { return !r.shop.Layer4 }
+func (r *router) Wants(proxy.Target) bool { return !r.shop.Layer4 }
 
-func (router) HasRules(proxy.Target) bool { return true }
+func (*router) HasRules(proxy.Target) bool { return true }
 
-func (r router) Rule(proxy.Target, *http.Request) *httprule.Rule { return &r.shop.Rule }
+func (r *router) Rule(proxy.Target, *http.Request) *httprule.Rule { return &r.shop.Rule }
 
-func (r router) Backends(to proxy.Target, _ *httprule.Rule, scope outlier.Scope, yield func(requests.Backend) bool) {
+func (r *router) Backends(to proxy.Target, _ *httprule.Rule, scope outlier.Scope, yield func(requests.Backend) bool) {
 	var all []requests.Backend
 	for _, peer := range r.Route(to, to.Client.Addr()) {
 		e := export{r.shop, r.shop.recordOf(peer.Cluster), peer, to}
+		links := e.Peers
+		if peer.Cluster == West {
+			links = nil
+		}
 		all = append(all, requests.Backend{
 			Target: to, Cluster: peer.Cluster, Export: e, Revision: e.record, Ready: len(e.record.pods), Affine: r.shop.Affine,
-			Rank: r.shop.Tunnel.Observe(to, peer.Cluster, scope, e.Peers).Rank(),
-			Down: slices.Contains(r.shop.Tunnel.Disconnected(DownAfter), peer.Cluster),
+			Rank: r.tunnel.Observe(to, peer.Cluster, scope, links).Rank(),
+			Down: slices.Contains(r.tunnel.Disconnected(DownAfter), peer.Cluster),
 		})
 	}
 	slices.SortStableFunc(all, func(a, b requests.Backend) int { return cmp.Compare(a.Rank, b.Rank) })

@@ -1,7 +1,7 @@
 // Package simshop runs real tunnels, HTTP and gRPC servers and their clients on a simulated network, in a synctest bubble.
 //
-// Clients are in west, and use one service that east and north export. They prefer east. The package takes the place of Kubernetes
-// and gossip: it keeps each cluster's endpoints, and tells west of a change after a delay.
+// Clients are in west, and use one service that east and north export. They prefer east, or west if that has Pods. The package
+// takes the place of Kubernetes and gossip: it keeps each cluster's endpoints, and tells west of a change after a delay.
 //
 // net/http's HTTP/2 client holds a mutex while it writes, and a goroutine that waits for a mutex stops the simulated clock. So the
 // servers' flow control windows are smaller than the network's, and no write blocks.
@@ -67,13 +67,17 @@ type Config struct {
 	Ejection time.Duration
 	// Rule applies to all requests. Only its timeouts and retries count.
 	Rule httprule.Rule
+	// NoOutliers is `outliers.failures: 0`.
+	NoOutliers bool
+	// HasTwoTunnels gives west a second tunnel Pod. Each connection gets one of them.
+	HasTwoTunnels bool
 }
 
 // Shop is one run. It ends with its test.
 type Shop struct {
 	Config
 	Network *simnet.Network
-	// Tunnel and Metrics are west's.
+	// Tunnel and Metrics are those of west's first tunnel Pod.
 	Tunnel  *proxy.Tunnel
 	Metrics *prometheus.Registry
 
@@ -98,7 +102,7 @@ type record struct{ pods []*Pod }
 func New(t *testing.T, c Config) *Shop {
 	s := &Shop{
 		Config: c, Network: simnet.New(c.Seed), Metrics: prometheus.NewRegistry(), t: t, ctx: t.Context(), rng: rand.New(rand.NewPCG(c.Seed, 0)),
-		ready: map[string][]*Pod{}, records: map[string]*record{East: {}, North: {}}, deliveries: map[uint64]int{},
+		ready: map[string][]*Pod{}, records: map[string]*record{West: {}, East: {}, North: {}}, deliveries: map[uint64]int{},
 	}
 	t.Cleanup(func() {
 		s.running.Wait()
@@ -111,6 +115,9 @@ func New(t *testing.T, c Config) *Shop {
 			s.Network.Change(West, cluster, func(p *simnet.Path) { p.Delay = c.Delay })
 		}
 		s.startTunnel(cluster, issue(t, ca, cluster))
+	}
+	if c.HasTwoTunnels {
+		s.startTunnel(West, issue(t, ca, West))
 	}
 	return s
 }
@@ -137,7 +144,7 @@ var (
 
 func (s *Shop) startTunnel(cluster string, id *trust.Identity) {
 	host, _ := s.newHost(cluster)
-	r := router{s}
+	r := &router{shop: s}
 	cfg := proxy.Config{
 		Identity: id, Router: r, Gate: gate{s, cluster}, Identifier: identifier{}, Port: host.Listen(tunnelAddr(cluster)),
 		Logger: slog.New(slog.DiscardHandler),
@@ -150,13 +157,17 @@ func (s *Shop) startTunnel(cluster string, id *trust.Identity) {
 		},
 	}
 	var perRequest *requests.Server
-	if cluster == West {
-		perRequest = requests.New(r, s.Metrics)
-		cfg.Requests = perRequest
+	isFirstInWest := cluster == West && s.Tunnel == nil
+	if isFirstInWest {
 		cfg.Registerer = s.Metrics
+	}
+	if cluster == West {
+		perRequest = requests.New(r, cfg.Registerer)
+		cfg.Requests = perRequest
 	}
 	tunnel, err := proxy.New(cfg)
 	require.NoError(s.t, err)
+	r.tunnel = tunnel
 	ended, end := context.WithCancel(context.Background())
 	s.running.Go(func() {
 		defer end()
@@ -165,7 +176,9 @@ func (s *Shop) startTunnel(cluster string, id *trust.Identity) {
 	if cluster != West {
 		return
 	}
-	s.Tunnel = tunnel
+	if isFirstInWest {
+		s.Tunnel = tunnel
+	}
 	perRequest.Tunnel = tunnel
 	s.running.Go(func() { perRequest.Run(s.ctx, ended, 0) })
 	for _, port := range []uint16{httpPort, grpcPort} {

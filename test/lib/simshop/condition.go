@@ -1,0 +1,64 @@
+package simshop
+
+import (
+	"context"
+	"net/http"
+	"strings"
+	"time"
+
+	"github.com/isthmus-dns/isthmus/internal/backoff"
+)
+
+// Condition is a partial fault of a Pod. The zero value is healthy.
+type Condition struct {
+	// Fails is the share of the requests that fail at once, among those whose path begins with Prefix.
+	Fails  float64
+	Prefix string
+	// Takes is added to each other request.
+	Takes time.Duration
+	// Capacity is in requests a second, or zero for any number. The others queue, and are processed even if their client has gone.
+	Capacity float64
+}
+
+// SetCondition applies to the requests that arrive from now on.
+func (p *Pod) SetCondition(c Condition) {
+	p.shop.mu.Lock()
+	defer p.shop.mu.Unlock()
+	p.condition = c
+}
+
+// admit returns whether a request fails under the Pod's condition, or else how long it takes.
+func (p *Pod) admit(path string) (fails bool, takes time.Duration) {
+	p.shop.mu.Lock()
+	defer p.shop.mu.Unlock()
+	c := p.condition
+	if c.Fails > 0 && strings.HasPrefix(path, c.Prefix) && p.shop.rng.Float64() < c.Fails {
+		return true, 0
+	}
+	if c.Capacity == 0 {
+		return false, c.Takes
+	}
+
+	queued := max(time.Until(p.busyUntil), 0) + time.Duration(float64(time.Second)/c.Capacity)
+	p.busyUntil = time.Now().Add(queued)
+	return false, c.Takes + queued
+}
+
+// DoDirectly is a request of a client in the Pod's own cluster, which does not use Isthmus. It reports whether it has succeeded.
+func (p *Pod) DoDirectly(timeout time.Duration) bool {
+	ctx, cancel := context.WithTimeout(p.shop.ctx, timeout)
+	defer cancel()
+	return p.work(ctx, "/shop/get", 0) == http.StatusOK
+}
+
+// work returns the status of a request that takes some time in a healthy Pod.
+func (p *Pod) work(ctx context.Context, path string, wait time.Duration) int {
+	fails, takes := p.admit(path)
+	switch {
+	case fails:
+		return http.StatusInternalServerError
+	case !backoff.Sleep(ctx, wait+takes):
+		return http.StatusGatewayTimeout
+	}
+	return http.StatusOK
+}
