@@ -14,11 +14,17 @@ type failure struct {
 	at      time.Time
 	event   sequence
 	weight  int
+	// unlikelyRun is the shortest run that the lasting failure rate does not explain, or zero.
+	unlikelyRun int
 }
 
-func (p *Port) recordFailure(now time.Time, a Attempt, outcome Outcome, settings Settings) (widest Scope, ejects bool) {
+func (p *Port) recordFailure(now time.Time, a Attempt, outcome Outcome, settings Settings) (widest Change, ejects bool) {
 	c := p.clusterOf(a.Cluster)
 	f := failure{Attempt: a, outcome: outcome, at: now, event: p.next(now), weight: 1}
+	if outcome != Refused {
+		f.unlikelyRun = p.runLength(now, a)
+	}
+
 	// Any failure counts for its own client. Evidence also raises a suspicion against the cluster, and a shared one counts for all.
 	isEvidence, isShared := true, true
 	switch outcome {
@@ -44,15 +50,19 @@ func (p *Port) recordFailure(now time.Time, a Attempt, outcome Outcome, settings
 		if !b.isEjected() {
 			continue
 		}
-		if !wasEjected && (!ejects || scope.includes(widest)) {
-			widest, ejects = scope, true
+		if !wasEjected && (!ejects || scope.includes(widest.Scope)) {
+			widest, ejects = Change{Scope: scope, Failures: b.attempts}, true
 		}
 		if isEvidence {
 			p.suspectCluster(c, scope, f)
 		}
 	}
 	if ejects {
-		c.excuseOthers(f.Scope, widest)
+		c.excuseOthers(f.Scope, widest.Scope)
+		p.retractRun(a.Cluster, widest.Failures)
+	}
+	if ejects && c.suspect != nil && !widest.Scope.Server.IsValid() {
+		p.withdrawFrom(a.Cluster)
 	}
 	return widest, ejects
 }

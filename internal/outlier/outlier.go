@@ -4,6 +4,10 @@
 // does. Both blame the server. Here the alternative is a remote cluster, so an ejection covers only what its failures have in common:
 // the same client, path or server, any combination of these, or else the whole cluster. Each such [Scope] has its own breaker.
 //
+// Requests also have results: the recent failure rate of each cluster, and how busy its servers are. Failures that come without
+// a run shift a share of the requests to a cluster that is clearly better, and the reports read the same figures. rate.go has the
+// statistics, results.go what counts, and shift.go the shares.
+//
 // The package is pure: it has no clock, lock or goroutine. Package proxy keeps a [Port] for each port of each service.
 package outlier
 
@@ -49,6 +53,7 @@ const (
 // Port has the history of one port of a service. The zero value is ready for use.
 type Port struct {
 	clusters map[string]*cluster // those with a breaker
+	results  map[string]*results // by cluster
 	last     sequence
 	usedAt   time.Time
 	// lastSuccess is in any cluster. It is zero before the first.
@@ -94,7 +99,13 @@ type Attempt struct {
 	Scope
 	Cluster string
 	began   sequence
+	beganAt time.Time
+	// isWaiting is set while it counts towards the load of its server.
+	isWaiting bool
 }
+
+// isRequest reports whether the attempt has results. A connection has no path.
+func (a Attempt) isRequest() bool { return a.Path != 0 }
 
 func (p *Port) next(now time.Time) sequence {
 	p.usedAt = now
@@ -119,14 +130,18 @@ func (p *Port) Avoids(now time.Time, name string, attempt Scope) bool {
 
 // Begin starts an attempt. It becomes the trial of each ejection that is due, and the other attempts stay away. Call End once.
 func (p *Port) Begin(now time.Time, name string, scope Scope) Attempt {
-	a := Attempt{Scope: scope, Cluster: name, began: p.next(now)}
+	a := Attempt{Scope: scope, Cluster: name, began: p.next(now), beganAt: now}
 	p.claimTrials(now, a)
 	return a
 }
 
-// Reach returns the attempt with the server that it has got.
+// Reach returns the attempt with the server that it has got. Call it at most once.
 func (p *Port) Reach(now time.Time, a Attempt, server netip.AddrPort) Attempt {
 	a.Server = server
+	a.isWaiting = a.isRequest() && server.IsValid()
+	if a.isWaiting {
+		p.resultsOf(a.Cluster).serverAt(server).waiting++
+	}
 	p.claimTrials(now, a)
 	return a
 }
@@ -144,16 +159,31 @@ func (p *Port) claimTrials(now time.Time, a Attempt) {
 	}
 }
 
-// End records how an attempt has ended. It returns the widest scope that was newly ejected, if there is one.
-func (p *Port) End(now time.Time, a Attempt, outcome Outcome, settings Settings) (ejected Scope, ok bool) {
+// Change is an ejection that has begun or ended. Of several, it is the widest.
+type Change struct {
+	Scope Scope
+	// Failures is the length of the run that has begun it. It is zero for one that has ended.
+	Failures int
+}
+
+// End records how an attempt has ended. It returns the change that this has caused, if there is one.
+func (p *Port) End(now time.Time, a Attempt, outcome Outcome, settings Settings) (change Change, ok bool) {
+	if a.isRequest() {
+		p.recordResult(now, a, outcome)
+	}
+
 	switch {
 	case settings.Failures == 0:
 		clear(p.clusters)
+		for _, r := range p.results {
+			r.shifts, r.comeback = nil, comeback{}
+		}
 	case outcome == Succeeded:
-		p.recordSuccess(now, a)
+		change, ok = p.recordSuccess(now, a)
 	case outcome != Unknown:
-		ejected, ok = p.recordFailure(now, a, outcome, settings)
+		change, ok = p.recordFailure(now, a, outcome, settings)
 	}
+
 	if outcome == Succeeded {
 		p.lastSuccess = a
 	}
@@ -165,7 +195,7 @@ func (p *Port) End(now time.Time, a Attempt, outcome Outcome, settings Settings)
 			s.isConfirmed = true
 		}
 	}
-	return ejected, ok
+	return change, ok
 }
 
 // releaseTrials makes the next attempt the trial where this one has not decided it.
@@ -179,33 +209,55 @@ func (c *cluster) releaseTrials(a Attempt) {
 
 // recordSuccess ends the failures in a row. It ends an ejection only if the attempt is younger: a cluster that rejects all new
 // requests may still complete its long polls.
-func (p *Port) recordSuccess(now time.Time, a Attempt) {
+func (p *Port) recordSuccess(now time.Time, a Attempt) (widest Change, ends bool) {
 	c := p.clusters[a.Cluster]
 	if c == nil {
-		return
+		return Change{}, false
 	}
 	c.lastSuccess = p.next(now)
 	c.timeouts = timeouts{}
 	if c.suspect != nil && c.suspect.since < a.began {
 		c.suspect = nil
 	}
-	if whole := c.breakers[Scope{}]; whole != nil && whole.isEjected() && whole.ejectedAt < a.began {
-		clear(c.breakers) // the cluster's outage explains all narrower failures
-	}
+
 	for scope := range a.enclosing {
-		if b := c.breakers[scope]; b != nil && (!b.isEjected() || b.ejectedAt < a.began) {
-			delete(c.breakers, scope)
+		b := c.breakers[scope]
+		if b == nil || b.isEjected() && b.ejectedAt > a.began {
+			continue
 		}
+		if b.isEjected() && (!ends || scope.includes(widest.Scope)) {
+			widest, ends = Change{Scope: scope}, true
+		}
+		delete(c.breakers, scope)
 	}
-	if len(c.breakers) == 0 {
+	if ends {
+		p.beginComeback(now, a.Cluster, widest.Scope)
+	}
+
+	isWhole := ends && widest.Scope == Scope{} // the cluster's outage explains all narrower failures
+	if isWhole || len(c.breakers) == 0 {
 		delete(p.clusters, a.Cluster)
 	}
+	return widest, ends
+}
+
+// Accept records that a probe has connected to a cluster's servers, which disproves their refusals.
+func (p *Port) Accept(now time.Time, cluster string) {
+	if c := p.clusters[cluster]; c != nil && c.suspect != nil && c.suspect.Refuses {
+		delete(p.clusters, cluster)
+		p.beginComeback(now, cluster, Scope{})
+	}
+}
+
+func (p *Port) isFailing(cluster string) bool {
+	c := p.clusters[cluster]
+	return c != nil && c.suspect != nil && c.suspect.isConfirmed
 }
 
 // Failing yields the clusters that are to be reported as ejected. Those that fail only for some clients, paths or servers are not.
 func (p *Port) Failing(yield func(string, Report) bool) {
 	for name, c := range p.clusters {
-		if c.suspect != nil && c.suspect.isConfirmed && !yield(name, c.suspect.Report) {
+		if p.isFailing(name) && !yield(name, c.suspect.Report) {
 			return
 		}
 	}
@@ -225,5 +277,6 @@ func (p *Port) Forget(now time.Time) (isUnused bool) {
 			delete(p.clusters, name)
 		}
 	}
-	return len(p.clusters) == 0 && now.Sub(p.usedAt) > successMemory
+	p.forgetResults(now)
+	return len(p.clusters) == 0 && len(p.results) == 0 && now.Sub(p.usedAt) > successMemory
 }

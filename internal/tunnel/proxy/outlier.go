@@ -23,8 +23,8 @@ func DefaultEjection() Ejection { return Ejection{Failures: 5, Duration: 10 * ti
 // others, so the last one is never lost.
 type outliers struct {
 	settings func(Target) Ejection
-	// onEject is called for each new ejection, and onChange when a cluster as a whole begins or ceases to fail. The lock is held.
-	onEject  func(service, cluster string, scope outlier.Scope)
+	// onEject is called when an ejection begins or ends, and onChange when a cluster as a whole begins or ceases to fail. The lock is held.
+	onEject  func(Attempt, outlier.Outcome, outlier.Change)
 	onChange func(service, cluster string, isFailing bool)
 
 	mu    sync.Mutex
@@ -45,6 +45,9 @@ func portOf(to Target) Target {
 
 // Attempt is a connection or request that tries a cluster. The zero value records nothing.
 type Attempt struct {
+	// Path is that of a request, for the log.
+	Path string
+
 	outliers *outliers
 	port     Target
 	attempt  outlier.Attempt
@@ -55,7 +58,7 @@ func (t *Tunnel) BeginAttempt(to Target, cluster string, scope outlier.Scope) At
 	o, port := &t.outliers, portOf(to)
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	return Attempt{o, port, o.historyOf(port).Begin(time.Now(), cluster, scope)}
+	return Attempt{outliers: o, port: port, attempt: o.historyOf(port).Begin(time.Now(), cluster, scope)}
 }
 
 func (o *outliers) historyOf(port Target) *portHistory {
@@ -117,8 +120,10 @@ func (a *Attempt) decide(outcomeOf func(*portHistory) outlier.Outcome) {
 	}
 	settings := outlier.Settings(o.settings(a.port))
 	a.inspect(func(h *portHistory) {
-		if scope, ok := h.End(time.Now(), a.attempt, outcomeOf(h), settings); ok {
-			o.onEject(a.port.Service, a.attempt.Cluster, scope)
+		outcome := outcomeOf(h)
+		change, hasChanged := h.End(time.Now(), a.attempt, outcome, settings)
+		if hasChanged {
+			o.onEject(*a, outcome, change)
 		}
 		o.reportChanges(a.port, h)
 	})

@@ -19,7 +19,6 @@ import (
 	"github.com/isthmus-dns/isthmus/gossip/trust"
 	"github.com/isthmus-dns/isthmus/internal/backoff"
 	"github.com/isthmus-dns/isthmus/internal/dial"
-	"github.com/isthmus-dns/isthmus/internal/outlier"
 	"github.com/isthmus-dns/isthmus/internal/tunnel/accesslog"
 	"github.com/isthmus-dns/isthmus/internal/tunnel/account"
 	"github.com/isthmus-dns/isthmus/internal/tunnel/link"
@@ -230,33 +229,6 @@ func (t *Tunnel) CutWhere(match func(cluster string) bool) { t.links.CutWhere(ma
 
 // LeaveRelay replaces the links through a relay, because one of its replicas is shutting down. Open connections continue.
 func (t *Tunnel) LeaveRelay(relay string) { t.links.RetireRelayed(relay) }
-
-// reportEjection counts and logs an ejection that covers less than a cluster. reportFailing does so for the whole.
-func (t *Tunnel) reportEjection(service, cluster string, scope outlier.Scope) {
-	var unit string
-	switch {
-	case scope.Server.IsValid():
-		unit = "server"
-	case scope.Path != 0:
-		unit = "path"
-	case scope.Client.IsValid():
-		unit = "client"
-	default:
-		return
-	}
-	t.metrics.partialEjections.WithLabelValues(service, cluster, unit).Inc()
-	t.log.Warn("partial ejection: one server, path or client keeps failing, so only its traffic moves", "service", service, "cluster", cluster, "scope", unit)
-}
-
-func (t *Tunnel) reportFailing(service, cluster string, isFailing bool) {
-	if !isFailing {
-		t.metrics.ejected.WithLabelValues(service, cluster).Dec()
-		return
-	}
-	t.metrics.ejected.WithLabelValues(service, cluster).Inc()
-	t.metrics.ejections.WithLabelValues(service, cluster).Inc()
-	t.log.Warn("cluster ejected: its servers keep failing, so others are tried first", "service", service, "cluster", cluster)
-}
 
 // Run serves remote clusters until ctx ends. Then it lets open connections finish, also those of local clients, and returns
 // when all are gone.

@@ -1,0 +1,150 @@
+package outlier_test
+
+import (
+	"math/rand/v2"
+	"slices"
+	"time"
+
+	"github.com/isthmus-dns/isthmus/internal/outlier"
+)
+
+// This file is a model of two tunnel Pods and their clusters. Unlike test/long/stress, it is deterministic and takes microseconds.
+
+const (
+	local         = "west"
+	clientTimeout = 2 * time.Second
+	faultBegins   = 10 * time.Second
+)
+
+// site is a cluster's servers during the fault.
+type site struct {
+	name  string
+	fails float64
+	// hangs makes the failures timeouts.
+	hangs bool
+	// only, if set, limits the failures to some requests.
+	only func(outlier.Scope) bool
+	// room is the share of the traffic that it can serve, or zero for all. The rest queues.
+	room      float64
+	busyUntil time.Time
+}
+
+// model has the settings of a run.
+type model struct {
+	perSecond float64
+	sites     []site // in the order of preference
+	// The fault lasts until repairedAt, and the run until length, both from its start.
+	repairedAt, length time.Duration
+	clients, paths     int
+	isAffine           bool
+}
+
+// sent is a request of a run.
+type sent struct {
+	outlier.Scope
+	at        time.Duration // since the start of the fault
+	cluster   string
+	hasFailed bool
+}
+
+type pendingResult struct {
+	at      time.Time
+	port    *port
+	attempt outlier.Attempt
+	outcome outlier.Outcome
+}
+
+func (m model) run(seed uint64) (all []sent) {
+	rng, ports, sites := rand.New(rand.NewPCG(seed, 0)), []*port{newPort(), newPort()}, slices.Clone(m.sites)
+	start := ports[0].now.Add(faultBegins)
+	var pending []pendingResult // sorted by time
+	forgotAt := ports[0].now
+
+	for now := ports[0].now; now.Sub(start) < m.length; now = now.Add(time.Duration(rng.ExpFloat64() / m.perSecond * float64(time.Second))) {
+		for len(pending) > 0 && pending[0].at.Before(now) {
+			r := pending[0]
+			r.port.End(r.at, r.attempt, r.outcome, r.port.settings)
+			pending = pending[1:]
+		}
+		if now.Sub(forgotAt) > time.Second {
+			forgotAt = now
+			ports[0].Forget(now)
+			ports[1].Forget(now)
+		}
+
+		p, client := ports[rng.IntN(2)], 1+rng.IntN(m.clients)
+		q := outlier.Request{Scope: scope(client, 1+rng.IntN(m.paths), 0), Ticket: rng.Float64(), IsAffine: m.isAffine}
+		server := 1 + rng.IntN(4)
+		if m.isAffine {
+			q.Ticket, server = (float64(client)-0.5)/float64(m.clients), client
+		}
+		to := chooseSite(p, now, sites, q)
+		attempt := p.Reach(now, p.Begin(now, to.name, q.Scope), scope(0, 0, server).Server)
+
+		isFaulty := now.After(start) && now.Sub(start) < m.repairedAt
+		outcome, took := to.serve(now, attempt.Scope, isFaulty, m.perSecond, rng)
+		result := pendingResult{now.Add(took), p, attempt, outcome}
+		i, _ := slices.BinarySearchFunc(pending, result, func(a, b pendingResult) int { return a.at.Compare(b.at) })
+		pending = slices.Insert(pending, i, result)
+		all = append(all, sent{q.Scope, now.Sub(start), to.name, outcome != outlier.Succeeded})
+	}
+	return all
+}
+
+// chooseSite does what package requests does.
+func chooseSite(p *port, now time.Time, sites []site, q outlier.Request) *site {
+	var first *site
+	for i := range sites {
+		s := &sites[i]
+		switch {
+		case p.Avoids(now, s.name, q.Scope):
+		case first == nil && !p.IsShifting(now, s.name):
+			return s
+		case first == nil:
+			first = s
+		case p.Shifts(now, first.name, s.name, q):
+			return s
+		}
+	}
+	if first == nil {
+		return &sites[0]
+	}
+	return first
+}
+
+func (s *site) serve(now time.Time, q outlier.Scope, isFaulty bool, perSecond float64, rng *rand.Rand) (outlier.Outcome, time.Duration) {
+	took := 10 * time.Millisecond
+	if s.room > 0 {
+		took = max(s.busyUntil.Sub(now), 0) + time.Duration(float64(time.Second)/(s.room*perSecond))
+		s.busyUntil = now.Add(took)
+	}
+
+	fails := isFaulty && rng.Float64() < s.fails && (s.only == nil || s.only(q))
+	switch {
+	case took > clientTimeout, fails && s.hangs:
+		return outlier.TimedOut, clientTimeout
+	case fails:
+		return outlier.Failed, took
+	}
+	return outlier.Succeeded, took
+}
+
+// percent returns the share of the requests from 30 s into the fault that match, as a mean over seeds.
+func (m model) percent(seeds int, matches func(sent) bool) float64 {
+	count, total := 0, 0
+	for seed := range uint64(seeds) {
+		for _, s := range m.run(seed) {
+			if s.at < 30*time.Second {
+				continue
+			}
+			total++
+			if matches(s) {
+				count++
+			}
+		}
+	}
+	return 100 * float64(count) / float64(total)
+}
+
+func hasFailed(s sent) bool { return s.hasFailed }
+func hasMoved(s sent) bool  { return s.cluster != local }

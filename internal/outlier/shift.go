@@ -1,0 +1,219 @@
+package outlier
+
+import (
+	"math"
+	"time"
+)
+
+// This file moves a share of a cluster's requests to another one, while that is clearly better. A fixed threshold would move them
+// for nothing if all clusters fail alike, and would flood a small standby.
+
+const (
+	stepInterval = time.Second
+	// trialShare finds out how another cluster does. What remains beyond maxShare notices the repair.
+	trialShare, maxShare = 0.1, 0.9
+	// A share reaches its maximum in 8 steps, and is back in 18.
+	growthStep, returnStep = 0.1, 0.05
+	// ceilingStep raises the share that a cluster has proved to bear, by a fifth in 100 s.
+	ceilingStep = 0.002
+)
+
+// Request is one that may shift.
+type Request struct {
+	Scope
+	// Ticket is below 1. A request moves if it is within the share, so a client that always has the same one moves whole.
+	Ticket float64
+	// IsAffine reports that the client has such a ticket.
+	IsAffine bool
+}
+
+// kind says whether a request has the client and the path that most failures have. Each kind moves only while its own requests fail.
+type kind int
+
+const (
+	ofCulpritClient kind = 1 << iota
+	ofCulpritPath
+	kinds // their number
+)
+
+func (r *results) kindOf(s Scope) (k kind) {
+	if s.Client == r.client.value {
+		k |= ofCulpritClient
+	}
+	if s.Path == r.path.value {
+		k |= ofCulpritPath
+	}
+	return k
+}
+
+// fails reports whether requests of a kind have a reason to leave the cluster. One server is none, because requests prefer the
+// others. It stands for the cluster if those get no request: they are ejected, or all clients are affine to this one.
+func (r *results) fails(now time.Time, k kind) bool {
+	const aloneFor = 5 * time.Second
+	hasOtherServers := r.server.value.IsValid() && r.server.ledAt.Sub(r.server.aloneSince) < aloneFor
+	isOneServer := hasOtherServers && r.server.explains(now)
+	isOtherClient := k&ofCulpritClient == 0 && r.client.explains(now)
+	isOtherPath := k&ofCulpritPath == 0 && r.path.explains(now)
+	return r.all.at(now).isDegraded() && !isOneServer && !isOtherClient && !isOtherPath
+}
+
+// shift is what one cluster sends to another.
+type shift struct {
+	shares [kinds]float64
+	// ceiling bounds the shares. It falls when they have overloaded the other cluster, as TCP's slow start threshold does.
+	ceiling           float64
+	steppedAt, grewAt time.Time
+	// since is when a share has exceeded the trial, or zero.
+	since time.Time
+	// usedAt is when a request has last moved, or else when the shares were last zero.
+	usedAt time.Time
+}
+
+// IsShifting reports whether Shifts may be true for any request. It is false for a healthy cluster.
+func (p *Port) IsShifting(now time.Time, cluster string) bool {
+	r := p.results[cluster]
+	if r == nil {
+		return false
+	}
+	return len(r.shifts) > 0 || r.comeback.share(now) > 0 || r.all.at(now).isDegraded()
+}
+
+// Shifts reports whether a request should go to another cluster than its first choice. Ask for the usable ones in their order. All
+// get the same tickets, so a later cluster only takes what the earlier ones leave.
+func (p *Port) Shifts(now time.Time, from, to string, q Request) bool {
+	own, other := p.resultsOf(from), p.resultsOf(to)
+	if own.comeback.keepsAway(now, q) && !other.all.at(now).isDegraded() {
+		return true
+	}
+
+	s := own.shifts[to]
+	if s == nil {
+		s = &shift{ceiling: maxShare}
+		if own.shifts == nil {
+			own.shifts = map[string]*shift{}
+		}
+		own.shifts[to] = s
+	}
+	if now.Sub(s.steppedAt) >= stepInterval {
+		s.step(now, own, other)
+	}
+
+	ticket := q.Ticket
+	if q.IsAffine { // otherwise some clients would never move
+		ticket *= maxShare
+	}
+	moves := ticket < s.shares[own.kindOf(q.Scope)]
+	if moves {
+		s.usedAt = now
+		own.departures.add(now)
+	}
+	return moves
+}
+
+// step compares the clusters, and changes the shares.
+func (s *shift) step(now time.Time, own, other *results) {
+	before := s.largest()
+	if before == 0 {
+		s.usedAt = now
+	}
+
+	here, there := own.all.at(now), other.all.at(now)
+	isPromising := there.mean() < here.mean()/2
+	// Until a request of the last step is answered, a queue may be growing there.
+	isProven := there.atMost() < here.mean() && other.answered.After(s.grewAt)
+	// With few requests, or a few affine clients, the trial must be larger to get any result.
+	isTooSmall := now.Sub(s.usedAt) > 2*stepInterval
+	steps := now.Sub(s.steppedAt).Seconds() / stepInterval.Seconds()
+
+	for k := range kinds {
+		share := &s.shares[k]
+		switch {
+		case !own.fails(now, k):
+			*share -= returnStep * steps
+		case !isPromising:
+			*share = *share*math.Pow(0.5, steps) - 0.01
+		case isProven || isTooSmall:
+			*share += growthStep
+		default:
+			*share = max(*share, trialShare)
+		}
+		*share = min(max(*share, 0), s.ceiling)
+	}
+
+	after := s.largest()
+	switch {
+	case after == 0:
+		s.since = time.Time{}
+	case after > before:
+		s.grewAt = now
+	}
+	if isProven && after > trialShare && s.since.IsZero() {
+		s.since = now
+	}
+	s.ceiling = min(s.ceiling+ceilingStep*steps, maxShare)
+	s.steppedAt = now
+}
+
+func (s *shift) largest() (share float64) {
+	for _, one := range s.shares {
+		share = max(share, one)
+	}
+	return share
+}
+
+// remaining returns the largest share, less what would have returned if requests had come.
+func (s *shift) remaining(now time.Time) float64 {
+	missedSteps := math.Floor(now.Sub(s.steppedAt).Seconds() / stepInterval.Seconds())
+	return max(s.largest()-returnStep*missedSteps, 0)
+}
+
+func (s *shift) isOver(now time.Time, own *results) bool {
+	return s.remaining(now) == 0 && !own.all.at(now).isDegraded()
+}
+
+// shiftedSince returns when more than a trial began to leave a cluster, or zero if all is back.
+func (r *results) shiftedSince(now time.Time) (since time.Time) {
+	for _, s := range r.shifts {
+		isActive := !s.since.IsZero() && s.remaining(now) > 0
+		if isActive && (since.IsZero() || s.since.Before(since)) {
+			since = s.since
+		}
+	}
+	return since
+}
+
+// withdrawFrom ends the shifts to a cluster that has been ejected. They may have overloaded it, so they grow to only half as much again.
+func (p *Port) withdrawFrom(cluster string) {
+	for _, r := range p.results {
+		if s := r.shifts[cluster]; s != nil && s.largest() > 0 {
+			s.ceiling = max(s.largest()/2, trialShare)
+			s.shares = [kinds]float64{}
+		}
+	}
+}
+
+// comeback brings requests back in steps after an ejection. One successful trial does not show that a cluster bears all of them.
+type comeback struct {
+	scope Scope
+	began time.Time
+}
+
+// share returns how much still stays away.
+func (c comeback) share(now time.Time) float64 {
+	return max(maxShare-returnStep*now.Sub(c.began).Seconds()/stepInterval.Seconds(), 0)
+}
+
+func (c comeback) keepsAway(now time.Time, q Request) bool {
+	return c.scope.includes(q.Scope) && q.Ticket < c.share(now)
+}
+
+// beginComeback is for an ejection that has ended. That of a wider scope goes on.
+func (p *Port) beginComeback(now time.Time, cluster string, scope Scope) {
+	r := p.results[cluster]
+	if r == nil || scope.Server.IsValid() {
+		return
+	}
+	if r.comeback.share(now) == 0 || scope.includes(r.comeback.scope) {
+		r.comeback = comeback{scope, now}
+	}
+}

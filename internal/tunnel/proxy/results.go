@@ -1,0 +1,81 @@
+package proxy
+
+import (
+	"net/netip"
+	"time"
+
+	"github.com/isthmus-dns/isthmus/internal/outlier"
+)
+
+// Results gives the results of requests their lock and their clock. Its methods are those of outlier.Port.
+type Results struct{ outliers *outliers }
+
+// Results returns those of all ports.
+func (t *Tunnel) Results() Results { return Results{&t.outliers} }
+
+// lock returns the history of a port. Call unlock afterwards.
+func (r Results) lock(to Target) *portHistory {
+	r.outliers.mu.Lock()
+	return r.outliers.historyOf(portOf(to))
+}
+
+func (r Results) unlock() { r.outliers.mu.Unlock() }
+
+// IsShifting reports whether any requests may leave a cluster.
+func (r Results) IsShifting(to Target, cluster string) bool {
+	h := r.lock(to)
+	isShifting := h.IsShifting(time.Now(), cluster)
+	r.unlock()
+	return isShifting && r.outliers.settings(portOf(to)).Failures > 0
+}
+
+// Shifts reports whether a request should go to another cluster than its first choice.
+func (r Results) Shifts(to Target, first, other string, q outlier.Request) bool {
+	h := r.lock(to)
+	defer r.unlock()
+	return h.Shifts(time.Now(), first, other, q)
+}
+
+// Load returns how busy a server is.
+func (r Results) Load(to Target, cluster string, server netip.AddrPort) float64 {
+	h := r.lock(to)
+	defer r.unlock()
+	return h.Load(time.Now(), cluster, server)
+}
+
+// Respond records what a client has got, and reports whether that was an error.
+func (r Results) Respond(to Target, cluster string, outcome outlier.Outcome, waited time.Duration) bool {
+	h := r.lock(to)
+	defer r.unlock()
+	return h.Respond(time.Now(), cluster, outcome, waited)
+}
+
+// Overflow records a request that has found a cluster at its limit.
+func (r Results) Overflow(to Target, cluster string) {
+	h := r.lock(to)
+	defer r.unlock()
+	h.Overflow(time.Now(), cluster)
+}
+
+// Accept records that a probe has connected to a cluster's servers.
+func (r Results) Accept(to Target, cluster string) {
+	r.outliers.mu.Lock()
+	defer r.unlock()
+	if h := r.outliers.ports[portOf(to)]; h != nil {
+		h.Accept(time.Now(), cluster)
+		r.outliers.reportChanges(portOf(to), h)
+	}
+}
+
+// All returns the results of the ports that have had recent requests, by cluster.
+func (r Results) All() map[Target]map[string]outlier.Result {
+	r.outliers.mu.Lock()
+	defer r.unlock()
+	all, now := map[Target]map[string]outlier.Result{}, time.Now()
+	for port, h := range r.outliers.ports {
+		if byCluster := h.Results(now); len(byCluster) > 0 {
+			all[port] = byCluster
+		}
+	}
+	return all
+}
