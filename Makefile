@@ -225,8 +225,8 @@ soak: build kube tools ## run the property, simulation, crash, reload and Knot t
 
 SEEDS ?= 10000
 
-stress: ## simulate the tunnel under random clients and faults for SEEDS (10000) seeds: 25 minutes
-	GOGC=400 $(GO) test -count=1 -timeout 3h ./test/long/stress/ -seeds $(SEEDS)
+stress: ## simulate the tunnel under random clients and faults for SEEDS (10000) seeds, and partial failures: 35 minutes
+	GOGC=400 $(GO) test -count=1 -timeout 3h ./test/long/stress/ -seeds $(SEEDS) -partial-seeds 32
 
 # Two packages at once. Status 255 stops xargs.
 fuzz: ## fuzz each decoder for FUZZTIME (30s); FUZZ_COVER=module compiles less, for short runs

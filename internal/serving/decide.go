@@ -178,6 +178,7 @@ func (d *decision) backendOf(x *Exports, i int, b Backend) Backend {
 	e := &x.All[i]
 	b.Cluster, b.Export, b.Index = e.Candidate.Cluster, e, i
 	b.Ready, b.Path, b.Affine = e.Ready, e.Forwarding, x.Affine
+	b.Splits = b.Splits && !e.Candidate.Spare
 	b.Obstacle = d.recordedObstacle(x, &b)
 	if b.Obstacle.Rank() == RankNever {
 		return b

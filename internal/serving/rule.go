@@ -19,6 +19,7 @@ func (d *decision) addRule(x *Exports, own Backend) {
 		}
 		exports, b := d.resolveDestination(x, own, to)
 		b.Pinned = to.Cluster != "" || to.Region != ""
+		b.Splits = (to.Local || !b.Pinned) && exports.maySplit()
 		before := len(d.Backends)
 		if exports != nil {
 			d.addLeg(exports, b, to.Weight, func(e *Export) bool { return to.Selects(e.Candidate.Cluster, e.Candidate.Locality.Region) })
@@ -45,6 +46,7 @@ func (d *decision) addFallbacks(x *Exports, own Backend, all []httprule.Destinat
 			continue
 		}
 		if exports, b := d.resolveDestination(x, own, to); exports != nil {
+			b.Splits = exports.maySplit()
 			d.addLeg(exports, b, 0, func(e *Export) bool { return !exports.IsLocal(e) })
 			weights = append(weights, to.Weight)
 		}

@@ -150,6 +150,12 @@ func (x *Exports) HasPriorities() bool {
 	return slices.ContainsFunc(x.All, func(e Export) bool { return e.Candidate.Priority != x.All[0].Candidate.Priority })
 }
 
+// maySplit reports whether requests may be served in several clusters at once. Priorities and a failover delay suggest one writer.
+func (x *Exports) maySplit() bool {
+	hasDelay := func(e Export) bool { return e.Service.FailoverSettings().Delay > 0 }
+	return x != nil && !x.HasPriorities() && !slices.ContainsFunc(x.All, hasDelay)
+}
+
 // HasPort reports whether the export has a port.
 func (e *Export) HasPort(port Port) bool {
 	return port == Port{} || slices.ContainsFunc(e.Service.Ports, func(p discovery.Port) bool { return PortOf(p) == port })

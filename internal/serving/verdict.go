@@ -34,6 +34,9 @@ type Backend struct {
 	Standby bool
 	// Holds reports that its failover delay keeps clients from other backends, whatever the tunnel has seen.
 	Holds bool
+	// Splits reports that a request may go to another backend of its target that splits, because this one is full or fails more. It
+	// is false for a drained one, past a rule's pin, and for a service that may have one writer.
+	Splits bool
 	// Export is Exports.All[Index] of its target. It is nil for an importer's own Pods, and with NotExported.
 	Export *Export
 	Index  int

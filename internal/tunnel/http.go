@@ -23,6 +23,7 @@ func (s *Server) serveHTTP(ctx context.Context) error {
 	mux.Handle("GET /clients", s.restrictReport(serveRows(s.process.Clients)))
 	mux.Handle("GET /identity-gaps", s.restrictReport(serveRows(s.process.IdentityGaps)))
 	mux.Handle("GET /faults", s.restrictReport(serveRows(s.process.Faults)))
+	mux.Handle("GET /results", s.restrictReport(serveRows(s.process.Results)))
 	mux.HandleFunc("POST /probes", s.serveProbes)
 	mux.HandleFunc("GET /debug/pprof/{name}", httpserver.ServeProfile)
 	mux.HandleFunc("GET /healthz", s.serveHealth)

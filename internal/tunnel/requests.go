@@ -8,6 +8,7 @@ import (
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/discovery/answer"
 	"github.com/isthmus-dns/isthmus/discovery/locality"
+	"github.com/isthmus-dns/isthmus/internal/access"
 	"github.com/isthmus-dns/isthmus/internal/httprule"
 	"github.com/isthmus-dns/isthmus/internal/outlier"
 	"github.com/isthmus-dns/isthmus/internal/route"
@@ -47,6 +48,7 @@ func (r router) Backends(to proxy.Target, rule *httprule.Rule, scope outlier.Sco
 		backend := requests.Backend{
 			Target: targetOf(b), Cluster: b.Cluster, Export: &export{r, b, to.Client}, Revision: b.Export.Service, Ready: int(b.Ready),
 			Rank: b.Rank(), Pinned: b.Pinned, Affine: isAffine(b), Standby: b.Standby, Down: r.isDown(b),
+			Splits: b.Splits,
 		}
 		backend.Target.Client = to.Client
 		if !yield(backend) {
@@ -78,6 +80,11 @@ func (e *export) Peers() []proxy.Peer { return e.router.peersOf(e.backend) }
 
 func (e *export) Tolerates() locality.Tolerated {
 	return e.router.decider.Policy(e.backend.Target.Service).Outliers().Tolerates
+}
+
+func (e *export) Admits(c access.Client) bool {
+	c.Cluster = e.router.Viewer().Cluster
+	return e.backend.Export.Service.Policy(e.backend.Cluster).Decide(c).Admits()
 }
 
 // Servers returns what the exporter's gate chooses from. Behind a ClusterIP or a gateway, servers cannot be told apart.

@@ -27,6 +27,7 @@ type attempt struct {
 	backend  Backend
 	demand   demand
 	began    time.Time
+	slot     slot
 	upstream lease
 	outlier  proxy.Attempt
 	outcome  outlier.Outcome
@@ -210,6 +211,26 @@ func (a *attempt) judge() outlier.Outcome {
 	}
 	return outlier.Failed
 }
+
+// outcomeForClient says whether the client of a final attempt has got an error. Unlike judge, it does not ask who is to blame.
+func (a *attempt) outcomeForClient() outlier.Outcome {
+	isLost := a.err != nil && a.status >= http.StatusInternalServerError && !errors.Is(a.err, errStale)
+	if isLost && a.outcome != outlier.TimedOut {
+		return outlier.Failed
+	}
+	return a.outcome
+}
+
+// outcomeOfFailure is outcomeForClient for a request that has got no connection. A denial or a 429 is no error of the service.
+func outcomeOfFailure(err error) outlier.Outcome {
+	if status, _ := classify(err); status >= http.StatusInternalServerError {
+		return outlier.Failed
+	}
+	return outlier.Unknown
+}
+
+// releaseSlot ends the attempt's wait for a response.
+func (a *attempt) releaseSlot() { a.capacity.release(a.slot) }
 
 // isTolerated reports whether the service's settings say that an error response is no failure.
 func (a *attempt) isTolerated() bool {

@@ -61,8 +61,13 @@ func TestClientReturnsAfterEjection(t *testing.T) {
 		time.Sleep(s.Ejection - 100*time.Millisecond)
 		require.Equal(t, "north", c.Do(simshop.Request{}).Cluster())
 		time.Sleep(100 * time.Millisecond)
-		require.Equal(t, map[string]int{"east": 10}, c.Count(10, simshop.Request{}))
+		require.Equal(t, "east", c.Do(simshop.Request{}).Cluster(), "the trial")
 		require.Empty(t, reported(s))
+
+		time.Sleep(7 * time.Second)
+		require.InDelta(t, 50, c.Count(100, simshop.Request{})["east"], 35, "the others return in steps")
+		time.Sleep(11 * time.Second)
+		require.Equal(t, map[string]int{"east": 10}, c.Count(10, simshop.Request{}))
 	})
 }
 

@@ -1,13 +1,11 @@
 package requests
 
 import (
-	"cmp"
 	"context"
-	"errors"
 	"fmt"
+	"math/rand/v2"
 	"net/http"
 	"net/netip"
-	"slices"
 	"time"
 
 	"github.com/isthmus-dns/isthmus/internal/backoff"
@@ -39,15 +37,24 @@ type exchange struct {
 
 	tried   []*upstream // the connections on which an attempt has failed
 	refused []place     // the backends that have given no connection
+	full    *Backend    // the first that had no room
+	ticket  float64     // see outlier.Request
 	retries int
-	cluster string // of the last attempt
-	status  int    // for the metrics
+
+	// target and cluster are those of the last attempt.
+	target  proxy.Target
+	cluster string
+	// status and outcome are what the client has got.
+	status  int
+	outcome outlier.Outcome
 }
 
 func (s *Server) serveRequest(w http.ResponseWriter, in *http.Request) {
 	c, began := in.Context().Value(clientKey{}).(*client), time.Now()
 	x := &exchange{Server: s, w: w, in: in, client: c, scope: outlier.Scope{Client: c.to.Client.Addr(), Path: outlier.PathOf(in.URL.Path)}}
-	defer func() { s.metrics.observe(c.to.Service, x.cluster, x.status, time.Since(began)) }()
+	x.ticket = rand.Float64()
+	x.target = c.to
+	defer func() { x.record(time.Since(began)) }()
 	size := len(in.RequestURI) + sizeOf(in.Header)
 	c.releaseHeader()
 	c.buffer.Add(size)
@@ -83,22 +90,38 @@ func (s *Server) serveRequest(w http.ResponseWriter, in *http.Request) {
 	x.run(ctx)
 }
 
+// record counts a request that has ended.
+func (x *exchange) record(took time.Duration) {
+	service := x.client.to.Service
+	x.metrics.observe(service, x.cluster, x.status, took)
+
+	isError := x.Tunnel.Results().Respond(x.target, x.cluster, x.outcome, took)
+	if isError {
+		x.metrics.errors.WithLabelValues(service, x.cluster).Inc()
+	}
+}
+
 // run makes attempts until one is final, and responds.
 func (x *exchange) run(ctx context.Context) {
 	for safe, asked := maxSafeRetries, x.rule.Retries.Attempts; ; x.retries++ {
 		a, err := x.connect(ctx)
 		if err != nil {
 			x.fail(err)
+			x.outcome = outcomeOfFailure(err)
 			return
 		}
 		a.send(ctx)
+		a.releaseSlot()
 		isSafe := a.unprocessed && safe > 0
 		isAsked := !isSafe && asked > 0 && a.isCoveredByRule()
 		// A request that no server has processed adds no load, so it needs no budget. One GOAWAY can return hundreds.
 		isAffordable := func() bool { return isSafe || x.budgets.spend(x.client.to.Service) }
 		wantsRetry := isSafe || isAsked
 		if !wantsRetry || ctx.Err() != nil || !x.body.takeBack(isAffordable) {
-			defer a.end()
+			defer func() {
+				a.end()
+				x.outcome = a.outcomeForClient()
+			}()
 			a.respond()
 			return
 		}
@@ -134,85 +157,14 @@ func (x *exchange) connect(ctx context.Context) (*attempt, error) {
 	}
 }
 
-// tryBackends tries each backend once. mayRecover reports that none has responded, and that one is worth waiting for.
-func (x *exchange) tryBackends(ctx context.Context) (_ *attempt, mayRecover bool, last error) {
-	hasResponded := false
-	var previous *attempt
-	for {
-		b, found := x.choose()
-		if !found {
-			return nil, mayRecover && !hasResponded, cmp.Or(last, errNoBackend)
-		}
-		x.cluster = b.Cluster
-		x.refused = append(x.refused, b.place())
-		a := &attempt{exchange: x, backend: b, began: time.Now(), outlier: x.Tunnel.BeginAttempt(b.Target, b.Cluster, x.scope)}
-		a.demand = demand{Backend: &a.backend, tried: x.tried, ejections: a}
-		if previous != nil && previous.backend.place() == b.place() { // it keeps waiting for the same
-			a.began = previous.began
-		}
-		previous = a
-		var err error
-		a.upstream, err = x.client.pool.get(ctx, &a.demand, x)
-		if err == nil || errors.Is(err, errRerouted) {
-			x.refused = x.refused[:len(x.refused)-1]
-		}
-		if err == nil {
-			return a, false, nil
-		}
-		if errors.Is(err, errRerouted) {
-			a.outlier.End(outlier.Unknown)
-			continue
-		}
-		err = a.failConnect(ctx, err)
-		if ctx.Err() != nil {
-			return nil, false, err
-		}
-		isUnreachable := errors.Is(err, proxy.ErrUnreachable)
-		mayRecover = mayRecover || isUnreachable && !isDown(x, b.place())
-		hasResponded = hasResponded || !isUnreachable
-		if last == nil || !errors.Is(err, proxy.ErrDenied) { // a client that any cluster allows should try again
-			last = err
-		}
-	}
-}
-
-// choose returns the first backend that has not refused the request. A retry prefers one that it has not tried, but only among equals:
-// one failure sends nothing to a cluster that an operator has switched off.
-func (x *exchange) choose() (best Backend, found bool) {
-	x.Backends(x.client.to, x.rule, x.scope, func(b Backend) bool {
-		if slices.Contains(x.refused, b.place()) {
-			return true
-		}
-		if found && (b.Rank != best.Rank || b.Standby != best.Standby) {
-			return false
-		}
-		wasTried := slices.ContainsFunc(x.tried, func(u *upstream) bool { return u.group.place == b.place() })
-		if !found || !wasTried {
-			best, found = b, true
-		}
-		return wasTried
-	})
-	return best, found
-}
-
-// hasAlternative implements routing.
-func (x *exchange) hasAlternative() bool {
-	b, found := x.choose()
-	return found && !b.Down
-}
-
-// lookUp implements routing.
-func (x *exchange) lookUp(at place) (current Backend, found bool) {
-	x.Backends(x.client.to, x.rule, x.scope, func(b Backend) bool {
-		current, found = b, b.place() == at
-		return !found
-	})
-	return current, found
-}
-
 // isEjected implements ejections.
 func (a *attempt) isEjected(server netip.AddrPort) bool {
 	return a.Tunnel.IsEjected(a.backend.Target, a.backend.Cluster, outlier.Scope{Client: a.scope.Client, Path: a.scope.Path, Server: server})
+}
+
+// loadOf implements ejections.
+func (a *attempt) loadOf(server netip.AddrPort) float64 {
+	return a.Tunnel.Results().Load(a.backend.Target, a.backend.Cluster, server)
 }
 
 // isEjectedForAllPaths implements ejections.

@@ -1,6 +1,7 @@
 package requests
 
 import (
+	"math"
 	"net/netip"
 	"slices"
 	"time"
@@ -10,6 +11,8 @@ const (
 	// HTTP/2 spreads over the servers, with a further connection after every spreadAfter requests, up to maxConns. If servers
 	// cannot be told apart, each connection gets a random one, so it takes spreadPerServer times as many.
 	spreadAfter, maxConns, spreadPerServer = 8, 12, 3
+	// choices is how many servers a request compares.
+	choices = 3
 	// safeIdle is how long an idle HTTP/1 connection is safe from a server that closes it. Gunicorn does so after 2 s.
 	safeIdle = time.Second
 	// maxIdle is below the 5 s after which Node.js and Apache do. They announce that in Keep-Alive, which clients do not get to see.
@@ -50,10 +53,11 @@ type group struct {
 	dialedAt time.Time
 }
 
-// ejections knows which servers are ejected for a request.
+// ejections knows which servers are ejected for a request, and how busy they are with the requests of all clients.
 type ejections interface {
 	isEjected(server netip.AddrPort) bool
 	isEjectedForAllPaths(server netip.AddrPort) bool
+	loadOf(server netip.AddrPort) float64
 }
 
 // demand is an attempt's request for a connection.
@@ -163,11 +167,37 @@ const (
 	saturated                 // one has reached its server's limit on streams
 )
 
-// reserve takes the suitable connections in turn. An expired one serves only until there is another.
+// leastBusy returns the index of the connection to try first. Comparing a few is nearly as good as comparing all (Mitzenmacher, "The
+// power of two choices"). Equal ones take turns.
+func (g *group) leastBusy(d *demand, now time.Time) int {
+	best, least, compared := g.requests, math.Inf(1), 0
+	if len(g.conns) < 2 || g.isAffine || !g.conns[0].isHTTP2() {
+		return best
+	}
+
+	for n := g.requests; n < g.requests+len(g.conns) && compared < choices && least > 0; n++ {
+		u := g.conns[n%len(g.conns)]
+		if g.isExpired(u, now) {
+			continue
+		}
+		load := float64(u.users.Load()) // all that is known behind a ClusterIP
+		if u.server.IsValid() {
+			load = d.loadOf(u.server)
+		}
+		if load < least {
+			best, least = n, load
+		}
+		compared++
+	}
+	return best
+}
+
+// reserve takes a suitable connection, beginning with the least busy one. An expired one serves only until there is another.
 func (g *group) reserve(d *demand, now time.Time) (_ *upstream, why availability) {
+	first := g.leastBusy(d, now)
 	for _, expired := range [...]bool{false, true} {
 		for n := range g.conns {
-			u := g.conns[(n+g.requests)%len(g.conns)]
+			u := g.conns[(first+n)%len(g.conns)]
 			switch {
 			case g.isExpired(u, now) != expired || !g.suits(u, d):
 			case u.reserve():
@@ -201,23 +231,36 @@ func (g *group) chooseServer(d *demand, servers []netip.AddrPort) (best netip.Ad
 	if g.isAffine && g.home.IsValid() && !d.avoidsServer(g.home) {
 		return g.home
 	}
-	bestCost := 0
+
+	bestCost, least, compared := math.MaxInt, 0.0, 0
 	for _, server := range servers {
-		cost := 0
-		switch {
-		case g.isAffine: // the first is the client's own
-		case server == g.lastFailed:
-			cost = 2
-		case slices.ContainsFunc(g.conns, func(u *upstream) bool { return u.server == server }):
-			cost = 1
-		}
-		if best.IsValid() && cost >= bestCost || d.avoidsServer(server) {
+		cost := g.costOf(server)
+		if cost > bestCost || d.avoidsServer(server) {
 			continue
 		}
-		best, bestCost = server, cost
-		if cost == 0 {
+		if g.isAffine { // the first is the client's own
+			return server
+		}
+
+		load := d.loadOf(server)
+		if cost < bestCost || load < least {
+			best, bestCost, least = server, cost, load
+		}
+		compared++
+		if bestCost == 0 && (least == 0 || compared >= choices) {
 			break
 		}
 	}
 	return best
+}
+
+// costOf ranks a server for a new connection: one that the client does not use yet is best.
+func (g *group) costOf(server netip.AddrPort) int {
+	switch {
+	case server == g.lastFailed:
+		return 2
+	case slices.ContainsFunc(g.conns, func(u *upstream) bool { return u.server == server }):
+		return 1
+	}
+	return 0
 }

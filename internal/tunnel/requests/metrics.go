@@ -9,6 +9,7 @@ import (
 type metrics struct {
 	seconds *prometheus.HistogramVec
 	retries *prometheus.CounterVec
+	errors  *prometheus.CounterVec
 }
 
 func newMetrics(r prometheus.Registerer) *metrics {
@@ -22,9 +23,13 @@ func newMetrics(r prometheus.Registerer) *metrics {
 			Name: "isthmus_tunnel_request_retries_total",
 			Help: "Attempts that failed in a cluster and were repeated.",
 		}, []string{"service", "cluster"}),
+		errors: prometheus.NewCounterVec(prometheus.CounterOpts{
+			Name: "isthmus_tunnel_request_errors_total",
+			Help: "Routed requests whose client got a 5xx or timed out, by the cluster of their last attempt. Denials, tolerated codes and abandoned long polls do not count.",
+		}, []string{"service", "cluster"}),
 	}
 	if r != nil {
-		r.MustRegister(m.seconds, m.retries)
+		r.MustRegister(m.seconds, m.retries, m.errors)
 	}
 	return m
 }

@@ -174,7 +174,8 @@ func TestRenewalAddsNoLatency(t *testing.T) {
 func TestServerClosesIdleConnection(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		s, pods := simulate(t, simshop.Config{Ejection: 1900 * time.Millisecond}, 1, simshop.Server{IdleTimeout: 2 * time.Second})
+		config := simshop.Config{Ejection: 1900 * time.Millisecond, HasOneWriter: true} // so that all requests return at once
+		s, pods := simulate(t, config, 1, simshop.Server{IdleTimeout: 2 * time.Second})
 		c := s.NewClient(simshop.HTTP1)
 		for pause := time.Duration(0); pause < 150*time.Millisecond; pause += 5 * time.Millisecond {
 			pods[0].SetFault(simshop.Errors)

@@ -289,6 +289,9 @@ func TestDeniedClient(t *testing.T) {
 		require.Equal(t, map[string]int{"403": 10}, s.client(webPod, s.virtual, http2).count(10, "/"))
 	}
 	require.Equal(t, "7", s.client(webPod, s.virtual, true).post("/", "", "Content-Type", "application/grpc"))
+
+	s.clusters["east"].Stop()
+	require.Equal(t, map[string]int{"403": 3}, s.client(webPod, s.virtual, false).count(3, "/"), "also while a cluster is down")
 }
 
 func TestSpanForEachAttempt(t *testing.T) {

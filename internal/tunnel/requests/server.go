@@ -3,9 +3,9 @@
 // net/http parses the request. A Router says where it may go, and it leaves on an ordinary stream of the tunnel, in the client's
 // version of HTTP. So the exporting cluster authorizes it as any connection, and needs to know nothing of this package.
 //
-// A request passes server.go, exchange.go (backends and retries), pool.go, group.go and dial.go (a connection to a server), attempt.go
-// (sending, and judging the result) and message.go (copying). client.go and upstream.go have the two connections, and frames.go their
-// keepalive.
+// A request passes server.go, exchange.go (retries), choose.go and capacity.go (a backend), pool.go, group.go and dial.go (a connection
+// to a server), attempt.go (sending, and judging the result) and message.go (copying). client.go and upstream.go have the two
+// connections, and frames.go their keepalive.
 package requests
 
 import (
@@ -64,8 +64,10 @@ type Backend struct {
 	Revision any
 	Ready    int // servers
 	Rank     serving.Rank
-	// Pinned, Affine and Standby are as in serving.Backend.
-	Pinned, Affine, Standby bool
+	// MaxRequests is how many may wait for each ready server, or zero for any number.
+	MaxRequests int
+	// Pinned, Affine, Standby and Splits are as in serving.Backend.
+	Pinned, Affine, Standby, Splits bool
 	// Down reports that its cluster has been unreachable for so long that no request waits for it.
 	Down bool
 }
@@ -78,6 +80,8 @@ type Export interface {
 	Servers() []netip.AddrPort
 	// Tolerates returns the error responses that do not count towards an ejection.
 	Tolerates() locality.Tolerated
+	// Admits reports whether the client rules in its record allow a local client.
+	Admits(access.Client) bool
 }
 
 // Tracer starts the span of an attempt, and may replace its header. end is nil for none. Its status is 0 without a response.
@@ -91,6 +95,7 @@ type Server struct {
 
 	metrics  *metrics
 	budgets  budgets
+	capacity capacity
 	incoming *listener
 	leaving  atomic.Bool
 	// stopped ends with the tunnel.

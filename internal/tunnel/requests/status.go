@@ -17,6 +17,7 @@ import (
 // The errors that the tunnel itself responds with, beside those of package proxy.
 var (
 	errNoBackend = errors.New("no cluster can serve it: run `isthmus explain`")
+	errFull      = errors.New("too many requests are waiting for its servers: scale them up, or raise isthmus.dev/max-requests")
 	errTimeout   = errors.New("the timeout of its VirtualService has passed")
 	errReset     = errors.New("the connection to the server was lost")
 	errStale     = errors.New("the server has closed a reused connection")

@@ -62,6 +62,7 @@ func (r *router) Backends(to proxy.Target, _ *httprule.Rule, scope outlier.Scope
 		}
 		all = append(all, requests.Backend{
 			Target: to, Cluster: peer.Cluster, Export: e, Revision: e.record, Ready: len(e.record.pods), Affine: r.shop.Affine,
+			Splits: !r.shop.HasOneWriter, MaxRequests: r.shop.MaxRequests[peer.Cluster],
 			Rank: r.tunnel.Observe(to, peer.Cluster, scope, links).Rank(),
 			Down: slices.Contains(r.tunnel.Disconnected(DownAfter), peer.Cluster),
 		})
@@ -81,6 +82,8 @@ type export struct {
 func (e export) Peers() []proxy.Peer { return []proxy.Peer{e.peer} }
 
 func (export) Tolerates() locality.Tolerated { return "" }
+
+func (export) Admits(access.Client) bool { return true }
 
 func (e export) Servers() []netip.AddrPort {
 	if e.shop.ClusterIP {

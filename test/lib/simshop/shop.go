@@ -69,6 +69,10 @@ type Config struct {
 	Rule httprule.Rule
 	// NoOutliers is `outliers.failures: 0`.
 	NoOutliers bool
+	// HasOneWriter stands for priorities or a failover delay.
+	HasOneWriter bool
+	// MaxRequests is isthmus.dev/max-requests, by cluster.
+	MaxRequests map[string]int
 	// HasTwoTunnels gives west a second tunnel Pod. Each connection gets one of them.
 	HasTwoTunnels bool
 }

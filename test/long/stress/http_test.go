@@ -15,6 +15,7 @@ import (
 	"time"
 
 	"github.com/isthmus-dns/isthmus/discovery/locality"
+	"github.com/isthmus-dns/isthmus/internal/access"
 	"github.com/isthmus-dns/isthmus/internal/httprule"
 	"github.com/isthmus-dns/isthmus/internal/outlier"
 	"github.com/isthmus-dns/isthmus/internal/tunnel/proxy"
@@ -60,6 +61,7 @@ type export struct{ peer proxy.Peer }
 
 func (e export) Peers() []proxy.Peer         { return []proxy.Peer{e.peer} }
 func (export) Tolerates() locality.Tolerated { return "" }
+func (export) Admits(access.Client) bool     { return true }
 func (export) Servers() []netip.AddrPort     { return nil }
 
 // serveHTTP is serve for requests, whose bodies begin with the header.

@@ -5,6 +5,7 @@ import (
 	"flag"
 	"fmt"
 	"maps"
+	"math"
 	"math/rand/v2"
 	"slices"
 	"strings"
@@ -72,8 +73,9 @@ func TestPartialFailures(t *testing.T) {
 			t.Log(s.name, strings.Join(texts, "; "))
 			for _, want := range s.targets {
 				require.Contains(t, means, want.figure)
-				isMet := means[want.figure] >= want.least && means[want.figure] <= want.most
-				assert.True(t, isMet || *requestRate < 50, "%s: want %g to %g, got %.2f", want.figure, want.least, want.most, means[want.figure])
+				got := means[want.figure]
+				isMet := got >= want.least && got <= want.most
+				assert.True(t, isMet || *requestRate < 50, "%s: want %g to %g, got %.2f", want.figure, want.least, want.most, got)
 			}
 		})
 	}
@@ -114,7 +116,9 @@ func newPartialRun(t *testing.T, s situation, seed uint64, isControl bool) *part
 	protocol := []simshop.Protocol{simshop.HTTP1, simshop.GRPC}[seed%2]
 	standbys := []string{simshop.East, simshop.North}[:1+seed/2%2]
 
-	r.shop = simshop.New(t, simshop.Config{Seed: seed, Delay: 5 * time.Millisecond, NoOutliers: isControl, HasTwoTunnels: true})
+	r.shop = simshop.New(t, simshop.Config{
+		Seed: seed, Delay: 5 * time.Millisecond, NoOutliers: isControl, HasTwoTunnels: true, MaxRequests: s.maxRequests(standbys),
+	})
 	for range 4 {
 		r.locals = append(r.locals, r.shop.AddPod(simshop.West, simshop.Server{}))
 	}
@@ -148,8 +152,22 @@ func (r *partialRun) play() map[figure]float64 {
 	return r.figures()
 }
 
-// standbyCapacity is that of each small standby. Together they have room for a fifth of the requests, and their own client sends a tenth.
-func (r *partialRun) standbyCapacity() float64 { return 0.3 * *requestRate / float64(len(r.remotes)) }
+// smallCapacity is that of each small standby. Together they have room for a fifth of the requests, and their own client sends a tenth.
+func smallCapacity(standbys int) float64 { return 0.3 * *requestRate / float64(standbys) }
+
+// maxRequests returns what an owner would set: for a standby, a queue of a third of a second from each tunnel Pod.
+func (s situation) maxRequests(standbys []string) map[string]int {
+	limits := map[string]int{}
+	if s.limitsLocal {
+		limits[simshop.West] = int(math.Ceil(*requestRate / 25))
+	}
+	if s.limitsStandby {
+		for _, cluster := range standbys {
+			limits[cluster] = int(math.Ceil(smallCapacity(len(standbys)) / 3))
+		}
+	}
+	return limits
+}
 
 func (r *partialRun) inject() {
 	for _, p := range r.locals {
@@ -159,7 +177,7 @@ func (r *partialRun) inject() {
 
 	standby := r.standby
 	if r.isSmall {
-		standby.Capacity = r.standbyCapacity()
+		standby.Capacity = smallCapacity(len(r.remotes))
 	}
 	for _, p := range r.remotes {
 		p.SetCondition(standby)
@@ -190,7 +208,8 @@ func (r *partialRun) send() {
 
 	sender, brokenPath := client, brokenPrefix+"get"
 	if r.broken == oneClient {
-		sender, brokenPath = r.clients[len(r.clients)-1], fmt.Sprint(brokenPrefix, r.rng.IntN(1000))
+		sender = r.clients[len(r.clients)-1]
+		brokenPath = fmt.Sprint(brokenPrefix, r.rng.IntN(1000))
 	}
 	r.requests.Go(func() { sender.Do(simshop.Request{Path: brokenPath, Timeout: clientTimeout}) })
 }
