@@ -47,6 +47,7 @@ type cluster struct {
 	silence  atomic.Int64 // since the last heartbeat of any cluster
 	checks   map[string]map[discovery.GatewayAddress]discovery.GatewayState
 	alone    atomic.Bool // it has heard that all others are retired
+	retired  atomic.Bool // it has heard that it is retired itself
 	grace    time.Duration
 	pods     *pods.Index
 	podAddrs []netip.Addr
@@ -55,7 +56,13 @@ type cluster struct {
 }
 
 func (c *cluster) IsMember(name string) bool { return !c.Retired(name) }
-func (c *cluster) Retired(name string) bool  { return name != c.name && c.alone.Load() }
+
+func (c *cluster) Retired(name string) bool {
+	if name == c.name {
+		return c.retired.Load()
+	}
+	return c.alone.Load()
+}
 
 func listenerPort(l net.Listener) uint16 { return uint16(l.Addr().(*net.TCPAddr).Port) }
 
