@@ -113,7 +113,7 @@ func (t *Tunnel) connectServer(ctx context.Context, cluster string, r link.Reque
 		if r.UDP {
 			s.isCurrent = func() bool {
 				now, err := t.servers(cluster, r.Target)
-				return err == nil && slices.Contains(now, all[i])
+				return err == nil && slices.ContainsFunc(now, func(s Server) bool { return s.Addr == all[i].Addr })
 			}
 		}
 		if r.Server.IsValid() {
