@@ -1551,8 +1551,10 @@ type Head struct {
 	Layout uint32 `protobuf:"varint,12,opt,name=layout,proto3" json:"layout,omitempty"`
 	// In a heartbeat: for how long the publisher has not reached its API server, so the part may be outdated. 0: it does.
 	ApiDownSeconds uint32 `protobuf:"varint,13,opt,name=api_down_seconds,json=apiDownSeconds,proto3" json:"api_down_seconds,omitempty"`
-	unknownFields  protoimpl.UnknownFields
-	sizeCache      protoimpl.SizeCache
+	// In a heartbeat: its sender no longer leads, and no successor has published, so the part may be outdated.
+	Leaderless    bool `protobuf:"varint,14,opt,name=leaderless,proto3" json:"leaderless,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Head) Reset() {
@@ -1674,6 +1676,13 @@ func (x *Head) GetApiDownSeconds() uint32 {
 		return x.ApiDownSeconds
 	}
 	return 0
+}
+
+func (x *Head) GetLeaderless() bool {
+	if x != nil {
+		return x.Leaderless
+	}
+	return false
 }
 
 type SignedHead struct {
@@ -4835,7 +4844,7 @@ const file_wire_proto_rawDesc = "" +
 	"\x04zone\x18\x03 \x01(\tR\x04zone\x12\x14\n" +
 	"\x05ready\x18\x04 \x01(\bR\x05ready\x12\x1f\n" +
 	"\vnot_serving\x18\x05 \x01(\bR\n" +
-	"notServing\"\xd2\x02\n" +
+	"notServing\"\xf2\x02\n" +
 	"\x04Head\x12\x1e\n" +
 	"\n" +
 	"clusterset\x18\x01 \x01(\tR\n" +
@@ -4852,7 +4861,10 @@ const file_wire_proto_rawDesc = "" +
 	" \x01(\x04R\x05bytes\x12\x1c\n" +
 	"\tpublished\x18\v \x01(\x03R\tpublished\x12\x16\n" +
 	"\x06layout\x18\f \x01(\rR\x06layout\x12(\n" +
-	"\x10api_down_seconds\x18\r \x01(\rR\x0eapiDownSeconds\"k\n" +
+	"\x10api_down_seconds\x18\r \x01(\rR\x0eapiDownSeconds\x12\x1e\n" +
+	"\n" +
+	"leaderless\x18\x0e \x01(\bR\n" +
+	"leaderless\"k\n" +
 	"\n" +
 	"SignedHead\x12\x12\n" +
 	"\x04head\x18\x01 \x01(\fR\x04head\x12\x15\n" +

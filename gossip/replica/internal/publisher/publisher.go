@@ -402,6 +402,7 @@ func (p *Publisher) sendHeartbeat() error {
 	}
 	w := proto.CloneOf(have.Head)
 	w.Heartbeat++
+	w.Leaderless = !p.publishes.Load()
 	if p.apiDownFor != nil {
 		w.ApiDownSeconds = uint32(p.apiDownFor().Seconds())
 	}

@@ -227,8 +227,8 @@ func (s *Service) Run(ctx context.Context) error {
 		now := time.Now()
 		heard := &wire.Digests{}
 		for _, h := range s.Store.Heads() {
-			// A local leader without its API server sends heartbeats only for remote clusters: its records may be outdated.
-			isBlind := h.Cluster == s.cluster && h.ApiDownSeconds > 0
+			// Without the API server or a leader, local heartbeats are only for remote clusters: the records may be outdated.
+			isBlind := h.Cluster == s.cluster && (h.ApiDownSeconds > 0 || h.Leaderless)
 			if at, ok := s.Store.Heard(h.Cluster); ok && !at.Before(last) && !isBlind {
 				heard.Digests = append(heard.Digests, store.DigestOf(h))
 			}
