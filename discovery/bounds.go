@@ -258,6 +258,9 @@ func (s *Service) Trim() {
 		}
 	}
 	s.Weight = min(s.Weight, MaxWeight)
+	if s.Failover != nil {
+		s.Failover.MaxRequests = min(s.Failover.MaxRequests, MaxRequestsPerEndpoint)
+	}
 	s.Ports = keepValid(s.Ports, MaxPorts, Port.validate)
 	s.ClusterIPs = truncate(s.ClusterIPs, MaxAddresses)
 	s.Endpoints = keepValid(s.Endpoints, MaxEndpoints, Endpoint.validate)

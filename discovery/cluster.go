@@ -51,12 +51,15 @@ const Relayed = "relay"
 // Identifying is the feature of versions that know rules for namespaces and service accounts.
 const Identifying = "identity"
 
-// Prioritizing is the feature of versions that follow [Failover].
+// Prioritizing is the feature of versions that follow [Failover], apart from its MaxRequests.
 const Prioritizing = "priority"
+
+// Limiting is the feature of versions whose tunnels follow [Failover.MaxRequests].
+const Limiting = "max-requests"
 
 // Features returns what this version understands.
 func Features() []string {
-	return []string{Tolerant, Drainable, Revocable, Closable, Relayed, Identifying, Prioritizing}
+	return []string{Tolerant, Drainable, Revocable, Closable, Relayed, Identifying, Prioritizing, Limiting}
 }
 
 // Knows reports whether the cluster's watchers support a feature. Check it before using a new feature with that

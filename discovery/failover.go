@@ -10,12 +10,16 @@ const (
 	MaxPriority = 1000
 	// MaxFailoverTime limits Failover.Delay and Failover.CloseAfter, as it does closeAfter in watcher.yaml.
 	MaxFailoverTime = 24 * time.Hour
+	// MaxRequestsPerEndpoint limits Failover.MaxRequests. Its product with the 2^30 endpoints that a record may claim fits 47 bits.
+	MaxRequestsPerEndpoint = 100_000
 )
 
 // Failover is what the owner of a Service says about when its clients change clusters. The zero value has the defaults.
 type Failover struct {
 	// Priority ranks the clusters before locality does. Only those with the lowest number that can serve get traffic.
 	Priority uint32
+	// MaxRequests is how many requests each of the clients' tunnel Pods may have waiting for each ready endpoint. 0: no limit.
+	MaxRequests uint32
 	// Delay is how long clients wait for this cluster after its last ready endpoint has gone. With one, tunnels leave the cluster only
 	// when its record or its health checks say so, so that all clients move together.
 	Delay time.Duration
@@ -44,6 +48,9 @@ func (s *Service) HoldsClients() bool {
 func (f Failover) validate() error {
 	if f.Priority > MaxPriority {
 		return fmt.Errorf("priority %d is above %d", f.Priority, MaxPriority)
+	}
+	if f.MaxRequests > MaxRequestsPerEndpoint {
+		return fmt.Errorf("limit of %d requests is above %d", f.MaxRequests, MaxRequestsPerEndpoint)
 	}
 	if min(f.Delay, f.CloseAfter) < 0 || max(f.Delay, f.CloseAfter) > MaxFailoverTime {
 		return fmt.Errorf("failover delay %s or closeAfter %s is not between 0 and %s", f.Delay, f.CloseAfter, MaxFailoverTime)

@@ -40,6 +40,9 @@ const (
 	AnnotationCloseAfter = "isthmus.dev/close-after"
 	// AnnotationBalance: "request" routes each HTTP or gRPC request, instead of each "connection".
 	AnnotationBalance = "isthmus.dev/balance"
+	// AnnotationMaxRequests: how many requests each of the clients' tunnel Pods may have waiting for each ready Pod, up to
+	// discovery.MaxRequestsPerEndpoint.
+	AnnotationMaxRequests = "isthmus.dev/max-requests"
 	// AnnotationAliases: host names, comma separated.
 	AnnotationAliases = "isthmus.dev/aliases"
 	// AnnotationCheck: the health check for endpoints without a readiness probe, as TYPE[:PORT][/PATH]: "tcp", "tls:443",
@@ -69,6 +72,7 @@ var annotations = []struct {
 	{AnnotationPriority, readPriority},
 	{AnnotationFailoverDelay, readFailoverDelay},
 	{AnnotationCloseAfter, readCloseAfter},
+	{AnnotationMaxRequests, nil},
 	{AnnotationPublish, nil},
 	{AnnotationPublishAddresses, nil},
 }

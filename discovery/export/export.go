@@ -124,6 +124,9 @@ type Input struct {
 	// Hold is called for a Service with Result.Awaits. It may put back the gateways that the Service had
 	// before its objects lost their addresses. Nil: they are not held.
 	Hold func(*discovery.Service)
+	// Published returns the record that the cluster has published for a service, or nil. An invalid AnnotationMaxRequests keeps its
+	// value. Nil: none is known.
+	Published func(discovery.Key) *discovery.Service
 
 	Opts Options
 }
@@ -276,6 +279,7 @@ func (in *serviceState) readService(r *report) *discovery.Service {
 	if out.PerRequest && !slices.ContainsFunc(in.ports, port.IsHTTP) {
 		r.problem("annotation %s has no effect: give a port the name or appProtocol http, h2c or grpc", word(AnnotationBalance))
 	}
+	in.readMaxRequests(out, r)
 	return out
 }
 

@@ -1,6 +1,8 @@
 package export
 
 import (
+	"fmt"
+	"slices"
 	"strconv"
 	"strings"
 	"time"
@@ -41,6 +43,47 @@ func readFailoverDelay(text string, out *discovery.Service, r *report) {
 func readCloseAfter(text string, out *discovery.Service, r *report) {
 	after := parseSeconds(AnnotationCloseAfter, text, r)
 	setFailover(out, func(f *discovery.Failover) { f.CloseAfter = after })
+}
+
+// readMaxRequests needs the ports of the serviceState.
+func (in *serviceState) readMaxRequests(out *discovery.Service, r *report) {
+	const name = word(AnnotationMaxRequests)
+	text, isSet := in.Service.Annotations[AnnotationMaxRequests]
+	if !isSet {
+		return
+	}
+
+	var published uint32
+	if s := lookup(in.Published, out.Key()); s != nil {
+		published = s.FailoverSettings().MaxRequests
+	}
+	limit := parseMaxRequests(text, published, r)
+	setFailover(out, func(f *discovery.Failover) { f.MaxRequests = limit })
+
+	switch {
+	case !slices.ContainsFunc(in.ports, port.IsHTTP):
+		r.note("annotation %s has no effect without an HTTP port: "+
+			"if a port speaks HTTP, give it the name or appProtocol http, h2c or grpc", name)
+	case !out.PerRequest:
+		r.note("annotation %s has no effect on clients that are routed per connection: "+
+			"set %s: request, unless another cluster or the clients' watcher.yaml does", name, AnnotationBalance)
+	}
+}
+
+// parseMaxRequests returns lastValid for an invalid value, so that a typo does not flood a small standby.
+func parseMaxRequests(text string, lastValid uint32, r *report) uint32 {
+	n, err := strconv.ParseUint(strings.TrimSpace(text), 10, 32)
+	if err == nil && n >= 1 && n <= discovery.MaxRequestsPerEndpoint {
+		return uint32(n)
+	}
+
+	effect := "no limit applies"
+	if lastValid > 0 {
+		effect = fmt.Sprintf("the limit stays at %d", lastValid)
+	}
+	r.problem(`annotation %s: %.80q is not a number from 1 to %d, so %s: write it like "20", or remove it for no limit`,
+		word(AnnotationMaxRequests), text, discovery.MaxRequestsPerEndpoint, effect)
+	return lastValid
 }
 
 // parseSeconds parses a duration in whole seconds. It returns 0 for an invalid one.

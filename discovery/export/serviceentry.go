@@ -41,6 +41,8 @@ type EntryInput struct {
 	Subsets []SubsetSelector                   // as in Input
 	Cluster *discovery.Cluster                 // as in Input
 	Opts    Options
+
+	Published func(discovery.Key) *discovery.Service // as in Input
 }
 
 // EntryResult is the result for one ServiceEntry.
@@ -103,7 +105,7 @@ func (e *entryBuilder) build(in *EntryInput, taken string) Result {
 	if len(names) > 1 {
 		e.problem("only host %s.%s is exported: create a ServiceEntry for each additional host", names[0].Name, names[0].Namespace)
 	}
-	converted := Input{Down: in.Down, Subsets: in.Subsets, Cluster: in.Cluster, Opts: in.Opts, Service: e.service}
+	converted := Input{Down: in.Down, Subsets: in.Subsets, Cluster: in.Cluster, Published: in.Published, Opts: in.Opts, Service: e.service}
 	return build(&serviceState{Input: converted, entry: e}, &e.report)
 }
 

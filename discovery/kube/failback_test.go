@@ -71,3 +71,27 @@ func TestFailoverDelay(t *testing.T) {
 		require.False(t, holdsAfter(0), "a Pod that was ready for a moment takes no clients back")
 	})
 }
+
+func TestInvalidMaxRequestsKeepsTheLastValidOne(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		limited := func(value string) metav1.Object {
+			svc := selectingWeb()
+			svc.Annotations[export.AnnotationMaxRequests] = value
+			return svc
+		}
+		limitOf := func(f *fed) int { return int(f.get("shop", "web").FailoverSettings().MaxRequests) }
+		first := feed(t, []metav1.Object{limited("20")}, withTable)
+		first.put(limited("2o"))
+		require.Equal(t, 20, limitOf(first))
+		require.True(t, first.log.has("has a problem", "the limit stays at 20"))
+
+		second := feed(t, []metav1.Object{limited("2o")}, withTable)
+		published := discovery.Update{Whole: true, Services: []*discovery.Service{first.get("shop", "web")}}
+		second.table.Apply("west", published, discovery.Version{})
+		second.source.Inherit()
+		require.Equal(t, 20, limitOf(second), "a new leader keeps it too")
+
+		second.put(selectingWeb())
+		require.Zero(t, limitOf(second))
+	})
+}

@@ -156,6 +156,7 @@ func (w *controller) syncEntries(key item, taken bool, down func(discovery.Endpo
 	delete(w.claims, key)
 	for _, e := range export.BuildEntries(export.EntryInput{
 		Entries: entries, Taken: taken, Down: down, Subsets: subsets, Cluster: w.local, Opts: w.optionsFor(key.name.Namespace),
+		Published: w.published,
 		Workloads: func() []*export.WorkloadEntry { return w.kinds.workloadsIn(key.name.Namespace) },
 		Groups: func() []*export.WorkloadGroup {
 			return listByIndex[*export.WorkloadGroup](w.kinds.groups, cache.NamespaceIndex, key.name.Namespace)

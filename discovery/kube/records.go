@@ -166,6 +166,7 @@ func (w *controller) syncService(key cache.ObjectName, u *discovery.Update) {
 		in.Export.Metadata = e.ObjectMeta
 	}
 	in.Hold = func(s *discovery.Service) { w.holdService(key, s) }
+	in.Published = w.published
 	checker := w.source.cfg.Checks
 	var checks []discovery.EndpointCheck
 	if checker != nil {

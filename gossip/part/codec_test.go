@@ -1,6 +1,7 @@
 package part
 
 import (
+	"math"
 	"net/netip"
 	"strings"
 	"testing"
@@ -113,4 +114,24 @@ func TestDrainedService(t *testing.T) {
 	require.Equal(t, s, got)
 	_, err = HideEndpoints([]byte("nonsense"))
 	require.Error(t, err)
+}
+
+func TestMaxRequests(t *testing.T) {
+	// A record with priority 2, as versions without the field write it.
+	const older = "\x0a\x04shop\x12\x03web\x18\x01\xea\x01\x02\x08\x02"
+	s, err := DecodeService("web.shop", []byte(older))
+	require.NoError(t, err)
+	require.Equal(t, &discovery.Failover{Priority: 2}, s.Failover)
+	encoded, err := EncodeService(s)
+	require.NoError(t, err)
+	require.Equal(t, older, string(encoded), "a record without a limit does not grow")
+
+	for sent, want := range map[uint32]uint32{20: 20, math.MaxUint32: discovery.MaxRequestsPerEndpoint} {
+		s.Failover.MaxRequests = sent
+		encoded, err = EncodeService(s)
+		require.NoError(t, err)
+		got, err := DecodeService("web.shop", encoded)
+		require.NoError(t, err)
+		require.Equal(t, &discovery.Failover{Priority: 2, MaxRequests: want}, got.Failover)
+	}
 }

@@ -94,6 +94,7 @@ func EncodeService(s *discovery.Service) ([]byte, error) {
 	if f := s.Failover; f != nil {
 		w.Failover = &wire.Failover{
 			Priority: f.Priority, DelaySeconds: uint32(f.Delay / time.Second), WaitUntil: f.WaitUntil, CloseAfterSeconds: uint32(f.CloseAfter / time.Second),
+			MaxRequests: f.MaxRequests,
 		}
 	}
 	if s.Pods != nil {
@@ -212,7 +213,7 @@ func DecodeService(key discovery.Key, value []byte) (*discovery.Service, error) 
 	if f := w.Failover; f != nil {
 		s.Failover = &discovery.Failover{
 			Priority: f.Priority, Delay: time.Duration(f.DelaySeconds) * time.Second, WaitUntil: f.WaitUntil,
-			CloseAfter: time.Duration(f.CloseAfterSeconds) * time.Second,
+			CloseAfter: time.Duration(f.CloseAfterSeconds) * time.Second, MaxRequests: f.MaxRequests,
 		}
 	}
 	if w.Pods != nil {

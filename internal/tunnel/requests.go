@@ -48,7 +48,7 @@ func (r router) Backends(to proxy.Target, rule *httprule.Rule, scope outlier.Sco
 		backend := requests.Backend{
 			Target: targetOf(b), Cluster: b.Cluster, Export: &export{r, b, to.Client}, Revision: b.Export.Service, Ready: int(b.Ready),
 			Rank: b.Rank(), Pinned: b.Pinned, Affine: isAffine(b), Standby: b.Standby, Down: r.isDown(b),
-			Splits: b.Splits,
+			Splits: b.Splits, MaxRequests: int(b.Export.Service.FailoverSettings().MaxRequests),
 		}
 		backend.Target.Client = to.Client
 		if !yield(backend) {

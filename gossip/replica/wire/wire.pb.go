@@ -853,6 +853,7 @@ type Failover struct {
 	DelaySeconds      uint32                 `protobuf:"varint,2,opt,name=delay_seconds,json=delaySeconds,proto3" json:"delay_seconds,omitempty"`
 	WaitUntil         int64                  `protobuf:"varint,3,opt,name=wait_until,json=waitUntil,proto3" json:"wait_until,omitempty"` // Unix seconds
 	CloseAfterSeconds uint32                 `protobuf:"varint,4,opt,name=close_after_seconds,json=closeAfterSeconds,proto3" json:"close_after_seconds,omitempty"`
+	MaxRequests       uint32                 `protobuf:"varint,5,opt,name=max_requests,json=maxRequests,proto3" json:"max_requests,omitempty"` // for each ready endpoint; 0: no limit
 	unknownFields     protoimpl.UnknownFields
 	sizeCache         protoimpl.SizeCache
 }
@@ -911,6 +912,13 @@ func (x *Failover) GetWaitUntil() int64 {
 func (x *Failover) GetCloseAfterSeconds() uint32 {
 	if x != nil {
 		return x.CloseAfterSeconds
+	}
+	return 0
+}
+
+func (x *Failover) GetMaxRequests() uint32 {
+	if x != nil {
+		return x.MaxRequests
 	}
 	return 0
 }
@@ -4778,13 +4786,14 @@ const file_wire_proto_rawDesc = "" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x14\n" +
 	"\x05ready\x18\x02 \x01(\rR\x05ready\x12\x14\n" +
 	"\x05total\x18\x03 \x01(\rR\x05total\x121\n" +
-	"\x06groups\x18\x04 \x03(\v2\x19.isthmus.wire.v1.PodGroupR\x06groups\"\x9a\x01\n" +
+	"\x06groups\x18\x04 \x03(\v2\x19.isthmus.wire.v1.PodGroupR\x06groups\"\xbd\x01\n" +
 	"\bFailover\x12\x1a\n" +
 	"\bpriority\x18\x01 \x01(\rR\bpriority\x12#\n" +
 	"\rdelay_seconds\x18\x02 \x01(\rR\fdelaySeconds\x12\x1d\n" +
 	"\n" +
 	"wait_until\x18\x03 \x01(\x03R\twaitUntil\x12.\n" +
-	"\x13close_after_seconds\x18\x04 \x01(\rR\x11closeAfterSeconds\"\xbd\x02\n" +
+	"\x13close_after_seconds\x18\x04 \x01(\rR\x11closeAfterSeconds\x12!\n" +
+	"\fmax_requests\x18\x05 \x01(\rR\vmaxRequests\"\xbd\x02\n" +
 	"\x04Host\x12\x16\n" +
 	"\x06object\x18\x01 \x01(\tR\x06object\x12\x1c\n" +
 	"\taddresses\x18\x02 \x03(\fR\taddresses\x12\x1c\n" +
