@@ -21,6 +21,8 @@ type traits struct {
 	// toleratesErrors reports that a DestinationRule keeps some 5xx from ejecting.
 	toleratesErrors      bool
 	followsDrain, spills bool
+	// movesWhole reports that some of perRequest cannot shift a share of their requests, so that only an ejection moves them.
+	movesWhole bool
 	// hasDelay reports that a serving cluster has a failover delay, so that only watchers move its clients.
 	hasDelay      bool
 	hasPriorities bool
@@ -58,6 +60,7 @@ func (p *Plan) traits(result *Name) traits {
 		t.inTunnel++
 		if rule := u.query.Rule; rule != nil {
 			t.perRequest++
+			t.movesWhole = t.movesWhole || u.movesWhole()
 			t.hasTimeout = t.hasTimeout && max(rule.Timeout, rule.Retries.PerTryTimeout) > 0
 		}
 	}
@@ -108,6 +111,14 @@ func (p *Plan) spills(u *use) bool {
 		return share
 	}
 	return shareElsewhere(1) > shareElsewhere(10)
+}
+
+// movesWhole reports whether a cluster that is assumed to fail has no other one to split its requests with.
+func (u *use) movesWhole() bool {
+	return slices.ContainsFunc(u.lostBackends(), func(lost serving.Backend) bool {
+		takesShare := func(b serving.Backend) bool { return b.Splits && b.Target == lost.Target && b.Cluster != lost.Cluster }
+		return !lost.Splits || !slices.ContainsFunc(u.now.Backends, takesShare)
+	})
 }
 
 // hasDelay reports whether a cluster that serves a use has a failover delay.
@@ -181,6 +192,9 @@ func (p *Plan) limits(t traits, seesErrors bool) limits {
 	l.hang = l.errors
 	if !t.hasTimeout {
 		l.hang = strings.TrimPrefix(l.errors+", if clients have a timeout", ", ")
+	}
+	if t.movesWhole {
+		l.errors = strings.TrimPrefix(l.errors+", if nearly all requests fail", ", ")
 	}
 	if t.checksHTTP && !seesErrors {
 		l.errors = "if the checked path does too"

@@ -285,10 +285,21 @@ func (j *judgement) compareCapacity(u *use, remaining []tested) {
 		if !j.Installation.HasKubernetes() {
 			what, remedy = "servers", "add servers there, unless these can take the load"
 		}
+		if j.mayLimitRequests(remaining) {
+			remedy += ". To prevent an overload, set isthmus.dev/max-requests on the Service there: requests beyond it may get 503"
+		}
 		counts := fmt.Sprintf("%d in %s, for %d in %s", left, finding.JoinFirst(clusters), lost, finding.JoinFirst(u.lost))
 		text := "fewer " + what + " would take over: " + counts
 		j.add(Finding{Result: Warning, Code: "capacity", Cluster: clusters[0], Text: text, Remedy: remedy})
 	}
+}
+
+// mayLimitRequests reports whether a standby lacks isthmus.dev/max-requests, and the annotation would protect it.
+func (j *judgement) mayLimitRequests(standbys []tested) bool {
+	hasAnnotations := j.Installation.Source != installation.List
+	isPerRequest := slices.ContainsFunc(j.uses, func(u use) bool { return u.query.Rule != nil })
+	lacksLimit := func(t tested) bool { return !t.Direct && t.Export.Service.FailoverSettings().MaxRequests == 0 }
+	return hasAnnotations && isPerRequest && slices.ContainsFunc(standbys, lacksLimit)
 }
 
 // prefixOf names a port or route, or returns "" if the name has no other.

@@ -295,7 +295,7 @@ func TestForecastOfStatefulService(t *testing.T) {
 	}
 	s.exports["east"].Failover = &discovery.Failover{Priority: 1}
 	require.Contains(t, notes()["mostUnready"], "false traffic never spills")
-	require.Equal(t, "true ", notes()["errors"])
+	require.Equal(t, "true if nearly all requests fail", notes()["errors"])
 
 	s.exports["west"].Failover = &discovery.Failover{Delay: time.Minute}
 	require.Equal(t, "true after its isthmus.dev/failover-delay", notes()["podsGone"])
@@ -333,4 +333,56 @@ func TestRemedyForRuleThatNamesCluster(t *testing.T) {
 	s := newShop()
 	s.route(httprule.Rule{Route: []httprule.Destination{{Cluster: "east", Weight: 1}}})
 	require.Contains(t, fmt.Sprint(s.check().Findings), "with weight 0, for the same version but no cluster")
+}
+
+func TestRemedyForSmallStandby(t *testing.T) {
+	for name, tt := range map[string]struct {
+		change        func(*shop)
+		suggestsLimit bool
+	}{
+		"per request":    {func(*shop) {}, true},
+		"ordinary name":  {(*shop).useOrdinaryName, true},
+		"per connection": {func(s *shop) { s.exports["west"].PerRequest = false }, false},
+		"it has a limit": {func(s *shop) { s.exports["east"].Failover = &discovery.Failover{MaxRequests: 20} }, false},
+		"no annotations": {func(s *shop) { s.subject.Installation.Source = installation.List }, false},
+	} {
+		t.Run(name, func(t *testing.T) {
+			s := newShop().withoutNorth()
+			s.route()
+			s.exports["east"].Counts = []discovery.ZoneCount{{Ready: 1, Total: 1}}
+			tt.change(s)
+
+			got := s.check().Findings
+			require.Len(t, got, 1)
+			require.Equal(t, "capacity", got[0].Code)
+			require.Equal(t, tt.suggestsLimit, strings.Contains(got[0].Remedy, "isthmus.dev/max-requests"), got[0].Remedy)
+		})
+	}
+}
+
+func TestForecastOfPartialFailures(t *testing.T) {
+	const whole = "if nearly all requests fail"
+	pinned := httprule.Rule{Route: []httprule.Destination{{Cluster: "west", Weight: 1}, {}}}
+	routed := func(s *shop) {
+		s.useOrdinaryName()
+		s.subject.WithLocal = true
+		s.subject.Importer = &serving.Importer{Key: "orders.shop", Cluster: "west", TunnelPods: 1, Ports: s.subject.Importer.Ports}
+	}
+	for name, tt := range map[string]struct {
+		change func(*shop)
+		want   string
+	}{
+		"equal clusters":    {func(*shop) {}, ""},
+		"a routed Service":  {routed, ""},
+		"a drained standby": {func(s *shop) { s.clusters["east"].Drained = true }, whole},
+		"a pinned cluster":  {func(s *shop) { s.route(pinned) }, whole},
+	} {
+		t.Run(name, func(t *testing.T) {
+			s := newShop().withoutNorth()
+			s.route()
+			tt.change(s)
+			want := survival.Fault{Code: "errors", Fault: "Pods are ready, but reply 5xx", Survives: true, Note: tt.want}
+			require.Contains(t, s.check().Faults, want)
+		})
+	}
 }
