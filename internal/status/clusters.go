@@ -157,22 +157,10 @@ func (f *findings) checkVersions() {
 
 // checkPriorities reports the clusters whose clients ignore what the owner of a service has said about its failover.
 func (f *findings) checkPriorities() {
-	old := f.clustersWithout(discovery.Prioritizing)
-	if len(old) == 0 {
-		return
-	}
-	var names []string
-	f.state.Table.Scan(func(e *discovery.Entry) bool {
-		isIgnored := func(c discovery.Candidate) bool {
-			return c.Service.Failover != nil && slices.ContainsFunc(old, c.Service.Policy(c.Cluster).IsVisibleTo)
-		}
-		if slices.ContainsFunc(e.Candidates, isIgnored) {
-			names = append(names, pathOf(e.Key))
-		}
-		return true
+	names, old := f.findIgnored(discovery.Prioritizing, func(s discovery.Failover) bool {
+		return s.Priority > 0 || s.Delay > 0 || s.CloseAfter > 0
 	})
 	if len(names) > 0 {
-		slices.Sort(names)
 		f.add("PriorityNotFollowed", old[0], "upgrade each of them. Until then, their clients go to the nearest cluster, and their own exports have priority 0",
 			"too old to follow the priority, failover delay or close-after of %s: %s", finding.JoinFirst(names), finding.JoinFirst(old))
 	}

@@ -45,6 +45,7 @@ var statusChecks = []func(*findings){
 	(*findings).checkAddressConflicts,
 	(*findings).checkVersions,
 	(*findings).checkPriorities,
+	(*findings).checkMaxRequests,
 	(*findings).checkManagedObjects,
 	(*findings).checkImports,
 	(*findings).checkImporters,

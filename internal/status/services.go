@@ -236,6 +236,7 @@ func (s *State) addLocalFindings(local string, e *answer.Explanation) {
 			e.Problems = append(e.Problems, fault.Error())
 		}
 		s.addIdleRules(e)
+		s.addMaxRequests(e)
 		s.addRoutingObjects(e)
 		if s.RoutedBy != nil {
 			by = s.RoutedBy(discovery.Key(e.Service))
