@@ -21,7 +21,7 @@ import (
 const (
 	// The tunnel's counters are read at idleInterval, so that a page has a history when it opens, and more often while one is open.
 	idleInterval, liveInterval = 15 * time.Second, time.Second
-	// faultInterval is how often the tunnel's Pods are asked for faults in between. While they have any, readings are live.
+	// faultInterval is how often the tunnel's Pods are asked for faults and results in between. While they have faults, readings are live.
 	faultInterval = 2 * time.Second
 	// restFactor times the duration of a reading is the least pause after it, up to rates.Step.
 	restFactor = 100
@@ -41,6 +41,8 @@ type reading struct {
 	tableAges map[netip.AddrPort]time.Duration
 	gaps      []tunnel.IdentityGap
 	faults    []tunnel.Fault
+	// routing are the tunnel Pods that have routed requests. The others have no results.
+	routing []netip.AddrPort
 	// allDenied are the services for which client rules refuse every connection.
 	allDenied map[discovery.Key]bool
 }
@@ -48,6 +50,7 @@ type reading struct {
 // sampler keeps a reading up to date.
 type sampler struct {
 	latest    atomic.Pointer[reading]
+	results   atomic.Pointer[[]tunnel.Result]
 	requested atomic.Int64 // when the last page asked, in Unix seconds
 }
 
@@ -68,6 +71,7 @@ func (s *Server) RunSampler(ctx context.Context) error {
 			lastFaults = time.Now()
 			state := s.handler.state()
 			hasFaults = len(state.Reports.Faults(ctx, state.Tunnels)) > 0
+			s.handler.sampleResults(ctx, state)
 		}
 		isWatched := time.Since(time.Unix(s.handler.sampler.requested.Load(), 0)) < idleInterval
 		latest := s.handler.sampler.latest.Load()
@@ -167,6 +171,7 @@ func (h *handler) sample(ctx context.Context, withClients bool) {
 	}
 	maps.DeleteFunc(next.refusing, func(_ string, err error) bool { return !errors.Is(err, tunnel.ErrReportRefused) })
 	responding := slices.DeleteFunc(slices.Clone(state.Tunnels), func(pod netip.AddrPort) bool { return failed[pod.String()] != nil })
+	next.routing = slices.DeleteFunc(slices.Clone(responding), func(pod netip.AddrPort) bool { return !hasRequests(byProcess[pod.String()]) })
 	next.gaps = state.Reports.IdentityGaps(ctx, responding)
 	next.faults = state.Reports.Faults(ctx, responding)
 	next.tableAges = tunnel.TableAges(ctx, state.Tunnels) // also of Pods that refuse this watcher
@@ -181,4 +186,15 @@ func (h *handler) sample(ctx context.Context, withClients bool) {
 		next.clients = state.clients(ctx)
 	}
 	h.sampler.latest.Store(next)
+}
+
+func hasRequests(all []tunnel.Traffic) bool {
+	return slices.ContainsFunc(all, func(t tunnel.Traffic) bool { return t.Requests.Total > 0 })
+}
+
+// sampleResults replaces the results of the tunnel's Pods.
+func (h *handler) sampleResults(ctx context.Context, state State) {
+	isGone := func(pod netip.AddrPort) bool { return !slices.Contains(state.Tunnels, pod) }
+	pods := slices.DeleteFunc(slices.Clone(h.sampler.latest.Load().routing), isGone)
+	h.sampler.results.Store(new(state.Reports.Results(ctx, pods)))
 }

@@ -28,6 +28,7 @@ import (
 	"github.com/isthmus-dns/isthmus/internal/serving"
 	"github.com/isthmus-dns/isthmus/internal/status/api"
 	"github.com/isthmus-dns/isthmus/internal/status/impact"
+	"github.com/isthmus-dns/isthmus/internal/tunnel"
 )
 
 const (
@@ -50,6 +51,7 @@ type Server struct {
 func New(about api.About, state func() State, explain Explain, metrics prometheus.Gatherer, log *slog.Logger) *Server {
 	h := &handler{about: about, state: state, explain: explain, metrics: metrics, probing: make(chan struct{}, maxProbingRequests)}
 	h.sampler.latest.Store(&reading{})
+	h.sampler.results.Store(new([]tunnel.Result))
 	h.plaintext.Store(&map[string]bool{})
 	h.observed.Store(&impact.Observations{})
 	mux := http.NewServeMux()
@@ -190,6 +192,7 @@ func (h *handler) fullState() State {
 	state, latest := h.state(), h.sampler.latest.Load()
 	state.IdentityGaps, state.Faults = slices.Concat(state.IdentityGaps, latest.gaps), slices.Concat(state.Faults, latest.faults)
 	state.RefusingTunnels, state.traffic, state.allDenied = latest.refusing, latest.traffic, latest.allDenied
+	state.Results = slices.Concat(state.Results, *h.sampler.results.Load())
 	state.silentTunnels = latest.silent
 	state.tableAges = latest.tableAges
 	return state

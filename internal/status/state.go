@@ -52,8 +52,9 @@ type State struct {
 	Clients func() []accesslog.UsageRow
 	// IdentityGaps are those of that tunnel. The server adds those of Tunnels.
 	IdentityGaps []tunnel.IdentityGap
-	// Faults are those of that tunnel too.
-	Faults []tunnel.Fault
+	// Faults and Results are those of that tunnel too.
+	Faults  []tunnel.Fault
+	Results []tunnel.Result
 	// Probe runs probes in that tunnel. It is nil without one.
 	Probe func(context.Context, []tunnel.Probe) []tunnel.ProbeResult
 	// Decider and Viewer are for local clients. Without them, no service is judged.

@@ -12,6 +12,7 @@ import (
 	"net"
 	"net/http"
 	"net/netip"
+	"regexp"
 	"slices"
 	"sync"
 	"time"
@@ -94,6 +95,26 @@ func (c ReportClient) Faults(ctx context.Context, pods []netip.AddrPort) []Fault
 	return allRows[Fault](ctx, c, pods, "/faults")
 }
 
+// Results returns the results of all the tunnel's Pods, without implausible ones. Those of older releases have none.
+func (c ReportClient) Results(ctx context.Context, pods []netip.AddrPort) []Result {
+	return slices.DeleteFunc(allRows[Result](ctx, c, pods, "/results"), func(r Result) bool { return !r.isPlausible() })
+}
+
+// isPlausible reports whether a result's names can be printed, and its numbers summed.
+func (r *Result) isPlausible() bool {
+	const maxRate = 1e9
+	isName := reportedName.MatchString
+	isRate := func(n float64) bool { return n >= 0 && n <= maxRate }
+	isShare := func(n float64) bool { return n >= 0 && n <= 1.001 } // with rounding errors
+
+	hasNames := r.Service != "" && isName(r.Service) && isName(r.Subset) && isName(r.Cluster)
+	hasRates := isRate(r.Requests) && isRate(r.Errors) && isRate(r.Overflow)
+	return hasNames && hasRates && isShare(r.FailureRate) && isShare(r.Shifted) && isShare(r.Returning)
+}
+
+// reportedName matches printable ASCII of at most the length of a DNS name.
+var reportedName = regexp.MustCompile(`^[!-~]{0,253}$`)
+
 // Probe has one of the tunnel's Pods run probes. It tries the next Pod if one does not respond.
 func (c ReportClient) Probe(ctx context.Context, pods []netip.AddrPort, probes []Probe) (results []ProbeResult, err error) {
 	if c.authenticated == nil || len(pods) == 0 {
@@ -140,10 +161,11 @@ func gatherRows[Row any](ctx context.Context, c ReportClient, pods []netip.AddrP
 
 // fetchRows tries plain HTTP first: tunnels of older releases have no TLS on this port, and a Pod's setting can differ from the
 // watcher's during a rollout.
-func fetchRows[Row any](ctx context.Context, c ReportClient, pod netip.AddrPort, path string) (rows []Row, err error) {
+func fetchRows[Row any](ctx context.Context, c ReportClient, pod netip.AddrPort, path string) ([]Row, error) {
 	ctx, cancel := context.WithTimeout(ctx, cmp.Or(c.timeout, reportTimeout))
 	defer cancel()
-	err = fetchJSON(ctx, plainClient, "http://"+pod.String()+path, nil, &rows)
+	var rows boundedRows[Row]
+	err := fetchJSON(ctx, plainClient, "http://"+pod.String()+path, nil, &rows)
 	if !errors.Is(err, ErrReportRefused) || c.authenticated == nil {
 		return rows, err
 	}
@@ -152,6 +174,24 @@ func fetchRows[Row any](ctx context.Context, c ReportClient, pod netip.AddrPort,
 		return nil, fmt.Errorf("%w: %w", ErrReportRefused, err)
 	}
 	return rows, err
+}
+
+// maxReportRows is more than a tunnel sends. Without it, maxReportBytes of empty rows would take hundreds of megabytes.
+const maxReportRows = 50_000
+
+// boundedRows is a JSON list of at most maxReportRows.
+type boundedRows[Row any] []Row
+
+// UnmarshalJSON implements json.Unmarshaler.
+func (b *boundedRows[Row]) UnmarshalJSON(text []byte) error {
+	var count []struct{} // takes no memory
+	if err := json.Unmarshal(text, &count); err != nil {
+		return err
+	}
+	if len(count) > maxReportRows {
+		return fmt.Errorf("more than %d rows", maxReportRows)
+	}
+	return json.Unmarshal(text, (*[]Row)(b))
 }
 
 // isHandshakeFailure tells a certificate that either side rejects from a Pod that is slow or has just ended.

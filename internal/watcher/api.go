@@ -45,6 +45,7 @@ func (w *Watcher) state() status.State {
 	}
 	if w.tunnel != nil {
 		s.Clients, s.IdentityGaps, s.Faults = w.tunnel.Clients, w.tunnel.IdentityGaps(), w.tunnel.Faults()
+		s.Results = w.tunnel.Results()
 		s.Probe = w.tunnel.Probe
 	}
 	s.Installed = w.installation()
