@@ -39,6 +39,31 @@ func TestOutdatedCertificates(t *testing.T) {
 	}
 }
 
+// TestRenewedCertificateIsForgotten: a later partition must not be blamed on the old certificate.
+func TestRenewedCertificateIsForgotten(t *testing.T) {
+	t.Parallel()
+	prod := newAuthority(t, "prod")
+	west := start(t, Config{Name: "w0.west", Identity: identity(t, prod, "west", trust.Watcher)})
+	east := start(t, Config{Name: "w0.east", Identity: identity(t, prod, "east", trust.Watcher)})
+	refuse := func(cluster string) {
+		expired := x509.CertificateInvalidError{Cert: &x509.Certificate{}}
+		west.recordRefusedCert(&trust.RefusedError{Vouched: trust.ID{Cluster: cluster}, Err: expired})
+	}
+
+	refuse("north")
+	for _, dials := range [][2]*running{{east, west}, {west, east}} {
+		refuse("east")
+		_, err := dialStream(t, dials[0], dials[1].peer())
+		require.NoError(t, err)
+		wait.For(t, func(try wait.Try) { require.NotContains(try, west.Refused(), "east") })
+	}
+
+	west.mu.Lock()
+	west.refusedCerts["north"] = refusedCert{time.Now().Add(-time.Minute), west.refusedCerts["north"].finding}
+	west.mu.Unlock()
+	require.Regexp(t, `^this cluster last refused its watchers 1m\d+s ago: its certificate expired`, west.Findings()[0].Text)
+}
+
 func TestCertificateNotYetValid(t *testing.T) {
 	west := start(t, Config{Name: "w0.west", Identity: identity(t, newAuthority(t, "prod"), "west", trust.Watcher)})
 	early := &x509.Certificate{NotBefore: time.Date(2999, 1, 1, 0, 0, 0, 0, time.UTC)}

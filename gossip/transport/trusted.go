@@ -35,6 +35,7 @@ func (t *Transport) watchTrust(ctx context.Context) {
 func (t *Transport) authenticated(c *conn, secured net.Conn) {
 	if s, ok := secured.(*tls.Conn); ok {
 		c.tls.Store(s)
+		t.forgetRefusedCert(s)
 		if t.cfg.Identity.Roots() != c.roots {
 			t.checkTrust(c)
 		}
@@ -54,8 +55,9 @@ func (t *Transport) checkTrust(c *conn) {
 	}
 }
 
-// refusedCertTTL is how long a refused certificate counts. Watchers try each other every 15 s.
-const refusedCertTTL = 2 * time.Minute
+// refusedCertTTL is how long a refused certificate counts. Watchers try each other every 15 s, so after refusedCertFresh something
+// else is in the way, and the certificate may have been renewed.
+const refusedCertTTL, refusedCertFresh = 2 * time.Minute, 30 * time.Second
 
 // refusedCert records why a cluster's certificate was refused.
 type refusedCert struct {
@@ -88,12 +90,27 @@ func (t *Transport) recordRefusedCert(err error) {
 	t.refusedCerts[cluster] = refusedCert{time.Now(), f}
 }
 
+// forgetRefusedCert drops the refusal of a cluster whose watcher has passed a handshake since.
+func (t *Transport) forgetRefusedCert(s *tls.Conn) {
+	id, err := trust.PeerID(s.ConnectionState())
+	if err != nil || id.Role != trust.Watcher {
+		return
+	}
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	delete(t.refusedCerts, id.Cluster)
+}
+
 // refusedCertFindings returns the clusters whose certificates were refused recently, in no order.
 func (t *Transport) refusedCertFindings() (all []finding.Finding) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	for _, c := range t.refusedCerts {
-		if time.Since(c.at) < refusedCertTTL {
+		age := time.Since(c.at)
+		if age > refusedCertFresh {
+			c.finding.Text = fmt.Sprintf("this cluster last refused its watchers %s ago: %v", age.Truncate(time.Second), c.finding.Cause)
+		}
+		if age < refusedCertTTL {
 			all = append(all, c.finding)
 		}
 	}
