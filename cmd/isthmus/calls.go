@@ -28,7 +28,8 @@ service, client cluster and serving cluster. Services with "balance: request" al
 a table of their requests. FAILED counts those that reached no backend: run "isthmus explain SERVICE"
 for the reason. Rows without a service were refused by this cluster; see the tunnel's log.
 RESET counts connections that were aborted later, EJECTIONS how often a failing cluster
-was moved to the end of the order, and DROPPED lost UDP datagrams.
+was moved to the end of the order, and DROPPED lost UDP datagrams. DENIED counts the
+connections that a client rule has refused, which are not among FAILED.
 
 The last table shows the clients by namespace and service account, with their verdicts:
 "in" for local services, and "out" for local clients. Below it is the annotation that would
@@ -46,18 +47,20 @@ allow the identified clients that each local service has admitted.`,
 // tunnelFailures prints what went wrong in the tunnel for a service, or for all if that is "". It prints nothing if nothing did.
 func tunnelFailures(w io.Writer, calls api.Calls, service string) {
 	var sum tunnel.Traffic
+	var failures uint64
 	var ejected []string
 	for _, c := range calls.Calls {
 		if service == "" || c.Service == service {
 			sum.Add(c)
+			failures += c.Failures()
 			if c.Ejected {
 				ejected = append(ejected, c.To+" for "+c.Service)
 			}
 		}
 	}
-	if sum.Failed+sum.Resets+sum.Ejections+sum.Dropped > 0 {
+	if failures+sum.Resets+sum.Ejections+sum.Dropped > 0 {
 		_, _ = fmt.Fprintf(w, "\ntunnel, since it started: %d connections, %d failed, %d reset, %d ejections, %d datagrams dropped; see `isthmus calls`\n",
-			sum.Calls, sum.Failed, sum.Resets, sum.Ejections, sum.Dropped)
+			sum.Calls, failures, sum.Resets, sum.Ejections, sum.Dropped)
 	}
 	if text := sum.DescribeClosing(); text != "" {
 		_, _ = fmt.Fprintf(w, "\nnote: %s\n", text)
@@ -66,7 +69,7 @@ func tunnelFailures(w io.Writer, calls api.Calls, service string) {
 }
 
 func connectionTable(w io.Writer, calls api.Calls) {
-	printRow(w, "SERVICE", "FROM", "TO", "OPEN", "CONNECTIONS", "FAILED", "BYTES", "CONNECT TIME", "RESET", "EJECTIONS", "DROPPED")
+	printRow(w, "SERVICE", "FROM", "TO", "OPEN", "CONNECTIONS", "FAILED", "BYTES", "CONNECT TIME", "RESET", "EJECTIONS", "DROPPED", "DENIED")
 	var relayed []string
 	for _, c := range calls.Calls {
 		if c.Relayed > 0 {
@@ -77,8 +80,8 @@ func connectionTable(w io.Writer, calls api.Calls) {
 		}
 		number := func(n uint64) string { return strconv.FormatUint(n, 10) }
 		connects := locality.RoundTrip(time.Duration(c.ConnectSeconds * float64(time.Second)))
-		printRow(w, c.Service, c.From, c.To, number(c.Open), number(c.Calls), number(c.Failed), number(c.Bytes), connects,
-			number(c.Resets), number(c.Ejections), number(c.Dropped))
+		printRow(w, c.Service, c.From, c.To, number(c.Open), number(c.Calls), number(c.Failures()), number(c.Bytes), connects,
+			number(c.Resets), number(c.Ejections), number(c.Dropped), number(c.Denied))
 	}
 	listNames(w, "links relayed to other clusters", relayed)
 	if calls.More > 0 {

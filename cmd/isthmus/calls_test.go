@@ -25,6 +25,22 @@ func TestTunnelFailures(t *testing.T) {
 	}
 }
 
+func TestDeniedClientsAreNoFailures(t *testing.T) {
+	for want, row := range map[string]tunnel.Traffic{
+		"0 .* 9":  {Calls: 9, Failed: 9, Denied: 9},
+		"2 .* 7":  {Calls: 9, Failed: 9, Denied: 7},               // from an older tunnel
+		"4 .* 50": {Calls: 9, Failed: 9, Denied: 50, Unserved: 4}, // most were denied while another cluster could be tried
+	} {
+		var out strings.Builder
+		connectionTable(&out, api.Calls{Calls: []tunnel.Traffic{row}})
+		require.Regexp(t, "\n- - - 0 9 "+want+"\n", strings.ReplaceAll(out.String(), "\t", " "))
+	}
+
+	var out strings.Builder
+	tunnelFailures(&out, api.Calls{Calls: []tunnel.Traffic{{Calls: 9, Failed: 9, Denied: 9}}}, "")
+	require.Empty(t, out.String())
+}
+
 func TestStatusAnnouncesClosingConnections(t *testing.T) {
 	var out strings.Builder
 	at := time.Now().Add(5 * time.Minute)

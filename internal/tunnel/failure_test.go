@@ -162,7 +162,7 @@ func TestEjectionFollowsRouting(t *testing.T) {
 			for range tt.attempts {
 				require.Empty(t, p.dialAndRead(t, service))
 			}
-			want := []tunnel.Traffic{{Service: "db.shop", From: "west", Calls: tt.attempts, Failed: tt.attempts}}
+			want := []tunnel.Traffic{{Service: "db.shop", From: "west", Calls: tt.attempts, Failed: tt.attempts, Unserved: tt.attempts}}
 			if tt.want > 0 {
 				want = append(want, tunnel.Traffic{Service: "db.shop", From: "west", To: "east", Ejections: 1, Ejected: true})
 			}

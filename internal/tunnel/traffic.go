@@ -23,8 +23,10 @@ type Traffic struct {
 	Bytes   uint64 `json:"bytes"`             // in both directions
 	Resets  uint64 `json:"resets,omitempty"`  // reached a server, and then ended with a reset
 	Dropped uint64 `json:"dropped,omitempty"` // datagrams, counted for the service in the cluster that dropped them
-	// Denied counts the connections that a client rule has refused. They are also among Failed.
+	// Denied counts the connections that a client rule has refused. They are also among Failed, unless another cluster could be tried.
 	Denied uint64 `json:"denied,omitempty"`
+	// Unserved counts those of Failed that are of local clients, and were not denied.
+	Unserved uint64 `json:"unserved,omitempty"`
 	// Plaintext says that some connections went to a gateway of To, unencrypted.
 	Plaintext bool `json:"plaintext,omitempty"`
 	// Ejections counts how often To was ejected for a port of the service. Ejected says that it is now.
@@ -95,6 +97,11 @@ func TrafficOf(metrics prometheus.Gatherer, cluster string) []Traffic {
 				} else if result != "ok" {
 					t.Failed = n
 				}
+			case "isthmus_tunnel_failures_total":
+				t.Unserved = n
+				if n == 0 {
+					continue
+				}
 			case "isthmus_tunnel_datagrams_dropped_total":
 				if t.Dropped = n; n == 0 {
 					continue
@@ -164,6 +171,7 @@ func (t *Traffic) Add(more Traffic) {
 	t.Resets += more.Resets
 	t.Dropped += more.Dropped
 	t.Denied += more.Denied
+	t.Unserved += more.Unserved
 	t.Plaintext = t.Plaintext || more.Plaintext
 	t.Ejections += more.Ejections
 	t.Ejected = t.Ejected || more.Ejected
@@ -179,6 +187,9 @@ func (t *Traffic) Add(more Traffic) {
 		t.ClosesAt = more.ClosesAt
 	}
 }
+
+// Failures returns Failed without the denied connections, which are no error of the service. Older releases have no Unserved.
+func (t *Traffic) Failures() uint64 { return max(t.Unserved, t.Failed-min(t.Denied, t.Failed)) }
 
 // MarkClosing says that what is open will be reset at a time.
 func (t *Traffic) MarkClosing(at time.Time) {

@@ -223,7 +223,7 @@ func TestCalls(t *testing.T) {
 		west,
 		tunnel.Traffic{Service: "orders.shop", From: "west", To: "east", Calls: 1},
 		tunnel.Traffic{Service: "db.shop", From: "west", To: "east", Calls: 1},
-		tunnel.Traffic{Service: "central.shop", From: "west", Calls: 1, Failed: 1},
+		tunnel.Traffic{Service: "central.shop", From: "west", Calls: 1, Failed: 1, Unserved: 1},
 		tunnel.Traffic{Service: "plain.shop", From: "west", To: "old", Calls: 1, Plaintext: true},
 		tunnel.Traffic{Service: "own.shop", From: "west", To: "west", Calls: 1},
 	)
