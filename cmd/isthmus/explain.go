@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"io"
 	"net/netip"
+	"slices"
 	"strconv"
 	"strings"
 	"time"
@@ -169,10 +170,37 @@ func explanationTable(w io.Writer, e *answer.Explanation) {
 		printRow(w, c.Cluster, c.State, share, tier, strconv.FormatUint(c.Weight, 10),
 			fmt.Sprintf("%d/%d", c.Ready, c.Total), way, c.Gateway, rtt, c.Heard, c.Age, c.Rule)
 	}
+	explainMeasured(w, e.Candidates)
 	explainEncryption(w, e.Candidates)
 	explainProblems(w, e.Candidates)
 	explainImports(w, e.Imports)
 	explainAccess(w, e.Access)
+}
+
+// explainMeasured compares the planned shares with what the local clients have got. It prints nothing without recent requests.
+func explainMeasured(w io.Writer, candidates []answer.Explained) {
+	if len(candidates) == 0 || candidates[0].MeasuredShare == nil {
+		return
+	}
+
+	title := "recent requests"
+	switch i := slices.IndexFunc(candidates, func(c answer.Explained) bool { return c.Departure != "" }); {
+	case i < 0:
+	case candidates[i].Tier == "distribute":
+		title += " depart from `distribute` in the routing policy"
+	default:
+		title += " depart from the routing policy"
+	}
+	_, _ = fmt.Fprintf(w, "\n%s:\n", title)
+
+	percent := func(share float64) string { return fmt.Sprintf("%.0f%%", 100*share) }
+	printRow(w, "CLUSTER", "PLANNED", "MEASURED", "FAILING", "REASON")
+	for i := range candidates {
+		c := &candidates[i]
+		if c.MeasuredShare != nil {
+			printRow(w, c.Cluster, percent(c.Share), percent(*c.MeasuredShare), percent(c.FailureRate), c.Departure)
+		}
+	}
 }
 
 // explainRequest prints the rule for an HTTP request, and where it goes.

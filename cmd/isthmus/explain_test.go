@@ -171,3 +171,13 @@ func TestExplainPrintsDNSProblemsFirst(t *testing.T) {
 	explanationTable(&out, &answer.Explanation{Service: "web.shop", Viewer: answer.Viewer{Cluster: "west"}, Problems: []string{"no names: connect"}})
 	require.True(t, strings.HasPrefix(out.String(), "web.shop for clients in west\nno names: connect\n\nCLUSTER"), out.String())
 }
+
+func TestExplainPrintsMeasuredShares(t *testing.T) {
+	var out bytes.Buffer
+	explainMeasured(&out, []answer.Explained{
+		{Cluster: "west", Tier: "distribute", Share: 0.8, MeasuredShare: new(0.08), FailureRate: 0.3, Departure: "shifted: why"},
+		{Cluster: "east", Tier: "distribute", Share: 0.2, MeasuredShare: new(0.92)},
+	})
+	require.Equal(t, "\nrecent requests depart from `distribute` in the routing policy:\n"+
+		"CLUSTER\tPLANNED\tMEASURED\tFAILING\tREASON\nwest\t80%\t8%\t30%\tshifted: why\neast\t20%\t92%\t0%\t-\n", out.String())
+}

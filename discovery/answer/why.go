@@ -63,6 +63,13 @@ type Explained struct {
 	Problem string `json:"problem,omitempty"`
 	// Via lists the relays that carry the connections, separated by commas, if either cluster is private.
 	Via string `json:"via,omitempty"`
+
+	// MeasuredShare is its part of the local clients' recent requests, and FailureRate the part of them that it has failed. Only a
+	// watcher sets them, for a port that is routed per request.
+	MeasuredShare *float64 `json:"measuredShare,omitempty"`
+	FailureRate   float64  `json:"failureRate,omitempty"`
+	// Departure says why it gets less than Share. It begins with "shifted:", "returning:" or "full:".
+	Departure string `json:"departure,omitempty"`
 }
 
 // Why explains a service's clusters with the latest round-trip times, the selected ones first. It returns nil until

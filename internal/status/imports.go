@@ -23,6 +23,7 @@ const maxImports = 10
 func (f *findings) checkImporters() {
 	var faulty, warned, remote []string
 	var problem, warning string
+	unserved := f.state.findUnserved()
 	for _, im := range f.state.Imports {
 		name := pathOf(discovery.Key(im.Name))
 		if im.Problem != "" {
@@ -33,7 +34,7 @@ func (f *findings) checkImporters() {
 			warned = append(warned, name)
 			warning = cmp.Or(warning, name+": "+im.Warnings[0].Text+": "+im.Warnings[0].Remedy)
 		}
-		if im.State == answer.ImportRemote {
+		if im.State == answer.ImportRemote && !unserved[discovery.Key(im.Service)] {
 			remote = append(remote, name+" (by "+finding.JoinFirst(im.Clusters)+")")
 		}
 	}
@@ -118,6 +119,17 @@ func (s *State) importsOf(service string) (found []answer.Import) {
 		}
 		if matches && len(found) < maxImports {
 			found = append(found, im.Import)
+		}
+	}
+	if len(found) == 0 {
+		return nil
+	}
+
+	unserved := s.findUnserved()
+	for i, im := range found {
+		isViaTunnel := im.TunnelShare == 1 && im.State != answer.ImportUnavailable
+		if isViaTunnel && unserved[discovery.Key(im.Service)] {
+			found[i].Text = "routed to " + finding.JoinFirst(im.Clusters) + ", but most of its traffic fails"
 		}
 	}
 	return found

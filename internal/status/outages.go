@@ -103,6 +103,8 @@ func nameOf(s impact.Service) string {
 		name += " (ordinary name)"
 	case s.Route != "":
 		name += " (" + s.Route + ")"
+	case s.GlobalOnly:
+		name += " (.global name only)"
 	}
 	return name
 }
@@ -111,28 +113,62 @@ func nameOf(s impact.Service) string {
 func (f *findings) checkOutages() {
 	all := f.state.impact.Unavailable
 	f.Unavailable, f.MoreUnavailable = all[:min(len(all), maxAffected)], max(len(all)-maxAffected, 0)
-	names := map[impact.Obstacle][]string{}
+	f.outages = map[outage]int{}
+	services := map[impact.Obstacle][]impact.Service{}
 	for _, s := range all {
 		for _, o := range blame(s.Obstacles) {
-			names[o] = append(names[o], nameOf(s))
+			services[o] = append(services[o], s)
 		}
 	}
-	byCause := map[int][]string{}
-	for _, o := range slices.SortedFunc(maps.Keys(names), func(a, b impact.Obstacle) int {
+	byCause := map[int][]impact.Service{}
+	for _, o := range slices.SortedFunc(maps.Keys(services), func(a, b impact.Obstacle) int {
 		return cmp.Or(cmp.Compare(a.Cluster, b.Cluster), cmp.Compare(a.Reason, b.Reason))
 	}) {
 		if cause := f.causeOf(o); cause >= 0 {
-			byCause[cause] = append(byCause[cause], names[o]...)
+			byCause[cause] = append(byCause[cause], services[o]...)
 			continue
 		}
 		text, remedy := describeObstacle(f.installation(), o)
-		f.add("ServiceUnavailable", o.Cluster, remedy, "%s, so no cluster can serve %s", text, finding.JoinFirst(names[o]))
+		f.add("ServiceUnavailable", o.Cluster, remedy, "%s, so no cluster can serve %s", text, finding.JoinFirst(namesOf(services[o])))
+		f.recordOutage(services[o])
 	}
 	for _, cause := range slices.Sorted(maps.Keys(byCause)) {
-		slices.Sort(byCause[cause])
-		f.add("ServiceUnavailable", f.all[cause].Subject.Cluster, "", "no cluster can serve %s", finding.JoinFirst(slices.Compact(byCause[cause])))
+		names := namesOf(byCause[cause])
+		slices.Sort(names)
+		f.add("ServiceUnavailable", f.all[cause].Subject.Cluster, "", "no cluster can serve %s", finding.JoinFirst(slices.Compact(names)))
 		f.link(len(f.all)-1, cause)
+		f.recordOutage(byCause[cause])
 	}
+}
+
+func namesOf(services []impact.Service) (names []string) {
+	for _, s := range services {
+		names = append(names, nameOf(s))
+	}
+	return names
+}
+
+// outage is an unavailable port of a service, or all of them if that is 0.
+type outage struct {
+	service discovery.Key
+	port    uint16
+}
+
+// recordOutage records that the latest finding reports some services.
+func (f *findings) recordOutage(services []impact.Service) {
+	for _, s := range services {
+		f.outages[outage{s.Name, s.Port}] = len(f.all) - 1
+	}
+}
+
+// outageOf returns the index of the finding that reports a port as unavailable, or -1.
+func (f *findings) outageOf(service discovery.Key, port uint16) int {
+	for _, o := range []outage{{service, port}, {service, 0}} {
+		if i, ok := f.outages[o]; ok {
+			return i
+		}
+	}
+	return -1
 }
 
 // blame returns the obstacles to name for an outage. A cluster without Pods or without the port is rarely what needs repair.
@@ -161,7 +197,8 @@ func describeObstacle(local installation.Installation, o impact.Obstacle) (text,
 
 // checkFailovers notes the services that have failed over, and those that are off without harm. Other checks report local ones.
 func (f *findings) checkFailovers() {
-	all := f.state.impact.FailedOver
+	unserved := f.state.findUnserved()
+	all := slices.DeleteFunc(slices.Clone(f.state.impact.FailedOver), func(s impact.Service) bool { return unserved[s.Name] })
 	f.FailedOver = all[:min(len(all), maxAffected)]
 	var moved, dormant, dormantImports []string
 	imported := map[discovery.Key]bool{}

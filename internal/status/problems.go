@@ -72,6 +72,7 @@ var statusChecks = []func(*findings){
 	(*findings).checkConfig,
 	(*findings).findCauses,
 	(*findings).checkOutages,
+	(*findings).checkRequests,
 	(*findings).checkHosts,
 	(*findings).checkStandbys,
 	(*findings).checkFailovers,
@@ -86,6 +87,7 @@ type findings struct {
 
 	causes       map[int]int       // indexes in all, by effect
 	seedClusters map[string]string // which cluster was last seen at an unreachable seed
+	outages      map[outage]int    // indexes in all
 }
 
 // runChecks fills in the problems and notes of an otherwise complete Status. A finding that names no cluster is about the local one.

@@ -12,6 +12,7 @@ import (
 
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/internal/route"
+	"github.com/isthmus-dns/isthmus/internal/status/measured"
 	"github.com/isthmus-dns/isthmus/internal/status/rates"
 	"github.com/isthmus-dns/isthmus/internal/tunnel"
 	"github.com/isthmus-dns/isthmus/internal/tunnel/accesslog"
@@ -45,6 +46,8 @@ type reading struct {
 	routing []netip.AddrPort
 	// allDenied are the services for which client rules refuse every connection.
 	allDenied map[discovery.Key]bool
+	// allFailed are those for which connections fail, and none reaches a server.
+	allFailed map[discovery.Key]bool
 }
 
 // sampler keeps a reading up to date.
@@ -75,7 +78,8 @@ func (s *Server) RunSampler(ctx context.Context) error {
 		}
 		isWatched := time.Since(time.Unix(s.handler.sampler.requested.Load(), 0)) < idleInterval
 		latest := s.handler.sampler.latest.Load()
-		isLive := isWatched || hasFaults || len(latest.faults) > 0 || len(latest.allDenied) > 0 || len(findOutdated(latest.tableAges)) > 0
+		hasTrouble := len(latest.faults)+len(latest.allDenied)+len(latest.allFailed)+len(findOutdated(latest.tableAges)) > 0
+		isLive := isWatched || hasFaults || hasTrouble
 		isRested := time.Since(last) >= min(restFactor*took, rates.Step)
 		if time.Since(last) >= idleInterval || isLive && isRested {
 			last = time.Now()
@@ -122,12 +126,13 @@ func (h *handler) dropDisproved(r *reading, current map[rates.Key]rates.Rates) {
 	for k, rate := range current {
 		reached[k.To] = reached[k.To] || k.From == h.about.Cluster && max(rate.Connections, rate.Requests) > 2*rate.Errors
 	}
+	working := measured.Working(*h.sampler.results.Load(), time.Now())
+
 	r.faults = slices.DeleteFunc(r.faults, func(f tunnel.Fault) bool {
 		if f.Disconnected {
 			return reached[f.Cluster]
 		}
-		rate := current[rates.Key{Service: f.Service, From: h.about.Cluster, To: f.Cluster}]
-		return !f.Refuses && f.Subset == "" && rate.Requests > 2*rate.Errors
+		return !f.Refuses && working[measured.Backend{Service: f.Service, Subset: f.Subset, Port: f.Port, Cluster: f.Cluster}]
 	})
 }
 
@@ -146,6 +151,22 @@ func (h *handler) findAllDenied(r *reading, current map[rates.Key]rates.Rates) m
 	}
 	maps.DeleteFunc(denied, func(service discovery.Key, _ bool) bool { return served[service] })
 	return denied
+}
+
+// findAllFailed returns the services whose local clients fail to connect now, without exception.
+func (h *handler) findAllFailed(current map[rates.Key]rates.Rates) map[discovery.Key]bool {
+	failed, reached := map[discovery.Key]bool{}, map[discovery.Key]bool{}
+	for k, rate := range current {
+		switch {
+		case k.From != h.about.Cluster || k.Service == "":
+		case k.To == "" && rate.Errors > 0:
+			failed[discovery.Key(k.Service)] = true
+		case k.To != "" && rate.Connections+rate.Requests > 0:
+			reached[discovery.Key(k.Service)] = true
+		}
+	}
+	maps.DeleteFunc(failed, func(service discovery.Key, _ bool) bool { return reached[service] })
+	return failed
 }
 
 // silentPods returns the ready tunnel Pods that seem to have died with their node. A busy Pod can miss one reading, so it takes two,
@@ -182,6 +203,7 @@ func (h *handler) sample(ctx context.Context, withClients bool) {
 	h.noteClients(next, current)
 	h.dropDisproved(next, current)
 	next.allDenied = h.findAllDenied(next, current)
+	next.allFailed = h.findAllFailed(current)
 	if withClients {
 		next.clients = state.clients(ctx)
 	}

@@ -193,6 +193,7 @@ func (h *handler) fullState() State {
 	state.IdentityGaps, state.Faults = slices.Concat(state.IdentityGaps, latest.gaps), slices.Concat(state.Faults, latest.faults)
 	state.RefusingTunnels, state.traffic, state.allDenied = latest.refusing, latest.traffic, latest.allDenied
 	state.Results = slices.Concat(state.Results, *h.sampler.results.Load())
+	state.allFailed = latest.allFailed
 	state.silentTunnels = latest.silent
 	state.tableAges = latest.tableAges
 	return state
@@ -288,6 +289,7 @@ func (h *handler) explanation(w http.ResponseWriter, r *http.Request) {
 	}
 	state.addLocalFindings(h.about.Cluster, e)
 	state.addLeftBehind(e)
+	state.addMeasured(e)
 	writeJSON(w, e)
 }
 

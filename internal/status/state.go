@@ -136,6 +136,7 @@ type State struct {
 	impact    impact.Report
 	traffic   []tunnel.Traffic
 	allDenied map[discovery.Key]bool
+	allFailed map[discovery.Key]bool
 }
 
 // installation returns what the local cluster can do.

@@ -23,7 +23,7 @@ const maxBusiest, maxRecentClients = 8, 20
 
 // topology serves /api/v1/topology. Parameters: service and cluster.
 func (h *handler) topology(w http.ResponseWriter, r *http.Request) {
-	state, latest := h.state(), h.sampler.get()
+	state, latest := h.fullState(), h.sampler.get()
 	service, cluster := r.FormValue("service"), r.FormValue("cluster")
 	t := api.Topology{
 		Clusterset: h.about.Clusterset, Cluster: h.about.Cluster, Zone: h.about.Zone, Clusters: []api.Node{},

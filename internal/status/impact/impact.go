@@ -29,6 +29,8 @@ type Service struct {
 	ServedBy  []string      `json:"servedBy,omitempty"`
 	// Import reports that it is the ordinary name of an importing Service, instead of the .global name.
 	Import bool `json:"import,omitempty"`
+	// GlobalOnly reports that the service's ordinary name imports, but is not affected: its clients go straight to local Pods.
+	GlobalOnly bool `json:"globalOnly,omitempty"`
 	// Route names the rule of the affected requests, if they have one.
 	Route string `json:"route,omitempty"`
 }

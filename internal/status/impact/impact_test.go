@@ -136,3 +136,18 @@ func TestDeniedClientsAreAnOutageOnlyAfterAFailover(t *testing.T) {
 		require.Equal(t, hasPods, len(new(impact.Tracker).Assess(w).Unavailable) > 0)
 	}
 }
+
+// TestGlobalNameOnly: the clients of an ordinary name notice nothing while it lists local Pods, as a routed Service does without a tunnel.
+func TestGlobalNameOnly(t *testing.T) {
+	for want, importer := range map[bool]serving.Importer{true: {HasPods: true, Ready: 1, Total: 1}, false: {TunnelPods: 1}} {
+		importer.Key, importer.Cluster = "db.shop", "west"
+		importer.Ports = []serving.ImportedPort{{Port: discovery.Port{Protocol: discovery.TCP, Port: 1}, Exported: 1}}
+		w := worldOf(map[string][2]uint32{"east": {1, 1}})
+		w.Observed.NoTunnel = true
+		w.Importers = []serving.Name{{Target: serving.Target{Service: "db.shop"}, Importer: &importer}}
+
+		global := new(impact.Tracker).Assess(w).Unavailable[0]
+		require.False(t, global.Import)
+		require.Equal(t, want, global.GlobalOnly)
+	}
+}

@@ -94,10 +94,12 @@ func (t *Tracker) Assess(w *World) *Report {
 		}
 		return true
 	})
+	staysLocal := map[discovery.Key]bool{}
 	for _, name := range w.Importers {
 		key, affected := name.Importer.Key, w.judge(name)
 		if len(affected) == 0 {
 			a.served[key] = time.Now()
+			staysLocal[key] = name.Importer.Ready > 0 && name.Importer.TunnelPods == 0
 		}
 		a.add(affected, a.served[key])
 	}
@@ -108,6 +110,9 @@ func (t *Tracker) Assess(w *World) *Report {
 	}
 	for _, list := range [][]Service{a.Unavailable, a.Dormant, a.FailedOver} {
 		slices.SortFunc(list, compareServices)
+		for i := range list {
+			list[i].GlobalOnly = staysLocal[list[i].Name]
+		}
 	}
 
 	t.mu.Lock()

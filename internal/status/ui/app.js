@@ -83,7 +83,8 @@ function groupProblems(status) {
 // partOf says which name or route of a service is unavailable, unless that is its .global name as a whole.
 function partOf(unavailable) {
   if (unavailable.import) return " (ordinary name)";
-  return unavailable.route ? ` (${unavailable.route})` : "";
+  if (unavailable.route) return ` (${unavailable.route})`;
+  return unavailable.globalOnly ? " (.global name only)" : "";
 }
 
 // Outage is the banner for the services that no cluster can serve. Their cause is the first problem.

@@ -28,7 +28,9 @@ export const States = ({ cluster: c }) => html`
     ${c.state === "unreachable" && html`<${Badge} tone="bad">unreachable<//>`}
     ${c.state === "degraded" && html`<${Badge} tone="warn">degraded<//>`}`}
   ${c.drained && html`<${Badge} tone="off">drained<//>`}
-  ${c.ejected && html`<${Badge} tone="warn">ejected<//>`}`;
+  ${c.ejected && html`<${Badge} tone="warn">ejected<//>`}
+  ${c.route?.departure && html`<${Badge} tone="warn">${c.route.departure.split(":")[0]}<//>`}
+  ${c.route?.failureRate >= 0.01 && html`<${Badge} tone="warn">fails ${percent(c.route.failureRate)}<//>`}`;
 
 function Flow({ arrow, name, rates }) {
   return isActive(rates) && html`<span class="flow">

@@ -54,9 +54,13 @@ export function ServiceList({ clusters, view, change }) {
   </nav>`;
 }
 
-// routesOf returns each cluster's share.
+// routesOf returns each cluster's share: the planned one, or the measured one while the tunnel departs from the plan.
 export function routesOf(explanation) {
-  return explanation.candidates.map((c) => ({ ...c, share: c.state === "in" ? c.share : 0 }));
+  const departs = explanation.candidates.some((c) => c.departure);
+  return explanation.candidates.map((c) => {
+    const planned = c.state === "in" ? c.share : 0;
+    return { ...c, planned, share: departs ? c.measuredShare : planned };
+  });
 }
 
 // Rule names the VirtualService that the shares follow, and the subsets and other services that it sends requests to.
@@ -117,6 +121,8 @@ export function Shares({ routes, request, error, problems, clusters, local, view
         checked=${view.without.includes(r.cluster)} onChange=${() => toggle(r.cluster)} /></label>
       <span class="bar"></span>
       <span class="reason">${sentence(r.rule)}. ${r.ready} of ${r.total} ready${r.rttSeconds ? `, ${milliseconds(r.rttSeconds)} away` : ""}.
+        ${r.measuredShare !== undefined && html`<br />Planned ${percent(r.planned)}, measured ${percent(r.measuredShare)}, failure rate ${percent(r.failureRate ?? 0)}.`}
+        ${r.departure && ` ${sentence(r.departure)}.`}
         ${r.problem && html`<br /><span class="error"><${Message} text=${r.problem} /></span>`}</span>
     </li>`)}</ul>
     <${More} left=${rows.length - shown} what="cluster" onClick=${() => show(shown + sharesPage)} />

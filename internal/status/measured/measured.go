@@ -1,0 +1,197 @@
+// Package measured sums the results of the tunnel's Pods into what the clients of each port get, and from which clusters.
+//
+// status, explain and the web UI all read these sums. The package does no I/O, and words no message: internal/status does.
+package measured
+
+import (
+	"cmp"
+	"maps"
+	"slices"
+	"time"
+
+	"github.com/isthmus-dns/isthmus/discovery"
+	"github.com/isthmus-dns/isthmus/internal/tunnel"
+)
+
+const (
+	// lastsAfter is longer than the errors before an ejection and its first trial, and leaves time to report within 30 s.
+	lastsAfter = 18 * time.Second
+	// maxTrialRate is the most errors per second that the trials of an ejection cause in one tunnel Pod.
+	maxTrialRate = 0.3
+	// minErrorShare is the least that is reported, unless the tunnel has shifted traffic because of it.
+	minErrorShare = 0.01
+	// A cluster is an outlier from outlierRate on, if another fails outlierFactor times less. The rate of a cluster that only
+	// gets a trial share is rough, and can be half of the true one.
+	outlierRate, outlierFactor = 0.1, 4
+	// successAge is how long a success shows that a cluster works. Results are read every two seconds.
+	successAge = 5 * time.Second
+)
+
+// Port is what the local clients of a service's port have lately got, under all its names and from all its subsets.
+type Port struct {
+	Service discovery.Key
+	Number  uint16
+	// Requests and Errors are per second.
+	Requests, Errors float64
+	Clusters         []Cluster // by name
+}
+
+// Cluster is the part of one cluster in a Port.
+type Cluster struct {
+	Name string // "" for the requests that no cluster could take
+	// Requests are those per second that it has answered, Errors those of them that failed, and Overflow those that found it full.
+	Requests, Errors, Overflow float64
+	// Share is its part of the port's requests. FailureRate is the part of its attempts that fail, also if they are retried.
+	Share, FailureRate float64
+	// Shifted and Returning are the parts of its requests that stay away, in the tunnel Pod where they are largest.
+	Shifted, Returning float64
+
+	// hasLastingErrors does not count what may be the trials of an ejection, and hasLastingTrials only that.
+	hasLastingErrors, hasLastingTrials bool
+}
+
+// Sum returns the ports that have had requests, by service and number.
+func Sum(rows []tunnel.Result) []Port {
+	type key struct {
+		service string
+		port    uint16
+	}
+	byPort := map[key][]tunnel.Result{}
+	for _, r := range rows {
+		byPort[key{r.Service, r.Port}] = append(byPort[key{r.Service, r.Port}], r)
+	}
+
+	var all []Port
+	for _, ofPort := range byPort {
+		if p := sumPort(ofPort); p.Requests > 0 {
+			all = append(all, p)
+		}
+	}
+	slices.SortFunc(all, func(a, b Port) int { return cmp.Or(cmp.Compare(a.Service, b.Service), cmp.Compare(a.Number, b.Number)) })
+	return all
+}
+
+func sumPort(rows []tunnel.Result) Port {
+	p := Port{Service: discovery.Key(rows[0].Service), Number: rows[0].Port}
+	byCluster := map[string][]tunnel.Result{}
+	for _, r := range rows {
+		byCluster[r.Cluster] = append(byCluster[r.Cluster], r)
+		p.Requests += r.Requests
+	}
+
+	for _, name := range slices.Sorted(maps.Keys(byCluster)) {
+		c := sumCluster(byCluster[name])
+		c.Share = ratio(c.Requests, p.Requests)
+		p.Errors += c.Errors
+		p.Clusters = append(p.Clusters, c)
+	}
+	return p
+}
+
+func sumCluster(rows []tunnel.Result) Cluster {
+	// A cluster whose failures are all retried elsewhere has a rate, but no requests.
+	const minWeight = 1e-3
+
+	c := Cluster{Name: rows[0].Cluster}
+	var failures, weights float64
+	for _, r := range rows {
+		c.Requests += r.Requests
+		c.Shifted = max(c.Shifted, r.Shifted)
+		c.Returning = max(c.Returning, r.Returning)
+		failures += r.FailureRate * max(r.Requests, minWeight)
+		weights += max(r.Requests, minWeight)
+
+		if !r.FullSince.IsZero() {
+			c.Overflow += r.Overflow
+		}
+		if !r.ErrorsSince.IsZero() {
+			c.addErrors(r)
+		}
+	}
+	c.FailureRate = ratio(failures, weights)
+	return c
+}
+
+// addErrors adds those of a row in which they go on. It compares only times of the same tunnel Pod, whose clock may differ from ours.
+func (c *Cluster) addErrors(r tunnel.Result) {
+	c.Errors += min(r.Errors, r.Requests)
+
+	began := r.ErrorsSince
+	if !r.ShiftedSince.IsZero() && r.ShiftedSince.Before(began) { // a shift leaves so few errors that they pause
+		began = r.ShiftedSince
+	}
+	switch {
+	case r.LastError.Sub(began) < lastsAfter:
+	case r.Errors < maxTrialRate && !r.LastSuccess.After(began):
+		c.hasLastingTrials = true
+	default:
+		c.hasLastingErrors = true
+	}
+}
+
+func ratio(part, whole float64) float64 {
+	if whole == 0 {
+		return 0
+	}
+	return min(part/whole, 1)
+}
+
+// ErrorShare returns the part of the requests that fail for their clients.
+func (p *Port) ErrorShare() float64 { return ratio(p.Errors, p.Requests) }
+
+// MostlyFails reports whether at least half of the requests fail now, however briefly.
+func (p *Port) MostlyFails() bool { return p.ErrorShare() >= 0.5 }
+
+// KeepsFailing reports whether clients get a lasting share of errors.
+func (p *Port) KeepsFailing() bool {
+	return slices.ContainsFunc(p.Clusters, func(c Cluster) bool {
+		isNotable := p.ErrorShare() >= minErrorShare || c.Shifted > 0
+		return c.hasLastingErrors && isNotable || c.hasLastingTrials && p.MostlyFails()
+	})
+}
+
+// FailsAlike reports whether the errors seem to be the application's own: no cluster would serve the clients much better. ready
+// are the clusters with ready Pods. One without results may well be better.
+func (p *Port) FailsAlike(ready []string) bool {
+	return !slices.ContainsFunc(p.Clusters, func(c Cluster) bool {
+		isBetter := func(other string) bool { return p.Cluster(other).FailureRate < c.FailureRate/outlierFactor }
+		isOutlier := c.FailureRate >= outlierRate && slices.ContainsFunc(ready, isBetter)
+		return c.hasLastingErrors && (c.Name == "" || c.Shifted > 0 || isOutlier)
+	})
+}
+
+// Cluster returns the part of a cluster, which is empty if it has had no request.
+func (p *Port) Cluster(name string) Cluster {
+	i, found := slices.BinarySearchFunc(p.Clusters, name, func(c Cluster, name string) int { return cmp.Compare(c.Name, name) })
+	if !found {
+		return Cluster{Name: name}
+	}
+	return p.Clusters[i]
+}
+
+// Sheds reports whether clients keep getting 503 because the cluster is full. An overflow that another cluster takes is no error of
+// this one, so the two rates match only if there is no room elsewhere.
+func (c *Cluster) Sheds() bool {
+	return c.hasLastingErrors && c.Errors >= c.Overflow/2 && c.Overflow >= c.Errors/2
+}
+
+// Backend is a port of a service, or of one of its subsets, in one cluster.
+type Backend struct {
+	Service, Subset string
+	Port            uint16
+	Cluster         string
+}
+
+// Working returns the backends that have just succeeded, and serve most of their requests.
+func Working(rows []tunnel.Result, now time.Time) map[Backend]bool {
+	working, surplus := map[Backend]bool{}, map[Backend]float64{} // of successes over errors
+	for _, r := range rows {
+		b := Backend{r.Service, r.Subset, r.Port, r.Cluster}
+		surplus[b] += r.Requests - 2*r.Errors
+		if now.Sub(r.LastSuccess).Abs() < successAge {
+			working[b] = true
+		}
+	}
+	maps.DeleteFunc(working, func(b Backend, _ bool) bool { return surplus[b] <= 0 })
+	return working
+}

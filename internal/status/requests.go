@@ -1,0 +1,232 @@
+package status
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+
+	"github.com/isthmus-dns/isthmus/discovery"
+	"github.com/isthmus-dns/isthmus/discovery/answer"
+	"github.com/isthmus-dns/isthmus/internal/finding"
+	"github.com/isthmus-dns/isthmus/internal/status/measured"
+	"github.com/isthmus-dns/isthmus/internal/tunnel"
+)
+
+// This file reports what the clients of ports that are routed per request really get.
+
+// maxFailing is how many failing ports get a finding of their own. One more names the others.
+const maxFailing = 10
+
+// percent formats a share. It never rounds errors away.
+func percent(share float64) string {
+	if share > 0 && share < 0.005 {
+		return "<1%"
+	}
+	return fmt.Sprintf("%.0f%%", 100*share)
+}
+
+// findUnserved returns the services of which the tunnel sees that their clients are not served, wherever they are routed to.
+func (s *State) findUnserved() map[discovery.Key]bool {
+	unserved := map[discovery.Key]bool{}
+	for service := range s.allFailed {
+		unserved[service] = true
+	}
+	for _, p := range measured.Sum(s.Results) {
+		if p.MostlyFails() {
+			unserved[p.Service] = true
+		}
+	}
+	return unserved
+}
+
+// portName returns NAMESPACE/NAME, with the port if the service has several.
+func (s *State) portName(p *measured.Port) string {
+	hasSeveral := func(c discovery.Candidate) bool { return len(c.Service.Ports) > 1 }
+	if e := s.Table.Lookup(p.Service); e != nil && slices.ContainsFunc(e.Candidates, hasSeveral) {
+		return fmt.Sprint(pathOf(p.Service), ":", p.Number)
+	}
+	return pathOf(p.Service)
+}
+
+// readyClusters returns those in which a service has ready endpoints.
+func (s *State) readyClusters(service discovery.Key) (ready []string) {
+	e := s.Table.Lookup(service)
+	if e == nil {
+		return nil
+	}
+	for _, c := range e.Candidates {
+		if c.Service.Ready() > 0 {
+			ready = append(ready, c.Cluster)
+		}
+	}
+	return ready
+}
+
+// checkRequests reports errors that clients keep getting, and traffic that departs from the policy. It follows checkOutages.
+func (f *findings) checkRequests() {
+	ports := measured.Sum(f.state.Results)
+	f.reportFailing(ports, f.reportFull(ports))
+	f.reportShifted(ports)
+}
+
+// reportFull reports the clusters that are at their limit. Their owners have chosen it, so it is a problem only if clients keep getting
+// 503. It returns the index of that problem, or -1.
+func (f *findings) reportFull(ports []measured.Port) (problem int) {
+	var shedding, spilling []string
+	for _, p := range ports {
+		keepsFailing := p.KeepsFailing()
+		for _, c := range p.Clusters {
+			switch {
+			case c.Overflow == 0:
+			case c.Sheds() && keepsFailing:
+				shedding = append(shedding, f.state.portName(&p)+" in "+c.Name)
+			default:
+				spilling = append(spilling, f.state.portName(&p)+" in "+c.Name)
+			}
+		}
+	}
+
+	const remedy = "add Pods there, or find out why they reply slowly. Raise isthmus.dev/max-requests only if each Pod can handle more"
+	if len(spilling) > 0 {
+		f.note("ServiceFull", f.Cluster, remedy, "some requests exceed the isthmus.dev/max-requests of %s", finding.JoinFirst(spilling))
+	}
+	if len(shedding) == 0 {
+		return -1
+	}
+	f.add("ServiceFull", f.Cluster, remedy,
+		"clients get 503, because their requests exceed the isthmus.dev/max-requests of %s", finding.JoinFirst(shedding))
+	return len(f.all) - 1
+}
+
+// failingPort is a port whose clients get a lasting share of errors.
+type failingPort struct {
+	measured.Port
+	cause     int // an index in findings.all, or -1
+	isProblem bool
+}
+
+// findFailing returns the failing ports: first the problems, and of these the worst. full is the result of reportFull.
+func (f *findings) findFailing(ports []measured.Port, full int) []failingPort {
+	var problems, notes []failingPort
+	for _, p := range ports {
+		if !p.KeepsFailing() {
+			continue
+		}
+		cause := f.outageOf(p.Service, p.Number)
+		if cause < 0 && slices.ContainsFunc(p.Clusters, func(c measured.Cluster) bool { return c.Sheds() }) {
+			cause = full
+		}
+		if cause >= 0 || p.MostlyFails() || !p.FailsAlike(f.state.readyClusters(p.Service)) {
+			problems = append(problems, failingPort{p, cause, true})
+		} else {
+			notes = append(notes, failingPort{p, cause, false})
+		}
+	}
+
+	worstFirst := func(a, b failingPort) int { return cmp.Compare(b.ErrorShare(), a.ErrorShare()) }
+	slices.SortStableFunc(problems, worstFirst)
+	slices.SortStableFunc(notes, worstFirst)
+	return append(problems, notes...)
+}
+
+func (f *findings) reportFailing(ports []measured.Port, full int) {
+	all := f.findFailing(ports, full)
+	shown := min(len(all), maxFailing)
+	for _, p := range all[:shown] {
+		text := fmt.Sprintf("%s of the requests to %s fail (%s)", percent(p.ErrorShare()), f.state.portName(&p.Port), describeRates(p.Clusters))
+		f.addFailing(p, text)
+	}
+
+	var others []string
+	for _, p := range all[shown:] {
+		others = append(others, fmt.Sprintf("%s (%s)", f.state.portName(&p.Port), percent(p.ErrorShare())))
+	}
+	if len(others) > 0 {
+		worst := all[shown]
+		worst.cause = -1 // the others may have different ones
+		f.addFailing(worst, "requests also fail for "+finding.JoinFirst(others))
+	}
+}
+
+func (f *findings) addFailing(p failingPort, text string) {
+	if !p.isProblem {
+		f.note("RequestsFail", f.Cluster, "no cluster is known to do better, so read the logs of the application and of what it depends on", "%s", text)
+		return
+	}
+
+	remedy := "read the logs of its Pods where they fail, and roll back a bad release. `isthmus explain " + string(p.Service) + "` shows the routing"
+	f.add("RequestsFail", f.Cluster, remedy, "%s", text)
+	if p.cause >= 0 {
+		f.link(len(f.all)-1, p.cause)
+	}
+}
+
+// describeRates lists the failure rates of the clusters, the highest first.
+func describeRates(clusters []measured.Cluster) string {
+	clusters = slices.Clone(clusters)
+	slices.SortStableFunc(clusters, func(a, b measured.Cluster) int { return cmp.Compare(b.FailureRate, a.FailureRate) })
+
+	var rates []string
+	for _, c := range clusters {
+		switch {
+		case c.Name != "":
+			rates = append(rates, c.Name+" fails "+percent(c.FailureRate))
+		case c.Errors > 0:
+			rates = append(rates, "no cluster takes "+percent(c.Share))
+		}
+	}
+	return finding.JoinFirst(rates)
+}
+
+func (f *findings) reportShifted(ports []measured.Port) {
+	var shifted []string
+	for _, p := range ports {
+		for _, c := range p.Clusters {
+			if c.Shifted > 0 {
+				name := f.state.portName(&p)
+				shifted = append(shifted, fmt.Sprintf("%s (%s from %s, which fails %s)", name, percent(c.Shifted), c.Name, percent(c.FailureRate)))
+			}
+		}
+	}
+	if len(shifted) > 0 {
+		f.note("TrafficShifted", f.Cluster, "they return by themselves, in steps, once the errors end",
+			"requests have shifted to clusters that fail less: %s", finding.JoinFirst(shifted))
+	}
+}
+
+// addMeasured adds what the local clients have lately got to an explanation, unless that is a simulation or for one cluster.
+func (s *State) addMeasured(e *answer.Explanation) {
+	if e.Viewer.Elsewhere || len(e.Without) > 0 || e.Cluster != "" {
+		return
+	}
+	ports := measured.Sum(slices.DeleteFunc(slices.Clone(s.Results), func(r tunnel.Result) bool {
+		return r.Service != e.Service || e.Port != 0 && r.Port != e.Port
+	}))
+	if len(ports) == 0 {
+		return
+	}
+
+	p := ports[0]
+	for i := range e.Candidates {
+		planned, c := &e.Candidates[i], p.Cluster(e.Candidates[i].Cluster)
+		planned.MeasuredShare = &c.Share
+		planned.FailureRate = c.FailureRate
+		planned.Departure = describeDeparture(c)
+	}
+	if p.KeepsFailing() {
+		e.Problems = append(e.Problems, percent(p.ErrorShare())+" of its requests fail")
+	}
+}
+
+// describeDeparture says why a cluster gets less than its planned share, or returns "".
+func describeDeparture(c measured.Cluster) string {
+	switch {
+	case c.Shifted > 0:
+		return "shifted: " + percent(c.Shifted) + " of its requests go to clusters that fail less"
+	case c.Returning > 0:
+		return "returning: " + percent(c.Returning) + " of its requests are not back yet after an ejection"
+	case c.Overflow > 0:
+		return fmt.Sprintf("full: %.1f requests a second exceed its isthmus.dev/max-requests", c.Overflow)
+	}
+	return ""
+}

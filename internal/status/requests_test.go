@@ -1,0 +1,220 @@
+package status
+
+import (
+	"encoding/json"
+	"fmt"
+	"net/http"
+	"net/http/httptest"
+	"net/netip"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/isthmus-dns/isthmus/discovery/answer"
+	"github.com/isthmus-dns/isthmus/internal/failover"
+	"github.com/isthmus-dns/isthmus/internal/outlier"
+	"github.com/isthmus-dns/isthmus/internal/serving"
+	"github.com/isthmus-dns/isthmus/internal/status/api"
+	"github.com/isthmus-dns/isthmus/internal/status/impact"
+	"github.com/isthmus-dns/isthmus/internal/status/rates"
+	"github.com/isthmus-dns/isthmus/internal/tunnel"
+)
+
+// resultIn returns that of a cluster whose errors have lasted for a minute.
+func resultIn(cluster string, requests, errors float64) tunnel.Result {
+	now := time.Now()
+	r := outlier.Result{Requests: requests, Errors: errors, FailureRate: errors / requests, LastSuccess: now}
+	if errors > 0 {
+		r.ErrorsSince, r.LastError = now.Add(-time.Minute), now
+	}
+	return tunnel.Result{Service: "user.production", Port: 80, Cluster: cluster, Result: r}
+}
+
+func shiftedBy(share float64, r tunnel.Result) tunnel.Result {
+	r.Shifted, r.ShiftedSince = share, r.ErrorsSince
+	return r
+}
+
+func overflowing(perSecond float64, r tunnel.Result) tunnel.Result {
+	r.Overflow, r.FullSince = perSecond, time.Now()
+	return r
+}
+
+// trafficFindings returns the findings about what clients get.
+func trafficFindings(state State) (all []string) {
+	s := api.Status{About: about}
+	runChecks(&s, state, (*findings).checkImporters, (*findings).checkOutages, (*findings).checkRequests, (*findings).checkFailovers)
+	for _, p := range s.Problems {
+		if p.Consequence {
+			p.Code = "so " + p.Code
+		}
+		all = append(all, fmt.Sprint(p.Code, ": ", p.Text))
+	}
+	for _, n := range s.Notes {
+		all = append(all, fmt.Sprint("note ", n.Code, ": ", n.Text))
+	}
+	return all
+}
+
+func TestRequestFindings(t *testing.T) {
+	type results = []tunnel.Result
+	for name, tt := range map[string]struct {
+		results results
+		want    []string
+	}{
+		"all succeed": {results{resultIn("west", 100, 0)}, nil},
+		"a bad release": {results{shiftedBy(0.9, resultIn("west", 10, 3)), resultIn("east", 90, 0)}, []string{
+			"RequestsFail: 3% of the requests to production/user fail (west fails 30%, east fails 0%)",
+			"note TrafficShifted: requests have shifted to clusters that fail less: production/user (90% from west, which fails 30%)",
+		}},
+		"nothing moves to the standby": {results{resultIn("west", 100, 30)}, []string{
+			"RequestsFail: 30% of the requests to production/user fail (west fails 30%)",
+		}},
+		"a flooded standby": {results{resultIn("west", 75, 75), resultIn("east", 25, 16)}, []string{
+			"RequestsFail: 91% of the requests to production/user fail (west fails 100%, east fails 64%)",
+		}},
+		"the application's own errors": {results{resultIn("west", 90, 18), resultIn("east", 10, 2)}, []string{
+			"note RequestsFail: 20% of the requests to production/user fail (east fails 20%, west fails 20%)",
+		}},
+		"no cluster takes some": {results{resultIn("west", 90, 0), resultIn("", 10, 10)}, []string{
+			"RequestsFail: 10% of the requests to production/user fail (no cluster takes 10%, west fails 0%)",
+		}},
+		"another cluster takes the overflow": {results{overflowing(20, resultIn("west", 80, 0)), resultIn("east", 20, 0)}, []string{
+			"note ServiceFull: some requests exceed the isthmus.dev/max-requests of production/user in west",
+		}},
+		"none has room": {results{overflowing(5, resultIn("west", 100, 5))}, []string{
+			"ServiceFull: clients get 503, because their requests exceed the isthmus.dev/max-requests of production/user in west",
+			"so RequestsFail: 5% of the requests to production/user fail (west fails 5%)",
+		}},
+	} {
+		t.Run(name, func(t *testing.T) {
+			state := newFakeState().show()
+			state.Results = tt.results
+			require.Equal(t, tt.want, trafficFindings(state))
+		})
+	}
+}
+
+func TestErrorsFollowFromAnOutage(t *testing.T) {
+	state := newFakeState().show()
+	state.Results = []tunnel.Result{resultIn("west", 10, 10)}
+	down := impact.Service{Name: "user.production", Obstacles: []impact.Obstacle{{Cluster: "west", Reason: serving.Failing}}}
+	for port, want := range map[uint16]string{0: "^so RequestsFail", 80: "^so RequestsFail", 81: "^RequestsFail"} {
+		down.Port = port
+		state.impact.Unavailable = []impact.Service{down}
+		got := trafficFindings(state)
+		require.Len(t, got, 2)
+		require.Regexp(t, want, got[1], "port %d is unavailable", port)
+	}
+}
+
+func TestManyFailingServices(t *testing.T) {
+	state := newFakeState().show()
+	for i := range 1000 {
+		r := resultIn("west", 100, 20)
+		r.Service = fmt.Sprintf("s%d.shop", i)
+		state.Results = append(state.Results, r)
+	}
+	state.Results = append(state.Results, shiftedBy(0.9, resultIn("west", 100, 3)))
+
+	got := trafficFindings(state)
+	require.Len(t, got, maxFailing+2)
+	require.Regexp(t, "^RequestsFail: 3% ", got[0], "notes do not hide a problem")
+	require.Contains(t, got[maxFailing], "and 988 more")
+}
+
+func TestFailoverNeedsSuccesses(t *testing.T) {
+	server := newServer(newFakeState())
+	failed := map[rates.Key]rates.Rates{{Service: "user.production", From: "west"}: {Connections: 5, Errors: 5}}
+	burst := resultIn("east", 10, 9)
+	burst.ErrorsSince = burst.LastError
+
+	for name, tt := range map[string]struct {
+		results  []tunnel.Result
+		rates    map[rates.Key]rates.Rates
+		isServed bool
+	}{
+		"no traffic":       {isServed: true},
+		"requests succeed": {results: []tunnel.Result{resultIn("east", 10, 0)}, isServed: true},
+		"requests fail":    {results: []tunnel.Result{burst}},
+		"connections fail": {rates: failed},
+	} {
+		t.Run(name, func(t *testing.T) {
+			state := server.handler.state()
+			state.Results = tt.results
+			state.allFailed = server.handler.findAllFailed(tt.rates)
+			state.Imports = []failover.Status{{Import: answer.Import{
+				Name: "front.shop", Service: "user.production", State: answer.ImportRemote, Text: "served remotely by east",
+				TunnelShare: 1, Clusters: []string{"east"},
+			}}}
+			state.impact.FailedOver = []impact.Service{
+				{Name: "user.production", Obstacles: []impact.Obstacle{{Cluster: "west"}}, ServedBy: []string{"east"}, GlobalOnly: true},
+			}
+
+			got, text := trafficFindings(state), state.importsOf("user.production")[0].Text
+			if !tt.isServed {
+				require.Empty(t, got)
+				require.Equal(t, "routed to east, but most of its traffic fails", text)
+				return
+			}
+			require.Equal(t, "served remotely by east", text)
+			require.Equal(t, []string{
+				"note ServedRemotely: served remotely: shop/front (by east)",
+				"note ServiceFailedOver: services have failed over: production/user (.global name only) (from west to east)",
+			}, got)
+		})
+	}
+}
+
+func TestSuccessesDisproveFaults(t *testing.T) {
+	old := resultIn("east", 10, 0)
+	old.LastSuccess = time.Now().Add(-time.Minute)
+	otherPort := resultIn("east", 10, 0)
+	otherPort.Port = 81
+
+	for name, tt := range map[string]struct {
+		result     tunnel.Result
+		wantFaults int
+	}{
+		"another Pod's requests succeed": {resultIn("east", 10, 1), 0},
+		"most of them fail":              {resultIn("east", 10, 8), 1},
+		"the successes are old":          {old, 1},
+		"they are of another port":       {otherPort, 1},
+	} {
+		t.Run(name, func(t *testing.T) {
+			state := newFakeState()
+			state.tunnels = []netip.AddrPort{tunnelPod(t, map[string]string{
+				"/calls": "[]", "/faults": `[{"service":"user.production","port":80,"cluster":"east"}]`,
+			})}
+			h := newServer(state).handler
+			h.sampler.results.Store(&[]tunnel.Result{tt.result})
+
+			h.sample(t.Context(), false)
+			require.Len(t, h.fullState().Faults, tt.wantFaults)
+		})
+	}
+}
+
+func TestExplainHasMeasuredShares(t *testing.T) {
+	h := newServer(newFakeState()).handler
+	h.sampler.results.Store(&[]tunnel.Result{shiftedBy(0.9, resultIn("west", 10, 3)), resultIn("east", 90, 0)})
+	explain := func(query string) (e answer.Explanation) {
+		w := httptest.NewRecorder()
+		h.explanation(w, httptest.NewRequest(http.MethodGet, "/?name="+query, nil))
+		require.NoError(t, json.Unmarshal(w.Body.Bytes(), &e))
+		return e
+	}
+
+	e := explain("user.production")
+	west := e.Candidates[0]
+	require.InDelta(t, 1, west.Share, 1e-9)
+	require.InDelta(t, 0.1, *west.MeasuredShare, 1e-9)
+	require.InDelta(t, 0.3, west.FailureRate, 1e-9)
+	require.Equal(t, "shifted: 90% of its requests go to clusters that fail less", west.Departure)
+	require.Contains(t, e.Problems, "3% of its requests fail")
+
+	for _, query := range []string{"user.production&without=east", "user.production&from=east", "west.user.production", "config.apollo"} {
+		require.Nil(t, explain(query).Candidates[0].MeasuredShare, query)
+	}
+}
