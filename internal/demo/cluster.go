@@ -3,6 +3,7 @@ package demo
 import (
 	"context"
 	"fmt"
+	"math/rand/v2"
 	"net"
 	"net/http"
 	"strings"
@@ -127,7 +128,7 @@ func (b *backend) run(ctx context.Context) error {
 			switchOff()
 		}()
 		reply := func(w http.ResponseWriter, _ *http.Request) {
-			if b.cluster.switches.failing.Load() {
+			if rand.Int64N(100) < b.cluster.switches.failing.Load() {
 				w.WriteHeader(http.StatusServiceUnavailable)
 			}
 			fmt.Fprintln(w, b.cluster.name)

@@ -11,6 +11,7 @@ import (
 	"net/http/httputil"
 	"net/url"
 	"slices"
+	"strconv"
 	"sync/atomic"
 	"time"
 
@@ -33,8 +34,8 @@ type page struct {
 
 // switches are the parts of a cluster that the page can switch off.
 type switches struct {
-	gateway, all atomic.Bool // true: off
-	failing      atomic.Bool // its servers reply 503
+	gateway, all atomic.Bool  // true: off
+	failing      atomic.Int64 // the percentage of requests to which its servers reply 503
 }
 
 // switchPollInterval is how soon a part notices that it was switched.
@@ -84,7 +85,8 @@ func (p *page) proxyTo(c *cluster) http.Handler {
 func (p *page) listSwitches(w http.ResponseWriter, _ *http.Request) {
 	var all []map[string]any
 	for _, c := range p.clusters {
-		state := map[string]any{"name": c.name, "cluster": !c.switches.all.Load(), "503": c.switches.failing.Load()}
+		failing := c.switches.failing.Load()
+		state := map[string]any{"name": c.name, "cluster": !c.switches.all.Load(), "503": failing == 100, "percent": failing}
 		if !c.private {
 			state["gateway"] = !c.switches.gateway.Load()
 		}
@@ -94,11 +96,20 @@ func (p *page) listSwitches(w http.ResponseWriter, _ *http.Request) {
 }
 
 func (p *page) setSwitch(w http.ResponseWriter, r *http.Request) {
+	percent, err := strconv.ParseInt(cmp.Or(r.FormValue("percent"), "100"), 10, 64)
+	if err != nil || percent < 0 || percent > 100 {
+		http.Error(w, "percent: want a number from 0 to 100", http.StatusBadRequest)
+		return
+	}
+
 	switch s, off := &p.requestedCluster(r).switches, r.FormValue("on") == "false"; r.FormValue("what") {
 	case "cluster":
 		s.all.Store(off)
 	case "503":
-		s.failing.Store(!off)
+		if off {
+			percent = 0
+		}
+		s.failing.Store(percent)
 	default:
 		s.gateway.Store(off)
 	}

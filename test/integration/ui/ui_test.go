@@ -61,6 +61,7 @@ func TestPage(t *testing.T) {
 	t.Run("Search", testSearch)
 	t.Run("Outage", testOutage)
 	t.Run("Sizes", testSizes)
+	t.Run("Shift", testShift) // last, because its errors are remembered for a while
 }
 
 // row waits until a cluster's node and edge on the map match a regular expression, and returns how long that took.
@@ -224,6 +225,17 @@ func testOutage(t *testing.T) {
 	b.click("switch", "cluster central")
 	b.reads("4 clusters, all reachable")
 	require.NotContains(t, b.text(), "No cluster can serve")
+}
+
+// testShift has east fail a part of the requests.
+func testShift(t *testing.T) {
+	b := openBrowser(t)
+	do(b, chromedp.Navigate("http://"+demoHost+"/west/ui/#service=ledger.production"))
+	b.click("switch", "some errors east")
+	b.row("east", `fails \d+ %`)
+	b.row("east", "shifted")
+	b.reads("Planned 50 %, measured")
+	b.inspect("demo-shift")
 }
 
 // TestScreenshot writes the README's picture.
