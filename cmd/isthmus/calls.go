@@ -69,7 +69,8 @@ func tunnelFailures(w io.Writer, calls api.Calls, service string) {
 }
 
 func connectionTable(w io.Writer, calls api.Calls) {
-	printRow(w, "SERVICE", "FROM", "TO", "OPEN", "CONNECTIONS", "FAILED", "BYTES", "CONNECT TIME", "RESET", "EJECTIONS", "DROPPED", "DENIED")
+	printRow(w, "SERVICE", "FROM", "TO", "OPEN", "CONNECTIONS", "FAILED", "BYTES", "CONNECT TIME",
+		"RESET", "EJECTIONS", "DROPPED", "DENIED")
 	var relayed []string
 	for _, c := range calls.Calls {
 		if c.Relayed > 0 {

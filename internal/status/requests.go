@@ -133,8 +133,8 @@ func (f *findings) reportFailing(ports []measured.Port, full int) {
 	all := f.findFailing(ports, full)
 	shown := min(len(all), maxFailing)
 	for _, p := range all[:shown] {
-		text := fmt.Sprintf("%s of the requests to %s fail (%s)", percent(p.ErrorShare()), f.state.portName(&p.Port), describeRates(p.Clusters))
-		f.addFailing(p, text)
+		name := f.state.portName(&p.Port)
+		f.addFailing(p, fmt.Sprintf("%s of the requests to %s fail (%s)", percent(p.ErrorShare()), name, describeRates(p.Clusters)))
 	}
 
 	var others []string
@@ -150,11 +150,13 @@ func (f *findings) reportFailing(ports []measured.Port, full int) {
 
 func (f *findings) addFailing(p failingPort, text string) {
 	if !p.isProblem {
-		f.note("RequestsFail", f.Cluster, "no cluster is known to do better, so read the logs of the application and of what it depends on", "%s", text)
+		const remedy = "no cluster is known to do better, so read the logs of the application and of what it depends on"
+		f.note("RequestsFail", f.Cluster, remedy, "%s", text)
 		return
 	}
 
-	remedy := "read the logs of its Pods where they fail, and roll back a bad release. `isthmus explain " + string(p.Service) + "` shows the routing"
+	remedy := "read the logs of its Pods where they fail, and roll back a bad release. " +
+		"`isthmus explain " + string(p.Service) + "` shows the routing"
 	f.add("RequestsFail", f.Cluster, remedy, "%s", text)
 	if p.cause >= 0 {
 		f.link(len(f.all)-1, p.cause)
@@ -183,8 +185,8 @@ func (f *findings) reportShifted(ports []measured.Port) {
 	for _, p := range ports {
 		for _, c := range p.Clusters {
 			if c.Shifted > 0 {
-				name := f.state.portName(&p)
-				shifted = append(shifted, fmt.Sprintf("%s (%s from %s, which fails %s)", name, percent(c.Shifted), c.Name, percent(c.FailureRate)))
+				how := fmt.Sprintf(" (%s from %s, which fails %s)", percent(c.Shifted), c.Name, percent(c.FailureRate))
+				shifted = append(shifted, f.state.portName(&p)+how)
 			}
 		}
 	}
@@ -211,7 +213,9 @@ func (s *State) addMeasured(e *answer.Explanation) {
 		planned, c := &e.Candidates[i], p.Cluster(e.Candidates[i].Cluster)
 		planned.MeasuredShare = &c.Share
 		planned.FailureRate = c.FailureRate
-		planned.Departure = describeDeparture(c)
+		if planned.State != "out" { // otherwise the plan has the reason
+			planned.Departure = describeDeparture(c)
+		}
 	}
 	if p.KeepsFailing() {
 		e.Problems = append(e.Problems, percent(p.ErrorShare())+" of its requests fail")

@@ -26,7 +26,8 @@ func resultIn(cluster string, requests, errors float64) tunnel.Result {
 	now := time.Now()
 	r := outlier.Result{Requests: requests, Errors: errors, FailureRate: errors / requests, LastSuccess: now}
 	if errors > 0 {
-		r.ErrorsSince, r.LastError = now.Add(-time.Minute), now
+		r.ErrorsSince = now.Add(-time.Minute)
+		r.LastError = now
 	}
 	return tunnel.Result{Service: "user.production", Port: 80, Cluster: cluster, Result: r}
 }
@@ -37,7 +38,8 @@ func shiftedBy(share float64, r tunnel.Result) tunnel.Result {
 }
 
 func overflowing(perSecond float64, r tunnel.Result) tunnel.Result {
-	r.Overflow, r.FullSince = perSecond, time.Now()
+	r.Overflow = perSecond
+	r.FullSince = time.Now()
 	return r
 }
 
@@ -213,6 +215,12 @@ func TestExplainHasMeasuredShares(t *testing.T) {
 	require.InDelta(t, 0.3, west.FailureRate, 1e-9)
 	require.Equal(t, "shifted: 90% of its requests go to clusters that fail less", west.Departure)
 	require.Contains(t, e.Problems, "3% of its requests fail")
+
+	require.Equal(t, "out", e.Candidates[1].State, "east has no gateway")
+	h.sampler.results.Store(&[]tunnel.Result{overflowing(5, resultIn("west", 90, 0)), overflowing(5, resultIn("east", 10, 0))})
+	e = explain("user.production")
+	require.Regexp(t, "^full: 5.0 requests", e.Candidates[0].Departure)
+	require.Empty(t, e.Candidates[1].Departure)
 
 	for _, query := range []string{"user.production&without=east", "user.production&from=east", "west.user.production", "config.apollo"} {
 		require.Nil(t, explain(query).Candidates[0].MeasuredShare, query)

@@ -192,7 +192,9 @@ func (h *handler) sample(ctx context.Context, withClients bool) {
 	}
 	maps.DeleteFunc(next.refusing, func(_ string, err error) bool { return !errors.Is(err, tunnel.ErrReportRefused) })
 	responding := slices.DeleteFunc(slices.Clone(state.Tunnels), func(pod netip.AddrPort) bool { return failed[pod.String()] != nil })
-	next.routing = slices.DeleteFunc(slices.Clone(responding), func(pod netip.AddrPort) bool { return !hasRequests(byProcess[pod.String()]) })
+	next.routing = slices.DeleteFunc(slices.Clone(responding), func(pod netip.AddrPort) bool {
+		return !hasRequests(byProcess[pod.String()])
+	})
 	next.gaps = state.Reports.IdentityGaps(ctx, responding)
 	next.faults = state.Reports.Faults(ctx, responding)
 	next.tableAges = tunnel.TableAges(ctx, state.Tunnels) // also of Pods that refuse this watcher

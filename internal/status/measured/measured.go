@@ -146,7 +146,8 @@ func (p *Port) MostlyFails() bool { return p.ErrorShare() >= 0.5 }
 func (p *Port) KeepsFailing() bool {
 	return slices.ContainsFunc(p.Clusters, func(c Cluster) bool {
 		isNotable := p.ErrorShare() >= minErrorShare || c.Shifted > 0
-		return c.hasLastingErrors && isNotable || c.hasLastingTrials && p.MostlyFails()
+		isLastResort := c.hasLastingTrials && p.MostlyFails()
+		return c.hasLastingErrors && isNotable || isLastResort
 	})
 }
 
@@ -156,7 +157,8 @@ func (p *Port) FailsAlike(ready []string) bool {
 	return !slices.ContainsFunc(p.Clusters, func(c Cluster) bool {
 		isBetter := func(other string) bool { return p.Cluster(other).FailureRate < c.FailureRate/outlierFactor }
 		isOutlier := c.FailureRate >= outlierRate && slices.ContainsFunc(ready, isBetter)
-		return c.hasLastingErrors && (c.Name == "" || c.Shifted > 0 || isOutlier)
+		isToBlame := c.Name == "" || c.Shifted > 0 || isOutlier
+		return c.hasLastingErrors && isToBlame
 	})
 }
 

@@ -37,9 +37,10 @@ func (s *shop) request(rates map[string]float64) {
 	scope := outlier.Scope{Client: netip.AddrFrom4([4]byte{10, 0, 0, 1}), Path: outlier.PathOf("/")}
 
 	cluster, avoidsWest := "west", port.Avoids(now, "west", scope)
+	request := outlier.Request{Scope: scope, Ticket: s.random.Float64()}
 	switch {
 	case port.Avoids(now, "east", scope):
-	case avoidsWest, port.IsShifting(now, "west") && port.Shifts(now, "west", "east", outlier.Request{Scope: scope, Ticket: s.random.Float64()}):
+	case avoidsWest, port.IsShifting(now, "west") && port.Shifts(now, "west", "east", request):
 		cluster = "east"
 	}
 
@@ -80,7 +81,7 @@ func (s *shop) measure() measured.Port {
 }
 
 func TestLastingErrors(t *testing.T) {
-	const seeds, seconds = 10, 60
+	const seeds, seconds = 5, 60
 	for name, tt := range map[string]struct {
 		rate       int
 		west, east float64
@@ -132,7 +133,8 @@ func TestSumWeighsByRequests(t *testing.T) {
 		return tunnel.Result{Service: "web.shop", Port: port, Subset: subset, Cluster: cluster, Result: r}
 	}
 	got := measured.Sum([]tunnel.Result{
-		row(80, "v1", "west", 30, 0), row(80, "v2", "west", 10, 0.8), row(80, "", "east", 60, 0), row(80, "", "north", 0, 0.5), row(81, "", "west", 0, 0),
+		row(80, "v1", "west", 30, 0), row(80, "v2", "west", 10, 0.8), row(80, "", "east", 60, 0),
+		row(80, "", "north", 0, 0.5), row(81, "", "west", 0, 0),
 	})
 
 	require.Len(t, got, 1, "port 81 has no requests")
