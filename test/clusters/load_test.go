@@ -40,9 +40,12 @@ func (f *fleet) startLoadOn(t *testing.T, c *cluster, node string, args ...strin
 	c.apply(t, fmt.Sprintf(`{apiVersion: v1, kind: Pod, metadata: {name: %s, namespace: shop}, spec: {terminationGracePeriodSeconds: 0, nodeName: %q,
   containers: [{name: load, image: %q, args: ["%s"], resources: {requests: {cpu: 100m}}}]}}`, l.pod, node, f.images.pod, strings.Join(args, `", "`)))
 	t.Cleanup(func() {
-		if !t.Failed() { // otherwise its log is saved with the others
+		if !t.Failed() {
 			c.kubectl(t, "-n shop delete pod "+l.pod)
+			return
 		}
+		// Its log is saved with the others, but its requests must not disturb the next test. The API server may be down.
+		_, _ = c.shell("", `kubectl -n shop --request-timeout=10s patch pod `+l.pod+` -p '{"spec": {"activeDeadlineSeconds": 1}}'`, "")
 	})
 	c.kubectl(t, "-n shop wait --for=condition=Ready pod/"+l.pod+" --timeout="+waitTimeout.String())
 	return l
