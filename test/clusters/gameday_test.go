@@ -4,12 +4,16 @@ import (
 	"fmt"
 	"os/exec"
 	"slices"
+	"strconv"
 	"strings"
 	"testing"
 	"time"
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
+
+	"github.com/isthmus-dns/isthmus/internal/finding"
+	"github.com/isthmus-dns/isthmus/internal/serving"
 )
 
 // The names of west's nodes. The servers run on the second, and everything else on the first, so that a fault of the
@@ -30,6 +34,9 @@ var gameDayColumns = [...]struct{ name, url, subject string }{
 	{".global per request", "POST:http://requests.shop.global.", "requests.shop.global"},
 }
 
+// Indexes in gameDayColumns.
+const routedColumn, perRequestColumn = 2, 5
+
 // controlURL is a Service for the same Pods that Isthmus does not know. Its clients come after those of the columns.
 const controlURL = "POST:http://control.shop.svc.cluster.local."
 
@@ -43,14 +50,28 @@ type gameDayRow struct {
 	forecast string
 	// status, if set, is a part of what `isthmus status` must say during the fault.
 	status string
-	// usesClusterIPs keeps the clients of ordinary names independent of DNS.
-	usesClusterIPs bool
+	// codes are findings that it must have at some time during the fault.
+	codes []finding.Code
+	// moves are patterns for the Events of the routed Service, without their time.
+	moves []string
+	// stopsAPIServer and stopsWatchers leave no status and no Events.
+	stopsAPIServer, stopsWatchers bool
+	// stopsDNS makes the clients of ordinary names use ClusterIPs. Those of .global names fail before they reach a tunnel.
+	stopsDNS bool
+	// overloadsEast reports that east can serve only a part of what is routed there.
+	overloadsEast bool
+	// moreClients has a column for each further pair of clients that it gets.
+	moreClients []int
 	// prepare, if set, runs before the measurement.
 	prepare func(*testing.T, shop)
 	// inject causes the fault, which lasts for at least window after it returns. repair ends it.
 	inject, repair func(*testing.T, shop)
 	window         time.Duration
 	measure        func([]reply, time.Time, time.Time) outcome
+	// sumsKinds measures both kinds of clients together, because a share needs many requests.
+	sumsKinds bool
+	// verify, if set, checks what no single cell can show. It returns a line for the matrix.
+	verify func(*testing.T, recording) string
 	// want is by column. keepAlive replaces it for clients that keep their connections, where they differ.
 	want      [len(gameDayColumns)]expectation
 	keepAlive map[int]expectation
@@ -62,6 +83,7 @@ var gameDayRows = []gameDayRow{
 		name: "ScaleToZero", forecast: "podsGone", window: 5 * time.Second, measure: measureErrors,
 		inject: func(t *testing.T, s shop) { s.west.scaleOrders(t, 0) },
 		repair: func(t *testing.T, s shop) { s.west.scaleOrders(t, 2) },
+		moves:  movedBecause(serving.ScaledToZero, serving.Unready),
 		// A standby behind Traefik misses this target if Traefik sees the change before the watcher has added the tunnel.
 		want: [...]expectation{noErrors, noErrors, noErrors, noErrors, noErrors, noErrors},
 	},
@@ -72,20 +94,24 @@ var gameDayRows = []gameDayRow{
 	},
 	{
 		name: "Crash", forecast: "podsGone", window: 25 * time.Second, measure: measureErrors, inject: failServers("crash"), repair: replaceServers,
-		want: [...]expectation{within(3), within(3), within(1), within(1), within(3), within(1)},
+		moves: movedBecause(serving.Refusing, serving.Unready),
+		want:  [...]expectation{within(3), within(3), within(1), within(1), within(3), within(1)},
 	},
 	{
 		name: "Reply500", forecast: "errors", window: 25 * time.Second, measure: measureErrors, inject: failServers("error"), repair: replaceServers,
-		want: [...]expectation{unsupported, unsupported, within(5), within(5), unsupported, within(5)},
+		moves: movedBecause(serving.Failing),
+		want:  [...]expectation{unsupported, unsupported, within(5), within(5), unsupported, within(5)},
 	},
 	{
 		name: "Hang", forecast: "hang", window: 25 * time.Second, measure: measureErrors, inject: failServers("hang"), repair: replaceServers,
-		want: [...]expectation{unsupported, unsupported, within(5), within(5), unsupported, within(5)},
+		moves: movedBecause(serving.Failing),
+		want:  [...]expectation{unsupported, unsupported, within(5), within(5), unsupported, within(5)},
 	},
 	{
 		name: "Drain", forecast: "drain", window: 20 * time.Second, measure: measureMove,
 		inject:    drainWest,
 		repair:    func(t *testing.T, s shop) { s.run(t, "undrain west") },
+		moves:     movedBecause(serving.Drained),
 		want:      [...]expectation{unsupported, unsupported, within(2), within(2), within(2), within(2)},
 		keepAlive: map[int]expectation{4: unsupported}, // an open connection stays where it is
 	},
@@ -93,13 +119,16 @@ var gameDayRows = []gameDayRow{
 		name: "WeightZero", forecast: "drain", window: 20 * time.Second, measure: measureMove,
 		inject:    annotateExports("isthmus.dev/weight=0"),
 		repair:    annotateExports("isthmus.dev/weight-"),
+		moves:     movedBecause(serving.Drained),
 		want:      [...]expectation{unsupported, unsupported, within(2), within(2), within(2), within(2)},
 		keepAlive: map[int]expectation{4: unsupported},
 	},
+	smallStandbyRow(), // not after an ejection, whose traffic would find east full before the fault
+	thirtyPercentRow,
 	{
-		name: "NineOfTenUnready", forecast: "mostUnready", window: 20 * time.Second, measure: measureSpill,
+		name: "NineOfTenUnready", forecast: "mostUnready", window: 20 * time.Second, measure: measureSpill, moves: spilled,
 		prepare: func(t *testing.T, s shop) { s.west.scaleOrders(t, 10) },
-		inject:  func(t *testing.T, s shop) { s.setFault(t, "unready", s.serverAddresses(t)[1:]) },
+		inject:  func(t *testing.T, s shop) { s.setFault(t, s.west, "unready", s.west.serverAddresses(t)[1:]) },
 		repair: func(t *testing.T, s shop) {
 			s.west.kubectl(t, "-n shop scale deployment orders --replicas=2")
 			replaceServers(t, s)
@@ -108,7 +137,7 @@ var gameDayRows = []gameDayRow{
 		keepAlive: map[int]expectation{4: unsupported},
 	},
 	{
-		name: "NineOfTenPending", forecast: "mostPending", window: 20 * time.Second, measure: measureSpill,
+		name: "NineOfTenPending", forecast: "mostPending", window: 20 * time.Second, measure: measureSpill, moves: spilled,
 		prepare: func(t *testing.T, s shop) {
 			s.west.scaleOrders(t, 1)
 			s.west.kubectl(t, "cordon "+serverNode)
@@ -123,11 +152,11 @@ var gameDayRows = []gameDayRow{
 		keepAlive: map[int]expectation{4: unsupported},
 	},
 	{
-		name: "APIServerDownThenCrash", forecast: "apiServer", window: 25 * time.Second, measure: measureErrors,
+		name: "APIServerDownThenCrash", forecast: "apiServer", window: 25 * time.Second, measure: measureErrors, stopsAPIServer: true,
 		inject: func(t *testing.T, s shop) {
-			servers := s.serverAddresses(t)
+			servers := s.west.serverAddresses(t)
 			s.rig.mustRun(t, "stop-api", "1")
-			s.setFault(t, "crash", servers)
+			s.setFault(t, s.west, "crash", servers)
 		},
 		repair: func(t *testing.T, s shop) {
 			s.rig.mustRun(t, "start-api", "1")
@@ -137,6 +166,7 @@ var gameDayRows = []gameDayRow{
 	},
 	{
 		name: "NodeDies", forecast: "node", window: 70 * time.Second, measure: measureErrors, inject: stopServerNode, repair: startServerNode,
+		codes: []finding.Code{"NodeUnreachable"}, moves: movedFromDeadNode,
 		want: [...]expectation{
 			within(kubernetesNotices), within(kubernetesNotices),
 			within(15), within(15), within(15), within(15),
@@ -161,6 +191,7 @@ var gameDayRows = []gameDayRow{
 	{
 		name: "NodeDiesWithLeaderAndTunnel", forecast: "node", window: 70 * time.Second, measure: measureErrors,
 		prepare: moveLeaderAndTunnel, inject: stopServerNode, repair: startServerNode,
+		codes: []finding.Code{"NodeUnreachable"}, moves: movedFromDeadNode,
 		want: [...]expectation{
 			within(kubernetesNotices), within(kubernetesNotices),
 			within(25), within(25), within(25), within(25),
@@ -199,69 +230,123 @@ func (row *gameDayRow) run(t *testing.T, s shop) matrixRow {
 	}
 	args := append([]string{"clients"}, row.urls(t, s)...)
 	// Connections that were opened before west had recovered from the previous row would stay in east.
+	// Requests return only with the next trial of an ejection, and then in steps.
 	t.Run("before", func(t *testing.T) { s.startClients(t, args, "/keep-alive east") })
 	clients := s.startClients(t, args)
 	survives := s.forecast(t, row.forecast)
 
-	began := time.Now()
-	row.inject(t, s)
-	var claims []claim
-	if row.forecast != "" {
-		claims = s.collectClaims(t, row.window)
-	} else {
-		time.Sleep(row.window)
-	}
-	if row.status != "" {
-		s.awaitStatus(t, row.status)
-	}
-	ended := time.Now()
-	time.Sleep(clientTimeout) // so that no request of the window succeeds because of the repair
-	if row.repair != nil {
-		row.repair(t, s)
-	}
-
-	byClient := map[string][]reply{}
-	for _, r := range clients.replies(t, began) {
-		client, result, _ := strings.Cut(r.from, " ")
-		if r.sent.Before(ended) {
-			byClient[client] = append(byClient[client], reply{r.sent, r.done, result})
-		}
-	}
-	repliesOf := func(column int, client string) []reply {
-		replies := byClient[fmt.Sprint(column, "/", client)]
-		require.Greater(t, len(replies), int(5*row.window.Seconds()), "column %d, %s: too few requests", column, client)
-		return replies
-	}
+	rec := row.record(t, s, clients)
+	row.checkStatus(t, rec)
+	row.checkEvents(t, s.west, rec)
 
 	measured := matrixRow{name: row.name}
 	for _, client := range clientKinds {
-		control := row.measure(repliesOf(len(gameDayColumns), client), began, ended)
+		control := row.measureCell(t, rec, len(gameDayColumns), client)
 		for i, column := range gameDayColumns {
 			want, differs := row.keepAlive[i]
 			if client == "new" || !differs {
 				want = row.want[i]
 			}
-			got := row.measure(repliesOf(i, client), began, ended)
-			got.controlErrors = control.errors
+			got := row.measureCell(t, rec, i, client)
+			got.controlErrors, got.controlShare = control.errors, control.share
 			measured.cells = append(measured.cells, cell{column.name, client, want, got})
 			if client == "new" {
-				checkClaims(t, claims, column.subject, repliesOf(i, client))
+				row.checkClaims(t, rec.claims, column.subject, rec.duringFault(i, client))
 				assert.False(t, survives[column.subject] && got.never, "%s: the failover check has said that it survives this", column.name)
 			}
 		}
 		measured.cells = append(measured.cells, cell{"control", client, unsupported, control})
 	}
+	if row.verify != nil {
+		measured.note = row.verify(t, rec)
+	}
 	return measured
 }
 
-// urls returns those of the columns and of the control.
+// recording is what the clients have got during a fault, and what the commands have said.
+type recording struct {
+	began, ended time.Time
+	// replies begin some time before the fault, and end after its repair.
+	replies map[clientID][]reply
+	claims  []claim
+	samples []statusSample
+}
+
+// clientID has an index in gameDayColumns, and one of clientKinds. The control follows the last column.
+type clientID struct {
+	column int
+	kind   string
+}
+
+// record injects the fault, and repairs it.
+func (row *gameDayRow) record(t *testing.T, s shop, clients load) recording {
+	rec := recording{began: time.Now(), replies: map[clientID][]reply{}}
+	row.inject(t, s)
+	row.collectClaims(t, s, &rec)
+	if row.status != "" {
+		s.awaitStatus(t, row.status)
+	}
+	rec.ended = time.Now()
+
+	timedOut := time.After(clientTimeout) // so that no request of the window succeeds because of the repair
+	if row.hasReports() {
+		rec.addStatus(t.Context(), s)
+	}
+	<-timedOut
+	if row.repair != nil {
+		row.repair(t, s)
+	}
+
+	for _, r := range clients.replies(t, rec.began.Add(-lastingErrors)) {
+		id, result := parseClient(t, r.from)
+		if id.column > len(gameDayColumns) {
+			id.column = row.moreClients[id.column-len(gameDayColumns)-1]
+		}
+		rec.replies[id] = append(rec.replies[id], reply{r.sent, r.done, result})
+	}
+	return rec
+}
+
+// parseClient splits a result of `pod clients`.
+func parseClient(t *testing.T, from string) (id clientID, result string) {
+	label, result, _ := strings.Cut(from, " ")
+	_, err := fmt.Sscanf(label, "%d/%s", &id.column, &id.kind)
+	require.NoError(t, err, from)
+	return id, result
+}
+
+// duringFault returns the replies of some kinds of clients in a column.
+func (rec *recording) duringFault(column int, kinds ...string) (all []reply) {
+	for _, kind := range kinds {
+		all = append(all, sentBetween(rec.replies[clientID{column, kind}], rec.began, rec.ended)...)
+	}
+	return all
+}
+
+func sentBetween(replies []reply, from, to time.Time) []reply {
+	return slices.DeleteFunc(slices.Clone(replies), func(r reply) bool { return r.sent.Before(from) || !r.sent.Before(to) })
+}
+
+func (row *gameDayRow) measureCell(t *testing.T, rec recording, column int, client string) outcome {
+	replies := rec.duringFault(column, client)
+	require.Greater(t, len(replies), int(5*row.window.Seconds()), "column %d, %s: too few requests", column, client)
+	if row.sumsKinds {
+		replies = rec.duringFault(column, clientKinds...)
+	}
+	return row.measure(replies, rec.began, rec.ended)
+}
+
+// urls returns those of the columns, of the control, and of moreClients.
 func (row *gameDayRow) urls(t *testing.T, s shop) (all []string) {
 	for _, column := range gameDayColumns {
 		all = append(all, column.url)
 	}
 	all = append(all, controlURL)
+	for _, column := range row.moreClients {
+		all = append(all, gameDayColumns[column].url)
+	}
 
-	if row.usesClusterIPs {
+	if row.stopsDNS {
 		for i, url := range all {
 			all[i] = s.withClusterIP(t, url)
 		}
@@ -286,7 +371,7 @@ func (s shop) startClients(t *testing.T, args []string, tolerated ...string) loa
 				return fmt.Errorf("want west, got %v", countReplies(replies))
 			}
 		}
-		if len(countReplies(replies)) < len(clientKinds)*(len(gameDayColumns)+1) {
+		if len(countReplies(replies)) < len(clientKinds)*len(args[1:]) {
 			return fmt.Errorf("some clients get no reply: %v", countReplies(replies))
 		}
 		return nil
@@ -324,9 +409,9 @@ func (s shop) startFaultyServers(t *testing.T) {
 	s.west.awaitEvent(t, "orders", "east on standby")
 }
 
-// serverAddresses returns those of the servers in west.
-func (s shop) serverAddresses(t *testing.T) (addresses []string) {
-	pods, err := s.west.pods(t.Context(), "shop", "app=orders")
+// serverAddresses returns those of the servers that are not terminating.
+func (c *cluster) serverAddresses(t *testing.T) (addresses []string) {
+	pods, err := c.pods(t.Context(), "shop", "app=orders")
 	require.NoError(t, err)
 	for _, pod := range pods {
 		addresses = append(addresses, pod.Status.PodIP)
@@ -335,9 +420,9 @@ func (s shop) serverAddresses(t *testing.T) (addresses []string) {
 }
 
 // setFault tells servers to fail. It connects from their node, which needs no API server.
-func (s shop) setFault(t *testing.T, mode string, addresses []string) {
+func (s shop) setFault(t *testing.T, c *cluster, mode string, addresses []string) {
 	const emptyReply = 52 // curl's exit status for a server that has exited
-	netns := s.rig.mustRun(t, "netns", "1", "2")
+	netns := s.rig.mustRun(t, "netns", strconv.Itoa(c.number), "2")
 	for _, address := range addresses {
 		curl := exec.CommandContext(t.Context(), "ip", "netns", "exec", netns, "curl", "-fsS", "--noproxy", "*", "-m", "5", "http://"+address+":8081/fault/"+mode)
 		out, err := curl.CombinedOutput()
@@ -348,7 +433,7 @@ func (s shop) setFault(t *testing.T, mode string, addresses []string) {
 }
 
 func failServers(mode string) func(*testing.T, shop) {
-	return func(t *testing.T, s shop) { s.setFault(t, mode, s.serverAddresses(t)) }
+	return func(t *testing.T, s shop) { s.setFault(t, s.west, mode, s.west.serverAddresses(t)) }
 }
 
 func rollOutServers(t *testing.T, s shop) {

@@ -16,6 +16,8 @@ type outcome struct {
 	errors int
 	// controlErrors are those of the same kind of client at a plain Service.
 	controlErrors int
+	// share is the part of the requests that the measure counts, and controlShare the same at a plain Service.
+	share, controlShare float64
 	// took is the time until the client was served as it should be. never reports that it was not, when the fault ended.
 	took  time.Duration
 	never bool
@@ -95,6 +97,50 @@ func measureSpill(replies []reply, _, ended time.Time) outcome {
 	return outcome{never: percent < 50, text: fmt.Sprintf("spills %d%%", percent)}
 }
 
+// shiftedAfter is when a partial fault must have moved all the traffic that it moves.
+const shiftedAfter = 30 * time.Second
+
+// measureErrorShare returns the share of errors from shiftedAfter on.
+func measureErrorShare(replies []reply, began, ended time.Time) outcome {
+	share := errorShare(sentBetween(replies, began.Add(shiftedAfter), ended))
+	return outcome{share: share, text: fmt.Sprintf("%.1f%% fail", 100*share), example: timeline(replies, began)}
+}
+
+// ejectedAfter is when a cluster that fails all requests must have lost them.
+const ejectedAfter = 5 * time.Second
+
+// measureEastShare returns the share that east serves from ejectedAfter on.
+func measureEastShare(replies []reply, began, ended time.Time) outcome {
+	last := sentBetween(replies, began.Add(ejectedAfter), ended)
+	share := float64(countReplies(last)["east"]) / float64(max(len(last), 1))
+	return outcome{share: share, text: fmt.Sprintf("%.0f%% served", 100*share), example: timeline(replies, began)}
+}
+
+func errorShare(replies []reply) float64 {
+	failed := 0
+	for _, r := range replies {
+		if r.failed() {
+			failed++
+		}
+	}
+	return float64(failed) / float64(max(len(replies), 1))
+}
+
+// timeline counts the replies in steps of 5 s since a time, and gives one of the last errors.
+func timeline(replies []reply, began time.Time) string {
+	const step = 5 * time.Second
+	text, lastError := "Replies as west/east/errors, from", ""
+	for from := began; slices.ContainsFunc(replies, func(r reply) bool { return !r.sent.Before(from) }); from = from.Add(step) {
+		part := sentBetween(replies, from, from.Add(step))
+		counts := countReplies(part)
+		text += fmt.Sprintf(" %s: %d/%d/%d", from.Sub(began), counts["west"], counts["east"], len(part)-counts["west"]-counts["east"])
+		if i := slices.IndexFunc(part, reply.failed); i >= 0 {
+			lastError = ". A late " + part[i].from
+		}
+	}
+	return text + lastError
+}
+
 // expectation is the target of a cell, and what the test asserts of it.
 type expectation struct {
 	target string
@@ -108,6 +154,13 @@ var (
 	noErrors    = expectation{target: "no errors", check: func(o outcome) bool { return o.errors == 0 }}
 	spills      = expectation{target: "spills", check: func(o outcome) bool { return !o.never }}
 	likeControl = expectation{target: "no more errors than the control", check: func(o outcome) bool { return o.errors <= o.controlErrors }}
+	// fifthOfControl is for measureErrorShare.
+	fifthOfControl = expectation{
+		target: "a fifth of the control's errors",
+		check:  func(o outcome) bool { return o.share <= o.controlShare/5 },
+	}
+	// notStarved is far below a fair share of a small standby, which is a quarter or more.
+	notStarved = expectation{target: "5% served", check: func(o outcome) bool { return o.share >= 0.05 }}
 	// isolatedErrors is a gap in noErrors, which must not grow into an outage.
 	isolatedErrors = expectation{target: noErrors.target, isGap: true, check: func(o outcome) bool { return o.took == 0 }}
 	// unsupported is a fault that the column is not meant to survive.
@@ -141,13 +194,14 @@ type cell struct {
 type matrixRow struct {
 	name  string
 	cells []cell
+	note  string
 }
 
 type matrix []matrixRow
 
-// String formats the matrix, followed by its known gaps.
+// String formats the matrix, followed by its known gaps and its notes.
 func (m matrix) String() string {
-	var text, gaps strings.Builder
+	var text, gaps, notes strings.Builder
 	w := tabwriter.NewWriter(&text, 0, 0, 2, ' ', 0)
 	fmt.Fprint(w, "\nfault\tconnections")
 	for _, column := range gameDayColumns {
@@ -168,10 +222,13 @@ func (m matrix) String() string {
 				fmt.Fprintf(&gaps, "  %s, %s: the target is %s\n", row.name, c.column, c.want)
 			}
 		}
+		if row.note != "" {
+			fmt.Fprintf(&notes, "%s: %s\n", row.name, row.note)
+		}
 	}
 	fmt.Fprintln(w)
 	_ = w.Flush() // a strings.Builder does not fail
-	return text.String() + "\n! fails the test    - not supported    * known gap:\n" + gaps.String() + "\n"
+	return text.String() + "\n! fails the test    - not supported    * known gap:\n" + gaps.String() + "\n" + notes.String()
 }
 
 func (c cell) mark() string {
@@ -186,7 +243,18 @@ func (c cell) mark() string {
 	return ""
 }
 
-// TestMeasure reads replies in which each character is a request: w and e for the clusters, x for an error. Five make a second.
+const replyInterval = 200 * time.Millisecond
+
+// parseReplies reads replies in which each character is a request: w and e for the clusters, x for an error. Five make a second.
+func parseReplies(text string, began time.Time) (replies []reply) {
+	results := map[rune]string{'w': "west", 'e': "east", 'x': "error: refused"}
+	for i, r := range text {
+		at := began.Add(time.Duration(i) * replyInterval)
+		replies = append(replies, reply{at, at, results[r]})
+	}
+	return replies
+}
+
 func TestMeasure(t *testing.T) {
 	healthy := strings.Repeat("e", 20)
 	for _, tc := range []struct {
@@ -209,15 +277,16 @@ func TestMeasure(t *testing.T) {
 		{strings.Repeat("w", 30), measureMove, "stays", unsupported, within(2)},
 		{strings.Repeat("weeee", 10), measureSpill, "spills 80%", spills, expectation{}},
 		{strings.Repeat("w", 50), measureSpill, "spills 0%", unsupported, spills},
+		{strings.Repeat("x", 150) + strings.Repeat("x"+healthy, 3), measureErrorShare, "4.8% fail", fifthOfControl, expectation{}},
+		{strings.Repeat("e", 150) + strings.Repeat("xwwe", 10), measureErrorShare, "25.0% fail", unsupported, fifthOfControl},
+		{strings.Repeat("x", 25) + strings.Repeat("xxxe", 10), measureEastShare, "25% served", notStarved, expectation{}},
+		{strings.Repeat("e", 25) + strings.Repeat("x", 40), measureEastShare, "0% served", unsupported, notStarved},
 	} {
 		t.Run(tc.want, func(t *testing.T) {
-			const interval = 200 * time.Millisecond
-			began, results := time.Now(), map[rune]string{'w': "west", 'e': "east", 'x': "error: refused"}
-			var replies []reply
-			for i, r := range tc.replies {
-				replies = append(replies, reply{sent: began.Add(time.Duration(i) * interval), from: results[r]})
-			}
-			got := tc.measure(replies, began, began.Add(time.Duration(len(replies))*interval))
+			began := time.Now()
+			replies := parseReplies(tc.replies, began)
+			got := tc.measure(replies, began, began.Add(time.Duration(len(replies))*replyInterval))
+			got.controlShare = 0.3
 			require.Equal(t, tc.want, got.String())
 			require.True(t, tc.meets.allows(got))
 			if tc.misses.check != nil {

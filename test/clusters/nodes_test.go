@@ -220,10 +220,10 @@ func (s shop) testSlowAPIServer(t *testing.T) {
 	}
 
 	before, slowed := term(), time.Now()
-	s.setFault(t, "3s", []string{proxy})
+	s.setFault(t, s.west, "3s", []string{proxy})
 	time.Sleep(30 * time.Second)
 	began := time.Now()
-	s.setFault(t, "crash", s.serverAddresses(t))
+	failServers("crash")(t, s)
 	clients.awaitOnly(t, "east")
 	var replies []reply
 	for _, r := range clients.replies(t, began) {

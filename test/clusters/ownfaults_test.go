@@ -9,13 +9,14 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/isthmus-dns/isthmus/internal/finding"
 	"github.com/isthmus-dns/isthmus/internal/pki"
 )
 
 // ownFaultRows are the game day's faults of Isthmus itself. A rollout of the healthy servers follows each.
 var ownFaultRows = []gameDayRow{
 	ownFault(gameDayRow{
-		name: "NoWatcher",
+		name: "NoWatcher", stopsWatchers: true,
 		inject: func(t *testing.T, s shop) {
 			s.west.kubectl(t, "-n isthmus scale deployment isthmus-watcher --replicas=0")
 			s.west.awaitNone(t, "-n isthmus get pods -l app.kubernetes.io/name=isthmus-watcher")
@@ -26,7 +27,7 @@ var ownFaultRows = []gameDayRow{
 		},
 	}),
 	ownFault(gameDayRow{
-		name: "CertificatesExpire",
+		name: "CertificatesExpire", codes: []finding.Code{"CertificateExpired"},
 		inject: func(t *testing.T, s shop) {
 			const lifetime = 25 * time.Second // enough for the kubelets to update the files
 			s.issueForWest(t, lifetime)
@@ -40,7 +41,7 @@ var ownFaultRows = []gameDayRow{
 		},
 	}),
 	ownFault(gameDayRow{
-		name: "ClusterDNSDown", usesClusterIPs: true, status: "have had no update for",
+		name: "ClusterDNSDown", stopsDNS: true, status: "have had no update for", codes: []finding.Code{"TunnelTableOutdated"},
 		inject: func(t *testing.T, s shop) {
 			s.west.kubectl(t, "-n kube-system scale deployment coredns --replicas=0")
 			s.west.awaitNone(t, "-n kube-system get pods -l k8s-app=kube-dns")

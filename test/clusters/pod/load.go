@@ -6,6 +6,8 @@ import (
 	"net"
 	"net/http"
 	"time"
+
+	"github.com/isthmus-dns/isthmus/test/clusters/probe"
 )
 
 // loadInterval makes 50 new connections a second.
@@ -21,7 +23,7 @@ func runLoad(urls []string) {
 // runClients sends each URL ten requests a second on new connections, and ten on keep-alive ones. Each result begins with the
 // URL's index and the kind of connection, as in "0/new west".
 func runClients(urls []string) {
-	const interval, timeout = 100 * time.Millisecond, 2 * time.Second
+	const interval, timeout = time.Second / probe.ClientRate, 2 * time.Second
 	for i, url := range urls {
 		for _, kind := range []string{"new", "keep-alive"} {
 			client := &http.Client{Timeout: timeout, Transport: &http.Transport{DisableKeepAlives: kind == "new"}}

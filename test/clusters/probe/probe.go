@@ -1,4 +1,5 @@
 // Package probe defines the output of the probe Pods that the tests read: one line of JSON for each [Run].
+// It also has the rates that the tests and their Pods must agree on.
 package probe
 
 import "time"
@@ -14,6 +15,12 @@ type Run struct {
 	Count  int       `json:"count"`
 	Slow   int       `json:"slow,omitempty"` // of them came after more than a second
 }
+
+// Requests per second.
+const (
+	ClientRate    = 10 // of `pod clients`, for each URL and kind of connection
+	SmallCapacity = 40 // of `pod faulty` in the mode small
+)
 
 // Values of [Run.Via].
 const (
