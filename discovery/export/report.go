@@ -168,7 +168,8 @@ func (in *serviceState) diagnoseNoEndpoints(out *discovery.Service, r *report) (
 	case len(out.Counts) > 0 || !Declared(&in.Input, &Result{Service: out}):
 	case selects:
 		text := fmt.Sprintf("%s, because no running Pod has the labels %.80s", NoEndpoint, labels.Set(in.Service.Spec.Selector).String())
-		r.notes.add(finding.Finding{Code: finding.NoEndpoint, Text: text, Remedy: "correct its selector, unless it is scaled to zero on purpose"})
+		const remedy = "scale it up, unless it is scaled to zero on purpose. If its Pods do run, correct its selector"
+		r.notes.add(finding.Finding{Code: finding.NoEndpoint, Text: text, Remedy: remedy})
 	case len(in.Slices) == 0:
 		access = discovery.Access{Code: finding.NoEndpoint, Problem: NoEndpoint, Remedy: "without a selector, it needs an EndpointSlice with its addresses and the label " +
 			discoveryv1.LabelServiceName + ": " + in.Service.Name + ", or a host in annotation " + AnnotationGateway}

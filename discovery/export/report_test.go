@@ -65,7 +65,9 @@ func TestNoEndpoint(t *testing.T) {
 		problem, note string
 	}{
 		"the selector matches no Pod": {
-			export.Input{Service: service(balanced, selects)}, "", "it has no endpoint, because no running Pod has the labels app=user,tier=web: correct its selector, unless it is scaled to zero on purpose",
+			export.Input{Service: service(balanced, selects)},
+			"",
+			"it has no endpoint, because no running Pod has the labels app=user,tier=web: scale it up, unless it is scaled to zero on purpose. If its Pods do run, correct its selector",
 		},
 		"and Kubernetes has written an empty slice": {
 			export.Input{Service: service(balanced, selects), Slices: slicesOf(slice())}, "", "it has no endpoint, because no running Pod has the labels",
