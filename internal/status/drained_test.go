@@ -1,6 +1,7 @@
 package status
 
 import (
+	"log/slog"
 	"net/netip"
 	"testing"
 	"time"
@@ -8,6 +9,11 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/isthmus-dns/isthmus/discovery"
+	"github.com/isthmus-dns/isthmus/discovery/answer"
+	"github.com/isthmus-dns/isthmus/internal/failover"
+	"github.com/isthmus-dns/isthmus/internal/serving"
+	"github.com/isthmus-dns/isthmus/internal/status/api"
+	"github.com/isthmus-dns/isthmus/internal/tunnel"
 )
 
 // TestDrained: a cluster that is drained may be stopped for an hour. That is no problem, but people should see it. A service
@@ -58,5 +64,55 @@ func eastWithGateway(drained bool) *discovery.Cluster {
 	gateway := discovery.Gateway{Addresses: []netip.Addr{netip.MustParseAddr("192.0.2.20")}, Kind: discovery.GatewayStatic}
 	return &discovery.Cluster{
 		Name: "east", Drained: drained, GatewaySets: []discovery.GatewaySet{{Name: discovery.DefaultGatewaySet, Gateways: []discovery.Gateway{gateway}}},
+	}
+}
+
+// TestDrainRemedyCausesNoOutage: Pods may only be scaled to zero if a remote cluster would take over.
+func TestDrainRemedyCausesNoOutage(t *testing.T) {
+	const scale, keep = "scale them to zero", "keep their Pods running"
+	ownPods := serving.Importer{HasPods: true, Ready: 1, Total: 1}
+	for name, tt := range map[string]struct {
+		importer    serving.Importer
+		readyInEast uint32
+		fault       tunnel.Fault
+		want        string
+	}{
+		"east works":          {ownPods, 1, tunnel.Fault{}, scale},
+		"east is unready":     {ownPods, 0, tunnel.Fault{}, keep},
+		"east is unreachable": {ownPods, 1, tunnel.Fault{Cluster: "east", Disconnected: true}, keep},
+		"routed":              {serving.Importer{TunnelPods: 2}, 1, tunnel.Fault{Cluster: "east", Disconnected: true}, keep},
+	} {
+		fake := newFakeState()
+		fake.judges = true
+		at := []discovery.Gateway{{Addresses: []netip.Addr{netip.MustParseAddr("192.0.2.1")}, Port: 7947, Kind: discovery.GatewayTunnel}}
+		for cluster, ready := range map[string]uint32{"west": 1, "east": tt.readyInEast} {
+			web := newService("shop", "web", ready)
+			web.Tunnel = true
+			record := &discovery.Cluster{Name: cluster, Tunnel: at, Drained: cluster == "west"}
+			update := discovery.Update{Whole: true, Cluster: record, Services: []*discovery.Service{web}}
+			fake.table.Apply(cluster, update, discovery.Version{Epoch: 9})
+		}
+		importer := tt.importer
+		importer.Key, importer.Cluster = "web.shop", "west"
+		importer.Ports = []serving.ImportedPort{{Port: discovery.Port{Protocol: discovery.TCP, Port: 80}, Exported: 80}}
+		target := serving.Target{Service: "web.shop", WithLocal: !importer.HasPods}
+
+		state := fake.show()
+		listening := &discovery.GatewayStates{
+			Virtual: map[discovery.Key][]netip.Addr{"web.shop": {netip.MustParseAddr("10.96.9.9")}},
+			Ports:   map[discovery.Key][]discovery.VirtualPort{"web.shop": {{Protocol: discovery.TCP, Port: 80, At: 20000}}},
+		}
+		state.Decider = answer.New(answer.Source{
+			Table: fake.table, Viewer: func() *discovery.Viewer { return westViewer },
+			Heard:    func(string) (time.Time, bool) { return time.Now(), true },
+			Gateways: func() *discovery.GatewayStates { return listening },
+		}, slog.New(slog.DiscardHandler))
+		state.Faults = []tunnel.Fault{tt.fault}
+		state.Imports = []failover.Status{{Ordinary: serving.Name{Target: target, Importer: &importer}}}
+		s := &api.Status{About: api.About{Cluster: "west"}, Clusters: []api.Cluster{{Name: "west", Drained: true}}}
+		runChecks(s, state, (*findings).checkDrained)
+		last := s.Notes[len(s.Notes)-1]
+		require.EqualValues(t, "DrainNotFollowed", last.Code, name)
+		require.Contains(t, last.Remedy, tt.want, name)
 	}
 }

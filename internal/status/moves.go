@@ -3,6 +3,7 @@ package status
 import (
 	"fmt"
 	"slices"
+	"strings"
 
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/discovery/answer"
@@ -28,7 +29,7 @@ func (f *findings) checkDrained() {
 	if len(drained) == 0 || world.Source == nil {
 		return
 	}
-	var stranded, ordinary []string
+	var stranded, movable, immovable []string
 	f.state.Table.Scan(func(e *discovery.Entry) bool {
 		// Exports whose isthmus.dev/clients excludes the local cluster are not in its table, and may serve these clients.
 		local := e.Candidate(f.Cluster)
@@ -39,8 +40,12 @@ func (f *findings) checkDrained() {
 		return true
 	})
 	for _, name := range world.Importers {
-		if slices.ContainsFunc(backendsWithTraffic(world, name), isIn(drained)) {
-			ordinary = append(ordinary, pathOf(name.Importer.Key))
+		switch {
+		case !slices.ContainsFunc(backendsWithTraffic(world, name), isIn(drained)):
+		case canLeaveOwnPods(world, name, drained):
+			movable = append(movable, pathOf(name.Importer.Key))
+		default:
+			immovable = append(immovable, pathOf(name.Importer.Key))
 		}
 	}
 	if len(stranded) > 0 {
@@ -48,10 +53,32 @@ func (f *findings) checkDrained() {
 		f.note("OnlyInDrainedClusters", f.Cluster, "before you stop these clusters, run `isthmus failover check --without "+drained[0]+"` for the reasons",
 			"services that only drained clusters can serve still receive traffic there: %s", finding.JoinFirst(stranded))
 	}
-	if len(ordinary) > 0 {
-		f.note("DrainNotFollowed", f.Cluster, "a drain takes no traffic from a Service's own Pods: scale them to zero to move it",
-			"the ordinary names of these Services still route to drained clusters: %s", finding.JoinFirst(ordinary))
+
+	const notFollowed = "the ordinary names of these Services still route to drained clusters: %s"
+	check := "`isthmus failover check --without " + strings.Join(drained, " --without ") + "`"
+	if len(movable) > 0 {
+		remedy := "a drain takes no traffic from a Service's own Pods: if " + check + " passes for it, scale them to zero"
+		f.note("DrainNotFollowed", f.Cluster, remedy, notFollowed, finding.JoinFirst(movable))
 	}
+	if len(immovable) > 0 {
+		remedy := "keep their Pods running, because the traffic cannot move now: " + check + " has the reason"
+		f.note("DrainNotFollowed", f.Cluster, remedy, notFollowed, finding.JoinFirst(immovable))
+	}
+}
+
+// canLeaveOwnPods reports whether only its own Pods keep an ordinary name in a drained cluster, and others would serve all its ports.
+// A routed Service has none: it follows a drain wherever it can.
+func canLeaveOwnPods(w *impact.World, name serving.Name, drained []string) bool {
+	if name.Importer.Ready == 0 || !slices.Contains(drained, name.Importer.Cluster) {
+		return false
+	}
+
+	uses, _ := w.Uses(name)
+	return !slices.ContainsFunc(uses, func(q serving.Query) bool {
+		q.Without = drained
+		verdict := w.Decide(q)
+		return len(verdict.ServedBy()) == 0
+	})
 }
 
 // backendsWithTraffic returns the backends that get any traffic of a name, on any port and route.
