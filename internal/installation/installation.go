@@ -204,7 +204,7 @@ var withoutKubernetes = map[serving.Obstacle]wording{
 	serving.NotServing:   {"no server is ready", "check its servers there"},
 	serving.Unready:      {"no server is ready", "check its servers there, and their health check"},
 	serving.ScaledToZero: {"it has no server", "give it endpoints there"},
-	serving.Refusing:     {remedy: "check that they run, and listen on that port"},
+	serving.Refusing:     {remedy: "check that they run, and listen on that port, and that no firewall rejects the tunnel"},
 	serving.Failing:      {remedy: "read their logs, and see `isthmus calls`"},
 	serving.Silent:       {remedy: "check that firewalls there let the tunnel reach the servers"},
 	serving.Disconnected: {remedy: "read the watcher's log, and check that firewalls let it reach the tunnel's port there"},

@@ -10,6 +10,7 @@ const (
 	NotServing   Obstacle = "notServing"   // only publishNotReadyAddresses makes its endpoints ready
 	Unreachable  Obstacle = "unreachable"  // its tunnel or gateways fail their health checks
 	Refusing     Obstacle = "refusing"     // ejected: its servers accept no connection
+	Rejected     Obstacle = "rejected"     // ejected: its tunnel refuses connections, without trying the servers
 	Failing      Obstacle = "failing"      // ejected: its servers reply with 5xx, or not at all
 	Awaited      Obstacle = "awaited"      // it has no ready endpoint, and its failover delay is running
 	Disconnected Obstacle = "disconnected" // the local tunnel has no link to it
@@ -67,7 +68,7 @@ func (o Obstacle) Rank() Rank {
 		return RankNotServing
 	case Unreachable:
 		return RankUnreachable
-	case Refusing, Failing, Awaited:
+	case Refusing, Rejected, Failing, Awaited:
 		return RankEjected
 	case Disconnected:
 		return RankDisconnected
@@ -89,9 +90,16 @@ var wording = map[Obstacle]struct{ text, remedy string }{
 	Drained:     {"it is drained", "run `isthmus undrain`, or remove isthmus.dev/weight=0 from the Service there"},
 	NotServing:  {"no Pod passes its readiness probe", "check their Pods there with `kubectl get pods`"},
 	Unreachable: {"its tunnel or gateways fail their health checks", "run `isthmus gateways` for the reason"},
-	Refusing:    {"all servers refuse connections", "check that their Pods listen on the Service's target port"},
-	Failing:     {"all servers reply with errors or not at all", "read the logs of their Pods, and see `isthmus calls`"},
+	Rejected:    {"its tunnel refuses the connections", "find the reason in the log of the local tunnel"},
 	Awaited:     {"no Pod is ready, and its clients wait for isthmus.dev/failover-delay", "repair its Pods, or move the clients now with isthmus.dev/weight=0 there"},
+	Refusing: {
+		"all servers refuse connections",
+		"check that their Pods listen on the Service's target port, and that NetworkPolicies there admit the Pods of isthmus-tunnel",
+	},
+	Failing: {
+		"all servers reply with errors or not at all",
+		"read the logs of their Pods, and see `isthmus calls`. Without new clients, this is shown for a minute after the last failure",
+	},
 	Disconnected: {
 		"the local tunnel cannot connect to its tunnel",
 		"read the log of isthmus-tunnel, and check that firewalls and NetworkPolicies let its Pods reach TCP port 7947 there",

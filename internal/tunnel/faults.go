@@ -1,9 +1,32 @@
 package tunnel
 
-import "time"
+import (
+	"cmp"
+	"context"
+	"math/rand/v2"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"time"
 
-// faultShownFor is how long an ejection counts after its last failure. Without clients, nothing shows that it still applies.
-const faultShownFor = time.Minute
+	"k8s.io/utils/ptr"
+
+	"github.com/isthmus-dns/isthmus/internal/backoff"
+	"github.com/isthmus-dns/isthmus/internal/serving"
+	"github.com/isthmus-dns/isthmus/internal/tunnel/link"
+	"github.com/isthmus-dns/isthmus/internal/tunnel/proxy"
+)
+
+const (
+	// faultShownFor is how long an ejection counts after its last failure. Without clients, nothing shows that it still applies.
+	faultShownFor = time.Minute
+	// reprobeInterval is the pause between the probes of servers that have accepted no connection.
+	reprobeInterval = 2 * time.Second
+	// maxRechecks bounds the ejected ports that one round probes. With more, a repair takes longer to show.
+	maxRechecks = 50
+	// minRefusalAge is how long no probe ends an ejection, so that the watchers see each one.
+	minRefusalAge = 2 * reprobeInterval
+)
 
 // Fault is a TCP port of a service whose servers fail, although the table calls them ready, or else a cluster that the tunnel
 // cannot connect to.
@@ -13,6 +36,8 @@ type Fault struct {
 	Port    uint16 `json:"port"`
 	Cluster string `json:"cluster,omitempty"` // "": all
 	Refuses bool   `json:"refuses,omitempty"` // as opposed to replying with errors, or not at all
+	// ByTunnel reports that the refusals are those of that cluster's tunnel, which has not tried its servers.
+	ByTunnel bool `json:"byTunnel,omitempty"`
 	// Disconnected reports that no link to the cluster has worked for a while. Such a fault has no Service.
 	Disconnected bool `json:"disconnected,omitempty"`
 }
@@ -23,10 +48,11 @@ func (p *Process) Faults() []Fault {
 	for _, cluster := range p.tunnel.Disconnected(outageAfter) {
 		all = append(all, Fault{Cluster: cluster, Disconnected: true})
 	}
-	for _, o := range p.tunnel.Outliers(faultShownFor) {
-		if o.Target.Member == "" && !o.Target.UDP {
-			all = append(all, Fault{Service: o.Target.Service, Subset: o.Target.Subset, Port: o.Target.Port, Cluster: o.Cluster, Refuses: o.Refuses})
-		}
+	for _, o := range p.ejections() {
+		all = append(all, Fault{
+			Service: o.Target.Service, Subset: o.Target.Subset, Port: o.Target.Port, Cluster: o.Cluster,
+			Refuses: o.Refuses, ByTunnel: p.refusals.obstacleOf(o) == serving.Rejected,
+		})
 	}
 	p.listeners.mu.Lock()
 	defer p.listeners.mu.Unlock()
@@ -36,4 +62,71 @@ func (p *Process) Faults() []Fault {
 		}
 	}
 	return all[:min(len(all), MaxTrafficRows)]
+}
+
+// ejections returns those that are reported.
+func (p *Process) ejections() []proxy.Outlier {
+	return slices.DeleteFunc(p.tunnel.Outliers(faultShownFor), func(o proxy.Outlier) bool { return o.Target.Member != "" || o.Target.UDP })
+}
+
+// refusals has what probes have shown about the ejections for refused connections. The zero value is ready for use.
+type refusals struct {
+	latest atomic.Pointer[map[proxy.Outlier]refusal]
+}
+
+type refusal struct {
+	since    time.Time
+	byTunnel bool
+}
+
+func (r *refusals) obstacleOf(o proxy.Outlier) serving.Obstacle {
+	switch {
+	case !o.Refuses:
+		return serving.Failing
+	case ptr.Deref(r.latest.Load(), nil)[o].byTunnel:
+		return serving.Rejected
+	}
+	return serving.Refusing
+}
+
+// recheckRefusals probes the clusters that are ejected for refused connections, until ctx ends. A standby gets no clients that
+// could show its repair, and a refusal alone does not say whether the servers or their tunnel have caused it.
+func (p *Process) recheckRefusals(ctx context.Context) {
+	for backoff.Sleep(ctx, reprobeInterval) {
+		ejected := slices.DeleteFunc(p.ejections(), func(o proxy.Outlier) bool { return !o.Refuses })
+		rand.Shuffle(len(ejected), func(i, j int) { ejected[i], ejected[j] = ejected[j], ejected[i] })
+
+		before, found := ptr.Deref(p.refusals.latest.Load(), nil), make([]refusal, len(ejected))
+		var probes sync.WaitGroup
+		for i, o := range ejected {
+			found[i] = cmp.Or(before[o], refusal{since: time.Now()})
+			if i < maxRechecks {
+				probes.Go(func() { found[i] = p.recheck(ctx, o, found[i]) })
+			}
+		}
+		probes.Wait()
+
+		now := map[proxy.Outlier]refusal{}
+		for i, o := range ejected {
+			now[o] = found[i]
+		}
+		p.refusals.latest.Store(&now)
+	}
+}
+
+// recheck ends an ejection if a server accepts, and otherwise returns who has refused.
+func (p *Process) recheck(ctx context.Context, o proxy.Outlier, r refusal) refusal {
+	answer, err := p.tunnel.ProbeCluster(ctx, o.Target, o.Cluster)
+	switch {
+	case link.IsRejection(err):
+		r.byTunnel = true
+	case err != nil, answer.Limited: // that shows nothing new
+	case answer.Status != link.Accepted:
+		r.byTunnel = !proxy.BlamesServers(answer)
+	case time.Since(r.since) >= minRefusalAge:
+		p.tunnel.Results().Accept(o.Target, o.Cluster)
+		p.listeners.log.Info("ejection ended: a probe has connected to its servers",
+			"service", o.Target.Service, "port", o.Target.Port, "cluster", o.Cluster, "at", time.Now().UTC().Format(time.RFC3339))
+	}
+	return r
 }

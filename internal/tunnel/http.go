@@ -24,6 +24,8 @@ func (s *Server) serveHTTP(ctx context.Context) error {
 	mux.Handle("GET /identity-gaps", s.restrictReport(serveRows(s.process.IdentityGaps)))
 	mux.Handle("GET /faults", s.restrictReport(serveRows(s.process.Faults)))
 	mux.Handle("GET /results", s.restrictReport(serveRows(s.process.Results)))
+	mux.Handle("GET /moves", s.restrictReport(serveRows(s.process.Moves)))
+	mux.Handle("GET /blocked-ports", s.restrictReport(serveRows(s.process.BlockedPorts)))
 	mux.HandleFunc("POST /probes", s.serveProbes)
 	mux.HandleFunc("GET /debug/pprof/{name}", httpserver.ServeProfile)
 	mux.HandleFunc("GET /healthz", s.serveHealth)

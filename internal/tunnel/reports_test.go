@@ -32,7 +32,7 @@ const (
 	portForward, otherPod, istioSidecar = "127.0.0.1", "127.0.0.2", "127.0.0.6"
 )
 
-var reportPaths = []string{"/calls", "/clients", "/faults", "/identity-gaps"}
+var reportPaths = []string{"/calls", "/clients", "/faults", "/identity-gaps", "/moves", "/blocked-ports"}
 
 func dialFrom(source, address string) (net.Conn, error) {
 	return (&net.Dialer{LocalAddr: &net.TCPAddr{IP: net.ParseIP(source)}}).Dial("tcp", address)

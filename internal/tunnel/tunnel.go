@@ -94,6 +94,8 @@ type Process struct {
 	recorder  recorder
 	prober    *prober
 	series    *seriesPruner
+	refusals  refusals
+	blocked   *blockedPorts
 }
 
 // New makes a Process. It listens for clients when it runs.
@@ -121,9 +123,10 @@ func New(c Config) (*Process, error) {
 	gaps := &identityGaps{log: l.log, latest: map[IdentityGap]timedGap{}}
 	rec := recorder{c.Source, paths.Cluster, accesslog.New(cmp.Or(c.AccessLog, io.Discard), c.Registerer), gaps, accesslog.NewUsage(c.Registerer)}
 	perRequest := requests.New(r, c.Registerer)
+	blocked := &blockedPorts{ports: map[proxy.Target]*blockedPort{}}
 	t, err := proxy.New(proxy.Config{
 		Identifier: identifier{c.Source, paths.Cluster, localPods, gaps}, Authorizer: g, Recorder: rec, Guard: guard, Requests: perRequest,
-		Identity: c.Identity, Router: r, Gate: g, Limits: c.Limits.expand(), ServersDown: l.suspect, Dial: c.Dial,
+		Identity: c.Identity, Router: r, Gate: watchingGate{g, blocked}, Limits: c.Limits.expand(), ServersDown: l.suspect, Dial: c.Dial,
 		Port: c.Port, Relays: relays{server, paths, client}, Handover: c.Handover, ExtendHandover: c.ExtendHandover, Grace: c.Grace, Logger: c.Logger, Registerer: c.Registerer,
 		IsListed: c.IsListed,
 	})
@@ -137,10 +140,14 @@ func New(c Config) (*Process, error) {
 		}
 		return paths.View().Local().Relays()
 	}
-	return &Process{config: c, series: series, tunnel: t, listeners: l, requests: perRequest, recorder: rec, prober: newProber(r, t), relay: server, private: &relay.Private{
+	private := &relay.Private{
 		Client: client, Relays: localRelays, Hops: paths.Hops, Accept: t.ServeLink,
 		Leaving: t.LeaveRelay, Logger: l.log, Registerer: c.Registerer,
-	}}, nil
+	}
+	return &Process{
+		config: c, series: series, tunnel: t, listeners: l, requests: perRequest, recorder: rec, prober: newProber(r, t),
+		relay: server, private: private, blocked: blocked,
+	}, nil
 }
 
 // Listen opens the listeners of virtual IPs on this machine, before DNS answers with them. It returns those that must not be
@@ -199,6 +206,9 @@ func (p *Process) Run(ctx context.Context) error {
 		return nil
 	})
 	g.Go(func() error { p.disconnect(forwarding); return nil })
+	g.Go(func() error { p.logSplits(forwarding); return nil })
+	g.Go(func() error { p.recheckRefusals(ctx); return nil })
+	g.Go(func() error { p.blocked.run(ctx, p.probeLocalServers); return nil })
 	return g.Wait()
 }
 

@@ -64,6 +64,8 @@ func (o *Observations) faultOf(b serving.Backend) serving.Obstacle {
 		isInSubset := f.Cluster == "" || f.Subset == b.Target.Subset
 		switch {
 		case !isOnPort || !isInCluster || !isInSubset:
+		case f.ByTunnel:
+			return serving.Rejected
 		case f.Refuses:
 			return serving.Refusing
 		default:

@@ -106,6 +106,11 @@ func (s *session) awaitResponse(ctx context.Context, remote *Stream, hasAlternat
 	}
 }
 
+// IsRejection reports whether an error of Probe means that the cluster has answered, and accepts no link from this one.
+func IsRejection(err error) bool {
+	return errors.As(err, new(notMemberError)) || RefusesCertificate(err)
+}
+
 // Probe returns the cluster's response to a probe. It tries another link if one drains.
 func (p *Pool) Probe(ctx context.Context, r Request) (Response, error) {
 	for range 2 * maxLinks {

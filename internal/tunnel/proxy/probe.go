@@ -26,6 +26,31 @@ func (t *Tunnel) AreServersDown(ctx context.Context, to Target) bool {
 	})
 }
 
+// ProbeCluster asks one cluster of a TCP target to connect to a server, which sees a connection without data. An error means that
+// the cluster has not answered, or that clients would not try it.
+func (t *Tunnel) ProbeCluster(ctx context.Context, to Target, cluster string) (link.Response, error) {
+	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
+	defer cancel()
+	defer context.AfterFunc(t.ended, cancel)()
+
+	r := link.Request{Target: to, Trace: &link.Trace{Client: access.Client{Cluster: t.id.Cluster}}, Probe: true}
+	if cluster == t.id.Cluster {
+		return t.probeServers(ctx, cluster, r), nil
+	}
+	for _, addrs := range t.route(to) {
+		if addrs[0].Cluster == cluster {
+			return t.probeCluster(ctx, addrs, r)
+		}
+	}
+	return link.Response{}, ErrUnreachable
+}
+
+// BlamesServers reports whether the refusal of a probe means that no server has accepted, as opposed to that none was tried.
+func BlamesServers(refusal link.Response) bool {
+	isUnexplained := refusal.Reason == "" && !refusal.Denied && !refusal.Limited
+	return refusal.ServerDown || isUnexplained
+}
+
 // probeTimeout is enough for a new link, the servers' timeout and a health check.
 const probeTimeout = 10 * time.Second
 

@@ -50,6 +50,20 @@ type dialError struct{ error }
 
 func (e dialError) Unwrap() error { return e.error }
 
+// WatchingGate is a Gate that learns when a remote cluster has reached none of the servers that it has named.
+type WatchingGate interface {
+	// NoteUnreached must not wait. isCheck is set for a failover check, and false for clients and the probes that they cause.
+	NoteUnreached(cluster string, to Target, isCheck bool)
+}
+
+// noteUnreached tells the Gate if an error is one of the servers.
+func (t *Tunnel) noteUnreached(cluster string, r link.Request, err error) {
+	gate, isWatching := t.cfg.Gate.(WatchingGate)
+	if isWatching && cluster != t.id.Cluster && errors.As(err, new(dialError)) {
+		gate.NoteUnreached(cluster, r.Target, r.Check)
+	}
+}
+
 // servers asks the Gate.
 func (t *Tunnel) servers(cluster string, to Target) ([]Server, error) {
 	if g, ok := t.cfg.Gate.(FailoverGate); ok {
@@ -69,6 +83,9 @@ func (t *Tunnel) dialServer(ctx context.Context, cluster string, r link.Request)
 	rec := record{direction: directionIn, serverCluster: t.id.Cluster, to: r, began: time.Now(), verdict: verdict}
 	if err == nil {
 		s, err = t.connectServer(ctx, cluster, r)
+	}
+	if err != nil {
+		t.noteUnreached(cluster, r, err)
 	}
 	if r.Probe {
 		return s, err
@@ -215,9 +232,12 @@ func (t *Tunnel) refuseRequest(direction, cluster string, to Target, err error) 
 	switch {
 	case t.countLimit(err):
 		result = resultLimit
-	case errors.Is(err, context.Canceled): // the client has gone
+	case errors.Is(err, context.Canceled):
 		t.metrics.calls.WithLabelValues(direction, to.Service, cluster, resultReset).Inc()
-		return link.Response{Status: link.Refused, Reason: "the tunnel has stopped"}
+		if t.ended.Err() != nil {
+			return link.Response{Status: link.Refused, Reason: "the tunnel has stopped"}
+		}
+		return link.Response{Status: link.Refused, Reason: "the client left or timed out before a server accepted"}
 	case errors.As(err, new(dialError)):
 		result, reason = resultUnreachable, "its server does not answer" // local addresses are not the client's business
 	}

@@ -28,3 +28,15 @@ func TestServerTimeout(t *testing.T) {
 		require.Equal(t, serverTimeout, time.Since(began))
 	})
 }
+
+func TestCancelledRequestNamesWhoHasLeft(t *testing.T) {
+	ended, end := context.WithCancel(t.Context())
+	tunnel := &Tunnel{metrics: newMetrics(), ended: ended}
+	reason := func() string {
+		return tunnel.refuseRequest(directionIn, "west", Target{}, dialError{context.Canceled}).Reason
+	}
+
+	require.Contains(t, reason(), "the client left or timed out")
+	end()
+	require.Equal(t, "the tunnel has stopped", reason())
+}

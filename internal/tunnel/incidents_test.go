@@ -1,0 +1,123 @@
+package tunnel_test
+
+import (
+	"io"
+	"net/http"
+	"net/http/httptest"
+	"net/netip"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/isthmus-dns/isthmus/discovery"
+	"github.com/isthmus-dns/isthmus/gossip/trust"
+	"github.com/isthmus-dns/isthmus/internal/serving"
+	"github.com/isthmus-dns/isthmus/internal/tunnel"
+	"github.com/isthmus-dns/isthmus/test/lib/wait"
+)
+
+func (p *pair) startBoth(t *testing.T) (west, east *tunnel.Process) {
+	a, err := trust.NewAuthority("test")
+	require.NoError(t, err)
+	p.table.SetLoaded()
+	east = p.east.start(t, a, p.table, nil)
+	return p.west.start(t, a, p.table, p.ports), east
+}
+
+// TestBlockedPortIsReportedInItsCluster: a NetworkPolicy that rejects looks like a server that does not listen.
+func TestBlockedPortIsReportedInItsCluster(t *testing.T) {
+	simulatePair(t, func(t *testing.T, p *pair) {
+		service := p.east.virtualIP(t, p.ports, "db.shop")
+		p.export(discovery.Endpoint{Addr: loopback.Next(), Ready: true})
+		west, east := p.startBoth(t)
+		time.Sleep(10 * time.Second)
+		require.Empty(t, east.BlockedPorts(), "no cluster has tried it")
+
+		west.Probe(t.Context(), []tunnel.Probe{{Service: "db.shop", Cluster: "east", Port: p.east.server}})
+		time.Sleep(3 * time.Second)
+		require.Empty(t, east.BlockedPorts(), "its server may be restarting")
+		time.Sleep(5 * time.Minute)
+		want := serving.BlockedPort{Service: "db.shop", Port: p.east.server, Obstacle: serving.Refusing, Cluster: "west"}
+		require.Equal(t, []serving.BlockedPort{want}, east.BlockedPorts())
+
+		require.Empty(t, p.dialAndRead(t, service))
+		want.HasClients = true
+		require.Equal(t, []serving.BlockedPort{want}, east.BlockedPorts())
+		require.Empty(t, west.BlockedPorts())
+
+		server, err := p.listen("tcp", netip.AddrPortFrom(loopback.Next(), p.east.server).String())
+		require.NoError(t, err)
+		defer server.Close()
+		go serveName(server, "east")
+		time.Sleep(3 * time.Second)
+		require.Empty(t, east.BlockedPorts(), "without another client")
+	})
+}
+
+// TestRefusalsAreRechecked: east's tunnel refuses, so its servers are not blamed, and the ejection ends without another client.
+func TestRefusalsAreRechecked(t *testing.T) {
+	for name, setBroken := range map[string]func(*pair, bool){
+		"it has retired west": func(p *pair, isBroken bool) { p.east.alone.Store(isBroken) },
+		"it has no address for the service": func(p *pair, isBroken bool) {
+			s := p.east.service("db")
+			if isBroken {
+				s.ClusterIPs = nil
+			}
+			p.publish(p.east, s)
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			simulatePair(t, func(t *testing.T, p *pair) {
+				service := p.east.virtualIP(t, p.ports, "db.shop")
+				p.publish(p.east, p.east.service("db"))
+				setBroken(p, true)
+				west, east := p.startBoth(t)
+				time.Sleep(time.Second)
+				for range 5 {
+					require.Empty(t, p.dialAndRead(t, service))
+				}
+
+				time.Sleep(6 * time.Second)
+				port := p.east.server
+				fault := tunnel.Fault{Service: "db.shop", Port: port, Cluster: "east", Refuses: true, ByTunnel: true}
+				require.Equal(t, []tunnel.Fault{fault}, west.Faults())
+				ejection := serving.Move{Kind: serving.Ejection, Service: "db.shop", Port: port, From: "east", Obstacle: serving.Rejected}
+				require.Equal(t, []serving.Move{ejection}, west.Moves())
+				require.Empty(t, east.BlockedPorts())
+
+				setBroken(p, false)
+				time.Sleep(5 * time.Second)
+				require.Empty(t, west.Faults())
+				require.Contains(t, p.west.log.String(), "ejection ended")
+			})
+		})
+	}
+}
+
+// TestIncidentsOfAllPods: one of the Pods has an older release, without these reports.
+func TestIncidentsOfAllPods(t *testing.T) {
+	t.Parallel()
+	reports := map[string]string{"/moves": `[{"kind": "shift", "from": "west"}]`, "/blocked-ports": `[{"port": 80}]`}
+	current := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		_, _ = io.WriteString(w, reports[r.URL.Path])
+	}))
+	t.Cleanup(current.Close)
+	old := httptest.NewServer(http.NotFoundHandler())
+	t.Cleanup(old.Close)
+	pods := func() []netip.AddrPort {
+		return []netip.AddrPort{
+			netip.MustParseAddrPort(old.Listener.Addr().String()), netip.MustParseAddrPort(current.Listener.Addr().String()),
+		}
+	}
+
+	var incidents tunnel.Incidents
+	var following sync.WaitGroup
+	t.Cleanup(following.Wait)
+	following.Go(func() { incidents.Follow(t.Context(), tunnel.ReportClient{}, pods, nil) })
+	wait.For(t, func(try wait.Try) {
+		require.Equal(try, []serving.Move{{Kind: serving.Shift, From: "west"}}, incidents.Moves())
+		require.Equal(try, []serving.BlockedPort{{Port: 80}}, incidents.BlockedPorts())
+	})
+}
