@@ -226,6 +226,9 @@ func (s *Source) Event(service discovery.Key, eventType, reason, message string)
 	return events != nil
 }
 
+// OtherLeaderSeen returns when another replica was last seen to lead, or zero. That one has written the Events for what happened before.
+func (s *Source) OtherLeaderSeen() time.Time { return s.candidate.OtherLeaderSeen() }
+
 // staleConditions returns the ServiceExport of a Service and the conditions to write, none if it has them.
 func (w *controller) staleConditions(key item, want []metav1.Condition) (e *serviceExport, out []metav1.Condition) {
 	e = getObject[serviceExport](w.kinds.exports, key.name.String())

@@ -296,3 +296,23 @@ func TestNoEndpoint(t *testing.T) {
 		require.Equal(t, before+1, server.tried("Exported web.")+server.tried("again web."), "the note is no longer the last Event")
 	})
 }
+
+// TestMovesAreNotCombined: client-go would combine them after 10, and drop them and the Service's other Events after 25.
+func TestMovesAreNotCombined(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		server := &writesOnly{}
+		f := reporting(t, server, 1)
+		pass(time.Second)
+		for i := range 30 {
+			for _, reason := range []string{"FailedOver", "FailedBack", "TrafficMoved", "Imported"} {
+				require.True(t, f.source.Event("s0.shop", corev1.EventTypeNormal, reason, fmt.Sprint("move ", i)))
+			}
+			pass(time.Second)
+		}
+
+		for _, reason := range []string{"FailedOver", "FailedBack", "TrafficMoved"} {
+			require.Equal(t, 30, server.tried(reason), reason)
+		}
+		require.Equal(t, 25, server.tried("Imported")+server.tried("again"), "other reasons keep their limit")
+	})
+}

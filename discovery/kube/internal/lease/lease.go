@@ -48,6 +48,7 @@ type Candidate struct {
 
 	api        leases
 	until      atomic.Pointer[time.Time] // how long this replica holds the Lease; nil if it does not
+	otherSeen  atomic.Pointer[time.Time]
 	outage     atomic.Pointer[Outage]
 	observed   *coordinationv1.Lease // as it was read or written last
 	created    bool                  // the last attempt to acquire it found none
@@ -118,6 +119,9 @@ func (c *Candidate) timeLeft() time.Duration {
 	return lasts - time.Since(c.observedAt)
 }
 
+// OtherLeaderSeen returns when this replica last noticed that another one had renewed the Lease, or zero.
+func (c *Candidate) OtherLeaderSeen() time.Time { return ptr.Deref(c.otherSeen.Load(), time.Time{}) }
+
 // Holds reports whether this replica holds the Lease, by its own clock.
 func (c *Candidate) Holds() bool {
 	until := c.until.Load()
@@ -149,6 +153,7 @@ func (c *Candidate) tryAcquire(ctx context.Context) (bool, error) {
 	}
 	c.observed = now
 	if c.timeLeft() > 0 {
+		c.otherSeen.Store(new(c.observedAt))
 		return false, nil
 	}
 	return c.write(ctx, c.Identity)

@@ -150,6 +150,8 @@ func TestLeaderIsReplaced(t *testing.T) {
 				require.Contains(t, first.log.String(), "stops leading")
 				require.WithinDuration(t, cut, first.Outage().Since, time.Second)
 				require.Nil(t, second.Outage())
+				require.WithinDuration(t, cut, second.OtherLeaderSeen(), 2*time.Second)
+				require.Zero(t, first.OtherLeaderSeen())
 			})
 		})
 	}
