@@ -5,7 +5,6 @@ import (
 	"strings"
 	"time"
 
-	"golang.org/x/time/rate"
 	corev1 "k8s.io/api/core/v1"
 
 	"github.com/isthmus-dns/isthmus/discovery"
@@ -37,11 +36,8 @@ func (a *announcement) settle(value string, wait time.Duration) bool {
 	return time.Since(a.since) >= wait
 }
 
-// announce writes the Events for what has changed. A standby keeps its warnings until it leads.
+// announce writes the Events for what has changed, except moves. A standby keeps its warnings until it leads.
 func (c *Controller) announce(key discovery.Key, im *importer) {
-	if c.events == nil {
-		c.events = rate.NewLimiter(eventRate, eventBurst)
-	}
 	emit := func(a *announcement, eventType, reason, text string) {
 		if a.announced == a.value || c.events.Tokens() < 1 {
 			return
@@ -65,16 +61,14 @@ func (c *Controller) announce(key discovery.Key, im *importer) {
 		im.status.NoStandby = im.status.Standby.explain()
 	}
 	isNewAndFaulty := was == "" && im.problem.Code != ""
+	isFailover := state == answer.ImportRemote && (was != "" || !im.history.isInherited)
+	isFailback := state != answer.ImportRemote && was == answer.ImportRemote
 	switch {
 	case !settled, isNewAndFaulty && state != answer.ImportRemote:
 	case state == answer.ImportUnavailable:
 		emit(&im.state, corev1.EventTypeWarning, "ImportUnavailable", im.status.Text)
-	case state == answer.ImportRemote && im.status.Routed:
-		emit(&im.state, corev1.EventTypeNormal, "FailedOver", im.status.Text)
-	case state == answer.ImportRemote && im.hasSelector:
-		emit(&im.state, corev1.EventTypeNormal, "FailedOver", "no local Pod is ready: "+im.status.Text)
-	case was == answer.ImportRemote && (im.hasSelector || im.status.Routed):
-		emit(&im.state, corev1.EventTypeNormal, "FailedBack", im.status.Text)
+	case im.runsLocally() && (isFailover || isFailback): // recordFailover has its Event
+		im.state.announced = im.state.value
 	case lacksStandby && im.status.NoStandby == "": // a rollout in the standby may end in a moment
 	case lacksStandby:
 		emit(&im.state, corev1.EventTypeWarning, "NoStandby", im.status.Text+": "+im.status.NoStandby)

@@ -6,12 +6,13 @@
 // A routed Service (see package routed) lists the tunnel all the time, and the tunnel also connects to the local Pods.
 //
 // The inputs are the local objects, the verdicts of package serving, and the ports of discovery/virtual. The outputs are the desired slices, which
-// discovery/kube writes, Events and a [Status] for each Service.
+// discovery/kube writes, Events and a [Status] for each Service. Events also record each move of its traffic.
 package failover
 
 import (
 	"cmp"
 	"fmt"
+	"log/slog"
 	"reflect"
 	"slices"
 	"sync/atomic"
@@ -58,6 +59,12 @@ type Source interface {
 	Event(service discovery.Key, eventType, reason, message string) (leads bool)
 }
 
+// Incidents are the reports of all the local tunnel's Pods. Its methods must not wait.
+type Incidents interface {
+	Moves() []serving.Move
+	BlockedPorts() []serving.BlockedPort
+}
+
 // Options are the settings in watcher.yaml.
 type Options struct {
 	Cilium           bool
@@ -77,12 +84,20 @@ type Controller struct {
 	Decider *answer.Decider
 	// Observe has what the tunnel has seen. It affects only what is reported, and may be nil.
 	Observe serving.Observer
+	// The remaining fields are only for Events and the log. Each may be nil.
+	Incidents Incidents
+	DeadNodes func() []string
+	// OtherLeaderSeen returns when another watcher was last seen to lead.
+	OtherLeaderSeen func() time.Time
+	Log             *slog.Logger
 
 	importers atomic.Pointer[map[discovery.Key]*importer] // nil before the first Update
 	events    *rate.Limiter
+	started   time.Time
+	warned    map[discovery.Key]bool // of blocked ports
 }
 
-// importer is the state of one Service. It is immutable once Update has stored it.
+// importer is the state of one Service. It is immutable once Update has stored it, apart from its history.
 type importer struct {
 	plan        plan
 	problem     finding.Finding // the zero value for none
@@ -94,6 +109,7 @@ type importer struct {
 	lastActive                     time.Time // when its slices last had a ready endpoint
 	status                         Status
 	state, fault, routing, warning announcement
+	history                        *history
 }
 
 // round has the inputs of one Update.
@@ -104,6 +120,7 @@ type round struct {
 	cluster   *preflight.Cluster
 	tunnel    map[discoveryv1.AddressType][]discoveryv1.Endpoint
 	unwritten map[discovery.Key]finding.Finding
+	moves     map[discovery.Key][]serving.Move
 	keys      map[discovery.Key]bool // the result
 }
 
@@ -113,10 +130,19 @@ func (c *Controller) Update(o Options, ips virtual.IPs, tunnel []*discoveryv1.En
 	if o.IsRetired {
 		ips = virtual.IPs{} // as for a watcher without a table, the slices in use keep their ports
 	}
+	if c.events == nil {
+		c.events = rate.NewLimiter(eventRate, eventBurst)
+		c.started = time.Now()
+	}
 	r := round{
 		Controller: c, options: o, ips: ips, cluster: &preflight.Cluster{Platform: c.Source.Platform()},
 		tunnel: tunnelEndpoints(tunnel), unwritten: c.findUnwritten(), keys: map[discovery.Key]bool{},
 	}
+	if c.Incidents != nil {
+		r.moves = groupByService(c.Incidents.Moves())
+		c.announceBlocked(c.Incidents.BlockedPorts())
+	}
+
 	before, now := c.current(), map[discovery.Key]*importer{}
 	for _, svc := range c.Source.Importers() {
 		value, imports := valueOf(svc, o)
@@ -126,6 +152,7 @@ func (c *Controller) Update(o Options, ips virtual.IPs, tunnel []*discoveryv1.En
 		key := discovery.MakeKey(svc.Namespace, svc.Name)
 		now[key] = r.next(svc, value, *cmp.Or(before[key], &importer{}))
 		if ips.Known() {
+			r.recordMoves(key, now[key])
 			c.announce(key, now[key])
 		}
 	}
@@ -158,6 +185,14 @@ func (c *Controller) Update(o Options, ips virtual.IPs, tunnel []*discoveryv1.En
 	return r.keys
 }
 
+func groupByService(moves []serving.Move) map[discovery.Key][]serving.Move {
+	all := map[discovery.Key][]serving.Move{}
+	for _, m := range moves {
+		all[m.Service] = append(all[m.Service], m)
+	}
+	return all
+}
+
 // HasRouted reports whether any Service is routed, so that its endpoints depend on a watcher.
 func (c *Controller) HasRouted() bool {
 	return c.Source != nil && slices.ContainsFunc(c.Source.Importers(), routed.IsRequested)
@@ -187,6 +222,9 @@ func (r *round) next(svc *corev1.Service, value string, im importer) *importer {
 	seen := observe(existing)
 	if seen.tunnel > 0 || seen.listed && im.lastActive.IsZero() {
 		im.lastActive = time.Now()
+	}
+	if im.history == nil {
+		im.history = &history{journal: newJournal(), isInherited: seen.tunnel > 0}
 	}
 	im.plan = plan{}
 	im.hasSelector = len(svc.Spec.Selector) > 0 && !routed.HasKey(svc)

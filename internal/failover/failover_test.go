@@ -33,17 +33,21 @@ import (
 // west is a cluster with one Service, whose objects are written at once. East exports orders.
 type west struct {
 	*failover.Controller
-	world    virtual.World
-	ips      virtual.IPs
-	options  failover.Options
-	svc      *corev1.Service
-	own      *discoveryv1.EndpointSlice
-	added    []*discoveryv1.EndpointSlice
-	forged   []*discoveryv1.EndpointSlice // import slices in other namespaces
-	backend  routed.Backend
-	platform preflight.Platform
-	events   []string
-	checks   map[string]map[discovery.GatewayAddress]discovery.GatewayState
+	world     virtual.World
+	ips       virtual.IPs
+	options   failover.Options
+	svc       *corev1.Service
+	own       *discoveryv1.EndpointSlice
+	added     []*discoveryv1.EndpointSlice
+	forged    []*discoveryv1.EndpointSlice // import slices in other namespaces
+	backend   routed.Backend
+	platform  preflight.Platform
+	events    []string // their reasons
+	texts     []string
+	isStandby bool
+	moves     []serving.Move
+	blocked   []serving.BlockedPort
+	checks    map[string]map[discovery.GatewayAddress]discovery.GatewayState
 }
 
 func (w *west) Importers() []*corev1.Service                    { return []*corev1.Service{w.svc} }
@@ -57,8 +61,12 @@ func (w *west) Slices(discovery.Key) []*discoveryv1.EndpointSlice {
 	return append(slices.Clip(w.added), w.own)
 }
 
-func (w *west) Event(_ discovery.Key, _, reason, _ string) bool {
+func (w *west) Event(_ discovery.Key, _, reason, text string) bool {
+	if w.isStandby {
+		return false
+	}
 	w.events = append(w.events, reason)
+	w.texts = append(w.texts, text)
 	return true
 }
 
@@ -106,7 +114,7 @@ func (w *west) restart() {
 		Table: w.world.Table, Viewer: func() *discovery.Viewer { return w.world.Viewer }, Gateways: func() *discovery.GatewayStates { return w.world.Gateways },
 		Heard: func(string) (time.Time, bool) { return time.Now(), true },
 	}, slog.New(slog.DiscardHandler))
-	w.Controller = &failover.Controller{Source: w, Cluster: "west", Table: w.world.Table, Decider: w.world.Decider}
+	w.Controller = &failover.Controller{Source: w, Incidents: w, Cluster: "west", Table: w.world.Table, Decider: w.world.Decider}
 }
 
 var gateways = []discovery.Gateway{{Kind: discovery.GatewayLoadBalancer, Addresses: []netip.Addr{netip.MustParseAddr("192.0.2.1")}, Port: 7947}}

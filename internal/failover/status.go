@@ -24,6 +24,8 @@ type Status struct {
 	IsPending bool
 	// Standby is nil unless the local cluster serves the name, and a remote one is meant to take over.
 	Standby *Standby
+
+	placement placement
 }
 
 // Standby says which remote clusters could take over all ports of an importing Service.
@@ -47,7 +49,8 @@ func (r *round) describe(svc *corev1.Service, name serving.Name) Status {
 		s.Ordinary = name
 	}
 	ports := world.Ports(name)
-	byOwnPods, viaTunnel, unserved := findServers(world, ports)
+	s.placement = newPlacement()
+	byOwnPods, viaTunnel, unserved := findServers(world, ports, &s.placement)
 	remote := slices.DeleteFunc(slices.Clone(viaTunnel), func(cluster string) bool { return cluster == r.Cluster })
 	s.Clusters = viaTunnel
 	switch {
@@ -87,10 +90,11 @@ func (r *round) isAwaited(service discovery.Key) bool {
 	return e != nil && slices.ContainsFunc(e.Candidates, func(c discovery.Candidate) bool { return c.Service.IsAwaited() })
 }
 
-// findServers returns who serves any of the ports, and the ports that are not served.
-func findServers(world serving.World, ports []serving.Query) (byOwnPods bool, viaTunnel, unserved []string) {
+// findServers returns who serves any of the ports, and the ports that are not served. It adds each verdict to a placement.
+func findServers(world serving.World, ports []serving.Query, p *placement) (byOwnPods bool, viaTunnel, unserved []string) {
 	for _, q := range ports {
 		verdict := world.Decide(q)
+		p.add(&verdict)
 		for _, b := range verdict.Backends {
 			switch {
 			case !b.Serves():

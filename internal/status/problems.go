@@ -52,6 +52,7 @@ var statusChecks = []func(*findings){
 	(*findings).checkGatewaySets,
 	(*findings).checkMissingGateways,
 	(*findings).checkTunnels,
+	(*findings).checkBlockedPorts,
 	(*findings).checkTunnelReports,
 	(*findings).checkSilentTunnels,
 	(*findings).checkOutdatedTunnels,

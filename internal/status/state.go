@@ -18,6 +18,7 @@ import (
 	"github.com/isthmus-dns/isthmus/internal/pods"
 	"github.com/isthmus-dns/isthmus/internal/publish/steer"
 	"github.com/isthmus-dns/isthmus/internal/rulecheck"
+	"github.com/isthmus-dns/isthmus/internal/serving"
 	"github.com/isthmus-dns/isthmus/internal/status/api"
 	"github.com/isthmus-dns/isthmus/internal/status/impact"
 	"github.com/isthmus-dns/isthmus/internal/tunnel"
@@ -65,6 +66,8 @@ type State struct {
 	// Pods says whether local clients can be identified, and KeepIdentities for how long after the list's confirmation.
 	Pods           pods.State
 	KeepIdentities time.Duration
+	// BlockedPorts are those of all the local tunnel's Pods.
+	BlockedPorts []serving.BlockedPort
 	// TakenPorts are the services without a virtual IP, because another process of this machine listens on that port.
 	TakenPorts map[discovery.Key]uint16
 	// DNS, Seeds, Transport and Replica are the findings of the cluster DNS check, the gossip pool (for the seeds in gossip.join),

@@ -50,6 +50,7 @@ func (w *Watcher) state() status.State {
 	}
 	s.Installed = w.installation()
 	s.Servers = w.describeServers
+	s.BlockedPorts = w.incidents.BlockedPorts()
 	s.Hosts = w.hosts.State()
 	s.Nodes = w.source.NodeHealth()
 	s.APIDownFor = w.replica.APIDownFor

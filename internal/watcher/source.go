@@ -137,7 +137,9 @@ func (w *Watcher) newKubernetes(config kube.Config) (source, error) {
 	w.client, w.virtual.namespace, w.virtual.local = clients.Kubernetes, namespace, local
 	w.virtual.imports = failover.Controller{
 		Source: local, Cluster: w.config.Cluster, Table: w.table, Decider: w.explainer,
-		Observe: func(q serving.Query, b serving.Backend) serving.Obstacle { return w.api.Observe(q, b) }, // w.api is made last
+		Observe:   func(q serving.Query, b serving.Backend) serving.Obstacle { return w.api.Observe(q, b) }, // w.api is made last
+		Incidents: &w.incidents, OtherLeaderSeen: local.OtherLeaderSeen, Log: w.log,
+		DeadNodes: func() []string { return local.NodeHealth().Dead },
 	}
 	w.metrics.MustRegister(&w.virtual.imports)
 	if c.Kubeconfig == "" { // it runs in a Pod of this cluster

@@ -93,8 +93,9 @@ type Watcher struct {
 	gateways  *gateways
 	virtual   *virtualIPs
 	hosts     *steer.Steerer
-	tunnel    *tunnel.Process      // nil if it has a process of its own, or there is none
-	reports   tunnel.ReportClient  // for the tunnel's Pods
+	tunnel    *tunnel.Process     // nil if it has a process of its own, or there is none
+	reports   tunnel.ReportClient // for the tunnel's Pods
+	incidents tunnel.Incidents
 	endpoints *probe.Endpoints     // of ours that no kubelet checks
 	client    kubernetes.Interface // nil without an API server
 	findings  findings
@@ -308,6 +309,10 @@ func (w *Watcher) Run(ctx context.Context) error {
 		ctx,
 		lifecycle.Part{Name: "http", Run: func(ctx context.Context) error { return w.api.Serve(ctx, w.http) }},
 		lifecycle.Part{Name: "rates", Run: w.api.RunSampler},
+		lifecycle.Part{Name: "incidents", Run: func(ctx context.Context) error {
+			w.incidents.Follow(ctx, w.reports, w.virtual.tunnels, w.tunnel)
+			return nil
+		}},
 		lifecycle.Part{Name: "certificates", Run: func(ctx context.Context) error { return w.identity.Run(ctx, w.log) }},
 		lifecycle.Part{Name: "transport", Run: w.transport.Run},
 		lifecycle.Part{Name: "grpc", Run: func(ctx context.Context) error { return w.replica.Serve(ctx, w.transport.GRPC()) }},

@@ -133,7 +133,10 @@ var outages = map[string]struct {
 	}},
 	"servers refuse": {"east: all servers refuse connections, so", "", func(s *scene) (_, _ func()) {
 		s.startDirect()
-		return func() { _ = s.server.Close() }, s.serve
+		return func() {
+			_ = s.server.Close()
+			s.east.reports(1, "clients in remote clusters cannot use demo/web:9001 here")
+		}, s.serve
 	}},
 	"servers reply 503": {"east: all servers reply with errors or not at all, so", "", func(s *scene) (_, _ func()) {
 		s.start(s.west.gossip(s.east) + "routing: {balance: request}\n")

@@ -1,0 +1,38 @@
+package failover
+
+import (
+	"fmt"
+	"time"
+
+	corev1 "k8s.io/api/core/v1"
+
+	"github.com/isthmus-dns/isthmus/discovery"
+	"github.com/isthmus-dns/isthmus/internal/serving"
+)
+
+// announceBlocked warns the owners of the local exports that remote clusters cannot fail over to. As for other warnings, a new
+// leader repeats those that still apply.
+func (c *Controller) announceBlocked(all []serving.BlockedPort) {
+	write := func(key discovery.Key, eventType, reason, text string) bool {
+		return c.events.Tokens() >= 1 && c.Source.Event(key, eventType, reason, text) && c.events.Allow()
+	}
+
+	warned := map[discovery.Key]bool{}
+	for _, b := range all {
+		if c.warned[b.Service] || warned[b.Service] {
+			warned[b.Service] = true
+			continue
+		}
+		const format = "remote clusters such as %s cannot use it or fail over to it, because the tunnel cannot connect to port %d (%s): %s"
+		text := fmt.Sprintf(format, b.Cluster, b.Port, b.Obstacle, serving.BlockedRemedy)
+		warned[b.Service] = write(b.Service, corev1.EventTypeWarning, "ServersUnreachable", text)
+	}
+
+	for key, wasWarned := range c.warned {
+		if wasWarned && !warned[key] { // an outdated warning must not be the last Event
+			text := "as of " + formatTime(time.Now()) + ", the tunnel sees no more failed connections to its servers"
+			write(key, corev1.EventTypeNormal, "ServersUnreachableEnded", text)
+		}
+	}
+	c.warned = warned
+}

@@ -1,0 +1,217 @@
+package failover_test
+
+import (
+	"fmt"
+	"log/slog"
+	"regexp"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+	corev1 "k8s.io/api/core/v1"
+
+	"github.com/isthmus-dns/isthmus/discovery"
+	"github.com/isthmus-dns/isthmus/internal/failover"
+	"github.com/isthmus-dns/isthmus/internal/serving"
+	"github.com/isthmus-dns/isthmus/test/lib/logbuffer"
+)
+
+func (w *west) Moves() []serving.Move               { return w.moves }
+func (w *west) BlockedPorts() []serving.BlockedPort { return w.blocked }
+
+var timeInEvent = regexp.MustCompile(`\d{4}-\d\d-\d\dT\d\d:\d\d:\d\dZ`)
+
+// nextEvents returns those of the next ten seconds, with T for their times.
+func (w *west) nextEvents() (all []string) {
+	first := len(w.events)
+	w.settle()
+	for i := first; i < len(w.events); i++ {
+		all = append(all, w.events[i]+": "+timeInEvent.ReplaceAllString(w.texts[i], "T"))
+	}
+	return all
+}
+
+func (w *west) drain(isDrained bool) {
+	w.exportLocally(func(s *discovery.Service) { s.Drained = isDrained })
+}
+
+func TestFailoverEventsGiveTheCause(t *testing.T) {
+	ejection := serving.Move{
+		Kind: serving.Ejection, Service: "orders.shop", Port: 80, From: "west", Obstacle: serving.Failing, FailureRate: 0.9,
+	}
+	for name, tt := range map[string]struct {
+		inject        func(*west)
+		cause, before string
+	}{
+		"drain": {func(w *west) { w.drain(true) }, "it is drained. Ready endpoints: east 1, west 1", "it is drained"},
+		"dead node": {
+			func(w *west) {
+				w.DeadNodes = func() []string { return []string{"n2"} }
+				w.exportLocally(func(s *discovery.Service) { s.Counts[0].Ready = 0 })
+			},
+			"no Pod is ready (dead nodes: n2). Ready endpoints: east 1, west 0", "no Pod is ready",
+		},
+		"an ejection in two tunnel Pods that status omits": {
+			func(w *west) {
+				w.svc.Spec.Ports = w.svc.Spec.Ports[:1]
+				w.moves = []serving.Move{ejection, ejection}
+			},
+			"all servers reply with errors or not at all (ejected, 90% of its recent requests failed). Ready endpoints: east 1, west 1",
+			"all servers reply with errors or not at all",
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			inRoutedWest(t, func(t *testing.T, w *west) {
+				w.settle()
+				began := time.Now().Add(time.Second / 2)
+				tt.inject(w)
+				want := "FailedOver: served remotely by east. At T, traffic moved from west to east. Cause: west: " + tt.cause
+				require.Equal(t, []string{want}, w.nextEvents())
+				require.Contains(t, w.texts[len(w.texts)-1], began.UTC().Format(time.RFC3339))
+
+				w.moves = nil
+				w.exportLocally()
+				want = "FailedBack: served by the local cluster, through the tunnel, with east on standby. " +
+					"At T, traffic moved from east to west. Cause: west has recovered (before: " + tt.before + "). " +
+					"Ready endpoints: east 1, west 1"
+				require.Equal(t, []string{want}, w.nextEvents())
+			})
+		})
+	}
+}
+
+func TestMoveBetweenRemoteClusters(t *testing.T) {
+	inWest(t, "true", func(t *testing.T, w *west) {
+		w.export("north", "shop", "orders", 1)
+		w.settle()
+		w.failChecks()
+		want := "TrafficMoved: At T, traffic moved from east, north to north. " +
+			"Cause: east: its tunnel or gateways fail their health checks. Ready endpoints: east 1, north 1"
+		require.Equal(t, []string{want}, w.nextEvents())
+	})
+}
+
+func TestShiftAndOverflowEvents(t *testing.T) {
+	inRoutedWest(t, func(t *testing.T, w *west) {
+		w.settle()
+		shift := serving.Move{
+			Kind: serving.Shift, Service: "orders.shop", Port: 80, From: "west", To: []string{"east"},
+			Since: time.Now(), FailureRate: 0.3, Requests: 25,
+		}
+		w.moves = []serving.Move{shift, shift}
+		want := "TrafficMoved: At T, requests began to shift from west to east. " +
+			"Cause: west fails 30% of its requests. Requests per second: 50.0"
+		require.Equal(t, []string{want}, w.nextEvents())
+		w.moves = w.moves[:1]
+		require.Empty(t, w.nextEvents(), "the other tunnel Pod still shifts")
+		w.moves = nil
+		require.Equal(t, []string{"TrafficMoved: At T, the shift from west to east ended, after 21s"}, w.nextEvents())
+
+		full := serving.Move{Kind: serving.Overflow, Service: "orders.shop", From: "east", Since: time.Now(), Requests: 50, Overflow: 20}
+		w.moves = []serving.Move{full}
+		want = "TrafficMoved: At T, requests began to get 503, because no cluster takes the overflow from east. " +
+			"Cause: east is at its isthmus.dev/max-requests. Requests per second: 50.0, and 20.0 find it full"
+		require.Equal(t, []string{want}, w.nextEvents())
+		w.moves = nil
+		require.Equal(t, []string{"TrafficMoved: At T, the overflow from east ended, after 11s"}, w.nextEvents())
+	})
+}
+
+func TestNewLeaderWritesOnlyMissedMoves(t *testing.T) {
+	inRoutedWest(t, func(t *testing.T, w *west) {
+		w.settle()
+		w.isStandby, w.OtherLeaderSeen = true, time.Now
+		w.drain(true)
+		w.settle()
+
+		died := time.Now()
+		w.OtherLeaderSeen = func() time.Time { return died }
+		w.drain(false)
+		require.Empty(t, w.nextEvents())
+		w.isStandby = false
+		got := w.nextEvents()
+		require.Len(t, got, 1)
+		require.Contains(t, got[0], "FailedBack")
+	})
+}
+
+func TestNewWatcherRepeatsNoMove(t *testing.T) {
+	inRoutedWest(t, func(t *testing.T, w *west) {
+		w.drain(true)
+		w.moves = []serving.Move{{Kind: serving.Shift, Service: "orders.shop", From: "east", To: []string{"north"}, Since: time.Now()}}
+		w.settle()
+
+		w.Controller = &failover.Controller{Source: w, Incidents: w, Cluster: "west", Table: w.Table, Decider: w.Decider}
+		got := w.nextEvents()
+		require.Contains(t, got, "Imported: served remotely by east")
+		require.NotContains(t, fmt.Sprint(got), "At T")
+	})
+}
+
+func TestFlappingServiceIsLimited(t *testing.T) {
+	inRoutedWest(t, func(t *testing.T, w *west) {
+		var log logbuffer.Buffer
+		w.settle()
+		w.Log = slog.New(slog.NewTextHandler(&log, nil))
+		w.events, w.texts = nil, nil
+		for i := range 100 { // 200 s
+			w.drain(i%2 == 0)
+			for range 4 {
+				w.step()
+			}
+		}
+		for range 6 {
+			w.settle()
+		}
+		require.Len(t, w.events, 30+4)
+		require.Equal(t, "FailedBack", w.events[len(w.events)-1])
+		require.Contains(t, w.texts[len(w.texts)-1], "Earlier moves that are only in the watcher's log")
+		require.Equal(t, 100, strings.Count(log.String(), `msg="traffic moved"`))
+	})
+}
+
+// crowd has many copies of west's Service.
+type crowd struct {
+	*west
+	services []*corev1.Service
+}
+
+func (c crowd) Importers() []*corev1.Service { return c.services }
+
+func TestManyMovesArePaced(t *testing.T) {
+	inWest(t, "orders", func(t *testing.T, w *west) {
+		c := crowd{west: w}
+		for i := range 300 {
+			svc := w.svc.DeepCopy()
+			svc.Name = fmt.Sprint("copy-", i)
+			c.services = append(c.services, svc)
+		}
+		w.Source = c
+		w.export("north", "shop", "orders", 1)
+		for range 2 {
+			w.settle()
+		}
+
+		w.export("north", "shop", "orders", 0)
+		first := len(w.nextEvents())
+		require.Less(t, first, 300)
+		require.Equal(t, 300, first+len(w.nextEvents()), "none is lost")
+	})
+}
+
+func TestBlockedPortEvents(t *testing.T) {
+	inRoutedWest(t, func(t *testing.T, w *west) {
+		w.settle()
+		port := serving.BlockedPort{Service: "orders.shop", Port: 80, Obstacle: serving.Refusing, Cluster: "east"}
+		w.blocked = []serving.BlockedPort{port, port}
+		got := w.nextEvents()
+		require.Len(t, got, 1)
+		require.Regexp(t, "^ServersUnreachable: .*east.*port 80.*NetworkPolicies", got[0])
+
+		w.blocked = nil
+		got = w.nextEvents()
+		require.Len(t, got, 1)
+		require.Contains(t, got[0], "ServersUnreachableEnded")
+	})
+}

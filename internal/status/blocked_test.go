@@ -1,0 +1,21 @@
+package status
+
+import (
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/isthmus-dns/isthmus/internal/serving"
+)
+
+func TestBlockedPorts(t *testing.T) {
+	used := serving.BlockedPort{Service: "web.shop", Port: 80, HasClients: true}
+	blocked := []serving.BlockedPort{used, used, {Service: "web.shop", Port: 80}, {Service: "db.shop", Port: 5432}}
+	s := check(State{BlockedPorts: blocked}, (*findings).checkBlockedPorts)
+
+	require.Len(t, s.Problems, 1)
+	require.Contains(t, s.Problems[0].Text, "cannot use shop/web:80 here")
+	require.Contains(t, s.Problems[0].Remedy, "NetworkPolicies")
+	require.Len(t, s.Notes, 1)
+	require.Contains(t, s.Notes[0].Text, "could not fail over to shop/db:5432 here")
+}
