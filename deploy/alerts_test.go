@@ -3,6 +3,7 @@
 package deploy_test
 
 import (
+	"fmt"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -49,6 +50,16 @@ var alerting = map[string][2]string{
 		`isthmus_tunnel_failures_total{service="web.shop",result="unreachable",pod="a"} 0+5x40`,
 		"{severity: warning, direction: out, service: web.shop, result: unreachable, pod: a}",
 	},
+	"IsthmusRequestsFail": {
+		requestSeries("0+6x40", "0+54x40"), "{severity: warning, service: web.shop}",
+	},
+	"IsthmusRequestsFail for a flooded standby, in one Prometheus for all clusters": {
+		`isthmus_tunnel_request_errors_total{service="web.shop",cluster="west",exported_cluster="west",pod="a"} 0+4500x40
+isthmus_tunnel_request_errors_total{service="web.shop",cluster="west",exported_cluster="east",pod="a"} 0+900x40
+isthmus_tunnel_request_seconds_count{service="web.shop",cluster="west",exported_cluster="west",class="5xx",pod="a"} 0+4500x40
+isthmus_tunnel_request_seconds_count{service="web.shop",cluster="west",exported_cluster="east",class="2xx",pod="a"} 0+1500x40`,
+		"{severity: warning, service: web.shop, cluster: west}",
+	},
 	"IsthmusAccessLogDropped":                {`isthmus_tunnel_access_log_dropped_total{pod="a"} 0+5x40`, "{severity: warning, pod: a}"},
 	"IsthmusPodListStale":                    {`isthmus_pods_age_seconds{pod="a"} 0+60x40`, "{severity: warning, pod: a}"},
 	"IsthmusRelayUnreachable":                {`isthmus_relay_attached{relay="hub",pod="a"} 0x40`, "{severity: warning, relay: hub, pod: a}"},
@@ -72,6 +83,22 @@ var alerting = map[string][2]string{
 		`coredns_isthmus_published_hosts{state="unavailable",pod="a"} 1x40` + "\n" + `coredns_isthmus_published_hosts{state="failed_over",pod="a"} 1x40`,
 		"{severity: critical, state: unavailable}",
 	},
+}
+
+// requestSeries returns those of a service whose requests fail in west, and succeed in east.
+func requestSeries(failed, served string) string {
+	return `isthmus_tunnel_request_errors_total{service="web.shop",cluster="west",pod="a"} ` + failed + `
+isthmus_tunnel_request_seconds_count{service="web.shop",cluster="west",class="5xx",pod="a"} ` + failed + `
+isthmus_tunnel_request_seconds_count{service="web.shop",cluster="east",class="2xx",pod="a"} ` + served
+}
+
+// harmlessRequests are series for which IsthmusRequestsFail must never fire.
+var harmlessRequests = map[string]string{
+	"all fail for a minute":      requestSeries("0x10 6000x30", "0+6000x40"),
+	"one in a hundred fails":     requestSeries("0+60x40", "0+5940x40"),
+	"one error, and few clients": requestSeries("0x10 1x30", "0x40"),
+	"denied clients": requestSeries("0x40", "0+6x40") + `
+isthmus_tunnel_request_seconds_count{service="web.shop",class="4xx"} 0+600x40`,
 }
 
 const staleAgentAndNameServer = `coredns_isthmus_stale{job="isthmus-dns",pod="a"} 1x40
@@ -113,6 +140,14 @@ func TestAlertsFire(t *testing.T) {
 		Series   []series `json:"input_series"`
 		Checks   []check  `json:"alert_rule_test"`
 	}
+	newTest := func(lines string) test {
+		one := test{Interval: "1m"}
+		for line := range strings.SplitSeq(lines, "\n") {
+			name, values, _ := strings.Cut(line, " ")
+			one.Series = append(one.Series, series{name, values})
+		}
+		return one
+	}
 	well := series{`isthmus_watcher_leading{pod="a"}`, "1x40"}
 	quiet := test{Interval: "1m", Series: []series{well}}
 	tests := []test{}
@@ -125,11 +160,7 @@ func TestAlertsFire(t *testing.T) {
 			if name, _, _ = strings.Cut(name, " "); name != rule.Alert {
 				continue
 			}
-			one := test{Interval: "1m"}
-			for line := range strings.SplitSeq(fires[0], "\n") {
-				name, values, _ := strings.Cut(line, " ")
-				one.Series = append(one.Series, series{name, values})
-			}
+			one := newTest(fires[0])
 			var labels map[string]string
 			require.NoError(t, yaml.Unmarshal([]byte(fires[1]), &labels))
 			annotations := map[string]string{}
@@ -143,6 +174,13 @@ func TestAlertsFire(t *testing.T) {
 		quiet.Checks = append(quiet.Checks, check{"20m", rule.Alert, []map[string]any{}})
 	}
 	require.Len(t, tests, len(alerting))
+	for _, lines := range harmlessRequests {
+		one := newTest(lines)
+		for minute := range 25 {
+			one.Checks = append(one.Checks, check{fmt.Sprint(minute, "m"), "IsthmusRequestsFail", []map[string]any{}})
+		}
+		tests = append(tests, one)
+	}
 	file := filepath.Join(dir, "tests.yaml")
 	require.NoError(t, os.WriteFile(file, mustYAML(t, map[string]any{"rule_files": []string{"rules.yaml"}, "evaluation_interval": "1m", "tests": append(tests, quiet)}), 0o600))
 	out, err := exec.Command(promtool, "test", "rules", file).CombinedOutput()

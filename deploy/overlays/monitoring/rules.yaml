@@ -195,6 +195,20 @@ spec:
             summary: Tunnel connections to {{ $labels.service }} are failing ({{ $labels.result }})
             runbook: "Find the reason in `kubectl -n isthmus logs -l app.kubernetes.io/name=isthmus-tunnel --tail=-1 --prefix`, and look it up in docs/troubleshooting.md"
             runbook_url: https://github.com/isthmus-dns/isthmus/blob/main/docs/runbooks.md#isthmuscallsfail
+        - alert: IsthmusRequestsFail
+          # The sum is over the clusters that serve. Their label moves to peer, unless it is that of one Prometheus for all clusters.
+          expr: |
+            (sum without (instance, pod, node, peer, exported_cluster) (label_replace(label_replace(
+              increase(isthmus_tunnel_request_errors_total[3m]), "peer", "$1", "cluster", "(.*)"), "cluster", "", "exported_cluster", "")) > 3)
+            / sum without (instance, pod, node, peer, exported_cluster, class) (label_replace(label_replace(
+              increase(isthmus_tunnel_request_seconds_count[3m]), "peer", "$1", "cluster", "(.*)"), "cluster", "", "exported_cluster", ""))
+            > 0.02
+          for: 5m
+          labels: {severity: warning}
+          annotations:
+            summary: Clients of {{ $labels.service }} get errors or timeouts for more than 2% of their requests
+            runbook: "`kubectl -n isthmus exec deploy/isthmus-watcher -- /isthmus explain {{ $labels.service }}` shows which cluster fails them. Roll back its release, or add capacity"
+            runbook_url: https://github.com/isthmus-dns/isthmus/blob/main/docs/runbooks.md#isthmusrequestsfail
         - alert: IsthmusAccessLogDropped
           expr: increase(isthmus_tunnel_access_log_dropped_total[10m]) > 0
           labels: {severity: warning}
