@@ -17,8 +17,8 @@ type sequence uint64
 type breaker struct {
 	// attempts have failed in a row, and failures is their weight.
 	attempts, failures int
-	// threshold is fixed when a run begins, because the run itself raises the failure rate.
-	threshold int
+	// unlikelyRun is fixed when a run begins, because the run itself raises the failure rate.
+	unlikelyRun int
 	// common is what the failures have in common. After a failed trial, it is the scope of that.
 	common Scope
 	// since is the first of the failures that have led to the current ejection, and ejectedAt the last.
@@ -60,14 +60,14 @@ func (b *breaker) count(own Scope, f failure, settings Settings) {
 	case !b.isEjected():
 		if b.failures == 0 {
 			b.common, b.since = f.Scope, f.event
-			b.threshold = max(settings.Failures, f.unlikelyRun*f.weight)
+			b.unlikelyRun = f.unlikelyRun
 			b.attempts = 0
 		}
 		b.attempts++
 		b.failures += f.weight
 		b.common = b.common.commonWith(f.Scope)
 		isExplainedByLess := b.common != own
-		if b.failures < b.threshold || isExplainedByLess {
+		if b.failures < settings.Failures || b.attempts < b.unlikelyRun || isExplainedByLess {
 			return
 		}
 		b.ejection = settings.Duration

@@ -61,9 +61,6 @@ func (p *Port) recordFailure(now time.Time, a Attempt, outcome Outcome, settings
 		c.excuseOthers(f.Scope, widest.Scope)
 		p.retractRun(a.Cluster, widest.Failures)
 	}
-	if ejects && c.suspect != nil && !widest.Scope.Server.IsValid() {
-		p.withdrawFrom(a.Cluster)
-	}
 	return widest, ejects
 }
 

@@ -22,6 +22,8 @@ type site struct {
 	fails float64
 	// hangs makes the failures timeouts.
 	hangs bool
+	// declines is the share of the requests that get 429.
+	declines float64
 	// only, if set, limits the failures to some requests.
 	only func(outlier.Scope) bool
 	// room is the share of the traffic that it can serve, or zero for all. The rest queues.
@@ -125,6 +127,8 @@ func (s *site) serve(now time.Time, q outlier.Scope, isFaulty bool, perSecond fl
 		return outlier.TimedOut, clientTimeout
 	case fails:
 		return outlier.Failed, took
+	case s.declines > 0 && rng.Float64() < s.declines:
+		return outlier.Declined, took
 	}
 	return outlier.Succeeded, took
 }

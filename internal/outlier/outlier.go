@@ -31,6 +31,8 @@ const (
 	// Unknown says nothing about the servers: the client was denied, for example.
 	Unknown Outcome = iota
 	Succeeded
+	// Declined is a response that refuses a request but is no failure, such as a 429. It must not make its server attractive.
+	Declined
 	// Failed is an error from a server, or a connection that it has ended without a reply.
 	Failed
 	// TimedOut is a client that has given up on a reply. The server may hang, but the client may as well have left a long poll.
@@ -38,6 +40,8 @@ const (
 	// Refused is a connection that was not accepted, whatever its client and path: by the attempt's server, or else by all.
 	Refused
 )
+
+func (o Outcome) isFailure() bool { return o == Failed || o == TimedOut || o == Refused }
 
 const (
 	// memory is how long failures are remembered.
@@ -171,6 +175,9 @@ func (p *Port) End(now time.Time, a Attempt, outcome Outcome, settings Settings)
 	if a.isRequest() {
 		p.recordResult(now, a, outcome)
 	}
+	if outcome == Declined {
+		outcome = Succeeded
+	}
 
 	switch {
 	case settings.Failures == 0:
@@ -194,6 +201,10 @@ func (p *Port) End(now time.Time, a Attempt, outcome Outcome, settings Settings)
 		if s := c.suspect; s != nil && s.isConfirmedBy(p.lastSuccess) {
 			s.isConfirmed = true
 		}
+	}
+
+	if change.Failures > 0 && p.isFailing(a.Cluster) {
+		p.withdrawFrom(a.Cluster)
 	}
 	return change, ok
 }

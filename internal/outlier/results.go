@@ -16,6 +16,8 @@ type results struct {
 	client culprit[netip.Addr]
 	path   culprit[Path]
 	server culprit[netip.AddrPort]
+	// declined is the share of its responses that are Declined.
+	declined rate
 
 	servers map[netip.AddrPort]*server
 	// answered is when the latest attempt with a result began, and succeeded is the time of the last success.
@@ -24,9 +26,10 @@ type results struct {
 
 	shifts   map[string]*shift // by the cluster that takes the requests
 	comeback comeback
+	movedAt  time.Time // by any of the shifts
 
 	// These are only reported.
-	responses, errors, departures, overflows flow
+	responses, errors, departures, overflows, shed flow
 }
 
 // culprit follows the client, path or server that has most of the failures, and the rate of all others. It is Boyer and Moore's
@@ -66,6 +69,9 @@ func (c *culprit[T]) add(now time.Time, value T, hasFailed bool, all rate) {
 // explains reports whether the others are served well enough.
 func (c *culprit[T]) explains(now time.Time) bool { return !c.others.at(now).isDegraded() }
 
+// isAlone reports whether it has kept failing for a while without a result of any other.
+func (c *culprit[T]) isAlone() bool { return c.ledAt.Sub(c.aloneSince) >= 5*time.Second }
+
 // server is one that the cluster's record lists.
 type server struct {
 	waiting int // attempts without a result
@@ -95,7 +101,7 @@ func (p *Port) recordResult(now time.Time, a Attempt, outcome Outcome) {
 	if a.isWaiting {
 		r.serverAt(a.Server).waiting--
 	}
-	if outcome == Succeeded {
+	if !outcome.isFailure() && outcome != Unknown {
 		r.succeeded = now
 	}
 	isAbandoned := outcome == TimedOut && r.noteTimeout(now, a)
@@ -103,13 +109,14 @@ func (p *Port) recordResult(now time.Time, a Attempt, outcome Outcome) {
 		return
 	}
 
-	hasFailed := outcome != Succeeded
+	hasFailed := outcome.isFailure()
 	r.client.add(now, a.Client, hasFailed, r.all)
 	r.path.add(now, a.Path, hasFailed, r.all)
 	r.server.add(now, a.Server, hasFailed, r.all)
 	r.all.add(now, hasFailed)
+	r.declined.add(now, outcome == Declined)
 	if a.Server.IsValid() {
-		r.serverAt(a.Server).rate.add(now, hasFailed)
+		r.serverAt(a.Server).rate.add(now, outcome != Succeeded)
 	}
 	if a.beganAt.After(r.answered) {
 		r.answered = a.beganAt
@@ -173,11 +180,17 @@ func (p *Port) Respond(now time.Time, cluster string, outcome Outcome, waited ti
 	p.usedAt = now
 	r := p.resultsOf(cluster)
 	r.responses.add(now)
-	if outcome != Succeeded {
+	if outcome.isFailure() {
 		r.errors.add(now)
 	}
-	return outcome != Succeeded
+	return outcome.isFailure()
 }
+
+// Depart records that another cluster has taken a request for which Shifts was true.
+func (p *Port) Depart(now time.Time, from string) { p.resultsOf(from).departures.add(now) }
+
+// Shed records a request that gets 503, because a cluster and all others that it may use are at their limits.
+func (p *Port) Shed(now time.Time, cluster string) { p.resultsOf(cluster).shed.add(now) }
 
 // Overflow records a request that has found a cluster at its limit.
 func (p *Port) Overflow(now time.Time, cluster string) {
@@ -187,6 +200,8 @@ func (p *Port) Overflow(now time.Time, cluster string) {
 
 // Result is what a port's requests have lately got from one cluster.
 type Result struct {
+	// At is when it was read. Compare the other times with this, because the reader has another clock.
+	At time.Time `json:"at"`
 	// Requests are those per second whose last attempt was in this cluster, and Errors those of them that have failed.
 	Requests float64 `json:"requests"`
 	Errors   float64 `json:"errors,omitempty"`
@@ -196,6 +211,8 @@ type Result struct {
 	ErrorsSince time.Time `json:"errorsSince,omitzero"`
 	LastError   time.Time `json:"lastError,omitzero"`
 	LastSuccess time.Time `json:"lastSuccess,omitzero"`
+	// IsPartlyEjected reports that it is ejected for a client or a path, whose failures its rate lacks.
+	IsPartlyEjected bool `json:"partlyEjected,omitempty"`
 	// Shifted is the share of its requests that goes to better clusters, from when that exceeds a trial until all are back.
 	Shifted      float64   `json:"shifted,omitempty"`
 	ShiftedSince time.Time `json:"shiftedSince,omitzero"`
@@ -204,6 +221,9 @@ type Result struct {
 	// Overflow are the requests per second that find it at its isthmus.dev/max-requests. FullSince is like ErrorsSince.
 	Overflow  float64   `json:"overflow,omitempty"`
 	FullSince time.Time `json:"fullSince,omitzero"`
+	// Shed is the part of Overflow that no other cluster takes. ShedSince is like ErrorsSince.
+	Shed      float64   `json:"shed,omitempty"`
+	ShedSince time.Time `json:"shedSince,omitzero"`
 }
 
 // reportedFor is how long results are reported after the port's last request. By then its flows have faded.
@@ -220,7 +240,8 @@ func (p *Port) Results(now time.Time) map[string]Result {
 		result := Result{
 			Requests: r.responses.perSecond(now), Errors: r.errors.perSecond(now), FailureRate: r.all.at(now).mean(),
 			ErrorsSince: r.errors.since(now), LastError: r.errors.last, LastSuccess: r.succeeded,
-			Returning: r.comeback.share(now), Overflow: r.overflows.perSecond(now), FullSince: r.overflows.since(now),
+			Overflow: r.overflows.perSecond(now), FullSince: r.overflows.since(now), Shed: r.shed.perSecond(now), ShedSince: r.shed.since(now),
+			At: now, IsPartlyEjected: p.isPartlyEjected(cluster), ShiftedSince: r.shiftedSince(now),
 		}
 		switch { // all lacks what is ejected
 		case p.isFailing(cluster):
@@ -228,13 +249,31 @@ func (p *Port) Results(now time.Time) map[string]Result {
 		case r.errors.isActive(now):
 			result.FailureRate = max(result.FailureRate, result.Errors/result.Requests)
 		}
-		result.ShiftedSince = r.shiftedSince(now)
-		if departures := r.departures.perSecond(now); departures > 0 && !result.ShiftedSince.IsZero() {
+
+		departures := r.departures.perSecond(now)
+		switch {
+		case !r.departures.isActive(now):
+		case !result.ShiftedSince.IsZero():
 			result.Shifted = departures / (departures + result.Requests)
+		case r.departures.last.After(r.comeback.began):
+			result.Returning = min(departures/(departures+result.Requests), r.comeback.share(now))
 		}
 		all[cluster] = result
 	}
 	return all
+}
+
+func (p *Port) isPartlyEjected(cluster string) bool {
+	c := p.clusters[cluster]
+	if c == nil {
+		return false
+	}
+	for scope, b := range c.breakers {
+		if b.isEjected() && scope != (Scope{}) && !scope.Server.IsValid() {
+			return true
+		}
+	}
+	return false
 }
 
 // forgetResults drops what has faded.

@@ -2,6 +2,7 @@ package outlier
 
 import (
 	"math"
+	"net/netip"
 	"time"
 )
 
@@ -46,12 +47,18 @@ func (r *results) kindOf(s Scope) (k kind) {
 	return k
 }
 
+// kindOfClient returns one kind for all requests of a client. One path moves it only if there is no other.
+func (r *results) kindOfClient(client netip.Addr) kind {
+	if r.path.isAlone() {
+		return r.kindOf(Scope{Client: client, Path: r.path.value})
+	}
+	return r.kindOf(Scope{Client: client})
+}
+
 // fails reports whether requests of a kind have a reason to leave the cluster. One server is none, because requests prefer the
 // others. It stands for the cluster if those get no request: they are ejected, or all clients are affine to this one.
 func (r *results) fails(now time.Time, k kind) bool {
-	const aloneFor = 5 * time.Second
-	hasOtherServers := r.server.value.IsValid() && r.server.ledAt.Sub(r.server.aloneSince) < aloneFor
-	isOneServer := hasOtherServers && r.server.explains(now)
+	isOneServer := r.server.value.IsValid() && !r.server.isAlone() && r.server.explains(now)
 	isOtherClient := k&ofCulpritClient == 0 && r.client.explains(now)
 	isOtherPath := k&ofCulpritPath == 0 && r.path.explains(now)
 	return r.all.at(now).isDegraded() && !isOneServer && !isOtherClient && !isOtherPath
@@ -65,8 +72,8 @@ type shift struct {
 	steppedAt, grewAt time.Time
 	// since is when a share has exceeded the trial, or zero.
 	since time.Time
-	// usedAt is when a request has last moved, or else when the shares were last zero.
-	usedAt time.Time
+	// emptyAt is the last step that began without any share.
+	emptyAt time.Time
 }
 
 // IsShifting reports whether Shifts may be true for any request. It is false for a healthy cluster.
@@ -98,14 +105,14 @@ func (p *Port) Shifts(now time.Time, from, to string, q Request) bool {
 		s.step(now, own, other)
 	}
 
-	ticket := q.Ticket
-	if q.IsAffine { // otherwise some clients would never move
-		ticket *= maxShare
+	ticket, k := q.Ticket, own.kindOf(q.Scope)
+	if q.IsAffine {
+		ticket *= maxShare // otherwise some clients would never move
+		k = own.kindOfClient(q.Client)
 	}
-	moves := ticket < s.shares[own.kindOf(q.Scope)]
+	moves := ticket < s.shares[k]
 	if moves {
-		s.usedAt = now
-		own.departures.add(now)
+		own.movedAt = now
 	}
 	return moves
 }
@@ -114,15 +121,17 @@ func (p *Port) Shifts(now time.Time, from, to string, q Request) bool {
 func (s *shift) step(now time.Time, own, other *results) {
 	before := s.largest()
 	if before == 0 {
-		s.usedAt = now
+		s.emptyAt = now
 	}
 
 	here, there := own.all.at(now), other.all.at(now)
-	isPromising := there.mean() < here.mean()/2
+	// A cluster that sheds its load with 429s is no better than one that fails.
+	shed := max(other.declined.at(now).mean()-own.declined.at(now).mean(), 0)
+	isPromising := there.mean()+shed < here.mean()/2
 	// Until a request of the last step is answered, a queue may be growing there.
 	isProven := there.atMost() < here.mean() && other.answered.After(s.grewAt)
 	// With few requests, or a few affine clients, the trial must be larger to get any result.
-	isTooSmall := now.Sub(s.usedAt) > 2*stepInterval
+	isTooSmall := min(now.Sub(s.emptyAt), now.Sub(own.movedAt)) > 2*stepInterval
 	steps := now.Sub(s.steppedAt).Seconds() / stepInterval.Seconds()
 
 	for k := range kinds {

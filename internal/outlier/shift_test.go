@@ -33,6 +33,7 @@ func TestShiftReducesErrors(t *testing.T) {
 		"one affine client":     {affine, 6},
 		"few requests":          {quiet, 12},
 		"the standby is worse":  {newModel(site{name: local, fails: 0.2}, site{name: east, fails: 0.6}), 22},
+		"the standby declines":  {newModel(site{name: local, fails: 0.2}, site{name: east, declines: 0.6}), 22},
 		"the standby is little": {newModel(site{name: local, fails: 0.2}, site{name: east, room: 0.2}), 22},
 	} {
 		t.Run(name, func(t *testing.T) { require.Less(t, c.percent(5, hasFailed), c.mostFailed) })
@@ -73,6 +74,61 @@ func TestAffineClientsShiftWhole(t *testing.T) {
 	}
 	require.Zero(t, changes)
 	require.Equal(t, east, last[scope(6, 0, 0)], "even the client with the last ticket")
+}
+
+func TestOnePathMovesNoAffineClient(t *testing.T) {
+	isBroken := func(s outlier.Scope) bool { return s.Path == scope(0, 1, 0).Path }
+	m := newModel(site{name: local, fails: 0.2, only: isBroken}, site{name: east})
+	m.isAffine = true
+	require.Zero(t, m.percent(1, func(s sent) bool { return hasMoved(s) && !isBroken(s.Scope) }))
+}
+
+// shiftToNorth lets east fail a fifth for some seconds, and north serve what shifts. It asks for a third cluster after north.
+func (p *port) shiftToNorth(seconds int) {
+	for i := range 50 * seconds {
+		p.wait(20 * time.Millisecond)
+		q := outlier.Request{Scope: scope(1+i%2, 1+i%3, 0), Ticket: float64(i%97) / 97}
+		switch {
+		case p.Shifts(p.now, east, north, q):
+			p.End(p.now, p.Begin(p.now, north, q.Scope), outlier.Succeeded, p.settings)
+			p.Depart(p.now, east)
+		case p.Shifts(p.now, east, "south", q):
+		case i%5 == 0:
+			p.try(1, q.Scope, outlier.Failed)
+			p.Respond(p.now, east, outlier.Failed, 0)
+		default:
+			p.try(1, q.Scope, outlier.Succeeded)
+			p.Respond(p.now, east, outlier.Succeeded, 0)
+		}
+	}
+}
+
+func TestUntriedClusterGetsOnlyATrial(t *testing.T) {
+	p := newPort()
+	p.shiftToNorth(60)
+	require.InDelta(t, 0.9, p.Results(p.now)[east].Shifted, 0.03)
+	require.False(t, p.Shifts(p.now, east, "south", outlier.Request{Scope: scope(1, 1, 0), Ticket: 0.3}))
+}
+
+func TestBrokenClientEndsNoShift(t *testing.T) {
+	p := newPort()
+	p.shiftToNorth(30)
+	for range 5 {
+		p.End(p.now, p.Begin(p.now, north, scope(9, 9, 0)), outlier.Failed, p.settings)
+	}
+	require.True(t, p.Results(p.now)[north].IsPartlyEjected)
+	require.True(t, p.Shifts(p.now, east, north, outlier.Request{Scope: scope(1, 1, 0), Ticket: 0.8}))
+}
+
+func TestReturnIsReportedOnlyIfRequestsStayAway(t *testing.T) {
+	p, s := newPort(), scope(1, 1, 0)
+	p.try(5, s, outlier.Failed)
+	p.wait(10 * time.Second)
+	p.try(1, s, outlier.Succeeded)
+	p.wait(time.Second)
+	require.Zero(t, p.Results(p.now)[east].Returning)
+	p.Depart(p.now, east)
+	require.Positive(t, p.Results(p.now)[east].Returning)
 }
 
 func TestLastServerStandsForItsCluster(t *testing.T) {

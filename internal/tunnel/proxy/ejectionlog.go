@@ -29,7 +29,7 @@ func (t *Tunnel) reportEjection(a Attempt, outcome outlier.Outcome, change outli
 		attrs = append(attrs, unit, scope.Server)
 	}
 
-	if outcome == outlier.Succeeded {
+	if change.Failures == 0 {
 		t.log.Info("ejection ended: its servers work again", attrs...)
 		return
 	}

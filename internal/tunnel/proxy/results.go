@@ -57,6 +57,20 @@ func (r Results) Overflow(to Target, cluster string) {
 	h.Overflow(time.Now(), cluster)
 }
 
+// Depart records that another cluster has taken a request for which Shifts was true.
+func (r Results) Depart(to Target, first string) {
+	h := r.lock(to)
+	defer r.unlock()
+	h.Depart(time.Now(), first)
+}
+
+// Shed records a request that no cluster has room for.
+func (r Results) Shed(to Target, cluster string) {
+	h := r.lock(to)
+	defer r.unlock()
+	h.Shed(time.Now(), cluster)
+}
+
 // Accept records that a probe has connected to a cluster's servers.
 func (r Results) Accept(to Target, cluster string) {
 	r.outliers.mu.Lock()

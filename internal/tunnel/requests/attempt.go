@@ -204,8 +204,12 @@ func (a *attempt) judge() outlier.Outcome {
 		return outlier.Unknown
 	case a.err != nil:
 		return outlier.Failed
-	case a.statusOf() < http.StatusInternalServerError, a.isTolerated():
+	case a.res.StatusCode == http.StatusTooManyRequests, a.grpcCode == grpcExhausted:
+		return outlier.Declined
+	case a.statusOf() < http.StatusInternalServerError:
 		return outlier.Succeeded
+	case a.isTolerated():
+		return outlier.Declined
 	case a.grpcCode == grpcDeadline:
 		return outlier.TimedOut
 	}
@@ -214,8 +218,8 @@ func (a *attempt) judge() outlier.Outcome {
 
 // outcomeForClient says whether the client of a final attempt has got an error. Unlike judge, it does not ask who is to blame.
 func (a *attempt) outcomeForClient() outlier.Outcome {
-	isLost := a.err != nil && a.status >= http.StatusInternalServerError && !errors.Is(a.err, errStale)
-	if isLost && a.outcome != outlier.TimedOut {
+	isUsual := errors.Is(a.err, errStale) || errors.Is(a.err, context.DeadlineExceeded) // that is how a watch ends
+	if a.err != nil && a.status >= http.StatusInternalServerError && !isUsual {
 		return outlier.Failed
 	}
 	return a.outcome

@@ -19,7 +19,7 @@ func (x *exchange) tryBackends(ctx context.Context) (_ *attempt, mayRecover bool
 	var previous *attempt
 	hasResponded := false
 	for {
-		b, found := x.choose()
+		b, shiftedFrom, found := x.choose()
 		if !found { // a client that any cluster allows should try again
 			return nil, mayRecover && !hasResponded, cmp.Or(failure, denial, errNoBackend)
 		}
@@ -35,6 +35,9 @@ func (x *exchange) tryBackends(ctx context.Context) (_ *attempt, mayRecover bool
 		}
 		switch {
 		case err == nil:
+			if shiftedFrom != "" {
+				x.Tunnel.Results().Depart(b.Target, shiftedFrom)
+			}
 			return a, false, nil
 		case errors.Is(err, errRerouted):
 		case ctx.Err() != nil:
@@ -87,26 +90,26 @@ func (x *exchange) tryBackend(ctx context.Context, b Backend, previous *attempt)
 	return a, a.failConnect(ctx, err)
 }
 
-// choose returns the backend to try next.
-func (x *exchange) choose() (Backend, bool) {
+// choose returns the backend to try next. shiftedFrom is the cluster that comes first in the order, if that is another one.
+func (x *exchange) choose() (best Backend, shiftedFrom string, found bool) {
 	if len(x.tried) > 0 {
-		return x.chooseForRetry()
+		best, found = x.chooseForRetry()
+		return best, "", found
 	}
 
-	var best Backend
-	found := false
 	x.remaining(func(b Backend) bool {
 		if !found {
 			best, found = b, true
 			return b.Splits && b.Rank == serving.RankUsable && x.Tunnel.Results().IsShifting(b.Target, b.Cluster)
 		}
 		if b.Rank == serving.RankUsable && b.sharesWith(&best) && x.shifts(&best, &b) {
+			shiftedFrom = best.Cluster
 			best = b
 			return false
 		}
 		return true
 	})
-	return best, found
+	return best, shiftedFrom, found
 }
 
 // chooseForRetry prefers a backend that the request has not tried, but only among equals: one failure sends nothing to a cluster
@@ -146,6 +149,10 @@ func (b *Backend) takesOverflowOf(full *Backend) bool {
 
 // shifts reports whether the request belongs to the share that leaves its first choice for another backend.
 func (x *exchange) shifts(from, to *Backend) bool {
+	if from.Affine && to.MaxRequests > 0 { // it could neither overflow from there, nor go back
+		return false
+	}
+
 	q := outlier.Request{Scope: x.scope, Ticket: x.ticket, IsAffine: from.Affine}
 	if q.IsAffine {
 		const bits = 53 // of a float64

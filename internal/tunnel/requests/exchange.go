@@ -2,6 +2,7 @@ package requests
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"math/rand/v2"
 	"net/http"
@@ -108,6 +109,9 @@ func (x *exchange) run(ctx context.Context) {
 		if err != nil {
 			x.fail(err)
 			x.outcome = outcomeOfFailure(err)
+			if errors.Is(err, errFull) {
+				x.Tunnel.Results().Shed(x.target, x.cluster)
+			}
 			return
 		}
 		a.send(ctx)

@@ -177,7 +177,7 @@ func (g *group) leastBusy(d *demand, now time.Time) int {
 
 	for n := g.requests; n < g.requests+len(g.conns) && compared < choices && least > 0; n++ {
 		u := g.conns[n%len(g.conns)]
-		if g.isExpired(u, now) {
+		if g.isExpired(u, now) || !g.suits(u, d) {
 			continue
 		}
 		load := float64(u.users.Load()) // all that is known behind a ClusterIP

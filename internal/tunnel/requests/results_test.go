@@ -1,13 +1,20 @@
 package requests_test
 
 import (
+	"context"
 	"fmt"
+	"io"
+	"maps"
+	"net"
+	"net/http"
+	"slices"
 	"sync"
 	"testing"
 	"time"
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/isthmus-dns/isthmus/internal/outlier"
 	"github.com/isthmus-dns/isthmus/test/lib/simshop"
 )
 
@@ -31,6 +38,12 @@ func countByCluster(results []simshop.Result) map[string]int {
 	return counts
 }
 
+func resultOfEast(t *testing.T, s *simshop.Shop) outlier.Result {
+	ports := slices.Collect(maps.Values(s.Tunnel.Results().All()))
+	require.Len(t, ports, 1)
+	return ports[0][simshop.East]
+}
+
 // failEveryThird sends requests of which east would fail a third, but never two in a row.
 func failEveryThird(c *simshop.Client, east *simshop.Pod, n int) map[string]int {
 	counts := map[string]int{}
@@ -47,10 +60,11 @@ func TestPartialFailureShifts(t *testing.T) {
 		config      simshop.Config
 		least, most int // of 100 in north
 	}{
-		"by default":  {simshop.Config{}, 70, 100},
-		"affine":      {simshop.Config{Affine: true}, 100, 100},
-		"one writer":  {simshop.Config{HasOneWriter: true}, 0, 0},
-		"no outliers": {simshop.Config{NoOutliers: true}, 0, 0},
+		"by default":                          {simshop.Config{}, 70, 100},
+		"affine":                              {simshop.Config{Affine: true}, 100, 100},
+		"one writer":                          {simshop.Config{HasOneWriter: true}, 0, 0},
+		"affine, and the standby has a limit": {simshop.Config{Affine: true, MaxRequests: map[string]int{simshop.North: 9}}, 0, 0},
+		"no outliers":                         {simshop.Config{NoOutliers: true}, 0, 0},
 	} {
 		t.Run(name, func(t *testing.T) {
 			forProtocols(t, func(t *testing.T, protocol simshop.Protocol) {
@@ -61,9 +75,7 @@ func TestPartialFailureShifts(t *testing.T) {
 				require.GreaterOrEqual(t, got, c.least)
 				require.LessOrEqual(t, got, c.most)
 
-				for _, byCluster := range s.Tunnel.Results().All() {
-					require.Greater(t, byCluster[simshop.East].FailureRate, 0.1, "it is reported in any case")
-				}
+				require.Greater(t, resultOfEast(t, s).FailureRate, 0.1, "it is reported in any case")
 			}, simshop.GRPC)
 		})
 	}
@@ -84,7 +96,44 @@ func TestSlowPodGetsFewRequests(t *testing.T) {
 	}, simshop.HTTP2, simshop.Reconnecting)
 }
 
-func TestMaxRequests(t *testing.T) {
+func TestPodThatDeclinesAttractsNothing(t *testing.T) {
+	forProtocols(t, func(t *testing.T, protocol simshop.Protocol) {
+		s, pods := simulate(t, simshop.Config{}, 2, simshop.Server{})
+		pods[0].SetCondition(simshop.Condition{Fails: 1, Status: http.StatusTooManyRequests})
+		pods[1].SetCondition(simshop.Condition{Takes: 100 * time.Millisecond})
+		got := countByCluster(sendSteadily(s.NewClient(protocol), 200, 20*time.Millisecond)[50:])
+		require.Less(t, got["error"], 75)
+		require.Zero(t, got["north"])
+	}, simshop.HTTP2)
+}
+
+func TestWatchThatReachesItsDeadlineIsNoError(t *testing.T) {
+	forProtocols(t, func(t *testing.T, protocol simshop.Protocol) {
+		watch := func(l net.Listener) {
+			serveBothVersions(t, l, func(w http.ResponseWriter, r *http.Request) {
+				fmt.Fprint(w, "a message")
+				w.(http.Flusher).Flush()
+				<-r.Context().Done()
+			})
+		}
+		s, _ := simulate(t, simshop.Config{}, 1, simshop.Server{ServeHTTP: watch})
+		ctx, cancel := context.WithTimeout(t.Context(), 5*time.Second)
+		defer cancel()
+		r, _ := http.NewRequestWithContext(ctx, http.MethodPost, "http://web.shop.global/shop/watch", http.NoBody)
+		r.Header = http.Header{"Content-Type": {"application/grpc"}, "Grpc-Timeout": {"5S"}}
+		res, err := s.NewClient(protocol).Transport.RoundTrip(r)
+		require.NoError(t, err)
+		defer res.Body.Close()
+		_, err = io.ReadAll(res.Body)
+		require.ErrorIs(t, err, context.DeadlineExceeded)
+
+		time.Sleep(time.Second)
+		require.Positive(t, resultOfEast(t, s).Requests)
+		require.Zero(t, resultOfEast(t, s).Errors)
+	}, simshop.HTTP2)
+}
+
+func TestRequestsBeyondTheLimit(t *testing.T) {
 	east, both := map[string]int{simshop.East: 2}, map[string]int{simshop.East: 2, simshop.North: 3}
 	for name, c := range map[string]struct {
 		config simshop.Config

@@ -1,6 +1,7 @@
 package simshop
 
 import (
+	"cmp"
 	"context"
 	"net/http"
 	"strings"
@@ -14,6 +15,7 @@ type Condition struct {
 	// Fails is the share of the requests that fail at once, among those whose path begins with Prefix.
 	Fails  float64
 	Prefix string
+	Status int // of those; the default is 500
 	// Takes is added to each other request.
 	Takes time.Duration
 	// Capacity is in requests a second, or zero for any number. The others queue, and are processed even if their client has gone.
@@ -27,21 +29,21 @@ func (p *Pod) SetCondition(c Condition) {
 	p.condition = c
 }
 
-// admit returns whether a request fails under the Pod's condition, or else how long it takes.
-func (p *Pod) admit(path string) (fails bool, takes time.Duration) {
+// admit returns the status of a request that fails under the Pod's condition, or else how long it takes.
+func (p *Pod) admit(path string) (failure int, takes time.Duration) {
 	p.shop.mu.Lock()
 	defer p.shop.mu.Unlock()
 	c := p.condition
 	if c.Fails > 0 && strings.HasPrefix(path, c.Prefix) && p.shop.rng.Float64() < c.Fails {
-		return true, 0
+		return cmp.Or(c.Status, http.StatusInternalServerError), 0
 	}
 	if c.Capacity == 0 {
-		return false, c.Takes
+		return 0, c.Takes
 	}
 
 	queued := max(time.Until(p.busyUntil), 0) + time.Duration(float64(time.Second)/c.Capacity)
 	p.busyUntil = time.Now().Add(queued)
-	return false, c.Takes + queued
+	return 0, c.Takes + queued
 }
 
 // DoDirectly is a request of a client in the Pod's own cluster, which does not use Isthmus. It reports whether it has succeeded.
@@ -53,10 +55,10 @@ func (p *Pod) DoDirectly(timeout time.Duration) bool {
 
 // work returns the status of a request that takes some time in a healthy Pod.
 func (p *Pod) work(ctx context.Context, path string, wait time.Duration) int {
-	fails, takes := p.admit(path)
+	failure, takes := p.admit(path)
 	switch {
-	case fails:
-		return http.StatusInternalServerError
+	case failure != 0:
+		return failure
 	case !backoff.Sleep(ctx, wait+takes):
 		return http.StatusGatewayTimeout
 	}
