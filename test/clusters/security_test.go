@@ -38,7 +38,7 @@ func testReports(t *testing.T, o *operator) {
 	pod := west.kubectl(t, "-n isthmus get pods -l app.kubernetes.io/name=isthmus-tunnel -o jsonpath={.items[0].status.podIP}")
 	url := "http://" + net.JoinHostPort(pod, "8080")
 	west.awaitCurl(t, url+"/metrics", "isthmus_tunnel_")
-	for _, path := range []string{"/calls", "/clients", "/faults", "/identity-gaps"} {
+	for _, path := range []string{"/calls", "/clients", "/faults", "/results", "/moves", "/blocked-ports", "/identity-gaps"} {
 		for _, options := range []string{"", "-H 'X-Forwarded-For: 127.0.0.1' "} {
 			west.awaitCurl(t, options+url+path, "only watchers and port-forwards may read this report")
 		}
