@@ -34,7 +34,7 @@ func (f *findings) checkImporters() {
 			warned = append(warned, name)
 			warning = cmp.Or(warning, name+": "+im.Warnings[0].Text+": "+im.Warnings[0].Remedy)
 		}
-		if im.State == answer.ImportRemote && !unserved[discovery.Key(im.Service)] {
+		if im.State == answer.ImportRemote && !unserved[outage{discovery.Key(im.Service), 0}] { // or see checkFailovers
 			remote = append(remote, name+" (by "+finding.JoinFirst(im.Clusters)+")")
 		}
 	}
@@ -128,7 +128,7 @@ func (s *State) importsOf(service string) (found []answer.Import) {
 	unserved := s.findUnserved()
 	for i, im := range found {
 		isViaTunnel := im.TunnelShare == 1 && im.State != answer.ImportUnavailable
-		if isViaTunnel && unserved[discovery.Key(im.Service)] {
+		if isViaTunnel && unserved[outage{discovery.Key(im.Service), 0}] {
 			found[i].Text = "routed to " + finding.JoinFirst(im.Clusters) + ", but most of its traffic fails"
 		}
 	}

@@ -195,21 +195,38 @@ func describeObstacle(local installation.Installation, o impact.Obstacle) (text,
 	return o.Cluster + ": " + text, remedy
 }
 
-// checkFailovers notes the services that have failed over, and those that are off without harm. Other checks report local ones.
-func (f *findings) checkFailovers() {
-	unserved := f.state.findUnserved()
-	all := slices.DeleteFunc(slices.Clone(f.state.impact.FailedOver), func(s impact.Service) bool { return unserved[s.Name] })
-	f.FailedOver = all[:min(len(all), maxAffected)]
-	var moved, dormant, dormantImports []string
-	imported := map[discovery.Key]bool{}
+// findFailovers returns the services that have failed over. It describes those that work, unless checkImporters does, and those that fail.
+func (f *findings) findFailovers() (all []impact.Service, moved, failing []string) {
+	unserved, imported := f.state.findUnserved(), map[discovery.Key]bool{}
 	for _, im := range f.state.Imports {
-		imported[discovery.Key(im.Name)] = im.State == answer.ImportRemote
+		name := discovery.Key(im.Name)
+		imported[name] = im.State == answer.ImportRemote
+		if imported[name] && unserved[outage{discovery.Key(im.Service), 0}] {
+			failing = append(failing, fmt.Sprintf("%s (routed to %s)", pathOf(name), finding.JoinFirst(im.Clusters)))
+		}
 	}
-	for _, s := range all {
-		if !imported[s.Name] {
+
+	all = slices.Clone(f.state.impact.FailedOver)
+	for i, s := range all {
+		isFailing, isMeasured := unserved[outage{s.Name, s.Port}]
+		all[i].Failing = isFailing || !isMeasured && f.state.allFailed[s.Name]
+		switch {
+		case imported[s.Name]:
+		case all[i].Failing:
+			failing = append(failing, fmt.Sprintf("%s (routed to %s)", nameOf(s), finding.JoinFirst(s.ServedBy)))
+		default:
 			moved = append(moved, fmt.Sprintf("%s (from %s to %s)", nameOf(s), s.Obstacles[0].Cluster, finding.JoinFirst(s.ServedBy)))
 		}
 	}
+	return all, moved, failing
+}
+
+// checkFailovers notes the services that have failed over, and those that are off without harm. Other checks report local ones.
+func (f *findings) checkFailovers() {
+	all, moved, failing := f.findFailovers()
+	f.FailedOver = all[:min(len(all), maxAffected)]
+
+	var dormant, dormantImports []string
 	for _, s := range f.state.impact.Dormant {
 		isLocal := slices.ContainsFunc(s.Obstacles, func(o impact.Obstacle) bool { return o.Cluster == f.Cluster })
 		if s.Import {
@@ -220,6 +237,10 @@ func (f *findings) checkFailovers() {
 	}
 	if len(moved) > 0 {
 		f.note("ServiceFailedOver", f.Cluster, "new connections return by themselves. `isthmus explain` has the reason", "services have failed over: %s", finding.JoinFirst(moved))
+	}
+	if len(failing) > 0 {
+		f.note("ServiceFailedOver", f.Cluster, "run `isthmus calls` here and `isthmus status` there, and read the log of isthmus-tunnel",
+			"services are routed elsewhere, but most of their traffic fails: %s", finding.JoinFirst(failing))
 	}
 	if len(dormantImports) > 0 {
 		f.note("ImportUnavailable", f.Cluster, "run `isthmus explain` for the reason, unless it is starting or scaled to zero on purpose",

@@ -8,6 +8,8 @@ import (
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/discovery/answer"
 	"github.com/isthmus-dns/isthmus/internal/finding"
+	"github.com/isthmus-dns/isthmus/internal/serving"
+	"github.com/isthmus-dns/isthmus/internal/status/impact"
 	"github.com/isthmus-dns/isthmus/internal/status/measured"
 	"github.com/isthmus-dns/isthmus/internal/tunnel"
 )
@@ -25,16 +27,20 @@ func percent(share float64) string {
 	return fmt.Sprintf("%.0f%%", 100*share)
 }
 
-// findUnserved returns the services of which the tunnel sees that their clients are not served, wherever they are routed to.
-func (s *State) findUnserved() map[discovery.Key]bool {
-	unserved := map[discovery.Key]bool{}
-	for service := range s.allFailed {
-		unserved[service] = true
-	}
+// findUnserved returns the ports and services of which the tunnel sees that their clients are not served, wherever they are routed to.
+func (s *State) findUnserved() map[outage]bool {
+	unserved, whole := map[outage]bool{}, map[discovery.Key]measured.Port{}
 	for _, p := range measured.Sum(s.Results) {
-		if p.MostlyFails() {
-			unserved[p.Service] = true
-		}
+		unserved[outage{p.Service, p.Number}] = p.MostlyFails()
+		sum := whole[p.Service]
+		whole[p.Service] = measured.Port{Requests: sum.Requests + p.Requests, Errors: sum.Errors + p.Errors}
+	}
+
+	for service, sum := range whole {
+		unserved[outage{service, 0}] = sum.MostlyFails()
+	}
+	for service := range s.allFailed {
+		unserved[outage{service, 0}] = true
 	}
 	return unserved
 }
@@ -48,18 +54,18 @@ func (s *State) portName(p *measured.Port) string {
 	return pathOf(p.Service)
 }
 
-// readyClusters returns those in which a service has ready endpoints.
-func (s *State) readyClusters(service discovery.Key) (ready []string) {
-	e := s.Table.Lookup(service)
-	if e == nil {
+// usableClusters returns those that could take the requests to a port.
+func usableClusters(w *impact.World, p *measured.Port) (usable []string) {
+	if w.Source == nil {
 		return nil
 	}
-	for _, c := range e.Candidates {
-		if c.Service.Ready() > 0 {
-			ready = append(ready, c.Cluster)
+	verdict := w.Decide(serving.Query{Name: impact.GlobalName(p.Service), Port: serving.Port{Number: p.Number, Protocol: discovery.TCP}})
+	for _, b := range verdict.Backends {
+		if b.Obstacle.Works() {
+			usable = append(usable, b.Cluster)
 		}
 	}
-	return ready
+	return usable
 }
 
 // checkRequests reports errors that clients keep getting, and traffic that departs from the policy. It follows checkOutages.
@@ -74,13 +80,12 @@ func (f *findings) checkRequests() {
 func (f *findings) reportFull(ports []measured.Port) (problem int) {
 	var shedding, spilling []string
 	for _, p := range ports {
-		keepsFailing := p.KeepsFailing()
+		sheds := p.Shedding()
 		for _, c := range p.Clusters {
 			switch {
-			case c.Overflow == 0:
-			case c.Sheds() && keepsFailing:
+			case slices.Contains(sheds, c.Name):
 				shedding = append(shedding, f.state.portName(&p)+" in "+c.Name)
-			default:
+			case c.Overflow > 0:
 				spilling = append(spilling, f.state.portName(&p)+" in "+c.Name)
 			}
 		}
@@ -108,15 +113,16 @@ type failingPort struct {
 // findFailing returns the failing ports: first the problems, and of these the worst. full is the result of reportFull.
 func (f *findings) findFailing(ports []measured.Port, full int) []failingPort {
 	var problems, notes []failingPort
+	world := f.state.world()
 	for _, p := range ports {
 		if !p.KeepsFailing() {
 			continue
 		}
 		cause := f.outageOf(p.Service, p.Number)
-		if cause < 0 && slices.ContainsFunc(p.Clusters, func(c measured.Cluster) bool { return c.Sheds() }) {
+		if cause < 0 && len(p.Shedding()) > 0 {
 			cause = full
 		}
-		if cause >= 0 || p.MostlyFails() || !p.FailsAlike(f.state.readyClusters(p.Service)) {
+		if cause >= 0 || p.MostlyFails() || !p.FailsAlike(usableClusters(world, &p)) {
 			problems = append(problems, failingPort{p, cause, true})
 		} else {
 			notes = append(notes, failingPort{p, cause, false})
@@ -171,6 +177,8 @@ func describeRates(clusters []measured.Cluster) string {
 	var rates []string
 	for _, c := range clusters {
 		switch {
+		case c.IsPartlyEjected && c.Errors == 0:
+			rates = append(rates, c.Name+" is ejected for a client or path")
 		case c.Name != "":
 			rates = append(rates, c.Name+" fails "+percent(c.FailureRate))
 		case c.Errors > 0:

@@ -11,6 +11,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/discovery/answer"
 	"github.com/isthmus-dns/isthmus/internal/failover"
 	"github.com/isthmus-dns/isthmus/internal/outlier"
@@ -21,10 +22,10 @@ import (
 	"github.com/isthmus-dns/isthmus/internal/tunnel"
 )
 
-// resultIn returns that of a cluster whose errors have lasted for a minute.
+// resultIn returns that of a cluster whose errors have lasted for a minute. The clock of its Pod is an hour behind.
 func resultIn(cluster string, requests, errors float64) tunnel.Result {
-	now := time.Now()
-	r := outlier.Result{Requests: requests, Errors: errors, FailureRate: errors / requests, LastSuccess: now}
+	now := time.Now().Add(-time.Hour)
+	r := outlier.Result{At: now, Requests: requests, Errors: errors, FailureRate: errors / requests, LastSuccess: now}
 	if errors > 0 {
 		r.ErrorsSince = now.Add(-time.Minute)
 		r.LastError = now
@@ -39,8 +40,32 @@ func shiftedBy(share float64, r tunnel.Result) tunnel.Result {
 
 func overflowing(perSecond float64, r tunnel.Result) tunnel.Result {
 	r.Overflow = perSecond
-	r.FullSince = time.Now()
+	r.FullSince = r.At
 	return r
+}
+
+func shedding(perSecond float64, lasted time.Duration, r tunnel.Result) tunnel.Result {
+	r.Shed = perSecond
+	r.ShedSince = r.At.Add(-lasted)
+	return overflowing(perSecond, r)
+}
+
+func partlyEjected(r tunnel.Result) tunnel.Result {
+	r.IsPartlyEjected = true
+	return r
+}
+
+// withStandby returns a state in which east has a gateway, and offers production/user on a port.
+func withStandby(port uint16) State {
+	s, service := newFakeState(), newService("production", "user", 5)
+	s.judges = true
+	service.Ports[0].Port = port
+	gateway := discovery.Gateway{Addresses: []netip.Addr{netip.MustParseAddr("192.0.2.20")}, Port: 443, Kind: discovery.GatewayStatic}
+	sets := []discovery.GatewaySet{{Name: discovery.DefaultGatewaySet, Gateways: []discovery.Gateway{gateway}}}
+	s.table.Apply("east", discovery.Update{
+		Cluster: &discovery.Cluster{Name: "east", UID: "e", GatewaySets: sets}, Whole: true, Services: []*discovery.Service{service},
+	}, discovery.Version{Epoch: 1, Seq: 2})
+	return s.show()
 }
 
 // trafficFindings returns the findings about what clients get.
@@ -61,6 +86,11 @@ func trafficFindings(state State) (all []string) {
 
 func TestRequestFindings(t *testing.T) {
 	type results = []tunnel.Result
+	const spills = "note ServiceFull: some requests exceed the isthmus.dev/max-requests of production/user in west"
+	spillsAndFails := []string{spills, "note RequestsFail: 5% of the requests to production/user fail (west fails 5%)"}
+	idle := resultIn("east", 0.01, 0)
+	idle.LastSuccess = time.Time{}
+
 	for name, tt := range map[string]struct {
 		results results
 		want    []string
@@ -72,6 +102,9 @@ func TestRequestFindings(t *testing.T) {
 		}},
 		"nothing moves to the standby": {results{resultIn("west", 100, 30)}, []string{
 			"RequestsFail: 30% of the requests to production/user fail (west fails 30%)",
+		}},
+		"the standby gets a trickle": {results{resultIn("west", 100, 30), resultIn("east", 0.1, 0)}, []string{
+			"RequestsFail: 30% of the requests to production/user fail (west fails 30%, east fails 0%)",
 		}},
 		"a flooded standby": {results{resultIn("west", 75, 75), resultIn("east", 25, 16)}, []string{
 			"RequestsFail: 91% of the requests to production/user fail (west fails 100%, east fails 64%)",
@@ -85,16 +118,38 @@ func TestRequestFindings(t *testing.T) {
 		"another cluster takes the overflow": {results{overflowing(20, resultIn("west", 80, 0)), resultIn("east", 20, 0)}, []string{
 			"note ServiceFull: some requests exceed the isthmus.dev/max-requests of production/user in west",
 		}},
-		"none has room": {results{overflowing(5, resultIn("west", 100, 5))}, []string{
+		"a path is broken everywhere": {results{resultIn("west", 100, 15), partlyEjected(idle)}, []string{
+			"note RequestsFail: 15% of the requests to production/user fail (west fails 15%, east is ejected for a client or path)",
+		}},
+		"and both clusters serve": {results{partlyEjected(resultIn("west", 60, 15)), partlyEjected(resultIn("east", 40, 0))}, []string{
+			"note RequestsFail: 15% of the requests to production/user fail (west fails 25%, east is ejected for a client or path)",
+		}},
+		"a partly ejected cluster does better": {results{resultIn("west", 60, 15), partlyEjected(resultIn("east", 40, 0))}, []string{
+			"RequestsFail: 15% of the requests to production/user fail (west fails 25%, east is ejected for a client or path)",
+		}},
+		"a spill beside other errors":   {results{overflowing(5, resultIn("west", 100, 5))}, spillsAndFails},
+		"a burst beside other errors":   {results{shedding(4, time.Second, resultIn("west", 100, 5))}, spillsAndFails},
+		"rare 503s beside other errors": {results{shedding(0.2, time.Minute, resultIn("west", 100, 5))}, spillsAndFails},
+		"none has room": {results{shedding(5, time.Minute, resultIn("west", 100, 5))}, []string{
 			"ServiceFull: clients get 503, because their requests exceed the isthmus.dev/max-requests of production/user in west",
 			"so RequestsFail: 5% of the requests to production/user fail (west fails 5%)",
 		}},
 	} {
 		t.Run(name, func(t *testing.T) {
-			state := newFakeState().show()
+			state := withStandby(80)
 			state.Results = tt.results
 			require.Equal(t, tt.want, trafficFindings(state))
 		})
+	}
+}
+
+func TestUnusableClusterIsNotBetter(t *testing.T) {
+	noPath := newFakeState()
+	noPath.judges = true
+	for name, state := range map[string]State{"it lacks the port": withStandby(81), "it has no path": noPath.show()} {
+		state.Results = []tunnel.Result{resultIn("west", 100, 30)}
+		want := []string{"note RequestsFail: 30% of the requests to production/user fail (west fails 30%)"}
+		require.Equal(t, want, trafficFindings(state), name)
 	}
 }
 
@@ -131,21 +186,27 @@ func TestFailoverNeedsSuccesses(t *testing.T) {
 	failed := map[rates.Key]rates.Rates{{Service: "user.production", From: "west"}: {Connections: 5, Errors: 5}}
 	burst := resultIn("east", 10, 9)
 	burst.ErrorsSince = burst.LastError
+	admin := burst
+	admin.Port = 9090
+	pool := []tunnel.Traffic{{Service: "user.production", From: "west", To: "east", Open: 100}}
 
 	for name, tt := range map[string]struct {
 		results  []tunnel.Result
 		rates    map[rates.Key]rates.Rates
+		traffic  []tunnel.Traffic
 		isServed bool
 	}{
 		"no traffic":       {isServed: true},
 		"requests succeed": {results: []tunnel.Result{resultIn("east", 10, 0)}, isServed: true},
 		"requests fail":    {results: []tunnel.Result{burst}},
 		"connections fail": {rates: failed},
+		"a pool works":     {rates: failed, traffic: pool, isServed: true},
+		"one port fails":   {results: []tunnel.Result{resultIn("east", 100, 0), admin}, isServed: true},
 	} {
 		t.Run(name, func(t *testing.T) {
 			state := server.handler.state()
 			state.Results = tt.results
-			state.allFailed = server.handler.findAllFailed(tt.rates)
+			state.allFailed = server.handler.findAllFailed(&reading{traffic: tt.traffic}, tt.rates)
 			state.Imports = []failover.Status{{Import: answer.Import{
 				Name: "front.shop", Service: "user.production", State: answer.ImportRemote, Text: "served remotely by east",
 				TunnelShare: 1, Clusters: []string{"east"},
@@ -154,9 +215,15 @@ func TestFailoverNeedsSuccesses(t *testing.T) {
 				{Name: "user.production", Obstacles: []impact.Obstacle{{Cluster: "west"}}, ServedBy: []string{"east"}, GlobalOnly: true},
 			}
 
+			s := api.Status{About: about}
+			runChecks(&s, state, (*findings).checkFailovers)
+			require.Len(t, s.FailedOver, 1)
+			require.Equal(t, !tt.isServed, s.FailedOver[0].Failing)
+
 			got, text := trafficFindings(state), state.importsOf("user.production")[0].Text
 			if !tt.isServed {
-				require.Empty(t, got)
+				require.Equal(t, []string{"note ServiceFailedOver: services are routed elsewhere, but most of their traffic fails: " +
+					"shop/front (routed to east), production/user (.global name only) (routed to east)"}, got)
 				require.Equal(t, "routed to east, but most of its traffic fails", text)
 				return
 			}
@@ -171,7 +238,7 @@ func TestFailoverNeedsSuccesses(t *testing.T) {
 
 func TestSuccessesDisproveFaults(t *testing.T) {
 	old := resultIn("east", 10, 0)
-	old.LastSuccess = time.Now().Add(-time.Minute)
+	old.LastSuccess = old.At.Add(-time.Minute)
 	otherPort := resultIn("east", 10, 0)
 	otherPort.Port = 81
 
@@ -195,6 +262,16 @@ func TestSuccessesDisproveFaults(t *testing.T) {
 			h.sample(t.Context(), false)
 			require.Len(t, h.fullState().Faults, tt.wantFaults)
 		})
+	}
+}
+
+func TestCountersDisproveFaultsOfOlderTunnels(t *testing.T) {
+	h := newServer(newFakeState()).handler
+	for errors, wantFaults := range map[float64]int{1: 0, 8: 1} {
+		r := &reading{faults: []tunnel.Fault{{Service: "user.production", Port: 80, Cluster: "east"}}}
+		key := rates.Key{Service: "user.production", From: "west", To: "east"}
+		h.dropDisproved(r, map[rates.Key]rates.Rates{key: {Requests: 10, Errors: errors}})
+		require.Len(t, r.faults, wantFaults, "%v of 10 requests fail", errors)
 	}
 }
 

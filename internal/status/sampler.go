@@ -126,13 +126,24 @@ func (h *handler) dropDisproved(r *reading, current map[rates.Key]rates.Rates) {
 	for k, rate := range current {
 		reached[k.To] = reached[k.To] || k.From == h.about.Cluster && max(rate.Connections, rate.Requests) > 2*rate.Errors
 	}
-	working := measured.Working(*h.sampler.results.Load(), time.Now())
+	results := *h.sampler.results.Load()
+	working, hasResults := measured.Working(results), map[string]bool{}
+	for _, row := range results {
+		hasResults[row.Service] = true
+	}
 
 	r.faults = slices.DeleteFunc(r.faults, func(f tunnel.Fault) bool {
-		if f.Disconnected {
+		switch {
+		case f.Disconnected:
 			return reached[f.Cluster]
+		case f.Refuses:
+			return false
+		case hasResults[f.Service]:
+			return working[measured.Backend{Service: f.Service, Subset: f.Subset, Port: f.Port, Cluster: f.Cluster}]
 		}
-		return !f.Refuses && working[measured.Backend{Service: f.Service, Subset: f.Subset, Port: f.Port, Cluster: f.Cluster}]
+		// Tunnel Pods of older releases have only counters, which do not tell subsets apart.
+		rate := current[rates.Key{Service: f.Service, From: h.about.Cluster, To: f.Cluster}]
+		return f.Subset == "" && rate.Requests > 2*rate.Errors
 	})
 }
 
@@ -153,8 +164,8 @@ func (h *handler) findAllDenied(r *reading, current map[rates.Key]rates.Rates) m
 	return denied
 }
 
-// findAllFailed returns the services whose local clients fail to connect now, without exception.
-func (h *handler) findAllFailed(current map[rates.Key]rates.Rates) map[discovery.Key]bool {
+// findAllFailed returns the services whose local clients fail to connect now, and have no open connection to a server.
+func (h *handler) findAllFailed(r *reading, current map[rates.Key]rates.Rates) map[discovery.Key]bool {
 	failed, reached := map[discovery.Key]bool{}, map[discovery.Key]bool{}
 	for k, rate := range current {
 		switch {
@@ -163,6 +174,11 @@ func (h *handler) findAllFailed(current map[rates.Key]rates.Rates) map[discovery
 			failed[discovery.Key(k.Service)] = true
 		case k.To != "" && rate.Connections+rate.Requests > 0:
 			reached[discovery.Key(k.Service)] = true
+		}
+	}
+	for _, t := range r.traffic {
+		if t.From == h.about.Cluster && t.To != "" && t.Open > 0 {
+			reached[discovery.Key(t.Service)] = true
 		}
 	}
 	maps.DeleteFunc(failed, func(service discovery.Key, _ bool) bool { return reached[service] })
@@ -205,7 +221,7 @@ func (h *handler) sample(ctx context.Context, withClients bool) {
 	h.noteClients(next, current)
 	h.dropDisproved(next, current)
 	next.allDenied = h.findAllDenied(next, current)
-	next.allFailed = h.findAllFailed(current)
+	next.allFailed = h.findAllFailed(next, current)
 	if withClients {
 		next.clients = state.clients(ctx)
 	}

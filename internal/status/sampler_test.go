@@ -25,7 +25,9 @@ func tunnelPod(t *testing.T, reports map[string]string) netip.AddrPort {
 }
 
 func TestResultsAreSampled(t *testing.T) {
-	const requests, row = `[{"service":"a.shop","requests":{"total":1}}]`, `{"service":"a.shop","cluster":"east","requests":5}`
+	const requests = `[{"service":"a.shop","requests":{"total":1}}]`
+	rowWith := func(fields string) string { return `{"service":"a.shop","at":"2026-01-01T00:00:00Z",` + fields + "}" }
+	row := rowWith(`"cluster":"east","requests":5`)
 	for name, tt := range map[string]struct {
 		calls, results string
 		want           int
@@ -34,8 +36,10 @@ func TestResultsAreSampled(t *testing.T) {
 		"one that does not is not read": {`[{"service":"a.shop","calls":1}]`, "[" + row + "]", 0},
 		"an older release":              {requests, "", 0},
 		"too many rows":                 {requests, "[" + strings.Repeat("{},", 50_000) + row + "]", 0},
-		"implausible rows": {requests, "[" + row + `, {}, {"service":"a.shop","requests":1e308}, {"service":"a.shop","errors":-1},
-			{"service":"a.shop","shifted":2}, {"service":"a.shop","cluster":"\u001b[2J"}]`, 1},
+		"implausible rows": {requests, "[" + strings.Join([]string{
+			row, "{}", `{"service":"a.shop","requests":5}`, rowWith(`"requests":1e308`), rowWith(`"errors":-1`), rowWith(`"shed":-1`),
+			rowWith(`"shed":1e308`), rowWith(`"shifted":2`), rowWith(`"cluster":"\u001b[2J"`),
+		}, ",") + "]", 1},
 	} {
 		t.Run(name, func(t *testing.T) {
 			state := newFakeState()

@@ -100,7 +100,7 @@ func (c ReportClient) Results(ctx context.Context, pods []netip.AddrPort) []Resu
 	return slices.DeleteFunc(allRows[Result](ctx, c, pods, "/results"), func(r Result) bool { return !r.isPlausible() })
 }
 
-// isPlausible reports whether a result's names can be printed, and its numbers summed.
+// isPlausible reports whether a result's names can be printed, its numbers summed, and its times compared.
 func (r *Result) isPlausible() bool {
 	const maxRate = 1e9
 	isName := reportedName.MatchString
@@ -108,8 +108,9 @@ func (r *Result) isPlausible() bool {
 	isShare := func(n float64) bool { return n >= 0 && n <= 1.001 } // with rounding errors
 
 	hasNames := r.Service != "" && isName(r.Service) && isName(r.Subset) && isName(r.Cluster)
-	hasRates := isRate(r.Requests) && isRate(r.Errors) && isRate(r.Overflow)
-	return hasNames && hasRates && isShare(r.FailureRate) && isShare(r.Shifted) && isShare(r.Returning)
+	hasRates := isRate(r.Requests) && isRate(r.Errors) && isRate(r.Overflow) && isRate(r.Shed)
+	hasShares := isShare(r.FailureRate) && isShare(r.Shifted) && isShare(r.Returning)
+	return hasNames && hasRates && hasShares && !r.At.IsZero()
 }
 
 // reportedName matches printable ASCII of at most the length of a DNS name.

@@ -121,9 +121,14 @@ func (rec *recording) addStatus(ctx context.Context, s shop) {
 	}
 
 	rec.samples = append(rec.samples, statusSample{status, time.Now()})
-	for _, moved := range status.FailedOver {
+	for _, moved := range servedElsewhere(status.FailedOver) {
 		rec.addClaim("status", subjectOf(moved))
 	}
+}
+
+// servedElsewhere returns the failovers of which status does not say that their traffic fails.
+func servedElsewhere(all []impact.Service) []impact.Service {
+	return slices.DeleteFunc(slices.Clone(all), func(s impact.Service) bool { return s.Failing })
 }
 
 // subjectOf returns an affected name as in gameDayColumns.
@@ -242,7 +247,7 @@ func (s *statusSample) contradict(subject string, replies []reply, isMeasured bo
 	case isMeasured && hasLasted && !isFailing && !isUnavailable:
 		wrong = append(wrong, "its lasting errors are not reported")
 	}
-	isServedRemotely := isListed(s.FailedOver) || s.find("ServedRemotely", subject) != ""
+	isServedRemotely := isListed(servedElsewhere(s.FailedOver)) || s.find("ServedRemotely", subject) != ""
 	if isMeasured && isServedRemotely && least > 0.6 {
 		wrong = append(wrong, "it is called served remotely, but most requests fail")
 	}
@@ -304,6 +309,7 @@ func TestStatusContradictions(t *testing.T) {
 	tenPercent := failing("10% of the requests to shop/front fail (west fails 30%)")
 	remotely := []api.Problem{{Code: "ServedRemotely", Text: "served remotely: shop/front (by east)"}}
 	front := []impact.Service{{Name: "front.shop", Import: true}}
+	inVain := []impact.Service{{Name: "front.shop", Import: true, Failing: true}}
 	served, tenth, most := strings.Repeat("w", 200), strings.Repeat("xeeeeeeeee", 20), strings.Repeat("xxxe", 50)
 	for name, tc := range map[string]struct {
 		replies string
@@ -325,6 +331,7 @@ func TestStatusContradictions(t *testing.T) {
 		"its .global name":        {served, api.Status{Unavailable: []impact.Service{{Name: "front.shop"}}}, ""},
 		"served remotely":         {tenth, api.Status{Problems: tenPercent.Notes, Notes: remotely}, ""},
 		"wrongly served remotely": {most, api.Status{Unavailable: front, Notes: remotely}, "most requests fail"},
+		"failed over in vain":     {most, api.Status{Unavailable: front, FailedOver: inVain}, ""},
 		"wrongly failed over":     {most, api.Status{Unavailable: front, FailedOver: front}, "most requests fail"},
 	} {
 		t.Run(name, func(t *testing.T) {

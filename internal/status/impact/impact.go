@@ -31,6 +31,8 @@ type Service struct {
 	Import bool `json:"import,omitempty"`
 	// GlobalOnly reports that the service's ordinary name imports, but is not affected: its clients go straight to local Pods.
 	GlobalOnly bool `json:"globalOnly,omitempty"`
+	// Failing reports that most of its traffic fails after a failover. Package status sets it from what the tunnel has measured.
+	Failing bool `json:"failing,omitempty"`
 	// Route names the rule of the affected requests, if they have one.
 	Route string `json:"route,omitempty"`
 }

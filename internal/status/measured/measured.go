@@ -1,11 +1,13 @@
 // Package measured sums the results of the tunnel's Pods into what the clients of each port get, and from which clusters.
 //
-// status, explain and the web UI all read these sums. The package does no I/O, and words no message: internal/status does.
+// status, explain and the web UI all read these sums. The package does no I/O, and words no message: internal/status does. It
+// compares a row's times only with each other, because each tunnel Pod has its own clock, and rows can be read late.
 package measured
 
 import (
 	"cmp"
 	"maps"
+	"math"
 	"slices"
 	"time"
 
@@ -23,7 +25,11 @@ const (
 	// A cluster is an outlier from outlierRate on, if another fails outlierFactor times less. The rate of a cluster that only
 	// gets a trial share is rough, and can be half of the true one.
 	outlierRate, outlierFactor = 0.1, 4
-	// successAge is how long a success shows that a cluster works. Results are read every two seconds.
+	// rateSeconds is about how many seconds of requests a rate covers at least.
+	rateSeconds = 10
+	// settlesAfter is how long a cluster with few requests must go without errors, while another has them, to count as better.
+	settlesAfter = time.Minute
+	// successAge is how long a success shows that a cluster works.
 	successAge = 5 * time.Second
 )
 
@@ -45,7 +51,14 @@ type Cluster struct {
 	Share, FailureRate float64
 	// Shifted and Returning are the parts of its requests that stay away, in the tunnel Pod where they are largest.
 	Shifted, Returning float64
+	// IsPartlyEjected reports that it is ejected for a client or a path, whose failures its rate may lack.
+	IsPartlyEjected bool
 
+	hasJustSucceeded bool
+	// hasLatelyFailed reports an error within settlesAfter, and hasLongFailed that errors have gone on for that long.
+	hasLatelyFailed, hasLongFailed bool
+	// lastingShed are the requests per second that keep getting 503, because no other cluster takes the overflow.
+	lastingShed float64
 	// hasLastingErrors does not count what may be the trials of an ejection, and hasLastingTrials only that.
 	hasLastingErrors, hasLastingTrials bool
 }
@@ -98,11 +111,17 @@ func sumCluster(rows []tunnel.Result) Cluster {
 		c.Requests += r.Requests
 		c.Shifted = max(c.Shifted, r.Shifted)
 		c.Returning = max(c.Returning, r.Returning)
+		c.IsPartlyEjected = c.IsPartlyEjected || r.IsPartlyEjected
+		c.hasJustSucceeded = c.hasJustSucceeded || hasJustSucceeded(r)
+		c.hasLatelyFailed = c.hasLatelyFailed || r.At.Sub(r.LastError) < settlesAfter
 		failures += r.FailureRate * max(r.Requests, minWeight)
 		weights += max(r.Requests, minWeight)
 
 		if !r.FullSince.IsZero() {
 			c.Overflow += r.Overflow
+		}
+		if !r.ShedSince.IsZero() && r.At.Sub(r.ShedSince) >= lastsAfter {
+			c.lastingShed += r.Shed
 		}
 		if !r.ErrorsSince.IsZero() {
 			c.addErrors(r)
@@ -112,7 +131,9 @@ func sumCluster(rows []tunnel.Result) Cluster {
 	return c
 }
 
-// addErrors adds those of a row in which they go on. It compares only times of the same tunnel Pod, whose clock may differ from ours.
+func hasJustSucceeded(r tunnel.Result) bool { return r.At.Sub(r.LastSuccess).Abs() < successAge }
+
+// addErrors adds those of a row in which they go on.
 func (c *Cluster) addErrors(r tunnel.Result) {
 	c.Errors += min(r.Errors, r.Requests)
 
@@ -120,6 +141,8 @@ func (c *Cluster) addErrors(r tunnel.Result) {
 	if !r.ShiftedSince.IsZero() && r.ShiftedSince.Before(began) { // a shift leaves so few errors that they pause
 		began = r.ShiftedSince
 	}
+	c.hasLongFailed = c.hasLongFailed || r.LastError.Sub(began) >= settlesAfter
+
 	switch {
 	case r.LastError.Sub(began) < lastsAfter:
 	case r.Errors < maxTrialRate && !r.LastSuccess.After(began):
@@ -151,15 +174,41 @@ func (p *Port) KeepsFailing() bool {
 	})
 }
 
-// FailsAlike reports whether the errors seem to be the application's own: no cluster would serve the clients much better. ready
-// are the clusters with ready Pods. One without results may well be better.
-func (p *Port) FailsAlike(ready []string) bool {
+// FailsAlike reports whether the errors seem to be the application's own: no cluster would serve the clients much better. usable
+// are the clusters that could take the port's requests. One without results may well be better.
+func (p *Port) FailsAlike(usable []string) bool {
+	others := slices.DeleteFunc(slices.Clone(p.Clusters), func(c Cluster) bool { return !c.hasJustSucceeded })
+	for _, name := range usable {
+		others = append(others, p.Cluster(name))
+	}
+
 	return !slices.ContainsFunc(p.Clusters, func(c Cluster) bool {
-		isBetter := func(other string) bool { return p.Cluster(other).FailureRate < c.FailureRate/outlierFactor }
-		isOutlier := c.FailureRate >= outlierRate && slices.ContainsFunc(ready, isBetter)
+		isOutlier := c.FailureRate >= outlierRate && slices.ContainsFunc(others, c.isWorseThan)
 		isToBlame := c.Name == "" || c.Shifted > 0 || isOutlier
 		return c.hasLastingErrors && isToBlame
 	})
+}
+
+// isWorseThan reports whether another cluster may serve the same requests much better.
+func (c *Cluster) isWorseThan(other Cluster) bool {
+	// What is ejected everywhere fails only in the cluster of last resort. The others are spared it, and are no better for that.
+	isSpared := other.IsPartlyEjected && (c.IsPartlyEjected || !other.hasJustSucceeded)
+	if isSpared || other.FailureRate >= c.FailureRate/outlierFactor {
+		return false
+	}
+
+	// The few requests of a trial often fail less by chance.
+	isUntried := other.Requests == 0
+	isProven := other.maxFailureRate() < c.FailureRate/2
+	isSettled := c.hasLongFailed && !other.hasLatelyFailed
+	return isUntried || isProven || isSettled
+}
+
+// maxFailureRate returns the upper end of a confidence interval, as in package outlier.
+func (c *Cluster) maxFailureRate() float64 {
+	total := c.Requests * rateSeconds
+	failed := c.FailureRate * total
+	return (failed + 2*math.Sqrt(failed) + 3) / max(total, 1)
 }
 
 // Cluster returns the part of a cluster, which is empty if it has had no request.
@@ -171,10 +220,19 @@ func (p *Port) Cluster(name string) Cluster {
 	return p.Clusters[i]
 }
 
-// Sheds reports whether clients keep getting 503 because the cluster is full. An overflow that another cluster takes is no error of
-// this one, so the two rates match only if there is no room elsewhere.
-func (c *Cluster) Sheds() bool {
-	return c.hasLastingErrors && c.Errors >= c.Overflow/2 && c.Overflow >= c.Errors/2
+// Shedding returns the clusters whose limits make a notable share of the requests keep getting 503.
+func (p *Port) Shedding() (clusters []string) {
+	var shed float64
+	for _, c := range p.Clusters {
+		if c.hasLastingErrors && c.lastingShed > 0 {
+			clusters = append(clusters, c.Name)
+			shed += c.lastingShed
+		}
+	}
+	if ratio(shed, p.Requests) < minErrorShare || !p.KeepsFailing() {
+		return nil
+	}
+	return clusters
 }
 
 // Backend is a port of a service, or of one of its subsets, in one cluster.
@@ -185,12 +243,12 @@ type Backend struct {
 }
 
 // Working returns the backends that have just succeeded, and serve most of their requests.
-func Working(rows []tunnel.Result, now time.Time) map[Backend]bool {
+func Working(rows []tunnel.Result) map[Backend]bool {
 	working, surplus := map[Backend]bool{}, map[Backend]float64{} // of successes over errors
 	for _, r := range rows {
 		b := Backend{r.Service, r.Subset, r.Port, r.Cluster}
 		surplus[b] += r.Requests - 2*r.Errors
-		if now.Sub(r.LastSuccess).Abs() < successAge {
+		if hasJustSucceeded(r) {
 			working[b] = true
 		}
 	}

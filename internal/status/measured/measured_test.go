@@ -6,6 +6,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"github.com/isthmus-dns/isthmus/internal/outlier"
@@ -17,7 +18,8 @@ import (
 type shop struct {
 	pods     [2]outlier.Port
 	settings outlier.Settings
-	rate     int // requests per second
+	rate     int     // requests per second
+	broken   float64 // the share of the requests that have a path which fails everywhere
 	now      time.Time
 	random   *rand.Rand
 }
@@ -35,6 +37,10 @@ func (s *shop) request(rates map[string]float64) {
 	pod := s.random.IntN(len(s.pods))
 	port, now := &s.pods[pod], s.clockOf(pod)
 	scope := outlier.Scope{Client: netip.AddrFrom4([4]byte{10, 0, 0, 1}), Path: outlier.PathOf("/")}
+	isBroken := s.broken > 0 && s.random.Float64() < s.broken
+	if isBroken {
+		scope.Path = outlier.PathOf("/broken")
+	}
 
 	cluster, avoidsWest := "west", port.Avoids(now, "west", scope)
 	request := outlier.Request{Scope: scope, Ticket: s.random.Float64()}
@@ -45,7 +51,7 @@ func (s *shop) request(rates map[string]float64) {
 	}
 
 	outcome := outlier.Succeeded
-	if s.random.Float64() < rates[cluster] {
+	if isBroken || s.random.Float64() < rates[cluster] {
 		outcome = outlier.Failed
 	}
 	port.End(now, port.Begin(now, cluster, scope), outcome, s.settings)
@@ -81,7 +87,7 @@ func (s *shop) measure() measured.Port {
 }
 
 func TestLastingErrors(t *testing.T) {
-	const seeds, seconds = 5, 60
+	const seeds, seconds = 10, 60
 	for name, tt := range map[string]struct {
 		rate       int
 		west, east float64
@@ -94,6 +100,8 @@ func TestLastingErrors(t *testing.T) {
 		"both fail all of very few":  {1, 1, 1, 1, 0},
 		"the application's own 20 %": {50, 0.2, 0.2, 0, 1},
 		"the application's own 2 %":  {100, 0.02, 0.02, 0, 1},
+		"own 20 % of few requests":   {10, 0.2, 0.2, 0, 1},
+		"the application's own 12 %": {50, 0.12, 0.12, 0, 1},
 		"rare errors":                {100, 0.002, 0.002, 0, 0},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -101,18 +109,33 @@ func TestLastingErrors(t *testing.T) {
 			for seed := range uint64(seeds) {
 				s := newShop(seed, tt.rate, 10*time.Second)
 				s.run(30, 0, 0)
-				s.run(28, tt.west, tt.east)
+				early, _ := s.run(28, tt.west, tt.east)
 				p, n := s.run(seconds, tt.west, tt.east)
 				problems += float64(p) / seeds / seconds
 				notes += float64(n) / seeds / seconds
 
-				s.run(15, 0, 0)
+				late, _ := s.run(15, 0, 0)
+				if tt.problems == 0 {
+					assert.Equal(t, [3]int{}, [3]int{early, p, late}, "seconds with a problem, with seed %d", seed)
+				}
 				p, n = s.run(30, 0, 0)
 				require.Zero(t, p+n, "after the repair")
 			}
 			require.InDelta(t, tt.problems, problems, 0.1)
 			require.InDelta(t, tt.notes, notes, 0.1)
 		})
+	}
+}
+
+func TestPathThatIsBrokenEverywhere(t *testing.T) {
+	for seed := range uint64(5) {
+		s := newShop(seed, 50, 10*time.Second)
+		s.broken = 0.15
+		s.run(60, 0, 0)
+
+		problems, notes := s.run(300, 0, 0)
+		require.Zero(t, problems, "seed %d", seed)
+		require.Equal(t, 300, notes)
 	}
 }
 
