@@ -252,12 +252,17 @@ func (p *Port) recordSuccess(now time.Time, a Attempt) (widest Change, ends bool
 	return widest, ends
 }
 
-// Accept records that a probe has connected to a cluster's servers, which disproves their refusals.
-func (p *Port) Accept(now time.Time, cluster string) {
-	if c := p.clusters[cluster]; c != nil && c.suspect != nil && c.suspect.Refuses {
-		delete(p.clusters, cluster)
-		p.beginComeback(now, cluster, Scope{})
+// Accept records that a probe has connected to a cluster's servers, and reports whether that has ended an ejection. It stands in for
+// the trial of one for refusals, so it cannot shorten it: an overloaded server accepts as soon as it has no clients.
+func (p *Port) Accept(now time.Time, cluster string) (hasEnded bool) {
+	c := p.clusters[cluster]
+	if c == nil || c.suspect == nil || !c.suspect.Refuses || now.Before(c.suspect.Until) {
+		return false
 	}
+
+	delete(p.clusters, cluster)
+	p.beginComeback(now, cluster, Scope{})
+	return true
 }
 
 func (p *Port) isFailing(cluster string) bool {

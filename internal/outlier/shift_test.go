@@ -262,7 +262,17 @@ func TestProbeEndsOnlyRefusals(t *testing.T) {
 	for outcome, want := range map[outlier.Outcome]bool{outlier.Refused: false, outlier.Failed: true} {
 		p, s := newPort(), scope(1, 1, 0)
 		p.try(5, s, outcome)
-		p.Accept(p.now, east)
+		require.False(t, p.Accept(p.now, east), "it is not due")
+		require.True(t, p.avoids(s))
+
+		p.wait(10 * time.Second)
+		p.try(1, s, outcome)
+		p.wait(19 * time.Second)
+		require.False(t, p.Accept(p.now, east), "the failed trial has doubled it")
+
+		p.wait(time.Second)
+		require.Equal(t, !want, p.Accept(p.now, east))
+		p.begin(s) // the trial, if it is still ejected
 		require.Equal(t, want, p.avoids(s))
 	}
 }

@@ -114,7 +114,7 @@ func (p *Process) recheckRefusals(ctx context.Context) {
 	}
 }
 
-// recheck ends an ejection if a server accepts, and otherwise returns who has refused.
+// recheck ends an ejection that is due if a server accepts, and otherwise returns who has refused.
 func (p *Process) recheck(ctx context.Context, o proxy.Outlier, r refusal) refusal {
 	answer, err := p.tunnel.ProbeCluster(ctx, o.Target, o.Cluster)
 	switch {
@@ -124,9 +124,11 @@ func (p *Process) recheck(ctx context.Context, o proxy.Outlier, r refusal) refus
 	case answer.Status != link.Accepted:
 		r.byTunnel = !proxy.BlamesServers(answer)
 	case time.Since(r.since) >= minRefusalAge:
-		p.tunnel.Results().Accept(o.Target, o.Cluster)
-		p.listeners.log.Info("ejection ended: a probe has connected to its servers",
-			"service", o.Target.Service, "port", o.Target.Port, "cluster", o.Cluster, "at", time.Now().UTC().Format(time.RFC3339))
+		hasEnded := p.tunnel.Results().Accept(o.Target, o.Cluster)
+		if hasEnded {
+			p.listeners.log.Info("ejection ended: a probe has connected to its servers",
+				"service", o.Target.Service, "port", o.Target.Port, "cluster", o.Cluster, "at", time.Now().UTC().Format(time.RFC3339))
+		}
 	}
 	return r
 }

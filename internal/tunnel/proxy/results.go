@@ -72,13 +72,14 @@ func (r Results) Shed(to Target, cluster string) {
 }
 
 // Accept records that a probe has connected to a cluster's servers.
-func (r Results) Accept(to Target, cluster string) {
+func (r Results) Accept(to Target, cluster string) (hasEnded bool) {
 	r.outliers.mu.Lock()
 	defer r.unlock()
 	if h := r.outliers.ports[portOf(to)]; h != nil {
-		h.Accept(time.Now(), cluster)
+		hasEnded = h.Accept(time.Now(), cluster)
 		r.outliers.reportChanges(portOf(to), h)
 	}
+	return hasEnded
 }
 
 // All returns the results of the ports that have had recent requests, by cluster.
