@@ -45,7 +45,7 @@ type BlockedPort struct {
 	Obstacle Obstacle `json:"obstacle"`
 	// Cluster is the remote one that has tried last.
 	Cluster string `json:"cluster"`
-	// HasClients reports that clients have lately failed, as opposed to a failover check.
+	// HasClients reports that clients have lately failed, as opposed to probes.
 	HasClients bool `json:"hasClients,omitempty"`
 }
 

@@ -30,7 +30,7 @@ const (
 // blockedPorts is safe for concurrent use.
 type blockedPorts struct {
 	mu    sync.Mutex
-	ports map[proxy.Target]*blockedPort // without the client
+	ports map[proxy.Target]*blockedPort // without the client and the subset
 }
 
 type blockedPort struct {
@@ -47,11 +47,12 @@ type watchingGate struct {
 }
 
 // NoteUnreached implements proxy.WatchingGate.
-func (b *blockedPorts) NoteUnreached(cluster string, to proxy.Target, isCheck bool) {
+func (b *blockedPorts) NoteUnreached(cluster string, to proxy.Target, isProbe bool) {
 	if to.UDP || to.Member != "" {
 		return
 	}
 	to.Client = netip.AddrPort{}
+	to.Subset = "" // the report is about the whole port, so that is probed
 
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -65,7 +66,7 @@ func (b *blockedPorts) NoteUnreached(cluster string, to proxy.Target, isCheck bo
 	}
 	port.cluster = cluster
 	port.lastAttempt = time.Now()
-	if !isCheck {
+	if !isProbe {
 		port.lastClient = time.Now()
 	}
 }

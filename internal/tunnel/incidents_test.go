@@ -12,6 +12,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/isthmus-dns/isthmus/discovery"
+	"github.com/isthmus-dns/isthmus/discovery/answer"
 	"github.com/isthmus-dns/isthmus/gossip/trust"
 	"github.com/isthmus-dns/isthmus/internal/serving"
 	"github.com/isthmus-dns/isthmus/internal/tunnel"
@@ -46,6 +47,10 @@ func TestBlockedPortIsReportedInItsCluster(t *testing.T) {
 		want.HasClients = true
 		require.Equal(t, []serving.BlockedPort{want}, east.BlockedPorts())
 		require.Empty(t, west.BlockedPorts())
+
+		time.Sleep(2 * time.Minute)
+		want.HasClients = false
+		require.Equal(t, []serving.BlockedPort{want}, east.BlockedPorts(), "west's probes are no clients")
 
 		server, err := p.listen("tcp", netip.AddrPortFrom(loopback.Next(), p.east.server).String())
 		require.NoError(t, err)
@@ -88,12 +93,31 @@ func TestRefusalsAreRechecked(t *testing.T) {
 				require.Empty(t, east.BlockedPorts())
 
 				setBroken(p, false)
-				time.Sleep(5 * time.Second)
+				time.Sleep(3500 * time.Millisecond)
+				require.NotEmpty(t, west.Faults(), "it lasts for 10 s")
+				require.NotContains(t, p.west.log.String(), "ejection ended")
+				time.Sleep(3 * time.Second)
 				require.Empty(t, west.Faults())
 				require.Contains(t, p.west.log.String(), "ejection ended")
 			})
 		})
 	}
+}
+
+func TestPinnedNameHasNoMoves(t *testing.T) {
+	simulatePair(t, func(t *testing.T, p *pair) {
+		service := p.east.virtualIP(t, p.ports, answer.ClusterKey("east", "db.shop"))
+		p.publish(p.east, p.east.service("db"))
+		p.east.alone.Store(true)
+		west, _ := p.startBoth(t)
+		time.Sleep(time.Second)
+		for range 5 {
+			require.Empty(t, p.dialAndRead(t, service))
+		}
+
+		require.NotEmpty(t, west.Faults())
+		require.Empty(t, west.Moves())
+	})
 }
 
 // TestIncidentsOfAllPods: one of the Pods has an older release, without these reports.

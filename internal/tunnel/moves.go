@@ -2,6 +2,7 @@ package tunnel
 
 import (
 	"context"
+	"maps"
 	"math"
 	"slices"
 	"time"
@@ -20,10 +21,15 @@ const (
 	minRequests = 0.05
 )
 
-// Moves returns the current ones, in no order. Those of one member, server, client or path are only logged.
+// Moves returns the current ones, in no order. Those of one member, server, client or path are only logged, and so are those of a
+// name that is pinned to a cluster, whose traffic cannot move.
 func (p *Process) Moves() []serving.Move {
 	all, results := []serving.Move{}, p.tunnel.Results().All()
+	maps.DeleteFunc(results, func(to proxy.Target, _ map[string]outlier.Result) bool { return to.Cluster != "" })
 	for _, o := range p.ejections() {
+		if o.Target.Cluster != "" {
+			continue
+		}
 		m := newMove(serving.Ejection, o.Target, o.Cluster, results[o.Target][o.Cluster])
 		m.Obstacle = p.refusals.obstacleOf(o)
 		all = append(all, m)

@@ -52,15 +52,15 @@ func (e dialError) Unwrap() error { return e.error }
 
 // WatchingGate is a Gate that learns when a remote cluster has reached none of the servers that it has named.
 type WatchingGate interface {
-	// NoteUnreached must not wait. isCheck is set for a failover check, and false for clients and the probes that they cause.
-	NoteUnreached(cluster string, to Target, isCheck bool)
+	// NoteUnreached must not wait. isProbe is false for a client. Probes may go on long after the last one.
+	NoteUnreached(cluster string, to Target, isProbe bool)
 }
 
 // noteUnreached tells the Gate if an error is one of the servers.
 func (t *Tunnel) noteUnreached(cluster string, r link.Request, err error) {
 	gate, isWatching := t.cfg.Gate.(WatchingGate)
 	if isWatching && cluster != t.id.Cluster && errors.As(err, new(dialError)) {
-		gate.NoteUnreached(cluster, r.Target, r.Check)
+		gate.NoteUnreached(cluster, r.Target, r.Probe)
 	}
 }
 
