@@ -23,6 +23,10 @@ func (c *Controller) announceBlocked(all []serving.BlockedPort) {
 			warned[b.Service] = true
 			continue
 		}
+		if len(c.deadNodes()) > 0 { // Pods there stay ready if the Service has no others
+			continue
+		}
+
 		const format = "remote clusters such as %s cannot use it or fail over to it, because the tunnel cannot connect to port %d (%s): %s"
 		text := fmt.Sprintf(format, b.Cluster, b.Port, b.Obstacle, serving.BlockedRemedy)
 		warned[b.Service] = write(b.Service, corev1.EventTypeWarning, "ServersUnreachable", text)
@@ -35,4 +39,11 @@ func (c *Controller) announceBlocked(all []serving.BlockedPort) {
 		}
 	}
 	c.warned = warned
+}
+
+func (c *Controller) deadNodes() []string {
+	if c.DeadNodes == nil {
+		return nil
+	}
+	return c.DeadNodes()
 }

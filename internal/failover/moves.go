@@ -21,11 +21,12 @@ import (
 type placement struct {
 	serving   []string // clusters, sorted
 	obstacles map[string]serving.Obstacle
-	ready     map[string]uint32 // endpoints, of all clusters
+	// ready and total count the endpoints of all clusters. An importer's own Pods have no total.
+	ready, total map[string]uint32
 }
 
 func newPlacement() placement {
-	return placement{obstacles: map[string]serving.Obstacle{}, ready: map[string]uint32{}}
+	return placement{obstacles: map[string]serving.Obstacle{}, ready: map[string]uint32{}, total: map[string]uint32{}}
 }
 
 func (p *placement) add(v *serving.Verdict) {
@@ -33,7 +34,28 @@ func (p *placement) add(v *serving.Verdict) {
 	for _, b := range v.Clusters() {
 		p.obstacles[b.Cluster] = cmp.Or(p.obstacles[b.Cluster], b.Obstacle)
 		p.ready[b.Cluster] = max(p.ready[b.Cluster], b.Ready)
+		if b.Export != nil {
+			p.total[b.Cluster] = max(p.total[b.Cluster], b.Export.Total)
+		}
 	}
+}
+
+// readiness returns the part of a cluster's endpoints that is ready, or 1 if that is not known.
+func (p *placement) readiness(cluster string) float64 {
+	if p.total[cluster] == 0 {
+		return 1
+	}
+	return float64(p.ready[cluster]) / float64(p.total[cluster])
+}
+
+// placements are two views of a Service. They differ while an ejection moves only some clients.
+type placements struct {
+	// ofSome has the ejections of each tunnel Pod, and ofAll only those that Status shows.
+	ofSome, ofAll placement
+}
+
+func (p *placements) uses(cluster string) bool {
+	return slices.Contains(p.ofSome.serving, cluster) || slices.Contains(p.ofAll.serving, cluster)
 }
 
 // history is what has been recorded about a Service. Only Update uses it.
@@ -43,8 +65,8 @@ type history struct {
 	// Its first placement is then no move.
 	isInherited bool
 	clusters    announcement
-	// last is the latest placement with any cluster, and wasDown reports that one without has followed it.
-	last    placement
+	// last are the latest placements with any cluster, and wasDown reports that one without has followed them.
+	last    placements
 	wasDown bool
 	splits  map[splitID]split
 }
@@ -86,31 +108,36 @@ func (r *round) place(s *Status) (p placement, ok bool) {
 // recordFailover records a change of the clusters that serve a Service.
 func (r *round) recordFailover(key discovery.Key, im *importer) {
 	h := im.history
-	now, ok := r.place(&im.status)
-	wait, isFirst := stateSettles, len(h.last.serving) == 0
+	ofSome, ok := r.place(&im.status)
+	now := placements{ofSome: ofSome, ofAll: im.status.placement}
+	wait, isFirst := stateSettles, len(h.last.ofSome.serving) == 0
 	if isFirst {
 		wait = faultSettles
 	}
-	// The count keeps the value from being "", which would seem to have lasted forever.
-	if !ok || !h.clusters.settle(fmt.Sprint(len(now.serving), now.serving), wait) {
+	if !ok || !h.clusters.settle(fmt.Sprint(ofSome.serving, now.ofAll.serving), wait) {
 		return
 	}
-	if len(now.serving) == 0 { // it gets ImportUnavailable
+	if len(ofSome.serving) == 0 { // it gets ImportUnavailable
 		h.wasDown = true
 		return
 	}
 
 	before, wasDown := h.last, h.wasDown
 	h.last, h.wasDown = now, false
-	hasMoved := !isFirst && !slices.Equal(before.serving, now.serving)
-	isAway := im.runsLocally() && !slices.Contains(now.serving, r.Cluster)
-	wasAway := im.runsLocally() && !isFirst && !slices.Contains(before.serving, r.Cluster)
+	from, to := before.ofSome, now.ofSome
+	if slices.Equal(from.serving, to.serving) { // the other clients may have followed, or returned
+		from, to = before.ofAll, now.ofAll
+	}
+
+	hasMoved := !isFirst && !slices.Equal(from.serving, to.serving)
+	isAway := im.runsLocally() && !now.uses(r.Cluster)
+	wasAway := im.runsLocally() && !isFirst && !before.uses(r.Cluster)
 	beginsAway := wasDown || isFirst && !h.isInherited
 	hasLeft := hasMoved && !wasAway
-	story := func() string { return r.describeMove(&im.status, before, now, h.clusters.since) }
+	story := func() string { return r.describeMove(&im.status, from, to, h.clusters.since) }
 	switch {
 	case isAway && (beginsAway || hasLeft):
-		text := "served remotely by " + finding.JoinFirst(now.serving)
+		text := "served remotely by " + finding.JoinFirst(to.serving)
 		if im.status.State == answer.ImportRemote { // it also names the ports that are not served
 			text = im.status.Text
 		}
@@ -120,6 +147,8 @@ func (r *round) recordFailover(key discovery.Key, im *importer) {
 		r.record(key, h.journal, "FailedOver", text+". "+story())
 	case wasAway && !isAway:
 		r.record(key, h.journal, "FailedBack", im.status.Text+". "+story())
+	case hasMoved && !slices.Equal(to.serving, now.ofAll.serving):
+		r.record(key, h.journal, "TrafficMoved", story()+". Other clients are served by "+finding.JoinFirst(now.ofAll.serving))
 	case hasMoved:
 		r.record(key, h.journal, "TrafficMoved", story())
 	}
@@ -144,9 +173,14 @@ func (r *round) describeMove(s *Status, before, now placement, at time.Time) str
 			causes = append(causes, cluster+": "+serving.NotExported.String())
 		case obstacle != serving.None && !slices.Contains(now.serving, cluster):
 			causes = append(causes, cluster+": "+obstacle.String()+r.detailsOf(s, cluster, obstacle))
-		case earlier != serving.None && earlier != obstacle:
+		case earlier != obstacle && mayEndUnproven(earlier):
+			causes = append(causes, fmt.Sprintf("%s is tried again (before: %s)", cluster, earlier))
+		case earlier != obstacle && earlier != serving.None:
 			causes = append(causes, fmt.Sprintf("%s has recovered (before: %s)", cluster, earlier))
 		}
+	}
+	if len(causes) == 0 {
+		causes = findSpills(before, now)
 	}
 	if len(causes) == 0 {
 		causes = []string{"the routing order has changed, see `isthmus explain`"}
@@ -155,13 +189,30 @@ func (r *round) describeMove(s *Status, before, now placement, at time.Time) str
 		formatTime(at), finding.JoinFirst(from), finding.JoinFirst(now.serving), finding.JoinFirst(causes), finding.JoinFirst(counts))
 }
 
+// mayEndUnproven reports whether an obstacle also ends without a success: when its tunnel Pod restarts, or has no more clients.
+func mayEndUnproven(o serving.Obstacle) bool {
+	return slices.Contains([]serving.Obstacle{serving.Refusing, serving.Rejected, serving.Failing, serving.Disconnected}, o)
+}
+
+// findSpills names the clusters that keep serving, and whose ready Pods explain why others have joined or left.
+func findSpills(before, now placement) (causes []string) {
+	hasGrown, hasShrunk := len(now.serving) > len(before.serving), len(now.serving) < len(before.serving)
+	for _, cluster := range now.serving {
+		counts := fmt.Sprintf("%d of %d Pods are ready", now.ready[cluster], now.total[cluster])
+		switch {
+		case !slices.Contains(before.serving, cluster), now.total[cluster] == 0:
+		case hasGrown && now.readiness(cluster) < before.readiness(cluster):
+			causes = append(causes, cluster+": only "+counts)
+		case hasShrunk && now.readiness(cluster) > before.readiness(cluster):
+			causes = append(causes, cluster+": now "+counts)
+		}
+	}
+	return causes
+}
+
 // detailsOf returns what else is known about an obstacle, in parentheses, or "".
 func (r *round) detailsOf(s *Status, cluster string, obstacle serving.Obstacle) string {
-	var dead []string
-	if r.DeadNodes != nil && cluster == r.Cluster && obstacle == serving.Unready {
-		dead = r.DeadNodes()
-	}
-	if len(dead) > 0 {
+	if dead := r.deadNodes(); len(dead) > 0 && cluster == r.Cluster && obstacle == serving.Unready {
 		return " (dead nodes: " + finding.JoinFirst(dead) + ")"
 	}
 

@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"log/slog"
 	"regexp"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -37,9 +38,6 @@ func (w *west) drain(isDrained bool) {
 }
 
 func TestFailoverEventsGiveTheCause(t *testing.T) {
-	ejection := serving.Move{
-		Kind: serving.Ejection, Service: "orders.shop", Port: 80, From: "west", Obstacle: serving.Failing, FailureRate: 0.9,
-	}
 	for name, tt := range map[string]struct {
 		inject        func(*west)
 		cause, before string
@@ -52,14 +50,6 @@ func TestFailoverEventsGiveTheCause(t *testing.T) {
 			},
 			"no Pod is ready (dead nodes: n2). Ready endpoints: east 1, west 0", "no Pod is ready",
 		},
-		"an ejection in two tunnel Pods that status omits": {
-			func(w *west) {
-				w.svc.Spec.Ports = w.svc.Spec.Ports[:1]
-				w.moves = []serving.Move{ejection, ejection}
-			},
-			"all servers reply with errors or not at all (ejected, 90% of its recent requests failed). Ready endpoints: east 1, west 1",
-			"all servers reply with errors or not at all",
-		},
 	} {
 		t.Run(name, func(t *testing.T) {
 			inRoutedWest(t, func(t *testing.T, w *west) {
@@ -70,12 +60,58 @@ func TestFailoverEventsGiveTheCause(t *testing.T) {
 				require.Equal(t, []string{want}, w.nextEvents())
 				require.Contains(t, w.texts[len(w.texts)-1], began.UTC().Format(time.RFC3339))
 
-				w.moves = nil
 				w.exportLocally()
 				want = "FailedBack: served by the local cluster, through the tunnel, with east on standby. " +
 					"At T, traffic moved from east to west. Cause: west has recovered (before: " + tt.before + "). " +
 					"Ready endpoints: east 1, west 1"
 				require.Equal(t, []string{want}, w.nextEvents())
+			})
+		})
+	}
+}
+
+// TestEjectionForSomeClients: status omits it, because west serves the clients of another tunnel Pod.
+func TestEjectionForSomeClients(t *testing.T) {
+	const failing, counts = "all servers reply with errors or not at all", ". Ready endpoints: east 1, west 1"
+	inRoutedWest(t, func(t *testing.T, w *west) {
+		w.svc.Spec.Ports = w.svc.Spec.Ports[:1]
+		w.settle()
+		ejection := serving.Move{
+			Kind: serving.Ejection, Service: "orders.shop", Port: 80, From: "west", Obstacle: serving.Failing, FailureRate: 0.9,
+		}
+		w.moves = []serving.Move{ejection, ejection}
+		want := "TrafficMoved: At T, traffic moved from west to east. Cause: west: " + failing +
+			" (ejected, 90% of its recent requests failed)" + counts + ". Other clients are served by west"
+		require.Equal(t, []string{want}, w.nextEvents())
+
+		w.drain(true)
+		want = "FailedOver: served remotely by east. At T, traffic moved from west to east. Cause: west: it is drained" + counts
+		require.Equal(t, []string{want}, w.nextEvents())
+		w.drain(false)
+		require.Regexp(t, `^\[FailedBack: .*west has recovered \(before: it is drained\)`, fmt.Sprint(w.nextEvents()))
+
+		w.moves = nil
+		want = "TrafficMoved: At T, traffic moved from east to west. Cause: west is tried again (before: " + failing + ")" + counts
+		require.Equal(t, []string{want}, w.nextEvents())
+	})
+}
+
+func TestSpillEvents(t *testing.T) {
+	for name, healthy := range map[string]discovery.ZoneCount{"unready": {Ready: 10, Total: 10}, "pending": {Ready: 1, Total: 1}} {
+		t.Run(name, func(t *testing.T) {
+			inRoutedWest(t, func(t *testing.T, w *west) {
+				setPods := func(c discovery.ZoneCount) []string {
+					w.exportLocally(func(s *discovery.Service) { s.Counts[0] = c })
+					return slices.DeleteFunc(w.nextEvents(), func(e string) bool { return strings.HasPrefix(e, "Imported") })
+				}
+				setPods(healthy)
+
+				want := "TrafficMoved: At T, traffic moved from west to east, west. " +
+					"Cause: west: only 1 of 10 Pods are ready. Ready endpoints: east 1, west 1"
+				require.Equal(t, []string{want}, setPods(discovery.ZoneCount{Ready: 1, Total: 10}))
+				want = "TrafficMoved: At T, traffic moved from east, west to west. " +
+					"Cause: west: now 8 of 10 Pods are ready. Ready endpoints: east 1, west 8"
+				require.Equal(t, []string{want}, setPods(discovery.ZoneCount{Ready: 8, Total: 10}))
 			})
 		})
 	}
@@ -205,6 +241,10 @@ func TestBlockedPortEvents(t *testing.T) {
 		w.settle()
 		port := serving.BlockedPort{Service: "orders.shop", Port: 80, Obstacle: serving.Refusing, Cluster: "east"}
 		w.blocked = []serving.BlockedPort{port, port}
+		w.DeadNodes = func() []string { return []string{"n2"} }
+		require.Empty(t, w.nextEvents(), "its Pods may be on that node")
+
+		w.DeadNodes = nil
 		got := w.nextEvents()
 		require.Len(t, got, 1)
 		require.Regexp(t, "^ServersUnreachable: .*east.*port 80.*NetworkPolicies", got[0])

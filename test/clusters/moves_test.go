@@ -29,7 +29,7 @@ func movedBecause(obstacles ...serving.Obstacle) []string {
 var (
 	movedFromDeadNode = movedBecause(serving.Unready, serving.Refusing, serving.Failing)
 	// spilled is a move of which west keeps a part. That begins when fewer than half of its ten Pods are ready.
-	spilled = []string{`traffic moved from west to east, west\. Cause: .*\bwest [1-4]\b`}
+	spilled = []string{`traffic moved from west to east, west\. Cause: west: only [1-4] of \d+ Pods are ready\. .*\bwest [1-4]\b`}
 )
 
 const (
