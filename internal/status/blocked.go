@@ -9,7 +9,7 @@ import (
 )
 
 // checkBlockedPorts reports the local exports whose ready servers accept no connection from the tunnel. That is a problem while
-// remote clients fail, and a note after a failover check.
+// remote clients fail, and a note if only probes do.
 func (f *findings) checkBlockedPorts() {
 	var used, checked []string
 	for _, b := range f.state.BlockedPorts {
@@ -33,7 +33,7 @@ func (f *findings) checkBlockedPorts() {
 	if len(used) > 0 {
 		f.add("ServersUnreachable", f.Cluster, remedy, "clients in remote clusters cannot use %s here, %s", list(used), cause)
 	}
-	if len(checked) > 0 {
+	if len(checked) > 0 && len(f.state.Nodes.Dead) == 0 { // a note cannot name its cause
 		f.note("ServersUnreachable", f.Cluster, remedy, "remote clusters could not fail over to %s here, %s", list(checked), cause)
 	}
 }

@@ -19,3 +19,14 @@ func TestBlockedPorts(t *testing.T) {
 	require.Len(t, s.Notes, 1)
 	require.Contains(t, s.Notes[0].Text, "could not fail over to shop/db:5432 here")
 }
+
+func TestDeadNodeExplainsBlockedPorts(t *testing.T) {
+	state := State{BlockedPorts: []serving.BlockedPort{{Service: "web.shop", Port: 80, HasClients: true}, {Service: "db.shop", Port: 5432}}}
+	state.Nodes.Dead = []string{"n1"}
+	s := check(state, (*findings).checkDeadNodes, (*findings).checkBlockedPorts, (*findings).findCauses)
+
+	require.Len(t, s.Problems, 2)
+	require.True(t, s.Problems[1].Consequence)
+	require.NotContains(t, s.Problems[1].Remedy, "NetworkPolicies")
+	require.Empty(t, s.Notes)
+}

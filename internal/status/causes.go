@@ -34,7 +34,7 @@ var explanations = []explanation{
 		},
 	},
 	{[]finding.Code{"APIServerUnreachable"}, []finding.Code{"PodListStale", "NoPublisher", "NotPublishing", "ObjectsOutdated"}, sameCluster},
-	{[]finding.Code{"NodeUnreachable"}, []finding.Code{"TunnelPodUnreachable"}, sameCluster},
+	{[]finding.Code{"NodeUnreachable"}, []finding.Code{"TunnelPodUnreachable", "ServersUnreachable"}, sameCluster},
 	{
 		[]finding.Code{"CertificateExpired", "CertificateRevoked", "APIServerUnreachable", "NotPublishing", "NoPublisher"},
 		[]finding.Code{"TunnelTableOutdated"},

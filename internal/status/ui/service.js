@@ -10,7 +10,7 @@ const maxChips = 3; // clusters named in the list
 // troubleOf says in one word why local clients do not use an export, if they do not.
 function troubleOf(e, cluster) {
   if (cluster?.state === "unreachable") return "unreachable";
-  if (e.obstacle === "refusing" || e.obstacle === "failing") return e.obstacle;
+  if (["refusing", "rejected", "failing"].includes(e.obstacle)) return e.obstacle;
   if (e.problem && e.total > 0) return "unreachable";
   return e.drained ? "drained" : "";
 }
