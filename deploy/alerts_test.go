@@ -60,6 +60,9 @@ isthmus_tunnel_request_seconds_count{service="web.shop",cluster="west",exported_
 isthmus_tunnel_request_seconds_count{service="web.shop",cluster="west",exported_cluster="east",class="2xx",pod="a"} 0+1500x40`,
 		"{severity: warning, service: web.shop, cluster: west}",
 	},
+	"IsthmusRequestsFail without a cluster, in one Prometheus for all clusters": {
+		unplacedSeries("0+60x40", "0+60x40"), "{severity: warning, service: web.shop, cluster: west}",
+	},
 	"IsthmusAccessLogDropped":                {`isthmus_tunnel_access_log_dropped_total{pod="a"} 0+5x40`, "{severity: warning, pod: a}"},
 	"IsthmusPodListStale":                    {`isthmus_pods_age_seconds{pod="a"} 0+60x40`, "{severity: warning, pod: a}"},
 	"IsthmusRelayUnreachable":                {`isthmus_relay_attached{relay="hub",pod="a"} 0x40`, "{severity: warning, relay: hub, pod: a}"},
@@ -92,11 +95,19 @@ isthmus_tunnel_request_seconds_count{service="web.shop",cluster="west",class="5x
 isthmus_tunnel_request_seconds_count{service="web.shop",cluster="east",class="2xx",pod="a"} ` + served
 }
 
+// unplacedSeries returns those of one Prometheus for all clusters, with failed requests that have tried no cluster.
+func unplacedSeries(failed, served string) string {
+	return `isthmus_tunnel_request_errors_total{service="web.shop",cluster="west",pod="a"} ` + failed + `
+isthmus_tunnel_request_seconds_count{service="web.shop",cluster="west",class="5xx",pod="a"} ` + failed + `
+isthmus_tunnel_request_seconds_count{service="web.shop",cluster="west",exported_cluster="east",class="2xx",pod="b"} ` + served
+}
+
 // harmlessRequests are series for which IsthmusRequestsFail must never fire.
 var harmlessRequests = map[string]string{
-	"all fail for a minute":      requestSeries("0x10 6000x30", "0+6000x40"),
-	"one in a hundred fails":     requestSeries("0+60x40", "0+5940x40"),
-	"one error, and few clients": requestSeries("0x10 1x30", "0x40"),
+	"all fail for a minute":                                   requestSeries("0x10 6000x30", "0+6000x40"),
+	"one in a hundred fails":                                  requestSeries("0+60x40", "0+5940x40"),
+	"one error, and few clients":                              requestSeries("0x10 1x30", "0x40"),
+	"few find no cluster, in one Prometheus for all clusters": unplacedSeries("0+6x40", "0+6000x40"),
 	"denied clients": requestSeries("0x40", "0+6x40") + `
 isthmus_tunnel_request_seconds_count{service="web.shop",class="4xx"} 0+600x40`,
 }

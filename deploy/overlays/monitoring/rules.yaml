@@ -196,12 +196,23 @@ spec:
             runbook: "Find the reason in `kubectl -n isthmus logs -l app.kubernetes.io/name=isthmus-tunnel --tail=-1 --prefix`, and look it up in docs/troubleshooting.md"
             runbook_url: https://github.com/isthmus-dns/isthmus/blob/main/docs/runbooks.md#isthmuscallsfail
         - alert: IsthmusRequestsFail
-          # The sum is over the clusters that serve. Their label moves to peer, unless it is that of one Prometheus for all clusters.
+          # The sum is over the clusters that serve, so their label moves to peer. One Prometheus for all clusters has its own label
+          # cluster, which stays. Any series with exported_cluster shows that: requests that no cluster was tried for lack it.
           expr: |
-            (sum without (instance, pod, node, peer, exported_cluster) (label_replace(label_replace(
-              increase(isthmus_tunnel_request_errors_total[3m]), "peer", "$1", "cluster", "(.*)"), "cluster", "", "exported_cluster", "")) > 3)
-            / sum without (instance, pod, node, peer, exported_cluster, class) (label_replace(label_replace(
-              increase(isthmus_tunnel_request_seconds_count[3m]), "peer", "$1", "cluster", "(.*)"), "cluster", "", "exported_cluster", ""))
+            (sum without (instance, pod, node, peer, exported_cluster) (
+              increase(isthmus_tunnel_request_errors_total[3m])
+                and on (cluster) isthmus_tunnel_request_seconds_count{exported_cluster!=""}
+              or label_replace(label_replace(increase(isthmus_tunnel_request_errors_total[3m])
+                unless on (cluster) isthmus_tunnel_request_seconds_count{exported_cluster!=""},
+                "peer", "$1", "cluster", "(.*)"), "cluster", "", "cluster", ".*")
+            ) > 3)
+            / sum without (instance, pod, node, peer, exported_cluster, class) (
+              increase(isthmus_tunnel_request_seconds_count[3m])
+                and on (cluster) isthmus_tunnel_request_seconds_count{exported_cluster!=""}
+              or label_replace(label_replace(increase(isthmus_tunnel_request_seconds_count[3m])
+                unless on (cluster) isthmus_tunnel_request_seconds_count{exported_cluster!=""},
+                "peer", "$1", "cluster", "(.*)"), "cluster", "", "cluster", ".*")
+            )
             > 0.02
           for: 5m
           labels: {severity: warning}
