@@ -22,7 +22,7 @@ func publishedWithLimit(discovery.Key) *discovery.Service {
 }
 
 func TestMaxRequests(t *testing.T) {
-	for value, want := range map[string]uint32{"1": 1, " 20\n": 20, "020": 20, "100000": discovery.MaxRequestsPerEndpoint} {
+	for want, value := range map[uint32]string{1: "1", 20: " 20\n", 30: "030", discovery.MaxRequestsPerEndpoint: "100000"} {
 		in := limited(value)
 		in.Published = publishedWithLimit
 		got := export.Build(in)
