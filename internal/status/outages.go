@@ -40,7 +40,7 @@ func (s *State) observations() impact.Observations {
 // world returns what names are judged by. A watcher that is not ready judges nothing.
 func (s *State) world() *impact.World {
 	w := &impact.World{Table: s.Table, Observed: s.observations(), Troubled: map[string]int{}, Revoked: s.RevokedClusters}
-	if s.Ready && s.Decider != nil && s.hasOwnRecords() {
+	if s.Ready && s.Decider != nil && s.Viewer != nil {
 		w.World = serving.World{Source: s.Decider, Observe: w.Observed.Observe}
 	}
 	for _, im := range s.Imports {

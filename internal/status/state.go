@@ -154,11 +154,5 @@ func (s *State) installation() installation.Installation {
 // installation returns what the local cluster can do.
 func (f *findings) installation() installation.Installation { return f.state.installation() }
 
-// hasOwnRecords is false after a retirement, and while a new watcher cannot publish. The tunnel then serves local clients by records
-// that this watcher lacks, so it cannot judge names.
-func (s *State) hasOwnRecords() bool {
-	return s.Viewer != nil && discovery.FindCluster(*s.Table.Records(), s.Viewer.Cluster) != nil
-}
-
 // Explain returns a routing decision as [answer.Decider] does, with its errors.
 type Explain func(answer.Question) (*answer.Explanation, error)
