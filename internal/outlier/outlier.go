@@ -198,8 +198,9 @@ func (p *Port) End(now time.Time, a Attempt, outcome Outcome, settings Settings)
 		if name == a.Cluster {
 			c.releaseTrials(a)
 		}
-		if s := c.suspect; s != nil && s.isConfirmedBy(p.lastSuccess) {
+		if s := c.suspect; s != nil && !s.isConfirmed && s.isConfirmedBy(p.lastSuccess) {
 			s.isConfirmed = true
+			p.withdrawFrom(name)
 		}
 	}
 

@@ -75,7 +75,25 @@ func (c *culprit[T]) isAlone() bool { return c.ledAt.Sub(c.aloneSince) >= 5*time
 // server is one that the cluster's record lists.
 type server struct {
 	waiting int // attempts without a result
-	rate    rate
+	// rate counts declined requests as failures.
+	rate rate
+	// declined is the client that it has last declined, and served the last other one that it has served.
+	declined, served netip.Addr
+	servedAt         time.Time
+}
+
+// add counts a result. A server that keeps declining one client while it serves another is only throttling that client.
+func (s *server) add(now time.Time, client netip.Addr, outcome Outcome) {
+	servesOthers := s.served != client && now.Sub(s.servedAt) < fadeTime
+	isThrottled := outcome == Declined && client == s.declined && servesOthers
+	s.rate.add(now, outcome != Succeeded && !isThrottled)
+
+	switch {
+	case outcome == Declined:
+		s.declined = client
+	case outcome == Succeeded && client != s.declined:
+		s.served, s.servedAt = client, now
+	}
 }
 
 func (p *Port) resultsOf(cluster string) *results {
@@ -116,7 +134,7 @@ func (p *Port) recordResult(now time.Time, a Attempt, outcome Outcome) {
 	r.all.add(now, hasFailed)
 	r.declined.add(now, outcome == Declined)
 	if a.Server.IsValid() {
-		r.serverAt(a.Server).rate.add(now, outcome != Succeeded)
+		r.serverAt(a.Server).add(now, a.Client, outcome)
 	}
 	if a.beganAt.After(r.answered) {
 		r.answered = a.beganAt
@@ -280,11 +298,12 @@ func (p *Port) isPartlyEjected(cluster string) bool {
 func (p *Port) forgetResults(now time.Time) {
 	const faded = 10 * fadeTime
 	for cluster, r := range p.results {
-		maps.DeleteFunc(r.servers, func(_ netip.AddrPort, s *server) bool { return s.waiting == 0 && s.rate.at(now).failed < 0.1 })
+		maps.DeleteFunc(r.servers, func(_ netip.AddrPort, s *server) bool { return s.waiting == 0 && s.rate.at(now).total < 0.1 })
 		maps.DeleteFunc(r.shifts, func(_ string, s *shift) bool { return s.isOver(now, r) })
 
 		isUnused := now.Sub(r.all.fadedAt) > faded && now.Sub(r.responses.last) > faded && !r.overflows.isActive(now)
-		if isUnused && len(r.servers) == 0 && len(r.shifts) == 0 && r.comeback.share(now) == 0 {
+		isInvolved := len(r.shifts) > 0 || r.comeback.share(now) > 0 || p.clusters[cluster] != nil
+		if isUnused && !isInvolved && len(r.servers) == 0 {
 			delete(p.results, cluster)
 		}
 	}

@@ -2,7 +2,6 @@ package outlier
 
 import (
 	"math"
-	"net/netip"
 	"time"
 )
 
@@ -47,14 +46,6 @@ func (r *results) kindOf(s Scope) (k kind) {
 	return k
 }
 
-// kindOfClient returns one kind for all requests of a client. One path moves it only if there is no other.
-func (r *results) kindOfClient(client netip.Addr) kind {
-	if r.path.isAlone() {
-		return r.kindOf(Scope{Client: client, Path: r.path.value})
-	}
-	return r.kindOf(Scope{Client: client})
-}
-
 // fails reports whether requests of a kind have a reason to leave the cluster. One server is none, because requests prefer the
 // others. It stands for the cluster if those get no request: they are ejected, or all clients are affine to this one.
 func (r *results) fails(now time.Time, k kind) bool {
@@ -74,6 +65,26 @@ type shift struct {
 	since time.Time
 	// emptyAt is the last step that began without any share.
 	emptyAt time.Time
+	// askedAt is when a request of each kind has last come.
+	askedAt [kinds]time.Time
+}
+
+func (s *shift) hasRequests(now time.Time, k kind) bool {
+	return now.Sub(s.askedAt[k]) < 5*stepInterval
+}
+
+// kindOf returns that of a request. It is the same for all requests of an affine client, which the culprit among the paths moves only
+// if there is no other path. Once it does, a request to another one does not bring all clients back.
+func (s *shift) kindOf(now time.Time, own *results, q Request) kind {
+	if !q.IsAffine {
+		return own.kindOf(q.Scope)
+	}
+
+	k := own.kindOf(Scope{Client: q.Client}) &^ ofCulpritPath
+	if own.path.isAlone() || s.hasRequests(now, k|ofCulpritPath) {
+		k |= ofCulpritPath
+	}
+	return k
 }
 
 // IsShifting reports whether Shifts may be true for any request. It is false for a healthy cluster.
@@ -101,14 +112,15 @@ func (p *Port) Shifts(now time.Time, from, to string, q Request) bool {
 		}
 		own.shifts[to] = s
 	}
+	k := s.kindOf(now, own, q)
+	s.askedAt[k] = now
 	if now.Sub(s.steppedAt) >= stepInterval {
 		s.step(now, own, other)
 	}
 
-	ticket, k := q.Ticket, own.kindOf(q.Scope)
-	if q.IsAffine {
-		ticket *= maxShare // otherwise some clients would never move
-		k = own.kindOfClient(q.Client)
+	ticket := q.Ticket
+	if q.IsAffine { // otherwise some clients would never move
+		ticket *= maxShare
 	}
 	moves := ticket < s.shares[k]
 	if moves {
@@ -141,7 +153,7 @@ func (s *shift) step(now time.Time, own, other *results) {
 			*share -= returnStep * steps
 		case !isPromising:
 			*share = *share*math.Pow(0.5, steps) - 0.01
-		case isProven || isTooSmall:
+		case isProven, isTooSmall && s.hasRequests(now, k):
 			*share += growthStep
 		default:
 			*share = max(*share, trialShare)

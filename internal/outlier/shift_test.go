@@ -40,6 +40,41 @@ func TestShiftReducesErrors(t *testing.T) {
 	}
 }
 
+// TestOverloadedStandbyGetsLess has one path, whose timeouts may be long polls until another cluster has served it.
+func TestOverloadedStandbyGetsLess(t *testing.T) {
+	p, s := newPort(), scope(1, 1, 0)
+	p.shiftToNorth(30)
+	for range 4 {
+		attempt := p.Begin(p.now, north, s)
+		p.wait(200 * time.Millisecond)
+		p.End(p.now, attempt, outlier.TimedOut, p.settings)
+	}
+	p.try(1, s, outlier.Succeeded)
+	require.False(t, p.Shifts(p.now, east, north, outlier.Request{Scope: s, Ticket: 0.5}))
+}
+
+func TestAffineClientsBeginWithATrial(t *testing.T) {
+	p, q := newPort(), outlier.Request{Scope: scope(1, 1, 0), Ticket: 0.5, IsAffine: true}
+	for second := range 27 {
+		if second < 20 {
+			p.try(1, scope(1, 2, 0), outlier.Succeeded)
+		}
+		p.failEveryFifth(q.Scope)
+		p.wait(time.Second)
+		require.False(t, p.Shifts(p.now, east, north, q), second)
+	}
+}
+
+func TestThrottledClientMakesNoServerBusy(t *testing.T) {
+	p, throttled, other := newPort(), scope(1, 1, 1), scope(2, 1, 1)
+	p.try(1, other, outlier.Succeeded)
+	p.Forget(p.now)
+	p.try(50, throttled, outlier.Declined)
+	require.Zero(t, p.Load(p.now, east, other.Server))
+	p.try(50, other, outlier.Declined)
+	require.Positive(t, p.Load(p.now, east, other.Server))
+}
+
 func TestEqualClustersKeepTheirTraffic(t *testing.T) {
 	for _, fails := range []float64{0.01, 0.05, 0.2} {
 		m := newModel(site{name: local, fails: fails}, site{name: east, fails: fails}, site{name: north, fails: fails})

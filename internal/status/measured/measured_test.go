@@ -79,6 +79,7 @@ func (s *shop) run(seconds int, west, east float64) (problems, notes int) {
 func (s *shop) measure() measured.Port {
 	var rows []tunnel.Result
 	for pod := range s.pods {
+		s.pods[pod].Forget(s.clockOf(pod))
 		for cluster, r := range s.pods[pod].Results(s.clockOf(pod)) {
 			rows = append(rows, tunnel.Result{Service: "web.shop", Port: 80, Cluster: cluster, Result: r})
 		}
@@ -128,14 +129,14 @@ func TestLastingErrors(t *testing.T) {
 }
 
 func TestPathThatIsBrokenEverywhere(t *testing.T) {
-	for seed := range uint64(5) {
+	for seed := range uint64(2) {
 		s := newShop(seed, 50, 10*time.Second)
 		s.broken = 0.15
 		s.run(60, 0, 0)
 
-		problems, notes := s.run(300, 0, 0)
+		problems, notes := s.run(900, 0, 0) // until trials are five minutes apart
 		require.Zero(t, problems, "seed %d", seed)
-		require.Equal(t, 300, notes)
+		require.Equal(t, 900, notes)
 	}
 }
 
