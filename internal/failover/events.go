@@ -15,6 +15,8 @@ import (
 const (
 	// stateSettles hides the moment between the last Pod and the tunnel from Events.
 	stateSettles = time.Second
+	// disagreementSettles is longer than the successes before a total failure outweigh it in Status, and shorter than an ejection.
+	disagreementSettles = 7 * time.Second
 	// routingSettles lets proxies see the tunnel, before the Event tells users of Git to remove the Pods.
 	routingSettles = 3 * time.Second
 	// faultSettles is longer than a new virtual IP takes.

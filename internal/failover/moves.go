@@ -64,7 +64,8 @@ type history struct {
 	// isInherited reports that the tunnel was an endpoint before this watcher first saw the Service.
 	// Its first placement is then no move.
 	isInherited bool
-	clusters    announcement
+	// clusters follows both placements, and ofSome only the one that changes first.
+	clusters, ofSome announcement
 	// last are the latest placements with any cluster, and wasDown reports that one without has followed them.
 	last    placements
 	wasDown bool
@@ -111,9 +112,13 @@ func (r *round) recordFailover(key discovery.Key, im *importer) {
 	ofSome, ok := r.place(&im.status)
 	now := placements{ofSome: ofSome, ofAll: im.status.placement}
 	wait, isFirst := stateSettles, len(h.last.ofSome.serving) == 0
-	if isFirst {
+	switch {
+	case !slices.Equal(ofSome.serving, now.ofAll.serving):
+		wait = disagreementSettles
+	case isFirst:
 		wait = faultSettles
 	}
+	h.ofSome.settle(fmt.Sprint(ofSome.serving), 0)
 	if !ok || !h.clusters.settle(fmt.Sprint(ofSome.serving, now.ofAll.serving), wait) {
 		return
 	}
@@ -124,9 +129,9 @@ func (r *round) recordFailover(key discovery.Key, im *importer) {
 
 	before, wasDown := h.last, h.wasDown
 	h.last, h.wasDown = now, false
-	from, to := before.ofSome, now.ofSome
+	from, to, at := before.ofSome, now.ofSome, h.ofSome.since
 	if slices.Equal(from.serving, to.serving) { // the other clients may have followed, or returned
-		from, to = before.ofAll, now.ofAll
+		from, to, at = before.ofAll, now.ofAll, h.clusters.since
 	}
 
 	hasMoved := !isFirst && !slices.Equal(from.serving, to.serving)
@@ -134,7 +139,7 @@ func (r *round) recordFailover(key discovery.Key, im *importer) {
 	wasAway := im.runsLocally() && !isFirst && !before.uses(r.Cluster)
 	beginsAway := wasDown || isFirst && !h.isInherited
 	hasLeft := hasMoved && !wasAway
-	story := func() string { return r.describeMove(&im.status, from, to, h.clusters.since) }
+	story := func() string { return r.describeMove(&im.status, from, to, at) }
 	switch {
 	case isAway && (beginsAway || hasLeft):
 		text := "served remotely by " + finding.JoinFirst(to.serving)

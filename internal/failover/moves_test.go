@@ -96,6 +96,32 @@ func TestEjectionForSomeClients(t *testing.T) {
 	})
 }
 
+// TestTotalFailureIsOneEvent: status shows the ejection only once the last successes are some seconds old.
+func TestTotalFailureIsOneEvent(t *testing.T) {
+	inRoutedWest(t, func(t *testing.T, w *west) {
+		w.svc.Spec.Ports = w.svc.Spec.Ports[:1]
+		w.settle()
+		first := len(w.events)
+		w.moves = []serving.Move{{Kind: serving.Ejection, Service: "orders.shop", Port: 80, From: "west", Obstacle: serving.Failing}}
+		w.step()
+		began := time.Now()
+		for range 10 {
+			w.step()
+		}
+
+		w.Observe = func(_ serving.Query, b serving.Backend) serving.Obstacle {
+			if b.Cluster == "west" {
+				return serving.Failing
+			}
+			return serving.None
+		}
+		w.settle()
+		texts := strings.Join(w.texts[first:], "\n")
+		require.NotContains(t, texts, "Other clients")
+		require.Contains(t, texts, "served remotely by east. At "+began.UTC().Format(time.RFC3339))
+	})
+}
+
 func TestSpillEvents(t *testing.T) {
 	for name, healthy := range map[string]discovery.ZoneCount{"unready": {Ready: 10, Total: 10}, "pending": {Ready: 1, Total: 1}} {
 		t.Run(name, func(t *testing.T) {
