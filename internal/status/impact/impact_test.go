@@ -8,6 +8,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/prometheus/client_golang/prometheus/testutil"
 	"github.com/stretchr/testify/require"
 
 	"github.com/isthmus-dns/isthmus/discovery"
@@ -53,6 +54,14 @@ func brief(all []impact.Service) (texts []string) {
 		texts = append(texts, fmt.Sprint(text, " ", s.ServedBy))
 	}
 	return texts
+}
+
+func TestMetricEndsWithJudging(t *testing.T) {
+	var tracker impact.Tracker
+	tracker.Assess(worldOf(map[string][2]uint32{"east": {1, 1}}, tunnel.Fault{Port: 2, Refuses: true}))
+	require.Equal(t, 2, testutil.CollectAndCount(&tracker))
+	tracker.Assess(&impact.World{})
+	require.Equal(t, 1, testutil.CollectAndCount(&tracker), "only the series without a name")
 }
 
 func TestAssess(t *testing.T) {

@@ -74,7 +74,8 @@ type assessment struct {
 
 // Assess scans the table and the importing Services.
 func (t *Tracker) Assess(w *World) *Report {
-	if w.Source == nil {
+	if w.Source == nil { // an outage must not stay in the metric of a watcher that no longer judges
+		t.latest.Store(&Report{})
 		return &Report{}
 	}
 	t.mu.Lock()
