@@ -140,7 +140,7 @@ func (s *shift) step(now time.Time, own, other *results) {
 	// A cluster that sheds its load with 429s is no better than one that fails.
 	shed := max(other.declined.at(now).mean()-own.declined.at(now).mean(), 0)
 	isPromising := there.mean()+shed < here.mean()/2
-	// Until a request of the last step is answered, a queue may be growing there.
+	// Until a request of the last step has its response, a queue may be growing there.
 	isProven := there.atMost() < here.mean() && other.answered.After(s.grewAt)
 	// With few requests, or a few affine clients, the trial must be larger to get any result.
 	isTooSmall := min(now.Sub(s.emptyAt), now.Sub(own.movedAt)) > 2*stepInterval
