@@ -61,8 +61,9 @@ func (m model) run(seed uint64) (all []sent) {
 	start := ports[0].now.Add(faultBegins)
 	var pending []pendingResult // sorted by time
 	forgotAt := ports[0].now
+	pause := func() time.Duration { return time.Duration(rng.ExpFloat64() / m.perSecond * float64(time.Second)) }
 
-	for now := ports[0].now; now.Sub(start) < m.length; now = now.Add(time.Duration(rng.ExpFloat64() / m.perSecond * float64(time.Second))) {
+	for now := ports[0].now; now.Sub(start) < m.length; now = now.Add(pause()) {
 		for len(pending) > 0 && pending[0].at.Before(now) {
 			r := pending[0]
 			r.port.End(r.at, r.attempt, r.outcome, r.port.settings)
@@ -121,7 +122,8 @@ func (s *site) serve(now time.Time, q outlier.Scope, isFaulty bool, perSecond fl
 		s.busyUntil = now.Add(took)
 	}
 
-	fails := isFaulty && rng.Float64() < s.fails && (s.only == nil || s.only(q))
+	isAffected := s.only == nil || s.only(q)
+	fails := isFaulty && rng.Float64() < s.fails && isAffected
 	switch {
 	case took > clientTimeout, fails && s.hangs:
 		return outlier.TimedOut, clientTimeout

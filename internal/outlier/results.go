@@ -258,7 +258,8 @@ func (p *Port) Results(now time.Time) map[string]Result {
 		result := Result{
 			Requests: r.responses.perSecond(now), Errors: r.errors.perSecond(now), FailureRate: r.all.at(now).mean(),
 			ErrorsSince: r.errors.since(now), LastError: r.errors.last, LastSuccess: r.succeeded,
-			Overflow: r.overflows.perSecond(now), FullSince: r.overflows.since(now), Shed: r.shed.perSecond(now), ShedSince: r.shed.since(now),
+			Overflow: r.overflows.perSecond(now), FullSince: r.overflows.since(now),
+			Shed: r.shed.perSecond(now), ShedSince: r.shed.since(now),
 			At: now, IsPartlyEjected: p.isPartlyEjected(cluster), ShiftedSince: r.shiftedSince(now),
 		}
 		switch { // all lacks what is ejected
