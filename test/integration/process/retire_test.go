@@ -20,6 +20,7 @@ import (
 
 	"github.com/isthmus-dns/isthmus/gossip/replica/wire"
 	"github.com/isthmus-dns/isthmus/test/lib/cluster"
+	"github.com/isthmus-dns/isthmus/test/lib/wait"
 )
 
 // TestRetire checks that an operator can remove a cluster permanently, that replaying its heads does not bring it
@@ -59,6 +60,9 @@ func TestRetire(t *testing.T) {
 		west.Answers("stock.shop.global.", "A", east.Gateway)
 	})
 	s.Step("retire", func(t *testing.T) {
+		// West may have pulled east's records from south. It then knows that east is alive only from its first heartbeat.
+		wait.For(t, func(try wait.Try) { require.Contains(try, retire(east).Stderr, "warning: east is alive") })
+
 		r := retire(east, "--yes")
 		require.Zero(t, r.Code, r.Stderr)
 		require.Contains(t, r.Stderr, "warning: east is alive")
