@@ -49,6 +49,6 @@ type BlockedPort struct {
 	HasClients bool `json:"hasClients,omitempty"`
 }
 
-// BlockedRemedy is the remedy for a BlockedPort, in its own cluster.
+// BlockedRemedy is the remedy for a BlockedPort of the local cluster.
 const BlockedRemedy = "let the NetworkPolicies of its namespace admit the Pods of isthmus-tunnel, " +
 	"and check that its Pods listen on the Service's target port"

@@ -46,7 +46,7 @@ func (p *Pod) admit(path string) (failure int, takes time.Duration) {
 	return 0, c.Takes + queued
 }
 
-// DoDirectly is a request of a client in the Pod's own cluster, which does not use Isthmus. It reports whether it has succeeded.
+// DoDirectly is a request of a client that is local to the Pod, and does not use Isthmus. It reports whether it has succeeded.
 func (p *Pod) DoDirectly(timeout time.Duration) bool {
 	ctx, cancel := context.WithTimeout(p.shop.ctx, timeout)
 	defer cancel()
