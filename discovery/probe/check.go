@@ -1,17 +1,13 @@
 package probe
 
 import (
-	"bufio"
-	"bytes"
 	"cmp"
 	"context"
 	"crypto/tls"
 	"crypto/x509"
 	"errors"
-	"fmt"
 	"io"
 	"net"
-	"net/http"
 	"net/netip"
 	"net/url"
 	"slices"
@@ -22,9 +18,6 @@ import (
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/internal/finding"
 )
-
-// maxHeader limits what an HTTP server may send in one check. The body is not read, and crypto/tls has limits of its own.
-const maxHeader = 64 << 10
 
 // result is what one check found.
 type result struct {
@@ -38,6 +31,16 @@ type result struct {
 	// See State.Certified.
 	certified          bool
 	certificateProblem string
+	visit              visit
+}
+
+// visit is how far a check has got on the path of a host's visitors. See State.
+type visit struct {
+	accepts          bool
+	status           int
+	isSentToHTTPS    bool // of the same host
+	isRedirected     bool // and has followed
+	needsCertificate bool
 }
 
 // DialFunc opens a TCP connection. It must give up when ctx ends, and returns ErrImpossible if this machine can't connect.
@@ -87,11 +90,27 @@ func (p *Prober) checkAnyPath(ctx context.Context, t Target, timeout time.Durati
 	}
 }
 
-// check tests a target that has an address, on a connection of its own. It returns within timeout.
+// check tests a target that has an address. It returns within timeout.
 func check(ctx context.Context, dial DialFunc, t Target, timeout time.Duration) result {
-	start := time.Now()
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
+
+	r := checkPort(ctx, dial, t)
+	if t.FollowsRedirect && r.visit.isSentToHTTPS {
+		t.Port, t.Secure = 443, true
+		r = checkPort(ctx, dial, t)
+		r.visit.isRedirected = true
+	}
+
+	if t.ServerName == "" { // a change of a gateway's state is sent to all agents, which need none of this
+		r.visit = visit{}
+	}
+	return r
+}
+
+// checkPort tests the port of a target on a connection of its own, until ctx ends.
+func checkPort(ctx context.Context, dial DialFunc, t Target) result {
+	start := time.Now()
 	conn, err := dial(ctx, netip.AddrPortFrom(t.Addr, t.Port))
 	if err != nil {
 		refused := errors.Is(err, syscall.ECONNREFUSED) || errors.Is(err, syscall.ECONNRESET)
@@ -99,7 +118,7 @@ func check(ctx context.Context, dial DialFunc, t Target, timeout time.Duration) 
 		return result{problem: problem, cause: cause, silent: !refused, localError: errors.Is(err, ErrImpossible)}
 	}
 	defer conn.Close()
-	r := result{rtt: time.Since(start)}
+	r := result{rtt: time.Since(start), visit: visit{accepts: true}}
 	// One deadline for all that follows. When the prober stops, it is now.
 	defer context.AfterFunc(ctx, func() { _ = conn.SetDeadline(time.Unix(1, 0)) })()
 	switch t.Check {
@@ -180,64 +199,6 @@ func namesCluster(cert *x509.Certificate, cluster string) bool {
 	return slices.ContainsFunc(cert.URIs, func(u *url.URL) bool {
 		return u.Scheme == "spiffe" && strings.HasPrefix(u.Path, "/cluster/"+cluster+"/")
 	})
-}
-
-// checkHTTP sends a GET request and checks the status. It follows no redirect, uses no proxy and reads no body.
-func checkHTTP(ctx context.Context, conn net.Conn, t Target, r *result) (string, finding.Code) {
-	u, err := url.ParseRequestURI(cmp.Or(t.Path, "/"))
-	if err != nil {
-		return "http: invalid path", ""
-	}
-	u.Host = netip.AddrPortFrom(t.Addr, t.Port).String()
-	request := &http.Request{URL: u, Host: cmp.Or(t.ServerName, t.Host), Close: true, Header: http.Header{"User-Agent": {"isthmus-probe"}}}
-	var client *tls.Conn
-	if t.Secure {
-		client = tls.Client(conn, insecureTLSConfig(t))
-		defer client.Close() //nolint:errcheck // the result is known by then
-		conn = client
-	}
-	status, err := fetchStatus(conn, request)
-	if err != nil {
-		return describeFailure(ctx, "http", err)
-	}
-	r.responds = true
-	if t.Secure {
-		r.chain = client.ConnectionState().PeerCertificates
-	}
-	firstFailure := http.StatusBadRequest
-	if t.AnyStatus {
-		firstFailure = http.StatusInternalServerError
-	}
-	if status < http.StatusOK || status >= firstFailure {
-		return fmt.Sprintf("http: status %d", status), ""
-	}
-	return "", ""
-}
-
-// fetchStatus returns the final status of a request. An http.Transport would add three goroutines and 8 KiB of buffers to each check,
-// and a name server can have a thousand under way.
-func fetchStatus(conn net.Conn, request *http.Request) (int, error) {
-	const usualHeader = 512
-	var text bytes.Buffer
-	if err := request.Write(&text); err != nil {
-		return 0, err
-	}
-	if _, err := text.WriteTo(conn); err != nil {
-		return 0, err
-	}
-	limited := &io.LimitedReader{R: conn, N: maxHeader}
-	reader := bufio.NewReaderSize(limited, usualHeader)
-	for {
-		response, err := http.ReadResponse(reader, request) //nolint:bodyclose // closing would read the body
-		switch {
-		case err != nil && limited.N == 0:
-			return 0, errors.New("header too long")
-		case err != nil:
-			return 0, err
-		case response.StatusCode/100 != 1 || response.StatusCode == http.StatusSwitchingProtocols:
-			return response.StatusCode, nil
-		}
-	}
 }
 
 // describeFailure says why a step of a check failed. It omits addresses and ports, which vary, and any text from the

@@ -63,10 +63,13 @@ type Target struct {
 	Second bool
 	// Tunnel makes a TLS check require a certificate with the name of Cluster.
 	Tunnel bool
-	// ServerName replaces Host in TLS and HTTP, and has the certificate verified for [State.Certified].
+	// ServerName replaces Host in TLS and HTTP, and has the certificate verified for [State.Certified]. It also lets an HTTP check
+	// pass if the server demands a client certificate.
 	ServerName string
 	// AnyStatus lets every HTTP status below 500 pass.
 	AnyStatus bool
+	// FollowsRedirect repeats a plain HTTP check over HTTPS, at port 443 of the same address, if it is redirected there.
+	FollowsRedirect bool
 	// PublicOnly leaves out the private addresses of Host.
 	PublicOnly bool
 }

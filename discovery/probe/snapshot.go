@@ -41,6 +41,14 @@ type State struct {
 	// Certified reports that the last check saw a valid certificate for Target.ServerName. CertificateError says why one was not.
 	Certified        bool
 	CertificateError string
+	// Accepts reports that the last check of a target with a ServerName got its connection. The fields below are only set for those, too.
+	Accepts bool
+	// HTTPStatus is that of the last check, or 0.
+	HTTPStatus int
+	// Redirected reports that the last check went on to port 443, which the other fields then describe.
+	Redirected bool
+	// NeedsCertificate reports that the last check passed only because the server demands a client certificate.
+	NeedsCertificate bool
 }
 
 // Impossible reports that this machine can't check the target: it has no route there, such as one for IPv6.

@@ -103,6 +103,8 @@ func (p *targetProbe) observe(r result, h Health) time.Duration {
 	p.streak++
 	p.Silent, p.Responds = r.silent, r.responds
 	p.Certified, p.CertificateError = r.certified, r.certificateProblem
+	p.Accepts, p.HTTPStatus = r.visit.accepts, r.visit.status
+	p.Redirected, p.NeedsCertificate = r.visit.isRedirected, r.visit.needsCertificate
 	switch {
 	case good && p.Status != Up && (p.Status == Unknown || p.streak >= h.Healthy):
 		p.Status, p.Since = Up, time.Now()
