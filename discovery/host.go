@@ -36,10 +36,14 @@ type Host struct {
 	IsHeld bool
 	// Unready names a backend Service that has no ready Pod in this cluster. It is empty if all have one.
 	Unready string
+	// IsForwarded reports that isthmus.dev/import sends the requests of each unready backend to another cluster.
+	IsForwarded bool
 	// Priority is as in Failover. Weight is that of the whole cluster, and 0 drains it.
 	Priority, Weight uint32
 	// Check has the port 0 if there is nothing to connect to. Without a path, any HTTP status below 500 passes.
 	Check ServerCheck
+	// FollowsRedirect makes a check over plain HTTP follow a redirect to HTTPS, as visitors do.
+	FollowsRedirect bool
 	// ServerName is the name that visitors send to the ingress. It differs from Name if they come through a CNAME.
 	ServerName string
 	// Since is when the namespace first published the name in any cluster, in Unix seconds. The earliest namespace owns it.

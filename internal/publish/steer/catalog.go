@@ -157,6 +157,7 @@ func (c *catalog) targetsOf(zone *publish.Zone, export discovery.HostExport) (al
 	if t.Check == discovery.CheckHTTP || t.Check == discovery.CheckTLS {
 		t.ServerName = strings.Replace(export.ServerName, "*", wildcardLabel, 1)
 		t.Secure, t.Path = export.Check.Secure, export.Check.Path
+		t.FollowsRedirect = export.FollowsRedirect
 		t.AnyStatus = t.Path == "" // many sites have no page at /, or require a login
 	}
 	addresses := c.allowed(zone, export.Addresses)
