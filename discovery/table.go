@@ -1,5 +1,5 @@
 // Package discovery is the model that all parts of Isthmus share: clusters, services, gateways, and the
-// [Table] that holds them. It does no I/O, starts no goroutine, and imports no other part of Isthmus.
+// [Table] that holds them. It does no I/O, and starts no goroutine.
 //
 // A cluster's records enter as an [Update]. The DNS plugin, health checks and commands read them and can wait for
 // changes. Only a cluster itself writes its part, so nothing is merged: the newest version wins.
@@ -14,6 +14,8 @@ import (
 	"strings"
 	"sync"
 	"sync/atomic"
+
+	"github.com/isthmus-dns/isthmus/internal/sighting"
 
 	"github.com/puzpuzpuz/xsync/v3"
 )
@@ -34,6 +36,7 @@ type Table struct {
 	cache      cache
 	journal    journal
 	hosts      hostTable
+	sightings  atomic.Pointer[sighting.Reports] // written under mu
 	changed    Signal
 	loaded     atomic.Bool
 	complete   atomic.Bool
@@ -234,6 +237,7 @@ func (t *Table) Apply(cluster string, u Update, v Version) (joined []string) {
 	}
 	c.commit()
 	t.hosts.apply(cluster, &u)
+	t.applySightingsLocked(cluster, &u)
 	t.setClusterLocked(cluster, u.Cluster, v, c.packer.services)
 	return c.joined
 }
@@ -249,6 +253,7 @@ func (t *Table) Drop(cluster string) {
 	c.commit()
 	delete(t.packers, cluster)
 	t.hosts.apply(cluster, &Update{Whole: true})
+	t.applySightingsLocked(cluster, &Update{Whole: true})
 	t.editClustersLocked(true, func() {
 		t.states = slices.DeleteFunc(t.states, func(s ClusterState) bool { return s.Cluster.Name == cluster })
 	})
@@ -322,6 +327,8 @@ type Update struct {
 	// Hosts and RemovedHosts are like Services and Removed.
 	Hosts        []*Host
 	RemovedHosts []HostKey
+	// Sightings replaces the cluster's report, and an empty one removes it. Nil leaves it as it is.
+	Sightings sighting.Report
 	// Routed are those of Services whose local clients pass through the tunnel. A publisher never omits them.
 	Routed []Key
 }

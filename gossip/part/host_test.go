@@ -17,7 +17,8 @@ func hostItem(t testing.TB, namespace, name string, since int64) (part.Item, *di
 	h := &discovery.Host{
 		Namespace: namespace, Name: name, Object: "Ingress web", ServerName: "shop.example.org", Since: since, Priority: 1, Weight: 2, IsHeld: true, Unready: "web",
 		Addresses: []netip.Addr{netip.MustParseAddr("2001:db8::1")}, Inner: []netip.Addr{netip.MustParseAddr("10.0.0.1")}, Balancers: []string{"lb.example.net"},
-		Check: discovery.ServerCheck{Port: 443, Check: discovery.CheckHTTP, Secure: true, Path: "/healthz"},
+		Check:           discovery.ServerCheck{Port: 443, Check: discovery.CheckHTTP, Secure: true, Path: "/healthz"},
+		FollowsRedirect: true, IsForwarded: true,
 	}
 	value, err := part.EncodeHost(h)
 	require.NoError(t, err)

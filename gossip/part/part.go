@@ -142,8 +142,10 @@ func (p *Part) All() iter.Seq[Item] {
 // Services returns the number of services.
 func (p *Part) Services() int {
 	n := p.Items - p.hosts()
-	if _, ok := p.Get(ClusterKey); ok {
-		n--
+	for _, key := range []string{ClusterKey, SightingsKey} {
+		if _, ok := p.Get(key); ok {
+			n--
+		}
 	}
 	return n
 }

@@ -12,6 +12,7 @@ import (
 
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/internal/access"
+	"github.com/isthmus-dns/isthmus/internal/sighting"
 )
 
 // What is accepted of a cluster if no rule says otherwise.
@@ -188,6 +189,8 @@ func addRemoval(u *discovery.Update, key string) {
 		u.Removed = append(u.Removed, service)
 	} else if host, ok := ParseHostKey(key); ok {
 		u.RemovedHosts = append(u.RemovedHosts, host)
+	} else if key == SightingsKey {
+		u.Sightings = sighting.Report{}
 	}
 }
 
@@ -195,7 +198,7 @@ func addRemoval(u *discovery.Update, key string) {
 func (s *Selection) decode(it Item, u *discovery.Update, leftOut func(key string, why error)) (err error) {
 	key, isService := ParseServiceKey(it.Key)
 	hostKey, isHost := ParseHostKey(it.Key)
-	isKnownKind := isService || isHost || it.Key == ClusterKey
+	isKnownKind := isService || isHost || it.Key == ClusterKey || it.Key == SightingsKey
 	switch {
 	case len(it.Value) > MaxRecord && isKnownKind:
 		err = ErrTooLarge
@@ -205,6 +208,10 @@ func (s *Selection) decode(it Item, u *discovery.Update, leftOut func(key string
 		var host *discovery.Host
 		if host, err = decodeHost(hostKey, it.Value); err == nil {
 			u.Hosts = append(u.Hosts, host)
+		}
+	case it.Key == SightingsKey:
+		if u.Sightings, err = decodeSightings(it.Value); err != nil {
+			u.Sightings = nil
 		}
 	case it.Key == ClusterKey:
 		if u.Cluster, err = DecodeCluster(s.cluster, it.Value); err != nil {
@@ -301,6 +308,9 @@ func footprint(it Item) int {
 	size := len(it.Key) + len(it.Value)
 	if it.Key == ClusterKey {
 		return 12 * size // mostly gateways
+	}
+	if it.Key == SightingsKey {
+		return 20 * size // a sighting has at least 10 bytes in the record, and 200 in the table
 	}
 	if _, isHost := ParseHostKey(it.Key); isHost {
 		return 400 + 5*size // an address has 6 bytes in the record, and 24 in the table

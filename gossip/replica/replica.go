@@ -256,6 +256,12 @@ func (r *Replica) APIDownFor(cluster string) time.Duration {
 	return 0
 }
 
+// IsLeaderless reports whether a cluster's last heartbeat came from a watcher that no longer publishes changes.
+func (r *Replica) IsLeaderless(cluster string) bool {
+	h := r.store.Head(cluster)
+	return h != nil && h.Leaderless
+}
+
 // Retired reports whether a cluster was retired and has not come back.
 func (r *Replica) Retired(cluster string) bool { return r.store.Retired(cluster) }
 

@@ -1168,8 +1168,9 @@ type Sighting struct {
 	Check         uint32                 `protobuf:"varint,3,opt,name=check,proto3" json:"check,omitempty"` // discovery.Check
 	Reach         uint32                 `protobuf:"varint,4,opt,name=reach,proto3" json:"reach,omitempty"` // sighting.Reach
 	WasReached    bool                   `protobuf:"varint,5,opt,name=was_reached,json=wasReached,proto3" json:"was_reached,omitempty"`
-	Failing       []uint64               `protobuf:"fixed64,6,rep,packed,name=failing,proto3" json:"failing,omitempty"` // sighting.HostID
-	Partial       bool                   `protobuf:"varint,7,opt,name=partial,proto3" json:"partial,omitempty"`
+	Erring        []uint64               `protobuf:"fixed64,6,rep,packed,name=erring,proto3" json:"erring,omitempty"` // sighting.HostID
+	Failing       []uint64               `protobuf:"fixed64,7,rep,packed,name=failing,proto3" json:"failing,omitempty"`
+	Partial       bool                   `protobuf:"varint,8,opt,name=partial,proto3" json:"partial,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1237,6 +1238,13 @@ func (x *Sighting) GetWasReached() bool {
 		return x.WasReached
 	}
 	return false
+}
+
+func (x *Sighting) GetErring() []uint64 {
+	if x != nil {
+		return x.Erring
+	}
+	return nil
 }
 
 func (x *Sighting) GetFailing() []uint64 {
@@ -5019,16 +5027,17 @@ const file_wire_proto_rawDesc = "" +
 	"\bclusters\x18\x01 \x03(\v2!.isthmus.wire.v1.ClusterSightingsR\bclusters\"e\n" +
 	"\x10ClusterSightings\x12\x18\n" +
 	"\acluster\x18\x01 \x01(\tR\acluster\x127\n" +
-	"\tsightings\x18\x02 \x03(\v2\x19.isthmus.wire.v1.SightingR\tsightings\"\xb3\x01\n" +
+	"\tsightings\x18\x02 \x03(\v2\x19.isthmus.wire.v1.SightingR\tsightings\"\xcb\x01\n" +
 	"\bSighting\x12\x12\n" +
 	"\x04addr\x18\x01 \x01(\fR\x04addr\x12\x12\n" +
 	"\x04port\x18\x02 \x01(\rR\x04port\x12\x14\n" +
 	"\x05check\x18\x03 \x01(\rR\x05check\x12\x14\n" +
 	"\x05reach\x18\x04 \x01(\rR\x05reach\x12\x1f\n" +
 	"\vwas_reached\x18\x05 \x01(\bR\n" +
-	"wasReached\x12\x18\n" +
-	"\afailing\x18\x06 \x03(\x06R\afailing\x12\x18\n" +
-	"\apartial\x18\a \x01(\bR\apartial\"c\n" +
+	"wasReached\x12\x16\n" +
+	"\x06erring\x18\x06 \x03(\x06R\x06erring\x12\x18\n" +
+	"\afailing\x18\a \x03(\x06R\afailing\x12\x18\n" +
+	"\apartial\x18\b \x01(\bR\apartial\"c\n" +
 	"\vServerCheck\x12\x12\n" +
 	"\x04port\x18\x01 \x01(\rR\x04port\x12\x14\n" +
 	"\x05check\x18\x02 \x01(\rR\x05check\x12\x16\n" +

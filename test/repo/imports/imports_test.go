@@ -82,7 +82,7 @@ var layers = []string{
 		"internal/publish internal/installation internal/rulecheck",
 	"internal/serving",
 	"internal/route internal/routed internal/httprule discovery/locality",
-	"discovery internal/ledger",
+	"discovery internal/ledger internal/sighting",
 	"internal/access internal/backoff internal/dial internal/finding internal/httpserver internal/state internal/lifecycle internal/wake internal/pods " +
 		"internal/ipfamily internal/nodeprobe internal/outlier discovery/atomicfile discovery/lognews discovery/suggest gossip/limit",
 }

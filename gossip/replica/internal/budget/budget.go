@@ -96,7 +96,7 @@ type Record struct {
 	Namespace string
 	Usage     Usage
 	Since     int64 // Unix seconds; 0 if unknown
-	// IsVital marks the cluster's own record and routed Services, whose local clients depend on theirs.
+	// IsVital marks the cluster's own record, its sightings, and routed Services, whose local clients depend on theirs.
 	IsVital     bool
 	IsPublished bool
 

@@ -66,8 +66,10 @@ var (
 // countHosts returns the number of hosts in a part that this version has published.
 func countHosts(p *part.Part) int {
 	n := p.Items - p.Services()
-	if _, ok := p.Get(part.ClusterKey); ok {
-		n--
+	for _, key := range []string{part.ClusterKey, part.SightingsKey} {
+		if _, ok := p.Get(key); ok {
+			n--
+		}
 	}
 	return n
 }

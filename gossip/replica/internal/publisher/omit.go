@@ -108,9 +108,10 @@ func (p *Publisher) makePlanLocked(have *part.Part) plan {
 		if !isDesired {
 			r = standingOf(key, was)
 		}
+		isVital := key == part.ClusterKey || key == part.SightingsKey || r.routed
 		all = append(all, budget.Record{
 			Key: key, Namespace: namespaceOf(key), Usage: budget.Of(part.Item{Key: key, Value: value}),
-			Since: r.since, IsVital: key == part.ClusterKey || r.routed, IsPublished: published,
+			Since: r.since, IsVital: isVital, IsPublished: published,
 		})
 	}
 

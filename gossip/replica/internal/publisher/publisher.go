@@ -25,6 +25,7 @@ import (
 	"github.com/isthmus-dns/isthmus/gossip/replica/wire"
 	"github.com/isthmus-dns/isthmus/internal/backoff"
 	"github.com/isthmus-dns/isthmus/internal/finding"
+	"github.com/isthmus-dns/isthmus/internal/sighting"
 	"github.com/isthmus-dns/isthmus/internal/wake"
 )
 
@@ -115,7 +116,10 @@ func (p *Publisher) Update(u discovery.Update) {
 		value, err := part.EncodeCluster(u.Cluster)
 		p.setLocked(part.ClusterKey, record{value: value, live: !u.Cluster.Drained}, cmp.Or(u.Cluster.Validate(), err))
 	}
-	keep := map[string]bool{part.ClusterKey: true}
+	if u.Sightings != nil {
+		p.setSightingsLocked(u.Sightings)
+	}
+	keep := map[string]bool{part.ClusterKey: true, part.SightingsKey: true} // the sightings do not come from the source
 	routed := map[discovery.Key]bool{}
 	for _, key := range u.Routed {
 		routed[key] = true
@@ -150,6 +154,15 @@ func (p *Publisher) Update(u discovery.Update) {
 		}
 	}
 	wake.Notify(p.wake)
+}
+
+func (p *Publisher) setSightingsLocked(report sighting.Report) {
+	if len(report) == 0 {
+		p.removeLocked(part.SightingsKey)
+		return
+	}
+	value, err := part.EncodeSightings(report)
+	p.setLocked(part.SightingsKey, record{value: value}, cmp.Or(report.Validate(), err))
 }
 
 func (p *Publisher) setLocked(key string, r record, err error) {

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"log/slog"
 	"math"
+	"net/netip"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -25,6 +26,7 @@ import (
 	"github.com/isthmus-dns/isthmus/gossip/replica/wire"
 	"github.com/isthmus-dns/isthmus/gossip/trust"
 	"github.com/isthmus-dns/isthmus/internal/finding"
+	"github.com/isthmus-dns/isthmus/internal/sighting"
 	"github.com/isthmus-dns/isthmus/test/lib/parttest"
 )
 
@@ -356,5 +358,24 @@ func TestHideEndpoints(t *testing.T) {
 		require.Equal(t, 1, l.ready("user"))
 		l.HideEndpoints(nil)
 		check(1, 2)
+	})
+}
+
+func TestSightingsDoNotDependOnTheSource(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		l := newLeader(t, parttest.Service("web", 1))
+		l.lead()
+		report := sighting.Report{{Cluster: "west", Address: netip.MustParseAddrPort("192.0.2.1:80")}: {Reach: sighting.Reached}}
+
+		l.Update(discovery.Update{Sightings: report})
+		l.Update(parttest.Whole("east", parttest.Service("web", 1)))
+		parttest.Pass(minPublishInterval)
+		require.Equal(t, &sighting.Reports{"east": report}, l.table.Sightings())
+		_, published := l.config.Store.Get("east")
+		require.Zero(t, countHosts(published))
+
+		l.Update(discovery.Update{Sightings: sighting.Report{}})
+		parttest.Pass(minPublishInterval)
+		require.Empty(t, *l.table.Sightings())
 	})
 }

@@ -1,0 +1,109 @@
+// Package sighting is the model of what one cluster's health checks see of the ingresses that publish hosts.
+//
+// A cluster often reaches its own load balancer by another path than visitors do: kube-proxy sends a Pod's connection straight to the
+// ingress (KEP-1860). So each watcher makes a Report from its checks, which travels in its cluster's part, and name servers combine
+// the reports with their own checks. The package knows neither how checks run nor how clusters are ranked.
+package sighting
+
+import (
+	"cmp"
+	"crypto/sha256"
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"net/netip"
+	"slices"
+	"strings"
+	"time"
+)
+
+// The limits of a Report. With them, it fits the 16 KiB that every release accepts of an item.
+const (
+	MaxClusters  = 32
+	MaxSightings = 256
+	MaxHosts     = 256 // in all its lists
+)
+
+// FreshFor is how long a report counts after its cluster's last heartbeat, which comes every 10 s.
+const FreshFor = 15 * time.Second
+
+// Key is an address and port of a cluster's ingress, with the kind of check. A load balancer may accept connections for a dead
+// ingress, so a TCP check says nothing about one by HTTP.
+type Key struct {
+	Cluster string
+	Address netip.AddrPort
+	Check   uint8 // a discovery.Check
+}
+
+// Compare orders keys by cluster first.
+func (k Key) Compare(o Key) int {
+	return cmp.Or(strings.Compare(k.Cluster, o.Cluster), k.Address.Compare(o.Address), cmp.Compare(k.Check, o.Check))
+}
+
+// Reach says whether an observer gets through to an ingress. The values are on the wire.
+type Reach uint8
+
+// The reaches.
+const (
+	Unknown   Reach = iota // no check has a verdict
+	Reached                // the check of some host passes, or is refused with a 4xx status
+	Unreached              // none does
+)
+
+// HostID stands for a host's name. It is long enough that no tenant can find a name with the ID of another's.
+type HostID uint64
+
+// IDOf returns the ID of a name.
+func IDOf(name string) HostID {
+	sum := sha256.Sum256([]byte(name))
+	return HostID(binary.BigEndian.Uint64(sum[:]))
+}
+
+// Sighting is what an observer sees at one key.
+type Sighting struct {
+	Reach Reach
+	// WasReached reports that Reach has been Reached at some time. Without it, the ingress may just not admit the observer.
+	WasReached bool
+	// Erring are the hosts that reply 5xx. Failing are the others that are down although the ingress is reached.
+	Erring, Failing []HostID
+	// IsPartial reports that the lists are cut short.
+	IsPartial bool
+}
+
+// Report is what one cluster sees, including its own ingresses. It is immutable.
+type Report map[Key]Sighting
+
+// Equal reports whether two reports say the same.
+func (r Report) Equal(o Report) bool {
+	if len(r) != len(o) {
+		return false
+	}
+	for key, x := range r {
+		y, has := o[key]
+		hasSameState := has && x.Reach == y.Reach && x.WasReached == y.WasReached && x.IsPartial == y.IsPartial
+		if !hasSameState || !slices.Equal(x.Erring, y.Erring) || !slices.Equal(x.Failing, y.Failing) {
+			return false
+		}
+	}
+	return true
+}
+
+// Validate checks the bounds of a report.
+func (r Report) Validate() error {
+	clusters, hosts := map[string]bool{}, 0
+	for key, s := range r {
+		if !key.Address.IsValid() {
+			return errors.New("sightings: an address is invalid")
+		}
+		clusters[key.Cluster] = true
+		hosts += len(s.Erring) + len(s.Failing)
+	}
+
+	if len(clusters) > MaxClusters || len(r) > MaxSightings || hosts > MaxHosts {
+		return fmt.Errorf("sightings: more than %d clusters, %d addresses or %d hosts", MaxClusters, MaxSightings, MaxHosts)
+	}
+	return nil
+}
+
+// Reports are those of all clusters, by observer.
+type Reports map[string]Report
