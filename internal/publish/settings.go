@@ -22,6 +22,8 @@ type Settings struct {
 	Missing []string `json:"missing,omitempty"`
 	// Silent are the clusters without a recent heartbeat. A name server that has just started, or has no watcher, could not tell.
 	Silent []string `json:"silent,omitempty"`
+	// Observers are the remote clusters whose sightings are fresh.
+	Observers []string `json:"observers,omitempty"`
 
 	static map[string]bool // the names with a static A, AAAA or CNAME record
 }

@@ -41,6 +41,9 @@ const (
 	NoHeartbeat Obstacle = "noHeartbeat" // and no valid certificate shows that it still has its address
 	NoAddress   Obstacle = "noAddress"   // that visitors may get
 	NoIPv4      Obstacle = "noIPv4"      // while another cluster has such an address
+	Forwarded   Obstacle = "forwarded"   // a backend has no ready Pod, and an import carries its requests to another cluster
+	Released    Obstacle = "released"    // its object has lost the address, and no valid certificate shows that it still has it
+	CutOff      Obstacle = "cutOff"      // the checks pass in the cluster, but not from outside
 )
 
 // Rank orders the backends of connections and requests alike: the lowest is tried first.
@@ -109,6 +112,12 @@ var wording = map[Obstacle]struct{ text, remedy string }{
 	NoHeartbeat: {"it sends no heartbeat, so its address may have a new owner", "restore its watchers, or retire the cluster"},
 	NoAddress:   {"it has no address that visitors may get", "read the Events of the object there"},
 	NoIPv4:      {"it has no IPv4 address, which most visitors need", "give its load balancer one, or publish only IPv6 addresses in all clusters"},
+	Forwarded:   {"it has no ready Pod, and forwards its visitors to another cluster", "check their Pods there with `kubectl get pods`"},
+	Released:    {"its address has left the object's status, and may have a new owner", "restore its load balancer, or remove the object"},
+	CutOff: {
+		"its ingress works inside the cluster, but not from outside",
+		"check its load balancer, and that firewalls admit the other clusters",
+	},
 	NotExported: {
 		"it exports no such service to this cluster",
 		"annotate the Service there with isthmus.dev/export=true, and check that its isthmus.dev/clients includes this cluster",

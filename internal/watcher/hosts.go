@@ -2,6 +2,7 @@ package watcher
 
 import (
 	"context"
+	"maps"
 	"slices"
 	"sync"
 	"time"
@@ -10,13 +11,16 @@ import (
 	"github.com/isthmus-dns/isthmus/discovery/locality"
 	"github.com/isthmus-dns/isthmus/internal/publish"
 	"github.com/isthmus-dns/isthmus/internal/publish/steer"
+	"github.com/isthmus-dns/isthmus/internal/sighting"
 	"github.com/isthmus-dns/isthmus/internal/wake"
 )
 
-// initHosts makes the watcher's own decision for published hosts, which `status` shows. Name servers make theirs.
+// initHosts makes the watcher's own decision for published hosts, which `status` shows. Name servers make theirs. What its
+// checks see is published for the name servers of the other clusters.
 func (w *Watcher) initHosts() error {
 	w.hosts = steer.New(steer.Config{
 		Table: w.table, Viewer: w.replica.View, IsStale: func() bool { return false }, Logger: w.log,
+		Report: func(r sighting.Report) { w.publisher.Update(discovery.Update{Sightings: r}) },
 	})
 	w.view.change(func(v *discovery.Viewer) { v.Publish = w.publishSettings(nil) })
 	return nil
@@ -30,8 +34,34 @@ func (w *Watcher) publishSettings(missing []string) string {
 	s := publish.Settings{
 		Config: c.Publish, Health: publish.Health(c.Health), AllowLoopback: w.options.AllowLoopback,
 		Missing: missing, Silent: silentClusters(*w.table.Records(), c.Cluster, w.replica.Heard),
+		Observers: w.freshObservers(),
 	}
 	return s.Encode()
+}
+
+// freshObservers returns the remote clusters whose last sightings still hold, because a change would have arrived.
+func (w *Watcher) freshObservers() (fresh []string) {
+	reports := *w.table.Sightings()
+	if len(reports) == 0 {
+		return nil
+	}
+
+	behind := w.replica.Behind()
+	for _, cluster := range slices.Sorted(maps.Keys(reports)) {
+		at, wasHeard := w.replica.Heard(cluster)
+		isRecent := wasHeard && time.Since(at) < sighting.FreshFor-readEvery
+		isCurrent := isRecent && behind[cluster] == "" && !w.replica.IsLeaderless(cluster)
+		if isCurrent && cluster != w.config.Cluster {
+			fresh = append(fresh, cluster)
+		}
+	}
+	return fresh
+}
+
+// beginTerm takes over what the last leader has published and this watcher may not know.
+func (w *Watcher) beginTerm() {
+	w.source.Inherit()
+	w.hosts.Inherit((*w.table.Sightings())[w.config.Cluster])
 }
 
 // silentClusters returns the remote clusters without a recent heartbeat. One that was never heard comes from the archive.

@@ -277,7 +277,7 @@ func (w *Watcher) initSource() (err error) {
 	}
 	w.replica.RememberIn(w.source)
 	w.publisher.ConfirmWith(w.source)
-	w.publisher.BeginWith(w.source.Inherit)
+	w.publisher.BeginWith(w.beginTerm)
 	w.publisher.ReportOmissionsTo(w.source.SetOmitted)
 	w.publisher.ReportOutagesOf(w.apiDownFor)
 	return nil

@@ -454,10 +454,10 @@ func TestCommonFault(t *testing.T) {
 				inject(w)
 				require.Zero(t, movedDuring(detection+2*time.Second))
 
-				// An eighth of the standbys pass twice before their primary has passed once. Half of them pass first.
+				// Half of the standbys pass first.
 				w.listen(west, ingress{})
 				w.listen(east, ingress{})
-				require.Less(t, movedDuring(detection), hosts/4)
+				require.Zero(t, movedDuring(2*detection))
 			})
 		})
 	}
@@ -504,4 +504,64 @@ func TestStandbyInDoubt(t *testing.T) {
 			require.Equal(t, []string{west, east}, w.watch(detection))
 		})
 	})
+}
+
+func TestHeldAddressMayHaveANewOwner(t *testing.T) {
+	held := func(h *discovery.Host) { h.IsHeld = true }
+	for name, want := range map[string]string{shop: west, "stranger.example.org": east} {
+		inWorld(t, func(w *world) {
+			w.listen(west, ingress{certificate: w.certificate(name, true)})
+			w.listen(east, ingress{certificate: w.certificate(shop, true)})
+			w.publishShop(withTLS)
+
+			w.publish("west", host(shop, 0, west), withTLS, held)
+			require.Equal(t, []string{west}, w.watch(59*time.Second), "its controller may be restarting")
+			w.wait(2 * time.Second)
+			w.requireA(shop, want, name)
+
+			w.kill(east)
+			w.wait(detection)
+			w.requireA(shop, west, "it is the last resort")
+		})
+	}
+}
+
+func TestAddressIsHeldWhenNameServerStarts(t *testing.T) {
+	inWorld(t, func(w *world) {
+		w.publish("west", host(shop, 0, west), func(h *discovery.Host) { h.IsHeld = true })
+		w.publish("east", host(shop, 1, east))
+		w.wait(6 * time.Second)
+		w.requireA(shop, east)
+		require.Equal(t, serving.Released, w.verdict().Backends[1].Obstacle)
+	})
+}
+
+func TestConditionAgreesWithCanServe(t *testing.T) {
+	forwarded := func(h *discovery.Host) { h.Unready, h.IsForwarded = "web", true }
+	for name, test := range map[string]struct {
+		fault func(*world)
+		want  steer.Condition
+	}{
+		"silent":    {func(w *world) { w.silence("west") }, steer.Unavailable},
+		"unready":   {func(w *world) { w.publish("west", host(shop, 0, west), unready) }, steer.Unavailable},
+		"forwarded": {func(w *world) { w.publish("west", host(shop, 0, west), forwarded) }, steer.FailedOver},
+		"forwarded in vain": {
+			func(w *world) {
+				w.publish("west", host(shop, 0, west), forwarded)
+				w.listen(west, replies(http.StatusBadGateway))
+			}, steer.Unavailable,
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			inWorld(t, func(w *world) {
+				w.publish("west", host(shop, 0, west))
+				test.fault(w)
+				w.wait(time.Minute)
+
+				w.requireA(shop, west)
+				require.Equal(t, test.want, w.verdict().Condition())
+				require.Equal(t, test.want != steer.Unavailable, w.verdict().Backends[0].CanServe())
+			})
+		})
+	}
 }

@@ -1,8 +1,8 @@
 package steer
 
 import (
-	"cmp"
 	"fmt"
+	"net/netip"
 	"slices"
 	"time"
 
@@ -14,28 +14,42 @@ import (
 
 // rank orders the clusters of a host before priority does. Only the lowest gets visitors. It is a sum, so that among clusters which
 // fail alike, the choice is the same as among healthy ones.
-type rank uint8
+type rank uint16
 
 const (
 	rankRecovering rank = 1 << iota // or not checked yet
 	rankDrained
-	rankNoIPv4  // while another cluster has it: most visitors would get no address
-	rankSilent  // without a valid certificate: its address may have a new owner
-	rankUnready // but it passes its check, as it does with isthmus.dev/import
-	rankFailing // but it responds
+	rankNoIPv4    // while another cluster has it: most visitors would get no address
+	rankForwarded // it has no ready Pod, but passes its check through isthmus.dev/import
+	// From here on, a cluster is not expected to serve.
+	rankSilent    // or its address has left the status. Without a valid certificate, the address may have a new owner
+	rankUnready   // but it passes its check
+	rankCutOff    // it works inside its cluster
+	rankFailing   // but it responds
+	rankAccepting // connections, but does not respond
 	rankUnreachable
 	rankNever // it has no address to answer with
+
+	ranksOfChecks = rankCutOff | rankFailing | rankAccepting | rankUnreachable
 )
+
+// holdTime is how long an address that has left its object's status is trusted. Controllers clear it while they restart.
+const holdTime = time.Minute
 
 // round is one decision for all hosts.
 type round struct {
-	*catalog
-	inputs
-	before        *State // nil for the first
-	now, settleBy time.Time
-	places        *Places
-	plans         map[string][]*locality.Plan // by the clusters that are left to choose from
-	deadline      time.Time                   // the first timer that runs
+	*evidence
+	isStale, isWhole bool
+	before           *State // nil for the first
+	now, settleBy    time.Time
+	steadyAfter      time.Duration // see Backend.isSteady
+	wasBlind         map[blindCheck]bool
+
+	places   *Places
+	plans    map[string][]*locality.Plan // by the clusters that are left to choose from
+	blind    map[blindCheck]bool
+	reporter *reporter // nil in a name server
+	deadline time.Time // the first timer that runs
 }
 
 func (r *round) decide() *State {
@@ -69,13 +83,16 @@ func (r *round) wakeAt(at time.Time) {
 }
 
 func (r *round) decideHost(e *entry, was *Verdict) *Verdict {
-	v := &Verdict{Zone: e.zone, Backends: make([]Backend, len(e.exports))}
+	v := &Verdict{Zone: e.zone, Backends: make([]Backend, len(e.exports)), entry: e, evidence: r.evidence}
 	mayWait := r.now.Before(r.settleBy) && (was == nil || was.IsUndecided)
 	for i, export := range e.exports {
-		h := r.assess(e.zone, export)
-		v.Backends[i] = r.judge(export, &h, was.backend(export.Cluster))
+		b := &v.Backends[i]
+		b.HostExport = export
+		h := r.assess(e, b)
+		r.judge(b, &h, was.backend(export.Cluster))
 		v.IsUndecided = v.IsUndecided || mayWait && h.isUntried
 	}
+
 	anyHasIPv4 := slices.ContainsFunc(v.Backends, func(b Backend) bool { return len(b.V4) > 0 })
 	for i := range v.Backends {
 		b := &v.Backends[i]
@@ -98,47 +115,40 @@ func (r *round) decideHost(e *entry, was *Verdict) *Verdict {
 	return v
 }
 
-// selectBackends returns those that get visitors. A cluster that is down keeps them while it, or the alternative, is in doubt. The checks
-// of two clusters run at different times, so a fault that both share would otherwise move visitors to the one that is checked later,
-// and its end to the one that is checked sooner.
-func selectBackends(all []Backend) []*Backend {
-	kept := bestOf(all, (*Backend).rankIfUnmoved)
-	if slices.ContainsFunc(kept, func(b *Backend) bool { return b.wasSelected && b.Status == probe.Down }) {
-		return kept
+// assess returns the health of a host in one cluster, and describes it in b.
+func (r *round) assess(e *entry, b *Backend) health {
+	found := r.sample(e.zone, b.HostExport)
+	isPublishedHere := slices.ContainsFunc(e.exports, func(x discovery.HostExport) bool { return x.Cluster == r.local })
+	if r.reporter != nil && isPublishedHere && len(e.exports) > 1 {
+		r.reporter.add(b.HostExport, found.all)
 	}
-	return bestOf(all, func(b *Backend) rank { return b.rank })
-}
 
-// bestOf returns the backends with the lowest rank, and among those with the best priority.
-func bestOf(all []Backend, rankOf func(*Backend) rank) (best []*Backend) {
-	compare := func(x, y *Backend) int {
-		return cmp.Or(cmp.Compare(rankOf(x), rankOf(y)), cmp.Compare(x.Priority, y.Priority))
+	own := healthOf(found)
+	b.isInDoubt, b.isDownHere = own.isInDoubt(), own.status == probe.Down
+	r.correct(e, b, found.all)
+	h := healthOf(found)
+
+	b.V4, b.V6 = h.choose(found.all, netip.Addr.Is4), h.choose(found.all, netip.Addr.Is6)
+	b.Status, b.Problem, b.SharesCheck = h.status, h.problem, found.isShared
+	b.IsCertified, b.CertificateProblem = h.isCertified, h.certificateProblem
+	b.HTTPStatus, b.NeedsCertificate, b.IsRedirected = h.best.HTTPStatus, h.best.NeedsCertificate, h.best.Redirected
+	b.IsBlind = b.isDownHere && h.status != probe.Down
+	if h.status != probe.Down {
+		b.Dead = addressesOf(keep(found.all, (*sample).isDown))
 	}
-	for i := range all {
-		switch b := &all[i]; {
-		case b.rank >= rankNever:
-		case len(best) == 0 || compare(b, best[0]) < 0:
-			best = append(best[:0], b)
-		case compare(b, best[0]) == 0:
-			best = append(best, b)
-		}
-	}
-	return best
+	return h
 }
 
 // judge ranks one cluster. was is its last result, or nil.
-func (r *round) judge(export discovery.HostExport, h *health, was *Backend) Backend {
-	b := Backend{
-		HostExport: export, V4: h.v4, V6: h.v6, Status: h.status, Problem: h.problem,
-		CertificateProblem: h.certificateProblem, IsCertified: h.isCertified, SharesCheck: h.isShared,
-		isInDoubt: h.hasJustFailed != (h.status == probe.Down), wasSelected: was != nil && was.IsSelected,
-	}
+func (r *round) judge(b *Backend, h *health, was *Backend) {
 	raise := func(by rank, why serving.Obstacle) {
 		b.rank += by
 		b.Obstacle = why
 	}
-	isFailed := h.status == probe.Down || export.Unready != ""
-	r.trackRecovery(&b, was, isFailed)
+	b.wasSelected = was != nil && was.IsSelected
+
+	isFailed := h.status == probe.Down || b.Unready != ""
+	r.trackRecovery(b, was, isFailed)
 	switch {
 	case isFailed:
 	case b.hasFailed:
@@ -146,37 +156,76 @@ func (r *round) judge(export discovery.HostExport, h *health, was *Backend) Back
 	case h.isPending && !b.wasSelected: // a changed address or check does not move the visitors
 		raise(rankRecovering, serving.Unchecked)
 	}
-	if cluster := discovery.FindCluster(*r.clusters, export.Cluster); export.Weight == 0 || cluster != nil && cluster.Drained {
+	if cluster := discovery.FindCluster(*r.clusters, b.Cluster); b.Weight == 0 || cluster != nil && cluster.Drained {
 		raise(rankDrained, serving.Drained)
 	}
-	if slices.Contains(r.settings.Silent, export.Cluster) && !h.isCertified {
+
+	isForwarded := b.Unready != "" && b.IsForwarded && h.status == probe.Up
+	if isForwarded {
+		raise(rankForwarded, serving.Forwarded)
+	}
+	switch isReleased := r.trackHold(b, was); {
+	case h.isCertified:
+	case slices.Contains(r.settings.Silent, b.Cluster):
 		raise(rankSilent, serving.NoHeartbeat)
+	case isReleased:
+		raise(rankSilent, serving.Released)
 	}
-	switch {
-	case h.status == probe.Down && h.responds:
-		raise(rankFailing, serving.Failing)
-	case h.status == probe.Down:
-		raise(rankUnreachable, serving.Unreachable)
+	if h.status == probe.Down {
+		raise(h.failure, obstacleOf(h.failure))
 	}
-	if export.Unready != "" {
+	if b.Unready != "" && !isForwarded {
 		raise(rankUnready, serving.Unready)
 	}
-	if len(b.V4)+len(b.V6) == 0 || export.IsHeld && h.status == probe.Down {
+	if len(b.V4)+len(b.V6) == 0 || b.IsHeld && h.status == probe.Down {
 		b.rank, b.Obstacle = rankNever, serving.NoAddress
 	}
-	return b
+
+	r.trackChange(b, was)
 }
 
-// rankIfUnmoved resolves a doubt about a backend's check so that it neither loses nor gains visitors.
-func (b *Backend) rankIfUnmoved() rank {
-	withoutCheck := b.rank &^ (rankFailing | rankUnreachable)
+func obstacleOf(failure rank) serving.Obstacle {
+	switch failure {
+	case rankCutOff:
+		return serving.CutOff
+	case rankFailing:
+		return serving.Failing
+	}
+	return serving.Unreachable
+}
+
+// trackHold reports whether a record has held its addresses for holdTime. One that is held when it is first seen may have been for days.
+func (r *round) trackHold(b, was *Backend) (isReleased bool) {
 	switch {
-	case !b.isInDoubt:
-		return b.rank
-	case b.wasSelected:
-		return withoutCheck
+	case !b.IsHeld:
+		return false
+	case was == nil:
+	case was.IsHeld:
+		b.heldUntil = was.heldUntil
 	default:
-		return withoutCheck | rankUnreachable
+		b.heldUntil = r.now.Add(holdTime)
+	}
+
+	if r.now.Before(b.heldUntil) {
+		r.wakeAt(b.heldUntil)
+		return false
+	}
+	return true
+}
+
+// trackChange finds out whether a backend's health is steady.
+func (r *round) trackChange(b, was *Backend) {
+	if was != nil {
+		b.steadyAt = was.steadyAt
+		if b.isDownHere != was.isDownHere || b.rank&ranksOfChecks != was.rank&ranksOfChecks {
+			b.steadyAt = r.now.Add(r.steadyAfter)
+		}
+		b.hasOtherChange = b.rank&^(ranksOfChecks|rankRecovering) > was.rank&^(ranksOfChecks|rankRecovering)
+	}
+
+	b.isSteady = !b.isInDoubt && !r.now.Before(b.steadyAt)
+	if r.now.Before(b.steadyAt) {
+		r.wakeAt(b.steadyAt)
 	}
 }
 

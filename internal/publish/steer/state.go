@@ -53,6 +53,8 @@ type Verdict struct {
 	// IsUndecided reports that a process which has just started awaits the first checks.
 	IsUndecided bool
 
+	entry    *entry
+	evidence *evidence
 	selected []*Backend
 	plans    []*locality.Plan // over selected, for each Place; nil if there is no choice
 }
@@ -72,13 +74,27 @@ type Backend struct {
 	// IsCertified reports a valid certificate for the host. CertificateProblem is empty without a TLS handshake, too.
 	IsCertified        bool
 	CertificateProblem string
+	// HTTPStatus, NeedsCertificate and IsRedirected describe the last check of its best address, as in probe.State.
+	HTTPStatus                     int
+	NeedsCertificate, IsRedirected bool
+	// IsBlind reports that this process's check fails, although other clusters are served, or were when they last reported.
+	IsBlind bool
+	// Dead are the addresses that are down although the cluster is not. Unadmitted are the local ones that no observer has ever reached.
+	Dead, Unadmitted []netip.Addr
 	// RecoversAt is when it gets visitors back if it stays healthy.
 	RecoversAt time.Time
 
 	rank        rank
 	hasFailed   bool // and has not recovered
-	isInDoubt   bool // its last check contradicts Status
 	wasSelected bool // by the previous decision
+	heldUntil   time.Time
+
+	isDownHere bool // by this process's own checks
+	isInDoubt  bool // the last of those contradicts that
+	// isSteady reports that its health is not in doubt, and has not changed for so long that every other cluster has been checked since.
+	isSteady       bool
+	steadyAt       time.Time
+	hasOtherChange bool // this decision has found a new obstacle that is no check
 }
 
 // CanServe reports whether the backend's visitors are expected to be served.
@@ -102,8 +118,10 @@ func (v *Verdict) Condition() Condition {
 	switch {
 	case v.IsUndecided:
 		return OK
-	case len(v.selected) == 0 || v.selected[0].rank >= rankUnready:
+	case !slices.ContainsFunc(v.selected, (*Backend).CanServe):
 		return Unavailable
+	case v.selected[0].rank&rankForwarded != 0:
+		return FailedOver
 	}
 	for _, b := range v.Backends {
 		isFaulty := b.rank&rankDrained == 0 && b.Obstacle != serving.Unchecked

@@ -1,10 +1,12 @@
 // Package steer decides which clusters get the visitors of each published host.
 //
 //	discovery.Table ─▶ catalog: the admitted records, and what to check ─▶ probe.Prober
-//	                      └────────────▶ judge: an obstacle for each cluster ◀──┘
-//	                                        └─▶ locality.Decide: priority, locality, weight ─▶ State
+//	       │                                     sample: each address ◀──────────┘ ──▶ reporter ─▶ remote clusters
+//	       └─▶ the reports of remote clusters ─▶ correct ─▶ judge: an obstacle for each cluster
+//	                                                          └─▶ locality.Decide: priority, locality, weight ─▶ State
 //
-// Each name server runs its own checks, so it needs no watcher to notice a failure. Watchers run them too, for `isthmus status`.
+// Each name server runs its own checks, so it needs no watcher to notice a failure. Watchers run them too, for `isthmus status` and
+// for their reports.
 // The package knows neither DNS messages nor Kubernetes.
 package steer
 
@@ -21,6 +23,7 @@ import (
 	"github.com/isthmus-dns/isthmus/discovery/probe"
 	"github.com/isthmus-dns/isthmus/internal/backoff"
 	"github.com/isthmus-dns/isthmus/internal/publish"
+	"github.com/isthmus-dns/isthmus/internal/sighting"
 )
 
 const (
@@ -29,6 +32,8 @@ const (
 	RecoveryTime = time.Minute
 	// settleTime bounds the wait of a new process for its first checks. They begin within 5 s and take up to 2 s by default.
 	settleTime = 10 * time.Second
+	// reportDelay is how long a verdict may take from one cluster's watcher to another's name server.
+	reportDelay = 2 * time.Second
 	// pause separates two decisions. One for 10,000 hosts takes about 30 ms.
 	pause = 100 * time.Millisecond
 	// tick is how often inputs without a signal are read: the settings and the timers.
@@ -42,6 +47,8 @@ type Config struct {
 	// IsStale reports that no watcher updates the table.
 	IsStale func() bool
 	Logger  *slog.Logger
+	// Report gets what the checks see whenever that changes. It is nil in a name server.
+	Report func(sighting.Report)
 	// Dial, Resolve and Roots are as in probe.Config.
 	Dial    probe.DialFunc
 	Resolve probe.ResolveFunc
@@ -54,12 +61,16 @@ type Steerer struct {
 	prober *probe.Prober
 	fit    atomic.Pointer[func(netip.Addr) bool]
 	state  atomic.Pointer[State]
+	// inherited is the last report of an earlier leader.
+	inherited atomic.Pointer[sighting.Report]
 
 	// The rest belongs to Run.
 	settingsText string
 	settings     *publish.Settings
 	catalog      *catalog
 	last         inputs
+	report       sighting.Report
+	blind        map[blindCheck]bool
 	startedAt    time.Time // of the first decision
 	nextDeadline time.Time // when a timer changes the decision; zero without one
 }
@@ -67,12 +78,15 @@ type Steerer struct {
 // inputs are what a decision depends on, beside the catalog and the time.
 type inputs struct {
 	checks           *probe.Snapshot
+	sightings        *sighting.Reports
+	inherited        *sighting.Report
 	isStale, isWhole bool
 }
 
 // New returns a Steerer that has no State yet. It starts nothing.
 func New(c Config) *Steerer {
 	s := &Steerer{config: c, settings: &publish.Settings{}}
+	s.inherited.Store(&sighting.Report{})
 	s.prober, _ = probe.New(probe.Config{ // only health settings and metrics can fail
 		Purpose: "host", Dial: c.Dial, Resolve: c.Resolve, Roots: c.Roots, Logger: c.Logger, IgnoreRTT: true,
 		Fit: func() func(netip.Addr) bool {
@@ -87,6 +101,10 @@ func New(c Config) *Steerer {
 
 // State returns the current decision, or nil until there is a table. It does not wait.
 func (s *Steerer) State() *State { return s.state.Load() }
+
+// Inherit takes over which addresses the local cluster has reached before. Without that, a restart during an outage would turn
+// it into an ingress that has never admitted this cluster.
+func (s *Steerer) Inherit(report sighting.Report) { s.inherited.Store(&report) }
 
 // Run checks and decides until ctx ends. Call it once.
 func (s *Steerer) Run(ctx context.Context) error {
@@ -127,17 +145,44 @@ func (s *Steerer) update(checks *probe.Snapshot) {
 		s.fit.Store(new(from.dialFilter()))
 		s.prober.SetTargets(s.catalog.targets)
 	}
-	in := inputs{checks: checks, isStale: s.config.IsStale(), isWhole: table.Complete()}
+	in := inputs{
+		checks: checks, sightings: table.Sightings(), inherited: s.inherited.Load(), isStale: s.config.IsStale(), isWhole: table.Complete(),
+	}
 	isDue := !s.nextDeadline.IsZero() && !now.Before(s.nextDeadline)
 	if !isNew && !isDue && in == s.last {
 		return
 	}
 	s.last = in
-	r := round{catalog: s.catalog, inputs: in, before: s.state.Load(), now: now, settleBy: s.startedAt.Add(settleTime)}
+	s.decide(in, now)
+}
+
+// decide makes the next State, and in a watcher the next report.
+func (s *Steerer) decide(in inputs, now time.Time) {
+	observers := s.settings.Observers
+	if in.isStale {
+		observers = nil
+	}
+	r := round{
+		evidence: &evidence{catalog: s.catalog, checks: in.checks, reports: newFreshReports(*in.sightings, observers)},
+		isStale:  in.isStale, isWhole: in.isWhole, before: s.state.Load(), wasBlind: s.blind, blind: map[blindCheck]bool{},
+		now: now, settleBy: s.startedAt.Add(settleTime), steadyAfter: s.prober.Health().Interval + reportDelay,
+	}
+	if s.config.Report != nil {
+		r.reporter = newReporter(s.report, *in.inherited)
+	}
+
 	next := r.decide()
-	s.nextDeadline = r.deadline
+	s.nextDeadline, s.blind = r.deadline, r.blind
 	s.logMoves(r.before, next)
 	s.state.Store(next)
+
+	if r.reporter == nil {
+		return
+	}
+	if report := r.reporter.report(); !report.Equal(s.report) {
+		s.report = report
+		s.config.Report(report)
+	}
 }
 
 // readSettings keeps the previous settings if the new ones are invalid, as they may be for a name server of an older release.
