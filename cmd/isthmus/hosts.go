@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -86,6 +87,7 @@ func explainHost(w io.Writer, h *api.Host) {
 	_, _ = fmt.Fprintf(w, "%s for visitors from outside: %s\nnamespace %s, zone %s, TTL %d s, name servers %s\n\n",
 		h.Name, strings.ReplaceAll(h.State, "_", " "), h.Namespace, h.Zone, h.TTL, strings.Join(h.NameServers, ", "))
 	hostClusterTable(w, h)
+	sightTable(w, h.Clusters)
 	if len(h.Clusters) > 0 && len(h.Clusters[0].Shares) > 0 {
 		localityTable(w, h.Clusters)
 	}
@@ -99,6 +101,30 @@ func hostClusterTable(w io.Writer, h *api.Host) {
 		c := &h.Clusters[i]
 		printRow(w, c.Cluster, c.State, formatShare(c.Share), fmt.Sprint(c.Priority), fmt.Sprint(c.Weight),
 			joinAddresses(c.Addresses), c.Check, c.Health, c.Certificate, c.Object)
+	}
+}
+
+// sightWords are the results of api.HostSight that do not explain themselves.
+var sightWords = map[string]string{
+	"erring": "replies 5xx", "failing": "fails its check", "unreached": "not reached", "neverReached": "never reached",
+}
+
+// sightTable prints who has seen what. Older watchers do not tell.
+func sightTable(w io.Writer, clusters []api.HostCluster) {
+	if !slices.ContainsFunc(clusters, func(c api.HostCluster) bool { return len(c.Seen) > 0 }) {
+		return
+	}
+
+	_, _ = fmt.Fprintln(w)
+	printRow(w, "CLUSTER", "ADDRESS", "SEEN FROM", "RESULT")
+	for i := range clusters {
+		for _, seen := range clusters[i].Seen {
+			result := cmp.Or(sightWords[seen.Result], seen.Result)
+			if seen.Detail != "" {
+				result += " (" + seen.Detail + ")"
+			}
+			printRow(w, clusters[i].Cluster, seen.Address.String(), seen.From, result)
+		}
 	}
 }
 

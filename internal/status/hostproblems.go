@@ -55,7 +55,7 @@ func (f *findings) checkHosts() {
 		case v.Condition() == steer.Unavailable:
 			unavailable.add(findPreferred(v))
 		case v.Condition() == steer.FailedOver:
-			moved = append(moved, fmt.Sprintf("%s (to %s)", name, finding.JoinFirst(v.Selected())))
+			moved = append(moved, describeMove(name, v))
 			served = append(served, v)
 		default:
 			served = append(served, v)
@@ -82,6 +82,14 @@ func (f *findings) checkHosts() {
 	f.checkRemoteHosts(view)
 }
 
+func describeMove(name string, v *steer.Verdict) string {
+	isForwarded := slices.ContainsFunc(v.Backends, func(b steer.Backend) bool { return b.IsSelected && b.Obstacle == serving.Forwarded })
+	if isForwarded {
+		return fmt.Sprintf("%s (forwarded by %s)", name, finding.JoinFirst(v.Selected()))
+	}
+	return fmt.Sprintf("%s (to %s)", name, finding.JoinFirst(v.Selected()))
+}
+
 // findPreferred returns the first cluster with the best priority.
 func findPreferred(v *steer.Verdict) *steer.Backend {
 	best := &v.Backends[0]
@@ -95,7 +103,7 @@ func findPreferred(v *steer.Verdict) *steer.Backend {
 
 // checkHostClusters reports the faults of single clusters, for hosts that are served.
 func (f *findings) checkHostClusters(served []*steer.Verdict) {
-	var broken, invalid, untrusted, shared hostGroup
+	var broken, invalid, untrusted, shared, dead, unadmitted hostGroup
 	for _, v := range served {
 		selected := slices.IndexFunc(v.Backends, func(b steer.Backend) bool { return b.IsSelected })
 		for i := range v.Backends {
@@ -111,6 +119,12 @@ func (f *findings) checkHostClusters(served []*steer.Verdict) {
 			case b.SharesCheck:
 				shared.add(b)
 			}
+			if len(b.Dead) > 0 {
+				dead.add(b)
+			}
+			if len(b.Unadmitted) > 0 {
+				unadmitted.add(b)
+			}
 		}
 	}
 	if g := &invalid; g.first != nil {
@@ -119,6 +133,14 @@ func (f *findings) checkHostClusters(served []*steer.Verdict) {
 	if g := &broken; g.first != nil {
 		text, remedy := survival.DescribeHostObstacle(g.first)
 		f.note("HostStandbyDown", g.first.Cluster, remedy, "a standby of %s cannot serve: %s, %s", g, g.where(), text)
+	}
+	if g := &dead; g.first != nil {
+		f.note("HostAddressDown", g.first.Cluster, survival.RemedyDeadAddress,
+			"visitors of %s get fewer addresses: %s, %s", g, g.where(), survival.DescribeDeadAddresses(g.first))
+	}
+	if g := &unadmitted; g.first != nil {
+		f.note("HostNotAdmitted", g.first.Cluster, survival.RemedyUnadmitted,
+			"only the local checks of %s pass: %s, %s", g, g.where(), survival.DescribeUnadmitted(g.first))
 	}
 	if g := &untrusted; g.first != nil {
 		f.note("HostCertificateUntrusted", g.first.Cluster, survival.RemedyUnknownCA,

@@ -139,6 +139,10 @@ func (view *hostView) explain(name string) api.Host {
 	h.TTL = v.Zone.Seconds()
 	for i := range h.Clusters {
 		c := &h.Clusters[i]
+		for _, seen := range v.Views(&v.Backends[i]) {
+			c.Seen = append(c.Seen, api.HostSight{From: seen.Observer, Address: seen.Address, Result: string(seen.Sight), Detail: seen.Detail})
+		}
+
 		c.Shares = map[string]float64{}
 		for place, at := range view.Places.Localities() {
 			if steer.Place(place) != steer.Anywhere {
@@ -156,6 +160,8 @@ func formatHostCheck(b *steer.Backend) string {
 		return "none"
 	case b.SharesCheck:
 		return fmt.Sprint("tcp:", c.Port)
+	case b.IsRedirected:
+		return "https:443" + c.Path
 	case c.Check == discovery.CheckHTTP && c.Secure:
 		return fmt.Sprint("https:", c.Port, c.Path)
 	default:

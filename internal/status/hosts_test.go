@@ -1,6 +1,7 @@
 package status
 
 import (
+	"cmp"
 	"context"
 	"crypto/x509"
 	"fmt"
@@ -20,6 +21,7 @@ import (
 	"github.com/isthmus-dns/isthmus/internal/finding"
 	"github.com/isthmus-dns/isthmus/internal/publish"
 	"github.com/isthmus-dns/isthmus/internal/publish/steer"
+	"github.com/isthmus-dns/isthmus/internal/sighting"
 	"github.com/isthmus-dns/isthmus/internal/status/api"
 	"github.com/isthmus-dns/isthmus/internal/status/survival"
 	"github.com/isthmus-dns/isthmus/test/lib/wait"
@@ -36,7 +38,9 @@ type published struct {
 	west, east *discovery.Host
 	others     []*discovery.Host // of east
 	config     publish.Config
-	distrusts  bool // the ingress's CA
+	distrusts  bool            // the ingress's CA
+	status     int             // of the ingress; 0: 200
+	sightings  sighting.Report // of east
 }
 
 func newHost(name string, priority uint32) *discovery.Host {
@@ -52,7 +56,8 @@ func serveHosts(t *testing.T, change func(*published)) *api.Client {
 		Name: "example.com", NameServers: []string{"a.example.net", "b.example.net"}, Hosts: []publish.Rule{{Match: "*.example.com", Namespaces: []string{"shop"}}},
 	}}}}
 	change(&p)
-	ingress := httptest.NewUnstartedServer(http.NotFoundHandler())
+	reply := func(w http.ResponseWriter, _ *http.Request) { w.WriteHeader(cmp.Or(p.status, http.StatusOK)) }
+	ingress := httptest.NewUnstartedServer(http.HandlerFunc(reply))
 	ingress.Config.ErrorLog = slog.NewLogLogger(slog.DiscardHandler, slog.LevelError)
 	ingress.StartTLS()
 	t.Cleanup(ingress.Close)
@@ -62,9 +67,12 @@ func serveHosts(t *testing.T, change func(*published)) *api.Client {
 	}
 	state := newFakeState()
 	state.table.Apply("west", discovery.Update{Hosts: []*discovery.Host{p.west}}, discovery.Version{Epoch: 3, Seq: 8})
-	state.table.Apply("east", discovery.Update{Hosts: append(p.others, p.east)}, discovery.Version{Epoch: 1, Seq: 2})
+	state.table.Apply("east", discovery.Update{Hosts: append(p.others, p.east), Sightings: p.sightings}, discovery.Version{Epoch: 1, Seq: 2})
 	state.table.SetLoaded()
 	settings := publish.Settings{Config: p.config, Health: publish.Health{Interval: time.Second, Timeout: time.Second, Unhealthy: 1, Healthy: 1}}
+	if p.sightings != nil {
+		settings.Observers = []string{"east"}
+	}
 	viewer := &discovery.Viewer{Cluster: "west", Publish: settings.Encode()}
 	steerer := steer.New(steer.Config{
 		Table: state.table, Viewer: func() *discovery.Viewer { return viewer }, Roots: roots, Logger: slog.New(slog.DiscardHandler),
@@ -106,6 +114,12 @@ func messages(s api.Status) (all []string) {
 	return all
 }
 
+// seenFromEast makes east report on west's ingress.
+func seenFromEast(s sighting.Sighting) func(*published) {
+	key := sighting.Key{Cluster: "west", Address: netip.AddrPortFrom(liveIngress[0], 443), Check: uint8(discovery.CheckHTTP)}
+	return func(p *published) { p.sightings = sighting.Report{key: s} }
+}
+
 func TestHostProblems(t *testing.T) {
 	for name, tt := range map[string]struct {
 		change  func(*published)
@@ -132,6 +146,24 @@ func TestHostProblems(t *testing.T) {
 		"standby has a wrong certificate": {
 			func(p *published) { p.east.ServerName = "shop.example.net" }, "ok", survival.Fails,
 			"HostCertificateInvalid: a certificate of shop.example.com is invalid: in east, it is for another name",
+		},
+		"login at the edge": {func(p *published) { p.status = http.StatusFound }, "ok", survival.Warning, ""},
+		"no IPv6 left": {
+			func(p *published) { p.west.Addresses = append(p.west.Addresses, netip.MustParseAddr("2001:db8::81")) }, "ok", survival.Warning,
+			"note HostAddressDown: visitors of shop.example.com get fewer addresses: in west, addresses are down: 2001:db8::81, so it has no IPv6",
+		},
+		"never admitted": {
+			seenFromEast(sighting.Sighting{Reach: sighting.Unreached}), "ok", survival.Warning,
+			"note HostNotAdmitted: only the local checks of shop.example.com pass: in west, no other cluster has ever reached 192.0.2.80",
+		},
+		"load balancer is down": {
+			seenFromEast(sighting.Sighting{Reach: sighting.Unreached, WasReached: true}), "failed_over", survival.Fails, "note HostFailedOver",
+		},
+		"served by an import": {
+			func(p *published) {
+				p.west.Unready, p.west.IsForwarded = "web", true
+				p.east.Unready, p.east.Priority = "web", 0
+			}, "failed_over", survival.Fails, `note HostFailedOver: .*\(forwarded by west\)`,
 		},
 		"unknown CA": {func(p *published) { p.distrusts = true }, "ok", survival.Warning, "note HostCertificateUntrusted: .* cannot be verified"},
 		"static record": {
@@ -179,6 +211,7 @@ func TestHostSharesByLocality(t *testing.T) {
 		require.Equal(try, api.HostCluster{
 			Cluster: "west", Object: "Ingress web", State: "in", Share: 0.25, Shares: map[string]float64{"us-west1": 1}, Weight: 1,
 			Addresses: liveIngress, Check: "https:443", Health: "up", Certificate: "valid",
+			Seen: []api.HostSight{{From: "west", Address: netip.AddrPortFrom(liveIngress[0], 443), Result: "served"}},
 		}, page.Hosts[0].Clusters[1])
 	})
 }

@@ -58,6 +58,17 @@ type HostCluster struct {
 	Problem            string           `json:"problem,omitempty"`
 	Remedy             string           `json:"remedy,omitempty"`
 	RecoversAt         time.Time        `json:"recoversAt,omitzero"`
+	// Seen is absent unless one name was asked for.
+	Seen []HostSight `json:"seen,omitempty"`
+}
+
+// HostSight is what the checks of one cluster see at an address of a host.
+type HostSight struct {
+	From    string         `json:"from"`
+	Address netip.AddrPort `json:"address"`
+	// Result is served, erring (5xx), failing, unreached or neverReached. Only this watcher's own checks have a Detail.
+	Result string `json:"result"`
+	Detail string `json:"detail,omitempty"`
 }
 
 // Hosts returns all published hosts of a namespace ("" for all), following pagination.

@@ -3,11 +3,15 @@ package survival
 import (
 	"cmp"
 	"fmt"
+	"net/http"
+	"net/netip"
+	"slices"
 	"strings"
 	"unicode"
 
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/discovery/probe"
+	"github.com/isthmus-dns/isthmus/internal/finding"
 	"github.com/isthmus-dns/isthmus/internal/publish/steer"
 	"github.com/isthmus-dns/isthmus/internal/serving"
 )
@@ -18,6 +22,8 @@ const (
 	RemedyCertificate = "issue a valid one there. A standby needs the DNS-01 challenge, because HTTP-01 reaches the cluster that has the visitors"
 	RemedyUnknownCA   = "no action is needed if visitors trust the CA. Otherwise issue the certificate from one that they trust"
 	RemedySharedCheck = "publish fewer hosts from that cluster, for example with a wildcard. Until then, only unready Pods or a dead address move them"
+	RemedyDeadAddress = "check that address of the load balancer, and that firewalls admit the other clusters"
+	RemedyUnadmitted  = "check the load balancer, and let it admit the watchers and name servers of all clusters. Until then, they disagree"
 )
 
 // JudgeHost returns what stands against the failover of a published host, apart from the delegation, and which faults it survives.
@@ -38,6 +44,10 @@ func DescribeHostObstacle(b *steer.Backend) (text, remedy string) {
 		return "its address does not respond (" + reason + ")", "check its load balancer and ingress controller, and that firewalls admit the other clusters"
 	case serving.Failing:
 		return "its health check fails (" + reason + ")", "check the application, and isthmus.dev/check on the " + object
+	case serving.CutOff:
+		return b.Obstacle.String() + " (" + reason + ")", b.Obstacle.Remedy()
+	case serving.Forwarded:
+		return "the Service " + b.Unready + " has no ready Pod, and forwards its visitors to another cluster", b.Obstacle.Remedy()
 	case serving.Unready:
 		return "the Service " + b.Unready + " has no ready Pod", b.Obstacle.Remedy()
 	case serving.Drained:
@@ -47,6 +57,28 @@ func DescribeHostObstacle(b *steer.Backend) (text, remedy string) {
 	default:
 		return b.Obstacle.String(), b.Obstacle.Remedy()
 	}
+}
+
+// DescribeDeadAddresses names the addresses that are down in a cluster that is not, and an IP family that it has lost with them.
+func DescribeDeadAddresses(b *steer.Backend) string {
+	text := "addresses are down: " + joinAddresses(b.Dead)
+	if len(b.V6) == 0 && slices.ContainsFunc(b.Dead, netip.Addr.Is6) {
+		text += ", so it has no IPv6 address left"
+	}
+	return text
+}
+
+// DescribeUnadmitted names the local addresses that pass their check, but have never responded to another cluster.
+func DescribeUnadmitted(b *steer.Backend) string {
+	return "no other cluster has ever reached " + joinAddresses(b.Unadmitted)
+}
+
+func joinAddresses(all []netip.Addr) string {
+	var texts []string
+	for _, a := range all {
+		texts = append(texts, a.String())
+	}
+	return finding.JoinFirst(texts)
 }
 
 // hasStandby reports whether a cluster that can serve is left after the loss of any one.
@@ -74,6 +106,9 @@ func judgeClusters(v *steer.Verdict) (all []Finding) {
 			add(NotTested, string(b.Obstacle), text, remedy)
 		case b.Obstacle != serving.None:
 			add(Warning, string(b.Obstacle), text, remedy)
+		case b.Status != probe.Up && b.IsBlind:
+			add(NotTested, "notTested", "the watcher cannot reach its own ingress, and no other cluster reports on it",
+				"restore another cluster that publishes the host")
 		case b.Status != probe.Up:
 			add(NotTested, "notTested", "the watcher cannot check its address", "give it a TCP port, and an address that the watcher has a route to")
 		}
@@ -84,6 +119,15 @@ func judgeClusters(v *steer.Verdict) (all []Finding) {
 			add(Fails, "certificateInvalid", "its certificate "+b.CertificateProblem, RemedyCertificate)
 		case b.SharesCheck:
 			add(Warning, "sharedCheck", "only its address is checked, because the cluster has too many hosts", RemedySharedCheck)
+		}
+		if len(b.Dead) > 0 {
+			add(Warning, "deadAddress", DescribeDeadAddresses(b), RemedyDeadAddress)
+		}
+		if len(b.Unadmitted) > 0 {
+			add(Warning, "notAdmitted", DescribeUnadmitted(b), RemedyUnadmitted)
+		}
+		if text, remedy := describeWeakCheck(b); text != "" {
+			add(Warning, "applicationUnchecked", text, remedy)
 		}
 	}
 	switch {
@@ -104,29 +148,66 @@ func judgeClusters(v *steer.Verdict) (all []Finding) {
 	return all
 }
 
+// describeWeakCheck returns empty texts unless the ingress may have answered a passing check without the application.
+func describeWeakCheck(b *steer.Backend) (text, remedy string) {
+	switch {
+	case b.Status != probe.Up:
+	case b.NeedsCertificate:
+		return "the ingress demands a client certificate, so the application is not checked",
+			"offer a port without that demand, and name it in isthmus.dev/check. Until then, only unready Pods or a dead ingress move visitors"
+	case b.HTTPStatus >= http.StatusMultipleChoices && b.HTTPStatus < http.StatusInternalServerError:
+		return fmt.Sprintf("its check passes with the status %d, which the ingress may give while the application is dead", b.HTTPStatus),
+			"set isthmus.dev/check to a path that the application answers with 200, such as http/healthz"
+	}
+	return "", ""
+}
+
 // forecastHost says which faults of a selected cluster move the visitors. It is empty without a standby.
 func forecastHost(v *steer.Verdict) []Fault {
 	if !hasStandby(v) {
 		return nil
 	}
-	isChecked, seesErrors := true, true
+
+	var forBalancer, forErrors string
 	for i := range v.Backends {
 		if b := &v.Backends[i]; b.IsSelected {
-			isChecked = isChecked && b.Check.Port != 0
-			seesErrors = seesErrors && b.Check.Port != 0 && b.Check.Check == discovery.CheckHTTP && !b.SharesCheck
+			forBalancer = cmp.Or(forBalancer, remedyForBalancer(v, b))
+			forErrors = cmp.Or(forErrors, remedyForErrors(b))
 		}
 	}
-	row := func(code, fault string, survives bool, remedy string) Fault {
-		if survives {
-			remedy = ""
-		}
-		return Fault{Code: code, Fault: fault, Survives: survives, Note: remedy}
+
+	lost := Fault{Code: "ingress", Fault: "the cluster is lost with its ingress", Survives: true, Note: "if a name server runs in another cluster"}
+	if len(v.Zone.NameServers) < 2 {
+		lost.Survives, lost.Note = false, "run a name server in a second cluster"
 	}
-	lost := row("ingress", "the cluster is lost with its ingress", len(v.Zone.NameServers) > 1, "run a name server in a second cluster")
-	lost.Note = cmp.Or(lost.Note, "if a name server runs in another cluster")
 	return []Fault{
 		lost,
-		row("balancer", "its load balancer or ingress is down", isChecked, "give it a TCP port that can be checked"),
-		row("errors", "the checked path replies 5xx", seesErrors, "it needs an HTTP check of its own: see isthmus.dev/check"),
+		{Code: "balancer", Fault: "its load balancer or ingress is down", Survives: forBalancer == "", Note: forBalancer},
+		{Code: "errors", Fault: "the checked path replies 5xx", Survives: forErrors == "", Note: forErrors},
 	}
+}
+
+// remedyForBalancer returns "" if all name servers would notice that a cluster's load balancer is down.
+func remedyForBalancer(v *steer.Verdict, b *steer.Backend) string {
+	switch {
+	case b.Check.Port == 0:
+		return "give it a TCP port that can be checked"
+	case !v.IsWatchedFromOutside(b):
+		return "the name server in " + b.Cluster + " would miss it: connect and upgrade the clusters that publish it, and admit their checks"
+	}
+	return ""
+}
+
+// remedyForErrors returns "" if the check is known to reach a cluster's application.
+func remedyForErrors(b *steer.Backend) string {
+	if b.Check.Port == 0 || b.Check.Check != discovery.CheckHTTP || b.SharesCheck {
+		return "it needs an HTTP check of its own: see isthmus.dev/check"
+	}
+	if b.HTTPStatus == 0 && !b.NeedsCertificate {
+		return "this watcher gets no response from " + b.Cluster + ": run the command in another cluster"
+	}
+	if text, _ := describeWeakCheck(b); text != "" {
+		return "the check may not reach the application: see the warning"
+	}
+	return ""
 }
