@@ -1,7 +1,6 @@
 package probe
 
 import (
-	"cmp"
 	"context"
 	"crypto/tls"
 	"crypto/x509"
@@ -41,6 +40,7 @@ type visit struct {
 	isSentToHTTPS    bool // of the same host
 	isRedirected     bool // and has followed
 	needsCertificate bool
+	isInDoubt        bool // see tlsClient.isRefusal
 }
 
 // DialFunc opens a TCP connection. It must give up when ctx ends, and returns ErrImpossible if this machine can't connect.
@@ -96,11 +96,20 @@ func check(ctx context.Context, dial DialFunc, t Target, timeout time.Duration) 
 	defer cancel()
 
 	r := checkPort(ctx, dial, t)
-	if t.FollowsRedirect && r.visit.isSentToHTTPS {
+	isRedirected := t.FollowsRedirect && r.visit.isSentToHTTPS
+	if isRedirected {
 		t.Port, t.Secure = 443, true
 		r = checkPort(ctx, dial, t)
-		r.visit.isRedirected = true
 	}
+
+	if r.visit.isInDoubt {
+		t.maxVersion = tls.VersionTLS12
+		second := checkPort(ctx, dial, t)
+		if second.visit.needsCertificate {
+			r = second
+		}
+	}
+	r.visit.isRedirected = isRedirected
 
 	if t.ServerName == "" { // a change of a gateway's state is sent to all agents, which need none of this
 		r.visit = visit{}
@@ -140,32 +149,17 @@ func CheckConnection(ctx context.Context, conn net.Conn, c discovery.ServerCheck
 	return nil
 }
 
-// insecureTLSConfig skips certificate verification: health checks send no secrets.
-func insecureTLSConfig(t Target) *tls.Config {
-	return &tls.Config{ServerName: cmp.Or(t.ServerName, t.Host), InsecureSkipVerify: true, MinVersion: tls.VersionTLS10}
-}
-
 // checkTLS performs a TLS handshake. A peer that requests a client certificate counts as healthy, because the prober
 // has none to finish the handshake with.
 func checkTLS(ctx context.Context, conn net.Conn, t Target, r *result) (string, finding.Code) {
-	certRequested := false
-	config := insecureTLSConfig(t)
-	config.GetClientCertificate = func(*tls.CertificateRequestInfo) (*tls.Certificate, error) {
-		certRequested = true
-		return &tls.Certificate{}, nil
-	}
-	isExpected := !t.Tunnel
-	config.VerifyConnection = func(s tls.ConnectionState) error {
-		isExpected = isExpected || namesCluster(s.PeerCertificates[0], t.Cluster)
-		return nil
-	}
-	client := tls.Client(conn, config)
-	if err := client.HandshakeContext(ctx); err == nil { // only then has the server shown that it has the key
-		r.chain = client.ConnectionState().PeerCertificates
-	} else if !certRequested {
+	client := newTLSClient(conn, t)
+	err := client.HandshakeContext(ctx)
+	if err != nil && !client.isCertificateRequested {
 		return describeFailure(ctx, "tls", err)
 	}
-	if !isExpected {
+
+	r.chain = client.provenChain()
+	if t.Tunnel && !namesCluster(client.ConnectionState().PeerCertificates[0], t.Cluster) {
 		return "tls: certificate of another server", finding.HandshakeFailed
 	}
 	return "", ""

@@ -5,7 +5,6 @@ import (
 	"bytes"
 	"cmp"
 	"context"
-	"crypto/tls"
 	"errors"
 	"fmt"
 	"io"
@@ -30,39 +29,34 @@ func checkHTTP(ctx context.Context, conn net.Conn, t Target, r *result) (string,
 	u.Host = netip.AddrPortFrom(t.Addr, t.Port).String()
 	request := &http.Request{URL: u, Host: cmp.Or(t.ServerName, t.Host), Close: true, Header: http.Header{"User-Agent": {"isthmus-probe"}}}
 
-	var server tls.ConnectionState
-	requestsCertificate := false
+	var client *tlsClient
 	if t.Secure {
-		config := insecureTLSConfig(t)
-		config.VerifyConnection = func(s tls.ConnectionState) error {
-			server = s
-			return nil
-		}
-		// By then the server has shown that it has its key.
-		config.GetClientCertificate = func(*tls.CertificateRequestInfo) (*tls.Certificate, error) {
-			requestsCertificate = t.ServerName != ""
-			return &tls.Certificate{}, nil
-		}
-		client := tls.Client(conn, config)
+		client = newTLSClient(conn, t)
 		defer client.Close() //nolint:errcheck // the result is known by then
 		conn = client
 	}
 
 	response, err := fetchHeader(conn, request) //nolint:bodyclose // closing would read the body
-	if err != nil && (!requestsCertificate || ctx.Err() != nil) {
-		return describeFailure(ctx, "http", err)
-	}
-	r.chain = server.PeerCertificates
-	if err != nil { // an alert, or the reset that overtakes it
-		r.visit.needsCertificate = true
+	mayNeedCertificate := t.Secure && t.ServerName != "" && client.isCertificateRequested
+	if err != nil {
+		if mayNeedCertificate && ctx.Err() == nil {
+			r.visit.needsCertificate, r.visit.isInDoubt = client.isRefusal(err)
+		}
+		if !r.visit.needsCertificate {
+			return describeFailure(ctx, "http", err)
+		}
+		r.chain = client.provenChain()
 		return "", ""
 	}
 
+	if t.Secure {
+		r.chain = client.provenChain()
+	}
 	status := response.StatusCode
 	r.responds = true
 	r.visit.status = status
 	r.visit.isSentToHTTPS = !t.Secure && redirectsToHTTPS(response, t.ServerName)
-	r.visit.needsCertificate = requestsCertificate && refusesAnonymous(status)
+	r.visit.needsCertificate = mayNeedCertificate && refusesAnonymous(status)
 	if !r.visit.needsCertificate && !t.passes(status) {
 		return fmt.Sprintf("http: status %d", status), ""
 	}
@@ -78,17 +72,20 @@ func (t Target) passes(status int) bool {
 }
 
 // refusesAnonymous reports whether an ingress may answer a missing client certificate with a status. nginx completes the handshake,
-// and then replies 400, or its own code 496.
+// and then replies 400, or its own code 496. A rule that requires the certificate for some paths gives 403.
 func refusesAnonymous(status int) bool {
 	const nginxNoCertificate = 496
-	return status == http.StatusBadRequest || status == http.StatusUnauthorized || status == http.StatusForbidden || status == nginxNoCertificate
+	return status == http.StatusBadRequest || status == http.StatusForbidden || status == nginxNoCertificate
 }
 
 // redirectsToHTTPS reports whether a response sends a browser to port 443 of a host.
 func redirectsToHTTPS(response *http.Response, host string) bool {
-	if response.StatusCode/100 != 3 {
+	switch response.StatusCode {
+	case http.StatusMovedPermanently, http.StatusFound, http.StatusSeeOther, http.StatusTemporaryRedirect, http.StatusPermanentRedirect:
+	default:
 		return false
 	}
+
 	to, err := url.Parse(response.Header.Get("Location"))
 	if err != nil || to.Scheme != "https" {
 		return false

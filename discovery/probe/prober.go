@@ -72,6 +72,8 @@ type Target struct {
 	FollowsRedirect bool
 	// PublicOnly leaves out the private addresses of Host.
 	PublicOnly bool
+
+	maxVersion uint16 // of TLS, within one check; 0 is the latest
 }
 
 func (t Target) compare(o Target) int {
