@@ -1,7 +1,6 @@
 package probe
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"maps"
@@ -17,7 +16,7 @@ import (
 )
 
 const (
-	// maxNames limits the host names of a cluster that are looked up.
+	// maxNames limits the host names of a queue that are looked up.
 	maxNames = 1024
 	// maxRecent limits the addresses of a name. Clouds return at most eight at a time.
 	maxRecent = 32
@@ -28,9 +27,11 @@ const (
 	// keepMoved applies instead if an answer has fewer than fullAnswer addresses and so must be complete: the name has
 	// moved, and the old address may be reassigned. It exceeds the TTL of names that rotate their addresses.
 	keepMoved, fullAnswer = 30 * time.Second, 8
-	// The names of a cluster are looked up one after another, with a pause after each and after all. The machine's name server
+	// The names of a queue are looked up one after another, with a pause after each and after all. The machine's name server
 	// caches by TTL, so new addresses are seen soon after the TTL ends.
 	pauseAfterName, pauseAfterAll = 30 * time.Millisecond, 5 * time.Second
+	// queueGap separates the starts of a cluster's queues, so that a thousand of them do not overflow the name server's socket.
+	queueGap = 2 * time.Millisecond
 	// lookupTimeout is how long one lookup may take.
 	lookupTimeout = 5 * time.Second
 )
@@ -47,65 +48,96 @@ func resolveSystem(ctx context.Context, host string) ([]netip.Addr, error) {
 // names are the host names of one cluster.
 type names map[string]*host
 
+// queue identifies host names that are looked up one after another. See [Target.Queue].
+type queue struct{ cluster, name string }
+
 // host is what is known of a name.
 type host struct {
+	queue         queue
 	latest        []netip.Addr             // that the DNS returned last, sorted
 	seen          map[netip.Addr]time.Time // when it returned each address last; all of them are checked
 	lastNotDenied time.Time                // the last lookup that was not NXDOMAIN or NODATA
 	failed        bool                     // the last lookup found no address
 }
 
-// syncHostsLocked updates the host names from the targets, and starts a resolver goroutine for each cluster that had
-// none.
+// syncHostsLocked updates the host names from the targets, and starts a goroutine for each queue that has none.
 func (p *Prober) syncHostsLocked(ctx context.Context, running *sync.WaitGroup) {
-	for cluster, known := range p.names {
-		if p.targets[cluster] == nil {
-			clear(known)
-		}
+	for q := range p.queues {
+		p.queues[q] = nil
 	}
+
+	before := p.names
+	p.names = map[string]names{}
 	for cluster, targets := range p.targets {
-		known, wanted := p.names[cluster], names{}
+		wanted := names{}
+		var nextStart time.Duration
 		for _, t := range targets {
-			if !t.Addr.IsValid() && len(wanted) < maxNames {
-				wanted[t.Host] = cmp.Or(known[t.Host], &host{seen: map[netip.Addr]time.Time{}, lastNotDenied: time.Now()})
+			q := queue{cluster, t.Queue}
+			queued, isRunning := p.queues[q]
+			if t.Addr.IsValid() || wanted[t.Host] != nil || len(queued) >= maxNames {
+				continue
+			}
+
+			h := before[cluster][t.Host]
+			if h == nil {
+				h = &host{seen: map[netip.Addr]time.Time{}, lastNotDenied: time.Now()}
+			}
+			h.queue = q
+			wanted[t.Host] = h
+			p.queues[q] = append(queued, t.Host)
+
+			if !isRunning {
+				wait := nextStart
+				nextStart += queueGap
+				running.Go(func() { p.resolveHosts(ctx, q, wait) })
 			}
 		}
-		if known == nil && len(wanted) > 0 {
-			running.Go(func() { p.resolveHosts(ctx, cluster) })
-		}
-		if known != nil || len(wanted) > 0 {
+		if len(wanted) > 0 {
 			p.names[cluster] = wanted
 		}
 	}
 }
 
-// resolveHosts resolves a cluster's host names one at a time, until it has none left. Lookups that time out delay only
-// that cluster.
-func (p *Prober) resolveHosts(ctx context.Context, cluster string) {
-	for {
+// resolveHosts resolves the host names of a queue one at a time, starting after wait, until it has none left. Lookups that time out
+// delay only that queue.
+func (p *Prober) resolveHosts(ctx context.Context, q queue, wait time.Duration) {
+	for ; backoff.Sleep(ctx, wait); wait = pauseAfterAll {
 		p.mu.Lock()
-		hosts := slices.Collect(maps.Keys(p.names[cluster]))
+		hosts := p.queues[q]
 		if len(hosts) == 0 {
-			delete(p.names, cluster)
+			delete(p.queues, q)
+			p.mu.Unlock()
+			return
 		}
 		p.mu.Unlock()
+
 		for _, name := range hosts {
+			if !p.isQueued(q, name) {
+				continue
+			}
+
 			lookup, cancel := context.WithTimeout(ctx, lookupTimeout)
 			found, err := p.cfg.Resolve(lookup, name)
 			cancel()
 			if ctx.Err() != nil {
 				return
 			}
+
 			if len(found) == 0 {
-				p.failures.Warn("gateway host name not resolved", "cluster", cluster, "host", name, "error", err)
+				p.failures.Warn("gateway host name not resolved", "cluster", q.cluster, "host", name, "error", err)
 			}
-			p.recordLookup(cluster, name, found, err)
+			p.recordLookup(q.cluster, name, found, err)
 			backoff.Sleep(ctx, pauseAfterName)
 		}
-		if len(hosts) == 0 || !backoff.Sleep(ctx, pauseAfterAll) {
-			return
-		}
 	}
+}
+
+// isQueued reports whether a name is still in a queue. A round of names that hang can outlast them by an hour.
+func (p *Prober) isQueued(q queue, name string) bool {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	h := p.names[q.cluster][name]
+	return h != nil && h.queue == q
 }
 
 // recordLookup stores the result of a lookup.
@@ -171,6 +203,10 @@ func (h *host) recent() []netip.Addr { return slices.SortedFunc(maps.Keys(h.seen
 func (n names) expandTargets(targets []Target, fit func(netip.Addr) bool) []Target {
 	var rounds [2 * maxRecent][]Target
 	for _, t := range targets {
+		if t.Check == discovery.CheckNone {
+			continue
+		}
+
 		var addrs []netip.Addr
 		if t.Addr.IsValid() {
 			addrs = []netip.Addr{t.Addr}
@@ -180,7 +216,7 @@ func (n names) expandTargets(targets []Target, fit func(netip.Addr) bool) []Targ
 		for i, a := range addrs {
 			t.Addr = a
 			isRefused := t.PublicOnly && discovery.IsPrivate(a)
-			if t.Check != discovery.CheckNone && fit(a) && !isRefused {
+			if fit(a) && !isRefused {
 				rounds[i] = append(rounds[i], t)
 			}
 		}
@@ -191,12 +227,22 @@ func (n names) expandTargets(targets []Target, fit func(netip.Addr) bool) []Targ
 // servableAddrs returns the addresses of each name that clients may get. It prefers those with a check result, so that
 // a dead load balancer does not return to the answers just because DNS lists other addresses for it. Without any
 // result it uses the latest lookup. Names that were never resolved are omitted.
-func (n names) servableAddrs(judged map[netip.Addr]bool) discovery.GatewayHosts {
+//
+// With byFamily, it does so for IPv4 and IPv6 separately: a family that is beyond the limits, or has no route, keeps its addresses.
+func (n names) servableAddrs(judged map[netip.Addr]bool, byFamily bool) discovery.GatewayHosts {
 	out := discovery.GatewayHosts{}
 	for name, h := range n {
 		addrs := slices.DeleteFunc(h.recent(), func(a netip.Addr) bool { return !judged[a] })
 		if len(addrs) == 0 {
 			addrs = h.latest
+		} else if byFamily {
+			first, last := addrs[0], addrs[len(addrs)-1] // they are sorted by family
+			for _, a := range h.latest {
+				isOfOtherFamily := a.Is4() != first.Is4() && a.Is4() != last.Is4()
+				if isOfOtherFamily {
+					addrs = append(addrs, a)
+				}
+			}
 		}
 		if len(addrs) > 0 || time.Since(h.lastNotDenied) >= keepRecent {
 			out[name] = addrs

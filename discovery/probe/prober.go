@@ -2,7 +2,7 @@
 // It also checks local endpoints that no kubelet probes.
 //
 //	discovery.Table ─▶ Of ─▶ Prober.SetTargets ─▶ choose ─▶ a goroutine for each target: check ─▶ Snapshot
-//	                                    └─▶ host names ─▶ a goroutine for each cluster: lookup ─┘
+//	                                    └─▶ host names ─▶ a goroutine for each queue: lookup ───┘
 //
 // Remote clusters control the targets, so the targets and host names per cluster and the cost of a check are all
 // limited.
@@ -72,6 +72,9 @@ type Target struct {
 	FollowsRedirect bool
 	// PublicOnly leaves out the private addresses of Host.
 	PublicOnly bool
+	// Queue divides the host names of a cluster. Those of one queue are looked up one after another, so a lookup that hangs delays no
+	// other queue. The first target with a Host decides. Each queue takes a goroutine: the caller must limit them.
+	Queue string
 
 	maxVersion uint16 // of TLS, within one check; 0 is the latest
 }
@@ -115,6 +118,7 @@ type Prober struct {
 	byID    map[uint64]*targetProbe // the same
 	passed  []uint64                // see Passed
 	names   map[string]names        // by cluster
+	queues  map[queue][]string      // the host names of each that has a goroutine
 }
 
 // New makes a prober without targets. It starts nothing.
@@ -136,7 +140,8 @@ func New(cfg Config) (*Prober, error) {
 	cfg.Purpose = cmp.Or(cfg.Purpose, purposeGateway)
 	p := &Prober{
 		cfg: cfg, failures: lognews.Logger(cfg.Logger), wake: make(chan struct{}, 1), health: cfg.Health,
-		targets: map[string][]Target{}, decided: true, probes: map[Target]*targetProbe{}, byID: map[uint64]*targetProbe{}, names: map[string]names{},
+		targets: map[string][]Target{}, decided: true, probes: map[Target]*targetProbe{}, byID: map[uint64]*targetProbe{},
+		names: map[string]names{}, queues: map[queue][]string{},
 	}
 	p.current.Store(&Snapshot{outdated: make(chan struct{})})
 	if cfg.Registerer != nil {
@@ -206,8 +211,8 @@ func (p *Prober) Run(ctx context.Context) error {
 	}
 }
 
-// reconcile starts and stops goroutines until there is one for each target that is to be checked, and one for the host names of
-// each cluster.
+// reconcile starts and stops goroutines until there is one for each target that is to be checked, and one for each queue of
+// host names.
 func (p *Prober) reconcile(ctx context.Context, running *sync.WaitGroup) {
 	p.mu.Lock()
 	defer p.mu.Unlock()

@@ -90,7 +90,7 @@ func (p *Prober) publish() {
 		}
 	}
 	for cluster, n := range p.names {
-		hosts := n.servableAddrs(judged[cluster])
+		hosts := n.servableAddrs(judged[cluster], p.cfg.Purpose != purposeGateway)
 		if len(hosts) > 0 {
 			next.hosts[cluster] = hosts
 		}
@@ -120,7 +120,8 @@ func (s *Snapshot) Has(t Target) bool {
 // Addresses returns those of a cluster's host name. isKnown is false until its first lookup has ended.
 func (s *Snapshot) Addresses(cluster, host string) (all []netip.Addr, isKnown bool) {
 	all, isKnown = s.hosts[cluster][host]
-	return all, isKnown || slices.Contains(s.Unresolved[cluster], host)
+	_, isUnresolved := slices.BinarySearch(s.Unresolved[cluster], host)
+	return all, isKnown || isUnresolved
 }
 
 // Cluster returns the results of a cluster's targets, in a stable order.
