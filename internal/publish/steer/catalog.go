@@ -2,6 +2,8 @@ package steer
 
 import (
 	"cmp"
+	"crypto/sha256"
+	"fmt"
 	"maps"
 	"net/netip"
 	"slices"
@@ -12,8 +14,14 @@ import (
 	"github.com/isthmus-dns/isthmus/internal/publish"
 )
 
-// wildcardLabel stands for * in the server name of a check.
-const wildcardLabel = "isthmus-check"
+const (
+	// wildcardLabel stands for * in the server name of a check.
+	wildcardLabel = "isthmus-check"
+	// maxBalancers limits the host names of a cluster's load balancers that are looked up. Each costs a lookup every few seconds.
+	maxBalancers = 4096
+	// queuesPerNamespace is how many lookups of a namespace run at once. With 30 ms for each, a thousand take less than settleTime.
+	queuesPerNamespace = 8
+)
 
 // sources are what a catalog is made of. Each pointer is the same until its content changes.
 type sources struct {
@@ -37,10 +45,10 @@ func (s sources) dialFilter() func(netip.Addr) bool {
 // catalog has the records that the rules admit, and their checks. It is immutable.
 type catalog struct {
 	sources
-	entries []*entry
-	parents map[string]bool // the names above hosts
-	targets []probe.Target
-	isAsked map[probe.Target]bool // targets as a set
+	entries []*entry              // namespaces take turns, so that a limit on them leaves each its share
+	parents map[string]bool       // the names above hosts
+	targets []probe.Target        // for the prober: the lookups and checks of each cluster
+	isAsked map[probe.Target]bool // the results of targetsOf and sharedTarget that the limits allow
 	mayDial func(netip.Addr) bool
 }
 
@@ -70,68 +78,156 @@ func newCatalog(from sources) *catalog {
 			c.parents[parent] = true
 		}
 	}
+
+	c.sortEntries()
 	c.chooseTargets()
 	return c
 }
 
-// chooseTargets gives each host its own checks, as far as the prober's limits allow. The others share one TCP check for each address.
-// Hosts in several clusters come first, because only their checks can move visitors, and then the older ones.
-func (c *catalog) chooseTargets() {
+// sortEntries lets namespaces take turns. In each, hosts in several clusters come first, because only their checks can move visitors,
+// and then the older ones.
+func (c *catalog) sortEntries() {
 	slices.SortFunc(c.entries, func(x, y *entry) int {
-		return cmp.Or(cmp.Compare(min(len(y.exports), 2), min(len(x.exports), 2)), cmp.Compare(x.exports[0].Since, y.exports[0].Since), cmp.Compare(x.name, y.name))
+		return cmp.Or(
+			cmp.Compare(min(len(y.exports), 2), min(len(x.exports), 2)),
+			cmp.Compare(x.exports[0].Since, y.exports[0].Since),
+			cmp.Compare(x.name, y.name),
+		)
 	})
-	byCluster := map[string][][]probe.Target{} // for each host
+	c.entries = inTurns(c.entries, func(e *entry) (string, int) { return e.exports[0].Namespace, 1 })
+}
+
+// inTurns orders items so that each namespace has spent about the same at any point. Those of one namespace keep their order.
+func inTurns[T any](all []T, bill func(T) (namespace string, cost int)) []T {
+	var turns [][]T
+	spent := map[string]int{}
+	for _, item := range all {
+		namespace, cost := bill(item)
+		turn := spent[namespace]
+		spent[namespace] += cost
+
+		for len(turns) <= turn {
+			turns = append(turns, nil)
+		}
+		turns[turn] = append(turns[turn], item)
+	}
+	return slices.Concat(turns...)
+}
+
+// claim is a check or lookup that a namespace needs.
+type claim struct {
+	namespace string
+	probe.Target
+}
+
+// claimsInTurns returns each claim once, in the order in which a limit grants them.
+func claimsInTurns(all []*claim) []*claim {
+	seen := map[claim]bool{}
+	var distinct []*claim
+	for _, next := range all {
+		if !seen[*next] {
+			seen[*next] = true
+			distinct = append(distinct, next)
+		}
+	}
+	return inTurns(distinct, func(next *claim) (string, int) { return next.namespace, costOf(next.Target) })
+}
+
+// chooseTargets divides the prober's limits equally among the clusters, and those of a cluster among its namespaces.
+func (c *catalog) chooseTargets() {
+	byCluster := map[string][]*claim{}
 	for _, e := range c.entries {
 		for _, export := range e.exports {
-			byCluster[export.Cluster] = append(byCluster[export.Cluster], c.targetsOf(e.zone, export))
-		}
-	}
-	for _, cluster := range slices.Sorted(maps.Keys(byCluster)) {
-		hosts, left := byCluster[cluster], min(discovery.MaxCheckedOf, discovery.MaxChecked/len(byCluster))
-		if costOf(slices.Concat(hosts...)) > left {
-			reserved := left / 2 // or hosts with many ports would leave the older ones no check of their own
-			for _, targets := range hosts {
-				left -= c.add(convert(targets, sharedTarget), left-reserved)
+			for _, t := range c.targetsOf(e.zone, export) {
+				byCluster[export.Cluster] = append(byCluster[export.Cluster], &claim{export.Namespace, t})
 			}
 		}
-		for _, targets := range hosts {
-			left -= c.add(targets, left)
-		}
+	}
+
+	for _, cluster := range slices.Sorted(maps.Keys(byCluster)) {
+		c.chooseLookups(byCluster[cluster])
+		c.chooseChecks(byCluster[cluster], min(discovery.MaxCheckedOf, discovery.MaxChecked/len(byCluster)))
 	}
 }
 
-// add asks for some targets if all of them fit, and returns what they take.
-func (c *catalog) add(targets []probe.Target, left int) int {
-	targets = slices.DeleteFunc(slices.Clone(targets), func(t probe.Target) bool { return c.isAsked[t] })
-	cost := costOf(targets)
-	if cost > left {
-		return 0
+// chooseLookups asks for the addresses of a cluster's load balancers, whether or not they are checked.
+func (c *catalog) chooseLookups(claims []*claim) {
+	var lookups []*claim
+	for _, next := range claims {
+		if next.Host != "" {
+			lookup := probe.Target{Cluster: next.Cluster, Host: next.Host, Check: discovery.CheckNone}
+			lookups = append(lookups, &claim{next.namespace, lookup})
+		}
 	}
-	for _, t := range targets {
+
+	var chosen []probe.Target
+	users := map[string][]string{} // the namespaces of each host name
+	for _, next := range claimsInTurns(lookups) {
+		if users[next.Host] == nil && len(chosen) < maxBalancers {
+			chosen = append(chosen, next.Target)
+		}
+		users[next.Host] = append(users[next.Host], next.namespace)
+	}
+
+	// All names in a queue have the same users. So no namespace waits for a name that it does not use, even if another copies its names.
+	for _, t := range chosen {
+		slices.Sort(users[t.Host])
+		t.Queue = fmt.Sprint(users[t.Host], sha256.Sum256([]byte(t.Host))[0]%queuesPerNamespace)
+		c.targets = append(c.targets, t)
+	}
+}
+
+// chooseChecks spends a cluster's checks. A namespace first gets the shared check of each of its addresses, and then its hosts' own.
+// The last host at an address takes the place of the shared check, so that costs nothing while there are enough checks.
+func (c *catalog) chooseChecks(claims []*claim, left int) {
+	var shared, own []*claim
+	isOwn := map[probe.Target]bool{}
+	dependents := map[probe.Target]int{} // how many own checks each shared one stands in for
+	for _, next := range claims {
+		if next.Check == discovery.CheckNone {
+			c.isAsked[next.Target] = true
+			continue
+		}
+		if !isOwn[next.Target] {
+			isOwn[next.Target] = true
+			dependents[sharedTarget(next.Target)]++
+		}
+		shared = append(shared, &claim{next.namespace, sharedTarget(next.Target)})
+		own = append(own, next)
+	}
+
+	var granted []probe.Target
+	for _, next := range claimsInTurns(append(shared, own...)) {
+		t, standIn := next.Target, sharedTarget(next.Target)
+		isNeeded := !c.isAsked[t] && dependents[standIn] > 0
+		replacesShared := c.isAsked[standIn] && dependents[standIn] == 1
+		switch {
+		case !isNeeded:
+			continue
+		case replacesShared:
+			delete(c.isAsked, standIn)
+		case costOf(t) <= left:
+			left -= costOf(t)
+		default:
+			continue
+		}
+
 		c.isAsked[t] = true
-	}
-	c.targets = append(c.targets, targets...)
-	return cost
-}
-
-// costOf estimates the checks that the prober makes of targets.
-func costOf(targets []probe.Target) (checks int) {
-	const addressesOfBalancer = 3 // one in each zone of a region
-	for _, t := range targets {
-		if t.Addr.IsValid() {
-			checks++
-		} else {
-			checks += addressesOfBalancer
+		granted = append(granted, t)
+		if t != standIn {
+			dependents[standIn]--
 		}
 	}
-	return checks
+	c.targets = append(c.targets, slices.DeleteFunc(granted, func(t probe.Target) bool { return !c.isAsked[t] })...)
 }
 
-func convert(targets []probe.Target, f func(probe.Target) probe.Target) (all []probe.Target) {
-	for _, t := range targets {
-		all = append(all, f(t))
+// costOf estimates the checks that the prober makes of a target.
+func costOf(t probe.Target) int {
+	const addressesOfBalancer = 3 // one in each zone of a region
+	if t.Addr.IsValid() {
+		return 1
 	}
-	return all
+	return addressesOfBalancer
 }
 
 // sharedTarget returns the check of a target's address that does not depend on the host.
