@@ -268,3 +268,15 @@ func TestLookupsAreBounded(t *testing.T) {
 		require.Len(w.t, l.names, 4096)
 	})
 }
+
+func TestStartWaitsForBalancersBeyondTheChecks(t *testing.T) {
+	inWorld(t, func(w *world) {
+		w.addClusters()
+		for i := range checksOfCluster {
+			w.publishNumbered("shop", i, behindBalancers(w.newBalancer(i, west)))
+		}
+
+		w.wait(time.Millisecond)
+		require.True(w.t, w.steerer.State().Hosts[nameIn("shop", checksOfCluster-1)].IsUndecided)
+	})
+}

@@ -69,7 +69,7 @@ func (e *evidence) sample(zone *publish.Zone, export discovery.HostExport) (foun
 		if !t.Addr.IsValid() {
 			resolved, isKnown := e.checks.Addresses(t.Cluster, t.Host)
 			addresses = e.allowed(zone, resolved)
-			found.isUnresolved = found.isUnresolved || isAsked && !isKnown
+			found.isUnresolved = found.isUnresolved || !isKnown
 		}
 		at := func(a netip.Addr) probe.Target {
 			resolved := t
