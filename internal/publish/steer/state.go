@@ -3,7 +3,6 @@ package steer
 import (
 	"net/netip"
 	"slices"
-	"strings"
 	"time"
 
 	"github.com/isthmus-dns/isthmus/discovery"
@@ -30,21 +29,6 @@ type State struct {
 
 // HasHostBelow reports whether a name exists because of a longer one.
 func (s *State) HasHostBelow(name string) bool { return s.parents[name] }
-
-// MayLack reports whether a cluster whose records are missing or old could have a host at or below a name.
-func (s *State) MayLack(zone *publish.Zone, name string) bool {
-	if !zone.MayExist(name) {
-		return false
-	}
-	isAlone := len(s.clusters) < 2 && len(zone.NameServers) > 1 // it may have lost its memory of the others
-	if s.isIncomplete || isAlone {
-		return true
-	}
-	rule := zone.RuleFor(name)
-	return rule != nil && slices.ContainsFunc(rule.Clusters, func(cluster string) bool {
-		return !strings.Contains(cluster, "*") && discovery.FindCluster(s.clusters, cluster) == nil
-	})
-}
 
 // Verdict is the decision for one host.
 type Verdict struct {
