@@ -114,9 +114,14 @@ func (r *Rule) matches(name string) bool {
 	return name == r.Match || isWildcard && isBelow(name, domain)
 }
 
-// MayExist reports whether a rule allows a host with that name, or one below it.
-func (z *Zone) MayExist(name string) bool {
-	return slices.ContainsFunc(z.Hosts, func(r Rule) bool { return r.matches(name) || isBelow(r.Match, name) })
+// MatchesBelow reports whether the rule matches some name below a name.
+func (r *Rule) MatchesBelow(name string) bool {
+	return isBelow(r.Match, name) || strings.HasPrefix(r.Match, "*.") && r.matches(name)
+}
+
+// Admits reports whether a cluster may publish under the rule.
+func (r *Rule) Admits(cluster string) bool {
+	return len(r.Clusters) == 0 || matchesAny(r.Clusters, cluster)
 }
 
 // Admit returns the zone in which a namespace of a cluster may publish a name. The error has the remedy.
@@ -130,7 +135,7 @@ func (c *Config) Admit(name, cluster, namespace string) (*Zone, error) {
 		return nil, fmt.Errorf("no rule allows %s: add {match: %[1]q, namespaces: [%s]} to the hosts of the zone %s", name, namespace, z.Name)
 	case !matchesAny(rule.Namespaces, namespace):
 		return nil, fmt.Errorf("the namespace %s may not publish %s: add it to the namespaces of the rule %q", namespace, name, rule.Match)
-	case len(rule.Clusters) > 0 && !matchesAny(rule.Clusters, cluster):
+	case !rule.Admits(cluster):
 		return nil, fmt.Errorf("the cluster %s may not publish %s: add it to the clusters of the rule %q", cluster, name, rule.Match)
 	case slices.Contains(z.NameServers, name):
 		return nil, fmt.Errorf("%s is a name server of the zone: choose another name", name)

@@ -178,14 +178,7 @@ func (l *lookup) find(qname string) ([]dns.RR, Result) {
 	name := strings.TrimSuffix(strings.ToLower(qname), ".")
 	owner, exists := l.findOwner(name)
 	host := l.findHost(name, owner)
-	exists = exists || host != nil
-	mayLack := l.state.MayLack(l.Zone, name)
-	switch {
-	case !exists && mayLack: // resolvers cache NXDOMAIN, but try the next server after SERVFAIL
-		return nil, ServFail
-	case !exists:
-		return nil, NXDomain
-	}
+
 	qtype := l.qtype
 	if qtype == dns.TypeANY { // one set of records is enough (RFC 8482 section 4.1)
 		qtype = dns.TypeA
@@ -196,14 +189,20 @@ func (l *lookup) find(qname string) ([]dns.RR, Result) {
 	if records := l.staticRecords(owner, qname, qtype); len(records) > 0 {
 		return records, Answered
 	}
+
 	isAddress := qtype == dns.TypeA || qtype == dns.TypeAAAA
+	mayBeHost := host == nil && l.state.MayLack(l.Zone, name) && !l.static.HasAddress(owner)
 	switch {
 	case isAddress && host != nil:
 		return l.addresses(host, qname, qtype)
-	case isAddress && mayLack && l.RuleFor(name) != nil && !l.static.HasAddress(owner):
+	case isAddress && mayBeHost: // resolvers cache a denial, but try the next server after SERVFAIL
 		return nil, ServFail
+	case exists || host != nil:
+		return nil, NoData
+	case mayBeHost || l.state.MayLackBelow(l.Zone, name): // NXDOMAIN would deny all types, and all names below (RFC 8020)
+		return nil, NoData
 	}
-	return nil, NoData
+	return nil, NXDomain
 }
 
 func (l *lookup) exists(name string) bool {

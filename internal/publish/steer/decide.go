@@ -55,7 +55,7 @@ type round struct {
 func (r *round) decide() *State {
 	state := &State{
 		Settings: r.settings, Hosts: make(map[string]*Verdict, len(r.entries)), IsStale: r.isStale, IsReady: true,
-		parents: r.parents, clusters: *r.clusters, isIncomplete: !r.isWhole || r.isStale || len(r.settings.Silent)+len(r.settings.Missing) > 0,
+		parents: r.parents, clusters: *r.clusters, isIncomplete: !r.isWhole || r.isStale,
 	}
 	if r.before != nil && r.before.Settings == r.settings {
 		state.Places = r.before.Places

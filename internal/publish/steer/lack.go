@@ -8,17 +8,36 @@ import (
 	"github.com/isthmus-dns/isthmus/internal/publish"
 )
 
-// MayLack reports whether a cluster whose records are missing or old could have a host at or below a name.
+// MayLack reports whether a cluster whose records are missing or old could have a host with that name.
 func (s *State) MayLack(zone *publish.Zone, name string) bool {
-	if !zone.MayExist(name) {
-		return false
+	rule := zone.RuleFor(name)
+	return rule != nil && s.lacksPublisher(zone, rule) && discovery.ValidHostPattern(name) == nil
+}
+
+// MayLackBelow reports whether such a cluster could have a host below a name.
+func (s *State) MayLackBelow(zone *publish.Zone, name string) bool {
+	for i := range zone.Hosts {
+		if rule := &zone.Hosts[i]; rule.MatchesBelow(name) && s.lacksPublisher(zone, rule) {
+			return discovery.ValidHostname(name) == nil
+		}
 	}
-	isAlone := len(s.clusters) < 2 && len(zone.NameServers) > 1 // it may have lost its memory of the others
-	if s.isIncomplete || isAlone {
+	return false
+}
+
+// lacksPublisher reports whether a rule admits a cluster whose records are missing or old.
+func (s *State) lacksPublisher(zone *publish.Zone, rule *publish.Rule) bool {
+	if s.isIncomplete || slices.ContainsFunc(s.Settings.Silent, rule.Admits) || slices.ContainsFunc(s.Settings.Missing, rule.Admits) {
 		return true
 	}
-	rule := zone.RuleFor(name)
-	return rule != nil && slices.ContainsFunc(rule.Clusters, func(cluster string) bool {
-		return !strings.Contains(cluster, "*") && discovery.FindCluster(s.clusters, cluster) == nil
+
+	isAlone := len(s.clusters) < 2 && len(zone.NameServers) > 1 // it may have lost its memory of the others
+	if len(rule.Clusters) == 0 {
+		return isAlone
+	}
+	return slices.ContainsFunc(rule.Clusters, func(cluster string) bool {
+		if strings.Contains(cluster, "*") {
+			return isAlone
+		}
+		return discovery.FindCluster(s.clusters, cluster) == nil
 	})
 }
