@@ -52,8 +52,14 @@ func (all Records) Add(zone string, rr dns.RR) error {
 		return fmt.Errorf("has the class %s: write IN", dns.Class(h.Class))
 	case h.Rrtype == dns.TypeNS && owner == zone, slices.ContainsFunc(others, func(o dns.RR) bool { return dns.IsDuplicate(o, rr) }):
 		return nil
-	case slices.Contains([]uint16{dns.TypeNS, dns.TypeDS, dns.TypeDNAME}, h.Rrtype), h.Rrtype == dns.TypeSOA && owner != zone:
-		return fmt.Errorf("would hand names of %s to another zone: use a CNAME", zone)
+	case h.Rrtype == dns.TypeNS && strings.HasPrefix(owner, "*."): // RFC 4592 section 4.2
+		return errors.New("delegates a wildcard: delegate each name, or the domain above them")
+	case h.Rrtype == dns.TypeDS && owner == zone:
+		return errors.New("belongs in the parent zone: move it there")
+	case h.Rrtype == dns.TypeSOA && owner != zone:
+		return errors.New("starts another zone: remove it, and delegate that zone with NS records")
+	case h.Rrtype == dns.TypeDNAME:
+		return errors.New("is not supported: write a CNAME for each name below it")
 	case h.Rrtype == dns.TypeCNAME && (owner == zone || len(others) > 0), len(others) > 0 && others[0].Header().Rrtype == dns.TypeCNAME:
 		return fmt.Errorf("conflicts, because a name of %s with a CNAME can have no other record: remove one", zone)
 	}
@@ -72,4 +78,23 @@ func (all Records) HasAddress(name string) bool {
 	return slices.ContainsFunc(all[name], func(rr dns.RR) bool {
 		return slices.Contains([]uint16{dns.TypeA, dns.TypeAAAA, dns.TypeCNAME}, rr.Header().Rrtype)
 	})
+}
+
+// FindCut returns the highest name with NS records that is at or above a name, and below the apex. It returns "" if the name is not
+// delegated. The name must be in the zone.
+func (all Records) FindCut(zone, name string) (cut string) {
+	isNS := func(rr dns.RR) bool { return rr.Header().Rrtype == dns.TypeNS }
+	for len(name) > len(zone) {
+		if slices.ContainsFunc(all[name], isNS) {
+			cut = name
+		}
+		next, _ := dns.NextLabel(name, 0)
+		name = name[next:]
+	}
+	return cut
+}
+
+// Overrides reports whether a host of that name gets no visitors, because the name has static addresses or is delegated.
+func (all Records) Overrides(zone, name string) bool {
+	return all.HasAddress(name) || all.FindCut(zone, name) != ""
 }

@@ -25,11 +25,14 @@ type Settings struct {
 	// Observers are the remote clusters whose sightings are fresh.
 	Observers []string `json:"observers,omitempty"`
 
-	static map[string]bool // the names with a static A, AAAA or CNAME record
+	static map[string]Records // by zone
 }
 
-// IsStatic reports whether a static record overrides the host of that name. The settings must come from [Decode].
-func (s *Settings) IsStatic(name string) bool { return s.static[name] }
+// IsStatic reports whether a static address or a delegation overrides the host of that name. The settings must come from [Decode].
+func (s *Settings) IsStatic(name string) bool {
+	z := s.ZoneOf(name)
+	return z != nil && s.static[z.Name].Overrides(z.Name, name)
+}
 
 // Health is `health` in watcher.yaml. It converts to the type of package probe.
 type Health struct {
@@ -63,12 +66,9 @@ func Decode(text string) (*Settings, error) {
 	if errs := s.Validate(); len(errs) > 0 {
 		return nil, errs[0]
 	}
-	s.static = map[string]bool{}
+	s.static = map[string]Records{}
 	for _, z := range s.Zones {
-		records, _ := ParseRecords(z.Name, z.Records) // they have been validated
-		for name := range records {
-			s.static[name] = records.HasAddress(name)
-		}
+		s.static[z.Name], _ = ParseRecords(z.Name, z.Records) // they have been validated
 	}
 	return s, nil
 }

@@ -8,7 +8,6 @@ import (
 	"math/rand/v2"
 	"net/netip"
 	"slices"
-	"strings"
 	"sync/atomic"
 
 	"github.com/miekg/dns"
@@ -36,13 +35,14 @@ const (
 	Refused
 	FormErr
 	Limited
+	Referral
 	// Results is their number.
 	Results
 )
 
 // String returns the label for metrics.
 func (r Result) String() string {
-	return [Results]string{"answer", "nodata", "nxdomain", "servfail", "refused", "formerr", "limited"}[r]
+	return [Results]string{"answer", "nodata", "nxdomain", "servfail", "refused", "formerr", "limited", "referral"}[r]
 }
 
 // Config configures an Authority.
@@ -93,10 +93,12 @@ func (a *Authority) Answer(r *dns.Msg, from Client) (*dns.Msg, Result) {
 	if r.Opcode != dns.OpcodeQuery {
 		m.Rcode = dns.RcodeNotImplemented
 	}
-	m.Authoritative = m.Rcode == dns.RcodeSuccess || m.Rcode == dns.RcodeNameError
-	if !m.Authoritative {
+
+	if m.Rcode != dns.RcodeSuccess && m.Rcode != dns.RcodeNameError {
 		m.Answer, m.Ns, m.Extra = nil, nil, nil
+		return m, result
 	}
+	m.Authoritative = result != Referral || len(m.Answer) > 0 // the flag is about the first name of a chain (RFC 1035 section 4.1.1)
 	return m, result
 }
 
@@ -121,6 +123,9 @@ func (a *Authority) fill(m, r *dns.Msg, from Client) Result {
 		return Limited
 	}
 	l := lookup{zone: z, state: state, qtype: q.Qtype, place: state.Places.Find(from.Addr, from.Country, from.Continent)}
+	if opt := r.IsEdns0(); opt != nil {
+		l.wantsDNSSEC = opt.Do()
+	}
 	return l.resolve(m, q.Name)
 }
 
@@ -143,15 +148,23 @@ func (a *Authority) zonesOf(state *steer.State) *zones {
 // lookup is one query in a zone.
 type lookup struct {
 	*zone
-	state *steer.State
-	qtype uint16
-	place steer.Place
+	state       *steer.State
+	qtype       uint16
+	place       steer.Place
+	wantsDNSSEC bool
 }
 
 // resolve follows RFC 1034 section 4.3.2.
 func (l *lookup) resolve(m *dns.Msg, qname string) Result {
 	for range maxCNAMEs {
-		records, result := l.find(qname)
+		name := keyOf(qname)
+		cut := l.static.FindCut(l.Name, name)
+		isParentSide := name == cut && l.qtype == dns.TypeDS // RFC 4035 section 3.1.4.1
+		if cut != "" && !isParentSide {
+			return l.refer(m, cut)
+		}
+
+		records, result := l.find(name, qname)
 		m.Answer = append(m.Answer, records...)
 		switch result {
 		case NoData, NXDomain:
@@ -173,9 +186,23 @@ func (l *lookup) resolve(m *dns.Msg, qname string) Result {
 	return Answered
 }
 
-// find returns the records of one name, or its CNAME.
-func (l *lookup) find(qname string) ([]dns.RR, Result) {
-	name := strings.TrimSuffix(strings.ToLower(qname), ".")
+// refer adds the referral to a delegated zone.
+func (l *lookup) refer(m *dns.Msg, cut string) Result {
+	// After a CNAME, CoreDNS's dnssec plugin would sign the child's NS records and glue. The resolver queries the target by itself.
+	if l.wantsDNSSEC && len(m.Answer) > 0 {
+		return Answered
+	}
+
+	m.Ns = l.staticRecords(cut, cut+".", dns.TypeNS)
+	m.Extra = l.glue(m.Ns)
+	if l.wantsDNSSEC {
+		m.Ns = append(m.Ns, l.staticRecords(cut, cut+".", dns.TypeDS)...)
+	}
+	return Referral
+}
+
+// find returns the records of one name, or its CNAME. They have the spelling of qname.
+func (l *lookup) find(name, qname string) ([]dns.RR, Result) {
 	owner, exists := l.findOwner(name)
 	host := l.findHost(name, owner)
 

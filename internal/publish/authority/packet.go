@@ -44,7 +44,7 @@ func (a *Authority) AnswerPacket(out, query []byte, from netip.Addr) ([]byte, Re
 	}
 	var z *zone
 	for _, candidate := range a.zonesOf(state).all {
-		if candidate.Zone == host.Zone && candidate.isWhole && !candidate.static.HasAddress(host.Backends[0].Name) {
+		if candidate.Zone == host.Zone && candidate.isWhole && !candidate.static.Overrides(candidate.Name, host.Backends[0].Name) {
 			z = candidate
 		}
 	}

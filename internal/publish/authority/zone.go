@@ -97,6 +97,9 @@ func (all *zones) find(name string) *zone {
 
 func (z *zone) contains(name string) bool { return dns.IsSubDomain(z.origin, name) }
 
+// keyOf returns a fully qualified name as static records and hosts have it.
+func keyOf(name string) string { return strings.TrimSuffix(strings.ToLower(name), ".") }
+
 // staticRecords returns copies of an owner's records of a type, or of its CNAME, under the name of the query.
 func (z *zone) staticRecords(owner, qname string, qtype uint16) (all []dns.RR) {
 	for _, rr := range z.static[owner] {
@@ -109,14 +112,15 @@ func (z *zone) staticRecords(owner, qname string, qtype uint16) (all []dns.RR) {
 	return all
 }
 
-// glue returns the addresses of the name servers in an answer that are inside the zone.
-func (z *zone) glue(answer []dns.RR) (all []dns.RR) {
-	for _, rr := range answer {
+// glue returns the static addresses of the name servers that some records name. The server truncates a response that has no room
+// for all of them, as RFC 9471 requires.
+func (z *zone) glue(records []dns.RR) (all []dns.RR) {
+	for _, rr := range records {
 		ns, isNS := rr.(*dns.NS)
 		if !isNS {
 			continue
 		}
-		for _, address := range z.static[strings.TrimSuffix(ns.Ns, ".")] {
+		for _, address := range z.static[keyOf(ns.Ns)] {
 			if rrtype := address.Header().Rrtype; rrtype == dns.TypeA || rrtype == dns.TypeAAAA {
 				all = append(all, dns.Copy(address))
 			}
