@@ -14,15 +14,25 @@ const (
 	maxRecords = 10_000
 	// staticTTL is that of records that have none.
 	staticTTL = 3600
+	// maxWireName is in bytes (RFC 1035 section 2.3.4).
+	maxWireName = 255
 )
+
+// lineEnds makes all line ends LF. The parser ignores CR, so a comment would swallow the records after it.
+var lineEnds = strings.NewReplacer("\r\n", "\n", "\r", "\n")
 
 // Records are the static records of a zone by their owner, which is in lower case and has no final dot.
 type Records map[string][]dns.RR
 
 // ParseRecords reads a zone file. It leaves out the NS records of the apex, which come from [Zone.NameServers].
 func ParseRecords(zone, text string) (Records, error) {
-	parser := dns.NewZoneParser(strings.NewReader(strings.TrimPrefix(text, "\ufeff")+"\n"), zone+".", "")
+	if strings.Contains(text, "\x00") {
+		return nil, errors.New("has a NUL byte, as text in UTF-16 does: save it as UTF-8")
+	}
+	text = lineEnds.Replace(strings.TrimPrefix(text, "\ufeff")) + "\n"
+	parser := dns.NewZoneParser(strings.NewReader(text), zone+".", "") // it opens no file unless told to
 	parser.SetDefaultTTL(staticTTL)
+
 	all, count := Records{}, 0
 	for rr, ok := parser.Next(); ok; rr, ok = parser.Next() {
 		count++
@@ -33,16 +43,41 @@ func ParseRecords(zone, text string) (Records, error) {
 			return nil, fmt.Errorf("%s record of %.80s %w", dns.Type(rr.Header().Rrtype), rr.Header().Name, err)
 		}
 	}
+
 	if err := parser.Err(); err != nil {
-		return nil, fmt.Errorf("%.200s: write one record a line, like `www 300 CNAME shop`", strings.TrimPrefix(err.Error(), "dns: "))
+		return nil, explainSyntax(err)
 	}
 	return all, nil
+}
+
+// explainSyntax adds the remedy to an error of the parser, which has only its text to tell the causes apart.
+func explainSyntax(err error) error {
+	cause := strings.TrimPrefix(err.Error(), "dns: ")
+	remedy := "write one record a line, like `www 300 CNAME shop`"
+	if strings.Contains(cause, "$INCLUDE") {
+		remedy = "replace that line with the records of the file, or flatten the zone with `named-compilezone -o - ZONE FILE`"
+	}
+	return fmt.Errorf("%.200s: %s", cause, remedy)
+}
+
+// respell escapes a name as a decoded query does. A zone file has several spellings for a byte, such as `\032` and `\ `.
+func respell(name string) string {
+	var wire [maxWireName]byte
+	if size, err := dns.PackDomainName(name, wire[:], 0, nil, false); err != nil || size == 0 {
+		return name // Add reports it
+	}
+	respelled, _, _ := dns.UnpackDomainName(wire[:], 0)
+	return respelled
 }
 
 // Add adds a record, which it then owns. The error follows the name of the record.
 func (all Records) Add(zone string, rr dns.RR) error {
 	h := rr.Header()
-	h.Name = strings.ToLower(h.Name)
+	h.Name = strings.ToLower(respell(h.Name))
+	if alias, isAlias := rr.(*dns.CNAME); isAlias {
+		alias.Target = respell(alias.Target)
+	}
+
 	owner := strings.TrimSuffix(h.Name, ".")
 	others := all[owner]
 	switch {
@@ -68,6 +103,11 @@ func (all Records) Add(zone string, rr dns.RR) error {
 	}
 	if _, err := dns.PackRR(rr, make([]byte, dns.Len(rr)+1), 0, nil, false); err != nil {
 		return fmt.Errorf("is invalid: %w", err)
+	}
+
+	// A set of records has one TTL (RFC 2181 section 5.2). As in BIND, the first counts.
+	if i := slices.IndexFunc(others, func(o dns.RR) bool { return o.Header().Rrtype == h.Rrtype }); i >= 0 {
+		h.Ttl = others[i].Header().Ttl
 	}
 	all[owner] = append(others, rr)
 	return nil

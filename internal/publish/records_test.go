@@ -1,0 +1,58 @@
+package publish_test
+
+import (
+	"maps"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/isthmus-dns/isthmus/internal/publish"
+)
+
+func TestParseRecordsLineEnds(t *testing.T) {
+	for _, end := range []string{"\n", "\r\n", "\r"} {
+		lines := []string{"; a comment", "a A 192.0.2.1 ; another", "b TXT ( x", "y )"}
+		records, err := publish.ParseRecords("example", strings.Join(lines, end))
+		require.NoError(t, err, "%q", end)
+		require.ElementsMatch(t, []string{"a.example", "b.example"}, slices.Collect(maps.Keys(records)), "%q", end)
+
+		_, err = publish.ParseRecords("example", strings.Join(append(lines, "c A 300"), end))
+		require.ErrorContains(t, err, "line: 5:", "%q", end)
+	}
+}
+
+func TestParseRecordsRefusesUTF16(t *testing.T) {
+	_, err := publish.ParseRecords("example", ";\x00 \x00x\x00\n\x00")
+	require.ErrorContains(t, err, "save it as UTF-8")
+}
+
+func TestParseRecordsIncludesNoFile(t *testing.T) {
+	file := filepath.Join(t.TempDir(), "more")
+	require.NoError(t, os.WriteFile(file, []byte("a A 192.0.2.1\n"), 0o600))
+
+	for _, text := range []string{"$INCLUDE " + file, "$include " + file + " sub", `$INCLUDE "` + file + `"`, "$GENERATE 1-1 $$INCLUDE " + file} {
+		_, err := publish.ParseRecords("example", text)
+		require.ErrorContains(t, err, "replace that line with the records of the file", text)
+	}
+}
+
+func TestParseRecordsRespellsNames(t *testing.T) {
+	records, err := publish.ParseRecords("example", `My\032Printer TXT a`+"\n"+`\065 CNAME My\032Printer`+"\nü TXT c")
+	require.NoError(t, err)
+	require.ElementsMatch(t, []string{`my\ printer.example`, "a.example", `\195\188.example`}, slices.Collect(maps.Keys(records)))
+}
+
+func TestParseRecordsGivesASetOneTTL(t *testing.T) {
+	records, err := publish.ParseRecords("example", "a 60 A 192.0.2.1\na 300 TXT x\na 600 A 192.0.2.2")
+	require.NoError(t, err)
+
+	var ttls []uint32
+	for _, rr := range records["a.example"] {
+		ttls = append(ttls, rr.Header().Ttl)
+	}
+	require.Equal(t, []uint32{60, 300, 60}, ttls)
+}
