@@ -60,7 +60,20 @@ var (
 	pemText = regexp.MustCompile(`-----BEGIN|LS0tLS1CRUdJTi`)
 	// userinfo matches the password in a URL.
 	userinfo = regexp.MustCompile(`:.*@`)
+	// urlPassword matches it only after a scheme.
+	urlPassword = regexp.MustCompile(`://[^\s/,]*:[^\s/]*@`)
 )
+
+// mayBeSecret reports whether the value of a field may contain a password or a key.
+func mayBeSecret(path, value string) bool {
+	switch {
+	case path == "proxy.url": // its errors never quote it
+		return false
+	case strings.HasSuffix(path, ".records"): // a zone has mailto:x@y in DMARC and CAA records, and mail addresses in comments
+		return pemText.MatchString(value) || urlPassword.MatchString(value)
+	}
+	return pemText.MatchString(value) || userinfo.MatchString(value)
+}
 
 // explain formats a field's problem. Problems reach logs and `isthmus status`, so it omits one that would quote a secret.
 func (d *decoder) explain(path, format string, args ...any) string {
@@ -92,8 +105,7 @@ func (d *decoder) malformed(n *yaml.Node, path, format string, args ...any) {
 // value is an empty one: "kubernetes:" is the same as "kubernetes: {}".
 func (d *decoder) decode(n *yaml.Node, v reflect.Value, path string) {
 	names, fields := fieldsOf(v)
-	// The errors of proxy.url never quote it.
-	d.secret[path] = path != "proxy.url" && (pemText.MatchString(n.Value) || userinfo.MatchString(n.Value))
+	d.secret[path] = mayBeSecret(path, n.Value)
 	switch {
 	case path == "" && n.Kind == yaml.ScalarNode: // perhaps a key or password file
 		d.malformed(n, path, "want fields, got text: give the watcher's own file")

@@ -10,6 +10,8 @@ func TestProblemsHideSecrets(t *testing.T) {
 	const (
 		head    = "clusterset: prod\ncluster: west\nsource: {kubernetes: {}}\n"
 		private = head + "tls: {cert: a, key: b, ca: c}\nvia: ['hub=a.example:1']\n"
+		records = head + "publish:\n  zones:\n  - name: a.example\n    nameServers: [ns.example]\n    records: |\n      "
+		badLine = "\n      www A 300"
 	)
 	for _, tt := range []struct{ name, text, want string }{
 		{"proxy as one value", private + "proxy: http://u:hunter@a.example", "proxy: want fields: write proxy: {url: "},
@@ -23,6 +25,11 @@ func TestProblemsHideSecrets(t *testing.T) {
 		{"key instead of its file", head + "tls:\n  cert: a\n  ca: c\n  key: |\n    -----BEGIN PRIVATE KEY-----\n    hunter\n", "tls.key: want a file name"},
 		{"key in base64", head + "tls: {cert: a, ca: c, key: LS0tLS1CRUdJTihunter}", "tls.key: want a file name"},
 		{"key file", "-----BEGIN PRIVATE KEY-----\nhunter\n-----END PRIVATE KEY-----\n", "want fields"},
+		{"password in a zone", records + "www A https://u:hunter@a.example", "records: is invalid"},
+		{"key in a zone", records + "key TXT -----BEGIN\n      x hunter", "records: is invalid"},
+		{"DMARC is no password", records + `_dmarc TXT "v=DMARC1; rua=mailto:x@a.example"` + badLine, `"300" at line: 2`},
+		{"nor is TLS reporting", records + `_smtp._tls TXT "rua=https://a.example:8443/,mailto:x@a.example"` + badLine, `"300" at line: 2`},
+		{"nor is a comment", records + "@ AAAA 2001:db8::1 ; ask x@a.example" + badLine, `"300" at line: 2`},
 		{"password file", "hunter\n", "want fields"},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
