@@ -293,12 +293,24 @@ func (c *Config) checkServer(ctx context.Context, s *Server, network string) *fi
 				"%s does not respond over %s: %w", s, strings.ToUpper(network), err)
 		case response.Rcode != dns.RcodeSuccess:
 			return problem(NameServerFails, remedySameSettings, "%s responds with %s for %s", s, dns.RcodeToString[response.Rcode], q.Name)
+		case c.isReferralBelow(response):
+			return problem(NameServerFails, "remove those NS records from the zone's static records, or publish another name",
+				"%s delegates %s to other name servers", s, strings.TrimSuffix(response.Ns[0].Header().Name, "."))
 		case !response.Authoritative:
 			return problem(NameServerFails, "check that this is the address of an Isthmus name server", "%s is not authoritative for %s", s, q.Name)
 		}
 		records = append(records, response.Answer...)
 	}
 	return c.checkRecords(s, records)
+}
+
+// isReferralBelow reports whether a response refers to a zone inside Zone.
+func (c *Config) isReferralBelow(response *dns.Msg) bool {
+	if response.Authoritative || len(response.Answer) > 0 || len(response.Ns) == 0 {
+		return false
+	}
+	h := response.Ns[0].Header()
+	return h.Rrtype == dns.TypeNS && strings.HasSuffix(strings.ToLower(h.Name), "."+c.Zone+".")
 }
 
 // lacksRoute reports whether a query has failed on this machine. The errno cannot tell: it differs between systems, and routers on

@@ -32,7 +32,8 @@ type server struct {
 	rcode              int
 	lacksTCP, lacksUDP bool
 	truncates          bool
-	isCache            bool // its records are in the answer and the authority section, without AA
+	isCache            bool   // its records are in the answer and the authority section, without AA
+	cut                string // it refers the names at and below this one to another server
 }
 
 func (s *server) start(t *testing.T, address string) {
@@ -62,6 +63,10 @@ func (s *server) start(t *testing.T, address string) {
 			}
 			if s.isCache {
 				m.Authoritative, m.Ns = false, m.Answer
+			}
+			if s.cut != "" && dns.IsSubDomain(s.cut, q.Question[0].Name) {
+				m.Authoritative, m.Answer = false, nil
+				m.Ns = []dns.RR{&dns.NS{Hdr: dns.RR_Header{Name: s.cut, Rrtype: dns.TypeNS, Class: dns.ClassINET}, Ns: "ns.example.net."}}
 			}
 			_ = w.WriteMsg(m)
 		})
@@ -147,6 +152,10 @@ func TestCheck(t *testing.T) {
 				s.names["ns-east.example.com."], s.names["lb.example.net."] = "lb.example.net.", "127.0.0.3"
 			},
 			delegation.NameServerFails, `ns-east.example.com is a CNAME of "lb.example.net"`,
+		},
+		"host is delegated": {
+			func(s *setup) { s.east.cut = "shop.apps.eu.example.com." },
+			delegation.NameServerFails, "delegates shop.apps.eu.example.com to other name servers",
 		},
 		"no address":    {func(s *setup) { delete(s.names, "ns-east.example.com.") }, delegation.NameServerFails, "ns-east.example.com does not resolve"},
 		"no TCP":        {func(s *setup) { s.east.lacksTCP = true }, delegation.NameServerFails, "does not respond over TCP"},
