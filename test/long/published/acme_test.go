@@ -22,21 +22,38 @@ import (
 	"github.com/isthmus-dns/isthmus/test/lib/need"
 )
 
-// challengeName is in the parent zone, which stands for a DNS provider with an API.
-const challengeName = "shop.acme.example.com."
+// txtRecord is the one that an ACME client writes with a dynamic update, as it would with a DNS provider's API.
+type txtRecord struct{ server, zone, name string }
 
 func TestCertificateByDNS01(t *testing.T) {
 	t.Parallel()
-	const withoutCNAME = "blog." + zone
+	const (
+		docs, blog = "docs." + zone, "blog." + zone
+		childIP    = "203.0.113.4"
+	)
+	aliased := txtRecord{parentIP, "example.com.", "shop.acme.example.com."}
+	delegated := txtRecord{childIP, "_acme-challenge." + docs + ".", "_acme-challenge." + docs + "."}
+
 	in := newInternet(t)
-	in.records = "_acme-challenge.shop CNAME " + challengeName
-	in.publish(shop, withoutCNAME)
-	in.start(shop, withoutCNAME)
+	in.records = "_acme-challenge.shop CNAME " + aliased.name + "\n_acme-challenge.docs NS acme\nacme A " + childIP
+	in.serveZone(childIP, delegated.zone, childZone("acme."+zone), "")
+	in.publish(shop, docs, blog)
+	in.start(shop, docs, blog)
 	client := in.startPebble()
 
-	order, err := in.authorize(client, shop)
-	require.NoError(t, err)
-	request, err := x509.CreateCertificateRequest(rand.Reader, &x509.CertificateRequest{DNSNames: []string{shop}}, newKey(t))
+	in.requireCertificate(client, shop, aliased)
+	in.requireCertificate(client, docs, delegated)
+
+	_, err := in.authorize(client, blog, aliased)
+	require.ErrorContains(t, err, "TXT", "Pebble really looks the challenge up")
+}
+
+func (in *internet) requireCertificate(client *acme.Client, name string, at txtRecord) {
+	t := in.t
+	order, err := in.authorize(client, name, at)
+	require.NoError(t, err, name)
+
+	request, err := x509.CreateCertificateRequest(rand.Reader, &x509.CertificateRequest{DNSNames: []string{name}}, newKey(t))
 	require.NoError(t, err)
 	// Pebble's response lacks the Location header from which the client would learn where to wait.
 	_, _, finalizeErr := client.CreateOrderCert(t.Context(), order.FinalizeURL, request, false)
@@ -47,14 +64,11 @@ func TestCertificateByDNS01(t *testing.T) {
 	require.NoError(t, err)
 	certificate, err := x509.ParseCertificate(chain[0])
 	require.NoError(t, err)
-	require.NoError(t, certificate.VerifyHostname(shop))
-
-	_, err = in.authorize(client, withoutCNAME)
-	require.ErrorContains(t, err, "TXT", "Pebble really looks the challenge up")
+	require.NoError(t, certificate.VerifyHostname(name))
 }
 
-// authorize orders a certificate, writes the DNS-01 response to challengeName, and waits for the CA's verdict.
-func (in *internet) authorize(client *acme.Client, name string) (*acme.Order, error) {
+// authorize orders a certificate, writes the DNS-01 response, and waits for the CA's verdict.
+func (in *internet) authorize(client *acme.Client, name string, at txtRecord) (*acme.Order, error) {
 	t, ctx := in.t, in.t.Context()
 	order, err := client.AuthorizeOrder(ctx, acme.DomainIDs(name))
 	require.NoError(t, err)
@@ -66,9 +80,9 @@ func (in *internet) authorize(client *acme.Client, name string) (*acme.Order, er
 		}
 		response, err := client.DNS01ChallengeRecord(challenge.Token)
 		require.NoError(t, err)
-		update := new(dns.Msg).SetUpdate("example.com.")
-		update.Insert([]dns.RR{&dns.TXT{Hdr: dns.RR_Header{Name: challengeName, Rrtype: dns.TypeTXT, Ttl: 1}, Txt: []string{response}}})
-		reply, err := in.exchange(parentIP, update)
+		update := new(dns.Msg).SetUpdate(at.zone)
+		update.Insert([]dns.RR{&dns.TXT{Hdr: dns.RR_Header{Name: at.name, Rrtype: dns.TypeTXT, Ttl: 1}, Txt: []string{response}}})
+		reply, err := in.exchange(at.server, update)
 		require.NoError(t, err)
 		require.Equal(t, dns.RcodeSuccess, reply.Rcode)
 		_, err = client.Accept(ctx, challenge)

@@ -5,6 +5,8 @@ package published
 import (
 	"encoding/json"
 	"fmt"
+	"maps"
+	"path/filepath"
 	"slices"
 	"strings"
 	"testing"
@@ -48,6 +50,122 @@ func TestVisitorsSeeOnlyPublishedHosts(t *testing.T) {
 	assert.Equal(t, "NXDOMAIN", in.lookup(unboundIP, "_why."+shop, dns.TypeTXT))
 }
 
+// childZone returns the apex of a zone with one name server.
+func childZone(nameServer string) string {
+	return fmt.Sprintf("@ 60 SOA %[1]s. hostmaster.example.com. 1 14400 3600 1209600 1\n@ 60 NS %[1]s.\n", nameServer)
+}
+
+// serveZone runs Knot at a new address. setting is a further one for the zone.
+func (in *internet) serveZone(address, origin, text, setting string) {
+	in.shell("ip addr add %s dev lo", address)
+	in.write(address+"/zone", "%s\n", text)
+	conf := in.write(address+"/knot.conf", knotConf+"    %[4]s\n", address, filepath.Join(in.dir, address), origin, setting)
+	in.program("knot-"+address, need.Program(in.t, "knotd"), "-c", conf).Start()
+
+	require.EventuallyWithT(in.t, func(c *assert.CollectT) {
+		reply, err := in.exchange(address, question(origin, dns.TypeSOA))
+		require.NoError(c, err)
+		require.NotEmpty(c, reply.Answer)
+	}, patience, pollInterval, "Knot loads %s", origin)
+}
+
+// The NS records and the SOA minimum are what the name servers replace them with.
+const zoneFile = `$TTL 1h
+@       SOA    ns-west.example.com. hostmaster ( 7 4h 1h 2w ; timers
+               5 )
+        1d NS  ns-west.example.com.
+        1d NS  ns-east.example.com.
+        MX     10 mail
+        CAA    0 iodef "mailto:security@example.com"
+_dmarc  TXT    "v=DMARC1; p=none; rua=mailto:reports@example.com"
+Mail    60 A   192.0.2.25
+        AAAA   2001:db8::25
+My\032Printer._ipp._tcp SRV 0 0 631 mail
+*.any   A      192.0.2.1
+a.b.any TXT    "below an empty non-terminal"
+*.alias CNAME  mail
+broken  CNAME  absent
+away    CNAME  example.net.
+inward  CNAME  www.lab
+onto    CNAME  lab
+_acme-challenge.mail NS ns.example.net.
+cut.any NS     mail
+sibling NS     ns.lab
+$ORIGIN lab.` + zone + `.
+@       NS     NS
+        NS     ns.example.net.
+        DS     1 13 2 0123456789ABCDEF0123456789ABCDEF0123456789ABCDEF0123456789ABCDEF
+ns      A      192.0.2.53
+        AAAA   2001:db8::53
+*       TXT    occluded
+deep    NS     ns.example.org.
+`
+
+func TestZoneFileAgreesWithKnot(t *testing.T) {
+	t.Parallel()
+	const knotIP = "203.0.113.4"
+	in := newInternet(t)
+	in.records = zoneFile
+	for i := range 13 {
+		in.records += fmt.Sprintf("big.%s. NS ns%d.big.%[1]s.\nns%[2]d.big.%[1]s. AAAA 2001:db8::%[2]d\n", zone, i)
+	}
+	in.serveZone(knotIP, zone, in.records, "")
+	in.publish(shop)
+	in.start(shop)
+
+	for _, q := range questionsFor(t, zone, in.records) {
+		assert.Equal(t, in.describeReply(knotIP, q), in.describeReply(in.west.nameServerIP, q), q.String())
+	}
+
+	withoutEDNS, err := in.exchange(in.west.nameServerIP, new(dns.Msg).SetQuestion("www.big."+zone+".", dns.TypeA))
+	require.NoError(t, err)
+	require.True(t, withoutEDNS.Truncated, "the glue does not fit (RFC 9471): %s", withoutEDNS)
+}
+
+// questionsFor returns those for the names of a zone file and the names above and below them, with their own and the usual types.
+func questionsFor(t *testing.T, origin, text string) []dns.Question {
+	all := map[dns.Question]bool{}
+	parser := dns.NewZoneParser(strings.NewReader(text), origin, "")
+	parser.SetDefaultTTL(1)
+	for rr, ok := parser.Next(); ok; rr, ok = parser.Next() {
+		owner := rr.Header().Name
+		names := []string{"absent." + owner, "absent.too." + owner, strings.Replace(owner, "*", "x", 1), strings.Replace(owner, "*", "x.y", 1)}
+		for _, start := range dns.Split(owner) {
+			if dns.IsSubDomain(origin+".", owner[start:]) {
+				names = append(names, owner[start:])
+			}
+		}
+		for _, name := range names {
+			for _, qtype := range []uint16{rr.Header().Rrtype, dns.TypeA, dns.TypeTXT, dns.TypeNS, dns.TypeDS} {
+				all[dns.Question{Name: name, Qtype: qtype}] = true
+			}
+		}
+	}
+	require.NoError(t, parser.Err())
+	return slices.Collect(maps.Keys(all))
+}
+
+// describeReply returns the rcode, the flags and the sorted records. It leaves out the additional section unless that is glue.
+func (in *internet) describeReply(server string, q dns.Question) string {
+	reply, err := in.exchange(server, question(q.Name, q.Qtype))
+	require.NoError(in.t, err)
+
+	sections := map[string][]dns.RR{"answer": reply.Answer, "authority": reply.Ns}
+	if len(reply.Ns) > 0 {
+		sections["glue"] = reply.Extra
+	}
+	var lines []string
+	for section, records := range sections {
+		for _, rr := range records {
+			if rr.Header().Rrtype != dns.TypeOPT {
+				lines = append(lines, section+" "+strings.ToLower(rr.String()))
+			}
+		}
+	}
+	slices.Sort(lines)
+	return fmt.Sprintf("%s aa=%t tc=%t\n%s", dns.RcodeToString[reply.Rcode], reply.Authoritative, reply.Truncated, strings.Join(lines, "\n"))
+}
+
 // sign gives both name servers one key, which Unbound trusts and the parent zone refers to.
 func (in *internet) sign() {
 	key := &dns.DNSKEY{
@@ -63,10 +181,34 @@ func (in *internet) sign() {
 	in.delegations += key.ToDS(dns.SHA256).String() + "\n"
 }
 
+const (
+	plainChildIP, signedChildIP = "203.0.113.4", "203.0.113.5"
+
+	signedRecords = `shop TXT "static"
+plain      NS     ns.plain
+ns.plain   A      ` + plainChildIP + `
+signed     NS     ns.signed
+ns.signed  A      ` + signedChildIP + `
+to-plain   CNAME  b.plain
+to-signed  CNAME  b.signed
+`
+)
+
+// serveChildren starts the zones that signedRecords delegate, and returns the DS record of the signed one.
+func (in *internet) serveChildren() string {
+	in.serveZone(plainChildIP, "plain."+zone, childZone("ns.plain."+zone)+"* TXT child\nns A "+plainChildIP, "")
+	in.serveZone(signedChildIP, "signed."+zone, childZone("ns.signed."+zone)+"* TXT child\nns A "+signedChildIP, "dnssec-signing: on")
+
+	reply, err := in.exchange(signedChildIP, question("signed."+zone, dns.TypeCDS))
+	require.NoError(in.t, err)
+	require.Len(in.t, reply.Answer, 1)
+	return strings.Replace(reply.Answer[0].String(), "CDS", "DS", 1)
+}
+
 func TestUnboundValidatesSignedZone(t *testing.T) {
 	t.Parallel()
 	in := newInternet(t)
-	in.records = `shop TXT "static"`
+	in.records = signedRecords + in.serveChildren()
 	in.sign()
 	in.publish(shop, "fresh."+zone, "*.any."+zone)
 	in.start(shop)
@@ -92,6 +234,16 @@ func TestUnboundValidatesSignedZone(t *testing.T) {
 		require.NoError(t, err)
 		assert.Equal(t, tc.want, summarize(reply), "%s", reply)
 		assert.True(t, reply.AuthenticatedData, "not validated: %s", reply)
+	}
+
+	// The dnssec plugin denies the DS record in a referral at the name of the query, so Unbound has to query it at the cut.
+	for _, name := range []string{"a.plain", "to-plain", "a.signed", "to-signed"} {
+		query := question(name+"."+zone, dns.TypeTXT)
+		query.AuthenticatedData = true
+		reply, err := in.exchange(unboundIP, query)
+		require.NoError(t, err)
+		assert.Equal(t, `"child"`, summarize(reply), "%s", reply)
+		assert.Equal(t, strings.HasSuffix(name, "signed"), reply.AuthenticatedData, "%s", reply)
 	}
 
 	in.west.setReady(false)
