@@ -30,6 +30,21 @@ func ParseRecords(zone, text string) (Records, error) {
 		return nil, errors.New("has a NUL byte, as text in UTF-16 does: save it as UTF-8")
 	}
 	text = lineEnds.Replace(strings.TrimPrefix(text, "\ufeff")) + "\n"
+
+	all, err := parseZone(zone, text)
+	if err != nil {
+		return nil, err
+	}
+
+	// Without $TTL, a record inherits the last TTL (RFC 1035 section 5.1). In BIND and Knot, it does not if the SOA record has none.
+	// Only the directive tells the parser so, and it would shift the line numbers of errors.
+	if apex := all[zone]; len(apex) > 0 && apex[0].Header().Rrtype == dns.TypeSOA && apex[0].Header().Ttl == staticTTL {
+		return parseZone(zone, fmt.Sprintf("$TTL %d\n%s", staticTTL, text))
+	}
+	return all, nil
+}
+
+func parseZone(zone, text string) (Records, error) {
 	parser := dns.NewZoneParser(strings.NewReader(text), zone+".", "") // it opens no file unless told to
 	parser.SetDefaultTTL(staticTTL)
 
@@ -54,7 +69,12 @@ func ParseRecords(zone, text string) (Records, error) {
 func explainSyntax(err error) error {
 	cause := strings.TrimPrefix(err.Error(), "dns: ")
 	remedy := "write one record a line, like `www 300 CNAME shop`"
-	if strings.Contains(cause, "$INCLUDE") {
+	switch {
+	case strings.Contains(cause, `\u00a0`):
+		remedy = "replace the no-break spaces with plain ones"
+	case strings.HasPrefix(cause, "not a TTL"): // such as a provider's ALIAS
+		remedy = "write a TTL or a standard record type there, like `www 300 CNAME shop`"
+	case strings.Contains(cause, "$INCLUDE"):
 		remedy = "replace that line with the records of the file, or flatten the zone with `named-compilezone -o - ZONE FILE`"
 	}
 	return fmt.Errorf("%.200s: %s", cause, remedy)

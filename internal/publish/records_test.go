@@ -25,9 +25,24 @@ func TestParseRecordsLineEnds(t *testing.T) {
 	}
 }
 
-func TestParseRecordsRefusesUTF16(t *testing.T) {
-	_, err := publish.ParseRecords("example", ";\x00 \x00x\x00\n\x00")
-	require.ErrorContains(t, err, "save it as UTF-8")
+func TestParseRecordsRemedies(t *testing.T) {
+	for text, want := range map[string]string{
+		";\x00 \x00x\x00\n\x00":    "save it as UTF-8",
+		"www\u00a0CNAME\u00a0shop": "replace the no-break spaces",
+		"@ ALIAS lb.example.net.":  `"ALIAS" at line: 1:8: write a TTL or a standard record type`,
+	} {
+		_, err := publish.ParseRecords("example", text)
+		require.ErrorContains(t, err, want)
+	}
+}
+
+func TestParseRecordsWithoutTTL(t *testing.T) {
+	const soa = "SOA ns ops 1 2 3 4 5\n"
+	for head, want := range map[string]uint32{"": 60, "@ 300 " + soa: 60, "@ " + soa: 3600, "$TTL 300\n@ 3600 " + soa: 300} {
+		records, err := publish.ParseRecords("example", head+"a 60 A 192.0.2.1\nb A 192.0.2.2")
+		require.NoError(t, err)
+		require.Equal(t, want, records["b.example"][0].Header().Ttl, head)
+	}
 }
 
 func TestParseRecordsIncludesNoFile(t *testing.T) {
