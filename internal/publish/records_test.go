@@ -49,7 +49,9 @@ func TestParseRecordsIncludesNoFile(t *testing.T) {
 	file := filepath.Join(t.TempDir(), "more")
 	require.NoError(t, os.WriteFile(file, []byte("a A 192.0.2.1\n"), 0o600))
 
-	for _, text := range []string{"$INCLUDE " + file, "$include " + file + " sub", `$INCLUDE "` + file + `"`, "$GENERATE 1-1 $$INCLUDE " + file} {
+	for _, text := range []string{
+		"$INCLUDE " + file, "$include " + file + " sub", `$INCLUDE "` + file + `"`, "$GENERATE 1-1 $$INCLUDE " + file,
+	} {
 		_, err := publish.ParseRecords("example", text)
 		require.ErrorContains(t, err, "replace that line with the records of the file", text)
 	}

@@ -56,7 +56,8 @@ func TestLostClusterFailsOnlyItsAddresses(t *testing.T) {
 					{"_tcp.fixed.dev", dns.TypeA, "nxdomain", "it is no host name"},
 					{"_25._tcp.fixed.dev", dns.TypeTLSA, "nxdomain", "it is no host name"},
 				} {
-					assert.Equal(w.t, test.want, w.query(test.name+"."+zone, test.qtype), "%s %s: %s", test.name, dns.Type(test.qtype), test.why)
+					got := w.query(test.name+"."+zone, test.qtype)
+					assert.Equal(w.t, test.want, got, "%s %s: %s", test.name, dns.Type(test.qtype), test.why)
 				}
 			})
 		})

@@ -69,7 +69,7 @@ func (in *internet) serveZone(address, origin, text, setting string) {
 	}, patience, pollInterval, "Knot loads %s", origin)
 }
 
-// The NS records and the SOA minimum are what the name servers replace them with.
+// zoneFile has the apex NS records and the SOA minimum that the name servers would put in place of others.
 const zoneFile = `$TTL 1h
 @       SOA    ns-west.example.com. hostmaster ( 7 4h 1h 2w ; timers
                5 )
@@ -129,7 +129,8 @@ func questionsFor(t *testing.T, origin, text string) []dns.Question {
 	parser.SetDefaultTTL(1)
 	for rr, ok := parser.Next(); ok; rr, ok = parser.Next() {
 		owner := rr.Header().Name
-		names := []string{"absent." + owner, "absent.too." + owner, strings.Replace(owner, "*", "x", 1), strings.Replace(owner, "*", "x.y", 1)}
+		names := []string{"absent." + owner, "absent.too." + owner}
+		names = append(names, strings.Replace(owner, "*", "x", 1), strings.Replace(owner, "*", "x.y", 1))
 		for _, start := range dns.Split(owner) {
 			if dns.IsSubDomain(origin+".", owner[start:]) {
 				names = append(names, owner[start:])
@@ -163,7 +164,8 @@ func (in *internet) describeReply(server string, q dns.Question) string {
 		}
 	}
 	slices.Sort(lines)
-	return fmt.Sprintf("%s aa=%t tc=%t\n%s", dns.RcodeToString[reply.Rcode], reply.Authoritative, reply.Truncated, strings.Join(lines, "\n"))
+	header := fmt.Sprintf("%s aa=%t tc=%t\n", dns.RcodeToString[reply.Rcode], reply.Authoritative, reply.Truncated)
+	return header + strings.Join(lines, "\n")
 }
 
 // sign gives both name servers one key, which Unbound trusts and the parent zone refers to.
