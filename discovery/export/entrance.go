@@ -14,19 +14,43 @@ import (
 type entrance struct {
 	kind       string
 	speaksHTTP bool
-	hosts      []string // that it names
+	// onlyRedirects reports a route without backends of any kind. It is the usual companion of a route for HTTPS.
+	onlyRedirects bool
+	hosts         []string // that it names
 	// route returns how it serves a host, or nil if it does not.
 	route func(host string) *hostRoute
 }
 
 // hostRoute is the path of a host's visitors.
 type hostRoute struct {
-	addresses             []GatewayAddress
-	problem               string // why there is no address, with the remedy; it may be empty
-	plainPort, securePort uint16 // 0: none
-	backends              []Object
-	isDetached            bool // no Gateway has accepted it
+	addresses []GatewayAddress
+	problem   string // why there is no address, with the remedy; it may be empty
+	ports     []hostPort
+	backends  []hostBackend
+	admission admission
 }
+
+// hostPort is a port that the spec has for a host, whether it works or not.
+type hostPort struct {
+	frontendPort
+	addresses []GatewayAddress // of its Gateway or load balancer
+}
+
+// hostBackend is a port of a Service. Without a number and a name, it is any port.
+type hostBackend struct {
+	Object
+	port     int32
+	portName string
+}
+
+// admission is whether an object may get the visitors of a host.
+type admission uint8
+
+const (
+	hostAdmitted admission = iota
+	hostAwaited            // no Gateway has decided about the route's present spec
+	hostRefused            // by its Gateways, whose 404 would pass the check, or by the zone
+)
 
 // awsAction is the port name by which AWS's controller marks a backend that is no Service.
 const awsAction = "use-annotation"
@@ -49,14 +73,22 @@ func (b *hostBuilder) readEntrance() (_ entrance, ok bool) {
 }
 
 func serviceEntrance(svc *corev1.Service) entrance {
-	route := &hostRoute{backends: []Object{{svc.Namespace, svc.Name}}}
+	route := &hostRoute{}
 	for _, at := range svc.Status.LoadBalancer.Ingress {
 		if at.IP != "" || at.Hostname != "" {
 			route.addresses = append(route.addresses, statusAddress(at.IP, at.Hostname))
 		}
 	}
-	if i := slices.IndexFunc(svc.Spec.Ports, func(p corev1.ServicePort) bool { return isTCP(&p) }); i >= 0 {
-		route.plainPort = uint16(svc.Spec.Ports[i].Port)
+
+	self := Object{svc.Namespace, svc.Name}
+	for _, p := range svc.Spec.Ports {
+		route.backends = append(route.backends, hostBackend{self, p.Port, p.Name})
+		if isTCP(&p) {
+			route.ports = append(route.ports, hostPort{frontendPort{port: uint16(p.Port)}, route.addresses})
+		}
+	}
+	if len(route.backends) == 0 {
+		route.backends = []hostBackend{{Object: self}}
 	}
 	return entrance{kind: "Service", route: func(string) *hostRoute { return route }}
 }
@@ -66,18 +98,22 @@ func isTCP(p *corev1.ServicePort) bool {
 }
 
 func ingressEntrance(ing *networkingv1.Ingress) entrance {
-	backends := map[string][]Object{} // by the host of their rule
+	backends := map[string][]hostBackend{} // by the host of their rule
+	hasPaths := map[string]bool{}
 	for _, rule := range ing.Spec.Rules {
 		backends[rule.Host] = nil
+		hasPaths[rule.Host] = hasPaths[rule.Host] || rule.HTTP != nil && len(rule.HTTP.Paths) > 0
 	}
 	eachBackend(ing, func(backend *networkingv1.IngressServiceBackend, host, _ string) {
 		if backend.Port.Name != awsAction {
-			backends[host] = append(backends[host], Object{ing.Namespace, backend.Name})
+			service := Object{ing.Namespace, backend.Name}
+			backends[host] = append(backends[host], hostBackend{service, backend.Port.Number, backend.Port.Name})
 		}
 	})
+
 	e := entrance{kind: "Ingress", speaksHTTP: true}
 	for host, all := range backends {
-		backends[host] = distinctObjects(all)
+		backends[host] = distinctBackends(all)
 		if host != "" {
 			e.hosts = append(e.hosts, host)
 		}
@@ -93,71 +129,131 @@ func ingressEntrance(ing *networkingv1.Ingress) entrance {
 		if i < 0 {
 			return nil
 		}
+
 		route := &hostRoute{addresses: ingressAddresses(ing), backends: backends[rules[i]]}
-		if len(route.backends) == 0 {
+		if !hasPaths[rules[i]] {
 			route.backends = backends[""]
 		}
-		for _, p := range ingressPorts(ing, host) {
-			route.addPort(p)
+		for _, p := range declaredPorts(ing, host) {
+			route.ports = append(route.ports, hostPort{p, route.addresses})
 		}
 		return route
 	}
 	return e
 }
 
-func (r *hostRoute) addPort(p frontendPort) {
-	if p.tls {
-		r.securePort = cmp.Or(r.securePort, p.port)
-	} else {
-		r.plainPort = cmp.Or(r.plainPort, p.port)
+// declaredPorts returns the ports at which an Ingress is meant to serve a host. Unlike in ingressPorts, one with an error counts, or
+// the check would move to a port that still works.
+func declaredPorts(ing *networkingv1.Ingress, host string) []frontendPort {
+	var plain, secure uint16
+	for _, at := range ing.Status.LoadBalancer.Ingress {
+		for _, s := range at.Ports {
+			if s.Port == portHTTPS {
+				secure = portHTTPS
+			} else if s.Port > 0 && s.Port <= 65535 {
+				plain = cmp.Or(plain, uint16(s.Port))
+			}
+		}
 	}
+
+	if plain == 0 && secure == 0 {
+		plain = portHTTP
+	}
+	if plain == portHTTP && hasTLS(ing, host) { // beside another port, nothing says which one has TLS
+		secure = portHTTPS
+	}
+	return []frontendPort{{plain, false}, {secure, true}}
 }
 
-func distinctObjects(all []Object) []Object {
-	slices.SortFunc(all, func(x, y Object) int {
-		return cmp.Or(cmp.Compare(x.Namespace, y.Namespace), cmp.Compare(x.Name, y.Name))
+func distinctBackends(all []hostBackend) []hostBackend {
+	slices.SortFunc(all, func(x, y hostBackend) int {
+		return cmp.Or(cmp.Compare(x.Namespace, y.Namespace), cmp.Compare(x.Name, y.Name),
+			cmp.Compare(x.port, y.port), cmp.Compare(x.portName, y.portName))
 	})
 	return slices.Compact(all)
 }
 
-// attachment is a listener that has accepted a route.
+// attachment is a parent of a route.
 type attachment struct {
-	gateway  *Gateway
-	listener *Listener // nil while the Gateway is not programmed
+	gateway, owner *Gateway    // owner has the listeners, and may be a ListenerSet. Both are nil if one is gone
+	listeners      []*Listener // that the spec attaches the route to
+	admission      admission
 }
 
 func (b *hostBuilder) routeEntrance(route *Route) entrance {
 	attached, problem := b.attachments(route)
-	e := entrance{kind: route.Kind, speaksHTTP: true, hosts: slices.Clone(route.Spec.Hostnames)}
+	e := entrance{kind: route.Kind, speaksHTTP: true, onlyRedirects: true, hosts: slices.Clone(route.Spec.Hostnames)}
 	for _, a := range attached {
-		if len(route.Spec.Hostnames) == 0 && a.listener != nil && a.listener.Hostname != "" {
-			e.hosts = append(e.hosts, a.listener.Hostname)
+		for _, l := range a.listeners {
+			if len(route.Spec.Hostnames) == 0 && l.Hostname != "" {
+				e.hosts = append(e.hosts, l.Hostname)
+			}
 		}
 	}
 	slices.Sort(e.hosts)
 	e.hosts = slices.Compact(e.hosts)
-	backends := distinctObjects(route.Backends())
+
+	var backends []hostBackend
+	for _, rule := range route.Spec.Rules {
+		for _, ref := range rule.BackendRefs {
+			e.onlyRedirects = false
+			if at, ok := route.backend(&ref); ok {
+				backends = append(backends, hostBackend{Object: at, port: deref(ref.Port, 0)})
+			}
+		}
+	}
+	backends = distinctBackends(backends)
+
 	e.route = func(host string) *hostRoute {
 		covers := func(pattern string) bool { return hostMatches(pattern, host) }
 		if len(route.Spec.Hostnames) > 0 && !slices.ContainsFunc(route.Spec.Hostnames, covers) {
 			return nil
 		}
-		out := &hostRoute{backends: backends, problem: problem, isDetached: true}
-		for _, a := range attached {
-			if a.listener == nil {
-				out.isDetached = false
-			} else if hostsIntersect(a.listener.Hostname, []string{host}) {
-				out.isDetached = false
-				out.addresses = append(out.addresses, a.gateway.Status.Addresses...)
-				out.addPort(frontendPort{b.Opts.externalPort(a.gateway, a.listener, b.Balancers), a.listener.Protocol == "HTTPS"})
-			}
-		}
+
+		out := b.routeThrough(attached, host)
+		out.backends = backends
+		out.problem = problem
 		return out
 	}
 	return e
 }
 
-// attachments returns the listeners of a route, and why a parent has none.
+// routeThrough returns the addresses, ports and admission that the parents of a route give a host.
+func (b *hostBuilder) routeThrough(attached []attachment, host string) *hostRoute {
+	out := &hostRoute{}
+	has := map[admission]bool{}
+	for _, a := range attached {
+		if a.admission != hostAdmitted {
+			has[a.admission] = true
+		}
+		for _, l := range a.listeners {
+			if !hostsIntersect(l.Hostname, []string{host}) {
+				continue
+			}
+			port := frontendPort{b.Opts.externalPort(a.gateway, l, b.Balancers), l.Protocol == "HTTPS"}
+			out.ports = append(out.ports, hostPort{port, a.gateway.Status.Addresses})
+
+			if a.admission != hostAdmitted || a.owner.isSupplanted(l, host) {
+				continue
+			}
+			has[hostAdmitted] = true
+			if notProgrammedReason(a.owner) == "" {
+				out.addresses = append(out.addresses, a.gateway.Status.Addresses...)
+			}
+		}
+	}
+
+	switch {
+	case has[hostAdmitted]:
+	case has[hostAwaited] && !has[hostRefused]: // the last addresses may be those of the Gateway that refuses
+		out.admission = hostAwaited
+	default:
+		out.admission = hostRefused
+	}
+	return out
+}
+
+// attachments returns the parents of a route, and why one gives it no address.
 func (b *hostBuilder) attachments(route *Route) (all []attachment, problem string) {
 	parents := &serviceState{Input: Input{Gateway: b.Gateway, ListenerSet: b.ListenerSet}}
 	for i := range route.Spec.ParentRefs {
@@ -171,20 +267,55 @@ func (b *hostBuilder) attachments(route *Route) (all []attachment, problem strin
 		if owner != nil && parent.Kind == "ListenerSet" {
 			gateway = parents.findParent(owner.Spec.ParentRef.In(owner.Namespace))
 		}
+
 		why := "does not exist"
-		if gateway != nil {
+		switch status := route.admissionAt(ref); {
+		case gateway != nil:
 			why = cmp.Or(route.rejectionReason(ref), notProgrammedReason(owner))
-		}
-		if gateway != nil && why != "" && route.rejectionReason(ref) == "" {
-			all = append(all, attachment{gateway: gateway})
+			all = append(all, attachment{gateway, owner, owner.declaredListeners(route, ref), status})
+		case status == hostAdmitted: // the status has yet to follow. For a parent that never existed, none will come
+			all = append(all, attachment{admission: hostAwaited})
 		}
 		if why != "" {
 			problem = fmt.Sprintf("%.160s %s: check the route's parentRefs and its status", parent, why)
-			continue
-		}
-		for _, l := range owner.attachedListeners(route, ref) {
-			all = append(all, attachment{gateway, l})
 		}
 	}
 	return all, problem
+}
+
+// admissionAt returns what the status of a route says about one of its parents.
+func (r *Route) admissionAt(ref *ParentRef) admission {
+	if r.rejectionReason(ref) == "" {
+		return hostAdmitted
+	}
+
+	for _, p := range r.Status.Parents {
+		isSameParent := p.ParentRef.In(r.Namespace) == ref.In(r.Namespace) &&
+			deref(p.ParentRef.SectionName, "") == deref(ref.SectionName, "") && deref(p.ParentRef.Port, 0) == deref(ref.Port, 0)
+		accepted := findCondition(p.Conditions, "Accepted")
+		if isSameParent && accepted.Status == isFalse && accepted.Reason != "Pending" {
+			return hostRefused
+		}
+	}
+	return hostAwaited
+}
+
+// declaredListeners is attachedListeners with the broken ones, such as one that has lost its certificate.
+func (g *Gateway) declaredListeners(route *Route, ref *ParentRef) []*Listener {
+	working := g.attachedListeners(route, ref)
+	withoutStatus := &Gateway{ObjectMeta: g.ObjectMeta, Spec: g.Spec}
+	return slices.DeleteFunc(withoutStatus.attachedListeners(route, ref), func(l *Listener) bool {
+		return !slices.Contains(working, l) && !g.isBroken(l)
+	})
+}
+
+func (g *Gateway) isBroken(l *Listener) bool {
+	return findCondition(g.listenerStatus(l.Name).Conditions, "Programmed").Status == isFalse
+}
+
+// isSupplanted reports whether a listener is broken, and another one takes the requests for a host at its port.
+func (g *Gateway) isSupplanted(l *Listener, host string) bool {
+	return g.isBroken(l) && slices.ContainsFunc(g.Spec.Listeners, func(other Listener) bool {
+		return other.Port == l.Port && hostsIntersect(other.Hostname, []string{host}) && !g.isBroken(&other)
+	})
 }

@@ -17,7 +17,8 @@ import (
 	"github.com/isthmus-dns/isthmus/internal/publish"
 )
 
-// This file builds the records of published hosts. entrance.go reads the kinds of objects that can have them.
+// This file builds the records of published hosts. entrance.go reads the kinds of objects that can have them, and claim.go
+// merges the objects that share a name.
 
 // The annotations of an Ingress, an HTTPRoute or a LoadBalancer Service. AnnotationPriority, AnnotationWeight and AnnotationCheck
 // apply to their hosts too.
@@ -31,11 +32,17 @@ const (
 // maxObjectHosts limits the names that one object publishes.
 const maxObjectHosts = 256
 
+// Why a host has no address, if its object says nothing more precise.
+const (
+	noListener   = "no Gateway has a working listener for it: check the route's parentRefs, and the status of their listeners"
+	awaitAddress = "wait for its controller to write one into the status, or set annotation " + AnnotationPublishAddresses
+)
+
 // HostInput is the input of BuildHosts.
 type HostInput struct {
 	// Object is an *Ingress, a *Route or a *Service.
 	Object metav1.Object
-	// Backend returns a Service, or nil, with the slices that have its local Pods.
+	// Backend returns a Service, or nil, with its slices and those that have its local Pods.
 	Backend func(Object) (*corev1.Service, []*discoveryv1.EndpointSlice)
 	// Gateway, ListenerSet and Balancers are as in Input.
 	Gateway, ListenerSet func(Object) *Gateway
@@ -48,9 +55,11 @@ type HostInput struct {
 
 // HostResult is the output of BuildHosts.
 type HostResult struct {
-	// Hosts have no Since. One without addresses awaits them in the object's status.
+	// Hosts have no Since. One without addresses only claims its name, and Problems say why.
 	Hosts           []*discovery.Host
 	Problems, Notes []finding.Finding
+
+	claims map[string]*hostClaim // by the names of Hosts
 }
 
 // WantsHosts reports whether an object has AnnotationPublish, or a misspelling of it.
@@ -69,9 +78,11 @@ func BuildHosts(in HostInput) (out HostResult) {
 	if e, ok := b.readEntrance(); ok {
 		b.entrance = e
 		b.readSettings()
+		out.claims = map[string]*hostClaim{}
 		for _, name := range b.readNames() {
-			if h := b.build(name); h != nil {
-				out.Hosts = append(out.Hosts, h)
+			if c := b.build(name); c != nil {
+				out.Hosts = append(out.Hosts, c.Host)
+				out.claims[c.Name] = c
 			}
 		}
 	}
@@ -92,7 +103,7 @@ type hostBuilder struct {
 	report
 	annotations      map[string]string
 	priority, weight uint32
-	check            *checkSpec // nil: the default
+	check            *checkSpec // nil: the default. If it names a port, port has its number
 	overrides        []netip.Addr
 	hasOverride      bool
 }
@@ -110,11 +121,7 @@ func (b *hostBuilder) readSettings() {
 	}
 	b.priority, b.weight = settings.FailoverSettings().Priority, settings.Weight
 	if text, isSet := b.annotations[AnnotationCheck]; isSet && !strings.EqualFold(strings.TrimSpace(text), "none") {
-		if spec, err := parseCheck(text); err != nil {
-			b.problem("annotation %s is not used: %v", word(AnnotationCheck), err)
-		} else {
-			b.check = &spec
-		}
+		b.readCheck(text)
 	}
 	var text string
 	text, b.hasOverride = b.annotations[AnnotationPublishAddresses]
@@ -125,6 +132,25 @@ func (b *hostBuilder) readSettings() {
 			b.overrides = append(b.overrides, a)
 		}
 	}
+}
+
+func (b *hostBuilder) readCheck(text string) {
+	spec, err := parseCheck(text)
+	if err != nil {
+		b.problem("annotation %s is not used: %v", word(AnnotationCheck), err)
+		return
+	}
+
+	isReached := b.speaksHTTP || len(b.route("").ports) > 0
+	if spec.port != 0 || spec.portName != "" {
+		spec.port = b.findPort(&spec)
+		isReached = spec.port != 0
+	}
+	if !isReached {
+		b.problem("annotation %s is not used, because visitors reach no such TCP port: name one that they do", word(AnnotationCheck))
+		return
+	}
+	b.check = &spec
 }
 
 // readNames returns what AnnotationPublish asks for.
@@ -200,30 +226,36 @@ func (b *hostBuilder) parseName(text string) (hostName, error) {
 	return n, nil
 }
 
-// build returns the record of a name, or nil.
-func (b *hostBuilder) build(n hostName) *discovery.Host {
+// build returns the object's claim to a name, or nil if the rules allow none.
+func (b *hostBuilder) build(n hostName) *hostClaim {
 	zone, err := b.Publish.Admit(n.name, b.Cluster, b.Object.GetNamespace())
 	if err != nil {
 		b.problem("%v", err)
 		return nil
 	}
+
 	route := cmp.Or(b.route(n.host), &hostRoute{})
 	h := &discovery.Host{
 		Name: n.name, Namespace: b.Object.GetNamespace(), Object: b.kind + " " + b.Object.GetName(), ServerName: n.host,
-		Priority: b.priority, Weight: b.weight, Check: b.checkOf(route), Unready: b.findUnready(route.backends),
+		Priority: b.priority, Weight: b.weight,
 	}
-	if err := b.addAddresses(h, zone, route); err != nil {
+	c := &hostClaim{Host: h, hostRoute: *route, spec: b.check, speaksHTTP: b.speaksHTTP, onlyRedirects: b.onlyRedirects}
+	h.Check, h.FollowsRedirect = c.chooseCheck(c.spec, nil)
+	h.Unready, h.IsForwarded = b.findUnready(route.backends)
+
+	if route.admission == hostAdmitted {
+		err = b.addAddresses(h, zone, route)
+	}
+	switch {
+	case err != nil:
+		c.admission = hostRefused
 		b.problem("%s is not published: %v", n.name, err)
-		return nil
+	case route.admission == hostRefused:
+		b.problem("%s is not published: %s", n.name, cmp.Or(route.problem, noListener))
+	case !c.hasAddress():
+		b.problem("%s has no address: %s", n.name, cmp.Or(route.problem, awaitAddress))
 	}
-	if route.isDetached { // the Gateway's 404 would pass the check of a held address
-		b.problem("%s is not published: %s", n.name, cmp.Or(route.problem, "no Gateway has a listener for it: check the route's parentRefs"))
-		return nil
-	}
-	if len(h.Addresses)+len(h.Balancers) == 0 {
-		b.problem("%s has no address: %s", n.name, cmp.Or(route.problem, "wait for its controller to write one into the status, or set annotation "+AnnotationPublishAddresses))
-	}
-	return h
+	return c
 }
 
 // addAddresses returns an error if there are addresses, and the zone refuses all of them.
@@ -270,41 +302,6 @@ func sortedAddrs(all []netip.Addr) []netip.Addr {
 	return truncate(slices.Compact(slices.SortedFunc(slices.Values(all), netip.Addr.Compare)), discovery.MaxHostAddresses)
 }
 
-// checkOf returns the health check of a host. It prefers HTTPS, because a redirect to it would hide a dead backend.
-func (b *hostBuilder) checkOf(route *hostRoute) discovery.ServerCheck {
-	c := discovery.ServerCheck{Check: discovery.CheckTCP, Port: cmp.Or(route.securePort, route.plainPort)}
-	if b.speaksHTTP {
-		c.Check, c.Secure = discovery.CheckHTTP, route.securePort != 0
-	}
-	spec := b.check
-	if spec == nil {
-		return c
-	}
-	custom := discovery.ServerCheck{Check: spec.Check, Secure: spec.Secure, Path: spec.Path, Port: c.Port}
-	switch isHTTP := spec.Check == discovery.CheckHTTP; {
-	case spec.port != 0 || spec.portName != "":
-		custom.Port = b.findPort(spec)
-	case spec.Secure || spec.Check == discovery.CheckTLS:
-		custom.Port = cmp.Or(route.securePort, b.fallbackPort(route, portHTTPS))
-	case isHTTP && b.speaksHTTP && route.securePort != 0:
-		custom.Secure = true
-	case isHTTP:
-		custom.Port = cmp.Or(route.plainPort, c.Port)
-	}
-	if custom.Port == 0 {
-		b.problem("annotation %s is not used, because visitors reach no such TCP port: name one that they do", word(AnnotationCheck))
-		return c
-	}
-	return custom
-}
-
-func (b *hostBuilder) fallbackPort(route *hostRoute, port uint16) uint16 {
-	if b.speaksHTTP {
-		return port
-	}
-	return route.plainPort
-}
-
 // findPort returns the port that a check names, or 0. A Service's check may name a target port, as it does for an export.
 func (b *hostBuilder) findPort(spec *checkSpec) uint16 {
 	svc, isService := b.Object.(*corev1.Service)
@@ -321,21 +318,59 @@ func (b *hostBuilder) findPort(spec *checkSpec) uint16 {
 	return 0
 }
 
-// findUnready returns the first backend without a ready Pod in this cluster, or "".
-func (b *hostBuilder) findUnready(backends []Object) (unready string) {
-	for _, at := range backends {
-		svc, all := b.Backend(at)
+// findUnready returns the first backend without a ready Pod in this cluster, or "". isForwarded reports that there are such backends,
+// and that the tunnel gets the requests of all.
+func (b *hostBuilder) findUnready(backends []hostBackend) (unready string, isForwarded bool) {
+	isForwarded = true
+	for _, backend := range backends {
+		svc, all := b.Backend(backend.Object)
 		if svc != nil && b.speaksHTTP && svc.Annotations[AnnotationClients] != "" {
-			b.note("%s of the Service %.80s does not restrict visitors from outside", AnnotationClients, at.Name)
+			b.note("%s of the Service %.80s does not restrict visitors from outside", AnnotationClients, backend.Name)
 		}
-		switch {
-		case svc != nil && svc.Spec.Type == corev1.ServiceTypeExternalName:
-		case b.Opts.Folder && len(all) == 0: // manifests in Git have no slices, so the health check decides
-		case svc == nil || !slices.ContainsFunc(localSlices(svc, all), hasServingEndpoint):
-			unready = cmp.Or(unready, printable(at.Name))
+		if svc == nil && b.Opts.Folder {
+			b.note("the Service %.80s is not in the directory, so this cluster counts as unready: "+
+				"add the Service, without an EndpointSlice if the health check should decide", backend.Name)
+		}
+
+		if !b.isReady(svc, all) {
+			unready = cmp.Or(unready, printable(backend.Name))
+			isForwarded = isForwarded && svc != nil && backend.reachesTunnel(svc, all)
 		}
 	}
-	return unready
+	return unready, isForwarded && unready != ""
+}
+
+// isReady reports whether a Service, which may be nil, has a ready Pod or leaves that to the health check.
+func (b *hostBuilder) isReady(svc *corev1.Service, all []*discoveryv1.EndpointSlice) bool {
+	switch {
+	case svc == nil:
+		return false
+	case svc.Spec.Type == corev1.ServiceTypeExternalName:
+		return true
+	case b.Opts.Folder && len(all) == 0: // manifests in Git have no slices
+		return true
+	}
+	return slices.ContainsFunc(localSlices(svc, all), hasServingEndpoint)
+}
+
+// reachesTunnel reports whether an import lists a ready Pod of the tunnel for the backend's port. The annotation alone proves nothing:
+// the import may be refused or delayed, or lack that port.
+func (backend hostBackend) reachesTunnel(svc *corev1.Service, all []*discoveryv1.EndpointSlice) bool {
+	i := slices.IndexFunc(svc.Spec.Ports, func(p corev1.ServicePort) bool {
+		if backend.portName != "" {
+			return p.Name == backend.portName
+		}
+		isMeant := isTCP(&p) || len(svc.Spec.Ports) == 1 // a UDP port for HTTP/3 may have the same number
+		return isMeant && p.Port == cmp.Or(backend.port, p.Port)
+	})
+	if i < 0 {
+		return false
+	}
+
+	isPort := func(p discoveryv1.EndpointPort) bool { return deref(p.Name, "") == svc.Spec.Ports[i].Name }
+	return slices.ContainsFunc(all, func(s *discoveryv1.EndpointSlice) bool {
+		return s != nil && IsImportSlice(s) && !IsBackendCopy(s) && slices.ContainsFunc(s.Ports, isPort) && hasServingEndpoint(s)
+	})
 }
 
 func hasServingEndpoint(slice *discoveryv1.EndpointSlice) bool {

@@ -157,12 +157,17 @@ func ingressPorts(ing *networkingv1.Ingress, host string) []frontendPort {
 		return out
 	}
 	out = append(out, frontendPort{portHTTP, false})
-	if slices.ContainsFunc(ing.Spec.TLS, func(t networkingv1.IngressTLS) bool {
-		return len(t.Hosts) == 0 || host == "" || slices.ContainsFunc(t.Hosts, func(h string) bool { return hostMatches(h, host) })
-	}) {
+	if hasTLS(ing, host) {
 		out = append(out, frontendPort{portHTTPS, true})
 	}
 	return out
+}
+
+// hasTLS reports whether the spec of an Ingress has TLS for a host; "" matches any.
+func hasTLS(ing *networkingv1.Ingress, host string) bool {
+	return slices.ContainsFunc(ing.Spec.TLS, func(t networkingv1.IngressTLS) bool {
+		return len(t.Hosts) == 0 || host == "" || slices.ContainsFunc(t.Hosts, func(h string) bool { return hostMatches(h, host) })
+	})
 }
 
 // IngressBackends returns the names of the Services that an Ingress routes to. They are in its namespace.

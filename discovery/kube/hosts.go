@@ -69,6 +69,7 @@ type hostState struct {
 	entrances map[item]*entrance
 	claims    map[string][]*entrance     // by name
 	records   map[string]*discovery.Host // by name, as they were emitted
+	takenFrom map[string]finding.Finding // by local wildcard host; see findTakenNames
 }
 
 // entrance is an object that asks for hosts.
@@ -89,8 +90,12 @@ func (e *entrance) host(name string) *discovery.Host {
 // syncHosts builds the records that depend on a batch, and adds those that have changed to the update.
 func (w *controller) syncHosts(batch []item, u *discovery.Update) {
 	h, config := &w.hosts, w.source.settings().Publish
-	items := w.changedEntrances(batch, !reflect.DeepEqual(config, h.config))
+	isNewConfig := !reflect.DeepEqual(config, h.config)
+	items := w.changedEntrances(batch, isNewConfig)
 	h.config = config
+	if isNewConfig {
+		h.table = nil // the rules decide who owns its names
+	}
 	isResync := slices.Contains(batch, hostsItem) && len(h.entrances)+len(w.kept.hosts)+len(h.records) > 0
 	if len(items) == 0 && !isResync {
 		return
@@ -109,7 +114,8 @@ func (w *controller) syncHosts(batch []item, u *discovery.Update) {
 	if w.source.cfg.Table != nil {
 		table = w.source.cfg.Table.Hosts()
 	}
-	if isResync && table != h.table {
+	isNewTable := isResync && table != h.table
+	if isNewTable {
 		h.table = table
 		for name := range h.claims {
 			names[name] = true
@@ -130,6 +136,9 @@ func (w *controller) syncHosts(batch []item, u *discovery.Update) {
 		for _, e := range h.claims[name] {
 			toReport[e.item] = true
 		}
+	}
+	if isNewTable {
+		h.takenFrom = h.findTakenNames()
 	}
 	if isResync && w.events != nil {
 		omitted := w.omitted.Load()
@@ -252,7 +261,9 @@ func (w *controller) resolveHost(name string, published []discovery.HostExport) 
 	published = slices.DeleteFunc(slices.Clone(published), func(p discovery.HostExport) bool {
 		return p.Cluster == cluster && !slices.ContainsFunc(claims, func(e *entrance) bool { return e.item.name.Namespace == p.Namespace })
 	})
-	owner := cmp.Or(w.hosts.config.Owner(published), &discovery.Host{Namespace: claims[0].item.name.Namespace, Since: time.Now().Unix()})
+	first := claims[max(0, slices.IndexFunc(claims, func(e *entrance) bool { return hasAddress(e.host(name)) }))]
+	owner := cmp.Or(w.hosts.config.Owner(published), &discovery.Host{Namespace: first.item.name.Namespace, Since: time.Now().Unix()})
+
 	var own []*entrance
 	for _, e := range claims {
 		delete(e.outcomes, name)
@@ -265,39 +276,86 @@ func (w *controller) resolveHost(name string, published []discovery.HostExport) 
 	if len(own) == 0 {
 		return nil
 	}
-	record := mergeHosts(name, own)
-	record.Since = owner.Since
-	if hasAddress(record) {
-		return record
+
+	var last *discovery.Host
+	isOwn := func(p discovery.HostExport) bool { return p.Cluster == cluster && p.Namespace == owner.Namespace }
+	if i := slices.IndexFunc(published, isOwn); i >= 0 {
+		last = published[i].Host
 	}
-	// Controllers clear a status while they restart. Name servers use the last addresses for as long as their check passes.
-	i := slices.IndexFunc(published, func(p discovery.HostExport) bool { return p.Cluster == cluster && p.Namespace == record.Namespace })
-	if i < 0 || published[i].Check.Port == 0 {
-		return nil
+	record := mergeHosts(name, own, last)
+	if record != nil {
+		record.Since = owner.Since
 	}
-	last := published[i]
-	record.Addresses, record.Balancers, record.Inner = last.Addresses, last.Balancers, last.Inner
-	record.Check = last.Check
-	record.IsHeld = true
-	own[0].outcomes[name] = finding.Finding{Code: finding.NotPublished, Severity: finding.Note, Text: name + " keeps its last address while that passes its check"}
 	return record
 }
 
 func hasAddress(h *discovery.Host) bool { return len(h.Addresses)+len(h.Balancers) > 0 }
 
-// mergeHosts returns the record of a name that several objects share, such as for different paths. The oldest with an address has
-// the settings, and the backends of all count.
-func mergeHosts(name string, all []*entrance) *discovery.Host {
-	first := max(0, slices.IndexFunc(all, func(e *entrance) bool { return hasAddress(e.host(name)) }))
-	record := *all[first].host(name)
+// mergeHosts calls export.MergeHosts, and gives each object its outcome.
+func mergeHosts(name string, all []*entrance, last *discovery.Host) *discovery.Host {
+	var results []*export.HostResult
 	for _, e := range all {
-		other := e.host(name)
-		record.Unready = cmp.Or(record.Unready, other.Unready)
-		if other.Priority != record.Priority || other.Weight != record.Weight || other.Check.Path != record.Check.Path {
-			e.outcomes[name] = finding.New(finding.NotPublished, "%s has the priority, weight and check of the older %s: give both the same annotations", name, record.Object)
+		results = append(results, &e.HostResult)
+	}
+
+	record, found := export.MergeHosts(name, results, last)
+	for i, e := range all {
+		if found[i].Code != "" {
+			e.outcomes[name] = found[i]
 		}
 	}
-	return &record
+	return record
+}
+
+// findTakenNames returns a note for each local wildcard host below which other namespaces publish names, in any cluster. Names under
+// another rule do not count: the administrator has reserved them, and the wildcard never stood for them.
+func (h *hostState) findTakenNames() map[string]finding.Finding {
+	wildcards := map[string]*discovery.Host{} // by domain
+	for name, record := range h.records {
+		if domain, isWildcard := strings.CutPrefix(name, "*."); isWildcard {
+			wildcards[domain] = record
+		}
+	}
+	if len(wildcards) == 0 || !h.config.IsOn() {
+		return nil
+	}
+
+	taken := map[string][]string{}
+	for name, exports := range *h.table {
+		var wildcard *discovery.Host
+		for domain := strings.TrimPrefix(name, "*."); domain != "" && wildcard == nil; {
+			_, domain, _ = strings.Cut(domain, ".")
+			wildcard = wildcards[domain]
+		}
+		if wildcard == nil {
+			continue
+		}
+
+		owner, zone := h.config.Owner(exports), h.config.ZoneOf(name)
+		if owner != nil && owner.Namespace != wildcard.Namespace && zone.RuleFor(name) == zone.RuleFor(wildcard.Name) {
+			taken[wildcard.Name] = append(taken[wildcard.Name], name+" (namespace "+owner.Namespace+")")
+		}
+	}
+
+	notes := map[string]finding.Finding{}
+	for wildcard, names := range taken {
+		slices.Sort(names)
+		text := wildcard + " does not get the visitors of " + finding.JoinFirst(names) +
+			": to prevent that, give it a rule with only its own namespace in publish.zones"
+		notes[wildcard] = finding.Finding{Code: finding.NotPublished, Severity: finding.Note, Text: text}
+	}
+	return notes
+}
+
+// takenNames returns the notes of findTakenNames about the wildcards that an object publishes.
+func (h *hostState) takenNames(e *entrance) (notes []finding.Finding) {
+	for _, claim := range e.Hosts {
+		note, isTaken := h.takenFrom[claim.Name]
+		if record := h.records[claim.Name]; isTaken && record != nil && record.Namespace == claim.Namespace {
+			notes = append(notes, note)
+		}
+	}
+	return notes
 }
 
 // emitHost adds a name's record, or its removal, to the update if it has changed.
@@ -318,7 +376,8 @@ func (w *controller) emitHost(name string, record *discovery.Host, u *discovery.
 
 // reportEntrance logs the findings about an object. The leader also writes an Event when they change.
 func (w *controller) reportEntrance(e *entrance) {
-	problems, notes := slices.Clone(e.Problems), slices.Clone(e.Notes)
+	taken := w.hosts.takenNames(e) // a warning for the owner, but no problem of the cluster: it may be intended
+	problems, notes := slices.Clone(e.Problems), slices.Concat(taken, e.Notes)
 	for _, name := range slices.Sorted(maps.Keys(e.outcomes)) {
 		if found := e.outcomes[name]; found.Severity == finding.Note {
 			notes = append(notes, found)
@@ -336,7 +395,7 @@ func (w *controller) reportEntrance(e *entrance) {
 	if omitted, areDisplaced := w.omittedHosts(e); len(omitted) > 0 {
 		reason = report.Omitted
 		texts = slices.Insert(texts, 0, report.OmittedHosts(omitted, areDisplaced))
-	} else if len(problems) == 0 {
+	} else if len(problems)+len(taken) == 0 {
 		var names []string
 		for _, record := range e.Hosts {
 			names = append(names, record.Name)

@@ -121,7 +121,8 @@ func TestHostsOfARouteAndAService(t *testing.T) {
 		f.put(gateway("{conditions: [{type: Programmed, status: 'False'}]}"))
 		require.Contains(t, f.hosts(), "[203.0.113.7][][] check {8443 http true } priority 0 weight 1 unready \"\" held true")
 		f.put(route("False"))
-		require.Empty(t, f.hosts(), "the Gateway's 404 would pass the check")
+		require.Contains(t, f.hosts(), " at [][][] ", "the Gateway's 404 would pass the check")
+		f.drop(route("False"))
 
 		svc := web("203.0.113.8")
 		svc.Annotations = map[string]string{"isthmus.dev/publish": "db.example.com", "isthmus.dev/priority": "3"}
