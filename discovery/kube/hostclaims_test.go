@@ -220,7 +220,9 @@ func TestRouteKeepsItsName(t *testing.T) {
 	const held, none = "[203.0.113.1]", "[]"
 	const catchAll = ", {name: other, port: 443, protocol: HTTPS}"
 	edited := func(parents, status string) metav1.Object {
-		return shopRoute{"b", parents, toWeb, status, ""}.object(t)
+		route := shopRoute{"b", parents, toWeb, status, ""}.object(t)
+		route.SetGeneration(2)
+		return route
 	}
 	deleted := publicGateway(t, "edge", "203.0.113.1", bothListeners, "")
 	deleted.SetDeletionTimestamp(new(metav1.Now()))
@@ -235,6 +237,8 @@ func TestRouteKeepsItsName(t *testing.T) {
 		{"pending", edited(toHTTPS, parentStatus(toHTTPS, "status: 'False', reason: Pending")), held},
 		{"beside another cluster's Gateway", edited(toEdge+", {name: east}", ""), held},
 		{"Gateway is deleted", deleted, held},
+		{"earlier spec was refused", edited(toHTTPS, parentStatus(toHTTPS, isRefused+", observedGeneration: 1")), held},
+		{"present spec is refused", edited(toHTTPS, parentStatus(toHTTPS, isRefused+", observedGeneration: 2")), none},
 		{"refused", edited(toHTTPS, parentStatus(toHTTPS, isRefused)), none},
 		{"refused beside a silent parent", edited(toHTTPS+", "+toHTTP, parentStatus(toHTTPS, isRefused)), none},
 		{"misspelt Gateway", edited("{name: egde}", parentStatus(toHTTPS, isAccepted)), none},

@@ -255,10 +255,39 @@ func convertTransform[T any, P interface {
 		if _, chosen := any(out).(*export.WorkloadEntry); chosen { // by labels of any name
 			m.Labels = u.GetLabels()
 		}
+		if route, isRoute := any(out).(*export.Route); isRoute && export.WantsHosts(route) {
+			forgetOutdatedRefusals(route, u)
+		}
 		if trim != nil {
 			trim(out)
 		}
 		return out, nil
+	}
+}
+
+// forgetOutdatedRefusals makes the false conditions of a route unknown if they are about an earlier spec. from has the generations,
+// which the cache omits because each edit changes them.
+func forgetOutdatedRefusals(route *export.Route, from *unstructured.Unstructured) {
+	var raw struct {
+		Status struct {
+			Parents []struct {
+				Conditions []struct {
+					ObservedGeneration int64 `json:"observedGeneration"`
+				} `json:"conditions"`
+			} `json:"parents"`
+		} `json:"status"`
+	}
+	if len(route.Status.Parents) == 0 || runtime.DefaultUnstructuredConverter.FromUnstructured(from.Object, &raw) != nil {
+		return
+	}
+
+	for i, parent := range route.Status.Parents {
+		for j, c := range parent.Conditions {
+			observed := raw.Status.Parents[i].Conditions[j].ObservedGeneration // 0 if the controller sets none
+			if c.Status == string(metav1.ConditionFalse) && observed != 0 && observed < from.GetGeneration() {
+				parent.Conditions[j].Status = string(metav1.ConditionUnknown)
+			}
+		}
 	}
 }
 
