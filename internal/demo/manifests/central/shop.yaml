@@ -19,3 +19,13 @@ status:
   loadBalancer:
     ingress:
       - ip: 127.2.0.80
+---
+# It has no EndpointSlice, so the health check decides.
+apiVersion: v1
+kind: Service
+metadata:
+  namespace: production
+  name: shop
+spec:
+  ports:
+    - {name: http, port: 8080}
