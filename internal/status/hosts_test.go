@@ -225,7 +225,7 @@ func TestNameThatIsNoHost(t *testing.T) {
 	for name, want := range map[string]string{
 		"cart.example.com":    "^no cluster publishes",
 		"a.b.dev.example.com": `is served by the wildcard host '\*.dev.example.com'`,
-		"www.example.com":     "is a static record",
+		"www.example.com":     "has a static record",
 		"shop.example.net":    "is published as shop.example.com",
 		"web.shop":            "^$",
 	} {

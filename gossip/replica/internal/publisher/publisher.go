@@ -140,7 +140,8 @@ func (p *Publisher) Update(u discovery.Update) {
 		key := part.HostKey(h.Key())
 		keep[key] = true
 		value, err := part.EncodeHost(h)
-		p.setLocked(key, record{value: value, live: h.Unready == "" && h.Weight > 0, since: h.Since}, cmp.Or(h.Validate(), err))
+		isLive := h.Unready == "" && h.Weight > 0 && len(h.Addresses)+len(h.Balancers) > 0
+		p.setLocked(key, record{value: value, live: isLive, since: h.Since}, cmp.Or(h.Validate(), err))
 	}
 	for _, key := range u.RemovedHosts {
 		p.removeLocked(part.HostKey(key))
