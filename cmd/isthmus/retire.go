@@ -21,6 +21,7 @@ import (
 	"github.com/isthmus-dns/isthmus/internal/clusters"
 	"github.com/isthmus-dns/isthmus/internal/config"
 	"github.com/isthmus-dns/isthmus/internal/pki"
+	"github.com/isthmus-dns/isthmus/internal/publish"
 )
 
 // retireTimeout limits the time for one watcher. A few round trips are needed.
@@ -46,6 +47,7 @@ type retireOptions struct {
 	yes      bool // skip the confirmation
 	force    bool // skip it even if the name was retired before
 	warnings io.Writer
+	zones    []publish.Zone // of the clusterset; a certificate alone does not tell them
 }
 
 func newRetire() *cobra.Command {
@@ -106,8 +108,9 @@ func (r *retireOptions) runViaContext(ctx context.Context, in io.Reader) error {
 		return usage(fmt.Errorf("retire: cluster %q %w", r.cluster, err))
 	}
 	r.from.Contexts, r.from.PKI, r.from.Version = []string{r.context}, pki.Dir(r.pki), moduleVersion()
-	return clusters.Retire(ctx, r.from, r.cluster, r.undo, func(files trust.Files, watcher string) error {
+	return clusters.Retire(ctx, r.from, r.cluster, r.undo, func(files trust.Files, watcher string, zones []publish.Zone) error {
 		r.files, r.watchers = files, []string{watcher}
+		r.zones = zones
 		return r.run(ctx, in, r.from.Out)
 	})
 }
@@ -117,6 +120,13 @@ func (r *retireOptions) run(ctx context.Context, in io.Reader, out io.Writer) er
 	if err != nil {
 		return usage(err)
 	}
+
+	// The delegation matters also if the cluster is retired already, or forgotten. Only the cluster itself knows if it has a name server.
+	if len(r.zones) > 0 && !r.undo {
+		_, _ = fmt.Fprintf(r.warnings, "warning: %s may have a name server of %s. %s\n",
+			r.cluster, publish.ZoneNames(r.zones), publish.UndelegateRemedy)
+	}
+
 	var problems []error
 	for _, watcher := range r.watchers {
 		m := replica.Retirement{Identity: identity, Watcher: withGossipPort(watcher), Undo: r.undo}
@@ -184,6 +194,7 @@ func (r *retireOptions) loadIdentity() (*trust.Identity, error) {
 			return nil, fmt.Errorf("retire: %s is the configuration of %s, not of %s", r.config, c.Cluster, r.cluster)
 		}
 		own.Clusterset, insecure = c.Clusterset, c.Insecure
+		r.zones = c.Publish.Zones
 		if r.files == (trust.Files{}) {
 			r.files = trust.Files{Cert: c.TLS.Cert, Key: c.TLS.Key, CA: c.TLS.CA}
 		}

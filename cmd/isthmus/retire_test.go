@@ -20,3 +20,18 @@ func TestRetireByContext(t *testing.T) {
 		require.Contains(t, stderr, want)
 	}
 }
+
+func TestRetireWarnsOfDelegation(t *testing.T) {
+	s := newSite(t)
+	const zones = "publish: {zones: [{name: a.example.com, nameServers: [ns.example.net]}, {name: example.org, nameServers: [ns.example.net]}]}"
+	s.write(t, "zones.yaml", s.config()+zones)
+	warnings := func(args ...string) string { // no watcher runs
+		_, _, stderr := run(t, s.dir, append([]string{"retire", "west", "--watcher", "127.0.0.1:" + s.gossip}, args...)...)
+		return stderr
+	}
+
+	require.Contains(t, warnings("-c", "zones.yaml"),
+		"warning: west may have a name server of a.example.com and example.org. Remove it from the parent zone")
+	require.NotContains(t, warnings("-c", "zones.yaml", "--undo"), "name server")
+	require.NotContains(t, warnings("-c", "watcher.yaml"), "name server")
+}

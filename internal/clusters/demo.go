@@ -14,6 +14,7 @@ import (
 	"github.com/isthmus-dns/isthmus/gossip/trust"
 	"github.com/isthmus-dns/isthmus/internal/finding"
 	"github.com/isthmus-dns/isthmus/internal/pki"
+	"github.com/isthmus-dns/isthmus/internal/publish"
 )
 
 // ErrContext is the answer to everything that needs an API server.
@@ -66,7 +67,7 @@ func Drain(context.Context, string, string, kube.DrainState) error { return ErrC
 
 func Through(context.Context, string, string, func(address string) error) error { return ErrContext }
 
-func Retire(context.Context, Options, string, bool, func(trust.Files, string) error) error {
+func Retire(context.Context, Options, string, bool, func(trust.Files, string, []publish.Zone) error) error {
 	return ErrContext
 }
 

@@ -20,6 +20,7 @@ import (
 	"github.com/isthmus-dns/isthmus/internal/install/kubeclient"
 	"github.com/isthmus-dns/isthmus/internal/install/values"
 	"github.com/isthmus-dns/isthmus/internal/pki"
+	"github.com/isthmus-dns/isthmus/internal/publish"
 	"github.com/isthmus-dns/isthmus/internal/status/api"
 )
 
@@ -201,8 +202,8 @@ func (f *fleet) retireFromOthers(ctx context.Context, c *cluster) error {
 }
 
 // Retire removes a lost cluster from the clusters of o.Contexts and from clusters.yaml. It calls do with a certificate issued for that
-// cluster and a watcher's address. With undo, the cluster may rejoin.
-func Retire(ctx context.Context, o Options, name string, undo bool, do func(files trust.Files, watcher string) error) error {
+// cluster, a watcher's address and the published zones. With undo, the cluster may rejoin.
+func Retire(ctx context.Context, o Options, name string, undo bool, do func(trust.Files, string, []publish.Zone) error) error {
 	f, err := openFleet(ctx, o)
 	if err != nil {
 		return err
@@ -225,7 +226,7 @@ func Retire(ctx context.Context, o Options, name string, undo bool, do func(file
 	}
 	var failed error // kept apart: hints about the API server don't apply to it
 	err = c.ForwardPort(ctx, kubeclient.GossipPort, func(address string) error {
-		failed = do(watcherFiles(o.PKI, name), address)
+		failed = do(watcherFiles(o.PKI, name), address, c.publishedZones())
 		return nil
 	})
 	if errors.Is(failed, replica.ErrUnknownCluster) && !undo {

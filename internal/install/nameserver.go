@@ -49,7 +49,7 @@ func (f *fleet) prepareNameServers(_ context.Context, c *cluster) error {
 		return slices.ContainsFunc(served, func(z publish.Zone) bool { return z.Name == old.Name })
 	})
 	if len(dropped) > 0 {
-		f.report(c, "Warning: its name server stops answering for %s: remove it from the parent zone", zoneNames(dropped))
+		f.report(c, "Warning: its name server stops answering for %s: remove it from the parent zone", publish.ZoneNames(dropped))
 	}
 	if len(served) == 0 {
 		return nil
@@ -194,18 +194,9 @@ func (f *fleet) warnOfDelegations(ctx context.Context) (warned bool) {
 			continue
 		}
 		_ = c.readNameServerAddresses(ctx) // a broken cluster must be removable
-		fmt.Fprintf(f.Out, "Warning: %s runs a name server of %s, at %s. Remove it from the parent zone and from nameServers first, "+
-			"and wait for the TTL of the NS records: the next owner of the address could answer for the zone.\n",
-			c.Name, zoneNames(zones), cmp.Or(strings.Join(c.nameServerAddresses, " and "), "an unknown address"))
+		fmt.Fprintf(f.Out, "Warning: %s runs a name server of %s, at %s. %s\n", c.Name, publish.ZoneNames(zones),
+			cmp.Or(strings.Join(c.nameServerAddresses, " and "), "an unknown address"), publish.UndelegateRemedy)
 		warned = true
 	}
 	return warned
-}
-
-func zoneNames(zones []publish.Zone) string {
-	var names []string
-	for _, z := range zones {
-		names = append(names, z.Name)
-	}
-	return strings.Join(names, " and ")
 }
