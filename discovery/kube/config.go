@@ -142,7 +142,7 @@ type Finding struct {
 	Harmless bool              // these are notes, and no problems
 	Texts    []string          // none: the previous ones are resolved
 	Typed    []finding.Finding // Texts with their codes
-	// IsAboutHosts reports that these are about isthmus.dev/publish of an Ingress, a route or a Service. A Service may have others too.
+	// IsAboutHosts reports that these are about isthmus.dev/publish. The object may have others too, which are told separately.
 	IsAboutHosts bool
 }
 

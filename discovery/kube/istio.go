@@ -82,6 +82,7 @@ func podWorkload(obj any) (any, error) {
 		return obj, nil
 	}
 	w := &export.WorkloadEntry{ObjectMeta: metav1.ObjectMeta{Namespace: pod.Namespace, Name: pod.Name, Labels: pod.Labels, DeletionTimestamp: pod.DeletionTimestamp}}
+	w.Annotations = publishAnnotation(pod)
 	w.Spec.Address, w.Spec.Pod = pod.Status.PodIP, true
 	for _, c := range pod.Status.Conditions {
 		if c.Type == corev1.PodReady {

@@ -9,6 +9,7 @@ import (
 	corev1 "k8s.io/api/core/v1"
 	discoveryv1 "k8s.io/api/discovery/v1"
 	networkingv1 "k8s.io/api/networking/v1"
+	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/client-go/tools/cache"
 	"k8s.io/utils/ptr"
 	mcsv1beta1 "sigs.k8s.io/mcs-api/pkg/apis/v1beta1"
@@ -73,6 +74,10 @@ func (s *Source) newKinds(enqueue func(item)) *kinds {
 		kind.Remedy = cmp.Or(kind.Remedy, managed.PermissionRemedy(""))
 		kind.Changed = func(obj any) {
 			changed(obj)
+			// Kinds that cannot publish hosts get a finding. A ServiceImport has the annotations that remote clusters export.
+			if object, ok := obj.(metav1.Object); ok && kind.Name != "ServiceImport" {
+				k.entranceChanged(kind.Name, object)
+			}
 			s.enqueueOwner(obj)
 		}
 		m := mirror.New(s.cluster, kind)
@@ -217,7 +222,6 @@ func (k *kinds) serviceChanged(svc *corev1.Service) {
 	}
 	k.enqueueService(svc.Namespace, svc.Name)
 	k.enqueue(serviceItem(exportedBy(svc)))
-	k.entranceChanged("Service", svc)
 	k.balancerChanged(svc)
 }
 
@@ -282,7 +286,6 @@ func (k *kinds) ingressChanged(ing *networkingv1.Ingress) {
 	for _, name := range export.IngressBackends(ing) {
 		k.enqueue(serviceItem(cache.NewObjectName(ing.Namespace, name)))
 	}
-	k.entranceChanged("Ingress", ing)
 	k.enqueueGatewaySets(export.FromIngress, ing.Namespace, ing.Name)
 }
 

@@ -318,6 +318,14 @@ func relevantKeys(all map[string]string) map[string]string {
 	return out
 }
 
+// publishAnnotation returns the annotations to keep of a kind that cannot publish hosts: just enough to report the attempt.
+func publishAnnotation(object metav1.Object) map[string]string {
+	if !export.WantsHosts(object) {
+		return nil
+	}
+	return map[string]string{export.AnnotationPublish: "true"}
+}
+
 // trimMetaForPreflight is trimMeta, but keeps what the preflight of imports reads.
 func trimMetaForPreflight(m *metav1.ObjectMeta) {
 	annotations, owners := m.Annotations, m.OwnerReferences

@@ -21,7 +21,7 @@ func TestFindingsEndWithAnAPIServer(t *testing.T) {
 	istioCRDs := kubetest.IstioCRDs(t, "virtualservices", "destinationrules")
 	routeCRDs := filepath.Join(filepath.Dir(gatewayCRDs(t)[0]), "gateway.networking.k8s.io_")
 	c := startCluster(t)
-	c.Apply(crd, routeCRDs+"httproutes.yaml", routeCRDs+"grpcroutes.yaml")
+	c.Apply(crd, routeCRDs+"gateways.yaml", routeCRDs+"httproutes.yaml", routeCRDs+"grpcroutes.yaml")
 	c.ApplyObjects(istioCRDs...)
 	w := newWorld(t, c)
 	w.namespace("shop")

@@ -134,6 +134,20 @@ func repairs() []repair {
 		},
 		{"HTTPRoute", manifestOf(gatewayV1, "HTTPRoute", publishes, route), "yes", "false", "HTTPRoute shop/a"},
 		{"GRPCRoute", manifestOf(gatewayV1, "GRPCRoute", publishes, route), "true", "false", "GRPCRoute shop/a"},
+		{
+			"published Gateway",
+			manifestOf(gatewayV1, "Gateway", publishes, "spec: {gatewayClassName: a, listeners: [{name: http, port: 80, protocol: HTTP}]}"),
+			"true", "false", "has no effect here",
+		},
+		{
+			"published VirtualService",
+			manifestOf(istioV1, "VirtualService", publishes, "spec: {hosts: [shop.example.com], gateways: [public]}"),
+			"true", "false", "has no effect here",
+		},
+		{
+			"published ServiceEntry", manifestOf(istioV1, "ServiceEntry", publishes, "spec: {hosts: [shop.example.com]}"),
+			"true", "false", "has no effect here",
+		},
 	}
 }
 

@@ -48,6 +48,7 @@ func readTransform[T any](zones []string, read func(metav1.ObjectMeta, any, []st
 		}
 		return read(metav1.ObjectMeta{
 			Namespace: u.GetNamespace(), Name: u.GetName(), UID: u.GetUID(), CreationTimestamp: u.GetCreationTimestamp(), DeletionTimestamp: u.GetDeletionTimestamp(),
+			Annotations: publishAnnotation(u),
 		}, u.Object["spec"], zones), nil
 	}
 }

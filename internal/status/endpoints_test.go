@@ -90,6 +90,17 @@ func TestRuleProblemsBlameTheVirtualService(t *testing.T) {
 	require.Contains(t, problems[1].Remedy, "fix the VirtualService")
 }
 
+func TestPublishProblemHidesNoRuleProblem(t *testing.T) {
+	state := State{Troubles: map[string][]finding.Finding{"VirtualService shop/web": {
+		finding.New(finding.NotPublished, "it cannot publish"), finding.New(finding.RuleInvalid, "rewrite is not supported"),
+	}}}
+
+	problems := check(state, (*findings).checkExports, (*findings).checkRules, (*findings).checkPublishedObjects).Problems
+	require.Len(t, problems, 2)
+	require.Equal(t, "VirtualService shop/web has a problem: rewrite is not supported", problems[0].Text)
+	require.Equal(t, "VirtualService shop/web has a problem: it cannot publish", problems[1].Text)
+}
+
 func TestExplanationListsRoutingObjects(t *testing.T) {
 	var objects istio.Objects
 	add := func(namespace, name string) {

@@ -70,11 +70,17 @@ func (f *findings) checkRules() {
 
 // describeTroubles names the routing objects that have problems, or all other such objects, and says what is wrong with the first.
 func (f *findings) describeTroubles(ofRules bool) string {
-	troubles := f.state.Troubles
-	names := slices.DeleteFunc(slices.Sorted(maps.Keys(troubles)), func(name string) bool {
-		isAboutHosts := len(withCode(troubles[name], finding.NotPublished)) > 0
-		return name == "" || isAboutHosts || ofRules != slices.ContainsFunc(troubles[name], func(found finding.Finding) bool { return found.Code.IsAboutRule() })
-	})
+	isAboutHosts := func(found finding.Finding) bool { return found.Code == finding.NotPublished } // see checkPublishedObjects
+	isAboutRule := func(found finding.Finding) bool { return found.Code.IsAboutRule() }
+	troubles := map[string][]finding.Finding{}
+	for name, all := range f.state.Troubles {
+		all = slices.DeleteFunc(slices.Clone(all), isAboutHosts)
+		if name != "" && len(all) > 0 && ofRules == slices.ContainsFunc(all, isAboutRule) {
+			troubles[name] = all
+		}
+	}
+
+	names := slices.Sorted(maps.Keys(troubles))
 	if len(names) == 0 {
 		return ""
 	}

@@ -250,6 +250,10 @@ func (f *findings) Found(about kube.Finding) {
 	if about.Harmless {
 		said = f.notes
 	}
+
+	// The source tells the findings about an object's hosts apart from its others.
+	isReplaced := func(old finding.Finding) bool { return (old.Code == finding.NotPublished) == about.IsAboutHosts }
+	found = append(slices.DeleteFunc(slices.Clone(said[name]), isReplaced), found...)
 	if len(found) == 0 {
 		delete(said, name)
 	} else {
