@@ -37,10 +37,14 @@ func (j *judgement) judgeRoute(r *export.Route) {
 		}
 	}
 	const remedy = "to route the requests of Pods, write its rules as a VirtualService"
-	u.applies = givesGateway && len(r.Parents()) > 0
+	publishes := r.Kind == "HTTPRoute" && export.WantsHosts(r) // what keeps a host from being published has its own finding
+	u.applies = (givesGateway || publishes) && len(r.Parents()) > 0
 	switch {
 	case isEastWest:
 		u.block("its Service parents", "", note(finding.RuleUnsupported, "routes for east-west traffic are not supported", remedy))
+	case u.applies && publishes:
+		found := note(finding.RuleForGateway, "but only by its Gateway, to which "+export.AnnotationPublish+" sends visitors", "")
+		u.omit("", found.About(export.AnnotationPublish))
 	case u.applies:
 		u.omit("", note(finding.RuleForGateway, "but only by its Gateway: remote clusters reach the service through one", ""))
 	default:
