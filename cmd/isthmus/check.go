@@ -25,8 +25,9 @@ directory of manifests, without starting anything or opening a port. Each error 
 line, and the exit code is 1 if there is any. Warnings do not affect it: they are about
 routing rules that will have no effect, and about a cache that defeats the weights.
 
-For manifests, it reports what a watcher would log, which files it read or skipped, and
-which exports are encrypted. With -c it also reports services that have no gateway.
+For manifests, it reports what a watcher would log, which files it read or skipped,
+which exports are encrypted, and which hosts are published or exceed a limit. With -c it
+also reports services that have no gateway, and hosts that lack a zone or an address.
 
 With --context, it runs the preflight checks of "isthmus connect" without changing the
 cluster: its platform, DNS, admission rules, CRDs and node architectures. If Helm,

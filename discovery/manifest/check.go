@@ -50,7 +50,8 @@ func (f *directory) parseErrors() (out []Problem) {
 	return out
 }
 
-// findIneffective finds duplicate objects, EndpointSlices without a Service, and Pods that identify no client. Harmless ones are returned as notes.
+// findIneffective finds duplicate objects, EndpointSlices without a Service, Pods that identify no client, and objects that cannot
+// publish their hosts. Harmless ones are returned as notes.
 func (f *directory) findIneffective() (problems, notes []Problem) {
 	missing := f.missingFunc()
 	withoutSlices := f.withoutSlices()
@@ -58,6 +59,7 @@ func (f *directory) findIneffective() (problems, notes []Problem) {
 	notes = append(notes, f.noteInertImports()...)
 	for _, known := range f.files {
 		notes = append(notes, known.notes...)
+		problems = append(problems, known.unpublished...)
 		for _, o := range known.objects {
 			slice, ok := o.value.(*discoveryv1.EndpointSlice)
 			if first := f.objects[o.objectID]; first != o {
@@ -139,6 +141,8 @@ type Report struct {
 	Records  []*discovery.Service // of those that are exported
 	Cluster  *discovery.Cluster   // its record, with the locality of the Nodes; nil without a name in the settings
 	Others   []string             // files and directories that are not read; directories end with a slash
+	// Hosts are the published ones, by name. Without Publish in the settings, they are all that are asked for, and have no address.
+	Hosts []*discovery.Host
 }
 
 // maxSkippedNames is how many files a summary names.
@@ -153,6 +157,9 @@ func (r *Report) Summary() string {
 		return fmt.Sprint(n, " ", plural)
 	}
 	out := fmt.Sprintf("%s, %d exported", count(r.Services, "Service", "Services"), r.Exported)
+	if len(r.Hosts) > 0 {
+		out += ", " + count(len(r.Hosts), "host", "hosts")
+	}
 	if r.Pods > 0 {
 		out += ", " + count(r.Pods, "Pod", "Pods")
 	}
@@ -180,25 +187,35 @@ func (r *Report) Summary() string {
 
 // findings implements kube.Listener.
 type findings struct {
-	problems, notes map[objectID][]finding.Finding
-	knowsZones      bool // without watcher.yaml, every host would be refused
+	problems, notes         map[objectID][]finding.Finding
+	hostProblems, hostNotes map[objectID][]finding.Finding
+}
+
+func newFindings() findings {
+	type byObject = map[objectID][]finding.Finding
+	return findings{byObject{}, byObject{}, byObject{}, byObject{}}
 }
 
 func (f findings) Found(about kube.Finding) {
-	if slices.Contains([]string{"VirtualService", "DestinationRule", "WorkloadEntry"}, about.Kind) { // judgeRules knows more
+	id := objectID{about.Kind, about.Object.Namespace, about.Object.Name}
+	if about.IsAboutHosts {
+		byObject := f.hostProblems
+		if about.Harmless {
+			byObject = f.hostNotes
+		}
+		byObject[id] = about.Typed
 		return
 	}
-	if about.IsAboutHosts && !f.knowsZones {
+
+	if slices.Contains([]string{"VirtualService", "DestinationRule", "WorkloadEntry"}, about.Kind) { // judgeRules knows more
 		return
 	}
 	byObject := f.problems
 	if about.Harmless {
 		byObject = f.notes
 	}
-	id := objectID{about.Kind, about.Object.Namespace, about.Object.Name}
-	isReplaced := func(old finding.Finding) bool { return (old.Code == finding.NotPublished) == about.IsAboutHosts }
 	isInRules := func(found finding.Finding) bool { return found.Code == finding.PortMapped }
-	byObject[id] = append(slices.DeleteFunc(byObject[id], isReplaced), slices.DeleteFunc(slices.Clone(about.Typed), isInRules)...)
+	byObject[id] = slices.DeleteFunc(slices.Clone(about.Typed), isInRules)
 }
 
 func (findings) Routing([]export.RoutingRule) {}
@@ -219,8 +236,7 @@ func Check(dir string, c kube.Config) (*Report, error) {
 		return nil, fmt.Errorf("manifest directory: %w", err)
 	}
 	c.Settings.Cluster = cmp.Or(c.Settings.Cluster, &discovery.Cluster{})
-	found := findings{problems: map[objectID][]finding.Finding{}, notes: map[objectID][]finding.Finding{}}
-	found.knowsZones = c.Settings.Publish != nil
+	found := newFindings()
 	c.Feed, c.Options.Folder, c.Listener = f.feedOnce, true, found
 	c.Pods = pods.NewIndex() // for subsets
 	source, err := kube.New(c)
@@ -235,6 +251,7 @@ func Check(dir string, c kube.Config) (*Report, error) {
 		if cancel(); u.Whole {
 			report.Exported, report.Records = len(u.Services), u.Services
 			report.Cluster = u.Cluster
+			report.Hosts = u.Hosts
 		}
 	}); err != nil {
 		return nil, err
@@ -245,12 +262,21 @@ func Check(dir string, c kube.Config) (*Report, error) {
 			report.Services++
 		}
 	}
+
+	if c.Settings.Publish == nil { // the source has refused every host
+		report.Hosts = f.requestedHosts(found, c.Options)
+	}
+	report.Hosts = slices.DeleteFunc(report.Hosts, func(h *discovery.Host) bool { return h.Validate() != nil }) // as the publisher does
+	slices.SortFunc(report.Hosts, func(x, y *discovery.Host) int { return strings.Compare(x.Name, y.Name) })
+	hostProblems := f.locateHostFindings(found.hostProblems, "problems with")
+	hostNotes := f.locateHostFindings(found.hostNotes, "notes about")
+
 	f.checkImports(found, *c.Settings.Cluster, report.Records)
 	ineffective, harmless := f.findIneffective()
 	var ruleProblems []Problem
 	ruleProblems, report.Rules = f.locateUses(judgeRules(source, c.Settings, report.Records))
-	report.Problems = f.locateFindings(found.problems, slices.Concat(f.parseErrors(), ineffective, ruleProblems))
-	report.Notes = f.locateFindings(found.notes, harmless)
+	report.Problems = f.locateFindings(found.problems, slices.Concat(f.parseErrors(), ineffective, ruleProblems, hostProblems))
+	report.Notes = f.locateFindings(found.notes, slices.Concat(harmless, hostNotes))
 	return report, nil
 }
 

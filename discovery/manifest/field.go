@@ -32,13 +32,9 @@ func (p *parser) decode(n *yaml.Node, gvk schema.GroupVersionKind, text []byte) 
 	}
 	value := typed.(metav1.Object)
 	unknown, err := kjson.UnmarshalStrict(text, value)
-	if typeErr, ok := errors.AsType[*json.UnmarshalTypeError](err); ok && typeErr.Type != nil {
-		is, _, _ := strings.Cut(typeErr.Value, " ")
-		key, found := findField(n, typeErr.Field, yamlTags[is])
-		p.errorf(cmp.Or(key, n).Line, "field %s: is a %s, want %s%s", typeErr.Field, typeErr.Value, typeErr.Type, typeHint(typeErr.Type, found))
-		return nil
-	} else if err != nil {
-		p.errorf(n.Line, "%v", err)
+	if err != nil {
+		line, problem := describeDecodeError(n, err)
+		p.errorf(line, "%s", problem)
 		return nil
 	}
 	for _, err := range unknown {
@@ -59,6 +55,20 @@ func (p *parser) decode(n *yaml.Node, gvk schema.GroupVersionKind, text []byte) 
 		}
 	}
 	return value
+}
+
+// describeDecodeError says where in an object the JSON decoder has failed, and why.
+func describeDecodeError(n *yaml.Node, err error) (line int, text string) {
+	typeErr, ok := errors.AsType[*json.UnmarshalTypeError](err)
+	if !ok || typeErr.Type == nil {
+		return n.Line, err.Error()
+	}
+
+	is, _, _ := strings.Cut(typeErr.Value, " ")
+	path := embeddedPattern.ReplaceAllString(typeErr.Field, "")
+	key, found := findField(n, path, yamlTags[is])
+	text = fmt.Sprintf("field %s: is a %s, want %s%s", path, typeErr.Value, typeErr.Type, typeHint(typeErr.Type, found))
+	return cmp.Or(key, n).Line, text
 }
 
 // typeHint suggests how to write a value of a type.
@@ -118,6 +128,9 @@ func fieldPaths(t reflect.Type, above string) (out []string) {
 
 // indexPattern matches list indexes, which findField does not accept in a path.
 var indexPattern = regexp.MustCompile(`\[\d+\]`)
+
+// embeddedPattern matches the names of embedded Go types, which the decoder puts into a path although no manifest has them.
+var embeddedPattern = regexp.MustCompile(`\b[A-Z]\w*\.`)
 
 // yamlTags are YAML's names of JSON's types.
 var yamlTags = map[string]string{"string": "!!str", "bool": "!!bool", "number": "!!int", "array": "!!seq", "object": "!!map"}

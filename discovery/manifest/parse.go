@@ -11,6 +11,7 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
+	"unicode"
 
 	"go.yaml.in/yaml/v3"
 	corev1 "k8s.io/api/core/v1"
@@ -82,6 +83,7 @@ type fileContent struct {
 	objects     []*object // the valid ones
 	errs        []Problem
 	notes       []Problem // what is ignored
+	unpublished []Problem // see checkPublishable
 	notManifest bool      // it has no Kubernetes object, as a kustomization.yaml or values.yaml
 
 	invalid       []objectID // objects with an error. The kind is empty if it is unknown
@@ -187,6 +189,7 @@ type header struct {
 	Metadata   struct {
 		Name, Namespace string
 		Labels          map[string]string
+		Annotations     map[string]yaml.Node
 	}
 	Items []yaml.Node
 }
@@ -199,6 +202,7 @@ func (p *parser) parseDocument(n *yaml.Node) {
 	version, relevant := apiVersions[head.Kind]
 	group := schema.FromAPIVersionAndKind(version, "").Group
 	errorsBefore := p.errorCount
+	var stored metav1.Object
 	p.isManifest = p.isManifest || head.Kind != "" && head.APIVersion != "" || head.Metadata.Name != ""
 	switch {
 	case n.ShortTag() == "!!null": // comments
@@ -218,6 +222,7 @@ func (p *parser) parseDocument(n *yaml.Node) {
 		if value := p.parseObject(n, gvk); p.errorCount == errorsBefore {
 			id := objectID{gvk.Kind, value.GetNamespace(), value.GetName()}
 			p.objects = append(p.objects, &object{id, id, p.file, n.Line, value, p.sum})
+			stored = value
 		}
 	case gvk.Kind == "Endpoints" && head.APIVersion == "v1":
 		if value := p.parseObject(n, gvk); p.errorCount == errorsBefore {
@@ -230,13 +235,16 @@ func (p *parser) parseDocument(n *yaml.Node) {
 		if near != "" && schema.FromAPIVersionAndKind(apiVersions[near], "").Group == gvk.Group {
 			hint = ": did you mean " + near + "?"
 		}
-		if hint != "" || builtin.IsVersionRegistered(gvk.GroupVersion()) {
+		isNotASCII := strings.ContainsFunc(head.Kind, func(r rune) bool { return r > unicode.MaxASCII }) // no CRD can have such a kind
+		if hint != "" || isNotASCII || builtin.IsVersionRegistered(gvk.GroupVersion()) {
 			p.errorf(lineOf(n, "kind"), "kind %q does not exist in %s%s", head.Kind, head.APIVersion, hint)
 		}
 	}
 	if p.errorCount > errorsBefore {
 		p.recordInvalid(&head, relevant || head.Kind == "Endpoints")
+		return
 	}
+	p.checkPublishable(n, &head, stored)
 }
 
 // listItem returns an item of a list. It adds apiVersion and kind, which the items of a ServiceList omit.

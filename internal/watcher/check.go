@@ -16,6 +16,7 @@ import (
 	"github.com/isthmus-dns/isthmus/discovery/kube"
 	"github.com/isthmus-dns/isthmus/discovery/manifest"
 	"github.com/isthmus-dns/isthmus/gossip/part"
+	"github.com/isthmus-dns/isthmus/gossip/replica"
 	"github.com/isthmus-dns/isthmus/gossip/trust"
 	"github.com/isthmus-dns/isthmus/internal/config"
 )
@@ -92,10 +93,14 @@ func checkManifestDir(out io.Writer, dir string, c kube.Config) (_ *discovery.Cl
 		p.File = filepath.Join(dir, p.File)
 		problems = append(problems, errors.New(p.String()))
 	}
+	if err := replica.CheckHostBudget(report.Records, report.Hosts); err != nil {
+		problems = append(problems, fmt.Errorf("%s: %w", dir, err))
+	}
 	if len(problems) > 0 {
 		return report.Cluster, errors.Join(problems...), nil
 	}
 	listEncryption(out, dir, c.Settings.Cluster, report.Records)
+	listHosts(out, dir, c.Settings.Publish != nil, report.Hosts)
 	return report.Cluster, nil, nil
 }
 
@@ -114,8 +119,40 @@ func encryptionPolicy(c *config.Config) string {
 	return text
 }
 
-// maxListed limits the services in a line of listEncryption.
+// maxListed limits the services or hosts in a line.
 const maxListed = 10
+
+// joinListed joins the first names, and counts the others.
+func joinListed(names []string) string {
+	if more := len(names) - maxListed; more > 0 {
+		return fmt.Sprintf("%s, %d more", strings.Join(names[:maxListed], ", "), more)
+	}
+	return strings.Join(names, ", ")
+}
+
+// listHosts says which hosts a directory publishes, and whether each can have its own health checks.
+func listHosts(out io.Writer, dir string, knowsZones bool, hosts []*discovery.Host) {
+	if len(hosts) == 0 {
+		return
+	}
+
+	var names []string
+	checks := 0
+	for _, h := range hosts {
+		names = append(names, h.Name)
+		checks += max(1, len(h.Addresses)+len(h.Balancers))
+	}
+
+	label := "published"
+	if !knowsZones {
+		label = "published, if watcher.yaml allows them and they have an address"
+	}
+	fmt.Fprintf(out, "%s: %s: %s\n", dir, label, joinListed(names))
+	if checks > discovery.MaxCheckedOf {
+		fmt.Fprintf(out, "%s: warning: the hosts may need %d health checks, and a cluster gets at most %d, "+
+			"so some only share a TCP check: see \"Limits\" in docs/published-hosts-reference.md\n", dir, checks, discovery.MaxCheckedOf)
+	}
+}
 
 // listEncryption says which services of a directory are exported through the tunnel, and which are not.
 func listEncryption(out io.Writer, dir string, cluster *discovery.Cluster, services []*discovery.Service) {
@@ -134,11 +171,8 @@ func listEncryption(out io.Writer, dir string, cluster *discovery.Cluster, servi
 		names[label] = append(names[label], s.Namespace+"/"+s.Name)
 	}
 	for _, label := range slices.Sorted(maps.Keys(names)) {
-		list := slices.Sorted(slices.Values(names[label]))
-		if more := len(list) - maxListed; more > 0 {
-			list = append(list[:maxListed], fmt.Sprintf("%d more", more))
-		}
-		fmt.Fprintf(out, "%s: %s: %s\n", dir, label, strings.Join(list, ", "))
+		slices.Sort(names[label])
+		fmt.Fprintf(out, "%s: %s: %s\n", dir, label, joinListed(names[label]))
 	}
 }
 
