@@ -10,8 +10,8 @@ import (
 
 	corev1 "k8s.io/api/core/v1"
 	discoveryv1 "k8s.io/api/discovery/v1"
-	networkingv1 "k8s.io/api/networking/v1"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+	"k8s.io/apimachinery/pkg/runtime/schema"
 	"k8s.io/client-go/tools/cache"
 
 	"github.com/isthmus-dns/isthmus/discovery"
@@ -194,7 +194,8 @@ func (w *controller) syncEntrance(key item, names map[string]bool) {
 			delete(h.claims, record.Name)
 		}
 	}
-	found, _, _ := mirror.Find(w.kinds.all, kind).GetByKey(key.name.String())
+	objects := mirror.Find(w.kinds.all, kind)
+	found, _, _ := objects.GetByKey(key.name.String())
 	object, exists := found.(metav1.Object)
 	if !exists || !export.WantsHosts(object) {
 		delete(h.entrances, key)
@@ -204,7 +205,7 @@ func (w *controller) syncEntrance(key item, names map[string]bool) {
 	e := &entrance{
 		item: key, created: object.GetCreationTimestamp().Time, outcomes: map[string]finding.Finding{},
 		ref: corev1.ObjectReference{
-			APIVersion: apiVersionOf(kind), Kind: kind, Namespace: key.name.Namespace, Name: name, UID: object.GetUID(),
+			APIVersion: apiVersionOf(objects.Kind), Kind: kind, Namespace: key.name.Namespace, Name: name, UID: object.GetUID(),
 		},
 		HostResult: export.BuildHosts(export.HostInput{
 			Object: object, Backend: w.backendOfHost, Balancers: w.kinds.balancers,
@@ -222,14 +223,13 @@ func (w *controller) syncEntrance(key item, names map[string]bool) {
 	}
 }
 
-func apiVersionOf(kind string) string {
-	switch kind {
-	case "Service":
-		return "v1"
-	case "Ingress":
-		return networkingv1.SchemeGroupVersion.String()
+// apiVersionOf returns the preferred version of a kind, for the reference of an Event.
+func apiVersionOf(kind mirror.Kind) string {
+	version := "v1"
+	if len(kind.Versions) > 0 {
+		version = kind.Versions[0]
 	}
-	return export.GatewayGroup + "/v1"
+	return schema.GroupVersion{Group: kind.Group, Version: version}.String()
 }
 
 func (w *controller) clusterName() string {
