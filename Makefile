@@ -197,7 +197,7 @@ clusters-%:
 gameday: copy tools rig coredns traefik ## measure failover for each fault and kind of name; ROW=Crash runs one row
 	$(CLUSTERS) $(GO) test -count=1 -v -timeout 60m -run '^TestGameDay$$/^$(or $(ROW),.*)$$' ./test/clusters/
 
-published: copy tools releases ## test published host names through Unbound and BIND, with outages, Zonemaster and Pebble: 3 minutes
+published: copy tools releases ## test published host names through Unbound and BIND, with outages behind nginx, Zonemaster and Pebble: 5 minutes
 	ISTHMUS_SOAK=1 $(RELEASES) ISTHMUS_BIN=$(CURDIR)/$(BUILD)/isthmus $(GO) test -count=1 -v -timeout 15m ./test/long/published/
 
 e2e: $(if $(KUBECONFIGS),,integration page platforms smoke) clusters ## run integration, page, platforms, smoke and clusters

@@ -118,8 +118,8 @@ recipes:
 # Install the Debian packages that tests and benchmarks need.
 # dig for manual queries, dnsperf for bench-dns, a C compiler for the race detector, a name
 # server and a proxy for comparison, stub resolvers, Prometheus for the alerts and the recipes, a browser for
-# the web UI, and a proxy and a packet capture for private clusters, and resolvers, a zone checker and a CA for published hosts.
-# Installing them must not start any service.
+# the web UI, and a proxy and a packet capture for private clusters, and resolvers, an ingress, a zone checker and a CA for
+# published hosts. Installing them must not start any service.
 tools:
 	@missing=; command -v dig >/dev/null || missing="$$missing bind9-dnsutils"; \
 	command -v dnsperf >/dev/null || missing="$$missing dnsperf"; \
@@ -130,6 +130,7 @@ tools:
 	command -v gdnsd >/dev/null || missing="$$missing gdnsd"; \
 	command -v zonemaster-cli >/dev/null || missing="$$missing zonemaster-cli"; \
 	command -v pebble >/dev/null || missing="$$missing pebble"; \
+	command -v nginx >/dev/null || missing="$$missing nginx"; \
 	command -v haproxy >/dev/null || missing="$$missing haproxy"; \
 	command -v kdig >/dev/null || missing="$$missing knot-dnsutils"; \
 	command -v musl-gcc >/dev/null || missing="$$missing musl-tools"; \

@@ -149,7 +149,11 @@ func (in *internet) startDNS() {
 	in.awaitAnswer(parentIP, "ns.example.com", parentIP)
 
 	in.program("unbound", need.Program(in.t, "unbound"), "-d", "-c", in.write("unbound.conf", unboundConf, in.dir, in.unbound)).Start()
-	in.program("named", need.Program(in.t, "named"), "-4", "-g", "-n", "1", "-c", in.write("named.conf", namedConf, in.dir)).Start()
+	named := []string{need.Program(in.t, "named"), "-g", "-n", "1", "-c", in.write("named.conf", namedConf, in.dir)}
+	if in.west.nameServerIPv6 == "" {
+		named = append(named, "-4")
+	}
+	in.program("named", named...).Start()
 	for _, resolver := range resolvers {
 		in.awaitAnswer(resolver, "ns.example.com", parentIP)
 	}

@@ -34,7 +34,7 @@ func TestMain(m *testing.M) {
 			os.Exit(1)
 		}
 	}
-	_ = flag.Set("test.parallel", "16") // the tests mostly wait; package testing has defined the flag
+	_ = flag.Set("test.parallel", "18") // the tests mostly wait; package testing has defined the flag
 	cluster.Main(m)
 }
 
@@ -110,6 +110,9 @@ func (h *host) drop(hook, match string) {
 	h.shell("%s 'add table inet faults; add chain inet faults %[2]s {type filter hook %[2]s priority 0;}; add rule inet faults %[2]s %s drop'",
 		need.Program(h.t, "nft"), hook, match)
 }
+
+// heal ends all that drop has begun.
+func (h *host) heal() { h.shell("%s delete table inet faults", need.Program(h.t, "nft")) }
 
 // enter calls open in the host's namespace, where the sockets that it opens stay.
 func (h *host) enter(open func() error) error {

@@ -5,6 +5,7 @@ package published
 import (
 	"fmt"
 	"os"
+	"slices"
 	"testing"
 	"time"
 
@@ -28,46 +29,8 @@ func manyHosts() []string {
 	return names
 }
 
-// requireFailover lets west die while visitors use both resolvers. before runs first, while they already do.
-func (in *internet) requireFailover(names []string, before func()) {
-	t := in.t
-	in.start()
-	// Only the visitors fill the resolvers' caches, so that the entries differ in age.
-	for _, name := range names {
-		in.awaitAnswer(in.west.nameServerIP, name, in.west.ingressIP)
-		in.awaitAnswer(in.east.nameServerIP, name, in.west.ingressIP)
-	}
-	all := map[string]*visitors{}
-	for resolver, address := range resolvers {
-		// After this query, a resolver uses the zone's own NS records instead of the parent's.
-		require.Equal(t, "ns-east.example.com. ns-west.example.com.", in.lookup(address, zone, dns.TypeNS))
-		all[resolver] = in.startVisitors(address, names...)
-	}
-	time.Sleep(in.cacheTime())
-	before()
-
-	died := time.Now()
-	in.west.die()
-	limit := in.cacheTime() + detectionTime
-	// The time after the limit covers a further expiry of each entry, and the moment at which gossip gives west up.
-	time.Sleep(limit + in.cacheTime() + 30*time.Second)
-
-	for resolver, v := range all {
-		results := v.stop()
-		assert.Empty(t, without(results, in.west.ingressIP, in.east.ingressIP), "failed lookups through %s; west died at %s", resolver, died.UTC())
-		dead, standby := with(results, in.west.ingressIP), with(results, in.east.ingressIP)
-		require.NotEmpty(t, dead, resolver)
-		require.NotEmpty(t, standby, resolver)
-		assert.True(t, standby[0].received.After(died), "%s named the standby while the primary was healthy: %s", resolver, standby[0])
-		last := dead[len(dead)-1].received.Sub(died)
-		t.Logf("%s: %d lookups, last dead address after %.1f s (limit %s)", resolver, len(results), last.Seconds(), limit)
-		assert.LessOrEqual(t, last, limit, "last dead address from %s", resolver)
-
-		page, err := in.visit(resolvers[resolver], names[0], "80")
-		assert.NoError(t, err)
-		assert.Equal(t, "east", page)
-	}
-}
+// gossipTimeout covers the moment at which gossip gives a cluster up, and its reports end.
+const gossipTimeout = 30 * time.Second
 
 func TestClusterDiesWithItsNameServer(t *testing.T) {
 	fullLength(t)
@@ -75,10 +38,11 @@ func TestClusterDiesWithItsNameServer(t *testing.T) {
 	for _, ttl := range []int{5, 30} {
 		t.Run(fmt.Sprint("TTL ", ttl), func(t *testing.T) {
 			t.Parallel()
-			in := newInternet(t)
-			in.ttl = ttl
-			in.publish(manyHosts()...)
-			in.requireFailover(manyHosts(), func() {})
+			w := newWeb(t, redirecting)
+			w.ttl = ttl
+			w.start()
+			w.assertFailover("the cluster dies", w.west.die, w.west, w.east)
+			w.assertStay(w.east, gossipTimeout)
 		})
 	}
 }
@@ -86,32 +50,59 @@ func TestClusterDiesWithItsNameServer(t *testing.T) {
 func TestNameServerWithoutWatcher(t *testing.T) {
 	fullLength(t)
 	t.Parallel()
-	in := newInternet(t)
-	in.publish(manyHosts()...)
-	in.requireFailover(manyHosts(), func() {
-		in.east.watcher.Kill()
-		in.west.watcher.Kill()
-		time.Sleep(40 * time.Second) // longer than any heartbeat's timeout
-	})
+	w := newWeb(t, redirecting)
+	w.start()
+	w.east.watcher.Kill()
+	w.west.watcher.Kill()
+	w.assertStay(w.west, 40*time.Second) // longer than any heartbeat's timeout
+
+	w.assertFailover("the cluster dies", w.west.die, w.west, w.east)
+	w.assertStay(w.east, gossipTimeout)
+}
+
+func TestOnlyLoadBalancerDies(t *testing.T) {
+	fullLength(t)
+	t.Parallel()
+	w := newWeb(t, redirecting)
+	w.start()
+	w.assertFailover("the load balancer dies", w.west.loseBalancer, w.west, w.east)
+	w.assertPages(w.west.host, w.west, "west")
+	w.assertPages(w.east.host, w.west, timedOut)
+	w.east.reaches(w.west)
+	w.assertStay(w.east, gossipTimeout)
+}
+
+func TestApplicationDiesBehindRedirect(t *testing.T) {
+	fullLength(t)
+	t.Parallel()
+	w := newWeb(t, redirecting)
+	w.start()
+	w.assertFailover("the application dies", w.west.stopPod, w.west, w.east)
+	w.assertPages(w.host, w.west, badGateway)
+	w.assertStay(w.east, gossipTimeout)
 }
 
 // TestLastPodBecomesUnready is not parallel, because other tests' processes would take a part of its second.
 func TestLastPodBecomesUnready(t *testing.T) {
 	fullLength(t)
-	in := newInternet(t)
-	in.publish(shop)
-	in.start(shop)
+	w := newWeb(t, redirecting)
+	w.start()
 
 	began := time.Now()
-	in.west.setReady(false)
-	for _, s := range []*site{in.west, in.east} {
-		require.Eventually(t, func() bool {
-			return in.lookup(s.nameServerIP, shop, dns.TypeA) == in.east.ingressIP
-		}, patience, 5*time.Millisecond)
+	w.west.setReady(false)
+	for _, s := range []*site{w.west, w.east} {
+		for _, q := range w.queries() {
+			require.Eventually(t, func() bool {
+				return w.lookup(s.nameServerFor(q), q.name, q.qtype) == w.east.ingressFor(q)
+			}, patience, 5*time.Millisecond)
+		}
 	}
 	took := time.Since(began)
-	t.Logf("both name servers switched after %s", took.Round(time.Millisecond))
+	t.Logf("measured: both name servers switched after %s", took.Round(time.Millisecond))
 	require.LessOrEqual(t, took, time.Second)
+
+	w.observe(w.cacheTime() + 2*time.Second) // resolvers count whole seconds
+	w.assertStay(w.east, onePageEach)
 }
 
 func TestRestartNeverDeniesAHost(t *testing.T) {
@@ -172,40 +163,89 @@ func TestFlappingPrimary(t *testing.T) {
 	fullLength(t)
 	t.Parallel()
 	for name, fault := range map[string]struct{ down, up func(*site) }{
-		"ingress": {func(s *site) { s.ingress.Close() }, (*site).startIngress},
-		"Pod":     {func(s *site) { s.setReady(false) }, func(s *site) { s.setReady(true) }},
+		"ingress":       {func(s *site) { s.nginx.Kill() }, func(s *site) { s.nginx.Start() }},
+		"load balancer": {(*site).loseBalancer, (*site).heal},
+		"Pod":           {func(s *site) { s.setReady(false) }, func(s *site) { s.setReady(true) }},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			in := newInternet(t)
-			in.publish(shop)
-			in.start(shop)
-			all := map[string]*visitors{
-				"Unbound": in.startVisitors(unboundIP, shop),
-				"ns-west": in.startVisitors(in.west.nameServerIP, shop),
-				"ns-east": in.startVisitors(in.east.nameServerIP, shop),
-			}
+			w := newWeb(t, redirecting)
+			w.start()
+
 			var recovered time.Time
 			for range 3 {
-				time.Sleep(15 * time.Second)
-				fault.down(in.west)
+				fault.down(w.west)
 				time.Sleep(15 * time.Second)
 				recovered = time.Now()
-				fault.up(in.west)
+				fault.up(w.west)
+				time.Sleep(15 * time.Second)
 			}
-			time.Sleep(failbackDelay + detectionTime + in.cacheTime())
 
-			for server, v := range all {
-				got := switches(v.stop())
-				if !assert.Len(t, got, 2, "%s: one switch to the standby, and one back after %s", server, recovered.UTC()) {
-					continue
-				}
-				assert.Equal(t, in.east.ingressIP, got[0].answer, server)
-				assert.Equal(t, in.west.ingressIP, got[1].answer, server)
-				back := got[1].received.Sub(recovered)
-				t.Logf("%s: one switch, and back %.1f s after the last recovery", server, back.Seconds())
-				assert.GreaterOrEqual(t, back, failbackDelay, server)
+			end := recovered.Add(failbackDelay + detectionTime + w.cacheTime())
+			for server, results := range w.observe(time.Until(end)) {
+				w.assertSwitchesOnce(server, results, recovered)
 			}
+			w.assertStay(w.west, onePageEach)
+		})
+	}
+}
+
+// assertSwitchesOnce checks that each query has moved to east once, and has returned only after west's last recovery.
+func (w *web) assertSwitchesOnce(server string, results []result, recovered time.Time) {
+	var returns []time.Duration
+	for _, q := range w.queries() {
+		got := switches(filter(results, func(r result) bool { return r.query == q && !w.leavesOutIPv6(r) }))
+		if !assert.Len(w.t, got, 2, "%s, %s: one switch to the standby, and one back after %s", server, q, recovered.UTC()) {
+			continue
+		}
+		assert.Equal(w.t, "east", got[0].page, "%s: %s", server, got[0])
+		assert.Equal(w.t, "west", got[1].page, "%s: %s", server, got[1])
+		returns = append(returns, got[1].received.Sub(recovered))
+	}
+
+	if len(returns) > 0 {
+		first, last := slices.Min(returns), slices.Max(returns)
+		w.t.Logf("measured: %s: one switch, and back %.1f to %.1f s after the last recovery", server, first.Seconds(), last.Seconds())
+		assert.GreaterOrEqual(w.t, first, failbackDelay, server)
+	}
+}
+
+// Whenever the fault ends, a third of the staggered hosts pass two checks of their standby before the first one of their primary.
+func TestSharedFaultMovesNoHost(t *testing.T) {
+	fullLength(t)
+	t.Parallel()
+	for name, fault := range map[string]struct {
+		down, up func(*site)
+		page     string
+	}{
+		"applications": {(*site).stopPod, (*site).startPod, badGateway},
+		"ingresses":    {func(s *site) { s.drop("input", "tcp dport {80, 443}") }, (*site).heal, timedOut},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			var staggered []publishedHost
+			for i := range 12 {
+				staggered = append(staggered, publishedHost{name: fmt.Sprintf("more%d.%s", i, zone), hasIPv4: true, declaresTLS: true})
+			}
+			w := newWeb(t, redirecting)
+			w.start(staggered...)
+
+			assertNoMove := func(phase string) {
+				for server, results := range w.observe(detectionTime + 2*w.cacheTime()) {
+					w.assertLookupsSucceed(server, results)
+					assertNone(t, with(results, w.east.ingressIP, w.east.ingressIPv6), "%s named the standby %s the fault", server, phase)
+				}
+			}
+			fault.down(w.west)
+			fault.down(w.east)
+			w.assertPages(w.host, w.west, fault.page)
+			w.assertPages(w.host, w.east, fault.page)
+			assertNoMove("during")
+
+			fault.up(w.east)
+			fault.up(w.west)
+			assertNoMove("after")
+			w.assertStay(w.west, onePageEach)
 		})
 	}
 }

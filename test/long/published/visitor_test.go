@@ -29,7 +29,7 @@ const (
 )
 
 func (h *host) exchange(server string, query *dns.Msg) (*dns.Msg, error) {
-	conn, err := h.dial(context.Background(), "udp", server+":53")
+	conn, err := h.dial(context.Background(), "udp", net.JoinHostPort(server, "53"))
 	if err != nil {
 		return nil, err
 	}
@@ -97,15 +97,34 @@ func (h *host) visit(resolver, name, port string) (string, error) {
 
 // result is the outcome of one lookup.
 type result struct {
-	name, answer   string
+	query
+	answer         string
 	sent, received time.Time
+	// page is the name of the cluster that has served the visitor, or an error. If no page was fetched, it is the owner of the address.
+	// Only a web sets it.
+	page string
 }
+
+type query struct {
+	name  string
+	qtype uint16
+}
+
+func (q query) String() string { return q.name + " " + dns.TypeToString[q.qtype] }
 
 func (r result) String() string {
-	return fmt.Sprintf("%s %s: %s after %.1f s", r.sent.UTC().Format("15:04:05.0"), r.name, r.answer, r.received.Sub(r.sent).Seconds())
+	took := r.received.Sub(r.sent).Seconds()
+	return strings.TrimSpace(fmt.Sprintf("%s %s: %s after %.1f s %s", r.sent.UTC().Format("15:04:05.0"), r.query, r.answer, took, r.page))
 }
 
-// visitors look up names at one server, twice a second each. A slow lookup does not delay the next one.
+func (h *host) timeLookup(server string, q query) result {
+	r := result{query: q, sent: time.Now()}
+	r.answer = h.lookup(server, q.name, q.qtype)
+	r.received = time.Now()
+	return r
+}
+
+// visitors repeat their queries at one server. A slow lookup does not delay the next one.
 type visitors struct {
 	cancel  context.CancelFunc
 	running sync.WaitGroup
@@ -114,21 +133,29 @@ type visitors struct {
 	results []result
 }
 
-// startVisitors spreads the names' first lookups over one TTL, so that their cache entries expire at different times.
+// startVisitors looks up the IPv4 addresses of names, twice a second each.
 func (in *internet) startVisitors(server string, names ...string) *visitors {
+	var queries []query
+	for _, name := range names {
+		queries = append(queries, query{name, dns.TypeA})
+	}
+	return in.repeat(queries, 500*time.Millisecond, func(q query, _ int) result { return in.timeLookup(server, q) })
+}
+
+// repeat spreads the first visits over one TTL, so that their cache entries expire at different times.
+func (in *internet) repeat(queries []query, interval time.Duration, visit func(q query, round int) result) *visitors {
 	ctx, cancel := context.WithCancel(in.t.Context())
 	v := &visitors{cancel: cancel}
-	for i, name := range names {
+	for i, q := range queries {
 		v.running.Go(func() {
-			delay := time.Duration(i) * in.cacheTime() / time.Duration(len(names))
-			for ; backoff.Sleep(ctx, delay); delay = 500 * time.Millisecond {
+			delay := time.Duration(i) * in.cacheTime() / time.Duration(len(queries))
+			for round := 0; backoff.Sleep(ctx, delay); round++ {
+				delay = interval
 				v.running.Go(func() {
-					sent := time.Now()
-					answer := in.lookup(server, name, dns.TypeA)
-					received := time.Now()
+					r := visit(q, round)
 					v.mu.Lock()
 					defer v.mu.Unlock()
-					v.results = append(v.results, result{name, answer, sent, received})
+					v.results = append(v.results, r)
 				})
 			}
 		})
@@ -143,8 +170,17 @@ func (in *internet) cacheTime() time.Duration { return time.Duration(in.ttl) * t
 func (v *visitors) stop() []result {
 	v.cancel()
 	v.running.Wait()
-	slices.SortFunc(v.results, func(a, b result) int { return a.received.Compare(b.received) })
-	return v.results
+	return v.take()
+}
+
+// take removes the results so far, and returns them in the order of their arrival.
+func (v *visitors) take() []result {
+	v.mu.Lock()
+	defer v.mu.Unlock()
+	results := v.results
+	v.results = nil
+	slices.SortFunc(results, func(a, b result) int { return a.received.Compare(b.received) })
+	return results
 }
 
 // with returns the results that have one of the answers.
