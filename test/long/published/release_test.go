@@ -9,6 +9,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"github.com/isthmus-dns/isthmus/test/lib/cluster"
@@ -56,6 +57,67 @@ func relayHosts(t *testing.T, older cluster.Release) {
 	west.setReady(false)
 	in.awaitAnswer(east.nameServerIP, shop, east.ingressIP)
 	require.NotContains(t, hub.watcher.Log(), `"level":"ERROR"`)
+}
+
+// TestPreviousReleasePublishes has a cluster that does not know the reports in which the other one tells what it sees of its ingress.
+func TestPreviousReleasePublishes(t *testing.T) {
+	fullLength(t)
+	t.Parallel()
+	for _, role := range []string{"primary", "standby"} {
+		t.Run(role, func(t *testing.T) {
+			t.Parallel()
+			w := newWeb(t, redirecting)
+			older, current := w.west, w.east
+			if role == "standby" {
+				older, current = current, older
+			}
+			older.binary = cluster.Baseline(t, cluster.Previous).Binary()
+			w.start()
+			older.awaitNoProblem()
+			before := older.versionOf(current)
+
+			w.assertFailover("the primary's ingress stops", w.west.nginx.Kill, w.west, w.east)
+			w.west.nginx.Start()
+			w.assertStay(w.east, 20*time.Second)
+			w.assertFailover("the standby's ingress stops", w.east.nginx.Kill, w.east, w.west)
+			w.east.nginx.Start()
+			assert.Greater(t, older.versionOf(current), before, "no report has arrived, and nothing else has changed in %s", current.name)
+
+			// The older cluster must also load the state that it has saved with such a report.
+			older.nameServer.Stop()
+			older.watcher.Stop()
+			older.watcher.Start()
+			older.nameServer.Start()
+			for from, to := range map[*site]*site{older: current, current: older} {
+				from.publish(from.name + "." + zone)
+				w.awaitAnswer(to.nameServerIP, from.name+"."+zone, from.ingressIP)
+				from.reaches(to)
+			}
+
+			older.awaitNoProblem()
+			current.awaitNoProblem()
+			assert.NotContains(t, older.watcher.Log(), `"level":"ERROR"`)
+			assert.NotContains(t, older.nameServer.Log(), "[ERROR]")
+		})
+	}
+}
+
+// versionOf returns the sequence number of a remote cluster's records.
+func (s *site) versionOf(remote *site) uint64 {
+	for _, c := range s.status(s.t).Clusters {
+		if c.Name == remote.name {
+			return c.Seq
+		}
+	}
+	require.FailNow(s.t, s.name+" does not know "+remote.name)
+	return 0
+}
+
+func (s *site) awaitNoProblem() {
+	s.t.Helper()
+	require.EventuallyWithT(s.t, func(c *assert.CollectT) {
+		require.Empty(c, s.status(c).Problems)
+	}, patience, time.Second, "status in %s", s.name)
 }
 
 // TestWithoutPublish compares a cluster that lists no zone with one whose release cannot publish.
