@@ -208,7 +208,7 @@ func TestGameDay(t *testing.T) {
 	var results matrix
 	var visitors []string
 	defer func() { fmt.Print(results.String(), strings.Join(visitors, "\n"), "\n\n") }()
-	for _, row := range slices.Concat(gameDayRows, ownFaultRows) {
+	for _, row := range slices.Concat(gameDayRows, ownFaultRows, []gameDayRow{balancerRow()}) {
 		t.Run(row.name, func(t *testing.T) {
 			measured := row.run(t, s)
 			results = append(results, measured)

@@ -3,6 +3,7 @@ package clusters
 import (
 	"fmt"
 	"os/exec"
+	"strconv"
 	"strings"
 	"testing"
 	"time"
@@ -28,6 +29,7 @@ func (s shop) testFailoverCheck(t *testing.T) {
 		return inEast(`patch service cart --type=merge -p '{"spec": {"ports": [` + port + `]}}'`)
 	}
 	allowAll, repairPort := inEast("annotate service cart isthmus.dev/clients-"), setPort(`{"name": "http", "port": 80, "targetPort": 8080}`)
+	dropPackets, passPackets := func() { s.dropPacketsInEast(t) }, func() { s.unfilter(t, s.east) }
 	const passes = "a server passes its isthmus.dev/check"
 	s.awaitCheck(t, "cart.shop", 0, passes)
 	for _, defect := range []struct {
@@ -39,7 +41,7 @@ func (s shop) testFailoverCheck(t *testing.T) {
 	}{
 		{"another namespace", inEast("annotate service cart isthmus.dev/clients=west/bank"), allowAll, "east: its client rules deny west/shop", true},
 		{"another account", inEast("annotate service cart isthmus.dev/clients=west/shop/batch"), allowAll, "east: its client rules deny west/shop", true},
-		{"dropped packets", func() { s.dropPacketsInEast(t) }, func() { s.filterInEast(t, "delete table inet check") }, "east: no server answers connections", false},
+		{"dropped packets", dropPackets, passPackets, "east: no server answers connections", false},
 		{"wrong targetPort", setPort(`{"name": "http", "port": 80, "targetPort": 8099}`), repairPort, "east: all servers refuse connections", false},
 		{"other port", setPort(`{"name": "web", "port": 81, "targetPort": 8080}`), repairPort, "east: its Service lacks the port", false},
 		{"west is excluded", inEast("annotate service cart isthmus.dev/clients=east"), allowAll, "check that its isthmus.dev/clients there includes west", true},
@@ -88,17 +90,22 @@ func (s shop) awaitStatus(t *testing.T, want string) {
 // dropPacketsInEast acts like a NetworkPolicy that admits no Pod. The kubelet's probes are not forwarded, and so still pass.
 func (s shop) dropPacketsInEast(t *testing.T) {
 	pods := strings.Fields(s.east.kubectl(t, "-n shop get pods -l app=orders -o jsonpath={.items[*].status.podIP}"))
-	s.filterInEast(t, fmt.Sprintf("table inet check { chain forward { type filter hook forward priority -10; ip daddr { %s } drop; }; }", strings.Join(pods, ", ")))
+	const rules = "table inet check { chain forward { type filter hook forward priority -10; ip daddr { %s } drop; }; }"
+	s.filter(t, s.east, fmt.Sprintf(rules, strings.Join(pods, ", ")))
 }
 
-func (s shop) filterInEast(t *testing.T, rules string) {
+// filter runs commands of nftables on both nodes of a cluster.
+func (s shop) filter(t *testing.T, c *cluster, rules string) {
 	for _, node := range []string{"1", "2"} {
-		nft := exec.CommandContext(t.Context(), "ip", "netns", "exec", s.rig.mustRun(t, "netns", "2", node), "nft", "-f", "-")
+		netns := s.rig.mustRun(t, "netns", strconv.Itoa(c.number), node)
+		nft := exec.CommandContext(t.Context(), "ip", "netns", "exec", netns, "nft", "-f", "-")
 		nft.Stdin = strings.NewReader(rules + "\n")
 		out, err := nft.CombinedOutput()
 		require.NoError(t, err, string(out))
 	}
 }
+
+func (s shop) unfilter(t *testing.T, c *cluster) { s.filter(t, c, "delete table inet check") }
 
 // checkThousandServices runs the failover check for the Services of testThousandServices, which only east serves.
 func (s shop) checkThousandServices(t *testing.T) {

@@ -42,7 +42,7 @@ spec:
 	// The stub zone stands for the delegation, which test/long/published has.
 	unboundConf = `
 server:
-  interface: 127.0.0.1
+  interface: %s
   username: ""
   chroot: ""
   pidfile: ""
@@ -56,7 +56,8 @@ stub-zone:
 // loseCluster is the last row of the game day. A visitor behind Unbound requests a published host. First west's servers crash, and
 // then west is switched off with its ingress and its name servers. It returns a line for each phase.
 func (s shop) loseCluster(t *testing.T) (lines []string) {
-	v := s.publishForVisitors(t)
+	s.publishForVisitors(t)
+	v := s.startVisitor(t, "127.0.0.1", s.west, s.east)
 	restarts := func(how string) func() {
 		return func() {
 			s.east.kubectl(t, "-n isthmus "+how)
@@ -109,28 +110,36 @@ func (s shop) loseCluster(t *testing.T) (lines []string) {
 }
 
 // visitor is outside all clusters, in the network between them.
-type visitor struct{ netns string }
+type visitor struct{ netns, resolver string }
 
-// publishForVisitors makes west the primary of a host, and waits until it serves a visitor.
-func (s shop) publishForVisitors(t *testing.T) visitor {
+// publishForVisitors makes west the primary of a host. Repeating it changes nothing.
+func (s shop) publishForVisitors(t *testing.T) {
 	s.traefik(t, s.east)
 	s.connect(t, "--context west --context east", publishValues)
-	conf := unboundConf
 	for priority, c := range s.clusters {
 		c.apply(t, replace(t, publishedRoute, "PRIORITY", fmt.Sprint(priority)))
-		address := c.kubectl(t, "-n isthmus get service isthmus-nameserver -o jsonpath={.status.loadBalancer.ingress[0].ip}")
-		conf += "  stub-addr: " + strings.TrimSpace(address) + "\n"
 	}
 	for _, c := range s.clusters {
 		awaitOutput(t, "published "+publishedHost, func() (string, error) {
 			return c.shell("", "kubectl -n shop get events --field-selector involvedObject.name=visitors", "")
 		})
 	}
-	v, file := visitor{s.rig.mustRun(t, "outside")}, filepath.Join(t.TempDir(), "unbound.conf")
+}
+
+// startVisitor runs an Unbound on a loopback address, which knows the name servers of some clusters, and waits until west serves.
+func (s shop) startVisitor(t *testing.T, resolver string, nameServers ...*cluster) visitor {
+	conf := fmt.Sprintf(unboundConf, resolver)
+	for _, c := range nameServers {
+		conf += "  stub-addr: " + c.awaitBalancerAddress(t, "isthmus", "isthmus-nameserver") + "\n"
+	}
+	file := filepath.Join(t.TempDir(), "unbound.conf")
 	require.NoError(t, os.WriteFile(file, []byte(conf), 0o600))
+
+	v := visitor{s.rig.mustRun(t, "outside"), resolver}
 	unbound := v.command(t.Context(), need.Program(t, "unbound"), "-d", "-c", file)
 	require.NoError(t, unbound.Start())
 	t.Cleanup(func() { _ = unbound.Wait() })
+
 	v.awaitWest(t)
 	require.Regexp(t, `east +standby`, s.run(t, "explain "+publishedHost+" --context west"))
 	return v
@@ -155,7 +164,7 @@ func (v visitor) command(ctx context.Context, args ...string) *exec.Cmd {
 
 // visit returns the cluster that serves one request, or an error as in a reply.
 func (v visitor) visit(ctx context.Context) string {
-	out, _ := v.command(ctx, "dig", "@127.0.0.1", "+tries=1", "+timeout=5", "+noall", "+comments", "+answer", publishedHost).Output()
+	out, _ := v.command(ctx, "dig", "@"+v.resolver, "+tries=1", "+timeout=5", "+noall", "+comments", "+answer", publishedHost).Output()
 	words := strings.Fields("none " + string(out))
 	address, err := netip.ParseAddr(words[len(words)-1])
 	if err != nil {
