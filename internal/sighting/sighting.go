@@ -47,8 +47,12 @@ type Reach uint8
 const (
 	Unknown   Reach = iota // no check has a verdict
 	Reached                // the check of some host passes, or is refused with a 4xx status
-	Unreached              // none does
+	Accepted               // none does, but the address accepts connections, as a load balancer without an ingress may
+	Unreached              // not even that
 )
+
+// IsFailure reports that the checks do not get through to the ingress.
+func (r Reach) IsFailure() bool { return r == Accepted || r == Unreached }
 
 // HostID stands for a host's name. It is long enough that no tenant can find a name with the ID of another's.
 type HostID uint64
@@ -64,7 +68,8 @@ type Sighting struct {
 	Reach Reach
 	// WasReached reports that Reach has been Reached at some time. Without it, the ingress may just not admit the observer.
 	WasReached bool
-	// Erring are the hosts that reply 5xx. Failing are the others that are down although the ingress is reached.
+	// Erring are the hosts that reply 5xx, or have stopped replying inside their own cluster. Failing are the others that get no reply to
+	// their request, or are down although the ingress is reached.
 	Erring, Failing []HostID
 	// IsPartial reports that the lists are cut short.
 	IsPartial bool

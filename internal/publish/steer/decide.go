@@ -25,8 +25,8 @@ const (
 	rankSilent    // or its address has left the status. Without a valid certificate, the address may have a new owner
 	rankUnready   // but it passes its check
 	rankCutOff    // it works inside its cluster
-	rankFailing   // but it responds
-	rankAccepting // connections, but does not respond
+	rankFailing   // but it responds, or takes the request and hangs
+	rankAccepting // connections, but speaks no HTTP
 	rankUnreachable
 	rankNever // it has no address to answer with
 
@@ -88,8 +88,9 @@ func (r *round) decideHost(e *entry, was *Verdict) *Verdict {
 	for i, export := range e.exports {
 		b := &v.Backends[i]
 		b.HostExport = export
-		h := r.assess(e, b)
-		r.judge(b, &h, was.backend(export.Cluster))
+		before := was.backend(export.Cluster)
+		h := r.assess(e, b, before)
+		r.judge(b, &h, before)
 		v.IsUndecided = v.IsUndecided || mayWait && h.isUntried
 	}
 
@@ -115,20 +116,26 @@ func (r *round) decideHost(e *entry, was *Verdict) *Verdict {
 	return v
 }
 
-// assess returns the health of a host in one cluster, and describes it in b.
-func (r *round) assess(e *entry, b *Backend) health {
+// assess returns the health of a host in one cluster, and describes it in b. was is its last result, or nil.
+func (r *round) assess(e *entry, b, was *Backend) health {
 	found := r.sample(e.zone, b.HostExport)
-	isPublishedHere := slices.ContainsFunc(e.exports, func(x discovery.HostExport) bool { return x.Cluster == r.local })
-	if r.reporter != nil && isPublishedHere && len(e.exports) > 1 {
+	own := healthOf(found)
+	b.isInDoubt = own.isInDoubt()
+	b.isDownHere = own.status == probe.Down
+	b.hasPassedHere = own.status == probe.Up || was != nil && was.hasPassedHere
+	for i := range found.all {
+		found.all[i].hasPassed = b.hasPassedHere && b.Cluster == r.local
+	}
+
+	if r.reporter != nil && e.isPublishedBy(r.local) && len(e.exports) > 1 {
 		r.reporter.add(b.HostExport, found.all)
 	}
 
-	own := healthOf(found)
-	b.isInDoubt, b.isDownHere = own.isInDoubt(), own.status == probe.Down
 	r.correct(e, b, found.all)
 	h := healthOf(found)
 
-	b.V4, b.V6 = h.choose(found.all, netip.Addr.Is4), h.choose(found.all, netip.Addr.Is6)
+	b.V4 = h.choose(found.all, netip.Addr.Is4)
+	b.V6 = h.choose(found.all, netip.Addr.Is6)
 	b.Status, b.Problem, b.SharesCheck = h.status, h.problem, found.isShared
 	b.IsCertified, b.CertificateProblem = h.isCertified, h.certificateProblem
 	b.HTTPStatus, b.NeedsCertificate, b.IsRedirected = h.best.HTTPStatus, h.best.NeedsCertificate, h.best.Redirected

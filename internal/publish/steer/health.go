@@ -52,7 +52,8 @@ func healthOf(found samples) (h health) {
 		h.isUntried = h.isUntried || s.Status == probe.Unknown && s.Error == ""
 	}
 	if !h.isPending {
-		h.status, h.failure = probe.Down, h.best.failureRank()
+		h.status = probe.Down
+		h.failure = h.best.failureRank()
 	}
 	return h
 }

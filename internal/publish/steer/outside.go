@@ -19,21 +19,22 @@ const blindAfter = sighting.FreshFor + 5*time.Second
 // freshReports are those of remote clusters that still hold.
 type freshReports struct {
 	of sighting.Reports
-	// reaches has, for each observer, the other fresh ones that it has ever reached, and whether it still reaches any of their addresses.
+	// reaches has, for each of them and the local cluster, the others that it has ever reached, and whether it still reaches any address.
 	reaches map[string]map[string]bool
 }
 
-func newFreshReports(all sighting.Reports, observers []string) *freshReports {
+func newFreshReports(all sighting.Reports, observers []string, local string) *freshReports {
 	f := &freshReports{of: sighting.Reports{}, reaches: map[string]map[string]bool{}}
 	for _, observer := range observers {
 		f.of[observer] = all[observer]
 	}
 
-	for observer, report := range f.of {
+	for _, observer := range append([]string{local}, observers...) {
 		reaches := map[string]bool{}
-		for key, s := range report {
-			if s.WasReached && key.Cluster != observer && f.of[key.Cluster] != nil {
-				reaches[key.Cluster] = reaches[key.Cluster] || s.Reach != sighting.Unreached
+		for key, s := range all[observer] {
+			isAlive := key.Cluster == local || f.of[key.Cluster] != nil
+			if s.WasReached && key.Cluster != observer && isAlive {
+				reaches[key.Cluster] = reaches[key.Cluster] || !s.Reach.IsFailure()
 			}
 		}
 		f.reaches[observer] = reaches
@@ -63,7 +64,7 @@ type Sight string
 const (
 	unseen       Sight = ""
 	Served       Sight = "served"
-	Erring       Sight = "erring"       // it replies 5xx
+	Erring       Sight = "erring"       // it replies 5xx, or has stopped replying inside its cluster
 	Failing      Sight = "failing"      // the ingress is reached, but the check fails otherwise
 	Unreached    Sight = "unreached"    // the check does not get through to the ingress
 	NeverReached Sight = "neverReached" // by a remote observer, which the ingress may not admit
@@ -72,19 +73,40 @@ const (
 // sightOf returns what an observer reports about a host at a sample's address.
 func (f *freshReports) sightOf(observer string, host sighting.HostID, s *sample) Sight {
 	seen := f.of[observer][s.Key]
+	blamesOthers := len(seen.Erring)+len(seen.Failing) > 0 && !seen.IsPartial
+
 	switch {
 	case slices.Contains(seen.Erring, host):
 		return Erring
-	case seen.Reach == sighting.Unreached && seen.WasReached:
-		return Unreached
-	case seen.Reach == sighting.Unreached:
-		return NeverReached
 	case slices.Contains(seen.Failing, host):
 		return Failing
+	case seen.Reach.IsFailure() && blamesOthers: // the observer has not checked this host yet
+		return unseen
+	case seen.Reach.IsFailure() && seen.WasReached:
+		return Unreached
+	case seen.Reach.IsFailure():
+		return NeverReached
 	case seen.Reach == sighting.Reached && !seen.IsPartial:
 		return Served
 	}
 	return unseen
+}
+
+// ingressOf returns what an observer reports about the port at which a host's visitors end.
+func (f *freshReports) ingressOf(observer string, sight Sight, s *sample) sighting.Sighting {
+	first := f.of[observer][s.Key]
+	secure, hasSecure := f.of[observer][s.secureKey()]
+	mayBeLeftOut := sight == unseen && s.Redirected
+	// A listed host counts without a redirect of the local check, which gets none if that comes from the load balancer.
+	mayFailLater := sight == Erring || sight == Failing || mayBeLeftOut
+
+	switch {
+	case first.Reach == sighting.Reached && hasSecure && mayFailLater:
+		return secure
+	case first.Reach.IsFailure() && sight == unseen:
+		return sighting.Sighting{}
+	}
+	return first
 }
 
 // testimony sums up the reports about a host at one address.
@@ -93,14 +115,20 @@ type testimony struct {
 	isErring       bool // for any observer
 
 	// The rest is seen from outside.
-	isSeen, isServed, isFailing bool
-	// isUnreached reports that no observer gets through to the ingress, whatever the host. wasReached reports that one of them has before.
-	isUnreached, wasReached bool
+	isServed, isFailing bool
+	// isReached reports that some observer gets through to the ingress, whatever the host. isUnreached reports that all fail to.
+	isReached, isUnreached bool
+	wasReached, isAccepted bool // by one of those that fail
 }
+
+// isLost reports that the ingress has stopped admitting the observers.
+func (t *testimony) isLost() bool { return t.isUnreached && t.wasReached }
+
+// isSeen reports that the observers can tell whether visitors are served.
+func (t *testimony) isSeen() bool { return t.isServed || t.isFailing || t.isErring || t.isLost() }
 
 // testify returns what the clusters that publish a host report about one of its addresses. No other member may move its visitors.
 func (e *evidence) testify(host *entry, id sighting.HostID, s *sample) (t testimony) {
-	isReached := false
 	for _, export := range host.exports {
 		observer := export.Cluster
 		if e.reports.of[observer] == nil {
@@ -116,19 +144,16 @@ func (e *evidence) testify(host *entry, id sighting.HostID, s *sample) (t testim
 		t.isServed = t.isServed || sight == Served
 		t.isFailing = t.isFailing || sight == Failing
 
-		seen := e.reports.of[observer][s.Key]
-		if s.Redirected && seen.Reach == sighting.Reached { // visitors need both ports
-			seen = e.reports.of[observer][s.secureKey()]
-		}
-		if seen.Reach == sighting.Unreached && !e.reports.abstains(observer, s.Cluster) {
+		seen := e.reports.ingressOf(observer, sight, s)
+		if seen.Reach.IsFailure() && !e.reports.abstains(observer, s.Cluster) {
 			t.isUnreached = true
 			t.wasReached = t.wasReached || seen.WasReached
+			t.isAccepted = t.isAccepted || seen.Reach == sighting.Accepted
 		}
-		isReached = isReached || seen.Reach == sighting.Reached
+		t.isReached = t.isReached || seen.Reach == sighting.Reached
 	}
 
-	t.isUnreached = t.isUnreached && !isReached
-	t.isSeen = t.isServed || t.isFailing || t.isErring || t.isUnreached
+	t.isUnreached = t.isUnreached && !t.isReached
 	return t
 }
 
@@ -152,15 +177,15 @@ func (r *round) correct(host *entry, b *Backend, all []sample) {
 		passesHere := s.isUp()
 
 		switch {
-		case passesHere && t.isErring && s.isRefused():
-			s.fail("another cluster gets a 5xx status")
+		case passesHere && t.isErring && s.isShallow():
+			s.fail("the application fails the check of another cluster")
 			s.Responds = true
-		case passesHere && isLocal && t.isUnreached && t.wasReached:
+		case passesHere && isLocal && t.isLost():
 			s.fail("no other cluster reaches it any more")
 			s.isCutOff = true
 		case passesHere && isLocal && t.isUnreached:
 			b.Unadmitted = append(b.Unadmitted, s.addr())
-		case !s.isChecked && t.isUnreached && t.wasReached: // such as an IPv6 address that this process has no route to
+		case !s.isChecked && t.isLost(): // such as an IPv6 address that this process has no route to
 			s.fail("no other cluster reaches it any more")
 		case s.isChecked && !passesHere && !s.isErring():
 			r.correctFailure(s, blindCheck{s.Key, id}, t)
@@ -174,27 +199,33 @@ func (r *round) correctFailure(s *sample, check blindCheck, t testimony) {
 	if isLocal && r.isBlind(s, check, t) {
 		r.blind[check] = true
 	}
+	// Other hosts may have filled the reports' lists. Still, it is the check that does not get through, and not the visitors.
+	isReachedByOthers := isLocal && t.isReached && !s.Responds
+	showsNothing := r.blind[check] || isReachedByOthers
 
 	switch {
 	case t.isErring:
-		s.fail("another cluster gets a 5xx status")
+		s.fail("the application fails the check of another cluster")
 		s.Responds = true
 	case t.isServed:
 		s.State = probe.State{Status: probe.Up}
 	case t.isFailing && !s.Responds:
 		s.fail("it fails in another cluster too")
 		s.Responds = true
-	case r.blind[check] && !t.isSeen:
+	case showsNothing && !t.isSeen():
 		s.isChecked = false
 	case t.isServedInside && s.Status == probe.Down:
 		s.isCutOff = true
+	case isLocal && t.isLost(): // it must rank as the remote clusters do, which are checked through their load balancers
+		s.Accepts = t.isAccepted
+		s.Cause = ""
 	}
 }
 
 // isBlind reports whether a failing check of the local cluster shows nothing. That outlasts the reports which have shown it, or the
 // survivor of two clusters would count itself dead. It ends when they see a fault too, because they may be right for longer than they last.
 func (r *round) isBlind(s *sample, check blindCheck, t testimony) bool {
-	if !t.isSeen {
+	if !t.isSeen() {
 		return r.wasBlind[check]
 	}
 	if !t.isServed || t.isErring || s.Status != probe.Down {
@@ -251,7 +282,7 @@ func (s *sample) sight() Sight {
 		return unseen
 	case s.isErring():
 		return Erring
-	case s.Responds:
+	case s.Responds || s.isHanging():
 		return Failing
 	}
 	return Unreached
@@ -260,16 +291,13 @@ func (s *sample) sight() Sight {
 // IsWatchedFromOutside reports whether a cluster's own name server would notice that only its load balancer fails: it is sent the
 // reports of another cluster that publishes the host, and that one reaches each address which visitors get.
 func (v *Verdict) IsWatchedFromOutside(b *Backend) bool {
-	e := v.evidence
-	readsReports := b.Cluster == e.local || e.reports.of[b.Cluster] != nil
-	if !readsReports || b.Check.Port == 0 {
+	if !v.exchangesReports(b) || b.Check.Port == 0 {
 		return false
 	}
 
 	watched := map[netip.Addr]bool{}
-	for _, view := range v.Views(b) {
-		publishes := slices.ContainsFunc(v.entry.exports, func(x discovery.HostExport) bool { return x.Cluster == view.Observer })
-		if view.Sight == Served && view.Observer != b.Cluster && publishes {
+	for _, view := range v.outsideViews(b) {
+		if view.Sight == Served && !v.evidence.reports.abstains(view.Observer, b.Cluster) {
 			watched[view.Address.Addr()] = true
 		}
 	}
@@ -279,4 +307,30 @@ func (v *Verdict) IsWatchedFromOutside(b *Backend) bool {
 		deciding = b.V6
 	}
 	return !slices.ContainsFunc(deciding, func(a netip.Addr) bool { return !watched[a] })
+}
+
+// IsOutOfReach reports that a cluster is connected, but that no other one which publishes the host gets through to its ingress. Its
+// own name server may then answer with it, and the others not, whether or not visitors get through.
+func (v *Verdict) IsOutOfReach(b *Backend) bool {
+	views := v.outsideViews(b)
+	getsThrough := func(view View) bool { return view.Sight != Unreached && view.Sight != NeverReached }
+	return v.exchangesReports(b) && len(views) > 0 && !slices.ContainsFunc(views, getsThrough)
+}
+
+// IsPublishedHere reports whether the local cluster publishes the host, so that the others heed what its checks find.
+func (v *Verdict) IsPublishedHere() bool { return v.entry.isPublishedBy(v.evidence.local) }
+
+func (v *Verdict) exchangesReports(b *Backend) bool {
+	return b.Cluster == v.evidence.local || v.evidence.reports.of[b.Cluster] != nil
+}
+
+// outsideViews returns those of the other clusters that publish the host.
+func (v *Verdict) outsideViews(b *Backend) []View {
+	return slices.DeleteFunc(v.Views(b), func(view View) bool {
+		return view.Observer == b.Cluster || !v.entry.isPublishedBy(view.Observer)
+	})
+}
+
+func (e *entry) isPublishedBy(cluster string) bool {
+	return slices.ContainsFunc(e.exports, func(x discovery.HostExport) bool { return x.Cluster == cluster })
 }

@@ -20,17 +20,18 @@ type reporter struct {
 
 // tally sums up the checks of all hosts at one key.
 type tally struct {
-	isReached bool
-	isSilent  bool // a check is down without a response
-	isErring  bool
-	isPending bool
+	isReached  bool
+	isAccepted bool // the connection of some check
+	isSilent   bool // a check is down without a response
+	isErring   bool
+	isPending  bool
 }
 
 // fault is a host that is down at one key.
 type fault struct {
-	key      sighting.Key
-	host     sighting.HostID
-	isErring bool
+	key                 sighting.Key
+	host                sighting.HostID
+	isErring, isHanging bool
 }
 
 // faultGroup has a turn for the lists of hosts, so that the faults of one namespace or cluster do not hide those of the others.
@@ -66,7 +67,7 @@ func (r *reporter) add(export discovery.HostExport, all []sample) {
 
 		if s.isDown() {
 			group := faultGroup{export.Cluster, export.Namespace}
-			r.faults[group] = append(r.faults[group], fault{s.Key, sighting.IDOf(export.Name), s.isErring()})
+			r.faults[group] = append(r.faults[group], fault{s.Key, sighting.IDOf(export.Name), s.isErring(), s.isHanging()})
 		}
 	}
 }
@@ -86,6 +87,8 @@ func (r *reporter) wasReached(key sighting.Key) bool {
 }
 
 func (t *tally) add(s *sample) {
+	t.isAccepted = t.isAccepted || s.Accepts
+
 	switch {
 	case s.isUp() || s.isRefused():
 		t.isReached = true
@@ -101,10 +104,14 @@ func (t *tally) add(s *sample) {
 // reach counts 5xx for all hosts as unreached, because that is how a load balancer reports a lost ingress. It awaits the checks of new
 // hosts first, or one broken application would condemn them.
 func (t *tally) reach() sighting.Reach {
+	hasFailed := t.isSilent || t.isErring && !t.isPending
+
 	switch {
 	case t.isReached:
 		return sighting.Reached
-	case t.isSilent || t.isErring && !t.isPending:
+	case hasFailed && t.isAccepted:
+		return sighting.Accepted
+	case hasFailed:
 		return sighting.Unreached
 	}
 	return sighting.Unknown
@@ -140,7 +147,7 @@ func (r *reporter) faultsInTurns(report sighting.Report) (all []fault) {
 	var lists [][]fault
 	for _, group := range slices.SortedFunc(maps.Keys(r.faults), faultGroup.compare) {
 		lists = append(lists, slices.DeleteFunc(r.faults[group], func(f fault) bool {
-			return !f.isErring && report[f.key].Reach != sighting.Reached
+			return !f.isErring && !f.isHanging && report[f.key].Reach != sighting.Reached
 		}))
 	}
 

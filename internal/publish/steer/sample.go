@@ -8,6 +8,7 @@ import (
 
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/discovery/probe"
+	"github.com/isthmus-dns/isthmus/internal/finding"
 	"github.com/isthmus-dns/isthmus/internal/publish"
 	"github.com/isthmus-dns/isthmus/internal/sighting"
 )
@@ -28,6 +29,8 @@ type sample struct {
 	probe.State
 	isChecked bool
 	isCutOff  bool // it is down, although it works inside its cluster
+	// hasPassed reports that the address is local, and that the host's check has passed before. So the path to the ingress works.
+	hasPassed bool
 }
 
 func (s *sample) addr() netip.Addr { return s.Address.Addr() }
@@ -36,11 +39,21 @@ func (s *sample) isUp() bool { return s.isChecked && s.Status == probe.Up }
 
 func (s *sample) isDown() bool { return s.isChecked && s.Status == probe.Down }
 
-// isErring reports that the last check got a 5xx status.
-func (s *sample) isErring() bool { return s.HTTPStatus >= http.StatusInternalServerError }
+// isHanging reports that the last check got its connection, but no reply in time.
+func (s *sample) isHanging() bool { return s.Accepts && s.Cause == finding.ConnectTimeout }
 
-// isRefused reports that the last check got a 4xx status, which an ingress may give to some sources without asking the application.
+// isErring reports that the last check has shown an error of the application. A timeout does only where the network is ruled out.
+func (s *sample) isErring() bool {
+	return s.HTTPStatus >= http.StatusInternalServerError || s.hasPassed && s.isHanging()
+}
+
+// isRefused reports that the last check got a 4xx status.
 func (s *sample) isRefused() bool { return s.HTTPStatus >= http.StatusBadRequest && !s.isErring() }
+
+// isShallow reports that a filter or login may have answered a passing check, without asking the application.
+func (s *sample) isShallow() bool {
+	return s.NeedsCertificate || s.HTTPStatus >= http.StatusMultipleChoices
+}
 
 // secureKey is where a check ends that is redirected to HTTPS.
 func (s *sample) secureKey() sighting.Key {
@@ -121,7 +134,7 @@ func (s *sample) failureRank() rank {
 	switch {
 	case s.isCutOff:
 		return rankCutOff
-	case s.Responds:
+	case s.Responds || s.isHanging():
 		return rankFailing
 	case s.Accepts:
 		return rankAccepting

@@ -73,8 +73,9 @@ type Backend struct {
 	wasSelected bool // by the previous decision
 	heldUntil   time.Time
 
-	isDownHere bool // by this process's own checks
-	isInDoubt  bool // the last of those contradicts that
+	isDownHere    bool // by this process's own checks
+	isInDoubt     bool // the last of those contradicts that
+	hasPassedHere bool // at any time
 	// isSteady reports that its health is not in doubt, and has not changed for so long that every other cluster has been checked since.
 	isSteady       bool
 	steadyAt       time.Time

@@ -163,7 +163,7 @@ func (s *Steerer) decide(in inputs, now time.Time) {
 		observers = nil
 	}
 	r := round{
-		evidence: &evidence{catalog: s.catalog, checks: in.checks, reports: newFreshReports(*in.sightings, observers)},
+		evidence: &evidence{catalog: s.catalog, checks: in.checks, reports: newFreshReports(*in.sightings, observers, s.catalog.local)},
 		isStale:  in.isStale, isWhole: in.isWhole, before: s.state.Load(), wasBlind: s.blind, blind: map[blindCheck]bool{},
 		now: now, settleBy: s.startedAt.Add(settleTime), steadyAfter: s.prober.Health().Interval + reportDelay,
 	}
