@@ -168,23 +168,41 @@ func forecastHost(v *steer.Verdict) []Fault {
 		return nil
 	}
 
-	var forBalancer, forErrors string
+	forAll := remedyForStandbys(v)
+	forBalancer, forErrors := forAll, forAll
 	for i := range v.Backends {
 		if b := &v.Backends[i]; b.IsSelected {
 			forBalancer = cmp.Or(forBalancer, remedyForBalancer(v, b))
-			forErrors = cmp.Or(forErrors, remedyForErrors(b))
+			forErrors = cmp.Or(forErrors, remedyForErrors(v, b))
 		}
 	}
 
-	lost := Fault{Code: "ingress", Fault: "the cluster is lost with its ingress", Survives: true, Note: "if a name server runs in another cluster"}
+	forLoss := forAll
 	if len(v.Zone.NameServers) < 2 {
-		lost.Survives, lost.Note = false, "run a name server in a second cluster"
+		forLoss = "run a name server in a second cluster"
+	}
+
+	row := func(code, fault, remedy, limit string) Fault {
+		return Fault{Code: code, Fault: fault, Survives: remedy == "", Note: cmp.Or(remedy, limit)}
 	}
 	return []Fault{
-		lost,
-		{Code: "balancer", Fault: "its load balancer or ingress is down", Survives: forBalancer == "", Note: forBalancer},
-		{Code: "errors", Fault: "the checked path replies 5xx", Survives: forErrors == "", Note: forErrors},
+		row("ingress", "the cluster is lost with its ingress", forLoss, "if a name server runs in another cluster"),
+		row("balancer", "its load balancer or ingress is down", forBalancer,
+			"unless the load balancer answers for a dead ingress, as with a login"),
+		row("errors", "the checked path replies 5xx", forErrors, ""),
 	}
+}
+
+// remedyForStandbys returns "" unless visitors could move to a cluster that nothing shows to work from outside.
+func remedyForStandbys(v *steer.Verdict) string {
+	for i := range v.Backends {
+		b := &v.Backends[i]
+		isOnlySelected := b.IsSelected && len(v.Selected()) == 1
+		if !isOnlySelected && v.IsOutOfReach(b) {
+			return "no other cluster reaches " + b.Cluster + ": check its load balancer and ingress, and admit the checks of all clusters"
+		}
+	}
+	return ""
 }
 
 // remedyForBalancer returns "" if all name servers would notice that a cluster's load balancer is down.
@@ -193,15 +211,19 @@ func remedyForBalancer(v *steer.Verdict, b *steer.Backend) string {
 	case b.Check.Port == 0:
 		return "give it a TCP port that can be checked"
 	case !v.IsWatchedFromOutside(b):
-		return "the name server in " + b.Cluster + " would miss it: connect and upgrade the clusters that publish it, and admit their checks"
+		return "the name server in " + b.Cluster + " would miss it: " +
+			"connect and upgrade the clusters that publish it, and admit their checks"
 	}
 	return ""
 }
 
 // remedyForErrors returns "" if the check is known to reach a cluster's application.
-func remedyForErrors(b *steer.Backend) string {
+func remedyForErrors(v *steer.Verdict, b *steer.Backend) string {
 	if b.Check.Port == 0 || b.Check.Check != discovery.CheckHTTP || b.SharesCheck {
 		return "it needs an HTTP check of its own: see isthmus.dev/check"
+	}
+	if !v.IsPublishedHere() {
+		return "name servers do not heed this cluster's checks: run the command in one that publishes the host"
 	}
 	if b.HTTPStatus == 0 && !b.NeedsCertificate {
 		return "this watcher gets no response from " + b.Cluster + ": run the command in another cluster"
