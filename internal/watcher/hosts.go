@@ -34,24 +34,30 @@ func (w *Watcher) publishSettings(missing []string) string {
 	s := publish.Settings{
 		Config: c.Publish, Health: publish.Health(c.Health), AllowLoopback: w.options.AllowLoopback,
 		Missing: missing, Silent: silentClusters(*w.table.Records(), c.Cluster, w.replica.Heard),
-		Observers: w.freshObservers(),
+		Observers: freshObservers(*w.table.Sightings(), c.Cluster, w.replica),
 	}
 	return s.Encode()
 }
 
+// heartbeats is what a replica knows about the liveness of remote clusters.
+type heartbeats interface {
+	Heard(cluster string) (time.Time, bool)
+	Behind() map[string]string
+	IsLeaderless(cluster string) bool
+}
+
 // freshObservers returns the remote clusters whose last sightings still hold, because a change would have arrived.
-func (w *Watcher) freshObservers() (fresh []string) {
-	reports := *w.table.Sightings()
+func freshObservers(reports sighting.Reports, local string, of heartbeats) (fresh []string) {
 	if len(reports) == 0 {
 		return nil
 	}
 
-	behind := w.replica.Behind()
+	behind := of.Behind()
 	for _, cluster := range slices.Sorted(maps.Keys(reports)) {
-		at, wasHeard := w.replica.Heard(cluster)
+		at, wasHeard := of.Heard(cluster)
 		isRecent := wasHeard && time.Since(at) < sighting.FreshFor-readEvery
-		isCurrent := isRecent && behind[cluster] == "" && !w.replica.IsLeaderless(cluster)
-		if isCurrent && cluster != w.config.Cluster {
+		isCurrent := isRecent && behind[cluster] == "" && !of.IsLeaderless(cluster)
+		if isCurrent && cluster != local {
 			fresh = append(fresh, cluster)
 		}
 	}

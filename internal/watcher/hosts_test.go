@@ -2,11 +2,13 @@ package watcher
 
 import (
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
 
 	"github.com/isthmus-dns/isthmus/discovery"
+	"github.com/isthmus-dns/isthmus/internal/sighting"
 )
 
 func TestSilentClusters(t *testing.T) {
@@ -16,4 +18,31 @@ func TestSilentClusters(t *testing.T) {
 		return time.Now().Add(-age), wasHeard
 	}
 	require.Equal(t, []string{"archived", "lost"}, silentClusters(all, "local", heard))
+}
+
+// heartbeatAges has the time since each cluster's last heartbeat.
+type heartbeatAges map[string]time.Duration
+
+func (h heartbeatAges) Heard(cluster string) (time.Time, bool) {
+	age, wasHeard := h[cluster]
+	return time.Now().Add(-age), wasHeard
+}
+
+func (heartbeatAges) Behind() map[string]string { return map[string]string{"behind": "timed out"} }
+
+func (heartbeatAges) IsLeaderless(cluster string) bool { return cluster == "leaderless" }
+
+func TestFreshObservers(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		ages := heartbeatAges{
+			"fresh": 0, "late": 14 * time.Second, "silent": sighting.FreshFor - readEvery,
+			"behind": 0, "leaderless": 0, "local": 0, "older": 0,
+		}
+		reports := sighting.Reports{}
+		for _, cluster := range []string{"archived", "behind", "fresh", "late", "leaderless", "local", "silent"} {
+			reports[cluster] = sighting.Report{{Cluster: "local"}: {Reach: sighting.Reached}}
+		}
+
+		require.Equal(t, []string{"fresh", "late"}, freshObservers(reports, "local", ages))
+	})
 }
