@@ -9,6 +9,7 @@ import (
 
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/discovery/locality"
+	"github.com/isthmus-dns/isthmus/internal/config"
 	"github.com/isthmus-dns/isthmus/internal/publish"
 	"github.com/isthmus-dns/isthmus/internal/publish/steer"
 	"github.com/isthmus-dns/isthmus/internal/sighting"
@@ -34,7 +35,7 @@ func (w *Watcher) publishSettings(missing []string) string {
 	s := publish.Settings{
 		Config: c.Publish, Health: publish.Health(c.Health), AllowLoopback: w.options.AllowLoopback,
 		Missing: missing, Silent: silentClusters(*w.table.Records(), c.Cluster, w.replica.Heard),
-		Observers: freshObservers(*w.table.Sightings(), c.Cluster, w.replica),
+		Observers: freshObservers(*w.table.Sightings(), c, w.replica),
 	}
 	return s.Encode()
 }
@@ -47,8 +48,9 @@ type heartbeats interface {
 }
 
 // freshObservers returns the remote clusters whose last sightings still hold, because a change would have arrived.
-func freshObservers(reports sighting.Reports, local string, of heartbeats) (fresh []string) {
-	if len(reports) == 0 {
+func freshObservers(reports sighting.Reports, local *config.Config, of heartbeats) (fresh []string) {
+	isPrivate := len(local.Via) > 0 // its relays pass on that a cluster is alive, but not whether that still has a leader
+	if len(reports) == 0 || isPrivate {
 		return nil
 	}
 
@@ -57,7 +59,7 @@ func freshObservers(reports sighting.Reports, local string, of heartbeats) (fres
 		at, wasHeard := of.Heard(cluster)
 		isRecent := wasHeard && time.Since(at) < sighting.FreshFor-readEvery
 		isCurrent := isRecent && behind[cluster] == "" && !of.IsLeaderless(cluster)
-		if isCurrent && cluster != local {
+		if isCurrent && cluster != local.Cluster {
 			fresh = append(fresh, cluster)
 		}
 	}

@@ -8,6 +8,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/isthmus-dns/isthmus/discovery"
+	"github.com/isthmus-dns/isthmus/internal/config"
 	"github.com/isthmus-dns/isthmus/internal/sighting"
 )
 
@@ -43,6 +44,10 @@ func TestFreshObservers(t *testing.T) {
 			reports[cluster] = sighting.Report{{Cluster: "local"}: {Reach: sighting.Reached}}
 		}
 
-		require.Equal(t, []string{"fresh", "late"}, freshObservers(reports, "local", ages))
+		local := &config.Config{Cluster: "local"}
+		require.Equal(t, []string{"fresh", "late"}, freshObservers(reports, local, ages))
+
+		local.Via = []string{"fresh"}
+		require.Empty(t, freshObservers(reports, local, ages), "a private cluster cannot tell")
 	})
 }

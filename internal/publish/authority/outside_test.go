@@ -410,6 +410,26 @@ func TestReportsChangeOnlyWithTheirAddresses(t *testing.T) {
 	})
 }
 
+func TestReportsAreSpaced(t *testing.T) {
+	withShop(t, "thirty hosts break", []edge{{}, {}}, func(t *testing.T, c *clusterset) {
+		const hosts = 30
+		for i := range hosts {
+			c.publish(fmt.Sprint("ad", i, ".", zone), ofAds)
+		}
+		c.wait(failover)
+
+		c.change(func() {
+			c.east.reports = 0
+			for i := range hosts {
+				c.west.broken[fmt.Sprint("ad", i, ".", zone)] = applicationErrs
+			}
+		})
+		c.wait(failover)
+		require.LessOrEqual(t, c.east.reports, 7, "their checks are spread over 5 s")
+		require.Positive(t, c.east.reports)
+	})
+}
+
 func TestSharedFault(t *testing.T) {
 	for _, test := range []struct {
 		path  podPath

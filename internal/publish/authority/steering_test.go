@@ -526,6 +526,19 @@ func TestHeldAddressMayHaveANewOwner(t *testing.T) {
 	}
 }
 
+func TestHeldAddressHasLostItsRoute(t *testing.T) {
+	inWorld(t, func(w *world) {
+		ours := w.certificate(shop, true)
+		w.listen(west, ingress{certificate: ours, status: replies(http.StatusNotFound).status})
+		w.listen(east, ingress{certificate: ours})
+		w.publishShop(withTLS)
+
+		w.publish("west", host(shop, 0, west), withTLS, func(h *discovery.Host) { h.IsHeld = true })
+		w.wait(61 * time.Second)
+		w.requireA(shop, east)
+	})
+}
+
 func TestAddressIsHeldWhenNameServerStarts(t *testing.T) {
 	inWorld(t, func(w *world) {
 		w.publish("west", host(shop, 0, west), func(h *discovery.Host) { h.IsHeld = true })

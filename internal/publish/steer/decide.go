@@ -171,11 +171,12 @@ func (r *round) judge(b *Backend, h *health, was *Backend) {
 	if isForwarded {
 		raise(rankForwarded, serving.Forwarded)
 	}
-	switch isReleased := r.trackHold(b, was); {
-	case h.isCertified:
-	case slices.Contains(r.settings.Silent, b.Cluster):
+	isReleased := r.trackHold(b, was)
+	hasLostRoute := h.best.isRefused() // a proxy with a wildcard certificate replies 404 for it
+	switch {
+	case slices.Contains(r.settings.Silent, b.Cluster) && !h.isCertified:
 		raise(rankSilent, serving.NoHeartbeat)
-	case isReleased:
+	case isReleased && (!h.isCertified || hasLostRoute):
 		raise(rankSilent, serving.Released)
 	}
 	if h.status == probe.Down {

@@ -321,6 +321,9 @@ func (v *Verdict) IsOutOfReach(b *Backend) bool {
 func (v *Verdict) IsPublishedHere() bool { return v.entry.isPublishedBy(v.evidence.local) }
 
 func (v *Verdict) exchangesReports(b *Backend) bool {
+	if cluster := discovery.FindCluster(*v.evidence.clusters, b.Cluster); cluster != nil && cluster.Private() {
+		return false
+	}
 	return b.Cluster == v.evidence.local || v.evidence.reports.of[b.Cluster] != nil
 }
 

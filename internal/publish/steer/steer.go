@@ -32,6 +32,8 @@ const (
 	RecoveryTime = time.Minute
 	// settleTime bounds the wait of a new process for its first checks. They begin within 5 s and take up to 2 s by default.
 	settleTime = 10 * time.Second
+	// reportGap separates two reports. Each reaches all agents of the clusterset, and any tenant's flapping hosts can change them.
+	reportGap = time.Second
 	// reportDelay is how long a verdict may take from one cluster's watcher to another's name server.
 	reportDelay = 2 * time.Second
 	// pause separates two decisions. One for 10,000 hosts takes about 30 ms.
@@ -70,6 +72,7 @@ type Steerer struct {
 	catalog      *catalog
 	last         inputs
 	report       sighting.Report
+	reportedAt   time.Time
 	blind        map[blindCheck]bool
 	startedAt    time.Time // of the first decision
 	nextDeadline time.Time // when a timer changes the decision; zero without one
@@ -179,8 +182,14 @@ func (s *Steerer) decide(in inputs, now time.Time) {
 	if r.reporter == nil {
 		return
 	}
-	if report := r.reporter.report(); !report.Equal(s.report) {
-		s.report = report
+	report, allowedAt := r.reporter.report(), s.reportedAt.Add(reportGap)
+	switch {
+	case report.Equal(s.report):
+	case now.Before(allowedAt):
+		r.wakeAt(allowedAt)
+		s.nextDeadline = r.deadline
+	default:
+		s.report, s.reportedAt = report, now
 		s.config.Report(report)
 	}
 }
