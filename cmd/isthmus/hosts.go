@@ -106,7 +106,7 @@ func hostClusterTable(w io.Writer, h *api.Host) {
 
 // sightWords are the results of api.HostSight that do not explain themselves.
 var sightWords = map[string]string{
-	"erring": "replies 5xx", "failing": "fails its check", "unreached": "not reached", "neverReached": "never reached",
+	"erring": "replies 5xx or hangs", "failing": "fails its check", "unreached": "not reached", "neverReached": "never reached",
 }
 
 // sightTable prints who has seen what. Older watchers do not tell.

@@ -140,7 +140,9 @@ func (view *hostView) explain(name string) api.Host {
 	for i := range h.Clusters {
 		c := &h.Clusters[i]
 		for _, seen := range v.Views(&v.Backends[i]) {
-			c.Seen = append(c.Seen, api.HostSight{From: seen.Observer, Address: seen.Address, Result: string(seen.Sight), Detail: seen.Detail})
+			c.Seen = append(c.Seen, api.HostSight{
+				From: seen.Observer, Address: seen.Address, Result: string(seen.Sight), Detail: seen.Detail,
+			})
 		}
 
 		c.Shares = map[string]float64{}

@@ -67,7 +67,8 @@ func serveHosts(t *testing.T, change func(*published)) *api.Client {
 	}
 	state := newFakeState()
 	state.table.Apply("west", discovery.Update{Hosts: []*discovery.Host{p.west}}, discovery.Version{Epoch: 3, Seq: 8})
-	state.table.Apply("east", discovery.Update{Hosts: append(p.others, p.east), Sightings: p.sightings}, discovery.Version{Epoch: 1, Seq: 2})
+	ofEast := discovery.Update{Hosts: append(p.others, p.east), Sightings: p.sightings}
+	state.table.Apply("east", ofEast, discovery.Version{Epoch: 1, Seq: 2})
 	state.table.SetLoaded()
 	settings := publish.Settings{Config: p.config, Health: publish.Health{Interval: time.Second, Timeout: time.Second, Unhealthy: 1, Healthy: 1}}
 	if p.sightings != nil {
@@ -157,7 +158,8 @@ func TestHostProblems(t *testing.T) {
 			"note HostNotAdmitted: only the local checks of shop.example.com pass: in west, no other cluster has ever reached 192.0.2.80",
 		},
 		"load balancer is down": {
-			seenFromEast(sighting.Sighting{Reach: sighting.Unreached, WasReached: true}), "failed_over", survival.Fails, "note HostFailedOver",
+			seenFromEast(sighting.Sighting{Reach: sighting.Unreached, WasReached: true}), "failed_over", survival.Fails,
+			"note HostFailedOver",
 		},
 		"served by an import": {
 			func(p *published) {

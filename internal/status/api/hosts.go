@@ -66,7 +66,7 @@ type HostCluster struct {
 type HostSight struct {
 	From    string         `json:"from"`
 	Address netip.AddrPort `json:"address"`
-	// Result is served, erring (5xx), failing, unreached or neverReached. Only this watcher's own checks have a Detail.
+	// Result is served, erring (5xx or a hang), failing, unreached or neverReached. Only this watcher's checks have a Detail.
 	Result string `json:"result"`
 	Detail string `json:"detail,omitempty"`
 }
