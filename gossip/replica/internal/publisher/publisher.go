@@ -110,7 +110,13 @@ func (p *Publisher) ReportOutagesOf(downFor func() time.Duration) { p.apiDownFor
 func (p *Publisher) Update(u discovery.Update) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.config.Members(&u)
+
+	// Sightings can come before the source's first update. Until that, the members must stay unknown, or agents would drop theirs.
+	concernsMembers := u.Whole || len(u.Services)+len(u.Removed)+len(u.Members) > 0
+	if concernsMembers {
+		p.config.Members(&u)
+	}
+
 	if u.Cluster != nil {
 		p.config.Name.Claim(u.Cluster.UID)
 		value, err := part.EncodeCluster(u.Cluster)

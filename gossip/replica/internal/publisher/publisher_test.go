@@ -379,3 +379,22 @@ func TestSightingsDoNotDependOnTheSource(t *testing.T) {
 		require.Empty(t, *l.table.Sightings())
 	})
 }
+
+func TestSightingsSayNothingAboutMembers(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		l, calls := newLeader(t), 0
+		l.config.Members = func(*discovery.Update) { calls++ }
+
+		report := sighting.Report{{Cluster: "west", Address: netip.MustParseAddrPort("192.0.2.1:80")}: {Reach: sighting.Reached}}
+		l.Update(discovery.Update{Sightings: report})
+		l.Update(discovery.Update{Sightings: sighting.Report{}})
+		require.Zero(t, calls)
+
+		web := parttest.Service("web", 1)
+		l.Update(parttest.Whole("east"))
+		l.Update(discovery.Update{Services: []*discovery.Service{web}})
+		l.Update(discovery.Update{Members: map[discovery.Key][]discovery.Endpoint{web.Key(): nil}})
+		l.Update(discovery.Update{Removed: []discovery.Key{web.Key()}})
+		require.Equal(t, 4, calls)
+	})
+}
