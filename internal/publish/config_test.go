@@ -34,6 +34,7 @@ func TestValidate(t *testing.T) {
 		{inZone(`records: "$GENERATE 1-20000 h$ A 192.0.2.1"`), "more than 10000"},
 		{inZone(`records: "b.example. A 192.0.2.1"`), "is not in the zone"},
 		{inZone(`records: "sub NS ns.sub\nsub DS 1 13 2 abcd\nns.sub A 192.0.2.1"`), ""},
+		{inZone(`records: "sub NS ns.sub"`), "records: delegates sub.a.example only to"},
 		{inZone(`records: "*.sub NS ns.example."`), "delegates a wildcard"},
 		{inZone(`records: "@ DS 1 13 2 abcd"`), "belongs in the parent zone"},
 		{inZone(`records: "sub SOA ns. ops. 1 2 3 4 5"`), "delegate that zone with NS records"},

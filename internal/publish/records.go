@@ -3,6 +3,8 @@ package publish
 import (
 	"errors"
 	"fmt"
+	"maps"
+	"math"
 	"slices"
 	"strings"
 
@@ -35,13 +37,25 @@ func ParseRecords(zone, text string) (Records, error) {
 	if err != nil {
 		return nil, err
 	}
+	if err := all.checkGlue(zone); err != nil {
+		return nil, err
+	}
 
 	// Without $TTL, a record inherits the last TTL (RFC 1035 section 5.1). In BIND and Knot, it does not if the SOA record has none.
 	// Only the directive tells the parser so, and it would shift the line numbers of errors.
-	if apex := all[zone]; len(apex) > 0 && apex[0].Header().Rrtype == dns.TypeSOA && apex[0].Header().Ttl == staticTTL {
+	if beginsWithSOAWithoutTTL(zone, text) {
 		return parseZone(zone, fmt.Sprintf("$TTL %d\n%s", staticTTL, text))
 	}
 	return all, nil
+}
+
+func beginsWithSOAWithoutTTL(zone, text string) bool {
+	const noTTL = math.MaxUint32 // a valid one has 31 bits (RFC 2181 section 8)
+	parser := dns.NewZoneParser(strings.NewReader(text), zone+".", "")
+	parser.SetDefaultTTL(noTTL)
+
+	first, ok := parser.Next()
+	return ok && first.Header().Rrtype == dns.TypeSOA && first.Header().Ttl == noTTL
 }
 
 func parseZone(zone, text string) (Records, error) {
@@ -63,6 +77,34 @@ func parseZone(zone, text string) (Records, error) {
 		return nil, explainSyntax(err)
 	}
 	return all, nil
+}
+
+// checkGlue refuses a delegation that no resolver can follow.
+func (all Records) checkGlue(zone string) error {
+	for _, owner := range slices.Sorted(maps.Keys(all)) {
+		var servers []string
+		for _, rr := range all[owner] {
+			if ns, isNS := rr.(*dns.NS); isNS {
+				servers = append(servers, strings.TrimSuffix(strings.ToLower(ns.Ns), "."))
+			}
+		}
+		if len(servers) == 0 || all.FindCut(zone, owner) != owner { // a delegation above it hides it
+			continue
+		}
+
+		canBeFound := func(server string) bool {
+			return !dns.IsSubDomain(owner+".", server+".") || slices.ContainsFunc(all[server], isGlue)
+		}
+		if !slices.ContainsFunc(servers, canBeFound) {
+			return fmt.Errorf("delegates %.80s only to name servers inside it that have no address: add an A or AAAA record for %.80s",
+				owner, servers[0])
+		}
+	}
+	return nil
+}
+
+func isGlue(rr dns.RR) bool {
+	return rr.Header().Rrtype == dns.TypeA || rr.Header().Rrtype == dns.TypeAAAA
 }
 
 // explainSyntax adds the remedy to an error of the parser, which has only its text to tell the causes apart.

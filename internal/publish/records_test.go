@@ -38,7 +38,10 @@ func TestParseRecordsRemedies(t *testing.T) {
 
 func TestParseRecordsWithoutTTL(t *testing.T) {
 	const soa = "SOA ns ops 1 2 3 4 5\n"
-	for head, want := range map[string]uint32{"": 60, "@ 300 " + soa: 60, "@ " + soa: 3600, "$TTL 300\n@ 3600 " + soa: 300} {
+	for head, want := range map[string]uint32{
+		"": 60, "@ 300 " + soa: 60, "@ 3600 IN " + soa: 60, "@ IN 1h " + soa: 60, "x 3600 TXT x\n@ " + soa: 60,
+		"@ " + soa: 3600, "; a comment\n@ IN " + soa: 3600, "$TTL 300\n@ 3600 " + soa: 300, "$TTL 300\n@ " + soa: 300,
+	} {
 		records, err := publish.ParseRecords("example", head+"a 60 A 192.0.2.1\nb A 192.0.2.2")
 		require.NoError(t, err)
 		require.Equal(t, want, records["b.example"][0].Header().Ttl, head)
@@ -72,4 +75,27 @@ func TestParseRecordsGivesASetOneTTL(t *testing.T) {
 		ttls = append(ttls, rr.Header().Ttl)
 	}
 	require.Equal(t, []uint32{60, 300, 60}, ttls)
+}
+
+func TestParseRecordsRequiresGlue(t *testing.T) {
+	for text, server := range map[string]string{
+		"lab NS ns.lab": "ns.lab",
+		"lab NS lab":    "lab",
+		"lab NS NS.Lab\nlab NS b.lab\nb.lab TXT x": "ns.lab",
+		"lab NS ns.lab\nns.lab CNAME other":        "ns.lab",
+	} {
+		_, err := publish.ParseRecords("example", text)
+		require.ErrorContains(t, err, "delegates lab.example only to name servers inside it", text)
+		require.ErrorContains(t, err, "add an A or AAAA record for "+server+".example", text)
+	}
+
+	for _, text := range []string{
+		"lab NS a.lab\nlab NS B.lab\nb.lab AAAA 2001:db8::1",
+		"lab NS ns.lab\nlab NS ns.example.net.",
+		"lab NS slab",
+		"lab NS ns.example.net.\nhidden.lab NS ns.hidden.lab",
+	} {
+		_, err := publish.ParseRecords("example", text)
+		require.NoError(t, err, text)
+	}
 }
