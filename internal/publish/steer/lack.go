@@ -11,17 +11,23 @@ import (
 // MayLack reports whether a cluster whose records are missing or old could have a host with that name.
 func (s *State) MayLack(zone *publish.Zone, name string) bool {
 	rule := zone.RuleFor(name)
-	return rule != nil && s.lacksPublisher(zone, rule) && discovery.ValidHostPattern(name) == nil
+	return rule != nil && s.lacksPublisher(zone, rule) && !isUnderscored(name)
 }
 
 // MayLackBelow reports whether such a cluster could have a host below a name.
 func (s *State) MayLackBelow(zone *publish.Zone, name string) bool {
 	for i := range zone.Hosts {
 		if rule := &zone.Hosts[i]; rule.MatchesBelow(name) && s.lacksPublisher(zone, rule) {
-			return discovery.ValidHostname(name) == nil
+			return !isUnderscored(name)
 		}
 	}
 	return false
+}
+
+// isUnderscored reports whether a name is for attributes, as _dmarc is (RFC 8552). Visitors may use any other through a wildcard host,
+// even one that is no valid host name.
+func isUnderscored(name string) bool {
+	return strings.HasPrefix(name, "_") || strings.Contains(name, "._")
 }
 
 // lacksPublisher reports whether a rule admits a cluster whose records are missing or old.
