@@ -255,21 +255,32 @@ func (l *lookup) findOwner(name string) (owner string, exists bool) {
 
 // findHost returns the verdict for the addresses of a name, or nil. Unlike in RFC 4592, a wildcard host also stands for names that
 // exist without addresses. Otherwise an ACME record or another tenant's host below such a name would take it offline.
+//
+// A host that only holds its name yields to a wildcard host of its own namespace, and to no other.
 func (l *lookup) findHost(name, owner string) *steer.Verdict {
 	if l.static.HasAddress(owner) {
 		return nil
 	}
-	if host := l.host(name); host != nil {
-		return host
-	}
-	for above := name; above != l.Name && l.state.Hosts[above] == nil && !l.static.HasAddress(above); {
+
+	host := l.host(name)
+	for above := name; above != l.Name && (host == nil || onlyHoldsName(host)); {
 		next, _ := dns.NextLabel(above, 0)
 		above = above[next:]
-		if host := l.host("*." + above); host != nil && l.RuleFor("*."+above) == l.RuleFor(name) {
-			return host
+		if wildcard := l.host("*." + above); wildcard != nil && l.RuleFor("*."+above) == l.RuleFor(name) {
+			if host == nil || host.Backends[0].Namespace == wildcard.Backends[0].Namespace {
+				host = wildcard
+			}
+		}
+		if l.state.Hosts[above] != nil || l.static.HasAddress(above) {
+			break
 		}
 	}
-	return nil
+	return host
+}
+
+// onlyHoldsName reports whether a host is kept for its namespace, but has lost its addresses in all clusters.
+func onlyHoldsName(host *steer.Verdict) bool {
+	return !slices.ContainsFunc(host.Backends, func(b steer.Backend) bool { return !b.IsHeld || len(b.Addresses)+len(b.Balancers) > 0 })
 }
 
 // host returns the verdict for a name, or nil. The administrator's own addresses come first.
