@@ -15,6 +15,7 @@ import (
 
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/discovery/probe"
+	"github.com/isthmus-dns/isthmus/internal/publish"
 	"github.com/isthmus-dns/isthmus/internal/publish/authority"
 	"github.com/isthmus-dns/isthmus/internal/publish/steer"
 )
@@ -266,6 +267,46 @@ func TestLookupsAreBounded(t *testing.T) {
 		w.wait(30 * time.Second)
 		w.requireA(nameIn("shop", 1000), west)
 		require.Len(w.t, l.names, 4096)
+	})
+}
+
+// publishTenants gives each of many namespaces a host with a load balancer of its own.
+func (w *world) publishTenants(cluster string, count int, balancerOf func(i int) string) {
+	w.configure(func(s *publish.Settings) { s.Zones[0].Hosts[1].Namespaces = []string{"*"} })
+	for i := range count {
+		h := host(nameIn(cluster, i), 0)
+		h.Namespace = fmt.Sprint("tenant", i)
+		w.publish(cluster, h, withoutCheck, behindBalancers(balancerOf(i)))
+	}
+}
+
+func TestLookupsOfAllClustersAreBounded(t *testing.T) {
+	inWorld(t, func(w *world) {
+		hanging := func(i int) string { return fmt.Sprintf("hangs%d.example.net", i) }
+		w.publishTenants("east", 600, hanging)
+		w.publishTenants("north", 600, hanging)
+		w.publishTenants("west", 20, hanging)
+		w.publishNumbered("shop", 1000, withoutCheck, behindBalancers(w.newBalancer(0, west)))
+
+		l := w.startWithSlowLookups()
+		w.wait(3 * time.Second)
+		w.requireA(nameIn("shop", 1000), west, "the namespaces of a small cluster keep their own queues")
+		require.LessOrEqual(w.t, l.most, 1024+2*8)
+	})
+}
+
+func TestBalancersBeyondTheQueuesResolve(t *testing.T) {
+	inWorld(t, func(w *world) {
+		const hosts = 1100
+		working := func(i int) string { return w.newBalancer(i, west) }
+		w.publishTenants("west", hosts, working)
+		w.publishTenants("east", 20, working)
+
+		w.startWithSlowLookups()
+		w.wait(4 * time.Second)
+		for i := range hosts {
+			w.requireA(nameIn("west", i), west)
+		}
 	})
 }
 

@@ -21,6 +21,10 @@ const (
 	maxBalancers = 4096
 	// queuesPerNamespace is how many lookups of a namespace run at once. With 30 ms for each, a thousand take less than settleTime.
 	queuesPerNamespace = 8
+	// maxQueues limits those of all namespaces in all clusters. Each takes a goroutine, and sockets while the resolver hangs.
+	maxQueues = 1024
+	// checksOfBalancer estimates the addresses behind the host name of a load balancer: one in each zone of a region.
+	checksOfBalancer = 3
 )
 
 // sources are what a catalog is made of. Each pointer is the same until its content changes.
@@ -97,14 +101,14 @@ func (c *catalog) sortEntries() {
 	c.entries = inTurns(c.entries, func(e *entry) (string, int) { return e.exports[0].Namespace, 1 })
 }
 
-// inTurns orders items so that each namespace has spent about the same at any point. Those of one namespace keep their order.
-func inTurns[T any](all []T, bill func(T) (namespace string, cost int)) []T {
+// inTurns orders items so that each owner has spent about the same at any point. Those of one owner keep their order.
+func inTurns[T any](all []T, bill func(T) (owner string, cost int)) []T {
 	var turns [][]T
 	spent := map[string]int{}
 	for _, item := range all {
-		namespace, cost := bill(item)
-		turn := spent[namespace]
-		spent[namespace] += cost
+		owner, cost := bill(item)
+		turn := spent[owner]
+		spent[owner] += cost
 
 		for len(turns) <= turn {
 			turns = append(turns, nil)
@@ -144,14 +148,18 @@ func (c *catalog) chooseTargets() {
 		}
 	}
 
+	var lookups []probe.Target
 	for _, cluster := range slices.Sorted(maps.Keys(byCluster)) {
-		c.chooseLookups(byCluster[cluster])
+		lookups = append(lookups, chooseLookups(byCluster[cluster])...)
 		c.chooseChecks(byCluster[cluster], min(discovery.MaxCheckedOf, discovery.MaxChecked/len(byCluster)))
 	}
+
+	limitQueues(lookups)
+	c.targets = append(lookups, c.targets...) // the first target with a host name decides its queue
 }
 
 // chooseLookups asks for the addresses of a cluster's load balancers, whether or not they are checked.
-func (c *catalog) chooseLookups(claims []*claim) {
+func chooseLookups(claims []*claim) []probe.Target {
 	var lookups []*claim
 	for _, next := range claims {
 		if next.Host != "" {
@@ -170,10 +178,41 @@ func (c *catalog) chooseLookups(claims []*claim) {
 	}
 
 	// All names in a queue have the same users. So no namespace waits for a name that it does not use, even if another copies its names.
-	for _, t := range chosen {
+	for i, t := range chosen {
 		slices.Sort(users[t.Host])
-		t.Queue = fmt.Sprint(users[t.Host], sha256.Sum256([]byte(t.Host))[0]%queuesPerNamespace)
-		c.targets = append(c.targets, t)
+		chosen[i].Queue = queueOf(t.Host, users[t.Host])
+	}
+	return chosen
+}
+
+// queueOf spreads the host names that some namespaces use over queuesPerNamespace queues.
+func queueOf(host string, namespaces []string) string {
+	return fmt.Sprint(namespaces, sha256.Sum256([]byte(host))[0]%queuesPerNamespace)
+}
+
+// limitQueues lets clusters take turns for maxQueues. The names of the other queues are still looked up, but in queues that the
+// namespaces of their cluster share.
+func limitQueues(lookups []probe.Target) {
+	type queue struct{ cluster, name string }
+	var all []queue
+	seen := map[queue]bool{}
+	for _, t := range lookups {
+		if q := (queue{t.Cluster, t.Queue}); !seen[q] {
+			seen[q] = true
+			all = append(all, q)
+		}
+	}
+
+	isGranted := map[queue]bool{}
+	all = inTurns(all, func(q queue) (string, int) { return q.cluster, 1 })
+	for _, q := range all[:min(len(all), maxQueues)] {
+		isGranted[q] = true
+	}
+
+	for i, t := range lookups {
+		if !isGranted[queue{t.Cluster, t.Queue}] {
+			lookups[i].Queue = queueOf(t.Host, nil)
+		}
 	}
 }
 
@@ -223,12 +262,14 @@ func (c *catalog) chooseChecks(claims []*claim, left int) {
 
 // costOf estimates the checks that the prober makes of a target.
 func costOf(t probe.Target) int {
-	const addressesOfBalancer = 3 // one in each zone of a region
 	if t.Addr.IsValid() {
 		return 1
 	}
-	return addressesOfBalancer
+	return checksOfBalancer
 }
+
+// ChecksOf estimates how many of its cluster's checks a host takes.
+func ChecksOf(h *discovery.Host) int { return len(h.Addresses) + checksOfBalancer*len(h.Balancers) }
 
 // sharedTarget returns the check of a target's address that does not depend on the host.
 func sharedTarget(t probe.Target) probe.Target {
