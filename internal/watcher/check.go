@@ -19,6 +19,8 @@ import (
 	"github.com/isthmus-dns/isthmus/gossip/replica"
 	"github.com/isthmus-dns/isthmus/gossip/trust"
 	"github.com/isthmus-dns/isthmus/internal/config"
+	"github.com/isthmus-dns/isthmus/internal/publish"
+	"github.com/isthmus-dns/isthmus/internal/publish/steer"
 )
 
 // Check validates the files that a configuration refers to. It opens no port or connection and writes no file. The error
@@ -100,8 +102,7 @@ func checkManifestDir(out io.Writer, dir string, c kube.Config) (_ *discovery.Cl
 		return report.Cluster, errors.Join(problems...), nil
 	}
 	listEncryption(out, dir, c.Settings.Cluster, report.Records)
-	listHosts(out, dir, c.Settings.Publish != nil, report.Hosts)
-	return report.Cluster, nil, nil
+	return report.Cluster, listHosts(out, dir, c.Settings.Publish, report.Hosts), nil
 }
 
 // encryptionPolicy says which exports a configuration encrypts.
@@ -130,28 +131,41 @@ func joinListed(names []string) string {
 	return strings.Join(names, ", ")
 }
 
-// listHosts says which hosts a directory publishes, and whether each can have its own health checks.
-func listHosts(out io.Writer, dir string, knowsZones bool, hosts []*discovery.Host) {
-	if len(hosts) == 0 {
-		return
+// listHosts says which hosts a directory publishes, and whether each can have its own health checks. zones is nil if unknown.
+func listHosts(out io.Writer, dir string, zones *publish.Config, hosts []*discovery.Host) error {
+	given := publish.Settings{Config: *cmp.Or(zones, &publish.Config{})}
+	settings, err := publish.Decode(given.Encode()) // as a name server gets them
+	if err != nil {
+		return err
 	}
 
-	var names []string
+	var names, overridden []string
 	checks := 0
 	for _, h := range hosts {
-		names = append(names, h.Name)
-		checks += max(1, len(h.Addresses)+len(h.Balancers))
+		if settings.IsStatic(h.Name) {
+			overridden = append(overridden, h.Name)
+		} else {
+			names = append(names, h.Name)
+		}
+		checks += max(1, steer.ChecksOf(h))
 	}
 
 	label := "published"
-	if !knowsZones {
+	if zones == nil {
 		label = "published, if watcher.yaml allows them and they have an address"
 	}
-	fmt.Fprintf(out, "%s: %s: %s\n", dir, label, joinListed(names))
+	if len(names) > 0 {
+		fmt.Fprintf(out, "%s: %s: %s\n", dir, label, joinListed(names))
+	}
+	if len(overridden) > 0 {
+		fmt.Fprintf(out, "%s: warning: a static address or a delegation overrides %s: remove it from the zone's records to publish\n",
+			dir, joinListed(overridden))
+	}
 	if checks > discovery.MaxCheckedOf {
 		fmt.Fprintf(out, "%s: warning: the hosts may need %d health checks, and a cluster gets at most %d, "+
 			"so some only share a TCP check: see \"Limits\" in docs/published-hosts-reference.md\n", dir, checks, discovery.MaxCheckedOf)
 	}
+	return nil
 }
 
 // listEncryption says which services of a directory are exported through the tunnel, and which are not.

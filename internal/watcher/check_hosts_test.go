@@ -41,7 +41,8 @@ func checkHosts(t *testing.T, withZone bool, objects ...string) (out, problems s
 	require.NoError(t, os.WriteFile(filepath.Join(dir, "a.yaml"), []byte(strings.Join(objects, "\n---\n")), 0o600))
 	c, err := config.Parse(filepath.Join(site, "watcher.yaml"), []byte(`{clusterset: prod, cluster: west, insecure: true,
 source: {manifests: {dir: m}}, gossip: {listen: "127.0.0.1:7946"},
-publish: {zones: [{name: example.com, nameServers: [ns.example.net], hosts: [{match: "*.example.com", namespaces: ["*"]}]}]}}`))
+publish: {zones: [{name: example.com, nameServers: [ns.example.net], hosts: [{match: "*.example.com", namespaces: ["*"]}],
+  records: "fixed A 192.0.2.9\nlab NS ns.example.net.\nshop TXT hello"}]}}`))
 	require.NoError(t, err)
 
 	var printed strings.Builder
@@ -76,6 +77,15 @@ func TestCheckListsHosts(t *testing.T) {
 m: 0 Services, 0 exported, 2 hosts
 m: published: api.example.com, shop.example.com
 `, out)
+}
+
+func TestCheckNamesOverriddenHosts(t *testing.T) {
+	const rules = "spec: {rules: [{host: fixed.example.com}, {host: shop.example.com}, {host: x.lab.example.com}]}, "
+	out, problems := checkHosts(t, true, annotated(ingressV1, "Ingress", "web", `"true"`, rules+balancerIP))
+
+	require.Empty(t, problems)
+	require.Contains(t, out, "m: published: shop.example.com\n"+
+		"m: warning: a static address or a delegation overrides fixed.example.com, x.lab.example.com: remove it")
 }
 
 func TestCheckListsHostsThatAwaitAStatus(t *testing.T) {
@@ -123,6 +133,12 @@ func TestCheckAppliesHostLimits(t *testing.T) {
 		out, problems := checkHosts(t, withZone, ingresses(5)...)
 		require.Empty(t, problems)
 		require.Contains(t, out, "h001.i4.example.com, 1240 more\nm: warning: the hosts may need 1250 health checks")
+	})
+	t.Run("checks of a balancer's host name", func(t *testing.T) {
+		named := strings.ReplaceAll(strings.Join(ingresses(2), "\n---\n"), "ip: 203.0.113.1", "hostname: lb.example.net")
+		out, problems := checkHosts(t, true, named)
+		require.Empty(t, problems)
+		require.Contains(t, out, "warning: the hosts may need 1500 health checks")
 	})
 	t.Run("cluster", func(t *testing.T) {
 		limitMemory(t, 1<<30)
