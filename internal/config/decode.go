@@ -62,6 +62,10 @@ var (
 	userinfo = regexp.MustCompile(`:.*@`)
 	// urlPassword matches it only after a scheme.
 	urlPassword = regexp.MustCompile(`://[^\s/,]*:[^\s/]*@`)
+	// quotedPassword matches it in the one word that an error of a zone's records quotes.
+	quotedPassword = regexp.MustCompile(`\S:\S+@`)
+	// zoneLine matches where such an error is.
+	zoneLine = regexp.MustCompile(`"( at line: \d+):`)
 )
 
 // mayBeSecret reports whether the value of a field may contain a password or a key.
@@ -77,10 +81,19 @@ func mayBeSecret(path, value string) bool {
 
 // explain formats a field's problem. Problems reach logs and `isthmus status`, so it omits one that would quote a secret.
 func (d *decoder) explain(path, format string, args ...any) string {
-	if d.secret[path] && len(args) > 0 {
-		return "is invalid, and not shown because it may contain a password or a key: remove that"
+	text := fmt.Sprintf(format, args...)
+	isZone := strings.HasSuffix(path, ".records")
+	quotesPassword := isZone && quotedPassword.MatchString(text)
+	mayHaveSecret := d.secret[path] || quotesPassword
+	if !mayHaveSecret || len(args) == 0 {
+		return text
 	}
-	return fmt.Sprintf(format, args...)
+
+	where := ""
+	if found := zoneLine.FindStringSubmatch(text); isZone && found != nil {
+		where = found[1]
+	}
+	return "is invalid" + where + ", and not shown because it may contain a password or a key: remove that"
 }
 
 func (d *decoder) addProblem(line int, text string) {
