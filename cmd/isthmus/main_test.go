@@ -521,5 +521,5 @@ func TestRetireEscapesUID(t *testing.T) {
 	var out strings.Builder
 	r := retireOptions{cluster: "west"}
 	require.ErrorContains(t, r.confirm(terminal, &out, &replica.Retired{UID: "\x1b[2Jx\n", Services: 7}), "add --yes")
-	require.Contains(t, out.String(), `west (uid "\x1b[2Jx\n", epoch 0) publishes 7 services.`)
+	require.Contains(t, out.String(), `west (uid "\x1b[2Jx\n", epoch 0) publishes 7 records.`)
 }

@@ -238,15 +238,16 @@ func (r *retireOptions) confirm(in io.Reader, out io.Writer, found *replica.Reti
 	case r.undo, r.force, r.yes && !found.Reused:
 		return nil
 	case r.yes:
-		return fmt.Errorf("retire: %s was retired before, and is in use again (uid %.128q, %d services); add --force to retire that cluster too",
-			r.cluster, found.UID, found.Services)
+		return fmt.Errorf("retire: %s was retired before, and is in use again (uid %.128q, %d records); "+
+			"add --force to retire that cluster too", r.cluster, found.UID, found.Services)
 	}
-	errUnconfirmed := fmt.Errorf("retire: %s publishes %d services (epoch %d); add --yes to remove them from all clusters", r.cluster, found.Services, found.Epoch)
+	errUnconfirmed := fmt.Errorf("retire: %s publishes %d records (epoch %d); add --yes to remove them from all clusters",
+		r.cluster, found.Services, found.Epoch)
 	if f, ok := in.(*os.File); !ok || !isTerminal(f) {
 		return errUnconfirmed
 	}
-	_, err := fmt.Fprintf(out, "%s (uid %.128q, epoch %d) publishes %d services. They will be removed from all clusters.\nType the cluster's name to confirm: ",
-		r.cluster, found.UID, found.Epoch, found.Services)
+	_, err := fmt.Fprintf(out, "%s (uid %.128q, epoch %d) publishes %d records. They will be removed from all clusters.\n"+
+		"Type the cluster's name to confirm: ", r.cluster, found.UID, found.Epoch, found.Services)
 	if err != nil {
 		return err
 	}
