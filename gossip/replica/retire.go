@@ -36,7 +36,7 @@ type Retirement struct {
 type Retired struct {
 	UID      string
 	Epoch    uint64 // of the head that is current now
-	Services int    // that the cluster published last
+	Services int    // the records that the cluster published last, of hosts too
 	Already  bool   // there was nothing to do
 	Reused   bool   // the name was retired before, and a cluster has it again
 	Alive    bool   // Look has found that it sends heartbeats; an older watcher does not say

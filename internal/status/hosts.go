@@ -63,7 +63,8 @@ func (view *hostView) explainAbsence(name string) string {
 		return ""
 	}
 	if view.Settings.IsStatic(name) {
-		return fmt.Sprintf("%.255q has a static record or is delegated in the zone %s: use the name of a host from `isthmus list --hosts`", name, zone.Name)
+		return fmt.Sprintf("%.255q has a static record or is delegated in the zone %s: use the name of a host from `isthmus list --hosts`",
+			name, zone.Name)
 	}
 	for above := name; above != zone.Name && view.Hosts[above] == nil && !view.Settings.IsStatic(above); {
 		_, above, _ = strings.Cut(above, ".")
