@@ -177,6 +177,7 @@ func distinctBackends(all []hostBackend) []hostBackend {
 type attachment struct {
 	gateway, owner *Gateway    // owner has the listeners, and may be a ListenerSet. Both are nil if one is gone
 	listeners      []*Listener // that the spec attaches the route to
+	foreign        []*Listener // that work, and to which it certainly does not
 	admission      admission
 }
 
@@ -218,28 +219,45 @@ func (b *hostBuilder) routeEntrance(route *Route) entrance {
 	return e
 }
 
-// routeThrough returns the addresses, ports and admission that the parents of a route give a host.
+// routeThrough returns the addresses, ports and admission that the parents of a route give a host. It leaves out each port at which a
+// listener without the route would reply, because its 404 would pass the check.
 func (b *hostBuilder) routeThrough(attached []attachment, host string) *hostRoute {
 	out := &hostRoute{}
 	has := map[admission]bool{}
+	var admitting []attachment
+	wantsTLS, hasTLS := map[*Gateway]bool{}, map[*Gateway]bool{}
 	for _, a := range attached {
 		if a.admission != hostAdmitted {
 			has[a.admission] = true
 		}
 		for _, l := range a.listeners {
-			if !hostsIntersect(l.Hostname, []string{host}) {
+			refuses := a.admission == hostRefused && !a.owner.isBroken(l)
+			if refuses || !hostsIntersect(l.Hostname, []string{host}) {
 				continue
 			}
-			port := frontendPort{b.Opts.externalPort(a.gateway, l, b.Balancers), l.Protocol == "HTTPS"}
-			out.ports = append(out.ports, hostPort{port, a.gateway.Status.Addresses})
+			isTLS := l.Protocol == "HTTPS"
+			wantsTLS[a.gateway] = wantsTLS[a.gateway] || isTLS
+			if a.isSupplanted(l, host) {
+				continue
+			}
 
-			if a.admission != hostAdmitted || a.owner.isSupplanted(l, host) {
-				continue
+			hasTLS[a.gateway] = hasTLS[a.gateway] || isTLS
+			port := frontendPort{b.Opts.externalPort(a.gateway, l, b.Balancers), isTLS}
+			out.ports = append(out.ports, hostPort{port, a.gateway.Status.Addresses})
+			if a.admission == hostAdmitted {
+				admitting = append(admitting, a)
 			}
-			has[hostAdmitted] = true
-			if notProgrammedReason(a.owner) == "" {
-				out.addresses = append(out.addresses, a.gateway.Status.Addresses...)
-			}
+		}
+	}
+
+	for _, a := range admitting {
+		if wantsTLS[a.gateway] && !hasTLS[a.gateway] { // plain HTTP is no substitute
+			has[hostRefused] = true
+			continue
+		}
+		has[hostAdmitted] = true
+		if notProgrammedReason(a.owner) == "" {
+			out.addresses = append(out.addresses, a.gateway.Status.Addresses...)
 		}
 	}
 
@@ -272,7 +290,7 @@ func (b *hostBuilder) attachments(route *Route) (all []attachment, problem strin
 		switch status := route.admissionAt(ref); {
 		case gateway != nil:
 			why = cmp.Or(route.rejectionReason(ref), notProgrammedReason(owner))
-			all = append(all, attachment{gateway, owner, owner.declaredListeners(route, ref), status})
+			all = append(all, attachment{gateway, owner, owner.declaredListeners(route, ref), owner.foreignListeners(route, ref), status})
 		case status == hostAdmitted: // the status has yet to follow. For a parent that never existed, none will come
 			all = append(all, attachment{admission: hostAwaited})
 		}
@@ -302,20 +320,29 @@ func (r *Route) admissionAt(ref *ParentRef) admission {
 
 // declaredListeners is attachedListeners with the broken ones, such as one that has lost its certificate.
 func (g *Gateway) declaredListeners(route *Route, ref *ParentRef) []*Listener {
-	working := g.attachedListeners(route, ref)
 	withoutStatus := &Gateway{ObjectMeta: g.ObjectMeta, Spec: g.Spec}
-	return slices.DeleteFunc(withoutStatus.attachedListeners(route, ref), func(l *Listener) bool {
-		return !slices.Contains(working, l) && !g.isBroken(l)
-	})
+	broken := slices.DeleteFunc(withoutStatus.attachedListeners(route, ref), func(l *Listener) bool { return !g.isBroken(l) })
+	return append(g.attachedListeners(route, ref), broken...)
+}
+
+// foreignListeners returns the working listeners to which a reference certainly does not attach a route.
+func (g *Gateway) foreignListeners(route *Route, ref *ParentRef) (all []*Listener) {
+	for i := range g.Spec.Listeners {
+		l := &g.Spec.Listeners[i]
+		if matches, _ := g.matchListener(l, route, ref); !matches && !g.isBroken(l) {
+			all = append(all, l)
+		}
+	}
+	return all
 }
 
 func (g *Gateway) isBroken(l *Listener) bool {
 	return findCondition(g.listenerStatus(l.Name).Conditions, "Programmed").Status == isFalse
 }
 
-// isSupplanted reports whether a listener is broken, and another one takes the requests for a host at its port.
-func (g *Gateway) isSupplanted(l *Listener, host string) bool {
-	return g.isBroken(l) && slices.ContainsFunc(g.Spec.Listeners, func(other Listener) bool {
-		return other.Port == l.Port && hostsIntersect(other.Hostname, []string{host}) && !g.isBroken(&other)
+// isSupplanted reports whether a listener is broken, and a foreign one takes the requests for a host at its port.
+func (a *attachment) isSupplanted(l *Listener, host string) bool {
+	return a.owner.isBroken(l) && slices.ContainsFunc(a.foreign, func(other *Listener) bool {
+		return other.Port == l.Port && hostsIntersect(other.Hostname, []string{host})
 	})
 }

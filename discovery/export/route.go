@@ -220,26 +220,17 @@ func (g *Gateway) attachedListeners(route *Route, ref *ParentRef) []*Listener {
 	var out, certain, withRoutes []*Listener
 	for i := range g.Spec.Listeners {
 		l := &g.Spec.Listeners[i]
-		section := deref(ref.SectionName, "")
-		own := section != "" && strings.Contains(l.Protocol, "/") // a controller's own protocol
-		takes, known := l.allowsRoute(route.Kind, route.Namespace, g.Namespace)
-		switch {
-		case section != "" && section != l.Name, ref.Port != nil && *ref.Port != l.Port:
-		case l.Port < 1 || l.Port > 65535:
-		case !own && !slices.Contains(listenerProtocols[route.Kind], l.Protocol):
-		case !takes:
-		case !hostsIntersect(l.Hostname, route.Spec.Hostnames):
-		default:
-			status := g.listenerStatus(l.Name)
-			if findCondition(status.Conditions, "Programmed").Status == isFalse {
-				continue
-			}
-			if out = append(out, l); known {
-				certain = append(certain, l)
-			}
-			if status.AttachedRoutes > 0 {
-				withRoutes = append(withRoutes, l)
-			}
+		matches, known := g.matchListener(l, route, ref)
+		if !matches || g.isBroken(l) {
+			continue
+		}
+
+		out = append(out, l)
+		if known {
+			certain = append(certain, l)
+		}
+		if g.listenerStatus(l.Name).AttachedRoutes > 0 {
+			withRoutes = append(withRoutes, l)
 		}
 	}
 	for _, fewer := range [][]*Listener{certain, withRoutes} {
@@ -248,6 +239,20 @@ func (g *Gateway) attachedListeners(route *Route, ref *ParentRef) []*Listener {
 		}
 	}
 	return out
+}
+
+// matchListener reports whether the specs may attach a route to a listener, and whether its namespace is known to be allowed.
+func (g *Gateway) matchListener(l *Listener, route *Route, ref *ParentRef) (matches, known bool) {
+	section := deref(ref.SectionName, "")
+	own := section != "" && strings.Contains(l.Protocol, "/") // a controller's own protocol
+	switch {
+	case section != "" && section != l.Name, ref.Port != nil && *ref.Port != l.Port:
+	case l.Port < 1 || l.Port > 65535:
+	case !own && !slices.Contains(listenerProtocols[route.Kind], l.Protocol):
+	case hostsIntersect(l.Hostname, route.Spec.Hostnames):
+		return l.allowsRoute(route.Kind, route.Namespace, g.Namespace)
+	}
+	return false, true
 }
 
 // listenerStatus returns the status of a listener. Without one, the listener is assumed to have a route.

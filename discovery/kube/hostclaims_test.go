@@ -24,6 +24,8 @@ const (
 	toEdge, toHTTP, toHTTPS = "{name: edge}", "{name: edge, sectionName: http}", "{name: edge, sectionName: https}"
 	toWeb, toRedirect       = "{backendRefs: [{name: web, port: 80}]}", "{filters: [{type: RequestRedirect}]}"
 	isAccepted, isRefused   = "status: 'True'", "status: 'False', reason: NotAllowedByListeners"
+	noReadyListeners        = "status: 'False', reason: NoReadyListeners"
+	catchAll                = ", {name: other, port: 443, protocol: HTTPS}"
 	bothListeners           = "{name: http, port: 80, protocol: HTTP}, {name: https, port: 443, protocol: HTTPS, hostname: shop.example.com}"
 	brokenHTTPS             = "{name: http, attachedRoutes: 1}, {name: https, conditions: [{type: Programmed, status: 'False'}]}"
 )
@@ -56,6 +58,15 @@ func acceptedRoute(t *testing.T, name, parent, rule, check string) metav1.Object
 	return shopRoute{name, parent, rule, parentStatus(parent, isAccepted), check}.object(t)
 }
 
+func refusedRoute(t *testing.T, name, parent string) metav1.Object {
+	return shopRoute{name, parent, toWeb, parentStatus(parent, isRefused), ""}.object(t)
+}
+
+// onBoth returns a route that the listener http accepts, and for which https has that condition.
+func onBoth(name, condition string) shopRoute {
+	return shopRoute{name, toHTTP + ", " + toHTTPS, toWeb, parentStatus(toHTTP, isAccepted) + ", " + parentStatus(toHTTPS, condition), ""}
+}
+
 // shop returns the only record of shopHost.
 func (f *fed) shop() *discovery.Host {
 	f.t.Helper()
@@ -77,7 +88,6 @@ func TestHostCheckFollowsTheSpec(t *testing.T) {
 		return publicGateway(t, "edge", "203.0.113.1", listeners, statuses)
 	}
 	second := func() metav1.Object { return publicGateway(t, "second", "203.0.113.2", bothListeners, "") }
-	halfRefused := parentStatus(toHTTP, isAccepted) + ", " + parentStatus(toHTTPS, "status: 'False', reason: NoReadyListeners")
 	balancer := web("203.0.113.1")
 	balancer.Annotations = map[string]string{export.AnnotationPublish: shopHost, export.AnnotationCheck: "http"}
 
@@ -114,7 +124,12 @@ func TestHostCheckFollowsTheSpec(t *testing.T) {
 		},
 		{"broken listener", objects{edge(bothListeners, brokenHTTPS), acceptedRoute(t, "a", toEdge, toWeb, "")}, secure},
 		{"broken listener of the second route", objects{edge(bothListeners, brokenHTTPS), redirect(""), serve("")}, secure},
-		{"listener that refuses", objects{shopRoute{"a", toHTTP + ", " + toHTTPS, toWeb, halfRefused, ""}.object(t)}, secure},
+		{"broken listener that refuses", objects{edge(bothListeners, brokenHTTPS), onBoth("a", noReadyListeners).object(t)}, secure},
+		{"working listener that refuses", objects{onBoth("a", isRefused).object(t)}, plain},
+		{
+			"working listener that refuses the second route",
+			objects{acceptedRoute(t, "a", toHTTP, toWeb, ""), refusedRoute(t, "b", toHTTPS)}, plain,
+		},
 		{"older redirect", objects{redirect(""), serve("")}, secure},
 		{"path on the redirect", objects{redirect("http/up"), serve("http/up")}, "[203.0.113.1] {443 http true /up}"},
 		{"path on the second route", objects{redirect(""), serve("http/up")}, "[203.0.113.1] {443 http true /up}"},
@@ -218,7 +233,6 @@ func TestHostIsForwarded(t *testing.T) {
 
 func TestRouteKeepsItsName(t *testing.T) {
 	const held, none = "[203.0.113.1]", "[]"
-	const catchAll = ", {name: other, port: 443, protocol: HTTPS}"
 	edited := func(parents, status string) metav1.Object {
 		route := shopRoute{"b", parents, toWeb, status, ""}.object(t)
 		route.SetGeneration(2)
@@ -293,6 +307,52 @@ func TestRouteWithoutStatusAffectsNoOtherObject(t *testing.T) {
 		f.put(rival)
 		require.Equal(t, "ads", f.shop().Namespace, "shop has never published it since")
 	})
+}
+
+func TestBrokenListenerBesideAnotherAtItsPort(t *testing.T) {
+	const served, refused = "[203.0.113.1] {443 http true }", ""
+	const plain = "{name: http, port: 80, protocol: HTTP, allowedRoutes: {namespaces: {from: Same}}}, "
+	const secure = "{name: https, port: 443, protocol: HTTPS, hostname: shop.example.com, allowedRoutes: {namespaces: {from: Same}}}"
+	wildcard := func(label string) string {
+		return ", {name: other, port: 443, protocol: HTTPS, hostname: '*.example.com', " +
+			"allowedRoutes: {namespaces: {from: Selector, selector: {matchLabels: {" + label + ": public}}}}}"
+	}
+	alsoAt := func(parent string) shopRoute {
+		route := onBoth("a", isAccepted)
+		route.parents += ", " + parent
+		route.status += ", " + parentStatus(parent, isAccepted)
+		return route
+	}
+	onAll := shopRoute{"a", toEdge, toWeb, parentStatus(toEdge, isAccepted), ""}
+
+	for _, test := range []struct {
+		name, listeners string
+		route           shopRoute
+		want            string
+	}{
+		{"plain HTTP remains", bothListeners + catchAll, onBoth("a", isAccepted), refused},
+		{"the broken one refuses", bothListeners + catchAll, onBoth("a", noReadyListeners), refused},
+		{"the other is a parent", bothListeners + catchAll, alsoAt("{name: edge, sectionName: other}"), served},
+		{"second Gateway", bothListeners + catchAll, alsoAt("{name: second}"), "[203.0.113.2] {443 http true }"},
+		{"the other may select it", secure + wildcard("tier"), onAll, served},
+		{"the other may select it, beside plain HTTP", plain + secure + wildcard("tier"), onAll, served},
+		{"the other selects another namespace", plain + secure + wildcard(corev1.LabelMetadataName), onAll, refused},
+	} {
+		t.Run(test.name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				edge := publicGateway(t, "edge", "203.0.113.1", test.listeners, brokenHTTPS)
+				second := publicGateway(t, "second", "203.0.113.2", bothListeners, "")
+				f := feed(t, []metav1.Object{web(), pods("a"), edge, second, test.route.object(t)}, withTable, withZone)
+
+				got := refused
+				if f.hosts() != "" {
+					got = fmt.Sprint(f.shop().Addresses, " ", f.shop().Check)
+				}
+				require.Equal(t, test.want, got)
+				require.Equal(t, test.want == refused, f.log.has("is not published"))
+			})
+		})
+	}
 }
 
 func TestUncheckedHostKeepsOnlyItsName(t *testing.T) {
