@@ -12,8 +12,8 @@ import (
 type hostClaim struct {
 	*discovery.Host // as if no other object had the name
 	hostRoute
-	spec                      *checkSpec // nil: the default
-	speaksHTTP, onlyRedirects bool
+	spec       *checkSpec // nil: the default
+	speaksHTTP bool
 }
 
 func (c *hostClaim) hasAddress() bool { return len(c.Addresses)+len(c.Balancers) > 0 }
@@ -22,7 +22,7 @@ func (c *hostClaim) hasAddress() bool { return len(c.Addresses)+len(c.Balancers)
 // that have the name in their Hosts, the oldest first. last is their previous record, or nil. found has a finding for each object, which
 // is the zero value if there is nothing to say.
 //
-// The oldest object with an address has the settings, the oldest with an address and backends has the addresses, and the backends of
+// The oldest object with an address has the settings and, unless it only redirects to the same host, the addresses. The backends of
 // all count.
 func MergeHosts(name string, objects []*HostResult, last *discovery.Host) (record *discovery.Host, found []finding.Finding) {
 	var all []*hostClaim
@@ -71,7 +71,7 @@ func chooseClaim(all []*hostClaim) *hostClaim {
 	return slices.MinFunc(all, func(x, y *hostClaim) int { return cmp.Compare(x.admission, y.admission) })
 }
 
-// withoutRedirects leaves out the routes that only redirect, unless all do. They are of no use without the route that they redirect to.
+// withoutRedirects leaves out the routes that only redirect to their own host, unless all do. They are of no use without another route.
 func withoutRedirects(all []*hostClaim) []*hostClaim {
 	others := slices.DeleteFunc(slices.Clone(all), func(c *hostClaim) bool { return c.onlyRedirects })
 	if len(others) == 0 {

@@ -14,9 +14,7 @@ import (
 type entrance struct {
 	kind       string
 	speaksHTTP bool
-	// onlyRedirects reports a route without backends of any kind. It is the usual companion of a route for HTTPS.
-	onlyRedirects bool
-	hosts         []string // that it names
+	hosts      []string // that it names
 	// route returns how it serves a host, or nil if it does not.
 	route func(host string) *hostRoute
 }
@@ -28,6 +26,8 @@ type hostRoute struct {
 	ports     []hostPort
 	backends  []hostBackend
 	admission admission
+	// onlyRedirects reports a route without backends that redirects to the same host. It is the usual companion of a route for HTTPS.
+	onlyRedirects bool
 }
 
 // hostPort is a port that the spec has for a host, whether it works or not.
@@ -183,7 +183,7 @@ type attachment struct {
 
 func (b *hostBuilder) routeEntrance(route *Route) entrance {
 	attached, problem := b.attachments(route)
-	e := entrance{kind: route.Kind, speaksHTTP: true, onlyRedirects: true, hosts: slices.Clone(route.Spec.Hostnames)}
+	e := entrance{kind: route.Kind, speaksHTTP: true, hosts: slices.Clone(route.Spec.Hostnames)}
 	for _, a := range attached {
 		for _, l := range a.listeners {
 			if len(route.Spec.Hostnames) == 0 && l.Hostname != "" {
@@ -197,7 +197,6 @@ func (b *hostBuilder) routeEntrance(route *Route) entrance {
 	var backends []hostBackend
 	for _, rule := range route.Spec.Rules {
 		for _, ref := range rule.BackendRefs {
-			e.onlyRedirects = false
 			if at, ok := route.backend(&ref); ok {
 				backends = append(backends, hostBackend{Object: at, port: deref(ref.Port, 0)})
 			}
@@ -214,9 +213,24 @@ func (b *hostBuilder) routeEntrance(route *Route) entrance {
 		out := b.routeThrough(attached, host)
 		out.backends = backends
 		out.problem = problem
+		out.onlyRedirects = route.onlyRedirectsTo(host)
 		return out
 	}
 	return e
+}
+
+// onlyRedirectsTo reports whether a route has no backends of any kind, and redirects visitors of a host to that same host.
+func (r *Route) onlyRedirectsTo(host string) (redirects bool) {
+	for _, rule := range r.Spec.Rules {
+		if len(rule.BackendRefs) > 0 {
+			return false
+		}
+		for _, filter := range rule.Filters {
+			to := filter.RequestRedirect
+			redirects = redirects || to != nil && cmp.Or(to.Hostname, host) == host
+		}
+	}
+	return redirects
 }
 
 // routeThrough returns the addresses, ports and admission that the parents of a route give a host. It leaves out each port at which a

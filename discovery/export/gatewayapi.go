@@ -132,6 +132,11 @@ type RouteSpec struct {
 type RouteRule struct {
 	Matches     []RouteMatch `json:"matches"` // none: all requests
 	BackendRefs []BackendRef `json:"backendRefs"`
+	Filters     []struct {
+		RequestRedirect *struct {
+			Hostname string `json:"hostname"` // "": that of the request
+		} `json:"requestRedirect"`
+	} `json:"filters"`
 }
 
 // RouteMatch selects requests.

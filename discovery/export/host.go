@@ -239,7 +239,7 @@ func (b *hostBuilder) build(n hostName) *hostClaim {
 		Name: n.name, Namespace: b.Object.GetNamespace(), Object: b.kind + " " + b.Object.GetName(), ServerName: n.host,
 		Priority: b.priority, Weight: b.weight,
 	}
-	c := &hostClaim{Host: h, hostRoute: *route, spec: b.check, speaksHTTP: b.speaksHTTP, onlyRedirects: b.onlyRedirects}
+	c := &hostClaim{Host: h, hostRoute: *route, spec: b.check, speaksHTTP: b.speaksHTTP}
 	h.Check, h.FollowsRedirect = c.chooseCheck(c.spec, nil)
 	h.Unready, h.IsForwarded = b.findUnready(route.backends)
 

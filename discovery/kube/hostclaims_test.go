@@ -22,7 +22,7 @@ import (
 
 const (
 	toEdge, toHTTP, toHTTPS = "{name: edge}", "{name: edge, sectionName: http}", "{name: edge, sectionName: https}"
-	toWeb, toRedirect       = "{backendRefs: [{name: web, port: 80}]}", "{filters: [{type: RequestRedirect}]}"
+	toWeb, toRedirect       = "{backendRefs: [{name: web, port: 80}]}", "{filters: [{requestRedirect: {scheme: https}}]}"
 	isAccepted, isRefused   = "status: 'True'", "status: 'False', reason: NotAllowedByListeners"
 	noReadyListeners        = "status: 'False', reason: NoReadyListeners"
 	catchAll                = ", {name: other, port: 443, protocol: HTTPS}"
@@ -351,6 +351,28 @@ func TestBrokenListenerBesideAnotherAtItsPort(t *testing.T) {
 				require.Equal(t, test.want, got)
 				require.Equal(t, test.want == refused, f.log.has("is not published"))
 			})
+		})
+	}
+}
+
+func TestRouteWithoutBackendsBesideARefusedOne(t *testing.T) {
+	for filter, isServed := range map[string]bool{
+		"requestRedirect: {scheme: https, hostname: www.example.com}":  true,
+		"extensionRef: {kind: DirectResponse, name: closed}":           true,
+		"requestRedirect: {scheme: https}":                             false,
+		"requestRedirect: {scheme: https, hostname: shop.example.com}": false,
+		"requestRedirect: {path: {replaceFullPath: /app}}":             false,
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			edge := publicGateway(t, "edge", "203.0.113.1", bothListeners, "")
+			f := feed(t, []metav1.Object{edge, acceptedRoute(t, "a", toHTTP, "{filters: [{"+filter+"}]}", "")}, withTable, withZone)
+			before := f.hosts()
+
+			f.put(refusedRoute(t, "b", toHTTPS))
+			if isServed {
+				require.Equal(t, before, f.hosts(), filter)
+			}
+			require.Equal(t, isServed, len(f.shop().Addresses) > 0, filter)
 		})
 	}
 }
