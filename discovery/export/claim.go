@@ -111,12 +111,11 @@ func (c *hostClaim) chooseCheck(spec *checkSpec, others []*hostClaim) (check dis
 	switch {
 	case spec != nil && spec.port != 0:
 		check.Port = spec.port
-	case !c.speaksHTTP:
-	case check.Secure || check.Check == discovery.CheckTLS:
-		check.Port = cmp.Or(secure, portHTTPS)
-	case check.Check == discovery.CheckHTTP:
+	case check.Check == discovery.CheckHTTP && !check.Secure:
 		check.Secure = secure != 0
 		followsRedirect = !check.Secure
+	case c.speaksHTTP && check.Check != discovery.CheckTCP:
+		check.Port = cmp.Or(secure, portHTTPS)
 	}
 	return check, followsRedirect
 }

@@ -88,8 +88,11 @@ func TestHostCheckFollowsTheSpec(t *testing.T) {
 		return publicGateway(t, "edge", "203.0.113.1", listeners, statuses)
 	}
 	second := func() metav1.Object { return publicGateway(t, "second", "203.0.113.2", bothListeners, "") }
-	balancer := web("203.0.113.1")
-	balancer.Annotations = map[string]string{export.AnnotationPublish: shopHost, export.AnnotationCheck: "http"}
+	balancer := func(check string) metav1.Object {
+		svc := web("203.0.113.1")
+		svc.Annotations = map[string]string{export.AnnotationPublish: shopHost, export.AnnotationCheck: check}
+		return svc
+	}
 
 	type objects = []metav1.Object
 	for _, test := range []struct {
@@ -102,7 +105,10 @@ func TestHostCheckFollowsTheSpec(t *testing.T) {
 		{"with a port", objects{ingressWith("a", "http:80", withTLS, atPublicIP)}, "[203.0.113.1] {80 http false }"},
 		{"with an unusable port", objects{ingressWith("a", "http:web", ingressSpec, atPublicIP)}, plain},
 		{"TCP", objects{ingressWith("a", "tcp", ingressSpec, atPublicIP)}, "[203.0.113.1] {80 tcp false }"},
-		{"Service", objects{balancer}, "[203.0.113.1] {80 http false }"},
+		{"Service", objects{balancer("http")}, plain},
+		{"Service with a path", objects{balancer("http/up")}, "[203.0.113.1] {80 http false /up} follows"},
+		{"Service with a port", objects{balancer("http:80")}, "[203.0.113.1] {80 http false }"},
+		{"Service with HTTPS", objects{balancer("https")}, "[203.0.113.1] {80 http true }"},
 		{
 			"port with an error",
 			objects{ingressWith("a", "none", ingressSpec, "{ip: 203.0.113.1, ports: [{port: 80}, {port: 443, error: NoCertificate}]}")},
