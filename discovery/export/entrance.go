@@ -184,12 +184,8 @@ type attachment struct {
 func (b *hostBuilder) routeEntrance(route *Route) entrance {
 	attached, problem := b.attachments(route)
 	e := entrance{kind: route.Kind, speaksHTTP: true, hosts: slices.Clone(route.Spec.Hostnames)}
-	for _, a := range attached {
-		for _, l := range a.listeners {
-			if len(route.Spec.Hostnames) == 0 && l.Hostname != "" {
-				e.hosts = append(e.hosts, l.Hostname)
-			}
-		}
+	if len(e.hosts) == 0 {
+		e.hosts = b.inheritedHosts(attached)
 	}
 	slices.Sort(e.hosts)
 	e.hosts = slices.Compact(e.hosts)
@@ -217,6 +213,27 @@ func (b *hostBuilder) routeEntrance(route *Route) entrance {
 		return out
 	}
 	return e
+}
+
+// inheritedHosts returns the hosts of a route's listeners. Without any listener it keeps its last ones, or another namespace could take
+// them while a Gateway is recreated.
+func (b *hostBuilder) inheritedHosts(attached []attachment) (hosts []string) {
+	hasListener := false
+	for _, a := range attached {
+		for _, l := range a.listeners {
+			hasListener = true
+			if l.Hostname != "" {
+				hosts = append(hosts, l.Hostname)
+			}
+		}
+	}
+
+	if !hasListener {
+		for _, h := range b.LastHosts {
+			hosts = append(hosts, h.Name)
+		}
+	}
+	return hosts
 }
 
 // onlyRedirectsTo reports whether a route has no backends of any kind, and redirects visitors of a host to that same host.

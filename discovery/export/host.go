@@ -47,6 +47,8 @@ type HostInput struct {
 	// Gateway, ListenerSet and Balancers are as in Input.
 	Gateway, ListenerSet func(Object) *Gateway
 	Balancers            func(address string) []*corev1.Service
+	// LastHosts are the Hosts of the object's previous result.
+	LastHosts []*discovery.Host
 
 	Cluster string
 	Publish *publish.Config

@@ -383,6 +383,46 @@ func TestRouteWithoutBackendsBesideARefusedOne(t *testing.T) {
 	}
 }
 
+func TestRouteKeepsTheNameOfItsListener(t *testing.T) {
+	edge := func(listeners string) metav1.Object { return publicGateway(t, "edge", "203.0.113.1", listeners, "") }
+	route := func(parent string) metav1.Object {
+		return object(t, `{apiVersion: gateway.networking.k8s.io/v1, kind: HTTPRoute,
+  metadata: {namespace: shop, name: web, annotations: {`+published+`}},
+  spec: {parentRefs: [`+parent+`], rules: [`+toWeb+`]}, status: {parents: [`+parentStatus(toHTTPS, isAccepted)+`]}}`)
+	}
+	deleted := edge(bothListeners)
+	deleted.SetDeletionTimestamp(new(metav1.Now()))
+
+	for _, test := range []struct {
+		name          string
+		change        metav1.Object
+		want, finally string
+	}{
+		{"Gateway is recreated", deleted, "shop [203.0.113.1]", "shop"},
+		{"misspelt listener", route("{name: edge, sectionName: htps}"), "shop [203.0.113.1]", "shop"},
+		{"listener is removed", edge("{name: http, port: 80, protocol: HTTP}"), "shop []", "shop"},
+		{"listener gets another host", edge(strings.Replace(bothListeners, "shop.", "store.", 1)), "ads [203.0.113.9]", "ads"},
+	} {
+		t.Run(test.name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				f := feed(t, []metav1.Object{web(), pods("a"), edge(bothListeners), route(toHTTPS)}, withTable, withZone)
+				pass(time.Minute)
+				f.put(parseIngress(t, "ads/web", published, ingressSpec, "{ip: 203.0.113.9}"))
+
+				f.put(test.change)
+				f.put(pods("a", "b")) // the route is read once more
+				pass(time.Minute)
+				require.Equal(t, test.want, fmt.Sprint(f.shop().Namespace, " ", f.shop().Addresses))
+
+				f.put(edge(bothListeners))
+				f.put(route(toHTTPS))
+				require.Equal(t, test.finally, f.shop().Namespace)
+				require.False(t, f.shop().IsHeld)
+			})
+		})
+	}
+}
+
 func TestUncheckedHostKeepsOnlyItsName(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		udp := func(addresses ...string) *corev1.Service {

@@ -208,7 +208,7 @@ func (w *controller) syncEntrance(key item, names map[string]bool) {
 			APIVersion: apiVersionOf(objects.Kind), Kind: kind, Namespace: key.name.Namespace, Name: name, UID: object.GetUID(),
 		},
 		HostResult: export.BuildHosts(export.HostInput{
-			Object: object, Backend: w.backendOfHost, Balancers: w.kinds.balancers,
+			Object: object, Backend: w.backendOfHost, Balancers: w.kinds.balancers, LastHosts: before.Hosts,
 			Gateway: finder[export.Gateway](w.kinds.gateways), ListenerSet: finder[export.Gateway](w.kinds.listenerSets),
 			Cluster: w.clusterName(), Publish: h.config, Opts: w.options,
 		}),
