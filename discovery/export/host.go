@@ -64,6 +64,12 @@ type HostResult struct {
 	claims map[string]*hostClaim // by the names of Hosts
 }
 
+// IsAdmitted reports whether the object has an address for a name, or only waits for one. A route must be accepted first.
+func (r *HostResult) IsAdmitted(name string) bool {
+	c := r.claims[name]
+	return c != nil && c.admission == hostAdmitted
+}
+
 // WantsHosts reports whether an object has AnnotationPublish, or a misspelling of it.
 func WantsHosts(object metav1.Object) bool {
 	for key, value := range object.GetAnnotations() {

@@ -423,6 +423,34 @@ func TestRouteKeepsTheNameOfItsListener(t *testing.T) {
 	}
 }
 
+func TestOlderObjectAwaitsItsFirstAddress(t *testing.T) {
+	ingress := func(status string) metav1.Object { return parseIngress(t, "shop/web", published, ingressSpec, status) }
+	for _, test := range []struct {
+		name  string
+		older metav1.Object
+		want  string
+	}{
+		{"Ingress", ingress(""), "shop"},
+		{"accepted route", acceptedRoute(t, "a", toEdge, toWeb, ""), "shop"},
+		{"refused route", refusedRoute(t, "a", toEdge), "ads"},
+		{"address that the zone refuses", ingress("{ip: 192.168.0.1}"), "ads"},
+	} {
+		t.Run(test.name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				edge := object(t, `{apiVersion: gateway.networking.k8s.io/v1, kind: Gateway, metadata: {namespace: shop, name: edge},
+  spec: {listeners: [`+bothListeners+`]}}`)
+				rival := parseIngress(t, "ads/web", published, ingressSpec, "{ip: 203.0.113.9}")
+				rival.CreationTimestamp = metav1.Now()
+				f := feed(t, []metav1.Object{edge, test.older, rival}, withTable, withZone)
+				pass(5 * time.Minute)
+
+				f.put(ingress(atPublicIP))
+				require.Equal(t, test.want, f.shop().Namespace)
+			})
+		})
+	}
+}
+
 func TestUncheckedHostKeepsOnlyItsName(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		udp := func(addresses ...string) *corev1.Service {

@@ -82,11 +82,6 @@ type entrance struct {
 	event    string                     // the text of its last Event
 }
 
-func (e *entrance) host(name string) *discovery.Host {
-	i, _ := slices.BinarySearchFunc(e.Hosts, name, func(h *discovery.Host, name string) int { return cmp.Compare(h.Name, name) })
-	return e.Hosts[i]
-}
-
 // syncHosts builds the records that depend on a batch, and adds those that have changed to the update.
 func (w *controller) syncHosts(batch []item, u *discovery.Update) {
 	h, config := &w.hosts, w.source.settings().Publish
@@ -261,7 +256,7 @@ func (w *controller) resolveHost(name string, published []discovery.HostExport) 
 	published = slices.DeleteFunc(slices.Clone(published), func(p discovery.HostExport) bool {
 		return p.Cluster == cluster && !slices.ContainsFunc(claims, func(e *entrance) bool { return e.item.name.Namespace == p.Namespace })
 	})
-	first := claims[max(0, slices.IndexFunc(claims, func(e *entrance) bool { return hasAddress(e.host(name)) }))]
+	first := claims[max(0, slices.IndexFunc(claims, func(e *entrance) bool { return e.IsAdmitted(name) }))]
 	owner := cmp.Or(w.hosts.config.Owner(published), &discovery.Host{Namespace: first.item.name.Namespace, Since: time.Now().Unix()})
 
 	var own []*entrance
@@ -288,8 +283,6 @@ func (w *controller) resolveHost(name string, published []discovery.HostExport) 
 	}
 	return record
 }
-
-func hasAddress(h *discovery.Host) bool { return len(h.Addresses)+len(h.Balancers) > 0 }
 
 // mergeHosts calls export.MergeHosts, and gives each object its outcome.
 func mergeHosts(name string, all []*entrance, last *discovery.Host) *discovery.Host {
