@@ -55,16 +55,17 @@ const (
 type fault string
 
 const (
-	noFault          fault = ""
-	applicationErrs  fault = "502"
-	applicationHangs fault = "application hangs"
-	podsUnready      fault = "unready"
-	ingressDead      fault = "ingress dead" // the load balancer accepts connections, and closes them
-	balancerDead     fault = "load balancer dead"
-	balancerErrs     fault = "load balancer replies 503"
-	httpsDead        fault = "port 443 of the load balancer dead"
-	ipv6Dead         fault = "IPv6 address of the load balancer dead"
-	clusterLost      fault = "cluster lost"
+	noFault           fault = ""
+	applicationErrs   fault = "502"
+	applicationHangs  fault = "application hangs"
+	applicationCloses fault = "application closes the connection"
+	podsUnready       fault = "unready"
+	ingressDead       fault = "ingress dead" // the load balancer accepts connections, and closes them
+	balancerDead      fault = "load balancer dead"
+	balancerErrs      fault = "load balancer replies 503"
+	httpsDead         fault = "port 443 of the load balancer dead"
+	ipv6Dead          fault = "IPv6 address of the load balancer dead"
+	clusterLost       fault = "cluster lost"
 )
 
 // edge is how a cluster's load balancer and ingress are set up.
@@ -411,6 +412,8 @@ func (v *visit) respond(name string) (status int, location string) {
 		return http.StatusFound, login
 	case application == applicationErrs || application == podsUnready:
 		return http.StatusBadGateway, ""
+	case application == applicationCloses:
+		return closes, ""
 	case application == applicationHangs:
 		return hangs, ""
 	}

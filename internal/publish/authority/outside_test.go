@@ -302,7 +302,7 @@ func TestObserverThatHasLostEverythingAbstains(t *testing.T) {
 			require.Contains(t, survived, "balancer", s.name)
 		}
 
-		c.south.suffer(ingressDead)
+		c.south.suffer(balancerDead)
 		c.wait(failover)
 		for _, s := range c.sites {
 			_, survived := s.judge()
@@ -333,7 +333,7 @@ func TestOnlyPublishersAreObservers(t *testing.T) {
 				require.Equal(c.t, []string{"west"}, c.west.selected(shop))
 
 				c.south.publish(shop, 2)
-				c.wait(failover)
+				c.wait(warmUp)
 				require.NotEqual(c.t, []string{"west"}, c.west.selected(shop), "the same report counts once south publishes the host")
 			})
 		})

@@ -10,6 +10,7 @@ import (
 	"github.com/isthmus-dns/isthmus/discovery/locality"
 	"github.com/isthmus-dns/isthmus/discovery/probe"
 	"github.com/isthmus-dns/isthmus/internal/serving"
+	"github.com/isthmus-dns/isthmus/internal/sighting"
 )
 
 // rank orders the clusters of a host before priority does. Only the lowest gets visitors. It is a sum, so that among clusters which
@@ -42,7 +43,8 @@ type round struct {
 	isStale, isWhole bool
 	before           *State // nil for the first
 	now, settleBy    time.Time
-	steadyAfter      time.Duration // see Backend.isSteady
+	health           probe.Health
+	ownReports       []sighting.Report // the last ones of the local cluster
 	wasBlind         map[blindCheck]bool
 
 	places   *Places
@@ -86,10 +88,13 @@ func (r *round) decideHost(e *entry, was *Verdict) *Verdict {
 	v := &Verdict{Zone: e.zone, Backends: make([]Backend, len(e.exports)), entry: e, evidence: r.evidence}
 	mayWait := r.now.Before(r.settleBy) && (was == nil || was.IsUndecided)
 	for i, export := range e.exports {
+		v.Backends[i].HostExport = export
+		r.trackAge(&v.Backends[i], was.backend(export.Cluster))
+	}
+	for i := range v.Backends {
 		b := &v.Backends[i]
-		b.HostExport = export
-		before := was.backend(export.Cluster)
-		h := r.assess(e, b, before)
+		before := was.backend(b.Cluster)
+		h := r.assess(v, b, before)
 		r.judge(b, &h, before)
 		v.IsUndecided = v.IsUndecided || mayWait && h.isUntried
 	}
@@ -116,13 +121,42 @@ func (r *round) decideHost(e *entry, was *Verdict) *Verdict {
 	return v
 }
 
+// trackAge marks a record as new until every observer has a verdict on it. Those that a process finds at its start are not.
+func (r *round) trackAge(b, was *Backend) {
+	switch {
+	case was != nil:
+		b.newUntil = was.newUntil
+	case r.before != nil && r.before.IsReady:
+		b.newUntil = r.now.Add(r.health.FirstVerdict())
+	}
+
+	if r.now.Before(b.newUntil) {
+		r.wakeAt(b.newUntil)
+	} else {
+		b.newUntil = time.Time{}
+	}
+}
+
+// hasErredBefore reports that the local cluster has reported an error of the host's application, so its check has reached that. This
+// outlasts a restart.
+func (r *round) hasErredBefore(b *Backend, all []sample) bool {
+	id := sighting.IDOf(b.Name)
+	for _, report := range r.ownReports {
+		if slices.ContainsFunc(all, func(s sample) bool { return slices.Contains(report[s.Key].Erring, id) }) {
+			return true
+		}
+	}
+	return false
+}
+
 // assess returns the health of a host in one cluster, and describes it in b. was is its last result, or nil.
-func (r *round) assess(e *entry, b, was *Backend) health {
+func (r *round) assess(v *Verdict, b, was *Backend) health {
+	e := v.entry
 	found := r.sample(e.zone, b.HostExport)
 	own := healthOf(found)
 	b.isInDoubt = own.isInDoubt()
 	b.isDownHere = own.status == probe.Down
-	b.hasPassedHere = own.status == probe.Up || was != nil && was.hasPassedHere
+	b.hasPassedHere = own.status == probe.Up || was != nil && was.hasPassedHere || r.hasErredBefore(b, found.all)
 	for i := range found.all {
 		found.all[i].hasPassed = b.hasPassedHere && b.Cluster == r.local
 	}
@@ -131,7 +165,7 @@ func (r *round) assess(e *entry, b, was *Backend) health {
 		r.reporter.add(b.HostExport, found.all)
 	}
 
-	r.correct(e, b, found.all)
+	r.correct(v, b, found.all)
 	h := healthOf(found)
 
 	b.V4 = h.choose(found.all, netip.Addr.Is4)
@@ -226,7 +260,7 @@ func (r *round) trackChange(b, was *Backend) {
 	if was != nil {
 		b.steadyAt = was.steadyAt
 		if b.isDownHere != was.isDownHere || b.rank&ranksOfChecks != was.rank&ranksOfChecks {
-			b.steadyAt = r.now.Add(r.steadyAfter)
+			b.steadyAt = r.now.Add(r.health.Interval + reportDelay)
 		}
 		b.hasOtherChange = b.rank&^(ranksOfChecks|rankRecovering) > was.rank&^(ranksOfChecks|rankRecovering)
 	}

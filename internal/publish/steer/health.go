@@ -43,6 +43,11 @@ func healthOf(found samples) (h health) {
 		return h
 	}
 
+	mayServe := func(s sample) bool { return s.isBlind && (s.addr().Is4() || h.best.addr().Is6()) }
+	if slices.ContainsFunc(found.all, mayServe) {
+		return health{}
+	}
+
 	h.isUntried = found.isUnresolved
 	h.problem = h.best.Error
 	for i := range deciding {

@@ -19,7 +19,7 @@ const blindAfter = sighting.FreshFor + 5*time.Second
 // freshReports are those of remote clusters that still hold.
 type freshReports struct {
 	of sighting.Reports
-	// reaches has, for each of them and the local cluster, the others that it has ever reached, and whether it still reaches any address.
+	// reaches has, for each of them and the local cluster, the others that it has ever reached, and whether any address still accepts it.
 	reaches map[string]map[string]bool
 }
 
@@ -34,7 +34,7 @@ func newFreshReports(all sighting.Reports, observers []string, local string) *fr
 		for key, s := range all[observer] {
 			isAlive := key.Cluster == local || f.of[key.Cluster] != nil
 			if s.WasReached && key.Cluster != observer && isAlive {
-				reaches[key.Cluster] = reaches[key.Cluster] || !s.Reach.IsFailure()
+				reaches[key.Cluster] = reaches[key.Cluster] || s.Reach != sighting.Unreached
 			}
 		}
 		f.reaches[observer] = reaches
@@ -96,7 +96,7 @@ func (f *freshReports) sightOf(observer string, host sighting.HostID, s *sample)
 func (f *freshReports) ingressOf(observer string, sight Sight, s *sample) sighting.Sighting {
 	first := f.of[observer][s.Key]
 	secure, hasSecure := f.of[observer][s.secureKey()]
-	mayBeLeftOut := sight == unseen && s.Redirected
+	mayBeLeftOut := sight == unseen && (s.Redirected || s.isDown())
 	// A listed host counts without a redirect of the local check, which gets none if that comes from the load balancer.
 	mayFailLater := sight == Erring || sight == Failing || mayBeLeftOut
 
@@ -116,6 +116,7 @@ type testimony struct {
 
 	// The rest is seen from outside.
 	isServed, isFailing bool
+	isAwaited           bool // an observer reaches the ingress, but may not have checked the host yet
 	// isReached reports that some observer gets through to the ingress, whatever the host. isUnreached reports that all fail to.
 	isReached, isUnreached bool
 	wasReached, isAccepted bool // by one of those that fail
@@ -128,15 +129,19 @@ func (t *testimony) isLost() bool { return t.isUnreached && t.wasReached }
 func (t *testimony) isSeen() bool { return t.isServed || t.isFailing || t.isErring || t.isLost() }
 
 // testify returns what the clusters that publish a host report about one of its addresses. No other member may move its visitors.
-func (e *evidence) testify(host *entry, id sighting.HostID, s *sample) (t testimony) {
-	for _, export := range host.exports {
-		observer := export.Cluster
+func (e *evidence) testify(v *Verdict, b *Backend, id sighting.HostID, s *sample) (t testimony) {
+	for i := range v.Backends {
+		observer := v.Backends[i].Cluster
 		if e.reports.of[observer] == nil {
 			continue
 		}
 
 		sight := e.reports.sightOf(observer, id, s)
 		t.isErring = t.isErring || sight == Erring
+		if b.isNew() || v.Backends[i].isNew() { // that the report does not list the host says nothing yet
+			t.isAwaited = t.isAwaited || sight == Served && observer != s.Cluster
+			continue
+		}
 		if observer == s.Cluster {
 			t.isServedInside = sight == Served
 			continue
@@ -164,17 +169,20 @@ type blindCheck struct {
 }
 
 // correct replaces the states of samples by what the reports show, where they outweigh the check. It notes in b who sees its address.
-func (r *round) correct(host *entry, b *Backend, all []sample) {
+func (r *round) correct(v *Verdict, b *Backend, all []sample) {
 	if len(r.reports.of)+len(r.wasBlind) == 0 {
 		return
 	}
-	id := sighting.IDOf(host.name)
+	id := sighting.IDOf(b.Name)
 
 	for i := range all {
 		s := &all[i]
-		t := r.testify(host, id, s)
+		t := r.testify(v, b, id, s)
 		isLocal := s.Cluster == r.local
 		passesHere := s.isUp()
+		failsHere := s.isChecked && !passesHere && (s.Error != "" || s.isDown())
+		// A load balancer may accept connections for an ingress that refuses them.
+		isRefusedInside := isLocal && s.Check == uint8(discovery.CheckTCP) && !s.Silent
 
 		switch {
 		case passesHere && t.isErring && s.isShallow():
@@ -187,7 +195,7 @@ func (r *round) correct(host *entry, b *Backend, all []sample) {
 			b.Unadmitted = append(b.Unadmitted, s.addr())
 		case !s.isChecked && t.isLost(): // such as an IPv6 address that this process has no route to
 			s.fail("no other cluster reaches it any more")
-		case s.isChecked && !passesHere && !s.isErring():
+		case failsHere && !s.isErring() && !isRefusedInside:
 			r.correctFailure(s, blindCheck{s.Key, id}, t)
 		}
 	}
@@ -212,8 +220,10 @@ func (r *round) correctFailure(s *sample, check blindCheck, t testimony) {
 	case t.isFailing && !s.Responds:
 		s.fail("it fails in another cluster too")
 		s.Responds = true
+	case t.isAwaited && !t.isSeen():
+		s.Status = probe.Unknown
 	case showsNothing && !t.isSeen():
-		s.isChecked = false
+		s.isChecked, s.isBlind = false, true
 	case t.isServedInside && s.Status == probe.Down:
 		s.isCutOff = true
 	case isLocal && t.isLost(): // it must rank as the remote clusters do, which are checked through their load balancers

@@ -28,6 +28,7 @@ type sample struct {
 	sighting.Key
 	probe.State
 	isChecked bool
+	isBlind   bool // it counts as unchecked, because its check shows nothing
 	isCutOff  bool // it is down, although it works inside its cluster
 	// hasPassed reports that the address is local, and that the host's check has passed before. So the path to the ingress works.
 	hasPassed bool

@@ -69,8 +69,9 @@ type Backend struct {
 	RecoversAt time.Time
 
 	rank        rank
-	hasFailed   bool // and has not recovered
-	wasSelected bool // by the previous decision
+	hasFailed   bool      // and has not recovered
+	wasSelected bool      // by the previous decision
+	newUntil    time.Time // zero unless observers may still be making their first checks
 	heldUntil   time.Time
 
 	isDownHere    bool // by this process's own checks
@@ -81,6 +82,8 @@ type Backend struct {
 	steadyAt       time.Time
 	hasOtherChange bool // this decision has found a new obstacle that is no check
 }
+
+func (b *Backend) isNew() bool { return !b.newUntil.IsZero() }
 
 // CanServe reports whether the backend's visitors are expected to be served.
 func (b *Backend) CanServe() bool { return b.rank < rankSilent }

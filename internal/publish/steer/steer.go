@@ -168,7 +168,8 @@ func (s *Steerer) decide(in inputs, now time.Time) {
 	r := round{
 		evidence: &evidence{catalog: s.catalog, checks: in.checks, reports: newFreshReports(*in.sightings, observers, s.catalog.local)},
 		isStale:  in.isStale, isWhole: in.isWhole, before: s.state.Load(), wasBlind: s.blind, blind: map[blindCheck]bool{},
-		now: now, settleBy: s.startedAt.Add(settleTime), steadyAfter: s.prober.Health().Interval + reportDelay,
+		now: now, settleBy: s.startedAt.Add(settleTime), health: s.prober.Health(),
+		ownReports: []sighting.Report{(*in.sightings)[s.catalog.local], *in.inherited},
 	}
 	if s.config.Report != nil {
 		r.reporter = newReporter(s.report, *in.inherited)
