@@ -30,7 +30,7 @@ func EncodeSightings(report sighting.Report) ([]byte, error) {
 		of, s := w.Clusters[len(w.Clusters)-1], report[key]
 		of.Sightings = append(of.Sightings, &wire.Sighting{
 			Addr: key.Address.Addr().AsSlice(), Port: uint32(key.Address.Port()), Check: uint32(key.Check),
-			Reach: uint32(s.Reach), WasReached: s.WasReached,
+			Reach: uint32(s.Reach), InDoubt: s.IsInDoubt, WasReached: s.WasReached,
 			Erring: convert(s.Erring, toWire), Failing: convert(s.Failing, toWire), Partial: s.IsPartial,
 		})
 	}
@@ -56,7 +56,7 @@ func decodeSightings(value []byte) (sighting.Report, error) {
 			}
 			address := netip.AddrPortFrom(d.addr(s.GetAddr()), d.port(s.GetPort()))
 			report[sighting.Key{Cluster: of.GetCluster(), Address: address, Check: uint8(s.GetCheck())}] = sighting.Sighting{
-				Reach: sighting.Reach(s.GetReach()), WasReached: s.GetWasReached(),
+				Reach: sighting.Reach(s.GetReach()), IsInDoubt: s.GetInDoubt(), WasReached: s.GetWasReached(),
 				Erring: convert(s.GetErring(), fromWire), Failing: convert(s.GetFailing(), fromWire), IsPartial: s.GetPartial(),
 			}
 		}

@@ -21,7 +21,7 @@ func longReport(n int) sighting.Report {
 		address := netip.AddrPortFrom(netip.MustParseAddr("2001:db8::1"), uint16(math.MaxUint16-i))
 		key := sighting.Key{Cluster: fmt.Sprintf("c%062d", i%sighting.MaxClusters), Address: address, Check: uint8(discovery.CheckHTTP)}
 		erring := []sighting.HostID{math.MaxUint64}
-		report[key] = sighting.Sighting{Reach: sighting.Unreached, WasReached: true, Erring: erring, IsPartial: true}
+		report[key] = sighting.Sighting{Reach: sighting.Unreached, IsInDoubt: true, WasReached: true, Erring: erring, IsPartial: true}
 	}
 	return report
 }

@@ -66,6 +66,8 @@ func IDOf(name string) HostID {
 // Sighting is what an observer sees at one key.
 type Sighting struct {
 	Reach Reach
+	// IsInDoubt reports that it still counts as Reached, but that the last checks have all failed to connect.
+	IsInDoubt bool
 	// WasReached reports that Reach has been Reached at some time. Without it, the ingress may just not admit the observer.
 	WasReached bool
 	// Erring are the hosts that reply 5xx, or have stopped replying inside their own cluster. Failing are the others that get no reply to
@@ -85,8 +87,9 @@ func (r Report) Equal(o Report) bool {
 	}
 	for key, x := range r {
 		y, has := o[key]
-		hasSameState := has && x.Reach == y.Reach && x.WasReached == y.WasReached && x.IsPartial == y.IsPartial
-		if !hasSameState || !slices.Equal(x.Erring, y.Erring) || !slices.Equal(x.Failing, y.Failing) {
+		hasSameReach := x.Reach == y.Reach && x.IsInDoubt == y.IsInDoubt && x.WasReached == y.WasReached
+		hasSameHosts := x.IsPartial == y.IsPartial && slices.Equal(x.Erring, y.Erring) && slices.Equal(x.Failing, y.Failing)
+		if !has || !hasSameReach || !hasSameHosts {
 			return false
 		}
 	}

@@ -1171,6 +1171,7 @@ type Sighting struct {
 	Erring        []uint64               `protobuf:"fixed64,6,rep,packed,name=erring,proto3" json:"erring,omitempty"` // sighting.HostID
 	Failing       []uint64               `protobuf:"fixed64,7,rep,packed,name=failing,proto3" json:"failing,omitempty"`
 	Partial       bool                   `protobuf:"varint,8,opt,name=partial,proto3" json:"partial,omitempty"`
+	InDoubt       bool                   `protobuf:"varint,9,opt,name=in_doubt,json=inDoubt,proto3" json:"in_doubt,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1257,6 +1258,13 @@ func (x *Sighting) GetFailing() []uint64 {
 func (x *Sighting) GetPartial() bool {
 	if x != nil {
 		return x.Partial
+	}
+	return false
+}
+
+func (x *Sighting) GetInDoubt() bool {
+	if x != nil {
+		return x.InDoubt
 	}
 	return false
 }
@@ -5027,7 +5035,7 @@ const file_wire_proto_rawDesc = "" +
 	"\bclusters\x18\x01 \x03(\v2!.isthmus.wire.v1.ClusterSightingsR\bclusters\"e\n" +
 	"\x10ClusterSightings\x12\x18\n" +
 	"\acluster\x18\x01 \x01(\tR\acluster\x127\n" +
-	"\tsightings\x18\x02 \x03(\v2\x19.isthmus.wire.v1.SightingR\tsightings\"\xcb\x01\n" +
+	"\tsightings\x18\x02 \x03(\v2\x19.isthmus.wire.v1.SightingR\tsightings\"\xe6\x01\n" +
 	"\bSighting\x12\x12\n" +
 	"\x04addr\x18\x01 \x01(\fR\x04addr\x12\x12\n" +
 	"\x04port\x18\x02 \x01(\rR\x04port\x12\x14\n" +
@@ -5037,7 +5045,8 @@ const file_wire_proto_rawDesc = "" +
 	"wasReached\x12\x16\n" +
 	"\x06erring\x18\x06 \x03(\x06R\x06erring\x12\x18\n" +
 	"\afailing\x18\a \x03(\x06R\afailing\x12\x18\n" +
-	"\apartial\x18\b \x01(\bR\apartial\"c\n" +
+	"\apartial\x18\b \x01(\bR\apartial\x12\x19\n" +
+	"\bin_doubt\x18\t \x01(\bR\ainDoubt\"c\n" +
 	"\vServerCheck\x12\x12\n" +
 	"\x04port\x18\x01 \x01(\rR\x04port\x12\x14\n" +
 	"\x05check\x18\x02 \x01(\rR\x05check\x12\x16\n" +

@@ -34,7 +34,9 @@ func newFreshReports(all sighting.Reports, observers []string, local string) *fr
 		for key, s := range all[observer] {
 			isAlive := key.Cluster == local || f.of[key.Cluster] != nil
 			if s.WasReached && key.Cluster != observer && isAlive {
-				reaches[key.Cluster] = reaches[key.Cluster] || s.Reach != sighting.Unreached
+				// An observer that loses its network finds its addresses down at different times, but has failed once at each by then.
+				accepts := s.Reach != sighting.Unreached && !s.IsInDoubt
+				reaches[key.Cluster] = reaches[key.Cluster] || accepts
 			}
 		}
 		f.reaches[observer] = reaches

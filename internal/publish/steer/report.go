@@ -21,7 +21,7 @@ type reporter struct {
 // tally sums up the checks of all hosts at one key.
 type tally struct {
 	isReached  bool
-	isAccepted bool // the connection of some check
+	isAccepted bool // the last connection of some check
 	isSilent   bool // a check is down without a response
 	isErring   bool
 	isPending  bool
@@ -57,7 +57,7 @@ func (r *reporter) add(export discovery.HostExport, all []sample) {
 		if export.FollowsRedirect && (s.Redirected || r.wasReached(s.secureKey())) {
 			secure := r.tallyOf(s.secureKey()) // also while port 80 is down, so that it is remembered
 			if s.Redirected {
-				first.isReached = true
+				first.isReached, first.isAccepted = true, true
 				last = secure
 			}
 		}
@@ -87,7 +87,7 @@ func (r *reporter) wasReached(key sighting.Key) bool {
 }
 
 func (t *tally) add(s *sample) {
-	t.isAccepted = t.isAccepted || s.Accepts
+	t.isAccepted = t.isAccepted || s.Accepts || s.isUp() && s.Error == ""
 
 	switch {
 	case s.isUp() || s.isRefused():
@@ -121,7 +121,8 @@ func (r *reporter) report() sighting.Report {
 	report := sighting.Report{}
 	for key, t := range r.tallies {
 		reach := t.reach()
-		report[key] = sighting.Sighting{Reach: reach, WasReached: reach == sighting.Reached || r.wasReached(key)}
+		isReached := reach == sighting.Reached
+		report[key] = sighting.Sighting{Reach: reach, IsInDoubt: isReached && !t.isAccepted, WasReached: isReached || r.wasReached(key)}
 	}
 
 	listed := 0
