@@ -171,6 +171,7 @@ func TestFlappingPrimary(t *testing.T) {
 			t.Parallel()
 			w := newWeb(t, redirecting)
 			w.start()
+			time.Sleep(w.cacheTime() + time.Second) // each visitor has begun by then, and has seen west
 
 			var recovered time.Time
 			for range 3 {
