@@ -24,6 +24,14 @@ const visitorsMoveWithin = (5 + 16) * time.Second
 // The rig's command drop would miss the visitors, whose packets the bridge does not forward, but sends itself.
 const blockOutside = `table inet check { chain prerouting { type filter hook prerouting priority -300; iifname "eth0" ip daddr %s drop; }; }`
 
+// westOnly gives east a name that can only lead through west's tunnel.
+const westOnly = `
+apiVersion: v1
+kind: Service
+metadata: {name: west-only, namespace: shop, annotations: {isthmus.dev/export: "true"}}
+spec: {selector: {app: orders}, ports: [{name: http, port: 80, targetPort: 8080}]}
+`
+
 // balancerOutage is the state of the row.
 type balancerOutage struct {
 	address string // of west's ingress
@@ -49,6 +57,7 @@ func balancerRow() gameDayRow {
 }
 
 func (o *balancerOutage) prepare(t *testing.T, s shop) {
+	s.west.apply(t, westOnly)
 	s.publishForVisitors(t)
 	for _, c := range s.clusters {
 		o.visitors[c.name] = s.startVisitor(t, fmt.Sprint("127.0.1.", c.number), c)
@@ -56,7 +65,7 @@ func (o *balancerOutage) prepare(t *testing.T, s shop) {
 
 	o.address = s.west.awaitBalancerAddress(t, "traefik", "traefik")
 	o.inWest = s.startLoadOn(t, s.west, clientNode, "clients", "http://"+o.address)
-	o.inEast = s.startLoad(t, s.east, "clients", "http://"+o.address, "http://west.plain.shop.global.")
+	o.inEast = s.startLoad(t, s.east, "clients", "http://"+o.address, "http://west-only.shop.global.")
 	for _, l := range []load{o.inWest, o.inEast} {
 		l.awaitWest(t)
 	}
