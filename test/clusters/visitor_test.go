@@ -99,7 +99,7 @@ func (s shop) loseCluster(t *testing.T) (lines []string) {
 		replies := stop()
 		got := measureErrors(replies, began, ended)
 		lines = append(lines, fmt.Sprintf("a visitor from outside: %s: %s", phase.name, got))
-		assert.True(t, phase.want.allows(got), "%s: want %s, got %s. %s", phase.name, phase.want, got, got.example)
+		assert.True(t, phase.want.allows(got), "%s: want %s, got %s. %s", phase.name, phase.want, got, timeline(replies, began))
 		assert.Positive(t, countReplies(replies)["east"], phase.name)
 		assert.NotContains(t, fmt.Sprint(countReplies(replies)), "NXDOMAIN", phase.name)
 		if phase.repair != nil {
