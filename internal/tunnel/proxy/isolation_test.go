@@ -73,6 +73,10 @@ func TestClientResetKeepsLinkAndCluster(t *testing.T) {
 
 // TestSilentServersBlockOnlyTheirService: a NetworkPolicy drops its packets, while its clients connect 100 times a second.
 func TestSilentServersBlockOnlyTheirService(t *testing.T) {
+	attempts := 2100
+	if testing.Short() {
+		attempts = 200
+	}
 	synctest.Test(t, func(t *testing.T) {
 		w, silent := newWorld(t, "west"), netip.MustParseAddrPort("10.0.0.2:80")
 		w.listen(silent.String())
@@ -87,7 +91,7 @@ func TestSilentServersBlockOnlyTheirService(t *testing.T) {
 		connect, broken := w.clients("west", "east"), newHost()
 		go w.clusters["west"].Forward(broken, secret)
 		t.Cleanup(broken.close)
-		for range 2100 {
+		for range attempts {
 			c, err := broken.dial(t.Context())
 			require.NoError(t, err)
 			t.Cleanup(func() { _ = c.Close() })

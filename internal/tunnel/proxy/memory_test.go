@@ -248,6 +248,10 @@ func TestClusterVanishes(t *testing.T) {
 // TestUpgrade: a process that has to end serves those who don't know it yet, lets open
 // calls end, and sends new ones elsewhere. No call fails.
 func TestUpgrade(t *testing.T) {
+	pause := 100 * time.Millisecond
+	if testing.Short() {
+		pause = time.Second
+	}
 	synctest.Test(t, func(t *testing.T) {
 		w := newWorld(t, "west", "east")
 		connect := w.clients("west", "east")
@@ -269,7 +273,7 @@ func TestUpgrade(t *testing.T) {
 		for time.Since(began) < handover+grace-time.Second {
 			require.Equal(t, "east ", hear(t, connect()))
 			talk(long)
-			time.Sleep(100 * time.Millisecond)
+			time.Sleep(pause)
 		}
 		require.NoError(t, short.Close())
 		_, err := long.Read(make([]byte, 1))

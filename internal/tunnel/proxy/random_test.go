@@ -87,6 +87,9 @@ func TestRandomEnds(t *testing.T) {
 	if isQuick(t) {
 		count = 1000
 	}
+	if isQuick(t) && testing.Short() {
+		count = 150
+	}
 	type outcome struct {
 		got []byte
 		err error

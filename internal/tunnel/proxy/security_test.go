@@ -92,6 +92,9 @@ func TestRequestIsNeverDeliveredTwice(t *testing.T) {
 
 // TestLinkEndsWithCertificate: an idle link takes no new connection after either certificate has expired. Open ones go on.
 func TestLinkEndsWithCertificate(t *testing.T) {
+	if testing.Short() && usesProtocol1(t) {
+		t.Skip("too slow for the race detector")
+	}
 	for _, expiring := range []string{"west", "east"} {
 		synctest.Test(t, func(t *testing.T) {
 			w := newWorld(t, "west", "east")
@@ -113,6 +116,9 @@ func TestLinkEndsWithCertificate(t *testing.T) {
 
 // TestRevocationEndsConnections: either end may learn of it first.
 func TestRevocationEndsConnections(t *testing.T) {
+	if testing.Short() && usesProtocol1(t) {
+		t.Skip("too slow for the race detector")
+	}
 	for informed, revoked := range map[string]string{"east": "west", "west": "east"} {
 		synctest.Test(t, func(t *testing.T) {
 			w := newWorld(t, "west", "east")

@@ -463,6 +463,10 @@ func counted(t *testing.T, r *prometheus.Registry, name, value string) (sum floa
 // TestLateReset: a server may end its direction, and reset the connection afterwards. The
 // client has ended its own one meanwhile and sees nothing, and nor must the next client.
 func TestLateReset(t *testing.T) {
+	rounds := 50
+	if testing.Short() {
+		rounds = 5
+	}
 	a := authority(t)
 	east := start(t, a, "east", server(t, func(c *net.TCPConn) {
 		b := make([]byte, 5)
@@ -480,7 +484,7 @@ func TestLateReset(t *testing.T) {
 	var clients errgroup.Group
 	for range 16 {
 		clients.Go(func() error {
-			for range 50 {
+			for range rounds {
 				if c, err := dial(t, addr); err == nil {
 					_, _ = c.Write([]byte("reset"))
 					_, _ = io.Copy(io.Discard, c)

@@ -14,13 +14,17 @@ import (
 
 // TestFlowClosesWhileItIsRead: whoever reads may take the last datagram that Close wants to drop.
 func TestFlowClosesWhileItIsRead(t *testing.T) {
+	rounds := 50_000
+	if testing.Short() {
+		rounds = 2000
+	}
 	var limits account.Config
 	limits.Limits[account.Datagrams].Total = 1 << 20
 	s, client := &udpSocket{account: account.New(limits), drop: func(string, int) {}, flows: map[netip.AddrPort]*flow{}}, net.UDPAddrFromAddrPort(netip.MustParseAddrPort("10.0.0.1:1000"))
 	done := make(chan struct{})
 	go func() {
 		defer close(done)
-		for i := range 50_000 {
+		for i := range rounds {
 			f := s.enqueue([]byte("hello"), client)
 			for range i % 16 {
 				s.enqueue([]byte("hello"), client)

@@ -22,6 +22,9 @@ func TestRollingUpdate(t *testing.T) {
 	if isQuick(t) {
 		updates = 2
 	}
+	if isQuick(t) && testing.Short() {
+		updates = 1
+	}
 	a, serve := authority(t), server(t, says("east"))
 	var east, west atomic.Pointer[string] // addresses
 	var all []*cluster
