@@ -184,6 +184,9 @@ func TestOnePodIsEjected(t *testing.T) {
 		"dropped": func(p *simshop.Pod) { p.Kill(); p.DropConnections() },
 	} {
 		t.Run(name, func(t *testing.T) {
+			if testing.Short() && name == "dropped" {
+				t.Skip("too slow for the race detector")
+			}
 			forProtocols(t, func(t *testing.T, protocol simshop.Protocol) {
 				s, pods := simulate(t, simshop.Config{Ejection: time.Minute}, 3, simshop.Server{})
 				c, request := s.NewClient(protocol), simshop.Request{Timeout: 2 * time.Second}

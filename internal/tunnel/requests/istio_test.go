@@ -208,7 +208,7 @@ func TestErrorsDoNotReleaseSubsetOfWeightZero(t *testing.T) {
 }
 
 func TestSubsetFollowsLabels(t *testing.T) {
-	m := newMesh(t)
+	m := newExampleMesh(t)
 	m.applyExample("Route by version", "west", "north")
 	m.awaitReplies(tester, "west/v2")
 	m.label("west", "v2", "v1")
@@ -239,7 +239,7 @@ func TestFailoverCheckConnectsToTheSubset(t *testing.T) {
 }
 
 func TestOrdinaryDestinationFallsBack(t *testing.T) {
-	m := newMesh(t)
+	m := newExampleMesh(t)
 	m.apply(`{apiVersion: networking.istio.io/v1, kind: VirtualService, metadata: {namespace: shop, name: web},
   spec: {hosts: [web.shop.global], http: [{route: [{destination: {host: web}}]}]}}
 ---
@@ -254,7 +254,7 @@ func TestOrdinaryDestinationFallsBack(t *testing.T) {
 }
 
 func TestOnlyGatewayErrorsEject(t *testing.T) {
-	m := newMesh(t)
+	m := newExampleMesh(t)
 	m.apply(`{apiVersion: networking.istio.io/v1, kind: DestinationRule, metadata: {namespace: shop, name: web},
   spec: {host: web, trafficPolicy: {outlierDetection: {consecutive5xxErrors: 0, consecutiveGatewayErrors: 5}}}}`, "west")
 	m.run("west", "v1")
@@ -266,7 +266,7 @@ func TestOnlyGatewayErrorsEject(t *testing.T) {
 	require.Equal(t, 5, m.replies(30)["503"])
 }
 
-// newExampleMesh is for examples that differ from the other tests only in their rules, and so add nothing for the race detector.
+// newExampleMesh is for tests that differ from the others only in their manifests, and so add nothing for the race detector.
 func newExampleMesh(t *testing.T) *mesh {
 	if testing.Short() {
 		t.Skip("too slow for the race detector")
@@ -325,7 +325,7 @@ func TestExampleDistribute(t *testing.T) {
 }
 
 func TestExampleMachine(t *testing.T) {
-	m := newMesh(t)
+	m := newExampleMesh(t)
 	m.applyExample("A virtual machine", "east")
 	wait.For(t, func(try wait.Try) {
 		e, err := m.api.Explain(t.Context(), answer.Question{Name: "billing.shop.global"})

@@ -33,6 +33,9 @@ func forProtocols(t *testing.T, test func(*testing.T, simshop.Protocol), protoco
 	t.Parallel()
 	if len(protocols) == 0 {
 		protocols = simshop.Protocols
+		if testing.Short() { // one for each version of HTTP
+			protocols = []simshop.Protocol{simshop.HTTP1, simshop.GRPC}
+		}
 	}
 	for _, protocol := range protocols {
 		t.Run(string(protocol), func(t *testing.T) {
@@ -129,7 +132,11 @@ func TestHTTP2SpreadsOverServers(t *testing.T) {
 
 func TestBurstBeyondStreamLimit(t *testing.T) {
 	t.Parallel()
-	for _, limit := range []int{1, 10, 32} {
+	limits := []int{1, 10, 32}
+	if testing.Short() {
+		limits = []int{10}
+	}
+	for _, limit := range limits {
 		synctest.Test(t, func(t *testing.T) {
 			s, _ := simulate(t, simshop.Config{}, 1, simshop.Server{MaxStreams: limit})
 			got := atOnce(s.NewClient(simshop.GRPC), 300, simshop.Request{Wait: 50 * time.Millisecond})
@@ -156,6 +163,9 @@ func TestServerDrainsBesideLongStream(t *testing.T) {
 // TestRenewalAddsNoLatency: a connection serves until its successor is open, so deadlines of one round trip hold.
 func TestRenewalAddsNoLatency(t *testing.T) {
 	forProtocols(t, func(t *testing.T, protocol simshop.Protocol) {
+		if testing.Short() && protocol != simshop.GRPC {
+			t.Skip("too slow for the race detector")
+		}
 		s, _ := simulate(t, simshop.Config{}, 3, simshop.Server{})
 		c := s.NewClient(protocol)
 		require.NoError(t, c.Do(simshop.Request{}).Err)
@@ -241,10 +251,14 @@ func TestAffinitySurvivesBrokenURL(t *testing.T) {
 
 // TestLongStreamsDoNotPileUpConnections: each error replaces a connection, which a long stream then keeps open.
 func TestLongStreamsDoNotPileUpConnections(t *testing.T) {
+	streams := 200
+	if testing.Short() {
+		streams = 40
+	}
 	forProtocols(t, func(t *testing.T, protocol simshop.Protocol) {
 		s, _ := simulate(t, simshop.Config{}, 3, simshop.Server{})
 		c := s.NewClient(protocol)
-		for range 200 {
+		for range streams {
 			go c.Do(simshop.Request{Wait: time.Hour, Timeout: time.Hour})
 			c.Do(simshop.Request{Status: 500})
 			c.Count(3, simshop.Request{})

@@ -62,15 +62,24 @@ func TestKeepalive(t *testing.T) {
 			require.NoError(t, c.Do(simshop.Request{Wait: 11 * time.Minute, Timeout: time.Hour}).Err)
 		},
 		"no more pings than the client sends": func(t *testing.T) {
+			if testing.Short() {
+				t.Skip("too slow for the race detector")
+			}
 			s, _ := simulate(t, simshop.Config{}, 1, permitsPings)
 			require.NoError(t, s.NewClient(simshop.GRPC, pingEvery10s).Do(simshop.Request{Wait: 10 * time.Minute, Timeout: time.Hour}).Err)
 		},
 		"rare pings of the client do not follow the tunnel's": func(t *testing.T) {
+			if testing.Short() {
+				t.Skip("too slow for the race detector")
+			}
 			s, _ := simulate(t, simshop.Config{}, 1, simshop.Server{})
 			c := s.NewClient(simshop.GRPC, grpc.WithKeepaliveParams(keepalive.ClientParameters{Time: 6 * time.Minute}))
 			require.NoError(t, c.Do(simshop.Request{Wait: 40 * time.Minute, Timeout: time.Hour}).Err)
 		},
 		"no pings for those that measure bandwidth": func(t *testing.T) {
+			if testing.Short() {
+				t.Skip("too slow for the race detector")
+			}
 			s, _ := simulate(t, simshop.Config{}, 2, simshop.Server{})
 			c, result := s.NewClient(simshop.GRPC), make(chan simshop.Result, 1)
 			go func() { result <- c.Do(simshop.Request{Wait: 20 * time.Minute, Timeout: time.Hour}) }()

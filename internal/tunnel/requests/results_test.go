@@ -67,6 +67,9 @@ func TestPartialFailureShifts(t *testing.T) {
 		"no outliers":                         {simshop.Config{NoOutliers: true}, 0, 0},
 	} {
 		t.Run(name, func(t *testing.T) {
+			if testing.Short() && c.most == 0 {
+				t.Skip("too slow for the race detector")
+			}
 			forProtocols(t, func(t *testing.T, protocol simshop.Protocol) {
 				s, pods := simulate(t, c.config, 1, simshop.Server{})
 				client := s.NewClient(protocol)
@@ -168,6 +171,9 @@ func TestRequestsBeyondTheLimit(t *testing.T) {
 }
 
 func TestClientsShareMaxRequests(t *testing.T) {
+	if testing.Short() {
+		t.Skip("too slow for the race detector")
+	}
 	forProtocols(t, func(t *testing.T, protocol simshop.Protocol) {
 		s, pods := simulate(t, simshop.Config{MaxRequests: map[string]int{simshop.East: 8}, HasOneWriter: true}, 1, simshop.Server{})
 		pods[0].SetCondition(simshop.Condition{Takes: 200 * time.Millisecond})

@@ -109,6 +109,9 @@ func TestUnknownDestination(t *testing.T) {
 
 func TestRules(t *testing.T) {
 	inBothVersions(t, func(t *testing.T, http2 bool) {
+		if testing.Short() && !http2 {
+			t.Skip("too slow for the race detector")
+		}
 		var attempts atomic.Int32
 		s := newWebShop(t, func(cluster string, w http.ResponseWriter, r *http.Request) {
 			attempts.Add(1)
@@ -232,6 +235,9 @@ func TestRetryAvoidsWhatIsSwitchedOff(t *testing.T) {
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
+			if testing.Short() && name != "drained" {
+				t.Skip("too slow for the race detector")
+			}
 			t.Parallel()
 			var attempts atomic.Int32
 			s := newWebShop(t, func(cluster string, w http.ResponseWriter, _ *http.Request) {
