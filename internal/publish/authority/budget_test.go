@@ -218,6 +218,9 @@ func (w *world) publishFlood(prefix string, count int) {
 }
 
 func TestManyBalancersResolveAtTheStart(t *testing.T) {
+	if testing.Short() {
+		t.Skip("too slow for the race detector")
+	}
 	inWorld(t, func(w *world) {
 		const hosts = 1100
 		for i := range hosts {

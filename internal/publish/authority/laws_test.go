@@ -21,7 +21,7 @@ func TestLawsOfFailover(t *testing.T) {
 	seeds := uint64(usualSeeds)
 	switch {
 	case testing.Short():
-		seeds = 4
+		seeds = 2
 	case os.Getenv("ISTHMUS_SOAK") != "":
 		seeds = 600
 	}

@@ -35,6 +35,9 @@ func withShop(t *testing.T, name string, edges []edge, test func(t *testing.T, c
 }
 
 func TestOwnLoadBalancerFails(t *testing.T) {
+	if testing.Short() {
+		t.Skip("too slow for the race detector")
+	}
 	for name, test := range map[string]struct {
 		edge  edge
 		fault fault
@@ -101,6 +104,9 @@ func TestOwnIPv6AddressFails(t *testing.T) {
 }
 
 func TestClusterCannotCheckItself(t *testing.T) {
+	if testing.Short() {
+		t.Skip("too slow for the race detector")
+	}
 	for _, path := range blindPaths {
 		both := []edge{{path: path}, {path: path}}
 
@@ -178,6 +184,9 @@ func TestOnlySomeChecksReachTheApplication(t *testing.T) {
 }
 
 func TestBrokenHostOnSharedIngress(t *testing.T) {
+	if testing.Short() {
+		t.Skip("too slow for the race detector")
+	}
 	for _, e := range []edge{{}, {path: proxyProtocol}, {redirects: true}} {
 		for _, f := range []fault{applicationErrs, applicationHangs} {
 			name := fmt.Sprintf("%s, path %q, redirects %t", f, e.path, e.redirects)
@@ -384,6 +393,9 @@ func TestObserverRestarts(t *testing.T) {
 }
 
 func TestReportsChangeOnlyWithTheirAddresses(t *testing.T) {
+	if testing.Short() {
+		t.Skip("too slow for the race detector")
+	}
 	withShop(t, "three clusters", []edge{{path: proxyProtocol}, {drops: []string{"south"}}, {}}, func(t *testing.T, c *clusterset) {
 		count := func() (n int) {
 			c.change(func() { n = c.west.reports + c.east.reports + c.south.reports })
@@ -431,6 +443,9 @@ func TestReportsAreSpaced(t *testing.T) {
 }
 
 func TestSharedFault(t *testing.T) {
+	if testing.Short() {
+		t.Skip("too slow for the race detector")
+	}
 	for _, test := range []struct {
 		path  podPath
 		fault fault

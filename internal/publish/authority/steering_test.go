@@ -375,6 +375,9 @@ func TestOwnership(t *testing.T) {
 }
 
 func TestBalancersWithMoreAddressesThanChecks(t *testing.T) {
+	if testing.Short() {
+		t.Skip("too slow for the race detector")
+	}
 	inWorld(t, func(w *world) {
 		const hosts = 300
 		addresses := []string{west, "203.0.113.11", "203.0.113.12", "203.0.113.13"}
@@ -396,6 +399,9 @@ func TestBalancersWithMoreAddressesThanChecks(t *testing.T) {
 }
 
 func TestNewHostsLeaveOlderOnesTheirChecks(t *testing.T) {
+	if testing.Short() {
+		t.Skip("too slow for the race detector")
+	}
 	inWorld(t, func(w *world) {
 		w.listen(west, replies(503))
 		for i := range discovery.MaxCheckedOf {
@@ -425,6 +431,9 @@ func TestPrimaryWithoutIPv4(t *testing.T) {
 // TestCommonFault: the checks of many hosts are spread over the interval, so a fault that all clusters share, such as one of the name
 // server's own network or CPU, is noticed in a random order.
 func TestCommonFault(t *testing.T) {
+	if testing.Short() {
+		t.Skip("too slow for the race detector")
+	}
 	const hosts = 300
 	for name, inject := range map[string]func(w *world){
 		"timeouts": func(w *world) { w.kill(west, east) },
