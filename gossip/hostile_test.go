@@ -63,6 +63,9 @@ func TestRateLimitPerCluster(t *testing.T) {
 func TestHostileClusterCannotPartitionPool(t *testing.T) {
 	for _, incarnation := range []uint32{1 << 20, math.MaxUint32} {
 		t.Run(fmt.Sprint(incarnation), func(t *testing.T) {
+			if testing.Short() && incarnation != math.MaxUint32 {
+				t.Skip("too slow for the race detector")
+			}
 			bubble(t, func(t *testing.T, net *network) {
 				nodes := clusters(t, net, 4)
 				defer func() { stopAll(nodes) }()

@@ -27,6 +27,9 @@ var quiet = slog.New(slog.DiscardHandler)
 func TestMemoryRejoinsAfterRestart(t *testing.T) {
 	for name, kill := range map[string]bool{"after a farewell": false, "after a crash": true} {
 		t.Run(name, func(t *testing.T) {
+			if testing.Short() && kill {
+				t.Skip("too slow for the race detector")
+			}
 			bubble(t, func(t *testing.T, net *network) {
 				dir := t.TempDir()
 				dead := Resolver(resolverFunc(func(string) ([]netip.Addr, error) { return nil, errors.New("no such host") }))

@@ -13,6 +13,9 @@ import (
 var someAddr = netip.MustParseAddrPort("10.0.0.1:1")
 
 func TestRosterIsBounded(t *testing.T) {
+	if testing.Short() {
+		t.Skip("too slow for the race detector")
+	}
 	synctest.Test(t, func(t *testing.T) {
 		r := newRoster("w0.self")
 		for i := range MaxMembers {

@@ -146,6 +146,9 @@ func TestArchiveIsNotRestored(t *testing.T) {
 }
 
 func TestArchiveExpires(t *testing.T) {
+	if testing.Short() {
+		t.Skip("too slow for the race detector")
+	}
 	synctest.Test(t, func(t *testing.T) {
 		s, stored := newClusterset(t), &storage{}
 		east, west := s.startLeader("w0.east", &storage{}, exported("orders", 1)), s.startLeader("w0.west", stored)

@@ -127,6 +127,9 @@ func TestFloodByPull(t *testing.T) {
 // TestFloodByAnnouncements: a cluster that adds services message by message
 // gets as far as the limits, and no further.
 func TestFloodByAnnouncements(t *testing.T) {
+	if testing.Short() {
+		t.Skip("too slow for the race detector")
+	}
 	const most, step = 5000, 50 // items; a message of 50 is about what fits a packet
 	r := newOffline(t, "west")
 	r.store.Limits.Items = most

@@ -123,6 +123,9 @@ func TestNewWatcherWithoutDNS(t *testing.T) {
 
 // TestManyHostNames: clusters with as many host names as package probe resolves don't take the gateways of others away.
 func TestManyHostNames(t *testing.T) {
+	if testing.Short() {
+		t.Skip("too slow for the race detector")
+	}
 	p, n := newPKI(t), &network{}
 	west := n.start(t, p, "w0.west", "west")
 	west.publisher.Update(whole("west", service("orders", 1)))

@@ -30,7 +30,7 @@ const (
 	schedulesVar     = "ISTHMUS_SCHEDULES"
 	seedVar          = "ISTHMUS_SEED"
 	defaultSchedules = 20
-	shortSchedules   = 4 // with -short, as under the race detector
+	shortSchedules   = 2 // with -short, as under the race detector
 )
 
 // TestLaws runs random schedules of three clusters with two watchers each, and of two

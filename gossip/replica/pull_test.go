@@ -117,6 +117,9 @@ func TestInterruptedPullResumes(t *testing.T) {
 // TestUnresponsivePeerDoesNotBlockPulls: a member that answers no pull must not keep us from what
 // others have.
 func TestUnresponsivePeerDoesNotBlockPulls(t *testing.T) {
+	if testing.Short() {
+		t.Skip("too slow for the race detector")
+	}
 	synctest.Test(t, func(t *testing.T) {
 		s := newClusterset(t)
 		west := s.start("w0.west")
@@ -141,6 +144,9 @@ func TestUnresponsivePeerDoesNotBlockPulls(t *testing.T) {
 // TestCopyFromSibling: while no other cluster answers, a new watcher gets the table from its
 // sibling. One pull at a time goes to others.
 func TestCopyFromSibling(t *testing.T) {
+	if testing.Short() {
+		t.Skip("too slow for the race detector")
+	}
 	synctest.Test(t, func(t *testing.T) {
 		const others = 30
 		s := newClusterset(t)

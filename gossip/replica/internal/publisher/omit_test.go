@@ -92,6 +92,9 @@ func TestOneNamespaceCannotOutgrowThePart(t *testing.T) {
 		"many services":  {littleMemory, discovery.Update{Services: servicesIn("flood", 600, 0)}},
 	} {
 		t.Run(name, func(t *testing.T) {
+			if testing.Short() && len(tt.flood.Hosts) > 0 {
+				t.Skip("too slow for the race detector")
+			}
 			synctest.Test(t, func(t *testing.T) {
 				l := newLeaderWith(t, tt.memory, numbered(0, 3)...)
 				l.leadWith(&counter{})
@@ -115,6 +118,9 @@ func TestOneNamespaceCannotOutgrowThePart(t *testing.T) {
 
 // TestLargeInstallationsFit has the sizes of docs/performance.md, and the limits and memory settings of docs/operation.md.
 func TestLargeInstallationsFit(t *testing.T) {
+	if testing.Short() {
+		t.Skip("too slow for the race detector")
+	}
 	for name, tt := range map[string]struct{ memory, services, endpoints, hosts int }{
 		"2,000 services of 1 KB and 10,000 hosts":     {chartMemory, 2000, 100, 10_000},
 		"the default quotas":                          {chartMemory, part.DefaultServices, 0, discovery.MaxHosts},
@@ -186,6 +192,9 @@ func TestOrderOfOmission(t *testing.T) {
 func TestOmissionsAreStable(t *testing.T) {
 	for name, endpoints := range map[string]int{"by bytes": 100, "by number": 0} {
 		t.Run(name, func(t *testing.T) {
+			if testing.Short() && endpoints > 0 {
+				t.Skip("too slow for the race detector")
+			}
 			synctest.Test(t, func(t *testing.T) {
 				wanted := func(moreInA, moreInB int) []*discovery.Service {
 					return slices.Concat(servicesIn("a", 300, endpoints+moreInA), servicesIn("b", 300, endpoints+moreInB))

@@ -237,6 +237,9 @@ func TestPublishOnAnotherPartIsRefused(t *testing.T) {
 
 // TestClusterThatExportsMoreThanOthersAccept learns it from its own log, once.
 func TestClusterThatExportsMoreThanOthersAccept(t *testing.T) {
+	if testing.Short() {
+		t.Skip("too slow for the race detector")
+	}
 	synctest.Test(t, func(t *testing.T) {
 		var services []*discovery.Service
 		for i := range part.DefaultServices {

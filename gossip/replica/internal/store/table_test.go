@@ -33,6 +33,10 @@ const applyBatchSize = 1000
 // TestLargePartConcurrentWithOthers: a large part comes into the table in steps. Whatever
 // happens between two of them, the table shows what is held in the end.
 func TestLargePartConcurrentWithOthers(t *testing.T) {
+	rounds := 2
+	if testing.Short() {
+		rounds = 1
+	}
 	const services = 4*applyBatchSize + 7
 	many := func(ready uint32, n int) (list []*discovery.Service) {
 		for i := range n {
@@ -57,7 +61,10 @@ func TestLargePartConcurrentWithOthers(t *testing.T) {
 	for what, event := range events {
 		for _, known := range []bool{false, true} {
 			t.Run(fmt.Sprint(what, ", known before: ", known), func(t *testing.T) {
-				for range 2 {
+				if testing.Short() && what == "nothing" {
+					t.Skip("too slow for the race detector")
+				}
+				for range rounds {
 					r := storetest.New(t, "west", nil)
 					if known {
 						adoptPart(t, r, first.Head, first.Content)
@@ -293,6 +300,10 @@ func TestServicesThatAreAlike(t *testing.T) {
 // TestPartsThatComeTogether: they take no more memory than those that come one by one. What a part saves is known only
 // when the table has it, so they may take a little less.
 func TestPartsThatComeTogether(t *testing.T) {
+	rounds := 3
+	if testing.Short() {
+		rounds = 1
+	}
 	const clusters = 16
 	var services []*discovery.Service
 	for i := range 2 * applyBatchSize {
@@ -318,7 +329,7 @@ func TestPartsThatComeTogether(t *testing.T) {
 	var one sync.Mutex
 	want := shown(func(do func()) { one.Lock(); defer one.Unlock(); do() })
 	require.Less(t, want, clusters*len(services)/2)
-	for range 3 {
+	for range rounds {
 		got := shown(func(do func()) { do() })
 		require.LessOrEqual(t, got, want+clusters*len(services)/32, "each has its smallest share")
 		require.Greater(t, got, want*2/3)
