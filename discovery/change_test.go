@@ -149,6 +149,10 @@ func TestApplyReturnsJoinedNames(t *testing.T) {
 // TestAliasResolvesDuringMove: a reader finds a service behind an alias at any
 // moment while the alias moves to a new service and the old one goes.
 func TestAliasResolvesDuringMove(t *testing.T) {
+	lookups := 10_000_000
+	if testing.Short() {
+		lookups = 200_000
+	}
 	table := discovery.NewTable()
 	names := []string{"one", "two"}
 	put(table, "east", service("shop", names[0], 1, "shop.global"))
@@ -163,7 +167,7 @@ func TestAliasResolvesDuringMove(t *testing.T) {
 		}
 	})
 	lost := 0
-	for range 10_000_000 {
+	for range lookups {
 		if table.Alias("shop.global") == nil {
 			lost++
 		}

@@ -196,6 +196,9 @@ func TestWriteBackoff(t *testing.T) {
 func TestRevertedObject(t *testing.T) {
 	for _, after := range []time.Duration{0, time.Second, 3 * time.Minute} {
 		t.Run(after.String(), func(t *testing.T) {
+			if testing.Short() && after != time.Second {
+				t.Skip("too slow for the race detector")
+			}
 			synctest.Test(t, func(t *testing.T) {
 				c := createObject(t, 1, nil)
 				pass(time.Second)

@@ -221,6 +221,9 @@ func TestForbiddenWritesAreNotRepeated(t *testing.T) {
 
 // TestRefusedWriteDoesNotBlockOthers: a refused write is not retried until it changes, nor is one that another controller owns.
 func TestRefusedWriteDoesNotBlockOthers(t *testing.T) {
+	if testing.Short() {
+		t.Skip("too slow for the race detector")
+	}
 	for _, reason := range []metav1.StatusReason{metav1.StatusReasonInvalid, metav1.StatusReasonConflict} {
 		t.Run(string(reason), func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {

@@ -120,9 +120,13 @@ func servicesIn(namespace string, n int) (all []discovery.Key) {
 // TestWriterConverges changes the wanted state at random for a minute, beside another writer. The seed decides the changes and
 // the faults, but not the order of goroutines.
 func TestWriterConverges(t *testing.T) {
+	seeds := *writerSeeds
+	if testing.Short() {
+		seeds = min(seeds, 3)
+	}
 	// A write without a response ends after 30 s at most. The rest is for a lagging cache, and a few writes of 3 s.
 	const bound = 50 * time.Second
-	for seed := range uint64(*writerSeeds) {
+	for seed := range uint64(seeds) {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				random := rand.New(rand.NewPCG(seed, 2))
@@ -227,6 +231,9 @@ func TestWriterOutlastsHangingNamespace(t *testing.T) {
 
 // TestWriterForgetsOldFailures: 1,000 namespaces whose writes failed long ago do not slow down a retry.
 func TestWriterForgetsOldFailures(t *testing.T) {
+	if testing.Short() {
+		t.Skip("too slow for the race detector")
+	}
 	synctest.Test(t, func(t *testing.T) {
 		w := startWriter(t, 0, apiFaults{isDown: true})
 		var gone []discovery.Key

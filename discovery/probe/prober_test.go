@@ -107,6 +107,9 @@ func TestLostProbe(t *testing.T) {
 // the start, also while everything fails, and no target waits longer than the
 // interval.
 func TestSpread(t *testing.T) {
+	if testing.Short() {
+		t.Skip("too slow for the race detector")
+	}
 	bubble(t, func(t *testing.T) {
 		n := newNetwork()
 		p := start(t, n, probe.Config{})
@@ -185,6 +188,9 @@ func TestFirstChecks(t *testing.T) {
 
 // Nothing is published while nothing changes, and noise is nothing.
 func TestQuiet(t *testing.T) {
+	if testing.Short() {
+		t.Skip("too slow for the race detector")
+	}
 	bubble(t, func(t *testing.T) {
 		n := newNetwork()
 		random := seeded(7)
@@ -303,6 +309,9 @@ func TestSetHealth(t *testing.T) {
 // A cluster that names half the Internet, or always something else, gets its
 // limit and keeps no other cluster from being checked in time.
 func TestHostileCluster(t *testing.T) {
+	if testing.Short() {
+		t.Skip("too slow for the race detector")
+	}
 	bubble(t, func(t *testing.T) {
 		n := newNetwork()
 		honest := crowd(20, 2)
@@ -327,6 +336,9 @@ func TestHostileCluster(t *testing.T) {
 
 // Beyond the total, every cluster gets an equal part.
 func TestTotalLimit(t *testing.T) {
+	if testing.Short() {
+		t.Skip("too slow for the race detector")
+	}
 	bubble(t, func(t *testing.T) {
 		n := newNetwork()
 		p := start(t, n, probe.Config{})

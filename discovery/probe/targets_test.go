@@ -113,6 +113,9 @@ func TestOf(t *testing.T) {
 // However many a cluster names: the same ones first each time, every address before a
 // second port of any, and few ports of one address.
 func TestOfBounds(t *testing.T) {
+	if testing.Short() {
+		t.Skip("too slow for the race detector")
+	}
 	const size = 10_000
 	var services []*discovery.Service
 	for i := range size {
