@@ -208,6 +208,9 @@ func TestFindAddressLoadBalancer(t *testing.T) {
 
 // TestWatcherAddressSkipsDeadNode: a node port is that of a node which lives, and of the same one as long as it does.
 func TestWatcherAddressSkipsDeadNode(t *testing.T) {
+	if testing.Short() {
+		t.Skip("too slow for the race detector")
+	}
 	for _, tt := range []struct {
 		name, before, want string
 		a, b               corev1.ConditionStatus

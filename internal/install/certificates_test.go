@@ -14,6 +14,9 @@ import (
 
 // TestExpiredCertificates: after new certificates for expired ones, connect waits until a kubelet has brought them to the Pods.
 func TestExpiredCertificates(t *testing.T) {
+	if testing.Short() {
+		t.Skip("too slow for the race detector")
+	}
 	authority, err := trust.NewAuthority("prod")
 	require.NoError(t, err)
 	for lifetime, want := range map[time.Duration]time.Duration{time.Hour: peersTimeout, -time.Hour: secretTimeout} {

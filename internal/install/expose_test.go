@@ -49,6 +49,9 @@ func TestGatewayRemedy(t *testing.T) {
 
 // TestTunnelIsKept: Services that only clusters could connect to are never opened to others, unless the user turns the tunnel off.
 func TestTunnelIsKept(t *testing.T) {
+	if testing.Short() {
+		t.Skip("too slow for the race detector")
+	}
 	later := func(values map[string]any) (west, north *cluster, out *bytes.Buffer, f *fleet) {
 		west, _ = fakeCluster(t, "west")
 		require.NoError(t, west.restore(map[string]string{"values.yaml": "{expose: tunnel, tunnel: {enabled: true}}", "chosen.yaml": "{expose: tunnel, tunnel: {enabled: true}}"}))

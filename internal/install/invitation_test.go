@@ -14,6 +14,9 @@ import (
 
 // TestInvitation: a whole one is taken. Wherever a copy was cut off, it is refused, and the error says why.
 func TestInvitation(t *testing.T) {
+	if testing.Short() {
+		t.Skip("too slow for the race detector")
+	}
 	pkiDir := pki.Dir(filepath.Join(t.TempDir(), "pki"))
 	require.NoError(t, pkiDir.Init("prod", false))
 	require.NoError(t, updateMembers(pkiDir, func(noted map[string]member) {

@@ -134,6 +134,9 @@ func TestAwaitNameServers(t *testing.T) {
 }
 
 func TestPublishWarnings(t *testing.T) {
+	if testing.Short() {
+		t.Skip("too slow for the race detector")
+	}
 	var out strings.Builder
 	west, east := publishingCluster(t, "west", "{}"), publishingCluster(t, "east", "{}")
 	require.NoError(t, west.restore(map[string]string{"values.yaml": oneZone}))

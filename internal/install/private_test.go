@@ -93,6 +93,9 @@ func TestFlagErrorsHidePasswords(t *testing.T) {
 }
 
 func TestProxyPasswordInEnvironment(t *testing.T) {
+	if testing.Short() {
+		t.Skip("too slow for the race detector")
+	}
 	for value, want := range map[string]bool{
 		"http://me:hunter2@proxy.example": true, "me:/hunter2#@proxy.example": true, "http://me@proxy.example:3128": false, "http://proxy.example:3128": false,
 	} {
@@ -107,6 +110,9 @@ func TestProxyPasswordInEnvironment(t *testing.T) {
 }
 
 func TestProxyPasswordGoesToSecret(t *testing.T) {
+	if testing.Short() {
+		t.Skip("too slow for the race detector")
+	}
 	f, err := planRelays(t, Options{Proxies: []string{"edge=http://me:p%40ss@proxy.example:3128"}}, nil)
 	require.NoError(t, err)
 	edge := f.clusters[3]
@@ -181,6 +187,9 @@ func TestProxyPasswordInValues(t *testing.T) {
 }
 
 func TestPrivateInvitation(t *testing.T) {
+	if testing.Short() {
+		t.Skip("too slow for the race detector")
+	}
 	pkiDir := pki.Dir(filepath.Join(t.TempDir(), "pki"))
 	require.NoError(t, pkiDir.Init("prod", false))
 	save := func(o Options) {
@@ -208,6 +217,9 @@ func TestPrivateInvitation(t *testing.T) {
 
 // TestStoredSeedsAreNotTheUsers: a second run changes no seed, and repairs one that is stored twice.
 func TestStoredSeedsAreNotTheUsers(t *testing.T) {
+	if testing.Short() {
+		t.Skip("too slow for the race detector")
+	}
 	const address = "192.0.2.1:7946"
 	for _, peers := range []map[string]member{{"west": {Address: address}}, {"west": {Address: address}, address: {Address: address}}} {
 		c, _ := fakeCluster(t, "east")

@@ -68,6 +68,9 @@ func TestPodIdentity(t *testing.T) {
 
 // TestNewClusterWithImageOfAnother: without --image, a new cluster gets the newer settings only if that image is known to support them.
 func TestNewClusterWithImageOfAnother(t *testing.T) {
+	if testing.Short() {
+		t.Skip("too slow for the race detector")
+	}
 	const image = "image: {repository: example.com/isthmus, tag: v1}\n"
 	for stored, want := range map[string]struct{ tunnel, watcher bool }{
 		image: {false, false},

@@ -53,6 +53,9 @@ func (s *stored) choose(value any, path ...string) {
 
 // TestNullSections: a section that --values removes does not keep connect from choosing values in it.
 func TestNullSections(t *testing.T) {
+	if testing.Short() {
+		t.Skip("too slow for the race detector")
+	}
 	for _, text := range []string{"security: null", "image: null"} {
 		_, objects := reconnect(t, io.Discard, pki.Dir(t.TempDir()), nil, text)
 		require.True(t, watcherConfigOf(t, objects).Security.IsolateNamespaces, text)

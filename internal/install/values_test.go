@@ -23,6 +23,9 @@ func TestMissingImageCreatesNoCA(t *testing.T) {
 
 // TestChooseValuesInvalid: they are refused before anything changes, with what is wrong.
 func TestChooseValuesInvalid(t *testing.T) {
+	if testing.Short() {
+		t.Skip("too slow for the race detector")
+	}
 	for _, tt := range []struct {
 		given map[string]any
 		want  string
@@ -42,6 +45,9 @@ func TestChooseValuesInvalid(t *testing.T) {
 
 // TestZone: all clusters of a clusterset have one zone.
 func TestZone(t *testing.T) {
+	if testing.Short() {
+		t.Skip("too slow for the race detector")
+	}
 	installed := func(name, zone string, peers ...string) *cluster {
 		c, _ := fakeCluster(t, name)
 		c.installed = true

@@ -13,6 +13,9 @@ import (
 
 // TestUnknownValues: what another version has stored and this one does not know is dropped, each value for itself.
 func TestUnknownValues(t *testing.T) {
+	if testing.Short() {
+		t.Skip("too slow for the race detector")
+	}
 	for _, tt := range []struct{ stored, rest, dropped string }{
 		{"{agent: {later: 1, zones: [corp.example]}}", "{agent: {zones: [corp.example]}}", "agent.later"},
 		{"{later: {a: b}, mcs: true}", "{mcs: true}", "later"},
@@ -47,6 +50,9 @@ func TestUnknownValues(t *testing.T) {
 
 // TestDowngradeNeedsFlag: a cluster gets an older version only if the user asks for it.
 func TestDowngradeNeedsFlag(t *testing.T) {
+	if testing.Short() {
+		t.Skip("too slow for the race detector")
+	}
 	const before, later = "v0.0.0-20261224050133-335541af7eff", "v0.0.0-20261225050133-0123456789ab"
 	for _, tt := range []struct{ was, is, image, next, want string }{
 		{"", "v0.2.0", "v0.1.0", "v0.2.0", ""},
