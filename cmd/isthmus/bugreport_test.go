@@ -343,6 +343,9 @@ func TestBugReport(t *testing.T) {
 	})
 
 	t.Run("long log", func(t *testing.T) {
+		if testing.Short() {
+			t.Skip("too slow for the race detector")
+		}
 		line := strings.Repeat("x", 999) + "\n"
 		verbose := &apiServer{objects: s.objects, log: strings.Repeat(line, 5000)}
 		verbose.refuses = func(p string) bool { return strings.Contains(p, "/pods/") && !strings.Contains(p, "tunnel-0/log") }

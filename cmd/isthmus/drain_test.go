@@ -10,6 +10,9 @@ import (
 
 // TestDrain: the command says what it does, warns of services that stay, and can be repeated. Each tool shows the state.
 func TestDrain(t *testing.T) {
+	if testing.Short() {
+		t.Skip("too slow for the race detector")
+	}
 	s := newSite(t)
 	s.write(t, "west/slice.yaml", "{apiVersion: discovery.k8s.io/v1, kind: EndpointSlice, metadata: {name: a, namespace: b, labels: {kubernetes.io/service-name: a}}, "+
 		"addressType: IPv4, ports: [{port: 80}], endpoints: [{addresses: [10.1.0.1]}]}")

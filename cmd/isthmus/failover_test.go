@@ -17,6 +17,9 @@ import (
 
 // TestFailoverCheckArguments runs against a watcher whose only service has no standby.
 func TestFailoverCheckArguments(t *testing.T) {
+	if testing.Short() {
+		t.Skip("too slow for the race detector")
+	}
 	s := newSite(t)
 	s.write(t, "west/slice.yaml", "{apiVersion: discovery.k8s.io/v1, kind: EndpointSlice, metadata: {name: a, namespace: b, labels: {kubernetes.io/service-name: a}}, "+
 		"addressType: IPv4, ports: [{port: 80}], endpoints: [{addresses: [10.1.0.1]}]}")

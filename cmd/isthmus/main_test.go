@@ -110,6 +110,9 @@ func takenPort(t *testing.T) string {
 }
 
 func TestCommandLines(t *testing.T) {
+	if testing.Short() {
+		t.Skip("too slow for the race detector")
+	}
 	dir := t.TempDir()
 	for _, tt := range []struct {
 		args string
@@ -214,6 +217,9 @@ func TestInvalidConfigStartsNothing(t *testing.T) {
 		{"no folder", "dir: west", "dir: nowhere", "watcher.yaml:4: source.manifests.dir: "},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
+			if testing.Short() {
+				t.Skip("too slow for the race detector")
+			}
 			require.Contains(t, good.config(), tt.from)
 			s := good
 			s.dir = t.TempDir()
@@ -401,6 +407,9 @@ func TestWatchLifecycle(t *testing.T) {
 // one looks, in its own cluster, too; and so is a seed that leads to nobody. A gateway at
 // another port is no problem.
 func TestUnreachableServiceAndSeed(t *testing.T) {
+	if testing.Short() {
+		t.Skip("too slow for the race detector")
+	}
 	s := newSite(t)
 	s.write(t, "watcher.yaml", strings.Replace(s.config(), "gossip: {", "gossip: {join: [127.0.0.1:"+freeport.Port(t)+"], ", 1))
 	const text = "---\napiVersion: v1\nkind: Service\nmetadata: {name: %s, namespace: shop, annotations: {isthmus.dev/export: \"true\"%s}}\nspec: {clusterIP: 10.0.0.2, ports: [{port: 80}]}\n"

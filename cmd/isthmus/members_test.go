@@ -15,6 +15,9 @@ import (
 // TestMembersOfALargeService: each Pod of a StatefulSet has its name and address in its own cluster,
 // however many there are and however long their names.
 func TestMembersOfALargeService(t *testing.T) {
+	if testing.Short() {
+		t.Skip("too slow for the race detector")
+	}
 	const pods, host = 400, "production-cassandra-datacenter1-europe-rack-a-sts"
 	manifest := `apiVersion: v1
 kind: Service

@@ -113,6 +113,9 @@ func BenchmarkServeDNSSpread(b *testing.B) {
 }
 
 func TestAllocs(t *testing.T) {
+	if testing.Short() {
+		t.Skip("too slow for the race detector")
+	}
 	p := large(t)
 	for _, bc := range benchmarks {
 		t.Run(bc.name, func(t *testing.T) {

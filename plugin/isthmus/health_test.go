@@ -204,6 +204,9 @@ func TestClusterWithoutHeartbeat(t *testing.T) {
 // TestNeverEmpty: whatever is up, down, silent or not ready, and whatever the policy says,
 // an answer is not empty while a cluster has ready endpoints.
 func TestNeverEmpty(t *testing.T) {
+	if testing.Short() {
+		t.Skip("too slow for the race detector")
+	}
 	random := rand.New(rand.NewPCG(5, 18))
 	places := []string{"us-west/a", "us-west/b", "us-central/a", "us-east/b", "asia/c"}
 	policies := []locality.Routing{

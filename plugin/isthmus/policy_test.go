@@ -42,6 +42,9 @@ func policy(rule string, targets ...string) locality.Routing {
 // TestBalance: answers follow ready endpoints times weight, and inside a cluster the
 // weights of its gateways.
 func TestBalance(t *testing.T) {
+	if testing.Short() {
+		t.Skip("too slow for the race detector")
+	}
 	w := newWorld(t, "central us-central/a 3/4", "east us-east/b 2/2")
 	weighted := service("weighted.shop", 2, 2)
 	weighted.Weight = 3
@@ -70,6 +73,9 @@ func TestBalance(t *testing.T) {
 // TestLocalEndpoints: clients stay in their cluster while half of its endpoints are ready.
 // Below that they leave in proportion.
 func TestLocalEndpoints(t *testing.T) {
+	if testing.Short() {
+		t.Skip("too slow for the race detector")
+	}
 	w := newWorld(t, "west us-west/a 0/10", "east us-east/a 3/3")
 	s := w.serve()
 	for _, ready := range []uint32{0, 1, 2, 5, 7, 10, 7, 1, 0} {
@@ -87,6 +93,9 @@ func TestLocalEndpoints(t *testing.T) {
 // TestDistributeWithFailover: an 80 to 20 rule and a list of failover regions work
 // together while gateways and endpoints come and go.
 func TestDistributeWithFailover(t *testing.T) {
+	if testing.Short() {
+		t.Skip("too slow for the race detector")
+	}
 	const west, next, central, east = "10.1.0.1", "192.0.2.2", "192.0.2.3", "192.0.2.4"
 	w := newWorld(t, "west us-west/a 0/5", "next us-west/b 3/3", "central us-central/a 9/9", "east us-east/a 9/9")
 	w.route(locality.Routing{Rules: locality.Rules{

@@ -165,6 +165,9 @@ func TestSRVWeights(t *testing.T) {
 // Inside a tier the first record is drawn by weight, for clients that just take it
 // and for HTTPS records, which have no weight.
 func TestFirstRecord(t *testing.T) {
+	if testing.Short() {
+		t.Skip("too slow for the race detector")
+	}
 	const queries = 20_000
 	w := demo(t)
 	for name, ready := range map[string]uint32{"x": 3, "y": 1} {

@@ -163,6 +163,9 @@ func namesOf(table *discovery.Table) []string {
 // A name that exists has no ancestor in its zone that doesn't: a resolver that is told so
 // may deny everything below (RFC 8020 section 2). And every target of an answer exists.
 func TestAncestorsExist(t *testing.T) {
+	if testing.Short() {
+		t.Skip("too slow for the race detector")
+	}
 	exists := map[bool]int{}
 	for seed := range uint64(60) {
 		w := randomWorld(t, rand.New(rand.NewPCG(seed, 1)))

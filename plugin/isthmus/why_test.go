@@ -26,6 +26,9 @@ func (s *stanza) texts(name string) (lines []string) {
 
 // TestWhy: _why says of each cluster whether it is answered and by which rule.
 func TestWhy(t *testing.T) {
+	if testing.Short() {
+		t.Skip("too slow for the race detector")
+	}
 	synctest.Test(t, func(t *testing.T) {
 		w := newWorld(t, "west us-west/a 2/2", "central us-central/a 3/4", "east us-east/b 2/2", "north us-east/b 1/1")
 		w.publish(cluster("west", "us-west/a"), service("down.shop", 0, 2, "10.1.0.9"), service("lonely.shop", 2, 2, "10.1.0.3"))
