@@ -154,6 +154,9 @@ func TestAddressesAreEachClustersOwn(t *testing.T) {
 
 // TestDirectoryWithoutTunnel: a directory of commit 335541a serves what it has, and the demo says at once what is missing.
 func TestDirectoryWithoutTunnel(t *testing.T) {
+	if testing.Short() {
+		t.Skip("too slow for the race detector")
+	}
 	const shift = 200
 	t.Chdir(t.TempDir())
 	shifted := newClusters(shift)[:3]

@@ -52,6 +52,9 @@ func TestHostMovesWhenPrimaryIsSwitchedOff(t *testing.T) {
 
 // TestDirectoryWithoutZone: the guide of an older directory does not wait for the host, and does not mention it.
 func TestDirectoryWithoutZone(t *testing.T) {
+	if testing.Short() {
+		t.Skip("too slow for the race detector")
+	}
 	const shift = 230
 	t.Chdir(t.TempDir())
 	shifted := newClusters(shift)

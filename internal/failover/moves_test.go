@@ -242,6 +242,9 @@ type crowd struct {
 func (c crowd) Importers() []*corev1.Service { return c.services }
 
 func TestManyMovesArePaced(t *testing.T) {
+	if testing.Short() {
+		t.Skip("too slow for the race detector")
+	}
 	inWest(t, "orders", func(t *testing.T, w *west) {
 		c := crowd{west: w}
 		for i := range 300 {

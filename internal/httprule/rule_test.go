@@ -21,6 +21,9 @@ func TestRulesOfAnAlias(t *testing.T) {
 }
 
 func TestFit(t *testing.T) {
+	if testing.Short() {
+		t.Skip("too slow for the race detector")
+	}
 	hosts := func(n int, by func(i int) string) (all []httprule.Host) {
 		for i := range n {
 			all = append(all, httprule.Host{Service: fmt.Sprint("web", i, ".shop"), By: by(i)})

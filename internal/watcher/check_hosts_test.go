@@ -141,11 +141,17 @@ func TestCheckAppliesHostLimits(t *testing.T) {
 		require.Contains(t, out, "warning: the hosts may need 1500 health checks")
 	})
 	t.Run("cluster", func(t *testing.T) {
+		if testing.Short() {
+			t.Skip("too slow for the race detector")
+		}
 		limitMemory(t, 1<<30)
 		_, problems := checkHosts(t, false, ingresses(81)...)
 		require.Regexp(t, `^m: .* 250 hosts that exceed its budget for records, in shop: .*$`, problems)
 	})
 	t.Run("memory", func(t *testing.T) {
+		if testing.Short() {
+			t.Skip("too slow for the race detector")
+		}
 		limitMemory(t, 64<<20) // for 8,192 records
 		_, problems := checkHosts(t, true, ingresses(33)...)
 		require.Regexp(t, `^m: .* hosts that exceed its budget for records, in shop: .*raise GOMEMLIMIT.*$`, problems)

@@ -134,6 +134,9 @@ func TestCheckRuleWithoutOptIn(t *testing.T) {
 }
 
 func TestCheckSummarizesRules(t *testing.T) {
+	if testing.Short() {
+		t.Skip("too slow for the race detector")
+	}
 	var manifests strings.Builder
 	for i := range 1000 {
 		fmt.Fprintf(&manifests, `{apiVersion: networking.istio.io/v1, kind: VirtualService, metadata: {name: s%03d, namespace: shop},

@@ -213,6 +213,9 @@ func TestForecastsWithoutKubernetes(t *testing.T) {
 		"manifests, routed per request": {setup{hasTunnel: true, usesTunnel: true, balancesRequests: true}, "mostUnready"},
 		"manifests through the tunnel":  {setup{check: "tcp", hasTunnel: true, usesTunnel: true}, "errors hang"},
 	}, func(t *testing.T, tt row) {
+		if testing.Short() && !tt.usesTunnel {
+			t.Skip("too slow for the race detector")
+		}
 		got := startSites(t, tt.setup).awaitCheck(t, func(try wait.Try, n survival.Name) {
 			var fails []string
 			for _, f := range n.Faults {
