@@ -93,7 +93,8 @@ func holdHost(record, last *discovery.Host, status admission) (note string) {
 	}
 
 	record.Addresses, record.Balancers, record.Inner = last.Addresses, last.Balancers, last.Inner
-	return "keeps its last address. After a minute, this cluster is only the last resort, unless it shows a valid certificate for the host"
+	return "keeps its last address. After a minute, this cluster is only the last resort, " +
+		"unless it shows a valid certificate for the host and replies no 4xx"
 }
 
 // chooseCheck returns the health check for the claim's addresses. It prefers HTTPS, also that of the other claims, because plain HTTP
@@ -113,7 +114,8 @@ func (c *hostClaim) chooseCheck(spec *checkSpec, others []*hostClaim) (check dis
 		check.Port = spec.port
 	case check.Check == discovery.CheckHTTP && !check.Secure:
 		check.Secure = secure != 0
-		followsRedirect = !check.Secure
+		hasHTTPS := c.speaksHTTP || slices.ContainsFunc(c.ports, func(p hostPort) bool { return p.port == portHTTPS })
+		followsRedirect = !check.Secure && hasHTTPS // without the port, a CDN before the Service ends TLS
 	case c.speaksHTTP && check.Check != discovery.CheckTCP:
 		check.Port = cmp.Or(secure, portHTTPS)
 	}

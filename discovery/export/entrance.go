@@ -26,7 +26,7 @@ type hostRoute struct {
 	ports     []hostPort
 	backends  []hostBackend
 	admission admission
-	// onlyRedirects reports a route without backends that redirects to the same host. It is the usual companion of a route for HTTPS.
+	// onlyRedirects reports a route without backends that needs another route for the host, as the usual redirect to HTTPS does.
 	onlyRedirects bool
 }
 
@@ -236,18 +236,21 @@ func (b *hostBuilder) inheritedHosts(attached []attachment) (hosts []string) {
 	return hosts
 }
 
-// onlyRedirectsTo reports whether a route has no backends of any kind, and redirects visitors of a host to that same host.
+// onlyRedirectsTo reports whether a route has no backends of any kind, and leaves a host to another route: it redirects its visitors to
+// that same host, or replies only to some requests.
 func (r *Route) onlyRedirectsTo(host string) (redirects bool) {
+	repliesToAll := len(r.Spec.Rules) == 0
 	for _, rule := range r.Spec.Rules {
 		if len(rule.BackendRefs) > 0 {
 			return false
 		}
+		repliesToAll = repliesToAll || rule.matchesAllRequests()
 		for _, filter := range rule.Filters {
 			to := filter.RequestRedirect
 			redirects = redirects || to != nil && cmp.Or(to.Hostname, host) == host
 		}
 	}
-	return redirects
+	return redirects || !repliesToAll
 }
 
 // routeThrough returns the addresses, ports and admission that the parents of a route give a host. It leaves out each port at which a
@@ -353,7 +356,14 @@ func (r *Route) admissionAt(ref *ParentRef) admission {
 func (g *Gateway) declaredListeners(route *Route, ref *ParentRef) []*Listener {
 	withoutStatus := &Gateway{ObjectMeta: g.ObjectMeta, Spec: g.Spec}
 	broken := slices.DeleteFunc(withoutStatus.attachedListeners(route, ref), func(l *Listener) bool { return !g.isBroken(l) })
-	return append(g.attachedListeners(route, ref), broken...)
+
+	// The first listener gives the check its port, which must not depend on their health.
+	all := append(g.attachedListeners(route, ref), broken...)
+	position := func(l *Listener) int {
+		return slices.IndexFunc(g.Spec.Listeners, func(o Listener) bool { return o.Name == l.Name })
+	}
+	slices.SortStableFunc(all, func(x, y *Listener) int { return cmp.Compare(position(x), position(y)) })
+	return all
 }
 
 // foreignListeners returns the working listeners to which a reference certainly does not attach a route.

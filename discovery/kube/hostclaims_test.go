@@ -88,11 +88,14 @@ func TestHostCheckFollowsTheSpec(t *testing.T) {
 		return publicGateway(t, "edge", "203.0.113.1", listeners, statuses)
 	}
 	second := func() metav1.Object { return publicGateway(t, "second", "203.0.113.2", bothListeners, "") }
-	balancer := func(check string) metav1.Object {
+	balancer := func(check string, further ...corev1.ServicePort) metav1.Object {
 		svc := web("203.0.113.1")
+		svc.Spec.Ports = append(svc.Spec.Ports, further...)
 		svc.Annotations = map[string]string{export.AnnotationPublish: shopHost, export.AnnotationCheck: check}
 		return svc
 	}
+	https := corev1.ServicePort{Name: "https", Port: 443, Protocol: corev1.ProtocolTCP}
+	const laterHTTPS = ", {name: later, port: 8443, protocol: HTTPS}"
 
 	type objects = []metav1.Object
 	for _, test := range []struct {
@@ -105,8 +108,9 @@ func TestHostCheckFollowsTheSpec(t *testing.T) {
 		{"with a port", objects{ingressWith("a", "http:80", withTLS, atPublicIP)}, "[203.0.113.1] {80 http false }"},
 		{"with an unusable port", objects{ingressWith("a", "http:web", ingressSpec, atPublicIP)}, plain},
 		{"TCP", objects{ingressWith("a", "tcp", ingressSpec, atPublicIP)}, "[203.0.113.1] {80 tcp false }"},
-		{"Service", objects{balancer("http")}, plain},
-		{"Service with a path", objects{balancer("http/up")}, "[203.0.113.1] {80 http false /up} follows"},
+		{"Service", objects{balancer("http", https)}, plain},
+		{"Service without port 443", objects{balancer("http")}, "[203.0.113.1] {80 http false }"},
+		{"Service with a path", objects{balancer("http/up", https)}, "[203.0.113.1] {80 http false /up} follows"},
 		{"Service with a port", objects{balancer("http:80")}, "[203.0.113.1] {80 http false }"},
 		{"Service with HTTPS", objects{balancer("https")}, "[203.0.113.1] {80 http true }"},
 		{
@@ -129,6 +133,10 @@ func TestHostCheckFollowsTheSpec(t *testing.T) {
 			objects{ingressWith("a", "none", ingressSpec, atPublicIP), ingressWith("b", "none", withTLS, "{ip: 203.0.113.2}")}, plain,
 		},
 		{"broken listener", objects{edge(bothListeners, brokenHTTPS), acceptedRoute(t, "a", toEdge, toWeb, "")}, secure},
+		{
+			"broken listener before a working one",
+			objects{edge(bothListeners+laterHTTPS, brokenHTTPS), acceptedRoute(t, "a", toEdge, toWeb, "")}, secure,
+		},
 		{"broken listener of the second route", objects{edge(bothListeners, brokenHTTPS), redirect(""), serve("")}, secure},
 		{"broken listener that refuses", objects{edge(bothListeners, brokenHTTPS), onBoth("a", noReadyListeners).object(t)}, secure},
 		{"working listener that refuses", objects{onBoth("a", isRefused).object(t)}, plain},
@@ -449,6 +457,18 @@ func TestOlderObjectAwaitsItsFirstAddress(t *testing.T) {
 			})
 		})
 	}
+}
+
+func TestRedirectOfOnePathBesideARefusedRoute(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const blog = "{matches: [{path: {value: /blog}}], filters: [{requestRedirect: {hostname: blog.example.com}}]}"
+		edge := publicGateway(t, "edge", "203.0.113.1", bothListeners, "")
+		f := feed(t, []metav1.Object{edge, acceptedRoute(t, "a", toHTTP, blog, "")}, withTable, withZone)
+		require.NotEmpty(t, f.shop().Addresses)
+
+		f.put(refusedRoute(t, "b", toHTTPS))
+		require.Empty(t, f.shop().Addresses, "the Gateway would reply 404 to all other paths")
+	})
 }
 
 func TestUncheckedHostKeepsOnlyItsName(t *testing.T) {
