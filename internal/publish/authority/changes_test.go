@@ -100,6 +100,27 @@ func TestBalancerAcceptsForDeadIngress(t *testing.T) {
 	})
 }
 
+func TestOwnTCPCheckIsAlwaysRejected(t *testing.T) {
+	inClusterset(t, []edge{{path: rejected}, {}}, func(c *clusterset) {
+		c.publish(shop, func(_ *site, h *discovery.Host) { h.Check.Check = discovery.CheckTCP })
+		c.wait(warmUp)
+		c.requireSteady(failover, c.west)
+	})
+}
+
+func TestNewPrimaryBehindDeadBalancer(t *testing.T) {
+	inClusterset(t, []edge{{}, {}}, func(c *clusterset) {
+		c.publish(blog, ofAds)
+		c.east.publish(shop, 1)
+		c.wait(warmUp)
+		c.west.suffer(balancerDead)
+		c.wait(failover)
+
+		c.west.publish(shop, 0)
+		c.requireSteady(warmUp, c.east)
+	})
+}
+
 func TestMoreHostsBehindDeadIngressThanAReportLists(t *testing.T) {
 	if testing.Short() {
 		t.Skip("too slow for the race detector")

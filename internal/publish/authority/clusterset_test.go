@@ -49,6 +49,7 @@ const (
 	behindNAT     podPath = "NAT"      // it is dropped, but the record has the inner address
 	proxyProtocol podPath = "PROXY protocol"
 	noHairpin     podPath = "no hairpin"
+	rejected      podPath = "hairpin rejected"
 )
 
 // fault is what is wrong with a cluster.
@@ -334,7 +335,7 @@ func (s *site) dial(ctx context.Context, address netip.AddrPort) (net.Conn, erro
 	case isCutOff || isDroppedOutside || isDroppedInside || v.fault == clusterLost:
 		<-ctx.Done()
 		return nil, ctx.Err()
-	case !v.passesBalancer && v.fault == ingressDead:
+	case !v.passesBalancer && (v.fault == ingressDead || v.path == rejected):
 		return nil, syscall.ECONNREFUSED
 	}
 

@@ -156,7 +156,8 @@ func (r *round) assess(v *Verdict, b, was *Backend) health {
 	own := healthOf(found)
 	b.isInDoubt = own.isInDoubt()
 	b.isDownHere = own.status == probe.Down
-	b.hasPassedHere = own.status == probe.Up || was != nil && was.hasPassedHere || r.hasErredBefore(b, found.all)
+	hadPassed := was != nil && was.hasPassedHere
+	b.hasPassedHere = own.status == probe.Up || hadPassed || r.hasErredBefore(b, found.all)
 	for i := range found.all {
 		found.all[i].hasPassed = b.hasPassedHere && b.Cluster == r.local
 	}

@@ -132,6 +132,7 @@ func (t *testimony) isSeen() bool { return t.isServed || t.isFailing || t.isErri
 
 // testify returns what the clusters that publish a host report about one of its addresses. No other member may move its visitors.
 func (e *evidence) testify(v *Verdict, b *Backend, id sighting.HostID, s *sample) (t testimony) {
+	isReachedByAny := false
 	for i := range v.Backends {
 		observer := v.Backends[i].Cluster
 		if e.reports.of[observer] == nil {
@@ -139,28 +140,32 @@ func (e *evidence) testify(v *Verdict, b *Backend, id sighting.HostID, s *sample
 		}
 
 		sight := e.reports.sightOf(observer, id, s)
+		isEarly := b.isNew() || v.Backends[i].isNew() // that the report does not list the host says nothing yet
 		t.isErring = t.isErring || sight == Erring
-		if b.isNew() || v.Backends[i].isNew() { // that the report does not list the host says nothing yet
-			t.isAwaited = t.isAwaited || sight == Served && observer != s.Cluster
-			continue
-		}
 		if observer == s.Cluster {
-			t.isServedInside = sight == Served
+			t.isServedInside = sight == Served && !isEarly
 			continue
 		}
-		t.isServed = t.isServed || sight == Served
-		t.isFailing = t.isFailing || sight == Failing
 
 		seen := e.reports.ingressOf(observer, sight, s)
-		if seen.Reach.IsFailure() && !e.reports.abstains(observer, s.Cluster) {
+		isReachedByAny = isReachedByAny || seen.Reach == sighting.Reached
+		if isEarly {
+			t.isAwaited = t.isAwaited || sight == Served
+		} else {
+			t.isServed = t.isServed || sight == Served
+			t.isFailing = t.isFailing || sight == Failing
+			t.isReached = t.isReached || seen.Reach == sighting.Reached
+		}
+
+		mayBeOtherHosts := isEarly && seen.Reach == sighting.Accepted
+		if seen.Reach.IsFailure() && !mayBeOtherHosts && !e.reports.abstains(observer, s.Cluster) {
 			t.isUnreached = true
 			t.wasReached = t.wasReached || seen.WasReached
 			t.isAccepted = t.isAccepted || seen.Reach == sighting.Accepted
 		}
-		t.isReached = t.isReached || seen.Reach == sighting.Reached
 	}
 
-	t.isUnreached = t.isUnreached && !t.isReached
+	t.isUnreached = t.isUnreached && !isReachedByAny
 	return t
 }
 
@@ -182,9 +187,10 @@ func (r *round) correct(v *Verdict, b *Backend, all []sample) {
 		t := r.testify(v, b, id, s)
 		isLocal := s.Cluster == r.local
 		passesHere := s.isUp()
-		failsHere := s.isChecked && !passesHere && (s.Error != "" || s.isDown())
-		// A load balancer may accept connections for an ingress that refuses them.
-		isRefusedInside := isLocal && s.Check == uint8(discovery.CheckTCP) && !s.Silent
+		hasFailed := s.Error != "" || s.isDown()
+		failsHere := s.isChecked && !passesHere && hasFailed
+		// A load balancer may accept connections for an ingress that has begun to refuse them.
+		isRefusedInside := s.hasPassed && s.Check == uint8(discovery.CheckTCP) && !s.Silent
 
 		switch {
 		case passesHere && t.isErring && s.isShallow():

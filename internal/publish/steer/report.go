@@ -87,7 +87,8 @@ func (r *reporter) wasReached(key sighting.Key) bool {
 }
 
 func (t *tally) add(s *sample) {
-	t.isAccepted = t.isAccepted || s.Accepts || s.isUp() && s.Error == ""
+	hasJustPassed := s.isUp() && s.Error == ""
+	t.isAccepted = t.isAccepted || s.Accepts || hasJustPassed
 
 	switch {
 	case s.isUp() || s.isRefused():
