@@ -120,7 +120,8 @@ func TestHostCheckFollowsTheSpec(t *testing.T) {
 		},
 		{"port missing from the status", objects{ingressWith("a", "none", withTLS, "{ip: 203.0.113.1, ports: [{port: 80}]}")}, secure},
 		{
-			"other port in the status", objects{ingressWith("a", "none", withTLS, "{ip: 203.0.113.1, ports: [{port: 8080}]}")},
+			"other port in the status",
+			objects{ingressWith("a", "none", withTLS, "{ip: 203.0.113.1, ports: [{port: 8080}]}")},
 			"[203.0.113.1] {8080 http false } follows",
 		},
 		{
@@ -130,31 +131,36 @@ func TestHostCheckFollowsTheSpec(t *testing.T) {
 		},
 		{
 			"TLS at an address that is not published",
-			objects{ingressWith("a", "none", ingressSpec, atPublicIP), ingressWith("b", "none", withTLS, "{ip: 203.0.113.2}")}, plain,
+			objects{ingressWith("a", "none", ingressSpec, atPublicIP), ingressWith("b", "none", withTLS, "{ip: 203.0.113.2}")},
+			plain,
 		},
 		{"broken listener", objects{edge(bothListeners, brokenHTTPS), acceptedRoute(t, "a", toEdge, toWeb, "")}, secure},
 		{
 			"broken listener before a working one",
-			objects{edge(bothListeners+laterHTTPS, brokenHTTPS), acceptedRoute(t, "a", toEdge, toWeb, "")}, secure,
+			objects{edge(bothListeners+laterHTTPS, brokenHTTPS), acceptedRoute(t, "a", toEdge, toWeb, "")},
+			secure,
 		},
 		{"broken listener of the second route", objects{edge(bothListeners, brokenHTTPS), redirect(""), serve("")}, secure},
 		{"broken listener that refuses", objects{edge(bothListeners, brokenHTTPS), onBoth("a", noReadyListeners).object(t)}, secure},
 		{"working listener that refuses", objects{onBoth("a", isRefused).object(t)}, plain},
 		{
 			"working listener that refuses the second route",
-			objects{acceptedRoute(t, "a", toHTTP, toWeb, ""), refusedRoute(t, "b", toHTTPS)}, plain,
+			objects{acceptedRoute(t, "a", toHTTP, toWeb, ""), refusedRoute(t, "b", toHTTPS)},
+			plain,
 		},
 		{"older redirect", objects{redirect(""), serve("")}, secure},
 		{"path on the redirect", objects{redirect("http/up"), serve("http/up")}, "[203.0.113.1] {443 http true /up}"},
 		{"path on the second route", objects{redirect(""), serve("http/up")}, "[203.0.113.1] {443 http true /up}"},
 		{"port on the redirect", objects{redirect("http:80"), serve("")}, "[203.0.113.1] {80 http false }"},
 		{
-			"type on the redirect", objects{edge(strings.Replace(bothListeners, "443", "8443", 1), ""), redirect("tls"), serve("")},
+			"type on the redirect",
+			objects{edge(strings.Replace(bothListeners, "443", "8443", 1), ""), redirect("tls"), serve("")},
 			"[203.0.113.1] {8443 tls false }",
 		},
 		{
 			"redirect at another Gateway",
-			objects{second(), acceptedRoute(t, "a", "{name: second, sectionName: http}", toRedirect, ""), serve("")}, secure,
+			objects{second(), acceptedRoute(t, "a", "{name: second, sectionName: http}", toRedirect, ""), serve("")},
+			secure,
 		},
 		{"nothing but a redirect", objects{redirect("")}, plain},
 	} {

@@ -82,9 +82,9 @@ var layers = []string{
 		"internal/publish internal/installation internal/rulecheck",
 	"internal/serving",
 	"internal/route internal/routed internal/httprule discovery/locality",
-	"discovery internal/ledger internal/sighting",
+	"discovery internal/ledger",
 	"internal/access internal/backoff internal/dial internal/finding internal/httpserver internal/state internal/lifecycle internal/wake internal/pods " +
-		"internal/ipfamily internal/nodeprobe internal/outlier discovery/atomicfile discovery/lognews discovery/suggest gossip/limit",
+		"internal/ipfamily internal/nodeprobe internal/outlier internal/sighting discovery/atomicfile discovery/lognews discovery/suggest gossip/limit",
 }
 
 func layerOf(t *testing.T, name string) int {
@@ -175,7 +175,7 @@ func TestNotLinked(t *testing.T) {
 func TestModelIsPlain(t *testing.T) {
 	for _, dep := range packages(t)["discovery"].Deps {
 		first, _, _ := strings.Cut(dep, "/")
-		isLibrary := slices.Contains([]string{"access", "finding", "ipfamily"}, strings.TrimPrefix(dep, module+"/internal/"))
+		isLibrary := slices.Contains([]string{"access", "finding", "ipfamily", "sighting"}, strings.TrimPrefix(dep, module+"/internal/"))
 		plain := !strings.Contains(first, ".") || isLibrary || strings.HasPrefix(dep, "vendor/") || strings.HasPrefix(dep, "github.com/puzpuzpuz/xsync/")
 		require.True(t, plain, "discovery depends on %s", dep)
 	}
