@@ -37,6 +37,7 @@ func TestFindingsEndWithAnAPIServer(t *testing.T) {
 	drop := func(manifest string) {
 		o := object(t, manifest)
 		resource, _ := meta.UnsafeGuessKindToResource(o.GroupVersionKind())
+		resource.Resource = strings.Replace(resource.Resource, "gatewaies", "gateways", 1)
 		require.NoError(t, w.d.Resource(resource).Namespace("shop").Delete(t.Context(), o.GetName(), metav1.DeleteOptions{}))
 	}
 	testRepairs(t, open, c.ApplyYAML, drop)
