@@ -112,7 +112,8 @@ zone:
     acl: local
 `
 
-// The resolvers keep their defaults for caching, timeouts and the choice of a server.
+// The resolvers keep their defaults for caching, timeouts and the choice of a server. Only Unbound's discard-timeout is off: after 1.9 s
+// at dead name servers of any make, it would drop the answer that it has found, and rely on a retry that these visitors do not make.
 const (
 	unboundConf = `server:
   interface: ` + unboundIP + `
@@ -124,6 +125,7 @@ const (
   pidfile: ""
   use-syslog: no
   val-log-level: 2
+  discard-timeout: 0
   %s
 `
 	namedConf = `options {
