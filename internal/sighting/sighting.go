@@ -70,7 +70,7 @@ type Sighting struct {
 	IsInDoubt bool
 	// WasReached reports that Reach has been Reached at some time. Without it, the ingress may just not admit the observer.
 	WasReached bool
-	// Erring are the hosts that reply 5xx, or have stopped replying inside their own cluster. Failing are the others that get no reply to
+	// Erring are the hosts that reply 5xx, or have stopped replying inside their cluster. Failing are the others that get no reply to
 	// their request, or are down although the ingress is reached.
 	Erring, Failing []HostID
 	// IsPartial reports that the lists are cut short.

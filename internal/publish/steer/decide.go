@@ -23,11 +23,11 @@ const (
 	rankNoIPv4    // while another cluster has it: most visitors would get no address
 	rankForwarded // it has no ready Pod, but passes its check through isthmus.dev/import
 	// From here on, a cluster is not expected to serve.
-	rankSilent    // or its address has left the status. Without a valid certificate, the address may have a new owner
-	rankUnready   // but it passes its check
-	rankCutOff    // it works inside its cluster
-	rankFailing   // but it responds, or takes the request and hangs
-	rankAccepting // connections, but speaks no HTTP
+	rankSilent    // no heartbeat, or a released address: without a valid certificate, that may have a new owner
+	rankUnready   // a backend has no ready Pod, although the check passes
+	rankCutOff    // the ingress works only inside its cluster
+	rankFailing   // the ingress replies with an error, or hangs
+	rankAccepting // the address accepts connections, but speaks no HTTP
 	rankUnreachable
 	rankNever // it has no address to answer with
 

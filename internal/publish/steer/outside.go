@@ -113,7 +113,7 @@ func (f *freshReports) ingressOf(observer string, sight Sight, s *sample) sighti
 
 // testimony sums up the reports about a host at one address.
 type testimony struct {
-	isServedInside bool // by the checks of the address's own cluster
+	isServedInside bool // by the checks of the cluster that has the address
 	isErring       bool // for any observer
 
 	// The rest is seen from outside.
