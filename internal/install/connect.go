@@ -174,7 +174,7 @@ func DryRun(ctx context.Context, o Options, dir string) error {
 		return err
 	}
 	for _, c := range f.clusters {
-		if err := cmp.Or(f.adaptBalancer(ctx, c), f.prepareNameServers(ctx, c)); err != nil {
+		if err := cmp.Or(f.checkKubernetesVersion(c), f.adaptBalancer(ctx, c), f.prepareNameServers(ctx, c)); err != nil {
 			return &clusterError{c, kubeclient.AddRemedy(err)}
 		}
 		if c.private {

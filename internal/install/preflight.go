@@ -10,10 +10,12 @@ import (
 	"strings"
 	"sync"
 
+	"helm.sh/helm/v3/pkg/chartutil"
 	corev1 "k8s.io/api/core/v1"
 	"k8s.io/apimachinery/pkg/api/meta"
 	"k8s.io/apimachinery/pkg/runtime/schema"
 
+	"github.com/isthmus-dns/isthmus/deploy"
 	"github.com/isthmus-dns/isthmus/internal/install/kubeclient"
 	"github.com/isthmus-dns/isthmus/internal/install/values"
 )
@@ -60,6 +62,11 @@ func (f *fleet) preflight(ctx context.Context) error {
 	for i, c := range f.clusters {
 		checks.Go(func() {
 			f.report(c, "%s %s, nodes: %s", c.Platform(), c.Version, cmp.Or(strings.Join(c.Architectures(), " and "), "none"))
+			if err := f.checkKubernetesVersion(c); err != nil { // the other checks would report only its consequences
+				problems[i] = []error{&clusterError{c, err}}
+				return
+			}
+
 			for _, check := range []func(context.Context, *cluster) error{
 				f.checkNodes, f.checkRouted, f.checkCRDs, f.adaptBalancer, f.prepareNameServers, f.chooseDNS, f.checkAdmission,
 			} {
@@ -74,6 +81,27 @@ func (f *fleet) preflight(ctx context.Context) error {
 		return kubeclient.ErrInterrupted
 	}
 	return errors.Join(slices.Concat(problems...)...)
+}
+
+// checkKubernetesVersion refuses the versions that Helm refuses for the chart. An installation by connect gets only a warning: it needs
+// connect for upgrades, certificates and new peers.
+func (f *fleet) checkKubernetesVersion(c *cluster) error {
+	chart, err := deploy.Chart()
+	if err != nil {
+		return err
+	}
+	supported := chart.Metadata.KubeVersion
+	if chartutil.IsCompatibleRange(supported, c.Version) {
+		return nil
+	}
+
+	required := strings.TrimSuffix(supported, "-0") // the suffix only admits vendors' versions, such as v1.27.0-gke.100
+	err = fmt.Errorf("the cluster runs Kubernetes %s, and Isthmus needs %s: upgrade the cluster", c.Version, required)
+	if c.installed {
+		f.report(c, "warning: %v", err)
+		return nil
+	}
+	return err
 }
 
 func (f *fleet) checkNodes(_ context.Context, c *cluster) error {

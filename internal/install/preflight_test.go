@@ -79,3 +79,34 @@ func TestCheckIsNoRollback(t *testing.T) {
 	f.readOnly = true
 	require.NoError(t, f.checkRouted(t.Context(), c))
 }
+
+func TestKubernetesVersion(t *testing.T) {
+	for version, isSupported := range map[string]bool{
+		"v1.27.0": true, "v1.27.0-gke.100": true, "v1.27.3-gke.100": true, "v1.29.4+k3s1": true, "v1.30.2-eks-036c24b": true,
+		"v1.9.11": false, "v1.25.3": false, "v1.26.15-gke.100": false, "v1.26.15+k3s1": false, "v1.26.12-eks-5e0fdde": false,
+	} {
+		t.Run(version, func(t *testing.T) {
+			c, _ := fakeCluster(t, "west")
+			c.Version = version
+			f := &fleet{Options: Options{Out: io.Discard}, clusters: []*cluster{c}}
+
+			if isSupported {
+				require.NoError(t, f.checkKubernetesVersion(c))
+				return
+			}
+			require.EqualError(t, f.preflight(t.Context()),
+				"west: the cluster runs Kubernetes "+version+", and Isthmus needs >=1.27.0: upgrade the cluster")
+		})
+	}
+}
+
+func TestInstallationOnOldKubernetesGetsWarning(t *testing.T) {
+	c, _ := fakeCluster(t, "west")
+	c.Version = "v1.25.3"
+	c.installed = true
+	var out strings.Builder
+	f := &fleet{Options: Options{Out: &out}}
+
+	require.NoError(t, f.checkKubernetesVersion(c))
+	require.Contains(t, out.String(), "west: warning: the cluster runs Kubernetes v1.25.3, and Isthmus needs >=1.27.0")
+}
