@@ -132,7 +132,7 @@ type Client struct {
 	// Cluster is the cluster that the client sticks to; absent without affinity.
 	Cluster string `json:"cluster,omitempty"`
 	// ClusterIPv6 is the one for AAAA, if it is another because clusters have addresses
-	// of different families and not all clients have both.
+	// of different families and not all clients have both, or because one family fails its health checks.
 	ClusterIPv6 string `json:"clusterIPv6,omitempty"`
 	// VirtualIP is set instead of Cluster if the name resolves to a virtual IP, which then applies the affinity.
 	VirtualIP string `json:"virtualIP,omitempty"`

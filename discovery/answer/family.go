@@ -13,7 +13,7 @@ import (
 // A dual-stack client merges the A and AAAA answers, and most prefer IPv6 (RFC 6724). If each family were routed by
 // itself, the only cluster with an IPv6 address would get all such clients, even as a canary or while it is drained.
 // So a name resolves only in the families that all selected clusters have. A family that some clients depend on
-// resolves as long as any cluster has it.
+// resolves as long as any cluster has it. One that is lost only to failed health checks fails over: see failsOver.
 
 // emptyPlan is that of a family in which a name does not resolve.
 var emptyPlan = &locality.Plan{}
@@ -83,6 +83,26 @@ func (d *Decision) lostShare(v6 bool) (lost float64) {
 	return lost
 }
 
+// failsOver reports whether healthy clusters take over a family of dual-stack clients from selected ones that fail its
+// health checks. The name has resolved in that family so far, and some applications in dual-stack Pods use no other.
+func (d *Decision) failsOver(v6 bool) bool {
+	plan, lost := d.familyPlan(v6), d.lostShare(v6)
+	if !d.clients.HaveBoth() || plan.Empty() || lost == 0 {
+		return false
+	}
+
+	for i, v := range plan.Verdicts {
+		neverHadFamily := d.All.Verdicts[i].In && v.Tier == locality.TierOut && !d.Routes[i].failsIn(v6)
+		isLastResort := v.In && v.Reason.FailsChecks()
+		if neverHadFamily || isLastResort {
+			return false
+		}
+	}
+
+	// Most clients follow the AAAA records, although IPv4 works. They must not all move to a canary or a standby.
+	return !v6 || 1-lost >= minTakeoverShare
+}
+
 // chooseFamilies decides which families the name resolves in, and by which plans.
 func (d *Decision) chooseFamilies() {
 	d.primaryV6 = d.clients == ipfamily.IPv6
@@ -98,6 +118,8 @@ func (d *Decision) chooseFamilies() {
 		secondary = primary
 	case d.lostShare(d.primaryV6) > 0 && !d.clients.HaveBoth():
 		// No client should use the secondary family. If one does after all, it may be the only way to a healthy cluster.
+	case d.failsOver(!d.primaryV6):
+		// The secondary family keeps its own plan.
 	case d.lostShare(!d.primaryV6) > 0:
 		secondary = emptyPlan
 	default:

@@ -194,3 +194,141 @@ func TestSharesOfDualStackVirtualIP(t *testing.T) {
 	}}
 	require.InDelta(t, 0.5, explain(t, w.decider(), answer.Question{Name: "web.shop"}).Candidates[0].Share, 0.001)
 }
+
+// TestFailedFamily: dual-stack clients use a service whose clusters fail their checks in one family. Each cluster is
+// "NAME READY IPV4 IPV6", and an address is up, down, unchecked or none. Only the standby is far away.
+func TestFailedFamily(t *testing.T) {
+	for _, tc := range []struct {
+		name     string
+		clusters []string
+		a, aaaa  string
+		rules    map[string]string // the end of a cluster's rule
+		gap      string            // the cluster and the family that status names
+	}{
+		{
+			name: "IPv4 of the canary", clusters: []string{"canary 1 down up", "main 9 up up"},
+			a: "main", aaaa: "canary main", gap: "canary IPv4",
+			rules: map[string]string{"canary": "; no usable IPv4 address, so not in A records", "main": "nearest available"},
+		},
+		{
+			name: "IPv4 of the canary is not checked yet", clusters: []string{"canary 1 unchecked up", "main 9 up up"},
+			a: "main", aaaa: "canary main", gap: "canary IPv4",
+		},
+		{
+			name: "IPv6 of the canary", clusters: []string{"canary 1 up down", "main 9 up up"},
+			a: "canary main", aaaa: "main", gap: "canary IPv6",
+			rules: map[string]string{"canary": "; no usable IPv6 address, so not in AAAA records"},
+		},
+		{
+			name: "IPv4 of the main cluster", clusters: []string{"canary 1 up up", "main 9 down up"},
+			a: "canary", aaaa: "canary main", gap: "main IPv4",
+		},
+		{
+			name: "IPv4 of the only selected cluster", clusters: []string{"main 9 down up", "standby 1 up up"},
+			a: "standby", aaaa: "main", gap: "main IPv4",
+			rules: map[string]string{"standby": "; takes over in A records"},
+		},
+		{
+			name: "IPv6 of one of two equal clusters", clusters: []string{"main 5 up up", "twin 5 up down"},
+			a: "main twin", aaaa: "main", gap: "twin IPv6",
+		},
+		{
+			name: "IPv6 of the main cluster does not flood the canary", clusters: []string{"canary 1 up up", "main 9 up down"},
+			a:     "canary main",
+			rules: map[string]string{"main": "; no usable IPv6 address, so no AAAA records"},
+		},
+		{name: "IPv6 of the main cluster does not start a failover", clusters: []string{"main 9 up down", "standby 1 up up"}, a: "main"},
+		{
+			name: "IPv4 of two clusters", clusters: []string{"canary 1 down up", "main 9 up up", "twin 9 down up"},
+			a: "main", aaaa: "canary main twin", gap: "canary IPv4",
+		},
+		{
+			name: "a different family in each canary", clusters: []string{"canary 1 down up", "main 9 up up", "second 2 up down"},
+			a: "main second", aaaa: "canary main", gap: "canary IPv4",
+			rules: map[string]string{"canary": "no usable IPv4 address, so in AAAA and SRV records only"},
+		},
+		{
+			name: "IPv4 beside an IPv4-only cluster", clusters: []string{"four 1 up none", "main 9 down up"},
+			a: "four", aaaa: "main", gap: "four IPv6",
+			rules: map[string]string{"four": "no usable IPv6 address, so in A and SRV records only"},
+		},
+		{
+			name: "IPv4 beside an IPv6-only cluster", clusters: []string{"canary 1 down up", "main 9 up up", "six 1 none up"},
+			aaaa: "canary main six",
+		},
+		{name: "IPv4 of the standby", clusters: []string{"main 9 up up", "standby 1 down up"}, a: "main", aaaa: "main"},
+		{name: "IPv4 while the standby is down", clusters: []string{"main 9 down up", "standby 1 down down"}, aaaa: "main"},
+		{name: "IPv6 everywhere", clusters: []string{"canary 1 up down", "main 9 up down"}, a: "canary main"},
+	} {
+		t.Run(tc.name, func(t *testing.T) {
+			w := newWorld(t)
+			w.viewer.IPFamilies = ipfamily.DualStack
+			w.publishChecked(tc.clusters...)
+			d := w.decider()
+
+			decision := d.Decide(w.table.Lookup("web.shop"))
+			require.Equal(t, tc.a, selected(decision, false), "A")
+			require.Equal(t, tc.aaaa, selected(decision, true), "AAAA")
+
+			problems := map[string]string{}
+			for _, c := range explain(t, d, answer.Question{Name: "web.shop"}).Candidates {
+				require.True(t, strings.HasSuffix(c.Rule, tc.rules[c.Cluster]), c.Why)
+				require.LessOrEqual(t, len(c.Problem), answer.MaxLine)
+				problems[c.Cluster] = c.Problem
+			}
+
+			gaps := slices.Concat(d.FamilyGaps())
+			if tc.gap == "" {
+				require.Empty(t, gaps)
+				return
+			}
+			cluster, family, _ := strings.Cut(tc.gap, " ")
+			require.Len(t, gaps, 1)
+			require.Equal(t, cluster, gaps[0].Cluster)
+			require.Contains(t, gaps[0].Text, family)
+			require.Contains(t, problems[cluster], gaps[0].Text)
+		})
+	}
+}
+
+// TestFailedFamilyRemedy: a cluster whose address fails its check does not need another address.
+func TestFailedFamilyRemedy(t *testing.T) {
+	for _, clients := range []ipfamily.Clients{ipfamily.Unknown, ipfamily.IPv4, ipfamily.Mixed} {
+		w := newWorld(t)
+		w.viewer.IPFamilies = clients
+		w.publishChecked("canary 1 down up", "main 9 up up")
+
+		canary := explain(t, w.decider(), answer.Question{Name: "web.shop"}).Candidates[1]
+		require.Regexp(t, "^no IPv4 address passes its health check, .*: check its gateway and the firewall", canary.Problem)
+	}
+}
+
+// publishChecked publishes the clusters of TestFailedFamily, and the results of their checks.
+func (w *world) publishChecked(lines ...string) {
+	states := map[string]map[discovery.GatewayAddress]discovery.GatewayState{}
+	for i, line := range lines {
+		var name, v4, v6 string
+		s := service("web.shop")
+		_, err := fmt.Sscan(line, &name, &s.Counts[0].Ready, &v4, &v6)
+		require.NoError(w, err)
+		s.Counts[0].Total = s.Counts[0].Ready
+
+		var addrs []string
+		states[name] = map[discovery.GatewayAddress]discovery.GatewayState{}
+		for addr, state := range map[string]string{fmt.Sprint("192.0.2.", i+1): v4, fmt.Sprint("2001:db8::", i+1): v6} {
+			if state != "none" {
+				addrs = append(addrs, addr)
+			}
+			if state == "up" || state == "down" {
+				states[name][discovery.WholeAddress(netip.MustParseAddr(addr))] = discovery.GatewayState{Known: true, Up: state == "up"}
+			}
+		}
+
+		where := "us-west/a"
+		if name == "standby" {
+			where = "us-east/a"
+		}
+		w.publish(name, where, strings.Join(addrs, " "), s)
+	}
+	w.gateways = discovery.NewGatewayStates(states, nil)
+}

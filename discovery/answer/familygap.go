@@ -22,15 +22,26 @@ const familyReason = "no_ip_family"
 func (d *Decision) explainFamilies(cluster int, isLeftOut bool, x *Explained) {
 	secondary := !d.primaryV6
 	isWithheld := d.Plan(secondary).Empty() && !d.familyPlan(secondary).Empty()
+	failsOver := !d.tunnelDecides() && d.failsOver(secondary)
+	takesOver := failsOver && d.familyPlan(secondary).Verdicts[cluster].In
+	records := ofFamily(secondary, "A", "AAAA")
+
 	switch {
 	case isLeftOut:
 		x.Reason, x.Rule = familyReason, "no usable "+ipfamily.Name(d.primaryV6)+" address"
-		if d.clients.HaveBoth() {
+		if takesOver {
+			x.Rule += ", so in " + records + " and SRV records only"
+		} else if d.clients.HaveBoth() {
 			x.Rule += ", so in SRV records only"
 		}
 	case x.State == "in" && isWithheld && d.familyPlan(secondary).Verdicts[cluster].Tier == locality.TierOut:
-		x.Rule += fmt.Sprintf("; no usable %s address, so no %s records", ipfamily.Name(secondary), ofFamily(secondary, "A", "AAAA"))
+		x.Rule += fmt.Sprintf("; no usable %s address, so no %s records", ipfamily.Name(secondary), records)
+	case x.State == "in" && failsOver && d.Routes[cluster].failsIn(secondary):
+		x.Rule += fmt.Sprintf("; no usable %s address, so not in %s records", ipfamily.Name(secondary), records)
+	case x.State != "in" && takesOver:
+		x.Rule += "; takes over in " + records + " records"
 	}
+
 	if text, remedy := d.describeFamilyGap(cluster); text != "" {
 		x.Problem = text + ": " + remedy
 	}
@@ -49,7 +60,7 @@ func (d *Decision) missingFamily(cluster int) (v6, isMissing bool) {
 		r = &d.virtual
 	}
 	for _, v6 := range []bool{false, true} {
-		isUsed := v6 == d.primaryV6
+		isUsed := v6 == d.primaryV6 || r.failsIn(v6) && d.failsOver(v6)
 		if d.clients == ipfamily.Mixed {
 			isUsed = !d.familyPlan(v6).Empty() // a service need not have both families
 		}
@@ -73,12 +84,20 @@ func (d *Decision) describeFamilyGap(cluster int) (text, remedy string) {
 	if d.Routes[cluster].Reach == locality.ByService {
 		remedy = "add " + family + " to the Service with ipFamilyPolicy"
 	}
+	hasFailed := d.Routes[cluster].failsIn(v6)
+	if hasFailed {
+		text = "no " + family + " address passes its health check"
+		remedy = "check its gateway and the firewall"
+	}
+
 	switch {
 	case !d.clients.HaveBoth():
 		text += ", so " + family + "-only clients cannot reach it"
 		remedy += ". If there are no such clients, set import.ipFamilies in watcher.yaml"
 	case d.HasVirtualIP() && !d.virtual.hasAddress(!v6):
 		text += ", and the virtual IP forwards only " + family
+	case hasFailed:
+		text += ", so clients that use " + family + " go to other clusters"
 	default:
 		text += ", and the selected clusters have no IP family in common, so DNS cannot keep their shares"
 	}
@@ -130,14 +149,14 @@ func (s *state) mayHaveFamilyGap(clients ipfamily.Clients, e *discovery.Entry) b
 	if !hasOneFamily && len(e.Candidates) == 1 {
 		return false
 	}
-	// A cluster that lacks one family has the other. Dual-stack clients have no gap while all clusters have IPv4.
+	// A cluster that lacks one family has the other. Dual-stack clients have no gap while all clusters have IPv4 and pass their checks.
 	v6 := clients == ipfamily.IPv6
 	if !slices.ContainsFunc(e.Candidates, func(c discovery.Candidate) bool { return s.mentionsFamily(c, !v6) }) {
 		return false
 	}
 	var few [4]route.Path
 	return slices.ContainsFunc(s.paths.Resolve(few[:0], e), func(p route.Path) bool {
-		return p.LacksFamily(v6) || clients == ipfamily.Mixed && p.LacksFamily(true)
+		return p.HasFailedFamily || p.LacksFamily(v6) || clients == ipfamily.Mixed && p.LacksFamily(true)
 	})
 }
 

@@ -15,7 +15,7 @@ import (
 // preferred. SRV records and virtual IPs omit the individual ports that are down.
 
 // minTakeoverShare is the share that fully healthy clusters must already have to take over the others' traffic. It is
-// one half, less rounding: a blocked port must not more than double any cluster's load.
+// one half, less rounding: a blocked port or IP family must not more than double any cluster's load.
 const minTakeoverShare = 0.499
 
 // reopenUniquePorts restores closed ports that no other cluster serves: a port that may be down is better than none.

@@ -27,6 +27,8 @@ type Route struct {
 	targets map[discovery.Port]uint16
 	// plaintext reports that the cluster has gateways, and that clients may not use them.
 	plaintext bool
+	// hasFailedFamily reports that V4 or V6 is empty only because of health checks.
+	hasFailedFamily bool
 }
 
 // addressSet is the addresses of one gateway.
@@ -87,6 +89,9 @@ func (r *Route) AddressesFor(v6 bool, client uint64) (addrs []net.IP, kept int) 
 
 func (r *Route) hasAddress(v6 bool) bool { return len(ofFamily(v6, r.V4, r.V6)) > 0 }
 
+// failsIn reports whether the cluster has addresses of a family, and health checks have removed them all.
+func (r *Route) failsIn(v6 bool) bool { return r.hasFailedFamily && !r.hasAddress(v6) }
+
 func ofFamily[T any](v6 bool, four, six T) T {
 	if v6 {
 		return six
@@ -123,7 +128,9 @@ func routeOf(p *route.Path) Route {
 		r.targets = p.Targets
 		return r
 	case locality.ByGateway:
-		return gatewayRoute(p.Hops, p.Closed)
+		r := gatewayRoute(p.Hops, p.Closed)
+		r.hasFailedFamily = p.HasFailedFamily
+		return r
 	default:
 		return Route{Reach: p.Reach, plaintext: p.Excluded}
 	}

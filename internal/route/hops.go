@@ -130,13 +130,27 @@ func (v *View) setHealth(cluster string, hop *Hop, checks []discovery.PortCheck)
 	}
 }
 
+// rank orders hops by health, the best first. One that is never checked counts as up.
+func (h Hop) rank() locality.Gateway { return max(h.Health, locality.GatewayUp) }
+
+// hasFailedFamily reports whether there are addresses of both IP families, and selectHops omits all of one for their health.
+func hasFailedFamily(hops []Hop) bool {
+	best := map[bool]locality.Gateway{} // of IPv4 and IPv6
+	for _, h := range hops {
+		v4 := h.Addr.Unmap().Is4()
+		if rank, found := best[v4]; !found || h.rank() < rank {
+			best[v4] = h.rank()
+		}
+	}
+	return len(best) == 2 && best[true] != best[false]
+}
+
 // selectHops returns the addresses for clients, at most MaxAddresses per family. Addresses that are down or not
 // checked yet are omitted as long as there are others. All use the same port, because a client resolves port and
 // address in separate queries; the service's own port is preferred.
 func selectHops(hops []Hop, service *discovery.Service) []Hop {
-	rank := func(h Hop) locality.Gateway { return max(h.Health, locality.GatewayUp) } // one that is never checked counts as up
-	first := rank(slices.MinFunc(hops, func(x, y Hop) int { return cmp.Compare(rank(x), rank(y)) }))
-	hops = slices.DeleteFunc(hops, func(h Hop) bool { return rank(h) > first })
+	first := slices.MinFunc(hops, func(x, y Hop) int { return cmp.Compare(x.rank(), y.rank()) }).rank()
+	hops = slices.DeleteFunc(hops, func(h Hop) bool { return h.rank() > first })
 	best := hops[0].Gateway
 	for _, h := range hops {
 		if !slices.ContainsFunc(service.Ports, func(p discovery.Port) bool { return !p.NoGateway && h.Gateway.PortFor(&p) != p.Port }) {

@@ -86,6 +86,8 @@ type Path struct {
 	Hops []Hop
 	// Closed are the gateway ports that are down while others are up.
 	Closed []uint16
+	// HasFailedFamily reports that the gateways have both IP families, and that Hops lack one because of its health checks.
+	HasFailedFamily bool
 	// Excluded reports that the export has gateways, and that security.requireTunnel keeps clients from them.
 	Excluded bool
 }
@@ -146,7 +148,8 @@ func (v *View) resolve(key discovery.Key, export discovery.Candidate, tunnelOnly
 	case len(hops) == 0:
 		p = Path{Reach: why}
 	case c.Entry == Gateway:
-		p = Path{Reach: locality.ByGateway, Hops: selectHops(hops, s)}
+		p = Path{Reach: locality.ByGateway, HasFailedFamily: hasFailedFamily(hops)}
+		p.Hops = selectHops(hops, s)
 		p.Closed = v.closedPorts(c.cluster.Name, s, p.Hops)
 	case v.hasVirtualIP(key):
 		p = Path{Reach: locality.ByTunnel, Hops: selectHops(hops, s)}

@@ -11,7 +11,7 @@ func (f *findings) checkFamilies() {
 	if f.state.Decider == nil {
 		return
 	}
-	remedy := "give these Services or their gateways an address of the missing family, or " +
+	remedy := "give these Services or their gateways a working address of the missing family, or " +
 		f.installation().WithTunnel("export them through the tunnel") +
 		". If local clients have other IP families than the watcher has detected, set import.ipFamilies in watcher.yaml"
 	misrouted, unresolvable := f.state.Decider.FamilyGaps()

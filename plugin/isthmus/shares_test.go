@@ -41,20 +41,20 @@ func TestTrafficFollowsWhy(t *testing.T) {
 			why := readWhy(s)
 			t.Logf("clients have %+v\n%s", table.clients, why.text)
 
-			t.Run("addresses", func(t *testing.T) { checkAddresses(t, table, s, why) })
 			targets := why
 			if table.clients == bothFamilies {
 				// These clients reach the target of any record, even if _why says that addresses cannot keep the shares.
 				targets = readWhy(table.withBothFamilies().serve(t))
 				t.Run("policy", func(t *testing.T) { checkPolicy(t, table, why, targets.shares) })
 			}
+			t.Run("addresses", func(t *testing.T) { checkAddresses(t, table, s, why, targets.shares) })
 			t.Run("SRV", func(t *testing.T) { checkSRV(t, table, s, targets, random) })
 			t.Run("HTTPS", func(t *testing.T) { checkServiceBindings(t, table, s, targets, random) })
 		})
 	}
 }
 
-func checkAddresses(t *testing.T, table generatedTable, s *stanza, why explanation) {
+func checkAddresses(t *testing.T, table generatedTable, s *stanza, why explanation, policy map[string]float64) {
 	readers := []struct {
 		name   string
 		client families
@@ -72,7 +72,12 @@ func checkAddresses(t *testing.T, table generatedTable, s *stanza, why explanati
 			if isLocal {
 				require.Equal(t, table.canReach(reader.client), resolves, "the name resolves")
 			}
+			preferred := families{v4: reader.types[0] == dns.TypeA, v6: reader.types[0] == dns.TypeAAAA}
 			switch {
+			case table.failsOver(preferred, policy):
+				oneFamily := table
+				oneFamily.clients = preferred
+				requireTraffic(t, readWhy(oneFamily.serve(t)).shares, got, "as for clients with only that family")
 			case isLocal && !resolves:
 				require.Equal(t, len(why.shares) > 0, why.reportsFamilies, "_why says why clients get no address")
 			case isLocal:
@@ -134,8 +139,8 @@ func checkServiceBindings(t *testing.T, table generatedTable, s *stanza, why exp
 	requireTraffic(t, why.shares, got, "RFC 9460")
 }
 
-// checkPolicy keeps _why from agreeing with wrong answers: unless it reports a problem, dual-stack clients get the
-// shares that they would get if all clusters had both families.
+// checkPolicy keeps _why from agreeing with wrong answers: if the selected clusters have a family in common, it shows the
+// shares that dual-stack clients would get if all clusters had both families.
 func checkPolicy(t *testing.T, table generatedTable, why explanation, want map[string]float64) {
 	common := bothFamilies
 	for _, e := range table.exports {
@@ -143,8 +148,10 @@ func checkPolicy(t *testing.T, table generatedTable, why explanation, want map[s
 			common = common.commonWith(e.families)
 		}
 	}
-	require.Equal(t, common == families{}, why.reportsFamilies, "_why reports that there is no common family")
-	if !why.reportsFamilies {
+	hasCommon := common != families{}
+	failsOver := table.failsOver(onlyIPv4, want) || table.failsOver(onlyIPv6, want)
+	require.Equal(t, !hasCommon || failsOver, why.reportsFamilies, "_why reports that no family is common, or that one fails over")
+	if hasCommon {
 		require.Equal(t, want, why.shares)
 	}
 }
@@ -260,6 +267,23 @@ func (g generatedTable) withBothFamilies() generatedTable {
 		g.exports[i].families = bothFamilies
 	}
 	return g
+}
+
+// failsOver reports whether dual-stack clients must get a family from healthy clusters, because selected ones fail its
+// checks. policy has the shares of the selected clusters.
+func (g generatedTable) failsOver(family families, policy map[string]float64) bool {
+	failed, hasHealthy := 0.0, false
+	for _, e := range g.exports {
+		switch {
+		case e.families.overlaps(family):
+			hasHealthy = hasHealthy || e.ready > 0 && !e.dead
+		case e.hasDeadFamily && e.cluster != "west":
+			failed += policy[e.cluster]
+		case policy[e.cluster] > 0:
+			return false // a selected cluster has no address in the family
+		}
+	}
+	return g.clients == bothFamilies && hasHealthy && failed > 0 && (family.v4 || failed <= 0.5)
 }
 
 // canReach reports whether any cluster has a ready endpoint behind an address that a client can use.
