@@ -8,6 +8,8 @@ import (
 	"log/slog"
 	"net"
 	"net/http"
+	"net/netip"
+	"slices"
 	"strconv"
 	"time"
 
@@ -263,7 +265,12 @@ func GossipAddress(ctx context.Context, client kubernetes.Interface, namespace, 
 	service := &services.Items[0]
 	port := service.Spec.Ports[0]
 	if all := service.Status.LoadBalancer.Ingress; len(all) > 0 {
-		return net.JoinHostPort(cmp.Or(all[0].IP, all[0].Hostname), strconv.Itoa(int(port.Port))), nil
+		first := all[0]
+		i := slices.IndexFunc(all, func(in corev1.LoadBalancerIngress) bool { return isOfPrimaryFamily(service, in.IP) })
+		if len(service.Spec.IPFamilies) > 1 && i >= 0 { // controllers list the two families in any order
+			first = all[i]
+		}
+		return net.JoinHostPort(cmp.Or(first.IP, first.Hostname), strconv.Itoa(int(port.Port))), nil
 	}
 	if service.Spec.Type != corev1.ServiceTypeNodePort {
 		return "", fmt.Errorf("the Service %s/%s has no address yet", namespace, gossipService)
@@ -275,11 +282,20 @@ func GossipAddress(ctx context.Context, client kubernetes.Interface, namespace, 
 	for _, kind := range []corev1.NodeAddressType{corev1.NodeExternalIP, corev1.NodeInternalIP} {
 		for _, n := range nodes.Items {
 			for _, a := range n.Status.Addresses {
-				if a.Type == kind {
+				if a.Type == kind && isOfPrimaryFamily(service, a.Address) { // kube-proxy opens the port only in the Service's families
 					return net.JoinHostPort(a.Address, strconv.Itoa(int(port.NodePort))), nil
 				}
 			}
 		}
 	}
 	return "", fmt.Errorf("no address of node %q", node)
+}
+
+// isOfPrimaryFamily reports whether an address is in the first IP family of a Service. A host name may be.
+func isOfPrimaryFamily(service *corev1.Service, address string) bool {
+	ip, err := netip.ParseAddr(address)
+	if err != nil || len(service.Spec.IPFamilies) == 0 {
+		return true
+	}
+	return ip.Is6() == (service.Spec.IPFamilies[0] == corev1.IPv6Protocol)
 }
