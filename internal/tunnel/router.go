@@ -244,13 +244,30 @@ func relayedPeers(paths *route.View, cluster string, hops []route.Hop) []proxy.P
 			first = 2
 		}
 		if hop.Relay != paths.Local().Name {
-			addrs = sample(paths.RelayAddresses(hop.Relay))
+			addrs = sample(healthyRelayAddresses(paths, hop.Relay))
 		}
 		for n, addr := range addrs[:min(len(addrs), 2)] {
 			rounds[first+n] = append(rounds[first+n], proxy.Peer{Cluster: cluster, Via: hop.Relay, Addr: addr})
 		}
 	}
 	return slices.Concat(rounds[:]...)
+}
+
+// healthyRelayAddresses omits the addresses of a relay that are down, such as those of an IP family that the local cluster lacks,
+// unless all are.
+func healthyRelayAddresses(paths *route.View, relay string) []string {
+	healthy := paths.RelayAddresses(relay)
+	for _, hop := range paths.TunnelHops(relay) {
+		if hop.Health == locality.GatewayDown {
+			down := netip.AddrPortFrom(hop.Addr.Unmap(), hop.Gateway.Port).String()
+			healthy = slices.DeleteFunc(healthy, func(addr string) bool { return addr == down })
+		}
+	}
+
+	if len(healthy) == 0 {
+		return paths.RelayAddresses(relay)
+	}
+	return healthy
 }
 
 // sample returns up to maxAddresses of the addresses, in random order.

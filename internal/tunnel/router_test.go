@@ -85,6 +85,30 @@ func TestRouterAvoidsTenantsGateway(t *testing.T) {
 	}
 }
 
+// TestRouterAvoidsRelaysDownAddress: west lacks one of the IP families of east, which relays for central.
+func TestRouterAvoidsRelaysDownAddress(t *testing.T) {
+	v4, v6 := netip.MustParseAddr("192.0.2.1"), netip.MustParseAddr("2001:db8::1")
+	tunnel := discovery.Gateway{Addresses: []netip.Addr{v4, v6}, Port: 7947, Kind: discovery.GatewayTunnel, Check: discovery.CheckTLS}
+	table := discovery.NewTable()
+	for _, c := range []*discovery.Cluster{
+		{Name: "west"},
+		{Name: "east", Relay: true, Tunnel: []discovery.Gateway{tunnel}},
+		{Name: "central", Via: []discovery.Relay{{Cluster: "east"}}, Tunnel: discovery.RelayGateways(1)},
+	} {
+		table.Apply(c.Name, discovery.Update{Cluster: c}, discovery.Version{Epoch: 1})
+	}
+	down := discovery.GatewayAddress{AddrPort: netip.AddrPortFrom(v6, 7947), Check: discovery.CheckTLS}
+	states := discovery.NewGatewayStates(map[string]map[discovery.GatewayAddress]discovery.GatewayState{"east": {down: {Known: true}}}, nil)
+	source := answer.Source{
+		Table: table, Viewer: func() *discovery.Viewer { return &discovery.Viewer{Cluster: "west"} },
+		Gateways: func() *discovery.GatewayStates { return states },
+	}
+
+	got := tunnelPeers(answer.New(source, slog.New(slog.DiscardHandler)).Paths(), "central")
+
+	require.Equal(t, []proxy.Peer{{Cluster: "central", Via: "east", Addr: "192.0.2.1:7947"}}, got)
+}
+
 // routerOf returns the router of west, where each service has a virtual IP. Its exports have one Pod, which is ready unless the
 // service is called idle.
 func routerOf(rules []httprule.Host, exports map[string][]string) Router {
