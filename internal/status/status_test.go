@@ -26,6 +26,7 @@ import (
 	"github.com/isthmus-dns/isthmus/discovery/kube"
 	"github.com/isthmus-dns/isthmus/discovery/probe"
 	"github.com/isthmus-dns/isthmus/internal/finding"
+	"github.com/isthmus-dns/isthmus/internal/ipfamily"
 	"github.com/isthmus-dns/isthmus/internal/status/api"
 )
 
@@ -59,6 +60,7 @@ type fakeState struct {
 
 	requireTunnel, networkListed bool
 	judges                       bool // it has a Decider
+	families                     ipfamily.Clients
 }
 
 var testConfig = api.Config{Loaded: time.Unix(1_700_000_060, 0).UTC(), Restart: []string{"http"}, Routing: "default", Health: "every 5s"}
@@ -76,6 +78,9 @@ func (s *fakeState) show() State {
 	if s.judges {
 		out.Decider = s.decider()
 		out.Viewer = westViewer
+	}
+	if s.families != ipfamily.Unknown {
+		out.Viewer = &discovery.Viewer{Cluster: "west", IPFamilies: s.families}
 	}
 	for name, texts := range s.trouble {
 		out.Troubles[name] = finding.FromTexts(finding.ExportProblem, texts...)
@@ -349,6 +354,67 @@ func TestGatewayWithoutPort(t *testing.T) {
 		require.Contains(t, got.Problems, api.Problem{
 			Code: "TunnelUnreachable", Cluster: "east", Text: "the tunnel of east is unreachable: 192.0.2.5:7947 (1 of 1 addresses)",
 			Remedy: "check the tunnel Pods and the firewall. Traffic fails over to other clusters where possible",
+		})
+	}
+}
+
+// TestAddressesOfOtherFamily: they fail their checks, which is a problem only for a tunnel that has no others.
+func TestAddressesOfOtherFamily(t *testing.T) {
+	v4, v6 := netip.MustParseAddr("192.0.2.5"), netip.MustParseAddr("2001:db8::5")
+	for name, tt := range map[string]struct {
+		local ipfamily.Clients
+		addrs []netip.Addr
+		want  []finding.Code
+	}{
+		"IPv4 and dual-stack": {ipfamily.IPv4, []netip.Addr{v4, v6}, nil},
+		"IPv4 and IPv6":       {ipfamily.IPv4, []netip.Addr{v6}, []finding.Code{"TunnelUnreachable"}},
+		"both dual-stack":     {ipfamily.DualStack, []netip.Addr{v4, v6}, []finding.Code{"TunnelUnreachable", "GatewayUnreachable"}},
+	} {
+		t.Run(name, func(t *testing.T) {
+			state := newFakeState()
+			state.families = tt.local
+			ports, counts := []discovery.Port{{Protocol: discovery.TCP, Port: 80}}, []discovery.ZoneCount{{Ready: 1, Total: 1}}
+			tunnel := discovery.Gateway{Addresses: tt.addrs, Port: 7947, Kind: discovery.GatewayTunnel, Check: discovery.CheckTLS}
+			state.table.Apply("east", discovery.Update{
+				Cluster: &discovery.Cluster{Name: "east", UID: "e", Tunnel: []discovery.Gateway{tunnel}},
+				Services: []*discovery.Service{
+					{Namespace: "shop", Name: "lb", Gateways: []discovery.Gateway{{Addresses: tt.addrs}}, Ports: ports, Counts: counts},
+					{Namespace: "shop", Name: "behind", Tunnel: true, Ports: ports, Counts: counts},
+				},
+			}, discovery.Version{Epoch: 1, Seq: 2})
+
+			synctest.Test(t, func(t *testing.T) {
+				dial := func(_ context.Context, at netip.AddrPort) (net.Conn, error) {
+					if at.Addr().Is6() {
+						return nil, syscall.ENETUNREACH
+					}
+					conn, _ := net.Pipe()
+					return conn, nil
+				}
+				resolve := func(context.Context, string) ([]netip.Addr, error) { return nil, nil }
+				prober, err := probe.New(probe.Config{Dial: dial, Resolve: resolve})
+				require.NoError(t, err)
+				targets := probe.Of(state.table, "west")
+				for i := range targets {
+					targets[i].Check = discovery.CheckTCP // a pipe has no TLS server
+				}
+				prober.SetTargets(targets)
+
+				ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+				defer cancel()
+				require.NoError(t, prober.Run(ctx))
+				state.checks = prober.Snapshot()
+			})
+
+			status, err := serve(t, state).Status(t.Context())
+			require.NoError(t, err)
+			var got []finding.Code
+			for _, p := range status.Problems {
+				if p.Code == "TunnelUnreachable" || p.Code == "GatewayUnreachable" {
+					got = append(got, p.Code)
+				}
+			}
+			require.ElementsMatch(t, tt.want, got)
 		})
 	}
 }
