@@ -60,6 +60,11 @@ func (f *fleet) findAddress(ctx context.Context, c *cluster) error {
 			return err
 		}
 	}
+	if c.needsBothFamilies {
+		if err := f.awaitBothFamilies(ctx, c); err != nil {
+			return err
+		}
+	}
 	if values.Advertise.Get(c.values) == "" {
 		if c.address, err = c.watcherAddress(ctx); err != nil {
 			return err

@@ -62,6 +62,9 @@ func (c *cluster) render() ([]*unstructured.Unstructured, error) {
 		objects = append(objects, some...)
 	}
 	for _, object := range objects {
+		if object.GetKind() == "Service" && object.GetName() == "isthmus-gossip" {
+			c.setServiceFamilies(object)
+		}
 		if text, found, _ := unstructured.NestedString(object.Object, "data", "watcher.yaml"); found {
 			if _, err := config.Parse("watcher.yaml", []byte(text)); err != nil {
 				return nil, fmt.Errorf("--values results in an invalid watcher configuration: %w", err)

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"golang.org/x/sync/errgroup"
+	corev1 "k8s.io/api/core/v1"
 	apierrors "k8s.io/apimachinery/pkg/api/errors"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/runtime"
@@ -35,6 +36,9 @@ type cluster struct {
 	proxyPassword string    // that its Pods use
 	previous      stored    // written by the previous run
 
+	families        []corev1.IPFamily // of its Services, the primary one first; none if they are unknown
+	serviceFamilies []corev1.IPFamily // of its Service isthmus-gossip; none if that does not exist
+
 	// Desired state:
 	stored
 	sourceCIDRs []string       // the CIDRs from which its Pods connect to remote clusters
@@ -45,6 +49,9 @@ type cluster struct {
 	proxy       map[string]any // from --proxy; it becomes a value together with `via`
 	appointed   bool           // this command has chosen it as a relay
 	relayEntry  string         // how private clusters name it in `via`, if it is a relay
+
+	gossipFamily      corev1.IPFamily // of a new Service isthmus-gossip; "": the cluster's primary one
+	needsBothFamilies bool            // it relays between IPv4 and IPv6
 
 	madeTestNamespace   bool     // preflight has created it
 	nameServerAddresses []string // IP addresses or host names of its name servers' load balancer

@@ -68,6 +68,9 @@ func Connect(ctx context.Context, o Options) error {
 	if err := f.refuseForeign(); err != nil {
 		return err
 	}
+	if err := f.inParallel(f.detectFamilies)(ctx); err != nil {
+		return err
+	}
 	if err := f.prepare(true); err != nil {
 		return err
 	}
@@ -170,6 +173,9 @@ func DryRun(ctx context.Context, o Options, dir string) error {
 		return err
 	}
 	f.readOnly = true
+	if err := f.inParallel(f.detectFamilies)(ctx); err != nil {
+		return err
+	}
 	if err := f.prepare(false); err != nil {
 		return err
 	}

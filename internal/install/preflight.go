@@ -38,8 +38,18 @@ func Check(ctx context.Context, o Options) error {
 	if err := f.chooseValues(true); err != nil {
 		return err
 	}
+
 	for _, c := range f.clusters {
 		c.private = len(c.via()) > 0
+	}
+	if err := f.inParallel(f.detectFamilies)(ctx); err != nil {
+		return err
+	}
+	if err := f.bridgeFamilies(); err != nil {
+		return err
+	}
+
+	for _, c := range f.clusters {
 		c.hasTunnelCert = true // connect would issue it
 		if err := errors.Join(f.moveProxyPassword(c), f.applyNoTunnel(c), c.chooseTunnel(), f.chooseSecurity(c)); err != nil {
 			return err

@@ -49,7 +49,7 @@ func (f *fleet) named(flag, name string) (*cluster, error) {
 	return f.clusters[i], nil
 }
 
-// choosePrivate applies --private, --proxy and --relay. The relays' addresses are not known yet.
+// choosePrivate applies --private, --proxy, --relay and the clusters' IP families. The relays' addresses are not known yet.
 func (f *fleet) choosePrivate() error {
 	for _, c := range f.clusters {
 		c.private = len(c.via()) > 0 || f.Invitation != nil && f.Invitation.Private
@@ -77,6 +77,9 @@ func (f *fleet) choosePrivate() error {
 			return err
 		}
 		values.Relay.Set(c.values, true)
+	}
+	if err := f.bridgeFamilies(); err != nil {
+		return err
 	}
 	for _, c := range f.clusters {
 		if c.private && c.isRelay() {
@@ -265,6 +268,11 @@ func (f *fleet) setVia(ctx context.Context, c *cluster, relays map[string]string
 }
 
 func (f *fleet) chooseVia(ctx context.Context, c *cluster, relays map[string]string) error {
+	relays, err := f.dialableRelays(ctx, c, relays)
+	if err != nil {
+		return err
+	}
+
 	existing, wasChosen := c.via(), values.Via.Get(c.chosen)
 	firstProxy := c.proxy != nil && c.previous.proxyURL() == "" // the path is new anyway, and proxies want port 443
 	var via, chosen []string
@@ -299,7 +307,7 @@ func (f *fleet) chooseVia(ctx context.Context, c *cluster, relays map[string]str
 func (f *fleet) relayNames(existing []string, relays map[string]string) (names []string) {
 	for _, flag := range f.Relays {
 		c, _ := f.named("--relay", flag) // choosePrivate has checked it
-		if len(names) < discovery.MaxRelays && !slices.Contains(names, c.Name) {
+		if relays[c.Name] != "" && len(names) < discovery.MaxRelays && !slices.Contains(names, c.Name) {
 			names = append(names, c.Name)
 		}
 	}

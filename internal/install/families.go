@@ -1,0 +1,290 @@
+package install
+
+import (
+	"context"
+	"fmt"
+	"net"
+	"net/netip"
+	"slices"
+	"strings"
+
+	corev1 "k8s.io/api/core/v1"
+	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+	"k8s.io/apimachinery/pkg/apis/meta/v1/unstructured"
+
+	"github.com/isthmus-dns/isthmus/internal/install/kubeclient"
+	"github.com/isthmus-dns/isthmus/internal/install/values"
+)
+
+// Each cluster that is not private has one gossip address, and connects to those of all others. So a cluster that lacks the IP family
+// of such an address must be private, and its relay needs a load balancer with both families.
+
+// familyOf returns the IP family of an address or a HOST:PORT, and "" for a host name.
+func familyOf(address string) corev1.IPFamily {
+	if host, _, err := net.SplitHostPort(address); err == nil {
+		address = host
+	}
+
+	switch ip, err := netip.ParseAddr(address); {
+	case err != nil:
+		return ""
+	case ip.Unmap().Is4():
+		return corev1.IPv4Protocol
+	}
+	return corev1.IPv6Protocol
+}
+
+func otherFamily(family corev1.IPFamily) corev1.IPFamily {
+	if family == corev1.IPv4Protocol {
+		return corev1.IPv6Protocol
+	}
+	return corev1.IPv4Protocol
+}
+
+// detectFamilies reads the IP families of the cluster and of its Service isthmus-gossip. Before Kubernetes 1.33 no object lists the
+// cluster's, but the API server assigns them in a dry run. If it refuses that, they stay unknown.
+func (f *fleet) detectFamilies(ctx context.Context, c *cluster) error {
+	sample := &corev1.Service{
+		ObjectMeta: metav1.ObjectMeta{Name: "isthmus-ip-families", Labels: map[string]string{"app.kubernetes.io/managed-by": "isthmus"}},
+		Spec:       corev1.ServiceSpec{IPFamilyPolicy: new(corev1.IPFamilyPolicyPreferDualStack), Ports: []corev1.ServicePort{{Port: 80}}},
+	}
+	dryRun := metav1.CreateOptions{DryRun: []string{metav1.DryRunAll}}
+	if assigned, err := c.Client.CoreV1().Services(metav1.NamespaceDefault).Create(ctx, sample, dryRun); err == nil {
+		c.families = assigned.Spec.IPFamilies
+	}
+
+	existing, err := c.Client.CoreV1().Services(c.ownNamespace()).Get(ctx, "isthmus-gossip", metav1.GetOptions{})
+	if err == nil {
+		c.serviceFamilies = existing.Spec.IPFamilies
+	}
+	return kubeclient.IgnoreNotFound(err)
+}
+
+// onlyFamily returns the one IP family in which the cluster can connect. It returns "" if it has both, or if there is reason to
+// think that something translates between them.
+func (c *cluster) onlyFamily() corev1.IPFamily {
+	if len(c.families) != 1 {
+		return ""
+	}
+
+	hasProxy := c.proxy != nil || c.proxyURL() != ""
+	hasIPv4Egress := c.families[0] == corev1.IPv6Protocol && c.cloud() == "aws" // as Pods on EKS have
+	if hasProxy || hasIPv4Egress || values.Advertise.Get(c.values) != "" {
+		return ""
+	}
+	return c.families[0]
+}
+
+// canDial reports whether the cluster may have the IP family of an address.
+func (c *cluster) canDial(address string) bool {
+	only := c.onlyFamily()
+	return only == "" || familyOf(address) != otherFamily(only)
+}
+
+// bridgeFamilies makes sure that each cluster can connect to the gossip addresses of the others, or has a dual-stack relay. It changes
+// only the desired state.
+func (f *fleet) bridgeFamilies() error {
+	if !slices.ContainsFunc(f.clusters, func(c *cluster) bool { return c.onlyFamily() != "" }) {
+		return nil
+	}
+
+	var used []corev1.IPFamily
+	for _, c := range f.clusters {
+		used = append(used, f.addressFamilies(c)...)
+	}
+	if len(used) == 0 {
+		used = append(used, f.defaultFamily())
+	}
+	slices.Sort(used)
+	used = slices.Compact(used)
+
+	for _, c := range f.clusters {
+		needsSecondary := len(used) == 1 && len(c.families) == 2 && c.families[1] == used[0]
+		if needsSecondary && !c.private {
+			c.gossipFamily = used[0]
+		}
+	}
+	for _, c := range f.clusters {
+		if only := c.onlyFamily(); only != "" && slices.Contains(used, otherFamily(only)) {
+			if err := f.bridge(c); err != nil {
+				return &clusterError{c, err}
+			}
+		}
+	}
+	return nil
+}
+
+// addressFamilies returns the IP families of a cluster's gossip address, and of those of its peers that the command does not name.
+func (f *fleet) addressFamilies(c *cluster) (families []corev1.IPFamily) {
+	if !c.private {
+		families = append(families, familyOf(c.address))
+	}
+	if c.foreign != nil && !c.private && c.address == "" && len(c.serviceFamilies) > 0 {
+		families = append(families, c.serviceFamilies[0])
+	}
+	for name, peer := range c.peers {
+		isUsersSeed := name == peer.Address // it may be any of a cluster's addresses
+		if !isUsersSeed && !slices.Contains(f.names(), name) {
+			families = append(families, familyOf(peer.Address))
+		}
+	}
+	return slices.DeleteFunc(families, func(family corev1.IPFamily) bool { return family == "" })
+}
+
+// defaultFamily returns the IP family for the gossip addresses while none is known. IPv4 wins, because more clusters can join it.
+func (f *fleet) defaultFamily() corev1.IPFamily {
+	needs := func(family corev1.IPFamily) bool {
+		return slices.ContainsFunc(f.clusters, func(c *cluster) bool { return !c.private && c.onlyFamily() == family })
+	}
+	if needs(corev1.IPv4Protocol) {
+		return corev1.IPv4Protocol
+	}
+	if needs(corev1.IPv6Protocol) {
+		return corev1.IPv6Protocol
+	}
+
+	for _, c := range f.clusters {
+		if !c.private && len(c.families) == 2 { // the relay of private clusters
+			return c.families[0]
+		}
+	}
+	return ""
+}
+
+// bridge makes a cluster private that lacks the IP family of the gossip addresses, and gives it dual-stack relays. An installed
+// cluster may work through a translator, so it keeps its address or its relays.
+func (f *fleet) bridge(c *cluster) error {
+	if len(c.via()) > 0 && len(f.Relays) == 0 {
+		return nil
+	}
+
+	only := c.onlyFamily()
+	problem := fmt.Sprintf("has only %s, so it can't connect to the %s addresses of remote clusters", only, otherFamily(only))
+	if hasAddress := c.address != "" || c.foreign != nil; hasAddress && !c.private {
+		if len(f.clusters) > 1 {
+			f.report(c, "Warning: it %s. Unless its network translates, run connect with --private %s and the --context of a "+
+				"dual-stack cluster", problem, c.Name)
+		}
+		return nil
+	}
+
+	candidates := f.dualStackRelays()
+	if len(candidates) == 0 {
+		return fmt.Errorf("%s: add a dual-stack cluster as its relay with --context. If its network translates between the families, "+
+			"set gossip.advertise or via for it in --values (docs/private-clusters.md#connect-ipv4-and-ipv6-clusters)", problem)
+	}
+
+	// In some clouds, another family replaces a load balancer and its address.
+	relays := slices.DeleteFunc(slices.Clone(candidates), func(r *cluster) bool {
+		return len(r.serviceFamilies) == 1 && values.TunnelAdvertise.Get(r.values) == ""
+	})
+	if len(relays) == 0 {
+		r := candidates[0]
+		return fmt.Errorf("%s, and the load balancer of its relay %s has only %s. Add the other family, which in some clouds replaces "+
+			"the address, and run the command again:\n"+
+			`kubectl --context %s -n %s patch service isthmus-gossip -p '{"spec":{"ipFamilyPolicy":"PreferDualStack"}}'`,
+			problem, r.Name, r.serviceFamilies[0], r.Context, r.ownNamespace())
+	}
+
+	var names []string
+	for _, r := range relays[:min(len(relays), defaultRelays)] {
+		values.Relay.Set(r.values, true)
+		r.needsBothFamilies = values.TunnelAdvertise.Get(r.values) == ""
+		names = append(names, r.Name)
+	}
+	c.private = true
+	f.report(c, "has only %s, so it becomes a private cluster with the dual-stack relay %s", only, strings.Join(names, " and "))
+	return nil
+}
+
+// dualStackRelays returns the dual-stack clusters that may become relays: those of --relay, or else all.
+func (f *fleet) dualStackRelays() []*cluster {
+	return slices.DeleteFunc(slices.Clone(f.clusters), func(c *cluster) bool {
+		isAllowed := len(f.Relays) == 0 || slices.Contains(f.Relays, c.Name) || slices.Contains(f.Relays, c.Context)
+		return len(c.families) < 2 || c.private || !isAllowed
+	})
+}
+
+// setServiceFamilies sets the IP families of a new Service isthmus-gossip. Nothing stores them, because the API server keeps them when
+// a later run omits them.
+func (c *cluster) setServiceFamilies(service *unstructured.Unstructured) {
+	if len(c.serviceFamilies) > 0 {
+		return
+	}
+
+	families := []string{string(c.gossipFamily)}
+	if c.needsBothFamilies {
+		families = append(families, string(otherFamily(c.gossipFamily))) // or applying it again would be refused as a removal
+		_ = unstructured.SetNestedField(service.Object, string(corev1.IPFamilyPolicyPreferDualStack), "spec", "ipFamilyPolicy")
+	}
+	if c.gossipFamily != "" {
+		_ = unstructured.SetNestedStringSlice(service.Object, families, "spec", "ipFamilies")
+	}
+}
+
+// balancerHost returns an address of the cluster's load balancer in an IP family, or else its host name, or "".
+func (c *cluster) balancerHost(ctx context.Context, family corev1.IPFamily) (host string, err error) {
+	service, err := c.Client.CoreV1().Services(namespace).Get(ctx, "isthmus-gossip", metav1.GetOptions{})
+	if err != nil {
+		return "", kubeclient.IgnoreNotFound(err)
+	}
+
+	for _, ingress := range service.Status.LoadBalancer.Ingress {
+		if familyOf(ingress.IP) == family {
+			return ingress.IP, nil
+		}
+		if ingress.IP == "" {
+			host = ingress.Hostname
+		}
+	}
+	return host, nil
+}
+
+// awaitBothFamilies waits until the load balancer of a dual-stack relay has an address in each IP family.
+func (f *fleet) awaitBothFamilies(ctx context.Context, c *cluster) error {
+	const remedy = "set tunnel.advertise for this cluster in --values, to a host name with addresses of both"
+	if c.serviceType() != loadBalancer {
+		return fmt.Errorf("a relay between IPv4 and IPv6 needs a load balancer with both families: install one, or %s", remedy)
+	}
+
+	err := f.progress(c).Await(ctx, expectedBalancerTimeout, func(ctx context.Context) (string, error) {
+		for _, family := range c.families {
+			if host, err := c.balancerHost(ctx, family); err != nil || host == "" {
+				return fmt.Sprintf("waiting for an %s address of the load balancer", family), err
+			}
+		}
+		return "", nil
+	})
+	if err != nil {
+		return fmt.Errorf("%w: let the load balancer controller assign both IP families, or %s", err, remedy)
+	}
+	return nil
+}
+
+// dialableRelays returns the entries of `via` in a private cluster's IP family. It omits the relays that have none.
+func (f *fleet) dialableRelays(ctx context.Context, c *cluster, relays map[string]string) (map[string]string, error) {
+	dialable := map[string]string{}
+	for name, entry := range relays {
+		i := slices.IndexFunc(f.clusters, func(r *cluster) bool { return r.Name == name })
+		_, address, hasAddress := strings.Cut(entry, "=")
+		if !hasAddress && i >= 0 { // the watchers join through the seed
+			address = f.clusters[i].address
+		}
+		if c.canDial(address) {
+			dialable[name] = entry
+			continue
+		}
+		if i < 0 || !hasAddress {
+			continue
+		}
+
+		host, err := f.clusters[i].balancerHost(ctx, c.onlyFamily())
+		if err != nil {
+			return nil, err
+		}
+		if _, port, _ := net.SplitHostPort(address); host != "" {
+			dialable[name] = name + "=" + net.JoinHostPort(host, port)
+		}
+	}
+	return dialable, nil
+}

@@ -1,0 +1,50 @@
+//go:build integration
+
+package install
+
+import (
+	"bytes"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+	corev1 "k8s.io/api/core/v1"
+	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+
+	"github.com/isthmus-dns/isthmus/internal/pki"
+	"github.com/isthmus-dns/isthmus/test/lib/kubetest"
+)
+
+// TestServiceKeepsFamilies: east relays for the IPv4-only west in a clusterset with IPv6 addresses. A later command that does not name
+// west omits the families, and the API server keeps them.
+func TestServiceKeepsFamilies(t *testing.T) {
+	t.Parallel()
+	west, east := kubetest.Start(t), kubetest.StartWith(t, "--service-cluster-ip-range=10.96.0.0/16,fd00:96::/112")
+	o := Options{Kubeconfig: kubeconfig(t, west.Admin(), east.Admin()), PKI: pki.Dir(t.TempDir()), Image: "example.com/isthmus:v1"}
+	o.Out, o.Contexts = &bytes.Buffer{}, []string{"west", "east"}
+	open := func() *fleet {
+		f, err := openFleet(t.Context(), o)
+		require.NoError(t, err)
+		require.NoError(t, f.inParallel(f.detectFamilies)(t.Context()))
+		return f
+	}
+
+	first := open()
+	require.Equal(t, []corev1.IPFamily{ipv4}, first.clusters[0].families)
+	require.Equal(t, []corev1.IPFamily{ipv4, ipv6}, first.clusters[1].families)
+	first.clusters[0].peers["central"] = member{Address: "[2001:db8::3]:7946"}
+	require.NoError(t, first.prepare(true))
+
+	o.Contexts = []string{"east"}
+	apply := func(c *cluster) {
+		require.NoError(t, c.applyChart(t.Context(), "Namespace", "Service"))
+		service, err := east.Client().CoreV1().Services(namespace).Get(t.Context(), "isthmus-gossip", metav1.GetOptions{})
+		require.NoError(t, err)
+		require.Equal(t, []corev1.IPFamily{ipv6, ipv4}, service.Spec.IPFamilies)
+	}
+	apply(first.clusters[1])
+	apply(first.clusters[1])
+
+	later := open()
+	require.NoError(t, later.prepare(true))
+	apply(later.clusters[0])
+}

@@ -1,0 +1,212 @@
+package install
+
+import (
+	"bytes"
+	"slices"
+	"testing"
+	"testing/synctest"
+
+	"github.com/stretchr/testify/require"
+	corev1 "k8s.io/api/core/v1"
+	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+	"k8s.io/apimachinery/pkg/apis/meta/v1/unstructured"
+
+	"github.com/isthmus-dns/isthmus/internal/install/values"
+	"github.com/isthmus-dns/isthmus/internal/pki"
+)
+
+const (
+	ipv4 = corev1.IPv4Protocol
+	ipv6 = corev1.IPv6Protocol
+)
+
+// clusterWithFamilies returns a new cluster whose Services can have the given IP families.
+func clusterWithFamilies(t *testing.T, name string, families ...corev1.IPFamily) *cluster {
+	c, _ := fakeCluster(t, name, newNode("n1", "", corev1.ConditionTrue, internalIP("10.0.0.1"), internalIP("fd00::1")))
+	require.NoError(t, c.mergeValues(map[string]any{}, true))
+	c.families, c.hasTunnelCert = families, true
+	return c
+}
+
+// provideBalancer gives the Service isthmus-gossip IP families, and an address of each in the opposite order.
+func provideBalancer(t *testing.T, c *cluster, families ...corev1.IPFamily) {
+	services := c.Client.CoreV1().Services(namespace)
+	service, err := services.Get(t.Context(), "isthmus-gossip", metav1.GetOptions{})
+	require.NoError(t, err)
+
+	addresses := map[corev1.IPFamily]string{ipv4: "192.0.2.1", ipv6: "2001:db8::1"}
+	service.Spec.IPFamilies, service.Status.LoadBalancer.Ingress = families, nil
+	for _, family := range slices.Backward(families) {
+		service.Status.LoadBalancer.Ingress = append(service.Status.LoadBalancer.Ingress, corev1.LoadBalancerIngress{IP: addresses[family]})
+	}
+	_, err = services.Update(t.Context(), service, metav1.UpdateOptions{})
+	require.NoError(t, err)
+}
+
+// renderedFamilies returns the IP families that an API server would give the cluster's new Service isthmus-gossip.
+func renderedFamilies(t *testing.T, c *cluster) []corev1.IPFamily {
+	objects, err := c.render()
+	require.NoError(t, err)
+	service := objects[slices.IndexFunc(objects, func(o *unstructured.Unstructured) bool { return o.GetName() == "isthmus-gossip" })].Object
+
+	families := []corev1.IPFamily{c.families[0]}
+	if given, _, _ := unstructured.NestedStringSlice(service, "spec", "ipFamilies"); len(given) > 0 {
+		families[0] = corev1.IPFamily(given[0])
+	}
+	if policy, _, _ := unstructured.NestedString(service, "spec", "ipFamilyPolicy"); policy == "PreferDualStack" {
+		families = append(families, otherFamily(families[0]))
+	}
+	return families
+}
+
+// connectFamilies runs the steps of connect that choose addresses and relays, and leaves the clusters as the next command finds them.
+func connectFamilies(t *testing.T, o Options, clusters ...*cluster) (output string, err error) {
+	var out bytes.Buffer
+	o.Out = &out
+	if o.PKI == "" {
+		o.PKI = pki.Dir(t.TempDir())
+	}
+	f := &fleet{Options: o, clusters: clusters}
+	if err := f.choosePrivate(); err != nil {
+		return out.String(), err
+	}
+
+	for _, c := range clusters {
+		require.NoError(t, c.chooseTunnel())
+		if len(c.serviceFamilies) == 0 {
+			c.serviceFamilies = renderedFamilies(t, c)
+		}
+		provideBalancer(t, c, c.serviceFamilies...)
+	}
+	require.NoError(t, runSteps(t.Context(), f.inTurn(f.findAddress), f.assignRelays, f.exchangeAddresses))
+	require.NoError(t, f.saveMembers())
+
+	for _, c := range clusters {
+		startFrom(t, c, c.stored)
+	}
+	return out.String(), nil
+}
+
+func threeStacks(t *testing.T) (west, east, central *cluster) {
+	if testing.Short() {
+		t.Skip("too slow for the race detector")
+	}
+	return clusterWithFamilies(t, "west", ipv4), clusterWithFamilies(t, "east", ipv4, ipv6), clusterWithFamilies(t, "central", ipv6)
+}
+
+func TestFamiliesThroughRelay(t *testing.T) {
+	for _, primary := range []corev1.IPFamily{ipv4, ipv6} {
+		t.Run(string(primary), func(t *testing.T) {
+			west, east, central := threeStacks(t)
+			east.families = []corev1.IPFamily{primary, otherFamily(primary)}
+			o := Options{PKI: pki.Dir(t.TempDir())}
+
+			for _, command := range [][]*cluster{{west, east, central}, {west, east, central}, {central}, {west, central}} {
+				out, err := connectFamilies(t, o, command...)
+				require.NoError(t, err)
+				require.NotContains(t, out, "Warning")
+				require.Equal(t, []string{"east=[2001:db8::1]:7947"}, central.via())
+				require.Equal(t, "192.0.2.1:7946", east.address)
+				require.Equal(t, []corev1.IPFamily{ipv4, ipv6}, east.serviceFamilies)
+				require.True(t, east.isRelay())
+				require.False(t, west.isRelay() || west.private)
+			}
+		})
+	}
+}
+
+func TestFamiliesOneClusterAtATime(t *testing.T) {
+	t.Run("IPv4 first", func(t *testing.T) {
+		west, east, central := threeStacks(t)
+		_, err := connectFamilies(t, Options{}, west, east)
+		require.NoError(t, err)
+		require.Equal(t, []corev1.IPFamily{ipv4}, east.serviceFamilies)
+
+		_, err = connectFamilies(t, Options{}, west, central)
+		require.ErrorContains(t, err, "central: has only IPv6, so it can't connect to the IPv4 addresses of remote clusters: add")
+		_, err = connectFamilies(t, Options{}, east, central)
+		require.ErrorContains(t, err, "kubectl --context east -n isthmus patch service isthmus-gossip")
+
+		east.serviceFamilies = []corev1.IPFamily{ipv4, ipv6}
+		_, err = connectFamilies(t, Options{}, east, central)
+		require.NoError(t, err)
+		require.Equal(t, []string{"east=[2001:db8::1]:7947"}, central.via())
+	})
+
+	t.Run("IPv6 first", func(t *testing.T) {
+		west, east, central := threeStacks(t)
+		_, err := connectFamilies(t, Options{}, east, central)
+		require.NoError(t, err)
+		require.Equal(t, "[2001:db8::1]:7946", east.address)
+		require.Empty(t, central.via())
+
+		east.serviceFamilies = []corev1.IPFamily{ipv6, ipv4}
+		_, err = connectFamilies(t, Options{}, east, west)
+		require.NoError(t, err)
+		require.Equal(t, []string{"east=192.0.2.1:7947"}, west.via())
+	})
+}
+
+func TestFamiliesOfInstalledClusters(t *testing.T) {
+	west, east, central := threeStacks(t)
+	for _, alone := range []*cluster{west, central} {
+		_, err := connectFamilies(t, Options{}, alone)
+		require.NoError(t, err)
+	}
+
+	out, err := connectFamilies(t, Options{}, west, central)
+	require.NoError(t, err)
+	require.Contains(t, out, "run connect with --private central")
+	require.Empty(t, central.via())
+
+	_, err = connectFamilies(t, Options{Private: []string{"central"}, Relays: []string{"west", "east"}}, west, east, central)
+	require.NoError(t, err)
+	require.Equal(t, []string{"east=[2001:db8::1]:443"}, central.via())
+}
+
+func TestFamiliesWithoutDualStack(t *testing.T) {
+	west, _, central := threeStacks(t)
+	_, err := connectFamilies(t, Options{}, west, central)
+	require.ErrorContains(t, err, "add a dual-stack cluster")
+
+	for name, change := range map[string]func(*cluster){
+		"EKS":              func(c *cluster) { c.Nodes[0].Spec.ProviderID = "aws:///a/i-1" },
+		"gossip.advertise": func(c *cluster) { values.Advertise.Set(c.values, "central.example:7946") },
+		"via":              func(c *cluster) { values.Via.Set(c.values, []string{"west=[64:ff9b::c000:201]:7947"}) },
+		"unknown families": func(c *cluster) { c.families = nil },
+	} {
+		t.Run(name, func(t *testing.T) {
+			west, _, central := threeStacks(t)
+			change(central)
+			f := &fleet{clusters: []*cluster{west, central}}
+			require.NoError(t, f.choosePrivate())
+		})
+	}
+}
+
+func TestRelayLacksAddressOfFamily(t *testing.T) {
+	_, east, _ := threeStacks(t)
+	east.needsBothFamilies = true
+	provideBalancer(t, east, ipv4)
+
+	synctest.Test(t, func(t *testing.T) {
+		f := &fleet{Options: Options{Out: &bytes.Buffer{}}}
+		require.ErrorContains(t, f.findAddress(t.Context(), east), "waiting for an IPv6 address of the load balancer")
+	})
+}
+
+func TestNodePortAddressHasServiceFamily(t *testing.T) {
+	_, east, _ := threeStacks(t)
+	values.ServiceType.Set(east.values, nodePort)
+	services := east.Client.CoreV1().Services(namespace)
+	service, err := services.Get(t.Context(), "isthmus-gossip", metav1.GetOptions{})
+	require.NoError(t, err)
+	service.Spec.IPFamilies = []corev1.IPFamily{ipv6}
+	_, err = services.Update(t.Context(), service, metav1.UpdateOptions{})
+	require.NoError(t, err)
+
+	f := &fleet{Options: Options{Out: &bytes.Buffer{}}}
+	require.NoError(t, f.findAddress(t.Context(), east))
+
+	require.Equal(t, "[fd00::1]:30946", east.address)
+}
