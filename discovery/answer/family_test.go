@@ -212,7 +212,11 @@ func TestFailedFamily(t *testing.T) {
 		},
 		{
 			name: "IPv4 of the canary is not checked yet", clusters: []string{"canary 1 unchecked up", "main 9 up up"},
-			a: "main", aaaa: "canary main", gap: "canary IPv4",
+			a: "main", aaaa: "canary main",
+		},
+		{
+			name: "IPv6 of the canary is not checked yet", clusters: []string{"canary 1 up unchecked", "main 9 up up"},
+			a: "canary main", aaaa: "main",
 		},
 		{
 			name: "IPv6 of the canary", clusters: []string{"canary 1 up down", "main 9 up up"},
@@ -301,6 +305,18 @@ func TestFailedFamilyRemedy(t *testing.T) {
 		canary := explain(t, w.decider(), answer.Question{Name: "web.shop"}).Candidates[1]
 		require.Regexp(t, "^no IPv4 address passes its health check, .*: check its gateway and the firewall", canary.Problem)
 	}
+}
+
+// TestUncheckedFamilyHidesNoOutage: a watcher without IPv6 never checks the second address.
+func TestUncheckedFamilyHidesNoOutage(t *testing.T) {
+	w := newWorld(t)
+	w.viewer.IPFamilies = ipfamily.IPv4
+	w.publishChecked("main 9 down unchecked")
+	d := w.decider()
+
+	require.Equal(t, "down", explain(t, d, answer.Question{Name: "web.shop"}).Candidates[0].Gateway)
+	require.Equal(t, "main", selected(d.Decide(w.table.Lookup("web.shop")), false), "the last resort")
+	require.Empty(t, slices.Concat(d.FamilyGaps()))
 }
 
 // publishChecked publishes the clusters of TestFailedFamily, and the results of their checks.

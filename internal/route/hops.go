@@ -48,7 +48,23 @@ func (v *View) serviceHops(c Class, service *discovery.Service) (hops []Hop, rea
 			}
 		}
 	}
+	if c.Entry == Gateway { // the watcher sends such addresses of a tunnel as down
+		failUncheckedFamily(hops)
+	}
 	return hops, reach
+}
+
+// failUncheckedFamily marks unchecked addresses as down if all of the other IP family fail. The watcher never checks a family that
+// it lacks, so they would take over and hide the outage.
+func failUncheckedFamily(hops []Hop) {
+	if max(bestOfFamily(hops, false), bestOfFamily(hops, true)) <= locality.GatewayUnchecked {
+		return
+	}
+	for i := range hops {
+		if hops[i].Health == locality.GatewayUnchecked {
+			hops[i].Health = locality.GatewayDown
+		}
+	}
 }
 
 // GatewayHops lists the addresses of one of a cluster's gateways, apart from any service.
@@ -133,16 +149,23 @@ func (v *View) setHealth(cluster string, hop *Hop, checks []discovery.PortCheck)
 // rank orders hops by health, the best first. One that is never checked counts as up.
 func (h Hop) rank() locality.Gateway { return max(h.Health, locality.GatewayUp) }
 
-// hasFailedFamily reports whether there are addresses of both IP families, and selectHops omits all of one for their health.
-func hasFailedFamily(hops []Hop) bool {
-	best := map[bool]locality.Gateway{} // of IPv4 and IPv6
+// bestOfFamily returns the best rank among the addresses of an IP family, or 0 if there are none.
+func bestOfFamily(hops []Hop, v6 bool) (best locality.Gateway) {
 	for _, h := range hops {
-		v4 := h.Addr.Unmap().Is4()
-		if rank, found := best[v4]; !found || h.rank() < rank {
-			best[v4] = h.rank()
+		if h.Addr.Unmap().Is6() == v6 && (best == 0 || h.rank() < best) {
+			best = h.rank()
 		}
 	}
-	return len(best) == 2 && best[true] != best[false]
+	return best
+}
+
+// omittedFamily returns the health of the IP family whose addresses selectHops omits for their health, or 0 if there is none.
+func omittedFamily(hops []Hop) locality.Gateway {
+	v4, v6 := bestOfFamily(hops, false), bestOfFamily(hops, true)
+	if v4 == 0 || v6 == 0 || v4 == v6 {
+		return 0
+	}
+	return max(v4, v6)
 }
 
 // selectHops returns the addresses for clients, at most MaxAddresses per family. Addresses that are down or not
