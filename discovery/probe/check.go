@@ -1,10 +1,12 @@
 package probe
 
 import (
+	"cmp"
 	"context"
 	"crypto/tls"
 	"crypto/x509"
 	"errors"
+	"fmt"
 	"io"
 	"net"
 	"net/netip"
@@ -16,6 +18,7 @@ import (
 
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/internal/finding"
+	"github.com/isthmus-dns/isthmus/internal/ipfamily"
 )
 
 // result is what one check found.
@@ -50,19 +53,37 @@ type DialFunc func(ctx context.Context, addr netip.AddrPort) (net.Conn, error)
 // target.
 var ErrImpossible = errors.New("not possible from here")
 
+// errNoRoute is the ErrImpossible of an IP family that this machine lacks, or of a network that it has no route to.
+var errNoRoute = fmt.Errorf("%w: no local address or route in this IP family", ErrImpossible)
+
 func dialTCP(ctx context.Context, addr netip.AddrPort) (net.Conn, error) {
 	dialer := net.Dialer{KeepAlive: -1} // it would take four system calls, and a check ends long before the first probe
 	conn, err := dialer.DialTCP(ctx, "tcp", netip.AddrPort{}, addr)
 	if err == nil {
 		return conn, nil
 	}
-	// Routers on the way return the same errors as a missing route. Connecting a UDP socket looks up the route and sends nothing.
-	udp, here := net.DialUDP("udp", nil, net.UDPAddrFromAddrPort(addr))
-	if here != nil {
-		return nil, ErrImpossible
+	// Routers on the way return the same errors as a missing route.
+	return nil, cmp.Or(checkRoute(addr), err)
+}
+
+// checkRoute returns an ErrImpossible if this machine cannot send to an address. Connecting a UDP socket looks up the route and the
+// source address, and sends nothing.
+func checkRoute(addr netip.AddrPort) error {
+	udp, err := net.DialUDP("udp", nil, net.UDPAddrFromAddrPort(addr))
+	if errors.Is(err, syscall.ENETUNREACH) || errors.Is(err, syscall.EADDRNOTAVAIL) || errors.Is(err, syscall.EAFNOSUPPORT) {
+		return errNoRoute
 	}
-	_ = udp.Close()
-	return nil, err
+	if err != nil {
+		return ErrImpossible
+	}
+	defer udp.Close()
+
+	// A single-stack Pod or host may still have a default route in the other family.
+	source := udp.LocalAddr().(*net.UDPAddr).AddrPort().Addr().Unmap()
+	if addr.Addr().IsGlobalUnicast() && !ipfamily.ReachesOthers(source) {
+		return errNoRoute
+	}
+	return nil
 }
 
 // ErrDirect says that no relay is on the path to a target.
@@ -206,6 +227,8 @@ func describeFailure(ctx context.Context, step string, err error) (string, findi
 		cause, timeoutCause = finding.HandshakeFailed, finding.HandshakeTimeout
 	}
 	switch {
+	case errors.Is(err, errNoRoute): // also after a timeout
+		text, cause = errNoRoute.Error(), finding.NoRoute
 	case ctx.Err() != nil || errors.As(err, &timeout) && timeout.Timeout():
 		text, cause = "timed out", timeoutCause
 	case errors.Is(err, ErrImpossible):

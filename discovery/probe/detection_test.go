@@ -47,7 +47,7 @@ func TestMain(m *testing.M) {
 // printCheck is what the process in the namespace does.
 func printCheck(addr string) {
 	at := netip.MustParseAddrPort(addr)
-	r := check(context.Background(), dialTCP, Target{Addr: at.Addr(), Port: at.Port()}, time.Minute)
+	r := check(context.Background(), dialTCP, Target{Addr: at.Addr(), Port: at.Port()}, 100*time.Millisecond)
 	fmt.Print(r.localError, " ", r.problem)
 }
 

@@ -401,6 +401,35 @@ func TestLocalErrorKeepsStatus(t *testing.T) {
 	})
 }
 
+// TestUnusableAddresses: this machine can check only the first address, as if the others were of an IP family that it lacks.
+func TestUnusableAddresses(t *testing.T) {
+	bubble(t, func(t *testing.T) {
+		n := newNetwork()
+		n.set(at(2), exhaust)
+		n.set(at(3), exhaust)
+		p := start(t, n, probe.Config{})
+		usable, tunnel, gateway := target("east", at(1)), target("east", at(2)), target("east", at(3))
+		usable.Tunnel, tunnel.Tunnel = true, true
+		p.SetTargets([]probe.Target{usable, tunnel, gateway})
+		time.Sleep(time.Minute)
+
+		s := p.Snapshot()
+		require.Equal(t, probe.Unknown, s.State(tunnel).Status, "it raises no alert")
+		require.Empty(t, s.Findings())
+		require.Equal(t, []probe.Result{{Target: usable, State: s.State(usable)}}, s.Usable("east"))
+		sent := s.States()
+		require.Equal(t, discovery.GatewayState{Known: true}, sent.State("east", discovery.GatewayAddress{AddrPort: at(2)}))
+		require.Zero(t, sent.State("east", discovery.GatewayAddress{AddrPort: at(3)}), "clients may have its family")
+
+		// A gateway that works does not excuse a tunnel without a usable address.
+		p.SetTargets([]probe.Target{target("east", at(1)), tunnel})
+		time.Sleep(time.Minute)
+		found := p.Snapshot().Findings()
+		require.Len(t, found, 1)
+		require.Equal(t, "this cluster has no route to the tunnel of east: 198.18.0.2", found[0].Text)
+	})
+}
+
 // A connection whose first packet was lost takes a second longer, and that is no distance. A path that has really become longer
 // is followed.
 func TestRTT(t *testing.T) {

@@ -54,6 +54,10 @@ type State struct {
 // Impossible reports that this machine can't check the target: it has no route there, such as one for IPv6.
 func (s State) Impossible() bool { return s.Cause == finding.NoRoute }
 
+// isUnusable reports that no check of the target has been possible so far, as in an IP family that this machine lacks. A target
+// that has had a verdict keeps it.
+func (s State) isUnusable() bool { return s.Status == Unknown && s.Impossible() }
+
 // Result is a target with its state.
 type Result struct {
 	Target Target
@@ -133,6 +137,11 @@ func (s *Snapshot) Cluster(name string) []Result {
 	return results
 }
 
+// Usable is Cluster without the targets that this machine has never been able to check. They say nothing about the cluster's health.
+func (s *Snapshot) Usable(name string) []Result {
+	return slices.DeleteFunc(s.Cluster(name), Result.isUnusable)
+}
+
 // All goes through all clusters that have targets, in no order.
 func (s *Snapshot) All() iter.Seq2[string, []Result] {
 	return func(yield func(string, []Result) bool) {
@@ -144,8 +153,8 @@ func (s *Snapshot) All() iter.Seq2[string, []Result] {
 	}
 }
 
-// Findings returns the clusters whose gateways cannot be checked: their host names do not resolve, or none has a route, as for
-// an IPv6-only cluster seen from an IPv4-only one.
+// Findings returns the clusters whose gateways cannot be checked: their host names do not resolve, or there is no route to any
+// of them or to their tunnel, as for an IPv6-only cluster seen from an IPv4-only one.
 func (s *Snapshot) Findings() (all []finding.Finding) {
 	for _, cluster := range slices.Sorted(maps.Keys(s.Unresolved)) {
 		all = append(all, finding.Finding{
@@ -154,27 +163,39 @@ func (s *Snapshot) Findings() (all []finding.Finding) {
 		})
 	}
 	for _, cluster := range slices.Sorted(maps.Keys(s.clusters)) {
-		var addrs []string
-		for _, r := range s.Cluster(cluster) {
-			if !r.Impossible() {
-				addrs = nil
-				break
-			}
-			addrs = append(addrs, r.Target.Addr.String())
+		results := s.Cluster(cluster)
+		what, addrs := "gateways", unroutable(results)
+		if len(addrs) == 0 {
+			what, addrs = "tunnel", unroutable(slices.DeleteFunc(results, func(r Result) bool { return !r.Target.Tunnel }))
 		}
 		if len(addrs) > 0 {
 			all = append(all, finding.Finding{
-				Code: finding.NoRoute, Subject: finding.Subject{Cluster: cluster}, Remedy: "add a route, or give the gateways an address in an IP family that this cluster has",
-				Text: fmt.Sprintf("this cluster has no route to the gateways of %s: %s", cluster, finding.JoinFirst(slices.Compact(addrs))),
+				Code: finding.NoRoute, Subject: finding.Subject{Cluster: cluster},
+				Text:   fmt.Sprintf("this cluster has no route to the %s of %s: %s", what, cluster, finding.JoinFirst(addrs)),
+				Remedy: "add a route, or give the " + what + " an address in an IP family that this cluster has",
 			})
 		}
 	}
 	return all
 }
 
+// unroutable returns the addresses of some targets if none of them can be checked.
+func unroutable(results []Result) (addrs []string) {
+	for _, r := range results {
+		if !r.Impossible() {
+			return nil
+		}
+		addrs = append(addrs, r.Target.Addr.String())
+	}
+	return slices.Compact(addrs)
+}
+
 // States returns the snapshot as agents get it: the state of each address, and of ports that differ from it. Not every port is
 // checked, so an address is up if any of its ports is, and down if nothing answers on those that were checked. A port that refuses
 // connections says nothing about others: a node does so for a service without Pods.
+//
+// An unusable address of a tunnel is sent as down, because the local tunnel has the same IP families as the watcher. That of another
+// gateway stays unchecked: its clients may have other families.
 func (s *Snapshot) States() *discovery.GatewayStates {
 	clusters := map[string]map[discovery.GatewayAddress]discovery.GatewayState{}
 	for cluster, targets := range s.clusters {
@@ -192,7 +213,13 @@ func (s *Snapshot) States() *discovery.GatewayStates {
 			}
 		}
 		for t, s := range targets {
-			learn(discovery.GatewayAddress{AddrPort: netip.AddrPortFrom(t.Addr, t.Port), Check: t.Check}.Plain(), s)
+			port := discovery.GatewayAddress{AddrPort: netip.AddrPortFrom(t.Addr, t.Port), Check: t.Check}.Plain()
+			if t.Tunnel && s.isUnusable() {
+				learn(port, State{Status: Down})
+				continue
+			}
+
+			learn(port, s)
 			if s.Status == Up || !answers[t.Addr] {
 				learn(discovery.WholeAddress(t.Addr), s)
 			}

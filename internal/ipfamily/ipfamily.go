@@ -77,10 +77,15 @@ func OfCluster(podCIDRs, serviceCIDRs []netip.Prefix) Clients {
 	return clients
 }
 
-// OfHost returns the families of a host or Pod with these interface addresses.
+// ReachesOthers reports whether a local address lets a host or Pod connect to other networks.
 //
 // Every interface has a link-local IPv6 address, so those prove nothing. A link-local IPv4 address does count: it is
 // how Pods of IPv6 clusters on EKS reach IPv4 destinations.
+func ReachesOthers(addr netip.Addr) bool {
+	return addr.IsGlobalUnicast() || addr.Is4() && addr.IsLinkLocalUnicast()
+}
+
+// OfHost returns the families of a host or Pod with these interface addresses.
 func OfHost(addrs []net.Addr) Clients {
 	clients := Unknown
 	for _, a := range addrs {
@@ -88,8 +93,7 @@ func OfHost(addrs []net.Addr) Clients {
 		if err != nil {
 			continue
 		}
-		addr := prefix.Addr()
-		if addr.IsGlobalUnicast() || addr.Is4() && addr.IsLinkLocalUnicast() {
+		if addr := prefix.Addr(); ReachesOthers(addr) {
 			clients = clients.with(addr)
 		}
 	}

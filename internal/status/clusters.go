@@ -89,7 +89,7 @@ func (f *findings) isUnreachable(cluster string) bool {
 }
 
 func (f *findings) failsAllChecks(cluster string) bool {
-	checks := f.state.Checks.Cluster(cluster)
+	checks := f.state.Checks.Usable(cluster)
 	return len(checks) > 0 && !slices.ContainsFunc(checks, func(r probe.Result) bool { return r.Status != probe.Down })
 }
 

@@ -1,11 +1,8 @@
 package status
 
 import (
-	"net/netip"
-
 	"github.com/isthmus-dns/isthmus/discovery/answer"
 	"github.com/isthmus-dns/isthmus/internal/finding"
-	"github.com/isthmus-dns/isthmus/internal/ipfamily"
 )
 
 // checkFamilies reports services in which a selected cluster lacks the IP family in which local clients connect. If no
@@ -24,17 +21,6 @@ func (f *findings) checkFamilies() {
 	if len(unresolvable) > 0 {
 		f.note("IPFamilyMissing", f.Cluster, remedy, "local clients get no address that they can use for %s", listFamilyGaps(unresolvable))
 	}
-}
-
-// lacksFamilyOf reports whether the local cluster has only the other IP family, so that a health check of an address must fail.
-func (f *findings) lacksFamilyOf(addr netip.Addr) bool {
-	if f.state.Viewer == nil {
-		return false
-	}
-	if addr.Unmap().Is4() {
-		return f.state.Viewer.IPFamilies == ipfamily.IPv6
-	}
-	return f.state.Viewer.IPFamilies == ipfamily.IPv4
 }
 
 // listFamilyGaps names some of the services, and gives the reason for the first.

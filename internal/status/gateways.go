@@ -66,7 +66,6 @@ func tunnelRemedy(failures []finding.Code, sendsHeartbeats bool) string {
 // unhealthyAddresses lists a cluster's unhealthy addresses, separately for its tunnel and its other gateways.
 func (f *findings) unhealthyAddresses(cluster string, checks []probe.Result) (tunnel, others string, tunnelErrors []finding.Code) {
 	record, dead, all := discovery.FindCluster(*f.state.Table.Records(), cluster), map[bool][]string{}, map[bool]int{}
-	hasCommonFamily := slices.ContainsFunc(checks, func(r probe.Result) bool { return r.Target.Tunnel && !f.lacksFamilyOf(r.Target.Addr) })
 	for _, r := range checks {
 		if r.Target.Second || f.state.relayOf(f.Cluster, r.Target) != "" { // reported by checkPorts and checkRelayedPaths
 			continue
@@ -74,10 +73,6 @@ func (f *findings) unhealthyAddresses(cluster string, checks []probe.Result) (tu
 		isTunnel := record != nil && slices.ContainsFunc(record.Tunnel, func(g discovery.Gateway) bool {
 			return g.Port == r.Target.Port && (g.Hostname != "" && g.Hostname == r.Target.Host || slices.Contains(g.Addresses, r.Target.Addr))
 		})
-		// A tunnel needs only one family in common. For other gateways, checkFamilies reports what clients lack.
-		if r.Status == probe.Down && f.lacksFamilyOf(r.Target.Addr) && (!isTunnel || hasCommonFamily) {
-			continue
-		}
 		if all[isTunnel]++; r.Status == probe.Down {
 			dead[isTunnel] = append(dead[isTunnel], netip.AddrPortFrom(r.Target.Addr, r.Target.Port).String())
 			if isTunnel {

@@ -26,7 +26,6 @@ import (
 	"github.com/isthmus-dns/isthmus/discovery/kube"
 	"github.com/isthmus-dns/isthmus/discovery/probe"
 	"github.com/isthmus-dns/isthmus/internal/finding"
-	"github.com/isthmus-dns/isthmus/internal/ipfamily"
 	"github.com/isthmus-dns/isthmus/internal/status/api"
 )
 
@@ -60,7 +59,6 @@ type fakeState struct {
 
 	requireTunnel, networkListed bool
 	judges                       bool // it has a Decider
-	families                     ipfamily.Clients
 }
 
 var testConfig = api.Config{Loaded: time.Unix(1_700_000_060, 0).UTC(), Restart: []string{"http"}, Routing: "default", Health: "every 5s"}
@@ -78,9 +76,6 @@ func (s *fakeState) show() State {
 	if s.judges {
 		out.Decider = s.decider()
 		out.Viewer = westViewer
-	}
-	if s.families != ipfamily.Unknown {
-		out.Viewer = &discovery.Viewer{Cluster: "west", IPFamilies: s.families}
 	}
 	for name, texts := range s.trouble {
 		out.Troubles[name] = finding.FromTexts(finding.ExportProblem, texts...)
@@ -358,21 +353,20 @@ func TestGatewayWithoutPort(t *testing.T) {
 	}
 }
 
-// TestAddressesOfOtherFamily: they fail their checks, which is a problem only for a tunnel that has no others.
+// TestAddressesOfOtherFamily: the watcher cannot check them, which is a problem only for a tunnel that has no others.
 func TestAddressesOfOtherFamily(t *testing.T) {
 	v4, v6 := netip.MustParseAddr("192.0.2.5"), netip.MustParseAddr("2001:db8::5")
 	for name, tt := range map[string]struct {
-		local ipfamily.Clients
+		v6Err error
 		addrs []netip.Addr
 		want  []finding.Code
 	}{
-		"IPv4 and dual-stack": {ipfamily.IPv4, []netip.Addr{v4, v6}, nil},
-		"IPv4 and IPv6":       {ipfamily.IPv4, []netip.Addr{v6}, []finding.Code{"TunnelUnreachable"}},
-		"both dual-stack":     {ipfamily.DualStack, []netip.Addr{v4, v6}, []finding.Code{"TunnelUnreachable", "GatewayUnreachable"}},
+		"IPv4 and dual-stack": {probe.ErrImpossible, []netip.Addr{v4, v6}, nil},
+		"IPv4 and IPv6":       {probe.ErrImpossible, []netip.Addr{v6}, []finding.Code{finding.NoRoute}},
+		"both dual-stack":     {syscall.ENETUNREACH, []netip.Addr{v4, v6}, []finding.Code{"TunnelUnreachable", "GatewayUnreachable"}},
 	} {
 		t.Run(name, func(t *testing.T) {
 			state := newFakeState()
-			state.families = tt.local
 			ports, counts := []discovery.Port{{Protocol: discovery.TCP, Port: 80}}, []discovery.ZoneCount{{Ready: 1, Total: 1}}
 			tunnel := discovery.Gateway{Addresses: tt.addrs, Port: 7947, Kind: discovery.GatewayTunnel, Check: discovery.CheckTLS}
 			state.table.Apply("east", discovery.Update{
@@ -386,7 +380,7 @@ func TestAddressesOfOtherFamily(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				dial := func(_ context.Context, at netip.AddrPort) (net.Conn, error) {
 					if at.Addr().Is6() {
-						return nil, syscall.ENETUNREACH
+						return nil, tt.v6Err
 					}
 					conn, _ := net.Pipe()
 					return conn, nil
@@ -410,7 +404,7 @@ func TestAddressesOfOtherFamily(t *testing.T) {
 			require.NoError(t, err)
 			var got []finding.Code
 			for _, p := range status.Problems {
-				if p.Code == "TunnelUnreachable" || p.Code == "GatewayUnreachable" {
+				if p.Code == "TunnelUnreachable" || p.Code == "GatewayUnreachable" || p.Code == finding.NoRoute {
 					got = append(got, p.Code)
 				}
 			}

@@ -66,7 +66,7 @@ func (s *State) describeNode(local, c *discovery.Cluster, services int) api.Node
 	if relays := route.Of(s.Table, local.Name).Relays(c.Name); len(relays) > 0 {
 		n.Via = relays[0]
 	}
-	checks, down := s.Checks.Cluster(c.Name), 0
+	checks, down := s.Checks.Usable(c.Name), 0
 	for _, r := range checks {
 		if r.Status == probe.Down {
 			down++

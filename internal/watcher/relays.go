@@ -122,9 +122,9 @@ func (w *Watcher) localAddress(context.Context) (string, error) {
 	return net.JoinHostPort(host, port), err
 }
 
-// tunnelProblem says whether all addresses of a cluster's tunnel fail their health checks here.
+// tunnelProblem says whether all usable addresses of a cluster's tunnel fail their health checks here.
 func (w *Watcher) tunnelProblem(cluster string) (problem string) {
-	for _, r := range w.gateways.prober.Snapshot().Cluster(cluster) {
+	for _, r := range w.gateways.prober.Snapshot().Usable(cluster) {
 		if !r.Target.Tunnel {
 			continue
 		}

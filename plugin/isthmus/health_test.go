@@ -36,7 +36,8 @@ func TestDownAddressesAreOmitted(t *testing.T) {
 		{"one is down", "192.0.2.2:443 down", "192.0.2.1, 192.0.2.3", six},
 		{"one is left", "192.0.2.1:443 down; 192.0.2.2:443 down; 192.0.2.3:443 up; [2001:db8::3]:443 up", "192.0.2.3", six},
 		{"IPv6 has not answered", "192.0.2.1:443 up; 192.0.2.2:443 up; 192.0.2.3:443 up", all, "NODATA"},
-		{"IPv6 is left", "192.0.2.1:443 down; 192.0.2.2:443 down; 192.0.2.3:443 down", "NODATA", six},
+		{"IPv6 is left", "192.0.2.1:443 down; 192.0.2.2:443 down; 192.0.2.3:443 down; [2001:db8::3]:443 up", "NODATA", six},
+		{"unchecked IPv6 does not take over", "192.0.2.1:443 down; 192.0.2.2:443 down; 192.0.2.3:443 down", all, six},
 		{"all are down", "192.0.2.1:443 down; 192.0.2.2:443 down; 192.0.2.3:443 down; [2001:db8::3]:443 down", all, six},
 		{"another port says nothing", "192.0.2.2:80 down", all, six},
 	} {
