@@ -263,12 +263,12 @@ func GossipAddress(ctx context.Context, client kubernetes.Interface, namespace, 
 		return "", fmt.Errorf("no Service %s/%s", namespace, gossipService)
 	}
 	service := &services.Items[0]
-	port := service.Spec.Ports[0]
+	port, families := service.Spec.Ports[0], service.Spec.IPFamilies
 	if all := service.Status.LoadBalancer.Ingress; len(all) > 0 {
 		first := all[0]
-		i := slices.IndexFunc(all, func(in corev1.LoadBalancerIngress) bool { return isOfPrimaryFamily(service, in.IP) })
-		if len(service.Spec.IPFamilies) > 1 && i >= 0 { // controllers list the two families in any order
-			first = all[i]
+		if len(families) > 1 { // controllers list the two families in any order
+			isPrimary := func(in corev1.LoadBalancerIngress) bool { return isOfFamilies(in.IP, families[:1]) }
+			first = all[max(slices.IndexFunc(all, isPrimary), 0)]
 		}
 		return net.JoinHostPort(cmp.Or(first.IP, first.Hostname), strconv.Itoa(int(port.Port))), nil
 	}
@@ -282,7 +282,7 @@ func GossipAddress(ctx context.Context, client kubernetes.Interface, namespace, 
 	for _, kind := range []corev1.NodeAddressType{corev1.NodeExternalIP, corev1.NodeInternalIP} {
 		for _, n := range nodes.Items {
 			for _, a := range n.Status.Addresses {
-				if a.Type == kind && isOfPrimaryFamily(service, a.Address) { // kube-proxy opens the port only in the Service's families
+				if a.Type == kind && isOfFamilies(a.Address, families) { // kube-proxy opens the port only in the Service's families
 					return net.JoinHostPort(a.Address, strconv.Itoa(int(port.NodePort))), nil
 				}
 			}
@@ -291,11 +291,11 @@ func GossipAddress(ctx context.Context, client kubernetes.Interface, namespace, 
 	return "", fmt.Errorf("no address of node %q", node)
 }
 
-// isOfPrimaryFamily reports whether an address is in the first IP family of a Service. A host name may be.
-func isOfPrimaryFamily(service *corev1.Service, address string) bool {
+// isOfFamilies reports whether an address is in one of a Service's IP families. A host name may be.
+func isOfFamilies(address string, families []corev1.IPFamily) bool {
 	ip, err := netip.ParseAddr(address)
-	if err != nil || len(service.Spec.IPFamilies) == 0 {
+	if err != nil || len(families) == 0 {
 		return true
 	}
-	return ip.Is6() == (service.Spec.IPFamilies[0] == corev1.IPv6Protocol)
+	return slices.ContainsFunc(families, func(f corev1.IPFamily) bool { return ip.Is6() == (f == corev1.IPv6Protocol) })
 }
