@@ -28,6 +28,7 @@ type result struct {
 	rtt        time.Duration       // how long connecting took; 0 if it didn't connect
 	silent     bool                // no response, not even a reset
 	localError bool                // the failure is local and says nothing about the target
+	noRoute    bool                // that failure is ErrNoRoute
 	responds   bool                // with any HTTP status
 	chain      []*x509.Certificate // that the server has shown
 	// See State.Certified.
@@ -53,8 +54,8 @@ type DialFunc func(ctx context.Context, addr netip.AddrPort) (net.Conn, error)
 // target.
 var ErrImpossible = errors.New("not possible from here")
 
-// errNoRoute is the ErrImpossible of an IP family that this machine lacks, or of a network that it has no route to.
-var errNoRoute = fmt.Errorf("%w: no local address or route in this IP family", ErrImpossible)
+// ErrNoRoute is the ErrImpossible of an IP family that this machine lacks, or of a network that it has no route to.
+var ErrNoRoute = fmt.Errorf("%w: no local address or route in this IP family", ErrImpossible)
 
 func dialTCP(ctx context.Context, addr netip.AddrPort) (net.Conn, error) {
 	dialer := net.Dialer{KeepAlive: -1} // it would take four system calls, and a check ends long before the first probe
@@ -71,7 +72,7 @@ func dialTCP(ctx context.Context, addr netip.AddrPort) (net.Conn, error) {
 func checkRoute(addr netip.AddrPort) error {
 	udp, err := net.DialUDP("udp", nil, net.UDPAddrFromAddrPort(addr))
 	if errors.Is(err, syscall.ENETUNREACH) || errors.Is(err, syscall.EADDRNOTAVAIL) || errors.Is(err, syscall.EAFNOSUPPORT) {
-		return errNoRoute
+		return ErrNoRoute
 	}
 	if err != nil {
 		return ErrImpossible
@@ -81,7 +82,7 @@ func checkRoute(addr netip.AddrPort) error {
 	// A single-stack Pod or host may still have a default route in the other family.
 	source := udp.LocalAddr().(*net.UDPAddr).AddrPort().Addr().Unmap()
 	if addr.Addr().IsGlobalUnicast() && !ipfamily.ReachesOthers(source) {
-		return errNoRoute
+		return ErrNoRoute
 	}
 	return nil
 }
@@ -145,7 +146,9 @@ func checkPort(ctx context.Context, dial DialFunc, t Target) result {
 	if err != nil {
 		refused := errors.Is(err, syscall.ECONNREFUSED) || errors.Is(err, syscall.ECONNRESET)
 		problem, cause := describeFailure(ctx, "connect", err)
-		return result{problem: problem, cause: cause, silent: !refused, localError: errors.Is(err, ErrImpossible)}
+		return result{
+			problem: problem, cause: cause, silent: !refused, localError: errors.Is(err, ErrImpossible), noRoute: errors.Is(err, ErrNoRoute),
+		}
 	}
 	defer conn.Close()
 	r := result{rtt: time.Since(start), visit: visit{accepts: true}}
@@ -227,8 +230,8 @@ func describeFailure(ctx context.Context, step string, err error) (string, findi
 		cause, timeoutCause = finding.HandshakeFailed, finding.HandshakeTimeout
 	}
 	switch {
-	case errors.Is(err, errNoRoute): // also after a timeout
-		text, cause = errNoRoute.Error(), finding.NoRoute
+	case errors.Is(err, ErrNoRoute): // also after a timeout
+		text, cause = ErrNoRoute.Error(), finding.NoRoute
 	case ctx.Err() != nil || errors.As(err, &timeout) && timeout.Timeout():
 		text, cause = "timed out", timeoutCause
 	case errors.Is(err, ErrImpossible):

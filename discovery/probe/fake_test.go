@@ -24,11 +24,12 @@ import (
 type mode uint8
 
 const (
-	accept  mode = iota
-	refuse       // no listener
-	drop         // packets get lost
-	exhaust      // this machine has no descriptor left
-	noRoute      // a router says that there is no way
+	accept   mode = iota
+	refuse        // no listener
+	drop          // packets get lost
+	exhaust       // this machine has no descriptor left
+	noRoute       // a router says that there is no way
+	noFamily      // this machine lacks the IP family
 )
 
 // network is what probers dial in tests: it runs on a bubble's clock.
@@ -96,6 +97,8 @@ func (n *network) dial(ctx context.Context, a netip.AddrPort) (net.Conn, error) 
 		return fail(os.NewSyscallError("connect", syscall.ECONNREFUSED))
 	case exhaust:
 		return fail(probe.ErrImpossible)
+	case noFamily:
+		return fail(probe.ErrNoRoute)
 	case noRoute:
 		return fail(os.NewSyscallError("connect", syscall.ENETUNREACH))
 	case drop:

@@ -405,8 +405,8 @@ func TestLocalErrorKeepsStatus(t *testing.T) {
 func TestUnusableAddresses(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		n := newNetwork()
-		n.set(at(2), exhaust)
-		n.set(at(3), exhaust)
+		n.set(at(2), noFamily)
+		n.set(at(3), noFamily)
 		p := start(t, n, probe.Config{})
 		usable, tunnel, gateway := target("east", at(1)), target("east", at(2)), target("east", at(3))
 		usable.Tunnel, tunnel.Tunnel = true, true
@@ -427,6 +427,24 @@ func TestUnusableAddresses(t *testing.T) {
 		found := p.Snapshot().Findings()
 		require.Len(t, found, 1)
 		require.Equal(t, "this cluster has no route to the tunnel of east: 198.18.0.2", found[0].Text)
+	})
+}
+
+// TestLocalErrorLeavesTunnelUsable: a watcher without a free file descriptor learns nothing about a new tunnel.
+func TestLocalErrorLeavesTunnelUsable(t *testing.T) {
+	bubble(t, func(t *testing.T) {
+		n := newNetwork()
+		n.set(at(2), exhaust)
+		p := start(t, n, probe.Config{})
+		tunnel := target("east", at(2))
+		tunnel.Tunnel = true
+		p.SetTargets([]probe.Target{target("east", at(1)), tunnel})
+		time.Sleep(time.Minute)
+
+		s := p.Snapshot()
+		require.Zero(t, s.States().State("east", discovery.GatewayAddress{AddrPort: at(2)}))
+		require.Len(t, s.Usable("east"), 2)
+		require.Empty(t, s.Findings())
 	})
 }
 

@@ -49,14 +49,16 @@ type State struct {
 	Redirected bool
 	// NeedsCertificate reports that the last check passed only because the server demands a client certificate.
 	NeedsCertificate bool
+
+	noRoute bool // the last check ended with ErrNoRoute, which lasts, unlike other local failures
 }
 
 // Impossible reports that this machine can't check the target: it has no route there, such as one for IPv6.
 func (s State) Impossible() bool { return s.Cause == finding.NoRoute }
 
-// isUnusable reports that no check of the target has been possible so far, as in an IP family that this machine lacks. A target
-// that has had a verdict keeps it.
-func (s State) isUnusable() bool { return s.Status == Unknown && s.Impossible() }
+// isUnusable reports that this machine has no route to the target, as in an IP family that it lacks. A target that has had a verdict
+// keeps it.
+func (s State) isUnusable() bool { return s.Status == Unknown && s.noRoute }
 
 // Result is a target with its state.
 type Result struct {
@@ -164,9 +166,10 @@ func (s *Snapshot) Findings() (all []finding.Finding) {
 	}
 	for _, cluster := range slices.Sorted(maps.Keys(s.clusters)) {
 		results := s.Cluster(cluster)
-		what, addrs := "gateways", unroutable(results)
+		what, addrs := "gateways", addressesIfAll(results, Result.Impossible)
 		if len(addrs) == 0 {
-			what, addrs = "tunnel", unroutable(slices.DeleteFunc(results, func(r Result) bool { return !r.Target.Tunnel }))
+			tunnel := slices.DeleteFunc(results, func(r Result) bool { return !r.Target.Tunnel })
+			what, addrs = "tunnel", addressesIfAll(tunnel, func(r Result) bool { return r.noRoute })
 		}
 		if len(addrs) > 0 {
 			all = append(all, finding.Finding{
@@ -179,10 +182,10 @@ func (s *Snapshot) Findings() (all []finding.Finding) {
 	return all
 }
 
-// unroutable returns the addresses of some targets if none of them can be checked.
-func unroutable(results []Result) (addrs []string) {
+// addressesIfAll returns the addresses of some targets if all of them match.
+func addressesIfAll(results []Result, matches func(Result) bool) (addrs []string) {
 	for _, r := range results {
-		if !r.Impossible() {
+		if !matches(r) {
 			return nil
 		}
 		addrs = append(addrs, r.Target.Addr.String())

@@ -92,7 +92,7 @@ func (p *targetProbe) observe(r result, h Health) time.Duration {
 			p.RTT = p.rtt
 		}
 	}
-	p.Error, p.Cause = r.problem, r.cause
+	p.Error, p.Cause, p.noRoute = r.problem, r.cause, r.noRoute
 	if r.localError {
 		return h.period()
 	}
