@@ -64,7 +64,9 @@ func fakeCluster(t *testing.T, name string, objects ...runtime.Object) (c *clust
 	gossip := &corev1.Service{ObjectMeta: metav1.ObjectMeta{Name: "isthmus-gossip", Namespace: namespace}}
 	gossip.Spec.IPFamilies = []corev1.IPFamily{corev1.IPv4Protocol}
 	gossip.Spec.Ports = []corev1.ServicePort{{Port: 7946, NodePort: 30946}}
-	client := fake.NewClientset(append(objects, gossip)...)
+	watcher := &corev1.Service{ObjectMeta: metav1.ObjectMeta{Name: watcherName, Namespace: namespace}}
+	watcher.Spec.IPFamilies = []corev1.IPFamily{corev1.IPv4Protocol}
+	client := fake.NewClientset(append(objects, gossip, watcher)...)
 	client.PrependReactor("list", "nodes", func(action k8stesting.Action) (bool, runtime.Object, error) { // by name, which the tracker ignores
 		name, found := action.(k8stesting.ListAction).GetListRestrictions().Fields.RequiresExactMatch("metadata.name")
 		if !found {

@@ -76,14 +76,24 @@ func (c *cluster) updateSourceRanges(ctx context.Context) error {
 	if _, found := values.ExposeSourceRanges.Lookup(c.chosen); !found {
 		return nil
 	}
-	service, err := c.Client.CoreV1().Services(namespace).Get(ctx, "isthmus-gossip", metav1.GetOptions{})
+	family, err := c.primaryFamily(ctx)
 	if err != nil {
 		return err
 	}
-	if ranges := c.peerSourceRanges(service.Spec.IPFamilies); len(ranges) > 0 { // an empty list would allow all sources
+	if ranges := c.peerSourceRanges(family); len(ranges) > 0 { // an empty list would allow all sources
 		choose(c, values.ExposeSourceRanges, ranges)
 	}
 	return nil
+}
+
+// primaryFamily returns the IP family that the cluster's Services get by default, and so their load balancers. The Service
+// isthmus-gossip may have another.
+func (c *cluster) primaryFamily(ctx context.Context) (corev1.IPFamily, error) {
+	service, err := c.Client.CoreV1().Services(namespace).Get(ctx, watcherName, metav1.GetOptions{})
+	if err != nil || len(service.Spec.IPFamilies) == 0 {
+		return "", err
+	}
+	return service.Spec.IPFamilies[0], nil
 }
 
 func (f *fleet) chooseExpose(ctx context.Context, c *cluster) (any, error) {
@@ -97,17 +107,27 @@ func (f *fleet) chooseExpose(ctx context.Context, c *cluster) (any, error) {
 	if len(service.Status.LoadBalancer.Ingress) == 0 {
 		return "nodePort", nil
 	}
+
+	family, err := c.primaryFamily(ctx)
+	if err != nil {
+		return nil, err
+	}
+	host, err := c.balancerHost(ctx, family) // the other family's address may be private while this one's are public
+	if err != nil {
+		return nil, err
+	}
+
 	balancer := map[string]any{"expose": map[string]any{"loadBalancer": map[string]any{}}}
 	if annotations := c.cloudAnnotations(); annotations != nil {
 		values.ExposeAnnotations.Set(balancer, annotations)
 	}
-	if ranges := c.peerSourceRanges(service.Spec.IPFamilies); len(ranges) > 0 {
+	if ranges := c.peerSourceRanges(family); len(ranges) > 0 {
 		values.ExposeSourceRanges.Set(balancer, ranges)
 	}
 	if routesToPods(service) {
 		values.ExposeNodePorts.Set(balancer, false)
 	}
-	if !values.ExposeAnnotations.IsSet(balancer) && !values.ExposeSourceRanges.IsSet(balancer) && !isPrivate(service.Status.LoadBalancer.Ingress[0].IP) {
+	if !values.ExposeAnnotations.IsSet(balancer) && !values.ExposeSourceRanges.IsSet(balancer) && !isPrivate(host) {
 		return "none", nil // until a remote cluster's source ranges are known
 	}
 	return values.Expose.Get(balancer), nil

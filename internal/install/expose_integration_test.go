@@ -89,6 +89,10 @@ func TestChooseExpose(t *testing.T) {
 			}
 			_, err = services.Update(t.Context(), service, metav1.UpdateOptions{})
 			require.NoError(t, err)
+			watcher := &corev1.Service{ObjectMeta: metav1.ObjectMeta{Name: watcherName}}
+			watcher.Spec.IPFamilies = service.Spec.IPFamilies
+			_, err = services.Update(t.Context(), watcher, metav1.UpdateOptions{})
+			require.NoError(t, err)
 			if tt.last != nil {
 				require.NoError(t, c.restore(tt.last))
 			}

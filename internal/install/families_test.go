@@ -184,6 +184,24 @@ func TestFamiliesWithoutDualStack(t *testing.T) {
 	}
 }
 
+func TestSourceRangesHavePrimaryFamily(t *testing.T) {
+	for _, gossip := range [][]corev1.IPFamily{{ipv6}, {ipv4, ipv6}, {ipv6, ipv4}} {
+		_, east, _ := threeStacks(t)
+		provideBalancer(t, east, gossip...)
+		east.peers["central"] = member{Callers: []string{"2001:db8:3::/56"}}
+		f := &fleet{}
+
+		expose, err := f.chooseExpose(t.Context(), east)
+		require.NoError(t, err)
+		require.Equal(t, "none", expose, "IPv6 ranges don't restrict an IPv4 load balancer")
+
+		choose(east, values.ExposeSourceRanges, []string{"10.8.0.0/16"})
+		east.peers["west"] = member{Callers: []string{"10.9.0.0/16"}}
+		require.NoError(t, east.updateSourceRanges(t.Context()))
+		require.Equal(t, []string{"10.9.0.0/16"}, values.ExposeSourceRanges.Get(east.values))
+	}
+}
+
 func TestRelayLacksAddressOfFamily(t *testing.T) {
 	_, east, _ := threeStacks(t)
 	east.needsBothFamilies = true
