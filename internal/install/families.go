@@ -84,10 +84,6 @@ func (c *cluster) canDial(address string) bool {
 // bridgeFamilies makes sure that each cluster can connect to the gossip addresses of the others, or has a dual-stack relay. It changes
 // only the desired state.
 func (f *fleet) bridgeFamilies() error {
-	if !slices.ContainsFunc(f.clusters, func(c *cluster) bool { return c.onlyFamily() != "" }) {
-		return nil
-	}
-
 	var used []corev1.IPFamily
 	for _, c := range f.clusters {
 		used = append(used, f.addressFamilies(c)...)

@@ -147,6 +147,17 @@ func TestFamiliesOneClusterAtATime(t *testing.T) {
 	})
 }
 
+func TestLaterDualStackClusterGetsFamilyInUse(t *testing.T) {
+	west, east, _ := threeStacks(t)
+	_, err := connectFamilies(t, Options{}, west, east)
+	require.NoError(t, err)
+
+	fourth := clusterWithFamilies(t, "fourth", ipv6, ipv4)
+	_, err = connectFamilies(t, Options{}, east, fourth)
+	require.NoError(t, err)
+	require.Equal(t, "192.0.2.1:7946", fourth.address)
+}
+
 func TestFamiliesOfInstalledClusters(t *testing.T) {
 	west, east, central := threeStacks(t)
 	for _, alone := range []*cluster{west, central} {
