@@ -319,6 +319,27 @@ func TestUncheckedFamilyHidesNoOutage(t *testing.T) {
 	require.Empty(t, slices.Concat(d.FamilyGaps()))
 }
 
+// TestUncheckedFamilyHidesNoOutageInLargeClusterset: near the watcher's limits, other addresses without a check count as up.
+func TestUncheckedFamilyHidesNoOutageInLargeClusterset(t *testing.T) {
+	w := newWorld(t)
+	w.viewer.IPFamilies = ipfamily.IPv4
+	w.publishChecked("main 9 down unchecked", "standby 1 up unchecked")
+	for addr := netip.MustParseAddr("198.18.0.1"); w.gateways.ChecksAll("main"); addr = addr.Next() {
+		w.gateways.Clusters["main"][discovery.WholeAddress(addr)] = discovery.GatewayState{Known: true, Up: true}
+	}
+	d := w.decider()
+
+	gateways := map[string]string{}
+	for _, c := range explain(t, d, answer.Question{Name: "web.shop"}).Candidates {
+		gateways[c.Cluster] = c.Gateway
+	}
+	require.Equal(t, map[string]string{"main": "down", "standby": "up"}, gateways)
+
+	decision := d.Decide(w.table.Lookup("web.shop"))
+	require.Equal(t, "standby", selected(decision, false), "A")
+	require.Empty(t, selected(decision, true), "AAAA")
+}
+
 // publishChecked publishes the clusters of TestFailedFamily, and the results of their checks.
 func (w *world) publishChecked(lines ...string) {
 	states := map[string]map[discovery.GatewayAddress]discovery.GatewayState{}

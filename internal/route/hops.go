@@ -39,6 +39,11 @@ func (v *View) serviceHops(c Class, service *discovery.Service) (hops []Hop, rea
 			reach = why
 		}
 	}
+
+	if c.Entry == Gateway { // the watcher sends such addresses of a tunnel as down
+		failUncheckedFamily(hops)
+	}
+
 	unchecked := func(h Hop) bool { return h.Health == locality.GatewayUnchecked }
 	// Local gateways are checked only by remote clusters, and paths through relays perhaps only while they are used.
 	if name := c.cluster.Name; slices.ContainsFunc(hops, unchecked) && (name == v.live.Cluster || hops[0].Relay != "" || !v.live.Gateways.ChecksAll(name)) {
@@ -47,9 +52,6 @@ func (v *View) serviceHops(c Class, service *discovery.Service) (hops []Hop, rea
 				hops[i].Health = locality.GatewayUnknown
 			}
 		}
-	}
-	if c.Entry == Gateway { // the watcher sends such addresses of a tunnel as down
-		failUncheckedFamily(hops)
 	}
 	return hops, reach
 }
