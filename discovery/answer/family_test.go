@@ -212,11 +212,13 @@ func TestFailedFamily(t *testing.T) {
 		},
 		{
 			name: "IPv4 of the canary is not checked yet", clusters: []string{"canary 1 unchecked up", "main 9 up up"},
-			a: "main", aaaa: "canary main",
+			aaaa:  "canary main",
+			rules: map[string]string{"canary": "; no usable IPv4 address, so no A records"},
 		},
 		{
-			name: "IPv6 of the canary is not checked yet", clusters: []string{"canary 1 up unchecked", "main 9 up up"},
-			a: "canary main", aaaa: "main",
+			name: "IPv6 of one of two equal clusters is never checked", clusters: []string{"main 5 up up", "twin 5 up unchecked"},
+			a:     "main twin",
+			rules: map[string]string{"twin": "; no usable IPv6 address, so no AAAA records"},
 		},
 		{
 			name: "IPv6 of the canary", clusters: []string{"canary 1 up down", "main 9 up up"},

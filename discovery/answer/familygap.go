@@ -60,7 +60,7 @@ func (d *Decision) missingFamily(cluster int) (v6, isMissing bool) {
 		r = &d.virtual
 	}
 	for _, v6 := range []bool{false, true} {
-		isUsed := v6 == d.primaryV6 || r.isDownIn(v6) && d.failsOver(v6)
+		isUsed := v6 == d.primaryV6 || r.failsIn(v6) && d.failsOver(v6)
 		if d.clients == ipfamily.Mixed {
 			isUsed = !d.familyPlan(v6).Empty() // a service need not have both families
 		}
@@ -84,7 +84,7 @@ func (d *Decision) describeFamilyGap(cluster int) (text, remedy string) {
 	if d.Routes[cluster].Reach == locality.ByService {
 		remedy = "add " + family + " to the Service with ipFamilyPolicy"
 	}
-	hasFailed := d.Routes[cluster].isDownIn(v6)
+	hasFailed := d.Routes[cluster].failsIn(v6)
 	if hasFailed {
 		text = "no " + family + " address passes its health check"
 		remedy = "check its gateway and the firewall"
@@ -156,7 +156,7 @@ func (s *state) mayHaveFamilyGap(clients ipfamily.Clients, e *discovery.Entry) b
 	}
 	var few [4]route.Path
 	return slices.ContainsFunc(s.paths.Resolve(few[:0], e), func(p route.Path) bool {
-		return p.OmittedFamily != 0 || p.LacksFamily(v6) || clients == ipfamily.Mixed && p.LacksFamily(true)
+		return p.HasFailedFamily || p.LacksFamily(v6) || clients == ipfamily.Mixed && p.LacksFamily(true)
 	})
 }
 

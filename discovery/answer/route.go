@@ -27,8 +27,8 @@ type Route struct {
 	targets map[discovery.Port]uint16
 	// plaintext reports that the cluster has gateways, and that clients may not use them.
 	plaintext bool
-	// omittedFamily is the health of V4 or V6 if that is empty only because of health checks, or else 0.
-	omittedFamily locality.Gateway
+	// hasFailedFamily reports that V4 or V6 is empty only because its health checks fail.
+	hasFailedFamily bool
 }
 
 // addressSet is the addresses of one gateway.
@@ -89,13 +89,8 @@ func (r *Route) AddressesFor(v6 bool, client uint64) (addrs []net.IP, kept int) 
 
 func (r *Route) hasAddress(v6 bool) bool { return len(ofFamily(v6, r.V4, r.V6)) > 0 }
 
-// failsIn reports whether the cluster has addresses of a family, and health checks have removed them all.
-func (r *Route) failsIn(v6 bool) bool { return r.omittedFamily != 0 && !r.hasAddress(v6) }
-
-// isDownIn is failsIn without a family that has had no check yet.
-func (r *Route) isDownIn(v6 bool) bool {
-	return r.failsIn(v6) && r.omittedFamily != locality.GatewayUnchecked
-}
+// failsIn reports whether the cluster has addresses of a family, and failed health checks have removed them all.
+func (r *Route) failsIn(v6 bool) bool { return r.hasFailedFamily && !r.hasAddress(v6) }
 
 func ofFamily[T any](v6 bool, four, six T) T {
 	if v6 {
@@ -134,7 +129,7 @@ func routeOf(p *route.Path) Route {
 		return r
 	case locality.ByGateway:
 		r := gatewayRoute(p.Hops, p.Closed)
-		r.omittedFamily = p.OmittedFamily
+		r.hasFailedFamily = p.HasFailedFamily
 		return r
 	default:
 		return Route{Reach: p.Reach, plaintext: p.Excluded}

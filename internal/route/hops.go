@@ -161,13 +161,12 @@ func bestOfFamily(hops []Hop, v6 bool) (best locality.Gateway) {
 	return best
 }
 
-// omittedFamily returns the health of the IP family whose addresses selectHops omits for their health, or 0 if there is none.
-func omittedFamily(hops []Hop) locality.Gateway {
+// hasFailedFamily reports whether selectHops omits an IP family because its checks fail. One without a check may never get one, so
+// it counts as missing instead.
+func hasFailedFamily(hops []Hop) bool {
 	v4, v6 := bestOfFamily(hops, false), bestOfFamily(hops, true)
-	if v4 == 0 || v6 == 0 || v4 == v6 {
-		return 0
-	}
-	return max(v4, v6)
+	hasBoth := v4 != 0 && v6 != 0
+	return hasBoth && v4 != v6 && max(v4, v6) > locality.GatewayUnchecked
 }
 
 // selectHops returns the addresses for clients, at most MaxAddresses per family. Addresses that are down or not

@@ -86,8 +86,8 @@ type Path struct {
 	Hops []Hop
 	// Closed are the gateway ports that are down while others are up.
 	Closed []uint16
-	// OmittedFamily is the health of an IP family that the gateways have, and that Hops lack because of its checks. Otherwise it is 0.
-	OmittedFamily locality.Gateway
+	// HasFailedFamily reports that the gateways have an IP family that Hops lack because its checks fail.
+	HasFailedFamily bool
 	// Excluded reports that the export has gateways, and that security.requireTunnel keeps clients from them.
 	Excluded bool
 }
@@ -148,7 +148,7 @@ func (v *View) resolve(key discovery.Key, export discovery.Candidate, tunnelOnly
 	case len(hops) == 0:
 		p = Path{Reach: why}
 	case c.Entry == Gateway:
-		p = Path{Reach: locality.ByGateway, OmittedFamily: omittedFamily(hops)}
+		p = Path{Reach: locality.ByGateway, HasFailedFamily: hasFailedFamily(hops)}
 		p.Hops = selectHops(hops, s)
 		p.Closed = v.closedPorts(c.cluster.Name, s, p.Hops)
 	case v.hasVirtualIP(key):
