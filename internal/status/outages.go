@@ -58,14 +58,17 @@ func (s *State) world() *impact.World {
 	for cluster, hosts := range s.Checks.Unresolved {
 		w.Troubled[cluster] += len(hosts)
 	}
+	for _, f := range withCode(s.Checks.Findings(), finding.NoRoute) { // such a tunnel is down without a failed check
+		w.Troubled[f.Subject.Cluster]++
+	}
 	return w
 }
 
 // obstacleCauses are the codes of the findings that explain an obstacle.
 var obstacleCauses = map[serving.Obstacle][]finding.Code{
 	serving.NoLocalTunnel: {"TunnelNotReady"},
-	serving.Unreachable:   {"ClusterUnreachable", "TunnelUnreachable", "RelayedPathDown", "GatewayUnreachable"},
-	serving.Disconnected:  {"ClusterUnreachable", "TunnelUnreachable", "RelayedPathDown"},
+	serving.Unreachable:   {"ClusterUnreachable", "TunnelUnreachable", "RelayedPathDown", "GatewayUnreachable", finding.NoRoute},
+	serving.Disconnected:  {"ClusterUnreachable", "TunnelUnreachable", "RelayedPathDown", finding.NoRoute},
 	serving.Unidentified:  {"PodListStale"},
 	serving.Unresolved:    {finding.GatewayUnresolved},
 	serving.NotImported:   {"ImportProblem"},

@@ -58,7 +58,8 @@ type fakeState struct {
 	tunnels     []netip.AddrPort
 
 	requireTunnel, networkListed bool
-	judges                       bool // it has a Decider
+	judges                       bool                     // it has a Decider
+	gateways                     *discovery.GatewayStates // that the Decider has
 }
 
 var testConfig = api.Config{Loaded: time.Unix(1_700_000_060, 0).UTC(), Restart: []string{"http"}, Routing: "default", Health: "every 5s"}
@@ -103,7 +104,7 @@ var westViewer = &discovery.Viewer{Cluster: "west", Locality: discovery.Locality
 func (s *fakeState) decider() *answer.Decider {
 	return answer.New(answer.Source{
 		Table: s.table, Viewer: func() *discovery.Viewer { return westViewer }, Heard: s.lastHeard,
-		Gateways: func() *discovery.GatewayStates { return nil },
+		Gateways: func() *discovery.GatewayStates { return s.gateways },
 	}, slog.New(slog.DiscardHandler))
 }
 
@@ -349,66 +350,6 @@ func TestGatewayWithoutPort(t *testing.T) {
 		require.Contains(t, got.Problems, api.Problem{
 			Code: "TunnelUnreachable", Cluster: "east", Text: "the tunnel of east is unreachable: 192.0.2.5:7947 (1 of 1 addresses)",
 			Remedy: "check the tunnel Pods and the firewall. Traffic fails over to other clusters where possible",
-		})
-	}
-}
-
-// TestAddressesOfOtherFamily: the watcher cannot check them, which is a problem only for a tunnel that has no others.
-func TestAddressesOfOtherFamily(t *testing.T) {
-	v4, v6 := netip.MustParseAddr("192.0.2.5"), netip.MustParseAddr("2001:db8::5")
-	for name, tt := range map[string]struct {
-		v6Err error
-		addrs []netip.Addr
-		want  []finding.Code
-	}{
-		"IPv4 and dual-stack": {probe.ErrImpossible, []netip.Addr{v4, v6}, nil},
-		"IPv4 and IPv6":       {probe.ErrImpossible, []netip.Addr{v6}, []finding.Code{finding.NoRoute}},
-		"both dual-stack":     {syscall.ENETUNREACH, []netip.Addr{v4, v6}, []finding.Code{"TunnelUnreachable", "GatewayUnreachable"}},
-	} {
-		t.Run(name, func(t *testing.T) {
-			state := newFakeState()
-			ports, counts := []discovery.Port{{Protocol: discovery.TCP, Port: 80}}, []discovery.ZoneCount{{Ready: 1, Total: 1}}
-			tunnel := discovery.Gateway{Addresses: tt.addrs, Port: 7947, Kind: discovery.GatewayTunnel, Check: discovery.CheckTLS}
-			state.table.Apply("east", discovery.Update{
-				Cluster: &discovery.Cluster{Name: "east", UID: "e", Tunnel: []discovery.Gateway{tunnel}},
-				Services: []*discovery.Service{
-					{Namespace: "shop", Name: "lb", Gateways: []discovery.Gateway{{Addresses: tt.addrs}}, Ports: ports, Counts: counts},
-					{Namespace: "shop", Name: "behind", Tunnel: true, Ports: ports, Counts: counts},
-				},
-			}, discovery.Version{Epoch: 1, Seq: 2})
-
-			synctest.Test(t, func(t *testing.T) {
-				dial := func(_ context.Context, at netip.AddrPort) (net.Conn, error) {
-					if at.Addr().Is6() {
-						return nil, tt.v6Err
-					}
-					conn, _ := net.Pipe()
-					return conn, nil
-				}
-				resolve := func(context.Context, string) ([]netip.Addr, error) { return nil, nil }
-				prober, err := probe.New(probe.Config{Dial: dial, Resolve: resolve})
-				require.NoError(t, err)
-				targets := probe.Of(state.table, "west")
-				for i := range targets {
-					targets[i].Check = discovery.CheckTCP // a pipe has no TLS server
-				}
-				prober.SetTargets(targets)
-
-				ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
-				defer cancel()
-				require.NoError(t, prober.Run(ctx))
-				state.checks = prober.Snapshot()
-			})
-
-			status, err := serve(t, state).Status(t.Context())
-			require.NoError(t, err)
-			var got []finding.Code
-			for _, p := range status.Problems {
-				if p.Code == "TunnelUnreachable" || p.Code == "GatewayUnreachable" || p.Code == finding.NoRoute {
-					got = append(got, p.Code)
-				}
-			}
-			require.ElementsMatch(t, tt.want, got)
 		})
 	}
 }

@@ -43,7 +43,7 @@ type World struct {
 	Table         *discovery.Table
 	Importers     []serving.Name
 	Observed      Observations
-	Troubled      map[string]int  // failed health checks and lookups, by cluster
+	Troubled      map[string]int  // failed health checks and lookups, and missing routes, by cluster
 	Revoked       map[string]bool // clusters with a revocation
 }
 
