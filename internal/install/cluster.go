@@ -37,6 +37,7 @@ type cluster struct {
 	previous      stored    // written by the previous run
 
 	families        []corev1.IPFamily // of its Services, the primary one first; none if they are unknown
+	familiesError   error             // why they are unknown
 	serviceFamilies []corev1.IPFamily // of its Service isthmus-gossip; none if that does not exist
 
 	// Desired state:
@@ -52,6 +53,7 @@ type cluster struct {
 
 	gossipFamily      corev1.IPFamily // of a new Service isthmus-gossip; "": the cluster's primary one
 	needsBothFamilies bool            // it relays between IPv4 and IPv6
+	familyRelays      []string        // the dual-stack relays that this command has chosen for it
 
 	madeTestNamespace   bool     // preflight has created it
 	nameServerAddresses []string // IP addresses or host names of its name servers' load balancer

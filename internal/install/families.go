@@ -1,8 +1,10 @@
 package install
 
 import (
+	"cmp"
 	"context"
 	"fmt"
+	"maps"
 	"net"
 	"net/netip"
 	"slices"
@@ -49,8 +51,13 @@ func (f *fleet) detectFamilies(ctx context.Context, c *cluster) error {
 		Spec:       corev1.ServiceSpec{IPFamilyPolicy: new(corev1.IPFamilyPolicyPreferDualStack), Ports: []corev1.ServicePort{{Port: 80}}},
 	}
 	dryRun := metav1.CreateOptions{DryRun: []string{metav1.DryRunAll}}
-	if assigned, err := c.Client.CoreV1().Services(metav1.NamespaceDefault).Create(ctx, sample, dryRun); err == nil {
-		c.families = assigned.Spec.IPFamilies
+	for _, in := range []string{metav1.NamespaceDefault, metav1.NamespaceSystem} { // admission rules usually exempt the second
+		assigned, err := c.Client.CoreV1().Services(in).Create(ctx, sample, dryRun)
+		c.familiesError = err
+		if err == nil {
+			c.families = assigned.Spec.IPFamilies
+			break
+		}
 	}
 
 	existing, err := c.Client.CoreV1().Services(c.ownNamespace()).Get(ctx, "isthmus-gossip", metav1.GetOptions{})
@@ -69,7 +76,9 @@ func (c *cluster) onlyFamily() corev1.IPFamily {
 
 	hasProxy := c.proxy != nil || c.proxyURL() != ""
 	hasIPv4Egress := c.families[0] == corev1.IPv6Protocol && c.cloud() == "aws" // as Pods on EKS have
-	if hasProxy || hasIPv4Egress || values.Advertise.Get(c.values) != "" {
+	wasChosen := values.Via.Get(c.chosen)
+	hasUsersVia := slices.ContainsFunc(c.via(), func(entry string) bool { return !slices.Contains(wasChosen, entry) })
+	if hasProxy || hasIPv4Egress || hasUsersVia || values.Advertise.Get(c.values) != "" {
 		return ""
 	}
 	return c.families[0]
@@ -150,70 +159,154 @@ func (f *fleet) defaultFamily() corev1.IPFamily {
 // bridge makes a cluster private that lacks the IP family of the gossip addresses, and gives it dual-stack relays. An installed
 // cluster may work through a translator, so it keeps its address or its relays.
 func (f *fleet) bridge(c *cluster) error {
-	if len(c.via()) > 0 && len(f.Relays) == 0 {
-		return nil
+	getsNewRelay := slices.ContainsFunc(f.clusters, func(r *cluster) bool { return f.isRelayFlag(r) && c.viaEntry(r.Name) == "" })
+	if len(c.via()) > 0 && !getsNewRelay {
+		return f.keepBridge(c)
 	}
 
 	only := c.onlyFamily()
-	problem := fmt.Sprintf("has only %s, so it can't connect to the %s addresses of remote clusters", only, otherFamily(only))
 	if hasAddress := c.address != "" || c.foreign != nil; hasAddress && !c.private {
 		if len(f.clusters) > 1 {
 			f.report(c, "Warning: it %s. Unless its network translates, run connect with --private %s and the --context of a "+
-				"dual-stack cluster", problem, c.Name)
+				"dual-stack cluster", c.familyProblem(), c.Name)
 		}
 		return nil
 	}
 
 	candidates := f.dualStackRelays()
-	if len(candidates) == 0 {
-		return fmt.Errorf("%s: add a dual-stack cluster as its relay with --context. If its network translates between the families, "+
-			"set gossip.advertise or via for it in --values (docs/private-clusters.md#connect-ipv4-and-ipv6-clusters)", problem)
-	}
-
-	// In some clouds, another family replaces a load balancer and its address.
-	relays := slices.DeleteFunc(slices.Clone(candidates), func(r *cluster) bool {
-		return len(r.serviceFamilies) == 1 && values.TunnelAdvertise.Get(r.values) == ""
-	})
-	if len(relays) == 0 {
-		r := candidates[0]
-		return fmt.Errorf("%s, and the load balancer of its relay %s has only %s. Add the other family, which in some clouds replaces "+
-			"the address, and run the command again:\n"+
-			`kubectl --context %s -n %s patch service isthmus-gossip -p '{"spec":{"ipFamilyPolicy":"PreferDualStack"}}'`,
-			problem, r.Name, r.serviceFamilies[0], r.Context, r.ownNamespace())
-	}
-
-	var names []string
-	for _, r := range relays[:min(len(relays), defaultRelays)] {
+	for _, r := range f.chooseDualStackRelays(candidates) {
 		values.Relay.Set(r.values, true)
 		r.needsBothFamilies = values.TunnelAdvertise.Get(r.values) == ""
-		names = append(names, r.Name)
+		c.familyRelays = append(c.familyRelays, r.Name)
+	}
+	if len(c.familyRelays) == 0 {
+		c.familyRelays = f.knownRelaysFor(c)
+	}
+
+	switch {
+	case len(c.familyRelays) == 0 && len(candidates) > 0:
+		return c.singleStackRelayError(candidates[0])
+	case len(c.familyRelays) == 0:
+		return f.noDualStackRelayError(c)
 	}
 	c.private = true
-	f.report(c, "has only %s, so it becomes a private cluster with the dual-stack relay %s", only, strings.Join(names, " and "))
+	f.report(c, "has only %s, so it becomes a private cluster with the dual-stack relay %s", only, strings.Join(c.familyRelays, " and "))
 	return nil
+}
+
+// keepBridge makes sure that the dual-stack relays in a cluster's `via` still have its IP family, also with a recreated Service.
+func (f *fleet) keepBridge(c *cluster) error {
+	for _, r := range f.clusters {
+		entry := c.viaEntry(r.Name)
+		if entry == "" || len(r.families) < 2 || values.TunnelAdvertise.Get(r.values) != "" {
+			continue
+		}
+
+		_, address, _ := strings.Cut(entry, "=")
+		switch only := c.onlyFamily(); {
+		case len(r.serviceFamilies) != 1:
+			r.needsBothFamilies = true
+		case r.serviceFamilies[0] != only && familyOf(address) == only: // any other entry may work through a translator
+			return c.singleStackRelayError(r)
+		}
+	}
+	return nil
+}
+
+// isRelayFlag reports whether --relay names a cluster.
+func (f *fleet) isRelayFlag(c *cluster) bool {
+	return slices.Contains(f.Relays, c.Name) || slices.Contains(f.Relays, c.Context)
 }
 
 // dualStackRelays returns the dual-stack clusters that may become relays: those of --relay, or else all.
 func (f *fleet) dualStackRelays() []*cluster {
 	return slices.DeleteFunc(slices.Clone(f.clusters), func(c *cluster) bool {
-		isAllowed := len(f.Relays) == 0 || slices.Contains(f.Relays, c.Name) || slices.Contains(f.Relays, c.Context)
-		return len(c.families) < 2 || c.private || !isAllowed
+		return len(c.families) < 2 || c.private || len(f.Relays) > 0 && !f.isRelayFlag(c)
 	})
 }
 
-// setServiceFamilies sets the IP families of a new Service isthmus-gossip. Nothing stores them, because the API server keeps them when
-// a later run omits them.
+// chooseDualStackRelays returns the candidates that are relays, or else the first one. A second one would fail the command if it had no
+// load balancer, or accepted no connections.
+func (f *fleet) chooseDualStackRelays(candidates []*cluster) []*cluster {
+	// In some clouds, another family replaces a load balancer and its address.
+	usable := slices.DeleteFunc(slices.Clone(candidates), func(r *cluster) bool {
+		return len(r.serviceFamilies) == 1 && values.TunnelAdvertise.Get(r.values) == ""
+	})
+
+	relays := slices.DeleteFunc(slices.Clone(usable), func(r *cluster) bool { return !r.isRelay() })
+	if len(relays) == 0 {
+		return usable[:min(len(usable), 1)]
+	}
+	return relays[:min(len(relays), max(defaultRelays, len(f.Relays)))]
+}
+
+// knownRelaysFor returns the relays outside this command to which a cluster may be able to connect. A host name does not tell its IP
+// families, so they are only for a cluster that is private anyway, or whose invitation allows no other --context.
+func (f *fleet) knownRelaysFor(c *cluster) (names []string) {
+	if len(f.Relays) > 0 || !c.private && f.Invitation == nil {
+		return nil
+	}
+
+	known, _ := f.knownRelays() // a later step reports the error
+	for _, name := range slices.Sorted(maps.Keys(known)) {
+		if _, address, hasAddress := strings.Cut(known[name], "="); hasAddress && c.canDial(address) {
+			names = append(names, name)
+		}
+	}
+	return names[:min(len(names), defaultRelays)]
+}
+
+func (c *cluster) familyProblem() string {
+	only := c.onlyFamily()
+	return fmt.Sprintf("has only %s, so it can't connect to the %s addresses of remote clusters", only, otherFamily(only))
+}
+
+func (c *cluster) singleStackRelayError(relay *cluster) error {
+	return fmt.Errorf("%s, and the load balancer of its relay %s has only %s. Add the other family, which in some clouds replaces "+
+		"the address, and run the command again:\n"+
+		`kubectl --context %s -n %s patch service isthmus-gossip -p '{"spec":{"ipFamilyPolicy":"PreferDualStack"}}'`,
+		c.familyProblem(), relay.Name, relay.serviceFamilies[0], relay.Context, relay.ownNamespace())
+}
+
+func (f *fleet) noDualStackRelayError(c *cluster) error {
+	remedy := "add a dual-stack cluster as its relay with --context"
+	if len(f.Relays) > 0 {
+		remedy += " and --relay"
+	}
+	if f.Invitation != nil {
+		remedy = fmt.Sprintf("ask for the %s address of a dual-stack relay, and set via: [\"RELAY=ADDRESS:PORT\"] in --values",
+			c.onlyFamily())
+	}
+
+	err := fmt.Errorf("%s: %s. If its network translates between the families, first connect it alone with gossip.advertise or via "+
+		"in --values (docs/private-clusters.md#connect-ipv4-and-ipv6-clusters)", c.familyProblem(), remedy)
+	for _, other := range f.clusters {
+		if other.familiesError != nil {
+			err = fmt.Errorf("%w\nthe IP families of %s are unknown. If it is dual-stack, allow the dry run of a Service in its namespace "+
+				"kube-system: %w", err, other.Name, other.familiesError)
+		}
+	}
+	return err
+}
+
+// setServiceFamilies sets the IP families of the Service isthmus-gossip, if they differ from the cluster's default. An existing Service
+// keeps its own. Nothing stores them, because the API server keeps them when a run omits them.
 func (c *cluster) setServiceFamilies(service *unstructured.Unstructured) {
-	if len(c.serviceFamilies) > 0 {
+	if len(c.families) < 2 {
 		return
 	}
 
-	families := []string{string(c.gossipFamily)}
-	if c.needsBothFamilies {
-		families = append(families, string(otherFamily(c.gossipFamily))) // or applying it again would be refused as a removal
+	first, hasBoth := cmp.Or(c.gossipFamily, c.families[0]), c.needsBothFamilies
+	if len(c.serviceFamilies) > 0 {
+		first, hasBoth = c.serviceFamilies[0], len(c.serviceFamilies) == 2
+	}
+
+	families := []string{string(first)}
+	if hasBoth {
+		families = append(families, string(otherFamily(first))) // or applying it again would be refused as a removal
 		_ = unstructured.SetNestedField(service.Object, string(corev1.IPFamilyPolicyPreferDualStack), "spec", "ipFamilyPolicy")
 	}
-	if c.gossipFamily != "" {
+	if first != c.families[0] {
 		_ = unstructured.SetNestedStringSlice(service.Object, families, "spec", "ipFamilies")
 	}
 }
@@ -238,9 +331,10 @@ func (c *cluster) balancerHost(ctx context.Context, family corev1.IPFamily) (hos
 
 // awaitBothFamilies waits until the load balancer of a dual-stack relay has an address in each IP family.
 func (f *fleet) awaitBothFamilies(ctx context.Context, c *cluster) error {
-	const remedy = "set tunnel.advertise for this cluster in --values, to a host name with addresses of both"
+	const remedy = "choose another dual-stack cluster with --relay, or first connect this cluster alone with tunnel.advertise in " +
+		"--values, set to a host name with addresses of both"
 	if c.serviceType() != loadBalancer {
-		return fmt.Errorf("a relay between IPv4 and IPv6 needs a load balancer with both families: install one, or %s", remedy)
+		return fmt.Errorf("a relay between IPv4 and IPv6 needs a load balancer with both families: install one, %s", remedy)
 	}
 
 	err := f.progress(c).Await(ctx, expectedBalancerTimeout, func(ctx context.Context) (string, error) {
@@ -252,7 +346,7 @@ func (f *fleet) awaitBothFamilies(ctx context.Context, c *cluster) error {
 		return "", nil
 	})
 	if err != nil {
-		return fmt.Errorf("%w: let the load balancer controller assign both IP families, or %s", err, remedy)
+		return fmt.Errorf("%w: let the load balancer controller assign both IP families, %s", err, remedy)
 	}
 	return nil
 }
@@ -261,6 +355,10 @@ func (f *fleet) awaitBothFamilies(ctx context.Context, c *cluster) error {
 func (f *fleet) dialableRelays(ctx context.Context, c *cluster, relays map[string]string) (map[string]string, error) {
 	dialable := map[string]string{}
 	for name, entry := range relays {
+		if len(c.familyRelays) > 0 && !slices.Contains(c.familyRelays, name) { // its host name may lack the family
+			continue
+		}
+
 		i := slices.IndexFunc(f.clusters, func(r *cluster) bool { return r.Name == name })
 		_, address, hasAddress := strings.Cut(entry, "=")
 		if !hasAddress && i >= 0 { // the watchers join through the seed

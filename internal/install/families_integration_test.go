@@ -14,8 +14,8 @@ import (
 	"github.com/isthmus-dns/isthmus/test/lib/kubetest"
 )
 
-// TestServiceKeepsFamilies: east relays for the IPv4-only west in a clusterset with IPv6 addresses. A later command that does not name
-// west omits the families, and the API server keeps them.
+// TestServiceKeepsFamilies: east relays for the IPv4-only west in a clusterset with IPv6 addresses. The families stay in a later command
+// that does not name west, and in one that only updates the peers of east and so omits them.
 func TestServiceKeepsFamilies(t *testing.T) {
 	t.Parallel()
 	west, east := kubetest.Start(t), kubetest.StartWith(t, "--service-cluster-ip-range=10.96.0.0/16,fd00:96::/112")
@@ -46,5 +46,8 @@ func TestServiceKeepsFamilies(t *testing.T) {
 
 	later := open()
 	require.NoError(t, later.prepare(true))
+	apply(later.clusters[0])
+
+	later.clusters[0].families = nil
 	apply(later.clusters[0])
 }

@@ -2,6 +2,7 @@ package install
 
 import (
 	"bytes"
+	"errors"
 	"slices"
 	"testing"
 	"testing/synctest"
@@ -10,6 +11,9 @@ import (
 	corev1 "k8s.io/api/core/v1"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/apis/meta/v1/unstructured"
+	"k8s.io/apimachinery/pkg/runtime"
+	"k8s.io/client-go/kubernetes/fake"
+	k8stesting "k8s.io/client-go/testing"
 
 	"github.com/isthmus-dns/isthmus/internal/install/values"
 	"github.com/isthmus-dns/isthmus/internal/pki"
@@ -83,6 +87,7 @@ func connectFamilies(t *testing.T, o Options, clusters ...*cluster) (output stri
 
 	for _, c := range clusters {
 		startFrom(t, c, c.stored)
+		c.gossipFamily, c.needsBothFamilies, c.familyRelays = "", false, nil
 	}
 	return out.String(), nil
 }
@@ -195,6 +200,144 @@ func TestFamiliesWithoutDualStack(t *testing.T) {
 	}
 }
 
+func TestFamiliesOfInvitee(t *testing.T) {
+	for relay, want := range map[string]string{
+		"hub=hub.example:443":   "",
+		"hub=[2001:db8::9]:443": "",
+		"hub=192.0.2.9:443":     "ask for the IPv6 address of a dual-stack relay, and set via",
+	} {
+		t.Run(relay, func(t *testing.T) {
+			_, _, central := threeStacks(t)
+			central.peers["hub"] = member{Address: "192.0.2.9:7946"}
+			invitation := &Invitation{Private: true, Relays: []string{"a=192.0.2.7:443", "b", relay}}
+
+			_, err := connectFamilies(t, Options{Invitation: invitation}, central)
+
+			if want != "" {
+				require.ErrorContains(t, err, want)
+				return
+			}
+			require.NoError(t, err)
+			require.Equal(t, []string{relay}, central.via())
+		})
+	}
+}
+
+func TestRelayServiceIsRecreated(t *testing.T) {
+	west, east, central := threeStacks(t)
+	east.families = []corev1.IPFamily{ipv6, ipv4}
+	both := []corev1.IPFamily{ipv4, ipv6}
+	_, err := connectFamilies(t, Options{}, west, east, central)
+	require.NoError(t, err)
+	require.Equal(t, both, renderedFamilies(t, east), "a later dry run writes the same manifest")
+
+	east.serviceFamilies = nil
+	_, err = connectFamilies(t, Options{}, west, east, central)
+	require.NoError(t, err)
+	require.Equal(t, both, east.serviceFamilies)
+
+	east.serviceFamilies = nil
+	_, err = connectFamilies(t, Options{}, east)
+	require.NoError(t, err)
+	_, err = connectFamilies(t, Options{}, east, central)
+	require.ErrorContains(t, err, "kubectl --context east -n isthmus patch service isthmus-gossip")
+}
+
+func TestChoiceOfDualStackRelays(t *testing.T) {
+	for name, tt := range map[string]struct {
+		flag       []string
+		hubIsRelay bool
+		want       []string
+	}{
+		"the first":      {want: []string{"east"}},
+		"existing relay": {hubIsRelay: true, want: []string{"hub"}},
+		"--relay":        {flag: []string{"east", "hub"}, want: []string{"east", "hub"}},
+	} {
+		t.Run(name, func(t *testing.T) {
+			west, east, central := threeStacks(t)
+			hub := clusterWithFamilies(t, "hub", ipv4, ipv6)
+			values.Relay.Set(hub.values, tt.hubIsRelay)
+
+			_, err := connectFamilies(t, Options{Relays: tt.flag}, west, east, hub, central)
+
+			require.NoError(t, err)
+			require.Len(t, central.via(), len(tt.want))
+			for i, relay := range tt.want {
+				require.Equal(t, relay, relayName(central.via()[i]))
+			}
+			require.Equal(t, slices.Contains(tt.want, "east"), east.isRelay())
+			require.Equal(t, slices.Contains(tt.want, "hub"), hub.isRelay())
+		})
+	}
+}
+
+func TestRelaysWithHostNamesAreNotPreferred(t *testing.T) {
+	west, east, central := threeStacks(t)
+	o := Options{PKI: pki.Dir(t.TempDir())}
+	require.NoError(t, updateMembers(o.PKI, func(all map[string]member) {
+		all["aws1"] = member{Address: "aws1.example:7946", Relay: "aws1=aws1.example:7947"}
+	}))
+	west.Name = "aws2"
+	values.Relay.Set(west.values, true)
+	values.Advertise.Set(west.values, "aws2.example:7946")
+	west.address = "aws2.example:7946"
+	east.peers["south"] = member{Address: "192.0.2.8:7946"}
+
+	_, err := connectFamilies(t, o, west, central, clusterWithFamilies(t, "north", ipv4))
+	require.ErrorContains(t, err, "add a dual-stack cluster")
+
+	_, err = connectFamilies(t, o, west, east, central)
+	require.NoError(t, err)
+	require.Equal(t, []string{"east=[2001:db8::1]:7947"}, central.via())
+}
+
+// TestTranslatedViaIsKept: central has been connected through NAT64, and its usual command has --relay.
+func TestTranslatedViaIsKept(t *testing.T) {
+	for name, tt := range map[string]struct {
+		via      []string
+		isChosen bool
+	}{
+		"set by the user":   {via: []string{"west=[64:ff9b::c000:201]:7947"}},
+		"chosen by connect": {via: []string{"west=192.0.2.1:7947"}, isChosen: true},
+	} {
+		t.Run(name, func(t *testing.T) {
+			west, _, central := threeStacks(t)
+			values.Via.Set(central.values, tt.via)
+			if tt.isChosen {
+				values.Via.Set(central.chosen, tt.via)
+			}
+
+			_, err := connectFamilies(t, Options{Relays: []string{"west"}}, west, central)
+
+			require.NoError(t, err)
+			require.Equal(t, tt.via, central.via())
+		})
+	}
+}
+
+func TestFamiliesWithAdmissionRule(t *testing.T) {
+	west, east, central := threeStacks(t)
+	east.families = nil
+	exempt := ""
+	east.Client.(*fake.Clientset).PrependReactor("create", "services", func(action k8stesting.Action) (bool, runtime.Object, error) {
+		if action.GetNamespace() != exempt {
+			return true, nil, errors.New("denied by a policy")
+		}
+		return true, &corev1.Service{Spec: corev1.ServiceSpec{IPFamilies: []corev1.IPFamily{ipv4, ipv6}}}, nil
+	})
+	f := &fleet{clusters: []*cluster{west, east, central}}
+
+	require.NoError(t, f.detectFamilies(t.Context(), east))
+	err := f.choosePrivate()
+	require.ErrorContains(t, err, "first connect it alone with gossip.advertise or via")
+	require.ErrorContains(t, err, "the IP families of east are unknown")
+	require.ErrorContains(t, err, "denied by a policy")
+
+	exempt = metav1.NamespaceSystem
+	require.NoError(t, f.detectFamilies(t.Context(), east))
+	require.Equal(t, []corev1.IPFamily{ipv4, ipv6}, east.families)
+}
+
 func TestSourceRangesHavePrimaryFamily(t *testing.T) {
 	for _, gossip := range [][]corev1.IPFamily{{ipv6}, {ipv4, ipv6}, {ipv6, ipv4}} {
 		_, east, _ := threeStacks(t)
@@ -220,7 +363,9 @@ func TestRelayLacksAddressOfFamily(t *testing.T) {
 
 	synctest.Test(t, func(t *testing.T) {
 		f := &fleet{Options: Options{Out: &bytes.Buffer{}}}
-		require.ErrorContains(t, f.findAddress(t.Context(), east), "waiting for an IPv6 address of the load balancer")
+		err := f.findAddress(t.Context(), east)
+		require.ErrorContains(t, err, "waiting for an IPv6 address of the load balancer")
+		require.ErrorContains(t, err, "connect this cluster alone with tunnel.advertise")
 	})
 }
 

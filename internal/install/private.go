@@ -40,6 +40,16 @@ func relayName(entry string) string {
 	return name
 }
 
+// viaEntry returns the entry of a relay in `via`, or "".
+func (s *stored) viaEntry(relay string) string {
+	for _, entry := range s.via() {
+		if relayName(entry) == relay {
+			return entry
+		}
+	}
+	return ""
+}
+
 // named returns the cluster that a flag names, by its name or its context.
 func (f *fleet) named(flag, name string) (*cluster, error) {
 	i := slices.IndexFunc(f.clusters, func(c *cluster) bool { return c.Name == name || c.Context == name })
@@ -307,7 +317,8 @@ func (f *fleet) chooseVia(ctx context.Context, c *cluster, relays map[string]str
 func (f *fleet) relayNames(existing []string, relays map[string]string) (names []string) {
 	for _, flag := range f.Relays {
 		c, _ := f.named("--relay", flag) // choosePrivate has checked it
-		if relays[c.Name] != "" && len(names) < discovery.MaxRelays && !slices.Contains(names, c.Name) {
+		hasEntry := relays[c.Name] != "" || slices.ContainsFunc(existing, func(entry string) bool { return relayName(entry) == c.Name })
+		if hasEntry && len(names) < discovery.MaxRelays && !slices.Contains(names, c.Name) {
 			names = append(names, c.Name)
 		}
 	}
