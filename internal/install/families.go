@@ -159,6 +159,10 @@ func (f *fleet) defaultFamily() corev1.IPFamily {
 // bridge makes a cluster private that lacks the IP family of the gossip addresses, and gives it dual-stack relays. An installed
 // cluster may work through a translator, so it keeps its address or its relays.
 func (f *fleet) bridge(c *cluster) error {
+	if c.foreign != nil && c.private { // the user has set its `via`
+		return nil
+	}
+
 	getsNewRelay := slices.ContainsFunc(f.clusters, func(r *cluster) bool { return f.isRelayFlag(r) && c.viaEntry(r.Name) == "" })
 	if len(c.via()) > 0 && !getsNewRelay {
 		return f.keepBridge(c)

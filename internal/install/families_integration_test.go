@@ -10,6 +10,7 @@ import (
 	corev1 "k8s.io/api/core/v1"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 
+	"github.com/isthmus-dns/isthmus/internal/install/values"
 	"github.com/isthmus-dns/isthmus/internal/pki"
 	"github.com/isthmus-dns/isthmus/test/lib/kubetest"
 )
@@ -50,4 +51,24 @@ func TestServiceKeepsFamilies(t *testing.T) {
 
 	later.clusters[0].families = nil
 	apply(later.clusters[0])
+}
+
+// TestCheckOfForeignPrivateCluster: east has only IPv6, and Helm has made it private. Its Service isthmus-gossip is no gossip address.
+func TestCheckOfForeignPrivateCluster(t *testing.T) {
+	t.Parallel()
+	west, east := kubetest.Start(t), kubetest.StartWith(t, "--service-cluster-ip-range=fd00:96::/112", "--advertise-address=fd00::1")
+	applyBase(t, west)
+
+	c, _ := fakeCluster(t, "east")
+	require.NoError(t, c.mergeValues(map[string]any{}, true))
+	values.TunnelEnabled.Set(c.values, true)
+	values.Via.Set(c.values, []string{"hub=[2001:db8::1]:7947"})
+	objects, err := c.render()
+	require.NoError(t, err)
+	east.ApplyObjects(objects...)
+
+	var out bytes.Buffer
+	o := Options{Kubeconfig: kubeconfig(t, west.Admin(), east.Admin()), Contexts: []string{"west", "east"}, Downgrade: true, Out: &out}
+	require.NoError(t, Check(t.Context(), o))
+	require.NotContains(t, out.String(), "has only IPv")
 }

@@ -32,6 +32,7 @@ func Check(ctx context.Context, o Options) error {
 	}
 	for _, c := range f.clusters {
 		if c.foreign != nil {
+			c.private = len(c.via()) > 0 && len(f.Values) == 0 // otherwise --values decides
 			c.values = basicValues(c.values)
 		}
 	}
@@ -40,7 +41,7 @@ func Check(ctx context.Context, o Options) error {
 	}
 
 	for _, c := range f.clusters {
-		c.private = len(c.via()) > 0
+		c.private = c.private || len(c.via()) > 0
 	}
 	if err := f.inParallel(f.detectFamilies)(ctx); err != nil {
 		return err
