@@ -188,6 +188,29 @@ func TestExpose(t *testing.T) {
 	})
 }
 
+func TestSourceRangesCoverAllFamilies(t *testing.T) {
+	const v4, v6 = corev1.IPv4Protocol, corev1.IPv6Protocol
+	for name, tt := range map[string]struct {
+		families     []corev1.IPFamily
+		ranges, want []string
+	}{
+		"no ranges":        {[]corev1.IPFamily{v4, v6}, nil, nil},
+		"ranges of both":   {[]corev1.IPFamily{v4, v6}, []string{"192.0.2.0/24", "2001:db8::/32"}, []string{"192.0.2.0/24", "2001:db8::/32"}},
+		"one family":       {[]corev1.IPFamily{v6}, []string{"2001:db8::/32"}, []string{"2001:db8::/32"}},
+		"dual-stack":       {[]corev1.IPFamily{v4, v6}, []string{"192.0.2.0/24"}, []string{"192.0.2.0/24", "::/128"}},
+		"the other family": {[]corev1.IPFamily{v4}, []string{"2001:db8::/32"}, []string{"2001:db8::/32", "0.0.0.0/32"}},
+		"from the slices":  {nil, []string{"2001:db8::/32"}, []string{"2001:db8::/32", "0.0.0.0/32"}},
+	} {
+		t.Run(name, func(t *testing.T) {
+			in := exposed(t, fromLoadBalancer, service(func(svc *corev1.Service) { svc.Spec.IPFamilies = tt.families }))
+			in.Opts.Expose.SourceRanges = tt.ranges
+
+			created := export.Build(in).Create
+			require.Equal(t, tt.want, created[len(created)-1].(*corev1.Service).Spec.LoadBalancerSourceRanges)
+		})
+	}
+}
+
 // TestSecondService: it routes to the same Pods, or the same endpoints.
 func TestSecondService(t *testing.T) {
 	in := exposed(t, fromLoadBalancer, service(func(svc *corev1.Service) {
