@@ -47,7 +47,10 @@ func (r *report) findRestrictingPolicy() (name string) {
 func (r *report) checkIngressPolicies() {
 	namesClients := strings.Contains(r.Service.Annotations[export.AnnotationClients], "/")
 	if policy := r.findRestrictingPolicy(); r.Level == Routed && policy != "" && !namesClients {
-		r.refuse("NetworkPolicy", "list the namespaces of its clients in "+export.AnnotationClients+", and let the policy admit the Pods of "+tunnelName,
+		// The connection test that follows runs as a client in the Service's namespace.
+		remedy := "list its own namespace and those of its clients in " + export.AnnotationClients +
+			", and let the policy admit the Pods of " + tunnelName
+		r.refuse("NetworkPolicy", remedy,
 			"NetworkPolicy %s selects its Pods, so it would either block the tunnel, or admit every Pod through it", policy)
 	}
 }
