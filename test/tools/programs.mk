@@ -1,12 +1,13 @@
 # Installs the programs that tests and linters need. The Makefile includes this file, and each of its targets depends on
 # those that it needs.
 
-.PHONY: tools kube coredns certmanager deploy-tools rig traefik mongodb postgresql recipes
+.PHONY: tools kube coredns certmanager deploy-tools rig oldest-kube traefik mongodb postgresql recipes
 
 # Tool versions are pinned here, outside go.mod.
 LINT     := $(BUILD)/tools/lint-2.12.2/bin/golangci-lint
 BUF      := $(BUILD)/tools/buf-1.66.0/bin/buf
 HELM     := $(BUILD)/tools/helm-3.19.0/bin/helm
+HELM4    := $(BUILD)/tools/helm-4.2.0/bin/helm
 # The version that is built into kubectl 1.36.
 KUSTOMIZE := $(BUILD)/tools/kustomize-5.8.1/bin/kustomize
 ACTIONLINT := $(BUILD)/tools/actionlint-1.7.12/bin/actionlint
@@ -20,7 +21,7 @@ $(BUILD)/tools/actionlint-%/bin/actionlint:
 $(BUILD)/tools/buf-%/bin/buf:
 	GO=$(GO) test/tools/tool $(@D)/.. buf github.com/bufbuild/buf/cmd/buf@v$*
 $(BUILD)/tools/helm-%/bin/helm:
-	GO=$(GO) test/tools/tool $(@D)/.. kubernetes-helm helm.sh/helm/v3/cmd/helm@v$*
+	GO=$(GO) test/tools/tool $(@D)/.. kubernetes-helm helm.sh/helm/v$(firstword $(subst ., ,$*))/cmd/helm@v$*
 $(BUILD)/tools/kustomize-%/bin/kustomize:
 	GO=$(GO) test/tools/tool $(@D)/.. kustomize sigs.k8s.io/kustomize/kustomize/v5@v$*
 
@@ -55,9 +56,10 @@ OTHER_CRDS := github.com/argoproj/argo-rollouts@v1.8.3:manifests/crds/rollout-cr
   sigs.k8s.io/aws-load-balancer-controller/v3@v3.7.1:config/crd/bases/elbv2.k8s.aws_targetgroupbindings.yaml
 
 # Install helm and kustomize, fetch CRDs, for the tests of deploy/.
-deploy-tools: | $(HELM) $(KUSTOMIZE)
+deploy-tools: | $(HELM) $(HELM4) $(KUSTOMIZE)
 	@mkdir -p $(TOOLS)/crds $(TOOLS)/other-crds
 	ln -sf $(abspath $(HELM) $(KUSTOMIZE)) $(TOOLS)/
+	ln -sf $(abspath $(HELM4)) $(TOOLS)/helm4
 	@dir() { $(GO) mod download -json $$1 | sed -n 's/.*"Dir": "\(.*\)".*/\1/p'; }; set -e; \
 	for kind in issuers clusterissuers certificates certificaterequests; do install -m 644 "$$(dir $(CERT_MANAGER))/deploy/crds/cert-manager.io_$$kind.yaml" $(TOOLS)/crds/; done; \
 	for kind in servicemonitors prometheusrules; do install -m 644 "$$(dir $(PROMETHEUS))/example/prometheus-operator-crd/monitoring.coreos.com_$$kind.yaml" $(TOOLS)/crds/; done; \
@@ -82,6 +84,14 @@ rig:
 	@if [ "$$(uname)" != Linux ] || [ "$$(id -u)" != 0 ]; then \
 	  echo "make: no clusters without Linux and root; test/clusters is skipped" >&2; exit 0; fi; \
 	set -x; RIG_DIR=$(RIG) sh test/tools/rig/rig build
+
+# The oldest Kubernetes that the chart accepts and conda-forge has, for these clusters.
+OLDEST_KUBE := v1.29.4
+
+oldest-kube: rig
+	@if ! command -v micromamba >/dev/null || ! test -x $(RIG)/build/rig; then \
+	  echo "make: no Kubernetes $(OLDEST_KUBE) without the rig and micromamba; its tests are skipped" >&2; exit 0; fi; \
+	set -x; RIG_DIR=$(RIG) sh test/tools/rig/rig build $(OLDEST_KUBE)
 
 # An implementation of the Gateway API for these clusters.
 TRAEFIK := $(CURDIR)/$(BUILD)/traefik
