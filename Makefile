@@ -144,7 +144,7 @@ PROGRAMS := ISTHMUS_KUBE=$(CURDIR)/$(BUILD)/kube ISTHMUS_COREDNS=$(CURDIR)/$(BUI
 # KUBECONFIGS=a:b tests existing clusters, and needs IMAGES. See test/clusters/README.md.
 CLUSTERS := ISTHMUS_BIN=$(CURDIR)/$(BUILD)/isthmus ISTHMUS_RIG=$(RIG) ISTHMUS_COREDNS=$(CURDIR)/$(BUILD)/coredns ISTHMUS_TRAEFIK=$(TRAEFIK)/bin/traefik \
   ISTHMUS_MONGODB=$(MONGODB) ISTHMUS_POSTGRESQL=$(POSTGRESQL) ISTHMUS_RECIPES=$(RECIPES) $(RELEASES) \
-  ISTHMUS_CERT_MANAGER=$(CURDIR)/$(BUILD)/certmanager ISTHMUS_DEPLOY_TOOLS=$(CURDIR)/$(TOOLS) \
+  ISTHMUS_CERT_MANAGER=$(CURDIR)/$(BUILD)/certmanager ISTHMUS_DEPLOY_TOOLS=$(CURDIR)/$(TOOLS) ISTHMUS_OLDEST_KUBE=$(OLDEST_KUBE) \
   ISTHMUS_LOGS=$(CURDIR)/$(BUILD)/logs ISTHMUS_KUBECONFIGS=$(KUBECONFIGS) ISTHMUS_IMAGES="$(IMAGES)"
 
 page: $(DEMO) $(AXE) tools ## test the web UI in a real browser; ISTHMUS_SCREENSHOTS=DIR keeps pictures
@@ -166,6 +166,7 @@ GROUP_install := GatewayGuide|Tutorial|FailoverGuide|ChangeGuides|FirstDay|Manag
 GROUP_fleet   := Connect|FleetFromGit|HelmInstallation
 GROUP_private := PrivateClusters|PrivatePath
 GROUP_upgrade := UpgradeUnderLoad|PerRequest
+GROUP_families := IPFamilies
 GROUP_faults  := Clusters
 CLUSTER_GROUPS := $(patsubst GROUP_%,%,$(sort $(filter GROUP_%,$(.VARIABLES))))
 SELECTED_GROUPS := $(if $(filter command line,$(origin GROUP)),$(GROUP),$(CLUSTER_GROUPS))
@@ -173,7 +174,7 @@ SELECTED_GROUPS := $(if $(filter command line,$(origin GROUP)),$(GROUP),$(CLUSTE
 # smoke runs all tests of test/clusters that no other target runs, so that a new test is not forgotten.
 GROUPED_TESTS := $(shell echo '$(foreach group,$(CLUSTER_GROUPS),$(GROUP_$(group)))' | tr ' ' '|')
 
-smoke: copy tools rig coredns ## on two clusters, run the README's quick start with its failover, and crash a service
+smoke: copy tools rig coredns ## on two clusters, run the README's quick start with its failover, test NetworkPolicies, and crash a service
 	$(CLUSTERS) $(GO) test -count=1 -v -timeout 10m -skip '^Test($(GROUPED_TESTS)|GameDay|MongoDB)$$' ./test/clusters/
 
 ##@ Long tests, for changes to what they cover
@@ -184,7 +185,7 @@ endif
 
 # Each group has a rig of its own. Two run in parallel if each gets two CPUs: with fewer,
 # connections are lost whenever many Pods start.
-clusters: copy $(if $(KUBECONFIGS),,tools rig coredns traefik postgresql recipes certmanager deploy-tools releases) ## run the tests on full Kubernetes clusters; GROUP=NAME runs one group
+clusters: copy $(if $(KUBECONFIGS),,tools rig oldest-kube coredns traefik postgresql recipes certmanager deploy-tools releases) ## run the tests on full Kubernetes clusters; GROUP=NAME runs one group
 	+$(MAKE) --keep-going $$([ -n '$(KUBECONFIGS)' ] || [ $$(getconf _NPROCESSORS_ONLN) -lt 4 ] || echo -j2 --output-sync=target) $(SELECTED_GROUPS:%=clusters-%)
 
 cluster-groups: ## list the groups, which the nightly workflow reads

@@ -4,7 +4,6 @@ package deploy_test
 
 import (
 	"fmt"
-	"path/filepath"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -25,15 +24,15 @@ var (
 	own      = labels.Set{"kubernetes.io/metadata.name": "isthmus"}
 	watcher  = peer{own, labels.Set{"app.kubernetes.io/name": "isthmus-watcher"}}
 	agent    = peer{own, labels.Set{"app.kubernetes.io/name": "isthmus-agent"}}
-	tunnel   = peer{own, labels.Set{"app.kubernetes.io/name": "isthmus-tunnel"}}
 	shop     = peer{labels.Set{"kubernetes.io/metadata.name": "shop"}, labels.Set{"app": "shop"}}
 	scraper  = peer{labels.Set{"kubernetes.io/metadata.name": "monitoring", "isthmus.dev/metrics": "true"}, labels.Set{"app": "prometheus"}}
 	coredns  = peer{labels.Set{"kubernetes.io/metadata.name": "kube-system"}, labels.Set{"k8s-app": "kube-dns"}}
-	injected = peer{own, labels.Set{"app": "unrelated"}} // a Pod of the namespace that is not ours
 )
 
 // policies evaluates NetworkPolicies as the API documents them: once a policy selects a Pod, whatever no rule allows is
 // denied. Named ports are not supported: see TestPortsAreNumbers.
+//
+// It is for chart values that test/clusters does not use. The default policies are tested there, with a real controller.
 type policies []networkingv1.NetworkPolicy
 
 func (all policies) allow(pod, other peer, kind networkingv1.PolicyType, protocol corev1.Protocol, port intstr.IntOrString) bool {
@@ -146,61 +145,5 @@ func TestDNSOnOtherPorts(t *testing.T) {
 		require.Equal(t, want, all.allow(agent, coredns, "Egress", "UDP", intstr.FromInt32(port)), port)
 		require.Equal(t, want, all.allow(agent, coredns, "Egress", "TCP", intstr.FromInt32(port)), port)
 		require.Equal(t, want, all.allow(watcher, coredns, "Egress", "UDP", intstr.FromInt32(port)), port)
-	}
-}
-
-// TestNetworkPolicies checks that the policies allow the required traffic and nothing else. It evaluates them itself,
-// because no test network enforces policies.
-func TestNetworkPolicies(t *testing.T) {
-	all := policiesOf(t, append(kustomize(t, "base"), kustomize(t, filepath.Join("components", "tunnel"))...))
-	number := intstr.FromInt32
-	for _, tt := range []struct {
-		what     string
-		pod      peer
-		other    peer
-		kind     networkingv1.PolicyType
-		protocol corev1.Protocol
-		port     intstr.IntOrString
-		allowed  bool
-	}{
-		{"gossip from other clusters", watcher, outside, "Ingress", "TCP", number(7946), true},
-		{"agents' streams", watcher, agent, "Ingress", "TCP", number(7946), true},
-		{"siblings", watcher, watcher, "Ingress", "TCP", number(7946), true},
-		{"metrics of watchers", watcher, scraper, "Ingress", "TCP", number(8080), true},
-		{"metrics of agents", agent, scraper, "Ingress", "TCP", number(9153), true},
-		{"the API from any Pod", watcher, shop, "Ingress", "TCP", number(8080), false},
-		{"the API from outside", watcher, outside, "Ingress", "TCP", number(8080), false},
-		{"metrics from any Pod", agent, shop, "Ingress", "TCP", number(9153), false},
-		{"gossip to other clusters", watcher, outside, "Egress", "TCP", number(7946), true},
-		{"gossip to a node port", watcher, outside, "Egress", "TCP", number(30946), true},
-		{"probe of a gateway", watcher, outside, "Egress", "TCP", number(15443), true},
-		{"API server", watcher, outside, "Egress", "TCP", number(6443), true},
-		{"watcher asks DNS", watcher, coredns, "Egress", "UDP", number(53), true},
-		{"watcher, other UDP", watcher, outside, "Egress", "UDP", number(123), false},
-		{"DNS from the cluster's", agent, coredns, "Ingress", "UDP", number(53), true},
-		{"DNS from the node's network", agent, outside, "Ingress", "UDP", number(53), true},
-		{"DNS by TCP", agent, coredns, "Ingress", "TCP", number(53), true},
-		{"agent streams", agent, watcher, "Egress", "TCP", number(7946), true},
-		{"agent asks DNS", agent, coredns, "Egress", "UDP", number(53), true},
-		{"agent asks a node's cache", agent, outside, "Egress", "TCP", number(53), true},
-		{"agent to the API server", agent, outside, "Egress", "TCP", number(6443), false},
-		{"agent to other clusters", agent, outside, "Egress", "TCP", number(7946), false},
-		{"agent to any Pod", agent, shop, "Egress", "TCP", number(80), false},
-		{"other clusters' tunnels", tunnel, outside, "Ingress", "TCP", number(7947), true},
-		{"connections from local Pods", tunnel, shop, "Ingress", "TCP", number(20000), true},
-		{"datagrams of Pods here", tunnel, shop, "Ingress", "UDP", number(59999), true},
-		{"outside connections to a local client port", tunnel, outside, "Ingress", "TCP", number(20000), false},
-		{"metrics of tunnels", tunnel, scraper, "Ingress", "TCP", number(8080), true},
-		{"watchers read connection statistics", tunnel, watcher, "Ingress", "TCP", number(8080), true},
-		{"metrics of tunnels, from outside", tunnel, outside, "Ingress", "TCP", number(8080), false},
-		{"connections to local Pods", tunnel, shop, "Egress", "TCP", number(80), true},
-		{"connections to remote clusters", tunnel, outside, "Egress", "TCP", number(30947), true},
-		{"the tunnel asks DNS", tunnel, coredns, "Egress", "UDP", number(53), true},
-		{"unrelated Pod in the namespace, in", injected, shop, "Ingress", "TCP", number(80), false},
-		{"unrelated Pod in the namespace, out", injected, outside, "Egress", "TCP", number(443), false},
-	} {
-		t.Run(tt.what, func(t *testing.T) {
-			require.Equal(t, tt.allowed, all.allow(tt.pod, tt.other, tt.kind, tt.protocol, tt.port))
-		})
 	}
 }

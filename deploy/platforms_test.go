@@ -12,7 +12,6 @@ import (
 	corev1 "k8s.io/api/core/v1"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/apis/meta/v1/unstructured"
-	"k8s.io/apimachinery/pkg/util/intstr"
 
 	"github.com/isthmus-dns/isthmus/test/lib/kubetest"
 	"github.com/isthmus-dns/isthmus/test/lib/wait"
@@ -100,15 +99,6 @@ func TestExtraPodSettings(t *testing.T) {
 			}
 		}
 	}
-}
-
-// TestEgressExample evaluates the policy after address translation, as most network plugins do.
-func TestEgressExample(t *testing.T) {
-	text, err := os.ReadFile("examples/egress.yaml")
-	require.NoError(t, err)
-	all := policiesOf(t, decode(t, string(text)))
-	require.True(t, all.allow(shop, tunnel, "Egress", "TCP", intstr.FromInt32(41234)))
-	require.False(t, all.allow(shop, outside, "Egress", "TCP", intstr.FromInt32(443)))
 }
 
 // TestChartVersionWithBuildMetadata: Flux appends the commit to the version of a chart from Git.

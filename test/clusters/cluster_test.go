@@ -25,6 +25,7 @@ const waitTimeout = 2 * time.Minute
 type cluster struct {
 	name       string
 	number     int // the rig's, from 1
+	stack      stack
 	kubeconfig string
 	path       string // PATH with kubectl and isthmus
 	client     kubernetes.Interface

@@ -23,7 +23,8 @@ func (r rig) loadCoreDNS(t testing.TB, versions []string, dir string) {
 
 // installCoreDNS installs CoreDNS as kubeadm does.
 func (c *cluster) installCoreDNS(version string) error {
-	_, err := c.shell("", "kubectl apply -f -", strings.ReplaceAll(kubeadmDNS, "VERSION", version))
+	objects := strings.NewReplacer("VERSION", version, "CLUSTER_IP", c.stack.clusterDNS()).Replace(kubeadmDNS)
+	_, err := c.shell("", "kubectl apply -f -", objects)
 	if err == nil {
 		_, err = c.shell("", fmt.Sprintf("kubectl -n kube-system rollout status deployment/coredns --timeout=%s", waitTimeout), "")
 	}
@@ -152,7 +153,7 @@ metadata:
   labels: {k8s-app: kube-dns, kubernetes.io/cluster-service: "true", kubernetes.io/name: CoreDNS}
   annotations: {prometheus.io/port: "9153", prometheus.io/scrape: "true"}
 spec:
-  clusterIP: 10.96.0.10
+  clusterIP: "CLUSTER_IP"
   selector: {k8s-app: kube-dns}
   ports:
     - {name: dns, port: 53, protocol: UDP}

@@ -37,6 +37,7 @@ func (f *fleet) deployDemo(t testing.TB) {
 
 // renderManifest puts images and the cluster's name into manifests.
 func (f *fleet) renderManifest(c *cluster, yaml string) string {
+	yaml = c.stack.adapt(yaml)
 	return strings.NewReplacer("POD_IMAGE", f.images.pod, "TOOLS_IMAGE", f.images.tools, "CLUSTER_NAME", c.name).Replace(yaml)
 }
 

@@ -44,6 +44,12 @@ type images struct{ product, pod, tools string }
 // start gives the clusters, with the product on none of them. Those of the rig have these versions of CoreDNS in turn.
 func start(t *testing.T, coreDNS ...string) *fleet {
 	t.Helper()
+	return startStacks(t, nil, coreDNS...)
+}
+
+// startStacks is start with other stacks than the default in the first clusters.
+func startStacks(t *testing.T, stacks []stack, coreDNS ...string) *fleet {
+	t.Helper()
 	if reason := skipReason(); reason != "" {
 		need.Missing(t, reason)
 	}
@@ -56,7 +62,7 @@ func start(t *testing.T, coreDNS ...string) *fleet {
 	if os.Getenv(kubeconfigsEnv) != "" {
 		f.useExisting(t)
 	} else {
-		f.startRig(t, coreDNS)
+		f.startRig(t, stacks, coreDNS)
 	}
 	f.logDuration(t, "clusters started")
 	return f
@@ -69,7 +75,7 @@ func (f *fleet) logDuration(t testing.TB, part string) {
 }
 
 // startRig starts the rig's clusters.
-func (f *fleet) startRig(t *testing.T, coreDNS []string) {
+func (f *fleet) startRig(t *testing.T, stacks []stack, coreDNS []string) {
 	t.Helper()
 	f.rig = theRig()
 	f.images = images{"rig.local/isthmus:1", "rig.local/pod:1", "rig.local/tools:1"}
@@ -81,16 +87,22 @@ func (f *fleet) startRig(t *testing.T, coreDNS []string) {
 		require.NoError(t, err)
 		require.LessOrEqual(t, n, len(names))
 	}
+	for len(stacks) < n {
+		stacks = append(stacks, defaultStack)
+	}
+
 	f.kept = os.Getenv(keepEnv) != "" && f.rig.run("kubectl", "1", "-n", "isthmus", "get", "secret", "isthmus-agent-tls") == nil
 	if !f.kept {
 		require.NoError(t, os.RemoveAll(f.dir))
 		require.NoError(t, os.MkdirAll(f.dir, 0o755))
-		f.rig.up(t, n, min(nodes, 6/n), f.dir) // memory
+		f.rig.up(t, stacks, min(nodes, 6/n), f.dir) // memory
 	}
 	path := f.tools(t)
 	for i := range n {
 		kubeconfig := f.rig.mustRun(t, "kubeconfig", strconv.Itoa(i+1))
-		f.clusters = append(f.clusters, newCluster(t, names[i], i+1, kubeconfig, path))
+		c := newCluster(t, names[i], i+1, kubeconfig, path)
+		c.stack = stacks[i]
+		f.clusters = append(f.clusters, c)
 	}
 	if !f.kept {
 		coreDNS = coreDNS[:min(n, len(coreDNS))]

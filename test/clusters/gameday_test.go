@@ -381,7 +381,7 @@ func (s shop) startClients(t *testing.T, args []string, tolerated ...string) loa
 
 // startGameDay connects west and east, which both run the servers.
 func startGameDay(t *testing.T) shop {
-	o := startTwo(t)
+	o := startTwo(t, enforcingStack)
 	s := shop{o, o.clusters[0], o.clusters[1]}
 	s.west.kubectl(t, "cordon "+serverNode)
 	s.west.kubectl(t, "-n kube-system delete pods -l k8s-app=kube-dns --field-selector spec.nodeName="+serverNode+" --wait=false")

@@ -67,10 +67,12 @@ func TestContextCommandsHaveRows(t *testing.T) {
 }
 
 // TestHelmInstallation runs all commands that take --context against Helm releases, and then uninstalls those as the messages say.
+// West has the oldest Kubernetes and Helm 4, and east Helm 3.
 func TestHelmInstallation(t *testing.T) {
 	tools := need.Path(t, "ISTHMUS_DEPLOY_TOOLS", "deploy-tools")
-	s := startShop(t)
-	require.NoError(t, os.Symlink(filepath.Join(tools, "helm"), filepath.Join(s.dir, "bin", "helm")))
+	s := startShop(t, oldestStack(t))
+	s.west.useHelm(t, filepath.Join(tools, "helm4"))
+	s.east.useHelm(t, filepath.Join(tools, "helm"))
 	westCorefile, eastCorefile := s.west.corefile(t), s.east.corefile(t)
 
 	repository, tag, _ := strings.Cut(s.images.product, ":")
@@ -116,6 +118,13 @@ func TestHelmInstallation(t *testing.T) {
 		steps = replace(t, steps, "CONTEXT", "east", "delete namespace isthmus", "delete namespace isthmus --wait=false")
 		s.followUninstall(t, s.east, steps, eastCorefile)
 	})
+}
+
+// useHelm puts a version of Helm on the path of the cluster's administrator.
+func (c *cluster) useHelm(t *testing.T, program string) {
+	dir := t.TempDir()
+	require.NoError(t, os.Symlink(program, filepath.Join(dir, "helm")))
+	c.path = dir + string(os.PathListSeparator) + c.path
 }
 
 // runIn runs a script whose current context is the cluster's, and returns its output.

@@ -27,8 +27,8 @@ type shop struct {
 	west, east *cluster
 }
 
-func startShop(t *testing.T) shop {
-	o := startTwo(t)
+func startShop(t *testing.T, stacks ...stack) shop {
+	o := startTwo(t, stacks...)
 	for _, c := range o.clusters {
 		c.apply(t, o.renderManifest(c, orders))
 	}
@@ -43,7 +43,7 @@ func (s shop) connect(t *testing.T, contexts, values string) {
 
 // TestOrdinaryNames follows docs/failover.md.
 func TestOrdinaryNames(t *testing.T) {
-	s := startShop(t)
+	s := startShop(t, defaultStack, defaultStack+",policies")
 	s.connect(t, "--context west --context east", "import: {cilium: true, maxVirtualIPs: 1100}")
 	t.Run("GlobalName", func(t *testing.T) { s.cycle(t, "http://orders.shop.global.", 2) })
 	for _, c := range s.clusters {

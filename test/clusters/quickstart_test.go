@@ -16,13 +16,13 @@ func connectTwo(t *testing.T) (*operator, capture) {
 }
 
 // startTwo is connectTwo without Isthmus.
-func startTwo(t *testing.T) *operator {
+func startTwo(t *testing.T, stacks ...stack) *operator {
 	if os.Getenv(kubeconfigsEnv) != "" {
 		t.Skip("it needs clusters of its own")
 	}
 	t.Setenv(clustersEnv, "2")
 	t.Setenv(keepEnv, "")
-	f := start(t, "1.12.1")
+	f := startStacks(t, stacks, "1.12.1")
 	for _, c := range f.clusters {
 		c.apply(t, f.renderManifest(c, client))
 	}

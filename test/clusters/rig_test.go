@@ -19,6 +19,7 @@ const (
 	binaryEnv      = "ISTHMUS_BIN"         // bin/isthmus
 	corednsEnv     = "ISTHMUS_COREDNS"     // the directory where `make coredns` built CoreDNS binaries, each named by its version
 	traefikEnv     = "ISTHMUS_TRAEFIK"     // the binary that `make traefik` installs
+	oldestEnv      = "ISTHMUS_OLDEST_KUBE" // the version that `make oldest-kube` installs
 	kubeconfigsEnv = "ISTHMUS_KUBECONFIGS" // of clusters to use instead of the rig's, separated by colons
 	imagesEnv      = "ISTHMUS_IMAGES"      // and what they can pull: of the product, of ./pod, and one with curl and sh, by spaces
 	faultsEnv      = "ISTHMUS_FAULTS"      // faults at full length
@@ -96,12 +97,17 @@ func (r rig) address(t testing.TB, c *cluster, address string) {
 	require.NoError(t, err, string(out))
 }
 
-// up starts the clusters and brings them our images. Low ports are closed to
+// up starts a cluster for each stack and brings them our images. Low ports are closed to
 // ordinary users, as container runtimes before containerd 2 had it: the
 // agents must open theirs themselves.
-func (r rig) up(t testing.TB, clusters, nodes int, dir string) {
+func (r rig) up(t testing.TB, stacks []stack, nodes int, dir string) {
 	t.Helper()
-	r.mustRun(t, "up", "-clusters", strconv.Itoa(clusters), "-nodes", strconv.Itoa(nodes), "-low-ports=false")
+	args := []string{"up", "-clusters", strconv.Itoa(len(stacks)), "-nodes", strconv.Itoa(nodes), "-low-ports=false"}
+	for i, s := range stacks {
+		args = append(args, "-stack", fmt.Sprintf("%d=%s", i+1, s))
+	}
+	r.mustRun(t, args...)
+
 	program := filepath.Join(dir, "pod")
 	build := exec.Command("go", "build", "-trimpath", "-ldflags", "-s -w", "-o", program, "./pod")
 	build.Env = append(os.Environ(), "CGO_ENABLED=0")

@@ -46,7 +46,6 @@ func TestRoutedServices(t *testing.T) {
 	t.Run("Manifests", s.testManifests)
 	t.Run("SelectorRemoved", s.testSelectorRemoved)
 	s.connect(t, "--context east", shortGrace)
-	t.Run("BlockedTunnel", s.testBlockedTunnel)
 	t.Run("Redis", s.testRedis)
 	t.Run("LastRemoteClusterLeaves", s.testLastRemoteClusterLeaves)
 	t.Run("HelmUninstall", s.testHelmUninstall)
@@ -277,15 +276,6 @@ func (s shop) testSelectorRemoved(t *testing.T) {
 	s.awaitEndpoints(t, "stale", tunnelPods)
 	s.west.awaitCurl(t, "http://stale.shop", "Name: west")
 	s.west.kubectl(t, "-n shop delete service stale")
-}
-
-// testBlockedTunnel keeps east's tunnel from its Pods, as a NetworkPolicy would.
-func (s shop) testBlockedTunnel(t *testing.T) {
-	s.dropPacketsInEast(t)
-	out, err := s.command(t.Context(), strings.Fields("failover enable orders.shop --routed --context east")...).CombinedOutput()
-	require.Error(t, err, "%s", out)
-	require.Contains(t, string(out), "refused: through the tunnel, port 80/tcp would fail: no server answers connections")
-	require.NotContains(t, s.east.service(t, "shop", "orders").Annotations, "isthmus.dev/backend")
 }
 
 func (s shop) testLastRemoteClusterLeaves(t *testing.T) {

@@ -18,7 +18,10 @@ const cart = `{apiVersion: v1, kind: Service, metadata: {name: cart, namespace: 
   annotations: {isthmus.dev/export: "true", isthmus.dev/import: "true", isthmus.dev/check: http}},
   spec: {selector: {app: orders}, ports: [{name: http, port: 80, targetPort: 8080}]}}`
 
-// testFailoverCheck breaks the standby in five ways. Clients in west notice none of them while its Pods run.
+const denyOrders = `{apiVersion: networking.k8s.io/v1, kind: NetworkPolicy, metadata: {name: deny, namespace: shop},
+  spec: {podSelector: {matchLabels: {app: orders}}, policyTypes: [Ingress]}}`
+
+// testFailoverCheck breaks the standby in several ways. Clients in west notice none of them while its Pods run.
 func (s shop) testFailoverCheck(t *testing.T) {
 	for _, c := range s.clusters {
 		c.apply(t, cart)
@@ -30,6 +33,7 @@ func (s shop) testFailoverCheck(t *testing.T) {
 	}
 	allowAll, repairPort := inEast("annotate service cart isthmus.dev/clients-"), setPort(`{"name": "http", "port": 80, "targetPort": 8080}`)
 	dropPackets, passPackets := func() { s.dropPacketsInEast(t) }, func() { s.unfilter(t, s.east) }
+	denyAll, deletePolicy := func() { s.east.apply(t, denyOrders) }, inEast("delete networkpolicy deny")
 	const passes = "a server passes its isthmus.dev/check"
 	s.awaitCheck(t, "cart.shop", 0, passes)
 	for _, defect := range []struct {
@@ -41,7 +45,8 @@ func (s shop) testFailoverCheck(t *testing.T) {
 	}{
 		{"another namespace", inEast("annotate service cart isthmus.dev/clients=west/bank"), allowAll, "east: its client rules deny west/shop", true},
 		{"another account", inEast("annotate service cart isthmus.dev/clients=west/shop/batch"), allowAll, "east: its client rules deny west/shop", true},
-		{"dropped packets", dropPackets, passPackets, "east: no server answers connections", false},
+		{"a NetworkPolicy", denyAll, deletePolicy, "east: all servers refuse connections", false},
+		{"a firewall that drops", dropPackets, passPackets, "east: no server answers connections", false},
 		{"wrong targetPort", setPort(`{"name": "http", "port": 80, "targetPort": 8099}`), repairPort, "east: all servers refuse connections", false},
 		{"other port", setPort(`{"name": "web", "port": 81, "targetPort": 8080}`), repairPort, "east: its Service lacks the port", false},
 		{"west is excluded", inEast("annotate service cart isthmus.dev/clients=east"), allowAll, "check that its isthmus.dev/clients there includes west", true},
@@ -87,7 +92,7 @@ func (s shop) awaitStatus(t *testing.T, want string) {
 	})
 }
 
-// dropPacketsInEast acts like a NetworkPolicy that admits no Pod. The kubelet's probes are not forwarded, and so still pass.
+// dropPacketsInEast is a firewall in front of the servers. The kubelet's probes are not forwarded, and so still pass.
 func (s shop) dropPacketsInEast(t *testing.T) {
 	pods := strings.Fields(s.east.kubectl(t, "-n shop get pods -l app=orders -o jsonpath={.items[*].status.podIP}"))
 	const rules = "table inet check { chain forward { type filter hook forward priority -10; ip daddr { %s } drop; }; }"

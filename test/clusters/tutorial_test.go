@@ -16,9 +16,9 @@ import (
 var readmeCommand = regexp.MustCompile(`(?m)^ {7}(\S.*)`)
 
 // TestReadme runs each command of the README's quick start once, from step 2 on. Step 1 needs Docker and a registry.
-// It then crashes a service. It is the one test on whole clusters that CI runs.
+// It then tests NetworkPolicies, and crashes a service. It is the one test on whole clusters that CI runs.
 func TestReadme(t *testing.T) {
-	o, run := startReader(t)
+	o, run := startReader(t, enforcingStack)
 	_, steps, _ := strings.Cut(readSource(t, "README.md"), "\n2. ")
 	steps, _, _ = strings.Cut(steps, "\n## ")
 	replies := 0
@@ -30,12 +30,16 @@ func TestReadme(t *testing.T) {
 	}
 	require.Equal(t, 2, replies, "one for the .global name, and one for the ordinary name")
 	require.Contains(t, o.run(t, "calls --context east"), "echo.demo", "the requests went through the tunnel")
-	t.Run("Crash", shop{o, o.clusters[0], o.clusters[1]}.testOneCrash)
+
+	s := shop{o, o.clusters[0], o.clusters[1]}
+	t.Run("ChartPolicies", s.testChartPolicies)
+	s.startFaultyServers(t)
+	t.Run("DefaultDeny", s.testDefaultDeny)
+	t.Run("Crash", s.testOneCrash)
 }
 
 // testOneCrash crashes all servers in west, whose ordinary name then has to fail over.
 func (s shop) testOneCrash(t *testing.T) {
-	s.startFaultyServers(t)
 	l := s.startLoad(t, s.west, "load", ordersURL)
 	l.awaitOnly(t, "west")
 	began := time.Now()
@@ -142,13 +146,13 @@ func testCARotation(t *testing.T, o *operator, run func(script string) (string, 
 }
 
 // startReader starts west and east. run executes a document's commands as written, apart from the public images.
-func startReader(t *testing.T) (o *operator, run func(script string) (string, error)) {
+func startReader(t *testing.T, stacks ...stack) (o *operator, run func(script string) (string, error)) {
 	if os.Getenv(kubeconfigsEnv) != "" {
 		t.Skip("it needs clusters of its own")
 	}
 	t.Setenv(clustersEnv, "2")
 	t.Setenv(keepEnv, "")
-	f := start(t, "1.12.1")
+	f := startStacks(t, stacks, "1.12.1")
 	o, root := newOperator(t, f), t.TempDir()
 	const example = "deploy/examples/echo.yaml"
 	require.NoError(t, os.MkdirAll(filepath.Join(root, filepath.Dir(example)), 0o755))
