@@ -173,38 +173,6 @@ func (in *serviceState) desiredRoute(kind string, hosts []string) Created {
 	}}
 }
 
-// balancedFamilies returns the IP families in which the load balancer of a created Service can reach endpoints.
-func (in *serviceState) balancedFamilies(created *corev1.Service) []corev1.IPFamily {
-	if len(created.Spec.IPFamilies) > 0 {
-		return created.Spec.IPFamilies
-	}
-
-	var families []corev1.IPFamily
-	for _, slice := range in.Slices {
-		families = append(families, corev1.IPFamily(slice.AddressType))
-	}
-	return families
-}
-
-// closeOtherFamilies adds a range without clients for each family that has none. kube-proxy applies each family's ranges by themselves,
-// and admits all clients of a family without any.
-func closeOtherFamilies(ranges []string, families []corev1.IPFamily) []string {
-	if len(ranges) == 0 {
-		return ranges
-	}
-
-	isIPv6 := func(cidr string) bool { return strings.Contains(cidr, ":") }
-	isIPv4 := func(cidr string) bool { return !isIPv6(cidr) }
-	all := slices.Clone(ranges)
-	if slices.Contains(families, corev1.IPv4Protocol) && !slices.ContainsFunc(ranges, isIPv4) {
-		all = append(all, "0.0.0.0/32")
-	}
-	if slices.Contains(families, corev1.IPv6Protocol) && !slices.ContainsFunc(ranges, isIPv6) {
-		all = append(all, "::/128")
-	}
-	return all
-}
-
 // desiredService returns the NodePort or LoadBalancer Service to create. It has no session affinity, because all traffic comes from node
 // addresses. Without a selector it gets copies of the EndpointSlices, which are created first.
 func (in *serviceState) desiredService() []Created {
@@ -229,7 +197,7 @@ func (in *serviceState) desiredService() []Created {
 		if e.Class != "" {
 			svc.Spec.LoadBalancerClass = &e.Class
 		}
-		svc.Spec.LoadBalancerSourceRanges = closeOtherFamilies(e.SourceRanges, in.balancedFamilies(svc))
+		svc.Spec.LoadBalancerSourceRanges = in.sourceRanges(svc)
 		if e.NoNodePorts {
 			svc.Spec.AllocateLoadBalancerNodePorts = new(false)
 		}
@@ -278,7 +246,7 @@ func fromCreatedService(in *serviceState) gatewayResult {
 	}
 	var r report
 	second := *in
-	second.Service = in.Second
+	second.Service = withoutClosedAddresses(in.Second, in.Opts.Expose.SourceRanges)
 	second.ips = second.clusterIPs(discovery.KindClusterIP, &r)
 	second.ports = second.readPorts(discovery.KindClusterIP, &r)
 	f := fromLoadBalancer(&second, false)

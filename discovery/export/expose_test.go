@@ -190,14 +190,15 @@ func TestExpose(t *testing.T) {
 
 func TestSourceRangesCoverAllFamilies(t *testing.T) {
 	const v4, v6 = corev1.IPv4Protocol, corev1.IPv6Protocol
+	both := []corev1.IPFamily{v4, v6}
 	for name, tt := range map[string]struct {
 		families     []corev1.IPFamily
 		ranges, want []string
 	}{
-		"no ranges":        {[]corev1.IPFamily{v4, v6}, nil, nil},
-		"ranges of both":   {[]corev1.IPFamily{v4, v6}, []string{"192.0.2.0/24", "2001:db8::/32"}, []string{"192.0.2.0/24", "2001:db8::/32"}},
+		"no ranges":        {both, nil, nil},
+		"ranges of both":   {both, []string{"192.0.2.0/24", "2001:db8::/32"}, []string{"192.0.2.0/24", "2001:db8::/32"}},
 		"one family":       {[]corev1.IPFamily{v6}, []string{"2001:db8::/32"}, []string{"2001:db8::/32"}},
-		"dual-stack":       {[]corev1.IPFamily{v4, v6}, []string{"192.0.2.0/24"}, []string{"192.0.2.0/24", "::/128"}},
+		"dual-stack":       {both, []string{"192.0.2.0/24"}, []string{"192.0.2.0/24", "::/128"}},
 		"the other family": {[]corev1.IPFamily{v4}, []string{"2001:db8::/32"}, []string{"2001:db8::/32", "0.0.0.0/32"}},
 		"from the slices":  {nil, []string{"2001:db8::/32"}, []string{"2001:db8::/32", "0.0.0.0/32"}},
 	} {
@@ -207,6 +208,33 @@ func TestSourceRangesCoverAllFamilies(t *testing.T) {
 
 			created := export.Build(in).Create
 			require.Equal(t, tt.want, created[len(created)-1].(*corev1.Service).Spec.LoadBalancerSourceRanges)
+		})
+	}
+}
+
+func TestClosedAddressIsNotPublished(t *testing.T) {
+	for name, tt := range map[string]struct{ ranges, addresses, want []string }{
+		"no ranges":        {nil, []string{"203.0.113.9", "2001:db8::9"}, []string{"203.0.113.9", "2001:db8::9"}},
+		"only IPv4 ranges": {[]string{"192.0.2.0/24"}, []string{"203.0.113.9", "2001:db8::9"}, []string{"203.0.113.9"}},
+		"no other address": {[]string{"192.0.2.0/24"}, []string{"2001:db8::9"}, []string{"2001:db8::9"}},
+	} {
+		t.Run(name, func(t *testing.T) {
+			in := exposed(t, fromLoadBalancer, service())
+			in.Opts.Expose.SourceRanges = tt.ranges
+			create(t, &in, export.Build(in).Create)
+			in.Second.Status.LoadBalancer.Ingress = nil
+			for _, address := range tt.addresses {
+				in.Second.Status.LoadBalancer.Ingress = append(in.Second.Status.LoadBalancer.Ingress, corev1.LoadBalancerIngress{IP: address})
+			}
+
+			var got []string
+			for _, gateway := range export.Build(in).Service.Gateways {
+				for _, address := range gateway.Addresses {
+					got = append(got, address.String())
+				}
+			}
+			require.Equal(t, tt.want, got)
+			require.Len(t, in.Second.Status.LoadBalancer.Ingress, len(tt.addresses), "the cached object is unchanged")
 		})
 	}
 }
