@@ -76,6 +76,10 @@ func New(c Config) (*Subscriber, error) {
 		return nil, errors.New("subscriber: watchers, identity and table are required")
 	}
 	c.Logger = cmp.Or(c.Logger, slog.New(slog.DiscardHandler))
+	if c.Dial == nil {
+		c.Dial = rpc.NewLocalDialer(c.Identity)
+	}
+
 	s := &Subscriber{config: c, log: c.Logger, dedupLog: lognews.Logger(c.Logger)}
 	s.tally = &tally{count: Tally{Refused: map[string]uint64{}, Pulls: map[string]uint64{}}, clusters: map[string]error{}}
 	s.store = store.New(store.Config{

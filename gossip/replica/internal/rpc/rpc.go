@@ -56,7 +56,7 @@ func Dial(identity *trust.Identity, to Peer, d Dialer, more ...grpc.DialOption) 
 	options := []grpc.DialOption{
 		grpc.WithContextDialer(func(ctx context.Context, _ string) (net.Conn, error) { return d(ctx, to) }),
 		grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(MaxMessage), grpc.MaxCallSendMsgSize(MaxMessage)),
-		// A watcher that vanished without a FIN is noticed in 15 s.
+		// A watcher that hangs, or a remote one that vanished without a FIN, is noticed in 15 s.
 		grpc.WithKeepaliveParams(keepalive.ClientParameters{Time: 10 * time.Second, Timeout: 5 * time.Second}),
 		grpc.WithConnectParams(grpc.ConnectParams{MinConnectTimeout: dialTimeout, Backoff: backoff.Config{
 			BaseDelay: 100 * time.Millisecond, Multiplier: 1.6, Jitter: 0.3, MaxDelay: 5 * time.Second,
@@ -86,15 +86,29 @@ func NewDialer(identity *trust.Identity, book *dial.Book) Dialer {
 		ctx, cancel := context.WithTimeout(ctx, dialTimeout)
 		defer cancel()
 		return dial.Watcher(ctx, book, to.Name, to.Addr, func(ctx context.Context, addr string) (net.Conn, error) {
-			return connect(ctx, identity, Peer{Name: to.Name, Cluster: to.Cluster, Addr: addr})
+			return connect(ctx, &net.Dialer{}, identity, Peer{Name: to.Name, Cluster: to.Cluster, Addr: addr})
 		})
+	}
+}
+
+// localKeepAlive notices a dead node within 5 s, before the other watchers do. The kernel replies to the probes, so a watcher that is only
+// busy keeps its agents.
+var localKeepAlive = net.KeepAliveConfig{Enable: true, Idle: 2 * time.Second, Interval: time.Second, Count: 3}
+
+// NewLocalDialer returns a Dialer for the watchers of the local cluster. An agent must leave a dead one soon, or it would keep
+// answering with the Pods that have died beside it.
+func NewLocalDialer(identity *trust.Identity) Dialer {
+	return func(ctx context.Context, to Peer) (net.Conn, error) {
+		ctx, cancel := context.WithTimeout(ctx, dialTimeout)
+		defer cancel()
+		return connect(ctx, &net.Dialer{KeepAliveConfig: localKeepAlive}, identity, to)
 	}
 }
 
 // connect dials and, unless the identity is plaintext, performs the TLS handshake. The SNI names the target watcher or
 // cluster.
-func connect(ctx context.Context, identity *trust.Identity, to Peer) (net.Conn, error) {
-	raw, err := (&net.Dialer{}).DialContext(ctx, "tcp", to.Addr)
+func connect(ctx context.Context, dialer *net.Dialer, identity *trust.Identity, to Peer) (net.Conn, error) {
+	raw, err := dialer.DialContext(ctx, "tcp", to.Addr)
 	if err != nil || identity.Plaintext() {
 		return raw, err
 	}
