@@ -20,13 +20,13 @@ import (
 type peer struct{ namespace, pod labels.Set }
 
 var (
-	outside  = peer{} // another cluster's gateway or watcher, a load balancer, the API server
-	own      = labels.Set{"kubernetes.io/metadata.name": "isthmus"}
-	watcher  = peer{own, labels.Set{"app.kubernetes.io/name": "isthmus-watcher"}}
-	agent    = peer{own, labels.Set{"app.kubernetes.io/name": "isthmus-agent"}}
-	shop     = peer{labels.Set{"kubernetes.io/metadata.name": "shop"}, labels.Set{"app": "shop"}}
-	scraper  = peer{labels.Set{"kubernetes.io/metadata.name": "monitoring", "isthmus.dev/metrics": "true"}, labels.Set{"app": "prometheus"}}
-	coredns  = peer{labels.Set{"kubernetes.io/metadata.name": "kube-system"}, labels.Set{"k8s-app": "kube-dns"}}
+	outside = peer{} // another cluster's gateway or watcher, a load balancer, the API server
+	own     = labels.Set{"kubernetes.io/metadata.name": "isthmus"}
+	watcher = peer{own, labels.Set{"app.kubernetes.io/name": "isthmus-watcher"}}
+	agent   = peer{own, labels.Set{"app.kubernetes.io/name": "isthmus-agent"}}
+	shop    = peer{labels.Set{"kubernetes.io/metadata.name": "shop"}, labels.Set{"app": "shop"}}
+	scraper = peer{labels.Set{"kubernetes.io/metadata.name": "monitoring", "isthmus.dev/metrics": "true"}, labels.Set{"app": "prometheus"}}
+	coredns = peer{labels.Set{"kubernetes.io/metadata.name": "kube-system"}, labels.Set{"k8s-app": "kube-dns"}}
 )
 
 // policies evaluates NetworkPolicies as the API documents them: once a policy selects a Pod, whatever no rule allows is

@@ -45,7 +45,8 @@ func TestIPFamilies(t *testing.T) {
 	m := mixedFleet{shop{newOperator(t, f), f.clusters[0], f.clusters[1]}, f.clusters[2]}
 	for _, c := range m.clusters {
 		c.apply(t, m.renderManifest(c, client+"---"+web+"---"+webExports))
-		c.apply(t, replace(t, m.renderManifest(c, dualStackServices(gameDayServers+"---"+gameDayFront)), "NODE", fmt.Sprintf("c%d-n2", c.number)))
+		servers := m.renderManifest(c, dualStackServices(gameDayServers+"---"+gameDayFront))
+		c.apply(t, replace(t, servers, "NODE", fmt.Sprintf("c%d-n2", c.number)))
 	}
 
 	for _, step := range []struct {

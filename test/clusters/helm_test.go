@@ -67,10 +67,10 @@ func TestContextCommandsHaveRows(t *testing.T) {
 }
 
 // TestHelmInstallation runs all commands that take --context against Helm releases, and then uninstalls those as the messages say.
-// West has the oldest Kubernetes and Helm 4, and east Helm 3.
+// West has the oldest Kubernetes and Helm 4, and enforces the policies of the DNS forwarder and the uninstall hook. East has Helm 3.
 func TestHelmInstallation(t *testing.T) {
 	tools := need.Path(t, "ISTHMUS_DEPLOY_TOOLS", "deploy-tools")
-	s := startShop(t, oldestStack(t))
+	s := startShop(t, oldestStack(t)+",policies")
 	s.west.useHelm(t, filepath.Join(tools, "helm4"))
 	s.east.useHelm(t, filepath.Join(tools, "helm"))
 	westCorefile, eastCorefile := s.west.corefile(t), s.east.corefile(t)

@@ -198,6 +198,14 @@ spec:
     policyTypes: [Ingress]
 `
 
+// udpExport is for the README's server.
+const udpExport = `
+apiVersion: v1
+kind: Service
+metadata: {name: datagrams, namespace: demo, annotations: {isthmus.dev/export: "true"}}
+spec: {selector: {app: echo}, ports: [{port: 82, targetPort: 8080, protocol: UDP}]}
+`
+
 // testDefaultDeny checks that the manual's two policies make exports and a routed Service work, and that each is needed.
 // East must export echo.demo, and both clusters must run the faulty servers.
 func (s shop) testDefaultDeny(t *testing.T) {
@@ -210,6 +218,7 @@ func (s shop) testDefaultDeny(t *testing.T) {
 		c.kubectl(t, "-n shop annotate service front isthmus.dev/export=true")
 	}
 	s.west.apply(t, westOnly)
+	s.east.apply(t, udpExport)
 	s.west.awaitCurl(t, remoteURL, "Name: east")
 	s.east.awaitCurl(t, exportURL, "Name: west")
 
@@ -234,6 +243,7 @@ func (s shop) testDefaultDeny(t *testing.T) {
 
 	s.west.apply(t, readSource(t, "deploy/examples/egress.yaml"))
 	s.west.awaitCurl(t, remoteURL, "Name: east")
+	awaitOutput(t, "Name: east", func() (string, error) { return s.west.exec("udp datagrams.demo.global:82") })
 	s.west.awaitCurlError(t, "https://kubernetes.default")
 
 	s.run(t, enable)

@@ -28,7 +28,12 @@ func oldestStack(t *testing.T) stack {
 
 	version := os.Getenv(oldestEnv)
 	if _, err := os.Stat(theRig().kube() + "-" + version); err != nil {
-		need.Missing(t, oldestEnv+" does not name the result of `make oldest-kube`")
+		const reason = oldestEnv + " does not name the result of `make oldest-kube`"
+		if os.Getenv(need.StrictEnv) != "" {
+			need.Missing(t, reason)
+		}
+		t.Log("testing the default version of Kubernetes instead of the oldest:", reason)
+		return "iptables"
 	}
 	return stack("iptables," + version)
 }

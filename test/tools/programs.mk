@@ -90,7 +90,7 @@ OLDEST_KUBE := v1.29.4
 
 oldest-kube: rig
 	@if ! command -v micromamba >/dev/null || ! test -x $(RIG)/build/rig; then \
-	  echo "make: no Kubernetes $(OLDEST_KUBE) without the rig and micromamba; its tests are skipped" >&2; exit 0; fi; \
+	  echo "make: no Kubernetes $(OLDEST_KUBE) without the rig and micromamba; its tests use the default version" >&2; exit 0; fi; \
 	set -x; RIG_DIR=$(RIG) sh test/tools/rig/rig build $(OLDEST_KUBE)
 
 # An implementation of the Gateway API for these clusters.
