@@ -156,7 +156,8 @@ func (s *state) mayHaveFamilyGap(clients ipfamily.Clients, e *discovery.Entry) b
 	}
 	var few [4]route.Path
 	return slices.ContainsFunc(s.paths.Resolve(few[:0], e), func(p route.Path) bool {
-		return p.HasFailedFamily || p.LacksFamily(v6) || clients == ipfamily.Mixed && p.LacksFamily(true)
+		failsIPv6Clients := clients == ipfamily.Mixed && p.LacksFamily(true)
+		return p.HasFailedFamily || p.LacksFamily(v6) || failsIPv6Clients
 	})
 }
 

@@ -147,7 +147,8 @@ func checkPort(ctx context.Context, dial DialFunc, t Target) result {
 		refused := errors.Is(err, syscall.ECONNREFUSED) || errors.Is(err, syscall.ECONNRESET)
 		problem, cause := describeFailure(ctx, "connect", err)
 		return result{
-			problem: problem, cause: cause, silent: !refused, localError: errors.Is(err, ErrImpossible), noRoute: errors.Is(err, ErrNoRoute),
+			problem: problem, cause: cause, silent: !refused,
+			localError: errors.Is(err, ErrImpossible), noRoute: errors.Is(err, ErrNoRoute),
 		}
 	}
 	defer conn.Close()
@@ -231,7 +232,8 @@ func describeFailure(ctx context.Context, step string, err error) (string, findi
 	}
 	switch {
 	case errors.Is(err, ErrNoRoute): // also after a timeout
-		text, cause = ErrNoRoute.Error(), finding.NoRoute
+		text = ErrNoRoute.Error()
+		cause = finding.NoRoute
 	case ctx.Err() != nil || errors.As(err, &timeout) && timeout.Timeout():
 		text, cause = "timed out", timeoutCause
 	case errors.Is(err, ErrImpossible):

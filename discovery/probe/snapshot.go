@@ -169,7 +169,8 @@ func (s *Snapshot) Findings() (all []finding.Finding) {
 		what, addrs := "gateways", addressesIfAll(results, Result.Impossible)
 		if len(addrs) == 0 {
 			tunnel := slices.DeleteFunc(results, func(r Result) bool { return !r.Target.Tunnel })
-			what, addrs = "tunnel", addressesIfAll(tunnel, func(r Result) bool { return r.noRoute })
+			what = "tunnel"
+			addrs = addressesIfAll(tunnel, func(r Result) bool { return r.noRoute })
 		}
 		if len(addrs) > 0 {
 			all = append(all, finding.Finding{

@@ -225,7 +225,8 @@ func (f *fleet) isRelayFlag(c *cluster) bool {
 // dualStackRelays returns the dual-stack clusters that may become relays: those of --relay, or else all.
 func (f *fleet) dualStackRelays() []*cluster {
 	return slices.DeleteFunc(slices.Clone(f.clusters), func(c *cluster) bool {
-		return len(c.families) < 2 || c.private || len(f.Relays) > 0 && !f.isRelayFlag(c)
+		isExcluded := len(f.Relays) > 0 && !f.isRelayFlag(c)
+		return len(c.families) < 2 || c.private || isExcluded
 	})
 }
 

@@ -283,7 +283,8 @@ func (g generatedTable) failsOver(family families, policy map[string]float64) bo
 			return false // a selected cluster has no address in the family
 		}
 	}
-	return g.clients == bothFamilies && hasHealthy && failed > 0 && (family.v4 || failed <= 0.5)
+	mayMove := family.v4 || failed <= 0.5
+	return g.clients == bothFamilies && hasHealthy && failed > 0 && mayMove
 }
 
 // canReach reports whether any cluster has a ready endpoint behind an address that a client can use.
