@@ -10,6 +10,7 @@ import (
 	"strings"
 	"sync"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
 )
@@ -236,6 +237,7 @@ func (s shop) testDefaultDeny(t *testing.T) {
 	requireRefusal("NetworkPolicy default-deny selects its Pods.*list its own namespace and those of its clients in isthmus.dev/clients")
 	s.west.kubectl(t, "-n shop annotate service front isthmus.dev/clients=west/shop,west/demo")
 	requireRefusal("through the tunnel, port 80/tcp would fail: .*NetworkPolicies")
+	probeExpired := time.After(3 * time.Second) // a tunnel reuses its result, as docs/failover-check.md says
 
 	section := readSection(t, "docs/security.md", "### Client identity and NetworkPolicies")
 	s.west.apply(t, serversPolicy+regexp.MustCompile(`(?m)(^    .*\n)+`).FindString(section))
@@ -246,6 +248,7 @@ func (s shop) testDefaultDeny(t *testing.T) {
 	awaitOutput(t, "Name: east", func() (string, error) { return s.west.exec("udp datagrams.demo.global:82") })
 	s.west.awaitCurlError(t, "https://kubernetes.default")
 
+	<-probeExpired
 	s.run(t, enable)
 	s.west.awaitCurl(t, routedURL, "Name: west")
 	s.west.kubectl(t, "-n shop annotate service front isthmus.dev/weight=0")
