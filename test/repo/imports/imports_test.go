@@ -84,7 +84,8 @@ var layers = []string{
 	"internal/route internal/routed internal/httprule discovery/locality",
 	"discovery internal/ledger",
 	"internal/access internal/backoff internal/dial internal/finding internal/httpserver internal/state internal/lifecycle internal/wake internal/pods " +
-		"internal/ipfamily internal/nodeprobe internal/outlier internal/sighting discovery/atomicfile discovery/lognews discovery/suggest gossip/limit",
+		"internal/dnspacket internal/ipfamily internal/nodeprobe internal/outlier internal/sighting " +
+		"discovery/atomicfile discovery/lognews discovery/suggest gossip/limit",
 }
 
 func layerOf(t *testing.T, name string) int {
