@@ -58,8 +58,8 @@ func (q *query) serveApex() (*dns.Msg, result) {
 func (q *query) serveRoute(route *answer.Route, r uint64) (*dns.Msg, result) {
 	switch q.qtype {
 	case dns.TypeA, dns.TypeAAAA:
-		if m := q.addressReply(route, r); m != nil {
-			return m, resultAnswer
+		if ips := q.pickAddresses(route, r); ips.n > 0 {
+			return q.addressReply(ips), resultAnswer
 		}
 	case dns.TypeANY:
 		return q.serveANY()

@@ -78,7 +78,7 @@ func (p *Isthmus) ServeDNS(ctx context.Context, w dns.ResponseWriter, r *dns.Msg
 		p.metrics.requests[resultRefused].Inc()
 		return dns.RcodeNotImplemented, nil
 	}
-	q := query{Isthmus: p, w: w, req: r, zone: z, name: lower, qtype: r.Question[0].Qtype}
+	q := query{Isthmus: p, from: clientOf(w.RemoteAddr()), req: r, zone: z, name: lower, qtype: r.Question[0].Qtype}
 	m, res := q.resolve()
 	if res == resultNXDomain && p.zones.hasZoneBelow(lower) {
 		res = resultNoData // an empty non-terminal, whatever kinds the two zones are

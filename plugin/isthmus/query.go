@@ -15,8 +15,8 @@ import (
 // query is the state of one DNS query.
 type query struct {
 	*Isthmus
-	w     dns.ResponseWriter // knows the client's address
-	req   *dns.Msg
+	from  netip.Addr // the client or its resolver
+	req   *dns.Msg   // nil in AppendResponse
 	zone  *zone
 	name  string // lower case, in zone
 	qtype uint16
@@ -141,6 +141,15 @@ func (q *query) serveServiceName(d *answer.Decision, cluster int) (*dns.Msg, res
 
 // serveAddresses answers with the addresses of the given cluster, or of one picked by the plan for the queried family.
 func (q *query) serveAddresses(d *answer.Decision, cluster int) (*dns.Msg, result) {
+	ips, res := q.chooseAddresses(d, cluster)
+	if res != resultAnswer {
+		return nil, res
+	}
+	return q.addressReply(ips), resultAnswer
+}
+
+// chooseAddresses makes the choice for serveAddresses and AppendResponse, and counts it.
+func (q *query) chooseAddresses(d *answer.Decision, cluster int) (rotation, result) {
 	r, plan, named := q.random(), d.All, cluster >= 0
 	if !named {
 		plan = d.Plan(q.qtype == dns.TypeAAAA)
@@ -148,30 +157,61 @@ func (q *query) serveAddresses(d *answer.Decision, cluster int) (*dns.Msg, resul
 	}
 	q.applyAffinity(plan)
 	if cluster < 0 || plan.Verdicts[cluster].Tier == locality.TierOut {
-		return nil, q.emptyResult(d, cluster)
+		return rotation{}, q.emptyResult(d, cluster)
 	}
+
 	v := &plan.Verdicts[cluster]
 	q.decision, q.chosen, q.stale = d, cluster, v.Stale
 	route := &d.Routes[cluster]
 	if !named && q.scope == "" || q.exact { // otherwise the client wants these clusters and no others
 		route = q.routeTo(d, cluster, q.qtype == dns.TypeAAAA)
 	}
-	m := q.addressReply(route, r)
-	if m == nil {
-		return nil, q.emptyResult(d, cluster)
+	ips := q.pickAddresses(route, r)
+	if ips.n == 0 {
+		return rotation{}, q.emptyResult(d, cluster)
 	}
+
 	if named {
 		q.metrics.answers[v.Tier][locality.ReasonNone].Inc()
 	} else {
 		q.metrics.answers[v.Tier][v.Reason].Inc()
 	}
-	return m, resultAnswer
+	return ips, resultAnswer
+}
+
+// rotation is the addresses of one answer: n of all, beginning at first and wrapping around.
+type rotation struct {
+	all      []net.IP
+	first, n int
+}
+
+func (r rotation) at(i int) net.IP { return r.all[(r.first+i)%len(r.all)] }
+
+// pickAddresses returns a route's addresses of the queried family, beginning at any of them by r, or at the one that the client keeps.
+func (q *query) pickAddresses(route *answer.Route, r uint64) rotation {
+	var ips []net.IP
+	if q.client != 0 {
+		var kept int
+		ips, kept = route.AddressesFor(q.qtype == dns.TypeAAAA, q.client)
+		r = uint64(max(kept, 0))
+	} else {
+		ips = route.Addresses(q.qtype == dns.TypeAAAA, q.random)
+	}
+	if len(ips) == 0 {
+		return rotation{}
+	}
+
+	limit := maxRRSet
+	if q.zone.kind == zoneMCS {
+		limit = maxRecords
+	}
+	return rotation{all: ips, first: int(uint32(r) % uint32(len(ips))), n: min(len(ips), limit)}
 }
 
 // routeTo returns the route to a cluster. Virtual IPs on loopback are returned only to clients on this host.
 func (q *query) routeTo(d *answer.Decision, cluster int, v6 bool) *answer.Route {
 	route := d.To(cluster, v6)
-	if route != &d.Routes[cluster] && slices.ContainsFunc(route.V4, net.IP.IsLoopback) && !clientOf(q.w.RemoteAddr()).Unmap().IsLoopback() {
+	if route != &d.Routes[cluster] && slices.ContainsFunc(route.V4, net.IP.IsLoopback) && !q.from.Unmap().IsLoopback() {
 		return &d.Routes[cluster]
 	}
 	return route
@@ -190,8 +230,8 @@ func (q *query) applyAffinity(p *locality.Plan) bool {
 	if !p.Affine() {
 		return false
 	}
-	if client := clientOf(q.w.RemoteAddr()); client.IsValid() {
-		q.client = locality.ClientHash(client)
+	if q.from.IsValid() {
+		q.client = locality.ClientHash(q.from)
 	}
 	return q.client != 0
 }

@@ -1,7 +1,6 @@
 package isthmus
 
 import (
-	"net"
 	"slices"
 
 	"github.com/coredns/coredns/request"
@@ -81,36 +80,20 @@ func (q *query) header(rrtype uint16) dns.RR_Header {
 	return dns.RR_Header{Name: q.owner(), Rrtype: rrtype, Class: dns.ClassINET, Ttl: q.ttl}
 }
 
-// addressReply answers A or AAAA with the addresses of a route, beginning at any of them by
-// r, or at the one that the client keeps. It returns nil if there is none of the family.
-func (q *query) addressReply(route *answer.Route, r uint64) *dns.Msg {
-	var ips []net.IP
-	if q.client != 0 {
-		var kept int
-		ips, kept = route.AddressesFor(q.qtype == dns.TypeAAAA, q.client)
-		r = uint64(max(kept, 0))
-	} else {
-		ips = route.Addresses(q.qtype == dns.TypeAAAA, q.random)
-	}
-	all := uint32(len(ips))
-	if all == 0 {
-		return nil
-	}
-	first, n := uint32(r)%all, min(all, maxRRSet)
-	if q.zone.kind == zoneMCS {
-		n = min(all, maxRecords)
-	}
+// addressReply answers A or AAAA with at least one address.
+func (q *query) addressReply(ips rotation) *dns.Msg {
 	if q.qtype == dns.TypeAAAA {
-		m, records := newReply[dns.AAAA](q, int(n))
+		m, records := newReply[dns.AAAA](q, ips.n)
 		for i := range records {
-			records[i] = dns.AAAA{Hdr: q.header(dns.TypeAAAA), AAAA: ips[(first+uint32(i))%all]}
+			records[i] = dns.AAAA{Hdr: q.header(dns.TypeAAAA), AAAA: ips.at(i)}
 			m.Answer[i] = &records[i]
 		}
 		return m
 	}
-	m, records := newReply[dns.A](q, int(n))
+
+	m, records := newReply[dns.A](q, ips.n)
 	for i := range records {
-		records[i] = dns.A{Hdr: q.header(dns.TypeA), A: ips[(first+uint32(i))%all]}
+		records[i] = dns.A{Hdr: q.header(dns.TypeA), A: ips.at(i)}
 		m.Answer[i] = &records[i]
 	}
 	return m

@@ -1,0 +1,96 @@
+package isthmus
+
+import (
+	"net/netip"
+	"strings"
+	"unsafe"
+
+	"github.com/miekg/dns"
+
+	"github.com/isthmus-dns/isthmus/discovery"
+	"github.com/isthmus-dns/isthmus/discovery/answer"
+	"github.com/isthmus-dns/isthmus/internal/dnspacket"
+)
+
+// AppendResponse appends the response to a UDP query for a service's addresses to out, up to its OPT record. The bytes and the
+// metrics are those of ServeDNS. It returns nil if the query needs ServeDNS, and has then neither counted it nor drawn a cluster.
+//
+// Only `isthmus dns` calls it. It does not block, and does not allocate once the service's decision is cached.
+func (p *Isthmus) AppendResponse(out []byte, in dnspacket.Query, from netip.Addr) []byte {
+	name := unsafe.String(unsafe.SliceData(in.Name), len(in.Name)) // the caller reuses the bytes, so nothing may keep the name
+	q := query{Isthmus: p, from: from, zone: p.zones.match(name), name: name, qtype: in.Type}
+	if q.zone == nil || !p.link.ready() || p.link.Stale() {
+		return nil
+	}
+
+	e := q.findService()
+	if e == nil {
+		return nil
+	}
+	d := p.decider.Decide(e)
+	if !q.isAlwaysSimple(d, &in) {
+		return nil
+	}
+
+	ips, res := q.chooseAddresses(d, -1)
+	switch res {
+	case resultAnswer:
+		out = in.AppendHead(out, dnspacket.Head{Answers: ips.n, OffersRecursion: true})
+		for i := range ips.n {
+			out = in.AppendAddress(out, p.ttl, ips.at(i))
+		}
+	case resultNoData:
+		soa := q.soa(q.zone.origin)
+		out = in.AppendHead(out, dnspacket.Head{Authorities: 1, OffersRecursion: true})
+		out = dnspacket.AppendSOA(out, &soa)
+	default:
+		return nil
+	}
+	p.metrics.requests[res].Inc()
+	return out
+}
+
+// findService returns the service whose own name is queried, or nil. It skips headless services in MCS zones, whose answers have the
+// members of all clusters.
+func (q *query) findService() *discovery.Entry {
+	rest, isService := q.zone.relative(q.name), q.zone.kind == zonePlain
+	if q.zone.kind == zoneMCS {
+		rest, isService = strings.CutSuffix(rest, "."+labelSvc)
+	}
+	n := parseName(rest)
+	if !isService || n.kind != nameService || n.cluster != "" {
+		return nil
+	}
+
+	e := q.link.Table().Lookup(n.key)
+	if e == nil || q.zone.kind == zoneMCS && q.isHeadless(e) {
+		return nil
+	}
+	return e
+}
+
+// isAlwaysSimple reports whether the response is an answer or NODATA that is not stale and fits any client's buffer uncompressed,
+// whichever cluster is drawn. Checking only the drawn one would shift the shares, because ServeDNS would draw again.
+func (q *query) isAlwaysSimple(d *answer.Decision, in *dnspacket.Query) bool {
+	free := dns.MinMsgSize - in.Size() // a response is its query plus the records
+	if dnspacket.SOASize(q.zone.origin, q.zone.server, q.zone.mailbox) > free || q.emptyResult(d, -1) != resultNoData {
+		return false
+	}
+
+	v6 := q.qtype == dns.TypeAAAA
+	verdicts := d.Plan(v6).Verdicts
+	for i := range verdicts {
+		if !verdicts[i].In {
+			continue
+		}
+		route := q.routeTo(d, i, v6)
+		ips := route.V4
+		if v6 {
+			ips = route.V6
+		}
+		if verdicts[i].Stale || len(ips)*in.AddressSize() > free {
+			return false
+		}
+	}
+	return true
+}
