@@ -67,17 +67,30 @@ func FuzzServer(f *testing.F) {
 // serveModel serves a table to a server of this process, and waits until it
 // answers.
 func serveModel(tb testing.TB) (addr string) {
-	m := conform.NewModel()
+	m, dir, watcher := watchModel(tb)
+	port := freeport.Port(tb)
+	start(tb, Options{File: corefile(tb, fmt.Sprintf(fuzzCorefile, port, dir, watcher, fuzzBufsize))})
+	awaitModel(tb, m, port)
+	return "127.0.0.1:" + port
+}
+
+// watchModel runs a watcher for a table. dir has the certificates of its agent.
+func watchModel(tb testing.TB) (m *conform.Model, dir, watcher string) {
+	m = conform.NewModel()
 	// Many clusters make many heartbeats, which a fuzzer takes for new coverage.
 	m.Clusters = slices.DeleteFunc(m.Clusters, func(c conform.Cluster) bool { return strings.HasPrefix(c.Record.Name, "edge-") })
-	dir := tb.TempDir()
+	dir = tb.TempDir()
 	authority, err := trust.NewAuthority(cluster.Name)
 	require.NoError(tb, err)
 	cluster.Issue(tb, authority, trust.ID{Clusterset: cluster.Name, Cluster: m.Viewer.Cluster, Role: trust.Agent}, filepath.Join(dir, "agent"))
 	require.NoError(tb, os.WriteFile(filepath.Join(dir, "ca.crt"), authority.CertPEM(), 0o600))
-	port, watcher := freeport.Port(tb), freeport.Addr(tb)
+	watcher = freeport.Addr(tb)
 	m.Watch(tb, authority, watcher)
-	start(tb, Options{File: corefile(tb, fmt.Sprintf(fuzzCorefile, port, dir, watcher, fuzzBufsize))})
+	return m, dir, watcher
+}
+
+// awaitModel waits until a server has the services of all clusters.
+func awaitModel(tb testing.TB, m *conform.Model, port string) {
 	for _, c := range m.Clusters {
 		name := c.Record.Name + "." + string(c.Services[len(c.Services)-1].Key()) + ".global."
 		wait.For(tb, func(try wait.Try) {
@@ -86,7 +99,6 @@ func serveModel(tb testing.TB) (addr string) {
 			require.Equal(try, dns.RcodeSuccess, r.Rcode)
 		}, name)
 	}
-	return "127.0.0.1:" + port
 }
 
 // fuzzed is the server as a fuzz worker sees it: a connection of each kind that

@@ -4,7 +4,6 @@ import (
 	"context"
 	"maps"
 	"net"
-	"net/netip"
 	"os"
 	"reflect"
 	"slices"
@@ -14,6 +13,7 @@ import (
 	"github.com/coredns/coredns/plugin"
 	"github.com/miekg/dns"
 
+	"github.com/isthmus-dns/isthmus/internal/agent/packetpath"
 	"github.com/isthmus-dns/isthmus/plugin/pkg/batch"
 )
 
@@ -32,8 +32,8 @@ func (s boundedServer) ServePacket(p net.PacketConn) error {
 		handler := func(w dns.ResponseWriter, r *dns.Msg) { server.ServeDNS(ctx, w, r) }
 		p = batch.Wrap(p, dns.HandlerFunc(handler), fastZonesOf(server).isFast)
 		if conn, isBatched := p.(*batch.Conn); isBatched {
-			if resolver := packetResolverOf(server); resolver != nil {
-				conn.AnswerPackets(resolver.AnswerPacket)
+			if answer := packetPathOf(server); answer != nil {
+				conn.AnswerPackets(answer)
 			}
 		}
 	}
@@ -61,25 +61,13 @@ func handlersOf(blocks []*dnsserver.Config) []plugin.Handler {
 	return handlers
 }
 
-// packetResolver is implemented by the isthmus plugin with `published`.
-type packetResolver interface {
-	AnswerPacket(out, query []byte, from netip.Addr) []byte
-}
-
-// packetResolverOf returns the plugin that may answer a server's queries without the plugin chain, or nil. No plugin before it may
-// need to see them.
-func packetResolverOf(s *dnsserver.Server) packetResolver {
+// packetPathOf returns the function that answers some of a server's queries without the plugin chain, or nil.
+func packetPathOf(s *dnsserver.Server) batch.PacketFunc {
 	zones := slices.Collect(maps.Values(blocksOf(s)))
 	if len(zones) != 1 {
 		return nil
 	}
-	for _, handler := range handlersOf(zones[0]) {
-		if name := handler.Name(); name != "errors" && name != "bufsize" {
-			resolver, _ := handler.(packetResolver)
-			return resolver
-		}
-	}
-	return nil
+	return packetpath.New(s.Addr, zones[0][0], handlersOf(zones[0]))
 }
 
 func fastZonesOf(s *dnsserver.Server) fastZones {

@@ -8,9 +8,13 @@ import (
 
 	"github.com/coredns/coredns/core/dnsserver"
 	"github.com/coredns/coredns/plugin"
+	"github.com/coredns/coredns/plugin/bufsize"
+	"github.com/coredns/coredns/plugin/metrics"
 	"github.com/coredns/coredns/request"
 	"github.com/miekg/dns"
 	"github.com/stretchr/testify/require"
+
+	"github.com/isthmus-dns/isthmus/internal/dnspacket"
 )
 
 // named is a plugin that is only a name. That of isthmus answers all names but those with "far" in them.
@@ -23,14 +27,26 @@ type table struct{ named }
 
 func (table) Answers(name string) bool { return !strings.Contains(name, "far") }
 
-func (table) AnswerPacket(out, _ []byte, _ netip.Addr) []byte { return out }
+func (table) AppendResponse(out []byte, _ dnspacket.Query, _ netip.Addr) []byte { return out }
+
+// published is the isthmus plugin as a name server.
+type published struct{ named }
+
+func (published) AnswerPacket(out, _ []byte, _ netip.Addr) []byte { return out }
 
 func block(zone string, plugins ...string) *dnsserver.Config {
 	c := &dnsserver.Config{Zone: zone}
 	for _, name := range plugins {
 		var handler plugin.Handler = named(name)
-		if name == isthmusDirective {
-			handler = table{named(name)}
+		switch name {
+		case isthmusDirective:
+			handler = table{isthmusDirective}
+		case "published":
+			handler = published{isthmusDirective}
+		case "bufsize":
+			handler = bufsize.Bufsize{Size: 1232}
+		case "prometheus":
+			handler = metrics.New("")
 		}
 		c.AddPlugin(func(plugin.Handler) plugin.Handler { return handler })
 	}
@@ -41,13 +57,25 @@ func TestPacketsSkipNoPluginThatNeedsThem(t *testing.T) {
 	skipsChain := func(blocks ...*dnsserver.Config) bool {
 		server, err := dnsserver.NewServer("dns://:53", blocks)
 		require.NoError(t, err)
-		return packetResolverOf(server) != nil
+		return packetPathOf(server) != nil
 	}
-	require.True(t, skipsChain(block(".", "bufsize", "errors", "isthmus")))
-	for _, before := range []string{"dnssec", "acl", "prometheus", "metadata"} {
-		require.False(t, skipsChain(block(".", before, "isthmus")), before)
+
+	require.True(t, skipsChain(block(".", "bufsize", "prometheus", "errors", "isthmus", "forward")))
+	require.True(t, skipsChain(block(".", "bufsize", "errors", "published")))
+	require.False(t, skipsChain(block(".", "prometheus", "published")))
+	require.False(t, skipsChain(block(".", "errors", "prometheus")))
+
+	for _, last := range []string{"isthmus", "published"} {
+		for _, before := range strings.Fields("metadata cancel nsid shed log dnstap dns64 loadbalance tsig rewrite autopath acl cache " +
+			"header dnssec minimal template hosts unknown") {
+			require.False(t, skipsChain(block(".", before, last)), "%s before %s", before, last)
+		}
+
+		view := block(".", last)
+		view.FilterFuncs = []dnsserver.FilterFunc{func(context.Context, *request.Request) bool { return true }}
+		require.False(t, skipsChain(view))
+		require.False(t, skipsChain(block(".", last), block("inner.example.", "file")))
 	}
-	require.False(t, skipsChain(block(".", "isthmus"), block("inner.example.", "file")))
 }
 
 func TestFastPath(t *testing.T) {

@@ -19,6 +19,7 @@ import (
 
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/discovery/locality"
+	"github.com/isthmus-dns/isthmus/internal/dnspacket"
 )
 
 const (
@@ -47,14 +48,18 @@ func TestTrafficFollowsWhy(t *testing.T) {
 				targets = readWhy(table.withBothFamilies().serve(t))
 				t.Run("policy", func(t *testing.T) { checkPolicy(t, table, why, targets.shares) })
 			}
-			t.Run("addresses", func(t *testing.T) { checkAddresses(t, table, s, why, targets.shares) })
+			t.Run("addresses", func(t *testing.T) { checkAddresses(t, table, s.records, why, targets.shares) })
 			t.Run("SRV", func(t *testing.T) { checkSRV(t, table, s, targets, random) })
 			t.Run("HTTPS", func(t *testing.T) { checkServiceBindings(t, table, s, targets, random) })
+			t.Run("addresses on the packet path", func(t *testing.T) { checkAddresses(t, table, s.packetRecords, why, targets.shares) })
 		})
 	}
 }
 
-func checkAddresses(t *testing.T, table generatedTable, s *stanza, why explanation, policy map[string]float64) {
+// lookup returns the answer section for a question.
+type lookup func(name string, qtype uint16) []dns.RR
+
+func checkAddresses(t *testing.T, table generatedTable, records lookup, why explanation, policy map[string]float64) {
 	readers := []struct {
 		name   string
 		client families
@@ -67,7 +72,7 @@ func checkAddresses(t *testing.T, table generatedTable, s *stanza, why explanati
 	}
 	for _, reader := range readers {
 		t.Run(reader.name, func(t *testing.T) {
-			got := sampleTraffic(func() string { return table.connectByAddress(s, reader.types) })
+			got := sampleTraffic(func() string { return table.connectByAddress(records, reader.types) })
 			resolves, isLocal := len(got) > 0, reader.client == table.clients
 			if isLocal {
 				require.Equal(t, table.canReach(reader.client), resolves, "the name resolves")
@@ -300,9 +305,9 @@ func (g generatedTable) hasAddress(target string) bool {
 }
 
 // connectByAddress returns the cluster behind the first address of the first type that has any, or "".
-func (g generatedTable) connectByAddress(s *stanza, types []uint16) string {
+func (g generatedTable) connectByAddress(records lookup, types []uint16) string {
 	for _, qtype := range types {
-		for _, rr := range s.records("web.shop.global.", qtype) {
+		for _, rr := range records("web.shop.global.", qtype) {
 			var ip net.IP
 			switch rr := rr.(type) {
 			case *dns.A:
@@ -324,6 +329,17 @@ func (s *stanza) records(name string, qtype uint16) []dns.RR {
 		s.Fatal(err)
 	}
 	return w.msg.Answer
+}
+
+// packetRecords is records for the packet path, which must answer.
+func (s *stanza) packetRecords(name string, qtype uint16) []dns.RR {
+	m := &dns.Msg{Question: []dns.Question{{Name: name, Qtype: qtype, Qclass: dns.ClassINET}}}
+	packet, _ := m.Pack()
+	q, ok := dnspacket.Parse(packet, nil)
+	if !ok || m.Unpack(s.handler.AppendResponse(nil, q, clientV4)) != nil {
+		s.Fatalf("no response to %s on the packet path", name)
+	}
+	return m.Answer
 }
 
 func clusterOf(target string) string {
