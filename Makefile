@@ -251,8 +251,8 @@ bench-propagation: build kube ## measure how long a change takes to reach a remo
 	ISTHMUS_KUBE=$(CURDIR)/$(BUILD)/kube ISTHMUS_BIN=$(CURDIR)/$(BIN) $(GO) test -tags integration -count=1 -p 1 -run '^$$' \
 	  -bench 'FastestChange|Latency|ThousandsAtOnce' -benchtime 1x ./discovery/manifest/ ./discovery/kube/ ./test/integration/e2e/
 
-bench-dns: build tools ## compare CPU per query with CoreDNS's hosts plugin
-	ISTHMUS_BIN=$(CURDIR)/$(BIN) $(GO) test -count=1 -run '^$$' -bench DNSPerf -benchtime 1x -timeout 20m ./test/long/dnsperf/
+bench-dns: build tools ## compare CPU per query with Knot and CoreDNS's hosts plugin
+	ISTHMUS_BIN=$(CURDIR)/$(BIN) $(GO) test -count=1 -run '^$$' -bench 'Chart|DNSPerf' -benchtime 1x -timeout 30m ./test/long/dnsperf/
 
 bench-published: build tools releases ## compare the name server for published hosts with Knot and gdnsd, and measure its memory
 	$(RELEASES) ISTHMUS_BIN=$(CURDIR)/$(BIN) $(GO) test -count=1 -run '^$$' -bench Publish -benchtime 1x -timeout 20m ./test/long/dnsperf/

@@ -34,7 +34,7 @@ func BenchmarkDNSPerf(b *testing.B) {
 	dir := west.Dir
 	writeHosts(b, dir)
 	input := filepath.Join(dir, "queries")
-	writeQueries(b, input)
+	writeQueries(b, input, "A")
 
 	for _, stanza := range []struct {
 		name  string

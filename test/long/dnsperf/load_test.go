@@ -21,11 +21,15 @@ import (
 // queries is the length of the input file, which a seeded generator draws from all names. dnsperf loops over it.
 const queries = 20_000
 
-func writeQueries(tb testing.TB, path string) {
+// writeQueries writes a query of each type for each name that is drawn.
+func writeQueries(tb testing.TB, path string, types ...string) {
 	draw := rand.New(rand.NewPCG(1, 2))
 	var text strings.Builder
 	for range queries {
-		fmt.Fprintf(&text, "%s A\n", qname(draw.IntN(services)))
+		name := qname(draw.IntN(services))
+		for _, qtype := range types {
+			fmt.Fprintf(&text, "%s %s\n", name, qtype)
+		}
 	}
 	require.NoError(tb, os.WriteFile(path, []byte(text.String()), 0o600))
 }

@@ -38,7 +38,7 @@ func compareNameServers(b *testing.B, check string) {
 	tool(b, "knotd")
 	west := publishHosts(b, services, check)
 	input := filepath.Join(west.Dir, "queries")
-	writeQueries(b, input)
+	writeQueries(b, input, "A")
 
 	servers := append(startKnot(b, west.Dir), startNameServer(b, west, services), startGdnsd(b))
 	for _, s := range servers {
