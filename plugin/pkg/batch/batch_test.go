@@ -159,8 +159,8 @@ func TestInlineQueriesFirst(t *testing.T) {
 }
 
 // wrapForPackets returns a Conn that echoes each datagram beginning with "e", and a function that connects a client.
-func wrapForPackets(t *testing.T) (*Conn, func() net.Conn) {
-	p, err := net.ListenPacket("udp4", ":0")
+func wrapForPackets(t *testing.T, network string) (*Conn, func() net.Conn) {
+	p, err := net.ListenPacket(network, ":0")
 	require.NoError(t, err)
 	t.Cleanup(func() { p.Close() })
 	c, ok := Wrap(p, nil, quick).(*Conn)
@@ -182,7 +182,12 @@ func wrapForPackets(t *testing.T) (*Conn, func() net.Conn) {
 }
 
 func TestAnswerPacketsDoesNotAllocate(t *testing.T) {
-	c, dial := wrapForPackets(t)
+	t.Run("IPv4", func(t *testing.T) { checkAllocations(t, "udp4") })
+	t.Run("both families", func(t *testing.T) { checkAllocations(t, "udp") }) // as for a server block without bind
+}
+
+func checkAllocations(t *testing.T, network string) {
+	c, dial := wrapForPackets(t, network)
 	client, echoed, passed, buffer := dial(), []byte("echo"), []byte("pass"), make([]byte, 512)
 	allocations := testing.AllocsPerRun(10, func() {
 		for range 20 {
@@ -198,7 +203,7 @@ func TestAnswerPacketsDoesNotAllocate(t *testing.T) {
 }
 
 func TestAddressOutlivesItsBatch(t *testing.T) {
-	c, dial := wrapForPackets(t)
+	c, dial := wrapForPackets(t, "udp4")
 	var want, got []net.Addr
 	for range 2 {
 		client := dial()

@@ -124,9 +124,12 @@ func (q *queue) add(b []byte, to *net.UDPAddr) bool {
 	h, name := &q.headers[i], &q.names[i]
 	port := uint16(to.Port)>>8 | uint16(to.Port)<<8
 	if q.ipv6 {
-		scope, _ := strconv.Atoi(to.Zone) // written by sender
-		*name = unix.RawSockaddrInet6{Family: unix.AF_INET6, Port: port, Scope_id: uint32(scope)}
-		copy(name.Addr[:], to.IP.To16())
+		ip, _ := netip.AddrFromSlice(to.IP)
+		*name = unix.RawSockaddrInet6{Family: unix.AF_INET6, Port: port, Addr: ip.As16()}
+		if to.Zone != "" { // Atoi would allocate an error
+			scope, _ := strconv.Atoi(to.Zone) // written by sender
+			name.Scope_id = uint32(scope)
+		}
 		h.Namelen = unix.SizeofSockaddrInet6
 	} else {
 		four := (*unix.RawSockaddrInet4)(unsafe.Pointer(name))
