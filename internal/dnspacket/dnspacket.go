@@ -32,7 +32,7 @@ const (
 
 // Query is a query for A or AAAA. It refers to the packet and the buffer that were given to [Parse].
 type Query struct {
-	Name []byte // in lower case, with the final dot, and without escapes
+	Name []byte // in lower case, with the final dot
 	Type uint16
 
 	head []byte // the header and the question
@@ -40,6 +40,7 @@ type Query struct {
 }
 
 // Parse reads a query for A or AAAA, with at most an OPT record of version 0. It appends the name to buffer.
+// Labels may have only letters, digits, "-", "_" and "*", which package dns does not escape, so both read the same name.
 func Parse(packet, buffer []byte) (q Query, ok bool) {
 	if len(packet) <= headerSize || packet[2]&^flagRecursionDesired != 0 || [7]byte(packet[4:]) != [7]byte{1: 1} || packet[11] > 1 {
 		return q, false
@@ -52,9 +53,11 @@ func Parse(packet, buffer []byte) (q Query, ok bool) {
 			return q, false
 		}
 		for _, c := range rest[1 : 1+size] {
-			if c >= 'A' && c <= 'Z' {
+			switch {
+			case c >= 'a' && c <= 'z', c >= '0' && c <= '9', c == '-', c == '_', c == '*':
+			case c >= 'A' && c <= 'Z':
 				c += 'a' - 'A'
-			} else if c == '.' {
+			default:
 				return q, false
 			}
 			buffer = append(buffer, c)
@@ -93,7 +96,10 @@ func (q *Query) WantsDNSSEC() bool { return q.HasEDNS() && q.opt[7]&flagDNSSECOK
 
 // HasExtensions reports whether the query has an EDNS option, such as a cookie, or another EDNS flag than DO.
 func (q *Query) HasExtensions() bool {
-	return q.HasEDNS() && (len(q.opt) > OPTSize || q.opt[7]&^flagDNSSECOK != 0 || q.opt[8] != 0)
+	if !q.HasEDNS() {
+		return false
+	}
+	return len(q.opt) > OPTSize || q.opt[7]&^flagDNSSECOK != 0 || q.opt[8] != 0
 }
 
 // UDPSize returns the size of the client's buffer. The query must have an OPT record.
