@@ -23,11 +23,12 @@ type named string
 func (n named) Name() string                                                      { return string(n) }
 func (named) ServeDNS(context.Context, dns.ResponseWriter, *dns.Msg) (int, error) { return 0, nil }
 
-type table struct{ named }
+type table struct {
+	named
+	dnspacket.Responder
+}
 
 func (table) Answers(name string) bool { return !strings.Contains(name, "far") }
-
-func (table) AppendResponse(out []byte, _ dnspacket.Query, _ netip.Addr) []byte { return out }
 
 // published is the isthmus plugin as a name server.
 type published struct{ named }
@@ -40,7 +41,7 @@ func block(zone string, plugins ...string) *dnsserver.Config {
 		var handler plugin.Handler = named(name)
 		switch name {
 		case isthmusDirective:
-			handler = table{isthmusDirective}
+			handler = table{isthmusDirective, func(out []byte, _ dnspacket.Query, _ netip.Addr) []byte { return out }}
 		case "published":
 			handler = published{isthmusDirective}
 		case "bufsize":

@@ -13,7 +13,7 @@
 //	ServeDNS ─▶ zone ─▶ parseName ─▶ Table.Lookup ─▶ Decider.Decide ─▶ reply
 //	(handler)   (zone)    (name)      (discovery)    (discovery/answer)  (query, srv, mcs, scope, reverse, why)
 //
-// In `isthmus dns`, most queries for A and AAAA arrive at AppendResponse (packet) instead. It makes the same choice, and writes the
+// In `isthmus dns`, most queries for A and AAAA arrive at appendResponse (packet) instead. It makes the same choice, and writes the
 // response without a dns.Msg.
 //
 // parse reads a Corefile stanza and setup installs it. The stanza's link streams the service table from the local

@@ -43,10 +43,9 @@ func Serve(t testing.TB, w Watcher, text string, random func() uint64) (*Isthmus
 		require.NoError(t, r.wait(stopTimeout))
 	})
 	reg := prometheus.NewPedanticRegistry()
-	return &Isthmus{
-		zones: s.zones, ttl: s.ttl, fall: s.fall, link: shared, decider: shared.decider.At(s.locality), metrics: newMetrics(reg, r), random: random,
-		server: answer.NewRoute(locality.ByService, []netip.Addr{netip.MustParseAddr("192.0.2.53"), netip.MustParseAddr("2001:db8::53")}),
-	}, reg
+	p := newIsthmus(s, shared, newMetrics(reg, r), random)
+	p.server = answer.NewRoute(locality.ByService, []netip.Addr{netip.MustParseAddr("192.0.2.53"), netip.MustParseAddr("2001:db8::53")})
+	return p, reg
 }
 
 // Opened counts the links that stanzas have opened, and how many of them run.

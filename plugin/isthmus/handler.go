@@ -28,6 +28,14 @@ type Isthmus struct {
 	random   func() uint64 // uniform; safe for concurrent use
 	server   answer.Route  // to ns.dns.ZONE; set before the first query
 	metadata bool          // the metadata plugin is enabled; set before the first query
+
+	packetResponder // appendResponse, for `isthmus dns`
+}
+
+func newIsthmus(s *stanza, link *sharedLink, m *metrics, random func() uint64) *Isthmus {
+	p := &Isthmus{zones: s.zones, ttl: s.ttl, fall: s.fall, link: link, decider: link.decider.At(s.locality), metrics: m, random: random}
+	p.packetResponder = p.appendResponse
+	return p
 }
 
 var (

@@ -12,11 +12,14 @@ import (
 	"github.com/isthmus-dns/isthmus/internal/dnspacket"
 )
 
-// AppendResponse appends the response to a UDP query for a service's addresses to out, up to its OPT record. The bytes and the
+// packetResponder keeps the name of the embedded field unexported.
+type packetResponder = dnspacket.Responder
+
+// appendResponse appends the response to a UDP query for a service's addresses to out, up to its OPT record. The bytes and the
 // metrics are those of ServeDNS. It returns nil if the query needs ServeDNS, and has then neither counted it nor drawn a cluster.
 //
 // Only `isthmus dns` calls it. It does not block, and does not allocate once the service's decision is cached.
-func (p *Isthmus) AppendResponse(out []byte, in dnspacket.Query, from netip.Addr) []byte {
+func (p *Isthmus) appendResponse(out []byte, in dnspacket.Query, from netip.Addr) []byte {
 	name := unsafe.String(unsafe.SliceData(in.Name), len(in.Name)) // the caller reuses the bytes, so nothing may keep the name
 	q := query{Isthmus: p, from: from, zone: p.zones.match(name), name: name, qtype: in.Type}
 	if q.zone == nil || !p.link.ready() || p.link.Stale() {

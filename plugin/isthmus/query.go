@@ -16,7 +16,7 @@ import (
 type query struct {
 	*Isthmus
 	from  netip.Addr // the client or its resolver
-	req   *dns.Msg   // nil in AppendResponse
+	req   *dns.Msg   // nil in appendResponse
 	zone  *zone
 	name  string // lower case, in zone
 	qtype uint16
@@ -148,7 +148,7 @@ func (q *query) serveAddresses(d *answer.Decision, cluster int) (*dns.Msg, resul
 	return q.addressReply(ips), resultAnswer
 }
 
-// chooseAddresses makes the choice for serveAddresses and AppendResponse, and counts it.
+// chooseAddresses makes the choice for serveAddresses and appendResponse, and counts it.
 func (q *query) chooseAddresses(d *answer.Decision, cluster int) (rotation, result) {
 	r, plan, named := q.random(), d.All, cluster >= 0
 	if !named {

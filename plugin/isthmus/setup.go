@@ -33,10 +33,7 @@ func setup(c *caddy.Controller) error {
 	if err != nil {
 		return plugin.Error(pluginName, c.Errf("%v", err))
 	}
-	p := &Isthmus{
-		zones: s.zones, ttl: s.ttl, fall: s.fall, link: shared, decider: shared.decider.At(s.locality),
-		metrics: defaultMetrics(), random: rand.Uint64,
-	}
+	p := newIsthmus(s, shared, defaultMetrics(), rand.Uint64)
 	config.AddPlugin(func(next plugin.Handler) plugin.Handler {
 		if shared.steerer != nil {
 			return newPublishedServer(s, shared.steerer)

@@ -336,7 +336,7 @@ func (s *stanza) packetRecords(name string, qtype uint16) []dns.RR {
 	m := &dns.Msg{Question: []dns.Question{{Name: name, Qtype: qtype, Qclass: dns.ClassINET}}}
 	packet, _ := m.Pack()
 	q, ok := dnspacket.Parse(packet, nil)
-	if !ok || m.Unpack(s.handler.AppendResponse(nil, q, clientV4)) != nil {
+	if !ok || m.Unpack(dnspacket.ResponderOf(s.handler)(nil, q, clientV4)) != nil {
 		s.Fatalf("no response to %s on the packet path", name)
 	}
 	return m.Answer

@@ -22,11 +22,6 @@ import (
 	"github.com/isthmus-dns/isthmus/plugin/pkg/batch"
 )
 
-// serviceResolver is the isthmus plugin. AppendResponse leaves out the OPT record.
-type serviceResolver interface {
-	AppendResponse(out []byte, q dnspacket.Query, from netip.Addr) []byte
-}
-
 // nameServer is the isthmus plugin with `published`. AnswerPacket writes the whole response.
 type nameServer interface {
 	AnswerPacket(out, query []byte, from netip.Addr) []byte
@@ -45,6 +40,11 @@ func New(server string, block *dnsserver.Config, handlers []plugin.Handler) batc
 func replaceChain(server, zone string, handlers []plugin.Handler) batch.PacketFunc {
 	p := &servicePath{suffix: []byte("." + strings.TrimPrefix(zone, ".")), maxUDPSize: math.MaxUint16}
 	for i, handler := range handlers {
+		p.respond = dnspacket.ResponderOf(handler)
+		if p.respond != nil {
+			return p.answer
+		}
+
 		switch h := handler.(type) {
 		case bufsize.Bufsize:
 			p.maxUDPSize = uint16(h.Size)
@@ -52,9 +52,6 @@ func replaceChain(server, zone string, handlers []plugin.Handler) batch.PacketFu
 			if i+1 < len(handlers) {
 				p.metrics = newMetrics(h, server, zone, handlers[i+1].Name())
 			}
-		case serviceResolver:
-			p.resolver = h
-			return p.answer
 		case nameServer:
 			if p.metrics != nil {
 				return nil
@@ -69,9 +66,9 @@ func replaceChain(server, zone string, handlers []plugin.Handler) batch.PacketFu
 	return nil
 }
 
-// servicePath stands in for a chain that leads to a serviceResolver.
+// servicePath stands in for a chain that ends at the isthmus plugin.
 type servicePath struct {
-	resolver   serviceResolver
+	respond    dnspacket.Responder
 	suffix     []byte // of the names below the block's zone; the plugin may have more zones, which the server refuses
 	maxUDPSize uint16
 	metrics    *metrics // nil without the prometheus plugin
@@ -89,7 +86,7 @@ func (p *servicePath) answer(out, packet []byte, from netip.Addr) []byte {
 	}
 
 	start := time.Now()
-	response := p.resolver.AppendResponse(out, q, from)
+	response := p.respond(out, q, from)
 	if response == nil {
 		return nil
 	}

@@ -17,9 +17,12 @@ import (
 	"github.com/isthmus-dns/isthmus/test/lib/logbuffer"
 )
 
-type brokenResolver struct{ plugin.Handler }
+type agent struct {
+	plugin.Handler
+	dnspacket.Responder
+}
 
-func (brokenResolver) AppendResponse([]byte, dnspacket.Query, netip.Addr) []byte { panic("a bug") }
+var brokenAgent = agent{Responder: func([]byte, dnspacket.Query, netip.Addr) []byte { panic("a bug") }}
 
 type brokenNameServer struct{ plugin.Handler }
 
@@ -30,7 +33,7 @@ func TestPanicLeavesQueriesToTheChain(t *testing.T) {
 	require.NoError(t, err)
 	from := netip.MustParseAddr("192.0.2.1")
 
-	for name, handler := range map[string]plugin.Handler{"agent": brokenResolver{}, "name server": brokenNameServer{}} {
+	for name, handler := range map[string]plugin.Handler{"agent": brokenAgent, "name server": brokenNameServer{}} {
 		t.Run(name, func(t *testing.T) {
 			log := new(logbuffer.Buffer)
 			clog.SetOutput(log)
