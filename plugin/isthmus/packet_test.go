@@ -35,12 +35,12 @@ var (
 // serverBlock is the part of a Corefile around the stanza `isthmus global example` with `mcs clusterset.local`.
 type serverBlock struct {
 	zone                     string
-	zoneOnOtherPort          string
-	bufsize                  int // 0 without the plugin
+	labelledZones            []string // of the prometheus plugin
+	bufsize                  int      // 0 without the plugin
 	hasPrometheus, hasErrors bool
 }
 
-var chartBlock = serverBlock{zone: ".", bufsize: 1232, hasPrometheus: true, hasErrors: true}
+var chartBlock = serverBlock{zone: ".", labelledZones: []string{"."}, bufsize: 1232, hasPrometheus: true, hasErrors: true}
 
 // errorsPlugin stands in for that plugin, whose handler is not exported.
 type errorsPlugin struct{ next plugin.Handler }
@@ -75,7 +75,7 @@ func newTestAgent(w *world, addr string, b serverBlock) *testAgent {
 		config.AddPlugin(func(next plugin.Handler) plugin.Handler {
 			m := metrics.New("")
 			m.Next = next
-			for _, zone := range strings.Fields(b.zone + " " + b.zoneOnOtherPort) {
+			for _, zone := range b.labelledZones {
 				m.AddZone(zone)
 			}
 			return m
@@ -251,8 +251,14 @@ func generateBlock(random *rand.Rand) serverBlock {
 		zone: pickOne(random, ".", ".", "global."), bufsize: pickOne(random, 0, 512, 1232),
 		hasPrometheus: random.IntN(5) > 0, hasErrors: random.IntN(2) > 0,
 	}
-	if random.IntN(10) == 0 {
-		b.zoneOnOtherPort = "shop.global."
+
+	switch random.IntN(16) {
+	case 0: // the block has another zone on another port
+		b.labelledZones = []string{b.zone, "shop.global."}
+	case 1: // the auto plugin has added a zone, and removed the block's
+		b.labelledZones = []string{"shop.global."}
+	default:
+		b.labelledZones = []string{b.zone}
 	}
 	return b
 }

@@ -19,6 +19,7 @@ type metricsPlugin interface{ ZoneNames() []string }
 // is done once.
 type metrics struct {
 	plugin metricsPlugin
+	zone   string
 
 	requests                            [2][2]func() prometheus.Counter // by the client's family, and by A and AAAA
 	dnssecRequests, responses           func() prometheus.Counter
@@ -30,6 +31,7 @@ func newMetrics(p metricsPlugin, server, zone, next string) *metrics {
 	const view, proto = "", "udp"
 	m := &metrics{
 		plugin:         p,
+		zone:           zone,
 		dnssecRequests: lazySeries(vars.RequestDo.WithLabelValues, server, zone, view),
 		responses:      lazySeries(vars.ResponseRcode.WithLabelValues, server, zone, view, "NOERROR", next),
 		duration:       lazySeries(vars.RequestDuration.WithLabelValues, server, zone, view),
@@ -49,9 +51,12 @@ func lazySeries[S any](find func(...string) S, labels ...string) func() S {
 	return sync.OnceValue(func() S { return find(labels...) })
 }
 
-// hasOneZone reports whether all queries have the same zone label. A block may have zones on other ports, and the auto plugin adds
-// zones at any time.
-func (m *metrics) hasOneZone() bool { return len(m.plugin.ZoneNames()) == 1 }
+// labelsOnlyItsZone reports whether all queries get the zone label of these series. A block may have zones on other ports, and the
+// auto plugin adds and removes zones at any time.
+func (m *metrics) labelsOnlyItsZone() bool {
+	zones := m.plugin.ZoneNames()
+	return len(zones) == 1 && zones[0] == m.zone
+}
 
 // report does what vars.Report does for a response without an error.
 func (m *metrics) report(q *dnspacket.Query, from netip.Addr, responseSize int, start time.Time) {

@@ -16,6 +16,7 @@ import (
 	"github.com/coredns/coredns/core/dnsserver"
 	"github.com/coredns/coredns/plugin"
 	"github.com/coredns/coredns/plugin/bufsize"
+	"github.com/coredns/coredns/plugin/metrics/vars"
 	clog "github.com/coredns/coredns/plugin/pkg/log"
 
 	"github.com/isthmus-dns/isthmus/internal/dnspacket"
@@ -81,7 +82,7 @@ func (p *servicePath) answer(out, packet []byte, from netip.Addr) []byte {
 	if !ok || q.HasExtensions() || !bytes.HasSuffix(q.Name, p.suffix) {
 		return nil
 	}
-	if p.metrics != nil && !p.metrics.hasOneZone() {
+	if p.metrics != nil && !p.metrics.labelsOnlyItsZone() {
 		return nil
 	}
 
@@ -100,8 +101,8 @@ func (p *servicePath) answer(out, packet []byte, from netip.Addr) []byte {
 	return response
 }
 
-// disableOnPanic leaves a query that panics to the chain, and all later ones too, so that the log has one entry. If the chain panics as
-// well, CoreDNS counts that and responds with SERVFAIL.
+// disableOnPanic leaves a query that panics to the chain, and all later ones too, so that the log has one entry. It counts the panic in
+// coredns_panics_total, where alerts look for it.
 func disableOnPanic(server string, answer batch.PacketFunc) batch.PacketFunc {
 	hasPanicked := false
 	return func(out, packet []byte, from netip.Addr) []byte {
@@ -111,6 +112,7 @@ func disableOnPanic(server string, answer batch.PacketFunc) batch.PacketFunc {
 		defer func() {
 			if cause := recover(); cause != nil {
 				hasPanicked = true
+				vars.Panic.Inc()
 				clog.Errorf("Recovered from panic in server %q, which uses more CPU until the next reload. Report this bug: %v\n%s",
 					server, cause, debug.Stack())
 			}

@@ -8,8 +8,10 @@ import (
 
 	"github.com/coredns/coredns/core/dnsserver"
 	"github.com/coredns/coredns/plugin"
+	"github.com/coredns/coredns/plugin/metrics/vars"
 	clog "github.com/coredns/coredns/plugin/pkg/log"
 	"github.com/miekg/dns"
+	"github.com/prometheus/client_golang/prometheus/testutil"
 	"github.com/stretchr/testify/require"
 
 	"github.com/isthmus-dns/isthmus/internal/agent/packetpath"
@@ -39,10 +41,12 @@ func TestPanicLeavesQueriesToTheChain(t *testing.T) {
 			clog.SetOutput(log)
 			t.Cleanup(func() { clog.SetOutput(os.Stdout) })
 
+			panicsBefore := testutil.ToFloat64(vars.Panic)
 			answer := packetpath.New("dns://:53", &dnsserver.Config{Zone: "."}, []plugin.Handler{handler})
 			require.Nil(t, answer(nil, packet, from))
 			require.Nil(t, answer(nil, packet, from))
 			require.Equal(t, 1, strings.Count(log.String(), "Report this bug: a bug"))
+			require.Equal(t, panicsBefore+1, testutil.ToFloat64(vars.Panic))
 
 			answer = packetpath.New("dns://:53", &dnsserver.Config{Zone: ".", Debug: true}, []plugin.Handler{handler})
 			require.Panics(t, func() { answer(nil, packet, from) }, "as CoreDNS does with debug")
