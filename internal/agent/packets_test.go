@@ -2,12 +2,15 @@ package agent
 
 import (
 	"fmt"
+	"net"
 	"os"
 	"strings"
 	"syscall"
 	"testing"
+	"time"
 
 	"github.com/coredns/coredns/plugin/metrics/vars"
+	"github.com/miekg/dns"
 	"github.com/prometheus/client_golang/prometheus/testutil"
 	"github.com/stretchr/testify/require"
 
@@ -29,6 +32,35 @@ const packetsCorefile = `.:%s {
     }
 }
 `
+
+// The responses of both paths are the same, so only the allocations show that a real Corefile gets the packet path.
+func TestPacketPathDoesNotAllocate(t *testing.T) {
+	if testing.Short() {
+		t.Skip("the race detector allocates")
+	}
+	m, dir, watcher := watchModel(t)
+	port := freeport.Port(t)
+	start(t, Options{File: corefile(t, fmt.Sprintf(packetsCorefile, port, dir, freeport.Addr(t), "", watcher))})
+	awaitModel(t, m, port)
+
+	packet, err := new(dns.Msg).SetQuestion(string(m.Clusters[0].Services[0].Key())+".global.", dns.TypeA).Pack()
+	require.NoError(t, err)
+	conn, err := net.Dial("udp", net.JoinHostPort("127.0.0.1", port))
+	require.NoError(t, err)
+	defer conn.Close()
+
+	response := make([]byte, dns.MinMsgSize)
+	exchange := func() {
+		_, _ = conn.Write(packet) // Read fails too
+		if _, err := conn.Read(response); err != nil {
+			t.Fatal(err) // require would add to the allocations
+		}
+	}
+	wait.For(t, func(try wait.Try) { // the watchers of this process allocate too, until they are in sync
+		require.NoError(t, conn.SetDeadline(time.Now().Add(wait.Timeout)))
+		require.Zero(try, testing.AllocsPerRun(2000, exchange))
+	})
+}
 
 // A reload may turn the packet path off and on. CoreDNS's series keep counting, and a new plugin sees the next query.
 func TestPacketPathAcrossReloads(t *testing.T) {

@@ -165,7 +165,8 @@ func TestPacketPathScope(t *testing.T) {
 			packet := packQuery(t, m)
 			require.Equal(t, want, a.packetPath(out, packet, clientV4) != nil, question)
 			if want && !testing.Short() { // the race detector allocates
-				require.Zero(t, testing.AllocsPerRun(200, func() { a.packetPath(out, packet, clientV6) }), question)
+				const runs = 5000 // far more than the allocations for new buckets of the duration's histogram
+				require.Zero(t, testing.AllocsPerRun(runs, func() { a.packetPath(out, packet, clientV6) }), question)
 			}
 		}
 	}
@@ -292,7 +293,8 @@ func generateWorld(t *testing.T, random *rand.Rand) *world {
 		}
 		web := service("web.shop", random.Uint32N(4), 3, f.of("10.96.0.1", "fd00:96::1")...)
 		db := headless("db.shop", generateAddresses(40)...)
-		web.ClientAffinity, db.ClientAffinity = oneIn(4), oneIn(4)
+		web.ClientAffinity = oneIn(4)
+		db.ClientAffinity = oneIn(4)
 		if name != "west" || oneIn(3) {
 			w.publish(cluster(name, "us-east/a", gateways...), web, db)
 		}
@@ -310,7 +312,8 @@ func generateWorld(t *testing.T, random *rand.Rand) *world {
 
 func generateQuery(t testing.TB, random *rand.Rand) []byte {
 	oneIn := func(n int) bool { return random.IntN(n) == 0 }
-	name := pickOne(random, "web.shop.global.", "WEB.shop.Global.", "db.shop.global.", "web.shop.example.", "web.shop.svc.clusterset.local.")
+	name := pickOne(random, "web.shop.global.", "WEB.shop.Global.", "db.shop.global.", "web.shop.example.",
+		"web.shop.svc.clusterset.local.")
 	if oneIn(5) {
 		name = pickOne(random, "db.shop.svc.clusterset.local.", "web.shop.clusterset.local.", "east.web.shop.global.", "none.shop.global.",
 			"shop.global.", "global.", "ns.dns.global.", `web\.shop.global.`, `web.shop\\.global.`, "web.shop.other.")
@@ -318,7 +321,9 @@ func generateQuery(t testing.TB, random *rand.Rand) []byte {
 
 	m := new(dns.Msg).SetQuestion(name, pickOne(random, dns.TypeA, dns.TypeAAAA))
 	m.Id = uint16(random.Uint32())
-	m.RecursionDesired, m.CheckingDisabled, m.AuthenticatedData = oneIn(2), oneIn(4), oneIn(4)
+	m.RecursionDesired = oneIn(2)
+	m.CheckingDisabled = oneIn(4)
+	m.AuthenticatedData = oneIn(4)
 	if oneIn(10) {
 		m.Question[0].Qtype = pickOne(random, dns.TypeSRV, dns.TypeTXT, dns.TypeANY)
 	}
