@@ -222,9 +222,10 @@ func TestClosedAddressIsNotPublished(t *testing.T) {
 			in := exposed(t, fromLoadBalancer, service())
 			in.Opts.Expose.SourceRanges = tt.ranges
 			create(t, &in, export.Build(in).Create)
-			in.Second.Status.LoadBalancer.Ingress = nil
+			balancer := &in.Second.Status.LoadBalancer
+			balancer.Ingress = nil
 			for _, address := range tt.addresses {
-				in.Second.Status.LoadBalancer.Ingress = append(in.Second.Status.LoadBalancer.Ingress, corev1.LoadBalancerIngress{IP: address})
+				balancer.Ingress = append(balancer.Ingress, corev1.LoadBalancerIngress{IP: address})
 			}
 
 			var got []string
@@ -234,7 +235,7 @@ func TestClosedAddressIsNotPublished(t *testing.T) {
 				}
 			}
 			require.Equal(t, tt.want, got)
-			require.Len(t, in.Second.Status.LoadBalancer.Ingress, len(tt.addresses), "the cached object is unchanged")
+			require.Len(t, balancer.Ingress, len(tt.addresses), "the cached object is unchanged")
 		})
 	}
 }
