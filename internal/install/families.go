@@ -47,7 +47,7 @@ func otherFamily(family corev1.IPFamily) corev1.IPFamily {
 // cluster's, but the API server assigns them in a dry run. If it refuses that, they stay unknown.
 func (f *fleet) detectFamilies(ctx context.Context, c *cluster) error {
 	sample := &corev1.Service{
-		ObjectMeta: metav1.ObjectMeta{Name: "isthmus-ip-families", Labels: map[string]string{"app.kubernetes.io/managed-by": "isthmus"}},
+		ObjectMeta: metav1.ObjectMeta{Name: "dry-run-of-isthmus", Labels: map[string]string{"app.kubernetes.io/managed-by": "isthmus"}},
 		Spec:       corev1.ServiceSpec{IPFamilyPolicy: new(corev1.IPFamilyPolicyPreferDualStack), Ports: []corev1.ServicePort{{Port: 80}}},
 	}
 	dryRun := metav1.CreateOptions{DryRun: []string{metav1.DryRunAll}}
