@@ -77,7 +77,7 @@ func checkRoute(addr netip.AddrPort) error {
 	if err != nil {
 		return ErrImpossible
 	}
-	defer udp.Close()
+	defer func() { _ = udp.Close() }()
 
 	// A single-stack Pod or host may still have a default route in the other family.
 	source := udp.LocalAddr().(*net.UDPAddr).AddrPort().Addr().Unmap()
