@@ -246,7 +246,7 @@ func fromCreatedService(in *serviceState) gatewayResult {
 	}
 	var r report
 	second := *in
-	second.Service = withoutClosedAddresses(in.Second, in.Opts.Expose.SourceRanges)
+	second.Service = withoutClosedAddresses(in.Second)
 	second.ips = second.clusterIPs(discovery.KindClusterIP, &r)
 	second.ports = second.readPorts(discovery.KindClusterIP, &r)
 	f := fromLoadBalancer(&second, false)

@@ -213,13 +213,19 @@ func TestSourceRangesCoverAllFamilies(t *testing.T) {
 }
 
 func TestClosedAddressIsNotPublished(t *testing.T) {
-	for name, tt := range map[string]struct{ ranges, addresses, want []string }{
-		"no ranges":        {nil, []string{"203.0.113.9", "2001:db8::9"}, []string{"203.0.113.9", "2001:db8::9"}},
-		"only IPv4 ranges": {[]string{"192.0.2.0/24"}, []string{"203.0.113.9", "2001:db8::9"}, []string{"203.0.113.9"}},
-		"no other address": {[]string{"192.0.2.0/24"}, []string{"2001:db8::9"}, []string{"2001:db8::9"}},
+	dualStack, onlyIPv4 := []corev1.IPFamily{corev1.IPv4Protocol, corev1.IPv6Protocol}, []corev1.IPFamily{corev1.IPv4Protocol}
+	ipv4Ranges, both := []string{"192.0.2.0/24"}, []string{"203.0.113.9", "2001:db8::9"}
+	for name, tt := range map[string]struct {
+		families                []corev1.IPFamily
+		ranges, addresses, want []string
+	}{
+		"no ranges":                    {dualStack, nil, both, both},
+		"only IPv4 ranges":             {dualStack, ipv4Ranges, both, both[:1]},
+		"no other address":             {dualStack, ipv4Ranges, both[1:], both[1:]},
+		"the load balancer translates": {onlyIPv4, ipv4Ranges, both, both},
 	} {
 		t.Run(name, func(t *testing.T) {
-			in := exposed(t, fromLoadBalancer, service())
+			in := exposed(t, fromLoadBalancer, service(func(svc *corev1.Service) { svc.Spec.IPFamilies = tt.families }))
 			in.Opts.Expose.SourceRanges = tt.ranges
 			create(t, &in, export.Build(in).Create)
 			balancer := &in.Second.Status.LoadBalancer

@@ -46,9 +46,9 @@ func (in *serviceState) sourceRanges(created *corev1.Service) []string {
 
 // withoutClosedAddresses omits the addresses of a created load balancer that admit no client. If no other would remain, they stay, so that
 // their health checks report the fault.
-func withoutClosedAddresses(created *corev1.Service, ranges []string) *corev1.Service {
+func withoutClosedAddresses(created *corev1.Service) *corev1.Service {
 	open := slices.DeleteFunc(slices.Clone(created.Status.LoadBalancer.Ingress), func(point corev1.LoadBalancerIngress) bool {
-		return point.IP != "" && isClosed(ranges, familyOf(point.IP))
+		return point.IP != "" && slices.Contains(created.Spec.LoadBalancerSourceRanges, noClients[familyOf(point.IP)])
 	})
 	if len(open) == 0 {
 		return created
