@@ -328,7 +328,8 @@ func (m mixedFleet) testDeadNode(t *testing.T) {
 
 	began := time.Now()
 	m.rig.mustRun(t, "stop-node", "3", "2")
-	time.Sleep(45 * time.Second)
+	m.awaitReport(t, "status --context central", "nodes do not reply.*c3-n2") // only until Kubernetes notices too
+	time.Sleep(time.Until(began.Add(45 * time.Second)))
 	ended := time.Now()
 
 	replies := l.column(t, 0, began, ended)
@@ -336,5 +337,4 @@ func (m mixedFleet) testDeadNode(t *testing.T) {
 	t.Log("errors lasted", got)
 	require.Positive(t, got.errors, "no client has noticed the fault")
 	require.True(t, within(25).allows(got), "errors lasted %s. %s", got, timeline(replies, began))
-	m.awaitReport(t, "status --context central", "c3-n2")
 }
