@@ -157,7 +157,7 @@ func TestPacketPathScope(t *testing.T) {
 		"user-service.production.global SRV":                false,
 		"east.user-service.production.global A":             false,
 		"users.global A":                                    false,
-		"nobody.production.global A":                        false,
+		"absent.production.global A":                        false,
 		"big.big.global A":                                  false,
 		"user-service.production.svc.cluster.local.other A": false,
 	} {
