@@ -126,7 +126,7 @@ recipes:
 	test -x $(RECIPES)/bin/vault || { set -x; micromamba create -y -q -p $(RECIPES) -c conda-forge mysql-server=9.6 mysql-client=9.6 redis-server=8.8 vault=1.21; }
 
 # Install the Debian packages that tests and benchmarks need.
-# dig for manual queries, dnsperf for bench-dns, a C compiler for the race detector, a name
+# dig for manual queries, dnsperf and h2load for benchmarks, a C compiler for the race detector, a name
 # server and a proxy for comparison, stub resolvers, Prometheus for the alerts and the recipes, a browser for
 # the web UI, and a proxy and a packet capture for private clusters, and resolvers, an ingress, a zone checker and a CA for
 # published hosts. Installing them must not start any service.
@@ -142,6 +142,7 @@ tools:
 	command -v pebble >/dev/null || missing="$$missing pebble"; \
 	command -v nginx >/dev/null || missing="$$missing nginx"; \
 	command -v haproxy >/dev/null || missing="$$missing haproxy"; \
+	command -v h2load >/dev/null || missing="$$missing nghttp2-client"; \
 	command -v kdig >/dev/null || missing="$$missing knot-dnsutils"; \
 	command -v musl-gcc >/dev/null || missing="$$missing musl-tools"; \
 	command -v node >/dev/null || missing="$$missing nodejs"; \
