@@ -20,6 +20,9 @@ import (
 // They are nginx's defaults.
 const lingerTime, lingerPause = 30 * time.Second, 5 * time.Second
 
+// flushTimeout is how long an HTTP/2 client may take to accept its last frames.
+const flushTimeout = time.Second
+
 type clientKey struct{}
 
 // client is the connection of a local client.
@@ -35,8 +38,10 @@ type client struct {
 
 	// preface counts the bytes that have matched HTTP/2's. It is -1 for HTTP/1. Only Read uses it.
 	preface int
-	// frames is set once the client has turned out to speak HTTP/2.
+	// frames is set once the client has turned out to speak HTTP/2. Only then are in and out used.
 	frames atomic.Pointer[frameWatcher]
+	in     batchReader
+	out    *batchWriter
 	// unparsed counts the bytes that may belong to an unfinished header, which net/http buffers.
 	unparsed atomic.Int64
 	// isUploading is set if the client has got a response before it has sent its whole HTTP/1 request.
@@ -46,6 +51,12 @@ type client struct {
 }
 
 func (c *client) Read(b []byte) (int, error) {
+	if frames := c.frames.Load(); frames != nil {
+		n, err := c.in.read(b, frames.incoming.isInPayload())
+		frames.received(b[:n])
+		return n, err
+	}
+
 	n, err := c.Conn.Read(b)
 	rest := c.skipPreface(b[:n])
 	if frames := c.frames.Load(); frames != nil {
@@ -58,7 +69,7 @@ func (c *client) Read(b []byte) (int, error) {
 
 // skipPreface detects HTTP/2, and returns the bytes that follow its preface.
 func (c *client) skipPreface(b []byte) []byte {
-	if c.preface < 0 || c.preface == len(http2.ClientPreface) {
+	if c.preface < 0 {
 		return b
 	}
 	want := http2.ClientPreface[c.preface:]
@@ -69,9 +80,17 @@ func (c *client) skipPreface(b []byte) []byte {
 	}
 	c.preface += n
 	if n == len(want) {
-		c.frames.Store(&frameWatcher{conn: c.Conn, onFrame: c.noteFrame, onKeepalive: c.pool.pingServers, onSilence: func() { socket.Reset(c.Conn) }})
+		c.beginHTTP2()
 	}
 	return b[n:]
+}
+
+func (c *client) beginHTTP2() {
+	c.in = batchReader{conn: c.Conn, buffer: c.buffer}
+	c.out = newBatchWriter(c.Conn, c.buffer)
+	c.frames.Store(&frameWatcher{
+		conn: c.out, onFrame: c.noteFrame, onKeepalive: c.pool.pingServers, onSilence: func() { socket.Reset(c.Conn) },
+	})
 }
 
 func (c *client) noteFrame(f http2.FrameHeader) {
@@ -115,16 +134,27 @@ func (c *client) CloseWrite() error {
 func (c *client) Close() error {
 	c.closing.Do(func() {
 		c.pool.close()
-		if !c.isUploading.Load() {
+		switch {
+		case c.frames.Load() != nil:
+			go c.closeAfter(c.flushFrames)
+		case c.isUploading.Load():
+			go c.closeAfter(c.discardUpload)
+		default:
 			c.closeSocket()
-			return
 		}
-		go func() {
-			c.discardUpload()
-			c.closeSocket()
-		}()
 	})
 	return nil
+}
+
+func (c *client) closeAfter(finish func()) {
+	finish()
+	c.closeSocket()
+}
+
+// flushFrames sends what net/http takes for written, such as the end of the last response.
+func (c *client) flushFrames() {
+	_ = c.SetWriteDeadline(time.Now().Add(flushTimeout))
+	c.out.flush()
 }
 
 // discardUpload reads what the client still sends. Closing with unread bytes is a reset, and many clients look at the response only

@@ -53,6 +53,8 @@ func (s *frameScanner) scan(b []byte, visit func(http2.FrameHeader)) {
 	}
 }
 
+func (s *frameScanner) isInPayload() bool { return s.remaining > 0 }
+
 func (s *frameScanner) isBetweenFrames() bool {
 	return s.filled == 0 && s.remaining == 0 && !s.inHeaders
 }

@@ -5,7 +5,7 @@
 //
 // A request passes server.go, exchange.go (retries), choose.go and capacity.go (a backend), pool.go, group.go and dial.go (a connection
 // to a server), attempt.go (sending, and judging the result) and message.go (copying). client.go and upstream.go have the two
-// connections, and frames.go their keepalive.
+// connections, frames.go their keepalive, and batch.go their system calls.
 package requests
 
 import (

@@ -78,7 +78,7 @@ func newUpstream(c *client, stream *proxy.Stream, buffers *account.Account, serv
 	transport := http1Transport
 	if c.frames.Load() != nil {
 		transport = http2Transport
-		u.frames = &frameWatcher{conn: u.Conn, onFrame: u.noteFrame, onKeepalive: u.passKeepalive(c), onSilence: u.close}
+		u.frames = &frameWatcher{conn: newBatchWriter(u.Conn, u.buffer), onFrame: u.noteFrame, onKeepalive: u.passKeepalive(c), onSilence: u.close}
 		u.frames.outgoing.remaining = len(http2.ClientPreface)
 	}
 	var err error
