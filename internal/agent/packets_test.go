@@ -14,6 +14,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus/testutil"
 	"github.com/stretchr/testify/require"
 
+	"github.com/isthmus-dns/isthmus/test/lib/allocs"
 	"github.com/isthmus-dns/isthmus/test/lib/freeport"
 	"github.com/isthmus-dns/isthmus/test/lib/logbuffer"
 	"github.com/isthmus-dns/isthmus/test/lib/wait"
@@ -35,7 +36,7 @@ const packetsCorefile = `.:%s {
 
 // The responses of both paths are the same, so only the allocations show that a real Corefile gets the packet path.
 func TestPacketPathDoesNotAllocate(t *testing.T) {
-	if testing.Short() {
+	if !allocs.CanCount {
 		t.Skip("the race detector allocates")
 	}
 	m, dir, watcher := watchModel(t)

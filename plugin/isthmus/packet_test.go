@@ -25,6 +25,7 @@ import (
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/internal/agent/packetpath"
 	"github.com/isthmus-dns/isthmus/plugin/pkg/batch"
+	"github.com/isthmus-dns/isthmus/test/lib/allocs"
 )
 
 var (
@@ -164,7 +165,7 @@ func TestPacketPathScope(t *testing.T) {
 		for _, m := range []*dns.Msg{query(question), query(question).SetEdns0(4096, true)} {
 			packet := packQuery(t, m)
 			require.Equal(t, want, a.packetPath(out, packet, clientV4) != nil, question)
-			if want && !testing.Short() { // the race detector allocates
+			if want && allocs.CanCount {
 				const runs = 5000 // far more than the allocations for new buckets of the duration's histogram
 				require.Zero(t, testing.AllocsPerRun(runs, func() { a.packetPath(out, packet, clientV6) }), question)
 			}

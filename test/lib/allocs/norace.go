@@ -1,0 +1,6 @@
+//go:build !race
+
+package allocs
+
+// CanCount is true without the race detector.
+const CanCount = true
