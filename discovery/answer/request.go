@@ -22,7 +22,7 @@ func (s *state) perRequest(e *discovery.Entry) bool {
 	if e == nil || strings.Count(string(e.Key), ".") > 1 {
 		return false
 	}
-	return s.optsIn(e) && len(httpPorts(e)) > 0
+	return s.optsIn(e) && hasHTTPPort(e)
 }
 
 // optsIn reports whether the routing policy or any cluster asks for per-request routing.
@@ -31,6 +31,18 @@ func (s *state) optsIn(e *discovery.Entry) bool {
 		return balance == locality.BalanceRequest
 	}
 	return slices.ContainsFunc(e.Candidates, func(c discovery.Candidate) bool { return c.Service.PerRequest })
+}
+
+// hasHTTPPort reports whether httpPorts returns any. The tunnel asks for each request.
+func hasHTTPPort(e *discovery.Entry) bool {
+	for _, c := range e.Candidates {
+		for _, p := range c.Service.Ports {
+			if p.IsHTTP() && IsHTTPPort(e, p.Port) {
+				return true
+			}
+		}
+	}
+	return false
 }
 
 // httpPorts returns the ports for which IsHTTPPort holds.

@@ -32,7 +32,8 @@ type attempt struct {
 	outlier  proxy.Attempt
 	outcome  outlier.Outcome
 	isJudged bool
-	cancel   context.CancelCauseFunc
+	cancel   context.CancelCauseFunc // may be nil
+	trace    httptrace.ClientTrace
 	endSpan  func(status int, grpcCode string, failed bool)
 
 	ctx         context.Context
@@ -80,12 +81,18 @@ func (a *attempt) reach(server netip.AddrPort) {
 // send returns when the response's header has arrived, or the attempt has failed.
 func (a *attempt) send(ctx context.Context) {
 	a.reach(a.upstream.server)
-	a.ctx, a.cancel = context.WithCancelCause(ctx)
-	if limit := a.rule.Retries.PerTryTimeout; limit > 0 {
+	a.ctx = ctx
+	limit := a.rule.Retries.PerTryTimeout
+	if limit > 0 || a.body != nil { // otherwise the attempt has no timeout, and nothing of it outlasts its response
+		a.ctx, a.cancel = context.WithCancelCause(ctx)
+	}
+	if limit > 0 {
 		stop := a.body.afterStall(limit, func() { a.cancel(errTimeout) })
 		defer stop()
 	}
-	out := a.outgoing(httptrace.WithClientTrace(a.ctx, &httptrace.ClientTrace{Got1xxResponse: a.forwardInterim, WroteHeaders: a.noteSent}))
+
+	a.trace = httptrace.ClientTrace{Got1xxResponse: a.forwardInterim, WroteHeaders: a.noteSent}
+	out := a.outgoing(httptrace.WithClientTrace(a.ctx, &a.trace))
 	if a.Tracer != nil {
 		a.endSpan = a.Tracer(out, a.backend.Target.Service, a.cluster, a.retries)
 	}
@@ -265,7 +272,9 @@ func (a *attempt) end() {
 		status = a.res.StatusCode
 		_ = a.res.Body.Close()
 	}
-	a.cancel(nil)
+	if a.cancel != nil {
+		a.cancel(nil)
+	}
 	a.client.pool.release(a.upstream.upstream, &a.backend, a.outcome == outlier.Failed || a.outcome == outlier.TimedOut)
 	if a.endSpan != nil {
 		a.endSpan(status, a.grpcCode, a.err != nil || a.statusOf() >= http.StatusInternalServerError)

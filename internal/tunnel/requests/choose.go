@@ -19,8 +19,8 @@ func (x *exchange) tryBackends(ctx context.Context) (_ *attempt, mayRecover bool
 	var previous *attempt
 	hasResponded := false
 	for {
-		b, shiftedFrom, found := x.choose()
-		if !found { // a client that any cluster allows should try again
+		b := x.choose()
+		if !b.found { // a client that any cluster allows should try again
 			return nil, mayRecover && !hasResponded, cmp.Or(failure, denial, errNoBackend)
 		}
 		x.refused = append(x.refused, b.place())
@@ -28,15 +28,15 @@ func (x *exchange) tryBackends(ctx context.Context) (_ *attempt, mayRecover bool
 			continue
 		}
 
-		a, err := x.tryBackend(ctx, b, previous)
+		a, err := x.tryBackend(ctx, b.Backend, previous)
 		previous = a
 		if err == nil || errors.Is(err, errRerouted) {
 			x.refused = x.refused[:len(x.refused)-1]
 		}
 		switch {
 		case err == nil:
-			if shiftedFrom != "" {
-				x.Tunnel.Results().Depart(b.Target, shiftedFrom)
+			if b.shiftedFrom != "" {
+				x.Tunnel.Results().Depart(b.Target, b.shiftedFrom)
 			}
 			return a, false, nil
 		case errors.Is(err, errRerouted):
@@ -90,26 +90,33 @@ func (x *exchange) tryBackend(ctx context.Context, b Backend, previous *attempt)
 	return a, a.failConnect(ctx, err)
 }
 
-// choose returns the backend to try next. shiftedFrom is the cluster that comes first in the order, if that is another one.
-func (x *exchange) choose() (best Backend, shiftedFrom string, found bool) {
+// choice is the backend to try next.
+type choice struct {
+	Backend
+	found bool
+	// shiftedFrom is the cluster that comes first in the order, if that is another one.
+	shiftedFrom string
+}
+
+func (x *exchange) choose() choice {
 	if len(x.tried) > 0 {
-		best, found = x.chooseForRetry()
-		return best, "", found
+		b, found := x.chooseForRetry()
+		return choice{Backend: b, found: found}
 	}
 
+	var best choice
 	x.remaining(func(b Backend) bool {
-		if !found {
-			best, found = b, true
+		if !best.found {
+			best = choice{Backend: b, found: true}
 			return b.Splits && b.Rank == serving.RankUsable && x.Tunnel.Results().IsShifting(b.Target, b.Cluster)
 		}
-		if b.Rank == serving.RankUsable && b.sharesWith(&best) && x.shifts(&best, &b) {
-			shiftedFrom = best.Cluster
-			best = b
+		if b.Rank == serving.RankUsable && b.sharesWith(&best.Backend) && x.shifts(&best.Backend, &b) {
+			best = choice{Backend: b, found: true, shiftedFrom: best.Cluster}
 			return false
 		}
 		return true
 	})
-	return best, shiftedFrom, found
+	return best
 }
 
 // chooseForRetry prefers a backend that the request has not tried, but only among equals: one failure sends nothing to a cluster

@@ -7,6 +7,7 @@ import (
 	"math/rand/v2"
 	"net/http"
 	"net/netip"
+	"runtime"
 	"time"
 
 	"github.com/isthmus-dns/isthmus/internal/backoff"
@@ -41,6 +42,8 @@ type exchange struct {
 	full    *Backend    // the first that had no room
 	ticket  float64     // see outlier.Request
 	retries int
+	// firstRefused is the array of refused. Most requests need no more.
+	firstRefused [1]place
 
 	// target and cluster are those of the last attempt.
 	target  proxy.Target
@@ -50,11 +53,29 @@ type exchange struct {
 	outcome outlier.Outcome
 }
 
+// handle implements http.Handler.
+func (s *Server) handle(w http.ResponseWriter, in *http.Request) {
+	if in.ProtoMajor == 2 {
+		growStack()
+	}
+	s.serveRequest(w, in)
+}
+
+// growStack gives a goroutine the 16 KiB that a request needs, while it has few frames to move. Each HTTP/2 request starts with a
+// new stack, and doubling that on the way down takes a tenth of its CPU time.
+//
+//go:noinline
+func growStack() {
+	var frame [8 << 10]byte
+	runtime.KeepAlive(&frame)
+}
+
 func (s *Server) serveRequest(w http.ResponseWriter, in *http.Request) {
 	c, began := in.Context().Value(clientKey{}).(*client), time.Now()
 	x := &exchange{Server: s, w: w, in: in, client: c, scope: outlier.Scope{Client: c.to.Client.Addr(), Path: outlier.PathOf(in.URL.Path)}}
 	x.ticket = rand.Float64()
 	x.target = c.to
+	x.refused = x.firstRefused[:0]
 	defer func() { x.record(time.Since(began)) }()
 	size := len(in.RequestURI) + sizeOf(in.Header)
 	c.releaseHeader()
@@ -122,11 +143,7 @@ func (x *exchange) run(ctx context.Context) {
 		isAffordable := func() bool { return isSafe || x.budgets.spend(x.client.to.Service) }
 		wantsRetry := isSafe || isAsked
 		if !wantsRetry || ctx.Err() != nil || !x.body.takeBack(isAffordable) {
-			defer func() {
-				a.end()
-				x.outcome = a.outcomeForClient()
-			}()
-			a.respond()
+			x.finish(a)
 			return
 		}
 		a.end()
@@ -141,6 +158,15 @@ func (x *exchange) run(ctx context.Context) {
 			backoff.Sleep(ctx, retryPause)
 		}
 	}
+}
+
+// finish responds with the result of the last attempt.
+func (x *exchange) finish(a *attempt) {
+	defer func() {
+		a.end()
+		x.outcome = a.outcomeForClient()
+	}()
+	a.respond()
 }
 
 // connect returns an attempt with a connection to the best backend that gives one. While clusters are unreachable, but not known to

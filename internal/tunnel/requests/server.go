@@ -115,7 +115,7 @@ func New(r Router, metrics prometheus.Registerer) *Server {
 // Run serves until the tunnel has ended. When ctx ends, it asks clients to reconnect within the tunnel's handover.
 func (s *Server) Run(ctx, ended context.Context, handover time.Duration) {
 	server := &http.Server{
-		Handler: http.HandlerFunc(s.serveRequest), DisableGeneralOptionsHandler: true, Protocols: &http.Protocols{},
+		Handler: http.HandlerFunc(s.handle), DisableGeneralOptionsHandler: true, Protocols: &http.Protocols{},
 		MaxHeaderBytes: maxHeaderBytes, ReadHeaderTimeout: headerTimeout, IdleTimeout: idleTimeout,
 		HTTP2: &http.HTTP2Config{
 			MaxConcurrentStreams: maxStreams, MaxReadFrameSize: copySize, MaxReceiveBufferPerStream: clientWindow, MaxReceiveBufferPerConnection: 63 * clientWindow,
