@@ -54,8 +54,9 @@ const (
 	HeaderSize = 2
 	MaxPayload = 1<<16 - 3               // the longest UDP datagram has 65,507 bytes
 	FrameSize  = HeaderSize + MaxPayload // four TLS records
-	// MaxSegment makes a frame fill one message of the multiplexer, which has a header of 12 bytes.
-	MaxSegment = 64<<10 - 12 - HeaderSize
+	// MaxSegment makes a frame, with the multiplexer's header and in TLS records, fit into one of Linux's packets before segmentation
+	// (GSO). They have up to 64 KiB, less headers and a part of a segment. A few bytes more would double their number.
+	MaxSegment = 60<<10 - muxHeaderSize - HeaderSize
 
 	FrameEnd   = 0              // this direction has ended
 	FrameReset = MaxPayload + 1 // the sender's endpoint was reset

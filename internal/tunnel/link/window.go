@@ -13,6 +13,9 @@ const (
 	initialWindow = 256 << 10
 	// maxWindow is for 2.5 Gbit/s over a round trip of 50 ms.
 	maxWindow = 16 << 20
+	// shortPathWindow is useful however short the round trip is. With less, the two ends take turns waiting for each other, which
+	// costs a tenth more CPU time.
+	shortPathWindow = 2 << 20
 	// pathRate, in bytes per second, bounds a window to twice what 5 Gbit/s keep in flight. Growing it for the delay in queues
 	// only gives a stalled reader more to hold.
 	pathRate = 1250e6
@@ -81,7 +84,7 @@ func (s *Stream) noteRead(n int) error {
 // grant sends the credit for what was read. It doubles a window that was used up within a few round trips.
 func (s *Stream) grant() {
 	link, credit := s.session, s.read
-	useful := max(time.Duration(link.minRTT.Load()).Seconds()*pathRate, 2*initialWindow) // the initial one costs a tenth of the throughput
+	useful := max(time.Duration(link.minRTT.Load()).Seconds()*pathRate, shortPathWindow)
 	if link.now()-s.grantedAt < 4*link.roundTrip() && 2*float64(s.size) <= min(useful, maxWindow) && s.buffer != link.buffer &&
 		link.set.Account.Take(account.Windows, s.buffer.Owner, int(s.size)) == account.Granted {
 		credit, s.size = credit+s.size, 2*s.size

@@ -1,12 +1,15 @@
 package proxy_test
 
 import (
+	"io"
 	"net"
 	"syscall"
 	"testing"
 	"time"
 
 	"github.com/stretchr/testify/require"
+
+	"github.com/isthmus-dns/isthmus/test/lib/allocs"
 )
 
 // BenchmarkCall is a call of one request, on links that are open.
@@ -26,6 +29,27 @@ func BenchmarkCall(b *testing.B) {
 		require.NoError(b, err)
 		require.NoError(b, c.Close())
 	}
+}
+
+// TestAllocationsOfForwarding counts those of both ends for one message in each direction.
+func TestAllocationsOfForwarding(t *testing.T) {
+	a := authority(t)
+	east := start(t, a, "east", server(t, func(c *net.TCPConn) { _, _ = io.Copy(c, c) }))
+	west := start(t, a, "west", nil)
+	west.route(east)
+	c, err := dial(t, west.forward(t, orders))
+	require.NoError(t, err)
+	require.NoError(t, c.SetDeadline(time.Time{}))
+
+	message := make([]byte, 1<<10)
+	got := allocs.Below(t, "proxy.(*bridge).pump", 500, func() {
+		_, err := c.Write(message)
+		require.NoError(t, err)
+		_, err = io.ReadFull(c, message)
+		require.NoError(t, err)
+	})
+	require.Positive(t, got)
+	require.LessOrEqual(t, got, 11.0)
 }
 
 // BenchmarkBytes is 64 MiB on one connection.

@@ -37,7 +37,7 @@ type Limits struct {
 
 	// Flows bounds the UDP flows in each direction. Beyond it, the client with the most loses its least recently used ones.
 	Flows int
-	// Stalled bounds the connections whose receiver has stopped reading, each of which holds up to 1 MiB. Beyond it, the client
+	// Stalled bounds the connections whose receiver has stopped reading, each of which holds its window. Beyond it, the client
 	// with the most has some reset.
 	Stalled int
 	// WindowBytes is the memory by which the receive windows of all streams together may grow.
