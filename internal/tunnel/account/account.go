@@ -196,6 +196,9 @@ func (a *Account) add(r Resource, o Owner, n int) {
 	}
 }
 
+// IsPlentiful reports whether less than a quarter of a resource is in use. Uses that merely save time should end there.
+func (a *Account) IsPlentiful(r Resource) bool { return a.Used(r) < a.cfg.Limits[r].Total/4 }
+
 // Used returns how much of a resource is in use.
 func (a *Account) Used(r Resource) int {
 	a.mu.Lock()

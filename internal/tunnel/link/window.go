@@ -13,9 +13,9 @@ const (
 	initialWindow = 256 << 10
 	// maxWindow is for 2.5 Gbit/s over a round trip of 50 ms.
 	maxWindow = 16 << 20
-	// shortPathWindow is useful however short the round trip is. With less, the two ends take turns waiting for each other, which
-	// costs a tenth more CPU time.
-	shortPathWindow = 2 << 20
+	// shortPathWindow and generousWindow are useful however short the round trip is: the two ends wait less often for each other. The
+	// first adds a tenth to the throughput, and the second saves a tenth of the CPU time.
+	shortPathWindow, generousWindow = 2 * initialWindow, 2 << 20
 	// pathRate, in bytes per second, bounds a window to twice what 5 Gbit/s keep in flight. Growing it for the delay in queues
 	// only gives a stalled reader more to hold.
 	pathRate = 1250e6
@@ -84,13 +84,25 @@ func (s *Stream) noteRead(n int) error {
 // grant sends the credit for what was read. It doubles a window that was used up within a few round trips.
 func (s *Stream) grant() {
 	link, credit := s.session, s.read
-	useful := max(time.Duration(link.minRTT.Load()).Seconds()*pathRate, shortPathWindow)
-	if link.now()-s.grantedAt < 4*link.roundTrip() && 2*float64(s.size) <= min(useful, maxWindow) && s.buffer != link.buffer &&
-		link.set.Account.Take(account.Windows, s.buffer.Owner, int(s.size)) == account.Granted {
+	isUsedUp := link.now()-s.grantedAt < 4*link.roundTrip()
+	isClaimed := s.buffer != link.buffer
+	mayGrow := isUsedUp && isClaimed && 2*int(s.size) <= link.usefulWindow()
+	if mayGrow && link.set.Account.Take(account.Windows, s.buffer.Owner, int(s.size)) == account.Granted {
 		credit, s.size = credit+s.size, 2*s.size
 	}
+
 	s.read, s.grantedAt = 0, link.now()
 	link.sendControl(typeWindow, 0, s.id, uint32(credit))
+}
+
+// usefulWindow returns how far the windows of a link may grow. They never shrink, so short paths leave most of the memory to the long
+// ones, which depend on it.
+func (s *session) usefulWindow() int {
+	least := shortPathWindow
+	if s.set.Account.IsPlentiful(account.Windows) {
+		least = generousWindow
+	}
+	return min(max(int(time.Duration(s.minRTT.Load()).Seconds()*pathRate), least), maxWindow)
 }
 
 // ChargeTo charges what the stream holds to a connection, instead of its link. Later calls must have the same owner.
