@@ -12,7 +12,7 @@ import (
 // net/http takes a system call for each HTTP/2 request or response that it writes, and two for each frame that its server reads.
 // These types let the streams of a connection share them. Neither has a buffer while its connection is idle.
 
-// batchSize holds dozens of small requests. Larger frames pass without being copied.
+// batchSize holds dozens of small requests.
 const batchSize = 4 << 10
 
 var (
@@ -50,18 +50,18 @@ func (w *batchWriter) Write(b []byte) (int, error) {
 		w.buffer.Add(batchSize)
 		go func() {
 			runtime.Gosched()
-			w.flush()
+			_ = w.flush() // a failure shows when reading, and in the next Write
 		}()
 	}
 	return w.pending.Write(b)
 }
 
 // flush returns when all that was written has been sent, or has failed.
-func (w *batchWriter) flush() {
+func (w *batchWriter) flush() error {
 	w.lock <- struct{}{}
 	defer func() { <-w.lock }()
 	if w.pending == nil {
-		return
+		return w.err
 	}
 
 	w.err = w.pending.Flush()
@@ -69,6 +69,7 @@ func (w *batchWriter) flush() {
 	batchWriters.Put(w.pending)
 	w.pending = nil
 	w.buffer.Add(-batchSize)
+	return w.err
 }
 
 // batchReader reads ahead on request. One goroutine uses it.

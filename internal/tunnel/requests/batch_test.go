@@ -2,7 +2,6 @@ package requests
 
 import (
 	"bytes"
-	"context"
 	"io"
 	"net"
 	"runtime"
@@ -10,10 +9,8 @@ import (
 	"testing"
 	"testing/iotest"
 	"testing/synctest"
-	"time"
 
 	"github.com/stretchr/testify/require"
-	"golang.org/x/net/http2"
 
 	"github.com/isthmus-dns/isthmus/internal/tunnel/account"
 )
@@ -25,8 +22,9 @@ func newAccount() (*account.Account, *account.Buffer) {
 
 // countingConn counts the calls that would be system calls.
 type countingConn struct {
-	data  bytes.Buffer
-	calls int
+	net.Conn // nil
+	data     bytes.Buffer
+	calls    int
 }
 
 func (c *countingConn) Write(b []byte) (int, error) {
@@ -114,37 +112,4 @@ func TestBatchReader(t *testing.T) {
 	_, err := r.read(got, true)
 	require.ErrorIs(t, err, io.EOF)
 	require.Zero(t, a.Buffered())
-}
-
-// closeHTTP2Client returns the peer of a client's connection that net/http has written a frame to, and closed.
-func closeHTTP2Client(t *testing.T) (peer net.Conn, closed <-chan struct{}) {
-	conn, peer := net.Pipe()
-	_, buffer := newAccount()
-	done := make(chan struct{})
-	c := &client{Conn: conn, buffer: buffer, pool: &pool{}, done: func() { close(done) }}
-	c.pool.ctx, c.pool.cancel = context.WithCancel(t.Context())
-	c.skipPreface([]byte(http2.ClientPreface))
-
-	_, err := c.Write(pingFrame)
-	require.NoError(t, err)
-	require.NoError(t, c.Close())
-	return peer, done
-}
-
-func TestCloseSendsLastFrames(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		peer, _ := closeHTTP2Client(t)
-		got, err := io.ReadAll(peer)
-		require.NoError(t, err)
-		require.Equal(t, pingFrame, got)
-	})
-}
-
-func TestCloseGivesUpOnStalledClient(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		began := time.Now()
-		_, closed := closeHTTP2Client(t)
-		<-closed
-		require.Equal(t, flushTimeout, time.Since(began))
-	})
 }

@@ -17,11 +17,8 @@ import (
 )
 
 // lingerTime and lingerPause bound how long a client may keep sending after an early response, in all and without progress.
-// They are nginx's defaults.
+// They are nginx's defaults. An HTTP/2 client has lingerTime to accept its last frames.
 const lingerTime, lingerPause = 30 * time.Second, 5 * time.Second
-
-// flushTimeout is how long an HTTP/2 client may take to accept its last frames.
-const flushTimeout = time.Second
 
 type clientKey struct{}
 
@@ -89,7 +86,8 @@ func (c *client) beginHTTP2() {
 	c.in = batchReader{conn: c.Conn, buffer: c.buffer}
 	c.out = newBatchWriter(c.Conn, c.buffer)
 	c.frames.Store(&frameWatcher{
-		conn: c.out, onFrame: c.noteFrame, onKeepalive: c.pool.pingServers, onSilence: func() { socket.Reset(c.Conn) },
+		conn: c.out, writing: make(chan struct{}, 1),
+		onFrame: c.noteFrame, onKeepalive: c.pool.pingServers, onSilence: func() { socket.Reset(c.Conn) },
 	})
 }
 
@@ -146,22 +144,26 @@ func (c *client) Close() error {
 	return nil
 }
 
+// closeAfter closes the socket when finish has returned. The end of the tunnel interrupts that.
 func (c *client) closeAfter(finish func()) {
+	stop := context.AfterFunc(c.ended, func() { _ = c.Conn.Close() })
+	defer stop()
+
 	finish()
 	c.closeSocket()
 }
 
 // flushFrames sends what net/http takes for written, such as the end of the last response.
 func (c *client) flushFrames() {
-	_ = c.SetWriteDeadline(time.Now().Add(flushTimeout))
-	c.out.flush()
+	_ = c.SetWriteDeadline(time.Now().Add(lingerTime))
+	if c.out.flush() != nil {
+		socket.Reset(c.Conn)
+	}
 }
 
 // discardUpload reads what the client still sends. Closing with unread bytes is a reset, and many clients look at the response only
 // when they have sent everything.
 func (c *client) discardUpload() {
-	stop := context.AfterFunc(c.ended, func() { _ = c.Conn.Close() })
-	defer stop()
 	_ = c.CloseWrite() // a failure shows when reading
 	for end := time.Now().Add(lingerTime); time.Now().Before(end); {
 		_ = c.SetReadDeadline(time.Now().Add(lingerPause))

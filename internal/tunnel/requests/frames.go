@@ -3,7 +3,6 @@ package requests
 import (
 	"encoding/binary"
 	"io"
-	"sync"
 	"sync/atomic"
 	"time"
 
@@ -72,7 +71,8 @@ type frameWatcher struct {
 	// unanswered is the time of the last ping, until anything arrives.
 	unanswered atomic.Pointer[time.Time]
 
-	writing    sync.Mutex
+	// writing is a lock with room for one. It is a channel because it is held while conn is written to.
+	writing    chan struct{}
 	outgoing   frameScanner
 	isPingDue  atomic.Bool
 	dataSentAt atomic.Int64 // in Unix seconds
@@ -93,14 +93,14 @@ func (w *frameWatcher) received(b []byte) {
 }
 
 func (w *frameWatcher) write(b []byte) (int, error) {
-	w.writing.Lock()
+	w.writing <- struct{}{}
 	w.outgoing.scan(b, func(f http2.FrameHeader) {
 		if f.Type == http2.FrameData {
 			w.dataSentAt.Store(time.Now().Unix())
 		}
 	})
 	n, err := w.conn.Write(b)
-	w.writing.Unlock()
+	<-w.writing
 	w.flushPing()
 	return n, err
 }
@@ -122,10 +122,16 @@ func (w *frameWatcher) ping(timeout time.Duration) {
 
 // flushPing writes a ping that is due. If a frame is being written, the write that completes it calls flushPing again.
 func (w *frameWatcher) flushPing() {
-	if !w.isPingDue.Load() || !w.writing.TryLock() {
+	if !w.isPingDue.Load() {
 		return
 	}
-	defer w.writing.Unlock()
+	select {
+	case w.writing <- struct{}{}:
+		defer func() { <-w.writing }()
+	default:
+		return
+	}
+
 	if w.outgoing.isBetweenFrames() && w.isPingDue.Swap(false) {
 		_, _ = w.conn.Write(pingFrame) // a failure shows when reading
 	}

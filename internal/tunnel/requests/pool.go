@@ -187,7 +187,7 @@ func (p *pool) release(u *upstream, b *Backend, hasFailed bool) {
 	case u.isRetired:
 		if u.users.Load() == 0 {
 			p.retired = slices.DeleteFunc(p.retired, func(other *upstream) bool { return other == u })
-			u.close()
+			u.closeWhenSent()
 		}
 	case !hasFailed || b.Ready < 2 || g.isAffine:
 	case u.isHTTP2(): // other requests must not wait for its replacement
@@ -203,7 +203,7 @@ func (p *pool) release(u *upstream, b *Backend, hasFailed bool) {
 func (p *pool) retire(u *upstream) {
 	u.isRetired = true
 	if u.users.Load() == 0 {
-		u.close()
+		u.closeWhenSent()
 	} else {
 		p.retired = append(p.retired, u)
 	}

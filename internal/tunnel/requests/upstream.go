@@ -24,6 +24,8 @@ const (
 	maxAge = 20 * time.Second
 	// frameOverhead allows for the frames around a piece of a body.
 	frameOverhead = 64
+	// flushTimeout is how long a server may take to accept the frames that follow its last request.
+	flushTimeout = time.Second
 	// minPingInterval is what gRPC servers permit by default, with a margin.
 	minPingInterval = 330 * time.Second
 )
@@ -33,6 +35,7 @@ type upstream struct {
 	*proxy.Conn
 	http   *http.ClientConn
 	frames *frameWatcher // nil for HTTP/1
+	out    *batchWriter  // the same
 	group  *group
 	// server is where it ends, or zero if that is unknown.
 	server netip.AddrPort
@@ -78,11 +81,17 @@ func newUpstream(c *client, stream *proxy.Stream, buffers *account.Account, serv
 	transport := http1Transport
 	if c.frames.Load() != nil {
 		transport = http2Transport
-		u.frames = &frameWatcher{conn: newBatchWriter(u.Conn, u.buffer), onFrame: u.noteFrame, onKeepalive: u.passKeepalive(c), onSilence: u.close}
+		u.out = newBatchWriter(u.Conn, u.buffer)
+		u.frames = &frameWatcher{
+			conn: u.out, writing: make(chan struct{}, 1), onFrame: u.noteFrame, onKeepalive: u.passKeepalive(c), onSilence: u.close,
+		}
 		u.frames.outgoing.remaining = len(http2.ClientPreface)
 	}
 	var err error
 	u.http, err = transport.NewClientConn(context.WithValue(context.Background(), upstreamKey{}, u), "http", "upstream:80")
+	if err == nil && u.isHTTP2() { // later, a reset would leave open whether the server has got a request
+		err = u.out.flush()
+	}
 	if err != nil {
 		u.close()
 		return nil, errReset
@@ -109,6 +118,21 @@ func newTransport(isHTTP2 bool) *http.Transport {
 }
 
 func (u *upstream) isHTTP2() bool { return u.frames != nil }
+
+// closeWhenSent closes a connection without requests. It does not wait. Closing in the middle of a batch would count as a reset.
+func (u *upstream) closeWhenSent() {
+	if !u.isHTTP2() {
+		u.close()
+		return
+	}
+
+	go func() {
+		timeout := time.AfterFunc(flushTimeout, u.close)
+		defer timeout.Stop()
+		_ = u.out.flush() // no request depends on these frames
+		u.close()
+	}()
+}
 
 // passKeepalive returns what happens when the server checks that its client is alive.
 func (u *upstream) passKeepalive(c *client) func() {
