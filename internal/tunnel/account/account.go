@@ -52,12 +52,13 @@ type Account struct {
 	buffered atomic.Int64
 
 	mu      sync.Mutex
+	totals  [resources]int
 	used    map[key]int
 	clients map[key]int // the number of clients of each service
 	buffers map[*Buffer]struct{}
 }
 
-// key is a counter. A zero field of the owner stands for the sum over that field.
+// key is a counter. A zero field of the owner stands for the sum over that field. The sum over all is in totals.
 type key struct {
 	resource Resource
 	Owner
@@ -100,24 +101,24 @@ func (a *Account) Take(r Resource, o Owner, n int) Scope {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	limit := a.cfg.Limits[r]
-	room := limit.Total - a.used[key{resource: r}]
+	room := limit.Total - a.totals[r]
 	if room < n {
 		return Process
 	}
 	service := key{r, Owner{Service: o.Service}}
 	crowd := a.clients[service]
 	if o.Service != "" {
-		left := room
+		left, held := room, a.used[service]
 		if limit.Total >= minShared {
-			left = share(room, a.used[service], max(a.partOf(service, key{r, o}, crowd), float64(limit.PerService)/float64(limit.Total)))
+			left = share(room, held, max(a.partOf(held, key{r, o}, crowd), float64(limit.PerService)/float64(limit.Total)))
 		}
 		if limit.PerService > 0 {
-			left = min(left, limit.PerService-a.used[service])
+			left = min(left, limit.PerService-held)
 		}
 		if left < n {
 			return Service
 		}
-		if refused := a.checkShares(key{r, o}, left, n, crowd); refused != Granted && a.used[service]+left >= minShared {
+		if refused := a.checkShares(key{r, o}, left, n, crowd); refused != Granted && held+left >= minShared {
 			return refused
 		}
 	}
@@ -133,8 +134,9 @@ func (a *Account) checkShares(k key, room, n, crowd int) Scope {
 	part := clientShare
 	if k.Cluster != "" {
 		part = memberShare
-		cluster := key{k.resource, Owner{Cluster: k.Cluster, Service: k.Service}}
-		if room = share(room, a.used[cluster], a.partOf(cluster, k, crowd)); room < n {
+		held := a.used[key{k.resource, Owner{Cluster: k.Cluster, Service: k.Service}}]
+		room = share(room, held, a.partOf(held, k, crowd))
+		if room < n {
 			return Cluster
 		}
 	}
@@ -144,9 +146,11 @@ func (a *Account) checkShares(k key, room, n, crowd int) Scope {
 	return Granted
 }
 
-// partOf returns the part that a cluster or service may have when one of its clients asks. crowd is the number of clients of that service.
-func (a *Account) partOf(group, client key, crowd int) float64 {
-	if held := float64(a.used[group]); client.Client.IsValid() && float64(a.used[client]) < modestPart*held && float64(crowd) < crowdPart*held {
+// partOf returns the part that a cluster or service may have when one of its clients asks. held is what that group has, and crowd the
+// number of clients of the service.
+func (a *Account) partOf(held int, client key, crowd int) float64 {
+	isCrowded := float64(crowd) >= crowdPart*float64(held)
+	if client.Client.IsValid() && !isCrowded && float64(a.used[client]) < modestPart*float64(held) {
 		return modestShare
 	}
 	return groupShare
@@ -172,28 +176,38 @@ func (a *Account) Return(r Resource, o Owner, n int) {
 }
 
 func (a *Account) add(r Resource, o Owner, n int) {
-	addTo := func(m map[key]int, o Owner, n int) {
-		k := key{r, o}
-		if m[k] += n; m[k] == 0 {
-			delete(m, k)
+	a.totals[r] += n
+	if o.Client.IsValid() {
+		after := addTo(a.used, key{r, o}, n)
+		if before := after - n; (before == 0) != (after == 0) {
+			addTo(a.clients, key{r, Owner{Service: o.Service}}, cmp.Compare(n, 0))
 		}
 	}
-	count := func(o Owner) { addTo(a.used, o, n) }
-	if before := a.used[key{r, o}]; o.Client.IsValid() && (before == 0) != (before+n == 0) {
-		addTo(a.clients, Owner{Service: o.Service}, cmp.Compare(n, 0))
+	if o.Cluster != "" {
+		addTo(a.used, key{r, Owner{Cluster: o.Cluster}}, n)
 	}
-	for _, service := range []string{"", o.Service} {
-		count(Owner{Service: service})
-		if o.Cluster != "" {
-			count(Owner{Cluster: o.Cluster, Service: service})
-		}
-		if o.Client.IsValid() {
-			count(Owner{o.Cluster, service, o.Client})
-		}
-		if o.Service == "" {
-			break
-		}
+	if o.Service == "" {
+		return
 	}
+
+	addTo(a.used, key{r, Owner{Service: o.Service}}, n)
+	if o.Cluster != "" {
+		addTo(a.used, key{r, Owner{Cluster: o.Cluster, Service: o.Service}}, n)
+	}
+	if o.Client.IsValid() {
+		addTo(a.used, key{r, Owner{Cluster: o.Cluster, Client: o.Client}}, n)
+	}
+}
+
+// addTo changes a counter, and returns it. Those at zero take no memory.
+func addTo(counters map[key]int, k key, n int) int {
+	sum := counters[k] + n
+	if sum == 0 {
+		delete(counters, k)
+	} else {
+		counters[k] = sum
+	}
+	return sum
 }
 
 // IsPlentiful reports whether less than a quarter of a resource is in use. Uses that merely save time should end there.
@@ -203,5 +217,5 @@ func (a *Account) IsPlentiful(r Resource) bool { return a.Used(r) < a.cfg.Limits
 func (a *Account) Used(r Resource) int {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	return a.used[key{resource: r}]
+	return a.totals[r]
 }
