@@ -103,7 +103,7 @@ func (a *attempt) send(ctx context.Context) {
 	a.returned = true
 	if err == nil {
 		a.res = res
-		a.grpcCode = res.Header.Get("Grpc-Status")
+		a.grpcCode = valueOf(res.Header, "Grpc-Status")
 		a.upstream.hold(-sizeOf(res.Header))
 		return
 	}
@@ -187,7 +187,7 @@ func (a *attempt) explain(err error) error {
 
 // hasReachedDeadline reports whether the attempt has taken nearly all of a gRPC client's timeout, whose clock started a little earlier.
 func (a *attempt) hasReachedDeadline() bool {
-	timeout := grpcTimeout(a.in.Header.Get("Grpc-Timeout"))
+	timeout := grpcTimeout(valueOf(a.in.Header, "Grpc-Timeout"))
 	return timeout > 0 && time.Since(a.began) >= timeout-timeout/5
 }
 

@@ -56,18 +56,21 @@ type exchange struct {
 // handle implements http.Handler.
 func (s *Server) handle(w http.ResponseWriter, in *http.Request) {
 	if in.ProtoMajor == 2 {
-		growStack()
+		growStack(false)
 	}
 	s.serveRequest(w, in)
 }
 
 // growStack gives a goroutine the 16 KiB that a request needs, while it has few frames to move. Each HTTP/2 request starts with a
-// new stack, and doubling that on the way down takes a tenth of its CPU time.
+// new stack, and doubling that on the way down takes a tenth of its CPU time. The frame's size does the work, so callers
+// pass false, which saves clearing it.
 //
 //go:noinline
-func growStack() {
-	var frame [8 << 10]byte
-	runtime.KeepAlive(&frame)
+func growStack(usesFrame bool) {
+	if usesFrame {
+		var frame [8 << 10]byte
+		runtime.KeepAlive(&frame)
+	}
 }
 
 func (s *Server) serveRequest(w http.ResponseWriter, in *http.Request) {

@@ -35,6 +35,14 @@ func sizeOf(h http.Header) (n int) {
 	return n
 }
 
+// valueOf is h.Get for a name that is in canonical form already.
+func valueOf(h http.Header, name string) string {
+	if values := h[name]; len(values) > 0 {
+		return values[0]
+	}
+	return ""
+}
+
 // stripHeader removes what is about one connection (RFC 9110, section 7.6.1).
 func stripHeader(h http.Header) {
 	for _, names := range h["Connection"] {
@@ -151,7 +159,7 @@ func (a *attempt) respond() {
 		delete(h, name) // an announced trailer would repeat a header of that name
 		h[http.TrailerPrefix+name] = values
 	}
-	a.grpcCode = cmp.Or(a.grpcCode, a.res.Trailer.Get("Grpc-Status"))
+	a.grpcCode = cmp.Or(a.grpcCode, valueOf(a.res.Trailer, "Grpc-Status"))
 	a.status = a.statusOf()
 }
 

@@ -38,7 +38,7 @@ const (
 const statusCancelled = 499
 
 func isGRPC(r *http.Request) bool {
-	return strings.HasPrefix(r.Header.Get("Content-Type"), "application/grpc")
+	return strings.HasPrefix(valueOf(r.Header, "Content-Type"), "application/grpc")
 }
 
 // statusOf returns the HTTP status of a response. A gRPC code counts as the client's or the server's error, as in google.rpc.Code.
