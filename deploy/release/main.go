@@ -161,22 +161,26 @@ func writeLicenses(to string, programs []binary) error {
 	return errors.Join(err, os.WriteFile(to, text, 0o644))
 }
 
-// notes returns what the CHANGELOG says about the version.
+// notes returns what the CHANGELOG says about the version. Without a section of its own, those are the unreleased changes, so that a
+// release takes only a tag.
 func (r *release) notes() (string, error) {
 	text, err := os.ReadFile("CHANGELOG.md")
 	if err != nil {
 		return "", err
 	}
-	heading := r.version
-	if module.IsPseudoVersion(r.version) {
-		heading = "Unreleased"
-	}
+
+	sections := map[string]string{} // by the first word of the heading
 	for section := range strings.SplitSeq(string(text), "\n## ") {
-		if title, body, _ := strings.Cut(section, "\n"); strings.Fields(title)[0] == heading {
-			return strings.TrimSpace(body) + "\n", nil
-		}
+		heading, body, _ := strings.Cut(section, "\n")
+		name, _, _ := strings.Cut(heading, " ")
+		sections[name] = strings.TrimSpace(body)
 	}
-	return "", fmt.Errorf("CHANGELOG.md has no section ## %s: rename ## Unreleased, commit, and move the tag", heading)
+
+	notes := cmp.Or(sections[r.version], sections["Unreleased"])
+	if notes == "" && !module.IsPseudoVersion(r.version) {
+		return "", fmt.Errorf("CHANGELOG.md says nothing about %s: describe it under ## Unreleased, commit, and move the tag", r.version)
+	}
+	return notes + "\n", nil
 }
 
 // relativeLink matches relative Markdown links, which break outside the repository.

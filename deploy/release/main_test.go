@@ -43,7 +43,6 @@ func TestPackaging(t *testing.T) {
 		require.NoError(t, os.Symlink(filepath.Join(root, name), name))
 	}
 	require.NoError(t, os.WriteFile("program", []byte("the binary"), 0o600))
-	require.NoError(t, os.WriteFile("CHANGELOG.md", []byte("# Changes\n\n## v0.9.8\n\nNew.\n\n## v0.9.7\n\nOld.\n"), 0o600))
 	require.NoError(t, os.Mkdir(distDir, 0o755))
 
 	r := release{image: "registry.example/isthmus", version: "v0.9.8", commit: "0123abcd", time: time.Now(), licenses: licenses}
@@ -58,10 +57,29 @@ func TestPackaging(t *testing.T) {
 	requireChart(t)
 	requireImage(t, archived)
 	requireChecksums(t)
+}
 
-	notes, err := r.notes()
-	require.NoError(t, err)
-	require.Equal(t, "New.\n", notes)
+func TestNotes(t *testing.T) {
+	const untagged = "v0.9.8-0.20260101000000-0123456789ab"
+	for name, tc := range map[string]struct{ version, changelog, want, wantErr string }{
+		"only a tag":         {version: "v0.9.8", changelog: "## Unreleased\n\nNew.\n\n## v0.9.7\n\nOld.\n", want: "New.\n"},
+		"its own section":    {version: "v0.9.7", changelog: "## Unreleased\n\nNew.\n\n## v0.9.7 (2026-01-01)\n\nOld.\n", want: "Old.\n"},
+		"no changes":         {version: "v0.9.8", changelog: "## Unreleased\n\n## v0.9.7\n\nOld.\n", wantErr: "says nothing about v0.9.8"},
+		"no tag, no changes": {version: untagged, changelog: "## Unreleased\n\n## v0.9.7\n\nOld.\n", want: "\n"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Chdir(t.TempDir())
+			require.NoError(t, os.WriteFile("CHANGELOG.md", []byte("# Changelog\n\n"+tc.changelog), 0o600))
+
+			got, err := (&release{version: tc.version}).notes()
+			if tc.wantErr != "" {
+				require.ErrorContains(t, err, tc.wantErr)
+				return
+			}
+			require.NoError(t, err)
+			require.Equal(t, tc.want, got)
+		})
+	}
 }
 
 // TestRelease makes a release of a tagged clone, for this machine only. The binary, the image and the chart must agree
@@ -79,8 +97,7 @@ func TestRelease(t *testing.T) {
 	}
 	out, err := exec.Command("git", "-c", "safe.directory=*", "clone", "-q", root, clone).CombinedOutput()
 	require.NoError(t, err, string(out))
-	shell("sed -i.old 's/^## Unreleased/## v0.9.8/' CHANGELOG.md && rm CHANGELOG.md.old")
-	shell("git -c user.name=t -c user.email=t@example.com commit -qam release && git tag v0.9.8")
+	shell("git tag v0.9.8")
 	t.Chdir(clone)
 	r := release{image: "registry.example/isthmus"}
 	require.NoError(t, r.buildAll([]string{runtime.GOOS + "/" + runtime.GOARCH}))
