@@ -55,7 +55,7 @@ func (f *fleet) awaitPeers(ctx context.Context, c *cluster) error {
 		}
 		text := "waiting for a heartbeat from " + strings.Join(missing, ", ") + reason
 		for _, p := range s.Problems {
-			return text + ": " + p.Text + ": " + p.Remedy, nil
+			return text, kubeclient.Transient("%s: %s", p.Text, p.Remedy)
 		}
 		return text, nil
 	})
@@ -130,7 +130,7 @@ func (f *fleet) probeOthers(ctx context.Context, from *cluster, limit time.Durat
 			continue
 		}
 		probe := func(ctx context.Context) (string, error) {
-			return f.site(from).Probe(ctx, f.site(to), to.gatewayRemedy(from))
+			return f.site(from).Probe(ctx, f.site(to), to.gatewayRemedy(from), f.site(from).Request)
 		}
 		if err := f.progress(from).Await(ctx, limit, probe); err != nil {
 			return err

@@ -238,7 +238,7 @@ func (f *fleet) awaitNewWatcher(ctx context.Context, c *cluster) error {
 		case time.Since(heldSince) > limit:
 			return "", kubeclient.Permanent(fmt.Errorf("its new watcher can't connect to %s (%s): %w", c.describePath(), cause, errHeld))
 		}
-		return "waiting for the new watcher to reach its relays: " + cause, nil
+		return "waiting for the new watcher to reach its relays", kubeclient.Transient("%s", cause)
 	})
 }
 

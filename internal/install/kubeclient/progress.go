@@ -25,45 +25,62 @@ const (
 	errorTolerance = 15 * time.Second
 	// remindAfter is when a progress line is first repeated. The interval then doubles.
 	remindAfter = 30 * time.Second
+	// explainAfter is how long failures must have occurred before one is printed. New records, routes and DNS forwarding take effect
+	// sooner, and until then a failure needs no action.
+	explainAfter = time.Minute
 )
 
 // digits matches the counters in a progress line, which don't make it a new line.
 var digits = regexp.MustCompile(`\d+`)
 
-// Await polls a condition once a second until it returns "". Any other text describes what is awaited, and is printed when it changes.
-// A persistent error ends the wait.
+// Await polls a condition once a second until it returns "" and no error. The text describes what is awaited, and is printed when it
+// changes. An error is printed only if failures last, and ends the wait if it persists. See Permanent and Transient.
 func (p Progress) Await(ctx context.Context, limit time.Duration, condition func(context.Context) (string, error)) error {
 	began := time.Now()
 	lastSuccess, lastPrinted, pause, printed := began, began, remindAfter, map[string]bool{}
+	var firstFailure time.Time
 	for {
 		text, err := condition(ctx)
+		isOverdue := time.Since(began) > limit
 		switch {
 		case err == nil && text == "":
 			return nil
-		case err == nil:
+		case err == nil, errors.As(err, new(transientError)):
 			lastSuccess = time.Now()
-		case ctx.Err() != nil, errors.As(err, new(permanentError)), time.Since(lastSuccess) > errorTolerance, time.Since(began) > limit:
+		case ctx.Err() != nil, errors.As(err, new(permanentError)), time.Since(lastSuccess) > errorTolerance, isOverdue:
 			return err
-		default:
-			text = err.Error()
 		}
-		if time.Since(began) > limit {
+
+		if err != nil && firstFailure.IsZero() {
+			firstFailure = time.Now()
+		}
+		if err != nil && (isOverdue || time.Since(firstFailure) >= explainAfter) {
+			text = strings.TrimPrefix(text+": "+err.Error(), ": ")
+		}
+		if isOverdue {
 			return fmt.Errorf("%s (timed out after %s)", text, limit)
 		}
+
 		key := digits.ReplaceAllString(text, "0")
-		if printed[key] && time.Since(lastPrinted) >= pause {
+		if text != "" && printed[key] && time.Since(lastPrinted) >= pause {
 			pause *= 2
 			delete(printed, key)
 		}
-		if !printed[key] {
+		if text != "" && !printed[key] {
 			p(text)
 			printed[key], lastPrinted = true, time.Now()
 		}
+
 		if !backoff.Sleep(ctx, time.Second) {
 			return ctx.Err()
 		}
 	}
 }
+
+type transientError struct{ error }
+
+// Transient returns the error of an attempt that is expected to fail at first. It does not end a wait before its limit.
+func Transient(format string, args ...any) error { return transientError{fmt.Errorf(format, args...)} }
 
 type permanentError struct{ error }
 

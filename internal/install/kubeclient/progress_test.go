@@ -55,3 +55,46 @@ func TestAwaitPersistentError(t *testing.T) {
 		require.Less(t, time.Since(began), time.Minute)
 	})
 }
+
+// TestAwaitPrintsOnlyLastingFailures: a user sees progress, and a failure only if it lasts or ends the wait.
+func TestAwaitPrintsOnlyLastingFailures(t *testing.T) {
+	const waiting, explained = "waiting for east", "waiting for east: open the port"
+	transient := Transient("open the port")
+	for name, tt := range map[string]struct {
+		text         string
+		failure      error
+		lasts, limit time.Duration
+		want         []string
+		wantError    string
+	}{
+		"an error passes":        {"", errors.New("refused"), 10 * time.Second, time.Minute, nil, ""},
+		"an error persists":      {waiting, errors.New("refused"), time.Hour, time.Minute, []string{waiting}, "refused"},
+		"a transient one passes": {waiting, transient, 50 * time.Second, time.Hour, []string{waiting, waiting}, ""},
+		"a transient one lasts":  {waiting, transient, 70 * time.Second, time.Hour, []string{waiting, waiting, explained}, ""},
+		"a transient one is final": {
+			waiting, transient, time.Hour, 20 * time.Second, []string{waiting}, explained + " (timed out after 20s)",
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				var got []string
+				began := time.Now()
+				p := Progress(func(line string) { got = append(got, line) })
+
+				err := p.Await(t.Context(), tt.limit, func(context.Context) (string, error) {
+					if time.Since(began) >= tt.lasts {
+						return "", nil
+					}
+					return tt.text, tt.failure
+				})
+
+				require.Equal(t, tt.want, got)
+				if tt.wantError == "" {
+					require.NoError(t, err)
+				} else {
+					require.EqualError(t, err, tt.wantError)
+				}
+			})
+		})
+	}
+}

@@ -192,25 +192,32 @@ func (s *Site) Request(ctx context.Context, host string) (r Reply, err error) {
 	return r, nil
 }
 
-// Probe sends one request from the test Pod to a remote cluster. It returns the failing step and its likely cause, "" on
-// success. remedy is for a gateway that does not respond.
-func (s *Site) Probe(ctx context.Context, to *Site, remedy string) (string, error) {
+// Probe is a condition that sends one request from the test Pod to a remote cluster. Its error names the failing step and the likely
+// cause. remedy is for a gateway that does not respond.
+func (s *Site) Probe(ctx context.Context, to *Site, remedy string, request func(context.Context, string) (Reply, error)) (string, error) {
 	name := to.Host()
-	r, err := s.Request(ctx, name)
+	waiting := "waiting for a response from " + to.Name
+	r, err := request(ctx, name)
 	if err != nil {
-		return "", err
+		return waiting, err
 	}
+
+	addresses := strings.Join(r.Addresses, ", ")
 	switch {
 	case r.Server == to.Name:
 		return "", nil
 	case len(r.Addresses) == 0 && r.Agents == "":
-		return fmt.Sprintf("DNS: %s does not resolve (%s), although the agents resolve it: the cluster DNS does not forward the zone %s to them yet (deploy/README.md, \"Configure DNS forwarding\"). If it can't, as with Cloud DNS for GKE, connect with --dns pods", name, r.Problem, values.Zones(s.Values)[0]), nil
+		return waiting, kubeclient.Transient("DNS: %s does not resolve (%s), although the agents resolve it: the cluster DNS does not "+
+			"forward the zone %s to them yet (deploy/README.md, \"Configure DNS forwarding\"). If it can't, as with Cloud DNS for GKE, "+
+			"connect with --dns pods", name, r.Problem, values.Zones(s.Values)[0])
 	case len(r.Addresses) == 0:
-		return fmt.Sprintf("DNS: %s does not resolve (%s): %s has no gateway for it yet: run `isthmus status` there", name, r.Agents, to.Name), nil
+		return waiting, kubeclient.Transient("DNS: %s does not resolve (%s): %s has no gateway for it yet: run `isthmus status` there",
+			name, r.Agents, to.Name)
 	case r.Server == "":
-		return fmt.Sprintf("gateway: %s resolves to %s, which does not respond (%s): %s", name, strings.Join(r.Addresses, ", "), r.Problem, remedy), nil
+		return waiting, kubeclient.Transient("gateway: %s resolves to %s, which does not respond (%s): %s",
+			name, addresses, r.Problem, remedy)
 	}
-	return fmt.Sprintf("service: %s resolves to %s, where %q responds instead of %s", name, strings.Join(r.Addresses, ", "), r.Server, to.Name), nil
+	return waiting, kubeclient.Transient("service: %s resolves to %s, where %q responds instead of %s", name, addresses, r.Server, to.Name)
 }
 
 // The tunnel identifies a client by its source address, which SNAT replaces. To detect that, the test Pod connects to a remote Service

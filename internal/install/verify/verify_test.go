@@ -12,6 +12,7 @@ import (
 	"strings"
 	"testing"
 	"testing/synctest"
+	"time"
 
 	"github.com/pires/go-proxyproto"
 	"github.com/stretchr/testify/require"
@@ -64,6 +65,34 @@ func TestReportMasquerading(t *testing.T) {
 				require.Equal(t, tt.want == warning, strings.Contains(out.String(), "Warning"), out.String())
 				require.Equal(t, tt.want == "", out.Len() == 0, out.String())
 			})
+		})
+	}
+}
+
+// TestProbeExplainsOnlyInTheEnd: the first requests fail in every new installation, which is no reason to print a remedy.
+func TestProbeExplainsOnlyInTheEnd(t *testing.T) {
+	addresses := []string{"192.0.2.1"}
+	for want, reply := range map[string]Reply{
+		"the cluster DNS does not forward the zone global": {Problem: "no such host"},
+		"east has no gateway for it yet":                   {Problem: "no such host", Agents: "no such host"},
+		"which does not respond (timeout): open the port":  {Addresses: addresses, Problem: "timeout"},
+		`where "north" responds instead of east`:           {Addresses: addresses, Server: "north"},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			var got []string
+			west := &Site{Cluster: &kubeclient.Cluster{Name: "west"}, Progress: func(line string) { got = append(got, line) }}
+			east := &Site{Cluster: &kubeclient.Cluster{Name: "east"}}
+			probe := func(ctx context.Context) (string, error) {
+				return west.Probe(ctx, east, "open the port", func(context.Context, string) (Reply, error) { return reply, nil })
+			}
+
+			err := west.Await(t.Context(), 25*time.Second, probe)
+			require.ErrorContains(t, err, want)
+			require.ErrorContains(t, err, "(timed out after 25s)")
+			require.Equal(t, []string{"waiting for a response from east"}, got)
+
+			reply = Reply{Addresses: addresses, Server: "east"}
+			require.NoError(t, west.Await(t.Context(), time.Second, probe))
 		})
 	}
 }
