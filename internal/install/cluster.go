@@ -56,6 +56,7 @@ type cluster struct {
 	familyRelays      []string        // the dual-stack relays that this command has chosen for it
 
 	madeTestNamespace   bool     // preflight has created it
+	isMasqueraded       bool     // the test has found that its Pods lose their source address
 	nameServerAddresses []string // IP addresses or host names of its name servers' load balancer
 }
 

@@ -242,7 +242,7 @@ func (c *cluster) writeKustomization(dir string) error {
 	return nil
 }
 
-// Test checks connectivity between connected clusters.
+// Test checks connectivity between connected clusters, and ends with a verdict.
 func Test(ctx context.Context, o Options) error {
 	f, err := openFleet(ctx, o)
 	if err != nil {
@@ -258,7 +258,7 @@ func Test(ctx context.Context, o Options) error {
 	}
 
 	err = runSteps(ctx, f.inParallel(f.chooseDNS), f.inParallel(f.awaitPeers), f.testConnectivity(testTimeout))
-	return f.addForeignHint(err)
+	return f.concludeTest(f.addForeignHint(err))
 }
 
 var errNotInstalled = errors.New("no installation of Isthmus found: check --context")

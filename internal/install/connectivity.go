@@ -2,6 +2,7 @@ package install
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"slices"
 	"strings"
@@ -109,9 +110,59 @@ func (f *fleet) testConnectivity(limit time.Duration) func(context.Context) erro
 			if err := f.probeOthers(ctx, from, limit); err != nil {
 				return err
 			}
-			return f.site(from).ReportMasquerading(ctx, all, f.site(from).Request)
+
+			var err error
+			from.isMasqueraded, err = f.site(from).ReportMasquerading(ctx, all, f.site(from).Request)
+			return err
 		})(ctx)
 	}
+}
+
+// concludeTest ends `isthmus test` with one line that says whether it has passed, and what to do next. After a failure, that is the
+// last line of the error.
+func (f *fleet) concludeTest(err error) error {
+	if errors.Is(err, kubeclient.ErrInterrupted) {
+		return err
+	}
+	if err != nil {
+		return fmt.Errorf("%w\nthe test failed: fix the cause above, and run it again", err)
+	}
+
+	_, err = fmt.Fprintf(f.Out, "\n%s\n", f.testVerdict())
+	return err
+}
+
+// testVerdict describes a test in which no request has failed.
+func (f *fleet) testVerdict() string {
+	var tested, skipped int
+	var masqueraded []string
+	for _, from := range f.clusters {
+		for _, to := range f.clusters {
+			switch {
+			case to == from:
+			case skipReason(from, to) != "":
+				skipped++
+			default:
+				tested++
+			}
+		}
+		if from.isMasqueraded {
+			masqueraded = append(masqueraded, from.Name)
+		}
+	}
+
+	switch {
+	case tested == 0:
+		return "Not tested: every direction was skipped. Fix the causes above, or send a request to one of your own services."
+	case skipped > 0:
+		return fmt.Sprintf("Passed in %d of %d directions. To test the others, fix the causes in the lines with \"skipping\" above.",
+			tested, tested+skipped)
+	case len(masqueraded) > 0:
+		return fmt.Sprintf("Passed with a warning: the tunnel can't identify the Pods of %s. Fix that before you use client rules.",
+			strings.Join(masqueraded, ", "))
+	}
+	return fmt.Sprintf("Passed: Pods in %s reach each other. To export a Service of your own, annotate it with isthmus.dev/export=true.",
+		strings.Join(f.names(), ", "))
 }
 
 func (f *fleet) site(c *cluster) *verify.Site {

@@ -1,10 +1,13 @@
 package install
 
 import (
+	"errors"
+	"strings"
 	"testing"
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/isthmus-dns/isthmus/internal/install/kubeclient"
 	"github.com/isthmus-dns/isthmus/internal/install/values"
 )
 
@@ -27,4 +30,41 @@ func TestAcceptedPeerNames(t *testing.T) {
 			require.Equal(t, tt.want, c.acceptedPeerNames())
 		})
 	}
+}
+
+// TestConcludeTest: the last line claims no more than the test has shown.
+func TestConcludeTest(t *testing.T) {
+	for name, tt := range map[string]struct {
+		westExpose, eastExpose string
+		isMasqueraded          bool
+		want                   string
+	}{
+		"passed":          {"nodePort", "nodePort", false, "Passed: Pods in east, west reach each other. To export a Service"},
+		"one is skipped":  {"nodePort", "none", false, "Passed in 1 of 2 directions. To test the others"},
+		"all are skipped": {"none", "none", false, "Not tested: every direction was skipped. Fix"},
+		"masqueraded":     {"nodePort", "nodePort", true, "Passed with a warning: the tunnel can't identify the Pods of west. Fix"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			west, _ := fakeCluster(t, "west")
+			east, _ := fakeCluster(t, "east")
+			values.ExposeMode.Set(west.values, tt.westExpose)
+			values.ExposeMode.Set(east.values, tt.eastExpose)
+			west.isMasqueraded = tt.isMasqueraded
+			var out strings.Builder
+			f := &fleet{Options: Options{Out: &out}, clusters: []*cluster{west, east}}
+
+			require.NoError(t, f.concludeTest(nil))
+			require.Contains(t, out.String(), "\n"+tt.want)
+			require.NotContains(t, strings.TrimSpace(out.String()), "\n")
+		})
+	}
+
+	t.Run("failed", func(t *testing.T) {
+		err := new(fleet).concludeTest(errors.New("west: no response"))
+		require.EqualError(t, err, "west: no response\nthe test failed: fix the cause above, and run it again")
+	})
+
+	t.Run("interrupted", func(t *testing.T) {
+		require.Equal(t, kubeclient.ErrInterrupted, new(fleet).concludeTest(kubeclient.ErrInterrupted))
+	})
 }

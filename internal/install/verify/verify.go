@@ -240,11 +240,11 @@ func (s *Site) addressService() string {
 	return "addr-" + s.Name
 }
 
-// ReportMasquerading warns if the cluster's tunnel does not see the test Pod's own address. The test has succeeded, so only an
-// interruption is an error.
-func (s *Site) ReportMasquerading(ctx context.Context, all []*Site, request func(ctx context.Context, host string) (Reply, error)) error {
+// ReportMasquerading warns if the cluster's tunnel does not see the test Pod's own address, and reports whether it has warned. The
+// test has succeeded, so only an interruption is an error.
+func (s *Site) ReportMasquerading(ctx context.Context, all []*Site, request func(context.Context, string) (Reply, error)) (bool, error) {
 	if !values.TunnelEnabled.Get(s.Values) {
-		return nil
+		return false, nil
 	}
 	seen, err := s.sampleSources(ctx, all, request)
 	if err == nil && len(seen) > 0 {
@@ -252,15 +252,16 @@ func (s *Site) ReportMasquerading(ctx context.Context, all []*Site, request func
 	}
 	switch {
 	case ctx.Err() != nil:
-		return ctx.Err()
+		return false, ctx.Err()
 	case err != nil:
 		s.Report("could not check whether Pod traffic is masqueraded: %v", err)
 	case len(seen) > 0:
 		s.Report("Warning: Pod traffic is masqueraded: the tunnel sees the source address %s instead of the test Pod's. It can't identify this "+
 			"cluster's Pods, so only whole-cluster entries of isthmus.dev/clients match them. Turn off kube-proxy's masqueradeAll, and make its "+
 			"clusterCIDR and the nonMasqueradeCIDRs of ip-masq-agent cover all Pod addresses. Until then, enforced NetworkPolicies need tunnel.nodeCIDRs", seen[0])
+		return true, nil
 	}
-	return nil
+	return false, nil
 }
 
 // sampleSources returns the test Pod's source addresses according to the first remote cluster that can tell. Older releases can't.

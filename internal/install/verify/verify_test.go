@@ -55,12 +55,14 @@ func TestReportMasquerading(t *testing.T) {
 					})
 				}
 				responses := map[string][]string{"addr-east.isthmus-test.global": tt.east, "addr-north.isthmus-test.global": tt.north}
-				require.NoError(t, all[0].ReportMasquerading(t.Context(), all, func(_ context.Context, host string) (Reply, error) {
+				warned, err := all[0].ReportMasquerading(t.Context(), all, func(_ context.Context, host string) (Reply, error) {
 					left := responses[host]
 					require.NotEmpty(t, left, host)
 					responses[host] = left[min(1, len(left)-1):]
 					return Reply{Server: left[0]}, nil
-				}))
+				})
+				require.NoError(t, err)
+				require.Equal(t, tt.want == warning, warned)
 				require.Contains(t, out.String(), tt.want)
 				require.Equal(t, tt.want == warning, strings.Contains(out.String(), "Warning"), out.String())
 				require.Equal(t, tt.want == "", out.Len() == 0, out.String())
