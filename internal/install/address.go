@@ -137,8 +137,8 @@ func isFromControlPlane(e corev1.Event) bool {
 	return strings.HasPrefix(e.Reason, "FailedToUpdateEndpoint") || strings.HasSuffix(e.ReportingController, "allocator-repair-controller")
 }
 
-// balancerActivity describes what a controller last did for the load balancer of a Service, "" if nothing. A warning that
-// keeps repeating is an error, unless it precedes since: the Service may have been corrected.
+// balancerActivity describes what a controller last did for the load balancer of a Service, "" if nothing. A warning is a transient
+// error. One that keeps repeating is permanent, unless it precedes since: the Service may have been corrected.
 func (c *cluster) balancerActivity(ctx context.Context, name string, annotations values.Key[map[string]any], since time.Time) (string, error) {
 	service, err := c.Client.CoreV1().Services(namespace).Get(ctx, name, metav1.GetOptions{})
 	if err != nil {
@@ -156,6 +156,9 @@ func (c *cluster) balancerActivity(ctx context.Context, name string, annotations
 		if last.Type == corev1.EventTypeWarning && last.Count >= balancerFailures && last.LastTimestamp.After(since) {
 			return "", kubeclient.Permanent(fmt.Errorf("the load balancer has failed %d times: %s: fix that, usually with %s in --values",
 				last.Count, last.Message, annotations))
+		}
+		if last.Type == corev1.EventTypeWarning { // its controller retries
+			return "", kubeclient.Transient("%s", cmp.Or(last.Message, last.Reason))
 		}
 		return cmp.Or(last.Message, last.Reason), nil
 	}

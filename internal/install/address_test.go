@@ -236,3 +236,21 @@ func TestWatcherAddressSkipsDeadNode(t *testing.T) {
 		})
 	}
 }
+
+// TestAwaitBalancerWarning: a controller's failed attempt is no progress, and shows that a load balancer can still come.
+func TestAwaitBalancerWarning(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c, _ := fakeCluster(t, "west", &corev1.Event{
+			ObjectMeta: metav1.ObjectMeta{Name: "e", Namespace: namespace}, Type: corev1.EventTypeWarning, Message: "rate exceeded", Count: 1,
+			InvolvedObject: corev1.ObjectReference{Kind: "Service", Name: "isthmus-gossip"},
+		})
+		var out bytes.Buffer
+		f := &fleet{Options: Options{Out: &out}, clusters: []*cluster{c}, start: time.Now()}
+
+		err := f.awaitBalancer(t.Context(), c, false, false)
+
+		require.ErrorContains(t, err, "waiting for a load balancer address: rate exceeded (timed out")
+		require.Contains(t, out.String(), "   0s  west: waiting for a load balancer address\n")
+		require.Contains(t, out.String(), "  60s  west: waiting for a load balancer address: rate exceeded\n")
+	})
+}
