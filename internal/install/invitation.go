@@ -182,7 +182,8 @@ func (f *fleet) issueCertificates() error {
 		fresh := func(c *cluster) bool { return len(c.caPEM) == 0 }
 		if !slices.ContainsFunc(f.clusters, fresh) {
 			// A cluster that joined by invitation can be upgraded without the CA.
-			fmt.Fprintf(f.Out, "No root CA in %s: certificates are not renewed.\n", f.PKI)
+			fmt.Fprintf(f.Out, "No root CA in %s: certificates are not renewed. "+
+				"To renew them, set --pki to the root CA's directory, or request a new invitation.\n", f.PKI)
 			return nil
 		}
 		if i := slices.IndexFunc(f.clusters, func(c *cluster) bool { return !fresh(c) }); i >= 0 {

@@ -68,3 +68,12 @@ func TestInvitation(t *testing.T) {
 		})
 	}
 }
+
+// TestIssueCertificatesWithoutCA: an upgrade goes on, and a user who wanted to renew the certificates learns how.
+func TestIssueCertificatesWithoutCA(t *testing.T) {
+	var out strings.Builder
+	f := &fleet{Options: Options{Out: &out, PKI: pki.Dir(t.TempDir())}, clusters: []*cluster{{caPEM: []byte("another CA")}}}
+
+	require.NoError(t, f.issueCertificates())
+	require.Contains(t, out.String(), "certificates are not renewed. To renew them, set --pki")
+}
