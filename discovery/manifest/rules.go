@@ -33,50 +33,86 @@ func judgeRules(source *kube.Source, settings kube.Settings, records []*discover
 	})
 }
 
+// likeness is what the findings of a group have in common.
+type likeness struct {
+	kind     string
+	state    istio.State
+	code     finding.Code
+	severity finding.Severity
+	word     finding.Word
+	text     string // empty if their texts may differ
+}
+
+// group limits the lines for findings that are alike.
+type group struct {
+	listed  int      // objects
+	last    objectID // the last listed object
+	index   int      // of its finding
+	omitted []string // names of the other objects
+}
+
+// admits reports whether an object gets a line.
+func (g *group) admits(id objectID, limit int) bool {
+	return g.last == id || g.listed < limit
+}
+
+// list records the line of an object.
+func (g *group) list(id objectID, index int) {
+	if g.last != id {
+		g.listed++
+	}
+	g.last, g.index = id, index
+}
+
 // locateUses returns the problems of the routing objects, and what else there is to say about each.
 func (f *directory) locateUses(uses []*istio.Use) (problems, others []Problem) {
-	type likeness struct {
-		kind     string
-		state    istio.State
-		code     finding.Code
-		severity finding.Severity
-		word     finding.Word
-	}
-	type group struct {
-		last   objectID
-		found  finding.Finding
-		listed int
-		more   []string
-	}
-	groups := map[likeness]*group{}
+	equal, similar := map[likeness]*group{}, map[likeness]*group{}
 	bySeverity := map[finding.Severity]map[objectID][]finding.Finding{finding.Problem: {}, finding.Note: {}}
 	for _, u := range uses {
 		id, all := objectID{u.Kind, u.Namespace, u.Name}, u.Findings
 		if len(all) == 0 {
 			all = []finding.Finding{{Severity: finding.Note, Text: string(istio.Applied)}}
 		}
+
 		for _, found := range all {
-			key := likeness{u.Kind, u.State, found.Code, found.Severity, found.Subject.Word}
-			groups[key] = cmp.Or(groups[key], &group{})
-			g := groups[key]
-			if g.last != id && g.listed >= maxAlike {
-				g.more = append(g.more, u.Namespace+"/"+u.Name)
-				continue
+			key := likeness{u.Kind, u.State, found.Code, found.Severity, found.Subject.Word, ""}
+			sameCode := groupOf(similar, key)
+			key.text = found.Error()
+			sameText := groupOf(equal, key)
+
+			listed := bySeverity[found.Severity]
+			switch {
+			case !sameText.admits(id, maxAlike):
+				sameText.omitted = append(sameText.omitted, u.Namespace+"/"+u.Name)
+			case !sameCode.admits(id, maxProblems): // a text that names a service differs for each of thousands of objects
+				sameCode.omitted = append(sameCode.omitted, u.Namespace+"/"+u.Name)
+			default:
+				sameText.list(id, len(listed[id]))
+				sameCode.list(id, len(listed[id]))
+				listed[id] = append(listed[id], found)
 			}
-			if g.last != id {
-				g.listed++
-			}
-			g.last, g.found = id, found
-			bySeverity[found.Severity][id] = append(bySeverity[found.Severity][id], found)
 		}
 	}
-	for key, g := range groups {
-		if more := slices.Compact(g.more); len(more) > 0 {
-			i := slices.IndexFunc(bySeverity[key.severity][g.last], func(o finding.Finding) bool { return o.Error() == g.found.Error() })
-			g.found.Text = fmt.Sprintf("%s. The same goes for %s", g.found.Error(), finding.JoinFirst(more))
-			g.found.Remedy = ""
-			bySeverity[key.severity][g.last][i] = g.found
+
+	nameOmitted := func(groups map[likeness]*group, lead string) {
+		for key, g := range groups {
+			if len(g.omitted) > 0 {
+				last := &bySeverity[key.severity][g.last][g.index]
+				last.Text = fmt.Sprintf("%s. %s %s", last.Error(), lead, finding.JoinFirst(slices.Compact(g.omitted)))
+				last.Remedy = ""
+			}
 		}
 	}
+	nameOmitted(equal, "The same goes for")
+	nameOmitted(similar, "More findings of this kind are not shown, for")
+
 	return f.locateFindings(bySeverity[finding.Problem], nil), f.locateFindings(bySeverity[finding.Note], nil)
+}
+
+// groupOf returns the group with a key, and creates it if necessary.
+func groupOf(groups map[likeness]*group, key likeness) *group {
+	if groups[key] == nil {
+		groups[key] = &group{}
+	}
+	return groups[key]
 }
