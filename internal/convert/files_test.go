@@ -129,6 +129,7 @@ func TestFileWarnsOfWhatStaysUncovered(t *testing.T) {
 		"LoadBalancer":  {"ClusterIP", "LoadBalancer", "import.externalServices"},
 		"Linkerd":       {"    helm.sh/chart: shop-1", marked + `mirror.linkerd.io/exported: "true"`, "warning: Linkerd exports it"},
 		"federated":     {"    helm.sh/chart: shop-1", marked + "mirror.linkerd.io/federated: member", "warning: Linkerd exports it"},
+		"Istio":         {"    helm.sh/chart: shop-1", marked + `istio.io/global: "true"`, "warning: Istio exports it"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			var out strings.Builder

@@ -3,7 +3,6 @@ package convert
 import (
 	"context"
 	"fmt"
-	"maps"
 	"slices"
 	"strconv"
 	"strings"
@@ -59,15 +58,12 @@ func (r review) findExternal() []finding.Finding {
 
 // findMeshExport warns that a mesh exports the Service too. Its remote clients may use the Service's endpoints.
 func (r review) findMeshExport() []finding.Finding {
-	labels := r.subject.Service.Labels
-	for _, label := range slices.Sorted(maps.Keys(labels)) {
-		isExport := strings.HasPrefix(label, linkerdLabels) && !isFalse(labels[label])
-		if r.Routed && isExport {
-			return []finding.Finding{warning("move those clients to Isthmus first, or omit --routed",
-				"Linkerd exports it by the label %s, and its remote clients would find the tunnel instead of the Pods", label)}
-		}
+	mesh, label := preflight.FindMeshExport(r.subject.Service.Labels)
+	if !r.Routed || mesh == "" {
+		return nil
 	}
-	return nil
+	return []finding.Finding{warning("move those clients to Isthmus first, or omit --routed",
+		"%s exports it by the label %s, and its remote clients would find the tunnel instead of the Pods", mesh, label)}
 }
 
 const (

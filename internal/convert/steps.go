@@ -186,11 +186,8 @@ var trackingLabels = []string{
 	"kustomize.toolkit.fluxcd.io/",
 }
 
-// linkerdLabels begins the labels that make Linkerd export a Service.
-const linkerdLabels = "mirror.linkerd.io/"
-
 // exportLabels begin the labels by which meshes export a Service. On the backend, they would export its Pods under a second name.
-var exportLabels = []string{linkerdLabels, "istio.io/global"}
+var exportLabels = []string{"mirror.linkerd.io/", "istio.io/global"}
 
 // newBackend returns the Service that selects the Pods of a routed one. It keeps the labels and annotations by which Prometheus finds them.
 func newBackend(svc *corev1.Service, name string) *corev1.Service {

@@ -77,6 +77,23 @@ func meshOf(pod *corev1.Pod) string {
 	return ""
 }
 
+// meshExports are the labels by which meshes export a Service, unless they are false.
+var meshExports = []struct{ label, mesh string }{
+	{"mirror.linkerd.io/exported", "Linkerd"},
+	{"mirror.linkerd.io/federated", "Linkerd"},
+	{"istio.io/global", "Istio"},
+}
+
+// FindMeshExport returns the mesh that exports a Service with these labels, and the label that asks for it, or two empty strings.
+func FindMeshExport(labels map[string]string) (mesh, label string) {
+	for _, e := range meshExports {
+		if value := labels[e.label]; value != "" && !strings.EqualFold(value, "false") {
+			return e.mesh, e.label
+		}
+	}
+	return "", ""
+}
+
 func (r *report) checkMesh() {
 	for _, pod := range r.pods {
 		switch mesh := meshOf(pod); {
