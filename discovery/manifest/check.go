@@ -276,7 +276,7 @@ func Check(dir string, c kube.Config) (*Report, error) {
 	var ruleProblems []Problem
 	ruleProblems, report.Rules = f.locateUses(judgeRules(source, c.Settings, report.Records))
 	report.Problems = f.locateFindings(found.problems, slices.Concat(f.parseErrors(), ineffective, ruleProblems, hostProblems))
-	report.Notes = f.locateFindings(found.notes, slices.Concat(harmless, hostNotes))
+	report.Notes = f.locateFindings(found.notes, slices.Concat(harmless, hostNotes, f.noteOtherTools(report.Records)))
 	return report, nil
 }
 

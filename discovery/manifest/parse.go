@@ -84,6 +84,7 @@ type fileContent struct {
 	errs        []Problem
 	notes       []Problem // what is ignored
 	unpublished []Problem // see checkPublishable
+	hints       []hint    // for the markers of other tools
 	notManifest bool      // it has no Kubernetes object, as a kustomization.yaml or values.yaml
 
 	invalid       []objectID // objects with an error. The kind is empty if it is unknown
@@ -245,6 +246,7 @@ func (p *parser) parseDocument(n *yaml.Node) {
 		return
 	}
 	p.checkPublishable(n, &head, stored)
+	p.recordHint(n, &head)
 }
 
 // listItem returns an item of a list. It adds apiVersion and kind, which the items of a ServiceList omit.

@@ -1,0 +1,91 @@
+package manifest
+
+import (
+	"cmp"
+	"fmt"
+	"maps"
+	"slices"
+
+	"go.yaml.in/yaml/v3"
+	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+	"k8s.io/apimachinery/pkg/runtime/schema"
+
+	"github.com/isthmus-dns/isthmus/discovery"
+	"github.com/isthmus-dns/isthmus/discovery/export"
+	"github.com/isthmus-dns/isthmus/internal/failover/preflight"
+	"github.com/isthmus-dns/isthmus/internal/finding"
+)
+
+// This file has the hints for objects that ask another tool for what Isthmus does. They are notes, because that tool may still be in use.
+
+// k8gbGroups are the API groups of k8gb's Gslb.
+var k8gbGroups = []string{"k8gb.io", "k8gb.absa.oss"}
+
+// k8gbStrategy is the annotation by which an Ingress gets a Gslb.
+const k8gbStrategy = "k8gb.io/strategy"
+
+// hint says how to replace the marker of another tool on an object.
+type hint struct {
+	object objectID
+	line   int
+	text   string
+}
+
+// recordHint reads the markers from the text, because the source removes the labels and annotations that it does not need.
+func (p *parser) recordHint(n *yaml.Node, head *header) {
+	if text := hintFor(head); text != "" {
+		id := objectID{head.Kind, cmp.Or(head.Metadata.Namespace, metav1.NamespaceDefault), head.Metadata.Name}
+		p.hints = append(p.hints, hint{id, n.Line, text})
+	}
+}
+
+// hintFor returns "" if an object has no marker of another tool, or has the annotation of Isthmus too.
+func hintFor(head *header) string {
+	has := func(annotation string) bool {
+		_, found := head.Metadata.Annotations[annotation]
+		return found
+	}
+	mesh, label := preflight.FindMeshExport(head.Metadata.Labels)
+	group := schema.FromAPIVersionAndKind(head.APIVersion, head.Kind).Group
+
+	const exportIt, publishIt = export.AnnotationExport + "=true", export.AnnotationPublish + "=true"
+	switch {
+	case head.Kind == "Service" && mesh != "" && !has(export.AnnotationExport):
+		return fmt.Sprintf("Isthmus ignores %s's label %s: to export it, annotate it with %s", mesh, label, exportIt)
+	case head.Kind == "Ingress" && has(k8gbStrategy) && !has(export.AnnotationPublish):
+		return "Isthmus ignores " + k8gbStrategy + ": to publish its hosts, annotate it with " + publishIt
+	case head.Kind == "Gslb" && slices.Contains(k8gbGroups, group):
+		return "Isthmus ignores k8gb's objects: to publish its hosts, annotate their Ingress or HTTPRoute with " + publishIt
+	}
+	return ""
+}
+
+// noteOtherTools returns one note for each marker, at the first object that has it. Services that are exported need none.
+func (f *directory) noteOtherTools(records []*discovery.Service) (notes []Problem) {
+	exported := map[objectID]bool{}
+	for _, s := range records {
+		exported[objectID{"Service", s.Namespace, s.Name}] = true
+	}
+
+	first, others := map[string]Problem{}, map[string][]string{} // by the hint's text
+	for _, name := range slices.Sorted(maps.Keys(f.files)) {
+		for _, h := range f.files[name].hints {
+			_, isNoted := first[h.text]
+			switch {
+			case exported[h.object]:
+			case isNoted:
+				others[h.text] = append(others[h.text], fmt.Sprintf("%.160s", printable(h.object)))
+			default:
+				first[h.text] = Problem{name, h.line, fmt.Sprintf("%.160s: %s", printable(h.object), h.text)}
+			}
+		}
+	}
+
+	for text, note := range first {
+		if len(others[text]) > 0 {
+			note.Text += ". The same goes for " + finding.JoinFirst(others[text])
+		}
+		notes = append(notes, note)
+	}
+	return notes
+}
