@@ -70,9 +70,16 @@ func TestConfigurationsAreValid(t *testing.T) {
 				require.NotEmpty(t, text, file)
 				require.NoError(t, os.WriteFile(path, []byte(text), 0o600))
 				out, err := exec.Command(binary, "check", flag, path).CombinedOutput()
+				lines := strings.Split(strings.TrimSpace(string(out)), "\n")
+				if file == "watcher.yaml" {
+					require.NoError(t, err, "%s\n%s", out, text)
+					require.Len(t, lines, 3, "the note, what is encrypted, and ok: %s\n%s", out, text)
+					require.Contains(t, lines[0], "tls: not checked")
+					continue
+				}
+
 				var exit *exec.ExitError
 				require.True(t, errors.As(err, &exit), "%v", err)
-				lines := strings.Split(strings.TrimSpace(string(out)), "\n")
 				require.Len(t, lines, 1, "%s\n%s", out, text)
 				require.Regexp(t, `/etc/isthmus-tls/tls\.crt.*(does not exist|no such file)`, lines[0])
 			}

@@ -64,8 +64,8 @@ func TestReadmeOverlayCommand(t *testing.T) {
 			require.Equal(t, tt.cluster, config.Cluster)
 			require.Equal(t, []string{tt.peer}, config.Gossip.Join)
 			out, err = exec.Command(binary, "check", "-c", file).CombinedOutput()
-			require.Error(t, err)
-			require.Len(t, strings.Split(strings.TrimSpace(string(out)), "\n"), 1, "only the certificates are not here: %s", out)
+			require.NoError(t, err, "%s", out)
+			require.Regexp(t, `^.*: tls: not checked, .*\nencrypted: .*\n.*: ok\n$`, string(out))
 			require.Equal(t, string(text), mountedConfigs(t, kustomize(t, filepath.Join(dir, "overlays", tt.cluster)))["watcher.yaml"])
 		})
 	}

@@ -5,7 +5,9 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"io/fs"
 	"maps"
+	"os"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -26,20 +28,7 @@ import (
 // Check validates the files that a configuration refers to. It opens no port or connection and writes no file. The error
 // has one line per problem. Notes, such as which manifests were read, go to out.
 func Check(c *config.Config, out io.Writer) error {
-	problems := validatePublishable(c)
-	id, err := loadIdentity(c)
-	switch {
-	case err != nil:
-		problems = append(problems, err)
-	case !c.Insecure && time.Now().After(id.NotAfter()):
-		problems = append(problems, c.Problem("tls.cert", "%s expired on %s; renew it with `isthmus pki issue`",
-			c.TLS.Cert, id.NotAfter().Format(time.DateOnly)))
-	}
-	if c.Proxy.PasswordFile != "" {
-		if _, err := c.Proxy.Password(); err != nil {
-			problems = append(problems, c.Problem("proxy.passwordFile", "%v; write the proxy's password to it", err))
-		}
-	}
+	problems := append(validatePublishable(c), checkCertificate(c, out), checkProxyPassword(c, out))
 	record := c.Record()
 	if m := c.Source.Manifests; m != nil {
 		published, found, err := checkManifestDir(out, m.Dir, kube.Config{
@@ -67,6 +56,55 @@ func Check(c *config.Config, out io.Writer) error {
 		}
 	}
 	return errors.Join(problems...)
+}
+
+// The directories in which the chart and the manifests of deploy/ mount Secrets.
+const (
+	tlsMount   = "/etc/isthmus-tls"
+	proxyMount = "/etc/isthmus-proxy"
+)
+
+// isOnlyInPod reports whether files are in a Secret of the watcher's Pod, and this command runs elsewhere.
+func isOnlyInPod(c *config.Config, mount string, files ...string) bool {
+	runsInPod := c.Source.Kubernetes != nil && c.Source.Kubernetes.Kubeconfig == ""
+	isOutsideMount := func(file string) bool { return filepath.Dir(file) != mount }
+	if !runsInPod || slices.ContainsFunc(files, isOutsideMount) {
+		return false
+	}
+
+	_, err := os.Stat(mount)
+	return errors.Is(err, fs.ErrNotExist)
+}
+
+func checkCertificate(c *config.Config, out io.Writer) error {
+	if isOnlyInPod(c, tlsMount, c.TLS.Cert, c.TLS.Key, c.TLS.CA) {
+		fmt.Fprintln(out, c.Problem("tls", "not checked, because only the watcher's Pod has %s", tlsMount))
+		return nil
+	}
+
+	id, err := loadIdentity(c)
+	if err != nil {
+		return err
+	}
+	if !c.Insecure && time.Now().After(id.NotAfter()) {
+		return c.Problem("tls.cert", "%s expired on %s; renew it with `isthmus pki issue`", c.TLS.Cert, id.NotAfter().Format(time.DateOnly))
+	}
+	return nil
+}
+
+func checkProxyPassword(c *config.Config, out io.Writer) error {
+	if c.Proxy.PasswordFile == "" {
+		return nil
+	}
+	if isOnlyInPod(c, proxyMount, c.Proxy.PasswordFile) {
+		fmt.Fprintln(out, c.Problem("proxy.passwordFile", "not checked, because only the watcher's Pod has %s", proxyMount))
+		return nil
+	}
+
+	if _, err := c.Proxy.Password(); err != nil {
+		return c.Problem("proxy.passwordFile", "%v; write the proxy's password to it", err)
+	}
+	return nil
 }
 
 // CheckManifests validates a directory of manifests as [Check] does, without knowing the cluster's gateways.

@@ -41,6 +41,40 @@ func TestAdvertise(t *testing.T) {
 	require.ErrorContains(t, err, want)
 }
 
+func TestCheckOutsideThePod(t *testing.T) {
+	const inPod = `clusterset: prod
+cluster: west
+source: {kubernetes: {}}
+tls: {cert: /etc/isthmus-tls/tls.crt, key: /etc/isthmus-tls/tls.key, ca: /etc/isthmus-tls/ca.crt}
+via: [east=192.0.2.1:15443]
+proxy: {url: "http://west@192.0.2.2:3128", passwordFile: /etc/isthmus-proxy/password}
+`
+	check := func(text string) (string, error) {
+		c, err := config.Parse("watcher.yaml", []byte(text))
+		require.NoError(t, err)
+		var out strings.Builder
+		err = Check(c, &out)
+		return out.String(), err
+	}
+
+	out, err := check(inPod)
+	require.NoError(t, err)
+	require.Contains(t, out, "watcher.yaml:4: tls: not checked, because only the watcher's Pod has /etc/isthmus-tls\n")
+	require.Contains(t, out, "watcher.yaml:6: proxy.passwordFile: not checked, because only the watcher's Pod has /etc/isthmus-proxy\n")
+
+	for name, tt := range map[string]struct{ old, new, want string }{
+		"misspelled key":      {"isthmus-tls/tls.key", "isthmus-tsl/tls.key", "watcher.yaml:4: tls: "},
+		"misspelled password": {"isthmus-proxy", "isthmus-prxy", "watcher.yaml:6: proxy.passwordFile: "},
+		"kubeconfig":          {"kubernetes: {}", "kubernetes: {kubeconfig: missing}", "certificate file does not exist"},
+		"no Kubernetes":       {"kubernetes: {}", "manifests: {dir: " + t.TempDir() + "}", "certificate file does not exist"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			_, err := check(strings.Replace(inPod, tt.old, tt.new, 1))
+			require.ErrorContains(t, err, tt.want)
+		})
+	}
+}
+
 func TestCheckManifestsEncryption(t *testing.T) {
 	dir := t.TempDir()
 	for name, gateway := range map[string]string{"ledger": "tunnel", "web": "192.0.2.1"} {

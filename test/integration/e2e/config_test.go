@@ -89,15 +89,18 @@ func check(t *testing.T, args ...string) (output string, code int) {
 
 // TestBaseIsWellFormed validates the unmodified deploy/base with the binary. Only the certificate files may be missing.
 func TestBaseIsWellFormed(t *testing.T) {
-	for flag, file := range map[string]string{"-c": "watcher.yaml", "--conf": "Corefile"} {
-		t.Run(file, func(t *testing.T) {
-			out, code := check(t, flag, base(file))
-			require.Equal(t, 1, code, out)
-			lines := strings.Split(strings.TrimSpace(out), "\n")
-			require.Len(t, lines, 1, out)
-			require.Regexp(t, `/etc/isthmus-tls/tls\.crt.*(does not exist|no such file)`, out)
-		})
-	}
+	t.Run("watcher.yaml", func(t *testing.T) {
+		out, code := check(t, "-c", base("watcher.yaml"))
+		require.Zero(t, code, out)
+		require.Regexp(t, `^.*: tls: not checked, .*\nencrypted: .*\n.*: ok\n$`, out)
+	})
+	t.Run("Corefile", func(t *testing.T) {
+		out, code := check(t, "--conf", base("Corefile"))
+		require.Equal(t, 1, code, out)
+		lines := strings.Split(strings.TrimSpace(out), "\n")
+		require.Len(t, lines, 1, out)
+		require.Regexp(t, `/etc/isthmus-tls/tls\.crt.*(does not exist|no such file)`, out)
+	})
 }
 
 // TestBaseIsAcceptedWithFiles reads both again where the certificates are.
