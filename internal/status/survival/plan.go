@@ -80,12 +80,26 @@ func (p *Plan) Size() (n int) {
 }
 
 // findActualClients returns the assumed clients that are served now. If there are none, it returns those that the serving cluster allows.
+// While no cluster serves, the last resort stands for the serving one, so that its client rules do not hide why it is down.
 func (p *Plan) findActualClients(q serving.Query) []access.Client {
 	now := p.world.Decide(q)
-	if len(now.ServedBy()) == 0 {
+	isDown := len(now.ServedBy()) == 0
+	lastResort := slices.IndexFunc(now.Backends, func(b serving.Backend) bool { return b.Share > 0 && b.Export != nil })
+
+	var b serving.Backend
+	switch {
+	case !isDown:
+		b = busiest(&now)
+	case lastResort >= 0:
+		b = now.Backends[lastResort]
+	default:
 		return p.Clients
 	}
+
 	served := slices.DeleteFunc(slices.Clone(p.Clients), func(c access.Client) bool {
+		if isDown {
+			return !b.Export.Service.Policy(b.Cluster).Decide(c).Admits()
+		}
 		q.Clients = []access.Client{c}
 		verdict := p.world.Decide(q)
 		return len(verdict.ServedBy()) == 0
@@ -99,7 +113,6 @@ func (p *Plan) findActualClients(q serving.Query) []access.Client {
 	if hadOwnPods || isUnidentified {
 		return p.Clients
 	}
-	b := busiest(&now)
 	if named := b.Export.Service.Policy(b.Cluster).NamedClients(p.Local); len(named) > 0 {
 		return named
 	}

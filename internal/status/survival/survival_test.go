@@ -32,6 +32,7 @@ type shop struct {
 	probes   map[string]serving.Obstacle // what each cluster's probes find
 	// gateways are the results of the watcher's health checks, by ADDRESS:PORT or by cluster. The default is a pass.
 	gateways map[string]probe.State
+	observe  serving.Observer
 }
 
 var addresses = map[string]string{"west": "192.0.2.1", "east": "192.0.2.2", "north": "192.0.2.3"}
@@ -110,7 +111,7 @@ func (s *shop) check() survival.Name {
 		}
 		return []probe.Result{{Target: target, State: state}}
 	}}
-	plan := survival.NewPlan(serving.World{Source: decider}, s.subject)
+	plan := survival.NewPlan(serving.World{Source: decider, Observe: s.observe}, s.subject)
 	results := survival.Results{ByProbe: map[tunnel.Probe]tunnel.ProbeResult{}}
 	for _, probe := range plan.Probes() {
 		results.ByProbe[probe] = tunnel.ProbeResult{Probe: probe, Tested: true, Obstacle: s.probes[probe.Cluster]}
@@ -118,6 +119,20 @@ func (s *shop) check() survival.Name {
 	name := plan.Judge(results)
 	name.Faults = plan.Forecast(&name)
 	return name
+}
+
+// TestOutageIsNotBlamedOnAssumedClients: the clients are in the namespace bank, and all servers reply with errors.
+func TestOutageIsNotBlamedOnAssumedClients(t *testing.T) {
+	s := newShop().withoutNorth()
+	delete(s.exports, "west")
+	s.exports["east"].Clients = []string{"west/bank"}
+	s.observe = func(serving.Query, serving.Backend) serving.Obstacle { return serving.Failing }
+
+	var codes []string
+	for _, f := range s.check().Findings {
+		codes = append(codes, f.Code)
+	}
+	require.Equal(t, []string{"failing", "notServed"}, codes)
 }
 
 func TestJudge(t *testing.T) {
