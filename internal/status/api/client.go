@@ -136,7 +136,7 @@ func (c *Client) Failover(ctx context.Context, q FailoverQuery, handle func(surv
 		case refusal.Status == http.StatusTooManyRequests && retries < busyRetries && backoff.Sleep(ctx, time.Second):
 			retries++
 			continue
-		case refusal.Status == http.StatusMethodNotAllowed, refusal.Reason == "404 page not found":
+		case refusal.Status == http.StatusMethodNotAllowed, refusal.Reason == noSuchPath:
 			return fmt.Errorf("%w for failover checks: upgrade it", ErrTooOld)
 		case err != nil:
 			return err
@@ -159,10 +159,17 @@ type Refusal struct {
 	Reason string // it may be empty
 }
 
+// noSuchPath is the Reason that package http gives for a path without a handler.
+const noSuchPath = "404 page not found"
+
+// Error leaves out the status if the reason is about the query, because such a reason explains itself.
 func (r Refusal) Error() string {
 	status := fmt.Sprint(r.Status, " ", http.StatusText(r.Status))
-	if r.Reason == "" {
+	switch {
+	case r.Reason == "":
 		return "the watcher returned " + status
+	case r.Status == http.StatusBadRequest, r.Status == http.StatusNotFound && r.Reason != noSuchPath:
+		return r.Reason
 	}
 	return fmt.Sprintf("%s (the watcher returned %s)", r.Reason, status)
 }

@@ -18,6 +18,8 @@ func TestClientErrors(t *testing.T) {
 		answer     func(w http.ResponseWriter)
 	}{
 		{"refused", "too many (the watcher returned 503 Service Unavailable)", func(w http.ResponseWriter) { http.Error(w, "too\nmany", http.StatusServiceUnavailable) }},
+		{"unknown name", "no such name", func(w http.ResponseWriter) { http.Error(w, "no such name", http.StatusNotFound) }},
+		{"unknown path", "404 page not found (the watcher returned 404 Not Found)", func(w http.ResponseWriter) { http.NotFound(w, nil) }},
 		{"not JSON", "watcher's response: invalid character 'h' looking for beginning of value", func(w http.ResponseWriter) { _, _ = io.WriteString(w, "hello") }},
 		{"pages without end", "the watcher's pagination does not advance", func(w http.ResponseWriter) { _ = json.NewEncoder(w).Encode(Services{Next: "a b"}) }},
 	} {
