@@ -3,8 +3,10 @@ package main
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"io"
+	"net/http"
 	"net/netip"
 	"slices"
 	"strconv"
@@ -21,14 +23,15 @@ import (
 )
 
 func newExplain() *cobra.Command {
-	var client string
+	var client, namespace string
 	var q answer.Question
 	cmd := &cobra.Command{
 		Use:   "explain NAME",
 		Short: "Explain which clusters a service's clients are routed to",
-		Long: `Explain which clusters the clients of a service are routed to, and the rule that includes
-or excludes each cluster. NAME is SERVICE.NAMESPACE, with or without the zone, or any other
-DNS name of the service.
+		Long: `Say which clusters serve the clients of a service, or why it is unavailable, and show the rule
+that includes or excludes each cluster. NAME is SERVICE.NAMESPACE, with or without the zone,
+or any other DNS name of the service. To see which faults it would survive, run
+"isthmus failover check".
 
 --without leaves out a cluster, as in an outage. Unlike a drain, it leaves out the last one
 too. --from simulates a client in another location. Round-trip times are measured from the
@@ -41,14 +44,13 @@ that exclude all of its clients, so run it in the exporting cluster.
 Each VirtualService, DestinationRule, ServiceEntry and HTTPRoute that names the service is
 listed as applied, applied without some part, or not used.
 
-The last table says which faults each name of the service would survive, by what is known
-without connecting to servers. "isthmus failover check" does connect.
-
 If NAME is a published host, it shows which clusters get its visitors, and the health check
-and certificate of each, as the watcher sees them.`,
+and certificate of each, as the watcher sees them.
+
+The exit code is 0 also for an unavailable service, and 1 if no cluster exports NAME.`,
 		Example: `  isthmus explain user-service.production
   isthmus explain user-service.production.global --without east
-  isthmus explain ledger.production --as west/shop/api
+  isthmus explain ledger -n production --as west/shop/api
   isthmus explain ledger.production --header plan=gold --path /orders
   isthmus explain shop.apps.example.com
   isthmus explain mongo-0.east.mongo.production.global
@@ -57,14 +59,17 @@ and certificate of each, as the watcher sees them.`,
 	}
 	w, format := watcherFlags(cmd), outputFlag(cmd)
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
-		q.Name = args[0]
+		var err error
+		if q.Name, err = withNamespace(args[0], namespace); err != nil {
+			return usage(fmt.Errorf("explain: %w", err))
+		}
 		if client != "" {
-			var err error
 			if q.Client, err = netip.ParseAddr(client); err != nil {
 				return usage(fmt.Errorf("--client %q: want an IP address", client))
 			}
 		}
-		return w.withClient(cmd.Context(), func(client *api.Client) error {
+
+		err = w.withClient(cmd.Context(), func(client *api.Client) error {
 			forHost := func(h *api.Host) error {
 				if err := refuseServiceFlags(cmd, "from", "client", "as", "without", "header", "port", "path", "method"); err != nil {
 					return err
@@ -73,8 +78,13 @@ and certificate of each, as the watcher sees them.`,
 			}
 			return hostOrService(cmd.Context(), client, q.Name, forHost, func() error { return explainService(cmd, client, q, *format) })
 		})
+		if refusal, _ := errors.AsType[api.Refusal](err); refusal.Status == http.StatusBadRequest {
+			return usage(err)
+		}
+		return err
 	}
 	cmd.ValidArgsFunction = w.complete(serviceNames)
+	cmd.Flags().StringVarP(&namespace, "namespace", "n", "", "the namespace, if NAME has none")
 	cmd.Flags().StringVar(&q.From, "from", "", "location of the client: a cluster, or REGION[/ZONE[/SUBZONE]]; default: the watcher's cluster")
 	cmd.Flags().StringVar(&client, "client", "", "IP address of the client, for routing with affinity: client")
 	cmd.Flags().StringVar(&q.As, "as", "", "check the access of this client: CLUSTER[/NAMESPACE[/SERVICEACCOUNT]]")
@@ -96,6 +106,7 @@ func explainService(cmd *cobra.Command, client *api.Client, q answer.Question, f
 	}
 	result := explanation{Explanation: e, Failover: fetchForecast(cmd.Context(), client, q, e)}
 	return printResult(cmd.OutOrStdout(), format, result, func(out io.Writer) {
+		_, _ = fmt.Fprintln(out, result.headline(q.Name))
 		explanationTable(out, e)
 		explainRequest(out, e.Request, q)
 		explainObjects(out, e)
@@ -103,8 +114,14 @@ func explainService(cmd *cobra.Command, client *api.Client, q answer.Question, f
 			calls, _ := client.Calls(cmd.Context()) // older watchers have no tunnel
 			tunnelFailures(out, calls, e.Service)
 		}
-		faultTable(out, result.Failover)
+		if slices.ContainsFunc(result.Failover, func(n survival.Name) bool { return len(n.ServedBy) > 0 }) {
+			pointToFailoverCheck(out, q.Name)
+		}
 	})
+}
+
+func pointToFailoverCheck(w io.Writer, name string) {
+	_, _ = fmt.Fprintf(w, "\nTo see which faults it would survive, run `isthmus failover check %s`.\n", name)
 }
 
 // explanation is what the command prints.
@@ -128,20 +145,6 @@ func fetchForecast(ctx context.Context, client *api.Client, q answer.Question, e
 
 // explanationTable prints the same fields as the plugin's _why TXT records.
 func explanationTable(w io.Writer, e *answer.Explanation) {
-	name := e.Service
-	if e.Endpoint != "" {
-		name = e.Endpoint + " of " + name
-	}
-	if e.Cluster != "" {
-		name += " in " + e.Cluster
-	}
-	if e.Port != 0 {
-		name += fmt.Sprint(", port ", e.Port, ",")
-	}
-	_, _ = fmt.Fprintf(w, "%s for clients in %s\n", name, formatLocation(e.Viewer))
-	if len(e.Without) > 0 {
-		_, _ = fmt.Fprintf(w, "without %s\n", strings.Join(e.Without, ", "))
-	}
 	if e.Viewer.Elsewhere {
 		_, _ = fmt.Fprintln(w, "based on the routing policy and health checks of the watcher's cluster, without round-trip times")
 	}
@@ -151,6 +154,8 @@ func explanationTable(w io.Writer, e *answer.Explanation) {
 	if e.Client != nil {
 		explainClient(w, e)
 	}
+	explainAccess(w, e.Access)
+
 	_, _ = fmt.Fprintln(w)
 	printRow(w, "CLUSTER", "STATE", "SHARE", "TIER", "WEIGHT", "READY", "VIA", "UP", "RTT", "HEARTBEAT", "LAST SEEN", "RULE")
 	for i := range e.Candidates {
@@ -174,7 +179,6 @@ func explanationTable(w io.Writer, e *answer.Explanation) {
 	explainEncryption(w, e.Candidates)
 	explainProblems(w, e.Candidates)
 	explainImports(w, e.Imports)
-	explainAccess(w, e.Access)
 }
 
 // explainMeasured compares the planned shares with what the local clients have got. It prints nothing without recent requests.

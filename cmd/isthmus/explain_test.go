@@ -19,6 +19,9 @@ import (
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/discovery/answer"
 	"github.com/isthmus-dns/isthmus/discovery/locality"
+	"github.com/isthmus-dns/isthmus/internal/serving"
+	"github.com/isthmus-dns/isthmus/internal/status/api"
+	"github.com/isthmus-dns/isthmus/internal/status/survival"
 )
 
 var update = flag.Bool("update", false, "write the golden files again")
@@ -139,7 +142,10 @@ func TestExplanations(t *testing.T) {
 				for _, q := range tc.questions {
 					e, err := x.Explain(q)
 					require.NoError(t, err)
-					require.NoError(t, printResult(&out, "table", e, func(w io.Writer) { explanationTable(w, e) }))
+					require.NoError(t, printResult(&out, "table", e, func(w io.Writer) {
+						_, _ = fmt.Fprintln(w, explanation{Explanation: e}.headline(q.Name))
+						explanationTable(w, e)
+					}))
 					out.WriteByte('\n')
 				}
 				e, err := x.Explain(tc.questions[0])
@@ -169,7 +175,82 @@ func golden(t *testing.T, name string, got []byte) {
 func TestExplainPrintsDNSProblemsFirst(t *testing.T) {
 	var out bytes.Buffer
 	explanationTable(&out, &answer.Explanation{Service: "web.shop", Viewer: answer.Viewer{Cluster: "west"}, Problems: []string{"no names: connect"}})
-	require.True(t, strings.HasPrefix(out.String(), "web.shop for clients in west\nno names: connect\n\nCLUSTER"), out.String())
+	require.True(t, strings.HasPrefix(out.String(), "no names: connect\n\nCLUSTER"), out.String())
+}
+
+// TestHeadline has the cases that need a tunnel or an import. TestExplanations has the others.
+func TestHeadline(t *testing.T) {
+	east := []answer.Explained{{Cluster: "east", State: "in", Share: 1, Reason: "nearest"}}
+	imports := []answer.Import{{Name: "web.shop", Text: "served locally"}}
+	byRule := func(all ...answer.RequestShare) answer.Explanation {
+		return answer.Explanation{Request: &answer.Request{By: "VirtualService shop/web", Destinations: all}}
+	}
+
+	for name, tt := range map[string]struct {
+		asked    string
+		e        answer.Explanation
+		forecast []survival.Name
+		want     string
+	}{
+		"the last cluster is ejected": {
+			e: answer.Explanation{Candidates: []answer.Explained{{
+				Cluster: "east", State: "in", Share: 1, Reason: "ejected",
+				Rule: "ejected, but no alternative: all servers refuse connections; through virtual IP 10.0.0.1",
+			}}},
+			want: "web.shop for clients in west is unavailable: all servers refuse connections (east).",
+		},
+		"all gateways of a distribute rule are down": {
+			e: answer.Explanation{Candidates: []answer.Explained{
+				{Cluster: "east", State: "in", Share: 0.8, Reason: "panic", Rule: "gateway down, but no alternative (us-east1/*: 80)"},
+				{Cluster: "north", State: "in", Share: 0.2, Reason: "panic", Rule: "gateway down, but no alternative (us-north1/*: 20)"},
+			}},
+			want: "web.shop for clients in west is unavailable: gateway down (east, north).",
+		},
+		"only the forecast has the obstacle": {
+			e:        answer.Explanation{Candidates: east},
+			forecast: []survival.Name{{Backends: []survival.Backend{{Cluster: "east", Result: survival.Fails, Text: "no link"}}}},
+			want:     "web.shop for clients in west is unavailable: no link (east).",
+		},
+		"a rule routes to another service": {
+			e:    byRule(answer.RequestShare{Service: "new.shop", Cluster: "east", Share: 1, Obstacle: serving.Drained.String()}),
+			want: "web.shop for clients in west is served by new.shop in east.",
+		},
+		"one destination of a rule fails": {
+			e: byRule(
+				answer.RequestShare{Service: "web.shop", Subset: "v1", Cluster: "west", Share: 0.8},
+				answer.RequestShare{Service: "web.shop", Subset: "v2", Cluster: "east", Share: 0.2, Obstacle: "no Pod is ready"},
+			),
+			want: "web.shop for clients in west is served by subset v1 in west (80%), " +
+				"but the rest of its traffic fails: no Pod is ready (subset v2 in east).",
+		},
+		"the ordinary name": {
+			asked: "web.shop.svc.cluster.local", e: answer.Explanation{Candidates: east, Imports: imports},
+			want: "web.shop.svc for clients in west is served locally.",
+		},
+		"the MCS name": {
+			asked: "web.shop.svc.clusterset.local", e: answer.Explanation{Candidates: east, Imports: imports},
+			want: "web.shop for clients in west is served by east.",
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			tt.e.Service = "web.shop"
+			tt.e.Viewer.Cluster = "west"
+			require.Equal(t, tt.want, explanation{&tt.e, tt.forecast}.headline(tt.asked))
+		})
+	}
+}
+
+func TestUnavailableHost(t *testing.T) {
+	h := &api.Host{
+		Name: "a.example", State: "unavailable", ServedBy: []string{"east"},
+		Clusters: []api.HostCluster{{Cluster: "east", State: "in", Share: 1, Problem: "why"}},
+	}
+	require.Equal(t, "a.example for visitors from outside is unavailable: why (east).", hostHeadline(h))
+
+	var out strings.Builder
+	(&hostReport{Result: survival.Fails, Host: h}).print(&out)
+	require.Regexp(t, `^For visitors from outside, a.example is down now.\n`, out.String())
+	require.Contains(t, out.String(), "a.example\t-\t-\tdown now\n")
 }
 
 func TestExplainPrintsMeasuredShares(t *testing.T) {

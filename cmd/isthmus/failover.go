@@ -15,6 +15,7 @@ import (
 
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/internal/clusters"
+	"github.com/isthmus-dns/isthmus/internal/serving"
 	"github.com/isthmus-dns/isthmus/internal/status/api"
 	"github.com/isthmus-dns/isthmus/internal/status/survival"
 )
@@ -28,7 +29,7 @@ func newFailover() *cobra.Command {
 		Args: noArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error { return cmd.Help() },
 	}
-	cmd.AddCommand(newFailoverCheck(), newFailoverEnable(), newFailoverDisable(), newUninstallCheck())
+	cmd.AddCommand(newFailoverEnable(), newFailoverCheck(), newFailoverDisable(), newUninstallCheck())
 	return cmd
 }
 
@@ -47,6 +48,9 @@ Behind a tunnel, the tunnel connects to a server on each TCP port. It sends no d
 the Service there has isthmus.dev/check. No traffic moves, and nothing is ejected. The check
 also compares ready Pods, and applies the client rules of standbys behind a tunnel: to --as,
 or else to the service's namespace and the clients that the tunnel has seen.
+
+A name that fails is "down now" if its clients get errors already, "partly down" if that is so
+for some ports or routes, and has "no standby" if it is served but no cluster could take over.
 
 For one NAME, it prints which faults the name survives. With --without, it lists what the
 loss of that cluster would break. With --context, it also runs the preflight of
@@ -99,8 +103,8 @@ not be tested, such as a UDP port.`,
 				return checkServices(cmd, w, client, q, *format)
 			})
 		})
-		if refusal, _ := errors.AsType[api.Refusal](err); isInvalidArgument(err) {
-			return usage(errors.New(refusal.Reason))
+		if isInvalidArgument(err) {
+			return usage(err)
 		}
 		return err
 	}
@@ -132,18 +136,30 @@ func setCheckedName(q *api.FailoverQuery, args []string) error {
 	if len(args) == 0 {
 		return nil
 	}
-	q.Name = strings.TrimSpace(args[0])
-	hasNamespace := strings.ContainsAny(q.Name, "./")
-	switch {
-	case q.Name == "":
+
+	name := strings.TrimSpace(args[0])
+	if name == "" {
 		return errors.New("failover check: NAME is empty: omit it to check all services")
-	case q.Namespace != "" && hasNamespace:
-		return fmt.Errorf("failover check: %.255q has a namespace already: omit --namespace", q.Name)
-	case q.Namespace != "":
-		q.Name += "." + q.Namespace
-		q.Namespace = ""
 	}
+	name, err := withNamespace(name, q.Namespace)
+	if err != nil {
+		return fmt.Errorf("failover check: %w", err)
+	}
+
+	q.Name = name
+	q.Namespace = ""
 	return nil
+}
+
+// withNamespace completes NAME with the value of --namespace, which may be empty.
+func withNamespace(name, namespace string) (string, error) {
+	switch {
+	case namespace == "":
+		return name, nil
+	case strings.ContainsAny(name, "./"):
+		return "", fmt.Errorf("%.255q has a namespace already: omit --namespace", name)
+	}
+	return name + "." + namespace, nil
 }
 
 // failoverReport is the output of a failover check.
@@ -213,27 +229,101 @@ func resultText(r survival.Result) string {
 	return string(r)
 }
 
+// The outcomes that tell apart the names whose result is survival.Fails.
+const (
+	downNow    = "down now"
+	partlyDown = "partly down"
+	noStandby  = "no standby"
+)
+
+// outcomeOf returns the result of a name in words.
+func outcomeOf(n survival.Name) string {
+	// A probe may find dead servers before the watcher does.
+	mayServe := func(cluster string) bool {
+		rows := slices.DeleteFunc(slices.Clone(n.Backends), func(b survival.Backend) bool { return b.Cluster != cluster || !b.Serves })
+		return len(rows) == 0 || slices.ContainsFunc(rows, func(b survival.Backend) bool { return !isBroken(b) })
+	}
+
+	switch {
+	case n.Result != survival.Fails:
+		return resultText(n.Result)
+	case len(n.Standby) == 0 && !slices.ContainsFunc(n.ServedBy, mayServe):
+		return downNow
+	case hasFinding(n.Findings, "notServed"):
+		return partlyDown
+	case hasFinding(n.Findings, "noStandby"):
+		return noStandby
+	}
+	return resultText(n.Result)
+}
+
+// isBroken reports whether a backend fails for all clients, and not only for one that its client rules deny.
+func isBroken(b survival.Backend) bool {
+	return b.Result == survival.Fails && b.Obstacle != serving.Denied
+}
+
+func hasFinding(all []survival.Finding, code string) bool {
+	return slices.ContainsFunc(all, func(f survival.Finding) bool { return f.Code == code })
+}
+
+// describeOutcome answers whether a name would survive the loss of some clusters, in words that follow the name.
+func describeOutcome(outcome, lost string, standby []string) string {
+	good := "would survive the loss of " + lost
+	if len(standby) > 0 {
+		good = "has a standby: " + joinNames(standby, "or") + " could take over from " + lost
+	}
+
+	switch outcome {
+	case downNow:
+		return "is down now"
+	case partlyDown:
+		return "is down now on some of its ports or routes"
+	case noStandby:
+		return "has no working standby: it is served now, but would not survive the loss of " + lost
+	case resultText(survival.OK):
+		return good
+	case resultText(survival.Warning):
+		return good + ", but there are warnings"
+	case resultText(survival.NotTested):
+		return "is not fully tested, but nothing is known against a failover from " + lost
+	}
+	return "fails the check, for the reasons below"
+}
+
+// print writes the answer, then the reasons for it, and for one service also what was tested and the forecast.
 func (r *failoverReport) print(w io.Writer, isOneService bool) {
+	if isOneService && len(r.Names) > 0 {
+		r.printAnswers(w)
+	} else {
+		_, _ = fmt.Fprintln(w, r.summary())
+	}
+
 	names := r.Names
 	if len(r.Without) > 0 && !isOneService { // the question is what would break
 		names = slices.DeleteFunc(slices.Clone(names), func(n survival.Name) bool { return n.Result == survival.OK })
 	}
 	if len(names) > 0 {
+		_, _ = fmt.Fprintln(w)
 		printRow(w, "NAME", "SERVED BY", "STANDBY", "RESULT")
 		for _, n := range names {
-			printRow(w, n.Name, strings.Join(n.ServedBy, ","), strings.Join(idleStandbys(n), ","), resultText(n.Result))
+			printRow(w, n.Name, strings.Join(n.ServedBy, ","), strings.Join(idleStandbys(n), ","), outcomeOf(n))
 		}
 	}
+	printFindings(w, names)
+
 	if isOneService {
-		noteServingStandbys(w, names)
 		backendTable(w, names)
 		faultTable(w, names)
 	}
-	printFindings(w, names)
-	if len(names) > 0 {
-		_, _ = fmt.Fprintln(w)
+}
+
+// printAnswers writes one sentence for each name.
+func (r *failoverReport) printAnswers(w io.Writer) {
+	for _, n := range r.Names {
+		lost := cmp.Or(joinNames(r.Without, "and"), joinNames(n.Lost, "or"))
+		standby := slices.DeleteFunc(slices.Clone(n.Standby), func(cluster string) bool { return slices.Contains(n.Lost, cluster) })
+		_, _ = fmt.Fprintf(w, "For clients in %s, %s %s.\n", r.Cluster, n.Name, describeOutcome(outcomeOf(n), lost, standby))
 	}
-	_, _ = fmt.Fprintln(w, r.summary())
 }
 
 // idleStandbys returns the clusters that could take over a name, except those that serve it already.
@@ -241,30 +331,27 @@ func idleStandbys(n survival.Name) []string {
 	return slices.DeleteFunc(slices.Clone(n.Standby), func(cluster string) bool { return slices.Contains(n.ServedBy, cluster) })
 }
 
-// noteServingStandbys says who would take over the names that have no idle standby.
-func noteServingStandbys(w io.Writer, names []survival.Name) {
-	for _, n := range names {
-		if n.Result != survival.Fails && len(n.Standby) > 0 && len(idleStandbys(n)) == 0 {
-			_, _ = fmt.Fprintf(w, "\n%s needs no standby: another cluster that serves it would take over from %s.\n",
-				n.Name, strings.Join(n.Lost, " or "))
-		}
-	}
-}
-
 func (r *failoverReport) summary() string {
 	if len(r.Names) == 0 {
 		return "no cluster exports a service to " + r.Cluster
 	}
+
 	counts := map[survival.Result]int{}
+	down := 0
 	for _, n := range r.Names {
-		counts[n.Result]++
+		if outcome := outcomeOf(n); outcome == downNow || outcome == partlyDown {
+			down++
+		} else {
+			counts[n.Result]++
+		}
 	}
+
 	without := ""
 	if len(r.Without) > 0 {
 		without = ", without " + strings.Join(r.Without, " and ")
 	}
-	return fmt.Sprintf("for clients in %s%s: %d ok, %d with warnings, %d not tested, %d would fail",
-		r.Cluster, without, counts[survival.OK], counts[survival.Warning], counts[survival.NotTested], counts[survival.Fails])
+	return fmt.Sprintf("for clients in %s%s: %d ok, %d with warnings, %d not tested, %d would fail, %d down now",
+		r.Cluster, without, counts[survival.OK], counts[survival.Warning], counts[survival.NotTested], counts[survival.Fails], down)
 }
 
 // backendTable prints what was tested for the names of one service.
@@ -312,14 +399,11 @@ func printFindings(w io.Writer, names []survival.Name) {
 // faultTable prints which faults each name survives.
 func faultTable(w io.Writer, names []survival.Name) {
 	for _, n := range names {
-		if len(n.Faults) == 0 {
+		if len(n.Faults) == 0 || len(n.Standby) == 0 { // without a standby, it survives none
 			continue
 		}
+
 		_, _ = fmt.Fprintln(w)
-		if len(n.Standby) == 0 {
-			_, _ = fmt.Fprintf(w, "%s has no working standby, so it survives no fault of its servers.\n", n.Name)
-			continue
-		}
 		heading := "DOES " + n.Name + " SURVIVE?"
 		if n.Result == survival.NotTested {
 			heading += " (standby not tested)"

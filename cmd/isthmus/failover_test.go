@@ -10,6 +10,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/isthmus-dns/isthmus/discovery/answer"
+	"github.com/isthmus-dns/isthmus/internal/serving"
 	"github.com/isthmus-dns/isthmus/internal/status/api"
 	"github.com/isthmus-dns/isthmus/internal/status/survival"
 	"github.com/isthmus-dns/isthmus/test/lib/wait"
@@ -109,8 +110,49 @@ func TestServingClusterIsNoStandby(t *testing.T) {
 	var out strings.Builder
 	report.print(&out, true)
 	require.Regexp(t, `a.b.global\s+east,west\s+-\s+ok\nc.b.global\s+east,west\s+north\s+ok\n`, out.String())
-	require.Contains(t, out.String(), "a.b.global needs no standby: another cluster that serves it would take over from west.")
-	require.NotContains(t, out.String(), "c.b.global needs")
+	require.Contains(t, out.String(), "a.b.global has a standby: east could take over from west.")
+}
+
+// TestFailoverCheckOutcomes: the first line and the column RESULT tell an outage from a missing standby.
+func TestFailoverCheckOutcomes(t *testing.T) {
+	east := []string{"east"}
+	failing := func(code string, servedBy, standby []string, backends ...survival.Backend) survival.Name {
+		return survival.Name{
+			Name: "a.b.global", Result: survival.Fails, ServedBy: servedBy, Lost: servedBy, Standby: standby,
+			Findings: []survival.Finding{{Code: code}}, Backends: backends,
+		}
+	}
+	refusing := survival.Backend{Cluster: "east", Serves: true, Result: survival.Fails, Obstacle: serving.Refusing}
+	denying := survival.Backend{Cluster: "east", Serves: true, Result: survival.Fails, Obstacle: serving.Denied}
+	const (
+		down, wouldFail = "0 would fail, 1 down now", "1 would fail, 0 down now"
+		lacksStandby    = "has no working standby: it is served now, but would not survive the loss of east"
+	)
+
+	for name, tt := range map[string]struct {
+		name                   survival.Name
+		answer, result, counts string
+	}{
+		"not served":         {failing("notServed", nil, nil), "is down now", "down now", down},
+		"the probe fails":    {failing("noStandby", east, nil, refusing), "is down now", "down now", down},
+		"one port is down":   {failing("notServed", east, nil), "is down now on some of its ports or routes", "partly down", down},
+		"one cluster":        {failing("noStandby", east, nil), lacksStandby, "no standby", wouldFail},
+		"a client is denied": {failing("noStandby", east, nil, denying), lacksStandby, "no standby", wouldFail},
+		"the standby works": {
+			failing("refusing", east, []string{"north"}, refusing), "fails the check, for the reasons below", "fails", wouldFail,
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			report := failoverReport{Cluster: "west", Names: []survival.Name{tt.name}}
+			var one, all strings.Builder
+			report.print(&one, true)
+			report.print(&all, false)
+
+			require.Regexp(t, "^For clients in west, a.b.global "+tt.answer+`\.\n`, one.String())
+			require.Regexp(t, "^for clients in west: .*"+tt.counts+"\n", all.String())
+			require.Contains(t, all.String(), "\t"+tt.result+"\n")
+		})
+	}
 }
 
 // TestOlderWatcher: the check says what to do, and a drain still warns.

@@ -69,30 +69,33 @@ func hostTable(w io.Writer, hosts []api.Host) {
 	printRow(w, "HOST", "NAMESPACE", "STATE", "SERVED BY", "STANDBY", "OUT")
 	for i := range hosts {
 		h := &hosts[i]
-		printRow(w, h.Name, h.Namespace, h.State, strings.Join(h.ServedBy, ","), clustersIn(h, "standby"), clustersIn(h, "out"))
+		printRow(w, h.Name, h.Namespace, h.State, strings.Join(h.ServedBy, ","),
+			strings.Join(clustersIn(h, "standby"), ","), strings.Join(clustersIn(h, "out"), ","))
 	}
 }
 
-func clustersIn(h *api.Host, state string) string {
-	var names []string
+func clustersIn(h *api.Host, state string) (names []string) {
 	for i := range h.Clusters {
 		if h.Clusters[i].State == state {
 			names = append(names, h.Clusters[i].Cluster)
 		}
 	}
-	return strings.Join(names, ",")
+	return names
 }
 
 func explainHost(w io.Writer, h *api.Host) {
-	_, _ = fmt.Fprintf(w, "%s for visitors from outside: %s\nnamespace %s, zone %s, TTL %d s, name servers %s\n\n",
-		h.Name, strings.ReplaceAll(h.State, "_", " "), h.Namespace, h.Zone, h.TTL, strings.Join(h.NameServers, ", "))
+	_, _ = fmt.Fprintln(w, hostHeadline(h))
+	_, _ = fmt.Fprintf(w, "namespace %s, zone %s, TTL %d s, name servers %s\n\n",
+		h.Namespace, h.Zone, h.TTL, strings.Join(h.NameServers, ", "))
 	hostClusterTable(w, h)
 	sightTable(w, h.Clusters)
 	if len(h.Clusters) > 0 && len(h.Clusters[0].Shares) > 0 {
 		localityTable(w, h.Clusters)
 	}
 	printFindings(w, []survival.Name{{Name: "failover check, without the name servers", Findings: h.Findings}})
-	hostFaultTable(w, h)
+	if h.State == "ok" || h.State == "failed_over" {
+		pointToFailoverCheck(w, h.Name)
+	}
 }
 
 func hostClusterTable(w io.Writer, h *api.Host) {
@@ -232,10 +235,31 @@ func resultOf(f *finding.Finding) survival.Result {
 	return survival.Fails
 }
 
+// outcome is the result in words, like outcomeOf for a service.
+func (r *hostReport) outcome() string {
+	switch {
+	case r.Host.State == "unavailable":
+		return downNow
+	case hasFinding(r.Findings, "noStandby"):
+		return noStandby
+	}
+	return resultText(r.Result)
+}
+
 func (r *hostReport) print(w io.Writer) {
 	h := r.Host
+	standby := clustersIn(h, "standby")
+	lost := cmp.Or(joinNames(h.ServedBy, "or"), "a cluster")
+	_, _ = fmt.Fprintf(w, "For visitors from outside, %s %s.\n\n", h.Name, describeOutcome(r.outcome(), lost, standby))
+
+	servedBy := h.ServedBy
+	if r.outcome() == downNow { // the list then has the last resort
+		servedBy = nil
+	}
 	printRow(w, "NAME", "SERVED BY", "STANDBY", "RESULT")
-	printRow(w, h.Name, strings.Join(h.ServedBy, ","), clustersIn(h, "standby"), resultText(r.Result))
+	printRow(w, h.Name, strings.Join(servedBy, ","), strings.Join(standby, ","), r.outcome())
+	printFindings(w, []survival.Name{{Name: h.Name, Findings: r.Findings}})
+
 	_, _ = fmt.Fprintln(w)
 	hostClusterTable(w, h)
 	_, _ = fmt.Fprintln(w)
@@ -244,7 +268,8 @@ func (r *hostReport) print(w io.Writer) {
 		address, _ := s.Address.MarshalText() // empty if it is invalid
 		printRow(w, s.Name, string(address), joinAddresses(s.Answer), resultText(s.Result))
 	}
-	printFindings(w, []survival.Name{{Name: h.Name, Findings: r.Findings}})
+	hostFaultTable(w, h)
+
 	if r.Parent == "" {
 		_, _ = fmt.Fprintf(w, "\nthe delegation of %s was not checked\n", h.Zone)
 	} else {

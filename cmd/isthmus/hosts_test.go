@@ -31,10 +31,12 @@ func TestPublishedHost(t *testing.T) {
 	}
 	expect("list", exitOK, "production ledger", host+" production ok east central -")
 	expect("list --hosts -o json", exitOK, `"servedBy": [ "east" ]`)
-	expect("explain "+host, exitOK, "east in 100% 0 1 127.243.0.80 http:8080/ up - Ingress shop", "the cluster is lost with its ingress yes")
+	expect("explain "+host, exitOK, host+" for visitors from outside is served by east.",
+		"east in 100% 0 1 127.243.0.80 http:8080/ up - Ingress shop", "run `isthmus failover check "+host+"`")
 	expect("explain "+host+" --without east", exitUsage, "--without does not apply to a published host")
 	expect("explain cart.apps.example.com", exitFailure, `no cluster publishes "cart.apps.example.com"`)
-	expect("failover check "+host+servers, exitOK, host+" east central ok", "127.242.0.53:1293 127.243.0.80 ok", "was not checked")
+	expect("failover check "+host+servers, exitOK, host+" east central ok", "127.242.0.53:1293 127.243.0.80 ok", "was not checked",
+		host+" has a standby: central could take over from east.", "the cluster is lost with its ingress yes")
 	expect("failover check "+host+" --name-server 127.0.0.1:1293 -o json", exitFailure, `"code": "nameServerFails"`) // west's agent
 	expect("failover check "+host+" --name-server 127.241.0.53", exitUsage, "want HOST:PORT")
 	expect("failover check ledger.production"+servers, exitUsage, "needs the NAME of a published host")
@@ -47,6 +49,6 @@ func TestPublishedHost(t *testing.T) {
 	s.write(t, "demo/west/shop.yaml", strings.Replace(string(manifest), "namespace: production", "namespace: ads", 1))
 	expect("status", exitFailure, "Ingress ads/shop has a problem: the namespace ads may not publish "+host)
 	require.NoError(t, os.Remove(filepath.Join(s.dir, "demo/central/shop.yaml")))
-	expect("failover check "+host+servers, exitFailure, "fails: no other cluster could take over")
+	expect("failover check "+host+servers, exitFailure, "fails: no other cluster could take over", host+" east - no standby")
 	demo.stop(t)
 }

@@ -146,6 +146,7 @@ func TestCommandLines(t *testing.T) {
 		{"failover disable", 2, "isthmus: failover disable: want the name of a Service"},
 		{"failover disable orders.shop --all-routed", 2, "isthmus: failover disable: --all-routed is for a whole cluster"},
 		{"explain", 2, "isthmus: accepts 1 arg(s), received 0"},
+		{"explain a.b -n b", 2, `isthmus: explain: "a.b" has a namespace already: omit --namespace`},
 		{"explain a.b --client x", 2, `isthmus: --client "x": want an IP address`},
 		{"dns", 2, "isthmus: Corefile: cannot be read: no such file or directory: give a Corefile with --conf"},
 		{"dns -nonsense", 2, "isthmus: dns: flag provided but not defined: -nonsense; see `isthmus dns -h`"},
@@ -388,11 +389,20 @@ func TestWatchLifecycle(t *testing.T) {
 	require.Equal(t, "NAMESPACE  NAME  west\nb          a     1/1\n\nnot encrypted: b/a in west\n", stdout)
 	code, stdout, stderr = run(t, s.dir, "explain", "a.b.global", "--addr", url)
 	require.Zero(t, code, stderr)
-	require.Regexp(t, `(?m)^a\.b for clients in west \(us-west1/us-west1-a\)$`, stdout)
+	require.Regexp(t, `^a\.b for clients in west \(us-west1/us-west1-a\) is served by west\.\n`, stdout)
+	require.True(t, strings.HasSuffix(stdout, "run `isthmus failover check a.b.global`.\n"), stdout)
+	require.NotContains(t, stdout, "no working standby")
 	require.Regexp(t, `(?m)^west +in +100% +0 own +1 +1/1 +gateway +unknown +- +fresh +[0-9a-z]+ +nearest available$`, stdout)
 	code, _, stderr = run(t, s.dir, "explain", "c.b", "--addr", url)
 	require.Equal(t, 1, code)
 	require.Contains(t, stderr, "no cluster exports it")
+	require.NotContains(t, stderr, "404")
+	code, _, stderr = run(t, s.dir, "explain", "a", "--addr", url)
+	require.Equal(t, exitUsage, code)
+	require.Equal(t, "isthmus: name \"a\": want NAME.NAMESPACE, with or without a zone, or an alias\n", stderr)
+	code, stdout, stderr = run(t, s.dir, "explain", "a", "-n", "b", "--addr", url)
+	require.Zero(t, code, stderr)
+	require.Contains(t, stdout, "a.b for clients in west")
 	code, stdout, _ = run(t, s.dir, "list", "--addr", url, "-n", "none", "-o", "json")
 	require.Zero(t, code)
 	require.Equal(t, "[]\n", stdout)
@@ -438,7 +448,8 @@ func TestUnreachableServiceAndSeed(t *testing.T) {
 	_, stdout, _ = run(t, s.dir, "list", "--addr", url, "-n", "shop")
 	require.Equal(t, "NAMESPACE  NAME    west\nshop       lonely  1/1*\nshop       ported  1/1\n\nnot encrypted: shop/ported in west\n\n* shop/lonely in west: "+lonely+"\n", stdout)
 	_, stdout, _ = run(t, s.dir, "explain", "lonely.shop", "--addr", url)
-	require.Contains(t, stdout, "\n\nwest: "+lonely+"\n\nlonely.shop.global has no working standby")
+	require.Contains(t, stdout, "\n\nwest: "+lonely+"\n")
+	require.Contains(t, stdout, "lonely.shop for clients in west (us-west1/us-west1-a) is served by west.\n")
 	p.stop(t)
 	require.Contains(t, p.stderr.String(), "other clusters can't reach it, it has no gateway")
 }

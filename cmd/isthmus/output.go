@@ -9,6 +9,8 @@ import (
 	"text/tabwriter"
 
 	"github.com/spf13/cobra"
+
+	"github.com/isthmus-dns/isthmus/internal/finding"
 )
 
 // outputFlag adds -o, table or json.
@@ -30,6 +32,15 @@ func printResult(out io.Writer, format string, v any, table func(io.Writer)) err
 		return w.Flush()
 	}
 	return usage(fmt.Errorf("-o %q: want table or json", format))
+}
+
+// joinNames lists names within a sentence, as "a, b and c". It shortens a longer list.
+func joinNames(names []string, conjunction string) string {
+	if len(names) < 2 || len(names) > 3 {
+		return finding.JoinFirst(names)
+	}
+	last := len(names) - 1
+	return strings.Join(names[:last], ", ") + " " + conjunction + " " + names[last]
 }
 
 // printRow writes a line of cells. It writes "-" for an empty one, so that scripts can split lines.
