@@ -60,19 +60,58 @@ func TestHelpExamplesParse(t *testing.T) {
 	}
 }
 
+func TestHelpGroupsCommands(t *testing.T) {
+	code, stdout, _ := run(t, t.TempDir(), "--help")
+	require.Zero(t, code)
+
+	introduction, _, _ := strings.Cut(stdout, "Usage:")
+	require.Contains(t, introduction, "fail over")
+	require.Regexp(t, `\nTry and install:\n  demo `, stdout)
+	require.Regexp(t, `\nRun a server:\n  watch .*\n(  .*\n)+\nFlags:`, stdout, "the servers come last")
+	require.NotContains(t, stdout, "Commands:", "each command needs a group")
+}
+
 const referenceHeader = `# CLI reference
 
 <!-- Generated from the help texts in cmd/isthmus by "make generate". Do not edit. -->
 
 The exit code is 0 on success, 1 if the command failed or found a problem, and 2 if the command line or a configuration is invalid.
 
-| command | description |
-|---|---|
+| task | command | description |
+|---|---|---|
 `
+
+// flagReference lists the flags of cmd. It only names those that are the same in common.
+func flagReference(cmd, common *cobra.Command) (text string) {
+	var own cobra.Command
+	var shared []string
+	for _, f := range collect(cmd.Flags().VisitAll) {
+		if same := common.Flags().Lookup(f.Name); same != nil && same.Usage == f.Usage {
+			shared = append(shared, "--"+f.Name)
+		} else {
+			own.Flags().AddFlag(f)
+		}
+	}
+
+	if own.HasFlags() {
+		text += "\nFlags:\n" + own.Flags().FlagUsagesWrapped(120)
+	}
+	if len(shared) > 0 {
+		text += "\nCommon flags: " + strings.Join(shared, ", ") + "\n"
+	}
+	return text
+}
 
 func TestCLIReference(t *testing.T) {
 	t.Setenv("ISTHMUS_ADDR", "")
+	common := &cobra.Command{}
+	watcherFlags(common)
+	outputFlag(common)
+
 	var index, sections strings.Builder
+	fmt.Fprintf(&sections, "\n## Common flags\n\nEach command below names those that it takes.\n\n```text\n%s```\n",
+		common.Flags().FlagUsagesWrapped(120))
+	group := ""
 	for _, cmd := range allCommands(newRoot()) {
 		if cmd.Hidden {
 			continue
@@ -80,15 +119,22 @@ func TestCLIReference(t *testing.T) {
 		if f := cmd.Flags().Lookup("pki"); f != nil {
 			f.DefValue = "~/.config/isthmus" // depends on the user and the operating system
 		}
-		path := cmd.CommandPath()
-		fmt.Fprintf(&index, "| [`%s`](#%s) | %s |\n", path, strings.ReplaceAll(path, " ", "-"), cmd.Short)
-		description := strings.ReplaceAll(cmp.Or(cmd.Long, cmd.Short+"."), "*", `\*`)
-		fmt.Fprintf(&sections, "\n## %s\n\n%s\n\n```text\nUsage:\n  %s\n\nExamples:\n%s\n", path, description, cmd.UseLine(), cmd.Example)
-		if cmd.HasFlags() {
-			fmt.Fprintf(&sections, "\nFlags:\n%s", cmd.Flags().FlagUsagesWrapped(120))
+
+		task := "" // only in the first row of a group
+		if cmd.GroupID != "" && cmd.GroupID != group {
+			group = cmd.GroupID
+			task = group
 		}
-		sections.WriteString("```\n")
+		path := cmd.CommandPath()
+		if cmd.HasParent() {
+			fmt.Fprintf(&index, "| %s | [`%s`](#%s) | %s |\n", task, path, strings.ReplaceAll(path, " ", "-"), cmd.Short)
+		}
+
+		description := strings.ReplaceAll(cmp.Or(cmd.Long, cmd.Short+"."), "*", `\*`)
+		fmt.Fprintf(&sections, "\n## %s\n\n%s\n\n```text\nUsage: %s\n\nExamples:\n%s\n%s```\n",
+			path, description, cmd.UseLine(), cmd.Example, flagReference(cmd, common))
 	}
+
 	const file = "../../docs/cli.md"
 	want := referenceHeader + index.String() + sections.String()
 	if *write {

@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"os"
 	"os/signal"
+	"slices"
 	"strings"
 	"syscall"
 
@@ -91,6 +92,7 @@ func noArgs(cmd *cobra.Command, args []string) error {
 				names = append(names, c.Name())
 			}
 		}
+		slices.Sort(names)
 		err = fmt.Errorf("%w: %s", err, suggest.Instead(args[0], names))
 	}
 	return usage(err)
@@ -104,6 +106,15 @@ func oneCluster(cmd *cobra.Command, args []string) error {
 	return nil
 }
 
+// addGroup adds the commands for one task, which the help lists under a heading.
+func addGroup(root *cobra.Command, task string, commands ...*cobra.Command) {
+	root.AddGroup(&cobra.Group{ID: task, Title: task + ":"})
+	for _, cmd := range commands {
+		cmd.GroupID = task
+		root.AddCommand(cmd)
+	}
+}
+
 func newRoot() *cobra.Command {
 	var showVersion bool
 	root := &cobra.Command{
@@ -111,13 +122,15 @@ func newRoot() *cobra.Command {
 		Short: "Multi-cluster DNS and service discovery for Kubernetes",
 		Long: `Isthmus is multi-cluster DNS and service discovery for Kubernetes. Pods resolve an exported
 Service as SERVICE.NAMESPACE.global and reach the nearest healthy cluster that runs it,
-through an mTLS tunnel, your own gateways or a shared Pod network.
+through an mTLS tunnel, your own gateways or a shared Pod network. When a service fails in one
+cluster, its clients fail over to another, also those that use the Service's ordinary name.
 
 Start with "isthmus connect" to install it in your clusters, or with "isthmus demo" to try
 it on this machine without Kubernetes.`,
 		Example: `  isthmus connect --context west --context east
   isthmus status --context west
-  isthmus explain user-service.production --context west`,
+  isthmus explain user-service.production --context west
+  isthmus failover check user-service.production --context west`,
 		SilenceUsage:  true,
 		SilenceErrors: true,
 		Args:          noArgs,
@@ -132,11 +145,14 @@ it on this machine without Kubernetes.`,
 	root.Flags().BoolVar(&showVersion, "version", false, "print the version and exit")
 	root.CompletionOptions.HiddenDefaultCmd = true
 	root.SetFlagErrorFunc(func(_ *cobra.Command, err error) error { return usage(err) })
-	root.AddCommand(
-		newConnect(), newTest(), newDisconnect(), newInvite(), newHello(),
-		newWatch(), newDNS(), newTunnel(), newForwardDNS(), newRun(), newDemo(),
-		newCheck(), newStatus(), newList(), newGateways(), newCalls(), newExplain(), newFailover(), newUI(),
-		newDrain(), newUndrain(), newRetire(), newRevoke(), newPKI(), newBugReport(), newVersion(),
-	)
+
+	cobra.EnableCommandSorting = false // the help lists the commands in the order in which users need them
+	addGroup(root, "Try and install", newDemo(), newCheck(), newConnect(), newTest(), newInvite(), newDisconnect())
+	addGroup(root, "Inspect", newStatus(), newList(), newExplain(), newGateways(), newCalls(), newUI())
+	addGroup(root, "Fail over and move traffic", newFailover(), newDrain(), newUndrain())
+	addGroup(root, "Manage certificates and membership", newPKI(), newRevoke(), newRetire())
+	addGroup(root, "Get help", newBugReport(), newVersion())
+	root.SetHelpCommandGroupID("Get help")
+	addGroup(root, "Run a server", newWatch(), newDNS(), newTunnel(), newRun(), newForwardDNS(), newHello())
 	return root
 }

@@ -52,7 +52,7 @@ func TestContextCommandsHaveRows(t *testing.T) {
 	var found []string
 	for _, section := range strings.Split(readSource(t, "docs/cli.md"), "\n## isthmus ")[1:] {
 		name, _, _ := strings.Cut(section, "\n")
-		if regexp.MustCompile(`(?m)^ +(-\w, )?--context string`).MatchString(section) {
+		if regexp.MustCompile(`(?m)^( +(-\w, )?--context string|Common flags:.* --context\b)`).MatchString(section) {
 			found = append(found, name)
 		}
 	}

@@ -55,6 +55,7 @@ func Collect(tree, program string) ([]string, error) {
 }
 
 var (
+	helpSection = regexp.MustCompile(`(?m)^(\S.*):\n((?:  .*\n?)+)`)
 	helpCommand = regexp.MustCompile(`(?m)^  ([a-z]+) `)
 	helpFlag    = regexp.MustCompile(`(?:^|[ \[])(--?[a-z][a-z.-]*)\b`)
 )
@@ -76,8 +77,13 @@ func (l list) commands(program, command string) error {
 			}
 		}
 	}
-	_, below, _ := strings.Cut(usage, "\nAvailable Commands:\n")
-	names := helpCommand.FindAllStringSubmatch(below, -1)
+
+	var names [][]string
+	for _, section := range helpSection.FindAllStringSubmatch(usage, -1) {
+		if heading := section[1]; heading != "Examples" && heading != "Aliases" { // the others are groups of commands
+			names = append(names, helpCommand.FindAllStringSubmatch(section[2], -1)...)
+		}
+	}
 	if command == "" {
 		names = append(names, []string{"", "hello"}) // hidden, but connect runs it in Pods
 	}
