@@ -92,7 +92,7 @@ func PlatformOf(nodes []*corev1.Node) (p Platform) {
 	return p
 }
 
-// checks are the rows of the table in docs/failover-reference.md.
+// checks are the rows of the table in internal/failover/README.md.
 var checks = []func(*report){
 	(*report).checkService,
 	(*report).checkOVN,
