@@ -75,10 +75,11 @@ func permissions(t *testing.T, c *kubetest.Cluster, namespace, account string) [
 // `importServices`, both, `expose` or `mcs`.
 func documentedPermissions(t *testing.T) (always, identifying, failingOver, standard, exposing, importing []string) {
 	t.Helper()
-	section, err := os.ReadFile(filepath.Join(docs, "security.md"))
+	page, err := os.ReadFile(filepath.Join(docs, "security.md"))
 	require.NoError(t, err)
+	_, section, _ := strings.Cut(string(page), "\n## RBAC permissions\n")
 	var lists [][]string
-	for _, m := range regexp.MustCompile("(?s)```\n(.*?)```").FindAllStringSubmatch(string(section), -1) {
+	for _, m := range regexp.MustCompile("(?s)```\n(.*?)```").FindAllStringSubmatch(section, -1) {
 		lists = append(lists, strings.Split(strings.TrimSpace(m[1]), "\n")[1:]) // without the head
 	}
 	require.Len(t, lists, 5)
