@@ -12,7 +12,8 @@ import (
 	corev1 "k8s.io/api/core/v1"
 )
 
-// TestNodesAndControlPlane follows docs/outages.md. The game day measures how long real node failures last.
+// TestNodesAndControlPlane follows "Node and API server failures" in docs/operation.md.
+// The game day measures how long real node failures last.
 func TestNodesAndControlPlane(t *testing.T) {
 	o := startTwo(t)
 	s := shop{o, o.clusters[0], o.clusters[1]}
