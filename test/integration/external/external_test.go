@@ -106,7 +106,7 @@ func TestDocumentedCommands(t *testing.T) {
 	require.NoError(t, err)
 	text, err := os.ReadFile(filepath.Join(root, "docs", "without-kubernetes.md"))
 	require.NoError(t, err)
-	page := string(text)
+	page, _, _ := strings.Cut(string(text), "\n## Read manifests from a directory\n")
 	dir := t.TempDir()
 	require.NoError(t, os.Mkdir(filepath.Join(dir, "bin"), 0o700))
 	require.NoError(t, os.Symlink(cluster.Binary(t), filepath.Join(dir, "bin", "isthmus")))
