@@ -265,10 +265,17 @@ func (f *fleet) claimName(ctx context.Context, c *cluster) error {
 		case s.Silent(&s.Clusters[i]) < locality.SilentAfter: // also if this watcher has just started
 			return fmt.Errorf("another running cluster is named %s: rename this one with --context NAME=%s, or run `isthmus disconnect` on the other", c.Name, c.Context)
 		}
-		f.report(c, "cluster was rebuilt: removing its old services from the other clusters")
+		f.reportRebuilt(c)
 		return f.retire(ctx, c, other, false)
 	}
 	return nil
+}
+
+// reportRebuilt says that a cluster replaces its predecessor. The chart values were stored in that one, and are lost with it.
+func (f *fleet) reportRebuilt(c *cluster) {
+	f.report(c, "cluster was rebuilt: removing its old services from the other clusters")
+	f.report(c, "Warning: its old chart values, such as security.defaultClients and import.owners, are not restored. "+
+		"Unless --values has them, run connect again with them before you export Services")
 }
 
 // retire retires c at a watcher of other, or with undo lets it rejoin.
