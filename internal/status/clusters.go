@@ -128,7 +128,8 @@ func (f *findings) checkSeeds() {
 	const gone = "if this address is obsolete, run `isthmus connect` again if it installed this cluster, or correct gossip.join in watcher.yaml"
 	for _, seed := range f.state.Seeds {
 		switch cluster := seed.Subject.Cluster; {
-		case errors.Is(seed.Cause, ledger.ErrRevoked): // new certificates would readmit the cluster
+		case errors.Is(seed.Cause, ledger.ErrRevoked): // the refusal is intended, and new certificates would readmit the cluster
+			seed.Severity = finding.Note
 			seed.Remedy = "while you distrust its cluster, remove the address from gossip.join in watcher.yaml, and issue that cluster no new certificates"
 		case finding.CodeOf(seed.Cause) == finding.CertificateRefused:
 			seed.Remedy = "both clusters need valid certificates from the same CA, for the same clusterset: run `isthmus connect` again if it installed them, or issue new ones with `isthmus pki issue`"

@@ -83,7 +83,7 @@ func TestStatusSeverity(t *testing.T) {
 		"a seed that was revoked": {
 			func(s *fakeState) {
 				s.seeds = unreachedSeed("a:1", "east", finding.New(finding.CertificateRefused, "%w", ledger.ErrRevoked))
-			}, "seed a:1 is unreachable (its certificate was revoked)", "issue that cluster no new certificates", false,
+			}, "seed a:1 is unreachable (its certificate was revoked)", "issue that cluster no new certificates", true,
 		},
 		"a cluster was removed": {
 			func(s *fakeState) {
