@@ -7,6 +7,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/isthmus-dns/isthmus/discovery/answer"
 	"github.com/isthmus-dns/isthmus/internal/status/api"
 	"github.com/isthmus-dns/isthmus/internal/tunnel"
 )
@@ -23,6 +24,24 @@ func TestTunnelFailures(t *testing.T) {
 		tunnelFailures(&out, calls, service)
 		require.Equal(t, want, out.String(), service)
 	}
+}
+
+func TestExplainEjectedShares(t *testing.T) {
+	calls := api.Calls{Calls: []tunnel.Traffic{
+		{Service: "echo.demo", From: "west", To: "west", Ejected: true},
+		{Service: "echo.demo", From: "west", To: "east"},
+		{Service: "db.demo", From: "west", To: "east", Ejected: true},
+	}}
+	note := func(c answer.Explained) string {
+		var out strings.Builder
+		explainEjectedShares(&out, calls, &answer.Explanation{Service: "echo.demo", Candidates: []answer.Explained{c}})
+		return out.String()
+	}
+
+	require.Contains(t, note(answer.Explained{Cluster: "west", Share: 1}), "note: west may get less than the share above")
+	require.Empty(t, note(answer.Explained{Cluster: "west"}), "no share")
+	require.Empty(t, note(answer.Explained{Cluster: "west", Share: 1, Reason: "ejected"}), "its rule says that there is no alternative")
+	require.Empty(t, note(answer.Explained{Cluster: "east", Share: 1}), "ejected for another service")
 }
 
 func TestDeniedClientsAreNoFailures(t *testing.T) {

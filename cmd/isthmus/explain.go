@@ -20,6 +20,7 @@ import (
 	"github.com/isthmus-dns/isthmus/internal/access"
 	"github.com/isthmus-dns/isthmus/internal/status/api"
 	"github.com/isthmus-dns/isthmus/internal/status/survival"
+	"github.com/isthmus-dns/isthmus/internal/tunnel"
 )
 
 func newExplain() *cobra.Command {
@@ -113,6 +114,7 @@ func explainService(cmd *cobra.Command, client *api.Client, q answer.Question, f
 		if !e.Viewer.Elsewhere {
 			calls, _ := client.Calls(cmd.Context()) // older watchers have no tunnel
 			tunnelFailures(out, calls, e.Service)
+			explainEjectedShares(out, calls, e)
 		}
 		if slices.ContainsFunc(result.Failover, func(n survival.Name) bool { return len(n.ServedBy) > 0 }) {
 			pointToFailoverCheck(out, q.Name)
@@ -204,6 +206,25 @@ func explainMeasured(w io.Writer, candidates []answer.Explained) {
 		if c.MeasuredShare != nil {
 			printRow(w, c.Cluster, percent(c.Share), percent(*c.MeasuredShare), percent(c.FailureRate), c.Departure)
 		}
+	}
+}
+
+// explainEjectedShares says why clusters that tunnelFailures lists as ejected have a share. That list has every ejection in any tunnel
+// Pod, whereas the shares count only recent ones of the explained port.
+func explainEjectedShares(w io.Writer, calls api.Calls, e *answer.Explanation) {
+	var names []string
+	for i := range e.Candidates {
+		c := &e.Candidates[i]
+		isEjected := func(t tunnel.Traffic) bool { return t.Ejected && t.Service == e.Service && t.To == c.Cluster }
+		hasOwnReason := slices.Contains(lastResorts, c.Reason)
+		if c.Share > 0 && !hasOwnReason && slices.ContainsFunc(calls.Calls, isEjected) {
+			names = append(names, c.Cluster)
+		}
+	}
+
+	if len(names) > 0 {
+		_, _ = fmt.Fprintf(w, "note: %s may get less than the share above, which leaves out an ejection that covers only part of the traffic, "+
+			"has just begun, or has had no failure for a minute\n", joinNames(names, "and"))
 	}
 }
 
