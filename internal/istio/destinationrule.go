@@ -195,7 +195,7 @@ func (j *judgement) applyDestinationRules(all []*DestinationRule) []export.Routi
 			continue
 		}
 		u := j.newUse("DestinationRule", &r.ObjectMeta)
-		u.IsQuiet = !j.noteHost(u, r.host)
+		u.IsQuiet = !j.noteHost(u, r.host) && !j.isInFormerZone(r.host, r.Namespace)
 		if why := j.refuseDestinationRule(r); why.Code != "" {
 			u.block("its settings", "", why)
 			continue
@@ -223,6 +223,8 @@ func (j *judgement) refuseDestinationRule(r *DestinationRule) finding.Finding {
 	switch alias := j.aliasOf(h, r.Namespace); {
 	case alias != "" && h.form != formGlobal && !j.isKnown(h.service):
 		return note(finding.RuleUnknownHost, "its host is an alias", "write "+names.globalName(alias)+", whose settings the alias follows")
+	case j.isInFormerZone(h, r.Namespace):
+		return formerZone(names, h)
 	case j.isForeign(h):
 		return note(finding.RuleUnknownHost, foreignHosts(h).Text, "export its Service, or correct the host")
 	case h.form == formCluster, h.form == formAllOrdinary, h.form == formInZone:

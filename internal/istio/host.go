@@ -129,6 +129,15 @@ func (j *judgement) isForeign(h host) bool {
 	return h.form == formForeign || h.form == formOrdinary && !j.isKnown(h.service)
 }
 
+// isInFormerZone reports whether a host would name services of an object's namespace, if the default zone were still served.
+func (j *judgement) isInFormerZone(h host, namespace string) bool {
+	if h.form != formForeign || j.aliasOf(h, namespace) != "" {
+		return false
+	}
+	former := newNaming(namespace, nil).parseHost(h.text)
+	return former.namespace == namespace && (former.form == formNamespace || j.isKnown(former.service))
+}
+
 // noteHost adds the services of a host to those that an object names. It reports whether the host concerns Isthmus.
 func (j *judgement) noteHost(u *Use, h host) (isOurs bool) {
 	if service := j.aliasOf(h, u.Namespace); service != "" {
@@ -159,6 +168,11 @@ func foreignHosts(all ...host) finding.Finding {
 		text = fmt.Sprintf("%q and %d more are no exported services", all[0].text, len(all)-1)
 	}
 	return note(finding.RuleUnknownHost, text, "export its Service, or add the host to "+export.AnnotationAliases+" of one")
+}
+
+func formerZone(n naming, h host) finding.Finding {
+	renamed := strings.TrimSuffix(h.text, export.DefaultZone) + n.zones[0]
+	return note(finding.RuleUnknownHost, fmt.Sprintf("%q is not in a zone of Isthmus", h.text), "write "+renamed)
 }
 
 func wrongNamespace(namespace string) finding.Finding {

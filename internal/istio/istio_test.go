@@ -63,9 +63,9 @@ func (c *cluster) addValue(object string, spec any) {
 	require.NoError(c.t, err)
 	switch kind {
 	case "VirtualService":
-		c.VirtualServices = append(c.VirtualServices, istio.ReadVirtualService(meta, spec, nil))
+		c.VirtualServices = append(c.VirtualServices, istio.ReadVirtualService(meta, spec, c.Zones))
 	case "DestinationRule":
-		c.DestinationRules = append(c.DestinationRules, istio.ReadDestinationRule(meta, spec, nil))
+		c.DestinationRules = append(c.DestinationRules, istio.ReadDestinationRule(meta, spec, c.Zones))
 	case "ServiceEntry":
 		e := &export.ServiceEntry{ObjectMeta: meta}
 		if name == "exported" {
@@ -371,4 +371,22 @@ func TestSubsetsOfADestinationNeedNoOptIn(t *testing.T) {
 	require.Equal(t, "applied", c.says("DestinationRule shop/a"))
 	c.LacksPods = true
 	require.Regexp(t, "^not used: .*podIdentity", c.says("DestinationRule shop/a"))
+}
+
+// TestChangedZone: a rule that has applied in the default zone needs an Event. Other hosts under .global may be on the Internet.
+func TestChangedZone(t *testing.T) {
+	for _, tt := range []struct{ kind, spec, want string }{
+		{"VirtualService", "hosts: [web.shop.global], " + toWeb, "write web.shop.example.net"},
+		{"DestinationRule", "host: web.shop.global, subsets: [{name: v1, labels: {v: a}}]", "write web.shop.example.net"},
+		{"DestinationRule", "host: '*.shop.global', trafficPolicy: {outlierDetection: {}}", "write *.shop.example.net"},
+		{"VirtualService", "hosts: [www.shop.global], " + toWeb, ""},
+		{"DestinationRule", "host: www.other.global, trafficPolicy: {outlierDetection: {}}", ""},
+	} {
+		c, object := newCluster(t), tt.kind+" shop/a"
+		c.Zones = []string{"example.net"}
+		c.add(object, tt.spec)
+
+		require.Equal(t, tt.want == "", c.use(object).IsQuiet, tt.spec)
+		require.Contains(t, c.says(object), tt.want)
+	}
 }

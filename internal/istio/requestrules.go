@@ -92,6 +92,10 @@ func (j *judgement) bind(v *VirtualService) (all []binding) {
 		if service := j.aliasOf(h, v.Namespace); service != "" {
 			b.rules.Service = string(service)
 			b.rules.Alias = h.text
+		} else if j.isInFormerZone(h, v.Namespace) {
+			u.IsQuiet = false
+			u.block(h.part(), "", formerZone(names, h))
+			continue
 		} else if j.isForeign(h) {
 			foreign = append(foreign, h)
 			continue
