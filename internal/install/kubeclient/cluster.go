@@ -183,13 +183,16 @@ func Drain(ctx context.Context, kubeconfig, context string, to kube.DrainState) 
 	if err != nil {
 		return AddRemedy(err)
 	}
-	return AddRemedy(kube.SetDrainState(ctx, c.Client, namespace, to))
+	return c.addNamespaceRemedy(ctx, AddRemedy(kube.SetDrainState(ctx, c.Client, namespace, to)))
 }
+
+// watcherBinding is the ClusterRoleBinding of the watchers.
+const watcherBinding = "isthmus-watcher"
 
 // FindNamespace returns the namespace of the watchers, which their ClusterRoleBinding names. Without that binding, or for a user who may
 // only forward ports, it is [Namespace].
 func (c *Cluster) FindNamespace(ctx context.Context) (string, error) {
-	binding, err := c.Client.RbacV1().ClusterRoleBindings().Get(ctx, "isthmus-watcher", metav1.GetOptions{})
+	binding, err := c.Client.RbacV1().ClusterRoleBindings().Get(ctx, watcherBinding, metav1.GetOptions{})
 	switch {
 	case apierrors.IsNotFound(err), apierrors.IsForbidden(err):
 		return Namespace, nil
@@ -203,6 +206,20 @@ func (c *Cluster) FindNamespace(ctx context.Context) (string, error) {
 		}
 	}
 	return Namespace, nil
+}
+
+// addNamespaceRemedy adds the missing permission to an error in the namespace of the watchers, if FindNamespace had to assume that one.
+func (c *Cluster) addNamespaceRemedy(ctx context.Context, err error) error {
+	if err == nil {
+		return nil
+	}
+
+	_, refusal := c.Client.RbacV1().ClusterRoleBindings().Get(ctx, watcherBinding, metav1.GetOptions{})
+	if !apierrors.IsForbidden(refusal) {
+		return err
+	}
+	return fmt.Errorf("%w (if Isthmus is in another namespace, grant this user `get` on clusterrolebindings/%s, which names it)",
+		err, watcherBinding)
 }
 
 // NamespaceDeleted returns a condition that waits while a namespace is terminating. Objects applied to it would be lost.

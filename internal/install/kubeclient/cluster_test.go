@@ -4,7 +4,12 @@ import (
 	"testing"
 
 	"github.com/stretchr/testify/require"
+	rbacv1 "k8s.io/api/rbac/v1"
+	apierrors "k8s.io/apimachinery/pkg/api/errors"
+	"k8s.io/apimachinery/pkg/runtime"
+	"k8s.io/client-go/kubernetes/fake"
 	"k8s.io/client-go/rest"
+	clienttesting "k8s.io/client-go/testing"
 )
 
 func TestClusterName(t *testing.T) {
@@ -34,4 +39,20 @@ func TestRefuseUninstall(t *testing.T) {
 
 	t.Setenv("ISTHMUS_HELM_ROLLBACK", "") // as in older charts
 	require.Equal(t, rest.ErrNotInCluster, RefuseUninstall(t.Context()))
+}
+
+func TestPickWatcherNamesMissingPermission(t *testing.T) {
+	client := fake.NewClientset()
+	c := &Cluster{Name: "west", Client: client}
+	const noPod = "no running Pod with " + WatcherLabel + " in the namespace isthmus of west"
+
+	_, err := c.PickWatcher(t.Context())
+	require.EqualError(t, err, noPod, "not installed")
+
+	client.PrependReactor("get", "clusterrolebindings", func(clienttesting.Action) (bool, runtime.Object, error) {
+		return true, nil, apierrors.NewForbidden(rbacv1.Resource("clusterrolebindings"), "isthmus-watcher", nil)
+	})
+	_, err = c.PickWatcher(t.Context())
+	require.ErrorContains(t, err, noPod)
+	require.ErrorContains(t, err, "`get` on clusterrolebindings/isthmus-watcher")
 }

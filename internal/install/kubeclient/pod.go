@@ -82,7 +82,7 @@ func (c *Cluster) PickWatcher(ctx context.Context) (name string, err error) {
 	}
 	names, err := c.rankPods(ctx, namespace, WatcherLabel)
 	if err != nil {
-		return "", err
+		return "", c.addNamespaceRemedy(ctx, err)
 	}
 	if len(names) == 1 {
 		return names[0], nil
