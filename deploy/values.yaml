@@ -21,7 +21,7 @@ source:
   # The node addresses that remote clusters use for node ports: external or internal; empty: external if a
   # node has one.
   nodes: ""
-  # Notices a dead node in 8 s, where Kubernetes takes about 50 (docs/outages.md).
+  # Notices a dead node in 8 s, where Kubernetes takes about 50 (docs/operation.md#dead-nodes).
   probeNodes: true
 
 # Existing gateways for Services without their own load balancer or node port: [{name: default, addresses:

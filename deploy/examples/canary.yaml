@@ -1,4 +1,4 @@
-# Sends 10% of a Gateway's requests for the exported Service orders to the cluster east: see docs/failover-reference.md.
+# Sends 10% of a Gateway's requests for the exported Service orders to the cluster east: see docs/failover.md.
 apiVersion: v1
 kind: Service
 metadata:

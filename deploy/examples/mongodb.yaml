@@ -1,4 +1,4 @@
-# One member of a MongoDB replica set. docs/databases.md says how those of several clusters find each other.
+# One member of a MongoDB replica set. docs/stateful-services.md says how those of several clusters find each other.
 apiVersion: v1
 kind: Namespace
 metadata:

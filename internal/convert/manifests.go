@@ -170,7 +170,8 @@ func (m *manifests) explainMissing(name string) error {
 	}
 	switch {
 	case m.unreadable != nil:
-		return fmt.Errorf("no Service %s was found, and %w. Correct it. For a template, change its source by hand: see docs/routed-services.md", name, m.unreadable)
+		return fmt.Errorf("no Service %s was found, and %w. Correct it. "+
+			"For a template, change its source by hand: see docs/failover.md#with-helm-or-git", name, m.unreadable)
 	case len(names) == 0:
 		return errors.New("the file has no Service: pass the one that does, in UTF-8")
 	}

@@ -201,7 +201,7 @@ func listHosts(out io.Writer, dir string, zones *publish.Config, hosts []*discov
 	}
 	if checks > discovery.MaxCheckedOf {
 		fmt.Fprintf(out, "%s: warning: the hosts may need %d health checks, and a cluster gets at most %d, "+
-			"so some only share a TCP check: see \"Limits\" in docs/published-hosts-reference.md\n", dir, checks, discovery.MaxCheckedOf)
+			"so some only share a TCP check: see \"Limits\" in docs/published-hosts.md\n", dir, checks, discovery.MaxCheckedOf)
 	}
 	return nil
 }

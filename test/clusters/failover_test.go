@@ -117,11 +117,11 @@ func testPostgreSQL(t *testing.T, o *operator) {
 	awaitServer(both, "east")
 
 	o.rig.mustRun(t, "partition", "1", "2")
-	time.Sleep(16 * time.Second) // as docs/databases.md says
+	time.Sleep(16 * time.Second) // as docs/stateful-services.md says
 	requireSecondHost("east is cut off")
 }
 
-// postgres follows docs/databases.md. The server stays down while /data/stop exists. The rig's nodes see the host's files.
+// postgres follows docs/stateful-services.md. The server stays down while /data/stop exists. The rig's nodes see the host's files.
 const postgres = `
 apiVersion: v1
 kind: Namespace

@@ -129,7 +129,7 @@ spec:
 ` + volumes
 )
 
-// The scripts use nothing but the names that docs/databases.md has.
+// The scripts use nothing but the names that docs/stateful-services.md has.
 const (
 	initiate = `
 import pymongo

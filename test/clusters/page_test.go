@@ -39,9 +39,9 @@ func readSection(t *testing.T, page, heading string) string {
 	return section
 }
 
-// followPage follows all steps of a page.
-func followPage(t *testing.T, page string, run func(script string) (string, error)) {
-	steps := pageSteps(readSource(t, page))
+// followSteps follows all steps in the text of a guide.
+func followSteps(t *testing.T, text string, run func(script string) (string, error)) {
+	steps := pageSteps(text)
 	require.Greater(t, len(steps), 10)
 	for _, step := range steps {
 		step.follow(t, run)

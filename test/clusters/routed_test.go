@@ -25,7 +25,7 @@ const (
 	shortGrace = "tunnel: {graceSeconds: 10}"
 )
 
-// TestRoutedServices follows docs/routed-services.md and docs/stateful-services.md. East begins with a release that lacks them.
+// TestRoutedServices follows docs/failover.md and docs/stateful-services.md. East begins with a release that lacks them.
 func TestRoutedServices(t *testing.T) {
 	s := startShop(t)
 	previous := *s.operator

@@ -55,15 +55,18 @@ func (s shop) testOneCrash(t *testing.T) {
 // TestTutorial runs the commands of docs/tutorial.md.
 func TestTutorial(t *testing.T) {
 	_, run := startReader(t)
-	followPage(t, "docs/tutorial.md", run)
+	followSteps(t, readSource(t, "docs/tutorial.md"), run)
 }
 
-// TestFailoverGuide runs the commands of docs/failover.md, which needs connected clusters.
+// TestFailoverGuide runs the example of docs/failover.md, which needs connected clusters.
 func TestFailoverGuide(t *testing.T) {
 	_, run := startReader(t)
 	out, err := run("isthmus connect --context west --context east --image $IMAGE")
 	require.NoError(t, err, out)
-	followPage(t, "docs/failover.md", run)
+
+	example, _, found := strings.Cut(readSource(t, "docs/failover.md"), "\n## Route your own Service\n")
+	require.True(t, found)
+	followSteps(t, example, run)
 }
 
 // TestChangeGuides runs the guides that change a connected clusterset. The later ones use the Service that the first exports.
@@ -77,7 +80,7 @@ func TestChangeGuides(t *testing.T) {
 	before := corefile()
 
 	t.Run("MCS", func(t *testing.T) {
-		steps := pageSteps(readSource(t, "docs/mcs.md"))
+		steps := pageSteps(readSection(t, "docs/names.md", "## Multi-Cluster Services API (clusterset.local)"))
 		require.Len(t, steps, 8)
 		for _, step := range steps {
 			step.follow(t, run)
@@ -103,7 +106,7 @@ func TestChangeGuides(t *testing.T) {
 		require.Equal(t, before, corefile())
 	})
 	t.Run("Deny", func(t *testing.T) {
-		steps := pageSteps(readSection(t, "docs/cluster-down.md", "### Deny a cluster that you cannot drain"))
+		steps := pageSteps(readSection(t, "docs/troubleshooting.md", "### Deny a cluster that you cannot drain"))
 		require.Len(t, steps, 2)
 		tunnels := func() string {
 			return west.kubectl(t, "-n isthmus get pods -l app.kubernetes.io/name=isthmus-tunnel -o name")

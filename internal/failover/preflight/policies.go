@@ -148,7 +148,7 @@ func (r *report) ciliumAdmitsNodes() bool {
 	return false
 }
 
-const remedyAdmitNodes = "admit the nodes to the tunnel (docs/failover-reference.md#clients-with-a-nodes-address)"
+const remedyAdmitNodes = "admit the nodes to the tunnel (docs/failover.md#clients-with-a-nodes-address)"
 
 func (r *report) checkOutsideClients() {
 	if IsExternal(r.Service) && r.dropsNodes() {

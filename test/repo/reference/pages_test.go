@@ -18,23 +18,27 @@ import (
 
 const repoRoot = "../../.."
 
+// manualPages returns the file names of the pages. A file without a title only forwards a link that released binaries print.
+func manualPages(t *testing.T) []string {
+	files, err := fs.Glob(os.DirFS(filepath.Join(repoRoot, "docs")), "*.md")
+	require.NoError(t, err)
+
+	pages := slices.DeleteFunc(files, func(name string) bool { return strings.HasPrefix(readFile(t, "docs/"+name), "See ") })
+	require.NotEmpty(t, pages)
+	return pages
+}
+
 func TestREADMEListsEveryPage(t *testing.T) {
 	_, table, found := strings.Cut(readFile(t, "README.md"), "\n## Documentation\n")
 	require.True(t, found, "README.md has no section Documentation")
-	pages, err := fs.Glob(os.DirFS(repoRoot), "docs/*.md")
-	require.NoError(t, err)
-	require.NotEmpty(t, pages)
-	for _, page := range pages {
-		require.Contains(t, table, "]("+page+")", "add the page to the table in README.md")
+	for _, page := range manualPages(t) {
+		require.Contains(t, table, "](docs/"+page+")", "add the page to the table in README.md")
 	}
 }
 
 func TestIndexListsEveryPage(t *testing.T) {
 	index := readFile(t, "docs/README.md")
-	pages, err := fs.Glob(os.DirFS(filepath.Join(repoRoot, "docs")), "*.md")
-	require.NoError(t, err)
-	require.NotEmpty(t, pages)
-	for _, page := range pages {
+	for _, page := range manualPages(t) {
 		if page != "README.md" {
 			require.Contains(t, index, "]("+page+")", "add the page to docs/README.md")
 		}
