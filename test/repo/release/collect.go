@@ -56,7 +56,7 @@ func Collect(tree, program string) ([]string, error) {
 
 var (
 	helpSection = regexp.MustCompile(`(?m)^(\S.*):\n((?:  .*\n?)+)`)
-	helpCommand = regexp.MustCompile(`(?m)^  ([a-z]+) `)
+	helpCommand = regexp.MustCompile(`(?m)^  ([a-z][a-z-]*) `)
 	helpFlag    = regexp.MustCompile(`(?:^|[ \[])(--?[a-z][a-z.-]*)\b`)
 )
 
