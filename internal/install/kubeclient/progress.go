@@ -26,7 +26,8 @@ const (
 	// remindAfter is when a progress line is first repeated. The interval then doubles.
 	remindAfter = 30 * time.Second
 	// explainAfter is how long failures must have occurred before one is printed. New records, routes and DNS forwarding take effect
-	// sooner, and until then a failure needs no action.
+	// sooner, and until then a failure needs no action. A short wait prints it after half its limit, because of several
+	// parallel waits only one returns its error.
 	explainAfter = time.Minute
 )
 
@@ -54,7 +55,7 @@ func (p Progress) Await(ctx context.Context, limit time.Duration, condition func
 		if err != nil && firstFailure.IsZero() {
 			firstFailure = time.Now()
 		}
-		if err != nil && (isOverdue || time.Since(firstFailure) >= explainAfter) {
+		if err != nil && (isOverdue || time.Since(firstFailure) >= min(explainAfter, limit/2)) {
 			text = strings.TrimPrefix(text+": "+err.Error(), ": ")
 		}
 		if isOverdue {

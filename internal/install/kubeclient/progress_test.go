@@ -72,7 +72,7 @@ func TestAwaitPrintsOnlyLastingFailures(t *testing.T) {
 		"a transient one passes": {waiting, transient, 50 * time.Second, time.Hour, []string{waiting, waiting}, ""},
 		"a transient one lasts":  {waiting, transient, 70 * time.Second, time.Hour, []string{waiting, waiting, explained}, ""},
 		"a transient one is final": {
-			waiting, transient, time.Hour, 20 * time.Second, []string{waiting}, explained + " (timed out after 20s)",
+			waiting, transient, time.Hour, 20 * time.Second, []string{waiting, explained}, explained + " (timed out after 20s)",
 		},
 	} {
 		t.Run(name, func(t *testing.T) {

@@ -71,8 +71,8 @@ func TestReportMasquerading(t *testing.T) {
 	}
 }
 
-// TestProbeExplainsOnlyInTheEnd: the first requests fail in every new installation, which is no reason to print a remedy.
-func TestProbeExplainsOnlyInTheEnd(t *testing.T) {
+// TestProbeExplainsOnlyLastingFailures: the first requests fail in every new installation, which is no reason to print a remedy.
+func TestProbeExplainsOnlyLastingFailures(t *testing.T) {
 	addresses := []string{"192.0.2.1"}
 	for want, reply := range map[string]Reply{
 		"the cluster DNS does not forward the zone global": {Problem: "no such host"},
@@ -91,7 +91,7 @@ func TestProbeExplainsOnlyInTheEnd(t *testing.T) {
 			err := west.Await(t.Context(), 25*time.Second, probe)
 			require.ErrorContains(t, err, want)
 			require.ErrorContains(t, err, "(timed out after 25s)")
-			require.Equal(t, []string{"waiting for a response from east"}, got)
+			require.Equal(t, []string{"waiting for a response from east", strings.TrimSuffix(err.Error(), " (timed out after 25s)")}, got)
 
 			reply = Reply{Addresses: addresses, Server: "east"}
 			require.NoError(t, west.Await(t.Context(), time.Second, probe))
