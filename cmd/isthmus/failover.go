@@ -50,7 +50,7 @@ also compares ready Pods, and applies the client rules of standbys behind a tunn
 or else to the service's namespace and the clients that the tunnel has seen.
 
 A name that fails is "down now" if its clients get errors already, "partly down" if that is so
-for some ports or routes, and has "no standby" if it is served but no cluster could take over.
+for some ports or routes, and otherwise has "no standby" if no cluster could take over.
 
 For one NAME, it prints which faults the name survives. With --without, it lists what the
 loss of that cluster would break. With --context, it also runs the preflight of
@@ -127,7 +127,7 @@ func checkServices(cmd *cobra.Command, w *watcherTarget, client *api.Client, q a
 }
 
 func runFailoverCheck(ctx context.Context, client *api.Client, q api.FailoverQuery, progress io.Writer) (*failoverReport, error) {
-	report := &failoverReport{Without: q.Without, Result: survival.OK, Names: []survival.Name{}}
+	report := &failoverReport{Without: q.Without, Result: survival.OK, Names: []survival.Name{}, hasNamedClient: q.As != ""}
 	return report, client.Failover(ctx, q, func(page survival.Page) { report.add(page, progress) })
 }
 
@@ -169,7 +169,8 @@ type failoverReport struct {
 	Result  survival.Result `json:"result"` // the worst of all names
 	Names   []survival.Name `json:"names"`
 
-	services int
+	services       int
+	hasNamedClient bool // by --as
 }
 
 // add takes a page, and shows the progress of a check that has several.
@@ -237,24 +238,43 @@ const (
 )
 
 // outcomeOf returns the result of a name in words.
-func outcomeOf(n survival.Name) string {
-	// A probe may find dead servers before the watcher does.
-	mayServe := func(cluster string) bool {
-		rows := slices.DeleteFunc(slices.Clone(n.Backends), func(b survival.Backend) bool { return b.Cluster != cluster || !b.Serves })
-		return len(rows) == 0 || slices.ContainsFunc(rows, func(b survival.Backend) bool { return !isBroken(b) })
+func (r *failoverReport) outcomeOf(n survival.Name) string {
+	if n.Result != survival.Fails {
+		return resultText(n.Result)
 	}
 
+	isSomeDown, isAllDown := r.findDownPorts(n)
 	switch {
-	case n.Result != survival.Fails:
-		return resultText(n.Result)
-	case len(n.Standby) == 0 && !slices.ContainsFunc(n.ServedBy, mayServe):
+	case len(n.ServedBy) == 0 || isAllDown:
 		return downNow
-	case hasFinding(n.Findings, "notServed"):
+	case isSomeDown || hasFinding(n.Findings, "notServed"):
 		return partlyDown
 	case hasFinding(n.Findings, "noStandby"):
 		return noStandby
 	}
 	return resultText(n.Result)
+}
+
+// findDownPorts reports whether some, and whether all, served ports fail in every cluster. A probe may find that before the watcher.
+func (r *failoverReport) findDownPorts(n survival.Name) (isSomeDown, isAllDown bool) {
+	isUntested := func(cluster string) bool { // such as a cluster of --without
+		return !slices.ContainsFunc(n.Backends, func(b survival.Backend) bool { return b.Cluster == cluster && b.Serves })
+	}
+	if len(n.Standby) > 0 || slices.ContainsFunc(n.ServedBy, isUntested) {
+		return false, false
+	}
+
+	mayWork := map[string]bool{} // by port
+	for _, b := range n.Backends {
+		isDenied := r.hasNamedClient && b.Obstacle == serving.Denied // an assumed client may not exist
+		if !isBroken(b) && !isDenied {
+			mayWork[b.Port] = true
+		}
+	}
+
+	isSomeDown = slices.ContainsFunc(n.Backends, func(b survival.Backend) bool { return b.Serves && !mayWork[b.Port] })
+	isSomeUp := slices.ContainsFunc(n.Backends, func(b survival.Backend) bool { return b.Serves && mayWork[b.Port] })
+	return isSomeDown, isSomeDown && !isSomeUp
 }
 
 // isBroken reports whether a backend fails for all clients, and not only for one that its client rules deny.
@@ -279,13 +299,13 @@ func describeOutcome(outcome, lost string, standby []string) string {
 	case partlyDown:
 		return "is down now on some of its ports or routes"
 	case noStandby:
-		return "has no working standby: it is served now, but would not survive the loss of " + lost
+		return "has no working standby: it would not survive the loss of " + lost
 	case resultText(survival.OK):
 		return good
 	case resultText(survival.Warning):
 		return good + ", but there are warnings"
 	case resultText(survival.NotTested):
-		return "is not fully tested, but nothing is known against a failover from " + lost
+		return "is not fully tested for the loss of " + lost
 	}
 	return "fails the check, for the reasons below"
 }
@@ -306,7 +326,7 @@ func (r *failoverReport) print(w io.Writer, isOneService bool) {
 		_, _ = fmt.Fprintln(w)
 		printRow(w, "NAME", "SERVED BY", "STANDBY", "RESULT")
 		for _, n := range names {
-			printRow(w, n.Name, strings.Join(n.ServedBy, ","), strings.Join(idleStandbys(n), ","), outcomeOf(n))
+			printRow(w, n.Name, strings.Join(n.ServedBy, ","), strings.Join(idleStandbys(n), ","), r.outcomeOf(n))
 		}
 	}
 	printFindings(w, names)
@@ -322,7 +342,7 @@ func (r *failoverReport) printAnswers(w io.Writer) {
 	for _, n := range r.Names {
 		lost := cmp.Or(joinNames(r.Without, "and"), joinNames(n.Lost, "or"))
 		standby := slices.DeleteFunc(slices.Clone(n.Standby), func(cluster string) bool { return slices.Contains(n.Lost, cluster) })
-		_, _ = fmt.Fprintf(w, "For clients in %s, %s %s.\n", r.Cluster, n.Name, describeOutcome(outcomeOf(n), lost, standby))
+		_, _ = fmt.Fprintf(w, "For clients in %s, %s %s.\n", r.Cluster, n.Name, describeOutcome(r.outcomeOf(n), lost, standby))
 	}
 }
 
@@ -339,7 +359,7 @@ func (r *failoverReport) summary() string {
 	counts := map[survival.Result]int{}
 	down := 0
 	for _, n := range r.Names {
-		if outcome := outcomeOf(n); outcome == downNow || outcome == partlyDown {
+		if outcome := r.outcomeOf(n); outcome == downNow || outcome == partlyDown {
 			down++
 		} else {
 			counts[n.Result]++

@@ -124,26 +124,38 @@ func TestFailoverCheckOutcomes(t *testing.T) {
 	}
 	refusing := survival.Backend{Cluster: "east", Serves: true, Result: survival.Fails, Obstacle: serving.Refusing}
 	denying := survival.Backend{Cluster: "east", Serves: true, Result: survival.Fails, Obstacle: serving.Denied}
+	working := survival.Backend{Cluster: "east", Port: "81/tcp", Serves: true, Result: survival.OK}
+	idle := survival.Backend{Cluster: "north", Result: survival.OK}
 	const (
 		down, wouldFail = "0 would fail, 1 down now", "1 would fail, 0 down now"
-		lacksStandby    = "has no working standby: it is served now, but would not survive the loss of east"
+		lacksStandby    = "has no working standby: it would not survive the loss of east"
+		partly          = "is down now on some of its ports or routes"
 	)
 
 	for name, tt := range map[string]struct {
 		name                   survival.Name
+		hasNamedClient         bool
 		answer, result, counts string
 	}{
-		"not served":         {failing("notServed", nil, nil), "is down now", "down now", down},
-		"the probe fails":    {failing("noStandby", east, nil, refusing), "is down now", "down now", down},
-		"one port is down":   {failing("notServed", east, nil), "is down now on some of its ports or routes", "partly down", down},
-		"one cluster":        {failing("noStandby", east, nil), lacksStandby, "no standby", wouldFail},
-		"a client is denied": {failing("noStandby", east, nil, denying), lacksStandby, "no standby", wouldFail},
+		"not served":                  {failing("notServed", nil, nil), false, "is down now", "down now", down},
+		"not served, with a standby":  {failing("notServed", nil, east), false, "is down now", "down now", down},
+		"the probe fails":             {failing("noStandby", east, nil, refusing), false, "is down now", "down now", down},
+		"one port is down":            {failing("notServed", east, nil), false, partly, "partly down", down},
+		"the probe of one port fails": {failing("noStandby", east, nil, refusing, working), false, partly, "partly down", down},
+		"that port has a standby":     {failing("noStandby", east, nil, refusing, idle, working), false, lacksStandby, "no standby", wouldFail},
+		"one cluster":                 {failing("noStandby", east, nil), false, lacksStandby, "no standby", wouldFail},
+		"an assumed client is denied": {failing("noStandby", east, nil, denying), false, lacksStandby, "no standby", wouldFail},
+		"the named client is denied":  {failing("noStandby", east, nil, denying), true, "is down now", "down now", down},
 		"the standby works": {
-			failing("refusing", east, []string{"north"}, refusing), "fails the check, for the reasons below", "fails", wouldFail,
+			failing("refusing", east, []string{"north"}, refusing), false, "fails the check, for the reasons below", "fails", wouldFail,
+		},
+		"not tested": {
+			survival.Name{Name: "a.b.global", Result: survival.NotTested, ServedBy: east, Lost: east}, false,
+			"is not fully tested for the loss of east", "not tested", "1 not tested, 0 would fail, 0 down now",
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
-			report := failoverReport{Cluster: "west", Names: []survival.Name{tt.name}}
+			report := failoverReport{Cluster: "west", Names: []survival.Name{tt.name}, hasNamedClient: tt.hasNamedClient}
 			var one, all strings.Builder
 			report.print(&one, true)
 			report.print(&all, false)
