@@ -229,7 +229,27 @@ func TestHeadline(t *testing.T) {
 		},
 		"the MCS name": {
 			asked: "web.shop.svc.clusterset.local", e: answer.Explanation{Candidates: east, Imports: imports},
+			want: "The .global name of web.shop for clients in west is served by east.",
+		},
+		"the MCS name without an import": {
+			asked: "web.shop.svc.clusterset.local", e: answer.Explanation{Candidates: east},
 			want: "web.shop for clients in west is served by east.",
+		},
+		"the ordinary name without an import": {
+			asked: "web.shop.svc.cluster.local", e: answer.Explanation{Candidates: east},
+			want: "The .global name of web.shop for clients in west is served by east.",
+		},
+		"the ordinary name in a simulation": {
+			asked: "web.shop.svc", e: answer.Explanation{Imports: imports, Without: []string{"east"}},
+			want: "The .global name of web.shop for clients in west, without east, would be unavailable: no cluster can serve it.",
+		},
+		"a cluster is only in SRV records": {
+			e:    answer.Explanation{Candidates: []answer.Explained{east[0], {Cluster: "north", State: "in"}}},
+			want: "web.shop for clients in west is served by east.",
+		},
+		"no cluster has a share": {
+			e:    answer.Explanation{Candidates: []answer.Explained{{Cluster: "north", State: "in"}}},
+			want: "web.shop for clients in west is served by north.",
 		},
 	} {
 		t.Run(name, func(t *testing.T) {

@@ -29,10 +29,9 @@ func (e explanation) headline(asked string) string {
 	clients := " for clients in " + formatLocation(e.Viewer)
 
 	// An ordinary name may stay on its own Pods, wherever the .global name routes to. Simulations do not cover it.
-	isAsked := func(im answer.Import) bool {
-		rest, isOrdinary := strings.CutPrefix(answer.PlainName(asked)+".", im.Name+".svc.")
-		return isOrdinary && rest != "clusterset.local."
-	}
+	plain := answer.PlainName(asked) + "."
+	isOrdinary := strings.Contains(plain, ".svc.") && !strings.HasSuffix(plain, ".svc.clusterset.local.")
+	isAsked := func(im answer.Import) bool { return isOrdinary && strings.HasPrefix(plain, im.Name+".svc.") }
 	if i := slices.IndexFunc(e.Imports, isAsked); i >= 0 && len(e.Without) == 0 {
 		return e.Imports[i].Name + ".svc" + clients + " is " + e.Imports[i].Text + "."
 	}
@@ -43,6 +42,9 @@ func (e explanation) headline(asked string) string {
 	}
 	if e.Cluster != "" {
 		name += " in " + e.Cluster
+	}
+	if isOrdinary || len(e.Imports) > 0 {
+		name = "The .global name of " + name
 	}
 	if e.Port != 0 {
 		name += fmt.Sprint(", port ", e.Port, ",")
@@ -65,6 +67,8 @@ var lastResorts = []string{locality.ReasonPanic.Label(), locality.ReasonLastReso
 var ruleRemarks = regexp.MustCompile(`^ejected(, but no alternative)?: |, but no alternative.*|; .*`)
 
 func (e explanation) clusterDestinations() (all []destination) {
+	hasShares := slices.ContainsFunc(e.Candidates, func(c answer.Explained) bool { return c.Share > 0 })
+
 	for i := range e.Candidates {
 		c := &e.Candidates[i]
 		d := destination{name: c.Cluster, share: c.Share}
@@ -75,6 +79,10 @@ func (e explanation) clusterDestinations() (all []destination) {
 			d.obstacle = ruleRemarks.ReplaceAllString(c.Rule, "")
 		default:
 			d.obstacle = e.forecastObstacle(c.Cluster)
+		}
+
+		if hasShares && d.share == 0 && d.obstacle == "" { // such as a gateway that is only in SRV records
+			continue
 		}
 		all = append(all, d)
 	}
