@@ -223,8 +223,8 @@ func explainEjectedShares(w io.Writer, calls api.Calls, e *answer.Explanation) {
 	}
 
 	if len(names) > 0 {
-		_, _ = fmt.Fprintf(w, "note: %s may get less than the share above, which leaves out an ejection that covers only part of the traffic, "+
-			"has just begun, or has had no failure for a minute\n", joinNames(names, "and"))
+		_, _ = fmt.Fprintf(w, "note: %s may get less than the share above, which leaves out an ejection that covers "+
+			"only part of the traffic, has just begun, or has had no failure for a minute\n", joinNames(names, "and"))
 	}
 }
 

@@ -142,7 +142,9 @@ func TestFailoverCheckOutcomes(t *testing.T) {
 		"the probe fails":             {failing("noStandby", east, nil, refusing), false, "is down now", "down now", down},
 		"one port is down":            {failing("notServed", east, nil), false, partly, "partly down", down},
 		"the probe of one port fails": {failing("noStandby", east, nil, refusing, working), false, partly, "partly down", down},
-		"that port has a standby":     {failing("noStandby", east, nil, refusing, idle, working), false, lacksStandby, "no standby", wouldFail},
+		"that port has a standby": {
+			failing("noStandby", east, nil, refusing, idle, working), false, lacksStandby, "no standby", wouldFail,
+		},
 		"one cluster":                 {failing("noStandby", east, nil), false, lacksStandby, "no standby", wouldFail},
 		"an assumed client is denied": {failing("noStandby", east, nil, denying), false, lacksStandby, "no standby", wouldFail},
 		"the named client is denied":  {failing("noStandby", east, nil, denying), true, "is down now", "down now", down},
@@ -150,7 +152,8 @@ func TestFailoverCheckOutcomes(t *testing.T) {
 			failing("refusing", east, []string{"north"}, refusing), false, "fails the check, for the reasons below", "fails", wouldFail,
 		},
 		"not tested": {
-			survival.Name{Name: "a.b.global", Result: survival.NotTested, ServedBy: east, Lost: east}, false,
+			survival.Name{Name: "a.b.global", Result: survival.NotTested, ServedBy: east, Lost: east},
+			false,
 			"is not fully tested for the loss of east", "not tested", "1 not tested, 0 would fail, 0 down now",
 		},
 	} {

@@ -241,8 +241,9 @@ func TestWatcherAddressSkipsDeadNode(t *testing.T) {
 func TestAwaitBalancerWarning(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c, _ := fakeCluster(t, "west", &corev1.Event{
-			ObjectMeta: metav1.ObjectMeta{Name: "e", Namespace: namespace}, Type: corev1.EventTypeWarning, Message: "rate exceeded", Count: 1,
+			ObjectMeta:     metav1.ObjectMeta{Name: "e", Namespace: namespace},
 			InvolvedObject: corev1.ObjectReference{Kind: "Service", Name: "isthmus-gossip"},
+			Type:           corev1.EventTypeWarning, Message: "rate exceeded", Count: 1,
 		})
 		var out bytes.Buffer
 		f := &fleet{Options: Options{Out: &out}, clusters: []*cluster{c}, start: time.Now()}

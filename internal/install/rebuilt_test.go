@@ -16,5 +16,6 @@ func TestRebuiltClusterWarnsOfLostValues(t *testing.T) {
 
 	f.reportRebuilt(c)
 	require.Contains(t, out.String(), "west: cluster was rebuilt")
-	require.Contains(t, out.String(), "west: Warning: its old chart values, such as security.defaultClients and import.owners, are not restored")
+	require.Contains(t, out.String(),
+		"west: Warning: its old chart values, such as security.defaultClients and import.owners, are not restored")
 }

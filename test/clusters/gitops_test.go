@@ -19,7 +19,8 @@ import (
 // recipesEnv names the directory in which `make recipes` installs its servers.
 const recipesEnv = "ISTHMUS_RECIPES"
 
-// TestFleetFromGit follows "Run a fleet from Git" in deploy/README.md: a third cluster joins two others by `helm template | kubectl apply` alone.
+// TestFleetFromGit follows "Run a fleet from Git" in deploy/README.md: a third cluster joins two others by
+// `helm template | kubectl apply` alone.
 func TestFleetFromGit(t *testing.T) {
 	if os.Getenv(kubeconfigsEnv) != "" {
 		t.Skip("it needs clusters of its own")
