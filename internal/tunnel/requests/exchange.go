@@ -42,7 +42,7 @@ type exchange struct {
 	full    *Backend    // the first that had no room
 	ticket  float64     // see outlier.Request
 	retries int
-	// firstRefused is the array of refused. Most requests need no more.
+	// firstRefused is the initial storage of refused. It saves an allocation, because most requests try only one backend.
 	firstRefused [1]place
 
 	// target and cluster are those of the last attempt.
@@ -53,7 +53,7 @@ type exchange struct {
 	outcome outlier.Outcome
 }
 
-// handle implements http.Handler.
+// handle is the handler of the http.Server.
 func (s *Server) handle(w http.ResponseWriter, in *http.Request) {
 	if in.ProtoMajor == 2 {
 		growStack(false)
