@@ -86,7 +86,11 @@ func NewDialer(identity *trust.Identity, book *dial.Book) Dialer {
 		ctx, cancel := context.WithTimeout(ctx, dialTimeout)
 		defer cancel()
 		return dial.Watcher(ctx, book, to.Name, to.Addr, func(ctx context.Context, addr string) (net.Conn, error) {
-			return connect(ctx, &net.Dialer{}, identity, Peer{Name: to.Name, Cluster: to.Cluster, Addr: addr})
+			raw, err := new(net.Dialer).DialContext(ctx, "tcp", addr)
+			if err != nil {
+				return nil, err
+			}
+			return handshake(ctx, raw, identity, Peer{Name: to.Name, Cluster: to.Cluster, Addr: addr})
 		})
 	}
 }
@@ -95,23 +99,39 @@ func NewDialer(identity *trust.Identity, book *dial.Book) Dialer {
 // busy keeps its agents.
 var localKeepAlive = net.KeepAliveConfig{Enable: true, Idle: 2 * time.Second, Interval: time.Second, Count: 3}
 
+// localConnectLate is when a TCP connect within the cluster is late. Until a dead watcher is marked as not ready, its Service sends it
+// some of the connections, and their retransmitted SYNs too.
+const localConnectLate = 500 * time.Millisecond
+
 // NewLocalDialer returns a Dialer for the watchers of the local cluster. An agent must leave a dead one soon, or it would keep
 // answering with the Pods that have died beside it.
 func NewLocalDialer(identity *trust.Identity) Dialer {
+	dialer := &net.Dialer{KeepAliveConfig: localKeepAlive}
+	return newHedgedDialer(identity, dialer.DialContext)
+}
+
+// newHedgedDialer returns a Dialer that starts another TCP connect beside each late one. It performs only one TLS handshake, so that
+// a busy watcher gets no extra work.
+func newHedgedDialer(identity *trust.Identity, connect func(ctx context.Context, network, addr string) (net.Conn, error)) Dialer {
 	return func(ctx context.Context, to Peer) (net.Conn, error) {
 		ctx, cancel := context.WithTimeout(ctx, dialTimeout)
 		defer cancel()
-		return connect(ctx, &net.Dialer{KeepAliveConfig: localKeepAlive}, identity, to)
+
+		late := func(int) time.Duration { return localConnectLate }
+		raw, err := dial.Hedge(ctx, late, func(ctx context.Context, _ int) (net.Conn, error) { return connect(ctx, "tcp", to.Addr) })
+		if err != nil {
+			return nil, err
+		}
+		return handshake(ctx, raw, identity, to)
 	}
 }
 
-// connect dials and, unless the identity is plaintext, performs the TLS handshake. The SNI names the target watcher or
-// cluster.
-func connect(ctx context.Context, dialer *net.Dialer, identity *trust.Identity, to Peer) (net.Conn, error) {
-	raw, err := dialer.DialContext(ctx, "tcp", to.Addr)
-	if err != nil || identity.Plaintext() {
-		return raw, err
+// handshake performs the TLS handshake, unless the identity is plaintext. The SNI names the target watcher or cluster.
+func handshake(ctx context.Context, raw net.Conn, identity *trust.Identity, to Peer) (net.Conn, error) {
+	if identity.Plaintext() {
+		return raw, nil
 	}
+
 	name := strings.TrimPrefix(cmp.Or(to.Name, to.Cluster)+"."+identity.ID().Clusterset, ".")
 	conn := tls.Client(raw, identity.Client(func(id trust.ID) error {
 		return allowWatcher(identity.ID(), id, to.Cluster)

@@ -5,6 +5,7 @@ import (
 	"net"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
@@ -63,4 +64,39 @@ func TestSessionMessagesCauseNoPings(t *testing.T) {
 		require.NoError(t, err)
 	}
 	require.Less(t, written.Load(), int64(messages*emptyMessage+setup))
+}
+
+func TestLocalDialerPassesDeadWatchers(t *testing.T) {
+	id, err := trust.Insecure(trust.ID{Clusterset: "test", Cluster: "west", Role: trust.Agent})
+	require.NoError(t, err)
+
+	for name, test := range map[string]struct {
+		toDeadPod int64 // connects that get no reply
+		wantTime  time.Duration
+		wantErr   error
+	}{
+		"all watchers are alive":        {},
+		"two connects go to a dead Pod": {toDeadPod: 2, wantTime: time.Second},
+		"all watchers are dead":         {toDeadPod: 100, wantTime: dialTimeout, wantErr: context.DeadlineExceeded},
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				var connects atomic.Int64
+				dialer := newHedgedDialer(id, func(ctx context.Context, _, _ string) (net.Conn, error) {
+					if connects.Add(1) <= test.toDeadPod {
+						<-ctx.Done()
+						return nil, ctx.Err()
+					}
+					conn, _ := net.Pipe()
+					return conn, nil
+				})
+
+				began := time.Now()
+				_, err := dialer(t.Context(), Peer{Addr: "isthmus-watcher:7946"})
+
+				require.ErrorIs(t, err, test.wantErr)
+				require.Equal(t, test.wantTime, time.Since(began))
+			})
+		})
+	}
 }
