@@ -27,6 +27,7 @@ type result struct {
 	cause      finding.Code        // see State
 	rtt        time.Duration       // how long connecting took; 0 if it didn't connect
 	silent     bool                // no response, not even a reset
+	isRelayed  bool                // it failed on a path through a relay
 	localError bool                // the failure is local and says nothing about the target
 	noRoute    bool                // that failure is ErrNoRoute
 	responds   bool                // with any HTTP status
@@ -36,6 +37,9 @@ type result struct {
 	certificateProblem string
 	visit              visit
 }
+
+// mayBeSlow reports whether a failed check might pass with more time. One that cannot even connect directly would not.
+func (r result) mayBeSlow() bool { return r.isRelayed || r.rtt > 0 }
 
 // visit is how far a check has got on the path of a host's visitors. See State.
 type visit struct {
@@ -106,7 +110,7 @@ func (p *Prober) checkAnyPath(ctx context.Context, t Target, timeout time.Durati
 	case errors.Is(err, ErrDirect):
 		return check(ctx, p.cfg.Dial, t, timeout)
 	case err != nil:
-		return result{problem: err.Error(), silent: true}
+		return result{problem: err.Error(), silent: true, isRelayed: true}
 	default:
 		return result{rtt: rtt}
 	}

@@ -10,7 +10,8 @@ import (
 type Health struct {
 	// Interval is the greatest time between the starts of two checks.
 	Interval time.Duration `yaml:"interval"`
-	// Timeout ends one check, from the first packet to the verdict. That of a tunnel on a slow path grows to up to 8 s.
+	// Timeout ends one check, from the first packet to the verdict. That of a tunnel on a slow path grows to up to 8 s, and to 15 s
+	// before its first verdict.
 	Timeout time.Duration `yaml:"timeout"`
 	// Unhealthy is how many checks in a row must fail until a target is down.
 	Unhealthy int `yaml:"unhealthy"`

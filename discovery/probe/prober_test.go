@@ -493,6 +493,64 @@ func TestTunnelOnSlowPath(t *testing.T) {
 	}
 }
 
+func TestNewTunnelOnSlowPathIsNeverDown(t *testing.T) {
+	for name, path := range map[string]struct{ setup, check time.Duration }{
+		"a new connection for each check":  {check: 6 * time.Second},
+		"a slow proxy and a distant relay": {setup: 11 * time.Second, check: 2 * time.Second},
+	} {
+		t.Run(name, func(t *testing.T) {
+			bubble(t, func(t *testing.T) {
+				openedAt := time.Now().Add(path.setup)
+				p := start(t, nil, probe.Config{Relayed: func(ctx context.Context, _ probe.Target) (time.Duration, error) {
+					backoff.Sleep(ctx, max(time.Until(openedAt), 0)+path.check)
+					return path.check, ctx.Err()
+				}})
+				tunnel := target("east", at(1))
+				tunnel.Tunnel = true
+				p.SetTargets([]probe.Target{tunnel})
+
+				for range 60 {
+					time.Sleep(time.Second)
+					require.NotEqual(t, probe.Down, p.Snapshot().State(tunnel).Status)
+				}
+				require.Equal(t, probe.Up, p.Snapshot().State(tunnel).Status)
+			})
+		})
+	}
+}
+
+func TestNewTunnelThatIsDeadIsDownInTime(t *testing.T) {
+	hang := func(ctx context.Context, _ probe.Target) (time.Duration, error) {
+		<-ctx.Done()
+		return 0, ctx.Err()
+	}
+	often := probe.Health{Interval: time.Second, Timeout: time.Second, Unhealthy: 10}
+
+	for name, test := range map[string]struct {
+		config probe.Config
+		mode   mode
+		within time.Duration
+	}{
+		"behind a relay":                  {config: probe.Config{Relayed: hang}, within: 16 * time.Second},
+		"behind a relay, checked often":   {config: probe.Config{Relayed: hang, Health: often}, within: 11 * time.Second},
+		"no handshake":                    {mode: accept, within: 16 * time.Second},
+		"no connection gets no more time": {mode: drop, within: 8 * time.Second},
+	} {
+		t.Run(name, func(t *testing.T) {
+			bubble(t, func(t *testing.T) {
+				n := newNetwork()
+				n.set(at(1), test.mode)
+				p := start(t, n, test.config)
+				tunnel := target("east", at(1))
+				tunnel.Tunnel, tunnel.Check = true, discovery.CheckTLS
+				p.SetTargets([]probe.Target{tunnel})
+
+				await(t, p, tunnel, probe.Down, test.within)
+			})
+		})
+	}
+}
+
 func TestIgnoreRTTKeepsTheSnapshot(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		n := newNetwork()

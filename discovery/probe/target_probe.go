@@ -42,12 +42,16 @@ func (p *Prober) runChecks(ctx context.Context, t Target, probe *targetProbe, h 
 		before := probe.State
 		next := start.Add(probe.observe(r, h))
 		after := probe.State
+		isBeforeFirstVerdict := after.Status == Unknown && probe.streak == h.Unhealthy-1
 		if r.problem == "" && p.sharesLocked() && len(p.passed) < maxPassed {
 			p.passed = append(p.passed, probe.id)
 		}
 		p.mu.Unlock()
 		if t.Tunnel {
 			timeout = nextTimeout(timeout, time.Since(start), r, after.Status, h)
+			if isBeforeFirstVerdict && r.mayBeSlow() {
+				timeout = firstVerdictTimeout(h)
+			}
 		}
 		if after != before {
 			wake.Notify(p.wake)
@@ -61,8 +65,18 @@ func (p *Prober) runChecks(ctx context.Context, t Target, probe *targetProbe, h 
 	}
 }
 
-// maxTunnelTimeout allows a check of three round trips of 2 s.
-const maxTunnelTimeout = 8 * time.Second
+const (
+	// maxTunnelTimeout allows a check of three round trips of 2 s.
+	maxTunnelTimeout = 8 * time.Second
+	// maxFirstVerdictTimeout also allows for the connection to a relay, which makes it seven.
+	maxFirstVerdictTimeout = 15 * time.Second
+)
+
+// firstVerdictTimeout returns the timeout of the check that would mark a new tunnel as down, while the speed of its path is unknown.
+// It adds the period that a known target waits for its first failed check, so a dead tunnel is still detected in time.
+func firstVerdictTimeout(h Health) time.Duration {
+	return max(h.Timeout, min(h.Timeout+h.longestPeriod(), maxFirstVerdictTimeout))
+}
 
 // nextTimeout adapts the timeout of a tunnel's checks to a slow path. It is twice what the last good check took, and doubles after a
 // timeout. It grows only while the tunnel is down, so that a failure is not detected later.
