@@ -114,6 +114,39 @@ func TestRemoteGatewayWithLocalAddress(t *testing.T) {
 	}
 }
 
+// TestOverlappingNetwork: clients lose only those remote Pods whose addresses are local ones too.
+func TestOverlappingNetwork(t *testing.T) {
+	for name, tc := range map[string]struct{ pods, gateway, want string }{
+		"some Pods overlap":        {pods: "10.1.0.7 10.96.0.7 10.2.0.7", gateway: "192.0.2.1", want: "[10.2.0.7]"},
+		"all Pods, with a gateway": {pods: "10.1.0.7 10.96.0.7", gateway: "192.0.2.1", want: "[192.0.2.1]"},
+		"all Pods, without one":    {pods: "10.1.0.7 10.96.0.7", want: "[]"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			w := newWorld(t)
+			w.viewer.Network = "vpc"
+			west := &discovery.Cluster{
+				Name: "west", UID: "w", Network: "vpc",
+				PodCIDRs:     []netip.Prefix{netip.MustParsePrefix("10.1.0.0/16")},
+				ServiceCIDRs: []netip.Prefix{netip.MustParsePrefix("10.96.0.0/12")},
+			}
+			w.table.Apply("west", discovery.Update{Cluster: west}, discovery.Version{Epoch: 1})
+
+			s := service("web.shop")
+			for pod := range strings.FieldsSeq(tc.pods) {
+				s.Endpoints = append(s.Endpoints, discovery.Endpoint{Addr: netip.MustParseAddr(pod), Ready: true})
+			}
+			if tc.gateway != "" {
+				s.Gateways = []discovery.Gateway{{Addresses: []netip.Addr{netip.MustParseAddr(tc.gateway)}}}
+			}
+			east := &discovery.Cluster{Name: "east", UID: "e", Network: "vpc", PodCIDRs: []netip.Prefix{netip.MustParsePrefix("10.0.0.0/8")}}
+			w.table.Apply("east", discovery.Update{Cluster: east, Services: []*discovery.Service{s}}, discovery.Version{Epoch: 1})
+
+			got := w.decider().Decide(w.table.Lookup("web.shop")).Routes[0]
+			require.Equal(t, tc.want, fmt.Sprint(got.V4))
+		})
+	}
+}
+
 // TestExplainFromUsesViewerCIDRs: which addresses route to the client's cluster depends on
 // where the client is, not on who explains.
 func TestExplainFromUsesViewerCIDRs(t *testing.T) {
