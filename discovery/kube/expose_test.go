@@ -273,6 +273,39 @@ func TestExpose(t *testing.T) {
 	require.Equal(t, users.ResourceVersion, w.get("shop", "user-isthmus").ResourceVersion, "the user's Service has changed")
 }
 
+// TestExposeWithoutClassAndAnnotation removes the settings of a load balancer one after the other.
+func TestExposeWithoutClassAndAnnotation(t *testing.T) {
+	t.Parallel()
+	c := startCluster(t)
+	c.Apply(exposeRole)
+	w := newWorld(t, c)
+	w.namespace("shop")
+	w.service("shop", "web", corev1.ServiceTypeClusterIP, selecting)
+	expose := export.Expose{
+		Type: corev1.ServiceTypeLoadBalancer, Class: "example.com/lb", Annotations: map[string]string{"example.com/internal": "true"},
+	}
+	s := newSource(t, watcher(c), func(cfg *kube.Config) { cfg.Settings = exposingBy(expose) })
+	exposing(t, s)
+	balancer := func(try wait.Try) *corev1.Service {
+		svc, err := w.c.CoreV1().Services("shop").Get(t.Context(), "web-isthmus", metav1.GetOptions{})
+		require.NoError(try, err)
+		return svc
+	}
+	eventually(t, func(try wait.Try) { require.NotNil(try, balancer(try).Spec.LoadBalancerClass) }, "created")
+	w.change("shop", "web-isthmus", func(svc *corev1.Service) { svc.Annotations["cloud.example/id"] = "7" })
+	first := w.get("shop", "web-isthmus")
+
+	expose.Annotations = nil
+	s.Set(exposingBy(expose))
+	eventually(t, func(try wait.Try) { require.NotContains(try, balancer(try).Annotations, "example.com/internal") }, "without the annotation")
+	require.Equal(t, first.UID, w.get("shop", "web-isthmus").UID, "the address stays")
+	require.Equal(t, "7", w.get("shop", "web-isthmus").Annotations["cloud.example/id"])
+
+	expose.Class = ""
+	s.Set(exposingBy(expose))
+	eventually(t, func(try wait.Try) { require.Nil(try, balancer(try).Spec.LoadBalancerClass) }, "without the class")
+}
+
 // eventText is what our Events about a Service say.
 func (w *world) eventText(namespace, name string) string {
 	w.t.Helper()

@@ -37,6 +37,10 @@ const (
 	MarkContent = "isthmus.dev/content"    // HASH/NAME: a hash of what was written, to find changes without reading all fields
 )
 
+// classSuffix ends the HASH of a Service whose load balancer class Isthmus has set. The managed fields cannot tell, because they also
+// attribute to Isthmus a class that a webhook has added.
+const classSuffix = "+class"
+
 // WithMarks returns an object as it is sent, with its marks.
 func WithMarks(o export.Created, setting string, service discovery.Key) (*unstructured.Unstructured, string, error) {
 	fields, err := runtime.DefaultUnstructuredConverter.ToUnstructured(o.DeepCopyObject()) // which gives an unstructured object as it is
@@ -47,7 +51,13 @@ func WithMarks(o export.Created, setting string, service discovery.Key) (*unstru
 	unstructured.RemoveNestedField(fields, "metadata", "creationTimestamp")
 	unstructured.RemoveNestedField(fields, "status")
 	unstructured.RemoveNestedField(fields, "spec", "clusterIPs")
-	hash := fingerprint(fields) + "/" + o.GetName()
+
+	hash := fingerprint(fields)
+	if svc, ok := o.(*corev1.Service); ok && svc.Spec.LoadBalancerClass != nil {
+		hash += classSuffix
+	}
+	hash += "/" + o.GetName()
+
 	if spec, ok := fields["spec"].(map[string]any); ok && content.GetKind() == "Service" {
 		off := []string{"selector", "publishNotReadyAddresses"} // reset them if another writer sets them
 		if spec["sessionAffinity"] != string(corev1.ServiceAffinityClientIP) {
@@ -205,10 +215,15 @@ func mergeFields(now, want any, desiredChanged bool) any {
 	return want
 }
 
-// pruneOwnedFields removes the fields that Isthmus has set and no longer wants. In a Service's spec these are only two, because webhooks may have set
-// others under our field manager, such as the load balancer class.
+// pruneOwnedFields removes the fields that Isthmus has set and no longer wants. In a Service's spec these are only a few, because
+// webhooks may have set others under our field manager.
 func pruneOwnedFields(o metav1.Object, next, want map[string]any) {
 	_, service := o.(*corev1.Service)
+	ourSpec := []string{"loadBalancerSourceRanges", "allocateLoadBalancerNodePorts"}
+	if strings.Contains(o.GetAnnotations()[MarkContent], classSuffix+"/") {
+		ourSpec = append(ourSpec, "loadBalancerClass") // it is immutable, so the writer recreates the Service
+	}
+
 	for _, path := range [][]string{{"metadata", "annotations"}, {"metadata", "labels"}, {"spec"}} {
 		has, _, _ := unstructured.NestedFieldNoCopy(next, path...)
 		wants, _, _ := unstructured.NestedFieldNoCopy(want, path...)
@@ -216,7 +231,7 @@ func pruneOwnedFields(o metav1.Object, next, want map[string]any) {
 		wanted, _ := wants.(map[string]any)
 		maps.DeleteFunc(fields, func(name string, _ any) bool {
 			_, stays := wanted[name]
-			ours := !service || len(path) > 1 || name == "loadBalancerSourceRanges" || name == "allocateLoadBalancerNodePorts"
+			ours := !service || len(path) > 1 || slices.Contains(ourSpec, name)
 			return !stays && ours && OwnsField(o, name)
 		})
 	}
