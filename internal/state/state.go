@@ -17,6 +17,9 @@ const (
 	accessKey   = "access"   // see gossip/replica/access.go
 )
 
+// forgedEpoch is half of the highest epoch that peers accept. Only a stolen key gets that far: it would take two million retirements.
+const forgedEpoch = 1 << 61
+
 // Backend holds the texts. One that is missing reads as "".
 type Backend interface {
 	Read(ctx context.Context, key string) (string, error)
@@ -30,9 +33,15 @@ type Store struct{ Backend Backend }
 
 // NextEpoch allocates max(stored, atLeast) + 1. atLeast is the highest epoch of this cluster seen anywhere, so that none is reused after
 // the state is restored or lost. A stored value that is not a number is an error, because only the operator can know the previous one.
+//
+// It discards a stored epoch that followed a forged one, once atLeast shows that no such head is held any more. Otherwise a cluster would
+// run out of epochs after the stolen key was revoked.
 func (s Store) NextEpoch(ctx context.Context, atLeast uint64) (next uint64, _ error) {
 	err := s.Backend.Update(ctx, epochKey, func(stored string) (_ string, err error) {
 		next, err = EpochAfter(stored, atLeast)
+		if next > forgedEpoch && atLeast < forgedEpoch {
+			next = atLeast + 1
+		}
 		return strconv.FormatUint(next, 10), err
 	})
 	if err != nil {
