@@ -83,6 +83,7 @@ func Connect(ctx context.Context, o Options) error {
 		f.exchangeAddresses,
 		f.updateOthers,             // before steps that may need manual work: clusters.yaml must list these clusters
 		f.inTurn(f.exposeServices), // it depends on the values of all clusters
+		f.inTurn(f.saveSecurityValues),
 		f.installAll,
 		f.inParallel(f.setUpDNS),
 		f.detectPrivate,
@@ -133,6 +134,11 @@ func (f *fleet) prepare(redetect bool) error {
 	if f.Invitation != nil {
 		if err := f.Invitation.applyTo(f); err != nil {
 			return err
+		}
+	}
+	for _, c := range f.clusters {
+		if err := f.inheritSecurityValues(c); err != nil {
+			return &clusterError{c, err}
 		}
 	}
 	if err := f.chooseValues(redetect); err != nil {

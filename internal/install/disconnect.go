@@ -76,6 +76,14 @@ func (f *fleet) disconnect(ctx context.Context) error {
 	if err := f.inParallel(f.uninstall)(ctx); err != nil {
 		return err
 	}
+	for _, c := range f.clusters {
+		if all[c.Name].Context != c.Context { // the file may be that of another cluster with the same name
+			continue
+		}
+		if err := f.deleteSecurityValues(c); err != nil {
+			return err
+		}
+	}
 	return f.removeMembers(ctx, left)
 }
 
@@ -271,9 +279,13 @@ func (f *fleet) claimName(ctx context.Context, c *cluster) error {
 	return nil
 }
 
-// reportRebuilt says that a cluster replaces its predecessor. The chart values were stored in that one, and are lost with it.
+// reportRebuilt says that a cluster replaces its predecessor, and warns if the PKI directory has none of that one's values.
 func (f *fleet) reportRebuilt(c *cluster) {
 	f.report(c, "cluster was rebuilt: removing its old services from the other clusters")
+	if c.inherited {
+		return
+	}
+
 	f.report(c, "Warning: its old chart values, such as security.defaultClients and import.owners, are not restored. "+
 		"Unless --values has them, run connect again with them before you export Services")
 }

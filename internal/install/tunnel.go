@@ -20,7 +20,7 @@ func (f *fleet) applyNoTunnel(c *cluster) error {
 	case f.NoTunnel == nil && c.installed:
 		c.noTunnel = c.noTunnel && !c.hasTunnel() // --values may have overridden it
 	case f.NoTunnel == nil:
-		c.noTunnel = !values.TunnelEnabled.IsSet(c.values) && f.hasOnlyGateways()
+		c.noTunnel = !values.TunnelEnabled.IsSet(c.values) && !c.previous.exposesByTunnel() && f.hasOnlyGateways()
 	case *f.NoTunnel:
 		if c.previous.hasTunnel() || c.previous.exposesByTunnel() {
 			return errTunnelInstalled

@@ -1,0 +1,126 @@
+package install
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"strings"
+
+	"sigs.k8s.io/yaml"
+
+	"github.com/isthmus-dns/isthmus/discovery/atomicfile"
+	"github.com/isthmus-dns/isthmus/internal/install/values"
+)
+
+// A cluster's values are lost with it. So the PKI directory has a copy of those that restrict access, for a successor of the same name.
+// The copy is stale if another machine has changed the values since. It therefore has no exemptions, such as security.auditClients,
+// which would leave the successor weaker than a new cluster. Nor does it have values that may be secret, or that depend on the old
+// cluster's addresses or platform.
+
+// securityFile follows the cluster's name. The file has the format of --values.
+const securityFile = "-security.yaml"
+
+// restrictingKeys are the values whose defaults admit everyone. A new cluster gets the strict settings anyway.
+var restrictingKeys = []values.Key[any]{
+	"security.defaultClients", "revoked", "import.clusters", "import.owners", "import.networks", "import.rules",
+	"gossipService.loadBalancerSourceRanges",
+}
+
+// securityValues returns the values that a successor inherits, and their names.
+func securityValues(from map[string]any) (kept map[string]any, names []string) {
+	kept = map[string]any{}
+	keep := func(key values.Key[any]) {
+		key.Copy(kept, from)
+		names = append(names, string(key))
+	}
+
+	for _, key := range restrictingKeys {
+		if key.IsSet(from) {
+			keep(key)
+		}
+	}
+	for _, p := range permissions {
+		if granted, given := p.Lookup(from); given && !granted {
+			keep(values.Key[any](p.Key))
+		}
+	}
+	if values.ExposeMode.Get(from) == tunnel {
+		keep(values.Expose)
+	}
+	return kept, names
+}
+
+func (f *fleet) securityPath(c *cluster) string {
+	return filepath.Join(string(f.PKI), c.Name+securityFile)
+}
+
+// hasCA reports whether the PKI directory is that of the clusters. It is not for a cluster that has joined by invitation.
+func (f *fleet) hasCA() bool {
+	_, err := os.Stat(f.PKI.CA())
+	return err == nil && f.Invitation == nil
+}
+
+// saveSecurityValues writes the cluster's securityFile.
+func (f *fleet) saveSecurityValues(_ context.Context, c *cluster) error {
+	if !f.hasCA() {
+		return nil
+	}
+
+	kept, _ := securityValues(c.values)
+	text, err := yaml.Marshal(kept)
+	if err != nil {
+		return err
+	}
+	return atomicfile.Write(f.securityPath(c), text, 0o644)
+}
+
+// inheritSecurityValues starts a new cluster from the securityFile of its predecessor. It precedes chooseValues, so --values overrides it.
+func (f *fleet) inheritSecurityValues(c *cluster) error {
+	if c.installed || !f.hasCA() {
+		return nil
+	}
+
+	path := f.securityPath(c)
+	text, err := os.ReadFile(path)
+	if errors.Is(err, fs.ErrNotExist) {
+		return nil
+	}
+	var saved map[string]any
+	if err == nil {
+		saved, err = values.Parse(path, text, "")
+	}
+	if err != nil {
+		return fmt.Errorf("the security values of its predecessor: %w\ncorrect that file, or delete it to connect without them", err)
+	}
+
+	wantsNoTunnel := f.NoTunnel != nil && *f.NoTunnel
+	if wantsNoTunnel {
+		values.Expose.Delete(saved)
+	}
+	kept, names := securityValues(saved)
+	for _, name := range names {
+		values.Key[any](name).Copy(c.values, kept)
+	}
+	if c.exposesByTunnel() { // connect chooses `expose` in each run, and keeps the tunnel if the previous run had it
+		values.Expose.Delete(c.values)
+		c.previous.values = map[string]any{string(values.Expose): tunnel}
+	}
+
+	c.inherited = len(names) > 0
+	if c.inherited {
+		f.report(c, "restoring %s from %s. Pass its other values, and any that another machine has changed since, with --values",
+			strings.Join(names, ", "), path)
+	}
+	return nil
+}
+
+// deleteSecurityValues removes the securityFile of a cluster that is uninstalled on purpose.
+func (f *fleet) deleteSecurityValues(c *cluster) error {
+	if err := os.Remove(f.securityPath(c)); !errors.Is(err, fs.ErrNotExist) {
+		return err
+	}
+	return nil
+}
