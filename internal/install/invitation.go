@@ -10,6 +10,7 @@ import (
 	"fmt"
 	"io/fs"
 	"maps"
+	"net/netip"
 	"os"
 	"slices"
 	"strings"
@@ -41,6 +42,10 @@ type Invitation struct {
 	// Relays are entries of `via`, which the cluster uses if it is Private or turns out to be.
 	Relays  []string `json:"relays,omitempty"`
 	Private bool     `json:"private,omitempty"`
+	// NoTunnel says that all inviting clusters were connected with --no-tunnel. Only then does the cluster need their Callers, the
+	// source CIDRs that its load balancers admit.
+	NoTunnel bool                `json:"noTunnel,omitempty"`
+	Callers  map[string][]string `json:"callers,omitempty"`
 }
 
 // Invite creates an invitation for a cluster.
@@ -84,9 +89,19 @@ func Invite(pkiDir pki.Dir, cluster string, valid time.Duration, private bool) (
 	if err != nil {
 		return nil, err
 	}
-	return yaml.Marshal(Invitation{
-		Clusterset: clusterset, Cluster: cluster, Expires: expires, Peers: peers, Secrets: string(secrets), Zone: zone, Relays: relays, Private: private,
-	})
+
+	i := Invitation{
+		Clusterset: clusterset, Cluster: cluster, Expires: expires, Peers: peers, Secrets: string(secrets), Zone: zone,
+		Relays: relays, Private: private,
+	}
+	i.NoTunnel = !slices.ContainsFunc(slices.Collect(maps.Values(all)), func(m member) bool { return !m.NoTunnel })
+	if i.NoTunnel {
+		i.Callers = map[string][]string{}
+		for name, m := range all {
+			i.Callers[name] = m.Callers
+		}
+	}
+	return yaml.Marshal(i)
 }
 
 // ReadInvitation reads an invitation from a file. It ignores fields of later releases.
@@ -121,6 +136,11 @@ func (i *Invitation) validate() error {
 	}
 	if err := discovery.ValidLabel(i.Cluster); err != nil {
 		return fmt.Errorf("cluster %q %w", i.Cluster, err)
+	}
+	for _, text := range slices.Concat(slices.Collect(maps.Values(i.Callers))...) {
+		if _, err := netip.ParsePrefix(text); err != nil {
+			return errors.New("an entry of callers is not a CIDR")
+		}
 	}
 	secrets, err := kubeclient.DecodeObjects([]byte(i.Secrets))
 	if err != nil {
@@ -164,7 +184,11 @@ func (i *Invitation) applyTo(f *fleet) error {
 	f.Zone = cmp.Or(f.Zone, i.Zone)
 	c.Name, c.secrets = i.Cluster, []byte(i.Secrets)
 	for name, address := range i.Peers {
-		c.peers[name] = member{Address: address, Callers: c.peers[name].Callers}
+		peer := member{Address: address, Callers: c.peers[name].Callers}
+		if len(peer.Callers) == 0 { // a new invitation, as for a renewal, must not change whom the load balancers admit
+			peer.Callers = i.Callers[name]
+		}
+		c.peers[name] = peer
 	}
 	return nil
 }

@@ -1,6 +1,7 @@
 package install
 
 import (
+	"io"
 	"os"
 	"path/filepath"
 	"strings"
@@ -8,7 +9,9 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
+	corev1 "k8s.io/api/core/v1"
 
+	"github.com/isthmus-dns/isthmus/internal/install/values"
 	"github.com/isthmus-dns/isthmus/internal/pki"
 )
 
@@ -59,6 +62,7 @@ func TestInvitation(t *testing.T) {
 		"empty":              {"", "there is no invitation in this file"},
 		"without its begin":  {"secrets:" + certificates, "the beginning of the invitation is missing"},
 		"for another":        {strings.Replace(whole, "cluster: partner", "cluster: other", 1), "the certificate of the watcher is missing"},
+		"invalid callers":    {"callers: {west: [all]}\n" + whole, "an entry of callers is not a CIDR"},
 		"another file":       {"apiVersion: v1\nkind: Secret\n", "there is no invitation"},
 		"without one Secret": {whole[:strings.LastIndex(whole, "---")], "the certificate of the agent is missing"},
 	} {
@@ -76,4 +80,52 @@ func TestIssueCertificatesWithoutCA(t *testing.T) {
 
 	require.NoError(t, f.issueCertificates())
 	require.Contains(t, out.String(), "certificates are not renewed. To renew them, set --pki")
+}
+
+// TestInvitationWithoutTunnel: the partner has public load balancers, and west connects from 198.51.100.7.
+func TestInvitationWithoutTunnel(t *testing.T) {
+	if testing.Short() {
+		t.Skip("too slow for the race detector")
+	}
+	pkiDir, file := pki.Dir(t.TempDir()), filepath.Join(t.TempDir(), "partner.yaml")
+	invite := func() string {
+		text, err := Invite(pkiDir, "partner", time.Hour, false)
+		require.NoError(t, err)
+		require.NoError(t, os.WriteFile(file, text, 0o600))
+		return string(text)
+	}
+	join := func(noTunnel *bool, configMap map[string]string) *cluster {
+		invitation, err := ReadInvitation(file)
+		require.NoError(t, err)
+		c, _ := fakeCluster(t, "partner")
+		provideBalancer(t, c, corev1.IPv4Protocol)
+		c.installed = configMap != nil
+		if c.installed {
+			require.NoError(t, c.restore(configMap))
+		}
+
+		f := &fleet{Options: Options{Out: io.Discard, Invitation: invitation, NoTunnel: noTunnel}, clusters: []*cluster{c}}
+		require.NoError(t, f.prepare(true))
+		require.NoError(t, f.exposeServices(t.Context(), c))
+		return c
+	}
+
+	f, err := prepareRun(t, pkiDir, connectRun{noTunnel: new(true)}, nil)
+	require.NoError(t, err)
+	f.clusters[0].address = "198.51.100.1:7946"
+	f.clusters[0].sourceCIDRs = []string{"198.51.100.7/32"}
+	require.NoError(t, f.saveMembers())
+	invite()
+
+	partner := join(nil, nil)
+	require.Empty(t, tunnelObjects(t, partner))
+	require.Equal(t, []string{"198.51.100.7/32"}, values.ExposeSourceRanges.Get(partner.values))
+
+	partner = join(new(false), nil)
+	require.True(t, partner.exposesByTunnel(), "the partner's flag overrides the invitation")
+	require.True(t, join(nil, configMapOf(t, partner)).exposesByTunnel(), "an invitation removes no tunnel")
+
+	require.NoError(t, updateMembers(pkiDir, func(all map[string]member) { all["east"] = member{Address: "198.51.100.2:7946"} }))
+	require.NotRegexp(t, `(?m)^(noTunnel|callers):`, invite(), "the oldest release refuses unknown fields")
+	require.True(t, join(nil, nil).exposesByTunnel())
 }

@@ -38,6 +38,8 @@ type member struct {
 	Callers []string `json:"callers,omitempty"` // the CIDRs from which its Pods connect to remote clusters
 	Private bool     `json:"private,omitempty"` // it has no address
 	Relay   string   `json:"relay,omitempty"`   // how private clusters name it in `via`, if it is a relay
+
+	NoTunnel bool `json:"noTunnel,omitempty"` // it was connected with --no-tunnel
 }
 
 // readMembers reads clustersFile. A missing file is an empty one.
@@ -281,7 +283,10 @@ func (f *fleet) members() map[string]member {
 		}
 	}
 	for _, c := range f.clusters {
-		all[c.Name] = member{Address: c.address, Context: c.Context, Callers: c.sourceCIDRs, Zone: c.zone(), Private: c.private, Relay: c.relayEntry}
+		all[c.Name] = member{
+			Address: c.address, Context: c.Context, Callers: c.sourceCIDRs, Zone: c.zone(), Private: c.private, Relay: c.relayEntry,
+			NoTunnel: c.noTunnel,
+		}
 	}
 	return all
 }

@@ -54,6 +54,10 @@ var errTunnelInstalled = errors.New("has a tunnel, and --no-tunnel would cut its
 
 // hasOnlyGateways reports whether a new cluster joins clusters that were all connected with --no-tunnel.
 func (f *fleet) hasOnlyGateways() bool {
+	if f.Invitation != nil {
+		return f.Invitation.NoTunnel
+	}
+
 	installed := slices.DeleteFunc(slices.Clone(f.clusters), func(c *cluster) bool { return !c.installed })
 	return len(installed) > 0 && !slices.ContainsFunc(installed, func(c *cluster) bool { return !c.previous.noTunnel })
 }
