@@ -229,3 +229,33 @@ func TestStoredSeedsAreNotTheUsers(t *testing.T) {
 		require.Equal(t, map[string]member{"west": {Address: address}}, c.peers)
 	}
 }
+
+// TestPrivateClusterBecomesReachable: one command names the cluster and its relay, so the relay gets the same values.
+func TestPrivateClusterBecomesReachable(t *testing.T) {
+	if testing.Short() {
+		t.Skip("too slow for the race detector")
+	}
+	west, edge := clusterWithFamilies(t, "west", ipv4), clusterWithFamilies(t, "edge", ipv4)
+	pkiDir := pki.Dir(t.TempDir())
+	_, err := connectFamilies(t, Options{PKI: pkiDir, Proxies: []string{"edge=http://proxy.example:3128"}}, west, edge)
+	require.NoError(t, err)
+	require.Empty(t, values.Seeds.Get(west.values))
+	edge.proxy = nil // of that command
+
+	var out strings.Builder
+	f := &fleet{Options: Options{PKI: pkiDir, Out: &out}, clusters: []*cluster{west, edge}}
+	require.NoError(t, yaml.Unmarshal([]byte("{via: [], proxy: null}"), &f.Values))
+	require.NoError(t, f.prepare(true))
+	require.NoError(t, runSteps(t.Context(), f.inTurn(f.findAddress), f.assignRelays, f.exchangeAddresses))
+
+	require.Empty(t, edge.via())
+	require.Empty(t, edge.proxyURL())
+	require.Equal(t, loadBalancer, edge.serviceType())
+	require.Equal(t, []string{"edge"}, west.peerNames())
+	require.Equal(t, []string{"west"}, edge.peerNames())
+	require.True(t, west.isRelay(), "other private clusters may need it")
+
+	startFrom(t, west, west.stored)
+	require.NoError(t, f.checkVersion(west))
+	require.NotContains(t, out.String(), "dropping stored values")
+}

@@ -78,6 +78,9 @@ func (c *cluster) mergeValues(given map[string]any, redetect bool) error {
 		values.Expose.Delete(c.values)
 	}
 	c.values = chartutil.CoalesceTables(given, c.values)
+	if !values.Proxy.IsSet(c.values) { // `proxy: null` may be meant for another cluster, and the next run would call it unknown
+		values.Proxy.Delete(c.values)
+	}
 	values.Cluster.Set(c.values, c.Name)
 	if !values.Clusterset.IsSet(c.values) {
 		values.Clusterset.Set(c.values, defaultClusterset)
