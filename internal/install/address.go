@@ -64,6 +64,9 @@ func (f *fleet) findAddress(ctx context.Context, c *cluster) error {
 		if err := f.awaitBothFamilies(ctx, c); err != nil {
 			return err
 		}
+		if err := c.saveState(ctx); err != nil { // with `relay`, before a private cluster stores it in `via`
+			return err
+		}
 	}
 	if values.Advertise.Get(c.values) == "" {
 		if c.address, err = c.watcherAddress(ctx); err != nil {
@@ -82,11 +85,17 @@ func (c *cluster) applyFirst(ctx context.Context, kinds ...string) error {
 	if err := c.applyChart(ctx, kinds...); err != nil {
 		return err
 	}
+
+	first := c.clone()
+	if c.needsBothFamilies && !c.previous.isRelay() { // it may get no such load balancer, and later runs would choose it again
+		values.Relay.Delete(first.values)
+	}
 	if !c.hasPathToKeep() { // otherwise not before the path is verified
-		if err := c.saveState(ctx); err != nil { // so that an interrupted run can resume
+		if err := first.saveState(ctx); err != nil { // so that an interrupted run can resume
 			return err
 		}
 	}
+
 	secrets, err := kubeclient.DecodeObjects(c.secrets)
 	if err != nil {
 		return err

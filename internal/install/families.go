@@ -3,6 +3,7 @@ package install
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"maps"
 	"net"
@@ -334,12 +335,29 @@ func (c *cluster) balancerHost(ctx context.Context, family corev1.IPFamily) (hos
 	return host, nil
 }
 
+const dualStackRelayRemedy = "choose another dual-stack cluster with --relay, or first connect this cluster alone with " +
+	"tunnel.advertise in --values, set to a host name with addresses of both"
+
+var errRelayWithoutBalancer = errors.New("a relay between IPv4 and IPv6 needs a load balancer with both families: install one, " +
+	dualStackRelayRemedy)
+
+// checkDualStackRelay refuses a dual-stack relay that is known to get no load balancer. For a new cluster, only findAddress may tell.
+func (f *fleet) checkDualStackRelay(ctx context.Context, c *cluster) error {
+	if !c.needsBothFamilies {
+		return nil
+	}
+
+	expected, err := c.expectsBalancer(ctx)
+	if err == nil && c.firstServiceType(expected) != loadBalancer {
+		return errRelayWithoutBalancer
+	}
+	return err
+}
+
 // awaitBothFamilies waits until the load balancer of a dual-stack relay has an address in each IP family.
 func (f *fleet) awaitBothFamilies(ctx context.Context, c *cluster) error {
-	const remedy = "choose another dual-stack cluster with --relay, or first connect this cluster alone with tunnel.advertise in " +
-		"--values, set to a host name with addresses of both"
 	if c.serviceType() != loadBalancer {
-		return fmt.Errorf("a relay between IPv4 and IPv6 needs a load balancer with both families: install one, %s", remedy)
+		return errRelayWithoutBalancer
 	}
 
 	err := f.progress(c).Await(ctx, expectedBalancerTimeout, func(ctx context.Context) (string, error) {
@@ -351,7 +369,7 @@ func (f *fleet) awaitBothFamilies(ctx context.Context, c *cluster) error {
 		return "", nil
 	})
 	if err != nil {
-		return fmt.Errorf("%w: let the load balancer controller assign both IP families, %s", err, remedy)
+		return fmt.Errorf("%w: let the load balancer controller assign both IP families, %s", err, dualStackRelayRemedy)
 	}
 	return nil
 }

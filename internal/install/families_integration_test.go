@@ -8,6 +8,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 	corev1 "k8s.io/api/core/v1"
+	apierrors "k8s.io/apimachinery/pkg/api/errors"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 
 	"github.com/isthmus-dns/isthmus/internal/install/values"
@@ -71,4 +72,34 @@ func TestCheckOfForeignPrivateCluster(t *testing.T) {
 	o := Options{Kubeconfig: kubeconfig(t, west.Admin(), east.Admin()), Contexts: []string{"west", "east"}, Downgrade: true, Out: &out}
 	require.NoError(t, Check(t.Context(), o))
 	require.NotContains(t, out.String(), "has only IPv")
+}
+
+// TestDualStackRelayWithNodePortsChangesNothing: east would have to relay for the IPv4-only west in a clusterset with IPv6 addresses.
+func TestDualStackRelayWithNodePortsChangesNothing(t *testing.T) {
+	t.Parallel()
+	west, east := kubetest.Start(t), kubetest.StartWith(t, "--service-cluster-ip-range=10.96.0.0/16,fd00:96::/112")
+	o := Options{Kubeconfig: kubeconfig(t, west.Admin(), east.Admin()), PKI: pki.Dir(t.TempDir()), Image: "example.com/isthmus:v1"}
+	o.Out, o.Contexts = &bytes.Buffer{}, []string{"east"}
+	f, err := openFleet(t.Context(), o)
+	require.NoError(t, err)
+	require.NoError(t, f.prepare(true))
+	installed := f.clusters[0]
+	installed.address = "[2001:db8::2]:30946"
+	choose(installed, values.ServiceType, nodePort)
+	require.NoError(t, installed.applyFirst(t.Context(), "Namespace"))
+	state := func() *corev1.ConfigMap {
+		configMap, err := east.Client().CoreV1().ConfigMaps(namespace).Get(t.Context(), stateConfigMap, metav1.GetOptions{})
+		require.NoError(t, err)
+		return configMap
+	}
+	before := state()
+
+	o.Contexts = []string{"west", "east"}
+	require.ErrorContains(t, Connect(t.Context(), o), "east: a relay between IPv4 and IPv6 needs a load balancer")
+
+	require.Equal(t, before, state())
+	_, err = east.Client().CoreV1().Services(namespace).Get(t.Context(), "isthmus-gossip", metav1.GetOptions{})
+	require.True(t, apierrors.IsNotFound(err))
+	_, err = west.Client().CoreV1().Namespaces().Get(t.Context(), namespace, metav1.GetOptions{})
+	require.True(t, apierrors.IsNotFound(err))
 }

@@ -2,8 +2,10 @@ package install
 
 import (
 	"bytes"
+	"context"
 	"errors"
 	"slices"
+	"strings"
 	"testing"
 	"testing/synctest"
 
@@ -12,6 +14,8 @@ import (
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/apis/meta/v1/unstructured"
 	"k8s.io/apimachinery/pkg/runtime"
+	"k8s.io/apimachinery/pkg/runtime/schema"
+	"k8s.io/client-go/dynamic"
 	"k8s.io/client-go/kubernetes/fake"
 	k8stesting "k8s.io/client-go/testing"
 
@@ -367,6 +371,66 @@ func TestRelayLacksAddressOfFamily(t *testing.T) {
 		require.ErrorContains(t, err, "waiting for an IPv6 address of the load balancer")
 		require.ErrorContains(t, err, "connect this cluster alone with tunnel.advertise")
 	})
+}
+
+// stateRecorder keeps the values that connect has last stored in a fake cluster.
+type stateRecorder struct {
+	applier
+	values *string
+}
+
+func (r stateRecorder) Resource(schema.GroupVersionResource) dynamic.NamespaceableResourceInterface {
+	return r
+}
+
+func (r stateRecorder) Namespace(string) dynamic.ResourceInterface { return r }
+
+func (r stateRecorder) Apply(
+	ctx context.Context, name string, o *unstructured.Unstructured, options metav1.ApplyOptions, _ ...string,
+) (*unstructured.Unstructured, error) {
+	if name == stateConfigMap {
+		*r.values, _, _ = unstructured.NestedString(o.Object, "data", "values.yaml")
+	}
+	return r.applier.Apply(ctx, name, o, options)
+}
+
+func TestDualStackRelayIsStoredOnlyIfItWorks(t *testing.T) {
+	for name, tt := range map[string]struct {
+		balancer  []corev1.IPFamily
+		wasRelay  bool
+		wantError string
+		wantRelay bool
+	}{
+		"no load balancer":  {wantError: "needs a load balancer with both families"},
+		"one family":        {balancer: []corev1.IPFamily{ipv4}, wantError: "waiting for an IPv6 address"},
+		"both families":     {balancer: []corev1.IPFamily{ipv4, ipv6}, wantRelay: true},
+		"an existing relay": {wasRelay: true, wantError: "needs a load balancer with both families", wantRelay: true},
+	} {
+		t.Run(name, func(t *testing.T) {
+			west, east, central := threeStacks(t)
+			if tt.wasRelay {
+				values.Relay.Set(east.values, true)
+				startFrom(t, east, east.stored)
+			}
+			provideBalancer(t, east, tt.balancer...)
+			var stored string
+			east.Dynamic = stateRecorder{east.Dynamic.(applier), &stored}
+			f := &fleet{Options: Options{Out: &bytes.Buffer{}}, clusters: []*cluster{west, east, central}}
+			require.NoError(t, f.choosePrivate())
+
+			synctest.Test(t, func(t *testing.T) {
+				err := f.findAddress(t.Context(), east)
+				if tt.wantError == "" {
+					require.NoError(t, err)
+				} else {
+					require.ErrorContains(t, err, tt.wantError)
+				}
+			})
+
+			require.Contains(t, stored, "cluster: east")
+			require.Equal(t, tt.wantRelay, strings.Contains(stored, "relay: true"))
+		})
+	}
 }
 
 func TestNodePortAddressHasServiceFamily(t *testing.T) {
