@@ -265,18 +265,39 @@ func (f *fleet) claimName(ctx context.Context, c *cluster) error {
 			continue
 		}
 		i := slices.IndexFunc(s.Clusters, func(known api.Cluster) bool { return known.Name == c.Name })
-		switch uid, given := values.UID.Lookup(c.values); {
+		switch {
 		case i < 0:
-			return f.retire(ctx, c, other, true)
-		case s.Clusters[i].UID == c.uid, given && s.Clusters[i].UID == uid:
+			return f.withRetirement(ctx, c, other, c.undoRetirement)
+		case c.hasUID(s.Clusters[i].UID):
 			return nil
 		case s.Silent(&s.Clusters[i]) < locality.SilentAfter: // also if this watcher has just started
 			return fmt.Errorf("another running cluster is named %s: rename this one with --context NAME=%s, or run `isthmus disconnect` on the other", c.Name, c.Context)
 		}
 		f.reportRebuilt(c)
-		return f.retire(ctx, c, other, false)
+		return f.withRetirement(ctx, c, other, func(ctx context.Context, r replica.Retirement) error {
+			_, err := r.Do(ctx)
+			return err
+		})
 	}
 	return nil
+}
+
+// hasUID reports whether a uid is that of the cluster's namespace kube-system, or the one in its values.
+func (c *cluster) hasUID(uid string) bool {
+	declared, given := values.UID.Lookup(c.values)
+	return uid == c.uid || given && uid == declared
+}
+
+// undoRetirement lets the cluster rejoin if it was retired. Its predecessor stays retired, because that would take the name back.
+func (c *cluster) undoRetirement(ctx context.Context, r replica.Retirement) error {
+	r.Undo = true
+	found, err := r.Look(ctx)
+	if err != nil || !c.hasUID(found.UID) {
+		return err
+	}
+
+	_, err = r.Do(ctx)
+	return err
 }
 
 // reportRebuilt says that a cluster replaces its predecessor, and warns if the PKI directory has none of that one's values.
@@ -290,15 +311,14 @@ func (f *fleet) reportRebuilt(c *cluster) {
 		"Unless --values has them, run connect again with them before you export Services")
 }
 
-// retire retires c at a watcher of other, or with undo lets it rejoin.
-func (f *fleet) retire(ctx context.Context, c, other *cluster, undo bool) error {
+// withRetirement calls do with a request to retire c at a watcher of other. It is no error if that watcher does not know the name.
+func (f *fleet) withRetirement(ctx context.Context, c, other *cluster, do func(context.Context, replica.Retirement) error) error {
 	identity, err := trust.Load(watcherFiles(f.PKI, c.Name), f.Clusterset)
 	if err != nil {
 		return err
 	}
 	err = other.ForwardPort(ctx, kubeclient.GossipPort, func(address string) error {
-		_, err := replica.Retirement{Identity: identity, Watcher: address, Undo: undo}.Do(ctx)
-		return err
+		return do(ctx, replica.Retirement{Identity: identity, Watcher: address})
 	})
 	if errors.Is(err, replica.ErrUnknownCluster) {
 		return nil

@@ -157,10 +157,8 @@ func TestConnect(t *testing.T) {
 	require.Regexp(t, `demo +web +`, o.run(t, "list --context west"))
 	f.logDuration(t, "connectivity tested between all pairs")
 
-	if full() {
-		testConnectRebuilt(t, o)
-		f.logDuration(t, "rebuilt under its old name")
-	}
+	testConnectRebuilt(t, o)
+	f.logDuration(t, "rebuilt under its old name")
 
 	o.run(t, "disconnect "+all)
 	for _, c := range f.clusters {
@@ -178,7 +176,7 @@ func TestConnect(t *testing.T) {
 	f.logDuration(t, "disconnected")
 }
 
-// testConnectRebuilt replaces the lost cluster central with what was north.
+// testConnectRebuilt replaces the lost cluster central with what was north, and after its retirement with the first one again.
 func testConnectRebuilt(t *testing.T, o *operator) {
 	central, north := o.clusters[2], o.clusters[3]
 	o.run(t, "disconnect --context north")
@@ -193,6 +191,9 @@ func testConnectRebuilt(t *testing.T, o *operator) {
 	require.Contains(t, later.run(t, "connect --context central --context west --image "+o.images.product), "central: cluster was rebuilt")
 	north.awaitCurl(t, "http://web.demo.global", "Name: east")
 	later.run(t, "disconnect --context central")
+
+	o.run(t, "connect --context central --context west --image "+o.images.product)
+	central.awaitCurl(t, "http://web.demo.global", "Name: east")
 }
 
 type leftoverError string
