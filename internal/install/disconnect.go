@@ -238,7 +238,9 @@ func Retire(ctx context.Context, o Options, name string, undo bool, do func(trus
 		return nil
 	})
 	if errors.Is(failed, replica.ErrUnknownCluster) && !undo {
-		failed = nil // the others have forgotten it already
+		fmt.Fprintf(f.Out, "%s has no record of %s, so it stores no retirement. Check the name. "+
+			"If that cluster has expired or is denied, run `isthmus revoke` to keep it out\n", c.Name, name)
+		failed = nil // its address must still be removed
 	}
 	if err != nil || failed != nil || undo {
 		return cmp.Or(failed, kubeclient.AddRemedy(err))

@@ -157,6 +157,7 @@ func TestConnect(t *testing.T) {
 	require.Regexp(t, `demo +web +`, o.run(t, "list --context west"))
 	f.logDuration(t, "connectivity tested between all pairs")
 
+	require.Contains(t, o.run(t, "retire south --context west"), "west has no record of south, so it stores no retirement")
 	testConnectRebuilt(t, o)
 	f.logDuration(t, "rebuilt under its old name")
 
