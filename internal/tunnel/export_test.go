@@ -9,3 +9,6 @@ import (
 func NewPatientReportClient(id *trust.Identity) ReportClient {
 	return newReportClient(id, wait.Timeout)
 }
+
+// FetchMetrics lets tests wait for a metric.
+var FetchMetrics = fetchMetrics

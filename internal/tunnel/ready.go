@@ -4,22 +4,33 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
 	"net"
 	"net/http"
+	"slices"
 	"strconv"
+	"strings"
+	"sync/atomic"
 	"time"
 
 	"github.com/isthmus-dns/isthmus/discovery"
 )
 
-// A tunnel whose table lacks remote clusters refuses their services. It stays unready while a sibling has them, so that a rollout
-// does not replace working Pods. Without such a sibling it is ready, because local services need it.
+// A tunnel cannot serve remote clusters that its table lacks, or that are behind a relay which it does not reach. It stays unready while
+// a sibling can, so that a rollout does not replace working Pods. Without such a sibling it is ready, because local services need it.
 
 const (
 	// partialHeader is set on /healthz while the table lacks clusters. A release that never sets it is presumed to have them.
 	partialHeader = "Isthmus-Table-Partial"
 	// siblingsTimeout is within the 5 s of the readiness probe.
 	siblingsTimeout = 3 * time.Second
+
+	// attachedMetric says which relays a tunnel reaches. All releases with private clusters have it, so it also protects their upgrade.
+	attachedMetric = "isthmus_relay_attached"
+	// maxMetricsBytes is far beyond attachedMetric: metrics are sorted, and those with many series begin with isthmus_tunnel.
+	maxMetricsBytes = 1 << 20
+	// siblingRelayTTL is how long a sibling's relay counts after it was lost, so that a relay's restart does not release a wrong rollout.
+	siblingRelayTTL = 30 * time.Second
 )
 
 // siblingClient uses no proxy of the environment, and follows no redirect.
@@ -49,13 +60,9 @@ func (s *Server) checkReady(ctx context.Context) error {
 	if s.lostLocalRecords() {
 		return errors.New("the local cluster was retired before this process got its records")
 	}
-	if !s.subscriber.Table().Complete() {
-		if sibling := s.findCompleteSibling(ctx); sibling != "" {
-			return fmt.Errorf("the watchers lack the records of remote clusters, which the tunnel Pod %s still has: run `isthmus status`", sibling)
-		}
-		if err := ctx.Err(); err != nil { // a client that hangs up must not cut the search short
-			return err
-		}
+
+	if err := s.compareWithSiblings(ctx); err != nil {
+		return err
 	}
 	s.wasReady.Store(true)
 	return nil
@@ -67,31 +74,105 @@ func (s *Server) lostLocalRecords() bool {
 	return s.subscriber.Retired(local) && discovery.FindCluster(*s.subscriber.Table().Records(), local) == nil
 }
 
-// findCompleteSibling returns the address of a ready sibling whose table has all clusters, or "".
-func (s *Server) findCompleteSibling(ctx context.Context) string {
-	siblings := s.siblings.get(ctx)
-	ctx, cancel := context.WithTimeout(ctx, siblingsTimeout)
-	defer cancel()
+// compareWithSiblings returns what a ready sibling has and this tunnel lacks, or nil.
+func (s *Server) compareWithSiblings(ctx context.Context) error {
+	isPartial := !s.subscriber.Table().Complete()
+	detached := s.detachedRelays()
+	if !isPartial && len(detached) == 0 {
+		return nil
+	}
+
 	_, port, _ := net.SplitHostPort(s.http.Addr().String()) // all replicas have the same
-	results := make(chan string, len(siblings))
+	return s.checkSiblings(ctx, func(ctx context.Context, host string) error {
+		address := net.JoinHostPort(host, port)
+		if isPartial && hasCompleteTable(ctx, address) {
+			return fmt.Errorf("the watchers lack the records of remote clusters, which the tunnel Pod %s still has: "+
+				"run `isthmus status`", host)
+		}
+		if len(detached) > 0 && s.relays.reachesAny(ctx, address, detached) {
+			return fmt.Errorf("not attached to %s, unlike the tunnel Pod %s: check the proxy and the firewall",
+				strings.Join(detached, ", "), host)
+		}
+		return nil
+	})
+}
+
+// checkSiblings runs a check for all ready siblings at once, and returns the first error.
+func (s *Server) checkSiblings(ctx context.Context, check func(ctx context.Context, host string) error) error {
+	siblings := s.siblings.get(ctx)
+	limited, cancel := context.WithTimeout(ctx, siblingsTimeout)
+	defer cancel()
+
+	results := make(chan error, len(siblings))
 	for _, sibling := range siblings {
 		host, _, _ := net.SplitHostPort(sibling)
-		go func() {
-			if !hasCompleteTable(ctx, net.JoinHostPort(host, port)) {
-				host = ""
-			}
-			results <- host
-		}()
+		go func() { results <- check(limited, host) }()
 	}
 	for range siblings {
-		if host := <-results; host != "" {
-			return host
+		if err := <-results; err != nil {
+			return err
 		}
 	}
-	return ""
+	return ctx.Err() // a client that hangs up must not cut the search short
 }
 
 func hasCompleteTable(ctx context.Context, address string) bool {
 	health := fetchHealth(ctx, address)
 	return health != nil && health.Get(partialHeader) == ""
+}
+
+// detachedRelays returns the relays of a private cluster to which this tunnel is not attached.
+func (s *Server) detachedRelays() []string {
+	relays := s.process.private.Relays()
+	if len(relays) == 0 {
+		return nil
+	}
+
+	attached := map[string]bool{}
+	families, _ := s.metrics.Gather() // after an error, it still returns the other families
+	for _, family := range families {
+		if family.GetName() != attachedMetric {
+			continue
+		}
+		for _, series := range family.GetMetric() {
+			attached[series.GetLabel()[0].GetValue()] = series.GetGauge().GetValue() == 1
+		}
+	}
+	return slices.DeleteFunc(relays, func(relay string) bool { return attached[relay] })
+}
+
+// siblingRelays finds out whether siblings reach the relays that this tunnel does not.
+type siblingRelays struct {
+	reachedAt atomic.Pointer[time.Time] // when one last did
+}
+
+// reachesAny reports whether the sibling at an address is attached to one of the relays, or may only be waiting for it to restart.
+func (r *siblingRelays) reachesAny(ctx context.Context, address string, relays []string) bool {
+	metrics := fetchMetrics(ctx, address)
+	isAttached := func(relay string) bool {
+		return strings.Contains(metrics, fmt.Sprintf("\n%s{relay=%q} 1\n", attachedMetric, relay))
+	}
+	if slices.ContainsFunc(relays, isAttached) {
+		r.reachedAt.Store(new(time.Now()))
+		return true
+	}
+
+	at := r.reachedAt.Load()
+	return at != nil && time.Since(*at) < siblingRelayTTL && fetchHealth(ctx, address) != nil
+}
+
+// fetchMetrics returns the beginning of a tunnel Pod's /metrics, or "" if it does not respond.
+func fetchMetrics(ctx context.Context, address string) string {
+	request, err := http.NewRequestWithContext(ctx, http.MethodGet, "http://"+address+"/metrics", nil)
+	if err != nil {
+		return ""
+	}
+	response, err := siblingClient.RoundTrip(request)
+	if err != nil {
+		return ""
+	}
+	defer response.Body.Close()
+
+	text, _ := io.ReadAll(io.LimitReader(response.Body, maxMetricsBytes)) // what has arrived may suffice
+	return string(text)
 }

@@ -50,6 +50,7 @@ type Server struct {
 	process    *Process
 	http       net.Listener
 	siblings   *siblings
+	relays     siblingRelays
 	freshness  *freshness
 	wasReady   atomic.Bool
 	closesAt   atomic.Pointer[time.Time] // when open connections are reset; nil until the shutdown begins

@@ -1,0 +1,39 @@
+package tunnel
+
+import (
+	"fmt"
+	"net/http"
+	"net/http/httptest"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+)
+
+func TestSiblingRelaysDuringRestart(t *testing.T) {
+	var attached atomic.Int32
+	sibling := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
+		fmt.Fprintf(w, "# TYPE isthmus_relay_attached gauge\nisthmus_relay_attached{relay=\"hub\"} %d\n", attached.Load())
+	}))
+	defer sibling.Close()
+	var relays siblingRelays
+	reaches := func(relay string) bool {
+		return relays.reachesAny(t.Context(), sibling.Listener.Addr().String(), []string{relay})
+	}
+
+	require.False(t, reaches("hub"))
+	attached.Store(1)
+	require.False(t, reaches("hub2"))
+	require.True(t, reaches("hub"))
+
+	attached.Store(0)
+	require.True(t, reaches("hub"), "the relay may be restarting")
+	relays.reachedAt.Store(new(time.Now().Add(-siblingRelayTTL)))
+	require.False(t, reaches("hub"), "the relay is down")
+
+	attached.Store(1)
+	require.True(t, reaches("hub"))
+	sibling.Close()
+	require.False(t, reaches("hub"), "a sibling that has gone serves no client")
+}
