@@ -38,6 +38,9 @@ func (f *fleet) install(ctx context.Context, c *cluster) error {
 	if err := c.saveState(ctx); err != nil {
 		return err
 	}
+	if err := c.handOverReplicas(ctx, objects); err != nil {
+		return err
+	}
 	if err := c.Apply(ctx, objects...); err != nil {
 		return err
 	}
