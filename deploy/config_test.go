@@ -3,7 +3,6 @@
 package deploy_test
 
 import (
-	"errors"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -44,7 +43,7 @@ func mountedConfigs(t *testing.T, objects []*unstructured.Unstructured) map[stri
 // check` refuses as it is.
 var filled = strings.NewReplacer("CLUSTER", "west", "PEER", "198.51.100.1")
 
-// TestConfigurationsAreValid checks that `isthmus check` reports only the missing certificates for every form.
+// TestConfigurationsAreValid checks that `isthmus check` accepts every form outside its Pods.
 func TestConfigurationsAreValid(t *testing.T) {
 	binary := need.Path(t, "ISTHMUS_BIN", "build")
 	all := forms(t)
@@ -78,10 +77,13 @@ func TestConfigurationsAreValid(t *testing.T) {
 					continue
 				}
 
-				var exit *exec.ExitError
-				require.True(t, errors.As(err, &exit), "%v", err)
-				require.Len(t, lines, 1, "%s\n%s", out, text)
-				require.Regexp(t, `/etc/isthmus-tls/tls\.crt.*(does not exist|no such file)`, lines[0])
+				require.Len(t, lines, 2, "the note, and the result: %s\n%s", out, text)
+				require.Contains(t, lines[0], "tls: not checked")
+				if name == "main-dns" { // CoreDNS's own plugin cannot be set up without an API server
+					require.Contains(t, lines[1], "plugin/kubernetes: unable to load in-cluster configuration")
+				} else {
+					require.NoError(t, err, "%s\n%s", out, text)
+				}
 			}
 		})
 	}

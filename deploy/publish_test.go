@@ -112,13 +112,13 @@ func TestNameServerValues(t *testing.T) {
 	}, got.Spec)
 }
 
-// TestNameServerCorefile checks that `isthmus check` misses only the certificate, and that the lameduck is as long as
+// TestNameServerCorefile checks that `isthmus check` accepts it, and that the lameduck is as long as
 // TestLameDuckOutlivesReadiness requires of agents.
 func TestNameServerCorefile(t *testing.T) {
 	file := filepath.Join("components", "publish", "Corefile")
 	out, err := run(need.Path(t, "ISTHMUS_BIN", "build"), "check", "--conf", file)
-	require.Error(t, err)
-	require.Regexp(t, `^.*/etc/isthmus-tls/tls\.crt.*no such file.*\n$`, out)
+	require.NoError(t, err, out)
+	require.Regexp(t, `^.*: tls: not checked, .*\n.*: ok\n$`, out)
 
 	objects := nameServerObjects(rendered(t, oneZone))
 	seconds, err := strconv.Atoi(regexp.MustCompile(`lameduck (\d+)s`).FindStringSubmatch(mountedConfigs(t, objects)["Corefile"])[1])

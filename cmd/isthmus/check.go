@@ -92,7 +92,7 @@ func check(out io.Writer, file, corefile, manifests string) error {
 			for _, warning := range agent.Warnings(corefile, zones) {
 				_, _ = fmt.Fprintln(out, warning)
 			}
-			return agent.Check(corefile)
+			return agent.CheckAnywhere(corefile, out)
 		}},
 		{manifests, func() error { return watcher.CheckManifests(manifests, out) }},
 	} {

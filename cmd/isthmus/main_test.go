@@ -286,6 +286,38 @@ func TestCheckOutput(t *testing.T) {
 	require.Equal(t, `isthmus: Corefile:3: plugin isthmus: unknown property "wather", did you mean "watcher"?`, lines[1])
 }
 
+func TestCheckCorefileOutsideThePod(t *testing.T) {
+	const inPod = `.:53 {
+    isthmus {
+        watcher isthmus-watcher.isthmus.svc:7946
+        tls /etc/isthmus-tls/tls.crt "/etc/isthmus-tls/tls.key" /etc/isthmus-tls/ca.crt
+        clusterset prod
+    }
+    forward . 127.0.0.1
+}
+`
+	s := newSite(t)
+	s.write(t, "Corefile", inPod)
+	code, stdout, stderr := run(t, s.dir, "check", "--conf", "Corefile")
+	require.Zero(t, code, stderr)
+	require.Equal(t, "Corefile: tls: not checked, because only its Pod has /etc/isthmus-tls\nCorefile: ok\n", stdout)
+
+	for name, tt := range map[string]struct{ old, new, want string }{
+		"a later plugin":     {"forward . 127.0.0.1", "forward", "Corefile:7: plugin forward: "},
+		"a misspelled file":  {"tls.key", "tsl.key", "/etc/isthmus-tls/tsl.key"},
+		"a misspelled mount": {"isthmus-tls/ca.crt", "isthmus-tsl/ca.crt", "/etc/isthmus-tsl/ca.crt"},
+		"the key as the CA":  {"ca.crt", "tls.key", "/etc/isthmus-tls/tls.key"},
+		"a wrong clusterset": {"prod", "pr/od", "Corefile:5: plugin isthmus: "},
+	} {
+		t.Run(name, func(t *testing.T) {
+			s.write(t, "Corefile", strings.Replace(inPod, tt.old, tt.new, 1))
+			code, _, stderr := run(t, s.dir, "check", "--conf", "Corefile")
+			require.Equal(t, 1, code)
+			require.Contains(t, stderr, tt.want)
+		})
+	}
+}
+
 // TestCheckReportsAllErrors: of routing and health, too, each with its line.
 func TestCheckReportsAllErrors(t *testing.T) {
 	s := newSite(t)

@@ -1,0 +1,89 @@
+package agent
+
+import (
+	"errors"
+	"fmt"
+	"io"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/coredns/caddy"
+	"github.com/coredns/caddy/caddyfile"
+
+	"github.com/isthmus-dns/isthmus/discovery"
+	"github.com/isthmus-dns/isthmus/gossip/trust"
+)
+
+// tlsMount is where the chart and the manifests of deploy/ mount the certificate's Secret.
+const tlsMount = "/etc/isthmus-tls"
+
+// mountedFile matches the path of a file of that Secret, with its quotes if it has any.
+var mountedFile = regexp.MustCompile(`"?\B` + tlsMount + `/(tls\.crt|tls\.key|ca\.crt)\b"?`)
+
+// CheckAnywhere is [Check] that also accepts a Pod's Corefile outside that Pod, and then says so on out. CoreDNS stops at the first
+// error, so ignoring the missing certificate would leave the later plugins unchecked. A temporary one takes its place instead.
+func CheckAnywhere(file string, out io.Writer) error {
+	input, blocks, err := parseCorefile(file)
+	if err != nil {
+		return err
+	}
+	_, err = os.Stat(tlsMount)
+	if !errors.Is(err, fs.ErrNotExist) || !mountedFile.Match(input.Body()) {
+		return Check(file)
+	}
+
+	dir, err := os.MkdirTemp("", "isthmus-check")
+	if err == nil {
+		defer os.RemoveAll(dir)
+		err = writeStandIn(dir, clustersetOf(blocks))
+	}
+	if err != nil {
+		return fmt.Errorf("%s: temporary certificate: %w; set TMPDIR to a writable directory", file, err)
+	}
+
+	fmt.Fprintf(out, "%s: tls: not checked, because only its Pod has %s\n", file, tlsMount)
+	text := mountedFile.ReplaceAllFunc(input.Body(), func(path []byte) []byte {
+		return []byte(`"` + filepath.Join(dir, filepath.Base(strings.Trim(string(path), `"`))) + `"`)
+	})
+	err = caddy.ValidateAndExecuteDirectives(caddy.CaddyfileInput{Filepath: file, ServerTypeName: serverType, Contents: text}, nil, true)
+	if err != nil {
+		return locateError(input, errors.New(strings.ReplaceAll(err.Error(), dir, tlsMount)))
+	}
+	return nil
+}
+
+// clustersetOf returns the clusterset that the certificate must name. The plugin reports an invalid one.
+func clustersetOf(blocks []caddyfile.ServerBlock) string {
+	for _, b := range blocks {
+		tokens := b.Tokens[isthmusDirective]
+		i := slices.IndexFunc(tokens, func(t caddyfile.Token) bool { return t.Text == "clusterset" })
+		if i >= 0 && i+1 < len(tokens) && discovery.ValidLabel(tokens[i+1].Text) == nil {
+			return tokens[i+1].Text
+		}
+	}
+	return "any"
+}
+
+// writeStandIn writes the files of the Secret, with a CA that nothing else trusts.
+func writeStandIn(dir, clusterset string) error {
+	authority, err := trust.NewAuthority(clusterset)
+	if err != nil {
+		return err
+	}
+	cert, key, err := authority.Issue(trust.ID{Clusterset: clusterset, Cluster: "any", Role: trust.Agent}, time.Hour)
+	if err != nil {
+		return err
+	}
+
+	for name, data := range map[string][]byte{"tls.crt": cert, "tls.key": key, "ca.crt": authority.CertPEM()} {
+		if err := os.WriteFile(filepath.Join(dir, name), data, 0o600); err != nil {
+			return err
+		}
+	}
+	return nil
+}
