@@ -182,6 +182,12 @@ func (in *serviceState) diagnoseNoEndpoints(out *discovery.Service, r *report) (
 // completeFromManifest completes the record of a Service from a manifest directory. Manifests in Git have neither cluster IPs nor
 // EndpointSlices, because the cluster adds these. If there is no gateway either, it reports what is missing.
 func (in *serviceState) completeFromManifest(out *discovery.Service, r *report) {
+	// Such manifests also lack the status of load balancers, Ingresses and Gateways. Only watcher.yaml shows whether one is needed.
+	if in.Cluster == nil && len(in.Slices) == 0 {
+		r.notes.add(r.skipped...)
+		r.skipped = nil
+	}
+
 	switch gateways := len(out.Gateways) > 0 || out.GatewaySet != ""; {
 	case len(in.Slices) > 0:
 		r.problem("no clusterIP: `kubectl get service -o yaml` prints it")

@@ -56,7 +56,6 @@ func (f *directory) findIneffective() (problems, notes []Problem) {
 	missing := f.missingFunc()
 	withoutSlices := f.withoutSlices()
 	_, problems, notes = f.checkPods()
-	notes = append(notes, f.noteInertImports()...)
 	for _, known := range f.files {
 		notes = append(notes, known.notes...)
 		problems = append(problems, known.unpublished...)
@@ -229,12 +228,14 @@ func Load(dir string, c kube.Config) ([]Problem, error) {
 	return report.Problems, nil
 }
 
-// Check reads a directory once. Without a cluster in the settings, it does not check whether remote clusters can reach the Services.
+// Check reads a directory once. Without a cluster in the settings, it does not check whether remote clusters can reach the Services, and
+// accepts manifests that are yet to be applied to Kubernetes.
 func Check(dir string, c kube.Config) (*Report, error) {
 	f := newDirectory(dir)
 	if _, err := f.read(false); err != nil {
 		return nil, fmt.Errorf("manifest directory: %w", err)
 	}
+	isForWatcher := c.Settings.Cluster != nil
 	c.Settings.Cluster = cmp.Or(c.Settings.Cluster, &discovery.Cluster{})
 	found := newFindings()
 	c.Feed, c.Options.Folder, c.Listener = f.feedOnce, true, found
@@ -273,6 +274,12 @@ func Check(dir string, c kube.Config) (*Report, error) {
 
 	f.checkImports(found, *c.Settings.Cluster, report.Records)
 	ineffective, harmless := f.findIneffective()
+	if !isForWatcher && f.isUnapplied() {
+		harmless = append(harmless, f.excuseUnapplied(found)...)
+	} else {
+		harmless = append(harmless, f.noteInertImports()...)
+	}
+
 	var ruleProblems []Problem
 	ruleProblems, report.Rules = f.locateUses(judgeRules(source, c.Settings, report.Records))
 	report.Problems = f.locateFindings(found.problems, slices.Concat(f.parseErrors(), ineffective, ruleProblems, hostProblems))

@@ -10,6 +10,7 @@ import (
 	"github.com/stretchr/testify/require"
 	"sigs.k8s.io/yaml"
 
+	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/discovery/kube"
 	"github.com/isthmus-dns/isthmus/discovery/manifest"
 )
@@ -169,7 +170,7 @@ func TestServicesFromGit(t *testing.T) {
 			dir := t.TempDir()
 			text := strings.Replace(test.text, "  clusterIP: 10.96.0.7\n", "  selector: {app: user}\n", 1)
 			write(t, dir, "a.yaml", text)
-			problems, err := manifest.Load(dir, kube.Config{})
+			problems, err := manifest.Load(dir, kube.Config{Settings: kube.Settings{Cluster: &discovery.Cluster{}}}) // as for a watcher
 			require.NoError(t, err)
 			require.Len(t, problems, min(len(test.want), 1))
 			for _, part := range test.want {

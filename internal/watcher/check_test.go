@@ -185,3 +185,48 @@ func TestCheckSummarizesRules(t *testing.T) {
 	require.Contains(t, lines[4], "a.yaml:14: VirtualService shop/s004: applied without one field: spec.http[0].fault is not supported: remove it. "+
 		"The same goes for shop/s005, shop/s006, shop/s007 and 992 more")
 }
+
+func TestCheckManifestsFromGit(t *testing.T) {
+	const fromGit = `{apiVersion: v1, kind: Service, spec: {selector: {app: a}, ports: [{port: 80}]},
+  metadata: {name: a, namespace: shop, annotations: {isthmus.dev/export: "true", isthmus.dev/import: "true"}}}
+---
+{apiVersion: v1, kind: Service, spec: {selector: {app: c}, type: LoadBalancer, ports: [{port: 80}]},
+  metadata: {name: c, namespace: shop, annotations: {isthmus.dev/export: "true"}}}
+---
+{apiVersion: networking.k8s.io/v1, kind: Ingress, metadata: {name: c, namespace: shop},
+  spec: {defaultBackend: {service: {name: c, port: {number: 80}}}}}
+---
+{apiVersion: v1, kind: Service, spec: {selector: {app: b}, clusterIP: None, ports: [{port: 80}]},
+  metadata: {name: b, namespace: shop, annotations: {isthmus.dev/export: "true"}}}`
+	const missing = "Service shop/a: no clusterIP and no EndpointSlice"
+	write := func(text string) string {
+		dir := t.TempDir()
+		require.NoError(t, os.WriteFile(filepath.Join(dir, "a.yaml"), []byte(text), 0o600))
+		return dir
+	}
+
+	dir := write(fromGit)
+	var out strings.Builder
+	require.NoError(t, CheckManifests(dir, &out))
+	require.Contains(t, out.String(), dir+": checked as manifests for Kubernetes")
+	require.NotContains(t, out.String(), "has an effect only on Kubernetes")
+
+	t.Run("a watcher reads them", func(t *testing.T) {
+		const settings = "{clusterset: prod, cluster: west, insecure: true, gossip: {advertise: 192.0.2.1}, source: {manifests: {dir: %s}}}"
+		c, err := config.Parse("watcher.yaml", fmt.Appendf(nil, settings, dir))
+		require.NoError(t, err)
+		require.ErrorContains(t, Check(c, io.Discard), missing)
+	})
+	for name, tt := range map[string]struct{ text, want string }{
+		"an invalid annotation": {strings.Replace(fromGit, `import: "true"`, "import: alawys", 1), `did you mean "always"?`},
+		"a cluster IP":          {strings.Replace(fromGit, "None", "10.96.0.2", 1), missing},
+		"an EndpointSlice": {fromGit + `
+---
+{apiVersion: discovery.k8s.io/v1, kind: EndpointSlice, metadata: {name: b, namespace: shop, labels: {kubernetes.io/service-name: b}},
+  addressType: IPv4, ports: [{port: 80}], endpoints: [{addresses: [10.1.0.1]}]}`, missing},
+	} {
+		t.Run(name, func(t *testing.T) {
+			require.ErrorContains(t, CheckManifests(write(tt.text), io.Discard), tt.want)
+		})
+	}
+}
