@@ -94,7 +94,7 @@ func TestInvitationWithoutTunnel(t *testing.T) {
 		require.NoError(t, os.WriteFile(file, text, 0o600))
 		return string(text)
 	}
-	join := func(noTunnel *bool, configMap map[string]string) *cluster {
+	join := func(o Options, configMap map[string]string) *cluster {
 		invitation, err := ReadInvitation(file)
 		require.NoError(t, err)
 		c, _ := fakeCluster(t, "partner")
@@ -104,7 +104,8 @@ func TestInvitationWithoutTunnel(t *testing.T) {
 			require.NoError(t, c.restore(configMap))
 		}
 
-		f := &fleet{Options: Options{Out: io.Discard, Invitation: invitation, NoTunnel: noTunnel}, clusters: []*cluster{c}}
+		o.Out, o.Invitation = io.Discard, invitation
+		f := &fleet{Options: o, clusters: []*cluster{c}}
 		require.NoError(t, f.prepare(true))
 		require.NoError(t, f.exposeServices(t.Context(), c))
 		return c
@@ -117,15 +118,20 @@ func TestInvitationWithoutTunnel(t *testing.T) {
 	require.NoError(t, f.saveMembers())
 	invite()
 
-	partner := join(nil, nil)
+	partner := join(Options{}, nil)
 	require.Empty(t, tunnelObjects(t, partner))
 	require.Equal(t, []string{"198.51.100.7/32"}, values.ExposeSourceRanges.Get(partner.values))
 
-	partner = join(new(false), nil)
+	earlier := configMapOf(t, partner)
+	delete(earlier, "callers.yaml")
+	require.Empty(t, join(Options{}, earlier).peers["west"].Callers, "a renewal changes no source ranges")
+
+	require.True(t, join(Options{Values: map[string]any{"expose": tunnel}}, nil).hasTunnel())
+	partner = join(Options{NoTunnel: new(false)}, nil)
 	require.True(t, partner.exposesByTunnel(), "the partner's flag overrides the invitation")
-	require.True(t, join(nil, configMapOf(t, partner)).exposesByTunnel(), "an invitation removes no tunnel")
+	require.True(t, join(Options{}, configMapOf(t, partner)).exposesByTunnel(), "an invitation removes no tunnel")
 
 	require.NoError(t, updateMembers(pkiDir, func(all map[string]member) { all["east"] = member{Address: "198.51.100.2:7946"} }))
 	require.NotRegexp(t, `(?m)^(noTunnel|callers):`, invite(), "the oldest release refuses unknown fields")
-	require.True(t, join(nil, nil).exposesByTunnel())
+	require.True(t, join(Options{}, nil).exposesByTunnel())
 }

@@ -20,7 +20,9 @@ func (f *fleet) applyNoTunnel(c *cluster) error {
 	case f.NoTunnel == nil && c.installed:
 		c.noTunnel = c.noTunnel && !c.hasTunnel() // --values may have overridden it
 	case f.NoTunnel == nil:
-		c.noTunnel = !values.TunnelEnabled.IsSet(c.values) && !c.previous.exposesByTunnel() && f.hasOnlyGateways()
+		invitedWithTunnel := f.Invitation != nil && c.tunnelFeature() != "" // the partner has asked for it, and never for --no-tunnel
+		isDecided := values.TunnelEnabled.IsSet(c.values) || c.previous.exposesByTunnel() || invitedWithTunnel
+		c.noTunnel = !isDecided && f.hasOnlyGateways()
 	case *f.NoTunnel:
 		if c.previous.hasTunnel() || c.previous.exposesByTunnel() {
 			return errTunnelInstalled
