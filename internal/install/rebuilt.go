@@ -7,6 +7,7 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 
 	"sigs.k8s.io/yaml"
@@ -47,7 +48,7 @@ func securityValues(from map[string]any) (kept map[string]any, names []string) {
 			keep(values.Key[any](p.Key))
 		}
 	}
-	if values.ExposeMode.Get(from) == tunnel {
+	if mode := values.ExposeMode.Get(from); mode == tunnel || mode == "none" {
 		keep(values.Expose)
 	}
 	return kept, names
@@ -70,6 +71,10 @@ func (f *fleet) saveSecurityValues(_ context.Context, c *cluster) error {
 	}
 
 	kept, _ := securityValues(c.values)
+	if values.ExposeMode.Get(c.chosen) == "none" { // for the old platform
+		values.Expose.Delete(kept)
+	}
+
 	text, err := yaml.Marshal(kept)
 	if err != nil {
 		return err
@@ -97,7 +102,7 @@ func (f *fleet) inheritSecurityValues(c *cluster) error {
 	}
 
 	wantsNoTunnel := f.NoTunnel != nil && *f.NoTunnel
-	if wantsNoTunnel {
+	if wantsNoTunnel && values.ExposeMode.Get(saved) == tunnel {
 		values.Expose.Delete(saved)
 	}
 	kept, names := securityValues(saved)
@@ -109,18 +114,10 @@ func (f *fleet) inheritSecurityValues(c *cluster) error {
 		c.previous.values = map[string]any{string(values.Expose): tunnel}
 	}
 
-	c.inherited = len(names) > 0
-	if c.inherited {
+	c.inherited = slices.ContainsFunc(restrictingKeys, func(key values.Key[any]) bool { return key.IsSet(kept) })
+	if len(names) > 0 {
 		f.report(c, "restoring %s from %s. Pass its other values, and any that another machine has changed since, with --values",
 			strings.Join(names, ", "), path)
-	}
-	return nil
-}
-
-// deleteSecurityValues removes the securityFile of a cluster that is uninstalled on purpose.
-func (f *fleet) deleteSecurityValues(c *cluster) error {
-	if err := os.Remove(f.securityPath(c)); !errors.Is(err, fs.ErrNotExist) {
-		return err
 	}
 	return nil
 }

@@ -50,5 +50,5 @@ func TestConnectRestoresRestrictions(t *testing.T) {
 	require.NotContains(t, manifests(), "192.0.2.1")
 
 	require.NoError(t, Disconnect(t.Context(), rebuilt))
-	require.NotContains(t, manifests(), "defaultClients")
+	require.Contains(t, manifests(), "defaultClients: none", "some changes need a disconnect first")
 }

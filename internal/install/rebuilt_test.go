@@ -8,20 +8,25 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/isthmus-dns/isthmus/internal/install/kubeclient"
 	"github.com/isthmus-dns/isthmus/internal/install/values"
 	"github.com/isthmus-dns/isthmus/internal/pki"
 )
 
+// TestRebuiltClusterWarnsOfLostValues: the copy has no restrictions, but another machine may have added some.
 func TestRebuiltClusterWarnsOfLostValues(t *testing.T) {
-	var out strings.Builder
-	c := &cluster{Cluster: kubeclient.Cluster{Name: "west"}}
-	f := &fleet{Options: Options{Out: &out}, clusters: []*cluster{c}}
+	f, err := prepareRun(t, lostCluster(t, ""), connectRun{}, nil)
+	require.NoError(t, err)
 
-	f.reportRebuilt(c)
-	require.Contains(t, out.String(), "west: cluster was rebuilt")
-	require.Contains(t, out.String(),
-		"west: Warning: its old chart values, such as security.defaultClients and import.owners, are not restored")
+	f.reportRebuilt(f.clusters[0])
+	out := f.Out.(*strings.Builder).String()
+	require.Contains(t, out, "west: cluster was rebuilt")
+	require.Contains(t, out, "west: Warning: its old chart values, such as security.defaultClients and import.owners, are not restored")
+}
+
+func TestRebuiltClusterExposesNothing(t *testing.T) {
+	f, err := prepareRun(t, lostCluster(t, "expose: none"), connectRun{noTunnel: new(true)}, nil)
+	require.NoError(t, err)
+	require.Equal(t, "none", values.ExposeMode.Get(f.clusters[0].values))
 }
 
 // lostCluster connects west with some values, and returns what remains of it: the PKI directory.
