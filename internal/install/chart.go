@@ -94,9 +94,17 @@ func (c *cluster) applyChart(ctx context.Context, kinds ...string) error {
 	if err != nil {
 		return err
 	}
-	return c.Apply(ctx, slices.DeleteFunc(objects, func(o *unstructured.Unstructured) bool {
+	return c.applyObjects(ctx, slices.DeleteFunc(objects, func(o *unstructured.Unstructured) bool {
 		return len(kinds) > 0 && !slices.Contains(kinds, o.GetKind())
-	})...)
+	}))
+}
+
+// applyObjects applies objects of the chart without shrinking a Deployment that gets an autoscaler.
+func (c *cluster) applyObjects(ctx context.Context, objects []*unstructured.Unstructured) error {
+	if err := c.handOverReplicas(ctx, objects); err != nil {
+		return err
+	}
+	return c.Apply(ctx, objects...)
 }
 
 // chartKinds are the kinds of objects that the chart has ever had, without the namespace.

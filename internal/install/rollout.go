@@ -38,10 +38,7 @@ func (f *fleet) install(ctx context.Context, c *cluster) error {
 	if err := c.saveState(ctx); err != nil {
 		return err
 	}
-	if err := c.handOverReplicas(ctx, objects); err != nil {
-		return err
-	}
-	if err := c.Apply(ctx, objects...); err != nil {
+	if err := c.applyObjects(ctx, objects); err != nil {
 		return err
 	}
 	// After errors, the DaemonSet controller backs off for up to 16 minutes unless the object changes.
