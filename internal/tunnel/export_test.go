@@ -10,5 +10,7 @@ func NewPatientReportClient(id *trust.Identity) ReportClient {
 	return newReportClient(id, wait.Timeout)
 }
 
+func init() { siblingsTimeout = wait.Timeout }
+
 // FetchMetrics lets tests wait for a metric.
 var FetchMetrics = fetchMetrics

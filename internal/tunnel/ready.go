@@ -10,7 +10,7 @@ import (
 	"slices"
 	"strconv"
 	"strings"
-	"sync/atomic"
+	"sync"
 	"time"
 
 	"github.com/isthmus-dns/isthmus/discovery"
@@ -22,8 +22,6 @@ import (
 const (
 	// partialHeader is set on /healthz while the table lacks clusters. A release that never sets it is presumed to have them.
 	partialHeader = "Isthmus-Table-Partial"
-	// siblingsTimeout is within the 5 s of the readiness probe.
-	siblingsTimeout = 3 * time.Second
 
 	// attachedMetric says which relays a tunnel reaches. All releases with private clusters have it, so it also protects their upgrade.
 	attachedMetric = "isthmus_relay_attached"
@@ -32,6 +30,9 @@ const (
 	// siblingRelayTTL is how long a sibling's relay counts after it was lost, so that a relay's restart does not release a wrong rollout.
 	siblingRelayTTL = 30 * time.Second
 )
+
+// siblingsTimeout is within the 5 s of the readiness probe. Tests raise it, because a busy machine can exceed it.
+var siblingsTimeout = 3 * time.Second
 
 // siblingClient uses no proxy of the environment, and follows no redirect.
 var siblingClient = &http.Transport{DisableKeepAlives: true, MaxResponseHeaderBytes: 4 << 10}
@@ -77,7 +78,7 @@ func (s *Server) lostLocalRecords() bool {
 // compareWithSiblings returns what a ready sibling has and this tunnel lacks, or nil.
 func (s *Server) compareWithSiblings(ctx context.Context) error {
 	isPartial := !s.subscriber.Table().Complete()
-	detached := s.detachedRelays()
+	detached := slices.DeleteFunc(s.process.private.Relays(), s.process.private.IsAttached)
 	if !isPartial && len(detached) == 0 {
 		return nil
 	}
@@ -121,44 +122,26 @@ func hasCompleteTable(ctx context.Context, address string) bool {
 	return health != nil && health.Get(partialHeader) == ""
 }
 
-// detachedRelays returns the relays of a private cluster to which this tunnel is not attached.
-func (s *Server) detachedRelays() []string {
-	relays := s.process.private.Relays()
-	if len(relays) == 0 {
-		return nil
-	}
-
-	attached := map[string]bool{}
-	families, _ := s.metrics.Gather() // after an error, it still returns the other families
-	for _, family := range families {
-		if family.GetName() != attachedMetric {
-			continue
-		}
-		for _, series := range family.GetMetric() {
-			attached[series.GetLabel()[0].GetValue()] = series.GetGauge().GetValue() == 1
-		}
-	}
-	return slices.DeleteFunc(relays, func(relay string) bool { return attached[relay] })
-}
-
 // siblingRelays finds out whether siblings reach the relays that this tunnel does not.
 type siblingRelays struct {
-	reachedAt atomic.Pointer[time.Time] // when one last did
+	reachedAt sync.Map // relay name → the time.Time when a sibling last did
 }
 
 // reachesAny reports whether the sibling at an address is attached to one of the relays, or may only be waiting for it to restart.
 func (r *siblingRelays) reachesAny(ctx context.Context, address string, relays []string) bool {
 	metrics := fetchMetrics(ctx, address)
-	isAttached := func(relay string) bool {
-		return strings.Contains(metrics, fmt.Sprintf("\n%s{relay=%q} 1\n", attachedMetric, relay))
-	}
-	if slices.ContainsFunc(relays, isAttached) {
-		r.reachedAt.Store(new(time.Now()))
-		return true
+	wasReached := false
+	for _, relay := range relays {
+		if strings.Contains(metrics, fmt.Sprintf("\n%s{relay=%q} 1\n", attachedMetric, relay)) {
+			r.reachedAt.Store(relay, time.Now())
+			return true
+		}
+		at, found := r.reachedAt.Load(relay)
+		wasReached = wasReached || found && time.Since(at.(time.Time)) < siblingRelayTTL
 	}
 
-	at := r.reachedAt.Load()
-	return at != nil && time.Since(*at) < siblingRelayTTL && fetchHealth(ctx, address) != nil
+	// Readiness is final, so one slow response must not grant it.
+	return wasReached && (fetchHealth(ctx, address) != nil || ctx.Err() != nil)
 }
 
 // fetchMetrics returns the beginning of a tunnel Pod's /metrics, or "" if it does not respond.

@@ -1,6 +1,7 @@
 package tunnel
 
 import (
+	"context"
 	"fmt"
 	"net/http"
 	"net/http/httptest"
@@ -29,7 +30,13 @@ func TestSiblingRelaysDuringRestart(t *testing.T) {
 
 	attached.Store(0)
 	require.True(t, reaches("hub"), "the relay may be restarting")
-	relays.reachedAt.Store(new(time.Now().Add(-siblingRelayTTL)))
+	require.False(t, reaches("hub2"), "no sibling has reached that one")
+
+	late, cancel := context.WithCancel(t.Context())
+	cancel()
+	require.True(t, relays.reachesAny(late, sibling.Listener.Addr().String(), []string{"hub"}), "the sibling may be slow")
+
+	relays.reachedAt.Store("hub", time.Now().Add(-siblingRelayTTL))
 	require.False(t, reaches("hub"), "the relay is down")
 
 	attached.Store(1)

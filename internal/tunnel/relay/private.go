@@ -44,12 +44,28 @@ type Private struct {
 	Logger     *slog.Logger
 	Registerer prometheus.Registerer
 
-	attached *prometheus.GaugeVec
+	attached      sync.Map // relay name → bool
+	attachedGauge *prometheus.GaugeVec
+}
+
+// IsAttached reports whether others reach this tunnel at a relay.
+func (p *Private) IsAttached(relay string) bool {
+	attached, _ := p.attached.Load(relay)
+	return attached == true
+}
+
+func (p *Private) setAttached(relay string, attached bool) {
+	p.attached.Store(relay, attached)
+	if attached {
+		p.attachedGauge.WithLabelValues(relay).Set(1)
+	} else {
+		p.attachedGauge.WithLabelValues(relay).Set(0)
+	}
 }
 
 // Run returns when ctx ends. Connections that were passed to Accept stay open.
 func (p *Private) Run(ctx context.Context) {
-	p.attached = promauto.With(p.Registerer).NewGaugeVec(prometheus.GaugeOpts{
+	p.attachedGauge = promauto.With(p.Registerer).NewGaugeVec(prometheus.GaugeOpts{
 		Name: "isthmus_relay_attached", Help: "1 if this tunnel of a private cluster is attached to the relay, so that others reach it there, else 0.",
 	}, []string{"relay"})
 	var all sync.WaitGroup
@@ -82,9 +98,11 @@ func (p *Private) Run(ctx context.Context) {
 }
 
 func (p *Private) keepAttached(ctx context.Context, relay string, leaving chan<- struct{}) {
-	defer p.attached.DeleteLabelValues(relay)
+	defer p.attachedGauge.DeleteLabelValues(relay)
+	defer p.attached.Delete(relay)
+
 	for attempt, failures := 0, 0; ctx.Err() == nil; attempt, failures = attempt+1, failures+1 {
-		p.attached.WithLabelValues(relay).Set(0)
+		p.setAttached(relay, false)
 		began, err := time.Now(), errors.New("its tunnel has no known address")
 		if hops := p.Hops(relay); len(hops) > 0 {
 			err = p.attach(ctx, slices.Concat(hops[attempt%len(hops):], hops[:attempt%len(hops)]), leaving)
@@ -110,7 +128,7 @@ func (p *Private) attach(ctx context.Context, hops []Hop, leaving chan<- struct{
 	via := conn.via
 	defer conn.Close()
 	defer context.AfterFunc(ctx, func() { _ = conn.Close() })()
-	p.attached.WithLabelValues(via.Relay).Set(1)
+	p.setAttached(via.Relay, true)
 	p.Logger.Info("attached to relay", "relay", via.Relay, "address", via.Addr)
 	answering := make(chan struct{}, maxAnswers)
 	for trusted := p.Client.Identity.Changed(); ; {
