@@ -14,6 +14,7 @@ import (
 	"slices"
 	"syscall"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
 
@@ -34,6 +35,9 @@ func TestMain(m *testing.M) {
 
 // duration matches the times that the demo measures: its start, round trips and the age of heartbeats.
 var duration = regexp.MustCompile(`\b\d[\d.]* ?m?s\b`)
+
+// firstEjection is how long a cluster stays ejected before it gets a trial request.
+const firstEjection = 10 * time.Second
 
 // reader follows the page in an empty directory.
 type reader struct {
@@ -156,6 +160,7 @@ func TestDemoPage(t *testing.T) {
 
 	r.run(t, r.find("or run `(curl .*?)`"))
 	codes := r.next("uniq -c")
+	began := time.Now()
 	want, failed := uniq.Counts(codes.Shown)["503"], 0
 	wait.For(t, func(try wait.Try) { // east has only just returned, so one round may send it too few requests
 		got := uniq.Counts(r.run(t, codes.Script))
@@ -163,8 +168,14 @@ func TestDemoPage(t *testing.T) {
 		failed += got["503"]
 		require.GreaterOrEqual(try, failed, want)
 	})
-	require.Equal(t, want, failed)
-	r.await(r.next("explain ledger"))
+	trials := int(time.Since(began) / firstEjection)
+	require.LessOrEqual(t, failed, want+trials)
+
+	explain := r.next("explain ledger")
+	wait.For(t, func(try wait.Try) { // without requests, the ejection would lapse
+		r.run(try, codes.Script)
+		requireShown(try, explain, r.run(try, explain.Script))
+	})
 
 	stop()
 	r.run(t, r.next("rm -r").Script)
