@@ -138,7 +138,9 @@ func TestOverlappingNetwork(t *testing.T) {
 			if tc.gateway != "" {
 				s.Gateways = []discovery.Gateway{{Addresses: []netip.Addr{netip.MustParseAddr(tc.gateway)}}}
 			}
-			east := &discovery.Cluster{Name: "east", UID: "e", Network: "vpc", PodCIDRs: []netip.Prefix{netip.MustParsePrefix("10.0.0.0/8")}}
+			east := &discovery.Cluster{
+				Name: "east", UID: "e", Network: "vpc", PodCIDRs: []netip.Prefix{netip.MustParsePrefix("10.0.0.0/8")},
+			}
 			w.table.Apply("east", discovery.Update{Cluster: east, Services: []*discovery.Service{s}}, discovery.Version{Epoch: 1})
 
 			got := w.decider().Decide(w.table.Lookup("web.shop")).Routes[0]

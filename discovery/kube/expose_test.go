@@ -297,7 +297,9 @@ func TestExposeWithoutClassAndAnnotation(t *testing.T) {
 
 	expose.Annotations = nil
 	s.Set(exposingBy(expose))
-	eventually(t, func(try wait.Try) { require.NotContains(try, balancer(try).Annotations, "example.com/internal") }, "without the annotation")
+	eventually(t, func(try wait.Try) {
+		require.NotContains(try, balancer(try).Annotations, "example.com/internal")
+	}, "without the annotation")
 	require.Equal(t, first.UID, w.get("shop", "web-isthmus").UID, "the address stays")
 	require.Equal(t, "7", w.get("shop", "web-isthmus").Annotations["cloud.example/id"])
 

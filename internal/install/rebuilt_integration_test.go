@@ -39,7 +39,8 @@ func TestConnectRestoresRestrictions(t *testing.T) {
 	require.ErrorIs(t, ctx.Err(), context.Canceled)
 
 	rebuilt := first
-	rebuilt.Kubeconfig, rebuilt.Values, rebuilt.Out = kubeconfig(t, servers[1].Admin()), nil, io.Discard
+	rebuilt.Kubeconfig = kubeconfig(t, servers[1].Admin())
+	rebuilt.Values, rebuilt.Out = nil, io.Discard
 	manifests := func() string {
 		require.NoError(t, DryRun(t.Context(), rebuilt, dir))
 		text, err := os.ReadFile(filepath.Join(dir, "west", "isthmus.yaml"))
