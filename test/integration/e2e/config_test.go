@@ -96,10 +96,8 @@ func TestBaseIsWellFormed(t *testing.T) {
 	})
 	t.Run("Corefile", func(t *testing.T) {
 		out, code := check(t, "--conf", base("Corefile"))
-		require.Equal(t, 1, code, out)
-		lines := strings.Split(strings.TrimSpace(out), "\n")
-		require.Len(t, lines, 1, out)
-		require.Regexp(t, `/etc/isthmus-tls/tls\.crt.*(does not exist|no such file)`, out)
+		require.Zero(t, code, out)
+		require.Regexp(t, `^.*: tls: not checked, .*\n.*: ok\n$`, out)
 	})
 }
 
