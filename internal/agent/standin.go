@@ -39,7 +39,7 @@ func CheckAnywhere(file string, out io.Writer) error {
 
 	dir, err := os.MkdirTemp("", "isthmus-check")
 	if err == nil {
-		defer os.RemoveAll(dir)
+		defer func() { _ = os.RemoveAll(dir) }()
 		err = writeStandIn(dir, clustersetOf(blocks))
 	}
 	if err != nil {
