@@ -237,7 +237,7 @@ func TestPrivateClusterBecomesReachable(t *testing.T) {
 	}
 	west, edge := clusterWithFamilies(t, "west", ipv4), clusterWithFamilies(t, "edge", ipv4)
 	pkiDir := pki.Dir(t.TempDir())
-	_, err := connectFamilies(t, Options{PKI: pkiDir, Proxies: []string{"edge=http://proxy.example:3128"}}, west, edge)
+	_, err := connectFamilies(t, Options{PKI: pkiDir, Proxies: []string{"edge=http://192.0.2.9:8080"}}, west, edge)
 	require.NoError(t, err)
 	require.Empty(t, values.Seeds.Get(west.values))
 	edge.proxy = nil // of that command

@@ -50,7 +50,7 @@ podIdentity: false
 security: {defaultClients: none, auditClients: all, isolateNamespaces: false}
 import: {owners: {shop: [east]}, clusters: {deny: [north]}, externalServices: ["shop/*"]}
 gossip: {advertise: "old.example:7946"}
-watcher: {extraEnv: [{name: HTTPS_PROXY, value: "http://me:hunter2@proxy.example"}]}`)
+watcher: {extraEnv: [{name: HTTPS_PROXY, value: "http://me:hunter2@192.0.2.9"}]}`)
 
 	text, err := os.ReadFile(filepath.Join(string(pkiDir), "west-security.yaml"))
 	require.NoError(t, err)
