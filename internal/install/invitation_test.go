@@ -127,6 +127,13 @@ func TestInvitationWithoutTunnel(t *testing.T) {
 	require.Empty(t, join(Options{}, earlier).peers["west"].Callers, "a renewal changes no source ranges")
 
 	require.True(t, join(Options{Values: map[string]any{"expose": tunnel}}, nil).hasTunnel())
+	withSecurity := func(name string, value any) Options {
+		return Options{Values: map[string]any{"security": map[string]any{name: value}}}
+	}
+	require.True(t, join(withSecurity("requireTunnel", true), nil).exposesByTunnel())
+	require.True(t, join(withSecurity("defaultClients", "none"), nil).exposesByTunnel(), "only the tunnel enforces it")
+	require.False(t, join(withSecurity("defaultClients", "all"), nil).hasTunnel())
+
 	partner = join(Options{NoTunnel: new(false)}, nil)
 	require.True(t, partner.exposesByTunnel(), "the partner's flag overrides the invitation")
 	require.True(t, join(Options{}, configMapOf(t, partner)).exposesByTunnel(), "an invitation removes no tunnel")

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
+	"maps"
 	"os"
 	"path/filepath"
 	"slices"
@@ -51,6 +52,9 @@ func securityValues(from map[string]any) (kept map[string]any, names []string) {
 	if mode := values.ExposeMode.Get(from); mode == tunnel || mode == "none" {
 		keep(values.Expose)
 	}
+	if values.RequireTunnel.Get(from) {
+		keep(values.Key[any](values.RequireTunnel))
+	}
 	return kept, names
 }
 
@@ -70,7 +74,9 @@ func (f *fleet) saveSecurityValues(_ context.Context, c *cluster) error {
 		return nil
 	}
 
-	kept, _ := securityValues(c.values)
+	own := maps.Clone(c.values)
+	c.omitChosenSecurity(own)
+	kept, _ := securityValues(own)
 	if values.ExposeMode.Get(c.chosen) == "none" { // for the old platform
 		values.Expose.Delete(kept)
 	}
@@ -101,10 +107,13 @@ func (f *fleet) inheritSecurityValues(c *cluster) error {
 		return fmt.Errorf("the security values of its predecessor: %w\ncorrect that file, or delete it to connect without them", err)
 	}
 
-	wantsNoTunnel := f.NoTunnel != nil && *f.NoTunnel
-	if wantsNoTunnel && values.ExposeMode.Get(saved) == tunnel {
-		values.Expose.Delete(saved)
+	if f.declinesTunnel() {
+		values.RequireTunnel.Delete(saved)
+		if values.ExposeMode.Get(saved) == tunnel {
+			values.Expose.Delete(saved)
+		}
 	}
+
 	kept, names := securityValues(saved)
 	for _, name := range names {
 		values.Key[any](name).Copy(c.values, kept)

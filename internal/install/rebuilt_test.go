@@ -29,6 +29,39 @@ func TestRebuiltClusterExposesNothing(t *testing.T) {
 	require.Equal(t, "none", values.ExposeMode.Get(f.clusters[0].values))
 }
 
+// TestRebuiltClusterRequiresTunnel: with only `expose: none`, Services that have a load balancer would become plaintext.
+func TestRebuiltClusterRequiresTunnel(t *testing.T) {
+	pkiDir := lostCluster(t, "{expose: none, security: {requireTunnel: true}}")
+	east := map[string]string{"values.yaml": "{tunnel: {enabled: false}, expose: nodePort}", "noTunnel": "true"}
+
+	f, err := prepareRun(t, pkiDir, connectRun{}, nil, east)
+	require.NoError(t, err)
+	require.True(t, values.RequireTunnel.Get(f.clusters[0].values))
+
+	for _, run := range []connectRun{
+		{noTunnel: new(true)},
+		{values: "tunnel: {enabled: false}"},
+		{values: "security: {requireTunnel: false}"},
+	} {
+		f, err = prepareRun(t, pkiDir, run, nil)
+		require.NoError(t, err)
+		require.False(t, values.RequireTunnel.Get(f.clusters[0].values))
+	}
+}
+
+// TestRebuiltClusterChoosesExposeAgain: connect had found no safe gateway on the old platform.
+func TestRebuiltClusterChoosesExposeAgain(t *testing.T) {
+	pkiDir := lostCluster(t, "")
+	f, err := prepareRun(t, pkiDir, connectRun{noTunnel: new(true)}, nil)
+	require.NoError(t, err)
+	choose(f.clusters[0], values.ExposeMode, "none")
+	require.NoError(t, f.saveSecurityValues(t.Context(), f.clusters[0]))
+
+	f, err = prepareRun(t, pkiDir, connectRun{}, nil)
+	require.NoError(t, err)
+	require.True(t, f.clusters[0].exposesByTunnel())
+}
+
 // lostCluster connects west with some values, and returns what remains of it: the PKI directory.
 func lostCluster(t *testing.T, given string) pki.Dir {
 	if testing.Short() {

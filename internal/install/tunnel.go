@@ -2,6 +2,7 @@ package install
 
 import (
 	"bytes"
+	"cmp"
 	"errors"
 	"fmt"
 	"slices"
@@ -20,9 +21,7 @@ func (f *fleet) applyNoTunnel(c *cluster) error {
 	case f.NoTunnel == nil && c.installed:
 		c.noTunnel = c.noTunnel && !c.hasTunnel() // --values may have overridden it
 	case f.NoTunnel == nil:
-		invitedWithTunnel := f.Invitation != nil && c.tunnelFeature() != "" // the partner has asked for it, and never for --no-tunnel
-		isDecided := values.TunnelEnabled.IsSet(c.values) || c.previous.exposesByTunnel() || invitedWithTunnel
-		c.noTunnel = !isDecided && f.hasOnlyGateways()
+		c.noTunnel = !f.isTunnelDecided(c) && f.hasOnlyGateways()
 	case *f.NoTunnel:
 		if c.previous.hasTunnel() || c.previous.exposesByTunnel() {
 			return errTunnelInstalled
@@ -53,6 +52,26 @@ func (f *fleet) applyNoTunnel(c *cluster) error {
 
 var errTunnelInstalled = errors.New("has a tunnel, and --no-tunnel would cut its connections and end its client rules: omit --no-tunnel, " +
 	"or run `isthmus disconnect` first. To move exported Services to gateways, use --expose")
+
+// declinesTunnel reports whether this command says to install no tunnel.
+func (f *fleet) declinesTunnel() bool {
+	enabled, given := values.TunnelEnabled.Lookup(f.Values)
+	if given && !enabled {
+		return true
+	}
+	return f.NoTunnel != nil && *f.NoTunnel
+}
+
+// isTunnelDecided reports whether a new cluster's own values, or its predecessor's, override the --no-tunnel of the clusters that it joins.
+func (f *fleet) isTunnelDecided(c *cluster) bool {
+	if values.TunnelEnabled.IsSet(c.values) || values.RequireTunnel.Get(c.values) || c.previous.exposesByTunnel() {
+		return true
+	}
+
+	// A partner has never asked for --no-tunnel.
+	restrictsClients := cmp.Or(values.DefaultClients.Get(c.values), "all") != "all"
+	return f.Invitation != nil && (c.tunnelFeature() != "" || restrictsClients)
+}
 
 // hasOnlyGateways reports whether a new cluster joins clusters that were all connected with --no-tunnel.
 func (f *fleet) hasOnlyGateways() bool {
