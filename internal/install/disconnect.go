@@ -76,6 +76,15 @@ func (f *fleet) disconnect(ctx context.Context) error {
 	if err := f.inParallel(f.uninstall)(ctx); err != nil {
 		return err
 	}
+
+	for _, c := range f.clusters {
+		if all[c.Name].Context != c.Context { // the file may be that of another cluster with the same name
+			continue
+		}
+		if err := f.forgetChosenTunnel(ctx, c); err != nil {
+			return err
+		}
+	}
 	return f.removeMembers(ctx, left)
 }
 

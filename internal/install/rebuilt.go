@@ -88,6 +88,17 @@ func (f *fleet) saveSecurityValues(_ context.Context, c *cluster) error {
 	return atomicfile.Write(f.securityPath(c), text, 0o644)
 }
 
+// forgetChosenTunnel rewrites the securityFile of a disconnected cluster without an `expose: tunnel` that connect has chosen. A
+// disconnect is how users give up the tunnel, and clusters without one could not reach a successor that got it back.
+func (f *fleet) forgetChosenTunnel(ctx context.Context, c *cluster) error {
+	if values.ExposeMode.Get(c.chosen) != tunnel || !c.exposesByTunnel() {
+		return nil
+	}
+
+	values.Expose.Delete(c.values)
+	return f.saveSecurityValues(ctx, c)
+}
+
 // inheritSecurityValues starts a new cluster from the securityFile of its predecessor. It precedes chooseValues, so --values overrides it.
 func (f *fleet) inheritSecurityValues(c *cluster) error {
 	if c.installed || !f.hasCA() {

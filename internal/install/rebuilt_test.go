@@ -134,6 +134,23 @@ func TestRebuiltClusterKeepsTunnel(t *testing.T) {
 	}
 }
 
+// TestDisconnectGivesUpChosenTunnel: west rejoins east, which has been connected again with --no-tunnel.
+func TestDisconnectGivesUpChosenTunnel(t *testing.T) {
+	east := map[string]string{"values.yaml": "{tunnel: {enabled: false}, expose: nodePort}", "noTunnel": "true"}
+
+	for given, wantsTunnel := range map[string]bool{"podIdentity: false": false, "{podIdentity: false, expose: tunnel}": true} {
+		pkiDir := lostCluster(t, given)
+		f, err := prepareRun(t, pkiDir, connectRun{values: given}, nil)
+		require.NoError(t, err)
+		require.NoError(t, f.forgetChosenTunnel(t.Context(), f.clusters[0]))
+
+		f, err = prepareRun(t, pkiDir, connectRun{}, nil, east)
+		require.NoError(t, err)
+		require.Equal(t, wantsTunnel, f.clusters[0].hasTunnel(), given)
+		require.Equal(t, false, f.clusters[0].values["podIdentity"], given)
+	}
+}
+
 func TestDamagedSecurityFileIsRefused(t *testing.T) {
 	pkiDir := lostCluster(t, "")
 	for _, text := range []string{"security: {defaultClients: none", "security: {defaultClient: none}", "import: 1"} {
