@@ -59,4 +59,15 @@ func TestAutoscalingKeepsReplicas(t *testing.T) {
 	require.NoError(t, err)
 	require.EqualValues(t, 7, install("scaled", true))
 	require.EqualValues(t, 3, install("disabled", false))
+
+	// After an interrupted connect, invite or disconnect can be the first to apply the stored values.
+	o.Values = map[string]any{"tunnel": map[string]any{"autoscaling": map[string]any{"enabled": true}}}
+	f, err := openFleet(t.Context(), o)
+	require.NoError(t, err)
+	require.NoError(t, f.chooseValues(false))
+	require.NoError(t, f.clusters[0].applyChart(t.Context()))
+
+	tunnel, err := deployments.Get(t.Context(), "isthmus-tunnel", metav1.GetOptions{})
+	require.NoError(t, err)
+	require.EqualValues(t, 3, *tunnel.Spec.Replicas)
 }

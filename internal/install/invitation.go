@@ -185,7 +185,7 @@ func (i *Invitation) applyTo(f *fleet) error {
 	c.Name, c.secrets = i.Cluster, []byte(i.Secrets)
 	for name, address := range i.Peers {
 		peer := member{Address: address, Callers: c.peers[name].Callers}
-		if !c.installed && len(peer.Callers) == 0 { // a new invitation, as for a renewal, must not change whom the load balancers admit
+		if !c.installed { // a new invitation, as for a renewal, must not change whom the load balancers admit
 			peer.Callers = i.Callers[name]
 		}
 		c.peers[name] = peer

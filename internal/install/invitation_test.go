@@ -38,6 +38,7 @@ func TestInvitation(t *testing.T) {
 	require.Equal(t, map[string]string{"west": "192.0.2.1:7946"}, i.Peers)
 
 	partner, _ := fakeCluster(t, "partner")
+	partner.installed = true
 	partner.peers["west"] = member{Address: "192.0.2.9:7946", Callers: []string{"10.1.0.0/16"}}
 	require.NoError(t, i.applyTo(&fleet{clusters: []*cluster{partner}}))
 	require.Equal(t, map[string]member{"west": {Address: "192.0.2.1:7946", Callers: []string{"10.1.0.0/16"}}}, partner.peers, "the second time, load balancers let in the same")
