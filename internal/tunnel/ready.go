@@ -130,14 +130,17 @@ type siblingRelays struct {
 // reachesAny reports whether the sibling at an address is attached to one of the relays, or may only be waiting for it to restart.
 func (r *siblingRelays) reachesAny(ctx context.Context, address string, relays []string) bool {
 	metrics := fetchMetrics(ctx, address)
-	wasReached := false
+	var isReached, wasReached bool
 	for _, relay := range relays {
 		if strings.Contains(metrics, fmt.Sprintf("\n%s{relay=%q} 1\n", attachedMetric, relay)) {
 			r.reachedAt.Store(relay, time.Now())
-			return true
+			isReached = true
 		}
 		at, found := r.reachedAt.Load(relay)
 		wasReached = wasReached || found && time.Since(at.(time.Time)) < siblingRelayTTL
+	}
+	if isReached {
+		return true
 	}
 
 	// Readiness is final, so one slow response must not grant it.

@@ -44,3 +44,19 @@ func TestSiblingRelaysDuringRestart(t *testing.T) {
 	sibling.Close()
 	require.False(t, reaches("hub"), "a sibling that has gone serves no client")
 }
+
+// TestSiblingRelaysRemembersEach: the new Pod attaches to the first relay while the second one restarts.
+func TestSiblingRelaysRemembersEach(t *testing.T) {
+	var attached atomic.Int32
+	sibling := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
+		fmt.Fprintf(w, "\nisthmus_relay_attached{relay=\"hub\"} 1\nisthmus_relay_attached{relay=\"hub2\"} %d\n", attached.Load())
+	}))
+	defer sibling.Close()
+	address := sibling.Listener.Addr().String()
+	var relays siblingRelays
+
+	attached.Store(1)
+	require.True(t, relays.reachesAny(t.Context(), address, []string{"hub", "hub2"}))
+	attached.Store(0)
+	require.True(t, relays.reachesAny(t.Context(), address, []string{"hub2"}))
+}
