@@ -157,7 +157,7 @@ func (c *cluster) deleteSteps(name string) []manualStep {
 	remove := c.kubectl() + " -n " + i.namespace + " delete "
 	return []manualStep{objects, newStep("If that has succeeded, delete the virtual IPs and the state, and then your Secrets for Isthmus.",
 		remove+"services,endpointslices -l app.kubernetes.io/managed-by=isthmus",
-		remove+"--ignore-not-found lease/isthmus-watcher configmap/isthmus-epoch")}
+		remove+"--ignore-not-found lease/isthmus-watcher configmap/isthmus-epoch configmap/isthmus-records")}
 }
 
 func (c *cluster) kubectl() string { return "kubectl --context " + shellQuote(c.Context) }

@@ -109,8 +109,10 @@ func TestHelmInstallation(t *testing.T) {
 	t.Run("StepsOfDisconnect", func(t *testing.T) {
 		steps := s.run(t, "disconnect --context west --dry-run")
 		steps, _, _ = strings.Cut(steps, "Retire the cluster") // no other remains
+		s.west.kubectl(t, "-n edge get configmaps isthmus-epoch isthmus-records")
 		s.followUninstall(t, s.west, steps, westCorefile)
 		s.west.awaitNone(t, "-n edge get deployments,daemonsets,services,leases")
+		require.NotContains(t, s.west.kubectl(t, "-n edge get configmaps -o name"), "isthmus")
 	})
 	t.Run("StepsOfNotes", func(t *testing.T) {
 		_, steps, _ := strings.Cut(notes, "To uninstall")
