@@ -3,6 +3,7 @@ package clusters
 import (
 	"fmt"
 	"os"
+	"path/filepath"
 	"strconv"
 	"strings"
 	"testing"
@@ -94,7 +95,14 @@ func TestFirstDay(t *testing.T) {
 	for _, c := range f.clusters {
 		c.evict(t)
 	}
+	restrictions := func() string {
+		text, err := os.ReadFile(filepath.Join(o.root, "isthmus", "west-security.yaml"))
+		require.NoError(t, err)
+		return string(text)
+	}
+	require.Contains(t, restrictions(), "expose: tunnel")
 	o.run(t, "disconnect"+both)
+	require.NotContains(t, restrictions(), "expose", "the next installation may go without a tunnel")
 	for _, c := range f.clusters {
 		require.Equal(t, before[c], c.corefile(t))
 	}

@@ -7,6 +7,7 @@ import (
 	"os"
 	"path/filepath"
 	"reflect"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -17,7 +18,7 @@ import (
 )
 
 // steps are the manual's commands, grouped by installation phase.
-type steps struct{ once, address, settings, secrets, overlay, rest, restart []string }
+type steps struct{ once, address, settings, secrets, helm, overlay, rest, restart []string }
 
 // readSteps extracts the commands verbatim. It recognizes them by position and keywords, so a restructured manual fails here.
 func readSteps(t testing.TB, m manual) (s steps) {
@@ -41,6 +42,7 @@ func readSteps(t testing.TB, m manual) (s steps) {
 	require.IsIncreasing(t, []int{begin, secrets, overlay, apply, restart})
 	s.address, s.settings = each[:begin], each[begin:begin+1]
 	s.secrets, s.overlay, s.rest = each[secrets:secrets+1], each[overlay:overlay+1], each[apply:restart]
+	s.helm = each[secrets+1 : overlay]
 	s.restart = each[restart:]
 	return s
 }
@@ -87,6 +89,27 @@ func (f *fleet) install(t *testing.T) {
 		c.awaitRollout(t, "isthmus", "deployment/isthmus-watcher")
 	}
 	f.logDuration(t, "the clusters' DNS restarted")
+}
+
+// followHelmSteps installs the chart in two clusters, with the manual's commands.
+func (f *fleet) followHelmSteps(t *testing.T, helm string) {
+	t.Helper()
+	s := readSteps(t, f.manual)
+	f.copyDeployDir(t)
+	require.NoError(t, f.runSteps(f.clusters[0], s.once...))
+	each(t, f.clusters, func(c *cluster) error { return f.runSteps(c, s.address...) })
+
+	for i, c := range f.clusters {
+		c.useHelm(t, helm)
+		peer := f.clusters[1-i].awaitBalancerAddress(t, "isthmus", "isthmus-gossip")
+		f.settings[c] = replace(t, s.settings[0], "west", c.name, "198.51.100.7", peer)
+	}
+
+	repository, tag, _ := strings.Cut(f.images.product, ":")
+	lines := slices.Concat(s.secrets, s.helm, s.rest[1:], s.restart) // the rest begins with kustomize's last step
+	script := replace(t, strings.Join(lines, "\n"), "registry.example.com/isthmus", repository, "v0.1.0", tag)
+	script = replace(t, script, " --set ", " --set-string ") // the rig's tag is a number
+	each(t, f.clusters, func(c *cluster) error { return f.runSteps(c, script) })
 }
 
 // copyDeployDir copies deploy/ and substitutes the test images.

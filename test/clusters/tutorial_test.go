@@ -10,6 +10,8 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
+
+	"github.com/isthmus-dns/isthmus/test/lib/need"
 )
 
 // readmeCommand matches a command in a numbered list.
@@ -58,15 +60,29 @@ func TestTutorial(t *testing.T) {
 	followSteps(t, readSource(t, "docs/tutorial.md"), run)
 }
 
-// TestFailoverGuide runs the example of docs/failover.md, which needs connected clusters.
+// TestFailoverGuide installs with Helm, runs the example of docs/failover.md, and finds out afterwards why its traffic moved.
 func TestFailoverGuide(t *testing.T) {
-	_, run := startReader(t)
-	out, err := run("isthmus connect --context west --context east --image $IMAGE")
-	require.NoError(t, err, out)
+	helm := filepath.Join(need.Path(t, "ISTHMUS_DEPLOY_TOOLS", "deploy-tools"), "helm")
+	o, run := startReader(t)
+	o.followHelmSteps(t, helm)
 
-	example, _, found := strings.Cut(readSource(t, "docs/failover.md"), "\n## Route your own Service\n")
+	example, _, found := strings.Cut(readSource(t, "docs/failover.md"), "\n## Undo\n")
 	require.True(t, found)
 	followSteps(t, example, run)
+
+	const causes = `traffic moved from west to east. Cause: west: no Pod is ready
+traffic moved from west to east. Cause: west: all servers reply with errors or not at all`
+	for _, heading := range []string{"### Events", "### Logs"} {
+		steps := pageSteps(readSection(t, "docs/operation.md", heading))
+		require.Len(t, steps, 1)
+		pageStep{script: steps[0].script, shown: causes}.await(t, run)
+	}
+
+	undo := pageSteps(readSection(t, "docs/failover.md", "## Undo"))
+	require.Len(t, undo, 2)
+	for _, step := range undo {
+		step.follow(t, run)
+	}
 }
 
 // TestChangeGuides runs the guides that change a connected clusterset. The later ones use the Service that the first exports.
