@@ -23,9 +23,9 @@ func newWatch() *cobra.Command {
 		Long: `Run a watcher: it publishes the local cluster's exported services, and imports those of
 remote clusters.
 
-Changes to routing, health, import, services, gateways, expose, revoked, mcs, gossip.join
-and locality take effect within a second, or immediately on SIGHUP. The log and
-"isthmus status" list the fields that need a restart. An invalid file is not applied.`,
+Changes to routing, health, publish, import, services, gateways, expose, revoked, mcs,
+gossip.join and locality take effect within a second, or immediately on SIGHUP. The log
+and "isthmus status" list the fields that need a restart. An invalid file is not applied.`,
 		Example: `  isthmus watch -c watcher.yaml`,
 		Args:    noArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {

@@ -76,7 +76,7 @@ type Service struct {
 // New creates a service.
 func New(c Config) *Service {
 	s := &Service{Config: c, cluster: c.Store.Cluster(), dedupLog: lognews.Logger(c.Store.Log), updates: &updateLog{}, agents: promauto.With(c.Registerer).NewGauge(prometheus.GaugeOpts{
-		Name: "isthmus_replica_agents", Help: "Agents connected to this watcher (at most 6,000, and 512 per node).",
+		Name: "isthmus_replica_agents", Help: "Agents connected to this watcher (at most 6,000, and 512 per /24).",
 	})}
 	s.view.Store(&c.Viewer)
 	s.access.Store(&wire.Access{})
