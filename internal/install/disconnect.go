@@ -81,7 +81,7 @@ func (f *fleet) disconnect(ctx context.Context) error {
 		if all[c.Name].Context != c.Context { // the file may be that of another cluster with the same name
 			continue
 		}
-		if err := f.forgetChosenTunnel(ctx, c); err != nil {
+		if err := f.forgetTunnel(c); err != nil {
 			return err
 		}
 	}

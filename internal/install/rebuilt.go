@@ -81,22 +81,37 @@ func (f *fleet) saveSecurityValues(_ context.Context, c *cluster) error {
 		values.Expose.Delete(kept)
 	}
 
-	text, err := yaml.Marshal(kept)
+	return writeSecurityFile(f.securityPath(c), kept)
+}
+
+func writeSecurityFile(path string, saved map[string]any) error {
+	text, err := yaml.Marshal(saved)
 	if err != nil {
 		return err
 	}
-	return atomicfile.Write(f.securityPath(c), text, 0o644)
+	return atomicfile.Write(path, text, 0o644)
 }
 
-// forgetChosenTunnel rewrites the securityFile of a disconnected cluster without an `expose: tunnel` that connect has chosen. A
+func readSecurityFile(path string) (map[string]any, error) {
+	text, err := os.ReadFile(path)
+	if err != nil {
+		return nil, err
+	}
+	return values.Parse(path, text, "")
+}
+
+// forgetTunnel removes `expose: tunnel` from the securityFile of a disconnected cluster, unless it enforces a client rule there. A
 // disconnect is how users give up the tunnel, and clusters without one could not reach a successor that got it back.
-func (f *fleet) forgetChosenTunnel(ctx context.Context, c *cluster) error {
-	if values.ExposeMode.Get(c.chosen) != tunnel || !c.exposesByTunnel() {
+func (f *fleet) forgetTunnel(c *cluster) error {
+	path := f.securityPath(c)
+	saved, err := readSecurityFile(path) // a damaged file must not stop a disconnect, and the next connect reports it
+	hasTunnel := err == nil && values.ExposeMode.Get(saved) == tunnel
+	if !hasTunnel || restrictsClients(saved) {
 		return nil
 	}
 
-	values.Expose.Delete(c.values)
-	return f.saveSecurityValues(ctx, c)
+	values.Expose.Delete(saved)
+	return writeSecurityFile(path, saved)
 }
 
 // inheritSecurityValues starts a new cluster from the securityFile of its predecessor. It precedes chooseValues, so --values overrides it.
@@ -106,13 +121,9 @@ func (f *fleet) inheritSecurityValues(c *cluster) error {
 	}
 
 	path := f.securityPath(c)
-	text, err := os.ReadFile(path)
+	saved, err := readSecurityFile(path)
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil
-	}
-	var saved map[string]any
-	if err == nil {
-		saved, err = values.Parse(path, text, "")
 	}
 	if err != nil {
 		return fmt.Errorf("the security values of its predecessor: %w\ncorrect that file, or delete it to connect without them", err)

@@ -134,21 +134,40 @@ func TestRebuiltClusterKeepsTunnel(t *testing.T) {
 	}
 }
 
-// TestDisconnectGivesUpChosenTunnel: west rejoins east, which has been connected again with --no-tunnel.
-func TestDisconnectGivesUpChosenTunnel(t *testing.T) {
+// TestDisconnectGivesUpTunnel: west rejoins east, which has been connected again with --no-tunnel.
+func TestDisconnectGivesUpTunnel(t *testing.T) {
 	east := map[string]string{"values.yaml": "{tunnel: {enabled: false}, expose: nodePort}", "noTunnel": "true"}
 
-	for given, wantsTunnel := range map[string]bool{"podIdentity: false": false, "{podIdentity: false, expose: tunnel}": true} {
-		pkiDir := lostCluster(t, given)
-		f, err := prepareRun(t, pkiDir, connectRun{values: given}, nil)
+	for given, wantsTunnel := range map[string]bool{
+		"":                                 false,
+		"security: {defaultClients: none}": true,
+		"security: {requireTunnel: true}":  true,
+	} {
+		pkiDir := lostCluster(t, "podIdentity: false\n"+given)
+		f, err := prepareRun(t, pkiDir, connectRun{}, nil)
 		require.NoError(t, err)
-		require.NoError(t, f.forgetChosenTunnel(t.Context(), f.clusters[0]))
+		require.NoError(t, f.forgetTunnel(f.clusters[0]))
 
 		f, err = prepareRun(t, pkiDir, connectRun{}, nil, east)
 		require.NoError(t, err)
 		require.Equal(t, wantsTunnel, f.clusters[0].hasTunnel(), given)
 		require.Equal(t, false, f.clusters[0].values["podIdentity"], given)
 	}
+}
+
+func TestDisconnectLeavesUnreadableSecurityFile(t *testing.T) {
+	west, _ := fakeCluster(t, "west")
+	f := &fleet{Options: Options{PKI: pki.Dir(t.TempDir())}}
+	path := f.securityPath(west)
+	require.NoError(t, f.forgetTunnel(west))
+	require.NoFileExists(t, path)
+
+	const damaged = "expose: tunnel\nsecurity: {defaultClient: none}\n"
+	require.NoError(t, os.WriteFile(path, []byte(damaged), 0o600))
+	require.NoError(t, f.forgetTunnel(west))
+	text, err := os.ReadFile(path)
+	require.NoError(t, err)
+	require.Equal(t, damaged, string(text))
 }
 
 func TestDamagedSecurityFileIsRefused(t *testing.T) {

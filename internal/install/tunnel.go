@@ -69,8 +69,12 @@ func (f *fleet) isTunnelDecided(c *cluster) bool {
 	}
 
 	// A partner has never asked for --no-tunnel.
-	restrictsClients := cmp.Or(values.DefaultClients.Get(c.values), "all") != "all"
-	return f.Invitation != nil && (c.tunnelFeature() != "" || restrictsClients)
+	return f.Invitation != nil && (c.tunnelFeature() != "" || restrictsClients(c.values))
+}
+
+// restrictsClients reports whether chart values have a default client rule, which only the tunnel enforces.
+func restrictsClients(chartValues map[string]any) bool {
+	return cmp.Or(values.DefaultClients.Get(chartValues), "all") != "all"
 }
 
 // hasOnlyGateways reports whether a new cluster joins clusters that were all connected with --no-tunnel.
