@@ -70,7 +70,7 @@ func TestFailoverGuide(t *testing.T) {
 	require.True(t, found)
 	followSteps(t, example, run)
 
-	const causes = `traffic moved from west to east. Cause: west: no Pod is ready
+	const causes = `traffic moved from west to east. Cause: west: it has no Pod
 traffic moved from west to east. Cause: west: all servers reply with errors or not at all`
 	for _, heading := range []string{"### Events", "### Logs"} {
 		steps := pageSteps(readSection(t, "docs/operation.md", heading))
