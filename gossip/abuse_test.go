@@ -29,9 +29,9 @@ func TestGateRefusesHostileInput(t *testing.T) {
 		} {
 			stream, err := evil.Dial(context.Background(), Peer{Addr: firstAddr})
 			require.NoError(t, err)
+			require.NoError(t, stream.SetDeadline(time.Now().Add(2*streamTimeout))) // a pipe takes none once the gate has closed it
 			_, err = stream.Write(send)
 			require.NoError(t, err)
-			require.NoError(t, stream.SetDeadline(time.Now().Add(2*streamTimeout)))
 			_, err = io.Copy(io.Discard, stream)
 			require.NoError(t, err, "%s: it ends", name)
 		}
