@@ -54,6 +54,7 @@ type server struct {
 	file      atomic.Pointer[string]         // the Corefile, for a reload
 	current   atomic.Pointer[caddy.Instance] // nil while none runs
 	reloading reloadLock
+	ready     lateReady
 }
 
 var processServer = sync.OnceValue(func() *server {
@@ -73,6 +74,7 @@ var processServer = sync.OnceValue(func() *server {
 		return nil
 	})
 	caddy.RegisterParsingCallback(serverType, dnsserver.Directives[len(dnsserver.Directives)-1], boundConnections)
+	s.ready.intercept(func() bool { return s.current.Load() == nil })
 	return s
 })
 
@@ -94,7 +96,7 @@ func Run(ctx context.Context, o Options) error {
 	}
 	s.file.Store(&o.File)
 	defer s.file.Store(nil)
-	if _, err := caddy.Start(input); err != nil {
+	if err := s.start(input); err != nil {
 		return locateError(input, err)
 	}
 	if o.Started != nil {
@@ -121,6 +123,18 @@ func configure(o Options) {
 	}
 	clog.SetOutput(o.Output)
 	log.SetFlags(0) // as in CoreDNS: log collectors add the time
+}
+
+// start starts the first instance.
+func (s *server) start(input caddy.Input) error {
+	if _, err := caddy.Start(input); err != nil {
+		return err
+	}
+
+	if err := s.ready.start(); err != nil {
+		return errors.Join(err, s.stop())
+	}
+	return nil
 }
 
 // reload replaces the instance by one with the current Corefile.
