@@ -249,7 +249,8 @@ bench: ## benchmark the table, the replica and the answer path
 bench-propagation: build kube ## measure how long a change takes to reach a remote cluster, for each source
 	ISTHMUS_BIN=$(CURDIR)/$(BIN) $(GO) test -count=1 -run '^$$' -bench Propagation -benchtime 1x ./test/long/propagation/
 	ISTHMUS_KUBE=$(CURDIR)/$(BUILD)/kube ISTHMUS_BIN=$(CURDIR)/$(BIN) $(GO) test -tags integration -count=1 -p 1 -run '^$$' \
-	  -bench 'FastestChange|Latency|ThousandsAtOnce' -benchtime 1x ./discovery/manifest/ ./discovery/kube/ ./test/integration/e2e/
+	  -bench 'FastestChange|Latency|ThousandsAtOnce|ManyVirtualIPs' -benchtime 1x \
+	  ./discovery/manifest/ ./discovery/kube/ ./test/integration/e2e/
 
 bench-dns: build tools ## compare CPU per query with Knot and CoreDNS's hosts plugin
 	ISTHMUS_BIN=$(CURDIR)/$(BIN) $(GO) test -count=1 -run '^$$' -bench 'Chart|DNSPerf' -benchtime 1x -timeout 30m ./test/long/dnsperf/

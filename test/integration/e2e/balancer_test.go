@@ -29,7 +29,7 @@ type balancer struct {
 }
 
 // balance starts a balancer that runs until the test ends.
-func balance(t *testing.T, backends ...string) *balancer {
+func balance(t testing.TB, backends ...string) *balancer {
 	t.Helper()
 	b := &balancer{addr: freeport.Addr(t), backends: backends}
 	listener, err := net.Listen("tcp", b.addr)
@@ -124,7 +124,7 @@ func (cs *clusterset) meet(t *testing.T) {
 }
 
 // metric is a metric's value, 0 if it is not there.
-func (w *watcher) metric(t *testing.T, name string) float64 {
+func (w *watcher) metric(t testing.TB, name string) float64 {
 	t.Helper()
 	text := w.get("/metrics")
 	require.NotEmpty(t, text)

@@ -57,14 +57,14 @@ const (
 // startClusterset starts everything and waits until each agent knows all clusters. Each cluster has two watchers
 // behind one address, the only one that remote clusters and its agent know. The ServiceExport CRD is not installed
 // yet. Most tests need three clusters.
-func startClusterset(t *testing.T, more ...*site) *clusterset {
+func startClusterset(t testing.TB, more ...*site) *clusterset {
 	t.Helper()
 	cs := newClusterset(t, more...)
 	cs.start(t)
 	return cs
 }
 
-func newClusterset(t *testing.T, more ...*site) *clusterset {
+func newClusterset(t testing.TB, more ...*site) *clusterset {
 	t.Helper()
 	cs := &clusterset{
 		dir:     t.TempDir(),
@@ -76,7 +76,7 @@ func newClusterset(t *testing.T, more ...*site) *clusterset {
 	return cs
 }
 
-func (cs *clusterset) start(t *testing.T) {
+func (cs *clusterset) start(t testing.TB) {
 	t.Helper()
 	var names []string
 	for _, s := range cs.sites {
@@ -95,7 +95,7 @@ func (cs *clusterset) start(t *testing.T) {
 }
 
 // launch starts the watchers and agents.
-func (cs *clusterset) launch(t *testing.T) {
+func (cs *clusterset) launch(t testing.TB) {
 	t.Helper()
 	began := time.Now()
 	for _, s := range cs.sites {
@@ -114,7 +114,7 @@ func (cs *clusterset) launch(t *testing.T) {
 }
 
 // reserve finds the watchers' ports and puts the load balancer before them.
-func (s *site) reserve(t *testing.T) {
+func (s *site) reserve(t testing.TB) {
 	t.Helper()
 	var backends []string
 	for n := range s.watchers {
@@ -126,7 +126,7 @@ func (s *site) reserve(t *testing.T) {
 
 // watch starts watcher number n. It joins the remote clusters at their load balancers, and finds the other local
 // watcher as it would in DNS.
-func (s *site) watch(t *testing.T, cs *clusterset, n int) *cluster.Process {
+func (s *site) watch(t testing.TB, cs *clusterset, n int) *cluster.Process {
 	t.Helper()
 	var join, siblings []string
 	for _, other := range cs.sites {
@@ -157,7 +157,7 @@ func (s *site) watch(t *testing.T, cs *clusterset, n int) *cluster.Process {
 }
 
 // serve starts the site's agent.
-func (s *site) serve(t *testing.T, dir string) {
+func (s *site) serve(t testing.TB, dir string) {
 	t.Helper()
 	file, address := writeCorefile(t, dir, s.name, " "+s.balancer.addr)
 	s.dns = address
@@ -165,7 +165,7 @@ func (s *site) serve(t *testing.T, dir string) {
 }
 
 // known waits until every agent knows all clusters.
-func (cs *clusterset) known(t *testing.T) {
+func (cs *clusterset) known(t testing.TB) {
 	t.Helper()
 	began := time.Now()
 	for _, s := range cs.sites {

@@ -42,7 +42,7 @@ func writeWatcher(t testing.TB, dir, name string, values map[string]any) string 
 
 // writeCorefile writes deploy/base/Corefile for an agent on loopback, and
 // returns the file and the agent's address.
-func writeCorefile(t *testing.T, dir, cluster, watchers string) (file, address string) {
+func writeCorefile(t testing.TB, dir, cluster, watchers string) (file, address string) {
 	t.Helper()
 	data, err := os.ReadFile(base("Corefile"))
 	require.NoError(t, err)

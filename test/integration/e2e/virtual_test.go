@@ -122,13 +122,30 @@ func TestVirtualIPsOfTheLastRelease(t *testing.T) {
 	}
 }
 
-// TestManyVirtualIPs: many services that all other clusters have. Nothing is written while nothing
-// changes, and one change of the policy, as a dead gateway would be, takes a cluster out of all of them.
+const (
+	manyVirtualIPs = 1000
+	// manyWritesTimeout only ends a test that would hang. On a busy machine, the API server takes fewer than 50 writes a second.
+	manyWritesTimeout = 5 * time.Minute
+)
+
 func TestManyVirtualIPs(t *testing.T) {
-	count := 100
+	count := manyVirtualIPs / 10
 	if need.FullSize() {
-		count = 1000
+		count = manyVirtualIPs
 	}
+	leaveVirtualIPs(t, count)
+}
+
+// BenchmarkManyVirtualIPs checks the time that the watcher's write limits are chosen for. It assumes an idle machine.
+func BenchmarkManyVirtualIPs(b *testing.B) {
+	took := leaveVirtualIPs(b, manyVirtualIPs)
+	b.ReportMetric(float64(took), "ns/op")
+	require.Less(b, took, 5*time.Second)
+}
+
+// leaveVirtualIPs imports many services that all other clusters have, and checks that nothing is written while nothing changes.
+// It returns how long one change of the policy, which stands for a dead gateway, needs to take a cluster out of all of them.
+func leaveVirtualIPs(t testing.TB, count int) time.Duration {
 	var more []*site
 	if os.Getenv("ISTHMUS_SOAK") != "" { // five clusters take two minutes
 		more = []*site{{name: "north", locality: "eu/a", gateway: "192.0.2.40"}, {name: "south", locality: "eu/b", gateway: "192.0.2.50"}}
@@ -144,7 +161,7 @@ func TestManyVirtualIPs(t *testing.T) {
 	leads := func(want map[string]int) time.Duration {
 		t.Helper()
 		began := time.Now()
-		wait.Within(t, 5*time.Minute, func(try wait.Try) {
+		wait.Within(t, manyWritesTimeout, func(try wait.Try) {
 			list, err := west.c.DiscoveryV1().EndpointSlices("isthmus").List(t.Context(), metav1.ListOptions{LabelSelector: "app.kubernetes.io/managed-by=isthmus"})
 			require.NoError(try, err)
 			to := map[string]int{}
@@ -165,14 +182,17 @@ func TestManyVirtualIPs(t *testing.T) {
 	}
 	cs.west.change(t, cs.dir, map[string]any{"routing": map[string]any{"distribute": []any{map[string]any{"from": "*", "to": others}}}})
 	began := time.Now()
-	wait.Within(t, waitTimeout, func(try wait.Try) { require.GreaterOrEqual(try, cs.west.writes(t), before+float64(count)) })
-	t.Logf("a cluster has left %d virtual IPs after %v", count, time.Since(began))
+	wait.Within(t, manyWritesTimeout, func(try wait.Try) { require.GreaterOrEqual(try, cs.west.writes(t), before+float64(count)) })
+	took := time.Since(began)
+	t.Logf("a cluster has left %d virtual IPs after %v", count, took)
+
 	delete(all, cs.sites[len(cs.sites)-1].gateway)
 	leads(all)
+	return took
 }
 
 // writes returns how many created objects the site's watchers have written.
-func (s *site) writes(t *testing.T) (sum float64) {
+func (s *site) writes(t testing.TB) (sum float64) {
 	t.Helper()
 	for _, w := range s.watchers {
 		sum += w.metric(t, `isthmus_kube_writes_total{result="ok"}`)
@@ -182,7 +202,7 @@ func (s *site) writes(t *testing.T) (sum float64) {
 
 // requireWritesEnd fails unless the watchers stop writing, apart from the write in flight. A watcher counts a write when it has read the
 // response, which can be after the test has seen the object.
-func (s *site) requireWritesEnd(t *testing.T, quiet time.Duration) {
+func (s *site) requireWritesEnd(t testing.TB, quiet time.Duration) {
 	t.Helper()
 	time.Sleep(quiet)
 	before := s.writes(t)
@@ -191,7 +211,7 @@ func (s *site) requireWritesEnd(t *testing.T, quiet time.Duration) {
 }
 
 // change changes fields of the watchers' configuration while they run.
-func (s *site) change(t *testing.T, dir string, to map[string]any) {
+func (s *site) change(t testing.TB, dir string, to map[string]any) {
 	t.Helper()
 	for n := range s.watchers {
 		file := filepath.Join(dir, fmt.Sprintf("%s-watcher-%d.yaml", s.name, n))
