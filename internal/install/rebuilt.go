@@ -25,7 +25,8 @@ import (
 // securityFile follows the cluster's name. The file has the format of --values.
 const securityFile = "-security.yaml"
 
-// restrictingKeys are the values whose defaults admit everyone. A new cluster gets the strict settings anyway.
+// restrictingKeys are the values whose defaults admit everyone. A new cluster gets the strict settings anyway, except that
+// security.requireTunnel depends on how it exposes its Services.
 var restrictingKeys = []values.Key[any]{
 	"security.defaultClients", "revoked", "import.clusters", "import.owners", "import.networks", "import.rules",
 	"gossipService.loadBalancerSourceRanges",
