@@ -19,7 +19,7 @@ var errReadyHooks = errors.New("dns: this version of the ready plugin starts dif
 // lateReady starts CoreDNS's ready plugin after the DNS servers. By itself, that plugin answers 200 before it knows whom to ask, and
 // before the DNS sockets are open. One such answer would bring queries to an agent without a table, and let a rollout proceed.
 //
-// A reload needs no such care, because the old instance serves until the new one does.
+// Reloads are left to the plugin. Its early 200 is then wrong only for a server that has never had a table.
 type lateReady struct {
 	earlierHooks int            // the number of startup hooks of the plugins that precede it
 	hooks        []func() error // its own, taken from the instance

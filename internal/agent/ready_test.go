@@ -84,4 +84,7 @@ func TestNeverReadyWithoutSockets(t *testing.T) {
 		}
 	})
 	require.Equal(t, http.StatusOK, readyStatus(ready))
+
+	processServer().reload()
+	require.Equal(t, http.StatusOK, readyStatus(ready), "a reload opens the port again")
 }

@@ -127,14 +127,13 @@ func configure(o Options) {
 
 // start starts the first instance.
 func (s *server) start(input caddy.Input) error {
+	s.reloading.mu.Lock() // the reload plugin runs before the ready plugin does
+	defer s.reloading.mu.Unlock()
+
 	if _, err := caddy.Start(input); err != nil {
 		return err
 	}
-
-	if err := s.ready.start(); err != nil {
-		return errors.Join(err, s.stop())
-	}
-	return nil
+	return s.ready.start()
 }
 
 // reload replaces the instance by one with the current Corefile.
