@@ -136,11 +136,10 @@ func TestManyVirtualIPs(t *testing.T) {
 	leaveVirtualIPs(t, count)
 }
 
-// BenchmarkManyVirtualIPs checks the time that the watcher's write limits are chosen for. It assumes an idle machine.
+// BenchmarkManyVirtualIPs mostly measures the API server. TestManyChanges in discovery/kube checks that no write waits for our limit.
 func BenchmarkManyVirtualIPs(b *testing.B) {
 	took := leaveVirtualIPs(b, manyVirtualIPs)
 	b.ReportMetric(float64(took), "ns/op")
-	require.Less(b, took, 5*time.Second)
 }
 
 // leaveVirtualIPs imports many services that all other clusters have, and checks that nothing is written while nothing changes.
