@@ -101,13 +101,13 @@ func readSecurityFile(path string) (map[string]any, error) {
 	return values.Parse(path, text, "")
 }
 
-// forgetTunnel removes `expose: tunnel` from the securityFile of a disconnected cluster, unless it enforces a client rule there. A
+// forgetTunnel removes `expose: tunnel` from the securityFile of a disconnected cluster, unless a restriction there needs it. A
 // disconnect is how users give up the tunnel, and clusters without one could not reach a successor that got it back.
 func (f *fleet) forgetTunnel(c *cluster) error {
 	path := f.securityPath(c)
 	saved, err := readSecurityFile(path) // a damaged file must not stop a disconnect, and the next connect reports it
 	hasTunnel := err == nil && values.ExposeMode.Get(saved) == tunnel
-	if !hasTunnel || restrictsClients(saved) {
+	if !hasTunnel || restrictsClients(saved) || values.RequireTunnel.Get(saved) {
 		return nil
 	}
 

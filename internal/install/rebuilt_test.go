@@ -151,6 +151,7 @@ func TestDisconnectGivesUpTunnel(t *testing.T) {
 		f, err = prepareRun(t, pkiDir, connectRun{}, nil, east)
 		require.NoError(t, err)
 		require.Equal(t, wantsTunnel, f.clusters[0].hasTunnel(), given)
+		require.Equal(t, wantsTunnel, f.clusters[0].exposesByTunnel(), given)
 		require.Equal(t, false, f.clusters[0].values["podIdentity"], given)
 	}
 }
