@@ -70,7 +70,8 @@ func (c *cluster) apply(t testing.TB, yaml string) {
 	require.NoError(t, err)
 }
 
-// exec runs a command in the cluster's client Pod.
+// exec runs a command in the cluster's client Pod. Pass input to Pods in arguments, because `kubectl exec -i` occasionally drops it
+// and still succeeds (kubernetes/kubernetes#112834).
 func (c *cluster) exec(line string) (string, error) {
 	return c.shell("", "kubectl -n demo exec client -- "+line, "")
 }

@@ -67,7 +67,7 @@ func testTLS(t *testing.T, f *fleet) {
 	echo := f.manual.commands(t, "### Verify the installation")[0]
 	t.Cleanup(func() { there.kubectl(t, "-n demo delete secret demo-global --ignore-not-found") }) // "create" can't be repeated
 	require.NoError(t, f.runSteps(there, append([]string{echo}, serve...)...))
-	require.NoError(t, f.runSteps(here, "kubectl -n demo exec -i client -- sh -c 'cat >/tmp/demo.crt' <demo.crt"))
+	require.NoError(t, f.runSteps(here, `kubectl -n demo exec client -- sh -c "echo '$(cat demo.crt)' >/tmp/demo.crt"`))
 	here.awaitCurl(t, replace(t, curl, "curl ", "", "demo.crt", "/tmp/demo.crt"), "Name: "+there.name)
 }
 

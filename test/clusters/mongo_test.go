@@ -41,7 +41,7 @@ func TestMongoDB(t *testing.T) {
 		c.kubectl(t, "-n db wait --for=condition=Ready pod/client --timeout="+waitTimeout.String())
 	}
 	python := func(c *cluster, script string) (string, error) {
-		out, err := c.shell("", "kubectl -n db exec -i client -- "+programs+"/bin/python -", script)
+		out, err := c.shell("", "kubectl -n db exec client -- "+programs+`/bin/python -c "$(cat)"`, script)
 		return strings.TrimSpace(out), err
 	}
 	await(t, waitTimeout, func() error { // the names are new

@@ -112,7 +112,7 @@ spec:
 `
 
 func (s server) shell(c *cluster, script string) (string, error) {
-	return c.shell("", fmt.Sprintf("kubectl -n %s exec -i %s-0 -- sh -e", s.namespace, s.name), script+"\n")
+	return c.shell("", fmt.Sprintf(`kubectl -n %s exec %s-0 -- sh -ec "$(cat)"`, s.namespace, s.name), script+"\n")
 }
 
 func (s server) run(t *testing.T, c *cluster, script string) string {
