@@ -122,29 +122,26 @@ func TestVirtualIPsOfTheLastRelease(t *testing.T) {
 	}
 }
 
-const (
-	manyVirtualIPs = 1000
-	// manyWritesTimeout only ends a test that would hang. On a busy machine, the API server takes fewer than 50 writes a second.
-	manyWritesTimeout = 5 * time.Minute
-)
+const manyVirtualIPs = 1000
 
+// TestManyVirtualIPs allows the same time per write at both sizes. On a busy machine, the API server takes fewer than 50 writes a second.
 func TestManyVirtualIPs(t *testing.T) {
-	count := manyVirtualIPs / 10
+	count, limit := manyVirtualIPs/10, waitTimeout
 	if need.FullSize() {
-		count = manyVirtualIPs
+		count, limit = manyVirtualIPs, 10*waitTimeout
 	}
-	leaveVirtualIPs(t, count)
+	leaveVirtualIPs(t, count, limit)
 }
 
 // BenchmarkManyVirtualIPs mostly measures the API server. TestManyChanges in discovery/kube checks that no write waits for our limit.
 func BenchmarkManyVirtualIPs(b *testing.B) {
-	took := leaveVirtualIPs(b, manyVirtualIPs)
+	took := leaveVirtualIPs(b, manyVirtualIPs, waitTimeout)
 	b.ReportMetric(float64(took), "ns/op")
 }
 
 // leaveVirtualIPs imports many services that all other clusters have, and checks that nothing is written while nothing changes.
 // It returns how long one change of the policy, which stands for a dead gateway, needs to take a cluster out of all of them.
-func leaveVirtualIPs(t testing.TB, count int) time.Duration {
+func leaveVirtualIPs(t testing.TB, count int, limit time.Duration) time.Duration {
 	var more []*site
 	if os.Getenv("ISTHMUS_SOAK") != "" { // five clusters take two minutes
 		more = []*site{{name: "north", locality: "eu/a", gateway: "192.0.2.40"}, {name: "south", locality: "eu/b", gateway: "192.0.2.50"}}
@@ -160,7 +157,7 @@ func leaveVirtualIPs(t testing.TB, count int) time.Duration {
 	leads := func(want map[string]int) time.Duration {
 		t.Helper()
 		began := time.Now()
-		wait.Within(t, manyWritesTimeout, func(try wait.Try) {
+		wait.Within(t, 5*time.Minute, func(try wait.Try) {
 			list, err := west.c.DiscoveryV1().EndpointSlices("isthmus").List(t.Context(), metav1.ListOptions{LabelSelector: "app.kubernetes.io/managed-by=isthmus"})
 			require.NoError(try, err)
 			to := map[string]int{}
@@ -181,7 +178,7 @@ func leaveVirtualIPs(t testing.TB, count int) time.Duration {
 	}
 	cs.west.change(t, cs.dir, map[string]any{"routing": map[string]any{"distribute": []any{map[string]any{"from": "*", "to": others}}}})
 	began := time.Now()
-	wait.Within(t, manyWritesTimeout, func(try wait.Try) { require.GreaterOrEqual(try, cs.west.writes(t), before+float64(count)) })
+	wait.Within(t, limit, func(try wait.Try) { require.GreaterOrEqual(try, cs.west.writes(t), before+float64(count)) })
 	took := time.Since(began)
 	t.Logf("a cluster has left %d virtual IPs after %v", count, took)
 
