@@ -21,14 +21,14 @@ var errReadyHooks = errors.New("dns: this version of the ready plugin starts dif
 //
 // Reloads are left to the plugin. Its early 200 is then wrong only for a server that has never had a table.
 type lateReady struct {
-	earlierHooks int            // the number of startup hooks of the plugins that precede it
-	hooks        []func() error // its own, taken from the instance
+	earlierHooks int            // the number of startup hooks of the plugins that precede the ready plugin
+	hooks        []func() error // the ready plugin's startup hooks, taken from the instance
 }
 
 // intercept takes the plugin's startup hooks from each instance that is set up while isFirstStart holds.
 func (r *lateReady) intercept(isFirstStart func() bool) {
 	position := slices.Index(dnsserver.Directives, readyDirective)
-	if position < 0 {
+	if position < 0 { // the demo has no ready plugin
 		return
 	}
 

@@ -127,7 +127,7 @@ func configure(o Options) {
 
 // start starts the first instance.
 func (s *server) start(input caddy.Input) error {
-	s.reloading.mu.Lock() // the reload plugin runs before the ready plugin does
+	s.reloading.mu.Lock() // the reload plugin must not replace the instance before its ready plugin has started
 	defer s.reloading.mu.Unlock()
 
 	if _, err := caddy.Start(input); err != nil {

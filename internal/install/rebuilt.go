@@ -107,7 +107,8 @@ func (f *fleet) forgetTunnel(c *cluster) error {
 	path := f.securityPath(c)
 	saved, err := readSecurityFile(path) // a damaged file must not stop a disconnect, and the next connect reports it
 	hasTunnel := err == nil && values.ExposeMode.Get(saved) == tunnel
-	if !hasTunnel || restrictsClients(saved) || values.RequireTunnel.Get(saved) {
+	needsTunnel := restrictsClients(saved) || values.RequireTunnel.Get(saved)
+	if !hasTunnel || needsTunnel {
 		return nil
 	}
 
