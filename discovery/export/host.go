@@ -336,8 +336,7 @@ func (b *hostBuilder) findUnready(backends []hostBackend) (unready string, isFor
 			b.note("%s of the Service %.80s does not restrict visitors from outside", AnnotationClients, backend.Name)
 		}
 		if svc == nil && b.Opts.Folder {
-			b.note("the Service %.80s is not in the directory, so this cluster counts as unready: "+
-				"add the Service, without an EndpointSlice if the health check should decide", backend.Name)
+			b.note("the Service %.80s is not in the directory, so only the health check decides whether this cluster is ready", backend.Name)
 		}
 
 		if !b.isReady(svc, all) {
@@ -351,8 +350,8 @@ func (b *hostBuilder) findUnready(backends []hostBackend) (unready string, isFor
 // isReady reports whether a Service, which may be nil, has a ready Pod or leaves that to the health check.
 func (b *hostBuilder) isReady(svc *corev1.Service, all []*discoveryv1.EndpointSlice) bool {
 	switch {
-	case svc == nil:
-		return false
+	case svc == nil: // a directory may hold only the Ingress
+		return b.Opts.Folder
 	case svc.Spec.Type == corev1.ServiceTypeExternalName:
 		return true
 	case b.Opts.Folder && len(all) == 0: // manifests in Git have no slices

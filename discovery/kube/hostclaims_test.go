@@ -184,7 +184,7 @@ func TestBackendMissingFromDirectory(t *testing.T) {
 	withBackend := func(backend string) string {
 		return strings.Replace(ingressSpec, "service: {name: web}", backend, 1) + ", defaultBackend: {service: {name: gone}}"
 	}
-	for _, test := range []struct{ name, spec, want string }{
+	for _, test := range []struct{ name, spec, missing string }{
 		{"no Service", withBackend("service: {name: api}"), "api"},
 		{"no default backend", "rules: [{host: shop.example.com}], defaultBackend: {service: {name: gone}}", "gone"},
 		{"no slices", ingressSpec, ""},
@@ -195,9 +195,9 @@ func TestBackendMissingFromDirectory(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				objects := []metav1.Object{web(), parseIngress(t, "shop/web", published, test.spec, atPublicIP)}
 				f := feed(t, objects, withTable, withZone, func(c *kube.Config) { c.Options.Folder = true })
-				require.Equal(t, test.want, f.shop().Unready)
+				require.Empty(t, f.shop().Unready, "the health check decides")
 				require.Contains(t, f.hosts(), "at [203.0.113.1][][] check {80 http false }", "it is still answered and checked")
-				require.Equal(t, test.want != "", f.log.has("note about a published object", "is not in the directory"))
+				require.Equal(t, test.missing != "", f.log.has("note about a published object", test.missing+" is not in the directory"))
 			})
 		})
 	}

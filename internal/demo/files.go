@@ -127,7 +127,7 @@ global:%[2]d {
 func writeManifests(dir string, c *cluster) error {
 	into := filepath.Join(dir, c.name)
 	if _, err := os.Stat(into); err == nil {
-		return addShopService(into, c)
+		return nil
 	}
 	if err := os.MkdirAll(into, 0o755); err != nil {
 		return err
@@ -147,22 +147,6 @@ func writeManifests(dir string, c *cluster) error {
 		}
 	}
 	return nil
-}
-
-// addShopService completes the shop.yaml of an older release, which has only the Ingress. Without its Service, the host is unavailable.
-func addShopService(dir string, c *cluster) error {
-	path := filepath.Join(dir, "shop.yaml")
-	kept, _ := os.ReadFile(path) // the user may have removed it, and the watcher reports an unreadable one
-	current, err := manifests.ReadFile("manifests/" + c.name + "/shop.yaml")
-	hasShop := err == nil
-	lacksService := strings.Contains(string(kept), "kind: Ingress") && !strings.Contains(string(kept), "kind: Service")
-	if !hasShop || !lacksService {
-		return nil
-	}
-
-	const separator = "\n---\n"
-	_, service, _ := strings.Cut(string(current), separator)
-	return os.WriteFile(path, []byte(strings.TrimSuffix(string(kept), "\n")+separator+service), 0o644)
 }
 
 // writePKI makes a root and the certificates of all clusters. It renames their directory in the end,

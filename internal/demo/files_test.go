@@ -60,30 +60,6 @@ func TestPrepareKeepsExistingFiles(t *testing.T) {
 	require.Equal(t, root, again)
 }
 
-func TestPrepareAddsTheShopService(t *testing.T) {
-	dir := t.TempDir()
-	require.NoError(t, prepare(dir, clusters))
-	want := map[string]string{}
-	for cluster, edit := range map[string]string{"east": "", "central": "# mine\n"} {
-		path := filepath.Join(dir, cluster, "shop.yaml")
-		text, err := os.ReadFile(path)
-		require.NoError(t, err)
-		want[path] = edit + string(text)
-		ingress, _, hasService := strings.Cut(want[path], "---\n")
-		require.True(t, hasService)
-		require.NoError(t, os.WriteFile(path, []byte(ingress), 0o600))
-	}
-
-	for range 2 {
-		require.NoError(t, prepare(dir, clusters))
-		for path, text := range want {
-			got, err := os.ReadFile(path)
-			require.NoError(t, err)
-			require.Equal(t, text, string(got))
-		}
-	}
-}
-
 // part is what a cluster's manifests say, as its watcher would publish it.
 func part(t *testing.T, dir string) discovery.Update {
 	t.Helper()
