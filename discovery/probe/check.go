@@ -17,6 +17,7 @@ import (
 	"time"
 
 	"github.com/isthmus-dns/isthmus/discovery"
+	"github.com/isthmus-dns/isthmus/internal/dial"
 	"github.com/isthmus-dns/isthmus/internal/finding"
 	"github.com/isthmus-dns/isthmus/internal/ipfamily"
 )
@@ -61,18 +62,36 @@ var ErrImpossible = errors.New("not possible from here")
 // ErrNoRoute is the ErrImpossible of an IP family that this machine lacks, or of a network that it has no route to.
 var ErrNoRoute = fmt.Errorf("%w: no local address or route in this IP family", ErrImpossible)
 
+// dialerFor returns how a check connects. One that reads nothing leaves the handshake unfinished.
+func (p *Prober) dialerFor(check discovery.Check) DialFunc {
+	switch {
+	case p.cfg.Dial != nil:
+		return p.cfg.Dial
+	case check == discovery.CheckTLS, check == discovery.CheckHTTP:
+		return dialTCP
+	}
+	return dialHalfOpen
+}
+
 func dialTCP(ctx context.Context, addr netip.AddrPort) (net.Conn, error) {
 	dialer := net.Dialer{KeepAlive: -1} // it would take four system calls, and a check ends long before the first probe
 	conn, err := dialer.DialTCP(ctx, "tcp", netip.AddrPort{}, addr)
-	if err == nil {
-		return conn, nil
+	if err != nil {
+		return nil, cmp.Or(checkRoute(addr), err)
 	}
-	// Routers on the way return the same errors as a missing route.
-	return nil, cmp.Or(checkRoute(addr), err)
+	return conn, nil
 }
 
-// checkRoute returns an ErrImpossible if this machine cannot send to an address. Connecting a UDP socket looks up the route and the
-// source address, and sends nothing.
+func dialHalfOpen(ctx context.Context, addr netip.AddrPort) (net.Conn, error) {
+	conn, err := dial.HalfOpen(ctx, addr)
+	if err != nil {
+		return nil, cmp.Or(checkRoute(addr), err)
+	}
+	return conn, nil
+}
+
+// checkRoute returns an ErrImpossible if this machine cannot send to an address. A failed dial does not tell, because routers on the
+// way cause the same errors. Connecting a UDP socket looks up the route and the source address, and sends nothing.
 func checkRoute(addr netip.AddrPort) error {
 	udp, err := net.DialUDP("udp", nil, net.UDPAddrFromAddrPort(addr))
 	if errors.Is(err, syscall.ENETUNREACH) || errors.Is(err, syscall.EADDRNOTAVAIL) || errors.Is(err, syscall.EAFNOSUPPORT) {
@@ -97,7 +116,7 @@ var ErrDirect = errors.New("not relayed")
 // checkAnyPath checks a target through its relay, or else directly.
 func (p *Prober) checkAnyPath(ctx context.Context, t Target, timeout time.Duration) result {
 	if !t.Tunnel || p.cfg.Relayed == nil {
-		r := check(ctx, p.cfg.Dial, t, timeout)
+		r := check(ctx, p.dialerFor(t.Check), t, timeout)
 		if t.ServerName != "" && len(r.chain) > 0 {
 			r.certificateProblem = verifyChain(r.chain, t.ServerName, p.cfg.Roots)
 			r.certified = r.certificateProblem == ""
@@ -108,7 +127,7 @@ func (p *Prober) checkAnyPath(ctx context.Context, t Target, timeout time.Durati
 	defer cancel()
 	switch rtt, err := p.cfg.Relayed(relayed, t); {
 	case errors.Is(err, ErrDirect):
-		return check(ctx, p.cfg.Dial, t, timeout)
+		return check(ctx, p.dialerFor(t.Check), t, timeout)
 	case err != nil:
 		return result{problem: err.Error(), silent: true, isRelayed: true}
 	default:

@@ -133,9 +133,6 @@ func New(cfg Config) (*Prober, error) {
 	if cfg.Resolve == nil {
 		cfg.Resolve = resolveSystem
 	}
-	if cfg.Dial == nil {
-		cfg.Dial = dialTCP
-	}
 	cfg.Logger = cmp.Or(cfg.Logger, slog.New(slog.DiscardHandler))
 	cfg.Purpose = cmp.Or(cfg.Purpose, purposeGateway)
 	p := &Prober{

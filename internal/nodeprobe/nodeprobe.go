@@ -22,6 +22,7 @@ import (
 	"golang.org/x/time/rate"
 
 	"github.com/isthmus-dns/isthmus/internal/backoff"
+	"github.com/isthmus-dns/isthmus/internal/dial"
 	"github.com/isthmus-dns/isthmus/internal/wake"
 )
 
@@ -448,7 +449,7 @@ type sockets struct{}
 func (sockets) ListenUDP() (net.PacketConn, error) { return net.ListenUDP("udp", nil) }
 
 func (sockets) Connect(ctx context.Context, to netip.AddrPort) error {
-	conn, err := (&net.Dialer{}).DialContext(ctx, "tcp", to.String())
+	conn, err := dial.HalfOpen(ctx, to)
 	if err == nil {
 		_ = conn.Close()
 	}

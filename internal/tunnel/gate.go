@@ -17,6 +17,7 @@ import (
 	"github.com/isthmus-dns/isthmus/internal/access"
 	"github.com/isthmus-dns/isthmus/internal/pods"
 	"github.com/isthmus-dns/isthmus/internal/tunnel/proxy"
+	"github.com/isthmus-dns/isthmus/internal/tunnel/socket"
 )
 
 // gate authorizes incoming connections by the local cluster's records, which remote clusters also have. Its errors appear in the
@@ -185,6 +186,9 @@ func (g gate) HealthCheck(to proxy.Target) proxy.HealthCheck {
 		return nil
 	}
 	return func(ctx context.Context, conn net.Conn) error {
+		if s.Check.Check != discovery.CheckTCP { // the server sees this connection, and would log a reset
+			socket.Linger(conn, -1)
+		}
 		return probe.CheckConnection(ctx, conn, *s.Check, healthCheckTimeout)
 	}
 }

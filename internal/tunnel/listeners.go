@@ -15,6 +15,7 @@ import (
 
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/discovery/answer"
+	"github.com/isthmus-dns/isthmus/internal/dial"
 	"github.com/isthmus-dns/isthmus/internal/tunnel/proxy"
 )
 
@@ -220,7 +221,8 @@ func isTaken(b binding, err error) bool {
 	if !errors.Is(err, syscall.EACCES) || b.target.UDP {
 		return errors.Is(err, syscall.EADDRINUSE)
 	}
-	c, err := net.DialTimeout("tcp", b.addr, pollInterval)
+	dialer := net.Dialer{Timeout: pollInterval, Control: func(_, _ string, c syscall.RawConn) error { return dial.WithholdACK(c) }}
+	c, err := dialer.Dial("tcp", b.addr)
 	if err == nil {
 		_ = c.Close()
 	}

@@ -10,6 +10,8 @@ import (
 	"syscall"
 
 	"golang.org/x/time/rate"
+
+	"github.com/isthmus-dns/isthmus/internal/dial"
 )
 
 // dialer is the default of Config.Dial. All clients of a Service share the tunnel's ephemeral ports, and each stays in TIME_WAIT
@@ -39,7 +41,7 @@ func (d *dialer) dial(ctx context.Context, network, address string) (conn net.Co
 		return new(net.Dialer).DialContext(ctx, network, address)
 	}
 	unbound := func() (net.Conn, error) {
-		return (&net.Dialer{Control: reuseAddress}).DialContext(ctx, network, address)
+		return (&net.Dialer{ControlContext: prepareSocket}).DialContext(ctx, network, address)
 	}
 	if d.automatic.Allow() {
 		if conn, err = unbound(); !isOutOfPorts(err) {
@@ -47,7 +49,7 @@ func (d *dialer) dial(ctx context.Context, network, address string) (conn net.Co
 		}
 	}
 	for range bindAttempts {
-		bound := net.Dialer{Control: reuseAddress, LocalAddr: &net.TCPAddr{Port: int(d.first + d.lastPort.Add(1)%d.count)}}
+		bound := net.Dialer{ControlContext: prepareSocket, LocalAddr: &net.TCPAddr{Port: int(d.first + d.lastPort.Add(1)%d.count)}}
 		if conn, err = bound.DialContext(ctx, network, address); !isOutOfPorts(err) {
 			return conn, err
 		}
@@ -63,6 +65,15 @@ func isOutOfFiles(err error) bool {
 	return errors.Is(err, syscall.EMFILE) || errors.Is(err, syscall.ENFILE)
 }
 
-func reuseAddress(_, _ string, c syscall.RawConn) error {
+// forProbe is the context key that marks the dials of a probe, which Config.Dial has no parameter for.
+type forProbe struct{}
+
+// prepareSocket lets a socket reuse a port, and hides a probe from the server unless it sends something.
+func prepareSocket(ctx context.Context, _, _ string, c syscall.RawConn) error {
+	if ctx.Value(forProbe{}) != nil {
+		if err := dial.WithholdACK(c); err != nil {
+			return err
+		}
+	}
 	return c.Control(func(fd uintptr) { _ = syscall.SetsockoptInt(int(fd), syscall.SOL_SOCKET, syscall.SO_REUSEADDR, 1) })
 }

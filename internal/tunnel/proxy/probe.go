@@ -9,11 +9,10 @@ import (
 
 	"github.com/isthmus-dns/isthmus/internal/access"
 	"github.com/isthmus-dns/isthmus/internal/tunnel/link"
-	"github.com/isthmus-dns/isthmus/internal/tunnel/socket"
 )
 
 // AreServersDown reports whether the servers of a TCP target refuse connections in all its clusters. It stops at the first server
-// that accepts, which sees a connection without data. A cluster that cannot be asked counts as up. Probes are not counted or logged.
+// whose port is open. A cluster that cannot be asked counts as up. Probes are not counted or logged.
 func (t *Tunnel) AreServersDown(ctx context.Context, to Target) bool {
 	ctx, cancel := context.WithTimeout(ctx, link.FailoverTimeout)
 	defer cancel()
@@ -26,7 +25,7 @@ func (t *Tunnel) AreServersDown(ctx context.Context, to Target) bool {
 	})
 }
 
-// ProbeCluster asks one cluster of a TCP target to connect to a server, which sees a connection without data. An error means that
+// ProbeCluster asks one cluster of a TCP target whether the port of a server is open. An error means that
 // the cluster has not answered, or that clients would not try it.
 func (t *Tunnel) ProbeCluster(ctx context.Context, to Target, cluster string) (link.Response, error) {
 	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
@@ -96,8 +95,7 @@ func finishProbe(ctx context.Context, s *server, err error) link.Response {
 		return refusal
 	}
 	defer s.release()
-	socket.Linger(s.Conn, -1)
-	defer s.Close()
+	defer s.Close() // with a reset, unless the server has been sent something
 	if s.check == nil {
 		return link.Response{Status: link.Accepted}
 	}

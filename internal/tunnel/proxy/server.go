@@ -150,6 +150,9 @@ func (t *Tunnel) connectServer(ctx context.Context, cluster string, r link.Reque
 			release()
 			return nil, dialError{err}
 		}
+		if r.Probe { // the server has seen the header, and would log a reset
+			socket.Linger(s.Conn, -1)
+		}
 	}
 	return s, nil
 }
@@ -196,6 +199,9 @@ func (t *Tunnel) raceServers(ctx context.Context, n int, r link.Request, remote 
 	}
 	if r.UDP {
 		network = "udp"
+	}
+	if r.Probe {
+		ctx = context.WithValue(ctx, forProbe{}, true)
 	}
 	ctx, cancel := dial.WithTimeout(ctx, timeout)
 	defer cancel()
