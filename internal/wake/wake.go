@@ -1,4 +1,4 @@
-// Package wake has the two ends of a channel by which a goroutine is told that there is work.
+// Package wake has the two ends of a channel by which a goroutine is told that there is work, and a loop that waits for it.
 package wake
 
 import "context"

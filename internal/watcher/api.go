@@ -33,7 +33,7 @@ func (w *Watcher) state() status.State {
 	s := status.State{
 		Table: w.table, Leading: w.publisher.Publishes(), Problem: w.publishingProblem(),
 		Ready: w.replica.Ready(), HeldBy: w.replica.HeldBy(), Waiting: w.replica.Waiting(), Heard: w.replica.Heard, Silent: w.explainer.Silent, Delays: w.replica.Delays(),
-		Checks: w.gateways.prober.Snapshot(), Seeds: w.pool.Findings(), Replica: w.replica.Findings(),
+		Checks: w.gateways.Prober.Snapshot(), Seeds: w.pool.Findings(), Replica: w.replica.Findings(),
 		Outdated: w.outdated(), Troubles: problems, Notes: notes, Conflicts: *w.conflicts.Load(), RoutedBy: w.view.ruleSource, RuleUses: w.source.RuleUses(), Gaps: w.explainer.Gaps, NoVirtualIP: w.virtual.last().Missing, NoImports: w.virtual.last().Refused, VirtualIPs: c.Import.VirtualIPs, Exposes: c.Expose.Type != config.ExposeNone, MayExpose: w.client != nil,
 		DNS: w.dns.Findings(), Transport: w.transport.Findings(), Tunnels: w.virtual.tunnels(), Reports: w.reports, Imports: w.virtual.imports.Statuses(),
 		TakenPorts: ptr.Deref(w.virtual.taken.Load(), nil), Pods: w.pods.State(), KeepIdentities: w.pods.KeepFor(), Reached: w.replica.Reached(), Unreachable: w.replica.Unreachable(),

@@ -12,6 +12,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus/promauto"
 
 	"github.com/isthmus-dns/isthmus/discovery"
+	"github.com/isthmus-dns/isthmus/internal/wake"
 )
 
 const (
@@ -33,7 +34,7 @@ func (w *Watcher) findConflicts(ctx context.Context) error {
 		gateways *discovery.GatewayStates // which had the addresses of host names
 		holders  map[netip.Addr]string
 	)
-	return reconcileOnChange(ctx, conflictsSoon, holdersEvery, func() {
+	return wake.OnChange(ctx, conflictsSoon, holdersEvery, func() {
 		now, states, has := w.table.Layout(), w.replica.Gateways(), w.source.Holders()
 		if has != nil && w.replica.Ready() && (now != layout || !states.SameAddresses(gateways) || !maps.Equal(has, holders)) {
 			layout, gateways, holders = now, states, has
@@ -81,7 +82,7 @@ func (w *Watcher) watchOverlaps(ctx context.Context) error {
 		Help: "Remote clusters in the local cluster's network whose address ranges overlap with its own, so that clients may reach wrong Pods.",
 	})
 	before := 0
-	return reconcileOnChange(ctx, compareEvery, time.Hour, func() {
+	return wake.OnChange(ctx, compareEvery, time.Hour, func() {
 		network, others := discovery.Overlapping(w.config.Cluster, *w.table.Records())
 		clusters.Set(float64(len(others)))
 		switch {

@@ -8,6 +8,7 @@ import (
 
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/internal/ipfamily"
+	"github.com/isthmus-dns/isthmus/internal/wake"
 )
 
 const (
@@ -19,7 +20,7 @@ const (
 
 // followClientFamilies keeps the IP families of local clients up to date for the agents, until ctx ends.
 func (w *Watcher) followClientFamilies(ctx context.Context) error {
-	return reconcileOnChange(ctx, familiesSoon, familiesEvery, w.updateClientFamilies, w.table.Changed)
+	return wake.OnChange(ctx, familiesSoon, familiesEvery, w.updateClientFamilies, w.table.Changed)
 }
 
 func (w *Watcher) updateClientFamilies() {

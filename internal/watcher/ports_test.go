@@ -75,7 +75,7 @@ func TestClientsGoWhereTheirPortAnswers(t *testing.T) {
 	west.until("all ports were checked", func(try wait.Try) {
 		known := 0
 		for _, cluster := range []string{"east", "central"} {
-			for _, r := range west.gateways.prober.Snapshot().Cluster(cluster) {
+			for _, r := range west.gateways.Prober.Snapshot().Cluster(cluster) {
 				if r.Status != probe.Unknown {
 					known++
 				}

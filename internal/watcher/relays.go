@@ -124,7 +124,7 @@ func (w *Watcher) localAddress(context.Context) (string, error) {
 
 // tunnelProblem says whether all usable addresses of a cluster's tunnel fail their health checks here.
 func (w *Watcher) tunnelProblem(cluster string) (problem string) {
-	for _, r := range w.gateways.prober.Snapshot().Usable(cluster) {
+	for _, r := range w.gateways.Prober.Snapshot().Usable(cluster) {
 		if !r.Target.Tunnel {
 			continue
 		}

@@ -90,7 +90,7 @@ func (w *Watcher) applyField(name string, now *config.Config) error {
 	case "routing":
 		w.view.setConfigRouting(now.Routing)
 	case "health":
-		return cmp.Or(w.gateways.prober.SetHealth(now.Health), w.endpoints.SetHealth(now.Health))
+		return cmp.Or(w.gateways.Prober.SetHealth(now.Health), w.endpoints.SetHealth(now.Health))
 	case "import":
 		w.view.change(func(v *discovery.Viewer) { v.VirtualIPs = now.Import.VirtualIPs })
 		return w.replica.SetImport(now.Import.Accepted())

@@ -197,14 +197,14 @@ func TestReloadLiveFields(t *testing.T) {
 	r.until("the own part is there", func(try wait.Try) { require.NotNil(try, own()) })
 	require.Equal(t, "192.0.2.1", own().GatewaySets[0].Gateways[0].Addresses[0].String())
 	require.Len(t, r.pool.Members(), 1)
-	require.Equal(t, probe.DefaultHealth(), r.gateways.prober.Health())
+	require.Equal(t, probe.DefaultHealth(), r.gateways.Prober.Health())
 
 	started := r.config
 	r.write(strings.ReplaceAll(r.base, started.HTTP, "127.0.0.1:1") + "network: n\nlocality: b\nforget: 48h\n" +
 		"gateways: [{addresses: [192.0.2.2]}]\nhealth: {interval: 7s}\nimport: {clusters: {deny: [north]}}\n" + r.gossiping(east.gossip))
 	r.logged("configuration reloaded", `changed="locality, gateways, gossip.join, import, health"`,
 		"configuration needs a restart", `fields="network, forget, http"`)
-	require.Equal(t, 7*time.Second, r.gateways.prober.Health().Interval)
+	require.Equal(t, 7*time.Second, r.gateways.Prober.Health().Interval)
 	require.Equal(t, 7*time.Second, r.endpoints.Health().Interval)
 	r.until("agents have the gateway", func(try wait.Try) {
 		require.Equal(try, netip.MustParseAddr("192.0.2.2"), own().GatewaySets[0].Gateways[0].Addresses[0])

@@ -22,6 +22,7 @@ import (
 	"github.com/isthmus-dns/isthmus/internal/failover"
 	"github.com/isthmus-dns/isthmus/internal/pods"
 	"github.com/isthmus-dns/isthmus/internal/tunnel"
+	"github.com/isthmus-dns/isthmus/internal/wake"
 )
 
 const (
@@ -80,7 +81,7 @@ func (v *virtualIPs) run(ctx context.Context) error {
 		<-ctx.Done()
 		return nil
 	}
-	return reconcileOnChange(ctx, virtualSoon, virtualLate, v.reconcile, changes...)
+	return wake.OnChange(ctx, virtualSoon, virtualLate, v.reconcile, changes...)
 }
 
 // reconcile brings the virtual IPs up to date.

@@ -21,6 +21,7 @@ import (
 	"github.com/isthmus-dns/isthmus/discovery/answer"
 	"github.com/isthmus-dns/isthmus/discovery/virtual"
 	"github.com/isthmus-dns/isthmus/gossip/replica"
+	"github.com/isthmus-dns/isthmus/gossip/trust"
 	"github.com/isthmus-dns/isthmus/internal/config"
 )
 
@@ -131,7 +132,9 @@ func inVirtualWorld(t *testing.T, has []discovery.Key, test func(w *virtualWorld
 
 func newVirtualWorld(t *testing.T) *virtualWorld {
 	table := discovery.NewTable()
-	r, err := replica.New(replica.Config{Member: "w0.west", Identity: clusterOf("west"), Viewer: discovery.Viewer{Cluster: "west"}, Table: table})
+	identity, err := trust.Insecure(trust.ID{Clusterset: "test", Cluster: "west", Role: trust.Watcher})
+	require.NoError(t, err)
+	r, err := replica.New(replica.Config{Member: "w0.west", Identity: identity, Viewer: discovery.Viewer{Cluster: "west"}, Table: table})
 	require.NoError(t, err)
 	w := &virtualWorld{T: t}
 	w.virtualIPs = &virtualIPs{

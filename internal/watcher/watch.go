@@ -42,6 +42,7 @@ import (
 	"github.com/isthmus-dns/isthmus/internal/tunnel"
 	"github.com/isthmus-dns/isthmus/internal/tunnel/relay"
 	"github.com/isthmus-dns/isthmus/internal/wake"
+	"github.com/isthmus-dns/isthmus/internal/watcher/monitor"
 )
 
 // Options are the settings that are not in watcher.yaml.
@@ -90,7 +91,7 @@ type Watcher struct {
 	http      net.Listener
 	api       *status.Server
 	explainer *answer.Decider
-	gateways  *gateways
+	gateways  *monitor.Monitor
 	virtual   *virtualIPs
 	hosts     *steer.Steerer
 	tunnel    *tunnel.Process     // nil if it has a process of its own, or there is none
@@ -184,7 +185,7 @@ func (w *Watcher) initGossip() error {
 	w.replica, err = replica.New(replica.Config{
 		Member: w.member, Identity: w.identity, Table: w.table, Logger: w.log, Registerer: w.metrics, Viewer: w.view.now,
 		ExpectPeers: len(seeds)+memory.Len()+len(c.Via) > 0, Import: c.Import.Accepted(), Forget: c.Forget, UIDLost: uidLost(c), File: c.File(),
-		Passed: func(targets []uint64) { w.gateways.prober.Trust(targets) },
+		Passed: func(targets []uint64) { w.gateways.Prober.Trust(targets) },
 		Relay:  c.Relay, Via: c.Record().Relays(), DialRelay: w.dialRelay, TunnelProblem: w.tunnelProblem, Pods: w.pods,
 		Addresses: &w.addresses, IsNeeded: func() bool { return w.virtual.imports.HasRouted() },
 		IsListed: func(addrs []netip.Addr) (listed, known bool) { return w.virtual.isListed(addrs) },
@@ -211,12 +212,11 @@ func (w *Watcher) initGossip() error {
 func (w *Watcher) initRouting() (err error) {
 	w.relayChecks = relay.NewChecker(w.relayClient())
 	checks := probe.Config{Health: w.config.Health, Relayed: w.checkRelayed, Dial: w.options.dial, Logger: w.log, Registerer: w.metrics}
-	if w.gateways, err = newGateways(w.config.Cluster, w.table, w.replica, checks); err != nil {
+	w.gateways, err = monitor.New(monitor.Config{
+		Cluster: w.config.Cluster, Table: w.table, Replica: w.replica, Checks: checks, Traffic: w.tunnelTraffic,
+	})
+	if err != nil {
 		return err
-	}
-	w.gateways.usage.traffic = func(ctx context.Context) []tunnel.Traffic {
-		all, _ := w.reports.ClusterTraffic(ctx, w.metrics, w.config.Cluster, w.virtual.tunnels()) // a Pod that does not respond carries none
-		return all
 	}
 	if w.endpoints, err = probe.NewEndpoints(checks, w.options.AllowLoopback); err != nil {
 		return err
@@ -319,7 +319,7 @@ func (w *Watcher) Run(ctx context.Context) error {
 		lifecycle.Part{Name: "replica", Run: w.replica.Run},
 		lifecycle.Part{Name: "explain", Run: w.explainer.Run},
 		lifecycle.Part{Name: "gossip", Run: w.pool.Run},
-		lifecycle.Part{Name: "gateways", Run: w.gateways.run},
+		lifecycle.Part{Name: "gateways", Run: w.gateways.Run},
 		lifecycle.Part{Name: "relayed checks", Run: w.relayChecks.Run},
 		lifecycle.Part{Name: "shared checks", Run: w.shareChecks},
 		lifecycle.Part{Name: "published hosts", Run: w.followHosts},

@@ -1,4 +1,4 @@
-package watcher
+package wake
 
 import (
 	"sync/atomic"
@@ -17,7 +17,7 @@ func TestAfterChanges(t *testing.T) {
 		var table, replica discovery.Signal
 		var looks, now, seen atomic.Int64
 		go func() {
-			_ = reconcileOnChange(t.Context(), time.Millisecond, 2*time.Hour, func() {
+			_ = OnChange(t.Context(), time.Millisecond, 2*time.Hour, func() {
 				looks.Add(1)
 				seen.Store(now.Load())
 				time.Sleep(10 * time.Millisecond)

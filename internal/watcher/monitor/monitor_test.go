@@ -1,4 +1,4 @@
-package watcher
+package monitor
 
 import (
 	"context"
@@ -110,9 +110,9 @@ type both struct {
 
 func (b both) Close() error { return errors.Join(b.peer.Close(), b.Conn.Close()) }
 
-// bench is a gateways with all that it needs, on a bubble's clock.
+// bench is a Monitor with all that it needs, on a bubble's clock.
 type bench struct {
-	*gateways
+	*Monitor
 	t     *testing.T
 	board *board
 	net   *internet
@@ -131,9 +131,9 @@ func newBench(t *testing.T, hostname string, resolve probe.ResolveFunc) *bench {
 	table.Apply("east", eastWith(list...), discovery.Version{Epoch: 1})
 	table.SetLoaded()
 	var err error
-	b.gateways, err = newGateways("west", table, b.board, probe.Config{
+	b.Monitor, err = New(Config{Cluster: "west", Table: table, Replica: b.board, Checks: probe.Config{
 		Logger: slog.New(slog.DiscardHandler), Dial: b.net.dial, Resolve: resolve,
-	})
+	}})
 	require.NoError(t, err)
 	return b
 }
@@ -148,7 +148,7 @@ func eastWith(list ...discovery.Gateway) discovery.Update {
 func (b *bench) live() (stop func()) {
 	ctx, cancel := context.WithCancel(context.Background())
 	var done sync.WaitGroup
-	done.Go(func() { _ = b.run(ctx) })
+	done.Go(func() { _ = b.Run(ctx) })
 	stop = sync.OnceFunc(func() { cancel(); done.Wait() })
 	b.t.Cleanup(stop)
 	return stop
@@ -199,38 +199,13 @@ func TestPreliminaryUntilAllIsKnown(t *testing.T) {
 	})
 }
 
-// TestTunnelProblemIgnoresOtherFamily: an address that the watcher cannot check does not hide that the other one is down.
-func TestTunnelProblemIgnoresOtherFamily(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		dial := func(_ context.Context, at netip.AddrPort) (net.Conn, error) {
-			if at.Addr().Is6() {
-				return nil, probe.ErrNoRoute
-			}
-			return nil, syscall.ECONNREFUSED
-		}
-		prober, err := probe.New(probe.Config{Dial: dial})
-		require.NoError(t, err)
-		prober.SetTargets([]probe.Target{
-			{Cluster: "east", Addr: netip.MustParseAddr("192.0.2.1"), Port: 7947, Tunnel: true},
-			{Cluster: "east", Addr: netip.MustParseAddr("2001:db8::1"), Port: 7947, Tunnel: true},
-		})
-
-		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
-		defer cancel()
-		require.NoError(t, prober.Run(ctx))
-
-		w := &Watcher{gateways: &gateways{prober: prober}}
-		require.Equal(t, "no tunnel answers at 192.0.2.1:7947", w.tunnelProblem("east"))
-	})
-}
-
 // TestPreliminaryAcrossSuspension: final results without a verdict would make agents forget that a gateway is down.
 func TestPreliminaryAcrossSuspension(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		b := newBench(t, "", nil)
 		noVerdict := func(context.Context, netip.AddrPort) (net.Conn, error) { return nil, probe.ErrImpossible }
 		var err error
-		b.gateways, err = newGateways("west", b.table, b.board, probe.Config{Logger: b.log, Dial: noVerdict})
+		b.Monitor, err = New(Config{Cluster: "west", Table: b.table, Replica: b.board, Checks: probe.Config{Logger: b.log, Dial: noVerdict}})
 		require.NoError(t, err)
 		b.live()
 		time.Sleep(time.Second)
@@ -240,7 +215,7 @@ func TestPreliminaryAcrossSuspension(t *testing.T) {
 		_, final := b.board.now()
 		require.False(t, final)
 
-		time.Sleep(b.prober.Health().FirstVerdict())
+		time.Sleep(b.Prober.Health().FirstVerdict())
 		_, final = b.board.now()
 		require.True(t, final, "it does not wait forever")
 	})
@@ -336,9 +311,9 @@ func TestHealthChanges(t *testing.T) {
 		b := newBench(t, "", nil)
 		defer b.live()()
 		time.Sleep(time.Minute)
-		require.Error(t, b.prober.SetHealth(probe.Health{Interval: time.Millisecond}))
-		require.NoError(t, b.prober.SetHealth(probe.Health{Interval: time.Second, Timeout: 500 * time.Millisecond, Unhealthy: 2}))
-		require.Equal(t, probe.Health{Interval: time.Second, Timeout: 500 * time.Millisecond, Unhealthy: 2, Healthy: 2}, b.prober.Health())
+		require.Error(t, b.Prober.SetHealth(probe.Health{Interval: time.Millisecond}))
+		require.NoError(t, b.Prober.SetHealth(probe.Health{Interval: time.Second, Timeout: 500 * time.Millisecond, Unhealthy: 2}))
+		require.Equal(t, probe.Health{Interval: time.Second, Timeout: 500 * time.Millisecond, Unhealthy: 2, Healthy: 2}, b.Prober.Health())
 		time.Sleep(2 * time.Second)
 		b.net.kill("192.0.2.1", true)
 		time.Sleep(3 * time.Second)
@@ -346,7 +321,7 @@ func TestHealthChanges(t *testing.T) {
 		require.Equal(t, "up", b.told("192.0.2.2"))
 		b.table.Apply("west", discovery.Update{Cluster: &discovery.Cluster{Name: "west", UID: "w", PodCIDRs: []netip.Prefix{netip.MustParsePrefix("192.0.2.2/32")}}}, discovery.Version{Epoch: 1, Seq: 2})
 		time.Sleep(2 * gatewayScanInterval)
-		require.Equal(t, time.Second, b.prober.Health().Interval, "still")
+		require.Equal(t, time.Second, b.Prober.Health().Interval, "still")
 		require.Equal(t, "unknown", b.told("192.0.2.2"))
 	})
 }

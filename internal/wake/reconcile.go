@@ -1,4 +1,4 @@
-package watcher
+package wake
 
 import (
 	"context"
@@ -12,13 +12,13 @@ const (
 	// pauseFactor is the pause after a pass, as a multiple of its duration. It caps a constantly changing table at a tenth
 	// of a CPU. A pass over 100,000 services takes up to 0.1 s.
 	pauseFactor = 10
-	// maxPause caps the pause, because every pass is slow on a busy machine.
-	maxPause = time.Second
+	// MaxPause caps the pause, because every pass is slow on a busy machine.
+	MaxPause = time.Second
 )
 
-// reconcileOnChange calls reconcile immediately, after each change, and at least every resync, until ctx ends. Each of changes
+// OnChange calls reconcile immediately, after each change, and at least every resync, until ctx ends. Each of changes
 // returns a channel that is closed at the next change. Passes are at least minInterval apart.
-func reconcileOnChange(ctx context.Context, minInterval, resync time.Duration, reconcile func(), changes ...func() <-chan struct{}) error {
+func OnChange(ctx context.Context, minInterval, resync time.Duration, reconcile func(), changes ...func() <-chan struct{}) error {
 	for {
 		events := []reflect.SelectCase{{Dir: reflect.SelectRecv, Chan: reflect.ValueOf(ctx.Done())}}
 		for _, next := range changes { // subscribe first, so that no change is missed
@@ -26,7 +26,7 @@ func reconcileOnChange(ctx context.Context, minInterval, resync time.Duration, r
 		}
 		began := time.Now()
 		reconcile()
-		if !backoff.Sleep(ctx, max(minInterval, min(pauseFactor*time.Since(began), maxPause))) {
+		if !backoff.Sleep(ctx, max(minInterval, min(pauseFactor*time.Since(began), MaxPause))) {
 			return nil
 		}
 		events = append(events, reflect.SelectCase{Dir: reflect.SelectRecv, Chan: reflect.ValueOf(time.After(resync))})

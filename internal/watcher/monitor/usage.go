@@ -1,4 +1,4 @@
-package watcher
+package monitor
 
 import (
 	"context"
@@ -17,7 +17,7 @@ const (
 	usageInterval, usedFor = 10 * time.Second, 10 * time.Minute
 )
 
-// usage selects the clusters behind relays that are checked. It belongs to the goroutine of gateways.run.
+// usage selects the clusters behind relays that are checked. It belongs to the goroutine of Monitor.Run.
 type usage struct {
 	paths   tunnel.Paths
 	traffic func(context.Context) []tunnel.Traffic

@@ -1,4 +1,4 @@
-package watcher
+package monitor
 
 import (
 	"context"
@@ -39,7 +39,7 @@ type testPool struct {
 // the prober. Watchers of a cluster share no Lease: tests say who leads.
 type watcher struct {
 	*replica.Replica
-	gateways  *gateways
+	gateways  *Monitor
 	publisher *replica.Publisher
 	peer      replica.Peer
 	pool      *testPool
@@ -104,7 +104,7 @@ func (p *testPool) join(t *testing.T, name, cluster, addr string) *watcher {
 		ExpectPeers: !first,
 	})
 	require.NoError(t, err)
-	w.gateways, err = newGateways(cluster, table, w.Replica, probe.Config{Health: fast(), Logger: log})
+	w.gateways, err = New(Config{Cluster: cluster, Table: table, Replica: w.Replica, Checks: probe.Config{Health: fast(), Logger: log}})
 	require.NoError(t, err)
 	w.publisher = w.NewPublisher()
 	l, err := net.Listen("tcp", addr)
@@ -117,7 +117,7 @@ func (p *testPool) join(t *testing.T, name, cluster, addr string) *watcher {
 	var parts sync.WaitGroup
 	parts.Go(func() { _ = w.Serve(ctx, l) })
 	parts.Go(func() { _ = w.Replica.Run(ctx) })
-	parts.Go(func() { _ = w.gateways.run(ctx) })
+	parts.Go(func() { _ = w.gateways.Run(ctx) })
 	w.stop = sync.OnceFunc(func() {
 		p.mu.Lock()
 		delete(p.members, w.peer.Name)
