@@ -84,7 +84,7 @@ var layers = []string{
 	"internal/route internal/routed internal/httprule discovery/locality",
 	"discovery internal/ledger",
 	"internal/access internal/backoff internal/dial internal/finding internal/httpserver internal/state internal/lifecycle internal/wake internal/pods " +
-		"internal/dnspacket internal/ipfamily internal/nodeprobe internal/outlier internal/sighting " +
+		"internal/dnspacket internal/ipfamily internal/nodeprobe internal/outlier internal/sighting internal/schedule internal/pathhealth " +
 		"discovery/atomicfile discovery/lognews discovery/suggest gossip/limit",
 }
 

@@ -1,0 +1,127 @@
+package schedule
+
+import (
+	"container/heap"
+	"slices"
+	"time"
+)
+
+// Outcome is what a check means for the next one.
+type Outcome uint8
+
+// The outcomes.
+const (
+	neverChecked Outcome = iota
+	Passed
+	Failed
+	InDoubt // the result contradicts what is known, so the next check is urgent
+)
+
+// Turn is the place of one target in a schedule.
+type Turn[T any] struct {
+	target  T
+	lane    *lane[T]
+	address *address[T]
+	owner   string
+
+	queue *queue[T] // nil while its check runs
+	index int       // in that queue
+	due   time.Time
+
+	last      Outcome
+	hasSlot   bool // of its address
+	isRemoved bool
+}
+
+// Finish ends the check that Start has returned, and says when the next one is due.
+func (t *Turn[T]) Finish(outcome Outcome, due time.Time) {
+	t.last = outcome
+	switch a := t.address; {
+	case t.isRemoved:
+		a.handOver(t, due)
+	case outcome == InDoubt:
+		t.enqueue(a.group.queues[rechecks], due)
+	case a.keepsSlot(t):
+		t.enqueue(&t.lane.checked, due)
+	default:
+		a.handOver(t, due)
+		t.enqueue(&a.crowd.checked, due)
+	}
+}
+
+// Reschedule changes when the next check is due. It does nothing while a check runs.
+func (t *Turn[T]) Reschedule(due time.Time) {
+	if t.queue != nil {
+		t.due = due
+		heap.Fix(t.queue, t.index)
+	}
+}
+
+// Remove ends the target's turns. A running check keeps its slot until Finish.
+func (t *Turn[T]) Remove() {
+	t.isRemoved = true
+	if t.queue == nil {
+		return
+	}
+
+	t.dequeue()
+	if t.hasSlot {
+		t.address.handOver(t, t.due)
+	}
+}
+
+// IsRemoved reports whether Remove has been called.
+func (t *Turn[T]) IsRemoved() bool { return t.isRemoved }
+
+// IsCrowded reports whether the target's address has more ports than are checked in a period.
+func (t *Turn[T]) IsCrowded() bool { return t.address.waiting() > 0 }
+
+func (t *Turn[T]) takeSlot(due time.Time) {
+	t.hasSlot = true
+	t.lane.demand++
+	if t.last == neverChecked {
+		t.enqueue(&t.lane.unchecked, due)
+	} else {
+		t.enqueue(&t.lane.checked, due)
+	}
+}
+
+func (t *Turn[T]) enqueue(q *queue[T], due time.Time) {
+	t.queue, t.due = q, due
+	heap.Push(q, t)
+}
+
+func (t *Turn[T]) dequeue() {
+	heap.Remove(t.queue, t.index)
+	t.queue = nil
+}
+
+// queue is a heap of turns, the earliest first.
+type queue[T any] []*Turn[T]
+
+func (q *queue[T]) first() *Turn[T] { return (*q)[0] }
+
+func (q *queue[T]) isDue(by time.Time) bool { return len(*q) > 0 && !q.first().due.After(by) }
+
+func (q *queue[T]) Len() int { return len(*q) }
+
+func (q *queue[T]) Less(i, j int) bool { return (*q)[i].due.Before((*q)[j].due) }
+
+func (q *queue[T]) Swap(i, j int) {
+	all := *q
+	all[i], all[j] = all[j], all[i]
+	all[i].index, all[j].index = i, j
+}
+
+func (q *queue[T]) Push(turn any) {
+	t := turn.(*Turn[T])
+	t.index = len(*q)
+	*q = append(*q, t)
+}
+
+func (q *queue[T]) Pop() any {
+	last := len(*q) - 1
+	t := (*q)[last]
+	*q = slices.Delete(*q, last, last+1)
+	return t
+}
