@@ -51,7 +51,7 @@ func (c *change) commit() {
 		c.cache.drop(last)
 	}
 	if c.layoutChanged {
-		c.layout.Add(1)
+		c.packer.layout = c.layout.Add(1)
 	}
 	c.journal.add(c.names...)
 }

@@ -8,6 +8,8 @@ import (
 	"slices"
 	"strings"
 	"time"
+
+	"github.com/isthmus-dns/isthmus/internal/pathhealth"
 )
 
 // GatewayAddress is a port at an address of another cluster's gateway, and how it
@@ -18,7 +20,7 @@ type GatewayAddress struct {
 }
 
 // WholeAddress stands for all ports of an address that have no state of their own.
-// Not every port is checked: a node may have hundreds of NodePorts.
+// A node may have hundreds of NodePorts, and UDP ports have no check.
 func WholeAddress(addr netip.Addr) GatewayAddress {
 	return GatewayAddress{AddrPort: netip.AddrPortFrom(addr.Unmap(), 0)}
 }
@@ -49,6 +51,8 @@ type GatewayHosts map[string][]netip.Addr
 type GatewayStates struct {
 	Clusters map[string]map[GatewayAddress]GatewayState
 	Hosts    map[string]GatewayHosts // by cluster
+	// Verdicts have the health of whole paths, by cluster. Nil: the watcher is an older one.
+	Verdicts map[string]*pathhealth.Verdict
 	// Virtual are the virtual IPs of services. Nil: the watcher does not know them yet.
 	Virtual map[Key][]netip.Addr
 	// Ports are the ports of virtual IPs that route to the local tunnel.
@@ -89,26 +93,35 @@ func (g *GatewayStates) Find(cluster string, at GatewayAddress) (GatewayAddress,
 	if g == nil || at.Check == CheckNone && at.Port() != 0 {
 		return at, GatewayState{}
 	}
-	states := g.Clusters[cluster]
-	if s, found := states[at]; found {
-		return at, s
+
+	states, verdict := g.Clusters[cluster], g.Verdicts[cluster]
+	whole := WholeAddress(at.Addr())
+	for _, key := range [...]GatewayAddress{at, whole} {
+		if s, found := states[key]; found {
+			return key, s
+		}
+		if verdict.HasFailed(pathhealth.Port{AddrPort: key.AddrPort, Check: uint8(key.Check)}) {
+			return key, GatewayState{Known: true}
+		}
 	}
-	at = WholeAddress(at.Addr())
-	return at, states[at]
+	return whole, GatewayState{}
 }
 
 const (
-	// MaxChecked is how many ports of gateways a watcher checks.
+	// MaxChecked is how many ports of gateways a watcher checks in each interval, and how many states its agents get.
 	MaxChecked = 4096
 	// MaxCheckedOf is how many of one cluster.
 	MaxCheckedOf = 1024
 )
 
-// ChecksAll reports whether the watcher checks all gateways of a cluster. Then one without a state
-// has not answered yet. Near the limits, it may be one that is never checked. Before there is any
+// ChecksAll reports whether all gateways of a cluster get a state. Then one without a state has not answered yet. Before there is any
 // state, nothing was checked.
 func (g *GatewayStates) ChecksAll(cluster string) bool {
 	n := g.Len()
+	if n > 0 && g.Verdicts[cluster] != nil {
+		return !g.Verdicts[cluster].IsPartial
+	}
+	// An older watcher does not say whether it has reached its limits.
 	return n > 0 && n < MaxChecked*3/4 && len(g.Clusters[cluster]) < MaxCheckedOf*3/4
 }
 
@@ -121,18 +134,29 @@ func (g *GatewayStates) State(cluster string, at GatewayAddress) GatewayState {
 // ClosedPorts returns the ports that are down, as a string for each cluster that has any. Addresses that are down
 // entirely may be missing.
 func (g *GatewayStates) ClosedPorts() map[string]string {
-	closed := map[string]string{}
+	ports := map[string][]string{}
+	add := func(cluster string, at netip.AddrPort) {
+		if at.Port() != 0 {
+			ports[cluster] = append(ports[cluster], at.String())
+		}
+	}
 	for cluster, states := range g.All() {
-		var ports []string
 		for at, s := range states {
-			if s.Known && !s.Up && at.Port() != 0 {
-				ports = append(ports, at.AddrPort.String())
+			if s.Known && !s.Up {
+				add(cluster, at.AddrPort)
 			}
 		}
-		if len(ports) > 0 {
-			slices.Sort(ports)
-			closed[cluster] = strings.Join(ports, " ")
+	}
+	for cluster, verdict := range cmp.Or(g, &GatewayStates{}).Verdicts {
+		for at := range verdict.Failures {
+			add(cluster, at.AddrPort)
 		}
+	}
+
+	closed := map[string]string{}
+	for cluster, list := range ports {
+		slices.Sort(list)
+		closed[cluster] = strings.Join(list, " ")
 	}
 	return closed
 }
@@ -177,7 +201,7 @@ func (g *GatewayStates) Equal(o *GatewayStates) bool {
 	if g == nil || o == nil {
 		return g == o
 	}
-	return g.Preliminary == o.Preliminary && g.SameAddresses(o) &&
+	return g.Preliminary == o.Preliminary && g.SameAddresses(o) && maps.EqualFunc(g.Verdicts, o.Verdicts, (*pathhealth.Verdict).Equal) &&
 		maps.EqualFunc(g.Clusters, o.Clusters, maps.Equal[map[GatewayAddress]GatewayState])
 }
 

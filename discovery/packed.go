@@ -52,7 +52,8 @@ type interned[T any] struct {
 type packer struct {
 	cluster  string
 	services int
-	saved    int // bytes that they don't take because they share values
+	layout   uint64 // see Table.LayoutOf
+	saved    int    // bytes that they don't take because they share values
 	shapes   pool[Service]
 	counts   pool[[]ZoneCount]
 }
@@ -101,6 +102,7 @@ func hashOf[T comparable](before uint32, list ...T) uint32 {
 // shapeHash returns a hash of the fields in which shapes usually differ.
 func shapeHash(s *Service) uint32 {
 	h := hashOf(hashOf(hashOf(s.Weight, s.Ports...), s.Endpoints...), s.Clients...)
+	h = hashOf(hashOf(h, s.Namespace), s.ManualEndpoints)
 	for i := range s.Gateways {
 		h = hashOf(hashOf(h, s.Gateways[i].Hostname), s.Gateways[i].Addresses...)
 	}
@@ -129,9 +131,12 @@ func shapeHash(s *Service) uint32 {
 func (p *packer) pack(s *Service) packed {
 	shape := *s
 	shape.Namespace, shape.Name, shape.ClusterIPs, shape.Counts, shape.Aliases, shape.ExportedAt = "", "", nil, nil, nil, 0
+	if len(s.Gateways) > 0 || len(s.Endpoints) > 0 { // health checks need the owner of an address, and few share one
+		shape.Namespace = s.Namespace
+	}
 	p.services++
 	out := packed{
-		shape:    p.shapes.intern(p, shape, shapeHash(s), shapeSize(s)),
+		shape:    p.shapes.intern(p, shape, shapeHash(&shape), shapeSize(s)),
 		counts:   p.counts.intern(p, s.Counts, hashOf(0, s.Counts...), countsSize(s.Counts)),
 		exported: uint32(s.ExportedAt),
 	}
@@ -173,8 +178,9 @@ func (r packed) ready() bool {
 
 // Shape is what some services of one cluster have in common: their ports, gateways and settings.
 type Shape struct {
-	Service *Service // without name, cluster IPs, aliases, age and numbers of endpoints
-	Ready   bool     // one of these services has a ready endpoint
+	// Service has no name, cluster IPs, aliases, age or numbers of endpoints. It has a namespace only with gateways or endpoints.
+	Service *Service
+	Ready   bool // one of these services has a ready endpoint
 }
 
 // Shapes returns the shapes of all services of a cluster, always in the same order. Some may be equal. There are usually

@@ -170,6 +170,16 @@ func (t *Table) Generation() uint64 { return t.generation.Load() }
 // when a service gets its first ready endpoint or loses its last one.
 func (t *Table) Layout() uint64 { return t.layout.Load() }
 
+// LayoutOf is Layout for the services of one cluster.
+func (t *Table) LayoutOf(cluster string) uint64 {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if p := t.packers[cluster]; p != nil {
+		return p.layout
+	}
+	return 0
+}
+
 // Changed returns a channel that is closed at the next change of the table.
 func (t *Table) Changed() <-chan struct{} { return t.changed.Changed() }
 

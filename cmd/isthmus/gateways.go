@@ -1,6 +1,10 @@
 package main
 
 import (
+	"cmp"
+	"context"
+	"encoding/json"
+	"fmt"
 	"io"
 	"slices"
 	"strings"
@@ -19,12 +23,22 @@ func newGateways() *cobra.Command {
 		Example: `  isthmus gateways --context west`,
 		Args:    noArgs,
 	}
-	return printQuery(cmd, (*api.Client).Gateways, gatewayTable)
+	fetch := func(client *api.Client, ctx context.Context) (gatewayReport, error) {
+		checks, err := client.Gateways(ctx)
+		return gatewayReport(checks), err
+	}
+	return printQuery(cmd, fetch, gatewayTable)
 }
 
-func gatewayTable(w io.Writer, checks []api.Check) {
+// gatewayReport is printed as the list of its gateways in JSON, which scripts rely on.
+type gatewayReport api.Checks
+
+// MarshalJSON implements json.Marshaler.
+func (r gatewayReport) MarshalJSON() ([]byte, error) { return json.Marshal(r.Gateways) }
+
+func gatewayTable(w io.Writer, r gatewayReport) {
 	printRow(w, "CLUSTER", "ADDRESS", "HOST", "CHECK", "STATUS", "FOR", "RTT", "ERROR")
-	for _, c := range checks {
+	for _, c := range r.Gateways {
 		since := ""
 		if c.Since != nil {
 			since = time.Since(*c.Since).Truncate(time.Second).String()
@@ -35,6 +49,14 @@ func gatewayTable(w io.Writer, checks []api.Check) {
 			address = formatPath(c.Cluster, c.Via)
 		}
 		printRow(w, c.Cluster, address, c.Host, c.Check, c.Status, since, rtt, c.Error)
+	}
+
+	if len(r.Verdicts) > 0 {
+		_, _ = fmt.Fprintln(w)
+		printRow(w, "CLUSTER", "PATH", "NAMESPACE", "STATUS", "EVIDENCE")
+	}
+	for _, v := range r.Verdicts {
+		printRow(w, v.Cluster, v.Path, cmp.Or(v.Namespace, "*"), v.Status, v.Evidence)
 	}
 }
 

@@ -120,10 +120,11 @@ func (s *state) buildRoutes(e *discovery.Entry, paths []route.Path) ([]Route, []
 	closed := false
 	for i := range paths {
 		routes[i] = routeOf(&paths[i])
-		candidates[i] = s.candidateOf(e.Candidates[i], routes[i].Reach, paths[i].Hops)
+		candidates[i] = s.candidateOf(e.Candidates[i], routes[i].Reach, &paths[i])
 		closed = closed || routes[i].closed != nil
 	}
 	countServing(e, candidates)
+	s.weighHeartbeats(e, candidates)
 	if closed {
 		reopenUniquePorts(e, routes, candidates)
 	}

@@ -5,6 +5,7 @@ import (
 	"slices"
 
 	"github.com/isthmus-dns/isthmus/discovery"
+	"github.com/isthmus-dns/isthmus/internal/route"
 	"github.com/isthmus-dns/isthmus/internal/serving"
 )
 
@@ -55,7 +56,7 @@ func (d *Decider) buildExports(s *state, e *discovery.Entry, pinned bool) *servi
 	decision := s.decide(&viewer, e, routes, candidates)
 	x := &serving.Exports{
 		Viewer: viewer, Policy: s.policyOf(&viewer, e), Plan: decision.All, Affine: decision.All.Affine(),
-		Resolves: decision.HasVirtualIP(), IncludesLocal: s.includesLocal(e),
+		Resolves: decision.HasVirtualIP(), IncludesLocal: s.includesLocal(e), MayHaveOneWriter: route.MayHaveOneWriter(e),
 		// Without Kubernetes, virtual IPs are on loopback, and nothing but the tunnel listens there.
 		BypassesTunnel: !slices.ContainsFunc(s.gateways.VirtualIPs(e.Key), netip.Addr.IsLoopback),
 	}

@@ -9,6 +9,7 @@ import (
 
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/discovery/locality"
+	"github.com/isthmus-dns/isthmus/internal/pathhealth"
 	"github.com/isthmus-dns/isthmus/internal/route"
 )
 
@@ -158,14 +159,16 @@ func gatewayRoute(hops []route.Hop, closed []uint16) Route {
 }
 
 // candidateOf returns an export as a candidate for locality.Decide, with the state and lowest round-trip time of its hops.
-func (s *state) candidateOf(export discovery.Candidate, reach locality.Reach, hops []route.Hop) locality.Candidate {
+func (s *state) candidateOf(export discovery.Candidate, reach locality.Reach, path *route.Path) locality.Candidate {
 	c, service := s.paths.Record(export.Cluster), export.Service
 	out := locality.Candidate{
 		Cluster: c.Name, Locality: c.Locality, Ready: service.Ready(), Total: service.Total(), Weight: service.Weight, Reach: reach,
 		Freshness: s.liveness.states[c.Name], Spare: c.Drained || service.Drained,
-		Priority: service.FailoverSettings().Priority, Holds: service.HoldsClients(),
+		Priority: service.FailoverSettings().Priority, Holds: service.HoldsClients(), Health: path.Health,
 	}
-	for _, h := range hops {
+
+	health := s.health[c.Name]
+	for _, h := range path.Hops {
 		out.Gateway = max(out.Gateway, h.Health) // they are equally healthy, or never checked
 		if h.RTT == 0 {
 			continue
@@ -173,9 +176,15 @@ func (s *state) candidateOf(export discovery.Candidate, reach locality.Reach, ho
 		if out.RTT == 0 || h.RTT < out.RTT {
 			out.RTT = h.RTT
 		}
-		if band := s.health[c.Name][h.Measured].band; band != locality.NoBand && (out.Band == locality.NoBand || band < out.Band) {
+		if band := health.addresses[h.Measured].band; band != locality.NoBand && (out.Band == locality.NoBand || band < out.Band) {
 			out.Band = band
 		}
+	}
+
+	// Beyond the rates, only some addresses have a state. The others are as far away.
+	isExternal := service.Kind == discovery.KindExternal
+	if out.RTT == 0 && path.Health.Evidence == pathhealth.ByPath && !isExternal {
+		out.RTT, out.Band = health.nearest, health.nearestBand
 	}
 	return out
 }

@@ -34,20 +34,15 @@ type state struct {
 	// number instead of the state, which would keep all gateways of its time in memory.
 	generation uint64
 	viewer     *discovery.Viewer
+	table      *discovery.Table
 	records    *[]*discovery.Cluster
 	policies   *locality.Policies
 	gateways   *discovery.GatewayStates
-	health     map[string]map[discovery.GatewayAddress]health // by cluster
+	health     map[string]clusterHealth
 	liveness   *liveness
 	taken      discovery.Taken // parsed from the viewer
 	paths      *route.View
 	rules      func() httprule.Set
-}
-
-// health is the part of a gateway's state that decisions depend on.
-type health struct {
-	up   bool
-	band locality.Band
 }
 
 // tracker maintains the current state. Changes in the source apply from the next query; Run detects missing
@@ -102,7 +97,7 @@ func (t *tracker) updateLocked() *state {
 		old = &state{liveness: &liveness{}}
 	}
 	s := &state{
-		viewer: viewer, records: t.source.Table.Records(), policies: t.compileLocked(viewer.Routing),
+		viewer: viewer, table: t.source.Table, records: t.source.Table.Records(), policies: t.compileLocked(viewer.Routing),
 		gateways: t.source.Gateways(), liveness: t.liveness.Load(), taken: old.taken, rules: old.rules,
 	}
 	if old.viewer == nil || viewer.RequestRules != old.viewer.RequestRules {
@@ -115,27 +110,11 @@ func (t *tracker) updateLocked() *state {
 	s.health = healthOf(s.gateways, old.health)
 	s.generation = old.generation
 	if s.viewer != old.viewer || s.records != old.records || s.policies != old.policies || !maps.Equal(s.liveness.states, old.liveness.states) ||
-		!s.gateways.SameAddresses(old.gateways) || !maps.EqualFunc(s.health, old.health, maps.Equal[map[discovery.GatewayAddress]health]) {
+		!s.gateways.SameAddresses(old.gateways) || !maps.EqualFunc(s.health, old.health, clusterHealth.equal) {
 		s.generation++
 	}
 	t.latest.Store(s)
 	return s
-}
-
-// healthOf returns the health of all checked gateways. Latency bands have hysteresis, so that jitter does not move
-// clients.
-func healthOf(gateways *discovery.GatewayStates, before map[string]map[discovery.GatewayAddress]health) map[string]map[discovery.GatewayAddress]health {
-	all := map[string]map[discovery.GatewayAddress]health{}
-	for cluster, states := range gateways.All() {
-		known := make(map[discovery.GatewayAddress]health, len(states))
-		for at, g := range states {
-			if g.Known {
-				known[at] = health{up: g.Up, band: locality.NextBand(before[cluster][at].band, g.RTT)}
-			}
-		}
-		all[cluster] = known
-	}
-	return all
 }
 
 // compileLocked compiles a routing policy. If it is invalid, the last valid one stays active.

@@ -9,6 +9,7 @@ import (
 
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/discovery/locality"
+	"github.com/isthmus-dns/isthmus/internal/pathhealth"
 	"github.com/isthmus-dns/isthmus/internal/route"
 	"github.com/isthmus-dns/isthmus/internal/serving"
 )
@@ -44,6 +45,8 @@ type Explained struct {
 	Total    uint32  `json:"total"`
 	Way      string  `json:"way"`     // service, endpoint, gateway, tunnel or none
 	Gateway  string  `json:"gateway"` // up, partly, down, unknown, or - if the path has no gateway
+	// Evidence is what has shown the cluster to be down: check, path, endpoints or heartbeats. It is absent otherwise.
+	Evidence string `json:"evidence,omitempty"`
 	// Encrypted reports that Isthmus encrypts the path, which it does only in the tunnel.
 	Encrypted bool `json:"encrypted"`
 	// RTTSeconds is the time to the nearest gateway; absent if not measured.
@@ -125,6 +128,9 @@ func (d *Decider) explain(s *state, viewer *discovery.Viewer, in explained) []Ex
 			// Set for the local cluster too, since the owner of a service checks it from there.
 			Problem: access.String(),
 		}
+		if c.IsDown() {
+			out[i].Evidence = cmp.Or(c.Health.Evidence, pathhealth.ByCheck).String()
+		}
 		if at := decision.virtualIP(i); v.In && at != nil {
 			out[i].VirtualIP = at.String()
 			out[i].Rule += "; through virtual IP " + out[i].VirtualIP
@@ -173,11 +179,18 @@ func (d *Decider) explain(s *state, viewer *discovery.Viewer, in explained) []Ex
 
 // ruleOf returns the text of a verdict's rule. Package locality knows neither tunnels nor Question.Without.
 func ruleOf(v locality.Verdict, c *locality.Candidate) string {
+	isInferred := c.Health.IsDown || c.IsDown() && c.Health.Evidence == pathhealth.ByPath
 	switch {
 	case c.Drained:
 		return serving.Lost.String()
 	case c.Holds && c.Ready == 0 && v.In:
 		return serving.Awaited.String()
+	case isInferred && v.Reason.FailsChecks() && v.In:
+		return c.Health.Evidence.Failure() + ", but no alternative"
+	case isInferred && v.Reason.FailsChecks():
+		return c.Health.Evidence.Failure()
+	case isUnheard(*c) && c.Health.KeepsTier && v.In:
+		return pathhealth.ByHeartbeats.Failure() + ", but priorities or a failover delay keep it"
 	case c.Reach == locality.ByTunnel && (v.Reason.FailsChecks() || v.Reason == locality.ReasonUnchecked):
 		return strings.Replace(v.Rule(), "gateway", "tunnel", 1)
 	}

@@ -155,3 +155,15 @@ func TestLongEndpointsStayWithinARecord(t *testing.T) {
 	}
 	require.Less(t, size, 12<<10, "a record is 16 KiB at most")
 }
+
+func TestManualEndpoints(t *testing.T) {
+	isManual := func(selector map[string]string, opts export.Options) bool {
+		svc := service()
+		svc.Spec.Selector = selector
+		return export.Build(export.Input{Service: svc, Opts: opts}).Service.ManualEndpoints
+	}
+	require.True(t, isManual(nil, export.Options{SharesNetwork: true}))
+	require.False(t, isManual(map[string]string{"app": "web"}, export.Options{SharesNetwork: true}))
+	require.False(t, isManual(nil, export.Options{SharesNetwork: true, Folder: true}))
+	require.False(t, isManual(nil, export.Options{}))
+}

@@ -272,6 +272,8 @@ func (in *serviceState) readService(r *report) *discovery.Service {
 	out.Counts = countZones(endpoints, lookup(in.Unschedulable, svc), terminating)
 	if in.kind != discovery.KindClusterIP || in.Opts.SharesNetwork && in.portsMatchTargets() {
 		out.Endpoints = size.EndpointsWithin(endpointsWithIP(endpoints, in.kind), size.MaxEndpoints)
+		// In a directory, all endpoints are written by hand, and only the kind tells external ones apart.
+		out.ManualEndpoints = in.Opts.SharesNetwork && len(svc.Spec.Selector) == 0 && !in.Opts.Folder
 	}
 	in.ports = in.readPorts(in.kind, r)
 	out.Pods = in.readPods(out.PerRequest)

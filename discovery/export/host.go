@@ -336,7 +336,7 @@ func (b *hostBuilder) findUnready(backends []hostBackend) (unready string, isFor
 			b.note("%s of the Service %.80s does not restrict visitors from outside", AnnotationClients, backend.Name)
 		}
 		if svc == nil && b.Opts.Folder {
-			b.note("the Service %.80s is not in the directory, so only the health check decides whether this cluster is ready", backend.Name)
+			b.note("the Service %.80s is not in the directory, so only the health check decides", backend.Name)
 		}
 
 		if !b.isReady(svc, all) {

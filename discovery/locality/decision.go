@@ -21,6 +21,7 @@ import (
 	"time"
 
 	"github.com/isthmus-dns/isthmus/discovery"
+	"github.com/isthmus-dns/isthmus/internal/pathhealth"
 )
 
 // Decide assigns each candidate to a tier and divides the answers among the eligible candidates. The policy is the
@@ -62,6 +63,8 @@ type Candidate struct {
 	Reach        Reach
 	// Gateway is used only if Reach is ByGateway or ByTunnel.
 	Gateway Gateway
+	// Health is what other evidence than its own checks adds to Gateway.
+	Health pathhealth.Health
 	// Freshness indicates whether the candidate's record may be stale. It is ignored for the local cluster, whose
 	// watchers deliver all records.
 	Freshness Freshness
@@ -79,6 +82,11 @@ type Candidate struct {
 	Priority uint32
 	// Holds reports that its owner has delayed the failover. It counts as fully ready, even without a ready endpoint.
 	Holds bool
+}
+
+// IsDown reports whether the path to the candidate does not work, by any evidence.
+func (c *Candidate) IsDown() bool {
+	return c.Health.IsDown || c.Reach.Remote() && c.Gateway == GatewayDown
 }
 
 // endpoints returns the numbers of endpoints that the decision goes by.
@@ -172,14 +180,17 @@ func (d *decision) assignTiers() {
 		v.Band = NextBand(c.Band, c.RTT)
 		v.Stale = c.Freshness != Fresh && !local
 		v.frozen = c.Freshness == Frozen && !local
-		at.silent = c.Freshness == Silent && !local
+		isSilent := c.Freshness == Silent && !local
+		v.keepsTier = c.Health.KeepsTier
+		at.silent = isSilent && !v.keepsTier
 		at.priority = d.order.priority(c, v.Band)
 		if at.silent {
 			at.priority++
 		}
 		at.portion = matchPortion(d.portions, c.Locality)
 		at.unusable = c.unusableReason()
-		if at.admission = c.admission(at.silent); at.unusable != ReasonNone {
+		at.admission = c.admission(isSilent)
+		if at.unusable != ReasonNone {
 			at.admission = never
 		}
 	}
@@ -209,9 +220,9 @@ func (c *Candidate) admission(silent bool) admission {
 		gateway = GatewayUp
 	}
 	switch {
-	case gateway == GatewayDown && silent:
+	case c.IsDown() && silent:
 		return lastResort
-	case gateway == GatewayDown:
+	case c.IsDown():
 		return gatewayDown
 	case gateway == GatewayPartly:
 		return partlyUp

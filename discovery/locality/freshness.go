@@ -13,7 +13,7 @@ type Freshness uint8
 const (
 	// Fresh clusters sent a heartbeat within SilentAfter.
 	Fresh Freshness = iota
-	// Silent clusters did not, and are demoted by one tier.
+	// Silent clusters did not, and are demoted by one tier unless their Health keeps it.
 	Silent
 	// Frozen clusters went silent together with most others, which suggests that the local cluster is the partitioned
 	// one. They keep their tiers, and answers are marked as stale.

@@ -80,6 +80,8 @@ func (v Verdict) Rule() string {
 	switch {
 	case v.frozen:
 		return rule + "; no heartbeat from most clusters: local cluster is cut off"
+	case v.Stale && v.keepsTier:
+		return rule + "; no heartbeat"
 	case v.Stale:
 		return rule + "; no heartbeat, demoted one tier"
 	}

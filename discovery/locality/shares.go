@@ -199,6 +199,7 @@ type Verdict struct {
 	Detail string
 
 	frozen    bool // stale, but in its own tier
+	keepsTier bool // stale, but heartbeats do not move it
 	outranked bool // on standby because of its priority number
 }
 

@@ -35,8 +35,7 @@ func BenchmarkSettle(b *testing.B) {
 	b.ReportAllocs()
 	for b.Loop() {
 		p.SetTargets(targets)
-		p.reconcile(ctx, &running)
-		p.publish()
+		p.refresh(ctx, &running)
 	}
 }
 

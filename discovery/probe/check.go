@@ -27,6 +27,7 @@ type result struct {
 	problem    string              // why it failed, without anything that differs each time; "" if the target is up
 	cause      finding.Code        // see State
 	rtt        time.Duration       // how long connecting took; 0 if it didn't connect
+	connected  bool                // something has accepted the connection
 	silent     bool                // no response, not even a reset
 	isRelayed  bool                // it failed on a path through a relay
 	localError bool                // the failure is local and says nothing about the target
@@ -95,6 +96,9 @@ func dialHalfOpen(ctx context.Context, addr netip.AddrPort) (net.Conn, error) {
 func checkRoute(addr netip.AddrPort) error {
 	udp, err := net.DialUDP("udp", nil, net.UDPAddrFromAddrPort(addr))
 	if errors.Is(err, syscall.ENETUNREACH) || errors.Is(err, syscall.EADDRNOTAVAIL) || errors.Is(err, syscall.EAFNOSUPPORT) {
+		return ErrNoRoute
+	}
+	if errors.Is(err, syscall.EHOSTUNREACH) || errors.Is(err, syscall.EINVAL) { // routes of the types unreachable and blackhole
 		return ErrNoRoute
 	}
 	if err != nil {
@@ -175,7 +179,7 @@ func checkPort(ctx context.Context, dial DialFunc, t Target) result {
 		}
 	}
 	defer conn.Close()
-	r := result{rtt: time.Since(start), visit: visit{accepts: true}}
+	r := result{rtt: time.Since(start), connected: true, visit: visit{accepts: true}}
 	// One deadline for all that follows. When the prober stops, it is now.
 	defer context.AfterFunc(ctx, func() { _ = conn.SetDeadline(time.Unix(1, 0)) })()
 	switch t.Check {

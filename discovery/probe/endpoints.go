@@ -2,7 +2,6 @@ package probe
 
 import (
 	"context"
-	"maps"
 	"net/netip"
 	"slices"
 	"sync"
@@ -42,14 +41,14 @@ func (e *Endpoints) Check(service discovery.Key, checks []discovery.EndpointChec
 	}
 	e.mu.Lock()
 	defer e.mu.Unlock()
-	if slices.Equal(targets, e.targets[string(service)]) {
-		return
+	isSame := func(t Target, wanted wantedTarget) bool { return t == *wanted.Target }
+	switch g := e.groups[string(service)]; {
+	case g != nil && slices.EqualFunc(targets, g.wanted.targets, isSame):
+	case len(targets) > 0:
+		e.setWantedLocked(string(service), listOf(targets))
+	case g != nil:
+		e.removeGroupLocked(g)
 	}
-	e.targets[string(service)] = targets
-	if len(targets) == 0 {
-		delete(e.targets, string(service))
-	}
-	e.changeLocked()
 }
 
 // Down reports whether an endpoint was found down. It is false while nothing is known.
@@ -65,8 +64,8 @@ func (e *Endpoints) Run(ctx context.Context, onChange func(discovery.Key)) error
 	checking.Go(func() { _ = e.Prober.Run(ctx) }) // it ends with ctx
 	for wake.Wait(ctx, seen.Outdated()) {
 		now := e.Snapshot()
-		for service, states := range now.clusters {
-			if !maps.Equal(states, seen.clusters[service]) {
+		for service, g := range now.groups {
+			if before := seen.group(service); g != before && !slices.Equal(g.results, before.results) {
 				onChange(discovery.Key(service))
 			}
 		}

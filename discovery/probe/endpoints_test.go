@@ -115,7 +115,7 @@ func TestSettle(t *testing.T) {
 	})
 }
 
-// TestManyEndpoints: beyond the limit each service gets an equal part.
+// TestManyEndpoints: beyond the rates, all endpoints are still checked.
 func TestManyEndpoints(t *testing.T) {
 	if testing.Short() {
 		t.Skip("too slow for the race detector")
@@ -136,14 +136,9 @@ func TestManyEndpoints(t *testing.T) {
 		}
 		time.Sleep(2 * promise())
 		for service, checks := range large {
-			dead := 0
 			for _, c := range checks {
-				if m.Down(service, c) {
-					dead++
-				}
+				require.True(t, m.Down(service, c))
 			}
-			require.InDelta(t, 4093/5, dead, 1)
-			require.False(t, m.Down(service, checks[999]), "the first ones are checked")
 		}
 		for _, c := range small {
 			require.True(t, m.Down("small.vms", c))

@@ -98,3 +98,12 @@ func (h Health) longestPeriod() time.Duration {
 	between := max(h.recheckInterval(), h.Timeout)
 	return promise - h.Timeout - between*time.Duration(h.Unhealthy-1)
 }
+
+// noticeBeyondPromise returns how long it takes to detect a dead target that is checked once in a round, or 0 if that meets the deadline.
+func (h Health) noticeBeyondPromise(round time.Duration) time.Duration {
+	late := round - h.longestPeriod()
+	if late <= 0 {
+		return 0
+	}
+	return (h.Interval*time.Duration(h.Unhealthy) + grace + late).Round(time.Second)
+}

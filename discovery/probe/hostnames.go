@@ -12,7 +12,6 @@ import (
 
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/internal/backoff"
-	"github.com/isthmus-dns/isthmus/internal/wake"
 )
 
 const (
@@ -60,42 +59,52 @@ type host struct {
 	failed        bool                     // the last lookup found no address
 }
 
-// syncHostsLocked updates the host names from the targets, and starts a goroutine for each queue that has none.
-func (p *Prober) syncHostsLocked(ctx context.Context, running *sync.WaitGroup) {
-	for q := range p.queues {
-		p.queues[q] = nil
-	}
+// syncHostsLocked updates a group's host names from its targets, and starts a goroutine for each queue that has none.
+func (p *Prober) syncHostsLocked(ctx context.Context, running *sync.WaitGroup, g *group) {
+	p.dequeueHostsLocked(g)
 
-	before := p.names
-	p.names = map[string]names{}
-	for cluster, targets := range p.targets {
-		wanted := names{}
-		var nextStart time.Duration
-		for _, t := range targets {
-			q := queue{cluster, t.Queue}
-			queued, isRunning := p.queues[q]
-			if t.Addr.IsValid() || wanted[t.Host] != nil || len(queued) >= maxNames {
-				continue
-			}
-
-			h := before[cluster][t.Host]
-			if h == nil {
-				h = &host{seen: map[netip.Addr]time.Time{}, lastNotDenied: time.Now()}
-			}
-			h.queue = q
-			wanted[t.Host] = h
-			p.queues[q] = append(queued, t.Host)
-
-			if !isRunning {
-				wait := nextStart
-				nextStart += queueGap
-				running.Go(func() { p.resolveHosts(ctx, q, wait) })
-			}
+	before := g.names
+	g.names = names{}
+	var nextStart time.Duration
+	for _, t := range g.wanted.targets {
+		if t.Addr.IsValid() || g.names[t.Host] != nil {
+			continue
 		}
-		if len(wanted) > 0 {
-			p.names[cluster] = wanted
+		q := queue{g.name, t.Queue}
+		queued, isRunning := p.queues[q]
+		if len(queued) >= maxNames {
+			continue
+		}
+
+		h := before[t.Host]
+		if h == nil {
+			h = &host{seen: map[netip.Addr]time.Time{}, lastNotDenied: time.Now()}
+		}
+		h.queue = q
+		g.names[t.Host] = h
+		p.queues[q] = append(queued, t.Host)
+
+		if !isRunning {
+			wait := nextStart
+			nextStart += queueGap
+			running.Go(func() { p.resolveHosts(ctx, q, wait) })
 		}
 	}
+}
+
+// dequeueHostsLocked empties the queues of a group. Their goroutines end unless they are filled again.
+func (p *Prober) dequeueHostsLocked(g *group) {
+	for _, h := range g.names {
+		p.queues[h.queue] = nil
+	}
+}
+
+// findHostLocked returns a host name of a cluster, or nil.
+func (p *Prober) findHostLocked(cluster, name string) *host {
+	if g := p.groups[cluster]; g != nil {
+		return g.names[name]
+	}
+	return nil
 }
 
 // resolveHosts resolves the host names of a queue one at a time, starting after wait, until it has none left. Lookups that time out
@@ -136,7 +145,7 @@ func (p *Prober) resolveHosts(ctx context.Context, q queue, wait time.Duration) 
 func (p *Prober) isQueued(q queue, name string) bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	h := p.names[q.cluster][name]
+	h := p.findHostLocked(q.cluster, name)
 	return h != nil && h.queue == q
 }
 
@@ -144,10 +153,11 @@ func (p *Prober) isQueued(q queue, name string) bool {
 func (p *Prober) recordLookup(cluster, name string, found []netip.Addr, err error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	h, now := p.names[cluster][name], time.Now()
+	h, now := p.findHostLocked(cluster, name), time.Now()
 	if h == nil {
 		return
 	}
+	g := p.groups[cluster]
 	latest, seen := h.latest, len(h.seen)
 	if len(found) > 0 {
 		h.latest = slices.Clone(found[:min(len(found), maxRecent)])
@@ -169,7 +179,7 @@ func (p *Prober) recordLookup(cluster, name string, found []netip.Addr, err erro
 		}
 	}
 	keep := keepRecent
-	if len(found) > 0 && len(found) < fullAnswer && len(h.seen) > len(h.latest) && p.anyUpLocked(cluster, h.latest) {
+	if len(found) > 0 && len(found) < fullAnswer && len(h.seen) > len(h.latest) && g.isAnyUp(h.latest) {
 		keep = keepMoved
 	}
 	maps.DeleteFunc(h.seen, func(_ netip.Addr, at time.Time) bool { return now.Sub(at) >= keep })
@@ -178,21 +188,16 @@ func (p *Prober) recordLookup(cluster, name string, found []netip.Addr, err erro
 	}
 	if failed := len(found) == 0; failed != h.failed {
 		h.failed = failed
-		wake.Notify(p.wake)
+		p.republishLocked(g)
 	}
 	if len(h.seen) != seen || !slices.Equal(h.latest, latest) {
-		p.changeLocked()
+		p.changeLocked(g)
 	}
 }
 
-// anyUpLocked reports whether a target of a cluster is up at one of these addresses.
-func (p *Prober) anyUpLocked(cluster string, addrs []netip.Addr) bool {
-	for t, probe := range p.probes {
-		if t.Cluster == cluster && probe.Status == Up && slices.Contains(addrs, t.Addr) {
-			return true
-		}
-	}
-	return false
+// isAnyUp reports whether a target is up at one of these addresses.
+func (g *group) isAnyUp(addrs []netip.Addr) bool {
+	return slices.ContainsFunc(g.probes, func(p *targetProbe) bool { return p.state.Status == Up && slices.Contains(addrs, p.target.Addr) })
 }
 
 // recent returns the addresses that a name had lately, sorted.
@@ -200,24 +205,23 @@ func (h *host) recent() []netip.Addr { return slices.SortedFunc(maps.Keys(h.seen
 
 // expandTargets lists the targets that may be dialled, with one for each address of a host name. The first addresses
 // of all names come before any second address, so that a limit leaves every name some.
-func (n names) expandTargets(targets []Target, fit func(netip.Addr) bool) []Target {
-	var rounds [2 * maxRecent][]Target
-	for _, t := range targets {
-		if t.Check == discovery.CheckNone {
-			continue
+func (n names) expandTargets(targets []wantedTarget, fit func(netip.Addr) bool) []wantedTarget {
+	var rounds [2 * maxRecent][]wantedTarget
+	add := func(round int, t wantedTarget) {
+		isRefused := t.PublicOnly && discovery.IsPrivate(t.Addr)
+		if t.Check != discovery.CheckNone && fit(t.Addr) && !isRefused {
+			rounds[round] = append(rounds[round], t)
 		}
+	}
 
-		var addrs []netip.Addr
+	for _, t := range targets {
 		if t.Addr.IsValid() {
-			addrs = []netip.Addr{t.Addr}
+			add(0, t)
 		} else if h := n[t.Host]; h != nil {
-			addrs = h.recent()
-		}
-		for i, a := range addrs {
-			t.Addr = a
-			isRefused := t.PublicOnly && discovery.IsPrivate(a)
-			if fit(a) && !isRefused {
-				rounds[i] = append(rounds[i], t)
+			for i, addr := range h.recent() {
+				resolved := *t.Target
+				resolved.Addr = addr
+				add(i, wantedTarget{&resolved, t.origin})
 			}
 		}
 	}

@@ -53,10 +53,13 @@ func stateAfter(t *testing.T, cfg Config, target Target, timeout time.Duration) 
 	p, err := New(cfg)
 	require.NoError(t, err)
 
-	var probe targetProbe
-	probe.observe(p.checkAnyPath(t.Context(), target, timeout), DefaultHealth())
-	probe.Status, probe.Since, probe.RTT = Unknown, time.Time{}, 0
-	return probe.State
+	probe := targetProbe{state: noState}
+	probe.seen.Origin = noOrigin
+	probe.observe(p.checkAnyPath(t.Context(), target, timeout), time.Now(), DefaultHealth())
+
+	state := *probe.state
+	state.Status, state.Since, state.RTT = Unknown, time.Time{}, 0
+	return state
 }
 
 func replies(status int) func(net.Conn) { return says(fmt.Sprintf("HTTP/1.1 %d X\r\n\r\n", status)) }

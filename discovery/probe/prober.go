@@ -1,11 +1,14 @@
 // Package probe health-checks the gateways of remote clusters, measures their latency and resolves their host names.
 // It also checks local endpoints that no kubelet probes.
 //
-//	discovery.Table ─▶ Of ─▶ Prober.SetTargets ─▶ choose ─▶ a goroutine for each target: check ─▶ Snapshot
-//	                                    └─▶ host names ─▶ a goroutine for each queue: lookup ───┘
+//	table.go, targets.go, sample.go  what to check in each cluster
+//	hostnames.go                     the addresses of host names
+//	reconcile.go, group.go           a probe for each target, and its turn in package schedule
+//	dispatch.go, check.go            the checks that are due
+//	target_probe.go                  what their results mean for one target
+//	publish.go, states.go            a Snapshot, with the verdicts of package pathhealth
 //
-// Remote clusters control the targets, so the targets and host names per cluster and the cost of a check are all
-// limited.
+// Remote clusters control the targets, so their number, the rates of their checks and the cost of each are all limited.
 package probe
 
 import (
@@ -13,8 +16,6 @@ import (
 	"context"
 	"crypto/x509"
 	"log/slog"
-	"maps"
-	"math/rand/v2"
 	"net/netip"
 	"slices"
 	"strings"
@@ -27,14 +28,18 @@ import (
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/discovery/lognews"
 	"github.com/isthmus-dns/isthmus/internal/backoff"
+	"github.com/isthmus-dns/isthmus/internal/schedule"
 	"github.com/isthmus-dns/isthmus/internal/wake"
 )
 
 const (
-	// maxTargets limits the addresses and ports that are checked. Each takes a goroutine. At 5 s they make 820 checks a second.
-	maxTargets = discovery.MaxChecked
-	// maxTargetsPerCluster limits those of one cluster.
-	maxTargetsPerCluster = discovery.MaxCheckedOf
+	// checksPerAddress limits the checks of a gateway's address in each interval. Every watcher of the clusterset runs them, so a hostile
+	// record can direct at most 1,600 connections a second at a third party, with 500 clusters of two watchers and a 5 s interval.
+	checksPerAddress = 8
+	// maxTracked limits the targets that take turns. Each needs about 700 bytes.
+	maxTracked = 1 << 17
+	// maxTrackedPerGroup limits those of one cluster. Node ports make 8 for each service at most, and there are 2,768 of them.
+	maxTrackedPerGroup = 1 << 15
 	// publishInterval is the minimum time between snapshots. It batches changes, since a failing cluster takes all its
 	// gateways with it.
 	publishInterval = 100 * time.Millisecond
@@ -42,6 +47,8 @@ const (
 	startGap = 10 * time.Millisecond
 	// purposeGateway is the default of [Config.Purpose].
 	purposeGateway = "gateway"
+	// purposePublished is that of published hosts. Their rules need a result in each interval, so they never take turns.
+	purposePublished = "host"
 )
 
 // Target is an address to check, or a host name that stands for all of its addresses.
@@ -79,13 +86,35 @@ type Target struct {
 	maxVersion uint16 // of TLS, within one check; 0 is the latest
 }
 
-func (t Target) compare(o Target) int {
-	return cmp.Or(strings.Compare(t.Host, o.Host), t.Addr.Compare(o.Addr), cmp.Compare(t.Port, o.Port), cmp.Compare(t.Check, o.Check))
+// compare orders the targets of a cluster. It ignores Second, which makes no difference to a check.
+func (t *Target) compare(o *Target) int {
+	if order := cmp.Or(strings.Compare(t.Host, o.Host), t.Addr.Compare(o.Addr), cmp.Compare(t.Port, o.Port)); order != 0 {
+		return order
+	}
+	return cmp.Or(
+		cmp.Compare(t.Check, o.Check), strings.Compare(t.ServerName, o.ServerName), strings.Compare(t.Path, o.Path),
+		strings.Compare(t.Queue, o.Queue), compareBools(t.Secure, o.Secure), compareBools(t.Tunnel, o.Tunnel),
+		compareBools(t.AnyStatus, o.AnyStatus), compareBools(t.FollowsRedirect, o.FollowsRedirect),
+		compareBools(t.PublicOnly, o.PublicOnly),
+	)
+}
+
+// compareBools puts false first.
+func compareBools(x, y bool) int {
+	switch {
+	case x == y:
+		return 0
+	case y:
+		return -1
+	}
+	return 1
 }
 
 // Config is what a Prober needs. The zero Config will do.
 type Config struct {
 	Health Health // zero fields take DefaultHealth's
+	// Rates replace the limits for each interval, for simulations.
+	Rates schedule.Rates
 	// Fit returns a filter for the addresses that may be dialled. It is called when targets change. Nil means
 	// discovery.Fit.
 	Fit func() func(netip.Addr) bool
@@ -104,21 +133,29 @@ type Config struct {
 
 // Prober checks targets while Run runs. All methods are safe for concurrent use.
 type Prober struct {
-	cfg      Config
-	failures *slog.Logger  // for lookup errors; deduplicated
-	wake     chan struct{} // capacity 1; signals a change
-	current  atomic.Pointer[Snapshot]
+	cfg         Config
+	failures    *slog.Logger  // for lookup errors; deduplicated
+	wake        chan struct{} // capacity 1; a group has changed
+	rescheduled chan struct{} // capacity 1; a check may be due before nextBatch
+	current     atomic.Pointer[Snapshot]
 
-	mu      sync.Mutex
-	health  Health                  // guarded by mu, like all below
-	targets map[string][]Target     // that are wanted, by cluster
-	changed bool                    // targets, addresses of names or health have since reconcile
-	decided bool                    // see Decided
-	probes  map[Target]*targetProbe // that are checked
-	byID    map[uint64]*targetProbe // the same
-	passed  []uint64                // see Passed
-	names   map[string]names        // by cluster
-	queues  map[queue][]string      // the host names of each that has a goroutine
+	tableMu sync.Mutex               // held by SetTable, which reads the table without mu
+	inputs  map[string]clusterInputs // guarded by tableMu
+
+	mu           sync.Mutex // guards all below
+	health       Health
+	groups       map[string]*group
+	hasLostGroup bool // since the last snapshot
+	decided      bool // see Decided
+	tracked      int  // the probes of all groups
+	maxPerGroup  int  // the limit for those of each
+
+	schedule                 *schedule.Schedule[*targetProbe]
+	earliestBatch, nextBatch time.Time
+
+	byID   map[uint64]*targetProbe // those whose passes are shared; nil until Trust needs it
+	passed []uint64                // see Passed
+	queues map[queue][]string      // the host names of each that has a goroutine
 }
 
 // New makes a prober without targets. It starts nothing.
@@ -135,10 +172,16 @@ func New(cfg Config) (*Prober, error) {
 	}
 	cfg.Logger = cmp.Or(cfg.Logger, slog.New(slog.DiscardHandler))
 	cfg.Purpose = cmp.Or(cfg.Purpose, purposeGateway)
+	rates := schedule.Rates{Total: discovery.MaxChecked, Group: discovery.MaxCheckedOf}
+	if cfg.Purpose == purposeGateway {
+		rates.Address = checksPerAddress
+	}
+	cfg.Rates = cmp.Or(cfg.Rates, rates)
+
 	p := &Prober{
-		cfg: cfg, failures: lognews.Logger(cfg.Logger), wake: make(chan struct{}, 1), health: cfg.Health,
-		targets: map[string][]Target{}, decided: true, probes: map[Target]*targetProbe{}, byID: map[uint64]*targetProbe{},
-		names: map[string]names{}, queues: map[queue][]string{},
+		cfg: cfg, failures: lognews.Logger(cfg.Logger), wake: make(chan struct{}, 1), rescheduled: make(chan struct{}, 1),
+		inputs: map[string]clusterInputs{}, health: cfg.Health, groups: map[string]*group{}, decided: true,
+		schedule: schedule.New[*targetProbe](cfg.Rates, cfg.Health.period()), queues: map[queue][]string{},
 	}
 	p.current.Store(&Snapshot{outdated: make(chan struct{})})
 	if cfg.Registerer != nil {
@@ -150,16 +193,27 @@ func New(cfg Config) (*Prober, error) {
 // Snapshot is the state of all targets as last published. It never waits.
 func (p *Prober) Snapshot() *Snapshot { return p.current.Load() }
 
-// SetTargets replaces all targets. Those that stay keep their state. Beyond a limit, the last ones of a cluster are left out.
+// SetTargets replaces all targets. Those that stay keep their state. Beyond the rates, they take turns.
 func (p *Prober) SetTargets(targets []Target) {
 	all := map[string][]Target{}
 	for _, t := range targets {
 		all[t.Cluster] = append(all[t.Cluster], t)
 	}
+
+	p.tableMu.Lock()
+	defer p.tableMu.Unlock()
+	clear(p.inputs)
+
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.targets = all
-	p.changeLocked()
+	for name, g := range p.groups {
+		if all[name] == nil {
+			p.removeGroupLocked(g)
+		}
+	}
+	for name, targets := range all {
+		p.setWantedLocked(name, listOf(targets))
+	}
 }
 
 // Health returns the current check settings.
@@ -177,90 +231,40 @@ func (p *Prober) SetHealth(h Health) error {
 	}
 	p.mu.Lock()
 	defer p.mu.Unlock()
+	if h == p.health {
+		return nil
+	}
+
 	p.health = h
-	p.changeLocked()
+	p.schedule.SetPeriod(h.period())
+	for _, g := range p.groups {
+		for i, probe := range slices.SortedStableFunc(slices.Values(g.probes), byService) { // they wait for the old interval
+			probe.timeout, probe.postponedUntil = 0, time.Time{}
+			probe.turn.Reschedule(spread(time.Now(), p.startWindow(p.tracked), i, len(g.probes)))
+		}
+		p.changeLocked(g)
+	}
 	return nil
 }
 
 // Decided reports whether there is a verdict on all targets, and an address of each host name. A snapshot that is read after it
-// has them.
+// has them. Of targets that take turns, it waits only for those of the first interval.
 func (p *Prober) Decided() bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	return p.decided
 }
 
-func (p *Prober) changeLocked() {
-	p.changed, p.decided = true, false
-	wake.Notify(p.wake)
-}
-
 // Run checks until ctx ends, and returns when all its goroutines have. Call it once.
 func (p *Prober) Run(ctx context.Context) error {
 	var running sync.WaitGroup
 	defer running.Wait()
+	running.Go(func() { p.dispatch(ctx, &running) })
+
 	for {
-		p.reconcile(ctx, &running)
-		p.publish()
-		if !backoff.Sleep(ctx, publishInterval) || !wake.Wait(ctx, p.wake) {
+		isPending := p.refresh(ctx, &running)
+		if !backoff.Sleep(ctx, publishInterval) || !isPending && !wake.Wait(ctx, p.wake) {
 			return nil
 		}
 	}
-}
-
-// reconcile starts and stops goroutines until there is one for each target that is to be checked, and one for each queue of
-// host names.
-func (p *Prober) reconcile(ctx context.Context, running *sync.WaitGroup) {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	if !p.changed {
-		return
-	}
-	p.changed = false
-	p.syncHostsLocked(ctx, running)
-	chosen := p.selectTargetsLocked()
-	for t, probe := range p.probes {
-		if !chosen[t] {
-			probe.stop()
-			delete(p.probes, t)
-			delete(p.byID, probe.id)
-		}
-	}
-	for t := range chosen {
-		probe := p.probes[t]
-		if probe == nil {
-			probe = &targetProbe{stop: func() {}, id: t.id()}
-			p.probes[t], p.byID[probe.id] = probe, probe
-		}
-		if probe.health == p.health {
-			continue
-		}
-		probe.stop() // it sleeps for the old interval
-		var checks context.Context
-		checks, probe.stop = context.WithCancel(ctx)
-		health := p.health
-		probe.health = health
-		// Random times spread the checks. A cluster that replaces its targets all the time causes no more checks than others.
-		wait := rand.N(min(startGap*time.Duration(len(chosen)), health.Interval))
-		running.Go(func() { p.runChecks(checks, t, probe, health, wait) })
-	}
-}
-
-// selectTargetsLocked returns the targets to check, round-robin over clusters so that none can crowd out another.
-func (p *Prober) selectTargetsLocked() map[Target]bool {
-	fit := p.cfg.Fit()
-	var lists [][]Target
-	for _, cluster := range slices.Sorted(maps.Keys(p.targets)) {
-		list := p.names[cluster].expandTargets(p.targets[cluster], fit)
-		lists = append(lists, list[:min(len(list), maxTargetsPerCluster)])
-	}
-	chosen := map[Target]bool{}
-	for turn := range maxTargetsPerCluster {
-		for _, list := range lists {
-			if turn < len(list) && len(chosen) < maxTargets {
-				chosen[list[turn]] = true
-			}
-		}
-	}
-	return chosen
 }

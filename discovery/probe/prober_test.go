@@ -334,14 +334,14 @@ func TestHostileCluster(t *testing.T) {
 	})
 }
 
-// Beyond the total, every cluster gets an equal part.
+// Published hosts never take turns. Beyond the total, every cluster gets an equal part.
 func TestTotalLimit(t *testing.T) {
 	if testing.Short() {
 		t.Skip("too slow for the race detector")
 	}
 	bubble(t, func(t *testing.T) {
 		n := newNetwork()
-		p := start(t, n, probe.Config{})
+		p := start(t, n, probe.Config{Purpose: "host"})
 		var targets []probe.Target
 		for i, size := range []int{5, 30, 5000, 5000, 5000, 5000, 5000} {
 			for g := range size {
@@ -356,7 +356,7 @@ func TestTotalLimit(t *testing.T) {
 			return sizes
 		}
 		p.SetTargets(targets)
-		require.Equal(t, []int{5, 30, 813, 812, 812, 812, 812}, sizes())
+		require.Equal(t, []int{5, 30, 812, 812, 812, 812, 812}, sizes())
 		require.Equal(t, probe.Up, p.Snapshot().State(targets[35]).Status, "the first ones stay")
 		p.SetTargets(targets[:35+5000])
 		require.Equal(t, []int{5, 30, 1024, 0, 0, 0, 0}, sizes())

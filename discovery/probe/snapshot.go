@@ -1,17 +1,19 @@
 package probe
 
 import (
+	"cmp"
 	"fmt"
 	"iter"
 	"maps"
 	"net/netip"
 	"slices"
+	"sort"
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
 
-	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/internal/finding"
+	"github.com/isthmus-dns/isthmus/internal/pathhealth"
 )
 
 // Status is what is known of a target.
@@ -68,73 +70,52 @@ type Result struct {
 
 // Snapshot is the state of all targets at one time. It is immutable.
 type Snapshot struct {
-	clusters map[string]map[Target]State
-	hosts    map[string]discovery.GatewayHosts
+	groups   map[string]*groupSnapshot
 	outdated chan struct{}
 	// Unresolved are the host names that have no address, by cluster.
 	Unresolved map[string][]string
 }
 
-// publish makes a snapshot, and closes the one before.
-func (p *Prober) publish() {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	next := &Snapshot{
-		clusters: map[string]map[Target]State{}, hosts: map[string]discovery.GatewayHosts{}, outdated: make(chan struct{}), Unresolved: map[string][]string{},
+func (s *Snapshot) group(name string) *groupSnapshot { return cmp.Or(s.groups[name], noResults) }
+
+// find returns the state of a target, or nil.
+func (s *Snapshot) find(t Target) *State {
+	results := s.group(t.Cluster).results
+	i, found := sort.Find(len(results), func(i int) int { return t.compare(results[i].target) })
+	if !found {
+		return nil
 	}
-	judged := map[string]map[netip.Addr]bool{} // addresses with a verdict, by cluster
-	p.decided = !p.changed
-	for t, probe := range p.probes {
-		if next.clusters[t.Cluster] == nil {
-			next.clusters[t.Cluster], judged[t.Cluster] = map[Target]State{}, map[netip.Addr]bool{}
-		}
-		next.clusters[t.Cluster][t] = probe.State
-		if probe.Status == Unknown {
-			p.decided = false
-		} else {
-			judged[t.Cluster][t.Addr] = true
-		}
-	}
-	for cluster, n := range p.names {
-		hosts := n.servableAddrs(judged[cluster], p.cfg.Purpose != purposeGateway)
-		if len(hosts) > 0 {
-			next.hosts[cluster] = hosts
-		}
-		p.decided = p.decided && len(hosts) == len(n)
-		for name, h := range n {
-			if h.failed && len(hosts[name]) == 0 {
-				next.Unresolved[cluster] = append(next.Unresolved[cluster], name)
-			}
-		}
-		slices.Sort(next.Unresolved[cluster])
-	}
-	close(p.current.Swap(next).outdated)
+	return results[i].state
+}
+
+// Verdict returns the health of a cluster's paths, which may be nil, and what its checks would notice.
+func (s *Snapshot) Verdict(cluster string) (*pathhealth.Verdict, pathhealth.Coverage) {
+	g := s.group(cluster)
+	return g.verdict, g.coverage
 }
 
 // Outdated is closed when there is a newer snapshot.
 func (s *Snapshot) Outdated() <-chan struct{} { return s.outdated }
 
 // State is what is known of a target that has an address.
-func (s *Snapshot) State(t Target) State { return s.clusters[t.Cluster][t] }
+func (s *Snapshot) State(t Target) State { return *cmp.Or(s.find(t), noState) }
 
 // Has reports whether a target that has an address is checked. One beyond the limits is not.
-func (s *Snapshot) Has(t Target) bool {
-	_, has := s.clusters[t.Cluster][t]
-	return has
-}
+func (s *Snapshot) Has(t Target) bool { return s.find(t) != nil }
 
 // Addresses returns those of a cluster's host name. isKnown is false until its first lookup has ended.
 func (s *Snapshot) Addresses(cluster, host string) (all []netip.Addr, isKnown bool) {
-	all, isKnown = s.hosts[cluster][host]
+	all, isKnown = s.group(cluster).hosts[host]
 	_, isUnresolved := slices.BinarySearch(s.Unresolved[cluster], host)
 	return all, isKnown || isUnresolved
 }
 
 // Cluster returns the results of a cluster's targets, in a stable order.
 func (s *Snapshot) Cluster(name string) []Result {
-	var results []Result
-	for _, t := range slices.SortedFunc(maps.Keys(s.clusters[name]), Target.compare) {
-		results = append(results, Result{t, s.clusters[name][t]})
+	shared := s.group(name).results
+	results := slices.Grow([]Result(nil), len(shared))
+	for _, r := range shared {
+		results = append(results, Result{*r.target, *r.state})
 	}
 	return results
 }
@@ -147,8 +128,8 @@ func (s *Snapshot) Usable(name string) []Result {
 // All goes through all clusters that have targets, in no order.
 func (s *Snapshot) All() iter.Seq2[string, []Result] {
 	return func(yield func(string, []Result) bool) {
-		for name := range s.clusters {
-			if !yield(name, s.Cluster(name)) {
+		for name, g := range s.groups {
+			if len(g.results) > 0 && !yield(name, s.Cluster(name)) {
 				return
 			}
 		}
@@ -164,7 +145,10 @@ func (s *Snapshot) Findings() (all []finding.Finding) {
 			Text: fmt.Sprintf("gateways of %s have host names that do not resolve: %s", cluster, finding.JoinFirst(s.Unresolved[cluster])),
 		})
 	}
-	for _, cluster := range slices.Sorted(maps.Keys(s.clusters)) {
+	for _, cluster := range slices.Sorted(maps.Keys(s.groups)) {
+		if !slices.ContainsFunc(s.groups[cluster].results, func(r sharedResult) bool { return r.state.Impossible() }) {
+			continue
+		}
 		results := s.Cluster(cluster)
 		what, addrs := "gateways", addressesIfAll(results, Result.Impossible)
 		if len(addrs) == 0 {
@@ -194,48 +178,6 @@ func addressesIfAll(results []Result, matches func(Result) bool) (addrs []string
 	return slices.Compact(addrs)
 }
 
-// States returns the snapshot as agents get it: the state of each address, and of ports that differ from it. Not every port is
-// checked, so an address is up if any of its ports is, and down if nothing answers on those that were checked. A port that refuses
-// connections says nothing about others: a node does so for a service without Pods.
-//
-// An unusable address of a tunnel is sent as down, because the local tunnel has the same IP families as the watcher. That of another
-// gateway stays unchecked: its clients may have other families.
-func (s *Snapshot) States() *discovery.GatewayStates {
-	clusters := map[string]map[discovery.GatewayAddress]discovery.GatewayState{}
-	for cluster, targets := range s.clusters {
-		states := map[discovery.GatewayAddress]discovery.GatewayState{}
-		clusters[cluster] = states
-		answers := map[netip.Addr]bool{}
-		for t, s := range targets {
-			answers[t.Addr] = answers[t.Addr] || s.Status == Down && !s.Silent
-		}
-		learn := func(at discovery.GatewayAddress, s State) {
-			if old := states[at]; s.Status == Up && (!old.Up || s.RTT < old.RTT) { // two host names may resolve to one address
-				states[at] = discovery.GatewayState{Known: true, Up: true, RTT: s.RTT}
-			} else if s.Status == Down && !old.Up {
-				states[at] = discovery.GatewayState{Known: true}
-			}
-		}
-		for t, s := range targets {
-			port := discovery.GatewayAddress{AddrPort: netip.AddrPortFrom(t.Addr, t.Port), Check: t.Check}.Plain()
-			if t.Tunnel && s.isUnusable() {
-				learn(port, State{Status: Down})
-				continue
-			}
-
-			learn(port, s)
-			if s.Status == Up || !answers[t.Addr] {
-				learn(discovery.WholeAddress(t.Addr), s)
-			}
-		}
-		maps.DeleteFunc(states, func(at discovery.GatewayAddress, s discovery.GatewayState) bool {
-			whole := states[discovery.WholeAddress(at.Addr())]
-			return at.Port() != 0 && whole.Known && whole.Up == s.Up
-		})
-	}
-	return discovery.NewGatewayStates(clusters, s.hosts)
-}
-
 // metric counts targets.
 type metric struct {
 	prober *Prober
@@ -252,16 +194,19 @@ func (m *metric) Describe(to chan<- *prometheus.Desc) { to <- m.desc }
 
 // Collect implements [prometheus.Collector].
 func (m *metric) Collect(to chan<- prometheus.Metric) {
-	for cluster, targets := range m.prober.Snapshot().clusters {
+	for cluster, g := range m.prober.Snapshot().groups {
+		if len(g.results) == 0 {
+			continue
+		}
 		// Many Prometheus servers use the label cluster for the one that a series comes from, so peer says it again.
 		peer := ""
 		if m.prober.cfg.Purpose == purposeGateway {
 			peer = cluster
 		}
 		var counts [3]int
-		for t, s := range targets {
-			if !t.Second {
-				counts[s.Status]++
+		for _, r := range g.results {
+			if !r.target.Second {
+				counts[r.state.Status]++
 			}
 		}
 		for status, n := range counts {

@@ -7,7 +7,7 @@ import (
 )
 
 // GatewaysOf returns the gateways of a cluster for reports: those of its sets, and those that services have of their own, such as
-// load balancers. Services that share one, as node ports do, count it once. It returns no more than watchers check.
+// load balancers. Services that share one, as node ports do, count it once. It returns no more than agents get states for.
 func GatewaysOf(table *discovery.Table, c *discovery.Cluster) (all []discovery.Gateway) {
 	type identity struct {
 		first    netip.Addr

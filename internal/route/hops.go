@@ -8,6 +8,7 @@ import (
 
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/discovery/locality"
+	"github.com/isthmus-dns/isthmus/internal/pathhealth"
 )
 
 // MaxAddresses limits the addresses per family in a path to a remote cluster. 250 A records fill a message of 4,096
@@ -20,7 +21,9 @@ type Hop struct {
 	Addr    netip.Addr // invalid with a Relay
 	Relay   string
 	Health  locality.Gateway
-	RTT     time.Duration
+	// Evidence is what Health rests on. Only the hops of an export have it.
+	Evidence pathhealth.Evidence
+	RTT      time.Duration
 	// Measured is the key of the health check that RTT is from.
 	Measured discovery.GatewayAddress
 }
@@ -28,9 +31,15 @@ type Hop struct {
 // serviceHops lists the hops of an export's entry. If there is none, reach says why.
 func (v *View) serviceHops(c Class, service *discovery.Service) (hops []Hop, reach locality.Reach) {
 	reach = locality.NoGateway
-	var checks [discovery.MaxPortChecks]discovery.PortCheck
+	var buffer [discovery.MaxPortChecks]discovery.PortCheck
 	for i := range c.Gateways {
-		found, why := v.gatewayHops(c.cluster, &c.Gateways[i], c.Gateways[i].PortChecks(checks[:0], service))
+		g := &c.Gateways[i]
+		checks := g.PortChecks(buffer[:0], service)
+		if hasNoTCP(service, g) {
+			checks = append(buffer[:0], discovery.PortCheck{Main: true}) // it follows its address
+		}
+
+		found, why := v.gatewayHops(c.cluster, g, checks)
 		if c.Entry == Gateway { // a tunnel is authenticated, so a conflicting address is harmless
 			found, why = v.dropConflicting(c.cluster, service, found, why)
 		}
@@ -40,13 +49,16 @@ func (v *View) serviceHops(c Class, service *discovery.Service) (hops []Hop, rea
 		}
 	}
 
+	verdict := v.verdictOf(c.cluster.Name)
+	for i := range hops {
+		hops[i].followVerdict(verdict, service)
+	}
 	if c.Entry == Gateway { // the watcher sends such addresses of a tunnel as down
 		failUncheckedFamily(hops)
 	}
 
 	unchecked := func(h Hop) bool { return h.Health == locality.GatewayUnchecked }
-	// Local gateways are checked only by remote clusters, and paths through relays perhaps only while they are used.
-	if name := c.cluster.Name; slices.ContainsFunc(hops, unchecked) && (name == v.live.Cluster || hops[0].Relay != "" || !v.live.Gateways.ChecksAll(name)) {
+	if slices.ContainsFunc(hops, unchecked) && !v.awaitsChecks(c.cluster.Name, hops) {
 		for i := range hops {
 			if unchecked(hops[i]) {
 				hops[i].Health = locality.GatewayUnknown
@@ -54,6 +66,16 @@ func (v *View) serviceHops(c Class, service *discovery.Service) (hops []Hop, rea
 		}
 	}
 	return hops, reach
+}
+
+// awaitsChecks reports whether the hops that are still unchecked must pass a check before clients get them.
+func (v *View) awaitsChecks(cluster string, hops []Hop) bool {
+	// Local gateways are checked only by remote clusters, and paths through relays perhaps only while they are used.
+	if cluster == v.live.Cluster || hops[0].Relay != "" {
+		return false
+	}
+	// A partial verdict has left only those to which the watcher has no route.
+	return v.verdictOf(cluster).IsPartial || v.live.Gateways.ChecksAll(cluster)
 }
 
 // failUncheckedFamily marks unchecked addresses as down if all of the other IP family fail. The watcher never checks a family that

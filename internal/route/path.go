@@ -6,6 +6,7 @@ import (
 
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/discovery/locality"
+	"github.com/isthmus-dns/isthmus/internal/pathhealth"
 )
 
 // Kind is the kind of a path.
@@ -84,6 +85,9 @@ type Path struct {
 	// Hops are the usable addresses of the gateways or the tunnel. A direct path has them too: its endpoints are not measured, and
 	// are as far away.
 	Hops []Hop
+	// Health is what the verdict about its cluster adds to the hops. With pathhealth.ByHeartbeats, package answer decides whether it
+	// is down, because that depends on the other exports.
+	Health pathhealth.Health
 	// Closed are the gateway ports that are down while others are up.
 	Closed []uint16
 	// HasFailedFamily reports that the gateways have an IP family that Hops lack because its checks fail.
@@ -158,12 +162,13 @@ func (v *View) resolve(key discovery.Key, export discovery.Candidate, tunnelOnly
 	}
 	if c.Kind == Direct {
 		if addrs := slices.DeleteFunc(s.ServingEndpoints(), func(a netip.Addr) bool { return !v.fit(a) }); len(addrs) > 0 {
-			return Path{Reach: locality.ByEndpoint, Addrs: addrs, Hops: p.Hops}
+			p = Path{Reach: locality.ByEndpoint, Addrs: addrs, Hops: p.Hops}
 		}
 	}
 	if c.shared && p.Reach == locality.NoGateway && s.Ready() == 0 {
 		p.Reach = locality.NoAddress // it needs no gateway once an endpoint is ready
 	}
+	p.Health = healthOf(&p, v.verdictOf(export.Cluster), s)
 	return p
 }
 

@@ -75,17 +75,22 @@ func (g *Group[T]) Alarm(now time.Time) {
 
 	g.sampledAt = now
 	for _, l := range g.lanes {
-		l.hastenSample(now)
+		l.checked.hastenSample(now)
+	}
+	for _, a := range g.addresses {
+		if a.crowd != nil {
+			a.crowd.checked.hastenSample(now)
+		}
 	}
 }
 
 // hastenSample moves one target of each owner to the front. They soon show whether a fault is that of one owner or of all.
-func (l *lane[T]) hastenSample(now time.Time) {
+func (q *queue[T]) hastenSample(now time.Time) {
 	isSampled := map[string]bool{}
-	for _, t := range slices.Clone(l.checked) {
+	for _, t := range slices.Clone(*q) {
 		if t.last == Passed && !t.due.After(now) && !isSampled[t.owner] {
 			isSampled[t.owner] = true
-			t.Reschedule(l.checked.first().due.Add(-1))
+			t.Reschedule(q.first().due.Add(-1))
 		}
 	}
 }

@@ -3,6 +3,7 @@ package schedule_test
 import (
 	"math/rand/v2"
 	"net/netip"
+	"slices"
 	"testing"
 	"time"
 
@@ -139,4 +140,22 @@ func TestNewTargetsGoFirst(t *testing.T) {
 	added := w.add(0, 0, 1000, schedule.Passed)
 	w.run(time.Second)
 	require.Len(t, added.starts, 1)
+}
+
+func TestAlarmSamplesAllOwnersOfAnAddress(t *testing.T) {
+	w := newWorld(1)
+	var last *target
+	for _, owner := range append(slices.Repeat([]string{"shop", "bank"}, 100), "small") {
+		last = &target{outcome: schedule.Passed}
+		last.turn = w.groups[0].Add(last, schedule.Place{Owner: owner}, w.now)
+		w.now = w.now.Add(time.Millisecond)
+	}
+	for len(last.starts) < 2 {
+		w.run(period)
+	}
+	w.run(2 * period)
+
+	w.groups[0].Alarm(w.now)
+	w.run(2 * period)
+	require.Len(t, last.starts, 3)
 }

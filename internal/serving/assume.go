@@ -13,6 +13,7 @@ func (w World) Healed() World {
 	w.Observe = nil
 	return w.assuming(func(x *Exports, e *Export) {
 		e.Candidate.Gateway, e.Candidate.Freshness, e.DownPorts = locality.GatewayUp, locality.Fresh, nil
+		e.Candidate.Health.IsDown = false
 		if e.Total > 0 || x.IsLocal(e) { // a remote cluster without Pods is no part of the service
 			e.setEndpoints(max(e.Total, 1), max(e.Total, 1))
 		}

@@ -205,7 +205,7 @@ func (d *decision) recordedObstacle(x *Exports, b *Backend) Obstacle {
 	e, c := b.Export, &b.Export.Candidate
 	// An export without a ready endpoint may have no address for that reason alone.
 	lacksPath := !c.Reach.OK() && (c.Reach != locality.NoAddress || e.Ready > 0)
-	isDown := c.Reach.Remote() && c.Gateway == locality.GatewayDown
+	isDown := c.IsDown()
 	isAwaited := c.Holds && e.Serving == 0 && !c.Spare
 	isForwarded := b.Direct || d.mayForward(b)
 	isBehindGateway := b.Path != route.None && !isForwarded

@@ -75,8 +75,7 @@ func (v *Verdict) planOf(l leg, pool []int) *locality.Plan {
 	counts := func(i int) bool {
 		b := &v.Backends[i]
 		c := &b.Export.Candidate
-		isDown := c.Reach.Remote() && c.Gateway == locality.GatewayDown
-		isOut := c.Ready == 0 || !c.Reach.OK() || isDown
+		isOut := c.Ready == 0 || !c.Reach.OK() || c.IsDown()
 		weighsOnTier := isUsable && isOut && b.Obstacle != NoPort && b.Obstacle != Lost
 		_, isInPool := slices.BinarySearch(pool, i)
 		return isInPool || weighsOnTier

@@ -116,6 +116,8 @@ type Exports struct {
 	Plan *locality.Plan
 	// Affine reports that the policy keeps each client in one cluster.
 	Affine bool
+	// MayHaveOneWriter reports that the exports have priorities or a failover delay.
+	MayHaveOneWriter bool
 	// Listening are the ports on which the tunnel listens for the target, and Resolves reports that DNS points there.
 	Listening []Port
 	Resolves  bool
@@ -150,11 +152,8 @@ func (x *Exports) HasPriorities() bool {
 	return slices.ContainsFunc(x.All, func(e Export) bool { return e.Candidate.Priority != x.All[0].Candidate.Priority })
 }
 
-// maySplit reports whether requests may be served in several clusters at once. Priorities and a failover delay suggest one writer.
-func (x *Exports) maySplit() bool {
-	hasDelay := func(e Export) bool { return e.Service.FailoverSettings().Delay > 0 }
-	return x != nil && !x.HasPriorities() && !slices.ContainsFunc(x.All, hasDelay)
-}
+// maySplit reports whether requests may be served in several clusters at once.
+func (x *Exports) maySplit() bool { return x != nil && !x.MayHaveOneWriter }
 
 // HasPort reports whether the export has a port.
 func (e *Export) HasPort(port Port) bool {

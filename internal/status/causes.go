@@ -28,7 +28,10 @@ var explanations = []explanation{
 	{[]finding.Code{"ClusterUnreachable", "TunnelUnreachable"}, []finding.Code{"ClusterUnreachable", "RelayedPathDown"}, isLastRelay},
 	{
 		[]finding.Code{"ClusterUnreachable"},
-		[]finding.Code{"TunnelUnreachable", "GatewayUnreachable", "RelayedPathDown", "SeedUnreachable", finding.GatewayUnresolved, finding.SyncFailed},
+		[]finding.Code{
+			"TunnelUnreachable", "GatewayUnreachable", "EndpointsUnreachable", "RelayedPathDown", "SeedUnreachable",
+			finding.GatewayUnresolved, finding.SyncFailed,
+		},
 		func(f *findings, cause, effect *finding.Finding) bool {
 			return cause.Severity == finding.Problem && cause.Subject.Cluster == cmp.Or(f.seedClusters[effect.Subject.Object], effect.Subject.Cluster)
 		},

@@ -55,6 +55,11 @@ func (s *State) world() *impact.World {
 			}
 		}
 	}
+	for _, c := range *s.Table.Records() {
+		if verdict, _ := s.Checks.Verdict(c.Name); verdict.IsAnyDown() {
+			w.Troubled[c.Name]++
+		}
+	}
 	for cluster, hosts := range s.Checks.Unresolved {
 		w.Troubled[cluster] += len(hosts)
 	}
@@ -67,11 +72,13 @@ func (s *State) world() *impact.World {
 // obstacleCauses are the codes of the findings that explain an obstacle.
 var obstacleCauses = map[serving.Obstacle][]finding.Code{
 	serving.NoLocalTunnel: {"TunnelNotReady"},
-	serving.Unreachable:   {"ClusterUnreachable", "TunnelUnreachable", "RelayedPathDown", "GatewayUnreachable", finding.NoRoute},
-	serving.Disconnected:  {"ClusterUnreachable", "TunnelUnreachable", "RelayedPathDown", finding.NoRoute},
-	serving.Unidentified:  {"PodListStale"},
-	serving.Unresolved:    {finding.GatewayUnresolved},
-	serving.NotImported:   {"ImportProblem"},
+	serving.Unreachable: {
+		"ClusterUnreachable", "TunnelUnreachable", "RelayedPathDown", "GatewayUnreachable", "EndpointsUnreachable", finding.NoRoute,
+	},
+	serving.Disconnected: {"ClusterUnreachable", "TunnelUnreachable", "RelayedPathDown", finding.NoRoute},
+	serving.Unidentified: {"PodListStale"},
+	serving.Unresolved:   {finding.GatewayUnresolved},
+	serving.NotImported:  {"ImportProblem"},
 }
 
 // causeOf returns the index of the root finding that explains an obstacle, or -1.

@@ -391,17 +391,17 @@ func TestChecks(t *testing.T) {
 	require.Nil(t, got.Clusters[1].Checked, "our own")
 	all, err := c.Gateways(t.Context())
 	require.NoError(t, err)
-	require.Len(t, all, 6, "at the gateways' own port, and at the one that a service has there")
-	require.NotNil(t, all[4].Since)
-	all[4].Since = nil
+	require.Len(t, all.Gateways, 6, "at the gateways' own port, and at the one that a service has there")
+	require.NotNil(t, all.Gateways[4].Since)
+	all.Gateways[4].Since = nil
 	require.Equal(t, api.Check{
 		Cluster: "east", Address: netip.MustParseAddrPort("192.0.2.3:443"), Check: "tcp", Status: "down", Error: "connect: connection refused",
-	}, all[4])
+	}, all.Gateways[4])
 
 	state.taken = []discovery.Conflict{{At: netip.MustParseAddrPort("192.0.2.3:0"), Holder: "node n1", Cluster: "east", Service: "user.production"}}
 	checks, err := serve(t, state).Gateways(t.Context())
 	require.NoError(t, err)
-	require.Equal(t, "not used: node n1 has this address in the local cluster", checks[4].Error)
+	require.Equal(t, "not used: node n1 has this address in the local cluster", checks.Gateways[4].Error)
 }
 
 func TestServices(t *testing.T) {

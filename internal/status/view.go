@@ -103,7 +103,7 @@ func gatewayState(checks []probe.Result, g *discovery.Gateway) probe.State {
 // listChecks lists all addresses that are checked.
 func (s *State) listChecks(local string) api.Checks {
 	clusters := maps.Collect(s.Checks.All())
-	out := api.Checks{Gateways: []api.Check{}}
+	out := api.Checks{Gateways: []api.Check{}, Verdicts: s.listVerdicts()}
 	for _, cluster := range slices.Sorted(maps.Keys(clusters)) {
 		for _, r := range clusters[cluster] {
 			c := api.Check{

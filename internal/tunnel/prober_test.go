@@ -117,9 +117,8 @@ func TestFailoverCheck(t *testing.T) {
 		}, check(t, true))
 	}
 	allowed := 1 + int(time.Since(began)/(3*time.Second))
-	wait.For(t, func(try wait.Try) { require.NotEmpty(try, plain.received()) })
-	require.LessOrEqual(t, len(plain.received()), allowed, "repeated checks share a probe")
-	require.Empty(t, plain.received()[0], "only the Service in east can ask for data")
+	require.LessOrEqual(t, len(healthy.received()), allowed, "repeated checks share a probe")
+	require.Empty(t, strings.Join(plain.received(), ""), "only the Service in east can ask for data")
 	require.Equal(t, "GET /healthz HTTP/1.1", healthy.received()[0])
 
 	calls, err := client.Calls(t.Context())

@@ -84,6 +84,7 @@ type Watcher struct {
 	addresses dial.Book // of remote watchers
 	replica   *replica.Replica
 	pool      *gossip.Pool
+	network   *network
 	publisher *replica.Publisher
 	source    source
 	setting   sync.Mutex // held while the source gets new settings
@@ -203,7 +204,8 @@ func (w *Watcher) initGossip() error {
 	if err != nil {
 		return c.Problem("gossip", "%v", err)
 	}
-	w.replica.Attach(&network{pool: w.pool, sibling: w.transport.Sibling, cluster: c.Cluster})
+	w.network = &network{pool: w.pool, sibling: w.transport.Sibling, cluster: c.Cluster}
+	w.replica.Attach(w.network)
 	return nil
 }
 
@@ -213,7 +215,7 @@ func (w *Watcher) initRouting() (err error) {
 	w.relayChecks = relay.NewChecker(w.relayClient())
 	checks := probe.Config{Health: w.config.Health, Relayed: w.checkRelayed, Dial: w.options.dial, Logger: w.log, Registerer: w.metrics}
 	w.gateways, err = monitor.New(monitor.Config{
-		Cluster: w.config.Cluster, Table: w.table, Replica: w.replica, Checks: checks, Traffic: w.tunnelTraffic,
+		Cluster: w.config.Cluster, Table: w.table, Replica: w.replica, Members: w.network.Peers, Checks: checks, Traffic: w.tunnelTraffic,
 	})
 	if err != nil {
 		return err

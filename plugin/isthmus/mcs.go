@@ -166,6 +166,10 @@ func isDirect(r *answer.Route) bool {
 func (q *query) serveMCSMembers(d *answer.Decision) (*dns.Msg, result) {
 	var all answer.Route
 	for _, i := range nearestFirst(d) {
+		if v := &d.All.Verdicts[i]; v.Tier == locality.TierOut && v.Reason.FailsChecks() {
+			continue // it is down, and another cluster is not
+		}
+
 		r := &d.Routes[i]
 		if r.Reach == locality.ByTunnel {
 			r = q.tunnelMembersRoute(&d.Entry.Candidates[i])

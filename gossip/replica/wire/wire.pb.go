@@ -523,18 +523,19 @@ type Service struct {
 	// It is moving between a gateway and the tunnel, and both work. Importers keep its virtual IP at their tunnel.
 	Switching bool `protobuf:"varint,20,opt,name=switching,proto3" json:"switching,omitempty"`
 	// All rules, CLUSTER[/NAMESPACE[/SERVICEACCOUNT]], if clients cannot express them.
-	ClientRules   []string     `protobuf:"bytes,21,rep,name=client_rules,json=clientRules,proto3" json:"client_rules,omitempty"`
-	CheckLocal    bool         `protobuf:"varint,22,opt,name=check_local,json=checkLocal,proto3" json:"check_local,omitempty"`      // the rules also apply to local clients that come through the tunnel
-	Audit         bool         `protobuf:"varint,23,opt,name=audit,proto3" json:"audit,omitempty"`                                  // clients that match no rule are not refused
-	Pods          *ServicePods `protobuf:"bytes,24,opt,name=pods,proto3" json:"pods,omitempty"`                                     // present: its own tunnel dials these, and never the ClusterIP
-	PerRequest    bool         `protobuf:"varint,25,opt,name=per_request,json=perRequest,proto3" json:"per_request,omitempty"`      // isthmus.dev/balance: request
-	ProxyNoTlvs   bool         `protobuf:"varint,26,opt,name=proxy_no_tlvs,json=proxyNoTlvs,proto3" json:"proxy_no_tlvs,omitempty"` // the header of proxy_protocol has only addresses
-	Check         *ServerCheck `protobuf:"bytes,27,opt,name=check,proto3" json:"check,omitempty"`                                   // only its own tunnel reads it
-	OwnPods       bool         `protobuf:"varint,28,opt,name=own_pods,json=ownPods,proto3" json:"own_pods,omitempty"`               // a selector has found its endpoints, so they are Pods of its namespace. Only its own tunnel reads it
-	Failover      *Failover    `protobuf:"bytes,29,opt,name=failover,proto3" json:"failover,omitempty"`
-	Subsets       []*Subset    `protobuf:"bytes,30,rep,name=subsets,proto3" json:"subsets,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	ClientRules     []string     `protobuf:"bytes,21,rep,name=client_rules,json=clientRules,proto3" json:"client_rules,omitempty"`
+	CheckLocal      bool         `protobuf:"varint,22,opt,name=check_local,json=checkLocal,proto3" json:"check_local,omitempty"`      // the rules also apply to local clients that come through the tunnel
+	Audit           bool         `protobuf:"varint,23,opt,name=audit,proto3" json:"audit,omitempty"`                                  // clients that match no rule are not refused
+	Pods            *ServicePods `protobuf:"bytes,24,opt,name=pods,proto3" json:"pods,omitempty"`                                     // present: its own tunnel dials these, and never the ClusterIP
+	PerRequest      bool         `protobuf:"varint,25,opt,name=per_request,json=perRequest,proto3" json:"per_request,omitempty"`      // isthmus.dev/balance: request
+	ProxyNoTlvs     bool         `protobuf:"varint,26,opt,name=proxy_no_tlvs,json=proxyNoTlvs,proto3" json:"proxy_no_tlvs,omitempty"` // the header of proxy_protocol has only addresses
+	Check           *ServerCheck `protobuf:"bytes,27,opt,name=check,proto3" json:"check,omitempty"`                                   // only its own tunnel reads it
+	OwnPods         bool         `protobuf:"varint,28,opt,name=own_pods,json=ownPods,proto3" json:"own_pods,omitempty"`               // a selector has found its endpoints, so they are Pods of its namespace. Only its own tunnel reads it
+	Failover        *Failover    `protobuf:"bytes,29,opt,name=failover,proto3" json:"failover,omitempty"`
+	Subsets         []*Subset    `protobuf:"bytes,30,rep,name=subsets,proto3" json:"subsets,omitempty"`
+	ManualEndpoints bool         `protobuf:"varint,31,opt,name=manual_endpoints,json=manualEndpoints,proto3" json:"manual_endpoints,omitempty"` // no selector has found its endpoints, so they say nothing about the cluster
+	unknownFields   protoimpl.UnknownFields
+	sizeCache       protoimpl.SizeCache
 }
 
 func (x *Service) Reset() {
@@ -775,6 +776,13 @@ func (x *Service) GetSubsets() []*Subset {
 		return x.Subsets
 	}
 	return nil
+}
+
+func (x *Service) GetManualEndpoints() bool {
+	if x != nil {
+		return x.ManualEndpoints
+	}
+	return false
 }
 
 // Subset is a discovery.Subset.
@@ -3761,7 +3769,10 @@ type GatewayStates struct {
 	Clusters []*ClusterGateways `protobuf:"bytes,2,rep,name=clusters,proto3" json:"clusters,omitempty"`
 	// The watcher has just started and has not checked everything yet. An agent that
 	// already has states keeps them.
-	Preliminary   bool `protobuf:"varint,3,opt,name=preliminary,proto3" json:"preliminary,omitempty"`
+	Preliminary bool `protobuf:"varint,3,opt,name=preliminary,proto3" json:"preliminary,omitempty"`
+	// The watcher sends a verdict for each cluster that it knows. An agent then keeps the failures that an earlier watcher has
+	// found, until this one has checked them.
+	HasVerdicts   bool `protobuf:"varint,4,opt,name=has_verdicts,json=hasVerdicts,proto3" json:"has_verdicts,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3813,6 +3824,13 @@ func (x *GatewayStates) GetClusters() []*ClusterGateways {
 func (x *GatewayStates) GetPreliminary() bool {
 	if x != nil {
 		return x.Preliminary
+	}
+	return false
+}
+
+func (x *GatewayStates) GetHasVerdicts() bool {
+	if x != nil {
+		return x.HasVerdicts
 	}
 	return false
 }
@@ -4120,6 +4138,7 @@ type ClusterGateways struct {
 	Cluster       string                 `protobuf:"bytes,1,opt,name=cluster,proto3" json:"cluster,omitempty"`
 	States        []*GatewayState        `protobuf:"bytes,2,rep,name=states,proto3" json:"states,omitempty"`
 	Hosts         []*GatewayHost         `protobuf:"bytes,3,rep,name=hosts,proto3" json:"hosts,omitempty"`
+	Verdict       *ClusterVerdict        `protobuf:"bytes,4,opt,name=verdict,proto3" json:"verdict,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -4175,6 +4194,174 @@ func (x *ClusterGateways) GetHosts() []*GatewayHost {
 	return nil
 }
 
+func (x *ClusterGateways) GetVerdict() *ClusterVerdict {
+	if x != nil {
+		return x.Verdict
+	}
+	return nil
+}
+
+// ClusterVerdict is a pathhealth.Verdict. Its states are those of pathhealth.State.
+type ClusterVerdict struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Paths         []*PathVerdict         `protobuf:"bytes,1,rep,name=paths,proto3" json:"paths,omitempty"`
+	Endpoints     uint32                 `protobuf:"varint,2,opt,name=endpoints,proto3" json:"endpoints,omitempty"`
+	Gossip        uint32                 `protobuf:"varint,3,opt,name=gossip,proto3" json:"gossip,omitempty"`
+	Cluster       uint32                 `protobuf:"varint,4,opt,name=cluster,proto3" json:"cluster,omitempty"`
+	Partial       bool                   `protobuf:"varint,5,opt,name=partial,proto3" json:"partial,omitempty"`                         // addresses without a state are usable, unless they are among the failures
+	Failures      []*GatewayState        `protobuf:"bytes,6,rep,name=failures,proto3" json:"failures,omitempty"`                        // beyond the limits of ClusterGateways.states
+	FirstRound    bool                   `protobuf:"varint,7,opt,name=first_round,json=firstRound,proto3" json:"first_round,omitempty"` // the watcher has not checked all addresses yet
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ClusterVerdict) Reset() {
+	*x = ClusterVerdict{}
+	mi := &file_wire_proto_msgTypes[55]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ClusterVerdict) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ClusterVerdict) ProtoMessage() {}
+
+func (x *ClusterVerdict) ProtoReflect() protoreflect.Message {
+	mi := &file_wire_proto_msgTypes[55]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ClusterVerdict.ProtoReflect.Descriptor instead.
+func (*ClusterVerdict) Descriptor() ([]byte, []int) {
+	return file_wire_proto_rawDescGZIP(), []int{55}
+}
+
+func (x *ClusterVerdict) GetPaths() []*PathVerdict {
+	if x != nil {
+		return x.Paths
+	}
+	return nil
+}
+
+func (x *ClusterVerdict) GetEndpoints() uint32 {
+	if x != nil {
+		return x.Endpoints
+	}
+	return 0
+}
+
+func (x *ClusterVerdict) GetGossip() uint32 {
+	if x != nil {
+		return x.Gossip
+	}
+	return 0
+}
+
+func (x *ClusterVerdict) GetCluster() uint32 {
+	if x != nil {
+		return x.Cluster
+	}
+	return 0
+}
+
+func (x *ClusterVerdict) GetPartial() bool {
+	if x != nil {
+		return x.Partial
+	}
+	return false
+}
+
+func (x *ClusterVerdict) GetFailures() []*GatewayState {
+	if x != nil {
+		return x.Failures
+	}
+	return nil
+}
+
+func (x *ClusterVerdict) GetFirstRound() bool {
+	if x != nil {
+		return x.FirstRound
+	}
+	return false
+}
+
+type PathVerdict struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Kind          uint32                 `protobuf:"varint,1,opt,name=kind,proto3" json:"kind,omitempty"` // discovery.GatewayKind, or 255 for external services
+	Ipv6          bool                   `protobuf:"varint,2,opt,name=ipv6,proto3" json:"ipv6,omitempty"`
+	State         uint32                 `protobuf:"varint,3,opt,name=state,proto3" json:"state,omitempty"`
+	Owner         string                 `protobuf:"bytes,4,opt,name=owner,proto3" json:"owner,omitempty"` // the only namespace for which the path is down; "-" for gateway sets, and empty for all
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *PathVerdict) Reset() {
+	*x = PathVerdict{}
+	mi := &file_wire_proto_msgTypes[56]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *PathVerdict) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*PathVerdict) ProtoMessage() {}
+
+func (x *PathVerdict) ProtoReflect() protoreflect.Message {
+	mi := &file_wire_proto_msgTypes[56]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use PathVerdict.ProtoReflect.Descriptor instead.
+func (*PathVerdict) Descriptor() ([]byte, []int) {
+	return file_wire_proto_rawDescGZIP(), []int{56}
+}
+
+func (x *PathVerdict) GetKind() uint32 {
+	if x != nil {
+		return x.Kind
+	}
+	return 0
+}
+
+func (x *PathVerdict) GetIpv6() bool {
+	if x != nil {
+		return x.Ipv6
+	}
+	return false
+}
+
+func (x *PathVerdict) GetState() uint32 {
+	if x != nil {
+		return x.State
+	}
+	return 0
+}
+
+func (x *PathVerdict) GetOwner() string {
+	if x != nil {
+		return x.Owner
+	}
+	return ""
+}
+
 // GatewayHost is a host name of gateways with its addresses. It has none if the DNS
 // has said so for long enough. Names that were not resolved yet are missing.
 type GatewayHost struct {
@@ -4187,7 +4374,7 @@ type GatewayHost struct {
 
 func (x *GatewayHost) Reset() {
 	*x = GatewayHost{}
-	mi := &file_wire_proto_msgTypes[55]
+	mi := &file_wire_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4199,7 +4386,7 @@ func (x *GatewayHost) String() string {
 func (*GatewayHost) ProtoMessage() {}
 
 func (x *GatewayHost) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[55]
+	mi := &file_wire_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4212,7 +4399,7 @@ func (x *GatewayHost) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GatewayHost.ProtoReflect.Descriptor instead.
 func (*GatewayHost) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{55}
+	return file_wire_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *GatewayHost) GetName() string {
@@ -4244,7 +4431,7 @@ type GatewayState struct {
 
 func (x *GatewayState) Reset() {
 	*x = GatewayState{}
-	mi := &file_wire_proto_msgTypes[56]
+	mi := &file_wire_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4256,7 +4443,7 @@ func (x *GatewayState) String() string {
 func (*GatewayState) ProtoMessage() {}
 
 func (x *GatewayState) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[56]
+	mi := &file_wire_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4269,7 +4456,7 @@ func (x *GatewayState) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GatewayState.ProtoReflect.Descriptor instead.
 func (*GatewayState) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{56}
+	return file_wire_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *GatewayState) GetAddr() []byte {
@@ -4335,7 +4522,7 @@ type Viewer struct {
 
 func (x *Viewer) Reset() {
 	*x = Viewer{}
-	mi := &file_wire_proto_msgTypes[57]
+	mi := &file_wire_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4347,7 +4534,7 @@ func (x *Viewer) String() string {
 func (*Viewer) ProtoMessage() {}
 
 func (x *Viewer) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[57]
+	mi := &file_wire_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4360,7 +4547,7 @@ func (x *Viewer) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Viewer.ProtoReflect.Descriptor instead.
 func (*Viewer) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{57}
+	return file_wire_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *Viewer) GetCluster() string {
@@ -4495,7 +4682,7 @@ type Access struct {
 
 func (x *Access) Reset() {
 	*x = Access{}
-	mi := &file_wire_proto_msgTypes[58]
+	mi := &file_wire_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4507,7 +4694,7 @@ func (x *Access) String() string {
 func (*Access) ProtoMessage() {}
 
 func (x *Access) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[58]
+	mi := &file_wire_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4520,7 +4707,7 @@ func (x *Access) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Access.ProtoReflect.Descriptor instead.
 func (*Access) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{58}
+	return file_wire_proto_rawDescGZIP(), []int{60}
 }
 
 func (x *Access) GetRecords() []string {
@@ -4562,7 +4749,7 @@ type Import struct {
 
 func (x *Import) Reset() {
 	*x = Import{}
-	mi := &file_wire_proto_msgTypes[59]
+	mi := &file_wire_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4574,7 +4761,7 @@ func (x *Import) String() string {
 func (*Import) ProtoMessage() {}
 
 func (x *Import) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[59]
+	mi := &file_wire_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4587,7 +4774,7 @@ func (x *Import) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Import.ProtoReflect.Descriptor instead.
 func (*Import) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{59}
+	return file_wire_proto_rawDescGZIP(), []int{61}
 }
 
 func (x *Import) GetAllow() []string {
@@ -4641,7 +4828,7 @@ type Clusters struct {
 
 func (x *Clusters) Reset() {
 	*x = Clusters{}
-	mi := &file_wire_proto_msgTypes[60]
+	mi := &file_wire_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4653,7 +4840,7 @@ func (x *Clusters) String() string {
 func (*Clusters) ProtoMessage() {}
 
 func (x *Clusters) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[60]
+	mi := &file_wire_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4666,7 +4853,7 @@ func (x *Clusters) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Clusters.ProtoReflect.Descriptor instead.
 func (*Clusters) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{60}
+	return file_wire_proto_rawDescGZIP(), []int{62}
 }
 
 func (x *Clusters) GetPatterns() []string {
@@ -4689,7 +4876,7 @@ type ImportRule struct {
 
 func (x *ImportRule) Reset() {
 	*x = ImportRule{}
-	mi := &file_wire_proto_msgTypes[61]
+	mi := &file_wire_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4701,7 +4888,7 @@ func (x *ImportRule) String() string {
 func (*ImportRule) ProtoMessage() {}
 
 func (x *ImportRule) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[61]
+	mi := &file_wire_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4714,7 +4901,7 @@ func (x *ImportRule) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ImportRule.ProtoReflect.Descriptor instead.
 func (*ImportRule) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{61}
+	return file_wire_proto_rawDescGZIP(), []int{63}
 }
 
 func (x *ImportRule) GetClusters() []string {
@@ -4763,7 +4950,7 @@ type Synced struct {
 
 func (x *Synced) Reset() {
 	*x = Synced{}
-	mi := &file_wire_proto_msgTypes[62]
+	mi := &file_wire_proto_msgTypes[64]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4775,7 +4962,7 @@ func (x *Synced) String() string {
 func (*Synced) ProtoMessage() {}
 
 func (x *Synced) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[62]
+	mi := &file_wire_proto_msgTypes[64]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4788,7 +4975,7 @@ func (x *Synced) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Synced.ProtoReflect.Descriptor instead.
 func (*Synced) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{62}
+	return file_wire_proto_rawDescGZIP(), []int{64}
 }
 
 func (x *Synced) GetPartial() bool {
@@ -4808,7 +4995,7 @@ type Forget struct {
 
 func (x *Forget) Reset() {
 	*x = Forget{}
-	mi := &file_wire_proto_msgTypes[63]
+	mi := &file_wire_proto_msgTypes[65]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4820,7 +5007,7 @@ func (x *Forget) String() string {
 func (*Forget) ProtoMessage() {}
 
 func (x *Forget) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[63]
+	mi := &file_wire_proto_msgTypes[65]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4833,7 +5020,7 @@ func (x *Forget) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Forget.ProtoReflect.Descriptor instead.
 func (*Forget) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{63}
+	return file_wire_proto_rawDescGZIP(), []int{65}
 }
 
 func (x *Forget) GetCluster() string {
@@ -4859,7 +5046,7 @@ type SnapshotHeader struct {
 
 func (x *SnapshotHeader) Reset() {
 	*x = SnapshotHeader{}
-	mi := &file_wire_proto_msgTypes[64]
+	mi := &file_wire_proto_msgTypes[66]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4871,7 +5058,7 @@ func (x *SnapshotHeader) String() string {
 func (*SnapshotHeader) ProtoMessage() {}
 
 func (x *SnapshotHeader) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[64]
+	mi := &file_wire_proto_msgTypes[66]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4884,7 +5071,7 @@ func (x *SnapshotHeader) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SnapshotHeader.ProtoReflect.Descriptor instead.
 func (*SnapshotHeader) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{64}
+	return file_wire_proto_rawDescGZIP(), []int{66}
 }
 
 func (x *SnapshotHeader) GetClusterset() string {
@@ -4965,7 +5152,7 @@ const file_wire_proto_rawDesc = "" +
 	"\x04kind\x18\x04 \x01(\rR\x04kind\x12\x12\n" +
 	"\x04zone\x18\x05 \x01(\tR\x04zone\x12\x16\n" +
 	"\x06weight\x18\x06 \x01(\rR\x06weight\x12\x14\n" +
-	"\x05check\x18\a \x01(\rR\x05check\"\xf2\b\n" +
+	"\x05check\x18\a \x01(\rR\x05check\"\x9d\t\n" +
 	"\aService\x12\x1c\n" +
 	"\tnamespace\x18\x01 \x01(\tR\tnamespace\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x12\n" +
@@ -5002,7 +5189,8 @@ const file_wire_proto_rawDesc = "" +
 	"\x05check\x18\x1b \x01(\v2\x1c.isthmus.wire.v1.ServerCheckR\x05check\x12\x19\n" +
 	"\bown_pods\x18\x1c \x01(\bR\aownPods\x125\n" +
 	"\bfailover\x18\x1d \x01(\v2\x19.isthmus.wire.v1.FailoverR\bfailover\x121\n" +
-	"\asubsets\x18\x1e \x03(\v2\x17.isthmus.wire.v1.SubsetR\asubsets\"{\n" +
+	"\asubsets\x18\x1e \x03(\v2\x17.isthmus.wire.v1.SubsetR\asubsets\x12)\n" +
+	"\x10manual_endpoints\x18\x1f \x01(\bR\x0fmanualEndpoints\"{\n" +
 	"\x06Subset\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x14\n" +
 	"\x05ready\x18\x02 \x01(\rR\x05ready\x12\x14\n" +
@@ -5227,11 +5415,12 @@ const file_wire_proto_rawDesc = "" +
 	"\x05batch\x18\t \x01(\v2\x16.isthmus.wire.v1.BatchH\x00R\x05batchB\x06\n" +
 	"\x04body\"-\n" +
 	"\x05Batch\x12$\n" +
-	"\rannouncements\x18\x01 \x03(\fR\rannouncements\"\x85\x01\n" +
+	"\rannouncements\x18\x01 \x03(\fR\rannouncements\"\xa8\x01\n" +
 	"\rGatewayStates\x12\x14\n" +
 	"\x05whole\x18\x01 \x01(\bR\x05whole\x12<\n" +
 	"\bclusters\x18\x02 \x03(\v2 .isthmus.wire.v1.ClusterGatewaysR\bclusters\x12 \n" +
-	"\vpreliminary\x18\x03 \x01(\bR\vpreliminary\"Z\n" +
+	"\vpreliminary\x18\x03 \x01(\bR\vpreliminary\x12!\n" +
+	"\fhas_verdicts\x18\x04 \x01(\bR\vhasVerdicts\"Z\n" +
 	"\n" +
 	"VirtualIPs\x12\x14\n" +
 	"\x05whole\x18\x01 \x01(\bR\x05whole\x126\n" +
@@ -5251,11 +5440,26 @@ const file_wire_proto_rawDesc = "" +
 	"\x0eServiceMembers\x12\x18\n" +
 	"\aservice\x18\x01 \x01(\tR\aservice\x123\n" +
 	"\achanged\x18\x02 \x03(\v2\x19.isthmus.wire.v1.EndpointR\achanged\x12\x18\n" +
-	"\aremoved\x18\x03 \x03(\fR\aremoved\"\x96\x01\n" +
+	"\aremoved\x18\x03 \x03(\fR\aremoved\"\xd1\x01\n" +
 	"\x0fClusterGateways\x12\x18\n" +
 	"\acluster\x18\x01 \x01(\tR\acluster\x125\n" +
 	"\x06states\x18\x02 \x03(\v2\x1d.isthmus.wire.v1.GatewayStateR\x06states\x122\n" +
-	"\x05hosts\x18\x03 \x03(\v2\x1c.isthmus.wire.v1.GatewayHostR\x05hosts\"?\n" +
+	"\x05hosts\x18\x03 \x03(\v2\x1c.isthmus.wire.v1.GatewayHostR\x05hosts\x129\n" +
+	"\averdict\x18\x04 \x01(\v2\x1f.isthmus.wire.v1.ClusterVerdictR\averdict\"\x8a\x02\n" +
+	"\x0eClusterVerdict\x122\n" +
+	"\x05paths\x18\x01 \x03(\v2\x1c.isthmus.wire.v1.PathVerdictR\x05paths\x12\x1c\n" +
+	"\tendpoints\x18\x02 \x01(\rR\tendpoints\x12\x16\n" +
+	"\x06gossip\x18\x03 \x01(\rR\x06gossip\x12\x18\n" +
+	"\acluster\x18\x04 \x01(\rR\acluster\x12\x18\n" +
+	"\apartial\x18\x05 \x01(\bR\apartial\x129\n" +
+	"\bfailures\x18\x06 \x03(\v2\x1d.isthmus.wire.v1.GatewayStateR\bfailures\x12\x1f\n" +
+	"\vfirst_round\x18\a \x01(\bR\n" +
+	"firstRound\"a\n" +
+	"\vPathVerdict\x12\x12\n" +
+	"\x04kind\x18\x01 \x01(\rR\x04kind\x12\x12\n" +
+	"\x04ipv6\x18\x02 \x01(\bR\x04ipv6\x12\x14\n" +
+	"\x05state\x18\x03 \x01(\rR\x05state\x12\x14\n" +
+	"\x05owner\x18\x04 \x01(\tR\x05owner\"?\n" +
 	"\vGatewayHost\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1c\n" +
 	"\taddresses\x18\x02 \x03(\fR\taddresses\"{\n" +
@@ -5353,7 +5557,7 @@ func file_wire_proto_rawDescGZIP() []byte {
 	return file_wire_proto_rawDescData
 }
 
-var file_wire_proto_msgTypes = make([]protoimpl.MessageInfo, 69)
+var file_wire_proto_msgTypes = make([]protoimpl.MessageInfo, 71)
 var file_wire_proto_goTypes = []any{
 	(*Item)(nil),             // 0: isthmus.wire.v1.Item
 	(*Cluster)(nil),          // 1: isthmus.wire.v1.Cluster
@@ -5410,20 +5614,22 @@ var file_wire_proto_goTypes = []any{
 	(*Members)(nil),          // 52: isthmus.wire.v1.Members
 	(*ServiceMembers)(nil),   // 53: isthmus.wire.v1.ServiceMembers
 	(*ClusterGateways)(nil),  // 54: isthmus.wire.v1.ClusterGateways
-	(*GatewayHost)(nil),      // 55: isthmus.wire.v1.GatewayHost
-	(*GatewayState)(nil),     // 56: isthmus.wire.v1.GatewayState
-	(*Viewer)(nil),           // 57: isthmus.wire.v1.Viewer
-	(*Access)(nil),           // 58: isthmus.wire.v1.Access
-	(*Import)(nil),           // 59: isthmus.wire.v1.Import
-	(*Clusters)(nil),         // 60: isthmus.wire.v1.Clusters
-	(*ImportRule)(nil),       // 61: isthmus.wire.v1.ImportRule
-	(*Synced)(nil),           // 62: isthmus.wire.v1.Synced
-	(*Forget)(nil),           // 63: isthmus.wire.v1.Forget
-	(*SnapshotHeader)(nil),   // 64: isthmus.wire.v1.SnapshotHeader
-	nil,                      // 65: isthmus.wire.v1.Imported.LabelsEntry
-	nil,                      // 66: isthmus.wire.v1.Imported.AnnotationsEntry
-	nil,                      // 67: isthmus.wire.v1.Import.OwnersEntry
-	nil,                      // 68: isthmus.wire.v1.Import.NetworksEntry
+	(*ClusterVerdict)(nil),   // 55: isthmus.wire.v1.ClusterVerdict
+	(*PathVerdict)(nil),      // 56: isthmus.wire.v1.PathVerdict
+	(*GatewayHost)(nil),      // 57: isthmus.wire.v1.GatewayHost
+	(*GatewayState)(nil),     // 58: isthmus.wire.v1.GatewayState
+	(*Viewer)(nil),           // 59: isthmus.wire.v1.Viewer
+	(*Access)(nil),           // 60: isthmus.wire.v1.Access
+	(*Import)(nil),           // 61: isthmus.wire.v1.Import
+	(*Clusters)(nil),         // 62: isthmus.wire.v1.Clusters
+	(*ImportRule)(nil),       // 63: isthmus.wire.v1.ImportRule
+	(*Synced)(nil),           // 64: isthmus.wire.v1.Synced
+	(*Forget)(nil),           // 65: isthmus.wire.v1.Forget
+	(*SnapshotHeader)(nil),   // 66: isthmus.wire.v1.SnapshotHeader
+	nil,                      // 67: isthmus.wire.v1.Imported.LabelsEntry
+	nil,                      // 68: isthmus.wire.v1.Imported.AnnotationsEntry
+	nil,                      // 69: isthmus.wire.v1.Import.OwnersEntry
+	nil,                      // 70: isthmus.wire.v1.Import.NetworksEntry
 }
 var file_wire_proto_depIdxs = []int32{
 	3,  // 0: isthmus.wire.v1.Cluster.locality:type_name -> isthmus.wire.v1.Locality
@@ -5446,8 +5652,8 @@ var file_wire_proto_depIdxs = []int32{
 	11, // 17: isthmus.wire.v1.Sightings.clusters:type_name -> isthmus.wire.v1.ClusterSightings
 	12, // 18: isthmus.wire.v1.ClusterSightings.sightings:type_name -> isthmus.wire.v1.Sighting
 	15, // 19: isthmus.wire.v1.ServicePods.groups:type_name -> isthmus.wire.v1.PodGroup
-	65, // 20: isthmus.wire.v1.Imported.labels:type_name -> isthmus.wire.v1.Imported.LabelsEntry
-	66, // 21: isthmus.wire.v1.Imported.annotations:type_name -> isthmus.wire.v1.Imported.AnnotationsEntry
+	67, // 20: isthmus.wire.v1.Imported.labels:type_name -> isthmus.wire.v1.Imported.LabelsEntry
+	68, // 21: isthmus.wire.v1.Imported.annotations:type_name -> isthmus.wire.v1.Imported.AnnotationsEntry
 	21, // 22: isthmus.wire.v1.Announcement.head:type_name -> isthmus.wire.v1.SignedHead
 	23, // 23: isthmus.wire.v1.Announcement.delta:type_name -> isthmus.wire.v1.Delta
 	0,  // 24: isthmus.wire.v1.Delta.changed:type_name -> isthmus.wire.v1.Item
@@ -5467,10 +5673,10 @@ var file_wire_proto_depIdxs = []int32{
 	22, // 38: isthmus.wire.v1.AnnounceRequest.announcement:type_name -> isthmus.wire.v1.Announcement
 	21, // 39: isthmus.wire.v1.PullResponse.head:type_name -> isthmus.wire.v1.SignedHead
 	0,  // 40: isthmus.wire.v1.PullResponse.items:type_name -> isthmus.wire.v1.Item
-	57, // 41: isthmus.wire.v1.StreamMessage.viewer:type_name -> isthmus.wire.v1.Viewer
+	59, // 41: isthmus.wire.v1.StreamMessage.viewer:type_name -> isthmus.wire.v1.Viewer
 	22, // 42: isthmus.wire.v1.StreamMessage.announcement:type_name -> isthmus.wire.v1.Announcement
-	62, // 43: isthmus.wire.v1.StreamMessage.synced:type_name -> isthmus.wire.v1.Synced
-	63, // 44: isthmus.wire.v1.StreamMessage.forget:type_name -> isthmus.wire.v1.Forget
+	64, // 43: isthmus.wire.v1.StreamMessage.synced:type_name -> isthmus.wire.v1.Synced
+	65, // 44: isthmus.wire.v1.StreamMessage.forget:type_name -> isthmus.wire.v1.Forget
 	48, // 45: isthmus.wire.v1.StreamMessage.gateway_states:type_name -> isthmus.wire.v1.GatewayStates
 	31, // 46: isthmus.wire.v1.StreamMessage.heard:type_name -> isthmus.wire.v1.Digests
 	49, // 47: isthmus.wire.v1.StreamMessage.virtual_ips:type_name -> isthmus.wire.v1.VirtualIPs
@@ -5481,39 +5687,42 @@ var file_wire_proto_depIdxs = []int32{
 	51, // 52: isthmus.wire.v1.VirtualIP.ports:type_name -> isthmus.wire.v1.VirtualPort
 	53, // 53: isthmus.wire.v1.Members.services:type_name -> isthmus.wire.v1.ServiceMembers
 	19, // 54: isthmus.wire.v1.ServiceMembers.changed:type_name -> isthmus.wire.v1.Endpoint
-	56, // 55: isthmus.wire.v1.ClusterGateways.states:type_name -> isthmus.wire.v1.GatewayState
-	55, // 56: isthmus.wire.v1.ClusterGateways.hosts:type_name -> isthmus.wire.v1.GatewayHost
-	3,  // 57: isthmus.wire.v1.Viewer.locality:type_name -> isthmus.wire.v1.Locality
-	59, // 58: isthmus.wire.v1.Viewer.import:type_name -> isthmus.wire.v1.Import
-	58, // 59: isthmus.wire.v1.Viewer.access:type_name -> isthmus.wire.v1.Access
-	61, // 60: isthmus.wire.v1.Import.rules:type_name -> isthmus.wire.v1.ImportRule
-	67, // 61: isthmus.wire.v1.Import.owners:type_name -> isthmus.wire.v1.Import.OwnersEntry
-	68, // 62: isthmus.wire.v1.Import.networks:type_name -> isthmus.wire.v1.Import.NetworksEntry
-	57, // 63: isthmus.wire.v1.SnapshotHeader.viewer:type_name -> isthmus.wire.v1.Viewer
-	48, // 64: isthmus.wire.v1.SnapshotHeader.gateways:type_name -> isthmus.wire.v1.GatewayStates
-	49, // 65: isthmus.wire.v1.SnapshotHeader.virtual_ips:type_name -> isthmus.wire.v1.VirtualIPs
-	52, // 66: isthmus.wire.v1.SnapshotHeader.members:type_name -> isthmus.wire.v1.Members
-	60, // 67: isthmus.wire.v1.Import.OwnersEntry.value:type_name -> isthmus.wire.v1.Clusters
-	60, // 68: isthmus.wire.v1.Import.NetworksEntry.value:type_name -> isthmus.wire.v1.Clusters
-	42, // 69: isthmus.wire.v1.Replica.Pull:input_type -> isthmus.wire.v1.PullRequest
-	44, // 70: isthmus.wire.v1.Replica.Heads:input_type -> isthmus.wire.v1.HeadsRequest
-	45, // 71: isthmus.wire.v1.Replica.Subscribe:input_type -> isthmus.wire.v1.SubscribeRequest
-	40, // 72: isthmus.wire.v1.Replica.Announce:input_type -> isthmus.wire.v1.AnnounceRequest
-	38, // 73: isthmus.wire.v1.Sessions.Attach:input_type -> isthmus.wire.v1.SessionMessage
-	35, // 74: isthmus.wire.v1.Pods.Watch:input_type -> isthmus.wire.v1.WatchPodsRequest
-	33, // 75: isthmus.wire.v1.Pods.Listed:input_type -> isthmus.wire.v1.ListedRequest
-	43, // 76: isthmus.wire.v1.Replica.Pull:output_type -> isthmus.wire.v1.PullResponse
-	21, // 77: isthmus.wire.v1.Replica.Heads:output_type -> isthmus.wire.v1.SignedHead
-	46, // 78: isthmus.wire.v1.Replica.Subscribe:output_type -> isthmus.wire.v1.StreamMessage
-	41, // 79: isthmus.wire.v1.Replica.Announce:output_type -> isthmus.wire.v1.AnnounceResponse
-	38, // 80: isthmus.wire.v1.Sessions.Attach:output_type -> isthmus.wire.v1.SessionMessage
-	36, // 81: isthmus.wire.v1.Pods.Watch:output_type -> isthmus.wire.v1.PodUpdate
-	34, // 82: isthmus.wire.v1.Pods.Listed:output_type -> isthmus.wire.v1.ListedResponse
-	76, // [76:83] is the sub-list for method output_type
-	69, // [69:76] is the sub-list for method input_type
-	69, // [69:69] is the sub-list for extension type_name
-	69, // [69:69] is the sub-list for extension extendee
-	0,  // [0:69] is the sub-list for field type_name
+	58, // 55: isthmus.wire.v1.ClusterGateways.states:type_name -> isthmus.wire.v1.GatewayState
+	57, // 56: isthmus.wire.v1.ClusterGateways.hosts:type_name -> isthmus.wire.v1.GatewayHost
+	55, // 57: isthmus.wire.v1.ClusterGateways.verdict:type_name -> isthmus.wire.v1.ClusterVerdict
+	56, // 58: isthmus.wire.v1.ClusterVerdict.paths:type_name -> isthmus.wire.v1.PathVerdict
+	58, // 59: isthmus.wire.v1.ClusterVerdict.failures:type_name -> isthmus.wire.v1.GatewayState
+	3,  // 60: isthmus.wire.v1.Viewer.locality:type_name -> isthmus.wire.v1.Locality
+	61, // 61: isthmus.wire.v1.Viewer.import:type_name -> isthmus.wire.v1.Import
+	60, // 62: isthmus.wire.v1.Viewer.access:type_name -> isthmus.wire.v1.Access
+	63, // 63: isthmus.wire.v1.Import.rules:type_name -> isthmus.wire.v1.ImportRule
+	69, // 64: isthmus.wire.v1.Import.owners:type_name -> isthmus.wire.v1.Import.OwnersEntry
+	70, // 65: isthmus.wire.v1.Import.networks:type_name -> isthmus.wire.v1.Import.NetworksEntry
+	59, // 66: isthmus.wire.v1.SnapshotHeader.viewer:type_name -> isthmus.wire.v1.Viewer
+	48, // 67: isthmus.wire.v1.SnapshotHeader.gateways:type_name -> isthmus.wire.v1.GatewayStates
+	49, // 68: isthmus.wire.v1.SnapshotHeader.virtual_ips:type_name -> isthmus.wire.v1.VirtualIPs
+	52, // 69: isthmus.wire.v1.SnapshotHeader.members:type_name -> isthmus.wire.v1.Members
+	62, // 70: isthmus.wire.v1.Import.OwnersEntry.value:type_name -> isthmus.wire.v1.Clusters
+	62, // 71: isthmus.wire.v1.Import.NetworksEntry.value:type_name -> isthmus.wire.v1.Clusters
+	42, // 72: isthmus.wire.v1.Replica.Pull:input_type -> isthmus.wire.v1.PullRequest
+	44, // 73: isthmus.wire.v1.Replica.Heads:input_type -> isthmus.wire.v1.HeadsRequest
+	45, // 74: isthmus.wire.v1.Replica.Subscribe:input_type -> isthmus.wire.v1.SubscribeRequest
+	40, // 75: isthmus.wire.v1.Replica.Announce:input_type -> isthmus.wire.v1.AnnounceRequest
+	38, // 76: isthmus.wire.v1.Sessions.Attach:input_type -> isthmus.wire.v1.SessionMessage
+	35, // 77: isthmus.wire.v1.Pods.Watch:input_type -> isthmus.wire.v1.WatchPodsRequest
+	33, // 78: isthmus.wire.v1.Pods.Listed:input_type -> isthmus.wire.v1.ListedRequest
+	43, // 79: isthmus.wire.v1.Replica.Pull:output_type -> isthmus.wire.v1.PullResponse
+	21, // 80: isthmus.wire.v1.Replica.Heads:output_type -> isthmus.wire.v1.SignedHead
+	46, // 81: isthmus.wire.v1.Replica.Subscribe:output_type -> isthmus.wire.v1.StreamMessage
+	41, // 82: isthmus.wire.v1.Replica.Announce:output_type -> isthmus.wire.v1.AnnounceResponse
+	38, // 83: isthmus.wire.v1.Sessions.Attach:output_type -> isthmus.wire.v1.SessionMessage
+	36, // 84: isthmus.wire.v1.Pods.Watch:output_type -> isthmus.wire.v1.PodUpdate
+	34, // 85: isthmus.wire.v1.Pods.Listed:output_type -> isthmus.wire.v1.ListedResponse
+	79, // [79:86] is the sub-list for method output_type
+	72, // [72:79] is the sub-list for method input_type
+	72, // [72:72] is the sub-list for extension type_name
+	72, // [72:72] is the sub-list for extension extendee
+	0,  // [0:72] is the sub-list for field type_name
 }
 
 func init() { file_wire_proto_init() }
@@ -5557,7 +5766,7 @@ func file_wire_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_wire_proto_rawDesc), len(file_wire_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   69,
+			NumMessages:   71,
 			NumExtensions: 0,
 			NumServices:   3,
 		},

@@ -48,10 +48,10 @@ func (c *Client) Status(ctx context.Context) (Status, error) {
 }
 
 // Gateways returns the health of remote clusters' gateways.
-func (c *Client) Gateways(ctx context.Context) ([]Check, error) {
+func (c *Client) Gateways(ctx context.Context) (Checks, error) {
 	var checks Checks
 	err := c.get(ctx, "/api/v1/gateways", nil, &checks)
-	return checks.Gateways, err
+	return checks, err
 }
 
 // Services returns all services of a namespace ("" for all), following pagination.

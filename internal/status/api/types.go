@@ -176,7 +176,19 @@ type Checked struct {
 
 // Checks is the response of /api/v1/gateways.
 type Checks struct {
-	Gateways []Check `json:"gateways"` // by cluster, host name, address and port
+	Gateways []Check   `json:"gateways"` // by cluster, host name, address and port
+	Verdicts []Verdict `json:"verdicts,omitempty"`
+}
+
+// Verdict is the health of a whole path to a remote cluster, where the checks of single gateways do not show it.
+type Verdict struct {
+	Cluster string `json:"cluster"`
+	// Path is a kind of gateway with an IP family, such as loadbalancer/IPv4, or endpoints, or unchecked for all that have no check.
+	Path string `json:"path"`
+	// Namespace is set if the verdict applies only to that one, or with "-" only to gateway sets.
+	Namespace string `json:"namespace,omitempty"`
+	Status    string `json:"status"` // up, down or unknown
+	Evidence  string `json:"evidence"`
 }
 
 // Check is the health of one address of a remote gateway.

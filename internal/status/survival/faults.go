@@ -39,7 +39,9 @@ type traits struct {
 }
 
 func (p *Plan) traits(result *Name) traits {
-	t := traits{hasStandby: len(result.Standby) > 0 && result.Result != Fails, hasTimeout: true, ejects: true}
+	// A loss that nothing would notice has its own row, and does not make the standby useless.
+	isBroken := slices.ContainsFunc(result.Findings, func(f Finding) bool { return f.Result == Fails && f.Code != codeUnnoticed })
+	t := traits{hasStandby: len(result.Standby) > 0 && !isBroken, hasTimeout: true, ejects: true}
 	t.ownPods = p.Importer != nil && p.Importer.HasPods
 	t.followsDrain = !t.ownPods && result.KeptBy == ""
 	t.spills = !t.ownPods
@@ -172,6 +174,9 @@ func (p *Plan) Forecast(result *Name) []Fault {
 		row("mostPending", "9 of 10 Pods are Pending", t.spills && p.Installation.ListsPods, "", remedy.pending),
 		p.forecastPartition(t),
 		{"ingress", "the cluster is lost with its ingress", false, p.Installation.Publish()},
+	}
+	if n, isServed := p.forecastRemoteLoss(); isServed {
+		all = append(all, row("remoteLost", "the serving remote cluster is lost", n.obstacle == "", n.limit, n.obstacle+": "+n.remedy))
 	}
 	return slices.DeleteFunc(all, func(f Fault) bool { return !t.hasPods && (f.Code == "apiServer" || f.Code == "mostPending") })
 }

@@ -12,6 +12,7 @@ import (
 	"github.com/isthmus-dns/isthmus/discovery/probe"
 	"github.com/isthmus-dns/isthmus/internal/finding"
 	"github.com/isthmus-dns/isthmus/internal/installation"
+	"github.com/isthmus-dns/isthmus/internal/pathhealth"
 	"github.com/isthmus-dns/isthmus/internal/route"
 	"github.com/isthmus-dns/isthmus/internal/serving"
 )
@@ -24,6 +25,8 @@ type Health struct {
 	Paths *route.View
 	// Gateway returns those of one address of a remote cluster.
 	Gateway func(cluster string, at netip.AddrPort) []probe.Result
+	// Coverage returns what those of a remote cluster would notice.
+	Coverage func(cluster string) pathhealth.Coverage
 	// Servers are those of the service's local endpoints.
 	Servers []probe.Result
 }
@@ -91,7 +94,7 @@ func (p *Plan) testGateways(b serving.Backend) outcome {
 	case port.Protocol != discovery.TCP:
 		return outcome{result: NotTested, text: onlyTCP}
 	case len(checks) == 0 && isDirect:
-		return outcome{result: NotTested, text: "clients connect straight to its endpoints, which the watcher does not check"}
+		return outcome{result: NotTested, text: "clients connect straight to its endpoints, of which the watcher checks only a sample"}
 	case len(checks) == 0:
 		return outcome{result: NotTested, text: "the watcher runs no health check on this port of its gateway"}
 	case !isKnown:

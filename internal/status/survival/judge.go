@@ -119,6 +119,7 @@ func (j *judgement) judgeUse(u *use) (standby []string) {
 	case len(u.now.ServedBy()) == 0:
 		j.add(Finding{Result: Fails, Code: "notServed", Text: j.prefixOf(u) + "no cluster serves it now", Remedy: "run `isthmus status` for the cause"})
 	case len(remaining) > 0:
+		j.addUnnoticed(u)
 		j.compareCapacity(u, remaining)
 	default:
 		j.add(Finding{

@@ -277,7 +277,7 @@ func TestForecast(t *testing.T) {
 			func(s *shop) { s.subject.Installation.ListsPods = true }, "podsGone node drain mostUnready mostPending partition",
 		},
 		"replicas share a node": {func(s *shop) { s.subject.Installation.SharesNode = true }, "podsGone drain mostUnready partition"},
-		"only remote":           {func(s *shop) { delete(s.exports, "west") }, "podsGone node apiServer drain mostUnready"},
+		"only remote":           {func(s *shop) { delete(s.exports, "west") }, "podsGone node apiServer drain mostUnready remoteLost"},
 		"no standby":            {func(s *shop) { s.withoutNorth().probes["east"] = serving.Silent }, "partition"},
 		"no spillover": {func(s *shop) {
 			s.viewer.Routing, _ = locality.Routing{Rules: locality.Rules{SpillBelow: new(uint32(0))}}.Encode()

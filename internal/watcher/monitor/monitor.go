@@ -1,5 +1,5 @@
-// Package monitor watches over the health of remote clusters. It gives the table's gateways to a prober, and sends the results to the
-// watcher's agents. It knows neither how checks run nor how their results are used.
+// Package monitor watches over the health of remote clusters. It gives the table and the state of gossip to a prober, and sends the
+// results to the watcher's agents. It knows neither how checks run nor how their results are used.
 package monitor
 
 import (
@@ -26,6 +26,7 @@ const suspendedAfter = gatewayScanInterval + wake.MaxPause + time.Second
 type Replica interface {
 	SetGateways(states *discovery.GatewayStates, preliminary bool)
 	Ready() bool
+	Heard(cluster string) (time.Time, bool)
 }
 
 // Config is what a Monitor needs.
@@ -33,6 +34,8 @@ type Config struct {
 	Cluster string // the local one
 	Table   *discovery.Table
 	Replica Replica
+	// Members returns the watchers that seem alive. It may be nil.
+	Members func() []replica.Peer
 	Checks  probe.Config
 	// Traffic returns what the local tunnels carry. It is called only if many clusters are behind relays.
 	Traffic func(context.Context) []tunnel.Traffic
@@ -46,6 +49,14 @@ type Monitor struct {
 	agents Replica
 	log    *slog.Logger
 	usage  usage
+	peers  peers
+
+	// The rest belongs to Run. Times are zero until then.
+	began, lastPass time.Time
+	scanned         time.Time // when the prober last got the table
+	complete        time.Time // when the checks of a complete table began
+	sent            *probe.Snapshot
+	isFinal         bool // sent was not preliminary
 }
 
 // New returns a Monitor that does nothing before Run.
@@ -60,51 +71,73 @@ func New(c Config) (*Monitor, error) {
 	return &Monitor{
 		Prober: prober, own: c.Cluster, table: c.Table, agents: c.Replica, log: c.Checks.Logger,
 		usage: usage{paths: tunnel.Paths{Table: c.Table, Cluster: c.Cluster}, traffic: c.Traffic},
+		peers: peers{local: c.Cluster, heard: c.Replica.Heard, members: c.Members},
 	}, nil
 }
 
 // Run checks the gateways of the table until ctx ends.
-func (g *Monitor) Run(ctx context.Context) error {
+func (m *Monitor) Run(ctx context.Context) error {
 	var checking sync.WaitGroup
 	defer checking.Wait()
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel() // also ends the prober after a panic
 	checking.Go(func() {
-		if err := g.Prober.Run(ctx); err != nil {
-			g.log.Error("gateway health checks stopped", "error", err)
+		if err := m.Prober.Run(ctx); err != nil {
+			m.log.Error("gateway health checks stopped", "error", err)
 		}
 	})
-	var (
-		began    = time.Now()
-		layout   uint64    // of the table that the targets are made from
-		walked   time.Time // when they were made; zero before
-		complete time.Time // when the checks of a complete table began; zero before
-		lastPass time.Time
-		sent     *probe.Snapshot
-		final    bool // whether sent was not preliminary
-	)
-	return wake.OnChange(ctx, 0, gatewayScanInterval, func() {
-		now, ready := time.Now(), g.agents.Ready()
-		if gap := now.Sub(lastPass); gap >= suspendedAfter && !complete.IsZero() {
-			complete = complete.Add(gap - gatewayScanInterval) // a suspended process has checked nothing
-		}
-		lastPass = now
 
-		// While remote clusters are missing from the table, agents keep using another watcher's results.
-		if complete.IsZero() && ready && (g.table.Complete() || now.Sub(began) >= replica.GatewaysStay) {
-			complete = now
+	m.began = time.Now()
+	return wake.OnChange(ctx, 0, gatewayScanInterval, func() {
+		now := time.Now()
+		m.allowForSuspension(now)
+		if m.agents.Ready() {
+			m.scan(ctx, now)
 		}
-		if ready && (walked.IsZero() || g.usage.isDue() || g.table.Layout() != layout && now.Sub(walked) >= gatewayScanInterval) {
-			layout, walked = g.table.Layout(), now
-			g.Prober.SetTargets(g.usage.filter(ctx, probe.Of(g.table, g.own)))
-		}
-		// Until there is a verdict on every gateway, or could be, the results are preliminary:
-		// agents may know more from another watcher, or from before a restart.
-		decided := final || !complete.IsZero() && (g.Prober.Decided() || now.Sub(complete) >= g.Prober.Health().FirstVerdict())
-		snapshot := g.Prober.Snapshot()
-		if !walked.IsZero() && (snapshot != sent || decided != final) {
-			sent, final = snapshot, decided
-			g.agents.SetGateways(snapshot.States(), !decided)
-		}
-	}, func() <-chan struct{} { return g.Prober.Snapshot().Outdated() })
+		m.send(now)
+	}, func() <-chan struct{} { return m.Prober.Snapshot().Outdated() })
+}
+
+// allowForSuspension extends the waits of a process that has not been running, because it has checked and heard nothing.
+func (m *Monitor) allowForSuspension(now time.Time) {
+	gap := now.Sub(m.lastPass)
+	m.lastPass = now
+	if gap < suspendedAfter {
+		return
+	}
+
+	m.peers.listeningSince = now
+	if !m.complete.IsZero() {
+		m.complete = m.complete.Add(gap - gatewayScanInterval)
+	}
+}
+
+// scan gives the table to the prober, unless it has just got it.
+func (m *Monitor) scan(ctx context.Context, now time.Time) {
+	// While remote clusters are missing from the table, agents keep using another watcher's results.
+	isComplete := m.table.Complete() || now.Sub(m.began) >= replica.GatewaysStay
+	if isComplete && m.complete.IsZero() {
+		m.complete = now
+	} else if now.Sub(m.scanned) < gatewayScanInterval {
+		return
+	}
+
+	m.scanned = now
+	peers := m.peers.update(*m.table.Records(), m.usage.findIdle(ctx), now)
+	m.Prober.SetTable(m.table, m.own, peers)
+}
+
+// send gives new results to the agents. They are preliminary until there is a verdict on every gateway, or could be: agents may know
+// more from another watcher, or from before a restart.
+func (m *Monitor) send(now time.Time) {
+	wasFinal := m.isFinal
+	if !wasFinal && !m.complete.IsZero() {
+		m.isFinal = m.Prober.Decided() || now.Sub(m.complete) >= m.Prober.Health().FirstVerdict()
+	}
+
+	snapshot := m.Prober.Snapshot() // only now, so that it has what Decided has seen
+	if !m.scanned.IsZero() && (snapshot != m.sent || m.isFinal != wasFinal) {
+		m.sent = snapshot
+		m.agents.SetGateways(snapshot.States(), !m.isFinal)
+	}
 }

@@ -45,6 +45,8 @@ func (b *board) Ready() bool {
 	return b.ready
 }
 
+func (b *board) Heard(string) (time.Time, bool) { return time.Now(), true }
+
 func (b *board) setReady() {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -205,7 +207,8 @@ func TestPreliminaryAcrossSuspension(t *testing.T) {
 		b := newBench(t, "", nil)
 		noVerdict := func(context.Context, netip.AddrPort) (net.Conn, error) { return nil, probe.ErrImpossible }
 		var err error
-		b.Monitor, err = New(Config{Cluster: "west", Table: b.table, Replica: b.board, Checks: probe.Config{Logger: b.log, Dial: noVerdict}})
+		checks := probe.Config{Logger: b.log, Dial: noVerdict}
+		b.Monitor, err = New(Config{Cluster: "west", Table: b.table, Replica: b.board, Checks: checks})
 		require.NoError(t, err)
 		b.live()
 		time.Sleep(time.Second)

@@ -5,7 +5,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/isthmus-dns/isthmus/discovery/probe"
+	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/internal/tunnel"
 )
 
@@ -22,32 +22,46 @@ type usage struct {
 	paths   tunnel.Paths
 	traffic func(context.Context) []tunnel.Traffic
 
-	asked time.Time         // zero while all are checked
+	layout  uint64   // of the table
+	relayed []string // as of then
+
+	asked time.Time         // when the tunnels were
 	calls map[string]uint64 // by cluster, as of then
 	used  map[string]time.Time
 }
 
-// isDue reports whether filter should run again, although the targets are the same.
-func (u *usage) isDue() bool { return !u.asked.IsZero() && time.Since(u.asked) >= usageInterval }
-
-// filter removes the targets behind relays that are not in use, if there are many.
-func (u *usage) filter(ctx context.Context, targets []probe.Target) []probe.Target {
-	view, relayed := u.paths.View(), map[string]bool{}
-	for _, t := range targets {
-		if relays := view.Relays(t.Cluster); t.Tunnel && t.Cluster != u.paths.Cluster && len(relays) > 0 && relays[0] != t.Cluster {
-			relayed[t.Cluster] = true
-		}
+// findIdle returns the clusters behind relays whose tunnels are not in use, if there are many.
+func (u *usage) findIdle(ctx context.Context) map[string]bool {
+	if layout := u.paths.Table.Layout(); layout != u.layout {
+		u.layout = layout
+		u.relayed = u.findRelayed()
 	}
-	if len(relayed) <= maxAlwaysChecked {
-		u.asked = time.Time{}
-		return targets
+	if len(u.relayed) <= maxAlwaysChecked {
+		return nil
 	}
 	if time.Since(u.asked) >= usageInterval {
 		u.update(ctx)
 	}
-	return slices.DeleteFunc(targets, func(t probe.Target) bool {
-		return t.Tunnel && relayed[t.Cluster] && time.Since(u.used[t.Cluster]) > usedFor
-	})
+
+	idle := map[string]bool{}
+	for _, cluster := range u.relayed {
+		idle[cluster] = time.Since(u.used[cluster]) > usedFor
+	}
+	return idle
+}
+
+// findRelayed returns the remote clusters that serve something through a tunnel behind a relay.
+func (u *usage) findRelayed() (all []string) {
+	view := u.paths.View()
+	isServed := func(s discovery.Shape) bool { return s.Ready && s.Service.Tunnel }
+	for _, c := range *u.paths.Table.Records() {
+		relays := view.Relays(c.Name)
+		isRelayed := c.Name != u.paths.Cluster && len(relays) > 0 && relays[0] != c.Name
+		if isRelayed && slices.ContainsFunc(u.paths.Table.Shapes(c.Name), isServed) {
+			all = append(all, c.Name)
+		}
+	}
+	return all
 }
 
 func (u *usage) update(ctx context.Context) {

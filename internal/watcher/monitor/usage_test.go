@@ -3,6 +3,7 @@ package monitor
 import (
 	"context"
 	"fmt"
+	"slices"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -10,7 +11,6 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/isthmus-dns/isthmus/discovery"
-	"github.com/isthmus-dns/isthmus/discovery/probe"
 	"github.com/isthmus-dns/isthmus/internal/tunnel"
 )
 
@@ -21,19 +21,16 @@ func TestUsageLimitsChecks(t *testing.T) {
 		var traffic []tunnel.Traffic
 		u := usage{paths: tunnel.Paths{Table: table, Cluster: "self"}, traffic: func(context.Context) []tunnel.Traffic { return traffic }}
 		checked := func() (clusters []string) {
-			var targets []probe.Target
+			web := &discovery.Service{Namespace: "shop", Name: "web", Tunnel: true, Counts: []discovery.ZoneCount{{Ready: 1, Total: 1}}}
 			for _, name := range names {
 				record := &discovery.Cluster{Name: name}
 				if name != "hub" {
 					record.Via = []discovery.Relay{{Cluster: "hub"}}
 				}
-				table.Apply(name, discovery.Update{Cluster: record}, discovery.Version{})
-				targets = append(targets, probe.Target{Cluster: name, Tunnel: true})
+				table.Apply(name, discovery.Update{Cluster: record, Services: []*discovery.Service{web}}, discovery.Version{})
 			}
-			for _, target := range u.filter(t.Context(), targets) {
-				clusters = append(clusters, target.Cluster)
-			}
-			return clusters
+			idle := u.findIdle(t.Context())
+			return slices.DeleteFunc(slices.Clone(names), func(name string) bool { return idle[name] })
 		}
 		for i := range maxAlwaysChecked {
 			names = append(names, fmt.Sprint("edge", i))
@@ -45,7 +42,6 @@ func TestUsageLimitsChecks(t *testing.T) {
 		require.Equal(t, []string{"hub", "self", "edge1", "edge2"}, checked())
 
 		time.Sleep(usedFor + time.Second)
-		require.True(t, u.isDue())
 		require.Equal(t, []string{"hub", "self", "edge2"}, checked())
 	})
 }

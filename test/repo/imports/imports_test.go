@@ -176,7 +176,8 @@ func TestNotLinked(t *testing.T) {
 func TestModelIsPlain(t *testing.T) {
 	for _, dep := range packages(t)["discovery"].Deps {
 		first, _, _ := strings.Cut(dep, "/")
-		isLibrary := slices.Contains([]string{"access", "finding", "ipfamily", "sighting"}, strings.TrimPrefix(dep, module+"/internal/"))
+		libraries := []string{"access", "finding", "ipfamily", "pathhealth", "sighting"}
+		isLibrary := slices.Contains(libraries, strings.TrimPrefix(dep, module+"/internal/"))
 		plain := !strings.Contains(first, ".") || isLibrary || strings.HasPrefix(dep, "vendor/") || strings.HasPrefix(dep, "github.com/puzpuzpuz/xsync/")
 		require.True(t, plain, "discovery depends on %s", dep)
 	}

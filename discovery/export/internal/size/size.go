@@ -95,6 +95,9 @@ func OfService(s *discovery.Service) int {
 	if s.OwnPods {
 		n += 3
 	}
+	if s.ManualEndpoints {
+		n += 3
+	}
 	if s.PerRequest {
 		n += 3
 	}

@@ -171,7 +171,9 @@ func (s *Subscriber) runSweeper(ctx context.Context) {
 			s.dirty.Store(true)
 		}
 		// Expire states that no watcher has refreshed.
-		if g := s.gateways.Load(); g.Len() > 0 && time.Since(s.Tally().Heard) > GatewaysStay {
+		g := s.gateways.Load()
+		hasHealth := g != nil && g.Len()+len(g.Verdicts) > 0
+		if hasHealth && time.Since(s.Tally().Heard) > GatewaysStay {
 			s.gateways.CompareAndSwap(g, stream.OnlyAddresses(g))
 		}
 	})

@@ -17,12 +17,15 @@ import (
 	"github.com/isthmus-dns/isthmus/gossip/part"
 	"github.com/isthmus-dns/isthmus/gossip/replica/internal/rpc"
 	"github.com/isthmus-dns/isthmus/gossip/replica/wire"
+	"github.com/isthmus-dns/isthmus/internal/pathhealth"
 )
 
 const (
 	// maxHosts is from how many host names of a cluster on an agent drops the oldest. A watcher resolves 1,024 for each
 	// cluster.
 	maxHosts = 2048
+	// messageOverhead is more than the fields around the gateways of a cluster take.
+	messageOverhead = 64
 	// maxKey is the length of the longest name of a service, NAME.NAMESPACE.
 	maxKey = 2*discovery.MaxLabel + 1
 )
@@ -31,7 +34,7 @@ const (
 func (s *Service) SetGateways(g *discovery.GatewayStates, preliminary bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	states := &discovery.GatewayStates{Clusters: g.Clusters, Hosts: g.Hosts, Preliminary: preliminary}
+	states := &discovery.GatewayStates{Clusters: g.Clusters, Hosts: g.Hosts, Verdicts: g.Verdicts, Preliminary: preliminary}
 	before := s.gateways.Load()
 	if before != nil {
 		states.Virtual, states.Ports = before.Virtual, before.Ports
@@ -87,9 +90,12 @@ func validVirtualIPs[T any](s *Service, all map[discovery.Key][]T) map[discovery
 	return kept
 }
 
-// AnyUp reports whether a gateway of a cluster is up.
+// AnyUp reports whether a gateway or an endpoint of a cluster is up.
 func AnyUp(g *discovery.GatewayStates, cluster string) bool {
 	if g != nil {
+		if verdict := g.Verdicts[cluster]; verdict != nil && verdict.Endpoints == pathhealth.Up {
+			return true
+		}
 		for _, state := range g.Clusters[cluster] {
 			if state.Up {
 				return true
@@ -109,7 +115,7 @@ func OnlyAddresses(g *discovery.GatewayStates) *discovery.GatewayStates {
 
 // EncodeGateways returns all that is known in one message, for the disk.
 func EncodeGateways(g *discovery.GatewayStates) *wire.GatewayStates {
-	all := &wire.GatewayStates{Whole: true, Preliminary: g.Preliminary}
+	all := &wire.GatewayStates{Whole: true, Preliminary: g.Preliminary, HasVerdicts: g.Verdicts != nil}
 	for m := range gatewaysSince(g, nil) {
 		all.Clusters = append(all.Clusters, m.Clusters...)
 	}
@@ -120,18 +126,25 @@ func EncodeGateways(g *discovery.GatewayStates) *wire.GatewayStates {
 // are several if one would be larger than rpc.MaxMessage. One cluster's gateways take up to 950 KB.
 func gatewaysSince(g, old *discovery.GatewayStates) iter.Seq[*wire.GatewayStates] {
 	return func(yield func(*wire.GatewayStates) bool) {
-		m, size := &wire.GatewayStates{Whole: old == nil, Preliminary: g.Preliminary}, 0
+		m, size := &wire.GatewayStates{Whole: old == nil, Preliminary: g.Preliminary, HasVerdicts: g.Verdicts != nil}, 0
 		old := cmp.Or(old, &discovery.GatewayStates{})
-		for cluster := range union(maps.Keys(g.Clusters), maps.Keys(g.Hosts), maps.Keys(old.Clusters), maps.Keys(old.Hosts)) {
-			if maps.Equal(g.Clusters[cluster], old.Clusters[cluster]) && g.Hosts[cluster].Equal(old.Hosts[cluster]) {
+		clusters := union(maps.Keys(g.Clusters), maps.Keys(g.Hosts), maps.Keys(g.Verdicts),
+			maps.Keys(old.Clusters), maps.Keys(old.Hosts), maps.Keys(old.Verdicts))
+		for cluster := range clusters {
+			isSame := maps.Equal(g.Clusters[cluster], old.Clusters[cluster]) && g.Hosts[cluster].Equal(old.Hosts[cluster])
+			if isSame && g.Verdicts[cluster].Equal(old.Verdicts[cluster]) {
 				continue
 			}
+
 			c := encodeGatewaysOf(cluster, g.Clusters[cluster], g.Hosts[cluster])
-			if size += proto.Size(c); size > rpc.MaxMessage/2 && len(m.Clusters) > 0 {
+			c.Verdict = encodeVerdict(g.Verdicts[cluster], rpc.MaxMessage-messageOverhead-proto.Size(c))
+			size += proto.Size(c)
+			if size > rpc.MaxMessage/2 && len(m.Clusters) > 0 {
 				if !yield(m) {
 					return
 				}
-				m, size = &wire.GatewayStates{Preliminary: g.Preliminary}, proto.Size(c)
+				m = &wire.GatewayStates{Preliminary: g.Preliminary, HasVerdicts: g.Verdicts != nil}
+				size = proto.Size(c)
 			}
 			m.Clusters = append(m.Clusters, c)
 		}
@@ -173,6 +186,7 @@ func encodeGatewaysOf(cluster string, states map[discovery.GatewayAddress]discov
 func ApplyGateways(g *discovery.GatewayStates, w *wire.GatewayStates, limits part.Limits) (*discovery.GatewayStates, error) {
 	next := &discovery.GatewayStates{
 		Clusters: map[string]map[discovery.GatewayAddress]discovery.GatewayState{}, Hosts: map[string]discovery.GatewayHosts{}, Preliminary: w.GetPreliminary(),
+		Verdicts: applyVerdicts(g, w, limits.Clusters),
 	}
 	if g != nil {
 		maps.Copy(next.Hosts, g.Hosts)
@@ -198,8 +212,10 @@ func ApplyGateways(g *discovery.GatewayStates, w *wire.GatewayStates, limits par
 	}
 	switch {
 	case g != nil && len(g.Hosts) > 0 && len(next.Hosts) > limits.Clusters: // most are of clusters that are gone
-		return ApplyGateways(&discovery.GatewayStates{Clusters: g.Clusters, Virtual: g.Virtual, Ports: g.Ports}, w, limits)
-	case max(len(next.Hosts), len(next.Clusters)) > limits.Clusters:
+		withoutHosts := *g
+		withoutHosts.Hosts = nil
+		return ApplyGateways(&withoutHosts, w, limits)
+	case max(len(next.Hosts), len(next.Clusters), len(next.Verdicts)) > limits.Clusters:
 		return nil, fmt.Errorf("gateways of more than %d clusters: %w", limits.Clusters, part.ErrTooLarge)
 	case g.Equal(next):
 		return g, nil
@@ -211,9 +227,7 @@ func ApplyGateways(g *discovery.GatewayStates, w *wire.GatewayStates, limits par
 func decodeGatewaysOf(c *wire.ClusterGateways) (map[discovery.GatewayAddress]discovery.GatewayState, discovery.GatewayHosts) {
 	states, hosts := make(map[discovery.GatewayAddress]discovery.GatewayState, len(c.GetStates())), make(discovery.GatewayHosts, len(c.GetHosts()))
 	for _, s := range c.GetStates() {
-		addr, ok := netip.AddrFromSlice(s.GetAddr())
-		if ok && s.GetPort() <= math.MaxUint16 && s.GetCheck() <= uint32(discovery.CheckHTTP) {
-			at := discovery.GatewayAddress{AddrPort: netip.AddrPortFrom(addr, uint16(s.GetPort())), Check: discovery.Check(s.GetCheck())}
+		if at, ok := decodeGatewayAddress(s); ok {
 			states[at] = discovery.GatewayState{Known: true, Up: s.GetUp(), RTT: time.Duration(s.GetRttMicros()) * time.Microsecond}
 		}
 	}
@@ -221,6 +235,12 @@ func decodeGatewaysOf(c *wire.ClusterGateways) (map[discovery.GatewayAddress]dis
 		hosts[h.GetName()] = decodeAddrs(h.GetAddresses())
 	}
 	return states, hosts
+}
+
+func decodeGatewayAddress(s *wire.GatewayState) (_ discovery.GatewayAddress, ok bool) {
+	addr, ok := netip.AddrFromSlice(s.GetAddr())
+	at := discovery.GatewayAddress{AddrPort: netip.AddrPortFrom(addr, uint16(s.GetPort())), Check: discovery.Check(s.GetCheck())}
+	return at, ok && s.GetPort() <= math.MaxUint16 && s.GetCheck() <= uint32(discovery.CheckHTTP)
 }
 
 func encodeAddrs(addrs []netip.Addr) (out [][]byte) {

@@ -1,0 +1,63 @@
+package answer
+
+import (
+	"maps"
+	"time"
+
+	"github.com/isthmus-dns/isthmus/discovery"
+	"github.com/isthmus-dns/isthmus/discovery/locality"
+	"github.com/isthmus-dns/isthmus/internal/pathhealth"
+)
+
+// clusterHealth is the part of a cluster's health that decisions depend on. Latency bands have hysteresis, so that jitter does not move
+// clients.
+type clusterHealth struct {
+	addresses map[discovery.GatewayAddress]addressHealth
+	verdict   *pathhealth.Verdict
+	// nearest is the lowest round-trip time of all addresses.
+	nearest     time.Duration
+	nearestBand locality.Band
+}
+
+type addressHealth struct {
+	up   bool
+	band locality.Band
+}
+
+// equal reports whether both lead to the same decisions.
+func (h clusterHealth) equal(o clusterHealth) bool {
+	return h.nearestBand == o.nearestBand && h.verdict.Equal(o.verdict) && maps.Equal(h.addresses, o.addresses)
+}
+
+// healthOf returns the health of all checked clusters.
+func healthOf(gateways *discovery.GatewayStates, before map[string]clusterHealth) map[string]clusterHealth {
+	if gateways == nil {
+		return nil
+	}
+
+	all := make(map[string]clusterHealth, len(before))
+	for cluster, states := range gateways.Clusters {
+		all[cluster] = before[cluster].next(states)
+	}
+	for cluster, verdict := range gateways.Verdicts {
+		health := all[cluster]
+		health.verdict = verdict
+		all[cluster] = health
+	}
+	return all
+}
+
+// next returns the health of the addresses after a change of their states.
+func (h clusterHealth) next(states map[discovery.GatewayAddress]discovery.GatewayState) clusterHealth {
+	next := clusterHealth{addresses: make(map[discovery.GatewayAddress]addressHealth, len(states))}
+	for at, state := range states {
+		if state.Known {
+			next.addresses[at] = addressHealth{up: state.Up, band: locality.NextBand(h.addresses[at].band, state.RTT)}
+		}
+		if state.RTT > 0 && (next.nearest == 0 || state.RTT < next.nearest) {
+			next.nearest = state.RTT
+		}
+	}
+	next.nearestBand = locality.NextBand(h.nearestBand, next.nearest)
+	return next
+}

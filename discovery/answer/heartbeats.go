@@ -1,0 +1,51 @@
+package answer
+
+import (
+	"cmp"
+	"slices"
+
+	"github.com/isthmus-dns/isthmus/discovery"
+	"github.com/isthmus-dns/isthmus/discovery/locality"
+	"github.com/isthmus-dns/isthmus/internal/pathhealth"
+	"github.com/isthmus-dns/isthmus/internal/route"
+)
+
+// weighHeartbeats decides what missing heartbeats mean for the candidates of a service. They are weak evidence, so a cluster of which
+// nothing else is known only yields to a better one.
+func (s *state) weighHeartbeats(e *discovery.Entry, candidates []locality.Candidate) {
+	isSilent := func(c locality.Candidate) bool { return c.Freshness == locality.Silent }
+	isAnyUnheard := slices.ContainsFunc(candidates, isUnheard)
+	if !isAnyUnheard && !slices.ContainsFunc(candidates, isSilent) {
+		return
+	}
+
+	// The entry may be a part of the service, such as one zone, and all parts must agree.
+	whole := cmp.Or(s.table.Lookup(e.Candidates[0].Service.Key()), e)
+	mayHaveOneWriter := route.MayHaveOneWriter(whole)
+	yields := isAnyUnheard && !mayHaveOneWriter && s.hasLiveExport(whole)
+	for i, c := range candidates {
+		health := &candidates[i].Health
+		health.KeepsTier = health.KeepsTier || mayHaveOneWriter
+		health.IsDown = health.IsDown || yields && isUnheard(c)
+	}
+}
+
+// isUnheard reports whether a candidate's heartbeats have stopped, and nothing of its cluster replies.
+func isUnheard(c locality.Candidate) bool { return c.Health.Evidence == pathhealth.ByHeartbeats }
+
+// hasLiveExport reports whether an undrained cluster can serve a service, and is local, replies or sends heartbeats.
+func (s *state) hasLiveExport(e *discovery.Entry) bool {
+	for i, path := range s.paths.Resolve(nil, e) {
+		c := s.candidateOf(e.Candidates[i], path.Reach, &path)
+		isPartlyDown := c.Reach.Remote() && c.Gateway == locality.GatewayPartly
+		canServe := c.Reach.OK() && e.Candidates[i].Service.Serving() > 0 && !c.IsDown() && !isPartlyDown
+
+		// An export that heartbeats do not take out, such as one with `check: none`, may have no more signs of life.
+		verdict := s.health[c.Cluster].verdict
+		isAlive := verdict == nil || verdict.Cluster != pathhealth.Down || c.Health.Evidence > pathhealth.ByHeartbeats
+		if canServe && isAlive && !c.Spare {
+			return true
+		}
+	}
+	return false
+}

@@ -1,0 +1,148 @@
+package probe
+
+import (
+	"cmp"
+	"context"
+	"log/slog"
+	"sync"
+	"time"
+
+	"github.com/isthmus-dns/isthmus/internal/pathhealth"
+	"github.com/isthmus-dns/isthmus/internal/schedule"
+	"github.com/isthmus-dns/isthmus/internal/wake"
+)
+
+// Checks start in batches, because waking up costs more than a check. At the full rate, that delays one by a hundredth of its period.
+const (
+	batchesPerPeriod = 100
+	maxBatchGap      = 50 * time.Millisecond
+)
+
+// job is one check. It has what the check needs without the lock.
+type job struct {
+	probe   *targetProbe
+	target  *Target
+	began   time.Time
+	timeout time.Duration
+}
+
+// dispatch starts the checks that are due, until ctx ends.
+func (p *Prober) dispatch(ctx context.Context, running *sync.WaitGroup) {
+	timer := time.NewTimer(0)
+	defer timer.Stop()
+	for {
+		select {
+		case <-ctx.Done():
+			return
+		case <-timer.C:
+		case <-p.rescheduled:
+		}
+
+		jobs, next := p.takeBatch(time.Now())
+		for _, j := range jobs {
+			running.Go(func() { p.runJob(ctx, j) })
+		}
+		timer.Reset(time.Until(next))
+	}
+}
+
+// takeBatch returns the checks to start now, and when to call it again.
+func (p *Prober) takeBatch(now time.Time) (jobs []job, next time.Time) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if now.Before(p.earliestBatch) {
+		p.nextBatch = p.earliestBatch
+		return nil, p.nextBatch
+	}
+
+	for _, probe := range p.schedule.Start(now) {
+		probe.group.countStart(probe)
+		jobs = append(jobs, job{probe, probe.target, now, max(probe.timeout, p.health.Timeout)})
+	}
+
+	gap := min(p.health.period()/batchesPerPeriod, maxBatchGap)
+	due := p.schedule.NextDue(now.Add(maxInterval))
+	if isWithinRates := due.After(now); isWithinRates {
+		gap = gap * time.Duration(min(p.tracked, p.cfg.Rates.Total)) / time.Duration(p.cfg.Rates.Total)
+	}
+	p.earliestBatch = now.Add(gap)
+	p.nextBatch = latest(due, p.earliestBatch)
+	return jobs, p.nextBatch
+}
+
+func latest(a, b time.Time) time.Time {
+	if a.After(b) {
+		return a
+	}
+	return b
+}
+
+func (p *Prober) runJob(ctx context.Context, j job) {
+	r := p.checkAnyPath(ctx, *j.target, j.timeout)
+	if ctx.Err() != nil {
+		return
+	}
+	if p.cfg.IgnoreRTT {
+		r.rtt = 0
+	}
+
+	if changed := p.finish(j, r); changed != nil {
+		t, level := j.target, slog.LevelInfo
+		if changed.Status == Down {
+			level = slog.LevelWarn
+		}
+		p.cfg.Logger.Log(ctx, level, "target is "+changed.Status.String(), "purpose", p.cfg.Purpose, "cluster", t.Cluster,
+			"address", t.Addr, "port", t.Port, "host", cmp.Or(t.ServerName, t.Host), "error", changed.Error)
+	}
+}
+
+// finish records a result and schedules the next check. It returns the new state if that is worth a log line.
+func (p *Prober) finish(j job, r result) *State {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	probe, before := j.probe, *j.probe
+	isSample := probe.seen.Role != pathhealth.Gateway
+	if isSample && !r.localError { // any reply will do, and nothing reads its distance
+		r.rtt = 0
+		if !r.silent {
+			r.problem = ""
+		}
+	}
+
+	outcome := probe.observe(r, j.began, p.health)
+	if j.target.Tunnel {
+		probe.adaptTimeout(r, time.Since(j.began), p.health)
+	}
+	p.scheduleNextLocked(j, outcome)
+	if probe.turn.IsRemoved() {
+		return nil
+	}
+
+	if r.problem == "" {
+		p.sharePassLocked(probe)
+	}
+	if probe.group.recordChange(&before, probe) {
+		wake.Notify(p.wake)
+	}
+
+	wasDown, isDown := before.state.Status == Down, probe.state.Status == Down
+	if isSample || wasDown == isDown {
+		return nil
+	}
+	return probe.state
+}
+
+func (p *Prober) scheduleNextLocked(j job, outcome schedule.Outcome) {
+	due := j.began.Add(p.health.period())
+	switch outcome {
+	case schedule.InDoubt:
+		due = j.began.Add(p.health.recheckInterval())
+	case schedule.Passed:
+		due = j.probe.dueAfterPass(p.health)
+	}
+
+	j.probe.turn.Finish(outcome, due)
+	if due.Before(p.nextBatch) {
+		wake.Notify(p.rescheduled)
+	}
+}

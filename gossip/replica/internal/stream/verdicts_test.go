@@ -1,0 +1,83 @@
+package stream
+
+import (
+	"net/netip"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+	"google.golang.org/protobuf/proto"
+
+	"github.com/isthmus-dns/isthmus/discovery"
+	"github.com/isthmus-dns/isthmus/gossip/part"
+	"github.com/isthmus-dns/isthmus/gossip/replica/internal/rpc"
+	"github.com/isthmus-dns/isthmus/gossip/replica/wire"
+	"github.com/isthmus-dns/isthmus/internal/pathhealth"
+)
+
+var deadAddress = discovery.WholeAddress(netip.MustParseAddr("192.0.2.1"))
+
+func withVerdict(v pathhealth.Verdict) *discovery.GatewayStates {
+	return &discovery.GatewayStates{Verdicts: map[string]*pathhealth.Verdict{"east": &v}}
+}
+
+func lostEast() *discovery.GatewayStates {
+	return withVerdict(pathhealth.Verdict{
+		Cluster: pathhealth.Down, Endpoints: pathhealth.Silent, Gossip: pathhealth.Up, IsPartial: true,
+		Failures: map[pathhealth.Port]bool{portOf(deadAddress): true},
+		Paths: map[pathhealth.Path]pathhealth.PathVerdict{
+			{Kind: 2}:             {State: pathhealth.Down, Lost: pathhealth.Scope{All: true}},
+			{Kind: 3, IPv6: true}: {State: pathhealth.Down, Lost: pathhealth.Scope{Owner: "shop"}},
+		},
+	})
+}
+
+func TestFailuresOutliveTheirWatcher(t *testing.T) {
+	for name, tt := range map[string]struct {
+		next     *discovery.GatewayStates
+		wantKept bool
+	}{
+		"it does not know the cluster": {&discovery.GatewayStates{Verdicts: map[string]*pathhealth.Verdict{}}, true},
+		"it has not checked yet":       {withVerdict(pathhealth.Verdict{Cluster: pathhealth.Undecided, IsFirstRound: true}), true},
+		"it has checked":               {withVerdict(pathhealth.Verdict{Cluster: pathhealth.Up}), false},
+		"it is an older one":           {&discovery.GatewayStates{}, false},
+	} {
+		t.Run(name, func(t *testing.T) {
+			limits := part.LimitsFor(1 << 30)
+			got, err := ApplyGateways(nil, EncodeGateways(lostEast()), limits)
+			require.NoError(t, err)
+			require.Equal(t, lostEast().Verdicts, got.Verdicts)
+
+			for range 2 {
+				got, err = ApplyGateways(got, EncodeGateways(tt.next), limits)
+				require.NoError(t, err)
+				require.Equal(t, discovery.GatewayState{Known: tt.wantKept}, got.State("east", deadAddress))
+				require.Equal(t, tt.wantKept, got.Verdicts["east"].IsAnyDown())
+			}
+		})
+	}
+}
+
+func TestFailuresFitIntoAMessage(t *testing.T) {
+	states := lostEast()
+	for port := range uint16(60_000) {
+		at := netip.AddrPortFrom(netip.MustParseAddr("2001:db8::1"), port)
+		states.Verdicts["east"].Failures[pathhealth.Port{AddrPort: at, Check: uint8(discovery.CheckTCP)}] = true
+	}
+
+	m := EncodeGateways(states)
+	require.LessOrEqual(t, proto.Size(gatewaysMessage(m)), rpc.MaxMessage)
+	require.Greater(t, len(m.Clusters[0].Verdict.Failures), maxInherited)
+}
+
+func FuzzVerdict(f *testing.F) {
+	valid, err := proto.Marshal(encodeVerdict(lostEast().Verdicts["east"], rpc.MaxMessage))
+	require.NoError(f, err)
+	f.Add(valid)
+	f.Fuzz(func(t *testing.T, data []byte) {
+		w := &wire.ClusterVerdict{}
+		if proto.Unmarshal(data, w) == nil {
+			verdict := decodeVerdict(w)
+			require.Equal(t, verdict, decodeVerdict(encodeVerdict(verdict, 2*rpc.MaxMessage)))
+		}
+	})
+}

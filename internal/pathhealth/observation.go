@@ -1,0 +1,109 @@
+package pathhealth
+
+import (
+	"net/netip"
+	"slices"
+	"time"
+)
+
+// Role is why an address is checked.
+type Role uint8
+
+// The roles. All but Gateway are samples, which only show whether their cluster is there.
+const (
+	Gateway Role = iota
+	Endpoint
+	SpareEndpoint // checked only while no Endpoint replies
+	GossipAddress
+)
+
+// Origin is where an address comes from.
+type Origin struct {
+	Role  Role
+	Kind  Kind
+	Owner string // see Scope
+	// Service tells the services of a cluster apart. Those with lower numbers are checked first.
+	Service int
+}
+
+// Observation is what the checks of one port have seen. Its times are those at which the checks began.
+type Observation struct {
+	*Origin
+	Addr netip.Addr
+	// CheckedAt is the last check, and RepliedAt the last one that got any reply, even a refusal.
+	CheckedAt, RepliedAt time.Time
+	// SilentSince is the first check after that. IsSilent reports that enough have followed it for a verdict.
+	SilentSince time.Time
+	IsSilent    bool
+	// IsHollow reports that the last reply only accepted the connection. A load balancer may do so for a dead cluster.
+	IsHollow bool
+	// HasNoRoute reports that the watcher has never been able to check it.
+	HasNoRoute bool
+}
+
+// Path returns the path of a gateway.
+func (o *Observation) Path() Path { return PathOf(o.Kind, o.Addr) }
+
+func (o *Observation) hasReplied() bool { return !o.RepliedAt.IsZero() }
+
+// replies reports whether the port has replied, and has not been found silent since.
+func (o *Observation) replies() bool { return o.hasReplied() && !o.IsSilent }
+
+func (o *Observation) isCheckable() bool { return !o.HasNoRoute }
+
+func (o *Observation) isChecked() bool { return !o.CheckedAt.IsZero() }
+
+// observations are those of a path, an address or a cluster.
+type observations []*Observation
+
+func (all observations) has(matches func(*Observation) bool) bool {
+	return slices.ContainsFunc(all, matches)
+}
+
+func (all observations) filter(matches func(*Observation) bool) (some observations) {
+	for _, o := range all {
+		if matches(o) {
+			some = append(some, o)
+		}
+	}
+	return some
+}
+
+func (all observations) lastReply() (last time.Time) {
+	for _, o := range all {
+		if o.RepliedAt.After(last) {
+			last = o.RepliedAt
+		}
+	}
+	return last
+}
+
+// scope returns whom some witnesses speak for. One service speaks only for itself, and one namespace only for its own.
+func (all observations) scope() Scope {
+	switch {
+	case all.has(func(o *Observation) bool { return o.Owner != all[0].Owner }):
+		return Scope{All: true}
+	case all.has(func(o *Observation) bool { return o.Service != all[0].Service }):
+		return Scope{Owner: all[0].Owner}
+	}
+	return Scope{}
+}
+
+// Heartbeat says whether a cluster's heartbeats arrive.
+type Heartbeat uint8
+
+// The states of heartbeats.
+const (
+	HeartbeatUnknown Heartbeat = iota // the watcher has not listened for long enough
+	HeartbeatRecent
+	HeartbeatStopped
+)
+
+// Peer is what a watcher knows of a remote cluster, beside its records and its checks.
+type Peer struct {
+	Heartbeat Heartbeat
+	// Gossip has the last known addresses of its watchers.
+	Gossip []netip.AddrPort
+	// IsTunnelIdle reports that its tunnel is behind a relay and not in use, so that it is not checked.
+	IsTunnelIdle bool
+}

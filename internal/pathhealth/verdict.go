@@ -1,0 +1,139 @@
+// Package pathhealth decides whether the paths to a remote cluster work, from the best evidence that a watcher has:
+//
+//  1. An address's own check. Package probe keeps its result.
+//  2. The other addresses of its path. They decide for those that have not been checked since, or cannot be, as with UDP.
+//  3. Heartbeats, only where no check can tell.
+//
+// [Judge] turns that evidence into a [Verdict], which the watcher streams to its agents and tunnels. Package route applies it to each
+// export. The package is pure, and knows neither the table nor how checks run.
+package pathhealth
+
+import (
+	"maps"
+	"net/netip"
+)
+
+// Path is a kind of gateway and an IP family, within one cluster.
+type Path struct {
+	Kind Kind
+	IPv6 bool
+}
+
+// Kind is a discovery.GatewayKind, or External.
+type Kind uint8
+
+// External is the kind of the servers of external services. They share the fate of neither their cluster nor each other.
+const External Kind = 255
+
+// PathOf returns the path of an address.
+func PathOf(kind Kind, addr netip.Addr) Path { return Path{kind, addr.Unmap().Is6()} }
+
+// State is the health of a path, or of another part of a cluster.
+type State uint8
+
+// The states; the numbers are those of the wire.
+const (
+	NotChecked State = 0
+	Undecided  State = 1 // this watcher has not seen it stop, so an earlier verdict stands
+	Up         State = 2
+	Silent     State = 3 // it does not reply, but that is too little evidence
+	Down       State = 4
+	NoRoute    State = 5 // the watcher cannot send there
+)
+
+// Scope selects the services that evidence applies to. The zero value selects none.
+type Scope struct {
+	All bool
+	// Owner is the only namespace that the evidence is from, or Operator.
+	Owner string
+}
+
+// Operator owns the gateways that no namespace controls: gateway sets and the tunnel. No namespace can have this name.
+const Operator = "-"
+
+// Covers reports whether the scope includes an owner's gateways.
+func (s Scope) Covers(owner string) bool { return s.All || s.Owner != "" && s.Owner == owner }
+
+// PathVerdict is the health of one path.
+type PathVerdict struct {
+	State State
+	// Lost is for whom the path is down.
+	Lost Scope
+}
+
+// Port is a discovery.GatewayAddress.
+type Port struct {
+	netip.AddrPort
+	Check uint8
+}
+
+// Verdict is what a watcher has concluded about a remote cluster, beyond the states of single addresses. It is immutable.
+type Verdict struct {
+	Paths map[Path]PathVerdict
+	// Endpoints and Gossip are checked only on a shared network.
+	Endpoints, Gossip State
+	// Cluster is Down if its heartbeats have stopped, and nothing of it replies.
+	Cluster State
+
+	// IsPartial reports that its addresses are beyond the rates. One without a state is then usable, unless it has failed.
+	IsPartial bool
+	// Failures are those for which the states have no room.
+	Failures map[Port]bool
+	// IsFirstRound reports that the watcher has not checked all addresses yet. Meanwhile, an agent keeps the Inherited failures,
+	// which an earlier watcher has found.
+	IsFirstRound bool
+	Inherited    map[Port]bool
+}
+
+// HasFailed reports whether a port without a state is down. v may be nil.
+func (v *Verdict) HasFailed(p Port) bool { return v != nil && (v.Failures[p] || v.Inherited[p]) }
+
+// IsAnyDown reports whether the verdict takes out more than single addresses. v may be nil.
+func (v *Verdict) IsAnyDown() bool {
+	if v == nil {
+		return false
+	}
+	for _, path := range v.Paths {
+		if path.State == Down {
+			return true
+		}
+	}
+	return v.Endpoints == Down || v.Cluster == Down
+}
+
+// Inherit keeps what an earlier verdict has found down, where this one cannot tell. A new watcher has seen nothing stop, and must
+// not bring it back. Call it before the verdict is shared. earlier may be nil.
+func (v *Verdict) Inherit(earlier *Verdict) {
+	if earlier == nil {
+		return
+	}
+
+	for path, now := range v.Paths {
+		if now.State == Undecided && earlier.Paths[path].State == Down {
+			v.Paths[path] = earlier.Paths[path]
+		}
+	}
+	v.Endpoints = v.Endpoints.after(earlier.Endpoints)
+	v.Gossip = v.Gossip.after(earlier.Gossip)
+	v.Cluster = v.Cluster.after(earlier.Cluster)
+	if v.IsFirstRound {
+		v.Inherited = earlier.Inherited
+	}
+}
+
+func (s State) after(earlier State) State {
+	if s == Undecided && earlier == Down {
+		return Down
+	}
+	return s
+}
+
+// Equal reports whether two verdicts, which may be nil, say the same.
+func (v *Verdict) Equal(o *Verdict) bool {
+	if v == o || v == nil || o == nil {
+		return v == o
+	}
+	return v.Endpoints == o.Endpoints && v.Gossip == o.Gossip && v.Cluster == o.Cluster &&
+		v.IsPartial == o.IsPartial && v.IsFirstRound == o.IsFirstRound &&
+		maps.Equal(v.Paths, o.Paths) && maps.Equal(v.Failures, o.Failures) && maps.Equal(v.Inherited, o.Inherited)
+}

@@ -1,0 +1,143 @@
+package status
+
+import (
+	"cmp"
+	"slices"
+
+	"github.com/isthmus-dns/isthmus/discovery"
+	"github.com/isthmus-dns/isthmus/internal/finding"
+	"github.com/isthmus-dns/isthmus/internal/pathhealth"
+	"github.com/isthmus-dns/isthmus/internal/route"
+	"github.com/isthmus-dns/isthmus/internal/status/api"
+)
+
+// This file reports the watcher's verdicts about whole paths. gateways.go reports single addresses.
+
+func (s *State) coverage(cluster string) pathhealth.Coverage {
+	_, coverage := s.Checks.Verdict(cluster)
+	return coverage
+}
+
+// checkSharedNetwork reports the clusters whose endpoints do not reply.
+func (f *findings) checkSharedNetwork() {
+	for _, c := range f.Clusters {
+		add := f.add
+		if c.Drained { // probably stopped for maintenance
+			add = f.note
+		}
+
+		switch verdict, _ := f.state.Checks.Verdict(c.Name); {
+		case verdict == nil:
+		case verdict.Endpoints == pathhealth.Down:
+			add("EndpointsUnreachable", c.Name, "check that cluster and the network. Traffic fails over to other clusters where possible",
+				"the endpoints and the gossip address of %s have stopped replying", c.Name)
+		case verdict.Endpoints == pathhealth.Silent:
+			f.note("EndpointsUnreachable", c.Name,
+				"if clients cannot reach them either, drain "+c.Name+". Otherwise let its NetworkPolicies admit this cluster's watchers",
+				"the endpoints of %s do not reply to this watcher. They stay in the answers, because its gossip works", c.Name)
+		}
+	}
+}
+
+// checkCoverage notes the checks that are slower than the settings promise, or are left out.
+func (f *findings) checkCoverage() {
+	const remedy = "let services share gateways, or import fewer with import.rules in watcher.yaml"
+	var slow, incomplete []string
+	var worst pathhealth.Coverage
+	for _, c := range f.Clusters {
+		coverage := f.state.coverage(c.Name)
+		if coverage.SlowestNotice > 0 {
+			slow = append(slow, c.Name)
+			worst.SlowestNotice = max(worst.SlowestNotice, coverage.SlowestNotice)
+		}
+		if coverage.Omitted > 0 {
+			incomplete = append(incomplete, c.Name)
+			worst.Omitted += coverage.Omitted
+		}
+	}
+
+	if len(slow) > 0 {
+		f.note("ChecksLimited", f.Cluster, "a lost cluster is still noticed in time. For single gateways, "+remedy,
+			"the health checks of %s take turns, so a single dead gateway may stay in the answers for %s",
+			finding.JoinFirst(slow), worst.SlowestNotice)
+	}
+	if len(incomplete) > 0 {
+		f.note("ChecksLimited", f.Cluster, "they follow the other ports of their address and their cluster. To check all, "+remedy,
+			"%d gateway ports of %s are beyond the limit, and have no health check", worst.Omitted, finding.JoinFirst(incomplete))
+	}
+}
+
+// checkHeldServices names the services that keep a cluster without any sign of life, because they may have one writer.
+func (f *findings) checkHeldServices() {
+	isUnheard := func(cluster string) bool {
+		verdict, _ := f.state.Checks.Verdict(cluster)
+		return verdict != nil && verdict.Cluster == pathhealth.Down
+	}
+	if f.state.Decider == nil || !slices.ContainsFunc(f.Clusters, func(c api.Cluster) bool { return isUnheard(c.Name) }) {
+		return
+	}
+
+	held := map[string][]string{}
+	f.state.Table.Scan(func(e *discovery.Entry) bool {
+		if len(e.Candidates) < 2 || !route.MayHaveOneWriter(e) {
+			return true
+		}
+		for i, c := range f.state.Decider.Candidates(e) {
+			if c.Health.Evidence == pathhealth.ByHeartbeats && f.state.Decider.Decide(e).All.Verdicts[i].In {
+				held[c.Cluster] = append(held[c.Cluster], pathOf(e.Key))
+			}
+		}
+		return true
+	})
+
+	for _, c := range f.Clusters {
+		if names := held[c.Name]; len(names) > 0 {
+			slices.Sort(names)
+			f.note("FailoverHeld", c.Name, "once you are sure that it is lost, run `isthmus retire "+c.Name+" --context CONTEXT`",
+				"%s still gets the traffic of %s: no check can tell whether it is lost, and heartbeats alone never move a service with "+
+					"priorities or a failover delay", c.Name, finding.JoinFirst(names))
+		}
+	}
+}
+
+// listVerdicts lists what the checks of single gateways do not show.
+func (s *State) listVerdicts() (all []api.Verdict) {
+	for _, c := range *s.Table.Records() {
+		verdict, _ := s.Checks.Verdict(c.Name)
+		if verdict == nil {
+			continue
+		}
+		addDown := func(path, namespace string, evidence pathhealth.Evidence) {
+			all = append(all, api.Verdict{Cluster: c.Name, Path: path, Namespace: namespace, Status: "down", Evidence: evidence.Failure()})
+		}
+
+		for path, p := range verdict.Paths {
+			if p.State == pathhealth.Down {
+				addDown(formatPath(path), p.Lost.Owner, pathhealth.ByPath)
+			}
+		}
+		if verdict.Cluster == pathhealth.Down {
+			addDown("unchecked", "", pathhealth.ByHeartbeats)
+		}
+		switch verdict.Endpoints {
+		case pathhealth.Down:
+			addDown("endpoints", "", pathhealth.ByEndpoints)
+		case pathhealth.Up:
+			all = append(all, api.Verdict{Cluster: c.Name, Path: "endpoints", Status: "up", Evidence: "a sample replies"})
+		case pathhealth.Silent, pathhealth.Undecided:
+			all = append(all, api.Verdict{Cluster: c.Name, Path: "endpoints", Status: "unknown", Evidence: "none replies to this watcher"})
+		}
+	}
+
+	slices.SortFunc(all, func(x, y api.Verdict) int {
+		return cmp.Or(cmp.Compare(x.Cluster, y.Cluster), cmp.Compare(x.Path, y.Path))
+	})
+	return all
+}
+
+func formatPath(path pathhealth.Path) string {
+	if path.IPv6 {
+		return discovery.GatewayKind(path.Kind).String() + "/IPv6"
+	}
+	return discovery.GatewayKind(path.Kind).String() + "/IPv4"
+}
