@@ -66,6 +66,37 @@ func TestGatewayGuide(t *testing.T) {
 		o.rig.mustRun(t, "heal")
 		require.Eventually(t, func() bool { return count()[gateway] > 0 }, waitTimeout, time.Second)
 	})
+	// UDP has no check, and the one TCP gateway is too little evidence about it. So this takes the heartbeats.
+	t.Run("LostClusterWithUDP", func(t *testing.T) {
+		for _, c := range o.clusters {
+			c.apply(t, strings.Replace(udpExport, "spec: {", "spec: {type: LoadBalancer, ", 1))
+		}
+		countUDP := func() map[string]int {
+			out, _ := run(strings.ReplaceAll(counting.script, "echo.demo", "datagrams.demo"))
+			return uniq.Counts(out)
+		}
+		require.Eventually(t, func() bool { return len(countUDP()) == 2 }, waitTimeout, time.Second)
+		own := west.kubectl(t, "-n demo get service datagrams -o jsonpath={.spec.clusterIP}")
+		balancer := east.kubectl(t, "-n demo get service datagrams -o jsonpath={.status.loadBalancer.ingress[0].ip}")
+		awaitOutput(t, "Name: east", func() (string, error) {
+			return run("kubectl --context west exec dnsutils -- udp " + balancer + ":82")
+		})
+		require.Positive(t, countUDP()[balancer])
+
+		o.rig.mustRun(t, "partition", "1", "2")
+		began := time.Now()
+		require.Eventually(t, func() bool { return countUDP()[own] == 500 }, waitTimeout, 200*time.Millisecond)
+		took := time.Since(began)
+		t.Logf("the load balancer left the answers after %.1f s", took.Seconds())
+		require.Less(t, took, 45*time.Second)
+		require.Contains(t, west.kubectl(t, "exec dnsutils -- udp datagrams.demo.global:82"), "Name: west")
+
+		o.rig.mustRun(t, "heal")
+		require.Eventually(t, func() bool { return countUDP()[balancer] > 0 && count()[gateway] > 0 }, waitTimeout, time.Second)
+		for _, c := range o.clusters {
+			c.kubectl(t, "-n demo delete service datagrams")
+		}
+	})
 	t.Run("AddTunnel", func(t *testing.T) {
 		added := pageSteps(withTunnel)
 		require.Len(t, added, 2)
