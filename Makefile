@@ -262,7 +262,8 @@ bench-published: build tools releases ## compare the name server for published h
 bench-tunnel: build tools ## compare the tunnel with HAProxy
 	ISTHMUS_BIN=$(CURDIR)/$(BIN) $(GO) test -count=1 -run '^$$' -bench 'Tunnel|Identity' -benchtime 1x -timeout 20m ./test/long/tunnel/
 
-bench-scale: build kube tools ## measure memory and sync time with 100 clusters of 1,000 services, and 500 of 2,000
+bench-scale: build kube tools ## measure memory and sync time with up to 1,000 clusters, and health checks beside HAProxy; needs root
+	ISTHMUS_BIN=$(CURDIR)/$(BIN) $(GO) test -count=1 -run '^$$' -bench Checks -benchtime 1x -timeout 40m ./test/long/scale/ -namespace
 	ISTHMUS_KUBE=$(CURDIR)/$(BUILD)/kube ISTHMUS_BIN=$(CURDIR)/$(BIN) $(GO) test -count=1 -run '^$$' -bench Scale -benchtime 1x -timeout 40m ./test/long/scale/
 
 ##@ Release

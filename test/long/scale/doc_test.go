@@ -11,9 +11,22 @@
 package scale
 
 import (
+	"flag"
 	"testing"
 
 	"github.com/isthmus-dns/isthmus/test/lib/cluster"
+	"github.com/isthmus-dns/isthmus/test/lib/namespace"
 )
 
-func TestMain(m *testing.M) { cluster.Main(m) }
+var ownNetwork = flag.Bool("namespace", false, "run in a network namespace, which BenchmarkChecks needs")
+
+// noNamespace says why this process is not in a network namespace of its own.
+var noNamespace = "it needs the flag -namespace"
+
+func TestMain(m *testing.M) {
+	flag.Parse()
+	if *ownNetwork {
+		noNamespace = namespace.Enter()
+	}
+	cluster.Main(m)
+}

@@ -127,6 +127,7 @@ type crowd struct {
 	everybody          atomic.Pointer[[]replica.Peer]
 	clusters           []*lightCluster
 	services, watchers int // of each cluster
+	service            serviceFunc
 	alive              sync.WaitGroup
 	ctx                context.Context
 	resting            atomic.Bool // nothing changes
@@ -137,9 +138,9 @@ const lightPrefix = "light-"
 
 // newCrowd starts light clusters that publish so many services each. They end
 // with the test.
-func newCrowd(t testing.TB, a *trust.Authority, clusters, services, watchers int) *crowd {
+func newCrowd(t testing.TB, a *trust.Authority, clusters, services, watchers int, service serviceFunc) *crowd {
 	ctx, cancel := context.WithCancel(context.Background())
-	c := &crowd{t: t, dir: t.TempDir(), trust: a, services: services, watchers: watchers, ctx: ctx}
+	c := &crowd{t: t, dir: t.TempDir(), trust: a, services: services, watchers: watchers, service: service, ctx: ctx}
 	t.Cleanup(func() { cancel(); c.alive.Wait() })
 	c.everybody.Store(&[]replica.Peer{realPeer("west"), realPeer("late")})
 	require.NoError(t, os.WriteFile(filepath.Join(c.dir, "ca.crt"), a.CertPEM(), 0o600))
@@ -184,7 +185,7 @@ func (c *crowd) add(starting context.Context, index int) {
 	lc.replica, err = replica.New(replica.Config{Member: "w0." + lc.name, Identity: identity, Table: discovery.NewTable()})
 	require.NoError(c.t, err)
 	lc.publisher = lc.replica.NewPublisher()
-	lc.publisher.Update(discovery.Update{Whole: true, Cluster: record(lc.name, index), Services: services(index, c.services)})
+	lc.publisher.Update(discovery.Update{Whole: true, Cluster: record(lc.name, index), Services: c.servicesOf(index)})
 	for i := range c.watchers {
 		c.watch(lc, fmt.Sprintf("w%d.%s", i, lc.name), identity)
 	}
@@ -243,9 +244,9 @@ func (c *crowd) change(perMinute int) {
 				continue
 			}
 			lc := c.clusters[n%len(c.clusters)]
-			s := makeService(lc.index, n/len(c.clusters)%c.services)
+			s := c.service(lc.index, n/len(c.clusters)%c.services)
 			if n%10 == 0 {
-				s = makeService(lc.index, c.services+n/len(c.clusters))
+				s = c.service(lc.index, c.services+n/len(c.clusters))
 			}
 			s.Counts[0].Ready = 1 + uint32(n/len(c.clusters)/c.services+n)%4
 			lc.publisher.Update(discovery.Update{Services: []*discovery.Service{s}})

@@ -26,10 +26,13 @@ func record(name string, index int) *discovery.Cluster {
 	return c
 }
 
-func services(index, n int) []*discovery.Service {
-	out := make([]*discovery.Service, n)
+// serviceFunc makes the i-th service of the cluster with an index.
+type serviceFunc func(index, i int) *discovery.Service
+
+func (c *crowd) servicesOf(index int) []*discovery.Service {
+	out := make([]*discovery.Service, c.services)
 	for i := range out {
-		out[i] = makeService(index, i)
+		out[i] = c.service(index, i)
 	}
 	return out
 }
