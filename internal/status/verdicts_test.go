@@ -6,6 +6,7 @@ import (
 	"net"
 	"net/netip"
 	"slices"
+	"strings"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -14,6 +15,7 @@ import (
 
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/discovery/probe"
+	"github.com/isthmus-dns/isthmus/internal/installation"
 	"github.com/isthmus-dns/isthmus/internal/pathhealth"
 	"github.com/isthmus-dns/isthmus/internal/status/impact"
 	"github.com/isthmus-dns/isthmus/internal/status/survival"
@@ -102,12 +104,15 @@ func TestForecastOfALostCluster(t *testing.T) {
 			before, after := loseEast(t, tt.east, standby)
 
 			check := &failoverCheck{state: before, local: "west", gateways: map[string]map[netip.AddrPort][]probe.Result{}}
+			check.installation.Source = installation.Manifests
 			plan := survival.NewPlan(before.world().World, check.subjectOf(impact.GlobalName("s1.shop")))
 			result := plan.Judge(survival.Results{})
 			faults := plan.Forecast(&result)
 			forecast := faults[slices.IndexFunc(faults, func(f survival.Fault) bool { return f.Code == "remoteLost" })]
 			require.Contains(t, forecast.Note, tt.note)
 			require.Equal(t, !forecast.Survives, result.Result == survival.Fails)
+			isChecked := tt.east[0].Gateways[0].Check != discovery.CheckNone
+			require.Equal(t, isChecked, strings.Contains(faults[0].Note, "or its gateway fails with them"))
 
 			for _, c := range after.Decider.Why(after.Table.Lookup("s1.shop")) {
 				if c.Cluster == "east" {

@@ -5,6 +5,7 @@ import (
 	"strings"
 
 	"github.com/isthmus-dns/isthmus/discovery"
+	"github.com/isthmus-dns/isthmus/discovery/locality"
 	"github.com/isthmus-dns/isthmus/internal/installation"
 	"github.com/isthmus-dns/isthmus/internal/serving"
 )
@@ -34,8 +35,8 @@ type traits struct {
 	hasPods bool
 	// checksHTTP reports that a health check sends HTTP requests to the servers. That of a gateway may never get to them.
 	checksHTTP bool
-	// isBehindGateway reports that the watcher checks only a gateway in front of remote servers.
-	isBehindGateway bool
+	// isBehindGateway reports that the watcher checks only a gateway in front of remote servers, and isUnchecked not even that.
+	isBehindGateway, isUnchecked bool
 }
 
 func (p *Plan) traits(result *Name) traits {
@@ -83,7 +84,9 @@ func (p *Plan) addMonitor(t *traits) {
 				t.hasPods = p.Installation.MonitorOf(p.Servers) == installation.Kubelet
 				isHTTP = p.Servers.Check == discovery.CheckHTTP
 			case bypassesTunnels(b):
-				check, _ := bestCheck(p.gatewayChecks(b))
+				checks := p.gatewayChecks(b)
+				check, _ := bestCheck(checks)
+				t.isUnchecked = t.isUnchecked || len(checks) == 0 || b.Export.Candidate.Reach == locality.ByEndpoint
 				t.isBehindGateway = t.isBehindGateway || !isEndpoint(b, check.Target.Addr)
 			}
 			t.checksHTTP = t.checksHTTP && isHTTP
@@ -209,6 +212,8 @@ func (p *Plan) limits(t traits, seesErrors bool) limits {
 	switch {
 	case t.monitor == installation.Unmonitored:
 		l.gone = l.inTunnel
+	case !t.hasPods && t.isUnchecked:
+		l.gone = "if that cluster checks its servers"
 	case !t.hasPods && t.isBehindGateway:
 		l.gone = "if that cluster checks its servers, or its gateway fails with them"
 	}
