@@ -68,15 +68,19 @@ func (p *Prober) dialerFor(check discovery.Check) DialFunc {
 	switch {
 	case p.cfg.Dial != nil:
 		return p.cfg.Dial
-	case check == discovery.CheckTLS, check == discovery.CheckHTTP:
+	case readsReply(check):
 		return dialTCP
 	}
 	return dialHalfOpen
 }
 
+func readsReply(check discovery.Check) bool {
+	return check == discovery.CheckTLS || check == discovery.CheckHTTP
+}
+
 func dialTCP(ctx context.Context, addr netip.AddrPort) (net.Conn, error) {
 	dialer := net.Dialer{KeepAlive: -1} // it would take four system calls, and a check ends long before the first probe
-	conn, err := dialer.DialTCP(ctx, "tcp", netip.AddrPort{}, addr)
+	conn, err := dialer.DialContext(ctx, "tcp", addr.String())
 	if err != nil {
 		return nil, cmp.Or(checkRoute(addr), err)
 	}
@@ -179,7 +183,11 @@ func checkPort(ctx context.Context, dial DialFunc, t Target) result {
 		}
 	}
 	defer conn.Close()
-	r := result{rtt: time.Since(start), connected: true, visit: visit{accepts: true}}
+	r := result{rtt: cmp.Or(handshakeRTT(conn), time.Since(start)), connected: true, visit: visit{accepts: true}}
+	if !readsReply(t.Check) {
+		return r
+	}
+
 	// One deadline for all that follows. When the prober stops, it is now.
 	defer context.AfterFunc(ctx, func() { _ = conn.SetDeadline(time.Unix(1, 0)) })()
 	switch t.Check {

@@ -11,10 +11,10 @@ import (
 //
 // On Linux, that sends a reset instead of the handshake's last packet, so the server never accepts the connection. It then neither
 // logs it, nor counts it against the client's address, as MySQL would. Other systems complete the handshake.
-func HalfOpen(ctx context.Context, to netip.AddrPort) (*net.TCPConn, error) {
+func HalfOpen(ctx context.Context, to netip.AddrPort) (net.Conn, error) {
 	dialer := net.Dialer{
 		KeepAlive: -1, // it would take four system calls
 		Control:   func(_, _ string, c syscall.RawConn) error { return WithholdACK(c) },
 	}
-	return dialer.DialTCP(ctx, "tcp", netip.AddrPort{}, to)
+	return dialer.DialContext(ctx, "tcp", to.String()) // DialTCP would bind a port first
 }
