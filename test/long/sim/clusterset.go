@@ -12,8 +12,8 @@ import (
 	"github.com/isthmus-dns/isthmus/discovery"
 )
 
-// watchersPerCluster is the number that deploy/ installs.
-const watchersPerCluster = 2
+// deployedWatchers is the number that deploy/ installs.
+const deployedWatchers = 2
 
 // seeds is the number of watchers that all others join.
 const seeds = 3
@@ -60,7 +60,7 @@ func newClusterset(sc Scenario) (*Clusterset, error) {
 		if err != nil {
 			return nil, err
 		}
-		for k := range watchersPerCluster {
+		for k := range sc.watchersPerCluster() {
 			w, err := s.newWatcher(c, k)
 			if err != nil {
 				return nil, err
@@ -154,7 +154,7 @@ func (s *Clusterset) Together() bool {
 		if s.isPrivate(w.cluster) {
 			clusters = 1
 		}
-		return len(w.pool.Members()) != clusters*watchersPerCluster || len(w.replica.RelayFailures()) > 0
+		return len(w.pool.Members()) != clusters*len(s.Clusters[0].Watchers) || len(w.replica.RelayFailures()) > 0
 	})
 }
 

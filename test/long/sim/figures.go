@@ -24,7 +24,7 @@ func WritePlots(dir string, results []*Result) error {
 // plotConvergence draws which share of the changes all watchers showed after a
 // time.
 func plotConvergence(path string, results []*Result) error {
-	p := newPlot(fmt.Sprintf("%d clusters × %d watchers: a change is shown by all", results[0].Clusters, watchersPerCluster))
+	p := newPlot(fmt.Sprintf("%d clusters × %d watchers: a change is shown by all", results[0].Clusters, results[0].watchersPerCluster()))
 	x := axis{min: 0.1, max: 60, from: left, to: plotWidth - right}
 	y := axis{min: 1, max: 1000, from: top, to: plotHeight - bottom} // of what is still missing, per mille, from the top
 	for _, v := range x.ticks() {

@@ -1,6 +1,7 @@
 package sim
 
 import (
+	"cmp"
 	"fmt"
 	"time"
 )
@@ -8,6 +9,7 @@ import (
 // Scenario is one row of the table.
 type Scenario struct {
 	Clusters int
+	Watchers int // of each cluster; 0: as many as deploy/ installs
 	Relays   int // if not 0, all clusters but so many are private, and use all of these
 	Services int // of each cluster
 	Load     int // changes a minute; 0: 1 % of all services
@@ -113,3 +115,5 @@ func (r *Result) measure(s *Clusterset) {
 	r.Convergence = *s.Load(r.During, changePatience)
 	<-done
 }
+
+func (c Scenario) watchersPerCluster() int { return cmp.Or(c.Watchers, deployedWatchers) }

@@ -23,6 +23,7 @@ var (
 	clusters = flag.String("sim.clusters", "10,30,100,300,500", "numbers of clusters in the soak")
 	losses   = flag.String("sim.loss", "0,1,10,30", "losses in the soak, in percent")
 	services = flag.Int("sim.services", 0, "services of a cluster in the soak; 0: 1,000, or fewer where the tables would not fit into memory")
+	watchers = flag.Int("sim.watchers", 2, "watchers of a cluster in the soak; its events need two")
 	during   = flag.Duration("sim.during", time.Minute, "how long the soak measures each scenario")
 	events   = flag.String("sim.events", "10,100", "numbers of clusters for the soak's events; empty: none")
 )
@@ -52,7 +53,7 @@ func soak(clusters, percent float64, during time.Duration) sim.Scenario {
 	n := int(clusters)
 	return sim.Scenario{
 		Clusters: n, Services: cmp.Or(*services, max(1, min(1000, 500_000/(n*n)))), Load: 10 * n,
-		Link: link(percent), Seed: *seed, During: during,
+		Link: link(percent), Seed: *seed, During: during, Watchers: *watchers,
 	}
 }
 

@@ -44,7 +44,8 @@ func (s *Clusterset) newWatcher(c *Cluster, k int) (*Watcher, error) {
 		Dial:   w.Port.DialPull,
 		Relay:  c.index < len(s.relays), Via: via,
 		DialRelay: func(ctx context.Context, cluster string) (net.Conn, error) { // as a load balancer does
-			return w.Port.DialPull(ctx, replica.Peer{Addr: address(slices.Index(s.relays, cluster), rand.IntN(watchersPerCluster))})
+			relay := slices.Index(s.relays, cluster)
+			return w.Port.DialPull(ctx, replica.Peer{Addr: address(relay, rand.IntN(len(s.Clusters[relay].Watchers)))})
 		},
 	})
 	if err != nil {
