@@ -30,6 +30,9 @@ type job struct {
 func (p *Prober) dispatch(ctx context.Context, running *sync.WaitGroup) {
 	timer := time.NewTimer(0)
 	defer timer.Stop()
+	pool := workers{running: running, idle: make(chan job), run: func(j job) { p.runJob(ctx, j) }}
+	defer close(pool.idle)
+
 	for {
 		select {
 		case <-ctx.Done():
@@ -40,10 +43,42 @@ func (p *Prober) dispatch(ctx context.Context, running *sync.WaitGroup) {
 
 		jobs, next := p.takeBatch(time.Now())
 		for _, j := range jobs {
-			running.Go(func() { p.runJob(ctx, j) })
+			pool.start(j)
 		}
 		timer.Reset(time.Until(next))
 	}
+}
+
+// maxWorkers is enough for the full rate to clusters that are 100 ms away.
+const maxWorkers = 128
+
+// workers reuses goroutines, because growing the stack of a new one takes a tenth of a check's processor time.
+type workers struct {
+	running *sync.WaitGroup
+	run     func(job)
+	idle    chan job
+	count   int
+}
+
+// start never waits, so checks that hang delay no others.
+func (w *workers) start(j job) {
+	select {
+	case w.idle <- j:
+		return
+	default:
+	}
+
+	if w.count == maxWorkers {
+		w.running.Go(func() { w.run(j) })
+		return
+	}
+	w.count++
+	w.running.Go(func() {
+		w.run(j)
+		for next := range w.idle {
+			w.run(next)
+		}
+	})
 }
 
 // takeBatch returns the checks to start now, and when to call it again.
