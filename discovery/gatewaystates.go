@@ -9,6 +9,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/isthmus-dns/isthmus/internal/immutable"
 	"github.com/isthmus-dns/isthmus/internal/pathhealth"
 )
 
@@ -193,7 +194,7 @@ func (g *GatewayStates) SameAddresses(o *GatewayStates) bool {
 
 // Equal reports whether both have the same names and addresses.
 func (h GatewayHosts) Equal(o GatewayHosts) bool {
-	return maps.EqualFunc(h, o, slices.Equal[[]netip.Addr])
+	return immutable.IsSame(h, o) || maps.EqualFunc(h, o, slices.Equal[[]netip.Addr])
 }
 
 // Equal reports whether both say the same. Nil says nothing.
@@ -202,7 +203,7 @@ func (g *GatewayStates) Equal(o *GatewayStates) bool {
 		return g == o
 	}
 	return g.Preliminary == o.Preliminary && g.SameAddresses(o) && maps.EqualFunc(g.Verdicts, o.Verdicts, (*pathhealth.Verdict).Equal) &&
-		maps.EqualFunc(g.Clusters, o.Clusters, maps.Equal[map[GatewayAddress]GatewayState])
+		maps.EqualFunc(g.Clusters, o.Clusters, immutable.Equal[map[GatewayAddress]GatewayState])
 }
 
 // Len is the number of addresses of which something is known.

@@ -1,17 +1,18 @@
 package answer
 
 import (
-	"maps"
 	"time"
 
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/discovery/locality"
+	"github.com/isthmus-dns/isthmus/internal/immutable"
 	"github.com/isthmus-dns/isthmus/internal/pathhealth"
 )
 
 // clusterHealth is the part of a cluster's health that decisions depend on. Latency bands have hysteresis, so that jitter does not move
 // clients.
 type clusterHealth struct {
+	states    map[discovery.GatewayAddress]discovery.GatewayState // that it is made from
 	addresses map[discovery.GatewayAddress]addressHealth
 	verdict   *pathhealth.Verdict
 	// nearest is the lowest round-trip time of all addresses.
@@ -26,7 +27,7 @@ type addressHealth struct {
 
 // equal reports whether both lead to the same decisions.
 func (h clusterHealth) equal(o clusterHealth) bool {
-	return h.nearestBand == o.nearestBand && h.verdict.Equal(o.verdict) && maps.Equal(h.addresses, o.addresses)
+	return h.nearestBand == o.nearestBand && h.verdict.Equal(o.verdict) && immutable.Equal(h.addresses, o.addresses)
 }
 
 // healthOf returns the health of all checked clusters.
@@ -49,7 +50,12 @@ func healthOf(gateways *discovery.GatewayStates, before map[string]clusterHealth
 
 // next returns the health of the addresses after a change of their states.
 func (h clusterHealth) next(states map[discovery.GatewayAddress]discovery.GatewayState) clusterHealth {
-	next := clusterHealth{addresses: make(map[discovery.GatewayAddress]addressHealth, len(states))}
+	if immutable.IsSame(states, h.states) { // as for all clusters but the one that has changed
+		h.verdict = nil
+		return h
+	}
+
+	next := clusterHealth{states: states, addresses: make(map[discovery.GatewayAddress]addressHealth, len(states))}
 	for at, state := range states {
 		if state.Known {
 			next.addresses[at] = addressHealth{up: state.Up, band: locality.NextBand(h.addresses[at].band, state.RTT)}

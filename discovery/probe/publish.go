@@ -88,6 +88,11 @@ func (p *Prober) snapshotOf(g *group, now time.Time) *groupSnapshot {
 	s.reuseUnchanged(g.published)
 
 	s.coverage = pathhealth.Coverage{Witnessed: judgement.Witnessed, Omitted: g.wanted.omitted + max(g.size-p.maxPerGroup, 0)}
+	for _, r := range s.results {
+		if r.state.Status == Down {
+			s.coverage.Down++
+		}
+	}
 	if g.takesTurns() {
 		s.coverage.SlowestNotice = p.health.noticeBeyondPromise(g.turns.Round(g.share))
 	}

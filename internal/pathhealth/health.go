@@ -46,4 +46,6 @@ type Coverage struct {
 	SlowestNotice time.Duration
 	// Omitted counts the ports that are never checked, because the watcher cannot keep track of so many.
 	Omitted int
+	// Down counts the ports that are down, so that reports need not read all of them.
+	Down int
 }

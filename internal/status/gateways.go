@@ -2,7 +2,6 @@ package status
 
 import (
 	"fmt"
-	"maps"
 	"net/netip"
 	"slices"
 	"time"
@@ -11,18 +10,21 @@ import (
 	"github.com/isthmus-dns/isthmus/discovery/locality"
 	"github.com/isthmus-dns/isthmus/discovery/probe"
 	"github.com/isthmus-dns/isthmus/internal/finding"
-	"github.com/isthmus-dns/isthmus/internal/status/api"
 )
 
 // checkGatewayHealth reports remote gateways that fail their health checks.
 func (f *findings) checkGatewayHealth() {
-	clusters := maps.Collect(f.state.Checks.All())
-	for _, cluster := range slices.Sorted(maps.Keys(clusters)) {
+	for _, c := range f.Clusters {
+		cluster := c.Name
+		if f.state.coverage(cluster).Down == 0 {
+			continue
+		}
+
 		add := f.add
-		if slices.ContainsFunc(f.Clusters, func(c api.Cluster) bool { return c.Name == cluster && (c.Services == 0 || c.Drained) }) {
+		if c.Services == 0 || c.Drained {
 			add = f.note // no traffic goes there, and some gateways listen only while they have backends
 		}
-		tunnel, others, tunnelErrors := f.unhealthyAddresses(cluster, clusters[cluster])
+		tunnel, others, tunnelErrors := f.unhealthyAddresses(cluster, f.state.Checks.Cluster(cluster))
 		if tunnel != "" {
 			add("TunnelUnreachable", cluster, tunnelRemedy(tunnelErrors, f.sendsHeartbeats(cluster))+". Traffic fails over to other clusters where possible",
 				"the tunnel of %s is unreachable: %s", cluster, tunnel)

@@ -9,7 +9,6 @@ import (
 
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/discovery/answer"
-	"github.com/isthmus-dns/isthmus/discovery/probe"
 	"github.com/isthmus-dns/isthmus/internal/finding"
 	"github.com/isthmus-dns/isthmus/internal/installation"
 	"github.com/isthmus-dns/isthmus/internal/serving"
@@ -48,15 +47,12 @@ func (s *State) world() *impact.World {
 			w.Importers = append(w.Importers, im.Ordinary)
 		}
 	}
-	for cluster, checks := range s.Checks.All() {
-		for _, r := range checks {
-			if r.Status == probe.Down {
-				w.Troubled[cluster]++
-			}
-		}
-	}
 	for _, c := range *s.Table.Records() {
-		if verdict, _ := s.Checks.Verdict(c.Name); verdict.IsAnyDown() {
+		verdict, coverage := s.Checks.Verdict(c.Name)
+		if coverage.Down > 0 {
+			w.Troubled[c.Name] += coverage.Down
+		}
+		if verdict.IsAnyDown() {
 			w.Troubled[c.Name]++
 		}
 	}

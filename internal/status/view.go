@@ -6,6 +6,7 @@ import (
 	"math"
 	"net/netip"
 	"slices"
+	"sort"
 	"strings"
 	"time"
 
@@ -66,7 +67,7 @@ func summarizeHealth(checks []probe.Result, gateways []discovery.Gateway) *api.C
 	var sum api.Checked
 	var nearest time.Duration
 	for i := range gateways {
-		switch s := gatewayState(checks, &gateways[i]); s.Status {
+		switch s := gatewayState(checksOf(checks, &gateways[i]), &gateways[i]); s.Status {
 		case probe.Up:
 			sum.Up++
 			if rtt := s.RTT; rtt > 0 && (nearest == 0 || rtt < nearest) {
@@ -82,14 +83,33 @@ func summarizeHealth(checks []probe.Result, gateways []discovery.Gateway) *api.C
 	return &sum
 }
 
+// checksOf returns the checks at a gateway's host name or addresses. all is sorted by those.
+func checksOf(all []probe.Result, g *discovery.Gateway) (found []probe.Result) {
+	addrs := g.Addresses
+	if g.Hostname != "" {
+		addrs = []netip.Addr{{}} // any
+	}
+
+	for _, addr := range addrs {
+		compare := func(i int) int {
+			if g.Hostname != "" || all[i].Target.Host != "" {
+				return strings.Compare(g.Hostname, all[i].Target.Host)
+			}
+			return addr.Compare(all[i].Target.Addr)
+		}
+		for i, _ := sort.Find(len(all), compare); i < len(all) && compare(i) == 0; i++ {
+			found = append(found, all[i])
+		}
+	}
+	return found
+}
+
 // gatewayState returns a gateway's health. A gateway without a port listens on the services' ports, and is up if any of them is.
 func gatewayState(checks []probe.Result, g *discovery.Gateway) probe.State {
 	var out probe.State
 	for i := range checks {
 		r := &checks[i]
-		isAtPort := g.Port == 0 || r.Target.Port == g.Port
-		isAtAddress := r.Target.Host == g.Hostname && (g.Hostname != "" || slices.Contains(g.Addresses, r.Target.Addr))
-		if !isAtPort || !isAtAddress {
+		if g.Port != 0 && r.Target.Port != g.Port {
 			continue
 		}
 		nearer := r.Status == probe.Up && (out.Status != probe.Up || r.RTT < out.RTT)

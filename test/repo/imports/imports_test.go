@@ -85,7 +85,7 @@ var layers = []string{
 	"discovery internal/ledger",
 	"internal/access internal/backoff internal/dial internal/finding internal/httpserver internal/state internal/lifecycle internal/wake internal/pods " +
 		"internal/dnspacket internal/ipfamily internal/nodeprobe internal/outlier internal/sighting internal/schedule internal/pathhealth " +
-		"discovery/atomicfile discovery/lognews discovery/suggest gossip/limit",
+		"discovery/atomicfile discovery/lognews discovery/suggest gossip/limit internal/immutable",
 }
 
 func layerOf(t *testing.T, name string) int {
@@ -176,7 +176,7 @@ func TestNotLinked(t *testing.T) {
 func TestModelIsPlain(t *testing.T) {
 	for _, dep := range packages(t)["discovery"].Deps {
 		first, _, _ := strings.Cut(dep, "/")
-		libraries := []string{"access", "finding", "ipfamily", "pathhealth", "sighting"}
+		libraries := []string{"access", "finding", "immutable", "ipfamily", "pathhealth", "sighting"}
 		isLibrary := slices.Contains(libraries, strings.TrimPrefix(dep, module+"/internal/"))
 		plain := !strings.Contains(first, ".") || isLibrary || strings.HasPrefix(dep, "vendor/") || strings.HasPrefix(dep, "github.com/puzpuzpuz/xsync/")
 		require.True(t, plain, "discovery depends on %s", dep)

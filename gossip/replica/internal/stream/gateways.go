@@ -17,6 +17,7 @@ import (
 	"github.com/isthmus-dns/isthmus/gossip/part"
 	"github.com/isthmus-dns/isthmus/gossip/replica/internal/rpc"
 	"github.com/isthmus-dns/isthmus/gossip/replica/wire"
+	"github.com/isthmus-dns/isthmus/internal/immutable"
 	"github.com/isthmus-dns/isthmus/internal/pathhealth"
 )
 
@@ -131,7 +132,7 @@ func gatewaysSince(g, old *discovery.GatewayStates) iter.Seq[*wire.GatewayStates
 		clusters := union(maps.Keys(g.Clusters), maps.Keys(g.Hosts), maps.Keys(g.Verdicts),
 			maps.Keys(old.Clusters), maps.Keys(old.Hosts), maps.Keys(old.Verdicts))
 		for cluster := range clusters {
-			isSame := maps.Equal(g.Clusters[cluster], old.Clusters[cluster]) && g.Hosts[cluster].Equal(old.Hosts[cluster])
+			isSame := immutable.Equal(g.Clusters[cluster], old.Clusters[cluster]) && g.Hosts[cluster].Equal(old.Hosts[cluster])
 			if isSame && g.Verdicts[cluster].Equal(old.Verdicts[cluster]) {
 				continue
 			}
