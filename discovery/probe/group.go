@@ -158,6 +158,9 @@ func (g *group) recordChange(before, after *targetProbe) bool {
 	if wasFailing != isFailing {
 		g.turns.Alarm(time.Now())
 	}
+	if h := g.names[after.target.Host]; h != nil && isFailing && !after.target.Second { // the load balancer may have moved
+		h.due = time.Time{}
+	}
 	if after.seen.Role == pathhealth.Endpoint && after.state != before.state && g.needsSpares() != g.usesSpares {
 		g.isChanged = true
 	}

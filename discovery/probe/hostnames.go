@@ -4,11 +4,14 @@ import (
 	"context"
 	"errors"
 	"maps"
+	"math/rand/v2"
 	"net"
 	"net/netip"
 	"slices"
 	"sync"
 	"time"
+
+	"golang.org/x/time/rate"
 
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/internal/backoff"
@@ -31,6 +34,10 @@ const (
 	pauseAfterName, pauseAfterAll = 30 * time.Millisecond, 5 * time.Second
 	// queueGap separates the starts of a cluster's queues, so that a thousand of them do not overflow the name server's socket.
 	queueGap = 2 * time.Millisecond
+	// repeatsPerSecond limits the lookups of names that work, which then take turns. Each lookup is two queries.
+	repeatsPerSecond = 50
+	// lookupsPerSecond limits all of them, with those of new and failing names. AWS's resolver takes 1,024 packets a second from a node.
+	lookupsPerSecond = 400
 	// lookupTimeout is how long one lookup may take.
 	lookupTimeout = 5 * time.Second
 )
@@ -57,6 +64,7 @@ type host struct {
 	seen          map[netip.Addr]time.Time // when it returned each address last; all of them are checked
 	lastNotDenied time.Time                // the last lookup that was not NXDOMAIN or NODATA
 	failed        bool                     // the last lookup found no address
+	due           time.Time                // of the next lookup; zero: in the next round of its queue
 }
 
 // syncHostsLocked updates a group's host names from its targets, and starts a goroutine for each queue that has none.
@@ -121,8 +129,11 @@ func (p *Prober) resolveHosts(ctx context.Context, q queue, wait time.Duration) 
 		p.mu.Unlock()
 
 		for _, name := range hosts {
-			if !p.isQueued(q, name) {
+			if !p.needsLookup(q, name) {
 				continue
+			}
+			if !backoff.Sleep(ctx, p.lookups.Reserve().Delay()) {
+				return
 			}
 
 			lookup, cancel := context.WithTimeout(ctx, lookupTimeout)
@@ -141,12 +152,30 @@ func (p *Prober) resolveHosts(ctx context.Context, q queue, wait time.Duration) 
 	}
 }
 
-// isQueued reports whether a name is still in a queue. A round of names that hang can outlast them by an hour.
-func (p *Prober) isQueued(q queue, name string) bool {
+// needsLookup reports whether a name is due, and still in a queue. A round of names that hang can outlast them by an hour.
+func (p *Prober) needsLookup(q queue, name string) bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	h := p.findHostLocked(q.cluster, name)
-	return h != nil && h.queue == q
+	return h != nil && h.queue == q && !h.due.After(time.Now())
+}
+
+// newLookupLimiter limits only gateways. Published hosts have few names, and rules of their own.
+func newLookupLimiter(purpose string) *rate.Limiter {
+	if purpose != purposeGateway {
+		return rate.NewLimiter(rate.Inf, 0)
+	}
+	return rate.NewLimiter(lookupsPerSecond, lookupsPerSecond/10)
+}
+
+// scheduleLookupLocked lets a name skip rounds if there are many, unless it has no address or is moving.
+func (p *Prober) scheduleLookupLocked(h *host, now time.Time) {
+	h.due = time.Time{}
+	round := time.Duration(p.hostNames) * time.Second / repeatsPerSecond
+	isSettled := !h.failed && (len(h.seen) == len(h.latest) || len(h.latest) >= fullAnswer)
+	if isSettled && round > pauseAfterAll && p.cfg.Purpose == purposeGateway {
+		h.due = now.Add(round/2 + rand.N(round)) // so that they do not stay together
+	}
 }
 
 // recordLookup stores the result of a lookup.
@@ -190,6 +219,7 @@ func (p *Prober) recordLookup(cluster, name string, found []netip.Addr, err erro
 		h.failed = failed
 		p.republishLocked(g)
 	}
+	p.scheduleLookupLocked(h, now)
 	if len(h.seen) != seen || !slices.Equal(h.latest, latest) {
 		p.changeLocked(g)
 	}

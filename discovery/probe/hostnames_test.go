@@ -321,3 +321,41 @@ func TestManyAddresses(t *testing.T) {
 		require.Len(t, p.Snapshot().Cluster("evil"), 640)
 	})
 }
+
+func TestRateOfLookups(t *testing.T) {
+	if testing.Short() {
+		t.Skip("too slow for the race detector")
+	}
+	bubble(t, func(t *testing.T) {
+		n, d := newNetwork(), newDNS()
+		moving := named("east", "lb.example")
+		d.set(moving.Host, at(1).Addr())
+		targets := []probe.Target{moving}
+		for i := range 10_000 {
+			lb := named(fmt.Sprint("c", i%100), fmt.Sprintf("lb%d.example", i))
+			lb.Check = discovery.CheckNone
+			d.set(lb.Host, at(0).Addr())
+			targets = append(targets, lb)
+		}
+		lookups := func() (sum int) {
+			for _, target := range targets {
+				sum += d.count(target.Host)
+			}
+			return sum
+		}
+
+		p := start(t, n, probe.Config{Resolve: d.resolve})
+		p.SetTargets(targets)
+		time.Sleep(10 * time.Second)
+		require.InDelta(t, 4000, lookups(), 100)
+		time.Sleep(20 * time.Second)
+		require.Equal(t, len(targets), lookups())
+
+		d.set(moving.Host, at(2).Addr())
+		n.set(at(1), drop)
+		await(t, p, addressOf(moving, at(2)), probe.Up, 15*time.Second)
+
+		time.Sleep(10 * time.Minute)
+		require.InDelta(t, 45, (lookups()-len(targets))/600, 5, "in each second")
+	})
+}

@@ -24,6 +24,7 @@ import (
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
+	"golang.org/x/time/rate"
 
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/discovery/lognews"
@@ -137,6 +138,7 @@ type Prober struct {
 	failures    *slog.Logger  // for lookup errors; deduplicated
 	wake        chan struct{} // capacity 1; a group has changed
 	rescheduled chan struct{} // capacity 1; a check may be due before nextBatch
+	lookups     *rate.Limiter
 	current     atomic.Pointer[Snapshot]
 
 	tableMu sync.Mutex               // held by SetTable, which reads the table without mu
@@ -148,7 +150,8 @@ type Prober struct {
 	hasLostGroup bool // since the last snapshot
 	decided      bool // see Decided
 	tracked      int  // the probes of all groups
-	maxPerGroup  int  // the limit for those of each
+	hostNames    int  // of all groups
+	maxPerGroup  int  // the limit for the probes of each
 
 	schedule                 *schedule.Schedule[*targetProbe]
 	earliestBatch, nextBatch time.Time
@@ -182,6 +185,7 @@ func New(cfg Config) (*Prober, error) {
 		cfg: cfg, failures: lognews.Logger(cfg.Logger), wake: make(chan struct{}, 1), rescheduled: make(chan struct{}, 1),
 		inputs: map[string]clusterInputs{}, health: cfg.Health, groups: map[string]*group{}, decided: true,
 		schedule: schedule.New[*targetProbe](cfg.Rates, cfg.Health.period()), queues: map[queue][]string{},
+		lookups: newLookupLimiter(cfg.Purpose),
 	}
 	p.current.Store(&Snapshot{outdated: make(chan struct{})})
 	if cfg.Registerer != nil {

@@ -119,9 +119,10 @@ func (p *Prober) divideMemoryLocked() {
 // divideRatesLocked tells each group how many checks it gets.
 func (p *Prober) divideRatesLocked() {
 	limit := p.schedule.Share()
-	p.tracked = 0
+	p.tracked, p.hostNames = 0, 0
 	for _, g := range p.groups {
 		p.tracked += len(g.probes)
+		p.hostNames += len(g.names)
 		if share := min(limit, g.turns.Demand()); share != g.share {
 			g.share = share
 			g.pending = max(g.pending, canWait)
