@@ -146,7 +146,7 @@ func (f fleet) startPeer(t testing.TB) *cluster.Process {
 
 func (f fleet) start(b *testing.B) *world {
 	w := &world{t: b, set: cluster.New(b)}
-	w.crowd = newCrowd(b, w.set.Authority, f.clusters, f.services, 1, f.service)
+	w.crowd = newCrowd(b, w.set.Authority, crowdSize{clusters: f.clusters, services: f.services, watchers: 1, members: 100}, f.service)
 	spec := cluster.Spec{Name: "west", Seeds: w.crowd.seeds()}
 	if f.isDeployed {
 		spec.WatcherEnv = cluster.DeployedWatcher(b).Env

@@ -1,6 +1,7 @@
 package scale
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"os"
@@ -33,7 +34,8 @@ import (
 //     one replica with all parts, which the light ones share;
 //   - its cluster's updates go to the real watchers only, and it forwards nothing;
 //   - it speaks to other light watchers in memory, see hub, and spreads no suspicions;
-//   - the second watcher of a cluster shares the first one's replica.
+//   - the second watcher of a cluster shares the first one's replica;
+//   - beyond crowdSize.members, it is no member of the pool, and sends through one that is.
 type light struct {
 	name   string
 	pool   *gossip.Pool
@@ -128,6 +130,7 @@ type crowd struct {
 	clusters           []*lightCluster
 	services, watchers int // of each cluster
 	service            serviceFunc
+	members            int // see crowdSize
 	alive              sync.WaitGroup
 	ctx                context.Context
 	resting            atomic.Bool // nothing changes
@@ -136,11 +139,18 @@ type crowd struct {
 // lightPrefix is the prefix of the names of light clusters.
 const lightPrefix = "light-"
 
+// crowdSize counts the light clusters, and the services and watchers of each.
+type crowdSize struct {
+	clusters, services, watchers int
+	members                      int // clusters that run memberlist; 0 for all. Two processors cannot carry a thousand in real time
+}
+
 // newCrowd starts light clusters that publish so many services each. They end
 // with the test.
-func newCrowd(t testing.TB, a *trust.Authority, clusters, services, watchers int, service serviceFunc) *crowd {
+func newCrowd(t testing.TB, a *trust.Authority, s crowdSize, service serviceFunc) *crowd {
 	ctx, cancel := context.WithCancel(context.Background())
-	c := &crowd{t: t, dir: t.TempDir(), trust: a, services: services, watchers: watchers, service: service, ctx: ctx}
+	c := &crowd{t: t, dir: t.TempDir(), trust: a, services: s.services, watchers: s.watchers, service: service, ctx: ctx}
+	c.members = cmp.Or(s.members, s.clusters)
 	t.Cleanup(func() { cancel(); c.alive.Wait() })
 	c.everybody.Store(&[]replica.Peer{realPeer("west"), realPeer("late")})
 	require.NoError(t, os.WriteFile(filepath.Join(c.dir, "ca.crt"), a.CertPEM(), 0o600))
@@ -149,11 +159,12 @@ func newCrowd(t testing.TB, a *trust.Authority, clusters, services, watchers int
 	c.shared, err = replica.New(replica.Config{Member: sharedPeer.Name, Identity: c.identity(sharedPeer.Cluster), Table: table, Limits: part.LimitsFor(16 << 30)})
 	require.NoError(t, err)
 	c.alive.Go(func() { _ = c.shared.Run(c.ctx) })
-	for i := range clusters {
+	for i := range s.clusters {
 		starting, started := context.WithCancel(ctx)
 		c.add(starting, i)
 		// One after the other, or the processor is so busy that members take each other for dead.
-		require.Eventually(t, func() bool { return len(table.Clusters()) > i }, waitTimeout, 5*time.Millisecond, "light clusters are not in step")
+		require.Eventually(t, func() bool { return len(table.Clusters()) > i }, waitTimeout, 5*time.Millisecond,
+			"light cluster %d is not in step", i)
 		started()
 	}
 	return c
@@ -203,6 +214,13 @@ func (c *crowd) add(starting context.Context, index int) {
 }
 
 func (c *crowd) watch(lc *lightCluster, name string, identity *trust.Identity) {
+	if lc.index >= c.members {
+		member := c.clusters[lc.index%c.members].watchers[0]
+		lc.watchers = append(lc.watchers, &light{name: name, pool: member.pool, shared: c.shared})
+		c.everybody.Store(new(append(*c.everybody.Load(), replica.Peer{Name: name, Cluster: lc.name})))
+		return
+	}
+
 	t, err := transport.Listen(transport.Config{Listen: freeport.Addr(c.t), Name: name, Identity: identity})
 	require.NoError(c.t, err)
 	l := &light{name: name, port: c.hub.join(t, name), shared: c.shared}

@@ -88,7 +88,7 @@ func newWorld(t testing.TB, s size, changesPerMinute int) *world {
 	access := filepath.Join(t.TempDir(), "kubeconfig")
 	kube.WriteKubeconfig(access, kube.Token("isthmus", "isthmus-watcher"))
 	w.set = cluster.New(t)
-	w.crowd = newCrowd(t, w.set.Authority, s.clusters-2, s.services, s.watchers, makeService)
+	w.crowd = newCrowd(t, w.set.Authority, crowdSize{clusters: s.clusters - 2, services: s.services, watchers: s.watchers}, makeService)
 	w.west = w.set.Add(cluster.Spec{
 		Name: "west", Seeds: w.crowd.seeds(), Source: "kubernetes: {kubeconfig: " + access + ", namespace: isthmus}",
 		WatcherEnv: append(cluster.DeployedWatcher(t).Env, s.env...), AgentEnv: append(cluster.DeployedAgent(t).Env, s.env...),
