@@ -209,8 +209,8 @@ func (g *group) isDue(now time.Time) bool {
 	switch g.pending {
 	case urgent: // within the rates, the settings leave no time for a pause
 		return !g.takesTurns() || age >= min(targets*urgentPausePerTarget, maxUrgentPause)
-	case canWait:
-		return age >= min(targets*otherPausePerTarget, maxOtherPause)
+	case canWait: // a partial group gets few results for its size
+		return age >= maxOtherPause || !g.isPartial() && age >= targets*otherPausePerTarget
 	}
 	return false
 }
