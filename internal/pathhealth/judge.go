@@ -55,7 +55,7 @@ func Judge(in Input) Judgement {
 	}
 
 	j.Gossip = in.judgeGossip(gossip.filter((*Observation).isCheckable))
-	j.Endpoints = in.judgeEndpoints(endpoints.filter((*Observation).isCheckable), j.Gossip)
+	j.Endpoints = in.judgeEndpoints(endpoints, j.Gossip)
 	j.Cluster = in.judgeCluster()
 	return j
 }
@@ -125,10 +125,12 @@ func (in *Input) findLostAddresses() map[netip.Addr]time.Time {
 // judgeGossip falls back on heartbeats if no address has ever replied: the cluster may be private, or connect only in one direction.
 func (in *Input) judgeGossip(addresses observations) State {
 	isStopped := in.Heartbeat == HeartbeatStopped
-	isAlive := func(o *Observation) bool { return o.replies() && (!o.IsHollow || !isStopped) }
+	isAlive := func(o *Observation) bool { return o.replies() && (!o.IsHollow || in.Heartbeat == HeartbeatRecent) }
 	switch {
 	case addresses.has(isAlive):
 		return Up
+	case addresses.has((*Observation).replies) && !isStopped:
+		return Undecided
 	case addresses.has((*Observation).hasReplied), isStopped:
 		return Down
 	case in.Heartbeat == HeartbeatRecent:
@@ -144,13 +146,13 @@ const sameOutage = 5 * time.Minute
 // judgeEndpoints needs the gossip address as a second witness, because a NetworkPolicy may keep the watcher from the endpoints at any time.
 func (in *Input) judgeEndpoints(sample observations, gossip State) State {
 	hasJustStopped := sample.has(func(o *Observation) bool { return o.hasReplied() && in.Now.Sub(o.RepliedAt) < sameOutage+in.Notice })
-	isPending := sample.has(func(o *Observation) bool { return !o.isChecked() })
+	isPending := sample.has(func(o *Observation) bool { return o.isCheckable() && !o.isChecked() })
 	switch {
 	case len(sample) == 0:
 		return NotChecked
 	case sample.has((*Observation).replies):
 		return Up
-	case isPending, !sample.has(func(o *Observation) bool { return o.IsSilent }):
+	case isPending, !sample.has(func(o *Observation) bool { return o.IsSilent || o.HasNoRoute }):
 		return Undecided
 	case hasJustStopped && gossip == Down:
 		return Down

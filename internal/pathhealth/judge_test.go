@@ -87,3 +87,19 @@ func TestJudgeEndpointsAndCluster(t *testing.T) {
 		require.Equal(t, [2]State{tt.endpoints, tt.cluster}, [2]State{got.Endpoints, got.Cluster}, "%+v", tt)
 	}
 }
+
+func TestNewWatcherKeepsWhatWasDown(t *testing.T) {
+	lost := PathVerdict{Down, Scope{All: true}}
+	for _, words := range []string{
+		"shop/a:new pod/a:new gossip/a:new",
+		"shop/a:blocked pod/a:blocked gossip/a:accepts",
+		"shop/a:noRoute pod/a:noRoute gossip/a:noRoute",
+	} {
+		for _, heartbeat := range []Heartbeat{HeartbeatUnknown, HeartbeatStopped} {
+			got := Judge(Input{Observations: observe(words), Heartbeat: heartbeat})
+			got.Inherit(&Verdict{Endpoints: Down, Paths: map[Path]PathVerdict{{}: lost}})
+			require.Equal(t, Down, got.Endpoints, words)
+			require.Equal(t, lost, got.Paths[Path{}], words)
+		}
+	}
+}

@@ -109,7 +109,8 @@ func (v *Verdict) Inherit(earlier *Verdict) {
 	}
 
 	for path, now := range v.Paths {
-		if now.State == Undecided && earlier.Paths[path].State == Down {
+		cannotTell := now.State == Undecided || now.State == NoRoute
+		if cannotTell && earlier.Paths[path].State == Down {
 			v.Paths[path] = earlier.Paths[path]
 		}
 	}

@@ -75,20 +75,21 @@ func (g *Group[T]) Alarm(now time.Time) {
 
 	g.sampledAt = now
 	for _, l := range g.lanes {
-		l.checked.hastenSample(now)
+		l.checked.hastenSample(now, g.schedule.rates.Group/2)
 	}
 	for _, a := range g.addresses {
 		if a.crowd != nil {
-			a.crowd.checked.hastenSample(now)
+			a.crowd.checked.hastenSample(now, maxSentinels+1)
 		}
 	}
 }
 
 // hastenSample moves one target of each owner to the front. They soon show whether a fault is that of one owner or of all.
-func (q *queue[T]) hastenSample(now time.Time) {
+// The limit leaves turns to the others, even if the alarms never end.
+func (q *queue[T]) hastenSample(now time.Time, limit int) {
 	isSampled := map[string]bool{}
 	for _, t := range slices.Clone(*q) {
-		if t.last == Passed && !t.due.After(now) && !isSampled[t.owner] {
+		if t.last == Passed && !t.due.After(now) && !isSampled[t.owner] && len(isSampled) < limit {
 			isSampled[t.owner] = true
 			t.Reschedule(q.first().due.Add(-1))
 		}

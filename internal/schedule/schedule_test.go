@@ -1,6 +1,7 @@
 package schedule_test
 
 import (
+	"fmt"
 	"math/rand/v2"
 	"net/netip"
 	"slices"
@@ -158,4 +159,19 @@ func TestAlarmSamplesAllOwnersOfAnAddress(t *testing.T) {
 	w.groups[0].Alarm(w.now)
 	w.run(2 * period)
 	require.Len(t, last.starts, 3)
+}
+
+func TestAlarmsLeaveTurnsToFailedPorts(t *testing.T) {
+	w := newWorld(1)
+	failed := w.add(0, 0, 0, schedule.Failed)
+	for owner := range 60 {
+		passing := &target{outcome: schedule.Passed}
+		passing.turn = w.groups[0].Add(passing, schedule.Place{Lane: 0, Address: failed.address, Owner: fmt.Sprint(owner)}, w.now)
+	}
+
+	for range 100 {
+		w.groups[0].Alarm(w.now)
+		w.run(period)
+	}
+	require.Greater(t, len(failed.starts), 4)
 }
