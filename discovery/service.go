@@ -139,7 +139,7 @@ type Service struct {
 	Audit           bool         // clients that Clients does not match are logged, but not refused
 	PerRequest      bool         // clients' tunnels route each request to its HTTP ports
 	OwnPods         bool         // it is headless with a selector, so its Endpoints are Pods of its namespace
-	ManualEndpoints bool         // no selector has found its Endpoints, so they may outlive the cluster. Set only on a shared network
+	ManualEndpoints bool         // its Endpoints are not known as Pods, so they may outlive the cluster. Set only on a shared network
 }
 
 // Pods are the serving endpoints of a Service whose ClusterIP may route to the tunnel, because it imports, or whose servers must be told

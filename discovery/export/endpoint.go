@@ -190,3 +190,18 @@ func labelValue(text string) string {
 func Owner(slice *discoveryv1.EndpointSlice) (namespace, name string) {
 	return slice.Namespace, slice.Labels[discoveryv1.LabelServiceName]
 }
+
+// listsPods reports whether a slice refers to Pods. An operator such as Patroni writes those for a Service without a selector.
+func listsPods(slice *discoveryv1.EndpointSlice) bool {
+	isPod := func(e discoveryv1.Endpoint) bool { return e.TargetRef != nil && e.TargetRef.Kind == "Pod" }
+	return slices.ContainsFunc(slice.Endpoints, isPod)
+}
+
+// withoutTargets copies endpoints without their references, of which the cache has only the kind.
+func withoutTargets(endpoints []discoveryv1.Endpoint) []discoveryv1.Endpoint {
+	out := slices.Clone(endpoints)
+	for i := range out {
+		out[i].TargetRef = nil
+	}
+	return out
+}

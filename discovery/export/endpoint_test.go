@@ -157,13 +157,17 @@ func TestLongEndpointsStayWithinARecord(t *testing.T) {
 }
 
 func TestManualEndpoints(t *testing.T) {
-	isManual := func(selector map[string]string, opts export.Options) bool {
+	isManual := func(selector map[string]string, opts export.Options, all ...*discoveryv1.EndpointSlice) bool {
 		svc := service()
 		svc.Spec.Selector = selector
-		return export.Build(export.Input{Service: svc, Opts: opts}).Service.ManualEndpoints
+		return export.Build(export.Input{Service: svc, Slices: all, Opts: opts}).Service.ManualEndpoints
 	}
 	require.True(t, isManual(nil, export.Options{SharesNetwork: true}))
 	require.False(t, isManual(map[string]string{"app": "web"}, export.Options{SharesNetwork: true}))
 	require.False(t, isManual(nil, export.Options{SharesNetwork: true, Folder: true}))
 	require.False(t, isManual(nil, export.Options{}))
+
+	primary := discoveryv1.Endpoint{Addresses: []string{"10.244.0.1"}, TargetRef: &corev1.ObjectReference{Kind: "Pod"}}
+	slice := &discoveryv1.EndpointSlice{AddressType: discoveryv1.AddressTypeIPv4, Endpoints: []discoveryv1.Endpoint{primary}}
+	require.False(t, isManual(nil, export.Options{SharesNetwork: true}, slice))
 }

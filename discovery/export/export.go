@@ -273,7 +273,8 @@ func (in *serviceState) readService(r *report) *discovery.Service {
 	if in.kind != discovery.KindClusterIP || in.Opts.SharesNetwork && in.portsMatchTargets() {
 		out.Endpoints = size.EndpointsWithin(endpointsWithIP(endpoints, in.kind), size.MaxEndpoints)
 		// In a directory, all endpoints are written by hand, and only the kind tells external ones apart.
-		out.ManualEndpoints = in.Opts.SharesNetwork && len(svc.Spec.Selector) == 0 && !in.Opts.Folder
+		arePods := len(svc.Spec.Selector) > 0 || slices.ContainsFunc(in.Slices, listsPods)
+		out.ManualEndpoints = in.Opts.SharesNetwork && !arePods && !in.Opts.Folder
 	}
 	in.ports = in.readPorts(in.kind, r)
 	out.Pods = in.readPods(out.PerRequest)

@@ -211,7 +211,7 @@ func (in *serviceState) desiredService() []Created {
 					Namespace: s.Namespace, Name: CreatedName(s.Name),
 					Labels: map[string]string{discoveryv1.LabelServiceName: name, discoveryv1.LabelManagedBy: "isthmus.dev"},
 				},
-				AddressType: s.AddressType, Endpoints: markDownNotReady(s.Endpoints, in.endpoints), Ports: s.Ports,
+				AddressType: s.AddressType, Endpoints: markDownNotReady(withoutTargets(s.Endpoints), in.endpoints), Ports: s.Ports,
 			})
 		}
 		slices.SortFunc(out, func(x, y Created) int { return strings.Compare(x.GetName(), y.GetName()) })

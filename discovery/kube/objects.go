@@ -366,8 +366,12 @@ func sliceTrimmer(watcherNamespace string) func(*discoveryv1.EndpointSlice) {
 				NodeName:   e.NodeName,
 				Zone:       e.Zone,
 			}
-			if isOwn && e.TargetRef != nil {
+			switch {
+			case e.TargetRef == nil:
+			case isOwn:
 				slice.Endpoints[i].TargetRef = &corev1.ObjectReference{Name: e.TargetRef.Name, UID: e.TargetRef.UID}
+			case !export.IsFromSelector(slice): // it tells Pods from external machines
+				slice.Endpoints[i].TargetRef = &corev1.ObjectReference{Kind: e.TargetRef.Kind}
 			}
 		}
 	}

@@ -163,7 +163,10 @@ func TestTransformsDrop(t *testing.T) {
 	copied.Labels[mcsv1beta1.LabelSourceCluster] = "east"
 	require.Equal(t, map[string]string{discoveryv1.LabelServiceName: "user", mcsv1beta1.LabelSourceCluster: "east"}, trim(sliceTrimmer("isthmus"), copied).Labels, "another cluster's endpoints")
 	require.Nil(t, slice.Ports[0].AppProtocol)
-	require.Nil(t, slice.Endpoints[0].TargetRef)
+	require.Equal(t, &corev1.ObjectReference{Kind: "Pod"}, slice.Endpoints[0].TargetRef)
+	selected := fullSlice()
+	selected.Labels[discoveryv1.LabelManagedBy] = "endpointslice-controller.k8s.io"
+	require.Nil(t, trim(sliceTrimmer("isthmus"), selected).Endpoints[0].TargetRef)
 	require.Nil(t, slice.Endpoints[0].Hints)
 	require.Len(t, slice.Endpoints[0].Addresses, 1)
 	require.Nil(t, node.Status.Images)
