@@ -207,7 +207,7 @@ func TestSharedNetwork(t *testing.T) {
 
 	t.Log("the watcher is rolled back")
 	west.Stop()
-	s.start("previous west", previous, "watch", "-c", westConfig)
+	s.start("previous-west", previous, "watch", "-c", westConfig)
 	s.drop("ip daddr " + eastGateway)
 	s.awaitAnswer(currentAgent, "balanced", westService)
 	s.drop()

@@ -8,6 +8,7 @@ import (
 	"os/exec"
 	"path/filepath"
 	"slices"
+	"strconv"
 	"strings"
 	"sync/atomic"
 	"testing"
@@ -175,37 +176,51 @@ func (f fleet) measure(b *testing.B) {
 	for range rounds {
 		watcher, agent, haproxy := w.usage(w.west.Watcher), w.usage(w.west.Agent), w.usage(peer)
 		lookups.Store(0)
+		opened := countConnections(b)
 		time.Sleep(roundLasts)
 
 		watcherNow, agentNow := w.usage(w.west.Watcher), w.usage(w.west.Agent)
 		ours, theirs := watcherNow.processor-watcher.processor, w.usage(peer).processor-haproxy.processor
 		for unit, value := range map[string]float64{
-			"watcher-%":   percent(ours, roundLasts),
-			"haproxy-%":   percent(theirs, roundLasts),
-			"x-haproxy":   ours.Seconds() / theirs.Seconds(),
-			"agent-%":     percent(agentNow.processor-agent.processor, roundLasts),
-			"watcher-MiB": float64(watcherNow.resident-watcherNow.file) / (1 << 20),
-			"agent-MiB":   float64(agentNow.resident-agentNow.file) / (1 << 20),
-			"lookups/s":   float64(lookups.Load()) / roundLasts.Seconds(),
+			"watcher-%":        percent(ours, roundLasts),
+			"haproxy-%":        percent(theirs, roundLasts),
+			"x-haproxy":        ours.Seconds() / theirs.Seconds(),
+			"agent-%":          percent(agentNow.processor-agent.processor, roundLasts),
+			"watcher-MiB":      float64(watcherNow.resident-watcherNow.file) / (1 << 20),
+			"agent-MiB":        float64(agentNow.resident-agentNow.file) / (1 << 20),
+			"checks-of-both/s": (countConnections(b) - opened) / roundLasts.Seconds(),
+			"lookups/s":        float64(lookups.Load()) / roundLasts.Seconds(),
 		} {
 			figures[unit] = append(figures[unit], value)
 		}
 	}
 	peer.Kill()
 
+	var slowest time.Duration
 	for range rounds {
 		took, kept := f.loseCluster(w)
-		figures["loss-s"] = append(figures["loss-s"], took.Seconds())
 		if kept > 0 {
-			b.ReportMetric(float64(kept), "names-kept")
-			break
+			b.Fatalf("%d names still have the lost cluster after %s. The figures so far: %v", kept, took, figures)
 		}
+		slowest = max(slowest, took)
 	}
+	b.ReportMetric(slowest.Seconds(), "slowest-loss-s")
 	for unit, values := range figures {
 		slices.Sort(values)
 		b.ReportMetric(values[len(values)/2], unit)
 	}
 	b.ReportMetric(float64(w.usage(w.west.Watcher).peak)/(1<<20), "watcher-peak-MiB")
+}
+
+// countConnections returns how many have been opened in the namespace.
+func countConnections(t testing.TB) float64 {
+	text, err := os.ReadFile("/proc/net/snmp")
+	require.NoError(t, err)
+	lines := strings.Split(string(text), "\nTcp:")
+	names, values := strings.Fields(lines[1]), strings.Fields(lines[2])
+	count, err := strconv.ParseFloat(values[slices.Index(names, "ActiveOpens")], 64)
+	require.NoError(t, err)
+	return count
 }
 
 // loseCluster drops the packets to the first cluster's gateways until no answer has them. kept counts the names that never left.
