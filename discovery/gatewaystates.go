@@ -118,11 +118,12 @@ const (
 // ChecksAll reports whether all gateways of a cluster get a state. Then one without a state has not answered yet. Before there is any
 // state, nothing was checked.
 func (g *GatewayStates) ChecksAll(cluster string) bool {
-	n := g.Len()
-	if n > 0 && g.Verdicts[cluster] != nil {
-		return !g.Verdicts[cluster].IsPartial
+	if g != nil && g.Verdicts[cluster] != nil {
+		return len(g.Clusters) > 0 && !g.Verdicts[cluster].IsPartial
 	}
+
 	// An older watcher does not say whether it has reached its limits.
+	n := g.Len()
 	return n > 0 && n < MaxChecked*3/4 && len(g.Clusters[cluster]) < MaxCheckedOf*3/4
 }
 

@@ -15,6 +15,7 @@ import (
 
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/internal/backoff"
+	"github.com/isthmus-dns/isthmus/internal/pathhealth"
 )
 
 const (
@@ -36,6 +37,9 @@ const (
 	queueGap = 2 * time.Millisecond
 	// repeatsPerSecond limits the lookups of names that work, which then take turns. Each lookup is two queries.
 	repeatsPerSecond = 50
+	// maxRepeatRound goes before that rate, because the old address of a name may accept connections for a new owner. It also lets
+	// keepRecent outlast one wrong NXDOMAIN.
+	maxRepeatRound = 2 * time.Minute
 	// lookupsPerSecond limits all of them, with those of new and failing names. AWS's resolver takes 1,024 packets a second from a node.
 	lookupsPerSecond = 400
 	// lookupTimeout is how long one lookup may take.
@@ -64,6 +68,7 @@ type host struct {
 	seen          map[netip.Addr]time.Time // when it returned each address last; all of them are checked
 	lastNotDenied time.Time                // the last lookup that was not NXDOMAIN or NODATA
 	failed        bool                     // the last lookup found no address
+	isShared      bool                     // it is that of a tunnel or a gateway set
 	due           time.Time                // of the next lookup; zero: in the next round of its queue
 }
 
@@ -89,6 +94,7 @@ func (p *Prober) syncHostsLocked(ctx context.Context, running *sync.WaitGroup, g
 			h = &host{seen: map[netip.Addr]time.Time{}, lastNotDenied: time.Now()}
 		}
 		h.queue = q
+		h.isShared = t.origin.Owner == pathhealth.Operator
 		g.names[t.Host] = h
 		p.queues[q] = append(queued, t.Host)
 
@@ -168,12 +174,12 @@ func newLookupLimiter(purpose string) *rate.Limiter {
 	return rate.NewLimiter(lookupsPerSecond, lookupsPerSecond/10)
 }
 
-// scheduleLookupLocked lets a name skip rounds if there are many, unless it has no address or is moving.
+// scheduleLookupLocked lets a name skip rounds if there are many, unless it has no address, is moving, or is shared.
 func (p *Prober) scheduleLookupLocked(h *host, now time.Time) {
 	h.due = time.Time{}
-	round := time.Duration(p.hostNames) * time.Second / repeatsPerSecond
+	round := min(time.Duration(p.hostNames)*time.Second/repeatsPerSecond, maxRepeatRound)
 	isSettled := !h.failed && (len(h.seen) == len(h.latest) || len(h.latest) >= fullAnswer)
-	if isSettled && round > pauseAfterAll && p.cfg.Purpose == purposeGateway {
+	if isSettled && !h.isShared && round > pauseAfterAll && p.cfg.Purpose == purposeGateway {
 		h.due = now.Add(round/2 + rand.N(round)) // so that they do not stay together
 	}
 }

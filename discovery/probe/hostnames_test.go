@@ -356,6 +356,6 @@ func TestRateOfLookups(t *testing.T) {
 		await(t, p, addressOf(moving, at(2)), probe.Up, 15*time.Second)
 
 		time.Sleep(10 * time.Minute)
-		require.InDelta(t, 45, (lookups()-len(targets))/600, 5, "in each second")
+		require.InDelta(t, 4.5, float64(lookups())/float64(len(targets))-1, 0.5, "each about every two minutes")
 	})
 }

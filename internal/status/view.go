@@ -2,7 +2,6 @@ package status
 
 import (
 	"cmp"
-	"maps"
 	"math"
 	"net/netip"
 	"slices"
@@ -122,10 +121,10 @@ func gatewayState(checks []probe.Result, g *discovery.Gateway) probe.State {
 
 // listChecks lists all addresses that are checked.
 func (s *State) listChecks(local string) api.Checks {
-	clusters := maps.Collect(s.Checks.All())
 	out := api.Checks{Gateways: []api.Check{}, Verdicts: s.listVerdicts()}
-	for _, cluster := range slices.Sorted(maps.Keys(clusters)) {
-		for _, r := range clusters[cluster] {
+	for _, record := range *s.Table.Records() {
+		cluster := record.Name
+		for _, r := range s.Checks.Cluster(cluster) {
 			c := api.Check{
 				Cluster: cluster, Host: r.Target.Host, Address: netip.AddrPortFrom(r.Target.Addr, r.Target.Port),
 				Check: r.Target.Check.String(), Status: r.Status.String(), RTTSeconds: r.RTT.Seconds(), Error: r.Error,
