@@ -1,6 +1,7 @@
 package watcher
 
 import (
+	"cmp"
 	"context"
 	"maps"
 	"net/netip"
@@ -29,18 +30,79 @@ func (w *Watcher) findConflicts(ctx context.Context) error {
 		Name: "isthmus_address_conflicts",
 		Help: "Remote gateway addresses that are already in use in the local cluster, and therefore omitted from DNS answers.",
 	}, func() float64 { return float64(len(withoutShared(*w.conflicts.Load()))) }))
-	var (
-		layout   uint64                   // of the table that was looked at
-		gateways *discovery.GatewayStates // which had the addresses of host names
-		holders  map[netip.Addr]string
-	)
+
+	var last conflictInputs
 	return wake.OnChange(ctx, conflictsSoon, holdersEvery, func() {
-		now, states, has := w.table.Layout(), w.replica.Gateways(), w.source.Holders()
-		if has != nil && w.replica.Ready() && (now != layout || !states.SameAddresses(gateways) || !maps.Equal(has, holders)) {
-			layout, gateways, holders = now, states, has
+		holders, gateways := w.source.Holders(), w.replica.Gateways()
+		if holders != nil && w.replica.Ready() && last.update(w.table, w.config.Cluster, holders, gateways) {
 			w.recordConflicts(discovery.ConflictsTrusting(w.table, w.config.Cluster, holders, gateways, w.trustsGateways))
 		}
 	}, w.table.Changed, w.replica.Changed)
+}
+
+// conflictInputs is what the last search for conflicts depended on. A search reads all gateways, and among thousands of host names
+// some address changes all the time.
+type conflictInputs struct {
+	layout  uint64 // of the table
+	holders map[netip.Addr]string
+	hosts   map[string]discovery.GatewayHosts
+	isLocal map[netip.Addr]bool // the addresses of the holders and of the local gateways
+}
+
+// update records the current inputs, and reports whether they may have other conflicts.
+func (in *conflictInputs) update(t *discovery.Table, cluster string, holders map[netip.Addr]string, g *discovery.GatewayStates) bool {
+	before := *in
+	in.layout = t.Layout()
+	in.holders = holders
+	in.hosts = cmp.Or(g, &discovery.GatewayStates{}).Hosts
+
+	if in.layout == before.layout && maps.Equal(holders, before.holders) {
+		return in.gainsLocalAddress(before.hosts, in.hosts) || in.gainsLocalAddress(in.hosts, before.hosts)
+	}
+
+	in.isLocal = localAddresses(t, cluster, holders)
+	return true
+}
+
+// localAddresses returns all that a remote gateway can conflict with.
+func localAddresses(t *discovery.Table, cluster string, holders map[netip.Addr]string) map[netip.Addr]bool {
+	var gateways []discovery.Gateway
+	for _, shape := range t.Shapes(cluster) {
+		gateways = append(gateways, shape.Service.Gateways...)
+	}
+	if local := discovery.FindCluster(*t.Records(), cluster); local != nil {
+		for _, set := range local.GatewaySets {
+			gateways = append(gateways, set.Gateways...)
+		}
+	}
+
+	all := map[netip.Addr]bool{}
+	for addr := range holders {
+		all[discovery.Destination(addr)] = true
+	}
+	for _, gateway := range gateways {
+		for _, addr := range gateway.Addresses {
+			all[discovery.Destination(addr)] = true
+		}
+	}
+	return all
+}
+
+// gainsLocalAddress reports whether a host name resolves to a local address that it did not have before.
+func (in *conflictInputs) gainsLocalAddress(before, after map[string]discovery.GatewayHosts) bool {
+	for cluster, hosts := range after {
+		if hosts.Equal(before[cluster]) {
+			continue
+		}
+		for name, addrs := range hosts {
+			for _, addr := range addrs {
+				if in.isLocal[discovery.Destination(addr)] && !slices.Contains(before[cluster][name], addr) {
+					return true
+				}
+			}
+		}
+	}
+	return false
 }
 
 // trustsGateways reports whether the gateways of a namespace's services prove that an address is in use here. A tenant could
