@@ -204,13 +204,17 @@ const (
 )
 
 // isDue reports whether the group gets a new snapshot now.
-func (g *group) isDue(now time.Time) bool {
+func (g *group) isDue(now time.Time, period time.Duration) bool {
 	targets, age := time.Duration(len(g.probes)), now.Sub(g.publishedAt)
 	switch g.pending {
 	case urgent: // within the rates, the settings leave no time for a pause
 		return !g.takesTurns() || age >= min(targets*urgentPausePerTarget, maxUrgentPause)
-	case canWait: // a partial group gets few results for its size
-		return age >= maxOtherPause || !g.isPartial() && age >= targets*otherPausePerTarget
+	case canWait:
+		if g.isPartial() { // it gets few results for its size
+			halfRound := period * time.Duration(g.turns.Demand()) / time.Duration(2*max(g.share, 1))
+			return age >= max(halfRound, maxOtherPause)
+		}
+		return age >= min(targets*otherPausePerTarget, maxOtherPause)
 	}
 	return false
 }

@@ -51,7 +51,7 @@ func (p *Prober) refresh(ctx context.Context, running *sync.WaitGroup) (isPendin
 	now := time.Now()
 	var due, changed []*group
 	for _, g := range p.groups {
-		if !g.isDue(now) {
+		if !g.isDue(now, p.health.period()) {
 			continue
 		}
 		due = append(due, g)

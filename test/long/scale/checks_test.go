@@ -37,6 +37,8 @@ var peerFleet = fleet{name: "4000", clusters: 4, services: 250, addresses: 4, wa
 
 const (
 	rounds, roundLasts = 3, 10 * time.Second
+	// firstRound is how long it takes until each of 100,000 addresses has been checked.
+	firstRound = 130 * time.Second
 	// lossPatience is how long a lost cluster is waited for.
 	lossPatience = 30 * time.Second
 )
@@ -51,9 +53,9 @@ func BenchmarkChecks(b *testing.B) {
 
 	for _, f := range []fleet{
 		peerFleet,
-		{name: "100x1000", clusters: 100, services: 1000, addresses: 1, isDeployed: true, warmUp: 25 * time.Second},
+		{name: "100x1000", clusters: 100, services: 1000, addresses: 1, isDeployed: true, warmUp: firstRound},
 		{name: "hostnames", clusters: 20, services: 100, addresses: 3, hasHostNames: true, isDeployed: true, warmUp: 25 * time.Second},
-		{name: "1000x100", clusters: 999, services: 100, addresses: 1, isDeployed: true, warmUp: 25 * time.Second},
+		{name: "1000x100", clusters: 999, services: 100, addresses: 1, isDeployed: true, warmUp: firstRound},
 	} {
 		b.Run(f.name, func(b *testing.B) {
 			for b.Loop() {
