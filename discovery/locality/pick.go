@@ -4,6 +4,7 @@ import (
 	"encoding/binary"
 	"math"
 	"net/netip"
+	"slices"
 	"sort"
 )
 
@@ -32,6 +33,37 @@ func (p *Plan) Pick(r uint64) int {
 		return -1
 	}
 	return p.chosen[sort.Search(len(p.bounds), func(i int) bool { return r < p.bounds[i] })]
+}
+
+// Without returns the plan for the traffic that one candidate has not got. The others keep their proportions, which they would not in a
+// decision without that candidate: its neighbours would inherit its share.
+func (p *Plan) Without(candidate int) *Plan {
+	rest := &Plan{Verdicts: slices.Clone(p.Verdicts)}
+	rest.Verdicts[candidate].In = false
+	rest.Verdicts[candidate].Share = 0
+
+	var total float64
+	for n, i := range p.chosen {
+		if i == candidate {
+			continue
+		}
+		total += p.Verdicts[i].Share
+		rest.chosen = append(rest.chosen, i)
+		if p.Affine() {
+			rest.affinityKeys = append(rest.affinityKeys, p.affinityKeys[n])
+		}
+	}
+
+	var sum float64
+	for n, i := range rest.chosen {
+		if n > 0 {
+			end := min(uint64(sum*fullLoad), fullLoad-1)
+			rest.bounds = append(rest.bounds, end*(1<<64/fullLoad))
+		}
+		rest.Verdicts[i].Share /= total
+		sum += rest.Verdicts[i].Share
+	}
+	return rest
 }
 
 // assignRanges gives each chosen candidate a range of 64-bit numbers in proportion to its share.

@@ -146,6 +146,7 @@ func (d *decision) addTunnel(x *Exports, port Port, share float64) {
 		// DNS sends clients to the local cluster directly. It gets the connections of those that resolved the name before the
 		// remote clusters failed.
 		d.addLeg(x, own, 1, func(e *Export) bool { return !x.IsLocal(e) })
+		d.legs[len(d.legs)-1].isRemoteShare = !slices.Contains(d.query.Without, x.Viewer.Cluster)
 		d.addLeg(x, own, 0, x.IsLocal)
 	}
 	d.tunnelShare = share

@@ -15,6 +15,8 @@ type leg struct {
 	exports    *Exports
 	weight     uint32
 	first, end int // in Verdict.Backends
+	// isRemoteShare reports that DNS has already given the local cluster its part, and that the leg has all others.
+	isRemoteShare bool
 }
 
 // withRank appends the indexes of a leg's backends that have a rank.
@@ -80,13 +82,19 @@ func (v *Verdict) planOf(l leg, pool []int) *locality.Plan {
 		_, isInPool := slices.BinarySearch(pool, i)
 		return isInPool || weighsOnTier
 	}
-	canReusePlan := isUsable && x.Plan != nil && l.end-l.first == len(x.All)
+	canReusePlan := isUsable && x.Plan != nil
 	for i := l.first; canReusePlan && i < l.end; i++ {
 		canReusePlan = counts(i)
 	}
-	if canReusePlan {
+	if canReusePlan && l.end-l.first == len(x.All) {
 		return x.Plan
 	}
+	if canReusePlan && l.isRemoteShare {
+		if rest := x.remotePlan(); !rest.Empty() {
+			return rest
+		}
+	}
+
 	candidates := make([]locality.Candidate, len(x.All))
 	for i := range x.All {
 		candidates[i] = locality.Candidate{Cluster: x.All[i].Candidate.Cluster, Drained: true}
@@ -102,6 +110,11 @@ func (v *Verdict) planOf(l leg, pool []int) *locality.Plan {
 		}
 	}
 	return locality.Decide(x.Viewer, x.Policy, candidates)
+}
+
+// remotePlan divides what the plan leaves to remote clusters. The local cluster must be among the exports.
+func (x *Exports) remotePlan() *locality.Plan {
+	return x.Plan.Without(slices.IndexFunc(x.All, func(e Export) bool { return x.IsLocal(&e) }))
 }
 
 // InOrder yields the backends that the tunnel tries for one connection or request: by rank, then by a draw among the rule's
