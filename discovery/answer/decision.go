@@ -17,6 +17,7 @@ import (
 	"github.com/isthmus-dns/isthmus/discovery/locality"
 	"github.com/isthmus-dns/isthmus/internal/ipfamily"
 	"github.com/isthmus-dns/isthmus/internal/route"
+	"github.com/isthmus-dns/isthmus/internal/shareip"
 )
 
 // Decider makes routing decisions for the clients in one locality. All Deciders of a Source share one tracker.
@@ -62,6 +63,8 @@ type Decision struct {
 
 	virtual    Route // to the virtual IP, with the families in which clients get it
 	direct     int   // the cluster that clients reach without it, -1 for none
+	shares     shareip.Shares
+	shareIPs   []Route // in the order of Routes; nil unless the shares are drawn
 	perRequest bool
 	generation uint64 // of the state that it was made from
 }
@@ -146,6 +149,7 @@ func (s *state) decide(viewer *discovery.Viewer, e *discovery.Entry, routes []Ro
 	d.V6 = d.planFamily(true, in)
 	d.setVirtual(s, in)
 	d.chooseFamilies()
+	d.setShareIPs(s, in)
 	if !d.HasVirtualIP() {
 		d.answer4 = d.avoidDeadPorts(d.answer4, in)
 		d.answer6 = d.avoidDeadPorts(d.answer6, in)

@@ -95,8 +95,11 @@ func (d *Decision) Tunnelled() bool {
 // HasVirtualIP reports whether any clients get the virtual IP.
 func (d *Decision) HasVirtualIP() bool { return len(d.virtual.V4)+len(d.virtual.V6) > 0 }
 
-// To returns the route for clients that are sent to a cluster: the virtual IP, or the cluster's own.
+// To returns the route for clients that are sent to a cluster: its share IP, the virtual IP, or the cluster's own.
 func (d *Decision) To(cluster int, v6 bool) *Route {
+	if d.hasShareIP(cluster, v6) {
+		return &d.shareIPs[cluster]
+	}
 	if cluster != d.direct && d.virtual.hasAddress(v6) {
 		return &d.virtual
 	}
@@ -107,8 +110,8 @@ func (d *Decision) To(cluster int, v6 bool) *Route {
 // cluster's own.
 func (d *Decision) virtualIP(cluster int) net.IP {
 	v6 := d.reportedFamily()
-	if all := ofFamily(v6, d.virtual.V4, d.virtual.V6); cluster != d.direct && len(all) > 0 {
-		return all[0]
+	if r := d.To(cluster, v6); r != &d.Routes[cluster] {
+		return ofFamily(v6, r.V4, r.V6)[0]
 	}
 	return nil
 }
@@ -124,7 +127,7 @@ func (d *Decision) reportedFamily() (v6 bool) {
 	return v6
 }
 
-// share returns which part of the clients a cluster really gets. Connections to a virtual IP are
+// share returns which part of the clients a cluster really gets. Connections to the service's virtual IP are
 // divided by the number of addresses that clusters have there, except by a tunnel.
 func (d *Decision) share(cluster int, candidates []locality.Candidate) float64 {
 	plan := d.effective()
@@ -136,7 +139,7 @@ func (d *Decision) share(cluster int, candidates []locality.Candidate) float64 {
 	}
 	prefersIPv6 := d.clients.HaveBoth() && d.virtual.hasAddress(true) && !d.Plan(true).Empty()
 	v6 := prefersIPv6 || d.reportedFamily()
-	var own, all, shares float64
+	var own, all, pooled, drawn float64
 	for i := range d.Routes {
 		r, v := &d.Routes[i], &plan.Verdicts[i]
 		if !v.In || i == d.direct {
@@ -150,7 +153,12 @@ func (d *Decision) share(cluster int, candidates []locality.Candidate) float64 {
 			own = n
 		}
 		all += n
-		shares += v.Share
+
+		if !d.hasShareIP(i, v6) {
+			pooled += v.Share
+		} else if i == cluster {
+			drawn = v.Share
+		}
 	}
-	return shares * own / max(all, 1)
+	return drawn + pooled*own/max(all, 1)
 }

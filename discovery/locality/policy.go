@@ -109,6 +109,9 @@ func (p Policy) CloseAfter() time.Duration {
 // Balance returns the setting of that name, or "".
 func (p Policy) Balance() Balance { return p.rules.Balance }
 
+// Distributes reports whether a distribute rule applies to the clients in a locality.
+func (p Policy) Distributes(from discovery.Locality) bool { return p.distributeFrom(from) != nil }
+
 // compile makes a policy from valid rules.
 func compile(r Rules) Policy {
 	p := Policy{rules: r}

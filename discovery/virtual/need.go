@@ -8,6 +8,7 @@ import (
 	"github.com/isthmus-dns/isthmus/discovery/answer"
 	"github.com/isthmus-dns/isthmus/discovery/locality"
 	"github.com/isthmus-dns/isthmus/internal/route"
+	"github.com/isthmus-dns/isthmus/internal/shareip"
 )
 
 // demand decides which services need a virtual IP.
@@ -104,6 +105,7 @@ func (w *World) isPerCluster(service discovery.Key) bool {
 
 // entry returns the records behind the key of a virtual IP, or nil if it should not exist.
 func (w *World) entry(key discovery.Key) *discovery.Entry {
+	_, key = shareip.SplitKey(key)
 	switch host, cluster, service := answer.SplitKey(key); {
 	case cluster == "":
 		return w.Table.Lookup(key)

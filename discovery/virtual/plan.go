@@ -17,6 +17,7 @@ import (
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/discovery/answer"
 	"github.com/isthmus-dns/isthmus/discovery/locality"
+	"github.com/isthmus-dns/isthmus/internal/shareip"
 )
 
 const (
@@ -65,7 +66,8 @@ func planEndpoints(w *World, found *inventory, selected map[discovery.Key]vip) m
 }
 
 // replan updates the plan of one virtual IP. An equal plan keeps its pointer, by which [IPs.Since] compares.
-func (w *World) replan(service discovery.Key, before vip, standard bool) vip {
+func (w *World) replan(key discovery.Key, before vip, standard bool) vip {
+	preferred, service := shareip.SplitKey(key) // a share IP starts from the plan of its service
 	e, targets := w.entry(service), w.Decider.Behind(service)
 	if e == nil || targets == nil {
 		return before // it has just vanished
@@ -88,7 +90,10 @@ func (w *World) replan(service discovery.Key, before vip, standard bool) vip {
 	if perRequest {
 		now.plan.sendHTTPToTunnel(e)
 	}
-	now.plan.service = service // the entry behind answer.AllClusters has another key
+	if preferred != "" {
+		now.plan.preferCluster(preferred)
+	}
+	now.plan.service = key // the entry behind answer.AllClusters has another key
 	if standard {
 		now.plan = now.plan.Standard(e)
 	}

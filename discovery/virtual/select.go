@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/isthmus-dns/isthmus/discovery"
+	"github.com/isthmus-dns/isthmus/internal/shareip"
 )
 
 // scanInterval is how often the whole table is scanned while services lack a virtual IP, or ports are closed. The number of
@@ -82,6 +83,7 @@ func selectServices(w *World, found *inventory, previous map[discovery.Key]vip, 
 	for _, part := range parts {
 		s.add(part)
 	}
+	s.addShareIPs()
 	return s.selected, s.cursor
 }
 
@@ -101,14 +103,23 @@ func (s *selection) keep(service discovery.Key) {
 	if e == nil || !s.wants(e, true) || !s.claimName(service) {
 		return
 	}
-	if member := e.Candidates[0].Service; service != member.Key() && member.Total() == 0 {
-		// Its Pod is gone and may return. Until then, others may need the slot more.
+	if s.isIdle(service, e) {
+		// It may be used again. Until then, others may need the slot more.
 		if _, was := s.previous[service]; s.missing > 0 || s.previous != nil && !was {
 			s.scan = fullScan{}
 			return
 		}
 	}
 	s.selected[service] = s.previous[service]
+}
+
+// isIdle reports whether a virtual IP is that of a member whose Pod is gone, or a share IP that DNS no longer returns.
+func (s *selection) isIdle(key discovery.Key, e *discovery.Entry) bool {
+	if cluster, _ := shareip.SplitKey(key); cluster != "" {
+		return !s.isDrawn(cluster, e)
+	}
+	member := e.Candidates[0].Service
+	return key != member.Key() && member.Total() == 0
 }
 
 // add selects a service if the limit allows it.

@@ -71,6 +71,7 @@ var statusChecks = []func(*findings){
 	(*findings).checkExports,
 	(*findings).checkRules,
 	(*findings).checkIdleRules,
+	(*findings).checkWeights,
 	(*findings).checkPublishedObjects,
 	(*findings).checkCertificateRenewal,
 	(*findings).checkConfig,

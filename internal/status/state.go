@@ -109,6 +109,8 @@ type State struct {
 	Gaps func() []answer.Gap
 	// NoVirtualIP is how many services have no virtual IP because of import.maxVirtualIPs.
 	NoVirtualIP int
+	// UsableVirtualIPs are those that DNS may return. They need a Decider.
+	UsableVirtualIPs map[discovery.Key][]netip.Addr
 	// Imports are the Services with isthmus.dev/import, by name.
 	Imports []failover.Status
 	// NoImports reports that the watcher may not create the ServiceImports that `mcs` asks for.

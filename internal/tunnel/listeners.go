@@ -16,6 +16,7 @@ import (
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/discovery/answer"
 	"github.com/isthmus-dns/isthmus/internal/dial"
+	"github.com/isthmus-dns/isthmus/internal/shareip"
 	"github.com/isthmus-dns/isthmus/internal/tunnel/proxy"
 )
 
@@ -144,6 +145,7 @@ func listenAddr(p discovery.VirtualPort, virtualIPs []netip.Addr) (string, bool)
 
 // parseTarget is the inverse of keyOf.
 func parseTarget(key discovery.Key) proxy.Target {
+	_, key = shareip.SplitKey(key) // clients may have cached it before its service moved to the tunnel
 	host, cluster, service := answer.SplitKey(key)
 	if cluster == answer.AllClusters {
 		return proxy.Target{Service: string(service), WithLocal: true}

@@ -54,6 +54,7 @@ func (w *Watcher) state() status.State {
 	s.Hosts = w.hosts.State()
 	s.Nodes = w.source.NodeHealth()
 	s.APIDownFor = w.replica.APIDownFor
+	s.UsableVirtualIPs = w.virtual.last().Usable
 	s.NotSaved = w.stateFailure.current()
 	s.Decider, s.Viewer, s.RevokedClusters = w.explainer, w.replica.View(), map[string]bool{}
 	// Siblings are seeds, too, and come and go.

@@ -17,6 +17,7 @@ import (
 	"github.com/isthmus-dns/isthmus/discovery/answer"
 	"github.com/isthmus-dns/isthmus/discovery/locality"
 	"github.com/isthmus-dns/isthmus/internal/route"
+	"github.com/isthmus-dns/isthmus/internal/shareip"
 )
 
 // The reverse DNS domains (RFC 1035 section 3.5, RFC 3596 section 2.5).
@@ -109,6 +110,11 @@ func (x *reverseNames) collect(table *discovery.Table) {
 	addLocal := func(key discovery.Key, addrs []netip.Addr) {
 		for _, addr := range addrs {
 			x.names = append(x.names, addrName{addr.Unmap(), rankLocal, string(key)})
+		}
+	}
+	for key, addrs := range cmp.Or(x.states, &discovery.GatewayStates{}).Virtual {
+		if cluster, service := shareip.SplitKey(key); cluster != "" {
+			addLocal(service, addrs)
 		}
 	}
 	table.Scan(func(e *discovery.Entry) bool {
