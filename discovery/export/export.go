@@ -21,6 +21,7 @@ import (
 
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/discovery/export/internal/size"
+	"github.com/isthmus-dns/isthmus/internal/rollout"
 )
 
 // Options are the cluster's export settings.
@@ -109,6 +110,8 @@ type Input struct {
 	RoutesFor func(host string) []*Route
 	// NodeNames returns those of all nodes. Nil: none are known.
 	NodeNames func() []string
+	// Rollout returns the nodes to publish for a Service's node ports: see [rollout.Nodes.Next]. Nil: the chosen ones.
+	Rollout func(service Object, chosen []string, isServing map[string]bool) rollout.Nodes
 
 	// Down reports whether an endpoint has failed its health check. It is called for each endpoint that is to be checked. Nil: health
 	// checks are disabled.

@@ -13,6 +13,7 @@ import (
 
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/discovery/export/internal/size"
+	"github.com/isthmus-dns/isthmus/internal/rollout"
 )
 
 // From is the kind of the object whose addresses an entry of a gateway set uses.
@@ -44,8 +45,9 @@ type SetInput struct {
 	Ingress func(Object) *networkingv1.Ingress
 	Gateway func(Object) *Gateway
 	Nodes   func(name string) *corev1.Node
-	// Balancers is that of Input.
+	// Balancers and Rollout are those of Input.
 	Balancers func(address string) []*corev1.Service
+	Rollout   func(service Object, chosen []string, isServing map[string]bool) rollout.Nodes
 	Opts      Options
 }
 
@@ -104,7 +106,8 @@ func (e *SetEntry) resolve(in *SetInput, r *report) (found []discovery.Gateway, 
 		if svc == nil || svc.DeletionTimestamp != nil {
 			return nil, gone
 		}
-		return e.resolveService(&serviceState{Input: Input{Service: svc, Slices: localSlices(svc, all), Nodes: in.Nodes, Opts: in.Opts}}, r)
+		objects := Input{Service: svc, Slices: localSlices(svc, all), Nodes: in.Nodes, Rollout: in.Rollout, Opts: in.Opts}
+		return e.resolveService(&serviceState{Input: objects}, r)
 	case FromIngress:
 		ing := lookup(in.Ingress, e.Object)
 		if ing == nil || ing.DeletionTimestamp != nil {

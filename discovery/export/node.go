@@ -45,11 +45,12 @@ func nodeGateways(in *serviceState) (f gatewayResult) {
 		anyNode = anyNode || e.Ready && in.Service.Spec.ExternalTrafficPolicy != corev1.ServiceExternalTrafficPolicyLocal
 	}
 	slices.Sort(holders)
-	in.addNodeGateways(slices.Compact(holders), &f)
+	chosen := in.addNodeGateways(slices.Compact(holders), &f)
 	if len(f.gateways) == 0 && anyNode && in.NodeNames != nil {
 		f.unusable = nil
-		in.addNodeGateways(slices.Sorted(slices.Values(in.NodeNames())), &f)
+		chosen = in.addNodeGateways(slices.Sorted(slices.Values(in.NodeNames())), &f)
 	}
+	in.addOldNodes(chosen, &f)
 	if len(f.gateways) == 0 {
 		if f.pending = true; !in.needsExternalNodeIPs() {
 			f.reportUnusable()
@@ -62,26 +63,59 @@ func nodeGateways(in *serviceState) (f gatewayResult) {
 	return f
 }
 
-// addNodeGateways adds gateways on the first nodes that can have one. Cordoned nodes are used only if there are no others, because they
-// are about to be drained.
-func (in *serviceState) addNodeGateways(names []string, f *gatewayResult) {
-	var cordoned []discovery.Gateway
+// addNodeGateways adds gateways on the first nodes that can have one, and returns those nodes. Cordoned nodes are used only if there
+// are no others, because they are about to be drained.
+func (in *serviceState) addNodeGateways(names []string, f *gatewayResult) (chosen []string) {
+	var cordoned []string
+	gateways := map[string]discovery.Gateway{}
 	for _, name := range in.shuffleNodes(names) {
-		if len(f.gateways) == maxNodes {
+		if len(chosen) == maxNodes {
 			break
 		}
 		g, drained, why := in.nodeGateway(name, f)
+		gateways[name] = g
 		switch {
 		case why != "":
 			f.unusable = append(f.unusable, fmt.Sprintf("node %.80s: %s", name, why))
 		case drained:
-			cordoned = append(cordoned, g)
+			cordoned = append(cordoned, name)
 		default:
-			f.gateways = append(f.gateways, g)
+			chosen = append(chosen, name)
 		}
 	}
-	if len(f.gateways) == 0 {
-		f.gateways = cordoned[:min(len(cordoned), maxNodes)]
+
+	if len(chosen) == 0 {
+		chosen = truncate(cordoned, maxNodes)
+	}
+	for _, name := range chosen {
+		f.gateways = append(f.gateways, gateways[name])
+	}
+	return chosen
+}
+
+// addOldNodes adds gateways on the nodes that a rollout is leaving.
+func (in *serviceState) addOldNodes(chosen []string, f *gatewayResult) {
+	if in.Rollout == nil {
+		return
+	}
+
+	isServing := map[string]bool{}
+	for _, slice := range in.Slices {
+		for _, e := range slice.Endpoints {
+			if deref(e.Conditions.Serving, deref(e.Conditions.Ready, true)) {
+				isServing[deref(e.NodeName, "")] = true
+			}
+		}
+	}
+
+	nodes := in.Rollout(Object{in.Service.Namespace, in.Service.Name}, chosen, isServing)
+	for _, name := range slices.Sorted(maps.Keys(nodes)) {
+		if slices.Contains(chosen, name) {
+			continue
+		}
+		if g, _, why := in.nodeGateway(name, f); why == "" {
+			f.gateways = append(f.gateways, g)
+		}
 	}
 }
 

@@ -23,6 +23,7 @@ import (
 	"github.com/isthmus-dns/isthmus/internal/failover/preflight"
 	"github.com/isthmus-dns/isthmus/internal/finding"
 	"github.com/isthmus-dns/isthmus/internal/istio"
+	"github.com/isthmus-dns/isthmus/internal/rollout"
 )
 
 // maxBatch bounds one update: 256 records take 2 ms to make (BenchmarkLook), so the first in a batch does not wait long for the last,
@@ -59,7 +60,8 @@ type controller struct {
 	hosts          hostState
 	kept           keptRecords
 
-	unusedWorkloads map[string][]istio.UnusedWorkload // by namespace; see listUnusedWorkloads
+	unusedWorkloads map[string][]istio.UnusedWorkload        // by namespace; see listUnusedWorkloads
+	rollouts        map[item]map[export.Object]rollout.Nodes // see followRollouts
 
 	labelReaders labelReaders
 	omitted      atomic.Pointer[omissions] // never nil
@@ -77,7 +79,7 @@ func newController(s *Source) *controller {
 		heldUntil: map[cache.ObjectName]time.Time{},
 		statuses:  map[item]report.Status{}, claims: map[item][]item{}, switches: map[cache.ObjectName]pathSwitch{},
 		readySince: map[cache.ObjectName]time.Time{}, entries: map[item]reportedEntry{},
-		unusedWorkloads: map[string][]istio.UnusedWorkload{},
+		unusedWorkloads: map[string][]istio.UnusedWorkload{}, rollouts: map[item]map[export.Object]rollout.Nodes{},
 	}
 	w.options.TrustedNamespaces = append(slices.Clone(w.options.TrustedNamespaces), s.cfg.Namespace)
 	w.omitted.Store(&omissions{})
@@ -167,6 +169,7 @@ func (w *controller) syncService(key cache.ObjectName, u *discovery.Update) {
 	}
 	in.Hold = func(s *discovery.Service) { w.holdService(key, s) }
 	in.Published = w.published
+	in.Rollout = w.followRollouts(serviceItem(key))
 	checker := w.source.cfg.Checks
 	var checks []discovery.EndpointCheck
 	if checker != nil {
@@ -271,7 +274,7 @@ func (w *controller) gatewaySets(entries []export.SetEntry) []discovery.GatewayS
 			return getObject[corev1.Service](w.kinds.services, at.String()), listByIndex[*discoveryv1.EndpointSlice](w.kinds.slices, byService, at.String())
 		},
 		Ingress: finder[networkingv1.Ingress](w.kinds.ingresses), Gateway: finder[export.Gateway](w.kinds.gateways),
-		Nodes: w.kinds.node, Balancers: w.kinds.balancers, Opts: w.options,
+		Nodes: w.kinds.node, Balancers: w.kinds.balancers, Rollout: w.followRollouts(clusterItem), Opts: w.options,
 	}
 	sets, problems := export.GatewaySets(append(slices.Clip(entries), w.kinds.tunnelEntries()...), in)
 	if i := slices.IndexFunc(sets, func(s discovery.GatewaySet) bool { return s.Name == tunnelSet }); i >= 0 {
