@@ -36,6 +36,10 @@ type Host struct {
 	IsHeld bool
 	// Unready names a backend Service that has no ready Pod in this cluster. It is empty if all have one.
 	Unready string
+	// EmptyBackends names all such Services, unless they are too many or the cluster has an older release. HasReadyBackend reports
+	// that there is another one beside those.
+	EmptyBackends   []string
+	HasReadyBackend bool
 	// IsForwarded reports that isthmus.dev/import sends the requests of each unready backend to another cluster.
 	IsForwarded bool
 	// Priority is as in Failover. Weight is that of the whole cluster, and 0 drains it.
@@ -70,11 +74,16 @@ func (h *Host) Validate() error {
 	for _, name := range h.Balancers {
 		err = cmp.Or(err, ValidHostname(name))
 	}
+	for _, name := range h.EmptyBackends {
+		err = cmp.Or(err, ValidLabel(name))
+	}
 	isUnprintable := func(r rune) bool { return r < ' ' || r > '~' }
 	switch texts := h.Object + h.Unready + h.Check.Path; {
 	case err != nil:
 	case max(len(h.Addresses), len(h.Balancers), len(h.Inner)) > MaxHostAddresses:
 		err = fmt.Errorf("has more than %d addresses", MaxHostAddresses)
+	case len(h.EmptyBackends) > MaxHostAddresses:
+		err = fmt.Errorf("lists more than %d backends", MaxHostAddresses)
 	case max(len(h.Object), len(h.Unready)) > maxHostObject || strings.ContainsFunc(texts, isUnprintable):
 		err = errors.New("has a text that is too long or not printable")
 	case h.Priority > MaxPriority || h.Weight > MaxWeight:

@@ -83,7 +83,7 @@ func Reads(name string) bool {
 	owns := func(prefix string) bool { return strings.HasPrefix(name, prefix) }
 	return owns(annotationPrefix) || owns("service.cilium.io/") || owns("io.cilium/") || owns("cloud.google.com/neg") ||
 		name == discoveryv1.LabelServiceName || name == AnnotationHealthChecks || slices.Contains(remoteMarkers, name) ||
-		name == discoveryv1.LabelManagedBy || name == labelEndpointsManager || intendedKey(name) != ""
+		name == discoveryv1.LabelManagedBy || name == labelEndpointsManager || intendedKey(name) != "" || isCanaryKey(name)
 }
 
 func readWeight(text string, out *discovery.Service, r *report) {

@@ -14,6 +14,7 @@ type hostClaim struct {
 	hostRoute
 	spec       *checkSpec // nil: the default
 	speaksHTTP bool
+	readiness  readiness
 }
 
 func (c *hostClaim) hasAddress() bool { return len(c.Addresses)+len(c.Balancers) > 0 }
@@ -35,15 +36,14 @@ func MergeHosts(name string, objects []*HostResult, last *discovery.Host) (recor
 	record.Priority, record.Weight = oldest.Priority, oldest.Weight
 	record.Check, record.FollowsRedirect = serving.chooseCheck(cmp.Or(oldest.spec, serving.spec), all)
 
+	var backends readiness
+	backends.merge(serving.readiness) // first, so that Unready names one of its own
 	found = make([]finding.Finding, len(all))
 	for i, c := range all {
 		if c.admission > serving.admission { // it gets no requests
 			continue
 		}
-		if c.Unready != "" {
-			record.IsForwarded = c.IsForwarded && (record.IsForwarded || record.Unready == "")
-			record.Unready = cmp.Or(record.Unready, c.Unready)
-		}
+		backends.merge(c.readiness)
 
 		hasOtherPath := c.Check.Path != record.Check.Path && (c.spec != nil || !c.onlyRedirects)
 		if c.Priority != record.Priority || c.Weight != record.Weight || hasOtherPath {
@@ -51,6 +51,7 @@ func MergeHosts(name string, objects []*HostResult, last *discovery.Host) (recor
 				"%s has the priority, weight and check of the older %s: give both the same annotations", name, oldest.Object)
 		}
 	}
+	backends.writeRecord(record)
 
 	switch {
 	case serving.hasAddress():

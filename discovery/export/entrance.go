@@ -14,6 +14,7 @@ import (
 type entrance struct {
 	kind       string
 	speaksHTTP bool
+	isCanary   bool
 	hosts      []string // that it names
 	// route returns how it serves a host, or nil if it does not.
 	route func(host string) *hostRoute
@@ -111,7 +112,7 @@ func ingressEntrance(ing *networkingv1.Ingress) entrance {
 		}
 	})
 
-	e := entrance{kind: "Ingress", speaksHTTP: true}
+	e := entrance{kind: "Ingress", speaksHTTP: true, isCanary: hasCanaryMark(ing.Annotations)}
 	for host, all := range backends {
 		backends[host] = distinctBackends(all)
 		if host != "" {

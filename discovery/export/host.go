@@ -249,7 +249,8 @@ func (b *hostBuilder) build(n hostName) *hostClaim {
 	}
 	c := &hostClaim{Host: h, hostRoute: *route, spec: b.check, speaksHTTP: b.speaksHTTP}
 	h.Check, h.FollowsRedirect = c.chooseCheck(c.spec, nil)
-	h.Unready, h.IsForwarded = b.findUnready(route.backends)
+	c.readiness = b.readReadiness(route.backends)
+	c.readiness.writeRecord(h)
 
 	if route.admission == hostAdmitted {
 		err = b.addAddresses(h, zone, route)
@@ -324,72 +325,4 @@ func (b *hostBuilder) findPort(spec *checkSpec) uint16 {
 		}
 	}
 	return 0
-}
-
-// findUnready returns the first backend without a ready Pod in this cluster, or "". isForwarded reports that there are such backends,
-// and that the tunnel gets the requests of all.
-func (b *hostBuilder) findUnready(backends []hostBackend) (unready string, isForwarded bool) {
-	isForwarded = true
-	for _, backend := range backends {
-		svc, all := b.Backend(backend.Object)
-		if svc != nil && b.speaksHTTP && svc.Annotations[AnnotationClients] != "" {
-			b.note("%s of the Service %.80s does not restrict visitors from outside", AnnotationClients, backend.Name)
-		}
-		if svc == nil && b.Opts.Folder {
-			b.note("the Service %.80s is not in the directory, so only the health check decides", backend.Name)
-		}
-
-		if !b.isReady(svc, all) {
-			unready = cmp.Or(unready, printable(backend.Name))
-			isForwarded = isForwarded && svc != nil && backend.reachesTunnel(svc, all)
-		}
-	}
-	return unready, isForwarded && unready != ""
-}
-
-// isReady reports whether a Service, which may be nil, has a ready Pod or leaves that to the health check.
-func (b *hostBuilder) isReady(svc *corev1.Service, all []*discoveryv1.EndpointSlice) bool {
-	switch {
-	case svc == nil: // a directory may hold only the Ingress
-		return b.Opts.Folder
-	case svc.Spec.Type == corev1.ServiceTypeExternalName:
-		return true
-	case b.Opts.Folder && len(all) == 0: // manifests in Git have no slices
-		return true
-	}
-	return slices.ContainsFunc(localSlices(svc, all), hasServingEndpoint)
-}
-
-// reachesTunnel reports whether an import lists a ready Pod of the tunnel for the backend's port. The annotation alone proves nothing:
-// the import may be refused or delayed, or lack that port.
-func (backend hostBackend) reachesTunnel(svc *corev1.Service, all []*discoveryv1.EndpointSlice) bool {
-	i := slices.IndexFunc(svc.Spec.Ports, func(p corev1.ServicePort) bool {
-		if backend.portName != "" {
-			return p.Name == backend.portName
-		}
-		isMeant := isTCP(&p) || len(svc.Spec.Ports) == 1 // a UDP port for HTTP/3 may have the same number
-		return isMeant && p.Port == cmp.Or(backend.port, p.Port)
-	})
-	if i < 0 {
-		return false
-	}
-
-	isPort := func(p discoveryv1.EndpointPort) bool { return deref(p.Name, "") == svc.Spec.Ports[i].Name }
-	return slices.ContainsFunc(all, func(s *discoveryv1.EndpointSlice) bool {
-		return s != nil && IsImportSlice(s) && !IsBackendCopy(s) && slices.ContainsFunc(s.Ports, isPort) && hasServingEndpoint(s)
-	})
-}
-
-func hasServingEndpoint(slice *discoveryv1.EndpointSlice) bool {
-	return slices.ContainsFunc(slice.Endpoints, func(e discoveryv1.Endpoint) bool {
-		return deref(e.Conditions.Ready, true) && deref(e.Conditions.Serving, true)
-	})
-}
-
-// printable returns a name that a record can hold. A route may name any text as its backend.
-func printable(name string) string {
-	if discovery.ValidLabel(name) != nil {
-		return "an-invalid-name"
-	}
-	return name
 }

@@ -29,7 +29,7 @@ func EncodeHost(h *discovery.Host) ([]byte, error) {
 	w := &wire.Host{
 		Object: h.Object, Addresses: convert(h.Addresses, netip.Addr.AsSlice), Balancers: h.Balancers, Inner: convert(h.Inner, netip.Addr.AsSlice),
 		Held: h.IsHeld, Unready: h.Unready, Priority: h.Priority, Weight: h.Weight, Since: h.Since,
-		FollowsRedirect: h.FollowsRedirect, Forwarded: h.IsForwarded,
+		FollowsRedirect: h.FollowsRedirect, Forwarded: h.IsForwarded, EmptyBackends: h.EmptyBackends, HasReadyBackend: h.HasReadyBackend,
 		Check: &wire.ServerCheck{Port: uint32(h.Check.Port), Check: uint32(h.Check.Check), Secure: h.Check.Secure, Path: h.Check.Path},
 	}
 	if h.ServerName != h.Name {
@@ -49,7 +49,7 @@ func decodeHost(key discovery.HostKey, value []byte) (*discovery.Host, error) {
 		Name: name, Namespace: intern(key.Namespace), Object: w.Object, ServerName: cmp.Or(w.ServerName, name),
 		Addresses: convert(w.Addresses, d.addr), Balancers: w.Balancers, Inner: convert(w.Inner, d.addr),
 		IsHeld: w.Held, Unready: w.Unready, Priority: w.Priority, Weight: w.Weight, Since: w.Since,
-		FollowsRedirect: w.FollowsRedirect, IsForwarded: w.Forwarded,
+		FollowsRedirect: w.FollowsRedirect, IsForwarded: w.Forwarded, EmptyBackends: w.EmptyBackends, HasReadyBackend: w.HasReadyBackend,
 		Check: discovery.ServerCheck{Port: d.port(c.GetPort()), Check: discovery.Check(clampEnum(c.GetCheck())), Secure: c.GetSecure(), Path: c.GetPath()},
 	}
 	if h.Check.Check > discovery.CheckHTTP { // of a later release

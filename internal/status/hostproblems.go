@@ -79,6 +79,7 @@ func (f *findings) checkHosts() {
 			"hosts have failed over: %s", finding.JoinFirst(moved))
 	}
 	f.checkHostClusters(served)
+	f.checkIdleBackends(served)
 	f.checkRemoteHosts(view)
 }
 
@@ -148,6 +149,20 @@ func (f *findings) checkHostClusters(served []*steer.Verdict) {
 	}
 	if g := &shared; g.first != nil {
 		f.note("HostCheckShared", g.first.Cluster, survival.RemedySharedCheck, "%s has too many hosts to check each, so a TCP check is shared by %s", g.first.Cluster, g)
+	}
+}
+
+// checkIdleBackends notes the backend Services that have no ready Pod anywhere, for hosts that are otherwise served.
+func (f *findings) checkIdleBackends(served []*steer.Verdict) {
+	var names []string
+	for _, v := range served {
+		for _, service := range v.Idle {
+			names = append(names, service+" of "+v.Backends[0].Name)
+		}
+	}
+	if len(names) > 0 {
+		f.note("HostBackendIdle", f.Cluster, "requests for their paths fail. Start their Pods, unless this is intended",
+			"backends have no ready Pod in any cluster: %s", finding.JoinFirst(names))
 	}
 }
 

@@ -947,6 +947,8 @@ type Host struct {
 	FollowsRedirect bool                   `protobuf:"varint,11,opt,name=follows_redirect,json=followsRedirect,proto3" json:"follows_redirect,omitempty"`
 	Forwarded       bool                   `protobuf:"varint,12,opt,name=forwarded,proto3" json:"forwarded,omitempty"`
 	Since           int64                  `protobuf:"varint,13,opt,name=since,proto3" json:"since,omitempty"` // the number of Service.exported_at, because quotas order both by it
+	EmptyBackends   []string               `protobuf:"bytes,14,rep,name=empty_backends,json=emptyBackends,proto3" json:"empty_backends,omitempty"`
+	HasReadyBackend bool                   `protobuf:"varint,15,opt,name=has_ready_backend,json=hasReadyBackend,proto3" json:"has_ready_backend,omitempty"`
 	unknownFields   protoimpl.UnknownFields
 	sizeCache       protoimpl.SizeCache
 }
@@ -1070,6 +1072,20 @@ func (x *Host) GetSince() int64 {
 		return x.Since
 	}
 	return 0
+}
+
+func (x *Host) GetEmptyBackends() []string {
+	if x != nil {
+		return x.EmptyBackends
+	}
+	return nil
+}
+
+func (x *Host) GetHasReadyBackend() bool {
+	if x != nil {
+		return x.HasReadyBackend
+	}
+	return false
 }
 
 // Sightings is a sighting.Report, the item "o".
@@ -5202,7 +5218,7 @@ const file_wire_proto_rawDesc = "" +
 	"\n" +
 	"wait_until\x18\x03 \x01(\x03R\twaitUntil\x12.\n" +
 	"\x13close_after_seconds\x18\x04 \x01(\rR\x11closeAfterSeconds\x12!\n" +
-	"\fmax_requests\x18\x05 \x01(\rR\vmaxRequests\"\x86\x03\n" +
+	"\fmax_requests\x18\x05 \x01(\rR\vmaxRequests\"\xd9\x03\n" +
 	"\x04Host\x12\x16\n" +
 	"\x06object\x18\x01 \x01(\tR\x06object\x12\x1c\n" +
 	"\taddresses\x18\x02 \x03(\fR\taddresses\x12\x1c\n" +
@@ -5218,7 +5234,9 @@ const file_wire_proto_rawDesc = "" +
 	"serverName\x12)\n" +
 	"\x10follows_redirect\x18\v \x01(\bR\x0ffollowsRedirect\x12\x1c\n" +
 	"\tforwarded\x18\f \x01(\bR\tforwarded\x12\x14\n" +
-	"\x05since\x18\r \x01(\x03R\x05since\"J\n" +
+	"\x05since\x18\r \x01(\x03R\x05since\x12%\n" +
+	"\x0eempty_backends\x18\x0e \x03(\tR\remptyBackends\x12*\n" +
+	"\x11has_ready_backend\x18\x0f \x01(\bR\x0fhasReadyBackend\"J\n" +
 	"\tSightings\x12=\n" +
 	"\bclusters\x18\x01 \x03(\v2!.isthmus.wire.v1.ClusterSightingsR\bclusters\"e\n" +
 	"\x10ClusterSightings\x12\x18\n" +

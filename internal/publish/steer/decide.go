@@ -86,9 +86,11 @@ func (r *round) wakeAt(at time.Time) {
 
 func (r *round) decideHost(e *entry, was *Verdict) *Verdict {
 	v := &Verdict{Zone: e.zone, Backends: make([]Backend, len(e.exports)), entry: e, evidence: r.evidence}
+	v.Idle = findIdle(e.exports)
 	mayWait := r.now.Before(r.settleBy) && (was == nil || was.IsUndecided)
 	for i, export := range e.exports {
 		v.Backends[i].HostExport = export
+		v.Backends[i].Lacks = findLacking(export.Host, v.Idle)
 		r.trackAge(&v.Backends[i], was.backend(export.Cluster))
 	}
 	for i := range v.Backends {
@@ -189,7 +191,7 @@ func (r *round) judge(b *Backend, h *health, was *Backend) {
 	}
 	b.wasSelected = was != nil && was.IsSelected
 
-	isFailed := h.status == probe.Down || b.Unready != ""
+	isFailed := h.status == probe.Down || b.Lacks != ""
 	r.trackRecovery(b, was, isFailed)
 	switch {
 	case isFailed:
@@ -202,7 +204,7 @@ func (r *round) judge(b *Backend, h *health, was *Backend) {
 		raise(rankDrained, serving.Drained)
 	}
 
-	isForwarded := b.Unready != "" && b.IsForwarded && h.status == probe.Up
+	isForwarded := b.Lacks != "" && b.IsForwarded && h.status == probe.Up
 	if isForwarded {
 		raise(rankForwarded, serving.Forwarded)
 	}
@@ -217,7 +219,7 @@ func (r *round) judge(b *Backend, h *health, was *Backend) {
 	if h.status == probe.Down {
 		raise(h.failure, obstacleOf(h.failure))
 	}
-	if b.Unready != "" && !isForwarded {
+	if b.Lacks != "" && !isForwarded {
 		raise(rankUnready, serving.Unready)
 	}
 	if len(b.V4)+len(b.V6) == 0 || b.IsHeld && h.status == probe.Down {

@@ -34,6 +34,8 @@ func (s *State) HasHostBelow(name string) bool { return s.parents[name] }
 type Verdict struct {
 	Zone     *publish.Zone
 	Backends []Backend // by cluster
+	// Idle are the backend Services that have no ready Pod in any cluster.
+	Idle []string
 	// IsUndecided reports that a process which has just started awaits the first checks.
 	IsUndecided bool
 
@@ -50,6 +52,8 @@ type Backend struct {
 	V4, V6     []netip.Addr
 	Obstacle   serving.Obstacle // the most serious one
 	IsSelected bool
+	// Lacks names a backend Service without a ready Pod that counts against the cluster.
+	Lacks string
 	// Status is that of its check, which is unknown if none can run. Problem says why the last one failed.
 	Status  probe.Status
 	Problem string

@@ -47,9 +47,9 @@ func DescribeHostObstacle(b *steer.Backend) (text, remedy string) {
 	case serving.CutOff:
 		return b.Obstacle.String() + " (" + reason + ")", b.Obstacle.Remedy()
 	case serving.Forwarded:
-		return "the Service " + b.Unready + " has no ready Pod, and forwards its visitors to another cluster", b.Obstacle.Remedy()
+		return "the Service " + b.Lacks + " has no ready Pod, and forwards its visitors to another cluster", b.Obstacle.Remedy()
 	case serving.Unready:
-		return "the Service " + b.Unready + " has no ready Pod", b.Obstacle.Remedy()
+		return "the Service " + b.Lacks + " has no ready Pod", b.Obstacle.Remedy()
 	case serving.Drained:
 		return b.Obstacle.String(), "run `isthmus undrain`, or remove isthmus.dev/weight=0 from the " + object
 	case serving.NoAddress:
