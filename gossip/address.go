@@ -160,7 +160,7 @@ func (p *Pool) fallbackAddress(ctx context.Context) (own netip.AddrPort, ok bool
 	found := make(chan netip.AddrPort, 1)
 	for _, s := range *p.seeds.Load() {
 		all.Go(func() {
-			addrs, _ := p.resolve(ctx, s.hostport)
+			addrs, _ := p.resolve(ctx, s.hostport, resolveTimeout)
 			for _, addr := range addrs {
 				conn, err := p.cfg.Transport.Dial(ctx, Peer{Addr: addr.String()})
 				if err == nil {
@@ -187,7 +187,7 @@ func (p *Pool) lookupAdvertise(ctx context.Context) (address string, addrs []net
 		address, err = p.cfg.FindAddress(finding)
 	}
 	if err == nil {
-		addrs, err = p.resolve(ctx, address)
+		addrs, err = p.resolve(ctx, address, resolveTimeout)
 	}
 	return address, addrs, err
 }

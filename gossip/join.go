@@ -17,6 +17,7 @@ import (
 
 	"github.com/isthmus-dns/isthmus/internal/backoff"
 	"github.com/isthmus-dns/isthmus/internal/finding"
+	"github.com/isthmus-dns/isthmus/internal/lookup"
 	"github.com/isthmus-dns/isthmus/internal/wake"
 )
 
@@ -46,7 +47,8 @@ const (
 	// others.
 	lostPerRoundIsolated = 8
 
-	// resolveTimeout bounds one DNS lookup.
+	// resolveTimeout is how long a member waits for the lookup of its own address, because it has a fallback. A later attempt gets
+	// the result of a slower one.
 	resolveTimeout = 5 * time.Second
 )
 
@@ -165,7 +167,7 @@ func jitter(d time.Duration) time.Duration { return d*3/4 + rand.N(d/2+1) }
 // trySeed joins through all addresses of a seed that no live member advertises,
 // and returns when to do so again.
 func (p *Pool) trySeed(ctx context.Context, s *seed) time.Duration {
-	addrs, err := p.resolve(ctx, s.hostport)
+	addrs, err := p.resolve(ctx, s.hostport, lookup.Timeout)
 	live := p.roster.liveAddrs()
 	var targets []string
 	for _, a := range addrs {
@@ -247,8 +249,8 @@ func (p *Pool) join(target string) error {
 
 // resolve returns the addresses of a host:port, at least one and at most
 // maxSeedAddrs.
-func (p *Pool) resolve(ctx context.Context, hostport string) ([]netip.AddrPort, error) {
-	ctx, cancel := context.WithTimeout(ctx, resolveTimeout)
+func (p *Pool) resolve(ctx context.Context, hostport string, timeout time.Duration) ([]netip.AddrPort, error) {
+	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	addrs, err := Resolve(ctx, p.cfg.Resolver, hostport)
 	if err == nil && len(addrs) == 0 {

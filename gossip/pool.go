@@ -18,6 +18,7 @@ import (
 
 	"github.com/isthmus-dns/isthmus/discovery/lognews"
 	"github.com/isthmus-dns/isthmus/internal/dial"
+	"github.com/isthmus-dns/isthmus/internal/lookup"
 )
 
 const (
@@ -56,7 +57,7 @@ type Config struct {
 	// Addresses gets all addresses of the members, for the Transport. It may be nil.
 	Addresses *dial.Book
 	Memory    *Memory  // members that an earlier process knew; nil: none
-	Resolver  Resolver // nil: net.DefaultResolver
+	Resolver  Resolver // nil: the system's
 	Logger    *slog.Logger
 	// Registerer registers the isthmus_gossip_* metrics. It may be nil.
 	Registerer prometheus.Registerer
@@ -106,7 +107,7 @@ func New(cfg Config) (*Pool, error) {
 	if err := cfg.Validate(); err != nil {
 		return nil, err
 	}
-	cfg.Resolver = cmp.Or[Resolver](cfg.Resolver, net.DefaultResolver)
+	cfg.Resolver = cmp.Or[Resolver](cfg.Resolver, lookup.System)
 	cfg.Logger = cmp.Or(cfg.Logger, slog.New(slog.DiscardHandler))
 	cfg.Memory = cmp.Or(cfg.Memory, &Memory{})
 	p := &Pool{

@@ -4,17 +4,13 @@ import (
 	"context"
 	"errors"
 	"maps"
-	"math/rand/v2"
-	"net"
 	"net/netip"
 	"slices"
 	"sync"
 	"time"
 
-	"golang.org/x/time/rate"
-
 	"github.com/isthmus-dns/isthmus/discovery"
-	"github.com/isthmus-dns/isthmus/internal/backoff"
+	"github.com/isthmus-dns/isthmus/internal/lookup"
 	"github.com/isthmus-dns/isthmus/internal/pathhealth"
 )
 
@@ -30,30 +26,7 @@ const (
 	// keepMoved applies instead if an answer has fewer than fullAnswer addresses and so must be complete: the name has
 	// moved, and the old address may be reassigned. It exceeds the TTL of names that rotate their addresses.
 	keepMoved, fullAnswer = 30 * time.Second, 8
-	// The names of a queue are looked up one after another, with a pause after each and after all. The machine's name server
-	// caches by TTL, so new addresses are seen soon after the TTL ends.
-	pauseAfterName, pauseAfterAll = 30 * time.Millisecond, 5 * time.Second
-	// queueGap separates the starts of a cluster's queues, so that a thousand of them do not overflow the name server's socket.
-	queueGap = 2 * time.Millisecond
-	// repeatsPerSecond limits the lookups of names that work, which then take turns. Each lookup is two queries.
-	repeatsPerSecond = 50
-	// maxRepeatRound goes before that rate, because the old address of a name may accept connections for a new owner. It also lets
-	// keepRecent outlast one wrong NXDOMAIN.
-	maxRepeatRound = 2 * time.Minute
-	// lookupsPerSecond limits all of them, with those of new and failing names. AWS's resolver takes 1,024 packets a second from a node.
-	lookupsPerSecond = 400
-	// lookupTimeout is how long one lookup may take.
-	lookupTimeout = 5 * time.Second
 )
-
-// ResolveFunc finds all addresses of a host name. It must give up when ctx ends. For a name without addresses it returns no
-// error, or a *net.DNSError with IsNotFound. Other errors mean that the addresses are unknown.
-type ResolveFunc func(ctx context.Context, host string) ([]netip.Addr, error)
-
-// resolveSystem queries the system resolver. The trailing dot bypasses search domains.
-func resolveSystem(ctx context.Context, host string) ([]netip.Addr, error) {
-	return net.DefaultResolver.LookupNetIP(ctx, "ip", host+".")
-}
 
 // names are the host names of one cluster.
 type names map[string]*host
@@ -69,7 +42,9 @@ type host struct {
 	lastNotDenied time.Time                // the last lookup that was not NXDOMAIN or NODATA
 	failed        bool                     // the last lookup found no address
 	isShared      bool                     // it is that of a tunnel or a gateway set
-	due           time.Time                // of the next lookup; zero: in the next round of its queue
+	pace          pace                     // of the last lookup
+	isInLookup    bool
+	due           time.Time // of the next lookup; zero: in the next round of its queue
 }
 
 // syncHostsLocked updates a group's host names from its targets, and starts a goroutine for each queue that has none.
@@ -121,78 +96,14 @@ func (p *Prober) findHostLocked(cluster, name string) *host {
 	return nil
 }
 
-// resolveHosts resolves the host names of a queue one at a time, starting after wait, until it has none left. Lookups that time out
-// delay only that queue.
-func (p *Prober) resolveHosts(ctx context.Context, q queue, wait time.Duration) {
-	for ; backoff.Sleep(ctx, wait); wait = pauseAfterAll {
-		p.mu.Lock()
-		hosts := p.queues[q]
-		if len(hosts) == 0 {
-			delete(p.queues, q)
-			p.mu.Unlock()
-			return
-		}
-		p.mu.Unlock()
-
-		for _, name := range hosts {
-			if !p.needsLookup(q, name) {
-				continue
-			}
-			if !backoff.Sleep(ctx, p.lookups.Reserve().Delay()) {
-				return
-			}
-
-			lookup, cancel := context.WithTimeout(ctx, lookupTimeout)
-			found, err := p.cfg.Resolve(lookup, name)
-			cancel()
-			if ctx.Err() != nil {
-				return
-			}
-
-			if len(found) == 0 {
-				p.failures.Warn("gateway host name not resolved", "cluster", q.cluster, "host", name, "error", err)
-			}
-			p.recordLookup(q.cluster, name, found, err)
-			backoff.Sleep(ctx, pauseAfterName)
-		}
+// recordLookupLocked stores the result of a lookup.
+func (p *Prober) recordLookupLocked(g *group, h *host, found []netip.Addr, err error) {
+	now := time.Now()
+	if unknown, isPartial := errors.AsType[*lookup.FamilyError](err); isPartial { // that family keeps its last addresses
+		found = slices.Concat(found, lookup.OfFamily(h.latest, unknown.IsIPv6))
+		err = nil
 	}
-}
 
-// needsLookup reports whether a name is due, and still in a queue. A round of names that hang can outlast them by an hour.
-func (p *Prober) needsLookup(q queue, name string) bool {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	h := p.findHostLocked(q.cluster, name)
-	return h != nil && h.queue == q && !h.due.After(time.Now())
-}
-
-// newLookupLimiter limits only gateways. Published hosts have few names, and rules of their own.
-func newLookupLimiter(purpose string) *rate.Limiter {
-	if purpose != purposeGateway {
-		return rate.NewLimiter(rate.Inf, 0)
-	}
-	return rate.NewLimiter(lookupsPerSecond, lookupsPerSecond/10)
-}
-
-// scheduleLookupLocked lets a name skip rounds if there are many, unless it has no address, is moving, or is shared.
-func (p *Prober) scheduleLookupLocked(h *host, now time.Time) {
-	h.due = time.Time{}
-	round := min(time.Duration(p.hostNames)*time.Second/repeatsPerSecond, maxRepeatRound)
-	isSettled := !h.failed && (len(h.seen) == len(h.latest) || len(h.latest) >= fullAnswer)
-	if isSettled && !h.isShared && round > pauseAfterAll && p.cfg.Purpose == purposeGateway {
-		h.due = now.Add(round/2 + rand.N(round)) // so that they do not stay together
-	}
-}
-
-// recordLookup stores the result of a lookup.
-func (p *Prober) recordLookup(cluster, name string, found []netip.Addr, err error) {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	h, now := p.findHostLocked(cluster, name), time.Now()
-	if h == nil {
-		return
-	}
-	g := p.groups[cluster]
 	latest, seen := h.latest, len(h.seen)
 	if len(found) > 0 {
 		h.latest = slices.Clone(found[:min(len(found), maxRecent)])
@@ -205,8 +116,7 @@ func (p *Prober) recordLookup(cluster, name string, found []netip.Addr, err erro
 	if len(h.seen) > maxRecent {
 		clear(h.seen)
 	}
-	var dnsError *net.DNSError
-	denied := len(found) == 0 && (err == nil || errors.As(err, &dnsError) && dnsError.IsNotFound)
+	denied := len(found) == 0 && lookup.IsAnswer(err)
 	if !denied { // a failed lookup keeps the previous result
 		h.lastNotDenied = now
 		for _, a := range h.latest {

@@ -259,6 +259,9 @@ func TestNamesWithoutCheck(t *testing.T) {
 	})
 }
 
+// overlapping is how many first lookups may hang beside the one of each cluster.
+const overlapping = 64
+
 // Names whose lookups time out delay their own cluster only, and not those of its
 // names that are answered.
 func TestHostileNames(t *testing.T) {
@@ -282,11 +285,11 @@ func TestHostileNames(t *testing.T) {
 		}
 		d.mu.Lock()
 		defer d.mu.Unlock()
-		require.LessOrEqual(t, d.most, 2)
+		require.LessOrEqual(t, d.most, 2+overlapping)
 	})
 }
 
-// However often its targets change, a cluster has one lookup running.
+// However often its targets change, a name has one lookup running.
 func TestOneLookup(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		n, d := newNetwork(), newDNS()
@@ -297,7 +300,8 @@ func TestOneLookup(t *testing.T) {
 		}
 		d.mu.Lock()
 		defer d.mu.Unlock()
-		require.Equal(t, 1, d.most)
+		require.Equal(t, 1, d.asked["a.example"])
+		require.LessOrEqual(t, d.most, 3, "and each round starts one more")
 	})
 }
 

@@ -80,7 +80,7 @@ type Target struct {
 	FollowsRedirect bool
 	// PublicOnly leaves out the private addresses of Host.
 	PublicOnly bool
-	// Queue divides the host names of a cluster. Those of one queue are looked up one after another, so a lookup that hangs delays no
+	// Queue divides the host names of a cluster. Those of one queue take turns, and any number of lookups that hang stop no
 	// other queue. The first target with a Host decides. Each queue takes a goroutine: the caller must limit them.
 	Queue string
 
@@ -139,6 +139,7 @@ type Prober struct {
 	wake        chan struct{} // capacity 1; a group has changed
 	rescheduled chan struct{} // capacity 1; a check may be due before nextBatch
 	lookups     *rate.Limiter
+	overlapping [paces]chan struct{} // semaphores: see maxOverlapping
 	current     atomic.Pointer[Snapshot]
 
 	tableMu sync.Mutex               // held by SetTable, which reads the table without mu
@@ -185,7 +186,8 @@ func New(cfg Config) (*Prober, error) {
 		cfg: cfg, failures: lognews.Logger(cfg.Logger), wake: make(chan struct{}, 1), rescheduled: make(chan struct{}, 1),
 		inputs: map[string]clusterInputs{}, health: cfg.Health, groups: map[string]*group{}, decided: true,
 		schedule: schedule.New[*targetProbe](cfg.Rates, cfg.Health.period()), queues: map[queue][]string{},
-		lookups: newLookupLimiter(cfg.Purpose),
+		lookups:     newLookupLimiter(cfg.Purpose),
+		overlapping: newOverlapLimits(),
 	}
 	p.current.Store(&Snapshot{outdated: make(chan struct{})})
 	if cfg.Registerer != nil {

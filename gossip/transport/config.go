@@ -22,7 +22,7 @@ type Config struct {
 	// periodically. A connection for one of them is forwarded to it. Without siblings, each watcher needs its own
 	// address.
 	Siblings []string
-	Resolver gossip.Resolver // for Siblings; nil: net.DefaultResolver
+	Resolver gossip.Resolver // for Siblings; nil: the system's
 	// Addresses has the further addresses of members. If it is nil, only the advertised one is dialed.
 	Addresses *dial.Book
 	Limits    Limits // the zero value takes DefaultLimits

@@ -21,6 +21,7 @@ import (
 	"github.com/isthmus-dns/isthmus/gossip/trust"
 	"github.com/isthmus-dns/isthmus/internal/backoff"
 	"github.com/isthmus-dns/isthmus/internal/finding"
+	"github.com/isthmus-dns/isthmus/internal/lookup"
 )
 
 // ProtoGossip is the ALPN protocol of gossip connections.
@@ -95,7 +96,7 @@ func Listen(cfg Config) (*Transport, error) {
 	}
 	cfg.Logger = cmp.Or(cfg.Logger, slog.New(slog.DiscardHandler))
 	if cfg.Resolver == nil {
-		cfg.Resolver = net.DefaultResolver
+		cfg.Resolver = lookup.System
 	}
 	l := cfg.Limits
 	t := &Transport{

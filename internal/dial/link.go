@@ -16,7 +16,7 @@ const linkSegment = 1340
 
 // Link connects to a remote cluster.
 func Link(ctx context.Context, network, address string) (net.Conn, error) {
-	return (&net.Dialer{Control: ClampSegments}).DialContext(ctx, network, address)
+	return Host(ctx, &net.Dialer{Control: ClampSegments}, network, address)
 }
 
 // Checked is Link for TCP. It skips the addresses that check refuses, after name resolution. Its errors omit the local port, so that a
@@ -29,7 +29,7 @@ func Checked(ctx context.Context, address string, check func(netip.Addr) error) 
 		}
 		return cmp.Or(err, ClampSegments(network, resolved, c))
 	}}
-	conn, err := d.DialContext(ctx, "tcp", address)
+	conn, err := Host(ctx, &d, "tcp", address)
 	if op := (*net.OpError)(nil); errors.As(err, &op) {
 		return nil, fmt.Errorf("%s: %w", address, op.Err)
 	}

@@ -11,6 +11,7 @@ import (
 
 	"github.com/isthmus-dns/isthmus/gossip"
 	"github.com/isthmus-dns/isthmus/internal/dial"
+	"github.com/isthmus-dns/isthmus/internal/lookup"
 	"github.com/isthmus-dns/isthmus/internal/tunnel/proxy"
 	"github.com/isthmus-dns/isthmus/internal/tunnel/relay"
 )
@@ -42,7 +43,7 @@ func dialWatchers(addrs []string) func(context.Context) (net.Conn, error) {
 			return nil, errors.New("no address")
 		}
 		return dial.Race(ctx, len(addrs), time.Second, func(ctx context.Context, i int) (net.Conn, error) {
-			return new(net.Dialer).DialContext(ctx, "tcp", addrs[i])
+			return dial.Host(ctx, &net.Dialer{}, "tcp", addrs[i])
 		})
 	}
 }
@@ -71,7 +72,7 @@ func (s *siblings) get(ctx context.Context) []string {
 	var found []netip.AddrPort
 	var failed error
 	for _, name := range s.names {
-		addrs, err := gossip.Resolve(ctx, net.DefaultResolver, name)
+		addrs, err := gossip.Resolve(ctx, lookup.System, name)
 		// A Pod with two address families is one sibling.
 		found = append(found, slices.DeleteFunc(slices.Clone(addrs), func(a netip.AddrPort) bool { return a.Addr().Is4() != addrs[0].Addr().Is4() })...)
 		failed = errors.Join(failed, err)

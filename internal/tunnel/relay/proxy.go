@@ -288,7 +288,7 @@ func Direct(ctx context.Context, address string) (net.Conn, error) {
 		}
 		return dial.ClampSegments(network, resolved, c)
 	}}
-	conn, err := d.DialContext(ctx, "tcp", address)
+	conn, err := dial.Host(ctx, &d, "tcp", address)
 	if err != nil {
 		return nil, fmt.Errorf("%s: %w", address, withoutAddresses(err))
 	}

@@ -107,7 +107,9 @@ const localConnectLate = 500 * time.Millisecond
 // answering with the Pods that have died beside it.
 func NewLocalDialer(identity *trust.Identity) Dialer {
 	dialer := &net.Dialer{KeepAliveConfig: localKeepAlive}
-	return newHedgedDialer(identity, dialer.DialContext)
+	return newHedgedDialer(identity, func(ctx context.Context, network, addr string) (net.Conn, error) {
+		return dial.Host(ctx, dialer, network, addr)
+	})
 }
 
 // newHedgedDialer returns a Dialer that starts another TCP connect beside each late one. It performs only one TLS handshake, so that
