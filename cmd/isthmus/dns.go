@@ -66,6 +66,9 @@ func runDNS(ctx context.Context, o agent.Options) error {
 	signal.Notify(ignored, syscall.SIGHUP)
 	defer signal.Stop(ignored)
 	o.Reload = reload
+
+	becomeServer()
+	o.Output = stdoutLog
 	err := agent.Run(ctx, o)
 	if _, ok := errors.AsType[*agent.CorefileError](err); ok {
 		return usage(err)

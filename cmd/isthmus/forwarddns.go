@@ -26,7 +26,7 @@ platform upgrade removes it. The chart runs it with dnsForwarding.enabled.`,
 					return usage(fmt.Errorf("--zone %.80q: want a domain, such as global", zone))
 				}
 			}
-			o.Logger = newLogger(slog.LevelInfo)
+			o.Logger = setUpLogging(slog.LevelInfo)
 			return clusters.ForwardDNS(cmd.Context(), o)
 		},
 	}

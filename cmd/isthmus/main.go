@@ -34,6 +34,8 @@ const (
 
 // execute runs a command line and returns its exit code. It prefixes each line of an error with "isthmus: ".
 func execute(ctx context.Context, args []string) int {
+	defer flushLogs()
+
 	root := newRoot()
 	root.SetArgs(args)
 	err := root.ExecuteContext(ctx)
@@ -47,7 +49,7 @@ func execute(ctx context.Context, args []string) int {
 		return exitUnproven
 	}
 	for line := range strings.SplitSeq(strings.TrimSpace(err.Error()), "\n") {
-		fmt.Fprintf(os.Stderr, "isthmus: %s\n", line)
+		fmt.Fprintf(errorOutput(), "isthmus: %s\n", line)
 	}
 	if _, ok := errors.AsType[*usageError](err); ok {
 		return exitUsage

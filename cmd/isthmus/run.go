@@ -36,6 +36,7 @@ property in the Corefile to this watcher's gossip address.`,
 
 // runWatcherAndAgent checks both configurations before either half starts.
 func runWatcherAndAgent(ctx context.Context, file string, level slog.Level, o agent.Options) error {
+	becomeServer() // plugins log while they are checked
 	if err := agent.Check(o.File); err != nil {
 		return usage(err)
 	}

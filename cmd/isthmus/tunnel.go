@@ -67,7 +67,8 @@ chart install. Without Kubernetes, set tunnel.listen in watcher.yaml to run it i
 			}
 			o.Files = trust.Files{Cert: files[0], Key: files[1], CA: files[2]}
 			o.Node, _ = os.Hostname()
-			o.Logger, o.AccessLog = newLogger(slog.Level(level)), os.Stdout
+			o.Logger = setUpLogging(slog.Level(level))
+			o.AccessLog = os.Stdout
 			s, err := tunnel.Open(o)
 			if err != nil {
 				return usage(err)

@@ -2,7 +2,6 @@ package main
 
 import (
 	"context"
-	"errors"
 	"log/slog"
 	"os"
 	"os/signal"
@@ -50,7 +49,7 @@ func newWatcher(file string, level slog.Level) (*watcher.Watcher, error) {
 	}
 	reload := make(chan os.Signal, 1)
 	signal.Notify(reload, syscall.SIGHUP)
-	w, err := watcher.New(c, watcher.Options{Logger: newLogger(level), AccessLog: os.Stdout, Version: moduleVersion(), Reload: reload})
+	w, err := watcher.New(c, watcher.Options{Logger: setUpLogging(level), AccessLog: os.Stdout, Version: moduleVersion(), Reload: reload})
 	return w, usage(err)
 }
 
@@ -62,31 +61,3 @@ func runWatcher(ctx context.Context, w *watcher.Watcher) error {
 	}
 	return err
 }
-
-// newLogger logs JSON to stderr, as programs that run in Pods do.
-func newLogger(level slog.Level) *slog.Logger {
-	return slog.New(slog.NewJSONHandler(os.Stderr, &slog.HandlerOptions{Level: level}))
-}
-
-// logLevel is a flag of both flag packages.
-type logLevel slog.Level
-
-const logLevelUsage = "minimum log level: debug, info, warn or error"
-
-// Set reads a level's name. It refuses levels in between, such as "warn+2", which slog
-// accepts and nothing uses.
-func (l *logLevel) Set(s string) error {
-	var level slog.Level
-	switch err := level.UnmarshalText([]byte(s)); {
-	case err != nil, level%4 != 0, level < slog.LevelDebug, level > slog.LevelError:
-		return errors.New("want debug, info, warn or error")
-	}
-	*l = logLevel(level)
-	return nil
-}
-
-// String is the level's name, for the help's "default".
-func (l *logLevel) String() string { return slog.Level(*l).String() }
-
-// Type is what the help shows after the flag.
-func (l *logLevel) Type() string { return "level" }

@@ -5,6 +5,7 @@ import (
 	"net"
 	"reflect"
 	"slices"
+	"time"
 
 	"github.com/coredns/caddy"
 	"github.com/coredns/coredns/core/dnsserver"
@@ -90,6 +91,23 @@ func (s boundedServer) Serve(l net.Listener) error {
 		l = queryListener{l}
 	}
 	return s.dnsServer.Serve(l)
+}
+
+// bannerTimeout is how long a start waits for a log that is not read.
+const bannerTimeout = 250 * time.Millisecond
+
+// OnStartupComplete implements caddy.AfterStartup. CoreDNS prints its zones directly to the standard output, and not to Options.Output.
+func (s boundedServer) OnStartupComplete() {
+	printed := make(chan struct{})
+	go func() {
+		defer close(printed)
+		s.dnsServer.OnStartupComplete()
+	}()
+
+	select {
+	case <-printed:
+	case <-time.After(bannerTimeout):
+	}
 }
 
 // queryListener closes plain DNS connections that announce a query longer than maxQuery.

@@ -15,7 +15,9 @@ import (
 	"github.com/coredns/caddy"
 	"github.com/coredns/coredns/core/dnsserver"
 	clog "github.com/coredns/coredns/plugin/pkg/log"
+	"github.com/prometheus/client_golang/prometheus"
 
+	"github.com/isthmus-dns/isthmus/internal/logqueue"
 	"github.com/isthmus-dns/isthmus/internal/wake"
 )
 
@@ -58,6 +60,8 @@ type server struct {
 }
 
 var processServer = sync.OnceValue(func() *server {
+	prometheus.MustRegister(logqueue.Dropped)
+
 	s := new(server)
 	// The reload plugin gets the Corefile from the process's loader and restarts
 	// the instance itself. The hook tells us about the new instance.

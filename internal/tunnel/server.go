@@ -20,6 +20,7 @@ import (
 	"github.com/isthmus-dns/isthmus/gossip/replica"
 	"github.com/isthmus-dns/isthmus/gossip/trust"
 	"github.com/isthmus-dns/isthmus/internal/lifecycle"
+	"github.com/isthmus-dns/isthmus/internal/logqueue"
 	"github.com/isthmus-dns/isthmus/internal/pods"
 	"github.com/isthmus-dns/isthmus/internal/tunnel/relay"
 )
@@ -91,6 +92,7 @@ func Open(o Options) (*Server, error) {
 	s.siblings = &siblings{names: o.Siblings, port: port.Addr()}
 	s.metrics.MustRegister(collectors.NewGoCollector(), collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}), localPods)
 	s.metrics.MustRegister(s.identity.Gauges()...)
+	s.metrics.MustRegister(logqueue.Dropped)
 	own := listing{
 		addrs: podAddrs(), cluster: s.identity.ID().Cluster, table: s.subscriber.Table(),
 		retired: s.subscriber.Retired, query: s.subscriber.IsListed,

@@ -35,6 +35,7 @@ import (
 	"github.com/isthmus-dns/isthmus/internal/dial"
 	"github.com/isthmus-dns/isthmus/internal/finding"
 	"github.com/isthmus-dns/isthmus/internal/lifecycle"
+	"github.com/isthmus-dns/isthmus/internal/logqueue"
 	"github.com/isthmus-dns/isthmus/internal/pods"
 	"github.com/isthmus-dns/isthmus/internal/publish/steer"
 	"github.com/isthmus-dns/isthmus/internal/status"
@@ -115,6 +116,7 @@ type Watcher struct {
 func New(c *config.Config, o Options) (*Watcher, error) {
 	w := &Watcher{options: o, config: c, log: o.Logger.With("self", c.Cluster), table: discovery.NewTable(), pods: pods.NewIndex(), metrics: prometheus.NewRegistry()}
 	w.metrics.MustRegister(collectors.NewGoCollector(), collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}), w.pods)
+	w.metrics.MustRegister(logqueue.Dropped)
 	w.live.Store(c)
 	w.drain.known = make(chan struct{})
 	w.conflicts.Store(&[]discovery.Conflict{})

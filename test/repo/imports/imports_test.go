@@ -81,10 +81,11 @@ var layers = []string{
 	"discovery/answer discovery/export discovery/kube discovery/manifest discovery/probe discovery/virtual internal/failover internal/istio " +
 		"internal/publish internal/installation internal/rulecheck",
 	"internal/serving",
-	"internal/route internal/routed internal/httprule discovery/locality",
+	"internal/route internal/routed internal/httprule internal/shareip discovery/locality",
 	"discovery internal/ledger",
 	"internal/access internal/backoff internal/dial internal/finding internal/httpserver internal/state internal/lifecycle internal/wake internal/pods " +
 		"internal/dnspacket internal/ipfamily internal/nodeprobe internal/outlier internal/sighting internal/schedule internal/pathhealth " +
+		"internal/logqueue internal/lookup internal/rollout " +
 		"discovery/atomicfile discovery/lognews discovery/suggest gossip/limit internal/immutable",
 }
 

@@ -52,6 +52,7 @@ var (
 		"internal/tunnel/accesslog": "Tunnel",
 		"internal/pods":             "Watcher and tunnel",
 		"gossip/trust":              "Watcher and tunnel",
+		"internal/logqueue":         "All processes",
 	}
 )
 
