@@ -36,18 +36,18 @@ const (
 
 // directory is the parsed state of a manifest directory.
 type directory struct {
-	dir       string
-	backupDir string // for the last valid version of each file; empty: no backups
-	log       *slog.Logger
-	broken    prometheus.Gauge
-	report    func(problems []string)
-	stores    map[string]kube.Store // by kind
-	lastInfo  fs.FileInfo           // the directory that was read last; another one may have its path now
-	nextScan  time.Time             // no polling before this time
-	settled   bool                  // it is complete: files that are missing were deleted
-	files     map[string]*file
-	skipped   []string             // files and directories that are not read; directories end with a slash
-	objects   map[objectID]*object // in the stores: of several with one name, the first by file and line
+	dir      string
+	backups  *backups
+	log      *slog.Logger
+	broken   prometheus.Gauge
+	report   func(problems []string)
+	stores   map[string]kube.Store // by kind
+	lastInfo fs.FileInfo           // the directory that was read last; another one may have its path now
+	nextScan time.Time             // no polling before this time
+	settled  bool                  // it is complete: files that are missing were deleted
+	files    map[string]*file
+	skipped  []string             // files and directories that are not read; directories end with a slash
+	objects  map[objectID]*object // in the stores: of several with one name, the first by file and line
 }
 
 // file is the state of one manifest. Its objects are the active ones: an invalid object keeps its last valid version.
@@ -58,7 +58,7 @@ type file struct {
 
 func newDirectory(dir string) *directory {
 	return &directory{
-		dir: filepath.Clean(dir), log: slog.New(slog.DiscardHandler), files: map[string]*file{},
+		dir: filepath.Clean(dir), log: slog.New(slog.DiscardHandler), files: map[string]*file{}, backups: &backups{},
 		broken: prometheus.NewGauge(prometheus.GaugeOpts{
 			Name: "isthmus_manifest_broken_files",
 			Help: "Manifest files with errors, whose invalid objects keep their last valid version.",
@@ -69,6 +69,9 @@ func newDirectory(dir string) *directory {
 // watch implements [kube.Config.Feed]: it reads the directory whenever it changes.
 func (f *directory) watch(ctx context.Context, stores map[string]kube.Store, ready func()) {
 	f.stores = stores
+	stopBackups := f.backups.start(f.log)
+	defer stopBackups()
+
 	var events chan fsnotify.Event // nil, so that none comes, if there is no watcher
 	var lost chan error
 	watcher, err := fsnotify.NewBufferedWatcher(4096)
@@ -169,8 +172,7 @@ func (f *directory) read(quiet bool) (changed bool, err error) {
 		}
 	}
 	f.nextScan = time.Now().Add(pollDelayPerFile * time.Duration(len(present)))
-	copies, _ := os.ReadDir(f.backupDir)
-	if !same && len(present) == 0 && len(f.files)+len(copies) > 0 { // it is not mounted or checked out yet
+	if !same && len(present) == 0 && len(f.files)+len(f.backups.isInherited) > 0 { // it is not mounted or checked out yet
 		return changed, errors.New("the directory is unexpectedly empty: waiting for a manifest")
 	}
 	f.lastInfo, f.settled = now, f.objects == nil || same && (f.settled || quiet)
@@ -179,11 +181,7 @@ func (f *directory) read(quiet bool) (changed bool, err error) {
 	}
 	files := len(f.files)
 	maps.DeleteFunc(f.files, func(name string, _ *file) bool { return !present[name] })
-	for _, c := range copies {
-		if !present[c.Name()] {
-			_ = os.Remove(filepath.Join(f.backupDir, c.Name())) // it is tried again
-		}
-	}
+	f.backups.keepOnly(present)
 	return changed || len(f.files) < files, nil
 }
 
@@ -207,10 +205,9 @@ func (f *directory) loadFile(root *os.Root, name string) bool {
 		known.info = nil // a network file system may have it again in a moment
 		now.unparsed, now.errs = true, []Problem{{File: name, Text: f.describeReadError(root, name, err)}}
 	}
-	before, backup := known.objects, filepath.Join(f.backupDir, name)
-	if f.backupDir != "" && before == nil && (len(now.errs) > 0 || len(now.objects) == 0) {
-		old, _ := os.ReadFile(backup) // there may be no copy
-		before = parse(name, old).objects
+	before := known.objects
+	if before == nil && (len(now.errs) > 0 || len(now.objects) == 0) {
+		before = parse(name, f.backups.inherit(name)).objects
 	}
 	if len(before) > 0 && err == nil && (len(data) == 0 || now.notManifest) { // a full disk leaves an empty file behind
 		now.unparsed, now.notManifest = true, false
@@ -229,29 +226,14 @@ func (f *directory) loadFile(root *os.Root, name string) bool {
 		f.log.Error("manifest is invalid, keeping its last valid version", "problem", p.String())
 	}
 	changed := err == nil || !slices.Equal(known.errs, now.errs)
-	if known.fileContent = now; f.backupDir != "" && err == nil && !now.notManifest {
+	known.fileContent = now
+	if err == nil && !now.notManifest {
 		if len(now.errs) > 0 {
 			data = marshalObjects(now.objects)
 		}
-		if err := writeBackup(backup, data); err != nil {
-			f.log.Warn("manifest not backed up for the next start", "error", err)
-		}
+		f.backups.save(name, data)
 	}
 	return changed
-}
-
-// writeBackup replaces a backup, and keeps the previous one if the disk is full: a truncated manifest may be valid and mean
-// something else. Unlike package atomicfile it does not sync, which would delay a start with thousands of files.
-func writeBackup(path string, data []byte) error {
-	if err := os.MkdirAll(filepath.Dir(path), 0o700); err != nil {
-		return err
-	}
-	temporary := path + ".tmp" // no manifest has this extension
-	if err := os.WriteFile(temporary, data, 0o600); err != nil {
-		_ = os.Remove(temporary) // the first error counts
-		return err
-	}
-	return os.Rename(temporary, path)
 }
 
 func readManifest(root *os.Root, info fs.FileInfo, name string) ([]byte, error) {

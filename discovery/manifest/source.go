@@ -37,7 +37,8 @@ func New(dir, backupDir string, c kube.Config) (*Source, error) {
 	}
 	c.Logger = cmp.Or(c.Logger, slog.New(slog.DiscardHandler))
 	f := newDirectory(dir)
-	f.backupDir, f.log = backupDir, lognews.Logger(c.Logger.With("dir", dir))
+	f.backups.dir = backupDir
+	f.log = lognews.Logger(c.Logger.With("dir", dir))
 	if c.Registerer != nil {
 		if err := c.Registerer.Register(f.broken); err != nil {
 			return nil, fmt.Errorf("manifest metrics: %w", err)

@@ -25,6 +25,9 @@ import (
 // drainEvery is how often watchers poll the flag, so that it takes effect everywhere within a second.
 const drainEvery = 500 * time.Millisecond
 
+// drainReadTimeout is longer than a busy disk takes. Through it, `isthmus status` learns of one that hangs.
+const drainReadTimeout = 5 * time.Second
+
 // drain is the last value read of the drain flag.
 type drain struct {
 	last  atomic.Pointer[kube.DrainState]
@@ -58,8 +61,11 @@ func Drain(ctx context.Context, c *config.Config, to kube.DrainState) error {
 }
 
 // DrainState implements source.
-func (s stateDir) DrainState(context.Context) (kube.DrainState, error) {
-	text, err := s.read(drainedFile)
+func (s stateDir) DrainState(ctx context.Context) (kube.DrainState, error) {
+	ctx, cancel := context.WithTimeout(ctx, drainReadTimeout)
+	defer cancel()
+
+	text, err := s.Read(ctx, drainedFile)
 	closeAt, _ := time.Parse(time.RFC3339, text)
 	return kube.DrainState{Drained: text != "", CloseAt: closeAt}, err
 }

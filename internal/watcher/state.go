@@ -11,6 +11,7 @@ import (
 	"path/filepath"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"syscall"
 	"time"
 
@@ -23,7 +24,7 @@ import (
 // of that lies in the API server.
 type stateDir struct {
 	dir     string
-	failure *writeFailure // records the results of Update; it may be nil
+	failure *writeFailure // records the results of Update, and operations that hang; it may be nil
 }
 
 // Files of the directory, beside those of package state. Each holds text, so that a person can correct it.
@@ -56,13 +57,23 @@ func uidLost(c *config.Config) string {
 }
 
 // Read implements state.Backend. Each key is a file.
-func (s stateDir) Read(_ context.Context, key string) (string, error) { return s.read(key) }
+func (s stateDir) Read(ctx context.Context, key string) (string, error) {
+	var text string
+	err := s.await(ctx, func() (err error) {
+		text, err = s.read(key)
+		return err
+	})
+	if err != nil {
+		return "", err
+	}
+	return text, nil
+}
 
 // Update implements state.Backend.
-func (s stateDir) Update(_ context.Context, key string, change func(stored string) (string, error)) error {
+func (s stateDir) Update(ctx context.Context, key string, change func(stored string) (string, error)) error {
 	stateMu.Lock()
 	defer stateMu.Unlock()
-	before, err := s.read(key)
+	before, err := s.Read(ctx, key)
 	if err != nil {
 		return err
 	}
@@ -71,12 +82,41 @@ func (s stateDir) Update(_ context.Context, key string, change func(stored strin
 		return fmt.Errorf("%s: %w; remove it: the %s then follows what other clusters hold", filepath.Join(s.dir, key), err, key)
 	}
 	if text != before {
-		err = s.write(key, text)
+		err = s.await(ctx, func() error { return s.write(key, text) })
 	}
 	if s.failure != nil {
 		s.failure.record(err)
 	}
 	return err
+}
+
+var errStalled = errors.New("the state directory does not respond; check its disk")
+
+// await runs a file operation, and leaves it behind at the deadline of ctx. Until it has returned, further ones with a deadline fail, so
+// that none overtakes it. A cancellation does not count, so an exit waits for the last write.
+func (s stateDir) await(ctx context.Context, operation func() error) error {
+	deadline, hasDeadline := ctx.Deadline()
+	if !hasDeadline || s.failure == nil {
+		return operation()
+	}
+	if s.failure.stalled.Load() > 0 {
+		return errStalled
+	}
+
+	result := make(chan error, 1)
+	go func() { result <- operation() }()
+	select {
+	case err := <-result:
+		return err
+	case <-time.After(time.Until(deadline)):
+	}
+
+	s.failure.stalled.Add(1)
+	go func() {
+		<-result
+		s.failure.stalled.Add(-1)
+	}()
+	return errStalled
 }
 
 // maxStateFile is the largest file in bytes, that of a ConfigMap.
@@ -165,6 +205,8 @@ const writeFailureTTL = 5 * time.Second
 
 // writeFailure is the result of the last update of the state directory.
 type writeFailure struct {
+	stalled atomic.Int32 // operations that await has left behind
+
 	mu  sync.Mutex
 	err error
 	at  time.Time
@@ -177,8 +219,12 @@ func (f *writeFailure) record(err error) {
 	f.at = time.Now()
 }
 
-// current returns the error while writes keep failing, and otherwise nil.
+// current returns the error while writes keep failing or the disk hangs, and otherwise nil.
 func (f *writeFailure) current() error {
+	if f.stalled.Load() > 0 {
+		return errStalled
+	}
+
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	if time.Since(f.at) > writeFailureTTL {

@@ -1,0 +1,123 @@
+package manifest
+
+import (
+	"log/slog"
+	"os"
+	"path/filepath"
+	"sync"
+	"time"
+
+	"github.com/isthmus-dns/isthmus/internal/wake"
+)
+
+// flushTimeout is how long an exit waits for the last backups.
+const flushTimeout = 5 * time.Second
+
+// backups keep the last valid version of each manifest for the next start. They are read only at that start, and written in the
+// background, so a stalled disk delays no change.
+type backups struct {
+	dir string // empty: there are none
+	// isInherited has the names of all backups: true for those of an earlier process that have not been read or replaced.
+	isInherited map[string]bool
+
+	queued  chan struct{} // capacity 1
+	mu      sync.Mutex
+	pending map[string]backupChange // the latest one for each name
+}
+
+type backupChange struct {
+	data      []byte
+	isRemoval bool
+}
+
+// start lists the existing backups, and writes changes until stop is called. A write that hangs may outlive that.
+func (b *backups) start(log *slog.Logger) (stop func()) {
+	b.isInherited = map[string]bool{}
+	existing, _ := os.ReadDir(b.dir) // the first backup creates it
+	for _, entry := range existing {
+		b.isInherited[entry.Name()] = true
+	}
+
+	b.pending = map[string]backupChange{}
+	b.queued = make(chan struct{}, 1)
+	flushed := make(chan struct{})
+	go func() {
+		defer close(flushed)
+		for range b.queued {
+			b.writePending(log)
+		}
+	}()
+
+	return func() {
+		close(b.queued)
+		select {
+		case <-flushed:
+		case <-time.After(flushTimeout):
+			log.Warn("manifests not backed up for the next start: the disk does not respond", "backups", b.dir)
+		}
+	}
+}
+
+// inherit returns what an earlier process has saved of a manifest, once. Later versions are in memory.
+func (b *backups) inherit(name string) []byte {
+	if !b.isInherited[name] {
+		return nil
+	}
+	b.isInherited[name] = false
+	data, _ := os.ReadFile(filepath.Join(b.dir, name)) // an unreadable backup is as good as none
+	return data
+}
+
+func (b *backups) save(name string, data []byte) {
+	if b.dir != "" {
+		b.isInherited[name] = false
+		b.enqueue(name, backupChange{data: data})
+	}
+}
+
+// keepOnly removes the backups of deleted manifests.
+func (b *backups) keepOnly(present map[string]bool) {
+	for name := range b.isInherited {
+		if !present[name] {
+			delete(b.isInherited, name)
+			b.enqueue(name, backupChange{isRemoval: true})
+		}
+	}
+}
+
+func (b *backups) enqueue(name string, change backupChange) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	b.pending[name] = change
+	wake.Notify(b.queued)
+}
+
+func (b *backups) writePending(log *slog.Logger) {
+	b.mu.Lock()
+	pending := b.pending
+	b.pending = map[string]backupChange{}
+	b.mu.Unlock()
+
+	for name, change := range pending {
+		path := filepath.Join(b.dir, name)
+		if change.isRemoval {
+			_ = os.Remove(path) // the next start tries again
+		} else if err := writeBackup(path, change.data); err != nil {
+			log.Warn("manifest not backed up for the next start", "error", err)
+		}
+	}
+}
+
+// writeBackup replaces a backup, and keeps the previous one if the disk is full: a truncated manifest may be valid and mean
+// something else. Unlike package atomicfile it does not sync, which would take minutes for thousands of files.
+func writeBackup(path string, data []byte) error {
+	if err := os.MkdirAll(filepath.Dir(path), 0o700); err != nil {
+		return err
+	}
+	temporary := path + ".tmp" // no manifest has this extension
+	if err := os.WriteFile(temporary, data, 0o600); err != nil {
+		_ = os.Remove(temporary) // the first error counts
+		return err
+	}
+	return os.Rename(temporary, path)
+}
