@@ -23,9 +23,17 @@ var nonBlockingPlugins = []string{"bufsize", "cache", "errors", "loadbalance", "
 // memoryResolver is implemented by the isthmus plugin. Answers reports whether a name resolves from memory.
 type memoryResolver interface{ Answers(name string) bool }
 
+// sendBuffer has room for clients that do not answer ARP. The kernel holds up to 208 KiB of replies for each, which is all of the default
+// buffer. It grants at most twice net.core.wmem_max, which is enough for one such client even on older systems.
+const sendBuffer = 4 << 20
+
 // ServePacket implements caddy.UDPServer. Queries for isthmus names are served in the goroutine that reads them, unless
 // ISTHMUS_BATCH=off.
 func (s boundedServer) ServePacket(p net.PacketConn) error {
+	if udp, ok := p.(*net.UDPConn); ok {
+		_ = udp.SetWriteBuffer(sendBuffer) // where it is refused, the default stays
+	}
+
 	if server, ok := s.dnsServer.(*dnsserver.Server); ok && os.Getenv("ISTHMUS_BATCH") != "off" {
 		ctx := context.WithValue(context.Background(), dnsserver.Key{}, server)
 		ctx = context.WithValue(ctx, dnsserver.LoopKey{}, 0)
