@@ -23,7 +23,7 @@ func newCheck() *cobra.Command {
 		Long: `Validate a watcher's configuration and the files that it refers to, a Corefile, or a
 directory of manifests, without starting anything or opening a port. Each error is one
 line, and the exit code is 1 if there is any. Warnings do not affect it: they are about
-routing rules that will have no effect, and about a cache that defeats the weights.
+routing rules that will have no effect, a cache that defeats the weights, and autopath.
 
 For manifests, it reports what a watcher would log, which files it read or skipped,
 which exports are encrypted, and which hosts are published or exceed a limit. With -c it

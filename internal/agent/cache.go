@@ -10,14 +10,16 @@ import (
 
 	"github.com/coredns/caddy/caddyfile"
 	"github.com/coredns/coredns/plugin"
+
+	clusterdns "github.com/isthmus-dns/isthmus/internal/install/corefile"
 )
 
 // usualZones are those that a forwarding block has by default, and with `mcs`.
 var usualZones = []string{"global.", "clusterset.local."}
 
-// Warnings returns the caches in a Corefile that defeat the weights, each as "file:line: text". zones are service zones besides the usual
-// ones and those of the file's isthmus stanzas. The file may be that of another CoreDNS, so any plugin is accepted. Errors are left to
-// [Check].
+// Warnings returns the caches in a Corefile that defeat the weights, and the uses of autopath that bypass the agents, each as
+// "file:line: text". zones are service zones besides the usual ones and those of the file's isthmus stanzas. The file may be that of
+// another CoreDNS, so any plugin is accepted. Errors are left to [Check].
 //
 // A cache in the block of an isthmus stanza is harmless for that stanza's zones, because it bypasses them.
 func Warnings(file string, zones []string) (all []string) {
@@ -35,16 +37,22 @@ func Warnings(file string, zones []string) (all []string) {
 		zones = append(zones, stanzaZones(b)...)
 	}
 
+	warn := func(at caddyfile.Token, text string) {
+		source := cmp.Or(at.File, file) // only imported tokens have a file
+		all = append(all, fmt.Sprintf("%s:%d: warning: %s", source, at.Line, text))
+	}
 	for _, b := range blocks {
+		if text := clusterdns.AutopathWarning(b.Tokens, zones[0]); text != "" {
+			warn(b.Tokens["autopath"][0], text)
+		}
+
 		if len(b.Tokens["cache"]) == 0 {
 			continue
 		}
 		c, answered := parseCache(b), plugin.Zones(stanzaZones(b))
 		isHarmless := func(zone string) bool { return answered.Matches(zone) != "" || !c.keeps(zone) }
 		if cached := slices.DeleteFunc(forwardedZones(b, zones), isHarmless); len(cached) > 0 {
-			at := b.Tokens["cache"][0]
-			source := cmp.Or(at.File, file) // only imported tokens have a file
-			all = append(all, fmt.Sprintf("%s:%d: %s", source, at.Line, c.describe(cached)))
+			warn(b.Tokens["cache"][0], c.describe(cached))
 		}
 	}
 	return all
@@ -150,7 +158,7 @@ func (c cache) describe(zones []string) string {
 	if len(c.disabled) > 0 {
 		remedy = fmt.Sprintf("change its `disable success` line to `disable success %s`", write(slices.Concat(c.disabled, zones), " "))
 	}
-	return fmt.Sprintf("warning: cache repeats one answer for each name in %s until its TTL ends, so all clients get the same cluster "+
+	return fmt.Sprintf("cache repeats one answer for each name in %s until its TTL ends, so all clients get the same cluster "+
 		"instead of the weighted shares: %s", write(zones, " and "), remedy)
 }
 

@@ -1,6 +1,7 @@
 package agent
 
 import (
+	"fmt"
 	"strings"
 	"testing"
 
@@ -69,5 +70,18 @@ func TestHarmlessCaches(t *testing.T) {
 		"without arguments":   "global {\n cache {\n disable\n }\n forward\n}",
 	} {
 		require.Empty(t, Warnings(corefile(t, text), nil), name)
+	}
+}
+
+func TestAutopathWarning(t *testing.T) {
+	const text = "global {\n forward . 10.96.0.53\n}\n.:53 {\n autopath @kubernetes\n kubernetes cluster.local\n %s\n}"
+	warnings := func(lines string) []string { return Warnings(corefile(t, fmt.Sprintf(text, lines)), nil) }
+
+	got := warnings("forward . /etc/resolv.conf")
+	require.Len(t, got, 1)
+	require.Regexp(t, `Corefile:5: warning: autopath sends .* in \.global to the upstream .*: remove autopath`, got[0])
+
+	for _, harmless := range []string{"", "isthmus\n forward . 192.0.2.1", "forward global. 10.96.0.53\n forward . 192.0.2.1"} {
+		require.Empty(t, warnings(harmless), harmless)
 	}
 }

@@ -201,6 +201,17 @@ func TestConfigureCoreDNS(t *testing.T) {
 		return all
 	}
 
+	t.Run("autopath", func(t *testing.T) {
+		const warning = "Warning: Corefile in the ConfigMap coredns: autopath sends"
+		for line, wantWarning := range map[string]bool{"autopath @kubernetes": true, "# autopath @kubernetes": false} {
+			said.Reset()
+			k.ApplyYAML(`{apiVersion: v1, kind: ConfigMap, metadata: {name: coredns, namespace: kube-system},
+  data: {Corefile: ".:53 {\n ` + line + `\n kubernetes\n forward . /etc/resolv.conf\n}"}}`)
+			require.NoError(t, f.checkAutopath(t.Context(), west))
+			require.Equal(t, wantWarning, strings.Contains(said.String(), warning), said.String())
+		}
+	})
+
 	// One Pod answers, one was evicted long ago, and one crashes since a release has written an option that it does not know.
 	for name, reason := range map[string]string{"coredns-a": "", "coredns-b": "Evicted", "coredns-c": "CrashLoopBackOff"} {
 		deployment, err := k.Client().AppsV1().Deployments("kube-system").Get(t.Context(), "coredns", metav1.GetOptions{})

@@ -42,6 +42,14 @@ func (f *fleet) chooseDNS(ctx context.Context, c *cluster) (err error) {
 	return nil
 }
 
+// checkAutopath only warns, because names with a final dot work. It follows chooseDNS.
+func (f *fleet) checkAutopath(ctx context.Context, c *cluster) error {
+	if !c.podDNS {
+		f.dns(c).WarnAboutAutopath(ctx)
+	}
+	return nil
+}
+
 // needsDNSConfig reports whether some Pods must name the agents. Those on Auto Mode nodes don't query the cluster's CoreDNS.
 func (c *cluster) needsDNSConfig() bool {
 	return c.podDNS || c.AnyNode(func(n corev1.Node) bool { return n.Labels[kubeclient.EKSComputeType] == "auto" })

@@ -298,6 +298,23 @@ func (e *Editor) configureKubeDNS(ctx context.Context, zones []string, address s
 	return true, err
 }
 
+// WarnAboutAutopath reports the Corefiles in which that plugin would bypass the forwarding. It leaves those that cannot be read to
+// Configure.
+func (e *Editor) WarnAboutAutopath(ctx context.Context) {
+	servers, _ := e.dnsServers(ctx)
+	for _, s := range servers {
+		files, _ := e.corefiles(ctx, s)
+		for _, file := range files {
+			if file.err != nil {
+				continue
+			}
+			if text := file.AutopathWarning(e.Zones[0]); text != "" {
+				e.Report("Warning: %s: %s", file, text)
+			}
+		}
+	}
+}
+
 // warnAboutAKSLocalDNS warns about a setting that can only be changed through AKS.
 func (e *Editor) warnAboutAKSLocalDNS(ctx context.Context, zones []string) error {
 	nodes, err := e.Client.CoreV1().Nodes().List(ctx, metav1.ListOptions{LabelSelector: "kubernetes.azure.com/localdns-state=enabled", Limit: 1})
