@@ -106,6 +106,8 @@ type Input struct {
 
 	// Second is the Service that was created for this one because of Opts.Expose, with the name [CreatedName]; nil: none.
 	Second *corev1.Service
+	// CommonFamily is the IP family that the cluster shares with the others, if its Services get another one by default.
+	CommonFamily corev1.IPFamily
 	// RoutesFor returns the routes for a host name. Nil: none are known.
 	RoutesFor func(host string) []*Route
 	// NodeNames returns those of all nodes. Nil: none are known.

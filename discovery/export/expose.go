@@ -188,6 +188,10 @@ func (in *serviceState) desiredService() []Created {
 	if spec.ClusterIP == corev1.ClusterIPNone && len(spec.Selector) == 0 { // they have both families, also where the cluster has one
 		svc.Spec.IPFamilies, svc.Spec.IPFamilyPolicy = nil, new(corev1.IPFamilyPolicyPreferDualStack)
 	}
+	if in.needsCommonFamily() {
+		svc.Spec.IPFamilies = []corev1.IPFamily{spec.IPFamilies[0], in.CommonFamily}
+		svc.Spec.IPFamilyPolicy = new(corev1.IPFamilyPolicyPreferDualStack)
+	}
 	for _, p := range spec.Ports {
 		p.NodePort = 0
 		svc.Spec.Ports = append(svc.Spec.Ports, p)
@@ -217,6 +221,25 @@ func (in *serviceState) desiredService() []Created {
 		slices.SortFunc(out, func(x, y Created) int { return strings.Compare(x.GetName(), y.GetName()) })
 	}
 	return append(out, svc)
+}
+
+// needsCommonFamily reports whether the created Service gets that IP family beside the one of the user's Service. Pods have both.
+func (in *serviceState) needsCommonFamily() bool {
+	spec := &in.Service.Spec
+	lacksFamily := in.CommonFamily != "" && len(spec.IPFamilies) == 1 && spec.IPFamilies[0] != in.CommonFamily
+	if !lacksFamily || len(spec.Selector) == 0 {
+		return false
+	}
+
+	switch {
+	case in.Opts.Expose.Type != corev1.ServiceTypeLoadBalancer:
+		return true
+	case in.Second != nil: // in some clouds, a change of families replaces a load balancer and its address
+		return slices.Contains(in.Second.Spec.IPFamilies, in.CommonFamily)
+	}
+	// Addresses of the other family may be public although the usual ones are private.
+	ranges := in.Opts.Expose.SourceRanges
+	return len(ranges) > 0 && !isClosed(ranges, in.CommonFamily)
 }
 
 // markDownNotReady returns the endpoints with those that fail their health check marked not ready, so that kube-proxy avoids them. If none

@@ -212,6 +212,41 @@ func TestSourceRangesCoverAllFamilies(t *testing.T) {
 	}
 }
 
+func TestGatewaysGetTheCommonFamily(t *testing.T) {
+	admitting := func(ranges ...string) export.Expose {
+		return export.Expose{Type: corev1.ServiceTypeLoadBalancer, SourceRanges: ranges}
+	}
+	own, both := []corev1.IPFamily{corev1.IPv6Protocol}, []corev1.IPFamily{corev1.IPv6Protocol, corev1.IPv4Protocol}
+	for name, tt := range map[string]struct {
+		expose         export.Expose
+		existing, want []corev1.IPFamily
+	}{
+		"a new load balancer":   {expose: admitting("192.0.2.0/24"), want: both},
+		"once it exists":        {expose: admitting("192.0.2.0/24"), existing: both, want: both},
+		"an older one":          {expose: admitting("192.0.2.0/24", "fd00::/8"), existing: own, want: own},
+		"an older node port":    {expose: export.Expose{Type: corev1.ServiceTypeNodePort}, existing: own, want: both},
+		"no client is admitted": {expose: admitting("fd00::/8"), want: own},
+		"it might be public":    {expose: admitting(), want: own},
+	} {
+		t.Run(name, func(t *testing.T) {
+			in := exposed(t, tt.expose, service(func(svc *corev1.Service) {
+				svc.Spec.IPFamilies = own
+				svc.Spec.Selector = map[string]string{"app": "web"}
+			}))
+			in.CommonFamily = corev1.IPv4Protocol
+			if tt.existing != nil {
+				create(t, &in, export.Build(in).Create)
+				in.Second.Spec.IPFamilies = tt.existing
+			}
+			got := export.Build(in).Create[0].(*corev1.Service).Spec
+			require.Equal(t, tt.want, got.IPFamilies)
+			if len(tt.want) == 1 {
+				require.NotContains(t, got.LoadBalancerSourceRanges, "192.0.2.0/24")
+			}
+		})
+	}
+}
+
 func TestClosedAddressIsNotPublished(t *testing.T) {
 	dualStack, onlyIPv4 := []corev1.IPFamily{corev1.IPv4Protocol, corev1.IPv6Protocol}, []corev1.IPFamily{corev1.IPv4Protocol}
 	ipv4Ranges, both := []string{"192.0.2.0/24"}, []string{"203.0.113.9", "2001:db8::9"}

@@ -41,6 +41,11 @@ func (in *serviceState) sourceRanges(created *corev1.Service) []string {
 			ranges = append(ranges, noClients[family])
 		}
 	}
+
+	// `connect` lists both families for such a cluster, and some clouds refuse the one that a load balancer lacks.
+	if in.CommonFamily != "" && len(created.Spec.IPFamilies) == 1 {
+		ranges = slices.DeleteFunc(ranges, func(cidr string) bool { return familyOf(cidr) != created.Spec.IPFamilies[0] })
+	}
 	return ranges
 }
 

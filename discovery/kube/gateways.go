@@ -6,6 +6,7 @@ import (
 	"slices"
 	"time"
 
+	corev1 "k8s.io/api/core/v1"
 	"k8s.io/apimachinery/pkg/apis/meta/v1/unstructured"
 	"k8s.io/client-go/tools/cache"
 
@@ -284,6 +285,29 @@ func (w *controller) applyExpose(service discovery.Key, result *export.Result) {
 func (w *controller) syncExpose(now *export.Expose) {
 	if now != nil && !reflect.DeepEqual(*now, w.options.Expose) {
 		w.options.Expose = *now
+		w.enqueueExported()
+	}
+}
+
+// syncCommonFamily finds [export.Input.CommonFamily]. All remote clusters connect to the Service isthmus-gossip, so they have its first
+// IP family. The API server's Service has the cluster's default.
+func (w *controller) syncCommonFamily() {
+	firstFamily := func(service string) corev1.IPFamily {
+		if svc := getObject[corev1.Service](w.kinds.services, service); svc != nil && len(svc.Spec.IPFamilies) > 0 {
+			return svc.Spec.IPFamilies[0]
+		}
+		return ""
+	}
+
+	common, usual := firstFamily(w.kinds.tunnelService().String()), firstFamily("default/kubernetes")
+	if common == "" || usual == "" { // the gateways stay as they are while a Service is replaced
+		return
+	}
+	if common == usual {
+		common = ""
+	}
+	if common != w.commonFamily {
+		w.commonFamily = common
 		w.enqueueExported()
 	}
 }

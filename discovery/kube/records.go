@@ -44,6 +44,7 @@ type controller struct {
 	uid            string
 	local          *discovery.Cluster // the local cluster's record as it was last built
 	options        export.Options     // with the local Pod and Service CIDRs
+	commonFamily   corev1.IPFamily    // see syncCommonFamily
 	addresses      addressBook
 	exported       map[cache.ObjectName]bool       // the exported Services
 	loggedProblems map[item]string                 // the problems that were last logged of an object
@@ -169,6 +170,7 @@ func (w *controller) syncService(key cache.ObjectName, u *discovery.Update) {
 	}
 	in.Hold = func(s *discovery.Service) { w.holdService(key, s) }
 	in.Published = w.published
+	in.CommonFamily = w.commonFamily
 	in.Rollout = w.followRollouts(serviceItem(key))
 	checker := w.source.cfg.Checks
 	var checks []discovery.EndpointCheck
@@ -231,6 +233,7 @@ func (w *controller) buildClusterRecord() *discovery.Cluster {
 	w.platform.Store(new(preflight.PlatformOf(nodes)))
 	cfg, set := &w.source.cfg, w.source.settings()
 	w.syncExpose(set.Expose)
+	w.syncCommonFamily()
 	record := set.record(nodes, w.uid)
 	if cfg.Cluster != nil {
 		record = cfg.Cluster(nodes, w.uid)

@@ -101,14 +101,33 @@ func Connect(ctx context.Context, o Options) error {
 		return err
 	}
 	f.warnOfPlaintext()
-	_, err = fmt.Fprintf(o.Out, `
+	_, err = fmt.Fprint(o.Out, f.conclusion())
+	return err
+}
+
+// conclusion ends the output of Connect.
+func (f *fleet) conclusion() string {
+	took, names := time.Since(f.start).Seconds(), strings.Join(f.names(), ", ")
+	if skipped := f.skippedDirections(); len(skipped) > 0 {
+		return fmt.Sprintf(partlyConnected, took, names, len(skipped), f.directions(), strings.Join(skipped, "\n    "))
+	}
+	return fmt.Sprintf(connected, took, names, f.clusters[0].Context, f.clusters[0].zone())
+}
+
+const connected = `
 Connected in %.0f s: %s. Export a service in one of them, and reach it from any Pod in the others:
 
     kubectl --context %s -n NAMESPACE annotate service NAME isthmus.dev/export=true
     curl http://NAME.NAMESPACE.%s
-`, time.Since(f.start).Seconds(), strings.Join(f.names(), ", "), f.clusters[0].Context, f.clusters[0].zone())
-	return err
-}
+`
+
+const partlyConnected = `
+Partly connected in %.0f s: %s. In %d of %d directions, an exported Service needs a gateway of its own or a shared network:
+
+    %s
+
+Unless that is intended, fix these causes and run the command again.
+`
 
 // warnOfPlaintext repeats at the end, where it is read, what the clusters without a tunnel lack.
 func (f *fleet) warnOfPlaintext() {

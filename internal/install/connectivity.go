@@ -134,18 +134,11 @@ func (f *fleet) concludeTest(err error) error {
 
 // testVerdict describes a test in which no request has failed.
 func (f *fleet) testVerdict() string {
-	var tested, skipped int
+	skipped := len(f.skippedDirections())
+	tested := f.directions() - skipped
+
 	var masqueraded []string
 	for _, from := range f.clusters {
-		for _, to := range f.clusters {
-			switch {
-			case to == from:
-			case skipReason(from, to) != "":
-				skipped++
-			default:
-				tested++
-			}
-		}
 		if from.isMasqueraded {
 			masqueraded = append(masqueraded, from.Name)
 		}
@@ -204,6 +197,21 @@ func skipReason(from, to *cluster) string {
 	return ""
 }
 
+// directions counts the ordered pairs of clusters.
+func (f *fleet) directions() int { return len(f.clusters) * (len(f.clusters) - 1) }
+
+// skippedDirections describes those that have a skipReason.
+func (f *fleet) skippedDirections() (all []string) {
+	for _, from := range f.clusters {
+		for _, to := range f.clusters {
+			if reason := skipReason(from, to); to != from && reason != "" {
+				all = append(all, from.Name+" can't test "+reason)
+			}
+		}
+	}
+	return all
+}
+
 // refuseEmptyTest returns an error if no request would be sent, and an installation is foreign. Its settings are only inferred, so
 // a skipped test may not be what the user has chosen.
 func (f *fleet) refuseEmptyTest() error {
@@ -211,18 +219,9 @@ func (f *fleet) refuseEmptyTest() error {
 		return nil
 	}
 
-	var reasons []string
-	for _, from := range f.clusters {
-		for _, to := range f.clusters {
-			if to == from {
-				continue
-			}
-			reason := skipReason(from, to)
-			if reason == "" {
-				return nil
-			}
-			reasons = append(reasons, from.Name+" can't test "+reason)
-		}
+	reasons := f.skippedDirections()
+	if len(reasons) < f.directions() {
+		return nil
 	}
 	return fmt.Errorf("no request was sent: give exported Services a gateway with --expose, or request one of your own services\n%s",
 		strings.Join(reasons, "\n"))

@@ -68,3 +68,16 @@ func TestConcludeTest(t *testing.T) {
 		require.Equal(t, kubeclient.ErrInterrupted, new(fleet).concludeTest(kubeclient.ErrInterrupted))
 	})
 }
+
+func TestConnectNamesSkippedDirections(t *testing.T) {
+	west, _ := fakeCluster(t, "west")
+	east, _ := fakeCluster(t, "east")
+	values.ExposeMode.Set(west.values, "nodePort")
+	values.ExposeMode.Set(east.values, "nodePort")
+	f := &fleet{clusters: []*cluster{west, east}}
+	require.Contains(t, f.conclusion(), "\nConnected in ")
+
+	values.ExposeMode.Set(east.values, "none")
+	require.NotContains(t, f.conclusion(), "Connected")
+	require.Regexp(t, `(?s)In 1 of 2 directions.*west can't test east, where exported Services get no gateway`, f.conclusion())
+}

@@ -1,6 +1,7 @@
 package install
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"maps"
@@ -11,6 +12,7 @@ import (
 	corev1 "k8s.io/api/core/v1"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 
+	"github.com/isthmus-dns/isthmus/internal/install/kubeclient"
 	"github.com/isthmus-dns/isthmus/internal/install/values"
 )
 
@@ -76,24 +78,29 @@ func (c *cluster) updateSourceRanges(ctx context.Context) error {
 	if _, found := values.ExposeSourceRanges.Lookup(c.chosen); !found {
 		return nil
 	}
-	family, err := c.primaryFamily(ctx)
+	families, err := c.gatewayFamilies(ctx)
 	if err != nil {
 		return err
 	}
-	if ranges := c.peerSourceRanges(family); len(ranges) > 0 { // an empty list would allow all sources
+	if ranges := c.peerSourceRanges(families...); len(ranges) > 0 { // an empty list would allow all sources
 		choose(c, values.ExposeSourceRanges, ranges)
 	}
 	return nil
 }
 
-// primaryFamily returns the IP family that the cluster's Services get by default, and so their load balancers. The Service
-// isthmus-gossip may have another.
-func (c *cluster) primaryFamily(ctx context.Context) (corev1.IPFamily, error) {
-	service, err := c.Client.CoreV1().Services(namespace).Get(ctx, watcherName, metav1.GetOptions{})
-	if err != nil || len(service.Spec.IPFamilies) == 0 {
-		return "", err
+// gatewayFamilies returns the IP families of the gateways that the watcher creates: the one that the cluster's Services get by
+// default, and the one at which remote clusters reach its gossip.
+func (c *cluster) gatewayFamilies(ctx context.Context) (families []corev1.IPFamily, _ error) {
+	for _, name := range []string{watcherName, "isthmus-gossip"} {
+		service, err := c.Client.CoreV1().Services(namespace).Get(ctx, name, metav1.GetOptions{})
+		if kubeclient.IgnoreNotFound(err) != nil {
+			return nil, err
+		}
+		if err == nil && len(service.Spec.IPFamilies) > 0 {
+			families = append(families, service.Spec.IPFamilies[0])
+		}
 	}
-	return service.Spec.IPFamilies[0], nil
+	return slices.Compact(families), nil
 }
 
 func (f *fleet) chooseExpose(ctx context.Context, c *cluster) (any, error) {
@@ -108,11 +115,12 @@ func (f *fleet) chooseExpose(ctx context.Context, c *cluster) (any, error) {
 		return "nodePort", nil
 	}
 
-	family, err := c.primaryFamily(ctx)
+	families, err := c.gatewayFamilies(ctx)
 	if err != nil {
 		return nil, err
 	}
-	host, err := c.balancerHost(ctx, family) // the other family's address may be private while this one's are public
+	// Without source ranges, load balancers get only the first family. The other one's address may be private while these are public.
+	host, err := c.balancerHost(ctx, cmp.Or(families...))
 	if err != nil {
 		return nil, err
 	}
@@ -121,14 +129,15 @@ func (f *fleet) chooseExpose(ctx context.Context, c *cluster) (any, error) {
 	if annotations := c.cloudAnnotations(); annotations != nil {
 		values.ExposeAnnotations.Set(balancer, annotations)
 	}
-	if ranges := c.peerSourceRanges(family); len(ranges) > 0 {
+	if ranges := c.peerSourceRanges(families...); len(ranges) > 0 {
 		values.ExposeSourceRanges.Set(balancer, ranges)
 	}
 	if routesToPods(service) {
 		values.ExposeNodePorts.Set(balancer, false)
 	}
 	if !values.ExposeAnnotations.IsSet(balancer) && !values.ExposeSourceRanges.IsSet(balancer) && !isPrivate(host) {
-		return "none", nil // until a remote cluster's source ranges are known
+		f.report(c, "its load balancers may be public, and no addresses of remote clusters are known to restrict them to")
+		return "none", nil
 	}
 	return values.Expose.Get(balancer), nil
 }

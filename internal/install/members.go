@@ -369,12 +369,12 @@ func isPrivate(address string) bool {
 // sharedAddressSpace (RFC 6598) is also used inside clouds.
 var sharedAddressSpace = netip.MustParsePrefix("100.64.0.0/10")
 
-// peerSourceRanges returns the source CIDRs of all remote clusters in an IP family. Some clouds reject other families.
-func (c *cluster) peerSourceRanges(family corev1.IPFamily) []string {
+// peerSourceRanges returns the source CIDRs of all remote clusters in some IP families. Some clouds reject other families.
+func (c *cluster) peerSourceRanges(families ...corev1.IPFamily) []string {
 	found := map[string]bool{}
 	for _, peer := range c.peers {
 		for _, text := range peer.Callers {
-			if address, _, _ := strings.Cut(text, "/"); familyOf(address) == family {
+			if address, _, _ := strings.Cut(text, "/"); slices.Contains(families, familyOf(address)) {
 				found[text] = true
 			}
 		}
