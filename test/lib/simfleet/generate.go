@@ -7,7 +7,10 @@
 //	generate.go  clustersets
 //	fault.go     which addresses work
 //	run.go       watchers, the agent and its client
+//	proxy.go     virtual IPs, and what kube-proxy makes of them
+//	rollout.go   Pods that move between nodes
 //	oracle.go    what the answers must be, and the exemptions
+//	shares.go    which part of the connections each cluster must get
 package simfleet
 
 import (
@@ -78,6 +81,8 @@ type fleet struct {
 	rule        string
 	zones       int
 	isDualStack bool
+	// hasKubernetes reports that the local cluster has virtual IPs for gateways.
+	hasKubernetes bool
 	// hasPolicy reports that a NetworkPolicy keeps the watcher from all endpoints, from the start.
 	hasPolicy bool
 }
@@ -114,7 +119,8 @@ func (f *fleet) oneIn(n int) bool { return f.random.IntN(n) == 0 }
 
 func generate(seed uint64) *fleet {
 	f := &fleet{random: rand.New(rand.NewPCG(seed, 0)), hosts: map[string][]netip.Addr{}}
-	f.rule = pick(f.random, "nearest", "distribute", "priority", "latency")
+	f.rule = pick(f.random, "nearest", "distribute", "weight", "priority", "latency")
+	f.hasKubernetes = !f.oneIn(3)
 	f.zones = pick(f.random, 1, 2, 3)
 	f.isDualStack = f.oneIn(4)
 	f.hasPolicy = f.oneIn(5)
@@ -126,6 +132,9 @@ func generate(seed uint64) *fleet {
 	var kinds []pathKind
 	for range pick(f.random, 1, 1, 2, 4) {
 		kinds = append(kinds, pick(f.random, remoteKinds()...))
+	}
+	if f.oneIn(5) { // they need virtual IPs, and have rollouts
+		kinds[0] = byNodePort
 	}
 	protocols := [][]discovery.Protocol{{discovery.UDP}, {discovery.TCP}, {discovery.TCP, discovery.UDP}}
 	if f.oneIn(5) {
@@ -147,7 +156,8 @@ func (f *fleet) addCluster() {
 	number := len(f.clusters)
 	name := fmt.Sprint("c", number)
 	c := &discovery.Cluster{Name: name, UID: name, Network: "shared", Locality: discovery.Locality{Region: "far", Zone: name}}
-	if number < 2 || f.oneIn(4) {
+	needsRival := f.rule == "weight" && number == 2 // weights apply among equally near clusters
+	if number < 2 || f.oneIn(4) || needsRival {
 		c.Locality.Region = "near"
 	}
 	f.clusters = append(f.clusters, c)
@@ -182,6 +192,9 @@ func (f *fleet) addExports(s *service, kinds []pathKind) {
 		if f.rule == "priority" && cluster != victim {
 			e.record.Failover.Priority = 1
 			s.hasOneWriter = true
+		}
+		if f.rule == "weight" {
+			e.record.Weight = pick[uint32](f.random, 2, 3, 8)
 		}
 		if hasDelay {
 			e.record.Failover.Delay = discovery.MaxFailoverTime

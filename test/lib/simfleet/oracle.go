@@ -41,7 +41,7 @@ type oracle struct {
 	round  time.Duration
 }
 
-// Check runs the clusterset of a seed through its fault and the recovery. Call it in a bubble of testing/synctest.
+// Check runs the clusterset of a seed through its fault, the recovery and a rollout. Call it in a bubble of testing/synctest.
 func Check(t *testing.T, seed uint64, serve Serve) {
 	f := generate(seed)
 	o := &oracle{fault: f.drawFault(), simulation: start(t, f, serve)}
@@ -52,7 +52,15 @@ func Check(t *testing.T, seed uint64, serve Serve) {
 	// Large fleets may still be in their first round.
 	time.Sleep(40*time.Second + time.Duration(f.random.Int64N(int64(o.round+interval))))
 	o.chooseNames()
+	o.requireAllShares()
 
+	o.injectAndRepair()
+	o.requireAllShares()
+
+	o.rollOut()
+}
+
+func (o *oracle) injectAndRepair() {
 	o.inject(o.fault)
 	switch o.fault.kind {
 	case interruption:
@@ -71,9 +79,12 @@ func Check(t *testing.T, seed uint64, serve Serve) {
 	began := time.Now()
 	judge := func(n name) { o.judge(n, time.Since(began)) }
 	o.watch(outByHeartbeats+o.round+interval, judge)
+	if o.fault.kind == lostCluster {
+		o.requireSharesOfSurvivors()
+	}
 	if o.fault.restarts {
 		o.stopWatcher(localCluster)
-		o.watch(pick(f.random, time.Second, 40*time.Second), judge)
+		o.watch(pick(o.random, time.Second, 40*time.Second), judge)
 		o.startWatcher(localCluster)
 		o.watch(time.Minute+o.round, judge)
 	}

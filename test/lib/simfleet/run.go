@@ -3,6 +3,7 @@ package simfleet
 import (
 	"context"
 	"log/slog"
+	"maps"
 	"math"
 	"net"
 	"net/netip"
@@ -22,6 +23,7 @@ import (
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/discovery/answer"
 	"github.com/isthmus-dns/isthmus/discovery/probe"
+	"github.com/isthmus-dns/isthmus/discovery/virtual"
 	"github.com/isthmus-dns/isthmus/gossip/replica"
 	"github.com/isthmus-dns/isthmus/gossip/trust"
 	"github.com/isthmus-dns/isthmus/internal/backoff"
@@ -49,6 +51,10 @@ type simulation struct {
 	active    atomic.Pointer[fault]
 	watchers  []atomic.Pointer[watcher]
 	epoch     atomic.Uint64
+	known     atomic.Value // the []string that the local watcher has stored
+
+	proxy   proxy
+	rollout atomic.Pointer[rollout]
 
 	agent  plugin.Handler
 	draw   uint64          // the agent's random number
@@ -59,6 +65,8 @@ func start(t *testing.T, f *fleet, serve Serve) *simulation {
 	s := &simulation{fleet: f, t: t, network: simnet.New(1), listening: map[netip.AddrPort]*export{}}
 	s.watchers = make([]atomic.Pointer[watcher], len(f.clusters))
 	s.active.Store(&fault{})
+	s.proxy.services = map[discovery.Key]virtual.Existing{}
+	s.proxy.endpoints = map[netip.Addr][]netip.Addr{}
 	for cluster := range f.clusters {
 		for _, e := range f.exportsOf(cluster) {
 			for _, addr := range e.addrs {
@@ -113,9 +121,22 @@ func (s *simulation) spawn(host *simnet.Host, parts ...func(context.Context) err
 // NextEpoch implements replica.Epochs.
 func (s *simulation) NextEpoch(context.Context, uint64) (uint64, error) { return s.epoch.Add(1), nil }
 
+// Known implements replica.Memory.
+func (s *simulation) Known(context.Context) ([]string, error) {
+	clusters, _ := s.known.Load().([]string)
+	return clusters, nil
+}
+
+// Remember implements replica.Memory.
+func (s *simulation) Remember(_ context.Context, clusters []string) error {
+	s.known.Store(clusters)
+	return nil
+}
+
 // watcher is the only one of a cluster. It stands in for memberlist as the replica's network.
 type watcher struct {
 	*replica.Replica
+	publisher  *replica.Publisher
 	simulation *simulation
 	cluster    int
 	peer       replica.Peer
@@ -181,18 +202,20 @@ func (s *simulation) startWatcher(cluster int) {
 		require.NoError(s.t, e.record.Validate())
 		update.Services = append(update.Services, e.record)
 	}
-	publisher := w.NewPublisher()
-	publisher.Update(update)
+	w.publisher = w.NewPublisher()
+	w.publisher.Update(update)
 
 	listener := host.Listen(w.peer.Addr)
 	parts := []func(context.Context) error{
-		w.Run, publisher.Run,
-		func(ctx context.Context) error { return publisher.Lead(ctx, s) },
+		w.Run, w.publisher.Run,
+		func(ctx context.Context) error { return w.publisher.Lead(ctx, s) },
 		func(ctx context.Context) error { return w.Serve(ctx, listener) },
 	}
 	if cluster == localCluster {
-		parts = append(parts, s.newMonitor(w, table).Run)
-		s.setVirtualIPs(w)
+		w.RememberIn(s)
+		decider := answer.New(answer.Source{Table: table, Viewer: w.View, Gateways: w.Gateways, Heard: w.Heard}, discard)
+		plan := func(ctx context.Context) error { return s.planVirtualIPs(ctx, w, table, decider) }
+		parts = append(parts, s.newMonitor(w, table).Run, decider.Run, plan)
 	}
 	w.stop = s.spawn(host, parts...)
 	s.watchers[cluster].Store(w)
@@ -201,8 +224,9 @@ func (s *simulation) startWatcher(cluster int) {
 
 func (s *simulation) stopWatcher(cluster int) { s.watchers[cluster].Swap(nil).stop() }
 
-func (s *simulation) setVirtualIPs(w *watcher) {
+func (s *simulation) setVirtualIPs(w *watcher, toGateways map[discovery.Key][]netip.Addr) {
 	addrs, ports := map[discovery.Key][]netip.Addr{}, map[discovery.Key][]discovery.VirtualPort{}
+	maps.Copy(addrs, toGateways)
 	for _, e := range s.exportsOf(victim) {
 		if e.kind == byTunnel {
 			addrs[e.key()] = []netip.Addr{virtualIP}
@@ -237,6 +261,10 @@ func roundTrip(to netip.Addr) time.Duration {
 
 // connect is the network of the local watcher's checks.
 func (s *simulation) connect(ctx context.Context, to netip.AddrPort) error {
+	if r := s.rollout.Load(); r != nil && r.hasPort(to) {
+		return r.connect(ctx, to.Addr())
+	}
+
 	f, e := s.active.Load(), s.listening[to]
 	isGossip := to == gossipAddress(clusterOf(to.Addr()))
 	if e == nil && !isGossip {
@@ -276,7 +304,7 @@ func (s *simulation) startAgent(serve Serve) {
 // draws is how often a name is queried, with evenly spaced random numbers. That finds each cluster with a share of 3 %.
 const draws = 34
 
-// resolve returns all addresses that the clients of a name connect to, directly or through the local tunnel.
+// resolve returns all addresses that the clients of a name connect to.
 func (s *simulation) resolve(n name) map[netip.Addr]bool {
 	types := []uint16{dns.TypeA}
 	if s.isDualStack {
@@ -285,20 +313,37 @@ func (s *simulation) resolve(n name) map[netip.Addr]bool {
 
 	found := map[netip.Addr]bool{}
 	for _, qtype := range types {
-		query := new(dns.Msg).SetQuestion(n.text, qtype).SetEdns0(4096, false)
-		for i := range uint64(draws) {
-			s.draw = math.MaxUint64 / draws * i
-			for _, addr := range s.exchange(query) {
-				found[addr] = true
-			}
+		for addr := range s.divide(n, qtype, draws) {
+			found[addr] = true
 		}
 	}
-
-	if found[virtualIP] {
-		delete(found, virtualIP)
-		s.addTunnelled(n.key(), found)
-	}
 	return found
+}
+
+// divide returns each address's part of the connections to a name, whether direct or through kube-proxy or the local tunnel.
+func (s *simulation) divide(n name, qtype uint16, queries uint64) map[netip.Addr]float64 {
+	answered := map[netip.Addr]float64{}
+	query := new(dns.Msg).SetQuestion(n.text, qtype).SetEdns0(4096, false)
+	for i := range queries {
+		s.draw = math.MaxUint64 / queries * i
+		addEvenly(answered, s.exchange(query), 1/float64(queries))
+	}
+
+	reached := map[netip.Addr]float64{}
+	for addr, part := range answered {
+		if addr == virtualIP {
+			s.addTunnelled(reached, n.key(), part)
+		} else {
+			addEvenly(reached, s.proxy.forward(addr), part)
+		}
+	}
+	return reached
+}
+
+func addEvenly(parts map[netip.Addr]float64, addrs []netip.Addr, part float64) {
+	for _, addr := range addrs {
+		parts[addr] += part / float64(len(addrs))
+	}
 }
 
 func (s *simulation) exchange(query *dns.Msg) (addrs []netip.Addr) {
@@ -318,15 +363,16 @@ func (s *simulation) exchange(query *dns.Msg) (addrs []netip.Addr) {
 }
 
 // addTunnelled adds the addresses that the local tunnel would try first.
-func (s *simulation) addTunnelled(key discovery.Key, found map[netip.Addr]bool) {
+func (s *simulation) addTunnelled(parts map[netip.Addr]float64, key discovery.Key, part float64) {
 	verdict := serving.World{Source: s.tunnel}.Decide(serving.Query{Name: serving.Name{Target: serving.Target{Service: key}}})
 	for _, b := range verdict.Backends {
 		if b.Share == 0 {
 			continue
 		}
 		only := &discovery.Entry{Key: key, Candidates: []discovery.Candidate{{Cluster: b.Cluster, Service: b.Export.Service}}}
-		for _, hop := range s.tunnel.Paths().Resolve(nil, only)[0].Hops {
-			found[hop.Addr] = true
+		hops := s.tunnel.Paths().Resolve(nil, only)[0].Hops
+		for _, hop := range hops {
+			parts[hop.Addr] += part * b.Share / float64(len(hops))
 		}
 	}
 }
