@@ -57,6 +57,8 @@ type Gateway struct {
 	Zone      string
 	Weight    uint32 // relative to the other gateways; 0 means 1
 	Check     Check  // 0 means CheckTCP
+	// IsLeaving marks the old node of a rollout. Clients get it only while no other gateway is as healthy.
+	IsLeaving bool
 }
 
 // CheckPort is the port at which a gateway is checked in its own way on behalf of a

@@ -114,6 +114,7 @@ func (in *serviceState) addOldNodes(chosen []string, f *gatewayResult) {
 			continue
 		}
 		if g, _, why := in.nodeGateway(name, f); why == "" {
+			g.IsLeaving = true
 			f.gateways = append(f.gateways, g)
 		}
 	}

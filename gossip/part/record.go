@@ -170,7 +170,7 @@ func DecodeLocality(w *wire.Locality) discovery.Locality {
 func encodeGateway(g discovery.Gateway) *wire.Gateway {
 	return &wire.Gateway{
 		Addresses: convert(g.Addresses, netip.Addr.AsSlice), Hostname: g.Hostname, Port: uint32(g.Port),
-		Kind: uint32(g.Kind), Zone: g.Zone, Weight: g.Weight, Check: uint32(g.Check),
+		Kind: uint32(g.Kind), Zone: g.Zone, Weight: g.Weight, Check: uint32(g.Check), Leaving: g.IsLeaving,
 	}
 }
 
@@ -350,6 +350,7 @@ func (d *decoder) gateway(g *wire.Gateway) discovery.Gateway {
 	return discovery.Gateway{
 		Addresses: convert(g.GetAddresses(), d.addr), Hostname: g.GetHostname(), Port: d.port(g.GetPort()),
 		Kind: discovery.GatewayKind(clampEnum(g.GetKind())), Zone: g.GetZone(), Weight: g.GetWeight(), Check: check,
+		IsLeaving: g.GetLeaving(),
 	}
 }
 

@@ -197,6 +197,7 @@ func hasFailedFamily(hops []Hop) bool {
 func selectHops(hops []Hop, service *discovery.Service) []Hop {
 	first := slices.MinFunc(hops, func(x, y Hop) int { return cmp.Compare(x.rank(), y.rank()) }).rank()
 	hops = slices.DeleteFunc(hops, func(h Hop) bool { return h.rank() > first })
+	hops = dropReplaced(hops)
 	best := hops[0].Gateway
 	for _, h := range hops {
 		if !slices.ContainsFunc(service.Ports, func(p discovery.Port) bool { return !p.NoGateway && h.Gateway.PortFor(&p) != p.Port }) {
@@ -214,6 +215,22 @@ func selectHops(hops []Hop, service *discovery.Service) []Hop {
 		remaining[v4]--
 		return remaining[v4] < 0
 	})
+}
+
+// dropReplaced removes the old nodes of a rollout from each IP family that has a new one. Their Pods can exit at any time, and the
+// record would follow only a second later.
+func dropReplaced(hops []Hop) []Hop {
+	if !slices.ContainsFunc(hops, func(h Hop) bool { return h.Gateway.IsLeaving }) {
+		return hops
+	}
+
+	hasNew := map[bool]bool{} // for IPv4 and IPv6
+	for _, h := range hops {
+		if !h.Gateway.IsLeaving {
+			hasNew[h.Addr.Unmap().Is4()] = true
+		}
+	}
+	return slices.DeleteFunc(hops, func(h Hop) bool { return h.Gateway.IsLeaving && hasNew[h.Addr.Unmap().Is4()] })
 }
 
 // closedPorts returns the gateway ports that are down on all of a cluster's addresses.

@@ -412,6 +412,7 @@ type Gateway struct {
 	Zone          string                 `protobuf:"bytes,5,opt,name=zone,proto3" json:"zone,omitempty"`
 	Weight        uint32                 `protobuf:"varint,6,opt,name=weight,proto3" json:"weight,omitempty"`
 	Check         uint32                 `protobuf:"varint,7,opt,name=check,proto3" json:"check,omitempty"` // discovery.Check
+	Leaving       bool                   `protobuf:"varint,8,opt,name=leaving,proto3" json:"leaving,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -493,6 +494,13 @@ func (x *Gateway) GetCheck() uint32 {
 		return x.Check
 	}
 	return 0
+}
+
+func (x *Gateway) GetLeaving() bool {
+	if x != nil {
+		return x.Leaving
+	}
+	return false
 }
 
 type Service struct {
@@ -5160,7 +5168,7 @@ const file_wire_proto_rawDesc = "" +
 	"\n" +
 	"GatewaySet\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x124\n" +
-	"\bgateways\x18\x02 \x03(\v2\x18.isthmus.wire.v1.GatewayR\bgateways\"\xad\x01\n" +
+	"\bgateways\x18\x02 \x03(\v2\x18.isthmus.wire.v1.GatewayR\bgateways\"\xc7\x01\n" +
 	"\aGateway\x12\x1c\n" +
 	"\taddresses\x18\x01 \x03(\fR\taddresses\x12\x1a\n" +
 	"\bhostname\x18\x02 \x01(\tR\bhostname\x12\x12\n" +
@@ -5168,7 +5176,8 @@ const file_wire_proto_rawDesc = "" +
 	"\x04kind\x18\x04 \x01(\rR\x04kind\x12\x12\n" +
 	"\x04zone\x18\x05 \x01(\tR\x04zone\x12\x16\n" +
 	"\x06weight\x18\x06 \x01(\rR\x06weight\x12\x14\n" +
-	"\x05check\x18\a \x01(\rR\x05check\"\x9d\t\n" +
+	"\x05check\x18\a \x01(\rR\x05check\x12\x18\n" +
+	"\aleaving\x18\b \x01(\bR\aleaving\"\x9d\t\n" +
 	"\aService\x12\x1c\n" +
 	"\tnamespace\x18\x01 \x01(\tR\tnamespace\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x12\n" +

@@ -20,8 +20,8 @@ import (
 const (
 	// newNodes takes the place of a number in sharedHosts, for nodes that no record has had.
 	newNodes = 255
-	// terminationTime is how long the old Pods keep serving.
-	terminationTime = 15 * time.Second
+	// exitsAfter is how long the old Pods keep serving once the new ports are open, and kubeletDelay when their slice shows the exit.
+	exitsAfter, kubeletDelay = 3 * time.Second, time.Second
 )
 
 // rollout replaces all Pods behind a node port with externalTrafficPolicy: Local at once, on other nodes.
@@ -43,7 +43,7 @@ func (r *rollout) serves(addr netip.Addr) bool {
 	if isNewNode(addr) {
 		return time.Since(r.began) >= r.opensAfter
 	}
-	return time.Since(r.began) < terminationTime
+	return time.Since(r.began) < r.opensAfter+exitsAfter
 }
 
 // connect is a check. A node without a Pod drops it.
@@ -71,7 +71,7 @@ func (o *oracle) requireSteadyRollout(n name, e *export) {
 	r := &rollout{export: e, began: time.Now().Add(time.Second), opensAfter: pick(o.random, 0, time.Second, 3*time.Second)}
 	o.rollout.Store(r)
 
-	for time.Since(r.began) < terminationTime+interval {
+	for time.Since(r.began) < overlap.Overlap+interval {
 		record := *e.record
 		record.Gateways = r.buildGateways()
 		o.watchers[victim].Load().publisher.Update(discovery.Update{Services: []*discovery.Service{&record}})
@@ -138,7 +138,7 @@ func (r *rollout) placePods() (map[string]*corev1.Node, *discoveryv1.EndpointSli
 
 	hasBegun := !time.Now().Before(r.began)
 	for _, old := range r.addrs {
-		if r.serves(old) {
+		if time.Since(r.began) < r.opensAfter+exitsAfter+kubeletDelay {
 			place(old, hasBegun)
 		}
 		if hasBegun {

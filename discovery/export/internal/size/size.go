@@ -45,6 +45,9 @@ func ofAddresses(addrs []netip.Addr) (n int) {
 func OfGateways(gateways ...discovery.Gateway) (n int) {
 	for i := range gateways {
 		n += 15 + OfStrings(gateways[i].Hostname, gateways[i].Zone) + ofAddresses(gateways[i].Addresses)
+		if gateways[i].IsLeaving {
+			n += 2
+		}
 	}
 	return n
 }
