@@ -167,6 +167,7 @@ GROUP_fleet   := Connect|FleetFromGit|HelmInstallation
 GROUP_private := PrivateClusters|PrivatePath
 GROUP_upgrade := UpgradeUnderLoad|PerRequest
 GROUP_families := IPFamilies
+GROUP_nodeports := NodePorts
 GROUP_faults  := Clusters
 CLUSTER_GROUPS := $(patsubst GROUP_%,%,$(sort $(filter GROUP_%,$(.VARIABLES))))
 SELECTED_GROUPS := $(if $(filter command line,$(origin GROUP)),$(GROUP),$(CLUSTER_GROUPS))

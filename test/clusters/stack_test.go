@@ -16,6 +16,7 @@ const (
 	defaultStack   stack = "nftables"
 	enforcingStack stack = "iptables,policies"
 	dualStack      stack = "nftables,IPv4+IPv6"
+	ipv6FirstStack stack = "nftables,IPv6+IPv4"
 	ipv6Stack      stack = "iptables,IPv6"
 )
 
@@ -46,7 +47,7 @@ func (s stack) hasIPv6() bool { return strings.Contains(string(s), "IPv6") }
 
 // clusterDNS returns the cluster IP that the kubelets give to Pods as their name server.
 func (s stack) clusterDNS() string {
-	if s.hasIPv4() {
+	if s.hasIPv4() && s != ipv6FirstStack {
 		return "10.96.0.10"
 	}
 	return "fd00:96::10"
