@@ -11,7 +11,7 @@ import (
 	"github.com/coredns/caddy/caddyfile"
 	"github.com/coredns/coredns/plugin"
 
-	clusterdns "github.com/isthmus-dns/isthmus/internal/install/corefile"
+	"github.com/isthmus-dns/isthmus/internal/autopath"
 )
 
 // usualZones are those that a forwarding block has by default, and with `mcs`.
@@ -42,7 +42,7 @@ func Warnings(file string, zones []string) (all []string) {
 		all = append(all, fmt.Sprintf("%s:%d: warning: %s", source, at.Line, text))
 	}
 	for _, b := range blocks {
-		if text := clusterdns.AutopathWarning(b.Tokens, zones[0]); text != "" {
+		if text := autopath.Warning(b.Tokens, zones[0]); text != "" {
 			warn(b.Tokens["autopath"][0], text)
 		}
 

@@ -16,6 +16,8 @@ import (
 	"github.com/coredns/coredns/plugin"
 	"github.com/coredns/coredns/plugin/pkg/parse"
 	"github.com/coredns/coredns/plugin/pkg/transport"
+
+	"github.com/isthmus-dns/isthmus/internal/autopath"
 )
 
 // maxTokens limits a Corefile with its snippets, which may import one another: 1 MiB, the size of a ConfigMap,
@@ -220,4 +222,14 @@ func (b *Block) ports() (ports []string) {
 		}
 	}
 	return ports
+}
+
+// AutopathWarning returns the first [autopath.Warning] for any of the file's blocks.
+func (f *File) AutopathWarning(zone string) string {
+	for _, b := range f.Blocks {
+		if text := autopath.Warning(b.tokens, zone); text != "" {
+			return text
+		}
+	}
+	return ""
 }
