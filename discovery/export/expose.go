@@ -231,15 +231,14 @@ func (in *serviceState) needsCommonFamily() bool {
 		return false
 	}
 
-	switch {
-	case in.Opts.Expose.Type != corev1.ServiceTypeLoadBalancer:
-		return true
-	case in.Second != nil: // in some clouds, a change of families replaces a load balancer and its address
+	// Addresses of the other family may be public although the usual ones are private. So no existing gateway gains any, which in some
+	// clouds would also replace it, and a new load balancer only with source ranges.
+	if in.Second != nil {
 		return slices.Contains(in.Second.Spec.IPFamilies, in.CommonFamily)
 	}
-	// Addresses of the other family may be public although the usual ones are private.
 	ranges := in.Opts.Expose.SourceRanges
-	return len(ranges) > 0 && !isClosed(ranges, in.CommonFamily)
+	isRestricted := len(ranges) > 0 && !isClosed(ranges, in.CommonFamily)
+	return isRestricted || in.Opts.Expose.Type == corev1.ServiceTypeNodePort
 }
 
 // markDownNotReady returns the endpoints with those that fail their health check marked not ready, so that kube-proxy avoids them. If none

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"context"
 	"errors"
+	"io"
 	"slices"
 	"strings"
 	"testing"
@@ -342,21 +343,32 @@ func TestFamiliesWithAdmissionRule(t *testing.T) {
 	require.Equal(t, []corev1.IPFamily{ipv4, ipv6}, east.families)
 }
 
-func TestSourceRangesHavePrimaryFamily(t *testing.T) {
-	for _, gossip := range [][]corev1.IPFamily{{ipv6}, {ipv4, ipv6}, {ipv6, ipv4}} {
+// TestSourceRangesHaveTheGatewaysFamilies has a cluster whose Services get IPv4, and at first only a peer with IPv6.
+func TestSourceRangesHaveTheGatewaysFamilies(t *testing.T) {
+	const range4, range6 = "10.9.0.0/16", "2001:db8:3::/56"
+	balancer := map[string]any{"loadBalancer": map[string]any{"sourceRanges": []any{range6}}}
+	for _, tt := range []struct {
+		gossip     []corev1.IPFamily
+		wantExpose any
+		wantRanges []string
+	}{
+		{[]corev1.IPFamily{ipv4, ipv6}, "none", []string{range4}}, // IPv6 ranges don't restrict an IPv4 load balancer
+		{[]corev1.IPFamily{ipv6}, balancer, []string{range4, range6}},
+		{[]corev1.IPFamily{ipv6, ipv4}, balancer, []string{range4, range6}},
+	} {
 		_, east, _ := threeStacks(t)
-		provideBalancer(t, east, gossip...)
-		east.peers["central"] = member{Callers: []string{"2001:db8:3::/56"}}
-		f := &fleet{}
+		provideBalancer(t, east, tt.gossip...)
+		east.peers["central"] = member{Callers: []string{range6}}
+		f := &fleet{Options: Options{Out: io.Discard}}
 
 		expose, err := f.chooseExpose(t.Context(), east)
 		require.NoError(t, err)
-		require.Equal(t, "none", expose, "IPv6 ranges don't restrict an IPv4 load balancer")
+		require.Equal(t, tt.wantExpose, expose)
 
 		choose(east, values.ExposeSourceRanges, []string{"10.8.0.0/16"})
-		east.peers["west"] = member{Callers: []string{"10.9.0.0/16"}}
+		east.peers["west"] = member{Callers: []string{range4}}
 		require.NoError(t, east.updateSourceRanges(t.Context()))
-		require.Equal(t, []string{"10.9.0.0/16"}, values.ExposeSourceRanges.Get(east.values))
+		require.Equal(t, tt.wantRanges, values.ExposeSourceRanges.Get(east.values))
 	}
 }
 
