@@ -2,13 +2,14 @@ package sim
 
 import "time"
 
-// The bars. They hold for up to barClusters clusters.
+// The bars. All but barBeyond hold for up to barClusters clusters.
 const (
 	barClusters   = 500
 	barBytes      = 50_000 // sent a second by a watcher on average, headers included
 	barBytesSmall = 30_000 // the same with up to 100 clusters
 
 	barWithoutLoss = 500 * time.Millisecond
+	barBeyond      = 600 * time.Millisecond // without loss, for more clusters
 	barWithLoss    = 3 * time.Second
 	barLoss        = 0.1 // up to this loss
 )
@@ -20,10 +21,13 @@ func (r *Result) Missed() []string {
 	if r.Never > 0 {
 		out = append(out, "lost")
 	}
+	last := Quantile(r.Last, 0.99)
 	if r.Clusters > barClusters {
+		if r.Link.Loss == 0 && last > barBeyond {
+			out = append(out, "convergence")
+		}
 		return out
 	}
-	last := Quantile(r.Last, 0.99)
 	if r.Link.Loss == 0 && last > barWithoutLoss || r.Link.Loss <= barLoss && last > barWithLoss {
 		out = append(out, "convergence")
 	}
