@@ -232,13 +232,15 @@ func (in *serviceState) needsCommonFamily() bool {
 	}
 
 	// Addresses of the other family may be public although the usual ones are private. So no existing gateway gains any, which in some
-	// clouds would also replace it, and a new load balancer only with source ranges.
-	if in.Second != nil {
+	// clouds would also replace it, and a load balancer has them only with source ranges.
+	ranges, isBalancer := in.Opts.Expose.SourceRanges, in.Opts.Expose.Type == corev1.ServiceTypeLoadBalancer
+	switch {
+	case isBalancer && len(ranges) == 0:
+		return false
+	case in.Second != nil:
 		return slices.Contains(in.Second.Spec.IPFamilies, in.CommonFamily)
 	}
-	ranges := in.Opts.Expose.SourceRanges
-	isRestricted := len(ranges) > 0 && !isClosed(ranges, in.CommonFamily)
-	return isRestricted || in.Opts.Expose.Type == corev1.ServiceTypeNodePort
+	return !isBalancer || !isClosed(ranges, in.CommonFamily)
 }
 
 // markDownNotReady returns the endpoints with those that fail their health check marked not ready, so that kube-proxy avoids them. If none

@@ -221,13 +221,14 @@ func TestGatewaysGetTheCommonFamily(t *testing.T) {
 		expose         export.Expose
 		existing, want []corev1.IPFamily
 	}{
-		"a new load balancer":   {expose: admitting("192.0.2.0/24"), want: both},
-		"once it exists":        {expose: admitting("192.0.2.0/24"), existing: both, want: both},
-		"an older one":          {expose: admitting("192.0.2.0/24", "fd00::/8"), existing: own, want: own},
-		"an older node port":    {expose: export.Expose{Type: corev1.ServiceTypeNodePort}, existing: own, want: own},
-		"a new node port":       {expose: export.Expose{Type: corev1.ServiceTypeNodePort}, want: both},
-		"no client is admitted": {expose: admitting("fd00::/8"), want: own},
-		"it might be public":    {expose: admitting(), want: own},
+		"a new load balancer":    {expose: admitting("192.0.2.0/24"), want: both},
+		"once it exists":         {expose: admitting("192.0.2.0/24"), existing: both, want: both},
+		"an older one":           {expose: admitting("192.0.2.0/24", "fd00::/8"), existing: own, want: own},
+		"an older node port":     {expose: export.Expose{Type: corev1.ServiceTypeNodePort}, existing: own, want: own},
+		"a new node port":        {expose: export.Expose{Type: corev1.ServiceTypeNodePort}, want: both},
+		"no client is admitted":  {expose: admitting("fd00::/8"), want: own},
+		"its ranges are removed": {expose: admitting(), existing: both, want: own},
+		"it might be public":     {expose: admitting(), want: own},
 	} {
 		t.Run(name, func(t *testing.T) {
 			in := exposed(t, tt.expose, service(func(svc *corev1.Service) {

@@ -306,8 +306,19 @@ func (w *controller) syncCommonFamily() {
 	if common == usual {
 		common = ""
 	}
-	if common != w.commonFamily {
-		w.commonFamily = common
+	if w.commonFamily == nil || common != *w.commonFamily {
+		w.commonFamily = &common
 		w.enqueueExported()
 	}
+}
+
+// commonFamilyFor lets a created Service, which may be nil, keep its second family until the common one is known. It would not regain it.
+func (w *controller) commonFamilyFor(created *corev1.Service) corev1.IPFamily {
+	switch {
+	case w.commonFamily != nil:
+		return *w.commonFamily
+	case created != nil && len(created.Spec.IPFamilies) > 1:
+		return created.Spec.IPFamilies[1]
+	}
+	return ""
 }

@@ -44,7 +44,7 @@ type controller struct {
 	uid            string
 	local          *discovery.Cluster // the local cluster's record as it was last built
 	options        export.Options     // with the local Pod and Service CIDRs
-	commonFamily   corev1.IPFamily    // see syncCommonFamily
+	commonFamily   *corev1.IPFamily   // see syncCommonFamily; nil until it is known
 	addresses      addressBook
 	exported       map[cache.ObjectName]bool       // the exported Services
 	loggedProblems map[item]string                 // the problems that were last logged of an object
@@ -170,7 +170,7 @@ func (w *controller) syncService(key cache.ObjectName, u *discovery.Update) {
 	}
 	in.Hold = func(s *discovery.Service) { w.holdService(key, s) }
 	in.Published = w.published
-	in.CommonFamily = w.commonFamily
+	in.CommonFamily = w.commonFamilyFor(in.Second)
 	in.Rollout = w.followRollouts(serviceItem(key))
 	checker := w.source.cfg.Checks
 	var checks []discovery.EndpointCheck
