@@ -224,13 +224,20 @@ func dropReplaced(hops []Hop) []Hop {
 		return hops
 	}
 
-	hasNew := map[bool]bool{} // for IPv4 and IPv6
+	// The other entries of a gateway set replace nothing.
+	type nodePort struct {
+		port   uint16
+		isIPv4 bool
+	}
+	portOf := func(h Hop) nodePort { return nodePort{h.Gateway.Port, h.Addr.Unmap().Is4()} }
+
+	hasNew := map[nodePort]bool{}
 	for _, h := range hops {
-		if !h.Gateway.IsLeaving {
-			hasNew[h.Addr.Unmap().Is4()] = true
+		if h.Gateway.Kind == discovery.GatewayNodePort && !h.Gateway.IsLeaving {
+			hasNew[portOf(h)] = true
 		}
 	}
-	return slices.DeleteFunc(hops, func(h Hop) bool { return h.Gateway.IsLeaving && hasNew[h.Addr.Unmap().Is4()] })
+	return slices.DeleteFunc(hops, func(h Hop) bool { return h.Gateway.IsLeaving && hasNew[portOf(h)] })
 }
 
 // closedPorts returns the gateway ports that are down on all of a cluster's addresses.
