@@ -118,9 +118,11 @@ func (r *running) count() int {
 
 // changes lists what the updates after the first one say, without repeats. A changed object enqueues its service for its old and for
 // its new version, so the source may emit the record twice, in one update or in two. The publisher drops the second.
-func (r *running) changes() (all []string) {
+func (r *running) changes() []string { return r.changesAfter(1) }
+
+func (r *running) changesAfter(count int) (all []string) {
 	updates, _ := r.snapshot()
-	for _, u := range updates[1:] {
+	for _, u := range updates[count:] {
 		require.False(r.t, u.Whole)
 		require.Nil(r.t, u.Cluster)
 		require.Empty(r.t, u.Removed)
@@ -208,7 +210,7 @@ func TestOnlyWhatChangedIsEmitted(t *testing.T) {
 	r.untilLogged("belongs to no Service")
 	write(t, dir, "user-slice.yaml", sliceYAML("user", 2))
 	r.until("new.default=0", "user.production=2")
-	require.Equal(t, before+1, r.count())
+	require.Equal(t, []string{"user.production=2"}, r.changesAfter(before))
 }
 
 // broken returns how many files have an error.
