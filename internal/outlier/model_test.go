@@ -11,9 +11,10 @@ import (
 // This file is a model of two tunnel Pods and their clusters. Unlike test/long/stress, it is deterministic and takes microseconds.
 
 const (
-	local         = "west"
-	clientTimeout = 2 * time.Second
-	faultBegins   = 10 * time.Second
+	local = "west"
+	// tooLate is when a response counts as an error, even if its client has waited for it.
+	tooLate     = 5 * time.Second
+	faultBegins = 10 * time.Second
 )
 
 // site is a cluster's servers during the fault.
@@ -24,6 +25,12 @@ type site struct {
 	hangs bool
 	// declines is the share of the requests that get 429.
 	declines float64
+	// rejects is the share that gets 401.
+	rejects float64
+	// loses is the share whose clients leave too early to count as timeouts.
+	loses float64
+	// takes is added to each response.
+	takes time.Duration
 	// only, if set, limits the failures to some requests.
 	only func(outlier.Scope) bool
 	// room is the share of the traffic that it can serve, or zero for all. The rest queues.
@@ -39,6 +46,9 @@ type model struct {
 	repairedAt, length time.Duration
 	clients, paths     int
 	isAffine           bool
+	timeout            time.Duration // of the clients
+	// All clusters reply 404 to missingPath, and keep requests to pollPath for 8 s. Neither is an error.
+	missingPath, pollPath outlier.Path
 }
 
 // sent is a request of a run.
@@ -85,11 +95,20 @@ func (m model) run(seed uint64) (all []sent) {
 		attempt := p.Reach(now, p.Begin(now, to.name, q.Scope), scope(0, 0, server).Server)
 
 		isFaulty := now.After(start) && now.Sub(start) < m.repairedAt
-		outcome, took := to.serve(now, attempt.Scope, isFaulty, m.perSecond, rng)
+		outcome, took := to.serve(now, attempt.Scope, isFaulty, m, rng)
+		hasFailed := outcome != outlier.Succeeded || took > tooLate
+		switch {
+		case hasFailed:
+		case q.Path == m.missingPath:
+			outcome = outlier.Rejected
+		case q.Path == m.pollPath:
+			took += 8 * time.Second
+		}
+
 		result := pendingResult{now.Add(took), p, attempt, outcome}
 		i, _ := slices.BinarySearchFunc(pending, result, func(a, b pendingResult) int { return a.at.Compare(b.at) })
 		pending = slices.Insert(pending, i, result)
-		all = append(all, sent{q.Scope, now.Sub(start), to.name, outcome != outlier.Succeeded})
+		all = append(all, sent{q.Scope, now.Sub(start), to.name, hasFailed})
 	}
 	return all
 }
@@ -115,22 +134,27 @@ func chooseSite(p *port, now time.Time, sites []site, q outlier.Request) *site {
 	return first
 }
 
-func (s *site) serve(now time.Time, q outlier.Scope, isFaulty bool, perSecond float64, rng *rand.Rand) (outlier.Outcome, time.Duration) {
+func (s *site) serve(now time.Time, q outlier.Scope, isFaulty bool, m model, rng *rand.Rand) (outlier.Outcome, time.Duration) {
 	took := 10 * time.Millisecond
 	if s.room > 0 {
-		took = max(s.busyUntil.Sub(now), 0) + time.Duration(float64(time.Second)/(s.room*perSecond))
+		took = max(s.busyUntil.Sub(now), 0) + time.Duration(float64(time.Second)/(s.room*m.perSecond))
 		s.busyUntil = now.Add(took)
 	}
+	took += s.takes
 
 	isAffected := s.only == nil || s.only(q)
 	fails := isFaulty && rng.Float64() < s.fails && isAffected
 	switch {
-	case took > clientTimeout, fails && s.hangs:
-		return outlier.TimedOut, clientTimeout
+	case took > m.timeout, fails && s.hangs:
+		return outlier.TimedOut, m.timeout
 	case fails:
 		return outlier.Failed, took
 	case s.declines > 0 && rng.Float64() < s.declines:
 		return outlier.Declined, took
+	case s.loses > 0 && rng.Float64() < s.loses:
+		return outlier.Unknown, took
+	case s.rejects > 0 && rng.Float64() < s.rejects:
+		return outlier.Rejected, took
 	}
 	return outlier.Succeeded, took
 }

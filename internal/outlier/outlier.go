@@ -6,7 +6,7 @@
 //
 // Requests also have results: the recent failure rate of each cluster, and how busy its servers are. Failures that come without
 // a run shift a share of the requests to a cluster that is clearly better, and the reports read the same figures. rate.go has the
-// statistics, results.go what counts, and shift.go the shares.
+// statistics, results.go what counts, sample.go what else speaks against a cluster, and shift.go the shares.
 //
 // The package is pure: it has no clock, lock or goroutine. Package proxy keeps a [Port] for each port of each service.
 package outlier
@@ -39,7 +39,13 @@ const (
 	TimedOut
 	// Refused is a connection that was not accepted, whatever its client and path: by the attempt's server, or else by all.
 	Refused
+	// Rejected is a response that blames the request, such as a 404, or one that its client has left. It counts only against a cluster
+	// that would take over traffic.
+	Rejected
 )
+
+// IsReply reports whether a server has replied without failing.
+func (o Outcome) IsReply() bool { return o == Succeeded || o == Declined || o == Rejected }
 
 func (o Outcome) isFailure() bool { return o == Failed || o == TimedOut || o == Refused }
 
@@ -106,6 +112,7 @@ type Attempt struct {
 	beganAt time.Time
 	// isWaiting is set while it counts towards the load of its server.
 	isWaiting bool
+	isSample  bool
 }
 
 // isRequest reports whether the attempt has results. A connection has no path.
@@ -135,6 +142,7 @@ func (p *Port) Avoids(now time.Time, name string, attempt Scope) bool {
 // Begin starts an attempt. It becomes the trial of each ejection that is due, and the other attempts stay away. Call End once.
 func (p *Port) Begin(now time.Time, name string, scope Scope) Attempt {
 	a := Attempt{Scope: scope, Cluster: name, began: p.next(now), beganAt: now}
+	a.isSample = a.isRequest() && p.resultsOf(name).takeSample(a)
 	p.claimTrials(now, a)
 	return a
 }
@@ -175,7 +183,7 @@ func (p *Port) End(now time.Time, a Attempt, outcome Outcome, settings Settings)
 	if a.isRequest() {
 		p.recordResult(now, a, outcome)
 	}
-	if outcome == Declined {
+	if outcome.IsReply() {
 		outcome = Succeeded
 	}
 

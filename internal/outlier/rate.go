@@ -12,6 +12,8 @@ const (
 	maxResults = 200
 	// tolerableRate is the failure rate below which no traffic moves.
 	tolerableRate = 0.03
+	// assumedSuccesses are added to an estimate, so that one whose results have faded is close to zero.
+	assumedSuccesses = 5
 )
 
 // rate is a recent failure rate. The zero value is unknown.
@@ -48,6 +50,15 @@ func (r *rate) add(now time.Time, hasFailed bool) {
 	r.wasDegraded = r.isDegraded()
 }
 
+// addPast counts a result with the weight that remains at its age.
+func (r *rate) addPast(age time.Duration, hasFailed bool) {
+	weight := fade(age, fadeTime)
+	r.total += weight
+	if hasFailed {
+		r.failed += weight
+	}
+}
+
 // retract forgets some failures.
 func (r *rate) retract(failures int) {
 	retracted := min(float64(failures), r.failed)
@@ -55,11 +66,8 @@ func (r *rate) retract(failures int) {
 	r.total -= retracted
 }
 
-// mean returns the best estimate. It assumes a few successes more, so that a rate which has faded is close to zero.
-func (r rate) mean() float64 {
-	const assumedSuccesses = 5
-	return r.failed / (r.total + assumedSuccesses)
-}
+// mean returns the best estimate.
+func (r rate) mean() float64 { return r.failed / (r.total + assumedSuccesses) }
 
 // atLeast and atMost return a confidence interval. A count of rare events deviates by about its square root, and three results in
 // 100 can fail although none of the last 100 has (the "rule of three").

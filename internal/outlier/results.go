@@ -16,8 +16,9 @@ type results struct {
 	client culprit[netip.Addr]
 	path   culprit[Path]
 	server culprit[netip.AddrPort]
-	// declined is the share of its responses that are Declined.
-	declined rate
+	// samples are for comparing it with another cluster.
+	samples  samples
+	attempts flow
 
 	servers map[netip.AddrPort]*server
 	// answered is when the latest attempt with a result began, and succeeded is the time of the last success.
@@ -86,12 +87,13 @@ type server struct {
 func (s *server) add(now time.Time, client netip.Addr, outcome Outcome) {
 	servesOthers := s.served != client && now.Sub(s.servedAt) < fadeTime
 	isThrottled := outcome == Declined && client == s.declined && servesOthers
-	s.rate.add(now, outcome != Succeeded && !isThrottled)
+	isServed := outcome == Succeeded || outcome == Rejected
+	s.rate.add(now, !isServed && !isThrottled)
 
 	switch {
 	case outcome == Declined:
 		s.declined = client
-	case outcome == Succeeded && client != s.declined:
+	case isServed && client != s.declined:
 		s.served, s.servedAt = client, now
 	}
 }
@@ -119,7 +121,10 @@ func (p *Port) recordResult(now time.Time, a Attempt, outcome Outcome) {
 	if a.isWaiting {
 		r.serverAt(a.Server).waiting--
 	}
-	if !outcome.isFailure() && outcome != Unknown {
+	if a.isSample {
+		r.samples.end(now, a, outcome)
+	}
+	if outcome.IsReply() {
 		r.succeeded = now
 	}
 	isAbandoned := outcome == TimedOut && r.noteTimeout(now, a)
@@ -132,7 +137,6 @@ func (p *Port) recordResult(now time.Time, a Attempt, outcome Outcome) {
 	r.path.add(now, a.Path, hasFailed, r.all)
 	r.server.add(now, a.Server, hasFailed, r.all)
 	r.all.add(now, hasFailed)
-	r.declined.add(now, outcome == Declined)
 	if a.Server.IsValid() {
 		r.serverAt(a.Server).add(now, a.Client, outcome)
 	}
@@ -301,10 +305,11 @@ func (p *Port) forgetResults(now time.Time) {
 	for cluster, r := range p.results {
 		maps.DeleteFunc(r.servers, func(_ netip.AddrPort, s *server) bool { return s.waiting == 0 && s.rate.at(now).total < 0.1 })
 		maps.DeleteFunc(r.shifts, func(_ string, s *shift) bool { return s.isOver(now, r) })
+		r.samples.forget(now)
 
 		isUnused := now.Sub(r.all.fadedAt) > faded && now.Sub(r.responses.last) > faded && !r.overflows.isActive(now)
 		isInvolved := len(r.shifts) > 0 || r.comeback.share(now) > 0 || p.clusters[cluster] != nil
-		if isUnused && !isInvolved && len(r.servers) == 0 {
+		if isUnused && !isInvolved && len(r.servers) == 0 && len(r.samples) == 0 {
 			delete(p.results, cluster)
 		}
 	}

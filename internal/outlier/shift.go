@@ -16,6 +16,8 @@ const (
 	growthStep, returnStep = 0.1, 0.05
 	// ceilingStep raises the share that a cluster has proved to bear, by a fifth in 100 s.
 	ceilingStep = 0.002
+	// comebackShortfall ends a comeback at once. A smaller one may be chance, because the cluster that returns has few samples.
+	comebackShortfall = 0.1
 )
 
 // Request is one that may shift.
@@ -55,9 +57,32 @@ func (r *results) fails(now time.Time, k kind) bool {
 	return r.all.at(now).isDegraded() && !isOneServer && !isOtherClient && !isOtherPath
 }
 
+// compare returns the shortfall of another cluster for the requests that have a reason to leave, or have not come back yet.
+func (p *Port) compare(now time.Time, from, to string) shortfall {
+	own := p.resultsOf(from)
+	var fails [kinds]bool
+	for k := range kinds {
+		fails[k] = own.fails(now, k)
+	}
+	isComingBack := own.comeback.share(now) > 0
+
+	mayMove := func(s sample) bool {
+		isAway := isComingBack && own.comeback.scope.includes(s.scope())
+		return isAway || fails[own.kindOf(s.scope())]
+	}
+	// What an ejection has sent there has no counterpart here.
+	hasCounterpart := func(s sample) bool {
+		wasEjected := own.comeback.scope.includes(s.scope()) && s.beganAt.Before(own.comeback.began)
+		return mayMove(s) && !wasEjected && !p.isExplained(Attempt{Scope: s.scope(), Cluster: from})
+	}
+	return shortfallOf(now, own.samples.within(mayMove), p.resultsOf(to).samples.within(hasCounterpart))
+}
+
 // shift is what one cluster sends to another.
 type shift struct {
 	shares [kinds]float64
+	// shortfall is that of the other cluster at the last step.
+	shortfall shortfall
 	// ceiling bounds the shares. It falls when they have overloaded the other cluster, as TCP's slow start threshold does.
 	ceiling           float64
 	steppedAt, grewAt time.Time
@@ -100,10 +125,6 @@ func (p *Port) IsShifting(now time.Time, cluster string) bool {
 // get the same tickets, so a later cluster only takes what the earlier ones leave.
 func (p *Port) Shifts(now time.Time, from, to string, q Request) bool {
 	own, other := p.resultsOf(from), p.resultsOf(to)
-	if own.comeback.keepsAway(now, q) && !other.all.at(now).isDegraded() {
-		return true
-	}
-
 	s := own.shifts[to]
 	if s == nil {
 		s = &shift{ceiling: maxShare}
@@ -115,7 +136,13 @@ func (p *Port) Shifts(now time.Time, from, to string, q Request) bool {
 	k := s.kindOf(now, own, q)
 	s.askedAt[k] = now
 	if now.Sub(s.steppedAt) >= stepInterval {
+		s.shortfall = p.compare(now, from, to)
 		s.step(now, own, other)
+	}
+
+	servesWell := !other.all.at(now).isDegraded() && s.shortfall.clear < comebackShortfall
+	if servesWell && own.comeback.keepsAway(now, q) {
+		return true
 	}
 
 	ticket := q.Ticket
@@ -137,11 +164,9 @@ func (s *shift) step(now time.Time, own, other *results) {
 	}
 
 	here, there := own.all.at(now), other.all.at(now)
-	// A cluster that sheds its load with 429s is no better than one that fails.
-	shed := max(other.declined.at(now).mean()-own.declined.at(now).mean(), 0)
-	isPromising := there.mean()+shed < here.mean()/2
+	isPromising := there.mean()+s.shortfall.clear < here.mean()/2
 	// Until a request of the last step has its response, a queue may be growing there.
-	isProven := there.atMost() < here.mean() && other.answered.After(s.grewAt)
+	isProven := there.atMost()+s.shortfall.likely < here.mean() && other.answered.After(s.grewAt)
 	// With few requests, or a few affine clients, the trial must be larger to get any result.
 	isTooSmall := min(now.Sub(s.emptyAt), now.Sub(own.movedAt)) > 2*stepInterval
 	steps := now.Sub(s.steppedAt).Seconds() / stepInterval.Seconds()

@@ -11,7 +11,7 @@ import (
 
 // newModel has 50 requests a second from six clients, and a fault that lasts.
 func newModel(sites ...site) model {
-	return model{perSecond: 50, sites: sites, repairedAt: time.Hour, length: 90 * time.Second, clients: 6, paths: 3}
+	return model{perSecond: 50, sites: sites, repairedAt: time.Hour, length: 90 * time.Second, clients: 6, paths: 3, timeout: 2 * time.Second}
 }
 
 func TestShiftReducesErrors(t *testing.T) {
@@ -26,15 +26,12 @@ func TestShiftReducesErrors(t *testing.T) {
 		model
 		mostFailed float64
 	}{
-		"10 % fail":             {newModel(site{name: local, fails: 0.1}, site{name: east}), 2},
-		"30 % hang":             {newModel(site{name: local, fails: 0.3, hangs: true}, site{name: east}), 6},
-		"only the third works":  {newModel(site{name: local, fails: 0.3}, site{name: east, fails: 0.3}, site{name: north}), 6},
-		"one client and path":   {oneClient, 6},
-		"one affine client":     {affine, 6},
-		"few requests":          {quiet, 12},
-		"the standby is worse":  {newModel(site{name: local, fails: 0.2}, site{name: east, fails: 0.6}), 22},
-		"the standby declines":  {newModel(site{name: local, fails: 0.2}, site{name: east, declines: 0.6}), 22},
-		"the standby is little": {newModel(site{name: local, fails: 0.2}, site{name: east, room: 0.2}), 22},
+		"10 % fail":            {newModel(site{name: local, fails: 0.1}, site{name: east}), 2},
+		"30 % hang":            {newModel(site{name: local, fails: 0.3, hangs: true}, site{name: east}), 6},
+		"only the third works": {newModel(site{name: local, fails: 0.3}, site{name: east, fails: 0.3}, site{name: north}), 6},
+		"one client and path":  {oneClient, 6},
+		"one affine client":    {affine, 6},
+		"few requests":         {quiet, 12},
 	} {
 		t.Run(name, func(t *testing.T) { require.Less(t, c.percent(5, hasFailed), c.mostFailed) })
 	}

@@ -80,7 +80,7 @@ func (a *Attempt) Reach(server netip.AddrPort) {
 // End records the outcome. A success is a reply.
 func (a *Attempt) End(outcome outlier.Outcome) {
 	a.decide(func(h *portHistory) outlier.Outcome {
-		h.replies = h.replies || outcome == outlier.Succeeded || outcome == outlier.Declined
+		h.replies = h.replies || outcome.IsReply()
 		return outcome
 	})
 }
