@@ -7,19 +7,16 @@ import (
 	"net/http"
 	"net/http/httptrace"
 	"net/netip"
+	"net/url"
 	"strings"
 	"sync"
 	"time"
 
 	"golang.org/x/net/http2"
 
-	"github.com/isthmus-dns/isthmus/discovery/locality"
 	"github.com/isthmus-dns/isthmus/internal/outlier"
 	"github.com/isthmus-dns/isthmus/internal/tunnel/proxy"
 )
-
-// timedOutAfter is how long a client must have waited in vain for its cancellation to count as a timeout.
-const timedOutAfter = 400 * time.Millisecond
 
 // attempt sends a request to one backend.
 type attempt struct {
@@ -30,17 +27,18 @@ type attempt struct {
 	slot     slot
 	upstream lease
 	outlier  proxy.Attempt
-	outcome  outlier.Outcome
-	isJudged bool
+	verdict  verdict
 	cancel   context.CancelCauseFunc // may be nil
 	trace    httptrace.ClientTrace
+	url      url.URL // of the outgoing request, which saves an allocation
 	endSpan  func(status int, grpcCode string, failed bool)
 
 	ctx         context.Context
 	res         *http.Response // if its header has arrived
 	grpcCode    string
 	err         error
-	unprocessed bool // no server has acted on it
+	copied      int64 // bytes of the response's body
+	unprocessed bool  // no server has acted on it
 
 	mu             sync.Mutex // for the transport's callbacks
 	sent, returned bool
@@ -191,82 +189,11 @@ func (a *attempt) hasReachedDeadline() bool {
 	return timeout > 0 && time.Since(a.began) >= timeout-timeout/5
 }
 
-// hasWaitedInVain reports whether a client that gives up now has timed out.
-func (a *attempt) hasWaitedInVain() bool {
-	isUnanswered := a.res == nil && time.Since(a.began) >= timedOutAfter
-	return isUnanswered || a.hasReachedDeadline()
-}
-
-// judge says what the attempt has shown about its server so far.
-func (a *attempt) judge() outlier.Outcome {
-	switch {
-	case a.err != nil && (a.upstream.IsLinkLost() || a.Tunnel.IsDisconnected(a.backend.Cluster)):
-		return outlier.Unknown
-	case errors.Is(a.err, context.Canceled), errors.Is(a.err, context.DeadlineExceeded):
-		if a.hasWaitedInVain() && !a.body.awaitsClient() {
-			return outlier.TimedOut
-		}
-		return outlier.Unknown
-	case a.unprocessed && a.retries < maxSafeRetries, errors.Is(a.err, errStale), errors.Is(a.err, errBody), errors.Is(a.err, errHeader):
-		return outlier.Unknown
-	case a.err != nil:
-		return outlier.Failed
-	case a.res.StatusCode == http.StatusTooManyRequests, a.grpcCode == grpcExhausted:
-		return outlier.Declined
-	case a.statusOf() < http.StatusInternalServerError:
-		return outlier.Succeeded
-	case a.isTolerated():
-		return outlier.Declined
-	case a.grpcCode == grpcDeadline:
-		return outlier.TimedOut
-	}
-	return outlier.Failed
-}
-
-// outcomeForClient says whether the client of a final attempt has got an error. Unlike judge, it does not ask who is to blame.
-func (a *attempt) outcomeForClient() outlier.Outcome {
-	isUsual := errors.Is(a.err, errStale) || errors.Is(a.err, context.DeadlineExceeded) // that is how a watch ends
-	if a.err != nil && a.status >= http.StatusInternalServerError && !isUsual {
-		return outlier.Failed
-	}
-	return a.outcome
-}
-
-// outcomeOfFailure is outcomeForClient for a request that has got no connection. A denial or a 429 is no error of the service.
-func outcomeOfFailure(err error) outlier.Outcome {
-	if status, _ := classify(err); status >= http.StatusInternalServerError {
-		return outlier.Failed
-	}
-	return outlier.Unknown
-}
-
 // releaseSlot ends the attempt's wait for a response.
 func (a *attempt) releaseSlot() { a.capacity.release(a.slot) }
 
-// isTolerated reports whether the service's settings say that an error response is no failure.
-func (a *attempt) isTolerated() bool {
-	switch a.backend.Export.Tolerates() {
-	case locality.TolerateResponses:
-		return true
-	case locality.TolerateServerErrors:
-		isGatewayStatus := a.res.StatusCode >= http.StatusBadGateway && a.res.StatusCode <= http.StatusGatewayTimeout
-		return !isGatewayStatus && a.grpcCode != grpcUnavailable && a.grpcCode != grpcDeadline
-	default:
-		return false
-	}
-}
-
-// reportOutcome tells the outlier detection, once.
-func (a *attempt) reportOutcome() {
-	if !a.isJudged {
-		a.isJudged = true
-		a.outcome = a.judge()
-		a.outlier.End(a.outcome)
-	}
-}
-
 func (a *attempt) end() {
-	a.reportOutcome()
+	outcome := a.reportOutcome()
 	status := 0
 	if a.res != nil {
 		status = a.res.StatusCode
@@ -275,7 +202,7 @@ func (a *attempt) end() {
 	if a.cancel != nil {
 		a.cancel(nil)
 	}
-	a.client.pool.release(a.upstream.upstream, &a.backend, a.outcome == outlier.Failed || a.outcome == outlier.TimedOut)
+	a.client.pool.release(a.upstream.upstream, &a.backend, outcome == outlier.Failed || outcome == outlier.TimedOut)
 	if a.endSpan != nil {
 		a.endSpan(status, a.grpcCode, a.err != nil || a.statusOf() >= http.StatusInternalServerError)
 	}

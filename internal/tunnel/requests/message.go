@@ -85,7 +85,8 @@ func (a *attempt) outgoing(ctx context.Context) *http.Request {
 // targetOf returns the URL that makes net/http send a request target unchanged.
 func (a *attempt) targetOf(raw, host string) *url.URL {
 	if !strings.HasPrefix(raw, "//") {
-		return &url.URL{Scheme: "http", Host: host, Opaque: raw}
+		a.url = url.URL{Scheme: "http", Host: host, Opaque: raw}
+		return &a.url
 	}
 	// As Opaque, such a path would be taken for a host.
 	if parsed := *a.in.URL; parsed.RequestURI() == raw {
@@ -131,7 +132,7 @@ func (x *exchange) writeHeader(status int) {
 
 // respond passes the result of the last attempt to the client.
 func (a *attempt) respond() {
-	if a.err != nil || !isGRPC(a.in) || a.grpcCode != "" { // before the client can send its next request
+	if !a.dependsOnBody() {
 		a.reportOutcome()
 	}
 	if a.err != nil {
@@ -152,6 +153,7 @@ func (a *attempt) respond() {
 		return
 	}
 	if a.err = a.copyBody(); a.err != nil {
+		a.reportOutcome()
 		a.abort()
 		return
 	}
@@ -167,13 +169,13 @@ func (a *attempt) respond() {
 func (a *attempt) copyBody() error {
 	chunk := copyBuffers.Get().(*[copySize]byte)
 	defer copyBuffers.Put(chunk)
-	for copied := int64(0); ; {
-		if a.res.ContentLength < 0 || copied > 0 && copied < a.res.ContentLength {
+	for {
+		isIncomplete := a.copied > 0 && a.copied < a.res.ContentLength
+		if a.res.ContentLength < 0 || isIncomplete {
 			a.w.(http.Flusher).Flush()
 		}
-		n, err := a.res.Body.Read(chunk[:])
-		if copied += int64(n); n > 0 {
-			a.reportOutcome() // a gRPC stream that delivers works, and may have its status only days later
+		n, err := a.readBody(chunk[:])
+		if n > 0 {
 			a.upstream.hold(-n - frameOverhead)
 			if _, err := a.w.Write(chunk[:n]); err != nil {
 				return context.Canceled

@@ -68,23 +68,17 @@ func (s *shop) isEastEjected() bool {
 	return err == nil && slices.ContainsFunc(calls.Calls, func(c tunnel.Traffic) bool { return c.To == "east" && c.Ejected })
 }
 
-func TestWhatEjects(t *testing.T) {
+func TestGRPCCodeEjects(t *testing.T) {
 	t.Parallel()
 	s := newWebShop(t, func(_ string, w http.ResponseWriter, r *http.Request) {
 		_, _ = io.Copy(io.Discard, r.Body)
-		if r.Header.Get("Status") != "" {
-			w.Header().Set("Grpc-Status", r.Header.Get("Status"))
-		} else {
-			fmt.Fprint(w, "message")
-			w.(http.Flusher).Flush()
-			panic(http.ErrAbortHandler)
-		}
+		w.Header().Set("Grpc-Status", r.Header.Get("Status"))
 	})
 	c := s.client(apiPod, s.virtual, true)
 	for range 6 {
-		c.post("/stream", "", "Content-Type", "application/grpc")
+		require.Equal(t, "5", c.post("/stream", "", "Content-Type", "application/grpc", "Status", "5"))
 	}
-	require.False(t, s.isEastEjected(), "streams that have delivered, and were then lost with their Pod")
+	require.False(t, s.isEastEjected(), "NOT_FOUND")
 	for range 5 {
 		require.Equal(t, "14", c.post("/stream", "", "Content-Type", "application/grpc", "Status", "14"))
 	}

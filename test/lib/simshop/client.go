@@ -81,7 +81,7 @@ type Request struct {
 	// Path has the form of a gRPC method.
 	Path   string
 	Upload int // bytes
-	// Wait is how long the server takes, and Status what it then replies. In gRPC, any error is INTERNAL.
+	// Wait is how long the server takes, and Status what it then replies. In gRPC, most errors are INTERNAL.
 	Wait   time.Duration
 	Status int
 	// Timeout is the client's. The default is 30 s.
@@ -152,5 +152,8 @@ func (c *Client) post(ctx context.Context, path string, params url.Values, body 
 func (c *Client) invoke(ctx context.Context, method string, params url.Values, body []byte) (pod string, _ error) {
 	var reply wrapperspb.StringValue
 	err := c.grpc.Invoke(metadata.NewOutgoingContext(ctx, metadata.MD(params)), method, wrapperspb.Bytes(body), &reply)
-	return reply.GetValue(), err
+	if err != nil {
+		return "", err
+	}
+	return reply.GetValue(), nil
 }

@@ -12,15 +12,23 @@ import (
 
 // Condition is a partial fault of a Pod. The zero value is healthy.
 type Condition struct {
-	// Fails is the share of the requests that fail at once, among those whose path begins with Prefix.
+	// Fails is the share of the requests that fail, among those whose path begins with Prefix.
 	Fails  float64
 	Prefix string
-	Status int // of those; the default is 500
+	// Status is that of those requests, or NoResponse, CutBody or StalledBody. The default is 500.
+	Status int
 	// Takes is added to each other request.
 	Takes time.Duration
 	// Capacity is in requests a second, or zero for any number. The others queue, and are processed even if their client has gone.
 	Capacity float64
 }
+
+// The failures that have no status of their own. In gRPC, a broken body is a message that is followed by an error.
+const (
+	NoResponse = -1 - iota
+	CutBody
+	StalledBody
+)
 
 // SetCondition applies to the requests that arrive from now on.
 func (p *Pod) SetCondition(c Condition) {
@@ -57,6 +65,9 @@ func (p *Pod) DoDirectly(timeout time.Duration) bool {
 func (p *Pod) work(ctx context.Context, path string, wait time.Duration) int {
 	failure, takes := p.admit(path)
 	switch {
+	case failure == NoResponse:
+		<-ctx.Done()
+		return http.StatusGatewayTimeout
 	case failure != 0:
 		return failure
 	case !backoff.Sleep(ctx, wait+takes):

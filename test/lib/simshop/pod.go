@@ -157,8 +157,20 @@ func (p *Pod) serveHTTP(w http.ResponseWriter, r *http.Request) {
 	if _, err := io.Copy(io.Discard, r.Body); err != nil {
 		return
 	}
-	w.WriteHeader(p.process(r.Context(), r.URL.Path, r.URL.Query()))
-	_, _ = io.WriteString(w, p.Name) // the client may have gone
+	result := p.process(r.Context(), r.URL.Path, r.URL.Query())
+	if result != CutBody && result != StalledBody {
+		w.WriteHeader(result)
+		_, _ = io.WriteString(w, p.Name) // the client may have gone
+		return
+	}
+
+	w.Header().Set("Content-Length", "1000")
+	_, _ = io.WriteString(w, p.Name) // the same
+	w.(http.Flusher).Flush()
+	if result == StalledBody {
+		<-r.Context().Done()
+	}
+	panic(http.ErrAbortHandler)
 }
 
 func (p *Pod) serveGRPC(_ any, stream grpc.ServerStream) error {
@@ -172,6 +184,12 @@ func (p *Pod) serveGRPC(_ any, stream grpc.ServerStream) error {
 		return stream.SendMsg(wrapperspb.String(p.Name))
 	case http.StatusGatewayTimeout:
 		return status.Error(codes.DeadlineExceeded, p.Name)
+	case http.StatusUnauthorized:
+		return status.Error(codes.Unauthenticated, p.Name)
+	case http.StatusNotFound:
+		return status.Error(codes.NotFound, p.Name)
+	case CutBody, StalledBody:
+		return cmp.Or(stream.SendMsg(wrapperspb.String(p.Name)), status.Error(codes.Internal, p.Name))
 	default:
 		return status.Error(codes.Internal, p.Name)
 	}

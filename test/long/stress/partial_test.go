@@ -7,6 +7,7 @@ import (
 	"maps"
 	"math"
 	"math/rand/v2"
+	"net/http"
 	"slices"
 	"strings"
 	"sync"
@@ -32,7 +33,8 @@ const (
 	faultEnds    = 90 * time.Second
 	// The trial of an ejection comes after 10, 30 and 70 s.
 	repairedAt, returnedBy = 60 * time.Second, 160 * time.Second
-	clientTimeout          = 2 * time.Second
+	// tooLate is when a response counts as an error, even if its client has waited for it.
+	tooLate = 5 * time.Second
 )
 
 // figure is something that a run measures, in percent unless its name has a unit.
@@ -96,13 +98,16 @@ func (s situation) measure(t *testing.T, seed uint64) (got map[figure]float64) {
 	return got
 }
 
-// partialRun is a situation with two tunnel Pods and six clients. Its seed chooses the protocol and the number of clusters.
+// partialRun is a situation with two tunnel Pods and six clients. Its seed chooses the protocol, the number of clusters, their
+// distance, the clients' timeout, and the kind of failure where the situation leaves that open.
 type partialRun struct {
 	situation
 	shop            *simshop.Shop
 	rng             *rand.Rand
 	locals, remotes []*simshop.Pod
 	clients         []*simshop.Client
+	timeout         time.Duration
+	failure         int // see simshop.Condition.Status
 	began, ends     time.Time
 	requests        sync.WaitGroup
 
@@ -115,9 +120,12 @@ func newPartialRun(t *testing.T, s situation, seed uint64, isControl bool) *part
 	r := &partialRun{situation: s, rng: rand.New(rand.NewPCG(seed, 1))}
 	protocol := []simshop.Protocol{simshop.HTTP1, simshop.GRPC}[seed%2]
 	standbys := []string{simshop.East, simshop.North}[:1+seed/2%2]
+	r.timeout = []time.Duration{2, 15, 60}[seed%3] * time.Second
+	r.failure = pick(r.rng, http.StatusInternalServerError, http.StatusServiceUnavailable, simshop.CutBody, simshop.StalledBody)
+	roundTrip := pick[time.Duration](r.rng, 10, 60, 150) * time.Millisecond
 
 	r.shop = simshop.New(t, simshop.Config{
-		Seed: seed, Delay: 5 * time.Millisecond, NoOutliers: isControl, HasTwoTunnels: true, MaxRequests: s.maxRequests(standbys),
+		Seed: seed, Delay: roundTrip / 2, NoOutliers: isControl, HasTwoTunnels: true, MaxRequests: s.maxRequests(standbys),
 	})
 	for range 4 {
 		r.locals = append(r.locals, r.shop.AddPod(simshop.West, simshop.Server{}))
@@ -171,20 +179,25 @@ func (s situation) maxRequests(standbys []string) map[string]int {
 
 func (r *partialRun) inject() {
 	for _, p := range r.locals {
-		p.SetCondition(r.local)
+		r.afflict(p, r.local)
 	}
-	r.locals[0].SetCondition(*cmp.Or(r.firstPod, &r.local))
+	r.afflict(r.locals[0], *cmp.Or(r.firstPod, &r.local))
 
 	standby := r.standby
 	if r.isSmall {
 		standby.Capacity = smallCapacity(len(r.remotes))
 	}
 	for _, p := range r.remotes {
-		p.SetCondition(standby)
+		r.afflict(p, standby)
 	}
 	if r.isNearestAsBad && len(r.remotes) > 1 {
-		r.remotes[0].SetCondition(r.local)
+		r.afflict(r.remotes[0], r.local)
 	}
+}
+
+func (r *partialRun) afflict(p *simshop.Pod, c simshop.Condition) {
+	c.Status = cmp.Or(c.Status, r.failure)
+	p.SetCondition(c)
 }
 
 func (r *partialRun) repair() {
@@ -197,7 +210,7 @@ func (r *partialRun) repair() {
 func (r *partialRun) send() {
 	client, path := r.clients[r.rng.IntN(len(r.clients)-1)], fmt.Sprint("/shop/get", r.rng.IntN(3))
 	r.requests.Go(func() {
-		result := client.Do(simshop.Request{Path: path, Timeout: clientTimeout})
+		result := client.Do(simshop.Request{Path: path, Timeout: r.timeout})
 		r.mu.Lock()
 		defer r.mu.Unlock()
 		r.results = append(r.results, result)
@@ -211,7 +224,7 @@ func (r *partialRun) send() {
 		sender = r.clients[len(r.clients)-1]
 		brokenPath = fmt.Sprint(brokenPrefix, r.rng.IntN(1000))
 	}
-	r.requests.Go(func() { sender.Do(simshop.Request{Path: brokenPath, Timeout: clientTimeout}) })
+	r.requests.Go(func() { sender.Do(simshop.Request{Path: brokenPath, Timeout: r.timeout}) })
 }
 
 func (r *partialRun) runOwnClient() {
@@ -219,7 +232,7 @@ func (r *partialRun) runOwnClient() {
 	for i := 0; time.Now().Before(r.ends); i++ {
 		isMeasured := time.Since(r.began) >= measuredFrom
 		r.requests.Go(func() {
-			succeeded := r.remotes[i%len(r.remotes)].DoDirectly(clientTimeout)
+			succeeded := r.remotes[i%len(r.remotes)].DoDirectly(r.timeout)
 			r.mu.Lock()
 			defer r.mu.Unlock()
 			if isMeasured {
@@ -249,10 +262,10 @@ func (r *partialRun) figures() map[figure]float64 {
 
 	measured := slices.DeleteFunc(r.results, func(one simshop.Result) bool { return one.Sent.Sub(r.began) < measuredFrom })
 	all := map[figure]float64{
-		errorShare: percent(measured, func(one simshop.Result) bool { return one.Err != nil }),
+		errorShare: percent(measured, func(one simshop.Result) bool { return one.Err != nil || one.Took > tooLate }),
 		moved:      percent(measured, isRemote),
 	}
-	if r.standby.Fails > 0 && r.standby.Prefix == "" { // only a success names its Pod
+	if r.standby.Fails < 1 && r.standby.Prefix == "" { // only a success names its Pod
 		all[moved] /= 1 - r.standby.Fails
 	}
 	if r.firstPod != nil {

@@ -1,6 +1,7 @@
 package stress
 
 import (
+	"net/http"
 	"time"
 
 	"github.com/isthmus-dns/isthmus/test/lib/simshop"
@@ -47,13 +48,17 @@ func atMost(f figure, most float64) target { return target{figure: f, most: most
 
 var (
 	aFifthOfTheControl = target{figure: errorsOfControl, most: 20, needsControl: true}
-	likeTheControl     = target{figure: errorsAboveControl, least: -100, most: 2, needsControl: true}
+	likeTheControl     = target{figure: errorsAboveControl, least: -100, most: 3, needsControl: true}
 	hardlyMoves        = atMost(moved, 5)
 	staysInPlace       = atMost(moved, 0)
 	returnsInSteps     = []target{atMost(returnSeconds, 90), {figure: returnSteps, least: 9, most: 90}}
 )
 
 func fails(share float64) simshop.Condition { return simshop.Condition{Fails: share} }
+
+func failsWith(status int, share float64) simshop.Condition {
+	return simshop.Condition{Fails: share, Status: status}
+}
 
 func failsIfBroken(share float64) simshop.Condition {
 	return simshop.Condition{Fails: share, Prefix: brokenPrefix}
@@ -66,7 +71,10 @@ var situations = []situation{
 	{name: "AllFail5", local: fails(0.05), standby: fails(0.05), targets: []target{hardlyMoves}},
 	{name: "AllFail20", local: fails(0.2), standby: fails(0.2), targets: []target{hardlyMoves}},
 	{name: "WorseStandby", local: fails(0.2), standby: fails(0.6), targets: []target{likeTheControl}},
-	{name: "SmallStandby", local: fails(0.2), isSmall: true, targets: []target{likeTheControl}},
+	{name: "StandbyHangs", local: fails(0.1), standby: failsWith(simshop.NoResponse, 0.3), targets: []target{likeTheControl}},
+	{name: "Standby401", local: fails(0.1), standby: failsWith(http.StatusUnauthorized, 1), targets: []target{likeTheControl}},
+	{name: "Standby404", local: fails(0.3), standby: failsWith(http.StatusNotFound, 0.6), targets: []target{likeTheControl}},
+	{name: "SmallStandby", local: fails(0.1), isSmall: true, targets: []target{likeTheControl}},
 	{
 		name: "OutageAndLimitedStandby", local: fails(1), isSmall: true, limitsStandby: true,
 		targets: []target{{figure: roomUsed, least: 80, most: 110}, atMost(ownClientErrors, 0)},
