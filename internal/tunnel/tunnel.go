@@ -25,6 +25,7 @@ import (
 	"github.com/isthmus-dns/isthmus/discovery/lognews"
 	"github.com/isthmus-dns/isthmus/gossip/trust"
 	"github.com/isthmus-dns/isthmus/internal/backoff"
+	"github.com/isthmus-dns/isthmus/internal/memlimit"
 	"github.com/isthmus-dns/isthmus/internal/pods"
 	"github.com/isthmus-dns/isthmus/internal/tunnel/accesslog"
 	"github.com/isthmus-dns/isthmus/internal/tunnel/proxy"
@@ -69,7 +70,7 @@ const MaxLimit = 1_000_000
 
 // expand returns the limits of the data path. By default, one service may have three fifths of all connections.
 func (l Limits) expand() proxy.Limits {
-	all := proxy.DefaultLimits()
+	all := proxy.DefaultLimits().Within(memlimit.Read().Usable())
 	total := cmp.Or(l.Connections, all.Calls)
 	perService := cmp.Or(l.ConnectionsPerService, max(total*3/5, 1))
 	all.Calls, all.CallsPerService, all.ServedPerService, all.Flows = total, perService, perService, cmp.Or(l.UDPFlows, all.Flows)
