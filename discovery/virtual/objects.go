@@ -75,7 +75,7 @@ func (p *Plan) render(namespace string, pods []*discoveryv1.EndpointSlice, tunne
 		}
 	}
 	if !p.viaTunnel {
-		return svc, out
+		return svc, separateReaders(out)
 	}
 	members := p.memberSlices(svc, tunnel.addresses)
 	if len(p.tunnelPorts) > 0 {
@@ -83,7 +83,24 @@ func (p *Plan) render(namespace string, pods []*discoveryv1.EndpointSlice, tunne
 			out = append(out, p.tunnelSlice(svc, slice, tunnel.numbers, len(members) == 0))
 		}
 	}
-	return svc, append(out, members...)
+	return svc, append(separateReaders(out), members...)
+}
+
+// separateReaders gives the readers of the Multi-Cluster Services API copies of their own, because istiod skips any slice with their
+// label. The original keeps the traffic: kube-proxy would never notice that a slice has lost the label of its Service.
+func separateReaders(all []*discoveryv1.EndpointSlice) (out []*discoveryv1.EndpointSlice) {
+	for _, slice := range all {
+		if slice.Labels[mcsv1beta1.LabelServiceName] != "" {
+			forMCS := slice.DeepCopy()
+			forMCS.Name += "-mcs"
+			forMCS.Labels[corev1.IsHeadlessService] = "" // or kube-proxy logs an error for each change
+			delete(forMCS.Labels, discoveryv1.LabelServiceName)
+			delete(slice.Labels, mcsv1beta1.LabelServiceName)
+			out = append(out, forMCS)
+		}
+		out = append(out, slice)
+	}
+	return out
 }
 
 // Name returns the name of a service's objects. It begins with a letter, as a Service's has to, and

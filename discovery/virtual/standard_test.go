@@ -3,9 +3,11 @@ package virtual_test
 import (
 	"fmt"
 	"net/netip"
+	"slices"
 	"testing"
 
 	"github.com/stretchr/testify/require"
+	discoveryv1 "k8s.io/api/discovery/v1"
 
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/discovery/locality"
@@ -95,10 +97,18 @@ flat-ipv4 http:TCP/80 10.1.0.1=web-0 10.1.0.2=web-1`},
 			require.Equal(t, in.Spec.Type == "Headless", len(in.Spec.IPs) == 0)
 			require.Equal(t, in.Spec.Type == "Headless", p.Import(nil) != nil, "others have an address first")
 			svc, all := p.Objects("isthmus", nil)
-			if tc.slices != "" {
-				require.Equal(t, tc.slices, "\n"+show(svc, all)+map[bool]string{true: "\n"}[tc.clusters["west"] != nil])
+			withLabel := func(label string) []*discoveryv1.EndpointSlice {
+				return slices.DeleteFunc(slices.Clone(all), func(s *discoveryv1.EndpointSlice) bool { return s.Labels[label] == "" })
 			}
-			for _, slice := range all {
+			forProxies, forMCS := withLabel(discoveryv1.LabelServiceName), withLabel("multicluster.kubernetes.io/service-name")
+			if tc.slices != "" {
+				require.Equal(t, tc.slices, "\n"+show(svc, forProxies)+map[bool]string{true: "\n"}[tc.clusters["west"] != nil])
+			}
+			require.Len(t, forMCS, len(forProxies))
+			for i, slice := range forMCS {
+				require.NotContains(t, forProxies[i].Labels, "multicluster.kubernetes.io/service-name", "istiod would skip it")
+				require.Equal(t, forProxies[i].Endpoints, slice.Endpoints)
+				require.Equal(t, forProxies[i].Ports, slice.Ports)
 				require.Equal(t, "shop", slice.Namespace)
 				require.Equal(t, "web", slice.Labels["multicluster.kubernetes.io/service-name"])
 				require.NotEmpty(t, slice.Labels["multicluster.kubernetes.io/source-cluster"])

@@ -120,6 +120,9 @@ func (w *west) create(service discovery.Key) {
 		for _, o := range all {
 			switch o := o.(type) {
 			case *discoveryv1.EndpointSlice:
+				if o.Labels[discoveryv1.LabelServiceName] == "" { // it carries no traffic
+					continue
+				}
 				for _, p := range o.Ports {
 					text += fmt.Sprintf(" %s:%d", o.Endpoints[0].Addresses[0], *p.Port)
 				}
