@@ -95,8 +95,11 @@ func (s *Source) newKinds(enqueue func(item)) *kinds {
 	})
 	k.slices = add(mirror.Kind{
 		Name: "EndpointSlice", Group: discoveryv1.GroupName, Resource: "endpointslices", Required: true, Trim: trimTransform(sliceTrimmer(s.cfg.Namespace)),
-		Changed: typedHandler(k.sliceChanged),
+		Changed: typedHandler(k.sliceChanged), Replaced: k.sliceReplaced,
 		Indexers: cache.Indexers{byService: typedIndex(func(slice *discoveryv1.EndpointSlice) []string {
+			if managed.IsStray(slice) { // or its ports would be taken for those of this Service
+				return nil
+			}
 			return []string{cache.NewObjectName(export.Owner(slice)).String()}
 		}), listsTunnel: typedIndex(func(slice *discoveryv1.EndpointSlice) []string {
 			if export.IsImportSlice(slice) && !export.IsBackendCopy(slice) && len(slice.Ports) > 0 {
@@ -253,6 +256,14 @@ func (k *kinds) sliceChanged(slice *discoveryv1.EndpointSlice) {
 		if len(k.source.cfg.Makers) > 0 {
 			k.source.LookAt(discovery.MakeKey(namespace, name)) // a copy may have been created
 		}
+	}
+}
+
+func (k *kinds) sliceReplaced(before, after any) {
+	was := before.(*discoveryv1.EndpointSlice)
+	is, _ := after.(*discoveryv1.EndpointSlice)
+	if namespace, name := export.Owner(was); name != "" {
+		k.source.writer.SliceReplaced(was, is, k.source.Slices(discovery.MakeKey(namespace, name)))
 	}
 }
 

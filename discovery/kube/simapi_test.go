@@ -44,7 +44,8 @@ type simulatedAPI struct {
 	random    *rand.Rand
 	version   int
 	slices    map[string]*discoveryv1.EndpointSlice // by NAMESPACE/NAME
-	events    []watchEvent
+	events    []watchEvent                          // that are not delivered yet
+	history   []watchEvent
 	responses map[int]int // to writes, by status
 }
 
@@ -99,6 +100,7 @@ func (a *simulatedAPI) commit(slice *discoveryv1.EndpointSlice, deleted bool) {
 		a.slices[key] = slice
 	}
 	a.events = append(a.events, watchEvent{time.Now().Add(a.upTo(a.faults.watchLag)), slice.DeepCopy(), deleted})
+	a.history = append(a.history, watchEvent{time.Now(), slice.DeepCopy(), deleted})
 	wake.Notify(a.changed)
 }
 
@@ -107,6 +109,13 @@ func (a *simulatedAPI) get(key string) *discoveryv1.EndpointSlice {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	return a.slices[key].DeepCopy()
+}
+
+// put is another writer, which creates or replaces a slice.
+func (a *simulatedAPI) put(slice *discoveryv1.EndpointSlice) {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	a.commit(slice, false)
 }
 
 // tamper is another writer, which removes the ports of a slice or deletes it.

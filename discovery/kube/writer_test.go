@@ -38,7 +38,7 @@ const (
 type writer struct {
 	*fed
 	api    *simulatedAPI
-	wanted sync.Map // discovery.Key → sliceState
+	wanted sync.Map // discovery.Key → sliceState, or []kube.Object
 }
 
 func startWriter(t *testing.T, seed uint64, faults apiFaults) *writer {
@@ -60,6 +60,9 @@ func startWriter(t *testing.T, seed uint64, faults apiFaults) *writer {
 
 func (w *writer) slices(service discovery.Key) ([]kube.Object, bool) {
 	state, _ := w.wanted.Load(service)
+	if objects, areGiven := state.([]kube.Object); areGiven {
+		return objects, true
+	}
 	if state == nil || state == absent {
 		return nil, true
 	}

@@ -14,11 +14,13 @@ import (
 	discoveryv1 "k8s.io/api/discovery/v1"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/labels"
+	"k8s.io/apimachinery/pkg/types"
 
 	"github.com/isthmus-dns/isthmus/discovery/export"
 	"github.com/isthmus-dns/isthmus/internal/backoff"
 	"github.com/isthmus-dns/isthmus/internal/finding"
 	"github.com/isthmus-dns/isthmus/internal/install/kubeclient"
+	"github.com/isthmus-dns/isthmus/internal/overlap"
 	"github.com/isthmus-dns/isthmus/internal/routed"
 )
 
@@ -161,7 +163,9 @@ func (c *conversion) removeSlices(ctx context.Context) error {
 			return err
 		}
 		if time.Since(began) > watcherDelay {
-			return c.deleteSlices(ctx, e.imported)
+			err := c.deleteSlices(ctx, e.imported)
+			c.rewriteSlices(ctx, e)
+			return err
 		}
 		if !backoff.Sleep(ctx, watcherDelay/10) {
 			return ctx.Err()
@@ -179,6 +183,21 @@ func (c *conversion) deleteSlices(ctx context.Context, all []*discoveryv1.Endpoi
 		}
 	}
 	return nil
+}
+
+// rewriteSlices has the Service's own slices written again if the deleted ones have listed the same Pods. See package overlap.
+func (c *conversion) rewriteSlices(ctx context.Context, e endpoints) {
+	client := c.cluster.Client.DiscoveryV1().EndpointSlices(c.svc.Namespace)
+	for _, own := range e.own {
+		if !slices.ContainsFunc(e.imported, func(deleted *discoveryv1.EndpointSlice) bool { return overlap.Ends(deleted, nil, own) }) {
+			continue
+		}
+
+		_, err := client.Patch(ctx, own.Name, types.MergePatchType, overlap.Patch(time.Now()), metav1.PatchOptions{FieldManager: fieldManager})
+		if kubeclient.IgnoreNotFound(err) != nil { // other proxies do not need it
+			c.progress.Report("warning: if Cilium balances this Service, add any label to it now, or it lacks its Pods: %v", err)
+		}
+	}
 }
 
 // removeBackend deletes a backend that Enable has created, unless another object is known to use it. The backend may be nil.

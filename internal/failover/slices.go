@@ -237,7 +237,10 @@ func newSlice(service discovery.Key, family discoveryv1.AddressType) *discoveryv
 		TypeMeta: metav1.TypeMeta{APIVersion: "discovery.k8s.io/v1", Kind: "EndpointSlice"},
 		ObjectMeta: metav1.ObjectMeta{
 			Namespace: namespace, Name: name + "-isthmus-" + strings.ToLower(string(family)), // ingress-nginx finds slices by this prefix
-			Labels: map[string]string{discoveryv1.LabelServiceName: name, discoveryv1.LabelManagedBy: export.ImportManager},
+			Labels: map[string]string{
+				discoveryv1.LabelServiceName: name, discoveryv1.LabelManagedBy: export.ImportManager,
+				"velero.io/exclude-from-backup": "true", // elsewhere or later, its ports belong to other Services
+			},
 		},
 		AddressType: family,
 	}

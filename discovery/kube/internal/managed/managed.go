@@ -16,6 +16,7 @@ import (
 	"strings"
 
 	corev1 "k8s.io/api/core/v1"
+	discoveryv1 "k8s.io/api/discovery/v1"
 	"k8s.io/apimachinery/pkg/api/meta"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/apis/meta/v1/unstructured"
@@ -103,7 +104,7 @@ func CreatedFor(obj any) (service discovery.Key, setting string) {
 }
 
 // StripForgedMark removes the mark from an object that Isthmus cannot have created. Users and tools copy objects with their annotations, and tenants
-// can write any annotation. Outside the watcher's namespace, a mark counts only for a service of the object's namespace.
+// can write any annotation. Outside the watcher's namespace, a mark counts only for a service of the object's namespace. See IsStray for slices.
 func StripForgedMark(obj any, watcherNamespace string) {
 	o, ok := obj.(metav1.Object)
 	if !ok || !HasMark(o.GetAnnotations()) {
@@ -113,10 +114,28 @@ func StripForgedMark(obj any, watcherNamespace string) {
 	namespace, service, _ := strings.Cut(marks[MarkFor], "/")
 	_, name, _ := strings.Cut(marks[MarkContent], "/")
 	// The settings that create objects in tenants' namespaces are single words. That of the watcher's own virtual IPs is not.
-	plausible := o.GetNamespace() == namespace && discovery.ValidLabel(service) == nil && discovery.ValidLabel(marks[MarkBy]) == nil
-	if name != o.GetName() || o.GetNamespace() != watcherNamespace && !plausible {
+	isTenants := discovery.ValidLabel(service) == nil && discovery.ValidLabel(marks[MarkBy]) == nil
+	_, isSlice := obj.(*discoveryv1.EndpointSlice)
+	switch {
+	case name != o.GetName():
+		delete(marks, MarkFor)
+	case o.GetNamespace() == watcherNamespace, isTenants && o.GetNamespace() == namespace:
+	case isTenants && isSlice:
+		marks[MarkFor] = o.GetNamespace() + "/" + service
+		marks[markStray] = "true"
+	default:
 		delete(marks, MarkFor)
 	}
+}
+
+// markStray exists only in the cache. It is no valid name of an annotation, so that no tenant can set it.
+const markStray = "stray copy"
+
+// IsStray reports whether an object is a slice of Isthmus that was copied into another namespace, as by the restore of a backup. It
+// routes to the original's Pods, so it counts as an unwanted object of the service with that name in its own namespace.
+func IsStray(obj any) bool {
+	o, ok := obj.(metav1.Object)
+	return ok && o.GetAnnotations()[markStray] != ""
 }
 
 // ImportStatus returns what the status of a ServiceImport should be. Conditions of others stay.

@@ -71,6 +71,8 @@ type Kind struct {
 	Indexers cache.Indexers
 	Remedy   string        // how to get the permission to list it
 	Changed  func(obj any) // enqueues what depends on an object
+	// Replaced gets the changes of known objects in the order of the watch. after is nil for a deletion. It may be nil.
+	Replaced func(before, after any)
 }
 
 func (k *Kind) String() string {
@@ -284,7 +286,7 @@ func (m *Mirror) Update(obj any) error {
 		return err
 	}
 	if had {
-		m.Changed(before) // a slice may have belonged to another Service
+		m.replaced(before, obj) // a slice may have belonged to another Service
 	}
 	m.Changed(obj)
 	return nil
@@ -302,8 +304,15 @@ func (m *Mirror) Delete(obj any) error {
 	if err := m.Indexer.Delete(before); err != nil {
 		return err
 	}
-	m.Changed(before)
+	m.replaced(before, nil)
 	return nil
+}
+
+func (m *Mirror) replaced(before, after any) {
+	if m.Replaced != nil {
+		m.Replaced(before, after)
+	}
+	m.Changed(before)
 }
 
 // Replace implements [cache.ReflectorStore].
@@ -315,6 +324,14 @@ func (m *Mirror) Replace(objs []any, _ string) error {
 			return err
 		}
 		listed[key] = true
+		if before, had, _ := m.GetByKey(key); had && m.Replaced != nil { // its error is always nil
+			// A list does not show the order of the changes, so each is repeated as if it had been the last.
+			defer func() {
+				if after, _, _ := m.GetByKey(key); after != before {
+					m.Replaced(before, after)
+				}
+			}()
+		}
 		if err := m.Update(obj); err != nil {
 			return err
 		}

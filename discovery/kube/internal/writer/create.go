@@ -2,7 +2,7 @@
 // ServiceImports and EndpointSlices. It gets the desired objects from its caller, and does not know what they are for.
 //
 // All watchers of a cluster compare, so that each can report what is out of date, but only the leader writes. Objects that Isthmus
-// did not create are never changed.
+// did not create are never changed, apart from the annotation of rewrite.go.
 package writer
 
 import (
@@ -87,6 +87,7 @@ type Writer struct {
 	queue         workqueue.TypedDelayingInterface[discovery.Key]
 	backoff       *writeBackoff
 	unseen        unseenWrites
+	rewrites      rewrites
 	acceptedDiffs sync.Map // object ID → acceptedDiff
 
 	mu       sync.Mutex
@@ -211,7 +212,8 @@ func (c *Writer) plan(service discovery.Key) (_ []write, wantsNothing bool) {
 			}
 		}
 	}
-	return append(removed, writes...), wantsNothing // another setting may want the same addresses
+	// Removals come first, because another setting may want the same addresses.
+	return slices.Concat(removed, writes, c.rewrites.due(service)), wantsNothing
 }
 
 // writeAll makes the writes for a service, and reports the first failure. It returns how soon to reconcile the service again.
@@ -251,6 +253,10 @@ func (c *Writer) write(ctx context.Context, service discovery.Key, w *write, dry
 	}
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
+	if w.verb == "rewrite" {
+		return c.rewrite(ctx, service, w, dryRun)
+	}
+
 	changed, err := c.apply(ctx, w, dryRun)
 	result := "ok"
 	switch {
@@ -283,8 +289,11 @@ func (c *Writer) planWrites(setting string, service discovery.Key, wanted []Obje
 			out = append(out, w)
 			continue
 		}
+		obj, exists, _ := w.mirror.GetByKey(name)                                      // its error is always nil
+		if managed.IsStray(obj) && obj.(metav1.Object).GetDeletionTimestamp() == nil { // it is deleted first
+			continue
+		}
 		kept[w.id] = true
-		obj, exists, _ := w.mirror.GetByKey(name) // its error is always nil
 		if forService, bySetting := managed.CreatedFor(obj); forService != service || bySetting != setting {
 			w.verb = "create"
 			if exists {
