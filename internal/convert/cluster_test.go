@@ -113,12 +113,20 @@ func (s apiServer) addShop(namespace string, shop shop) {
 		fmt.Sprintf(`{apiVersion: v1, kind: Pod, metadata: {name: orders-0, labels: {app: orders}, %s}, spec: {containers: [{name: app, image: app}], %s}}`, shop.podMetadata, shop.podSpec),
 	)
 	s.apply(namespace, shop.objects...)
+
+	if !shop.isAppliedOnServer {
+		onClient := []byte(`{"metadata": {"managedFields": [{"manager": "kubectl", "operation": "Update", "apiVersion": "v1",
+  "fieldsType": "FieldsV1", "fieldsV1": {"f:spec": {"f:selector": {}}}}]}}`)
+		_, err := s.Client().CoreV1().Services(namespace).Patch(s.t.Context(), "orders", types.MergePatchType, onClient, metav1.PatchOptions{})
+		require.NoError(s.t, err)
+	}
 }
 
 type shop struct {
 	metadata, spec, ports string
 	podMetadata, podSpec  string
 	objects               []string
+	isAppliedOnServer     bool
 }
 
 func (s apiServer) options(service discovery.Key, out *bytes.Buffer) convert.Options {
@@ -187,6 +195,7 @@ func TestPreflightRows(t *testing.T) {
 		shop
 		standby, routed string
 	}{
+		"applied":  {shop{isAppliedOnServer: true}, "", "applies its selector on the server side"},
 		"local":    {shop{spec: "internalTrafficPolicy: Local"}, "refused: the traffic policy Local", same},
 		"headless": {shop{spec: "clusterIP: None"}, "refused: a headless", same},
 		"neg":      {shop{metadata: `annotations: {cloud.google.com/neg-status: "{}"}`}, "refused: its network endpoint groups", same},
@@ -293,6 +302,75 @@ func TestPreflightOfPlatforms(t *testing.T) {
 		s.apply("", "{apiVersion: v1, kind: Node, metadata: {name: n2, "+metadata+"}}")
 		s.requirePreflight("orders.shop", want, want)
 	}
+}
+
+func TestPreflightOfCiliumsProxy(t *testing.T) {
+	t.Parallel()
+	tools := need.Path(t, "ISTHMUS_DEPLOY_TOOLS", "deploy-tools")
+	s := startAPIServer(t)
+	s.Apply(tools+"/other-crds/ciliumnetworkpolicies.yaml",
+		tools+"/crds/gateway.networking.k8s.io_gateways.yaml", tools+"/crds/gateway.networking.k8s.io_httproutes.yaml")
+	const (
+		gateway = `{apiVersion: gateway.networking.k8s.io/v1, kind: Gateway, metadata: {name: edge},
+  spec: {gatewayClassName: %s, listeners: [{name: http, port: 80, protocol: HTTP}]}}`
+		route = `{apiVersion: gateway.networking.k8s.io/v1, kind: HTTPRoute, metadata: {name: web},
+  spec: {parentRefs: [{name: edge}], rules: [{backendRefs: [{name: orders, port: 80}]}]}}`
+		cilium = `{apiVersion: cilium.io/v2, kind: CiliumNetworkPolicy, metadata: {name: rules},
+  spec: {endpointSelector: {matchLabels: {app.kubernetes.io/name: %s}}, ingress: [{fromEntities: [%s]}]}}`
+	)
+	s.addShop("ingress", shop{objects: []string{fmt.Sprintf(ingress, "", "cilium")}})
+	s.addShop("route", shop{objects: []string{fmt.Sprintf(gateway, "cilium"), route}})
+	s.addShop("other", shop{objects: []string{fmt.Sprintf(gateway, "traefik"), route}})
+
+	s.apply("isthmus", fmt.Sprintf(cilium, "isthmus-tunnel", "host, remote-node"))
+	s.requirePreflight("orders.ingress", "warning: Ingress web uses Cilium's proxy", "refused: Ingress web uses Cilium's proxy")
+	s.requirePreflight("orders.other", "", "")
+	s.apply("isthmus", fmt.Sprintf(cilium, "isthmus-watcher", "ingress"))
+	s.requirePreflight("orders.route", "warning: HTTPRoute web uses Cilium's proxy", "refused: HTTPRoute web uses Cilium's proxy")
+	s.apply("isthmus", fmt.Sprintf(cilium, "isthmus-tunnel", "ingress"))
+	s.requirePreflight("orders.ingress", "", "")
+}
+
+func TestPreflightOfIstiosSubsets(t *testing.T) {
+	t.Parallel()
+	s := startAPIServer(t)
+	s.Apply(filepath.Join(need.Path(t, "ISTHMUS_DEPLOY_TOOLS", "deploy-tools"), "crds", "istio.yaml"))
+	const virtualService = `{apiVersion: networking.istio.io/v1, kind: VirtualService, metadata: {name: web},
+  spec: {hosts: [shop.example.net], gateways: [%s], http: [{route: [{destination: {host: %s, subset: v1}}]}]}}`
+	s.addShop("edge", shop{objects: []string{fmt.Sprintf(virtualService, "edge", "orders")}})
+	s.addShop("mesh", shop{objects: []string{fmt.Sprintf(virtualService, "mesh", "orders.mesh.svc.cluster.local")}})
+	s.addShop("remote", shop{objects: []string{fmt.Sprintf(virtualService, "edge", "orders.remote.global")}})
+	s.requirePreflight("orders.edge", "", "") // only Isthmus reads them
+
+	s.apply("", `{apiVersion: admissionregistration.k8s.io/v1, kind: MutatingWebhookConfiguration,
+  metadata: {name: istio-sidecar-injector, labels: {istio.io/rev: default}}}`)
+	s.requirePreflight("orders.edge", "warning: VirtualService edge/web routes to its subset v1", "refused: VirtualService edge/web")
+	s.requirePreflight("orders.mesh", "warning: VirtualService mesh/web", "warning: VirtualService mesh/web")
+	s.requirePreflight("orders.remote", "", "")
+
+	s.apply("", `{apiVersion: v1, kind: Namespace, metadata: {name: clients, labels: {istio-injection: enabled}}}`)
+	s.requirePreflight("orders.mesh", "warning: VirtualService mesh/web", "refused: VirtualService mesh/web")
+	s.apply("mesh", `{apiVersion: networking.istio.io/v1, kind: DestinationRule, metadata: {name: web}, spec: {host: orders, subsets: [{name: v1}]}}`)
+	s.requirePreflight("orders.mesh", "", "")
+}
+
+// TestDisableWritesOwnSliceLast is for Cilium, which forgets the Pods with the slice that has stood in for the tunnel.
+func TestDisableWritesOwnSliceLast(t *testing.T) {
+	t.Parallel()
+	s := startAPIServer(t)
+	const slice = `{apiVersion: discovery.k8s.io/v1, kind: EndpointSlice, addressType: IPv4, endpoints: [{addresses: [10.1.0.1]}], ports: [{port: 8080}],
+  metadata: {name: %s, labels: {kubernetes.io/service-name: orders, endpointslice.kubernetes.io/managed-by: %s}}}`
+	s.addShop("shop", shop{objects: []string{fmt.Sprintf(slice, "own", "kubernetes"), fmt.Sprintf(slice, "copy", "import.isthmus.dev")}})
+	client := s.Client().DiscoveryV1().EndpointSlices("shop")
+	list, err := client.List(t.Context(), metav1.ListOptions{})
+	require.NoError(t, err)
+
+	require.NoError(t, convert.Disable(t.Context(), s.options("orders.shop", &bytes.Buffer{})))
+	changes, err := client.Watch(t.Context(), metav1.ListOptions{ResourceVersion: list.ResourceVersion, TimeoutSeconds: new(int64(30))})
+	require.NoError(t, err)
+	defer changes.Stop()
+	require.EqualValues(t, "DELETED", (<-changes.ResultChan()).Type)
+	require.EqualValues(t, "MODIFIED", (<-changes.ResultChan()).Type)
 }
 
 // TestPreflightOfTenant: a user with the role edit still gets the findings in their own namespace.

@@ -107,6 +107,7 @@ type importer struct {
 	unknown                        string
 	hint                           finding.Finding
 	lastActive                     time.Time // when its slices last had a ready endpoint
+	halfRoutedSince                time.Time // zero unless it has a backend, but no selector key
 	status                         Status
 	state, fault, routing, warning announcement
 	history                        *history
@@ -157,6 +158,7 @@ func (c *Controller) Update(o Options, ips virtual.IPs, tunnel []*discoveryv1.En
 		}
 	}
 	for key, was := range before {
+		c.announceUndone(key, was, now[key])
 		if now[key] != nil {
 			continue
 		}
@@ -251,7 +253,7 @@ func (r *round) next(svc *corev1.Service, value string, im importer) *importer {
 	}
 	im.plan.needsEndpoints = routed.IsComplete(svc)
 	im.problem = cmp.Or(findStaleEndpoints(svc, existing), im.problem)
-	im.warnings = r.findWarnings(svc)
+	im.warnings = append(r.findWarnings(svc), im.findHalfRouted(svc)...)
 
 	name := serving.Name{Target: chosen.target, Importer: r.describeEndpoints(key, &im, seen, ports)}
 	name.Importer.Blocked = blocked

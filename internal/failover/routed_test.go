@@ -268,3 +268,30 @@ func TestWarningSwitchesNothingOff(t *testing.T) {
 		require.Equal(t, []string{"ImportWarning", "FailedOver", "FailedBack"}, w.events)
 	})
 }
+
+func TestUndoneConversionGetsAnEvent(t *testing.T) {
+	for want, undo := range map[string]func(*west){
+		"its selector lacks the key": func(*west) {},
+		"it is no longer routed":     func(w *west) { w.svc.Annotations = nil },
+		"": func(w *west) { // as `isthmus failover disable` does
+			w.settle()
+			w.svc.Annotations = nil
+		},
+	} {
+		inRoutedWest(t, func(t *testing.T, w *west) {
+			delete(w.svc.Spec.Selector, routed.SelectorKey)
+			w.setPods("10.1.0.1")
+			undo(w)
+			for range 8 {
+				w.settle()
+			}
+
+			i := slices.Index(w.events, "ImportWarning")
+			require.Equal(t, want != "", i >= 0, w.texts)
+			if i >= 0 {
+				require.Contains(t, w.texts[i], want)
+				require.NotContains(t, w.events[i+1:], "ImportWarning")
+			}
+		})
+	}
+}

@@ -24,11 +24,18 @@ const (
 	kindCiliumPolicy        = "CiliumNetworkPolicy"
 	kindCiliumClusterPolicy = "CiliumClusterwideNetworkPolicy"
 	kindCRD                 = "CustomResourceDefinition"
+	kindDestinationRule     = "DestinationRule"
+	kindGateway             = "Gateway"
+	kindGatewayClass        = "GatewayClass"
+	kindGRPCRoute           = "GRPCRoute"
+	kindHTTPRoute           = "HTTPRoute"
 	kindMutatingWebhook     = "MutatingWebhookConfiguration"
 	kindRollout             = "Rollout"
 	kindServiceMonitor      = "ServiceMonitor"
 	kindTargetGroupBinding  = "TargetGroupBinding"
+	kindTLSRoute            = "TLSRoute"
 	kindValidatingWebhook   = "ValidatingWebhookConfiguration"
+	kindVirtualService      = "VirtualService"
 )
 
 // OtherKinds are those of Cluster.Others.
@@ -43,7 +50,14 @@ var OtherKinds = []schema.GroupKind{
 	{Group: "eks.amazonaws.com", Kind: kindTargetGroupBinding},
 	{Group: "elbv2.k8s.aws", Kind: kindTargetGroupBinding},
 	{Group: "flagger.app", Kind: kindCanary},
+	{Group: export.GatewayGroup, Kind: kindGateway},
+	{Group: export.GatewayGroup, Kind: kindGatewayClass},
+	{Group: export.GatewayGroup, Kind: kindGRPCRoute},
+	{Group: export.GatewayGroup, Kind: kindHTTPRoute},
+	{Group: export.GatewayGroup, Kind: kindTLSRoute},
 	{Group: "monitoring.coreos.com", Kind: kindServiceMonitor},
+	{Group: "networking.istio.io", Kind: kindDestinationRule},
+	{Group: "networking.istio.io", Kind: kindVirtualService},
 }
 
 const annotationRollout = "argo-rollouts.argoproj.io/managed-by-rollouts"
@@ -87,6 +101,13 @@ func valuesAt(value any, path ...string) (all []any) {
 
 func stringAt(o *unstructured.Unstructured, path ...string) string {
 	text, _, _ := unstructured.NestedString(o.Object, path...) // "" if it is missing or no string
+	return text
+}
+
+// fieldOf returns a string in one of the results of valuesAt, or "".
+func fieldOf(value any, name string) string {
+	fields, _ := value.(map[string]any)
+	text, _ := fields[name].(string)
 	return text
 }
 
@@ -187,14 +208,16 @@ func (r *report) checkFlagger() {
 }
 
 func (r *report) checkServiceMonitors() {
+	const remedy = "keep the Service's labels on the backend, and expect the backend's name in the labels job and service. " +
+		"Add the relabeling {action: drop, sourceLabels: [__meta_kubernetes_endpointslice_name], regex: '.*-isthmus-ipv[46].*'}"
 	if r.Level != Routed {
 		return
 	}
 	for _, o := range r.Cluster.Others[kindServiceMonitor] {
 		scrapesBackend := r.Backend != nil && monitors(o, r.Backend)
 		if monitors(o, r.Service) && !scrapesBackend {
-			r.warn("ServiceMonitor", "keep the Service's labels on the backend, and expect the backend's name in the labels job and service",
-				"ServiceMonitor %s/%s selects it, and will find the Pods only through the backend", o.GetNamespace(), o.GetName())
+			r.warn("ServiceMonitor", remedy, "ServiceMonitor %s/%s selects it, and will find the Pods through the backend. "+
+				"With the role endpointslice, it scrapes them through the tunnel too, which doubles their metrics", o.GetNamespace(), o.GetName())
 		}
 	}
 }

@@ -44,16 +44,25 @@ func (r *report) ingresses() []*networkingv1.Ingress {
 
 const annotationIngressClass = "kubernetes.io/ingress.class"
 
-// isIngressNginx goes by the IngressClass, or by its name if that object is not known.
-func (r *report) isIngressNginx(ing *networkingv1.Ingress) bool {
-	name := ptr.Deref(ing.Spec.IngressClassName, ing.Annotations[annotationIngressClass])
+// classOf returns the name of an Ingress's class, and its controller if the IngressClass is known.
+func (r *report) classOf(ing *networkingv1.Ingress) (name, controller string) {
+	name = ptr.Deref(ing.Spec.IngressClassName, ing.Annotations[annotationIngressClass])
 	for _, class := range r.Cluster.IngressClasses {
 		isDefault := class.Annotations[networkingv1.AnnotationIsDefaultIngressClass] == "true"
 		if class.Name == name || name == "" && isDefault {
-			return strings.HasPrefix(class.Spec.Controller, "k8s.io/") && strings.Contains(class.Spec.Controller, "nginx")
+			return class.Name, class.Spec.Controller
 		}
 	}
-	return strings.Contains(name, "nginx")
+	return name, ""
+}
+
+// isIngressNginx goes by the IngressClass, or by its name if that object is not known.
+func (r *report) isIngressNginx(ing *networkingv1.Ingress) bool {
+	name, controller := r.classOf(ing)
+	if controller == "" {
+		return strings.Contains(name, "nginx")
+	}
+	return strings.HasPrefix(controller, "k8s.io/") && strings.Contains(controller, "nginx")
 }
 
 // checkIngressNginx: for a port of a slice with another name, ingress-nginx dials the Service's numeric targetPort.

@@ -118,34 +118,36 @@ func (r *report) checkEgressPolicies() {
 	}
 }
 
-// dropsNodes reports whether the tunnel's NetworkPolicy drops clients that have a node's address.
-func (r *report) dropsNodes() bool {
-	isProtected, admitsAddresses := false, false
+// tunnelRules reports whether NetworkPolicies restrict the tunnel's clients, and returns those of their rules that cover all ports.
+func (r *report) tunnelRules() (rules []networkingv1.NetworkPolicyIngressRule, isProtected bool) {
 	for _, p := range r.Cluster.NetworkPolicies {
 		if p.Namespace != r.Cluster.Namespace || !matches(&p.Spec.PodSelector, tunnelLabels) {
 			continue
 		}
 		isProtected = isProtected || slices.Contains(p.Spec.PolicyTypes, networkingv1.PolicyTypeIngress)
 		for _, rule := range p.Spec.Ingress {
-			hasBlock := slices.ContainsFunc(rule.From, func(peer networkingv1.NetworkPolicyPeer) bool { return peer.IPBlock != nil })
-			admitsAddresses = admitsAddresses || len(rule.Ports) == 0 && hasBlock
+			switch {
+			case len(rule.Ports) > 0:
+			case len(rule.From) == 0: // it admits everything
+				return nil, false
+			default:
+				rules = append(rules, rule)
+			}
 		}
 	}
-	if _, isCilium := r.Cluster.Others[kindCiliumPolicy]; isCilium { // which matches no node with an ipBlock
-		admitsAddresses = r.ciliumAdmitsNodes()
-	}
-	return isProtected && !admitsAddresses
+	return rules, isProtected
 }
 
-func (r *report) ciliumAdmitsNodes() bool {
-	for _, o := range slices.Concat(r.Cluster.Others[kindCiliumPolicy], r.Cluster.Others[kindCiliumClusterPolicy]) {
-		entities := valuesAt([]any{o.Object["spec"], o.Object["specs"]}, "ingress", "fromEntities")
-		admitsNodes := slices.ContainsFunc(entities, func(e any) bool { return e == "remote-node" || e == "cluster" || e == "all" })
-		if admitsNodes && cmp.Or(o.GetNamespace(), r.Cluster.Namespace) == r.Cluster.Namespace {
-			return true
-		}
+// dropsNodes reports whether the tunnel's NetworkPolicy drops clients that have a node's address.
+func (r *report) dropsNodes() bool {
+	rules, isProtected := r.tunnelRules()
+	admitsAddresses := slices.ContainsFunc(rules, func(rule networkingv1.NetworkPolicyIngressRule) bool {
+		return slices.ContainsFunc(rule.From, func(peer networkingv1.NetworkPolicyPeer) bool { return peer.IPBlock != nil })
+	})
+	if _, isCilium := r.Cluster.Others[kindCiliumPolicy]; isCilium { // which matches no node with an ipBlock
+		admitsAddresses = r.ciliumAdmits("remote-node")
 	}
-	return false
+	return isProtected && !admitsAddresses
 }
 
 const remedyAdmitNodes = "admit the nodes to the tunnel (docs/failover.md#clients-with-a-nodes-address)"

@@ -7,12 +7,14 @@ package preflight
 import (
 	"fmt"
 	"slices"
+	"strings"
 
 	corev1 "k8s.io/api/core/v1"
 	networkingv1 "k8s.io/api/networking/v1"
 	"k8s.io/apimachinery/pkg/apis/meta/v1/unstructured"
 	"k8s.io/apimachinery/pkg/labels"
 
+	"github.com/isthmus-dns/isthmus/discovery/export"
 	"github.com/isthmus-dns/isthmus/internal/finding"
 	"github.com/isthmus-dns/isthmus/internal/routed"
 )
@@ -100,15 +102,18 @@ var checks = []func(*report){
 	(*report).checkIngressNginx,
 	(*report).checkFlagger,
 	(*report).checkOutsideClients,
+	(*report).checkCiliumIngress,
 	(*report).checkAWSTargets,
 	(*report).checkAPIServerClients,
 	(*report).checkClusterDNS,
 	(*report).checkArgoRollouts,
 	(*report).checkMesh,
+	(*report).checkIstioSubsets,
 	(*report).checkIngressPolicies,
 	(*report).checkEgressPolicies,
 	(*report).checkHostNetworkClients,
 	(*report).checkServiceMonitors,
+	(*report).checkAppliedSelector,
 	(*report).checkOwner,
 	(*report).checkState,
 	(*report).checkSettings,
@@ -163,10 +168,15 @@ func newReport(s Subject) *report {
 	return &report{Subject: s, pods: s.SelectedPods()}
 }
 
+// usesTunnelWhileHealthy reports whether clients that cannot use the tunnel would fail although the local Pods work.
+func (r *report) usesTunnelWhileHealthy() bool {
+	return r.Level == Routed || strings.EqualFold(strings.TrimSpace(r.Service.Annotations[export.AnnotationImport]), "always")
+}
+
 // remedyStandby is for what only the level routed would break.
 const remedyStandby = "use the level standby, which leaves the Pods in the Service"
 
-// refuse adds a reason to refuse. Only the first finding with a code counts, because one object is enough to show the cause.
+// refuse adds a reason to refuse. Only the first one with a code counts, because one object is enough to show the cause.
 func (r *report) refuse(code finding.Code, remedy, format string, args ...any) {
 	r.add(finding.Finding{Code: code, Severity: finding.Problem, Text: fmt.Sprintf(format, args...), Remedy: remedy})
 }
@@ -176,7 +186,10 @@ func (r *report) warn(code finding.Code, remedy, format string, args ...any) {
 }
 
 func (r *report) add(f finding.Finding) {
-	if !slices.ContainsFunc(r.findings, func(o finding.Finding) bool { return o.Code == f.Code }) {
+	switch i := slices.IndexFunc(r.findings, func(o finding.Finding) bool { return o.Code == f.Code }); {
+	case i < 0:
 		r.findings = append(r.findings, f)
+	case f.Severity == finding.Problem && r.findings[i].Severity != finding.Problem:
+		r.findings[i] = f
 	}
 }

@@ -1,6 +1,7 @@
 package preflight
 
 import (
+	"bytes"
 	"cmp"
 	"fmt"
 	"slices"
@@ -12,6 +13,7 @@ import (
 
 	"github.com/isthmus-dns/isthmus/discovery/export"
 	"github.com/isthmus-dns/isthmus/internal/finding"
+	"github.com/isthmus-dns/isthmus/internal/routed"
 )
 
 // This file has the checks of the Service itself, and of its Pods.
@@ -116,8 +118,25 @@ var ownerMarks = []struct{ key, tool string }{
 	{"meta.helm.sh/release-name", "the Helm release"},
 }
 
+const remedyChangeSource = "change its source instead: `isthmus failover enable -f FILE` prints the manifests"
+
+// checkAppliedSelector finds a manager that uses server-side apply, for which a selector is one value, but each annotation its own.
+func (r *report) checkAppliedSelector() {
+	addsKey := r.IsChangedByCommand && r.Level == Routed && !routed.IsComplete(r.Service)
+	if !addsKey {
+		return
+	}
+
+	for _, by := range r.Service.ManagedFields {
+		ownsSelector := by.FieldsV1 != nil && bytes.Contains(by.FieldsV1.GetRawBytes(), []byte(`"f:selector":`))
+		if ownsSelector && by.Operation == metav1.ManagedFieldsOperationApply {
+			r.refuse("Owner", remedyChangeSource,
+				"%.80s applies its selector on the server side, so its next apply would either fail or remove the key %s", by.Manager, routed.SelectorKey)
+		}
+	}
+}
+
 func (r *report) checkOwner() {
-	const remedy = "change its source instead: `isthmus failover enable -f FILE` prints the manifests"
 	const format = "%s %.80s owns the Service, and may undo this change or conflict with it"
 	if !r.IsChangedByCommand {
 		return
@@ -125,7 +144,7 @@ func (r *report) checkOwner() {
 	for _, mark := range ownerMarks {
 		if value := cmp.Or(r.Service.Labels[mark.key], r.Service.Annotations[mark.key]); value != "" {
 			name, _, _ := strings.Cut(value, ":") // a tracking ID goes on with the object
-			r.warn("Owner", remedy, format, mark.tool, name)
+			r.warn("Owner", remedyChangeSource, format, mark.tool, name)
 		}
 	}
 	if owner := metav1.GetControllerOf(r.Service); owner != nil && owner.Kind != kindCanary {
