@@ -143,7 +143,7 @@ PROGRAMS := ISTHMUS_KUBE=$(CURDIR)/$(BUILD)/kube ISTHMUS_COREDNS=$(CURDIR)/$(BUI
 
 # KUBECONFIGS=a:b tests existing clusters, and needs IMAGES. See test/clusters/README.md.
 CLUSTERS := ISTHMUS_BIN=$(CURDIR)/$(BUILD)/isthmus ISTHMUS_RIG=$(RIG) ISTHMUS_COREDNS=$(CURDIR)/$(BUILD)/coredns ISTHMUS_TRAEFIK=$(TRAEFIK)/bin/traefik \
-  ISTHMUS_MONGODB=$(MONGODB) ISTHMUS_POSTGRESQL=$(POSTGRESQL) ISTHMUS_RECIPES=$(RECIPES) $(RELEASES) \
+  ISTHMUS_ARGOCD=$(ARGOCD) ISTHMUS_MONGODB=$(MONGODB) ISTHMUS_POSTGRESQL=$(POSTGRESQL) ISTHMUS_RECIPES=$(RECIPES) $(RELEASES) \
   ISTHMUS_CERT_MANAGER=$(CURDIR)/$(BUILD)/certmanager ISTHMUS_DEPLOY_TOOLS=$(CURDIR)/$(TOOLS) ISTHMUS_OLDEST_KUBE=$(OLDEST_KUBE) \
   ISTHMUS_LOGS=$(CURDIR)/$(BUILD)/logs ISTHMUS_KUBECONFIGS=$(KUBECONFIGS) ISTHMUS_IMAGES="$(IMAGES)"
 
@@ -163,7 +163,7 @@ GROUP_routed  := RoutedServices
 GROUP_istio   := Subsets
 GROUP_nodes   := NodesAndControlPlane
 GROUP_install := GatewayGuide|Tutorial|FailoverGuide|ChangeGuides|FirstDay|ManagedPlatforms
-GROUP_fleet   := Connect|FleetFromGit|HelmInstallation
+GROUP_fleet   := Connect|FleetFromGit|ArgoCD|HelmInstallation
 GROUP_private := PrivateClusters|PrivatePath
 GROUP_upgrade := UpgradeUnderLoad|PerRequest
 GROUP_families := IPFamilies
@@ -186,7 +186,7 @@ endif
 
 # Each group has a rig of its own. Two run in parallel if each gets two CPUs: with fewer,
 # connections are lost whenever many Pods start.
-clusters: copy $(if $(KUBECONFIGS),,tools rig oldest-kube coredns traefik postgresql recipes certmanager deploy-tools releases) ## run the tests on full Kubernetes clusters; GROUP=NAME runs one group
+clusters: copy $(if $(KUBECONFIGS),,tools rig oldest-kube coredns traefik postgresql recipes argocd certmanager deploy-tools releases) ## run the tests on full Kubernetes clusters; GROUP=NAME runs one group
 	+$(MAKE) --keep-going $$([ -n '$(KUBECONFIGS)' ] || [ $$(getconf _NPROCESSORS_ONLN) -lt 4 ] || echo -j2 --output-sync=target) $(SELECTED_GROUPS:%=clusters-%)
 
 cluster-groups: ## list the groups, which the nightly workflow reads

@@ -99,6 +99,15 @@
 {{- end }}
 {{- end }}
 
+{{- /* Argo CD and Flux must not remove by accident what routed Services need. The same as components/import. */ -}}
+{{- define "isthmus.protect" -}}
+{{- $kinds := list "Deployment" "ServiceAccount" "Role" "RoleBinding" "ClusterRole" "ClusterRoleBinding" }}
+{{- if or (eq .kind "Namespace") (and (has .kind $kinds) (has .metadata.name (list "isthmus-import" "isthmus-watcher" "isthmus-tunnel"))) }}
+  {{- $protection := dict "argocd.argoproj.io/sync-options" "Prune=confirm,Delete=confirm" "kustomize.toolkit.fluxcd.io/prune" "disabled" }}
+  {{- $_ := set .metadata "annotations" (merge (deepCopy (.metadata.annotations | default dict)) $protection) }}
+{{- end }}
+{{- end }}
+
 {{- /* A Pod changes when its configuration does, by that ConfigMap's name, and not with the chart's version. */ -}}
 {{- define "isthmus.changePod" -}}
 {{- $m := .workload.spec.template.metadata }}{{ $spec := .workload.spec.template.spec }}{{ $v := .root.Values }}{{ $values := .values }}

@@ -43,6 +43,7 @@ change in them.
 {{- $object := fromYaml . }}
 {{- if or (ne $object.metadata.name "isthmus-tunnel-tls") (include "isthmus.tunnel" $) }}
 {{- include "isthmus.change" (dict "object" $object "root" $) }}
+{{- if has "../components/import/rbac" $files }}{{ include "isthmus.protect" $object }}{{ end }}
 ---
 {{ toYaml $object }}
 {{- end }}

@@ -45,19 +45,10 @@ func TestFleetFromGit(t *testing.T) {
 
 	vault := startVault(t, central, filepath.Join(o.root, "isthmus"))
 	central.startCertManager(t)
-	text, err := os.ReadFile(filepath.Join(deployDir, "examples/fleet/values.yaml"))
-	require.NoError(t, err)
 	values := filepath.Join(t.TempDir(), "values.yaml")
-	require.NoError(t, os.WriteFile(values, []byte(replace(t, string(text), "https://vault.example.net:8200", vault,
-		"west.example.net", west.awaitBalancerAddress(t, "isthmus", "isthmus-gossip"), "east.example.net", east.awaitBalancerAddress(t, "isthmus", "isthmus-gossip"),
-		"registry.example.com", "rig.local", "v0.1.0", `"1"`)), 0o600))
-	pipeChart := func(flags, verb string) {
-		_, err := central.shell("", fmt.Sprintf("%s/helm template isthmus %s -n isthmus -f %s --set cluster=central --kube-version 1.34 %s | kubectl %s -f -",
-			os.Getenv("ISTHMUS_DEPLOY_TOOLS"), deployDir, values, flags, verb), "")
-		require.NoError(t, err)
-	}
+	require.NoError(t, os.WriteFile(values, []byte(fleetValues(t, vault, west, east)), 0o600))
 	corefile := central.corefile(t)
-	pipeChart("", "apply")
+	central.pipeChart(t, values, "", "apply")
 	central.awaitCurl(t, "http://web.demo.global", "Name: east")
 	require.Equal(t, before, generations(), "the others have not changed")
 	f.logDuration(t, "joined from Git")
@@ -78,14 +69,30 @@ spec: {secretName: forged, commonName: central watcher, issuerRef: {name: isthmu
 	central.awaitCurl(t, "http://web.demo.global", "Name: east")
 	f.logDuration(t, "names are back after a reset of the Corefile")
 
-	pipeChart("--set dnsForwarding.remove=true", "apply")
+	central.pipeChart(t, values, "--set dnsForwarding.remove=true", "apply")
 	central.awaitRollout(t, "isthmus", "deployment/isthmus-dns-forwarder")
 	require.Equal(t, corefile, central.corefile(t))
 
-	pipeChart("", "delete --ignore-not-found --wait=false") // the tunnel's Pods take minutes to end
+	central.pipeChart(t, values, "", "delete --ignore-not-found --wait=false") // the tunnel's Pods take minutes to end
 	central.kubectl(t, "-n isthmus wait --for=delete pods -l app.kubernetes.io/name=isthmus-watcher --timeout=2m")
 	require.Equal(t, corefile, central.corefile(t))
 	require.Contains(t, o.run(t, "retire central --context west --yes"), "retired")
+}
+
+// fleetValues returns those of the example, for a Vault and two clusters to join.
+func fleetValues(t *testing.T, vault string, first, second *cluster) string {
+	text, err := os.ReadFile(filepath.Join(deployDir, "examples/fleet/values.yaml"))
+	require.NoError(t, err)
+	return replace(t, string(text), "https://vault.example.net:8200", vault, "registry.example.com", "rig.local", "v0.1.0", `"1"`,
+		"west.example.net", first.awaitBalancerAddress(t, "isthmus", "isthmus-gossip"),
+		"east.example.net", second.awaitBalancerAddress(t, "isthmus", "isthmus-gossip"))
+}
+
+// pipeChart gives kubectl what `helm template` prints for a file of values.
+func (c *cluster) pipeChart(t *testing.T, values, flags, verb string) {
+	const line = "%s/helm template isthmus %s -n isthmus -f %s --set cluster=%s --kube-version 1.34 %s | kubectl %s -f -"
+	_, err := c.shell("", fmt.Sprintf(line, os.Getenv("ISTHMUS_DEPLOY_TOOLS"), deployDir, values, c.name, flags, verb), "")
+	require.NoError(t, err)
 }
 
 // startVault configures a Vault for one cluster with vault.sh, and returns its address.

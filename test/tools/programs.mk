@@ -1,7 +1,7 @@
 # Installs the programs that tests and linters need. The Makefile includes this file, and each of its targets depends on
 # those that it needs.
 
-.PHONY: tools kube coredns certmanager deploy-tools rig oldest-kube traefik mongodb postgresql recipes
+.PHONY: tools kube coredns certmanager deploy-tools rig oldest-kube traefik mongodb postgresql recipes argocd
 
 # Tool versions are pinned here, outside go.mod.
 LINT     := $(BUILD)/tools/lint-2.12.2/bin/golangci-lint
@@ -100,6 +100,14 @@ traefik:
 	@if ! command -v micromamba >/dev/null; then \
 	  echo "make: no Traefik without micromamba (https://mamba.readthedocs.io); its tests are skipped" >&2; exit 0; fi; \
 	test -x $(TRAEFIK)/bin/traefik || { set -x; micromamba create -y -q -p $(TRAEFIK) -c conda-forge traefik=3.7; }
+
+# Argo CD's CLI contains all its controllers.
+ARGOCD := $(CURDIR)/$(BUILD)/argocd
+
+argocd:
+	@if ! command -v micromamba >/dev/null; then \
+	  echo "make: no Argo CD without micromamba (https://mamba.readthedocs.io); its test is skipped" >&2; exit 0; fi; \
+	test -x $(ARGOCD)/bin/argocd || { set -x; micromamba create -y -q -p $(ARGOCD) -c conda-forge argocd-cli=3.4 redis-server=8.8; }
 
 # A database whose replica set spans these clusters.
 MONGODB := $(CURDIR)/$(BUILD)/mongodb
