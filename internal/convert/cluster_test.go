@@ -114,10 +114,12 @@ func (s apiServer) addShop(namespace string, shop shop) {
 	)
 	s.apply(namespace, shop.objects...)
 
-	if !shop.isAppliedOnServer {
-		onClient := []byte(`{"metadata": {"managedFields": [{"manager": "kubectl", "operation": "Update", "apiVersion": "v1",
-  "fieldsType": "FieldsV1", "fieldsV1": {"f:spec": {"f:selector": {}}}}]}}`)
-		_, err := s.Client().CoreV1().Services(namespace).Patch(s.t.Context(), "orders", types.MergePatchType, onClient, metav1.PatchOptions{})
+	if shop.isAppliedOnServer {
+		return
+	}
+	for _, app := range []string{"other", "orders"} { // only a change takes the selector from its manager
+		patch := fmt.Appendf(nil, `{"spec": {"selector": {"app": %q}}}`, app)
+		_, err := s.Client().CoreV1().Services(namespace).Patch(s.t.Context(), "orders", types.MergePatchType, patch, metav1.PatchOptions{})
 		require.NoError(s.t, err)
 	}
 }
@@ -195,7 +197,7 @@ func TestPreflightRows(t *testing.T) {
 		shop
 		standby, routed string
 	}{
-		"applied":  {shop{isAppliedOnServer: true}, "", "applies its selector on the server side"},
+		"applied":  {shop{isAppliedOnServer: true}, "", "refused: kubetest applies its selector on the server side"},
 		"local":    {shop{spec: "internalTrafficPolicy: Local"}, "refused: the traffic policy Local", same},
 		"headless": {shop{spec: "clusterIP: None"}, "refused: a headless", same},
 		"neg":      {shop{metadata: `annotations: {cloud.google.com/neg-status: "{}"}`}, "refused: its network endpoint groups", same},
