@@ -15,8 +15,8 @@ import (
 	"github.com/isthmus-dns/isthmus/discovery/locality"
 	"github.com/isthmus-dns/isthmus/internal/access"
 	"github.com/isthmus-dns/isthmus/internal/status/api"
-	"github.com/isthmus-dns/isthmus/internal/tunnel"
 	"github.com/isthmus-dns/isthmus/internal/tunnel/accesslog"
+	"github.com/isthmus-dns/isthmus/internal/tunnel/report"
 )
 
 func newCalls() *cobra.Command {
@@ -46,7 +46,7 @@ allow the identified clients that each local service has admitted.`,
 
 // tunnelFailures prints what went wrong in the tunnel for a service, or for all if that is "". It prints nothing if nothing did.
 func tunnelFailures(w io.Writer, calls api.Calls, service string) {
-	var sum tunnel.Traffic
+	var sum report.Traffic
 	var failures uint64
 	var ejected []string
 	for _, c := range calls.Calls {
@@ -94,7 +94,7 @@ func connectionTable(w io.Writer, calls api.Calls) {
 }
 
 func requestTable(w io.Writer, calls api.Calls) {
-	for i, c := range slices.DeleteFunc(slices.Clone(calls.Calls), func(c tunnel.Traffic) bool { return c.Requests == tunnel.Requests{} }) {
+	for i, c := range slices.DeleteFunc(slices.Clone(calls.Calls), func(c report.Traffic) bool { return c.Requests == report.Requests{} }) {
 		if i == 0 {
 			_, _ = fmt.Fprintln(w)
 			printRow(w, "SERVICE", "TO", "REQUESTS", "4XX", "5XX", "RETRIED", "MEAN TIME")

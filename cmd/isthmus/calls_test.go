@@ -9,11 +9,11 @@ import (
 
 	"github.com/isthmus-dns/isthmus/discovery/answer"
 	"github.com/isthmus-dns/isthmus/internal/status/api"
-	"github.com/isthmus-dns/isthmus/internal/tunnel"
+	"github.com/isthmus-dns/isthmus/internal/tunnel/report"
 )
 
 func TestTunnelFailures(t *testing.T) {
-	calls := api.Calls{Calls: []tunnel.Traffic{
+	calls := api.Calls{Calls: []report.Traffic{
 		{Service: "web.shop", From: "west", To: "east", Calls: 100},
 		{Service: "db.shop", From: "west", To: "east", Calls: 10, Resets: 4, Ejections: 2, Ejected: true},
 		{Service: "db.shop", From: "west", Calls: 3, Failed: 3, Dropped: 7},
@@ -27,7 +27,7 @@ func TestTunnelFailures(t *testing.T) {
 }
 
 func TestExplainEjectedShares(t *testing.T) {
-	calls := api.Calls{Calls: []tunnel.Traffic{
+	calls := api.Calls{Calls: []report.Traffic{
 		{Service: "echo.demo", From: "west", To: "west", Ejected: true},
 		{Service: "echo.demo", From: "west", To: "east"},
 		{Service: "db.demo", From: "west", To: "east", Ejected: true},
@@ -45,24 +45,24 @@ func TestExplainEjectedShares(t *testing.T) {
 }
 
 func TestDeniedClientsAreNoFailures(t *testing.T) {
-	for want, row := range map[string]tunnel.Traffic{
+	for want, row := range map[string]report.Traffic{
 		"0 .* 9":  {Calls: 9, Failed: 9, Denied: 9},
 		"2 .* 7":  {Calls: 9, Failed: 9, Denied: 7},               // from an older tunnel
 		"4 .* 50": {Calls: 9, Failed: 9, Denied: 50, Unserved: 4}, // most were denied while another cluster could be tried
 	} {
 		var out strings.Builder
-		connectionTable(&out, api.Calls{Calls: []tunnel.Traffic{row}})
+		connectionTable(&out, api.Calls{Calls: []report.Traffic{row}})
 		require.Regexp(t, "\n- - - 0 9 "+want+"\n", strings.ReplaceAll(out.String(), "\t", " "))
 	}
 
 	var out strings.Builder
-	tunnelFailures(&out, api.Calls{Calls: []tunnel.Traffic{{Calls: 9, Failed: 9, Denied: 9}}}, "")
+	tunnelFailures(&out, api.Calls{Calls: []report.Traffic{{Calls: 9, Failed: 9, Denied: 9}}}, "")
 	require.Empty(t, out.String())
 }
 
 func TestStatusAnnouncesClosingConnections(t *testing.T) {
 	var out strings.Builder
 	at := time.Now().Add(5 * time.Minute)
-	tunnelFailures(&out, api.Calls{Calls: []tunnel.Traffic{{Open: 20, Closing: 10, ClosesAt: at.Add(-time.Minute)}, {Open: 4, Closing: 4, ClosesAt: at}}}, "")
+	tunnelFailures(&out, api.Calls{Calls: []report.Traffic{{Open: 20, Closing: 10, ClosesAt: at.Add(-time.Minute)}, {Open: 4, Closing: 4, ClosesAt: at}}}, "")
 	require.Contains(t, out.String(), "have 14 open connections, which are reset at "+at.Format("15:04:05"))
 }

@@ -20,7 +20,7 @@ import (
 	"github.com/isthmus-dns/isthmus/internal/access"
 	"github.com/isthmus-dns/isthmus/internal/status/api"
 	"github.com/isthmus-dns/isthmus/internal/status/survival"
-	"github.com/isthmus-dns/isthmus/internal/tunnel"
+	"github.com/isthmus-dns/isthmus/internal/tunnel/report"
 )
 
 func newExplain() *cobra.Command {
@@ -215,7 +215,7 @@ func explainEjectedShares(w io.Writer, calls api.Calls, e *answer.Explanation) {
 	var names []string
 	for i := range e.Candidates {
 		c := &e.Candidates[i]
-		isEjected := func(t tunnel.Traffic) bool { return t.Ejected && t.Service == e.Service && t.To == c.Cluster }
+		isEjected := func(t report.Traffic) bool { return t.Ejected && t.Service == e.Service && t.To == c.Cluster }
 		hasOwnReason := slices.Contains(lastResorts, c.Reason)
 		if c.Share > 0 && !hasOwnReason && slices.ContainsFunc(calls.Calls, isEjected) {
 			names = append(names, c.Cluster)

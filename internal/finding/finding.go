@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"strings"
+	"unicode"
 )
 
 // Code identifies a kind of finding. Those of `isthmus status` are stable, and listed in docs/http-api.md.
@@ -176,4 +177,14 @@ func JoinFirst(names []string) string {
 		return fmt.Sprintf("%s and %d more", strings.Join(names[:listed], ", "), more)
 	}
 	return strings.Join(names, ", ")
+}
+
+// Printable replaces terminal control characters. Some texts come from remote clusters.
+func Printable(text string) string {
+	return strings.Map(func(r rune) rune {
+		if unicode.IsPrint(r) {
+			return r
+		}
+		return ' '
+	}, text)
 }

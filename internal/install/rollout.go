@@ -18,7 +18,7 @@ import (
 
 	"github.com/isthmus-dns/isthmus/internal/finding"
 	"github.com/isthmus-dns/isthmus/internal/install/kubeclient"
-	traffic "github.com/isthmus-dns/isthmus/internal/tunnel"
+	"github.com/isthmus-dns/isthmus/internal/tunnel/report"
 )
 
 // retiredGatewayTimeout is a little longer than watchers keep a gateway that is no longer used.
@@ -134,13 +134,13 @@ func (f *fleet) reportClosing(ctx context.Context, c *cluster) error {
 	if err != nil {
 		return err
 	}
-	var sum traffic.Traffic
+	var sum report.Traffic
 	for _, pod := range pods.Items {
 		if pod.DeletionTimestamp == nil {
 			continue
 		}
 		_ = c.ForwardPod(ctx, pod.Name, kubeclient.HTTPPort, func(address string) error { // fails for a Pod that has just exited
-			rows, err := traffic.ReportClient{}.Traffic(ctx, netip.MustParseAddrPort(address))
+			rows, err := report.Client{}.Traffic(ctx, netip.MustParseAddrPort(address))
 			for _, row := range rows {
 				row.MarkClosing(pod.DeletionTimestamp.Add(-killMargin))
 				sum.Add(row)

@@ -9,7 +9,7 @@ import (
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/internal/access"
 	"github.com/isthmus-dns/isthmus/internal/finding"
-	"github.com/isthmus-dns/isthmus/internal/tunnel"
+	"github.com/isthmus-dns/isthmus/internal/tunnel/report"
 )
 
 // checkRevocations reports this watcher's revoked certificate, and clusters that cannot enforce revocations.
@@ -109,13 +109,13 @@ var identityRemedies = map[string]string{
 // checkIdentityGaps reports the clients that have lately waited for their identity, or were refused for lack of one. Only an outdated
 // list of Pods is a problem: with the other causes, the rules may well be meant to refuse the client.
 func (f *findings) checkIdentityGaps() {
-	gaps := slices.Clone(f.state.IdentityGaps)
-	slices.SortFunc(gaps, func(a, b tunnel.IdentityGap) int {
+	gaps := slices.Clone(f.state.Tunnel.IdentityGaps)
+	slices.SortFunc(gaps, func(a, b report.IdentityGap) int {
 		return cmp.Or(cmp.Compare(a.Cluster, b.Cluster), cmp.Compare(a.Cause, b.Cause), cmp.Compare(b.Starting, a.Starting), cmp.Compare(a.Service, b.Service))
 	})
-	reported := map[tunnel.IdentityGap]bool{} // by another tunnel Pod
+	reported := map[report.IdentityGap]bool{} // by another tunnel Pod
 	for _, g := range gaps {
-		kind := tunnel.IdentityGap{Cluster: g.Cluster, Cause: g.Cause, Refused: g.Refused}
+		kind := report.IdentityGap{Cluster: g.Cluster, Cause: g.Cause, Refused: g.Refused}
 		if reported[kind] {
 			continue
 		}

@@ -34,7 +34,7 @@ func TestIdentityGapsOfTunnelPods(t *testing.T) {
 	}
 	h := newServer(state).handler
 	problems := func() []api.Problem {
-		h.sample(t.Context(), false)
+		state.reports.ReadCounters(t.Context())
 		w, s := httptest.NewRecorder(), api.Status{}
 		h.status(w, nil)
 		require.NoError(t, json.Unmarshal(w.Body.Bytes(), &s))

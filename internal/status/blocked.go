@@ -12,7 +12,7 @@ import (
 // remote clients fail, and a note if only probes do.
 func (f *findings) checkBlockedPorts() {
 	var used, checked []string
-	for _, b := range f.state.BlockedPorts {
+	for _, b := range f.state.Tunnel.BlockedPorts {
 		name := fmt.Sprint(pathOf(b.Service), ":", b.Port)
 		if b.HasClients {
 			used = append(used, name)

@@ -6,12 +6,13 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/isthmus-dns/isthmus/internal/serving"
+	"github.com/isthmus-dns/isthmus/internal/status/collector"
 )
 
 func TestBlockedPorts(t *testing.T) {
 	used := serving.BlockedPort{Service: "web.shop", Port: 80, HasClients: true}
 	blocked := []serving.BlockedPort{used, used, {Service: "web.shop", Port: 80}, {Service: "db.shop", Port: 5432}}
-	s := check(State{BlockedPorts: blocked}, (*findings).checkBlockedPorts)
+	s := check(State{Tunnel: collector.Snapshot{BlockedPorts: blocked}}, (*findings).checkBlockedPorts)
 
 	require.Len(t, s.Problems, 1)
 	require.Contains(t, s.Problems[0].Text, "cannot use shop/web:80 here")
@@ -21,7 +22,7 @@ func TestBlockedPorts(t *testing.T) {
 }
 
 func TestDeadNodeExplainsBlockedPorts(t *testing.T) {
-	state := State{BlockedPorts: []serving.BlockedPort{{Service: "web.shop", Port: 80, HasClients: true}, {Service: "db.shop", Port: 5432}}}
+	state := State{Tunnel: collector.Snapshot{BlockedPorts: []serving.BlockedPort{{Service: "web.shop", Port: 80, HasClients: true}, {Service: "db.shop", Port: 5432}}}}
 	state.Nodes.Dead = []string{"n1"}
 	s := check(state, (*findings).checkDeadNodes, (*findings).checkBlockedPorts, (*findings).findCauses)
 

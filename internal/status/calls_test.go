@@ -16,9 +16,16 @@ import (
 
 	"github.com/isthmus-dns/isthmus/internal/access"
 	"github.com/isthmus-dns/isthmus/internal/status/api"
-	"github.com/isthmus-dns/isthmus/internal/tunnel"
 	"github.com/isthmus-dns/isthmus/internal/tunnel/accesslog"
+	"github.com/isthmus-dns/isthmus/internal/tunnel/report"
 )
+
+// tunnelPod serves the rows of some reports, and none for the others.
+func tunnelPod(t *testing.T, rows map[string]any) netip.AddrPort {
+	s := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) { writeJSON(w, rows[r.URL.Path]) }))
+	t.Cleanup(s.Close)
+	return netip.MustParseAddrPort(s.Listener.Addr().String())
+}
 
 // TestCalls: a watcher adds up what the Pods of its tunnel have counted, and names those that don't answer.
 func TestCalls(t *testing.T) {
@@ -35,7 +42,7 @@ func TestCalls(t *testing.T) {
 	c := serve(t, state)
 	got, err := c.Calls(t.Context())
 	require.NoError(t, err)
-	require.Equal(t, api.Calls{Calls: []tunnel.Traffic{}}, got, "no tunnel")
+	require.Equal(t, api.Calls{Calls: []report.Traffic{}}, got, "no tunnel")
 
 	state.tunnels = []netip.AddrPort{
 		pod(`[{"service":"orders.shop","from":"west","to":"east","open":1,"calls":10,"failed":4,"bytes":100,"connectSeconds":0.1}]`),
@@ -48,7 +55,7 @@ func TestCalls(t *testing.T) {
 	require.Len(t, got.Calls, 2)
 	require.InDelta(t, (6*0.1+18*0.05)/24, got.Calls[0].ConnectSeconds, 1e-9)
 	got.Calls[0].ConnectSeconds = 0
-	require.Equal(t, []tunnel.Traffic{
+	require.Equal(t, []report.Traffic{
 		{Service: "orders.shop", From: "west", To: "east", Open: 3, Calls: 30, Failed: 6, Bytes: 150},
 		{Service: "db.shop", From: "east", To: "west", Calls: 7, Bytes: 1},
 	}, got.Calls)
@@ -70,7 +77,7 @@ func TestRefusedWatcherIsReported(t *testing.T) {
 	state.tunnels = []netip.AddrPort{netip.MustParseAddrPort(address), netip.MustParseAddrPort(ended.Listener.Addr().String())}
 
 	h, w := newServer(state).handler, httptest.NewRecorder()
-	h.sample(t.Context(), false)
+	state.reports.ReadCounters(t.Context())
 	h.status(w, nil)
 	var got api.Status
 	require.NoError(t, json.Unmarshal(w.Body.Bytes(), &got))
@@ -90,14 +97,11 @@ func TestRestrictedReportsHideClients(t *testing.T) {
 	fake := newFakeState()
 	fake.judges = true
 	server := newServer(fake)
-	gaps := []tunnel.IdentityGap{{Cluster: "west", Cause: access.Ambiguous, Service: key.Service, Starting: "payroll/job-1"}}
-	server.handler.state = func() State {
-		state := fake.show()
-		state.Clients = func() []accesslog.UsageRow { return []accesslog.UsageRow{{UsageKey: key, Connections: 1}} }
-		state.IdentityGaps = gaps
-		return state
-	}
-	server.handler.sample(t.Context(), true)
+	gaps := []report.IdentityGap{{Cluster: "west", Cause: access.Ambiguous, Service: key.Service, Starting: "payroll/job-1"}}
+	clients := []accesslog.UsageRow{{UsageKey: key, Connections: 1}}
+	fake.tunnels = []netip.AddrPort{tunnelPod(t, map[string]any{"/clients": clients, "/identity-gaps": gaps})}
+	fake.reports.Watch()
+	fake.reports.ReadCounters(t.Context())
 	request := func(route, from, header string) *httptest.ResponseRecorder {
 		method, path, _ := strings.Cut(route, " ")
 		r, w := httptest.NewRequest(method, "http://localhost"+path, nil), httptest.NewRecorder()
@@ -150,8 +154,9 @@ func TestCallsLimitIsSharedByClusters(t *testing.T) {
 	for i := range 100 {
 		rows = append(rows, row("hostile", "api.shop", fmt.Sprint("n", i)))
 	}
-	h, w := newServer(newFakeState()).handler, httptest.NewRecorder()
-	h.state = func() State { return State{Clients: func() []accesslog.UsageRow { return rows }} }
+	state := newFakeState()
+	state.tunnels = []netip.AddrPort{tunnelPod(t, map[string]any{"/clients": rows})}
+	h, w := newServer(state).handler, httptest.NewRecorder()
 	h.calls(w, httptest.NewRequest(http.MethodGet, "/api/v1/calls?limit=10", nil))
 	var got api.Calls
 	require.NoError(t, json.Unmarshal(w.Body.Bytes(), &got))
@@ -174,9 +179,9 @@ func TestSilentTunnelPodIsReported(t *testing.T) {
 		h.status(w, nil)
 		return strings.Contains(w.Body.String(), "TunnelPodUnreachable")
 	}
-	h.sample(t.Context(), false)
+	state.reports.ReadCounters(t.Context())
 	require.False(t, isReported(), "it may be busy")
-	h.sample(t.Context(), false)
+	state.reports.ReadCounters(t.Context())
 	require.True(t, isReported())
 	state.tunnels = state.tunnels[:1]
 	require.False(t, isReported(), "Kubernetes has noticed")
@@ -197,7 +202,7 @@ func TestOutdatedTunnelPodIsReported(t *testing.T) {
 	h := newServer(state).handler
 	statusAt := func(seconds int64) string {
 		age.Store(seconds)
-		h.sample(t.Context(), false)
+		state.reports.ReadCounters(t.Context())
 		w := httptest.NewRecorder()
 		h.status(w, nil)
 		return w.Body.String()

@@ -13,7 +13,7 @@ import (
 	"github.com/isthmus-dns/isthmus/internal/failover"
 	"github.com/isthmus-dns/isthmus/internal/serving"
 	"github.com/isthmus-dns/isthmus/internal/status/api"
-	"github.com/isthmus-dns/isthmus/internal/tunnel"
+	"github.com/isthmus-dns/isthmus/internal/tunnel/report"
 )
 
 // TestDrained: a cluster that is drained may be stopped for an hour. That is no problem, but people should see it. A service
@@ -74,13 +74,13 @@ func TestDrainRemedyCausesNoOutage(t *testing.T) {
 	for name, tt := range map[string]struct {
 		importer    serving.Importer
 		readyInEast uint32
-		fault       tunnel.Fault
+		fault       report.Fault
 		want        string
 	}{
-		"east works":          {ownPods, 1, tunnel.Fault{}, scale},
-		"east is unready":     {ownPods, 0, tunnel.Fault{}, keep},
-		"east is unreachable": {ownPods, 1, tunnel.Fault{Cluster: "east", Disconnected: true}, keep},
-		"routed":              {serving.Importer{TunnelPods: 2}, 1, tunnel.Fault{Cluster: "east", Disconnected: true}, keep},
+		"east works":          {ownPods, 1, report.Fault{}, scale},
+		"east is unready":     {ownPods, 0, report.Fault{}, keep},
+		"east is unreachable": {ownPods, 1, report.Fault{Cluster: "east", Disconnected: true}, keep},
+		"routed":              {serving.Importer{TunnelPods: 2}, 1, report.Fault{Cluster: "east", Disconnected: true}, keep},
 	} {
 		fake := newFakeState()
 		fake.judges = true
@@ -107,7 +107,7 @@ func TestDrainRemedyCausesNoOutage(t *testing.T) {
 			Heard:    func(string) (time.Time, bool) { return time.Now(), true },
 			Gateways: func() *discovery.GatewayStates { return listening },
 		}, slog.New(slog.DiscardHandler))
-		state.Faults = []tunnel.Fault{tt.fault}
+		state.Tunnel.Faults = []report.Fault{tt.fault}
 		state.Imports = []failover.Status{{Ordinary: serving.Name{Target: target, Importer: &importer}}}
 		s := &api.Status{About: api.About{Cluster: "west"}, Clusters: []api.Cluster{{Name: "west", Drained: true}}}
 		runChecks(s, state, (*findings).checkDrained)

@@ -21,8 +21,8 @@ import (
 	"github.com/isthmus-dns/isthmus/internal/serving"
 	"github.com/isthmus-dns/isthmus/internal/status/impact"
 	"github.com/isthmus-dns/isthmus/internal/status/survival"
-	"github.com/isthmus-dns/isthmus/internal/tunnel"
 	"github.com/isthmus-dns/isthmus/internal/tunnel/accesslog"
+	"github.com/isthmus-dns/isthmus/internal/tunnel/report"
 )
 
 const (
@@ -63,7 +63,7 @@ func (h *handler) failover(w http.ResponseWriter, r *http.Request) {
 			return
 		}
 	}
-	c := &failoverCheck{state: h.fullState(), local: h.about.Cluster, zone: h.about.Zone, without: query["without"], assumesRouted: query.Get("routed") == "true"}
+	c := &failoverCheck{state: h.state(), local: h.about.Cluster, zone: h.about.Zone, without: query["without"], assumesRouted: query.Get("routed") == "true"}
 	c.world = c.state.world()
 	c.installation = c.state.installation()
 	c.gateways = map[string]map[netip.AddrPort][]probe.Result{}
@@ -77,7 +77,7 @@ func (h *handler) failover(w http.ResponseWriter, r *http.Request) {
 		return
 	}
 	if c.as == nil {
-		c.known = c.state.clients(r.Context())
+		c.known = c.state.Reports.Clients(r.Context())
 	}
 	page, plans, probes := c.planPage(services, query.Get("after"))
 	results := survival.Results{Missing: "`isthmus failover check` connects to it"}
@@ -181,10 +181,10 @@ func (c *failoverCheck) resolveName(explain Explain, name string) (map[string][]
 }
 
 // planPage plans the services after a cursor, until the page is full.
-func (c *failoverCheck) planPage(services map[string][]serving.Name, after string) (page survival.Page, plans []*survival.Plan, probes []tunnel.Probe) {
+func (c *failoverCheck) planPage(services map[string][]serving.Name, after string) (page survival.Page, plans []*survival.Plan, probes []report.Probe) {
 	page = survival.Page{Cluster: c.local, Names: []survival.Name{}, Routed: c.assumesRouted}
 	cursors := slices.DeleteFunc(slices.Sorted(maps.Keys(services)), func(cursor string) bool { return cursor <= after })
-	planned, size := map[tunnel.Probe]bool{}, 0
+	planned, size := map[report.Probe]bool{}, 0
 	for _, cursor := range cursors {
 		if page.Services == maxCheckedServices || len(probes) >= probesPerPage || size >= backendsPerPage {
 			page.Next = cursors[page.Services-1]
@@ -204,7 +204,7 @@ func (c *failoverCheck) planPage(services map[string][]serving.Name, after strin
 		}
 	}
 	page.Remaining = len(cursors) - page.Services
-	return page, plans, probes[:min(len(probes), tunnel.MaxProbes)]
+	return page, plans, probes[:min(len(probes), report.MaxProbes)]
 }
 
 // subjectOf returns what is checked for a name.
@@ -281,15 +281,9 @@ func (c *failoverCheck) clientsOf(name serving.Name) []access.Client {
 }
 
 // probe has the tunnel run probes: that in the watcher's process, or else one of its Pods.
-func (s *State) probe(ctx context.Context, probes []tunnel.Probe) survival.Results {
-	results := survival.Results{ByProbe: map[tunnel.Probe]tunnel.ProbeResult{}, Missing: "the service has too many ports and clusters"}
-	var all []tunnel.ProbeResult
-	var err error
-	if s.Probe != nil {
-		all = s.Probe(ctx, probes)
-	} else {
-		all, err = s.Reports.Probe(ctx, s.Tunnels, probes)
-	}
+func (s *State) probe(ctx context.Context, probes []report.Probe) survival.Results {
+	results := survival.Results{ByProbe: map[report.Probe]report.ProbeResult{}, Missing: "the service has too many ports and clusters"}
+	all, err := s.Reports.Probe(ctx, probes)
 	if err != nil {
 		results.Missing = err.Error()
 	}

@@ -11,7 +11,7 @@ import (
 	"github.com/isthmus-dns/isthmus/internal/serving"
 	"github.com/isthmus-dns/isthmus/internal/status/api"
 	"github.com/isthmus-dns/isthmus/internal/status/impact"
-	"github.com/isthmus-dns/isthmus/internal/tunnel"
+	"github.com/isthmus-dns/isthmus/internal/tunnel/report"
 )
 
 // This file reports the traffic that has not moved: after a drain, and after a failback.
@@ -95,14 +95,14 @@ func isIn(clusters []string) func(serving.Backend) bool {
 }
 
 // findLeftBehind returns the open connections of local clients to remote clusters that get no new ones.
-func (s *State) findLeftBehind(w *impact.World, traffic []tunnel.Traffic) (all []api.LeftBehind) {
+func (s *State) findLeftBehind(w *impact.World, traffic []report.Traffic) (all []api.LeftBehind) {
 	if w.Source == nil {
 		return nil
 	}
 	for _, t := range traffic {
 		isOutbound := t.From == s.Viewer.Cluster && t.To != t.From && t.To != ""
 		// The tunnel keeps idle connections of its own for requests, which follow the routing by themselves.
-		isOpen := t.Open > 0 && t.Requests == tunnel.Requests{}
+		isOpen := t.Open > 0 && t.Requests == report.Requests{}
 		if isOutbound && isOpen && !s.routesTo(w, discovery.Key(t.Service), t.To) {
 			all = append(all, api.LeftBehind{Service: t.Service, Cluster: t.To, Connections: t.Open})
 		}
@@ -133,7 +133,7 @@ func (s *State) addLeftBehind(e *answer.Explanation) {
 	if e.Viewer.Elsewhere {
 		return
 	}
-	traffic := slices.DeleteFunc(slices.Clone(s.traffic), func(t tunnel.Traffic) bool { return t.Service != e.Service })
+	traffic := slices.DeleteFunc(slices.Clone(s.Tunnel.Traffic), func(t report.Traffic) bool { return t.Service != e.Service })
 	for _, l := range s.findLeftBehind(s.world(), traffic) {
 		e.Problems = append(e.Problems, fmt.Sprintf("open connections remain in %s (%d), which gets no new ones: %s", l.Cluster, l.Connections, api.RemedyLeftBehind))
 	}
@@ -141,7 +141,7 @@ func (s *State) addLeftBehind(e *answer.Explanation) {
 
 // checkLeftBehind reports connections that have stayed in a remote cluster. For a database, its clients are then split between two.
 func (f *findings) checkLeftBehind() {
-	all := f.state.findLeftBehind(f.state.world(), f.state.traffic)
+	all := f.state.findLeftBehind(f.state.world(), f.state.Tunnel.Traffic)
 	f.LeftBehind = all[:min(len(all), maxAffected)]
 	var texts []string
 	for _, l := range all {

@@ -13,7 +13,7 @@ import (
 	"github.com/isthmus-dns/isthmus/internal/installation"
 	"github.com/isthmus-dns/isthmus/internal/serving"
 	"github.com/isthmus-dns/isthmus/internal/status/impact"
-	"github.com/isthmus-dns/isthmus/internal/tunnel"
+	"github.com/isthmus-dns/isthmus/internal/tunnel/report"
 )
 
 // maxAffected bounds each list of services in a Status.
@@ -22,15 +22,15 @@ const maxAffected = 100
 // observations returns what the watcher knows about the local tunnel.
 func (s *State) observations() impact.Observations {
 	o := impact.Observations{
-		AllDenied:    s.allDenied,
+		AllDenied:    s.Tunnel.AllDenied,
 		NoIdentities: !s.Pods.Disabled && !s.Pods.Confirmed.IsZero() && time.Since(s.Pods.Confirmed) > s.KeepIdentities,
 	}
 	if s.Viewer != nil {
 		o.Cluster = s.Viewer.Cluster
 	}
 	local := discovery.FindCluster(*s.Table.Records(), o.Cluster)
-	o.NoTunnel = local != nil && len(local.Tunnel) > 0 && s.Tunnels != nil && len(s.Tunnels) == 0 && s.Clients == nil
-	o.AddFaults(slices.SortedFunc(slices.Values(s.Faults), func(a, b tunnel.Fault) int {
+	o.NoTunnel = local != nil && len(local.Tunnel) > 0 && s.Tunnels != nil && len(s.Tunnels) == 0 && !s.Tunnel.IsInProcess
+	o.AddFaults(slices.SortedFunc(slices.Values(s.Tunnel.Faults), func(a, b report.Fault) int {
 		return cmp.Or(cmp.Compare(a.Port, b.Port), cmp.Compare(a.Cluster, b.Cluster))
 	}))
 	return o
@@ -215,7 +215,7 @@ func (f *findings) findFailovers() (all []impact.Service, moved, failing []strin
 	all = slices.Clone(f.state.impact.FailedOver)
 	for i, s := range all {
 		isFailing, isMeasured := unserved[outage{s.Name, s.Port}]
-		all[i].Failing = isFailing || !isMeasured && f.state.allFailed[s.Name]
+		all[i].Failing = isFailing || !isMeasured && f.state.Tunnel.AllFailed[s.Name]
 		switch {
 		case imported[s.Name]:
 		case all[i].Failing:

@@ -6,9 +6,7 @@ import (
 	"fmt"
 	"net/url"
 	"slices"
-	"strings"
 	"time"
-	"unicode"
 
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/gossip/replica"
@@ -104,7 +102,7 @@ func runChecks(s *api.Status, state State, checks ...func(*findings)) {
 	}
 	for _, i := range f.order() {
 		found := f.all[i]
-		p := api.Problem{Code: found.Code, Cluster: cmp.Or(found.Subject.Cluster, s.Cluster), Text: strings.Map(printable, found.Text), Remedy: found.Remedy}
+		p := api.Problem{Code: found.Code, Cluster: cmp.Or(found.Subject.Cluster, s.Cluster), Text: finding.Printable(found.Text), Remedy: found.Remedy}
 		if p.Consequence = f.rootOf(i) != i; p.Consequence {
 			p.Remedy = f.all[f.rootOf(i)].Remedy
 		}
@@ -133,14 +131,6 @@ func (f *findings) note(code finding.Code, cluster, remedy, format string, args 
 
 func withCode(all []finding.Finding, code finding.Code) []finding.Finding {
 	return slices.DeleteFunc(slices.Clone(all), func(f finding.Finding) bool { return f.Code != code })
-}
-
-// printable replaces terminal control characters. Some texts come from remote clusters.
-func printable(r rune) rune {
-	if unicode.IsPrint(r) {
-		return r
-	}
-	return ' '
 }
 
 // summary returns the worst problem, or says that there is none.

@@ -11,7 +11,7 @@ import (
 	"github.com/isthmus-dns/isthmus/internal/serving"
 	"github.com/isthmus-dns/isthmus/internal/status/impact"
 	"github.com/isthmus-dns/isthmus/internal/status/measured"
-	"github.com/isthmus-dns/isthmus/internal/tunnel"
+	"github.com/isthmus-dns/isthmus/internal/tunnel/report"
 )
 
 // This file reports what the clients of ports that are routed per request really get.
@@ -30,7 +30,7 @@ func percent(share float64) string {
 // findUnserved returns the ports and services of which the tunnel sees that their clients are not served, wherever they are routed to.
 func (s *State) findUnserved() map[outage]bool {
 	unserved, whole := map[outage]bool{}, map[discovery.Key]measured.Port{}
-	for _, p := range measured.Sum(s.Results) {
+	for _, p := range measured.Sum(s.Tunnel.Results) {
 		unserved[outage{p.Service, p.Number}] = p.MostlyFails()
 		sum := whole[p.Service]
 		whole[p.Service] = measured.Port{Requests: sum.Requests + p.Requests, Errors: sum.Errors + p.Errors}
@@ -39,7 +39,7 @@ func (s *State) findUnserved() map[outage]bool {
 	for service, sum := range whole {
 		unserved[outage{service, 0}] = sum.MostlyFails()
 	}
-	for service := range s.allFailed {
+	for service := range s.Tunnel.AllFailed {
 		unserved[outage{service, 0}] = true
 	}
 	return unserved
@@ -70,7 +70,7 @@ func usableClusters(w *impact.World, p *measured.Port) (usable []string) {
 
 // checkRequests reports errors that clients keep getting, and traffic that departs from the policy. It follows checkOutages.
 func (f *findings) checkRequests() {
-	ports := measured.Sum(f.state.Results)
+	ports := measured.Sum(f.state.Tunnel.Results)
 	f.reportFailing(ports, f.reportFull(ports))
 	f.reportShifted(ports)
 }
@@ -209,7 +209,7 @@ func (s *State) addMeasured(e *answer.Explanation) {
 	if e.Viewer.Elsewhere || len(e.Without) > 0 || e.Cluster != "" {
 		return
 	}
-	ports := measured.Sum(slices.DeleteFunc(slices.Clone(s.Results), func(r tunnel.Result) bool {
+	ports := measured.Sum(slices.DeleteFunc(slices.Clone(s.Tunnel.Results), func(r report.Result) bool {
 		return r.Service != e.Service || e.Port != 0 && r.Port != e.Port
 	}))
 	if len(ports) == 0 {

@@ -17,40 +17,40 @@ import (
 	"github.com/isthmus-dns/isthmus/internal/outlier"
 	"github.com/isthmus-dns/isthmus/internal/serving"
 	"github.com/isthmus-dns/isthmus/internal/status/api"
+	"github.com/isthmus-dns/isthmus/internal/status/collector"
 	"github.com/isthmus-dns/isthmus/internal/status/impact"
-	"github.com/isthmus-dns/isthmus/internal/status/rates"
-	"github.com/isthmus-dns/isthmus/internal/tunnel"
+	"github.com/isthmus-dns/isthmus/internal/tunnel/report"
 )
 
 // resultIn returns that of a cluster whose errors have lasted for a minute. The clock of its Pod is an hour behind.
-func resultIn(cluster string, requests, errors float64) tunnel.Result {
+func resultIn(cluster string, requests, errors float64) report.Result {
 	now := time.Now().Add(-time.Hour)
 	r := outlier.Result{At: now, Requests: requests, Errors: errors, FailureRate: errors / requests, LastSuccess: now}
 	if errors > 0 {
 		r.ErrorsSince = now.Add(-time.Minute)
 		r.LastError = now
 	}
-	return tunnel.Result{Service: "user.production", Port: 80, Cluster: cluster, Result: r}
+	return report.Result{Service: "user.production", Port: 80, Cluster: cluster, Result: r}
 }
 
-func shiftedBy(share float64, r tunnel.Result) tunnel.Result {
+func shiftedBy(share float64, r report.Result) report.Result {
 	r.Shifted, r.ShiftedSince = share, r.ErrorsSince
 	return r
 }
 
-func overflowing(perSecond float64, r tunnel.Result) tunnel.Result {
+func overflowing(perSecond float64, r report.Result) report.Result {
 	r.Overflow = perSecond
 	r.FullSince = r.At
 	return r
 }
 
-func shedding(perSecond float64, lasted time.Duration, r tunnel.Result) tunnel.Result {
+func shedding(perSecond float64, lasted time.Duration, r report.Result) report.Result {
 	r.Shed = perSecond
 	r.ShedSince = r.At.Add(-lasted)
 	return overflowing(perSecond, r)
 }
 
-func partlyEjected(r tunnel.Result) tunnel.Result {
+func partlyEjected(r report.Result) report.Result {
 	r.IsPartlyEjected = true
 	return r
 }
@@ -85,7 +85,7 @@ func trafficFindings(state State) (all []string) {
 }
 
 func TestRequestFindings(t *testing.T) {
-	type results = []tunnel.Result
+	type results = []report.Result
 	const spills = "note ServiceFull: some requests exceed the isthmus.dev/max-requests of production/user in west"
 	spillsAndFails := []string{spills, "note RequestsFail: 5% of the requests to production/user fail (west fails 5%)"}
 	idle := resultIn("east", 0.01, 0)
@@ -137,7 +137,7 @@ func TestRequestFindings(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			state := withStandby(80)
-			state.Results = tt.results
+			state.Tunnel.Results = tt.results
 			require.Equal(t, tt.want, trafficFindings(state))
 		})
 	}
@@ -147,7 +147,7 @@ func TestUnusableClusterIsNotBetter(t *testing.T) {
 	noPath := newFakeState()
 	noPath.judges = true
 	for name, state := range map[string]State{"it lacks the port": withStandby(81), "it has no path": noPath.show()} {
-		state.Results = []tunnel.Result{resultIn("west", 100, 30)}
+		state.Tunnel.Results = []report.Result{resultIn("west", 100, 30)}
 		want := []string{"note RequestsFail: 30% of the requests to production/user fail (west fails 30%)"}
 		require.Equal(t, want, trafficFindings(state), name)
 	}
@@ -155,7 +155,7 @@ func TestUnusableClusterIsNotBetter(t *testing.T) {
 
 func TestErrorsFollowFromAnOutage(t *testing.T) {
 	state := newFakeState().show()
-	state.Results = []tunnel.Result{resultIn("west", 10, 10)}
+	state.Tunnel.Results = []report.Result{resultIn("west", 10, 10)}
 	down := impact.Service{Name: "user.production", Obstacles: []impact.Obstacle{{Cluster: "west", Reason: serving.Failing}}}
 	for port, want := range map[uint16]string{0: "^so RequestsFail", 80: "^so RequestsFail", 81: "^RequestsFail"} {
 		down.Port = port
@@ -171,9 +171,9 @@ func TestManyFailingServices(t *testing.T) {
 	for i := range 1000 {
 		r := resultIn("west", 100, 20)
 		r.Service = fmt.Sprintf("s%d.shop", i)
-		state.Results = append(state.Results, r)
+		state.Tunnel.Results = append(state.Tunnel.Results, r)
 	}
-	state.Results = append(state.Results, shiftedBy(0.9, resultIn("west", 100, 3)))
+	state.Tunnel.Results = append(state.Tunnel.Results, shiftedBy(0.9, resultIn("west", 100, 3)))
 
 	got := trafficFindings(state)
 	require.Len(t, got, maxFailing+2)
@@ -183,30 +183,26 @@ func TestManyFailingServices(t *testing.T) {
 
 func TestFailoverNeedsSuccesses(t *testing.T) {
 	server := newServer(newFakeState())
-	failed := map[rates.Key]rates.Rates{{Service: "user.production", From: "west"}: {Connections: 5, Errors: 5}}
 	burst := resultIn("east", 10, 9)
 	burst.ErrorsSince = burst.LastError
 	admin := burst
 	admin.Port = 9090
-	pool := []tunnel.Traffic{{Service: "user.production", From: "west", To: "east", Open: 100}}
 
 	for name, tt := range map[string]struct {
-		results  []tunnel.Result
-		rates    map[rates.Key]rates.Rates
-		traffic  []tunnel.Traffic
-		isServed bool
+		results   []report.Result
+		allFailed map[discovery.Key]bool
+		isServed  bool
 	}{
 		"no traffic":       {isServed: true},
-		"requests succeed": {results: []tunnel.Result{resultIn("east", 10, 0)}, isServed: true},
-		"requests fail":    {results: []tunnel.Result{burst}},
-		"connections fail": {rates: failed},
-		"a pool works":     {rates: failed, traffic: pool, isServed: true},
-		"one port fails":   {results: []tunnel.Result{resultIn("east", 100, 0), admin}, isServed: true},
+		"requests succeed": {results: []report.Result{resultIn("east", 10, 0)}, isServed: true},
+		"requests fail":    {results: []report.Result{burst}},
+		"connections fail": {allFailed: map[discovery.Key]bool{"user.production": true}},
+		"one port fails":   {results: []report.Result{resultIn("east", 100, 0), admin}, isServed: true},
 	} {
 		t.Run(name, func(t *testing.T) {
 			state := server.handler.state()
-			state.Results = tt.results
-			state.allFailed = server.handler.findAllFailed(&reading{traffic: tt.traffic}, tt.rates)
+			state.Tunnel.Results = tt.results
+			state.Tunnel.AllFailed = tt.allFailed
 			state.Imports = []failover.Status{{Import: answer.Import{
 				Name: "front.shop", Service: "user.production", State: answer.ImportRemote, Text: "served remotely by east",
 				TunnelShare: 1, Clusters: []string{"east"},
@@ -236,48 +232,11 @@ func TestFailoverNeedsSuccesses(t *testing.T) {
 	}
 }
 
-func TestSuccessesDisproveFaults(t *testing.T) {
-	old := resultIn("east", 10, 0)
-	old.LastSuccess = old.At.Add(-time.Minute)
-	otherPort := resultIn("east", 10, 0)
-	otherPort.Port = 81
-
-	for name, tt := range map[string]struct {
-		result     tunnel.Result
-		wantFaults int
-	}{
-		"another Pod's requests succeed": {resultIn("east", 10, 1), 0},
-		"most of them fail":              {resultIn("east", 10, 8), 1},
-		"the successes are old":          {old, 1},
-		"they are of another port":       {otherPort, 1},
-	} {
-		t.Run(name, func(t *testing.T) {
-			state := newFakeState()
-			state.tunnels = []netip.AddrPort{tunnelPod(t, map[string]string{
-				"/calls": "[]", "/faults": `[{"service":"user.production","port":80,"cluster":"east"}]`,
-			})}
-			h := newServer(state).handler
-			h.sampler.results.Store(&[]tunnel.Result{tt.result})
-
-			h.sample(t.Context(), false)
-			require.Len(t, h.fullState().Faults, tt.wantFaults)
-		})
-	}
-}
-
-func TestCountersDisproveFaultsOfOlderTunnels(t *testing.T) {
-	h := newServer(newFakeState()).handler
-	for errors, wantFaults := range map[float64]int{1: 0, 8: 1} {
-		r := &reading{faults: []tunnel.Fault{{Service: "user.production", Port: 80, Cluster: "east"}}}
-		key := rates.Key{Service: "user.production", From: "west", To: "east"}
-		h.dropDisproved(r, map[rates.Key]rates.Rates{key: {Requests: 10, Errors: errors}})
-		require.Len(t, r.faults, wantFaults, "%v of 10 requests fail", errors)
-	}
-}
-
 func TestExplainHasMeasuredShares(t *testing.T) {
-	h := newServer(newFakeState()).handler
-	h.sampler.results.Store(&[]tunnel.Result{shiftedBy(0.9, resultIn("west", 10, 3)), resultIn("east", 90, 0)})
+	state := newFakeState()
+	state.reported = &collector.Snapshot{}
+	h := newServer(state).handler
+	state.reported.Results = []report.Result{shiftedBy(0.9, resultIn("west", 10, 3)), resultIn("east", 90, 0)}
 	explain := func(query string) (e answer.Explanation) {
 		w := httptest.NewRecorder()
 		h.explanation(w, httptest.NewRequest(http.MethodGet, "/?name="+query, nil))
@@ -294,7 +253,7 @@ func TestExplainHasMeasuredShares(t *testing.T) {
 	require.Contains(t, e.Problems, "3% of its requests fail")
 
 	require.Equal(t, "out", e.Candidates[1].State, "east has no gateway")
-	h.sampler.results.Store(&[]tunnel.Result{overflowing(5, resultIn("west", 90, 0)), overflowing(5, resultIn("east", 10, 0))})
+	state.reported.Results = []report.Result{overflowing(5, resultIn("west", 90, 0)), overflowing(5, resultIn("east", 10, 0))}
 	e = explain("user.production")
 	require.Regexp(t, "^full: 5.0 requests", e.Candidates[0].Departure)
 	require.Empty(t, e.Candidates[1].Departure)

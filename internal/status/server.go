@@ -28,7 +28,6 @@ import (
 	"github.com/isthmus-dns/isthmus/internal/serving"
 	"github.com/isthmus-dns/isthmus/internal/status/api"
 	"github.com/isthmus-dns/isthmus/internal/status/impact"
-	"github.com/isthmus-dns/isthmus/internal/tunnel"
 )
 
 const (
@@ -49,9 +48,7 @@ type Server struct {
 
 // New returns a server for a watcher's state and metrics. state and explain are called concurrently, once per request.
 func New(about api.About, state func() State, explain Explain, metrics prometheus.Gatherer, log *slog.Logger) *Server {
-	h := &handler{about: about, state: state, explain: explain, metrics: metrics, probing: make(chan struct{}, maxProbingRequests)}
-	h.sampler.latest.Store(&reading{})
-	h.sampler.results.Store(new([]tunnel.Result))
+	h := &handler{about: about, state: state, explain: explain, probing: make(chan struct{}, maxProbingRequests)}
 	h.plaintext.Store(&map[string]bool{})
 	h.observed.Store(&impact.Observations{})
 	mux := http.NewServeMux()
@@ -136,8 +133,6 @@ type handler struct {
 	about   api.About
 	state   func() State
 	explain Explain
-	metrics prometheus.Gatherer
-	sampler sampler
 	impact  impact.Tracker
 	probing chan struct{} // has a slot for each request that runs probes
 	// isRestricted is security.restrictWatcherReports.
@@ -187,23 +182,12 @@ func (h *handler) ready(w http.ResponseWriter, _ *http.Request) {
 	}
 }
 
-// fullState adds what the tunnel's Pods have reported.
-func (h *handler) fullState() State {
-	state, latest := h.state(), h.sampler.latest.Load()
-	state.IdentityGaps, state.Faults = slices.Concat(state.IdentityGaps, latest.gaps), slices.Concat(state.Faults, latest.faults)
-	state.RefusingTunnels, state.traffic, state.allDenied = latest.refusing, latest.traffic, latest.allDenied
-	state.Results = slices.Concat(state.Results, *h.sampler.results.Load())
-	state.allFailed = latest.allFailed
-	state.silentTunnels = latest.silent
-	state.tableAges = latest.tableAges
-	return state
-}
-
 func (h *handler) status(w http.ResponseWriter, r *http.Request) {
-	state := h.fullState()
+	state := h.state()
 	if h.hidesClients(r) {
-		for i := range state.IdentityGaps { // fullState has copied them
-			state.IdentityGaps[i].Starting = ""
+		state.Tunnel.IdentityGaps = slices.Clone(state.Tunnel.IdentityGaps)
+		for i := range state.Tunnel.IdentityGaps {
+			state.Tunnel.IdentityGaps[i].Starting = ""
 		}
 	}
 
@@ -229,7 +213,7 @@ func (h *handler) services(w http.ResponseWriter, r *http.Request) {
 			return
 		}
 	}
-	state := h.fullState()
+	state := h.state()
 	v.world, v.zone = state.world(), h.about.Zone
 	// The web UI polls, and usually nothing has changed.
 	health := crc32.ChecksumIEEE(fmt.Append(nil, v.world.Troubled, v.world.Observed)) // prints maps in order
@@ -279,7 +263,7 @@ func (h *handler) explanation(w http.ResponseWriter, r *http.Request) {
 		}
 		question.Port = uint16(port)
 	}
-	state := h.fullState()
+	state := h.state()
 	observed := state.observations()
 	question.Observe = observed.Observe
 	e, err := state.explainWithImports(h.explain, question)

@@ -1,7 +1,6 @@
 package status
 
 import (
-	"context"
 	"net/netip"
 	"time"
 
@@ -18,11 +17,9 @@ import (
 	"github.com/isthmus-dns/isthmus/internal/pods"
 	"github.com/isthmus-dns/isthmus/internal/publish/steer"
 	"github.com/isthmus-dns/isthmus/internal/rulecheck"
-	"github.com/isthmus-dns/isthmus/internal/serving"
 	"github.com/isthmus-dns/isthmus/internal/status/api"
+	"github.com/isthmus-dns/isthmus/internal/status/collector"
 	"github.com/isthmus-dns/isthmus/internal/status/impact"
-	"github.com/isthmus-dns/isthmus/internal/tunnel"
-	"github.com/isthmus-dns/isthmus/internal/tunnel/accesslog"
 )
 
 // State is what a watcher knows at one moment.
@@ -44,20 +41,9 @@ type State struct {
 	Checks *probe.Snapshot
 	// Tunnels are the metrics addresses of the ready tunnel Pods. Nil without Kubernetes.
 	Tunnels []netip.AddrPort
-	// Reports fetches the reports of Tunnels. The server adds RefusingTunnels: the errors of those that refuse it, by address.
-	Reports         tunnel.ReportClient
-	RefusingTunnels map[string]error
-	silentTunnels   []netip.AddrPort
-	tableAges       map[netip.AddrPort]time.Duration
-	// Clients returns the access decisions of a tunnel in the watcher's process. It is nil without one.
-	Clients func() []accesslog.UsageRow
-	// IdentityGaps are those of that tunnel. The server adds those of Tunnels.
-	IdentityGaps []tunnel.IdentityGap
-	// Faults and Results are those of that tunnel too.
-	Faults  []tunnel.Fault
-	Results []tunnel.Result
-	// Probe runs probes in that tunnel. It is nil without one.
-	Probe func(context.Context, []tunnel.Probe) []tunnel.ProbeResult
+	// Tunnel is what the local tunnel has last reported, and Reports fetches what must be current.
+	Tunnel  collector.Snapshot
+	Reports *collector.Collector
 	// Decider and Viewer are for local clients. Without them, no service is judged.
 	Decider *answer.Decider
 	Viewer  *discovery.Viewer
@@ -66,8 +52,6 @@ type State struct {
 	// Pods says whether local clients can be identified, and KeepIdentities for how long after the list's confirmation.
 	Pods           pods.State
 	KeepIdentities time.Duration
-	// BlockedPorts are those of all the local tunnel's Pods.
-	BlockedPorts []serving.BlockedPort
 	// TakenPorts are the services without a virtual IP, because another process of this machine listens on that port.
 	TakenPorts map[discovery.Key]uint16
 	// DNS, Seeds, Transport and Replica are the findings of the cluster DNS check, the gossip pool (for the seeds in gossip.join),
@@ -137,11 +121,8 @@ type State struct {
 	// Silent returns the time since a remote cluster's last heartbeat, or since it appeared if there was none.
 	Silent func(cluster string) time.Duration
 
-	// The server sets these.
-	impact    impact.Report
-	traffic   []tunnel.Traffic
-	allDenied map[discovery.Key]bool
-	allFailed map[discovery.Key]bool
+	// impact is set by the server.
+	impact impact.Report
 }
 
 // installation returns what the local cluster can do.

@@ -27,6 +27,7 @@ import (
 	"github.com/isthmus-dns/isthmus/discovery/probe"
 	"github.com/isthmus-dns/isthmus/internal/finding"
 	"github.com/isthmus-dns/isthmus/internal/status/api"
+	"github.com/isthmus-dns/isthmus/internal/status/collector"
 )
 
 type fakeState struct {
@@ -56,6 +57,8 @@ type fakeState struct {
 	dns         []finding.Finding
 	transport   []finding.Finding
 	tunnels     []netip.AddrPort
+	reports     collector.Collector
+	reported    *collector.Snapshot // replaces what that has read
 
 	requireTunnel, networkListed bool
 	judges                       bool                     // it has a Decider
@@ -72,6 +75,8 @@ func (s *fakeState) show() State {
 		NoImports: s.refused, VirtualIPs: s.virtual, NoAddress: s.noAddress, NoAddressSince: s.noAddressAt, DNS: s.dns, Transport: s.transport,
 		Tunnels: s.tunnels, RequireTunnel: s.requireTunnel, NetworkListed: s.networkListed,
 	}
+	out.Reports = &s.reports
+	out.Tunnel = *cmp.Or(s.reported, new(s.reports.Snapshot()))
 	west := discovery.FindCluster(*s.table.Records(), "west")
 	out.Installed.HasTunnel = len(s.tunnels) > 0 || west != nil && len(west.Tunnel) > 0
 	if s.judges {
@@ -139,6 +144,7 @@ func newFakeState() *fakeState {
 }
 
 func newServer(state *fakeState) *Server {
+	state.reports.Pods = func() []netip.AddrPort { return state.tunnels }
 	return New(about, state.show, state.Explain, prometheus.NewRegistry(), slog.New(slog.DiscardHandler))
 }
 

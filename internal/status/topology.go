@@ -14,6 +14,7 @@ import (
 	"github.com/isthmus-dns/isthmus/internal/access"
 	"github.com/isthmus-dns/isthmus/internal/route"
 	"github.com/isthmus-dns/isthmus/internal/status/api"
+	"github.com/isthmus-dns/isthmus/internal/status/collector"
 	"github.com/isthmus-dns/isthmus/internal/status/rates"
 	"github.com/isthmus-dns/isthmus/internal/tunnel/accesslog"
 )
@@ -23,11 +24,14 @@ const maxBusiest, maxRecentClients = 8, 20
 
 // topology serves /api/v1/topology. Parameters: service and cluster.
 func (h *handler) topology(w http.ResponseWriter, r *http.Request) {
-	state, latest := h.fullState(), h.sampler.get()
+	state := h.state()
+	latest := &state.Tunnel
+	state.Reports.Watch()
+
 	service, cluster := r.FormValue("service"), r.FormValue("cluster")
 	t := api.Topology{
 		Clusterset: h.about.Clusterset, Cluster: h.about.Cluster, Zone: h.about.Zone, Clusters: []api.Node{},
-		StepSeconds: rates.Step.Seconds(), Unasked: latest.unasked, Imports: state.importsOf(service),
+		StepSeconds: rates.Step.Seconds(), Unasked: latest.Unasked, Imports: state.importsOf(service),
 	}
 	local := discovery.FindCluster(*state.Table.Records(), t.Cluster)
 	for _, c := range state.Table.Clusters() {
@@ -42,7 +46,7 @@ func (h *handler) topology(w http.ResponseWriter, r *http.Request) {
 
 	t.ClientsHidden = h.hidesClients(r)
 	if !t.ClientsHidden {
-		t.Clients = recentClients(latest.clients, func(c accesslog.UsageRow) bool {
+		t.Clients = recentClients(latest.Clients, func(c accesslog.UsageRow) bool {
 			isOfCluster := cluster == "" || c.Cluster == cluster || slices.Contains(c.Servers, cluster)
 			return ofService(c.Service) && isOfCluster
 		})
@@ -89,7 +93,7 @@ func (s *State) describeNode(local, c *discovery.Cluster, services int) api.Node
 }
 
 // addTraffic adds the traffic of some services to the nodes, and the sums of what is selected.
-func addTraffic(t *api.Topology, latest *reading, ofService func(string) bool, selected func(rates.Key) bool) {
+func addTraffic(t *api.Topology, latest *collector.Snapshot, ofService func(string) bool, selected func(rates.Key) bool) {
 	nodes := map[string]*api.Node{}
 	for i := range t.Clusters {
 		nodes[t.Clusters[i].Name] = &t.Clusters[i]
@@ -100,7 +104,7 @@ func addTraffic(t *api.Topology, latest *reading, ofService func(string) bool, s
 		}
 		return nodes[k.From]
 	}
-	for _, row := range latest.traffic {
+	for _, row := range latest.Traffic {
 		k := rates.Key{Service: row.Service, From: row.From, To: row.To}
 		if n := remote(k); n != nil && ofService(k.Service) {
 			n.Open, n.Plaintext = n.Open+row.Open, n.Plaintext || row.Plaintext
@@ -113,7 +117,7 @@ func addTraffic(t *api.Topology, latest *reading, ofService func(string) bool, s
 		}
 	}
 	services := map[string]*api.ServiceRates{}
-	for k, r := range latest.history.Current() {
+	for k, r := range latest.History.Current() {
 		switch n := remote(k); {
 		case n == nil || !ofService(k.Service):
 		case k.From == t.Cluster:
@@ -128,12 +132,12 @@ func addTraffic(t *api.Topology, latest *reading, ofService func(string) bool, s
 		}
 	}
 	delete(services, "")
-	t.History = latest.history.Series(selected)
+	t.History = latest.History.Series(selected)
 	busiest := slices.SortedFunc(maps.Values(services), func(a, b *api.ServiceRates) int {
 		return cmp.Or(cmp.Compare(max(b.Connections, b.Requests), max(a.Connections, a.Requests)), cmp.Compare(b.Bytes, a.Bytes), cmp.Compare(a.Service, b.Service))
 	})
 	for _, s := range busiest[:min(len(busiest), maxBusiest)] {
-		for _, r := range latest.history.Series(func(k rates.Key) bool { return k.Service == s.Service && selected(k) }) {
+		for _, r := range latest.History.Series(func(k rates.Key) bool { return k.Service == s.Service && selected(k) }) {
 			s.History = append(s.History, max(r.Connections, r.Requests))
 		}
 		t.Busiest = append(t.Busiest, *s)

@@ -12,9 +12,10 @@ import (
 
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/internal/status/api"
+	"github.com/isthmus-dns/isthmus/internal/status/collector"
 	"github.com/isthmus-dns/isthmus/internal/status/rates"
-	"github.com/isthmus-dns/isthmus/internal/tunnel"
 	"github.com/isthmus-dns/isthmus/internal/tunnel/accesslog"
+	"github.com/isthmus-dns/isthmus/internal/tunnel/report"
 )
 
 func TestTopologyTraffic(t *testing.T) {
@@ -23,14 +24,14 @@ func TestTopologyTraffic(t *testing.T) {
 		state.table.Apply(name, discovery.Update{Cluster: &discovery.Cluster{Name: name}, Whole: true}, discovery.Version{Epoch: 4, Seq: 1})
 	}
 	server, now := newServer(state), time.Now()
-	traffic := []tunnel.Traffic{
+	traffic := []report.Traffic{
 		{Service: "db.shop", From: "west", To: "east", Calls: 50, Bytes: 5000, Open: 2, Ejected: true},
 		{Service: "web.shop", From: "west", To: "east", Calls: 10},
 		{Service: "api.shop", From: "south", To: "west", Calls: 20, Failed: 5, Denied: 5},
 		{Service: "db.shop", From: "west", Calls: 5, Failed: 5}, // no cluster accepted them
 	}
-	history := rates.History{}.With(now.Add(-rates.Step), map[string][]tunnel.Traffic{"": nil}).With(now, map[string][]tunnel.Traffic{"": traffic})
-	server.handler.sampler.latest.Store(&reading{history: history, traffic: traffic})
+	history := rates.History{}.With(now.Add(-rates.Step), map[string][]report.Traffic{"": nil}).With(now, map[string][]report.Traffic{"": traffic})
+	state.reported = &collector.Snapshot{History: history, Traffic: traffic}
 	get := func(query string) (got api.Topology, east, south api.Node) {
 		w := httptest.NewRecorder()
 		server.http.Handler.ServeHTTP(w, httptest.NewRequest(http.MethodGet, "http://localhost/api/v1/topology?"+query, nil))

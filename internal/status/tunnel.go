@@ -3,12 +3,10 @@ package status
 import (
 	"cmp"
 	"maps"
-	"net/netip"
 	"slices"
 	"time"
 
 	"github.com/isthmus-dns/isthmus/discovery"
-	"github.com/isthmus-dns/isthmus/discovery/locality"
 	"github.com/isthmus-dns/isthmus/internal/access"
 	"github.com/isthmus-dns/isthmus/internal/finding"
 	"github.com/isthmus-dns/isthmus/internal/route"
@@ -83,18 +81,18 @@ func (f *findings) checkTunnels() {
 
 // checkTunnelReports reports tunnel Pods that refuse this watcher. What only they know is missing from the other checks.
 func (f *findings) checkTunnelReports() {
-	pods := slices.Sorted(maps.Keys(f.state.RefusingTunnels))
+	pods := slices.Sorted(maps.Keys(f.state.Tunnel.Refusing))
 	if len(pods) == 0 {
 		return
 	}
 	f.add("TunnelReportsRefused", f.Cluster, "give the watchers and the tunnel valid certificates of this cluster, and remove any proxy between them",
-		"this watcher can't read the reports of the tunnel Pods %s, so their connections and faults are not shown (%w)", finding.JoinFirst(pods), f.state.RefusingTunnels[pods[0]])
+		"this watcher can't read the reports of the tunnel Pods %s, so their connections and faults are not shown (%w)", finding.JoinFirst(pods), f.state.Tunnel.Refusing[pods[0]])
 }
 
 // checkSilentTunnels reports tunnel Pods that Kubernetes still sends connections to, although they do not respond.
 func (f *findings) checkSilentTunnels() {
 	var pods []string
-	for _, pod := range f.state.silentTunnels {
+	for _, pod := range f.state.Tunnel.Silent {
 		if slices.Contains(f.state.Tunnels, pod) {
 			pods = append(pods, pod.Addr().String())
 		}
@@ -105,25 +103,14 @@ func (f *findings) checkSilentTunnels() {
 	}
 }
 
-// findOutdated returns the tunnel Pods whose tables have missed several heartbeats, in order.
-func findOutdated(ages map[netip.AddrPort]time.Duration) (pods []netip.AddrPort) {
-	for pod, age := range ages {
-		if age >= locality.SilentAfter {
-			pods = append(pods, pod)
-		}
-	}
-	slices.SortFunc(pods, netip.AddrPort.Compare)
-	return pods
-}
-
 // checkOutdatedTunnels reports tunnel Pods that get no updates from the leading watcher.
 func (f *findings) checkOutdatedTunnels() {
 	var pods []string
 	var oldest time.Duration
-	for _, pod := range findOutdated(f.state.tableAges) {
+	for _, pod := range f.state.Tunnel.Outdated() {
 		if slices.Contains(f.state.Tunnels, pod) {
 			pods = append(pods, pod.Addr().String())
-			oldest = max(oldest, f.state.tableAges[pod])
+			oldest = max(oldest, f.state.Tunnel.TableAges[pod])
 		}
 	}
 	if len(pods) == 0 {

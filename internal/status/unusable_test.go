@@ -18,7 +18,7 @@ import (
 	"github.com/isthmus-dns/isthmus/internal/serving"
 	"github.com/isthmus-dns/isthmus/internal/status/api"
 	"github.com/isthmus-dns/isthmus/internal/status/impact"
-	"github.com/isthmus-dns/isthmus/internal/tunnel"
+	"github.com/isthmus-dns/isthmus/internal/tunnel/report"
 )
 
 const eastIPv4, eastIPv6 = "192.0.2.5", "2001:db8::5"
@@ -127,13 +127,13 @@ func TestAddressesOfOtherFamily(t *testing.T) {
 
 // TestOutageBehindUnusableTunnel: no check fails, because the watcher lacks the only IP family of the tunnel.
 func TestOutageBehindUnusableTunnel(t *testing.T) {
-	for obstacle, faults := range map[serving.Obstacle][]tunnel.Fault{
+	for obstacle, faults := range map[serving.Obstacle][]report.Fault{
 		serving.Unreachable:  nil,
 		serving.Disconnected: {{Cluster: "east", Disconnected: true}},
 	} {
 		t.Run(string(obstacle), func(t *testing.T) {
 			state := checkedTunnel(t, map[string]error{eastIPv6: probe.ErrNoRoute}).show()
-			state.Faults = faults
+			state.Tunnel.Faults = faults
 			status := assess(state)
 
 			require.Len(t, status.Unavailable, 1)

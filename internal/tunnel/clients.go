@@ -13,6 +13,7 @@ import (
 	"github.com/isthmus-dns/isthmus/internal/pods"
 	"github.com/isthmus-dns/isthmus/internal/tunnel/accesslog"
 	"github.com/isthmus-dns/isthmus/internal/tunnel/proxy"
+	"github.com/isthmus-dns/isthmus/internal/tunnel/report"
 )
 
 const (
@@ -38,7 +39,7 @@ func (i identifier) Identify(ctx context.Context, to proxy.Target, isAlive func(
 	began := time.Now()
 	r := i.pods.Identify(ctx, pods.Query{Addr: to.Client.Addr(), IsAlive: isAlive, Wait: identityWaitFor(i.Table, to.Service, i.cluster, to.Cluster)})
 	if r.WaitedFor != "" && time.Since(began) >= longWait {
-		gap := IdentityGap{Cluster: i.cluster, Cause: r.WaitedFor, Service: to.Service}
+		gap := report.IdentityGap{Cluster: i.cluster, Cause: r.WaitedFor, Service: to.Service}
 		if r.Starting != (pods.Key{}) {
 			gap.Starting = r.Starting.Namespace + "/" + r.Starting.Name
 		}
@@ -92,9 +93,9 @@ func (r recorder) Decided(c accesslog.Connection) {
 	}, c.Verdict.Reason, c.ServerCluster)
 	switch denied := c.Verdict.Outcome == access.Denied; {
 	case denied && unidentified != "" && identityWaitFor(r.Table, c.Service, c.Client.Cluster, c.ServerCluster) > 0:
-		r.gaps.add(IdentityGap{Cluster: c.Client.Cluster, Cause: unidentified, Refused: true, Service: c.Service})
+		r.gaps.add(report.IdentityGap{Cluster: c.Client.Cluster, Cause: unidentified, Refused: true, Service: c.Service})
 	case waitedFor != "" && c.Verdict.Admits() && c.Client.Cluster != r.cluster: // the identifier reports local ones
-		r.gaps.add(IdentityGap{Cluster: c.Client.Cluster, Cause: waitedFor, Service: c.Service})
+		r.gaps.add(report.IdentityGap{Cluster: c.Client.Cluster, Cause: waitedFor, Service: c.Service})
 	}
 }
 

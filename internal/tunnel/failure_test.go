@@ -15,6 +15,7 @@ import (
 	"github.com/isthmus-dns/isthmus/discovery/locality"
 	"github.com/isthmus-dns/isthmus/gossip/trust"
 	"github.com/isthmus-dns/isthmus/internal/tunnel"
+	"github.com/isthmus-dns/isthmus/internal/tunnel/report"
 	"github.com/isthmus-dns/isthmus/test/lib/wait"
 )
 
@@ -100,7 +101,7 @@ func TestNotServingMemberIsProbed(t *testing.T) {
 		)
 		p.start(t)
 		wait.Within(t, time.Second, func(try wait.Try) { require.Contains(try, p.west.log.String(), "refusing connections") })
-		require.Empty(t, tunnel.TrafficOf(p.east.counts, "east"), "probes are no connections")
+		require.Empty(t, report.TrafficOf(p.east.counts, "east"), "probes are no connections")
 		require.True(t, p.refuses(crashed))
 		require.Equal(t, "hello east", p.dialAndRead(t, starting))
 	})
@@ -162,11 +163,11 @@ func TestEjectionFollowsRouting(t *testing.T) {
 			for range tt.attempts {
 				require.Empty(t, p.dialAndRead(t, service))
 			}
-			want := []tunnel.Traffic{{Service: "db.shop", From: "west", Calls: tt.attempts, Failed: tt.attempts, Unserved: tt.attempts}}
+			want := []report.Traffic{{Service: "db.shop", From: "west", Calls: tt.attempts, Failed: tt.attempts, Unserved: tt.attempts}}
 			if tt.want > 0 {
-				want = append(want, tunnel.Traffic{Service: "db.shop", From: "west", To: "east", Ejections: 1, Ejected: true})
+				want = append(want, report.Traffic{Service: "db.shop", From: "west", To: "east", Ejections: 1, Ejected: true})
 			}
-			require.ElementsMatch(t, want, tunnel.TrafficOf(p.west.counts, "west"))
+			require.ElementsMatch(t, want, report.TrafficOf(p.west.counts, "west"))
 		})
 	}
 }

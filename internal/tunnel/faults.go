@@ -15,6 +15,7 @@ import (
 	"github.com/isthmus-dns/isthmus/internal/serving"
 	"github.com/isthmus-dns/isthmus/internal/tunnel/link"
 	"github.com/isthmus-dns/isthmus/internal/tunnel/proxy"
+	"github.com/isthmus-dns/isthmus/internal/tunnel/report"
 )
 
 const (
@@ -28,28 +29,14 @@ const (
 	minRefusalAge = 2 * reprobeInterval
 )
 
-// Fault is a TCP port of a service whose servers fail, although the table calls them ready, or else a cluster that the tunnel
-// cannot connect to.
-type Fault struct {
-	Service string `json:"service"`
-	Subset  string `json:"subset,omitempty"`
-	Port    uint16 `json:"port"`
-	Cluster string `json:"cluster,omitempty"` // "": all
-	Refuses bool   `json:"refuses,omitempty"` // as opposed to replying with errors, or not at all
-	// ByTunnel reports that the refusals are those of that cluster's tunnel, which has not tried its servers.
-	ByTunnel bool `json:"byTunnel,omitempty"`
-	// Disconnected reports that no link to the cluster has worked for a while. Such a fault has no Service.
-	Disconnected bool `json:"disconnected,omitempty"`
-}
-
 // Faults returns the current ones, in no order. That of one member is not the service's.
-func (p *Process) Faults() []Fault {
-	all := []Fault{}
+func (p *Process) Faults() []report.Fault {
+	all := []report.Fault{}
 	for _, cluster := range p.tunnel.Disconnected(outageAfter) {
-		all = append(all, Fault{Cluster: cluster, Disconnected: true})
+		all = append(all, report.Fault{Cluster: cluster, Disconnected: true})
 	}
 	for _, o := range p.ejections() {
-		all = append(all, Fault{
+		all = append(all, report.Fault{
 			Service: o.Target.Service, Subset: o.Target.Subset, Port: o.Target.Port, Cluster: o.Cluster,
 			Refuses: o.Refuses, ByTunnel: p.refusals.obstacleOf(o) == serving.Rejected,
 		})
@@ -58,10 +45,10 @@ func (p *Process) Faults() []Fault {
 	defer p.listeners.mu.Unlock()
 	for to, state := range p.listeners.suspects {
 		if state == confirmed && to.Member == "" {
-			all = append(all, Fault{Service: to.Service, Port: to.Port, Cluster: to.Cluster, Refuses: true})
+			all = append(all, report.Fault{Service: to.Service, Port: to.Port, Cluster: to.Cluster, Refuses: true})
 		}
 	}
-	return all[:min(len(all), MaxTrafficRows)]
+	return all[:min(len(all), report.MaxTrafficRows)]
 }
 
 // ejections returns those that are reported.

@@ -3,10 +3,6 @@ package tunnel
 import (
 	"context"
 	"log/slog"
-	"net/http"
-	"net/netip"
-	"strconv"
-	"sync"
 	"time"
 
 	"github.com/isthmus-dns/isthmus/internal/wake"
@@ -18,8 +14,6 @@ import (
 const (
 	// outdatedAfter exceeds the longest gap of a healthy leader: its heartbeats are 10 s apart, and reach the tunnel within 5 s.
 	outdatedAfter = 20 * time.Second
-	// ageHeader has the age of the table in seconds. It is on /healthz, which needs no certificate, because an expired one is a cause.
-	ageHeader = "Isthmus-Table-Age"
 )
 
 // stream is the tunnel's subscription to a watcher. A replica.Subscriber is one.
@@ -65,46 +59,4 @@ func (f *freshness) logChanges(ctx context.Context) error {
 		wasOld = isOld
 	}
 	return nil
-}
-
-// TableAges returns for how long each of the tunnel's Pods has had no update from the leading watcher. It omits those that do not
-// respond, and those of older releases.
-func TableAges(ctx context.Context, pods []netip.AddrPort) map[netip.AddrPort]time.Duration {
-	ctx, cancel := context.WithTimeout(ctx, reportTimeout)
-	defer cancel()
-
-	ages := map[netip.AddrPort]time.Duration{}
-	var mu sync.Mutex
-	var wg sync.WaitGroup
-	for _, pod := range pods {
-		wg.Go(func() {
-			seconds, err := strconv.ParseUint(fetchHealth(ctx, pod.String()).Get(ageHeader), 10, 32)
-			if err != nil {
-				return
-			}
-			mu.Lock()
-			defer mu.Unlock()
-			ages[pod] = time.Duration(seconds) * time.Second
-		})
-	}
-	wg.Wait()
-	return ages
-}
-
-// fetchHealth returns the headers of a tunnel Pod's /healthz, or nil if it is not healthy.
-func fetchHealth(ctx context.Context, address string) http.Header {
-	request, err := http.NewRequestWithContext(ctx, http.MethodGet, "http://"+address+"/healthz", nil)
-	if err != nil {
-		return nil
-	}
-	response, err := siblingClient.RoundTrip(request)
-	if err != nil {
-		return nil
-	}
-	defer response.Body.Close()
-
-	if response.StatusCode != http.StatusOK {
-		return nil
-	}
-	return response.Header
 }

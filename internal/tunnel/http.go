@@ -13,9 +13,10 @@ import (
 	"github.com/isthmus-dns/isthmus/gossip/limit"
 	"github.com/isthmus-dns/isthmus/gossip/trust"
 	"github.com/isthmus-dns/isthmus/internal/httpserver"
+	"github.com/isthmus-dns/isthmus/internal/tunnel/report"
 )
 
-// serveHTTP serves probes and metrics to all clients, and the reports that a ReportClient fetches.
+// serveHTTP serves probes and metrics to all clients, and the reports that a report.Client fetches.
 func (s *Server) serveHTTP(ctx context.Context) error {
 	mux := http.NewServeMux()
 	mux.Handle("GET /metrics", promhttp.HandlerFor(s.metrics, promhttp.HandlerOpts{MaxRequestsInFlight: 4}))
@@ -44,7 +45,7 @@ func (s *Server) checkLocalWatcher(id trust.ID) error {
 }
 
 // restrictReport enforces security.restrictReports. It applies until a watcher or the snapshot has said that it is off.
-func (s *Server) restrictReport(report http.Handler) http.Handler {
+func (s *Server) restrictReport(next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		viewer := s.subscriber.View()
 		isRestricted := viewer == nil || viewer.RestrictReports
@@ -54,7 +55,7 @@ func (s *Server) restrictReport(report http.Handler) http.Handler {
 			http.Error(w, "only watchers and port-forwards may read this report (security.restrictReports): use `isthmus calls`", http.StatusForbidden)
 			return
 		}
-		report.ServeHTTP(w, r)
+		next.ServeHTTP(w, r)
 	})
 }
 
@@ -65,12 +66,12 @@ func (s *Server) serveProbes(w http.ResponseWriter, r *http.Request) {
 		http.Error(w, "only watchers may start probes: use `isthmus failover check`", http.StatusForbidden)
 		return
 	}
-	var probes []Probe
-	if err := json.NewDecoder(http.MaxBytesReader(w, r.Body, maxReportBytes)).Decode(&probes); err != nil || len(probes) > MaxProbes {
-		http.Error(w, fmt.Sprintf("want a JSON list of at most %d probes", MaxProbes), http.StatusBadRequest)
+	var probes []report.Probe
+	if err := json.NewDecoder(http.MaxBytesReader(w, r.Body, report.MaxBytes)).Decode(&probes); err != nil || len(probes) > report.MaxProbes {
+		http.Error(w, fmt.Sprintf("want a JSON list of at most %d probes", report.MaxProbes), http.StatusBadRequest)
 		return
 	}
-	serveRows(func() []ProbeResult { return s.process.Probe(r.Context(), probes) })(w, r)
+	serveRows(func() []report.ProbeResult { return s.process.Probe(r.Context(), probes) })(w, r)
 }
 
 func serveRows[Row any](rows func() []Row) http.HandlerFunc {
@@ -81,12 +82,12 @@ func serveRows[Row any](rows func() []Row) http.HandlerFunc {
 }
 
 // traffic returns the rows with the most connections.
-func (s *Server) traffic() []Traffic {
-	all := TrafficOf(s.metrics, s.identity.ID().Cluster)
+func (s *Server) traffic() []report.Traffic {
+	all := report.TrafficOf(s.metrics, s.identity.ID().Cluster)
 	for i := range all {
 		if at := s.closesAt.Load(); at != nil {
 			all[i].MarkClosing(*at)
 		}
 	}
-	return all[:min(len(all), MaxTrafficRows)]
+	return all[:min(len(all), report.MaxTrafficRows)]
 }

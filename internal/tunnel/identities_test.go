@@ -13,13 +13,14 @@ import (
 	"github.com/isthmus-dns/isthmus/discovery/answer"
 	"github.com/isthmus-dns/isthmus/internal/access"
 	"github.com/isthmus-dns/isthmus/internal/tunnel/accesslog"
+	"github.com/isthmus-dns/isthmus/internal/tunnel/report"
 )
 
 func TestRefusalsForMissingIdentity(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		db, table := &discovery.Service{Namespace: "shop", Name: "db", Clients: []string{"west/shop"}}, discovery.NewTable()
 		table.Apply("east", discovery.Update{Whole: true, Services: []*discovery.Service{db}}, discovery.Version{Epoch: 1, Seq: 1})
-		gaps := &identityGaps{log: slog.New(slog.DiscardHandler), latest: map[IdentityGap]timedGap{}}
+		gaps := &identityGaps{log: slog.New(slog.DiscardHandler), latest: map[report.IdentityGap]timedGap{}}
 		r := recorder{Source: answer.Source{Table: table}, cluster: "east", gaps: gaps, usage: accesslog.NewUsage(prometheus.NewRegistry())}
 		connect := func(c access.Client) {
 			r.Decided(accesslog.Connection{Direction: accesslog.In, Service: "db.shop", ServerCluster: "east", Client: c, Verdict: db.Policy("east").Decide(c)})
@@ -31,7 +32,7 @@ func TestRefusalsForMissingIdentity(t *testing.T) {
 		require.Empty(t, gaps.recent(), "no identity would have helped them")
 
 		connect(access.Client{Cluster: "west", Unidentified: access.Stale})
-		require.Equal(t, []IdentityGap{{Cluster: "west", Cause: access.Stale, Refused: true, Service: "db.shop"}}, gaps.recent())
+		require.Equal(t, []report.IdentityGap{{Cluster: "west", Cause: access.Stale, Refused: true, Service: "db.shop"}}, gaps.recent())
 		time.Sleep(time.Minute)
 		require.Empty(t, gaps.recent())
 	})

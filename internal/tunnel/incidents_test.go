@@ -1,11 +1,7 @@
 package tunnel_test
 
 import (
-	"io"
-	"net/http"
-	"net/http/httptest"
 	"net/netip"
-	"sync"
 	"testing"
 	"time"
 
@@ -16,7 +12,7 @@ import (
 	"github.com/isthmus-dns/isthmus/gossip/trust"
 	"github.com/isthmus-dns/isthmus/internal/serving"
 	"github.com/isthmus-dns/isthmus/internal/tunnel"
-	"github.com/isthmus-dns/isthmus/test/lib/wait"
+	"github.com/isthmus-dns/isthmus/internal/tunnel/report"
 )
 
 func (p *pair) startBoth(t *testing.T) (west, east *tunnel.Process) {
@@ -36,7 +32,7 @@ func TestBlockedPortIsReportedInItsCluster(t *testing.T) {
 		time.Sleep(10 * time.Second)
 		require.Empty(t, east.BlockedPorts(), "no cluster has tried it")
 
-		west.Probe(t.Context(), []tunnel.Probe{{Service: "db.shop", Cluster: "east", Port: p.east.server}})
+		west.Probe(t.Context(), []report.Probe{{Service: "db.shop", Cluster: "east", Port: p.east.server}})
 		time.Sleep(3 * time.Second)
 		require.Empty(t, east.BlockedPorts(), "its server may be restarting")
 		time.Sleep(5 * time.Minute)
@@ -86,8 +82,8 @@ func TestRefusalsAreRechecked(t *testing.T) {
 
 				time.Sleep(6 * time.Second)
 				port := p.east.server
-				fault := tunnel.Fault{Service: "db.shop", Port: port, Cluster: "east", Refuses: true, ByTunnel: true}
-				require.Equal(t, []tunnel.Fault{fault}, west.Faults())
+				fault := report.Fault{Service: "db.shop", Port: port, Cluster: "east", Refuses: true, ByTunnel: true}
+				require.Equal(t, []report.Fault{fault}, west.Faults())
 				ejection := serving.Move{Kind: serving.Ejection, Service: "db.shop", Port: port, From: "east", Obstacle: serving.Rejected}
 				require.Equal(t, []serving.Move{ejection}, west.Moves())
 				require.Empty(t, east.BlockedPorts())
@@ -117,31 +113,5 @@ func TestPinnedNameHasNoMoves(t *testing.T) {
 
 		require.NotEmpty(t, west.Faults())
 		require.Empty(t, west.Moves())
-	})
-}
-
-// TestIncidentsOfAllPods: one of the Pods has an older release, without these reports.
-func TestIncidentsOfAllPods(t *testing.T) {
-	t.Parallel()
-	reports := map[string]string{"/moves": `[{"kind": "shift", "from": "west"}]`, "/blocked-ports": `[{"port": 80}]`}
-	current := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		_, _ = io.WriteString(w, reports[r.URL.Path])
-	}))
-	t.Cleanup(current.Close)
-	old := httptest.NewServer(http.NotFoundHandler())
-	t.Cleanup(old.Close)
-	pods := func() []netip.AddrPort {
-		return []netip.AddrPort{
-			netip.MustParseAddrPort(old.Listener.Addr().String()), netip.MustParseAddrPort(current.Listener.Addr().String()),
-		}
-	}
-
-	var incidents tunnel.Incidents
-	var following sync.WaitGroup
-	t.Cleanup(following.Wait)
-	following.Go(func() { incidents.Follow(t.Context(), tunnel.ReportClient{}, pods, nil) })
-	wait.For(t, func(try wait.Try) {
-		require.Equal(try, []serving.Move{{Kind: serving.Shift, From: "west"}}, incidents.Moves())
-		require.Equal(try, []serving.BlockedPort{{Port: 80}}, incidents.BlockedPorts())
 	})
 }

@@ -12,6 +12,7 @@ import (
 	"github.com/isthmus-dns/isthmus/internal/outlier"
 	"github.com/isthmus-dns/isthmus/internal/serving"
 	"github.com/isthmus-dns/isthmus/internal/tunnel/proxy"
+	"github.com/isthmus-dns/isthmus/internal/tunnel/report"
 )
 
 const (
@@ -35,7 +36,7 @@ func (p *Process) Moves() []serving.Move {
 		all = append(all, m)
 	}
 	all = append(all, findSplits(results)...)
-	return all[:min(len(all), MaxTrafficRows)]
+	return all[:min(len(all), report.MaxTrafficRows)]
 }
 
 func newMove(kind serving.MoveKind, to proxy.Target, from string, r outlier.Result) serving.Move {

@@ -11,10 +11,10 @@ import (
 
 	"golang.org/x/time/rate"
 
-	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/internal/serving"
 	"github.com/isthmus-dns/isthmus/internal/tunnel/link"
 	"github.com/isthmus-dns/isthmus/internal/tunnel/proxy"
+	"github.com/isthmus-dns/isthmus/internal/tunnel/report"
 )
 
 const (
@@ -23,30 +23,7 @@ const (
 	probeRate = 200
 	// probeReuse is how long a result answers later probes of the same port, so that no caller can flood one server.
 	probeReuse = 3 * time.Second
-	// MaxProbes bounds one call.
-	MaxProbes = 2000
-	// probesTimeout bounds its duration, which must fit into the write timeouts of two HTTP servers.
-	probesTimeout = 22 * time.Second
 )
-
-// Probe asks whether a cluster's servers accept connections on a TCP port.
-type Probe struct {
-	Service discovery.Key `json:"service"`
-	Subset  string        `json:"subset,omitempty"`
-	Cluster string        `json:"cluster"`
-	Port    uint16        `json:"port"`
-}
-
-// ProbeResult is the answer to a Probe.
-type ProbeResult struct {
-	Probe
-	Tested   bool             `json:"tested"`
-	Obstacle serving.Obstacle `json:"obstacle,omitempty"`
-	// Checked reports that the Service's health check has run too.
-	Checked bool `json:"checked,omitempty"`
-	// Detail says more about the obstacle, or why it was not tested.
-	Detail string `json:"detail,omitempty"`
-}
 
 // prober runs the probes of `isthmus failover check`.
 type prober struct {
@@ -55,32 +32,32 @@ type prober struct {
 	limiter *rate.Limiter
 
 	mu     sync.Mutex
-	recent map[Probe]*startedProbe
+	recent map[report.Probe]*startedProbe
 }
 
 // startedProbe has its result and end once done is closed.
 type startedProbe struct {
 	done   chan struct{}
-	result ProbeResult
+	result report.ProbeResult
 	ended  time.Time
 }
 
 func newProber(r router, t *proxy.Tunnel) *prober {
-	return &prober{router: r, tunnel: t, limiter: rate.NewLimiter(probeRate, probeRate/10), recent: map[Probe]*startedProbe{}}
+	return &prober{router: r, tunnel: t, limiter: rate.NewLimiter(probeRate, probeRate/10), recent: map[report.Probe]*startedProbe{}}
 }
 
 // Probe connects to servers through the tunnel, and returns a result for each probe. It changes no routing, and ejects nothing.
-func (p *Process) Probe(ctx context.Context, probes []Probe) []ProbeResult {
-	ctx, cancel := context.WithTimeout(ctx, probesTimeout)
+func (p *Process) Probe(ctx context.Context, probes []report.Probe) []report.ProbeResult {
+	ctx, cancel := context.WithTimeout(ctx, report.ProbesTimeout)
 	defer cancel()
 	p.prober.forget()
 	started := make([]*startedProbe, len(probes))
 	for i, probe := range probes {
 		started[i] = p.prober.start(ctx, probe)
 	}
-	results := make([]ProbeResult, len(probes))
+	results := make([]report.ProbeResult, len(probes))
 	for i, s := range started {
-		results[i] = ProbeResult{Probe: probes[i], Detail: "the tunnel's rate limit left no time for it: try again"}
+		results[i] = report.ProbeResult{Probe: probes[i], Detail: "the tunnel's rate limit left no time for it: try again"}
 		if s == nil {
 			continue
 		}
@@ -107,11 +84,11 @@ func (s *startedProbe) hasEnded() bool {
 func (p *prober) forget() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	maps.DeleteFunc(p.recent, func(_ Probe, s *startedProbe) bool { return s.hasEnded() && time.Since(s.ended) >= probeReuse })
+	maps.DeleteFunc(p.recent, func(_ report.Probe, s *startedProbe) bool { return s.hasEnded() && time.Since(s.ended) >= probeReuse })
 }
 
 // start returns a recent probe, or starts one when the rate allows that. It returns nil if ctx ends first.
-func (p *prober) start(ctx context.Context, probe Probe) *startedProbe {
+func (p *prober) start(ctx context.Context, probe report.Probe) *startedProbe {
 	p.mu.Lock()
 	s := p.recent[probe]
 	p.mu.Unlock()
@@ -137,8 +114,8 @@ func (p *prober) start(ctx context.Context, probe Probe) *startedProbe {
 }
 
 // run dials only tunnels and local servers, never a gateway, whose address a tenant may have chosen.
-func (p *prober) run(ctx context.Context, probe Probe) ProbeResult {
-	result, paths := ProbeResult{Probe: probe}, p.router.decider.Paths()
+func (p *prober) run(ctx context.Context, probe report.Probe) report.ProbeResult {
+	result, paths := report.ProbeResult{Probe: probe}, p.router.decider.Paths()
 	if paths == nil || p.router.Table.Service(probe.Cluster, probe.Service) == nil {
 		result.Detail = "the tunnel does not know this export yet: try again"
 		return result
@@ -148,7 +125,7 @@ func (p *prober) run(ctx context.Context, probe Probe) ProbeResult {
 		peers = tunnelPeers(paths, probe.Cluster)
 	}
 	if len(peers) == 0 {
-		return ProbeResult{Probe: probe, Tested: true, Obstacle: serving.NoPath}
+		return report.ProbeResult{Probe: probe, Tested: true, Obstacle: serving.NoPath}
 	}
 	answer, err := p.tunnel.Probe(ctx, proxy.Target{Service: string(probe.Service), Subset: probe.Subset, Port: probe.Port}, peers)
 	switch {
@@ -157,9 +134,9 @@ func (p *prober) run(ctx context.Context, probe Probe) ProbeResult {
 	case answer.Limited:
 		result.Detail = "its tunnel has reached a connection limit: try again"
 	case err != nil:
-		result = ProbeResult{Probe: probe, Tested: true, Obstacle: serving.Disconnected, Detail: printable(link.WithoutPorts(err).Error())}
+		result = report.ProbeResult{Probe: probe, Tested: true, Obstacle: serving.Disconnected, Detail: printable(link.WithoutPorts(err).Error())}
 	default:
-		result = ProbeResult{Probe: probe, Tested: true, Obstacle: obstacleOf(answer), Checked: answer.Checked, Detail: printable(answer.Reason)}
+		result = report.ProbeResult{Probe: probe, Tested: true, Obstacle: obstacleOf(answer), Checked: answer.Checked, Detail: printable(answer.Reason)}
 	}
 	return result
 }

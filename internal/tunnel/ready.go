@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"github.com/isthmus-dns/isthmus/discovery"
+	"github.com/isthmus-dns/isthmus/internal/tunnel/report"
 )
 
 // A tunnel cannot serve remote clusters that its table lacks, or that are behind a relay which it does not reach. It stays unready while
@@ -41,7 +42,7 @@ func (s *Server) serveHealth(w http.ResponseWriter, _ *http.Request) {
 	if !s.subscriber.Table().Complete() {
 		w.Header().Set(partialHeader, "true")
 	}
-	w.Header().Set(ageHeader, strconv.Itoa(int(s.freshness.age().Seconds())))
+	w.Header().Set(report.AgeHeader, strconv.Itoa(int(s.freshness.age().Seconds())))
 	_, _ = fmt.Fprintln(w, "ok")
 }
 
@@ -118,7 +119,7 @@ func (s *Server) checkSiblings(ctx context.Context, check func(ctx context.Conte
 }
 
 func hasCompleteTable(ctx context.Context, address string) bool {
-	health := fetchHealth(ctx, address)
+	health := report.FetchHealth(ctx, address)
 	return health != nil && health.Get(partialHeader) == ""
 }
 
@@ -144,7 +145,7 @@ func (r *siblingRelays) reachesAny(ctx context.Context, address string, relays [
 	}
 
 	// Readiness is final, so one slow response must not grant it.
-	return wasReached && (fetchHealth(ctx, address) != nil || ctx.Err() != nil)
+	return wasReached && (report.FetchHealth(ctx, address) != nil || ctx.Err() != nil)
 }
 
 // fetchMetrics returns the beginning of a tunnel Pod's /metrics, or "" if it does not respond.

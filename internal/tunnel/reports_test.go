@@ -20,7 +20,7 @@ import (
 	"github.com/isthmus-dns/isthmus/gossip/trust"
 	"github.com/isthmus-dns/isthmus/internal/ledger"
 	"github.com/isthmus-dns/isthmus/internal/pki"
-	"github.com/isthmus-dns/isthmus/internal/tunnel"
+	"github.com/isthmus-dns/isthmus/internal/tunnel/report"
 	"github.com/isthmus-dns/isthmus/test/lib/freeport"
 	"github.com/isthmus-dns/isthmus/test/lib/wait"
 	"github.com/isthmus-dns/isthmus/test/lib/watchertest"
@@ -145,11 +145,12 @@ func TestRestrictedReportsAdmitOnlyLocalWatchers(t *testing.T) {
 	h.awaitReply(h.clients(west), served, "the reports need a connection")
 	pod := h.asOtherPod()
 
-	watcher := tunnel.NewPatientReportClient(h.east.Identity(trust.Watcher))
+	watcher := report.NewClient(h.east.Identity(trust.Watcher), wait.Timeout)
 	traffic, err := watcher.Traffic(t.Context(), pod)
 	require.NoError(t, err)
 	require.NotEmpty(t, traffic)
-	require.NotEmpty(t, watcher.ClusterClients(t.Context(), nil, []netip.AddrPort{pod}))
+	clients, _ := report.Clients.Gather(t.Context(), watcher, []netip.AddrPort{pod})
+	require.NotEmpty(t, clients[pod.String()])
 
 	// This client accepts any server, so the refusal is the tunnel's.
 	read := func(id *trust.Identity) error {
@@ -162,12 +163,12 @@ func TestRestrictedReportsAdmitOnlyLocalWatchers(t *testing.T) {
 	require.NoError(t, read(h.east.Identity(trust.Watcher)))
 	for _, id := range []*trust.Identity{h.east.Identity(trust.Agent), h.east.Identity(trust.Tunnel), west.Identity(trust.Watcher)} {
 		require.ErrorContains(t, read(id), "bad certificate", id.ID())
-		_, err := tunnel.NewPatientReportClient(id).Traffic(t.Context(), pod)
-		require.ErrorIs(t, err, tunnel.ErrReportRefused, id.ID())
+		_, err := report.NewClient(id, wait.Timeout).Traffic(t.Context(), pod)
+		require.ErrorIs(t, err, report.ErrRefused, id.ID())
 	}
 
 	h.east.Issue()
-	stolen := tunnel.NewPatientReportClient(h.east.Identity(trust.Watcher))
+	stolen := report.NewClient(h.east.Identity(trust.Watcher), wait.Timeout)
 	serial, err := pki.SerialOf(h.PKI.Cert("east", trust.Watcher), "east")
 	require.NoError(t, err)
 	h.east.Issue()
@@ -178,7 +179,7 @@ func TestRestrictedReportsAdmitOnlyLocalWatchers(t *testing.T) {
 	require.NoError(t, replica.Revoke(t.Context(), courier, h.east.Gossip, record))
 	wait.For(t, func(try wait.Try) {
 		_, err := stolen.Traffic(t.Context(), pod)
-		require.ErrorIs(try, err, tunnel.ErrReportRefused)
+		require.ErrorIs(try, err, report.ErrRefused)
 	}, "revoked")
 }
 
@@ -188,13 +189,13 @@ func TestReportOfFrozenPodTimesOut(t *testing.T) {
 	require.NoError(t, err)
 	defer frozen.Close()
 
-	client := tunnel.NewReportClient(watchertest.New(t).Add("east").Identity(trust.Watcher))
+	client := report.NewClient(watchertest.New(t).Add("east").Identity(trust.Watcher), 0)
 	ctx, cancel := context.WithTimeout(t.Context(), wait.Timeout)
 	defer cancel()
 	_, err = client.Traffic(ctx, netip.MustParseAddrPort(frozen.Addr().String()))
 	require.NoError(t, ctx.Err(), "the client has a timeout of its own")
 	require.ErrorIs(t, err, context.DeadlineExceeded)
-	require.NotErrorIs(t, err, tunnel.ErrReportRefused)
+	require.NotErrorIs(t, err, report.ErrRefused)
 }
 
 // TestReportsOfOlderTunnel: its HTTP port has no TLS.
@@ -204,9 +205,9 @@ func TestReportsOfOlderTunnel(t *testing.T) {
 	older := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { _, _ = io.WriteString(w, `[{"service":"db.shop"}]`) }))
 	defer older.Close()
 	pod := netip.MustParseAddrPort(older.Listener.Addr().String())
-	got, err := tunnel.NewPatientReportClient(east.Identity(trust.Watcher)).Traffic(t.Context(), pod)
+	got, err := report.NewClient(east.Identity(trust.Watcher), wait.Timeout).Traffic(t.Context(), pod)
 	require.NoError(t, err)
-	require.Equal(t, []tunnel.Traffic{{Service: "db.shop"}}, got)
+	require.Equal(t, []report.Traffic{{Service: "db.shop"}}, got)
 }
 
 // TestTunnelDoesNotForwardToItsReports exports the tunnel's own HTTP port on loopback, which would make a client look like a port-forward.

@@ -23,6 +23,7 @@ import (
 	"github.com/isthmus-dns/isthmus/internal/logqueue"
 	"github.com/isthmus-dns/isthmus/internal/pods"
 	"github.com/isthmus-dns/isthmus/internal/tunnel/relay"
+	"github.com/isthmus-dns/isthmus/internal/tunnel/report"
 )
 
 // Options are those of the command line.
@@ -130,7 +131,7 @@ func (s *Server) Run(ctx context.Context) error {
 	defer context.AfterFunc(ctx, func() {
 		at := time.Now().Add(handover + s.options.Grace).UTC().Truncate(time.Second)
 		s.closesAt.Store(&at)
-		log.Info("shutting down: connections that stay open will be reset", "open", OpenConnections(TrafficOf(s.metrics, s.identity.ID().Cluster)), "at", at)
+		log.Info("shutting down: connections that stay open will be reset", "open", report.OpenConnections(report.TrafficOf(s.metrics, s.identity.ID().Cluster)), "at", at)
 	})()
 	return lifecycle.Run(
 		ctx,

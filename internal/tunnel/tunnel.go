@@ -30,6 +30,7 @@ import (
 	"github.com/isthmus-dns/isthmus/internal/tunnel/accesslog"
 	"github.com/isthmus-dns/isthmus/internal/tunnel/proxy"
 	"github.com/isthmus-dns/isthmus/internal/tunnel/relay"
+	"github.com/isthmus-dns/isthmus/internal/tunnel/report"
 	"github.com/isthmus-dns/isthmus/internal/tunnel/requests"
 	"github.com/isthmus-dns/isthmus/internal/tunnel/tracing"
 )
@@ -121,7 +122,7 @@ func New(c Config) (*Process, error) {
 		Siblings: (&siblings{names: c.Siblings, port: c.Port.Addr()}).get, Logger: l.log, Registerer: c.Registerer,
 	})
 	g := gate{Source: c.Source, members: c.Members, pods: localPods, isOutdated: c.IsOutdated, isAffine: r.isAffine}
-	gaps := &identityGaps{log: l.log, latest: map[IdentityGap]timedGap{}}
+	gaps := &identityGaps{log: l.log, latest: map[report.IdentityGap]timedGap{}}
 	rec := recorder{c.Source, paths.Cluster, accesslog.New(cmp.Or(c.AccessLog, io.Discard), c.Registerer), gaps, accesslog.NewUsage(c.Registerer)}
 	perRequest := requests.New(r, c.Registerer)
 	blocked := &blockedPorts{ports: map[proxy.Target]*blockedPort{}}

@@ -25,6 +25,7 @@ import (
 	"github.com/isthmus-dns/isthmus/gossip/trust"
 	"github.com/isthmus-dns/isthmus/internal/pods"
 	"github.com/isthmus-dns/isthmus/internal/tunnel"
+	"github.com/isthmus-dns/isthmus/internal/tunnel/report"
 	"github.com/isthmus-dns/isthmus/test/lib/logbuffer"
 	"github.com/isthmus-dns/isthmus/test/lib/wait"
 )
@@ -162,7 +163,7 @@ func (c *cluster) start(t *testing.T, a *trust.Authority, table *discovery.Table
 // awaitOpen waits until n connections are open. The client's cluster counts one when the server's has accepted it.
 func (c *cluster) awaitOpen(t *testing.T, n uint64) {
 	t.Helper()
-	wait.For(t, func(try wait.Try) { require.Equal(try, n, tunnel.OpenConnections(tunnel.TrafficOf(c.counts, c.name))) })
+	wait.For(t, func(try wait.Try) { require.Equal(try, n, report.OpenConnections(report.TrafficOf(c.counts, c.name))) })
 }
 
 // TestCalls: clients in west connect to Services of east, at the port of the Service.
@@ -208,9 +209,9 @@ func TestCalls(t *testing.T) {
 	_, err = net.Dial("tcp", gone)
 	require.ErrorIs(t, err, syscall.ECONNREFUSED)
 	// Both ends report the traffic. A connection within a cluster, or to one without a tunnel, is counted once.
-	requireTraffic := func(c *cluster, want ...tunnel.Traffic) {
+	requireTraffic := func(c *cluster, want ...report.Traffic) {
 		wait.For(t, func(try wait.Try) {
-			got := tunnel.TrafficOf(c.counts, c.name)
+			got := report.TrafficOf(c.counts, c.name)
 			for i := range got {
 				assert.Equal(try, got[i].Failed == 0 && got[i].From == c.name, got[i].ConnectSeconds > 0)
 				assert.Equal(try, got[i].Failed == 0, got[i].Bytes >= uint64(len("hello old")))
@@ -221,16 +222,16 @@ func TestCalls(t *testing.T) {
 	}
 	requireTraffic(
 		west,
-		tunnel.Traffic{Service: "orders.shop", From: "west", To: "east", Calls: 1},
-		tunnel.Traffic{Service: "db.shop", From: "west", To: "east", Calls: 1},
-		tunnel.Traffic{Service: "central.shop", From: "west", Calls: 1, Failed: 1, Unserved: 1},
-		tunnel.Traffic{Service: "plain.shop", From: "west", To: "old", Calls: 1, Plaintext: true},
-		tunnel.Traffic{Service: "own.shop", From: "west", To: "west", Calls: 1},
+		report.Traffic{Service: "orders.shop", From: "west", To: "east", Calls: 1},
+		report.Traffic{Service: "db.shop", From: "west", To: "east", Calls: 1},
+		report.Traffic{Service: "central.shop", From: "west", Calls: 1, Failed: 1, Unserved: 1},
+		report.Traffic{Service: "plain.shop", From: "west", To: "old", Calls: 1, Plaintext: true},
+		report.Traffic{Service: "own.shop", From: "west", To: "west", Calls: 1},
 	)
 	requireTraffic(
 		east,
-		tunnel.Traffic{Service: "orders.shop", From: "west", To: "east", Calls: 1},
-		tunnel.Traffic{Service: "db.shop", From: "west", To: "east", Calls: 1},
+		report.Traffic{Service: "orders.shop", From: "west", To: "east", Calls: 1},
+		report.Traffic{Service: "db.shop", From: "west", To: "east", Calls: 1},
 	)
 }
 
@@ -385,5 +386,5 @@ func TestPublishedVirtualIPIsNotDialled(t *testing.T) {
 			require.Greater(try, strings.Count(west.log.String(), "is a local virtual IP"), i)
 		})
 	}
-	require.Empty(t, tunnel.TrafficOf(east.counts, "east"))
+	require.Empty(t, report.TrafficOf(east.counts, "east"))
 }

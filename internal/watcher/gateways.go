@@ -5,12 +5,12 @@ import (
 
 	"github.com/isthmus-dns/isthmus/discovery/probe"
 	"github.com/isthmus-dns/isthmus/internal/backoff"
-	"github.com/isthmus-dns/isthmus/internal/tunnel"
+	"github.com/isthmus-dns/isthmus/internal/tunnel/report"
 )
 
 // tunnelTraffic implements monitor.Config.Traffic.
-func (w *Watcher) tunnelTraffic(ctx context.Context) []tunnel.Traffic {
-	all, _ := w.reports.ClusterTraffic(ctx, w.metrics, w.config.Cluster, w.virtual.tunnels()) // a Pod that does not respond carries none
+func (w *Watcher) tunnelTraffic(ctx context.Context) []report.Traffic {
+	all, _ := w.reports.Traffic(ctx) // a Pod that does not respond carries none
 	return all
 }
 

@@ -138,7 +138,7 @@ func (w *Watcher) newKubernetes(config kube.Config) (source, error) {
 	w.virtual.imports = failover.Controller{
 		Source: local, Cluster: w.config.Cluster, Table: w.table, Decider: w.explainer,
 		Observe:   func(q serving.Query, b serving.Backend) serving.Obstacle { return w.api.Observe(q, b) }, // w.api is made last
-		Incidents: &w.incidents, OtherLeaderSeen: local.OtherLeaderSeen, Log: w.log,
+		Incidents: &w.reports, OtherLeaderSeen: local.OtherLeaderSeen, Log: w.log,
 		DeadNodes: func() []string { return local.NodeHealth().Dead },
 	}
 	w.metrics.MustRegister(&w.virtual.imports)

@@ -40,8 +40,10 @@ import (
 	"github.com/isthmus-dns/isthmus/internal/publish/steer"
 	"github.com/isthmus-dns/isthmus/internal/status"
 	"github.com/isthmus-dns/isthmus/internal/status/clusterdns"
+	"github.com/isthmus-dns/isthmus/internal/status/collector"
 	"github.com/isthmus-dns/isthmus/internal/tunnel"
 	"github.com/isthmus-dns/isthmus/internal/tunnel/relay"
+	"github.com/isthmus-dns/isthmus/internal/tunnel/report"
 	"github.com/isthmus-dns/isthmus/internal/wake"
 	"github.com/isthmus-dns/isthmus/internal/watcher/monitor"
 )
@@ -96,9 +98,8 @@ type Watcher struct {
 	gateways  *monitor.Monitor
 	virtual   *virtualIPs
 	hosts     *steer.Steerer
-	tunnel    *tunnel.Process     // nil if it has a process of its own, or there is none
-	reports   tunnel.ReportClient // for the tunnel's Pods
-	incidents tunnel.Incidents
+	tunnel    *tunnel.Process // nil if it has a process of its own, or there is none
+	reports   collector.Collector
 	endpoints *probe.Endpoints     // of ours that no kubelet checks
 	client    kubernetes.Interface // nil without an API server
 	findings  findings
@@ -146,7 +147,6 @@ func (w *Watcher) identify() error {
 	}
 	w.identity.Ledger().Configure(w.config.Revocations())
 	w.metrics.MustRegister(w.identity.Gauges()...)
-	w.reports = tunnel.NewReportClient(w.identity)
 	w.member, err = memberName(w.options.Watcher, w.config.Cluster)
 	return err
 }
@@ -248,8 +248,11 @@ func (w *Watcher) answerSource() answer.Source {
 // tunnelGrace is how long open connections may last when the process ends. Its other parts wait for that.
 const tunnelGrace = 5 * time.Second
 
-// initTunnel makes this cluster's end of the tunnel, if it is in this process.
+// initTunnel makes the reader of the tunnel's reports, and the tunnel itself if it is in this process.
 func (w *Watcher) initTunnel() error {
+	w.reports = collector.Collector{
+		Cluster: w.config.Cluster, Client: report.NewClient(w.identity, 0), Pods: w.virtual.tunnels, Metrics: w.metrics,
+	}
 	if w.config.Tunnel.Listen == "" {
 		return nil
 	}
@@ -263,6 +266,7 @@ func (w *Watcher) initTunnel() error {
 		Limits: tunnel.Limits(w.config.Tunnel.Limits), ReportsAt: w.restrictedAPI(), Logger: w.log, Registerer: w.metrics,
 	})
 	w.virtual.tunnel = w.tunnel
+	w.reports.Own = w.tunnel
 	return err
 }
 
@@ -313,10 +317,7 @@ func (w *Watcher) Run(ctx context.Context) error {
 		ctx,
 		lifecycle.Part{Name: "http", Run: func(ctx context.Context) error { return w.api.Serve(ctx, w.http) }},
 		lifecycle.Part{Name: "rates", Run: w.api.RunSampler},
-		lifecycle.Part{Name: "incidents", Run: func(ctx context.Context) error {
-			w.incidents.Follow(ctx, w.reports, w.virtual.tunnels, w.tunnel)
-			return nil
-		}},
+		lifecycle.Part{Name: "tunnel reports", Run: w.reports.Run},
 		lifecycle.Part{Name: "certificates", Run: func(ctx context.Context) error { return w.identity.Run(ctx, w.log) }},
 		lifecycle.Part{Name: "transport", Run: w.transport.Run},
 		lifecycle.Part{Name: "grpc", Run: func(ctx context.Context) error { return w.replica.Serve(ctx, w.transport.GRPC()) }},

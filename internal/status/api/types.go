@@ -10,8 +10,8 @@ import (
 	"github.com/isthmus-dns/isthmus/internal/serving"
 	"github.com/isthmus-dns/isthmus/internal/status/impact"
 	"github.com/isthmus-dns/isthmus/internal/status/rates"
-	"github.com/isthmus-dns/isthmus/internal/tunnel"
 	"github.com/isthmus-dns/isthmus/internal/tunnel/accesslog"
+	"github.com/isthmus-dns/isthmus/internal/tunnel/report"
 )
 
 // MaxLimit is the largest page that a client may request.
@@ -267,7 +267,7 @@ type Gateway struct {
 
 // Calls is the response of /api/v1/calls: the connections through the cluster's tunnel.
 type Calls struct {
-	Calls []tunnel.Traffic `json:"calls"` // most connections first
+	Calls []report.Traffic `json:"calls"` // most connections first
 	More  int              `json:"more,omitempty"`
 	// Unasked are the tunnel Pods that did not respond or refused the watcher, with the error. Their connections are not counted.
 	Unasked map[string]string `json:"unasked,omitempty"`

@@ -4,13 +4,13 @@ import (
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/internal/route"
 	"github.com/isthmus-dns/isthmus/internal/serving"
-	"github.com/isthmus-dns/isthmus/internal/tunnel"
+	"github.com/isthmus-dns/isthmus/internal/tunnel/report"
 )
 
 // Observations are what a watcher knows about the local tunnel, and what that has reported. They are immutable once they are used.
 type Observations struct {
 	Cluster      string // the local one
-	Faults       map[discovery.Key][]tunnel.Fault
+	Faults       map[discovery.Key][]report.Fault
 	Disconnected map[string]bool // clusters
 	// AllDenied are the services for which client rules have lately refused every connection.
 	AllDenied map[discovery.Key]bool
@@ -19,9 +19,9 @@ type Observations struct {
 }
 
 // AddFaults adds reports of the tunnel.
-func (o *Observations) AddFaults(all []tunnel.Fault) {
+func (o *Observations) AddFaults(all []report.Fault) {
 	if o.Faults == nil {
-		o.Faults = map[discovery.Key][]tunnel.Fault{}
+		o.Faults = map[discovery.Key][]report.Fault{}
 		o.Disconnected = map[string]bool{}
 	}
 	for _, f := range all {

@@ -12,7 +12,7 @@ import (
 	"time"
 
 	"github.com/isthmus-dns/isthmus/discovery"
-	"github.com/isthmus-dns/isthmus/internal/tunnel"
+	"github.com/isthmus-dns/isthmus/internal/tunnel/report"
 )
 
 const (
@@ -64,12 +64,12 @@ type Cluster struct {
 }
 
 // Sum returns the ports that have had requests, by service and number.
-func Sum(rows []tunnel.Result) []Port {
+func Sum(rows []report.Result) []Port {
 	type key struct {
 		service string
 		port    uint16
 	}
-	byPort := map[key][]tunnel.Result{}
+	byPort := map[key][]report.Result{}
 	for _, r := range rows {
 		byPort[key{r.Service, r.Port}] = append(byPort[key{r.Service, r.Port}], r)
 	}
@@ -84,9 +84,9 @@ func Sum(rows []tunnel.Result) []Port {
 	return all
 }
 
-func sumPort(rows []tunnel.Result) Port {
+func sumPort(rows []report.Result) Port {
 	p := Port{Service: discovery.Key(rows[0].Service), Number: rows[0].Port}
-	byCluster := map[string][]tunnel.Result{}
+	byCluster := map[string][]report.Result{}
 	for _, r := range rows {
 		byCluster[r.Cluster] = append(byCluster[r.Cluster], r)
 		p.Requests += r.Requests
@@ -101,7 +101,7 @@ func sumPort(rows []tunnel.Result) Port {
 	return p
 }
 
-func sumCluster(rows []tunnel.Result) Cluster {
+func sumCluster(rows []report.Result) Cluster {
 	// A cluster whose failures are all retried elsewhere has a rate, but no requests.
 	const minWeight = 1e-3
 
@@ -131,10 +131,10 @@ func sumCluster(rows []tunnel.Result) Cluster {
 	return c
 }
 
-func hasJustSucceeded(r tunnel.Result) bool { return r.At.Sub(r.LastSuccess).Abs() < successAge }
+func hasJustSucceeded(r report.Result) bool { return r.At.Sub(r.LastSuccess).Abs() < successAge }
 
 // addErrors adds those of a row in which they go on.
-func (c *Cluster) addErrors(r tunnel.Result) {
+func (c *Cluster) addErrors(r report.Result) {
 	c.Errors += min(r.Errors, r.Requests)
 
 	began := r.ErrorsSince
@@ -243,7 +243,7 @@ type Backend struct {
 }
 
 // Working returns the backends that have just succeeded, and serve most of their requests.
-func Working(rows []tunnel.Result) map[Backend]bool {
+func Working(rows []report.Result) map[Backend]bool {
 	working, surplus := map[Backend]bool{}, map[Backend]float64{} // of successes over errors
 	for _, r := range rows {
 		b := Backend{r.Service, r.Subset, r.Port, r.Cluster}

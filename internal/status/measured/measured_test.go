@@ -11,7 +11,7 @@ import (
 
 	"github.com/isthmus-dns/isthmus/internal/outlier"
 	"github.com/isthmus-dns/isthmus/internal/status/measured"
-	"github.com/isthmus-dns/isthmus/internal/tunnel"
+	"github.com/isthmus-dns/isthmus/internal/tunnel/report"
 )
 
 // shop has two tunnel Pods, which prefer west to east. The clock of the second is an hour ahead.
@@ -77,11 +77,11 @@ func (s *shop) run(seconds int, west, east float64) (problems, notes int) {
 }
 
 func (s *shop) measure() measured.Port {
-	var rows []tunnel.Result
+	var rows []report.Result
 	for pod := range s.pods {
 		s.pods[pod].Forget(s.clockOf(pod))
 		for cluster, r := range s.pods[pod].Results(s.clockOf(pod)) {
-			rows = append(rows, tunnel.Result{Service: "web.shop", Port: 80, Cluster: cluster, Result: r})
+			rows = append(rows, report.Result{Service: "web.shop", Port: 80, Cluster: cluster, Result: r})
 		}
 	}
 	return measured.Sum(rows)[0]
@@ -152,11 +152,11 @@ func TestEjectionIsNoLastingError(t *testing.T) {
 }
 
 func TestSumWeighsByRequests(t *testing.T) {
-	row := func(port uint16, subset, cluster string, requests, failureRate float64) tunnel.Result {
+	row := func(port uint16, subset, cluster string, requests, failureRate float64) report.Result {
 		r := outlier.Result{Requests: requests, FailureRate: failureRate}
-		return tunnel.Result{Service: "web.shop", Port: port, Subset: subset, Cluster: cluster, Result: r}
+		return report.Result{Service: "web.shop", Port: port, Subset: subset, Cluster: cluster, Result: r}
 	}
-	got := measured.Sum([]tunnel.Result{
+	got := measured.Sum([]report.Result{
 		row(80, "v1", "west", 30, 0), row(80, "v2", "west", 10, 0.8), row(80, "", "east", 60, 0),
 		row(80, "", "north", 0, 0.5), row(81, "", "west", 0, 0),
 	})

@@ -8,7 +8,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/isthmus-dns/isthmus/internal/tunnel"
+	"github.com/isthmus-dns/isthmus/internal/tunnel/report"
 )
 
 const (
@@ -59,23 +59,23 @@ type sample struct {
 // History is immutable. The zero value has no readings.
 type History struct {
 	at       time.Time
-	counters map[string]map[Key]tunnel.Traffic // by process
+	counters map[string]map[Key]report.Traffic // by process
 	samples  []sample
 }
 
 // With returns the history after a reading of each process's counters. A process counts from its second reading in a row, so one
 // that restarts or returns causes no spike.
-func (h History) With(now time.Time, byProcess map[string][]tunnel.Traffic) History {
-	next := History{at: now, counters: map[string]map[Key]tunnel.Traffic{}}
+func (h History) With(now time.Time, byProcess map[string][]report.Traffic) History {
+	next := History{at: now, counters: map[string]map[Key]report.Traffic{}}
 	sums, seconds := map[Key]Rates{}, now.Sub(h.at).Seconds()
 	for process, all := range byProcess {
 		before, known := h.counters[process]
-		next.counters[process] = make(map[Key]tunnel.Traffic, len(all))
+		next.counters[process] = make(map[Key]report.Traffic, len(all))
 		for _, t := range all {
 			key := Key{t.Service, t.From, t.To}
 			next.counters[process][key] = t
 			was, listed := before[key]
-			if d := increase(was, t); known && d != (Rates{}) && (listed || len(before) < tunnel.MaxTrafficRows) {
+			if d := increase(was, t); known && d != (Rates{}) && (listed || len(before) < report.MaxTrafficRows) {
 				sum := sums[key]
 				sum.Add(d, 1/seconds)
 				sums[key] = sum
@@ -89,7 +89,7 @@ func (h History) With(now time.Time, byProcess map[string][]tunnel.Traffic) Hist
 	return next
 }
 
-func increase(was, is tunnel.Traffic) Rates {
+func increase(was, is report.Traffic) Rates {
 	by := func(was, is uint64) float64 { return float64(is - min(was, is)) }
 	denied := by(was.Denied, is.Denied)
 	return Rates{

@@ -8,18 +8,18 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/isthmus-dns/isthmus/internal/status/rates"
-	"github.com/isthmus-dns/isthmus/internal/tunnel"
+	"github.com/isthmus-dns/isthmus/internal/tunnel/report"
 )
 
-type readings = map[string][]tunnel.Traffic
+type readings = map[string][]report.Traffic
 
 var (
 	start = time.Unix(1000, 0)
 	db    = rates.Key{Service: "db.shop", From: "west", To: "east"}
 )
 
-func counters(connections uint64) []tunnel.Traffic {
-	return []tunnel.Traffic{{Service: db.Service, From: db.From, To: db.To, Calls: connections, Bytes: 100 * connections}}
+func counters(connections uint64) []report.Traffic {
+	return []report.Traffic{{Service: db.Service, From: db.From, To: db.To, Calls: connections, Bytes: 100 * connections}}
 }
 
 func connections(h rates.History) (all []float64) {
@@ -64,9 +64,9 @@ func TestDenialsAreNoErrors(t *testing.T) {
 }
 
 func TestManyServicesKeepTheirSum(t *testing.T) {
-	var all []tunnel.Traffic
+	var all []report.Traffic
 	for i := range 2000 {
-		all = append(all, tunnel.Traffic{Service: fmt.Sprint("s", i), From: "west", To: "east", Calls: 1})
+		all = append(all, report.Traffic{Service: fmt.Sprint("s", i), From: "west", To: "east", Calls: 1})
 	}
 	h := rates.History{}.With(start, readings{"a": nil}).With(start.Add(time.Second), readings{"a": all})
 	require.Len(t, h.Current(), 501)

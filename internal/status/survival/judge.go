@@ -9,12 +9,12 @@ import (
 	"github.com/isthmus-dns/isthmus/internal/installation"
 	"github.com/isthmus-dns/isthmus/internal/serving"
 	"github.com/isthmus-dns/isthmus/internal/status/impact"
-	"github.com/isthmus-dns/isthmus/internal/tunnel"
+	"github.com/isthmus-dns/isthmus/internal/tunnel/report"
 )
 
 // Results are those of the probes that have run.
 type Results struct {
-	ByProbe map[tunnel.Probe]tunnel.ProbeResult
+	ByProbe map[report.Probe]report.ProbeResult
 	// Missing says why the others have not.
 	Missing string
 }
@@ -182,7 +182,7 @@ func (j *judgement) findOutcome(b serving.Backend) outcome {
 	return outcome{result: OK, text: "a server accepts connections"}
 }
 
-func describeFailure(r tunnel.ProbeResult) string {
+func describeFailure(r report.ProbeResult) string {
 	switch {
 	case r.Checked:
 		return "its server fails its isthmus.dev/check (" + r.Detail + ")"

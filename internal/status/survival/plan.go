@@ -9,7 +9,7 @@ import (
 	"github.com/isthmus-dns/isthmus/internal/installation"
 	"github.com/isthmus-dns/isthmus/internal/route"
 	"github.com/isthmus-dns/isthmus/internal/serving"
-	"github.com/isthmus-dns/isthmus/internal/tunnel"
+	"github.com/isthmus-dns/isthmus/internal/tunnel/report"
 )
 
 // Subject is a name to check.
@@ -143,20 +143,20 @@ const (
 )
 
 // probeOf returns the probe that tests a backend, or why none can.
-func probeOf(b serving.Backend) (_ tunnel.Probe, impossible string) {
+func probeOf(b serving.Backend) (_ report.Probe, impossible string) {
 	switch {
 	case b.Port.Protocol != discovery.TCP && b.Port != serving.Port{}:
-		return tunnel.Probe{}, onlyTCP
+		return report.Probe{}, onlyTCP
 	case b.Port.Number == 0:
-		return tunnel.Probe{}, noPort
+		return report.Probe{}, noPort
 	case b.Direct || b.Path != route.Tunnel && b.Path != route.Local:
-		return tunnel.Probe{}, "the local tunnel has no listener for it yet"
+		return report.Probe{}, "the local tunnel has no listener for it yet"
 	}
-	return tunnel.Probe{Service: b.Target.Service, Subset: b.Target.Subset, Cluster: b.Cluster, Port: b.Port.Number}, ""
+	return report.Probe{Service: b.Target.Service, Subset: b.Target.Subset, Cluster: b.Cluster, Port: b.Port.Number}, ""
 }
 
 // Probes returns the probes that the plan needs: one for each backend that nothing known rules out.
-func (p *Plan) Probes() (all []tunnel.Probe) {
+func (p *Plan) Probes() (all []report.Probe) {
 	for i := range p.uses {
 		u := &p.uses[i]
 		if u.isSpared() {

@@ -20,7 +20,7 @@ import (
 	"github.com/isthmus-dns/isthmus/internal/installation"
 	"github.com/isthmus-dns/isthmus/internal/serving"
 	"github.com/isthmus-dns/isthmus/internal/status/survival"
-	"github.com/isthmus-dns/isthmus/internal/tunnel"
+	"github.com/isthmus-dns/isthmus/internal/tunnel/report"
 )
 
 // shop has orders.shop in west, east and north, with two Pods and the tunnel in each. Clients are in west.
@@ -112,9 +112,9 @@ func (s *shop) check() survival.Name {
 		return []probe.Result{{Target: target, State: state}}
 	}}
 	plan := survival.NewPlan(serving.World{Source: decider, Observe: s.observe}, s.subject)
-	results := survival.Results{ByProbe: map[tunnel.Probe]tunnel.ProbeResult{}}
+	results := survival.Results{ByProbe: map[report.Probe]report.ProbeResult{}}
 	for _, probe := range plan.Probes() {
-		results.ByProbe[probe] = tunnel.ProbeResult{Probe: probe, Tested: true, Obstacle: s.probes[probe.Cluster]}
+		results.ByProbe[probe] = report.ProbeResult{Probe: probe, Tested: true, Obstacle: s.probes[probe.Cluster]}
 	}
 	name := plan.Judge(results)
 	name.Faults = plan.Forecast(&name)

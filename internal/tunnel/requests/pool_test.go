@@ -11,7 +11,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/isthmus-dns/isthmus/internal/httprule"
-	"github.com/isthmus-dns/isthmus/internal/tunnel"
+	"github.com/isthmus-dns/isthmus/internal/tunnel/report"
 	"github.com/isthmus-dns/isthmus/test/lib/simshop"
 )
 
@@ -220,8 +220,8 @@ func TestWaitingRequestsFollowEndpoints(t *testing.T) {
 	}
 }
 
-func trafficOf(s *simshop.Shop) (sum tunnel.Traffic) {
-	for _, row := range tunnel.TrafficOf(s.Metrics, simshop.West) {
+func trafficOf(s *simshop.Shop) (sum report.Traffic) {
+	for _, row := range report.TrafficOf(s.Metrics, simshop.West) {
 		sum.Add(row)
 	}
 	return sum

@@ -10,7 +10,7 @@ import (
 
 	"github.com/isthmus-dns/isthmus/internal/serving"
 	"github.com/isthmus-dns/isthmus/internal/status/impact"
-	"github.com/isthmus-dns/isthmus/internal/tunnel"
+	"github.com/isthmus-dns/isthmus/internal/tunnel/report"
 	"github.com/isthmus-dns/isthmus/test/lib/wait"
 )
 
@@ -32,5 +32,5 @@ func TestLostLinkIsReportedButEjectsNothing(t *testing.T) {
 	})
 	calls, err := s.api.Calls(t.Context())
 	require.NoError(t, err)
-	require.False(t, slices.ContainsFunc(calls.Calls, func(c tunnel.Traffic) bool { return c.Ejections > 0 }), "%+v", calls.Calls)
+	require.False(t, slices.ContainsFunc(calls.Calls, func(c report.Traffic) bool { return c.Ejections > 0 }), "%+v", calls.Calls)
 }

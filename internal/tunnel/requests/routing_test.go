@@ -18,7 +18,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/isthmus-dns/isthmus/discovery/answer"
-	"github.com/isthmus-dns/isthmus/internal/tunnel"
+	"github.com/isthmus-dns/isthmus/internal/tunnel/report"
 	"github.com/isthmus-dns/isthmus/test/lib/wait"
 )
 
@@ -57,7 +57,7 @@ func TestOneConnectionLeavesEjectedCluster(t *testing.T) {
 
 		calls, err := s.api.Calls(t.Context())
 		require.NoError(t, err)
-		east := calls.Calls[slices.IndexFunc(calls.Calls, func(c tunnel.Traffic) bool { return c.To == "east" })]
+		east := calls.Calls[slices.IndexFunc(calls.Calls, func(c report.Traffic) bool { return c.To == "east" })]
 		require.True(t, east.Ejected)
 		require.EqualValues(t, 5, east.Requests.ServerErrors)
 	})
@@ -65,7 +65,7 @@ func TestOneConnectionLeavesEjectedCluster(t *testing.T) {
 
 func (s *shop) isEastEjected() bool {
 	calls, err := s.api.Calls(s.t.Context())
-	return err == nil && slices.ContainsFunc(calls.Calls, func(c tunnel.Traffic) bool { return c.To == "east" && c.Ejected })
+	return err == nil && slices.ContainsFunc(calls.Calls, func(c report.Traffic) bool { return c.To == "east" && c.Ejected })
 }
 
 func TestGRPCCodeEjects(t *testing.T) {

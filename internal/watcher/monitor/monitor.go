@@ -13,6 +13,7 @@ import (
 	"github.com/isthmus-dns/isthmus/discovery/probe"
 	"github.com/isthmus-dns/isthmus/gossip/replica"
 	"github.com/isthmus-dns/isthmus/internal/tunnel"
+	"github.com/isthmus-dns/isthmus/internal/tunnel/report"
 	"github.com/isthmus-dns/isthmus/internal/wake"
 )
 
@@ -38,7 +39,7 @@ type Config struct {
 	Members func() []replica.Peer
 	Checks  probe.Config
 	// Traffic returns what the local tunnels carry. It is called only if many clusters are behind relays.
-	Traffic func(context.Context) []tunnel.Traffic
+	Traffic func(context.Context) []report.Traffic
 }
 
 // Monitor health-checks remote gateways and sends the results to this watcher's agents.

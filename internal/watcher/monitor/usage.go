@@ -7,6 +7,7 @@ import (
 
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/internal/tunnel"
+	"github.com/isthmus-dns/isthmus/internal/tunnel/report"
 )
 
 const (
@@ -20,7 +21,7 @@ const (
 // usage selects the clusters behind relays that are checked. It belongs to the goroutine of Monitor.Run.
 type usage struct {
 	paths   tunnel.Paths
-	traffic func(context.Context) []tunnel.Traffic
+	traffic func(context.Context) []report.Traffic
 
 	layout  uint64   // of the table
 	relayed []string // as of then

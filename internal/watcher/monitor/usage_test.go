@@ -12,14 +12,15 @@ import (
 
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/internal/tunnel"
+	"github.com/isthmus-dns/isthmus/internal/tunnel/report"
 )
 
 // TestUsageLimitsChecks: a private cluster among many checks its relay, itself, and the clusters that its clients use.
 func TestUsageLimitsChecks(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		table, names := discovery.NewTable(), []string{"hub", "self"}
-		var traffic []tunnel.Traffic
-		u := usage{paths: tunnel.Paths{Table: table, Cluster: "self"}, traffic: func(context.Context) []tunnel.Traffic { return traffic }}
+		var traffic []report.Traffic
+		u := usage{paths: tunnel.Paths{Table: table, Cluster: "self"}, traffic: func(context.Context) []report.Traffic { return traffic }}
 		checked := func() (clusters []string) {
 			web := &discovery.Service{Namespace: "shop", Name: "web", Tunnel: true, Counts: []discovery.ZoneCount{{Ready: 1, Total: 1}}}
 			for _, name := range names {
@@ -38,7 +39,7 @@ func TestUsageLimitsChecks(t *testing.T) {
 		require.Equal(t, names, checked())
 
 		names = append(names, "more")
-		traffic = []tunnel.Traffic{{From: "self", To: "edge1", Calls: 3}, {From: "self", To: "edge2", Calls: 1, Open: 1}, {From: "edge3", To: "self", Calls: 9}}
+		traffic = []report.Traffic{{From: "self", To: "edge1", Calls: 3}, {From: "self", To: "edge2", Calls: 1, Open: 1}, {From: "edge3", To: "self", Calls: 9}}
 		require.Equal(t, []string{"hub", "self", "edge1", "edge2"}, checked())
 
 		time.Sleep(usedFor + time.Second)

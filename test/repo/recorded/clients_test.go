@@ -16,6 +16,7 @@ import (
 	"github.com/isthmus-dns/isthmus/internal/serving"
 	"github.com/isthmus-dns/isthmus/internal/tunnel"
 	"github.com/isthmus-dns/isthmus/internal/tunnel/proxy"
+	"github.com/isthmus-dns/isthmus/internal/tunnel/report"
 	"github.com/isthmus-dns/isthmus/internal/tunnel/requests"
 )
 
@@ -74,7 +75,7 @@ func (s *site) observe(_ serving.Query, b serving.Backend) serving.Obstacle {
 }
 
 func (s *site) isEjected(p place) bool {
-	return slices.ContainsFunc(s.ejected, func(f tunnel.Fault) bool { return p == place{discovery.Key(f.Service), f.Cluster} })
+	return slices.ContainsFunc(s.ejected, func(f report.Fault) bool { return p == place{discovery.Key(f.Service), f.Cluster} })
 }
 
 // arriveDirectly is for clients that bypass the tunnel. No ejection is held against them, because it may have outlasted its cause.

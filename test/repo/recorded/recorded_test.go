@@ -24,6 +24,7 @@ import (
 	"github.com/isthmus-dns/isthmus/internal/installation"
 	"github.com/isthmus-dns/isthmus/internal/status"
 	"github.com/isthmus-dns/isthmus/internal/status/api"
+	"github.com/isthmus-dns/isthmus/internal/status/collector"
 	"github.com/isthmus-dns/isthmus/internal/tunnel"
 	"github.com/isthmus-dns/isthmus/internal/tunnel/proxy"
 )
@@ -138,6 +139,7 @@ func serveAPI(t *testing.T, c *Clusterset) (get func(path string, into any)) {
 		Table: c.Table, Leading: true, Ready: true, Checks: c.Checks, Heard: c.Heard, Silent: func(string) time.Duration { return 0 },
 		Decider: c.Decider, Viewer: c.Viewer(), Gaps: c.Decider.Gaps, VirtualIPs: c.Viewer().VirtualIPs, RequireTunnel: c.Viewer().RequireTunnel,
 	}
+	state.Reports = &collector.Collector{Pods: func() []netip.AddrPort { return nil }}
 	state.Installed = installedIn(c.Table, Clusters[0])
 	server := status.New(api.About{Cluster: Clusters[0]}, func() status.State { return state }, c.Decider.Explain, prometheus.NewRegistry(), slog.New(slog.DiscardHandler))
 	ctx, cancel := context.WithCancel(t.Context())

@@ -6,7 +6,7 @@ import (
 
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/internal/httprule"
-	"github.com/isthmus-dns/isthmus/internal/tunnel"
+	"github.com/isthmus-dns/isthmus/internal/tunnel/report"
 )
 
 // The names of a scenario. Clients use the .global name of orders, and the Services orders and front, which import it.
@@ -28,7 +28,7 @@ type scenario struct {
 	perRequest, requireTunnel bool
 
 	drained, down map[string]bool
-	ejected       []tunnel.Fault
+	ejected       []report.Fault
 
 	// events change these facts. Each changes another one, so all orders end in the same facts.
 	events []event
@@ -130,7 +130,7 @@ func (s *scenario) addEvents(g generator) {
 			case 3:
 				add(func() { e.ready = 1 }, service, "has one ready Pod in", cluster)
 			case 4:
-				fault := tunnel.Fault{Service: string(service), Port: e.port, Cluster: cluster, Refuses: g.oneIn(2)}
+				fault := report.Fault{Service: string(service), Port: e.port, Cluster: cluster, Refuses: g.oneIn(2)}
 				add(func() { s.ejected = append(s.ejected, fault) }, service, "is ejected in", cluster)
 			}
 		}

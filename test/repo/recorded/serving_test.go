@@ -9,6 +9,7 @@ import (
 	"log/slog"
 	"net"
 	"net/http"
+	"net/netip"
 	"slices"
 	"sync"
 	"testing"
@@ -23,7 +24,8 @@ import (
 	"github.com/isthmus-dns/isthmus/discovery/probe"
 	"github.com/isthmus-dns/isthmus/internal/status"
 	"github.com/isthmus-dns/isthmus/internal/status/api"
-	"github.com/isthmus-dns/isthmus/internal/tunnel/accesslog"
+	"github.com/isthmus-dns/isthmus/internal/status/collector"
+	"github.com/isthmus-dns/isthmus/internal/tunnel/report"
 )
 
 // TestServing records what is reported about imports, rules and ejections after the events of each scenario.
@@ -103,18 +105,17 @@ type getter func(path string, into any)
 
 // serveAPI runs the watcher's API for a site. Its tunnel has one open connection to orders.
 func (s *site) serveAPI(t *testing.T) getter {
-	metrics := prometheus.NewRegistry()
-	open := prometheus.NewGaugeVec(prometheus.GaugeOpts{Name: "isthmus_tunnel_calls"}, []string{"direction", "service", "cluster"})
-	metrics.MustRegister(open)
-	open.WithLabelValues("out", string(orders), cmp.Or(s.connectedTo, local)).Set(1)
+	open := []report.Traffic{{Service: string(orders), From: local, To: cmp.Or(s.connectedTo, local), Open: 1, Calls: 1}}
+	reports := &collector.Collector{Pods: func() []netip.AddrPort { return nil }}
 	state := func() status.State {
 		return status.State{
 			Table: s.source.Table, Leading: true, Ready: true, Checks: new(probe.Snapshot), Heard: s.source.Heard, Silent: func(string) time.Duration { return 0 },
-			Decider: s.decider, Viewer: s.source.Viewer(), Faults: s.ejected, Imports: s.imports.Statuses(),
-			Clients: func() []accesslog.UsageRow { return nil }, Installed: installedIn(s.source.Table, local),
+			Decider: s.decider, Viewer: s.source.Viewer(), Imports: s.imports.Statuses(),
+			Tunnel:  collector.Snapshot{IsInProcess: true, Faults: s.ejected, Traffic: open, ReadAt: time.Now()},
+			Reports: reports, Installed: installedIn(s.source.Table, local),
 		}
 	}
-	server := status.New(api.About{Cluster: local}, state, s.decider.Explain, metrics, slog.New(slog.DiscardHandler))
+	server := status.New(api.About{Cluster: local}, state, s.decider.Explain, prometheus.NewRegistry(), slog.New(slog.DiscardHandler))
 	s.imports.Observe = server.Observe
 	l := &pipeListener{conns: make(chan net.Conn), closed: make(chan struct{})}
 	var running sync.WaitGroup

@@ -1,4 +1,4 @@
-package tunnel
+package report
 
 import (
 	"cmp"
