@@ -93,7 +93,7 @@ func (p *Pool) Findings() (all []finding.Finding) {
 		addrs, err := s.addrs, s.lastError
 		s.mu.Unlock()
 		if err != nil && !slices.ContainsFunc(addrs, func(a netip.AddrPort) bool { return live[a] }) {
-			f := finding.New("SeedUnreachable", "seed %s is unreachable (%w)", s.hostport, err)
+			f := finding.New(finding.SeedUnreachable, "seed %s is unreachable (%w)", s.hostport, err)
 			f.Subject = finding.Subject{Cluster: p.roster.lostAt(addrs), Object: s.hostport}
 			all = append(all, f)
 		}

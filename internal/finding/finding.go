@@ -13,7 +13,7 @@ import (
 // Code identifies a kind of finding. Those of `isthmus status` are stable, and listed in docs/http-api.md.
 type Code string
 
-// The codes that one package produces and another one reads. All others are literals where they are produced.
+// The codes that one package produces and another one reads.
 const (
 	CertificateRefused Code = "CertificateRefused" // one side of a handshake refuses the other's certificate
 	ClusterUnreachable Code = "ClusterUnreachable" // a remote cluster sends no heartbeats, or its watchers cannot be dialed

@@ -15,14 +15,17 @@ import (
 // checkRevocations reports this watcher's revoked certificate, and clusters that cannot enforce revocations.
 func (f *findings) checkRevocations() {
 	if f.state.OwnRevoked != nil {
-		f.add("CertificateRevoked", f.Cluster, "issue new certificates with `isthmus connect` or `isthmus pki issue`", "remote clusters refuse this watcher: %w", f.state.OwnRevoked)
+		f.add(finding.CertificateRevoked, f.Cluster, "issue new certificates with `isthmus connect` or `isthmus pki issue`",
+			"remote clusters refuse this watcher: %w", f.state.OwnRevoked)
 	}
 	if len(f.Revoked) == 0 {
 		return
 	}
-	f.note("RevocationsActive", f.Cluster, "certificates that are issued later are valid", "revoked: %s", finding.JoinFirst(f.Revoked))
+	f.note(finding.RevocationsActive, f.Cluster, "certificates that are issued later are valid", "revoked: %s",
+		finding.JoinFirst(f.Revoked))
 	if old := f.clustersWithout(discovery.Revocable); len(old) > 0 {
-		f.add("RevocationNotEnforced", old[0], "upgrade each of them, or replace the root CA", "too old to enforce revocations, so revoked certificates still work there: %s", finding.JoinFirst(old))
+		f.add(finding.RevocationNotEnforced, old[0], "upgrade each of them, or replace the root CA",
+			"too old to enforce revocations, so revoked certificates still work there: %s", finding.JoinFirst(old))
 	}
 }
 
@@ -82,18 +85,20 @@ func (f *findings) checkClientRules() {
 	switch confirmed := f.state.Pods.Confirmed; {
 	case len(needed) == 0:
 	case f.state.Pods.Disabled:
-		f.add("PodIdentityDisabled", f.Cluster, f.installation().IdentifyClients(),
+		f.add(finding.PodIdentityDisabled, f.Cluster, f.installation().IdentifyClients(),
 			"%s does not identify its Pods, so none of them can use %s", f.Cluster, finding.JoinFirst(needed))
 	case !confirmed.IsZero() && time.Since(confirmed) > min(f.state.KeepIdentities, staleListAfter):
-		f.add("PodListStale", f.Cluster, "check the API server", "the list of Pods is %s old. New Pods cannot use %s, and after %s (security.keepIdentities) none can",
+		f.add(finding.PodListStale, f.Cluster, "check the API server",
+			"the list of Pods is %s old. New Pods cannot use %s, and after %s (security.keepIdentities) none can",
 			time.Since(confirmed).Round(time.Second), finding.JoinFirst(needed), f.state.KeepIdentities)
 	}
 	if names := slices.Sorted(maps.Keys(old)); len(names) > 0 {
-		f.note("PodIdentityUnsupported", names[0], "upgrade them", "too old to identify Pods, so rules for namespaces allow none of their clients: %s", finding.JoinFirst(names))
+		f.note(finding.PodIdentityUnsupported, names[0], "upgrade them",
+			"too old to identify Pods, so rules for namespaces allow none of their clients: %s", finding.JoinFirst(names))
 	}
 	if len(audited) > 0 {
 		remedy := f.installation().WithTunnel("see who would be refused with `isthmus calls`, then remove security.auditClients")
-		f.note("AuditMode", f.Cluster, remedy, "audit mode, client rules are not enforced: %s", finding.JoinFirst(audited))
+		f.note(finding.AuditMode, f.Cluster, remedy, "audit mode, client rules are not enforced: %s", finding.JoinFirst(audited))
 	}
 }
 
@@ -122,14 +127,18 @@ func (f *findings) checkIdentityGaps() {
 		reported[kind] = true
 		switch remedy := "in " + g.Cluster + ", " + identityRemedies[g.Cause]; {
 		case g.Refused && g.Cause == access.Stale:
-			f.add("ClientIdentityStale", g.Cluster, remedy, "an outdated list of Pods keeps clients in %s from using %s", g.Cluster, g.Service)
+			f.add(finding.ClientIdentityStale, g.Cluster, remedy, "an outdated list of Pods keeps clients in %s from using %s",
+				g.Cluster, g.Service)
 		case g.Refused:
-			f.note("ClientUnidentified", g.Cluster, remedy, "refused for lack of an identity (%s): clients of %s in %s", g.Cause, g.Service, g.Cluster)
+			f.note(finding.ClientUnidentified, g.Cluster, remedy, "refused for lack of an identity (%s): clients of %s in %s", g.Cause,
+				g.Service, g.Cluster)
 		case g.Starting != "":
-			f.note("ClientIdentityDelayed", g.Cluster, "if this lasts, find out why that Pod has no address with `kubectl describe pod`, or delete it",
+			f.note(finding.ClientIdentityDelayed, g.Cluster,
+				"if this lasts, find out why that Pod has no address with `kubectl describe pod`, or delete it",
 				"waiting for their identity while Pod %s starts on their node: clients of %s in %s", g.Starting, g.Service, g.Cluster)
 		default:
-			f.note("ClientIdentityDelayed", g.Cluster, remedy, "waiting for their identity (%s): clients of %s in %s", g.Cause, g.Service, g.Cluster)
+			f.note(finding.ClientIdentityDelayed, g.Cluster, remedy, "waiting for their identity (%s): clients of %s in %s", g.Cause,
+				g.Service, g.Cluster)
 		}
 	}
 }

@@ -31,9 +31,9 @@ func (f *findings) checkBlockedPorts() {
 	}
 	const cause = "because the tunnel cannot connect to its ready servers"
 	if len(used) > 0 {
-		f.add("ServersUnreachable", f.Cluster, remedy, "clients in remote clusters cannot use %s here, %s", list(used), cause)
+		f.add(finding.ServersUnreachable, f.Cluster, remedy, "clients in remote clusters cannot use %s here, %s", list(used), cause)
 	}
 	if len(checked) > 0 && len(f.state.Nodes.Dead) == 0 { // a note cannot name its cause
-		f.note("ServersUnreachable", f.Cluster, remedy, "remote clusters could not fail over to %s here, %s", list(checked), cause)
+		f.note(finding.ServersUnreachable, f.Cluster, remedy, "remote clusters could not fail over to %s here, %s", list(checked), cause)
 	}
 }

@@ -15,37 +15,75 @@ type explanation struct {
 	applies         func(f *findings, cause, effect *finding.Finding) bool
 }
 
+// codes is a list of them.
+type codes = []finding.Code
+
 // cutOff are the problems of a cluster that cannot talk to remote ones.
-var cutOff = []finding.Code{"ClusterUnreachable", "TunnelUnreachable", "RelayedPathDown", "SeedUnreachable", "TableLost", finding.SyncFailed}
+var cutOff = codes{
+	finding.ClusterUnreachable, finding.TunnelUnreachable, finding.RelayedPathDown, finding.SeedUnreachable,
+	finding.TableLost, finding.SyncFailed,
+}
 
 // explanations are tried in order, so the widest causes come first.
 var explanations = []explanation{
-	{[]finding.Code{"CertificateExpired", "CertificateRevoked"}, append(slices.Clip(cutOff), finding.RelayUnreachable, "InboundBlocked"), isProblem},
-	{[]finding.Code{finding.DuplicateMember}, []finding.Code{"ClusterUnreachable"}, isThisWatcher}, // its packets go to the other process
-	{[]finding.Code{finding.RelayUnreachable}, cutOff, func(f *findings, cause, effect *finding.Finding) bool {
-		return cause.Severity == finding.Problem && (cause.Subject.Object == effect.Subject.Cluster || f.hasNoRelay())
-	}},
-	{[]finding.Code{"ClusterUnreachable", "TunnelUnreachable"}, []finding.Code{"ClusterUnreachable", "RelayedPathDown"}, isLastRelay},
 	{
-		[]finding.Code{"ClusterUnreachable"},
-		[]finding.Code{
-			"TunnelUnreachable", "GatewayUnreachable", "EndpointsUnreachable", "RelayedPathDown", "SeedUnreachable",
-			finding.GatewayUnresolved, finding.SyncFailed,
-		},
-		func(f *findings, cause, effect *finding.Finding) bool {
-			return cause.Severity == finding.Problem && cause.Subject.Cluster == cmp.Or(f.seedClusters[effect.Subject.Object], effect.Subject.Cluster)
+		causes:  codes{finding.CertificateExpired, finding.CertificateRevoked},
+		effects: append(slices.Clip(cutOff), finding.RelayUnreachable, finding.InboundBlocked),
+		applies: isProblem,
+	},
+	{
+		causes:  codes{finding.DuplicateMember},
+		effects: codes{finding.ClusterUnreachable},
+		applies: isThisWatcher, // its packets go to the other process
+	},
+	{
+		causes:  codes{finding.RelayUnreachable},
+		effects: cutOff,
+		applies: func(f *findings, cause, effect *finding.Finding) bool {
+			return cause.Severity == finding.Problem && (cause.Subject.Object == effect.Subject.Cluster || f.hasNoRelay())
 		},
 	},
-	{[]finding.Code{"APIServerUnreachable"}, []finding.Code{"PodListStale", "NoPublisher", "NotPublishing", "ObjectsOutdated"}, sameCluster},
-	{[]finding.Code{"NodeUnreachable"}, []finding.Code{"TunnelPodUnreachable", "ServersUnreachable"}, sameCluster},
 	{
-		[]finding.Code{"CertificateExpired", "CertificateRevoked", "APIServerUnreachable", "NotPublishing", "NoPublisher"},
-		[]finding.Code{"TunnelTableOutdated"},
-		func(f *findings, cause, effect *finding.Finding) bool {
+		causes:  codes{finding.ClusterUnreachable, finding.TunnelUnreachable},
+		effects: codes{finding.ClusterUnreachable, finding.RelayedPathDown},
+		applies: isLastRelay,
+	},
+	{
+		causes: codes{finding.ClusterUnreachable},
+		effects: codes{
+			finding.TunnelUnreachable, finding.GatewayUnreachable, finding.EndpointsUnreachable, finding.RelayedPathDown,
+			finding.SeedUnreachable, finding.GatewayUnresolved, finding.SyncFailed,
+		},
+		applies: func(f *findings, cause, effect *finding.Finding) bool {
+			affected := cmp.Or(f.seedClusters[effect.Subject.Object], effect.Subject.Cluster)
+			return cause.Severity == finding.Problem && cause.Subject.Cluster == affected
+		},
+	},
+	{
+		causes:  codes{finding.APIServerUnreachable},
+		effects: codes{finding.PodListStale, finding.NoPublisher, finding.NotPublishing, finding.ObjectsOutdated},
+		applies: sameCluster,
+	},
+	{
+		causes:  codes{finding.NodeUnreachable},
+		effects: codes{finding.TunnelPodUnreachable, finding.ServersUnreachable},
+		applies: sameCluster,
+	},
+	{
+		causes: codes{
+			finding.CertificateExpired, finding.CertificateRevoked, finding.APIServerUnreachable,
+			finding.NotPublishing, finding.NoPublisher,
+		},
+		effects: codes{finding.TunnelTableOutdated},
+		applies: func(f *findings, cause, effect *finding.Finding) bool {
 			return isProblem(f, cause, effect) && sameCluster(f, cause, effect)
 		},
 	},
-	{[]finding.Code{"PodListStale"}, []finding.Code{"ClientIdentityStale"}, sameCluster},
+	{
+		causes:  codes{finding.PodListStale},
+		effects: codes{finding.ClientIdentityStale},
+		applies: sameCluster,
+	},
 }
 
 func isProblem(_ *findings, cause, _ *finding.Finding) bool { return cause.Severity == finding.Problem }
@@ -113,7 +151,7 @@ func (f *findings) order() []int {
 	order, harmless := make([]int, len(f.all)), slices.Repeat([]int{1}, len(f.all))
 	for i, found := range f.all {
 		order[i] = i
-		if found.Code == "ServiceUnavailable" || found.Code == "HostUnavailable" {
+		if found.Code == finding.ServiceUnavailable || found.Code == finding.HostUnavailable {
 			harmless[i], harmless[f.rootOf(i)] = 0, 0
 		}
 	}

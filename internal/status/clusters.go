@@ -51,7 +51,7 @@ func (f *findings) checkHeartbeats() {
 		f.collect(found)
 	}
 	if !published && f.Ready && f.Problem == "" {
-		f.add("NoPublisher", f.Cluster, "check the watchers' logs; on Kubernetes, start with the holder of the Lease isthmus-watcher",
+		f.add(finding.NoPublisher, f.Cluster, "check the watchers' logs; on Kubernetes, start with the holder of the Lease isthmus-watcher",
 			"no watcher publishes the services of %s", f.Cluster)
 	}
 }
@@ -73,7 +73,8 @@ func (f *findings) checkRemoteAPIServers() {
 			if c.Drained { // probably under maintenance
 				add = f.note
 			}
-			add("RemoteAPIServerUnreachable", c.Name, "repair its control plane. Until then, only connections through a tunnel leave its failed Pods",
+			add(finding.RemoteAPIServerUnreachable, c.Name,
+				"repair its control plane. Until then, only connections through a tunnel leave its failed Pods",
 				"the API server of %s has been unreachable for %s, so its records may be outdated", c.Name, down)
 		}
 	}
@@ -115,10 +116,10 @@ func (f *findings) checkAbsentClusters() {
 			add = f.note
 		}
 		if dialing, fails := f.dialFailure(cluster); fails {
-			add("ClusterAbsent", cluster, dialing.Remedy, "the services of %s are missing, because %s", cluster, dialing.Text)
+			add(finding.ClusterAbsent, cluster, dialing.Remedy, "the services of %s are missing, because %s", cluster, dialing.Text)
 			continue
 		}
-		add("ClusterAbsent", cluster, "if this lasts longer than a minute, run `isthmus status` in "+cluster,
+		add(finding.ClusterAbsent, cluster, "if this lasts longer than a minute, run `isthmus status` in "+cluster,
 			"watchers of %s are connected, but have published nothing yet", cluster)
 	}
 }
@@ -152,7 +153,9 @@ func (f *findings) checkVersions() {
 		return
 	}
 	for _, name := range f.clustersWithout(discovery.Tolerant) {
-		f.note("OlderVersion", name, "upgrade it before you use new features elsewhere: it may refuse all changes of a cluster that uses them", "%s runs an older version", name)
+		f.note(finding.OlderVersion, name,
+			"upgrade it before you use new features elsewhere: it may refuse all changes of a cluster that uses them",
+			"%s runs an older version", name)
 	}
 }
 
@@ -162,7 +165,8 @@ func (f *findings) checkPriorities() {
 		return s.Priority > 0 || s.Delay > 0 || s.CloseAfter > 0
 	})
 	if len(names) > 0 {
-		f.add("PriorityNotFollowed", old[0], "upgrade each of them. Until then, their clients go to the nearest cluster, and their own exports have priority 0",
+		f.add(finding.PriorityNotFollowed, old[0],
+			"upgrade each of them. Until then, their clients go to the nearest cluster, and their own exports have priority 0",
 			"too old to follow the priority, failover delay or close-after of %s: %s", finding.JoinFirst(names), finding.JoinFirst(old))
 	}
 }

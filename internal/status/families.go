@@ -16,10 +16,11 @@ func (f *findings) checkFamilies() {
 		". If local clients have other IP families than the watcher has detected, set import.ipFamilies in watcher.yaml"
 	misrouted, unresolvable := f.state.Decider.FamilyGaps()
 	if len(misrouted) > 0 {
-		f.add("IPFamilyMissing", f.Cluster, remedy, "DNS cannot follow the routing decision for %s", listFamilyGaps(misrouted))
+		f.add(finding.IPFamilyMissing, f.Cluster, remedy, "DNS cannot follow the routing decision for %s", listFamilyGaps(misrouted))
 	}
 	if len(unresolvable) > 0 {
-		f.note("IPFamilyMissing", f.Cluster, remedy, "local clients get no address that they can use for %s", listFamilyGaps(unresolvable))
+		f.note(finding.IPFamilyMissing, f.Cluster, remedy, "local clients get no address that they can use for %s",
+			listFamilyGaps(unresolvable))
 	}
 }
 

@@ -26,11 +26,13 @@ func (f *findings) checkGatewayHealth() {
 		}
 		tunnel, others, tunnelErrors := f.unhealthyAddresses(cluster, f.state.Checks.Cluster(cluster))
 		if tunnel != "" {
-			add("TunnelUnreachable", cluster, tunnelRemedy(tunnelErrors, f.sendsHeartbeats(cluster))+". Traffic fails over to other clusters where possible",
+			add(finding.TunnelUnreachable, cluster, tunnelRemedy(tunnelErrors,
+				f.sendsHeartbeats(cluster))+". Traffic fails over to other clusters where possible",
 				"the tunnel of %s is unreachable: %s", cluster, tunnel)
 		}
 		if others != "" {
-			add("GatewayUnreachable", cluster, "check the gateway and the firewall. Traffic fails over to other clusters where possible",
+			add(finding.GatewayUnreachable, cluster,
+				"check the gateway and the firewall. Traffic fails over to other clusters where possible",
 				"gateways of %s are unreachable: %s", cluster, others)
 		}
 	}
@@ -112,12 +114,14 @@ func (f *findings) checkAddressConflicts() {
 			here = append(here, fmt.Sprintf("%s (%s)", at, all[0].Holder))
 		}
 		if len(here) > 0 {
-			f.add("AddressConflict", c.Cluster, "local clients are not routed there, for "+string(service)+" among others. Change the addresses in one cluster. "+
-				"If it is one shared proxy, use its host name instead of the address in `gateways` of both clusters",
+			f.add(finding.AddressConflict, c.Cluster,
+				"local clients are not routed there, for "+string(service)+" among others. Change the addresses in one cluster. "+
+					"If it is one shared proxy, use its host name instead of the address in `gateways` of both clusters",
 				"gateways of %s have addresses that are already in use in %s: %s", c.Cluster, f.Cluster, finding.JoinFirst(here))
 		}
 		if len(common) > 0 {
-			f.note("SharedAddress", c.Cluster, "this is expected for a shared load balancer. Otherwise local clients can't reach "+c.Cluster+": change the addresses in one cluster",
+			f.note(finding.SharedAddress, c.Cluster,
+				"this is expected for a shared load balancer. Otherwise local clients can't reach "+c.Cluster+": change the addresses in one cluster",
 				"%s and %s have the same gateway addresses: %s", f.Cluster, c.Cluster, finding.JoinFirst(common))
 		}
 	}

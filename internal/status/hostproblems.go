@@ -63,19 +63,21 @@ func (f *findings) checkHosts() {
 	}
 	if g := &unavailable; g.first != nil {
 		text, remedy := survival.DescribeHostObstacle(g.first)
-		f.add("HostUnavailable", g.first.Cluster, remedy, "no cluster can serve the visitors of %s: %s, %s", g, g.where(), text)
+		f.add(finding.HostUnavailable, g.first.Cluster, remedy, "no cluster can serve the visitors of %s: %s, %s", g, g.where(), text)
 		cause := slices.IndexFunc(f.all, func(c finding.Finding) bool {
-			return c.Code == "ClusterUnreachable" && c.Subject.Cluster == g.first.Cluster
+			return c.Code == finding.ClusterUnreachable && c.Subject.Cluster == g.first.Cluster
 		})
 		if cause >= 0 && g.first.Obstacle == serving.Unreachable { // a lost cluster is one problem
 			f.link(len(f.all)-1, f.rootOf(cause))
 		}
 	}
 	if len(static) > 0 {
-		f.add("HostOverridden", f.Cluster, survival.RemedyStatic, "static records override published hosts, which cannot fail over: %s", finding.JoinFirst(static))
+		f.add(finding.HostOverridden, f.Cluster, survival.RemedyStatic,
+			"static records override published hosts, which cannot fail over: %s", finding.JoinFirst(static))
 	}
 	if len(moved) > 0 {
-		f.note("HostFailedOver", f.Cluster, "visitors return a minute after the cluster has recovered. `isthmus explain HOST` has the reason",
+		f.note(finding.HostFailedOver, f.Cluster,
+			"visitors return a minute after the cluster has recovered. `isthmus explain HOST` has the reason",
 			"hosts have failed over: %s", finding.JoinFirst(moved))
 	}
 	f.checkHostClusters(served)
@@ -129,26 +131,28 @@ func (f *findings) checkHostClusters(served []*steer.Verdict) {
 		}
 	}
 	if g := &invalid; g.first != nil {
-		f.add("HostCertificateInvalid", g.first.Cluster, survival.RemedyCertificate, "a certificate of %s is invalid: %s, it %s", g, g.where(), g.first.CertificateProblem)
+		f.add(finding.HostCertificateInvalid, g.first.Cluster, survival.RemedyCertificate, "a certificate of %s is invalid: %s, it %s",
+			g, g.where(), g.first.CertificateProblem)
 	}
 	if g := &broken; g.first != nil {
 		text, remedy := survival.DescribeHostObstacle(g.first)
-		f.note("HostStandbyDown", g.first.Cluster, remedy, "a standby of %s cannot serve: %s, %s", g, g.where(), text)
+		f.note(finding.HostStandbyDown, g.first.Cluster, remedy, "a standby of %s cannot serve: %s, %s", g, g.where(), text)
 	}
 	if g := &dead; g.first != nil {
-		f.note("HostAddressDown", g.first.Cluster, survival.RemedyDeadAddress,
+		f.note(finding.HostAddressDown, g.first.Cluster, survival.RemedyDeadAddress,
 			"visitors of %s get fewer addresses: %s, %s", g, g.where(), survival.DescribeDeadAddresses(g.first))
 	}
 	if g := &unadmitted; g.first != nil {
-		f.note("HostNotAdmitted", g.first.Cluster, survival.RemedyUnadmitted,
+		f.note(finding.HostNotAdmitted, g.first.Cluster, survival.RemedyUnadmitted,
 			"only the local checks of %s pass: %s, %s", g, g.where(), survival.DescribeUnadmitted(g.first))
 	}
 	if g := &untrusted; g.first != nil {
-		f.note("HostCertificateUntrusted", g.first.Cluster, survival.RemedyUnknownCA,
+		f.note(finding.HostCertificateUntrusted, g.first.Cluster, survival.RemedyUnknownCA,
 			"a certificate of %s cannot be verified: %s, it %s", g, g.where(), g.first.CertificateProblem)
 	}
 	if g := &shared; g.first != nil {
-		f.note("HostCheckShared", g.first.Cluster, survival.RemedySharedCheck, "%s has too many hosts to check each, so a TCP check is shared by %s", g.first.Cluster, g)
+		f.note(finding.HostCheckShared, g.first.Cluster, survival.RemedySharedCheck,
+			"%s has too many hosts to check each, so a TCP check is shared by %s", g.first.Cluster, g)
 	}
 }
 
@@ -161,7 +165,7 @@ func (f *findings) checkIdleBackends(served []*steer.Verdict) {
 		}
 	}
 	if len(names) > 0 {
-		f.note("HostBackendIdle", f.Cluster, "requests for their paths fail. Start their Pods, unless this is intended",
+		f.note(finding.HostBackendIdle, f.Cluster, "requests for their paths fail. Start their Pods, unless this is intended",
 			"backends have no ready Pod in any cluster: %s", finding.JoinFirst(names))
 	}
 }
@@ -182,7 +186,8 @@ func (f *findings) checkRemoteHosts(view *hostView) {
 		}
 	}
 	if len(names) > 0 {
-		f.add("HostRefused", first.Subject.Cluster, "make `publish` the same in all clusters. Until then, their name servers give different answers",
+		f.add(finding.HostRefused, first.Subject.Cluster,
+			"make `publish` the same in all clusters. Until then, their name servers give different answers",
 			"the local publish settings refuse %s: %w", finding.JoinFirst(names), first.Cause)
 	}
 }

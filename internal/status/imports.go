@@ -39,13 +39,15 @@ func (f *findings) checkImporters() {
 		}
 	}
 	if len(faulty) > 0 {
-		f.add("ImportProblem", f.Cluster, problem, "the import of %s has a problem", finding.JoinFirst(faulty))
+		f.add(finding.ImportProblem, f.Cluster, problem, "the import of %s has a problem", finding.JoinFirst(faulty))
 	}
 	if len(warned) > 0 {
-		f.note("ImportWarning", f.Cluster, warning, "the import of %s has a warning", finding.JoinFirst(warned))
+		f.note(finding.ImportWarning, f.Cluster, warning, "the import of %s has a warning", finding.JoinFirst(warned))
 	}
 	if len(remote) > 0 {
-		f.note("ServedRemotely", f.Cluster, "a standby fails back as soon as one of its Pods is ready. For a routed Service, `isthmus explain` has the reason", "served remotely: %s", finding.JoinFirst(remote))
+		f.note(finding.ServedRemotely, f.Cluster,
+			"a standby fails back as soon as one of its Pods is ready. For a routed Service, `isthmus explain` has the reason",
+			"served remotely: %s", finding.JoinFirst(remote))
 	}
 }
 
@@ -82,7 +84,7 @@ func (f *findings) checkStandbys() {
 		if cause == drained {
 			add = f.note
 		}
-		add("NoStandby", f.Cluster, remedies[cause], "no remote cluster could take over %s", finding.JoinFirst(names[cause]))
+		add(finding.NoStandby, f.Cluster, remedies[cause], "no remote cluster could take over %s", finding.JoinFirst(names[cause]))
 		if cause >= 0 {
 			f.link(len(f.all)-1, cause)
 		}

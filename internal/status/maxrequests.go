@@ -14,7 +14,7 @@ import (
 func (f *findings) checkMaxRequests() {
 	names, old := f.findIgnored(discovery.Limiting, func(s discovery.Failover) bool { return s.MaxRequests > 0 })
 	if len(names) > 0 {
-		f.add("MaxRequestsNotFollowed", old[0], "upgrade each of them. Until then, their clients can send any number of requests",
+		f.add(finding.MaxRequestsNotFollowed, old[0], "upgrade each of them. Until then, their clients can send any number of requests",
 			"too old to follow the isthmus.dev/max-requests of %s: %s", finding.JoinFirst(names), finding.JoinFirst(old))
 	}
 }

@@ -22,7 +22,8 @@ func (f *findings) checkDrained() {
 	for _, c := range f.Clusters {
 		if c.Drained {
 			drained = append(drained, c.Name)
-			f.note("ClusterDrained", c.Name, "to undo this, run `isthmus undrain "+c.Name+"`", "%s is drained: its traffic is routed to other clusters where possible", c.Name)
+			f.note(finding.ClusterDrained, c.Name, "to undo this, run `isthmus undrain "+c.Name+"`",
+				"%s is drained: its traffic is routed to other clusters where possible", c.Name)
 		}
 	}
 	world := f.state.world()
@@ -50,7 +51,8 @@ func (f *findings) checkDrained() {
 	}
 	if len(stranded) > 0 {
 		slices.Sort(stranded)
-		f.note("OnlyInDrainedClusters", f.Cluster, "before you stop these clusters, run `isthmus failover check --without "+drained[0]+"` for the reasons",
+		f.note(finding.OnlyInDrainedClusters, f.Cluster,
+			"before you stop these clusters, run `isthmus failover check --without "+drained[0]+"` for the reasons",
 			"services that only drained clusters can serve still receive traffic there: %s", finding.JoinFirst(stranded))
 	}
 
@@ -58,11 +60,11 @@ func (f *findings) checkDrained() {
 	check := "`isthmus failover check --without " + strings.Join(drained, " --without ") + "`"
 	if len(movable) > 0 {
 		remedy := "a drain takes no traffic from a Service's own Pods: if " + check + " passes for it, scale them to zero"
-		f.note("DrainNotFollowed", f.Cluster, remedy, notFollowed, finding.JoinFirst(movable))
+		f.note(finding.DrainNotFollowed, f.Cluster, remedy, notFollowed, finding.JoinFirst(movable))
 	}
 	if len(immovable) > 0 {
 		remedy := "keep their Pods running, because the traffic cannot move now: " + check + " has the reason"
-		f.note("DrainNotFollowed", f.Cluster, remedy, notFollowed, finding.JoinFirst(immovable))
+		f.note(finding.DrainNotFollowed, f.Cluster, remedy, notFollowed, finding.JoinFirst(immovable))
 	}
 }
 
@@ -148,7 +150,7 @@ func (f *findings) checkLeftBehind() {
 		texts = append(texts, fmt.Sprintf("%s (%d in %s)", pathOf(discovery.Key(l.Service)), l.Connections, l.Cluster))
 	}
 	if len(texts) > 0 {
-		f.note("ConnectionsLeftBehind", f.Cluster, api.RemedyLeftBehind,
+		f.note(finding.ConnectionsLeftBehind, f.Cluster, api.RemedyLeftBehind,
 			"open connections remain in clusters that get no new ones: %s", finding.JoinFirst(texts))
 	}
 }

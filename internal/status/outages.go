@@ -67,14 +67,15 @@ func (s *State) world() *impact.World {
 
 // obstacleCauses are the codes of the findings that explain an obstacle.
 var obstacleCauses = map[serving.Obstacle][]finding.Code{
-	serving.NoLocalTunnel: {"TunnelNotReady"},
+	serving.NoLocalTunnel: {finding.TunnelNotReady},
 	serving.Unreachable: {
-		"ClusterUnreachable", "TunnelUnreachable", "RelayedPathDown", "GatewayUnreachable", "EndpointsUnreachable", finding.NoRoute,
+		finding.ClusterUnreachable, finding.TunnelUnreachable, finding.RelayedPathDown, finding.GatewayUnreachable,
+		finding.EndpointsUnreachable, finding.NoRoute,
 	},
-	serving.Disconnected: {"ClusterUnreachable", "TunnelUnreachable", "RelayedPathDown", finding.NoRoute},
-	serving.Unidentified: {"PodListStale"},
+	serving.Disconnected: {finding.ClusterUnreachable, finding.TunnelUnreachable, finding.RelayedPathDown, finding.NoRoute},
+	serving.Unidentified: {finding.PodListStale},
 	serving.Unresolved:   {finding.GatewayUnresolved},
-	serving.NotImported:  {"ImportProblem"},
+	serving.NotImported:  {finding.ImportProblem},
 }
 
 // causeOf returns the index of the root finding that explains an obstacle, or -1.
@@ -135,13 +136,15 @@ func (f *findings) checkOutages() {
 			continue
 		}
 		text, remedy := describeObstacle(f.installation(), o)
-		f.add("ServiceUnavailable", o.Cluster, remedy, "%s, so no cluster can serve %s", text, finding.JoinFirst(namesOf(services[o])))
+		f.add(finding.ServiceUnavailable, o.Cluster, remedy, "%s, so no cluster can serve %s", text,
+			finding.JoinFirst(namesOf(services[o])))
 		f.recordOutage(services[o])
 	}
 	for _, cause := range slices.Sorted(maps.Keys(byCause)) {
 		names := namesOf(byCause[cause])
 		slices.Sort(names)
-		f.add("ServiceUnavailable", f.all[cause].Subject.Cluster, "", "no cluster can serve %s", finding.JoinFirst(slices.Compact(names)))
+		f.add(finding.ServiceUnavailable, f.all[cause].Subject.Cluster, "", "no cluster can serve %s",
+			finding.JoinFirst(slices.Compact(names)))
 		f.link(len(f.all)-1, cause)
 		f.recordOutage(byCause[cause])
 	}
@@ -242,18 +245,22 @@ func (f *findings) checkFailovers() {
 		}
 	}
 	if len(moved) > 0 {
-		f.note("ServiceFailedOver", f.Cluster, "new connections return by themselves. `isthmus explain` has the reason", "services have failed over: %s", finding.JoinFirst(moved))
+		f.note(finding.ServiceFailedOver, f.Cluster, "new connections return by themselves. `isthmus explain` has the reason",
+			"services have failed over: %s", finding.JoinFirst(moved))
 	}
 	if len(failing) > 0 {
-		f.note("ServiceFailedOver", f.Cluster, "run `isthmus calls` here and `isthmus status` there, and read the log of isthmus-tunnel",
+		f.note(finding.ServiceFailedOver, f.Cluster,
+			"run `isthmus calls` here and `isthmus status` there, and read the log of isthmus-tunnel",
 			"services are routed elsewhere, but most of their traffic fails: %s", finding.JoinFirst(failing))
 	}
 	if len(dormantImports) > 0 {
-		f.note("ImportUnavailable", f.Cluster, "run `isthmus explain` for the reason, unless it is starting or scaled to zero on purpose",
+		f.note(finding.ImportUnavailable, f.Cluster,
+			"run `isthmus explain` for the reason, unless it is starting or scaled to zero on purpose",
 			"no cluster serves %s", finding.JoinFirst(dormantImports))
 	}
 	if len(dormant) > 0 {
-		f.note("ServiceDormant", f.Cluster, "run `isthmus explain` for the reason, unless they are starting or scaled to zero on purpose",
+		f.note(finding.ServiceDormant, f.Cluster,
+			"run `isthmus explain` for the reason, unless they are starting or scaled to zero on purpose",
 			"not served, and without known clients: %s", finding.JoinFirst(dormant))
 	}
 }

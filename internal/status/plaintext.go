@@ -33,19 +33,20 @@ func (f *findings) checkPlaintext() {
 	set := f.installation().WithTunnel(f.installation().Set("security.requireTunnel: true")) + ". "
 	strict := f.state.RequireTunnel
 	if !strict && len(exports) > 0 {
-		f.note("PlaintextExport", f.Cluster, set+"Then all exports use the tunnel, unless isthmus.dev/gateway names another gateway",
+		f.note(finding.PlaintextExport, f.Cluster, set+"Then all exports use the tunnel, unless isthmus.dev/gateway names another gateway",
 			"%s has a tunnel, but these exports are not encrypted: %s", f.Cluster, finding.JoinFirst(exports))
 	}
 	if !strict && len(mixed) > 0 {
-		f.note("PlaintextFailover", f.Cluster, set+"Then local clients do not use these gateways",
+		f.note(finding.PlaintextFailover, f.Cluster, set+"Then local clients do not use these gateways",
 			"names that are exported through a tunnel can also be sent to plaintext gateways: %s", finding.JoinFirst(mixed))
 	}
 	if strict && len(mixed) > 0 {
-		f.note("PlaintextExcluded", f.Cluster, "set isthmus.dev/gateway=tunnel on these Services, or security.requireTunnel in their clusters",
+		f.note(finding.PlaintextExcluded, f.Cluster,
+			"set isthmus.dev/gateway=tunnel on these Services, or security.requireTunnel in their clusters",
 			"security.requireTunnel excludes the plaintext gateways of %s, even for failover", finding.JoinFirst(mixed))
 	}
 	if strict && local.Network != "" && !f.state.NetworkListed {
-		f.note("NetworkUnrestricted", f.Cluster, "list the clusters of this network in import.networks in watcher.yaml",
+		f.note(finding.NetworkUnrestricted, f.Cluster, "list the clusters of this network in import.networks in watcher.yaml",
 			"any cluster can claim network %s, and is then reached without encryption despite security.requireTunnel", local.Network)
 	}
 }

@@ -21,25 +21,25 @@ var statusChecks = []func(*findings){
 	(*findings).checkRevocations,
 	func(f *findings) { f.collect(f.state.DNS...) },
 	(*findings).checkAddress,
-	func(f *findings) { f.collect(withCode(f.state.Transport, finding.DuplicateMember)...) },
-	func(f *findings) { f.collect(withCode(f.state.Replica, finding.RelayUnreachable)...) },
+	place(finding.DuplicateMember),
+	place(finding.RelayUnreachable),
 	(*findings).checkReachable,
 	(*findings).checkPublishing,
 	(*findings).checkStateSaved,
 	(*findings).checkDeadNodes,
 	(*findings).checkHeartbeats,
 	(*findings).checkRemoteAPIServers,
-	func(f *findings) { f.collect(withCode(f.state.Replica, finding.SyncFailed)...) },
+	place(finding.SyncFailed),
 	(*findings).checkAbsentClusters,
 	(*findings).checkSeeds,
 	(*findings).checkGatewayHealth,
 	(*findings).checkSharedNetwork,
 	(*findings).checkHeldServices,
 	(*findings).checkCoverage,
-	func(f *findings) { f.collect(withCode(f.state.Checks.Findings(), finding.GatewayUnresolved)...) },
+	place(finding.GatewayUnresolved),
 	(*findings).checkRelayedPaths,
 	(*findings).checkRelayVersions,
-	func(f *findings) { f.collect(withCode(f.state.Checks.Findings(), finding.NoRoute)...) },
+	place(finding.NoRoute),
 	(*findings).checkPorts,
 	(*findings).checkFamilies,
 	(*findings).checkDrained,
@@ -58,8 +58,7 @@ var statusChecks = []func(*findings){
 	(*findings).checkSilentTunnels,
 	(*findings).checkOutdatedTunnels,
 	(*findings).checkNodeReadiness,
-	func(f *findings) { f.collect(withCode(f.state.Replica, finding.RecordsNotArchived)...) },
-	func(f *findings) { f.collect(withCode(f.state.Replica, finding.RecordsOmitted)...) },
+	(*findings).collectUnplaced,
 	(*findings).checkPlaintext,
 	(*findings).checkIsolation,
 	(*findings).checkClientRules,
@@ -82,11 +81,35 @@ var statusChecks = []func(*findings){
 	(*findings).checkLeftBehind,
 }
 
+// place returns a check that ranks the findings of components with a code. All others come at collectUnplaced.
+func place(code finding.Code) func(*findings) {
+	return func(f *findings) {
+		f.collect(withCode(f.unplaced, code)...)
+		f.unplaced = slices.DeleteFunc(f.unplaced, func(found finding.Finding) bool { return found.Code == code })
+	}
+}
+
+func (f *findings) collectUnplaced() { f.collect(f.unplaced...) }
+
+// componentFindings returns those that are shown as they are.
+func (s *State) componentFindings() []finding.Finding {
+	// A failed dial matters only once the heartbeats have stopped. checkHeartbeats then gives it as the cause.
+	all := slices.DeleteFunc(slices.Clone(s.Transport), func(f finding.Finding) bool {
+		return f.Code == finding.CertificateRefused || f.Code == finding.ClusterUnreachable
+	})
+	if s.Checks != nil {
+		all = append(all, s.Checks.Findings()...)
+	}
+	return append(all, s.Replica...)
+}
+
 // findings collects the problems and notes of a Status.
 type findings struct {
 	*api.Status
 	state State
 	all   []finding.Finding
+	// unplaced are the findings of components that are not in all yet.
+	unplaced []finding.Finding
 
 	causes       map[int]int       // indexes in all, by effect
 	seedClusters map[string]string // which cluster was last seen at an unreachable seed
@@ -97,6 +120,7 @@ type findings struct {
 func runChecks(s *api.Status, state State, checks ...func(*findings)) {
 	s.Problems, s.Revoked = []api.Problem{}, state.Revoked
 	f := findings{Status: s, state: state, causes: map[int]int{}, seedClusters: map[string]string{}}
+	f.unplaced = state.componentFindings()
 	for _, check := range checks {
 		check(&f)
 	}
@@ -151,14 +175,16 @@ func summary(s *api.Status) string {
 // checkCertificateExpired reports an expired certificate.
 func (f *findings) checkCertificateExpired() {
 	if c := f.Certificate; c != nil && time.Now().After(c.NotAfter) {
-		f.add("CertificateExpired", f.Cluster, "remote clusters refuse it: "+finding.RemedyRenew, "this watcher's certificate expired on %s", c.NotAfter.Format(time.DateOnly))
+		f.add(finding.CertificateExpired, f.Cluster, "remote clusters refuse it: "+finding.RemedyRenew,
+			"this watcher's certificate expired on %s", c.NotAfter.Format(time.DateOnly))
 	}
 }
 
 // checkCertificateRenewal reports a certificate that is overdue for renewal.
 func (f *findings) checkCertificateRenewal() {
 	if c := f.Certificate; c != nil && time.Now().After(c.RenewBy) && !time.Now().After(c.NotAfter) {
-		f.add("CertificateExpiring", f.Cluster, finding.RemedyRenew, "this watcher's certificate expires on %s", c.NotAfter.Format(time.DateOnly))
+		f.add(finding.CertificateExpiring, f.Cluster, finding.RemedyRenew, "this watcher's certificate expires on %s",
+			c.NotAfter.Format(time.DateOnly))
 	}
 }
 
@@ -177,14 +203,16 @@ func (f *findings) checkAddress() {
 		if soon { // an upgrade of the control plane takes minutes
 			add = f.note
 		}
-		add("APIServerUnreachable", f.Cluster, "check that it is up, and that network policies and firewalls allow egress from the watchers to its port (443 or 6443). "+
-			"Names still resolve, but local changes do not reach remote clusters", "the API server is unreachable: %w", request.Err)
+		add(finding.APIServerUnreachable, f.Cluster,
+			"check that it is up, and that network policies and firewalls allow egress from the watchers to its port (443 or 6443). "+
+				"Names still resolve, but local changes do not reach remote clusters", "the API server is unreachable: %w", request.Err)
 	case soon:
-		f.note("AddressPending", f.Cluster, "wait a few minutes for the load balancer. The local cluster works meanwhile",
+		f.note(finding.AddressPending, f.Cluster, "wait a few minutes for the load balancer. The local cluster works meanwhile",
 			"remote clusters can't reach this watcher yet: %w", err)
 	default:
-		f.add("NoAddress", f.Cluster, "check `kubectl -n isthmus describe service isthmus-gossip`. Without load balancers, run `isthmus connect` again, "+
-			"change the Service's type to NodePort, or set gossip.advertise in watcher.yaml", "remote clusters can't reach this watcher: %w", err)
+		f.add(finding.NoAddress, f.Cluster,
+			"check `kubectl -n isthmus describe service isthmus-gossip`. Without load balancers, run `isthmus connect` again, "+
+				"change the Service's type to NodePort, or set gossip.advertise in watcher.yaml", "remote clusters can't reach this watcher: %w", err)
 	}
 }
 
@@ -194,20 +222,23 @@ func (f *findings) checkPublishing() {
 	case errors.Is(f.state.Problem, replica.ErrRetired):
 		remedy := "run `isthmus retire " + f.Cluster + " --undo` with the context of another cluster, " +
 			"or `isthmus failover disable --all-routed` here"
-		f.add("NotPublishing", f.Cluster, remedy, "%s was retired, so only its own Pods serve its routed Services", f.Cluster)
+		f.add(finding.NotPublishing, f.Cluster, remedy, "%s was retired, so only its own Pods serve its routed Services", f.Cluster)
 	case f.Problem != "":
-		f.add("NotPublishing", f.Cluster, "fix this error. Until then, remote clusters serve the last known records of "+f.Cluster, "nothing is published: %s", f.Problem)
+		f.add(finding.NotPublishing, f.Cluster,
+			"fix this error. Until then, remote clusters serve the last known records of "+f.Cluster, "nothing is published: %s",
+			f.Problem)
 	}
 	if len(f.Waiting) > 0 {
 		remedy := "open TCP port 7946 to one of them"
 		if len(f.localRelays()) > 0 {
 			remedy = "restore the path to a relay"
 		}
-		f.add("TableLost", f.Cluster, remedy+" and check the certificates; if none of them exists any more, see docs/troubleshooting.md",
+		f.add(finding.TableLost, f.Cluster,
+			remedy+" and check the certificates; if none of them exists any more, see docs/troubleshooting.md",
 			"the table was lost and no remote cluster is reachable, so names of %s get SERVFAIL", finding.JoinFirst(f.Waiting))
 	}
 	if !f.Ready && !slices.ContainsFunc(f.all, func(found finding.Finding) bool { return found.Severity == finding.Problem }) {
-		f.add("NotReady", f.Cluster, "if this lasts longer than a minute, check the watcher's log",
+		f.add(finding.NotReady, f.Cluster, "if this lasts longer than a minute, check the watcher's log",
 			"this watcher is not ready, its table is not synced yet")
 	}
 }
@@ -217,17 +248,19 @@ func (f *findings) checkStateSaved() {
 	if f.state.NotSaved == nil || f.Problem != "" {
 		return
 	}
-	f.add("StateNotSaved", f.Cluster, "fix this error. Until then, a restart loses new revocations and retirements unless a remote cluster is reachable",
+	f.add(finding.StateNotSaved, f.Cluster,
+		"fix this error. Until then, a restart loses new revocations and retirements unless a remote cluster is reachable",
 		"the watcher's state is not saved: %w", f.state.NotSaved)
 }
 
 // checkConfig reports errors in watcher.yaml.
 func (f *findings) checkConfig() {
 	if len(f.Config.Errors) > 0 {
-		f.add("ConfigInvalid", f.Cluster, "fix it now: the watcher would fail at its next restart", "watcher.yaml is invalid and was not applied")
+		f.add(finding.ConfigInvalid, f.Cluster, "fix it now: the watcher would fail at its next restart",
+			"watcher.yaml is invalid and was not applied")
 	}
 	if network, others := discovery.Overlapping(f.Cluster, *f.state.Table.Records()); len(others) > 0 {
-		f.add("NetworkOverlap", f.Cluster, "give them different networks in watcher.yaml, or none: clients may reach wrong Pods",
+		f.add(finding.NetworkOverlap, f.Cluster, "give them different networks in watcher.yaml, or none: clients may reach wrong Pods",
 			"%s uses the same addresses in network %s as %s", f.Cluster, network, finding.JoinFirst(others))
 	}
 }

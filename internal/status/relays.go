@@ -36,7 +36,7 @@ func (f *findings) checkReachable() {
 		if slices.ContainsFunc(f.Clusters, func(c api.Cluster) bool { return c.Name == f.Cluster && c.Services > 0 }) {
 			add = f.add
 		}
-		add("InboundBlocked", f.Cluster, "open that port to remote clusters. If this cluster cannot accept connections, "+
+		add(finding.InboundBlocked, f.Cluster, "open that port to remote clusters. If this cluster cannot accept connections, "+
 			f.installation().MakePrivate(f.Cluster)+": see docs/private-clusters.md",
 			"remote clusters can't connect to %s, so its exports are unreachable: %s reports that %s", f.Cluster, u.Cluster, u.Text)
 	}
@@ -64,7 +64,8 @@ func (f *findings) checkRelayedPaths() {
 			add = f.note
 		}
 		if len(failures) > 0 {
-			add("RelayedPathDown", c.Name, "check the logs of the tunnel Pods there and at the relay. "+effect, "the tunnel of %s is unreachable %s", c.Name, strings.Join(failures, ", "))
+			add(finding.RelayedPathDown, c.Name, "check the logs of the tunnel Pods there and at the relay. "+effect,
+				"the tunnel of %s is unreachable %s", c.Name, strings.Join(failures, ", "))
 		}
 	}
 }
@@ -78,7 +79,7 @@ func (f *findings) checkRelayVersions() {
 		}
 	}
 	if old := f.clustersWithout(discovery.Relayed); len(private) > 0 && len(old) > 0 {
-		f.note("RelayUnsupported", f.Cluster, "upgrade them. They keep working with all other clusters",
+		f.note(finding.RelayUnsupported, f.Cluster, "upgrade them. They keep working with all other clusters",
 			"clusters need an upgrade to reach the private clusters (%s): %s", finding.JoinFirst(private), finding.JoinFirst(old))
 	}
 }

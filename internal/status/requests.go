@@ -93,12 +93,13 @@ func (f *findings) reportFull(ports []measured.Port) (problem int) {
 
 	const remedy = "add Pods there, or find out why they reply slowly. Raise isthmus.dev/max-requests only if each Pod can handle more"
 	if len(spilling) > 0 {
-		f.note("ServiceFull", f.Cluster, remedy, "some requests exceed the isthmus.dev/max-requests of %s", finding.JoinFirst(spilling))
+		f.note(finding.ServiceFull, f.Cluster, remedy, "some requests exceed the isthmus.dev/max-requests of %s",
+			finding.JoinFirst(spilling))
 	}
 	if len(shedding) == 0 {
 		return -1
 	}
-	f.add("ServiceFull", f.Cluster, remedy,
+	f.add(finding.ServiceFull, f.Cluster, remedy,
 		"clients get 503, because their requests exceed the isthmus.dev/max-requests of %s", finding.JoinFirst(shedding))
 	return len(f.all) - 1
 }
@@ -157,13 +158,13 @@ func (f *findings) reportFailing(ports []measured.Port, full int) {
 func (f *findings) addFailing(p failingPort, text string) {
 	if !p.isProblem {
 		const remedy = "no cluster is known to do better, so read the logs of the application and of what it depends on"
-		f.note("RequestsFail", f.Cluster, remedy, "%s", text)
+		f.note(finding.RequestsFail, f.Cluster, remedy, "%s", text)
 		return
 	}
 
 	remedy := "read the logs of its Pods where they fail, and roll back a bad release. " +
 		"`isthmus explain " + string(p.Service) + "` shows the routing"
-	f.add("RequestsFail", f.Cluster, remedy, "%s", text)
+	f.add(finding.RequestsFail, f.Cluster, remedy, "%s", text)
 	if p.cause >= 0 {
 		f.link(len(f.all)-1, p.cause)
 	}
@@ -199,7 +200,7 @@ func (f *findings) reportShifted(ports []measured.Port) {
 		}
 	}
 	if len(shifted) > 0 {
-		f.note("TrafficShifted", f.Cluster, "they return by themselves, in steps, once the errors end",
+		f.note(finding.TrafficShifted, f.Cluster, "they return by themselves, in steps, once the errors end",
 			"requests have shifted to clusters that fail less: %s", finding.JoinFirst(shifted))
 	}
 }

@@ -50,7 +50,8 @@ func (f *findings) checkManagedObjects() {
 		default:
 			remedy = "check the warnings in `kubectl -n isthmus logs -l app.kubernetes.io/name=isthmus-watcher --tail=-1`"
 		}
-		f.add("ObjectsOutdated", f.Cluster, remedy, "objects for `%s` in watcher.yaml are missing or out of date for %s%s", setting, finding.JoinFirst(names[setting]), why)
+		f.add(finding.ObjectsOutdated, f.Cluster, remedy, "objects for `%s` in watcher.yaml are missing or out of date for %s%s",
+			setting, finding.JoinFirst(names[setting]), why)
 	}
 }
 
@@ -64,7 +65,7 @@ func (f *findings) checkExports() {
 // checkRules reports VirtualServices and DestinationRules that are not applied as they are written.
 func (f *findings) checkRules() {
 	if text := f.describeTroubles(true); text != "" {
-		f.add("RuleProblem", f.Cluster, "fix the VirtualService or DestinationRule. `isthmus explain` lists all problems", "%s", text)
+		f.add(finding.RuleProblem, f.Cluster, "fix the VirtualService or DestinationRule. `isthmus explain` lists all problems", "%s", text)
 	}
 }
 
@@ -94,10 +95,15 @@ func (f *findings) describeTroubles(ofRules bool) string {
 // checkImports reports ServiceImports and virtual IPs that could not be created.
 func (f *findings) checkImports() {
 	if f.state.NoImports {
-		f.add("ServiceImportsForbidden", f.Cluster, "set `mcs: true` in the values of `isthmus connect` or of the chart, which grants the watcher permission to create them (with kustomize: components/mcs)", "ServiceImports cannot be created, although `mcs` is set in watcher.yaml")
+		f.add(finding.ServiceImportsForbidden, f.Cluster,
+			"set `mcs: true` in the values of `isthmus connect` or of the chart, which grants the watcher permission to "+
+				"create them (with kustomize: components/mcs)",
+			"ServiceImports cannot be created, although `mcs` is set in watcher.yaml")
 	}
 	if f.state.NoVirtualIP > 0 {
-		f.add("VirtualIPLimit", f.Cluster, "raise import.maxVirtualIPs in watcher.yaml: until then, services and members behind a tunnel have no address, and clients of others have to read the port from SRV records",
+		f.add(finding.VirtualIPLimit, f.Cluster,
+			"raise import.maxVirtualIPs in watcher.yaml: until then, services and members behind a tunnel have no address, "+
+				"and clients of others have to read the port from SRV records",
 			"%d services or members of headless services have no virtual IP, the limit is reached", f.state.NoVirtualIP)
 	}
 }
@@ -105,7 +111,9 @@ func (f *findings) checkImports() {
 // checkGatewaySets reports errors in the shared gateway sets.
 func (f *findings) checkGatewaySets() {
 	if text := strings.Join(finding.Texts(f.state.Troubles[""]), "; "); text != "" {
-		f.add("GatewaySetProblem", f.Cluster, "correct `gateways` in watcher.yaml, or create the objects it refers to: Services that use them may not resolve in remote clusters", "%s", text)
+		f.add(finding.GatewaySetProblem, f.Cluster,
+			"correct `gateways` in watcher.yaml, or create the objects it refers to: Services that use them may not resolve "+
+				"in remote clusters", "%s", text)
 	}
 }
 
@@ -126,7 +134,9 @@ func (f *findings) checkPorts() {
 		}
 	}
 	if len(remote) > 0 {
-		f.add("PortsUnreachable", f.Cluster, "give them the same ports in all clusters. Until then, clients need SRV records, or a virtual IP (import.virtualIPs in watcher.yaml, for clusters with an API server)",
+		f.add(finding.PortsUnreachable, f.Cluster,
+			"give them the same ports in all clusters. Until then, clients need SRV records, or a virtual IP "+
+				"(import.virtualIPs in watcher.yaml, for clusters with an API server)",
 			"clients can't reach all ports of %s", finding.JoinFirst(remote))
 	}
 	if len(local) > 0 {
@@ -134,7 +144,7 @@ func (f *findings) checkPorts() {
 		if f.installation().HasKubernetes() {
 			remedy += ", or get a virtual IP for all clusters (`import.virtualIPs: always` in watcher.yaml)"
 		}
-		f.note("PortsMissing", f.Cluster, remedy, "remote clusters have more ports of %s", finding.JoinFirst(local))
+		f.note(finding.PortsMissing, f.Cluster, remedy, "remote clusters have more ports of %s", finding.JoinFirst(local))
 	}
 }
 

@@ -658,3 +658,18 @@ func TestTunnelRemedy(t *testing.T) {
 		})
 	}
 }
+
+func TestAnyCodeOfAComponentIsShown(t *testing.T) {
+	state := newFakeState()
+	state.replica = []finding.Finding{{Code: "OfReplica"}, {Code: finding.SyncFailed}}
+	state.transport = []finding.Finding{{Code: "OfTransport"}}
+	state.dns = []finding.Finding{{Code: "OfDNS"}}
+	got, err := serve(t, state).Status(t.Context())
+	require.NoError(t, err)
+
+	var shown codes
+	for _, p := range got.Problems {
+		shown = append(shown, p.Code)
+	}
+	require.ElementsMatch(t, codes{"OfReplica", "OfTransport", "OfDNS", finding.SyncFailed}, shown)
+}

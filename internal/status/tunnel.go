@@ -20,11 +20,11 @@ func (f *findings) checkTunnels() {
 		return
 	}
 	if pods := f.state.Tunnels; pods != nil && len(pods) == 0 && len(local.Tunnel) > 0 && f.Ready {
-		f.add("TunnelNotReady", f.Cluster, "check `kubectl -n isthmus get pods -l app.kubernetes.io/name=isthmus-tunnel`",
+		f.add(finding.TunnelNotReady, f.Cluster, "check `kubectl -n isthmus get pods -l app.kubernetes.io/name=isthmus-tunnel`",
 			"no Pod of isthmus-tunnel is ready, so the tunnel of %s carries no traffic", f.Cluster)
 	}
 	for _, service := range slices.Sorted(maps.Keys(f.state.TakenPorts)) {
-		f.add("PortInUse", f.Cluster, "bind that process to its own address instead of all addresses",
+		f.add(finding.PortInUse, f.Cluster, "bind that process to its own address instead of all addresses",
 			"another process listens on port %d, so clients on this machine can't reach %s", f.state.TakenPorts[service], service)
 	}
 	paths := route.Of(f.state.Table, f.Cluster)
@@ -68,13 +68,14 @@ func (f *findings) checkTunnels() {
 	switch {
 	case len(theirs) == 0:
 	case never:
-		f.add("VirtualIPsDisabled", f.Cluster, "set `import: {virtualIPs: needed}` in watcher.yaml", "without virtual IPs, clients of %s can't reach %s", f.Cluster, finding.JoinFirst(theirs))
+		f.add(finding.VirtualIPsDisabled, f.Cluster, "set `import: {virtualIPs: needed}` in watcher.yaml",
+			"without virtual IPs, clients of %s can't reach %s", f.Cluster, finding.JoinFirst(theirs))
 	case f.state.NoAddress == nil:
-		f.add("NoTunnelForClients", f.Cluster, addTunnel,
+		f.add(finding.NoTunnelForClients, f.Cluster, addTunnel,
 			"%s has no tunnel, so its clients can't reach %s", f.Cluster, finding.JoinFirst(theirs))
 	}
 	for _, client := range slices.Sorted(maps.Keys(unknownClients)) {
-		f.note("UnknownClientCluster", f.Cluster, "correct the annotation isthmus.dev/clients, unless that cluster will join later",
+		f.note(finding.UnknownClientCluster, f.Cluster, "correct the annotation isthmus.dev/clients, unless that cluster will join later",
 			"%s is restricted to clients in %s, but there is no such cluster", unknownClients[client], client)
 	}
 }
@@ -85,7 +86,8 @@ func (f *findings) checkTunnelReports() {
 	if len(pods) == 0 {
 		return
 	}
-	f.add("TunnelReportsRefused", f.Cluster, "give the watchers and the tunnel valid certificates of this cluster, and remove any proxy between them",
+	f.add(finding.TunnelReportsRefused, f.Cluster,
+		"give the watchers and the tunnel valid certificates of this cluster, and remove any proxy between them",
 		"this watcher can't read the reports of the tunnel Pods %s, so their connections and faults are not shown (%w)", finding.JoinFirst(pods), f.state.Tunnel.Refusing[pods[0]])
 }
 
@@ -98,7 +100,8 @@ func (f *findings) checkSilentTunnels() {
 		}
 	}
 	if len(pods) > 0 {
-		f.add("TunnelPodUnreachable", f.Cluster, "check their nodes with `kubectl -n isthmus get pods -o wide`, and their NetworkPolicies",
+		f.add(finding.TunnelPodUnreachable, f.Cluster,
+			"check their nodes with `kubectl -n isthmus get pods -o wide`, and their NetworkPolicies",
 			"the tunnel Pods %s are ready but do not respond, so their share of new connections may fail", finding.JoinFirst(pods))
 	}
 }
@@ -119,7 +122,7 @@ func (f *findings) checkOutdatedTunnels() {
 
 	const remedy = "read their logs, and check their certificates, the cluster's DNS, and that they can reach the Service isthmus-watcher. " +
 		"Do not restart them: a new Pod needs a watcher"
-	f.add("TunnelTableOutdated", f.Cluster, remedy,
+	f.add(finding.TunnelTableOutdated, f.Cluster, remedy,
 		"the tunnel Pods %s have had no update for %s. Routed Services reach their local Pods through kube-proxy, "+
 			"but subsets find no new Pods, and client rules deny Pods that cannot be identified", finding.JoinFirst(pods), oldest)
 }
@@ -133,7 +136,7 @@ func (f *findings) checkRemoteTunnels(local *discovery.Cluster, records []*disco
 		}
 	}
 	if len(names) > 0 {
-		f.note("NoRemoteTunnel", f.Cluster, "upgrade them, and "+f.installation().AddTunnel(),
+		f.note(finding.NoRemoteTunnel, f.Cluster, "upgrade them, and "+f.installation().AddTunnel(),
 			"clusters without a tunnel can't reach the tunnel-only services of %s: %s", f.Cluster, finding.JoinFirst(names))
 	}
 }

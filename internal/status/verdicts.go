@@ -29,10 +29,11 @@ func (f *findings) checkSharedNetwork() {
 		switch verdict, _ := f.state.Checks.Verdict(c.Name); {
 		case verdict == nil:
 		case verdict.Endpoints == pathhealth.Down:
-			add("EndpointsUnreachable", c.Name, "check that cluster and the network. Traffic fails over to other clusters where possible",
+			add(finding.EndpointsUnreachable, c.Name,
+				"check that cluster and the network. Traffic fails over to other clusters where possible",
 				"the endpoints and the gossip address of %s have stopped replying", c.Name)
 		case verdict.Endpoints == pathhealth.Silent:
-			f.note("EndpointsUnreachable", c.Name,
+			f.note(finding.EndpointsUnreachable, c.Name,
 				"if clients cannot reach them either, drain "+c.Name+". Otherwise let its NetworkPolicies admit this cluster's watchers",
 				"the endpoints of %s do not reply to this watcher. They stay in the answers, because its gossip works", c.Name)
 		}
@@ -57,12 +58,12 @@ func (f *findings) checkCoverage() {
 	}
 
 	if len(slow) > 0 {
-		f.note("ChecksLimited", f.Cluster, "a lost cluster is still noticed in time. For single gateways, "+remedy,
+		f.note(finding.ChecksLimited, f.Cluster, "a lost cluster is still noticed in time. For single gateways, "+remedy,
 			"the health checks of %s take turns, so a single dead gateway may stay in the answers for %s",
 			finding.JoinFirst(slow), worst.SlowestNotice)
 	}
 	if len(incomplete) > 0 {
-		f.note("ChecksLimited", f.Cluster, "they follow the other ports of their address and their cluster. To check all, "+remedy,
+		f.note(finding.ChecksLimited, f.Cluster, "they follow the other ports of their address and their cluster. To check all, "+remedy,
 			"%d gateway ports of %s are beyond the limit, and have no health check", worst.Omitted, finding.JoinFirst(incomplete))
 	}
 }
@@ -93,7 +94,7 @@ func (f *findings) checkHeldServices() {
 	for _, c := range f.Clusters {
 		if names := held[c.Name]; len(names) > 0 {
 			slices.Sort(names)
-			f.note("FailoverHeld", c.Name, "once you are sure that it is lost, run `isthmus retire "+c.Name+" --context CONTEXT`",
+			f.note(finding.FailoverHeld, c.Name, "once you are sure that it is lost, run `isthmus retire "+c.Name+" --context CONTEXT`",
 				"%s still gets the traffic of %s: no check can tell whether it is lost, and heartbeats alone never move a service with "+
 					"priorities or a failover delay", c.Name, finding.JoinFirst(names))
 		}

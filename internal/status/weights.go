@@ -28,7 +28,7 @@ func (f *findings) checkWeights() {
 	byCause := func(x, y lostWeights) int { return cmp.Compare(x.cause, y.cause) }
 	for _, why := range slices.SortedFunc(maps.Keys(names), byCause) {
 		slices.Sort(names[why])
-		f.note("WeightsIgnored", f.Cluster, why.remedy+". `isthmus explain` shows the actual shares",
+		f.note(finding.WeightsIgnored, f.Cluster, why.remedy+". `isthmus explain` shows the actual shares",
 			"the weights of %s have no effect, because %s", finding.JoinFirst(names[why]), why.cause)
 	}
 }

@@ -32,7 +32,7 @@ func (c *Checker) findCaches(ctx context.Context) {
 		}
 
 		found = append(found, finding.Finding{
-			Code: "DNSAnswersCached", Severity: finding.Note,
+			Code: finding.DNSAnswersCached, Severity: finding.Note,
 			Text: fmt.Sprintf("the cluster DNS caches names in %s%s, so all clients get the same cluster until the TTL ends, "+
 				"instead of the percentages of `distribute`", z.name, c.onNode()),
 			Remedy: fmt.Sprintf("remove `cache` from the block that forwards %s, or name %[1]s in its `disable success` line. "+

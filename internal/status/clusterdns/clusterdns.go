@@ -151,7 +151,7 @@ func (c *Checker) waitForNextCheck(ctx context.Context, wait time.Duration) {
 	defer cancel()
 	for backoff.Sleep(ctx, repairInterval) {
 		for _, z := range c.zones {
-			resolves := z.fault == nil || z.fault.Code == "StaleDNSCache"
+			resolves := z.fault == nil || z.fault.Code == finding.StaleDNSCache
 			if resolves || z.failures > repairChecks {
 				continue
 			}
@@ -197,7 +197,7 @@ func (c *Checker) check(ctx context.Context, zone string) *finding.Finding {
 	got, err := c.querySOA(ctx, zone, c.servers...)
 	if err != nil {
 		return &finding.Finding{
-			Code: "ClusterDNSUnreachable", Text: fmt.Sprintf("the cluster DNS does not respond%s (%v)", c.onNode(), err),
+			Code: finding.ClusterDNSUnreachable, Text: fmt.Sprintf("the cluster DNS does not respond%s (%v)", c.onNode(), err),
 			Remedy: "check `kubectl -n kube-system get pods -l k8s-app=kube-dns` and the logs. If it is running, " +
 				"allow egress from the watchers to its port in your network policies",
 		}
@@ -215,14 +215,16 @@ func (c *Checker) check(ctx context.Context, zone string) *finding.Finding {
 	switch {
 	case got.soa != nil && direct.soa != nil && isStale(got.soa, time.Unix(int64(direct.soa.Serial), 0)):
 		return &finding.Finding{
-			Code: "StaleDNSCache", Severity: finding.Note, Text: fmt.Sprintf("a cache keeps names of %s for longer than their TTL%s, so clients may be sent to gateways that are gone", zone, c.onNode()),
+			Code: finding.StaleDNSCache, Severity: finding.Note,
+			Text: fmt.Sprintf("a cache keeps names of %s for longer than their TTL%s, so clients may be sent to gateways that are gone",
+				zone, c.onNode()),
 			Remedy: "turn it off for this zone: `serve_stale` and long times of `cache` in a Corefile, `serveStale` of LocalDNS on AKS " +
 				forward,
 		}
 	case got.soa != nil: // only this machine's clock is wrong
 		return nil
 	}
-	f := &finding.Finding{Code: "NamesNotFound", Text: "Pods can't resolve names in " + zone + c.onNode() + ", because "}
+	f := &finding.Finding{Code: finding.NamesNotFound, Text: "Pods can't resolve names in " + zone + c.onNode() + ", because "}
 	if !c.wasForwarded(ctx, zone) { // DNS forwarding was never configured
 		f.Severity = finding.Note
 	}
