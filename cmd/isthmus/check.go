@@ -23,7 +23,9 @@ func newCheck() *cobra.Command {
 		Long: `Validate a watcher's configuration and the files that it refers to, a Corefile, or a
 directory of manifests, without starting anything or opening a port. Each error is one
 line, and the exit code is 1 if there is any. Warnings do not affect it: they are about
-routing rules that will have no effect, a cache that defeats the weights, and autopath.
+routing rules that will have no effect, a cache that defeats the weights, autopath, and a
+zone written as *.global. With both -c and --conf, it also warns if the agent has another
+cluster's certificate, or connects to the watcher's HTTP port.
 
 For manifests, it reports what a watcher would log, which files it read or skipped,
 which exports are encrypted, and which hosts are published or exceed a limit. With -c it
@@ -72,7 +74,7 @@ to check them too.`,
 // check validates each input that is given, and prints "ok" for the valid ones.
 func check(out io.Writer, file, corefile, manifests string) error {
 	var problems []error
-	var zones []string // of watcher.yaml
+	var configured agent.Watcher
 	for _, c := range []struct {
 		name  string
 		check func() error
@@ -82,14 +84,16 @@ func check(out io.Writer, file, corefile, manifests string) error {
 			if err != nil {
 				return err
 			}
+
+			configured = agent.Watcher{Clusterset: c.Clusterset, Cluster: c.Cluster, Gossip: c.Gossip.Listen, HTTP: c.HTTP}
 			if k := c.Source.Kubernetes; k != nil {
-				zones = k.Zones
+				configured.Zones = k.Zones
 			}
 			return watcher.Check(c, out)
 		}},
 		{corefile, func() error {
 			log.SetOutput(io.Discard) // plugins log as if they were started
-			for _, warning := range agent.Warnings(corefile, zones) {
+			for _, warning := range agent.Warnings(corefile, configured) {
 				_, _ = fmt.Fprintln(out, warning)
 			}
 			return agent.CheckAnywhere(corefile, out)

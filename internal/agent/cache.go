@@ -17,12 +17,12 @@ import (
 // usualZones are those that a forwarding block has by default, and with `mcs`.
 var usualZones = []string{"global.", "clusterset.local."}
 
-// Warnings returns the caches in a Corefile that defeat the weights, and the uses of autopath that bypass the agents, each as
-// "file:line: text". zones are service zones besides the usual ones and those of the file's isthmus stanzas. The file may be that of
+// Warnings returns the caches in a Corefile that defeat the weights, the uses of autopath that bypass the agents, zones with a
+// wildcard, and stanzas that do not fit the watcher, each as "file:line: text". The file may be that of
 // another CoreDNS, so any plugin is accepted. Errors are left to [Check].
 //
 // A cache in the block of an isthmus stanza is harmless for that stanza's zones, because it bypasses them.
-func Warnings(file string, zones []string) (all []string) {
+func Warnings(file string, w Watcher) (all []string) {
 	input, err := readCorefile(file)
 	if err != nil {
 		return nil
@@ -32,7 +32,7 @@ func Warnings(file string, zones []string) (all []string) {
 		return nil
 	}
 
-	zones = append(normalizeZones(zones), usualZones...)
+	zones := append(normalizeZones(w.Zones), usualZones...)
 	for _, b := range blocks {
 		zones = append(zones, stanzaZones(b)...)
 	}
@@ -42,6 +42,8 @@ func Warnings(file string, zones []string) (all []string) {
 		all = append(all, fmt.Sprintf("%s:%d: warning: %s", source, at.Line, text))
 	}
 	for _, b := range blocks {
+		warnOfWildcards(b, zones, warn)
+		w.warnOfMismatches(b, warn)
 		if text := autopath.Warning(b.Tokens, zones[0]); text != "" {
 			warn(b.Tokens["autopath"][0], text)
 		}
