@@ -145,6 +145,14 @@ func checkManifestDir(out io.Writer, dir string, c kube.Config) (_ *discovery.Cl
 
 // encryptionPolicy says which exports a configuration encrypts.
 func encryptionPolicy(c *config.Config) string {
+	// In Kubernetes the tunnel has its own Pods, so only insecure shows that there is none.
+	switch {
+	case c.Insecure:
+		return "not encrypted: all exports, because the tunnel needs certificates. Give tls instead of insecure"
+	case c.Source.Kubernetes == nil && c.Tunnel.Listen == "":
+		return "not encrypted: all exports, because there is no tunnel. To encrypt them, add tunnel: {} and security.requireTunnel"
+	}
+
 	text := "encrypted: only exports that select the tunnel. Set expose: tunnel and security.requireTunnel for all"
 	switch {
 	case c.Security.RequireTunnel:

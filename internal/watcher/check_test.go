@@ -97,7 +97,11 @@ endpoints: [{addresses: [10.1.0.1]}]
 }
 
 func TestCheckEncryptionPolicy(t *testing.T) {
+	require.Regexp(t, "^not encrypted: all exports.*instead of insecure$", encryptionPolicy(&config.Config{Insecure: true}))
+
 	var c config.Config
+	require.Regexp(t, "^not encrypted: all exports, because there is no tunnel", encryptionPolicy(&c))
+	c.Tunnel.Listen = "0.0.0.0:7947"
 	require.Contains(t, encryptionPolicy(&c), "only exports that select the tunnel")
 	c.Expose.Type = config.ExposeTunnel
 	require.Contains(t, encryptionPolicy(&c), "only exports without a gateway")
