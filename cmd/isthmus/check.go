@@ -20,8 +20,8 @@ func newCheck() *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "check",
 		Short: "Validate watcher.yaml, a Corefile, manifests or a cluster",
-		Long: `Validate a watcher's configuration and the files that it refers to, a Corefile, or a
-directory of manifests, without starting anything or opening a port. Each error is one
+		Long: `Validate a watcher's configuration and the files that it refers to, a Corefile, or
+Kubernetes manifests, without starting anything or opening a port. Each error is one
 line, and the exit code is 1 if there is any. Warnings do not affect it: they are about
 routing rules that will have no effect, a cache that defeats the weights, autopath, and a
 zone written as *.global. With both -c and --conf, it also warns if the agent has another
@@ -37,12 +37,13 @@ kustomize or Git manages the installation, give its complete chart values with -
 to check them too.`,
 		Example: `  isthmus check -c watcher.yaml --conf Corefile
   isthmus check --manifests ./manifests
+  isthmus check --manifests service.yaml
   isthmus check --context west --values values.yaml`,
 	}
 	flags := newCoreDNSFlags(cmd)
 	flags.stringVar(&file, "config", "c", "", "watcher configuration to validate")
 	flags.stringVar(&corefile, "conf", "", "", "Corefile to validate")
-	flags.stringVar(&manifests, "manifests", "", "", "directory of Kubernetes manifests to validate")
+	flags.stringVar(&manifests, "manifests", "", "", "Kubernetes manifests to validate: a directory, a file, or - for standard input")
 	flags.stringArrayVar(&o.Contexts, "context", "kubeconfig context of a cluster to check; repeat for each cluster")
 	flags.stringVar(&o.Kubeconfig, "kubeconfig", "", "", "kubeconfig file; default: $KUBECONFIG, or ~/.kube/config")
 	flags.stringVar(&values, "values", "f", "", "file with Helm chart values, for --context")

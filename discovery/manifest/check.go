@@ -6,8 +6,6 @@ import (
 	"context"
 	"fmt"
 	"maps"
-	"os"
-	"path/filepath"
 	"slices"
 	"strings"
 	"unicode"
@@ -229,13 +227,15 @@ func Load(dir string, c kube.Config) ([]Problem, error) {
 }
 
 // Check reads a directory once. Without a cluster in the settings, it does not check whether remote clusters can reach the Services, and
-// accepts manifests that are yet to be applied to Kubernetes.
+// accepts manifests that are yet to be applied to Kubernetes. dir may then also be a file, "-" for the standard input, or the
+// directory of `helm template --output-dir`.
 func Check(dir string, c kube.Config) (*Report, error) {
-	f := newDirectory(dir)
-	if _, err := f.read(false); err != nil {
-		return nil, fmt.Errorf("manifest directory: %w", err)
-	}
 	isForWatcher := c.Settings.Cluster != nil
+	f, err := readInput(dir, isForWatcher)
+	if err != nil {
+		return nil, err
+	}
+
 	c.Settings.Cluster = cmp.Or(c.Settings.Cluster, &discovery.Cluster{})
 	found := newFindings()
 	c.Feed, c.Options.Folder, c.Listener = f.feedOnce, true, found
@@ -296,7 +296,7 @@ func (f *directory) locateFindings(found map[objectID][]finding.Finding, out []P
 		}
 		for _, o := range objects[id] {
 			if files[o.file] == nil {
-				files[o.file], _ = os.ReadFile(filepath.Join(f.dir, o.file)) // it may have gone since
+				files[o.file] = f.textOf(o.file)
 			}
 		}
 		for _, one := range all {

@@ -34,6 +34,8 @@ const (
 	pollDelayPerFile = 2 * time.Millisecond
 )
 
+var errTooLarge = fmt.Errorf("has more than %d MiB: split it", MaxFileSize>>20)
+
 // directory is the parsed state of a manifest directory.
 type directory struct {
 	dir      string
@@ -48,6 +50,7 @@ type directory struct {
 	files    map[string]*file
 	skipped  []string             // files and directories that are not read; directories end with a slash
 	objects  map[objectID]*object // in the stores: of several with one name, the first by file and line
+	single   []byte               // the text, if the input is one file: a pipe cannot be read again
 }
 
 // file is the state of one manifest. Its objects are the active ones: an invalid object keeps its last valid version.
@@ -241,7 +244,7 @@ func readManifest(root *os.Root, info fs.FileInfo, name string) ([]byte, error) 
 	case !info.Mode().IsRegular(): // reading a pipe may never end
 		return nil, errors.New("is not a regular file")
 	case info.Size() > MaxFileSize:
-		return nil, fmt.Errorf("has more than %d MiB: split it", MaxFileSize>>20)
+		return nil, errTooLarge
 	}
 	return root.ReadFile(name)
 }

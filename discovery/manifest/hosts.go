@@ -5,8 +5,6 @@ import (
 	"encoding/json"
 	"fmt"
 	"maps"
-	"os"
-	"path/filepath"
 	"slices"
 	"strings"
 
@@ -157,7 +155,7 @@ func (f *directory) locateHostFindings(found map[objectID][]finding.Finding, lea
 	for _, id := range listed {
 		o := f.objects[id]
 		if files[o.file] == nil {
-			files[o.file], _ = os.ReadFile(filepath.Join(f.dir, o.file)) // it may have gone since
+			files[o.file] = f.textOf(o.file)
 		}
 		for _, one := range found[id] {
 			out = append(out, locate(files, id, []*object{o}, one))

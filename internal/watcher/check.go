@@ -107,11 +107,11 @@ func checkProxyPassword(c *config.Config, out io.Writer) error {
 	return nil
 }
 
-// CheckManifests validates a directory of manifests as [Check] does, without knowing the cluster's gateways.
+// CheckManifests validates manifests as [Check] does, without knowing the cluster's gateways. dir is any input of [manifest.Check].
 func CheckManifests(dir string, out io.Writer) error {
 	_, found, err := checkManifestDir(out, dir, kube.Config{Options: export.Options{AllowLoopback: true}})
 	if err != nil {
-		return fmt.Errorf("%w; name a directory of manifests", err)
+		return fmt.Errorf("%w; name a directory or a file of manifests", err)
 	}
 	return found
 }
@@ -124,13 +124,13 @@ func checkManifestDir(out io.Writer, dir string, c kube.Config) (_ *discovery.Cl
 		return nil, nil, err
 	}
 	for _, p := range slices.Concat(report.Notes, report.Rules) {
-		p.File = filepath.Join(dir, p.File)
+		p.File = pathInInput(dir, p.File)
 		fmt.Fprintln(out, p)
 	}
 	fmt.Fprintf(out, "%s: %s\n", dir, report.Summary())
 	var problems []error
 	for _, p := range report.Problems {
-		p.File = filepath.Join(dir, p.File)
+		p.File = pathInInput(dir, p.File)
 		problems = append(problems, errors.New(p.String()))
 	}
 	if err := replica.CheckHostBudget(report.Records, report.Hosts); err != nil {
@@ -141,6 +141,14 @@ func checkManifestDir(out io.Writer, dir string, c kube.Config) (_ *discovery.Cl
 	}
 	listEncryption(out, dir, c.Settings.Cluster, report.Records)
 	return report.Cluster, listHosts(out, dir, c.Settings.Publish, report.Hosts), nil
+}
+
+// pathInInput returns the path of a file that a problem names. An input that is no directory is that file itself.
+func pathInInput(input, file string) string {
+	if info, err := os.Stat(input); err != nil || !info.IsDir() {
+		return input
+	}
+	return filepath.Join(input, file)
 }
 
 // encryptionPolicy says which exports a configuration encrypts.
