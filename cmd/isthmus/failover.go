@@ -439,6 +439,8 @@ func forecastText(f survival.Fault) string {
 	answer := "no"
 	if f.Survives {
 		answer = "yes"
+	} else if f.Unknown {
+		answer = "unknown"
 	}
 	if f.Note == "" {
 		return answer

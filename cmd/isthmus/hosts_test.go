@@ -36,7 +36,9 @@ func TestPublishedHost(t *testing.T) {
 	expect("explain "+host+" --without east", exitUsage, "--without does not apply to a published host")
 	expect("explain cart.apps.example.com", exitFailure, `no cluster publishes "cart.apps.example.com"`)
 	expect("failover check "+host+servers, exitOK, host+" east central ok", "127.242.0.53:1293 127.243.0.80 ok", "was not checked",
-		host+" has a standby: central could take over from east.", "the cluster is lost with its ingress yes")
+		host+" has a standby: central could take over from east.", "the cluster is lost with its ingress yes",
+		"the checked path replies 5xx unknown: ") // west does not publish it
+	expect("failover check "+host+servers+" -o json", exitOK, `"survives": false, "unknown": true`)
 	expect("failover check "+host+" --name-server 127.0.0.1:1293 -o json", exitFailure, `"code": "nameServerFails"`) // west's agent
 	expect("failover check "+host+" --name-server 127.241.0.53", exitUsage, "want HOST:PORT")
 	expect("failover check ledger.production"+servers, exitUsage, "needs the NAME of a published host")

@@ -146,11 +146,11 @@ func (p *Plan) Forecast(result *Name) []Fault {
 
 		switch {
 		case !t.hasStandby:
-			return Fault{code, fault, false, "it needs a working standby"}
+			return Fault{Code: code, Fault: fault, Note: "it needs a working standby"}
 		case !survives:
-			return Fault{code, fault, false, remedy}
+			return Fault{Code: code, Fault: fault, Note: remedy}
 		}
-		return Fault{code, fault, true, limit}
+		return Fault{Code: code, Fault: fault, Survives: true, Note: limit}
 	}
 	servers, gone, node := "Pods", "Pods are scaled to zero, or crash", "the node with all Pods dies"
 	if !t.hasPods {
@@ -176,7 +176,7 @@ func (p *Plan) Forecast(result *Name) []Fault {
 		row("mostUnready", "9 of 10 "+servers+" are unready", t.spills && isMonitored, "", remedy.spill),
 		row("mostPending", "9 of 10 Pods are Pending", t.spills && p.Installation.ListsPods, "", remedy.pending),
 		p.forecastPartition(t),
-		{"ingress", "the cluster is lost with its ingress", false, p.Installation.Publish()},
+		{Code: "ingress", Fault: "the cluster is lost with its ingress", Note: p.Installation.Publish()},
 	}
 	if n, isServed := p.forecastRemoteLoss(); isServed {
 		all = append(all, row("remoteLost", "the serving remote cluster is lost", n.obstacle == "", n.limit, n.obstacle+": "+n.remedy))

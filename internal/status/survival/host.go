@@ -170,10 +170,12 @@ func forecastHost(v *steer.Verdict) []Fault {
 
 	forAll := remedyForStandbys(v)
 	forBalancer, forErrors := forAll, forAll
+	forUnknown := ""
 	for i := range v.Backends {
 		if b := &v.Backends[i]; b.IsSelected {
 			forBalancer = cmp.Or(forBalancer, remedyForBalancer(v, b))
 			forErrors = cmp.Or(forErrors, remedyForErrors(v, b))
+			forUnknown = cmp.Or(forUnknown, remedyForUnknown(v, b))
 		}
 	}
 
@@ -185,11 +187,15 @@ func forecastHost(v *steer.Verdict) []Fault {
 	row := func(code, fault, remedy, limit string) Fault {
 		return Fault{Code: code, Fault: fault, Survives: remedy == "", Note: cmp.Or(remedy, limit)}
 	}
+
+	// A known obstacle in one cluster outweighs what is unknown of another.
+	errorsRow := row("errors", "the checked path replies 5xx", cmp.Or(forErrors, forUnknown), "")
+	errorsRow.Unknown = forErrors == "" && forUnknown != ""
 	return []Fault{
 		row("ingress", "the cluster is lost with its ingress", forLoss, "if a name server runs in another cluster"),
 		row("balancer", "its load balancer or ingress is down", forBalancer,
 			"unless the load balancer answers for a dead ingress, as with a login"),
-		row("errors", "the checked path replies 5xx", forErrors, ""),
+		errorsRow,
 	}
 }
 
@@ -217,19 +223,24 @@ func remedyForBalancer(v *steer.Verdict, b *steer.Backend) string {
 	return ""
 }
 
-// remedyForErrors returns "" if the check is known to reach a cluster's application.
+// remedyForErrors returns "" unless something suggests that the check misses a cluster's application.
 func remedyForErrors(v *steer.Verdict, b *steer.Backend) string {
 	if b.Check.Port == 0 || b.Check.Check != discovery.CheckHTTP || b.SharesCheck {
 		return "it needs an HTTP check of its own: see isthmus.dev/check"
 	}
+	if text, _ := describeWeakCheck(b); text != "" && v.IsPublishedHere() {
+		return "the check may not reach the application: see the warning"
+	}
+	return ""
+}
+
+// remedyForUnknown returns "" if this watcher sees the responses that the name servers act on.
+func remedyForUnknown(v *steer.Verdict, b *steer.Backend) string {
 	if !v.IsPublishedHere() {
 		return "name servers do not heed this cluster's checks: run the command in one that publishes the host"
 	}
 	if b.HTTPStatus == 0 && !b.NeedsCertificate {
 		return "this watcher gets no response from " + b.Cluster + ": run the command in another cluster"
-	}
-	if text, _ := describeWeakCheck(b); text != "" {
-		return "the check may not reach the application: see the warning"
 	}
 	return ""
 }

@@ -109,6 +109,8 @@ type Fault struct {
 	Code     string `json:"code"` // stable
 	Fault    string `json:"fault"`
 	Survives bool   `json:"survives"`
-	// Note has the remedy for a "no", and the limits of a "yes".
+	// Unknown reports that this watcher cannot tell. Survives is false then.
+	Unknown bool `json:"unknown,omitempty"`
+	// Note has the remedy for a "no" or an "unknown", and the limits of a "yes".
 	Note string `json:"note,omitempty"`
 }
