@@ -9,6 +9,8 @@ import (
 	"net/netip"
 	"net/url"
 	"slices"
+	"strconv"
+	"strings"
 	"time"
 
 	"github.com/spf13/cobra"
@@ -87,7 +89,11 @@ func withDrainAction(drained bool, cmd *cobra.Command) *cobra.Command {
 		if cmd.Flags().Changed("close-after") {
 			to.CloseAt = time.Now().Add(max(closeAfter, minCloseAfter)).Round(time.Second)
 		}
-		change := func(ctx context.Context) error { return clusters.Drain(ctx, w.kubeconfig, w.context, to) }
+
+		method := drainMethod{
+			change: func(ctx context.Context) error { return clusters.Drain(ctx, w.kubeconfig, w.context, to) },
+			undo:   undrainCommand(cmd, cluster),
+		}
 		switch {
 		case closeAfter < 0:
 			return usage(fmt.Errorf("drain: --close-after %s is negative: give a duration such as 2m", closeAfter))
@@ -99,7 +105,8 @@ func withDrainAction(drained bool, cmd *cobra.Command) *cobra.Command {
 				return usage(err)
 			}
 			w.address = dialAddress(c.HTTP)
-			change = func(ctx context.Context) error { return watcher.Drain(ctx, c, to) }
+			method.isStandalone = c.Source.Kubernetes == nil
+			method.change = func(ctx context.Context) error { return watcher.Drain(ctx, c, to) }
 		case w.context == "":
 			var err error
 			if w.context, err = clusters.ContextOf(w.kubeconfig, cluster); err != nil {
@@ -107,7 +114,7 @@ func withDrainAction(drained bool, cmd *cobra.Command) *cobra.Command {
 			}
 		}
 		err := w.withClient(cmd.Context(), func(client *api.Client) error {
-			return drain(cmd.Context(), cmd.OutOrStdout(), client, cluster, to, change)
+			return drain(cmd.Context(), cmd.OutOrStdout(), client, cluster, to, method)
 		})
 		if drained && w.context != "" && errors.As(err, new(*url.Error)) {
 			return fmt.Errorf("%w\n%s can't be drained without its API server. Until then, add %s to import.clusters.deny in watcher.yaml of the other clusters",
@@ -116,6 +123,28 @@ func withDrainAction(drained bool, cmd *cobra.Command) *cobra.Command {
 		return err
 	}
 	return cmd
+}
+
+// drainMethod is what differs between a drain by context and one by watcher.yaml.
+type drainMethod struct {
+	change       func(context.Context) error
+	undo         string // the command line that ends the drain
+	isStandalone bool   // the cluster has no Kubernetes
+}
+
+// undrainCommand returns the command line that undoes a drain, with the flags by which that has found the cluster.
+func undrainCommand(cmd *cobra.Command, cluster string) string {
+	line := "isthmus undrain " + cluster
+	for _, flag := range []struct{ name, written string }{{"config", "-c"}, {"context", "--context"}, {"kubeconfig", "--kubeconfig"}} {
+		value := cmd.Flag(flag.name).Value.String()
+		if strings.Contains(value, " ") {
+			value = strconv.Quote(value)
+		}
+		if value != "" {
+			line += " " + flag.written + " " + value
+		}
+	}
+	return line
 }
 
 // dialAddress turns a listen address into one that a client on the same machine can dial.
@@ -127,8 +156,8 @@ func dialAddress(listen string) string {
 	return listen
 }
 
-// drain applies change and waits until the cluster's watcher has published the new state.
-func drain(ctx context.Context, out io.Writer, client *api.Client, cluster string, to kube.DrainState, change func(context.Context) error) error {
+// drain applies the change and waits until the cluster's watcher has published the new state.
+func drain(ctx context.Context, out io.Writer, client *api.Client, cluster string, to kube.DrainState, method drainMethod) error {
 	var s api.Status
 	fetchCluster := func() (_ *api.Cluster, err error) {
 		if s, err = client.Status(ctx); err != nil {
@@ -151,7 +180,7 @@ func drain(ctx context.Context, out io.Writer, client *api.Client, cluster strin
 	if err != nil {
 		return err
 	}
-	if err := change(ctx); err != nil { // even if the state seems right: another change may be in flight
+	if err := method.change(ctx); err != nil { // even if the state seems right: another change may be in flight
 		return err
 	}
 	ctx, cancel := context.WithTimeout(ctx, drainTimeout)
@@ -168,9 +197,14 @@ func drain(ctx context.Context, out io.Writer, client *api.Client, cluster strin
 		_, err = fmt.Fprintf(out, "%s receives traffic again\n", cluster)
 		return err
 	}
+
+	condition := "with import.virtualIPs: always"
+	if method.isStandalone { // its watcher refuses that setting
+		condition = "when you reload them"
+	}
 	except := describeKept(ctx, out, client, cluster)
-	_, err = fmt.Fprintf(out, "%[1]s is drained: new connections are routed to other clusters%[2]s. To undo this, run `isthmus undrain %[1]s`\n"+
-		"Clients in %[1]s that resolve a name only once, such as nginx, move only with import.virtualIPs: always\n", cluster, except)
+	_, err = fmt.Fprintf(out, "%[1]s is drained: new connections are routed to other clusters%[2]s. To undo this, run `%[3]s`\n"+
+		"Clients in %[1]s that resolve a name only once, such as nginx, move only %[4]s\n", cluster, except, method.undo, condition)
 	if !to.CloseAt.IsZero() {
 		describeClosing(out, s.Clusters, to.CloseAt)
 	}

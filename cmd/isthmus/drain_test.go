@@ -26,8 +26,9 @@ func TestDrain(t *testing.T) {
 		code, stdout, stderr := run(t, s.dir, "drain", "west", "-c", "watcher.yaml")
 		require.Zero(t, code, stderr)
 		require.Equal(t, "warning: no other cluster can serve these services. They keep their traffic, and fail if you stop west:\n  b/a\n"+
-			"west is drained: new connections are routed to other clusters, except for the names above. To undo this, run `isthmus undrain west`\n"+
-			"Clients in west that resolve a name only once, such as nginx, move only with import.virtualIPs: always\n", stdout)
+			"west is drained: new connections are routed to other clusters, except for the names above. "+
+			"To undo this, run `isthmus undrain west -c watcher.yaml`\n"+
+			"Clients in west that resolve a name only once, such as nginx, move only when you reload them\n", stdout)
 	}
 	code, stdout, _ := run(t, s.dir, "status", "--addr", url)
 	require.Zero(t, code, "it is no problem")
