@@ -4,7 +4,7 @@ import { linkTo, useAPI, useView } from "./data.js";
 import { Hosts } from "./hosts.js";
 import { States, TopologyMap } from "./map.js";
 import { assignColours, Badge, Chart, count, Dot, Icon, Message, milliseconds, number, throughput } from "./parts.js";
-import { Clients, Connect, routesOf, ServiceList, Shares } from "./service.js";
+import { Addresses, Clients, Connect, passesTunnel, routesOf, ServiceList, Shares } from "./service.js";
 
 const smallClusterset = 30; // up to here, polling is cheap, and the status is fetched whenever the map changes
 const maxProblems = 20;
@@ -108,13 +108,20 @@ function View({ topology: t, resolver, trigger, unavailable, hasHosts, view, cha
   const byCluster = new Map(routes.map((r) => [r.cluster, explanation.viewer.elsewhere ? { way: "none", rule: "exports it" } : r]));
   const clusters = t.clusters.map((c) => ({ ...c, viaLocal: c.via === t.cluster, route: byCluster.get(c.name), simulated: Boolean(view.service) && view.without.includes(c.name) }));
   const selected = clusters.find((c) => c.name === view.cluster);
+
+  // Zeros would claim that there is no traffic and no error, so the tiles need traffic that the tunnel has seen, or would see.
+  const serving = routes.filter((r) => r.state === "in");
+  const hasTraffic = t.open > 0 || [t.total, ...t.history].some((rates) => Object.values(rates).some((n) => n > 0));
+  const peers = selected && selected.name !== t.cluster ? [selected] : clusters;
+  const usesTunnel = view.service ? (serving.length > 0 ? serving : routes).some(passesTunnel) : peers.some((c) => c.encrypted);
   return html`
     <div class="head">
       <h1 tabindex="-1">${view.service ? `${view.service}.${t.zone}` : view.cluster ? html`<${Dot} name=${view.cluster} />${view.cluster}` : "Overview"}</h1>
       ${(view.service || view.cluster) && html`<a href=${linkTo({ q: view.q })}>Back to the overview</a>`}
     </div>
     ${Object.entries(t.unasked ?? {}).map(([pod, why]) => html`<p role="alert" class="error">The traffic of the tunnel Pod ${pod} is missing: ${why}</p>`)}
-    <${Totals} topology=${t} isOut=${isOut} />
+    ${(hasTraffic || usesTunnel) && html`<${Totals} topology=${t} isOut=${isOut} />`}
+    <${Addresses} routes=${serving.filter((r) => !passesTunnel(r))} view=${view} />
     ${view.cluster && html`<${ClusterFacts} cluster=${selected} />`}
     <${TopologyMap} key=${view.service ?? ""} clusters=${clusters} local=${clusters.find((c) => c.name === t.cluster)} imports=${t.imports} view=${view} />
     <div class="columns">

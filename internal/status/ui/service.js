@@ -6,6 +6,8 @@ import { ago, Badge, colourOf, Command, count, Dot, Icon, Message, milliseconds,
 const pageSize = 10; // services, and the clusters whose ports and rules are shown
 const sharesPage = 6;
 const maxChips = 3; // clusters named in the list
+const maxAddresses = 4; // of one cluster
+const narrowRows = 2; // services that fit the list whole on a narrow screen
 
 // troubleOf says in one word why local clients do not use an export, if they do not.
 function troubleOf(e, cluster) {
@@ -46,6 +48,7 @@ export function ServiceList({ clusters, view, change }) {
         <span class="chips">${s.clusters.map((e) => html`<${Chip} export=${e} cluster=${clusters.find((c) => c.name === e.cluster)} />`)}${s.more > 0 && `+${s.more}`}</span>
       </a></li>`;
     })}</ul>
+    ${value?.services.length > narrowRows && html`<p class="note scroll">Scroll the list to see ${value.services.length} services.</p>`}
     ${value?.services.length === 0 && html`<p class="muted">${view.q ? "No matching service." : "No cluster exports a service yet."}</p>`}
     ${(view.after || value?.next) && html`<div class="pager">
       <button disabled=${!view.after} onClick=${() => turn(previous.at(-1) ?? "", previous.slice(0, -1))}>Previous</button>
@@ -61,6 +64,25 @@ export function routesOf(explanation) {
     const planned = c.state === "in" ? c.share : 0;
     return { ...c, planned, share: departs ? c.measuredShare : planned };
   });
+}
+
+export const passesTunnel = (route) => route.way === "tunnel" || Boolean(route.virtualIP);
+
+// Addresses shows what clients get for the clusters that they reach without the tunnel.
+export function Addresses({ routes, view }) {
+  const [shown, show] = useState(sharesPage);
+  const rows = routes.filter((r) => r.addresses);
+  if (rows.length === 0) return null;
+
+  return html`<section class="card" aria-labelledby="addresses">
+    <h2 id="addresses">Addresses that clients ${view.from || view.without.length > 0 ? "would get" : "get"}</h2>
+    <ul>${rows.slice(0, shown).map((r) => html`<li key=${r.cluster}>
+      <b><${Dot} name=${r.cluster} />${r.cluster}</b>: ${r.addresses.slice(0, maxAddresses).join(", ")}
+      ${r.addresses.length > maxAddresses && ` and ${r.addresses.length - maxAddresses} more`}
+    </li>`)}</ul>
+    <${More} left=${rows.length - shown} what="cluster" onClick=${() => show(shown + sharesPage)} />
+    <p class="note">Clients connect to them directly, so Isthmus cannot count that traffic or its errors.</p>
+  </section>`;
 }
 
 // Rule names the VirtualService that the shares follow, and the subsets and other services that it sends requests to.
@@ -121,6 +143,7 @@ export function Shares({ routes, request, error, problems, clusters, local, view
         checked=${view.without.includes(r.cluster)} onChange=${() => toggle(r.cluster)} /></label>
       <span class="bar"></span>
       <span class="reason">${sentence(r.rule)}. ${r.ready} of ${r.total} ready${r.rttSeconds ? `, ${milliseconds(r.rttSeconds)} away` : ""}.
+        ${passesTunnel(r) && r.addresses && ` Virtual IP ${r.addresses.join(", ")}.`}
         ${r.measuredShare !== undefined && html`<br />Planned ${percent(r.planned)}, measured ${percent(r.measuredShare)}, failure rate ${percent(r.failureRate ?? 0)}.`}
         ${r.departure && ` ${sentence(r.departure)}.`}
         ${r.problem && html`<br /><span class="error"><${Message} text=${r.problem} /></span>`}</span>

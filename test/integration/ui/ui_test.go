@@ -97,6 +97,8 @@ func testDemo(t *testing.T) {
 	require.NoError(t, err)
 	require.Regexp(t, `^(east|central)\n$`, string(out))
 	b.reads("Allowed\nwest/shop/api")
+	b.reads("Tunnel connections")
+	b.reads("Virtual IP 127.")
 	b.inspect("demo-service")
 	for path, want := range map[string]string{"/call?name=sensors": "edge", "/encrypted": `"central":`, "/ui": watcherHost} {
 		require.Contains(t, do(b, chromedp.Evaluate[string](fmt.Sprintf("fetch(%q).then((r) => r.text())", path), chromedp.EvalAwaitPromise)), want)
@@ -146,6 +148,16 @@ func testWatcher(t *testing.T, dir string) {
 	b.reads("80 % to east")
 	b.reads("curl http://payment-service.production.global:8080")
 	require.NotContains(t, b.text(), "Demo")
+
+	// Its traffic goes to gateways, which the tunnel cannot count.
+	b.reads("Addresses that clients get")
+	b.reads("east: 127.")
+	require.NotContains(t, b.text(), "Tunnel connections")
+
+	b.appear(appearance{390, 844, "light"})
+	b.reads("Scroll the list to see")
+	b.appear(appearances[0])
+	require.NotContains(t, b.text(), "Scroll the list to see")
 
 	manifest := filepath.Join(dir, "east", "payment-service.yaml")
 	text, err := os.ReadFile(manifest)
