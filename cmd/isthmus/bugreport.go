@@ -17,8 +17,9 @@ func newBugReport() *cobra.Command {
 watchers and tunnels, the objects of Isthmus, Events, logs, and goroutine and heap profiles.
 
 It changes nothing and never reads a Secret. It drops the values of environment variables,
-last-applied annotations and the passwords in URLs. It works while components are down, and
-lists what it could not get. The exit code is 0 whenever the archive was written.`,
+last-applied annotations, the passwords in URLs and the paths of requests. It works while
+components are down, and lists what it could not get. The exit code is 0 whenever the
+archive was written.`,
 		Example: `  isthmus bug-report --context west
   isthmus bug-report --context east --output east.tar.gz`,
 		Args: noArgs,

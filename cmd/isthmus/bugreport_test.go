@@ -47,6 +47,7 @@ extraObjects:
 `
 
 const leakingLog = `{"level":"WARN","msg":"proxy refused","url":"http://me:url-s3cret@proxy.example.net:3128","password":"a s3cret"}
+{"level":"WARN","msg":"partial ejection","path":"/reset/s3cret"}
 exporter: invalid header x-team=header-s3cret, or env-s3cret
 -----BEGIN PRIVATE KEY-----
 s3cret

@@ -36,8 +36,8 @@ var (
 // hints are in each line that one of the patterns for secretWords matches. Regular expressions alone would take minutes for large logs.
 var hints = []string{"pass", "token", "secret", "credential", "authorization", "key"}
 
-// Text drops the values that were dropped from objects, private keys, the user and password of URLs, and values that have a
-// credential's name. It keeps JSON valid.
+// Text drops the values that were dropped from objects, private keys, the user and password of URLs, request paths, and values
+// that have a credential's name. It keeps JSON valid.
 func (r *Redactor) Text(text string) string { return dropPatterns(r.Repeated(text)) }
 
 // Repeated drops only the values that were dropped from objects.
@@ -65,9 +65,9 @@ func dropPatterns(text string) string {
 }
 
 func dropFromLine(line string) string {
-	redacted := line
-	if strings.Contains(line, "@") {
-		redacted = dropUser(bareUser, dropUser(urlUser, line))
+	redacted := dropRequestPaths(line) // first, because the other patterns can move the quote that ends a path
+	if strings.Contains(redacted, "@") {
+		redacted = dropUser(bareUser, dropUser(urlUser, redacted))
 	}
 	lower := strings.ToLower(redacted)
 	if slices.ContainsFunc(hints, func(hint string) bool { return strings.Contains(lower, hint) }) {
