@@ -11,8 +11,8 @@ import (
 
 func TestBuffersFollowTheMemoryLimit(t *testing.T) {
 	defaults := proxy.DefaultLimits()
-	require.Equal(t, defaults, defaults.Within(0))
-	require.Equal(t, defaults, defaults.Within(1800<<20))
+	require.Equal(t, defaults, fitBuffers(defaults, 0))
+	require.Equal(t, defaults, fitBuffers(defaults, 1800<<20))
 
 	defer debug.SetMemoryLimit(debug.SetMemoryLimit(450 << 20))
 	got := Limits{}.expand()

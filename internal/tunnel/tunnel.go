@@ -71,12 +71,31 @@ const MaxLimit = 1_000_000
 
 // expand returns the limits of the data path. By default, one service may have three fifths of all connections.
 func (l Limits) expand() proxy.Limits {
-	all := proxy.DefaultLimits().Within(memlimit.Read().Usable())
+	all := fitBuffers(proxy.DefaultLimits(), memlimit.Read().Usable())
 	total := cmp.Or(l.Connections, all.Calls)
 	perService := cmp.Or(l.ConnectionsPerService, max(total*3/5, 1))
 	all.Calls, all.CallsPerService, all.ServedPerService, all.Flows = total, perService, perService, cmp.Or(l.UDPFlows, all.Flows)
 	all.Links, all.LinksPerCluster = total, max(total*3/5, all.LinksPerCluster) // protocol 1 takes a link for each connection
 	return all
+}
+
+// fitBuffers returns the limits with buffers that fit a process with less memory than the defaults assume. Zero is no limit.
+func fitBuffers(l proxy.Limits, memory int) proxy.Limits {
+	const (
+		// assumed is the chart's GOMEMLIMIT.
+		assumed = 1800 << 20
+		// least leaves 27 MiB, so that a single connection still gets a large window.
+		least = 64 << 20
+	)
+	if memory == 0 || memory >= assumed {
+		return l
+	}
+
+	share := float64(max(memory, least)) / assumed
+	for _, limit := range []*int{&l.Memory, &l.WindowBytes, &l.Stalled, &l.Buffers} {
+		*limit = int(float64(*limit) * share)
+	}
+	return l
 }
 
 // Members says which clusters belong to the clusterset. Others may have valid certificates, too.

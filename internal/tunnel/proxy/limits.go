@@ -71,25 +71,6 @@ func DefaultLimits() Limits {
 	}
 }
 
-// Within returns the limits with buffers that fit a process with less memory than DefaultLimits assume. Zero is no limit.
-func (l Limits) Within(memory int) Limits {
-	const (
-		// assumed is the chart's GOMEMLIMIT.
-		assumed = 1800 << 20
-		// least leaves 27 MiB, so that a single connection still gets a large window.
-		least = 64 << 20
-	)
-	if memory == 0 || memory >= assumed {
-		return l
-	}
-
-	share := float64(max(memory, least)) / assumed
-	for _, limit := range []*int{&l.Memory, &l.WindowBytes, &l.Stalled, &l.Buffers} {
-		*limit = int(float64(*limit) * share)
-	}
-	return l
-}
-
 func (l Limits) withDefaults() Limits {
 	d := DefaultLimits()
 	if l == (Limits{}) {
