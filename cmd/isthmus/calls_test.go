@@ -63,6 +63,7 @@ func TestDeniedClientsAreNoFailures(t *testing.T) {
 func TestStatusAnnouncesClosingConnections(t *testing.T) {
 	var out strings.Builder
 	at := time.Now().Add(5 * time.Minute)
-	tunnelFailures(&out, api.Calls{Calls: []report.Traffic{{Open: 20, Closing: 10, ClosesAt: at.Add(-time.Minute)}, {Open: 4, Closing: 4, ClosesAt: at}}}, "")
+	closing := []report.Traffic{{Open: 20, Closing: 10, ClosesAt: at.Add(-time.Minute)}, {Open: 4, Closing: 4, ClosesAt: at}}
+	tunnelFailures(&out, api.Calls{Calls: closing}, "")
 	require.Contains(t, out.String(), "have 14 open connections, which are reset at "+at.Format("15:04:05"))
 }

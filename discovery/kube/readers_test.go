@@ -63,7 +63,8 @@ func randomSlice(random *rand.Rand, service, name string) *discoveryv1.EndpointS
 		}
 		if random.IntN(3) > 0 {
 			conditions := discoveryv1.EndpointConditions{Ready: new(random.IntN(2) == 0)}
-			slice.Endpoints = append(slice.Endpoints, discoveryv1.Endpoint{Addresses: []string{fmt.Sprint("10.1.0.", i+1)}, Conditions: conditions})
+			addresses := []string{fmt.Sprint("10.1.0.", i+1)}
+			slice.Endpoints = append(slice.Endpoints, discoveryv1.Endpoint{Addresses: addresses, Conditions: conditions})
 		}
 	}
 	return slice

@@ -102,7 +102,11 @@ flat-ipv4 http:TCP/80 10.1.0.1=web-0 10.1.0.2=web-1`},
 			}
 			forProxies, forMCS := withLabel(discoveryv1.LabelServiceName), withLabel("multicluster.kubernetes.io/service-name")
 			if tc.slices != "" {
-				require.Equal(t, tc.slices, "\n"+show(svc, forProxies)+map[bool]string{true: "\n"}[tc.clusters["west"] != nil])
+				shown := "\n" + show(svc, forProxies)
+				if tc.clusters["west"] != nil {
+					shown += "\n"
+				}
+				require.Equal(t, tc.slices, shown)
 			}
 			require.Len(t, forMCS, len(forProxies))
 			for i, slice := range forMCS {

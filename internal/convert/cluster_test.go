@@ -352,7 +352,8 @@ func TestPreflightOfIstiosSubsets(t *testing.T) {
 
 	s.apply("", `{apiVersion: v1, kind: Namespace, metadata: {name: clients, labels: {istio-injection: enabled}}}`)
 	s.requirePreflight("orders.mesh", "warning: VirtualService mesh/web", "refused: VirtualService mesh/web")
-	s.apply("mesh", `{apiVersion: networking.istio.io/v1, kind: DestinationRule, metadata: {name: web}, spec: {host: orders, subsets: [{name: v1}]}}`)
+	s.apply("mesh", `{apiVersion: networking.istio.io/v1, kind: DestinationRule, metadata: {name: web},
+  spec: {host: orders, subsets: [{name: v1}]}}`)
 	s.requirePreflight("orders.mesh", "", "")
 }
 

@@ -193,7 +193,8 @@ func (c *conversion) rewriteSlices(ctx context.Context, e endpoints) {
 			continue
 		}
 
-		_, err := client.Patch(ctx, own.Name, types.MergePatchType, overlap.Patch(time.Now()), metav1.PatchOptions{FieldManager: fieldManager})
+		options := metav1.PatchOptions{FieldManager: fieldManager}
+		_, err := client.Patch(ctx, own.Name, types.MergePatchType, overlap.Patch(time.Now()), options)
 		if kubeclient.IgnoreNotFound(err) != nil { // other proxies do not need it
 			c.progress.Report("warning: if Cilium balances this Service, add any label to it now, or it lacks its Pods: %v", err)
 		}

@@ -11,7 +11,9 @@ import (
 
 // newModel has 50 requests a second from six clients, and a fault that lasts.
 func newModel(sites ...site) model {
-	return model{perSecond: 50, sites: sites, repairedAt: time.Hour, length: 90 * time.Second, clients: 6, paths: 3, timeout: 2 * time.Second}
+	return model{
+		perSecond: 50, sites: sites, repairedAt: time.Hour, length: 90 * time.Second, clients: 6, paths: 3, timeout: 2 * time.Second,
+	}
 }
 
 func TestShiftReducesErrors(t *testing.T) {

@@ -67,7 +67,8 @@ func (s *Server) serveProbes(w http.ResponseWriter, r *http.Request) {
 		return
 	}
 	var probes []report.Probe
-	if err := json.NewDecoder(http.MaxBytesReader(w, r.Body, report.MaxBytes)).Decode(&probes); err != nil || len(probes) > report.MaxProbes {
+	body := http.MaxBytesReader(w, r.Body, report.MaxBytes)
+	if err := json.NewDecoder(body).Decode(&probes); err != nil || len(probes) > report.MaxProbes {
 		http.Error(w, fmt.Sprintf("want a JSON list of at most %d probes", report.MaxProbes), http.StatusBadRequest)
 		return
 	}

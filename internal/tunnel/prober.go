@@ -134,9 +134,13 @@ func (p *prober) run(ctx context.Context, probe report.Probe) report.ProbeResult
 	case answer.Limited:
 		result.Detail = "its tunnel has reached a connection limit: try again"
 	case err != nil:
-		result = report.ProbeResult{Probe: probe, Tested: true, Obstacle: serving.Disconnected, Detail: printable(link.WithoutPorts(err).Error())}
+		result = report.ProbeResult{
+			Probe: probe, Tested: true, Obstacle: serving.Disconnected, Detail: printable(link.WithoutPorts(err).Error()),
+		}
 	default:
-		result = report.ProbeResult{Probe: probe, Tested: true, Obstacle: obstacleOf(answer), Checked: answer.Checked, Detail: printable(answer.Reason)}
+		result = report.ProbeResult{
+			Probe: probe, Tested: true, Obstacle: obstacleOf(answer), Checked: answer.Checked, Detail: printable(answer.Reason),
+		}
 	}
 	return result
 }

@@ -131,7 +131,8 @@ func (s *Server) Run(ctx context.Context) error {
 	defer context.AfterFunc(ctx, func() {
 		at := time.Now().Add(handover + s.options.Grace).UTC().Truncate(time.Second)
 		s.closesAt.Store(&at)
-		log.Info("shutting down: connections that stay open will be reset", "open", report.OpenConnections(report.TrafficOf(s.metrics, s.identity.ID().Cluster)), "at", at)
+		traffic := report.TrafficOf(s.metrics, s.identity.ID().Cluster)
+		log.Info("shutting down: connections that stay open will be reset", "open", report.OpenConnections(traffic), "at", at)
 	})()
 	return lifecycle.Run(
 		ctx,

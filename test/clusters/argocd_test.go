@@ -122,7 +122,8 @@ func startArgoCD(t *testing.T, c *cluster, programs string) argoCD {
 			"TMPDIR="+dir, "ARGOCD_GPG_ENABLED=false", "ARGOCD_ASK_PASS_SOCK="+dir+"/ask.sock", "ARGOCD_PLUGINSOCKFILEPATH="+t.TempDir())
 		p.Start()
 	}
-	testcluster.Program(t, dir, "redis", filepath.Join(programs, "redis-server"), "--bind", "127.0.0.1", "--port", redisPort, "--save", "").Start()
+	testcluster.Program(t, dir, "redis", filepath.Join(programs, "redis-server"),
+		"--bind", "127.0.0.1", "--port", redisPort, "--save", "").Start()
 	redis, repos := " --redis 127.0.0.1:"+redisPort, "127.0.0.1:"+repoPort
 	start("argocd-repo-server", "--address 127.0.0.1 --port "+repoPort+redis+" --metrics-address 127.0.0.1 --metrics-port 0")
 	start("argocd-application-controller", "-n argocd --repo-server "+repos+redis+" --metrics-port 0")
@@ -142,7 +143,8 @@ func (c *cluster) argoCredentials(t *testing.T) (server string, credentials []by
 	require.NoError(t, err)
 	require.NoError(t, rest.LoadTLSFiles(config))
 	credentials, err = json.Marshal(map[string]any{"bearerToken": config.BearerToken, "tlsClientConfig": map[string]any{
-		"insecure": config.Insecure, "serverName": config.ServerName, "caData": config.CAData, "certData": config.CertData, "keyData": config.KeyData,
+		"insecure": config.Insecure, "serverName": config.ServerName,
+		"caData": config.CAData, "certData": config.CertData, "keyData": config.KeyData,
 	}})
 	require.NoError(t, err)
 	return config.Host, credentials

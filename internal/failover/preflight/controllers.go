@@ -217,7 +217,8 @@ func (r *report) checkServiceMonitors() {
 		scrapesBackend := r.Backend != nil && monitors(o, r.Backend)
 		if monitors(o, r.Service) && !scrapesBackend {
 			r.warn("ServiceMonitor", remedy, "ServiceMonitor %s/%s selects it, and will find the Pods through the backend. "+
-				"With the role endpointslice, it scrapes them through the tunnel too, which doubles their metrics", o.GetNamespace(), o.GetName())
+				"With the role endpointslice, it scrapes them through the tunnel too, which doubles their metrics",
+				o.GetNamespace(), o.GetName())
 		}
 	}
 }

@@ -48,7 +48,8 @@ func (r *report) hasProxies(o *unstructured.Unstructured) bool {
 	for namespace, labels := range r.Cluster.NamespaceLabels {
 		isInjected := labels["istio-injection"] == "enabled" || labels["istio.io/rev"] != ""
 		isVisible := len(exportTo) == 0 || slices.ContainsFunc(exportTo, func(to any) bool {
-			return to == "*" || to == namespace || to == "." && namespace == o.GetNamespace()
+			isToOwn := to == "." && namespace == o.GetNamespace()
+			return to == "*" || to == namespace || isToOwn
 		})
 		if isInjected && isVisible {
 			return true

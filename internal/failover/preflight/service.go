@@ -131,7 +131,8 @@ func (r *report) checkAppliedSelector() {
 		ownsSelector := by.FieldsV1 != nil && bytes.Contains(by.FieldsV1.GetRawBytes(), []byte(`"f:selector":`))
 		if ownsSelector && by.Operation == metav1.ManagedFieldsOperationApply {
 			r.refuse("Owner", remedyChangeSource,
-				"%.80s applies its selector on the server side, so its next apply would either fail or remove the key %s", by.Manager, routed.SelectorKey)
+				"%.80s applies its selector on the server side, so its next apply would either fail or remove the key %s",
+				by.Manager, routed.SelectorKey)
 		}
 	}
 }

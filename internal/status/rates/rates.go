@@ -75,7 +75,8 @@ func (h History) With(now time.Time, byProcess map[string][]report.Traffic) Hist
 			key := Key{t.Service, t.From, t.To}
 			next.counters[process][key] = t
 			was, listed := before[key]
-			if d := increase(was, t); known && d != (Rates{}) && (listed || len(before) < report.MaxTrafficRows) {
+			hasBaseline := listed || len(before) < report.MaxTrafficRows
+			if d := increase(was, t); known && d != (Rates{}) && hasBaseline {
 				sum := sums[key]
 				sum.Add(d, 1/seconds)
 				sums[key] = sum

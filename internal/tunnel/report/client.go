@@ -33,7 +33,10 @@ type Client struct {
 }
 
 // plainClient connects to local Pods, so it uses no proxy.
-var plainClient = &http.Client{Transport: &http.Transport{MaxIdleConnsPerHost: 1, IdleConnTimeout: time.Minute}, CheckRedirect: followNoRedirect}
+var plainClient = &http.Client{
+	Transport:     &http.Transport{MaxIdleConnsPerHost: 1, IdleConnTimeout: time.Minute},
+	CheckRedirect: followNoRedirect,
+}
 
 func followNoRedirect(*http.Request, []*http.Request) error { return http.ErrUseLastResponse }
 

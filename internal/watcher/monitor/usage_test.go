@@ -39,7 +39,9 @@ func TestUsageLimitsChecks(t *testing.T) {
 		require.Equal(t, names, checked())
 
 		names = append(names, "more")
-		traffic = []report.Traffic{{From: "self", To: "edge1", Calls: 3}, {From: "self", To: "edge2", Calls: 1, Open: 1}, {From: "edge3", To: "self", Calls: 9}}
+		traffic = []report.Traffic{
+			{From: "self", To: "edge1", Calls: 3}, {From: "self", To: "edge2", Calls: 1, Open: 1}, {From: "edge3", To: "self", Calls: 9},
+		}
 		require.Equal(t, []string{"hub", "self", "edge1", "edge2"}, checked())
 
 		time.Sleep(usedFor + time.Second)

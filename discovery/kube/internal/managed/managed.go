@@ -104,7 +104,8 @@ func CreatedFor(obj any) (service discovery.Key, setting string) {
 }
 
 // StripForgedMark removes the mark from an object that Isthmus cannot have created. Users and tools copy objects with their annotations, and tenants
-// can write any annotation. Outside the watcher's namespace, a mark counts only for a service of the object's namespace. See IsStray for slices.
+// can write any annotation. Outside the watcher's namespace, a mark counts only for a service of the object's namespace.
+// See IsStray for slices.
 func StripForgedMark(obj any, watcherNamespace string) {
 	o, ok := obj.(metav1.Object)
 	if !ok || !HasMark(o.GetAnnotations()) {

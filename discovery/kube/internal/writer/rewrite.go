@@ -96,7 +96,8 @@ func (c *Writer) rewrite(ctx context.Context, service discovery.Key, w *write, d
 	_, err = objects.Patch(ctx, w.existing.GetName(), types.MergePatchType, overlap.Patch(time.Now()), options)
 	switch {
 	case apierrors.IsForbidden(err), apierrors.IsInvalid(err), apierrors.IsBadRequest(err):
-		c.log.Warn("EndpointSlice not annotated: with Cilium, add a label to its Service, or it may lack endpoints", "slice", w.key, "error", err)
+		c.log.Warn("EndpointSlice not annotated: with Cilium, add a label to its Service, or it may lack endpoints",
+			"slice", w.key, "error", err)
 	case apierrors.IsNotFound(err):
 	case err != nil, dryRun != nil:
 		return err
