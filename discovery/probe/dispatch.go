@@ -1,9 +1,7 @@
 package probe
 
 import (
-	"cmp"
 	"context"
-	"log/slog"
 	"sync"
 	"time"
 
@@ -122,12 +120,7 @@ func (p *Prober) runJob(ctx context.Context, j job) {
 	}
 
 	if changed := p.finish(j, r); changed != nil {
-		t, level := j.target, slog.LevelInfo
-		if changed.Status == Down {
-			level = slog.LevelWarn
-		}
-		p.cfg.Logger.Log(ctx, level, "target is "+changed.Status.String(), "purpose", p.cfg.Purpose, "cluster", t.Cluster,
-			"address", t.Addr, "port", t.Port, "host", cmp.Or(t.ServerName, t.Host), "error", changed.Error)
+		p.changes.write(ctx, &p.cfg, j.target, changed)
 	}
 }
 

@@ -135,7 +135,8 @@ type Config struct {
 // Prober checks targets while Run runs. All methods are safe for concurrent use.
 type Prober struct {
 	cfg         Config
-	failures    *slog.Logger  // for lookup errors; deduplicated
+	failures    *slog.Logger // for lookup errors; deduplicated
+	changes     changeLog
 	wake        chan struct{} // capacity 1; a group has changed
 	rescheduled chan struct{} // capacity 1; a check may be due before nextBatch
 	lookups     *rate.Limiter
