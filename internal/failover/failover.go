@@ -252,7 +252,7 @@ func (r *round) next(svc *corev1.Service, value string, im importer) *importer {
 		im.plan.families = svc.Spec.IPFamilies
 	}
 	im.plan.needsEndpoints = routed.IsComplete(svc)
-	im.problem = cmp.Or(findStaleEndpoints(svc, existing), im.problem)
+	im.problem = cmp.Or(findStaleEndpoints(svc, existing), r.findDeadEndpoints(key, existing), im.problem)
 	im.warnings = append(r.findWarnings(svc), im.findHalfRouted(svc)...)
 
 	name := serving.Name{Target: chosen.target, Importer: r.describeEndpoints(key, &im, seen, ports)}

@@ -45,6 +45,7 @@ type west struct {
 	events    []string // their reasons
 	texts     []string
 	isStandby bool
+	refused   []kube.Outdated // no slice is written meanwhile
 	moves     []serving.Move
 	blocked   []serving.BlockedPort
 	checks    map[string]map[discovery.GatewayAddress]discovery.GatewayState
@@ -54,7 +55,7 @@ func (w *west) Importers() []*corev1.Service                    { return []*core
 func (w *west) Backend(discovery.Key) routed.Backend            { return w.backend }
 func (w *west) Ingresses(discovery.Key) []*networkingv1.Ingress { return nil }
 func (w *west) Platform() preflight.Platform                    { return w.platform }
-func (w *west) Outdated() []kube.Outdated                       { return nil }
+func (w *west) Outdated() []kube.Outdated                       { return w.refused }
 func (w *west) LookAtAll()                                      { w.LookAt(discovery.MakeKey("shop", w.svc.Name)) }
 
 func (w *west) Slices(discovery.Key) []*discoveryv1.EndpointSlice {
@@ -71,7 +72,7 @@ func (w *west) Event(_ discovery.Key, _, reason, text string) bool {
 }
 
 func (w *west) LookAt(key discovery.Key) {
-	if objects, known := w.Controller.Slices(key); known {
+	if objects, known := w.Controller.Slices(key); known && w.refused == nil {
 		w.added = nil
 		for _, o := range objects {
 			w.added = append(w.added, o.(*discoveryv1.EndpointSlice))

@@ -14,6 +14,7 @@ import (
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/discovery/answer"
 	"github.com/isthmus-dns/isthmus/discovery/export"
+	"github.com/isthmus-dns/isthmus/discovery/kube"
 	"github.com/isthmus-dns/isthmus/internal/failover"
 	"github.com/isthmus-dns/isthmus/internal/finding"
 	"github.com/isthmus-dns/isthmus/internal/routed"
@@ -294,4 +295,16 @@ func TestUndoneConversionGetsAnEvent(t *testing.T) {
 			}
 		})
 	}
+}
+
+func TestSliceThatCannotDropADeadPod(t *testing.T) {
+	inRoutedWest(t, func(t *testing.T, w *west) {
+		w.refused = []kube.Outdated{{Service: "orders.shop", Setting: failover.Setting, Problem: "denied by a webhook"}}
+		w.settle()
+		require.Equal(t, "its EndpointSlice cannot be written: denied by a webhook", w.Statuses()[0].Problem)
+
+		w.world.Tunnel = []*discoveryv1.EndpointSlice{sliceOf("IPv4", "10.1.0.10"), sliceOf("IPv6", "fd00::10")}
+		w.settle()
+		require.Regexp(t, "^some of its connections fail.*denied by a webhook.*failover disable orders.shop", w.Statuses()[0].Problem)
+	})
 }

@@ -49,3 +49,27 @@ func findStaleEndpoints(svc *corev1.Service, all []*discoveryv1.EndpointSlice) f
 		svc.Namespace, svc.Name, discoveryv1.LabelServiceName, discoveryv1.LabelManagedBy, export.ImportManager)
 	return problem(finding.ImportStaleEndpoints, "its selector was removed, and Kubernetes keeps the old endpoints, which fail after the next rollout", remedy)
 }
+
+// findDeadEndpoints returns the problem of a Service whose slices cannot be written, and list Pods that have gone, or the zero value.
+// Only the watcher can remove those.
+func (r *round) findDeadEndpoints(key discovery.Key, existing []*discoveryv1.EndpointSlice) finding.Finding {
+	unwritten, isUnwritten := r.unwritten[key]
+	if !isUnwritten {
+		return finding.Finding{}
+	}
+
+	live := slices.Concat(r.tunnel[discoveryv1.AddressTypeIPv4], r.tunnel[discoveryv1.AddressTypeIPv6])
+	for _, slice := range r.Source.Backend(key).Slices {
+		live = append(live, slice.Endpoints...)
+	}
+	isDead := func(e discoveryv1.Endpoint) bool {
+		return isReady(e) && !slices.ContainsFunc(live, func(l discoveryv1.Endpoint) bool { return slices.Equal(l.Addresses, e.Addresses) })
+	}
+	for _, slice := range existing {
+		if export.IsImportSlice(slice) && slices.ContainsFunc(slice.Endpoints, isDead) {
+			return problem(unwritten.Code, "some of its connections fail, because it lists a Pod that has gone, and "+unwritten.Text,
+				fmt.Sprintf("exempt the watcher from the webhook or policy that refuses it, or run `isthmus failover disable %s`", key))
+		}
+	}
+	return finding.Finding{}
+}
