@@ -60,6 +60,8 @@ type Explanation struct {
 	Request *Request `json:"request,omitempty"`
 	// Problems concern the name as a whole, such as queries that do not reach the agents.
 	Problems []string `json:"problems,omitempty"`
+	// StaleAgents reports that some DNS agents serve an older table, so that clients may get other answers. Only a watcher sets it.
+	StaleAgents bool `json:"staleAgents,omitempty"`
 	// Imports are the local Services that import it. Only a watcher sets them.
 	Imports []Import `json:"imports,omitempty"`
 	// Objects are the local routing objects that name it, and MoreObjects counts those that are left out. Only a watcher sets them.

@@ -56,7 +56,7 @@ func TestTunnel(t *testing.T) {
 	w.tunnel("west", "192.0.2.3")
 	require.Contains(t, show(), "it has no virtual IP in west yet: if this persists, raise import.maxVirtualIPs")
 	w.lead("", "web.shop")
-	require.Equal(t, `in way=tunnel gateway=unknown reason=nearest [] again=true problem=""`, show(), "the address comes in a moment")
+	require.Contains(t, show(), "out way=tunnel gateway=unknown reason=no_virtual_ip [] again=true", "the address comes in a moment")
 	w.lead("10.96.0.7", "web.shop")
 	require.Equal(t, `in way=tunnel gateway=unknown reason=nearest [10.96.0.7] again=false problem=""`, show())
 	require.Contains(t, explain(t, w.decider(), answer.Question{Name: "web.shop"}).Candidates[0].Why, " tunnel=192.0.2.1 ")

@@ -57,6 +57,8 @@ type Explained struct {
 	Rule       string  `json:"rule"`
 	// VirtualIP is the address by which clients reach it; absent if they get its own.
 	VirtualIP string `json:"virtualIP,omitempty"`
+	// Addresses are the first of those that clients get for it. They are absent unless it is selected.
+	Addresses []string `json:"addresses,omitempty"`
 	// Why says all of this in one line:
 	//
 	//	east: in tier=3(other) weight=2 share=40% ready=2/2 gateway=192.0.2.1 up=up rtt=41ms age=3s rule="…"
@@ -112,6 +114,14 @@ func (d *Decider) explain(s *state, viewer *discovery.Viewer, in explained) []Ex
 			reason = cmp.Or(tunnelReason, reason)
 			rule = cmp.Or(tunnelRule, rule)
 		}
+		needsVirtualIP := r.Reach == locality.ByTunnel && decision.All.Verdicts[i].In && viewer.Cluster == s.viewer.Cluster
+		lacksVirtualIP := needsVirtualIP && !decision.HasVirtualIP()
+		if lacksVirtualIP {
+			lacksFamily = false
+			v = locality.Verdict{Tier: locality.TierOut}
+			reason = "no_virtual_ip"
+			rule = serving.NoVirtualIP.String()
+		}
 		state := "standby"
 		switch {
 		case v.In:
@@ -127,6 +137,12 @@ func (d *Decider) explain(s *state, viewer *discovery.Viewer, in explained) []Ex
 			Encrypted: c.Reach == locality.ByTunnel,
 			// Set for the local cluster too, since the owner of a service checks it from there.
 			Problem: access.String(),
+		}
+		if v.In {
+			out[i].Addresses = decision.addressesOf(i)
+		}
+		if lacksVirtualIP {
+			out[i].Problem = serving.NoVirtualIP.Remedy()
 		}
 		if c.IsDown() {
 			out[i].Evidence = cmp.Or(c.Health.Evidence, pathhealth.ByCheck).String()
@@ -175,6 +191,21 @@ func (d *Decider) explain(s *state, viewer *discovery.Viewer, in explained) []Ex
 		return cmp.Or(cmp.Compare(x.rank(), y.rank()), cmp.Compare(y.Share, x.Share))
 	})
 	return out
+}
+
+// addressesOf returns what the answers have for a cluster. A local headless service can have thousands.
+func (d *Decision) addressesOf(cluster int) (all []string) {
+	for _, v6 := range []bool{false, true} {
+		if d.Plan(v6).Empty() || !d.Plan(v6).Verdicts[cluster].In {
+			continue
+		}
+		r := d.To(cluster, v6)
+		ips := ofFamily(v6, r.V4, r.V6)
+		for _, ip := range ips[:min(len(ips), MaxAddresses)] {
+			all = append(all, ip.String())
+		}
+	}
+	return all
 }
 
 // ruleOf returns the text of a verdict's rule. Package locality knows neither tunnels nor Question.Without.

@@ -178,6 +178,11 @@ func (v *View) IsHidden(export discovery.Candidate) bool {
 	return !export.Service.Policy(export.Cluster).IsVisibleTo(v.viewer.Cluster)
 }
 
+// AwaitsVirtualIP reports whether the tunnel listens for a virtual IP that has no address.
+func (v *View) AwaitsVirtualIP(key discovery.Key) bool {
+	return v.hasVirtualIP(key) && len(v.live.Gateways.VirtualIPs(key)) == 0
+}
+
 // hasVirtualIP reports whether a virtual IP leads the viewer's clients to their tunnel. Those of remote clusters are presumed to exist.
 func (v *View) hasVirtualIP(key discovery.Key) bool {
 	if v.viewer.Cluster != v.live.Cluster || v.viewer.Cluster == "" {

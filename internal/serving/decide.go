@@ -229,6 +229,8 @@ func (d *decision) recordedObstacle(x *Exports, b *Backend) Obstacle {
 		return Unready
 	case !isForwarded:
 		return NoPath
+	case b.Direct && c.Reach == locality.ByTunnel && !x.Resolves:
+		return NoVirtualIP
 	case isDown || slices.Contains(e.DownPorts, b.Port):
 		return Unreachable
 	case e.Serving == 0:

@@ -25,7 +25,8 @@ const (
 	ScaledToZero  Obstacle = "scaledToZero"
 	Unready       Obstacle = "unready"
 	NoPath        Obstacle = "noPath"
-	Unresolved    Obstacle = "unresolved" // its gateway's host name has no address
+	Unresolved    Obstacle = "unresolved"  // its gateway's host name has no address
+	NoVirtualIP   Obstacle = "noVirtualIP" // it is behind the tunnel, and DNS has no address that leads there
 	NoLocalTunnel Obstacle = "noLocalTunnel"
 	NotImported   Obstacle = "notImported"  // the importing Service does not route to the tunnel
 	Denied        Obstacle = "denied"       // by its client rules
@@ -132,6 +133,7 @@ var wording = map[Obstacle]struct{ text, remedy string }{
 	Unready:       {"no Pod is ready", "check their Pods there with `kubectl get pods`"},
 	NoPath:        {"there is no path to it", "run `isthmus explain` for the reason"},
 	Unresolved:    {"its gateway's host name has no address", "run `isthmus gateways` for the reason"},
+	NoVirtualIP:   {"its virtual IP does not exist yet", "if this lasts, `isthmus status` or the watcher's log has the reason"},
 	NoLocalTunnel: {"the local tunnel is down", "check the Pods of isthmus-tunnel"},
 	NotImported:   {"the importing Service does not route to the tunnel", "read the Service's Event ImportProblem"},
 	Denied:        {"its client rules deny the clients", "add them to isthmus.dev/clients on the Service there"},

@@ -88,11 +88,14 @@ func (p *Isthmus) ServeDNS(ctx context.Context, w dns.ResponseWriter, r *dns.Msg
 	}
 	q := query{Isthmus: p, from: clientOf(w.RemoteAddr()), req: r, zone: z, name: lower, qtype: r.Question[0].Qtype}
 	m, res := q.resolve()
+	if res == resultNXDomain && strings.HasPrefix(lower, labelWhy+".") {
+		m, res = q.serveWhyOfParent()
+	}
 	if res == resultNXDomain && p.zones.hasZoneBelow(lower) {
 		res = resultNoData // an empty non-terminal, whatever kinds the two zones are
 	}
 	if res == resultNXDomain && !p.link.Table().Complete() {
-		res = resultServFail // a cluster that is still missing may have it
+		res = q.fail(resultServFail, causeIncomplete) // a cluster that is still missing may have it
 	}
 	// The next plugin may know a reverse name, such as that of a local Pod, even if the table is incomplete.
 	if (res == resultNXDomain || res == resultServFail && z.kind == zoneReverse) && p.fall.Through(lower) {
@@ -106,18 +109,13 @@ func (p *Isthmus) ServeDNS(ctx context.Context, w dns.ResponseWriter, r *dns.Msg
 	case resultFallthrough:
 		return plugin.NextOrFailure(p.Name(), p.Next, ctx, w, r)
 	case resultServFail:
-		return dns.RcodeServerFailure, nil
+		return q.writeFailure(w)
 	case resultRefused:
 		return dns.RcodeRefused, nil
 	case resultNoData, resultNXDomain:
 		m = q.negativeReply(res)
 	}
-	switch {
-	case p.link.Stale():
-		markStale(m, r, "no watcher connected")
-	case q.stale:
-		markStale(m, r, "no heartbeat from the cluster")
-	}
+	q.addExtendedErrors(m)
 	trimAdditional(m, w, r)
 	_ = w.WriteMsg(m) // it fails if the client is gone
 	return m.Rcode, nil
@@ -132,20 +130,4 @@ func hasMultipleOPT(r *dns.Msg) bool {
 		}
 	}
 	return n > 1
-}
-
-// markStale adds Extended DNS Error 3, or 19 for NXDOMAIN (RFC 8914 sections 4.4 and 4.20), if the client uses EDNS.
-func markStale(m, r *dns.Msg, why string) {
-	if r.IsEdns0() == nil {
-		return
-	}
-	ede := &dns.EDNS0_EDE{InfoCode: dns.ExtendedErrorCodeStaleAnswer, ExtraText: why}
-	if m.Rcode == dns.RcodeNameError {
-		ede.InfoCode = dns.ExtendedErrorCodeStaleNXDOMAINAnswer
-	}
-	// Size, version and flags are filled in by CoreDNS from the request's.
-	m.Extra = append(m.Extra, &dns.OPT{
-		Hdr:    dns.RR_Header{Name: ".", Rrtype: dns.TypeOPT},
-		Option: []dns.EDNS0{ede},
-	})
 }

@@ -16,7 +16,7 @@ import (
 
 // An MCS zone has the names and records of KEP-1645, "Kubernetes DNS-Based Multicluster
 // Service Discovery" version 1.0.0, and nothing else: no aliases, which could pass for
-// services there, no _why, and no name of a ClusterIP service in one cluster (section
+// services there, and no name of a ClusterIP service in one cluster (section
 // 2.3.4).
 
 const (
@@ -45,7 +45,7 @@ func (q *query) serveMCS(table *discovery.Table, rest string) (*dns.Msg, result)
 		return nil, noDataIfExists(table.Namespace(n.namespace))
 	}
 	e := table.Lookup(n.key)
-	if e == nil {
+	if e == nil || n.kind == nameUnknown || n.kind == nameWhy {
 		return nil, resultNXDomain
 	}
 	headless := q.isHeadless(e)
@@ -53,7 +53,7 @@ func (q *query) serveMCS(table *discovery.Table, rest string) (*dns.Msg, result)
 		e = membersOf(e)
 	}
 	if len(e.Candidates) == 0 {
-		return nil, resultNXDomain // until an endpoint is ready (section 2.4.1)
+		return nil, q.fail(resultNXDomain, locality.ReasonNoReady.String()) // section 2.4.1
 	}
 	d := q.decider.Decide(e)
 	q.decision, q.chosen = d, -1
@@ -71,7 +71,7 @@ func (q *query) serveMCSName(d *answer.Decision, n name, headless bool) (*dns.Ms
 		case q.qtype == dns.TypeSRV && headless:
 			return q.serveMCSMemberPorts(d, n)
 		case q.qtype == dns.TypeSRV && q.link.View().VirtualIPs == discovery.VirtualIPsAlways && !d.HasVirtualIP():
-			return nil, resultNoData // in a moment it has one, with other ports
+			return nil, q.fail(resultNoData, causeNoVirtualIP) // in a moment it has one, with other ports
 		case q.qtype == dns.TypeSRV:
 			return q.serveCommonPorts(d, n)
 		case q.qtype == dns.TypeANY:
@@ -225,6 +225,7 @@ func (q *query) serveMCSPort(d *answer.Decision, n name, headless bool) (*dns.Ms
 		plain.zone = q.zone.forward
 		m, res = plain.serveTargets(d, -1, n)
 		q.stale = plain.stale
+		q.cause = plain.cause
 	}
 	return m, res
 }

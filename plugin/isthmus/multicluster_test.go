@@ -52,7 +52,6 @@ A     dns.clusterset.local.                                NODATA
 # names of plain zones
 A     user-service.production.clusterset.local.            NXDOMAIN
 A     user-service.production.pod.clusterset.local.        NXDOMAIN
-TXT   _why.user-service.production.svc.clusterset.local.   NXDOMAIN
 TXT   _clusters.clusterset.local.                          NXDOMAIN
 A     east.user-service.production.svc.clusterset.local.   NXDOMAIN
 SRV   _http._tcp.east.user-service.production.svc.clusterset.local.  NXDOMAIN

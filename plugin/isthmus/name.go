@@ -127,6 +127,9 @@ func (n name) parsePrefix(labels string) name {
 		if directive != labelPin && directive != labelPrefer || endsEscaped(value) {
 			return n.unknown()
 		}
+		if strings.HasPrefix(value, labelWhy+".") { // see serveWhyOfParent
+			return n.unknown()
+		}
 		n.kind, n.host, n.prefer = nameScope, value, directive == labelPrefer
 		if value == "" {
 			n.kind = nameScopeParent

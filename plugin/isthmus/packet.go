@@ -72,11 +72,14 @@ func (q *query) findService() *discovery.Entry {
 	return e
 }
 
-// isAlwaysSimple reports whether the response is an answer or NODATA that is not stale and fits any client's buffer uncompressed,
+// isAlwaysSimple reports whether the response is an answer or ordinary NODATA, is not stale and fits any client's buffer uncompressed,
 // whichever cluster is drawn. Checking only the drawn one would shift the shares, because ServeDNS would draw again.
 func (q *query) isAlwaysSimple(d *answer.Decision, in *dnspacket.Query) bool {
 	free := dns.MinMsgSize - in.Size() // a response is its query plus the records
-	if dnspacket.SOASize(q.zone.origin, q.zone.server, q.zone.mailbox) > free || q.emptyResult(d, -1) != resultNoData {
+	if dnspacket.SOASize(q.zone.origin, q.zone.server, q.zone.mailbox) > free {
+		return false
+	}
+	if d.Plan(false).Empty() && d.Plan(true).Empty() { // the response has a cause
 		return false
 	}
 
@@ -91,7 +94,7 @@ func (q *query) isAlwaysSimple(d *answer.Decision, in *dnspacket.Query) bool {
 		if v6 {
 			ips = route.V6
 		}
-		if verdicts[i].Stale || len(ips)*in.AddressSize() > free {
+		if verdicts[i].Stale || len(ips) == 0 || len(ips)*in.AddressSize() > free {
 			return false
 		}
 	}

@@ -149,8 +149,8 @@ func TestPacketPathScope(t *testing.T) {
 		"user-service.production.global A":                  true,
 		"User-Service.production.global AAAA":               true,
 		"payment-service.production.global A":               true,
-		"payment-service.production.global AAAA":            true, // NODATA
-		"down.production.global A":                          true, // NODATA
+		"payment-service.production.global AAAA":            true,  // NODATA
+		"down.production.global A":                          false, // NODATA with a cause
 		"orders.production.global A":                        true,
 		"user-service.production.svc.clusterset.local A":    true,
 		"orders.production.svc.clusterset.local A":          false, // headless

@@ -32,6 +32,8 @@ type query struct {
 	scope string
 	// exact reports that the virtual IP routes only to the queried cluster or member.
 	exact bool
+	// cause says why the query fails, or why a service has no address. It is "" for ordinary NODATA and NXDOMAIN.
+	cause string
 }
 
 // owner returns the query name in its original case, which some resolvers verify (draft-vixie-dnsext-dns0x20).
@@ -44,7 +46,7 @@ func (q *query) resolve() (*dns.Msg, result) {
 	}
 	table := q.link.Table()
 	if q.link.View() == nil || !table.Loaded() {
-		return nil, resultServFail
+		return nil, q.fail(resultServFail, causeNoTable)
 	}
 	rest := q.zone.relative(q.name)
 	if q.zone.kind == zoneReverse && (rest != "" || q.qtype == dns.TypePTR) {
@@ -163,12 +165,20 @@ func (q *query) chooseAddresses(d *answer.Decision, cluster int) (rotation, resu
 	v := &plan.Verdicts[cluster]
 	q.decision, q.chosen, q.stale = d, cluster, v.Stale
 	route := &d.Routes[cluster]
-	if !named && q.scope == "" || q.exact { // otherwise the client wants these clusters and no others
+	takesAny := !named && q.scope == "" // otherwise the client wants these clusters and no others
+	if takesAny || q.exact {
 		route = q.routeTo(d, cluster, q.qtype == dns.TypeAAAA)
 	}
 	ips := q.pickAddresses(route, r)
 	if ips.n == 0 {
-		return rotation{}, q.emptyResult(d, cluster)
+		res := q.emptyResult(d, cluster)
+		if takesAny || q.exact {
+			route = q.routeTo(d, cluster, q.qtype != dns.TypeAAAA)
+		}
+		if len(route.V4)+len(route.V6) == 0 {
+			q.cause = whyNoRoute(d, !takesAny && !q.exact)
+		}
+		return rotation{}, res
 	}
 
 	if named {
@@ -260,15 +270,15 @@ func (q *query) serveMember(c discovery.Candidate, host string) (*dns.Msg, resul
 	case answer.KnowsMembers(c.Service):
 		return nil, resultNXDomain
 	case c.Cluster == q.link.View().Cluster:
-		return nil, resultServFail // the local watcher is about to send the remaining members
+		return nil, q.fail(resultServFail, causeMoreMembers)
 	default:
-		return nil, resultNoData
+		return nil, q.fail(resultNoData, causeUnlisted)
 	}
 	d := q.decider.Decide(&discovery.Entry{Key: answer.HostKey(host, c.Cluster, member), Candidates: []discovery.Candidate{{Cluster: c.Cluster, Service: member}}})
 	q.exact = d.Tunnelled()
 	switch {
 	case !d.Routes[0].ReachesMember(c.Service):
-		return nil, resultNoData // a wrong member, such as a read-only database, is worse than none
+		return nil, q.fail(resultNoData, causeBalanced) // a wrong member, such as a read-only database, is worse than none
 	case q.qtype == dns.TypeA, q.qtype == dns.TypeAAAA:
 		return q.serveAddresses(d, 0)
 	case q.qtype == dns.TypeANY && !d.All.Empty():
@@ -280,8 +290,13 @@ func (q *query) serveMember(c discovery.Candidate, host string) (*dns.Msg, resul
 // emptyResult returns the result when the given cluster, or any cluster for -1, has no address. It is SERVFAIL, so
 // that the client retries, if an address is pending or the table is incomplete.
 func (q *query) emptyResult(d *answer.Decision, cluster int) result {
-	if d.Unresolved(cluster) || cluster < 0 && d.All.Empty() && !q.link.Table().Complete() {
-		return resultServFail
+	switch {
+	case d.Unresolved(cluster):
+		return q.fail(resultServFail, whyEmpty(d, cluster))
+	case cluster < 0 && d.All.Empty() && !q.link.Table().Complete():
+		return q.fail(resultServFail, causeIncomplete)
+	case cluster >= 0 && d.Routes[cluster].Reach == locality.ByTunnel && !q.exact:
+		return q.fail(resultNoData, causeSharedIP)
 	}
-	return resultNoData
+	return q.fail(resultNoData, whyEmpty(d, cluster))
 }

@@ -41,7 +41,7 @@ func (q *query) serveScoped(d *answer.Decision, cluster int, n name) (*dns.Msg, 
 	if n.prefer {
 		return q.serveServiceName(d, cluster)
 	}
-	return nil, resultNoData
+	return nil, q.fail(resultNoData, causeOutOfScope)
 }
 
 // inPanicMode reports whether all selected clusters are known to be down.

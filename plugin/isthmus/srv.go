@@ -47,7 +47,7 @@ func (q *query) servePort(d *answer.Decision, cluster int, n name) (m *dns.Msg, 
 		m, res = q.serveANY()
 	}
 	if m == nil && !hasPort(d, cluster, n) {
-		res = resultNXDomain
+		res = q.fail(resultNXDomain, "") // whatever else is wrong with the service
 	}
 	return m, res
 }

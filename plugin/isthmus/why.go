@@ -3,11 +3,13 @@ package isthmus
 import (
 	"cmp"
 	"fmt"
+	"strings"
 
 	"github.com/miekg/dns"
 
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/discovery/answer"
+	"github.com/isthmus-dns/isthmus/discovery/locality"
 )
 
 // maxLines limits the TXT records of a diagnostic answer. More do not fit into a message.
@@ -15,17 +17,60 @@ const maxLines = 256
 
 // serveWhy answers _why names with a line for each cluster, the selected ones first.
 func (q *query) serveWhy(e *discovery.Entry) (*dns.Msg, result) {
+	return q.serveTXT(func() [][]string { return whyLines(q.decider.Why(e)) })
+}
+
+// serveWhyOfParent answers _why before any other name of a service, such as that of a cluster or a member, or one in an MCS zone.
+func (q *query) serveWhyOfParent() (*dns.Msg, result) {
+	parent := query{Isthmus: q.Isthmus, from: q.from, req: q.req, zone: q.zone, qtype: dns.TypeNULL} // that type draws no cluster
+	parent.name = strings.TrimPrefix(q.name, labelWhy+".")
+	if strings.HasPrefix(parent.name, labelWhy+".") {
+		return nil, resultNXDomain
+	}
+	_, res := parent.resolve()
+	isOfService := parent.decision != nil && res != resultNXDomain
+	if !isOfService && parent.cause == "" {
+		return nil, resultNXDomain
+	}
+
 	return q.serveTXT(func() (lines [][]string) {
-		clusters := q.decider.Why(e)
-		for _, c := range clusters[:min(len(clusters), maxLines)] {
-			line := []string{c.Why}
-			if c.Problem != "" {
-				line = append(line, c.Problem)
-			}
-			lines = append(lines, line)
+		if n := parseName(q.zone.relative(parent.name)); n.kind == nameScope && !n.prefer {
+			lines = append(lines, []string{"pin gives only addresses in " + n.host + ", and none behind the tunnel: otherwise use prefer"})
 		}
-		return lines
+		if d := parent.decision; d != nil && q.zone.kind == zoneMCS && q.isHeadless(d.Entry) {
+			lines = append(lines, []string{"in this zone, a headless service has the members of clusters on standby too"})
+		}
+
+		e, err := q.decider.Explain(answer.Question{Name: parent.name})
+		if err != nil {
+			return append(lines, []string{err.Error()})
+		}
+		return append(lines, whyLines(e.Candidates)...)
 	})
+}
+
+// remedies are for the reasons that package answer gives no problem, by their labels.
+var remedies = map[string]string{
+	locality.ReasonNoReady.Label():    "start or repair its servers in that cluster",
+	locality.ReasonNoAddress.Label():  "run `isthmus status` in that cluster",
+	locality.ReasonUnresolved.Label(): "check the watcher's resolver: `isthmus gateways` has the error",
+	locality.ReasonNoHost.Label():     "correct the gateway's host name in that cluster",
+	locality.ReasonRefused.Label():    "give it a gateway with another address: `isthmus status` has the conflict",
+}
+
+// whyLines returns a line for each cluster. If none is selected, each has a remedy.
+func whyLines(clusters []answer.Explained) (lines [][]string) {
+	for _, c := range clusters[:min(len(clusters), maxLines)] {
+		line := []string{c.Why}
+		if c.Problem != "" {
+			line = append(line, c.Problem)
+		}
+		if remedy := remedies[c.Reason]; remedy != "" && clusters[0].State != "in" {
+			line = append(line, remedy)
+		}
+		lines = append(lines, line)
+	}
+	return lines
 }
 
 // serveClusters answers _clusters.ZONE: a line about each cluster.

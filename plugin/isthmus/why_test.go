@@ -47,11 +47,15 @@ func TestWhy(t *testing.T) {
 				`central: out weight=0 ready=3/4 gateway=192.0.2.2 up=down rtt=- age=1m0s rule="no heartbeat and gateway down"`,
 				`north: out weight=0 ready=1/1 gateway=192.0.2.4 up=unknown rtt=- age=0s rule="gateway not checked yet"`,
 			},
-			"_why.down.shop.global": {`west: out weight=0 ready=0/2 address=10.1.0.9 up=- rtt=- age=0s rule="no ready endpoint"` + noGateway},
+			"_why.down.shop.global": {`west: out weight=0 ready=0/2 address=10.1.0.9 up=- rtt=- age=0s rule="no ready endpoint"` +
+				noGateway + " | start or repair its servers in that cluster"},
 			// Its owner asks in its own cluster and learns what others get.
 			"_why.lonely.shop.global": {`west: in tier=0(own) weight=2 share=100% ready=2/2 address=10.1.0.3 up=- rtt=- age=0s rule="nearest available"` + noGateway},
-			"_why.lb.shop.global":     {`south: out weight=0 ready=2/2 gateway=- up=unknown rtt=- age=3s rule="gateway host name not resolved"`},
-			"_why.node.shop.global":   {`south: in tier=3(other) weight=1 share=100% ready=1/1 gateway=192.0.2.30 up=unknown rtt=- age=3s rule="nearest available"` + otherPort + "30080 instead of 80" + inSRV},
+			"_why.lb.shop.global": {`south: out weight=0 ready=2/2 gateway=- up=unknown rtt=- age=3s ` +
+				`rule="gateway host name not resolved"` +
+				" | check the watcher's resolver: `isthmus gateways` has the error"},
+			"_why.node.shop.global": {`south: in tier=3(other) weight=1 share=100% ready=1/1 gateway=192.0.2.30 up=unknown rtt=- age=3s ` +
+				`rule="nearest available"` + otherPort + "30080 instead of 80" + inSRV},
 			"_clusters.global": {
 				`central locality=us-central/a network=- version=1.2 age=1m0s services=1 gateways=0/1`,
 				`east locality=us-east/b network=- version=1.3 age=0s services=1 gateways=1/1`,

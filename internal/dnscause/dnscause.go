@@ -1,0 +1,33 @@
+// Package dnscause reads the Extended DNS Errors (RFC 8914) by which agents explain their replies. It sends no query.
+package dnscause
+
+import (
+	"slices"
+
+	"github.com/miekg/dns"
+)
+
+// NoWatcher marks each reply of an agent that serves its last known table. Agents of all releases use this text.
+const NoWatcher = "no watcher connected"
+
+// Query returns one with EDNS, without which a reply has no such errors.
+func Query(name string, qtype uint16) *dns.Msg {
+	return new(dns.Msg).SetQuestion(dns.CanonicalName(name), qtype).SetEdns0(1232, false)
+}
+
+// Of returns the texts of a reply's errors.
+func Of(reply *dns.Msg) (texts []string) {
+	opt := reply.IsEdns0()
+	if opt == nil {
+		return nil
+	}
+	for _, option := range opt.Option {
+		if e, ok := option.(*dns.EDNS0_EDE); ok {
+			texts = append(texts, e.ExtraText)
+		}
+	}
+	return texts
+}
+
+// IsStale reports whether a reply comes from an agent without a watcher.
+func IsStale(reply *dns.Msg) bool { return slices.Contains(Of(reply), NoWatcher) }
