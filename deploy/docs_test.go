@@ -117,6 +117,7 @@ func statusSources(t *testing.T) (parsed []*ast.File) {
 		"../gossip/replica/archive.go", "../gossip/replica/network.go", "../gossip/replica/internal/exchange/pulls.go", "../gossip/transport/internal/duplicate/duplicate.go")
 	files = append(files, "../internal/status/clusterdns/cache.go", "../internal/rulecheck/rulecheck.go",
 		"../discovery/export/entryports.go", "../internal/istio/workloadentry.go", "../gossip/replica/internal/publisher/omit.go")
+	files = append(files, "../internal/status/agents/agents.go", "../gossip/replica/internal/store/quota.go")
 	for _, name := range files {
 		if !strings.HasSuffix(name, "_test.go") {
 			file, err := parser.ParseFile(token.NewFileSet(), name, nil, 0)

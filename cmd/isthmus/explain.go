@@ -18,6 +18,7 @@ import (
 	"github.com/isthmus-dns/isthmus/discovery/answer"
 	"github.com/isthmus-dns/isthmus/discovery/locality"
 	"github.com/isthmus-dns/isthmus/internal/access"
+	"github.com/isthmus-dns/isthmus/internal/finding"
 	"github.com/isthmus-dns/isthmus/internal/status/api"
 	"github.com/isthmus-dns/isthmus/internal/status/survival"
 	"github.com/isthmus-dns/isthmus/internal/tunnel/report"
@@ -177,10 +178,22 @@ func explanationTable(w io.Writer, e *answer.Explanation) {
 		printRow(w, c.Cluster, c.State, share, tier, strconv.FormatUint(c.Weight, 10),
 			fmt.Sprintf("%d/%d", c.Ready, c.Total), way, c.Gateway, rtt, c.Heard, c.Age, c.Rule)
 	}
+	explainAddresses(w, e.Candidates)
 	explainMeasured(w, e.Candidates)
 	explainEncryption(w, e.Candidates)
 	explainProblems(w, e.Candidates)
 	explainImports(w, e.Imports)
+}
+
+// explainAddresses prints what clients get, unless the table has it as a virtual IP.
+func explainAddresses(w io.Writer, candidates []answer.Explained) {
+	gap := "\n"
+	for i := range candidates {
+		if c := &candidates[i]; c.VirtualIP == "" && len(c.Addresses) > 0 {
+			_, _ = fmt.Fprintf(w, "%sfor %s, clients get %s\n", gap, c.Cluster, finding.JoinFirst(c.Addresses))
+			gap = ""
+		}
+	}
 }
 
 // explainMeasured compares the planned shares with what the local clients have got. It prints nothing without recent requests.

@@ -51,6 +51,9 @@ func (e explanation) headline(asked string) string {
 	}
 
 	verb := " is "
+	if e.StaleAgents {
+		verb = ", if no DNS agent were stale, would be "
+	}
 	if len(e.Without) > 0 {
 		verb = ", without " + joinNames(e.Without, "and") + ", would be "
 	}

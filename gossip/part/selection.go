@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"cmp"
 	"errors"
+	"fmt"
 	"iter"
 	"math"
 	"slices"
@@ -54,12 +55,54 @@ var errClients = errors.New("service is for other clusters")
 type Selection struct {
 	LeftOut int // services beyond the quotas
 	Memory  int // that the accepted records take at most; set by Select
+	// Excess says which quota leaves them out. It is nil if LeftOut is 0.
+	Excess *Excess
 
 	part        *Part
 	cluster     string
 	rules       *Import // nil: everything is accepted
 	rule        *ImportRule
 	withinQuota map[string]bool // keys of the services within the quotas; nil: no quota is exceeded
+}
+
+// Excess describes what a Selection leaves out.
+type Excess struct {
+	// Quota is the one that is used up, such as "10000 services". IsConfigured reports that an import rule has set it.
+	Quota        string
+	IsConfigured bool
+	// Services are sorted. Hosts are not listed.
+	Services []discovery.Key
+}
+
+// describeExcess is for the records of one kind, and what they have left of their quota. It returns nil if all are accepted.
+func (s *Selection) describeExcess(all []candidate, left quota) *Excess {
+	leftOut := slices.DeleteFunc(all, func(c candidate) bool { return s.withinQuota[c.Key] })
+	if len(leftOut) == 0 {
+		return nil
+	}
+
+	x, lacksBytes := &Excess{}, false
+	for _, c := range leftOut {
+		lacksBytes = lacksBytes || len(c.Key)+len(c.Value) > left.bytes
+		if namespace, name, isService := splitServiceKey(c.Key); isService {
+			x.Services = append(x.Services, discovery.MakeKey(namespace, name))
+		}
+	}
+	slices.Sort(x.Services)
+
+	switch {
+	case left.items == 0 && len(x.Services) == 0:
+		x.Quota = fmt.Sprint(discovery.MaxHosts, " published hosts")
+	case left.items == 0:
+		x.Quota = fmt.Sprint(cmp.Or(s.rule.Services, DefaultServices), " services")
+		x.IsConfigured = s.rule.Services > 0
+	case lacksBytes:
+		x.Quota = fmt.Sprint(cmp.Or(s.rule.Bytes, DefaultBytes), " bytes")
+		x.IsConfigured = s.rule.Bytes > 0
+	default:
+		x.Quota = "this watcher's memory"
+	}
+	return x
 }
 
 // Everything accepts a whole part, as of the local cluster.
@@ -97,10 +140,11 @@ func (im *Import) Select(cluster string, p *Part, memory int) *Selection {
 
 	all := len(ofServices) + len(ofHosts) + len(only)
 	left := quota{services, bytes, memory}.fill(ofServices, only)
-	quota{discovery.MaxHosts, bytes, max(left.memory, reserve)}.fill(ofHosts, only)
+	leftByHosts := quota{discovery.MaxHosts, bytes, max(left.memory, reserve)}.fill(ofHosts, only)
 	s.LeftOut = all - len(only)
 	if s.LeftOut > 0 {
 		s.withinQuota = only
+		s.Excess = cmp.Or(s.describeExcess(ofServices, left), s.describeExcess(ofHosts, leftByHosts))
 	}
 	return s
 }

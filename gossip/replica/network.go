@@ -8,6 +8,7 @@ import (
 	"time"
 	"unsafe"
 
+	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/gossip/replica/internal/rpc"
 	"github.com/isthmus-dns/isthmus/internal/finding"
 )
@@ -112,7 +113,15 @@ func (r *Replica) Findings() (all []finding.Finding) {
 	if omitted := r.omitted.Load(); omitted != nil {
 		all = append(all, *omitted...)
 	}
-	return slices.Concat(all, r.exchange.Findings(), r.archive.findings())
+	return slices.Concat(all, r.exchange.Findings(), r.archive.findings(), r.store.OverQuota(""))
+}
+
+// OverQuota returns an error if the table lacks a remote export of a service because of that cluster's quota.
+func (r *Replica) OverQuota(service discovery.Key) error {
+	if all := r.store.OverQuota(service); len(all) > 0 {
+		return all[0]
+	}
+	return nil
 }
 
 // Unreachable returns nil unless the last remote watchers that were asked could not connect to the local cluster.

@@ -45,6 +45,7 @@ const (
 
 // Cluster DNS.
 const (
+	AgentsStale           Code = "AgentsStale"
 	ClusterDNSUnreachable Code = "ClusterDNSUnreachable"
 	NamesNotFound         Code = "NamesNotFound"
 	StaleDNSCache         Code = "StaleDNSCache"
@@ -76,6 +77,7 @@ const (
 
 // Remote clusters.
 const (
+	QuotaExceeded              Code = "QuotaExceeded"
 	ClusterAbsent              Code = "ClusterAbsent"
 	SeedUnreachable            Code = "SeedUnreachable"
 	RemoteAPIServerUnreachable Code = "RemoteAPIServerUnreachable"
@@ -145,6 +147,7 @@ const (
 
 // Local exports.
 const (
+	ServersDown       Code = "ServersDown"
 	GatewaySetProblem Code = "GatewaySetProblem"
 )
 

@@ -22,7 +22,9 @@ func TestBlockedPorts(t *testing.T) {
 }
 
 func TestDeadNodeExplainsBlockedPorts(t *testing.T) {
-	state := State{Tunnel: collector.Snapshot{BlockedPorts: []serving.BlockedPort{{Service: "web.shop", Port: 80, HasClients: true}, {Service: "db.shop", Port: 5432}}}}
+	state := State{Tunnel: collector.Snapshot{BlockedPorts: []serving.BlockedPort{
+		{Service: "web.shop", Port: 80, HasClients: true}, {Service: "db.shop", Port: 5432},
+	}}}
 	state.Nodes.Dead = []string{"n1"}
 	s := check(state, (*findings).checkDeadNodes, (*findings).checkBlockedPorts, (*findings).findCauses)
 

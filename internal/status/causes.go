@@ -28,7 +28,7 @@ var cutOff = codes{
 var explanations = []explanation{
 	{
 		causes:  codes{finding.CertificateExpired, finding.CertificateRevoked},
-		effects: append(slices.Clip(cutOff), finding.RelayUnreachable, finding.InboundBlocked),
+		effects: append(slices.Clip(cutOff), finding.RelayUnreachable, finding.InboundBlocked, finding.AgentsStale),
 		applies: isProblem,
 	},
 	{

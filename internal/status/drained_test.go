@@ -57,7 +57,7 @@ func TestDrainedWithRestrictedClients(t *testing.T) {
 	}, discovery.Version{Epoch: 3, Seq: 8})
 	s, err := serve(t, state).Status(t.Context())
 	require.NoError(t, err)
-	require.Equal(t, "services that only drained clusters can serve still receive traffic there: shop/web", s.Notes[1].Text)
+	require.Equal(t, "services that only drained clusters can serve still receive traffic there: apollo/config, shop/web", s.Notes[1].Text)
 }
 
 func eastWithGateway(drained bool) *discovery.Cluster {

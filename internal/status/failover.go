@@ -63,7 +63,10 @@ func (h *handler) failover(w http.ResponseWriter, r *http.Request) {
 			return
 		}
 	}
-	c := &failoverCheck{state: h.state(), local: h.about.Cluster, zone: h.about.Zone, without: query["without"], assumesRouted: query.Get("routed") == "true"}
+	c := &failoverCheck{
+		state: h.state(), local: h.about.Cluster, zone: h.about.Zone,
+		without: query["without"], assumesRouted: query.Get("routed") == "true",
+	}
 	c.world = c.state.world()
 	c.installation = c.state.installation()
 	c.gateways = map[string]map[netip.AddrPort][]probe.Result{}
@@ -181,7 +184,9 @@ func (c *failoverCheck) resolveName(explain Explain, name string) (map[string][]
 }
 
 // planPage plans the services after a cursor, until the page is full.
-func (c *failoverCheck) planPage(services map[string][]serving.Name, after string) (page survival.Page, plans []*survival.Plan, probes []report.Probe) {
+func (c *failoverCheck) planPage(
+	services map[string][]serving.Name, after string,
+) (page survival.Page, plans []*survival.Plan, probes []report.Probe) {
 	page = survival.Page{Cluster: c.local, Names: []survival.Name{}, Routed: c.assumesRouted}
 	cursors := slices.DeleteFunc(slices.Sorted(maps.Keys(services)), func(cursor string) bool { return cursor <= after })
 	planned, size := map[report.Probe]bool{}, 0

@@ -121,7 +121,8 @@ func (f *findings) checkAddressConflicts() {
 		}
 		if len(common) > 0 {
 			f.note(finding.SharedAddress, c.Cluster,
-				"this is expected for a shared load balancer. Otherwise local clients can't reach "+c.Cluster+": change the addresses in one cluster",
+				"this is expected for a shared load balancer. Otherwise local clients can't reach "+c.Cluster+
+					": change the addresses in one cluster",
 				"%s and %s have the same gateway addresses: %s", f.Cluster, c.Cluster, finding.JoinFirst(common))
 		}
 	}

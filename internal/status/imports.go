@@ -106,10 +106,25 @@ func (s *State) explainWithImports(explain Explain, q answer.Question) (*answer.
 		q.Name = strings.TrimPrefix(im.Cluster+"."+cmp.Or(im.Service, im.Name), ".")
 		e, err = explain(q)
 	}
+	if errors.Is(err, answer.ErrUnknownService) {
+		return nil, cmp.Or(s.explainOverQuota(asked), err)
+	}
 	if err == nil && !e.Viewer.Elsewhere {
 		e.Imports = s.importsOf(e.Service)
 	}
 	return e, err
+}
+
+// explainOverQuota returns an error if a name that is not in the table was left out of it, or nil.
+func (s *State) explainOverQuota(name string) error {
+	labels := strings.SplitN(name, ".", 3)
+	if s.OverQuota == nil || len(labels) < 2 {
+		return nil
+	}
+	if err := s.OverQuota(discovery.MakeKey(labels[1], labels[0])); err != nil {
+		return fmt.Errorf("service %s.%s: %w within its quota: %w", labels[0], labels[1], answer.ErrUnknownService, err)
+	}
+	return nil
 }
 
 // importsOf returns the Services that import a service or have its name. For "", it returns those that need attention.

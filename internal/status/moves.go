@@ -22,7 +22,7 @@ func (f *findings) checkDrained() {
 	for _, c := range f.Clusters {
 		if c.Drained {
 			drained = append(drained, c.Name)
-			f.note(finding.ClusterDrained, c.Name, "to undo this, run `isthmus undrain "+c.Name+"`",
+			f.note(finding.ClusterDrained, c.Name, f.undrainRemedy(c.Name),
 				"%s is drained: its traffic is routed to other clusters where possible", c.Name)
 		}
 	}
@@ -153,4 +153,16 @@ func (f *findings) checkLeftBehind() {
 		f.note(finding.ConnectionsLeftBehind, f.Cluster, api.RemedyLeftBehind,
 			"open connections remain in clusters that get no new ones: %s", finding.JoinFirst(texts))
 	}
+}
+
+// undrainRemedy allows for a remote cluster that is installed in another way than the local one.
+func (f *findings) undrainRemedy(cluster string) string {
+	remedy := "to undo this, run `isthmus undrain " + cluster
+	switch {
+	case f.installation().HasKubernetes():
+		return remedy + "`"
+	case cluster == f.Cluster:
+		return remedy + " -c watcher.yaml`"
+	}
+	return remedy + "` as it was drained, such as with -c at that site"
 }

@@ -75,12 +75,16 @@ var obstacleCauses = map[serving.Obstacle][]finding.Code{
 	serving.Disconnected: {finding.ClusterUnreachable, finding.TunnelUnreachable, finding.RelayedPathDown, finding.NoRoute},
 	serving.Unidentified: {finding.PodListStale},
 	serving.Unresolved:   {finding.GatewayUnresolved},
+	serving.NoVirtualIP:  {finding.ObjectsOutdated, finding.PortInUse},
 	serving.NotImported:  {finding.ImportProblem},
 }
 
+// localObstacles have their causes in the local cluster, whichever cluster they stand against.
+var localObstacles = []serving.Obstacle{serving.NoLocalTunnel, serving.Unidentified, serving.NotImported, serving.NoVirtualIP}
+
 // causeOf returns the index of the root finding that explains an obstacle, or -1.
 func (f *findings) causeOf(o impact.Obstacle) int {
-	isLocal := o.Reason == serving.NoLocalTunnel || o.Reason == serving.Unidentified || o.Reason == serving.NotImported
+	isLocal := slices.Contains(localObstacles, o.Reason)
 	explains := func(c finding.Finding) bool {
 		return slices.Contains(obstacleCauses[o.Reason], c.Code) && (isLocal || c.Subject.Cluster == o.Cluster)
 	}
@@ -230,17 +234,18 @@ func (f *findings) findFailovers() (all []impact.Service, moved, failing []strin
 	return all, moved, failing
 }
 
-// checkFailovers notes the services that have failed over, and those that are off without harm. Other checks report local ones.
+// checkFailovers notes the services that have failed over, and those that are off without harm.
 func (f *findings) checkFailovers() {
 	all, moved, failing := f.findFailovers()
 	f.FailedOver = all[:min(len(all), maxAffected)]
 
 	var dormant, dormantImports []string
 	for _, s := range f.state.impact.Dormant {
-		isLocal := slices.ContainsFunc(s.Obstacles, func(o impact.Obstacle) bool { return o.Cluster == f.Cluster })
+		isOnlyLocal := len(s.Obstacles) == 1 && s.Obstacles[0].Cluster == f.Cluster
+		isReported := isOnlyLocal && f.state.lacksEndpoints(s.Name)
 		if s.Import {
 			dormantImports = append(dormantImports, pathOf(s.Name))
-		} else if !isLocal {
+		} else if !isReported {
 			dormant = append(dormant, nameOf(s))
 		}
 	}

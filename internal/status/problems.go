@@ -65,6 +65,7 @@ var statusChecks = []func(*findings){
 	(*findings).checkIdentityGaps,
 	(*findings).checkEntries,
 	(*findings).checkEndpoints,
+	(*findings).checkLocalServers,
 	(*findings).checkExports,
 	(*findings).checkRules,
 	(*findings).checkIdleRules,
@@ -126,7 +127,9 @@ func runChecks(s *api.Status, state State, checks ...func(*findings)) {
 	}
 	for _, i := range f.order() {
 		found := f.all[i]
-		p := api.Problem{Code: found.Code, Cluster: cmp.Or(found.Subject.Cluster, s.Cluster), Text: finding.Printable(found.Text), Remedy: found.Remedy}
+		p := api.Problem{
+			Code: found.Code, Cluster: cmp.Or(found.Subject.Cluster, s.Cluster), Text: finding.Printable(found.Text), Remedy: found.Remedy,
+		}
 		if p.Consequence = f.rootOf(i) != i; p.Consequence {
 			p.Remedy = f.all[f.rootOf(i)].Remedy
 		}
@@ -212,7 +215,8 @@ func (f *findings) checkAddress() {
 	default:
 		f.add(finding.NoAddress, f.Cluster,
 			"check `kubectl -n isthmus describe service isthmus-gossip`. Without load balancers, run `isthmus connect` again, "+
-				"change the Service's type to NodePort, or set gossip.advertise in watcher.yaml", "remote clusters can't reach this watcher: %w", err)
+				"change the Service's type to NodePort, or set gossip.advertise in watcher.yaml",
+			"remote clusters can't reach this watcher: %w", err)
 	}
 }
 
@@ -235,7 +239,8 @@ func (f *findings) checkPublishing() {
 		}
 		f.add(finding.TableLost, f.Cluster,
 			remedy+" and check the certificates; if none of them exists any more, see docs/troubleshooting.md",
-			"the table was lost and no remote cluster is reachable, so names of %s get SERVFAIL", finding.JoinFirst(f.Waiting))
+			"the table was lost and no remote cluster is reachable, so names of %s get SERVFAIL from agents without a snapshot, "+
+				"and old answers from the others", finding.JoinFirst(f.Waiting))
 	}
 	if !f.Ready && !slices.ContainsFunc(f.all, func(found finding.Finding) bool { return found.Severity == finding.Problem }) {
 		f.add(finding.NotReady, f.Cluster, "if this lasts longer than a minute, check the watcher's log",

@@ -12,6 +12,8 @@ import (
 	"github.com/isthmus-dns/isthmus/discovery/answer"
 	"github.com/isthmus-dns/isthmus/discovery/export"
 	"github.com/isthmus-dns/isthmus/discovery/kube"
+	"github.com/isthmus-dns/isthmus/discovery/locality"
+	"github.com/isthmus-dns/isthmus/discovery/probe"
 	"github.com/isthmus-dns/isthmus/internal/finding"
 	"github.com/isthmus-dns/isthmus/internal/istio"
 )
@@ -104,8 +106,31 @@ func (f *findings) checkImports() {
 		f.add(finding.VirtualIPLimit, f.Cluster,
 			"raise import.maxVirtualIPs in watcher.yaml: until then, services and members behind a tunnel have no address, "+
 				"and clients of others have to read the port from SRV records",
-			"%d services or members of headless services have no virtual IP, the limit is reached", f.state.NoVirtualIP)
+			"%d services or members of headless services have no virtual IP, the limit is reached%s",
+			f.state.NoVirtualIP, f.describeUnaddressed())
 	}
+}
+
+// describeUnaddressed names the services that have no address for lack of a virtual IP, as the end of a sentence.
+func (f *findings) describeUnaddressed() string {
+	if f.state.Decider == nil {
+		return ""
+	}
+
+	var names []string
+	needsTunnel := func(c locality.Candidate) bool { return c.Reach == locality.NoTunnel }
+	canServe := func(c locality.Candidate) bool { return c.Reach.OK() && c.Ready > 0 }
+	f.state.Table.Scan(func(e *discovery.Entry) bool {
+		if all := f.state.Decider.Candidates(e); slices.ContainsFunc(all, needsTunnel) && !slices.ContainsFunc(all, canServe) {
+			names = append(names, pathOf(e.Key))
+		}
+		return true
+	})
+	if len(names) == 0 {
+		return ""
+	}
+	slices.Sort(names)
+	return ". Without an address: " + finding.JoinFirst(names)
 }
 
 // checkGatewaySets reports errors in the shared gateway sets.
@@ -196,6 +221,40 @@ func (f *findings) checkEndpoints() {
 	}
 }
 
+// lacksEndpoints reports whether checkEndpoints or checkExports says that a local service has none.
+func (s *State) lacksEndpoints(service discovery.Key) bool {
+	name := pathOf(service)
+	return len(withCode(slices.Concat(s.Notes[name], s.Troubles[name]), finding.NoEndpoint)) > 0
+}
+
+// checkLocalServers notes the local exports whose servers fail, whether or not a remote cluster has taken over. Kubernetes reports
+// single Pods itself, but only the watcher knows the results of its own checks.
+func (f *findings) checkLocalServers() {
+	isDown := func(r probe.Result) bool { return r.Status == probe.Down }
+	var names []string
+	f.state.Table.Scan(func(e *discovery.Entry) bool {
+		s := e.Candidate(f.Cluster)
+		if s == nil || s.Ready() == s.Total() {
+			return true
+		}
+
+		var checks []probe.Result
+		if f.state.Servers != nil {
+			_, checks = f.state.Servers(e.Key)
+		}
+		if s.Ready() == 0 || slices.ContainsFunc(checks, isDown) {
+			names = append(names, fmt.Sprintf("%s (%d of %d ready)", pathOf(e.Key), s.Ready(), s.Total()))
+		}
+		return true
+	})
+
+	if len(names) > 0 {
+		slices.Sort(names)
+		f.note(finding.ServersDown, f.Cluster, "repair them, unless they are starting or were stopped on purpose",
+			"local servers fail their checks: %s", finding.JoinFirst(names))
+	}
+}
+
 // explainNoEndpoints explains why a cluster's service has no endpoints, or returns "". broken reports that it can never have one.
 func (s *State) explainNoEndpoints(local string, cluster *discovery.Cluster, service *discovery.Service) (text string, broken bool) {
 	name := service.Namespace + "/" + service.Name
@@ -251,6 +310,7 @@ func (s *State) addLocalFindings(local string, e *answer.Explanation) {
 		for _, fault := range s.DNS {
 			e.Problems = append(e.Problems, fault.Error())
 		}
+		e.StaleAgents = len(withCode(s.DNS, finding.AgentsStale)) > 0
 		s.addIdleRules(e)
 		s.addMaxRequests(e)
 		s.addRoutingObjects(e)

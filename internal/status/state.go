@@ -54,9 +54,11 @@ type State struct {
 	KeepIdentities time.Duration
 	// TakenPorts are the services without a virtual IP, because another process of this machine listens on that port.
 	TakenPorts map[discovery.Key]uint16
-	// DNS, Seeds, Transport and Replica are the findings of the cluster DNS check, the gossip pool (for the seeds in gossip.join),
-	// the transport and the replica.
+	// DNS, Seeds, Transport and Replica are the findings of the checks of the cluster DNS and the agents, the gossip pool (for the
+	// seeds in gossip.join), the transport and the replica.
 	DNS, Seeds, Transport, Replica []finding.Finding
+	// OverQuota returns the finding of a cluster whose export of a service is left out, or nil. It may be nil.
+	OverQuota func(discovery.Key) error
 	// Reached reports that remote clusters can connect to the local one, and Unreachable is set if they cannot.
 	Reached     bool
 	Unreachable *replica.Failure

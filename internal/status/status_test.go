@@ -137,7 +137,7 @@ func newFakeState() *fakeState {
 			Name: "west", UID: "u", Locality: discovery.Locality{Region: "us-west1", Zone: "us-west1-a"},
 			GatewaySets: []discovery.GatewaySet{{Name: discovery.DefaultGatewaySet, Gateways: []discovery.Gateway{gateway}}},
 		},
-		Whole: true, Services: []*discovery.Service{newService("production", "user", 2), newService("apollo", "config", 0)},
+		Whole: true, Services: []*discovery.Service{newService("production", "user", 2), newService("apollo", "config", 1)},
 	}, discovery.Version{Epoch: 3, Seq: 7})
 	s.table.Apply("east", discovery.Update{Whole: true, Services: []*discovery.Service{newService("production", "user", 5)}}, discovery.Version{Epoch: 1, Seq: 1})
 	return s
@@ -216,7 +216,8 @@ func TestProblems(t *testing.T) {
 	state.ready = false
 	require.Equal(t, "summary: this watcher is not ready, its table is not synced yet", texts()[1])
 	state.waiting = []string{"east", "north"}
-	const lost = "the table was lost and no remote cluster is reachable, so names of east, north get SERVFAIL"
+	const lost = "the table was lost and no remote cluster is reachable, so names of east, north get SERVFAIL from agents without a snapshot, " +
+		"and old answers from the others"
 	require.Equal(t, []string{lost, "summary: " + lost}, texts(), "which is why it is not ready")
 	state.ready, state.leading, state.waiting = true, false, nil
 	state.problem = errors.New("disk full")

@@ -30,7 +30,8 @@ func TestTopologyTraffic(t *testing.T) {
 		{Service: "api.shop", From: "south", To: "west", Calls: 20, Failed: 5, Denied: 5},
 		{Service: "db.shop", From: "west", Calls: 5, Failed: 5}, // no cluster accepted them
 	}
-	history := rates.History{}.With(now.Add(-rates.Step), map[string][]report.Traffic{"": nil}).With(now, map[string][]report.Traffic{"": traffic})
+	history := rates.History{}.With(now.Add(-rates.Step), map[string][]report.Traffic{"": nil}).
+		With(now, map[string][]report.Traffic{"": traffic})
 	state.reported = &collector.Snapshot{History: history, Traffic: traffic}
 	get := func(query string) (got api.Topology, east, south api.Node) {
 		w := httptest.NewRecorder()

@@ -88,7 +88,8 @@ func (f *findings) checkTunnelReports() {
 	}
 	f.add(finding.TunnelReportsRefused, f.Cluster,
 		"give the watchers and the tunnel valid certificates of this cluster, and remove any proxy between them",
-		"this watcher can't read the reports of the tunnel Pods %s, so their connections and faults are not shown (%w)", finding.JoinFirst(pods), f.state.Tunnel.Refusing[pods[0]])
+		"this watcher can't read the reports of the tunnel Pods %s, so their connections and faults are not shown (%w)",
+		finding.JoinFirst(pods), f.state.Tunnel.Refusing[pods[0]])
 }
 
 // checkSilentTunnels reports tunnel Pods that Kubernetes still sends connections to, although they do not respond.

@@ -35,7 +35,7 @@ func (w *Watcher) state() status.State {
 		Ready: w.replica.Ready(), HeldBy: w.replica.HeldBy(), Waiting: w.replica.Waiting(), Heard: w.replica.Heard, Silent: w.explainer.Silent, Delays: w.replica.Delays(),
 		Checks: w.gateways.Prober.Snapshot(), Seeds: w.pool.Findings(), Replica: w.replica.Findings(),
 		Outdated: w.outdated(), Troubles: problems, Notes: notes, Conflicts: *w.conflicts.Load(), RoutedBy: w.view.ruleSource, RuleUses: w.source.RuleUses(), Gaps: w.explainer.Gaps, NoVirtualIP: w.virtual.last().Missing, NoImports: w.virtual.last().Refused, VirtualIPs: c.Import.VirtualIPs, Exposes: c.Expose.Type != config.ExposeNone, MayExpose: w.client != nil,
-		DNS: w.dns.Findings(), Transport: w.transport.Findings(), Tunnels: w.virtual.tunnels(), Reports: &w.reports, Imports: w.virtual.imports.Statuses(),
+		Transport: w.transport.Findings(), Tunnels: w.virtual.tunnels(), Reports: &w.reports, Imports: w.virtual.imports.Statuses(),
 		TakenPorts: ptr.Deref(w.virtual.taken.Load(), nil), Pods: w.pods.State(), KeepIdentities: w.pods.KeepFor(), Reached: w.replica.Reached(), Unreachable: w.replica.Unreachable(),
 		RequireTunnel: w.config.Security.RequireTunnel, NetworkListed: c.Import.Accepted().Networks[c.Network] != nil,
 		Config: api.Config{
@@ -44,6 +44,11 @@ func (w *Watcher) state() status.State {
 		},
 	}
 	s.Tunnel = w.reports.Snapshot()
+	s.DNS = w.dns.Findings()
+	if s.Ready { // otherwise it is no fault of the agents
+		s.DNS = append(s.DNS, w.agents.Findings()...)
+	}
+	s.OverQuota = w.replica.OverQuota
 	s.Installed = w.installation()
 	s.Servers = w.describeServers
 	s.Hosts = w.hosts.State()

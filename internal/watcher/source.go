@@ -25,6 +25,7 @@ import (
 	"github.com/isthmus-dns/isthmus/internal/istio"
 	"github.com/isthmus-dns/isthmus/internal/serving"
 	"github.com/isthmus-dns/isthmus/internal/state"
+	"github.com/isthmus-dns/isthmus/internal/status/agents"
 	"github.com/isthmus-dns/isthmus/internal/status/clusterdns"
 )
 
@@ -147,6 +148,7 @@ func (w *Watcher) newKubernetes(config kube.Config) (source, error) {
 		if len(zones) == 0 {
 			zones = []string{export.DefaultZone}
 		}
+		w.agents = agents.Checker{Zone: zones[0], Agents: w.virtual.agents}
 		w.dns = clusterdns.New(clusterdns.Config{
 			Zones: zones, Client: clients.Kubernetes, Namespace: namespace, Watcher: w.member, Node: os.Getenv("NODE_NAME"),
 			MCS:    func() bool { return w.live.Load().MCS },

@@ -1,7 +1,9 @@
 package watcher
 
 import (
+	"cmp"
 	"context"
+	"iter"
 	"maps"
 	"net"
 	"net/netip"
@@ -21,6 +23,7 @@ import (
 	"github.com/isthmus-dns/isthmus/internal/config"
 	"github.com/isthmus-dns/isthmus/internal/failover"
 	"github.com/isthmus-dns/isthmus/internal/pods"
+	"github.com/isthmus-dns/isthmus/internal/status/agents"
 	"github.com/isthmus-dns/isthmus/internal/tunnel"
 	"github.com/isthmus-dns/isthmus/internal/wake"
 )
@@ -187,19 +190,9 @@ func (v *virtualIPs) tunnels() []netip.AddrPort {
 		return nil
 	}
 	all := []netip.AddrPort{}
-	found := v.local.Slices(discovery.MakeKey(v.namespace, tunnelService))
-	for _, slice := range found {
-		if slice.AddressType != found[0].AddressType {
-			continue // Pods with addresses of two families are in slices of both
-		}
-		i := slices.IndexFunc(slice.Ports, func(p discoveryv1.EndpointPort) bool { return p.Name != nil && *p.Name == "http" && p.Port != nil })
-		for _, e := range slice.Endpoints {
-			if i < 0 || !ptr.Deref(e.Conditions.Serving, true) || len(e.Addresses) == 0 {
-				continue
-			}
-			if addr, err := netip.ParseAddr(e.Addresses[0]); err == nil {
-				all = append(all, netip.AddrPortFrom(addr, uint16(*slice.Ports[i].Port)))
-			}
+	for addr, e := range v.ownPods(tunnelService, "http") {
+		if ptr.Deref(e.Conditions.Serving, true) {
+			all = append(all, addr)
 		}
 	}
 	return all
@@ -254,4 +247,38 @@ func (v *virtualIPs) makers() map[string]kube.Maker {
 		}
 	}
 	return map[string]kube.Maker{virtualSetting: maker(false), mcsSetting: maker(true), failover.Setting: v.imports.Slices}
+}
+
+// agents returns the ready ones, ordered by address.
+func (v *virtualIPs) agents() (all []agents.Agent) {
+	for addr, e := range v.ownPods("isthmus-dns", "dns") {
+		if ptr.Deref(e.Conditions.Ready, true) {
+			all = append(all, agents.Agent{Node: ptr.Deref(e.NodeName, addr.Addr().String()), Addr: addr})
+		}
+	}
+	slices.SortFunc(all, func(a, b agents.Agent) int { return a.Addr.Compare(b.Addr) })
+	return all
+}
+
+// ownPods yields each endpoint of one of Isthmus's Services once, with the address of a port.
+func (v *virtualIPs) ownPods(service, port string) iter.Seq2[netip.AddrPort, discoveryv1.Endpoint] {
+	found := v.local.Slices(discovery.MakeKey(v.namespace, service))
+	// Pods with addresses of two families are in slices of both. Their addresses must not change from call to call.
+	slices.SortFunc(found, func(a, b *discoveryv1.EndpointSlice) int { return cmp.Compare(a.AddressType, b.AddressType) })
+	isPort := func(p discoveryv1.EndpointPort) bool { return ptr.Deref(p.Name, "") == port && p.Port != nil }
+
+	return func(yield func(netip.AddrPort, discoveryv1.Endpoint) bool) {
+		for _, slice := range found {
+			i := slices.IndexFunc(slice.Ports, isPort)
+			if i < 0 || slice.AddressType != found[0].AddressType {
+				continue
+			}
+			for _, e := range slice.Endpoints {
+				addr, err := netip.ParseAddr(cmp.Or(e.Addresses...))
+				if err == nil && !yield(netip.AddrPortFrom(addr, uint16(*slice.Ports[i].Port)), e) {
+					return
+				}
+			}
+		}
+	}
 }

@@ -39,8 +39,10 @@ import (
 	"github.com/isthmus-dns/isthmus/internal/pods"
 	"github.com/isthmus-dns/isthmus/internal/publish/steer"
 	"github.com/isthmus-dns/isthmus/internal/status"
+	"github.com/isthmus-dns/isthmus/internal/status/agents"
 	"github.com/isthmus-dns/isthmus/internal/status/clusterdns"
 	"github.com/isthmus-dns/isthmus/internal/status/collector"
+	"github.com/isthmus-dns/isthmus/internal/status/movelog"
 	"github.com/isthmus-dns/isthmus/internal/tunnel"
 	"github.com/isthmus-dns/isthmus/internal/tunnel/relay"
 	"github.com/isthmus-dns/isthmus/internal/tunnel/report"
@@ -103,6 +105,7 @@ type Watcher struct {
 	endpoints *probe.Endpoints     // of ours that no kubelet checks
 	client    kubernetes.Interface // nil without an API server
 	findings  findings
+	agents    agents.Checker
 	dns       *clusterdns.Checker // nil where the cluster's DNS is not used
 
 	relayChecks   *relay.Checker
@@ -334,6 +337,8 @@ func (w *Watcher) Run(ctx context.Context) error {
 		lifecycle.Part{Name: "taken addresses", Run: w.findConflicts},
 		lifecycle.Part{Name: "IP families", Run: w.followClientFamilies},
 		lifecycle.Part{Name: "cluster DNS", Run: w.dns.Run},
+		lifecycle.Part{Name: "agents", Run: w.agents.Run},
+		lifecycle.Part{Name: "moves", Run: movelog.New(w.answerSource(), w.explainer, w.log).Run},
 		lifecycle.Part{Name: "heartbeat", Run: w.publisher.Run},
 		lifecycle.Part{Name: "drain", Run: w.followDrain},
 		lifecycle.Part{Name: "source", Run: func(ctx context.Context) error {

@@ -47,6 +47,7 @@ func TestNodePorts(t *testing.T) {
 
 	t.Run("Weights", m.testWeights)
 	t.Run("Rollout", m.testNodePortRollout)
+	t.Run("StaleAgents", m.testStaleAgents)
 }
 
 // distribute replaces west's rule, and waits until east has its share.

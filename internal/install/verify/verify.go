@@ -18,12 +18,15 @@ import (
 	"strings"
 	"time"
 
+	"github.com/miekg/dns"
 	"github.com/pires/go-proxyproto"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/apis/meta/v1/unstructured"
 
 	"github.com/isthmus-dns/isthmus/discovery/export"
 	"github.com/isthmus-dns/isthmus/internal/config"
+	"github.com/isthmus-dns/isthmus/internal/dnscause"
+	"github.com/isthmus-dns/isthmus/internal/finding"
 	"github.com/isthmus-dns/isthmus/internal/httpserver"
 	"github.com/isthmus-dns/isthmus/internal/install/dnsforward"
 	"github.com/isthmus-dns/isthmus/internal/install/kubeclient"
@@ -206,6 +209,12 @@ func (s *Site) Probe(ctx context.Context, to *Site, remedy string, request func(
 	switch {
 	case r.Server == to.Name:
 		return "", nil
+	case slices.Contains(r.Causes, dnscause.NoWatcher):
+		return waiting, kubeclient.Transient("DNS: %s does not resolve, because DNS agents of %s are stale: they reach no watcher. "+
+			"Run `isthmus status` there", name, s.Name)
+	case len(r.Causes) > 0 && r.Agents != "":
+		return waiting, kubeclient.Transient("DNS: %s does not resolve (%s): run `isthmus status` in %s and %s",
+			name, finding.Printable(strings.Join(r.Causes, "; ")), s.Name, to.Name)
 	case len(r.Addresses) == 0 && r.Agents == "":
 		return waiting, kubeclient.Transient("DNS: %s does not resolve (%s), although the agents resolve it: the cluster DNS does not "+
 			"forward the zone %s to them yet (deploy/README.md, \"Configure DNS forwarding\"). If it can't, as with Cloud DNS for GKE, "+
@@ -315,6 +324,8 @@ type Reply struct {
 	Agents    string   `json:"agents"`  // the error of a direct query to the agents, if one was made
 	Server    string   `json:"server"`  // the response: the name of the cluster, or the client's address
 	Problem   string   `json:"problem"` // the error of the step that failed
+	// Causes are the Extended DNS Errors of an agent, for a name that does not resolve.
+	Causes []string `json:"causes,omitempty"`
 }
 
 // Serve answers each request with the cluster's name until ctx ends. After a PROXY protocol header, it answers with the client's
@@ -360,6 +371,9 @@ func Call(ctx context.Context, host string) (r Reply) {
 		}}
 		if _, err := agents.LookupHost(ctx, host+"."); err != nil {
 			r.Agents = err.Error()
+		}
+		if reply, err := dns.ExchangeContext(ctx, dnscause.Query(host, dns.TypeA), address); err == nil {
+			r.Causes = dnscause.Of(reply)
 		}
 		return r
 	}

@@ -69,6 +69,7 @@ type Config struct {
 type Checker struct {
 	cfg       Config
 	servers   []string
+	localName string // one that the cluster DNS answers itself
 	zones     []*zone
 	forwarded map[string]bool // zones that were ever forwarded to the agents; only Run uses it
 	faults    atomic.Pointer[[]finding.Finding]
@@ -87,11 +88,16 @@ type zone struct {
 // another dnsPolicy than ClusterFirst, which alone puts the domain of Services into resolv.conf.
 func New(c Config) *Checker {
 	resolv, err := dns.ClientConfigFromFile(cmp.Or(c.Resolv, "/etc/resolv.conf"))
-	if err != nil || !slices.ContainsFunc(resolv.Search, func(domain string) bool { return strings.HasPrefix(domain, "svc.") }) {
+	if err != nil {
 		return nil
 	}
+	i := slices.IndexFunc(resolv.Search, func(domain string) bool { return strings.HasPrefix(domain, "svc.") })
+	if i < 0 {
+		return nil
+	}
+
 	c.Port = cmp.Or(c.Port, "53")
-	checker := &Checker{cfg: c, servers: resolv.Servers, forwarded: map[string]bool{}}
+	checker := &Checker{cfg: c, servers: resolv.Servers, localName: "kubernetes.default." + resolv.Search[i], forwarded: map[string]bool{}}
 	for _, name := range c.Zones {
 		checker.zones = append(checker.zones, &zone{name: name})
 	}
@@ -195,6 +201,11 @@ func (c *Checker) Look(ctx context.Context) (wrong int) {
 func (c *Checker) check(ctx context.Context, zone string) *finding.Finding {
 	const forward = "(deploy/README.md, \"Configure DNS forwarding\")"
 	got, err := c.querySOA(ctx, zone, c.servers...)
+	if err != nil { // CoreDNS waits longer for a dead forwarding target than we wait for it
+		got.summary = "it answers other names, but not these, as if it forwarded them to an address that is gone"
+		got.isMissing = true
+		_, err = c.querySOA(ctx, c.localName, c.servers...)
+	}
 	if err != nil {
 		return &finding.Finding{
 			Code: finding.ClusterDNSUnreachable, Text: fmt.Sprintf("the cluster DNS does not respond%s (%v)", c.onNode(), err),
@@ -225,7 +236,7 @@ func (c *Checker) check(ctx context.Context, zone string) *finding.Finding {
 		return nil
 	}
 	f := &finding.Finding{Code: finding.NamesNotFound, Text: "Pods can't resolve names in " + zone + c.onNode() + ", because "}
-	if !c.wasForwarded(ctx, zone) { // DNS forwarding was never configured
+	if !got.isMissing && !c.wasForwarded(ctx, zone) { // DNS forwarding was never configured
 		f.Severity = finding.Note
 	}
 	switch {
@@ -261,9 +272,10 @@ func isStale(soa *dns.SOA, now time.Time) bool {
 
 // answer is a server's response to the SOA query.
 type answer struct {
-	soa     *dns.SOA // the agents' record; nil if another server is authoritative
-	summary string   // "10.96.0.10 says NXDOMAIN"
-	failed  bool     // SERVFAIL
+	soa       *dns.SOA // the agents' record; nil if another server is authoritative
+	summary   string   // "10.96.0.10 says NXDOMAIN"
+	failed    bool     // SERVFAIL
+	isMissing bool     // no server has responded
 }
 
 // querySOA returns the response of the first server that responds, or the last server's error.

@@ -293,3 +293,21 @@ func TestOnlyInPods(t *testing.T) {
 		})
 	}
 }
+
+func TestDeadForwardingTarget(t *testing.T) {
+	port := freeport.Port(t)
+	serve(t, net.JoinHostPort(clusterIP, port), func(m *dns.Msg) {
+		if m.Question[0].Name == "global." {
+			m.Id++ // so the client keeps waiting
+		}
+	})
+	serve(t, net.JoinHostPort(agentsIP, port), agents)
+	c := New(Config{
+		Resolv: resolv(t, podSearch), Port: port, Client: fake.NewClientset(service("isthmus-dns", agentsIP)), Namespace: "isthmus",
+	})
+
+	got := c.check(t.Context(), "global")
+	require.Equal(t, finding.NamesNotFound, got.Code)
+	require.Equal(t, finding.Problem, got.Severity)
+	require.Contains(t, got.Remedy, "forward global to "+agentsIP)
+}

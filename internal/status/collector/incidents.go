@@ -7,9 +7,9 @@ import (
 	"slices"
 	"time"
 
+	"github.com/isthmus-dns/isthmus/internal/backoff"
 	"github.com/isthmus-dns/isthmus/internal/serving"
 	"github.com/isthmus-dns/isthmus/internal/tunnel/report"
-	"github.com/isthmus-dns/isthmus/internal/wake"
 )
 
 const (
@@ -35,8 +35,15 @@ func (c *Collector) Moves() []serving.Move { return c.lastIncidents().moves }
 func (c *Collector) BlockedPorts() []serving.BlockedPort { return c.lastIncidents().blocked }
 
 func (c *Collector) followIncidents(ctx context.Context) {
-	for tick := time.Tick(incidentInterval); wake.Wait(ctx, tick); {
+	for pause := incidentInterval; backoff.Sleep(ctx, pause); {
+		began := time.Now()
 		c.ReadIncidents(ctx)
+
+		pause = incidentInterval
+		if len(c.lastIncidents().faults) > 0 { // so that their end shows soon
+			pause = liveInterval
+		}
+		pause -= time.Since(began)
 	}
 }
 
@@ -54,7 +61,9 @@ func (c *Collector) ReadIncidents(ctx context.Context) {
 
 	routing := slices.DeleteFunc(pods, func(pod netip.AddrPort) bool { return !slices.Contains(c.lastCounters().routing, pod) })
 	results := slices.DeleteFunc(gather(ctx, c.Client, report.Results, routing), func(r report.Result) bool { return !r.IsPlausible() })
-	c.incidents.Store(&incidents{moves: c.moves.update(moves), blocked: c.blocked.update(blocked), faults: concat(faults), results: results})
+	c.incidents.Store(&incidents{
+		moves: c.moves.update(moves), blocked: c.blocked.update(blocked), faults: concat(faults), results: results,
+	})
 }
 
 // podRows has the latest rows of each Pod. One goroutine updates it.

@@ -55,6 +55,10 @@ func (w *World) isSuspect(e *discovery.Entry) bool {
 		needsIdentities := o.NoIdentities && len(c.Service.Clients) > 0
 		return w.Troubled[c.Cluster] > 0 || o.Disconnected[c.Cluster] || c.Service.Ready() == 0 || needsIdentities
 	}
+	if paths := w.Source.Paths(); paths != nil && paths.AwaitsVirtualIP(e.Key) {
+		return true
+	}
+
 	hasRules := len(w.Source.RequestRules()[string(e.Key)]) > 0
 	return o.NoTunnel || len(o.Faults[e.Key]) > 0 || hasRules || slices.ContainsFunc(e.Candidates, isTroubled) || w.isUnresolved(e)
 }

@@ -21,7 +21,8 @@ import (
 // worldOf has db.shop with {ready, total} endpoints by cluster. Clients are in west.
 func worldOf(exports map[string][2]uint32, faults ...report.Fault) *impact.World {
 	viewer := &discovery.Viewer{Cluster: "west"}
-	w := &impact.World{Table: discovery.NewTable(), Observed: impact.Observations{Faults: map[discovery.Key][]report.Fault{"db.shop": faults}}}
+	observed := impact.Observations{Faults: map[discovery.Key][]report.Fault{"db.shop": faults}}
+	w := &impact.World{Table: discovery.NewTable(), Observed: observed}
 	for i, name := range []string{"west", "east", "north"} {
 		address := []netip.Addr{netip.AddrFrom4([4]byte{192, 0, 2, byte(i + 1)})}
 		u := discovery.Update{Cluster: &discovery.Cluster{Name: name, Tunnel: []discovery.Gateway{{Kind: discovery.GatewayLoadBalancer, Addresses: address, Port: 7947}}}}
@@ -74,9 +75,12 @@ func TestAssess(t *testing.T) {
 		"a remote one has no Pod": {worldOf(exports{"east": {0, 0}, "north": {1, 1}}), "[] [] []"},
 		"the local one has none":  {worldOf(exports{"west": {0, 0}, "east": {1, 1}}), "[] [] [db.shop:0 west=scaledToZero [east]]"},
 		"scaled to zero":          {worldOf(exports{"east": {0, 0}}), "[] [db.shop:0 east=scaledToZero []] []"},
-		"all refuse":              {worldOf(exports{"east": {1, 1}}, report.Fault{Port: 2, Refuses: true}), "[db.shop:2 east=refusing []] [] []"},
+		"all refuse": {
+			worldOf(exports{"east": {1, 1}}, report.Fault{Port: 2, Refuses: true}), "[db.shop:2 east=refusing []] [] []",
+		},
 		"different ports fail": {
-			worldOf(exports{"east": {1, 1}, "north": {1, 1}}, report.Fault{Port: 1, Cluster: "east"}, report.Fault{Port: 2, Cluster: "north"}),
+			worldOf(exports{"east": {1, 1}, "north": {1, 1}},
+				report.Fault{Port: 1, Cluster: "east"}, report.Fault{Port: 2, Cluster: "north"}),
 			"[] [] [db.shop:1 east=failing [north]]",
 		},
 	} {

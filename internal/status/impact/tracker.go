@@ -156,7 +156,7 @@ func mayBeIntended(s Service, age time.Duration) bool {
 			isWanted := s.Import || s.Route != ""
 			isNowhere := hasNoPods && o.Cluster == "" // it ran only in the local cluster
 			return isWanted && !isNowhere && age >= startupTime
-		case serving.Unready, serving.Unresolved, serving.NotImported:
+		case serving.Unready, serving.Unresolved, serving.NotImported, serving.NoVirtualIP:
 			return age >= startupTime
 		default:
 			return true

@@ -113,7 +113,7 @@ function View({ topology: t, resolver, trigger, unavailable, hasHosts, view, cha
   const serving = routes.filter((r) => r.state === "in");
   const hasTraffic = t.open > 0 || [t.total, ...t.history].some((rates) => Object.values(rates).some((n) => n > 0));
   const peers = selected && selected.name !== t.cluster ? [selected] : clusters;
-  const usesTunnel = view.service ? (serving.length > 0 ? serving : routes).some(passesTunnel) : peers.some((c) => c.encrypted);
+  const usesTunnel = view.service ? (serving.length > 0 ? serving : routes).some((r) => passesTunnel(r, routes)) : peers.some((c) => c.encrypted);
   return html`
     <div class="head">
       <h1 tabindex="-1">${view.service ? `${view.service}.${t.zone}` : view.cluster ? html`<${Dot} name=${view.cluster} />${view.cluster}` : "Overview"}</h1>
@@ -121,7 +121,7 @@ function View({ topology: t, resolver, trigger, unavailable, hasHosts, view, cha
     </div>
     ${Object.entries(t.unasked ?? {}).map(([pod, why]) => html`<p role="alert" class="error">The traffic of the tunnel Pod ${pod} is missing: ${why}</p>`)}
     ${(hasTraffic || usesTunnel) && html`<${Totals} topology=${t} isOut=${isOut} />`}
-    <${Addresses} routes=${serving.filter((r) => !passesTunnel(r))} view=${view} />
+    <${Addresses} routes=${serving.filter((r) => !passesTunnel(r, routes))} view=${view} />
     ${view.cluster && html`<${ClusterFacts} cluster=${selected} />`}
     <${TopologyMap} key=${view.service ?? ""} clusters=${clusters} local=${clusters.find((c) => c.name === t.cluster)} imports=${t.imports} view=${view} />
     <div class="columns">

@@ -66,7 +66,11 @@ export function routesOf(explanation) {
   });
 }
 
-export const passesTunnel = (route) => route.way === "tunnel" || Boolean(route.virtualIP);
+// A virtual IP leads to the tunnel only if a cluster needs that, or requests are routed. Otherwise it forwards to gateways.
+export function passesTunnel(route, routes) {
+  const isTunnelled = (r) => r.way === "tunnel" || r.measuredShare !== undefined;
+  return route.way === "tunnel" || (Boolean(route.virtualIP) && routes.some(isTunnelled));
+}
 
 // Addresses shows what clients get for the clusters that they reach without the tunnel.
 export function Addresses({ routes, view }) {
@@ -143,7 +147,7 @@ export function Shares({ routes, request, error, problems, clusters, local, view
         checked=${view.without.includes(r.cluster)} onChange=${() => toggle(r.cluster)} /></label>
       <span class="bar"></span>
       <span class="reason">${sentence(r.rule)}. ${r.ready} of ${r.total} ready${r.rttSeconds ? `, ${milliseconds(r.rttSeconds)} away` : ""}.
-        ${passesTunnel(r) && r.addresses && ` Virtual IP ${r.addresses.join(", ")}.`}
+        ${r.virtualIP && r.addresses && ` Virtual IP ${r.addresses.join(", ")}.`}
         ${r.measuredShare !== undefined && html`<br />Planned ${percent(r.planned)}, measured ${percent(r.measuredShare)}, failure rate ${percent(r.failureRate ?? 0)}.`}
         ${r.departure && ` ${sentence(r.departure)}.`}
         ${r.problem && html`<br /><span class="error"><${Message} text=${r.problem} /></span>`}</span>

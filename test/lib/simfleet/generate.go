@@ -11,6 +11,7 @@
 //	rollout.go   Pods that move between nodes
 //	oracle.go    what the answers must be, and the exemptions
 //	shares.go    which part of the connections each cluster must get
+//	reports.go   what status, explain and the log must say
 package simfleet
 
 import (
@@ -156,6 +157,7 @@ func (f *fleet) addCluster() {
 	number := len(f.clusters)
 	name := fmt.Sprint("c", number)
 	c := &discovery.Cluster{Name: name, UID: name, Network: "shared", Locality: discovery.Locality{Region: "far", Zone: name}}
+	c.Features = discovery.Features()
 	needsRival := f.rule == "weight" && number == 2 // weights apply among equally near clusters
 	if number < 2 || f.oneIn(4) || needsRival {
 		c.Locality.Region = "near"
@@ -240,6 +242,9 @@ func (f *fleet) describePath(e *export) {
 	gateway := discovery.Gateway{Addresses: e.addrs, Kind: gatewayKinds[e.kind]}
 	switch e.kind {
 	case byService, byEndpoint:
+		if e.kind == byService { // or status reports that remote clusters cannot reach it
+			record.Gateways = []discovery.Gateway{{Addresses: e.addrs, Kind: discovery.GatewayLoadBalancer}}
+		}
 		for i, addr := range e.addrs {
 			record.Endpoints = append(record.Endpoints, discovery.Endpoint{Addr: addr, Hostname: fmt.Sprint("pod-", i), Ready: true})
 		}
@@ -248,6 +253,8 @@ func (f *fleet) describePath(e *export) {
 		e.port = tunnelPort
 		gateway.Port, gateway.Check = tunnelPort, discovery.CheckTLS
 		cluster.Tunnel = []discovery.Gateway{gateway}
+		gateway.Addresses = []netip.Addr{gossipAddress(localCluster).Addr()}
+		f.clusters[localCluster].Tunnel = []discovery.Gateway{gateway}
 		record.Tunnel = true
 		for i := range record.Ports {
 			record.Ports[i].Gateway = 0

@@ -53,10 +53,13 @@ func Check(t *testing.T, seed uint64, serve Serve) {
 	time.Sleep(40*time.Second + time.Duration(f.random.Int64N(int64(o.round+interval))))
 	o.chooseNames()
 	o.requireAllShares()
+	o.requireHealthyReports()
 
 	o.injectAndRepair()
 	o.requireAllShares()
+	o.requireHealthyReports()
 
+	o.breakLocalCluster()
 	o.rollOut()
 }
 
@@ -79,7 +82,9 @@ func (o *oracle) injectAndRepair() {
 	began := time.Now()
 	judge := func(n name) { o.judge(n, time.Since(began)) }
 	o.watch(outByHeartbeats+o.round+interval, judge)
+	o.requireTrueReports()
 	if o.fault.kind == lostCluster {
+		o.requireOneLine()
 		o.requireSharesOfSurvivors()
 	}
 	if o.fault.restarts {

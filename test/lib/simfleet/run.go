@@ -31,6 +31,7 @@ import (
 	"github.com/isthmus-dns/isthmus/internal/schedule"
 	"github.com/isthmus-dns/isthmus/internal/serving"
 	"github.com/isthmus-dns/isthmus/internal/watcher/monitor"
+	"github.com/isthmus-dns/isthmus/test/lib/logbuffer"
 	"github.com/isthmus-dns/isthmus/test/lib/simnet"
 )
 
@@ -55,10 +56,15 @@ type simulation struct {
 
 	proxy   proxy
 	rollout atomic.Pointer[rollout]
+	// lacksVirtualIPs reports that the API server refuses those that lead to the tunnel.
+	lacksVirtualIPs atomic.Bool
+	log             logbuffer.Buffer // of the local watcher
 
-	agent  plugin.Handler
-	draw   uint64          // the agent's random number
-	tunnel *answer.Decider // decides as the local tunnel does
+	agent        plugin.Handler
+	isAgentStale func() bool
+	hasAgent     atomic.Bool     // agent is set
+	draw         uint64          // the agent's random number
+	tunnel       *answer.Decider // decides as the local tunnel does
 }
 
 func start(t *testing.T, f *fleet, serve Serve) *simulation {
@@ -213,9 +219,12 @@ func (s *simulation) startWatcher(cluster int) {
 	}
 	if cluster == localCluster {
 		w.RememberIn(s)
-		decider := answer.New(answer.Source{Table: table, Viewer: w.View, Gateways: w.Gateways, Heard: w.Heard}, discard)
+		source := answer.Source{Table: table, Viewer: w.View, Gateways: w.Gateways, Heard: w.Heard}
+		decider := answer.New(source, discard)
 		plan := func(ctx context.Context) error { return s.planVirtualIPs(ctx, w, table, decider) }
-		parts = append(parts, s.newMonitor(w, table).Run, decider.Run, plan)
+		checks := s.newMonitor(w, table)
+		parts = append(parts, checks.Run, decider.Run, plan)
+		parts = append(parts, w.reporters(host, source, decider, checks.Prober)...)
 	}
 	w.stop = s.spawn(host, parts...)
 	s.watchers[cluster].Store(w)
@@ -231,6 +240,9 @@ func (s *simulation) setVirtualIPs(w *watcher, toGateways map[discovery.Key][]ne
 		if e.kind == byTunnel {
 			addrs[e.key()] = []netip.Addr{virtualIP}
 			ports[e.key()] = []discovery.VirtualPort{{Protocol: e.protocols[0], Port: 80, At: uint16(20000 + e.number)}}
+			if s.lacksVirtualIPs.Load() {
+				delete(addrs, e.key())
+			}
 		}
 	}
 	w.LeadVirtualIPs(addrs, ports)
@@ -238,7 +250,7 @@ func (s *simulation) setVirtualIPs(w *watcher, toGateways map[discovery.Key][]ne
 
 func (s *simulation) newMonitor(w *watcher, table *discovery.Table) *monitor.Monitor {
 	checks := probe.Config{
-		Logger:  discard,
+		Logger:  s.logger(),
 		Rates:   schedule.Rates{Total: totalRate, Group: clusterRate, Address: addressRate},
 		Resolve: func(_ context.Context, host string) ([]netip.Addr, error) { return s.hosts[host], nil },
 		Dial: func(ctx context.Context, to netip.AddrPort) (net.Conn, error) {
@@ -289,7 +301,7 @@ func (s *simulation) connect(ctx context.Context, to netip.AddrPort) error {
 }
 
 func (s *simulation) startAgent(serve Serve) {
-	host := s.network.Host(s.clusters[localCluster].Name, netip.MustParseAddr("10.0.0.2"))
+	host := s.network.Host(agentsNode, netip.MustParseAddr("10.0.0.2"))
 	agent, err := replica.NewSubscriber(replica.SubscriberConfig{
 		Watchers: []string{gossipAddress(localCluster).String()}, Identity: s.identity(localCluster, trust.Agent),
 		Table: discovery.NewTable(), Dial: dialerOf(host),
@@ -298,7 +310,9 @@ func (s *simulation) startAgent(serve Serve) {
 
 	s.tunnel = answer.New(answer.Source{Table: agent.Table(), Viewer: agent.View, Gateways: agent.Gateways, Heard: agent.Heard}, discard)
 	s.spawn(host, agent.Run, s.tunnel.Run)
+	s.isAgentStale = agent.Stale
 	s.agent = serve(agent, func() uint64 { return s.draw })
+	s.hasAgent.Store(true)
 }
 
 // draws is how often a name is queried, with evenly spaced random numbers. That finds each cluster with a share of 3 %.
@@ -322,15 +336,8 @@ func (s *simulation) resolve(n name) map[netip.Addr]bool {
 
 // divide returns each address's part of the connections to a name, whether direct or through kube-proxy or the local tunnel.
 func (s *simulation) divide(n name, qtype uint16, queries uint64) map[netip.Addr]float64 {
-	answered := map[netip.Addr]float64{}
-	query := new(dns.Msg).SetQuestion(n.text, qtype).SetEdns0(4096, false)
-	for i := range queries {
-		s.draw = math.MaxUint64 / queries * i
-		addEvenly(answered, s.exchange(query), 1/float64(queries))
-	}
-
 	reached := map[netip.Addr]float64{}
-	for addr, part := range answered {
+	for addr, part := range s.lookUp(n, qtype, queries) {
 		if addr == virtualIP {
 			s.addTunnelled(reached, n.key(), part)
 		} else {
@@ -338,6 +345,17 @@ func (s *simulation) divide(n name, qtype uint16, queries uint64) map[netip.Addr
 		}
 	}
 	return reached
+}
+
+// lookUp returns each address's part of the answers for a name.
+func (s *simulation) lookUp(n name, qtype uint16, queries uint64) map[netip.Addr]float64 {
+	answered := map[netip.Addr]float64{}
+	query := new(dns.Msg).SetQuestion(n.text, qtype).SetEdns0(4096, false)
+	for i := range queries {
+		s.draw = math.MaxUint64 / queries * i
+		addEvenly(answered, s.exchange(query), 1/float64(queries))
+	}
+	return answered
 }
 
 func addEvenly(parts map[netip.Addr]float64, addrs []netip.Addr, part float64) {

@@ -85,7 +85,7 @@ var layers = []string{
 	"discovery internal/ledger",
 	"internal/access internal/backoff internal/dial internal/finding internal/httpserver internal/state internal/lifecycle internal/wake internal/pods " +
 		"internal/dnspacket internal/ipfamily internal/nodeprobe internal/outlier internal/sighting internal/schedule internal/pathhealth " +
-		"internal/autopath internal/logqueue internal/lookup internal/memlimit internal/overlap internal/rollout " +
+		"internal/autopath internal/dnscause internal/logqueue internal/lookup internal/memlimit internal/overlap internal/rollout " +
 		"discovery/atomicfile discovery/lognews discovery/suggest gossip/limit internal/immutable",
 }
 

@@ -1,0 +1,63 @@
+package clusters
+
+import (
+	"context"
+	"os/exec"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/isthmus-dns/isthmus/internal/backoff"
+)
+
+const staleAgents = "DNS agents are stale"
+
+// testStaleAgents keeps west's agents from their watchers, as a wrong NetworkPolicy does.
+func (m mixedFleet) testStaleAgents(t *testing.T) {
+	m.requireNoStaleAgents(t, func() {
+		for _, workload := range []string{"daemonset/isthmus-agent", "deployment/isthmus-watcher"} {
+			m.west.kubectl(t, "-n isthmus rollout restart "+workload)
+			m.west.awaitRollout(t, "isthmus", workload)
+		}
+		time.Sleep(30 * time.Second) // a report would take that long
+	})
+
+	agents, err := m.west.pods(t.Context(), "isthmus", "app.kubernetes.io/name=isthmus-agent")
+	require.NoError(t, err)
+	inAgents := func(rules string) {
+		for _, pod := range agents {
+			out, err := exec.Command("nsenter", "-n", "-t", processOf(t, pod.Name), "nft", rules).CombinedOutput()
+			require.NoError(t, err, string(out))
+		}
+	}
+
+	began := time.Now()
+	inAgents("add table inet cut; add chain inet cut out { type filter hook output priority 0; }; " +
+		"add rule inet cut out tcp dport 7946 reject with tcp reset")
+	m.awaitReport(t, "status --context west", staleAgents)
+	t.Log("reported after", time.Since(began))
+	require.Less(t, time.Since(began), time.Minute)
+	m.awaitReport(t, "explain weighted.demo --context west", "(?s)if no DNS agent were stale.*"+staleAgents)
+
+	inAgents("delete table inet cut")
+	m.awaitReport(t, "status --context west", "all reachable")
+}
+
+// requireNoStaleAgents reads the status of west during a change.
+func (m mixedFleet) requireNoStaleAgents(t *testing.T, change func()) {
+	ctx, cancel := context.WithCancel(t.Context())
+	var reading sync.WaitGroup
+	defer reading.Wait()
+	defer cancel()
+
+	reading.Go(func() {
+		for backoff.Sleep(ctx, 2*time.Second) {
+			out, _ := m.command(ctx, "status", "--context", "west").CombinedOutput() // it may meet a watcher that is leaving
+			assert.NotContains(t, string(out), staleAgents)
+		}
+	})
+	change()
+}

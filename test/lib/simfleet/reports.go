@@ -1,0 +1,230 @@
+package simfleet
+
+import (
+	"context"
+	"encoding/json"
+	"fmt"
+	"io"
+	"log/slog"
+	"net"
+	"net/http"
+	"net/netip"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/coredns/coredns/plugin/pkg/dnstest"
+	"github.com/coredns/coredns/plugin/test"
+	"github.com/miekg/dns"
+	"github.com/prometheus/client_golang/prometheus"
+	"github.com/stretchr/testify/require"
+
+	"github.com/isthmus-dns/isthmus/discovery/answer"
+	"github.com/isthmus-dns/isthmus/discovery/probe"
+	"github.com/isthmus-dns/isthmus/gossip/part"
+	"github.com/isthmus-dns/isthmus/internal/finding"
+	"github.com/isthmus-dns/isthmus/internal/status"
+	"github.com/isthmus-dns/isthmus/internal/status/agents"
+	"github.com/isthmus-dns/isthmus/internal/status/api"
+	"github.com/isthmus-dns/isthmus/internal/status/impact"
+	"github.com/isthmus-dns/isthmus/internal/status/movelog"
+	"github.com/isthmus-dns/isthmus/test/lib/simnet"
+)
+
+const (
+	reportedWithin = 30 * time.Second
+	apiAddress     = "10.0.0.1:8080"
+	// agentsNode is a site of its own in the network, so that it can be cut off from the watcher.
+	agentsNode = "node-1"
+)
+
+func (s *simulation) logger() *slog.Logger { return slog.New(slog.NewTextHandler(&s.log, nil)) }
+
+// reporters returns the parts of the local watcher that report.
+func (w *watcher) reporters(host *simnet.Host, source answer.Source, d *answer.Decider, p *probe.Prober) []func(context.Context) error {
+	checker := &agents.Checker{
+		Zone: "global", Agents: func() []agents.Agent { return []agents.Agent{{Node: agentsNode}} }, Exchange: w.simulation.queryAgent,
+	}
+	state := func() status.State {
+		return status.State{
+			Table: source.Table, Leading: true, Ready: w.Ready(), Waiting: w.Waiting(), Heard: w.Heard, Silent: d.Silent,
+			Checks: p.Snapshot(), Decider: d, Viewer: w.View(), Replica: w.Findings(), OverQuota: w.OverQuota, DNS: checker.Findings(),
+		}
+	}
+
+	server := status.New(api.About{Cluster: w.peer.Cluster}, state, d.Explain, prometheus.NewRegistry(), discard)
+	listener := host.Listen(apiAddress)
+	serve := func(ctx context.Context) error { return server.Serve(ctx, listener) }
+	return []func(context.Context) error{serve, checker.Run, movelog.New(source, d, w.simulation.logger()).Run}
+}
+
+func (s *simulation) queryAgent(ctx context.Context, query *dns.Msg, _ netip.AddrPort) (*dns.Msg, error) {
+	if !s.hasAgent.Load() {
+		return nil, context.DeadlineExceeded
+	}
+	recorder := dnstest.NewRecorder(&test.ResponseWriter{})
+	_, err := s.agent.ServeDNS(ctx, recorder, query)
+	return recorder.Msg, err
+}
+
+// get decodes a response of the local watcher's API, or else returns its error.
+func (s *simulation) get(path string, into any) (refusal string) {
+	host := s.network.Host(s.clusters[localCluster].Name, netip.MustParseAddr("10.0.0.3"))
+	dial := func(ctx context.Context, _, address string) (net.Conn, error) { return host.Dial(ctx, address) }
+	client := http.Client{Transport: &http.Transport{DialContext: dial, DisableKeepAlives: true}}
+	response, err := client.Get("http://" + apiAddress + "/api/v1/" + path)
+	require.NoError(s.t, err)
+	defer response.Body.Close()
+
+	body, err := io.ReadAll(response.Body)
+	require.NoError(s.t, err)
+	if response.StatusCode != http.StatusOK {
+		return string(body)
+	}
+	require.NoError(s.t, json.Unmarshal(body, into))
+	return ""
+}
+
+func (s *simulation) status() (got api.Status) {
+	require.Empty(s.t, s.get("status", &got))
+	return got
+}
+
+func hasCode(all []api.Problem, code finding.Code) bool {
+	return slices.ContainsFunc(all, func(p api.Problem) bool { return p.Code == code })
+}
+
+func (o *oracle) requireHealthyReports() {
+	require.Empty(o.t, o.status().Problems)
+	o.requireTrueReports()
+}
+
+// requireTrueReports compares status and explain with what the clients of each name get. All faults must have had their time.
+func (o *oracle) requireTrueReports() {
+	report := o.status()
+	require.Equal(o.t, o.isAgentStale(), hasCode(report.Problems, finding.AgentsStale))
+
+	for _, n := range o.names {
+		var e answer.Explanation
+		if refusal := o.get("explain?name="+string(n.key()), &e); refusal != "" {
+			require.Contains(o.t, refusal, "exceeds its quota")
+		}
+		require.Equal(o.t, o.isAgentStale(), e.StaleAgents)
+		if e.StaleAgents {
+			continue
+		}
+
+		n.text = string(n.key()) + ".global." // an MCS zone has the members of all clusters
+		o.requireSameAddresses(n, &e)
+		if o.isUnusable(n) {
+			require.True(o.t, isNamed(&report, n), "status lacks %s: %+v, %+v", n.text, report.Problems, report.Notes)
+		}
+	}
+}
+
+func (o *oracle) requireSameAddresses(n name, e *answer.Explanation) {
+	explained, isServed := map[netip.Addr]bool{}, false
+	for _, c := range e.Candidates {
+		isServed = isServed || c.State == "in"
+		for _, addr := range c.Addresses {
+			explained[netip.MustParseAddr(addr)] = true
+		}
+	}
+
+	answered := map[netip.Addr]bool{}
+	for _, qtype := range []uint16{dns.TypeA, dns.TypeAAAA} {
+		for addr := range o.lookUp(n, qtype, 4*draws) {
+			answered[addr] = true
+		}
+	}
+	require.Equal(o.t, format(answered), format(explained), n.text)
+	require.Equal(o.t, len(answered) > 0, isServed, n.text)
+}
+
+// isUnusable reports whether clients get no address, or only dead ones that the watcher can know of.
+func (o *oracle) isUnusable(n name) bool {
+	got, fault := o.resolve(n), o.active.Load()
+	return !slices.ContainsFunc(n.exports, func(e *export) bool {
+		return slices.ContainsFunc(e.addrs, func(addr netip.Addr) bool {
+			mayWork := !fault.breaks(e, addr) || o.deadline(e, addr) == never
+			return got[addr] && mayWork
+		})
+	})
+}
+
+// isNamed reports whether status names an unusable service, or has no room for it after others like it.
+func isNamed(report *api.Status, n name) bool {
+	if report.MoreUnavailable > 0 || slices.ContainsFunc(report.Unavailable, func(s impact.Service) bool { return s.Name == n.key() }) {
+		return true
+	}
+	return slices.ContainsFunc(report.Notes, func(p api.Problem) bool {
+		isAboutOutage := p.Code == finding.ServiceDormant || p.Code == finding.QuotaExceeded
+		isFull := strings.Count(p.Text, "/") == 3
+		return isAboutOutage && (isFull || strings.Contains(p.Text, fmt.Sprint(n.namespace, "/s", n.number)))
+	})
+}
+
+// requireOneLine is for a lost cluster. Names that only its heartbeats can move follow much later, with a line of their own.
+func (o *oracle) requireOneLine() {
+	time.Sleep(reportedWithin)
+	lost, log := "cluster="+o.clusters[victim].Name+" ", o.log.String()
+	require.LessOrEqual(o.t, strings.Count(log, "target is down"), 1, log)
+
+	lines := strings.Count(log, `names moved away from a cluster" `+lost)
+	require.LessOrEqual(o.t, lines, 2, log)
+	for _, n := range o.names {
+		isOfMembers := n.isHeadless && !strings.HasSuffix(n.text, ".global.")
+		if !isOfMembers && reachesVictim(n.before) && !reachesVictim(o.resolve(n)) {
+			require.Positive(o.t, lines, "%s has moved: %s", n.text, log)
+		}
+	}
+}
+
+func reachesVictim(addrs map[netip.Addr]bool) bool {
+	for addr := range addrs {
+		if clusterOf(addr) == victim {
+			return true
+		}
+	}
+	return false
+}
+
+// breakLocalCluster injects a fault that only reports can reveal, and repairs it.
+func (o *oracle) breakLocalCluster() {
+	set := pick(o.random, o.cutOffAgent, o.limitImports)
+	if slices.ContainsFunc(o.exportsOf(victim), func(e *export) bool { return e.kind == byTunnel }) {
+		set = o.refuseVirtualIPs
+	}
+
+	set(true)
+	time.Sleep(reportedWithin)
+	o.requireTrueReports()
+
+	set(false)
+	time.Sleep(time.Minute + 2*o.round)
+	o.requireHealthyReports()
+}
+
+// cutOffAgent drops its packets, and returns when it has noticed that.
+func (o *oracle) cutOffAgent(isCut bool) {
+	o.network.Change(agentsNode, o.clusters[localCluster].Name, func(p *simnet.Path) { p.Cut = isCut })
+	for began := time.Now(); isCut && !o.isAgentStale(); time.Sleep(time.Second) {
+		require.Less(o.t, time.Since(began), reportedWithin+interval)
+	}
+}
+
+func (o *oracle) limitImports(isLimited bool) {
+	var rules part.Import
+	if isLimited {
+		rules.Rules = []part.ImportRule{{Clusters: []string{"*"}, Services: 1}}
+	}
+	require.NoError(o.t, o.watchers[localCluster].Load().SetImport(rules))
+	require.Equal(o.t, isLimited && len(o.services) > 1, hasCode(o.status().Notes, finding.QuotaExceeded))
+}
+
+func (o *oracle) refuseVirtualIPs(areRefused bool) {
+	o.lacksVirtualIPs.Store(areRefused)
+	if !o.hasKubernetes {
+		o.setVirtualIPs(o.watchers[localCluster].Load(), nil)
+	}
+}
