@@ -189,8 +189,8 @@ func explanationTable(w io.Writer, e *answer.Explanation) {
 func explainAddresses(w io.Writer, candidates []answer.Explained) {
 	gap := "\n"
 	for i := range candidates {
-		if c := &candidates[i]; c.VirtualIP == "" && len(c.Addresses) > 0 {
-			_, _ = fmt.Fprintf(w, "%sfor %s, clients get %s\n", gap, c.Cluster, finding.JoinFirst(c.Addresses))
+		if c := &candidates[i]; c.VirtualIP == "" && c.Addresses != "" {
+			_, _ = fmt.Fprintf(w, "%sfor %s, clients get %s\n", gap, c.Cluster, finding.JoinFirst(strings.Split(c.Addresses, ",")))
 			gap = ""
 		}
 	}

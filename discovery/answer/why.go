@@ -57,8 +57,8 @@ type Explained struct {
 	Rule       string  `json:"rule"`
 	// VirtualIP is the address by which clients reach it; absent if they get its own.
 	VirtualIP string `json:"virtualIP,omitempty"`
-	// Addresses are the first of those that clients get for it. They are absent unless it is selected.
-	Addresses []string `json:"addresses,omitempty"`
+	// Addresses are the first of those that clients get for it, separated by commas. They are absent unless it is selected.
+	Addresses string `json:"addresses,omitempty"`
 	// Why says all of this in one line:
 	//
 	//	east: in tier=3(other) weight=2 share=40% ready=2/2 gateway=192.0.2.1 up=up rtt=41ms age=3s rule="…"
@@ -139,7 +139,7 @@ func (d *Decider) explain(s *state, viewer *discovery.Viewer, in explained) []Ex
 			Problem: access.String(),
 		}
 		if v.In {
-			out[i].Addresses = decision.addressesOf(i)
+			out[i].Addresses = strings.Join(decision.addressesOf(i), ",")
 		}
 		if lacksVirtualIP {
 			out[i].Problem = serving.NoVirtualIP.Remedy()

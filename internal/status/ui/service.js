@@ -75,7 +75,7 @@ export function passesTunnel(route, routes) {
 // Addresses shows what clients get for the clusters that they reach without the tunnel.
 export function Addresses({ routes, view }) {
   const [shown, show] = useState(sharesPage);
-  const rows = routes.filter((r) => r.addresses);
+  const rows = routes.filter((r) => r.addresses).map((r) => ({ cluster: r.cluster, addresses: r.addresses.split(",") }));
   if (rows.length === 0) return null;
 
   return html`<section class="card" aria-labelledby="addresses">
@@ -147,7 +147,7 @@ export function Shares({ routes, request, error, problems, clusters, local, view
         checked=${view.without.includes(r.cluster)} onChange=${() => toggle(r.cluster)} /></label>
       <span class="bar"></span>
       <span class="reason">${sentence(r.rule)}. ${r.ready} of ${r.total} ready${r.rttSeconds ? `, ${milliseconds(r.rttSeconds)} away` : ""}.
-        ${r.virtualIP && r.addresses && ` Virtual IP ${r.addresses.join(", ")}.`}
+        ${r.virtualIP && r.addresses && ` Virtual IP ${r.addresses.replaceAll(",", ", ")}.`}
         ${r.measuredShare !== undefined && html`<br />Planned ${percent(r.planned)}, measured ${percent(r.measuredShare)}, failure rate ${percent(r.failureRate ?? 0)}.`}
         ${r.departure && ` ${sentence(r.departure)}.`}
         ${r.problem && html`<br /><span class="error"><${Message} text=${r.problem} /></span>`}</span>

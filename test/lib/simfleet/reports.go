@@ -126,7 +126,10 @@ func (o *oracle) requireSameAddresses(n name, e *answer.Explanation) {
 	explained, isServed := map[netip.Addr]bool{}, false
 	for _, c := range e.Candidates {
 		isServed = isServed || c.State == "in"
-		for _, addr := range c.Addresses {
+		if c.Addresses == "" {
+			continue
+		}
+		for addr := range strings.SplitSeq(c.Addresses, ",") {
 			explained[netip.MustParseAddr(addr)] = true
 		}
 	}
