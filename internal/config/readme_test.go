@@ -23,7 +23,8 @@ func TestExamples(t *testing.T) {
 		require.NoError(t, err)
 		for _, m := range fenced.FindAllStringSubmatch(string(text), -1) {
 			example := strings.ReplaceAll(m[2], "\n"+m[1], "\n")[1:]
-			isOtherFile := strings.HasPrefix(example, "apiVersion:") || strings.HasPrefix(example, "# prometheus.yml\n")
+			isOtherFile := strings.HasPrefix(example, "apiVersion:") || strings.HasPrefix(example, "# prometheus.yml\n") ||
+				strings.HasPrefix(example, "nameReference:")
 			if isOtherFile || strings.HasPrefix(example, "# watcher.yaml\nsource:") {
 				continue
 			}
