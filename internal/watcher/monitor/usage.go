@@ -69,7 +69,8 @@ func (u *usage) update(ctx context.Context) {
 	calls, used := map[string]uint64{}, map[string]time.Time{}
 	for _, t := range u.traffic(ctx) {
 		if t.From == u.paths.Cluster {
-			if calls[t.To] += t.Calls; t.Open > 0 {
+			calls[t.To] += t.Calls
+			if t.Open > 0 {
 				used[t.To] = time.Now()
 			}
 		}
@@ -81,5 +82,7 @@ func (u *usage) update(ctx context.Context) {
 			used[cluster] = u.used[cluster]
 		}
 	}
-	u.asked, u.calls, u.used = time.Now(), calls, used
+	u.asked = time.Now()
+	u.calls = calls
+	u.used = used
 }
