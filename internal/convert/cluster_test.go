@@ -114,12 +114,16 @@ func (s apiServer) addShop(namespace string, shop shop) {
 	)
 	s.apply(namespace, shop.objects...)
 
-	if shop.isAppliedOnServer {
-		return
+	if !shop.isAppliedOnServer {
+		s.takeSelector(namespace, "orders")
 	}
-	for _, app := range []string{"other", "orders"} { // only a change takes the selector from its manager
-		patch := fmt.Appendf(nil, `{"spec": {"selector": {"app": %q}}}`, app)
-		_, err := s.Client().CoreV1().Services(namespace).Patch(s.t.Context(), "orders", types.MergePatchType, patch, metav1.PatchOptions{})
+}
+
+// takeSelector takes a Service's selector from the manager that has applied it on the server side. Only a change does that.
+func (s apiServer) takeSelector(namespace, name string) {
+	for _, value := range []string{`"yes"`, "null"} {
+		patch := fmt.Appendf(nil, `{"spec": {"selector": {"taken": %s}}}`, value)
+		_, err := s.Client().CoreV1().Services(namespace).Patch(s.t.Context(), name, types.MergePatchType, patch, metav1.PatchOptions{})
 		require.NoError(s.t, err)
 	}
 }
@@ -268,6 +272,7 @@ func TestPreflightRows(t *testing.T) {
 		s.requirePreflight(discovery.MakeKey(namespace, "orders"), row.standby, strings.Replace(row.routed, same, row.standby, 1))
 	}
 	s.apply("kube-system", `{apiVersion: v1, kind: Service, metadata: {name: kube-dns}, spec: {selector: {k8s-app: kube-dns}, ports: [{port: 53, protocol: UDP}]}}`)
+	s.takeSelector("kube-system", "kube-dns")
 	s.requirePreflight("kube-dns.kube-system", "", "refused: Service kube-system/kube-dns is the cluster's DNS")
 
 	s.addShop("ordinary", shop{})
