@@ -96,6 +96,9 @@ func newDifferential(zones map[string]*Zone, ours, plain string) *differential {
 	labels := map[string]bool{"nobody": true, "a.b": true, "xn--bcher-kva": true}
 	for _, z := range zones {
 		for name, n := range z.Nodes {
+			if n.isSecondary {
+				continue
+			}
 			if len(n.Choices) > 0 || n.Explains || len(n.Records) > 10 || strings.HasSuffix("."+z.Origin, "."+name) {
 				d.special = append(d.special, name)
 			}

@@ -36,6 +36,8 @@ type Node struct {
 	Explains bool
 
 	shares map[*dns.SRV]float64
+	// isSecondary marks the _why of a name below a service. Half of all names are such, so queries draw them only as children.
+	isSecondary bool
 }
 
 // types are those of its records, but for Empty.
@@ -82,10 +84,32 @@ func (m *Model) Zone(origin string) *Zone {
 			z.names(host+".", key, m.routes(key))
 		}
 	}
+	for _, name := range slices.Collect(maps.Keys(z.Nodes)) {
+		z.explainBelowService(name)
+	}
 	for _, n := range z.Nodes {
 		n.scaleWeights()
 	}
 	return z
+}
+
+// explainBelowService adds _why to a name below that of a service, and to the names between the two.
+func (z *Zone) explainBelowService(name string) {
+	if z.Nodes[name].Explains {
+		return
+	}
+
+	var below []string
+	for ; z.Nodes["_why."+name] == nil; _, name, _ = strings.Cut(name, ".") {
+		if name == z.Origin {
+			return
+		}
+		below = append(below, "_why."+name)
+	}
+	for _, why := range below {
+		z.explain(why)
+		z.Nodes[why].isSecondary = true
+	}
 }
 
 // Text is the zone in a file's form.
