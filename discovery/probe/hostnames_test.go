@@ -294,7 +294,7 @@ func TestOneLookup(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		n, d := newNetwork(), newDNS()
 		p := start(t, n, probe.Config{Resolve: d.resolve})
-		for i := range 100 {
+		for i := range 99 { // it ends between two rounds: the next begins at exactly 10 s
 			p.SetTargets([]probe.Target{named("evil", "a.example"), named("evil", fmt.Sprintf("b%d.example", i))})
 			time.Sleep(100 * time.Millisecond)
 		}
