@@ -10,7 +10,7 @@ import (
 // NoWatcher marks each reply of an agent that serves its last known table. Agents of all releases use this text.
 const NoWatcher = "no watcher connected"
 
-// Query returns one with EDNS, without which a reply has no such errors.
+// Query returns a query with EDNS, without which a reply has no such errors.
 func Query(name string, qtype uint16) *dns.Msg {
 	return new(dns.Msg).SetQuestion(dns.CanonicalName(name), qtype).SetEdns0(1232, false)
 }

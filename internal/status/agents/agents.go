@@ -32,7 +32,7 @@ const (
 	perRound = 100
 )
 
-// Agent is a ready one.
+// Agent is a ready DNS agent.
 type Agent struct {
 	Node string
 	Addr netip.AddrPort
@@ -41,7 +41,7 @@ type Agent struct {
 // Checker queries the agents while Run runs. Set its fields before that.
 type Checker struct {
 	Zone string
-	// Agents returns them in a stable order. It is nil where they are not known or cannot be reached.
+	// Agents returns the ready agents in a stable order. It is nil where they are not known or cannot be reached.
 	Agents func() []Agent
 	// Exchange is nil for UDP.
 	Exchange func(ctx context.Context, query *dns.Msg, to netip.AddrPort) (*dns.Msg, error)
@@ -53,7 +53,7 @@ type Checker struct {
 	next  int           // whose turn it is
 }
 
-// Findings returns one if any agent is stale.
+// Findings returns one finding if any agent is stale.
 func (c *Checker) Findings() []finding.Finding { return ptr.Deref(c.findings.Load(), nil) }
 
 // Run checks until ctx ends.

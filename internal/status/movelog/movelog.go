@@ -50,7 +50,7 @@ type change struct {
 	hasLeft bool // otherwise it has come
 }
 
-// line is one that is not written yet. Its maps are sets.
+// line is a log line that is not written yet. Its maps are sets.
 type line struct {
 	change
 	first, last             time.Time
@@ -108,7 +108,7 @@ func (l *Log) decide(e *discovery.Entry) *answer.Decision {
 	return l.decider.Decide(&discovery.Entry{Key: e.Key, Candidates: e.Candidates})
 }
 
-// verdictsOf returns those of the plan that address queries follow.
+// verdictsOf returns the verdicts of the plan that address queries follow.
 func verdictsOf(d *answer.Decision) []locality.Verdict {
 	if !d.Plan(false).Empty() {
 		return d.Plan(false).Verdicts

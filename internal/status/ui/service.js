@@ -66,7 +66,7 @@ export function routesOf(explanation) {
   });
 }
 
-// A virtual IP leads to the tunnel only if a cluster needs that, or requests are routed. Otherwise it forwards to gateways.
+// A virtual IP points to the tunnel only if a cluster needs that, or requests are routed. Otherwise it forwards to gateways.
 export function passesTunnel(route, routes) {
   const isTunnelled = (r) => r.way === "tunnel" || r.measuredShare !== undefined;
   return route.way === "tunnel" || (Boolean(route.virtualIP) && routes.some(isTunnelled));

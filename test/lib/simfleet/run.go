@@ -56,7 +56,7 @@ type simulation struct {
 
 	proxy   proxy
 	rollout atomic.Pointer[rollout]
-	// lacksVirtualIPs reports that the API server refuses those that lead to the tunnel.
+	// lacksVirtualIPs reports that the API server refuses the virtual IPs that point to the tunnel.
 	lacksVirtualIPs atomic.Bool
 	log             logbuffer.Buffer // of the local watcher
 
