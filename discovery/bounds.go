@@ -127,7 +127,7 @@ func (c *Cluster) Validate() error {
 	if err := ValidLabel(c.Name); err != nil {
 		return fmt.Errorf("cluster name %.80q %w", c.Name, err)
 	}
-	if len(c.UID) > MaxUID {
+	if len(c.UID) > MaxUID || len(c.Instance) > MaxUID {
 		return fmt.Errorf("uid is longer than %d bytes", MaxUID)
 	}
 	if err := cmp.Or(validVersion(c.Version), validOptional(c.Network, ValidLabelValue, "network"), c.Locality.Validate()); err != nil {
@@ -282,6 +282,7 @@ func (s *Service) Trim() {
 // Trim does the same for a cluster's own record.
 func (c *Cluster) Trim() {
 	c.UID = c.UID[:min(len(c.UID), MaxUID)]
+	c.Instance = c.Instance[:min(len(c.Instance), MaxUID)]
 	if validVersion(c.Version) != nil {
 		c.Version = "unknown"
 	}

@@ -1,6 +1,7 @@
 package discovery
 
 import (
+	"cmp"
 	"fmt"
 	"net/netip"
 	"slices"
@@ -29,7 +30,13 @@ type Cluster struct {
 	Via []Relay
 	// Relay reports that the cluster relays for private ones.
 	Relay bool
+	// Instance tells apart clusters that declare the same UID. It is the UID that the cluster would have otherwise, and "" if that is
+	// the same, or if its release does not say.
+	Instance string
 }
+
+// InstanceID returns what distinguishes the cluster from a predecessor or successor of the same name.
+func (c *Cluster) InstanceID() string { return cmp.Or(c.Instance, c.UID) }
 
 // Tolerant is the feature of clusters that leave out what they can't read of a record or part. Others
 // refuse all changes of a cluster that publishes an item of more than 16 KiB.

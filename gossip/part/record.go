@@ -132,7 +132,7 @@ func HideEndpoints(value []byte) ([]byte, error) {
 // EncodeCluster returns the cluster record.
 func EncodeCluster(c *discovery.Cluster) ([]byte, error) {
 	w := &wire.Cluster{
-		Name: c.Name, Uid: c.UID, Network: c.Network, Locality: EncodeLocality(c.Locality),
+		Name: c.Name, Uid: c.UID, Instance: c.Instance, Network: c.Network, Locality: EncodeLocality(c.Locality),
 		PodCidrs: convert(c.PodCIDRs, encodePrefix), ServiceCidrs: convert(c.ServiceCIDRs, encodePrefix),
 		Version: c.Version, Features: c.Features, Drained: c.Drained, CloseAt: c.CloseAt, Relay: c.Relay,
 	}
@@ -248,7 +248,7 @@ func DecodeCluster(name string, value []byte) (*discovery.Cluster, error) {
 	}
 	d := &decoder{}
 	c := &discovery.Cluster{
-		Name: w.Name, UID: w.Uid, Network: w.Network, Locality: DecodeLocality(w.Locality),
+		Name: w.Name, UID: w.Uid, Instance: w.Instance, Network: w.Network, Locality: DecodeLocality(w.Locality),
 		PodCIDRs: convert(w.PodCidrs, d.prefix), ServiceCIDRs: convert(w.ServiceCidrs, d.prefix),
 		GatewaySets: convert(w.GatewaySets, d.gatewaySet), Version: w.Version, Features: w.Features, Drained: w.Drained,
 		CloseAt: w.CloseAt, Tunnel: convert(w.Tunnel, d.gateway), Relay: w.Relay,

@@ -106,7 +106,8 @@ type Cluster struct {
 	CloseAt int64 `protobuf:"varint,12,opt,name=close_at,json=closeAt,proto3" json:"close_at,omitempty"`
 	// The cluster is private: it accepts no connections, and is reached through these relays. It has no tunnel addresses.
 	Via           []*Relay `protobuf:"bytes,13,rep,name=via,proto3" json:"via,omitempty"`
-	Relay         bool     `protobuf:"varint,14,opt,name=relay,proto3" json:"relay,omitempty"` // it relays for private clusters
+	Relay         bool     `protobuf:"varint,14,opt,name=relay,proto3" json:"relay,omitempty"`      // it relays for private clusters
+	Instance      string   `protobuf:"bytes,15,opt,name=instance,proto3" json:"instance,omitempty"` // tells apart clusters that declare the same uid; empty: the uid does
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -237,6 +238,13 @@ func (x *Cluster) GetRelay() bool {
 		return x.Relay
 	}
 	return false
+}
+
+func (x *Cluster) GetInstance() string {
+	if x != nil {
+		return x.Instance
+	}
+	return ""
 }
 
 type Relay struct {
@@ -1813,7 +1821,11 @@ type Head struct {
 	// In a heartbeat: for how long the publisher has not reached its API server, so the part may be outdated. 0: it does.
 	ApiDownSeconds uint32 `protobuf:"varint,13,opt,name=api_down_seconds,json=apiDownSeconds,proto3" json:"api_down_seconds,omitempty"`
 	// In a heartbeat: its sender no longer leads, and no successor has published, so the part may be outdated.
-	Leaderless    bool `protobuf:"varint,14,opt,name=leaderless,proto3" json:"leaderless,omitempty"`
+	Leaderless bool `protobuf:"varint,14,opt,name=leaderless,proto3" json:"leaderless,omitempty"`
+	// Tells apart clusters that declare the same uid, as in Cluster. It counts only with tenure.
+	Instance string `protobuf:"bytes,15,opt,name=instance,proto3" json:"instance,omitempty"`
+	// The epoch in which this instance took the name. 0: the publisher is older, and the higher epoch wins.
+	Tenure        uint64 `protobuf:"varint,16,opt,name=tenure,proto3" json:"tenure,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1944,6 +1956,20 @@ func (x *Head) GetLeaderless() bool {
 		return x.Leaderless
 	}
 	return false
+}
+
+func (x *Head) GetInstance() string {
+	if x != nil {
+		return x.Instance
+	}
+	return ""
+}
+
+func (x *Head) GetTenure() uint64 {
+	if x != nil {
+		return x.Tenure
+	}
+	return 0
 }
 
 type SignedHead struct {
@@ -5141,7 +5167,7 @@ const file_wire_proto_rawDesc = "" +
 	"wire.proto\x12\x0fisthmus.wire.v1\".\n" +
 	"\x04Item\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\fR\x05value\"\xdf\x03\n" +
+	"\x05value\x18\x02 \x01(\fR\x05value\"\xfb\x03\n" +
 	"\aCluster\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x10\n" +
 	"\x03uid\x18\x02 \x01(\tR\x03uid\x12\x18\n" +
@@ -5157,7 +5183,8 @@ const file_wire_proto_rawDesc = "" +
 	"\x06tunnel\x18\v \x03(\v2\x18.isthmus.wire.v1.GatewayR\x06tunnel\x12\x19\n" +
 	"\bclose_at\x18\f \x01(\x03R\acloseAt\x12(\n" +
 	"\x03via\x18\r \x03(\v2\x16.isthmus.wire.v1.RelayR\x03via\x12\x14\n" +
-	"\x05relay\x18\x0e \x01(\bR\x05relay\";\n" +
+	"\x05relay\x18\x0e \x01(\bR\x05relay\x12\x1a\n" +
+	"\binstance\x18\x0f \x01(\tR\binstance\";\n" +
 	"\x05Relay\x12\x18\n" +
 	"\acluster\x18\x01 \x01(\tR\acluster\x12\x18\n" +
 	"\aaddress\x18\x02 \x01(\tR\aaddress\"P\n" +
@@ -5307,7 +5334,7 @@ const file_wire_proto_rawDesc = "" +
 	"\x04zone\x18\x03 \x01(\tR\x04zone\x12\x14\n" +
 	"\x05ready\x18\x04 \x01(\bR\x05ready\x12\x1f\n" +
 	"\vnot_serving\x18\x05 \x01(\bR\n" +
-	"notServing\"\xf2\x02\n" +
+	"notServing\"\xa6\x03\n" +
 	"\x04Head\x12\x1e\n" +
 	"\n" +
 	"clusterset\x18\x01 \x01(\tR\n" +
@@ -5327,7 +5354,9 @@ const file_wire_proto_rawDesc = "" +
 	"\x10api_down_seconds\x18\r \x01(\rR\x0eapiDownSeconds\x12\x1e\n" +
 	"\n" +
 	"leaderless\x18\x0e \x01(\bR\n" +
-	"leaderless\"k\n" +
+	"leaderless\x12\x1a\n" +
+	"\binstance\x18\x0f \x01(\tR\binstance\x12\x16\n" +
+	"\x06tenure\x18\x10 \x01(\x04R\x06tenure\"k\n" +
 	"\n" +
 	"SignedHead\x12\x12\n" +
 	"\x04head\x18\x01 \x01(\fR\x04head\x12\x15\n" +

@@ -130,7 +130,7 @@ func OfService(s *discovery.Service) int {
 
 // OfCluster returns the size of a cluster's record.
 func OfCluster(c *discovery.Cluster) int {
-	n := OfStrings(c.Name, c.UID, c.Network, c.Locality.String()) + 6
+	n := OfStrings(c.Name, c.UID, c.Instance, c.Network, c.Locality.String()) + 6
 	for _, p := range slices.Concat(c.PodCIDRs, c.ServiceCIDRs) {
 		n += 3 + p.Addr().BitLen()/8
 	}
