@@ -8,6 +8,7 @@ import (
 	"sync"
 
 	"github.com/isthmus-dns/isthmus/discovery"
+	"github.com/isthmus-dns/isthmus/gossip/replica"
 	"github.com/isthmus-dns/isthmus/gossip/trust"
 )
 
@@ -20,7 +21,8 @@ type Cluster struct {
 	identity *trust.Identity // both watchers', from one Secret
 	record   *discovery.Cluster
 	epochs   epochs
-	leader   int // index in Watchers
+	access   replica.AccessStore // nil: none
+	leader   int                 // index in Watchers
 
 	ready []uint32 // by service; written by the load's goroutine only
 }
@@ -52,7 +54,7 @@ func newCluster(i, services int, rng *rand.Rand) (*Cluster, error) {
 		Name: name, UID: fmt.Sprintf("%08x-0000-4000-8000-%012x", rng.Uint32(), i),
 		Locality: discovery.Locality{Region: fmt.Sprintf("region-%d", i%5), Zone: fmt.Sprintf("zone-%d", i%15)},
 		GatewaySets: []discovery.GatewaySet{{Name: discovery.DefaultGatewaySet, Gateways: []discovery.Gateway{
-			{Addresses: []netip.Addr{netip.AddrFrom4([4]byte{203, 0, byte(i >> 8), byte(i)})}, Port: 15443},
+			{Kind: discovery.GatewayStatic, Addresses: []netip.Addr{netip.AddrFrom4([4]byte{203, 0, byte(i >> 8), byte(i)})}, Port: 15443},
 		}}},
 	}
 	for s := range c.ready {
