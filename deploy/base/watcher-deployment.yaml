@@ -99,7 +99,8 @@ spec:
             httpGet:
               path: /readyz
               port: http
-            periodSeconds: 5
+            periodSeconds: 2 # clients wait for this when the cluster takes over a name
+            failureThreshold: 8
           resources:
             requests:
               cpu: 50m

@@ -264,6 +264,10 @@ func (s *Settings) record(nodes []*corev1.Node, uid string) *discovery.Cluster {
 	}
 	record := *s.Cluster
 	record.UID = cmp.Or(record.UID, uid)
+	record.Instance = cmp.Or(record.Instance, uid)
+	if record.Instance == record.UID {
+		record.Instance = ""
+	}
 	if record.Locality == (discovery.Locality{}) {
 		record.Locality = export.ClusterLocality(nodes)
 	}

@@ -18,7 +18,7 @@ const headDomain = "isthmus head v1\n"
 // MaxEpoch is the highest valid epoch. It is far below overflow.
 const MaxEpoch = 1 << 62
 
-// maxHead bounds an encoded head, in bytes: three names, a UID and numbers.
+// maxHead bounds an encoded head, in bytes: three names, two UIDs and numbers.
 const maxHead = 1 << 10
 
 // Errors about received data. They are sentinels so that each has a metric label.
@@ -91,6 +91,9 @@ func ReadHead(signed *wire.SignedHead) (*wire.Head, error) {
 		return nil, ErrMalformed
 	}
 	if discovery.ValidLabel(w.Cluster) != nil || w.Layout == 0 && len(w.Root) != len(digest{}) || w.Epoch == 0 || w.Epoch > MaxEpoch || len(w.Uid) > 128 {
+		return nil, ErrMalformed
+	}
+	if len(w.Instance) > discovery.MaxUID || w.Tenure > w.Epoch {
 		return nil, ErrMalformed
 	}
 	if w.Retired && (w.Items != 0 || w.Layout != 0 || !bytes.Equal(w.Root, Empty.root[:])) {

@@ -3,6 +3,7 @@ package replica
 import (
 	"context"
 	"encoding/base64"
+	"fmt"
 	"maps"
 	"slices"
 	"strings"
@@ -11,6 +12,8 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	"github.com/isthmus-dns/isthmus/gossip/part"
+	"github.com/isthmus-dns/isthmus/gossip/replica/internal/store"
 	"github.com/isthmus-dns/isthmus/gossip/replica/wire"
 	"github.com/isthmus-dns/isthmus/internal/wake"
 )
@@ -22,10 +25,12 @@ import (
 //	revoked …, invited …    see package ledger
 //	retired HEAD            a wire.SignedHead in base64
 //	member CLUSTER
+//	tenure EPOCH INSTANCE   the local cluster's claim to its name, see store.Tenure
 const (
 	accessHeader  = "v1"
 	retiredPrefix = "retired "
 	memberPrefix  = "member "
+	tenurePrefix  = "tenure "
 	// maxRetiredBytes holds the latest 400 retirements or so. With the ledger, they fit into a ConfigMap.
 	maxRetiredBytes = 448 << 10
 	// memberGrace is how long a cluster that is not in the table stays a member after its watchers were last seen.
@@ -124,6 +129,8 @@ func (r *Replica) mergeAccess(ctx context.Context, stored string) (unknown []str
 			retired = append(retired, rest)
 		case memberPrefix:
 			members = append(members, rest)
+		case tenurePrefix:
+			r.name.RestoreTenure(parseTenure(rest))
 		default:
 			unknown = append(unknown, line)
 		}
@@ -170,7 +177,18 @@ func (r *Replica) accessLines() []string {
 	for _, cluster := range *r.access.members.Load() {
 		lines = append(lines, memberPrefix+cluster)
 	}
+	if t := r.name.Tenure(); t.Since != 0 {
+		lines = append(lines, fmt.Sprintf("%s%d %q", tenurePrefix, t.Since, t.Instance))
+	}
 	return lines
+}
+
+// parseTenure reads a line after its prefix. A damaged one is no claim: the cluster's head at any peer has it too.
+func parseTenure(text string) (t store.Tenure) {
+	if _, err := fmt.Sscanf(text, "%d %q", &t.Since, &t.Instance); err != nil || t.Since >= part.MaxEpoch {
+		return store.Tenure{}
+	}
+	return t
 }
 
 // enforceRevocations ends what depends on a certificate as soon as it is revoked, until ctx ends. The transport and the

@@ -110,6 +110,13 @@ func (r *Replica) Findings() (all []finding.Finding) {
 			Subject: finding.Subject{Object: failure.Cluster}, Remedy: "allow outbound TCP to the relay's address, and check `via` and `proxy`. " + effect,
 		})
 	}
+	if instance := r.exchange.Successor(); instance != "" {
+		all = append(all, finding.Finding{
+			Code: finding.SuccessorWaiting, Severity: finding.Note,
+			Text:   fmt.Sprintf("a second cluster (instance %q) waits for the name %s, which this one keeps", instance, r.cluster),
+			Remedy: `hand the name over, or uninstall Isthmus there: see "Replace a cluster" in docs/operation.md`,
+		})
+	}
 	if omitted := r.omitted.Load(); omitted != nil {
 		all = append(all, *omitted...)
 	}

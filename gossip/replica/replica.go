@@ -37,6 +37,9 @@ import (
 // ErrRetired is wrapped by the error that Run returns when the local cluster was retired.
 var ErrRetired = store.ErrRetired
 
+// ErrNameTaken is wrapped by the error of [Replica.NameTaken].
+var ErrNameTaken = store.ErrCloned
+
 // retirementLinger keeps the sessions open until they have sent the local cluster's retirement. Nothing else reaches their peers.
 const retirementLinger = 2 * time.Second
 
@@ -130,6 +133,7 @@ func New(c Config) (*Replica, error) {
 	r.exchange = exchange.New(exchange.Config{
 		Store: r.store, Dial: c.peerDialer(), Registerer: c.Registerer, Refused: r.recordPeerRefusal, Passed: c.Passed,
 		Member: c.Member, Relay: c.Relay, Via: c.Via, DialRelay: c.DialRelay, TunnelProblem: c.TunnelProblem, Ready: r.Ready,
+		Holder: r.name.Holder,
 	})
 	r.stream = stream.New(stream.Config{
 		Store: r.store, Viewer: c.Viewer, Forget: c.Forget, Registerer: c.Registerer,
@@ -192,7 +196,7 @@ func (r *Replica) onCommit(c store.Commit) {
 	r.stream.Committed(c)
 	r.exchange.Committed(c)
 	if c.Head.Cluster == r.cluster {
-		r.name.Committed(c.Head)
+		r.name.Notify()
 	}
 }
 
@@ -204,13 +208,20 @@ func (r *Replica) recordRefusal(cluster string, err error) {
 
 // recordPeerRefusal is recordRefusal for data that a member sent.
 func (r *Replica) recordPeerRefusal(member, cluster string, err error) {
+	_, sender, _ := strings.Cut(member, ".")
+	if conflict, ok := errors.AsType[*store.ConflictError](err); ok && cluster == r.cluster {
+		// Once we publish, only a third cluster can confirm that a cluster with another uid owns the name.
+		if conflict.IsTwin || sender != cluster || !r.name.Holds() {
+			r.name.ReportConflict(conflict)
+		}
+		if conflict.IsTwin && !r.name.HasSeenTwinAlive() {
+			return // the last head of a rebuilt cluster's predecessor must not fire the alert
+		}
+	}
 	r.recordRefusal(cluster, err)
-	switch _, sender, _ := strings.Cut(member, "."); {
-	// Once we publish, only a third cluster can confirm who owns the name.
-	case cluster == r.cluster && errors.Is(err, store.ErrCloned) && (cluster != sender || !r.name.Holds()):
-		r.name.ReportConflict(err)
+
 	// Its part is too large for the table, but the cluster was reached.
-	case cluster != "" && cluster == sender && errors.Is(err, part.ErrTooLarge) && slices.Contains(r.Waiting(), cluster):
+	if cluster != "" && cluster == sender && errors.Is(err, part.ErrTooLarge) && slices.Contains(r.Waiting(), cluster) {
 		r.startup.markReached()
 	}
 }
@@ -264,6 +275,9 @@ func (r *Replica) IsLeaderless(cluster string) bool {
 
 // Retired reports whether a cluster was retired and has not come back.
 func (r *Replica) Retired(cluster string) bool { return r.store.Retired(cluster) }
+
+// NameTaken returns an error if another cluster has the local cluster's name.
+func (r *Replica) NameTaken() error { return r.name.Taken() }
 
 // Delays returns for each other cluster how long its last change took from publishing to this watcher's table. The
 // clocks of the clusters may differ.

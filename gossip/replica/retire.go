@@ -10,6 +10,7 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/metadata"
 	"google.golang.org/grpc/status"
+	"google.golang.org/protobuf/proto"
 
 	"github.com/isthmus-dns/isthmus/gossip/part"
 	"github.com/isthmus-dns/isthmus/gossip/replica/internal/rpc"
@@ -19,7 +20,7 @@ import (
 )
 
 // A cluster is retired by an empty head with the Retired flag, which only its own watcher identity can sign. Peers drop
-// the part, but keep and relay the head so that older ones stay refused. A cluster with another uid may take the name
+// the part, but keep and relay the head so that older ones stay refused. Another cluster may take the name
 // under a higher epoch. The same cluster returns only through an explicit undo.
 
 // ErrUnknownCluster is wrapped by the error of Retire about a cluster that the watcher does not know.
@@ -30,6 +31,8 @@ type Retirement struct {
 	Identity *trust.Identity // a watcher's of the cluster
 	Watcher  string          // host:port of any watcher of the clusterset
 	Undo     bool            // let the cluster come back
+	// HandOver gives the name to the cluster of Watcher. It retires another cluster that has the name, and never that one.
+	HandOver bool
 }
 
 // Retired is what Retire found and did.
@@ -40,6 +43,7 @@ type Retired struct {
 	Already  bool   // there was nothing to do
 	Reused   bool   // the name was retired before, and a cluster has it again
 	Alive    bool   // Look has found that it sends heartbeats; an older watcher does not say
+	Instance string // see discovery.Cluster
 }
 
 // Look returns the watcher's state of the identity's cluster without changing it.
@@ -59,6 +63,9 @@ func (m Retirement) run(ctx context.Context, apply bool) (*Retired, error) {
 	if err != nil {
 		return nil, err
 	}
+	if m.HandOver && len(header.Get(rpc.HolderHeader)) == 0 {
+		return m.keepName(ctx, conn, before, apply)
+	}
 	if !apply || before.Retired != m.Undo {
 		found := m.report(before)
 		found.Alive = !before.Retired && len(header.Get(rpc.AliveHeader)) > 0
@@ -68,28 +75,70 @@ func (m Retirement) run(ctx context.Context, apply bool) (*Retired, error) {
 	if err != nil {
 		return nil, err
 	}
-	a := &wire.AnnounceRequest{Announcement: &wire.Announcement{Head: next.Signed}}
-	if _, err := wire.NewReplicaClient(conn).Announce(ctx, a); err != nil {
-		return nil, fmt.Errorf("announcement to %s: %w", m.Watcher, rpc.PlainError(err))
-	}
-	after, err := m.fetchHead(ctx, conn, &header)
+	after, err := m.announce(ctx, conn, next)
 	if err != nil {
 		return nil, err
 	}
-	// With another uid, the cluster that waited for the name has it already.
-	if after.Uid == before.Uid && after.Retired == m.Undo {
-		return nil, fmt.Errorf("%s holds epoch %d of %s: a watcher has published a later version; try again", m.Watcher, after.Epoch, after.Cluster)
+	// Otherwise, the cluster that waited for the name has it already.
+	if store.SameCluster(after.Head, before.Head) && after.Retired == m.Undo {
+		return nil, m.overtaken(after)
 	}
 	done := m.report(before)
 	done.Epoch, done.Already = next.Epoch, false
 	return done, nil
 }
 
+// keepName is the handover to a cluster that has the name already. If that stands in for a silent twin, the twin would get the
+// name back. So its records are signed again, in an epoch as after a retirement.
+func (m Retirement) keepName(ctx context.Context, conn grpc.ClientConnInterface, own *part.Head, apply bool) (*Retired, error) {
+	if own.Retired {
+		return nil, fmt.Errorf("no cluster has the name %s, because it is retired: "+
+			"run `isthmus retire %[1]s --undo` with the context of another cluster", own.Cluster)
+	}
+	found := m.report(own)
+	found.Already = true
+	if !apply || own.Instance == "" {
+		return found, nil
+	}
+
+	w := proto.CloneOf(own.Head)
+	w.Epoch += store.RetireStep
+	w.Tenure = w.Epoch
+	w.Published = time.Now().UnixMilli()
+	next, err := part.Sign(m.Identity, w)
+	if err != nil {
+		return nil, err
+	}
+
+	after, err := m.announce(ctx, conn, next)
+	if err != nil {
+		return nil, err
+	}
+	if after.Epoch < next.Epoch {
+		return nil, m.overtaken(after)
+	}
+	found.Epoch = next.Epoch
+	return found, nil
+}
+
+// announce gives a head to the watcher, and returns the one that the watcher has afterwards.
+func (m Retirement) announce(ctx context.Context, conn grpc.ClientConnInterface, h *part.Head) (*part.Head, error) {
+	a := &wire.AnnounceRequest{Announcement: &wire.Announcement{Head: h.Signed}}
+	if _, err := wire.NewReplicaClient(conn).Announce(ctx, a); err != nil {
+		return nil, fmt.Errorf("announcement to %s: %w", m.Watcher, rpc.PlainError(err))
+	}
+	return m.fetchHead(ctx, conn, new(metadata.MD))
+}
+
+func (m Retirement) overtaken(by *part.Head) error {
+	return fmt.Errorf("%s holds epoch %d of %s: a watcher has published a later version; try again", m.Watcher, by.Epoch, by.Cluster)
+}
+
 // signNextHead is the head that retires a cluster, or ends that.
 func (m Retirement) signNextHead(was *part.Head) (*part.Head, error) {
 	w := &wire.Head{
 		Clusterset: was.Clusterset, Cluster: was.Cluster, Uid: was.Uid, Epoch: was.Epoch + store.RetireStep, Seq: 1,
-		Retired: !m.Undo,
+		Instance: was.Instance, Tenure: was.Tenure, Retired: !m.Undo,
 	}
 	if m.Undo {
 		// Keep the epoch: a watcher of the cluster that has seen the retirement takes the next one, and must not
@@ -105,9 +154,8 @@ func (m Retirement) signNextHead(was *part.Head) (*part.Head, error) {
 
 func (m Retirement) report(h *part.Head) *Retired {
 	return &Retired{
-		UID: h.Uid, Epoch: h.Epoch, Services: max(int(h.Items)-1, 0), Already: h.Retired != m.Undo,
-		// Only a retirement brings an epoch so far above the clock.
-		Reused: !h.Retired && h.Epoch > uint64(max(time.Now().UnixMilli(), 0))+store.RetireStep/2,
+		UID: h.Uid, Instance: h.Instance, Epoch: h.Epoch, Services: max(int(h.Items)-1, 0), Already: h.Retired != m.Undo,
+		Reused: !h.Retired && store.RetirementBetween(uint64(max(time.Now().UnixMilli(), 0)), h.Epoch),
 	}
 }
 

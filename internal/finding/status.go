@@ -77,6 +77,7 @@ const (
 
 // Remote clusters.
 const (
+	SuccessorWaiting           Code = "SuccessorWaiting"
 	QuotaExceeded              Code = "QuotaExceeded"
 	ClusterAbsent              Code = "ClusterAbsent"
 	SeedUnreachable            Code = "SeedUnreachable"

@@ -227,6 +227,10 @@ func (f *findings) checkPublishing() {
 		remedy := "run `isthmus retire " + f.Cluster + " --undo` with the context of another cluster, " +
 			"or `isthmus failover disable --all-routed` here"
 		f.add(finding.NotPublishing, f.Cluster, remedy, "%s was retired, so only its own Pods serve its routed Services", f.Cluster)
+	case f.NameTaken:
+		remedy := "to give the name to this cluster, run `isthmus retire " + f.Cluster + "` with this cluster's context. " +
+			`See "Replace a cluster" in docs/operation.md`
+		f.add(finding.NotPublishing, f.Cluster, remedy, "nothing is published: %s", f.Problem)
 	case f.Problem != "":
 		f.add(finding.NotPublishing, f.Cluster,
 			"fix this error. Until then, remote clusters serve the last known records of "+f.Cluster, "nothing is published: %s",

@@ -2,6 +2,7 @@ package status
 
 import (
 	"cmp"
+	"errors"
 	"math"
 	"net/netip"
 	"slices"
@@ -12,6 +13,7 @@ import (
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/discovery/answer"
 	"github.com/isthmus-dns/isthmus/discovery/probe"
+	"github.com/isthmus-dns/isthmus/gossip/replica"
 	"github.com/isthmus-dns/isthmus/internal/route"
 	"github.com/isthmus-dns/isthmus/internal/serving"
 	"github.com/isthmus-dns/isthmus/internal/status/api"
@@ -29,6 +31,7 @@ func buildStatus(about api.About, state State) api.Status {
 	}
 	if state.Problem != nil {
 		s.Problem = state.Problem.Error()
+		s.NameTaken = errors.Is(state.Problem, replica.ErrNameTaken)
 	}
 	for _, c := range state.Table.Clusters() {
 		gateways := route.GatewaysOf(state.Table, c.Cluster)
@@ -37,7 +40,8 @@ func buildStatus(about api.About, state State) api.Status {
 			checked = summarizeHealth(state.Checks.Cluster(c.Cluster.Name), gateways)
 		}
 		s.Clusters = append(s.Clusters, api.Cluster{
-			Name: c.Cluster.Name, UID: c.Cluster.UID, Network: c.Cluster.Network, Locality: c.Cluster.Locality.String(),
+			Name: c.Cluster.Name, UID: c.Cluster.UID, Instance: c.Cluster.Instance,
+			Network: c.Cluster.Network, Locality: c.Cluster.Locality.String(),
 			Version: c.Cluster.Version, Features: c.Cluster.Features, Drained: c.Cluster.Drained, CloseAt: closeTime(c.Cluster),
 			Epoch: c.Version.Epoch, Seq: c.Version.Seq, AgeSeconds: ageSeconds(state, c.Cluster.Name), DelaySeconds: state.Delays[c.Cluster.Name].Seconds(),
 			Services: c.Services, Gateways: len(gateways), Checked: checked,

@@ -92,15 +92,15 @@ func (w *Watcher) state() status.State {
 	return s
 }
 
-// publishingProblem returns why nothing is published. After a retirement, standby watchers report that too.
+// publishingProblem returns why nothing is published. Standby watchers too report a name that is taken or retired.
 func (w *Watcher) publishingProblem() error {
-	if err := w.publisher.Problem(); err != nil || !w.replica.Retired(w.config.Cluster) {
+	if err := cmp.Or(w.replica.NameTaken(), w.publisher.Problem()); err != nil || !w.replica.Retired(w.config.Cluster) {
 		return err
 	}
 	return fmt.Errorf("cluster %s was retired: %w", w.config.Cluster, replica.ErrRetired)
 }
 
-// firstSeen tracks when each name first appeared in a list. It is updated on each state request; the kubelet probes every 5 s.
+// firstSeen tracks when each name first appeared in a list. It is updated on each state request; the kubelet probes every 2 s.
 type firstSeen struct {
 	mu    sync.Mutex
 	names map[string]time.Time // guarded by mu

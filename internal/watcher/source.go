@@ -74,7 +74,9 @@ type reader interface {
 func (w *Watcher) settings() kube.Settings {
 	c, drain := w.live.Load(), w.drain.state()
 	s := kube.Settings{Gateways: c.Entries(), MCS: c.MCS, Cluster: c.Record(), Routing: c.Routing, Publish: &c.Publish}
-	s.Cluster.UID, s.Cluster.Drained = cmp.Or(w.config.UID, w.uid), drain.Drained
+	s.Cluster.UID = cmp.Or(w.config.UID, w.uid)
+	s.Cluster.Instance = w.uid
+	s.Cluster.Drained = drain.Drained
 	s.Cluster.Version, s.Cluster.Features = w.options.Version, discovery.Features()
 	if !drain.CloseAt.IsZero() {
 		s.Cluster.CloseAt = drain.CloseAt.Unix()

@@ -2148,6 +2148,59 @@ func (x *Delta) GetRemoved() []string {
 	return nil
 }
 
+// Successor tells the cluster that has a name that another one waits for it. A third cluster passes it on.
+type Successor struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Cluster       string                 `protobuf:"bytes,1,opt,name=cluster,proto3" json:"cluster,omitempty"`
+	Instance      string                 `protobuf:"bytes,2,opt,name=instance,proto3" json:"instance,omitempty"` // of the cluster that waits
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Successor) Reset() {
+	*x = Successor{}
+	mi := &file_wire_proto_msgTypes[24]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Successor) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Successor) ProtoMessage() {}
+
+func (x *Successor) ProtoReflect() protoreflect.Message {
+	mi := &file_wire_proto_msgTypes[24]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Successor.ProtoReflect.Descriptor instead.
+func (*Successor) Descriptor() ([]byte, []int) {
+	return file_wire_proto_rawDescGZIP(), []int{24}
+}
+
+func (x *Successor) GetCluster() string {
+	if x != nil {
+		return x.Cluster
+	}
+	return ""
+}
+
+func (x *Successor) GetInstance() string {
+	if x != nil {
+		return x.Instance
+	}
+	return ""
+}
+
 // Message is what goes through the gossip layer as one packet.
 type Message struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -2160,6 +2213,7 @@ type Message struct {
 	//	*Message_Records
 	//	*Message_Reach
 	//	*Message_RelayCheck
+	//	*Message_Successor
 	Body isMessage_Body `protobuf_oneof:"body"`
 	// Where an announcement goes from here. Absent, or not understood: to the other watchers of the
 	// receiver's cluster, and to a random member.
@@ -2170,7 +2224,7 @@ type Message struct {
 
 func (x *Message) Reset() {
 	*x = Message{}
-	mi := &file_wire_proto_msgTypes[24]
+	mi := &file_wire_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2182,7 +2236,7 @@ func (x *Message) String() string {
 func (*Message) ProtoMessage() {}
 
 func (x *Message) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[24]
+	mi := &file_wire_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2195,7 +2249,7 @@ func (x *Message) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Message.ProtoReflect.Descriptor instead.
 func (*Message) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{24}
+	return file_wire_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *Message) GetBody() isMessage_Body {
@@ -2268,6 +2322,15 @@ func (x *Message) GetRelayCheck() *RelayCheck {
 	return nil
 }
 
+func (x *Message) GetSuccessor() *Successor {
+	if x != nil {
+		if x, ok := x.Body.(*Message_Successor); ok {
+			return x.Successor
+		}
+	}
+	return nil
+}
+
 func (x *Message) GetRoute() *Route {
 	if x != nil {
 		return x.Route
@@ -2307,6 +2370,10 @@ type Message_RelayCheck struct {
 	RelayCheck *RelayCheck `protobuf:"bytes,8,opt,name=relay_check,json=relayCheck,proto3,oneof"`
 }
 
+type Message_Successor struct {
+	Successor *Successor `protobuf:"bytes,9,opt,name=successor,proto3,oneof"`
+}
+
 func (*Message_Announcement) isMessage_Body() {}
 
 func (*Message_Digests) isMessage_Body() {}
@@ -2321,6 +2388,8 @@ func (*Message_Reach) isMessage_Body() {}
 
 func (*Message_RelayCheck) isMessage_Body() {}
 
+func (*Message_Successor) isMessage_Body() {}
+
 // Reach asks a member to connect to the sender's advertised address, or is the reply.
 type Reach struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -2332,7 +2401,7 @@ type Reach struct {
 
 func (x *Reach) Reset() {
 	*x = Reach{}
-	mi := &file_wire_proto_msgTypes[25]
+	mi := &file_wire_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2344,7 +2413,7 @@ func (x *Reach) String() string {
 func (*Reach) ProtoMessage() {}
 
 func (x *Reach) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[25]
+	mi := &file_wire_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2357,7 +2426,7 @@ func (x *Reach) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Reach.ProtoReflect.Descriptor instead.
 func (*Reach) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{25}
+	return file_wire_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *Reach) GetReply() bool {
@@ -2387,7 +2456,7 @@ type RelayCheck struct {
 
 func (x *RelayCheck) Reset() {
 	*x = RelayCheck{}
-	mi := &file_wire_proto_msgTypes[26]
+	mi := &file_wire_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2399,7 +2468,7 @@ func (x *RelayCheck) String() string {
 func (*RelayCheck) ProtoMessage() {}
 
 func (x *RelayCheck) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[26]
+	mi := &file_wire_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2412,7 +2481,7 @@ func (x *RelayCheck) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RelayCheck.ProtoReflect.Descriptor instead.
 func (*RelayCheck) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{26}
+	return file_wire_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *RelayCheck) GetReply() bool {
@@ -2439,7 +2508,7 @@ type Records struct {
 
 func (x *Records) Reset() {
 	*x = Records{}
-	mi := &file_wire_proto_msgTypes[27]
+	mi := &file_wire_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2451,7 +2520,7 @@ func (x *Records) String() string {
 func (*Records) ProtoMessage() {}
 
 func (x *Records) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[27]
+	mi := &file_wire_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2464,7 +2533,7 @@ func (x *Records) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Records.ProtoReflect.Descriptor instead.
 func (*Records) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{27}
+	return file_wire_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *Records) GetRecords() []string {
@@ -2484,7 +2553,7 @@ type Passed struct {
 
 func (x *Passed) Reset() {
 	*x = Passed{}
-	mi := &file_wire_proto_msgTypes[28]
+	mi := &file_wire_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2496,7 +2565,7 @@ func (x *Passed) String() string {
 func (*Passed) ProtoMessage() {}
 
 func (x *Passed) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[28]
+	mi := &file_wire_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2509,7 +2578,7 @@ func (x *Passed) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Passed.ProtoReflect.Descriptor instead.
 func (*Passed) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{28}
+	return file_wire_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *Passed) GetTargets() []uint64 {
@@ -2530,7 +2599,7 @@ type Route struct {
 
 func (x *Route) Reset() {
 	*x = Route{}
-	mi := &file_wire_proto_msgTypes[29]
+	mi := &file_wire_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2542,7 +2611,7 @@ func (x *Route) String() string {
 func (*Route) ProtoMessage() {}
 
 func (x *Route) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[29]
+	mi := &file_wire_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2555,7 +2624,7 @@ func (x *Route) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Route.ProtoReflect.Descriptor instead.
 func (*Route) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{29}
+	return file_wire_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *Route) GetClusters() []string {
@@ -2585,7 +2654,7 @@ type Recent struct {
 
 func (x *Recent) Reset() {
 	*x = Recent{}
-	mi := &file_wire_proto_msgTypes[30]
+	mi := &file_wire_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2597,7 +2666,7 @@ func (x *Recent) String() string {
 func (*Recent) ProtoMessage() {}
 
 func (x *Recent) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[30]
+	mi := &file_wire_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2610,7 +2679,7 @@ func (x *Recent) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Recent.ProtoReflect.Descriptor instead.
 func (*Recent) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{30}
+	return file_wire_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *Recent) GetVersions() []uint32 {
@@ -2646,7 +2715,7 @@ type Digests struct {
 
 func (x *Digests) Reset() {
 	*x = Digests{}
-	mi := &file_wire_proto_msgTypes[31]
+	mi := &file_wire_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2658,7 +2727,7 @@ func (x *Digests) String() string {
 func (*Digests) ProtoMessage() {}
 
 func (x *Digests) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[31]
+	mi := &file_wire_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2671,7 +2740,7 @@ func (x *Digests) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Digests.ProtoReflect.Descriptor instead.
 func (*Digests) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{31}
+	return file_wire_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *Digests) GetDigests() []*Digest {
@@ -2700,7 +2769,7 @@ type Digest struct {
 
 func (x *Digest) Reset() {
 	*x = Digest{}
-	mi := &file_wire_proto_msgTypes[32]
+	mi := &file_wire_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2712,7 +2781,7 @@ func (x *Digest) String() string {
 func (*Digest) ProtoMessage() {}
 
 func (x *Digest) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[32]
+	mi := &file_wire_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2725,7 +2794,7 @@ func (x *Digest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Digest.ProtoReflect.Descriptor instead.
 func (*Digest) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{32}
+	return file_wire_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *Digest) GetCluster() string {
@@ -2765,7 +2834,7 @@ type ListedRequest struct {
 
 func (x *ListedRequest) Reset() {
 	*x = ListedRequest{}
-	mi := &file_wire_proto_msgTypes[33]
+	mi := &file_wire_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2777,7 +2846,7 @@ func (x *ListedRequest) String() string {
 func (*ListedRequest) ProtoMessage() {}
 
 func (x *ListedRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[33]
+	mi := &file_wire_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2790,7 +2859,7 @@ func (x *ListedRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListedRequest.ProtoReflect.Descriptor instead.
 func (*ListedRequest) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{33}
+	return file_wire_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *ListedRequest) GetAddrs() [][]byte {
@@ -2809,7 +2878,7 @@ type ListedResponse struct {
 
 func (x *ListedResponse) Reset() {
 	*x = ListedResponse{}
-	mi := &file_wire_proto_msgTypes[34]
+	mi := &file_wire_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2821,7 +2890,7 @@ func (x *ListedResponse) String() string {
 func (*ListedResponse) ProtoMessage() {}
 
 func (x *ListedResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[34]
+	mi := &file_wire_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2834,7 +2903,7 @@ func (x *ListedResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListedResponse.ProtoReflect.Descriptor instead.
 func (*ListedResponse) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{34}
+	return file_wire_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *ListedResponse) GetListed() bool {
@@ -2852,7 +2921,7 @@ type WatchPodsRequest struct {
 
 func (x *WatchPodsRequest) Reset() {
 	*x = WatchPodsRequest{}
-	mi := &file_wire_proto_msgTypes[35]
+	mi := &file_wire_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2864,7 +2933,7 @@ func (x *WatchPodsRequest) String() string {
 func (*WatchPodsRequest) ProtoMessage() {}
 
 func (x *WatchPodsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[35]
+	mi := &file_wire_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2877,7 +2946,7 @@ func (x *WatchPodsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchPodsRequest.ProtoReflect.Descriptor instead.
 func (*WatchPodsRequest) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{35}
+	return file_wire_proto_rawDescGZIP(), []int{36}
 }
 
 type PodUpdate struct {
@@ -2892,7 +2961,7 @@ type PodUpdate struct {
 
 func (x *PodUpdate) Reset() {
 	*x = PodUpdate{}
-	mi := &file_wire_proto_msgTypes[36]
+	mi := &file_wire_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2904,7 +2973,7 @@ func (x *PodUpdate) String() string {
 func (*PodUpdate) ProtoMessage() {}
 
 func (x *PodUpdate) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[36]
+	mi := &file_wire_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2917,7 +2986,7 @@ func (x *PodUpdate) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PodUpdate.ProtoReflect.Descriptor instead.
 func (*PodUpdate) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{36}
+	return file_wire_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *PodUpdate) GetPods() []*Pod {
@@ -2958,7 +3027,7 @@ type Pod struct {
 
 func (x *Pod) Reset() {
 	*x = Pod{}
-	mi := &file_wire_proto_msgTypes[37]
+	mi := &file_wire_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2970,7 +3039,7 @@ func (x *Pod) String() string {
 func (*Pod) ProtoMessage() {}
 
 func (x *Pod) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[37]
+	mi := &file_wire_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2983,7 +3052,7 @@ func (x *Pod) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Pod.ProtoReflect.Descriptor instead.
 func (*Pod) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{37}
+	return file_wire_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *Pod) GetNamespace() string {
@@ -3060,7 +3129,7 @@ type SessionMessage struct {
 
 func (x *SessionMessage) Reset() {
 	*x = SessionMessage{}
-	mi := &file_wire_proto_msgTypes[38]
+	mi := &file_wire_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3072,7 +3141,7 @@ func (x *SessionMessage) String() string {
 func (*SessionMessage) ProtoMessage() {}
 
 func (x *SessionMessage) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[38]
+	mi := &file_wire_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3085,7 +3154,7 @@ func (x *SessionMessage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SessionMessage.ProtoReflect.Descriptor instead.
 func (*SessionMessage) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{38}
+	return file_wire_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *SessionMessage) GetBody() isSessionMessage_Body {
@@ -3208,7 +3277,7 @@ type Liveness struct {
 
 func (x *Liveness) Reset() {
 	*x = Liveness{}
-	mi := &file_wire_proto_msgTypes[39]
+	mi := &file_wire_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3220,7 +3289,7 @@ func (x *Liveness) String() string {
 func (*Liveness) ProtoMessage() {}
 
 func (x *Liveness) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[39]
+	mi := &file_wire_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3233,7 +3302,7 @@ func (x *Liveness) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Liveness.ProtoReflect.Descriptor instead.
 func (*Liveness) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{39}
+	return file_wire_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *Liveness) GetAlive() []string {
@@ -3260,7 +3329,7 @@ type AnnounceRequest struct {
 
 func (x *AnnounceRequest) Reset() {
 	*x = AnnounceRequest{}
-	mi := &file_wire_proto_msgTypes[40]
+	mi := &file_wire_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3272,7 +3341,7 @@ func (x *AnnounceRequest) String() string {
 func (*AnnounceRequest) ProtoMessage() {}
 
 func (x *AnnounceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[40]
+	mi := &file_wire_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3285,7 +3354,7 @@ func (x *AnnounceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AnnounceRequest.ProtoReflect.Descriptor instead.
 func (*AnnounceRequest) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{40}
+	return file_wire_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *AnnounceRequest) GetAnnouncement() *Announcement {
@@ -3310,7 +3379,7 @@ type AnnounceResponse struct {
 
 func (x *AnnounceResponse) Reset() {
 	*x = AnnounceResponse{}
-	mi := &file_wire_proto_msgTypes[41]
+	mi := &file_wire_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3322,7 +3391,7 @@ func (x *AnnounceResponse) String() string {
 func (*AnnounceResponse) ProtoMessage() {}
 
 func (x *AnnounceResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[41]
+	mi := &file_wire_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3335,7 +3404,7 @@ func (x *AnnounceResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AnnounceResponse.ProtoReflect.Descriptor instead.
 func (*AnnounceResponse) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{41}
+	return file_wire_proto_rawDescGZIP(), []int{42}
 }
 
 type PullRequest struct {
@@ -3350,7 +3419,7 @@ type PullRequest struct {
 
 func (x *PullRequest) Reset() {
 	*x = PullRequest{}
-	mi := &file_wire_proto_msgTypes[42]
+	mi := &file_wire_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3362,7 +3431,7 @@ func (x *PullRequest) String() string {
 func (*PullRequest) ProtoMessage() {}
 
 func (x *PullRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[42]
+	mi := &file_wire_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3375,7 +3444,7 @@ func (x *PullRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PullRequest.ProtoReflect.Descriptor instead.
 func (*PullRequest) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{42}
+	return file_wire_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *PullRequest) GetCluster() string {
@@ -3408,7 +3477,7 @@ type PullResponse struct {
 
 func (x *PullResponse) Reset() {
 	*x = PullResponse{}
-	mi := &file_wire_proto_msgTypes[43]
+	mi := &file_wire_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3420,7 +3489,7 @@ func (x *PullResponse) String() string {
 func (*PullResponse) ProtoMessage() {}
 
 func (x *PullResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[43]
+	mi := &file_wire_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3433,7 +3502,7 @@ func (x *PullResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PullResponse.ProtoReflect.Descriptor instead.
 func (*PullResponse) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{43}
+	return file_wire_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *PullResponse) GetHead() *SignedHead {
@@ -3473,7 +3542,7 @@ type HeadsRequest struct {
 
 func (x *HeadsRequest) Reset() {
 	*x = HeadsRequest{}
-	mi := &file_wire_proto_msgTypes[44]
+	mi := &file_wire_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3485,7 +3554,7 @@ func (x *HeadsRequest) String() string {
 func (*HeadsRequest) ProtoMessage() {}
 
 func (x *HeadsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[44]
+	mi := &file_wire_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3498,7 +3567,7 @@ func (x *HeadsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HeadsRequest.ProtoReflect.Descriptor instead.
 func (*HeadsRequest) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{44}
+	return file_wire_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *HeadsRequest) GetCluster() string {
@@ -3519,7 +3588,7 @@ type SubscribeRequest struct {
 
 func (x *SubscribeRequest) Reset() {
 	*x = SubscribeRequest{}
-	mi := &file_wire_proto_msgTypes[45]
+	mi := &file_wire_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3531,7 +3600,7 @@ func (x *SubscribeRequest) String() string {
 func (*SubscribeRequest) ProtoMessage() {}
 
 func (x *SubscribeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[45]
+	mi := &file_wire_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3544,7 +3613,7 @@ func (x *SubscribeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SubscribeRequest.ProtoReflect.Descriptor instead.
 func (*SubscribeRequest) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{45}
+	return file_wire_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *SubscribeRequest) GetNode() string {
@@ -3588,7 +3657,7 @@ type StreamMessage struct {
 
 func (x *StreamMessage) Reset() {
 	*x = StreamMessage{}
-	mi := &file_wire_proto_msgTypes[46]
+	mi := &file_wire_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3600,7 +3669,7 @@ func (x *StreamMessage) String() string {
 func (*StreamMessage) ProtoMessage() {}
 
 func (x *StreamMessage) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[46]
+	mi := &file_wire_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3613,7 +3682,7 @@ func (x *StreamMessage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StreamMessage.ProtoReflect.Descriptor instead.
 func (*StreamMessage) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{46}
+	return file_wire_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *StreamMessage) GetBody() isStreamMessage_Body {
@@ -3775,7 +3844,7 @@ type Batch struct {
 
 func (x *Batch) Reset() {
 	*x = Batch{}
-	mi := &file_wire_proto_msgTypes[47]
+	mi := &file_wire_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3787,7 +3856,7 @@ func (x *Batch) String() string {
 func (*Batch) ProtoMessage() {}
 
 func (x *Batch) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[47]
+	mi := &file_wire_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3800,7 +3869,7 @@ func (x *Batch) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Batch.ProtoReflect.Descriptor instead.
 func (*Batch) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{47}
+	return file_wire_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *Batch) GetAnnouncements() [][]byte {
@@ -3829,7 +3898,7 @@ type GatewayStates struct {
 
 func (x *GatewayStates) Reset() {
 	*x = GatewayStates{}
-	mi := &file_wire_proto_msgTypes[48]
+	mi := &file_wire_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3841,7 +3910,7 @@ func (x *GatewayStates) String() string {
 func (*GatewayStates) ProtoMessage() {}
 
 func (x *GatewayStates) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[48]
+	mi := &file_wire_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3854,7 +3923,7 @@ func (x *GatewayStates) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GatewayStates.ProtoReflect.Descriptor instead.
 func (*GatewayStates) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{48}
+	return file_wire_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *GatewayStates) GetWhole() bool {
@@ -3897,7 +3966,7 @@ type VirtualIPs struct {
 
 func (x *VirtualIPs) Reset() {
 	*x = VirtualIPs{}
-	mi := &file_wire_proto_msgTypes[49]
+	mi := &file_wire_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3909,7 +3978,7 @@ func (x *VirtualIPs) String() string {
 func (*VirtualIPs) ProtoMessage() {}
 
 func (x *VirtualIPs) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[49]
+	mi := &file_wire_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3922,7 +3991,7 @@ func (x *VirtualIPs) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VirtualIPs.ProtoReflect.Descriptor instead.
 func (*VirtualIPs) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{49}
+	return file_wire_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *VirtualIPs) GetWhole() bool {
@@ -3951,7 +4020,7 @@ type VirtualIP struct {
 
 func (x *VirtualIP) Reset() {
 	*x = VirtualIP{}
-	mi := &file_wire_proto_msgTypes[50]
+	mi := &file_wire_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3963,7 +4032,7 @@ func (x *VirtualIP) String() string {
 func (*VirtualIP) ProtoMessage() {}
 
 func (x *VirtualIP) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[50]
+	mi := &file_wire_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3976,7 +4045,7 @@ func (x *VirtualIP) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VirtualIP.ProtoReflect.Descriptor instead.
 func (*VirtualIP) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{50}
+	return file_wire_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *VirtualIP) GetService() string {
@@ -4011,7 +4080,7 @@ type VirtualPort struct {
 
 func (x *VirtualPort) Reset() {
 	*x = VirtualPort{}
-	mi := &file_wire_proto_msgTypes[51]
+	mi := &file_wire_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4023,7 +4092,7 @@ func (x *VirtualPort) String() string {
 func (*VirtualPort) ProtoMessage() {}
 
 func (x *VirtualPort) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[51]
+	mi := &file_wire_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4036,7 +4105,7 @@ func (x *VirtualPort) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VirtualPort.ProtoReflect.Descriptor instead.
 func (*VirtualPort) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{51}
+	return file_wire_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *VirtualPort) GetProtocol() uint32 {
@@ -4074,7 +4143,7 @@ type Members struct {
 
 func (x *Members) Reset() {
 	*x = Members{}
-	mi := &file_wire_proto_msgTypes[52]
+	mi := &file_wire_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4086,7 +4155,7 @@ func (x *Members) String() string {
 func (*Members) ProtoMessage() {}
 
 func (x *Members) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[52]
+	mi := &file_wire_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4099,7 +4168,7 @@ func (x *Members) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Members.ProtoReflect.Descriptor instead.
 func (*Members) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{52}
+	return file_wire_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *Members) GetWhole() bool {
@@ -4134,7 +4203,7 @@ type ServiceMembers struct {
 
 func (x *ServiceMembers) Reset() {
 	*x = ServiceMembers{}
-	mi := &file_wire_proto_msgTypes[53]
+	mi := &file_wire_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4146,7 +4215,7 @@ func (x *ServiceMembers) String() string {
 func (*ServiceMembers) ProtoMessage() {}
 
 func (x *ServiceMembers) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[53]
+	mi := &file_wire_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4159,7 +4228,7 @@ func (x *ServiceMembers) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ServiceMembers.ProtoReflect.Descriptor instead.
 func (*ServiceMembers) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{53}
+	return file_wire_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *ServiceMembers) GetService() string {
@@ -4195,7 +4264,7 @@ type ClusterGateways struct {
 
 func (x *ClusterGateways) Reset() {
 	*x = ClusterGateways{}
-	mi := &file_wire_proto_msgTypes[54]
+	mi := &file_wire_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4207,7 +4276,7 @@ func (x *ClusterGateways) String() string {
 func (*ClusterGateways) ProtoMessage() {}
 
 func (x *ClusterGateways) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[54]
+	mi := &file_wire_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4220,7 +4289,7 @@ func (x *ClusterGateways) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ClusterGateways.ProtoReflect.Descriptor instead.
 func (*ClusterGateways) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{54}
+	return file_wire_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *ClusterGateways) GetCluster() string {
@@ -4267,7 +4336,7 @@ type ClusterVerdict struct {
 
 func (x *ClusterVerdict) Reset() {
 	*x = ClusterVerdict{}
-	mi := &file_wire_proto_msgTypes[55]
+	mi := &file_wire_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4279,7 +4348,7 @@ func (x *ClusterVerdict) String() string {
 func (*ClusterVerdict) ProtoMessage() {}
 
 func (x *ClusterVerdict) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[55]
+	mi := &file_wire_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4292,7 +4361,7 @@ func (x *ClusterVerdict) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ClusterVerdict.ProtoReflect.Descriptor instead.
 func (*ClusterVerdict) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{55}
+	return file_wire_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *ClusterVerdict) GetPaths() []*PathVerdict {
@@ -4356,7 +4425,7 @@ type PathVerdict struct {
 
 func (x *PathVerdict) Reset() {
 	*x = PathVerdict{}
-	mi := &file_wire_proto_msgTypes[56]
+	mi := &file_wire_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4368,7 +4437,7 @@ func (x *PathVerdict) String() string {
 func (*PathVerdict) ProtoMessage() {}
 
 func (x *PathVerdict) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[56]
+	mi := &file_wire_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4381,7 +4450,7 @@ func (x *PathVerdict) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PathVerdict.ProtoReflect.Descriptor instead.
 func (*PathVerdict) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{56}
+	return file_wire_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *PathVerdict) GetKind() uint32 {
@@ -4424,7 +4493,7 @@ type GatewayHost struct {
 
 func (x *GatewayHost) Reset() {
 	*x = GatewayHost{}
-	mi := &file_wire_proto_msgTypes[57]
+	mi := &file_wire_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4436,7 +4505,7 @@ func (x *GatewayHost) String() string {
 func (*GatewayHost) ProtoMessage() {}
 
 func (x *GatewayHost) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[57]
+	mi := &file_wire_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4449,7 +4518,7 @@ func (x *GatewayHost) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GatewayHost.ProtoReflect.Descriptor instead.
 func (*GatewayHost) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{57}
+	return file_wire_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *GatewayHost) GetName() string {
@@ -4481,7 +4550,7 @@ type GatewayState struct {
 
 func (x *GatewayState) Reset() {
 	*x = GatewayState{}
-	mi := &file_wire_proto_msgTypes[58]
+	mi := &file_wire_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4493,7 +4562,7 @@ func (x *GatewayState) String() string {
 func (*GatewayState) ProtoMessage() {}
 
 func (x *GatewayState) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[58]
+	mi := &file_wire_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4506,7 +4575,7 @@ func (x *GatewayState) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GatewayState.ProtoReflect.Descriptor instead.
 func (*GatewayState) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{58}
+	return file_wire_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *GatewayState) GetAddr() []byte {
@@ -4572,7 +4641,7 @@ type Viewer struct {
 
 func (x *Viewer) Reset() {
 	*x = Viewer{}
-	mi := &file_wire_proto_msgTypes[59]
+	mi := &file_wire_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4584,7 +4653,7 @@ func (x *Viewer) String() string {
 func (*Viewer) ProtoMessage() {}
 
 func (x *Viewer) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[59]
+	mi := &file_wire_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4597,7 +4666,7 @@ func (x *Viewer) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Viewer.ProtoReflect.Descriptor instead.
 func (*Viewer) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{59}
+	return file_wire_proto_rawDescGZIP(), []int{60}
 }
 
 func (x *Viewer) GetCluster() string {
@@ -4732,7 +4801,7 @@ type Access struct {
 
 func (x *Access) Reset() {
 	*x = Access{}
-	mi := &file_wire_proto_msgTypes[60]
+	mi := &file_wire_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4744,7 +4813,7 @@ func (x *Access) String() string {
 func (*Access) ProtoMessage() {}
 
 func (x *Access) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[60]
+	mi := &file_wire_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4757,7 +4826,7 @@ func (x *Access) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Access.ProtoReflect.Descriptor instead.
 func (*Access) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{60}
+	return file_wire_proto_rawDescGZIP(), []int{61}
 }
 
 func (x *Access) GetRecords() []string {
@@ -4799,7 +4868,7 @@ type Import struct {
 
 func (x *Import) Reset() {
 	*x = Import{}
-	mi := &file_wire_proto_msgTypes[61]
+	mi := &file_wire_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4811,7 +4880,7 @@ func (x *Import) String() string {
 func (*Import) ProtoMessage() {}
 
 func (x *Import) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[61]
+	mi := &file_wire_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4824,7 +4893,7 @@ func (x *Import) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Import.ProtoReflect.Descriptor instead.
 func (*Import) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{61}
+	return file_wire_proto_rawDescGZIP(), []int{62}
 }
 
 func (x *Import) GetAllow() []string {
@@ -4878,7 +4947,7 @@ type Clusters struct {
 
 func (x *Clusters) Reset() {
 	*x = Clusters{}
-	mi := &file_wire_proto_msgTypes[62]
+	mi := &file_wire_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4890,7 +4959,7 @@ func (x *Clusters) String() string {
 func (*Clusters) ProtoMessage() {}
 
 func (x *Clusters) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[62]
+	mi := &file_wire_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4903,7 +4972,7 @@ func (x *Clusters) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Clusters.ProtoReflect.Descriptor instead.
 func (*Clusters) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{62}
+	return file_wire_proto_rawDescGZIP(), []int{63}
 }
 
 func (x *Clusters) GetPatterns() []string {
@@ -4926,7 +4995,7 @@ type ImportRule struct {
 
 func (x *ImportRule) Reset() {
 	*x = ImportRule{}
-	mi := &file_wire_proto_msgTypes[63]
+	mi := &file_wire_proto_msgTypes[64]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4938,7 +5007,7 @@ func (x *ImportRule) String() string {
 func (*ImportRule) ProtoMessage() {}
 
 func (x *ImportRule) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[63]
+	mi := &file_wire_proto_msgTypes[64]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4951,7 +5020,7 @@ func (x *ImportRule) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ImportRule.ProtoReflect.Descriptor instead.
 func (*ImportRule) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{63}
+	return file_wire_proto_rawDescGZIP(), []int{64}
 }
 
 func (x *ImportRule) GetClusters() []string {
@@ -5000,7 +5069,7 @@ type Synced struct {
 
 func (x *Synced) Reset() {
 	*x = Synced{}
-	mi := &file_wire_proto_msgTypes[64]
+	mi := &file_wire_proto_msgTypes[65]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5012,7 +5081,7 @@ func (x *Synced) String() string {
 func (*Synced) ProtoMessage() {}
 
 func (x *Synced) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[64]
+	mi := &file_wire_proto_msgTypes[65]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5025,7 +5094,7 @@ func (x *Synced) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Synced.ProtoReflect.Descriptor instead.
 func (*Synced) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{64}
+	return file_wire_proto_rawDescGZIP(), []int{65}
 }
 
 func (x *Synced) GetPartial() bool {
@@ -5045,7 +5114,7 @@ type Forget struct {
 
 func (x *Forget) Reset() {
 	*x = Forget{}
-	mi := &file_wire_proto_msgTypes[65]
+	mi := &file_wire_proto_msgTypes[66]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5057,7 +5126,7 @@ func (x *Forget) String() string {
 func (*Forget) ProtoMessage() {}
 
 func (x *Forget) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[65]
+	mi := &file_wire_proto_msgTypes[66]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5070,7 +5139,7 @@ func (x *Forget) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Forget.ProtoReflect.Descriptor instead.
 func (*Forget) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{65}
+	return file_wire_proto_rawDescGZIP(), []int{66}
 }
 
 func (x *Forget) GetCluster() string {
@@ -5096,7 +5165,7 @@ type SnapshotHeader struct {
 
 func (x *SnapshotHeader) Reset() {
 	*x = SnapshotHeader{}
-	mi := &file_wire_proto_msgTypes[66]
+	mi := &file_wire_proto_msgTypes[67]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5108,7 +5177,7 @@ func (x *SnapshotHeader) String() string {
 func (*SnapshotHeader) ProtoMessage() {}
 
 func (x *SnapshotHeader) ProtoReflect() protoreflect.Message {
-	mi := &file_wire_proto_msgTypes[66]
+	mi := &file_wire_proto_msgTypes[67]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5121,7 +5190,7 @@ func (x *SnapshotHeader) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SnapshotHeader.ProtoReflect.Descriptor instead.
 func (*SnapshotHeader) Descriptor() ([]byte, []int) {
-	return file_wire_proto_rawDescGZIP(), []int{66}
+	return file_wire_proto_rawDescGZIP(), []int{67}
 }
 
 func (x *SnapshotHeader) GetClusterset() string {
@@ -5368,7 +5437,10 @@ const file_wire_proto_rawDesc = "" +
 	"\x05delta\x18\x02 \x01(\v2\x16.isthmus.wire.v1.DeltaR\x05delta\"R\n" +
 	"\x05Delta\x12/\n" +
 	"\achanged\x18\x01 \x03(\v2\x15.isthmus.wire.v1.ItemR\achanged\x12\x18\n" +
-	"\aremoved\x18\x02 \x03(\tR\aremoved\"\xc6\x03\n" +
+	"\aremoved\x18\x02 \x03(\tR\aremoved\"A\n" +
+	"\tSuccessor\x12\x18\n" +
+	"\acluster\x18\x01 \x01(\tR\acluster\x12\x1a\n" +
+	"\binstance\x18\x02 \x01(\tR\binstance\"\x82\x04\n" +
 	"\aMessage\x12C\n" +
 	"\fannouncement\x18\x01 \x01(\v2\x1d.isthmus.wire.v1.AnnouncementH\x00R\fannouncement\x124\n" +
 	"\adigests\x18\x02 \x01(\v2\x18.isthmus.wire.v1.DigestsH\x00R\adigests\x121\n" +
@@ -5377,7 +5449,8 @@ const file_wire_proto_rawDesc = "" +
 	"\arecords\x18\x06 \x01(\v2\x18.isthmus.wire.v1.RecordsH\x00R\arecords\x12.\n" +
 	"\x05reach\x18\a \x01(\v2\x16.isthmus.wire.v1.ReachH\x00R\x05reach\x12>\n" +
 	"\vrelay_check\x18\b \x01(\v2\x1b.isthmus.wire.v1.RelayCheckH\x00R\n" +
-	"relayCheck\x12,\n" +
+	"relayCheck\x12:\n" +
+	"\tsuccessor\x18\t \x01(\v2\x1a.isthmus.wire.v1.SuccessorH\x00R\tsuccessor\x12,\n" +
 	"\x05route\x18\x03 \x01(\v2\x16.isthmus.wire.v1.RouteR\x05routeB\x06\n" +
 	"\x04body\"7\n" +
 	"\x05Reach\x12\x14\n" +
@@ -5613,7 +5686,7 @@ func file_wire_proto_rawDescGZIP() []byte {
 	return file_wire_proto_rawDescData
 }
 
-var file_wire_proto_msgTypes = make([]protoimpl.MessageInfo, 71)
+var file_wire_proto_msgTypes = make([]protoimpl.MessageInfo, 72)
 var file_wire_proto_goTypes = []any{
 	(*Item)(nil),             // 0: isthmus.wire.v1.Item
 	(*Cluster)(nil),          // 1: isthmus.wire.v1.Cluster
@@ -5639,53 +5712,54 @@ var file_wire_proto_goTypes = []any{
 	(*SignedHead)(nil),       // 21: isthmus.wire.v1.SignedHead
 	(*Announcement)(nil),     // 22: isthmus.wire.v1.Announcement
 	(*Delta)(nil),            // 23: isthmus.wire.v1.Delta
-	(*Message)(nil),          // 24: isthmus.wire.v1.Message
-	(*Reach)(nil),            // 25: isthmus.wire.v1.Reach
-	(*RelayCheck)(nil),       // 26: isthmus.wire.v1.RelayCheck
-	(*Records)(nil),          // 27: isthmus.wire.v1.Records
-	(*Passed)(nil),           // 28: isthmus.wire.v1.Passed
-	(*Route)(nil),            // 29: isthmus.wire.v1.Route
-	(*Recent)(nil),           // 30: isthmus.wire.v1.Recent
-	(*Digests)(nil),          // 31: isthmus.wire.v1.Digests
-	(*Digest)(nil),           // 32: isthmus.wire.v1.Digest
-	(*ListedRequest)(nil),    // 33: isthmus.wire.v1.ListedRequest
-	(*ListedResponse)(nil),   // 34: isthmus.wire.v1.ListedResponse
-	(*WatchPodsRequest)(nil), // 35: isthmus.wire.v1.WatchPodsRequest
-	(*PodUpdate)(nil),        // 36: isthmus.wire.v1.PodUpdate
-	(*Pod)(nil),              // 37: isthmus.wire.v1.Pod
-	(*SessionMessage)(nil),   // 38: isthmus.wire.v1.SessionMessage
-	(*Liveness)(nil),         // 39: isthmus.wire.v1.Liveness
-	(*AnnounceRequest)(nil),  // 40: isthmus.wire.v1.AnnounceRequest
-	(*AnnounceResponse)(nil), // 41: isthmus.wire.v1.AnnounceResponse
-	(*PullRequest)(nil),      // 42: isthmus.wire.v1.PullRequest
-	(*PullResponse)(nil),     // 43: isthmus.wire.v1.PullResponse
-	(*HeadsRequest)(nil),     // 44: isthmus.wire.v1.HeadsRequest
-	(*SubscribeRequest)(nil), // 45: isthmus.wire.v1.SubscribeRequest
-	(*StreamMessage)(nil),    // 46: isthmus.wire.v1.StreamMessage
-	(*Batch)(nil),            // 47: isthmus.wire.v1.Batch
-	(*GatewayStates)(nil),    // 48: isthmus.wire.v1.GatewayStates
-	(*VirtualIPs)(nil),       // 49: isthmus.wire.v1.VirtualIPs
-	(*VirtualIP)(nil),        // 50: isthmus.wire.v1.VirtualIP
-	(*VirtualPort)(nil),      // 51: isthmus.wire.v1.VirtualPort
-	(*Members)(nil),          // 52: isthmus.wire.v1.Members
-	(*ServiceMembers)(nil),   // 53: isthmus.wire.v1.ServiceMembers
-	(*ClusterGateways)(nil),  // 54: isthmus.wire.v1.ClusterGateways
-	(*ClusterVerdict)(nil),   // 55: isthmus.wire.v1.ClusterVerdict
-	(*PathVerdict)(nil),      // 56: isthmus.wire.v1.PathVerdict
-	(*GatewayHost)(nil),      // 57: isthmus.wire.v1.GatewayHost
-	(*GatewayState)(nil),     // 58: isthmus.wire.v1.GatewayState
-	(*Viewer)(nil),           // 59: isthmus.wire.v1.Viewer
-	(*Access)(nil),           // 60: isthmus.wire.v1.Access
-	(*Import)(nil),           // 61: isthmus.wire.v1.Import
-	(*Clusters)(nil),         // 62: isthmus.wire.v1.Clusters
-	(*ImportRule)(nil),       // 63: isthmus.wire.v1.ImportRule
-	(*Synced)(nil),           // 64: isthmus.wire.v1.Synced
-	(*Forget)(nil),           // 65: isthmus.wire.v1.Forget
-	(*SnapshotHeader)(nil),   // 66: isthmus.wire.v1.SnapshotHeader
-	nil,                      // 67: isthmus.wire.v1.Imported.LabelsEntry
-	nil,                      // 68: isthmus.wire.v1.Imported.AnnotationsEntry
-	nil,                      // 69: isthmus.wire.v1.Import.OwnersEntry
-	nil,                      // 70: isthmus.wire.v1.Import.NetworksEntry
+	(*Successor)(nil),        // 24: isthmus.wire.v1.Successor
+	(*Message)(nil),          // 25: isthmus.wire.v1.Message
+	(*Reach)(nil),            // 26: isthmus.wire.v1.Reach
+	(*RelayCheck)(nil),       // 27: isthmus.wire.v1.RelayCheck
+	(*Records)(nil),          // 28: isthmus.wire.v1.Records
+	(*Passed)(nil),           // 29: isthmus.wire.v1.Passed
+	(*Route)(nil),            // 30: isthmus.wire.v1.Route
+	(*Recent)(nil),           // 31: isthmus.wire.v1.Recent
+	(*Digests)(nil),          // 32: isthmus.wire.v1.Digests
+	(*Digest)(nil),           // 33: isthmus.wire.v1.Digest
+	(*ListedRequest)(nil),    // 34: isthmus.wire.v1.ListedRequest
+	(*ListedResponse)(nil),   // 35: isthmus.wire.v1.ListedResponse
+	(*WatchPodsRequest)(nil), // 36: isthmus.wire.v1.WatchPodsRequest
+	(*PodUpdate)(nil),        // 37: isthmus.wire.v1.PodUpdate
+	(*Pod)(nil),              // 38: isthmus.wire.v1.Pod
+	(*SessionMessage)(nil),   // 39: isthmus.wire.v1.SessionMessage
+	(*Liveness)(nil),         // 40: isthmus.wire.v1.Liveness
+	(*AnnounceRequest)(nil),  // 41: isthmus.wire.v1.AnnounceRequest
+	(*AnnounceResponse)(nil), // 42: isthmus.wire.v1.AnnounceResponse
+	(*PullRequest)(nil),      // 43: isthmus.wire.v1.PullRequest
+	(*PullResponse)(nil),     // 44: isthmus.wire.v1.PullResponse
+	(*HeadsRequest)(nil),     // 45: isthmus.wire.v1.HeadsRequest
+	(*SubscribeRequest)(nil), // 46: isthmus.wire.v1.SubscribeRequest
+	(*StreamMessage)(nil),    // 47: isthmus.wire.v1.StreamMessage
+	(*Batch)(nil),            // 48: isthmus.wire.v1.Batch
+	(*GatewayStates)(nil),    // 49: isthmus.wire.v1.GatewayStates
+	(*VirtualIPs)(nil),       // 50: isthmus.wire.v1.VirtualIPs
+	(*VirtualIP)(nil),        // 51: isthmus.wire.v1.VirtualIP
+	(*VirtualPort)(nil),      // 52: isthmus.wire.v1.VirtualPort
+	(*Members)(nil),          // 53: isthmus.wire.v1.Members
+	(*ServiceMembers)(nil),   // 54: isthmus.wire.v1.ServiceMembers
+	(*ClusterGateways)(nil),  // 55: isthmus.wire.v1.ClusterGateways
+	(*ClusterVerdict)(nil),   // 56: isthmus.wire.v1.ClusterVerdict
+	(*PathVerdict)(nil),      // 57: isthmus.wire.v1.PathVerdict
+	(*GatewayHost)(nil),      // 58: isthmus.wire.v1.GatewayHost
+	(*GatewayState)(nil),     // 59: isthmus.wire.v1.GatewayState
+	(*Viewer)(nil),           // 60: isthmus.wire.v1.Viewer
+	(*Access)(nil),           // 61: isthmus.wire.v1.Access
+	(*Import)(nil),           // 62: isthmus.wire.v1.Import
+	(*Clusters)(nil),         // 63: isthmus.wire.v1.Clusters
+	(*ImportRule)(nil),       // 64: isthmus.wire.v1.ImportRule
+	(*Synced)(nil),           // 65: isthmus.wire.v1.Synced
+	(*Forget)(nil),           // 66: isthmus.wire.v1.Forget
+	(*SnapshotHeader)(nil),   // 67: isthmus.wire.v1.SnapshotHeader
+	nil,                      // 68: isthmus.wire.v1.Imported.LabelsEntry
+	nil,                      // 69: isthmus.wire.v1.Imported.AnnotationsEntry
+	nil,                      // 70: isthmus.wire.v1.Import.OwnersEntry
+	nil,                      // 71: isthmus.wire.v1.Import.NetworksEntry
 }
 var file_wire_proto_depIdxs = []int32{
 	3,  // 0: isthmus.wire.v1.Cluster.locality:type_name -> isthmus.wire.v1.Locality
@@ -5708,77 +5782,78 @@ var file_wire_proto_depIdxs = []int32{
 	11, // 17: isthmus.wire.v1.Sightings.clusters:type_name -> isthmus.wire.v1.ClusterSightings
 	12, // 18: isthmus.wire.v1.ClusterSightings.sightings:type_name -> isthmus.wire.v1.Sighting
 	15, // 19: isthmus.wire.v1.ServicePods.groups:type_name -> isthmus.wire.v1.PodGroup
-	67, // 20: isthmus.wire.v1.Imported.labels:type_name -> isthmus.wire.v1.Imported.LabelsEntry
-	68, // 21: isthmus.wire.v1.Imported.annotations:type_name -> isthmus.wire.v1.Imported.AnnotationsEntry
+	68, // 20: isthmus.wire.v1.Imported.labels:type_name -> isthmus.wire.v1.Imported.LabelsEntry
+	69, // 21: isthmus.wire.v1.Imported.annotations:type_name -> isthmus.wire.v1.Imported.AnnotationsEntry
 	21, // 22: isthmus.wire.v1.Announcement.head:type_name -> isthmus.wire.v1.SignedHead
 	23, // 23: isthmus.wire.v1.Announcement.delta:type_name -> isthmus.wire.v1.Delta
 	0,  // 24: isthmus.wire.v1.Delta.changed:type_name -> isthmus.wire.v1.Item
 	22, // 25: isthmus.wire.v1.Message.announcement:type_name -> isthmus.wire.v1.Announcement
-	31, // 26: isthmus.wire.v1.Message.digests:type_name -> isthmus.wire.v1.Digests
-	30, // 27: isthmus.wire.v1.Message.recent:type_name -> isthmus.wire.v1.Recent
-	28, // 28: isthmus.wire.v1.Message.passed:type_name -> isthmus.wire.v1.Passed
-	27, // 29: isthmus.wire.v1.Message.records:type_name -> isthmus.wire.v1.Records
-	25, // 30: isthmus.wire.v1.Message.reach:type_name -> isthmus.wire.v1.Reach
-	26, // 31: isthmus.wire.v1.Message.relay_check:type_name -> isthmus.wire.v1.RelayCheck
-	29, // 32: isthmus.wire.v1.Message.route:type_name -> isthmus.wire.v1.Route
-	32, // 33: isthmus.wire.v1.Digests.digests:type_name -> isthmus.wire.v1.Digest
-	37, // 34: isthmus.wire.v1.PodUpdate.pods:type_name -> isthmus.wire.v1.Pod
-	39, // 35: isthmus.wire.v1.SessionMessage.liveness:type_name -> isthmus.wire.v1.Liveness
-	42, // 36: isthmus.wire.v1.SessionMessage.pull:type_name -> isthmus.wire.v1.PullRequest
-	43, // 37: isthmus.wire.v1.SessionMessage.piece:type_name -> isthmus.wire.v1.PullResponse
-	22, // 38: isthmus.wire.v1.AnnounceRequest.announcement:type_name -> isthmus.wire.v1.Announcement
-	21, // 39: isthmus.wire.v1.PullResponse.head:type_name -> isthmus.wire.v1.SignedHead
-	0,  // 40: isthmus.wire.v1.PullResponse.items:type_name -> isthmus.wire.v1.Item
-	59, // 41: isthmus.wire.v1.StreamMessage.viewer:type_name -> isthmus.wire.v1.Viewer
-	22, // 42: isthmus.wire.v1.StreamMessage.announcement:type_name -> isthmus.wire.v1.Announcement
-	64, // 43: isthmus.wire.v1.StreamMessage.synced:type_name -> isthmus.wire.v1.Synced
-	65, // 44: isthmus.wire.v1.StreamMessage.forget:type_name -> isthmus.wire.v1.Forget
-	48, // 45: isthmus.wire.v1.StreamMessage.gateway_states:type_name -> isthmus.wire.v1.GatewayStates
-	31, // 46: isthmus.wire.v1.StreamMessage.heard:type_name -> isthmus.wire.v1.Digests
-	49, // 47: isthmus.wire.v1.StreamMessage.virtual_ips:type_name -> isthmus.wire.v1.VirtualIPs
-	52, // 48: isthmus.wire.v1.StreamMessage.members:type_name -> isthmus.wire.v1.Members
-	47, // 49: isthmus.wire.v1.StreamMessage.batch:type_name -> isthmus.wire.v1.Batch
-	54, // 50: isthmus.wire.v1.GatewayStates.clusters:type_name -> isthmus.wire.v1.ClusterGateways
-	50, // 51: isthmus.wire.v1.VirtualIPs.services:type_name -> isthmus.wire.v1.VirtualIP
-	51, // 52: isthmus.wire.v1.VirtualIP.ports:type_name -> isthmus.wire.v1.VirtualPort
-	53, // 53: isthmus.wire.v1.Members.services:type_name -> isthmus.wire.v1.ServiceMembers
-	19, // 54: isthmus.wire.v1.ServiceMembers.changed:type_name -> isthmus.wire.v1.Endpoint
-	58, // 55: isthmus.wire.v1.ClusterGateways.states:type_name -> isthmus.wire.v1.GatewayState
-	57, // 56: isthmus.wire.v1.ClusterGateways.hosts:type_name -> isthmus.wire.v1.GatewayHost
-	55, // 57: isthmus.wire.v1.ClusterGateways.verdict:type_name -> isthmus.wire.v1.ClusterVerdict
-	56, // 58: isthmus.wire.v1.ClusterVerdict.paths:type_name -> isthmus.wire.v1.PathVerdict
-	58, // 59: isthmus.wire.v1.ClusterVerdict.failures:type_name -> isthmus.wire.v1.GatewayState
-	3,  // 60: isthmus.wire.v1.Viewer.locality:type_name -> isthmus.wire.v1.Locality
-	61, // 61: isthmus.wire.v1.Viewer.import:type_name -> isthmus.wire.v1.Import
-	60, // 62: isthmus.wire.v1.Viewer.access:type_name -> isthmus.wire.v1.Access
-	63, // 63: isthmus.wire.v1.Import.rules:type_name -> isthmus.wire.v1.ImportRule
-	69, // 64: isthmus.wire.v1.Import.owners:type_name -> isthmus.wire.v1.Import.OwnersEntry
-	70, // 65: isthmus.wire.v1.Import.networks:type_name -> isthmus.wire.v1.Import.NetworksEntry
-	59, // 66: isthmus.wire.v1.SnapshotHeader.viewer:type_name -> isthmus.wire.v1.Viewer
-	48, // 67: isthmus.wire.v1.SnapshotHeader.gateways:type_name -> isthmus.wire.v1.GatewayStates
-	49, // 68: isthmus.wire.v1.SnapshotHeader.virtual_ips:type_name -> isthmus.wire.v1.VirtualIPs
-	52, // 69: isthmus.wire.v1.SnapshotHeader.members:type_name -> isthmus.wire.v1.Members
-	62, // 70: isthmus.wire.v1.Import.OwnersEntry.value:type_name -> isthmus.wire.v1.Clusters
-	62, // 71: isthmus.wire.v1.Import.NetworksEntry.value:type_name -> isthmus.wire.v1.Clusters
-	42, // 72: isthmus.wire.v1.Replica.Pull:input_type -> isthmus.wire.v1.PullRequest
-	44, // 73: isthmus.wire.v1.Replica.Heads:input_type -> isthmus.wire.v1.HeadsRequest
-	45, // 74: isthmus.wire.v1.Replica.Subscribe:input_type -> isthmus.wire.v1.SubscribeRequest
-	40, // 75: isthmus.wire.v1.Replica.Announce:input_type -> isthmus.wire.v1.AnnounceRequest
-	38, // 76: isthmus.wire.v1.Sessions.Attach:input_type -> isthmus.wire.v1.SessionMessage
-	35, // 77: isthmus.wire.v1.Pods.Watch:input_type -> isthmus.wire.v1.WatchPodsRequest
-	33, // 78: isthmus.wire.v1.Pods.Listed:input_type -> isthmus.wire.v1.ListedRequest
-	43, // 79: isthmus.wire.v1.Replica.Pull:output_type -> isthmus.wire.v1.PullResponse
-	21, // 80: isthmus.wire.v1.Replica.Heads:output_type -> isthmus.wire.v1.SignedHead
-	46, // 81: isthmus.wire.v1.Replica.Subscribe:output_type -> isthmus.wire.v1.StreamMessage
-	41, // 82: isthmus.wire.v1.Replica.Announce:output_type -> isthmus.wire.v1.AnnounceResponse
-	38, // 83: isthmus.wire.v1.Sessions.Attach:output_type -> isthmus.wire.v1.SessionMessage
-	36, // 84: isthmus.wire.v1.Pods.Watch:output_type -> isthmus.wire.v1.PodUpdate
-	34, // 85: isthmus.wire.v1.Pods.Listed:output_type -> isthmus.wire.v1.ListedResponse
-	79, // [79:86] is the sub-list for method output_type
-	72, // [72:79] is the sub-list for method input_type
-	72, // [72:72] is the sub-list for extension type_name
-	72, // [72:72] is the sub-list for extension extendee
-	0,  // [0:72] is the sub-list for field type_name
+	32, // 26: isthmus.wire.v1.Message.digests:type_name -> isthmus.wire.v1.Digests
+	31, // 27: isthmus.wire.v1.Message.recent:type_name -> isthmus.wire.v1.Recent
+	29, // 28: isthmus.wire.v1.Message.passed:type_name -> isthmus.wire.v1.Passed
+	28, // 29: isthmus.wire.v1.Message.records:type_name -> isthmus.wire.v1.Records
+	26, // 30: isthmus.wire.v1.Message.reach:type_name -> isthmus.wire.v1.Reach
+	27, // 31: isthmus.wire.v1.Message.relay_check:type_name -> isthmus.wire.v1.RelayCheck
+	24, // 32: isthmus.wire.v1.Message.successor:type_name -> isthmus.wire.v1.Successor
+	30, // 33: isthmus.wire.v1.Message.route:type_name -> isthmus.wire.v1.Route
+	33, // 34: isthmus.wire.v1.Digests.digests:type_name -> isthmus.wire.v1.Digest
+	38, // 35: isthmus.wire.v1.PodUpdate.pods:type_name -> isthmus.wire.v1.Pod
+	40, // 36: isthmus.wire.v1.SessionMessage.liveness:type_name -> isthmus.wire.v1.Liveness
+	43, // 37: isthmus.wire.v1.SessionMessage.pull:type_name -> isthmus.wire.v1.PullRequest
+	44, // 38: isthmus.wire.v1.SessionMessage.piece:type_name -> isthmus.wire.v1.PullResponse
+	22, // 39: isthmus.wire.v1.AnnounceRequest.announcement:type_name -> isthmus.wire.v1.Announcement
+	21, // 40: isthmus.wire.v1.PullResponse.head:type_name -> isthmus.wire.v1.SignedHead
+	0,  // 41: isthmus.wire.v1.PullResponse.items:type_name -> isthmus.wire.v1.Item
+	60, // 42: isthmus.wire.v1.StreamMessage.viewer:type_name -> isthmus.wire.v1.Viewer
+	22, // 43: isthmus.wire.v1.StreamMessage.announcement:type_name -> isthmus.wire.v1.Announcement
+	65, // 44: isthmus.wire.v1.StreamMessage.synced:type_name -> isthmus.wire.v1.Synced
+	66, // 45: isthmus.wire.v1.StreamMessage.forget:type_name -> isthmus.wire.v1.Forget
+	49, // 46: isthmus.wire.v1.StreamMessage.gateway_states:type_name -> isthmus.wire.v1.GatewayStates
+	32, // 47: isthmus.wire.v1.StreamMessage.heard:type_name -> isthmus.wire.v1.Digests
+	50, // 48: isthmus.wire.v1.StreamMessage.virtual_ips:type_name -> isthmus.wire.v1.VirtualIPs
+	53, // 49: isthmus.wire.v1.StreamMessage.members:type_name -> isthmus.wire.v1.Members
+	48, // 50: isthmus.wire.v1.StreamMessage.batch:type_name -> isthmus.wire.v1.Batch
+	55, // 51: isthmus.wire.v1.GatewayStates.clusters:type_name -> isthmus.wire.v1.ClusterGateways
+	51, // 52: isthmus.wire.v1.VirtualIPs.services:type_name -> isthmus.wire.v1.VirtualIP
+	52, // 53: isthmus.wire.v1.VirtualIP.ports:type_name -> isthmus.wire.v1.VirtualPort
+	54, // 54: isthmus.wire.v1.Members.services:type_name -> isthmus.wire.v1.ServiceMembers
+	19, // 55: isthmus.wire.v1.ServiceMembers.changed:type_name -> isthmus.wire.v1.Endpoint
+	59, // 56: isthmus.wire.v1.ClusterGateways.states:type_name -> isthmus.wire.v1.GatewayState
+	58, // 57: isthmus.wire.v1.ClusterGateways.hosts:type_name -> isthmus.wire.v1.GatewayHost
+	56, // 58: isthmus.wire.v1.ClusterGateways.verdict:type_name -> isthmus.wire.v1.ClusterVerdict
+	57, // 59: isthmus.wire.v1.ClusterVerdict.paths:type_name -> isthmus.wire.v1.PathVerdict
+	59, // 60: isthmus.wire.v1.ClusterVerdict.failures:type_name -> isthmus.wire.v1.GatewayState
+	3,  // 61: isthmus.wire.v1.Viewer.locality:type_name -> isthmus.wire.v1.Locality
+	62, // 62: isthmus.wire.v1.Viewer.import:type_name -> isthmus.wire.v1.Import
+	61, // 63: isthmus.wire.v1.Viewer.access:type_name -> isthmus.wire.v1.Access
+	64, // 64: isthmus.wire.v1.Import.rules:type_name -> isthmus.wire.v1.ImportRule
+	70, // 65: isthmus.wire.v1.Import.owners:type_name -> isthmus.wire.v1.Import.OwnersEntry
+	71, // 66: isthmus.wire.v1.Import.networks:type_name -> isthmus.wire.v1.Import.NetworksEntry
+	60, // 67: isthmus.wire.v1.SnapshotHeader.viewer:type_name -> isthmus.wire.v1.Viewer
+	49, // 68: isthmus.wire.v1.SnapshotHeader.gateways:type_name -> isthmus.wire.v1.GatewayStates
+	50, // 69: isthmus.wire.v1.SnapshotHeader.virtual_ips:type_name -> isthmus.wire.v1.VirtualIPs
+	53, // 70: isthmus.wire.v1.SnapshotHeader.members:type_name -> isthmus.wire.v1.Members
+	63, // 71: isthmus.wire.v1.Import.OwnersEntry.value:type_name -> isthmus.wire.v1.Clusters
+	63, // 72: isthmus.wire.v1.Import.NetworksEntry.value:type_name -> isthmus.wire.v1.Clusters
+	43, // 73: isthmus.wire.v1.Replica.Pull:input_type -> isthmus.wire.v1.PullRequest
+	45, // 74: isthmus.wire.v1.Replica.Heads:input_type -> isthmus.wire.v1.HeadsRequest
+	46, // 75: isthmus.wire.v1.Replica.Subscribe:input_type -> isthmus.wire.v1.SubscribeRequest
+	41, // 76: isthmus.wire.v1.Replica.Announce:input_type -> isthmus.wire.v1.AnnounceRequest
+	39, // 77: isthmus.wire.v1.Sessions.Attach:input_type -> isthmus.wire.v1.SessionMessage
+	36, // 78: isthmus.wire.v1.Pods.Watch:input_type -> isthmus.wire.v1.WatchPodsRequest
+	34, // 79: isthmus.wire.v1.Pods.Listed:input_type -> isthmus.wire.v1.ListedRequest
+	44, // 80: isthmus.wire.v1.Replica.Pull:output_type -> isthmus.wire.v1.PullResponse
+	21, // 81: isthmus.wire.v1.Replica.Heads:output_type -> isthmus.wire.v1.SignedHead
+	47, // 82: isthmus.wire.v1.Replica.Subscribe:output_type -> isthmus.wire.v1.StreamMessage
+	42, // 83: isthmus.wire.v1.Replica.Announce:output_type -> isthmus.wire.v1.AnnounceResponse
+	39, // 84: isthmus.wire.v1.Sessions.Attach:output_type -> isthmus.wire.v1.SessionMessage
+	37, // 85: isthmus.wire.v1.Pods.Watch:output_type -> isthmus.wire.v1.PodUpdate
+	35, // 86: isthmus.wire.v1.Pods.Listed:output_type -> isthmus.wire.v1.ListedResponse
+	80, // [80:87] is the sub-list for method output_type
+	73, // [73:80] is the sub-list for method input_type
+	73, // [73:73] is the sub-list for extension type_name
+	73, // [73:73] is the sub-list for extension extendee
+	0,  // [0:73] is the sub-list for field type_name
 }
 
 func init() { file_wire_proto_init() }
@@ -5786,7 +5861,7 @@ func file_wire_proto_init() {
 	if File_wire_proto != nil {
 		return
 	}
-	file_wire_proto_msgTypes[24].OneofWrappers = []any{
+	file_wire_proto_msgTypes[25].OneofWrappers = []any{
 		(*Message_Announcement)(nil),
 		(*Message_Digests)(nil),
 		(*Message_Recent)(nil),
@@ -5794,10 +5869,11 @@ func file_wire_proto_init() {
 		(*Message_Records)(nil),
 		(*Message_Reach)(nil),
 		(*Message_RelayCheck)(nil),
+		(*Message_Successor)(nil),
 	}
-	file_wire_proto_msgTypes[31].OneofWrappers = []any{}
-	file_wire_proto_msgTypes[36].OneofWrappers = []any{}
-	file_wire_proto_msgTypes[38].OneofWrappers = []any{
+	file_wire_proto_msgTypes[32].OneofWrappers = []any{}
+	file_wire_proto_msgTypes[37].OneofWrappers = []any{}
+	file_wire_proto_msgTypes[39].OneofWrappers = []any{
 		(*SessionMessage_Member)(nil),
 		(*SessionMessage_Message)(nil),
 		(*SessionMessage_Liveness)(nil),
@@ -5805,7 +5881,7 @@ func file_wire_proto_init() {
 		(*SessionMessage_Piece)(nil),
 		(*SessionMessage_PullEnd)(nil),
 	}
-	file_wire_proto_msgTypes[46].OneofWrappers = []any{
+	file_wire_proto_msgTypes[47].OneofWrappers = []any{
 		(*StreamMessage_Viewer)(nil),
 		(*StreamMessage_Announcement)(nil),
 		(*StreamMessage_Synced)(nil),
@@ -5822,7 +5898,7 @@ func file_wire_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_wire_proto_rawDesc), len(file_wire_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   71,
+			NumMessages:   72,
 			NumExtensions: 0,
 			NumServices:   3,
 		},

@@ -47,6 +47,8 @@ type Status struct {
 	HeldBy string `json:"heldBy,omitempty"`
 	// Problem is why the watcher does not publish although it should.
 	Problem string `json:"problem,omitempty"`
+	// NameTaken is set if that is because another cluster has the name.
+	NameTaken bool `json:"nameTaken,omitempty"`
 	// Waiting are clusters that were known before the table was lost and have not been seen since. Unknown names get
 	// SERVFAIL meanwhile.
 	Waiting  []string  `json:"waiting,omitempty"`
@@ -130,6 +132,7 @@ type Config struct {
 type Cluster struct {
 	Name     string `json:"name"`
 	UID      string `json:"uid"`
+	Instance string `json:"instance,omitempty"` // tells apart clusters that declare the same uid
 	Network  string `json:"network,omitempty"`
 	Locality string `json:"locality,omitempty"`
 	// Version is that of the watcher that publishes; absent for the first release, which doesn't say.

@@ -165,21 +165,33 @@ func TestStateLost(t *testing.T) {
 	t.Logf("%d answers, none lost, none wrong", loop.Stop())
 }
 
-// TestRebuiltWithDeclaredUID: a rebuilt cluster replaces its predecessor without a command.
+// TestRebuiltWithDeclaredUID: a rebuilt cluster replaces its predecessor without a command, whichever of the others is older.
 func TestRebuiltWithDeclaredUID(t *testing.T) {
 	t.Parallel()
-	s := cluster.New(t, "west", "east")
-	west, east := s.Clusters[0], s.Clusters[1]
+	current, previous := cluster.Binary(t), cluster.Baseline(t, cluster.Previous).Binary()
+	t.Run("current predecessor", func(t *testing.T) { testRebuiltWithDeclaredUID(t, current, previous) })
+	t.Run("older predecessor", func(t *testing.T) { testRebuiltWithDeclaredUID(t, previous, previous) })
+}
+
+func testRebuiltWithDeclaredUID(t *testing.T, predecessor, inNorth string) {
+	t.Parallel()
+	s := cluster.New(t, "west", "east", "north")
+	west, east, north := s.Clusters[0], s.Clusters[1], s.Clusters[2]
+	east.Watcher.UseBinary(predecessor)
+	north.Watcher.UseBinary(inNorth)
 	east.Rewrite("cluster: east", "uid: from-git\ncluster: east")
 	old := cluster.Service{Namespace: "shop", Name: "old", Ready: 1}
 	east.Export(old)
 	s.Start()
 	west.Answers("old.shop.global.", "A", east.Gateway)
+	north.Answers("old.shop.global.", "A", east.Gateway)
 
 	east.Watcher.Kill()
 	require.NoError(t, os.RemoveAll(east.State()))
 	east.Unexport(old)
 	east.Export(cluster.Service{Namespace: "shop", Name: "rebuilt", Ready: 1})
+	east.Watcher.UseBinary(cluster.Binary(t))
 	east.Watcher.Start()
 	west.Answers("rebuilt.shop.global.", "A", east.Gateway)
+	north.Answers("rebuilt.shop.global.", "A", east.Gateway)
 }

@@ -31,7 +31,7 @@ type Watcher struct {
 }
 
 func (s *Clusterset) newWatcher(c *Cluster, k int) (*Watcher, error) {
-	name, addr := fmt.Sprintf("w%d.%s", k, c.Name), address(c.index, k)
+	name, addr := fmt.Sprintf("w%d%s.%s", k, c.record.Instance, c.Name), address(c.index, k)
 	w := &Watcher{Name: name, Table: discovery.NewTable(), Port: s.Net.Listen(name, addr), cluster: c, kill: func() {}}
 	join, via := s.join, []string(nil)
 	if s.isPrivate(c) {
@@ -50,6 +50,9 @@ func (s *Clusterset) newWatcher(c *Cluster, k int) (*Watcher, error) {
 	})
 	if err != nil {
 		return nil, err
+	}
+	if c.access != nil {
+		w.replica.RestoreAccess(s.ctx, c.access)
 	}
 	w.publisher = w.replica.NewPublisher()
 	w.pool, err = gossip.New(gossip.Config{

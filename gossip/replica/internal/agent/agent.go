@@ -182,6 +182,8 @@ func (s *Subscriber) runSweeper(ctx context.Context) {
 const (
 	minReconnect = 100 * time.Millisecond
 	maxReconnect = 5 * time.Second
+	// maxFirstConnect applies instead while the local cluster has no part. Clients wait for that during a handover of its name.
+	maxFirstConnect = time.Second
 	// syncTimeout is how long a watcher may take to complete its table before the agent tries another one.
 	syncTimeout = 15 * time.Second
 	// stableSessionAge is how long a session must last to reset the backoff.
@@ -204,9 +206,19 @@ func (s *Subscriber) runSessions(ctx context.Context) error {
 			}
 			s.dedupLog.Warn("stream from watcher ended", "watcher", addr, "error", rpc.PlainError(err))
 		}
-		backoff.Sleep(ctx, backoff.Jitter(backoff.Delay(minReconnect, maxReconnect, failures)))
+
+		limit := maxReconnect
+		if !s.servesLocalCluster() {
+			limit = maxFirstConnect
+		}
+		backoff.Sleep(ctx, backoff.Jitter(backoff.Delay(minReconnect, limit, failures)))
 	}
 	return nil
+}
+
+func (s *Subscriber) servesLocalCluster() bool {
+	own := s.View()
+	return own != nil && !s.store.Retired(own.Cluster) && s.store.Head(own.Cluster) != nil
 }
 
 // runSession streams from one watcher until the stream ends.

@@ -50,6 +50,8 @@ type Config struct {
 	TunnelProblem func(cluster string) string
 	// Ready reports whether this watcher serves its agents. Nil: never.
 	Ready func() bool
+	// Holder returns the head of another cluster that has the local cluster's name, or nil. The function may be nil too.
+	Holder func() *part.Head
 }
 
 // Failure is a problem with connections between the local cluster and a remote one.
@@ -78,6 +80,8 @@ type Exchange struct {
 	private  privateState
 	reach    reachState
 	siblings siblingRelays
+
+	successor atomic.Pointer[successor] // nil: no cluster has waited for our name
 
 	outboundPulls limit.Count[string] // by member
 	inboundPulls  limit.Count[string] // by cluster
@@ -117,6 +121,7 @@ func (x *Exchange) Run(ctx context.Context) error {
 	g.Go(func() error { return x.Puller.Run(ctx) })
 	g.Go(func() error { x.compareVersions(ctx); return nil })
 	g.Go(func() error { x.gossipRecent(ctx); return nil })
+	g.Go(func() error { x.awaitName(ctx); return nil })
 	if x.Relay {
 		g.Go(func() error { x.sendLiveness(ctx); return nil })
 	}
@@ -169,6 +174,8 @@ func (x *Exchange) HandleMessage(sender string, msg []byte) {
 		x.handleReach(sender, body.Reach)
 	case *wire.Message_RelayCheck:
 		x.handleRelayCheck(sender, body.RelayCheck)
+	case *wire.Message_Successor:
+		x.handleSuccessor(sender, body.Successor)
 	default: // of a later version
 		x.announcements.WithLabelValues("unknown").Inc()
 	}
@@ -217,6 +224,10 @@ func (x *Exchange) handleRefusal(member string, a *wire.Announcement, err error)
 		if _, forged := part.Verify(x.Store.Identity, claim, a.Head); forged == nil {
 			x.recent.skip(a, nil)
 		}
+	}
+	if conflict, ok := errors.AsType[*store.ConflictError](err); ok && conflict.IsTwin {
+		x.introduceTwins(conflict.Head)
+		return
 	}
 	if cluster != x.cluster && strings.HasSuffix(member, "."+cluster) && errors.Is(err, store.ErrCloned) {
 		// It published before it learned that its name is taken.

@@ -276,6 +276,11 @@ func (x *Exchange) Heads(req *wire.HeadsRequest, stream grpc.ServerStreamingServ
 		return err
 	}
 	defer leave()
+	if h := x.holder(); h != nil && req.Cluster == x.cluster {
+		_ = stream.SetHeader(metadata.Pairs(rpc.HolderHeader, "true")) // it fails only after a message
+		return stream.Send(h.Signed)
+	}
+
 	heads := x.Store.Heads()
 	if req.Cluster != "" {
 		h := x.Store.Head(req.Cluster)

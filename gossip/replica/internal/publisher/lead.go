@@ -11,7 +11,6 @@ import (
 	"github.com/isthmus-dns/isthmus/gossip/part"
 	"github.com/isthmus-dns/isthmus/gossip/replica/internal/store"
 	"github.com/isthmus-dns/isthmus/gossip/replica/wire"
-	"github.com/isthmus-dns/isthmus/internal/backoff"
 	"github.com/isthmus-dns/isthmus/internal/wake"
 )
 
@@ -63,15 +62,30 @@ func (p *Publisher) Lead(ctx context.Context, epochs Epochs) error {
 	defer p.problem.Store(nil)
 	log := lognews.Logger(p.config.Store.Log)
 	for {
+		changed := p.config.Name.Changed()
 		err := p.runTerm(ctx, epochs)
 		if ctx.Err() != nil {
 			return nil
 		}
+		if errors.Is(err, errOutranked) {
+			log.Warn("taking the name back from another cluster that declares the same uid")
+			continue
+		}
+
 		p.problem.Store(&err)
 		log.Error("nothing is published", "error", err)
-		// If another watcher is the rightful leader, ctx ends during this pause, or Holds returns false after it.
-		if !backoff.Sleep(ctx, epochRetry) {
+
+		// A handover ends the pause, because clients wait for it. If another watcher is the rightful leader, ctx ends during the
+		// pause, or Holds returns false after it.
+		var handedOver <-chan struct{}
+		if errors.Is(err, store.ErrCloned) || errors.Is(err, store.ErrRetired) {
+			handedOver = changed
+		}
+		select {
+		case <-ctx.Done():
 			return nil
+		case <-handedOver:
+		case <-time.After(epochRetry):
 		}
 	}
 }
@@ -97,11 +111,7 @@ func (p *Publisher) runTerm(ctx context.Context, epochs Epochs) error {
 		return err
 	}
 	p.config.WaitCopied(ctx)
-	err := p.config.Name.Retired()
-	if p.config.Store.Head(p.cluster) == nil {
-		err = p.config.Name.Taken()
-	}
-	if err != nil {
+	if err := p.config.Name.checkFree(); err != nil {
 		return err
 	}
 	epoch, err := p.nextEpoch(ctx, epochs)
@@ -166,9 +176,9 @@ func (p *Publisher) nextEpoch(ctx context.Context, epochs Epochs) (uint64, error
 	if termExpired(epochs) {
 		return 0, errExpired // an epoch would depose the rightful leader
 	}
-	var seen uint64
+	seen := max(p.config.Name.twinEpoch(), p.config.Name.Tenure().Since)
 	if h := p.config.Store.Head(p.cluster); h != nil {
-		seen = h.Epoch
+		seen = max(seen, h.Epoch)
 	}
 	if seen >= part.MaxEpoch { // before anything is stored that would have to be repaired, too
 		return 0, errNoEpochLeft
@@ -185,14 +195,20 @@ func (p *Publisher) nextEpoch(ctx context.Context, epochs Epochs) (uint64, error
 	return epoch, nil
 }
 
-// headOfEpoch returns the current head of our part if it has the given epoch.
+// headOfEpoch returns the current head of our part if we may still publish under the given epoch.
 func (p *Publisher) headOfEpoch(epoch uint64) (*part.Head, error) {
 	h := p.config.Store.Head(p.cluster)
-	if h != nil && h.Retired && h.Uid == p.config.Store.UID() {
+	if h != nil && h.Retired && p.config.Store.Local().Owns(h) {
 		return nil, store.ErrRetired // and not another watcher's doing
 	}
 	if h == nil || h.Epoch != epoch {
 		return nil, store.ErrDeposed
+	}
+	if err := p.config.Name.takenByTwin(); err != nil {
+		return nil, err
+	}
+	if p.config.Name.twinEpoch() >= epoch {
+		return nil, errOutranked
 	}
 	return h, nil
 }

@@ -1,8 +1,10 @@
 package publisher
 
 import (
+	"cmp"
+	"errors"
 	"fmt"
-	"sync/atomic"
+	"sync"
 	"time"
 
 	"github.com/isthmus-dns/isthmus/discovery"
@@ -13,69 +15,115 @@ import (
 // Name knows whether the local cluster's name is ours. If two clusters have one name, the first keeps it: all others refuse
 // heads with another uid. A watcher of the second cluster gets a part from its peers that has its name and another uid.
 // Then it publishes nothing until the first cluster is retired or forgotten. If it met its peers too late for that, its
-// own agents keep what it publishes.
+// own agents keep what it publishes. Clusters with the same uid follow the rules in twin.go.
 type Name struct {
 	Store   *store.Store
 	File    string // the watcher's configuration, for errors that say how to retire a cluster
 	UIDLost string // what to do if the others know the local cluster under a uid that was lost
 
-	discovery.Signal // the local part or uid has changed, or the watcher has come further in its start
-	conflict         atomic.Pointer[nameConflict]
+	discovery.Signal // the local part, its uid or a twin has changed, or the watcher has come further in its start
+
+	mu     sync.Mutex
+	clone  rival        // a cluster with another uid
+	twin   rival        // a cluster with the same uid
+	tenure store.Tenure // see Tenure
 }
 
-// nameConflict records a head with the local cluster's name and another uid.
-type nameConflict struct {
-	err error
-	at  time.Time
+// rival is another cluster that publishes under the local cluster's name. The zero value is none.
+type rival struct {
+	conflict *store.ConflictError // about its latest head
+	seenAt   time.Time
+	// hasAdvanced is set once a twin has sent a second head. A single one may be the last of a dead cluster.
+	hasAdvanced bool
 }
 
-// conflictTTL is how long a contest counts. Heartbeats of the other cluster renew it.
-const conflictTTL = time.Minute
+// isCurrent reports whether there is a rival that no retirement has ended. own is the head of the local part, or nil.
+func (r rival) isCurrent(own *part.Head) bool {
+	return r.conflict != nil && (own == nil || !store.RetirementBetween(r.conflict.Head.Epoch, own.Epoch))
+}
 
-// Claim sets the local cluster's uid, which the source has read.
-func (n *Name) Claim(uid string) {
-	if n.Store.UID() != "" {
+// cloneTTL is how long a cluster with another uid counts after peers last sent its head.
+const cloneTTL = time.Minute
+
+// Claim identifies the local cluster by the record that the source has read.
+func (n *Name) Claim(c *discovery.Cluster) {
+	if n.Store.Local().UID != "" {
 		return // a cluster does not change its uid
 	}
-	if err := n.Store.Claim(uid); err != nil {
-		n.ReportConflict(err)
+
+	err := n.Store.Claim(store.Claim{UID: c.UID, Instance: c.Instance})
+	if conflict, ok := errors.AsType[*store.ConflictError](err); ok {
+		n.ReportConflict(conflict)
 	}
 	n.Notify()
 }
 
 // ReportConflict notes that another cluster publishes under our name.
-func (n *Name) ReportConflict(err error) { n.conflict.Store(&nameConflict{err, time.Now()}) }
-
-// Committed is called for each new version of the local part, including those from peers.
-func (n *Name) Committed(h *part.Head) {
-	if h.Retired {
-		n.conflict.Store(nil)
+func (n *Name) ReportConflict(conflict *store.ConflictError) {
+	if conflict.IsTwin {
+		n.observeTwin(conflict)
+		return
 	}
-	n.Notify()
+
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	n.clone = rival{conflict: conflict, seenAt: time.Now()}
 }
+
+// head returns that of the local part, or nil.
+func (n *Name) head() *part.Head { return n.Store.Head(n.Store.Cluster()) }
 
 // Holds reports whether the local cluster's part is there.
 func (n *Name) Holds() bool {
-	h := n.Store.Head(n.Store.Cluster())
+	h := n.head()
 	return h != nil && !h.Retired
 }
 
-// Taken returns an error if our name belongs to another cluster.
-func (n *Name) Taken() error {
-	c := n.conflict.Load()
-	if c == nil || time.Since(c.at) > conflictTTL {
+// TakenError says that the local cluster's name belongs to another cluster.
+type TakenError struct {
+	*store.ConflictError
+	remedy string
+}
+
+func (e *TakenError) Error() string { return e.ConflictError.Error() + "; " + e.remedy }
+
+// Taken returns a *TakenError if our name belongs to another cluster.
+func (n *Name) Taken() error { return cmp.Or(n.takenByTwin(), n.takenByClone()) }
+
+func (n *Name) takenByClone() error {
+	n.mu.Lock()
+	clone := n.clone
+	n.mu.Unlock()
+	if !clone.isCurrent(n.head()) || time.Since(clone.seenAt) > cloneTTL {
 		return nil
 	}
-	return fmt.Errorf("%w; if that cluster is permanently gone, run `isthmus retire %s -c %s`; if it is not, give this cluster another name%s",
-		c.err, n.Store.Cluster(), n.File, n.UIDLost)
+
+	const remedy = "if that cluster is permanently gone, run `isthmus retire %s -c %s`; if it is not, give this cluster another name%s"
+	return &TakenError{clone.conflict, fmt.Sprintf(remedy, n.Store.Cluster(), n.File, n.UIDLost)}
+}
+
+// Holder returns the latest head of the cluster that has our name, or nil if no other has it.
+func (n *Name) Holder() *part.Head {
+	if taken, ok := errors.AsType[*TakenError](n.Taken()); ok {
+		return taken.Head
+	}
+	return nil
 }
 
 // Retired returns an error that wraps store.ErrRetired if we are the cluster that was retired.
 func (n *Name) Retired() error {
-	h := n.Store.Head(n.Store.Cluster())
-	if h == nil || !h.Retired || h.Uid != n.Store.UID() {
+	h := n.head()
+	if h == nil || !h.Retired || !n.Store.Local().Owns(h) {
 		return nil
 	}
 	return fmt.Errorf("cluster %s was retired (epoch %d) and publishes no more; to bring it back, run `isthmus retire %s --undo -c %s`: %w",
 		n.Store.Cluster(), h.Epoch, n.Store.Cluster(), n.File, store.ErrRetired)
+}
+
+// checkFree returns why no term may begin, or nil.
+func (n *Name) checkFree() error {
+	if n.Holds() {
+		return n.takenByTwin() // older watchers would accept our heads instead of a twin's, unlike a clone's
+	}
+	return cmp.Or(n.Taken(), n.Retired())
 }

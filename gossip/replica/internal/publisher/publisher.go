@@ -118,7 +118,7 @@ func (p *Publisher) Update(u discovery.Update) {
 	}
 
 	if u.Cluster != nil {
-		p.config.Name.Claim(u.Cluster.UID)
+		p.config.Name.Claim(u.Cluster)
 		value, err := part.EncodeCluster(u.Cluster)
 		p.setLocked(part.ClusterKey, record{value: value, live: !u.Cluster.Drained}, cmp.Or(u.Cluster.Validate(), err))
 	}
@@ -351,7 +351,10 @@ func (p *Publisher) publish(w *wire.Head) error {
 		return nil
 	}
 	next := have.With(changed, removed)
-	w.Clusterset, w.Cluster, w.Uid = p.config.Store.Identity.ID().Clusterset, p.cluster, p.config.Store.UID()
+	local := p.config.Store.Local()
+	w.Clusterset, w.Cluster = p.config.Store.Identity.ID().Clusterset, p.cluster
+	w.Uid, w.Instance = local.UID, local.Instance
+	w.Tenure = p.config.Name.tenureIn(w.Epoch)
 	w.Published = time.Now().UnixMilli()
 	next.Describe(w)
 	h, err := part.Sign(p.config.Store.Identity, w)
@@ -417,7 +420,7 @@ func (p *Publisher) Run(ctx context.Context) error {
 // sendHeartbeat creates the next heartbeat if the last version is ours.
 func (p *Publisher) sendHeartbeat() error {
 	have := p.config.Store.Head(p.cluster)
-	if have == nil || have.Epoch != p.epoch.Load() {
+	if have == nil || have.Epoch != p.epoch.Load() || p.config.Name.takenByTwin() != nil {
 		return nil
 	}
 	w := proto.CloneOf(have.Head)

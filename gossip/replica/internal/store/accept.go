@@ -58,13 +58,13 @@ func (s *Store) Accept(a *wire.Announcement) (*part.Head, Outcome, error) {
 	}
 	defer c.mu.Unlock()
 	now := c.state.Load()
-	if denied && s.checkConflict(now.head, h) == nil && h.NewerThan(now.head) {
+	if denied && s.checkConflict(now, h) == nil && h.NewerThan(now.head) {
 		s.drop(c, h.Cluster) // its retirement was undone
 	}
 	if newer, err := s.isNewer(now, h); !newer {
 		return nil, Old, err
 	}
-	if now.head != nil && now.head.Uid == h.Uid && now.head.Version() == h.Version() {
+	if now.head != nil && SameCluster(now.head.Head, h.Head) && now.head.Version() == h.Version() {
 		s.applyHeartbeat(c, h)
 		return h, Beat, nil
 	}
@@ -121,7 +121,7 @@ func (s *Store) Publish(h *part.Head, from, to *part.Part) error {
 	defer c.mu.Unlock()
 	now := c.state.Load()
 	switch {
-	case now.head != nil && now.head.Retired && now.head.Uid == h.Uid:
+	case now.head != nil && now.head.Retired && SameCluster(now.head.Head, h.Head):
 		return ErrRetired
 	case !h.NewerThan(now.head), to == nil && now.head == nil, to != nil && from != now.part:
 		return ErrDeposed
@@ -187,7 +187,7 @@ func (s *Store) Receive(base *part.Part, next func() (*wire.PullResponse, error)
 // check costs a hundred times more. A conflicting head is not a duplicate: it must be refused.
 func (s *Store) isDuplicate(w *wire.Head) bool {
 	have := s.Head(w.Cluster)
-	if have == nil || have.Uid != w.Uid {
+	if have == nil || !SameCluster(have.Head, w) {
 		return false
 	}
 	if v := part.VersionOf(w); v != have.Version() {
@@ -199,31 +199,42 @@ func (s *Store) isDuplicate(w *wire.Head) bool {
 // isNewer reports whether a head is newer than what we have of a locked cluster, or had before it was forgotten. The
 // error is about heads that contradict what we have.
 func (s *Store) isNewer(now *state, h *part.Head) (bool, error) {
-	if err := s.checkConflict(now.head, h); err != nil || !s.Accepts(h.Cluster) && !h.Retired { // the rules may have changed meanwhile
+	if err := s.checkConflict(now, h); err != nil || !s.Accepts(h.Cluster) && !h.Retired { // the rules may have changed meanwhile
 		return false, err
 	}
 	have := cmp.Or(now.head, now.forgotten)
-	return have == nil || have.Uid != h.Uid || h.NewerThan(have), nil
+	return have == nil || !SameCluster(have.Head, h.Head) || h.NewerThan(have), nil
 }
 
 // checkConflict refuses heads that contradict the one that we have.
-func (s *Store) checkConflict(have, h *part.Head) error {
-	uid, own := s.UID(), s.isLocal(h.Cluster)
-	switch {
+func (s *Store) checkConflict(now *state, h *part.Head) error {
+	have := now.head
+	isAboutUs := s.isLocal(h.Cluster)
 	// It is no contradiction that the cluster which had our name before us is retired.
-	case own && uid != "" && h.Uid != uid && !h.Retired:
-		return fmt.Errorf("%w: %s has uid %q, ours is %q", ErrCloned, h.Cluster, Truncate(h.Uid), uid)
-	case !h.Retired && (have == nil || have.Retired) && s.clusters.Size() >= s.Limits.Clusters && s.countActive() >= s.Limits.Clusters:
+	if local := s.Local(); isAboutUs && local.UID != "" && !local.Owns(h) && !h.Retired {
+		return localConflict(h, local)
+	}
+
+	addsCluster := !h.Retired && (have == nil || have.Retired)
+	if addsCluster && s.clusters.Size() >= s.Limits.Clusters && s.countActive() >= s.Limits.Clusters {
 		return fmt.Errorf("cluster %s: %w", h.Cluster, ErrTooMany)
+	}
+
+	switch {
 	case have == nil:
 		return nil
-	case have.Uid == h.Uid && have.Version() == h.Version() && !bytes.Equal(have.Root, h.Root):
-		return fmt.Errorf("cluster %s: epoch %d seq %d: %w", h.Cluster, h.Epoch, h.Seq, ErrEquivocation)
-	case have.Uid == h.Uid || s.FollowsWatcher:
+	case SameCluster(have.Head, h.Head):
+		if have.Version() == h.Version() && !bytes.Equal(have.Root, h.Root) {
+			return fmt.Errorf("cluster %s: epoch %d seq %d: %w", h.Cluster, h.Epoch, h.Seq, ErrEquivocation)
+		}
 		return nil
+	case s.FollowsWatcher:
+		return nil
+	case areTwins(have.Head, h.Head):
+		return checkTwin(now, h)
 	case have.Retired && h.Epoch > have.Epoch, h.Epoch >= have.Epoch+RetireStep:
 		return nil // the name is free, or was retired while we were cut off
-	case own && h.Retired && h.Uid != uid && h.Epoch > have.Epoch:
+	case isAboutUs && h.Retired && !s.Local().Owns(h) && h.Epoch > have.Epoch:
 		return nil // we published before we learned the previous cluster's epoch
 	case have.Retired:
 		return fmt.Errorf("cluster %s: uid %q under epoch %d: %w", h.Cluster, Truncate(h.Uid), h.Epoch, ErrRetired)
@@ -241,29 +252,38 @@ func (s *Store) countActive() (n int) {
 	return n
 }
 
-// Claim sets the local cluster's uid. It fails if we took a part under our name with another uid, and drops that part.
-func (s *Store) Claim(uid string) error {
-	s.uid.Store(&uid)
-	own := s.Identity.ID().Cluster
-	c, err := s.lock(own)
+// Claim says which cluster of its name the local one is. The fields are those of discovery.Cluster.
+type Claim struct{ UID, Instance string }
+
+// InstanceID returns what distinguishes the cluster from its twins.
+func (c Claim) InstanceID() string { return cmp.Or(c.Instance, c.UID) }
+
+// Owns reports whether a head with the cluster's name is its own. Without a tenure, only the uid tells.
+func (c Claim) Owns(h *part.Head) bool {
+	return h.Uid == c.UID && (h.Tenure == 0 || TenureOf(h.Head).Instance == c.InstanceID())
+}
+
+// Claim identifies the local cluster. It fails if we took the part of another cluster with our name, and drops that part.
+func (s *Store) Claim(local Claim) error {
+	s.local.Store(&local)
+	c, err := s.lock(s.Cluster())
 	if err != nil {
 		return err
 	}
 	defer c.mu.Unlock()
-	have := c.state.Load().head
-	if have == nil {
+
+	now := c.state.Load()
+	if now.head == nil {
 		return nil
 	}
-	if err = s.checkConflict(have, have); err != nil {
-		s.drop(c, own)
+	if err = s.checkConflict(now, now.head); err != nil {
+		s.drop(c, s.Cluster())
 	}
 	return err
 }
 
-// UID returns the uid that was claimed, or "".
-func (s *Store) UID() string {
-	return ptr.Deref(s.uid.Load(), "")
-}
+// Local returns what was claimed. It is zero before that.
+func (s *Store) Local() Claim { return ptr.Deref(s.local.Load(), Claim{}) }
 
 // Drop drops a cluster that our watcher has dropped.
 func (s *Store) Drop(cluster string) {

@@ -44,7 +44,7 @@ type Config struct {
 type Store struct {
 	Config
 	clusters   *xsync.MapOf[string, *cluster] // never removed
-	uid        atomic.Pointer[string]         // the local cluster's; nil until claimed
+	local      atomic.Pointer[Claim]          // nil until claimed
 	members    atomic.Pointer[members]        // nil: not known
 	rules      atomic.Pointer[part.Import]
 	memoryMu   sync.Mutex   // held while a cluster gets its share of the memory

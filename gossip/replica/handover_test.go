@@ -1,0 +1,99 @@
+package replica
+
+import (
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/isthmus-dns/isthmus/discovery"
+	"github.com/isthmus-dns/isthmus/gossip/part"
+	"github.com/isthmus-dns/isthmus/gossip/replica/internal/store"
+	"github.com/isthmus-dns/isthmus/gossip/replica/wire"
+	"github.com/isthmus-dns/isthmus/test/lib/wait"
+)
+
+// TestHandOver moves a name between two running clusters, and repeats each command as a script might.
+func TestHandOver(t *testing.T) {
+	for name, claims := range map[string][2]store.Claim{
+		"own uids":     {{UID: "blue"}, {UID: "green"}},
+		"declared uid": {{UID: "git", Instance: "blue"}, {UID: "git", Instance: "green"}},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			p := newPKI(t)
+			n := &network{configure: func(c *Config) { c.IsNeeded = func() bool { return true } }}
+			west := n.start(t, p, "w0.west", "west")
+			awaitHolder := func(i int) {
+				eventually(t, "west", func(try wait.Try) { require.Equal(try, i+1, ready(west.config.Table, "user", "east")) })
+			}
+
+			var easts [2]*node
+			for i, claim := range claims {
+				easts[i] = n.startExpecting(t, p, claim.InstanceID()+".east", "east")
+				update := whole("east", service("user", uint32(i+1)))
+				update.Cluster.UID, update.Cluster.Instance = claim.UID, claim.Instance
+				easts[i].publisher.Update(update)
+				easts[i].lead(t, &counter{})
+				awaitHolder(0)
+			}
+
+			for _, to := range []int{1, 0, 1} {
+				eventually(t, "it waits", func(try wait.Try) { require.ErrorIs(try, easts[to].NameTaken(), ErrNameTaken) })
+				handOver := retirement(p, easts[to])
+				handOver.HandOver = true
+				done, err := handOver.Do(within(t))
+				require.NoError(t, err)
+				require.False(t, done.Already)
+				require.Equal(t, claims[1-to], store.Claim{UID: done.UID, Instance: done.Instance})
+				awaitHolder(to)
+
+				again, err := handOver.Do(within(t))
+				require.NoError(t, err)
+				require.True(t, again.Already)
+				eventually(t, "it still publishes", func(try wait.Try) {
+					require.True(try, easts[to].publisher.Publishes())
+					require.NotNil(try, easts[1-to].name.Holder())
+					require.GreaterOrEqual(try, easts[1-to].name.Holder().Epoch, again.Epoch)
+				})
+				awaitHolder(to)
+			}
+		})
+	}
+}
+
+func TestSilentTwin(t *testing.T) {
+	const since = 1000
+	for name, tt := range map[string]struct {
+		stored              string
+		theirs              uint64
+		isTaken, staysTaken bool
+	}{
+		"new cluster":          {"", since, true, false},
+		"restored backup":      {`tenure 500 "blue"`, since, true, false},
+		"damaged line":         {`tenure x`, since, true, false},
+		"later claim":          {`tenure 2000 "green"`, since, true, false},
+		"earlier claim":        {`tenure 500 "green"`, since, false, false},
+		"name was handed over": {`tenure 500 "green"`, since + store.RetireStep, true, true},
+		"older release":        {"", 0, false, false},
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				r := newOffline(t, "east")
+				r.mergeAccess(t.Context(), tt.stored)
+				r.name.Claim(&discovery.Cluster{UID: "git", Instance: "green"})
+				head := &wire.Head{Uid: "git", Instance: "blue", Tenure: tt.theirs, Epoch: tt.theirs + 1, Seq: 1}
+				_, msg := from(t, r.config.Identity, head, part.Empty)
+
+				r.HandleMessage("w0.west", msg)
+				require.Equal(t, tt.isTaken, r.NameTaken() != nil)
+
+				time.Sleep(3 * heartbeat)
+				r.HandleMessage("w0.west", msg) // a repetition is no sign of life
+				require.Equal(t, tt.staysTaken, r.NameTaken() != nil)
+				require.Zero(t, count(t, r, "isthmus_replica_refused_total", "cloned"))
+			})
+		})
+	}
+}
