@@ -164,6 +164,7 @@ GROUP_istio   := Subsets
 GROUP_nodes   := NodesAndControlPlane
 GROUP_install := GatewayGuide|Tutorial|FailoverGuide|ChangeGuides|FirstDay|ManagedPlatforms
 GROUP_fleet   := Connect|FleetFromGit|ArgoCD|HelmInstallation
+GROUP_replace := ReplaceCluster|BackupAndRestore
 GROUP_private := PrivateClusters|PrivatePath
 GROUP_upgrade := UpgradeUnderLoad|PerRequest
 GROUP_families := IPFamilies

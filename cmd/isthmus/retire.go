@@ -2,6 +2,7 @@ package main
 
 import (
 	"bufio"
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -34,6 +35,10 @@ const aliveWarning = `warning: %[1]s is alive: it has sent a heartbeat in the la
 To move its traffic, run "isthmus drain %[1]s" instead. To remove Isthmus from it, run "isthmus disconnect".
 `
 
+// reusedNote says why --undo does not bring back a cluster that was replaced.
+const reusedNote = `note: the name %[1]s is in use. To hand it back to an earlier cluster, run "isthmus retire %[1]s" with that cluster's context.
+`
+
 // retireOptions is the command line of retire.
 type retireOptions struct {
 	cluster  string
@@ -60,6 +65,9 @@ and its signed records are no longer accepted. A rebuilt cluster may reuse the n
 
 Give the context of any other cluster. The CA in --pki issues the certificate that is needed.
 
+To replace a cluster by a new one of the same name, give the context of the new one. That
+retires the cluster that has the name, and never the one of the context. It needs no CA.
+
 Otherwise, give the certificate of the retiring cluster's watcher, with -c or with --cert,
 --key and --ca, and the gossip address of any watcher. If the certificate is lost, issue a
 new one with "isthmus pki issue --cluster CLUSTER".
@@ -69,6 +77,7 @@ keep serving its routed Services. Its watchers exit with an error once no Servic
 routed there, and publish again after --undo. The cluster's key is enough to undo a
 retirement, so use "isthmus revoke" if you no longer trust it.`,
 		Example: `  isthmus retire west --context east
+  isthmus retire west --context west-new
   isthmus retire west --watcher east.example.net:7946 \
       --cert pki/west-watcher.crt --key pki/west-watcher.key --ca pki/ca.crt`,
 		Args: oneCluster,
@@ -85,7 +94,7 @@ retirement, so use "isthmus revoke" if you no longer trust it.`,
 		},
 	}
 	f := cmd.Flags()
-	f.StringVar(&r.context, "context", "", "kubeconfig context of another cluster, whose watcher receives the retirement")
+	f.StringVar(&r.context, "context", "", "kubeconfig context of another cluster, or of the one that takes over the name")
 	f.StringVar(&r.from.Kubeconfig, "kubeconfig", "", "kubeconfig file for --context; default: $KUBECONFIG, or ~/.kube/config")
 	pkiFlag(cmd, &r.pki)
 	f.StringSliceVar(&r.watchers, "watcher", nil, "host:port of a watcher; several are tried in turn")
@@ -108,11 +117,44 @@ func (r *retireOptions) runViaContext(ctx context.Context, in io.Reader) error {
 		return usage(fmt.Errorf("retire: cluster %q %w", r.cluster, err))
 	}
 	r.from.Contexts, r.from.PKI, r.from.Version = []string{r.context}, pki.Dir(r.pki), moduleVersion()
-	return clusters.Retire(ctx, r.from, r.cluster, r.undo, func(files trust.Files, watcher string, zones []publish.Zone) error {
+	err := clusters.Retire(ctx, r.from, r.cluster, r.undo, func(files trust.Files, watcher string, zones []publish.Zone) error {
 		r.files, r.watchers = files, []string{watcher}
 		r.zones = zones
 		return r.run(ctx, in, r.from.Out)
 	})
+	if errors.Is(err, clusters.ErrSameName) && !r.undo {
+		return clusters.HandOver(ctx, r.from, func(m replica.Retirement) error { return r.handOver(ctx, in, m) })
+	}
+	return err
+}
+
+// handOver gives the name to the context's cluster. Repeating it is harmless, so it needs no --force.
+func (r *retireOptions) handOver(ctx context.Context, in io.Reader, m replica.Retirement) error {
+	found, err := withRetireTimeout(ctx, m.Look)
+	if err != nil {
+		return err
+	}
+	switch {
+	case r.yes, r.force:
+	case found.Already:
+		return usage(fmt.Errorf("retire: the context %s points to %s itself: add --yes to let it keep the name even if its predecessor "+
+			"returns, or run `isthmus disconnect` to remove it", r.context, r.cluster))
+	default:
+		if err := r.confirm(in, r.from.Out, found); err != nil {
+			return usage(err)
+		}
+	}
+
+	done, err := withRetireTimeout(ctx, m.Do)
+	if err != nil {
+		return err
+	}
+	format := "The cluster that had the name %s is retired, and the cluster of the context %s takes over\n"
+	if done.Already {
+		format = "The name %s stays with the cluster of the context %s. To remove that cluster, run `isthmus disconnect`\n"
+	}
+	_, err = fmt.Fprintf(r.from.Out, format, r.cluster, r.context)
+	return err
 }
 
 func (r *retireOptions) run(ctx context.Context, in io.Reader, out io.Writer) error {
@@ -136,6 +178,9 @@ func (r *retireOptions) run(ctx context.Context, in io.Reader, out io.Writer) er
 			continue
 		}
 		if found.Already {
+			if found.Reused {
+				_, _ = fmt.Fprintf(r.warnings, reusedNote, r.cluster)
+			}
 			return r.printState(out, "%s is %s already (epoch %d)\n", found.Epoch)
 		}
 		if found.Alive && !r.undo {
@@ -144,6 +189,7 @@ func (r *retireOptions) run(ctx context.Context, in io.Reader, out io.Writer) er
 		if err := r.confirm(in, out, found); err != nil {
 			return usage(err)
 		}
+		m.Confirmed = found
 		return r.submit(ctx, out, m)
 	}
 	return errors.Join(problems...)
@@ -247,7 +293,7 @@ func (r *retireOptions) confirm(in io.Reader, out io.Writer, found *replica.Reti
 		return errUnconfirmed
 	}
 	_, err := fmt.Fprintf(out, "%s (uid %.128q, epoch %d) publishes %d records. They will be removed from all clusters.\n"+
-		"Type the cluster's name to confirm: ", r.cluster, found.UID, found.Epoch, found.Services)
+		"Type the cluster's name to confirm: ", r.cluster, cmp.Or(found.Instance, found.UID), found.Epoch, found.Services)
 	if err != nil {
 		return err
 	}

@@ -42,12 +42,18 @@ func TestHandOver(t *testing.T) {
 			for _, to := range []int{1, 0, 1} {
 				eventually(t, "it waits", func(try wait.Try) { require.ErrorIs(try, easts[to].NameTaken(), ErrNameTaken) })
 				handOver := retirement(p, easts[to])
-				handOver.HandOver = true
+				handOver.Successor = claims[to].InstanceID()
 				done, err := handOver.Do(within(t))
 				require.NoError(t, err)
 				require.False(t, done.Already)
 				require.Equal(t, claims[1-to], store.Claim{UID: done.UID, Instance: done.Instance})
 				awaitHolder(to)
+
+				late := retirement(p, west)
+				late.Confirmed = done
+				eventually(t, "west has the head", func(try wait.Try) { require.Greater(try, west.store.Head("east").Epoch, done.Epoch) })
+				_, err = late.Do(within(t))
+				require.ErrorContains(t, err, "another cluster has just taken the name")
 
 				again, err := handOver.Do(within(t))
 				require.NoError(t, err)
@@ -70,13 +76,14 @@ func TestSilentTwin(t *testing.T) {
 		theirs              uint64
 		isTaken, staysTaken bool
 	}{
-		"new cluster":          {"", since, true, false},
-		"restored backup":      {`tenure 500 "blue"`, since, true, false},
-		"damaged line":         {`tenure x`, since, true, false},
-		"later claim":          {`tenure 2000 "green"`, since, true, false},
-		"earlier claim":        {`tenure 500 "green"`, since, false, false},
-		"name was handed over": {`tenure 500 "green"`, since + store.RetireStep, true, true},
-		"older release":        {"", 0, false, false},
+		"new cluster":                    {"", since, true, false},
+		"restored backup":                {`tenure 500 "blue"`, since, true, false},
+		"damaged line":                   {`tenure x`, since, true, false},
+		"later claim":                    {`tenure 2000 "green"`, since, true, false},
+		"earlier claim":                  {`tenure 500 "green"`, since, false, false},
+		"name was handed over":           {`tenure 500 "green"`, since + store.RetireStep, true, true},
+		"published before it met a peer": {`tenure 2000 "green"`, since + store.RetireStep, true, false},
+		"older release":                  {"", 0, false, false},
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
@@ -95,5 +102,19 @@ func TestSilentTwin(t *testing.T) {
 				require.Zero(t, count(t, r, "isthmus_replica_refused_total", "cloned"))
 			})
 		})
+	}
+}
+
+// TestReplayedTwin: old heads of its dead predecessor do not stop a rebuilt cluster.
+func TestReplayedTwin(t *testing.T) {
+	r := newOffline(t, "east")
+	r.name.Claim(&discovery.Cluster{UID: "git", Instance: "green"})
+	own, _ := from(t, r.config.Identity, &wire.Head{Uid: "git", Instance: "green", Tenure: 9, Epoch: 9, Seq: 1}, part.Empty)
+	adoptPart(t, r, own, part.Empty)
+
+	for seq := range uint64(3) {
+		_, msg := from(t, r.config.Identity, &wire.Head{Uid: "git", Instance: "blue", Tenure: 5, Epoch: 5, Seq: seq + 1}, part.Empty)
+		r.HandleMessage("w0.west", msg)
+		require.NoError(t, r.NameTaken())
 	}
 }

@@ -40,7 +40,7 @@ var ErrRetired = store.ErrRetired
 // ErrNameTaken is wrapped by the error of [Replica.NameTaken].
 var ErrNameTaken = store.ErrCloned
 
-// retirementLinger keeps the sessions open until they have sent the local cluster's retirement. Nothing else reaches their peers.
+// retirementLinger keeps the sessions and the agents' streams open until they have sent the local cluster's retirement.
 const retirementLinger = 2 * time.Second
 
 // Config configures a Replica. Identity, Table and Member are required.
@@ -169,9 +169,7 @@ func (r *Replica) awaitRetirement(ctx context.Context) error {
 	}
 	for r.waitUntil(ctx, isRetired) {
 		if r.config.IsNeeded == nil || !r.config.IsNeeded() {
-			if r.config.Relay || len(r.config.Via) > 0 {
-				time.Sleep(retirementLinger)
-			}
+			time.Sleep(retirementLinger)
 			return retired
 		}
 

@@ -31,8 +31,11 @@ type Retirement struct {
 	Identity *trust.Identity // a watcher's of the cluster
 	Watcher  string          // host:port of any watcher of the clusterset
 	Undo     bool            // let the cluster come back
-	// HandOver gives the name to the cluster of Watcher. It retires another cluster that has the name, and never that one.
-	HandOver bool
+	// Successor makes this a handover to the cluster of Watcher, and is its discovery.Cluster.InstanceID. A handover retires
+	// another cluster that has the name, and never the successor.
+	Successor string
+	// Confirmed is what Look has found, or nil. Do fails if another cluster has taken the name since.
+	Confirmed *Retired
 }
 
 // Retired is what Retire found and did.
@@ -63,7 +66,10 @@ func (m Retirement) run(ctx context.Context, apply bool) (*Retired, error) {
 	if err != nil {
 		return nil, err
 	}
-	if m.HandOver && len(header.Get(rpc.HolderHeader)) == 0 {
+	if c := m.Confirmed; c != nil && (c.UID != before.Uid || c.Instance != before.Instance) {
+		return nil, fmt.Errorf("another cluster has just taken the name %s, so nothing was done: check `isthmus status`", before.Cluster)
+	}
+	if m.Successor != "" && len(header.Get(rpc.HolderHeader)) == 0 {
 		return m.keepName(ctx, conn, before, apply)
 	}
 	if !apply || before.Retired != m.Undo {
@@ -91,13 +97,18 @@ func (m Retirement) run(ctx context.Context, apply bool) (*Retired, error) {
 // keepName is the handover to a cluster that has the name already. If that stands in for a silent twin, the twin would get the
 // name back. So its records are signed again, in an epoch as after a retirement.
 func (m Retirement) keepName(ctx context.Context, conn grpc.ClientConnInterface, own *part.Head, apply bool) (*Retired, error) {
-	if own.Retired {
+	switch isSuccessors := store.TenureOf(own.Head).Instance == m.Successor; {
+	case !isSuccessors && !own.Retired:
+		return nil, errors.New("the watcher cannot tell its cluster from the one that has the name: " +
+			"try again when it has started, and upgrade both clusters if they declare their uid")
+	case isSuccessors && own.Retired:
 		return nil, fmt.Errorf("no cluster has the name %s, because it is retired: "+
 			"run `isthmus retire %[1]s --undo` with the context of another cluster", own.Cluster)
 	}
+
 	found := m.report(own)
 	found.Already = true
-	if !apply || own.Instance == "" {
+	if !apply || own.Retired || own.Instance == "" {
 		return found, nil
 	}
 

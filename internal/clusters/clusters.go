@@ -25,6 +25,9 @@ type ForwarderOptions = dnsforward.Options
 // ErrContext is an error in the kubeconfig, or in the name of a context.
 var ErrContext = kubeclient.ErrContext
 
+// ErrSameName means that the cluster of a context has the name that is to be retired.
+var ErrSameName = install.ErrSameName
+
 // These are the functions of internal/install.
 var (
 	Call           = verify.Call
@@ -36,6 +39,7 @@ var (
 	DryRun         = install.DryRun
 	Forget         = install.Forget
 	ForwardDNS     = dnsforward.Run
+	HandOver       = install.HandOver
 	Invite         = install.Invite
 	ParseValues    = values.Parse
 	ReadInvitation = install.ReadInvitation

@@ -11,6 +11,7 @@ import (
 
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/discovery/kube"
+	"github.com/isthmus-dns/isthmus/gossip/replica"
 	"github.com/isthmus-dns/isthmus/gossip/trust"
 	"github.com/isthmus-dns/isthmus/internal/finding"
 	"github.com/isthmus-dns/isthmus/internal/pki"
@@ -70,6 +71,11 @@ func Through(context.Context, string, string, func(address string) error) error 
 func Retire(context.Context, Options, string, bool, func(trust.Files, string, []publish.Zone) error) error {
 	return ErrContext
 }
+
+// ErrSameName is never returned by this build.
+var ErrSameName = errors.New("same name")
+
+func HandOver(context.Context, Options, func(replica.Retirement) error) error { return ErrContext }
 
 // Forget has nothing to do, because only connect notes clusters.
 func Forget(pki.Dir, string) error { return nil }

@@ -49,6 +49,7 @@ type cluster struct {
 	private     bool           // it is reached through relays, which `via` may not name yet
 	proxy       map[string]any // from --proxy; it becomes a value together with `via`
 	appointed   bool           // this command has chosen it as a relay
+	nameTaken   bool           // another cluster has its name; only disconnect finds that out
 	inherited   bool           // it is new, and has some restrictingKeys of its predecessor
 	relayEntry  string         // how private clusters name it in `via`, if it is a relay
 

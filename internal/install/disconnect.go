@@ -6,21 +6,14 @@ import (
 	"errors"
 	"fmt"
 	"maps"
-	"os"
 	"slices"
 	"strings"
 	"time"
 
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 
-	"github.com/isthmus-dns/isthmus/discovery/locality"
-	"github.com/isthmus-dns/isthmus/gossip/replica"
-	"github.com/isthmus-dns/isthmus/gossip/trust"
 	"github.com/isthmus-dns/isthmus/internal/backoff"
 	"github.com/isthmus-dns/isthmus/internal/install/kubeclient"
-	"github.com/isthmus-dns/isthmus/internal/install/values"
-	"github.com/isthmus-dns/isthmus/internal/pki"
-	"github.com/isthmus-dns/isthmus/internal/publish"
 	"github.com/isthmus-dns/isthmus/internal/status/api"
 )
 
@@ -40,6 +33,10 @@ func (f *fleet) disconnect(ctx context.Context) error {
 		if err := c.inspectTakeover(ctx); err != nil {
 			return err
 		}
+		if c.hasIsthmus() {
+			s, _ := c.status(ctx) // a broken cluster must be removable
+			c.nameTaken = s.NameTaken
+		}
 		if !c.installed { // an interrupted run must be able to finish
 			return nil
 		}
@@ -54,7 +51,8 @@ func (f *fleet) disconnect(ctx context.Context) error {
 	}
 	var left []string
 	for _, c := range f.clusters {
-		if c.hasIsthmus() || all[c.Name].Context == c.Context { // not one that only has the same name
+		isMember := c.hasIsthmus() || all[c.Name].Context == c.Context // not one that only has the same name
+		if isMember && !c.nameTaken {
 			left = append(left, c.Name)
 		}
 	}
@@ -79,6 +77,12 @@ func (f *fleet) disconnect(ctx context.Context) error {
 
 	for _, c := range f.clusters {
 		if all[c.Name].Context != c.Context { // the file may be that of another cluster with the same name
+			continue
+		}
+		if c.nameTaken { // the other clusters keep the name among their seeds and relays, for its successor
+			if err := Forget(f.PKI, c.Name); err != nil {
+				return err
+			}
 			continue
 		}
 		if err := f.forgetTunnel(c); err != nil {
@@ -145,13 +149,14 @@ func (f *fleet) uninstall(ctx context.Context, c *cluster) error {
 	if err := f.dns(c).Remove(ctx); err != nil {
 		return err
 	}
-	if c.installed {
+	if c.installed && !c.nameTaken { // or the retirement would hit the cluster that has the name
 		err := f.retireFromOthers(ctx, c)
 		if ctx.Err() != nil {
 			return ctx.Err()
 		}
 		if err != nil {
-			f.report(c, "could not notify the remaining clusters (%v): run `isthmus retire %s --context CONTEXT` with the context of one of them", err, c.Name)
+			f.report(c, "could not notify the remaining clusters (%v): run `isthmus retire %s --context CONTEXT` "+
+				"with the context of one of them, unless another cluster has taken over the name", err, c.Name)
 		}
 	}
 	// These roles own the objects created for exported Services, which are garbage-collected with them.
@@ -195,6 +200,11 @@ func (f *fleet) retireFromOthers(ctx context.Context, c *cluster) error {
 	if err != nil {
 		return err
 	}
+	isListed := slices.ContainsFunc(s.Clusters, func(known api.Cluster) bool { return known.Name == c.Name })
+	if !s.Ready || s.NameTaken || !isListed { // the retirement would hit whichever cluster has the name
+		return errors.New("its watcher is not ready, or does not have the name")
+	}
+
 	command := append(slices.Clone(retireCommand), c.Name)
 	for _, m := range s.Members {
 		// Between a private cluster and its relay there is no address, and the local watcher passes it on.
@@ -207,124 +217,5 @@ func (f *fleet) retireFromOthers(ctx context.Context, c *cluster) error {
 		return err
 	}
 	_, err = c.ExecIn(ctx, namespace, pod, command...)
-	return err
-}
-
-// Retire removes a lost cluster from the clusters of o.Contexts and from clusters.yaml. It calls do with a certificate issued for that
-// cluster, a watcher's address and the published zones. With undo, the cluster may rejoin.
-func Retire(ctx context.Context, o Options, name string, undo bool, do func(trust.Files, string, []publish.Zone) error) error {
-	f, err := openFleet(ctx, o)
-	if err != nil {
-		return err
-	}
-	c := f.clusters[0]
-	switch {
-	case c.Name == name:
-		return fmt.Errorf("the context %s points to %s itself: use another cluster's context, or run `isthmus disconnect`", c.Context, name)
-	case !c.hasIsthmus():
-		return &clusterError{c, errNotInstalled}
-	}
-	if _, err := os.Stat(o.PKI.CAKey()); err != nil {
-		return fmt.Errorf("the root CA's key is required: %w: set --pki to its directory", err)
-	}
-	if err := c.checkCA(o.PKI); err != nil {
-		return err
-	}
-	if _, err := o.PKI.Issue(name, pki.DefaultDays*24*time.Hour); err != nil {
-		return err
-	}
-	var failed error // kept apart: hints about the API server don't apply to it
-	err = c.ForwardPort(ctx, kubeclient.GossipPort, func(address string) error {
-		failed = do(watcherFiles(o.PKI, name), address, c.publishedZones())
-		return nil
-	})
-	if errors.Is(failed, replica.ErrUnknownCluster) && !undo {
-		fmt.Fprintf(f.Out, "%s has no record of %s, so it stores no retirement. Check the name. "+
-			"If that cluster has expired or is denied, run `isthmus revoke` to keep it out\n", c.Name, name)
-		failed = nil // its address must still be removed
-	}
-	if err != nil || failed != nil || undo {
-		return cmp.Or(failed, kubeclient.AddRemedy(err))
-	}
-	if c.foreign != nil {
-		fmt.Fprintf(f.Out, "If gossip.join in %s or another cluster has the address of %s, remove it with %s\n",
-			c.Name, name, c.foreign.tool())
-	}
-	return f.removeMembers(ctx, []string{name})
-}
-
-// claimName prepares the other clusters for a name that was used before: a retired cluster may rejoin, and a rebuilt one replaces the
-// services of its predecessor.
-func (f *fleet) claimName(ctx context.Context, c *cluster) error {
-	if f.Invitation != nil {
-		return nil
-	}
-	for _, other := range f.clusters {
-		if other == c || !other.installed {
-			continue
-		}
-		s, err := other.status(ctx)
-		if err != nil { // an interrupted run has left it without watchers
-			continue
-		}
-		i := slices.IndexFunc(s.Clusters, func(known api.Cluster) bool { return known.Name == c.Name })
-		switch {
-		case i < 0:
-			return f.withRetirement(ctx, c, other, c.undoRetirement)
-		case c.hasUID(s.Clusters[i].UID):
-			return nil
-		case s.Silent(&s.Clusters[i]) < locality.SilentAfter: // also if this watcher has just started
-			return fmt.Errorf("another running cluster is named %s: rename this one with --context NAME=%s, or run `isthmus disconnect` on the other", c.Name, c.Context)
-		}
-		f.reportRebuilt(c)
-		return f.withRetirement(ctx, c, other, func(ctx context.Context, r replica.Retirement) error {
-			_, err := r.Do(ctx)
-			return err
-		})
-	}
-	return nil
-}
-
-// hasUID reports whether a uid is that of the cluster's namespace kube-system, or the one in its values.
-func (c *cluster) hasUID(uid string) bool {
-	declared, given := values.UID.Lookup(c.values)
-	return uid == c.uid || given && uid == declared
-}
-
-// undoRetirement lets the cluster rejoin if it was retired. Its predecessor stays retired, because that would take the name back.
-func (c *cluster) undoRetirement(ctx context.Context, r replica.Retirement) error {
-	r.Undo = true
-	found, err := r.Look(ctx)
-	if err != nil || !c.hasUID(found.UID) {
-		return err
-	}
-
-	_, err = r.Do(ctx)
-	return err
-}
-
-// reportRebuilt says that a cluster replaces its predecessor, and warns if the PKI directory has none of that one's values.
-func (f *fleet) reportRebuilt(c *cluster) {
-	f.report(c, "cluster was rebuilt: removing its old services from the other clusters")
-	if c.inherited {
-		return
-	}
-
-	f.report(c, "Warning: its old chart values, such as security.defaultClients and import.owners, are not restored. "+
-		"Unless --values has them, run connect again with them before you export Services")
-}
-
-// withRetirement calls do with a request to retire c at a watcher of other. It is no error if that watcher does not know the name.
-func (f *fleet) withRetirement(ctx context.Context, c, other *cluster, do func(context.Context, replica.Retirement) error) error {
-	identity, err := trust.Load(watcherFiles(f.PKI, c.Name), f.Clusterset)
-	if err != nil {
-		return err
-	}
-	err = other.ForwardPort(ctx, kubeclient.GossipPort, func(address string) error {
-		return do(ctx, replica.Retirement{Identity: identity, Watcher: address})
-	})
-	if errors.Is(err, replica.ErrUnknownCluster) {
-		return nil
-	}
 	return err
 }

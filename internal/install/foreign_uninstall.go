@@ -94,7 +94,11 @@ func (c *cluster) uninstallSteps() []manualStep {
 	name := nameOr(values.Cluster.Get(c.values), "CLUSTER")
 	steps = append(steps, c.restoreDNSStep())
 	steps = append(steps, c.deleteSteps(name)...)
-	return append(steps, newStep("Retire the cluster, or the others keep its services for 24 hours. OTHER is the context of one of them.",
+	if c.nameTaken {
+		return steps
+	}
+	return append(steps, newStep("Retire the cluster, or the others keep its services for 24 hours. OTHER is the context of one of them. "+
+		"Skip this if another cluster has taken over the name.",
 		"isthmus retire "+name+" --context OTHER"))
 }
 

@@ -226,7 +226,7 @@ func (x *Exchange) handleRefusal(member string, a *wire.Announcement, err error)
 		}
 	}
 	if conflict, ok := errors.AsType[*store.ConflictError](err); ok && conflict.IsTwin {
-		x.introduceTwins(conflict.Head)
+		x.introduceTwins(member, conflict.Head)
 		return
 	}
 	if cluster != x.cluster && strings.HasSuffix(member, "."+cluster) && errors.Is(err, store.ErrCloned) {

@@ -94,14 +94,18 @@ func (x *Exchange) Successor() string {
 
 // introduceTwins sends a refused head and the current one to both of their clusters. One then stops, and the other takes a higher
 // epoch, without which the watchers that have accepted the wrong head would keep it.
-func (x *Exchange) introduceTwins(refused *part.Head) {
+func (x *Exchange) introduceTwins(sender string, refused *part.Head) {
 	cluster := refused.Cluster
 	have := x.Store.Head(cluster)
 	if cluster == x.cluster || have == nil || !x.branchLimiter.Allow(branch{cluster, cluster}) {
 		return
 	}
 
+	to := x.watchersOf(cluster)
+	if x.isPrivatePeer(sender) { // its twin may be attached to a sibling
+		to = append(to, x.watchersOf(x.cluster)...)
+	}
 	for _, h := range []*part.Head{have, refused} {
-		x.send(x.watchersOf(cluster), encode(&wire.Announcement{Head: h.Signed}, &wire.Route{}))
+		x.send(to, encode(&wire.Announcement{Head: h.Signed}, &wire.Route{}))
 	}
 }

@@ -98,8 +98,12 @@ func (n *Name) takenByClone() error {
 		return nil
 	}
 
-	const remedy = "if that cluster is permanently gone, run `isthmus retire %s -c %s`; if it is not, give this cluster another name%s"
-	return &TakenError{clone.conflict, fmt.Sprintf(remedy, n.Store.Cluster(), n.File, n.UIDLost)}
+	from := "-c " + n.File
+	if n.UIDLost == "" { // on Kubernetes, where a handover cannot hit the wrong cluster
+		from = "--context THIS_CLUSTER"
+	}
+	const remedy = "if that cluster is permanently gone, run `isthmus retire %s %s`; if it is not, give this cluster another name%s"
+	return &TakenError{clone.conflict, fmt.Sprintf(remedy, n.Store.Cluster(), from, n.UIDLost)}
 }
 
 // Holder returns the latest head of the cluster that has our name, or nil if no other has it.

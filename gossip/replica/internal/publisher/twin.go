@@ -61,11 +61,12 @@ func (n *Name) takenByTwin() error {
 	if !theirs.Precedes(ours) {
 		return nil
 	}
-	if ours.Since != 0 && store.RetirementBetween(ours.Since, theirs.Since) {
+	if ours.WasHandedTo(theirs) {
 		return &TakenError{twin.conflict, "the name was handed over to that cluster, and returns only if that one is retired"}
 	}
 
-	isReplaced := !twin.hasAdvanced && !twin.conflict.Head.NewerThan(own)
+	// Any member can replay the heads of a dead twin. A live one takes an epoch above ours.
+	isReplaced := !twin.conflict.Head.NewerThan(own)
 	if isReplaced || time.Since(twin.seenAt) >= locality.SilentAfter {
 		return nil
 	}

@@ -37,6 +37,13 @@ func (t Tenure) Precedes(other Tenure) bool {
 	return t.Instance < other.Instance
 }
 
+// WasHandedTo reports whether a retirement has ended t in favour of other. A cluster that has published without knowing of an
+// earlier retirement is below it too, but its epochs are later by the clock.
+func (t Tenure) WasHandedTo(other Tenure) bool {
+	isEarlierByClock := (other.Since-t.Since)%RetireStep < RetireStep/2
+	return t.Since != 0 && RetirementBetween(t.Since, other.Since) && isEarlierByClock
+}
+
 // RetirementBetween reports whether the name was retired between two of its epochs. Nothing else raises an epoch so far.
 func RetirementBetween(earlier, later uint64) bool { return later > earlier+RetireStep/2 }
 
