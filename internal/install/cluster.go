@@ -29,6 +29,7 @@ type cluster struct {
 	installed     bool      // by connect, possibly incompletely
 	foreign       *foreign  // the installation, if another tool has made it
 	caPEM         []byte    // the root CAs that its watchers trust
+	certPEM       []byte    // its watchers' certificate
 	expired       bool      // its certificates have expired
 	hasTunnelCert bool      // its tunnel has a certificate
 	seesPeers     bool      // its watchers receive heartbeats from a remote cluster
@@ -131,7 +132,9 @@ func (f *fleet) inspect(ctx context.Context, c *cluster) error {
 	c.Name = cmp.Or(values.Cluster.Get(c.values), c.Name)
 	secret, err := c.Client.CoreV1().Secrets(namespace).Get(ctx, "isthmus-watcher-tls", metav1.GetOptions{})
 	if err == nil {
-		c.caPEM, c.expired = secret.Data["ca.crt"], certExpired(secret.Data["tls.crt"])
+		c.caPEM = secret.Data["ca.crt"]
+		c.certPEM = secret.Data["tls.crt"]
+		c.expired = certExpired(c.certPEM)
 	}
 	if kubeclient.IgnoreNotFound(err) != nil {
 		return err

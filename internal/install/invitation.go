@@ -207,11 +207,12 @@ func (f *fleet) issueCertificates() error {
 		if !slices.ContainsFunc(f.clusters, fresh) {
 			// A cluster that joined by invitation can be upgraded without the CA.
 			fmt.Fprintf(f.Out, "No root CA in %s: certificates are not renewed. "+
-				"To renew them, set --pki to the root CA's directory, or request a new invitation.\n", f.PKI)
+				"To renew them, set --pki to the root CA's directory, or request a new invitation. %s\n", f.PKI, pki.LostCAHint)
 			return nil
 		}
 		if i := slices.IndexFunc(f.clusters, func(c *cluster) bool { return !fresh(c) }); i >= 0 {
-			return fmt.Errorf("%s is already connected, but its root CA is not in %s: set --pki to the directory that it was connected with", f.clusters[i].Name, f.PKI)
+			return fmt.Errorf("%s is already connected, but its root CA is not in %s: "+
+				"set --pki to the directory that it was connected with. %s", f.clusters[i].Name, f.PKI, pki.LostCAHint)
 		}
 		if err := f.PKI.Init(cmp.Or(f.Clusterset, defaultClusterset), false); err != nil {
 			return err
@@ -227,7 +228,7 @@ func (f *fleet) issueCertificates() error {
 	}
 	f.Clusterset = clusterset
 	for _, c := range f.clusters {
-		if err := c.checkCA(f.PKI); err != nil {
+		if err := cmp.Or(c.checkCA(f.PKI), c.checkRotation(f.PKI)); err != nil {
 			return err
 		}
 		if _, err := f.PKI.Issue(c.Name, pki.DefaultDays*24*time.Hour); err != nil {
@@ -248,19 +249,50 @@ func (c *cluster) checkCA(pkiDir pki.Dir) error {
 		return err
 	}
 	if len(c.caPEM) > 0 && !bytes.Contains(c.caPEM, bytes.TrimSpace(root)) {
-		return fmt.Errorf("%s does not trust the root CA in %s: set --pki to the directory that it was connected with", c.Name, pkiDir)
+		return fmt.Errorf("%s does not trust the root CA in %s: set --pki to the directory that it was connected with. %s",
+			c.Name, pkiDir, pki.LostCAHint)
 	}
 	return nil
 }
 
+// checkRotation returns an error if the directory's Secrets would remove a CA that the cluster still needs, and so undo or skip a step of
+// a rotation. They may end one: then the directory's CA is the cluster's first, and has issued its certificate.
+func (c *cluster) checkRotation(pkiDir pki.Dir) error {
+	roots, err := os.ReadFile(pkiDir.CA())
+	if err != nil {
+		return err
+	}
+
+	trusted := bytes.TrimSpace(c.caPEM)
+	keepsAll := bytes.Contains(roots, trusted)
+	endsRotation := bytes.HasPrefix(trusted, bytes.TrimSpace(roots)) && isIssuedBy(c.certPEM, roots)
+	if keepsAll || endsRotation {
+		return nil
+	}
+	return fmt.Errorf("%s also trusts a root CA that is not in %s: finish the rotation first, see docs/operation.md#rotate-the-root-ca",
+		c.Name, pkiDir)
+}
+
+// isIssuedBy reports whether the first CA of a PEM bundle has signed a PEM certificate.
+func isIssuedBy(certPEM, caPEM []byte) bool {
+	certificate, ca := firstCertificate(certPEM), firstCertificate(caPEM)
+	return certificate != nil && ca != nil && certificate.CheckSignatureFrom(ca) == nil
+}
+
 // certExpired reports whether a PEM certificate has expired.
 func certExpired(text []byte) bool {
+	certificate := firstCertificate(text)
+	return certificate != nil && time.Now().After(certificate.NotAfter)
+}
+
+// firstCertificate returns the certificate that a PEM text starts with, or nil.
+func firstCertificate(text []byte) *x509.Certificate {
 	block, _ := pem.Decode(text)
 	if block == nil {
-		return false
+		return nil
 	}
-	certificate, err := x509.ParseCertificate(block.Bytes)
-	return err == nil && time.Now().After(certificate.NotAfter)
+	certificate, _ := x509.ParseCertificate(block.Bytes) // nil on an error
+	return certificate
 }
 
 func watcherFiles(pkiDir pki.Dir, name string) trust.Files {

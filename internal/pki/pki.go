@@ -27,6 +27,9 @@ const (
 	dirMode  = 0o700
 )
 
+// LostCAHint ends the messages that a user gets who no longer has the CA's directory.
+const LostCAHint = "If the CA's directory is lost, see docs/operation.md#replace-a-lost-ca"
+
 // Dir is the path of a PKI directory.
 type Dir string
 
@@ -133,7 +136,8 @@ func (f Dir) loadCA() (*trust.Authority, error) {
 
 func addMissingCAHint(err error) error {
 	if errors.Is(err, fs.ErrNotExist) {
-		return fmt.Errorf("%w: set --dir to the root CA's directory (~/.config/isthmus after `isthmus connect`); only for a new clusterset, create a CA with isthmus pki init --dir ~/.config/isthmus", err)
+		return fmt.Errorf("%w: set --dir to the root CA's directory (~/.config/isthmus after `isthmus connect`); "+
+			"only for a new clusterset, create a CA with isthmus pki init --dir ~/.config/isthmus. %s", err, LostCAHint)
 	}
 	return err
 }

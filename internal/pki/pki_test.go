@@ -10,10 +10,11 @@ import (
 	"testing"
 	"time"
 
-	"github.com/isthmus-dns/isthmus/gossip/trust"
 	"github.com/stretchr/testify/require"
 	corev1 "k8s.io/api/core/v1"
 	"sigs.k8s.io/yaml"
+
+	"github.com/isthmus-dns/isthmus/gossip/trust"
 )
 
 func newDir(t *testing.T) Dir {
@@ -99,6 +100,8 @@ func TestDirErrors(t *testing.T) {
 	}{
 		{"no root", "create a CA with isthmus pki init", func() error { _, err := empty.Issue("west", time.Hour); return err }},
 		{"no root for secrets", "create a CA with isthmus pki init", func() error { _, err := empty.Secrets("west", "dns"); return err }},
+		{"lost root", LostCAHint, func() error { _, err := empty.Issue("west", time.Hour); return err }},
+		{"lost root for secrets", LostCAHint, func() error { _, err := empty.Secrets("west", "dns"); return err }},
 		{"not issued", "create it with isthmus pki issue --dir", func() error { _, err := f.Secrets("east", "dns"); return err }},
 		{"bad cluster", `cluster "../x" is not a lower-case DNS label`, func() error { _, err := f.Issue("../x", time.Hour); return err }},
 		{"bad cluster for secrets", `cluster "../x" is not`, func() error { _, err := f.Secrets("../x", "dns"); return err }},
