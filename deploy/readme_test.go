@@ -3,9 +3,6 @@
 package deploy_test
 
 import (
-	"crypto/x509"
-	"encoding/base64"
-	"encoding/pem"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -69,69 +66,6 @@ func TestReadmeOverlayCommand(t *testing.T) {
 			require.Equal(t, string(text), mountedConfigs(t, kustomize(t, filepath.Join(dir, "overlays", tt.cluster)))["watcher.yaml"])
 		})
 	}
-}
-
-// TestCARotationCommands runs the steps in docs/operation.md, and checks that the Secrets before and after each step
-// trust each other.
-func TestCARotationCommands(t *testing.T) {
-	binary := need.Path(t, "ISTHMUS_BIN", "build")
-	text, err := os.ReadFile(filepath.Join(docs, "operation.md"))
-	require.NoError(t, err)
-	_, part, found := strings.Cut(string(text), "\n## Rotate the root CA\n")
-	require.True(t, found)
-	part, _, found = strings.Cut(part, "\n## ")
-	require.True(t, found)
-	lines := regexp.MustCompile(`(?m)^ {4,7}(\S.*)$`).FindAllStringSubmatch(part, -1)
-	require.Len(t, lines, 4)
-	dir := t.TempDir()
-	do := func(script string) string {
-		t.Helper()
-		cmd := exec.Command("sh", "-ec", lines[0][1]+"\n"+script)
-		cmd.Dir = dir
-		cmd.Env = append(os.Environ(), "HOME="+dir, "PATH="+filepath.Dir(binary)+string(os.PathListSeparator)+os.Getenv("PATH"))
-		out, err := cmd.Output()
-		require.NoError(t, err, script)
-		return string(out)
-	}
-	secrets := func(subdir, cluster string) map[string]string {
-		t.Helper()
-		data := map[string]string{}
-		for _, object := range decode(t, do("isthmus pki secrets --dir "+subdir+" --cluster "+cluster)) {
-			for _, name := range []string{"tls.crt", "ca.crt"} {
-				value, _, err := unstructured.NestedString(object.Object, "data", name)
-				require.NoError(t, err)
-				raw, err := base64.StdEncoding.DecodeString(value)
-				require.NoError(t, err)
-				data[object.GetName()+" "+name] = string(raw)
-			}
-		}
-		return data
-	}
-	trusts := func(mine, theirs map[string]string) {
-		t.Helper()
-		roots := x509.NewCertPool()
-		require.True(t, roots.AppendCertsFromPEM([]byte(mine["isthmus-watcher-tls ca.crt"])))
-		for _, name := range []string{"isthmus-watcher-tls", "isthmus-agent-tls"} {
-			block, _ := pem.Decode([]byte(theirs[name+" tls.crt"]))
-			require.NotNil(t, block)
-			certificate, err := x509.ParseCertificate(block.Bytes)
-			require.NoError(t, err)
-			_, err = certificate.Verify(x509.VerifyOptions{Roots: roots, KeyUsages: []x509.ExtKeyUsage{x509.ExtKeyUsageAny}})
-			require.NoError(t, err, name)
-		}
-	}
-	do("isthmus pki init --dir $PKI --clusterset prod; isthmus pki issue --dir $PKI --cluster west; isthmus pki issue --dir $PKI --cluster east")
-	first := secrets("$PKI", "west")
-	before := first
-	for i, subdir := range []string{"$PKI", "$NEW", "$PKI"} {
-		do(lines[i+1][1])
-		after := secrets(subdir, "east")
-		trusts(before, after)
-		trusts(after, before)
-		before = secrets(subdir, "west")
-	}
-	require.Equal(t, 1, strings.Count(before["isthmus-watcher-tls ca.crt"], "BEGIN"))
-	require.NotEqual(t, first["isthmus-watcher-tls ca.crt"], before["isthmus-watcher-tls ca.crt"], "the old CA is removed")
 }
 
 // TestReadmeHelmCommand checks that the chart accepts the values that README.md sets.

@@ -95,7 +95,11 @@ func (f *fleet) startRig(t *testing.T, stacks []stack, coreDNS []string) {
 	if !f.kept {
 		require.NoError(t, os.RemoveAll(f.dir))
 		require.NoError(t, os.MkdirAll(f.dir, 0o755))
-		f.rig.up(t, stacks, min(nodes, 6/n), f.dir) // memory
+		size := min(nodes, 6/n) // memory
+		if os.Getenv(oneNodeEnv) != "" {
+			size = 1
+		}
+		f.rig.up(t, stacks, size, f.dir)
 	}
 	path := f.tools(t)
 	for i := range n {

@@ -24,6 +24,7 @@ const (
 	imagesEnv      = "ISTHMUS_IMAGES"      // and what they can pull: of the product, of ./pod, and one with curl and sh, by spaces
 	faultsEnv      = "ISTHMUS_FAULTS"      // faults at full length
 	clustersEnv    = "ISTHMUS_CLUSTERS"    // how many; 2
+	oneNodeEnv     = "ISTHMUS_ONE_NODE"    // each of the rig's clusters has only one node
 	logsEnv        = "ISTHMUS_LOGS"        // the directory for the logs of failed tests; by default the temporary one
 	keepEnv        = "ISTHMUS_RIG_KEEP"    // to work on the tests: use the clusters that run, and leave them
 )

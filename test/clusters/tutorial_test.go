@@ -145,16 +145,12 @@ func TestChangeGuides(t *testing.T) {
 
 // testCARotation rotates the CA of clusters that connect has installed. Restarting the Pods replaces the wait for the kubelets.
 func testCARotation(t *testing.T, o *operator, run func(script string) (string, error)) {
-	section := readSection(t, "docs/operation.md", "## Rotate the root CA")
-	update, steps := pageSteps(section)[0].script, readmeCommand.FindAllStringSubmatch(section, -1)
-	require.Len(t, steps, 3)
 	trusted := func() string {
 		return o.clusters[0].kubectl(t, `-n isthmus get secret isthmus-tunnel-tls -o jsonpath='{.data.ca\.crt}'`)
 	}
 	old := trusted()
-	for i, dir := range []string{"$PKI", "$NEW", "$PKI"} {
-		script := "PKI=$XDG_CONFIG_HOME/isthmus NEW=$XDG_CONFIG_HOME/new\n" + steps[i][1] + "\nDIR=" + dir + "\n" + update
-		pageStep{script: script}.follow(t, run)
+	for _, step := range rotationSteps(t) {
+		step.follow(t, run)
 	}
 	require.NotEqual(t, old, trusted())
 	for _, c := range o.clusters {
