@@ -41,7 +41,7 @@ func Retire(ctx context.Context, o Options, name string, undo bool, do func(trus
 		return &clusterError{c, errNotInstalled}
 	}
 	if _, err := os.Stat(o.PKI.CAKey()); err != nil {
-		return fmt.Errorf("the root CA's key is required: %w: set --pki to its directory", err)
+		return fmt.Errorf("the root CA's key is required: %w: set --pki to its directory. %s", err, pki.LostCAHint)
 	}
 	if err := c.checkCA(o.PKI); err != nil {
 		return err
