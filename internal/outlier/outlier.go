@@ -68,6 +68,8 @@ type Port struct {
 	usedAt   time.Time
 	// lastSuccess is in any cluster. It is zero before the first.
 	lastSuccess Attempt
+	// forgotten has the last attempt before ForgetCluster, by cluster.
+	forgotten map[string]sequence
 }
 
 type cluster struct {
@@ -150,6 +152,10 @@ func (p *Port) Begin(now time.Time, name string, scope Scope) Attempt {
 // Reach returns the attempt with the server that it has got. Call it at most once.
 func (p *Port) Reach(now time.Time, a Attempt, server netip.AddrPort) Attempt {
 	a.Server = server
+	if p.isForgotten(a) {
+		return a
+	}
+
 	a.isWaiting = a.isRequest() && server.IsValid()
 	if a.isWaiting {
 		p.resultsOf(a.Cluster).serverAt(server).waiting++
@@ -180,6 +186,10 @@ type Change struct {
 
 // End records how an attempt has ended. It returns the change that this has caused, if there is one.
 func (p *Port) End(now time.Time, a Attempt, outcome Outcome, settings Settings) (change Change, ok bool) {
+	if p.isForgotten(a) {
+		return Change{}, false
+	}
+
 	if a.isRequest() {
 		p.recordResult(now, a, outcome)
 	}
@@ -304,4 +314,23 @@ func (p *Port) Forget(now time.Time) (isUnused bool) {
 	}
 	p.forgetResults(now)
 	return len(p.clusters) == 0 && len(p.results) == 0 && now.Sub(p.usedAt) > successMemory
+}
+
+// ForgetCluster drops all that is known about a cluster. Its attempts that are still open will count for nothing.
+func (p *Port) ForgetCluster(name string) {
+	delete(p.clusters, name)
+	delete(p.results, name)
+	for _, r := range p.results {
+		delete(r.shifts, name)
+	}
+
+	if p.forgotten == nil {
+		p.forgotten = map[string]sequence{}
+	}
+	p.forgotten[name] = p.last
+}
+
+func (p *Port) isForgotten(a Attempt) bool {
+	last, ok := p.forgotten[a.Cluster]
+	return ok && a.began <= last
 }

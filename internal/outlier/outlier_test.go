@@ -308,3 +308,26 @@ func TestOneClientHarmsNoOther(t *testing.T) {
 		})
 	})
 }
+
+func TestForgetCluster(t *testing.T) {
+	p, request := newPort(), scope(1, 1, 1)
+	var open []outlier.Attempt
+	for range 10 {
+		open = append(open, p.Reach(p.now, p.begin(scope(1, 1, 0)), request.Server))
+		p.end(p.begin(request), outlier.Failed)
+	}
+	require.True(t, p.Avoids(p.now, east, request))
+
+	p.ForgetCluster(east)
+	for _, a := range open {
+		p.end(a, outlier.Failed)
+	}
+	require.False(t, p.Avoids(p.now, east, request))
+	require.Empty(t, p.Results(p.now))
+	require.Zero(t, p.Load(p.now, east, request.Server))
+
+	for range 10 {
+		p.end(p.begin(request), outlier.Failed)
+	}
+	require.True(t, p.Avoids(p.now, east, request), "the successor's own failures count")
+}
