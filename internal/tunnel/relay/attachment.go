@@ -12,6 +12,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/internal/tunnel/relay/wire"
 )
 
@@ -27,6 +28,8 @@ type attachment struct {
 	lastPong atomic.Int64  // since began
 	rtt      atomic.Int64
 	ended    context.Context
+	// incarnation is nil until the tunnel has named it, which an older release never does.
+	incarnation atomic.Pointer[discovery.Incarnation]
 }
 
 func (a *attachment) roundTrip() time.Duration { return time.Duration(a.rtt.Load()) }
@@ -89,13 +92,18 @@ func (s *Server) remove(a *attachment) {
 	}
 }
 
-// attached returns a cluster's attachments that answer pings, in random order.
+// attached returns a cluster's attachments that answer pings, in random order. It omits those of another cluster of the same name,
+// which stay open because the name may move there.
 func (s *Server) attached(cluster string) []*attachment {
 	s.mu.Lock()
 	all := slices.Clone(s.attachments[cluster])
 	s.mu.Unlock()
 	mathrand.Shuffle(len(all), func(i, j int) { all[i], all[j] = all[j], all[i] })
+	current := s.IncarnationOf.get(cluster)
 	return slices.DeleteFunc(all, func(a *attachment) bool {
+		if named := a.incarnation.Load(); named != nil && named.Contradicts(current) {
+			return true
+		}
 		return time.Since(a.began)-time.Duration(a.lastPong.Load()) > a.pongTimeout(staleAfter)
 	})
 }
@@ -127,6 +135,9 @@ func (a *attachment) readPongs() {
 		_ = a.SetReadDeadline(time.Now().Add(a.pongTimeout(detachAfter)))
 		if readMessage(a.secured, signal) != nil {
 			return
+		}
+		if signal.GetUid() != "" {
+			a.incarnation.Store(&discovery.Incarnation{UID: signal.GetUid(), Instance: signal.GetInstance()})
 		}
 		now := time.Since(a.began)
 		a.lastPong.Store(int64(now))

@@ -8,6 +8,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/internal/backoff"
 	"github.com/isthmus-dns/isthmus/internal/tunnel/relay/wire"
 	"github.com/isthmus-dns/isthmus/internal/wake"
@@ -33,8 +34,16 @@ type Checker struct {
 	running sync.WaitGroup
 
 	mu    sync.Mutex // also guards the fields of each checkConn that say so
-	conns map[string]*checkConn
+	conns map[relayKey]*checkConn
 }
+
+// relayKey keeps a relay's connection from its successor.
+type relayKey struct {
+	name        string
+	incarnation discovery.Incarnation
+}
+
+func keyOf(hops []Hop) relayKey { return relayKey{hops[0].Relay, hops[0].Incarnation} }
 
 // checkConn is a connection for checks. It is opened in the background, because that may take longer than a check may.
 type checkConn struct {
@@ -56,7 +65,7 @@ var errCheckConnLost = errors.New("connection lost")
 
 // NewChecker makes a Checker. Run it while it is used.
 func NewChecker(client *Client) *Checker {
-	k := &Checker{client: client, conns: map[string]*checkConn{}}
+	k := &Checker{client: client, conns: map[relayKey]*checkConn{}}
 	k.stopped, k.stop = context.WithCancel(context.Background())
 	return k
 }
@@ -104,7 +113,7 @@ func (k *Checker) check(ctx context.Context, hops []Hop, cluster string) (time.D
 func (k *Checker) connTo(hops []Hop) *checkConn {
 	k.mu.Lock()
 	defer k.mu.Unlock()
-	relay := hops[0].Relay
+	relay := keyOf(hops)
 	if c := k.conns[relay]; c != nil && c.ended.Err() == nil {
 		return c
 	}
@@ -127,8 +136,8 @@ func (k *Checker) start(hops []Hop) *checkConn {
 		end()
 		k.mu.Lock()
 		defer k.mu.Unlock()
-		if k.conns[hops[0].Relay] == c {
-			delete(k.conns, hops[0].Relay)
+		if k.conns[keyOf(hops)] == c {
+			delete(k.conns, keyOf(hops))
 		}
 	})
 	return c
@@ -143,8 +152,8 @@ func (k *Checker) replace(c *checkConn, hops []Hop, end func()) {
 	<-next.opened
 	k.mu.Lock()
 	defer k.mu.Unlock()
-	if k.conns[hops[0].Relay] == c {
-		k.conns[hops[0].Relay], next.used = next, c.used
+	if k.conns[keyOf(hops)] == c {
+		k.conns[keyOf(hops)], next.used = next, c.used
 	}
 	end()
 }

@@ -138,7 +138,7 @@ func TestChecksAtOlderRelay(t *testing.T) {
 			_ = writeMessage(secured, &wire.Response{RttMicros: 1e6})
 		}
 	})
-	check := startChecker(t, f.client("edge"), []Hop{{"hub", address}})
+	check := startChecker(t, f.client("edge"), []Hop{{Relay: "hub", Addr: address}})
 	for range 3 {
 		rtt, err := check("cloud", time.Minute)
 		require.NoError(t, err)

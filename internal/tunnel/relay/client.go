@@ -11,6 +11,9 @@ import (
 	"strings"
 	"time"
 
+	"google.golang.org/protobuf/proto"
+
+	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/gossip/trust"
 	"github.com/isthmus-dns/isthmus/internal/dial"
 	"github.com/isthmus-dns/isthmus/internal/tunnel/relay/wire"
@@ -23,6 +26,8 @@ const Stagger = 500 * time.Millisecond
 type Hop struct {
 	Relay string
 	Addr  string // host:port
+	// Incarnation is that of the relay. The zero value accepts any cluster of its name.
+	Incarnation discovery.Incarnation
 }
 
 // Client makes requests to relays.
@@ -107,6 +112,9 @@ func (c *Client) stream(ctx context.Context, via Hop, r *wire.Request) (net.Conn
 }
 
 func (c *Client) request(ctx context.Context, via Hop, r *wire.Request) (*accepted, error) {
+	r = proto.CloneOf(r) // concurrent attempts share it
+	r.RelayUid, r.RelayInstance = via.Incarnation.UID, via.Incarnation.Instance
+
 	raw, err := c.Dial(ctx, via.Addr)
 	if err != nil {
 		return nil, err

@@ -56,7 +56,8 @@ func simulate(t *testing.T, rtt time.Duration, test func(*testing.T, *simulation
 		require.NoError(t, err)
 		network := simnet.New(1)
 		network.Change("hub", "edge", func(p *simnet.Path) { p.Delay = rtt / 2 })
-		s := &simulation{fixture: &fixture{t: t, ca: ca}, hops: []Hop{{"hub", "192.0.2.1:443"}}, edge: network.Host("edge", netip.MustParseAddr("10.2.0.1"))}
+		s := &simulation{fixture: &fixture{t: t, ca: ca}, edge: network.Host("edge", netip.MustParseAddr("10.2.0.1"))}
+		s.hops = []Hop{{Relay: "hub", Addr: "192.0.2.1:443"}}
 		address := func(replica int32) string { return fmt.Sprintf("192.0.2.%d:7947", replica+2) }
 		for i := range int32(2) {
 			host, id := network.Host("hub", netip.AddrFrom4([4]byte{10, 1, 0, byte(i)})), s.identity("hub")

@@ -1,6 +1,7 @@
 package relay
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -13,6 +14,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/prometheus/client_golang/prometheus/promauto"
 
+	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/internal/backoff"
 	"github.com/isthmus-dns/isthmus/internal/tunnel/relay/wire"
 	"github.com/isthmus-dns/isthmus/internal/wake"
@@ -33,7 +35,8 @@ const (
 
 // Private keeps a private cluster's tunnel attached to its relays.
 type Private struct {
-	Client *Client
+	Client        *Client
+	IncarnationOf Incarnations
 	// Relays returns the current relays, and Hops the addresses of one.
 	Relays func() []string
 	Hops   func(relay string) []Hop
@@ -117,9 +120,27 @@ func (p *Private) keepAttached(ctx context.Context, relay string, leaving chan<-
 	}
 }
 
-// attach dials back for a relay until the connection breaks or ctx ends.
+// awaitReplacement returns when a relay's name has passed to another cluster, or ctx ends.
+func (p *Private) awaitReplacement(ctx context.Context, via Hop) {
+	for known := via.Incarnation; backoff.Sleep(ctx, time.Second); {
+		current := p.IncarnationOf.get(via.Relay)
+		if current.Contradicts(known) {
+			return
+		}
+		known = cmp.Or(current, known) // an upgrade adds the instance
+	}
+}
+
+// attach dials back for a relay until the connection breaks, the relay is replaced, or ctx ends.
 func (p *Private) attach(ctx context.Context, hops []Hop, leaving chan<- struct{}) error {
-	conn, err := Open(ctx, func(ctx context.Context, i int) (*accepted, error) {
+	attached, detach := context.WithCancel(ctx) // dial-backs that are under way outlast it
+	defer detach()
+	go func() {
+		defer detach()
+		p.awaitReplacement(attached, hops[0])
+	}()
+
+	conn, err := Open(attached, func(ctx context.Context, i int) (*accepted, error) {
 		return p.Client.request(ctx, hops[i%len(hops)], &wire.Request{Operation: &wire.Request_Attach{Attach: true}, Quiet: true})
 	})
 	if err != nil {
@@ -127,15 +148,20 @@ func (p *Private) attach(ctx context.Context, hops []Hop, leaving chan<- struct{
 	}
 	via := conn.via
 	defer conn.Close()
-	defer context.AfterFunc(ctx, func() { _ = conn.Close() })()
+	defer context.AfterFunc(attached, func() { _ = conn.Close() })()
 	p.setAttached(via.Relay, true)
 	p.Logger.Info("attached to relay", "relay", via.Relay, "address", via.Addr)
 	answering := make(chan struct{}, maxAnswers)
+	var named discovery.Incarnation // ours, as the relay knows it
 	for trusted := p.Client.Identity.Changed(); ; {
 		signal := &wire.Signal{}
 		_ = conn.SetDeadline(time.Now().Add(pingIntervalFor(conn.response.GetQuiet()) + detachAfter + 2*conn.roundTrip))
 		err := readMessage(conn.secured, signal)
 		if err == nil && signal.GetDialBack() == nil && !signal.GetLeaving() {
+			if own := p.IncarnationOf.get(p.Client.Identity.ID().Cluster); own != named {
+				named = own
+				signal.Uid, signal.Instance = own.UID, own.Instance
+			}
 			err = writeMessage(conn.secured, signal)
 		}
 		select {

@@ -32,6 +32,7 @@ type fixture struct {
 	servers  []*Server
 	public   sync.Map // addresses by cluster
 	accepted atomic.Int32
+	uids     uids // in the relay's table
 }
 
 var discard = slog.New(slog.DiscardHandler)
@@ -43,7 +44,7 @@ func newFixture(t *testing.T, replicas int, limits Limits) *fixture {
 	var listeners []net.Listener
 	for range replicas {
 		listeners = append(listeners, listen(t))
-		f.replicas = append(f.replicas, Hop{"hub", listeners[len(listeners)-1].Addr().String()})
+		f.replicas = append(f.replicas, Hop{Relay: "hub", Addr: listeners[len(listeners)-1].Addr().String()})
 	}
 	for i, l := range listeners {
 		id := f.identity("hub")
@@ -55,6 +56,7 @@ func newFixture(t *testing.T, replicas int, limits Limits) *fixture {
 			}
 			return addrs
 		}})
+		s.IncarnationOf = f.uids.get
 		f.servers = append(f.servers, s)
 		go serveEach(l, func(raw net.Conn) {
 			if secured := tls.Server(raw, id.Server(nil, Protocol)); secured.Handshake() == nil {
@@ -386,7 +388,8 @@ func TestProxy(t *testing.T) {
 		{Proxy{URL: "socks5://edge:s3cret@" + proxy.Addr}, hub, "want an HTTP proxy"},
 	} {
 		t.Run(tt.want, func(t *testing.T) {
-			_, err := (&Client{Identity: f.identity("edge"), Dial: tt.proxy.Dial}).Check(t.Context(), Hop{"hub", tt.address}, "hub")
+			client := &Client{Identity: f.identity("edge"), Dial: tt.proxy.Dial}
+			_, err := client.Check(t.Context(), Hop{Relay: "hub", Addr: tt.address}, "hub")
 			if tt.want == "" {
 				require.NoError(t, err)
 				return

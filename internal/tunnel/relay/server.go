@@ -32,6 +32,16 @@ type Directory interface {
 	Locate(caller, target string) ([]string, error)
 }
 
+// Incarnations returns that of the cluster which has a name now. It must not wait. If it is nil, all are unknown.
+type Incarnations func(cluster string) discovery.Incarnation
+
+func (f Incarnations) get(cluster string) discovery.Incarnation {
+	if f == nil {
+		return discovery.Incarnation{}
+	}
+	return f(cluster)
+}
+
 // Limits bound the authenticated connections of one process. The tunnel's port bounds the others.
 type Limits struct {
 	// Connections in all, from one cluster and from one source address, which may be a load balancer's.
@@ -49,8 +59,9 @@ func DefaultLimits() Limits {
 
 // Config is what a Server needs.
 type Config struct {
-	Identity  *trust.Identity
-	Directory Directory
+	Identity      *trust.Identity
+	Directory     Directory
+	IncarnationOf Incarnations
 	// Siblings returns the addresses of the other replicas of the local tunnel.
 	Siblings func(context.Context) []string
 	// Watcher connects to a local watcher.
@@ -262,6 +273,12 @@ func (s *Server) tooManyConnections() error {
 
 // dispatch returns an error only before it has accepted the request.
 func (s *Server) dispatch(ctx context.Context, c *caller, r *wire.Request) error {
+	// A private cluster's watcher may have no other source from which to learn that its relay was replaced.
+	wanted := discovery.Incarnation{UID: r.GetRelayUid(), Instance: r.GetRelayInstance()}
+	if !r.GetWatcher() && wanted.Contradicts(s.IncarnationOf.get(s.cluster)) {
+		return errors.New("another cluster of this name answers: point the address to the one that has the name now")
+	}
+
 	switch r.GetOperation().(type) {
 	case *wire.Request_Attach:
 		return s.serveAttachment(c, r)

@@ -41,7 +41,10 @@ type Request struct {
 	// Of a check, if not 0: further checks follow on this connection, without waiting for responses.
 	CheckId uint32 `protobuf:"varint,8,opt,name=check_id,json=checkId,proto3" json:"check_id,omitempty"`
 	// Of attach: the caller can wait 5 s for a ping, and sends no other Signal back.
-	Quiet         bool `protobuf:"varint,9,opt,name=quiet,proto3" json:"quiet,omitempty"`
+	Quiet bool `protobuf:"varint,9,opt,name=quiet,proto3" json:"quiet,omitempty"`
+	// Those in the caller's record of the relay. Another cluster of that name refuses all but watcher. Empty: unknown.
+	RelayUid      string `protobuf:"bytes,11,opt,name=relay_uid,json=relayUid,proto3" json:"relay_uid,omitempty"`
+	RelayInstance string `protobuf:"bytes,12,opt,name=relay_instance,json=relayInstance,proto3" json:"relay_instance,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -165,6 +168,20 @@ func (x *Request) GetQuiet() bool {
 		return x.Quiet
 	}
 	return false
+}
+
+func (x *Request) GetRelayUid() string {
+	if x != nil {
+		return x.RelayUid
+	}
+	return ""
+}
+
+func (x *Request) GetRelayInstance() string {
+	if x != nil {
+		return x.RelayInstance
+	}
+	return ""
 }
 
 type isRequest_Operation interface {
@@ -291,10 +308,13 @@ func (x *Response) GetQuiet() bool {
 
 // Signal goes from the relay to an attached tunnel, which sends pings back.
 type Signal struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	DialBack      []byte                 `protobuf:"bytes,1,opt,name=dial_back,json=dialBack,proto3" json:"dial_back,omitempty"` // a token: connect to the relay again, and answer with it
-	Ping          int64                  `protobuf:"varint,2,opt,name=ping,proto3" json:"ping,omitempty"`
-	Leaving       bool                   `protobuf:"varint,3,opt,name=leaving,proto3" json:"leaving,omitempty"` // a replica of the relay is shutting down: replace the links through the relay. Only after Request.quiet
+	state    protoimpl.MessageState `protogen:"open.v1"`
+	DialBack []byte                 `protobuf:"bytes,1,opt,name=dial_back,json=dialBack,proto3" json:"dial_back,omitempty"` // a token: connect to the relay again, and answer with it
+	Ping     int64                  `protobuf:"varint,2,opt,name=ping,proto3" json:"ping,omitempty"`
+	Leaving  bool                   `protobuf:"varint,3,opt,name=leaving,proto3" json:"leaving,omitempty"` // a replica of the relay is shutting down: replace the links through the relay. Only after Request.quiet
+	// In the first ping that goes back, and after a change: those in the private cluster's own record.
+	Uid           string `protobuf:"bytes,4,opt,name=uid,proto3" json:"uid,omitempty"`
+	Instance      string `protobuf:"bytes,5,opt,name=instance,proto3" json:"instance,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -350,11 +370,25 @@ func (x *Signal) GetLeaving() bool {
 	return false
 }
 
+func (x *Signal) GetUid() string {
+	if x != nil {
+		return x.Uid
+	}
+	return ""
+}
+
+func (x *Signal) GetInstance() string {
+	if x != nil {
+		return x.Instance
+	}
+	return ""
+}
+
 var File_relay_proto protoreflect.FileDescriptor
 
 const file_relay_proto_rawDesc = "" +
 	"\n" +
-	"\vrelay.proto\x12\x10isthmus.relay.v1\"\x91\x02\n" +
+	"\vrelay.proto\x12\x10isthmus.relay.v1\"\xd5\x02\n" +
 	"\aRequest\x12\x18\n" +
 	"\x06attach\x18\x01 \x01(\bH\x00R\x06attach\x12\x1a\n" +
 	"\aconnect\x18\x02 \x01(\tH\x00R\aconnect\x12\x16\n" +
@@ -366,7 +400,9 @@ const file_relay_proto_rawDesc = "" +
 	" \x01(\bH\x00R\x05leave\x12\x16\n" +
 	"\x06caller\x18\x06 \x01(\tR\x06caller\x12\x19\n" +
 	"\bcheck_id\x18\b \x01(\rR\acheckId\x12\x14\n" +
-	"\x05quiet\x18\t \x01(\bR\x05quietB\v\n" +
+	"\x05quiet\x18\t \x01(\bR\x05quiet\x12\x1b\n" +
+	"\trelay_uid\x18\v \x01(\tR\brelayUid\x12%\n" +
+	"\x0erelay_instance\x18\f \x01(\tR\rrelayInstanceB\v\n" +
 	"\toperation\"\x95\x01\n" +
 	"\bResponse\x12\x18\n" +
 	"\arefusal\x18\x01 \x01(\tR\arefusal\x12\x1d\n" +
@@ -375,11 +411,13 @@ const file_relay_proto_rawDesc = "" +
 	"\bcheck_id\x18\x03 \x01(\rR\acheckId\x12\x1f\n" +
 	"\vwork_micros\x18\x04 \x01(\rR\n" +
 	"workMicros\x12\x14\n" +
-	"\x05quiet\x18\x05 \x01(\bR\x05quiet\"S\n" +
+	"\x05quiet\x18\x05 \x01(\bR\x05quiet\"\x81\x01\n" +
 	"\x06Signal\x12\x1b\n" +
 	"\tdial_back\x18\x01 \x01(\fR\bdialBack\x12\x12\n" +
 	"\x04ping\x18\x02 \x01(\x03R\x04ping\x12\x18\n" +
-	"\aleaving\x18\x03 \x01(\bR\aleavingB;Z9github.com/isthmus-dns/isthmus/internal/tunnel/relay/wireb\x06proto3"
+	"\aleaving\x18\x03 \x01(\bR\aleaving\x12\x10\n" +
+	"\x03uid\x18\x04 \x01(\tR\x03uid\x12\x1a\n" +
+	"\binstance\x18\x05 \x01(\tR\binstanceB;Z9github.com/isthmus-dns/isthmus/internal/tunnel/relay/wireb\x06proto3"
 
 var (
 	file_relay_proto_rawDescOnce sync.Once
