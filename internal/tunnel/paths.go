@@ -20,8 +20,9 @@ func (p Paths) View() *route.View { return route.Of(p.Table, p.Cluster) }
 
 // Hops returns some addresses of a remote relay.
 func (p Paths) Hops(cluster string) (hops []relay.Hop) {
-	for _, addr := range sample(p.View().RelayAddresses(cluster)) {
-		hops = append(hops, relay.Hop{Relay: cluster, Addr: addr})
+	view := p.View()
+	for _, addr := range sample(view.RelayAddresses(cluster)) {
+		hops = append(hops, relay.Hop{Relay: cluster, Addr: addr, Incarnation: view.Record(cluster).Incarnation()})
 	}
 	return hops
 }

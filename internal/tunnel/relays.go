@@ -33,7 +33,7 @@ func (r relays) Dial(ctx context.Context, to proxy.Peer) (net.Conn, error) {
 	case to.Cluster:
 		return r.client.Dial(ctx, to.Addr)
 	}
-	return r.client.Connect(ctx, relay.Hop{Relay: to.Via, Addr: to.Addr}, to.Cluster)
+	return r.client.Connect(ctx, relay.Hop{Relay: to.Via, Addr: to.Addr, Incarnation: r.paths.Table.IncarnationOf(to.Via)}, to.Cluster)
 }
 
 // dialWatchers connects to the first local watcher that accepts.

@@ -207,8 +207,10 @@ func (r router) plaintextPeers(b *serving.Backend) (peers []proxy.Peer) {
 	if port == 0 {
 		return nil
 	}
+	incarnation := r.Table.IncarnationOf(b.Cluster)
 	for _, ip := range slices.Concat(to.Addresses(false, rand.Uint64), to.Addresses(true, rand.Uint64)) {
-		peers = append(peers, proxy.Peer{Cluster: b.Cluster, Plain: true, Addr: net.JoinHostPort(ip.String(), strconv.Itoa(int(port)))})
+		addr := net.JoinHostPort(ip.String(), strconv.Itoa(int(port)))
+		peers = append(peers, proxy.Peer{Cluster: b.Cluster, Incarnation: incarnation, Plain: true, Addr: addr})
 	}
 	return sample(peers)
 }
@@ -220,8 +222,10 @@ func tunnelPeers(paths *route.View, cluster string) []proxy.Peer {
 		return relayedPeers(paths, cluster, hops)
 	}
 	var up, down []proxy.Peer
+	incarnation := paths.Record(cluster).Incarnation()
 	for _, hop := range hops {
-		peer := proxy.Peer{Cluster: cluster, Addr: netip.AddrPortFrom(hop.Addr.Unmap(), hop.Gateway.Port).String()}
+		addr := netip.AddrPortFrom(hop.Addr.Unmap(), hop.Gateway.Port).String()
+		peer := proxy.Peer{Cluster: cluster, Incarnation: incarnation, Addr: addr}
 		if hop.Health == locality.GatewayDown {
 			down = append(down, peer)
 		} else {
@@ -238,6 +242,7 @@ func tunnelPeers(paths *route.View, cluster string) []proxy.Peer {
 // health checks come last.
 func relayedPeers(paths *route.View, cluster string, hops []route.Hop) []proxy.Peer {
 	var rounds [4][]proxy.Peer
+	incarnation := paths.Record(cluster).Incarnation()
 	for _, hop := range hops {
 		first, addrs := 0, []string{""} // the local cluster needs no address
 		if hop.Health == locality.GatewayDown {
@@ -247,7 +252,7 @@ func relayedPeers(paths *route.View, cluster string, hops []route.Hop) []proxy.P
 			addrs = sample(healthyRelayAddresses(paths, hop.Relay))
 		}
 		for n, addr := range addrs[:min(len(addrs), 2)] {
-			rounds[first+n] = append(rounds[first+n], proxy.Peer{Cluster: cluster, Via: hop.Relay, Addr: addr})
+			rounds[first+n] = append(rounds[first+n], proxy.Peer{Cluster: cluster, Incarnation: incarnation, Via: hop.Relay, Addr: addr})
 		}
 	}
 	return slices.Concat(rounds[:]...)

@@ -139,6 +139,7 @@ func New(c Config) (*Process, error) {
 	server := relay.NewServer(relay.Config{
 		Identity: c.Identity, Directory: directory{paths, c.Members}, Watcher: dialWatchers(c.Watchers), Limits: relay.DefaultLimits(), Dial: guard.dialPublished,
 		Siblings: (&siblings{names: c.Siblings, port: c.Port.Addr()}).get, Logger: l.log, Registerer: c.Registerer,
+		IncarnationOf: c.Source.Table.IncarnationOf,
 	})
 	g := gate{Source: c.Source, members: c.Members, pods: localPods, isOutdated: c.IsOutdated, isAffine: r.isAffine}
 	gaps := &identityGaps{log: l.log, latest: map[report.IdentityGap]timedGap{}}
@@ -149,7 +150,7 @@ func New(c Config) (*Process, error) {
 		Identifier: identifier{c.Source, paths.Cluster, localPods, gaps}, Authorizer: g, Recorder: rec, Guard: guard, Requests: perRequest,
 		Identity: c.Identity, Router: r, Gate: watchingGate{g, blocked}, Limits: c.Limits.expand(), ServersDown: l.suspect, Dial: c.Dial,
 		Port: c.Port, Relays: relays{server, paths, client}, Handover: c.Handover, ExtendHandover: c.ExtendHandover, Grace: c.Grace, Logger: c.Logger, Registerer: c.Registerer,
-		IsListed: c.IsListed,
+		IsListed: c.IsListed, IncarnationOf: c.Source.Table.IncarnationOf,
 	})
 	if err != nil {
 		return nil, err
@@ -162,7 +163,7 @@ func New(c Config) (*Process, error) {
 		return paths.View().Local().Relays()
 	}
 	private := &relay.Private{
-		Client: client, Relays: localRelays, Hops: paths.Hops, Accept: t.ServeLink,
+		Client: client, Relays: localRelays, Hops: paths.Hops, Accept: t.ServeLink, IncarnationOf: c.Source.Table.IncarnationOf,
 		Leaving: t.LeaveRelay, Logger: l.log, Registerer: c.Registerer,
 	}
 	return &Process{
@@ -227,6 +228,7 @@ func (p *Process) Run(ctx context.Context) error {
 		return nil
 	})
 	g.Go(func() error { p.disconnect(forwarding); return nil })
+	g.Go(func() error { p.forgetReplaced(forwarding); return nil })
 	g.Go(func() error { p.logSplits(forwarding); return nil })
 	g.Go(func() error { p.recheckRefusals(ctx); return nil })
 	g.Go(func() error { p.blocked.run(ctx, p.probeLocalServers); return nil })
@@ -256,6 +258,28 @@ func (p *Process) disconnect(ctx context.Context) {
 			return
 		case <-tick.C:
 		}
+	}
+}
+
+// forgetReplaced drops what the tunnel keeps by name about clusters that are replaced or gone, until ctx ends.
+func (p *Process) forgetReplaced(ctx context.Context) {
+	table := p.config.Source.Table
+	for known := table.Records(); backoff.Sleep(ctx, time.Second); {
+		current := table.Records()
+		if current == known {
+			continue
+		}
+
+		for _, was := range *known {
+			if is := discovery.FindCluster(*current, was.Name); is != nil && !is.Incarnation().Contradicts(was.Incarnation()) {
+				continue
+			}
+			p.tunnel.ForgetCluster(was.Name)
+			if was.Relay {
+				p.tunnel.LeaveRelay(was.Name)
+			}
+		}
+		known = current
 	}
 }
 

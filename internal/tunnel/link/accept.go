@@ -79,6 +79,7 @@ func (set *Set) checkClient(id trust.ID) error {
 // Serve sends an accepted link of protocol 2 its verdict. Then it passes each stream to handle, which must not wait, until that
 // returns false or the link is closed. The context ends with the link.
 func (set *Set) Serve(l *Link, verdict Response, handle func(context.Context, *Stream) bool) {
+	verdict.Incarnation = set.IncarnationOf(set.Identity.ID().Cluster)
 	_ = l.SetWriteDeadline(time.Now().Add(FailoverTimeout))
 	if _, err := l.Write(verdict.Frame()); err != nil || verdict.Status != Accepted {
 		return

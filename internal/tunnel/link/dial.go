@@ -20,6 +20,8 @@ const (
 	setupTrips, maxSetupTrips = 3, 10
 )
 
+var errOtherIncarnation = errors.New("another cluster of this name answers: point the address to the one that has the name now")
+
 // notMemberError is the refusal of a link by a cluster that does not count ours as a member.
 type notMemberError struct{ reason string }
 
@@ -86,6 +88,8 @@ func (set *Set) dialAccepted(ctx context.Context, peer Peer) (*Link, error) {
 	switch {
 	case !stop():
 		err = ctx.Err()
+	case err == nil && r.Incarnation.Contradicts(peer.Incarnation):
+		err = errOtherIncarnation
 	case err == nil && r.Status != Accepted && r.Denied:
 		err = notMemberError{r.Reason}
 	case err == nil && r.Status != Accepted:

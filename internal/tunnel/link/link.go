@@ -23,6 +23,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/puzpuzpuz/xsync/v3"
 
+	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/gossip/trust"
 	"github.com/isthmus-dns/isthmus/internal/tunnel/account"
 )
@@ -42,6 +43,8 @@ type Peer struct {
 	Plain bool
 	// Via is the relay that has the address. Config.Relays connects through it.
 	Via string
+	// Incarnation is from the same record as the address. Peers that differ in it share no link.
+	Incarnation discovery.Incarnation
 }
 
 // Relays connects links through other clusters, and relays for them.
@@ -60,6 +63,8 @@ type Config struct {
 	Identity  *trust.Identity
 	Protocols []string // offered and accepted, the preferred one first
 	Relays    Relays
+	// IncarnationOf returns that of the cluster which has a name now. It must not wait.
+	IncarnationOf func(cluster string) discovery.Incarnation
 	// DialTCP connects to the address of a peer that is not reached through Relays.
 	DialTCP func(ctx context.Context, address string) (net.Conn, error)
 	// OnProtocol1 takes over a link that a Pool has dialled if the peer has selected protocol 1.
@@ -80,7 +85,7 @@ type Config struct {
 // Set is all links of a process, in both directions and both protocols.
 type Set struct {
 	Config
-	pools *xsync.MapOf[string, *Pool] // by cluster
+	pools *xsync.MapOf[poolKey, *Pool]
 
 	mu    sync.Mutex
 	links map[*Link]struct{}
@@ -88,24 +93,25 @@ type Set struct {
 
 // NewSet makes a Set. It starts nothing: run KeepTrust, and call Maintain.
 func NewSet(cfg Config) *Set {
-	return &Set{Config: cfg, pools: xsync.NewMapOf[string, *Pool](), links: map[*Link]struct{}{}}
+	return &Set{Config: cfg, pools: xsync.NewMapOf[poolKey, *Pool](), links: map[*Link]struct{}{}}
 }
 
 // Link is an authenticated connection between two tunnels, in either protocol.
 type Link struct {
 	*tls.Conn
-	Peer    Peer            // without an address at the accepting end
-	Drained atomic.Bool     // the dialing end has no stream left, and has asked to close it
-	relayed bool            // it passes through a relay
-	retired atomic.Bool     // see RetireRelayed
-	changed <-chan struct{} // closed when our certificate or the revocations have changed since the handshake
-	expires time.Time       // when the first of both certificates does
-	untrack func()
+	Peer     Peer            // without an address at the accepting end
+	Drained  atomic.Bool     // the dialing end has no stream left, and has asked to close it
+	accepted bool            // the peer has dialled it
+	relayed  bool            // it passes through a relay
+	retired  atomic.Bool     // see RetireRelayed and RetireAccepted
+	changed  <-chan struct{} // closed when our certificate or the revocations have changed since the handshake
+	expires  time.Time       // when the first of both certificates does
+	untrack  func()
 }
 
 // track registers a link until it is closed.
 func (set *Set) track(c *tls.Conn, direction string, peer Peer, relayed bool, changed <-chan struct{}) *Link {
-	l := &Link{Conn: c, Peer: peer, relayed: relayed, changed: changed, expires: set.Identity.NotAfter()}
+	l := &Link{Conn: c, Peer: peer, accepted: direction == "in", relayed: relayed, changed: changed, expires: set.Identity.NotAfter()}
 	if theirs := c.ConnectionState().PeerCertificates[0].NotAfter; theirs.Before(l.expires) {
 		l.expires = theirs
 	}
@@ -237,6 +243,15 @@ func (set *Set) CutWhere(match func(cluster string) bool) {
 func (set *Set) RetireRelayed(relay string) {
 	for _, l := range set.all() {
 		if l.relayed && cmp.Or(l.Peer.Via, relay) == relay {
+			l.retired.Store(true)
+		}
+	}
+}
+
+// RetireAccepted drains the links that match, among those that peers have dialled.
+func (set *Set) RetireAccepted(match func(*Link) bool) {
+	for _, l := range set.all() {
+		if l.accepted && match(l) {
 			l.retired.Store(true)
 		}
 	}

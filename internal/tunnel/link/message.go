@@ -9,11 +9,13 @@ import (
 	"math"
 	"math/rand/v2"
 	"net/netip"
+	"regexp"
 	"strconv"
 	"sync/atomic"
 
 	"google.golang.org/protobuf/proto"
 
+	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/internal/access"
 	"github.com/isthmus-dns/isthmus/internal/tunnel/wire"
 )
@@ -102,6 +104,17 @@ type Response struct {
 	Limited    bool
 	Checked    bool
 	Server     netip.AddrPort // may be zero
+	// Incarnation is that of the cluster which accepts or refuses a link.
+	Incarnation discovery.Incarnation
+}
+
+// clusterRefusal matches the reasons that released tunnels give. They send no flag for these.
+var clusterRefusal = regexp.MustCompile(`^cluster \S+ (was retired|has not joined the clusterset)`)
+
+// RefusesCluster reports whether the tunnel would refuse every request of the local cluster. In protocol 2, only older releases say
+// so on a stream: others drain the link.
+func (r Response) RefusesCluster() bool {
+	return r.Status == Refused && !r.Checked && clusterRefusal.MatchString(r.Reason)
 }
 
 // Status is the result of a Request.
@@ -138,6 +151,7 @@ func (r Response) Frame() []byte {
 	return frameOf(&wire.Response{
 		Result: uint32(r.Status), Reason: []byte(r.Reason[:min(len(r.Reason), maxMessage/2)]),
 		ServerDown: r.ServerDown, Denied: r.Denied, Limited: r.Limited, Checked: r.Checked, Server: textOf(r.Server),
+		Uid: r.Incarnation.UID, Instance: r.Incarnation.Instance,
 	})
 }
 
@@ -192,7 +206,11 @@ func ParseResponse(b []byte) (Response, error) {
 	if err := proto.Unmarshal(b, &w); err != nil {
 		return Response{}, fmt.Errorf("%w: %w", ErrMessage, err)
 	}
-	return Response{Status(w.Result), string(w.Reason), w.ServerDown, w.Denied, w.Limited, w.Checked, addrOf(w.Server)}, nil
+	return Response{
+		Status: Status(w.Result), Reason: string(w.Reason),
+		ServerDown: w.ServerDown, Denied: w.Denied, Limited: w.Limited, Checked: w.Checked, Server: addrOf(w.Server),
+		Incarnation: discovery.Incarnation{UID: w.Uid, Instance: w.Instance},
+	}, nil
 }
 
 // ReadLength reads the header of a frame.

@@ -39,12 +39,12 @@ func (p *Pool) Open(ctx context.Context, r Request, early *Early, arrived time.T
 			return remote, answer, func(bool) { p.release(l) }, nil
 		}
 		// No other error retires the link, because a client can cause them. One that is overdue is avoided until it answers.
-		if answer.Status == Draining || errors.Is(err, yamux.ErrStreamsExhausted) {
+		if answer.Status == Draining || answer.RefusesCluster() || errors.Is(err, yamux.ErrStreamsExhausted) {
 			p.drain(l)
 		}
 		p.release(l)
 		switch {
-		case err == nil && answer.Status != Draining:
+		case err == nil && !l.mayDifferElsewhere(answer, arrived):
 			return nil, answer, nil, nil
 		case err != nil && early.Len() > 0 && !r.UDP && !errors.Is(err, errNotSent): // datagrams may arrive twice
 			return nil, Response{}, nil, ErrLost
@@ -53,6 +53,15 @@ func (p *Pool) Open(ctx context.Context, r Request, early *Early, arrived time.T
 		}
 	}
 	return nil, Response{}, nil, ErrDown
+}
+
+// mayDifferElsewhere reports whether another link may give a better response. An old link can end at a retired tunnel whose address
+// has moved on, whereas a new one shows what further dials would find.
+func (l *pooled) mayDifferElsewhere(answer Response, arrived time.Time) bool {
+	if answer.RefusesCluster() {
+		return l.added.Before(arrived)
+	}
+	return answer.Status == Draining
 }
 
 // exchange sends a request and the client's first bytes, and waits for the response.
@@ -113,6 +122,7 @@ func IsRejection(err error) bool {
 
 // Probe returns the cluster's response to a probe. It tries another link if one drains.
 func (p *Pool) Probe(ctx context.Context, r Request) (Response, error) {
+	arrived := time.Now()
 	for range 2 * maxLinks {
 		l, err := p.acquire(ctx, time.Now())
 		if err != nil {
@@ -122,11 +132,11 @@ func (p *Pool) Probe(ctx context.Context, r Request) (Response, error) {
 		if remote != nil {
 			remote.Abort()
 		}
-		if answer.Status == Draining {
+		if answer.Status == Draining || answer.RefusesCluster() {
 			p.drain(l)
 		}
 		p.release(l)
-		if answer.Status != Draining {
+		if !l.mayDifferElsewhere(answer, arrived) {
 			return answer, err
 		}
 	}

@@ -7,6 +7,8 @@ import (
 	"slices"
 	"sync"
 	"time"
+
+	"github.com/isthmus-dns/isthmus/discovery"
 )
 
 const (
@@ -28,6 +30,16 @@ const (
 	redialAfter, reprobeAfter = 200 * time.Millisecond, time.Minute
 )
 
+// poolKey keeps a cluster's links, dials and failures from its successor.
+type poolKey struct {
+	cluster     string
+	incarnation discovery.Incarnation
+}
+
+func (set *Set) currentKey(cluster string) poolKey {
+	return poolKey{cluster, set.IncarnationOf(cluster)}
+}
+
 // Pool has the shared links to one remote cluster.
 type Pool struct {
 	set     *Set
@@ -44,7 +56,7 @@ type Pool struct {
 	failure  error         // of the last dial
 	failedAt time.Time     // when that dial began
 	nextDial time.Time
-	closed   bool // it was unused, and the tunnel has forgotten it
+	closed   bool // it was unused or its cluster was replaced, and the tunnel has forgotten it
 }
 
 // pooled is a link of a pool. The pool's lock guards its fields.
@@ -56,6 +68,7 @@ type pooled struct {
 	lastActive  time.Time
 	steadySince time.Time // when it was last overdue
 	retire      time.Time
+	added       time.Time // never changes
 }
 
 type linkState int
@@ -68,7 +81,8 @@ const (
 
 // PoolOf returns the pool for some addresses of one cluster.
 func (set *Set) PoolOf(addrs []Peer) *Pool {
-	p, _ := set.pools.LoadOrCompute(addrs[0].Cluster, func() *Pool { return &Pool{set: set, created: time.Now()} })
+	key := poolKey{addrs[0].Cluster, addrs[0].Incarnation}
+	p, _ := set.pools.LoadOrCompute(key, func() *Pool { return &Pool{set: set, created: time.Now()} })
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.addrs = addrs
@@ -78,7 +92,7 @@ func (set *Set) PoolOf(addrs []Peer) *Pool {
 // LastSeen returns when something last arrived on a shared link to a cluster: every few seconds while one works. It is zero if the
 // cluster has not been used lately.
 func (set *Set) LastSeen(cluster string) time.Time {
-	p, ok := set.pools.Load(cluster)
+	p, ok := set.pools.Load(set.currentKey(cluster))
 	if !ok {
 		return time.Time{}
 	}
@@ -89,29 +103,30 @@ func (set *Set) LastSeen(cluster string) time.Time {
 
 // IsDown is [Pool.IsDown] for a cluster that may have no pool.
 func (set *Set) IsDown(cluster string) bool {
-	p, ok := set.pools.Load(cluster)
+	p, ok := set.pools.Load(set.currentKey(cluster))
 	return ok && p.IsDown()
 }
 
 // DownFor returns the clusters that are down, and have not been seen for some time. Those that are no longer dialled are left out.
 func (set *Set) DownFor(atLeast time.Duration) (clusters []string) {
-	for cluster, p := range set.pools.Range {
+	for key, p := range set.pools.Range {
 		p.mu.Lock()
 		isSilent := min(time.Since(p.lastSeen), time.Since(p.created)) >= atLeast
 		isDialled := time.Since(p.lastUsed) < WarmTime
 		p.mu.Unlock()
-		if isSilent && isDialled && p.IsDown() {
-			clusters = append(clusters, cluster)
+		if isSilent && isDialled && key == set.currentKey(key.cluster) && p.IsDown() {
+			clusters = append(clusters, key.cluster)
 		}
 	}
 	return clusters
 }
 
-// Maintain replaces the links that are gone, and forgets unused pools. Call it every Heartbeat.
+// Maintain replaces the links that are gone, and forgets unused pools and those of replaced clusters. Call it every Heartbeat.
 func (set *Set) Maintain() {
-	for cluster, p := range set.pools.Range {
-		if !p.maintain() {
-			set.pools.Delete(cluster)
+	for key, p := range set.pools.Range {
+		isReplaced := key != set.currentKey(key.cluster)
+		if !p.maintain(isReplaced) {
+			set.pools.Delete(key)
 		}
 	}
 }
@@ -312,7 +327,8 @@ func (p *Pool) add(s *session, setup time.Duration, err error, began time.Time) 
 		if s.relayed {
 			age = relayedLinkAge
 		}
-		l := &pooled{session: s, lastActive: time.Now(), steadySince: time.Now(), retire: time.Now().Add(age + rand.N(age/2))}
+		now := time.Now()
+		l := &pooled{session: s, added: now, lastActive: now, steadySince: now, retire: now.Add(age + rand.N(age/2))}
 		p.links, p.setup = append(p.links, l), setup
 		if !p.set.Spawn(func() { p.run(l) }) {
 			go l.shutDown()
@@ -390,10 +406,11 @@ func (p *Pool) acceptDrain(l *pooled) {
 }
 
 // maintain replaces the links that are gone. It returns false when the pool is no longer needed.
-func (p *Pool) maintain() bool {
+func (p *Pool) maintain(isReplaced bool) bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.closed = min(time.Since(p.created), time.Since(p.lastUsed)) > WarmTime && len(p.links) == 0 && !p.dialing
+	isUnused := min(time.Since(p.created), time.Since(p.lastUsed)) > WarmTime && len(p.links) == 0 && !p.dialing
+	p.closed = isUnused || isReplaced
 	if !errors.Is(p.failure, ErrProtocol1) { // its next connection finds out whether the cluster was upgraded
 		p.grow()
 	}

@@ -12,6 +12,7 @@ import (
 
 // Open sends a request to a peer, with the errors of link.Pool.Open. It returns a link if the response is Accepted.
 func (s *Pool) Open(peer link.Peer, r link.Request, early *link.Early) (*Link, link.Response, error) {
+	began := time.Now()
 	for {
 		l, reused, err := s.take(peer)
 		if err != nil {
@@ -22,6 +23,12 @@ func (s *Pool) Open(peer link.Peer, r link.Request, early *link.Early) (*Link, l
 		switch {
 		case answer.err == nil && answer.Status == link.Accepted:
 			return l, answer.Response, nil
+		case answer.err == nil && answer.RefusesCluster():
+			_ = l.Close()
+			if reused && l.idleSince.Before(began) { // the address may belong to a successor by now
+				continue
+			}
+			return nil, answer.Response, nil
 		case answer.err == nil && answer.Status != link.Draining:
 			if l.send(link.EndFrame) == nil {
 				s.Put(l)

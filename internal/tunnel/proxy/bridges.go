@@ -175,6 +175,7 @@ func (t *Tunnel) maintain() {
 		case <-tick.C:
 		}
 		t.links.Maintain()
+		t.links.RetireAccepted(t.isRefused)
 		t.outliers.forget()
 		t.enforceAccess()
 		t.maintainConnections()

@@ -241,6 +241,7 @@ func (o *opening) tryAll(ctx context.Context, clusters [][]Peer) attempt {
 			sent, _ := o.t.countersOf(directionOut, o.to, cluster)
 			sent.Add(float64(o.early.Len()))
 			a.path.judged = judged
+			a.path.incarnation = addrs[0].Incarnation
 			a.path.deniedElsewhere = denied
 			return a
 		case o.early.ClientGone(), errors.Is(ctx.Err(), context.Canceled) && o.t.ended.Err() == nil: // that says nothing about the cluster

@@ -204,6 +204,16 @@ func (t *Tunnel) Outliers(within time.Duration) (all []Outlier) {
 	return all
 }
 
+// ForgetCluster drops the ejections and results of a cluster that is gone, so that a successor does not inherit them.
+func (t *Tunnel) ForgetCluster(cluster string) {
+	t.outliers.mu.Lock()
+	defer t.outliers.mu.Unlock()
+	for port, h := range t.outliers.ports {
+		h.ForgetCluster(cluster)
+		t.outliers.reportChanges(port, h)
+	}
+}
+
 // forget drops the history of ports and clusters that are no longer used.
 func (o *outliers) forget() {
 	o.mu.Lock()

@@ -87,6 +87,9 @@ func (t *Tunnel) checkMember(l *link.Link) error {
 	return nil
 }
 
+// isRefused reports whether an open link would be refused now. Its peer should dial again, and so get the reason or our successor.
+func (t *Tunnel) isRefused(l *link.Link) bool { return t.checkMember(l) != nil }
+
 // serveStream reads a stream's request, connects it to its server, and carries it.
 func (t *Tunnel) serveStream(ctx context.Context, l *link.Link, remote *link.Stream) {
 	request, err := remote.ReadRequest()
@@ -121,7 +124,7 @@ func (t *Tunnel) answer(ctx context.Context, l *link.Link, remote *link.Stream, 
 	ctx, cancel := remote.WhileOpen(ctx)
 	defer cancel()
 	switch {
-	case t.leaving.Err() != nil || l.IsStale():
+	case t.leaving.Err() != nil || l.IsStale() || t.isRefused(l):
 		return nil, link.Response{Status: link.Draining}
 	case r.Probe:
 		return nil, t.probeServers(ctx, l.Peer.Cluster, r)

@@ -10,6 +10,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/internal/outlier"
 	"github.com/isthmus-dns/isthmus/internal/tunnel/accesslog"
 	"github.com/isthmus-dns/isthmus/internal/tunnel/link"
@@ -38,7 +39,8 @@ type path struct {
 	judged    Attempt          // zero for an Upstream
 	v1        *linkv1.Link     // instead of all that, in protocol 1
 
-	deniedElsewhere bool // see Connection
+	deniedElsewhere bool                  // see Connection
+	incarnation     discovery.Incarnation // of a remote cluster; zero for the local one
 }
 
 // Cluster returns the cluster that serves the stream.
@@ -46,6 +48,11 @@ func (s *Stream) Cluster() string { return s.serverCluster }
 
 // Server returns the server that has accepted the stream. It is zero unless Upstream.Server was set, and the cluster understands that.
 func (s *Stream) Server() netip.AddrPort { return s.server }
+
+// isOutdated reports whether the name of the stream's cluster may have passed to another cluster.
+func (s *Stream) isOutdated() bool {
+	return s.incarnation != discovery.Incarnation{} && s.incarnation != s.t.cfg.IncarnationOf(s.serverCluster)
+}
 
 func (s *Stream) end() {
 	s.t.opened.remove(s)
@@ -87,7 +94,9 @@ func (s *Stream) track(local link.Side) (_ *bridge, untrack func(clean bool)) {
 	}
 	if to.UDP {
 		r.isCurrent = func() bool {
-			routed := slices.ContainsFunc(t.cfg.Router.Route(*to, to.Client.Addr()), func(p Peer) bool { return p.Cluster == r.cluster })
+			routed := slices.ContainsFunc(t.cfg.Router.Route(*to, to.Client.Addr()), func(p Peer) bool {
+				return p.Cluster == r.cluster && !p.Incarnation.Contradicts(s.incarnation)
+			})
 			return routed && (s.isCurrent == nil || s.isCurrent())
 		}
 	}
@@ -101,8 +110,9 @@ func (s *Stream) track(local link.Side) (_ *bridge, untrack func(clean bool)) {
 // Conn reads and writes the bytes of a TCP stream, in the caller's goroutines. Limits, metrics and outlier ejection apply as to
 // a client's socket. One Read may run at a time. There are no deadlines: Close interrupts Read and Write.
 type Conn struct {
-	r     *bridge
-	close func()
+	stream *Stream
+	r      *bridge
+	close  func()
 
 	unread  link.Chunk
 	offset  int // in its payload
@@ -119,7 +129,7 @@ func (s *Stream) Conn() *Conn {
 		s.remote, s.release = s.t.v1.Side(s.v1), func(bool) {}
 	}
 	r, untrack := s.track(nil)
-	c := &Conn{r: r}
+	c := &Conn{stream: s, r: r}
 	s.t.active.Add(1)
 	c.close = sync.OnceFunc(func() {
 		isIdle := c.writing.TryLock()
@@ -195,6 +205,10 @@ func (c *Conn) Write(b []byte) (n int, _ error) {
 
 // IsReusable reports whether the stream should get further requests.
 func (c *Conn) IsReusable() bool {
+	if c.stream.isOutdated() {
+		return false
+	}
+
 	stream, shared := c.r.remote.(*link.Stream)
 	return c.r.done.Err() == nil && (!shared || stream.IsReusable())
 }

@@ -14,6 +14,7 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 
+	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/discovery/lognews"
 	"github.com/isthmus-dns/isthmus/gossip/limit"
 	"github.com/isthmus-dns/isthmus/gossip/trust"
@@ -106,6 +107,8 @@ type Config struct {
 	// Port accepts links from remote clusters; nil: none.
 	Port   net.Listener
 	Relays Relays // nil: none
+	// IncarnationOf returns that of the cluster which has a name now, as the Router's peers have it. It must not wait. Nil: they have none.
+	IncarnationOf func(cluster string) discovery.Incarnation
 	// ServersDown is called when the servers of all clusters have refused a TCP connection, if the port has replied before or is
 	// ejected. It may be nil, and must not wait. See AreServersDown.
 	ServersDown func(Target)
@@ -178,6 +181,9 @@ func New(cfg Config) (*Tunnel, error) {
 	if cfg.Protocols == nil {
 		cfg.Protocols = []string{ProtoShared, Proto}
 	}
+	if cfg.IncarnationOf == nil {
+		cfg.IncarnationOf = func(string) discovery.Incarnation { return discovery.Incarnation{} }
+	}
 	if cfg.Logger == nil {
 		cfg.Logger = slog.New(slog.DiscardHandler)
 	}
@@ -203,7 +209,7 @@ func New(cfg Config) (*Tunnel, error) {
 	draining, drainLinks := context.WithCancel(context.Background())
 	t.drainLinks = drainLinks
 	t.links = link.NewSet(link.Config{
-		Identity: cfg.Identity, Protocols: cfg.Protocols, Relays: cfg.Relays,
+		Identity: cfg.Identity, Protocols: cfg.Protocols, Relays: cfg.Relays, IncarnationOf: cfg.IncarnationOf,
 		DialTCP: func(ctx context.Context, address string) (net.Conn, error) {
 			return t.dialChecked(ctx, dialRemote, "tcp", address, true)
 		},

@@ -22,6 +22,7 @@ func TestProtocol1(t *testing.T) {
 		"RequestIsNeverDeliveredTwice": TestRequestIsNeverDeliveredTwice, "LinkEndsWithCertificate": TestLinkEndsWithCertificate,
 		"RevocationEndsConnections": TestRevocationEndsConnections, "Open": TestOpen, "OpenNeverDeliversTwice": TestOpenNeverDeliversTwice,
 		"ConnEnds": TestConnEnds, "ConnStaysOpen": TestConnStaysOpen,
+		"SuccessorGetsNewStreams": TestSuccessorGetsNewStreams, "RefusingTunnelIsLeft": TestRefusingTunnelIsLeft,
 	} {
 		t.Run(name, test)
 	}

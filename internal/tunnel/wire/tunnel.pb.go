@@ -198,14 +198,17 @@ func (x *Request) GetSubset() string {
 
 // Response answers a Request. In protocol 2, one also accepts or refuses the link, with denied if its cluster is no member.
 type Response struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Result        uint32                 `protobuf:"varint,1,opt,name=result,proto3" json:"result,omitempty"`                           // 1: accepted; 2: refused; 3: use another link. Nothing was delivered unless it is 1
-	Reason        []byte                 `protobuf:"bytes,2,opt,name=reason,proto3" json:"reason,omitempty"`                            // for the log
-	ServerDown    bool                   `protobuf:"varint,3,opt,name=server_down,json=serverDown,proto3" json:"server_down,omitempty"` // protocol 2, with 2: the servers themselves refused, not a rule or a limit
-	Denied        bool                   `protobuf:"varint,4,opt,name=denied,proto3" json:"denied,omitempty"`                           // no rule allows this client, which says nothing about the servers. With 1: it is admitted by audit mode
-	Limited       bool                   `protobuf:"varint,5,opt,name=limited,proto3" json:"limited,omitempty"`                         // with 2: a limit was reached, which says nothing about the servers either
-	Checked       bool                   `protobuf:"varint,6,opt,name=checked,proto3" json:"checked,omitempty"`                         // the health check has run: with 1 it has passed, and with 2 it has failed
-	Server        string                 `protobuf:"bytes,7,opt,name=server,proto3" json:"server,omitempty"`                            // with 1, if the request has named a server: the one that has accepted
+	state      protoimpl.MessageState `protogen:"open.v1"`
+	Result     uint32                 `protobuf:"varint,1,opt,name=result,proto3" json:"result,omitempty"`                           // 1: accepted; 2: refused; 3: use another link. Nothing was delivered unless it is 1
+	Reason     []byte                 `protobuf:"bytes,2,opt,name=reason,proto3" json:"reason,omitempty"`                            // for the log
+	ServerDown bool                   `protobuf:"varint,3,opt,name=server_down,json=serverDown,proto3" json:"server_down,omitempty"` // protocol 2, with 2: the servers themselves refused, not a rule or a limit
+	Denied     bool                   `protobuf:"varint,4,opt,name=denied,proto3" json:"denied,omitempty"`                           // no rule allows this client, which says nothing about the servers. With 1: it is admitted by audit mode
+	Limited    bool                   `protobuf:"varint,5,opt,name=limited,proto3" json:"limited,omitempty"`                         // with 2: a limit was reached, which says nothing about the servers either
+	Checked    bool                   `protobuf:"varint,6,opt,name=checked,proto3" json:"checked,omitempty"`                         // the health check has run: with 1 it has passed, and with 2 it has failed
+	Server     string                 `protobuf:"bytes,7,opt,name=server,proto3" json:"server,omitempty"`                            // with 1, if the request has named a server: the one that has accepted
+	// For a link: those in the record of the accepting cluster, whose certificate has only its name. Empty: unknown.
+	Uid           string `protobuf:"bytes,8,opt,name=uid,proto3" json:"uid,omitempty"`
+	Instance      string `protobuf:"bytes,9,opt,name=instance,proto3" json:"instance,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -289,6 +292,20 @@ func (x *Response) GetServer() string {
 	return ""
 }
 
+func (x *Response) GetUid() string {
+	if x != nil {
+		return x.Uid
+	}
+	return ""
+}
+
+func (x *Response) GetInstance() string {
+	if x != nil {
+		return x.Instance
+	}
+	return ""
+}
+
 var File_tunnel_proto protoreflect.FileDescriptor
 
 const file_tunnel_proto_rawDesc = "" +
@@ -312,7 +329,7 @@ const file_tunnel_proto_rawDesc = "" +
 	"\funidentified\x18\r \x01(\tR\funidentified\x12\x14\n" +
 	"\x05check\x18\x0e \x01(\bR\x05check\x12\x16\n" +
 	"\x06server\x18\x0f \x01(\tR\x06server\x12\x16\n" +
-	"\x06subset\x18\x10 \x01(\tR\x06subset\"\xbf\x01\n" +
+	"\x06subset\x18\x10 \x01(\tR\x06subset\"\xed\x01\n" +
 	"\bResponse\x12\x16\n" +
 	"\x06result\x18\x01 \x01(\rR\x06result\x12\x16\n" +
 	"\x06reason\x18\x02 \x01(\fR\x06reason\x12\x1f\n" +
@@ -321,7 +338,9 @@ const file_tunnel_proto_rawDesc = "" +
 	"\x06denied\x18\x04 \x01(\bR\x06denied\x12\x18\n" +
 	"\alimited\x18\x05 \x01(\bR\alimited\x12\x18\n" +
 	"\achecked\x18\x06 \x01(\bR\achecked\x12\x16\n" +
-	"\x06server\x18\a \x01(\tR\x06serverB5Z3github.com/isthmus-dns/isthmus/internal/tunnel/wireb\x06proto3"
+	"\x06server\x18\a \x01(\tR\x06server\x12\x10\n" +
+	"\x03uid\x18\b \x01(\tR\x03uid\x12\x1a\n" +
+	"\binstance\x18\t \x01(\tR\binstanceB5Z3github.com/isthmus-dns/isthmus/internal/tunnel/wireb\x06proto3"
 
 var (
 	file_tunnel_proto_rawDescOnce sync.Once
