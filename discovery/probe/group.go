@@ -2,7 +2,9 @@ package probe
 
 import (
 	"cmp"
+	"maps"
 	"math/rand/v2"
+	"net/netip"
 	"slices"
 	"time"
 
@@ -89,6 +91,17 @@ func (g *group) setProbes(targets []wantedTarget, now time.Time, window time.Dur
 	slices.SortStableFunc(added, byService)
 	for i, probe := range added {
 		probe.turn = g.turns.Add(probe, probe.place(), spread(now, window, i, len(added)))
+	}
+}
+
+// forgetResults makes all targets new, because another cluster has the name now. Host names keep their addresses until DNS has others.
+func (g *group) forgetResults() {
+	g.setProbes(nil, time.Now(), 0)
+	g.awaited = 0
+	for _, h := range g.names {
+		h.isInherited = true
+		h.due = time.Time{}
+		maps.DeleteFunc(h.seen, func(a netip.Addr, _ time.Time) bool { return !slices.Contains(h.latest, a) })
 	}
 }
 

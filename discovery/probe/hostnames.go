@@ -43,6 +43,7 @@ type host struct {
 	failed        bool                     // the last lookup found no address
 	isShared      bool                     // it is that of a tunnel or a gateway set
 	pace          pace                     // of the last lookup
+	isInherited   bool                     // latest is from the time of the cluster's predecessor
 	isInLookup    bool
 	due           time.Time // of the next lookup; zero: in the next round of its queue
 }
@@ -112,6 +113,10 @@ func (p *Prober) recordLookupLocked(g *group, h *host, found []netip.Addr, err e
 		}
 		slices.SortFunc(h.latest, netip.Addr.Compare)
 		h.latest = slices.Compact(h.latest)
+	}
+	if h.isInherited && !slices.Equal(h.latest, latest) { // the predecessor's addresses may still pass their checks
+		h.isInherited = false
+		clear(h.seen)
 	}
 	if len(h.seen) > maxRecent {
 		clear(h.seen)

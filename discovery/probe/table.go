@@ -35,11 +35,14 @@ func (p *Prober) SetTable(table *discovery.Table, localCluster string, peers map
 		}
 		copy(in.gossip[:], peer.Gossip)
 
-		if p.inputs[c.Name] != in {
+		if before := p.inputs[c.Name]; before != in {
 			p.inputs[c.Name] = in
 			list := collectTargets(table, paths, in)
 			p.mu.Lock()
 			p.setWantedLocked(c.Name, list)
+			if before.record.Incarnation().Contradicts(c.Incarnation()) {
+				p.groups[c.Name].forgetResults()
+			}
 			p.mu.Unlock()
 		}
 	}

@@ -25,10 +25,12 @@ type peers struct {
 	listeningSince time.Time
 	firstSeen      map[string]time.Time // in the table
 	last           map[string]pathhealth.Peer
+	records        []*discovery.Cluster // of the last update
 }
 
 // update returns the state of all remote clusters. idle has those whose tunnels are not checked.
 func (p *peers) update(records []*discovery.Cluster, idle map[string]bool, now time.Time) map[string]pathhealth.Peer {
+	p.forgetReplaced(records)
 	silences := p.measureSilences(records, now)
 
 	// When the local cluster is cut off, the others must fall silent together, or traffic would move to the last of them.
@@ -56,6 +58,17 @@ func (p *peers) update(records []*discovery.Cluster, idle map[string]bool, now t
 	}
 	p.last = next
 	return next
+}
+
+// forgetReplaced keeps the addresses and the silence of a cluster from its successor.
+func (p *peers) forgetReplaced(records []*discovery.Cluster) {
+	for _, was := range p.records {
+		if was.Incarnation().Contradicts(discovery.FindCluster(records, was.Name).Incarnation()) {
+			delete(p.last, was.Name)
+			delete(p.firstSeen, was.Name)
+		}
+	}
+	p.records = records
 }
 
 // measureSilences returns for how long this watcher has waited for a heartbeat of each remote cluster.
