@@ -91,11 +91,12 @@ func (r *round) decideHost(e *entry, was *Verdict) *Verdict {
 	for i, export := range e.exports {
 		v.Backends[i].HostExport = export
 		v.Backends[i].Lacks = findLacking(export.Host, v.Idle)
-		r.trackAge(&v.Backends[i], was.backend(export.Cluster))
+		v.Backends[i].incarnation = discovery.FindCluster(*r.clusters, export.Cluster).Incarnation()
+		r.trackAge(&v.Backends[i], was.lastResultOf(&v.Backends[i]))
 	}
 	for i := range v.Backends {
 		b := &v.Backends[i]
-		before := was.backend(b.Cluster)
+		before := was.lastResultOf(b)
 		h := r.assess(v, b, before)
 		r.judge(b, &h, before)
 		v.IsUndecided = v.IsUndecided || mayWait && h.isUntried
@@ -121,6 +122,15 @@ func (r *round) decideHost(e *entry, was *Verdict) *Verdict {
 	}
 	v.plans = r.plan(v.selected)
 	return v
+}
+
+// lastResultOf returns a backend as an earlier verdict has it, or nil. A cluster inherits neither visitors nor failures with its name.
+func (v *Verdict) lastResultOf(b *Backend) *Backend {
+	was := v.backend(b.Cluster)
+	if was == nil || was.incarnation.Contradicts(b.incarnation) {
+		return nil
+	}
+	return was
 }
 
 // trackAge marks a record as new until every observer has a verdict on it. Those that a process finds at its start are not.

@@ -72,6 +72,7 @@ type Backend struct {
 	// RecoversAt is when it gets visitors back if it stays healthy.
 	RecoversAt time.Time
 
+	incarnation discovery.Incarnation
 	rank        rank
 	hasFailed   bool      // and has not recovered
 	wasSelected bool      // by the previous decision
