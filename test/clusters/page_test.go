@@ -26,6 +26,9 @@ func pageSteps(text string) (steps []pageStep) {
 	return steps
 }
 
+// listedSteps is pageSteps for blocks that are indented in a numbered list.
+func listedSteps(text string) []pageStep { return pageSteps(strings.ReplaceAll(text, "\n   ", "\n")) }
+
 // readSection returns the text of a page between a heading and the next one.
 func readSection(t *testing.T, file, heading string) string {
 	_, section, found := strings.Cut(readSource(t, file), "\n"+heading+"\n")

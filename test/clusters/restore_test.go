@@ -53,7 +53,7 @@ func rotationSteps(t *testing.T) []pageStep {
 	section := readSection(t, "docs/operation.md", "## Rotate the root CA")
 	require.Contains(t, section, directories)
 
-	steps := pageSteps(strings.ReplaceAll(section, "\n   ", "\n")) // the blocks are in a list
+	steps := listedSteps(section)
 	require.Len(t, steps, 5)
 	for i := range steps {
 		steps[i].script = replace(t, directories, "~/.config", "$XDG_CONFIG_HOME") + steps[i].script
