@@ -31,7 +31,7 @@ type Cluster struct {
 	// Relay reports that the cluster relays for private ones.
 	Relay bool
 	// Instance tells apart clusters that declare the same UID. It is the UID that the cluster would have otherwise, and "" if that is
-	// the same, or if its release does not say.
+	// the same, or if its release lacks [Instanced].
 	Instance string
 }
 
@@ -64,9 +64,12 @@ const Prioritizing = "priority"
 // Limiting is the feature of versions whose tunnels follow [Failover.MaxRequests].
 const Limiting = "max-requests"
 
+// Instanced is the feature of versions that publish [Cluster.Instance], so that "" means that it equals the UID.
+const Instanced = "instance"
+
 // Features returns what this version understands.
 func Features() []string {
-	return []string{Tolerant, Drainable, Revocable, Closable, Relayed, Identifying, Prioritizing, Limiting}
+	return []string{Tolerant, Drainable, Revocable, Closable, Relayed, Identifying, Prioritizing, Limiting, Instanced}
 }
 
 // Knows reports whether the cluster's watchers support a feature. Check it before using a new feature with that

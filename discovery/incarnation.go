@@ -9,6 +9,9 @@ func (c *Cluster) Incarnation() Incarnation {
 	if c == nil {
 		return Incarnation{}
 	}
+	if c.Knows(Instanced) {
+		return Incarnation{UID: c.UID, Instance: c.InstanceID()}
+	}
 	return Incarnation{UID: c.UID, Instance: c.Instance}
 }
 
