@@ -223,6 +223,21 @@ func (p *Prober) SetTargets(targets []Target) {
 	}
 }
 
+// ForgetResults makes a cluster's targets new, because another cluster has its name now. The next call of Snapshot shows that.
+// SetTable notices a replacement by itself, unlike SetTargets.
+func (p *Prober) ForgetResults(cluster string) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	g := p.groups[cluster]
+	if g == nil {
+		return
+	}
+
+	g.forgetResults()
+	p.publishLocked(time.Now(), []*group{g})
+	p.changeLocked(g)
+}
+
 // Health returns the current check settings.
 func (p *Prober) Health() Health {
 	p.mu.Lock()

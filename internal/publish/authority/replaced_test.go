@@ -25,3 +25,20 @@ func TestSuccessorInheritsNoFailure(t *testing.T) {
 		w.requireA(shop, successor)
 	})
 }
+
+func TestSuccessorAtSameAddressInheritsNoFailure(t *testing.T) {
+	inWorld(t, func(w *world) {
+		w.setCluster(discovery.Cluster{Name: "west", UID: "blue"})
+		w.publish("west", host(shop, 0, west))
+		w.publish("east", host(shop, 1, east))
+		w.wait(detection)
+		w.kill(west)
+		w.wait(detection)
+		w.requireA(shop, east)
+
+		w.listen(west, ingress{})
+		w.setCluster(discovery.Cluster{Name: "west", UID: "green"})
+		w.wait(6 * time.Second)
+		w.requireA(shop, west)
+	})
+}

@@ -144,6 +144,9 @@ func (s *Steerer) update(checks *probe.Snapshot) {
 	from := sources{settings: s.settings, hosts: table.Hosts(), clusters: table.Records(), local: viewer.Cluster}
 	isNew := s.catalog == nil || s.catalog.sources != from
 	if isNew {
+		if s.forgetReplaced(*from.clusters) {
+			checks = s.prober.Snapshot() // or a successor would begin with its predecessor's failure
+		}
 		s.catalog = newCatalog(from)
 		s.fit.Store(new(from.dialFilter()))
 		s.prober.SetTargets(s.catalog.targets)
@@ -157,6 +160,21 @@ func (s *Steerer) update(checks *probe.Snapshot) {
 	}
 	s.last = in
 	s.decide(in, now)
+}
+
+// forgetReplaced drops the check results of the catalog's clusters that have been replaced, and reports whether there are any.
+func (s *Steerer) forgetReplaced(current []*discovery.Cluster) (found bool) {
+	if s.catalog == nil {
+		return false
+	}
+
+	for _, was := range *s.catalog.clusters {
+		if was.Incarnation().Contradicts(discovery.FindCluster(current, was.Name).Incarnation()) {
+			s.prober.ForgetResults(was.Name)
+			found = true
+		}
+	}
+	return found
 }
 
 // decide makes the next State, and in a watcher the next report.
