@@ -43,7 +43,7 @@ type Peer struct {
 	Plain bool
 	// Via is the relay that has the address. Config.Relays connects through it.
 	Via string
-	// Incarnation is from the same record as the address. Peers that differ in it share no link.
+	// Incarnation is from the same record as the address. Peers that contradict each other in it share no link.
 	Incarnation discovery.Incarnation
 }
 
@@ -85,7 +85,7 @@ type Config struct {
 // Set is all links of a process, in both directions and both protocols.
 type Set struct {
 	Config
-	pools *xsync.MapOf[poolKey, *Pool]
+	pools *xsync.MapOf[string, []*Pool] // by cluster name, one for each incarnation; the slices are immutable
 
 	mu    sync.Mutex
 	links map[*Link]struct{}
@@ -93,7 +93,7 @@ type Set struct {
 
 // NewSet makes a Set. It starts nothing: run KeepTrust, and call Maintain.
 func NewSet(cfg Config) *Set {
-	return &Set{Config: cfg, pools: xsync.NewMapOf[poolKey, *Pool](), links: map[*Link]struct{}{}}
+	return &Set{Config: cfg, pools: xsync.NewMapOf[string, []*Pool](), links: map[*Link]struct{}{}}
 }
 
 // Link is an authenticated connection between two tunnels, in either protocol.

@@ -30,33 +30,24 @@ const (
 	redialAfter, reprobeAfter = 200 * time.Millisecond, time.Minute
 )
 
-// poolKey keeps a cluster's links, dials and failures from its successor.
-type poolKey struct {
-	cluster     string
-	incarnation discovery.Incarnation
-}
-
-func (set *Set) currentKey(cluster string) poolKey {
-	return poolKey{cluster, set.IncarnationOf(cluster)}
-}
-
 // Pool has the shared links to one remote cluster.
 type Pool struct {
 	set     *Set
 	created time.Time
 
-	mu       sync.Mutex
-	addrs    []Peer    // as the Router named them last
-	lastUsed time.Time // zero while the cluster was only a standby, which needs no links
-	lastSeen time.Time // of any link, as of its last heartbeat
-	links    []*pooled
-	setup    time.Duration // of the last link
-	dialing  bool
-	outcome  chan struct{} // closed when the current dial ends or is late; nil: it is, or none runs
-	failure  error         // of the last dial
-	failedAt time.Time     // when that dial began
-	nextDial time.Time
-	closed   bool // it was unused or its cluster was replaced, and the tunnel has forgotten it
+	mu          sync.Mutex
+	incarnation discovery.Incarnation // keeps the links, dials and failures from a successor
+	addrs       []Peer                // as the Router named them last
+	lastUsed    time.Time             // zero while the cluster was only a standby, which needs no links
+	lastSeen    time.Time             // of any link, as of its last heartbeat
+	links       []*pooled
+	setup       time.Duration // of the last link
+	dialing     bool
+	outcome     chan struct{} // closed when the current dial ends or is late; nil: it is, or none runs
+	failure     error         // of the last dial
+	failedAt    time.Time     // when that dial began
+	nextDial    time.Time
+	closed      bool // it was unused or its cluster was replaced, and the tunnel has forgotten it
 }
 
 // pooled is a link of a pool. The pool's lock guards its fields.
@@ -81,19 +72,62 @@ const (
 
 // PoolOf returns the pool for some addresses of one cluster.
 func (set *Set) PoolOf(addrs []Peer) *Pool {
-	key := poolKey{addrs[0].Cluster, addrs[0].Incarnation}
-	p, _ := set.pools.LoadOrCompute(key, func() *Pool { return &Pool{set: set, created: time.Now()} })
+	cluster, incarnation := addrs[0].Cluster, addrs[0].Incarnation
+	pools, _ := set.pools.Load(cluster)
+	p := findPool(pools, incarnation)
+	if p == nil {
+		set.pools.Compute(cluster, func(pools []*Pool, _ bool) (_ []*Pool, remove bool) {
+			if p = findPool(pools, incarnation); p != nil {
+				return pools, false
+			}
+			p = &Pool{set: set, created: time.Now(), incarnation: incarnation}
+			return append(slices.Clone(pools), p), false
+		})
+	}
+
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.addrs = addrs
 	return p
 }
 
+// currentPool returns the pool of the cluster that has a name now, or nil.
+func (set *Set) currentPool(cluster string) *Pool {
+	pools, _ := set.pools.Load(cluster)
+	return findPool(pools, set.IncarnationOf(cluster))
+}
+
+// findPool returns the pool that serves an incarnation, or nil.
+func findPool(pools []*Pool, incarnation discovery.Incarnation) *Pool {
+	for _, p := range pools {
+		if p.adopt(incarnation) {
+			return p
+		}
+	}
+	return nil
+}
+
+// adopt reports whether an incarnation may be the pool's. If so, the pool keeps the instance that an upgrade has added, to notice
+// a later replacement.
+func (p *Pool) adopt(incarnation discovery.Incarnation) bool {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	isGone := incarnation.UID == "" && p.incarnation.UID != ""
+	if isGone || p.incarnation.Contradicts(incarnation) {
+		return false
+	}
+
+	if p.incarnation.Instance == "" {
+		p.incarnation = incarnation
+	}
+	return true
+}
+
 // LastSeen returns when something last arrived on a shared link to a cluster: every few seconds while one works. It is zero if the
 // cluster has not been used lately.
 func (set *Set) LastSeen(cluster string) time.Time {
-	p, ok := set.pools.Load(set.currentKey(cluster))
-	if !ok {
+	p := set.currentPool(cluster)
+	if p == nil {
 		return time.Time{}
 	}
 	p.mu.Lock()
@@ -103,19 +137,24 @@ func (set *Set) LastSeen(cluster string) time.Time {
 
 // IsDown is [Pool.IsDown] for a cluster that may have no pool.
 func (set *Set) IsDown(cluster string) bool {
-	p, ok := set.pools.Load(set.currentKey(cluster))
-	return ok && p.IsDown()
+	p := set.currentPool(cluster)
+	return p != nil && p.IsDown()
 }
 
 // DownFor returns the clusters that are down, and have not been seen for some time. Those that are no longer dialled are left out.
 func (set *Set) DownFor(atLeast time.Duration) (clusters []string) {
-	for key, p := range set.pools.Range {
+	for cluster := range set.pools.Range {
+		p := set.currentPool(cluster)
+		if p == nil {
+			continue
+		}
+
 		p.mu.Lock()
 		isSilent := min(time.Since(p.lastSeen), time.Since(p.created)) >= atLeast
 		isDialled := time.Since(p.lastUsed) < WarmTime
 		p.mu.Unlock()
-		if isSilent && isDialled && key == set.currentKey(key.cluster) && p.IsDown() {
-			clusters = append(clusters, key.cluster)
+		if isSilent && isDialled && p.IsDown() {
+			clusters = append(clusters, cluster)
 		}
 	}
 	return clusters
@@ -123,12 +162,21 @@ func (set *Set) DownFor(atLeast time.Duration) (clusters []string) {
 
 // Maintain replaces the links that are gone, and forgets unused pools and those of replaced clusters. Call it every Heartbeat.
 func (set *Set) Maintain() {
-	for key, p := range set.pools.Range {
-		isReplaced := key != set.currentKey(key.cluster)
-		if !p.maintain(isReplaced) {
-			set.pools.Delete(key)
+	for cluster, pools := range set.pools.Range {
+		current := set.currentPool(cluster)
+		for _, p := range pools {
+			if !p.maintain(p != current) {
+				set.removePool(cluster, p)
+			}
 		}
 	}
+}
+
+func (set *Set) removePool(cluster string, p *Pool) {
+	set.pools.Compute(cluster, func(pools []*Pool, _ bool) (_ []*Pool, remove bool) {
+		pools = slices.DeleteFunc(slices.Clone(pools), func(other *Pool) bool { return other == p })
+		return pools, len(pools) == 0
+	})
 }
 
 // IsDown reports whether the cluster has no working link, and did not answer lately. Dials in the background end that.

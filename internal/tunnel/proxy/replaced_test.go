@@ -136,3 +136,19 @@ func TestFlowMovesToSuccessor(t *testing.T) {
 		})
 	}
 }
+
+func TestUpgradeKeepsPooledStreams(t *testing.T) {
+	a := authority(t)
+	east := start(t, a, "east", server(t, says("east")))
+	east.peer.Incarnation.UID = "git"
+	var current atomic.Pointer[discovery.Incarnation]
+	current.Store(&east.peer.Incarnation)
+	west := start(t, a, "west", nil, func(c *proxy.Config) {
+		c.IncarnationOf = func(string) discovery.Incarnation { return *current.Load() }
+	})
+	west.route(east)
+	pooled := open(t, west)
+
+	current.Store(&discovery.Incarnation{UID: "git", Instance: "blue"})
+	require.True(t, pooled.IsReusable())
+}

@@ -49,9 +49,10 @@ func (s *Stream) Cluster() string { return s.serverCluster }
 // Server returns the server that has accepted the stream. It is zero unless Upstream.Server was set, and the cluster understands that.
 func (s *Stream) Server() netip.AddrPort { return s.server }
 
-// isOutdated reports whether the name of the stream's cluster may have passed to another cluster.
+// isOutdated reports whether the name of the stream's cluster has passed to another cluster. A stream from before
+// an upgrade may lack the instance, and then relies on its link to drain.
 func (s *Stream) isOutdated() bool {
-	return s.incarnation != discovery.Incarnation{} && s.incarnation != s.t.cfg.IncarnationOf(s.serverCluster)
+	return s.incarnation != discovery.Incarnation{} && s.incarnation.Contradicts(s.t.cfg.IncarnationOf(s.serverCluster))
 }
 
 func (s *Stream) end() {
