@@ -275,9 +275,6 @@ func (p *Process) forgetReplaced(ctx context.Context) {
 				continue
 			}
 			p.tunnel.ForgetCluster(was.Name)
-			if was.Relay {
-				p.tunnel.LeaveRelay(was.Name)
-			}
 		}
 		known = current
 	}

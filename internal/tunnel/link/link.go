@@ -248,6 +248,15 @@ func (set *Set) RetireRelayed(relay string) {
 	}
 }
 
+// RetireDialledVia replaces the links that this end has dialled through a relay.
+func (set *Set) RetireDialledVia(relay string) {
+	for _, l := range set.all() {
+		if l.relayed && l.Peer.Via == relay {
+			l.retired.Store(true)
+		}
+	}
+}
+
 // RetireAccepted drains the links that match, among those that peers have dialled.
 func (set *Set) RetireAccepted(match func(*Link) bool) {
 	for _, l := range set.all() {

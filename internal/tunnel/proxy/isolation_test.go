@@ -374,3 +374,28 @@ func TestLeavingRelayReplacesItsLinks(t *testing.T) {
 		})
 	}
 }
+
+func TestReplacedRelayLosesOnlyItsLinks(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		w := newWorld(t, "west", "east")
+		west, east, relayed := w.clusters["west"], w.clusters["east"], w.listen("relay")
+		t.Cleanup(relayed.close)
+		go func() {
+			for c, err := relayed.Accept(); err == nil; c, err = relayed.Accept() {
+				east.ServeLink(c)
+			}
+		}()
+		east.peer.Via, east.peer.Addr = "hub", "relay"
+		require.Equal(t, "east ", hear(t, w.clients("west", "east")()))
+		before := relayed.dialed.Load()
+
+		west.ForgetCluster("stranger")
+		east.ForgetCluster("stranger")
+		time.Sleep(5 * time.Second)
+		require.Equal(t, before, relayed.dialed.Load())
+
+		west.ForgetCluster("hub")
+		time.Sleep(5 * time.Second)
+		require.Greater(t, relayed.dialed.Load(), before)
+	})
+}

@@ -204,8 +204,11 @@ func (t *Tunnel) Outliers(within time.Duration) (all []Outlier) {
 	return all
 }
 
-// ForgetCluster drops the ejections and results of a cluster that is gone, so that a successor does not inherit them.
+// ForgetCluster drops the ejections and results of a cluster that is gone, so that a successor does not inherit them, and replaces the
+// links dialled through it. Any member can cause a call, so accepted links stay: they may pass through another relay.
 func (t *Tunnel) ForgetCluster(cluster string) {
+	t.links.RetireDialledVia(cluster)
+
 	t.outliers.mu.Lock()
 	defer t.outliers.mu.Unlock()
 	for port, h := range t.outliers.ports {

@@ -42,7 +42,8 @@ type Private struct {
 	Hops   func(relay string) []Hop
 	// Accept takes over a connection from a remote tunnel, which has not authenticated yet.
 	Accept func(net.Conn)
-	// Leaving is called when a replica of a relay shuts down, and may be nil. Signals that come too fast are merged into a later call.
+	// Leaving is called when a replica of a relay shuts down or the relay is replaced, and may be nil. Signals that come too fast
+	// are merged into a later call.
 	Leaving    func(relay string)
 	Logger     *slog.Logger
 	Registerer prometheus.Registerer
@@ -88,6 +89,7 @@ func (p *Private) Run(ctx context.Context) {
 				running[relay] = stop
 				leaving := make(chan struct{}, 1)
 				all.Go(func() { p.keepAttached(attaching, relay, leaving) })
+				all.Go(func() { p.reportReplacements(attaching, relay, leaving) })
 				all.Go(func() {
 					for p.Leaving != nil && wake.Wait(attaching, leaving) && backoff.Sleep(attaching, leavingDelay) {
 						p.Leaving(relay)
@@ -117,6 +119,17 @@ func (p *Private) keepAttached(ctx context.Context, relay string, leaving chan<-
 			failures = 0
 		}
 		backoff.Sleep(ctx, backoff.Jitter(backoff.Delay(firstRetry, lastRetry, failures)))
+	}
+}
+
+// reportReplacements signals each replacement of a relay until ctx ends, also while detached: links outlast an attachment.
+func (p *Private) reportReplacements(ctx context.Context, relay string, leaving chan<- struct{}) {
+	for {
+		p.awaitReplacement(ctx, Hop{Relay: relay, Incarnation: p.IncarnationOf.get(relay)})
+		if ctx.Err() != nil {
+			return
+		}
+		wake.Notify(leaving)
 	}
 }
 

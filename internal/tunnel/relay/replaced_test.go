@@ -4,8 +4,12 @@ import (
 	"context"
 	"io"
 	"net"
+	"strconv"
 	"sync"
+	"sync/atomic"
 	"testing"
+	"testing/synctest"
+	"time"
 
 	"github.com/stretchr/testify/require"
 
@@ -84,4 +88,24 @@ func TestReplacedRelay(t *testing.T) {
 	atOldAddress := Hop{Relay: "hub", Addr: f.replicas[0].Addr, Incarnation: table.get("hub")}
 	_, err := f.client("cloud").Check(t.Context(), atOldAddress, "hub")
 	require.ErrorContains(t, err, "another cluster of this name answers")
+}
+
+func TestReplacementsOfRelayAreMerged(t *testing.T) {
+	for replaced, want := range map[string]int32{"hub": 3, "stranger": 0} {
+		synctest.Test(t, func(t *testing.T) {
+			table := &uids{}
+			var calls atomic.Int32
+			go (&Private{
+				Logger: discard, IncarnationOf: table.get, Leaving: func(string) { calls.Add(1) },
+				Relays: func() []string { return []string{"hub"} }, Hops: func(string) []Hop { return nil },
+			}).Run(t.Context())
+
+			time.Sleep(time.Second / 2)
+			for i := range 30 {
+				table.Store(replaced, strconv.Itoa(i))
+				time.Sleep(time.Second)
+			}
+			require.Equal(t, want, calls.Load(), replaced)
+		})
+	}
 }
