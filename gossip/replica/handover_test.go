@@ -118,3 +118,33 @@ func TestReplayedTwin(t *testing.T) {
 		require.NoError(t, r.NameTaken())
 	}
 }
+
+func TestRelayWithoutItsName(t *testing.T) {
+	r := newRollout(t)
+	hub := r.pool.nodes["w0.hub"]
+	hub.publisher.Update(whole("hub"))
+	hub.lead(t, &counter{})
+	eventually(t, "hub publishes", func(try wait.Try) { require.True(try, hub.name.Holds()) })
+	own := hub.store.Head("hub")
+	announce := func(head *wire.Head) {
+		_, msg := from(t, hub.config.Identity, head, part.Empty)
+		hub.HandleMessage("w0.hub2", msg)
+		require.Error(t, hub.NameTaken())
+	}
+
+	announce(&wire.Head{Uid: "clone", Epoch: own.Epoch + 1, Seq: 1})
+	edge := r.start("w0", []string{"hub"}, only("hub"))
+	eventually(t, "a clone takes nothing away", func(try wait.Try) { require.Empty(try, edge.exchange.RelayErrors()) })
+
+	handedOver := own.Epoch + store.RetireStep + 1
+	announce(&wire.Head{Uid: own.Uid, Instance: "green", Tenure: handedOver, Epoch: handedOver, Seq: 1})
+	eventually(t, "the session ends", func(try wait.Try) {
+		require.Contains(try, edge.exchange.RelayErrors()["hub"].Text, "another cluster has the name hub")
+	})
+
+	late := r.start("w1", []string{"hub"}, only("hub"))
+	eventually(t, "a new one is refused", func(try wait.Try) {
+		require.Contains(try, late.exchange.RelayErrors()["hub"].Text, "another cluster has the name hub")
+	})
+	require.Empty(t, hub.exchange.SessionPeers())
+}

@@ -5,9 +5,13 @@ import (
 	"slices"
 	"time"
 
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/gossip/part"
 	"github.com/isthmus-dns/isthmus/gossip/replica/internal/rpc"
+	"github.com/isthmus-dns/isthmus/gossip/replica/internal/store"
 	"github.com/isthmus-dns/isthmus/gossip/replica/wire"
 	"github.com/isthmus-dns/isthmus/internal/backoff"
 )
@@ -34,6 +38,23 @@ func (x *Exchange) holder() *part.Head {
 	return x.Holder()
 }
 
+// checkRelayName returns an error for private clusters if this is a relay whose name another cluster has. Its store refuses that
+// cluster's heads, so they would never learn of it here.
+func (x *Exchange) checkRelayName() error {
+	holder := x.holder()
+	if !x.Relay || holder == nil {
+		return nil
+	}
+
+	// A cluster with another uid is reported even if it only wants our name, which it cannot get without a retirement.
+	own := x.Store.Head(x.cluster)
+	isUnretired := own != nil && !own.Retired && !store.RetirementBetween(own.Epoch, holder.Epoch)
+	if isUnretired && holder.Uid != own.Uid {
+		return nil
+	}
+	return status.Errorf(codes.FailedPrecondition, "another cluster has the name %s: point the relay's address to that cluster", x.cluster)
+}
+
 // watchersOf returns the connected watchers of all clusters that have a name.
 func (x *Exchange) watchersOf(cluster string) []rpc.Peer {
 	all := slices.Concat(x.peers(), x.sessions.peers())
@@ -41,11 +62,15 @@ func (x *Exchange) watchersOf(cluster string) []rpc.Peer {
 }
 
 // awaitName runs until ctx ends. While another cluster has our name, it requests that cluster's head, because relays pass no
-// heartbeats on, and says that we wait.
+// heartbeats on, and says that we wait. A relay also ends its sessions.
 func (x *Exchange) awaitName(ctx context.Context) {
 	for backoff.Sleep(ctx, holderInterval) {
 		if x.holder() == nil {
 			continue
+		}
+
+		if err := x.checkRelayName(); err != nil {
+			x.sessions.each(func(s *session) { s.end(err) })
 		}
 
 		to := x.watchersOf(x.cluster)

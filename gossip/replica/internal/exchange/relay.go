@@ -64,6 +64,9 @@ func (x *Exchange) Attach(stream grpc.BidiStreamingServer[wire.SessionMessage, w
 	if !x.Relay {
 		return status.Errorf(codes.FailedPrecondition, "%s is not a relay: set `relay: true` there", x.cluster)
 	}
+	if err := x.checkRelayName(); err != nil {
+		return err
+	}
 	first, err := stream.Recv()
 	if err != nil {
 		return err
