@@ -32,7 +32,8 @@ func TestBackupAndRestore(t *testing.T) {
 	r.east.kubectl(t, "create namespace shop")
 	pageStep{script: `sed s/west/east/ deploy/examples/echo.yaml | kubectl --context east apply -f -
 kubectl --context east -n demo annotate service echo isthmus.dev/balance=request
-isthmus connect --context west --context east --image $IMAGE`}.follow(t, run)
+echo '` + shortGrace + `' >values.yaml
+isthmus connect --context west --context east --image $IMAGE --values values.yaml`}.follow(t, run)
 
 	// A client repeats no POST. Connections to orders are reset with the old CA, as the page says, and a client then repeats its GET.
 	r.loads = []load{
@@ -124,10 +125,6 @@ func (r recovery) testRestoredNamespace(t *testing.T) {
 	oldAddress := r.west.awaitBalancerAddress(t, "isthmus", "isthmus-gossip")
 	backup := r.west.backUpIsthmus(t)
 
-	// With its Pods, the namespace would take as long as the tunnel's grace period.
-	r.west.kubectl(t, "-n isthmus delete deployments,daemonsets --all")
-	r.west.awaitNone(t, "-n isthmus get replicasets")
-	r.west.kubectl(t, "-n isthmus delete pods --all --now --ignore-not-found")
 	r.west.kubectl(t, "delete namespace isthmus --timeout="+waitTimeout.String())
 
 	// The rig would give out the same address again.
