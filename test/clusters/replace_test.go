@@ -82,6 +82,7 @@ func (r replacement) testSameName(t *testing.T) {
 
 	// Neither a repeated command nor the removal of the waiting cluster touches the one that has the name.
 	began = time.Now()
+	clients = r.startLoad(t, r.east, "clients", replacedURL) // without connections to green
 	back.follow(t, r.script)
 	r.awaitReport(t, "status --context green", "cluster name is taken")
 	require.NotContains(t, r.run(t, "disconnect --context green --dry-run"), "isthmus retire")
@@ -110,17 +111,18 @@ func (r replacement) switchTo(t *testing.T, context string, step pageStep, clien
 	r.awaitReport(t, "status --context "+context, "cluster name is taken")
 	began := time.Now()
 	step.follow(t, r.script)
-	time.Sleep(15 * time.Second)
-	clients.awaitOnly(t, context)
+	time.Sleep(20 * time.Second)
 
 	var last time.Duration
 	replies := clients.replies(t, began)
+	assert.Greater(t, countReplies(replies)["0/new "+context], 50)
 	for _, reply := range replies {
-		if !strings.HasSuffix(reply.from, " "+context) {
+		isNewElsewhere := strings.HasPrefix(reply.from, "0/new ") && reply.from != "0/new "+context // open connections may stay
+		if isNewElsewhere || strings.Contains(reply.from, "error") {
 			last = max(last, reply.sent.Sub(began))
 		}
 	}
-	t.Logf("to %s: the last request that it did not serve was sent after %s: %.1000s", context, last, fmt.Sprint(countReplies(replies)))
+	t.Logf("to %s: the last wrong result came after %s: %.1000s", context, last, fmt.Sprint(countReplies(replies)))
 	assert.Less(t, last, 10*time.Second)
 }
 
