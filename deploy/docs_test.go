@@ -115,8 +115,8 @@ func statusSources(t *testing.T) (parsed []*ast.File) {
 	require.NoError(t, err)
 	files = append(files, "../internal/status/clusterdns/clusterdns.go", "../discovery/probe/snapshot.go", "../gossip/join.go",
 		"../gossip/replica/archive.go", "../gossip/replica/network.go", "../gossip/replica/internal/exchange/pulls.go", "../gossip/transport/internal/duplicate/duplicate.go")
-	files = append(files, "../internal/status/clusterdns/cache.go", "../internal/rulecheck/rulecheck.go",
-		"../discovery/export/entryports.go", "../internal/istio/workloadentry.go", "../gossip/replica/internal/publisher/omit.go")
+	files = append(files, "../internal/status/clusterdns/cache.go", "../internal/routing/rulecheck/rulecheck.go",
+		"../discovery/export/entryports.go", "../internal/routing/istio/workloadentry.go", "../gossip/replica/internal/publisher/omit.go")
 	files = append(files, "../internal/status/agents/agents.go", "../gossip/replica/internal/store/quota.go")
 	for _, name := range files {
 		if !strings.HasSuffix(name, "_test.go") {

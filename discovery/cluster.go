@@ -8,7 +8,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/isthmus-dns/isthmus/internal/ipfamily"
+	"github.com/isthmus-dns/isthmus/internal/model/ipfamily"
 )
 
 // Cluster is the record that a cluster publishes about itself.

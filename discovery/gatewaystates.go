@@ -9,8 +9,8 @@ import (
 	"strings"
 	"time"
 
-	"github.com/isthmus-dns/isthmus/internal/immutable"
-	"github.com/isthmus-dns/isthmus/internal/pathhealth"
+	"github.com/isthmus-dns/isthmus/internal/model/pathhealth"
+	"github.com/isthmus-dns/isthmus/internal/pkg/immutable"
 )
 
 // GatewayAddress is a port at an address of another cluster's gateway, and how it

@@ -7,7 +7,7 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/isthmus-dns/isthmus/internal/access"
+	"github.com/isthmus-dns/isthmus/internal/model/access"
 )
 
 // Kind is what sort of Service a record describes.

@@ -3,7 +3,7 @@ package discovery
 import (
 	"maps"
 
-	"github.com/isthmus-dns/isthmus/internal/sighting"
+	"github.com/isthmus-dns/isthmus/internal/model/sighting"
 )
 
 var noSightings = &sighting.Reports{}

@@ -13,7 +13,7 @@ import (
 	"github.com/hashicorp/memberlist"
 
 	"github.com/isthmus-dns/isthmus/gossip/limit"
-	"github.com/isthmus-dns/isthmus/internal/wake"
+	"github.com/isthmus-dns/isthmus/internal/pkg/wake"
 )
 
 // adapter presents the Transport to memberlist, and validates all input first (gate.go).

@@ -18,7 +18,7 @@ import (
 
 	"github.com/isthmus-dns/isthmus/discovery/atomicfile"
 	"github.com/isthmus-dns/isthmus/discovery/lognews"
-	"github.com/isthmus-dns/isthmus/internal/wake"
+	"github.com/isthmus-dns/isthmus/internal/pkg/wake"
 )
 
 const (

@@ -17,8 +17,8 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 
 	"github.com/isthmus-dns/isthmus/discovery/lognews"
-	"github.com/isthmus-dns/isthmus/internal/dial"
-	"github.com/isthmus-dns/isthmus/internal/lookup"
+	"github.com/isthmus-dns/isthmus/internal/pkg/dial"
+	"github.com/isthmus-dns/isthmus/internal/pkg/lookup"
 )
 
 const (

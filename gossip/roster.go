@@ -9,7 +9,7 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/isthmus-dns/isthmus/internal/dial"
+	"github.com/isthmus-dns/isthmus/internal/pkg/dial"
 )
 
 const (

@@ -5,11 +5,11 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/isthmus-dns/isthmus/internal/clusters"
+	"github.com/isthmus-dns/isthmus/internal/cli/kubecmd"
 )
 
 func newBugReport() *cobra.Command {
-	var o clusters.BugReportOptions
+	var o kubecmd.BugReportOptions
 	cmd := &cobra.Command{
 		Use:   "bug-report",
 		Short: "Collect a cluster's versions, objects, logs and profiles into an archive",
@@ -30,8 +30,8 @@ archive was written.`,
 			o.Version = versions().String()
 			o.Out = cmd.OutOrStdout()
 
-			err := clusters.BugReport(cmd.Context(), o)
-			if errors.Is(err, clusters.ErrContext) {
+			err := kubecmd.BugReport(cmd.Context(), o)
+			if errors.Is(err, kubecmd.ErrContext) {
 				return usage(err)
 			}
 			return err

@@ -31,7 +31,7 @@ import (
 	"k8s.io/streaming/pkg/httpstream/spdy"
 
 	"github.com/isthmus-dns/isthmus/deploy"
-	"github.com/isthmus-dns/isthmus/internal/install/kubeclient"
+	"github.com/isthmus-dns/isthmus/internal/cli/install/kubeclient"
 )
 
 const valuesWithPasswords = `clusterset: prod

@@ -9,14 +9,14 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/isthmus-dns/isthmus/internal/agent"
-	"github.com/isthmus-dns/isthmus/internal/clusters"
+	"github.com/isthmus-dns/isthmus/internal/cli/kubecmd"
 	"github.com/isthmus-dns/isthmus/internal/config"
 	"github.com/isthmus-dns/isthmus/internal/watcher"
 )
 
 func newCheck() *cobra.Command {
 	var file, corefile, manifests, values string
-	o := clusters.Options{Version: moduleVersion(), Downgrade: true}
+	o := kubecmd.Options{Version: moduleVersion(), Downgrade: true}
 	cmd := &cobra.Command{
 		Use:   "check",
 		Short: "Validate watcher.yaml, a Corefile, manifests or a cluster",
@@ -67,7 +67,7 @@ to check them too.`,
 		if o.Values, err = readValues(values, ""); err != nil {
 			return err
 		}
-		return errors.Join(problems, clusters.Check(cmd.Context(), o))
+		return errors.Join(problems, kubecmd.Check(cmd.Context(), o))
 	}
 	return cmd
 }

@@ -11,7 +11,7 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/isthmus-dns/isthmus/internal/clusters"
+	"github.com/isthmus-dns/isthmus/internal/cli/kubecmd"
 	"github.com/isthmus-dns/isthmus/internal/status/api"
 )
 
@@ -36,8 +36,8 @@ func (w *watcherTarget) withAddress(ctx context.Context, f func(address string) 
 	if w.context == "" {
 		return f(w.address)
 	}
-	err := clusters.Through(ctx, w.kubeconfig, w.context, f)
-	if errors.Is(err, clusters.ErrContext) {
+	err := kubecmd.Through(ctx, w.kubeconfig, w.context, f)
+	if errors.Is(err, kubecmd.ErrContext) {
 		return usage(err)
 	}
 	return err

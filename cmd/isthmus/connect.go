@@ -13,11 +13,11 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/isthmus-dns/isthmus/discovery"
-	"github.com/isthmus-dns/isthmus/internal/clusters"
+	"github.com/isthmus-dns/isthmus/internal/cli/kubecmd"
 )
 
 // clusterFlags adds the flags that name clusters.
-func clusterFlags(cmd *cobra.Command, o *clusters.Options) {
+func clusterFlags(cmd *cobra.Command, o *kubecmd.Options) {
 	cmd.Flags().StringVar(&o.Kubeconfig, "kubeconfig", "", "kubeconfig file; default: $KUBECONFIG, or ~/.kube/config")
 	cmd.Flags().StringArrayVar(&o.Contexts, "context", nil, "kubeconfig context of a cluster, or NAME=CONTEXT to choose its name; repeat for each cluster")
 	cmd.PreRunE = func(cmd *cobra.Command, _ []string) error {
@@ -56,7 +56,7 @@ var released string
 var errDryRunDir = errors.New("--dry-run needs a directory for the manifests: use --dry-run DIR")
 
 func newConnect() *cobra.Command {
-	o := clusters.Options{Version: moduleVersion()}
+	o := kubecmd.Options{Version: moduleVersion()}
 	if released != "" {
 		o.Released = released + ":" + moduleVersion()
 	}
@@ -89,14 +89,14 @@ permissions. Run it again to upgrade, to repair, to add clusters or to renew cer
 				o.NoTunnel = &noTunnel
 			}
 			if invitation != "" {
-				if o.Invitation, err = clusters.ReadInvitation(invitation); err != nil {
+				if o.Invitation, err = kubecmd.ReadInvitation(invitation); err != nil {
 					return usage(err)
 				}
 			}
 			if dryRun != "" {
-				return clusters.DryRun(cmd.Context(), o, dryRun)
+				return kubecmd.DryRun(cmd.Context(), o, dryRun)
 			}
-			return clusters.Connect(cmd.Context(), o)
+			return kubecmd.Connect(cmd.Context(), o)
 		},
 	}
 	clusterFlags(cmd, &o)
@@ -135,25 +135,25 @@ func readValues(file, expose string) (map[string]any, error) {
 			return nil, usage(fmt.Errorf("--values %s: %w", file, err))
 		}
 	}
-	values, err := clusters.ParseValues(file, text, expose)
+	values, err := kubecmd.ParseValues(file, text, expose)
 	return values, usage(err)
 }
 
 func newTest() *cobra.Command {
-	var o clusters.Options
+	var o kubecmd.Options
 	cmd := &cobra.Command{
 		Use:     "test",
 		Short:   "Test connectivity between clusters, and report the step that fails",
 		Example: `  isthmus test --context west --context east`,
 		Args:    noArgs,
-		RunE:    func(cmd *cobra.Command, _ []string) error { return clusters.Test(cmd.Context(), o) },
+		RunE:    func(cmd *cobra.Command, _ []string) error { return kubecmd.Test(cmd.Context(), o) },
 	}
 	clusterFlags(cmd, &o)
 	return cmd
 }
 
 func newDisconnect() *cobra.Command {
-	o := clusters.Options{Version: moduleVersion()}
+	o := kubecmd.Options{Version: moduleVersion()}
 	cmd := &cobra.Command{
 		Use:   "disconnect",
 		Short: "Uninstall Isthmus from clusters and withdraw their services",
@@ -163,7 +163,7 @@ If Helm, kustomize, Argo CD or Flux has installed it in one of the clusters, not
 changed. The command prints the steps for that tool, and exits with 1.`,
 		Example: `  isthmus disconnect --context east`,
 		Args:    noArgs,
-		RunE:    func(cmd *cobra.Command, _ []string) error { return clusters.Disconnect(cmd.Context(), o) },
+		RunE:    func(cmd *cobra.Command, _ []string) error { return kubecmd.Disconnect(cmd.Context(), o) },
 	}
 	clusterFlags(cmd, &o)
 	pkiFlag(cmd, (*string)(&o.PKI))
@@ -176,7 +176,7 @@ func newInvite() *cobra.Command {
 	var valid time.Duration
 	var namespaces []string
 	var private bool
-	o := clusters.Options{Version: moduleVersion()}
+	o := kubecmd.Options{Version: moduleVersion()}
 	cmd := &cobra.Command{
 		Use:   "invite CLUSTER",
 		Short: "Print an invitation for a cluster that another team administers",
@@ -202,11 +202,11 @@ updated, the invitation is still printed and the exit code is 1.`,
 				}
 			}
 			o.Out = cmd.ErrOrStderr()
-			text, err := clusters.Invite(o.PKI, args[0], valid, private)
+			text, err := kubecmd.Invite(o.PKI, args[0], valid, private)
 			if err != nil {
 				return usage(err)
 			}
-			restricted := clusters.Restrict(cmd.Context(), o, args[0], namespaces)
+			restricted := kubecmd.Restrict(cmd.Context(), o, args[0], namespaces)
 			_, err = cmd.OutOrStdout().Write(text)
 			return errors.Join(restricted, err)
 		},
@@ -242,9 +242,9 @@ func newHello() *cobra.Command {
 		Example: `  isthmus hello --name west`,
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if len(args) == 0 {
-				return clusters.Serve(cmd.Context(), name)
+				return kubecmd.Serve(cmd.Context(), name)
 			}
-			return printResult(cmd.OutOrStdout(), "json", clusters.Call(cmd.Context(), args[0]), nil)
+			return printResult(cmd.OutOrStdout(), "json", kubecmd.Call(cmd.Context(), args[0]), nil)
 		},
 	}
 	cmd.Flags().StringVar(&name, "name", "", "cluster name that the server responds with")

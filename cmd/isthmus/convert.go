@@ -15,14 +15,14 @@ import (
 
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/discovery/answer"
-	"github.com/isthmus-dns/isthmus/internal/clusters"
+	"github.com/isthmus-dns/isthmus/internal/cli/kubecmd"
 	"github.com/isthmus-dns/isthmus/internal/status/api"
 	"github.com/isthmus-dns/isthmus/internal/status/survival"
 )
 
 // conversionFlags are those of `failover enable` and `disable`.
 type conversionFlags struct {
-	clusters.Conversion
+	kubecmd.Conversion
 	namespace, file string
 }
 
@@ -75,7 +75,7 @@ again on its own output for the second.`,
 		case f.Backend != "" && discovery.ValidLabel(f.Backend) != nil:
 			return usage(fmt.Errorf("--backend %.80q %w", f.Backend, discovery.ValidLabel(f.Backend)))
 		}
-		return f.run(cmd, args, converter{clusters.Enable, clusters.EnableFile, true})
+		return f.run(cmd, args, converter{kubecmd.Enable, kubecmd.EnableFile, true})
 	}
 	return cmd
 }
@@ -105,7 +105,7 @@ command again on its own output for the second.`,
 		case !f.AllRouted && len(args) == 0, f.file != "" && len(args) > 1:
 			return usage(errors.New("failover disable: want the name of a Service, such as orders.shop, and only one with --filename"))
 		}
-		return f.run(cmd, args, converter{clusters.Disable, clusters.DisableFile, false})
+		return f.run(cmd, args, converter{kubecmd.Disable, kubecmd.DisableFile, false})
 	}
 	return cmd
 }
@@ -116,14 +116,14 @@ func newUninstallCheck() *cobra.Command {
 		Use: "uninstall-check", Hidden: true, Args: noArgs,
 		Short:   "Fail while any Service of this Pod's cluster is routed",
 		Example: `  isthmus failover uninstall-check`,
-		RunE:    func(cmd *cobra.Command, _ []string) error { return clusters.RefuseUninstall(cmd.Context()) },
+		RunE:    func(cmd *cobra.Command, _ []string) error { return kubecmd.RefuseUninstall(cmd.Context()) },
 	}
 }
 
 // converter is one of the two commands.
 type converter struct {
-	inCluster func(context.Context, clusters.Conversion) error
-	inFile    func(context.Context, clusters.Conversion, []byte) ([]byte, error)
+	inCluster func(context.Context, kubecmd.Conversion) error
+	inFile    func(context.Context, kubecmd.Conversion, []byte) ([]byte, error)
 	// enables reports that the ordinary name fails over afterwards.
 	enables bool
 }
@@ -147,7 +147,7 @@ func (f *conversionFlags) run(cmd *cobra.Command, names []string, convert conver
 	f.Out = cmd.OutOrStdout()
 	err := convert.inCluster(cmd.Context(), f.Conversion)
 	switch {
-	case errors.Is(err, clusters.ErrContext):
+	case errors.Is(err, kubecmd.ErrContext):
 		return usage(err)
 	case err != nil:
 	case f.DryRun:

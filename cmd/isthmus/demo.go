@@ -7,7 +7,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/isthmus-dns/isthmus/internal/agent"
-	"github.com/isthmus-dns/isthmus/internal/demo"
+	"github.com/isthmus-dns/isthmus/internal/cli/demo"
 )
 
 func newDemo() *cobra.Command {

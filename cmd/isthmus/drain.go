@@ -17,9 +17,9 @@ import (
 
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/discovery/kube"
-	"github.com/isthmus-dns/isthmus/internal/backoff"
-	"github.com/isthmus-dns/isthmus/internal/clusters"
+	"github.com/isthmus-dns/isthmus/internal/cli/kubecmd"
 	"github.com/isthmus-dns/isthmus/internal/config"
+	"github.com/isthmus-dns/isthmus/internal/pkg/backoff"
 	"github.com/isthmus-dns/isthmus/internal/status/api"
 	"github.com/isthmus-dns/isthmus/internal/watcher"
 )
@@ -91,7 +91,7 @@ func withDrainAction(drained bool, cmd *cobra.Command) *cobra.Command {
 		}
 
 		method := drainMethod{
-			change: func(ctx context.Context) error { return clusters.Drain(ctx, w.kubeconfig, w.context, to) },
+			change: func(ctx context.Context) error { return kubecmd.Drain(ctx, w.kubeconfig, w.context, to) },
 			undo:   undrainCommand(cmd, cluster),
 		}
 		switch {
@@ -109,7 +109,7 @@ func withDrainAction(drained bool, cmd *cobra.Command) *cobra.Command {
 			method.change = func(ctx context.Context) error { return watcher.Drain(ctx, c, to) }
 		case w.context == "":
 			var err error
-			if w.context, err = clusters.ContextOf(w.kubeconfig, cluster); err != nil {
+			if w.context, err = kubecmd.ContextOf(w.kubeconfig, cluster); err != nil {
 				return usage(err)
 			}
 		}

@@ -14,8 +14,8 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/isthmus-dns/isthmus/discovery"
-	"github.com/isthmus-dns/isthmus/internal/clusters"
-	"github.com/isthmus-dns/isthmus/internal/serving"
+	"github.com/isthmus-dns/isthmus/internal/cli/kubecmd"
+	"github.com/isthmus-dns/isthmus/internal/routing/serving"
 	"github.com/isthmus-dns/isthmus/internal/status/api"
 	"github.com/isthmus-dns/isthmus/internal/status/survival"
 )
@@ -188,13 +188,13 @@ func (r *failoverReport) add(page survival.Page, progress io.Writer) {
 
 // addPreflight adds what the cluster's objects say about the ordinary names, beyond the few that the watcher reads.
 func (r *failoverReport) addPreflight(ctx context.Context, w *watcherTarget, progress io.Writer) {
-	o := clusters.Conversion{Kubeconfig: w.kubeconfig, Context: w.context, Out: progress}
+	o := kubecmd.Conversion{Kubeconfig: w.kubeconfig, Context: w.context, Out: progress}
 	for _, n := range r.Names {
 		if n.Import {
 			o.Services = append(o.Services, discovery.Key(n.Service))
 		}
 	}
-	found, err := clusters.Preflight(ctx, o)
+	found, err := kubecmd.Preflight(ctx, o)
 	if err != nil {
 		_, _ = fmt.Fprintf(progress, "warning: the preflight could not run: %v\n", err)
 		return

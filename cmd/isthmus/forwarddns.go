@@ -7,11 +7,11 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/isthmus-dns/isthmus/internal/clusters"
+	"github.com/isthmus-dns/isthmus/internal/cli/kubecmd"
 )
 
 func newForwardDNS() *cobra.Command {
-	var o clusters.ForwarderOptions
+	var o kubecmd.ForwarderOptions
 	cmd := &cobra.Command{
 		Use:   "forward-dns",
 		Short: "Keep the cluster DNS forwarding the zone to the agents",
@@ -27,7 +27,7 @@ platform upgrade removes it. The chart runs it with dnsForwarding.enabled.`,
 				}
 			}
 			o.Logger = setUpLogging(slog.LevelInfo)
-			return clusters.ForwardDNS(cmd.Context(), o)
+			return kubecmd.ForwardDNS(cmd.Context(), o)
 		},
 	}
 	cmd.Flags().StringSliceVar(&o.Zones, "zone", []string{"global"}, "zones that the agents serve")

@@ -6,7 +6,7 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/isthmus-dns/isthmus/internal/pki"
+	"github.com/isthmus-dns/isthmus/internal/cli/pki"
 )
 
 func newPKI() *cobra.Command {

@@ -19,9 +19,9 @@ import (
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/gossip/replica"
 	"github.com/isthmus-dns/isthmus/gossip/trust"
-	"github.com/isthmus-dns/isthmus/internal/clusters"
+	"github.com/isthmus-dns/isthmus/internal/cli/kubecmd"
+	"github.com/isthmus-dns/isthmus/internal/cli/pki"
 	"github.com/isthmus-dns/isthmus/internal/config"
-	"github.com/isthmus-dns/isthmus/internal/pki"
 	"github.com/isthmus-dns/isthmus/internal/publish"
 )
 
@@ -42,7 +42,7 @@ const reusedNote = `note: the name %[1]s is in use. To hand it back to an earlie
 // retireOptions is the command line of retire.
 type retireOptions struct {
 	cluster  string
-	from     clusters.Options // with a context, a watcher Pod in another cluster is used
+	from     kubecmd.Options // with a context, a watcher Pod in another cluster is used
 	context  string
 	pki      string
 	watchers []string
@@ -90,7 +90,7 @@ retirement, so use "isthmus revoke" if you no longer trust it.`,
 			if err := r.run(cmd.Context(), cmd.InOrStdin(), r.from.Out); err != nil || r.undo || r.files.CA == "" {
 				return err
 			}
-			return clusters.Forget(pki.Dir(filepath.Dir(r.files.CA)), r.cluster) // connect records clusters next to the CA
+			return kubecmd.Forget(pki.Dir(filepath.Dir(r.files.CA)), r.cluster) // connect records clusters next to the CA
 		},
 	}
 	f := cmd.Flags()
@@ -117,13 +117,13 @@ func (r *retireOptions) runViaContext(ctx context.Context, in io.Reader) error {
 		return usage(fmt.Errorf("retire: cluster %q %w", r.cluster, err))
 	}
 	r.from.Contexts, r.from.PKI, r.from.Version = []string{r.context}, pki.Dir(r.pki), moduleVersion()
-	err := clusters.Retire(ctx, r.from, r.cluster, r.undo, func(files trust.Files, watcher string, zones []publish.Zone) error {
+	err := kubecmd.Retire(ctx, r.from, r.cluster, r.undo, func(files trust.Files, watcher string, zones []publish.Zone) error {
 		r.files, r.watchers = files, []string{watcher}
 		r.zones = zones
 		return r.run(ctx, in, r.from.Out)
 	})
-	if errors.Is(err, clusters.ErrSameName) && !r.undo {
-		return clusters.HandOver(ctx, r.from, func(m replica.Retirement) error { return r.handOver(ctx, in, m) })
+	if errors.Is(err, kubecmd.ErrSameName) && !r.undo {
+		return kubecmd.HandOver(ctx, r.from, func(m replica.Retirement) error { return r.handOver(ctx, in, m) })
 	}
 	return err
 }

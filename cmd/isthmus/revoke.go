@@ -11,9 +11,9 @@ import (
 
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/gossip/replica"
-	"github.com/isthmus-dns/isthmus/internal/clusters"
-	"github.com/isthmus-dns/isthmus/internal/ledger"
-	"github.com/isthmus-dns/isthmus/internal/pki"
+	"github.com/isthmus-dns/isthmus/internal/cli/kubecmd"
+	"github.com/isthmus-dns/isthmus/internal/cli/pki"
+	"github.com/isthmus-dns/isthmus/internal/model/ledger"
 )
 
 // revokeOptions is the command line of revoke.
@@ -96,7 +96,7 @@ func (o *revokeOptions) run(ctx context.Context, out io.Writer) error {
 		return replica.Revoke(ctx, identity, watcher, record)
 	}
 	if o.context != "" {
-		err = clusters.ToGossip(ctx, o.kubeconfig, o.context, send)
+		err = kubecmd.ToGossip(ctx, o.kubeconfig, o.context, send)
 	}
 	for _, watcher := range o.watchers {
 		failed := send(withGossipPort(watcher))

@@ -14,7 +14,7 @@ import (
 
 	"github.com/isthmus-dns/isthmus/discovery/answer"
 	"github.com/isthmus-dns/isthmus/discovery/locality"
-	"github.com/isthmus-dns/isthmus/internal/backoff"
+	"github.com/isthmus-dns/isthmus/internal/pkg/backoff"
 	"github.com/isthmus-dns/isthmus/internal/status/api"
 )
 

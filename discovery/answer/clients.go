@@ -4,7 +4,7 @@ import (
 	"fmt"
 
 	"github.com/isthmus-dns/isthmus/discovery"
-	"github.com/isthmus-dns/isthmus/internal/access"
+	"github.com/isthmus-dns/isthmus/internal/model/access"
 )
 
 // Access says whether one cluster's export admits the client of Question.As.

@@ -15,9 +15,9 @@ import (
 
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/discovery/locality"
-	"github.com/isthmus-dns/isthmus/internal/ipfamily"
-	"github.com/isthmus-dns/isthmus/internal/route"
-	"github.com/isthmus-dns/isthmus/internal/shareip"
+	"github.com/isthmus-dns/isthmus/internal/model/ipfamily"
+	"github.com/isthmus-dns/isthmus/internal/routing/route"
+	"github.com/isthmus-dns/isthmus/internal/routing/shareip"
 )
 
 // Decider makes routing decisions for the clients in one locality. All Deciders of a Source share one tracker.

@@ -11,7 +11,7 @@ import (
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/discovery/answer"
 	"github.com/isthmus-dns/isthmus/discovery/locality"
-	"github.com/isthmus-dns/isthmus/internal/ipfamily"
+	"github.com/isthmus-dns/isthmus/internal/model/ipfamily"
 )
 
 // TestExplainWithout: if a cluster were drained, its clients would get what they get without it.

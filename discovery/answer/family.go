@@ -7,7 +7,7 @@ import (
 
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/discovery/locality"
-	"github.com/isthmus-dns/isthmus/internal/ipfamily"
+	"github.com/isthmus-dns/isthmus/internal/model/ipfamily"
 )
 
 // A dual-stack client merges the A and AAAA answers, and most prefer IPv6 (RFC 6724). If each family were routed by

@@ -11,7 +11,7 @@ import (
 
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/discovery/answer"
-	"github.com/isthmus-dns/isthmus/internal/ipfamily"
+	"github.com/isthmus-dns/isthmus/internal/model/ipfamily"
 )
 
 // selected returns the clusters that A or AAAA answers point to.

@@ -6,7 +6,7 @@ import (
 
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/discovery/locality"
-	"github.com/isthmus-dns/isthmus/internal/route"
+	"github.com/isthmus-dns/isthmus/internal/routing/route"
 )
 
 // gatewayCounts caches the results of GatewaysUp. Any client can query them, and a cluster may have a gateway for each service.

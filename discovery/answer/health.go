@@ -5,8 +5,8 @@ import (
 
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/discovery/locality"
-	"github.com/isthmus-dns/isthmus/internal/immutable"
-	"github.com/isthmus-dns/isthmus/internal/pathhealth"
+	"github.com/isthmus-dns/isthmus/internal/model/pathhealth"
+	"github.com/isthmus-dns/isthmus/internal/pkg/immutable"
 )
 
 // clusterHealth is the part of a cluster's health that decisions depend on. Latency bands have hysteresis, so that jitter does not move

@@ -6,8 +6,8 @@ import (
 
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/discovery/locality"
-	"github.com/isthmus-dns/isthmus/internal/pathhealth"
-	"github.com/isthmus-dns/isthmus/internal/route"
+	"github.com/isthmus-dns/isthmus/internal/model/pathhealth"
+	"github.com/isthmus-dns/isthmus/internal/routing/route"
 )
 
 // weighHeartbeats decides what missing heartbeats mean for the candidates of a service. They are weak evidence, so a cluster of which

@@ -8,8 +8,8 @@ import (
 
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/discovery/locality"
-	"github.com/isthmus-dns/isthmus/internal/httprule"
-	"github.com/isthmus-dns/isthmus/internal/serving"
+	"github.com/isthmus-dns/isthmus/internal/routing/httprule"
+	"github.com/isthmus-dns/isthmus/internal/routing/serving"
 )
 
 // PerRequest reports whether the local tunnel should route each request to the HTTP ports of a service. e may be nil.

@@ -9,8 +9,8 @@ import (
 
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/discovery/locality"
-	"github.com/isthmus-dns/isthmus/internal/pathhealth"
-	"github.com/isthmus-dns/isthmus/internal/route"
+	"github.com/isthmus-dns/isthmus/internal/model/pathhealth"
+	"github.com/isthmus-dns/isthmus/internal/routing/route"
 )
 
 // MaxAddresses limits the addresses per family in a route to a remote cluster.

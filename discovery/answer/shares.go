@@ -6,7 +6,7 @@ import (
 
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/discovery/locality"
-	"github.com/isthmus-dns/isthmus/internal/shareip"
+	"github.com/isthmus-dns/isthmus/internal/routing/shareip"
 )
 
 // This file keeps the shares that a user has set, where a virtual IP forwards to gateways. Package shareip describes how.

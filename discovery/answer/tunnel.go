@@ -6,7 +6,7 @@ import (
 	"strings"
 
 	"github.com/isthmus-dns/isthmus/discovery"
-	"github.com/isthmus-dns/isthmus/internal/finding"
+	"github.com/isthmus-dns/isthmus/internal/model/finding"
 )
 
 // Some services are reachable only through the tunnel. Their names resolve to a virtual IP in the local cluster, which

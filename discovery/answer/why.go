@@ -9,9 +9,9 @@ import (
 
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/discovery/locality"
-	"github.com/isthmus-dns/isthmus/internal/pathhealth"
-	"github.com/isthmus-dns/isthmus/internal/route"
-	"github.com/isthmus-dns/isthmus/internal/serving"
+	"github.com/isthmus-dns/isthmus/internal/model/pathhealth"
+	"github.com/isthmus-dns/isthmus/internal/routing/route"
+	"github.com/isthmus-dns/isthmus/internal/routing/serving"
 )
 
 // remedyUseSRV is the remedy for ports that an address query does not reveal.

@@ -10,7 +10,7 @@ import (
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/discovery/locality"
 	"github.com/isthmus-dns/isthmus/discovery/suggest"
-	"github.com/isthmus-dns/isthmus/internal/routed"
+	"github.com/isthmus-dns/isthmus/internal/failover/routedsvc"
 )
 
 // The annotations of a Service.
@@ -67,7 +67,7 @@ var annotations = []struct {
 	{AnnotationAliases, readAliases},
 	{AnnotationCheck, nil},
 	{AnnotationImport, nil},
-	{routed.Annotation, nil},
+	{routedsvc.Annotation, nil},
 	{AnnotationBalance, readBalance},
 	{AnnotationPriority, readPriority},
 	{AnnotationFailoverDelay, readFailoverDelay},

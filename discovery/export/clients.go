@@ -6,7 +6,7 @@ import (
 	"strings"
 
 	"github.com/isthmus-dns/isthmus/discovery"
-	"github.com/isthmus-dns/isthmus/internal/access"
+	"github.com/isthmus-dns/isthmus/internal/model/access"
 )
 
 // The values of Options.DefaultClients and Options.AuditClients.

@@ -8,7 +8,7 @@ import (
 	corev1 "k8s.io/api/core/v1"
 
 	"github.com/isthmus-dns/isthmus/discovery"
-	"github.com/isthmus-dns/isthmus/internal/routed"
+	"github.com/isthmus-dns/isthmus/internal/failover/routedsvc"
 )
 
 // Why a Service is not exported.
@@ -41,7 +41,7 @@ func Intended(reason string) bool {
 func (in *serviceState) notExportedReason(r *report) string {
 	svc := in.Service
 	global, shared := readCilium(svc, r)
-	isRequested := in.Export != nil || routed.IsRequested(svc)
+	isRequested := in.Export != nil || routedsvc.IsRequested(svc)
 	isAmongAll := in.Opts.All && !isKubernetes(svc) && !isExternalName(svc)
 	isImplied := global && shared || isAmongAll
 	declared := isRequested || isImplied && !isMirrored(svc)

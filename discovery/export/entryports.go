@@ -7,7 +7,7 @@ import (
 
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/discovery/export/internal/size"
-	"github.com/isthmus-dns/isthmus/internal/finding"
+	"github.com/isthmus-dns/isthmus/internal/model/finding"
 )
 
 // The ports in the record of a ServiceEntry are those that its endpoints listen on, because some clients connect to these directly.

@@ -21,7 +21,7 @@ import (
 
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/discovery/export/internal/size"
-	"github.com/isthmus-dns/isthmus/internal/rollout"
+	"github.com/isthmus-dns/isthmus/internal/pkg/rollout"
 )
 
 // Options are the cluster's export settings.

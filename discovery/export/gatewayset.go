@@ -13,7 +13,7 @@ import (
 
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/discovery/export/internal/size"
-	"github.com/isthmus-dns/isthmus/internal/rollout"
+	"github.com/isthmus-dns/isthmus/internal/pkg/rollout"
 )
 
 // From is the kind of the object whose addresses an entry of a gateway set uses.

@@ -13,7 +13,7 @@ import (
 
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/discovery/export/internal/size"
-	"github.com/isthmus-dns/isthmus/internal/routed"
+	"github.com/isthmus-dns/isthmus/internal/failover/routedsvc"
 )
 
 // A Service that imports has EndpointSlices that may point to the local tunnel: see internal/failover. They are no local endpoints,
@@ -64,7 +64,7 @@ func ImportValue(svc *corev1.Service, cilium bool) (value string, set bool) {
 // readPods returns the Pods of a Service that imports or is routed per request, else nil. Like kube-proxy, it uses terminating ones if
 // none is ready.
 func (in *serviceState) readPods(perRequest bool) *discovery.Pods {
-	imports := slices.ContainsFunc(in.allSlices, IsImportSlice) || routed.IsRequested(in.Service)
+	imports := slices.ContainsFunc(in.allSlices, IsImportSlice) || routedsvc.IsRequested(in.Service)
 	if len(in.ips) == 0 || !imports && !perRequest {
 		return nil
 	}

@@ -9,8 +9,8 @@ import (
 	"k8s.io/apimachinery/pkg/labels"
 
 	"github.com/isthmus-dns/isthmus/discovery"
-	"github.com/isthmus-dns/isthmus/internal/finding"
-	"github.com/isthmus-dns/isthmus/internal/routed"
+	"github.com/isthmus-dns/isthmus/internal/failover/routedsvc"
+	"github.com/isthmus-dns/isthmus/internal/model/finding"
 )
 
 // report collects the findings for the owner of a Service.
@@ -73,7 +73,7 @@ func Declared(in *Input, r *Result) bool {
 	if r.Service == nil && Intended(r.Reason) {
 		return len(r.Problems) > 0 // a misspelt annotation
 	}
-	return ours || ciliums != "" || routed.IsRequested(in.Service)
+	return ours || ciliums != "" || routedsvc.IsRequested(in.Service)
 }
 
 // Findings returns the notes, and the warnings for the owner of an object: why it is not exported, its problems, and, if it is

@@ -13,7 +13,7 @@ import (
 
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/discovery/export"
-	paths "github.com/isthmus-dns/isthmus/internal/route"
+	paths "github.com/isthmus-dns/isthmus/internal/routing/route"
 )
 
 // entryBuilder is production/billing of that spec, which claims

@@ -16,7 +16,7 @@ import (
 	"github.com/isthmus-dns/isthmus/discovery/export"
 	"github.com/isthmus-dns/isthmus/discovery/kube/internal/managed"
 	"github.com/isthmus-dns/isthmus/internal/failover/preflight"
-	"github.com/isthmus-dns/isthmus/internal/routed"
+	"github.com/isthmus-dns/isthmus/internal/failover/routedsvc"
 )
 
 // The Pods of a routed Service are in the slices of another Service, its backend. Records and created objects take them from there.
@@ -26,7 +26,7 @@ const heldRecheck = time.Second
 
 // indexBackends is the index function of byBackend for Services.
 func indexBackends(svc *corev1.Service) (keys []string) {
-	for _, name := range routed.BackendNames(svc) {
+	for _, name := range routedsvc.BackendNames(svc) {
 		keys = append(keys, cache.NewObjectName(svc.Namespace, name).String())
 	}
 	return keys
@@ -53,13 +53,13 @@ func (k *kinds) withRoutedServices(batch []item) []item {
 // It reports whether local clients depend on the Service's record.
 func (w *controller) useBackend(key cache.ObjectName, in *export.Input) (isRouted bool) {
 	service := discovery.MakeKey(key.Namespace, key.Name)
-	if in.Service == nil || !routed.IsRequested(in.Service) {
+	if in.Service == nil || !routedsvc.IsRequested(in.Service) {
 		if _, had := w.backends.LoadAndDelete(service); had {
 			w.source.LookAt(service)
 		}
 		return false
 	}
-	backend := routed.Resolve(in.Service, namespaceView{w, key.Namespace}, w.published(service))
+	backend := routedsvc.Resolve(in.Service, namespaceView{w, key.Namespace}, w.published(service))
 	isRouted = canBeRouted(in.Service, backend)
 	if len(in.Service.Spec.Selector) == 0 { // the backend's selector must not vouch for the slices that an earlier one has left
 		in.Slices = withoutManager(in.Slices)
@@ -78,12 +78,12 @@ func (w *controller) useBackend(key cache.ObjectName, in *export.Input) (isRoute
 
 // canBeRouted reports whether a Service that asks for it may pass through the tunnel. One that selects no Pods itself does so even without
 // a backend, because remote clusters can still serve it.
-func canBeRouted(svc *corev1.Service, backend routed.Backend) bool {
+func canBeRouted(svc *corev1.Service, backend routedsvc.Backend) bool {
 	optsOut := strings.EqualFold(strings.TrimSpace(svc.Annotations[export.AnnotationImport]), "false")
 	if optsOut || preflight.Unsupported(svc).Code != "" {
 		return false
 	}
-	return routed.IsComplete(svc) || backend.Problem.Code == ""
+	return routedsvc.IsComplete(svc) || backend.Problem.Code == ""
 }
 
 // withoutManager returns slices that do not claim to be derived from a selector.
@@ -99,14 +99,14 @@ func withoutManager(all []*discoveryv1.EndpointSlice) (out []*discoveryv1.Endpoi
 }
 
 // Backend returns that of a routed Service, or the zero value. Its endpoints on dead nodes are marked as in ServingSlices.
-func (s *Source) Backend(service discovery.Key) routed.Backend {
+func (s *Source) Backend(service discovery.Key) routedsvc.Backend {
 	stored, _ := s.controller.backends.Load(service)
-	backend, _ := stored.(routed.Backend)
+	backend, _ := stored.(routedsvc.Backend)
 	backend.Slices = s.nodes.ApplyWithdrawal(service, backend.Slices)
 	return backend
 }
 
-// namespaceView implements routed.Namespace.
+// namespaceView implements routedsvc.Namespace.
 type namespaceView struct {
 	*controller
 	namespace string

@@ -15,17 +15,17 @@ import (
 
 	"github.com/isthmus-dns/isthmus/discovery/kube"
 	"github.com/isthmus-dns/isthmus/internal/failover/preflight"
-	"github.com/isthmus-dns/isthmus/internal/finding"
-	podindex "github.com/isthmus-dns/isthmus/internal/pods"
-	"github.com/isthmus-dns/isthmus/internal/routed"
+	"github.com/isthmus-dns/isthmus/internal/failover/routedsvc"
+	"github.com/isthmus-dns/isthmus/internal/model/finding"
+	podindex "github.com/isthmus-dns/isthmus/internal/model/pods"
 )
 
 // routedWeb returns the Service web after both steps, without any other annotation, and its backend.
 func routedWeb() (svc, backend *corev1.Service) {
 	svc = selectingWeb()
 	backend = selectingWeb()
-	svc.Annotations = map[string]string{routed.Annotation: "web-pods"}
-	svc.Spec.Selector[routed.SelectorKey] = "web-pods"
+	svc.Annotations = map[string]string{routedsvc.Annotation: "web-pods"}
+	svc.Spec.Selector[routedsvc.SelectorKey] = "web-pods"
 	backend.Name, backend.Annotations = "web-pods", nil
 	backend.Spec.ClusterIP, backend.Spec.ClusterIPs = "10.96.0.8", nil
 	return svc, backend
@@ -101,7 +101,7 @@ func TestBackendDoesNotVouchForStaleEndpoints(t *testing.T) {
 func TestPreflightSeesTrimmedObjects(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		svc, _ := routedWeb()
-		delete(svc.Spec.Selector, routed.SelectorKey)
+		delete(svc.Spec.Selector, routedsvc.SelectorKey)
 		svc.Spec.Ports = append(svc.Spec.Ports, corev1.ServicePort{Port: 81})
 		svc.Annotations["argo-rollouts.argoproj.io/managed-by-rollouts"] = "web"
 		svc.OwnerReferences = []metav1.OwnerReference{{APIVersion: "flagger.app/v1beta1", Kind: "Canary", Name: "web"}}

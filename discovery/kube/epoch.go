@@ -11,7 +11,7 @@ import (
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 
 	"github.com/isthmus-dns/isthmus/discovery/kube/kubernetes"
-	"github.com/isthmus-dns/isthmus/internal/state"
+	"github.com/isthmus-dns/isthmus/internal/pkg/persist"
 )
 
 // EpochName is the ConfigMap with the state that must outlive all watchers: the last allocated epoch, as a decimal number; the names of the
@@ -40,9 +40,9 @@ func (s *Source) UpdateAccess(ctx context.Context, update func(stored string) st
 	return s.store().UpdateAccess(ctx, update)
 }
 
-func (s *Source) store() state.Store { return state.Store{Backend: stateMap{s}} }
+func (s *Source) store() persist.Store { return persist.Store{Backend: stateMap{s}} }
 
-// stateMap implements state.Backend with the ConfigMap.
+// stateMap implements persist.Backend with the ConfigMap.
 type stateMap struct{ *Source }
 
 func (m stateMap) Read(ctx context.Context, key string) (string, error) {
@@ -112,7 +112,7 @@ func (s *Source) updateState(ctx context.Context, change func(data map[string]st
 }
 
 // EpochAfter returns the epoch after the stored one, which is "" for none, and after the highest one that was seen anywhere.
-func EpochAfter(stored string, seen uint64) (uint64, error) { return state.EpochAfter(stored, seen) }
+func EpochAfter(stored string, seen uint64) (uint64, error) { return persist.EpochAfter(stored, seen) }
 
 // Drained reports whether [Drain] has drained the cluster.
 func (s *Source) Drained(ctx context.Context) (bool, error) {

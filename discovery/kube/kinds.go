@@ -18,7 +18,7 @@ import (
 	"github.com/isthmus-dns/isthmus/discovery/export"
 	"github.com/isthmus-dns/isthmus/discovery/kube/internal/managed"
 	"github.com/isthmus-dns/isthmus/discovery/kube/internal/mirror"
-	"github.com/isthmus-dns/isthmus/internal/routed"
+	"github.com/isthmus-dns/isthmus/internal/failover/routedsvc"
 )
 
 // mcsGroup is the API group of ServiceExport and ServiceImport.
@@ -189,7 +189,7 @@ func typedIndex[T any](values func(T) []string) cache.IndexFunc {
 
 func indexImport(svc *corev1.Service) []string {
 	_, hasValue := export.ImportValue(svc, true)
-	if (hasValue || routed.IsRequested(svc)) && !managed.HasMark(svc.Annotations) {
+	if (hasValue || routedsvc.IsRequested(svc)) && !managed.HasMark(svc.Annotations) {
 		return []string{mayImport}
 	}
 	return nil

@@ -7,7 +7,7 @@ import (
 
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/discovery/kube/internal/nodes"
-	"github.com/isthmus-dns/isthmus/internal/nodeprobe"
+	"github.com/isthmus-dns/isthmus/internal/pkg/nodeprobe"
 )
 
 // newNodeTracker connects package nodes, which finds dead nodes. network is nil for the real one.

@@ -11,7 +11,7 @@ import (
 
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/discovery/kube"
-	"github.com/isthmus-dns/isthmus/internal/routed"
+	"github.com/isthmus-dns/isthmus/internal/failover/routedsvc"
 )
 
 func TestOmittedObjectsGetEvents(t *testing.T) {
@@ -64,7 +64,7 @@ func TestUpdateNamesRoutedServices(t *testing.T) {
 }
 
 func TestOnlyServicesThatDependOnTheirRecordAreRouted(t *testing.T) {
-	firstStep := func(svc *corev1.Service) { delete(svc.Spec.Selector, routed.SelectorKey) }
+	firstStep := func(svc *corev1.Service) { delete(svc.Spec.Selector, routedsvc.SelectorKey) }
 	headless := func(svc *corev1.Service) { svc.Spec.ClusterIP, svc.Spec.ClusterIPs = "None", nil }
 	optOut := func(svc *corev1.Service) { svc.Annotations["isthmus.dev/import"] = "False" }
 	for name, tt := range map[string]struct {

@@ -21,9 +21,9 @@ import (
 	"github.com/isthmus-dns/isthmus/discovery/kube/internal/report"
 	"github.com/isthmus-dns/isthmus/discovery/kube/kubernetes"
 	"github.com/isthmus-dns/isthmus/internal/failover/preflight"
-	"github.com/isthmus-dns/isthmus/internal/finding"
-	"github.com/isthmus-dns/isthmus/internal/istio"
-	"github.com/isthmus-dns/isthmus/internal/rollout"
+	"github.com/isthmus-dns/isthmus/internal/model/finding"
+	"github.com/isthmus-dns/isthmus/internal/pkg/rollout"
+	"github.com/isthmus-dns/isthmus/internal/routing/istio"
 )
 
 // maxBatch bounds one update: 256 records take 2 ms to make (BenchmarkLook), so the first in a batch does not wait long for the last,

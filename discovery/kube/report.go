@@ -26,7 +26,7 @@ import (
 	"github.com/isthmus-dns/isthmus/discovery/kube/internal/managed"
 	"github.com/isthmus-dns/isthmus/discovery/kube/internal/report"
 	"github.com/isthmus-dns/isthmus/discovery/kube/kubernetes"
-	"github.com/isthmus-dns/isthmus/internal/finding"
+	"github.com/isthmus-dns/isthmus/internal/model/finding"
 )
 
 const (

@@ -4,7 +4,7 @@ import (
 	"time"
 
 	"github.com/isthmus-dns/isthmus/discovery/export"
-	"github.com/isthmus-dns/isthmus/internal/rollout"
+	"github.com/isthmus-dns/isthmus/internal/pkg/rollout"
 )
 
 // followRollouts returns [export.Input.Rollout] for one build of a record. The Services that this build does not use are forgotten.

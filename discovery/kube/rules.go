@@ -15,11 +15,11 @@ import (
 
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/discovery/export"
-	"github.com/isthmus-dns/isthmus/internal/finding"
-	"github.com/isthmus-dns/isthmus/internal/istio"
-	"github.com/isthmus-dns/isthmus/internal/routed"
-	"github.com/isthmus-dns/isthmus/internal/rulecheck"
-	"github.com/isthmus-dns/isthmus/internal/wake"
+	"github.com/isthmus-dns/isthmus/internal/failover/routedsvc"
+	"github.com/isthmus-dns/isthmus/internal/model/finding"
+	"github.com/isthmus-dns/isthmus/internal/pkg/wake"
+	"github.com/isthmus-dns/isthmus/internal/routing/istio"
+	"github.com/isthmus-dns/isthmus/internal/routing/rulecheck"
 )
 
 // This file passes the routing objects to package istio, and its result to the listeners and the objects' owners.
@@ -111,7 +111,7 @@ func (w *controller) ruleWorld() istio.World {
 		PerRequest: func(discovery.Key) bool { return true },
 		IsRouted: func(service discovery.Key) bool {
 			svc := w.source.Service(service)
-			return svc != nil && routed.IsComplete(svc)
+			return svc != nil && routedsvc.IsComplete(svc)
 		},
 		LacksPods: cfg.Feed == nil && (cfg.Pods == nil || cfg.Pods.State().Disabled),
 	}

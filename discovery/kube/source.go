@@ -27,8 +27,8 @@ import (
 	"github.com/isthmus-dns/isthmus/discovery/kube/internal/nodes"
 	"github.com/isthmus-dns/isthmus/discovery/kube/internal/writer"
 	"github.com/isthmus-dns/isthmus/discovery/lognews"
-	"github.com/isthmus-dns/isthmus/internal/backoff"
-	"github.com/isthmus-dns/isthmus/internal/wake"
+	"github.com/isthmus-dns/isthmus/internal/pkg/backoff"
+	"github.com/isthmus-dns/isthmus/internal/pkg/wake"
 )
 
 const (

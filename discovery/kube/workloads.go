@@ -10,7 +10,7 @@ import (
 
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/discovery/export"
-	"github.com/isthmus-dns/isthmus/internal/istio"
+	"github.com/isthmus-dns/isthmus/internal/routing/istio"
 )
 
 // This file finds the WorkloadEntries that get no traffic.

@@ -21,7 +21,7 @@ import (
 	"time"
 
 	"github.com/isthmus-dns/isthmus/discovery"
-	"github.com/isthmus-dns/isthmus/internal/pathhealth"
+	"github.com/isthmus-dns/isthmus/internal/model/pathhealth"
 )
 
 // Decide assigns each candidate to a tier and divides the answers among the eligible candidates. The policy is the

@@ -7,7 +7,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/isthmus-dns/isthmus/internal/wake"
+	"github.com/isthmus-dns/isthmus/internal/pkg/wake"
 )
 
 // flushTimeout is how long an exit waits for the last backups.

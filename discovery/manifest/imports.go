@@ -9,8 +9,8 @@ import (
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/discovery/export"
 	"github.com/isthmus-dns/isthmus/internal/failover"
-	"github.com/isthmus-dns/isthmus/internal/finding"
-	"github.com/isthmus-dns/isthmus/internal/routed"
+	"github.com/isthmus-dns/isthmus/internal/failover/routedsvc"
+	"github.com/isthmus-dns/isthmus/internal/model/finding"
 )
 
 // checkImports adds what a watcher on Kubernetes would find with the Services that import. The records are those of the directory.
@@ -35,7 +35,7 @@ func (f *directory) checkImports(found findings, cluster discovery.Cluster, reco
 
 // checkBackend returns what is wrong with the backend of a routed Service, or the zero value.
 func (f *directory) checkBackend(svc *corev1.Service) finding.Finding {
-	names := routed.BackendNames(svc)
+	names := routedsvc.BackendNames(svc)
 	if len(names) == 0 {
 		return finding.Finding{}
 	}
@@ -45,7 +45,7 @@ func (f *directory) checkBackend(svc *corev1.Service) finding.Finding {
 			backend = other
 		}
 	}
-	return routed.Check(svc, names[0], backend)
+	return routedsvc.Check(svc, names[0], backend)
 }
 
 // noteInertImports returns one note for all Services that import, which needs kube-proxy. It is at the first of them.

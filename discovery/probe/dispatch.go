@@ -5,9 +5,9 @@ import (
 	"sync"
 	"time"
 
-	"github.com/isthmus-dns/isthmus/internal/pathhealth"
-	"github.com/isthmus-dns/isthmus/internal/schedule"
-	"github.com/isthmus-dns/isthmus/internal/wake"
+	"github.com/isthmus-dns/isthmus/internal/model/pathhealth"
+	"github.com/isthmus-dns/isthmus/internal/pkg/schedule"
+	"github.com/isthmus-dns/isthmus/internal/pkg/wake"
 )
 
 // Checks start in batches, because waking up costs more than a check. At the full rate, that delays one by a hundredth of its period.

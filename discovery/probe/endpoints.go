@@ -7,8 +7,8 @@ import (
 	"sync"
 
 	"github.com/isthmus-dns/isthmus/discovery"
-	"github.com/isthmus-dns/isthmus/internal/backoff"
-	"github.com/isthmus-dns/isthmus/internal/wake"
+	"github.com/isthmus-dns/isthmus/internal/pkg/backoff"
+	"github.com/isthmus-dns/isthmus/internal/pkg/wake"
 )
 
 // Endpoints health-checks local endpoints that no kubelet probes: machines outside Kubernetes. Every watcher replica

@@ -8,8 +8,8 @@ import (
 	"slices"
 	"time"
 
-	"github.com/isthmus-dns/isthmus/internal/pathhealth"
-	"github.com/isthmus-dns/isthmus/internal/schedule"
+	"github.com/isthmus-dns/isthmus/internal/model/pathhealth"
+	"github.com/isthmus-dns/isthmus/internal/pkg/schedule"
 )
 
 // group has the targets of one cluster or, for local endpoints, of one service. A change costs work only in its own group. The prober's

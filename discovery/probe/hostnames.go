@@ -10,8 +10,8 @@ import (
 	"time"
 
 	"github.com/isthmus-dns/isthmus/discovery"
-	"github.com/isthmus-dns/isthmus/internal/lookup"
-	"github.com/isthmus-dns/isthmus/internal/pathhealth"
+	"github.com/isthmus-dns/isthmus/internal/model/pathhealth"
+	"github.com/isthmus-dns/isthmus/internal/pkg/lookup"
 )
 
 const (

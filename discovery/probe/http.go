@@ -14,7 +14,7 @@ import (
 	"net/url"
 	"strings"
 
-	"github.com/isthmus-dns/isthmus/internal/finding"
+	"github.com/isthmus-dns/isthmus/internal/model/finding"
 )
 
 // maxHeader limits what an HTTP server may send in one check. The body is not read, and crypto/tls has limits of its own.

@@ -11,8 +11,8 @@ import (
 
 	"golang.org/x/time/rate"
 
-	"github.com/isthmus-dns/isthmus/internal/backoff"
-	"github.com/isthmus-dns/isthmus/internal/lookup"
+	"github.com/isthmus-dns/isthmus/internal/pkg/backoff"
+	"github.com/isthmus-dns/isthmus/internal/pkg/lookup"
 )
 
 // This file decides when host names are looked up. hostnames.go keeps the results.

@@ -10,7 +10,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/isthmus-dns/isthmus/discovery/probe"
-	"github.com/isthmus-dns/isthmus/internal/lookup"
+	"github.com/isthmus-dns/isthmus/internal/pkg/lookup"
 )
 
 func requireHost(t *testing.T, p *probe.Prober, host string, want ...string) {

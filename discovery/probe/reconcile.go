@@ -6,9 +6,9 @@ import (
 	"sync"
 	"time"
 
-	"github.com/isthmus-dns/isthmus/internal/pathhealth"
-	"github.com/isthmus-dns/isthmus/internal/schedule"
-	"github.com/isthmus-dns/isthmus/internal/wake"
+	"github.com/isthmus-dns/isthmus/internal/model/pathhealth"
+	"github.com/isthmus-dns/isthmus/internal/pkg/schedule"
+	"github.com/isthmus-dns/isthmus/internal/pkg/wake"
 )
 
 // setWantedLocked replaces the targets of a group, and creates it if it is new.

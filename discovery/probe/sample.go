@@ -7,7 +7,7 @@ import (
 	"slices"
 
 	"github.com/isthmus-dns/isthmus/discovery"
-	"github.com/isthmus-dns/isthmus/internal/pathhealth"
+	"github.com/isthmus-dns/isthmus/internal/model/pathhealth"
 )
 
 // On a shared network, clients connect to endpoints, which their own cluster checks. A sample shows whether that cluster is there.

@@ -5,7 +5,7 @@ import (
 	"slices"
 
 	"github.com/isthmus-dns/isthmus/discovery"
-	"github.com/isthmus-dns/isthmus/internal/pathhealth"
+	"github.com/isthmus-dns/isthmus/internal/model/pathhealth"
 )
 
 // States returns the snapshot as agents get it: the state of each address, those of the ports that differ from it, and the verdicts.

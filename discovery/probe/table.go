@@ -5,8 +5,8 @@ import (
 	"net/netip"
 
 	"github.com/isthmus-dns/isthmus/discovery"
-	"github.com/isthmus-dns/isthmus/internal/pathhealth"
-	"github.com/isthmus-dns/isthmus/internal/route"
+	"github.com/isthmus-dns/isthmus/internal/model/pathhealth"
+	"github.com/isthmus-dns/isthmus/internal/routing/route"
 )
 
 // clusterInputs are what the targets of one cluster are made from.

@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"github.com/isthmus-dns/isthmus/discovery"
-	"github.com/isthmus-dns/isthmus/internal/shareip"
+	"github.com/isthmus-dns/isthmus/internal/routing/shareip"
 )
 
 // scanInterval is how often the whole table is scanned while services lack a virtual IP, or ports are closed. The number of

@@ -6,7 +6,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/isthmus-dns/isthmus/internal/wake"
+	"github.com/isthmus-dns/isthmus/internal/pkg/wake"
 )
 
 // Conns bounds open connections without locking out new ones. When it is full, it evicts the oldest connection of the

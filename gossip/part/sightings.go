@@ -11,7 +11,7 @@ import (
 
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/gossip/replica/wire"
-	"github.com/isthmus-dns/isthmus/internal/sighting"
+	"github.com/isthmus-dns/isthmus/internal/model/sighting"
 )
 
 // SightingsKey is the key of what a cluster sees of the ingresses of published hosts. Older releases relay the item unread.

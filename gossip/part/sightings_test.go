@@ -10,7 +10,7 @@ import (
 
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/gossip/part"
-	"github.com/isthmus-dns/isthmus/internal/sighting"
+	"github.com/isthmus-dns/isthmus/internal/model/sighting"
 	"github.com/isthmus-dns/isthmus/test/lib/parttest"
 )
 

@@ -14,8 +14,8 @@ import (
 
 	"github.com/isthmus-dns/isthmus/gossip"
 	"github.com/isthmus-dns/isthmus/gossip/trust"
-	"github.com/isthmus-dns/isthmus/internal/dial"
-	"github.com/isthmus-dns/isthmus/internal/finding"
+	"github.com/isthmus-dns/isthmus/internal/model/finding"
+	"github.com/isthmus-dns/isthmus/internal/pkg/dial"
 	"github.com/isthmus-dns/isthmus/test/lib/freeport"
 	"github.com/isthmus-dns/isthmus/test/lib/wait"
 )

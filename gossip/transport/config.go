@@ -10,7 +10,7 @@ import (
 
 	"github.com/isthmus-dns/isthmus/gossip"
 	"github.com/isthmus-dns/isthmus/gossip/trust"
-	"github.com/isthmus-dns/isthmus/internal/dial"
+	"github.com/isthmus-dns/isthmus/internal/pkg/dial"
 )
 
 // Config configures a Transport. Listen, Name and Identity are required.

@@ -4,7 +4,7 @@ import (
 	"context"
 
 	"github.com/isthmus-dns/isthmus/gossip"
-	"github.com/isthmus-dns/isthmus/internal/backoff"
+	"github.com/isthmus-dns/isthmus/internal/pkg/backoff"
 )
 
 // checkDuplicate records which process has sent an accepted hello. If another one uses the same name, it returns a notice

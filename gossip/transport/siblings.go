@@ -13,8 +13,8 @@ import (
 
 	"github.com/isthmus-dns/isthmus/gossip"
 	"github.com/isthmus-dns/isthmus/gossip/limit"
-	"github.com/isthmus-dns/isthmus/internal/backoff"
-	"github.com/isthmus-dns/isthmus/internal/wake"
+	"github.com/isthmus-dns/isthmus/internal/pkg/backoff"
+	"github.com/isthmus-dns/isthmus/internal/pkg/wake"
 )
 
 const (

@@ -11,8 +11,8 @@ import (
 	"time"
 
 	"github.com/isthmus-dns/isthmus/gossip/trust"
-	"github.com/isthmus-dns/isthmus/internal/finding"
-	"github.com/isthmus-dns/isthmus/internal/wake"
+	"github.com/isthmus-dns/isthmus/internal/model/finding"
+	"github.com/isthmus-dns/isthmus/internal/pkg/wake"
 )
 
 // watchTrust verifies all open connections again when the certificate files or revocations change, until ctx ends.

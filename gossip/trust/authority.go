@@ -17,7 +17,7 @@ import (
 
 	"github.com/spiffe/go-spiffe/v2/spiffeid"
 
-	"github.com/isthmus-dns/isthmus/internal/ledger"
+	"github.com/isthmus-dns/isthmus/internal/model/ledger"
 )
 
 // rootLifetime is long, because replacing a root CA affects every cluster.

@@ -16,8 +16,8 @@ import (
 
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/discovery/lognews"
-	"github.com/isthmus-dns/isthmus/internal/ledger"
-	"github.com/isthmus-dns/isthmus/internal/wake"
+	"github.com/isthmus-dns/isthmus/internal/model/ledger"
+	"github.com/isthmus-dns/isthmus/internal/pkg/wake"
 )
 
 // Identity is this process's certificate and key, and the roots it trusts. It

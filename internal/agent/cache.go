@@ -11,7 +11,7 @@ import (
 	"github.com/coredns/caddy/caddyfile"
 	"github.com/coredns/coredns/plugin"
 
-	"github.com/isthmus-dns/isthmus/internal/autopath"
+	"github.com/isthmus-dns/isthmus/internal/pkg/autopath"
 )
 
 // usualZones are those that a forwarding block has by default, and with `mcs`.

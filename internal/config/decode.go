@@ -18,7 +18,7 @@ import (
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/discovery/export"
 	"github.com/isthmus-dns/isthmus/discovery/suggest"
-	"github.com/isthmus-dns/isthmus/internal/ipfamily"
+	"github.com/isthmus-dns/isthmus/internal/model/ipfamily"
 )
 
 const (

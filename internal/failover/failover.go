@@ -28,9 +28,9 @@ import (
 	"github.com/isthmus-dns/isthmus/discovery/kube"
 	"github.com/isthmus-dns/isthmus/discovery/virtual"
 	"github.com/isthmus-dns/isthmus/internal/failover/preflight"
-	"github.com/isthmus-dns/isthmus/internal/finding"
-	"github.com/isthmus-dns/isthmus/internal/routed"
-	"github.com/isthmus-dns/isthmus/internal/serving"
+	"github.com/isthmus-dns/isthmus/internal/failover/routedsvc"
+	"github.com/isthmus-dns/isthmus/internal/model/finding"
+	"github.com/isthmus-dns/isthmus/internal/routing/serving"
 )
 
 // Setting marks the slices. The ClusterRole isthmus-import permits and owns them.
@@ -50,7 +50,7 @@ const (
 type Source interface {
 	Importers() []*corev1.Service
 	Slices(service discovery.Key) []*discoveryv1.EndpointSlice
-	Backend(service discovery.Key) routed.Backend
+	Backend(service discovery.Key) routedsvc.Backend
 	Ingresses(service discovery.Key) []*networkingv1.Ingress
 	Platform() preflight.Platform
 	LookAt(service discovery.Key)
@@ -197,7 +197,7 @@ func groupByService(moves []serving.Move) map[discovery.Key][]serving.Move {
 
 // HasRouted reports whether any Service is routed, so that its endpoints depend on a watcher.
 func (c *Controller) HasRouted() bool {
-	return c.Source != nil && slices.ContainsFunc(c.Source.Importers(), routed.IsRequested)
+	return c.Source != nil && slices.ContainsFunc(c.Source.Importers(), routedsvc.IsRequested)
 }
 
 func (c *Controller) current() map[discovery.Key]*importer {
@@ -229,7 +229,7 @@ func (r *round) next(svc *corev1.Service, value string, im importer) *importer {
 		im.history = &history{journal: newJournal(), isInherited: seen.tunnel > 0}
 	}
 	im.plan = plan{}
-	im.hasSelector = len(svc.Spec.Selector) > 0 && !routed.HasKey(svc)
+	im.hasSelector = len(svc.Spec.Selector) > 0 && !routedsvc.HasKey(svc)
 	im.problem = r.refusal(svc)
 	var chosen request
 	switch {
@@ -248,10 +248,10 @@ func (r *round) next(svc *corev1.Service, value string, im importer) *importer {
 		im.plan.draining = time.Since(im.lastActive) < drainTime && r.cluster.OVNNode == ""
 		im.problem = cmp.Or(im.problem, r.findGap(&im.plan, ports), r.unwritten[key])
 		blocked = r.findBarrier(key, &im.plan, seen)
-	} else if time.Since(im.lastActive) < removalDelay || routed.IsComplete(svc) {
+	} else if time.Since(im.lastActive) < removalDelay || routedsvc.IsComplete(svc) {
 		im.plan.families = svc.Spec.IPFamilies
 	}
-	im.plan.needsEndpoints = routed.IsComplete(svc)
+	im.plan.needsEndpoints = routedsvc.IsComplete(svc)
 	im.problem = cmp.Or(findStaleEndpoints(svc, existing), r.findDeadEndpoints(key, existing), im.problem)
 	im.warnings = append(r.findWarnings(svc), im.findHalfRouted(svc)...)
 

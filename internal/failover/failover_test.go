@@ -26,8 +26,8 @@ import (
 	"github.com/isthmus-dns/isthmus/discovery/virtual"
 	"github.com/isthmus-dns/isthmus/internal/failover"
 	"github.com/isthmus-dns/isthmus/internal/failover/preflight"
-	"github.com/isthmus-dns/isthmus/internal/routed"
-	"github.com/isthmus-dns/isthmus/internal/serving"
+	"github.com/isthmus-dns/isthmus/internal/failover/routedsvc"
+	"github.com/isthmus-dns/isthmus/internal/routing/serving"
 )
 
 // west is a cluster with one Service, whose objects are written at once. East exports orders.
@@ -40,7 +40,7 @@ type west struct {
 	own       *discoveryv1.EndpointSlice
 	added     []*discoveryv1.EndpointSlice
 	forged    []*discoveryv1.EndpointSlice // import slices in other namespaces
-	backend   routed.Backend
+	backend   routedsvc.Backend
 	platform  preflight.Platform
 	events    []string // their reasons
 	texts     []string
@@ -52,7 +52,7 @@ type west struct {
 }
 
 func (w *west) Importers() []*corev1.Service                    { return []*corev1.Service{w.svc} }
-func (w *west) Backend(discovery.Key) routed.Backend            { return w.backend }
+func (w *west) Backend(discovery.Key) routedsvc.Backend         { return w.backend }
 func (w *west) Ingresses(discovery.Key) []*networkingv1.Ingress { return nil }
 func (w *west) Platform() preflight.Platform                    { return w.platform }
 func (w *west) Outdated() []kube.Outdated                       { return w.refused }

@@ -12,9 +12,9 @@ import (
 
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/discovery/export"
-	"github.com/isthmus-dns/isthmus/internal/access"
-	"github.com/isthmus-dns/isthmus/internal/finding"
-	"github.com/isthmus-dns/isthmus/internal/routed"
+	"github.com/isthmus-dns/isthmus/internal/failover/routedsvc"
+	"github.com/isthmus-dns/isthmus/internal/model/access"
+	"github.com/isthmus-dns/isthmus/internal/model/finding"
 )
 
 // A routed Service with the selector key has no endpoints but those that this package lists, so they must never be empty. Wherever the
@@ -26,7 +26,8 @@ func (r *round) findRoutingRefusal(svc *corev1.Service) finding.Finding {
 	exported := r.Table.Service(r.Cluster, discovery.MakeKey(svc.Namespace, svc.Name))
 	switch {
 	case isSet && normalize(value) == valueFalse:
-		return problem(finding.ImportRefused, "it has both "+routed.Annotation+" and "+export.AnnotationImport+"=false", "remove one of them")
+		return problem(finding.ImportRefused, "it has both "+routedsvc.Annotation+" and "+export.AnnotationImport+"=false",
+			"remove one of them")
 	case exported == nil && r.ips.Known():
 		return problem(finding.ImportRefused, "it is not exported, so the tunnel does not know its Pods", "read its other Events, and remove "+export.AnnotationExport+"=false")
 	case exported == nil, exported.Policy(r.Cluster).Decide(access.Client{Cluster: r.Cluster}).Admits():
@@ -38,20 +39,20 @@ func (r *round) findRoutingRefusal(svc *corev1.Service) finding.Finding {
 	return finding.Finding{}
 }
 
-// chooseRouted is choose for a Service for which routed.IsRequested holds.
+// chooseRouted is choose for a Service for which routedsvc.IsRequested holds.
 func (r *round) chooseRouted(svc *corev1.Service, seen observation, im *importer) request {
 	key := discovery.MakeKey(svc.Namespace, svc.Name)
 	refusal, backendProblem := r.findRoutingRefusal(svc), r.Source.Backend(key).Problem
 	var chosen request
 	switch {
-	case refusal.Code == "" && routed.IsComplete(svc):
+	case refusal.Code == "" && routedsvc.IsComplete(svc):
 		if seen.value != valueRouted { // a standby has no local Pods behind it, so it must not stay meanwhile
 			seen.value = ""
 		}
 		chosen = r.choose(key, valueRouted, seen, im)
 	case refusal.Code == "" && backendProblem.Code == "":
 		chosen = r.choose(key, valueRouted, seen, im)
-	case !routed.IsComplete(svc) && normalize(svc.Annotations[export.AnnotationImport]) != valueFalse:
+	case !routedsvc.IsComplete(svc) && normalize(svc.Annotations[export.AnnotationImport]) != valueFalse:
 		chosen = r.choose(key, valueTrue, seen, im) // its own Pods still serve it
 	}
 	im.problem = cmp.Or(refusal, backendProblem, im.problem, findIgnoredValue(svc))

@@ -16,8 +16,8 @@ import (
 	"github.com/isthmus-dns/isthmus/discovery/export"
 	"github.com/isthmus-dns/isthmus/discovery/kube"
 	"github.com/isthmus-dns/isthmus/internal/failover"
-	"github.com/isthmus-dns/isthmus/internal/finding"
-	"github.com/isthmus-dns/isthmus/internal/routed"
+	"github.com/isthmus-dns/isthmus/internal/failover/routedsvc"
+	"github.com/isthmus-dns/isthmus/internal/model/finding"
 )
 
 const backendPods = "10.1.0.1 fd00::1"
@@ -32,7 +32,7 @@ func (w *west) exportLocally(edits ...func(*discovery.Service)) {
 
 // addBackend is the first step.
 func (w *west) addBackend() {
-	w.svc.Annotations = map[string]string{routed.Annotation: "orders-pods"}
+	w.svc.Annotations = map[string]string{routedsvc.Annotation: "orders-pods"}
 	w.backend.Slices = nil
 	for _, addr := range strings.Fields(backendPods) {
 		slice := sliceOf("IPv4", addr)
@@ -49,7 +49,7 @@ func (w *west) addBackend() {
 
 // addKey is the second step.
 func (w *west) addKey() {
-	w.svc.Spec.Selector[routed.SelectorKey] = "orders-pods"
+	w.svc.Spec.Selector[routedsvc.SelectorKey] = "orders-pods"
 	w.setPods()
 }
 
@@ -280,7 +280,7 @@ func TestUndoneConversionGetsAnEvent(t *testing.T) {
 		},
 	} {
 		inRoutedWest(t, func(t *testing.T, w *west) {
-			delete(w.svc.Spec.Selector, routed.SelectorKey)
+			delete(w.svc.Spec.Selector, routedsvc.SelectorKey)
 			w.setPods("10.1.0.1")
 			undo(w)
 			for range 8 {

@@ -13,9 +13,9 @@ import (
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/discovery/export"
 	"github.com/isthmus-dns/isthmus/discovery/kube"
-	"github.com/isthmus-dns/isthmus/internal/finding"
-	"github.com/isthmus-dns/isthmus/internal/routed"
-	"github.com/isthmus-dns/isthmus/internal/serving"
+	"github.com/isthmus-dns/isthmus/internal/failover/routedsvc"
+	"github.com/isthmus-dns/isthmus/internal/model/finding"
+	"github.com/isthmus-dns/isthmus/internal/routing/serving"
 )
 
 // plan has all that a Service's slices depend on, apart from its own endpoints. The zero value has no slices.
@@ -134,7 +134,7 @@ func (r *round) planSlices(svc *corev1.Service, q request, seen observation, por
 		return p
 	}
 	// Without a selector, nothing is gained by removing the tunnel, which refuses connections while no cluster can serve.
-	hasPods := len(svc.Spec.Selector) > 0 && !routed.HasKey(svc)
+	hasPods := len(svc.Spec.Selector) > 0 && !routedsvc.HasKey(svc)
 	isDelayed := r.holdsClients(exported) && q.value != valueRouted // which leaves the delay to the tunnel
 	canServe := best < serving.RankNever
 	p.failsOver = !hasPods || canServe && !isDelayed

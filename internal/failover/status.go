@@ -9,10 +9,10 @@ import (
 
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/discovery/answer"
-	"github.com/isthmus-dns/isthmus/internal/access"
-	"github.com/isthmus-dns/isthmus/internal/finding"
-	"github.com/isthmus-dns/isthmus/internal/routed"
-	"github.com/isthmus-dns/isthmus/internal/serving"
+	"github.com/isthmus-dns/isthmus/internal/failover/routedsvc"
+	"github.com/isthmus-dns/isthmus/internal/model/access"
+	"github.com/isthmus-dns/isthmus/internal/model/finding"
+	"github.com/isthmus-dns/isthmus/internal/routing/serving"
 )
 
 // Status says who serves an importing Service, by its existing slices.
@@ -40,7 +40,9 @@ type Standby struct {
 
 func (r *round) describe(svc *corev1.Service, name serving.Name) Status {
 	im, world := name.Importer, serving.World{Source: r.Decider, Observe: r.Observe}
-	s := Status{Import: answer.Import{Name: string(im.Key), Service: string(name.Service), Cluster: name.Cluster, Routed: routed.IsRequested(svc)}}
+	s := Status{Import: answer.Import{
+		Name: string(im.Key), Service: string(name.Service), Cluster: name.Cluster, Routed: routedsvc.IsRequested(svc),
+	}}
 	if im.TunnelPods > 0 {
 		s.TunnelShare = float64(im.TunnelPods) / float64(im.TunnelPods+im.Ready)
 	}

@@ -8,7 +8,7 @@ import (
 
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/discovery/answer"
-	"github.com/isthmus-dns/isthmus/internal/routed"
+	"github.com/isthmus-dns/isthmus/internal/failover/routedsvc"
 )
 
 // A tool that applies the original manifest of a routed Service undoes the conversion, or half of it. No request fails, so its owner
@@ -19,7 +19,7 @@ const conversionTakes = time.Minute
 
 // findHalfRouted warns of a Service that keeps its own Pods beside the tunnel.
 func (im *importer) findHalfRouted(svc *corev1.Service) []answer.ImportWarning {
-	if !routed.IsRequested(svc) || routed.IsComplete(svc) {
+	if !routedsvc.IsRequested(svc) || routedsvc.IsComplete(svc) {
 		im.halfRoutedSince = time.Time{}
 		return nil
 	}
@@ -33,8 +33,8 @@ func (im *importer) findHalfRouted(svc *corev1.Service) []answer.ImportWarning {
 	}
 	return []answer.ImportWarning{{
 		Code:   "HalfRouted",
-		Text:   "its selector lacks the key " + routed.SelectorKey + ", so a part of its traffic bypasses the tunnel",
-		Remedy: fmt.Sprintf("add the key in the Service's source, or remove %s (docs/failover.md#with-helm-or-git)", routed.Annotation),
+		Text:   "its selector lacks the key " + routedsvc.SelectorKey + ", so a part of its traffic bypasses the tunnel",
+		Remedy: fmt.Sprintf("add the key in the Service's source, or remove %s (docs/failover.md#with-helm-or-git)", routedsvc.Annotation),
 	}}
 }
 
@@ -48,5 +48,5 @@ func (c *Controller) announceUndone(key discovery.Key, was, is *importer) {
 
 	c.Source.Event(key, corev1.EventTypeWarning, "ImportWarning", fmt.Sprintf(
 		"it is no longer routed, because %s and the selector key %s were removed: if that was not intended, add them in the Service's source",
-		routed.Annotation, routed.SelectorKey))
+		routedsvc.Annotation, routedsvc.SelectorKey))
 }

@@ -12,9 +12,9 @@ import (
 	"github.com/isthmus-dns/isthmus/discovery/export"
 	"github.com/isthmus-dns/isthmus/discovery/suggest"
 	"github.com/isthmus-dns/isthmus/internal/failover/preflight"
-	"github.com/isthmus-dns/isthmus/internal/finding"
-	"github.com/isthmus-dns/isthmus/internal/route"
-	"github.com/isthmus-dns/isthmus/internal/routed"
+	"github.com/isthmus-dns/isthmus/internal/failover/routedsvc"
+	"github.com/isthmus-dns/isthmus/internal/model/finding"
+	"github.com/isthmus-dns/isthmus/internal/routing/route"
 )
 
 // problem returns a finding about the annotation.
@@ -24,7 +24,7 @@ func problem(code finding.Code, text, remedy string) finding.Finding {
 
 // valueOf returns the normalized value of a Service's annotation, and whether it asks for an import.
 func valueOf(svc *corev1.Service, o Options) (value string, imports bool) {
-	if routed.IsRequested(svc) { // also while a finalizer holds it, because its clients depend on the slices
+	if routedsvc.IsRequested(svc) { // also while a finalizer holds it, because its clients depend on the slices
 		return valueRouted, true
 	}
 	value, set := export.ImportValue(svc, o.Cilium)

@@ -7,8 +7,8 @@ import (
 	"time"
 
 	"github.com/isthmus-dns/isthmus/discovery"
-	"github.com/isthmus-dns/isthmus/internal/access"
-	"github.com/isthmus-dns/isthmus/internal/finding"
+	"github.com/isthmus-dns/isthmus/internal/model/access"
+	"github.com/isthmus-dns/isthmus/internal/model/finding"
 	"github.com/isthmus-dns/isthmus/internal/tunnel/report"
 )
 

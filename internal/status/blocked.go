@@ -4,8 +4,8 @@ import (
 	"fmt"
 	"slices"
 
-	"github.com/isthmus-dns/isthmus/internal/finding"
-	"github.com/isthmus-dns/isthmus/internal/serving"
+	"github.com/isthmus-dns/isthmus/internal/model/finding"
+	"github.com/isthmus-dns/isthmus/internal/routing/serving"
 )
 
 // checkBlockedPorts reports the local exports whose ready servers accept no connection from the tunnel. That is a problem while

@@ -14,11 +14,11 @@ import (
 	"github.com/isthmus-dns/isthmus/discovery/answer"
 	"github.com/isthmus-dns/isthmus/discovery/probe"
 	"github.com/isthmus-dns/isthmus/discovery/suggest"
-	"github.com/isthmus-dns/isthmus/internal/access"
 	"github.com/isthmus-dns/isthmus/internal/failover"
-	"github.com/isthmus-dns/isthmus/internal/finding"
-	"github.com/isthmus-dns/isthmus/internal/installation"
-	"github.com/isthmus-dns/isthmus/internal/serving"
+	"github.com/isthmus-dns/isthmus/internal/model/access"
+	"github.com/isthmus-dns/isthmus/internal/model/finding"
+	"github.com/isthmus-dns/isthmus/internal/routing/capability"
+	"github.com/isthmus-dns/isthmus/internal/routing/serving"
 	"github.com/isthmus-dns/isthmus/internal/status/impact"
 	"github.com/isthmus-dns/isthmus/internal/status/survival"
 	"github.com/isthmus-dns/isthmus/internal/tunnel/accesslog"
@@ -45,7 +45,7 @@ type failoverCheck struct {
 	known   []accesslog.UsageRow
 	// assumesRouted checks ordinary names as if they were routed.
 	assumesRouted bool
-	installation  installation.Installation
+	installation  capability.Installation
 	// gateways has the health checks of the remote clusters that have been looked at.
 	gateways map[string]map[netip.AddrPort][]probe.Result
 }
@@ -216,7 +216,7 @@ func (c *failoverCheck) planPage(
 func (c *failoverCheck) subjectOf(name serving.Name) survival.Subject {
 	s := survival.Subject{
 		Name: name, Local: c.local, Zone: c.zone, Clients: c.clientsOf(name), AreClientsAssumed: c.as == nil, Without: c.without,
-		Installation: c.installation, Servers: installation.Servers{HasSelector: true},
+		Installation: c.installation, Servers: capability.Servers{HasSelector: true},
 		Health: survival.Health{Paths: c.state.Decider.Paths(), Gateway: c.checksAt, Coverage: c.state.coverage},
 	}
 	if own := c.state.Table.Service(c.local, name.Service); own != nil && c.state.Servers != nil {

@@ -2,7 +2,7 @@ package status
 
 import (
 	"github.com/isthmus-dns/isthmus/discovery/answer"
-	"github.com/isthmus-dns/isthmus/internal/finding"
+	"github.com/isthmus-dns/isthmus/internal/model/finding"
 )
 
 // checkFamilies reports services in which a selected cluster lacks the IP family in which local clients connect. If no

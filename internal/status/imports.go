@@ -11,8 +11,8 @@ import (
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/discovery/answer"
 	"github.com/isthmus-dns/isthmus/internal/failover"
-	"github.com/isthmus-dns/isthmus/internal/finding"
-	"github.com/isthmus-dns/isthmus/internal/installation"
+	"github.com/isthmus-dns/isthmus/internal/model/finding"
+	"github.com/isthmus-dns/isthmus/internal/routing/capability"
 	"github.com/isthmus-dns/isthmus/internal/status/impact"
 )
 
@@ -52,7 +52,7 @@ func (f *findings) checkImporters() {
 }
 
 // importProblem returns that of an importing Service, with its remedy. Without a tunnel, no other remedy would help.
-func importProblem(local installation.Installation, im failover.Status) string {
+func importProblem(local capability.Installation, im failover.Status) string {
 	if text, remedy := local.RefuseImports(); text != "" && im.Problem != "" {
 		return text + ": " + remedy
 	}

@@ -10,10 +10,10 @@ import (
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/discovery/answer"
 	"github.com/isthmus-dns/isthmus/internal/failover"
-	"github.com/isthmus-dns/isthmus/internal/finding"
-	"github.com/isthmus-dns/isthmus/internal/installation"
-	"github.com/isthmus-dns/isthmus/internal/pods"
-	"github.com/isthmus-dns/isthmus/internal/serving"
+	"github.com/isthmus-dns/isthmus/internal/model/finding"
+	"github.com/isthmus-dns/isthmus/internal/model/pods"
+	"github.com/isthmus-dns/isthmus/internal/routing/capability"
+	"github.com/isthmus-dns/isthmus/internal/routing/serving"
 	"github.com/isthmus-dns/isthmus/internal/status/api"
 	"github.com/isthmus-dns/isthmus/internal/status/impact"
 )
@@ -50,8 +50,8 @@ func TestRemediesFitInstallation(t *testing.T) {
 	require.Contains(t, got["ImportProblem"], "the tunnel, which is not installed: run `isthmus connect --no-tunnel=false`")
 	require.Contains(t, got["ServiceUnavailable"], "kubectl")
 
-	for _, source := range []installation.Source{installation.Manifests, installation.List} {
-		got := remedies(State{Installed: installation.Installation{Source: source, IsInsecure: true}})
+	for _, source := range []capability.Source{capability.Manifests, capability.List} {
+		got := remedies(State{Installed: capability.Installation{Source: source, IsInsecure: true}})
 		require.Len(t, got, 4)
 		require.Equal(t, "add `tunnel: {}` to each watcher.yaml, with `tls` instead of `insecure`", got["NoTunnelForClients"])
 		require.NotRegexp(t, "kubectl|chart|isthmus connect|virtualIPs: always", fmt.Sprint(got))

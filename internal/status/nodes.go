@@ -6,8 +6,8 @@ import (
 	"slices"
 
 	"github.com/isthmus-dns/isthmus/discovery/kube"
-	"github.com/isthmus-dns/isthmus/internal/finding"
-	"github.com/isthmus-dns/isthmus/internal/nodeprobe"
+	"github.com/isthmus-dns/isthmus/internal/model/finding"
+	"github.com/isthmus-dns/isthmus/internal/pkg/nodeprobe"
 )
 
 // checkDeadNodes reports the nodes whose death Kubernetes has not noticed yet.

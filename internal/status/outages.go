@@ -9,9 +9,9 @@ import (
 
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/discovery/answer"
-	"github.com/isthmus-dns/isthmus/internal/finding"
-	"github.com/isthmus-dns/isthmus/internal/installation"
-	"github.com/isthmus-dns/isthmus/internal/serving"
+	"github.com/isthmus-dns/isthmus/internal/model/finding"
+	"github.com/isthmus-dns/isthmus/internal/routing/capability"
+	"github.com/isthmus-dns/isthmus/internal/routing/serving"
 	"github.com/isthmus-dns/isthmus/internal/status/impact"
 	"github.com/isthmus-dns/isthmus/internal/tunnel/report"
 )
@@ -195,7 +195,7 @@ func blame(all []impact.Obstacle) []impact.Obstacle {
 	return all[:1]
 }
 
-func describeObstacle(local installation.Installation, o impact.Obstacle) (text, remedy string) {
+func describeObstacle(local capability.Installation, o impact.Obstacle) (text, remedy string) {
 	text, remedy = local.Describe(o.Reason)
 	switch {
 	case o.Reason == serving.ScaledToZero:

@@ -4,8 +4,8 @@ import (
 	"slices"
 
 	"github.com/isthmus-dns/isthmus/discovery"
-	"github.com/isthmus-dns/isthmus/internal/finding"
-	"github.com/isthmus-dns/isthmus/internal/route"
+	"github.com/isthmus-dns/isthmus/internal/model/finding"
+	"github.com/isthmus-dns/isthmus/internal/routing/route"
 )
 
 // checkPlaintext notes traffic that bypasses the tunnel, and clusters that security.requireTunnel excludes.

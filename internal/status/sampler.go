@@ -6,10 +6,10 @@ import (
 	"time"
 
 	"github.com/isthmus-dns/isthmus/discovery"
-	"github.com/isthmus-dns/isthmus/internal/route"
+	"github.com/isthmus-dns/isthmus/internal/pkg/wake"
+	"github.com/isthmus-dns/isthmus/internal/routing/route"
 	"github.com/isthmus-dns/isthmus/internal/status/collector"
 	"github.com/isthmus-dns/isthmus/internal/status/rates"
-	"github.com/isthmus-dns/isthmus/internal/wake"
 )
 
 const (

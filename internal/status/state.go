@@ -11,12 +11,12 @@ import (
 	"github.com/isthmus-dns/isthmus/discovery/probe"
 	"github.com/isthmus-dns/isthmus/gossip/replica"
 	"github.com/isthmus-dns/isthmus/internal/failover"
-	"github.com/isthmus-dns/isthmus/internal/finding"
-	"github.com/isthmus-dns/isthmus/internal/installation"
-	"github.com/isthmus-dns/isthmus/internal/istio"
-	"github.com/isthmus-dns/isthmus/internal/pods"
+	"github.com/isthmus-dns/isthmus/internal/model/finding"
+	"github.com/isthmus-dns/isthmus/internal/model/pods"
 	"github.com/isthmus-dns/isthmus/internal/publish/steer"
-	"github.com/isthmus-dns/isthmus/internal/rulecheck"
+	"github.com/isthmus-dns/isthmus/internal/routing/capability"
+	"github.com/isthmus-dns/isthmus/internal/routing/istio"
+	"github.com/isthmus-dns/isthmus/internal/routing/rulecheck"
 	"github.com/isthmus-dns/isthmus/internal/status/api"
 	"github.com/isthmus-dns/isthmus/internal/status/collector"
 	"github.com/isthmus-dns/isthmus/internal/status/impact"
@@ -110,9 +110,9 @@ type State struct {
 	// NetworkListed reports that import.networks names the clusters that may claim the local cluster's network.
 	NetworkListed bool
 	// Installed is what the watcher knows of the installation. Reports read the method installation, which completes it.
-	Installed installation.Installation
+	Installed capability.Installation
 	// Servers returns what the Service of a local service says about them, and their health checks. Nil means that all are Pods.
-	Servers func(discovery.Key) (installation.Servers, []probe.Result)
+	Servers func(discovery.Key) (capability.Servers, []probe.Result)
 	// Exposes reports that gateways are created for Services that have none, and MayExpose that they could be.
 	Exposes, MayExpose bool
 
@@ -128,7 +128,7 @@ type State struct {
 }
 
 // installation returns what the local cluster can do.
-func (s *State) installation() installation.Installation {
+func (s *State) installation() capability.Installation {
 	i := s.Installed
 	i.ProbesNodes = s.Nodes.Probed > 1 && len(s.Nodes.Unprobed) == 0 && !isWitnessRefused(s.Nodes)
 	i.SharesNode = len(s.Nodes.SharedNodes) > 0
@@ -137,7 +137,7 @@ func (s *State) installation() installation.Installation {
 }
 
 // installation returns what the local cluster can do.
-func (f *findings) installation() installation.Installation { return f.state.installation() }
+func (f *findings) installation() capability.Installation { return f.state.installation() }
 
 // Explain returns a routing decision as [answer.Decider] does, with its errors.
 type Explain func(answer.Question) (*answer.Explanation, error)

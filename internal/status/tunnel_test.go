@@ -9,7 +9,7 @@ import (
 
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/discovery/answer"
-	"github.com/isthmus-dns/isthmus/internal/installation"
+	"github.com/isthmus-dns/isthmus/internal/routing/capability"
 	"github.com/isthmus-dns/isthmus/internal/status/api"
 )
 
@@ -79,7 +79,7 @@ func TestServicesListAllowedClients(t *testing.T) {
 	services, err := c.Services(t.Context(), "production")
 	require.NoError(t, err)
 	require.Equal(t, []string{"central", "east"}, services[0].Clusters[1].Clients)
-	remedy := installation.Installation{}.AddTunnel()
+	remedy := capability.Installation{}.AddTunnel()
 	require.Equal(t, discovery.NotReached+", the cluster has no tunnel: "+remedy, services[0].Clusters[1].Problem)
 	e, err := c.Explain(t.Context(), answer.Question{Name: "user.production"})
 	require.NoError(t, err)

@@ -15,8 +15,8 @@ import (
 
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/discovery/probe"
-	"github.com/isthmus-dns/isthmus/internal/installation"
-	"github.com/isthmus-dns/isthmus/internal/pathhealth"
+	"github.com/isthmus-dns/isthmus/internal/model/pathhealth"
+	"github.com/isthmus-dns/isthmus/internal/routing/capability"
 	"github.com/isthmus-dns/isthmus/internal/status/impact"
 	"github.com/isthmus-dns/isthmus/internal/status/survival"
 )
@@ -104,7 +104,7 @@ func TestForecastOfALostCluster(t *testing.T) {
 			before, after := loseEast(t, tt.east, standby)
 
 			check := &failoverCheck{state: before, local: "west", gateways: map[string]map[netip.AddrPort][]probe.Result{}}
-			check.installation.Source = installation.Manifests
+			check.installation.Source = capability.Manifests
 			plan := survival.NewPlan(before.world().World, check.subjectOf(impact.GlobalName("s1.shop")))
 			result := plan.Judge(survival.Results{})
 			faults := plan.Forecast(&result)

@@ -9,7 +9,7 @@ import (
 
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/discovery/answer"
-	"github.com/isthmus-dns/isthmus/internal/shareip"
+	"github.com/isthmus-dns/isthmus/internal/routing/shareip"
 	"github.com/isthmus-dns/isthmus/internal/status/api"
 )
 

@@ -5,7 +5,7 @@ import (
 	"log/slog"
 	"time"
 
-	"github.com/isthmus-dns/isthmus/internal/wake"
+	"github.com/isthmus-dns/isthmus/internal/pkg/wake"
 )
 
 // Only the leading watcher updates the Pods in the local cluster's records. A tunnel that it no longer reaches would keep dialing Pods

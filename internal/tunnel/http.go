@@ -12,7 +12,7 @@ import (
 
 	"github.com/isthmus-dns/isthmus/gossip/limit"
 	"github.com/isthmus-dns/isthmus/gossip/trust"
-	"github.com/isthmus-dns/isthmus/internal/httpserver"
+	"github.com/isthmus-dns/isthmus/internal/pkg/httpserver"
 	"github.com/isthmus-dns/isthmus/internal/tunnel/report"
 )
 

@@ -15,8 +15,8 @@ import (
 
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/discovery/answer"
-	"github.com/isthmus-dns/isthmus/internal/dial"
-	"github.com/isthmus-dns/isthmus/internal/shareip"
+	"github.com/isthmus-dns/isthmus/internal/pkg/dial"
+	"github.com/isthmus-dns/isthmus/internal/routing/shareip"
 	"github.com/isthmus-dns/isthmus/internal/tunnel/proxy"
 )
 

@@ -8,9 +8,9 @@ import (
 	"time"
 
 	"github.com/isthmus-dns/isthmus/discovery"
-	"github.com/isthmus-dns/isthmus/internal/backoff"
-	"github.com/isthmus-dns/isthmus/internal/outlier"
-	"github.com/isthmus-dns/isthmus/internal/serving"
+	"github.com/isthmus-dns/isthmus/internal/pkg/backoff"
+	"github.com/isthmus-dns/isthmus/internal/routing/outlier"
+	"github.com/isthmus-dns/isthmus/internal/routing/serving"
 	"github.com/isthmus-dns/isthmus/internal/tunnel/proxy"
 	"github.com/isthmus-dns/isthmus/internal/tunnel/report"
 )

@@ -5,7 +5,7 @@ import (
 	"slices"
 
 	"github.com/isthmus-dns/isthmus/discovery"
-	"github.com/isthmus-dns/isthmus/internal/route"
+	"github.com/isthmus-dns/isthmus/internal/routing/route"
 	"github.com/isthmus-dns/isthmus/internal/tunnel/relay"
 )
 

@@ -10,8 +10,8 @@ import (
 	"time"
 
 	"github.com/isthmus-dns/isthmus/gossip"
-	"github.com/isthmus-dns/isthmus/internal/dial"
-	"github.com/isthmus-dns/isthmus/internal/lookup"
+	"github.com/isthmus-dns/isthmus/internal/pkg/dial"
+	"github.com/isthmus-dns/isthmus/internal/pkg/lookup"
 	"github.com/isthmus-dns/isthmus/internal/tunnel/proxy"
 	"github.com/isthmus-dns/isthmus/internal/tunnel/relay"
 )

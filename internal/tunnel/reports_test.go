@@ -18,8 +18,8 @@ import (
 
 	"github.com/isthmus-dns/isthmus/gossip/replica"
 	"github.com/isthmus-dns/isthmus/gossip/trust"
-	"github.com/isthmus-dns/isthmus/internal/ledger"
-	"github.com/isthmus-dns/isthmus/internal/pki"
+	"github.com/isthmus-dns/isthmus/internal/cli/pki"
+	"github.com/isthmus-dns/isthmus/internal/model/ledger"
 	"github.com/isthmus-dns/isthmus/internal/tunnel/report"
 	"github.com/isthmus-dns/isthmus/test/lib/freeport"
 	"github.com/isthmus-dns/isthmus/test/lib/wait"

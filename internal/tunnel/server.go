@@ -19,9 +19,9 @@ import (
 	"github.com/isthmus-dns/isthmus/discovery/answer"
 	"github.com/isthmus-dns/isthmus/gossip/replica"
 	"github.com/isthmus-dns/isthmus/gossip/trust"
-	"github.com/isthmus-dns/isthmus/internal/lifecycle"
-	"github.com/isthmus-dns/isthmus/internal/logqueue"
-	"github.com/isthmus-dns/isthmus/internal/pods"
+	"github.com/isthmus-dns/isthmus/internal/model/pods"
+	"github.com/isthmus-dns/isthmus/internal/pkg/lifecycle"
+	"github.com/isthmus-dns/isthmus/internal/pkg/logqueue"
 	"github.com/isthmus-dns/isthmus/internal/tunnel/relay"
 	"github.com/isthmus-dns/isthmus/internal/tunnel/report"
 )

@@ -11,8 +11,8 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/isthmus-dns/isthmus/internal/finding"
-	"github.com/isthmus-dns/isthmus/internal/state"
+	"github.com/isthmus-dns/isthmus/internal/model/finding"
+	"github.com/isthmus-dns/isthmus/internal/pkg/persist"
 	"github.com/isthmus-dns/isthmus/internal/status/api"
 	"github.com/isthmus-dns/isthmus/test/lib/smalldisk"
 	"github.com/isthmus-dns/isthmus/test/lib/wait"
@@ -100,7 +100,7 @@ func TestStateNotSaved(t *testing.T) {
 
 func TestReadOnlyDisk(t *testing.T) {
 	disk := smalldisk.New(t, "ro")
-	_, err := state.Store{Backend: stateDir{dir: disk}}.NextEpoch(t.Context(), 0)
+	_, err := persist.Store{Backend: stateDir{dir: disk}}.NextEpoch(t.Context(), 0)
 	require.ErrorContains(t, err, "read-only file system; mount "+disk+" read-write, or move it with its files")
 }
 

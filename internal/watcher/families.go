@@ -7,8 +7,8 @@ import (
 	"time"
 
 	"github.com/isthmus-dns/isthmus/discovery"
-	"github.com/isthmus-dns/isthmus/internal/ipfamily"
-	"github.com/isthmus-dns/isthmus/internal/wake"
+	"github.com/isthmus-dns/isthmus/internal/model/ipfamily"
+	"github.com/isthmus-dns/isthmus/internal/pkg/wake"
 )
 
 const (

@@ -10,10 +10,10 @@ import (
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/discovery/locality"
 	"github.com/isthmus-dns/isthmus/internal/config"
+	"github.com/isthmus-dns/isthmus/internal/model/sighting"
+	"github.com/isthmus-dns/isthmus/internal/pkg/wake"
 	"github.com/isthmus-dns/isthmus/internal/publish"
 	"github.com/isthmus-dns/isthmus/internal/publish/steer"
-	"github.com/isthmus-dns/isthmus/internal/sighting"
-	"github.com/isthmus-dns/isthmus/internal/wake"
 )
 
 // initHosts makes the watcher's own decision for published hosts, which `status` shows. Name servers make theirs. What its

@@ -7,24 +7,24 @@ import (
 	"github.com/isthmus-dns/isthmus/discovery/export"
 	"github.com/isthmus-dns/isthmus/discovery/probe"
 	"github.com/isthmus-dns/isthmus/internal/config"
-	"github.com/isthmus-dns/isthmus/internal/installation"
-	"github.com/isthmus-dns/isthmus/internal/routed"
+	"github.com/isthmus-dns/isthmus/internal/failover/routedsvc"
+	"github.com/isthmus-dns/isthmus/internal/routing/capability"
 )
 
 // configuredInstallation returns what watcher.yaml says about the installation. On Kubernetes, it does not show the tunnel.
-func configuredInstallation(c *config.Config) installation.Installation {
-	i := installation.Installation{Source: installation.List, HasTunnel: c.Tunnel.Listen != "", IsInsecure: c.Insecure}
+func configuredInstallation(c *config.Config) capability.Installation {
+	i := capability.Installation{Source: capability.List, HasTunnel: c.Tunnel.Listen != "", IsInsecure: c.Insecure}
 	switch {
 	case c.Source.Kubernetes != nil:
-		i.Source = installation.Kubernetes
+		i.Source = capability.Kubernetes
 	case c.Source.Manifests != nil:
-		i.Source = installation.Manifests
+		i.Source = capability.Manifests
 	}
 	return i
 }
 
 // installation returns what is installed in the local cluster. A tunnel counts even without a ready Pod or an address.
-func (w *Watcher) installation() installation.Installation {
+func (w *Watcher) installation() capability.Installation {
 	c := w.live.Load()
 	record := discovery.FindCluster(*w.table.Records(), c.Cluster)
 	isAdvertised := record != nil && len(record.Tunnel) > 0
@@ -40,11 +40,11 @@ func (v *virtualIPs) hasTunnelService() bool {
 }
 
 // describeServers implements status.State.Servers.
-func (w *Watcher) describeServers(service discovery.Key) (s installation.Servers, checks []probe.Result) {
+func (w *Watcher) describeServers(service discovery.Key) (s capability.Servers, checks []probe.Result) {
 	if svc := w.source.Service(service); svc != nil { // a ServiceEntry has none
 		check, isSet := svc.Annotations[export.AnnotationCheck]
 		s.AsksForCheck = isSet && !strings.EqualFold(strings.TrimSpace(check), "none")
-		s.HasSelector = len(svc.Spec.Selector) > 0 || routed.IsRequested(svc)
+		s.HasSelector = len(svc.Spec.Selector) > 0 || routedsvc.IsRequested(svc)
 	}
 
 	checks = w.endpoints.Snapshot().Cluster(string(service))

@@ -22,7 +22,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/isthmus-dns/isthmus/gossip/trust"
-	"github.com/isthmus-dns/isthmus/internal/pki"
+	"github.com/isthmus-dns/isthmus/internal/cli/pki"
 	"github.com/isthmus-dns/isthmus/internal/status/api"
 	"github.com/isthmus-dns/isthmus/internal/status/survival"
 	"github.com/isthmus-dns/isthmus/test/lib/freeport"

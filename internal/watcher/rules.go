@@ -7,7 +7,7 @@ import (
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/discovery/locality"
 	"github.com/isthmus-dns/isthmus/internal/config"
-	"github.com/isthmus-dns/isthmus/internal/rulecheck"
+	"github.com/isthmus-dns/isthmus/internal/routing/rulecheck"
 )
 
 // site returns what decides whether routing rules can have an effect. It knows nothing until the cluster has published its record.

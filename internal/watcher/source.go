@@ -21,10 +21,10 @@ import (
 	"github.com/isthmus-dns/isthmus/gossip/replica"
 	"github.com/isthmus-dns/isthmus/internal/config"
 	"github.com/isthmus-dns/isthmus/internal/failover"
-	"github.com/isthmus-dns/isthmus/internal/finding"
-	"github.com/isthmus-dns/isthmus/internal/istio"
-	"github.com/isthmus-dns/isthmus/internal/serving"
-	"github.com/isthmus-dns/isthmus/internal/state"
+	"github.com/isthmus-dns/isthmus/internal/model/finding"
+	"github.com/isthmus-dns/isthmus/internal/pkg/persist"
+	"github.com/isthmus-dns/isthmus/internal/routing/istio"
+	"github.com/isthmus-dns/isthmus/internal/routing/serving"
 	"github.com/isthmus-dns/isthmus/internal/status/agents"
 	"github.com/isthmus-dns/isthmus/internal/status/clusterdns"
 )
@@ -185,7 +185,7 @@ func connect(c *config.Config) (clients kube.Clients, namespace string, err erro
 type standalone struct {
 	reader
 	stateDir
-	state.Store
+	persist.Store
 }
 
 // Elect implements source.
@@ -222,7 +222,7 @@ func (w *Watcher) newStandalone(c kube.Config) (source, error) {
 		return nil, w.config.Problem("state", "%v", err)
 	}
 	objects.Set(w.settings())
-	return standalone{objects, s, state.Store{Backend: s}}, nil
+	return standalone{objects, s, persist.Store{Backend: s}}, nil
 }
 
 // findings are what the source says of the cluster's objects. They implement [kube.Listener].

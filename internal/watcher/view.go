@@ -7,7 +7,7 @@ import (
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/discovery/export"
 	"github.com/isthmus-dns/isthmus/discovery/locality"
-	"github.com/isthmus-dns/isthmus/internal/istio"
+	"github.com/isthmus-dns/isthmus/internal/routing/istio"
 )
 
 // view is the Viewer that agents get. Its routing policy is that of watcher.yaml, combined with the cluster's DestinationRules.

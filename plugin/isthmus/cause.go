@@ -8,7 +8,7 @@ import (
 
 	"github.com/isthmus-dns/isthmus/discovery/answer"
 	"github.com/isthmus-dns/isthmus/discovery/locality"
-	"github.com/isthmus-dns/isthmus/internal/dnscause"
+	"github.com/isthmus-dns/isthmus/internal/pkg/dnscause"
 )
 
 // A lookup that fails says why, in an Extended DNS Error (RFC 8914). A cause names no cluster and no address, and is short enough for

@@ -9,7 +9,7 @@ import (
 
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/discovery/answer"
-	"github.com/isthmus-dns/isthmus/internal/dnspacket"
+	"github.com/isthmus-dns/isthmus/internal/pkg/dnspacket"
 )
 
 // packetResponder keeps the name of the embedded field unexported.

@@ -19,7 +19,7 @@ import (
 
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/discovery/locality"
-	"github.com/isthmus-dns/isthmus/internal/dnspacket"
+	"github.com/isthmus-dns/isthmus/internal/pkg/dnspacket"
 )
 
 const (

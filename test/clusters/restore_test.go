@@ -13,7 +13,7 @@ import (
 	discoveryv1 "k8s.io/api/discovery/v1"
 	"k8s.io/apimachinery/pkg/apis/meta/v1/unstructured"
 
-	"github.com/isthmus-dns/isthmus/internal/pki"
+	"github.com/isthmus-dns/isthmus/internal/cli/pki"
 )
 
 // recovery is two connected clusters, whose clients each use a Service of the other.

@@ -13,7 +13,7 @@ import (
 	"k8s.io/apimachinery/pkg/runtime/schema"
 
 	"github.com/isthmus-dns/isthmus/discovery/export"
-	"github.com/isthmus-dns/isthmus/internal/routed"
+	"github.com/isthmus-dns/isthmus/internal/failover/routedsvc"
 )
 
 // This file has the checks of other controllers that name the Service. Their objects are read without their Go types.
@@ -176,7 +176,7 @@ func (r *report) checkArgoRollouts() {
 	}
 	if rollout != "" {
 		r.refuse("ArgoRollouts", "create the backend Service first and name that in the Rollout, or "+remedyStandby,
-			"Rollout %.80s manages its selector, and would stop because of the key %s", rollout, routed.SelectorKey)
+			"Rollout %.80s manages its selector, and would stop because of the key %s", rollout, routedsvc.SelectorKey)
 	}
 }
 

@@ -11,14 +11,14 @@ import (
 	"k8s.io/utils/ptr"
 
 	"github.com/isthmus-dns/isthmus/discovery/export"
-	"github.com/isthmus-dns/isthmus/internal/routed"
+	"github.com/isthmus-dns/isthmus/internal/failover/routedsvc"
 )
 
 // This file has the checks of proxies and load balancers that read endpoints in their own way.
 
 // mixesPorts reports whether the Service has, at times, endpoints of both the Pods and the tunnel, which listens on other ports.
 func (r *report) mixesPorts() bool {
-	return len(r.Service.Spec.Selector) > 0 && !routed.IsComplete(r.Service)
+	return len(r.Service.Spec.Selector) > 0 && !routedsvc.IsComplete(r.Service)
 }
 
 func (r *report) checkOVN() {

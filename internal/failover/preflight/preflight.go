@@ -15,8 +15,8 @@ import (
 	"k8s.io/apimachinery/pkg/labels"
 
 	"github.com/isthmus-dns/isthmus/discovery/export"
-	"github.com/isthmus-dns/isthmus/internal/finding"
-	"github.com/isthmus-dns/isthmus/internal/routed"
+	"github.com/isthmus-dns/isthmus/internal/failover/routedsvc"
+	"github.com/isthmus-dns/isthmus/internal/model/finding"
 )
 
 // Level is how an ordinary name fails over.
@@ -32,7 +32,7 @@ const (
 
 // LevelOf returns the level that an importing Service has.
 func LevelOf(svc *corev1.Service) Level {
-	if routed.IsRequested(svc) {
+	if routedsvc.IsRequested(svc) {
 		return Routed
 	}
 	return Standby
@@ -133,7 +133,7 @@ func (s *Subject) selector() map[string]string {
 	if s.Backend != nil {
 		return s.Backend.Spec.Selector
 	}
-	return routed.OwnSelector(s.Service)
+	return routedsvc.OwnSelector(s.Service)
 }
 
 func (s *Subject) selects(pod *corev1.Pod) bool {

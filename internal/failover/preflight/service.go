@@ -12,8 +12,8 @@ import (
 	"k8s.io/utils/ptr"
 
 	"github.com/isthmus-dns/isthmus/discovery/export"
-	"github.com/isthmus-dns/isthmus/internal/finding"
-	"github.com/isthmus-dns/isthmus/internal/routed"
+	"github.com/isthmus-dns/isthmus/internal/failover/routedsvc"
+	"github.com/isthmus-dns/isthmus/internal/model/finding"
 )
 
 // This file has the checks of the Service itself, and of its Pods.
@@ -122,7 +122,7 @@ const remedyChangeSource = "change its source instead: `isthmus failover enable 
 
 // checkAppliedSelector finds a manager that uses server-side apply, for which a selector is one value, but each annotation its own.
 func (r *report) checkAppliedSelector() {
-	addsKey := r.IsChangedByCommand && r.Level == Routed && !routed.IsComplete(r.Service)
+	addsKey := r.IsChangedByCommand && r.Level == Routed && !routedsvc.IsComplete(r.Service)
 	if !addsKey {
 		return
 	}
@@ -132,7 +132,7 @@ func (r *report) checkAppliedSelector() {
 		if ownsSelector && by.Operation == metav1.ManagedFieldsOperationApply {
 			r.refuse("Owner", remedyChangeSource,
 				"%.80s applies its selector on the server side, so its next apply would either fail or remove the key %s",
-				by.Manager, routed.SelectorKey)
+				by.Manager, routedsvc.SelectorKey)
 		}
 	}
 }

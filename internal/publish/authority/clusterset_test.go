@@ -24,8 +24,8 @@ import (
 
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/discovery/locality"
+	"github.com/isthmus-dns/isthmus/internal/model/sighting"
 	"github.com/isthmus-dns/isthmus/internal/publish/steer"
-	"github.com/isthmus-dns/isthmus/internal/sighting"
 	"github.com/isthmus-dns/isthmus/internal/status/survival"
 )
 

@@ -6,7 +6,7 @@ import (
 
 	"github.com/miekg/dns"
 
-	"github.com/isthmus-dns/isthmus/internal/dnspacket"
+	"github.com/isthmus-dns/isthmus/internal/pkg/dnspacket"
 )
 
 // This file answers the usual query, for the addresses of a host, without decoding it into a dns.Msg. That saves a third of the CPU

@@ -16,7 +16,7 @@ import (
 	"github.com/isthmus-dns/isthmus/internal/publish"
 	"github.com/isthmus-dns/isthmus/internal/publish/authority"
 	"github.com/isthmus-dns/isthmus/internal/publish/steer"
-	"github.com/isthmus-dns/isthmus/internal/serving"
+	"github.com/isthmus-dns/isthmus/internal/routing/serving"
 )
 
 func replies(status int) ingress { return ingress{status: func(*http.Request) int { return status }} }

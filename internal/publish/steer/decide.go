@@ -9,8 +9,8 @@ import (
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/discovery/locality"
 	"github.com/isthmus-dns/isthmus/discovery/probe"
-	"github.com/isthmus-dns/isthmus/internal/serving"
-	"github.com/isthmus-dns/isthmus/internal/sighting"
+	"github.com/isthmus-dns/isthmus/internal/model/sighting"
+	"github.com/isthmus-dns/isthmus/internal/routing/serving"
 )
 
 // rank orders the clusters of a host before priority does. Only the lowest gets visitors. It is a sum, so that among clusters which

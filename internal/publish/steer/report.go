@@ -6,7 +6,7 @@ import (
 	"slices"
 
 	"github.com/isthmus-dns/isthmus/discovery"
-	"github.com/isthmus-dns/isthmus/internal/sighting"
+	"github.com/isthmus-dns/isthmus/internal/model/sighting"
 )
 
 // reporter makes a watcher's report from its own checks. It gets the hosts in the catalog's order, so beyond the limits of a report,

@@ -8,9 +8,9 @@ import (
 
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/discovery/probe"
-	"github.com/isthmus-dns/isthmus/internal/finding"
+	"github.com/isthmus-dns/isthmus/internal/model/finding"
+	"github.com/isthmus-dns/isthmus/internal/model/sighting"
 	"github.com/isthmus-dns/isthmus/internal/publish"
-	"github.com/isthmus-dns/isthmus/internal/sighting"
 )
 
 // portHTTPS is where a check follows a redirect to.

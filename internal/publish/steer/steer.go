@@ -21,9 +21,9 @@ import (
 
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/discovery/probe"
-	"github.com/isthmus-dns/isthmus/internal/backoff"
+	"github.com/isthmus-dns/isthmus/internal/model/sighting"
+	"github.com/isthmus-dns/isthmus/internal/pkg/backoff"
 	"github.com/isthmus-dns/isthmus/internal/publish"
-	"github.com/isthmus-dns/isthmus/internal/sighting"
 )
 
 const (

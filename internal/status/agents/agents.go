@@ -17,9 +17,9 @@ import (
 	"github.com/miekg/dns"
 	"k8s.io/utils/ptr"
 
-	"github.com/isthmus-dns/isthmus/internal/dnscause"
-	"github.com/isthmus-dns/isthmus/internal/finding"
-	"github.com/isthmus-dns/isthmus/internal/wake"
+	"github.com/isthmus-dns/isthmus/internal/model/finding"
+	"github.com/isthmus-dns/isthmus/internal/pkg/dnscause"
+	"github.com/isthmus-dns/isthmus/internal/pkg/wake"
 )
 
 const (

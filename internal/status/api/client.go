@@ -13,7 +13,7 @@ import (
 	"time"
 
 	"github.com/isthmus-dns/isthmus/discovery/answer"
-	"github.com/isthmus-dns/isthmus/internal/backoff"
+	"github.com/isthmus-dns/isthmus/internal/pkg/backoff"
 	"github.com/isthmus-dns/isthmus/internal/status/survival"
 )
 

@@ -7,7 +7,7 @@ import (
 	"net/url"
 	"time"
 
-	"github.com/isthmus-dns/isthmus/internal/serving"
+	"github.com/isthmus-dns/isthmus/internal/routing/serving"
 	"github.com/isthmus-dns/isthmus/internal/status/survival"
 )
 

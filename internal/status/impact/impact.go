@@ -11,8 +11,8 @@ import (
 
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/discovery/locality"
-	"github.com/isthmus-dns/isthmus/internal/route"
-	"github.com/isthmus-dns/isthmus/internal/serving"
+	"github.com/isthmus-dns/isthmus/internal/routing/route"
+	"github.com/isthmus-dns/isthmus/internal/routing/serving"
 )
 
 // Obstacle keeps clients from one cluster.

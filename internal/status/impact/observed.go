@@ -2,8 +2,8 @@ package impact
 
 import (
 	"github.com/isthmus-dns/isthmus/discovery"
-	"github.com/isthmus-dns/isthmus/internal/route"
-	"github.com/isthmus-dns/isthmus/internal/serving"
+	"github.com/isthmus-dns/isthmus/internal/routing/route"
+	"github.com/isthmus-dns/isthmus/internal/routing/serving"
 	"github.com/isthmus-dns/isthmus/internal/tunnel/report"
 )
 

@@ -6,8 +6,8 @@ import (
 
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/discovery/locality"
-	"github.com/isthmus-dns/isthmus/internal/installation"
-	"github.com/isthmus-dns/isthmus/internal/serving"
+	"github.com/isthmus-dns/isthmus/internal/routing/capability"
+	"github.com/isthmus-dns/isthmus/internal/routing/serving"
 )
 
 // traits are what decides which faults a name survives. `make gameday` compares the forecast with real clusters.
@@ -30,7 +30,7 @@ type traits struct {
 	// isLocal reports that the fault is one of local servers.
 	isLocal bool
 	// monitor notices the death of the local servers, if they get traffic. Remote clusters are presumed to have kubelets.
-	monitor installation.Monitor
+	monitor capability.Monitor
 	// hasPods reports that the servers are known to be Pods, or presumed to because the local ones would be.
 	hasPods bool
 	// checksHTTP reports that a health check sends HTTP requests to the servers. That of a gateway may never get to them.
@@ -81,7 +81,7 @@ func (p *Plan) addMonitor(t *traits) {
 			switch {
 			case b.Cluster == p.Local && b.Export != nil:
 				t.isLocal = true
-				t.hasPods = p.Installation.MonitorOf(p.Servers) == installation.Kubelet
+				t.hasPods = p.Installation.MonitorOf(p.Servers) == capability.Kubelet
 				isHTTP = p.Servers.Check == discovery.CheckHTTP
 			case bypassesTunnels(b):
 				checks := p.gatewayChecks(b)
@@ -157,7 +157,7 @@ func (p *Plan) Forecast(result *Name) []Fault {
 		servers, gone, node = "servers", "servers stop, or crash", "the machine with all servers dies"
 	}
 
-	isMonitored := t.monitor != installation.Unmonitored
+	isMonitored := t.monitor != capability.Unmonitored
 	seesRefusals := t.inTunnel > 0 && !t.hasDelay
 	seesCrash := isMonitored || seesRefusals
 	seesErrors := t.perRequest > 0 && t.ejects && !t.hasDelay
@@ -210,7 +210,7 @@ func (p *Plan) limits(t traits, seesErrors bool) limits {
 	}
 
 	switch {
-	case t.monitor == installation.Unmonitored:
+	case t.monitor == capability.Unmonitored:
 		l.gone = l.inTunnel
 	case !t.hasPods && t.isUnchecked:
 		l.gone = "if that cluster checks its servers"

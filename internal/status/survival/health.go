@@ -10,11 +10,11 @@ import (
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/discovery/locality"
 	"github.com/isthmus-dns/isthmus/discovery/probe"
-	"github.com/isthmus-dns/isthmus/internal/finding"
-	"github.com/isthmus-dns/isthmus/internal/installation"
-	"github.com/isthmus-dns/isthmus/internal/pathhealth"
-	"github.com/isthmus-dns/isthmus/internal/route"
-	"github.com/isthmus-dns/isthmus/internal/serving"
+	"github.com/isthmus-dns/isthmus/internal/model/finding"
+	"github.com/isthmus-dns/isthmus/internal/model/pathhealth"
+	"github.com/isthmus-dns/isthmus/internal/routing/capability"
+	"github.com/isthmus-dns/isthmus/internal/routing/route"
+	"github.com/isthmus-dns/isthmus/internal/routing/serving"
 )
 
 // This file tests the backends that the tunnel cannot probe, by the health checks that the watcher runs anyway. DNS follows the same
@@ -64,12 +64,12 @@ func bypassesTunnels(b serving.Backend) bool {
 // testLocalServers tests a local backend that clients reach without the tunnel.
 func (p *Plan) testLocalServers(b serving.Backend) outcome {
 	monitor := p.Installation.MonitorOf(p.Servers)
-	if b.Export == nil || monitor == installation.Kubelet { // no failover path routes to them
+	if b.Export == nil || monitor == capability.Kubelet { // no failover path routes to them
 		return outcome{result: OK, text: "its Pods are ready"}
 	}
 
 	switch r, isKnown := bestCheck(p.Health.Servers); {
-	case monitor == installation.Unmonitored:
+	case monitor == capability.Unmonitored:
 		return outcome{result: NotTested, text: "no health check runs on its servers"}
 	case !isKnown:
 		return outcome{result: NotTested, text: serving.Unchecked.String()}

@@ -5,9 +5,9 @@ import (
 	"fmt"
 	"slices"
 
-	"github.com/isthmus-dns/isthmus/internal/finding"
-	"github.com/isthmus-dns/isthmus/internal/installation"
-	"github.com/isthmus-dns/isthmus/internal/serving"
+	"github.com/isthmus-dns/isthmus/internal/model/finding"
+	"github.com/isthmus-dns/isthmus/internal/routing/capability"
+	"github.com/isthmus-dns/isthmus/internal/routing/serving"
 	"github.com/isthmus-dns/isthmus/internal/status/impact"
 	"github.com/isthmus-dns/isthmus/internal/tunnel/report"
 )
@@ -224,7 +224,7 @@ func (j *judgement) addBackendFinding(u *use, t tested, remaining []tested) {
 		return
 	case f.Result == NotTested:
 		f.Code, f.Remedy = "notTested", ""
-		if t.Direct && t.Cluster == j.Local && j.Installation.MonitorOf(j.Servers) == installation.Unmonitored {
+		if t.Direct && t.Cluster == j.Local && j.Installation.MonitorOf(j.Servers) == capability.Unmonitored {
 			f.Remedy = j.Installation.AddCheck(j.Servers, "tcp")
 		}
 		if isProven {
@@ -297,7 +297,7 @@ func (j *judgement) compareCapacity(u *use, remaining []tested) {
 
 // mayLimitRequests reports whether a standby lacks isthmus.dev/max-requests, and the annotation would protect it.
 func (j *judgement) mayLimitRequests(standbys []tested) bool {
-	hasAnnotations := j.Installation.Source != installation.List
+	hasAnnotations := j.Installation.Source != capability.List
 	isPerRequest := slices.ContainsFunc(j.uses, func(u use) bool { return u.query.Rule != nil })
 	lacksLimit := func(t tested) bool { return !t.Direct && t.Export.Service.FailoverSettings().MaxRequests == 0 }
 	return hasAnnotations && isPerRequest && slices.ContainsFunc(standbys, lacksLimit)

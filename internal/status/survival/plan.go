@@ -5,10 +5,10 @@ import (
 	"slices"
 
 	"github.com/isthmus-dns/isthmus/discovery"
-	"github.com/isthmus-dns/isthmus/internal/access"
-	"github.com/isthmus-dns/isthmus/internal/installation"
-	"github.com/isthmus-dns/isthmus/internal/route"
-	"github.com/isthmus-dns/isthmus/internal/serving"
+	"github.com/isthmus-dns/isthmus/internal/model/access"
+	"github.com/isthmus-dns/isthmus/internal/routing/capability"
+	"github.com/isthmus-dns/isthmus/internal/routing/route"
+	"github.com/isthmus-dns/isthmus/internal/routing/serving"
 	"github.com/isthmus-dns/isthmus/internal/tunnel/report"
 )
 
@@ -27,8 +27,8 @@ type Subject struct {
 	// Warnings are its other findings.
 	Warnings []Finding
 	// Installation is the local one, and Servers are those of the service in it.
-	Installation installation.Installation
-	Servers      installation.Servers
+	Installation capability.Installation
+	Servers      capability.Servers
 	Health       Health
 }
 

@@ -6,8 +6,8 @@ import (
 
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/discovery/locality"
-	"github.com/isthmus-dns/isthmus/internal/installation"
-	"github.com/isthmus-dns/isthmus/internal/serving"
+	"github.com/isthmus-dns/isthmus/internal/routing/capability"
+	"github.com/isthmus-dns/isthmus/internal/routing/serving"
 )
 
 // AsStandby says how a destination of a VirtualService becomes a standby. Its subset must not select the cluster again.
@@ -41,7 +41,7 @@ func (p *Plan) remedies(t traits, keeper Keeper) remedies {
 
 	r.pending = r.spill
 	switch {
-	case t.spills && t.monitor == installation.Unmonitored:
+	case t.spills && t.monitor == capability.Unmonitored:
 		r.spill = r.crash
 	case t.spills:
 		r.pending = "set the chart value podIdentity, so that watchers can count them"
@@ -56,7 +56,7 @@ func (p *Plan) remedyForErrors(t traits) string {
 		return "set consecutive5xxErrors above 0 in the DestinationRule"
 	case t.perRequest > 0:
 		return "set routing.outliers.failures above 0"
-	case t.isLocal && t.monitor != installation.Kubelet && !p.Installation.HasTunnel:
+	case t.isLocal && t.monitor != capability.Kubelet && !p.Installation.HasTunnel:
 		return "if they speak HTTP, " + p.Installation.AddCheck(p.Servers, "http")
 	}
 	return p.stepsToTunnel(true)

@@ -15,10 +15,10 @@ import (
 	"github.com/isthmus-dns/isthmus/discovery/answer"
 	"github.com/isthmus-dns/isthmus/discovery/locality"
 	"github.com/isthmus-dns/isthmus/discovery/probe"
-	"github.com/isthmus-dns/isthmus/internal/access"
-	"github.com/isthmus-dns/isthmus/internal/httprule"
-	"github.com/isthmus-dns/isthmus/internal/installation"
-	"github.com/isthmus-dns/isthmus/internal/serving"
+	"github.com/isthmus-dns/isthmus/internal/model/access"
+	"github.com/isthmus-dns/isthmus/internal/routing/capability"
+	"github.com/isthmus-dns/isthmus/internal/routing/httprule"
+	"github.com/isthmus-dns/isthmus/internal/routing/serving"
 	"github.com/isthmus-dns/isthmus/internal/status/survival"
 	"github.com/isthmus-dns/isthmus/internal/tunnel/report"
 )
@@ -44,7 +44,7 @@ func newShop() *shop {
 		subject: survival.Subject{
 			Name: serving.Name{Target: serving.Target{Service: "orders.shop"}, Global: true}, Local: "west", Zone: "global",
 			Clients: []access.Client{{Cluster: "west", Namespace: "shop"}}, AreClientsAssumed: true,
-			Installation: installation.Installation{HasTunnel: true}, Servers: installation.Servers{HasSelector: true},
+			Installation: capability.Installation{HasTunnel: true}, Servers: capability.Servers{HasSelector: true},
 		},
 	}
 	for name, address := range addresses {
@@ -359,7 +359,7 @@ func TestRemedyForSmallStandby(t *testing.T) {
 		"ordinary name":  {(*shop).useOrdinaryName, true},
 		"per connection": {func(s *shop) { s.exports["west"].PerRequest = false }, false},
 		"it has a limit": {func(s *shop) { s.exports["east"].Failover = &discovery.Failover{MaxRequests: 20} }, false},
-		"no annotations": {func(s *shop) { s.subject.Installation.Source = installation.List }, false},
+		"no annotations": {func(s *shop) { s.subject.Installation.Source = capability.List }, false},
 	} {
 		t.Run(name, func(t *testing.T) {
 			s := newShop().withoutNorth()

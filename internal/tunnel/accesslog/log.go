@@ -15,7 +15,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/prometheus/client_golang/prometheus/promauto"
 
-	"github.com/isthmus-dns/isthmus/internal/access"
+	"github.com/isthmus-dns/isthmus/internal/model/access"
 )
 
 // The ends of a connection.

@@ -8,7 +8,7 @@ import (
 
 	"github.com/libp2p/go-yamux/v5"
 
-	"github.com/isthmus-dns/isthmus/internal/dial"
+	"github.com/isthmus-dns/isthmus/internal/pkg/dial"
 )
 
 const (

@@ -77,7 +77,8 @@ func (set *Set) PoolOf(addrs []Peer) *Pool {
 	p := findPool(pools, incarnation)
 	if p == nil {
 		set.pools.Compute(cluster, func(pools []*Pool, _ bool) (_ []*Pool, remove bool) {
-			if p = findPool(pools, incarnation); p != nil {
+			p = findPool(pools, incarnation)
+			if p != nil {
 				return pools, false
 			}
 			p = &Pool{set: set, created: time.Now(), incarnation: incarnation}

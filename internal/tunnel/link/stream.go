@@ -10,7 +10,7 @@ import (
 
 	"github.com/libp2p/go-yamux/v5"
 
-	"github.com/isthmus-dns/isthmus/internal/wake"
+	"github.com/isthmus-dns/isthmus/internal/pkg/wake"
 )
 
 var errReset = errors.New("connection reset at the remote end")

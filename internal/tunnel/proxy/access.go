@@ -10,7 +10,7 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 
-	"github.com/isthmus-dns/isthmus/internal/access"
+	"github.com/isthmus-dns/isthmus/internal/model/access"
 	"github.com/isthmus-dns/isthmus/internal/tunnel/accesslog"
 	"github.com/isthmus-dns/isthmus/internal/tunnel/link"
 	"github.com/isthmus-dns/isthmus/internal/tunnel/socket"

@@ -1,8 +1,8 @@
 package proxy
 
 import (
-	"github.com/isthmus-dns/isthmus/internal/outlier"
-	"github.com/isthmus-dns/isthmus/internal/serving"
+	"github.com/isthmus-dns/isthmus/internal/routing/outlier"
+	"github.com/isthmus-dns/isthmus/internal/routing/serving"
 )
 
 // This file has the methods that gossip/tunnel has released, and that nothing here uses.

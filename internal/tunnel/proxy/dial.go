@@ -11,7 +11,7 @@ import (
 
 	"golang.org/x/time/rate"
 
-	"github.com/isthmus-dns/isthmus/internal/dial"
+	"github.com/isthmus-dns/isthmus/internal/pkg/dial"
 )
 
 // dialer is the default of Config.Dial. All clients of a Service share the tunnel's ephemeral ports, and each stays in TIME_WAIT

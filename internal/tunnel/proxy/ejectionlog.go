@@ -4,7 +4,7 @@ import (
 	"fmt"
 	"time"
 
-	"github.com/isthmus-dns/isthmus/internal/outlier"
+	"github.com/isthmus-dns/isthmus/internal/routing/outlier"
 )
 
 // This file counts and logs ejections.

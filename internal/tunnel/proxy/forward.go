@@ -5,7 +5,7 @@ import (
 	"net"
 	"net/netip"
 
-	"github.com/isthmus-dns/isthmus/internal/access"
+	"github.com/isthmus-dns/isthmus/internal/model/access"
 	"github.com/isthmus-dns/isthmus/internal/tunnel/link"
 	"github.com/isthmus-dns/isthmus/internal/tunnel/linkv1"
 	"github.com/isthmus-dns/isthmus/internal/tunnel/socket"

@@ -6,8 +6,8 @@ import (
 	"sync"
 	"time"
 
-	"github.com/isthmus-dns/isthmus/internal/outlier"
-	"github.com/isthmus-dns/isthmus/internal/serving"
+	"github.com/isthmus-dns/isthmus/internal/routing/outlier"
+	"github.com/isthmus-dns/isthmus/internal/routing/serving"
 )
 
 // Ejection says when something is ejected for a port of a service.

@@ -7,7 +7,7 @@ import (
 	"syscall"
 	"time"
 
-	"github.com/isthmus-dns/isthmus/internal/access"
+	"github.com/isthmus-dns/isthmus/internal/model/access"
 	"github.com/isthmus-dns/isthmus/internal/tunnel/link"
 )
 

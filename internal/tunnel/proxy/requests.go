@@ -6,7 +6,7 @@ import (
 	"net/netip"
 	"time"
 
-	"github.com/isthmus-dns/isthmus/internal/access"
+	"github.com/isthmus-dns/isthmus/internal/model/access"
 	"github.com/isthmus-dns/isthmus/internal/tunnel/account"
 	"github.com/isthmus-dns/isthmus/internal/tunnel/socket"
 )

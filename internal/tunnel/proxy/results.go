@@ -4,7 +4,7 @@ import (
 	"net/netip"
 	"time"
 
-	"github.com/isthmus-dns/isthmus/internal/outlier"
+	"github.com/isthmus-dns/isthmus/internal/routing/outlier"
 )
 
 // Results gives the results of requests their lock and their clock. Its methods are those of outlier.Port.

@@ -11,7 +11,7 @@ import (
 	"time"
 
 	"github.com/isthmus-dns/isthmus/discovery"
-	"github.com/isthmus-dns/isthmus/internal/outlier"
+	"github.com/isthmus-dns/isthmus/internal/routing/outlier"
 	"github.com/isthmus-dns/isthmus/internal/tunnel/accesslog"
 	"github.com/isthmus-dns/isthmus/internal/tunnel/link"
 	"github.com/isthmus-dns/isthmus/internal/tunnel/linkv1"

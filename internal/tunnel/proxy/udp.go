@@ -10,9 +10,9 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/isthmus-dns/isthmus/internal/pkg/wake"
 	"github.com/isthmus-dns/isthmus/internal/tunnel/account"
 	"github.com/isthmus-dns/isthmus/internal/tunnel/link"
-	"github.com/isthmus-dns/isthmus/internal/wake"
 )
 
 const (

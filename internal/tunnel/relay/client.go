@@ -15,7 +15,7 @@ import (
 
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/gossip/trust"
-	"github.com/isthmus-dns/isthmus/internal/dial"
+	"github.com/isthmus-dns/isthmus/internal/pkg/dial"
 	"github.com/isthmus-dns/isthmus/internal/tunnel/relay/wire"
 )
 

@@ -14,7 +14,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/isthmus-dns/isthmus/gossip/trust"
-	"github.com/isthmus-dns/isthmus/internal/backoff"
+	"github.com/isthmus-dns/isthmus/internal/pkg/backoff"
 	"github.com/isthmus-dns/isthmus/internal/tunnel/relay/wire"
 	"github.com/isthmus-dns/isthmus/test/lib/simnet"
 )

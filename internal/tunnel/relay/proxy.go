@@ -26,7 +26,7 @@ import (
 	"golang.org/x/text/transform"
 
 	"github.com/isthmus-dns/isthmus/discovery"
-	"github.com/isthmus-dns/isthmus/internal/dial"
+	"github.com/isthmus-dns/isthmus/internal/pkg/dial"
 )
 
 const (

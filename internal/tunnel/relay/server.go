@@ -17,8 +17,8 @@ import (
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/gossip/limit"
 	"github.com/isthmus-dns/isthmus/gossip/trust"
+	"github.com/isthmus-dns/isthmus/internal/pkg/wake"
 	"github.com/isthmus-dns/isthmus/internal/tunnel/relay/wire"
-	"github.com/isthmus-dns/isthmus/internal/wake"
 )
 
 // Directory knows the clusterset. Its methods must not wait, and callers get to read its errors.

@@ -8,8 +8,8 @@ import (
 	"time"
 
 	"github.com/isthmus-dns/isthmus/discovery/locality"
-	"github.com/isthmus-dns/isthmus/internal/outlier"
-	"github.com/isthmus-dns/isthmus/internal/serving"
+	"github.com/isthmus-dns/isthmus/internal/routing/outlier"
+	"github.com/isthmus-dns/isthmus/internal/routing/serving"
 	"github.com/isthmus-dns/isthmus/internal/tunnel/proxy"
 )
 

@@ -7,10 +7,10 @@ import (
 	"slices"
 	"time"
 
-	"github.com/isthmus-dns/isthmus/internal/access"
-	"github.com/isthmus-dns/isthmus/internal/outlier"
+	"github.com/isthmus-dns/isthmus/internal/model/access"
+	"github.com/isthmus-dns/isthmus/internal/pkg/wake"
+	"github.com/isthmus-dns/isthmus/internal/routing/outlier"
 	"github.com/isthmus-dns/isthmus/internal/tunnel/proxy"
-	"github.com/isthmus-dns/isthmus/internal/wake"
 )
 
 // dial is a connection that is being opened.

@@ -10,9 +10,9 @@ import (
 	"runtime"
 	"time"
 
-	"github.com/isthmus-dns/isthmus/internal/backoff"
-	"github.com/isthmus-dns/isthmus/internal/httprule"
-	"github.com/isthmus-dns/isthmus/internal/outlier"
+	"github.com/isthmus-dns/isthmus/internal/pkg/backoff"
+	"github.com/isthmus-dns/isthmus/internal/routing/httprule"
+	"github.com/isthmus-dns/isthmus/internal/routing/outlier"
 	"github.com/isthmus-dns/isthmus/internal/tunnel/account"
 	"github.com/isthmus-dns/isthmus/internal/tunnel/link"
 	"github.com/isthmus-dns/isthmus/internal/tunnel/proxy"

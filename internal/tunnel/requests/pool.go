@@ -7,8 +7,8 @@ import (
 	"sync"
 	"time"
 
+	"github.com/isthmus-dns/isthmus/internal/pkg/wake"
 	"github.com/isthmus-dns/isthmus/internal/tunnel/proxy"
-	"github.com/isthmus-dns/isthmus/internal/wake"
 )
 
 const (

@@ -10,7 +10,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/isthmus-dns/isthmus/internal/httprule"
+	"github.com/isthmus-dns/isthmus/internal/routing/httprule"
 	"github.com/isthmus-dns/isthmus/internal/tunnel/report"
 	"github.com/isthmus-dns/isthmus/test/lib/simshop"
 )

@@ -17,7 +17,7 @@ import (
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/keepalive"
 
-	"github.com/isthmus-dns/isthmus/internal/httprule"
+	"github.com/isthmus-dns/isthmus/internal/routing/httprule"
 	"github.com/isthmus-dns/isthmus/test/lib/simshop"
 )
 

@@ -14,7 +14,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/isthmus-dns/isthmus/internal/outlier"
+	"github.com/isthmus-dns/isthmus/internal/routing/outlier"
 	"github.com/isthmus-dns/isthmus/test/lib/simshop"
 )
 

@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"github.com/isthmus-dns/isthmus/discovery/locality"
-	"github.com/isthmus-dns/isthmus/internal/outlier"
+	"github.com/isthmus-dns/isthmus/internal/routing/outlier"
 )
 
 // This file says what an attempt has shown about its server, and when. An error is known with its header, but a success only at its end.

@@ -12,9 +12,9 @@ import (
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/discovery/probe"
 	"github.com/isthmus-dns/isthmus/gossip/replica"
+	"github.com/isthmus-dns/isthmus/internal/pkg/wake"
 	"github.com/isthmus-dns/isthmus/internal/tunnel"
 	"github.com/isthmus-dns/isthmus/internal/tunnel/report"
-	"github.com/isthmus-dns/isthmus/internal/wake"
 )
 
 // gatewayScanInterval is how often Run scans the table for added or removed gateways.

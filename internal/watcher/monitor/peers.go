@@ -9,7 +9,7 @@ import (
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/discovery/locality"
 	"github.com/isthmus-dns/isthmus/gossip/replica"
-	"github.com/isthmus-dns/isthmus/internal/pathhealth"
+	"github.com/isthmus-dns/isthmus/internal/model/pathhealth"
 )
 
 // heartbeatSpread is how much the last heartbeats before a partition can differ in age. Clusters send them every 10 s.

@@ -9,9 +9,9 @@ import (
 	"slices"
 
 	"github.com/isthmus-dns/isthmus/discovery/locality"
-	"github.com/isthmus-dns/isthmus/internal/access"
-	"github.com/isthmus-dns/isthmus/internal/httprule"
-	"github.com/isthmus-dns/isthmus/internal/outlier"
+	"github.com/isthmus-dns/isthmus/internal/model/access"
+	"github.com/isthmus-dns/isthmus/internal/routing/httprule"
+	"github.com/isthmus-dns/isthmus/internal/routing/outlier"
 	"github.com/isthmus-dns/isthmus/internal/tunnel/proxy"
 	"github.com/isthmus-dns/isthmus/internal/tunnel/requests"
 )

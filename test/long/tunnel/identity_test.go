@@ -17,8 +17,8 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/isthmus-dns/isthmus/gossip/trust"
-	"github.com/isthmus-dns/isthmus/internal/access"
-	"github.com/isthmus-dns/isthmus/internal/pods"
+	"github.com/isthmus-dns/isthmus/internal/model/access"
+	"github.com/isthmus-dns/isthmus/internal/model/pods"
 	"github.com/isthmus-dns/isthmus/internal/tunnel/accesslog"
 	"github.com/isthmus-dns/isthmus/internal/tunnel/proxy"
 	"github.com/isthmus-dns/isthmus/test/lib/need"

@@ -75,18 +75,16 @@ func readSourceDirs() error {
 var layers = []string{
 	"test",
 	"cmd",
-	"internal/watcher internal/agent internal/install internal/clusters internal/convert internal/demo internal/bugreport",
-	"internal/config internal/pki internal/status internal/tunnel gossip/tunnel plugin deploy",
+	"internal/watcher internal/agent internal/cli",
+	"internal/config internal/cli/pki internal/status internal/tunnel gossip/tunnel plugin deploy",
 	"gossip",
-	"discovery/answer discovery/export discovery/kube discovery/manifest discovery/probe discovery/virtual internal/failover internal/istio " +
-		"internal/publish internal/installation internal/rulecheck",
-	"internal/serving",
-	"internal/route internal/routed internal/httprule internal/shareip discovery/locality",
-	"discovery internal/ledger",
-	"internal/access internal/backoff internal/dial internal/finding internal/httpserver internal/state internal/lifecycle internal/wake internal/pods " +
-		"internal/dnspacket internal/ipfamily internal/nodeprobe internal/outlier internal/sighting internal/schedule internal/pathhealth " +
-		"internal/autopath internal/dnscause internal/logqueue internal/lookup internal/memlimit internal/overlap internal/rollout " +
-		"discovery/atomicfile discovery/lognews discovery/suggest gossip/limit internal/immutable",
+	"discovery/answer discovery/export discovery/kube discovery/manifest discovery/probe discovery/virtual internal/failover " +
+		"internal/publish internal/routing/istio internal/routing/capability internal/routing/rulecheck",
+	"internal/routing/serving",
+	"internal/routing internal/failover/routedsvc discovery/locality",
+	"discovery internal/model/ledger",
+	"internal/model internal/routing/outlier discovery/atomicfile discovery/lognews discovery/suggest gossip/limit",
+	"internal/pkg",
 }
 
 func layerOf(t *testing.T, name string) int {
@@ -177,7 +175,7 @@ func TestNotLinked(t *testing.T) {
 func TestModelIsPlain(t *testing.T) {
 	for _, dep := range packages(t)["discovery"].Deps {
 		first, _, _ := strings.Cut(dep, "/")
-		libraries := []string{"access", "finding", "immutable", "ipfamily", "pathhealth", "sighting"}
+		libraries := []string{"model/access", "model/finding", "model/ipfamily", "model/pathhealth", "model/sighting", "pkg/immutable"}
 		isLibrary := slices.Contains(libraries, strings.TrimPrefix(dep, module+"/internal/"))
 		plain := !strings.Contains(first, ".") || isLibrary || strings.HasPrefix(dep, "vendor/") || strings.HasPrefix(dep, "github.com/puzpuzpuz/xsync/")
 		require.True(t, plain, "discovery depends on %s", dep)
@@ -191,6 +189,6 @@ func TestOnlyRouteDecidesPaths(t *testing.T) {
 	require.NoError(t, err)
 	for line := range strings.Lines(string(out)) {
 		file, _, _ := strings.Cut(line, ":")
-		assert.Contains(t, []string{"../../../discovery", "../../../internal/route"}, path.Dir(file), "use package route: %s", line)
+		assert.Contains(t, []string{"../../../discovery", "../../../internal/routing/route"}, path.Dir(file), "use package route: %s", line)
 	}
 }

@@ -21,7 +21,7 @@ import (
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/discovery/answer"
 	"github.com/isthmus-dns/isthmus/discovery/probe"
-	"github.com/isthmus-dns/isthmus/internal/installation"
+	"github.com/isthmus-dns/isthmus/internal/routing/capability"
 	"github.com/isthmus-dns/isthmus/internal/status"
 	"github.com/isthmus-dns/isthmus/internal/status/api"
 	"github.com/isthmus-dns/isthmus/internal/status/collector"
@@ -154,7 +154,7 @@ func serveAPI(t *testing.T, c *Clusterset) (get func(path string, into any)) {
 }
 
 // installedIn returns an installation on Kubernetes, which has a tunnel if the cluster's record says so.
-func installedIn(table *discovery.Table, cluster string) installation.Installation {
+func installedIn(table *discovery.Table, cluster string) capability.Installation {
 	record := discovery.FindCluster(*table.Records(), cluster)
-	return installation.Installation{HasTunnel: record != nil && len(record.Tunnel) > 0}
+	return capability.Installation{HasTunnel: record != nil && len(record.Tunnel) > 0}
 }

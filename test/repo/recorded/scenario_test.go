@@ -5,7 +5,7 @@ import (
 	"math/rand/v2"
 
 	"github.com/isthmus-dns/isthmus/discovery"
-	"github.com/isthmus-dns/isthmus/internal/httprule"
+	"github.com/isthmus-dns/isthmus/internal/routing/httprule"
 	"github.com/isthmus-dns/isthmus/internal/tunnel/report"
 )
 

@@ -20,8 +20,8 @@ import (
 	"github.com/isthmus-dns/isthmus/discovery/virtual"
 	"github.com/isthmus-dns/isthmus/internal/failover"
 	"github.com/isthmus-dns/isthmus/internal/failover/preflight"
-	"github.com/isthmus-dns/isthmus/internal/httprule"
-	"github.com/isthmus-dns/isthmus/internal/routed"
+	"github.com/isthmus-dns/isthmus/internal/failover/routedsvc"
+	"github.com/isthmus-dns/isthmus/internal/routing/httprule"
 )
 
 // site is the local cluster of a scenario: the real decider, virtual IPs and import controller, and a Kubernetes that
@@ -193,7 +193,7 @@ func (s *site) LookAtAll() {
 }
 
 // Outdated implements failover.Source.
-func (s *site) Backend(discovery.Key) routed.Backend            { return routed.Backend{} }
+func (s *site) Backend(discovery.Key) routedsvc.Backend         { return routedsvc.Backend{} }
 func (s *site) Ingresses(discovery.Key) []*networkingv1.Ingress { return nil }
 func (s *site) Platform() preflight.Platform                    { return preflight.Platform{} }
 func (*site) Outdated() []kube.Outdated                         { return nil }

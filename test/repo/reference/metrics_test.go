@@ -50,9 +50,9 @@ var (
 		"internal/tunnel/requests":  "Tunnel",
 		"internal/tunnel/relay":     "Tunnel",
 		"internal/tunnel/accesslog": "Tunnel",
-		"internal/pods":             "Watcher and tunnel",
+		"internal/model/pods":       "Watcher and tunnel",
 		"gossip/trust":              "Watcher and tunnel",
-		"internal/logqueue":         "All processes",
+		"internal/pkg/logqueue":     "All processes",
 	}
 )
 

@@ -122,7 +122,7 @@ func (l list) types(tree string) error {
 		{"/api/v1/topology", "json", api, "Topology"},
 		{"/api/v1/hosts", "json", api, "Hosts"},
 		{"/api/v1/failover", "json", "internal/status/survival", "Page"},
-		{"invitation", "json", "internal/install cmd/isthmus/internal/connect", "Invitation"},
+		{"invitation", "json", "internal/cli/install internal/install cmd/isthmus/internal/connect", "Invitation"},
 	} {
 		places := strings.Fields(root.in)
 		i := slices.IndexFunc(places, func(in string) bool { return packages[in] != nil })

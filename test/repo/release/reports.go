@@ -51,7 +51,7 @@ func (l list) values(in *types.Package) {
 		}
 
 		switch kind := strings.TrimPrefix(c.Type().String(), module); {
-		case kind == "internal/finding.Code":
+		case strings.HasSuffix(kind, "/finding.Code"):
 			l.add("code", constant.StringVal(c.Val()))
 		case strings.HasPrefix(kind, "internal/status/survival."):
 			l.add("failover", constant.StringVal(c.Val()))

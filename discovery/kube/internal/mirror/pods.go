@@ -20,8 +20,8 @@ import (
 	"k8s.io/utils/ptr"
 
 	"github.com/isthmus-dns/isthmus/discovery/kube/internal/apiserver"
-	"github.com/isthmus-dns/isthmus/internal/backoff"
-	"github.com/isthmus-dns/isthmus/internal/pods"
+	"github.com/isthmus-dns/isthmus/internal/model/pods"
+	"github.com/isthmus-dns/isthmus/internal/pkg/backoff"
 )
 
 // Pods are not mirrored by a Reflector. It holds a whole list in memory before it trims it, and does not say whether its watch is

@@ -1,4 +1,4 @@
-// Package nodes applies what internal/nodeprobe finds. Endpoints on a dead node count as unready in records and virtual IPs. Users'
+// Package nodes applies what internal/pkg/nodeprobe finds. Endpoints on a dead node count as unready in records and virtual IPs. Users'
 // objects are not changed: ownpods.go changes only those of Isthmus.
 //
 // Every watcher probes the nodes, so that a new leader knows the dead ones at once. The package reads Nodes and EndpointSlices through
@@ -25,7 +25,7 @@ import (
 	"github.com/isthmus-dns/isthmus/discovery/export"
 	"github.com/isthmus-dns/isthmus/discovery/kube/internal/mirror"
 	"github.com/isthmus-dns/isthmus/discovery/kube/kubernetes"
-	"github.com/isthmus-dns/isthmus/internal/nodeprobe"
+	"github.com/isthmus-dns/isthmus/internal/pkg/nodeprobe"
 )
 
 // deadNodeRecheck is how soon a remote cluster's loss brings back the last local endpoints, and a failed withdrawal is repeated.

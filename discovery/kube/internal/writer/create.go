@@ -31,7 +31,7 @@ import (
 	"github.com/isthmus-dns/isthmus/discovery/kube/internal/mirror"
 	"github.com/isthmus-dns/isthmus/discovery/kube/internal/report"
 	"github.com/isthmus-dns/isthmus/discovery/lognews"
-	"github.com/isthmus-dns/isthmus/internal/wake"
+	"github.com/isthmus-dns/isthmus/internal/pkg/wake"
 )
 
 const (

@@ -16,7 +16,7 @@ import (
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/discovery/kube/internal/managed"
 	"github.com/isthmus-dns/isthmus/discovery/kube/internal/mirror"
-	"github.com/isthmus-dns/isthmus/internal/overlap"
+	"github.com/isthmus-dns/isthmus/internal/pkg/overlap"
 )
 
 // This file has slices written again, for the reason that package overlap gives. It follows the watch instead of the writes, because

@@ -29,8 +29,8 @@ import (
 	"github.com/isthmus-dns/isthmus/gossip/replica/internal/stream"
 	"github.com/isthmus-dns/isthmus/gossip/replica/wire"
 	"github.com/isthmus-dns/isthmus/gossip/trust"
-	"github.com/isthmus-dns/isthmus/internal/backoff"
-	"github.com/isthmus-dns/isthmus/internal/pods"
+	"github.com/isthmus-dns/isthmus/internal/model/pods"
+	"github.com/isthmus-dns/isthmus/internal/pkg/backoff"
 )
 
 // Config is what an agent's copy of the table needs.

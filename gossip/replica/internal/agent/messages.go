@@ -18,7 +18,7 @@ import (
 	"github.com/isthmus-dns/isthmus/gossip/replica/internal/stream"
 	"github.com/isthmus-dns/isthmus/gossip/replica/wire"
 	"github.com/isthmus-dns/isthmus/gossip/trust"
-	"github.com/isthmus-dns/isthmus/internal/ledger"
+	"github.com/isthmus-dns/isthmus/internal/model/ledger"
 )
 
 // handleMessage dispatches a message from the watcher.

@@ -23,7 +23,7 @@ import (
 	"github.com/isthmus-dns/isthmus/gossip/replica/internal/store"
 	"github.com/isthmus-dns/isthmus/gossip/replica/internal/stream"
 	"github.com/isthmus-dns/isthmus/gossip/replica/wire"
-	"github.com/isthmus-dns/isthmus/internal/wake"
+	"github.com/isthmus-dns/isthmus/internal/pkg/wake"
 )
 
 // An agent's snapshot is a magic line, length-delimited protobufs (SnapshotHeader, then PullResponses), and the

@@ -23,7 +23,7 @@ import (
 	"github.com/isthmus-dns/isthmus/gossip/replica/internal/rpc"
 	"github.com/isthmus-dns/isthmus/gossip/replica/internal/store"
 	"github.com/isthmus-dns/isthmus/gossip/replica/wire"
-	"github.com/isthmus-dns/isthmus/internal/backoff"
+	"github.com/isthmus-dns/isthmus/internal/pkg/backoff"
 )
 
 const (

@@ -17,7 +17,7 @@ import (
 	"github.com/isthmus-dns/isthmus/gossip/replica/internal/rpc"
 	"github.com/isthmus-dns/isthmus/gossip/replica/internal/store"
 	"github.com/isthmus-dns/isthmus/gossip/replica/wire"
-	"github.com/isthmus-dns/isthmus/internal/backoff"
+	"github.com/isthmus-dns/isthmus/internal/pkg/backoff"
 )
 
 // Behind a firewall, a watcher still gossips over the connections that it opens, and nothing looks wrong from there. So it asks

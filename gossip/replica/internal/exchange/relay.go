@@ -20,7 +20,7 @@ import (
 	"github.com/isthmus-dns/isthmus/gossip/replica/internal/rpc"
 	"github.com/isthmus-dns/isthmus/gossip/replica/internal/store"
 	"github.com/isthmus-dns/isthmus/gossip/replica/wire"
-	"github.com/isthmus-dns/isthmus/internal/backoff"
+	"github.com/isthmus-dns/isthmus/internal/pkg/backoff"
 )
 
 // A relay publishes the updates of private clusters in the pool as if they were its own, and sends them each new version

@@ -70,7 +70,8 @@ func (n *Name) takenByTwin() error {
 	if isReplaced || time.Since(twin.seenAt) >= locality.SilentAfter {
 		return nil
 	}
-	return &TakenError{twin.conflict, fmt.Sprintf("this cluster takes over if that one is silent for %s, or is retired", locality.SilentAfter)}
+	remedy := fmt.Sprintf("this cluster takes over if that one is silent for %s, or is retired", locality.SilentAfter)
+	return &TakenError{twin.conflict, remedy}
 }
 
 // Tenure returns the local cluster's claim to its name, which must be stored: a cluster that returns after an outage

@@ -18,8 +18,8 @@ import (
 	"github.com/isthmus-dns/isthmus/gossip/replica/internal/rpc"
 	"github.com/isthmus-dns/isthmus/gossip/replica/internal/store"
 	"github.com/isthmus-dns/isthmus/gossip/replica/wire"
-	"github.com/isthmus-dns/isthmus/internal/backoff"
-	"github.com/isthmus-dns/isthmus/internal/wake"
+	"github.com/isthmus-dns/isthmus/internal/pkg/backoff"
+	"github.com/isthmus-dns/isthmus/internal/pkg/wake"
 )
 
 // Source fetches parts from peers.

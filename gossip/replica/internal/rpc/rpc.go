@@ -25,7 +25,7 @@ import (
 
 	"github.com/isthmus-dns/isthmus/gossip/replica/wire"
 	"github.com/isthmus-dns/isthmus/gossip/trust"
-	"github.com/isthmus-dns/isthmus/internal/dial"
+	"github.com/isthmus-dns/isthmus/internal/pkg/dial"
 )
 
 // ALPN is the protocol that tells gRPC from gossip on a watcher's one port.

@@ -6,7 +6,7 @@ import (
 
 	"github.com/isthmus-dns/isthmus/gossip/part"
 	"github.com/isthmus-dns/isthmus/gossip/replica/internal/budget"
-	"github.com/isthmus-dns/isthmus/internal/memlimit"
+	"github.com/isthmus-dns/isthmus/internal/pkg/memlimit"
 )
 
 const (

@@ -7,7 +7,7 @@ import (
 
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/gossip/part"
-	"github.com/isthmus-dns/isthmus/internal/finding"
+	"github.com/isthmus-dns/isthmus/internal/model/finding"
 )
 
 // OverQuota returns a finding for each cluster of which the table lacks a service for that reason, or any export if service is "".

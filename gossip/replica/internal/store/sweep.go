@@ -8,7 +8,7 @@ import (
 
 	"github.com/isthmus-dns/isthmus/discovery/locality"
 	"github.com/isthmus-dns/isthmus/gossip/part"
-	"github.com/isthmus-dns/isthmus/internal/ledger"
+	"github.com/isthmus-dns/isthmus/internal/model/ledger"
 )
 
 const (

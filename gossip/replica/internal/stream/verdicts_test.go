@@ -11,7 +11,7 @@ import (
 	"github.com/isthmus-dns/isthmus/gossip/part"
 	"github.com/isthmus-dns/isthmus/gossip/replica/internal/rpc"
 	"github.com/isthmus-dns/isthmus/gossip/replica/wire"
-	"github.com/isthmus-dns/isthmus/internal/pathhealth"
+	"github.com/isthmus-dns/isthmus/internal/model/pathhealth"
 )
 
 var deadAddress = discovery.WholeAddress(netip.MustParseAddr("192.0.2.1"))

@@ -10,8 +10,8 @@ import (
 	"github.com/isthmus-dns/isthmus/discovery"
 	"github.com/isthmus-dns/isthmus/gossip/part"
 	"github.com/isthmus-dns/isthmus/gossip/replica/wire"
-	"github.com/isthmus-dns/isthmus/internal/ipfamily"
-	"github.com/isthmus-dns/isthmus/internal/ledger"
+	"github.com/isthmus-dns/isthmus/internal/model/ipfamily"
+	"github.com/isthmus-dns/isthmus/internal/model/ledger"
 )
 
 // MaxRouting is the length of the longest routing policy, in bytes.

@@ -15,7 +15,7 @@ import (
 	"time"
 
 	"github.com/isthmus-dns/isthmus/gossip"
-	"github.com/isthmus-dns/isthmus/internal/finding"
+	"github.com/isthmus-dns/isthmus/internal/model/finding"
 )
 
 const (

@@ -1,0 +1,143 @@
+package demo
+
+import (
+	"cmp"
+	"context"
+	_ "embed" // the panel
+	"encoding/json"
+	"fmt"
+	"net"
+	"net/http"
+	"net/http/httputil"
+	"net/url"
+	"slices"
+	"strconv"
+	"sync/atomic"
+	"time"
+
+	"github.com/isthmus-dns/isthmus/internal/pkg/httpserver"
+	"github.com/isthmus-dns/isthmus/internal/status"
+	"github.com/isthmus-dns/isthmus/internal/status/api"
+)
+
+// panel is the module that the web UI loads for the switches.
+//
+//go:embed panel.js
+var panel []byte
+
+// page serves the watchers' web UI at /CLUSTER/ui/, and the switches.
+type page struct {
+	clusters  []*cluster
+	listener  net.Listener
+	requested atomic.Int64 // when a page last asked, in Unix seconds
+}
+
+// switches are the parts of a cluster that the page can switch off.
+type switches struct {
+	gateway, all atomic.Bool  // true: off
+	failing      atomic.Int64 // the percentage of requests to which its servers reply 503
+}
+
+// switchPollInterval is how soon a part notices that it was switched.
+const switchPollInterval = 50 * time.Millisecond
+
+// waitUntil waits until a part is on or off, or ctx ends.
+func waitUntil(ctx context.Context, switched func() bool) {
+	for ctx.Err() == nil && !switched() {
+		time.Sleep(switchPollInterval)
+	}
+}
+
+// isOpen reports whether a browser has shown the page within the last minute.
+func (p *page) isOpen() bool { return time.Since(time.Unix(p.requested.Load(), 0)) < time.Minute }
+
+func (p *page) run(ctx context.Context) error {
+	mux := http.NewServeMux()
+	mux.Handle("GET /{$}", http.RedirectHandler("/"+p.clusters[0].name+"/ui/", http.StatusFound))
+	for _, c := range p.clusters {
+		prefix := "/" + c.name
+		mux.Handle("GET "+prefix+"/ui/", http.StripPrefix(prefix+"/ui/", status.UI())) // also while the cluster is off
+		mux.Handle("GET "+prefix+"/api/", http.StripPrefix(prefix, p.proxyTo(c)))
+	}
+	mux.HandleFunc("GET /panel.js", func(w http.ResponseWriter, _ *http.Request) {
+		w.Header().Set("Content-Type", "text/javascript")
+		_, _ = w.Write(panel)
+	})
+	mux.HandleFunc("GET /switch", p.listSwitches)
+	mux.HandleFunc("POST /switch", p.setSwitch)
+	p.addReleasedRoutes(mux)
+	return httpserver.Run(ctx, &http.Server{Handler: httpserver.RestrictHosts(nil, http.NewCrossOriginProtection().Handler(mux))}, p.listener)
+}
+
+// proxyTo passes requests to a cluster's watcher. A header tells the web UI to load the panel, and where DNS is.
+func (p *page) proxyTo(c *cluster) http.Handler {
+	proxy := httputil.NewSingleHostReverseProxy(&url.URL{Scheme: "http", Host: fmt.Sprintf("127.0.0.1:%d", c.http)})
+	proxy.ErrorHandler = func(w http.ResponseWriter, _ *http.Request, _ error) {
+		http.Error(w, c.name+" is switched off. Switch it on, or look from another cluster", http.StatusBadGateway)
+	}
+	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		p.requested.Store(time.Now().Unix())
+		w.Header().Set("Isthmus-Demo", fmt.Sprintf(`{"panel": "/panel.js", "resolver": "@127.0.0.1 -p %d"}`, c.dns))
+		proxy.ServeHTTP(w, r)
+	})
+}
+
+func (p *page) listSwitches(w http.ResponseWriter, _ *http.Request) {
+	var all []map[string]any
+	for _, c := range p.clusters {
+		failing := c.switches.failing.Load()
+		state := map[string]any{"name": c.name, "cluster": !c.switches.all.Load(), "503": failing == 100, "percent": failing}
+		if !c.private {
+			state["gateway"] = !c.switches.gateway.Load()
+		}
+		all = append(all, state)
+	}
+	_ = json.NewEncoder(w).Encode(all) // fails only when the client has gone
+}
+
+func (p *page) setSwitch(w http.ResponseWriter, r *http.Request) {
+	percent, err := strconv.ParseInt(cmp.Or(r.FormValue("percent"), "100"), 10, 64)
+	if err != nil || percent < 0 || percent > 100 {
+		http.Error(w, "percent: want a number from 0 to 100", http.StatusBadRequest)
+		return
+	}
+
+	switch s, off := &p.requestedCluster(r).switches, r.FormValue("on") == "false"; r.FormValue("what") {
+	case "cluster":
+		s.all.Store(off)
+	case "503":
+		if off {
+			percent = 0
+		}
+		s.failing.Store(percent)
+	default:
+		s.gateway.Store(off)
+	}
+	p.listSwitches(w, r)
+}
+
+// requestedCluster returns the cluster that a request names. It is west if the request names none.
+func (p *page) requestedCluster(r *http.Request) *cluster {
+	return p.clusters[max(slices.IndexFunc(p.clusters, func(c *cluster) bool { return c.name == r.FormValue("cluster") }), 0)]
+}
+
+// addReleasedRoutes adds the routes that the page does not use, but scripts for earlier releases may.
+func (p *page) addReleasedRoutes(mux *http.ServeMux) {
+	mux.HandleFunc("GET /ui", func(w http.ResponseWriter, r *http.Request) {
+		fmt.Fprintf(w, "http://127.0.0.1:%d/ui/", p.requestedCluster(r).http)
+	})
+	mux.HandleFunc("GET /call", func(w http.ResponseWriter, r *http.Request) {
+		fmt.Fprint(w, cmp.Or(client{cluster: p.requestedCluster(r), service: r.FormValue("name")}.request(r.Context()), "failed"))
+	})
+	mux.HandleFunc("GET /encrypted", func(w http.ResponseWriter, r *http.Request) {
+		from, served := p.requestedCluster(r), map[string]uint64{}
+		watcher, _ := api.NewClient(fmt.Sprintf("127.0.0.1:%d", from.http)) // the address is valid
+		all, _ := watcher.Calls(r.Context())                                // there are none while the cluster is off
+		for _, c := range all.Calls {
+			if c.From == from.name {
+				served[c.To] += max(c.Calls-c.Failed, c.Requests.Total-c.Requests.ClientErrors)
+			}
+		}
+		_ = json.NewEncoder(w).Encode(served)
+	})
+}

@@ -1,0 +1,87 @@
+package install
+
+import (
+	"io"
+	"os"
+	"path/filepath"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/isthmus-dns/isthmus/gossip/trust"
+	"github.com/isthmus-dns/isthmus/internal/cli/pki"
+)
+
+// TestExpiredCertificates: after new certificates for expired ones, connect waits until a kubelet has brought them to the Pods.
+func TestExpiredCertificates(t *testing.T) {
+	if testing.Short() {
+		t.Skip("too slow for the race detector")
+	}
+	authority, err := trust.NewAuthority("prod")
+	require.NoError(t, err)
+	for lifetime, want := range map[time.Duration]time.Duration{time.Hour: peersTimeout, -time.Hour: secretTimeout} {
+		certificate, _, err := authority.Issue(trust.ID{Clusterset: "prod", Cluster: "west", Role: trust.Watcher}, lifetime)
+		require.NoError(t, err)
+		c, _ := fakeCluster(t, "west")
+		c.installed = true
+		c.expired = certExpired(certificate)
+		f := &fleet{Options: Options{Out: io.Discard, PKI: pki.Dir(filepath.Join(t.TempDir(), "pki"))}, clusters: []*cluster{c}}
+		require.NoError(t, f.prepare(true))
+		got, _ := f.peersLimit()
+		require.Equal(t, want, got)
+	}
+	require.Greater(t, secretTimeout, 2*time.Minute, "a kubelet's round and its cache")
+}
+
+// TestConnectDuringRotation: connect neither starts a rotation of the CA, nor undoes or skips one of its steps.
+func TestConnectDuringRotation(t *testing.T) {
+	old, err := trust.NewAuthority("prod")
+	require.NoError(t, err)
+	next, err := trust.NewAuthority("prod")
+	require.NoError(t, err)
+	type cas []*trust.Authority
+	bundle := func(all cas) (text []byte) {
+		for _, ca := range all {
+			text = append(text, ca.CertPEM()...)
+		}
+		return text
+	}
+
+	const unfinished = "finish the rotation first"
+	for _, tt := range []struct {
+		name               string
+		directory, trusted cas
+		issuer             *trust.Authority
+		want               string
+	}{
+		{"no rotation", cas{old}, cas{old}, old, ""},
+		{"unknown CA", cas{next}, cas{old}, old, pki.LostCAHint},
+		{"new CA not trusted yet", cas{next, old}, cas{old}, old, pki.LostCAHint},
+		{"would remove the new CA", cas{old}, cas{next, old}, old, unfinished},
+		{"would remove the new issuer", cas{old}, cas{next, old}, next, unfinished},
+		{"would remove the old issuer", cas{next}, cas{next, old}, old, unfinished},
+		{"keeps both", cas{old, next}, cas{old, next}, old, ""},
+		{"ends the rotation", cas{next}, cas{next, old}, next, ""},
+	} {
+		t.Run(tt.name, func(t *testing.T) {
+			dir := pki.Dir(t.TempDir())
+			key, err := tt.directory[0].KeyPEM()
+			require.NoError(t, err)
+			require.NoError(t, os.WriteFile(dir.CAKey(), key, 0o600))
+			require.NoError(t, os.WriteFile(dir.CA(), bundle(tt.directory), 0o600))
+			c, _ := fakeCluster(t, "west")
+			c.caPEM = bundle(tt.trusted)
+			c.certPEM, _, err = tt.issuer.Issue(trust.ID{Clusterset: "prod", Cluster: "west", Role: trust.Watcher}, time.Hour)
+			require.NoError(t, err)
+
+			f := &fleet{Options: Options{Out: io.Discard, PKI: dir}, clusters: []*cluster{c}}
+			err = f.issueCertificates()
+			if tt.want == "" {
+				require.NoError(t, err)
+			} else {
+				require.ErrorContains(t, err, tt.want)
+			}
+		})
+	}
+}

@@ -1,0 +1,221 @@
+package install
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+	"time"
+
+	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+
+	"github.com/isthmus-dns/isthmus/internal/cli/install/kubeclient"
+	"github.com/isthmus-dns/isthmus/internal/pkg/backoff"
+	"github.com/isthmus-dns/isthmus/internal/status/api"
+)
+
+// Disconnect uninstalls Isthmus from the clusters, and removes their services from the remaining ones. It first warns of
+// private clusters that lose their last relay, and of zones that are delegated to the clusters. If another tool manages one of
+// them, it changes nothing, and prints the steps for that tool.
+func Disconnect(ctx context.Context, o Options) error {
+	f, err := openFleet(ctx, o)
+	if err != nil {
+		return err
+	}
+	return f.disconnect(ctx)
+}
+
+func (f *fleet) disconnect(ctx context.Context) error {
+	err := f.inParallel(func(ctx context.Context, c *cluster) error {
+		if err := c.inspectTakeover(ctx); err != nil {
+			return err
+		}
+		if c.hasIsthmus() {
+			s, _ := c.status(ctx) // a broken cluster must be removable
+			c.nameTaken = s.NameTaken
+		}
+		if !c.installed { // an interrupted run must be able to finish
+			return nil
+		}
+		return c.RefuseWhileRouted(ctx, "uninstalling")
+	})(ctx)
+	if err != nil {
+		return err
+	}
+	all, err := readMembers(f.PKI)
+	if err != nil {
+		return err
+	}
+	var left []string
+	for _, c := range f.clusters {
+		isMember := c.hasIsthmus() || all[c.Name].Context == c.Context // not one that only has the same name
+		if isMember && !c.nameTaken {
+			left = append(left, c.Name)
+		}
+	}
+	cutsOff := f.warnOfLastRelays(f.privateClusters(ctx, all), all, left)
+	isDelegated := f.warnOfDelegations(ctx)
+	if slices.ContainsFunc(f.clusters, func(c *cluster) bool { return c.foreign != nil }) {
+		return f.printUninstallSteps()
+	}
+	if f.DryRun {
+		_, err := fmt.Fprintf(f.Out, "Dry run: Isthmus would be uninstalled from %s.\n", strings.Join(f.names(), ", "))
+		return err
+	}
+	if cutsOff || isDelegated {
+		fmt.Fprintf(f.Out, "Continuing in %s: press Ctrl-C to cancel.\n", warningPause)
+		if !backoff.Sleep(ctx, warningPause) {
+			return errors.New("interrupted: nothing was changed")
+		}
+	}
+	if err := f.inParallel(f.uninstall)(ctx); err != nil {
+		return err
+	}
+
+	for _, c := range f.clusters {
+		if all[c.Name].Context != c.Context { // the file may be that of another cluster with the same name
+			continue
+		}
+		if c.nameTaken { // the other clusters keep the name among their seeds and relays, for its successor
+			if err := Forget(f.PKI, c.Name); err != nil {
+				return err
+			}
+			continue
+		}
+		if err := f.forgetTunnel(c); err != nil {
+			return err
+		}
+	}
+	return f.removeMembers(ctx, left)
+}
+
+// warningPause is the time to read a warning. A prompt would break scripts.
+const warningPause = 10 * time.Second
+
+// privateClusters returns the relays of each private cluster. The watchers also know those of partners, and a cluster's stored values
+// stand in if no watcher responds.
+func (f *fleet) privateClusters(ctx context.Context, all map[string]member) map[string][]string {
+	relays := map[string][]string{}
+	for _, c := range f.clusters {
+		if !c.isRelay() {
+			continue
+		}
+		s, _ := c.status(ctx) // a broken cluster must be removable
+		for _, known := range s.Clusters {
+			relays[known.Name] = known.Via
+		}
+	}
+	for name, m := range all {
+		if !m.Private || relays[name] != nil || slices.Contains(f.names(), name) {
+			continue
+		}
+		o := f.Options
+		o.Contexts = []string{m.Context}
+		if other, err := openFleet(ctx, o); err == nil { // removeMembers reports the error
+			for _, entry := range other.clusters[0].via() {
+				relays[name] = append(relays[name], relayName(entry))
+			}
+		}
+	}
+	return relays
+}
+
+// warnOfLastRelays names the private clusters that stay while all their relays leave, and reports whether there is any.
+func (f *fleet) warnOfLastRelays(relays map[string][]string, all map[string]member, left []string) (warned bool) {
+	stays := func(name string) bool { return !slices.Contains(left, name) }
+	for _, name := range slices.Sorted(maps.Keys(relays)) {
+		if via := relays[name]; stays(name) && len(via) > 0 && !slices.ContainsFunc(via, stays) {
+			remedy := "its administrator must add one to `via`"
+			if m, ours := all[name]; ours {
+				remedy = "isthmus connect --context " + m.Context + " --context RELAY --relay RELAY"
+			}
+			fmt.Fprintf(f.Out, "Warning: %s will be cut off, because it has no relay besides %s. Give it another first: %s\n", name, strings.Join(via, " and "), remedy)
+			warned = true
+		}
+	}
+	return warned
+}
+
+func (f *fleet) uninstall(ctx context.Context, c *cluster) error {
+	// Without its permissions, the forwarder can't restore the block.
+	rbac := c.Client.RbacV1()
+	if err := cmp.Or(kubeclient.IgnoreNotFound(rbac.RoleBindings(metav1.NamespaceSystem).Delete(ctx, forwarderName, metav1.DeleteOptions{})),
+		kubeclient.IgnoreNotFound(rbac.ClusterRoleBindings().Delete(ctx, forwarderName, metav1.DeleteOptions{}))); err != nil {
+		return err
+	}
+	if err := f.dns(c).Remove(ctx); err != nil {
+		return err
+	}
+	if c.installed && !c.nameTaken { // or the retirement would hit the cluster that has the name
+		err := f.retireFromOthers(ctx, c)
+		if ctx.Err() != nil {
+			return ctx.Err()
+		}
+		if err != nil {
+			f.report(c, "could not notify the remaining clusters (%v): run `isthmus retire %s --context CONTEXT` "+
+				"with the context of one of them, unless another cluster has taken over the name", err, c.Name)
+		}
+	}
+	// These roles own the objects created for exported Services, which are garbage-collected with them.
+	roles := metav1.ListOptions{LabelSelector: "app.kubernetes.io/part-of=isthmus"}
+	if err := c.Client.RbacV1().ClusterRoles().DeleteCollection(ctx, metav1.DeleteOptions{}, roles); err != nil {
+		return err
+	}
+	if err := c.Client.RbacV1().ClusterRoleBindings().DeleteCollection(ctx, metav1.DeleteOptions{}, roles); err != nil {
+		return err
+	}
+	for _, name := range []string{kubeclient.TestNamespace, namespace} {
+		if err := kubeclient.IgnoreNotFound(c.Client.CoreV1().Namespaces().Delete(ctx, name, metav1.DeleteOptions{})); err != nil {
+			return err
+		}
+	}
+	// Shorten the grace period: open connections would keep the tunnel running for minutes, and agents would wait for queries that no
+	// longer come. Pods are not replaced in a terminating namespace.
+	slow := metav1.ListOptions{LabelSelector: "app.kubernetes.io/name in (isthmus-tunnel, isthmus-agent, isthmus-nameserver)"}
+	if err := c.Client.CoreV1().Pods(namespace).DeleteCollection(ctx, metav1.DeleteOptions{GracePeriodSeconds: new(int64(10))}, slow); err != nil {
+		return err
+	}
+	err := f.progress(c).Await(ctx, kubeclient.RolloutTimeout, c.NamespaceDeleted(namespace))
+	if err == nil {
+		f.report(c, "Isthmus is uninstalled. Its annotations on your Services no longer have any effect")
+	}
+	return err
+}
+
+// retireFromOthers removes the cluster's services from all remaining clusters. It contacts any of their watchers, because seeds may be
+// gone, and the first cluster has none.
+func (f *fleet) retireFromOthers(ctx context.Context, c *cluster) error {
+	s, err := c.status(ctx)
+	all := slices.Collect(maps.Keys(c.peers))
+	for _, other := range s.Clusters {
+		all = append(all, other.Name)
+	}
+	leaves := func(name string) bool { return slices.Contains(f.names(), name) }
+	if !slices.ContainsFunc(all, func(name string) bool { return !leaves(name) }) {
+		return nil // no cluster remains
+	}
+	if err != nil {
+		return err
+	}
+	isListed := slices.ContainsFunc(s.Clusters, func(known api.Cluster) bool { return known.Name == c.Name })
+	if !s.Ready || s.NameTaken || !isListed { // the retirement would hit whichever cluster has the name
+		return errors.New("its watcher is not ready, or does not have the name")
+	}
+
+	command := append(slices.Clone(retireCommand), c.Name)
+	for _, m := range s.Members {
+		// Between a private cluster and its relay there is no address, and the local watcher passes it on.
+		if address := cmp.Or(m.Address, "127.0.0.1:7946"); !leaves(m.Cluster) && !slices.Contains(command, address) { // watchers may share one
+			command = append(command, "--watcher", address)
+		}
+	}
+	pod, err := c.PickWatcher(ctx)
+	if err != nil {
+		return err
+	}
+	_, err = c.ExecIn(ctx, namespace, pod, command...)
+	return err
+}

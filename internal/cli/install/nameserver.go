@@ -1,0 +1,202 @@
+package install
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"net/netip"
+	"regexp"
+	"slices"
+	"strings"
+	"text/tabwriter"
+	"time"
+
+	corev1 "k8s.io/api/core/v1"
+	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+	"k8s.io/apimachinery/pkg/runtime"
+
+	"github.com/isthmus-dns/isthmus/discovery"
+	"github.com/isthmus-dns/isthmus/internal/cli/install/kubeclient"
+	"github.com/isthmus-dns/isthmus/internal/cli/install/values"
+	"github.com/isthmus-dns/isthmus/internal/publish"
+)
+
+const (
+	nameServerService = "isthmus-nameserver"
+	awsBothProtocols  = "service.beta.kubernetes.io/aws-load-balancer-enable-tcp-udp-listener"
+)
+
+// publishedZones returns the zones of the value publish.
+func (s *stored) publishedZones() []publish.Zone {
+	var c publish.Config
+	_ = runtime.DefaultUnstructuredConverter.FromUnstructured(values.Publish.Get(s.values), &c) // the chart's schema refuses other types
+	return c.Zones
+}
+
+// servedZones returns the zones that the cluster's name servers answer for, none if it runs none.
+func (s *stored) servedZones() []publish.Zone {
+	if enabled, given := values.NameServerEnabled.Lookup(s.values); given && !enabled {
+		return nil
+	}
+	return s.publishedZones()
+}
+
+// prepareNameServers refuses a load balancer that would harm the nodes, and annotates a new one for its cloud.
+func (f *fleet) prepareNameServers(_ context.Context, c *cluster) error {
+	served := c.servedZones()
+	dropped := slices.DeleteFunc(c.previous.servedZones(), func(old publish.Zone) bool {
+		return slices.ContainsFunc(served, func(z publish.Zone) bool { return z.Name == old.Name })
+	})
+	if len(dropped) > 0 {
+		f.report(c, "Warning: its name server stops answering for %s: remove it from the parent zone", publish.ZoneNames(dropped))
+	}
+	if len(served) == 0 {
+		return nil
+	}
+	if values.NameServerClass.Get(c.values) == "" && c.hasServiceLB() {
+		return errors.New("ServiceLB would give port 53 of every node to the name servers, and break the nodes' own lookups and image pulls: " +
+			"disable servicelb and install another load balancer such as MetalLB, or select one with nameServer.service.loadBalancerClass, " +
+			"or set nameServer.enabled to false in --values")
+	}
+	if len(c.previous.servedZones()) > 0 { // other annotations could replace the load balancer and its address
+		return nil
+	}
+	given := values.NameServerAnnotations.Get(c.values)
+	defaults, err := f.balancerDefaults(c, values.NameServerAnnotations)
+	if err != nil {
+		return err
+	}
+	if c.cloud() == "aws" {
+		defaults[awsBothProtocols] = "true"
+	}
+	if len(defaults) > 0 {
+		values.NameServerAnnotations.Set(c.values, withDefaults(given, defaults))
+	}
+	return nil
+}
+
+// The nodes of k3s and RKE2 list their flags in an annotation, as JSON, including those of the configuration file.
+var (
+	disablesServiceLB = regexp.MustCompile(`"--disable","([^"]*,)?\s*servicelb[",]`)
+	enablesServiceLB  = regexp.MustCompile(`"--enable-servicelb"(\]|,"(true|-))`)
+)
+
+// hasServiceLB reports whether Services without a class get the load balancer of k3s, which uses host ports. RKE2 has it on request.
+func (c *cluster) hasServiceLB() bool {
+	if strings.Contains(c.Version, "+k3s") {
+		return !c.AnyNode(func(n corev1.Node) bool { return disablesServiceLB.MatchString(n.Annotations["k3s.io/node-args"]) })
+	}
+	return c.AnyNode(func(n corev1.Node) bool { return enablesServiceLB.MatchString(n.Annotations["rke2.io/node-args"]) })
+}
+
+// warnOfDifferentPublish reports clusters whose name servers would disagree. It is no error, because a change may be rolled out in turn.
+func (f *fleet) warnOfDifferentPublish() {
+	known := slices.DeleteFunc(slices.Clone(f.clusters), func(c *cluster) bool { return c.foreign != nil })
+	for _, c := range known {
+		if fmt.Sprint(values.Publish.Get(c.values)) != fmt.Sprint(values.Publish.Get(known[0].values)) {
+			f.report(c, "Warning: publish differs from that of %s: give all clusters the same with --values", known[0].Name)
+		}
+	}
+}
+
+// awaitNameServers waits for the address of the name servers' load balancer.
+func (f *fleet) awaitNameServers(ctx context.Context, c *cluster) error {
+	if len(c.servedZones()) == 0 {
+		return nil
+	}
+	began := time.Now()
+	return f.progress(c).Await(ctx, balancerTimeout, func(ctx context.Context) (string, error) {
+		if err := c.readNameServerAddresses(ctx); err != nil || len(c.nameServerAddresses) > 0 {
+			return "", err
+		}
+		activity, err := c.balancerActivity(ctx, nameServerService, values.NameServerAnnotations, began)
+		if err == nil && activity == "" && time.Since(began) > expectedBalancerTimeout {
+			return "", kubeclient.Permanent(fmt.Errorf("no controller provides a load balancer for the Service %s: "+
+				"install one that supports UDP, or set nameServer.enabled to false in --values", nameServerService))
+		}
+		return strings.TrimSuffix("waiting for the address of the name servers: "+activity, ": "), err
+	})
+}
+
+func (c *cluster) readNameServerAddresses(ctx context.Context) error {
+	service, err := c.Client.CoreV1().Services(c.ownNamespace()).Get(ctx, nameServerService, metav1.GetOptions{})
+	if err != nil {
+		return err
+	}
+	c.nameServerAddresses = nil
+	for _, ingress := range service.Status.LoadBalancer.Ingress {
+		if address := cmp.Or(ingress.IP, ingress.Hostname); address != "" {
+			c.nameServerAddresses = append(c.nameServerAddresses, address)
+		}
+	}
+	return nil
+}
+
+// printDelegation prints the records that the parent zones need.
+func (f *fleet) printDelegation(context.Context) error {
+	var delegations, addresses []string
+	add := func(to *[]string, line string) {
+		if !slices.Contains(*to, line) {
+			*to = append(*to, line)
+		}
+	}
+	for _, c := range f.clusters {
+		for _, zone := range c.servedZones() {
+			for _, name := range zone.NameServers {
+				add(&delegations, fmt.Sprintf("%s.\tNS\t%s.", zone.Name, name))
+			}
+			for _, address := range c.nameServerAddresses {
+				add(&addresses, c.addressRecord(zone, address))
+			}
+		}
+	}
+	if len(delegations) == 0 {
+		return nil
+	}
+	fmt.Fprint(f.Out, "\nAdd these records to the parent zone:\n\n")
+	table := tabwriter.NewWriter(f.Out, 0, 0, 2, ' ', 0)
+	for _, line := range append(delegations, addresses...) {
+		fmt.Fprintf(table, "    %s\n", line)
+	}
+	fmt.Fprint(table, "\nReserve each address with your provider: if a load balancer releases it, its next owner can answer for the zone.\n")
+	return table.Flush()
+}
+
+// addressRecord returns the line of a zone file that points the cluster's name server to an address of its load balancer.
+func (c *cluster) addressRecord(zone publish.Zone, address string) string {
+	name, comment := "NAME", c.Name+": NAME is its name server above"
+	// Only their names can tell which cluster the name servers are meant for.
+	own := slices.DeleteFunc(slices.Clone(zone.NameServers), func(name string) bool {
+		return !strings.Contains("-"+strings.ReplaceAll(strings.TrimSuffix(name, zone.Name), ".", "-"), "-"+c.Name+"-")
+	})
+	if len(own) == 1 {
+		name, comment = own[0]+".", c.Name
+	}
+	ip, err := netip.ParseAddr(address)
+	if err == nil && discovery.IsPrivate(ip) && !zone.PrivateAddresses {
+		comment += ". Resolvers on the Internet cannot reach this private address: use a public one that forwards to it"
+	}
+	switch {
+	case err != nil: // RFC 2181 section 10.3
+		return fmt.Sprintf("%s\tA\tADDRESS ; %s. One record for each address of %s, because a name server cannot be a CNAME", name, comment, address)
+	case ip.Is6():
+		return fmt.Sprintf("%s\tAAAA\t%s ; %s", name, ip, comment)
+	}
+	return fmt.Sprintf("%s\tA\t%s ; %s", name, address, comment)
+}
+
+// warnOfDelegations names the clusters whose name servers will be uninstalled, and reports whether there is any.
+func (f *fleet) warnOfDelegations(ctx context.Context) (warned bool) {
+	for _, c := range f.clusters {
+		zones := c.servedZones()
+		if len(zones) == 0 {
+			continue
+		}
+		_ = c.readNameServerAddresses(ctx) // a broken cluster must be removable
+		fmt.Fprintf(f.Out, "Warning: %s runs a name server of %s, at %s. %s\n", c.Name, publish.ZoneNames(zones),
+			cmp.Or(strings.Join(c.nameServerAddresses, " and "), "an unknown address"), publish.UndelegateRemedy)
+		warned = true
+	}
+	return warned
+}

@@ -1,0 +1,177 @@
+package schedule_test
+
+import (
+	"fmt"
+	"math/rand/v2"
+	"net/netip"
+	"slices"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/isthmus-dns/isthmus/internal/pkg/schedule"
+)
+
+const period = 5 * time.Second
+
+var rates = schedule.Rates{Total: 200, Group: 100, Address: 8}
+
+type target struct {
+	turn    *schedule.Turn[*target]
+	group   int
+	address netip.Addr
+	outcome schedule.Outcome
+	starts  []time.Time
+}
+
+// world runs a schedule whose checks take no time.
+type world struct {
+	*schedule.Schedule[*target]
+	now     time.Time
+	groups  []*schedule.Group[*target]
+	targets []*target
+}
+
+func newWorld(groups int) *world {
+	w := &world{Schedule: schedule.New[*target](rates, period), now: time.Unix(1e9, 0)}
+	for range groups {
+		w.groups = append(w.groups, w.AddGroup())
+	}
+	return w
+}
+
+func (w *world) add(group, lane, address int, outcome schedule.Outcome) *target {
+	t := &target{group: group, address: netip.AddrFrom4([4]byte{10, byte(group), byte(address >> 8), byte(address)}), outcome: outcome}
+	t.turn = w.groups[group].Add(t, schedule.Place{Lane: lane, Address: t.address}, w.now)
+	w.targets = append(w.targets, t)
+	return t
+}
+
+func (w *world) run(d time.Duration) {
+	for end := w.now.Add(d); w.now.Before(end); w.now = w.now.Add(50 * time.Millisecond) {
+		for _, t := range w.Start(w.now) {
+			t.starts = append(t.starts, w.now)
+			if t.outcome == schedule.InDoubt {
+				t.turn.Finish(t.outcome, w.now.Add(period/2))
+			} else {
+				t.turn.Finish(t.outcome, w.now.Add(period))
+			}
+		}
+	}
+}
+
+// requireRates allows for one period's burst.
+func (w *world) requireRates(t *testing.T, periods, factor int) {
+	total, byGroup, byAddress := 0, map[int]int{}, map[netip.Addr]int{}
+	for _, target := range w.targets {
+		total += len(target.starts)
+		byGroup[target.group] += len(target.starts)
+		byAddress[target.address] += len(target.starts)
+	}
+
+	limit := factor * (periods + 1)
+	require.LessOrEqual(t, total, limit*rates.Total)
+	for _, n := range byGroup {
+		require.LessOrEqual(t, n, limit*rates.Group)
+	}
+	for _, n := range byAddress {
+		require.LessOrEqual(t, n, limit*rates.Address)
+	}
+}
+
+func TestAllTargetsAreCheckedWithinTheRates(t *testing.T) {
+	for seed := range uint64(20) {
+		random := rand.New(rand.NewPCG(seed, 0))
+		w := newWorld(1 + random.IntN(6))
+		for group := range w.groups {
+			addresses := 1 << random.IntN(10)
+			for range 1 << random.IntN(9) {
+				address := random.IntN(addresses)
+				w.add(group, address%3, address, schedule.Passed)
+			}
+		}
+
+		const periods = 200
+		w.run(periods * period)
+		w.requireRates(t, periods, 1)
+		for _, target := range w.targets {
+			last := len(target.starts) - 1
+			require.Positive(t, last, "seed %d", seed)
+			round := w.groups[target.group].Round(w.Share())
+			require.LessOrEqual(t, target.starts[last].Sub(target.starts[last-1]), round+round/5, "seed %d", seed)
+		}
+	}
+}
+
+func TestUrgentTargetsStarveNothing(t *testing.T) {
+	w := newWorld(4)
+	sameAddress, sameLane, otherGroup := w.add(0, 0, 0, schedule.Passed), w.add(0, 0, 1, schedule.Passed), w.add(3, 0, 0, schedule.Passed)
+	for i := range 3000 {
+		w.add(i%3, 0, 2+i, schedule.InDoubt)
+	}
+
+	const periods = 100
+	var churning []*target
+	for range periods * period / time.Second {
+		for _, old := range churning {
+			old.turn.Remove()
+		}
+		churning = churning[:0]
+		for range 20 {
+			churning = append(churning, w.add(0, 0, 0, schedule.Failed))
+		}
+		w.groups[0].Alarm(w.now)
+		w.run(time.Second)
+	}
+
+	w.requireRates(t, periods, 2)
+	for _, healthy := range []*target{sameAddress, sameLane, otherGroup} {
+		require.Greater(t, len(healthy.starts), periods*3/4)
+	}
+}
+
+func TestNewTargetsGoFirst(t *testing.T) {
+	w := newWorld(1)
+	for i := range 1000 {
+		w.add(0, 0, i, schedule.Passed)
+	}
+	w.run(30 * period)
+
+	added := w.add(0, 0, 1000, schedule.Passed)
+	w.run(time.Second)
+	require.Len(t, added.starts, 1)
+}
+
+func TestAlarmSamplesAllOwnersOfAnAddress(t *testing.T) {
+	w := newWorld(1)
+	var last *target
+	for _, owner := range append(slices.Repeat([]string{"shop", "bank"}, 100), "small") {
+		last = &target{outcome: schedule.Passed}
+		last.turn = w.groups[0].Add(last, schedule.Place{Owner: owner}, w.now)
+		w.now = w.now.Add(time.Millisecond)
+	}
+	for len(last.starts) < 2 {
+		w.run(period)
+	}
+	w.run(2 * period)
+
+	w.groups[0].Alarm(w.now)
+	w.run(2 * period)
+	require.Len(t, last.starts, 3)
+}
+
+func TestAlarmsLeaveTurnsToFailedPorts(t *testing.T) {
+	w := newWorld(1)
+	failed := w.add(0, 0, 0, schedule.Failed)
+	for owner := range 60 {
+		passing := &target{outcome: schedule.Passed}
+		passing.turn = w.groups[0].Add(passing, schedule.Place{Lane: 0, Address: failed.address, Owner: fmt.Sprint(owner)}, w.now)
+	}
+
+	for range 100 {
+		w.groups[0].Alarm(w.now)
+		w.run(period)
+	}
+	require.Greater(t, len(failed.starts), 4)
+}

@@ -1,0 +1,104 @@
+package istio_test
+
+import (
+	"net/http"
+	"net/http/httptest"
+	"strings"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+	"sigs.k8s.io/yaml"
+
+	"github.com/isthmus-dns/isthmus/internal/model/finding"
+	"github.com/isthmus-dns/isthmus/internal/routing/httprule"
+	"github.com/isthmus-dns/isthmus/internal/routing/istio"
+)
+
+const route = "route: [{destination: {host: web.shop.global}}]"
+
+// convert returns the rules as a tunnel gets them, and the problems.
+func convert(t *testing.T, rule string) (httprule.Set, string) {
+	var spec any
+	if yaml.Unmarshal([]byte("{hosts: [web.shop.global], http: [{"+rule+"}]}"), &spec) != nil {
+		return nil, "no YAML"
+	}
+	c := newCluster(t)
+	c.VirtualServices = append(c.VirtualServices, istio.ReadVirtualService(metav1.ObjectMeta{Namespace: "shop", Name: "web"}, spec, nil))
+	return c.rules(), strings.Join(finding.Texts(c.use("VirtualService shop/web").Findings), "; ")
+}
+
+func applies(set httprule.Set) bool {
+	r := httptest.NewRequest(http.MethodPost, "/orders/1?q=2", nil)
+	r.Header.Set("Plan", "gold")
+	rule, by := set.Find("web.shop", r)
+	return len(rule.Destinations()) > 0 && by != ""
+}
+
+func TestMatches(t *testing.T) {
+	for match, want := range map[string]bool{
+		"{uri: {exact: /orders/1}}":                           true,
+		"{uri: {exact: /orders/.}}":                           false,
+		"{uri: {prefix: /orders}, method: {exact: GET}}":      false,
+		"{method: {exact: GET}}, {method: {regex: PUT|POST}}": true,
+		"{uri: {regex: /orders|x}}":                           false,
+		"{headers: {plan: {prefix: go}}}":                     true,
+		"{authority: {exact: example.com}}":                   true,
+		"{authority: {prefix: web}}":                          false,
+		"{headers: {':authority': {exact: example.com}}}":     true,
+		"{headers: {':path': {exact: '/orders/1?q=2'}}}":      true,
+		"{headers: {':path': {exact: /orders/1}}}":            false,
+		"{gateways: [mesh, ingress], uri: {prefix: /orders}}": true,
+		"{gateways: [ingress]}, {uri: {prefix: /other}}":      false,
+		"{headers: {plan: {}}}":                               true,
+		"{headers: {other: {regex: '.*'}}}":                   false,
+	} {
+		set, problems := convert(t, "match: ["+match+"], "+route)
+		require.Empty(t, problems)
+		require.Equal(t, want, applies(set), match)
+	}
+}
+
+func TestInvalidRuleMatchesNoMore(t *testing.T) {
+	for rule, want := range map[string]string{
+		"match: [{queryParams: {q: {exact: x}}}], " + route:              "spec.http[0].match[0].queryParams is not supported",
+		"matches: [{uri: {exact: /x}}], " + route:                        `did you mean "match"?`,
+		"match: {uri: {exact: /x}}, " + route:                            "must be a list",
+		"match: [{uri: /x}], " + route:                                   "must be a mapping",
+		"match: [{headers: }], " + route:                                 "is empty",
+		"match: [{headers: {plan: {exact: true}}}], " + route:            "a string in quotes",
+		"match: [{uri: {regex: 'x)|(.*'}}], " + route:                    "not RE2",
+		"match: [{uri: {regex: '(abcd|.*){1,1000}'}}], " + route:         "too complex",
+		"route: [{destination: {host: web.shop.global, subset: V_2}}]":   "subset is not a lower-case DNS label",
+		"route: [{destination: {host: web.shop.global, subset: 2}}]":     "a string in quotes",
+		"route: [{destination: {host: web.shop.global, subsets: v2}}]":   `did you mean "subset"?`,
+		"rewrite: {uri: /}, " + route:                                    "spec.http[0].rewrite is not supported",
+		"rewrite: {authority: other}, " + route:                          "spec.http[0].rewrite is not supported",
+		"redirect: {uri: /}":                                             "spec.http[0].redirect is not supported",
+		"match: [{gateways: [ingress]}], " + route:                       "no rule for the requests of Pods",
+		"route: [{destination: {host: ledger.bank.global}}]":             "must be a service of namespace shop",
+		"route: [{destination: {host: ledger.bank.svc.cluster.local}}]":  "must be a service of namespace shop",
+		"route: [{destination: {host: example.com}}]":                    "must be [CLUSTER.]NAME",
+		"route: [{destination: {host: web.shop.global}, weight: '20%'}]": "must be a number",
+	} {
+		set, problems := convert(t, rule)
+		require.Contains(t, problems, want)
+		require.False(t, applies(set), rule)
+	}
+}
+
+func TestIgnoredFieldsAreNamed(t *testing.T) {
+	set, problems := convert(t, route+", fault: {}, timeout: 5, retries: {attempts: 1, retryOn: '503, unavailible'}")
+	require.True(t, applies(set))
+	require.Regexp(t, `fault is not supported.*timeout must be a duration.*did you mean "unavailable"`, problems)
+}
+
+func FuzzRules(f *testing.F) {
+	f.Add("match: [{headers: {plan: {regex: g.*}}}], retries: {attempts: 2, retryOn: 5xx}, " + route)
+	f.Add(`[{"Service":"web.shop","Rules":[{"Matches":[[{"Field":"Plan"}]],"Route":[{},{"weight":1}]}]}]`)
+	f.Fuzz(func(t *testing.T, text string) {
+		converted, _ := convert(t, text[:min(len(text), 4096)])
+		decoded, _ := httprule.Decode(text)
+		require.NotPanics(t, func() { applies(converted); applies(decoded) })
+	})
+}

@@ -1,0 +1,161 @@
+// Package serving decides whether a cluster can serve: for a name, a port and a client, which clusters are tried, in which order,
+// and what stands against each of the others.
+//
+// The tunnel routes connections and requests by the [Verdict], import slices follow it, and status, explain, drain and the metrics
+// report it. None of them adds a rule. DNS answers are its first stage: agents divide them by the same exports and policy, and
+// know nothing of ports, clients or ejections.
+//
+// The package is pure, apart from the random draws of [Verdict.InOrder]. Its inputs are the exports of package answer, which has
+// applied records, health checks and drains, and what the tunnel has observed. Package locality divides the traffic among backends
+// of equal rank.
+package serving
+
+import (
+	"fmt"
+	"slices"
+
+	"github.com/isthmus-dns/isthmus/discovery"
+	"github.com/isthmus-dns/isthmus/discovery/locality"
+	"github.com/isthmus-dns/isthmus/internal/model/access"
+	"github.com/isthmus-dns/isthmus/internal/routing/httprule"
+	"github.com/isthmus-dns/isthmus/internal/routing/outlier"
+	"github.com/isthmus-dns/isthmus/internal/routing/route"
+)
+
+// World holds the inputs of all verdicts.
+type World struct {
+	Source Source
+	// Observe may be nil, which leaves only the obstacles that records and health checks show.
+	Observe Observer
+}
+
+// Source has the exports and rules that local clients see. An answer.Decider is one. Its methods must not wait.
+type Source interface {
+	// Exports returns nil if no cluster exports the target, or the clients' location is not known yet.
+	Exports(Target) *Exports
+	RequestRules() httprule.Set
+	// Paths returns what Exports finds the paths with. It is nil while the clients' location is not known.
+	Paths() *route.View
+}
+
+// Observer returns what the tunnel has seen against a backend that would otherwise be tried, or None. It must not wait.
+type Observer func(Query, Backend) Obstacle
+
+// Target is a service, or its part in one cluster, or one of its members there, or one of its subsets.
+type Target struct {
+	Service         discovery.Key
+	Cluster, Member string
+	Subset          string // one that the exports publish
+	// WithLocal makes the local cluster a candidate like any other, instead of the fallback.
+	WithLocal bool
+}
+
+// Port is a port of a service. The zero value stands for any.
+type Port struct {
+	Number   uint16
+	Protocol discovery.Protocol
+}
+
+// String returns a form such as 80/tcp.
+func (p Port) String() string { return fmt.Sprintf("%d/%s", p.Number, p.Protocol) }
+
+// PortOf returns the Port of a record's port.
+func PortOf(p discovery.Port) Port { return Port{p.Port, p.Protocol} }
+
+// Name is what a client connects to. With only a Target, it is the tunnel's listener for that.
+type Name struct {
+	Target
+	// Global says that the client resolves the target's name, whose answers may bypass the tunnel.
+	Global bool
+	// Importer is set if the client uses the ordinary name of a Service that imports the target.
+	Importer *Importer
+}
+
+// Importer is a Service with the annotation isthmus.dev/import, as its EndpointSlices have it now.
+type Importer struct {
+	Key     discovery.Key
+	Cluster string // the local one
+	// HasPods reports that it has a selector or endpoints of its own. Ready and Total count these.
+	HasPods      bool
+	Ready, Total uint32
+	// TunnelPods are the ready endpoints that route to the tunnel.
+	TunnelPods uint32
+	Ports      []ImportedPort
+	// Blocked is why its slices cannot route to the tunnel, or None.
+	Blocked Obstacle
+}
+
+// ImportedPort is a port of an importing Service.
+type ImportedPort struct {
+	discovery.Port
+	Exported uint16 // the port of the target that it routes to; 0 for none
+}
+
+// Query is the input of [World.Decide].
+type Query struct {
+	Name
+	Port Port
+	// Rule routes the client's HTTP request. It is nil for a connection.
+	Rule *httprule.Rule
+	// RuleBy names the object that has the Rule, if there is one.
+	RuleBy string
+	// Clients must all be allowed by a cluster's client rules. Without any, the rules are not applied.
+	Clients []access.Client
+	// Scope is for the Observer. It selects the ejections of one client and path, beside those for all.
+	Scope outlier.Scope
+	// Without are clusters that are assumed to be down.
+	Without []string
+}
+
+// Exports are all exports of a target, as local clients see them. They are immutable.
+type Exports struct {
+	Viewer discovery.Viewer
+	Policy locality.Policy
+	All    []Export
+	// Plan is what package locality makes of All. It may be nil.
+	Plan *locality.Plan
+	// Affine reports that the policy keeps each client in one cluster.
+	Affine bool
+	// MayHaveOneWriter reports that the exports have priorities or a failover delay.
+	MayHaveOneWriter bool
+	// Listening are the ports on which the tunnel listens for the target, and Resolves reports that DNS points there.
+	Listening []Port
+	Resolves  bool
+	// IncludesLocal reports that the virtual IP stands for the local cluster too. BypassesTunnel reports that it routes straight to
+	// the local Pods while these have all traffic, except on the ports in PerRequest.
+	IncludesLocal, BypassesTunnel bool
+	// PerRequest are the ports on which the tunnel routes each request.
+	PerRequest []Port
+}
+
+// Export is one cluster's export of a service.
+type Export struct {
+	// Candidate is the export as package locality gets it.
+	Candidate locality.Candidate
+	Service   *discovery.Service
+	// Ready, Serving and Total count its endpoints, as the methods of Service do.
+	Ready, Serving, Total uint32
+	// Forwarding is how the local tunnel reaches it, and Relays are the clusters that it then needs one of.
+	Forwarding route.Kind
+	Relays     []string
+	// DownPorts fail their health checks at its gateway, while others pass.
+	DownPorts []Port
+	// Answers is its share of the DNS answers.
+	Answers float64
+}
+
+// IsLocal reports whether an export is the local cluster's.
+func (x *Exports) IsLocal(e *Export) bool { return e.Candidate.Cluster == x.Viewer.Cluster }
+
+// HasPriorities reports whether the owners have given the clusters different priorities.
+func (x *Exports) HasPriorities() bool {
+	return slices.ContainsFunc(x.All, func(e Export) bool { return e.Candidate.Priority != x.All[0].Candidate.Priority })
+}
+
+// maySplit reports whether requests may be served in several clusters at once.
+func (x *Exports) maySplit() bool { return x != nil && !x.MayHaveOneWriter }
+
+// HasPort reports whether the export has a port.
+func (e *Export) HasPort(port Port) bool {
+	return port == Port{} || slices.ContainsFunc(e.Service.Ports, func(p discovery.Port) bool { return PortOf(p) == port })
+}

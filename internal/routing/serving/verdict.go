@@ -1,0 +1,112 @@
+package serving
+
+import (
+	"cmp"
+	"slices"
+
+	"github.com/isthmus-dns/isthmus/internal/routing/route"
+)
+
+// Verdict is the result of [World.Decide].
+type Verdict struct {
+	// Backends are all the backends that the name may route to. One cluster can have several: see Clusters.
+	Backends []Backend
+	legs     []leg
+}
+
+// Backend is a port of a service in one cluster.
+type Backend struct {
+	Target  Target
+	Cluster string // "" if no cluster exports the target
+	Port    Port
+	// Subset is that of a rule's destination. Target has it too, unless it is made of whole clusters.
+	Subset   string
+	Obstacle Obstacle
+	// Share is its part of the name's new connections or requests.
+	Share float64
+	Ready uint32 // endpoints
+	// Direct reports that clients reach it without the local tunnel. Otherwise Path says how the tunnel does.
+	Direct bool
+	Path   route.Kind
+	// Pinned reports that a rule has chosen the cluster, and Affine that the routing policy keeps each client in one.
+	Pinned, Affine bool
+	// Standby reports that a rule gives it no traffic while another destination of its rank remains.
+	Standby bool
+	// Holds reports that its failover delay keeps clients from other backends, whatever the tunnel has seen.
+	Holds bool
+	// Splits reports that a request may go to another backend of its target that splits, because this one is full or fails more. It
+	// is false for a drained one, past a rule's pin, and for a service that may have one writer.
+	Splits bool
+	// Export is Exports.All[Index] of its target. It is nil for an importer's own Pods, and with NotExported.
+	Export *Export
+	Index  int
+}
+
+// Rank returns when the backend is tried.
+func (b *Backend) Rank() Rank {
+	if b.Holds {
+		return RankUsable
+	}
+	return b.Obstacle.Rank()
+}
+
+// Serves reports whether the backend gets traffic, and is expected to handle it.
+func (b *Backend) Serves() bool { return b.Share > 0 && b.Obstacle.Works() }
+
+// IsSame reports whether two backends are for the same service, subset and cluster.
+func (b *Backend) IsSame(o Backend) bool {
+	return b.Target.Service == o.Target.Service && b.Subset == o.Subset && b.Cluster == o.Cluster
+}
+
+// Clusters returns one backend for each service, subset and cluster, with the sum of their shares. It is the one that has the most
+// traffic, or else the best one.
+func (v *Verdict) Clusters() []Backend {
+	var all []Backend
+	for _, b := range v.Backends {
+		i := slices.IndexFunc(all, b.IsSame)
+		if i < 0 {
+			all = append(all, b)
+			continue
+		}
+		sum := all[i].Share + b.Share
+		if cmp.Or(cmp.Compare(all[i].Share, b.Share), cmp.Compare(b.Obstacle.Rank(), all[i].Obstacle.Rank())) < 0 {
+			all[i] = b
+		}
+		all[i].Share = sum
+	}
+	return all
+}
+
+// ServedBy returns the clusters that serve the name, sorted. It is empty in an outage.
+func (v *Verdict) ServedBy() []string {
+	return v.clustersWhere((*Backend).Serves)
+}
+
+// Usable returns the clusters that nothing known stands against, sorted.
+func (v *Verdict) Usable() []string {
+	return v.clustersWhere(func(b *Backend) bool { return b.Obstacle == None })
+}
+
+func (v *Verdict) clustersWhere(matches func(*Backend) bool) (clusters []string) {
+	for i := range v.Backends {
+		if b := &v.Backends[i]; matches(b) {
+			clusters = append(clusters, b.Cluster)
+		}
+	}
+	slices.Sort(clusters)
+	return slices.Compact(clusters)
+}
+
+// BestRank returns the rank of the backends that are tried first, or RankNever if there are none.
+func (v *Verdict) BestRank() Rank {
+	best := RankNever
+	for i := range v.Backends {
+		best = min(best, v.Backends[i].Rank())
+	}
+	return best
+}
+
+// UsesTunnel reports whether any backend is reached through the local tunnel.
+func (v *Verdict) UsesTunnel() bool {
+	return slices.ContainsFunc(v.Backends, func(b Backend) bool { return !b.Direct })
+}
