@@ -26,11 +26,15 @@ var ipv4Embeddings = []netip.Prefix{
 // Destination returns the IPv4 address embedded in an IPv6 address, or else the address itself.
 func Destination(a netip.Addr) netip.Addr {
 	a = a.Unmap()
-	if a.Is4() || a.IsLoopback() || !slices.ContainsFunc(ipv4Embeddings, func(p netip.Prefix) bool { return p.Contains(a) }) {
+	if a.Is4() || a.IsLoopback() || !anyContains(ipv4Embeddings, a) { // ::1 is inside ::/96
 		return a
 	}
 	b := a.As16()
 	return netip.AddrFrom4([4]byte(b[12:]))
+}
+
+func anyContains(prefixes []netip.Prefix, a netip.Addr) bool {
+	return slices.ContainsFunc(prefixes, func(p netip.Prefix) bool { return p.Contains(a) })
 }
 
 // Fit reports whether an address from a remote cluster is safe to serve or dial. It rejects addresses that point to
@@ -38,15 +42,17 @@ func Destination(a netip.Addr) netip.Addr {
 // loopback or to the cloud's metadata service.
 func Fit(a netip.Addr) bool {
 	a = Destination(a)
-	return !a.IsLoopback() && !a.IsLinkLocalUnicast() && !a.IsUnspecified() && !a.IsMulticast() && !slices.Contains(metadataAddrs, a)
+	return !a.IsLoopback() && !a.IsLinkLocalUnicast() && !a.IsUnspecified() && !a.IsMulticast() &&
+		!slices.Contains(metadataAddrs, a)
 }
 
 // sharedAddresses are those of carrier-grade NAT (RFC 6598), which clouds use for Pods.
 var sharedAddresses = netip.MustParsePrefix("100.64.0.0/10")
 
 // IsPrivate reports whether an address is for use inside one network, so that the Internet cannot reach it.
-func IsPrivate(a netip.Addr) bool {
-	a = Destination(a)
+func IsPrivate(a netip.Addr) bool { return inPrivateRange(Destination(a)) }
+
+func inPrivateRange(a netip.Addr) bool {
 	return a.IsPrivate() || sharedAddresses.Contains(a)
 }
 
@@ -59,30 +65,37 @@ func FitFrom(own *Cluster) func(netip.Addr) bool {
 	if own == nil {
 		return Fit
 	}
-	loopback := own.onLoopback()
+
+	allowsLoopback := own.isOnLoopback()
 	return func(a netip.Addr) bool {
-		at := Destination(a)
-		inside := func(p netip.Prefix) bool { return p.Contains(at) }
-		if slices.ContainsFunc(own.PodCIDRs, inside) || slices.ContainsFunc(own.ServiceCIDRs, inside) {
+		destination := Destination(a)
+		if anyContains(own.PodCIDRs, destination) || anyContains(own.ServiceCIDRs, destination) {
 			return false
 		}
-		return loopback && a.Unmap().IsLoopback() || Fit(a)
+		if allowsLoopback && a.Unmap().IsLoopback() {
+			return true
+		}
+		return Fit(a)
 	}
 }
 
-func (c *Cluster) onLoopback() bool {
-	at := func(g Gateway) bool { return slices.ContainsFunc(g.Addresses, netip.Addr.IsLoopback) }
-	relayAt := func(r Relay) bool {
+// isOnLoopback reports whether the cluster's tunnel, a relay or a gateway set has a loopback address.
+func (c *Cluster) isOnLoopback() bool {
+	gatewayOnLoopback := func(g Gateway) bool { return slices.ContainsFunc(g.Addresses, netip.Addr.IsLoopback) }
+	setOnLoopback := func(s GatewaySet) bool { return slices.ContainsFunc(s.Gateways, gatewayOnLoopback) }
+	relayOnLoopback := func(r Relay) bool {
 		addr, _ := netip.ParseAddrPort(r.Address) // a host name gives the zero value
 		return addr.Addr().IsLoopback()
 	}
-	return slices.ContainsFunc(c.Tunnel, at) || slices.ContainsFunc(c.Via, relayAt) ||
-		slices.ContainsFunc(c.GatewaySets, func(s GatewaySet) bool { return slices.ContainsFunc(s.Gateways, at) })
+
+	return slices.ContainsFunc(c.Tunnel, gatewayOnLoopback) ||
+		slices.ContainsFunc(c.Via, relayOnLoopback) ||
+		slices.ContainsFunc(c.GatewaySets, setOnLoopback)
 }
 
 // Overlapping returns a cluster's network, and the other clusters there that use
-// its addresses, each with a range of theirs, as in "east (10.1.0.0/16)". The list
-// is sorted by name.
+// its addresses, each with the overlapping CIDR, as in "east (10.1.0.0/16)". all must be sorted by name, and so is
+// the result.
 //
 // Clients on a shared network connect directly to remote Pods, never to remote ClusterIPs. So a Pod CIDR must not
 // overlap another cluster's Pod or Service CIDR, while Service CIDRs may overlap each other.
@@ -91,10 +104,12 @@ func Overlapping(cluster string, all []*Cluster) (network string, others []strin
 	if own == nil {
 		return "", nil
 	}
+
 	for _, c := range all {
 		if c == own || !c.SharesNetwork(own.Network) {
 			continue
 		}
+
 		shared, found := firstOverlap(c.PodCIDRs, slices.Concat(own.PodCIDRs, own.ServiceCIDRs))
 		if !found {
 			shared, found = firstOverlap(c.ServiceCIDRs, own.PodCIDRs)

@@ -20,7 +20,7 @@ const (
 	// MaxAddresses limits each list of addresses. NodePort gateways stop at
 	// 8 nodes; load balancers give a handful.
 	MaxAddresses = 64
-	// MaxEndpoints is what a record carries at most: a stable subset beyond.
+	// MaxEndpoints limits the endpoints in a record. A larger service publishes a stable subset.
 	// An A answer with 250 addresses fills a 4,096-byte message.
 	MaxEndpoints = 250
 	// MaxZones: the largest cloud region has fewer than 10 zones.
@@ -58,9 +58,32 @@ func (s *Service) Validate() error {
 	if s.Kind < KindClusterIP || s.Kind > KindExternal {
 		return fmt.Errorf("kind %d is unknown", s.Kind)
 	}
-	for _, list := range [...]struct {
-		of         string
-		have, most int
+
+	if err := s.validateLengths(); err != nil {
+		return err
+	}
+	if s.Weight > MaxWeight {
+		return fmt.Errorf("weight %d is above %d", s.Weight, MaxWeight)
+	}
+	if err := s.FailoverSettings().validate(); err != nil {
+		return err
+	}
+	if err := s.validateElements(); err != nil {
+		return err
+	}
+
+	if s.GatewaySet != "" {
+		if err := ValidLabel(s.GatewaySet); err != nil {
+			return fmt.Errorf("gateway set %.80q %w", s.GatewaySet, err)
+		}
+	}
+	return errors.Join(validAddrs(s.ClusterIPs), validGateways(s.Gateways), s.Imported.Validate(), s.Check.validate())
+}
+
+func (s *Service) validateLengths() error {
+	lists := [...]struct {
+		name          string
+		length, limit int
 	}{
 		{"ports", len(s.Ports), MaxPorts},
 		{"cluster IPs", len(s.ClusterIPs), MaxAddresses},
@@ -70,17 +93,18 @@ func (s *Service) Validate() error {
 		{"aliases", len(s.Aliases), MaxAliases},
 		{"clients", len(s.Clients), MaxClients},
 		{"subsets", len(s.Subsets), MaxSubsets},
-	} {
-		if list.have > list.most {
-			return fmt.Errorf("%d %s, at most %d are allowed", list.have, list.of, list.most)
+	}
+
+	for _, list := range lists {
+		if list.length > list.limit {
+			return fmt.Errorf("%d %s, at most %d are allowed", list.length, list.name, list.limit)
 		}
 	}
-	if s.Weight > MaxWeight {
-		return fmt.Errorf("weight %d is above %d", s.Weight, MaxWeight)
-	}
-	if err := s.FailoverSettings().validate(); err != nil {
-		return err
-	}
+	return nil
+}
+
+// validateElements returns the error of the first invalid element in the record's lists.
+func (s *Service) validateElements() error {
 	for _, p := range s.Ports {
 		if err := p.validate(); err != nil {
 			return err
@@ -94,6 +118,7 @@ func (s *Service) Validate() error {
 			return err
 		}
 	}
+
 	for _, a := range s.Aliases {
 		if err := ValidHostname(a); err != nil {
 			return fmt.Errorf("alias %.80q: %w", a, err)
@@ -104,6 +129,7 @@ func (s *Service) Validate() error {
 			return fmt.Errorf("client %.80q %w", c, err)
 		}
 	}
+
 	for _, e := range s.Endpoints {
 		if err := e.validate(); err != nil {
 			return err
@@ -114,15 +140,10 @@ func (s *Service) Validate() error {
 			return err
 		}
 	}
-	if s.GatewaySet != "" {
-		if err := ValidLabel(s.GatewaySet); err != nil {
-			return fmt.Errorf("gateway set %.80q %w", s.GatewaySet, err)
-		}
-	}
-	return errors.Join(validAddrs(s.ClusterIPs), validGateways(s.Gateways), s.Imported.Validate(), s.Check.validate())
+	return nil
 }
 
-// Validate says why a cluster's record breaks the model's bounds.
+// Validate returns an error if a cluster's record exceeds the model's bounds.
 func (c *Cluster) Validate() error {
 	if err := ValidLabel(c.Name); err != nil {
 		return fmt.Errorf("cluster name %.80q %w", c.Name, err)
@@ -130,10 +151,13 @@ func (c *Cluster) Validate() error {
 	if len(c.UID) > MaxUID || len(c.Instance) > MaxUID {
 		return fmt.Errorf("uid is longer than %d bytes", MaxUID)
 	}
-	if err := cmp.Or(validVersion(c.Version), validOptional(c.Network, ValidLabelValue, "network"), c.Locality.Validate()); err != nil {
+	err := cmp.Or(validVersion(c.Version), validOptional(c.Network, ValidLabelValue, "network"), c.Locality.Validate())
+	if err != nil {
 		return err
 	}
-	if len(c.PodCIDRs) > MaxCIDRs || len(c.ServiceCIDRs) > MaxCIDRs || len(c.GatewaySets) > MaxGateways || len(c.Features) > MaxFeatures {
+
+	if len(c.PodCIDRs) > MaxCIDRs || len(c.ServiceCIDRs) > MaxCIDRs ||
+		len(c.GatewaySets) > MaxGateways || len(c.Features) > MaxFeatures {
 		return errors.New("a list is too long")
 	}
 	for _, feature := range c.Features {
@@ -146,6 +170,7 @@ func (c *Cluster) Validate() error {
 			return errors.New("a CIDR is not valid")
 		}
 	}
+
 	for _, set := range c.GatewaySets {
 		if err := set.validate(); err != nil {
 			return err
@@ -199,20 +224,26 @@ func validGateways(gateways []Gateway) error {
 	if len(gateways) > MaxGateways {
 		return errors.New("a list is too long")
 	}
+
 	for _, g := range gateways {
 		switch {
 		case len(g.Addresses) > MaxAddresses:
 			return errors.New("a list is too long")
 		case (len(g.Addresses) == 0) == (g.Hostname == ""):
 			return errors.New("a gateway must have either addresses or a hostname")
-		case g.Kind == 0: // greater ones are a later version's, and only shown
+		case g.Kind == 0: // unknown kinds pass: they come from a later version, and are only displayed
 			return errors.New("gateway has no kind")
 		case g.Check > CheckNone:
 			return fmt.Errorf("gateway check %d is unknown", g.Check)
 		case g.Weight > MaxWeight:
 			return fmt.Errorf("weight %d is above %d", g.Weight, MaxWeight)
 		}
-		err := cmp.Or(validOptional(g.Hostname, ValidHostname, "gateway hostname"), validOptional(g.Zone, ValidLabelValue, "zone"), validAddrs(g.Addresses))
+
+		err := cmp.Or(
+			validOptional(g.Hostname, ValidHostname, "gateway hostname"),
+			validOptional(g.Zone, ValidLabelValue, "zone"),
+			validAddrs(g.Addresses),
+		)
 		if err != nil {
 			return err
 		}
@@ -231,6 +262,7 @@ func validAddrs(addrs []netip.Addr) error {
 	return nil
 }
 
+// validOptional validates a text that may be empty. what names it in the error.
 func validOptional(s string, valid func(string) error, what string) error {
 	if s == "" {
 		return nil
@@ -246,79 +278,4 @@ func validClientRule(rule string) error {
 		return nil
 	}
 	return access.ValidRule(rule)
-}
-
-// Trim adapts a record from a newer version, which may have unknown values and longer lists. It drops those instead of
-// losing the whole record. Validate still rejects what Trim cannot repair. The caller must own the slices.
-func (s *Service) Trim() {
-	if s.Kind > KindExternal {
-		s.Kind = KindHeadless
-		if len(s.ClusterIPs) > 0 {
-			s.Kind = KindClusterIP
-		}
-	}
-	s.Weight = min(s.Weight, MaxWeight)
-	if s.Failover != nil {
-		s.Failover.MaxRequests = min(s.Failover.MaxRequests, MaxRequestsPerEndpoint)
-	}
-	s.Ports = keepValid(s.Ports, MaxPorts, Port.validate)
-	s.ClusterIPs = truncate(s.ClusterIPs, MaxAddresses)
-	s.Endpoints = keepValid(s.Endpoints, MaxEndpoints, Endpoint.validate)
-	s.Counts = truncate(s.Counts, MaxZones)
-	s.Aliases = keepValid(s.Aliases, MaxAliases, ValidHostname)
-	s.Subsets = keepValid(s.Subsets, MaxSubsets, Subset.validate)
-	s.Gateways = trimGateways(s.Gateways)
-	if some := keepValid(s.Clients, MaxClients, validClientRule); len(some) > 0 { // an empty list would allow all clusters
-		s.Clients = some
-	}
-	if s.Imported.Validate() != nil {
-		s.Imported = nil
-	}
-	if s.Check.validate() != nil {
-		s.Check = nil
-	}
-}
-
-// Trim does the same for a cluster's own record.
-func (c *Cluster) Trim() {
-	c.UID = c.UID[:min(len(c.UID), MaxUID)]
-	c.Instance = c.Instance[:min(len(c.Instance), MaxUID)]
-	if validVersion(c.Version) != nil {
-		c.Version = "unknown"
-	}
-	c.PodCIDRs, c.ServiceCIDRs = truncate(c.PodCIDRs, MaxCIDRs), truncate(c.ServiceCIDRs, MaxCIDRs)
-	c.Features = keepValid(c.Features, MaxFeatures, ValidLabel)
-	for i := range c.GatewaySets {
-		c.GatewaySets[i].Gateways = trimGateways(c.GatewaySets[i].Gateways)
-	}
-	c.Tunnel = trimGateways(c.Tunnel)
-	c.Via = keepValid(c.Via, MaxRelays, Relay.validate)
-	c.GatewaySets = keepValid(c.GatewaySets, MaxGateways, GatewaySet.validate)
-}
-
-// trimGateways leaves a list without any valid gateway unchanged: a service without gateways would fall back to its
-// cluster's, which may not route to it.
-func trimGateways(gateways []Gateway) []Gateway {
-	for i := range gateways {
-		g := &gateways[i]
-		g.Addresses, g.Weight = truncate(g.Addresses, MaxAddresses), min(g.Weight, MaxWeight)
-	}
-	valid := func(g Gateway) error { return validGateways([]Gateway{g}) }
-	if !slices.ContainsFunc(gateways, func(g Gateway) bool { return valid(g) == nil }) {
-		return gateways
-	}
-	return keepValid(gateways, MaxGateways, valid)
-}
-
-// keepValid returns the valid entries of a list, at most limit.
-func keepValid[T any](list []T, limit int, valid func(T) error) []T {
-	return truncate(slices.DeleteFunc(list, func(v T) bool { return valid(v) != nil }), limit)
-}
-
-// truncate returns at most limit entries, and nil for none, as a decoder does.
-func truncate[T any](list []T, limit int) []T {
-	if len(list) == 0 {
-		return nil
-	}
-	return slices.Clip(list[:min(len(list), limit)])
 }

@@ -6,9 +6,8 @@ import (
 	"sync/atomic"
 )
 
-// Entry is everything the clusterset knows of one service name: one candidate
-// a cluster, ordered by cluster name. It is immutable; a change makes a new
-// Entry.
+// Entry is everything the clusterset knows of one service name: one candidate for each cluster that exports it,
+// ordered by cluster name. It is immutable; a change makes a new Entry.
 type Entry struct {
 	Key        Key
 	Candidates []Candidate
@@ -32,9 +31,10 @@ func (e *Entry) Candidate(cluster string) *Service {
 	return nil
 }
 
-// ByAge orders the clusters that export a service: the oldest export first. It wins where only one
-// can count. Exports of an unknown age come last.
+// ByAge orders the clusters that export a service: the oldest export first. That export wins if they
+// conflict. Exports of an unknown age come last.
 func ByAge(x, y Candidate) int {
+	// An unknown time is 0, which the subtraction turns into the largest number.
 	since := func(c Candidate) uint64 { return uint64(c.Service.ExportedAt) - 1 }
 	return cmp.Or(cmp.Compare(since(x), since(y)), cmp.Compare(x.Cluster, y.Cluster))
 }
@@ -47,7 +47,7 @@ func (e *Entry) Ports() (all []Port) {
 			if len(all) == MaxPorts {
 				return all
 			}
-			if !slices.ContainsFunc(all, func(o Port) bool { return o.Name == p.Name || o.Protocol == p.Protocol && o.Port == p.Port }) {
+			if !slices.ContainsFunc(all, p.conflictsWith) {
 				all = append(all, p)
 			}
 		}
@@ -55,7 +55,12 @@ func (e *Entry) Ports() (all []Port) {
 	return all
 }
 
-// memo is what one reader derived from an entry.
+func (p Port) conflictsWith(other Port) bool {
+	sameNumber := p.Protocol == other.Protocol && p.Port == other.Port
+	return p.Name == other.Name || sameNumber
+}
+
+// memo is what one reader derived from an entry. The memos of an entry are an immutable list, the newest first.
 type memo struct {
 	owner any
 	value any
@@ -82,6 +87,8 @@ func (e *Entry) Memo(owner any) any {
 func (e *Entry) SetMemo(owner, value any) {
 	for {
 		old := e.memos.Load()
+
+		// Readers walk the list without a lock, so it is copied.
 		head := &memo{owner: owner, value: value}
 		last := head
 		kept := 1
@@ -93,6 +100,7 @@ func (e *Entry) SetMemo(owner, value any) {
 			last = last.next
 			kept++
 		}
+
 		if e.memos.CompareAndSwap(old, head) {
 			return
 		}

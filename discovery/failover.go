@@ -10,26 +10,30 @@ const (
 	MaxPriority = 1000
 	// MaxFailoverTime limits Failover.Delay and Failover.CloseAfter, as it does closeAfter in watcher.yaml.
 	MaxFailoverTime = 24 * time.Hour
-	// MaxRequestsPerEndpoint limits Failover.MaxRequests. Its product with the 2^30 endpoints that a record may claim fits 47 bits.
+	// MaxRequestsPerEndpoint limits Failover.MaxRequests. Its product with the 2^30 endpoints that a record may claim
+	// fits 47 bits.
 	MaxRequestsPerEndpoint = 100_000
 )
 
-// Failover is what the owner of a Service says about when its clients change clusters. The zero value has the defaults.
+// Failover holds the settings by which the owner of a Service controls when its clients change clusters.
+// The zero value has the defaults.
 type Failover struct {
 	// Priority ranks the clusters before locality does. Only those with the lowest number that can serve get traffic.
 	Priority uint32
-	// MaxRequests is how many requests each of the clients' tunnel Pods may have waiting for each ready endpoint. 0: no limit.
+	// MaxRequests is how many requests each of the clients' tunnel Pods may have waiting for each ready endpoint.
+	// 0 means no limit.
 	MaxRequests uint32
-	// Delay is how long clients wait for this cluster after its last ready endpoint has gone. With one, tunnels leave the cluster only
-	// when its record or its health checks say so, so that all clients move together.
+	// Delay is how long clients wait for this cluster after its last ready endpoint has gone. With a delay, tunnels
+	// leave the cluster only when its record or its health checks say so, so that all clients move together.
 	Delay time.Duration
-	// WaitUntil is when a running Delay ends, in Unix seconds. The exporting cluster then clears it, so readers need no clock.
+	// WaitUntil is when a running Delay ends, in Unix seconds. The exporting cluster then clears it, so readers need no
+	// clock.
 	WaitUntil int64
 	// CloseAfter is how long connections stay open to a cluster that routing no longer selects. 0: no limit.
 	CloseAfter time.Duration
 }
 
-// FailoverSettings returns the value of s.Failover.
+// FailoverSettings returns s.Failover, or the defaults if that is nil.
 func (s *Service) FailoverSettings() Failover {
 	if s.Failover == nil {
 		return Failover{}
@@ -42,7 +46,10 @@ func (s *Service) IsAwaited() bool { return s.Failover != nil && s.Failover.Wait
 
 // HoldsClients reports whether the export's failover delay keeps its clients from other clusters at present.
 func (s *Service) HoldsClients() bool {
-	return s.IsAwaited() || s.FailoverSettings().Delay > 0 && s.Serving() > 0
+	if s.IsAwaited() {
+		return true
+	}
+	return s.FailoverSettings().Delay > 0 && s.Serving() > 0
 }
 
 func (f Failover) validate() error {

@@ -23,13 +23,13 @@ type GatewayAddress struct {
 // WholeAddress stands for all ports of an address that have no state of their own.
 // A node may have hundreds of NodePorts, and UDP ports have no check.
 func WholeAddress(addr netip.Addr) GatewayAddress {
-	return GatewayAddress{AddrPort: netip.AddrPortFrom(addr.Unmap(), 0)}
+	return GatewayAddress{AddrPort: netip.AddrPortFrom(addr.Unmap(), allPorts)}
 }
 
 // Plain returns the address in the form in which states are kept: a record may write
 // an IPv4 address as IPv6, and leave the check to its default.
 func (a GatewayAddress) Plain() GatewayAddress {
-	if a.Check == 0 && a.Port() != 0 {
+	if a.Check == 0 && a.Port() != allPorts {
 		a.Check = CheckTCP
 	}
 	a.AddrPort = netip.AddrPortFrom(a.Addr().Unmap(), a.Port())
@@ -52,7 +52,7 @@ type GatewayHosts map[string][]netip.Addr
 type GatewayStates struct {
 	Clusters map[string]map[GatewayAddress]GatewayState
 	Hosts    map[string]GatewayHosts // by cluster
-	// Verdicts have the health of whole paths, by cluster. Nil: the watcher is an older one.
+	// Verdicts say whether the path to each cluster works as a whole. Nil: the watcher's release does not send them.
 	Verdicts map[string]*pathhealth.Verdict
 	// Virtual are the virtual IPs of services. Nil: the watcher does not know them yet.
 	Virtual map[Key][]netip.Addr
@@ -62,14 +62,7 @@ type GatewayStates struct {
 	Preliminary bool
 }
 
-// VirtualPort is a port of a virtual IP that routes to the local tunnel.
-type VirtualPort struct {
-	Protocol Protocol
-	Port     uint16 // at the virtual IP, as at the service
-	At       uint16 // where it arrives at the tunnel
-}
-
-// NewGatewayStates takes over what is known of each cluster. Hosts may be nil.
+// NewGatewayStates copies the known states of each cluster. It keeps hosts, which may be nil.
 func NewGatewayStates(clusters map[string]map[GatewayAddress]GatewayState, hosts map[string]GatewayHosts) *GatewayStates {
 	g := &GatewayStates{Clusters: make(map[string]map[GatewayAddress]GatewayState, len(clusters)), Hosts: hosts}
 	for cluster, states := range clusters {
@@ -87,15 +80,17 @@ func NewGatewayStates(clusters map[string]map[GatewayAddress]GatewayState, hosts
 }
 
 // Find returns the state that applies to a port, and the key under which All has
-// it: that of the port, or else that of its address. Of a service without TCP ports,
-// which can't be checked, the port is 0.
+// it: that of the port, or else that of its address. Pass port 0 for a service without TCP ports,
+// which can't be checked.
 func (g *GatewayStates) Find(cluster string, at GatewayAddress) (GatewayAddress, GatewayState) {
 	at = at.Plain()
-	if g == nil || at.Check == CheckNone && at.Port() != 0 {
+	isCheckDisabled := at.Check == CheckNone && at.Port() != allPorts
+	if g == nil || isCheckDisabled {
 		return at, GatewayState{}
 	}
 
-	states, verdict := g.Clusters[cluster], g.Verdicts[cluster]
+	states := g.Clusters[cluster]
+	verdict := g.Verdicts[cluster]
 	whole := WholeAddress(at.Addr())
 	for _, key := range [...]GatewayAddress{at, whole} {
 		if s, found := states[key]; found {
@@ -111,18 +106,18 @@ func (g *GatewayStates) Find(cluster string, at GatewayAddress) (GatewayAddress,
 const (
 	// MaxChecked is how many ports of gateways a watcher checks in each interval, and how many states its agents get.
 	MaxChecked = 4096
-	// MaxCheckedOf is how many of one cluster.
+	// MaxCheckedOf is the same limit for one remote cluster.
 	MaxCheckedOf = 1024
 )
 
-// ChecksAll reports whether all gateways of a cluster get a state. Then one without a state has not answered yet. Before there is any
-// state, nothing was checked.
+// ChecksAll reports whether all gateways of a cluster get a state. If so, a gateway without a state has not
+// answered yet. ChecksAll is false until the first state of any cluster is known.
 func (g *GatewayStates) ChecksAll(cluster string) bool {
 	if g != nil && g.Verdicts[cluster] != nil {
 		return len(g.Clusters) > 0 && !g.Verdicts[cluster].IsPartial
 	}
 
-	// An older watcher does not say whether it has reached its limits.
+	// An older watcher does not say whether it has reached its limits, so only numbers well below them are trusted.
 	n := g.Len()
 	return n > 0 && n < MaxChecked*3/4 && len(g.Clusters[cluster]) < MaxCheckedOf*3/4
 }
@@ -138,10 +133,11 @@ func (g *GatewayStates) State(cluster string, at GatewayAddress) GatewayState {
 func (g *GatewayStates) ClosedPorts() map[string]string {
 	ports := map[string][]string{}
 	add := func(cluster string, at netip.AddrPort) {
-		if at.Port() != 0 {
+		if at.Port() != allPorts {
 			ports[cluster] = append(ports[cluster], at.String())
 		}
 	}
+
 	for cluster, states := range g.All() {
 		for at, s := range states {
 			if s.Known && !s.Up {
@@ -149,7 +145,7 @@ func (g *GatewayStates) ClosedPorts() map[string]string {
 			}
 		}
 	}
-	for cluster, verdict := range cmp.Or(g, &GatewayStates{}).Verdicts {
+	for cluster, verdict := range g.orEmpty().Verdicts {
 		for at := range verdict.Failures {
 			add(cluster, at.AddrPort)
 		}
@@ -173,23 +169,18 @@ func (g *GatewayStates) Host(cluster, name string) (addrs []netip.Addr, known bo
 	return addrs, known
 }
 
-// VirtualIPs returns a service's virtual IPs, one for each family of addresses.
-func (g *GatewayStates) VirtualIPs(service Key) []netip.Addr {
-	if g == nil {
-		return nil
-	}
-	return g.Virtual[service]
-}
-
 // SameAddresses reports whether both know the same addresses of host names, and the same
 // virtual IPs with their ports.
 func (g *GatewayStates) SameAddresses(o *GatewayStates) bool {
 	if g == o {
 		return true
 	}
-	g, o = cmp.Or(g, &GatewayStates{}), cmp.Or(o, &GatewayStates{})
+	g = g.orEmpty()
+	o = o.orEmpty()
+
 	return maps.EqualFunc(g.Hosts, o.Hosts, GatewayHosts.Equal) &&
-		(g.Virtual == nil) == (o.Virtual == nil) && maps.EqualFunc(g.Virtual, o.Virtual, slices.Equal[[]netip.Addr]) &&
+		(g.Virtual == nil) == (o.Virtual == nil) && // unknown differs from empty
+		maps.EqualFunc(g.Virtual, o.Virtual, slices.Equal[[]netip.Addr]) &&
 		maps.EqualFunc(g.Ports, o.Ports, slices.Equal[[]VirtualPort])
 }
 
@@ -198,12 +189,14 @@ func (h GatewayHosts) Equal(o GatewayHosts) bool {
 	return immutable.IsSame(h, o) || maps.EqualFunc(h, o, slices.Equal[[]netip.Addr])
 }
 
-// Equal reports whether both say the same. Nil says nothing.
+// Equal reports whether both have the same content. Nil equals only nil.
 func (g *GatewayStates) Equal(o *GatewayStates) bool {
 	if g == nil || o == nil {
 		return g == o
 	}
-	return g.Preliminary == o.Preliminary && g.SameAddresses(o) && maps.EqualFunc(g.Verdicts, o.Verdicts, (*pathhealth.Verdict).Equal) &&
+	return g.Preliminary == o.Preliminary &&
+		g.SameAddresses(o) &&
+		maps.EqualFunc(g.Verdicts, o.Verdicts, (*pathhealth.Verdict).Equal) &&
 		maps.EqualFunc(g.Clusters, o.Clusters, immutable.Equal[map[GatewayAddress]GatewayState])
 }
 
@@ -217,5 +210,9 @@ func (g *GatewayStates) Len() (n int) {
 
 // All iterates over the states of all clusters, in no order. The maps must not be modified.
 func (g *GatewayStates) All() iter.Seq2[string, map[GatewayAddress]GatewayState] {
-	return maps.All(cmp.Or(g, &GatewayStates{}).Clusters)
+	return maps.All(g.orEmpty().Clusters)
 }
+
+var noGatewayStates GatewayStates
+
+func (g *GatewayStates) orEmpty() *GatewayStates { return cmp.Or(g, &noGatewayStates) }

@@ -20,37 +20,46 @@ const (
 	maxHostObject = 300
 )
 
-// Host is a cluster's record of a name that visitors from outside resolve. It is independent of the cluster's services.
+// Host is a cluster's record of a published host: a name, such as that of an Ingress, that Isthmus' name servers
+// resolve for visitors from outside the clusterset. It is independent of the cluster's services.
 type Host struct {
 	// Name is in lower case, has no final dot, and may begin with "*.".
 	Name      string
 	Namespace string
 	// Object is the kind and name of what publishes it, such as "Ingress web".
 	Object string
-	// Addresses are for visitors. So are those of Balancers, which are the host names of load balancers.
+
+	// Addresses are what visitors get, together with the addresses of Balancers, the host names of load balancers.
 	Addresses []netip.Addr
 	Balancers []string
-	// Inner are the addresses of an ingress behind NAT. Name servers in the same cluster check these, because they may not reach Addresses.
+	// Inner are the addresses of an ingress behind NAT. Name servers in the same cluster check these,
+	// because they may not reach Addresses.
 	Inner []netip.Addr
 	// IsHeld reports that the object has lost its addresses, and these are its last ones.
 	IsHeld bool
+
 	// Unready names a backend Service that has no ready Pod in this cluster. It is empty if all have one.
 	Unready string
-	// EmptyBackends names all such Services, unless they are too many or the cluster has an older release. HasReadyBackend reports
-	// that there is another one beside those.
+	// EmptyBackends names all such Services, unless they are too many or the cluster has an older release.
+	// HasReadyBackend reports that the host also has a backend with ready Pods.
 	EmptyBackends   []string
 	HasReadyBackend bool
 	// IsForwarded reports that isthmus.dev/import sends the requests of each unready backend to another cluster.
 	IsForwarded bool
+
 	// Priority is as in Failover. Weight is that of the whole cluster, and 0 drains it.
 	Priority, Weight uint32
-	// Check has the port 0 if there is nothing to connect to. Without a path, any HTTP status below 500 passes.
+
+	// Check is the health check of the addresses.
+	// Its port is 0 if there is nothing to connect to. Without a path, any HTTP status below 500 passes.
 	Check ServerCheck
 	// FollowsRedirect makes a check over plain HTTP follow a redirect to HTTPS, as visitors do.
 	FollowsRedirect bool
 	// ServerName is the name that visitors send to the ingress. It differs from Name if they come through a CNAME.
 	ServerName string
-	// Since is when the namespace first published the name in any cluster, in Unix seconds. The earliest namespace owns it.
+
+	// Since is when the namespace first published the name in any cluster, in Unix seconds.
+	// The earliest namespace owns the name.
 	Since int64
 }
 
@@ -70,6 +79,17 @@ func ValidHostPattern(s string) error {
 
 // Validate checks the bounds of the record.
 func (h *Host) Validate() error {
+	err := h.validateSyntax()
+	if err == nil {
+		err = h.validateLimits()
+	}
+	if err != nil {
+		return fmt.Errorf("host %.80q: %w", h.Name, err)
+	}
+	return nil
+}
+
+func (h *Host) validateSyntax() error {
 	err := cmp.Or(ValidHostPattern(h.Name), ValidLabel(h.Namespace), ValidHostPattern(h.ServerName), h.Check.validate())
 	for _, name := range h.Balancers {
 		err = cmp.Or(err, ValidHostname(name))
@@ -77,20 +97,22 @@ func (h *Host) Validate() error {
 	for _, name := range h.EmptyBackends {
 		err = cmp.Or(err, ValidLabel(name))
 	}
+	return err
+}
+
+func (h *Host) validateLimits() error {
+	texts := h.Object + h.Unready + h.Check.Path
 	isUnprintable := func(r rune) bool { return r < ' ' || r > '~' }
-	switch texts := h.Object + h.Unready + h.Check.Path; {
-	case err != nil:
+
+	switch {
 	case max(len(h.Addresses), len(h.Balancers), len(h.Inner)) > MaxHostAddresses:
-		err = fmt.Errorf("has more than %d addresses", MaxHostAddresses)
+		return fmt.Errorf("has more than %d addresses", MaxHostAddresses)
 	case len(h.EmptyBackends) > MaxHostAddresses:
-		err = fmt.Errorf("lists more than %d backends", MaxHostAddresses)
+		return fmt.Errorf("lists more than %d backends", MaxHostAddresses)
 	case max(len(h.Object), len(h.Unready)) > maxHostObject || strings.ContainsFunc(texts, isUnprintable):
-		err = errors.New("has a text that is too long or not printable")
+		return errors.New("has a text that is too long or not printable")
 	case h.Priority > MaxPriority || h.Weight > MaxWeight:
-		err = errors.New("has a priority or weight that is too high")
-	}
-	if err != nil {
-		return fmt.Errorf("host %.80q: %w", h.Name, err)
+		return errors.New("has a priority or weight that is too high")
 	}
 	return nil
 }
@@ -101,7 +123,8 @@ type HostExport struct {
 	*Host
 }
 
-// Hosts are the records of all clusters by name, each list by cluster and namespace. No rule of `publish` has been applied to them.
+// Hosts are the records of all clusters by host name. Each list is sorted by cluster and namespace.
+// No rule of `publish` has been applied to them.
 type Hosts map[string][]HostExport
 
 // hostTable is the part of a Table that has the hosts. The zero value is empty.
@@ -117,11 +140,13 @@ func (t *Table) Hosts() *Hosts {
 	if all := h.byName.Load(); all != nil {
 		return all
 	}
+
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	if all := h.byName.Load(); all != nil {
 		return all
 	}
+
 	all := Hosts{}
 	for cluster, records := range h.byCluster {
 		for _, record := range records {
@@ -133,16 +158,19 @@ func (t *Table) Hosts() *Hosts {
 			return cmp.Or(cmp.Compare(x.Cluster, y.Cluster), cmp.Compare(x.Namespace, y.Namespace))
 		})
 	}
+
 	h.byName.Store(&all)
 	return &all
 }
 
+// apply writes the hosts of a cluster's update.
 func (h *hostTable) apply(cluster string, u *Update) {
 	if !u.Whole && len(u.Hosts)+len(u.RemovedHosts) == 0 {
 		return
 	}
 	h.mu.Lock()
 	defer h.mu.Unlock()
+
 	records := h.byCluster[cluster]
 	if u.Whole || records == nil {
 		records = map[HostKey]*Host{}
@@ -153,6 +181,7 @@ func (h *hostTable) apply(cluster string, u *Update) {
 	for _, key := range u.RemovedHosts {
 		delete(records, key)
 	}
+
 	if h.byCluster == nil {
 		h.byCluster = map[string]map[HostKey]*Host{}
 	}

@@ -1,10 +1,11 @@
 package discovery
 
-// Incarnation tells apart the clusters that have had one name. It has both parts of [Cluster.InstanceID], so that an upgrade, which
-// only adds the instance, is not taken for a replacement. An empty field is unknown.
+// Incarnation tells a cluster from an earlier or later one with the same name, such as after a rebuild. It keeps
+// [Cluster.UID] and [Cluster.Instance] apart, so that an upgrade, which only adds the instance, is not taken for a
+// replacement. An empty field is unknown.
 type Incarnation struct{ UID, Instance string }
 
-// Incarnation returns the cluster's, or the zero value for nil.
+// Incarnation returns the cluster's incarnation, or the zero value for nil.
 func (c *Cluster) Incarnation() Incarnation {
 	if c == nil {
 		return Incarnation{}
@@ -15,12 +16,12 @@ func (c *Cluster) Incarnation() Incarnation {
 	return Incarnation{UID: c.UID, Instance: c.Instance}
 }
 
-// IncarnationOf returns that of the cluster which has a name now, or the zero value if none has.
+// IncarnationOf returns the incarnation of the cluster with a name, or the zero value if there is none.
 func (t *Table) IncarnationOf(cluster string) Incarnation {
 	return FindCluster(*t.Records(), cluster).Incarnation()
 }
 
-// Contradicts reports whether the two certainly belong to different clusters.
+// Contradicts reports whether two incarnations certainly belong to different clusters.
 func (i Incarnation) Contradicts(other Incarnation) bool {
 	differ := func(a, b string) bool { return a != "" && b != "" && a != b }
 	return differ(i.UID, other.UID) || differ(i.Instance, other.Instance)

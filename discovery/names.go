@@ -29,10 +29,18 @@ func validateLabel(s string, allowUpper bool, separators, errText string) error 
 	if len(s) > MaxLabel {
 		return fmt.Errorf("has %d bytes, at most %d are allowed", len(s), MaxLabel)
 	}
+
 	for i := range len(s) {
 		c := s[i]
-		alnum := c >= 'a' && c <= 'z' || c >= '0' && c <= '9' || allowUpper && c >= 'A' && c <= 'Z'
-		if !alnum && (i == 0 || i == len(s)-1 || strings.IndexByte(separators, c) < 0) {
+		isLower := c >= 'a' && c <= 'z'
+		isDigit := c >= '0' && c <= '9'
+		isAllowedUpper := allowUpper && c >= 'A' && c <= 'Z'
+		if isLower || isDigit || isAllowedUpper {
+			continue
+		}
+
+		isInner := i > 0 && i < len(s)-1
+		if !isInner || strings.IndexByte(separators, c) < 0 {
 			return errors.New(errText)
 		}
 	}

@@ -10,13 +10,17 @@ import (
 	"strings"
 )
 
+// A private cluster accepts no connections. Its tunnel connects to the tunnels of other clusters, its relays, and
+// traffic in both directions passes through them.
+
 // MaxRelays bounds the relays of a private cluster.
 const MaxRelays = 4
 
 // Relay is a cluster through which a private cluster connects, and is reached.
 type Relay struct {
 	Cluster string
-	// Address is the host:port at which the private cluster reaches the relay's tunnel; "": the addresses that the relay publishes.
+	// Address is the host:port at which the private cluster reaches the relay's tunnel.
+	// If it is empty, the addresses in the relay's record are used.
 	Address string
 }
 
@@ -36,15 +40,26 @@ func (r Relay) validate() error {
 	if err := ValidLabel(r.Cluster); err != nil {
 		return fmt.Errorf("%w: the cluster name %w", errRelayAddress, err)
 	}
-	if r.Address == "" {
-		return nil
-	}
-	host, digits, err := net.SplitHostPort(r.Address)
-	port, portErr := strconv.ParseUint(digits, 10, 16)
-	if addr, notIP := netip.ParseAddr(host); err != nil || portErr != nil || port == 0 || addr.Zone() != "" || notIP != nil && ValidHostname(host) != nil {
+	if r.Address != "" && !isHostPort(r.Address) {
 		return errRelayAddress
 	}
 	return nil
+}
+
+// isHostPort reports whether an address is a host name or an IP address without a zone, followed by a port.
+func isHostPort(address string) bool {
+	host, digits, err := net.SplitHostPort(address)
+	if err != nil {
+		return false
+	}
+	if port, err := strconv.ParseUint(digits, 10, 16); err != nil || port == 0 {
+		return false
+	}
+
+	if ip, err := netip.ParseAddr(host); err == nil {
+		return ip.Zone() == ""
+	}
+	return ValidHostname(host) == nil
 }
 
 func validRelays(via []Relay) error {
@@ -72,29 +87,36 @@ func (c *Cluster) Relays() (names []string) {
 	return names
 }
 
-// RelaysTo returns the clusters to which this one connects to reach a target's tunnel, in order of preference; none if neither is
-// private. One of them may be this cluster, or the target. Two private clusters use the relays that they share, or else the target's.
+// RelaysTo returns the clusters to which this one connects to reach a target's tunnel, in order of preference.
+// One of them may be this cluster, or the target. There are none if neither is private.
 func (c *Cluster) RelaysTo(target *Cluster) []string {
-	own, theirs := c.Relays(), target.Relays()
+	own := c.Relays()
+	theirs := target.Relays()
+
+	// If one of the two relays for the other, they need no third cluster.
 	if c != nil {
 		if i := slices.Index(theirs, c.Name); i >= 0 {
 			return append([]string{c.Name}, slices.Delete(theirs, i, i+1)...)
 		}
 	}
-	switch {
-	case slices.Contains(own, target.Name):
+	if slices.Contains(own, target.Name) {
 		return []string{target.Name}
-	case len(theirs) == 0:
+	}
+
+	if !target.Private() {
 		return own
 	}
-	if shared := slices.DeleteFunc(own, func(r string) bool { return !slices.Contains(theirs, r) }); len(shared) > 0 {
+
+	// A private target is reached through the relays that both have, or else through all of its own.
+	shared := slices.DeleteFunc(own, func(r string) bool { return !slices.Contains(theirs, r) })
+	if len(shared) > 0 {
 		return shared
 	}
 	return theirs
 }
 
-// TunnelOf returns a target's tunnel as this cluster reaches it. Through relays, that is one placeholder for each of RelaysTo,
-// so that each path has its own health and latency.
+// TunnelOf returns a target's tunnel as this cluster reaches it. Through relays, that is one placeholder for each of
+// RelaysTo, so that each path has its own health and latency.
 func (c *Cluster) TunnelOf(target *Cluster) []Gateway {
 	relays := c.RelaysTo(target)
 	if len(relays) == 0 || len(target.Tunnel) == 0 {
@@ -113,13 +135,20 @@ func (c *Cluster) RelayAt(target *Cluster, addr netip.Addr) string {
 	return ""
 }
 
-// RelayGateways returns the placeholders for n relays. Their addresses are in the discard prefix 100::/64 (RFC 6666), and are never
-// published, served or dialled.
+// RelayGateways returns the placeholders for n relays. Their addresses are in the discard prefix 100::/64 (RFC 6666),
+// and are never published, served or dialled.
 func RelayGateways(n int) (gateways []Gateway) {
 	for i := range n {
-		gateways = append(gateways, Gateway{Addresses: []netip.Addr{relayAddr(i)}, Port: 1, Kind: GatewayTunnel, Check: CheckTLS, Weight: 1})
+		gateways = append(gateways, Gateway{
+			Addresses: []netip.Addr{relayAddr(i)},
+			Port:      1,
+			Kind:      GatewayTunnel,
+			Check:     CheckTLS,
+			Weight:    1,
+		})
 	}
 	return gateways
 }
 
+// relayAddr returns the placeholder address of the relay with an index: 100::1, 100::2, and so on.
 func relayAddr(i int) netip.Addr { return netip.AddrFrom16([16]byte{0: 1, 15: byte(i + 1)}) }

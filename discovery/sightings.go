@@ -6,10 +6,13 @@ import (
 	"github.com/isthmus-dns/isthmus/internal/model/sighting"
 )
 
+// A sighting is what one cluster's health checks see of the ingress of a published [Host]. Clusters share their
+// sightings, because a cluster often reaches its own load balancer by another path than visitors do.
+
 var noSightings = &sighting.Reports{}
 
-// Sightings returns what each cluster has last reported about the ingresses of published hosts, however long ago. The pointer is the
-// same until a report changes.
+// Sightings returns what each cluster has last reported about the ingresses of published hosts, however long ago. The
+// pointer is the same until a report changes.
 func (t *Table) Sightings() *sighting.Reports {
 	if all := t.sightings.Load(); all != nil {
 		return all
@@ -17,9 +20,11 @@ func (t *Table) Sightings() *sighting.Reports {
 	return noSightings
 }
 
+// applySightingsLocked stores the report in a cluster's update. A whole update without one removes the old report.
 func (t *Table) applySightingsLocked(cluster string, u *Update) {
 	before := *t.Sightings()
-	if u.Sightings == nil && !u.Whole || u.Sightings.Equal(before[cluster]) {
+	keepsReport := u.Sightings == nil && !u.Whole
+	if keepsReport || u.Sightings.Equal(before[cluster]) {
 		return
 	}
 

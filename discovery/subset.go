@@ -8,7 +8,8 @@ import (
 // MaxSubsets limits the subsets of one export.
 const MaxSubsets = 32
 
-// Subset is the part of an export's endpoints that a subset of a DestinationRule selects. The labels stay in the exporting cluster.
+// Subset is the part of an export's endpoints that a subset of an Istio DestinationRule selects.
+// The labels stay in the exporting cluster.
 type Subset struct {
 	Name         string
 	Ready, Total uint32

@@ -1,0 +1,21 @@
+// Package discovery is the model that all parts of Isthmus share: clusters, services, gateways, and the
+// [Table] that holds them. It does no I/O, and starts no goroutine.
+//
+// A cluster publishes one record about itself ([Cluster]), and one for each service that it exports ([Service]).
+// Together they are the cluster's part of the table. Records enter as an [Update]. The DNS plugin, health checks and
+// commands read them and can wait for changes. Only a cluster itself writes its part, so nothing is merged: the newest
+// version wins.
+//
+// Everything the Table returns is immutable. A value that is given to it must not be changed any more.
+//
+// Start reading with these files:
+//
+//	service.go, cluster.go  the records
+//	gateway.go              the addresses at which remote clusters reach a service
+//	table.go, entry.go      looking up a name
+//	update.go, change.go    writing a cluster's part
+//	viewer.go               the clients for which a name is resolved
+//
+// Plain DNS needs nothing of the optional layers: the tunnel (tunnel.go, relay.go), virtual IPs (virtualip.go), the
+// Multi-Cluster Services API (mcs.go), Istio (subset.go) and published hosts (host.go, sightings.go).
+package discovery

@@ -1,0 +1,156 @@
+package discovery
+
+import (
+	"cmp"
+	"slices"
+	"strings"
+
+	"github.com/isthmus-dns/isthmus/internal/model/sighting"
+)
+
+// Update changes one cluster's part. It comes from a local source, such as Kubernetes, or from gossip. The
+// receiver owns it: the sender keeps no reference to anything in it.
+type Update struct {
+	// Cluster is the cluster's own record; nil leaves it as it is.
+	Cluster *Cluster
+	// Whole means that Services and Hosts are complete, and whatever is not in them
+	// is gone. The first update of a source is whole: nothing is published
+	// before it.
+	Whole    bool
+	Services []*Service // new or changed
+	Removed  []Key      // gone; must be empty when Whole
+	// Members holds all endpoints of the Services whose records are truncated. Only local clients use them.
+	Members map[Key][]Endpoint
+
+	// Hosts and RemovedHosts are like Services and Removed, for published hosts.
+	Hosts        []*Host
+	RemovedHosts []HostKey
+	// Sightings replaces the cluster's report, and an empty one removes it. Nil leaves it as it is.
+	Sightings sighting.Report
+
+	// Routed names the Services whose local clients pass through the tunnel. A publisher never omits them.
+	Routed []Key
+}
+
+// Version says how new a part is. Versions of one cluster are ordered by Epoch
+// and then by Seq; clocks play no role. Each new leader of the cluster's watchers starts a higher Epoch, and each
+// change raises Seq.
+type Version struct {
+	Epoch, Seq uint64
+}
+
+// Less reports whether v is older than w.
+func (v Version) Less(w Version) bool {
+	if v.Epoch != w.Epoch {
+		return v.Epoch < w.Epoch
+	}
+	return v.Seq < w.Seq
+}
+
+// Apply replaces or updates one cluster's part, creating the cluster if it is new. The caller must have validated the
+// update, and hands over its ownership. After SetLoaded, Apply returns the names and aliases that this cluster newly
+// shares with others.
+func (t *Table) Apply(cluster string, u Update, v Version) (joined []string) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+
+	removed := u.Removed
+	if u.Whole {
+		removed = t.missingLocked(cluster, u.Services)
+	}
+
+	c := t.beginChange(cluster)
+	for _, s := range u.Services {
+		c.put(s)
+	}
+	for _, key := range removed {
+		c.remove(key)
+	}
+	c.commit()
+
+	t.hosts.apply(cluster, &u)
+	t.applySightingsLocked(cluster, &u)
+	t.setClusterLocked(cluster, u.Cluster, v, c.packer.services)
+	return c.newlyShared
+}
+
+// Drop removes a cluster and its part.
+func (t *Table) Drop(cluster string) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+
+	c := t.beginChange(cluster)
+	for _, key := range t.missingLocked(cluster, nil) {
+		c.remove(key)
+	}
+	c.commit()
+	delete(t.packers, cluster)
+
+	t.hosts.apply(cluster, &Update{Whole: true})
+	t.applySightingsLocked(cluster, &Update{Whole: true})
+
+	const recordsChange = true
+	t.editClustersLocked(recordsChange, func() {
+		t.states = slices.DeleteFunc(t.states, func(s ClusterState) bool { return s.Cluster.Name == cluster })
+	})
+}
+
+// missingLocked lists the keys of a cluster's part that a complete set lacks. It walks the whole table, since clusters
+// are rarely removed or replaced and an index per part would take 5 MiB for 100,000 services.
+func (t *Table) missingLocked(cluster string, whole []*Service) []Key {
+	p := t.packers[cluster]
+	if p == nil || p.services == 0 {
+		return nil
+	}
+
+	keep := make(map[Key]struct{}, len(whole))
+	for _, s := range whole {
+		keep[s.Key()] = struct{}{}
+	}
+
+	var gone []Key
+	t.services.Range(func(key Key, r *row) bool {
+		if _, kept := keep[key]; !kept && r.indexOf(p) >= 0 {
+			gone = append(gone, key)
+		}
+		return true
+	})
+	return gone
+}
+
+// setClusterLocked adds or updates the state of a cluster. If record is nil, the cluster keeps the one it has.
+func (t *Table) setClusterLocked(name string, record *Cluster, v Version, services int) {
+	i, found := slices.BinarySearchFunc(t.states, name, func(s ClusterState, n string) int {
+		return strings.Compare(s.Cluster.Name, n)
+	})
+
+	recordsChange := record != nil || !found
+	t.editClustersLocked(recordsChange, func() {
+		if !found {
+			t.states = slices.Insert(t.states, i, ClusterState{Cluster: &Cluster{Name: name}})
+		}
+		t.states[i] = ClusterState{Cluster: cmp.Or(record, t.states[i].Cluster), Version: v, Services: services}
+	})
+}
+
+// editClustersLocked changes the states of clusters, and tells readers that the table has changed, so it is the last
+// step of a write. recordsChange says that the edit adds, removes or replaces a cluster's own record.
+func (t *Table) editClustersLocked(recordsChange bool, edit func()) {
+	t.statesMu.Lock()
+	edit()
+	t.statesCopy.Store(nil)
+	t.statesMu.Unlock()
+
+	if recordsChange {
+		records := make([]*Cluster, len(t.states))
+		for i, s := range t.states {
+			records[i] = s.Cluster
+		}
+		t.records.Store(&records)
+		t.layout.Add(1)
+		t.journal.add(allKeys)
+	}
+
+	t.generation.Add(1)
+	t.changed.Notify()
+}

@@ -1,0 +1,53 @@
+package discovery
+
+import (
+	"time"
+
+	"github.com/isthmus-dns/isthmus/internal/model/ipfamily"
+)
+
+// Viewer describes the clients for which names are resolved: where they are, and the settings of their cluster.
+// A watcher sends it to the processes that subscribe to it. It is immutable and comparable, which is why structured
+// settings are encoded as strings.
+type Viewer struct {
+	// Where the clients are.
+
+	Cluster  string // "" for clients in no cluster
+	Network  string // as Cluster.Network
+	Locality Locality
+
+	// Which clusters and addresses they get.
+
+	// Routing is the cluster's routing policy as package locality encodes it.
+	Routing string
+	// VirtualIPs is the cluster's `import.virtualIPs`.
+	VirtualIPs VirtualIPs
+	// Taken lists remote gateway addresses that conflict with something in this cluster; see [ParseTaken].
+	Taken string
+
+	// Settings of the tunnel.
+
+	// RequireTunnel keeps clients from plaintext gateways of a name that any cluster exports through its tunnel.
+	RequireTunnel bool
+	// CloseDenied, RestrictReports, AccessLog and KeepIdentities are the tunnel's settings with those names.
+	CloseDenied     bool
+	RestrictReports bool
+	AccessLog       string
+	KeepIdentities  time.Duration // 0 means the default
+	// RequestRules are the rules of the cluster's Istio VirtualServices, as package httprule encodes them.
+	RequestRules string
+
+	// What the clients support.
+
+	// IPFamilies are the clients' address families. If they are unknown, the CIDRs of the cluster's record decide.
+	IPFamilies ipfamily.Clients
+
+	// Published hosts.
+
+	// Publish has the settings of name servers, as package publish encodes them.
+	Publish string
+}
+
+// RulesUnknown stands for the RequestRules of a watcher that has not read its cluster yet. Tunnels then keep the
+// rules that they have.
+const RulesUnknown = "null"
