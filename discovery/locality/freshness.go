@@ -38,30 +38,44 @@ const (
 // two clusters never demote each other.
 func Judge(since []time.Duration) (states []Freshness, cutOff bool) {
 	states = make([]Freshness, len(since))
-	var silent []time.Duration // the longest first
-	for i, t := range since {
-		if t >= SilentAfter {
+	var silences []time.Duration
+	for i, age := range since {
+		if age >= SilentAfter {
 			states[i] = Silent
-			silent = append(silent, t)
+			silences = append(silences, age)
 		}
 	}
-	slices.SortFunc(silent, func(a, b time.Duration) int { return cmp.Compare(b, a) })
-	for first, begin := range silent {
-		group := 0
-		for _, t := range silent[first:] {
-			if begin-t <= Together {
-				group++
-			}
-		}
-		if there := len(since) - first; 2*group <= there {
-			continue
-		}
-		for i, t := range since {
-			if t >= SilentAfter && t <= begin {
-				states[i] = Frozen
-			}
-		}
-		return states, true
+
+	cutOffFor, cutOff := findCutOff(silences, len(since))
+	if !cutOff {
+		return states, false
 	}
-	return states, false
+
+	for i, age := range since {
+		if age >= SilentAfter && age <= cutOffFor {
+			states[i] = Frozen
+		}
+	}
+	return states, true
+}
+
+// findCutOff returns how long ago more than half of the clusters began to fall silent together, if they did.
+// silences has the age of each silent cluster's last heartbeat, and is sorted in place.
+func findCutOff(silences []time.Duration, clusters int) (ago time.Duration, found bool) {
+	slices.SortFunc(silences, func(a, b time.Duration) int { return cmp.Compare(b, a) }) // the longest first
+
+	for i, start := range silences {
+		together := 0
+		for _, age := range silences[i:] {
+			if start-age <= Together {
+				together++
+			}
+		}
+
+		remaining := clusters - i // without those that were silent already
+		if 2*together > remaining {
+			return start, true
+		}
+	}
+	return 0, false
 }

@@ -1,9 +1,6 @@
 package locality
 
 import (
-	"encoding/binary"
-	"math"
-	"net/netip"
 	"slices"
 	"sort"
 )
@@ -13,7 +10,7 @@ type Plan struct {
 	// Verdicts are in the order of the candidates.
 	Verdicts []Verdict
 
-	chosen []int // candidates that are in, by tier and name
+	chosen []int // the indexes of the candidates that are in (get answers), sorted by group and name
 	// bounds are the upper ends of the chosen candidates' ranges in the space of 64-bit numbers. The last range needs
 	// none.
 	bounds       []uint64
@@ -22,9 +19,6 @@ type Plan struct {
 
 // Empty reports whether no candidate is in.
 func (p *Plan) Empty() bool { return len(p.chosen) == 0 }
-
-// Affine reports whether client affinity applies. If so use PickFor, otherwise Pick.
-func (p *Plan) Affine() bool { return p.affinityKeys != nil }
 
 // Pick returns the index of a candidate, or -1 if none is in. If r is a uniform random number,
 // the probability of each candidate is its share. Pick does not allocate.
@@ -35,8 +29,8 @@ func (p *Plan) Pick(r uint64) int {
 	return p.chosen[sort.Search(len(p.bounds), func(i int) bool { return r < p.bounds[i] })]
 }
 
-// Without returns the plan for the traffic that one candidate has not got. The others keep their proportions, which they would not in a
-// decision without that candidate: its neighbours would inherit its share.
+// Without returns the plan for the traffic that one candidate does not get. The others keep their proportions, which
+// they would not in a decision without that candidate: its neighbours would inherit its share.
 func (p *Plan) Without(candidate int) *Plan {
 	rest := &Plan{Verdicts: slices.Clone(p.Verdicts)}
 	rest.Verdicts[candidate].In = false
@@ -54,11 +48,12 @@ func (p *Plan) Without(candidate int) *Plan {
 		}
 	}
 
+	// Scale the remaining shares up to a sum of 1. Each candidate's range begins where the previous one ends.
 	var sum float64
 	for n, i := range rest.chosen {
 		if n > 0 {
 			end := min(uint64(sum*fullLoad), fullLoad-1)
-			rest.bounds = append(rest.bounds, end*(1<<64/fullLoad))
+			rest.bounds = append(rest.bounds, end*rangePerLoad)
 		}
 		rest.Verdicts[i].Share /= total
 		sum += rest.Verdicts[i].Share
@@ -66,117 +61,27 @@ func (p *Plan) Without(candidate int) *Plan {
 	return rest
 }
 
+// rangePerLoad scales a load below fullLoad to the space of 64-bit numbers.
+const rangePerLoad = 1 << 64 / fullLoad
+
 // assignRanges gives each chosen candidate a range of 64-bit numbers in proportion to its share.
 func (p *Plan) assignRanges(d *decision) {
 	if len(p.chosen) < 2 {
 		return
 	}
+
 	p.bounds = make([]uint64, 0, len(p.chosen)-1)
-	var sum uint64 // of the weights in the group so far
+	var weightSoFar uint64 // within the current group
 	for n, i := range p.chosen[:len(p.chosen)-1] {
-		at := d.placements[i].group
-		if n > 0 && at != d.placements[p.chosen[n-1]].group {
-			sum = 0
+		groupIndex := d.placements[i].group
+		if n > 0 && groupIndex != d.placements[p.chosen[n-1]].group {
+			weightSoFar = 0
 		}
-		sum += d.weight(i)
-		g := d.groups[at]
+		weightSoFar += d.weight(i)
+
+		g := d.groups[groupIndex]
 		// end is less than fullLoad, because it is rounded down and another candidate follows.
-		end := g.begin + scale(g.load, sum, g.weight)
-		p.bounds = append(p.bounds, end*(1<<64/fullLoad))
+		end := g.begin + scale(g.load, weightSoFar, g.weight)
+		p.bounds = append(p.bounds, end*rangePerLoad)
 	}
-}
-
-// prepareAffinity computes the hash keys for PickFor.
-func (p *Plan) prepareAffinity(candidates []Candidate) {
-	p.affinityKeys = make([]affinityKey, len(p.chosen))
-	for n, i := range p.chosen {
-		p.affinityKeys[n] = affinityKey{key: nameKey(candidates[i].Cluster), inverse: 1 / p.Verdicts[i].Share}
-	}
-}
-
-// affinityKey is a candidate's input to rendezvous hashing.
-type affinityKey struct {
-	key     uint64  // a hash of its cluster's name
-	inverse float64 // 1 / share
-}
-
-// PickFor returns the index of the candidate that a client sticks to, or -1 if none is in. client is a hash from
-// ClientHash. PickFor does not allocate. Without affinity it behaves like Pick.
-//
-// The algorithm is weighted rendezvous hashing (Thaler and Ravishankar 1998; Schindelhauer and
-// Schomaker 2005 for the weights). A hash of the client and each cluster gives a number from
-// the exponential distribution, which is divided by the cluster's share. The smallest one wins.
-// This has three effects:
-//
-//   - Over all clients, each cluster gets its share.
-//   - A client moves only to a cluster whose share grew relative to its current one's. If a
-//     cluster leaves, only its own clients move.
-//   - All agents of a cluster send a client to the same cluster, for all services with the same
-//     candidates.
-func (p *Plan) PickFor(client uint64) int {
-	if len(p.affinityKeys) == 0 {
-		return p.Pick(mix(client))
-	}
-	best, draw := 0, DrawFor(client)
-	for i := range p.affinityKeys {
-		if draw.Better(p.affinityKeys[i].key, p.affinityKeys[i].inverse) {
-			best = i
-		}
-	}
-	return p.chosen[best]
-}
-
-// Draw is one round of weighted rendezvous hashing for one client.
-type Draw struct {
-	client uint64
-	least  float64
-}
-
-// DrawFor starts a Draw for a client, given as a hash from ClientHash.
-func DrawFor(client uint64) Draw { return Draw{client, math.Inf(1)} }
-
-// Better reports whether an option beats all earlier options of the draw. key is the option's hash, and inverse is 1
-// divided by its share.
-func (d *Draw) Better(key uint64, inverse float64) bool {
-	u := uniform(mix(d.client ^ key))
-	return (1-u)*inverse < d.least && d.improve(u, inverse) // -ln(u) is at least 1 - u, so most logarithms are not needed
-}
-
-func (d *Draw) improve(u, inverse float64) bool {
-	at := -math.Log(u) * inverse
-	if at >= d.least {
-		return false
-	}
-	d.least = at
-	return true
-}
-
-// uniform returns a number greater than 0 and less than 1, made from 64 bits.
-func uniform(h uint64) float64 { return (float64(h>>12) + 0.5) / (1 << 52) }
-
-// ClientHash returns a hash of a client's whole address. A /64 prefix would not do for IPv6:
-// Kubernetes gives each node a /64, so all Pods of a node would be one client. The disadvantage
-// is that a machine with temporary addresses (RFC 8981) may change its cluster once a day.
-func ClientHash(addr netip.Addr) uint64 {
-	b := addr.As16() // the same for IPv4 and IPv4-mapped IPv6, without a zone
-	return mix(mix(binary.BigEndian.Uint64(b[:8])) ^ binary.BigEndian.Uint64(b[8:]))
-}
-
-// nameKey returns a hash of a cluster's name: FNV-1a, and mix because FNV-1a gives similar
-// numbers for similar names.
-func nameKey(name string) uint64 {
-	h := uint64(0xcbf29ce484222325)
-	for i := range len(name) {
-		h = (h ^ uint64(name[i])) * 0x100000001b3
-	}
-	return mix(h)
-}
-
-// mix returns a hash of a number, a different one for each number. It is SplitMix64 (Steele,
-// Lea and Flood 2014). Without the addition, 0 would stay 0.
-func mix(x uint64) uint64 {
-	x += 0x9e3779b97f4a7c15
-	x = (x ^ x>>30) * 0xbf58476d1ce4e5b9
-	x = (x ^ x>>27) * 0x94d049bb133111eb
-	return x ^ x>>31
 }

@@ -16,10 +16,10 @@ import (
 // default: tiers by locality, no affinity.
 type Policy struct {
 	rules      Rules
-	distribute []distribution // of the rules, the most specific first
+	distribute []distribution // replaces rules.Distribute; the most specific `from` first
 }
 
-// distribution is a distribute rule.
+// distribution is a compiled Distribute rule.
 type distribution struct {
 	from Pattern
 	to   []portion // the most specific first
@@ -39,8 +39,9 @@ type Policies struct {
 	overrides []override
 }
 
+// override is a compiled Override.
 type override struct {
-	namespace, name string
+	namespace, name string // globs
 	policy          Policy
 }
 
@@ -53,6 +54,7 @@ func Compile(r Routing) (*Policies, error) {
 		}
 		return nil, errors.Join(all...)
 	}
+
 	p := &Policies{base: compile(r.Rules)}
 	for i := range r.Services {
 		o := &r.Services[i]
@@ -68,6 +70,7 @@ func (p *Policies) For(key discovery.Key) Policy {
 	if p == nil {
 		return Policy{}
 	}
+
 	name, namespace, _ := strings.Cut(string(key), ".")
 	for i := range p.overrides {
 		if o := &p.overrides[i]; matchGlob(o.namespace, namespace) && matchGlob(o.name, name) {
@@ -84,7 +87,8 @@ func (p Policy) WithAffinity() Policy {
 	return p
 }
 
-// WithCloseAfter returns the policy for a Service with isthmus.dev/close-after. An explicit `closeAfter` takes precedence.
+// WithCloseAfter returns the policy for a Service with isthmus.dev/close-after. An explicit `closeAfter` takes
+// precedence.
 func (p Policy) WithCloseAfter(d time.Duration) Policy {
 	p.rules.CloseAfter = cmp.Or(p.rules.CloseAfter, &d)
 	return p
@@ -106,7 +110,7 @@ func (p Policy) CloseAfter() time.Duration {
 	return *p.rules.CloseAfter
 }
 
-// Balance returns the setting of that name, or "".
+// Balance returns whether the tunnel routes connections or requests, or "" if the policy does not say.
 func (p Policy) Balance() Balance { return p.rules.Balance }
 
 // Distributes reports whether a distribute rule applies to the clients in a locality.
@@ -115,25 +119,19 @@ func (p Policy) Distributes(from discovery.Locality) bool { return p.distributeF
 // compile makes a policy from valid rules.
 func compile(r Rules) Policy {
 	p := Policy{rules: r}
-	p.rules.Failover, p.rules.Distribute = nil, nil
+
+	// These rules are copied, so that the caller cannot change them afterwards.
+	p.rules.Failover = nil
 	for _, f := range r.Failover {
 		p.rules.Failover = append(p.rules.Failover, Failover{From: f.From, To: slices.Clone(f.To)})
 	}
 	if r.SpillBelow != nil {
 		p.rules.SpillBelow = new(*r.SpillBelow)
 	}
+
+	p.rules.Distribute = nil
 	for _, d := range r.Distribute {
-		rule := distribution{}
-		rule.from, _ = ParsePattern(d.From)
-		for text, weight := range d.To {
-			pattern, _ := ParsePattern(text)
-			rule.to = append(rule.to, portion{pattern, weight, fmt.Sprintf("%s: %d", truncate(text), weight)})
-		}
-		// Pick's range is divided in this order, so the order must not be the map's.
-		slices.SortFunc(rule.to, func(a, b portion) int {
-			return cmp.Or(cmp.Compare(b.pattern.specificity(), a.pattern.specificity()), cmp.Compare(a.text, b.text))
-		})
-		p.distribute = append(p.distribute, rule)
+		p.distribute = append(p.distribute, compileDistribute(d))
 	}
 	slices.SortStableFunc(p.distribute, func(a, b distribution) int {
 		return cmp.Compare(b.from.specificity(), a.from.specificity())
@@ -141,11 +139,27 @@ func compile(r Rules) Policy {
 	return p
 }
 
+// compileDistribute parses the patterns of a rule. That cannot fail, because the rule has been validated.
+func compileDistribute(d Distribute) distribution {
+	var rule distribution
+	rule.from, _ = ParsePattern(d.From)
+	for text, weight := range d.To {
+		pattern, _ := ParsePattern(text)
+		rule.to = append(rule.to, portion{pattern, weight, fmt.Sprintf("%s: %d", truncate(text), weight)})
+	}
+
+	// Pick's range is divided in this order, so the order must not be the map's.
+	slices.SortFunc(rule.to, func(a, b portion) int {
+		return cmp.Or(cmp.Compare(b.pattern.specificity(), a.pattern.specificity()), cmp.Compare(a.text, b.text))
+	})
+	return rule
+}
+
 // truncate shortens text to fit into a TXT string, which has at most 255 bytes.
 func truncate(text string) string {
-	const most = 64
-	if len(text) > most {
-		return text[:most] + "..."
+	const maxLength = 64
+	if len(text) > maxLength {
+		return text[:maxLength] + "..."
 	}
 	return text
 }
@@ -171,74 +185,14 @@ func (p *Policy) distributeFrom(l discovery.Locality) []portion {
 	return nil
 }
 
-// matchPortion returns the index of the first pattern that matches a locality, -1 for none.
+// matchPortion returns the index of the first pattern that matches a locality, or noPortion.
 func matchPortion(to []portion, l discovery.Locality) int {
 	for i := range to {
 		if to[i].pattern.Match(l) {
 			return i
 		}
 	}
-	return -1
-}
-
-// Pattern matches localities. An empty field matches everything. The forms are Istio's: "*",
-// "region", "region/*", "region/zone", "region/zone/*" and "region/zone/subzone".
-type Pattern struct {
-	Region, Zone, Subzone string
-}
-
-var errPatternForm = errors.New("want *, REGION/*, REGION/ZONE/* or REGION/ZONE/SUBZONE")
-
-// ParsePattern reads a pattern. Only the last segment may be a wildcard. "region" is the same
-// as "region/*".
-func ParsePattern(s string) (Pattern, error) {
-	segments := strings.Split(s, "/")
-	if n := len(segments); segments[n-1] == "*" {
-		segments = segments[:n-1]
-		if n > 3 {
-			return Pattern{}, fmt.Errorf("has %d segments: %w", n, errPatternForm)
-		}
-		if n == 1 {
-			return Pattern{}, nil
-		}
-	}
-	for _, part := range segments {
-		switch {
-		case part == "":
-			return Pattern{}, fmt.Errorf("has an empty segment: %w", errPatternForm)
-		case part == "*":
-			return Pattern{}, fmt.Errorf("has a wildcard before the last segment: %w", errPatternForm)
-		case strings.Contains(part, "*"):
-			return Pattern{}, fmt.Errorf("segment %.80q: a wildcard is a whole segment: %w", part, errPatternForm)
-		}
-	}
-	l, err := discovery.ParseLocality(strings.Join(segments, "/"))
-	if err != nil {
-		return Pattern{}, err
-	}
-	return Pattern(l), nil
-}
-
-// Match reports whether the pattern matches a locality. An unknown region, zone or subzone
-// matches only a wildcard.
-func (p Pattern) Match(l discovery.Locality) bool {
-	return (p.Region == "" || p.Region == l.Region) && (p.Zone == "" || p.Zone == l.Zone) &&
-		(p.Subzone == "" || p.Subzone == l.Subzone)
-}
-
-// specificity returns the number of segments that are not wildcards. If several patterns match,
-// the one with most is used. Two different patterns with the same
-// number can't both match.
-func (p Pattern) specificity() int {
-	switch {
-	case p.Region == "":
-		return 0
-	case p.Zone == "":
-		return 1
-	case p.Subzone == "":
-		return 2
-	}
-	return 3
+	return noPortion
 }
 
 // matchGlob reports whether a label matches a valid pattern. '*' matches zero or more characters.

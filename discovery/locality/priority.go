@@ -6,19 +6,20 @@ import (
 	"slices"
 )
 
-// Owners can rank their clusters with isthmus.dev/priority. Traffic never spills from one number to the next: an active database and
-// its standby must not both get clients.
+// Owners can rank their clusters with isthmus.dev/priority. Traffic never spills from one number to the next: an active
+// database and its standby must not both get clients.
 
-// activePriority returns the lowest priority number among the candidates that are as eligible as the best. A pending health check does
-// not count against one, or each start of a watcher would move the clients.
-func (d *decision) activePriority() uint32 {
+// findActivePriority returns the lowest priority number among the candidates at the best admission level. A pending
+// health check does not count against a candidate, or each start of a watcher would move the clients.
+func (d *decision) findActivePriority() uint32 {
 	best := never
-	for _, at := range d.placements {
-		best = min(best, at.admission)
+	for _, place := range d.placements {
+		best = min(best, place.admission)
 	}
+
 	lowest := uint32(math.MaxUint32)
-	for i, at := range d.placements {
-		if at.admission <= max(best, unchecked) {
+	for i, place := range d.placements {
+		if place.admission <= max(best, unchecked) {
 			lowest = min(lowest, d.candidates[i].Priority)
 		}
 	}
@@ -26,20 +27,22 @@ func (d *decision) activePriority() uint32 {
 }
 
 // isOutranked reports whether a candidate's priority number is higher than that of the clusters which serve.
-func (d *decision) isOutranked(i int) bool { return d.candidates[i].Priority > d.priority }
+func (d *decision) isOutranked(i int) bool { return d.candidates[i].Priority > d.activePriority }
 
-// setOutranked fills in the verdict of a candidate that could serve, but is outranked. It comes after all tiers, in the order of the
-// priorities.
+// setOutranked fills in the verdict of a candidate that could serve, but is outranked. It comes after all tiers, in the
+// order of the priorities.
 func (d *decision) setOutranked(i int) {
+	// Each priority number between the active one and the candidate's own moves it one place further back.
 	own := d.candidates[i].Priority
 	var between []uint32
 	for _, c := range d.candidates {
-		if c.Priority > d.priority && c.Priority < own && !slices.Contains(between, c.Priority) {
+		if c.Priority > d.activePriority && c.Priority < own && !slices.Contains(between, c.Priority) {
 			between = append(between, c.Priority)
 		}
 	}
+
 	v := &d.verdicts[i]
-	v.Tier = d.order.tiers()[d.placements[i].priority]
+	v.Tier = d.order.tiers()[d.placements[i].rank]
 	v.Priority = min(len(d.order.tiers())+len(between), MaxPriorities-1)
 	v.Weight = d.weight(i)
 	v.Reason = ReasonStandby

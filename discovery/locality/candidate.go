@@ -1,0 +1,94 @@
+package locality
+
+import (
+	"time"
+
+	"github.com/isthmus-dns/isthmus/discovery"
+	"github.com/isthmus-dns/isthmus/internal/model/pathhealth"
+)
+
+// Candidate is a cluster that has the service, as seen by the viewer. All candidates of a
+// decision have different names.
+type Candidate struct {
+	Cluster      string
+	Locality     discovery.Locality
+	Ready, Total uint32 // endpoints; a Total below Ready counts as Ready
+	Weight       uint32 // per ready endpoint, relative to other clusters; 0 means 1
+
+	Reach Reach
+	// Gateway is used only if Reach is ByGateway or ByTunnel.
+	Gateway Gateway
+	// Health adds evidence other than the checks of this gateway, such as those of its neighbours.
+	Health pathhealth.Health
+	// Freshness indicates whether the candidate's record may be stale. It is ignored for the local cluster, whose
+	// watchers deliver all records.
+	Freshness Freshness
+
+	// RTT is the smoothed round-trip time to the nearest gateway, 0 if none was measured.
+	RTT time.Duration
+	// Band is the candidate's previous latency band, from its last Verdict or from NextBand.
+	// NoBand if there is none.
+	Band Band
+
+	// Drained makes the decision as if the cluster did not exist. For a drain by an operator, set Spare instead.
+	Drained bool
+	// Spare reports that an operator has drained the candidate: it gets traffic only if no other candidate is
+	// available.
+	Spare bool
+	// Priority comes before the tiers: only the candidates with the lowest number that can serve get traffic.
+	Priority uint32
+	// Holds reports that the service's owner has delayed the failover. The candidate then counts as fully ready,
+	// even without a ready endpoint.
+	Holds bool
+}
+
+// IsDown reports whether the path to the candidate does not work, by any evidence.
+func (c *Candidate) IsDown() bool {
+	isGatewayDown := c.Reach.Remote() && c.Gateway == GatewayDown
+	return c.Health.IsDown || isGatewayDown
+}
+
+// endpoints returns the numbers of endpoints that count in the decision, with Holds applied.
+func (c *Candidate) endpoints() (ready, total uint64) {
+	if c.Holds {
+		ready = uint64(max(c.Ready, 1))
+		return ready, ready
+	}
+	return uint64(c.Ready), uint64(max(c.Total, c.Ready))
+}
+
+// Reach is how a viewer reaches a candidate, or why it can't.
+type Reach uint8
+
+// The paths to a candidate, and the reasons why there is none.
+const (
+	NoAddress    Reach = iota // the record has no address that the viewer can use
+	NoGateway                 // on another network, without a gateway
+	Unresolved                // the gateway has a host name that has no address yet
+	NoHost                    // the gateway has a host name, and the DNS says that it has no address
+	Refused                   // the gateways' addresses point to the client's host or cluster
+	NoTunnel                  // exported through a tunnel, but the local cluster has none
+	ByService                 // the local cluster: the Service's own addresses
+	ByEndpoint                // a shared network: the endpoints themselves
+	ByGateway                 // through a gateway
+	ByTunnel                  // through the tunnel, via a virtual IP in the local cluster
+	reachUnknown              // above all valid values
+)
+
+// OK reports whether the candidate is reachable.
+func (r Reach) OK() bool { return r >= ByService && r < reachUnknown }
+
+// Remote reports whether the path goes through a remote cluster's gateway or tunnel.
+func (r Reach) Remote() bool { return r == ByGateway || r == ByTunnel }
+
+// Gateway is the state of a candidate's best gateway, according to health checks from the viewer's cluster.
+type Gateway uint8
+
+// The states of a gateway, from the best to the worst.
+const (
+	GatewayUnknown   Gateway = iota // checks are disabled; treated as up
+	GatewayUp                       // the main port is up
+	GatewayUnchecked                // the first check is pending
+	GatewayPartly                   // only secondary ports are up
+	GatewayDown                     // all ports are down
+)
