@@ -9,7 +9,7 @@ import (
 	"time"
 )
 
-// sameEvent is how long after the last one a change of another target of its cluster belongs to the same event.
+// sameEvent is the longest gap between two changes in a cluster that count as one event.
 const sameEvent = 15 * time.Second
 
 // changeLog logs the first gateway of a cluster that goes down or comes back. A lost cluster may have thousands, so those that follow it
@@ -24,18 +24,21 @@ type loggedChange struct {
 	at     time.Time
 }
 
-func (l *changeLog) write(ctx context.Context, cfg *Config, t *Target, now *State) {
+// write logs that a target has gone down or come back.
+func (l *changeLog) write(ctx context.Context, cfg *Config, t *Target, state *State) {
 	level := slog.LevelInfo
 	switch {
-	case cfg.Purpose == purposeGateway && !l.isFirst(t.Cluster, now.Status):
+	case cfg.Purpose == purposeGateway && !l.isFirst(t.Cluster, state.Status):
 		level = slog.LevelDebug
-	case now.Status == Down:
+	case state.Status == Down:
 		level = slog.LevelWarn
 	}
-	cfg.Logger.Log(ctx, level, "target is "+now.Status.String(), "purpose", cfg.Purpose, "cluster", t.Cluster,
-		"address", t.Addr, "port", t.Port, "host", cmp.Or(t.ServerName, t.Host), "error", now.Error)
+
+	cfg.Logger.Log(ctx, level, "target is "+state.Status.String(), "purpose", cfg.Purpose, "cluster", t.Cluster,
+		"address", t.Addr, "port", t.Port, "host", cmp.Or(t.ServerName, t.Host), "error", state.Error)
 }
 
+// isFirst records a change, and reports whether it is the first one of its event.
 func (l *changeLog) isFirst(cluster string, status Status) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()

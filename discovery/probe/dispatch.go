@@ -5,18 +5,18 @@ import (
 	"sync"
 	"time"
 
-	"github.com/isthmus-dns/isthmus/internal/model/pathhealth"
 	"github.com/isthmus-dns/isthmus/internal/pkg/schedule"
 	"github.com/isthmus-dns/isthmus/internal/pkg/wake"
 )
 
-// Checks start in batches, because waking up costs more than a check. At the full rate, that delays one by a hundredth of its period.
+// Checks start in batches, because waking up costs more than a check.
+// At the full rate, a check is delayed by a hundredth of its period.
 const (
 	batchesPerPeriod = 100
 	maxBatchGap      = 50 * time.Millisecond
 )
 
-// job is one check. It has what the check needs without the lock.
+// job is one check. It has copies of what the check needs, so that it can run without the prober's lock.
 type job struct {
 	probe   *targetProbe
 	target  *Target
@@ -47,38 +47,6 @@ func (p *Prober) dispatch(ctx context.Context, running *sync.WaitGroup) {
 	}
 }
 
-// maxWorkers is enough for the full rate to clusters that are 100 ms away.
-const maxWorkers = 128
-
-// workers reuses goroutines, because growing the stack of a new one takes a tenth of a check's processor time.
-type workers struct {
-	running *sync.WaitGroup
-	run     func(job)
-	idle    chan job
-	count   int
-}
-
-// start never waits, so checks that hang delay no others.
-func (w *workers) start(j job) {
-	select {
-	case w.idle <- j:
-		return
-	default:
-	}
-
-	if w.count == maxWorkers {
-		w.running.Go(func() { w.run(j) })
-		return
-	}
-	w.count++
-	w.running.Go(func() {
-		w.run(j)
-		for next := range w.idle {
-			w.run(next)
-		}
-	})
-}
-
 // takeBatch returns the checks to start now, and when to call it again.
 func (p *Prober) takeBatch(now time.Time) (jobs []job, next time.Time) {
 	p.mu.Lock()
@@ -89,27 +57,29 @@ func (p *Prober) takeBatch(now time.Time) (jobs []job, next time.Time) {
 	}
 
 	for _, probe := range p.schedule.Start(now) {
-		probe.group.countStart(probe)
-		jobs = append(jobs, job{probe, probe.target, now, max(probe.timeout, p.health.Timeout)})
+		probe.group.awaitIfEarly(probe)
+		jobs = append(jobs, job{probe: probe, target: probe.target, began: now, timeout: max(probe.timeout, p.health.Timeout)})
 	}
 
+	// The pause after a batch is shorter with fewer targets, unless the rate limits are holding checks back.
 	gap := min(p.health.period()/batchesPerPeriod, maxBatchGap)
 	due := p.schedule.NextDue(now.Add(maxInterval))
 	if isWithinRates := due.After(now); isWithinRates {
-		gap = gap * time.Duration(min(p.tracked, p.cfg.Rates.Total)) / time.Duration(p.cfg.Rates.Total)
+		gap = gap * time.Duration(min(p.probeCount, p.cfg.Rates.Total)) / time.Duration(p.cfg.Rates.Total)
 	}
 	p.earliestBatch = now.Add(gap)
-	p.nextBatch = latest(due, p.earliestBatch)
+	p.nextBatch = laterOf(due, p.earliestBatch)
 	return jobs, p.nextBatch
 }
 
-func latest(a, b time.Time) time.Time {
+func laterOf(a, b time.Time) time.Time {
 	if a.After(b) {
 		return a
 	}
 	return b
 }
 
+// runJob runs one check, and records its result.
 func (p *Prober) runJob(ctx context.Context, j job) {
 	r := p.checkAnyPath(ctx, *j.target, j.timeout)
 	if ctx.Err() != nil {
@@ -119,22 +89,22 @@ func (p *Prober) runJob(ctx context.Context, j job) {
 		r.rtt = 0
 	}
 
-	if changed := p.finish(j, r); changed != nil {
+	if changed := p.finishJob(j, r); changed != nil {
 		p.changes.write(ctx, &p.cfg, j.target, changed)
 	}
 }
 
-// finish records a result and schedules the next check. It returns the new state if that is worth a log line.
-func (p *Prober) finish(j job, r result) *State {
+// finishJob records a result and schedules the next check. It returns the new state of a target that has gone down or
+// come back, for the log, and otherwise nil.
+func (p *Prober) finishJob(j job, r result) *State {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	probe, before := j.probe, *j.probe
-	isSample := probe.seen.Role != pathhealth.Gateway
-	if isSample && !r.localError { // any reply will do, and nothing reads its distance
-		r.rtt = 0
-		if !r.silent {
-			r.problem = ""
-		}
+
+	probe := j.probe
+	before := *probe
+	isSample := !probe.isGateway()
+	if isSample {
+		r = r.forSample()
 	}
 
 	outcome := probe.observe(r, j.began, p.health)
@@ -142,7 +112,7 @@ func (p *Prober) finish(j job, r result) *State {
 		probe.adaptTimeout(r, time.Since(j.began), p.health)
 	}
 	p.scheduleNextLocked(j, outcome)
-	if probe.turn.IsRemoved() {
+	if probe.turn.IsRemoved() { // the target was removed during its check
 		return nil
 	}
 
@@ -150,7 +120,7 @@ func (p *Prober) finish(j job, r result) *State {
 		p.sharePassLocked(probe)
 	}
 	if probe.group.recordChange(&before, probe) {
-		wake.Notify(p.wake)
+		wake.Notify(p.refreshNeeded)
 	}
 
 	wasDown, isDown := before.state.Status == Down, probe.state.Status == Down
@@ -160,6 +130,7 @@ func (p *Prober) finish(j job, r result) *State {
 	return probe.state
 }
 
+// scheduleNextLocked sets the time of a target's next check, and wakes dispatch if that would sleep past it.
 func (p *Prober) scheduleNextLocked(j job, outcome schedule.Outcome) {
 	due := j.began.Add(p.health.period())
 	switch outcome {

@@ -19,8 +19,12 @@ type Endpoints struct{ *Prober }
 func NewEndpoints(c Config, allowLoopback bool) (*Endpoints, error) {
 	c.Purpose = "external"
 	c.Fit = func() func(netip.Addr) bool {
-		return func(a netip.Addr) bool { return discovery.Fit(a) || allowLoopback && a.Unmap().IsLoopback() }
+		return func(a netip.Addr) bool {
+			isAllowedLoopback := allowLoopback && a.Unmap().IsLoopback()
+			return discovery.Fit(a) || isAllowedLoopback
+		}
 	}
+
 	prober, err := New(c)
 	return &Endpoints{prober}, err
 }
@@ -33,17 +37,19 @@ func endpointTarget(service discovery.Key, c discovery.EndpointCheck) Target {
 	}
 }
 
-// Check replaces the checks of a service's endpoints; none ends them.
+// Check replaces the checks of a service's endpoints. An empty list stops them.
 func (e *Endpoints) Check(service discovery.Key, checks []discovery.EndpointCheck) {
 	var targets []Target
 	for _, c := range checks {
 		targets = append(targets, endpointTarget(service, c))
 	}
+
 	e.mu.Lock()
 	defer e.mu.Unlock()
+
 	isSame := func(t Target, wanted wantedTarget) bool { return t == *wanted.Target }
 	switch g := e.groups[string(service)]; {
-	case g != nil && slices.EqualFunc(targets, g.wanted.targets, isSame):
+	case g != nil && slices.EqualFunc(targets, g.wanted.targets, isSame): // nothing has changed
 	case len(targets) > 0:
 		e.setWantedLocked(string(service), listOf(targets))
 	case g != nil:
@@ -60,16 +66,17 @@ func (e *Endpoints) Down(service discovery.Key, check discovery.EndpointCheck) b
 func (e *Endpoints) Run(ctx context.Context, onChange func(discovery.Key)) error {
 	var checking sync.WaitGroup
 	defer checking.Wait()
-	seen := e.Snapshot()
+	previous := e.Snapshot()
 	checking.Go(func() { _ = e.Prober.Run(ctx) }) // it ends with ctx
-	for wake.Wait(ctx, seen.Outdated()) {
-		now := e.Snapshot()
-		for service, g := range now.groups {
-			if before := seen.group(service); g != before && !slices.Equal(g.results, before.results) {
+
+	for wake.Wait(ctx, previous.Outdated()) {
+		current := e.Snapshot()
+		for service, g := range current.groups {
+			if before := previous.group(service); g != before && !slices.Equal(g.results, before.results) {
 				onChange(discovery.Key(service))
 			}
 		}
-		seen = now
+		previous = current
 	}
 	return nil
 }

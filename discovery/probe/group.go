@@ -16,25 +16,25 @@ import (
 // lock guards it.
 type group struct {
 	name      string
-	wanted    targetList
-	isChanged bool // wanted or the addresses of names have, since setProbes
-	names     names
+	wanted    targetList // what the caller wants checked, with host names still unresolved
+	hosts     hostsByName
 	heartbeat pathhealth.Heartbeat
+	isChanged bool // the probes are outdated: see reconcileLocked
 
-	probes     []*targetProbe // in the order of Target.compare
-	size       int            // how many there would be without a limit
-	usesSpares bool           // see pathhealth.SpareEndpoint
+	probes       []*targetProbe // in the order of Target.compare
+	probesWanted int            // how many probes there would be without a limit
+	usesSpares   bool           // the probes include the spare endpoints: see sample.go
 
-	turns   *schedule.Group[*targetProbe]
-	share   int // the checks that it gets in each period, up to its demand
-	awaited int // see isDecided
+	turns           *schedule.Group[*targetProbe]
+	checksPerPeriod int // the group's share of the rate, up to what it can use
+	awaited         int // how many probes awaitIfEarly has marked
 
 	published   *groupSnapshot
 	publishedAt time.Time
-	pending     urgency
+	pending     urgency // how soon published must be replaced
 }
 
-// wantedTarget is a target with the reason for it.
+// wantedTarget is a target with its origin: the role that it has, and the service and owner that it comes from.
 type wantedTarget struct {
 	*Target
 	origin *pathhealth.Origin
@@ -43,10 +43,10 @@ type wantedTarget struct {
 // targetList has the targets of a group. A limit drops the last ones.
 type targetList struct {
 	targets []wantedTarget
-	omitted int // by a limit
+	omitted int // how many targets a limit has dropped already
 }
 
-// noOrigin is that of the targets that do not come from a table. They are no evidence about each other.
+// noOrigin is the origin of targets that do not come from a table. The failure of one says nothing about the others.
 var noOrigin = &pathhealth.Origin{}
 
 func listOf(targets []Target) (list targetList) {
@@ -56,9 +56,11 @@ func listOf(targets []Target) (list targetList) {
 	return list
 }
 
-// isPartial reports whether the group's addresses take turns, and takesTurns whether they or their ports do.
-func (g *group) isPartial() bool  { return g.share < g.turns.Demand() }
-func (g *group) takesTurns() bool { return g.share < len(g.probes) }
+// takesTurns reports whether the group has more probes than it gets checks in a period.
+func (g *group) takesTurns() bool { return g.checksPerPeriod < len(g.probes) }
+
+// isPartial is like takesTurns, but does not count the ports that wait only because of checksPerAddress.
+func (g *group) isPartial() bool { return g.checksPerPeriod < g.turns.Demand() }
 
 // setProbes replaces the targets that are checked. Those that stay keep their state and their turn. The first checks of the others are
 // spread over a window.
@@ -66,6 +68,7 @@ func (g *group) setProbes(targets []wantedTarget, now time.Time, window time.Dur
 	slices.SortStableFunc(targets, compareWanted)
 	targets = slices.CompactFunc(targets, func(x, y wantedTarget) bool { return compareWanted(x, y) == 0 })
 
+	// Both lists are sorted, so one pass finds the probes to remove, to keep and to add.
 	old := g.probes
 	var added []*targetProbe
 	g.probes = make([]*targetProbe, len(targets))
@@ -74,14 +77,16 @@ func (g *group) setProbes(targets []wantedTarget, now time.Time, window time.Dur
 			old[0].turn.Remove()
 			old = old[1:]
 		}
+
 		if len(old) > 0 && compareWanted(old[0].wanted(), t) == 0 {
 			g.probes[i] = old[0]
 			old = old[1:]
 		} else {
-			g.probes[i] = &targetProbe{group: g, state: noState, seen: pathhealth.Observation{Addr: t.Addr.Unmap()}}
+			g.probes[i] = &targetProbe{group: g, state: noState, observed: pathhealth.Observation{Addr: t.Addr.Unmap()}}
 			added = append(added, g.probes[i])
 		}
-		g.probes[i].target, g.probes[i].seen.Origin = t.Target, t.origin
+		g.probes[i].target = t.Target
+		g.probes[i].observed.Origin = t.origin
 	}
 	for _, probe := range old {
 		probe.turn.Remove()
@@ -90,144 +95,87 @@ func (g *group) setProbes(targets []wantedTarget, now time.Time, window time.Dur
 	// The addresses of a service follow each other, so that a few turns visit all zones.
 	slices.SortStableFunc(added, byService)
 	for i, probe := range added {
-		probe.turn = g.turns.Add(probe, probe.place(), spread(now, window, i, len(added)))
+		probe.turn = g.turns.Add(probe, probe.place(), staggeredTime(now, window, i, len(added)))
 	}
 }
 
-// forgetResults makes all targets new, because another cluster has the name now. Host names keep their addresses until DNS has others.
+// forgetResults drops all probes, because another cluster has the name now. Host names keep their latest addresses
+// until DNS returns others.
 func (g *group) forgetResults() {
 	g.setProbes(nil, time.Now(), 0)
 	g.awaited = 0
-	for _, h := range g.names {
+	for _, h := range g.hosts {
 		h.isInherited = true
 		h.due = time.Time{}
-		maps.DeleteFunc(h.seen, func(a netip.Addr, _ time.Time) bool { return !slices.Contains(h.latest, a) })
+		maps.DeleteFunc(h.returnedAt, func(a netip.Addr, _ time.Time) bool { return !slices.Contains(h.latest, a) })
 	}
 }
 
-// spread returns a random time in the i-th of n parts of a window.
-func spread(from time.Time, window time.Duration, i, n int) time.Time {
+// staggeredTime returns a random time in the i-th of n parts of a window.
+func staggeredTime(from time.Time, window time.Duration, i, n int) time.Time {
 	return from.Add(time.Duration(float64(window) * (float64(i) + rand.Float64()) / float64(n)))
 }
 
-func (p *targetProbe) wanted() wantedTarget { return wantedTarget{p.target, p.seen.Origin} }
+func (p *targetProbe) wanted() wantedTarget { return wantedTarget{p.target, p.observed.Origin} }
 
-// compareWanted keeps a sample apart from a gateway at the same port.
+// compareWanted orders targets. A sample and a gateway at the same port differ, so each gets its own probe.
 func compareWanted(x, y wantedTarget) int {
 	return cmp.Or(x.compare(y.Target), compareBools(x.origin.Role == pathhealth.Gateway, y.origin.Role == pathhealth.Gateway))
 }
 
-func byService(x, y *targetProbe) int { return cmp.Compare(x.seen.Service, y.seen.Service) }
+func byService(x, y *targetProbe) int { return cmp.Compare(x.observed.Service, y.observed.Service) }
 
-// place gives each path a lane. Gateway sets have their own, because many services depend on each of their addresses.
+// place says which other targets a probe takes turns with: those in its lane. There is a lane for each kind of gateway
+// and IP family. Gateway sets have their own lanes, because many services depend on each of their addresses.
 func (p *targetProbe) place() schedule.Place {
 	type lane struct {
 		path     pathhealth.Path
 		role     pathhealth.Role
 		isShared bool
 	}
-	o := &p.seen
+	o := &p.observed
 	return schedule.Place{Lane: lane{o.Path(), o.Role, o.Owner == pathhealth.Operator}, Address: o.Addr, Owner: o.Owner}
 }
 
-// needsSpares reports whether none of the few endpoints that are always checked has replied to its last check.
-func (g *group) needsSpares() bool {
-	isAnySilent := false
-	for _, probe := range g.probes {
-		if probe.seen.Role == pathhealth.Endpoint {
-			if probe.good {
-				return false
-			}
-			isAnySilent = isAnySilent || probe.silences > 0
-		}
-	}
-	return isAnySilent
-}
-
-// countStart notes the targets of the first period.
-func (g *group) countStart(probe *targetProbe) {
-	if g.awaited < g.share && !probe.isAwaited {
+// awaitIfEarly is called when a check starts. It marks as many probes as fit into the first period, for isDecided.
+func (g *group) awaitIfEarly(probe *targetProbe) {
+	if g.awaited < g.checksPerPeriod && !probe.isAwaited {
 		probe.isAwaited = true
 		g.awaited++
 	}
 }
 
-// isDecided reports whether all targets have a verdict. If they take turns, those of the first period are enough.
+// isDecided reports whether all gateways are known to be up or down. If they take turns, those of the first period are enough.
 func (g *group) isDecided() bool {
 	takesTurns := g.takesTurns()
-	if takesTurns && g.awaited < g.share {
+	if takesTurns && g.awaited < g.checksPerPeriod {
 		return false
 	}
 	return !slices.ContainsFunc(g.probes, func(p *targetProbe) bool {
-		isNeeded := p.seen.Role == pathhealth.Gateway && (p.isAwaited || !takesTurns)
+		isNeeded := p.isGateway() && (p.isAwaited || !takesTurns)
 		return isNeeded && p.state.Status == Unknown
 	})
 }
 
-// recordChange draws the consequences of a result. It reports whether a snapshot is needed sooner than before.
+// recordChange updates the group after a check, given the probe before and after it. It reports whether a snapshot is
+// now needed sooner.
 func (g *group) recordChange(before, after *targetProbe) bool {
-	wasFailing := !before.good && before.streak > 0
-	isFailing := !after.good && after.streak > 0
-	if wasFailing != isFailing {
+	// Gateways often fail and recover together, so check the others soon.
+	if before.isFailing() != after.isFailing() {
 		g.turns.Alarm(time.Now())
 	}
-	if h := g.names[after.target.Host]; h != nil && isFailing && !after.target.Second { // the load balancer may have moved
+
+	// The load balancer may have moved, so look its name up again.
+	if h := g.hosts[after.target.Host]; h != nil && after.isFailing() && !after.target.Second {
 		h.due = time.Time{}
 	}
-	if after.seen.Role == pathhealth.Endpoint && after.state != before.state && g.needsSpares() != g.usesSpares {
+
+	hasSampleChanged := after.observed.Role == pathhealth.Endpoint && after.state != before.state
+	if hasSampleChanged && g.needsSpares() != g.usesSpares {
 		g.isChanged = true
 	}
 
-	was := g.pending
-	g.pending = max(was, g.urgencyOf(before, after))
-	return g.pending > was
-}
-
-// urgency says how soon a group needs a new snapshot.
-type urgency uint8
-
-const (
-	upToDate urgency = iota
-	canWait          // no address enters or leaves the answers
-	urgent
-)
-
-func (g *group) urgencyOf(before, after *targetProbe) urgency {
-	endsInference := after.isCondemned && after.silences == 0
-	if endsInference || before.seen.IsSilent != after.seen.IsSilent {
-		return urgent
-	}
-	if before.state == after.state {
-		return upToDate
-	}
-
-	withNewRTT := *before.state
-	withNewRTT.RTT = after.state.RTT
-	wasUsable := before.state == noState && after.good && g.isPartial() && !after.isAwaited
-	if withNewRTT == *after.state || wasUsable {
-		return canWait
-	}
-	return urgent
-}
-
-// The pauses between the snapshots of a group grow with its size, so that the cost of each result stays the same.
-const (
-	urgentPausePerTarget, maxUrgentPause = time.Millisecond, time.Second
-	otherPausePerTarget, maxOtherPause   = 10 * time.Millisecond, 10 * time.Second
-)
-
-// isDue reports whether the group gets a new snapshot now.
-func (g *group) isDue(now time.Time, period time.Duration) bool {
-	targets, age := time.Duration(len(g.probes)), now.Sub(g.publishedAt)
-	switch g.pending {
-	case urgent: // within the rates, the settings leave no time for a pause
-		return !g.takesTurns() || age >= min(targets*urgentPausePerTarget, maxUrgentPause)
-	case canWait:
-		if g.isPartial() { // it gets few results for its size
-			halfRound := period * time.Duration(g.turns.Demand()) / time.Duration(2*max(g.share, 1))
-			return age >= max(halfRound, maxOtherPause)
-		}
-		return age >= min(targets*otherPausePerTarget, maxOtherPause)
-	}
-	return false
+	pendingBefore := g.pending
+	g.pending = max(pendingBefore, g.urgencyOf(before, after))
+	return g.pending > pendingBefore
 }

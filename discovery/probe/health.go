@@ -10,8 +10,8 @@ import (
 type Health struct {
 	// Interval is the greatest time between the starts of two checks.
 	Interval time.Duration `yaml:"interval"`
-	// Timeout ends one check, from the first packet to the verdict. That of a tunnel on a slow path grows to up to 8 s, and to 15 s
-	// before its first verdict.
+	// Timeout ends one check, from the first packet to the verdict. For a tunnel on a slow path it grows to at most 8 s,
+	// or 15 s before its first verdict.
 	Timeout time.Duration `yaml:"timeout"`
 	// Unhealthy is how many checks in a row must fail until a target is down.
 	Unhealthy int `yaml:"unhealthy"`
@@ -29,8 +29,8 @@ func DefaultHealth() Health {
 const MaxThreshold = 100
 
 const (
-	// grace is what the contract allows beyond Interval × Unhealthy until a
-	// dead gateway is out of the answers.
+	// grace is part of the detection deadline: a dead gateway must be out of the DNS answers within
+	// Interval × Unhealthy + grace.
 	grace = time.Second
 	// reserve is the part of grace set aside for a late check and for propagation to the agents.
 	reserve = 300 * time.Millisecond
@@ -60,20 +60,22 @@ func (e *FieldError) Error() string { return "health: " + e.Field + " " + e.Text
 // too long to detect a dead target within Interval × Unhealthy + 1 s.
 func (h Health) Validate() error {
 	h = h.withDefaults(DefaultHealth())
-	wrong := func(field, format string, args ...any) error {
+	invalid := func(field, format string, args ...any) error {
 		return &FieldError{Field: field, Text: fmt.Sprintf(format, args...)}
 	}
+
 	switch {
 	case h.Interval < minInterval || h.Interval > maxInterval:
-		return wrong("interval", "%s: want %s to %s", h.Interval, minInterval, maxInterval)
+		return invalid("interval", "%s: want %s to %s", h.Interval, minInterval, maxInterval)
 	case h.Timeout <= 0 || h.Timeout > h.Interval:
-		return wrong("timeout", "%s: want more than 0 and at most the interval, %s", h.Timeout, h.Interval)
+		return invalid("timeout", "%s: want more than 0 and at most the interval, %s", h.Timeout, h.Interval)
 	case h.Unhealthy < 1 || h.Unhealthy > MaxThreshold:
-		return wrong("unhealthy", "%d: want 1 to %d", h.Unhealthy, MaxThreshold)
+		return invalid("unhealthy", "%d: want 1 to %d", h.Unhealthy, MaxThreshold)
 	case h.Healthy < 1 || h.Healthy > MaxThreshold:
-		return wrong("healthy", "%d: want 1 to %d", h.Healthy, MaxThreshold)
+		return invalid("healthy", "%d: want 1 to %d", h.Healthy, MaxThreshold)
 	case h.period() < h.Interval/2:
-		return wrong("timeout", "%s is too long for %d checks to fail within %s × %d + %s", h.Timeout, h.Unhealthy, h.Interval, h.Unhealthy, grace)
+		return invalid("timeout", "%s is too long for %d checks to fail within %s × %d + %s",
+			h.Timeout, h.Unhealthy, h.Interval, h.Unhealthy, grace)
 	}
 	return nil
 }
@@ -94,13 +96,14 @@ func (h Health) period() time.Duration { return min(h.Interval, h.longestPeriod(
 // longestPeriod is the longest period that meets the detection deadline. The worst case is a target that starts
 // dropping packets right after a successful check: a period passes, then each check takes its full timeout.
 func (h Health) longestPeriod() time.Duration {
-	promise := h.Interval*time.Duration(h.Unhealthy) + grace - reserve
-	between := max(h.recheckInterval(), h.Timeout)
-	return promise - h.Timeout - between*time.Duration(h.Unhealthy-1)
+	deadline := h.Interval*time.Duration(h.Unhealthy) + grace - reserve
+	recheckGap := max(h.recheckInterval(), h.Timeout)
+	return deadline - h.Timeout - recheckGap*time.Duration(h.Unhealthy-1)
 }
 
-// noticeBeyondPromise returns how long it takes to detect a dead target that is checked once in a round, or 0 if that meets the deadline.
-func (h Health) noticeBeyondPromise(round time.Duration) time.Duration {
+// lateDetectionTime returns how long it takes to detect a dead target whose checks are a round apart. It returns 0 if
+// that meets the detection deadline.
+func (h Health) lateDetectionTime(round time.Duration) time.Duration {
 	late := round - h.longestPeriod()
 	if late <= 0 {
 		return 0

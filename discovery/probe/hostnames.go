@@ -14,6 +14,8 @@ import (
 	"github.com/isthmus-dns/isthmus/internal/pkg/lookup"
 )
 
+// This file keeps the addresses of gateways that have a host name. lookups.go decides when names are looked up.
+
 const (
 	// maxNames limits the host names of a queue that are looked up.
 	maxNames = 1024
@@ -25,38 +27,41 @@ const (
 	keepRecent = 5 * time.Minute
 	// keepMoved applies instead if an answer has fewer than fullAnswer addresses and so must be complete: the name has
 	// moved, and the old address may be reassigned. It exceeds the TTL of names that rotate their addresses.
-	keepMoved, fullAnswer = 30 * time.Second, 8
+	keepMoved = 30 * time.Second
+	// fullAnswer is the number of addresses from which an answer may be only a part of them.
+	fullAnswer = 8
 )
 
-// names are the host names of one cluster.
-type names map[string]*host
+// hostsByName has the host names of one cluster.
+type hostsByName map[string]*host
 
 // queue identifies host names that are looked up one after another. See [Target.Queue].
 type queue struct{ cluster, name string }
 
-// host is what is known of a name.
+// host is what is known of a host name.
 type host struct {
-	queue         queue
-	latest        []netip.Addr             // that the DNS returned last, sorted
-	seen          map[netip.Addr]time.Time // when it returned each address last; all of them are checked
+	latest        []netip.Addr             // the addresses that DNS returned last, sorted
+	returnedAt    map[netip.Addr]time.Time // when DNS last returned each recent address; all of these are checked
 	lastNotDenied time.Time                // the last lookup that was not NXDOMAIN or NODATA
 	failed        bool                     // the last lookup found no address
-	isShared      bool                     // it is that of a tunnel or a gateway set
-	pace          pace                     // of the last lookup
-	isInherited   bool                     // latest is from the time of the cluster's predecessor
-	isInLookup    bool
-	due           time.Time // of the next lookup; zero: in the next round of its queue
+	isInherited   bool                     // latest dates from an earlier cluster with the same name
+	isShared      bool                     // many services use the name: it belongs to a tunnel or a gateway set
+
+	queue      queue
+	pace       pace
+	isInLookup bool
+	due        time.Time // when to look it up again; zero means in the next round of its queue
 }
 
 // syncHostsLocked updates a group's host names from its targets, and starts a goroutine for each queue that has none.
 func (p *Prober) syncHostsLocked(ctx context.Context, running *sync.WaitGroup, g *group) {
 	p.dequeueHostsLocked(g)
 
-	before := g.names
-	g.names = names{}
+	before := g.hosts
+	g.hosts = hostsByName{}
 	var nextStart time.Duration
 	for _, t := range g.wanted.targets {
-		if t.Addr.IsValid() || g.names[t.Host] != nil {
+		if t.Addr.IsValid() || g.hosts[t.Host] != nil {
 			continue
 		}
 		q := queue{g.name, t.Queue}
@@ -67,11 +72,11 @@ func (p *Prober) syncHostsLocked(ctx context.Context, running *sync.WaitGroup, g
 
 		h := before[t.Host]
 		if h == nil {
-			h = &host{seen: map[netip.Addr]time.Time{}, lastNotDenied: time.Now()}
+			h = &host{returnedAt: map[netip.Addr]time.Time{}, lastNotDenied: time.Now()}
 		}
 		h.queue = q
 		h.isShared = t.origin.Owner == pathhealth.Operator
-		g.names[t.Host] = h
+		g.hosts[t.Host] = h
 		p.queues[q] = append(queued, t.Host)
 
 		if !isRunning {
@@ -84,7 +89,7 @@ func (p *Prober) syncHostsLocked(ctx context.Context, running *sync.WaitGroup, g
 
 // dequeueHostsLocked empties the queues of a group. Their goroutines end unless they are filled again.
 func (p *Prober) dequeueHostsLocked(g *group) {
-	for _, h := range g.names {
+	for _, h := range g.hosts {
 		p.queues[h.queue] = nil
 	}
 }
@@ -92,7 +97,7 @@ func (p *Prober) dequeueHostsLocked(g *group) {
 // findHostLocked returns a host name of a cluster, or nil.
 func (p *Prober) findHostLocked(cluster, name string) *host {
 	if g := p.groups[cluster]; g != nil {
-		return g.names[name]
+		return g.hosts[name]
 	}
 	return nil
 }
@@ -100,12 +105,36 @@ func (p *Prober) findHostLocked(cluster, name string) *host {
 // recordLookupLocked stores the result of a lookup.
 func (p *Prober) recordLookupLocked(g *group, h *host, found []netip.Addr, err error) {
 	now := time.Now()
-	if unknown, isPartial := errors.AsType[*lookup.FamilyError](err); isPartial { // that family keeps its last addresses
+	if unknown, isPartial := errors.AsType[*lookup.FamilyError](err); isPartial { // the IP family that failed keeps its last addresses
 		found = slices.Concat(found, lookup.OfFamily(h.latest, unknown.IsIPv6))
 		err = nil
 	}
 
-	latest, seen := h.latest, len(h.seen)
+	latestBefore := h.latest
+	recentBefore := len(h.returnedAt)
+	h.addAddresses(found, err, now)
+
+	keep := keepRecent
+	isCompleteAnswer := len(found) > 0 && len(found) < fullAnswer
+	hasOlderAddresses := len(h.returnedAt) > len(h.latest)
+	if isCompleteAnswer && hasOlderAddresses && g.isAnyUp(h.latest) {
+		keep = keepMoved
+	}
+	h.expireAddresses(keep, now)
+
+	if failed := len(found) == 0; failed != h.failed {
+		h.failed = failed
+		p.republishLocked(g)
+	}
+	p.scheduleLookupLocked(h, now)
+	if len(h.returnedAt) != recentBefore || !slices.Equal(h.latest, latestBefore) {
+		p.markChangedLocked(g)
+	}
+}
+
+// addAddresses stores the addresses that a lookup has found.
+func (h *host) addAddresses(found []netip.Addr, err error, now time.Time) {
+	before := h.latest
 	if len(found) > 0 {
 		h.latest = slices.Clone(found[:min(len(found), maxRecent)])
 		for i, a := range h.latest {
@@ -114,50 +143,50 @@ func (p *Prober) recordLookupLocked(g *group, h *host, found []netip.Addr, err e
 		slices.SortFunc(h.latest, netip.Addr.Compare)
 		h.latest = slices.Compact(h.latest)
 	}
-	if h.isInherited && !slices.Equal(h.latest, latest) { // the predecessor's addresses may still pass their checks
+
+	// Drop the addresses of the earlier cluster at once, because they may still pass their checks.
+	if h.isInherited && !slices.Equal(h.latest, before) {
 		h.isInherited = false
-		clear(h.seen)
+		clear(h.returnedAt)
 	}
-	if len(h.seen) > maxRecent {
-		clear(h.seen)
+	if len(h.returnedAt) > maxRecent {
+		clear(h.returnedAt)
 	}
-	denied := len(found) == 0 && lookup.IsAnswer(err)
-	if !denied { // a failed lookup keeps the previous result
+
+	// A lookup that got no answer renews the previous addresses. Only NXDOMAIN and NODATA let them expire.
+	isDenied := len(found) == 0 && lookup.IsAnswer(err)
+	if !isDenied {
 		h.lastNotDenied = now
 		for _, a := range h.latest {
-			h.seen[a] = now
+			h.returnedAt[a] = now
 		}
 	}
-	keep := keepRecent
-	if len(found) > 0 && len(found) < fullAnswer && len(h.seen) > len(h.latest) && g.isAnyUp(h.latest) {
-		keep = keepMoved
-	}
-	maps.DeleteFunc(h.seen, func(_ netip.Addr, at time.Time) bool { return now.Sub(at) >= keep })
-	if len(h.seen) == 0 {
+}
+
+// expireAddresses drops the addresses that DNS has not returned within maxAge.
+func (h *host) expireAddresses(maxAge time.Duration, now time.Time) {
+	maps.DeleteFunc(h.returnedAt, func(_ netip.Addr, at time.Time) bool { return now.Sub(at) >= maxAge })
+	if len(h.returnedAt) == 0 {
 		h.latest = nil
-	}
-	if failed := len(found) == 0; failed != h.failed {
-		h.failed = failed
-		p.republishLocked(g)
-	}
-	p.scheduleLookupLocked(h, now)
-	if len(h.seen) != seen || !slices.Equal(h.latest, latest) {
-		p.changeLocked(g)
 	}
 }
 
 // isAnyUp reports whether a target is up at one of these addresses.
 func (g *group) isAnyUp(addrs []netip.Addr) bool {
-	return slices.ContainsFunc(g.probes, func(p *targetProbe) bool { return p.state.Status == Up && slices.Contains(addrs, p.target.Addr) })
+	return slices.ContainsFunc(g.probes, func(p *targetProbe) bool {
+		return p.state.Status == Up && slices.Contains(addrs, p.target.Addr)
+	})
 }
 
 // recent returns the addresses that a name had lately, sorted.
-func (h *host) recent() []netip.Addr { return slices.SortedFunc(maps.Keys(h.seen), netip.Addr.Compare) }
+func (h *host) recent() []netip.Addr {
+	return slices.SortedFunc(maps.Keys(h.returnedAt), netip.Addr.Compare)
+}
 
 // expandTargets lists the targets that may be dialled, with one for each address of a host name. The first addresses
 // of all names come before any second address, so that a limit leaves every name some.
-func (n names) expandTargets(targets []wantedTarget, fit func(netip.Addr) bool) []wantedTarget {
-	var rounds [2 * maxRecent][]wantedTarget
+func (n hostsByName) expandTargets(targets []wantedTarget, fit func(netip.Addr) bool) []wantedTarget {
+	var rounds [2 * maxRecent][]wantedTarget // rounds[i] has the i-th address of each name
 	add := func(round int, t wantedTarget) {
 		isRefused := t.PublicOnly && discovery.IsPrivate(t.Addr)
 		if t.Check != discovery.CheckNone && fit(t.Addr) && !isRefused {
@@ -184,24 +213,30 @@ func (n names) expandTargets(targets []wantedTarget, fit func(netip.Addr) bool) 
 // result it uses the latest lookup. Names that were never resolved are omitted.
 //
 // With byFamily, it does so for IPv4 and IPv6 separately: a family that is beyond the limits, or has no route, keeps its addresses.
-func (n names) servableAddrs(judged map[netip.Addr]bool, byFamily bool) discovery.GatewayHosts {
+func (n hostsByName) servableAddrs(judged map[netip.Addr]bool, byFamily bool) discovery.GatewayHosts {
 	out := discovery.GatewayHosts{}
 	for name, h := range n {
 		addrs := slices.DeleteFunc(h.recent(), func(a netip.Addr) bool { return !judged[a] })
 		if len(addrs) == 0 {
 			addrs = h.latest
 		} else if byFamily {
-			first, last := addrs[0], addrs[len(addrs)-1] // they are sorted by family
-			for _, a := range h.latest {
-				isOfOtherFamily := a.Is4() != first.Is4() && a.Is4() != last.Is4()
-				if isOfOtherFamily {
-					addrs = append(addrs, a)
-				}
-			}
+			addrs = appendMissingFamily(addrs, h.latest)
 		}
+
 		if len(addrs) > 0 || time.Since(h.lastNotDenied) >= keepRecent {
 			out[name] = addrs
 		}
 	}
 	return out
+}
+
+// appendMissingFamily appends the candidates of an IP family that addrs lacks. addrs is sorted, and not empty.
+func appendMissingFamily(addrs, candidates []netip.Addr) []netip.Addr {
+	first, last := addrs[0], addrs[len(addrs)-1] // IPv4 sorts before IPv6
+	for _, a := range candidates {
+		if a.Is4() != first.Is4() && a.Is4() != last.Is4() {
+			addrs = append(addrs, a)
+		}
+	}
+	return addrs
 }

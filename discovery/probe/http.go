@@ -12,7 +12,6 @@ import (
 	"net/http"
 	"net/netip"
 	"net/url"
-	"strings"
 
 	"github.com/isthmus-dns/isthmus/internal/model/finding"
 )
@@ -21,13 +20,19 @@ import (
 const maxHeader = 64 << 10
 
 // checkHTTP sends a GET request and checks the status. It follows no redirect, uses no proxy and reads no body.
+// It returns the problem, or "", and its cause. It adds what else it learns to r.
 func checkHTTP(ctx context.Context, conn net.Conn, t Target, r *result) (string, finding.Code) {
 	u, err := url.ParseRequestURI(cmp.Or(t.Path, "/"))
 	if err != nil {
 		return "http: invalid path", ""
 	}
 	u.Host = netip.AddrPortFrom(t.Addr, t.Port).String()
-	request := &http.Request{URL: u, Host: cmp.Or(t.ServerName, t.Host), Close: true, Header: http.Header{"User-Agent": {"isthmus-probe"}}}
+	request := &http.Request{
+		URL:    u,
+		Host:   cmp.Or(t.ServerName, t.Host),
+		Close:  true,
+		Header: http.Header{"User-Agent": {"isthmus-probe"}},
+	}
 
 	var client *tlsClient
 	if t.Secure {
@@ -37,6 +42,8 @@ func checkHTTP(ctx context.Context, conn net.Conn, t Target, r *result) (string,
 	}
 
 	response, err := fetchHeader(conn, request) //nolint:bodyclose // closing would read the body
+
+	// A published host that demands a client certificate passes, because the prober has none to offer.
 	mayNeedCertificate := t.Secure && t.ServerName != "" && client.isCertificateRequested
 	if err != nil {
 		if mayNeedCertificate && ctx.Err() == nil {
@@ -57,13 +64,13 @@ func checkHTTP(ctx context.Context, conn net.Conn, t Target, r *result) (string,
 	r.visit.status = status
 	r.visit.isSentToHTTPS = !t.Secure && redirectsToHTTPS(response, t.ServerName)
 	r.visit.needsCertificate = mayNeedCertificate && refusesAnonymous(status)
-	if !r.visit.needsCertificate && !t.passes(status) {
+	if !r.visit.needsCertificate && !t.acceptsStatus(status) {
 		return fmt.Sprintf("http: status %d", status), ""
 	}
 	return "", ""
 }
 
-func (t Target) passes(status int) bool {
+func (t Target) acceptsStatus(status int) bool {
 	firstFailure := http.StatusBadRequest
 	if t.AnyStatus {
 		firstFailure = http.StatusInternalServerError
@@ -71,32 +78,9 @@ func (t Target) passes(status int) bool {
 	return status >= http.StatusOK && status < firstFailure
 }
 
-// refusesAnonymous reports whether an ingress may answer a missing client certificate with a status. nginx completes the handshake,
-// and then replies 400, or its own code 496. A rule that requires the certificate for some paths gives 403.
-func refusesAnonymous(status int) bool {
-	const nginxNoCertificate = 496
-	return status == http.StatusBadRequest || status == http.StatusForbidden || status == nginxNoCertificate
-}
-
-// redirectsToHTTPS reports whether a response sends a browser to port 443 of a host.
-func redirectsToHTTPS(response *http.Response, host string) bool {
-	switch response.StatusCode {
-	case http.StatusMovedPermanently, http.StatusFound, http.StatusSeeOther, http.StatusTemporaryRedirect, http.StatusPermanentRedirect:
-	default:
-		return false
-	}
-
-	to, err := url.Parse(response.Header.Get("Location"))
-	if err != nil || to.Scheme != "https" {
-		return false
-	}
-	return strings.EqualFold(strings.TrimSuffix(to.Hostname(), "."), host) && cmp.Or(to.Port(), "443") == "443"
-}
-
 // fetchHeader returns the final response to a request, without its body. An http.Transport would add three goroutines and 8 KiB of
 // buffers to each check, and a name server can have a thousand under way.
 func fetchHeader(conn net.Conn, request *http.Request) (*http.Response, error) {
-	const usualHeader = 512
 	var text bytes.Buffer
 	if err := request.Write(&text); err != nil {
 		return nil, err
@@ -104,6 +88,8 @@ func fetchHeader(conn net.Conn, request *http.Request) (*http.Response, error) {
 	if _, err := text.WriteTo(conn); err != nil {
 		return nil, err
 	}
+
+	const usualHeader = 512 // bytes
 	limited := &io.LimitedReader{R: conn, N: maxHeader}
 	reader := bufio.NewReaderSize(limited, usualHeader)
 	for {
@@ -113,7 +99,10 @@ func fetchHeader(conn net.Conn, request *http.Request) (*http.Response, error) {
 			return nil, errors.New("header too long")
 		case err != nil:
 			return nil, err
-		case response.StatusCode/100 != 1 || response.StatusCode == http.StatusSwitchingProtocols:
+		}
+
+		isInterim := response.StatusCode/100 == 1 && response.StatusCode != http.StatusSwitchingProtocols
+		if !isInterim {
 			return response, nil
 		}
 	}

@@ -54,7 +54,7 @@ func stateAfter(t *testing.T, cfg Config, target Target, timeout time.Duration) 
 	require.NoError(t, err)
 
 	probe := targetProbe{state: noState}
-	probe.seen.Origin = noOrigin
+	probe.observed.Origin = noOrigin
 	probe.observe(p.checkAnyPath(t.Context(), target, timeout), time.Now(), DefaultHealth())
 
 	state := *probe.state

@@ -16,34 +16,39 @@ import (
 )
 
 // This file decides when host names are looked up. hostnames.go keeps the results.
+//
+// Each name belongs to a queue, usually one for each cluster. A goroutine goes through the queue in rounds.
 
 const (
 	// The names of a queue are looked up one after another, with a pause after each and after all. The machine's name server
 	// caches by TTL, so new addresses are seen soon after the TTL ends.
-	pauseAfterName, pauseAfterAll = 30 * time.Millisecond, 5 * time.Second
+	pauseAfterName = 30 * time.Millisecond
+	pauseAfterAll  = 5 * time.Second
 	// queueGap separates the starts of a cluster's queues, so that a thousand of them do not overflow the name server's socket.
 	queueGap = 2 * time.Millisecond
-	// repeatsPerSecond limits the lookups of names that work, which then take turns. Each lookup is two queries.
+	// repeatsPerSecond limits how often names that resolve are looked up again. Each lookup is two queries.
 	repeatsPerSecond = 50
-	// maxRepeatRound goes before that rate, because the old address of a name may accept connections for a new owner. It also lets
-	// keepRecent outlast one wrong NXDOMAIN.
+	// maxRepeatRound limits the mean time between two lookups of a name, even above repeatsPerSecond, because its old
+	// address may accept connections for a new owner. It also lets keepRecent outlast one wrong NXDOMAIN.
 	maxRepeatRound = 2 * time.Minute
-	// lookupsPerSecond limits all of them, with those of new and failing names. AWS's resolver takes 1,024 packets a second from a node.
+	// lookupsPerSecond limits all lookups, including those of new and failing names.
+	// AWS's resolver takes 1,024 packets a second from a node.
 	lookupsPerSecond = 400
 	// slowAfter is the shortest timeout that resolv.conf can set, so a slower lookup has probably lost a query.
 	slowAfter = time.Second
-	// maxOverlapping limits the lookups of each pace that their queues do not wait for. A cluster's CoreDNS forwards 1,000 queries at once.
+	// maxOverlapping limits, for each pace, the lookups that still run after their round has moved on to the next name.
+	// A cluster's CoreDNS forwards 1,000 queries at once.
 	maxOverlapping = 64
 )
 
-// pace divides the names of a queue, so that those which are new or were slow last time never delay the others.
+// pace is how fast a name's last lookup was. Each pace has its own rounds, so new and slow names never delay the others.
 type pace int
 
 const (
-	untried pace = iota
-	quick
-	slow
-	paces
+	paceUnknown pace = iota // not looked up yet
+	paceQuick
+	paceSlow
+	paceCount
 )
 
 // ResolveFunc finds all addresses of a host name. It must give up when ctx ends. For a name without addresses it returns no
@@ -60,7 +65,7 @@ func (p *Prober) resolveHosts(ctx context.Context, q queue, wait time.Duration) 
 	var running sync.WaitGroup
 	defer running.Wait()
 
-	var isInRound [paces]atomic.Bool
+	var isInRound [paceCount]atomic.Bool
 	for ; backoff.Sleep(ctx, wait); wait = pauseAfterAll {
 		p.mu.Lock()
 		hosts := p.queues[q]
@@ -71,15 +76,16 @@ func (p *Prober) resolveHosts(ctx context.Context, q queue, wait time.Duration) 
 		}
 		p.mu.Unlock()
 
-		for _, beside := range []pace{untried, slow} {
-			if isInRound[beside].CompareAndSwap(false, true) {
+		// The rounds of new and of slow names run in the background, at most one of each.
+		for _, background := range []pace{paceUnknown, paceSlow} {
+			if isInRound[background].CompareAndSwap(false, true) {
 				running.Go(func() {
-					p.resolveRound(ctx, &running, round{q, beside, hosts})
-					isInRound[beside].Store(false)
+					p.resolveRound(ctx, &running, round{q, background, hosts})
+					isInRound[background].Store(false)
 				})
 			}
 		}
-		p.resolveRound(ctx, &running, round{q, quick, hosts})
+		p.resolveRound(ctx, &running, round{q, paceQuick, hosts})
 	}
 }
 
@@ -87,17 +93,17 @@ func (p *Prober) resolveHosts(ctx context.Context, q queue, wait time.Duration) 
 type round struct {
 	queue queue
 	pace  pace
-	hosts []string // of all paces
+	hosts []string // all names of the queue; claimLookup skips those with another pace
 }
 
-// resolveRound starts the lookups that are due. Beyond maxOverlapping it waits for each, so no queue depends on another.
+// resolveRound starts the lookups of a round that are due.
 func (p *Prober) resolveRound(ctx context.Context, running *sync.WaitGroup, r round) {
 	for _, name := range r.hosts {
 		h := p.claimLookup(r, name)
 		if h == nil {
 			continue
 		}
-		if !backoff.Sleep(ctx, p.lookups.Reserve().Delay()) {
+		if !backoff.Sleep(ctx, p.lookupLimiter.Reserve().Delay()) {
 			return
 		}
 
@@ -108,6 +114,8 @@ func (p *Prober) resolveRound(ctx context.Context, running *sync.WaitGroup, r ro
 		})
 		backoff.Sleep(ctx, pauseAfterName)
 
+		// Move on when the lookup has ended, or has a slot to go on in the background. So a round makes progress even if
+		// other queues hold all slots.
 		select {
 		case <-done:
 		case p.overlapping[r.pace] <- struct{}{}:
@@ -119,7 +127,8 @@ func (p *Prober) resolveRound(ctx context.Context, running *sync.WaitGroup, r ro
 	}
 }
 
-// claimLookup returns a name that is due and still belongs to a round, or nil. A round of names that hang can outlast them by minutes.
+// claimLookup marks a host as being looked up, and returns it. It returns nil if the host is not due, or does not belong
+// to the round. If lookups hang, a round can go on for minutes after its names were removed.
 func (p *Prober) claimLookup(r round, name string) *host {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -143,22 +152,23 @@ func (p *Prober) lookUp(ctx context.Context, cluster, name string, h *host) {
 		return
 	}
 	if len(found) == 0 {
-		p.failures.Warn("gateway host name not resolved", "cluster", cluster, "host", name, "error", err)
+		p.lookupLog.Warn("gateway host name not resolved", "cluster", cluster, "host", name, "error", err)
 	}
 
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	h.isInLookup = false
-	h.pace = quick
-	if time.Since(began) >= slowAfter && !h.isShared { // many services depend on each of those few
-		h.pace = slow
+	h.pace = paceQuick
+	if time.Since(began) >= slowAfter && !h.isShared { // shared names are few, and many services depend on each
+		h.pace = paceSlow
 	}
-	if p.findHostLocked(cluster, name) == h {
+
+	if p.findHostLocked(cluster, name) == h { // it may have been removed during the lookup
 		p.recordLookupLocked(p.groups[cluster], h, found, err)
 	}
 }
 
-func newOverlapLimits() (limits [paces]chan struct{}) {
+func newOverlapLimits() (limits [paceCount]chan struct{}) {
 	for i := range limits {
 		limits[i] = make(chan struct{}, maxOverlapping)
 	}
@@ -173,12 +183,14 @@ func newLookupLimiter(purpose string) *rate.Limiter {
 	return rate.NewLimiter(lookupsPerSecond, lookupsPerSecond/10)
 }
 
-// scheduleLookupLocked lets a name skip rounds if there are many, unless it has no address, is moving, or is shared.
+// scheduleLookupLocked sets when a name is looked up again: in the next round or, if there are many names, later.
 func (p *Prober) scheduleLookupLocked(h *host, now time.Time) {
 	h.due = time.Time{}
-	every := min(time.Duration(p.hostNames)*time.Second/repeatsPerSecond, maxRepeatRound)
-	isSettled := !h.failed && (len(h.seen) == len(h.latest) || len(h.latest) >= fullAnswer)
-	if isSettled && !h.isShared && every > pauseAfterAll && p.cfg.Purpose == purposeGateway {
-		h.due = now.Add(every/2 + rand.N(every)) // so that they do not stay together
+
+	isMoving := len(h.returnedAt) != len(h.latest) && len(h.latest) < fullAnswer
+	needsEveryRound := h.failed || isMoving || h.isShared || p.cfg.Purpose != purposeGateway
+	interval := min(time.Duration(p.hostCount)*time.Second/repeatsPerSecond, maxRepeatRound)
+	if !needsEveryRound && interval > pauseAfterAll {
+		h.due = now.Add(interval/2 + rand.N(interval)) // the jitter spreads the names over the rounds
 	}
 }

@@ -11,23 +11,27 @@ import (
 	"github.com/isthmus-dns/isthmus/internal/model/pathhealth"
 )
 
+// This file turns the probes of each group into a Snapshot. Package pathhealth judges their results together, and may
+// "condemn" a gateway: infer that it is down, because the rest of its address or its path has stopped replying.
+// A path is all gateways of one kind and IP family in a cluster.
+
 // groupSnapshot is one group's part of a Snapshot. It is immutable.
 type groupSnapshot struct {
 	results    []sharedResult // in the order of Target.compare, without samples
 	hosts      discovery.GatewayHosts
-	unresolved []string
-	isDecided  bool
+	unresolved []string // host names without an address, sorted
+	isDecided  bool     // see Prober.Decided
 
 	// What agents get.
 	states  map[discovery.GatewayAddress]discovery.GatewayState
 	verdict *pathhealth.Verdict
 
 	coverage pathhealth.Coverage
-	// condemned is the state of the targets that are down with their address or their path. It is nil if there are none.
+	// condemned is the state that all condemned targets share. It is nil if there are none.
 	condemned *State
 }
 
-// sharedResult is a Result that takes no memory of its own.
+// sharedResult is a Result that points to a probe's target and state, instead of copying them.
 type sharedResult struct {
 	target *Target
 	state  *State
@@ -36,11 +40,13 @@ type sharedResult struct {
 // noResults is the snapshot of a group that does not exist.
 var noResults = &groupSnapshot{}
 
-// publishLocked makes a snapshot with the groups that are due, and closes the one before. It reports whether others still wait.
+// publishLocked publishes a snapshot in which the due groups are up to date. It reports whether other groups still have
+// unpublished changes.
 func (p *Prober) publishLocked(now time.Time, due []*group) (isPending bool) {
 	for _, g := range due {
 		g.published = p.snapshotOf(g, now)
-		g.publishedAt, g.pending = now, upToDate
+		g.publishedAt = now
+		g.pending = upToDate
 	}
 
 	p.decided = true
@@ -60,53 +66,68 @@ func (p *Prober) publishLocked(now time.Time, due []*group) (isPending bool) {
 			next.Unresolved[name] = g.published.unresolved
 		}
 	}
+
 	p.hasLostGroup = false
 	close(p.current.Swap(next).outdated)
 	return isPending
 }
 
-// snapshotOf judges a group.
+// snapshotOf judges a group's results, and returns its part of the next snapshot.
 func (p *Prober) snapshotOf(g *group, now time.Time) *groupSnapshot {
 	judgement := g.judge(p.health, now)
-	gateways := slices.DeleteFunc(slices.Clone(g.probes), func(probe *targetProbe) bool { return probe.seen.Role != pathhealth.Gateway })
+	gateways := slices.DeleteFunc(slices.Clone(g.probes), func(probe *targetProbe) bool { return !probe.isGateway() })
 
 	s := &groupSnapshot{results: make([]sharedResult, len(gateways))}
 	for i, probe := range gateways {
-		probe.follow(&judgement)
+		probe.applyJudgement(&judgement)
 		if probe.isCondemned && s.condemned == nil {
 			s.condemned = cmp.Or(g.published.condemned, &State{Status: Down, Since: now, Silent: true, Error: condemnedError})
 		}
 		s.results[i] = sharedResult{probe.target, s.stateOf(probe)}
 	}
 	s.setHosts(g, p.cfg.Purpose != purposeGateway)
-	s.isDecided = g.isDecided() && len(s.hosts) == len(g.names)
+	s.isDecided = g.isDecided() && len(s.hosts) == len(g.hosts)
 
 	s.verdict = new(judgement.Verdict)
 	s.verdict.IsPartial = g.isPartial()
 	s.verdict.IsFirstRound = g.isInFirstRound(s)
-	s.setStates(gateways, g.share)
+	s.setStates(gateways, g.checksPerPeriod)
 	s.reuseUnchanged(g.published)
 
-	s.coverage = pathhealth.Coverage{Witnessed: judgement.Witnessed, Omitted: g.wanted.omitted + max(g.size-p.maxPerGroup, 0)}
-	for _, r := range s.results {
+	s.coverage = p.coverageOf(g, s.results)
+	s.coverage.Witnessed = judgement.Witnessed
+	return s
+}
+
+// coverageOf says, for reports, how many of a group's targets are down or never checked, and how late a failure is noticed.
+func (p *Prober) coverageOf(g *group, results []sharedResult) pathhealth.Coverage {
+	coverage := pathhealth.Coverage{Omitted: g.wanted.omitted + max(g.probesWanted-p.maxPerGroup, 0)}
+	for _, r := range results {
 		if r.state.Status == Down {
-			s.coverage.Down++
+			coverage.Down++
 		}
 	}
 	if g.takesTurns() {
-		s.coverage.SlowestNotice = p.health.noticeBeyondPromise(g.turns.Round(g.share))
+		coverage.SlowestNotice = p.health.lateDetectionTime(g.turns.Round(g.checksPerPeriod))
 	}
-	return s
+	return coverage
 }
 
 // condemnedError is the State.Error of a target that is down without failed checks of its own.
 const condemnedError = "inferred: the other checks of its address or its path get no reply"
 
+// judge has package pathhealth decide which of the group's paths and addresses work.
 func (g *group) judge(h Health, now time.Time) pathhealth.Judgement {
-	in := pathhealth.Input{Heartbeat: g.heartbeat, Period: h.period(), Notice: h.FirstVerdict(), Now: now, TakesTurns: g.takesTurns()}
-	in.Observations = make([]*pathhealth.Observation, len(g.probes))
+	in := pathhealth.Input{
+		Observations: make([]*pathhealth.Observation, len(g.probes)),
+		Heartbeat:    g.heartbeat,
+		Period:       h.period(),
+		Notice:       h.FirstVerdict(),
+		Now:          now,
+		TakesTurns:   g.takesTurns(),
+	}
 	for i, probe := range g.probes {
-		in.Observations[i] = &probe.seen
+		in.Observations[i] = &probe.observed
 	}
 
 	judgement := pathhealth.Judge(in)
@@ -114,17 +135,21 @@ func (g *group) judge(h Health, now time.Time) pathhealth.Judgement {
 	return judgement
 }
 
-// follow applies a judgement to a gateway.
-func (p *targetProbe) follow(j *pathhealth.Judgement) {
-	since, isLost := j.LostAddresses[p.seen.Addr]
-	// The ports of a node return with it. Their own turns may be many minutes away.
-	if p.fellWithAddress && !isLost && p.seen.IsSilent && p.turn.IsCrowded() {
+// applyJudgement updates a gateway with what has been concluded about its address and its path.
+func (p *targetProbe) applyJudgement(j *pathhealth.Judgement) {
+	since, isLost := j.LostAddresses[p.observed.Addr]
+
+	// When a node comes back, so do the ports that failed with it. Their own next checks may be many minutes away.
+	hasAddressReturned := p.fellWithAddress && !isLost
+	if hasAddressReturned && p.observed.IsSilent && p.turn.IsCrowded() {
 		p.forgetFailure()
 	}
-	p.fellWithAddress = isLost && p.silences > 0 && p.seen.SilentSince.After(since)
-	p.isCondemned = j.Condemns(&p.seen)
+
+	p.fellWithAddress = isLost && p.silences > 0 && p.observed.SilentSince.After(since)
+	p.isCondemned = j.Condemns(&p.observed)
 }
 
+// stateOf returns the state to publish for a probe: its own, unless it is only inferred to be down.
 func (s *groupSnapshot) stateOf(probe *targetProbe) *State {
 	if probe.isCondemned && probe.state.Status != Down {
 		return s.condemned
@@ -132,30 +157,32 @@ func (s *groupSnapshot) stateOf(probe *targetProbe) *State {
 	return probe.state
 }
 
-// isInFirstRound reports whether there has always been a target or a host name that the prober knows nothing about.
+// isInFirstRound reports whether some target or host name still awaits its first result. Once the first round is over,
+// new targets do not restart it.
 func (g *group) isInFirstRound(next *groupSnapshot) bool {
 	if earlier := g.published.verdict; earlier != nil && !earlier.IsFirstRound {
 		return false
 	}
 	isPending := func(p *targetProbe) bool { return p.state.Status == Unknown && !p.state.Impossible() }
-	return len(next.hosts)+len(next.unresolved) < len(g.names) || slices.ContainsFunc(g.probes, isPending)
+	return len(next.hosts)+len(next.unresolved) < len(g.hosts) || slices.ContainsFunc(g.probes, isPending)
 }
 
 // setHosts adds the addresses of the group's host names. See servableAddrs for byFamily.
 func (s *groupSnapshot) setHosts(g *group, byFamily bool) {
-	if len(g.names) == 0 {
+	if len(g.hosts) == 0 {
 		return
 	}
 
-	isJudged, isPartial := map[netip.Addr]bool{}, g.isPartial()
+	isJudged := map[netip.Addr]bool{}
+	isPartial := g.isPartial()
 	for _, r := range s.results {
-		if r.state.Status != Unknown || isPartial { // beyond the rates, an address is usable while it waits
+		if r.state.Status != Unknown || isPartial { // in a partial group, an address is usable before its first check
 			isJudged[r.target.Addr] = true
 		}
 	}
-	s.hosts = g.names.servableAddrs(isJudged, byFamily)
+	s.hosts = g.hosts.servableAddrs(isJudged, byFamily)
 
-	for name, h := range g.names {
+	for name, h := range g.hosts {
 		if h.failed && len(s.hosts[name]) == 0 {
 			s.unresolved = append(s.unresolved, name)
 		}

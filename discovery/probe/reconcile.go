@@ -11,6 +11,9 @@ import (
 	"github.com/isthmus-dns/isthmus/internal/pkg/wake"
 )
 
+// This file keeps the probes in line with the wanted targets. A change only marks its group and wakes Run, which calls
+// refresh to apply it.
+
 // setWantedLocked replaces the targets of a group, and creates it if it is new.
 func (p *Prober) setWantedLocked(name string, list targetList) {
 	g := p.groups[name]
@@ -19,7 +22,7 @@ func (p *Prober) setWantedLocked(name string, list targetList) {
 		p.groups[name] = g
 	}
 	g.wanted = list
-	p.changeLocked(g)
+	p.markChangedLocked(g)
 }
 
 func (p *Prober) removeGroupLocked(g *group) {
@@ -27,23 +30,26 @@ func (p *Prober) removeGroupLocked(g *group) {
 	p.dequeueHostsLocked(g)
 	p.schedule.RemoveGroup(g.turns)
 	delete(p.groups, g.name)
-	p.hasLostGroup, p.decided = true, false
-	wake.Notify(p.wake)
+	p.hasLostGroup = true
+	p.decided = false
+	wake.Notify(p.refreshNeeded)
 }
 
-// changeLocked has the targets of a group listed again.
-func (p *Prober) changeLocked(g *group) {
-	g.isChanged, p.decided = true, false
+// markChangedLocked makes refresh rebuild a group's probes, and publish it.
+func (p *Prober) markChangedLocked(g *group) {
+	g.isChanged = true
+	p.decided = false
 	p.republishLocked(g)
 }
 
-// republishLocked has a group judged again.
+// republishLocked makes refresh publish a group again, with the probes that it has.
 func (p *Prober) republishLocked(g *group) {
 	g.pending = urgent
-	wake.Notify(p.wake)
+	wake.Notify(p.refreshNeeded)
 }
 
-// refresh applies the changes of the groups that are due, and publishes them. It reports whether others still wait.
+// refresh applies the changes of the groups that are due, and publishes them. It reports whether other groups still have
+// unpublished changes.
 func (p *Prober) refresh(ctx context.Context, running *sync.WaitGroup) (isPending bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -69,24 +75,25 @@ func (p *Prober) refresh(ctx context.Context, running *sync.WaitGroup) (isPendin
 	return p.publishLocked(now, due)
 }
 
-// reconcileLocked gives some groups a probe for each of their targets, within their share of the memory.
+// reconcileLocked gives the changed groups a probe for each of their targets, within their share of the memory.
 func (p *Prober) reconcileLocked(changed []*group, now time.Time) {
 	fit := p.cfg.Fit()
 	lists := make([][]wantedTarget, len(changed))
 	for i, g := range changed {
 		g.usesSpares = g.needsSpares()
 		isUnused := func(t wantedTarget) bool { return t.origin.Role == pathhealth.SpareEndpoint && !g.usesSpares }
-		lists[i] = slices.DeleteFunc(g.names.expandTargets(g.wanted.targets, fit), isUnused)
-		g.size = len(lists[i])
+		lists[i] = slices.DeleteFunc(g.hosts.expandTargets(g.wanted.targets, fit), isUnused)
+		g.probesWanted = len(lists[i])
 	}
 	p.divideMemoryLocked()
 
+	// The more probes are new, the longer the window over which their first checks are spread.
 	growth := 0
 	for _, g := range changed {
-		growth += max(min(g.size, p.maxPerGroup)-len(g.probes), 1)
+		growth += max(min(g.probesWanted, p.maxPerGroup)-len(g.probes), 1)
 	}
 	for i, g := range changed {
-		g.setProbes(lists[i][:min(g.size, p.maxPerGroup)], now, p.startWindow(growth))
+		g.setProbes(lists[i][:min(g.probesWanted, p.maxPerGroup)], now, p.startWindow(growth))
 		g.isChanged = false
 	}
 }
@@ -98,35 +105,41 @@ func (p *Prober) startWindow(targets int) time.Duration {
 
 // divideMemoryLocked limits the probes of each group, so that none can crowd out another.
 func (p *Prober) divideMemoryLocked() {
-	total, each := maxTracked, maxTrackedPerGroup
+	total := maxTracked
+	perGroup := maxTrackedPerGroup
 	if p.cfg.Purpose == purposePublished {
-		total, each = p.cfg.Rates.Total, p.cfg.Rates.Group
+		total = p.cfg.Rates.Total
+		perGroup = p.cfg.Rates.Group
 	}
 
 	sizes := make([]int, 0, len(p.groups))
 	for _, g := range p.groups {
-		sizes = append(sizes, min(g.size, each))
+		sizes = append(sizes, min(g.probesWanted, perGroup))
 	}
-	limit := min(schedule.FairShare(sizes, total), each)
+	limit := min(schedule.FairShare(sizes, total), perGroup)
+
+	// A new limit may also change the probes of groups whose targets are the same.
 	for _, g := range p.groups {
-		if min(g.size, limit) != min(g.size, p.maxPerGroup) {
-			p.changeLocked(g)
+		if min(g.probesWanted, limit) != min(g.probesWanted, p.maxPerGroup) {
+			p.markChangedLocked(g)
 		}
 	}
 	p.maxPerGroup = limit
 }
 
-// divideRatesLocked tells each group how many checks it gets.
+// divideRatesLocked sets how many checks each group gets in a period, and updates the prober's totals.
 func (p *Prober) divideRatesLocked() {
 	limit := p.schedule.Share()
-	p.tracked, p.hostNames = 0, 0
+	p.probeCount = 0
+	p.hostCount = 0
 	for _, g := range p.groups {
-		p.tracked += len(g.probes)
-		p.hostNames += len(g.names)
-		if share := min(limit, g.turns.Demand()); share != g.share {
-			g.share = share
+		p.probeCount += len(g.probes)
+		p.hostCount += len(g.hosts)
+		if share := min(limit, g.turns.Demand()); share != g.checksPerPeriod {
+			g.checksPerPeriod = share
 			g.pending = max(g.pending, canWait)
 		}
 	}
-	p.byID = nil
+
+	p.byID = nil // Trust rebuilds it from the new probes
 }

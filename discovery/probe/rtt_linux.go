@@ -7,8 +7,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// handshakeRTT returns the kernel's measurement for a new connection, or 0. The duration of a dial also has the wait for the processor,
-// which is milliseconds within a batch of checks.
+// handshakeRTT returns the round-trip time that the kernel has measured for a new connection, or 0. Timing the dial would
+// include the wait for a CPU, which takes milliseconds within a batch of checks.
 func handshakeRTT(conn net.Conn) (rtt time.Duration) {
 	tcp, isTCP := conn.(*net.TCPConn)
 	if !isTCP {

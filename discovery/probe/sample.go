@@ -10,17 +10,21 @@ import (
 	"github.com/isthmus-dns/isthmus/internal/model/pathhealth"
 )
 
-// On a shared network, clients connect to endpoints, which their own cluster checks. A sample shows whether that cluster is there.
+// On a shared network, clients connect to a remote cluster's endpoints without a gateway. That cluster reports their
+// readiness, but cannot report its own loss. So the prober checks a sample: a few endpoints and the gossip addresses.
+// If these endpoints are silent, it checks some more, the spares.
 
 const (
-	// fewEndpoints of each IP family are always checked, and maxEndpoints before a verdict. If a third of a cluster is left, 16
-	// random ones miss it once in 650 times, and they come from all zones.
-	fewEndpoints, maxEndpoints = 3, 16
+	// fewEndpoints is how many endpoints of each IP family are always checked.
+	fewEndpoints = 3
+	// maxEndpoints is their number with the spares. If a third of a cluster is left, 16 random endpoints miss it once in
+	// 650 times, and they come from all zones.
+	maxEndpoints = 16
 	// maxGossipAddresses is more than the watchers of a cluster usually have.
 	maxGossipAddresses = 4
 )
 
-// sampleSeed orders the endpoints, so that a sample stays while others come and go.
+// sampleSeed orders the endpoints, so that the same ones are sampled while others come and go.
 var sampleSeed = maphash.MakeSeed()
 
 // endpoint is a candidate for the sample.
@@ -29,7 +33,7 @@ type endpoint struct {
 	namespace, zone string
 	isTCP           bool
 	hash            uint64
-	rank            int // how many of its namespace and zone come before it
+	rank            int // how many endpoints of its namespace, zone and IP family come before it
 }
 
 // appendEndpoints adds the ready endpoints of a service. Those without a TCP port refuse the check, which is a reply too.
@@ -38,13 +42,16 @@ func appendEndpoints(all []endpoint, s *discovery.Service, fit func(netip.Addr) 
 		return all
 	}
 
-	first := slices.IndexFunc(s.Ports, func(p discovery.Port) bool { return p.Protocol == discovery.TCP && !p.Metrics() })
-	port := s.Ports[max(first, 0)]
+	firstTCP := slices.IndexFunc(s.Ports, func(p discovery.Port) bool { return p.Protocol == discovery.TCP && !p.Metrics() })
+	port := s.Ports[max(firstTCP, 0)] // or else the first port
 	for _, e := range s.Endpoints {
 		if e.Ready && fit(e.Addr) {
 			all = append(all, endpoint{
-				at: netip.AddrPortFrom(e.Addr.Unmap(), port.Port), namespace: s.Namespace, zone: e.Zone,
-				isTCP: port.Protocol == discovery.TCP, hash: maphash.Comparable(sampleSeed, e.Addr),
+				at:        netip.AddrPortFrom(e.Addr.Unmap(), port.Port),
+				namespace: s.Namespace,
+				zone:      e.Zone,
+				isTCP:     port.Protocol == discovery.TCP,
+				hash:      maphash.Comparable(sampleSeed, e.Addr),
 			})
 		}
 	}
@@ -53,11 +60,13 @@ func appendEndpoints(all []endpoint, s *discovery.Service, fit func(netip.Addr) 
 
 // sampleEndpoints selects endpoints across namespaces and zones.
 func sampleEndpoints(cluster string, all []endpoint) (sample []wantedTarget) {
+	// Shuffle the endpoints repeatably, with TCP ports first, and drop repeated addresses.
 	slices.SortFunc(all, func(x, y endpoint) int {
 		return cmp.Or(compareBools(y.isTCP, x.isTCP), cmp.Compare(x.hash, y.hash), x.at.Compare(y.at))
 	})
 	all = slices.CompactFunc(all, func(x, y endpoint) bool { return x.at.Addr() == y.at.Addr() })
 
+	// Put one endpoint of each namespace and zone before the second of any.
 	type stratum struct {
 		namespace, zone string
 		isIPv6          bool
@@ -70,7 +79,7 @@ func sampleEndpoints(cluster string, all []endpoint) (sample []wantedTarget) {
 	}
 	slices.SortStableFunc(all, func(x, y endpoint) int { return cmp.Compare(x.rank, y.rank) })
 
-	sampled := map[int]int{} // by the length of the address
+	sampled := map[int]int{} // by IP family
 	for _, e := range all {
 		family := e.at.Addr().BitLen()
 		switch {
@@ -87,4 +96,31 @@ func sampleEndpoints(cluster string, all []endpoint) (sample []wantedTarget) {
 func sampleTarget(cluster string, at netip.AddrPort, role pathhealth.Role) wantedTarget {
 	target := &Target{Cluster: cluster, Addr: at.Addr(), Port: at.Port(), Check: discovery.CheckTCP}
 	return wantedTarget{target, &pathhealth.Origin{Role: role, Owner: pathhealth.Operator}}
+}
+
+// needsSpares reports whether none of the few endpoints that are always checked has replied to its last check.
+func (g *group) needsSpares() bool {
+	isAnySilent := false
+	for _, probe := range g.probes {
+		if probe.observed.Role == pathhealth.Endpoint {
+			if probe.isPassing {
+				return false
+			}
+			isAnySilent = isAnySilent || probe.silences > 0
+		}
+	}
+	return isAnySilent
+}
+
+// forSample returns a result as it counts for a sample. Any reply passes, even a refusal, and nothing reads the RTT.
+func (r result) forSample() result {
+	if r.localError {
+		return r
+	}
+
+	r.rtt = 0
+	if !r.silent {
+		r.problem = ""
+	}
+	return r
 }

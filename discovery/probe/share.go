@@ -6,8 +6,6 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"time"
-
-	"github.com/isthmus-dns/isthmus/internal/model/pathhealth"
 )
 
 // All watcher replicas of a cluster have the same targets. With many targets, each replica tells the others which
@@ -26,32 +24,36 @@ const (
 	// maxSkippedPeriods is after how many periods a replica checks regardless, because its node may have a different
 	// path.
 	maxSkippedPeriods = 12
-	// maxPassed is how many numbers fit into a packet.
+	// maxPassed is how many target IDs fit into a packet.
 	maxPassed = 800
 )
 
-// id returns the number by which watchers name a target. No cluster can choose that of another one's target.
+// id returns the number by which replicas name a target. The hash is cryptographic, so that no cluster can give its own
+// target the ID of another cluster's.
 func (t *Target) id() uint64 {
 	sum := sha256.Sum256(fmt.Appendf(nil, "%s %s %d %s %d %t %s", t.Cluster, t.Addr, t.Port, t.Host, t.Check, t.Secure, t.Path))
 	return binary.BigEndian.Uint64(sum[:])
 }
 
-// sharesLocked reports whether there are many targets, and a dead one is still found in time if its check is put off.
-func (p *Prober) sharesLocked() bool {
-	return p.tracked >= minTargetsToShare && p.health.Interval+ShareEvery+shareWait <= p.health.longestPeriod()
+// isSharingLocked reports whether results are shared: there are many targets, and a postponed check still meets the
+// detection deadline.
+func (p *Prober) isSharingLocked() bool {
+	return p.probeCount >= minTargetsToShare && p.health.Interval+ShareEvery+shareWait <= p.health.longestPeriod()
 }
 
 // sharePassLocked notes a check for Passed.
 func (p *Prober) sharePassLocked(probe *targetProbe) {
-	if p.sharesLocked() && probe.isShared() && len(p.passed) < maxPassed {
+	if p.isSharingLocked() && probe.isShared() && len(p.passed) < maxPassed {
 		p.passed = append(p.passed, probe.sharedID())
 	}
 }
 
+// isShared reports whether the results of a probe may be shared.
 func (p *targetProbe) isShared() bool {
-	return p.seen.Role == pathhealth.Gateway && !p.group.takesTurns()
+	return p.isGateway() && !p.group.takesTurns()
 }
 
+// sharedID returns the target's ID, and caches it.
 func (p *targetProbe) sharedID() uint64 {
 	if p.id == 0 {
 		p.id = p.target.id()
@@ -72,7 +74,7 @@ func (p *Prober) Passed() []uint64 {
 func (p *Prober) Trust(passed []uint64) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if !p.sharesLocked() {
+	if !p.isSharingLocked() {
 		return
 	}
 	if p.byID == nil {
@@ -81,11 +83,13 @@ func (p *Prober) Trust(passed []uint64) {
 
 	for _, id := range passed {
 		probe := p.byID[id]
-		if probe == nil || probe.state.Status != Up || !probe.good {
+		if probe == nil || probe.state.Status != Up || !probe.isPassing {
 			continue
 		}
-		// Of two watchers that have checked at the same time, chance decides which goes on.
-		probe.postponedUntil = latest(probe.postponedUntil, time.Now().Add(p.health.Interval+shareWait-rand.N(shareWait-2*ShareEvery)))
+
+		// If two replicas have checked at the same time, the jitter decides which of them checks next.
+		jitter := rand.N(shareWait - 2*ShareEvery)
+		probe.postponedUntil = laterOf(probe.postponedUntil, time.Now().Add(p.health.Interval+shareWait-jitter))
 		probe.turn.Reschedule(probe.dueAfterPass(p.health))
 	}
 }
@@ -106,6 +110,6 @@ func (p *Prober) indexSharedLocked() {
 
 // dueAfterPass returns when a target that is up needs its next check.
 func (p *targetProbe) dueAfterPass(h Health) time.Time {
-	postponed := min(p.postponedUntil.Sub(p.seen.CheckedAt), maxSkippedPeriods*h.Interval)
-	return p.seen.CheckedAt.Add(max(h.period(), postponed))
+	postponed := min(p.postponedUntil.Sub(p.observed.CheckedAt), maxSkippedPeriods*h.Interval)
+	return p.observed.CheckedAt.Add(max(h.period(), postponed))
 }

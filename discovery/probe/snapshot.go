@@ -10,8 +10,6 @@ import (
 	"sort"
 	"time"
 
-	"github.com/prometheus/client_golang/prometheus"
-
 	"github.com/isthmus-dns/isthmus/internal/model/finding"
 	"github.com/isthmus-dns/isthmus/internal/model/pathhealth"
 )
@@ -40,12 +38,15 @@ type State struct {
 	Silent bool
 	// Responds reports that the last check got an HTTP response, whatever its status.
 	Responds bool
+
+	// The next fields are only set for targets with a ServerName.
+
 	// Certified reports that the last check saw a valid certificate for Target.ServerName. CertificateError says why one was not.
 	Certified        bool
 	CertificateError string
-	// Accepts reports that the last check of a target with a ServerName got its connection. The fields below are only set for those, too.
+	// Accepts reports that the last check got its connection.
 	Accepts bool
-	// HTTPStatus is that of the last check, or 0.
+	// HTTPStatus is the status code of the last check, or 0.
 	HTTPStatus int
 	// Redirected reports that the last check went on to port 443, which the other fields then describe.
 	Redirected bool
@@ -103,7 +104,7 @@ func (s *Snapshot) State(t Target) State { return *cmp.Or(s.find(t), noState) }
 // Has reports whether a target that has an address is checked. One beyond the limits is not.
 func (s *Snapshot) Has(t Target) bool { return s.find(t) != nil }
 
-// Addresses returns those of a cluster's host name. isKnown is false until its first lookup has ended.
+// Addresses returns the addresses of a cluster's host name. isKnown is false until its first lookup has ended.
 func (s *Snapshot) Addresses(cluster, host string) (all []netip.Addr, isKnown bool) {
 	all, isKnown = s.group(cluster).hosts[host]
 	_, isUnresolved := slices.BinarySearch(s.Unresolved[cluster], host)
@@ -140,31 +141,40 @@ func (s *Snapshot) All() iter.Seq2[string, []Result] {
 // of them or to their tunnel, as for an IPv6-only cluster seen from an IPv4-only one.
 func (s *Snapshot) Findings() (all []finding.Finding) {
 	for _, cluster := range slices.Sorted(maps.Keys(s.Unresolved)) {
+		hosts := finding.JoinFirst(s.Unresolved[cluster])
 		all = append(all, finding.Finding{
-			Code: finding.GatewayUnresolved, Subject: finding.Subject{Cluster: cluster}, Remedy: "check this watcher's /etc/resolv.conf, or correct the names in " + cluster,
-			Text: fmt.Sprintf("gateways of %s have host names that do not resolve: %s", cluster, finding.JoinFirst(s.Unresolved[cluster])),
+			Code:    finding.GatewayUnresolved,
+			Subject: finding.Subject{Cluster: cluster},
+			Text:    fmt.Sprintf("gateways of %s have host names that do not resolve: %s", cluster, hosts),
+			Remedy:  "check this watcher's /etc/resolv.conf, or correct the names in " + cluster,
 		})
 	}
+
 	for _, cluster := range slices.Sorted(maps.Keys(s.groups)) {
-		if !slices.ContainsFunc(s.groups[cluster].results, func(r sharedResult) bool { return r.state.Impossible() }) {
-			continue
-		}
-		results := s.Cluster(cluster)
-		what, addrs := "gateways", addressesIfAll(results, Result.Impossible)
-		if len(addrs) == 0 {
-			tunnel := slices.DeleteFunc(results, func(r Result) bool { return !r.Target.Tunnel })
-			what = "tunnel"
-			addrs = addressesIfAll(tunnel, func(r Result) bool { return r.noRoute })
-		}
-		if len(addrs) > 0 {
+		if what, addrs := s.findUnroutable(cluster); len(addrs) > 0 {
 			all = append(all, finding.Finding{
-				Code: finding.NoRoute, Subject: finding.Subject{Cluster: cluster},
-				Text:   fmt.Sprintf("this cluster has no route to the %s of %s: %s", what, cluster, finding.JoinFirst(addrs)),
-				Remedy: "add a route, or give the " + what + " an address in an IP family that this cluster has",
+				Code:    finding.NoRoute,
+				Subject: finding.Subject{Cluster: cluster},
+				Text:    fmt.Sprintf("this cluster has no route to the %s of %s: %s", what, cluster, finding.JoinFirst(addrs)),
+				Remedy:  "add a route, or give the " + what + " an address in an IP family that this cluster has",
 			})
 		}
 	}
 	return all
+}
+
+// findUnroutable returns the addresses of a cluster's gateways, or else of its tunnel, if there is a route to none of them.
+func (s *Snapshot) findUnroutable(cluster string) (what string, addrs []string) {
+	if !slices.ContainsFunc(s.groups[cluster].results, func(r sharedResult) bool { return r.state.Impossible() }) {
+		return "", nil
+	}
+
+	results := s.Cluster(cluster)
+	if gateways := addressesIfAll(results, Result.Impossible); len(gateways) > 0 {
+		return "gateways", gateways
+	}
+	tunnel := slices.DeleteFunc(results, func(r Result) bool { return !r.Target.Tunnel })
+	return "tunnel", addressesIfAll(tunnel, func(r Result) bool { return r.noRoute })
 }
 
 // addressesIfAll returns the addresses of some targets if all of them match.
@@ -176,41 +186,4 @@ func addressesIfAll(results []Result, matches func(Result) bool) (addrs []string
 		addrs = append(addrs, r.Target.Addr.String())
 	}
 	return slices.Compact(addrs)
-}
-
-// metric counts targets.
-type metric struct {
-	prober *Prober
-	desc   *prometheus.Desc
-}
-
-func (p *Prober) newMetric() *metric {
-	return &metric{p, prometheus.NewDesc("isthmus_probe_targets", "Health-checked addresses and ports, by remote cluster, or by service for local endpoints.",
-		[]string{"cluster", "peer", "status"}, prometheus.Labels{"purpose": p.cfg.Purpose})}
-}
-
-// Describe implements [prometheus.Collector].
-func (m *metric) Describe(to chan<- *prometheus.Desc) { to <- m.desc }
-
-// Collect implements [prometheus.Collector].
-func (m *metric) Collect(to chan<- prometheus.Metric) {
-	for cluster, g := range m.prober.Snapshot().groups {
-		if len(g.results) == 0 {
-			continue
-		}
-		// Many Prometheus servers use the label cluster for the one that a series comes from, so peer says it again.
-		peer := ""
-		if m.prober.cfg.Purpose == purposeGateway {
-			peer = cluster
-		}
-		var counts [3]int
-		for _, r := range g.results {
-			if !r.target.Second {
-				counts[r.state.Status]++
-			}
-		}
-		for status, n := range counts {
-			to <- prometheus.MustNewConstMetric(m.desc, prometheus.GaugeValue, float64(n), cluster, peer, Status(status).String())
-		}
-	}
 }

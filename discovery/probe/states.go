@@ -31,11 +31,13 @@ func (s *Snapshot) States() *discovery.GatewayStates {
 
 // addressSummary is what the ports of one address say together.
 type addressSummary struct {
-	nearest               discovery.GatewayState // of the ports that are up
-	hasSilent, hasRefusal bool
-	isListed              bool
+	nearest    discovery.GatewayState // the state of the port that is up and has the lowest RTT
+	hasSilent  bool                   // a port is down without any reply
+	hasRefusal bool                   // a port is down, but has replied
+	isListed   bool                   // setStates has handled the address
 }
 
+// state returns the state of the whole address. A state that is Known and not Up means down.
 func (a addressSummary) state() discovery.GatewayState {
 	if a.nearest.Up {
 		return a.nearest
@@ -43,36 +45,44 @@ func (a addressSummary) state() discovery.GatewayState {
 	return discovery.GatewayState{Known: a.hasSilent && !a.hasRefusal}
 }
 
-// setStates lists up to room states, which bounds what each agent keeps and compares. Further failures go into the verdict.
-func (s *groupSnapshot) setStates(gateways []*targetProbe, room int) {
+// setStates lists the states that agents get. The limit bounds what each agent keeps and compares. Failures beyond it go
+// into the verdict.
+func (s *groupSnapshot) setStates(gateways []*targetProbe, limit int) {
 	s.states = map[discovery.GatewayAddress]discovery.GatewayState{}
 	s.verdict.Failures = map[pathhealth.Port]bool{}
-	list := func(at discovery.GatewayAddress, state discovery.GatewayState) {
+	addState := func(at discovery.GatewayAddress, state discovery.GatewayState) {
 		switch {
-		case !state.Known:
-		case len(s.states) < room:
+		case !state.Known: // there is nothing to tell
+		case len(s.states) < limit:
 			s.states[at] = state
 		case !state.Up:
 			s.verdict.Failures[pathhealth.Port{AddrPort: at.AddrPort, Check: uint8(at.Check)}] = true
 		}
 	}
 
-	gateways = s.dropOutdated(gateways)
-	slices.SortStableFunc(gateways, byService) // always the same ones get the room
+	gateways = s.dropDuplicates(gateways)
+	slices.SortStableFunc(gateways, byService) // so that the limit always drops the same gateways
+
+	// Whole addresses come first.
 	addresses := s.summarizeAddresses(gateways)
 	for _, probe := range gateways {
-		if a := addresses[probe.seen.Addr]; !a.isListed {
+		if a := addresses[probe.observed.Addr]; !a.isListed {
 			a.isListed = true
-			addresses[probe.seen.Addr] = a
-			list(discovery.WholeAddress(probe.seen.Addr), a.state())
+			addresses[probe.observed.Addr] = a
+			addState(discovery.WholeAddress(probe.observed.Addr), a.state())
 		}
 	}
 
+	// A port needs a state of its own only if it is down and its address is not.
 	for _, probe := range gateways {
-		state, whole := s.stateOf(probe), addresses[probe.seen.Addr].state()
-		isDown := state.Status == Down || probe.target.Tunnel && state.isUnusable()
-		if isDown && (whole.Up || !whole.Known) {
-			list(probe.target.port(), discovery.GatewayState{Known: true})
+		state := s.stateOf(probe)
+		isUnusableTunnel := probe.target.Tunnel && state.isUnusable()
+		isPortDown := state.Status == Down || isUnusableTunnel
+
+		address := addresses[probe.observed.Addr].state()
+		isAddressDown := address.Known && !address.Up
+		if isPortDown && !isAddressDown {
+			addState(probe.target.port(), discovery.GatewayState{Known: true})
 		}
 	}
 }
@@ -80,7 +90,7 @@ func (s *groupSnapshot) setStates(gateways []*targetProbe, room int) {
 func (s *groupSnapshot) summarizeAddresses(gateways []*targetProbe) map[netip.Addr]addressSummary {
 	addresses := make(map[netip.Addr]addressSummary, len(gateways))
 	for _, probe := range gateways {
-		a := addresses[probe.seen.Addr]
+		a := addresses[probe.observed.Addr]
 		switch state := s.stateOf(probe); {
 		case state.Status == Up && (!a.nearest.Up || state.RTT < a.nearest.RTT):
 			a.nearest = discovery.GatewayState{Known: true, Up: true, RTT: state.RTT}
@@ -89,13 +99,13 @@ func (s *groupSnapshot) summarizeAddresses(gateways []*targetProbe) map[netip.Ad
 		case state.Status == Down:
 			a.hasRefusal = true
 		}
-		addresses[probe.seen.Addr] = a
+		addresses[probe.observed.Addr] = a
 	}
 	return addresses
 }
 
-// dropOutdated leaves one target for each port, because several host names may resolve to one address.
-func (s *groupSnapshot) dropOutdated(gateways []*targetProbe) []*targetProbe {
+// dropDuplicates leaves one target for each port, because several host names may resolve to one address.
+func (s *groupSnapshot) dropDuplicates(gateways []*targetProbe) []*targetProbe {
 	if len(s.hosts) == 0 {
 		return gateways
 	}
@@ -109,11 +119,17 @@ func (s *groupSnapshot) dropOutdated(gateways []*targetProbe) []*targetProbe {
 	return slices.DeleteFunc(gateways, func(probe *targetProbe) bool { return best[probe.target.port()] != probe })
 }
 
-// supersedes compares two states of one port. TCP checks are the same for all host names, and the other one may not have had its turn
-// yet. Other checks send the name, so one that passes is enough.
+// supersedes reports whether state a of a port counts instead of b, which is from another host name. TCP checks are the
+// same for all names, so the later change wins. Other checks send the name, so one that passes is enough.
 func supersedes(a, b *State, check discovery.Check) bool {
 	if check == discovery.CheckTCP {
 		return a.Since.After(b.Since)
 	}
-	return b.Status == Unknown || a.Status == Up && b.Status != Up
+	isHealthier := a.Status == Up && b.Status != Up
+	return b.Status == Unknown || isHealthier
+}
+
+// port returns the key of the target's state in what agents get.
+func (t *Target) port() discovery.GatewayAddress {
+	return discovery.GatewayAddress{AddrPort: netip.AddrPortFrom(t.Addr, t.Port), Check: t.Check}.Plain()
 }

@@ -9,17 +9,19 @@ import (
 	"github.com/isthmus-dns/isthmus/internal/routing/route"
 )
 
-// clusterInputs are what the targets of one cluster are made from.
+// clusterInputs are what the targets of one cluster are made from. While they stay equal, so do the targets.
 type clusterInputs struct {
-	record, local *discovery.Cluster
-	layout        uint64
-	maxExtraPorts int
-	isTunnelIdle  bool
-	gossip        [maxGossipAddresses]netip.AddrPort
+	record        *discovery.Cluster
+	local         *discovery.Cluster                 // the local cluster's record
+	layout        uint64                             // see discovery.Table.LayoutOf
+	maxExtraPorts int                                // limits the ports beyond checksPerAddress, for all addresses together
+	isTunnelIdle  bool                               // see pathhealth.Peer
+	gossip        [maxGossipAddresses]netip.AddrPort // the addresses of the cluster's watchers
 }
 
-// SetTable replaces all targets with those of a table: its gateways, and samples of the clusters on a shared network. Unlike with
-// SetTargets, they are evidence about each other. It reads only the clusters that have changed since the last call.
+// SetTable replaces all targets with those of a table: its gateways, and samples of the clusters on a shared network.
+// Unlike with SetTargets, the failure of some targets can mark others as down. It reads only the clusters that have
+// changed since the last call.
 func (p *Prober) SetTable(table *discovery.Table, localCluster string, peers map[string]pathhealth.Peer) {
 	p.tableMu.Lock()
 	defer p.tableMu.Unlock()
@@ -29,26 +31,41 @@ func (p *Prober) SetTable(table *discovery.Table, localCluster string, peers map
 	for _, c := range records {
 		peer := peers[c.Name]
 		in := clusterInputs{
-			record: c, local: discovery.FindCluster(records, localCluster), layout: table.LayoutOf(c.Name),
-			// Powers of two keep most new clusters from changing the limit of all.
-			maxExtraPorts: maxTracked >> bits.Len(uint(len(records)-1)), isTunnelIdle: peer.IsTunnelIdle,
+			record:        c,
+			local:         discovery.FindCluster(records, localCluster),
+			layout:        table.LayoutOf(c.Name),
+			maxExtraPorts: extraPortsPerCluster(len(records)),
+			isTunnelIdle:  peer.IsTunnelIdle,
 		}
 		copy(in.gossip[:], peer.Gossip)
 
-		if before := p.inputs[c.Name]; before != in {
-			p.inputs[c.Name] = in
-			list := collectTargets(table, paths, in)
-			p.mu.Lock()
-			p.setWantedLocked(c.Name, list)
-			if before.record.Incarnation().Contradicts(c.Incarnation()) {
-				p.groups[c.Name].forgetResults()
-			}
-			p.mu.Unlock()
+		before := p.inputs[c.Name]
+		if before == in {
+			continue
 		}
+		p.inputs[c.Name] = in
+		list := collectTargets(table, paths, in) // without mu, so that checks go on meanwhile
+
+		p.mu.Lock()
+		p.setWantedLocked(c.Name, list)
+		if isReplaced := before.record.Incarnation().Contradicts(c.Incarnation()); isReplaced {
+			p.groups[c.Name].forgetResults()
+		}
+		p.mu.Unlock()
 	}
 
+	p.syncGroups(records, peers)
+}
+
+// extraPortsPerCluster divides maxTracked among the clusters. Their number is rounded up to a power of two, so that a new
+// cluster seldom changes the inputs of all others.
+func extraPortsPerCluster(clusters int) int { return maxTracked >> bits.Len(uint(clusters-1)) }
+
+// syncGroups removes the groups of clusters that are gone, and updates the heartbeats of the others. The caller holds tableMu.
+func (p *Prober) syncGroups(records []*discovery.Cluster, peers map[string]pathhealth.Peer) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
+
 	for _, g := range p.groups {
 		switch heartbeat := peers[g.name].Heartbeat; {
 		case discovery.FindCluster(records, g.name) == nil:

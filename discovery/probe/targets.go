@@ -11,14 +11,18 @@ import (
 	"github.com/isthmus-dns/isthmus/internal/routing/route"
 )
 
-// Of lists the targets for all remote clusters in a table: their gateway sets, their tunnels if these serve ready
-// endpoints, and the gateways of services with ready endpoints, with up to eight ports of each address. Host names of local or
-// unchecked gateways get CheckNone. The order decides what a limit drops: sets come before per-service gateways, and one port of every
-// address before a second port of any. [Prober.SetTable] checks these and more.
+// Of lists the targets for all remote clusters in a table, with up to eight ports of each address:
+//
+//   - their gateway sets, which serve all services without a gateway of their own,
+//   - their tunnels, if these serve ready endpoints,
+//   - the gateways of services with ready endpoints.
+//
+// Host names of local or unchecked gateways get CheckNone. The order decides what a limit drops: sets come before the
+// gateways of services, and one port of every address before a second port of any. [Prober.SetTable] checks these and more.
 func Of(table *discovery.Table, localCluster string) (all []Target) {
 	paths := route.Of(table, localCluster)
-	for _, c := range *table.Records() {
-		for _, t := range collectTargets(table, paths, clusterInputs{record: c}).targets {
+	for _, cluster := range *table.Records() {
+		for _, t := range collectTargets(table, paths, clusterInputs{record: cluster}).targets {
 			if t.origin.Role == pathhealth.Gateway {
 				all = append(all, *t.Target)
 			}
@@ -33,134 +37,161 @@ type targetCollector struct {
 	paths   *route.View
 	isLocal bool // local gateways are only resolved; remote clusters check them
 
-	sets, others map[gatewayPort]*wantedTarget // others has gateways of services, and other ports of the sets'
-	omitted      int
-	services     int                        // that have been added, including sets
-	isPresent    map[pathhealth.Origin]bool // kinds and owners that have a target
+	setTargets     targetsByPort              // gateway sets and the tunnel
+	serviceTargets targetsByPort              // gateways of services, and further ports that services use on the sets
+	omitted        int                        // how many targets the limits have dropped
+	services       int                        // how many services and sets have been numbered
+	hasService     map[pathhealth.Origin]bool // the pairs of gateway kind and owner that have a numbered service
 
-	isDirect  bool // clients reach some service over a shared network
-	endpoints []endpoint
+	isDirect  bool       // clients reach some service over a shared network
+	endpoints []endpoint // the candidates for the sample
 }
 
 // gatewayPort identifies a target within its cluster.
 type gatewayPort struct {
 	host     string
 	addr     netip.Addr
-	at       uint16
+	port     uint16
 	check    discovery.Check
 	isTunnel bool
 }
 
+type targetsByPort map[gatewayPort]*wantedTarget
+
+// collectTargets lists the targets of one cluster, the most important first.
 func collectTargets(table *discovery.Table, paths *route.View, in clusterInputs) targetList {
-	c := in.record
-	f := &targetCollector{
-		clusterInputs: in, paths: paths, isLocal: c.Name == paths.Local().Name,
-		sets: map[gatewayPort]*wantedTarget{}, others: map[gatewayPort]*wantedTarget{}, isPresent: map[pathhealth.Origin]bool{},
+	cluster := in.record
+	c := &targetCollector{
+		clusterInputs:  in,
+		paths:          paths,
+		isLocal:        cluster.Name == paths.Local().Name,
+		setTargets:     targetsByPort{},
+		serviceTargets: targetsByPort{},
+		hasService:     map[pathhealth.Origin]bool{},
 	}
-	for _, set := range c.GatewaySets {
-		f.addSet(set.Gateways)
+
+	for _, set := range cluster.GatewaySets {
+		c.addSet(set.Gateways)
 	}
-	for _, shape := range table.Shapes(c.Name) {
+	for _, shape := range table.Shapes(cluster.Name) {
 		if shape.Ready { // otherwise it gets no traffic, and many gateways close the port
-			f.addService(shape.Service)
+			c.addService(shape.Service)
 		}
 	}
 
-	targets := slices.Concat(f.samples(), f.interleavePorts(f.sets), f.interleavePorts(f.others))
-	return targetList{targets, f.omitted}
+	targets := slices.Concat(c.samples(), c.interleavePorts(c.setTargets), c.interleavePorts(c.serviceTargets))
+	return targetList{targets, c.omitted}
 }
 
-// addService adds the entry of a service even if the path is direct: it is the fallback, and gives the distance.
-func (f *targetCollector) addService(s *discovery.Service) {
-	class := f.paths.Classify(discovery.Candidate{Cluster: f.record.Name, Service: s})
+// addService adds the gateways or the tunnel of a service. It does so even if clients connect to the endpoints directly,
+// because the gateways are the fallback, and their RTT gives the cluster's distance.
+func (c *targetCollector) addService(s *discovery.Service) {
+	class := c.paths.Classify(discovery.Candidate{Cluster: c.record.Name, Service: s})
 	if class.Kind == route.Direct {
-		f.isDirect = true
+		c.isDirect = true
 		if !route.HasExternalEndpoints(s) {
-			f.endpoints = appendEndpoints(f.endpoints, s, f.paths.Fit)
+			c.endpoints = appendEndpoints(c.endpoints, s, c.paths.Fit)
 		}
 	}
+
 	if class.Entry == route.Tunnel {
-		if !f.isTunnelIdle {
-			f.addSet(class.Gateways)
+		if !c.isTunnelIdle {
+			c.addSet(class.Gateways)
 		}
 		return
 	}
 
+	c.addGateways(s, class.Gateways)
+}
+
+// addGateways adds the ports that a service uses at its gateways, unless addSet has added them.
+func (c *targetCollector) addGateways(s *discovery.Service, gateways []discovery.Gateway) {
 	var checks []discovery.PortCheck
 	var added []*pathhealth.Origin
-	for i := range class.Gateways {
-		g := &class.Gateways[i]
+	for i := range gateways {
+		g := &gateways[i]
 		origin := &pathhealth.Origin{Kind: route.KindOf(s, g), Owner: route.OwnerOf(s)}
 		checks = g.PortChecks(checks, s)
 		for n, at := range checks {
 			isInSets := len(s.Gateways) == 0 && at.Port == g.Port // as for nearly all services
-			if !isInSets && f.add(f.others, g, at, wantedTarget{&Target{Second: n > 0}, origin}) {
+			if !isInSets && c.addPort(c.serviceTargets, g, at, portUse{origin: origin, isSecond: n > 0}) {
 				added = append(added, origin)
 			}
 		}
 	}
-	f.number(added)
+	c.numberService(added)
 }
 
-func (f *targetCollector) addSet(gateways []discovery.Gateway) {
+// addSet adds gateways that many services share: a gateway set, or the tunnel.
+func (c *targetCollector) addSet(gateways []discovery.Gateway) {
 	var added []*pathhealth.Origin
 	for i := range gateways {
 		g := &gateways[i]
 		origin := &pathhealth.Origin{Kind: pathhealth.Kind(g.Kind), Owner: pathhealth.Operator}
-		if f.add(f.sets, g, discovery.PortCheck{Port: g.Port, Check: g.Check}, wantedTarget{&Target{}, origin}) {
+		if c.addPort(c.setTargets, g, discovery.PortCheck{Port: g.Port, Check: g.Check}, portUse{origin: origin}) {
 			added = append(added, origin)
 		}
 	}
-	f.number(added)
+	c.numberService(added)
 }
 
-// number gives the origins of one service its number. The first service of each owner on a path comes before all others, so that the
-// first checks are a sample across namespaces.
-func (f *targetCollector) number(origins []*pathhealth.Origin) {
+// numberService sets Origin.Service for the gateways of one service. Lower numbers are checked first. Each owner's first
+// service with a kind of gateway gets a low number, so that the first checks cover many namespaces.
+func (c *targetCollector) numberService(origins []*pathhealth.Origin) {
 	if len(origins) == 0 {
 		return
 	}
 
-	f.services++
-	number := f.services
-	if f.isPresent[*origins[0]] {
+	c.services++
+	number := c.services
+	if c.hasService[*origins[0]] {
 		number += 2 * maxTrackedPerGroup // more than there are services
 	}
-	f.isPresent[*origins[0]] = true
+	c.hasService[*origins[0]] = true
 	for _, origin := range origins {
 		origin.Service = number
 	}
 }
 
-// add adds a port at all addresses of a gateway. like has their origin and Target.Second. It reports whether a check is new.
-func (f *targetCollector) add(to map[gatewayPort]*wantedTarget, g *discovery.Gateway, at discovery.PortCheck, like wantedTarget) bool {
-	key := gatewayPort{host: g.Hostname, at: at.Port, check: cmp.Or(at.Check, discovery.CheckTCP)}
+// portUse says who uses a port of a gateway, and how.
+type portUse struct {
+	origin   *pathhealth.Origin
+	isSecond bool // see Target.Second
+}
+
+// addPort adds a target for one port at each address of a gateway. It reports whether that adds any check.
+func (c *targetCollector) addPort(to targetsByPort, g *discovery.Gateway, at discovery.PortCheck, use portUse) bool {
+	key := gatewayPort{host: g.Hostname, port: at.Port, check: cmp.Or(at.Check, discovery.CheckTCP)}
 	key.isTunnel = g.Kind == discovery.GatewayTunnel
-	// A private cluster checks whether its relays reach it.
-	isCheckedElsewhere := f.isLocal && (!key.isTunnel || !f.record.Private())
+
+	// Remote clusters check the local gateways. But a private cluster checks whether its relays reach its own tunnel.
+	isOwnPrivateTunnel := c.isLocal && key.isTunnel && c.record.Private()
+	isCheckedElsewhere := c.isLocal && !isOwnPrivateTunnel
 	if isCheckedElsewhere || at.Port == 0 || g.Check == discovery.CheckNone {
-		key.at, key.check = 0, discovery.CheckNone
+		key.port = 0
+		key.check = discovery.CheckNone
 	}
 
 	addrs := g.Addresses
 	if g.Hostname != "" {
-		addrs = []netip.Addr{{}} // it is looked up
+		addrs = []netip.Addr{{}} // one target without an address, so that the name is looked up
 	} else if key.check == discovery.CheckNone {
 		return false
 	}
 
 	before := len(to)
-	for _, key.addr = range addrs {
+	for _, addr := range addrs {
+		key.addr = addr
 		switch known := to[key]; {
-		case f.sets[key] != nil:
+		case c.setTargets[key] != nil: // it is checked as part of a set
 		case known != nil:
-			known.Second = known.Second && like.Second
+			known.Second = known.Second && use.isSecond
 		case len(to) == maxTrackedPerGroup:
-			f.omitted++
+			c.omitted++
 		default:
-			to[key] = &wantedTarget{origin: like.origin, Target: &Target{
-				Cluster: f.record.Name, Host: key.host, Addr: key.addr, Port: key.at, Check: key.check,
-				Tunnel: key.isTunnel, Second: like.Second,
+			to[key] = &wantedTarget{origin: use.origin, Target: &Target{
+				Cluster: c.record.Name, Host: key.host, Addr: key.addr, Port: key.port, Check: key.check,
+				Tunnel: key.isTunnel, Second: use.isSecond,
 			}}
 		}
 	}
@@ -168,12 +199,12 @@ func (f *targetCollector) add(to map[gatewayPort]*wantedTarget, g *discovery.Gat
 }
 
 // interleavePorts lists one port of every address, then a second one, and so on. The first port of any service comes before the others.
-func (f *targetCollector) interleavePorts(found map[gatewayPort]*wantedTarget) (all []wantedTarget) {
+func (c *targetCollector) interleavePorts(found targetsByPort) (all []wantedTarget) {
 	sorted := slices.SortedFunc(maps.Values(found), func(x, y *wantedTarget) int {
 		return cmp.Or(compareBools(x.Second, y.Second), x.compare(y.Target))
 	})
 
-	var rounds [][]wantedTarget
+	var rounds [][]wantedTarget    // rounds[i] has the i-th port of each address
 	ports := map[gatewayPort]int{} // by address or host name
 	for _, t := range sorted {
 		address := gatewayPort{addr: t.Addr, host: t.Host}
@@ -184,20 +215,20 @@ func (f *targetCollector) interleavePorts(found map[gatewayPort]*wantedTarget) (
 		ports[address]++
 	}
 
-	// Node ports multiply, so all clusters share a limit for the ports that would take turns.
+	// Each node may have thousands of node ports, so the ports beyond checksPerAddress have a limit of their own.
 	first := min(len(rounds), checksPerAddress)
 	extra := slices.Concat(rounds[first:]...)
-	kept := min(len(extra), f.maxExtraPorts)
-	f.omitted += len(extra) - kept
+	kept := min(len(extra), c.maxExtraPorts)
+	c.omitted += len(extra) - kept
 	return append(slices.Concat(rounds[:first]...), extra[:kept]...)
 }
 
 // samples returns the targets that stand for a cluster on a shared network.
-func (f *targetCollector) samples() (all []wantedTarget) {
-	for _, at := range f.gossip {
-		if f.isDirect && at.IsValid() {
-			all = append(all, sampleTarget(f.record.Name, at, pathhealth.GossipAddress))
+func (c *targetCollector) samples() (all []wantedTarget) {
+	for _, at := range c.gossip {
+		if c.isDirect && at.IsValid() {
+			all = append(all, sampleTarget(c.record.Name, at, pathhealth.GossipAddress))
 		}
 	}
-	return append(all, sampleEndpoints(f.record.Name, f.endpoints)...)
+	return append(all, sampleEndpoints(c.record.Name, c.endpoints)...)
 }

@@ -2,17 +2,32 @@ package probe
 
 import (
 	"cmp"
+	"context"
 	"crypto/tls"
 	"crypto/x509"
 	"errors"
 	"io"
 	"net"
 	"slices"
+
+	"github.com/isthmus-dns/isthmus/internal/model/finding"
 )
 
-// refusalAlerts are those with which servers reject a client that has no certificate: handshake_failure, bad_certificate,
-// certificate_unknown, unknown_ca, access_denied and certificate_required (RFC 8446, section 6).
-var refusalAlerts = []tls.AlertError{40, 42, 46, 48, 49, 116}
+// checkTLS performs a TLS handshake. A peer that requests a client certificate counts as healthy, because the prober
+// has none to finish the handshake with.
+func checkTLS(ctx context.Context, conn net.Conn, t Target, r *result) (string, finding.Code) {
+	client := newTLSClient(conn, t)
+	err := client.HandshakeContext(ctx)
+	if err != nil && !client.isCertificateRequested {
+		return describeFailure(ctx, "tls", err)
+	}
+
+	r.chain = client.provenChain()
+	if t.Tunnel && !namesCluster(client.ConnectionState().PeerCertificates[0], t.Cluster) {
+		return "tls: certificate of another server", finding.HandshakeFailed
+	}
+	return "", ""
+}
 
 // tlsClient is the TLS side of a check. It has no certificate, and accepts any: health checks send no secrets.
 type tlsClient struct {
@@ -23,7 +38,10 @@ type tlsClient struct {
 func newTLSClient(conn net.Conn, t Target) *tlsClient {
 	c := &tlsClient{}
 	c.Conn = tls.Client(conn, &tls.Config{
-		ServerName: cmp.Or(t.ServerName, t.Host), InsecureSkipVerify: true, MinVersion: tls.VersionTLS10, MaxVersion: t.maxVersion,
+		ServerName:         cmp.Or(t.ServerName, t.Host),
+		InsecureSkipVerify: true,
+		MinVersion:         tls.VersionTLS10,
+		MaxVersion:         t.maxTLSVersion,
 		GetClientCertificate: func(*tls.CertificateRequestInfo) (*tls.Certificate, error) {
 			c.isCertificateRequested = true
 			return &tls.Certificate{}, nil
@@ -43,25 +61,29 @@ func (c *tlsClient) provenChain() []*x509.Certificate {
 	return state.PeerCertificates
 }
 
+// refusalAlerts are the TLS alerts with which servers reject a client that has no certificate: handshake_failure, bad_certificate,
+// certificate_unknown, unknown_ca, access_denied and certificate_required (RFC 8446, section 6).
+var refusalAlerts = []tls.AlertError{40, 42, 46, 48, 49, 116}
+
 // isRefusal reports whether an error, after the request for a client certificate, means that the server requires one.
 //
 // In TLS 1.3 the client's handshake ends before the server has judged it. So a server that refuses without an alert looks like one
 // for which the certificate is optional, and whose backend is dead. That is in doubt, and a handshake of TLS 1.2 tells them apart.
 func (c *tlsClient) isRefusal(err error) (isRefused, isInDoubt bool) {
 	state := c.ConnectionState()
-	failed, isOfConnection := errors.AsType[*net.OpError](err)
-	if isOfConnection && failed.Op == "write" && state.HandshakeComplete { // the alert that came before the reset is still unread
+	opErr, isOpErr := errors.AsType[*net.OpError](err)
+	if isOpErr && opErr.Op == "write" && state.HandshakeComplete { // the alert that came before the reset is still unread
 		_, err = c.Read(make([]byte, 1))
-		failed, isOfConnection = errors.AsType[*net.OpError](err)
+		opErr, isOpErr = errors.AsType[*net.OpError](err)
 	}
 
-	isReset := isOfConnection && slices.Contains([]string{"read", "write"}, failed.Op) && !failed.Timeout()
+	isReset := isOpErr && slices.Contains([]string{"read", "write"}, opErr.Op) && !opErr.Timeout()
 	isClosed := isReset || errors.Is(err, io.EOF) || errors.Is(err, io.ErrUnexpectedEOF)
 	switch {
 	case state.HandshakeComplete && state.Version < tls.VersionTLS13: // the server has accepted the client
 		return false, false
-	case isOfConnection && failed.Op == "remote error": // how crypto/tls wraps an alert, whose type it does not export
-		return slices.ContainsFunc(refusalAlerts, func(a tls.AlertError) bool { return a.Error() == failed.Err.Error() }), false
+	case isOpErr && opErr.Op == "remote error": // how crypto/tls wraps an alert, whose type it does not export
+		return slices.ContainsFunc(refusalAlerts, func(a tls.AlertError) bool { return a.Error() == opErr.Err.Error() }), false
 	case state.HandshakeComplete:
 		return false, isClosed
 	}

@@ -1,0 +1,73 @@
+package probe
+
+import (
+	"cmp"
+	"net/netip"
+	"strings"
+
+	"github.com/isthmus-dns/isthmus/discovery"
+)
+
+// Target is an address to check, or a host name that stands for all of its addresses.
+type Target struct {
+	// Cluster is the gateway's cluster or, for a local endpoint, its service. Each gets an equal share of the limits.
+	Cluster string
+	// Addr is where to connect. If it is missing, Host is looked up, and there is a target for each address.
+	Addr netip.Addr
+	Port uint16
+	// Host is the server name of TLS and the Host of HTTP, lower case and without the trailing dot.
+	Host  string
+	Check discovery.Check // CheckNone only looks the host name up
+	// Path is the HTTP request path with its query; "" means "/".
+	Path string
+	// Secure speaks HTTP inside TLS.
+	Secure bool
+
+	// Second marks a port that is not the first in any service. A firewall may block it on purpose, so it raises no
+	// alert.
+	Second bool
+	// Tunnel makes a TLS check require a certificate with the name of Cluster.
+	Tunnel bool
+
+	// The next fields are for published hosts: see visit.go.
+
+	// ServerName replaces Host in TLS and HTTP, and has the certificate verified for [State.Certified]. It also lets an HTTP check
+	// pass if the server demands a client certificate.
+	ServerName string
+	// AnyStatus lets every HTTP status below 500 pass.
+	AnyStatus bool
+	// FollowsRedirect repeats a plain HTTP check over HTTPS, at port 443 of the same address, if it is redirected there.
+	FollowsRedirect bool
+	// PublicOnly leaves out the private addresses of Host.
+	PublicOnly bool
+	// Queue divides the host names of a cluster. The names of one queue are looked up in turn, and lookups that hang
+	// delay no other queue. The first target with a Host decides its queue. Each queue takes a goroutine, so the caller
+	// must limit their number.
+	Queue string
+
+	maxTLSVersion uint16 // set only during a check, by completeVisit; 0 is the latest version
+}
+
+// compare orders the targets of a cluster. It ignores Second, which makes no difference to a check.
+func (t *Target) compare(o *Target) int {
+	if order := cmp.Or(strings.Compare(t.Host, o.Host), t.Addr.Compare(o.Addr), cmp.Compare(t.Port, o.Port)); order != 0 {
+		return order
+	}
+	return cmp.Or(
+		cmp.Compare(t.Check, o.Check), strings.Compare(t.ServerName, o.ServerName), strings.Compare(t.Path, o.Path),
+		strings.Compare(t.Queue, o.Queue), compareBools(t.Secure, o.Secure), compareBools(t.Tunnel, o.Tunnel),
+		compareBools(t.AnyStatus, o.AnyStatus), compareBools(t.FollowsRedirect, o.FollowsRedirect),
+		compareBools(t.PublicOnly, o.PublicOnly),
+	)
+}
+
+// compareBools puts false first.
+func compareBools(x, y bool) int {
+	switch {
+	case x == y:
+		return 0
+	case y:
+		return -1
+	}
+	return 1
+}
