@@ -199,3 +199,19 @@ func (in *serviceState) completeFromManifest(out *discovery.Service, r *report) 
 		r.problems.add(finding.New(finding.NoEndpointSlice, "no EndpointSlice, so its name does not resolve: `kubectl get service,endpointslice -o yaml` prints it"))
 	}
 }
+
+// refusal returns the result for a Service that may not be exported. It has the problems, but no notes.
+func (r *report) refusal(reason string) Result {
+	return report{problems: r.problems}.addTo(Result{Reason: reason})
+}
+
+// reportSkipped reports why possible gateways are not used. That is a problem only if clients have no other path.
+func (in *serviceState) reportSkipped(out *discovery.Service, access discovery.Access, r *report) {
+	namesPath := len(out.Gateways) > 0 || out.GatewaySet != "" || out.Tunnel
+	isReachable := in.Cluster != nil && access.Problem == ""
+	if namesPath || isReachable {
+		r.notes.add(r.skipped...)
+	} else {
+		r.problems.add(r.skipped...)
+	}
+}
