@@ -3,8 +3,8 @@
 // Its input is objects from an API server or a Feed, and [Settings]. Its output is an update for each change ([Source.Run]), Events and
 // conditions, and created objects. It does not know gossip, remote clusters, or what a record means.
 //
-// When an object changes, kinds.go enqueues the Services that depend on it. One worker in records.go syncs them, and discovery/export
-// builds the records.
+// When an object changes, kinds.go enqueues the Services that depend on it. One worker in controller.go takes them from the queue,
+// and records.go has discovery/export build their records.
 package kube
 
 import (
