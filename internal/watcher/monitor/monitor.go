@@ -1,5 +1,7 @@
-// Package monitor watches over the health of remote clusters. It gives the table and the state of gossip to a prober, and sends the
-// results to the watcher's agents. It knows neither how checks run nor how their results are used.
+// Package monitor watches over the health of remote clusters. It gives the table and the state of gossip to a prober, and
+// sends the results to the watcher's agents. It knows neither how checks run nor how their results are used.
+//
+// Start reading at [Monitor.Run]. peers.go follows heartbeats, and usage.go limits the checks that pass through relays.
 package monitor
 
 import (
@@ -20,19 +22,22 @@ import (
 // gatewayScanInterval is how often Run scans the table for added or removed gateways.
 const gatewayScanInterval = time.Second
 
-// suspendedAfter is a gap between two scans that shows that the process has not been running.
+// suspendedAfter is the gap between two passes of Run from which the process counts as having been suspended.
 const suspendedAfter = gatewayScanInterval + wake.MaxPause + time.Second
 
-// Replica is the watcher's replica.
+// Replica is what a Monitor needs of [replica.Replica].
 type Replica interface {
+	// SetGateways streams the results of the checks to the agents.
 	SetGateways(states *discovery.GatewayStates, preliminary bool)
+	// Ready reports whether the table can be served to agents.
 	Ready() bool
+	// Heard returns when a cluster was last seen, and false if it has not been seen.
 	Heard(cluster string) (time.Time, bool)
 }
 
 // Config is what a Monitor needs.
 type Config struct {
-	Cluster string // the local one
+	Cluster string // the local cluster
 	Table   *discovery.Table
 	Replica Replica
 	// Members returns the watchers that seem alive. It may be nil.
@@ -45,19 +50,21 @@ type Config struct {
 // Monitor health-checks remote gateways and sends the results to this watcher's agents.
 type Monitor struct {
 	Prober *probe.Prober
-	own    string // this cluster
-	table  *discovery.Table
-	agents Replica
-	log    *slog.Logger
-	usage  usage
-	peers  peers
 
-	// The rest belongs to Run. Times are zero until then.
-	began, lastPass time.Time
-	scanned         time.Time // when the prober last got the table
-	complete        time.Time // when the checks of a complete table began
-	sent            *probe.Snapshot
-	isFinal         bool // sent was not preliminary
+	cluster string // the local cluster
+	table   *discovery.Table
+	replica Replica
+	log     *slog.Logger
+
+	// Only the goroutine of Run uses the rest. A time is zero until its event has happened.
+	usage         usage
+	peers         peers
+	startedAt     time.Time
+	lastPass      time.Time
+	lastScan      time.Time       // when the prober last got the table
+	completeSince time.Time       // when the checks of a complete table began
+	sent          *probe.Snapshot // the results that the agents have
+	isFinal       bool            // the results are no longer preliminary
 }
 
 // New returns a Monitor that does nothing before Run.
@@ -69,10 +76,15 @@ func New(c Config) (*Monitor, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	return &Monitor{
-		Prober: prober, own: c.Cluster, table: c.Table, agents: c.Replica, log: c.Checks.Logger,
-		usage: usage{paths: tunnel.Paths{Table: c.Table, Cluster: c.Cluster}, traffic: c.Traffic},
-		peers: peers{local: c.Cluster, heard: c.Replica.Heard, members: c.Members},
+		Prober:  prober,
+		cluster: c.Cluster,
+		table:   c.Table,
+		replica: c.Replica,
+		log:     c.Checks.Logger,
+		usage:   usage{paths: tunnel.Paths{Table: c.Table, Cluster: c.Cluster}, traffic: c.Traffic},
+		peers:   peers{local: c.Cluster, heard: c.Replica.Heard, members: c.Members},
 	}, nil
 }
 
@@ -88,57 +100,62 @@ func (m *Monitor) Run(ctx context.Context) error {
 		}
 	})
 
-	m.began = time.Now()
-	return wake.OnChange(ctx, 0, gatewayScanInterval, func() {
+	m.startedAt = time.Now()
+	pass := func() {
 		now := time.Now()
 		m.allowForSuspension(now)
-		if m.agents.Ready() {
-			m.scan(ctx, now)
+		if m.replica.Ready() {
+			m.scanTable(ctx, now)
 		}
-		m.send(now)
-	}, func() <-chan struct{} { return m.Prober.Snapshot().Outdated() })
+		m.sendResults(now)
+	}
+	resultsChanged := func() <-chan struct{} { return m.Prober.Snapshot().Outdated() }
+	return wake.OnChange(ctx, 0, gatewayScanInterval, pass, resultsChanged)
 }
 
-// allowForSuspension extends the waits of a process that has not been running, because it has checked and heard nothing.
+// allowForSuspension extends the waits for heartbeats and first results after the process was suspended. It could
+// receive neither in that time, which is no fault of the remote clusters.
 func (m *Monitor) allowForSuspension(now time.Time) {
 	gap := now.Sub(m.lastPass)
 	m.lastPass = now
-	if gap < suspendedAfter {
+	if gap < suspendedAfter { // never at the first pass, which thus sets listeningSince
 		return
 	}
 
 	m.peers.listeningSince = now
-	if !m.complete.IsZero() {
-		m.complete = m.complete.Add(gap - gatewayScanInterval)
+	if !m.completeSince.IsZero() {
+		m.completeSince = m.completeSince.Add(gap - gatewayScanInterval)
 	}
 }
 
-// scan gives the table to the prober, unless it has just got it.
-func (m *Monitor) scan(ctx context.Context, now time.Time) {
-	// While remote clusters are missing from the table, agents keep using another watcher's results.
-	isComplete := m.table.Complete() || now.Sub(m.began) >= replica.GatewaysStay
-	if isComplete && m.complete.IsZero() {
-		m.complete = now
-	} else if now.Sub(m.scanned) < gatewayScanInterval {
+// scanTable gives the table to the prober: once in each interval, and at once when the table becomes complete.
+func (m *Monitor) scanTable(ctx context.Context, now time.Time) {
+	// While remote clusters are missing from the table, agents keep using another watcher's results, but only for
+	// GatewaysStay. After that, the table has to count as complete.
+	isComplete := m.table.Complete() || now.Sub(m.startedAt) >= replica.GatewaysStay
+	if isComplete && m.completeSince.IsZero() {
+		m.completeSince = now
+	} else if now.Sub(m.lastScan) < gatewayScanInterval {
 		return
 	}
 
-	m.scanned = now
+	m.lastScan = now
 	peers := m.peers.update(*m.table.Records(), m.usage.findIdle(ctx), now)
-	m.Prober.SetTable(m.table, m.own, peers)
+	m.Prober.SetTable(m.table, m.cluster, peers)
 }
 
-// send gives new results to the agents. They are preliminary until there is a verdict on every gateway, or could be: agents may know
-// more from another watcher, or from before a restart.
-func (m *Monitor) send(now time.Time) {
+// sendResults gives new results to the agents. They are preliminary until every gateway has a verdict, or has had the
+// time for one. Until then, agents may know more from another watcher, or from before a restart.
+func (m *Monitor) sendResults(now time.Time) {
 	wasFinal := m.isFinal
-	if !wasFinal && !m.complete.IsZero() {
-		m.isFinal = m.Prober.Decided() || now.Sub(m.complete) >= m.Prober.Health().FirstVerdict()
+	if !wasFinal && !m.completeSince.IsZero() {
+		m.isFinal = m.Prober.Decided() || now.Sub(m.completeSince) >= m.Prober.Health().FirstVerdict()
 	}
 
-	snapshot := m.Prober.Snapshot() // only now, so that it has what Decided has seen
-	if !m.scanned.IsZero() && (snapshot != m.sent || m.isFinal != wasFinal) {
+	snapshot := m.Prober.Snapshot() // after Decided, so that final results have all verdicts
+	hasChanged := snapshot != m.sent || m.isFinal != wasFinal
+	if hasChanged && !m.lastScan.IsZero() {
 		m.sent = snapshot
-		m.agents.SetGateways(snapshot.States(), !m.isFinal)
+		m.replica.SetGateways(snapshot.States(), !m.isFinal)
 	}
 }

@@ -15,57 +15,67 @@ import (
 // heartbeatSpread is how much the last heartbeats before a partition can differ in age. Clusters send them every 10 s.
 const heartbeatSpread = 11 * time.Second
 
-// peers follows the gossip of remote clusters. It belongs to the goroutine of Monitor.Run.
+// peers follows the heartbeats and gossip addresses of remote clusters. A cluster's silence is how long this watcher has
+// waited for its next heartbeat. Only the goroutine of Monitor.Run uses peers.
 type peers struct {
-	local   string
+	local   string // the local cluster
 	heard   func(cluster string) (time.Time, bool)
 	members func() []replica.Peer // may be nil
 
-	// listeningSince is when the process started or was resumed. It cannot have missed a heartbeat before.
+	// listeningSince is when the process started or was resumed. No silence begins earlier.
 	listeningSince time.Time
-	firstSeen      map[string]time.Time // in the table
-	last           map[string]pathhealth.Peer
-	records        []*discovery.Cluster // of the last update
+	firstSeen      map[string]time.Time       // when each cluster without any heartbeat appeared in the table
+	last           map[string]pathhealth.Peer // the result of the last update
+	records        []*discovery.Cluster       // the input of the last update
 }
 
 // update returns the state of all remote clusters. idle has those whose tunnels are not checked.
 func (p *peers) update(records []*discovery.Cluster, idle map[string]bool, now time.Time) map[string]pathhealth.Peer {
 	p.forgetReplaced(records)
 	silences := p.measureSilences(records, now)
-
-	// When the local cluster is cut off, the others must fall silent together, or traffic would move to the last of them.
-	stopsAfter := locality.SilentAfter
-	for _, silence := range silences {
-		if silence < locality.SilentAfter && silence >= locality.SilentAfter-heartbeatSpread {
-			stopsAfter = locality.SilentAfter + heartbeatSpread
-		}
-	}
-
+	stopsAfter := silenceLimit(silences)
 	addresses := p.gossipAddresses()
+
 	next := make(map[string]pathhealth.Peer, len(silences))
 	for cluster, silence := range silences {
+		// A heartbeat that is neither recent nor stopped keeps its last state.
 		peer := p.last[cluster]
 		if at, isHeard := p.heard(cluster); isHeard && now.Sub(at) < locality.SilentAfter {
 			peer.Heartbeat = pathhealth.HeartbeatRecent
 		} else if silence >= stopsAfter {
 			peer.Heartbeat = pathhealth.HeartbeatStopped
 		}
-		if len(addresses[cluster]) > 0 { // a lost cluster has no members
+
+		if len(addresses[cluster]) > 0 { // an unreachable cluster has no members, and keeps its last addresses
 			peer.Gossip = addresses[cluster]
 		}
 		peer.IsTunnelIdle = idle[cluster]
 		next[cluster] = peer
 	}
+
 	p.last = next
 	return next
 }
 
-// forgetReplaced keeps the addresses and the silence of a cluster from its successor.
+// silenceLimit returns the silence after which heartbeats count as stopped. It is longer while some cluster is about to
+// reach the usual limit: when the local cluster is cut off, all remote ones must stop together, or traffic would move
+// to the last of them.
+func silenceLimit(silences map[string]time.Duration) time.Duration {
+	for _, silence := range silences {
+		if silence < locality.SilentAfter && silence >= locality.SilentAfter-heartbeatSpread {
+			return locality.SilentAfter + heartbeatSpread
+		}
+	}
+	return locality.SilentAfter
+}
+
+// forgetReplaced forgets each cluster whose name a new one has taken, so that this inherits no addresses and no silence.
 func (p *peers) forgetReplaced(records []*discovery.Cluster) {
-	for _, was := range p.records {
-		if was.Incarnation().Contradicts(discovery.FindCluster(records, was.Name).Incarnation()) {
-			delete(p.last, was.Name)
-			delete(p.firstSeen, was.Name)
+	for _, previous := range p.records {
+		current := discovery.FindCluster(records, previous.Name)
+		if previous.Incarnation().Contradicts(current.Incarnation()) {
+			delete(p.last, previous.Name)
+			delete(p.firstSeen, previous.Name)
 		}
 	}
 	p.records = records
@@ -73,7 +83,8 @@ func (p *peers) forgetReplaced(records []*discovery.Cluster) {
 
 // measureSilences returns for how long this watcher has waited for a heartbeat of each remote cluster.
 func (p *peers) measureSilences(records []*discovery.Cluster, now time.Time) map[string]time.Duration {
-	silences, firstSeen := make(map[string]time.Duration, len(records)), map[string]time.Time{}
+	silences := make(map[string]time.Duration, len(records))
+	firstSeen := map[string]time.Time{}
 	for _, c := range records {
 		if c.Name == p.local {
 			continue
@@ -86,6 +97,7 @@ func (p *peers) measureSilences(records []*discovery.Cluster, now time.Time) map
 		}
 		silences[c.Name] = min(now.Sub(since), now.Sub(p.listeningSince))
 	}
+
 	p.firstSeen = firstSeen
 	return silences
 }
@@ -98,9 +110,12 @@ func (p *peers) gossipAddresses() map[string][]netip.AddrPort {
 
 	all := map[string][]netip.AddrPort{}
 	for _, member := range p.members() {
-		at, err := netip.ParseAddrPort(member.Addr)
-		if i, isKnown := slices.BinarySearchFunc(all[member.Cluster], at, netip.AddrPort.Compare); err == nil && !isKnown {
-			all[member.Cluster] = slices.Insert(all[member.Cluster], i, at)
+		addr, err := netip.ParseAddrPort(member.Addr)
+		if err != nil {
+			continue
+		}
+		if i, isKnown := slices.BinarySearchFunc(all[member.Cluster], addr, netip.AddrPort.Compare); !isKnown {
+			all[member.Cluster] = slices.Insert(all[member.Cluster], i, addr)
 		}
 	}
 	return all

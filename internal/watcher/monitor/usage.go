@@ -10,25 +10,29 @@ import (
 	"github.com/isthmus-dns/isthmus/internal/tunnel/report"
 )
 
+// A private cluster accepts no connections, so its tunnel is checked through another cluster, its relay. If all private
+// clusters checked each other, the load on the relay would grow with the square of their number.
+
 const (
-	// maxAlwaysChecked is up to how many clusters behind relays are all checked. Beyond it, only those in use are, or the checks of
-	// private clusters would grow with the square of their number.
+	// maxAlwaysChecked is up to how many clusters behind relays are all checked. Beyond it, only those in use are.
 	maxAlwaysChecked = 16
-	// usageInterval is how often the tunnels are asked which clusters they use, and usedFor how long one then counts as used.
-	usageInterval, usedFor = 10 * time.Second, 10 * time.Minute
+	// usageInterval is how often the traffic of the local tunnels is read.
+	usageInterval = 10 * time.Second
+	// usedFor is how long a cluster counts as used after its last connection.
+	usedFor = 10 * time.Minute
 )
 
-// usage selects the clusters behind relays that are checked. It belongs to the goroutine of Monitor.Run.
+// usage selects the clusters behind relays that are checked. Only the goroutine of Monitor.Run uses it.
 type usage struct {
 	paths   tunnel.Paths
 	traffic func(context.Context) []report.Traffic
 
-	layout  uint64   // of the table
-	relayed []string // as of then
+	relayed []string // the cached result of findRelayed
+	layout  uint64   // the Table.Layout for which relayed is valid
 
-	asked time.Time         // when the tunnels were
-	calls map[string]uint64 // by cluster, as of then
-	used  map[string]time.Time
+	lastRead    time.Time            // when the traffic was last read
+	connections map[string]uint64    // the connection counters at lastRead, by remote cluster
+	lastUsed    map[string]time.Time // by remote cluster
 }
 
 // findIdle returns the clusters behind relays whose tunnels are not in use, if there are many.
@@ -40,13 +44,14 @@ func (u *usage) findIdle(ctx context.Context) map[string]bool {
 	if len(u.relayed) <= maxAlwaysChecked {
 		return nil
 	}
-	if time.Since(u.asked) >= usageInterval {
-		u.update(ctx)
+
+	if time.Since(u.lastRead) >= usageInterval {
+		u.readTraffic(ctx)
 	}
 
 	idle := map[string]bool{}
 	for _, cluster := range u.relayed {
-		idle[cluster] = time.Since(u.used[cluster]) > usedFor
+		idle[cluster] = time.Since(u.lastUsed[cluster]) > usedFor
 	}
 	return idle
 }
@@ -55,6 +60,7 @@ func (u *usage) findIdle(ctx context.Context) map[string]bool {
 func (u *usage) findRelayed() (all []string) {
 	view := u.paths.View()
 	isServed := func(s discovery.Shape) bool { return s.Ready && s.Service.Tunnel }
+
 	for _, c := range *u.paths.Table.Records() {
 		relays := view.Relays(c.Name)
 		isRelayed := c.Name != u.paths.Cluster && len(relays) > 0 && relays[0] != c.Name
@@ -65,24 +71,28 @@ func (u *usage) findRelayed() (all []string) {
 	return all
 }
 
-func (u *usage) update(ctx context.Context) {
-	calls, used := map[string]uint64{}, map[string]time.Time{}
+// readTraffic marks a cluster as used if local clients have a connection open to it, or its counter has changed.
+func (u *usage) readTraffic(ctx context.Context) {
+	connections := map[string]uint64{}
+	lastUsed := map[string]time.Time{}
 	for _, t := range u.traffic(ctx) {
 		if t.From == u.paths.Cluster {
-			calls[t.To] += t.Calls
+			connections[t.To] += t.Calls
 			if t.Open > 0 {
-				used[t.To] = time.Now()
+				lastUsed[t.To] = time.Now()
 			}
 		}
 	}
-	for cluster, n := range calls {
-		if n != u.calls[cluster] {
-			used[cluster] = time.Now()
-		} else if used[cluster].IsZero() {
-			used[cluster] = u.used[cluster]
+
+	for cluster, n := range connections {
+		if n != u.connections[cluster] {
+			lastUsed[cluster] = time.Now()
+		} else if lastUsed[cluster].IsZero() {
+			lastUsed[cluster] = u.lastUsed[cluster]
 		}
 	}
-	u.asked = time.Now()
-	u.calls = calls
-	u.used = used
+
+	u.lastRead = time.Now()
+	u.connections = connections
+	u.lastUsed = lastUsed
 }
