@@ -62,7 +62,7 @@ func TestDrain(t *testing.T) {
 func TestDrainHidesEndpointsFromOldClusters(t *testing.T) {
 	w := &Watcher{config: &config.Config{Cluster: "east"}, table: discovery.NewTable()}
 	viewer := &discovery.Viewer{Cluster: "east"}
-	w.explainer = answer.New(answer.Source{
+	w.decider = answer.New(answer.Source{
 		Table: w.table, Viewer: func() *discovery.Viewer { return viewer }, Gateways: func() *discovery.GatewayStates { return nil },
 	}, slog.New(slog.DiscardHandler))
 	publish := func(c discovery.Cluster, services ...*discovery.Service) {

@@ -23,6 +23,7 @@ func (w *Watcher) followClientFamilies(ctx context.Context) error {
 	return wake.OnChange(ctx, familiesSoon, familiesEvery, w.updateClientFamilies, w.table.Changed)
 }
 
+// updateClientFamilies sends import.ipFamilies to the agents or, if that is not set, the detected families.
 func (w *Watcher) updateClientFamilies() {
 	detected := w.detectClientFamilies()
 	w.view.change(func(v *discovery.Viewer) { v.IPFamilies = cmp.Or(w.live.Load().Import.IPFamilies, detected) })
@@ -34,17 +35,17 @@ func (w *Watcher) detectClientFamilies() ipfamily.Clients {
 	if w.options.AllowLoopback {
 		return ipfamily.Unknown // clients and gateways are on loopback, whatever other addresses the host has
 	}
-	source := w.config.Source.Kubernetes
-	inPod := source != nil && source.Kubeconfig == ""
-	if !inPod {
+
+	if !runsInPod(w.config) {
 		local := discovery.FindCluster(*w.table.Records(), w.config.Cluster)
 		if local == nil {
-			return ipfamily.Unknown // it may have CIDRs, which agents then use
+			return ipfamily.Unknown // the cluster's record may yet bring CIDRs, which agents then use
 		}
 		if families := ipfamily.OfCluster(local.PodCIDRs, local.ServiceCIDRs); families != ipfamily.Unknown {
 			return families
 		}
 	}
+
 	addrs, err := net.InterfaceAddrs()
 	if err != nil {
 		return ipfamily.Unknown // a sandbox may forbid netlink

@@ -16,63 +16,81 @@ import (
 	"github.com/isthmus-dns/isthmus/internal/publish/steer"
 )
 
-// initHosts makes the watcher's own decision for published hosts, which `status` shows. Name servers make theirs. What its
-// checks see is published for the name servers of the other clusters.
+// A published host is a public name, such as that of an Ingress, which Isthmus's name servers resolve to healthy clusters.
+// The watcher gives the local name servers their settings. It also checks the ingresses, and publishes the results, its
+// sightings, for the name servers of remote clusters.
+
+// initHosts creates the checks, and the watcher's own decision for `isthmus status`. Name servers decide for themselves.
 func (w *Watcher) initHosts() error {
 	w.hosts = steer.New(steer.Config{
-		Table: w.table, Viewer: w.replica.View, IsStale: func() bool { return false }, Logger: w.log,
-		Report: func(r sighting.Report) { w.publisher.Update(discovery.Update{Sightings: r}) },
+		Table:   w.table,
+		Viewer:  w.replica.View,
+		IsStale: func() bool { return false },
+		Logger:  w.log,
+		Report:  func(r sighting.Report) { w.publisher.Update(discovery.Update{Sightings: r}) },
 	})
-	w.view.change(func(v *discovery.Viewer) { v.Publish = w.publishSettings(nil) })
+	w.view.change(func(v *discovery.Viewer) { v.Publish = w.nameServerSettings(nil) })
 	return nil
 }
 
-func (w *Watcher) publishSettings(missing []string) string {
+// followHosts keeps the settings of the name servers current until ctx ends. It starts the checks when a zone is first listed.
+func (w *Watcher) followHosts(ctx context.Context) error {
+	var steering sync.WaitGroup
+	defer steering.Wait()
+	startChecks := sync.OnceFunc(func() { steering.Go(func() { _ = w.hosts.Run(ctx) }) }) // it ends with ctx
+
+	started := time.Now()
+	ticks := time.Tick(readEvery)
+	var missing []string
+	for {
+		missing = w.updateMissing(missing, started)
+		if text := w.nameServerSettings(missing); text != w.replica.View().Publish {
+			w.view.change(func(v *discovery.Viewer) { v.Publish = text })
+		}
+		if w.live.Load().Publish.IsOn() {
+			startChecks()
+		}
+
+		if !wake.Wait(ctx, ticks) {
+			return nil
+		}
+	}
+}
+
+// updateMissing returns the clusters that were known before the watcher started, and whose records have yet to arrive.
+func (w *Watcher) updateMissing(missing []string, started time.Time) []string {
+	// The table counts as complete 30 s after the first remote cluster has answered. Keep the last list beyond that,
+	// because a missing cluster may still have hosts.
+	if waiting := w.replica.Waiting(); len(waiting) > 0 {
+		missing = slices.Clone(waiting)
+	}
+
+	return slices.DeleteFunc(missing, func(cluster string) bool {
+		hasArrived := discovery.FindCluster(*w.table.Records(), cluster) != nil
+		return hasArrived || w.replica.Retired(cluster) || time.Since(started) > w.config.Forget
+	})
+}
+
+// nameServerSettings returns the encoded settings of the name servers, or "" if publishing is off.
+func (w *Watcher) nameServerSettings(missing []string) string {
 	c := w.live.Load()
 	if !c.Publish.IsOn() {
 		return ""
 	}
+
 	s := publish.Settings{
-		Config: c.Publish, Health: publish.Health(c.Health), AllowLoopback: w.options.AllowLoopback,
-		Missing: missing, Silent: silentClusters(*w.table.Records(), c.Cluster, w.replica.Heard),
-		Observers: freshObservers(*w.table.Sightings(), c, w.replica),
+		Config:        c.Publish,
+		Health:        publish.Health(c.Health),
+		AllowLoopback: w.options.AllowLoopback,
+		Missing:       missing,
+		Silent:        silentClusters(*w.table.Records(), c.Cluster, w.replica.Heard),
+		Observers:     freshObservers(*w.table.Sightings(), c, w.replica),
 	}
 	return s.Encode()
 }
 
-// heartbeats is what a replica knows about the liveness of remote clusters.
-type heartbeats interface {
-	Heard(cluster string) (time.Time, bool)
-	Behind() map[string]string
-	IsLeaderless(cluster string) bool
-}
-
-// freshObservers returns the remote clusters whose last sightings still hold, because a change would have arrived.
-func freshObservers(reports sighting.Reports, local *config.Config, of heartbeats) (fresh []string) {
-	isPrivate := len(local.Via) > 0 // its relays pass on that a cluster is alive, but not whether that still has a leader
-	if len(reports) == 0 || isPrivate {
-		return nil
-	}
-
-	behind := of.Behind()
-	for _, cluster := range slices.Sorted(maps.Keys(reports)) {
-		at, wasHeard := of.Heard(cluster)
-		isRecent := wasHeard && time.Since(at) < sighting.FreshFor-readEvery
-		isCurrent := isRecent && behind[cluster] == "" && !of.IsLeaderless(cluster)
-		if isCurrent && cluster != local.Cluster {
-			fresh = append(fresh, cluster)
-		}
-	}
-	return fresh
-}
-
-// beginTerm takes over what the last leader has published and this watcher may not know.
-func (w *Watcher) beginTerm() {
-	w.source.Inherit()
-	w.hosts.Inherit((*w.table.Sightings())[w.config.Cluster])
-}
-
-// silentClusters returns the remote clusters without a recent heartbeat. One that was never heard comes from the archive.
+// silentClusters returns the remote clusters without a recent heartbeat. That includes those without any, whose records
+// were restored from the archived table.
 func silentClusters(all []*discovery.Cluster, local string, heard func(string) (time.Time, bool)) (silent []string) {
 	for _, c := range all {
 		at, wasHeard := heard(c.Name)
@@ -84,29 +102,29 @@ func silentClusters(all []*discovery.Cluster, local string, heard func(string) (
 	return silent
 }
 
-// followHosts keeps the settings of the name servers current until ctx ends. It starts the checks when a zone is first listed.
-func (w *Watcher) followHosts(ctx context.Context) error {
-	var steering sync.WaitGroup
-	defer steering.Wait()
-	startChecks := sync.OnceFunc(func() { steering.Go(func() { _ = w.hosts.Run(ctx) }) }) // it ends with ctx
-	started, ticks := time.Now(), time.Tick(readEvery)
-	var missing []string
-	for {
-		// The table counts as complete 30 s after the first remote cluster has answered, but a missing one may still have hosts.
-		if waiting := w.replica.Waiting(); len(waiting) > 0 {
-			missing = slices.Clone(waiting)
-		}
-		missing = slices.DeleteFunc(missing, func(cluster string) bool {
-			return discovery.FindCluster(*w.table.Records(), cluster) != nil || w.replica.Retired(cluster) || time.Since(started) > w.config.Forget
-		})
-		if text := w.publishSettings(missing); text != w.replica.View().Publish {
-			w.view.change(func(v *discovery.Viewer) { v.Publish = text })
-		}
-		if w.live.Load().Publish.IsOn() {
-			startChecks()
-		}
-		if !wake.Wait(ctx, ticks) {
-			return nil
+// heartbeats is what a replica knows about the liveness of remote clusters.
+type heartbeats interface {
+	Heard(cluster string) (time.Time, bool)
+	Behind() map[string]string
+	IsLeaderless(cluster string) bool
+}
+
+// freshObservers returns the remote clusters whose last sightings still hold, because a change would have arrived.
+func freshObservers(reports sighting.Reports, local *config.Config, liveness heartbeats) (fresh []string) {
+	// A private cluster learns from its relays that a remote cluster is alive, but not whether it still has a leader.
+	isPrivate := len(local.Via) > 0
+	if len(reports) == 0 || isPrivate {
+		return nil
+	}
+
+	behind := liveness.Behind()
+	for _, cluster := range slices.Sorted(maps.Keys(reports)) {
+		at, wasHeard := liveness.Heard(cluster)
+		isRecent := wasHeard && time.Since(at) < sighting.FreshFor-readEvery // still fresh at the next pass of followHosts
+		isCurrent := isRecent && behind[cluster] == "" && !liveness.IsLeaderless(cluster)
+		if isCurrent && cluster != local.Cluster {
+			fresh = append(fresh, cluster)
 		}
 	}
+	return fresh
 }

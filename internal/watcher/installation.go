@@ -11,17 +11,7 @@ import (
 	"github.com/isthmus-dns/isthmus/internal/routing/capability"
 )
 
-// configuredInstallation returns what watcher.yaml says about the installation. On Kubernetes, it does not show the tunnel.
-func configuredInstallation(c *config.Config) capability.Installation {
-	i := capability.Installation{Source: capability.List, HasTunnel: c.Tunnel.Listen != "", IsInsecure: c.Insecure}
-	switch {
-	case c.Source.Kubernetes != nil:
-		i.Source = capability.Kubernetes
-	case c.Source.Manifests != nil:
-		i.Source = capability.Manifests
-	}
-	return i
-}
+// Reports fit their remedies to the installation: which kind of source the cluster has, and whether it has a tunnel.
 
 // installation returns what is installed in the local cluster. A tunnel counts even without a ready Pod or an address.
 func (w *Watcher) installation() capability.Installation {
@@ -34,14 +24,21 @@ func (w *Watcher) installation() capability.Installation {
 	return i
 }
 
-// hasTunnelService reports whether a tunnel is installed in Kubernetes.
-func (v *virtualIPs) hasTunnelService() bool {
-	return v.local != nil && v.local.Service(discovery.MakeKey(v.namespace, tunnelService)) != nil
+// configuredInstallation returns what watcher.yaml says about the installation. On Kubernetes, it does not show the tunnel.
+func configuredInstallation(c *config.Config) capability.Installation {
+	i := capability.Installation{Source: capability.List, HasTunnel: c.Tunnel.Listen != "", IsInsecure: c.Insecure}
+	switch {
+	case c.Source.Kubernetes != nil:
+		i.Source = capability.Kubernetes
+	case c.Source.Manifests != nil:
+		i.Source = capability.Manifests
+	}
+	return i
 }
 
-// describeServers implements status.State.Servers.
+// describeServers returns how the endpoints of a local service are selected and checked, and the results of the checks.
 func (w *Watcher) describeServers(service discovery.Key) (s capability.Servers, checks []probe.Result) {
-	if svc := w.source.Service(service); svc != nil { // a ServiceEntry has none
+	if svc := w.source.Service(service); svc != nil { // nil for an Istio ServiceEntry
 		check, isSet := svc.Annotations[export.AnnotationCheck]
 		s.AsksForCheck = isSet && !strings.EqualFold(strings.TrimSpace(check), "none")
 		s.HasSelector = len(svc.Spec.Selector) > 0 || routedsvc.IsRequested(svc)

@@ -24,7 +24,7 @@ func TestPeersAreListedOnce(t *testing.T) {
 		members = append(members, gossip.Member{Name: fmt.Sprintf("w0.c%d", i), Cluster: fmt.Sprint("c", i), Addr: "10.1.0.1:1"})
 	}
 	ways := map[string]string{}
-	n := &network{pool: &members, sibling: func(name string) string { return ways[name] }, cluster: "east"}
+	n := &network{pool: &members, siblingAddr: func(name string) string { return ways[name] }, cluster: "east"}
 	list := n.Peers()
 	require.Len(t, list, len(members)-1, "without ourselves")
 	require.Equal(t, replica.Peer{Name: "w1.east", Cluster: "east", Addr: "10.0.0.9:1"}, list[0])

@@ -18,13 +18,18 @@ import (
 	"github.com/isthmus-dns/isthmus/internal/tunnel/relay"
 )
 
+// A private cluster accepts no connections from remote clusters. It connects to the clusters that `via` in watcher.yaml
+// names, its relays, which pass on its records and its traffic. A hop is one address of a relay's tunnel.
+
+func (w *Watcher) isPrivate() bool { return len(w.config.Via) > 0 }
+
+// paths returns the lookup for the relays and hops of each cluster.
 func (w *Watcher) paths() tunnel.Paths {
 	return tunnel.Paths{Table: w.table, Cluster: w.config.Cluster}
 }
 
-func (w *Watcher) isPrivate() bool { return len(w.config.Via) > 0 }
-
-// relayClient uses a proxy only in a private cluster: others may have HTTPS_PROXY for their API server.
+// relayClient returns a client for connections to relays. Only a private cluster uses an HTTP proxy for them: other
+// clusters may have set HTTPS_PROXY just for their API server.
 func (w *Watcher) relayClient() *relay.Client {
 	if w.isPrivate() {
 		return &relay.Client{Identity: w.identity, Dial: w.config.Proxy.Dial}
@@ -32,24 +37,22 @@ func (w *Watcher) relayClient() *relay.Client {
 	return &relay.Client{Identity: w.identity, Dial: relay.Direct}
 }
 
-// dialRelay connects to a watcher of a relay, through the relay's tunnel port. If `via` has no address for that, the seeds
-// are tried as well.
+// dialRelay connects to a watcher of a relay. It races the hops, and after them the seeds.
 func (w *Watcher) dialRelay(ctx context.Context, cluster string) (net.Conn, error) {
-	client, hops, seeds := w.relayClient(), w.paths().Hops(cluster), w.live.Load().Gossip.Join
-	for _, r := range w.config.Relays() {
-		if r.Cluster == cluster && r.Address != "" {
-			hops, seeds = []relay.Hop{{Relay: cluster, Addr: r.Address}}, nil
-		}
-	}
+	client := w.relayClient()
+	hops, seeds := w.relayAddresses(cluster)
 	if len(hops)+len(seeds) == 0 {
 		return nil, errors.New("no address is known")
 	}
-	cfg := w.identity.Client(func(id trust.ID) error {
+
+	verifyPeer := func(id trust.ID) error {
 		if id.Cluster != cluster || id.Role != trust.Watcher {
 			return fmt.Errorf("want a watcher of %s, got %s", cluster, id)
 		}
 		return nil
-	}, cluster+"."+w.config.Clusterset, replica.ALPN)
+	}
+	tlsConfig := w.identity.Client(verifyPeer, cluster+"."+w.config.Clusterset, replica.ALPN)
+
 	connect := func(ctx context.Context, i int) (conn net.Conn, err error) {
 		var address string
 		if i < len(hops) {
@@ -62,11 +65,26 @@ func (w *Watcher) dialRelay(ctx context.Context, cluster string) (net.Conn, erro
 		if err != nil {
 			return nil, err
 		}
-		return relay.Secure(ctx, conn, address, cfg)
+		return relay.Secure(ctx, conn, address, tlsConfig)
 	}
+
 	return relay.Open(ctx, func(ctx context.Context, _ int) (net.Conn, error) {
 		return dial.Race(ctx, len(hops)+len(seeds), relay.Stagger, connect)
 	})
+}
+
+// relayAddresses returns where a relay's watchers may be reached: through the relay's tunnel, or directly at a gossip
+// seed. An address in `via` replaces all others.
+func (w *Watcher) relayAddresses(cluster string) (hops []relay.Hop, seeds []string) {
+	hops = w.paths().Hops(cluster)
+	seeds = w.live.Load().Gossip.Join
+	for _, r := range w.config.Relays() {
+		if r.Cluster == cluster && r.Address != "" {
+			hops = []relay.Hop{{Relay: cluster, Addr: r.Address}}
+			seeds = nil
+		}
+	}
+	return hops, seeds
 }
 
 // checkRelayed is the health check of a tunnel behind a relay.
@@ -76,14 +94,17 @@ func (w *Watcher) checkRelayed(ctx context.Context, t probe.Target) (time.Durati
 	if via == "" {
 		return 0, probe.ErrDirect
 	}
+
 	hops := paths.Hops(via)
-	if via == paths.Cluster {
+	if via == paths.Cluster { // the local cluster is the relay
 		hops = w.localHops()
 	}
 	if len(hops) == 0 {
 		return 0, fmt.Errorf("the tunnel of %s has no known address", via)
 	}
-	if w.isPrivate() && w.config.Proxy.Rejected(hops[0].Addr) { // the open connection would hide that no new one works
+
+	// relayChecks keeps its connection open, which would hide that the HTTP proxy rejects new ones.
+	if w.isPrivate() && w.config.Proxy.Rejected(hops[0].Addr) {
 		return w.relayClient().CheckAny(ctx, hops, t.Cluster)
 	}
 	return w.relayChecks.Check(ctx, hops, t.Cluster)
@@ -94,22 +115,16 @@ func (w *Watcher) localHops() (hops []relay.Hop) {
 	if listen := w.config.Tunnel.Listen; listen != "" {
 		return []relay.Hop{{Relay: w.config.Cluster, Addr: dialable(listen)}}
 	}
+
 	for _, pod := range w.virtual.tunnels() {
-		hops = append(hops, relay.Hop{Relay: w.config.Cluster, Addr: netip.AddrPortFrom(pod.Addr(), config.DefaultTunnelPort).String()})
+		addr := netip.AddrPortFrom(pod.Addr(), config.DefaultTunnelPort)
+		hops = append(hops, relay.Hop{Relay: w.config.Cluster, Addr: addr.String()})
 	}
 	return hops
 }
 
-// dialable replaces the wildcard in a listen address with loopback.
-func dialable(listen string) string {
-	host, port, _ := net.SplitHostPort(listen)
-	if addr, err := netip.ParseAddr(host); host == "" || err == nil && addr.IsUnspecified() {
-		host = "127.0.0.1"
-	}
-	return net.JoinHostPort(host, port)
-}
-
-// localAddress is what a private cluster's watcher advertises to its siblings.
+// localAddress returns what a watcher of a private cluster advertises to the cluster's other watchers: the host's first
+// global unicast address, or else loopback.
 func (w *Watcher) localAddress(context.Context) (string, error) {
 	addrs, err := net.InterfaceAddrs()
 	host := "127.0.0.1"
@@ -118,20 +133,7 @@ func (w *Watcher) localAddress(context.Context) (string, error) {
 			host = n.IP.String()
 		}
 	}
+
 	_, port, _ := net.SplitHostPort(w.transport.Addr().String())
 	return net.JoinHostPort(host, port), err
-}
-
-// tunnelProblem says whether all usable addresses of a cluster's tunnel fail their health checks here.
-func (w *Watcher) tunnelProblem(cluster string) (problem string) {
-	for _, r := range w.gateways.Prober.Snapshot().Usable(cluster) {
-		if !r.Target.Tunnel {
-			continue
-		}
-		if r.Status != probe.Down {
-			return ""
-		}
-		problem = "no tunnel answers at " + netip.AddrPortFrom(r.Target.Addr, r.Target.Port).String()
-	}
-	return problem
 }

@@ -215,7 +215,7 @@ func TestReloadLiveFields(t *testing.T) {
 	r.until("east was joined", met(r.Watcher))
 	r.until("east is known", func(try wait.Try) { require.NotNil(try, r.knows("east")) })
 	require.Equal(t, []string{"network", "forget", "http"}, r.status().Restart)
-	require.Equal(t, 3.0, value(t, r.reloads.restart))
+	require.Equal(t, 3.0, value(t, r.reloads.restartFields))
 	require.Equal(t, "every 7s, timeout 2s, down after 3, up after 2", r.status().Health)
 
 	// What needed a restart is as it was, so nothing is left to say; and import
@@ -225,7 +225,7 @@ func TestReloadLiveFields(t *testing.T) {
 	r.until("east is denied", func(try wait.Try) { require.Nil(try, r.knows("east")) })
 	r.logged("changed=import")
 	require.Empty(t, r.status().Restart)
-	require.Zero(t, value(t, r.reloads.restart))
+	require.Zero(t, value(t, r.reloads.restartFields))
 }
 
 // TestReloadNeverLosesTheRecord: one that can't be published is refused whole,

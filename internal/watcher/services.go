@@ -17,43 +17,49 @@ import (
 type staticServices struct {
 	*kube.Source
 	live    *atomic.Pointer[config.Config]
-	changed discovery.Signal // of live
+	changed discovery.Signal // notified when live may have changed
 }
 
 func newStaticServices(live *atomic.Pointer[config.Config], c kube.Config) (*staticServices, error) {
-	l := &staticServices{live: live}
-	c.Feed, c.Options.Folder = l.feed, true // like manifests, they are the administrator's
+	s := &staticServices{live: live}
+	c.Feed = s.feed
+	c.Options.Folder = true // like manifests, these services are written by the administrator
+
 	var err error
-	l.Source, err = kube.New(c)
-	return l, err
+	s.Source, err = kube.New(c)
+	return s, err
 }
 
-// Set reads the services again, too.
-func (l *staticServices) Set(now kube.Settings) {
-	l.changed.Notify()
-	l.Source.Set(now)
+// Set replaces the settings, and has the services read again.
+func (s *staticServices) Set(settings kube.Settings) {
+	s.changed.Notify()
+	s.Source.Set(settings)
 }
 
-// feed implements kube.Config.Feed.
-func (l *staticServices) feed(ctx context.Context, stores map[string]kube.Store, ready func()) {
+// feed takes the place of informers: it keeps the stores equal to the services in watcher.yaml, until ctx ends.
+func (s *staticServices) feed(ctx context.Context, stores map[string]kube.Store, ready func()) {
 	services, endpoints := stores["Service"], stores["EndpointSlice"]
 	before := map[string]*corev1.Service{}
+
 	for {
-		changed := l.changed.Changed() // before the services, so that no change is missed
-		now := map[string]*corev1.Service{}
-		for _, s := range l.live.Load().Services {
-			service, slice := s.Objects()
-			now[s.Name] = service
+		changed := s.changed.Changed() // before reading the services, so that no change is missed
+
+		current := map[string]*corev1.Service{}
+		for _, configured := range s.live.Load().Services {
+			service, slice := configured.Objects()
+			current[configured.Name] = service
 			_ = endpoints.Update(slice) // stores refuse only objects without a name
 			_ = services.Update(service)
 		}
+
 		for name, service := range before {
-			if now[name] == nil {
+			if current[name] == nil {
 				_ = services.Delete(service)
 				_ = endpoints.Delete(service) // its slice has the same name
 			}
 		}
-		before = now
+		before = current
+
 		ready()
 		if !wake.Wait(ctx, changed) {
 			return

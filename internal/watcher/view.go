@@ -1,7 +1,7 @@
 package watcher
 
 import (
-	"fmt"
+	"cmp"
 	"sync"
 
 	"github.com/isthmus-dns/isthmus/discovery"
@@ -10,71 +10,75 @@ import (
 	"github.com/isthmus-dns/isthmus/internal/routing/istio"
 )
 
-// view is the Viewer that agents get. Its routing policy is that of watcher.yaml, combined with the cluster's DestinationRules.
+// view holds the [discovery.Viewer] that agents and tunnels get: where local clients are, and which policy applies to them.
+// Its routing policy is that of watcher.yaml, combined with the cluster's Istio DestinationRules.
 type view struct {
-	mu         sync.Mutex // guards the rest
-	now        discovery.Viewer
-	configured locality.Routing
-	objects    []export.RoutingRule
-	// notify doesn't wait. It is called with the lock held, so that the newest view is told last.
+	mu          sync.Mutex // guards the rest
+	current     discovery.Viewer
+	configured  locality.Routing     // from watcher.yaml
+	objectRules []export.RoutingRule // from DestinationRules
+
+	// notify must not block. It is called with the lock held, so that an older Viewer cannot overtake a newer one.
 	notify func(discovery.Viewer)
 }
 
-func (v *view) change(change func(*discovery.Viewer)) {
-	v.mu.Lock()
-	defer v.mu.Unlock()
-	change(&v.now)
-	v.notify(v.now)
-}
-
-// encode returns the policy for agents.
-func (v *view) encode() string {
-	text, _ := istio.EncodeRouting(v.configured, v.objects)
-	return text
-}
-
-// brief says in a line how the policy differs from the default.
-func (v *view) brief() string {
-	v.mu.Lock()
-	defer v.mu.Unlock()
-	text := briefRouting(v.configured)
-	if n := len(v.objects); n > 0 {
-		text += fmt.Sprintf(", DestinationRules (%d)", n)
+// initView fills the view from watcher.yaml.
+func (w *Watcher) initView() error {
+	c := w.config
+	routing, err := c.Routing.Encode()
+	if err != nil {
+		return c.Problem("routing", "%v", err)
 	}
-	return text
+
+	w.view.configured = c.Routing
+	w.view.current = discovery.Viewer{
+		Cluster:    c.Cluster,
+		Network:    c.Network,
+		Locality:   c.Locality,
+		Routing:    routing,
+		VirtualIPs: c.Import.VirtualIPs,
+		IPFamilies: cmp.Or(c.Import.IPFamilies, w.detectClientFamilies()),
+		Taken:      discovery.TakenUnknown, // until recordConflicts
+
+		// The tunnel's policy.
+		RequireTunnel:   c.Security.RequireTunnel,
+		CloseDenied:     c.Security.CloseDenied,
+		AccessLog:       c.Security.AccessLog,
+		KeepIdentities:  c.Security.KeepIdentities,
+		RestrictReports: c.Security.RestrictReports,
+		RequestRules:    discovery.RulesUnknown, // until SetRequestRules
+	}
+	w.pods.SetKeepFor(c.Security.KeepIdentities)
+	return nil
 }
 
-// setObjectRules takes over the rules of objects. [findings] gets them.
-func (v *view) setObjectRules(rules []export.RoutingRule) {
-	v.change(func(now *discovery.Viewer) {
-		v.objects = rules
-		now.Routing = v.encode()
-	})
-}
-
-// setConfigRouting takes over what watcher.yaml says now.
-func (v *view) setConfigRouting(r locality.Routing) {
-	v.change(func(now *discovery.Viewer) {
-		v.configured = r
-		now.Routing = v.encode()
-	})
-}
-
-// ruleSource names the object with the rule for a service, "" if watcher.yaml has it or none.
-func (v *view) ruleSource(service discovery.Key) string {
+// change edits the Viewer under the lock, and sends the result to the agents.
+func (v *view) change(edit func(*discovery.Viewer)) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
-	return istio.RoutedBy(v.configured, v.objects, service)
+
+	edit(&v.current)
+	v.notify(v.current)
 }
 
-// requestRouting implements [kube.RequestRouting].
-type requestRouting struct{ *Watcher }
-
-// PerRequest is true for all services until the table is complete, so that a new watcher takes no rules from the tunnels.
-func (r requestRouting) PerRequest(service discovery.Key) bool {
-	return !r.table.Complete() || r.explainer.PerRequest(r.table.Lookup(service))
+// setConfigRouting replaces the routing policy of watcher.yaml.
+func (v *view) setConfigRouting(r locality.Routing) {
+	v.change(func(viewer *discovery.Viewer) {
+		v.configured = r
+		viewer.Routing = v.encodeRouting()
+	})
 }
 
-func (r requestRouting) SetRequestRules(encoded string) {
-	r.view.change(func(v *discovery.Viewer) { v.RequestRules = encoded })
+// setObjectRules replaces the rules of the DestinationRules.
+func (v *view) setObjectRules(rules []export.RoutingRule) {
+	v.change(func(viewer *discovery.Viewer) {
+		v.objectRules = rules
+		viewer.Routing = v.encodeRouting()
+	})
+}
+
+// encodeRouting returns the combined policy. The caller holds the lock.
+func (v *view) encodeRouting() string {
+	text, _ := istio.EncodeRouting(v.configured, v.objectRules)
+	return text
 }

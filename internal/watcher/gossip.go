@@ -1,0 +1,94 @@
+package watcher
+
+import (
+	"net/netip"
+	"slices"
+
+	"github.com/isthmus-dns/isthmus/gossip"
+	"github.com/isthmus-dns/isthmus/gossip/replica"
+	"github.com/isthmus-dns/isthmus/internal/config"
+)
+
+// initGossip creates the replica, which holds the records of all clusters, its publisher, and the gossip pool that
+// carries their messages.
+func (w *Watcher) initGossip() (err error) {
+	c := w.config
+	memory := gossip.OpenMemory(c.State, w.log) // the members known before a restart
+	join := seeds(c)
+	findAddress := w.findAddress
+	if w.isPrivate() { // the pool then has only local watchers: see relays.go
+		memory = &gossip.Memory{}
+		findAddress = w.localAddress
+	}
+
+	expectPeers := len(join) > 0 || memory.Len() > 0 || w.isPrivate()
+	if w.replica, err = replica.New(w.replicaConfig(expectPeers)); err != nil {
+		return err
+	}
+	w.view.notify = w.replica.SetView
+	w.initPublisher()
+
+	w.pool, err = gossip.New(gossip.Config{
+		Name:        w.member,
+		Advertise:   c.Gossip.Advertise,
+		FindAddress: findAddress,
+		Join:        join,
+		LocalOnly:   w.isPrivate(),
+		Transport:   w.transport,
+		Handler:     w.replica,
+		Addresses:   &w.addresses,
+		Memory:      memory,
+		Logger:      w.log,
+		Registerer:  w.metrics,
+	})
+	if err != nil {
+		return c.Problem("gossip", "%v", err)
+	}
+
+	w.network = &network{pool: w.pool, siblingAddr: w.transport.Sibling, cluster: c.Cluster}
+	w.replica.Attach(w.network)
+	return nil
+}
+
+// replicaConfig connects the replica to the other parts. w.gateways and w.virtual do not exist yet, hence the closures.
+func (w *Watcher) replicaConfig(expectPeers bool) replica.Config {
+	c := w.config
+	return replica.Config{
+		Member:      w.member,
+		Identity:    w.identity,
+		Table:       w.table,
+		Viewer:      w.view.current,
+		Addresses:   &w.addresses,
+		ExpectPeers: expectPeers,
+		Import:      c.Import.Accepted(),
+		Forget:      c.Forget,
+		UIDLost:     lostUIDRemedy(c),
+		File:        c.File(),
+		Passed:      func(targets []uint64) { w.gateways.Prober.Trust(targets) }, // see shareChecks
+		Logger:      w.log,
+		Registerer:  w.metrics,
+
+		// Relays and private clusters.
+		Relay:     c.Relay,
+		Via:       c.Record().Relays(),
+		DialRelay: w.dialRelay,
+
+		// The tunnel.
+		TunnelProblem: w.tunnelProblem,
+		Pods:          w.pods,
+		IsNeeded:      func() bool { return w.virtual.imports.HasRouted() },
+		IsListed:      func(addrs []netip.Addr) (listed, known bool) { return w.virtual.isListed(addrs) },
+	}
+}
+
+// seeds returns the addresses to join. They include the siblings, the other watchers of the local cluster: watchers that
+// share one public address can't find each other there. A private cluster's watchers join only each other.
+func seeds(c *config.Config) []string {
+	if len(c.Via) > 0 {
+		return c.Gossip.Siblings
+	}
+
+	seeds := slices.Concat(c.Gossip.Join, c.Gossip.Siblings)
+	slices.Sort(seeds)
+	return slices.Compact(seeds)
+}

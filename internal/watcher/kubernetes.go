@@ -1,0 +1,111 @@
+package watcher
+
+import (
+	"cmp"
+	"os"
+	"strings"
+
+	"github.com/isthmus-dns/isthmus/discovery/export"
+	"github.com/isthmus-dns/isthmus/discovery/kube"
+	"github.com/isthmus-dns/isthmus/internal/config"
+	"github.com/isthmus-dns/isthmus/internal/failover"
+	"github.com/isthmus-dns/isthmus/internal/routing/serving"
+	"github.com/isthmus-dns/isthmus/internal/status/agents"
+	"github.com/isthmus-dns/isthmus/internal/status/clusterdns"
+)
+
+// newKubernetes creates a source that reads the cluster's API server. The holder of a Lease is the leader.
+func (w *Watcher) newKubernetes(c kube.Config) (source, error) {
+	clients, namespace, err := connectKubernetes(w.config)
+	if err != nil {
+		return nil, err
+	}
+
+	c.Client = clients.Kubernetes
+	c.Dynamic = clients.Dynamic
+	c.Namespace = namespace
+	c.Identity = w.member
+	c.JoinedBy = w.replica.JoinedBy
+	c.Makers = w.virtual.makers()
+	c.CanServeRemotely = w.canServeRemotely
+	c.ProbeNodes = w.config.Source.ProbeNodes && runsInPod(w.config) // from outside, the nodes' agents can't be reached
+	local, err := kube.New(c)
+	if err != nil {
+		return nil, err
+	}
+
+	w.replica.ArchiveIn(local)
+	w.client = clients.Kubernetes
+	w.virtual.namespace = namespace
+	w.virtual.local = local
+
+	w.initImports(local)
+	if runsInPod(w.config) {
+		w.initDNSChecks(namespace)
+	}
+	return local, nil
+}
+
+// runsInPod reports whether a configuration is for a watcher in a Pod of the cluster that it reads.
+func runsInPod(c *config.Config) bool {
+	return c.Source.Kubernetes != nil && c.Source.Kubernetes.Kubeconfig == ""
+}
+
+// connectKubernetes returns clients for the API server, and the namespace of the watchers.
+func connectKubernetes(c *config.Config) (clients kube.Clients, namespace string, err error) {
+	k := c.Source.Kubernetes
+	if clients, err = kube.Connect(k.Kubeconfig, k.Context); err != nil {
+		return clients, "", c.Problem("source.kubernetes", "%v", err)
+	}
+
+	namespace = cmp.Or(k.Namespace, os.Getenv("POD_NAMESPACE"))
+	if namespace != "" {
+		return clients, namespace, nil
+	}
+
+	data, err := os.ReadFile("/var/run/secrets/kubernetes.io/serviceaccount/namespace")
+	if err != nil {
+		return clients, "", c.Problem("source.kubernetes", "name the namespace for the Lease, or set POD_NAMESPACE: %v", err)
+	}
+	return clients, strings.TrimSpace(string(data)), nil
+}
+
+// initImports creates the controller for Services with isthmus.dev/import, whose ClusterIPs can route to remote clusters.
+func (w *Watcher) initImports(local *kube.Source) {
+	// w.api does not exist yet, hence the closure.
+	observe := func(q serving.Query, b serving.Backend) serving.Obstacle { return w.api.Observe(q, b) }
+
+	w.virtual.imports = failover.Controller{
+		Source:          local,
+		Cluster:         w.config.Cluster,
+		Table:           w.table,
+		Decider:         w.decider,
+		Observe:         observe,
+		Incidents:       &w.tunnelReports,
+		OtherLeaderSeen: local.OtherLeaderSeen,
+		DeadNodes:       func() []string { return local.NodeHealth().Dead },
+		Log:             w.log,
+	}
+	w.metrics.MustRegister(&w.virtual.imports)
+}
+
+// initDNSChecks creates the checks that the agents are up to date, and that the cluster DNS forwards to them.
+func (w *Watcher) initDNSChecks(namespace string) {
+	zones := w.config.Source.Kubernetes.Zones
+	if len(zones) == 0 {
+		zones = []string{export.DefaultZone}
+	}
+
+	w.agents = agents.Checker{Zone: zones[0], Agents: w.virtual.agents}
+	w.dns = clusterdns.New(clusterdns.Config{
+		Zones:          zones,
+		Client:         w.client,
+		Namespace:      namespace,
+		Watcher:        w.member,
+		Node:           os.Getenv("NODE_NAME"),
+		MCS:            func() bool { return w.live.Load().MCS },
+		HasPercentages: w.hasPercentages,
+		Logger:         w.log,
+		Registerer:     w.metrics,
+	})
+}

@@ -1,0 +1,64 @@
+package watcher
+
+import (
+	"context"
+
+	"github.com/isthmus-dns/isthmus/discovery"
+	"github.com/isthmus-dns/isthmus/discovery/answer"
+	"github.com/isthmus-dns/isthmus/discovery/probe"
+	"github.com/isthmus-dns/isthmus/internal/pkg/backoff"
+	"github.com/isthmus-dns/isthmus/internal/routing/serving"
+	"github.com/isthmus-dns/isthmus/internal/tunnel/relay"
+	"github.com/isthmus-dns/isthmus/internal/watcher/monitor"
+)
+
+// initRouting creates the health checks of remote gateways and local endpoints, the decider that turns their results
+// into routing decisions, and the virtual IPs that follow those.
+func (w *Watcher) initRouting() (err error) {
+	w.relayChecks = relay.NewChecker(w.relayClient())
+	checks := probe.Config{
+		Health:     w.config.Health,
+		Relayed:    w.checkRelayed,
+		Dial:       w.options.dial,
+		Logger:     w.log,
+		Registerer: w.metrics,
+	}
+
+	w.gateways, err = monitor.New(monitor.Config{
+		Cluster: w.config.Cluster,
+		Table:   w.table,
+		Replica: w.replica,
+		Members: w.network.Peers,
+		Checks:  checks,
+		Traffic: w.tunnelTraffic,
+	})
+	if err != nil {
+		return err
+	}
+	if w.endpoints, err = probe.NewEndpoints(checks, w.options.AllowLoopback); err != nil {
+		return err
+	}
+
+	w.decider = answer.New(w.answerSource(), w.log)
+	w.virtual = &virtualIPs{table: w.table, replica: w.replica, decider: w.decider, pods: w.pods, live: &w.live}
+	return nil
+}
+
+// answerSource returns the inputs of routing decisions: records, policy, heartbeats and health.
+func (w *Watcher) answerSource() answer.Source {
+	return answer.Source{Table: w.table, Viewer: w.replica.View, Heard: w.replica.Heard, Gateways: w.replica.Gateways}
+}
+
+// canServeRemotely reports whether another cluster can serve a service instead of the local one.
+func (w *Watcher) canServeRemotely(service discovery.Key) bool {
+	return serving.World{Source: w.decider}.HasAlternative(service, w.config.Cluster)
+}
+
+// shareChecks tells the cluster's other watchers which health checks have passed, until ctx ends. They can then
+// postpone their own checks.
+func (w *Watcher) shareChecks(ctx context.Context) error {
+	for backoff.Sleep(ctx, probe.ShareEvery) {
+		w.replica.TellPassed(w.gateways.Prober.Passed())
+	}
+	return nil
+}

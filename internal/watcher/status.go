@@ -1,0 +1,222 @@
+package watcher
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"k8s.io/utils/ptr"
+
+	"github.com/isthmus-dns/isthmus/discovery"
+	"github.com/isthmus-dns/isthmus/discovery/kube"
+	"github.com/isthmus-dns/isthmus/discovery/locality"
+	"github.com/isthmus-dns/isthmus/gossip"
+	"github.com/isthmus-dns/isthmus/gossip/replica"
+	"github.com/isthmus-dns/isthmus/internal/config"
+	"github.com/isthmus-dns/isthmus/internal/failover"
+	"github.com/isthmus-dns/isthmus/internal/model/finding"
+	"github.com/isthmus-dns/isthmus/internal/status"
+	"github.com/isthmus-dns/isthmus/internal/status/api"
+)
+
+// state gathers the state of all parts, from which package status derives its reports.
+func (w *Watcher) state() status.State {
+	c := w.live.Load()
+	lastReload := w.reloads.last()
+	problems, notes := w.findings.current()
+
+	s := status.State{
+		// Publishing, replication and remote clusters.
+		Table:      w.table,
+		Leading:    w.publisher.Publishes(),
+		Problem:    w.publishingProblem(),
+		Ready:      w.replica.Ready(),
+		HeldBy:     w.replica.HeldBy(),
+		Waiting:    w.replica.Waiting(),
+		Heard:      w.replica.Heard,
+		Silent:     w.decider.Silent,
+		OverQuota:  w.replica.OverQuota,
+		APIDownFor: w.replica.APIDownFor,
+		Delays:     w.replica.Delays(),
+		Checks:     w.gateways.Prober.Snapshot(),
+		Seeds:      w.seedFindings(c),
+		Replica:    w.replica.Findings(),
+
+		// Local objects.
+		Outdated:  w.outdated(),
+		Troubles:  problems,
+		Notes:     notes,
+		Servers:   w.describeServers,
+		Exposes:   c.Expose.Type != config.ExposeNone,
+		MayExpose: w.client != nil,
+
+		// Routing.
+		Decider:   w.decider,
+		Routing:   c.Routing,
+		Conflicts: *w.conflicts.Load(),
+		RoutedBy:  w.view.ruleSource,
+		RuleUses:  w.source.RuleUses(),
+		Gaps:      w.decider.Gaps,
+
+		// Virtual IPs.
+		NoVirtualIP: w.virtual.last().Missing,
+		NoImports:   w.virtual.last().Refused,
+		VirtualIPs:  c.Import.VirtualIPs,
+
+		// Connections between clusters: the gossip port and the tunnel.
+		Transport:      w.transport.Findings(),
+		Tunnels:        w.virtual.tunnels(),
+		Reports:        &w.tunnelReports,
+		Imports:        w.virtual.imports.Statuses(),
+		TakenPorts:     ptr.Deref(w.virtual.takenPorts.Load(), nil),
+		Pods:           w.pods.State(),
+		KeepIdentities: w.pods.KeepFor(),
+		Reached:        w.replica.Reached(),
+		Unreachable:    w.replica.Unreachable(),
+
+		// The configuration.
+		RequireTunnel: w.config.Security.RequireTunnel,
+		NetworkListed: c.Import.Accepted().Networks[c.Network] != nil,
+		Config:        w.describeConfig(c, lastReload),
+	}
+
+	w.addLocalStatus(&s)
+	w.addMemberStatus(&s, c)
+	w.addCertificateStatus(&s, c)
+	return s
+}
+
+// addLocalStatus adds what is installed in the local cluster, and whether it works.
+func (w *Watcher) addLocalStatus(s *status.State) {
+	s.Tunnel = w.tunnelReports.Snapshot()
+	s.DNS = w.dns.Findings()
+	if s.Ready { // until then, a stale table is no fault of the agents
+		s.DNS = append(s.DNS, w.agents.Findings()...)
+	}
+
+	s.Installed = w.installation()
+	s.Hosts = w.hosts.State()
+	s.Nodes = w.source.NodeHealth()
+	s.UsableVirtualIPs = w.virtual.last().Usable
+	s.NotSaved = w.stateFailure.current()
+	s.Viewer = w.replica.View()
+
+	if address := cmp.Or(w.apiOutage(), w.addressStatus.Load()); address != nil {
+		s.NoAddress = address.err
+		s.NoAddressSince = address.since
+	}
+}
+
+// addMemberStatus adds the connected watchers, and those of their clusters that are absent from the table.
+func (w *Watcher) addMemberStatus(s *status.State, c *config.Config) {
+	accepted := c.Import.Accepted()
+	var absent []string
+	for _, m := range w.connectedWatchers() {
+		isExpected := m.Cluster != c.Cluster && accepted.Accepts(m.Cluster) && !w.replica.Retired(m.Cluster)
+		if isExpected && discovery.FindCluster(*w.table.Records(), m.Cluster) == nil {
+			absent = append(absent, m.Cluster)
+		}
+		s.Members = append(s.Members, api.Member{Name: m.Name, Cluster: m.Cluster, Address: m.Addr, Self: m.Self})
+	}
+	s.Absent = w.absent.update(absent)
+
+	// A routing rule that matches no cluster in the table may be meant for an absent one.
+	s.Site = w.site()
+	if len(absent) > 0 {
+		s.Site.Table = nil
+	}
+}
+
+// connectedWatchers returns the members of the gossip pool and the peers of relay sessions, ordered by name.
+func (w *Watcher) connectedWatchers() []gossip.Member {
+	members := slices.Clone(w.pool.Members())
+	for _, p := range w.replica.Sessions() {
+		members = append(members, gossip.Member{Name: p.Name, Cluster: p.Cluster})
+	}
+	slices.SortFunc(members, func(a, b gossip.Member) int { return strings.Compare(a.Name, b.Name) })
+	return members
+}
+
+// addCertificateStatus adds the revocations, and when the watcher's certificate expires.
+func (w *Watcher) addCertificateStatus(s *status.State, c *config.Config) {
+	s.OwnRevoked = w.identity.Ledger().CheckOwn(c.Cluster)
+	s.RevokedClusters = map[string]bool{}
+	for _, r := range w.identity.Ledger().Revocations() {
+		s.Revoked = append(s.Revoked, r.String())
+		s.RevokedClusters[r.Cluster] = true
+	}
+
+	if !w.identity.Plaintext() {
+		s.Certificate = &api.Certificate{NotAfter: w.identity.NotAfter().UTC(), RenewBy: w.identity.RenewBy().UTC()}
+	}
+}
+
+// seedFindings returns the problems with gossip.join. The cluster's other watchers are seeds too, but they come and go.
+func (w *Watcher) seedFindings(c *config.Config) []finding.Finding {
+	return slices.DeleteFunc(w.pool.Findings(), func(f finding.Finding) bool {
+		return !slices.Contains(c.Gossip.Join, f.Subject.Object)
+	})
+}
+
+func (w *Watcher) describeConfig(c *config.Config, last reloadResult) api.Config {
+	return api.Config{
+		Loaded:  last.loadedAt,
+		Errors:  last.errors,
+		Restart: last.restartFields,
+		Routing: w.view.brief(),
+		Health: fmt.Sprintf("every %s, timeout %s, down after %d, up after %d",
+			c.Health.Interval, c.Health.Timeout, c.Health.Unhealthy, c.Health.Healthy),
+	}
+}
+
+// publishingProblem returns why nothing is published. Standby watchers too report a cluster name that is taken or retired.
+func (w *Watcher) publishingProblem() error {
+	if err := cmp.Or(w.replica.NameTaken(), w.publisher.Problem()); err != nil {
+		return err
+	}
+	if w.replica.Retired(w.config.Cluster) {
+		return fmt.Errorf("cluster %s was retired: %w", w.config.Cluster, replica.ErrRetired)
+	}
+	return nil
+}
+
+// outdated returns the services whose managed objects differ from the desired state.
+func (w *Watcher) outdated() []kube.Outdated {
+	isImport := func(o kube.Outdated) bool { return o.Setting == failover.Setting }
+	all := slices.DeleteFunc(w.source.Outdated(), isImport) // State.Imports reports those
+
+	lastHeartbeat, wasHeard := w.replica.Heard(w.config.Cluster)
+	hasOtherLeader := !w.publisher.Publishes() && wasHeard && time.Since(lastHeartbeat) <= locality.SilentAfter
+	if !hasOtherLeader {
+		return all
+	}
+
+	// Existing virtual IPs are left to the leader, which may see different gateway health.
+	return slices.DeleteFunc(all, func(o kube.Outdated) bool {
+		isVirtualIP := o.Setting == virtualSetting || o.Setting == mcsSetting
+		return isVirtualIP && o.Problem == "" && len(w.replica.Gateways().VirtualIPs(o.Service)) > 0
+	})
+}
+
+// firstSeen tracks when each name first appeared in a list. Only Watcher.state updates it, which the kubelet's probes
+// cause every 2 s.
+type firstSeen struct {
+	mu    sync.Mutex
+	names map[string]time.Time // guarded by mu
+}
+
+// update replaces the list. The result must not be modified.
+func (s *firstSeen) update(names []string) map[string]time.Time {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+
+	next := map[string]time.Time{}
+	for _, name := range names {
+		next[name] = cmp.Or(s.names[name], time.Now())
+	}
+	s.names = next
+	return next
+}

@@ -1,0 +1,57 @@
+package watcher
+
+import (
+	"fmt"
+	"strings"
+
+	"github.com/isthmus-dns/isthmus/discovery"
+	"github.com/isthmus-dns/isthmus/discovery/locality"
+	"github.com/isthmus-dns/isthmus/internal/routing/istio"
+)
+
+// ruleSource names the DestinationRule that routes a service. It returns "" if the rule is in watcher.yaml, or there is none.
+func (v *view) ruleSource(service discovery.Key) string {
+	v.mu.Lock()
+	defer v.mu.Unlock()
+	return istio.RoutedBy(v.configured, v.objectRules, service)
+}
+
+// brief is briefRouting for the active policy, with the number of DestinationRules.
+func (v *view) brief() string {
+	v.mu.Lock()
+	defer v.mu.Unlock()
+
+	text := briefRouting(v.configured)
+	if n := len(v.objectRules); n > 0 {
+		text += fmt.Sprintf(", DestinationRules (%d)", n)
+	}
+	return text
+}
+
+// briefRouting says in a line how a routing policy differs from the default.
+func briefRouting(r locality.Routing) string {
+	var parts []string
+	addCount := func(n int, field string) {
+		if n > 0 {
+			parts = append(parts, fmt.Sprintf("%s (%d)", field, n))
+		}
+	}
+
+	addCount(len(r.Failover), "failover")
+	addCount(len(r.Distribute), "distribute")
+	if r.Order == locality.OrderLatency {
+		parts = append(parts, "order latency")
+	}
+	if r.Affinity == locality.AffinityClient {
+		parts = append(parts, "affinity client")
+	}
+	if r.SpillBelow != nil {
+		parts = append(parts, fmt.Sprintf("spill below %d%%", *r.SpillBelow))
+	}
+	addCount(len(r.Services), "services")
+
+	if len(parts) == 0 {
+		return "default"
+	}
+	return strings.Join(parts, ", ")
+}
