@@ -2,22 +2,67 @@ package route
 
 import (
 	"net/netip"
+	"slices"
 
 	"github.com/isthmus-dns/isthmus/discovery"
+	"github.com/isthmus-dns/isthmus/internal/model/pathhealth"
 )
 
-// GatewaysOf returns the gateways of a cluster for reports: those of its sets, and those that services have of their own, such as
-// load balancers. Services that share one, as node ports do, count it once. It returns no more than agents get states for.
+// A service either has gateways of its own, such as its load balancer, or uses one of its cluster's gateway sets, which
+// the operator configures. This file says who controls a gateway, and how its health is judged.
+
+func hasOwnGateways(s *discovery.Service) bool { return len(s.Gateways) > 0 && !s.Tunnel }
+
+// OwnerOf returns who controls the gateways of a service: its namespace, or pathhealth.Operator.
+func OwnerOf(s *discovery.Service) string {
+	if hasOwnGateways(s) {
+		return s.Namespace
+	}
+	return pathhealth.Operator
+}
+
+// KindOf returns the kind under which package pathhealth groups a service's gateway.
+func KindOf(s *discovery.Service, g *discovery.Gateway) pathhealth.Kind {
+	if s.Kind == discovery.KindExternal && hasOwnGateways(s) && g.Kind == discovery.GatewayStatic {
+		return pathhealth.External
+	}
+	return pathhealth.Kind(g.Kind)
+}
+
+// HasExternalEndpoints reports whether the endpoints of a service may be outside its cluster, as those of a hosted database are.
+func HasExternalEndpoints(s *discovery.Service) bool {
+	return s.Kind == discovery.KindExternal || s.ManualEndpoints
+}
+
+// hasNoTCP reports whether the exporter has turned a gateway's check off, because it forwards no TCP port.
+func hasNoTCP(s *discovery.Service, g *discovery.Gateway) bool {
+	isTCP := func(p discovery.Port) bool { return p.Protocol == discovery.TCP && !p.NoGateway }
+	return g.Check == discovery.CheckNone && hasOwnGateways(s) && !slices.ContainsFunc(s.Ports, isTCP)
+}
+
+// alwaysPasses reports whether the user has turned a gateway's check off.
+func alwaysPasses(s *discovery.Service, g *discovery.Gateway) bool {
+	return g.Check == discovery.CheckNone && !hasNoTCP(s, g)
+}
+
+// followsCluster reports whether a gateway counts as lost with its cluster.
+func followsCluster(s *discovery.Service, g *discovery.Gateway) bool {
+	return !alwaysPasses(s, g) && KindOf(s, g) != pathhealth.External
+}
+
+// GatewaysOf returns the gateways of a cluster for reports: those of its sets, and those that services have of their
+// own. A gateway that services share, as with node ports, counts once. The list ends at the number of gateways whose
+// health the agents receive.
 func GatewaysOf(table *discovery.Table, c *discovery.Cluster) (all []discovery.Gateway) {
 	type identity struct {
-		first    netip.Addr
-		hostname string
-		port     uint16
+		firstAddr netip.Addr
+		hostname  string
+		port      uint16
 	}
 	identify := func(g discovery.Gateway) identity {
 		id := identity{hostname: g.Hostname, port: g.Port}
 		if len(g.Addresses) > 0 {
-			id.first = g.Addresses[0]
+			id.firstAddr = g.Addresses[0]
 		}
 		return id
 	}
@@ -29,6 +74,7 @@ func GatewaysOf(table *discovery.Table, c *discovery.Cluster) (all []discovery.G
 			all = append(all, g)
 		}
 	}
+
 	for _, shape := range table.Shapes(c.Name) {
 		for _, g := range shape.Service.Gateways {
 			if len(all) >= discovery.MaxCheckedOf {

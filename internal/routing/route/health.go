@@ -8,48 +8,11 @@ import (
 	"github.com/isthmus-dns/isthmus/internal/model/pathhealth"
 )
 
-// This file applies the watcher's verdict about a cluster to each of its exports.
+// A verdict is what the watcher has concluded about a remote cluster beyond the checks of single addresses: that all
+// its IPv4 load balancers are down, say, or that its heartbeats have stopped. Package pathhealth makes the verdict, and
+// this file applies it to each of the cluster's exports.
 
-// KindOf returns the kind of path that a service's gateway is on.
-func KindOf(s *discovery.Service, g *discovery.Gateway) pathhealth.Kind {
-	if s.Kind == discovery.KindExternal && hasOwnGateways(s) && g.Kind == discovery.GatewayStatic {
-		return pathhealth.External
-	}
-	return pathhealth.Kind(g.Kind)
-}
-
-// HasExternalEndpoints reports whether the endpoints of a service may be outside its cluster, as those of a hosted database are.
-func HasExternalEndpoints(s *discovery.Service) bool {
-	return s.Kind == discovery.KindExternal || s.ManualEndpoints
-}
-
-// OwnerOf returns who controls the gateways of a service.
-func OwnerOf(s *discovery.Service) string {
-	if hasOwnGateways(s) {
-		return s.Namespace
-	}
-	return pathhealth.Operator
-}
-
-func hasOwnGateways(s *discovery.Service) bool { return len(s.Gateways) > 0 && !s.Tunnel }
-
-// hasNoTCP reports whether the exporter has turned a gateway's check off, because it forwards no TCP port.
-func hasNoTCP(s *discovery.Service, g *discovery.Gateway) bool {
-	isTCP := func(p discovery.Port) bool { return p.Protocol == discovery.TCP && !p.NoGateway }
-	return g.Check == discovery.CheckNone && hasOwnGateways(s) && !slices.ContainsFunc(s.Ports, isTCP)
-}
-
-// alwaysPasses reports whether the user has turned a gateway's check off.
-func alwaysPasses(s *discovery.Service, g *discovery.Gateway) bool {
-	return g.Check == discovery.CheckNone && !hasNoTCP(s, g)
-}
-
-// followsCluster reports whether a gateway counts as lost with its cluster.
-func followsCluster(s *discovery.Service, g *discovery.Gateway) bool {
-	return !alwaysPasses(s, g) && KindOf(s, g) != pathhealth.External
-}
-
-// noVerdict stands for that of the local cluster, and for those that an older watcher does not send.
+// noVerdict stands in for the verdict about the local cluster, and for those that an older watcher does not send.
 var noVerdict = &pathhealth.Verdict{}
 
 func (v *View) verdictOf(cluster string) *pathhealth.Verdict {
@@ -59,35 +22,44 @@ func (v *View) verdictOf(cluster string) *pathhealth.Verdict {
 	return noVerdict
 }
 
-func (h *Hop) path(s *discovery.Service) pathhealth.Path {
+// healthPath returns the group of addresses that a verdict judges together: the hop's kind of gateway and IP family.
+func (h *Hop) healthPath(s *discovery.Service) pathhealth.Path {
 	return pathhealth.PathOf(KindOf(s, h.Gateway), h.Addr)
 }
 
-// followVerdict completes the health of a hop, which has the results of its own checks.
-func (h *Hop) followVerdict(verdict *pathhealth.Verdict, s *discovery.Service) {
-	switch path := verdict.Paths[h.path(s)]; {
+// applyVerdict completes the health of a hop, which so far has only the results of its own checks. A passed check
+// outranks the verdict.
+func (h *Hop) applyVerdict(verdict *pathhealth.Verdict, s *discovery.Service) {
+	switch path := verdict.Paths[h.healthPath(s)]; {
 	case h.Health == locality.GatewayUp:
 		h.Evidence = pathhealth.ByCheck
 	case alwaysPasses(s, h.Gateway):
 		h.Health = locality.GatewayUnknown
 	case path.Lost.Covers(OwnerOf(s)):
-		h.Health, h.Evidence = locality.GatewayDown, pathhealth.ByPath
-	case h.Health > locality.GatewayUnchecked:
+		h.Health = locality.GatewayDown
+		h.Evidence = pathhealth.ByPath
+	case h.Health > locality.GatewayUnchecked: // its own check has failed
 		h.Evidence = pathhealth.ByCheck
 	case h.Health == locality.GatewayUnchecked && verdict.IsPartial && path.State != pathhealth.NoRoute:
-		h.Health, h.Evidence = locality.GatewayUnknown, pathhealth.ByPath
+		// The cluster has too many addresses to check them all, so this one is usable without a check.
+		h.Health = locality.GatewayUnknown
+		h.Evidence = pathhealth.ByPath
 	}
 }
 
-// healthOf returns what a verdict adds to the hops of a path.
+// healthOf returns the health of a whole path: what evidence there is, and whether it takes the export out.
 func healthOf(p *Path, verdict *pathhealth.Verdict, s *discovery.Service) pathhealth.Health {
 	switch {
 	case p.Reach.Remote():
 		return healthOfHops(p.Hops, verdict, s)
-	case p.Reach != locality.ByEndpoint:
+	case p.Reach != locality.ByEndpoint: // the export is local or unreachable
 		return pathhealth.Health{}
 	case HasExternalEndpoints(s):
 		return healthOfServers(p, verdict)
+	}
+
+	// Clients connect to Pods on a shared network.
+	switch {
 	case verdict.Endpoints == pathhealth.Up:
 		return pathhealth.Health{Evidence: pathhealth.ByEndpoints, KeepsTier: true}
 	case verdict.Endpoints == pathhealth.Down:
@@ -100,11 +72,14 @@ func healthOf(p *Path, verdict *pathhealth.Verdict, s *discovery.Service) pathhe
 
 // healthOfHops is healthOf for the selected hops, which are equally healthy.
 func healthOfHops(hops []Hop, verdict *pathhealth.Verdict, s *discovery.Service) (health pathhealth.Health) {
+	// Missing heartbeats count only if no hop has failed its check, and all share the fate of the cluster.
 	isLost := verdict.Cluster == pathhealth.Down
 	for i := range hops {
 		h := &hops[i]
 		health.Evidence = max(health.Evidence, h.Evidence)
-		health.KeepsTier = health.KeepsTier || verdict != noVerdict && h.provesServers(s)
+		if verdict != noVerdict && h.provesServers(s) {
+			health.KeepsTier = true
+		}
 		isLost = isLost && h.Health <= locality.GatewayUnchecked && followsCluster(s, h.Gateway)
 	}
 
@@ -114,8 +89,8 @@ func healthOfHops(hops []Hop, verdict *pathhealth.Verdict, s *discovery.Service)
 	return health
 }
 
-// provesServers reports whether a hop passes a check that would fail without its cluster. A load balancer may still accept connections
-// and complete TLS handshakes.
+// provesServers reports whether a hop passes a check that would fail without the servers behind it. A load balancer
+// may still accept connections and complete TLS handshakes after its cluster is lost.
 func (h *Hop) provesServers(s *discovery.Service) bool {
 	g := h.Gateway
 	isInCluster := g.Kind == discovery.GatewayTunnel || g.Kind == discovery.GatewayNodePort
@@ -125,16 +100,23 @@ func (h *Hop) provesServers(s *discovery.Service) bool {
 	return passes && needsServers
 }
 
-// healthOfServers is healthOf for an external service on a shared network. Its servers are checked if they are its gateways too. As with
-// other endpoints, their failure alone may be that of a firewall around the watcher.
+// healthOfServers is healthOf for an external service on a shared network. Its servers are checked only if they are
+// its gateways too.
 func healthOfServers(p *Path, verdict *pathhealth.Verdict) pathhealth.Health {
 	if !p.hopsAreServers() || p.Hops[0].Evidence == pathhealth.NoEvidence {
 		return pathhealth.Health{}
 	}
+
+	// A failed check alone may be caused by a firewall around the watcher, so gossip must have failed too.
 	fails := p.Hops[0].Health == locality.GatewayDown
-	return pathhealth.Health{Evidence: pathhealth.ByCheck, IsDown: fails && verdict.Gossip == pathhealth.Down, KeepsTier: !fails}
+	return pathhealth.Health{
+		Evidence:  pathhealth.ByCheck,
+		IsDown:    fails && verdict.Gossip == pathhealth.Down,
+		KeepsTier: !fails,
+	}
 }
 
+// hopsAreServers reports whether the gateways of a direct path are the endpoints themselves.
 func (p *Path) hopsAreServers() bool {
 	return len(p.Hops) > 0 && slices.Contains(p.Addrs, p.Hops[0].Addr)
 }
@@ -150,16 +132,17 @@ func (v *View) LossEvidence(export discovery.Candidate, coverage pathhealth.Cove
 		return max(p.Health.Evidence, pathhealth.ByHeartbeats)
 	}
 
-	// One address that stays keeps the export in.
+	// The export is out only when all its hops are, so the hop with the weakest evidence decides.
 	weakest := pathhealth.ByCheck
 	for _, h := range p.Hops {
-		hasRoute := v.verdictOf(export.Cluster).Paths[h.path(s)].State != pathhealth.NoRoute
+		hasRoute := v.verdictOf(export.Cluster).Paths[h.healthPath(s)].State != pathhealth.NoRoute
 		isChecked := hasRoute && h.Gateway.Check != discovery.CheckNone && h.Gateway.CheckPort(s) != 0
 		switch {
 		case alwaysPasses(s, h.Gateway):
 			return pathhealth.NoEvidence
-		case isChecked, h.Evidence == pathhealth.ByCheck: // the second for UDP at an address with checked ports
-		case coverage.Witnessed[h.path(s)].Covers(OwnerOf(s)):
+		case isChecked, h.Evidence == pathhealth.ByCheck:
+			// A check would notice. A hop for UDP has none of its own, but its address may have checked ports.
+		case coverage.Witnessed[h.healthPath(s)].Covers(OwnerOf(s)):
 			weakest = min(weakest, pathhealth.ByPath)
 		case followsCluster(s, h.Gateway):
 			weakest = pathhealth.ByHeartbeats
@@ -170,8 +153,8 @@ func (v *View) LossEvidence(export discovery.Candidate, coverage pathhealth.Cove
 	return weakest
 }
 
-// MayHaveOneWriter reports whether a service has priorities or a failover delay. Heartbeats alone never move such a service, because
-// clients in other clusters may still reach the one that has fallen silent here.
+// MayHaveOneWriter reports whether a service has priorities or a failover delay, as a database with one primary does.
+// Heartbeats alone never move such a service, because clients elsewhere may still reach the cluster that seems lost.
 func MayHaveOneWriter(e *discovery.Entry) bool {
 	return slices.ContainsFunc(e.Candidates, func(c discovery.Candidate) bool {
 		settings := c.Service.FailoverSettings()

@@ -1,9 +1,12 @@
 package route
 
-import "github.com/isthmus-dns/isthmus/discovery"
+import (
+	"github.com/isthmus-dns/isthmus/discovery"
+)
 
-// TranslatedPorts returns the ports of an external service that only the tunnel and virtual IPs have, each with the number that its
-// endpoints listen on. The record has another port with that number. The result is nil for most services.
+// TranslatedPorts returns the ports of an external service whose endpoints listen on another number, each with that
+// number. Only the tunnel and virtual IPs can translate such a port. For other clients, the record has a second port
+// with the endpoints' number. The result is nil for most services.
 func TranslatedPorts(s *discovery.Service) (targets map[discovery.Port]uint16) {
 	if s.Kind != discovery.KindExternal || s.Pods == nil || len(s.Pods.Groups) == 0 {
 		return nil

@@ -8,11 +8,12 @@ import (
 	"github.com/isthmus-dns/isthmus/discovery"
 )
 
-// Records and health checks have a placeholder address for each relay on the way to a tunnel: see discovery.RelayGateways. Only this
-// package reads them.
+// A private cluster accepts no connections from outside, so its tunnel is reached through that of another cluster, a
+// relay. Records and health checks have a placeholder address for each relay: see discovery.RelayGateways. Only this
+// package reads the placeholders.
 
-// Relays returns the clusters to which the viewer connects to reach a cluster's tunnel, in order of preference; none if neither is
-// private. One of them may be the viewer's cluster, or the target.
+// Relays returns the clusters to which the viewer connects to reach a cluster's tunnel, in order of preference. There
+// are none unless the viewer's cluster or the target is private. Either of the two may itself be a relay.
 func (v *View) Relays(cluster string) []string { return v.local.RelaysTo(v.Record(cluster)) }
 
 // RelayAt returns the relay for which an address of a cluster's tunnel stands, or "" if it is a real one.
@@ -25,7 +26,8 @@ func (v *View) TunnelHops(cluster string) (hops []Hop) {
 	c := v.Record(cluster)
 	gateways := v.local.TunnelOf(c)
 	for i := range gateways {
-		found, _ := v.gatewayHops(c, &gateways[i], []discovery.PortCheck{{Port: gateways[i].Port, Check: discovery.CheckTLS, Main: true}})
+		checks := []discovery.PortCheck{{Port: gateways[i].Port, Check: discovery.CheckTLS, Main: true}}
+		found, _ := v.gatewayHops(c, &gateways[i], checks)
 		hops = append(hops, found...)
 	}
 	return hops
@@ -41,13 +43,14 @@ func (v *View) RelayAddresses(relay string) []string {
 	return v.TunnelAddresses(relay)
 }
 
-// TunnelAddresses returns each host:port that a cluster publishes for its tunnel; none if it is private. Host names stay, because perhaps
-// only a proxy can resolve them.
+// TunnelAddresses returns each host:port that a cluster publishes for its tunnel; none if it is private. Host names
+// are not resolved, because perhaps only a proxy can resolve them.
 func (v *View) TunnelAddresses(cluster string) (addrs []string) {
 	c := v.Record(cluster)
 	if c.Private() {
 		return nil
 	}
+
 	for _, g := range c.Tunnel {
 		if g.Hostname != "" {
 			addrs = append(addrs, net.JoinHostPort(g.Hostname, strconv.Itoa(int(g.Port))))

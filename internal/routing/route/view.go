@@ -1,9 +1,12 @@
-// Package route decides how a cluster is reached: locally, over a shared network, at a gateway, or through the tunnel and which relays.
-// DNS, virtual IPs, health checks, the tunnel and status read its results, so they cannot disagree. Package locality then chooses
-// among the clusters.
+// Package route decides how a cluster is reached: locally, over a shared network, at a gateway, or through the tunnel
+// and which relays. DNS, virtual IPs, health checks, the tunnel and status read its results, so they cannot disagree.
+// Package locality then chooses among the clusters. The package is pure.
 //
-// [View.Classify] reads only records, so that virtual IPs and status do not change with each health check. [View.Resolve] adds the
-// addresses and their health. The package is pure.
+// An export is a service in one cluster, and the viewer is the place where its clients are.
+//
+// Start reading in path.go. [View.Classify] reads only records, so that virtual IPs and status do not change with each
+// health check. [View.Resolve] adds the addresses (hops.go) and their health (checks.go, health.go), and keeps the
+// best of them (selection.go). What only the tunnel needs is in tunnel.go and relays.go.
 package route
 
 import (
@@ -16,35 +19,37 @@ import (
 type View struct {
 	viewer  discovery.Viewer
 	records []*discovery.Cluster
-	local   *discovery.Cluster // the viewer's record
-	fit     func(netip.Addr) bool
+	local   *discovery.Cluster    // the viewer's record
+	fit     func(netip.Addr) bool // see Fit
 	live    Live
 }
 
 // Live is what one cluster's watchers have found out. Only hops and paths depend on it.
 type Live struct {
-	Cluster  string // the watchers'
+	Cluster  string // the cluster in which the watchers run
 	Table    *discovery.Table
-	Gateways *discovery.GatewayStates
+	Gateways *discovery.GatewayStates // health checks, resolved host names and virtual IPs; may be nil
 	// Taken holds remote addresses that conflict with something in that cluster.
 	Taken discovery.Taken
 }
 
 // New returns a viewer's view of the clusters' records, which are sorted by name.
 func New(viewer *discovery.Viewer, records []*discovery.Cluster, live Live) *View {
-	v := &View{viewer: *viewer, records: records, live: live, fit: discovery.FitFrom(discovery.FindCluster(records, viewer.Cluster))}
+	v := &View{viewer: *viewer, records: records, live: live}
+	v.fit = discovery.FitFrom(discovery.FindCluster(records, viewer.Cluster))
 	v.local = v.Record(viewer.Cluster)
 	return v
 }
 
-// Of returns the view of a cluster whose settings and health checks do not matter.
+// Of returns a cluster's view from the records alone, without its settings and health checks.
 func Of(table *discovery.Table, cluster string) *View {
 	v := New(&discovery.Viewer{Cluster: cluster}, *table.Records(), Live{})
 	v.viewer.Network = v.local.Network
 	return v
 }
 
-// From returns the view of another viewer, with the same health checks. One outside all clusters avoids the same addresses as v.
+// From returns the view of another viewer, with the same health checks. A viewer outside all clusters avoids the same
+// addresses as v.
 func (v *View) From(viewer *discovery.Viewer) *View {
 	other := New(viewer, v.records, v.live)
 	if viewer.Cluster == "" {
@@ -53,10 +58,15 @@ func (v *View) From(viewer *discovery.Viewer) *View {
 	return other
 }
 
-// Local returns the viewer's record.
+// Local returns the record of the viewer's cluster.
 func (v *View) Local() *discovery.Cluster { return v.local }
 
-// Record returns a cluster's record. A service may be in the table a moment before that: then only the name is known.
+func (v *View) isLocal(c *discovery.Cluster) bool {
+	return v.viewer.Cluster != "" && v.viewer.Cluster == c.Name
+}
+
+// Record returns a cluster's record. A service may reach the table a moment before the record of its cluster: the
+// result then has only the name.
 func (v *View) Record(cluster string) *discovery.Cluster {
 	if c := discovery.FindCluster(v.records, cluster); c != nil {
 		return c
@@ -66,3 +76,9 @@ func (v *View) Record(cluster string) *discovery.Cluster {
 
 // Fit reports whether the viewer's clients may be sent to an address of a remote cluster.
 func (v *View) Fit(a netip.Addr) bool { return v.fit(a) }
+
+// IsHidden reports whether isthmus.dev/clients excludes the viewer's cluster. That cluster's agents never receive the export, so this
+// matters only for views from [View.From].
+func (v *View) IsHidden(export discovery.Candidate) bool {
+	return !export.Service.Policy(export.Cluster).IsVisibleTo(v.viewer.Cluster)
+}
