@@ -1,11 +1,3 @@
-// Package answer decides which clusters a service's clients are routed to, and explains why. The DNS plugin and the
-// watcher's API share it, so they agree whenever they have the same data.
-//
-// A decision has three inputs: the service's records (discovery.Table), the state of clusters and gateways (state.go),
-// and the routing policy. From the first two, package route determines the path to each cluster. Package locality divides the
-// answers among the clusters. The decision is cached in the service's entry until an input changes.
-//
-// The package handles no DNS messages and does no I/O. Its data comes from a Source.
 package answer
 
 import (
@@ -39,6 +31,7 @@ func (d *Decider) At(where discovery.Locality) *Decider {
 	if where == d.locality {
 		return d
 	}
+
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	if d.deciders[where] == nil {
@@ -47,68 +40,7 @@ func (d *Decider) At(where discovery.Locality) *Decider {
 	return d.deciders[where]
 }
 
-// Decision is the routing decision for one service. It is immutable.
-type Decision struct {
-	Entry *discovery.Entry
-	// Routes are in the order of the entry's candidates, as the verdicts of all plans.
-	Routes []Route
-	// All covers every reachable cluster; V4 and V6 cover those with an address of that family. They are the same plan
-	// if the family makes no difference. DNS answers follow Plan and Targets instead.
-	All, V4, V6 *locality.Plan
-
-	clients   ipfamily.Clients
-	primaryV6 bool // the family that decides where clients go: see family.go
-	// answer4 and answer6 are the plans for A and AAAA queries.
-	answer4, answer6 *locality.Plan
-
-	virtual    Route // to the virtual IP, with the families in which clients get it
-	direct     int   // the cluster that clients reach without it, -1 for none
-	shares     shareip.Shares
-	shareIPs   []Route // in the order of Routes; nil unless the shares are drawn
-	perRequest bool
-	generation uint64 // of the state that it was made from
-}
-
-// Decide returns the decision for a service, or nil until the clients' location is known. The decision is cached in
-// the entry until the entry, the policy, or the state of a cluster or gateway changes.
-func (d *Decider) Decide(e *discovery.Entry) *Decision {
-	s := d.current()
-	if s == nil {
-		return nil
-	}
-	if old, ok := e.Memo(d).(*Decision); ok && old.generation == s.generation {
-		return old
-	}
-	viewer := d.viewer(s)
-	var few [4]route.Path // some names are decided for each query
-	routes, candidates := s.buildRoutes(e, s.paths.Resolve(few[:0], e))
-	decision := s.decide(&viewer, e, routes, candidates)
-	decision.generation = s.generation
-	e.SetMemo(d, decision)
-	return decision
-}
-
-// Candidates returns what Decide passes to package locality, in the entry's order, or nil until the clients' location is known.
-func (d *Decider) Candidates(e *discovery.Entry) (candidates []locality.Candidate) {
-	if s := d.current(); s != nil {
-		_, candidates = s.buildRoutes(e, s.paths.Resolve(nil, e))
-	}
-	return candidates
-}
-
-// Only returns the decision for clients that query cluster i by name, and that cluster's index in it. Such clients
-// have no alternative, so they get its gateway, ports and published endpoints even if these are down.
-func (d *Decider) Only(all *Decision, i int) (*Decision, int) {
-	switch all.All.Verdicts[i].Reason {
-	case locality.ReasonDown, locality.ReasonDownSilent, locality.ReasonUnchecked, locality.ReasonDrained:
-	default:
-		if s := all.Entry.Candidates[i].Service; all.Routes[i].closed == nil && s.Serving() == s.Ready() {
-			return all, i
-		}
-	}
-	return d.Decide(&discovery.Entry{Key: all.Entry.Key, Candidates: all.Entry.Candidates[i : i+1]}), 0
-}
-
+// viewer returns where the Decider's clients are.
 func (d *Decider) viewer(s *state) discovery.Viewer {
 	v := *s.viewer
 	if d.locality != (discovery.Locality{}) {
@@ -117,21 +49,52 @@ func (d *Decider) viewer(s *state) discovery.Viewer {
 	return v
 }
 
-// buildRoutes returns the route to each cluster that exports a service, and that cluster as a candidate.
-func (s *state) buildRoutes(e *discovery.Entry, paths []route.Path) ([]Route, []locality.Candidate) {
-	routes, candidates := make([]Route, len(e.Candidates)), make([]locality.Candidate, len(e.Candidates))
-	closed := false
-	for i := range paths {
-		routes[i] = routeOf(&paths[i])
-		candidates[i] = s.candidateOf(e.Candidates[i], routes[i].Reach, &paths[i])
-		closed = closed || routes[i].closed != nil
+// Decision is the routing decision for one service. It is immutable.
+type Decision struct {
+	Entry *discovery.Entry
+	// Routes are in the order of the entry's candidates, as are the verdicts of all plans.
+	Routes []Route
+	// All covers every reachable cluster; V4 and V6 cover those with an address of that family. They are the same plan
+	// if the family makes no difference. DNS answers follow Plan and Targets instead.
+	All, V4, V6 *locality.Plan
+
+	generation uint64 // of the state that the decision was made from
+
+	// IP families: see family.go.
+	clients          ipfamily.Clients // the families that clients have
+	primaryV6        bool             // IPv6 is the family that decides where clients go
+	answer4, answer6 *locality.Plan   // the plans for A and AAAA queries
+
+	// Virtual IPs: see virtual.go and virtual_shares.go.
+	virtual       Route          // to the virtual IP, in the families in which clients get it
+	directCluster int            // the local cluster if clients reach it without the virtual IP, or noCluster
+	shares        shareip.Shares // how the clusters behind the virtual IP should divide its connections
+	shareIPs      []Route        // in the order of Routes; nil unless DNS draws among share IPs
+	perRequest    bool           // the tunnel routes each HTTP request
+}
+
+// noCluster is the index of a cluster that is not among the candidates.
+const noCluster = -1
+
+// Decide returns the decision for a service, or nil until the clients' location is known. The decision is cached in
+// the entry until the entry, the policy, or the state of a cluster or gateway changes.
+func (d *Decider) Decide(e *discovery.Entry) *Decision {
+	s := d.current()
+	if s == nil {
+		return nil
 	}
-	countServing(e, candidates)
-	s.weighHeartbeats(e, candidates)
-	if closed {
-		reopenUniquePorts(e, routes, candidates)
+	if cached, ok := e.Memo(d).(*Decision); ok && cached.generation == s.generation {
+		return cached
 	}
-	return routes, candidates
+
+	viewer := d.viewer(s)
+	var buffer [4]route.Path // saves an allocation for the names that are decided for each query
+	routes, candidates := s.buildRoutes(e, s.paths.Resolve(buffer[:0], e))
+	decision := s.decide(&viewer, e, routes, candidates)
+
+	decision.generation = s.generation
+	e.SetMemo(d, decision)
+	return decision
 }
 
 // inputs are what the plans of one decision are made from.
@@ -142,14 +105,30 @@ type inputs struct {
 	virtualIPs []netip.Addr // of the service, whether or not clients get them
 }
 
-func (s *state) decide(viewer *discovery.Viewer, e *discovery.Entry, routes []Route, candidates []locality.Candidate) *Decision {
-	in := &inputs{viewer: *viewer, policy: s.policyOf(viewer, e), candidates: candidates, virtualIPs: s.gateways.VirtualIPs(e.Key)}
-	d := &Decision{Entry: e, Routes: routes, All: locality.Decide(*viewer, in.policy, candidates), clients: s.clientFamilies(viewer)}
-	d.V4 = d.planFamily(false, in)
-	d.V6 = d.planFamily(true, in)
-	d.setVirtual(s, in)
+// decide makes the plans for a service. Each step reads the plans of those before it.
+func (s *state) decide(
+	viewer *discovery.Viewer, e *discovery.Entry, routes []Route, candidates []locality.Candidate,
+) *Decision {
+	in := &inputs{
+		viewer:     *viewer,
+		policy:     s.policyOf(viewer, e),
+		candidates: candidates,
+		virtualIPs: s.gateways.VirtualIPs(e.Key),
+	}
+	d := &Decision{
+		Entry:   e,
+		Routes:  routes,
+		All:     locality.Decide(*viewer, in.policy, candidates),
+		clients: s.clientFamilies(viewer),
+	}
+
+	d.V4 = d.planFamily(ipv4, in)
+	d.V6 = d.planFamily(ipv6, in)
+	d.setVirtual(s, in) // before chooseFamilies, because a virtual IP can take a family away
 	d.chooseFamilies()
 	d.setShareIPs(s, in)
+
+	// A virtual IP routes each port separately. Without one, an address has to serve all ports.
 	if !d.HasVirtualIP() {
 		d.answer4 = d.avoidDeadPorts(d.answer4, in)
 		d.answer6 = d.avoidDeadPorts(d.answer6, in)
@@ -157,21 +136,24 @@ func (s *state) decide(viewer *discovery.Viewer, e *discovery.Entry, routes []Ro
 	return d
 }
 
-// policyOf returns the routing policy of a service, with its own wish for affinity.
-func (s *state) policyOf(viewer *discovery.Viewer, e *discovery.Entry) locality.Policy {
-	if WantsAffinity(viewer, e) {
-		return s.policies.For(e.Key).WithAffinity()
+// Only returns the decision for clients that query cluster i by name, and that cluster's index in it. Such clients
+// have no alternative, so they get its gateway, ports and published endpoints even if these are down.
+func (d *Decider) Only(all *Decision, i int) (*Decision, int) {
+	if !all.withholdsAny(i) {
+		return all, i
 	}
-	return s.policies.For(e.Key)
+	return d.Decide(&discovery.Entry{Key: all.Entry.Key, Candidates: all.Entry.Candidates[i : i+1]}), 0
 }
 
-// WantsAffinity reports whether the service has `sessionAffinity: ClientIP`. If clusters disagree, the local cluster
-// wins, or else the oldest export (KEP-1645, "Conflict Resolution Policy").
-func WantsAffinity(viewer *discovery.Viewer, e *discovery.Entry) bool {
-	if own := e.Candidate(viewer.Cluster); own != nil {
-		return own.ClientAffinity
+// withholdsAny reports whether the decision may omit a cluster, or some of its ports or endpoints, in favour of others.
+func (d *Decision) withholdsAny(cluster int) bool {
+	switch d.All.Verdicts[cluster].Reason {
+	case locality.ReasonDown, locality.ReasonDownSilent, locality.ReasonUnchecked, locality.ReasonDrained:
+		return true
+	default:
+		s := d.Entry.Candidates[cluster].Service
+		return d.Routes[cluster].closedPorts != nil || s.Serving() != s.Ready()
 	}
-	return len(e.Candidates) > 0 && slices.MinFunc(e.Candidates, discovery.ByAge).Service.ClientAffinity
 }
 
 // Index returns a cluster's index among the candidates, or -1 if it does not export the service.
@@ -188,5 +170,7 @@ func (d *Decision) Unresolved(one int) bool {
 	if one >= 0 {
 		return d.All.Verdicts[one].Reason == locality.ReasonUnresolved
 	}
-	return d.All.Empty() && slices.ContainsFunc(d.All.Verdicts, func(v locality.Verdict) bool { return v.Reason == locality.ReasonUnresolved })
+
+	isUnresolved := func(v locality.Verdict) bool { return v.Reason == locality.ReasonUnresolved }
+	return d.All.Empty() && slices.ContainsFunc(d.All.Verdicts, isUnresolved)
 }

@@ -12,11 +12,55 @@ import (
 
 // A dual-stack client merges the A and AAAA answers, and most prefer IPv6 (RFC 6724). If each family were routed by
 // itself, the only cluster with an IPv6 address would get all such clients, even as a canary or while it is drained.
-// So a name resolves only in the families that all selected clusters have. A family that some clients depend on
-// resolves as long as any cluster has it. One that is lost only to failed health checks fails over: see failsOver.
+//
+// So one family, the primary, decides where clients go, and the name resolves in the secondary family only if all
+// selected clusters have it. chooseFamilies lists the exceptions, and README.md has the exact rules.
 
-// emptyPlan is that of a family in which a name does not resolve.
+// The values of a parameter named v6.
+const (
+	ipv4 = false
+	ipv6 = true
+)
+
+// ofFamily returns the one of two values that belongs to a family.
+func ofFamily[T any](v6 bool, four, six T) T {
+	if v6 {
+		return six
+	}
+	return four
+}
+
+// emptyPlan is the plan of a family in which a name does not resolve.
 var emptyPlan = &locality.Plan{}
+
+// Plan returns the plan for clients that look up an address of one family. It is empty if the name does not resolve
+// in that family.
+func (d *Decision) Plan(v6 bool) *locality.Plan {
+	return cmp.Or(ofFamily(v6, d.answer4, d.answer6), d.familyPlan(v6))
+}
+
+// Targets returns the plan that SRV, SVCB and HTTPS records carry. Each target is one cluster with its own addresses,
+// so dual-stack clients reach all of them.
+func (d *Decision) Targets() *locality.Plan {
+	if d.clients.HaveBoth() {
+		return d.All
+	}
+	return d.effectivePlan()
+}
+
+// effectivePlan returns All, less the clusters that lack the family in which clients connect.
+func (d *Decision) effectivePlan() *locality.Plan {
+	primary := d.familyPlan(d.primaryV6)
+	if primary == d.All || primary.Empty() || d.clients == ipfamily.Mixed || d.tunnelDecides() {
+		return d.All
+	}
+	return primary
+}
+
+// familyPlan returns V4 or V6.
+func (d *Decision) familyPlan(v6 bool) *locality.Plan {
+	return ofFamily(v6, d.V4, d.V6)
+}
 
 // clientFamilies returns the IP families of a viewer's clients. Older watchers do not send them, and the viewers in
 // remote clusters have none.
@@ -35,28 +79,31 @@ func (s *state) clientFamilies(viewer *discovery.Viewer) ipfamily.Clients {
 // It is empty if the local cluster is selected and has none: a remote IPv6 address must not draw clients away from a
 // local IPv4 Service.
 func (d *Decision) planFamily(v6 bool, in *inputs) *locality.Plan {
-	var some []locality.Candidate
+	var candidates []locality.Candidate // a copy, made when the first cluster lacks the family
 	selectedLacksFamily := false
 	for i := range d.Routes {
 		if !d.Routes[i].Reach.OK() || in.canReach(&d.Routes[i], v6) {
 			continue
 		}
+
 		if d.All.Verdicts[i].In {
 			if in.viewer.Cluster != "" && in.candidates[i].Cluster == in.viewer.Cluster {
 				return emptyPlan
 			}
 			selectedLacksFamily = true
 		}
-		if some == nil {
-			some = slices.Clone(in.candidates)
+
+		if candidates == nil {
+			candidates = slices.Clone(in.candidates)
 		}
-		// It has no endpoint in this family, so none is missed there.
-		some[i].Reach, some[i].Ready, some[i].Total = locality.NoAddress, 0, 0
+		excludeCandidate(&candidates[i])
 	}
-	if some == nil || !selectedLacksFamily && !d.clients.Need(v6) {
+
+	needsOwnPlan := candidates != nil && (selectedLacksFamily || d.clients.Need(v6))
+	if !needsOwnPlan {
 		return d.All
 	}
-	return locality.Decide(in.viewer, in.policy, some)
+	return locality.Decide(in.viewer, in.policy, candidates)
 }
 
 // canReach reports whether clients can take a route in a family. They reach the tunnel at the virtual IPs.
@@ -67,26 +114,58 @@ func (in *inputs) canReach(r *Route, v6 bool) bool {
 	return r.hasAddress(v6)
 }
 
-// familyPlan returns V4 or V6.
-func (d *Decision) familyPlan(v6 bool) *locality.Plan {
-	return ofFamily(v6, d.V4, d.V6)
+// chooseFamilies decides which families the name resolves in, and by which plans.
+func (d *Decision) chooseFamilies() {
+	d.primaryV6 = d.clients == ipfamily.IPv6
+	if d.clients != ipfamily.IPv4 && d.clients != ipfamily.IPv6 {
+		// If no family is common to all selected clusters, the one that moves less traffic does less harm.
+		d.primaryV6 = d.V4.Empty() || d.lostShare(ipv6) < d.lostShare(ipv4)
+	}
+
+	primary, secondary := d.familyPlan(d.primaryV6), d.familyPlan(!d.primaryV6)
+	switch {
+	case d.clients == ipfamily.Mixed:
+		// Each family has clients that depend on it.
+	case d.tunnelDecides() && d.virtual.hasAddress(!d.primaryV6):
+		// Both families reach the same tunnel.
+		secondary = primary
+	case d.lostShare(d.primaryV6) > 0 && !d.clients.HaveBoth():
+		// No client should use the secondary family. If one does after all, it may be the only way to a healthy cluster.
+	case d.failsOver(!d.primaryV6):
+		// The secondary family keeps its own plan.
+	case d.lostShare(!d.primaryV6) > 0:
+		// A selected cluster lacks the secondary family, so answers in it would distort the shares.
+		secondary = emptyPlan
+	default:
+		// All selected clusters have the secondary family.
+		secondary = primary
+	}
+
+	d.answer4, d.answer6 = primary, secondary
+	if d.primaryV6 {
+		d.answer4, d.answer6 = secondary, primary
+	}
 }
 
 // lostShare returns the part of the traffic that is meant for clusters which clients cannot reach in a family.
 func (d *Decision) lostShare(v6 bool) (lost float64) {
 	plan := d.familyPlan(v6)
 	for i, v := range d.All.Verdicts {
-		if v.In && (plan.Empty() || plan.Verdicts[i].Tier == locality.TierOut) {
+		if !v.In {
+			continue
+		}
+		if plan.Empty() || plan.Verdicts[i].Tier == locality.TierOut {
 			lost += v.Share
 		}
 	}
 	return lost
 }
 
-// failsOver reports whether healthy clusters take over a family of dual-stack clients from selected ones that fail its
-// health checks. The name has resolved in that family so far, and some applications in dual-stack Pods use no other.
+// failsOver reports whether the answers of one family move to healthy clusters, because selected clusters fail their
+// health checks in it. The name has resolved in that family so far, and some applications in dual-stack Pods use no other.
 func (d *Decision) failsOver(v6 bool) bool {
-	plan, lost := d.familyPlan(v6), d.lostShare(v6)
+	plan := d.familyPlan(v6)
+	lost := d.lostShare(v6)
 	if !d.clients.HaveBoth() || plan.Empty() || lost == 0 {
 		return false
 	}
@@ -101,71 +180,4 @@ func (d *Decision) failsOver(v6 bool) bool {
 
 	// Most clients follow the AAAA records, although IPv4 works. They must not all move to a canary or a standby.
 	return !v6 || 1-lost >= minTakeoverShare
-}
-
-// chooseFamilies decides which families the name resolves in, and by which plans.
-func (d *Decision) chooseFamilies() {
-	d.primaryV6 = d.clients == ipfamily.IPv6
-	if d.clients != ipfamily.IPv4 && d.clients != ipfamily.IPv6 {
-		// If no family is common to all selected clusters, the one that moves less traffic does less harm.
-		d.primaryV6 = d.V4.Empty() || d.lostShare(true) < d.lostShare(false)
-	}
-	primary, secondary := d.familyPlan(d.primaryV6), d.familyPlan(!d.primaryV6)
-	switch {
-	case d.clients == ipfamily.Mixed:
-		// Each family has clients that depend on it.
-	case d.tunnelDecides() && d.virtual.hasAddress(!d.primaryV6):
-		secondary = primary
-	case d.lostShare(d.primaryV6) > 0 && !d.clients.HaveBoth():
-		// No client should use the secondary family. If one does after all, it may be the only way to a healthy cluster.
-	case d.failsOver(!d.primaryV6):
-		// The secondary family keeps its own plan.
-	case d.lostShare(!d.primaryV6) > 0:
-		secondary = emptyPlan
-	default:
-		secondary = primary
-	}
-	d.answer4, d.answer6 = primary, secondary
-	if d.primaryV6 {
-		d.answer4, d.answer6 = secondary, primary
-	}
-}
-
-// Plan returns the plan for clients that look up an address of one family. It is empty if the name does not resolve
-// in that family.
-func (d *Decision) Plan(v6 bool) *locality.Plan {
-	return cmp.Or(ofFamily(v6, d.answer4, d.answer6), d.familyPlan(v6))
-}
-
-// Targets returns the plan that SRV, SVCB and HTTPS records carry. Each target is one cluster with its own addresses,
-// so dual-stack clients reach all of them.
-func (d *Decision) Targets() *locality.Plan {
-	if d.clients.HaveBoth() {
-		return d.All
-	}
-	return d.effective()
-}
-
-// effective returns the plan that explanations show: All, less the clusters that lack the family in which clients
-// connect.
-func (d *Decision) effective() *locality.Plan {
-	primary := d.familyPlan(d.primaryV6)
-	if primary == d.All || primary.Empty() || d.clients == ipfamily.Mixed || d.tunnelDecides() {
-		return d.All
-	}
-	return primary
-}
-
-// tunnelDecides reports whether the local tunnel selects the cluster for all clients. It connects in either family,
-// whichever the client has used.
-func (d *Decision) tunnelDecides() bool {
-	if d.Tunnelled() && !d.HasVirtualIP() {
-		return true // the virtual IP is being created, or is in a remote cluster, so its families are unknown
-	}
-	primary := d.familyPlan(d.primaryV6)
-	entersTunnel := (d.perRequest || d.Tunnelled()) && d.virtual.hasAddress(d.primaryV6)
-	if !entersTunnel || primary.Empty() {
-		return false
-	}
-	return d.direct < 0 || !d.All.Verdicts[d.direct].In && !primary.Verdicts[d.direct].In
 }

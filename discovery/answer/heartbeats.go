@@ -10,8 +10,8 @@ import (
 	"github.com/isthmus-dns/isthmus/internal/routing/route"
 )
 
-// weighHeartbeats decides what missing heartbeats mean for the candidates of a service. They are weak evidence, so a cluster of which
-// nothing else is known only yields to a better one.
+// weighHeartbeats decides what missing heartbeats mean for the candidates of a service. They are weak evidence, so they
+// take a cluster out only if another one can serve, and never move a service that may have a single writer.
 func (s *state) weighHeartbeats(e *discovery.Entry, candidates []locality.Candidate) {
 	isSilent := func(c locality.Candidate) bool { return c.Freshness == locality.Silent }
 	isAnyUnheard := slices.ContainsFunc(candidates, isUnheard)
@@ -22,15 +22,19 @@ func (s *state) weighHeartbeats(e *discovery.Entry, candidates []locality.Candid
 	// The entry may be a part of the service, such as one zone, and all parts must agree.
 	whole := cmp.Or(s.table.Lookup(e.Candidates[0].Service.Key()), e)
 	mayHaveOneWriter := route.MayHaveOneWriter(whole)
-	yields := isAnyUnheard && !mayHaveOneWriter && s.hasLiveExport(whole)
+	canFailOver := isAnyUnheard && !mayHaveOneWriter && s.hasLiveExport(whole)
+
 	for i, c := range candidates {
 		health := &candidates[i].Health
 		health.KeepsTier = health.KeepsTier || mayHaveOneWriter
-		health.IsDown = health.IsDown || yields && isUnheard(c)
+		if canFailOver && isUnheard(c) {
+			health.IsDown = true
+		}
 	}
 }
 
-// isUnheard reports whether a candidate's heartbeats have stopped, and nothing of its cluster replies.
+// isUnheard reports whether a candidate's heartbeats have stopped, and nothing of its cluster replies. That is more than
+// locality.Silent, which means only the first.
 func isUnheard(c locality.Candidate) bool { return c.Health.Evidence == pathhealth.ByHeartbeats }
 
 // hasLiveExport reports whether an undrained cluster can serve a service, and is local, replies or sends heartbeats.
@@ -40,7 +44,7 @@ func (s *state) hasLiveExport(e *discovery.Entry) bool {
 		isPartlyDown := c.Reach.Remote() && c.Gateway == locality.GatewayPartly
 		canServe := c.Reach.OK() && e.Candidates[i].Service.Serving() > 0 && !c.IsDown() && !isPartlyDown
 
-		// An export that heartbeats do not take out, such as one with `check: none`, may have no more signs of life.
+		// An export with `check: none` stays in even if its cluster seems lost, but is no place to fail over to.
 		verdict := s.health[c.Cluster].verdict
 		isAlive := verdict == nil || verdict.Cluster != pathhealth.Down || c.Health.Evidence > pathhealth.ByHeartbeats
 		if canServe && isAlive && !c.Spare {

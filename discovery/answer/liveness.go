@@ -10,6 +10,19 @@ import (
 	"github.com/isthmus-dns/isthmus/internal/pkg/wake"
 )
 
+// Each cluster sends heartbeats through gossip. It is fresh while they arrive, and silent when they stop. If most
+// clusters fall silent together, the local cluster is probably the one that is cut off. The others are then frozen
+// instead, and keep their traffic. Package locality and heartbeats.go act on these states.
+
+// liveness records which remote clusters have stopped sending heartbeats. It is immutable.
+type liveness struct {
+	freshness   map[string]locality.Freshness // of clusters that are not fresh
+	cutOff      bool                          // most remote clusters fell silent together
+	reconnected time.Time                     // when cutOff ended
+	// firstSeen is when a cluster that has never sent a heartbeat appeared in the table.
+	firstSeen map[string]time.Time
+}
+
 // Run checks for missing heartbeats once a second until ctx ends.
 func (t *tracker) Run(ctx context.Context) error {
 	ticker := time.Tick(time.Second)
@@ -26,47 +39,47 @@ func (t *tracker) Run(ctx context.Context) error {
 // updateLiveness reclassifies all remote clusters. It takes no lock: the next query picks up the change.
 func (t *tracker) updateLiveness(viewer *discovery.Viewer) {
 	old := t.liveness.Load()
-	now := old.next(&t.source, viewer.Cluster, time.Now())
-	if reflect.DeepEqual(now, old) {
+	next := old.next(&t.source, viewer.Cluster, time.Now())
+	if reflect.DeepEqual(next, old) {
 		return
 	}
-	t.liveness.Store(now)
+	t.liveness.Store(next)
+
 	switch {
-	case now.cutOff && !old.cutOff:
+	case next.cutOff && !old.cutOff:
 		t.logger.Warn("no heartbeat from most remote clusters: assuming that the local cluster is cut off, serving last known records")
-	case old.cutOff && !now.cutOff:
+	case old.cutOff && !next.cutOff:
 		t.logger.Info("heartbeats from most remote clusters resumed")
 	}
 }
 
-// liveness records which remote clusters have stopped sending heartbeats. It is immutable.
-type liveness struct {
-	states      map[string]locality.Freshness // of clusters that are not fresh
-	cutOff      bool                          // most fell silent together
-	reconnected time.Time                     // when cutOff ended
-	// firstSeen is when a cluster that has never sent a heartbeat appeared in the table.
-	firstSeen map[string]time.Time
-}
-
 // next returns the liveness that follows s. It skips the local cluster, whose watchers deliver all heartbeats.
 func (s *liveness) next(source *Source, local string, now time.Time) *liveness {
+	next := &liveness{
+		freshness:   map[string]locality.Freshness{},
+		reconnected: s.reconnected,
+		firstSeen:   map[string]time.Time{},
+	}
+
 	var names []string
 	var ages []time.Duration
-	next := &liveness{states: map[string]locality.Freshness{}, reconnected: s.reconnected, firstSeen: map[string]time.Time{}}
 	for _, c := range *source.Table.Records() {
 		if c.Name == local {
 			continue
 		}
-		at, heard := source.Heard(c.Name)
+
+		since, heard := source.Heard(c.Name)
 		if !heard {
-			var seen bool
-			if at, seen = s.firstSeen[c.Name]; !seen {
-				at = now
+			since = now
+			if firstSeen, ok := s.firstSeen[c.Name]; ok {
+				since = firstSeen
 			}
-			next.firstSeen[c.Name] = at
+			next.firstSeen[c.Name] = since
 		}
-		names, ages = append(names, c.Name), append(ages, now.Sub(at))
+		names = append(names, c.Name)
+		ages = append(ages, now.Sub(since))
 	}
+
 	states, cutOff := locality.Judge(ages)
 	next.cutOff = cutOff
 	if s.cutOff && !cutOff {
@@ -75,15 +88,17 @@ func (s *liveness) next(source *Source, local string, now time.Time) *liveness {
 
 	soon := judgeAhead(ages)
 	for i, state := range states {
-		was := s.states[names[i]]
-		// A partition ends the heartbeats of some clusters earlier than others', and a reconnection brings some back later.
-		mayBeFirst := was != locality.Silent && soon[i] == locality.Frozen
-		mayBeLast := was == locality.Frozen && now.Sub(next.reconnected) < locality.SilentAfter
-		if state == locality.Silent && (mayBeFirst || mayBeLast) {
+		// A partition ends the heartbeats of some clusters earlier than others', and a reconnection brings some back
+		// later. Neither makes those clusters silent.
+		previous := s.freshness[names[i]]
+		mayBeFirstLost := previous != locality.Silent && soon[i] == locality.Frozen
+		mayBeLastBack := previous == locality.Frozen && now.Sub(next.reconnected) < locality.SilentAfter
+		if state == locality.Silent && (mayBeFirstLost || mayBeLastBack) {
 			state = locality.Frozen
 		}
+
 		if state != locality.Fresh {
-			next.states[names[i]] = state
+			next.freshness[names[i]] = state
 		}
 	}
 	return next
@@ -105,13 +120,13 @@ func judgeAhead(ages []time.Duration) []locality.Freshness {
 
 // Silent returns the time since a cluster's last heartbeat or, if it never sent one, since it appeared in the table.
 func (t *tracker) Silent(cluster string) time.Duration {
-	at, heard := t.source.Heard(cluster)
-	if !heard {
-		if at, heard = t.liveness.Load().firstSeen[cluster]; !heard {
-			return 0
-		}
+	if at, heard := t.source.Heard(cluster); heard {
+		return time.Since(at)
 	}
-	return time.Since(at)
+	if at, seen := t.liveness.Load().firstSeen[cluster]; seen {
+		return time.Since(at)
+	}
+	return 0
 }
 
 // Age returns the time since a cluster's last heartbeat, in whole seconds.
@@ -126,7 +141,7 @@ func (t *tracker) Age(cluster string) string {
 // Freshness classifies a cluster by the age of its last heartbeat.
 func (t *tracker) Freshness(cluster string) locality.Freshness {
 	if s := t.current(); s != nil {
-		return s.liveness.states[cluster]
+		return s.liveness.freshness[cluster]
 	}
 	return locality.Fresh
 }

@@ -1,8 +1,6 @@
 package answer
 
 import (
-	"cmp"
-	"fmt"
 	"slices"
 
 	"github.com/isthmus-dns/isthmus/discovery"
@@ -18,51 +16,93 @@ import (
 // one half, less rounding: a blocked port or IP family must not more than double any cluster's load.
 const minTakeoverShare = 0.499
 
+// avoidDeadPorts recomputes a plan without the clusters that have a port down, for clients that get gateway addresses.
+// It never moves traffic to a more distant tier. It returns the same plan if it leaves none out.
+func (d *Decision) avoidDeadPorts(plan *locality.Plan, in *inputs) *locality.Plan {
+	if !slices.ContainsFunc(d.Routes, func(r Route) bool { return r.closedPorts != nil }) {
+		return plan
+	}
+
+	// Drained makes package locality ignore a candidate.
+	candidates := slices.Clone(in.candidates)
+	isAnyDead := false
+	healthyShare := 0.0
+	for i, v := range plan.Verdicts {
+		switch {
+		case !v.In:
+			candidates[i].Drained = true
+		case d.hasDeadPort(i):
+			candidates[i].Drained = true
+			isAnyDead = true
+		default:
+			healthyShare += v.Share
+		}
+	}
+
+	if !isAnyDead || healthyShare < minTakeoverShare {
+		return plan
+	}
+	return locality.Decide(in.viewer, in.policy, candidates)
+}
+
+// hasDeadPort reports whether a non-metrics port is down in a cluster and up in another.
+func (d *Decision) hasDeadPort(cluster int) bool {
+	r := &d.Routes[cluster]
+	return slices.ContainsFunc(d.Entry.Candidates[cluster].Service.Ports, func(p discovery.Port) bool {
+		return !p.Metrics() && r.isPortClosed(&p)
+	})
+}
+
 // reopenUniquePorts restores closed ports that no other cluster serves: a port that may be down is better than none.
 func reopenUniquePorts(e *discovery.Entry, routes []Route, candidates []locality.Candidate) {
-	left := make([][]uint16, len(routes))
+	stillClosed := make([][]uint16, len(routes))
 	for i := range routes {
 		for _, p := range e.Candidates[i].Service.Ports {
-			at := routes[i].mappedPort(&p)
-			if slices.Contains(routes[i].closed, at) && servedElsewhere(e, routes, candidates, i, &p) {
-				left[i] = append(left[i], at)
+			port := routes[i].mappedPort(&p)
+			if slices.Contains(routes[i].closedPorts, port) && servedElsewhere(e, routes, candidates, i, &p) {
+				stillClosed[i] = append(stillClosed[i], port)
 			}
 		}
 	}
+
+	// servedElsewhere reads the routes, so they change only now.
 	for i := range routes {
-		routes[i].closed = left[i]
+		routes[i].closedPorts = stillClosed[i]
 	}
 }
 
-// servedElsewhere reports whether another cluster serves a port of the given one.
+// servedElsewhere reports whether another cluster than the given one serves a port, by its number or by its name.
 func servedElsewhere(e *discovery.Entry, routes []Route, candidates []locality.Candidate, cluster int, p *discovery.Port) bool {
 	for i, c := range candidates {
-		if i != cluster && c.Ready > 0 && c.Reach.OK() && slices.ContainsFunc(e.Candidates[i].Service.Ports, func(o discovery.Port) bool {
-			return o.Protocol == p.Protocol && (o.Port == p.Port || o.Name == p.Name && o.Name != "") && routes[i].Port(&o) != 0
-		}) {
-			return true
+		if i == cluster || c.Ready == 0 || !c.Reach.OK() {
+			continue
+		}
+
+		for _, other := range e.Candidates[i].Service.Ports {
+			hasSameName := other.Name != "" && other.Name == p.Name
+			isSame := other.Protocol == p.Protocol && (other.Port == p.Port || hasSameName)
+			if isSame && routes[i].Port(&other) != 0 {
+				return true
+			}
 		}
 	}
 	return false
 }
 
 // missingPort returns a port that a cluster lacks, and another cluster that serves it, or nil. It ignores metrics
-// ports, and the local cluster if the virtual IP does not route there. Only clients with a virtual IP can miss a translated port.
-func (d *Decision) missingPort(cluster int, withVirtualIP bool) (port *discovery.Port, at string) {
-	has := func(i int, p *discovery.Port) bool {
-		return slices.ContainsFunc(d.Entry.Candidates[i].Service.Ports, func(o discovery.Port) bool {
-			return o.Protocol == p.Protocol && o.Port == p.Port && d.Routes[i].Port(&o) != 0
-		})
-	}
+// ports, and the local cluster if the virtual IP does not route there.
+func (d *Decision) missingPort(cluster int, withVirtualIP bool) (port *discovery.Port, servedBy string) {
 	for i, c := range d.Entry.Candidates {
-		if i == cluster || i == d.direct || !d.Routes[i].Reach.OK() || c.Service.Ready() == 0 {
+		if i == cluster || i == d.directCluster || !d.Routes[i].Reach.OK() || c.Service.Ready() == 0 {
 			continue
 		}
+
+		// A translated port exists only at the virtual IP, so other clients cannot miss it.
 		translated := route.TranslatedPorts(c.Service)
 		for j := range c.Service.Ports {
 			p := &c.Service.Ports[j]
 			isExpected := !p.Metrics() && (withVirtualIP || translated[*p] == 0)
-			if isExpected && d.Routes[i].Port(p) != 0 && !has(cluster, p) {
+			if isExpected && d.Routes[i].Port(p) != 0 && !d.servesPort(cluster, p) {
 				return p, c.Cluster
 			}
 		}
@@ -70,87 +110,9 @@ func (d *Decision) missingPort(cluster int, withVirtualIP bool) (port *discovery
 	return nil, ""
 }
 
-// avoidDeadPorts recomputes a plan without the clusters that have a port down, for clients that get gateway addresses.
-// It never moves traffic to a more distant tier. It returns the same plan if it leaves none out.
-func (d *Decision) avoidDeadPorts(plan *locality.Plan, in *inputs) *locality.Plan {
-	if !slices.ContainsFunc(d.Routes, func(r Route) bool { return r.closed != nil }) {
-		return plan
-	}
-	left, dead, share := slices.Clone(in.candidates), false, 0.0
-	for i, v := range plan.Verdicts {
-		switch {
-		case !v.In:
-			left[i].Drained = true
-		case d.hasDeadPort(i):
-			left[i].Drained, dead = true, true
-		default:
-			share += v.Share
-		}
-	}
-	if !dead || share < minTakeoverShare {
-		return plan
-	}
-	return locality.Decide(in.viewer, in.policy, left)
-}
-
-// hasDeadPort reports whether a non-metrics port is down in a cluster and up in another.
-func (d *Decision) hasDeadPort(cluster int) bool {
-	r := &d.Routes[cluster]
-	return slices.ContainsFunc(d.Entry.Candidates[cluster].Service.Ports, func(p discovery.Port) bool {
-		return !p.Metrics() && r.Port(&p) != r.mappedPort(&p)
+// servesPort reports whether clients can reach a port with the protocol and number of p in a cluster.
+func (d *Decision) servesPort(cluster int, p *discovery.Port) bool {
+	return slices.ContainsFunc(d.Entry.Candidates[cluster].Service.Ports, func(o discovery.Port) bool {
+		return o.Protocol == p.Protocol && o.Port == p.Port && d.Routes[cluster].Port(&o) != 0
 	})
-}
-
-// describeGap describes a port that is missing in a selected cluster. It returns "" if there is none or clients get a
-// virtual IP.
-func (d *Decision) describeGap(cluster int) string {
-	if !d.effective().Verdicts[cluster].In || d.virtualIP(cluster) != nil {
-		return ""
-	}
-	switch p, at := d.missingPort(cluster, false); {
-	case p == nil:
-		return ""
-	case slices.ContainsFunc(d.Entry.Candidates[cluster].Service.Ports, func(o discovery.Port) bool { return o.Protocol == p.Protocol && o.Port == p.Port }):
-		return fmt.Sprintf("port %d is down there but up in %s", p.Port, at)
-	default:
-		return fmt.Sprintf("it lacks port %d, which %s has", p.Port, at)
-	}
-}
-
-// Gap is a port or an IP family that a service lacks in a selected cluster.
-type Gap struct {
-	Service discovery.Key
-	Cluster string // where they are sent
-	Text    string // what is missing there
-}
-
-// maxGaps limits the result of Gaps to what an operator would read.
-const maxGaps = 100
-
-// Gaps finds services whose clusters have different ports, and whose clients get no virtual IP. It walks
-// over the whole table.
-func (d *Decider) Gaps() (all []Gap) {
-	s := d.current()
-	if s == nil {
-		return nil
-	}
-	closed := s.gateways.ClosedPorts()
-	d.source.Table.Scan(func(e *discovery.Entry) bool {
-		first := e.Candidates[0].Service.Ports
-		if len(e.Candidates) == 1 || !slices.ContainsFunc(e.Candidates, func(c discovery.Candidate) bool {
-			return closed[c.Cluster] != "" && len(first) > 1 || !slices.EqualFunc(c.Service.Ports, first, func(x, y discovery.Port) bool { return x.Port == y.Port })
-		}) {
-			return true
-		}
-		decision := d.Decide(e)
-		for i, c := range e.Candidates {
-			if text := decision.describeGap(i); text != "" {
-				all = append(all, Gap{e.Key, c.Cluster, text})
-				break
-			}
-		}
-		return len(all) < maxGaps
-	})
-	slices.SortFunc(all, func(a, b Gap) int { return cmp.Compare(a.Service, b.Service) })
-	return all
 }

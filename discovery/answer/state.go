@@ -1,7 +1,6 @@
 package answer
 
 import (
-	"cmp"
 	"log/slog"
 	"maps"
 	"net/netip"
@@ -33,16 +32,20 @@ type state struct {
 	// generation is the same as long as no decision can differ. Decisions remember this
 	// number instead of the state, which would keep all gateways of its time in memory.
 	generation uint64
-	viewer     *discovery.Viewer
-	table      *discovery.Table
-	records    *[]*discovery.Cluster
-	policies   *locality.Policies
-	gateways   *discovery.GatewayStates
-	health     map[string]clusterHealth
-	liveness   *liveness
-	taken      discovery.Taken // parsed from the viewer
-	paths      *route.View
-	rules      func() httprule.Set
+
+	// The inputs.
+	viewer   *discovery.Viewer
+	table    *discovery.Table
+	records  *[]*discovery.Cluster
+	gateways *discovery.GatewayStates
+	liveness *liveness
+
+	// What is derived from them.
+	policies *locality.Policies
+	health   map[string]clusterHealth // by cluster
+	taken    discovery.Taken          // remote addresses that conflict with something in the local cluster
+	paths    *route.View
+	rules    func() httprule.Set // for per-request routing
 }
 
 // tracker maintains the current state. Changes in the source apply from the next query; Run detects missing
@@ -55,7 +58,7 @@ type tracker struct {
 
 	mu       sync.Mutex
 	routing  string                          // the policy that was read last; guarded by mu
-	policies *locality.Policies              // the last good one; guarded by mu
+	policies *locality.Policies              // the last valid policy; guarded by mu
 	deciders map[discovery.Locality]*Decider // guarded by mu
 
 	gatewayCounts gatewayCounts
@@ -71,6 +74,7 @@ func (t *tracker) current() *state {
 	if t.isCurrent(s) {
 		return s
 	}
+
 	// Comparing thousands of gateways takes a millisecond. One query does it while the others use the previous state,
 	// unless the routing policy has changed.
 	if s == nil || s.viewer != viewer {
@@ -79,7 +83,9 @@ func (t *tracker) current() *state {
 		return s
 	}
 	defer t.mu.Unlock()
-	if s = t.latest.Load(); t.isCurrent(s) { // made while this query waited
+
+	s = t.latest.Load()
+	if t.isCurrent(s) { // another query has rebuilt it meanwhile
 		return s
 	}
 	return t.updateLocked()
@@ -87,18 +93,30 @@ func (t *tracker) current() *state {
 
 // isCurrent reports whether the source is unchanged since s was built.
 func (t *tracker) isCurrent(s *state) bool {
-	return s != nil && s.viewer == t.source.Viewer() && s.gateways == t.source.Gateways() && s.records == t.source.Table.Records() && s.liveness == t.liveness.Load()
+	return s != nil &&
+		s.viewer == t.source.Viewer() &&
+		s.gateways == t.source.Gateways() &&
+		s.records == t.source.Table.Records() &&
+		s.liveness == t.liveness.Load()
 }
 
 // updateLocked rebuilds the state from the source.
 func (t *tracker) updateLocked() *state {
-	viewer, old := t.source.Viewer(), t.latest.Load()
+	viewer := t.source.Viewer()
+	old := t.latest.Load()
 	if old == nil {
 		old = &state{liveness: &liveness{}}
 	}
+
 	s := &state{
-		viewer: viewer, table: t.source.Table, records: t.source.Table.Records(), policies: t.compileLocked(viewer.Routing),
-		gateways: t.source.Gateways(), liveness: t.liveness.Load(), taken: old.taken, rules: old.rules,
+		viewer:   viewer,
+		table:    t.source.Table,
+		records:  t.source.Table.Records(),
+		policies: t.compileLocked(viewer.Routing),
+		gateways: t.source.Gateways(),
+		liveness: t.liveness.Load(),
+		taken:    old.taken,
+		rules:    old.rules,
 	}
 	if old.viewer == nil || viewer.RequestRules != old.viewer.RequestRules {
 		s.rules = t.decodeRules(viewer.RequestRules)
@@ -106,33 +124,27 @@ func (t *tracker) updateLocked() *state {
 	if old.viewer == nil || viewer.Taken != old.viewer.Taken {
 		s.taken = discovery.ParseTaken(viewer.Taken)
 	}
-	s.paths = route.New(viewer, *s.records, route.Live{Cluster: viewer.Cluster, Table: t.source.Table, Gateways: s.gateways, Taken: s.taken})
+
+	live := route.Live{Cluster: viewer.Cluster, Table: t.source.Table, Gateways: s.gateways, Taken: s.taken}
+	s.paths = route.New(viewer, *s.records, live)
 	s.health = healthOf(s.gateways, old.health)
+
 	s.generation = old.generation
-	if s.viewer != old.viewer || s.records != old.records || s.policies != old.policies || !maps.Equal(s.liveness.states, old.liveness.states) ||
-		!s.gateways.SameAddresses(old.gateways) || !maps.EqualFunc(s.health, old.health, clusterHealth.equal) {
+	if !s.givesSameDecisions(old) {
 		s.generation++
 	}
 	t.latest.Store(s)
 	return s
 }
 
-// compileLocked compiles a routing policy. If it is invalid, the last valid one stays active.
-func (t *tracker) compileLocked(routing string) *locality.Policies {
-	if routing == t.routing {
-		return t.policies
-	}
-	t.routing = routing
-	rules, err := locality.DecodeRouting(routing)
-	if err == nil {
-		var policies *locality.Policies
-		if policies, err = locality.Compile(rules); err == nil {
-			t.policies = policies
-			return policies
-		}
-	}
-	t.logger.Warn("invalid routing policy from the watcher, keeping the previous one", "err", err)
-	return t.policies
+// givesSameDecisions reports whether the decisions made from old still hold, as they do if a round-trip time jitters.
+func (s *state) givesSameDecisions(old *state) bool {
+	return s.viewer == old.viewer &&
+		s.records == old.records &&
+		s.policies == old.policies &&
+		maps.Equal(s.liveness.freshness, old.liveness.freshness) &&
+		s.gateways.SameAddresses(old.gateways) &&
+		maps.EqualFunc(s.health, old.health, clusterHealth.equal)
 }
 
 // Paths returns the view that decisions are made from, or nil until the clients' location is known.
@@ -143,29 +155,7 @@ func (t *tracker) Paths() *route.View {
 	return nil
 }
 
-// Policy returns the routing policy of a service.
-func (t *tracker) Policy(service discovery.Key) locality.Policy {
-	if s := t.current(); s != nil {
-		return s.policies.For(service)
-	}
-	return locality.Policy{}
-}
-
-// CloseAfter returns how long the connections to a service stay open in a cluster that routing no longer selects, or 0 for no limit.
-// Unless the policy says, it is the shortest time that any of its exports asks for.
-func (t *tracker) CloseAfter(service discovery.Key) time.Duration {
-	var shortest time.Duration
-	if e := t.source.Table.Lookup(service); e != nil {
-		for _, c := range e.Candidates {
-			if after := c.Service.FailoverSettings().CloseAfter; after > 0 {
-				shortest = min(cmp.Or(shortest, after), after)
-			}
-		}
-	}
-	return t.Policy(service).WithCloseAfter(shortest).CloseAfter()
-}
-
-// Fit reports whether clients may be sent to an address of another cluster.
+// Fit reports whether clients may be sent to an address of a remote cluster.
 func (t *tracker) Fit(addr netip.Addr) bool {
 	s := t.current()
 	return s != nil && s.paths.Fit(addr)

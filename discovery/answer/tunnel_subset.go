@@ -6,15 +6,18 @@ import (
 	"github.com/isthmus-dns/isthmus/discovery"
 )
 
-// subsetsMemo is the owner of an entry's subsets: a *sync.Map from their names to their entries.
+// A subset is the Pods of a service that have certain labels, as in Istio's DestinationRule.
+
+// subsetsMemo is the key under which an entry caches its subsets: a *sync.Map from their names to their entries.
 type subsetsMemo struct{}
 
-// subsetEntry returns an entry whose exports count only the endpoints of a subset, so that it is routed like a service of its own.
-// The result is cached in e, which may be nil.
+// subsetEntry returns an entry whose exports count only the endpoints of a subset, so that the subset is routed like a
+// service of its own. The result is cached in e, which may be nil.
 func subsetEntry(e *discovery.Entry, name string) *discovery.Entry {
 	if e == nil {
 		return nil
 	}
+
 	cache, found := e.Memo(subsetsMemo{}).(*sync.Map)
 	if !found {
 		cache = &sync.Map{}
@@ -24,6 +27,7 @@ func subsetEntry(e *discovery.Entry, name string) *discovery.Entry {
 	if known, ok := cached.(*discovery.Entry); ok {
 		return known
 	}
+
 	narrowed := &discovery.Entry{Key: e.Key}
 	for _, c := range e.Candidates {
 		s := *c.Service

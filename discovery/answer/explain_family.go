@@ -1,7 +1,6 @@
 package answer
 
 import (
-	"cmp"
 	"fmt"
 	"net/netip"
 	"slices"
@@ -12,13 +11,14 @@ import (
 	"github.com/isthmus-dns/isthmus/internal/routing/route"
 )
 
-// This file explains the decisions of family.go, in `_why`, `explain` and `status`.
+// This file explains the decisions of family.go, in `_why`, `explain` and `status`. The primary IP family is the one
+// that decides where clients go. A gap is a family that clients use, and that a selected cluster lacks.
 
-// familyReason is that of a cluster without an address in the family in which clients connect.
+// familyReason is the Explained.Reason of a cluster without an address in the primary family.
 const familyReason = "no_ip_family"
 
-// explainFamilies adds to a cluster's explanation what its IP families change. isLeftOut reports that it gets no
-// address answers only because of them.
+// explainFamilies adds to a cluster's explanation what its IP families change. isLeftOut says that the cluster is out
+// only because it lacks the primary family.
 func (d *Decision) explainFamilies(cluster int, isLeftOut bool, x *Explained) {
 	secondary := !d.primaryV6
 	isWithheld := d.Plan(secondary).Empty() && !d.familyPlan(secondary).Empty()
@@ -28,17 +28,18 @@ func (d *Decision) explainFamilies(cluster int, isLeftOut bool, x *Explained) {
 
 	switch {
 	case isLeftOut:
-		x.Reason, x.Rule = familyReason, "no usable "+ipfamily.Name(d.primaryV6)+" address"
+		x.Reason = familyReason
+		x.Rule = "no usable " + ipfamily.Name(d.primaryV6) + " address"
 		if takesOver {
 			x.Rule += ", so in " + records + " and SRV records only"
 		} else if d.clients.HaveBoth() {
 			x.Rule += ", so in SRV records only"
 		}
-	case x.State == "in" && isWithheld && d.familyPlan(secondary).Verdicts[cluster].Tier == locality.TierOut:
+	case x.State == stateIn && isWithheld && d.familyPlan(secondary).Verdicts[cluster].Tier == locality.TierOut:
 		x.Rule += fmt.Sprintf("; no usable %s address, so no %s records", ipfamily.Name(secondary), records)
-	case x.State == "in" && failsOver && d.Routes[cluster].failsIn(secondary):
+	case x.State == stateIn && failsOver && d.Routes[cluster].failsIn(secondary):
 		x.Rule += fmt.Sprintf("; no usable %s address, so not in %s records", ipfamily.Name(secondary), records)
-	case x.State != "in" && takesOver:
+	case x.State != stateIn && takesOver:
 		x.Rule += "; takes over in " + records + " records"
 	}
 
@@ -52,6 +53,7 @@ func (d *Decision) missingFamily(cluster int) (v6, isMissing bool) {
 	if !d.All.Verdicts[cluster].In || d.tunnelDecides() {
 		return false, false
 	}
+
 	r := &d.Routes[cluster]
 	if r.Reach == locality.ByTunnel {
 		if !d.clients.HaveBoth() {
@@ -59,8 +61,10 @@ func (d *Decision) missingFamily(cluster int) (v6, isMissing bool) {
 		}
 		r = &d.virtual
 	}
-	for _, v6 := range []bool{false, true} {
-		isUsed := v6 == d.primaryV6 || r.failsIn(v6) && d.failsOver(v6)
+
+	for _, v6 := range []bool{ipv4, ipv6} {
+		hasFailedOver := r.failsIn(v6) && d.failsOver(v6)
+		isUsed := v6 == d.primaryV6 || hasFailedOver
 		if d.clients == ipfamily.Mixed {
 			isUsed = !d.familyPlan(v6).Empty() // a service need not have both families
 		}
@@ -78,6 +82,7 @@ func (d *Decision) describeFamilyGap(cluster int) (text, remedy string) {
 	if !isMissing {
 		return "", ""
 	}
+
 	family := ipfamily.Name(v6)
 	text = "it has no usable " + family + " address"
 	remedy = "give it an " + family + " address, or export the service through the tunnel"
@@ -112,17 +117,20 @@ func (d *Decider) FamilyGaps() (misrouted, unresolvable []Gap) {
 	if s == nil {
 		return nil, nil
 	}
+
 	clients := s.clientFamilies(s.viewer)
 	d.source.Table.Scan(func(e *discovery.Entry) bool {
 		if !s.mayHaveFamilyGap(clients, e) {
 			return true
 		}
+
 		decision := d.Decide(e)
 		for i, c := range e.Candidates {
 			text, _ := decision.describeFamilyGap(i)
 			if text == "" {
 				continue
 			}
+
 			list := &misrouted
 			if v6, _ := decision.missingFamily(i); decision.familyPlan(v6).Empty() {
 				list = &unresolvable
@@ -134,14 +142,15 @@ func (d *Decider) FamilyGaps() (misrouted, unresolvable []Gap) {
 		}
 		return len(misrouted) < maxGaps
 	})
-	byService := func(a, b Gap) int { return cmp.Compare(a.Service, b.Service) }
-	slices.SortFunc(misrouted, byService)
-	slices.SortFunc(unresolvable, byService)
+
+	slices.SortFunc(misrouted, compareGaps)
+	slices.SortFunc(unresolvable, compareGaps)
 	return misrouted, unresolvable
 }
 
-// mayHaveFamilyGap is false for most services. It looks at the records, then at the paths, and makes no decision.
+// mayHaveFamilyGap rules out most services without the cost of a decision: first by their records, then by their paths.
 func (s *state) mayHaveFamilyGap(clients ipfamily.Clients, e *discovery.Entry) bool {
+	// A virtual IP with one family limits dual-stack clients to that family.
 	if virtual := s.gateways.VirtualIPs(e.Key); clients.HaveBoth() && len(virtual) == 1 {
 		clients = ofFamily(virtual[0].Is6(), ipfamily.IPv4, ipfamily.IPv6)
 	}
@@ -149,14 +158,17 @@ func (s *state) mayHaveFamilyGap(clients ipfamily.Clients, e *discovery.Entry) b
 	if !hasOneFamily && len(e.Candidates) == 1 {
 		return false
 	}
-	// A cluster that lacks one family has the other. Dual-stack clients have no gap while all clusters have IPv4 and pass their checks.
+
+	// A reachable cluster can lack the clients' family only if it has the other. For dual-stack clients, the family
+	// to test is IPv4: they have no gap while all clusters have it and pass their checks.
 	v6 := clients == ipfamily.IPv6
 	if !slices.ContainsFunc(e.Candidates, func(c discovery.Candidate) bool { return s.mentionsFamily(c, !v6) }) {
 		return false
 	}
-	var few [4]route.Path
-	return slices.ContainsFunc(s.paths.Resolve(few[:0], e), func(p route.Path) bool {
-		failsIPv6Clients := clients == ipfamily.Mixed && p.LacksFamily(true)
+
+	var buffer [4]route.Path
+	return slices.ContainsFunc(s.paths.Resolve(buffer[:0], e), func(p route.Path) bool {
+		failsIPv6Clients := clients == ipfamily.Mixed && p.LacksFamily(ipv6)
 		return p.HasFailedFamily || p.LacksFamily(v6) || failsIPv6Clients
 	})
 }

@@ -1,0 +1,109 @@
+package answer
+
+import (
+	"github.com/isthmus-dns/isthmus/discovery"
+	"github.com/isthmus-dns/isthmus/discovery/locality"
+	"github.com/isthmus-dns/isthmus/internal/model/pathhealth"
+	"github.com/isthmus-dns/isthmus/internal/routing/route"
+)
+
+// A candidate is what package locality needs to know about one export: its location, its endpoints and its health.
+
+// Candidates returns what Decide passes to package locality, in the entry's order, or nil until the clients' location
+// is known.
+func (d *Decider) Candidates(e *discovery.Entry) (candidates []locality.Candidate) {
+	if s := d.current(); s != nil {
+		_, candidates = s.buildRoutes(e, s.paths.Resolve(nil, e))
+	}
+	return candidates
+}
+
+// buildRoutes returns the route to each cluster that exports a service, and that cluster as a candidate.
+func (s *state) buildRoutes(e *discovery.Entry, paths []route.Path) ([]Route, []locality.Candidate) {
+	routes := make([]Route, len(e.Candidates))
+	candidates := make([]locality.Candidate, len(e.Candidates))
+	hasClosedPorts := false
+	for i := range paths {
+		routes[i] = routeOf(&paths[i])
+		candidates[i] = s.candidateOf(e.Candidates[i], routes[i].Reach, &paths[i])
+		hasClosedPorts = hasClosedPorts || routes[i].closedPorts != nil
+	}
+
+	// These steps compare the clusters, so they need all candidates.
+	countServing(e, candidates)
+	s.weighHeartbeats(e, candidates)
+	if hasClosedPorts {
+		reopenUniquePorts(e, routes, candidates)
+	}
+	return routes, candidates
+}
+
+// candidateOf returns an export as a candidate, with the health and the lowest round-trip time of its hops: the
+// addresses of its gateways or tunnel.
+func (s *state) candidateOf(export discovery.Candidate, reach locality.Reach, path *route.Path) locality.Candidate {
+	c := s.paths.Record(export.Cluster)
+	service := export.Service
+	out := locality.Candidate{
+		Cluster:   c.Name,
+		Locality:  c.Locality,
+		Ready:     service.Ready(),
+		Total:     service.Total(),
+		Weight:    service.Weight,
+		Reach:     reach,
+		Freshness: s.liveness.freshness[c.Name],
+		Spare:     c.Drained || service.Drained,
+		Priority:  service.FailoverSettings().Priority,
+		Holds:     service.HoldsClients(),
+		Health:    path.Health,
+	}
+
+	health := s.health[c.Name]
+	for _, h := range path.Hops {
+		out.Gateway = max(out.Gateway, h.Health) // the hops are equally healthy, or never checked
+		if h.RTT == 0 {
+			continue
+		}
+		if out.RTT == 0 || h.RTT < out.RTT {
+			out.RTT = h.RTT
+		}
+
+		band := health.addresses[h.Measured].band
+		isNearest := out.Band == locality.NoBand || band < out.Band
+		if band != locality.NoBand && isNearest {
+			out.Band = band
+		}
+	}
+
+	// A cluster may have too many addresses to measure them all. The others count as being as near as its nearest.
+	isExternal := service.Kind == discovery.KindExternal
+	if out.RTT == 0 && path.Health.Evidence == pathhealth.ByPath && !isExternal {
+		out.RTT, out.Band = health.nearest, health.nearestBand
+	}
+	return out
+}
+
+// countServing counts only serving endpoints as ready, if any reachable cluster has one. Otherwise all published ones
+// count: the members of a new database find each other by the service's name before any of them is ready.
+func countServing(e *discovery.Entry, candidates []locality.Candidate) {
+	isAnyServing := false
+	for i, c := range e.Candidates {
+		if candidates[i].Reach.OK() && c.Service.Serving() > 0 {
+			isAnyServing = true
+			break
+		}
+	}
+	if !isAnyServing {
+		return
+	}
+
+	for i := range candidates {
+		candidates[i].Ready = e.Candidates[i].Service.Serving()
+	}
+}
+
+// excludeCandidate takes a candidate out of the plan for one IP family. It has no endpoints in that family, so none
+// count as unready there.
+func excludeCandidate(c *locality.Candidate) {
+	c.Reach = locality.NoAddress
+	c.Ready, c.Total = 0, 0
+}

@@ -1,0 +1,232 @@
+package answer
+
+import (
+	"cmp"
+	"slices"
+	"strings"
+
+	"github.com/isthmus-dns/isthmus/discovery/locality"
+	"github.com/isthmus-dns/isthmus/internal/model/pathhealth"
+	"github.com/isthmus-dns/isthmus/internal/routing/serving"
+)
+
+// This file turns the verdict about each cluster into an [Explained]. Its Reason is a label for programs, its Rule
+// says the same in words, and its Problem is what the user should fix.
+
+// explainClusters describes all clusters of the decision, the selected ones first.
+func (ex *explainer) explainClusters() []Explained {
+	all := make([]Explained, len(ex.candidates))
+	for i := range all {
+		all[i] = ex.explainCluster(i)
+	}
+
+	slices.SortStableFunc(all, func(x, y Explained) int {
+		return cmp.Or(cmp.Compare(x.rank(), y.rank()), cmp.Compare(y.Share, x.Share))
+	})
+	return all
+}
+
+// rank orders clusters by state: in, standby, out.
+func (x *Explained) rank() int {
+	switch x.State {
+	case stateIn:
+		return 0
+	case stateOut:
+		return locality.MaxPriorities + 1
+	}
+	return x.Priority + 1
+}
+
+func (ex *explainer) explainCluster(cluster int) Explained {
+	c := ex.candidates[cluster]
+	o := ex.outcomeOf(cluster)
+	x := Explained{
+		Cluster:    c.Cluster,
+		Locality:   c.Locality.String(),
+		State:      stateOf(o.Verdict),
+		Tier:       o.Tier.String(),
+		Priority:   o.Priority,
+		Weight:     o.Weight,
+		Share:      o.Share,
+		Ready:      c.Ready,
+		Total:      c.Total,
+		Way:        c.Reach.String(),
+		Gateway:    gatewayState(c),
+		Encrypted:  c.Reach == locality.ByTunnel,
+		RTTSeconds: c.RTT.Seconds(),
+		Heard:      c.Freshness.String(),
+		Age:        ex.decider.Age(c.Cluster),
+		Reason:     o.label,
+		Rule:       o.text,
+	}
+	if c.IsDown() {
+		x.Evidence = cmp.Or(c.Health.Evidence, pathhealth.ByCheck).String()
+	}
+	if o.In {
+		ex.decision.explainAnswers(cluster, &x)
+	}
+
+	// These steps may replace the reason, the rule or the problem, so the last one that applies wins.
+	x.Problem = ex.problemOf(cluster, o)
+	explainPlaintext(&ex.routes[cluster], o.Verdict, &x)
+	ex.decision.explainFamilies(cluster, o.lacksFamily, &x)
+
+	// The line quotes the rule without the list of allowed clients.
+	tunnelHops, via := describeTunnelHops(&ex.paths[cluster], &ex.routes[cluster])
+	x.Via = via
+	x.Why = formatLine(c, o.Verdict, &ex.routes[cluster], tunnelHops, &x)
+	ex.explainAllowedClients(cluster, &x)
+	return x
+}
+
+// outcome is package locality's verdict about a cluster, corrected for IP families, virtual IPs and the tunnel.
+type outcome struct {
+	locality.Verdict
+	label, text    string // for Explained.Reason and Explained.Rule
+	lacksFamily    bool   // the cluster is out only because it lacks the clients' IP family
+	lacksVirtualIP bool   // it is out because clients have no virtual IP at which to enter the tunnel
+}
+
+func (ex *explainer) outcomeOf(cluster int) outcome {
+	if ex.lacksVirtualIP(cluster) {
+		return noVirtualIPOutcome()
+	}
+
+	d := ex.decision
+	o := outcome{Verdict: d.effectivePlan().Verdicts[cluster]}
+	if o.Tier == locality.TierOut {
+		if overall := d.All.Verdicts[cluster]; overall.Tier == locality.TierOut {
+			o.Verdict = overall // it has the reason that applies to both families
+		} else {
+			o.lacksFamily = true
+		}
+	}
+
+	c := &ex.candidates[cluster]
+	o.Share = d.actualShare(cluster, ex.candidates)
+	o.label = o.Reason.Label()
+	o.text = ruleOf(o.Verdict, c)
+
+	if ex.traffic != nil {
+		reason, rule := ex.traffic.correctVerdict(&o.Verdict, c)
+		o.label = cmp.Or(reason, o.label)
+		o.text = cmp.Or(rule, o.text)
+	}
+	return o
+}
+
+func stateOf(v locality.Verdict) string {
+	switch {
+	case v.In:
+		return stateIn
+	case v.Tier == locality.TierOut:
+		return stateOut
+	}
+	return stateStandby
+}
+
+// ruleOf returns the text of a verdict's rule. It rewords the cases that package locality does not know about.
+func ruleOf(v locality.Verdict, c *locality.Candidate) string {
+	isPathDown := c.IsDown() && c.Health.Evidence == pathhealth.ByPath
+	isInferred := c.Health.IsDown || isPathDown // from other evidence than the gateway's own check
+	isAboutChecks := v.Reason.FailsChecks() || v.Reason == locality.ReasonUnchecked
+
+	switch {
+	case c.Drained: // by Question.Without
+		return serving.Lost.String()
+	case c.Holds && c.Ready == 0 && v.In: // during a failover delay
+		return serving.Awaited.String()
+	case isInferred && v.Reason.FailsChecks() && v.In:
+		return c.Health.Evidence.Failure() + ", but no alternative"
+	case isInferred && v.Reason.FailsChecks():
+		return c.Health.Evidence.Failure()
+	case isUnheard(*c) && c.Health.KeepsTier && v.In:
+		return pathhealth.ByHeartbeats.Failure() + ", but priorities or a failover delay keep it"
+	case c.Reach == locality.ByTunnel && isAboutChecks:
+		return strings.Replace(v.Rule(), "gateway", "tunnel", 1)
+	}
+	return v.Rule()
+}
+
+// gatewayState returns the state of the gateways on the path, or "-" if there are none.
+func gatewayState(c locality.Candidate) string {
+	switch c.Reach {
+	case locality.ByGateway, locality.ByTunnel:
+		return c.Gateway.String()
+	case locality.Unresolved, locality.NoHost, locality.Refused:
+		return locality.GatewayUnknown.String()
+	}
+	return "-"
+}
+
+// explainAnswers adds what the DNS answers contain for a selected cluster.
+func (d *Decision) explainAnswers(cluster int, x *Explained) {
+	x.Addresses = strings.Join(d.addressesOf(cluster), ",")
+	if ip := d.virtualIP(cluster); ip != nil {
+		x.VirtualIP = ip.String()
+		x.Rule += "; through virtual IP " + x.VirtualIP
+	}
+	if x.Share == 0 && d.hasDeadPort(cluster) {
+		x.Rule += "; a port is down, so in SRV records only"
+	}
+}
+
+// addressesOf returns the first addresses that answers have for a cluster. A local headless service can have thousands.
+func (d *Decision) addressesOf(cluster int) (all []string) {
+	for _, v6 := range []bool{ipv4, ipv6} {
+		if d.Plan(v6).Empty() || !d.Plan(v6).Verdicts[cluster].In {
+			continue
+		}
+
+		r := d.To(cluster, v6)
+		ips := ofFamily(v6, r.V4, r.V6)
+		for _, ip := range ips[:min(len(ips), MaxAddresses)] {
+			all = append(all, ip.String())
+		}
+	}
+	return all
+}
+
+// remedyUseSRV is the remedy for ports that an address query does not reveal.
+const remedyUseSRV = "clients without a virtual IP (import.virtualIPs in watcher.yaml) find it in SRV records"
+
+// problemOf says why clients cannot reach a cluster or one of its ports, with the remedy, or returns "".
+func (ex *explainer) problemOf(cluster int, o outcome) string {
+	if o.lacksVirtualIP {
+		return serving.NoVirtualIP.Remedy()
+	}
+
+	c := &ex.candidates[cluster]
+	exposure := ex.state.paths.Record(c.Cluster).AccessTo(ex.entry.Candidates[cluster].Service)
+	getsGateway := o.In && ex.routes[cluster].Reach == locality.ByGateway && ex.decision.virtualIP(cluster) == nil
+	if getsGateway && exposure.Note != "" {
+		return exposure.Note + ": " + remedyUseSRV
+	}
+	// This is reported for the local cluster too, since the owner of a service checks it from there.
+	if problem := exposure.String(); problem != "" {
+		return problem
+	}
+
+	if c.Reach == locality.NoTunnel {
+		return ex.state.noTunnelProblem(&ex.viewer, ex.entry.Key)
+	}
+	if gap := ex.decision.describePortGap(cluster); gap != "" {
+		return gap + ": " + remedyUseSRV
+	}
+	return ""
+}
+
+// explainAllowedClients adds to the rule which clients the annotation isthmus.dev/clients admits.
+func (ex *explainer) explainAllowedClients(cluster int, x *Explained) {
+	export := ex.entry.Candidates[cluster]
+	if len(export.Service.Clients) == 0 || export.Service.Audit {
+		return
+	}
+
+	restriction := "for clients in " + strings.Join(export.Service.Clients, ", ") + " only"
+	if ex.state.paths.IsHidden(export) {
+		x.Rule = restriction
+	} else {
+		x.Rule += "; " + restriction
+	}
+}

@@ -1,0 +1,81 @@
+package answer
+
+import (
+	"cmp"
+	"fmt"
+	"strings"
+
+	"github.com/isthmus-dns/isthmus/discovery"
+	"github.com/isthmus-dns/isthmus/discovery/locality"
+	"github.com/isthmus-dns/isthmus/internal/model/finding"
+	"github.com/isthmus-dns/isthmus/internal/routing/route"
+	"github.com/isthmus-dns/isthmus/internal/routing/serving"
+)
+
+// This file explains the path to a cluster that is reached through the tunnel, or why clients cannot take it. They
+// enter the tunnel at a virtual IP in their own cluster: see tunnel.go.
+
+// describeTunnelHops returns the addresses of the remote tunnel, or the relays on the way to it, and Explained.Via.
+func describeTunnelHops(path *route.Path, r *Route) (hops []string, via string) {
+	if r.Reach != locality.ByTunnel {
+		return nil, ""
+	}
+
+	for _, hop := range path.Hops {
+		hops = append(hops, cmp.Or(hop.Relay, hop.Addr.Unmap().String()))
+	}
+	if path.Hops[0].Relay != "" {
+		via = strings.Join(hops, ",")
+	}
+	return hops, via
+}
+
+// lacksVirtualIP reports whether a selected cluster is behind the tunnel, and local clients have no virtual IP for it.
+func (ex *explainer) lacksVirtualIP(cluster int) bool {
+	d := ex.decision
+	needsVirtualIP := d.Routes[cluster].Reach == locality.ByTunnel && d.All.Verdicts[cluster].In && !ex.isElsewhere
+	return needsVirtualIP && !d.HasVirtualIP()
+}
+
+func noVirtualIPOutcome() outcome {
+	return outcome{
+		Verdict:        locality.Verdict{Tier: locality.TierOut},
+		label:          "no_virtual_ip",
+		text:           serving.NoVirtualIP.String(),
+		lacksVirtualIP: true,
+	}
+}
+
+// noTunnelProblem explains why clients cannot use the tunnel, with the remedy. key identifies the missing virtual IP.
+func (s *state) noTunnelProblem(viewer *discovery.Viewer, key discovery.Key) string {
+	const prefix = "reachable only through the tunnel, "
+	switch {
+	case viewer.Cluster == "":
+		return prefix + "which accepts only clients inside a cluster"
+	case viewer.VirtualIPs == discovery.VirtualIPsNever:
+		return prefix + "and clients need a virtual IP for that: remove `import.virtualIPs: never` from watcher.yaml"
+	case len(s.paths.Local().Tunnel) == 0:
+		return prefix + "and no virtual IP of " + viewer.Cluster + " routes to it: " +
+			"if there is no tunnel in " + viewer.Cluster + ", " + finding.RemedyTunnel
+	case len(key) > MaxMemberKey:
+		return prefix + "and a virtual IP needs a shorter name: " +
+			fmt.Sprintf("HOST.CLUSTER.NAME.NAMESPACE may have %d characters", MaxMemberKey)
+	}
+	return prefix + "and it has no virtual IP in " + viewer.Cluster + " yet: " +
+		"if this persists, raise import.maxVirtualIPs in watcher.yaml"
+}
+
+// explainPlaintext rewrites the explanation of a cluster whose gateway security.requireTunnel excludes.
+func explainPlaintext(r *Route, v locality.Verdict, x *Explained) {
+	if !r.isExcluded {
+		return
+	}
+
+	if v.Reason == locality.ReasonNoTunnel {
+		x.Reason = "not_encrypted"
+		x.Rule = "gateway is not encrypted"
+	}
+	x.Problem = "security.requireTunnel excludes its plaintext gateway, " +
+		"because another cluster exports this name through the tunnel: " +
+		"set isthmus.dev/gateway=tunnel on the Service there"
+}

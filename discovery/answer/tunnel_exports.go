@@ -1,0 +1,107 @@
+package answer
+
+import (
+	"net/netip"
+	"slices"
+
+	"github.com/isthmus-dns/isthmus/discovery"
+	"github.com/isthmus-dns/isthmus/internal/routing/route"
+	"github.com/isthmus-dns/isthmus/internal/routing/serving"
+)
+
+// DNS selects a cluster for a whole name. The tunnel also knows the port and the client, and orders the clusters with
+// package serving. This file builds that package's input from the same decision, so that the two agree.
+
+// exportsMemo is the key under which an entry stores a Decider's cachedExports.
+type exportsMemo struct{ *Decider }
+
+// cachedExports are valid as long as Decide returns the same decision.
+type cachedExports struct {
+	decision *Decision
+	exports  *serving.Exports
+}
+
+// Exports returns the exports of a target, with the decision that DNS answers follow. It returns nil if there are
+// none, or the clients' location is not known yet. The result is cached like that decision.
+func (d *Decider) Exports(t serving.Target) *serving.Exports {
+	e := d.entryOf(t)
+	if e == nil {
+		return nil
+	}
+	decision := d.Decide(e)
+	if decision == nil {
+		return nil
+	}
+	if cached, ok := e.Memo(exportsMemo{d}).(cachedExports); ok && cached.decision == decision {
+		return cached.exports
+	}
+
+	exports := d.buildExports(d.current(), e, t.Cluster != "")
+	e.SetMemo(exportsMemo{d}, cachedExports{decision, exports})
+	return exports
+}
+
+// entryOf returns the part of a service that a target names, or nil.
+func (d *Decider) entryOf(t serving.Target) *discovery.Entry {
+	switch {
+	case t.Member != "":
+		return d.Behind(MemberKey(t.Member, t.Cluster, t.Service))
+	case t.Cluster != "":
+		return d.Behind(ClusterKey(t.Cluster, t.Service))
+	case t.Subset != "":
+		return subsetEntry(d.source.Table.Lookup(t.Service), t.Subset)
+	}
+	return d.source.Table.Lookup(t.Service)
+}
+
+// buildExports makes its own decision, because the state may have changed since the cached one. pinned says that the
+// target names a cluster.
+func (d *Decider) buildExports(s *state, e *discovery.Entry, pinned bool) *serving.Exports {
+	viewer := d.viewer(s)
+	routes, candidates := s.buildRoutes(e, s.paths.Resolve(nil, e))
+	decision := s.decide(&viewer, e, routes, candidates)
+
+	exports := &serving.Exports{
+		Viewer:           viewer,
+		Policy:           s.policyOf(&viewer, e),
+		Plan:             decision.All,
+		Affine:           decision.All.Affine(),
+		Resolves:         decision.HasVirtualIP(),
+		IncludesLocal:    s.includesLocal(e),
+		MayHaveOneWriter: route.MayHaveOneWriter(e),
+		// Without Kubernetes, virtual IPs are on loopback, and nothing but the tunnel listens there.
+		BypassesTunnel: !slices.ContainsFunc(s.gateways.VirtualIPs(e.Key), netip.Addr.IsLoopback),
+	}
+
+	if s.gateways != nil {
+		for _, p := range s.gateways.Ports[e.Key] {
+			exports.Listening = append(exports.Listening, serving.Port{Number: p.Port, Protocol: p.Protocol})
+		}
+	}
+	whole := d.source.Table.Lookup(e.Candidates[0].Service.Key()) // e may be only a part of the service
+	if host, _, _ := SplitKey(e.Key); host == "" && s.perRequest(whole) {
+		exports.PerRequest = httpPorts(whole)
+	}
+
+	for i, c := range e.Candidates {
+		export := serving.Export{
+			Candidate:  candidates[i],
+			Service:    c.Service,
+			Ready:      c.Service.Ready(),
+			Serving:    c.Service.Serving(),
+			Total:      c.Service.Total(),
+			Forwarding: s.paths.Forwarding(c, routes[i].Reach, pinned),
+			Answers:    decision.actualShare(i, candidates),
+		}
+		if c.Service.Tunnel && c.Cluster != viewer.Cluster {
+			export.Relays = s.paths.Relays(c.Cluster)
+		}
+		for _, p := range c.Service.Ports {
+			if routes[i].isPortClosed(&p) {
+				export.DownPorts = append(export.DownPorts, serving.PortOf(p))
+			}
+		}
+		exports.All = append(exports.All, export)
+	}
+	return exports
+}

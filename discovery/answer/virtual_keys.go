@@ -1,0 +1,50 @@
+package answer
+
+import (
+	"strings"
+
+	"github.com/isthmus-dns/isthmus/discovery"
+)
+
+// Each virtual IP (see virtual.go) has a key, which says what it stands for:
+//
+//	NAME.NAMESPACE               a service
+//	CLUSTER.NAME.NAMESPACE       a service in one cluster, with import.perCluster
+//	HOST.CLUSTER.NAME.NAMESPACE  a member of a headless service
+
+// MaxMemberKey is the longest key that agents of earlier releases accept. They reject all virtual IPs if one key is
+// longer.
+const MaxMemberKey = 2*discovery.MaxLabel + 1
+
+// AllClusters takes the place of a cluster in [ClusterKey] for a virtual IP that routes to all clusters, including the local one.
+// No cluster can have this name.
+const AllClusters = "-"
+
+// ClusterKey returns the key of the virtual IP for a service in one cluster.
+func ClusterKey(cluster string, service discovery.Key) discovery.Key {
+	return discovery.Key(cluster + "." + string(service))
+}
+
+// MemberKey returns the key of one member's virtual IP.
+func MemberKey(host, cluster string, service discovery.Key) discovery.Key {
+	return discovery.Key(host + "." + cluster + "." + string(service))
+}
+
+// HostKey returns the key by which decisions about one member are made. member is the result of [MemberOf].
+func HostKey(host, cluster string, member *discovery.Service) discovery.Key {
+	if member.Tunnel {
+		return MemberKey(host, cluster, member.Key())
+	}
+	return member.Key()
+}
+
+// SplitKey splits the key of any virtual IP. host and cluster are "" if it has none.
+func SplitKey(key discovery.Key) (host, cluster string, service discovery.Key) {
+	rest := string(key)
+	// Up to two labels precede NAME.NAMESPACE, and the last of them is the cluster.
+	for range min(strings.Count(rest, ".")-1, 2) {
+		host = cluster
+		cluster, rest, _ = strings.Cut(rest, ".")
+	}
+	return host, cluster, discovery.Key(rest)
+}
