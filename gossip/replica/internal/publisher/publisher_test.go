@@ -54,7 +54,7 @@ func newLeaderWith(t *testing.T, memory int, services ...*discovery.Service) *le
 	identity, log, name := parttest.Identity(t, "east", trust.Watcher), slog.New(slog.NewTextHandler(l, nil)), &Name{}
 	name.Store = store.New(store.Config{
 		Identity: identity, Limits: part.LimitsFor(memory), Table: l.table, Log: log, Refused: func(string, error) {},
-		Committed: func(c store.Commit) { name.Committed(c.Head) },
+		Committed: func(store.Commit) { name.Notify() },
 	})
 	l.Publisher = New(Config{
 		Store: name.Store, Name: name, Announce: l.announce, Members: func(*discovery.Update) {}, WaitCopied: func(context.Context) {},
