@@ -6,17 +6,21 @@ import (
 
 	"github.com/isthmus-dns/isthmus/gossip/part"
 	"github.com/isthmus-dns/isthmus/gossip/replica/internal/budget"
+	"github.com/isthmus-dns/isthmus/gossip/replica/wire"
 	"github.com/isthmus-dns/isthmus/internal/pkg/memlimit"
 )
 
 const (
-	// largestShare is the part of the table's memory that one cluster may take, so that none can push out the others.
+	// largestShare limits a cluster to 1/4 of the table's memory, so that it cannot push out the others.
 	largestShare = 4
-	// smallestShare is the part that each cluster may take, also if the others leave nothing.
+
+	// smallestShare grants a cluster 1/128 of the table's memory, even if the others have used it up.
 	smallestShare = 128
-	// memoryPerEntry sizes the cache of records that are prepared for DNS answers: one for so many bytes of the table's
-	// memory. With its routing decisions, an entry takes about half of that.
+
+	// memoryPerEntry sizes the cache of records that are prepared for DNS answers: one entry for this many bytes of the
+	// table's memory. With its routing decisions, an entry takes about half of that.
 	memoryPerEntry = 1536
+
 	// overQuotaInterval is the minimum time between updates of a cluster that exceeds its quotas, because each compares
 	// all of its services.
 	overQuotaInterval = 5 * time.Second
@@ -30,8 +34,11 @@ func (s *Store) Accepts(cluster string) bool {
 	return s.isLocal(cluster) || s.Import().Accepts(cluster)
 }
 
-// SetImport changes the rules, and the table with them. A cluster that was denied before comes with its next
-// announcement.
+// denies reports whether the import rules refuse a head. They never refuse a retirement.
+func (s *Store) denies(h *wire.Head) bool { return !s.Accepts(h.Cluster) && !h.Retired }
+
+// SetImport replaces the import rules, and applies them to the table. A cluster that is no longer denied appears with
+// its next announcement.
 func (s *Store) SetImport(im *part.Import) {
 	rules := *im
 	rules.Cluster = cmp.Or(im.Cluster, s.Cluster())
@@ -40,38 +47,41 @@ func (s *Store) SetImport(im *part.Import) {
 }
 
 // reselect applies the import rules to remote parts again. The caller must not hold a cluster's lock.
-func (s *Store) reselect(which func(*state) bool) {
+func (s *Store) reselect(isAffected func(*state) bool) {
 	for name, c := range s.clusters.Range {
 		if s.isLocal(name) {
 			continue
 		}
+
 		c.mu.Lock()
-		switch now := c.state.Load(); {
-		case now.head == nil || now.head.Retired || !which(now):
-		case !s.Accepts(name):
-			s.drop(c, name)
-		default:
-			s.applyToTable(c, now.head, now.part)
+		if current := c.state.Load(); current.isActive() && isAffected(current) {
+			if s.Accepts(name) {
+				s.applyToTable(c, current.head, current.part)
+			} else {
+				s.drop(c, name)
+			}
 		}
 		c.mu.Unlock()
 	}
 }
 
-// Select returns what is accepted of a cluster's part, and how much memory that takes. If the others leave too little,
-// the services that were exported last are left out.
+// Select returns the accepted records of a cluster's part, and the bytes of memory that they take. If other clusters
+// leave too little memory, the most recently exported services are left out.
 func (s *Store) Select(cluster string, p *part.Part) (chosen *part.Selection, takes int) {
 	if s.isLocal(cluster) {
 		return part.Everything(cluster, p), p.Memory
 	}
-	// The cluster is expected to save as much as before. Otherwise others could take what it needs for its next change.
-	share := s.Limits.Memory - int(s.memoryUsed.Load()) + s.stateOf(cluster).memory
-	share = max(min(share, s.Limits.Memory/largestShare), s.Limits.Memory/smallestShare)
+
+	// The cluster's whole reservation counts as available, on the assumption that it saves as much as before. Otherwise
+	// other clusters could take the memory that its next change needs.
+	available := s.Limits.Memory - int(s.memoryUsed.Load()) + s.stateOf(cluster).reservedBytes
+	share := max(min(available, s.Limits.Memory/largestShare), s.Limits.Memory/smallestShare)
 	chosen = s.Import().Select(cluster, p, share)
 	return chosen, max(chosen.Memory, p.Bytes)
 }
 
-// Budget returns that of the local cluster's part. The memory of its receivers is unknown, so it assumes the proportion in the chart:
-// agents and name servers have half as much as this watcher, which is as much as its table has.
+// Budget returns how much the local cluster may publish. The memory of its receivers is unknown, so it assumes the
+// chart's proportions: an agent or a name server has half of a watcher's memory, which equals Limits.Memory.
 func (s *Store) Budget() budget.Budget {
 	receiver := part.LimitsFor(s.Limits.Memory)
 	return budget.New(receiver, receiver.Memory/largestShare)
@@ -80,7 +90,7 @@ func (s *Store) Budget() budget.Budget {
 // memoryWithoutLimit is assumed where nothing limits the process's memory.
 const memoryWithoutLimit = 1 << 30
 
-// DefaultLimits returns the limits of a process with this one's memory.
+// DefaultLimits derives the limits from the memory that this process may use.
 func DefaultLimits() part.Limits {
 	memory := memlimit.Read()
 	return part.LimitsFor(cmp.Or(memory.Go, memory.Usable(), memoryWithoutLimit))

@@ -10,35 +10,39 @@ import (
 	"github.com/isthmus-dns/isthmus/internal/model/finding"
 )
 
-// OverQuota returns a finding for each cluster of which the table lacks a service for that reason, or any export if service is "".
+// OverQuota returns a finding for each cluster whose quota keeps the service out of the table. If service is "", it
+// returns one for each cluster that exceeds a quota.
 func (s *Store) OverQuota(service discovery.Key) (all []finding.Finding) {
 	for name, c := range s.clusters.Range {
-		now := c.state.Load()
-		if now.head == nil || now.selection == nil || now.selection.Excess == nil {
+		current := c.state.Load()
+		if current.head == nil || current.selection == nil || current.selection.Excess == nil {
 			continue
 		}
-		if _, lacks := slices.BinarySearch(now.selection.Excess.Services, service); lacks || service == "" {
-			all = append(all, describeExcess(name, now.selection))
+		if _, lacks := slices.BinarySearch(current.selection.Excess.Services, service); lacks || service == "" {
+			all = append(all, describeExcess(name, current.selection))
 		}
 	}
+
 	slices.SortFunc(all, func(a, b finding.Finding) int { return strings.Compare(a.Subject.Cluster, b.Subject.Cluster) })
 	return all
 }
 
-func describeExcess(cluster string, chosen *part.Selection) finding.Finding {
-	x := chosen.Excess
+// describeExcess says which quota a cluster exceeds, and names some of the services that are left out.
+func describeExcess(cluster string, selection *part.Selection) finding.Finding {
+	excess := selection.Excess
 	f := finding.Finding{
 		Code: finding.QuotaExceeded, Subject: finding.Subject{Cluster: cluster},
-		Text:   fmt.Sprintf("%s exceeds its quota of %s, so this cluster leaves out %d of its exports", cluster, x.Quota, chosen.LeftOut),
+		Text: fmt.Sprintf("%s exceeds its quota of %s, so this cluster leaves out %d of its exports",
+			cluster, excess.Quota, selection.LeftOut),
 		Remedy: `export less there, or raise import.rules or the memory here ("Limits" in docs/operation.md)`,
 	}
-	if x.IsConfigured {
+	if excess.IsConfigured {
 		f.Severity = finding.Note
 	}
 
 	const examples = 3
 	var names []string
-	for _, service := range x.Services[:min(len(x.Services), examples)] {
+	for _, service := range excess.Services[:min(len(excess.Services), examples)] {
 		namespace, name := service.Split()
 		names = append(names, Truncate(namespace)+"/"+Truncate(name))
 	}

@@ -1,14 +1,8 @@
 package store
 
 import (
-	"context"
-	"crypto/sha256"
-	"encoding/hex"
 	"errors"
 	"fmt"
-	"log/slog"
-	"slices"
-	"strings"
 
 	"github.com/isthmus-dns/isthmus/gossip/part"
 	"github.com/isthmus-dns/isthmus/gossip/trust"
@@ -26,40 +20,41 @@ var (
 // ErrDeposed means that another watcher of the local cluster has taken a higher epoch.
 var ErrDeposed = errors.New("another watcher publishes under a higher epoch")
 
-// LogRefusal logs what was not taken from a cluster, or is left out of its part.
-func LogRefusal(log *slog.Logger, cluster string, err error) {
-	if omission := part.Omission(""); errors.As(err, &omission) {
-		log.Info("record left out", "event", "refused", "cluster", Truncate(cluster), "reason", err)
-		return
-	}
-	log.Warn("record refused", "event", "refused", "cluster", Truncate(cluster), "error", err)
-}
-
-// Truncate bounds untrusted text for logs.
-func Truncate(s string) string {
-	if len(s) > 80 {
-		return s[:80] + "…"
-	}
-	return s
-}
-
 // Alarms are the reasons that network faults cannot cause: two processes publish as one cluster.
 var Alarms = []string{"equivocation", "cloned"}
 
-// reasons are the metric labels of errors.
+// reasons maps each metric label to its error.
 var reasons = map[string]error{
-	"malformed": part.ErrMalformed, "clusterset": errForeign, "impostor": part.ErrImpostor,
-	"limit": part.ErrTooLarge, "clusters": ErrTooMany, "equivocation": ErrEquivocation,
-	"cloned": ErrCloned, "root": part.ErrRoot, "layout": part.ErrLayout, "retired": ErrRetired,
-	"denied": part.ErrDenied, "namespace": part.ErrNamespace, "quota": part.ErrQuota, "aliases": part.ErrAlias,
-	"owner": part.ErrOwner, "network": part.ErrNetwork,
-	"signature": trust.ErrBadSignature,
+	// Invalid data
+	"malformed":  part.ErrMalformed,
+	"clusterset": errForeign,
+	"impostor":   part.ErrImpostor,
+	"signature":  trust.ErrBadSignature,
+	"root":       part.ErrRoot,
+	"layout":     part.ErrLayout,
+
+	// Conflicts
+	"equivocation": ErrEquivocation,
+	"cloned":       ErrCloned,
+	"retired":      ErrRetired,
+
+	// Limits
+	"limit":    part.ErrTooLarge,
+	"clusters": ErrTooMany,
+
+	// Import rules
+	"denied":    part.ErrDenied,
+	"namespace": part.ErrNamespace,
+	"quota":     part.ErrQuota,
+	"aliases":   part.ErrAlias,
+	"owner":     part.ErrOwner,
+	"network":   part.ErrNetwork,
 }
 
 // Reason returns an error's metric label.
 func Reason(err error) string {
-	for reason, is := range reasons {
-		if errors.Is(err, is) {
+	for reason, sentinel := range reasons {
+		if errors.Is(err, sentinel) {
 			return reason
 		}
 	}
@@ -75,46 +70,17 @@ const otherReason = "record"
 // IsRefusal distinguishes invalid data from a connection error.
 func IsRefusal(err error) bool { return Reason(err) != otherReason }
 
-// At the debug level, watchers and agents log each version when it becomes current. So the log tells what a name was at
-// any time, here and elsewhere.
-
-// loggedSum is how many bytes of a hash are enough to see a difference.
-const loggedSum = 8
-
-// maxLoggedKeys bounds a line. Parts have up to 200,000 keys.
-const maxLoggedKeys = 2000
-
-// logCommit logs how a part has changed.
-func logCommit(log *slog.Logger, h *part.Head, from, to *part.Part) {
-	if !log.Enabled(context.Background(), slog.LevelDebug) {
-		return // comparing parts is not free
+// reportOmission reports a record that is not in the table. It names the record only if its owner can fix the cause:
+// a quota leaves out too many records to name them.
+func (s *Store) reportOmission(cluster, key string, why error) {
+	if !isOmission(why) || errors.Is(why, part.ErrOwner) {
+		why = fmt.Errorf("%s: %w", Truncate(key), why)
 	}
-	changed, removed := part.Diff(from, to)
-	keys := make([]string, 0, len(changed))
-	for _, it := range changed {
-		sum := sha256.Sum256(it.Value)
-		keys = append(keys, it.Key+"@"+hex.EncodeToString(sum[:loggedSum]))
-	}
-	log.Debug("part committed", "cluster", h.Cluster, "uid", Truncate(h.Uid), "epoch", h.Epoch, "seq", h.Seq,
-		"root", hex.EncodeToString(h.Root[:loggedSum]), "items", to.Items, "changed", formatKeys(keys), "removed", formatKeys(removed))
+	s.Refused(cluster, why)
 }
 
-// formatKeys returns the first keys by name, and how many more there are.
-func formatKeys(keys []string) string {
-	slices.Sort(keys)
-	if more := len(keys) - maxLoggedKeys; more > 0 {
-		keys = append(keys[:maxLoggedKeys:maxLoggedKeys], fmt.Sprintf("+%d", more))
-	}
-	return strings.Join(keys, " ")
-}
-
-// logRetirement logs that a cluster was retired, or may come back.
-func logRetirement(log *slog.Logger, h, was *part.Head) {
-	switch {
-	case was == nil || was.Retired == h.Retired:
-	case h.Retired:
-		log.Warn("cluster was retired, its services are gone", "event", "cluster-retired", "cluster", h.Cluster, "uid", Truncate(h.Uid), "epoch", h.Epoch)
-	default:
-		log.Info("cluster is not retired any more", "event", "cluster-back", "cluster", h.Cluster, "uid", Truncate(h.Uid), "epoch", h.Epoch)
-	}
+// isOmission reports whether an error comes from the import rules, as opposed to invalid data.
+func isOmission(err error) bool {
+	var omission part.Omission
+	return errors.As(err, &omission)
 }

@@ -2,11 +2,18 @@
 //
 // Versions come from announcements, pulls, snapshots or the local publisher. The store verifies them and keeps whole
 // parts, so that they can be forwarded. It knows neither peers nor agents, and reports changes through callbacks.
+//
+// A cluster's part is the set of records that it publishes. The part's head is signed, and has its version (epoch and
+// sequence number), a heartbeat counter and the root hash of the records. An announcement carries a head, and may carry
+// a delta: the records that have changed. A retirement is a head without records that gives up the cluster's name.
+//
+// Start at [Store.Accept] in accept.go. It refuses contradictory heads (conflict.go), makes the new version current
+// (commit.go), and writes the records that the rules accept (policy.go) to the table (table.go). sweep.go drops
+// clusters that are gone.
 package store
 
 import (
 	"cmp"
-	"fmt"
 	"log/slog"
 	"slices"
 	"strings"
@@ -30,56 +37,27 @@ type Config struct {
 	Log      *slog.Logger
 	// FollowsWatcher is set for agents. Where two clusters claim one name, an agent takes the one that its watcher has.
 	FollowsWatcher bool
-	// KeepLocal keeps the local cluster's last records in the table while its part is empty, as a retirement and its undo leave it.
+	// KeepLocal keeps the local cluster's last records in the table while its part is empty. That is the case after a
+	// retirement, and right after a retirement is undone.
 	KeepLocal bool
 	// Refused is called for data that is refused or omitted from the table.
 	Refused func(cluster string, err error)
-	// Joined is called with names that other clusters already export. It may be nil.
+	// Joined is called with a cluster's new names that other clusters already export. It may be nil.
 	Joined func(cluster string, names []string)
 	// Committed is called for each new version. It may be nil.
 	Committed func(Commit)
 }
 
-// Store is safe for concurrent use.
+// Store holds the latest part of each cluster. It is safe for concurrent use.
 type Store struct {
 	Config
-	clusters   *xsync.MapOf[string, *cluster] // never removed
-	local      atomic.Pointer[Claim]          // nil until claimed
-	members    atomic.Pointer[members]        // nil: not known
-	rules      atomic.Pointer[part.Import]
-	memoryMu   sync.Mutex   // held while a cluster gets its share of the memory
-	memoryUsed atomic.Int64 // the sum of these shares less what is saved, in bytes
-}
+	clusters *xsync.MapOf[string, *cluster] // by name; entries are never removed
+	local    atomic.Pointer[Claim]          // the local cluster's identity; nil before Claim
+	members  atomic.Pointer[members]        // nil before SetMembers
+	rules    atomic.Pointer[part.Import]
 
-// cluster holds one cluster's part. Writers hold mu, for a long time if the part is large. Readers load the state
-// without a lock.
-type cluster struct {
-	mu       sync.Mutex
-	state    atomic.Pointer[state]     // written while mu is held
-	lastSeen atomic.Pointer[time.Time] // when the last message came; nil if none has
-}
-
-// state is what there is of a cluster at one moment. It is immutable.
-type state struct {
-	head *part.Head // nil: we have no part of it
-	// forgotten is the last head of a cluster that was unreachable for too long. It keeps peers from restoring the
-	// cluster.
-	forgotten      *part.Head
-	part           *part.Part      // all that the cluster publishes
-	selection      *part.Selection // what the table has of it
-	memory         int             // bytes of memory that this needs at most
-	saved          int             // bytes of them that it leaves to others, because its records are alike
-	receivedAt     time.Time       // when the head came, also by a pull
-	untrustedSince time.Time       // when the signer's CA was found removed; zero while it is trusted
-	throttledUntil time.Time       // until when no change is taken, see overQuotaInterval
-	delay          time.Duration   // from publishing the last change until the table had it, by two clocks; zero if none has come
-}
-
-// updateState replaces the state. The caller holds the lock.
-func (c *cluster) updateState(edit func(*state)) {
-	next := *c.state.Load()
-	edit(&next)
-	c.state.Store(&next)
+	memoryMu   sync.Mutex   // held while a cluster reserves its share of the memory
+	memoryUsed atomic.Int64 // reservedBytes minus savedBytes, summed over all clusters
 }
 
 // New creates an empty store.
@@ -89,12 +67,14 @@ func New(c Config) *Store {
 		c.Limits = DefaultLimits()
 	}
 	c.Table.LimitEntries(c.Limits.Memory / memoryPerEntry)
+
 	if c.Joined == nil {
 		c.Joined = func(string, []string) {}
 	}
 	if c.Committed == nil {
 		c.Committed = func(Commit) {}
 	}
+
 	s := &Store{Config: c, clusters: xsync.NewMapOf[string, *cluster]()}
 	s.rules.Store(&part.Import{})
 	return s
@@ -105,20 +85,10 @@ func (s *Store) Cluster() string { return s.Identity.ID().Cluster }
 
 func (s *Store) isLocal(cluster string) bool { return cluster == s.Cluster() }
 
-var emptyState = &state{part: part.Empty}
-
-// stateOf returns a cluster's state without making an entry for it.
-func (s *Store) stateOf(cluster string) *state {
-	if c, ok := s.clusters.Load(cluster); ok {
-		return c.state.Load()
-	}
-	return emptyState
-}
-
 // Get returns a cluster's head and part. They are nil and empty if it is unknown.
 func (s *Store) Get(cluster string) (*part.Head, *part.Part) {
-	now := s.stateOf(cluster)
-	return now.head, now.part
+	current := s.stateOf(cluster)
+	return current.head, current.part
 }
 
 // Head returns a cluster's head, nil if it is unknown.
@@ -130,14 +100,16 @@ func (s *Store) Retired(cluster string) bool {
 	return h != nil && h.Retired
 }
 
-// Retirements returns the heads of the other clusters that are retired, the latest first.
+// Retirements returns the heads of the retired remote clusters, the latest first.
 func (s *Store) Retirements() (out []*part.Head) {
 	for name, c := range s.clusters.Range {
 		if h := c.state.Load().head; h != nil && h.Retired && !s.isLocal(name) {
 			out = append(out, h)
 		}
 	}
-	slices.SortFunc(out, func(a, b *part.Head) int { // epochs follow the clock
+
+	// Apart from the steps that retirements add, epochs follow the clock.
+	slices.SortFunc(out, func(a, b *part.Head) int {
 		return cmp.Or(cmp.Compare(b.Epoch%RetireStep, a.Epoch%RetireStep), strings.Compare(a.Cluster, b.Cluster))
 	})
 	return out
@@ -145,21 +117,25 @@ func (s *Store) Retirements() (out []*part.Head) {
 
 // LastHead returns a cluster's head, also if the cluster is forgotten.
 func (s *Store) LastHead(cluster string) (h *part.Head, forgotten bool) {
-	now := s.stateOf(cluster)
-	return cmp.Or(now.head, now.forgotten), now.head == nil
+	current := s.stateOf(cluster)
+	return cmp.Or(current.head, current.forgotten), current.head == nil
 }
 
-// Heads returns all heads by cluster name, those of retired clusters last: a peer that is far away may not get that
-// far.
+// Heads returns all heads, sorted by cluster name. Those of retired clusters come last, because a distant peer may not
+// read the whole list.
 func (s *Store) Heads() (out []*part.Head) {
 	for _, c := range s.clusters.Range {
 		if h := c.state.Load().head; h != nil {
 			out = append(out, h)
 		}
 	}
+
 	slices.SortFunc(out, func(a, b *part.Head) int {
-		if a.Retired != b.Retired {
-			return map[bool]int{false: -1, true: 1}[a.Retired]
+		switch {
+		case a.Retired && !b.Retired:
+			return 1
+		case b.Retired && !a.Retired:
+			return -1
 		}
 		return strings.Compare(a.Cluster, b.Cluster)
 	})
@@ -193,12 +169,12 @@ func (s *Store) Heard(cluster string) (time.Time, bool) {
 	return time.Time{}, false
 }
 
-// Delays returns how long the last change of each other cluster took to get here.
+// Delays returns how long the last change of each remote cluster took to reach the table.
 func (s *Store) Delays() map[string]time.Duration {
 	all := map[string]time.Duration{}
 	for name, c := range s.clusters.Range {
-		if now := c.state.Load(); now.head != nil && now.delay > 0 && !s.isLocal(name) {
-			all[name] = now.delay
+		if current := c.state.Load(); current.head != nil && current.delay > 0 && !s.isLocal(name) {
+			all[name] = current.delay
 		}
 	}
 	return all
@@ -207,31 +183,4 @@ func (s *Store) Delays() map[string]time.Duration {
 // ThrottledFor returns how long a cluster's updates are still throttled because it exceeds its quotas.
 func (s *Store) ThrottledFor(cluster string) time.Duration {
 	return time.Until(s.stateOf(cluster).throttledUntil)
-}
-
-// namesPerCluster is how many names may come and go for each cluster that there may be at once. The last head of a
-// cluster that is gone takes 1.5 KB. It keeps older ones from coming back.
-const namesPerCluster = 16
-
-// cluster returns a cluster's entry, which it makes if need be.
-func (s *Store) cluster(name string) (*cluster, error) {
-	if c, ok := s.clusters.Load(name); ok {
-		return c, nil
-	}
-	if s.clusters.Size() >= namesPerCluster*s.Limits.Clusters {
-		return nil, fmt.Errorf("cluster %s: %w", name, ErrTooMany)
-	}
-	fresh := &cluster{}
-	fresh.state.Store(&state{part: part.Empty, selection: part.Everything(name, part.Empty)})
-	c, _ := s.clusters.LoadOrStore(name, fresh)
-	return c, nil
-}
-
-// lock returns a cluster's entry and locks it. The caller unlocks it.
-func (s *Store) lock(name string) (*cluster, error) {
-	c, err := s.cluster(name)
-	if err == nil {
-		c.mu.Lock()
-	}
-	return c, err
 }

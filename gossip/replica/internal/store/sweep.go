@@ -12,13 +12,16 @@ import (
 )
 
 const (
-	// DefaultForget is how long a cluster may be unreachable before it is dropped: a day leaves time to repair what broke at
-	// night.
+	// DefaultForget is how long a cluster may be unreachable before it is dropped: a day leaves time to repair what
+	// broke at night.
 	DefaultForget = 24 * time.Hour
+
 	// MinForget is longer than any restart or failover takes.
 	MinForget = 10 * time.Minute
-	// sweepInterval is how soon after its time a cluster is dropped.
+
+	// sweepInterval is the longest that an expired cluster waits to be dropped.
 	sweepInterval = time.Minute
+
 	// caRemovalGrace is how long a part stays after its CA was removed. Its cluster signs again as soon as it has a new
 	// certificate, and Secrets take some minutes to reach all Pods.
 	caRemovalGrace = 10 * time.Minute
@@ -33,8 +36,8 @@ type Sweeper struct {
 	// partitioned.
 	Partitioned bool
 
-	verifiedRoots any  // the roots with which all heads were verified
-	hasUntrusted  bool // some heads no longer chain to a trusted CA
+	verifiedCAs  any  // the CA bundle with which all heads were last verified
+	hasUntrusted bool // some heads no longer chain to a trusted CA
 }
 
 // Dropped is a cluster that is gone.
@@ -46,12 +49,15 @@ type Dropped struct {
 // Run sweeps every minute, and immediately after a revocation, until ctx ends. It calls swept with each result.
 func (w *Sweeper) Run(ctx context.Context, swept func(gone []Dropped)) {
 	tick := time.Tick(sweepInterval)
-	for generation := 0; ; {
+	generation := 0 // of the revocations that have been applied
+	for {
+		// Subscribe before reading the ledger, so that no revocation is missed.
 		changed := w.Store.Identity.Changed()
-		if now := w.Store.Identity.Ledger().Generation(); now != generation {
-			generation = now
+		if latest := w.Store.Identity.Ledger().Generation(); latest != generation {
+			generation = latest
 			swept(w.dropRevoked())
 		}
+
 		select {
 		case <-ctx.Done():
 			return
@@ -64,61 +70,72 @@ func (w *Sweeper) Run(ctx context.Context, swept func(gone []Dropped)) {
 
 // Sweep drops the clusters that have been unreachable for too long, and those whose CA was removed from the bundle.
 func (w *Sweeper) Sweep() (gone []Dropped) {
-	now, forget := time.Now(), w.Forget()
-	if roots := w.Store.Identity.Roots(); roots != w.verifiedRoots || w.hasUntrusted {
-		w.verifiedRoots = roots
+	now := time.Now()
+	forget := w.Forget()
+
+	if roots := w.Store.Identity.Roots(); roots != w.verifiedCAs || w.hasUntrusted {
+		w.verifiedCAs = roots
 		for _, cluster := range w.dropUntrusted(now) {
 			w.Store.Log.Warn("cluster dropped: its CA is no longer trusted", "event", "cluster-left", "cluster", cluster)
 			gone = append(gone, Dropped{cluster, "root"})
 		}
 	}
-	w.Store.reselect(func(now *state) bool { return now.selection.LeftOut > 0 }) // memory may have been freed
-	was := w.Partitioned
+
+	// Memory may have become free for services that were left out.
+	w.Store.reselect(func(st *state) bool { return st.selection.LeftOut > 0 })
+
+	wasPartitioned := w.Partitioned
 	for _, cluster := range w.forgetUnreachable(now, forget) {
 		w.Store.Log.Warn("cluster forgotten", "event", "cluster-left", "cluster", cluster, "silent_for", forget.String())
 		gone = append(gone, Dropped{cluster, "silent"})
 	}
-	if w.Partitioned && !was {
+	if w.Partitioned && !wasPartitioned {
 		w.Store.Log.Warn("most remote clusters became unreachable together: assuming a network partition and keeping their records")
 	}
 	return gone
 }
 
-// forgetUnreachable forgets the clusters that have been unreachable for too long. It forgets none while the local cluster is the
-// one that is cut off.
+// forgetUnreachable forgets the clusters that have been unreachable for too long. It forgets none while the local
+// cluster is the one that is cut off.
 //
 // With two clusters, no third one shows which is partitioned. The remote one is dropped if the local watchers see each
 // other and none of its gateways is up. Its names are unusable then, and return with its next heartbeat.
 func (w *Sweeper) forgetUnreachable(now time.Time, forget time.Duration) (gone []string) {
-	var since []time.Duration
-	connected := false
+	var ages []time.Duration // for each active remote cluster, the time since its last activity
+	seesLocalLeader := false
 	for name, c := range w.Store.clusters.Range {
 		age := now.Sub(c.lastActivity())
 		if w.Store.isLocal(name) {
-			connected = age < locality.SilentAfter
+			seesLocalLeader = age < locality.SilentAfter
 			continue
 		}
-		if h := c.state.Load().head; h == nil || h.Retired { // retired ones send no heartbeats
+		if !c.state.Load().isActive() { // retired clusters send no heartbeats
 			continue
 		}
-		since = append(since, age)
+
+		ages = append(ages, age)
 		if age >= forget {
 			gone = append(gone, name)
 		}
 	}
-	was := w.Partitioned
-	_, w.Partitioned = locality.Judge(since)
-	if len(since) == 1 && len(gone) == 1 && connected && !w.GatewayUp(gone[0]) {
+
+	wasPartitioned := w.Partitioned
+	_, w.Partitioned = locality.Judge(ages)
+	isOnlyRemoteDead := len(ages) == 1 && len(gone) == 1 && seesLocalLeader && !w.GatewayUp(gone[0])
+	if isOnlyRemoteDead {
 		w.Partitioned = false
-	} else if w.Partitioned || was { // after a partition, some clusters are seen later than others
+	} else if w.Partitioned || wasPartitioned {
+		// Skip the first sweep after a partition too, because some clusters are seen again later than others.
 		return nil
 	}
+
+	// Forget checks again under the cluster's lock, and keeps a cluster that was seen meanwhile.
 	gone = slices.DeleteFunc(gone, func(cluster string) bool { return !w.Store.Forget(cluster, now.Add(-forget)) })
 	slices.Sort(gone)
 	return gone
 }
 
-// lastActivity returns when a cluster's head came, or a message about it.
+// lastActivity returns when a cluster's head or its last message arrived, whichever is later.
 func (c *cluster) lastActivity() time.Time {
 	at := c.state.Load().receivedAt
 	if heard := c.lastSeen.Load(); heard != nil && heard.After(at) {
@@ -129,21 +146,24 @@ func (c *cluster) lastActivity() time.Time {
 
 // Forget drops a cluster and remembers its head, unless it was seen after since. It reports whether it did.
 func (s *Store) Forget(cluster string, since time.Time) bool {
-	c, err := s.lock(cluster)
+	c, err := s.lockCluster(cluster)
 	if err != nil {
-		return false // not of a cluster that is there
+		return false // the cluster is unknown
 	}
 	defer c.mu.Unlock()
+
 	last := c.state.Load().head
 	if last == nil || c.lastActivity().After(since) {
 		return false
 	}
+
 	s.drop(c, cluster)
-	c.updateState(func(now *state) { now.forgotten = last })
+	c.updateState(func(next *state) { next.forgotten = last })
 	return true
 }
 
-// dropRevoked drops the parts that a revoked key has signed, because a thief may have written them. The local part stays.
+// dropRevoked drops the parts that a revoked key has signed, because a thief may have written them. The local part
+// stays.
 func (w *Sweeper) dropRevoked() (gone []Dropped) {
 	for _, revocation := range w.Store.Identity.Ledger().Revocations() {
 		name := revocation.Cluster
@@ -151,12 +171,13 @@ func (w *Sweeper) dropRevoked() (gone []Dropped) {
 		if !ok || w.Store.isLocal(name) {
 			continue
 		}
+
 		c.mu.Lock()
-		now := c.state.Load()
-		if w.isRevoked(now.forgotten) {
+		current := c.state.Load()
+		if w.isRevoked(current.forgotten) {
 			c.updateState(func(next *state) { next.forgotten = nil })
 		}
-		if w.isRevoked(now.head) {
+		if w.isRevoked(current.head) {
 			w.Store.drop(c, name)
 			w.Store.Log.Warn("cluster dropped: its certificate was revoked", "event", "cluster-left", "cluster", name)
 			gone = append(gone, Dropped{name, "revoked"})
@@ -182,23 +203,25 @@ func (w *Sweeper) dropUntrusted(now time.Time) (gone []string) {
 		if w.Store.isLocal(h.Cluster) {
 			continue
 		}
-		_, err := part.Verify(w.Store.Identity, h.Head, h.Signed)
-		c, busy := w.Store.lock(h.Cluster)
-		if busy != nil {
-			continue // not of a cluster that is there
+
+		_, verifyErr := part.Verify(w.Store.Identity, h.Head, h.Signed)
+		c, err := w.Store.lockCluster(h.Cluster)
+		if err != nil {
+			continue // the cluster is unknown
 		}
-		switch was := c.state.Load(); {
-		case was.head != h:
-		case err == nil:
+
+		switch current := c.state.Load(); {
+		case current.head != h: // the head was replaced or dropped meanwhile
+		case verifyErr == nil:
 			c.updateState(func(next *state) { next.untrustedSince = time.Time{} })
-		case !was.untrustedSince.IsZero() && now.Sub(was.untrustedSince) >= caRemovalGrace:
+		case current.untrustedSince.IsZero(): // the grace period starts
+			w.hasUntrusted = true
+			c.updateState(func(next *state) { next.untrustedSince = now })
+		case now.Sub(current.untrustedSince) < caRemovalGrace:
+			w.hasUntrusted = true
+		default:
 			w.Store.drop(c, h.Cluster)
 			gone = append(gone, h.Cluster)
-		default:
-			w.hasUntrusted = true
-			if was.untrustedSince.IsZero() {
-				c.updateState(func(next *state) { next.untrustedSince = now })
-			}
 		}
 		c.mu.Unlock()
 	}

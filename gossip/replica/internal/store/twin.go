@@ -10,13 +10,14 @@ import (
 	"github.com/isthmus-dns/isthmus/gossip/replica/wire"
 )
 
-// Twins are clusters with one name and one declared uid, such as two that were built from the same Git repository. Their heads
-// differ in the instance. Epochs still order all their versions, and tenures decide which twin may publish.
+// Twins are clusters with the same name and the same declared uid, such as two that were built from one Git repository.
+// Their heads differ in the instance: the uid that a cluster would have if it declared none. Epochs still order all
+// their versions, and tenures decide which twin may publish.
 
 // Tenure is an instance's claim to its cluster's name.
 type Tenure struct {
 	Instance string
-	Since    uint64 // the epoch in which it took the name; 0: it never had it
+	Since    uint64 // the epoch in which the instance took the name; 0 if it never has
 }
 
 // TenureOf returns the claim of a head's publisher.
@@ -24,7 +25,8 @@ func TenureOf(w *wire.Head) Tenure {
 	return Tenure{Instance: cmp.Or(w.Instance, w.Uid), Since: w.Tenure}
 }
 
-// Precedes reports whether t is the better claim. That is the older one, unless an operator has handed the name over since.
+// Precedes reports whether t is the better claim. That is the older one, unless an operator has handed the name over
+// since.
 func (t Tenure) Precedes(other Tenure) bool {
 	switch {
 	case other.Since == 0, RetirementBetween(other.Since, t.Since):
@@ -37,17 +39,20 @@ func (t Tenure) Precedes(other Tenure) bool {
 	return t.Instance < other.Instance
 }
 
-// WasHandedTo reports whether a retirement has ended t in favour of other. A cluster that has published without knowing of an
-// earlier retirement is below it too, but its epochs are later by the clock.
+// WasHandedTo reports whether a retirement has ended t in favour of other. The distance of their epochs does not prove
+// that: t may have begun after a retirement of which its cluster did not know. So t must also be earlier by the clock,
+// which is what remains of an epoch without the RetireSteps.
 func (t Tenure) WasHandedTo(other Tenure) bool {
 	isEarlierByClock := (other.Since-t.Since)%RetireStep < RetireStep/2
 	return t.Since != 0 && RetirementBetween(t.Since, other.Since) && isEarlierByClock
 }
 
-// RetirementBetween reports whether the name was retired between two of its epochs. Nothing else raises an epoch so far.
+// RetirementBetween reports whether the name was retired between two of its epochs. Nothing else raises an epoch so
+// far.
 func RetirementBetween(earlier, later uint64) bool { return later > earlier+RetireStep/2 }
 
-// areTwins reports whether two heads of one name come from twins. Older releases publish no tenure, and cannot be told apart.
+// areTwins reports whether two heads of one name come from twins. Older releases publish no tenure, and cannot be told
+// apart.
 func areTwins(a, b *wire.Head) bool {
 	return a.Uid == b.Uid && a.Tenure != 0 && b.Tenure != 0 && TenureOf(a).Instance != TenureOf(b).Instance
 }
@@ -55,35 +60,13 @@ func areTwins(a, b *wire.Head) bool {
 // SameCluster reports whether two heads of one name come from the same cluster.
 func SameCluster(a, b *wire.Head) bool { return a.Uid == b.Uid && !areTwins(a, b) }
 
-// ConflictError refuses a verified head because another cluster has the same name. It wraps ErrCloned.
-type ConflictError struct {
-	Head   *part.Head
-	IsTwin bool
-	text   string
-}
-
-func (e *ConflictError) Error() string { return e.text }
-
-func (e *ConflictError) Unwrap() error { return ErrCloned }
-
-// localConflict refuses a head that has the local cluster's name, but comes from another cluster.
-func localConflict(h *part.Head, local Claim) error {
-	if h.Uid != local.UID {
-		return &ConflictError{Head: h, text: fmt.Sprintf("%v: %s has uid %q, ours is %q", ErrCloned, h.Cluster, Truncate(h.Uid), local.UID)}
-	}
-
-	text := fmt.Sprintf("cluster name is taken by a cluster that declares the same uid: %s is the instance %q, ours is %q",
-		h.Cluster, Truncate(TenureOf(h.Head).Instance), local.InstanceID())
-	return &ConflictError{Head: h, IsTwin: true, text: text}
-}
-
 // checkTwin refuses the head of a twin, unless it may replace the cluster whose part we have.
-func checkTwin(now *state, h *part.Head) error {
-	holder, twin := TenureOf(now.head.Head), TenureOf(h.Head)
+func checkTwin(current *state, h *part.Head) error {
+	holder, twin := TenureOf(current.head.Head), TenureOf(h.Head)
 	// lastSeen would not do: the twin's announcements renew it too.
-	isSilent := time.Since(now.receivedAt) >= locality.SilentAfter
-	mayReplace := isSilent || now.head.Retired || h.Retired || twin.Precedes(holder)
-	if mayReplace && h.Epoch > now.head.Epoch {
+	isSilent := time.Since(current.receivedAt) >= locality.SilentAfter
+	mayReplace := isSilent || current.head.Retired || h.Retired || twin.Precedes(holder)
+	if mayReplace && h.Epoch > current.head.Epoch {
 		return nil
 	}
 
