@@ -12,30 +12,39 @@ const (
 	// repeatWindow is how long later announcements repeat a change, so that a watcher that missed one needs no pull.
 	// Most lost messages are resent within that time.
 	repeatWindow = 2 * time.Second
-	// repeatBytes bounds what that adds to an announcement: some four usual services.
+
+	// repeatBytes bounds the repeated changes in an announcement. About four typical services fit.
 	repeatBytes = 512
 )
 
-// change is what one version has changed.
+// change lists the keys that one version has changed or removed.
 type change struct {
 	at   time.Time
 	keys []string
 }
 
-// delta returns how a version differs from the one before it, and from those shortly before that.
+// delta returns the delta for a new version in which the given keys have changed. It repeats small recent changes, so
+// that it also applies to the versions shortly before the previous one.
 func (p *Publisher) delta(to *part.Part, keys []string) *wire.Delta {
-	d, named, budget := &wire.Delta{}, map[string]bool{}, part.MaxBytes
+	d := &wire.Delta{}
 	get := lookupIn(to, len(keys))
+	included := map[string]bool{}
+	bytesLeft := part.MaxBytes
+
 	add := func(keys []string) (fits bool) {
 		for _, key := range keys {
-			if named[key] {
+			if included[key] {
 				continue
 			}
+
 			value, exists := get(key)
-			if budget -= len(key) + len(value); budget < 0 {
+			bytesLeft -= len(key) + len(value)
+			if bytesLeft < 0 {
 				return false
 			}
-			if named[key] = true; exists {
+
+			included[key] = true
+			if exists {
 				d.Changed = append(d.Changed, &wire.Item{Key: key, Value: value})
 			} else {
 				d.Removed = append(d.Removed, key)
@@ -43,18 +52,23 @@ func (p *Publisher) delta(to *part.Part, keys []string) *wire.Delta {
 		}
 		return true
 	}
+
 	add(keys)
-	if part.MaxBytes-budget > repeatBytes { // it is not repeated, so those before it would be of no use
+	if size := part.MaxBytes - bytesLeft; size > repeatBytes {
+		// This change is too large to be repeated, and the earlier ones are useless to a watcher that misses it.
 		p.recentChanges = nil
 		return d
 	}
-	budget = repeatBytes
+
+	// Repeat as many recent changes as fit, the newest first.
+	bytesLeft = repeatBytes
 	p.recentChanges = slices.DeleteFunc(p.recentChanges, func(c change) bool { return time.Since(c.at) > repeatWindow })
 	for _, c := range slices.Backward(p.recentChanges) {
 		if !add(c.keys) {
 			break
 		}
 	}
-	p.recentChanges = append(p.recentChanges, change{time.Now(), keys})
+
+	p.recentChanges = append(p.recentChanges, change{at: time.Now(), keys: keys})
 	return d
 }

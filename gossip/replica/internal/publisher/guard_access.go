@@ -11,37 +11,46 @@ import (
 	"github.com/isthmus-dns/isthmus/gossip/replica/wire"
 )
 
+// While the guard holds a lost service (guard.go), its name must keep resolving. But the tunnel authorizes connections
+// by the published record, so any access that the source has withdrawn must disappear from that record at once.
+
 // closedAddr is a link-local address that RFC 3927 reserves. Tunnels of all releases refuse to connect to it.
 var closedAddr = netip.MustParseAddr("169.254.0.0")
 
-// heldRecord returns what is published while the guard holds the loss of a service. wanted is the source's record, nil if it
-// has none. The tunnel authorizes connections by the published record, so withdrawn access must show in it at once. The result is
-// nil if no record can express that: then the loss is not held.
-func heldRecord(published, wanted []byte) []byte {
-	was, want := &wire.Service{}, &wire.Service{}
-	if proto.Unmarshal(published, was) != nil || proto.Unmarshal(wanted, want) != nil {
+// heldRecord returns the record to publish while the guard holds the loss of a service. desiredValue is the source's
+// record, or nil if it has none. The result is nil if no record can express the withdrawn access: then the loss is not
+// held.
+func heldRecord(publishedValue, desiredValue []byte) []byte {
+	published, desired := &wire.Service{}, &wire.Service{}
+	if proto.Unmarshal(publishedValue, published) != nil || proto.Unmarshal(desiredValue, desired) != nil {
 		return nil
 	}
-	held := proto.CloneOf(was)
-	if wanted != nil {
-		held.Clients, held.ClientRules, held.CheckLocal, held.Audit = want.Clients, want.ClientRules, want.CheckLocal, want.Audit
+
+	// The rules for clients follow the source.
+	held := proto.CloneOf(published)
+	if desiredValue != nil {
+		held.Clients = desired.Clients
+		held.ClientRules = desired.ClientRules
+		held.CheckLocal = desired.CheckLocal
+		held.Audit = desired.Audit
 	}
+
+	// The Pods are withdrawn, because other Pods may get their addresses. An external service lists machines in that
+	// field, with the targets of translated ports, and they stay.
 	held.Subsets = nil
-	listsMachines := discovery.Kind(was.Kind) == discovery.KindExternal // its Endpoints, with the targets of translated ports
-	if !listsMachines {
-		held.Pods = nil // other Pods may get their addresses
+	if discovery.Kind(published.Kind) != discovery.KindExternal {
+		held.Pods = nil
 	}
-	if imports(was) || imports(want) { // so its ClusterIP must not be dialled either
-		held.Pods = &wire.ServicePods{}
+	if mayRouteToTunnel(published) || mayRouteToTunnel(desired) {
+		held.Pods = &wire.ServicePods{} // unlike nil, an empty list keeps the tunnel from dialling the ClusterIP
 	}
-	removed := func(p *wire.Port) bool {
-		return !slices.ContainsFunc(want.Ports, func(o *wire.Port) bool { return o.Port == p.Port && o.Protocol == p.Protocol })
-	}
-	if was.Tunnel && (!want.Tunnel || slices.ContainsFunc(was.Ports, removed)) {
+
+	if withdrawsTunnelAccess(published, desired) {
 		closeTunnel(held)
 	}
-	if proto.Equal(held, was) {
-		return published
+
+	if proto.Equal(held, published) {
+		return publishedValue
 	}
 	value, err := proto.MarshalOptions{Deterministic: true}.Marshal(held)
 	if err != nil || len(value) > part.MaxRecord {
@@ -50,25 +59,25 @@ func heldRecord(published, wanted []byte) []byte {
 	return value
 }
 
-// imports reports whether a service's ClusterIP may route to the tunnel.
-func imports(s *wire.Service) bool { return s.Pods != nil && !s.Pods.BesideClusterIp }
-
-// standingOf returns what the budget needs of a held record that the source no longer has. The record does not say whether its Service
-// was routed, so any that imports counts as that.
-func standingOf(key string, published []byte) record {
-	host, service := &wire.Host{}, &wire.Service{}
-	switch {
-	case hostKind.has(key) && proto.Unmarshal(published, host) == nil:
-		return record{since: host.Since}
-	case serviceKind.has(key) && proto.Unmarshal(published, service) == nil:
-		return record{since: service.ExportedAt, routed: imports(service)}
+// withdrawsTunnelAccess reports whether the source has taken a service, or one of its ports, out of the tunnel.
+func withdrawsTunnelAccess(published, desired *wire.Service) bool {
+	if !published.Tunnel {
+		return false
 	}
-	return record{}
+
+	isRemoved := func(old *wire.Port) bool {
+		isSame := func(p *wire.Port) bool { return p.Port == old.Port && p.Protocol == old.Protocol }
+		return !slices.ContainsFunc(desired.Ports, isSame)
+	}
+	return !desired.Tunnel || slices.ContainsFunc(published.Ports, isRemoved)
 }
 
-// closeTunnel changes a record so that its name still resolves in all clusters, but the tunnel refuses connections to it. It uses
-// only fields that released tunnels obey. A tunnel connects to the first cluster IP, or to the member that a client names. DNS
-// ignores the cluster IPs of external and headless services, and answers with their endpoints.
+// mayRouteToTunnel reports whether a service's ClusterIP may route to the tunnel, instead of its own Pods.
+func mayRouteToTunnel(s *wire.Service) bool { return s.Pods != nil && !s.Pods.BesideClusterIp }
+
+// closeTunnel changes a record so that its name still resolves in all clusters, but the tunnel refuses connections to
+// it. It uses only fields that released tunnels obey. A tunnel connects to the first cluster IP, or to the member that
+// a client names. DNS ignores the cluster IPs of external and headless services, and answers with their endpoints.
 func closeTunnel(s *wire.Service) {
 	if discovery.Kind(s.Kind) == discovery.KindClusterIP {
 		s.Kind = uint32(discovery.KindExternal)
@@ -78,6 +87,7 @@ func closeTunnel(s *wire.Service) {
 			}
 		}
 	}
+
 	s.ClusterIps = [][]byte{closedAddr.AsSlice()}
 	for _, e := range s.Endpoints {
 		e.Hostname = ""

@@ -3,66 +3,35 @@ package publisher
 import (
 	"context"
 	"errors"
-	"fmt"
 	"sync"
 	"time"
 
 	"github.com/isthmus-dns/isthmus/discovery/lognews"
-	"github.com/isthmus-dns/isthmus/gossip/part"
 	"github.com/isthmus-dns/isthmus/gossip/replica/internal/store"
 	"github.com/isthmus-dns/isthmus/gossip/replica/wire"
 	"github.com/isthmus-dns/isthmus/internal/pkg/wake"
 )
 
-// Epochs stores the highest epoch that this cluster ever published under.
-type Epochs interface {
-	// NextEpoch returns max(stored, atLeast) + 1 after it has stored it, by compare-and-swap where several processes
-	// may ask.
-	NextEpoch(ctx context.Context, atLeast uint64) (uint64, error)
-}
-
-// Term is implemented by [Epochs] whose term can end unnoticed: a process that was paused for longer than its Lease
-// lasts still believes that it leads. Peers that know the next leader ignore what it publishes, because its epoch is
-// lower. Holds protects the others.
-type Term interface {
-	// Holds reports whether the term may still last. It must not block.
-	Holds() bool
-}
-
-var (
-	// errNoEpochLeft means that the highest epoch that peers accept was signed with a key of the local cluster, which must
-	// have been stolen.
-	errNoEpochLeft = errors.New("no epoch is left above what was signed in this cluster's name; " +
-		"see \"Revoke certificates\" in docs/security.md")
-	// errExpired means that our term has ended, although ctx has not yet.
-	errExpired = errors.New("leadership has expired")
-)
-
 const (
+	// epochRetry is the pause between a failed term and the next attempt to take an epoch.
 	epochRetry = 2 * time.Second
-	// minPublishInterval is the least time between two versions. The first change after a quiet time does not wait.
-	minPublishInterval = 100 * time.Millisecond
-	// urgentPublishInterval is the same if a service has come, gone, or lost its last endpoint. If a thousand services do within
-	// a second, each peer gets a hundred messages.
-	urgentPublishInterval = 10 * time.Millisecond
-	// heartbeatInterval is how often an unchanged head is announced. A cluster is unreachable after three missed
-	// heartbeats.
-	heartbeatInterval = 10 * time.Second
-)
 
-// termExpired reports whether a term is known to be over.
-func termExpired(epochs Epochs) bool {
-	t, ok := epochs.(Term)
-	return ok && !t.Holds()
-}
+	// minPublishInterval is the minimum time between two versions. The first change after a quiet time does not wait.
+	minPublishInterval = 100 * time.Millisecond
+
+	// urgentPublishInterval replaces minPublishInterval if a record is added or removed, or starts or stops serving. If
+	// that happens to a thousand services within a second, each peer gets a hundred messages.
+	urgentPublishInterval = 10 * time.Millisecond
+)
 
 // Lead publishes until ctx ends. Call it while this watcher is the elected one. It takes a new epoch first, so that
 // whatever an earlier leader still sends is older than what this one publishes.
 func (p *Publisher) Lead(ctx context.Context, epochs Epochs) error {
 	defer p.problem.Store(nil)
 	log := lognews.Logger(p.config.Store.Log)
+
 	for {
-		changed := p.config.Name.Changed()
+		nameChanged := p.config.Name.Changed()
 		err := p.runTerm(ctx, epochs)
 		if ctx.Err() != nil {
 			return nil
@@ -75,11 +44,11 @@ func (p *Publisher) Lead(ctx context.Context, epochs Epochs) error {
 		p.problem.Store(&err)
 		log.Error("nothing is published", "error", err)
 
-		// A handover ends the pause, because clients wait for it. If another watcher is the rightful leader, ctx ends during the
-		// pause, or Holds returns false after it.
+		// Pause before the next term. If another watcher is the rightful leader, ctx ends during the pause, or Holds
+		// returns false after it. A handover of the cluster's name ends the pause early, because clients wait for it.
 		var handedOver <-chan struct{}
 		if errors.Is(err, store.ErrCloned) || errors.Is(err, store.ErrRetired) {
-			handedOver = changed
+			handedOver = nameChanged
 		}
 		select {
 		case <-ctx.Done():
@@ -90,23 +59,9 @@ func (p *Publisher) Lead(ctx context.Context, epochs Epochs) error {
 	}
 }
 
-// Publishes reports whether this watcher leads and has published. One that was elected and can't store its epoch, for
-// instance, does not, nor one that other clusters refuse.
-func (p *Publisher) Publishes() bool { return p.publishes.Load() && p.Problem() == nil }
-
-// Problem returns why a watcher that was elected does not publish, or nil.
-func (p *Publisher) Problem() error {
-	if err := p.problem.Load(); err != nil {
-		return *err
-	}
-	if p.publishes.Load() {
-		return p.config.Name.Taken()
-	}
-	return nil
-}
-
-// runTerm publishes under one epoch. The first version has everything that the source wants.
+// runTerm publishes under one epoch: first all desired records, and then each change.
 func (p *Publisher) runTerm(ctx context.Context, epochs Epochs) error {
+	// Wait for the desired records, and for the previous leader's part, whose epoch the new one must exceed.
 	if err := p.waitSynced(ctx); err != nil {
 		return err
 	}
@@ -114,106 +69,73 @@ func (p *Publisher) runTerm(ctx context.Context, epochs Epochs) error {
 	if err := p.config.Name.checkFree(); err != nil {
 		return err
 	}
+
 	epoch, err := p.nextEpoch(ctx, epochs)
 	if err != nil {
 		return err
 	}
 	p.config.Store.Log.Info("publishing", "cluster", p.cluster, "epoch", epoch)
-	defer p.resetGuards() // another watcher may publish next, and what is lost is judged by what is published
+
+	// Another watcher may publish after this term, which would outdate the guards' baselines.
+	defer p.resetGuards()
 	p.resetPlan()
 	if p.onTermStart != nil {
 		p.onTermStart()
 	}
-	holding, stop := context.WithCancel(ctx)
-	var holds sync.WaitGroup
-	holds.Go(func() { p.confirmHeld(holding, &p.serviceGuard) })
-	holds.Go(func() { p.confirmHeld(holding, &p.hostGuard) })
-	defer holds.Wait()
+
+	confirmCtx, stop := context.WithCancel(ctx)
+	var confirming sync.WaitGroup
+	confirming.Go(func() { p.confirmHeld(confirmCtx, &p.serviceGuard) })
+	confirming.Go(func() { p.confirmHeld(confirmCtx, &p.hostGuard) })
+	defer confirming.Wait()
 	defer stop()
+
 	p.markAllPending()
-	if err := p.publish(&wire.Head{Epoch: epoch, Seq: 1}); err != nil {
+	if err := p.publish(&wire.Head{Epoch: epoch, Seq: firstSeq}); err != nil {
 		return err
 	}
-	p.epoch.Store(epoch)
+
+	p.lastEpoch.Store(epoch)
 	p.problem.Store(nil)
-	p.publishes.Store(true)
-	defer p.publishes.Store(false)
-	wake.Notify(p.planned)
+	p.isPublishing.Store(true)
+	defer p.isPublishing.Store(false)
+	wake.Notify(p.planChanged)
+
 	return p.publishChanges(ctx, epochs, epoch)
 }
 
-// publishChanges publishes what changes until the term ends.
-func (p *Publisher) publishChanges(ctx context.Context, epochs Epochs, epoch uint64) (err error) {
-	for last := time.Now(); ; {
-		changed := p.config.Name.Changed()
+// publishChanges publishes a version for each batch of changes, until the term ends.
+func (p *Publisher) publishChanges(ctx context.Context, epochs Epochs, epoch uint64) error {
+	lastPublished := time.Now()
+	for {
+		// Subscribe before the check, so that no change is missed.
+		nameChanged := p.config.Name.Changed()
 		if _, err := p.headOfEpoch(epoch); err != nil {
 			return err
 		}
+
 		select {
 		case <-ctx.Done():
 			return nil
-		case <-changed:
+		case <-nameChanged:
+			continue
 		case <-p.wake:
-			err = p.coalesce(ctx, last)
-			switch {
-			case err != nil:
-			case termExpired(epochs):
-				err = errExpired
-			default:
-				err = p.publishPending(epoch)
-				last = time.Now()
-			}
 		}
-		if err != nil {
+
+		if err := p.coalesce(ctx, lastPublished); err != nil {
 			return err
 		}
+		if termExpired(epochs) {
+			return errExpired
+		}
+		if err := p.publishPending(epoch); err != nil {
+			return err
+		}
+		lastPublished = time.Now()
 	}
 }
 
-// nextEpoch takes an epoch above all that the local cluster has used. The Unix time in milliseconds is a lower bound,
-// in case the store was lost and no peer is reachable. A wrong clock therefore cannot prevent publishing.
-func (p *Publisher) nextEpoch(ctx context.Context, epochs Epochs) (uint64, error) {
-	if termExpired(epochs) {
-		return 0, errExpired // an epoch would depose the rightful leader
-	}
-	seen := max(p.config.Name.twinEpoch(), p.config.Name.Tenure().Since)
-	if h := p.config.Store.Head(p.cluster); h != nil {
-		seen = max(seen, h.Epoch)
-	}
-	if seen >= part.MaxEpoch { // before anything is stored that would have to be repaired, too
-		return 0, errNoEpochLeft
-	}
-	epoch, err := epochs.NextEpoch(ctx, max(seen, uint64(max(time.Now().UnixMilli(), 0))))
-	switch {
-	case err != nil:
-		return 0, err // it names the epoch
-	case epoch > part.MaxEpoch:
-		return 0, fmt.Errorf("%w: the store gave %d", errNoEpochLeft, epoch)
-	case epoch <= seen:
-		return 0, fmt.Errorf("epoch: the store gave %d, which is not above %d", epoch, seen)
-	}
-	return epoch, nil
-}
-
-// headOfEpoch returns the current head of our part if we may still publish under the given epoch.
-func (p *Publisher) headOfEpoch(epoch uint64) (*part.Head, error) {
-	h := p.config.Store.Head(p.cluster)
-	if h != nil && h.Retired && p.config.Store.Local().Owns(h) {
-		return nil, store.ErrRetired // and not another watcher's doing
-	}
-	if h == nil || h.Epoch != epoch {
-		return nil, store.ErrDeposed
-	}
-	if err := p.config.Name.takenByTwin(); err != nil {
-		return nil, err
-	}
-	if p.config.Name.twinEpoch() >= epoch {
-		return nil, errOutranked
-	}
-	return h, nil
-}
-
-// waitSynced waits for the source's whole set. Publishing less would withdraw names that still exist.
+// waitSynced waits until the source has sent all records. Publishing earlier would withdraw names that still exist.
 func (p *Publisher) waitSynced(ctx context.Context) error {
 	for {
 		p.mu.Lock()
@@ -228,18 +150,20 @@ func (p *Publisher) waitSynced(ctx context.Context) error {
 	}
 }
 
-// coalesce waits until changes may go out: at once if the last version is some time ago, and soon if something urgent
-// is among them. If ctx ends first, the next leader has to publish them, and coalesce returns an error.
-func (p *Publisher) coalesce(ctx context.Context, last time.Time) error {
-	timer := time.NewTimer(minPublishInterval - time.Since(last))
+// coalesce lets changes accumulate until minPublishInterval has passed since the last version, or urgentPublishInterval
+// if a change is urgent. If ctx ends first, it returns an error, and the next leader has to publish the changes.
+func (p *Publisher) coalesce(ctx context.Context, lastPublished time.Time) error {
+	timer := time.NewTimer(minPublishInterval - time.Since(lastPublished))
 	defer timer.Stop()
+
 	for {
 		p.mu.Lock()
 		urgent := p.urgent
 		p.mu.Unlock()
 		if urgent {
-			timer.Reset(urgentPublishInterval - time.Since(last))
+			timer.Reset(urgentPublishInterval - time.Since(lastPublished))
 		}
+
 		select {
 		case <-ctx.Done():
 			return ctx.Err()
@@ -248,4 +172,19 @@ func (p *Publisher) coalesce(ctx context.Context, last time.Time) error {
 		case <-p.wake:
 		}
 	}
+}
+
+// Publishes reports whether this watcher leads and has published. It is false, for example, for a leader that cannot
+// store its epoch, or whose heads remote clusters refuse.
+func (p *Publisher) Publishes() bool { return p.isPublishing.Load() && p.Problem() == nil }
+
+// Problem returns why a watcher that was elected does not publish, or nil.
+func (p *Publisher) Problem() error {
+	if err := p.problem.Load(); err != nil {
+		return *err
+	}
+	if p.isPublishing.Load() {
+		return p.config.Name.Taken()
+	}
+	return nil
 }

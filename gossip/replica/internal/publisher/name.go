@@ -12,16 +12,19 @@ import (
 	"github.com/isthmus-dns/isthmus/gossip/replica/internal/store"
 )
 
-// Name knows whether the local cluster's name is ours. If two clusters have one name, the first keeps it: all others refuse
-// heads with another uid. A watcher of the second cluster gets a part from its peers that has its name and another uid.
-// Then it publishes nothing until the first cluster is retired or forgotten. If it met its peers too late for that, its
-// own agents keep what it publishes. Clusters with the same uid follow the rules in twin.go.
+// Name tracks whether the local cluster's name belongs to it, or to a rival: a clone, which has another uid, or a twin,
+// which has the same uid (twin.go).
+//
+// Of two clones, the first keeps the name, because all other clusters refuse heads with another uid. A watcher of the
+// second receives the first one's head from its peers, and then publishes nothing until that cluster is retired or
+// forgotten. If it had published before it met its peers, it continues for its own agents.
 type Name struct {
 	Store   *store.Store
 	File    string // the watcher's configuration, for errors that say how to retire a cluster
-	UIDLost string // what to do if the others know the local cluster under a uid that was lost
+	UIDLost string // the remedy if remote clusters know the local one under a uid that was lost
 
-	discovery.Signal // the local part, its uid or a twin has changed, or the watcher has come further in its start
+	// Signal fires when the local part, its uid or a twin changes, and when the watcher's startup progresses.
+	discovery.Signal
 
 	mu     sync.Mutex
 	clone  rival        // a cluster with another uid
@@ -31,7 +34,7 @@ type Name struct {
 
 // rival is another cluster that publishes under the local cluster's name. The zero value is none.
 type rival struct {
-	conflict *store.ConflictError // about its latest head
+	conflict *store.ConflictError // has the rival's latest head
 	seenAt   time.Time
 	// hasAdvanced is set once a twin has sent a second head. A single one may be the last of a dead cluster.
 	hasAdvanced bool
@@ -70,10 +73,10 @@ func (n *Name) ReportConflict(conflict *store.ConflictError) {
 	n.clone = rival{conflict: conflict, seenAt: time.Now()}
 }
 
-// head returns that of the local part, or nil.
+// head returns the head of the local part, or nil.
 func (n *Name) head() *part.Head { return n.Store.Head(n.Store.Cluster()) }
 
-// Holds reports whether the local cluster's part is there.
+// Holds reports whether the store has a part under the local name that is not retired.
 func (n *Name) Holds() bool {
 	h := n.head()
 	return h != nil && !h.Retired
@@ -90,6 +93,7 @@ func (e *TakenError) Error() string { return e.ConflictError.Error() + "; " + e.
 // Taken returns a *TakenError if our name belongs to another cluster.
 func (n *Name) Taken() error { return cmp.Or(n.takenByTwin(), n.takenByClone()) }
 
+// takenByClone returns a *TakenError if peers have recently sent the head of a clone.
 func (n *Name) takenByClone() error {
 	n.mu.Lock()
 	clone := n.clone
@@ -98,12 +102,12 @@ func (n *Name) takenByClone() error {
 		return nil
 	}
 
-	from := "-c " + n.File
+	retireFlag := "-c " + n.File
 	if n.UIDLost == "" { // on Kubernetes, where a handover cannot hit the wrong cluster
-		from = "--context THIS_CLUSTER"
+		retireFlag = "--context THIS_CLUSTER"
 	}
 	const remedy = "if that cluster is permanently gone, run `isthmus retire %s %s`; if it is not, give this cluster another name%s"
-	return &TakenError{clone.conflict, fmt.Sprintf(remedy, n.Store.Cluster(), from, n.UIDLost)}
+	return &TakenError{clone.conflict, fmt.Sprintf(remedy, n.Store.Cluster(), retireFlag, n.UIDLost)}
 }
 
 // Holder returns the latest head of the cluster that has our name, or nil if no other has it.
@@ -127,7 +131,8 @@ func (n *Name) Retired() error {
 // checkFree returns why no term may begin, or nil.
 func (n *Name) checkFree() error {
 	if n.Holds() {
-		return n.takenByTwin() // older watchers would accept our heads instead of a twin's, unlike a clone's
+		// Peers refuse our heads if a clone has the name, but older watchers would accept them instead of a twin's.
+		return n.takenByTwin()
 	}
 	return cmp.Or(n.Taken(), n.Retired())
 }

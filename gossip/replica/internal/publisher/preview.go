@@ -9,12 +9,15 @@ import (
 	"github.com/isthmus-dns/isthmus/internal/model/finding"
 )
 
-// CheckHostBudget returns what a new publisher with some limits would report about the records, if it had to omit a host.
+// CheckHostBudget is a dry run of the budget. It returns the findings that a new publisher with these limits would
+// report about the records, or nil if all hosts fit.
 func CheckHostBudget(services []*discovery.Service, hosts []*discovery.Host, limits part.Limits) []finding.Finding {
-	unused := &store.Store{Config: store.Config{Limits: limits, Log: slog.New(slog.DiscardHandler)}}
+	stub := &store.Store{Config: store.Config{Limits: limits, Log: slog.New(slog.DiscardHandler)}}
 	p := &Publisher{
-		config: Config{Store: unused, Members: func(*discovery.Update) {}}, budget: unused.Budget(),
-		desired: map[string]record{}, pending: map[string]bool{},
+		config:  Config{Store: stub, Members: func(*discovery.Update) {}},
+		budget:  stub.Budget(),
+		desired: map[string]record{},
+		pending: map[string]bool{},
 	}
 	p.Update(discovery.Update{Services: services, Hosts: hosts})
 

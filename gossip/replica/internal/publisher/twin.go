@@ -9,8 +9,9 @@ import (
 	"github.com/isthmus-dns/isthmus/gossip/replica/internal/store"
 )
 
-// Of two twins (see store.Tenure), the one with the better claim publishes, and keeps its epoch above the other's. The other one
-// waits, and stands in only while the first is silent.
+// Twins are clusters that declare the same name and uid. Each has a tenure, its claim to the name (see store.Tenure).
+// The twin with the better claim publishes, and keeps its epoch above the other's. The other one takes over only while
+// the first sends no heartbeats.
 
 // errOutranked means that a twin with the worse claim has used our epoch or a higher one, so peers may have its part.
 var errOutranked = errors.New("a twin has published under a higher epoch")
@@ -19,7 +20,7 @@ var errOutranked = errors.New("a twin has published under a higher epoch")
 func (n *Name) observeTwin(conflict *store.ConflictError) {
 	h := conflict.Head
 	if local := n.Store.Local(); local.UID != h.Uid || local.Owns(h) || h.Retired {
-		return // the store has compared two heads of which this may be ours
+		return // of two conflicting heads, the store may have refused our own
 	}
 
 	n.mu.Lock()
@@ -28,6 +29,7 @@ func (n *Name) observeTwin(conflict *store.ConflictError) {
 	if last != nil && !h.NewerThan(last.Head) {
 		return
 	}
+
 	hasAdvanced := last != nil && store.SameCluster(last.Head.Head, h.Head)
 	n.twin = rival{conflict: conflict, seenAt: time.Now(), hasAdvanced: hasAdvanced}
 	n.Notify()
@@ -52,7 +54,8 @@ func (n *Name) twinEpoch() uint64 {
 
 // takenByTwin returns a *TakenError if the local cluster must leave its name to a twin.
 func (n *Name) takenByTwin() error {
-	twin, own := n.lastTwin(), n.head()
+	twin := n.lastTwin()
+	own := n.head()
 	if !twin.isCurrent(own) {
 		return nil
 	}
@@ -77,7 +80,8 @@ func (n *Name) takenByTwin() error {
 // Tenure returns the local cluster's claim to its name, which must be stored: a cluster that returns after an outage
 // finds only its twin's head. Before Claim, it returns what was restored.
 func (n *Name) Tenure() store.Tenure {
-	local, h := n.Store.Local(), n.head()
+	local := n.Store.Local()
+	h := n.head()
 	if h != nil && local.Owns(h) {
 		n.RestoreTenure(store.TenureOf(h.Head))
 	}
@@ -94,7 +98,11 @@ func (n *Name) Tenure() store.Tenure {
 func (n *Name) RestoreTenure(t store.Tenure) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	if !n.isForeign(t) && (t.Since > n.tenure.Since || n.isForeign(n.tenure)) {
+
+	if n.isForeign(t) {
+		return
+	}
+	if t.Since > n.tenure.Since || n.isForeign(n.tenure) {
 		n.tenure = t
 	}
 }

@@ -1,0 +1,110 @@
+package publisher
+
+import (
+	"bytes"
+
+	"github.com/isthmus-dns/isthmus/gossip/part"
+	"github.com/isthmus-dns/isthmus/gossip/replica/internal/budget"
+)
+
+// difference is how the next version differs from the published one.
+type difference struct {
+	changed []part.Item
+	removed []string
+
+	// These fields decide whether the budget needs a new plan: see fitsLocked.
+	usage       budget.Usage // the size of the whole next version
+	addsRecord  bool         // one of the changed records is new
+	omitsRouted bool         // an omitted Service has become routed since the plan was made
+}
+
+// takePending clears the pending keys, and returns how their records differ from the published part. It leaves out
+// losses that a guard holds, and records that exceed the budget.
+func (p *Publisher) takePending(current *part.Part) difference {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+
+	keys := p.pending
+	p.pending = map[string]bool{}
+	p.urgent = false
+
+	// The guards come first, because the records that they hold count against the budget.
+	p.updateGuardsLocked(current, keys)
+	d := p.diffLocked(current, keys)
+	if !p.fitsLocked(d) {
+		p.replanLocked(current, keys)
+		return p.diffLocked(current, keys)
+	}
+
+	if len(keys) > 0 {
+		p.outdatePlanLocked()
+	}
+	return d
+}
+
+// diffLocked compares the next values of some keys with the published part.
+func (p *Publisher) diffLocked(current *part.Part, keys map[string]bool) difference {
+	d := difference{usage: usageOf(current)}
+	get := lookupIn(current, len(keys))
+
+	for key := range keys {
+		oldValue, isPublished := get(key)
+		value, isWanted := p.nextValueLocked(key, oldValue, isPublished)
+		if p.plan.Omitted[key] {
+			isWanted = false
+			d.omitsRouted = d.omitsRouted || p.desired[key].isRouted
+		}
+		if isWanted == isPublished && bytes.Equal(oldValue, value) {
+			continue
+		}
+
+		if isPublished {
+			d.usage = d.usage.Minus(budget.Of(part.Item{Key: key, Value: oldValue}))
+		}
+		if isWanted {
+			it := part.Item{Key: key, Value: value}
+			d.changed = append(d.changed, it)
+			d.usage = d.usage.Plus(budget.Of(it))
+			d.addsRecord = d.addsRecord || !isPublished
+		} else if isPublished {
+			d.removed = append(d.removed, key)
+		}
+	}
+	return d
+}
+
+// nextValueLocked returns a key's record in the next version, regardless of the budget: the one that a guard holds, or
+// else the desired one. oldValue is the published record.
+func (p *Publisher) nextValueLocked(key string, oldValue []byte, isPublished bool) (value []byte, isWanted bool) {
+	if isPublished {
+		if held := p.heldValueLocked(key, oldValue); held != nil {
+			return held, true
+		}
+	}
+	if _, isWanted := p.desired[key]; !isWanted {
+		return nil, false
+	}
+	return p.desiredValueLocked(key), true
+}
+
+// usageOf returns how much of the budget a part takes.
+func usageOf(p *part.Part) budget.Usage {
+	return budget.Usage{Items: p.Items, Bytes: p.Bytes, Hosts: countHosts(p), HostMemory: p.HostMemory()}
+}
+
+// lookupIn returns p.Get, or an equivalent that is faster for that many keys: Get unpacks one of 256 buckets each time.
+func lookupIn(p *part.Part, keys int) func(key string) (value []byte, ok bool) {
+	const many = 1024
+	if keys < many {
+		return p.Get
+	}
+
+	values := make(map[string][]byte, p.Items)
+	for it := range p.All() {
+		values[it.Key] = it.Value
+	}
+	return func(key string) ([]byte, bool) {
+		value, ok := values[key]
+		return value, ok
+	}
+}
