@@ -6,7 +6,12 @@ import (
 	"hash/crc32"
 
 	"github.com/hashicorp/go-msgpack/v2/codec"
+
+	"github.com/isthmus-dns/isthmus/gossip/limit"
 )
+
+// The gate validates all input before memberlist decodes it, because memberlist trusts the sizes that a message claims.
+// Packets carry probes and membership changes. Streams carry push/pulls, the exchanges of whole member lists.
 
 // Message types of memberlist's wire protocol (net.go there; the numbers never
 // change). Others never pass the gate: compressed (9), encrypted (10), labeled
@@ -52,32 +57,45 @@ var (
 // splitPacket returns the messages of a packet, which share its memory. After an error
 // none of them must be used.
 func splitPacket(buf []byte) ([][]byte, error) {
-	if len(buf) > 0 && buf[0] == typeCRC { // the IEEE CRC-32 of what follows
-		if len(buf) < 5 {
+	if len(buf) > 0 && buf[0] == typeCRC {
+		const headerSize = 1 + crc32.Size // the type, and the checksum of what follows
+		if len(buf) < headerSize {
 			return nil, errTruncated
 		}
-		if binary.BigEndian.Uint32(buf[1:]) != crc32.ChecksumIEEE(buf[5:]) {
+		if binary.BigEndian.Uint32(buf[1:]) != crc32.ChecksumIEEE(buf[headerSize:]) {
 			return nil, errChecksum
 		}
-		buf = buf[5:]
+		buf = buf[headerSize:]
 	}
-	if len(buf) == 0 || buf[0] != typeCompound {
-		return [][]byte{buf}, checkMessage(buf)
+
+	if len(buf) > 0 && buf[0] == typeCompound {
+		return splitCompound(buf[1:])
 	}
-	// A compound has a count, as many lengths of two bytes, and the messages.
-	// memberlist never nests them.
-	if len(buf) < 2 || len(buf) < 2+2*int(buf[1]) {
+	return [][]byte{buf}, checkMessage(buf)
+}
+
+// splitCompound checks and returns the messages of a compound. Its body has a count of one byte, that many lengths of
+// two bytes, and the messages. memberlist never nests compounds.
+func splitCompound(body []byte) ([][]byte, error) {
+	if len(body) == 0 {
 		return nil, errTruncated
 	}
-	n := int(buf[1])
-	lengths, rest := buf[2:2+2*n], buf[2+2*n:]
-	msgs := make([][]byte, n)
+	count := int(body[0])
+	headerSize := 1 + 2*count
+	if len(body) < headerSize {
+		return nil, errTruncated
+	}
+	lengths, rest := body[1:headerSize], body[headerSize:]
+
+	msgs := make([][]byte, count)
 	for i := range msgs {
 		size := int(binary.BigEndian.Uint16(lengths[2*i:]))
 		if size > len(rest) {
 			return nil, errTruncated
 		}
-		msgs[i], rest = rest[:size:size], rest[size:]
+
+		msgs[i] = rest[:size:size]
+		rest = rest[size:]
 		if err := checkMessage(msgs[i]); err != nil {
 			return nil, err
 		}
@@ -85,16 +103,18 @@ func splitPacket(buf []byte) ([][]byte, error) {
 	return msgs, nil
 }
 
-// checkMessage checks a message in a packet.
+// checkMessage checks the type, the size and the encoding of a message in a packet.
 func checkMessage(msg []byte) error {
 	if len(msg) == 0 {
 		return errEmpty
 	}
+
 	switch msg[0] {
 	case typePing, typeIndirectPing, typeAck, typeSuspect, typeAlive, typeDead, typeNack:
 	default:
 		return errType
 	}
+
 	if len(msg) > maxControl {
 		return errTooLarge
 	}
@@ -102,17 +122,19 @@ func checkMessage(msg []byte) error {
 }
 
 // checkStream validates a message on a stream: a push/pull or, in reply to ours, an error.
-func checkStream(msg []byte, answer bool) error {
+func checkStream(msg []byte, isReply bool) error {
 	if len(msg) == 0 {
 		return errEmpty
 	}
+
 	d := decoder(msg[1:])
-	if msg[0] == typeError && answer {
+	if msg[0] == typeError && isReply {
 		return skipValue(d)
 	}
 	if msg[0] != typePushPull {
 		return errType
 	}
+
 	var header struct { // pushPullHeader in net.go
 		Nodes, UserStateLen int
 		Join                bool
@@ -123,6 +145,7 @@ func checkStream(msg []byte, answer bool) error {
 	if header.Nodes < 0 || header.Nodes > MaxMembers || header.UserStateLen != 0 {
 		return errTooLarge
 	}
+
 	for range header.Nodes {
 		if err := skipValue(d); err != nil {
 			return err
@@ -131,9 +154,8 @@ func checkStream(msg []byte, answer bool) error {
 	return nil
 }
 
-// decoder reads MessagePack as memberlist does, but from memory. memberlist's decoder
-// reads from a stream. If a value of 10 bytes claims to be a time of 4 GiB, it allocates
-// them. This one fails if a value is longer than the message.
+// decoder reads MessagePack from memory, and so fails if a value claims to be longer than the message. memberlist's own
+// decoder reads from a stream, and allocates whatever length a value claims, up to 4 GiB.
 func decoder(b []byte) *codec.Decoder { return codec.NewDecoderBytes(b, &codec.MsgpackHandle{}) }
 
 // skipValue reads one value and allocates nothing for it.
@@ -142,4 +164,27 @@ func skipValue(d *codec.Decoder) error {
 		return errEncoding
 	}
 	return nil
+}
+
+// newRateLimits returns the rate limit for each message type. Limits apply per cluster, because a cluster can have any
+// number of members, and a packet contains up to 255 messages.
+func newRateLimits() map[byte]*limit.Rate[string] {
+	// An ack piggybacks memberlist's broadcasts, each of which is sent only a few times, so a ping flood would starve
+	// other members of updates. Three watchers send 1.5 pings a second in the smallest pool, and as many indirect ones.
+	pings := limit.NewRate[string](10, 50)
+
+	// We probe about once every two seconds.
+	answers := limit.NewRate[string](50, 500)
+
+	// Every member relays suspect and dead messages, and their refutations. A well-behaved member reports a death once.
+	// When a third of 3,000 members vanish at once, a packet reports at most 200.
+	accusations := limit.NewRate[string](20, 200)
+
+	// A new alive message is relayed once. When a partition heals, 1,500 of them arrive from all sides.
+	claims := limit.NewRate[string](100, 2000)
+
+	return map[byte]*limit.Rate[string]{
+		typePing: pings, typeIndirectPing: pings, typeAck: answers, typeNack: answers,
+		typeSuspect: accusations, typeDead: accusations, typeAlive: claims,
+	}
 }

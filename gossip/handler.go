@@ -17,6 +17,14 @@ type Handler interface {
 // spread over time. A full queue takes at most 18 MiB.
 const maxQueued = 2048
 
+// queueMessage queues a message for the handler, or drops it if the queue is full.
+func (p *Pool) queueMessage(pkt Packet) {
+	p.metrics.received.Inc()
+	if !trySend(p.messages, pkt) {
+		p.metrics.dropped.WithLabelValues(dropQueueFull).Inc()
+	}
+}
+
 // deliver calls the handler until ctx ends.
 func (p *Pool) deliver(ctx context.Context) {
 	for {
@@ -24,8 +32,8 @@ func (p *Pool) deliver(ctx context.Context) {
 		case <-ctx.Done():
 			return
 		case m := <-p.messages:
-			p.cfg.Handler.HandleMessage(m.Sender, m.Buf[1:])
-		case <-p.changed:
+			p.cfg.Handler.HandleMessage(m.Sender, m.Buf[1:]) // without the type byte
+		case <-p.membersChanged:
 			p.cfg.Handler.PeersChanged()
 		}
 	}

@@ -6,10 +6,8 @@ import (
 	"errors"
 	"fmt"
 	"math/rand/v2"
-	"net"
 	"net/netip"
 	"slices"
-	"strconv"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -20,6 +18,9 @@ import (
 	"github.com/isthmus-dns/isthmus/internal/pkg/lookup"
 	"github.com/isthmus-dns/isthmus/internal/pkg/wake"
 )
+
+// A member joins the pool by exchanging member lists with any other member. It tries two kinds of targets: the
+// configured seeds (seed.go), and members that it has lost (lost.go).
 
 const (
 	// rejoinInterval is how often seeds and lost members are tried.
@@ -36,9 +37,6 @@ const (
 	// together.
 	firstRetry = 250 * time.Millisecond
 
-	// maxSeedAddrs bounds how many addresses of one seed are tried.
-	maxSeedAddrs = 16
-
 	// lostPerRound is how many lost members are tried in a round, so that a
 	// thousand of them don't cost a thousand connections every 15 s.
 	lostPerRound = 3
@@ -46,90 +44,23 @@ const (
 	// lostPerRoundIsolated replaces lostPerRound while no remote cluster is known. One reachable member reveals all
 	// others.
 	lostPerRoundIsolated = 8
-
-	// resolveTimeout is how long a member waits for the lookup of its own address, because it has a fallback. A later attempt gets
-	// the result of a slower one.
-	resolveTimeout = 5 * time.Second
 )
-
-// seed is an address to join through.
-type seed struct {
-	hostport string
-
-	mu        sync.Mutex
-	addrs     []netip.AddrPort // as last resolved
-	lastError error            // why the last join failed
-}
-
-func newSeeds(hostports []string) ([]*seed, error) {
-	var seeds []*seed
-	for _, s := range hostports {
-		if _, _, err := SplitHostPort(s); err != nil {
-			return nil, fmt.Errorf("seed %q: %w", s, err)
-		}
-		seeds = append(seeds, &seed{hostport: s})
-	}
-	return seeds, nil
-}
-
-// SetSeeds replaces the seeds of Config.Join and tries the new ones immediately. Existing members stay. After an error,
-// the old seeds stay active.
-func (p *Pool) SetSeeds(hostports []string) error {
-	seeds, err := newSeeds(hostports)
-	if err != nil {
-		return err
-	}
-	p.seeds.Store(&seeds)
-	wake.Notify(p.reseeded)
-	return nil
-}
-
-// Findings returns the seeds through which no member was reached, sorted. One reachable address per seed
-// suffices. The subject has the seed, and the cluster that [Pool.LostAt] returns for it.
-func (p *Pool) Findings() (all []finding.Finding) {
-	live := p.roster.liveAddrs()
-	for _, s := range *p.seeds.Load() {
-		s.mu.Lock()
-		addrs, err := s.addrs, s.lastError
-		s.mu.Unlock()
-		if err != nil && !slices.ContainsFunc(addrs, func(a netip.AddrPort) bool { return live[a] }) {
-			f := finding.New(finding.SeedUnreachable, "seed %s is unreachable (%w)", s.hostport, err)
-			f.Subject = finding.Subject{Cluster: p.roster.lostAt(addrs), Object: s.hostport}
-			all = append(all, f)
-		}
-	}
-	slices.SortFunc(all, func(a, b finding.Finding) int { return strings.Compare(a.Subject.Object, b.Subject.Object) })
-	return slices.CompactFunc(all, func(a, b finding.Finding) bool { return a.Subject.Object == b.Subject.Object })
-}
-
-// Unreached returns the seeds of [Pool.Findings], each with the reason.
-func (p *Pool) Unreached() map[string]string { return finding.Causes(p.Findings()) }
-
-// LostAt returns the cluster of a lost member that had an address of a seed, "" if there is none.
-func (p *Pool) LostAt(hostport string) string {
-	for _, s := range *p.seeds.Load() {
-		if s.hostport == hostport {
-			s.mu.Lock()
-			addrs := s.addrs
-			s.mu.Unlock()
-			return p.roster.lostAt(addrs)
-		}
-	}
-	return ""
-}
 
 // keepJoined joins and rejoins until ctx ends. memberlist forgets dead members, so a partition would never heal by
 // itself. Each seed has its own goroutine, so that an unreachable one does not delay the others.
 func (p *Pool) keepJoined(ctx context.Context) {
-	var all sync.WaitGroup
-	defer all.Wait()
-	all.Go(func() { p.retryLoop(ctx, p.tryLost) })
+	var wg sync.WaitGroup
+	defer wg.Wait()
+	wg.Go(func() { p.retryLoop(ctx, p.tryLost) })
+
+	// Restart the seeds' goroutines whenever SetSeeds replaces the seeds.
 	for ctx.Err() == nil {
-		current, cancel := context.WithCancel(ctx)
+		seedsCtx, cancel := context.WithCancel(ctx)
 		for _, s := range *p.seeds.Load() {
-			all.Go(func() { p.retryLoop(current, func(ctx context.Context) time.Duration { return p.trySeed(ctx, s) }) })
+			try := func(ctx context.Context) time.Duration { return p.trySeed(ctx, s) }
+			wg.Go(func() { p.retryLoop(seedsCtx, try) })
 		}
-		wake.Wait(ctx, p.reseeded)
+		wake.Wait(ctx, p.seedsChanged)
 		cancel()
 	}
 }
@@ -137,17 +68,21 @@ func (p *Pool) keepJoined(ctx context.Context) {
 // retryLoop calls try until ctx ends, and waits for the duration that it returns. While no remote cluster is known, it
 // backs off from firstRetry instead.
 func (p *Pool) retryLoop(ctx context.Context, try func(context.Context) time.Duration) {
-	alone := 0
+	isolatedRounds := 0
 	for ctx.Err() == nil {
 		wait := try(ctx)
 		if p.isIsolated() {
-			wait, alone = min(backoff.Delay(firstRetry, rejoinInterval, alone), wait), alone+1
+			wait = min(backoff.Delay(firstRetry, rejoinInterval, isolatedRounds), wait)
+			isolatedRounds++
 		} else {
-			alone = 0
+			isolatedRounds = 0
 		}
+
+		// Sleep in steps, so that the loss of a cluster cuts a long wait short.
 		for ctx.Err() == nil && wait > 0 {
 			backoff.Sleep(ctx, jitter(min(wait, rejoinInterval)))
-			if wait -= rejoinInterval; p.roster.recentlyLostCluster() {
+			wait -= rejoinInterval
+			if p.roster.recentlyLostCluster() {
 				break
 			}
 		}
@@ -175,20 +110,27 @@ func (p *Pool) trySeed(ctx context.Context, s *seed) time.Duration {
 			targets = append(targets, a.String())
 		}
 	}
+
+	// A seed is unreachable only if all of its addresses are.
 	failed := p.joinAll(targets)
 	if err == nil && len(failed) == len(addrs) {
-		if err = failed[0]; targets[0] == s.hostport { // don't repeat the address
-			err = errors.Unwrap(err)
+		err = failed[0]
+		if targets[0] == s.hostport {
+			err = errors.Unwrap(err) // the seed is an IP address, which the error need not repeat
 		}
 	}
 	if ctx.Err() != nil {
 		return 0
 	}
+
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.addrs, s.lastError = addrs, err; err != nil {
+	s.addrs = addrs
+	s.lastError = err
+	if err != nil {
 		p.log.Warn("gossip pool not joined", "through", s.hostport, "error", err.Error())
 	}
+
 	if len(targets) > 0 && len(failed) == 0 {
 		return balancedRejoinInterval
 	}
@@ -201,6 +143,7 @@ func (p *Pool) tryLost(context.Context) time.Duration {
 	if p.isIsolated() {
 		n = lostPerRoundIsolated
 	}
+
 	var targets []string
 	for _, peer := range p.roster.sampleLost(n) {
 		targets = append(targets, peer.Name+"/"+peer.Addr) // memberlist's form of a named address
@@ -216,6 +159,7 @@ func (p *Pool) joinAll(targets []string) (failed []error) {
 	for _, target := range targets {
 		go func() { results <- p.join(target) }()
 	}
+
 	for range targets {
 		if err := <-results; err != nil {
 			failed = append(failed, err)
@@ -224,69 +168,86 @@ func (p *Pool) joinAll(targets []string) (failed []error) {
 	return failed
 }
 
+// joinAttempt is a join in progress. It receives the error of its dial, because memberlist keeps only an error's text.
+type joinAttempt struct {
+	target    string
+	dialError atomic.Pointer[error]
+}
+
 // join joins through a target. Reaching this member itself is not an error.
 func (p *Pool) join(target string) error {
-	var dialError atomic.Pointer[error] // memberlist keeps only the text of an error
-	p.joining.Store(&dialError, target)
-	defer p.joining.Delete(&dialError)
+	attempt := &joinAttempt{target: target}
+	p.joining.Store(attempt, nil)
+	defer p.joining.Delete(attempt)
+
 	_, err := p.list.Join([]string{target})
 	if err == nil {
 		p.metrics.joins.WithLabelValues("ok").Inc()
 		p.log.Info("gossip pool joined", "through", target, "members", len(p.Members()))
 		return nil
 	}
-	if dialed := dialError.Load(); dialed != nil {
-		err = *dialed
+
+	if dialError := attempt.dialError.Load(); dialError != nil {
+		err = *dialError
 	}
 	if errors.Is(err, ErrSelf) {
 		return nil
 	}
 	p.metrics.joins.WithLabelValues("error").Inc()
-	// memberlist, the transport and the net package all repeat the address. The first two wrap one error.
-	text := strings.TrimPrefix(strings.TrimPrefix(cmp.Or(errors.Unwrap(err), err).Error(), "failed to join "+target+": "), "dial tcp "+target+": ")
+	return describeJoinError(target, err)
+}
+
+// recordDialError passes the error of a dial to the joins that are waiting for it.
+func (p *Pool) recordDialError(target string, err error) {
+	for key := range p.joining.Range {
+		if attempt := key.(*joinAttempt); attempt.target == target {
+			attempt.dialError.Store(&err)
+		}
+	}
+}
+
+// describeJoinError returns an error that names the target only once. memberlist, the transport and package net each
+// add the address. The first two also wrap one error.
+func describeJoinError(target string, err error) error {
+	text := cmp.Or(errors.Unwrap(err), err).Error()
+	text = strings.TrimPrefix(text, "failed to join "+target+": ")
+	text = strings.TrimPrefix(text, "dial tcp "+target+": ")
 	return fmt.Errorf("%s: %w", target, finding.Finding{Code: finding.CodeOf(err), Text: text, Cause: err})
 }
 
-// resolve returns the addresses of a host:port, at least one and at most
-// maxSeedAddrs.
-func (p *Pool) resolve(ctx context.Context, hostport string, timeout time.Duration) ([]netip.AddrPort, error) {
-	ctx, cancel := context.WithTimeout(ctx, timeout)
-	defer cancel()
-	addrs, err := Resolve(ctx, p.cfg.Resolver, hostport)
-	if err == nil && len(addrs) == 0 {
-		err = errors.New("DNS lookup: no address")
-	}
-	return addrs[:min(len(addrs), maxSeedAddrs)], err
-}
+// Findings returns the seeds through which no member was reached, sorted. One reachable address per seed
+// suffices. The subject has the seed, and the cluster that [Pool.LostAt] returns for it.
+func (p *Pool) Findings() (all []finding.Finding) {
+	live := p.roster.liveAddrs()
+	for _, s := range *p.seeds.Load() {
+		s.mu.Lock()
+		addrs, err := s.addrs, s.lastError
+		s.mu.Unlock()
 
-// Resolve returns the addresses of a host:port. It queries DNS unless the host is an IP address.
-func Resolve(ctx context.Context, r Resolver, hostport string) (addrs []netip.AddrPort, err error) {
-	host, port, err := SplitHostPort(hostport)
-	if err != nil {
-		return nil, err
-	}
-	ip, err := netip.ParseAddr(host)
-	ips := []netip.Addr{ip}
-	if err != nil {
-		if ips, err = r.LookupNetIP(ctx, "ip", host); err != nil {
-			return nil, fmt.Errorf("DNS lookup: %w", err)
+		hasLiveMember := slices.ContainsFunc(addrs, func(a netip.AddrPort) bool { return live[a] })
+		if err != nil && !hasLiveMember {
+			f := finding.New(finding.SeedUnreachable, "seed %s is unreachable (%w)", s.hostport, err)
+			f.Subject = finding.Subject{Cluster: p.roster.lostAt(addrs), Object: s.hostport}
+			all = append(all, f)
 		}
 	}
-	for _, ip := range ips {
-		addrs = append(addrs, netip.AddrPortFrom(ip.Unmap().WithZone(""), port))
-	}
-	return addrs, nil
+
+	slices.SortFunc(all, func(a, b finding.Finding) int { return strings.Compare(a.Subject.Object, b.Subject.Object) })
+	return slices.CompactFunc(all, func(a, b finding.Finding) bool { return a.Subject.Object == b.Subject.Object })
 }
 
-// SplitHostPort splits an address. It requires a host and a numeric port from 1 to 65535.
-func SplitHostPort(s string) (host string, port uint16, err error) {
-	host, p, err := net.SplitHostPort(s)
-	if err != nil {
-		return "", 0, errors.New("want host:port")
+// Unreached returns the seeds of [Pool.Findings], each with the reason.
+func (p *Pool) Unreached() map[string]string { return finding.Causes(p.Findings()) }
+
+// LostAt returns the cluster of a lost member that had an address of a seed, "" if there is none.
+func (p *Pool) LostAt(hostport string) string {
+	for _, s := range *p.seeds.Load() {
+		if s.hostport == hostport {
+			s.mu.Lock()
+			addrs := s.addrs
+			s.mu.Unlock()
+			return p.roster.lostAt(addrs)
+		}
 	}
-	n, err := strconv.ParseUint(p, 10, 16)
-	if err != nil || n == 0 || host == "" {
-		return "", 0, errors.New("want host:port with a port of 1 to 65535")
-	}
-	return host, uint16(n), nil
+	return ""
 }

@@ -26,8 +26,8 @@ const (
 	// since it was lost (0 if alive).
 	memoryFile = "peers"
 
-	// memoryOwn replaces the name in the line with this member's address.
-	memoryOwn = "own"
+	// memoryOwnName replaces the name in the line with this member's address.
+	memoryOwnName = "own"
 
 	// memoryInterval is the minimum time between writes. Membership changes over minutes.
 	memoryInterval = 30 * time.Second
@@ -37,12 +37,12 @@ const (
 // The zero value persists nothing.
 type Memory struct {
 	path       string
-	log        *slog.Logger // lognews.Logger
-	peers      []knownPeer
+	log        *slog.Logger   // suppresses repeated lines
+	peers      []knownPeer    // as read by OpenMemory
 	publicAddr netip.AddrPort // our last public address; the zero value if none is known
 }
 
-// knownPeer is a member that a pool knows.
+// knownPeer is a member as it is saved in the file.
 type knownPeer struct {
 	name string
 	addr netip.AddrPort
@@ -57,23 +57,34 @@ func OpenMemory(dir string, log *slog.Logger) *Memory {
 	if err != nil && !errors.Is(err, fs.ErrNotExist) && !errors.Is(err, syscall.ENOTDIR) {
 		log.Warn("known members not read", "error", err)
 	}
-	for lines := bufio.NewScanner(bytes.NewReader(text)); lines.Scan() && len(m.peers) < MaxMembers; {
-		var p knownPeer
-		var addr string
-		var seconds uint32
-		if _, err := fmt.Sscanf(lines.Text(), "%s %s %d", &p.name, &addr, &seconds); err != nil {
+
+	lines := bufio.NewScanner(bytes.NewReader(text))
+	for lines.Scan() && len(m.peers) < MaxMembers {
+		peer, ok := parsePeer(lines.Text())
+		if !ok {
 			continue
 		}
-		p.addr, _ = netip.ParseAddrPort(addr) // the zero value is no member's
-		p.lost = time.Duration(seconds) * time.Second
-		if p.name == memoryOwn && validMemberAddr(p.addr) {
-			m.publicAddr = p.addr
-		}
-		if _, _, err := SplitName(p.name); err == nil && validMemberAddr(p.addr) {
-			m.peers = append(m.peers, p)
+
+		if peer.name == memoryOwnName {
+			m.publicAddr = peer.addr
+		} else if _, _, err := SplitName(peer.name); err == nil {
+			m.peers = append(m.peers, peer)
 		}
 	}
 	return m
+}
+
+// parsePeer parses a line of the file. It validates the address, but not the name.
+func parsePeer(line string) (peer knownPeer, ok bool) {
+	var addr string
+	var seconds uint32
+	if _, err := fmt.Sscanf(line, "%s %s %d", &peer.name, &addr, &seconds); err != nil {
+		return knownPeer{}, false
+	}
+
+	peer.addr, _ = netip.ParseAddrPort(addr) // validMemberAddr refuses the zero value
+	peer.lost = time.Duration(seconds) * time.Second
+	return peer, validMemberAddr(peer.addr)
 }
 
 // Len returns how many members were read.
@@ -89,10 +100,11 @@ func (m *Memory) persist(ctx context.Context, r *roster) {
 	if m.path == "" {
 		return
 	}
+
 	tick := time.Tick(memoryInterval)
 	for ctx.Err() == nil {
 		wake.Wait(ctx, tick)
-		if peers, changed := r.known(); changed || ctx.Err() != nil {
+		if peers, changed := r.peersToSave(); changed || ctx.Err() != nil {
 			m.write(peers)
 		}
 	}
@@ -103,13 +115,15 @@ func (m *Memory) write(peers []knownPeer) {
 	slices.SortFunc(peers, func(a, b knownPeer) int {
 		return cmp.Or(cmp.Compare(a.lost, b.lost), cmp.Compare(a.name, b.name))
 	})
+
 	var text []byte
 	if m.publicAddr.IsValid() {
-		text = fmt.Appendf(text, "%s %s 0\n", memoryOwn, m.publicAddr)
+		text = fmt.Appendf(text, "%s %s 0\n", memoryOwnName, m.publicAddr)
 	}
 	for _, p := range peers[:min(len(peers), MaxMembers)] {
 		text = fmt.Appendf(text, "%s %s %d\n", p.name, p.addr, int64(p.lost/time.Second))
 	}
+
 	if err := atomicfile.Write(m.path, text, 0o644); err != nil {
 		m.log.Warn("known members not saved: rejoining after a restart requires a reachable seed", "error", err)
 	}

@@ -7,7 +7,6 @@ import (
 	"fmt"
 	"log/slog"
 	"net"
-	"net/netip"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -27,7 +26,8 @@ const (
 	// net.go). Its shortest message takes 35 bytes, so 234 of them fit.
 	packetBudget = 8 << 10
 
-	// streamTimeout bounds a push/pull from dialing to the last byte.
+	// streamTimeout bounds a push/pull, in which two members exchange their member lists, from the dial to the last
+	// byte.
 	streamTimeout = 10 * time.Second
 
 	// leaveTimeout bounds the leave broadcast: ten gossip intervals, where four suffice for nine members.
@@ -44,28 +44,27 @@ var ErrUnknownMember = errors.New("no such member")
 // Config configures a Pool. Name, Transport, Handler, and Advertise or FindAddress are required.
 type Config struct {
 	Name string // "<watcher>.<cluster>", unique in the clusterset
+
 	// Advertise is the host:port at which peers reach this member. It is resolved every 30 s, and peers learn its
 	// addresses.
 	Advertise string
-	// FindAddress returns the host:port if Advertise is empty. It is called as often, too.
+	// FindAddress returns the host:port if Advertise is empty. It is called every 30 s, too.
 	FindAddress func(context.Context) (string, error)
-	Join        []string // seeds as host:port, resolved for each attempt; see SetSeeds
+
+	Join []string // seeds as host:port, resolved for each attempt; see SetSeeds
 	// LocalOnly refuses the members of other clusters. The watchers of a private cluster gossip only among themselves.
 	LocalOnly bool
+
 	Transport Transport
 	Handler   Handler
 	// Addresses gets all addresses of the members, for the Transport. It may be nil.
 	Addresses *dial.Book
-	Memory    *Memory  // members that an earlier process knew; nil: none
-	Resolver  Resolver // nil: the system's
-	Logger    *slog.Logger
+
+	Memory   *Memory  // members that an earlier process knew; nil: none
+	Resolver Resolver // nil: the system's
+	Logger   *slog.Logger
 	// Registerer registers the isthmus_gossip_* metrics. It may be nil.
 	Registerer prometheus.Registerer
-}
-
-// Resolver looks up the addresses of a seed. *net.Resolver is one.
-type Resolver interface {
-	LookupNetIP(ctx context.Context, network, host string) ([]netip.Addr, error)
 }
 
 // Validate checks the configuration.
@@ -76,9 +75,12 @@ func (c *Config) Validate() error {
 	if c.Transport == nil || c.Handler == nil {
 		return errors.New("gossip pool: Transport and Handler are required")
 	}
-	if _, _, err := SplitHostPort(c.Advertise); err != nil && (c.Advertise != "" || c.FindAddress == nil) {
+
+	findsAddress := c.Advertise == "" && c.FindAddress != nil
+	if _, _, err := SplitHostPort(c.Advertise); err != nil && !findsAddress {
 		return fmt.Errorf("advertised address %q: %w", c.Advertise, err)
 	}
+
 	_, err := newSeeds(c.Join)
 	return err
 }
@@ -87,19 +89,19 @@ func (c *Config) Validate() error {
 // methods may be called at any time, from any goroutine.
 type Pool struct {
 	cfg     Config
-	log     *slog.Logger // lognews.Logger
+	log     *slog.Logger // suppresses repeated lines, unlike cfg.Logger
 	metrics *metrics
 	roster  *roster
 
-	messages chan Packet   // for the Handler
-	changed  chan struct{} // capacity 1: Members changed
+	messages       chan Packet   // the Handler's queue
+	membersChanged chan struct{} // triggers Handler.PeersChanged
 
-	seeds    atomic.Pointer[[]*seed]
-	reseeded chan struct{} // capacity 1: seeds was replaced
-	joining  sync.Map      // the target of each join in progress, by the *atomic.Pointer[error] that receives its dial's error
+	seeds        atomic.Pointer[[]*seed]
+	seedsChanged chan struct{} // wakes keepJoined
+	joining      sync.Map      // the set of joins in progress, with keys of type *joinAttempt
 
-	ran  atomic.Bool
-	list *memberlist.Memberlist // set by Run
+	hasRun atomic.Bool
+	list   *memberlist.Memberlist // set by Run
 }
 
 // New creates a pool. Nothing happens before Run.
@@ -107,17 +109,24 @@ func New(cfg Config) (*Pool, error) {
 	if err := cfg.Validate(); err != nil {
 		return nil, err
 	}
+
 	cfg.Resolver = cmp.Or[Resolver](cfg.Resolver, lookup.System)
 	cfg.Logger = cmp.Or(cfg.Logger, slog.New(slog.DiscardHandler))
 	cfg.Memory = cmp.Or(cfg.Memory, &Memory{})
+
 	p := &Pool{
-		cfg: cfg, log: lognews.Logger(cfg.Logger), roster: newRoster(cfg.Name),
-		messages: make(chan Packet, maxQueued), changed: make(chan struct{}, 1), reseeded: make(chan struct{}, 1),
+		cfg:            cfg,
+		log:            lognews.Logger(cfg.Logger),
+		roster:         newRoster(cfg.Name),
+		messages:       make(chan Packet, maxQueued),
+		membersChanged: make(chan struct{}, 1),
+		seedsChanged:   make(chan struct{}, 1),
 	}
 	seeds, _ := newSeeds(cfg.Join) // Validate has checked them
 	p.seeds.Store(&seeds)
 	p.roster.restore(cfg.Memory.peers)
 	cfg.Addresses.Follow(p.roster.addresses)
+
 	var err error
 	if p.metrics, err = newMetrics(cfg.Registerer, p.Members); err != nil {
 		return nil, fmt.Errorf("gossip metrics: %w", err)
@@ -125,9 +134,8 @@ func New(cfg Config) (*Pool, error) {
 	return p, nil
 }
 
-// Members returns the members that are believed alive, sorted by name, and this
-// one once Run has begun. The slice is shared and must not be changed. As long as
-// nothing changes it is the same one, and costs neither a lock nor memory.
+// Members returns the members that are believed alive, sorted by name. They include this member once Run has begun.
+// The slice is shared and must not be changed. Between changes, a call neither locks nor allocates.
 func (p *Pool) Members() []Member { return p.roster.members() }
 
 // Send sends a message of less than MaxPacket bytes to one member. Delivery is best effort.
@@ -143,9 +151,11 @@ func (p *Pool) Send(member string, msg []byte) error {
 // Run participates in the pool until ctx ends. It then leaves, which takes up to 2 s, and waits for its goroutines.
 // Call it once.
 func (p *Pool) Run(ctx context.Context) error {
-	if p.ran.Swap(true) {
+	if p.hasRun.Swap(true) {
 		return errors.New("gossip pool: Run was called before")
 	}
+
+	// Each round lasts until the advertised address changes.
 	for ctx.Err() == nil {
 		own := p.resolveAdvertise(ctx)
 		if own == nil {
@@ -161,66 +171,90 @@ func (p *Pool) Run(ctx context.Context) error {
 // runWithAddress participates under one address, and leaves when it changes: peers refuse a new address for a member
 // that they consider alive.
 func (p *Pool) runWithAddress(ctx context.Context, own *ownAddrs) error {
-	ctx, cancelAll := context.WithCancel(ctx)
-	defer cancelAll()
+	ctx, startLeaving := context.WithCancel(ctx)
+	defer startLeaving()
+
 	// Packets must flow until the leave message is sent.
-	untilLeft, cancel := context.WithCancel(context.WithoutCancel(ctx))
-	defer cancel()
+	packetsCtx, stopPackets := context.WithCancel(context.WithoutCancel(ctx))
+	defer stopPackets()
+
 	a := &adapter{
-		Pool: p, packetsUntil: untilLeft, streamsUntil: ctx, own: own, limits: newLimits(),
-		packets: make(chan *memberlist.Packet, packetBuffer), streams: make(chan net.Conn),
+		Pool:       p,
+		packetsCtx: packetsCtx,
+		streamsCtx: ctx,
+		own:        own,
+		limits:     newRateLimits(),
+		packets:    make(chan *memberlist.Packet, packetBuffer),
+		streams:    make(chan net.Conn),
 	}
 	p.roster.markAllLost()
-	if own.public {
+	if own.isPublic {
 		p.cfg.Memory.publicAddr = own.advertised
 	}
+
 	var err error
 	if p.list, err = memberlist.Create(p.memberlistConfig(a)); err != nil {
 		return fmt.Errorf("gossip pool: %w", err)
 	}
-	var all sync.WaitGroup
-	defer all.Wait()
-	all.Go(a.receivePackets)
-	all.Go(a.receiveStreams)
-	all.Go(func() { p.deliver(untilLeft) })
-	all.Go(func() { p.cfg.Memory.persist(ctx, p.roster) })
-	all.Go(func() { p.followAddresses(ctx, own); cancelAll() })
 
-	p.keepJoined(ctx)
+	var wg sync.WaitGroup
+	defer wg.Wait()
+	wg.Go(a.receivePackets)
+	wg.Go(a.receiveStreams)
+	wg.Go(func() { p.deliver(packetsCtx) })
+	wg.Go(func() { p.cfg.Memory.persist(ctx, p.roster) })
+	wg.Go(func() {
+		p.followAddresses(ctx, own)
+		startLeaving() // if the address is obsolete, Run rejoins with a new one
+	})
+
+	p.keepJoined(ctx) // until ctx ends
 
 	if err := p.list.Leave(leaveTimeout); err != nil {
 		p.log.Info("gossip leave broadcast incomplete", "error", err)
 	}
-	cancel()
+	stopPackets()
 	return p.list.Shutdown()
 }
 
-// memberlistConfig suits watchers of clusters that lie up to 300 ms apart. A dead
-// member is noticed within about 15 s. Its Delegate supplies only metadata.
+// memberlistConfig returns settings for watchers that are up to 300 ms apart. A dead member is noticed within about
+// 15 s.
 func (p *Pool) memberlistConfig(a *adapter) *memberlist.Config {
-	c, d := memberlist.DefaultWANConfig(), &delegate{Pool: p, until: a.packetsUntil}
+	c := memberlist.DefaultWANConfig()
 	c.Name = p.cfg.Name
-	c.Transport = a
-	c.ProtocolVersion = protocol
-	c.DelegateProtocolVersion, c.DelegateProtocolMin, c.DelegateProtocolMax = delegateProtocol, delegateProtocol, delegateProtocol
-	c.Events, c.Alive = d, d
+	c.Logger = slog.NewLogLogger(p.cfg.Logger.Handler(), slog.LevelDebug) // any peer can cause log lines
+
+	d := &delegate{Pool: p, packetsCtx: a.packetsCtx}
+	c.Events = d
+	c.Alive = d
 	c.Delegate = metadata{a.own}
-	c.Logger = slog.NewLogLogger(p.cfg.Logger.Handler(), slog.LevelDebug) // any peer can cause lines
-	c.GossipInterval = 200 * time.Millisecond                             // it is idle if nothing is queued
+
+	c.ProtocolVersion = protocol
+	c.DelegateProtocolVersion = delegateProtocol
+	c.DelegateProtocolMin = delegateProtocol
+	c.DelegateProtocolMax = delegateProtocol
+
+	// Network
+	c.Transport = a
+	c.TCPTimeout = streamTimeout
+	c.UDPBufferSize = packetBudget
+	c.DisableTcpPings = true    // packets go over TCP already
+	c.EnableCompression = false // the gate refuses compressed messages
+	c.DNSConfigPath = ""        // the pool resolves seeds itself
+
+	// Spreading membership changes
+	c.GossipInterval = 200 * time.Millisecond // nothing is sent while nothing is queued
 	c.GossipNodes = 3
+	c.PushPullInterval = 30 * time.Second // memberlist stretches it beyond 32 members
+	c.GossipToTheDeadTime = deadTime
+	c.DeadNodeReclaimTime = deadTime // a Pod that died comes back with its name and another address
+
+	// Failure detection
+	c.ProbeInterval = 2 * time.Second
+	c.ProbeTimeout = time.Second // three round trips of 300 ms: a probe may have to open a TLS connection
+	c.SuspicionMult = 4          // 8 s at this probe interval and up to ten members
 	// Each suspicion is broadcast. With 10 % loss and three indirect checks, 1,000 members raise four false ones a
 	// second.
 	c.IndirectChecks = 6
-	c.ProbeInterval = 2 * time.Second
-	c.ProbeTimeout = time.Second          // three round trips of 300 ms: a probe may have to open a TLS connection
-	c.PushPullInterval = 30 * time.Second // memberlist stretches it beyond 32 members
-	c.TCPTimeout = streamTimeout          // of a push/pull
-	c.GossipToTheDeadTime = deadTime
-	c.DeadNodeReclaimTime = deadTime // a Pod that died comes back with its name and another address
-	c.SuspicionMult = 4              // 8 s at this probe interval and up to ten members
-	c.UDPBufferSize = packetBudget
-	c.DisableTcpPings = true // packets go over TCP already
-	c.EnableCompression = false
-	c.DNSConfigPath = "" // it is given addresses only
 	return c
 }

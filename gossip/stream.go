@@ -12,23 +12,35 @@ import (
 	"slices"
 )
 
-// stream is a connection for a push/pull. Each side writes one message, which
-// memberlist does at once. Its length goes before it, in four bytes, so that the
-// other side can check the whole message before memberlist reads any of it.
+// lengthSize is the size of the length that precedes a message on a stream, in bytes.
+const lengthSize = 4
+
+// direction says which side has opened a stream.
+type direction int
+
+const (
+	inbound  direction = iota // the peer dialed, so we read a request
+	outbound                  // we dialed, so we read a reply
+)
+
+// stream is a connection for a push/pull, in which two members exchange their member lists. Each side sends one
+// message, which memberlist passes to a single Write. The stream puts the length before it, so that the receiver can
+// check the whole message (gate.go) before memberlist reads any of it.
 type stream struct {
 	net.Conn
-	dialed     bool // we dialed, so we read a reply
-	refuse     func(reason string)
-	stopCloser func() bool
-	in         *bytes.Reader // the checked message; nil before the first Read
+	direction    direction
+	countRefusal func(reason string)
+	stopCloser   func() bool   // cancels the automatic Close that newStream has arranged
+	message      *bytes.Reader // the received and checked message; nil before the first Read
 }
 
-// newStream creates a stream that ends with a.streamsUntil.
-func (a *adapter) newStream(c net.Conn, answer bool) *stream {
+// newStream wraps a connection, and closes it when a.streamsCtx ends.
+func (a *adapter) newStream(c net.Conn, dir direction) *stream {
 	return &stream{
-		Conn: c, dialed: answer,
-		refuse:     func(reason string) { a.metrics.refused.WithLabelValues(reason).Inc() },
-		stopCloser: context.AfterFunc(a.streamsUntil, func() { _ = c.Close() }),
+		Conn:         c,
+		direction:    dir,
+		countRefusal: func(reason string) { a.metrics.refused.WithLabelValues(reason).Inc() },
+		stopCloser:   context.AfterFunc(a.streamsCtx, func() { _ = c.Close() }),
 	}
 }
 
@@ -40,46 +52,61 @@ func (s *stream) Close() error {
 
 // Write sends a whole message.
 func (s *stream) Write(msg []byte) (int, error) {
-	n, err := s.Conn.Write(slices.Concat(binary.BigEndian.AppendUint32(nil, uint32(len(msg))), msg))
-	return max(0, n-4), err
+	length := binary.BigEndian.AppendUint32(nil, uint32(len(msg)))
+	n, err := s.Conn.Write(slices.Concat(length, msg))
+	return max(0, n-lengthSize), err
 }
 
 // Read reads from the message that passed the gate.
 func (s *stream) Read(p []byte) (int, error) {
-	if s.in == nil {
+	if s.message == nil {
 		msg, err := s.receive()
-		s.in = bytes.NewReader(msg)
+		s.message = bytes.NewReader(msg)
 		if err != nil {
 			return 0, err
 		}
 	}
-	return s.in.Read(p)
+	return s.message.Read(p)
 }
 
 // receive waits for the message and checks it.
 func (s *stream) receive() ([]byte, error) {
-	var size [4]byte
-	_, err := io.ReadFull(s.Conn, size[:])
-	n := int64(binary.BigEndian.Uint32(size[:]))
-	if err == nil && n > maxStream {
-		err = errTooLarge
-	}
-	var msg bytes.Buffer // it grows with what comes, not with what is announced
-	if err == nil {
-		_, err = io.CopyN(&msg, s.Conn, n)
-	}
+	msg, err := s.readMessage()
 	switch {
 	case errors.Is(err, os.ErrDeadlineExceeded):
-		s.refuse("slow")
+		s.countRefusal("slow")
 		return nil, err
-	case err == nil:
-		err = checkStream(msg.Bytes(), s.dialed)
-	case !errors.Is(err, errTooLarge):
+	case errors.Is(err, errTooLarge):
+		return nil, s.refuse(err)
+	case err != nil:
+		return nil, err // a broken connection is not a refusal
+	}
+
+	if err := checkStream(msg, s.direction == outbound); err != nil {
+		return nil, s.refuse(err)
+	}
+	return msg, nil
+}
+
+// readMessage reads a length, and then that many bytes.
+func (s *stream) readMessage() ([]byte, error) {
+	var prefix [lengthSize]byte
+	if _, err := io.ReadFull(s.Conn, prefix[:]); err != nil {
 		return nil, err
 	}
-	if err != nil {
-		s.refuse("stream")
-		return nil, fmt.Errorf("stream refused: %w", err)
+	length := int64(binary.BigEndian.Uint32(prefix[:]))
+	if length > maxStream {
+		return nil, errTooLarge
 	}
-	return msg.Bytes(), nil
+
+	// The buffer grows as bytes arrive, so that a false length allocates nothing.
+	var msg bytes.Buffer
+	_, err := io.CopyN(&msg, s.Conn, length)
+	return msg.Bytes(), err
+}
+
+// refuse counts an invalid message, and returns the error for memberlist.
+func (s *stream) refuse(cause error) error {
+	s.countRefusal("stream")
+	return fmt.Errorf("stream refused: %w", cause)
 }

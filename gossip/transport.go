@@ -3,12 +3,8 @@ package gossip
 import (
 	"context"
 	"errors"
-	"fmt"
 	"net"
-	"strings"
 	"time"
-
-	"github.com/isthmus-dns/isthmus/discovery"
 )
 
 // MaxPacket is the largest packet that a Transport must carry and may deliver,
@@ -25,7 +21,7 @@ type Peer struct {
 	Addr string // IP:port, as the member advertises it
 }
 
-// Packet is a packet that arrived. Buf is the receiver's.
+// Packet is a received packet. The receiver owns Buf.
 type Packet struct {
 	Buf    []byte
 	From   net.Addr
@@ -38,7 +34,7 @@ type Packet struct {
 type Transport interface {
 	// WritePacket sends a packet of at most MaxPacket bytes, best effort. It must
 	// not block: a packet that can't leave is dropped. The caller does not touch
-	// b afterwards. It returns when the packet left, as far as that is known.
+	// b afterwards. The result is the time at which the packet left, as far as that is known.
 	WritePacket(b []byte, to Peer) (time.Time, error)
 
 	// Dial opens a stream to a peer until ctx ends. If the peer's name is known,
@@ -48,24 +44,4 @@ type Transport interface {
 	// Packets and Streams deliver what peers send. They are never closed.
 	Packets() <-chan Packet
 	Streams() <-chan net.Conn
-}
-
-// ErrName is wrapped by errors about member names.
-var ErrName = errors.New(`want "<watcher>.<cluster>", two lower-case DNS labels`)
-
-// SplitName splits a member's name, "<watcher>.<cluster>". Both parts are
-// lower-case DNS labels, as the names of Pods and clusters are. The error wraps
-// ErrName and repeats at most 64 bytes of the name.
-func SplitName(name string) (watcher, cluster string, err error) {
-	watcher, cluster, _ = strings.Cut(name, ".")
-	if discovery.ValidLabel(watcher) != nil || discovery.ValidLabel(cluster) != nil {
-		return "", "", fmt.Errorf("member name %.64q: %w", name, ErrName)
-	}
-	return watcher, cluster, nil
-}
-
-// ClusterOf returns the cluster in a member's name that was checked before.
-func ClusterOf(name string) string {
-	_, cluster, _ := strings.Cut(name, ".")
-	return cluster
 }

@@ -1,0 +1,126 @@
+package gossip
+
+import (
+	"context"
+	"errors"
+	"net/netip"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/isthmus-dns/isthmus/internal/pkg/backoff"
+)
+
+const (
+	// The advertised name is resolved every addressCheckInterval, and an address counts as removed after
+	// addressMissThreshold misses in a row. DNS returns only a varying subset of a large cloud load balancer's
+	// addresses.
+	addressCheckInterval = 30 * time.Second
+	addressMissThreshold = 10
+
+	// resolveTimeout is how long a member waits for the lookup of its own address before it uses a fallback. A later
+	// attempt gets the result of a slower lookup.
+	resolveTimeout = 5 * time.Second
+)
+
+// resolveAdvertise resolves the advertised host, and prefers IPv4. It retries, because DNS and load balancers may start
+// later. Until a public address exists, it returns a fallback address if there is one. It returns nil if ctx ends
+// first.
+func (p *Pool) resolveAdvertise(ctx context.Context) *ownAddrs {
+	for failures := 0; ; failures++ {
+		address, addrs, err := p.lookupAdvertise(ctx)
+		if err == nil {
+			addr := slices.MinFunc(addrs, netip.AddrPort.Compare) // IPv4 sorts before IPv6
+			p.log.Info("gossip started", "advertise", addr.String())
+			return newOwnAddrs(addr, addrs)
+		}
+
+		p.log.Warn("no address to advertise yet: remote clusters cannot reach this watcher", "address", address, "error", err)
+		if addr, ok := p.fallbackAddress(ctx); ok {
+			p.log.Info("gossip started without a public address", "advertise", addr.String())
+			return newOwnAddrs(addr, nil)
+		}
+		if !backoff.Sleep(ctx, jitter(backoff.Delay(firstRetry, rejoinInterval, failures))) {
+			return nil
+		}
+	}
+}
+
+// lookupAdvertise returns the advertised host:port and its addresses.
+func (p *Pool) lookupAdvertise(ctx context.Context) (address string, addrs []netip.AddrPort, err error) {
+	address = p.cfg.Advertise
+	if address == "" {
+		findCtx, cancel := context.WithTimeout(ctx, resolveTimeout)
+		defer cancel()
+		address, err = p.cfg.FindAddress(findCtx)
+	}
+	if err == nil {
+		addrs, err = p.resolve(ctx, address, resolveTimeout)
+	}
+	return address, addrs, err
+}
+
+// fallbackAddress returns the last public address, or else the seed address that points to this member. The latter
+// suffices within the local cluster. Remote watchers reply over connections that we open.
+func (p *Pool) fallbackAddress(ctx context.Context) (own netip.AddrPort, ok bool) {
+	if last := p.cfg.Memory.publicAddr; last.IsValid() {
+		return last, true
+	}
+	return p.findSelfAmongSeeds(ctx)
+}
+
+// findSelfAmongSeeds dials the addresses of all seeds, and returns the first at which this member itself answers.
+func (p *Pool) findSelfAmongSeeds(ctx context.Context) (own netip.AddrPort, ok bool) {
+	ctx, cancel := context.WithTimeout(ctx, resolveTimeout)
+	defer cancel()
+
+	var wg sync.WaitGroup
+	found := make(chan netip.AddrPort, 1)
+	for _, s := range *p.seeds.Load() {
+		wg.Go(func() {
+			addrs, _ := p.resolve(ctx, s.hostport, resolveTimeout)
+			for _, addr := range addrs {
+				conn, err := p.cfg.Transport.Dial(ctx, Peer{Addr: addr.String()})
+				if err == nil {
+					_ = conn.Close() // another member
+				} else if errors.Is(err, ErrSelf) {
+					trySend(found, addr)
+					cancel()
+				}
+			}
+		})
+	}
+
+	wg.Wait()
+	close(found)
+	own, ok = <-found
+	return own, ok
+}
+
+// followAddresses announces changes of this member's further addresses. It returns when ctx ends, or when the
+// advertised address is obsolete, for example because the load balancer was replaced: watchers of older versions dial
+// no other.
+func (p *Pool) followAddresses(ctx context.Context, own *ownAddrs) {
+	for {
+		wait := addressCheckInterval
+		if !own.isPublic {
+			wait = rejoinInterval
+		}
+		if !backoff.Sleep(ctx, jitter(wait)) {
+			return
+		}
+
+		address, addrs, err := p.lookupAdvertise(ctx)
+		if err != nil {
+			continue // the addresses may still be right
+		}
+		changed := own.update(addrs)
+		if own.isObsolete() {
+			p.log.Warn("this watcher's address has changed", "address", address, "before", own.advertised.String())
+			return
+		}
+		if changed {
+			_ = p.list.UpdateNode(time.Millisecond) // only the wait times out: the update stays queued
+		}
+	}
+}
